@@ -54,12 +54,11 @@ type network struct {
 	scanned  time.Time
 	traffic  map[uint32]peerTraffic
 
-	refusals      []refusal
-	refusedVIPs   map[netip.Addr]string
-	vipFailure    error
-	lookupFailure error
-	failure       error
-	blocked       *bpfpb.Alarm
+	refusals    []refusal
+	refusedVIPs map[netip.Addr]string
+	vipFailure  error
+	failure     error
+	blocked     *bpfpb.Alarm
 }
 
 // restore applies the saved configuration, so that runnerd finds the same subnet after a reboot and a dead worker is
@@ -153,7 +152,7 @@ func (n *network) remove() error {
 	if err != nil || !found && n.rules == nil {
 		return nil // nothing here is ours
 	}
-	n.rules, n.blocked, n.lookupFailure = nil, nil, nil
+	n.rules, n.blocked = nil, nil
 	return errors.Join(n.balancer.Remove(), n.tunnel.Remove(), firewall.Remove())
 }
 
@@ -171,8 +170,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	if n.rules == nil {
 		return nil
 	}
-	n.balancer.ProbeSuspects()
-	n.lookupFailure = n.balancer.SteerListeners()
+	n.balancer.ProbeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
 	if err != nil {
@@ -244,10 +242,6 @@ func (n *network) describe() *bpfpb.Host {
 	if err := n.balancer.XDPFailure(); err != nil {
 		host.Alarms = append(host.Alarms, alarm(false, err,
 			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
-	}
-	if n.lookupFailure != nil {
-		host.Alarms = append(host.Alarms, alarm(false, fmt.Errorf("cannot reach processes that listen on a VIP: %w", n.lookupFailure),
-			"this needs BPF and a listener without Multipath TCP; processes that listen on $COLLOID_ADDRESS are not affected"))
 	}
 	if n.blocked != nil {
 		host.Alarms = append(host.Alarms, n.blocked)

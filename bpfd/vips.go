@@ -45,7 +45,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			admitted = append(admitted, &bpfpb.VIP{
 				Address: address.String(), Port: v.Port, Udp: v.Udp, Target: v.Target, Service: v.Service, Active: v.Active,
 				Tunneled: v.Tunneled, TunnelPeers: filter(v.TunnelPeers, a.routed), Gateway: v.Gateway,
-				SuspectedPeers: filter(v.SuspectedPeers, a.routed),
+				DeadPeers: filter(v.DeadPeers, a.routed),
 			})
 		}
 	}
@@ -71,7 +71,6 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 			host.Addresses = append(host.Addresses, n.underlay.Stable[name]...)
 		}
 		err = n.balancer.Apply(n.admitted, host)
-		n.lookupFailure = n.balancer.SteerListeners()
 		if err != nil && err.Error() != fmt.Sprint(n.vipFailure) {
 			slog.Error("cannot forward VIPs", "error", err)
 		}

@@ -179,21 +179,24 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 		g.check(g.MakeGateway(cell, vipPools, ""))
 		g.settled(g.vip, gateways, someBackends)
 	}
-	leaves := func(cell int) {
-		t.Helper()
-		id := g.status(g.Cells[cell]).Cell.ID
-		g.echoUntil(conns, "a handover", func() bool {
-			return !slices.ContainsFunc(g.status(g.Cells[cell]).VIPs, func(v api.VIPInfo) bool { return v.Owner == id || v.Owner == "" })
-		})
+	owns := func(cell int) bool {
+		s := g.status(g.Cells[cell])
+		return slices.ContainsFunc(s.VIPs, func(v api.VIPInfo) bool { return v.Owner == s.Cell.ID || v.Owner == "" })
 	}
 	add(second, 2)
 	g.run(g.Cells[3], 0, "drain", g.status(g.Cells[3]).Cell.ID)
-	leaves(3)
+	g.echoUntil(conns, "the handover of a drained cell", func() bool { return !owns(3) })
 
 	add(third, 3)
-	_, err := g.Cells[second].SignalProgram("gwd", helper.ReleaseSignal) // as at shutdown
-	g.check(err)
-	leaves(second)
+	g.echoUntil(conns, "the handover at shutdown", func() bool {
+		if !owns(second) {
+			return true
+		}
+		// The launcher restarts gwd, which resumes if no successor was ready in time.
+		_, err := g.Cells[second].SignalProgram("gwd", helper.ReleaseSignal)
+		g.check(err)
+		return false
+	})
 
 	g.check(errors.Join(g.Cells[third].Cut(), g.Cells[third].Kill()))
 	g.echoUntil(conns, "a failover", func() bool { return true })

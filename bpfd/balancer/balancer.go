@@ -76,7 +76,6 @@ type Balancer struct {
 	total     Counters
 	collected map[string]expr.Counter // the part of the rules' counters that is in total
 
-	lookup        datapath.Lookup
 	datapath      *datapath.Datapath
 	degraded      error // why there is no tunnel
 	xdpFailure    error
@@ -103,7 +102,7 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[net
 		b.ID, b.Ready = instance, slices.Contains(service.Backends, instance)
 		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
-		b.Route, b.Suspected = routes[b.Tunnel], slices.Contains(v.SuspectedPeers, peer.GetSubnet())
+		b.Route, b.Dead = routes[b.Tunnel], slices.Contains(v.DeadPeers, peer.GetSubnet())
 		// A process listens on the cell's address. For the other family, it must listen on all addresses.
 		i := slices.IndexFunc(own, func(a netip.Addr) bool { return a.BitLen() == vip.BitLen() })
 		if instance == gateway && i >= 0 {
@@ -199,7 +198,6 @@ func (b *Balancer) install(p plan) error {
 
 // Remove stops all forwarding.
 func (b *Balancer) Remove() error {
-	b.lookup.Close()
 	b.applied, b.rules, b.total = false, nil, Counters{}
 	return errors.Join(b.removeTunnel(), nft.RemoveTable(nftables.TableFamilyINet, tableName))
 }

@@ -59,6 +59,9 @@ func (b *Balancer) applyTunnel(changed bool) error {
 			}
 			for _, backend := range f.backends {
 				s.Backends = append(s.Backends, backend.Backend)
+				if backend.ID == clusternet.Gateway(s.Cell) {
+					s.Process = netip.AddrPortFrom(backend.address, f.target)
+				}
 			}
 			if f.tunneled {
 				services = append(services, s)
@@ -109,19 +112,19 @@ func (b *Balancer) Tunnel(vip netip.Addr) (netip.Addr, error) {
 // XDPFailure returns why XDP is not used although the policy asks for it.
 func (b *Balancer) XDPFailure() error { return b.xdpFailure }
 
-// ProbeSuspects sends a packet through the cluster network to each suspected cell with a backend behind the tunnel.
+// ProbeDeadCells sends a packet through the cluster network to each dead cell with a backend behind the tunnel.
 // meshd removes a dead cell's backends only after such traffic went unanswered, because only its meshd may be down.
-func (b *Balancer) ProbeSuspects() {
-	suspects := map[uint32]bool{}
+func (b *Balancer) ProbeDeadCells() {
+	dead := map[uint32]bool{}
 	for _, f := range b.plan.frontends {
 		for _, backend := range f.backends {
-			if backend.Suspected {
-				suspects[clusternet.Gateway(clusternet.SubnetOf(backend.ID))] = true
+			if backend.Dead {
+				dead[clusternet.Gateway(clusternet.SubnetOf(backend.ID))] = true
 			}
 		}
 	}
 	const discardPort = 9 // a live host rejects it
-	for gateway := range suspects {
+	for gateway := range dead {
 		conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: clusternet.Addr(gateway).AsSlice(), Port: discardPort})
 		if err == nil {
 			_, _ = conn.Write([]byte{0})

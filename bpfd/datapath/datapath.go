@@ -22,8 +22,8 @@ import (
 	"colloid.net/ipc/clusternet"
 )
 
-//go:generate sh -ec "for name in vip lookup; do clang -target bpfel -O2 -g -Wall -Werror -fdebug-compilation-dir=. -I/usr/include/`uname -m`-linux-gnu -c bpf/${DOLLAR}name.c -o ${DOLLAR}name.bpf; done"
-//go:generate llvm-strip -g vip.bpf lookup.bpf
+//go:generate sh -c "clang -target bpfel -O2 -g -Wall -Werror -fdebug-compilation-dir=. -I/usr/include/`uname -m`-linux-gnu -c bpf/vip.c -o vip.bpf"
+//go:generate llvm-strip -g vip.bpf
 
 //go:embed vip.bpf
 var object []byte
@@ -34,9 +34,14 @@ type endpoint struct {
 	Protocol uint16
 }
 
+func endpointOf(a netip.AddrPort, protocol uint8) endpoint {
+	return endpoint{a.Addr().As16(), [2]byte{byte(a.Port() >> 8), byte(a.Port())}, uint16(protocol)}
+}
+
 type serviceValue struct {
 	Device, Cell         uint32
 	Local, Gateway, Next [16]byte
+	Process              endpoint
 	Cells                [slots]uint32
 	_                    [4096 - slots]uint32
 }
@@ -59,15 +64,18 @@ type Service struct {
 	Local    netip.Addr // this cell's tunnel address
 	Gateway  netip.Addr // carries the replies, if valid
 	Backends []Backend  // sorted by ID
+	// Process is where nftables delivers to a local process, if any. If nothing listens there, TCP connections go to the
+	// socket that listens on that port of the VIP.
+	Process netip.AddrPort
 }
 
 // Backend is an instance.
 type Backend struct {
-	ID        uint32     // its address in the cluster network
-	Tunnel    netip.Addr // of its cell; if invalid, its packets are left to the local stack
-	Route     Route      // to Tunnel; optional
-	Ready     bool       // gets new flows
-	Suspected bool       // its cell may be down
+	ID     uint32     // its address in the cluster network
+	Tunnel netip.Addr // of its cell; if invalid, its packets are left to the local stack
+	Route  Route      // to Tunnel; optional
+	Ready  bool       // gets new flows
+	Dead   bool       // its cell has been declared dead
 }
 
 // Count is an amount of traffic. Bytes includes IP headers, and XDP is the part of Packets that XDP forwarded.
@@ -86,7 +94,8 @@ type Datapath struct {
 	xdp      map[int]link.Link    // by interface index
 }
 
-func loadObject(object []byte) (*ebpf.Collection, error) {
+// Load loads the programs without attaching them.
+func Load() (*Datapath, error) {
 	spec, err := ebpf.LoadCollectionSpecFromReader(bytes.NewReader(object))
 	if err != nil {
 		return nil, err
@@ -95,15 +104,6 @@ func loadObject(object []byte) (*ebpf.Collection, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load BPF programs: %w", err)
 	}
-	return collection, nil
-}
-
-// Load loads the forwarding programs without attaching them.
-func Load() (*Datapath, error) {
-	collection, err := loadObject(object)
-	if err != nil {
-		return nil, err
-	}
 	return &Datapath{Collection: collection, xdp: map[int]link.Link{}}, nil
 }
 
@@ -111,8 +111,7 @@ func Load() (*Datapath, error) {
 func (d *Datapath) Update(device int, list []Service) (err error) {
 	services, backends := map[endpoint]bool{}, map[backendKey]Count{}
 	for _, s := range list {
-		key := endpoint{Address: s.Address.Addr().As16(), Protocol: uint16(s.Protocol)}
-		binary.BigEndian.PutUint16(key.Port[:], s.Address.Port())
+		key := endpointOf(s.Address, s.Protocol)
 		for _, b := range s.Backends { // before the table that refers to them
 			backend := backendKey{key, clusternet.SubnetOf(b.ID)}
 			collected, known := d.backends[backend]
@@ -123,7 +122,7 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 		}
 		services[key], err = true, cmp.Or(err, d.Maps["services"].Put(key, &serviceValue{
 			Device: uint32(device), Cell: s.Cell, Local: s.Local.As16(), Gateway: s.Gateway.As16(), Next: s.next().As16(),
-			Cells: maglev(s.Backends),
+			Process: endpointOf(s.Process, s.Protocol), Cells: maglev(s.Backends),
 		}))
 	}
 	for key := range d.services {

@@ -201,8 +201,8 @@ func TestUnknownConnectionsGoToTheNextCell(t *testing.T) {
 		if h.set(draining, local); send(1, syn) || send(1, ack) || !send(2, ack) {
 			t.Errorf("%s must pass on exactly the connection whose handshake it did not see", program)
 		}
-		if h.set(Backend{ID: remote.ID, Tunnel: remote.Tunnel, Suspected: true}, local); send(2, ack) {
-			t.Errorf("%s passed a connection to a suspected cell", program)
+		if h.set(Backend{ID: remote.ID, Tunnel: remote.Tunnel, Dead: true}, local); send(2, ack) {
+			t.Errorf("%s passed a connection to a dead cell", program)
 		}
 	}
 }

@@ -7,50 +7,39 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/sysctl"
 )
 
-func TestLookupSteersOnlyRefusedConnections(t *testing.T) {
-	isolate(t)
+func TestSocketLookupSteersOnlyRefusedConnections(t *testing.T) {
+	h := load(t)
 	check := func(err error) {
 		if t.Helper(); err != nil {
 			t.Fatalf("%+v", err)
 		}
 	}
-	check(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}))
+	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	check(netlink.LinkSetUp(lo))
+	check(h.attach(lo, map[uint32]string{netlink.HANDLE_MIN_INGRESS: "from_client"}))
 	check(sysctl.Set("ipv4/ip_nonlocal_bind=1", "ipv6/ip_nonlocal_bind=1"))
-	listen := func(address netip.Addr) *net.TCPListener {
-		var config net.ListenConfig
-		config.SetMultipathTCP(false)
-		listener, err := config.Listen(t.Context(), "tcp", netip.AddrPortFrom(address, 8080).String())
-		check(err)
-		t.Cleanup(func() { listener.Close() })
-		return listener.(*net.TCPListener)
-	}
-	var l Lookup
-	defer l.Close()
-	for host, vip := range map[string]netip.Addr{"127.0.0.1:8080": vip4, "[::1]:8080": vip6} {
-		to := netip.MustParseAddrPort(host)
-		for _, listener := range []*net.TCPListener{listen(to.Addr()), listen(vip), nil} {
-			restarted := listener == nil
-			if restarted {
-				listener = listen(vip)
-			}
-			check(l.Steer(map[netip.AddrPort]netip.Addr{to: vip}))
-			client, err := net.DialTimeout("tcp", host, time.Minute)
+	// The VIPs are local here, so that no translation is needed. Nothing listens on their port 80.
+	for text, host := range map[string]netip.Addr{"127.0.0.1:80": client4, "[2001:db8::1]:80": client6} {
+		vip, process := netip.MustParseAddrPort(text), netip.AddrPortFrom(host, 8080)
+		check(netlink.RouteReplace(&netlink.Route{
+			LinkIndex: 1, Dst: netlink.NewIPNet(vip.Addr().AsSlice()), Type: unix.RTN_LOCAL, Table: unix.RT_TABLE_LOCAL,
+			Scope: netlink.SCOPE_HOST,
+		}))
+		check(h.Update(99, []Service{
+			{Address: vip, Protocol: unix.IPPROTO_TCP, Cell: local.ID &^ 0xff, Backends: []Backend{local}, Process: process},
+		}))
+		for _, address := range []netip.AddrPort{netip.AddrPortFrom(vip.Addr(), 8080), process} {
+			listener, err := net.Listen("tcp", address.String())
 			check(err)
-			defer client.Close()
-			listener.SetDeadline(time.Now().Add(time.Minute))
-			server, err := listener.Accept()
-			check(err)
-			if server.Close(); !restarted {
-				listener.Close()
+			defer listener.Close()
+			if _, err := net.DialTimeout("tcp", text, time.Minute); (err == nil) != (address != process) {
+				t.Errorf("with a listener on %s: got %v", address, err)
 			}
-		}
-		check(l.Steer(map[netip.AddrPort]netip.Addr{to: vip.Next()}))
-		if _, err := net.Dial("tcp", host); err == nil {
-			t.Errorf("%s still leads to the listener of a removed VIP", host)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func maglev(backends []Backend) (cells [slots]uint32) {
 
 // next returns the tunnel address to which this cell passes the packets of unknown connections, if any.
 func (s Service) next() netip.Addr {
-	ring := slices.DeleteFunc(slices.Clone(s.Backends), func(b Backend) bool { return b.Suspected || !b.Tunnel.IsValid() })
+	ring := slices.DeleteFunc(slices.Clone(s.Backends), func(b Backend) bool { return b.Dead || !b.Tunnel.IsValid() })
 	ring = slices.CompactFunc(ring, func(a, b Backend) bool { return a.Tunnel == b.Tunnel })
 	if len(ring) == 0 || len(ring) >= searchHopsMax {
 		return netip.Addr{}

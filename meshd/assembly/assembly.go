@@ -10,8 +10,10 @@ import (
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
+	"colloid.net/meshd/restart"
 	"colloid.net/meshd/vip"
 	"colloid.net/meshd/volume"
+	"colloid.net/meshd/watch"
 	"colloid.net/meshd/wire"
 )
 
@@ -19,6 +21,7 @@ import (
 type Config struct {
 	Cell         cell.Config
 	Bodies       body.Config
+	Restarts     restart.Config
 	Orchestrator orchestrator.Config
 	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
@@ -29,6 +32,7 @@ type Config struct {
 type Assembly struct {
 	Cell         *cell.Cell
 	Bodies       *body.Store
+	Restarts     *restart.Controller
 	Orchestrator *orchestrator.Orchestrator
 	Volumes      *volume.Controller
 	Network      *network.Controller
@@ -48,13 +52,17 @@ func New(config Config) *Assembly {
 		a.Orchestrator.SetVolumes(a.Volumes)
 		a.Cell.Register(a.Volumes.Registration())
 		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+		config.Restarts.Prepared = a.Volumes.PreparedForRestart
 	}
+	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
+	a.Cell.Register(a.Restarts.Registration())
 	a.Cell.Register(workloads)
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
 	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
 	a.Cell.Register(events.New(a.Cell.Host()).Registration())
+	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
 	return a
 }
 

@@ -55,11 +55,12 @@ func (c *Controller) Backends(v VIP) (count, translated int) {
 	return count, translated
 }
 
-// tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between.
+// tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between. Linux does not fragment VXLAN
+// over IPv6, so there it carries only TCP, whose segments are clamped.
 func (c *Controller) tunnels(v VIP, p *peer) bool {
 	local := c.host.Self().Address.Unmap()
 	return p != nil && p.via == nil && !p.observed.Punched && v.Tunnels[p.id].IsValid() &&
-		v.Tunnels[p.id].Is6() == local.Is6() &&
+		v.Tunnels[p.id].Is6() == local.Is6() && (local.Is4() || !v.UDP) &&
 		v.Tunnels[p.id] == p.observed.Address.Addr().Unmap()
 }
 
@@ -72,8 +73,8 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 		for _, p := range c.peers {
 			if c.tunnels(v, p) {
 				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
-				if p.observed.health != healthy {
-					m.SuspectedPeers = append(m.SuspectedPeers, p.claim.Subnet)
+				if p.observed.health == dead {
+					m.DeadPeers = append(m.DeadPeers, p.claim.Subnet)
 				}
 			}
 		}

@@ -58,7 +58,8 @@ func (c *Controller) Status(status *api.Status) {
 		for _, p := range info.Ports {
 			if p.Path != "nat" && p.Translated > 0 {
 				raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
-					"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy")
+					"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
+						"UDP also needs IPv4 cell addresses")
 			}
 		}
 		for _, p := range a.refused {
