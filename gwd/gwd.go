@@ -43,10 +43,10 @@ var errReserved = errors.New("it is already in use as this host's own, network o
 type vip struct {
 	request *gwpb.VIP // untrusted
 	state   *gwpb.State
-	verdict string // as last audited
+	verdict string // last decision written to the audit log
 
 	claim  *neighbor.Claim
-	socket *neighbor.Socket // of claim
+	socket *neighbor.Socket // the socket that claim uses
 	group  *os.File
 }
 

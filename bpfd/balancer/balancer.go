@@ -67,7 +67,7 @@ type Host struct {
 
 // Balancer programs the kernel.
 type Balancer struct {
-	Directory string // for the flow table
+	Directory string // where the flow table is saved
 
 	plan    plan
 	applied bool

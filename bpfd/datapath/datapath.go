@@ -53,7 +53,7 @@ type backendValue struct {
 
 type backendKey struct {
 	Service endpoint
-	Cell    uint32 // its subnet
+	Cell    uint32 // the cell's subnet, which identifies it
 }
 
 // Service is one port of a VIP. All its tunnel addresses are of one family.
@@ -112,7 +112,7 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 	services, backends := map[endpoint]bool{}, map[backendKey]Count{}
 	for _, s := range list {
 		key := endpointOf(s.Address, s.Protocol)
-		for _, b := range s.Backends { // before the table that refers to them
+		for _, b := range s.Backends { // add backends before the table that refers to them
 			backend := backendKey{key, clusternet.SubnetOf(b.ID)}
 			collected, known := d.backends[backend]
 			if backends[backend] = collected; !known {

@@ -20,8 +20,8 @@ func (c *Cluster) VIP(i byte) netip.Addr {
 	return address
 }
 
-// MakeGateway lets a cell serve the addresses of VIP. shared is added to the policies of gwd and bpfd, and gwd to the
-// former only.
+// MakeGateway lets a cell serve the addresses that VIP returns. shared is appended to both gwd.policy and bpfd.policy,
+// and gwd only to gwd.policy.
 func (c *Cluster) MakeGateway(cell int, shared, gwd string) error {
 	return errors.Join(c.ForwardVIPs(cell, shared), c.WriteHelperPolicy(cell, "gwd", c.vipPolicy(shared)+gwd))
 }

@@ -21,9 +21,9 @@ type kernel struct {
 	modules []string // files, in the order in which they must be loaded
 }
 
-// modulesWanted lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
+// bootModules lists the kernel modules to load at boot, because the guest cannot load them on demand. A trailing *
 // matches a prefix.
-var modulesWanted = []string{
+var bootModules = []string{
 	"virtio_pci", "virtio_blk", "quota_v2",
 	"overlay", "veth", "bridge", "tun", "dummy", "sch_netem",
 	"nf_tables", "nf_conntrack", "nf_nat", "nft_*", "nf_conntrack_netlink", "wireguard",
@@ -33,7 +33,7 @@ const metaPackage = "linux-image-cloud-amd64"
 
 var packagePattern = regexp.MustCompile(`linux-image-(6\.1\.[0-9a-z.+-]+)`)
 
-// findKernel takes the kernel out of the cache, or downloads the package first.
+// findKernel returns the cached kernel, downloading its package if necessary.
 func findKernel(ctx context.Context) (kernel, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -43,7 +43,7 @@ func findKernel(ctx context.Context) (kernel, error) {
 	out, err := exec.CommandContext(ctx, "apt-cache", "depends", metaPackage).Output()
 	match := packagePattern.FindSubmatch(out)
 	if err != nil || match == nil {
-		return kernel{}, cannot{fmt.Errorf("apt knows no %s with a 6.1 kernel (Debian 12 has one)", metaPackage)}
+		return kernel{}, cannot{fmt.Errorf("apt has no package %s with a 6.1 kernel (Debian 12 has one)", metaPackage)}
 	}
 	k := kernel{release: string(match[1])}
 	root := filepath.Join(cache, k.release)
@@ -94,7 +94,7 @@ func orderModules(directory string) ([]string, error) {
 	files := make(map[string]string)
 	err := filepath.WalkDir(directory, func(path string, entry os.DirEntry, err error) error {
 		if name, ok := strings.CutSuffix(filepath.Base(path), ".ko"); ok && err == nil && !entry.IsDir() {
-			files[strings.ReplaceAll(name, "-", "_")] = path // as they call each other
+			files[strings.ReplaceAll(name, "-", "_")] = path // dependencies name modules with underscores
 		}
 		return err
 	})
@@ -106,7 +106,7 @@ func orderModules(directory string) ([]string, error) {
 	add = func(name string) error {
 		path, found := files[strings.ReplaceAll(name, "-", "_")]
 		if !found || slices.Contains(order, path) {
-			return nil // built in, or there already
+			return nil // built in or already listed
 		}
 		needed, err := dependencies(path)
 		if err != nil {
@@ -121,7 +121,7 @@ func orderModules(directory string) ([]string, error) {
 		return nil
 	}
 	names := slices.Sorted(maps.Keys(files))
-	for _, wanted := range modulesWanted {
+	for _, wanted := range bootModules {
 		prefix, many := strings.CutSuffix(wanted, "*")
 		for _, name := range names {
 			if name != wanted && (!many || !strings.HasPrefix(name, prefix)) {
@@ -135,7 +135,7 @@ func orderModules(directory string) ([]string, error) {
 	return order, nil
 }
 
-// dependencies reads the field "depends" of a module's information section.
+// dependencies returns the "depends" field of a kernel module's .modinfo section.
 func dependencies(path string) ([]string, error) {
 	file, err := elf.Open(path)
 	if err != nil {

@@ -16,7 +16,7 @@ const (
 	ArgumentsSizeMax = 16 << 10 // total bytes
 	PathMax          = 4096
 	keyMax           = 96
-	InstancesMax     = 1024 // in one Usage
+	InstancesMax     = 1024 // instances in one Usage
 )
 
 // Request is the first frame of a stream. Fields that do not apply to the stream's kind are empty.
@@ -51,7 +51,7 @@ type Request struct {
 	Blob   string `json:"blob,omitempty"`
 	Offset int64  `json:"offset,omitempty"`
 
-	Previous    bool     `json:"previous,omitempty"`    // logs: of the last removed instance of Key
+	Previous    bool     `json:"previous,omitempty"`    // logs: read the last removed instance of Key
 	User        string   `json:"user,omitempty"`        // exec: USER[:GROUP]
 	Environment []string `json:"environment,omitempty"` // exec: additional NAME=VALUE
 }
@@ -97,12 +97,12 @@ func (r *Request) validate() error {
 	case len(r.Arguments) > ArgumentsMax || size > ArgumentsSizeMax:
 		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.Arguments), size,
 			ArgumentsMax, ArgumentsSizeMax)
-	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON would change it
-		return fmt.Errorf("path %.80q of %d bytes, expected text of at most %d without zero bytes", r.Path, len(r.Path), PathMax)
+	case len(r.Path) > PathMax || strings.ContainsRune(r.Path, 0) || !utf8.ValidString(r.Path): // JSON encoding would alter invalid UTF-8
+		return fmt.Errorf("invalid path %.80q (%d bytes): expected UTF-8 of at most %d bytes without NUL", r.Path, len(r.Path), PathMax)
 	case len(r.Key) > keyMax || !utf8.ValidString(r.Key):
-		return fmt.Errorf("key %.80q of %d bytes, expected text of at most %d", r.Key, len(r.Key), keyMax)
+		return fmt.Errorf("invalid key %.80q (%d bytes): expected UTF-8 of at most %d bytes", r.Key, len(r.Key), keyMax)
 	case len(r.Digest) != 0 && !isHexadecimal(r.Digest, 16):
-		return fmt.Errorf("digest %.40q, expected 16 hexadecimal digits", r.Digest)
+		return fmt.Errorf("invalid digest %.40q, expected 16 hexadecimal digits", r.Digest)
 	case len(r.Blob) != 0 && !isHexadecimal(r.Blob, 64) || r.Offset < 0:
 		return fmt.Errorf("blob %.80q at offset %d, expected 64 hexadecimal digits and a non-negative offset", r.Blob, r.Offset)
 	}
@@ -135,7 +135,7 @@ func (l *Line) Append(dst []byte) []byte {
 // ParseLine decodes a Line. Its text aliases payload.
 func ParseLine(payload []byte) (Line, error) {
 	if len(payload) < lineHead || payload[0] > 1 || len(payload)-lineHead > LineMax {
-		return Line{}, fmt.Errorf("line of %d bytes: %w", len(payload), ErrMalformed)
+		return Line{}, fmt.Errorf("log line frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	milliseconds := int64(binary.BigEndian.Uint64(payload[1:]))
 	if milliseconds < 0 || milliseconds > 1<<48 {
@@ -158,7 +158,7 @@ func (e *Exit) Append(dst []byte) []byte {
 // ParseExit decodes an Exit.
 func ParseExit(payload []byte) (Exit, error) {
 	if len(payload) < 4 || len(payload) > 4+1<<10 {
-		return Exit{}, fmt.Errorf("exit of %d bytes: %w", len(payload), ErrMalformed)
+		return Exit{}, fmt.Errorf("exit frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	code := int32(binary.BigEndian.Uint32(payload))
 	if code < -1 || code > 255 {
@@ -194,7 +194,7 @@ func AppendSize(dst []byte, rows, columns uint16) []byte {
 // ParseSize decodes a terminal size.
 func ParseSize(payload []byte) (rows, columns uint16, err error) {
 	if len(payload) != 4 {
-		return 0, 0, fmt.Errorf("size of %d bytes: %w", len(payload), ErrMalformed)
+		return 0, 0, fmt.Errorf("terminal size frame of %d bytes: %w", len(payload), ErrMalformed)
 	}
 	return binary.BigEndian.Uint16(payload), binary.BigEndian.Uint16(payload[2:]), nil
 }
@@ -214,9 +214,9 @@ type InstanceUsage struct {
 	Digest          string  `json:"digest"`
 	PID             int     `json:"pid"`
 	Restarts        uint32  `json:"restarts"`
-	CPUMicroseconds *uint64 `json:"cpu_us,omitempty"` // of all its processes
+	CPUMicroseconds *uint64 `json:"cpu_us,omitempty"` // total over all its processes
 	MemoryBytes     *uint64 `json:"memory_bytes,omitempty"`
-	ReceivedBytes   *uint64 `json:"received_bytes,omitempty"` // of its own network, if it has one
+	ReceivedBytes   *uint64 `json:"received_bytes,omitempty"` // set only if it has its own network
 	SentBytes       *uint64 `json:"sent_bytes,omitempty"`
 }
 
@@ -225,7 +225,7 @@ func (u Usage) Encode() []byte {
 	for {
 		payload, err := json.Marshal(u)
 		if err != nil {
-			panic(err) // numbers and strings only
+			panic(err) // unreachable: numbers and strings always marshal
 		}
 		if len(payload) <= PayloadMax {
 			return payload
@@ -240,7 +240,7 @@ func (u Usage) Encode() []byte {
 func ParseUsage(payload []byte) (*Usage, error) {
 	u := new(Usage)
 	if err := json.Unmarshal(payload, u); err != nil || len(u.Instances) > InstancesMax {
-		return nil, fmt.Errorf("usage: %w", ErrMalformed)
+		return nil, fmt.Errorf("resource usage report: %w", ErrMalformed)
 	}
 	return u, nil
 }

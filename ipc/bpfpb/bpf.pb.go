@@ -898,19 +898,19 @@ func (x *PeerTraffic) GetUnanswered() uint32 {
 
 // VIP forwards one port of an external address to the backends of a service.
 type VIP struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Address        string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
-	Port           uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
-	Udp            bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
-	Target         uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`                                                // port of the backends
-	Service        uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"`                                             // Service.address
-	Active         bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`                                                // a gateway holds the address, so it is not another machine's
-	Tunneled       bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                            // path=tunnel or path=dsr
-	TunnelPeers    []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"`           // subnets of the peers that accept its packets in VXLAN
-	Gateway        uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                             // subnet of the peer that carries the replies, or 0
-	SuspectedPeers []uint32               `protobuf:"fixed32,10,rep,packed,name=suspected_peers,json=suspectedPeers,proto3" json:"suspected_peers,omitempty"` // the tunnel_peers that may be down
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Address       string                 `protobuf:"bytes,1,opt,name=address,proto3" json:"address,omitempty"`
+	Port          uint32                 `protobuf:"varint,2,opt,name=port,proto3" json:"port,omitempty"`
+	Udp           bool                   `protobuf:"varint,3,opt,name=udp,proto3" json:"udp,omitempty"`
+	Target        uint32                 `protobuf:"varint,4,opt,name=target,proto3" json:"target,omitempty"`                                      // port of the backends
+	Service       uint32                 `protobuf:"fixed32,5,opt,name=service,proto3" json:"service,omitempty"`                                   // Service.address
+	Active        bool                   `protobuf:"varint,6,opt,name=active,proto3" json:"active,omitempty"`                                      // a gateway holds the address, so it is not another machine's
+	Tunneled      bool                   `protobuf:"varint,7,opt,name=tunneled,proto3" json:"tunneled,omitempty"`                                  // path=tunnel or path=dsr
+	TunnelPeers   []uint32               `protobuf:"fixed32,8,rep,packed,name=tunnel_peers,json=tunnelPeers,proto3" json:"tunnel_peers,omitempty"` // subnets of the peers that accept its packets in VXLAN
+	Gateway       uint32                 `protobuf:"fixed32,9,opt,name=gateway,proto3" json:"gateway,omitempty"`                                   // subnet of the peer that carries the replies, or 0
+	DeadPeers     []uint32               `protobuf:"fixed32,10,rep,packed,name=dead_peers,json=deadPeers,proto3" json:"dead_peers,omitempty"`      // the tunnel_peers that have been declared dead
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *VIP) Reset() {
@@ -1006,9 +1006,9 @@ func (x *VIP) GetGateway() uint32 {
 	return 0
 }
 
-func (x *VIP) GetSuspectedPeers() []uint32 {
+func (x *VIP) GetDeadPeers() []uint32 {
 	if x != nil {
-		return x.SuspectedPeers
+		return x.DeadPeers
 	}
 	return nil
 }
@@ -1347,7 +1347,7 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x03 \x01(\bR\x06active\x12\x1e\n" +
 	"\n" +
 	"unanswered\x18\x04 \x01(\rR\n" +
-	"unanswered\"\x91\x02\n" +
+	"unanswered\"\x87\x02\n" +
 	"\x03VIP\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x10\n" +
@@ -1357,9 +1357,10 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06active\x18\x06 \x01(\bR\x06active\x12\x1a\n" +
 	"\btunneled\x18\a \x01(\bR\btunneled\x12!\n" +
 	"\ftunnel_peers\x18\b \x03(\aR\vtunnelPeers\x12\x18\n" +
-	"\agateway\x18\t \x01(\aR\agateway\x12'\n" +
-	"\x0fsuspected_peers\x18\n" +
-	" \x03(\aR\x0esuspectedPeers\"Q\n" +
+	"\agateway\x18\t \x01(\aR\agateway\x12\x1d\n" +
+	"\n" +
+	"dead_peers\x18\n" +
+	" \x03(\aR\tdeadPeers\"Q\n" +
 	"\bBalancer\x12)\n" +
 	"\x04vips\x18\x01 \x03(\v2\x15.colloid.bpf.VIPStateR\x04vips\x12\x1a\n" +
 	"\bdegraded\x18\x02 \x01(\tR\bdegraded\"\xc8\x01\n" +

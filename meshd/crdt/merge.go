@@ -83,7 +83,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	}
 	emptied := len(b) == wire.EntryHeaderSize
 	if emptied != (len(a) == wire.EntryHeaderSize) {
-		return false // becomes a tombstone or ceases to be one: the totals change
+		return false // creating or replacing a tombstone changes the totals
 	}
 	binary.LittleEndian.PutUint32(local.raw[8:], uint32(len(b)))
 	copy(local.Entries(), b)
@@ -181,7 +181,7 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 			}
 			b = restB
 		case !okA:
-			panic("crdt: malformed entries passed the check")
+			panic("crdt: malformed entries passed validation")
 		default: // same actor on both sides: the later dot wins, and equal dots merge
 			greater := dotA.Sequence > dotB.Sequence
 			if dotA == dotB {

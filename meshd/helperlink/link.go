@@ -80,7 +80,7 @@ type Link struct {
 	ring     *ring.Link // nil while disconnected
 	buffer   []byte
 	sequence uint64
-	waiting  bool // for an acknowledgement
+	waiting  bool // an acknowledgement is outstanding
 	missed   int
 	retrying bool
 	exiting  *ring.Link // the last connection on which a restart was announced

@@ -36,8 +36,8 @@ type joinAttempt struct {
 	cluster        *join.PublicKey // set once the seed has asked for approval
 	startup        bool            // see api.ConnectStartup
 	invited        bool            // started by an invitation
-	nonce          uint32          // of the PINGs that look for a member at the addresses
-	errno          uint16          // goes with refusal; 0 means a timeout
+	nonce          uint32          // identifies the PINGs that check whether the seed is already a member
+	errno          uint16          // error number for refusal; 0 means a timeout
 	began          clock.Instant
 	handshake      *join.Joiner
 	handshakeStart clock.Instant // start of the current handshake
@@ -164,7 +164,7 @@ func (l *Lifecycle) Reconnected(sender wire.CellID, from netip.AddrPort, nonce u
 		return false
 	}
 	l.transport.ConfirmAddress(sender, from)
-	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // an odd try prefers a peer that was heard
+	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // odd attempts prefer a peer that has responded
 	l.host.WantSession(sender)
 	l.finishJoin(l.connectReply())
 	return true
@@ -307,7 +307,7 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 // importRefusal returns the reason this cell's configuration prevents the join, or "".
 func (l *Lifecycle) importRefusal(keys []importedKey) string {
 	if key := l.host.ConflictedKey(); key != "" {
-		return key + " has two versions here: `colloid resolve " + key + "` first"
+		return key + " is in conflict on this cell: `colloid resolve " + key + "` first"
 	}
 	switch {
 	case len(keys) > 0 && !l.joining.merge:
@@ -361,7 +361,7 @@ func (l *Lifecycle) joinSaveFailed(err error) {
 		data = appendPendingJoin(nil, l.pendingJoin)
 	}
 	l.host.Storage().SaveJoining(l.host.NextTicket(), data)
-	l.finishJoin(controller.Failure(api.ErrorIO, "cannot store the cluster: "+err.Error()))
+	l.finishJoin(controller.Failure(api.ErrorIO, "cannot save the cluster membership: "+err.Error()))
 }
 
 // clusterStored enters the new cluster once the membership is durable.

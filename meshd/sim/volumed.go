@@ -30,7 +30,7 @@ type volumeSnapshot struct {
 	data *content
 }
 
-// volumeHistory is what the ownership rules know about all volumes.
+// volumeHistory records the writes and snapshots of all volumes, for the ownership checks.
 type volumeHistory struct {
 	snapshots []volumeSnapshot // the ID is the index plus one
 	groups    map[string]*groupHistory
@@ -66,7 +66,7 @@ type volumed struct {
 	node   *Node
 	groups []*volumeCopy
 	down   bool
-	run    int // of the meshd that is connected, or 0
+	run    int // run number of the connected meshd, or 0
 }
 
 type volumeCopy struct {
@@ -201,7 +201,7 @@ func (v *volumed) write(c *volumeCopy) {
 	case policy == workload.FailoverNone && c.live != h.last:
 		w.fail("VOLUME", "n%d took over %s although failover is none", n.Index, c.Group)
 	case c.live == nil && h.committed.data != nil:
-		w.fail("VOLUME", "n%d serves %s empty", n.Index, c.Group)
+		w.fail("VOLUME", "n%d serves volume %s without its data", n.Index, c.Group)
 	case c.live != h.last:
 		h.lossy++
 	}
