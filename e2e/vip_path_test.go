@@ -91,12 +91,10 @@ func TestVIPPaths(t *testing.T) {
 	g := startGateways(t, cluster.Options{Cells: 2}, 1)
 	backend, paths := g.Cells[0], []string{"tunnel", "dsr", "nat"}
 	for _, cell := range g.Cells {
-		g.shell(cell.Do, `echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; echo 1 >/proc/sys/net/ipv4/ip_nonlocal_bind
-nft add table inet strict
+		g.shell(cell.Do, `echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; nft add table inet strict
 nft add chain inet strict f '{ type filter hook forward priority 0; }'; nft add rule inet strict f ct state invalid drop`)
 	}
-	bound := g.VIP(15).String() // the process listens on this VIP itself
-	container, process := "", "vip "+bound+":7 target=7009 path=tunnel\n"
+	var container, process string
 	addresses := map[string][]string{} // two of the container and two of the process
 	for i, path := range paths {
 		a := []string{g.VIP(byte(i)).String(), fmt.Sprint("fd00:99::10", i), g.VIP(byte(8 + i)).String(), fmt.Sprint("fd00:99::11", i)}
@@ -106,10 +104,10 @@ nft add chain inet strict f '{ type filter hook forward priority 0; }'; nft add 
 	}
 	// The test serves the process's other ports, as it does the container's.
 	g.check(backend.Do(func() error {
-		return errors.Join(serveEchoAt(t, backend.Address.String()+":7007"), serveEchoAt(t, ":7008"), serveEchoAt(t, bound+":7009"))
+		return errors.Join(serveEchoAt(t, backend.Address.String()+":7007"), serveEchoAt(t, ":7008"))
 	}))
 	g.deploy(g.idle("spread echo", 0, container), fmt.Sprintf(`spread hello { process %s; constraint number=0
-port 8080; port 7007; port 7007/udp; port 7008; port 7008/udp; port 7009
+port 8080; port 7007; port 7007/udp; port 7008; port 7008/udp
 %s}`, g.Program("hello"), process))
 	echo := g.enter("spread.echo", 0)
 	g.tunneled(g.Cells...)
@@ -117,7 +115,7 @@ port 8080; port 7007; port 7007/udp; port 7008; port 7008/udp; port 7009
 		n, _ := strconv.Atoi(g.shell(backend.Do, `awk '/colloid-vip/ { printf "%s", $10 }' /proc/net/dev`))
 		return n
 	}
-	conns := []net.Conn{g.connect(bound, g.seenIn(backend.Do))}
+	var conns []net.Conn
 	for _, path := range paths {
 		g.reaches(g.Outside, addresses[path]...)
 		for i, address := range addresses[path] {

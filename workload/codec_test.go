@@ -159,7 +159,7 @@ func TestUnknownRecords(t *testing.T) {
 	for _, records := range [][]byte{
 		{0x20, 0},
 		{0x20, 2, 1, 2, 0x20, 0, 0x7f, 1, 9},
-		{tlvStopGrace, 2, 0, 1, 0x11, 0, tlvCommand, 1, 'x'}, // between known ones
+		{tlvStopGrace, 2, 0, 1, 0x11, 0, tlvCommand, 1, 'x'}, // an unknown record between known ones
 	} {
 		encoded := patched(t, records...)
 		s, err := Decode(encoded)
@@ -273,7 +273,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 	}
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "DependsOn": true,
-		"Project": true, "ReplicationFactor": true, "Failover": true}
+		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
 		s := full()

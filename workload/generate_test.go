@@ -17,7 +17,7 @@ func full() *Spec {
 		Ports: []Port{{Host: 80, Container: 8080}, {Host: 0, Container: 53, Protocol: UDP}},
 		VIPs: []VIP{vip("10.0.0.100:80", 8080, VIPModeBoth, VIPPathDSR, TCP), vip("[fd00::1]:53", 0,
 			0, 0, UDP)},
-		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}},
+		Networks: []string{"a", "b"}, Aliases: []Alias{{"db", "a"}}, Ingress: []Ingress{{"a", "/b", 80, TLSLocal, 5}},
 		Volumes:           []Volume{{Name: "data", MountPath: "/data", VolumeOptions: VolumeOptions{5, 2, 900, 64}}},
 		Group:             "shop",
 		ReplicationFactor: 3, Command: []string{"redis-server"}, Arguments: []string{"--save", ""},
@@ -35,7 +35,7 @@ func full() *Spec {
 
 func vip(address string, target uint16, mode, path uint8, protocol Protocol) VIP {
 	a := netip.MustParseAddrPort(address)
-	return VIP{a.Addr().As16(), a.Port(), target, mode, path, protocol}
+	return VIP{a.Addr().As16(), a.Port(), target, mode, path, protocol, false}
 }
 
 // sometimes draws a value in a third of the cases, so that specs stay small enough.

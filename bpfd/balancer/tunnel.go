@@ -59,9 +59,6 @@ func (b *Balancer) applyTunnel(changed bool) error {
 			}
 			for _, backend := range f.backends {
 				s.Backends = append(s.Backends, backend.Backend)
-				if backend.ID == clusternet.Gateway(s.Cell) {
-					s.Process = netip.AddrPortFrom(backend.address, f.target)
-				}
 			}
 			if f.tunneled {
 				services = append(services, s)

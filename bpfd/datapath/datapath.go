@@ -41,7 +41,6 @@ func endpointOf(a netip.AddrPort, protocol uint8) endpoint {
 type serviceValue struct {
 	Device, Cell         uint32
 	Local, Gateway, Next [16]byte
-	Process              endpoint
 	Cells                [slots]uint32
 	_                    [4096 - slots]uint32
 }
@@ -64,9 +63,6 @@ type Service struct {
 	Local    netip.Addr // this cell's tunnel address
 	Gateway  netip.Addr // carries the replies, if valid
 	Backends []Backend  // sorted by ID
-	// Process is where nftables delivers to a local process, if any. If nothing listens there, TCP connections go to the
-	// socket that listens on that port of the VIP.
-	Process netip.AddrPort
 }
 
 // Backend is an instance.
@@ -122,7 +118,7 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 		}
 		services[key], err = true, cmp.Or(err, d.Maps["services"].Put(key, &serviceValue{
 			Device: uint32(device), Cell: s.Cell, Local: s.Local.As16(), Gateway: s.Gateway.As16(), Next: s.next().As16(),
-			Process: endpointOf(s.Process, s.Protocol), Cells: maglev(s.Backends),
+			Cells: maglev(s.Backends),
 		}))
 	}
 	for key := range d.services {

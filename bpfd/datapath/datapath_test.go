@@ -26,29 +26,17 @@ type harness struct {
 	*Datapath
 }
 
-// isolate gives the test its own network namespace and bpfd's capabilities.
-func isolate(t testing.TB) {
+func load(t testing.TB, backends ...Backend) harness {
 	if os.Geteuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
 	// The verifier is stricter with bpfd's capabilities than with root's. The thread ends with the test.
 	runtime.LockOSThread()
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Fatal(err)
-	}
 	const low, high = 1 << unix.CAP_NET_ADMIN, 1 << (unix.CAP_BPF - 32)
 	sets := [2]unix.CapUserData{{Effective: low, Permitted: low}, {Effective: high, Permitted: high}}
 	if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
 		t.Fatal(err)
 	}
-}
-
-func load(t testing.TB, backends ...Backend) harness {
-	isolate(t)
-	return reload(t, backends...)
-}
-
-func reload(t testing.TB, backends ...Backend) harness {
 	d, err := Load()
 	if err != nil {
 		t.Fatalf("%+v", err)
@@ -172,7 +160,7 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 	if len(saved) != flowSize+cellSize {
 		t.Errorf("the flow table has %d bytes, want only the established flow", len(saved))
 	}
-	h = reload(t, local, draining)
+	h = load(t, local, draining)
 	if h.AddFlows(saved); !send(1, ack) {
 		t.Error("a restart lost the flow")
 	}

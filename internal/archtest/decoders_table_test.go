@@ -1,6 +1,6 @@
 package archtest
 
-// delegatesTo begins the reason of a function that reads bytes and passes all of them to a decoder that has a target.
+// delegatesTo prefixes the exemption of a function that only passes its input to a fuzzed decoder.
 const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
@@ -15,6 +15,12 @@ var unfuzzed = map[string]string{
 	"gwd New":                              "only compares the words of its own file",
 	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
 	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
+
+	"meshd/ingress Controller.edge":         "passes the value to encoding/json",
+	"meshd/ingress Controller.share":        "passes the request to encoding/json",
+	"meshd/ingress Controller.sync":         "passes the request to encoding/json",
+	"meshd/ingress Controller.decodeReport": "uses encoding/json and compares fixed-size tags",
+	"edged/certs storage.Store":             "passes certmagic's own value to encoding/json",
 
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",

@@ -23,14 +23,15 @@ var layers = [][]string{
 	{"meshd/wire"},
 	{"meshd/state"},
 	{"meshd/crdt", "meshd/seal"},
-	{"meshd/overlay"},
+	{"meshd/identity"},
+	{"meshd/overlay", "meshd/identitytest"},
 	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
 	{"meshd/reconcile"},
 	{"meshd/controller"},
 	{"meshd/network"},
 	{"meshd/vip"},
 	{"meshd/restart", "meshd/events", "meshd/watch", "meshd/body"},
-	{"meshd/volume"},
+	{"meshd/ingress", "meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
 	{"meshd/cell", "meshd/orchestrator"},
@@ -41,7 +42,7 @@ var layers = [][]string{
 	{"meshd/bpfclient", "meshd/gwclient", "meshd/runnerclient"},
 	{"meshd/volumeclient", "meshd/wasmproxy"},
 	{"meshd"},
-	{"bpfd", "gwd"},
+	{"edged", "bpfd", "gwd"},
 	{"volumed/disk"},
 	{"volumed/cas"},
 	{"volumed/snapshot"},
@@ -59,6 +60,7 @@ var layers = [][]string{
 	{"runnerd/guest"},
 	{"internal/launcher", "internal/doctor"},
 	{"internal/compose"},
+	{"console"},
 	{"internal/cli"},
 	{"cmd", "packaging", "systemd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
 	{"e2e/cluster"},
@@ -80,13 +82,16 @@ var forbidden = []struct {
 	{"workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
 	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"meshd never imports a helper"},
+	{"edged", []string{"meshd"}, nil, "edged talks to meshd over the socket"},
+	{"meshd/daemon", []string{"meshd/identitytest", "meshd/sim"}, nil, "test identities are insecure"},
 	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
 		"a helper never imports meshd or another helper"},
 	{"internal/launcher", []string{"meshd", "runnerd", "workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
 		"the launcher only orchestrates processes"},
-	{"internal/cli", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
+	{"console", []string{"meshd", "runnerd"}, nil, "the console is a client of the local API"},
+	{"internal/cli", []string{"meshd", "runnerd", "console"}, nil, "the command line talks to daemons over the socket"},
 	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier", "runnerd/image/imagetest"},
 		"end-to-end tests use only public interfaces"},
 	{"cmd/meshd", []string{"runnerd", "internal/cli", "internal/launcher"}, nil, "meshd never imports a helper"},
@@ -98,16 +103,17 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip",
+	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip", "meshd/ingress",
 	"workload",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
+	"meshd/identity",
 	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
 	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
 	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
 }
 
-// impureImports may not be imported by a pure package; a name that ends in / means all below it too.
+// impureImports lists the packages that pure code must not import. A trailing slash includes subpackages.
 var impureImports = []string{
 	"os", "os/", "net", "net/", "golang.org/x/sys/", "crypto/rand", "math/rand", "log", "log/",
 	"unsafe", "io/ioutil", "path/filepath",
@@ -116,7 +122,7 @@ var impureImports = []string{
 // pureDespite lists the exceptions to impureImports.
 var pureDespite = []string{"net/netip", "net/url"}
 
-// impureCalls read a clock, or randomness that no seed controls.
+// impureCalls lists the functions that read a clock or unseeded randomness.
 var impureCalls = map[string][]string{
 	"time": {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"math/rand/v2": {"Int", "IntN", "Int32", "Int32N", "Int64", "Int64N", "Uint32", "Uint32N", "Uint64", "Uint64N",

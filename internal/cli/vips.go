@@ -61,16 +61,17 @@ packets for each address.`,
 
 // checkVIPs rejects a port that two of the steps claim, and an address that another machine answers for.
 func (s *session) checkVIPs(steps []step) error {
-	claims := map[workload.VIP]string{}
+	claims, edges := map[workload.VIP]string{}, map[workload.VIP]bool{}
 	var addresses []string
 	for _, st := range steps {
 		for _, v := range st.spec.VIPs {
 			address, port := netip.AddrFrom16(v.Address).Unmap(), workload.VIP{Address: v.Address, Port: v.Port, Protocol: v.Protocol}
-			if other := claims[port]; other != "" {
+			if other := claims[port]; other != "" && !(v.Edges && edges[port]) { // workloads may share a port of the edges
 				return rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
 					st.key, netip.AddrPortFrom(address, v.Port), other))
 			}
-			if claims[port] = st.key; st.applyResult != unchanged && !slices.Contains(addresses, address.String()) {
+			claims[port], edges[port] = st.key, v.Edges
+			if st.applyResult != unchanged && !slices.Contains(addresses, address.String()) {
 				addresses = append(addresses, address.String())
 			}
 		}

@@ -34,15 +34,15 @@ func reachable(t *testing.T, path string) {
 // A deleted or replaced socket is recreated with the same permissions. Existing connections continue.
 // Covers: F135.
 func TestDeletedSocketIsRecreated(t *testing.T) {
+	// Each attack is atomic, or it would race with the repair.
 	for how, attack := range map[string]func(path string) error{
 		"deleted":           os.Remove,
 		"moved":             func(path string) error { return os.Rename(path, path+".away") },
-		"directory deleted": func(path string) error { return os.RemoveAll(filepath.Dir(path)) },
+		"directory deleted": func(path string) error { return os.Rename(filepath.Dir(path), filepath.Dir(path)+".gone") },
 		"replaced by a dead socket": func(path string) error {
-			os.Remove(path)
 			fd, err := syscall.Socket(syscall.AF_UNIX, syscall.SOCK_STREAM, 0)
 			defer syscall.Close(fd)
-			return errors.Join(err, syscall.Bind(fd, &syscall.SockaddrUnix{Name: path}))
+			return errors.Join(err, syscall.Bind(fd, &syscall.SockaddrUnix{Name: path + ".dead"}), os.Rename(path+".dead", path))
 		},
 	} {
 		t.Run(how, func(t *testing.T) {
@@ -87,7 +87,7 @@ func TestForeignFileAtSocketPath(t *testing.T) {
 		o.OnFault = func(text, _ string, repaired bool) { said.Store(text) }
 	})
 	if err := errors.Join(os.Remove(path), os.WriteFile(path, []byte("mine"), 0o600)); err != nil {
-		// The server may have listened again between the two.
+		// The server may have recreated its socket between these two steps.
 		t.Skip(err)
 	}
 	for limit := time.Now().Add(5 * time.Second); said.Load() == nil; time.Sleep(time.Millisecond) {

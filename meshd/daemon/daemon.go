@@ -29,6 +29,7 @@ import (
 	"colloid.net/meshd/control"
 	"colloid.net/meshd/gwclient"
 	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/identity"
 	"colloid.net/meshd/lifecycle"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/orchestrator"
@@ -65,6 +66,7 @@ type Options struct {
 	Helpers    []string         // helpers that the launcher starts
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
 	HelperSockets string
+	EdgeUID       uint // see control.Options
 	// Restart delivers service.RestartSignal. It may be nil.
 	Restart <-chan os.Signal
 	// PortMapping enables requesting a port mapping from the NAT gateway.
@@ -253,7 +255,7 @@ func (d *Daemon) open() (err error) {
 		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
-	serve.OpenStream = d.openStream
+	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.Log = func(line string) { d.log.Info(line) }
 	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)
@@ -318,7 +320,8 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		hostname, _ = os.Hostname()
 	}
 	return cell.Config{
-		Self: loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
+		Identity: identity.New(loaded.Seed),
+		Self:     loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
 		Cluster: cell.Cluster{Key: seal.Key(loaded.Cluster.Key), Joined: loaded.Cluster.Joined},
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,

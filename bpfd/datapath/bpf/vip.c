@@ -41,7 +41,6 @@ struct service {
 	__be32 local[4];            // this cell's tunnel address
 	__be32 gateway[4];          // carries the replies
 	__be32 next[4];             // in the ring of cells with backends
-	struct endpoint process;    // where nftables delivers to a local process, if the port is not 0
 	__u32 cells[SLOT_MASK + 1]; // by flow hash
 };
 
@@ -105,7 +104,6 @@ struct packet {
 	__be16 ports[2];
 	__u8 next, byte, mac[ETH_ALEN];
 	struct bpf_tunnel_key key;
-	struct bpf_sock_tuple tuple;
 	struct ipv6hdr ipv6;
 	struct {
 		struct udphdr udp;
@@ -310,36 +308,6 @@ static __always_inline int is_local(void *table, struct packet *p, const struct 
 	return cell && *cell == service->cell;
 }
 
-static __always_inline struct bpf_sock *find_listener(struct __sk_buff *skb, struct packet *p, const __be32 *address,
-						      __be16 port)
-{
-	__u32 size = sizeof(p->tuple.ipv4);
-	__builtin_memset(&p->tuple, 0, sizeof(p->tuple));
-	if (is_ipv6(address)) {
-		__builtin_memcpy(p->tuple.ipv6.daddr, address, 16);
-		p->tuple.ipv6.sport = p->flow.from.port, p->tuple.ipv6.dport = port, size = sizeof(p->tuple.ipv6);
-	} else {
-		p->tuple.ipv4.daddr = address[3], p->tuple.ipv4.sport = p->flow.from.port, p->tuple.ipv4.dport = port;
-	}
-	return bpf_sk_lookup_tcp(skb, &p->tuple, size, BPF_F_CURRENT_NETNS, 0);
-}
-
-// steer gives a SYN to a process that listens on the VIP itself, which is never a local address. A listener at the
-// translated address takes precedence, because any user may bind the VIP.
-static __always_inline void steer(struct __sk_buff *skb, struct packet *p, const struct endpoint *process)
-{
-	struct bpf_sock *socket = find_listener(skb, p, process->address, process->port);
-	if (socket) {
-		bpf_sk_release(socket);
-		return;
-	}
-	socket = find_listener(skb, p, p->flow.to.address, process->port);
-	if (socket) {
-		bpf_sk_assign(skb, socket, 0);
-		bpf_sk_release(socket);
-	}
-}
-
 // deliver passes a packet to the local stack, unless it belongs to a TCP connection that this cell does not know. A new
 // gateway can only guess the cell of an existing connection, so such a packet travels around the ring until a cell
 // knows it or it is back at the first. The VXLAN ID holds the number of hops and, in its low 16 bits, the first cell.
@@ -351,8 +319,6 @@ static __always_inline int deliver(struct __sk_buff *skb, struct packet *p, cons
 	if (p->syn || p->flow.to.protocol != IPPROTO_TCP || is_local(&handshakes, p, service) ||
 	    (hops ? first == self : !is_set(service->next))) {
 		remember(p, &service->cell);
-		if (p->syn && service->process.port)
-			steer(skb, p, &service->process);
 		return PASS;
 	}
 	if (hops >= SEARCH_HOPS_MAX || !is_set(service->next))
