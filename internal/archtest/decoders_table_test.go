@@ -14,6 +14,9 @@ var unfuzzed = map[string]string{
 	"bpfd/balancer Balancer.prepareTunnel": "copies fixed-size records of its own file into a BPF map",
 	"gwd New":                              "only compares the words of its own file",
 	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
+	"meshd/vip Controller.askOwners":       "passes the answers to protobuf",
+	"meshd/vip Controller.receiveQuery":    "passes the payload to protobuf",
+	"meshd/vip Controller.receiveAnswer":   "passes the payload to protobuf",
 	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
 
 	"meshd/ingress Controller.edge":         "passes the value to encoding/json",

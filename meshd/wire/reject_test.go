@@ -71,8 +71,8 @@ func TestTypesOfTheTable(t *testing.T) {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
 		}
 	}
-	if known != 30 {
-		t.Errorf("%d known types, want 30", known)
+	if known != 32 {
+		t.Errorf("%d known types, want 32", known)
 	}
 }
 
