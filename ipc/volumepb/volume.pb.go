@@ -266,6 +266,7 @@ type Desired struct {
 	Keep               uint32                 `protobuf:"varint,14,opt,name=keep,proto3" json:"keep,omitempty"`
 	FreezeMilliseconds uint32                 `protobuf:"varint,15,opt,name=freeze_milliseconds,json=freezeMilliseconds,proto3" json:"freeze_milliseconds,omitempty"`
 	Limits             map[string]uint64      `protobuf:"bytes,16,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // bytes, by volume name
+	Protect            bool                   `protobuf:"varint,17,opt,name=protect,proto3" json:"protect,omitempty"`                                                                         // peers are untrusted: keep a week of earlier heads, also after RETIRE
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -412,11 +413,19 @@ func (x *Desired) GetLimits() map[string]uint64 {
 	return nil
 }
 
+func (x *Desired) GetProtect() bool {
+	if x != nil {
+		return x.Protect
+	}
+	return false
+}
+
 // Connect asks for a socket, which meshd joins to a stream.
 type Connect struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tag           uint64                 `protobuf:"varint,1,opt,name=tag,proto3" json:"tag,omitempty"`
-	Dial          uint64                 `protobuf:"varint,2,opt,name=dial,proto3" json:"dial,omitempty"` // the Dial that it answers, or 0 for an incoming stream
+	Dial          uint64                 `protobuf:"varint,2,opt,name=dial,proto3" json:"dial,omitempty"`             // the Dial that it answers, or 0 for an incoming stream
+	Restricted    bool                   `protobuf:"varint,3,opt,name=restricted,proto3" json:"restricted,omitempty"` // refuse RESTORE, IMPORT and DISCARD
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -463,6 +472,13 @@ func (x *Connect) GetDial() uint64 {
 		return x.Dial
 	}
 	return 0
+}
+
+func (x *Connect) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
 }
 
 // Event is a message from volumed to meshd.
@@ -1431,6 +1447,7 @@ type Reply struct {
 	Total         uint64                 `protobuf:"varint,5,opt,name=total,proto3" json:"total,omitempty"`
 	Snapshots     []*Summary             `protobuf:"bytes,6,rep,name=snapshots,proto3" json:"snapshots,omitempty"`
 	Notes         []*Note                `protobuf:"bytes,7,rep,name=notes,proto3" json:"notes,omitempty"`
+	Restricted    bool                   `protobuf:"varint,20,opt,name=restricted,proto3" json:"restricted,omitempty"` // see Connect
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1514,6 +1531,13 @@ func (x *Reply) GetNotes() []*Note {
 	return nil
 }
 
+func (x *Reply) GetRestricted() bool {
+	if x != nil {
+		return x.Restricted
+	}
+	return false
+}
+
 // Note is an event in the history of a group on one cell.
 type Note struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1576,7 +1600,7 @@ const file_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x123\n" +
 	"\adesired\x18\x02 \x01(\v2\x17.colloid.volume.DesiredH\x00R\adesired\x123\n" +
 	"\aconnect\x18\x03 \x01(\v2\x17.colloid.volume.ConnectH\x00R\aconnectB\x06\n" +
-	"\x04body\"\x97\x04\n" +
+	"\x04body\"\xb1\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12\x14\n" +
@@ -1594,13 +1618,17 @@ const file_volume_proto_rawDesc = "" +
 	"\revery_seconds\x18\r \x01(\rR\feverySeconds\x12\x12\n" +
 	"\x04keep\x18\x0e \x01(\rR\x04keep\x12/\n" +
 	"\x13freeze_milliseconds\x18\x0f \x01(\rR\x12freezeMilliseconds\x12;\n" +
-	"\x06limits\x18\x10 \x03(\v2#.colloid.volume.Desired.LimitsEntryR\x06limits\x1a9\n" +
+	"\x06limits\x18\x10 \x03(\v2#.colloid.volume.Desired.LimitsEntryR\x06limits\x12\x18\n" +
+	"\aprotect\x18\x11 \x01(\bR\aprotect\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"/\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"O\n" +
 	"\aConnect\x12\x10\n" +
 	"\x03tag\x18\x01 \x01(\x04R\x03tag\x12\x12\n" +
-	"\x04dial\x18\x02 \x01(\x04R\x04dial\"\xbd\x01\n" +
+	"\x04dial\x18\x02 \x01(\x04R\x04dial\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x03 \x01(\bR\n" +
+	"restricted\"\xbd\x01\n" +
 	"\x05Event\x12\"\n" +
 	"\facknowledged\x18\x01 \x01(\x04R\facknowledged\x12*\n" +
 	"\x04host\x18\x02 \x01(\v2\x14.colloid.volume.HostH\x00R\x04host\x120\n" +
@@ -1678,7 +1706,7 @@ const file_volume_proto_rawDesc = "" +
 	"\bsnapshot\x18\x03 \x01(\fR\bsnapshot\x12\x12\n" +
 	"\x04data\x18\x04 \x01(\fR\x04data\x12\x12\n" +
 	"\x04cell\x18\x05 \x01(\x06R\x04cell\x12\x1c\n" +
-	"\tautomatic\x18\x06 \x01(\bR\tautomatic\"\xda\x01\n" +
+	"\tautomatic\x18\x06 \x01(\bR\tautomatic\"\xfa\x01\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +
@@ -1686,7 +1714,10 @@ const file_volume_proto_rawDesc = "" +
 	"\bprogress\x18\x04 \x01(\x04R\bprogress\x12\x14\n" +
 	"\x05total\x18\x05 \x01(\x04R\x05total\x125\n" +
 	"\tsnapshots\x18\x06 \x03(\v2\x17.colloid.volume.SummaryR\tsnapshots\x12*\n" +
-	"\x05notes\x18\a \x03(\v2\x14.colloid.volume.NoteR\x05notes\".\n" +
+	"\x05notes\x18\a \x03(\v2\x14.colloid.volume.NoteR\x05notes\x12\x1e\n" +
+	"\n" +
+	"restricted\x18\x14 \x01(\bR\n" +
+	"restricted\".\n" +
 	"\x04Note\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text*e\n" +

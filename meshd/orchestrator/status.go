@@ -22,6 +22,7 @@ type reporter struct{ o *Orchestrator }
 func (o *Orchestrator) Status(status *api.Status) {
 	o.freshPlan()
 	status.Workloads = o.reporter.workloadStatuses()
+	status.Alarms = append(status.Alarms, o.reporter.unsignedAlarms()...)
 	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
 		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
 		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
@@ -380,6 +381,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 			explanation.Denials[view.input.Denied[i].String()] = reason
 		}
 	}
+	explanation.Admission = r.admission(view)
 	for _, ranked := range r.o.planner.Explain(view.hash) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
