@@ -165,6 +165,7 @@ type Command struct {
 	//	*Command_StartFragment
 	//	*Command_NoBlob
 	//	*Command_Host
+	//	*Command_Statement
 	Body          isCommand_Body `protobuf_oneof:"body"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -277,6 +278,15 @@ func (x *Command) GetHost() *Host {
 	return nil
 }
 
+func (x *Command) GetStatement() []byte {
+	if x != nil {
+		if x, ok := x.Body.(*Command_Statement); ok {
+			return x.Statement
+		}
+	}
+	return nil
+}
+
 type isCommand_Body interface {
 	isCommand_Body()
 }
@@ -309,6 +319,10 @@ type Command_Host struct {
 	Host *Host `protobuf:"bytes,160,opt,name=host,proto3,oneof"`
 }
 
+type Command_Statement struct {
+	Statement []byte `protobuf:"bytes,210,opt,name=statement,proto3,oneof"` // trust.Statement.Encode; ignored unless the host pins a root key
+}
+
 func (*Command_Start) isCommand_Body() {}
 
 func (*Command_Stop) isCommand_Body() {}
@@ -322,6 +336,8 @@ func (*Command_StartFragment) isCommand_Body() {}
 func (*Command_NoBlob) isCommand_Body() {}
 
 func (*Command_Host) isCommand_Body() {}
+
+func (*Command_Statement) isCommand_Body() {}
 
 // Host carries the cell's instance address. It is sent when that changes and every few seconds. It is answered
 // with an acknowledgement, so it also tells meshd whether the helper still works. It is sent to helpers whose Hello
@@ -447,9 +463,10 @@ type Start struct {
 	Spec        []byte                 `protobuf:"bytes,3,opt,name=spec,proto3" json:"spec,omitempty"`       // workload.Encode; the helper decodes and checks it itself
 	Address     []byte                 `protobuf:"bytes,4,opt,name=address,proto3" json:"address,omitempty"` // 4 or 16 bytes: where the cell's instances answer
 	CellId      uint64                 `protobuf:"fixed64,5,opt,name=cell_id,json=cellId,proto3" json:"cell_id,omitempty"`
-	Environment []string               `protobuf:"bytes,6,rep,name=environment,proto3" json:"environment,omitempty"` // NAME=value, from env.<workload>, opened
-	Files       []*File                `protobuf:"bytes,7,rep,name=files,proto3" json:"files,omitempty"`             // likewise
-	Launch      []byte                 `protobuf:"bytes,200,opt,name=launch,proto3" json:"launch,omitempty"`         // settings of a large spec; see workload.Join
+	Environment []string               `protobuf:"bytes,6,rep,name=environment,proto3" json:"environment,omitempty"`                // NAME=value, from env.<workload>, opened
+	Files       []*File                `protobuf:"bytes,7,rep,name=files,proto3" json:"files,omitempty"`                            // likewise
+	Launch      []byte                 `protobuf:"bytes,200,opt,name=launch,proto3" json:"launch,omitempty"`                        // settings of a large spec; see workload.Join
+	DigestKey   []byte                 `protobuf:"bytes,210,opt,name=digest_key,json=digestKey,proto3" json:"digest_key,omitempty"` // for workload.EnvironmentDigest
 	// Only prefetch and precompile, at low priority, and reply with Prepared.
 	// A policy denial is reported as a DENIED Instance.
 	PrepareOnly   bool `protobuf:"varint,180,opt,name=prepare_only,json=prepareOnly,proto3" json:"prepare_only,omitempty"`
@@ -539,6 +556,13 @@ func (x *Start) GetFiles() []*File {
 func (x *Start) GetLaunch() []byte {
 	if x != nil {
 		return x.Launch
+	}
+	return nil
+}
+
+func (x *Start) GetDigestKey() []byte {
+	if x != nil {
+		return x.DigestKey
 	}
 	return nil
 }
@@ -2245,7 +2269,7 @@ const file_runner_proto_rawDesc = "" +
 	"InstanceID\x12\x19\n" +
 	"\bkey_hash\x18\x01 \x01(\x06R\akeyHash\x12\x12\n" +
 	"\x04slot\x18\x02 \x01(\rR\x04slot\x12\x16\n" +
-	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\xfa\x02\n" +
+	"\x06digest\x18\x03 \x01(\x06R\x06digest\"\x9b\x03\n" +
 	"\aCommand\x12\x1a\n" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x12*\n" +
 	"\x05start\x18\x02 \x01(\v2\x12.colloid.ipc.StartH\x00R\x05start\x12'\n" +
@@ -2254,7 +2278,8 @@ const file_runner_proto_rawDesc = "" +
 	"\x06attach\x18\x05 \x01(\v2\x13.colloid.ipc.AttachH\x00R\x06attach\x12D\n" +
 	"\x0estart_fragment\x18\xc8\x01 \x01(\v2\x1a.colloid.ipc.StartFragmentH\x00R\rstartFragment\x12.\n" +
 	"\ano_blob\x18P \x01(\v2\x13.colloid.ipc.NoBlobH\x00R\x06noBlob\x12(\n" +
-	"\x04host\x18\xa0\x01 \x01(\v2\x11.colloid.ipc.HostH\x00R\x04hostB\x06\n" +
+	"\x04host\x18\xa0\x01 \x01(\v2\x11.colloid.ipc.HostH\x00R\x04host\x12\x1f\n" +
+	"\tstatement\x18\xd2\x01 \x01(\fH\x00R\tstatementB\x06\n" +
 	"\x04body\"4\n" +
 	"\x04Host\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
@@ -2262,7 +2287,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x06NoBlob\x12\x18\n" +
 	"\arequest\x18\x01 \x01(\x04R\arequest\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x14\n" +
-	"\x05alone\x18\x03 \x01(\bR\x05alone\"\x91\x02\n" +
+	"\x05alone\x18\x03 \x01(\bR\x05alone\"\xb1\x02\n" +
 	"\x05Start\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x12\x12\n" +
@@ -2271,7 +2296,9 @@ const file_runner_proto_rawDesc = "" +
 	"\acell_id\x18\x05 \x01(\x06R\x06cellId\x12 \n" +
 	"\venvironment\x18\x06 \x03(\tR\venvironment\x12'\n" +
 	"\x05files\x18\a \x03(\v2\x11.colloid.ipc.FileR\x05files\x12\x17\n" +
-	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\"\n" +
+	"\x06launch\x18\xc8\x01 \x01(\fR\x06launch\x12\x1e\n" +
+	"\n" +
+	"digest_key\x18\xd2\x01 \x01(\fR\tdigestKey\x12\"\n" +
 	"\fprepare_only\x18\xb4\x01 \x01(\bR\vprepareOnly\"^\n" +
 	"\x04File\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\tR\x04path\x12\x12\n" +
@@ -2501,6 +2528,7 @@ func file_runner_proto_init() {
 		(*Command_StartFragment)(nil),
 		(*Command_NoBlob)(nil),
 		(*Command_Host)(nil),
+		(*Command_Statement)(nil),
 	}
 	file_runner_proto_msgTypes[6].OneofWrappers = []any{
 		(*Attach_Logs)(nil),

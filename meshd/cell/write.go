@@ -28,6 +28,9 @@ const writesPendingMax = 256
 // raisesMax is how often one run may find its dots already used before it assumes a duplicate ID.
 const raisesMax = 3
 
+// raiseStepMax is the most restarts by which a restored backup can plausibly lag.
+const raiseStepMax = 1 << 14
+
 // pendingWrite is an operator write waiting for the write log. It enters the store only once durable, because the
 // stability vector promises that this cell can recover every write that a peer has seen.
 type pendingWrite struct {
@@ -231,6 +234,10 @@ func (c *Cell) snapshotWithholds() (withholds bool) {
 // operatorWrite persists and then applies an operator's write. An empty value deletes the key. done is called exactly
 // once.
 func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
+	if (reader{c}).signed([]byte(name)) {
+		done(errUnsigned)
+		return
+	}
 	compose := func(dot wire.Dot) []byte { return c.composeWrite([]byte(name), value, dot) }
 	c.durableWrite(name, compose, done)
 }
@@ -416,6 +423,9 @@ func (c *Cell) ownDotAhead() {
 	target := seen.Incarnation() + 1
 	if target <= c.incarnation || target <= c.writes.raiseTo && c.writes.raising != 0 {
 		return
+	}
+	if c.authority.Active() && (target-c.incarnation > raiseStepMax || c.writes.raises > raisesMax) {
+		return // forged contexts must not use up the incarnations, because a new ID would not be admitted
 	}
 	if target >= 1<<24-1 {
 		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
