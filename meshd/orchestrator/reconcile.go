@@ -127,7 +127,8 @@ func (o *Orchestrator) reconcileInput() reconcile.Input {
 		Halted:   o.rollout.isHalted,
 		Startable: func(w *placement.Workload) bool {
 			view := o.views.byHash[w.KeyHash]
-			return o.secrets.startable(w) && (view.fallback || o.jobs.blocker(view) == nil)
+			return view.signed.Permits(w.Key, w.Encoded) && o.secrets.startable(w) &&
+				(view.fallback || o.jobs.blocker(view) == nil)
 		},
 		Gate:     o.gate,
 		Leaving:  o.host.Self().Leaving,
@@ -149,7 +150,7 @@ func (o *Orchestrator) isFrozen(keyHash uint64) bool {
 	for id, actual := range o.runner.actual {
 		if id.KeyHash == keyHash {
 			view := o.views.workloads[actual.Key]
-			return view != nil && view.frozen
+			return view != nil && view.frozen || o.unsigned(actual.Key)
 		}
 	}
 	return false
