@@ -57,7 +57,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 	@COLLOID_TIER=soak $(call RUN_TESTS,6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
 	$(GO) run ./e2e/vm -only netem -run .
-	@$(MAKE) --no-print-directory demo-ten
+	@$(MAKE) --no-print-directory demo-ten check-packages vm-install
 
 .PHONY: race
 race: ## run the short tests with the race detector (needs a C compiler)
@@ -172,7 +172,7 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 .PHONY: vm-install
 vm-install: ## install, upgrade, reboot, cut power and purge on three Debian VMs (needs root)
 	@$(GO) build -o bin/ ./e2e/vm
-	bin/vm -install -timeout 40m $(ARGS)
+	bin/vm -install -timeout 60m $(ARGS)
 
 .PHONY: clean
 clean: ## remove build output

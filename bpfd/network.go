@@ -170,6 +170,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	if n.rules == nil {
 		return nil
 	}
+	n.balancer.ProbeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
 	if err != nil {
@@ -237,6 +238,10 @@ func (n *network) describe() *bpfpb.Host {
 	for _, r := range n.refusals {
 		host.Alarms = append(host.Alarms, alarm(true, fmt.Errorf("refused %s: %s", r.action, r.reason),
 			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
+	}
+	if err := n.balancer.XDPFailure(); err != nil {
+		host.Alarms = append(host.Alarms, alarm(false, err,
+			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
 	}
 	if n.blocked != nil {
 		host.Alarms = append(host.Alarms, n.blocked)

@@ -73,7 +73,7 @@ func (s *session) validate(steps []step) error {
 			return s.explain(st.key, err)
 		}
 	}
-	return nil
+	return s.checkVIPs(steps)
 }
 
 // keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
