@@ -4,6 +4,7 @@ package feed
 import (
 	"context"
 	"encoding/binary"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -130,7 +131,7 @@ func Responding(c api.CellInfo) bool {
 	return (c.State == "alive" || c.State == "leaving") && !c.Unreached
 }
 
-// markUnknown withdraws the health that silent cells last reported. meshd keeps it until it fails their work over.
+// markUnknown marks the health last reported by unresponsive cells as unknown. meshd keeps it until failover.
 func markUnknown(status *api.Status) {
 	responding := map[string]bool{}
 	for i, c := range status.Cells {
@@ -157,6 +158,14 @@ func markUnknown(status *api.Status) {
 	for i, v := range status.Volumes {
 		if v.State == "ok" && !responding[v.Owner] {
 			status.Volumes[i].State, status.Volumes[i].Serving = "unknown", false
+		}
+	}
+	if ingress := status.Ingress; ingress != nil {
+		for i, edge := range ingress.Edges {
+			ingress.Edges[i].Up = edge.Up && responding[edge.Cell]
+		}
+		for _, route := range ingress.Routes {
+			maps.DeleteFunc(route.Edges, func(cell string, _ api.RouteReport) bool { return !responding[cell] })
 		}
 	}
 }

@@ -14,6 +14,9 @@ var unfuzzed = map[string]string{
 	"bpfd/balancer Balancer.prepareTunnel": "copies fixed-size records of its own file into a BPF map",
 	"gwd New":                              "only compares the words of its own file",
 	"meshd/vip Controller.KeyChanged":      "passes the value to protobuf",
+	"meshd/vip Controller.askOwners":       "passes the answers to protobuf",
+	"meshd/vip Controller.receiveQuery":    "passes the payload to protobuf",
+	"meshd/vip Controller.receiveAnswer":   "passes the payload to protobuf",
 	"meshd/vip Controller.receive":         "passes fixed-size records to wire.ParseGatewayClaim, which is fuzzed",
 
 	"meshd/ingress Controller.edge":         "passes the value to encoding/json",
@@ -21,6 +24,10 @@ var unfuzzed = map[string]string{
 	"meshd/ingress Controller.sync":         "passes the request to encoding/json",
 	"meshd/ingress Controller.decodeReport": "uses encoding/json and compares fixed-size tags",
 	"edged/certs storage.Store":             "passes certmagic's own value to encoding/json",
+	"meshd/authority Controller.decode":     "passes its input to trust.Decode, which is fuzzed",
+	"internal/cli parsePublicKey":           "passes its input to canonjson, which is fuzzed",
+	"internal/cli readDocument":             "passes its input to canonjson, which is fuzzed",
+	"internal/audit Log.restore":            "copies its own file unparsed",
 
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",

@@ -11,13 +11,15 @@ const module = "colloid.net/"
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
 	{"internal/ratelimit"},
-	{"internal/safepath", "internal/audit", "internal/service"},
+	{"internal/safepath", "internal/canonjson"},
+	{"internal/audit", "internal/service"},
 	{"internal/policyfile"},
 	{"internal/nft", "internal/sysctl", "ipc/bpfpb", "ipc/gwpb", "ipc/vippool", "ipc/clusternet"},
 	{"ipc/unixsock", "internal/testtier"},
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
-	{"ipc/helper"},
+	{"ipc/helper", "internal/trust"},
+	{"internal/trustfile"},
 	{"ipc/fence", "ipc/volumepb"},
 	{"meshd/clock"},
 	{"meshd/wire"},
@@ -31,6 +33,7 @@ var layers = [][]string{
 	{"meshd/network"},
 	{"meshd/vip"},
 	{"meshd/restart", "meshd/events", "meshd/watch", "meshd/body"},
+	{"meshd/authority"},
 	{"meshd/ingress", "meshd/volume"},
 	{"meshd/admission", "meshd/transport"},
 	{"meshd/lifecycle"},
@@ -104,7 +107,7 @@ var forbidden = []struct {
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
 	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip", "meshd/ingress",
-	"workload",
+	"workload", "internal/canonjson", "internal/trust", "meshd/authority",
 	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
 	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
 	"meshd/identity",

@@ -64,7 +64,7 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 	}
 	files.register(command)
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
-	command.Flags().BoolVar(&force, "force", false, "overwrite the current value, even if it is in conflict")
+	command.Flags().BoolVar(&force, "force", false, "overwrite the current value, even if it is in conflict or its VIP is in use")
 	command.Flags().BoolVar(&removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	wait.register(command)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")

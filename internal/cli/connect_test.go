@@ -211,11 +211,13 @@ func TestLauncherOptions(t *testing.T) {
 	a := &app{Environment: Environment{Errors: os.Stderr, Root: true,
 		Variable: func(n string) string { return map[string]string{"COLLOID_LIBEXEC": libexec}[n] }}}
 	a.run = runFlags{directory: "/srv/c", bind: "192.0.2.7", joins: []string{"seed#K", "[2001:db8::1]:5"}, user: "1234"}
+	a.run.config = "/srv/etc"
 	o, err := launcherOptions(a)
 	if err != nil {
 		t.Fatal(err)
 	}
-	want := "--directory /srv/c/meshd --socket /srv/c/run/colloid.sock --bind 192.0.2.7:12421 --join seed --join [2001:db8::1]:5"
+	want := "--directory /srv/c/meshd --socket /srv/c/run/colloid.sock --trust-policy /srv/etc/trust.policy " +
+		"--bind 192.0.2.7:12421 --join seed --join [2001:db8::1]:5"
 	if got := strings.Join(o.Meshd.Arguments, " "); !strings.HasPrefix(got, want+" --edge-uid ") {
 		t.Errorf("meshd %s\nwant  %s", got, want)
 	}

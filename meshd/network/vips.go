@@ -50,7 +50,7 @@ func (c *Controller) serviceOf(v VIP) *service {
 // many of them it would reach through NAT.
 func (c *Controller) Backends(v VIP) (count, translated int) {
 	for _, i := range c.serviceOf(v).backends() {
-		if i.ipv6 || v.Address.Addr().Is4() {
+		if c.claims[i.cell].IPv6 || v.Address.Addr().Is4() {
 			count++
 			if i.cell != c.host.Self().ID && !c.tunnels(v, c.peer(i.cell)) {
 				translated++
@@ -60,9 +60,12 @@ func (c *Controller) Backends(v VIP) (count, translated int) {
 	return count, translated
 }
 
-// tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between.
+// tunnels reports whether VXLAN reaches a peer, which rules out any NAT in between. Linux does not fragment VXLAN
+// over IPv6, so there it carries only TCP, whose segments are clamped.
 func (c *Controller) tunnels(v VIP, p *peer) bool {
+	local := c.host.Self().Address.Unmap()
 	return p != nil && p.via == nil && !p.observed.Punched && v.Tunnels[p.id].IsValid() &&
+		v.Tunnels[p.id].Is6() == local.Is6() && (local.Is4() || !v.UDP) &&
 		v.Tunnels[p.id] == p.observed.Address.Addr().Unmap()
 }
 
@@ -75,11 +78,25 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 		for _, p := range c.peers {
 			if c.tunnels(v, p) {
 				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
+				if p.observed.health == dead {
+					m.DeadPeers = append(m.DeadPeers, p.claim.Subnet)
+				}
 			}
 		}
 		list = append(list, m)
 	}
 	return list
+}
+
+// CellOf returns the cell that has a subnet, or 0.
+func (c *Controller) CellOf(subnet uint32) wire.CellID {
+	if p := c.bySubnet[subnet]; p != nil {
+		return p.id
+	}
+	if subnet == c.own.Subnet {
+		return c.host.Self().ID
+	}
+	return 0
 }
 
 // Probe checks a cell that seems to have failed, so that its backends are avoided sooner.
