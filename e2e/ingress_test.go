@@ -101,9 +101,11 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	if running := first.Running("edged"); len(running) > 0 {
 		t.Errorf("edged runs on a cell that is not an edge: %v", running)
 	}
-	_, err := first.Command(t.Context(), "apply", "-f", g.file(g.idle("spread thief", 0, "ingress *.shop.test port=80")))
-	if !strings.Contains(fmt.Sprint(err), "already claimed") {
-		t.Errorf("claiming a route twice: %v", err)
+	for route, want := range map[string]string{"*.shop.test": "already claimed", "*.shop.test/new": "needs tls=local"} {
+		_, err := first.Command(t.Context(), "apply", "-f", g.file(g.idle("spread bad", 0, "ingress "+route+" port=80")))
+		if !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("applying %s: got %v, want %q", route, err, want)
+		}
 	}
 
 	const url = "https://www.shop.test/"
@@ -159,13 +161,14 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 	apply := func(version int) {
 		file := t.TempDir() + "/compose.yaml"
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
-  deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
+  deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
+  shop.test/impatient tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
 		n.run(edge, 0, "apply", "--wait", "-f", file)
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	}
 	apply(1)
 	ca := n.servesLocally("https://shop.test/", edge.Address.String())
-	during := func(fault string, inject func()) {
+	during := func(fault, path string, inject func()) {
 		t.Log(fault)
 		var done atomic.Bool
 		var clients sync.WaitGroup
@@ -175,7 +178,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 			clients.Go(func() {
 				client := n.edgeClient(edge.Address.String(), &tls.Config{InsecureSkipVerify: true})
 				for ; !done.Load(); time.Sleep(25 * time.Millisecond) {
-					if _, err := fetchPage(client, "https://shop.test/"); err != nil {
+					if _, err := fetchPage(client, "https://shop.test"+path); err != nil {
 						t.Errorf("%s: %v", fault, err)
 						return
 					}
@@ -184,23 +187,23 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		}
 		inject()
 	}
-	during("rolling update", func() { apply(2) })
-	during("meshd restart", func() {
+	during("rolling update", "/", func() { apply(2) })
+	during("meshd restart", "/", func() {
 		_, err := edge.KillProgram("meshd")
 		n.check(err)
 		time.Sleep(2 * time.Second)
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
-	victim, pid := n.remoteInstance("spread.shop-web")
-	during("hung replica", func() {
+	victim, pid := n.remoteInstance()
+	during("hung replica", "/impatient", func() {
 		n.check(unix.Kill(pid, unix.SIGSTOP))
 		n.alarmed(victim, "does not answer an edge")
 		n.check(unix.Kill(pid, unix.SIGCONT))
-		n.shows(edge, "ingress", "3 routing\n", 1)
+		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
-	during("killed host", func() {
+	during("killed host", "/", func() {
 		n.check(errors.Join(victim.Cut(), victim.Kill()))
-		n.shows(edge, "ingress", "3 routing, ", 1)
+		n.shows(edge, "ingress", "3 routing, ", 2)
 	})
 	n.check(errors.Join(edge.Kill(), edge.Start(t.Context())))
 	if n.servesLocally("https://shop.test/", edge.Address.String()) != ca {
@@ -210,14 +213,12 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 
 func (n networked) alarmed(cell *cluster.Cell, text string) { gateways{networked: n}.alarm(cell, text) }
 
-// remoteInstance returns a ready instance on any cell but the first.
-func (n networked) remoteInstance(key string) (cell *cluster.Cell, pid int) {
+// remoteInstance returns the containerized hello process on any cell but the first.
+func (n networked) remoteInstance() (cell *cluster.Cell, pid int) {
 	for _, cell := range n.Cells[1:] {
-		status, err := cell.Status(n.t.Context())
-		n.check(err)
-		for _, i := range cluster.ReadyInstances(status, key) {
-			if i.Cell == status.Cell.ID && i.PID != 0 {
-				return cell, int(i.PID)
+		for _, pid := range cell.Processes() {
+			if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); string(line) == "/hello\x00-all\x00" {
+				return cell, pid
 			}
 		}
 	}

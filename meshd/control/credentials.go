@@ -74,6 +74,7 @@ var levels = map[api.Code]level{
 	api.CodeLeave:     levelWrite,
 	api.CodeKey:       levelWrite,
 	api.CodeForget:    levelWrite,
+	api.CodeVIPs:      levelRead,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
 	api.CodeEvents:    levelRead,
