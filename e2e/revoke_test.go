@@ -2,6 +2,8 @@ package e2e
 
 import (
 	"errors"
+	"fmt"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -57,6 +59,16 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 		return s.Cell.KeyRotations == 3 && slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
 	n.run(stolen, 0, "leave")
+	n.eventually("the cell to exit", func() error {
+		if ids := stolen.Processes(); len(ids) > 0 {
+			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", ids[len(ids)-1]))
+			return fmt.Errorf("processes %v are running; the last is %q", ids, line)
+		}
+		return nil
+	})
+	token := strings.TrimSpace(n.run(db.cell, 0, "token", "create", "--ttl", "1h"))
+	n.restartWith(stolen, "connect", db.cell.Endpoint()+"#"+token)
+	n.service(app.cell, "cache", 1)
 }
 
 // requestContinuously makes echo requests on new connections until stop is called, which returns the first error.
