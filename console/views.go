@@ -45,7 +45,7 @@ type valueView struct {
 	Cell       string `json:"cell"` // the writer
 	Deleted    bool   `json:"deleted,omitempty"`
 	Text       string `json:"text"`
-	Image      string `json:"image,omitempty"`
+	Schedule   string `json:"schedule,omitempty"`
 	Replicas   uint16 `json:"replicas"`
 	EveryCell  bool   `json:"every_cell,omitempty"`
 	Millicores uint32 `json:"millicores,omitempty"`
@@ -121,7 +121,7 @@ func valueViews(key string, values []api.EntryValue) (views []valueView) {
 			spec, err = workload.Join(spec, v.Launch)
 		}
 		if _, _, isWorkload := workload.SplitKey(key); isWorkload && err == nil {
-			view.Text, view.Image = workload.Format(key, spec), spec.Image
+			view.Text, view.Schedule = workload.Format(key, spec), spec.Schedule
 			view.Replicas, view.EveryCell = spec.Replicas, spec.EveryCell
 			view.Millicores, view.MemoryMiB = spec.CPUMillicores, spec.MemoryMiB
 			for _, name := range v.Sealed {

@@ -93,6 +93,7 @@ func (c consoleFixture) fullPages() {
 	c.check(c.WriteHelperPolicy(0, "edged", edgePolicy))
 	c.deploy(c.hello(fmt.Sprintf("vip %s:8080; ingress shop.test port=8080 tls=local", c.VIP(0))),
 		c.idle("spread noisy", 2, fmt.Sprintf(`command sh -c "echo '%s'; exec sleep 9999"`, hostileMarkup)),
+		c.idle("job once", 0, "command true"),
 		c.idle("stateful db", 0, "volume data /data"),
 		fmt.Sprintf("spread forbidden { process %s }", c.Program("misbehave")))
 	c.tab.visit("workloads/noisy/logs", hostileMarkup)
@@ -100,6 +101,7 @@ func (c consoleFixture) fullPages() {
 	c.tab.visit("workloads/forbidden", "1 replica", "0 of 1 accepted", "denied by", "0 ready")
 	c.tab.visit("workloads/forbidden/placement", "denied", "policy")
 	c.tab.visit("workloads/hello/events", "applied")
+	c.tab.visit("workloads/once", "completed", "exited")
 	c.tab.visit("workloads", "3/3")
 	c.tab.visit("cells", hostileMarkup)
 	c.tab.visit("cells/"+c.id(c.local), "db/0", "runnerd")
@@ -201,7 +203,7 @@ func (c consoleFixture) manyWorkloads() {
 		replicas = "replicas 1"
 	}
 	var blocks []string
-	for i := range 196 {
+	for i := range 195 {
 		blocks = append(blocks, c.idle(fmt.Sprint("spread worker-", i), i%3, replicas))
 	}
 	c.deploy(blocks...)
@@ -214,10 +216,10 @@ func (c consoleFixture) manyWorkloads() {
 	c.tab.click("main footer button:last-child")
 	c.tab.shows("main footer", "51–100")
 	c.tab.until(`$('.filter input').focus(), true`)
-	c.tab.do(chromedp.KeyEvent("worker-195"))
+	c.tab.do(chromedp.KeyEvent("worker-194"))
 	c.tab.until(`$('tbody').rows.length === 1`)
 	c.tab.do(chromedp.KeyEvent(kb.ArrowDown + kb.Enter))
-	c.tab.shows("h1", "worker-195")
+	c.tab.shows("h1", "worker-194")
 }
 
 func (c consoleFixture) stalledFeed(metrics string) {

@@ -60,10 +60,16 @@ func newSampler(options Options, latest func() Snapshot) *Sampler {
 
 // Current returns the usage of the instances that were measured recently, in no particular order.
 func (s *Sampler) Current() (all []Usage) {
+	responding := map[string]bool{}
+	if status := s.latest().Status; status != nil {
+		for _, c := range status.Cells {
+			responding[c.ID] = Responding(c)
+		}
+	}
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
 	for _, stream := range s.streams {
-		if time.Since(stream.received) < sampleLifetime {
+		if responding[stream.cell] && time.Since(stream.received) < sampleLifetime {
 			all = append(all, stream.instances...)
 		}
 	}

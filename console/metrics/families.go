@@ -54,12 +54,12 @@ var (
 	instanceMemory   = define("instance_memory_bytes", instanceLabels, "Memory use of a local instance.")
 	instanceReceived = define("instance_received_bytes_total", instanceLabels, "Traffic to a local container.")
 	instanceSent     = define("instance_sent_bytes_total", instanceLabels, "Traffic from a local container.")
-	instanceRestarts = define("instance_restarts_total", instanceLabels, "Restarts of a running local instance.")
+	instanceRestarts = define("instance_restarts_total", instanceLabels, "Restarts of a local instance.")
 
 	volumeState     = define("volume_state", "volume state", "1 for the volume's current state.")
 	volumeSize      = define("volume_size_bytes", "volume", "Size of the volume's data.")
 	volumeFactor    = define("volume_replication_factor", "volume", "Desired replicas.")
-	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold data.")
+	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold a snapshot.")
 	volumeCommitted = define("volume_committed_timestamp_seconds", "volume", "Time of the newest replicated snapshot.")
 
 	vipAnnounced = define("vip_announced", "vip", "1 if a gateway announces the address.")

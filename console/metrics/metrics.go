@@ -127,6 +127,9 @@ func (s *scrape) workloads() {
 			if instance.State == "ended" {
 				missing--
 			}
+			if instance.Cell == s.status.Cell.ID {
+				s.add(instanceRestarts, float64(instance.Restarts), labelInstance(w.Key, instance.Slot, instance.Digest)...)
+			}
 		}
 		if w.State == "scheduled" {
 			missing = 0
@@ -139,10 +142,13 @@ func (s *scrape) workloads() {
 	}
 }
 
+func labelInstance(key string, slot int, digest string) []string {
+	return []string{key, strconv.Itoa(slot), digest[:min(8, len(digest))]}
+}
+
 func (s *scrape) instances(usage []feed.Usage) {
 	for _, u := range usage {
-		labels := []string{u.Key, strconv.Itoa(int(u.Slot)), u.Digest[:min(8, len(u.Digest))]}
-		s.add(instanceRestarts, float64(u.Restarts), labels...)
+		labels := labelInstance(u.Key, int(u.Slot), u.Digest)
 		addKnown(s, instanceCPU, u.CPUMicroseconds, 1e6, labels...)
 		addKnown(s, instanceMemory, u.MemoryBytes, 1, labels...)
 		addKnown(s, instanceReceived, u.ReceivedBytes, 1, labels...)
@@ -154,7 +160,7 @@ func (s *scrape) volumes() {
 	for _, v := range s.status.Volumes {
 		var available float64
 		for _, r := range v.Replicas {
-			available += oneIf(r.Member && r.Reachable && r.HasData)
+			available += oneIf(r.Member && r.Reachable && r.Head.Number > 0)
 		}
 		s.add(volumeState, 1, v.Name, v.State)
 		s.add(volumeSize, float64(v.Bytes), v.Name)

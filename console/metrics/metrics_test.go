@@ -49,7 +49,11 @@ func TestExport(t *testing.T) {
 		Workloads: []api.WorkloadStatus{
 			{Key: "job.done", Replicas: 1, Instances: []api.InstanceInfo{{State: "ended"}}},
 			{Key: "spread.updating", Replicas: 3, Ready: 1, Serving: 2},
+			{Key: "spread.crash", Instances: []api.InstanceInfo{{State: "backoff", Restarts: 4, Digest: "ab"}}},
 		},
+		Volumes: []api.VolumeStatus{{Name: "empty", Replicas: []api.VolumeReplica{
+			{Member: true, Reachable: true, Head: api.VolumeSnapshot{Number: 1}}, {Member: true, Reachable: true},
+		}}},
 	}
 	text := export(feed.Snapshot{Status: status})
 	for line, want := range map[string]bool{
@@ -58,6 +62,9 @@ func TestExport(t *testing.T) {
 		`colloid_cell_up{cell="2",host="2"} 0`:                   true,
 		`colloid_workload_missing{workload="job.done"} 0`:        true,
 		`colloid_workload_missing{workload="spread.updating"} 1`: true,
+		`colloid_volume_replicas{volume="empty"} 1`:              true,
+
+		`colloid_instance_restarts_total{slot="0",version="ab",workload="spread.crash"} 4`: true,
 	} {
 		if strings.Contains(text, line) != want {
 			t.Errorf("%s: want present = %v in\n%s", line, want, text)

@@ -4,11 +4,14 @@ import {now, store} from './store.js';
 
 export const none = '–';
 
+const restartsMin = 3;
+const restartWindow = 15 * 60000;
+
 // A state that is missing here is drawn as unknown, never as healthy.
 const tones = {
   good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed'],
   busy: ['starting', 'updating', 'pending', 'draining', 'moving', 'leaving', 'info'],
-  warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'drained', 'warning', 'expiring'],
+  warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
     'down', 'denied', 'ejected', 'expired', 'revoked'],
   idle: ['ended', 'scheduled', 'stopped', 'unused', 'gone', 'unproven', 'not placed'],
@@ -20,7 +23,16 @@ export const label = state => labels.get(state) ?? state;
 export const needsAttention = state => ['bad', 'warn', 'unknown'].includes(tone(state));
 export const severity = state => ['bad', 'warn', 'unknown', 'busy', 'good', 'idle'].indexOf(tone(state));
 
-export const workloadState = w => w.state === 'ok' && w.replicas === 0 ? 'stopped' : w.state;
+/** Returns a workload's state. One that is up between frequent crashes is unstable, although meshd reports it as ok. */
+export function workloadState(w) {
+  if (w.state === 'ok' && w.replicas === 0) return 'stopped';
+  const recentRestart = e => e.workload === nameOf(w.key) && e.text.includes(' ready after restart') &&
+    now() - new Date(e.time) < restartWindow;
+  const unstable = ['ok', 'starting'].includes(w.state) && w.instances.some(i => i.restarts >= restartsMin) &&
+    store.events.filter(recentRestart).length >= restartsMin;
+  return unstable ? 'unstable' : w.state;
+}
+
 export const cellState = c => c.revoked ? 'revoked'
   : c.state !== 'alive' || !c.drained ? c.state : c.instances ? 'draining' : 'drained';
 
@@ -42,9 +54,9 @@ export function cellName(id) {
   return name && !store.status.cells.some(c => c.hostname === name && c.id !== id && c.state !== 'gone') ? name : short(id);
 }
 
-/** Lists the instances of workloads, named as in `colloid ps`. */
-export const instancesOf = workloads => workloads.flatMap(w =>
-  w.instances.map((instance, index) => ({...instance, key: w.key, name: `${nameOf(w.key)}/${index}`})));
+/** Lists the instances of workloads, numbered as in `colloid ps`. An unreachable one has lost its number. */
+export const instancesOf = workloads => workloads.flatMap(w => w.instances.map((instance, index) =>
+  ({...instance, key: w.key, name: nameOf(w.key) + (instance.state === 'unreachable' ? '' : `/${index}`)})));
 
 export const count = (n, noun) => `${n} ${noun}${n === 1 ? '' : 's'}`;
 export const matches = (query = '', ...texts) =>

@@ -28,12 +28,12 @@ groups:
           description: "Start with `colloid cells`."
 
       - alert: ColloidNeedsOperator
-        expr: colloid_needs_human == 1
+        expr: max by (job) (colloid_needs_human) == 1
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} reports a conflict or a critical alarm."
-          description: "Start with `colloid status`."
+          summary: "The cluster has a conflict or a critical alarm."
+          description: "Run `colloid status` on a cell where colloid_needs_human is 1."
 
       - alert: ColloidDiskFull
         expr: max by (job, cell, host) (colloid_cell_disk_ratio) > 0.9
@@ -54,12 +54,26 @@ groups:
           description: "Start with `colloid explain {{ $labels.workload }}`."
 
       - alert: ColloidReplicasMissing
-        expr: min by (job, workload) (colloid_workload_missing) > 0
+        expr: min by (job, workload) (colloid_workload_missing{workload!~"job[.].*"}) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.workload }} has too few replicas."
           description: "Start with `colloid explain {{ $labels.workload }}`."
+
+      - alert: ColloidWorkloadRestarting
+        expr: sum by (job, workload) (increase(colloid_instance_restarts_total[15m])) > 3
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.workload }} keeps restarting."
+          description: "Start with `colloid logs {{ $labels.workload }}`."
+
+      - alert: ColloidJobFailed
+        expr: max by (job, workload) (colloid_workload_state{workload=~"job[.].*", state="failed"})
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.workload }} has failed."
+          description: "Start with `colloid logs {{ $labels.workload }}`."
 
       - alert: ColloidRolloutFailed
         expr: max by (job, workload) (colloid_workload_state{state=~"held|stalled"})

@@ -39,7 +39,13 @@ tests:
         values: 9000000+0x90 50000+0x90
       - series: colloid_ingress_edge_up{job="colloid"}
         values: 1+0x90 0+0x90
+      - series: colloid_instance_restarts_total{job="colloid", workload="spread.web"}
+        values: 5+0x90 5+2x90
+      - series: colloid_workload_state{job="colloid", workload="job.backup", state="failed"}
+        values: _x90 1+0x90
       # A second cell's view, and a completed job.
+      - series: colloid_needs_human{job="colloid", instance="second"}
+        values: 0+0x90 1+0x90
       - series: colloid_cell_up{job="colloid", cell="1", instance="second"}
         values: 1+0x90 0+0x90
       - series: colloid_workload_missing{job="colloid", workload="job.done"}
@@ -50,4 +56,4 @@ tests:
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
       - expr: count(count by (alertname) (ALERTS{alertstate="firing"}) == 1)
         eval_time: 170m
-        exp_samples: [{value: 17}]
+        exp_samples: [{value: 19}]

@@ -70,11 +70,13 @@ async function read(stream, response) {
 
 function parse(raw) {
   const text = (raw.length > lineLengthMax ? raw.slice(0, lineLengthMax) + '…' : raw)
-    .replace(/\x1b\[[\d;]*m|\r$/g, '').replace(/[\x00-\x08\x0b-\x1f\u202a-\u202e\u2066-\u2069]/g, '\ufffd');
+    .replace(/\x1b(\[[0-?]*[ -/]*[@-~]|[ -/]+[0-~])|\r$/g, '').replaceAll('\r', ' ')
+    .replace(/[\x00-\x08\x0b-\x1f\u202a-\u202e\u2066-\u2069]/g, '\ufffd');
   const [, replica, host, time, message] = text.match(linePattern) ?? [];
   if (!replica) return {text, row: h('.message', text)};
-  const hue = 200 + 67 * (Number(replica.split('/')[1]) || 0);
+  // Replica numbers shift during a rollout, so the cell identifies a line.
+  const hue = [...host].reduce((sum, c) => (sum + c.codePointAt(0)) * 67 % 360, 0);
   return {text, row: h('.entry',
     h('time', {title: time}, Date.parse(time) ? f.clock(time) : f.none),
-    h('b', {title: host, style: `color: hsl(${hue} 70% 72%)`}, replica), h('span', message))};
+    h('b', {title: replica, style: `color: hsl(${hue} 70% 72%)`}, host), h('span', message))};
 }

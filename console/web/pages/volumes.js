@@ -5,12 +5,12 @@ import * as ui from '../ui.js';
 
 export function volumes() {
   const all = store.status.volumes ?? [];
-  const title = ui.heading('Volumes', 'A failover loses the writes made since the last replicated snapshot');
+  const title = ui.heading('Volumes', 'A failover loses the writes made since the last snapshot. Unchanged data gets no new snapshot.');
   if (!all.length) {
     return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
   }
   const lost = v => v.lost_to &&
-    `The failover ${f.ago(v.lost_to)} lost the writes ${v.lost_from ? `after ${f.clock(v.lost_from)}` : 'before it'}`;
+    `The failover ${f.ago(v.lost_to)} lost any writes ${v.lost_from ? `after ${f.clock(v.lost_from)}` : 'before it'}`;
   return [
     title,
     h('.toolbar', ui.filterInput('Filter by name or state')),

@@ -34,7 +34,7 @@ function summary(w) {
     const caption = (limit, format) => limit ? `${measured} · limit ${format(limit)} each` : measured;
     return [
       h('.columns', desired(w, values), admitted(w, denials), observed(w)),
-      rollout(w),
+      w.key.startsWith('job.') ? runs(w, values[0].schedule) : rollout(w),
       usageCharts(w.key, caption(values[0].millicores, f.cpu), caption(values[0].memory_mib * 2 ** 20, f.bytes)),
       ui.card('Instances', ui.instanceTable(f.instancesOf([w]))),
       h('.stack', w.notes?.map(text => ui.notice('idle', text))),
@@ -90,6 +90,14 @@ function rollout(w) {
     ui.muted(`${instances.filter(i => i.state === 'ready').length} ready`),
   ]);
   return ui.card('Rollout', h('.rollout', rows), ui.muted(`${w.ready} of ${w.replicas} up to date and ready`));
+}
+
+function runs(w, schedule) {
+  const exit = eventsOf(w).findLast(e => e.text.includes(' exited'));
+  return ui.card('Runs', h('.inset', ui.facts({
+    Schedule: schedule ? ui.mono(schedule) : 'none: the job runs once',
+    'Last exit': exit ? `${f.ago(exit.time)}: ${exit.text}` : 'none in the event log',
+  })));
 }
 
 function placement(w) {

@@ -13,7 +13,7 @@ const groups = {
 export function workloads() {
   const usage = Map.groupBy(store.usage, u => u.key);
   const all = store.status.workloads.map(w => ({
-    ...w, name: f.nameOf(w.key), state: f.workloadState(w),
+    ...w, name: f.nameOf(w.key), state: f.workloadState(w), restarts: f.total(w.instances, 'restarts'),
     cpu: f.total(usage.get(w.key) ?? [], 'millicores'), memory: f.total(usage.get(w.key) ?? [], 'memory_bytes'),
   })).sort((a, b) => f.compare(a.name, b.name));
   const title = ui.heading('Workloads', 'Containers, modules and processes that the cluster should run');
@@ -35,6 +35,7 @@ export function workloads() {
         h('span', `${w.ready}/${w.replicas}`))],
       ['Type', w => ui.muted(f.typeOf(w)), {sort: w => w.key}],
       ['Image', w => h('span.mono', {title: w.image}, f.shortImage(w.image))],
+      ['Restarts', w => w.restarts ?? f.none, {class: 'number', sort: w => w.restarts}],
       ['CPU', w => f.cpu(w.cpu), {class: 'number', sort: w => w.cpu}],
       ['Memory', w => f.bytes(w.memory), {class: 'number', sort: w => w.memory}],
     ])),
