@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -61,7 +62,8 @@ func (v *verifier) add(from *session, raw []byte) {
 	changed, err := v.ledger.Add(s)
 	if changed || err != nil && s.Subject != trust.SubjectRoot {
 		operator, _ := v.ledger.Operator(s.Signer)
-		from.Audit(fmt.Sprintf("statement %q revision %d by %.16s %s", s.Subject, s.Revision, s.Signer, operator.Name), err)
+		name := cmp.Or(operator.Name, "key")
+		from.Audit(fmt.Sprintf("statement %q revision %d by %s %.16s", s.Subject, s.Revision, name, s.Signer), err)
 	}
 	if v.dirty = v.dirty || changed; changed && v.retry && s.IsWorkload() {
 		v.retry = false

@@ -55,13 +55,14 @@ type Controller struct {
 	host     Host
 	accepted func(*trust.Statement)
 
-	ledger   *trust.Ledger
-	pinError error
-	version  uint64
-	active   bool
-	review   bool // MembershipChanged is due
-	deferred bool // statements are waiting for the first sync to finish
-	started  clock.Instant
+	ledger     *trust.Ledger
+	pinError   error
+	version    uint64
+	active     bool
+	admissions bool // the ledger has at least one
+	review     bool // MembershipChanged is due
+	deferred   bool // statements are waiting for the first sync to finish
+	started    clock.Instant
 
 	registers map[string]crdt.Register
 	refused   map[string]refusal // by key
@@ -97,7 +98,7 @@ func (c *Controller) Reset() {
 	if cluster := trust.ID(c.host.Self().Cluster); c.ledger.Cluster != cluster {
 		c.ledger = &trust.Ledger{Pinned: c.ledger.Pinned, Root: c.ledger.Pinned, Cluster: cluster}
 	}
-	c.registers, c.refused = map[string]crdt.Register{}, map[string]refusal{}
+	c.registers, c.refused, c.admissions = map[string]crdt.Register{}, map[string]refusal{}, false
 	c.active, c.started, c.settles, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
 	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
 		c.project(subject)
@@ -162,7 +163,7 @@ func (c *Controller) KeyChanged(_ state.FamilyID, name []byte) {
 
 // replay offers the ledger every stored statement.
 func (c *Controller) replay() {
-	defer func() { c.deferred = false }()
+	defer func() { c.deferred, c.review = false, true }()
 	c.host.Store().Walk(state.PrefixTrust, func(r crdt.Register) bool {
 		if s := c.statementIn(r); s != nil {
 			c.refused[s.Slot()] = refusal{Statement: s, since: c.refused[s.Slot()].since}
@@ -243,7 +244,7 @@ func (c *Controller) activate() {
 func (c *Controller) project(subject string) {
 	name := []byte(subject)
 	if !state.NeedsSignature(name) {
-		c.review = true
+		c.review, c.admissions = true, c.admissions || strings.HasPrefix(subject, trust.PrefixAdmit)
 		return
 	}
 	var entries []byte
@@ -303,16 +304,23 @@ func (c *Controller) Permits(key string, spec []byte) bool {
 
 // Admitted implements controller.Authority.
 func (c *Controller) Admitted(id wire.CellID) bool {
-	if len(c.ledger.Heads) == 0 || slices.Contains(c.previous, id) {
+	if !c.admissions || slices.Contains(c.previous, id) {
 		return true
 	}
 	heads := c.ledger.Heads[trust.PrefixAdmit+id.String()]
-	return len(heads) > 0 && (heads[0].Epoch == c.ledger.Epoch || c.ledger.Epoch == 0)
+	// Comparing with this cell's own admission, and not the roster, lets a cell finish an interrupted sync.
+	own := c.ledger.Heads[trust.PrefixAdmit+c.host.Self().ID.String()]
+	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
 }
 
-// MayRevoke reports whether the revocation of a cell is signed, or needs no signature.
-func (c *Controller) MayRevoke(id wire.CellID) bool {
-	return !c.deferred && !c.active || c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil
+// MayRevoke reports whether the revocation of a cell is signed, or needs no signature. A revocation carries
+// its statement, because a cell that was offline receives it before it can sync.
+func (c *Controller) MayRevoke(id wire.CellID, statement []byte) bool {
+	subject := trust.PrefixRevoke + id.String()
+	if s, err := c.decode(statement); err == nil && s.Subject == subject && c.ledger.Authorize(s) == nil {
+		c.add(s, false)
+	}
+	return !c.deferred && !c.active || c.ledger.Heads[subject] != nil
 }
 
 // MayRestore reports whether requests from a cell may overwrite or discard the data of volumes.

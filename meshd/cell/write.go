@@ -9,7 +9,6 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/lifecycle"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -19,6 +18,7 @@ var (
 	errPending    = errors.New("another write of this key is being stored: try again")
 	errStoreFull  = errors.New("the store of this cell is full")
 	errWritesFull = errors.New("too many writes are being stored: try again")
+	errSuperseded = errors.New("a peer claims a later write of this cell: try again, or use another cell")
 	errMoving     = errors.New("this cell is joining another cluster: try again in a moment")
 )
 
@@ -27,9 +27,6 @@ const writesPendingMax = 256
 
 // raisesMax is how often one run may find its dots already used before it assumes a duplicate ID.
 const raisesMax = 3
-
-// raiseStepMax is the most restarts by which a restored backup can plausibly lag.
-const raiseStepMax = 1 << 14
 
 // pendingWrite is an operator write waiting for the write log. It enters the store only once durable, because the
 // stability vector promises that this cell can recover every write that a peer has seen.
@@ -80,7 +77,7 @@ func (c *Cell) publish(name string, value []byte) {
 	}
 	key := []byte(name)
 	if register, found := c.store.Get(key); found {
-		if present, live := register.Live(); live && bytes.Equal(present, value) {
+		if present, live := register.Live(); live && bytes.Equal(present, value) && !c.signatures.aged(register) {
 			return
 		}
 		if len(value) == 0 && register.Absent() {
@@ -163,6 +160,10 @@ func (c *Cell) announceSelf() {
 	}
 	status := state.CellStatus{
 		MemberState: life, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+	}
+	if run := c.statusIncarnation >> state.StatusIncarnationShift; run > c.incarnation+horizonSlack/2 &&
+		c.writes.raising == 0 && run <= c.config.Incarnation+raiseSpanMax {
+		c.raise(run + 1) // moves the horizon, so that peers accept the status
 	}
 	c.detector.SetSelf(status)
 	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
@@ -391,8 +392,10 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	c.ownStable()
 	if changed {
 		c.changed([]byte(write.key), change{spread: true})
+	} else if !state.RequiresSignature([]byte(write.key)) {
+		err = errSuperseded
 	}
-	write.done(nil)
+	write.done(err)
 }
 
 // noteStorage raises or clears the storage alarm.
@@ -424,8 +427,9 @@ func (c *Cell) ownDotAhead() {
 	if target <= c.incarnation || target <= c.writes.raiseTo && c.writes.raising != 0 {
 		return
 	}
-	if c.authority.Active() && (target-c.incarnation > raiseStepMax || c.writes.raises > raisesMax) {
-		return // forged contexts must not use up the incarnations, because a new ID would not be admitted
+	if target > c.config.Incarnation+raiseSpanMax {
+		c.signatures.forged("a peer claims to have writes of this cell that it cannot have made")
+		return
 	}
 	if target >= 1<<24-1 {
 		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
@@ -460,8 +464,8 @@ func (c *Cell) incarnationStored(err error) {
 	}
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
-	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<lifecycle.StatusIncarnationShift)
-	c.transport.SetIncarnation(c.lifecycle.Cluster().Key, c.incarnation)
+	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<state.StatusIncarnationShift)
+	c.transport.SetIncarnation(c.lifecycle.Cluster().Current(), c.incarnation)
 	if c.lifecycle.Phase() != Booting {
 		c.republish()
 	}

@@ -81,7 +81,7 @@ func TestClonedCell(t *testing.T) {
 	}
 }
 
-// A member forges another cell's highest possible dot. The victim recovers with a new ID at its next start.
+// A member forges another cell's highest possible dot. The victim keeps its ID and can write all other keys.
 // Covers: F10.
 func TestForgedLastDot(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -92,12 +92,16 @@ func TestForgedLastDot(t *testing.T) {
 	forge(store, "spread.a", wire.Dot{Actor: id, Sequence: ^uint64(0)}, Spec(0, "/bin/forged"), nil)
 	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 	run(t, w, 2*time.Minute)
-	if victim.ID() == id {
-		t.Fatal("the cell keeps an id under which it cannot write")
+	if victim.ID() != id {
+		t.Fatal("a forgery made the cell discard its identity")
+	}
+	write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
+	if respond(t, victim, request(api.CodeSet, string(write.Append(nil)))).Status == api.OK {
+		t.Error("a write without effect was acknowledged")
 	}
 	victim.Kill()
 	victim.Boot()
-	until(t, w, 30*time.Second, "active under a new id", func() bool { return phases(w) == 3 })
+	until(t, w, 30*time.Second, "active", func() bool { return phases(w) == 3 })
 	victim.Set("spread.c", Spec(0, "/bin/c"), api.ExpectAny, nil)
 	until(t, w, time.Minute, "its write everywhere", func() bool {
 		entries, _ := value(w.Node(2), "spread.c")

@@ -3,6 +3,7 @@ package sim
 import (
 	"bytes"
 	"crypto/sha256"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
@@ -140,7 +141,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 	w.pass(5 * time.Second)
 	w.put(w.hostile, append(trusttest.Roster("evil", trust.ID(w.cluster), 9, "evil"), deletion)...)
 	w.runs(current.Value, w.honest...)
-	w.alarms("ignored an unsigned change", "ignored a signed change", "forged")
+	w.alarms("ignored an unsigned change", "ignored a signed change", "holder of the cluster key")
 
 	for _, n := range w.honest {
 		n.PowerOff()
@@ -253,4 +254,28 @@ func TestConcurrentSignedEditsConflict(t *testing.T) {
 		t.Fatalf("%+v", w.status().Workloads)
 	}
 	w.runs(w.declare("spread.web", Spec(4, "/bin/c")).Value, w.nodes...)
+}
+
+func TestOnlyAnAdminRevokesACell(t *testing.T) {
+	w := newTrustWorld(t)
+	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
+	revoke := func(from, target *Node, signer string) {
+		s := trusttest.Sign(ledgerOf(from), signer, trust.PrefixRevoke+target.ID().String(), []byte("revoked"))
+		payload, _ := json.Marshal(api.KeyRequest{Revoke: target.ID().String(), Authorization: s.Encode()})
+		callJSON[api.KeyReply](t, from, cell.Request{Code: api.CodeKey, Payload: payload})
+		w.pass(time.Minute)
+	}
+	victim, offline := w.honest[1], w.honest[2]
+	w.hostile.cell.Keyring().MayRevoke = nil
+	revoke(w.hostile, victim, "web")
+	w.alarms("revocation")
+	offline.PowerOff()
+	revoke(w.nodes[0], w.hostile, "admin")
+	offline.Boot()
+	w.runs(spec, w.honest...)
+	for _, n := range w.honest {
+		if k := n.cell.Keyring(); k.Revoked(victim.ID()) || !k.Revoked(w.hostile.ID()) || n.cell.AliveCount() != 3 {
+			t.Errorf("n%d has the wrong members: %d are alive", n.Index, n.cell.AliveCount())
+		}
+	}
 }
