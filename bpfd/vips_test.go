@@ -1,11 +1,14 @@
 package bpfd
 
 import (
+	"errors"
 	"net/netip"
+	"os"
 	"testing"
 
 	"colloid.net/bpfd/policy"
 	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
 )
 
 func TestHostileMeshdForwardsOnlyAdmittedVIPs(t *testing.T) {
@@ -23,4 +26,24 @@ func TestHostileMeshdForwardsOnlyAdmittedVIPs(t *testing.T) {
 		}
 		a.previous, desired = &bpfpb.Network{Vips: got}, append(desired, &bpfpb.VIP{Address: "10.0.0.98", Port: 1, Target: 1})
 	}
+}
+
+func TestVIPRepairEnablesForwardingAgain(t *testing.T) {
+	h := newHost(t, "10.64.1.0")
+	h.must(func() error {
+		return os.WriteFile(h.process.Policy.Path, []byte("tunnel vxlan; interface eth0; pool 192.0.2.0/28"), 0o644)
+	})
+	h.restart()
+	h.send(&bpfpb.Network{
+		Subnet: h.subnet, Port: clusternet.MeshPort, Vips: []*bpfpb.VIP{{Address: "192.0.2.1", Port: 80, Target: 80}},
+	})
+	h.must(func() error {
+		const path = "/proc/sys/net/ipv4/ip_forward"
+		err := os.WriteFile(path, []byte("0"), 0)
+		h.network.reconcile()
+		if value, _ := os.ReadFile(path); string(value) != "1\n" {
+			return errors.New("forwarding stayed off")
+		}
+		return err
+	})
 }

@@ -153,6 +153,9 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 	for _, v := range c.Vips {
 		next.frontends = append(next.frontends, newFrontend(c, v, append([]netip.Addr{next.local}, host.Addresses...), routes))
 	}
+	if err := next.enableForwarding(); err != nil {
+		return err
+	}
 	b.prepareTunnel(&next)
 	lost, _ := b.rules.Lost()
 	changed := !b.applied || lost || !reflect.DeepEqual(next, b.plan)
@@ -174,19 +177,26 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 	return nil
 }
 
+// enableForwarding runs on every Apply, because "sysctl --system" may turn forwarding off at any time.
+func (p plan) enableForwarding() error {
+	if len(p.frontends) == 0 {
+		return nil
+	}
+	err := sysctl.Set("ipv4/ip_forward=1")
+	if !sysctl.ForwardsIPv6() && slices.ContainsFunc(p.frontends, func(f frontend) bool { return f.Addr().Is6() }) {
+		err = errors.Join(err, sysctl.ForwardIPv6())
+	}
+	return err
+}
+
 func (b *Balancer) install(p plan) error {
 	if len(p.frontends) == 0 {
 		return b.Remove()
 	}
-	err := sysctl.Set("ipv4/ip_forward=1")
-	if slices.ContainsFunc(p.frontends, func(f frontend) bool { return f.Addr().Is6() }) {
-		err = errors.Join(err, sysctl.ForwardIPv6())
-	}
 	if b.Counters(); p.device == 0 {
-		err = errors.Join(err, b.removeTunnel())
-	}
-	if err != nil {
-		return err
+		if err := b.removeTunnel(); err != nil {
+			return err
+		}
 	}
 	rules, err := installRules(p)
 	if err != nil {

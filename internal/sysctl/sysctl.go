@@ -45,6 +45,12 @@ func ForwardIPv6() error {
 	return Set(append(settings, "ipv6/conf/all/forwarding=1")...)
 }
 
+// ForwardsIPv6 reports whether IPv6 forwarding is on.
+func ForwardsIPv6() bool {
+	value, _ := get("ipv6/conf/all/forwarding")
+	return value == "1"
+}
+
 // HasIPv6 reports whether new interfaces get IPv6.
 func HasIPv6() bool {
 	all, _ := get("ipv6/conf/all/disable_ipv6")
