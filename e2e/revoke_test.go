@@ -2,8 +2,6 @@ package e2e
 
 import (
 	"errors"
-	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -59,10 +57,9 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 		return s.Cell.KeyRotations == 3 && slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
 	n.run(stolen, 0, "leave")
-	n.eventually("the cell to exit", func() error {
-		if ids := stolen.Processes(); len(ids) > 0 {
-			line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", ids[len(ids)-1]))
-			return fmt.Errorf("processes %v are running; the last is %q", ids, line)
+	n.eventually("meshd to exit", func() error {
+		if len(stolen.Running("meshd")) > 0 {
+			return errors.New("it is still running")
 		}
 		return nil
 	})

@@ -46,6 +46,7 @@ func rotateKey(s *session, operation string, request api.KeyRequest) (reply api.
 
 func revokeCommand(a *app) *cobra.Command {
 	var format outputFormat
+	var force bool
 	command := &cobra.Command{
 		Use:               "revoke CELL",
 		ValidArgsFunction: a.completeFirst(cellNames),
@@ -54,19 +55,20 @@ func revokeCommand(a *app) *cobra.Command {
 a key that it cannot obtain, and take over its workloads as after a failure. All join tokens and windows become
 invalid. A revocation cannot be undone, and volumes with no other replica stay on the revoked machine.
 
-The command lists the secrets that the cell could have read and the cells that it admitted. Repeat it to see
-the lists again.`,
+The command lists the secrets that the cell could have read and the cells that it admitted. Repeat it with
+the cell ID to see the lists again.`,
 		Example: "  colloid cells revoke node3",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return revokeCell(a, s, arguments[0], format) })
+			return a.with(func(s *session) error { return revokeCell(a, s, arguments[0], format, force) })
 		},
 	}
 	format.register(command)
+	command.Flags().BoolVar(&force, "force", false, "revoke the cell even if a volume cannot fail over without it")
 	return command
 }
 
-func revokeCell(a *app, s *session, name string, format outputFormat) error {
+func revokeCell(a *app, s *session, name string, format outputFormat, force bool) error {
 	status, err := s.status(false)
 	if err != nil {
 		return err
@@ -76,6 +78,10 @@ func revokeCell(a *app, s *session, name string, format outputFormat) error {
 		cell.ID = strings.ToLower(name) // a cell that never finished joining is not listed
 	} else if err != nil {
 		return err
+	}
+	if names := volumesNeeding(status.Volumes, cell.ID); len(names) > 0 && !force && !cell.Revoked {
+		return fail(ExitError, "without this cell, too few replicas of %s are reachable: bring the others back, "+
+			"drain the cell, or use --force if it is stolen", printable(strings.Join(names, ", ")))
 	}
 	reply, err := revokeSigned(s, cell.ID)
 	if err != nil {
@@ -108,6 +114,27 @@ func revokeCell(a *app, s *session, name string, format outputFormat) error {
 	section("These cells can obtain the new key. Revoke any that you do not recognize:",
 		describeCells(status.Cells, reply.Remaining...))
 	return nil
+}
+
+// volumesNeeding lists the volumes that lose their majority or their last replica with a cell.
+func volumesNeeding(volumes []api.VolumeStatus, cell string) (names []string) {
+	for _, v := range volumes {
+		members, left, holds := 0, 0, false
+		for _, r := range v.Replicas {
+			if !r.Member {
+				continue
+			}
+			if members++; r.Cell == cell {
+				holds = true
+			} else if r.Reachable {
+				left++
+			}
+		}
+		if holds && (left == 0 || 2*left <= members && v.Failover != "ap") {
+			names = append(names, v.Name)
+		}
+	}
+	return names
 }
 
 // describeCells adds the host name and address to each cell ID.

@@ -194,9 +194,9 @@ func trustShowCommand(a *app) *cobra.Command {
 }
 
 func printRoster(a *app, operators []trust.Operator) error {
-	t := newTable(a.Output, "OPERATOR", "ROLE", "PREFIXES", "KEY")
+	t := newTable(a.Output, "OPERATOR", "ROLE", "PREFIXES", "HOSTS", "KEY")
 	for _, o := range operators {
-		t.row(o.Name, o.Role, orDash(strings.Join(o.Prefixes, ",")), o.Key.String())
+		t.row(o.Name, o.Role, orDash(strings.Join(o.Prefixes, ",")), orDash(strings.Join(o.Hosts, ",")), o.Key.String())
 	}
 	return t.flush()
 }

@@ -109,7 +109,7 @@ func (e *rosterEdit) add(o trust.Operator) error {
 	switch {
 	case !workload.ValidName(o.Name):
 		return errOperatorName(o.Name)
-	case !(o.Role == trust.RoleAdmin && len(o.Prefixes) == 0 || o.Role == trust.RoleDeploy && len(o.Prefixes) > 0):
+	case !(o.Role == trust.RoleAdmin && len(o.Prefixes)+len(o.Hosts) == 0 || o.Role == trust.RoleDeploy && len(o.Prefixes) > 0):
 		return fail(ExitUsage, "use either --role admin, or --role deploy with --prefix")
 	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
 		return fail(ExitUsage, "invalid --prefix: use the beginning of a workload name, such as shop-")
@@ -203,6 +203,7 @@ func rosterCommands(a *app) []*cobra.Command {
 	})
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the workload names that a deploy key may change")
+	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
 	remove := withRoster(a, &cobra.Command{
 		Use: "remove NAME", Short: "Remove an operator",
 		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed

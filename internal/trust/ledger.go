@@ -25,6 +25,7 @@ type Operator struct {
 	Key      Key      `json:"key"`
 	Role     string   `json:"role"`
 	Prefixes []string `json:"prefixes,omitempty"`
+	Hosts    []string `json:"hosts,omitempty"` // ingress hosts that a deploy key may route
 }
 
 func (o Operator) covers(name string) bool {
@@ -41,7 +42,16 @@ func (o Operator) maySign(s *Statement) error {
 	case !o.covers(name):
 		return fmt.Errorf("operator %s may only deploy names that begin with %s", o.Name, strings.Join(o.Prefixes, " or "))
 	}
-	if spec, err := workload.Decode(s.Value); err == nil && spec.Group != "" && !o.covers(spec.Group) {
+	spec, err := workload.Decode(s.Value)
+	if err != nil {
+		return nil // a deletion, or a spec that no cell runs
+	}
+	for _, route := range spec.Ingress {
+		if !slices.Contains(o.Hosts, route.Host) {
+			return fmt.Errorf("operator %s may not route the host %s: allow it with `colloid trust add --host`", o.Name, route.Host)
+		}
+	}
+	if spec.Group != "" && !o.covers(spec.Group) {
 		return fmt.Errorf("operator %s may not use the volumes of group %s", o.Name, spec.Group)
 	}
 	return nil

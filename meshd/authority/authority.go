@@ -69,6 +69,9 @@ type Controller struct {
 	previous  []wire.CellID      // the members before the current roster
 	settles   clock.Instant      // end of the transition
 
+	outliers []wire.CellID // see FollowsOtherRoot
+	recount  bool
+
 	unsigned   string // the last register that a peer changed without a signature
 	unsignedAt clock.Instant
 }
@@ -263,7 +266,7 @@ func (c *Controller) project(subject string) {
 
 // Deadline implements controller.Controller.
 func (c *Controller) Deadline() clock.Instant {
-	if c.review || c.deferred && !c.syncing() {
+	if c.review || c.recount || c.deferred && !c.syncing() {
 		return c.host.Now()
 	}
 	return c.settles
@@ -274,8 +277,12 @@ func (c *Controller) Tick() {
 	if c.deferred && !c.syncing() {
 		c.replay()
 	}
+	if c.recount {
+		c.countRoots()
+	}
 	if c.review {
 		c.review = false
+		c.Republish()
 		c.host.MembershipChanged()
 	}
 	if !c.settles.Reached(c.host.Now()) {

@@ -65,9 +65,13 @@ func (c *Controller) Status(status *api.Status) {
 		alarm("warning", "the cluster is frozen and admits no new revision", "end the freeze with `colloid unfreeze`")
 	}
 	for m := range c.host.Members() {
+		if c.FollowsOtherRoot(m.ID) {
+			alarm("critical", fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
+				"may run outdated revisions", m.ID), "run `colloid trust pin KEY` with the same key on every host")
+		}
 		if m.State == state.Alive && !c.Admitted(m.ID) {
 			alarm("warning", fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
-				fmt.Sprintf("check its ID on that machine and run `colloid trust admit %v`, or revoke it", m.ID))
+				"read its ID from `colloid status` on that machine and run `colloid trust admit ID`, or revoke it")
 		}
 	}
 	now := c.host.Now()

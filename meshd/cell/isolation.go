@@ -207,7 +207,7 @@ func (c *Cell) healthOf(view *cellView) health {
 	if c.isolation.alone && c.detector.Suspected(view.id) && !view.restarting(c.now) {
 		return healthOut
 	}
-	if view.hasCapacity && view.capacity.Cordoned || c.isDrained(view.id) {
+	if view.hasCapacity && view.capacity.Cordoned || c.isDrained(view.id) || c.authority.FollowsOtherRoot(view.id) {
 		return healthKeep
 	}
 	if view.dampedUntil > c.now {
@@ -221,7 +221,8 @@ func (c *Cell) healthOfSelf(view *cellView) health {
 	switch {
 	case c.store.Degraded():
 		return healthOut
-	case c.lifecycle.Phase() == Leaving, view.hasCapacity && view.capacity.Cordoned, c.isDrained(c.config.Self):
+	case c.lifecycle.Phase() == Leaving, view.hasCapacity && view.capacity.Cordoned, c.isDrained(c.config.Self),
+		c.authority.FollowsOtherRoot(c.config.Self):
 		return healthKeep
 	}
 	return healthFull

@@ -34,7 +34,7 @@ func (k *Keyring) command(payload []byte, reply func(controller.Response)) {
 		refuse(api.ErrorInvalid, "a cell cannot revoke itself: run the command on another member")
 	case k.Revoked(target):
 		k.respond(target, reply)
-	case !known && k.admittedBy[target] == nil:
+	case !known && k.admittedBy[target] == nil && request.Authorization == nil: // an admin can admit an ID in advance
 		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`")
 	case k.MayRevoke != nil && !k.MayRevoke(target, request.Authorization):
 		refuse(api.ErrorPermission, "the revocation needs an administrator's signature: see `colloid help trust`")

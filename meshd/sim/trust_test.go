@@ -279,3 +279,24 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 		}
 	}
 }
+
+func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
+	w := newTrustWorld(t)
+	w.declare("spread.web", Spec(3, "/bin/v1"))
+	w.pass(time.Minute)
+	idle := slices.IndexFunc(w.nodes, func(n *Node) bool { return len(n.Running()) == 0 })
+	for i, n := range w.nodes {
+		if i != idle {
+			n.Input(func(now clock.Instant) {
+				n.cell.Do(now, func() { n.cell.Authority().SetPin(trusttest.Key("replacement"), nil) })
+			})
+		}
+	}
+	w.pass(time.Second)
+	w.nodes[1+idle%3].PowerOff()
+	w.pass(time.Minute)
+	if got := w.nodes[idle].Running(); len(got) > 0 {
+		t.Errorf("the cell with the old root runs %v", got)
+	}
+	w.alarms("another root key")
+}

@@ -85,6 +85,9 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		return err
 	}
 	switch {
+	case !found && incarnation == IncarnationMax:
+		l.note("the previous identity was discarded: this cell gets a new ID")
+		l.loaded.Renewed = !l.loaded.Cluster.Key.IsZero()
 	case !found && l.loaded.Cluster.Key != [32]byte{}:
 		l.harmless("%s is missing or damaged: this cell gets a new id", nameIdentity)
 		l.loaded.Renewed = true

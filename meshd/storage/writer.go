@@ -112,7 +112,7 @@ func (d *Directory) perform(q *queue) {
 		}
 	}
 	complete(q.incarnation.tickets, func() error { return w.raiseIncarnation(q.incarnation.value) })
-	complete(q.discard.tickets, w.removeIdentity)
+	complete(q.discard.tickets, w.discardIdentity)
 	if len(q.joining.value) > 0 {
 		complete(q.joining.tickets, func() error { return w.replace(nameJoining, kindJoining, q.joining.value) })
 	}
@@ -215,6 +215,14 @@ func (w *writer) raiseIncarnation(incarnation uint32) error {
 }
 
 func (w *writer) removeIdentity() error { return w.remove(nameIdentity) }
+
+// discardIdentity removes the identity and marks it as used up, so that the next start does not report damage.
+func (w *writer) discardIdentity() error {
+	if err := w.removeIdentity(); err != nil {
+		return err
+	}
+	return w.replace(nameIncarnation, kindIncarnation, marshalIncarnation(IncarnationMax))
+}
 
 // remove deletes a small file.
 func (w *writer) remove(name string) error {

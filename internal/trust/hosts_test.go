@@ -1,0 +1,23 @@
+package trust
+
+import (
+	"testing"
+
+	"colloid.net/workload"
+)
+
+func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
+	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Hosts: []string{"shop.test"}}
+	for host, allowed := range map[string]bool{"shop.test": true, "web.test": false} {
+		value, err := workload.Encode(&workload.Spec{
+			Runtime: workload.RuntimeOCI, Image: "registry.example/a", Ports: []workload.Port{{Host: 80, Container: 80, Protocol: workload.TCP}},
+			Ingress: []workload.Ingress{{Host: host, Path: "/index.html", Port: 80}},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := o.maySign(&Statement{Subject: "spread.shop-a", Value: value}); (err == nil) != allowed {
+			t.Errorf("%s: %v", host, err)
+		}
+	}
+}
