@@ -25,6 +25,7 @@ import (
 func playMeshd() int {
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
 	descriptor := flags.Int("launcher-fd", -1, "")
+	flags.String("trust-policy", "", "")
 	flags.String("directory", "", "")
 	socket := flags.String("socket", "", "")
 	bind := flags.String("bind", "", "")

@@ -182,7 +182,7 @@ func TestHostileSpecifications(t *testing.T) {
 		{"unlisted path", "does not list", func(s *workload.Spec) { s.Image = "/bin/sh" }},
 		{"symbolic link to a listed binary", "does not list", func(s *workload.Spec) { s.Image = link }},
 		{"wrong digest on the host", "does not list", func(s *workload.Spec) { s.Image, s.Arguments = "/bin/true", nil }},
-		{"another digest asked for", "asks for", func(s *workload.Spec) { s.ImageDigest[0] = 1 }},
+		{"digest mismatch", "specification requires", func(s *workload.Spec) { s.ImageDigest[0] = 1 }},
 		{"script", "is not a binary", func(s *workload.Spec) { s.Image = v.base + "/script" }},
 		{"writable parent", "writable by group or others", func(s *workload.Spec) { s.Image = v.base + "/open/file" }},
 		{"listed link into a writable parent", "writable by group or others", func(s *workload.Spec) { s.Image = v.base + "/toopen" }},
