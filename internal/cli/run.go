@@ -135,6 +135,9 @@ func launcherOptions(a *app) (launcher.Options, error) {
 	if socket := filepath.Join(o.RunDirectory, launcher.SocketName); len(socket) > socketPathMax {
 		return o, fail(ExitUsage, "socket path %s is %d bytes long, the limit is %d: choose a shorter --directory",
 			socket, len(socket), socketPathMax)
+	} else if a.socket != "" && a.socket != socket {
+		return o, fail(ExitUsage, "--socket selects the cell for other commands, and this cell listens on %s: "+
+			"remove --socket, or choose another --directory", socket)
 	}
 	if a.Root {
 		identity, err := launcher.LookupIdentity(a.run.user)

@@ -42,6 +42,8 @@ type Config struct {
 type Workloads interface {
 	// Specs returns them by key, in key order.
 	Specs() iter.Seq2[string, *workload.Spec]
+	// LocalEndpoint returns this cell's instances of a workload, even if they are not published yet.
+	LocalEndpoint(name string) state.CellEndpoint
 }
 
 // Controller implements controller.Controller.
@@ -179,11 +181,14 @@ func (c *Controller) update() {
 	c.updateServices(self.ID)
 	c.table = nil
 	// A restarted cell leaves the kernel alone until it has caught up: a stale store would cut connections.
+	// If no peer answers, it starts workloads alone, and they need the network.
 	if self.Booting || !self.Authoritative && !self.MayStart {
 		if c.own.Subnet != 0 {
 			c.due = c.host.Now().Add(pollInterval)
 		}
-		return
+		if !self.MayStart {
+			return
+		}
 	}
 	if c.up() {
 		c.host.Publish(state.NetworkKey(self.ID), state.AppendCellNetwork(nil, c.own))

@@ -49,7 +49,7 @@ func (c *Controller) observe(id wire.CellID) observation {
 	o := observation{Path: c.paths.Path(id)}
 	if m, _ := c.host.Member(id); m.State == state.Dead {
 		o.health = dead
-	} else if m.Suspected || m.State == state.Suspect {
+	} else if m.Suspected || m.State == state.Suspect || c.host.Self().Booting {
 		o.health = suspected
 	}
 	return o

@@ -112,12 +112,18 @@ func (c *Controller) reachable(self, cell wire.CellID) *peer {
 }
 
 func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
-	for _, cell := range slices.Sorted(maps.Keys(c.endpoints[s.name])) {
+	endpoints := c.endpoints[s.name]
+	if phase := c.host.Self(); phase.Booting && phase.MayStart { // a booting cell publishes nothing
+		endpoints = map[wire.CellID]state.CellEndpoint{}
+		maps.Copy(endpoints, c.endpoints[s.name])
+		endpoints[self] = c.workloads.LocalEndpoint(s.name)
+	}
+	for _, cell := range slices.Sorted(maps.Keys(endpoints)) {
 		p := c.reachable(self, cell)
 		if p == nil {
 			continue
 		}
-		for _, e := range c.endpoints[s.name][cell].Instances {
+		for _, e := range endpoints[cell].Instances {
 			i := instance{cell, e.Slot, clusternet.Number(e.Pod), p.claim.IPv6, rankOf(e.State, p.observed.health)}
 			if !e.Pod.IsValid() && s.spec.Runtime != workload.RuntimeOCI {
 				i.address, i.ipv6 = clusternet.Gateway(p.claim.Subnet), false

@@ -56,6 +56,14 @@ func (o *Orchestrator) publishEndpoint(name string) {
 	}
 }
 
+// LocalEndpoint returns the latest record of a workload's local instances. A booting cell has not published it yet.
+func (o *Orchestrator) LocalEndpoint(name string) state.CellEndpoint {
+	if e := o.views.endpoints[endpointID{o.self, name}]; e != nil {
+		return *e
+	}
+	return state.CellEndpoint{}
+}
+
 // localEndpoint builds the record of a workload's local instances.
 func (o *Orchestrator) localEndpoint(name string) state.CellEndpoint {
 	e := state.CellEndpoint{Address: o.host.Self().Address}

@@ -121,3 +121,26 @@ func TestAddressCheckAsksEveryGateway(t *testing.T) {
 	w.Node(2).PowerOff()
 	check(0, api.OK)
 }
+
+func TestLoneSurvivorOfPowerLossServesItsVIP(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 3, Pools: []string{"192.0.2.0/28"}, NetworkRange: "10.64.0.0/10"})
+	run(t, w, 20*time.Second)
+	applyVIP(t, w.Node(0), "spread.web", "192.0.2.1", 8080)
+	run(t, w, time.Minute)
+	var survivor *Node
+	for _, n := range w.Nodes() {
+		if !n.gateway.held && len(n.host.instances) == 0 {
+			survivor = n
+		}
+		n.PowerOff()
+	}
+	survivor.Boot()
+	run(t, w, 20*time.Second)
+	status := statusOf(t, survivor)
+	network := status.ClusterNetwork
+	backends := network.Services[0].Backends
+	if soleOwner(w) != survivor || len(backends) != 1 ||
+		!netip.MustParsePrefix(network.Subnets[0]).Contains(netip.MustParseAddr(backends[0])) {
+		t.Errorf("the survivor does not serve the VIP from its own instance: %+v, %+v", status.VIPs, network)
+	}
+}

@@ -78,6 +78,8 @@ type address struct {
 	owner    wire.CellID   // according to the records, or 0
 	serving  []uint32      // port hashes that the last owner published
 	owned    clock.Instant // when it was created or last had an owner
+
+	local *gwpb.Record // this cell's latest record, which it cannot publish while it boots
 }
 
 // Controller implements controller.Controller.
@@ -175,13 +177,14 @@ func (c *Controller) Tick() {
 	c.surveys = slices.DeleteFunc(c.surveys, c.advance)
 	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
 	self := c.host.Self()
-	if self.Booting || !self.Authoritative && !self.MayStart ||
+	if (self.Booting || !self.Authoritative) && !self.MayStart ||
 		(c.gwd == nil || c.bpfd == nil) && (now.Sub(c.started) < helperGrace || c.restarting(self.ID)) {
 		return
 	}
 	records := c.elect()
 	for _, a := range c.sorted {
-		records[a.subject].Tunnel = stateOf(c.bpfd.GetVips(), a).GetTunnel()
+		a.local = records[a.subject]
+		a.local.Tunnel = stateOf(c.bpfd.GetVips(), a).GetTunnel()
 	}
 	records[poolsSubject] = &gwpb.Record{Pools: c.gwd.GetPools()}
 	for subject := range c.records[self.ID] {
@@ -289,6 +292,9 @@ func (c *Controller) findOwner(a *address) {
 	a.owner = 0
 	for _, id := range a.gateways {
 		r := c.records[id][a.subject]
+		if self := c.host.Self(); self.Booting && id == self.ID && a.local != nil {
+			r = a.local
+		}
 		a.highest = max(a.highest, r.GetTerm())
 		if m, _ := c.host.Member(id); m.State != state.Dead && r.GetHeld() && r.Term >= best.GetTerm() {
 			best, a.owner, a.serving, a.owned = r, id, r.Serving, c.host.Now()
