@@ -9,7 +9,7 @@ if [ ! -e "$base" ]; then
 fi
 mkdir "$root"
 tar -xf "$base" -C "$root"
-for version in 1 2 3; do FORMATS=deb packaging/build 0.0.$version "$root/root/v$version" amd64; done
+for version in 1 2; do FORMATS=deb packaging/build 0.0.$version "$root/root/v$version" amd64; done
 
 cd "$root"
 cp -a "$kernel/lib/modules" usr/lib/
@@ -17,7 +17,7 @@ chroot . depmod "${kernel##*/}"
 ln -s /lib/systemd/systemd main
 rm -f etc/hostname
 echo 'nameserver 192.168.77.254' >etc/resolv.conf
-for n in 1 2; do
+for n in 1 2 3; do
 	printf '[Match]\nMACAddress=52:54:00:00:00:0%s\nName=eth0\n[Network]\nAddress=192.168.77.%s/24\nIPv6AcceptRA=no\n' \
 		$n $n >etc/systemd/network/$n.network
 done
