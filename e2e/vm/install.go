@@ -339,14 +339,14 @@ func (s *scenario) failover() {
 	s.on(3, "sh /root/v1/install.sh /root/v1; colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
 	s.on(3, configure+"\ncat >/root/compose.yaml <<'EOF'\n"+shop+"\nEOF\ncolloid apply -f /root/compose.yaml --wait")
-	s.on(3, "colloid exec shop-web -- sh -c 'echo order-17 >/data/index.html'")
-	s.await(`grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'`)
 	var owner machine
 	for _, m := range s.machines {
 		if s.on(m, "pgrep -f 'httpd.*-h /data' || true") != "" {
 			owner = m
 		}
 	}
+	s.on(owner, "cd /var/lib/colloid/volumed/groups/shop*/live/*; echo order-17 >index.html")
+	s.await(`grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'`)
 	s.fetch(shopURL)
 	s.underLoad(func() { s.switchTo(owner, "2") }, shopURL) // now with quorum
 
