@@ -106,7 +106,6 @@ func TestSignedOperation(t *testing.T) {
 	f.fails(first, 1, "not in the roster", "delete", "hello")
 	f.as("admin")
 	f.ok("status")
-	t.Log(f.run(first, 0, "explain", "hello"), f.run(first, 0, "audit", "tail", "--directory", first.Directory))
 	f.journalDamage()
 }
 
@@ -153,6 +152,12 @@ func TestSignedVolumeOperations(t *testing.T) {
 			return nil
 		})
 	}
+	id := f.id(f.Cells[1])
+	f.ok("trust", "admit", id)
+	f.as("nobody")
+	f.fails(f.Cells[0], 1, "requires a signature", "cells", "revoke", id)
+	f.as("admin")
+	f.ok("cells", "revoke", id)
 }
 
 // unsignedImport uses a client that skips the signature.

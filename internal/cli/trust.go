@@ -16,6 +16,7 @@ import (
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trustfile"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
 
@@ -108,7 +109,9 @@ func unsignedState(g *signer) (all []*trust.Statement, err error) {
 		return nil, err
 	}
 	for _, cell := range status.Cells {
-		if cell.State != "gone" {
+		if cell.Revoked {
+			all = append(all, g.draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
+		} else if cell.State != "gone" {
 			all = append(all, g.draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
 		}
 	}
@@ -256,10 +259,19 @@ func unfreezeCommand(a *app) *cobra.Command {
 	}
 }
 
-// declareIfRequired is like declare, but does nothing without "trust init".
-func declareIfRequired(s *session, subject, value string) error {
-	if err := declare(s, subject, value); !errors.Is(err, errNoTrust) {
-		return err
+// revokeSigned revokes a cell, with a signature if the cluster requires one.
+func revokeSigned(s *session, id string) (reply api.KeyReply, err error) {
+	request := api.KeyRequest{Revoke: id}
+	g, err := newSigner(s, trust.PrefixRevoke+id)
+	if errors.Is(err, errNoTrust) {
+		return rotateKey(s, "revoke "+id, request)
+	} else if err != nil {
+		return reply, err
 	}
-	return nil
+	statement := g.draft(trust.PrefixRevoke+id, []byte("revoked"))
+	if err := g.sign(statement); err != nil {
+		return reply, err
+	}
+	request.Authorization = statement.Encode()
+	return rotateKey(s, "revoke "+id, request)
 }

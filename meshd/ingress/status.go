@@ -99,7 +99,7 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 			edge, ok := c.edge(cell)
 			m, known := c.host.Member(cell)
 			edge.Cell, edge.Up = cell.String(), edge.Up && m.State != state.Dead
-			if ok && known && m.State != state.Gone && !yield(cell, edge) {
+			if ok && known && c.host.Authority().Admitted(cell) && m.State != state.Gone && !yield(cell, edge) {
 				return
 			}
 		}
@@ -136,6 +136,10 @@ func (c *Controller) Status(status *api.Status) {
 			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
 	}
 	for _, route := range routes {
+		if mixed(routes, route.Host, route.TLS) != nil {
+			raise("warning", route.Host+" has both tls=acme and tls=local, so it gets an ACME certificate if possible",
+				"use one mode for all routes of a host")
+		}
 		route.Edges = map[string]api.RouteReport{}
 		for _, cell := range up {
 			route.Edges[cell.String()] = c.decodeReport(cell, route)
@@ -164,6 +168,6 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
 	}) {
 		raise("warning", fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
-			route.Name(), route.Workload, route.Port), "see colloid ingress and edged's log")
+			route.Name(), route.Workload, route.Port), "check the route's port= and timeout=; edged's log has the cause")
 	}
 }
