@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
@@ -36,6 +37,7 @@ type fakeDaemon struct {
 	writes   int      // successful SET, DELETE and RESOLVE requests
 	requests []string // code and payload of everything but GET, LIST and HELLO
 	status   api.Status
+	trust    trust.View
 	refuse   map[api.Code]refusal
 	sealed   []string // environments that were stored
 	// beforeWrite runs once before the next write, to simulate a concurrent operator.
@@ -161,6 +163,10 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	switch code {
 	case api.CodeStatus:
 		return document(d.status)
+	case api.CodeTrust:
+		return document(d.trust)
+	case api.CodeKey:
+		return document(api.KeyReply{Rotations: 1})
 	case api.CodeWasmInvoke:
 		return d.invoke(payload)
 	case api.CodeConnect:

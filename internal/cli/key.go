@@ -3,8 +3,10 @@ package cli
 import (
 	"encoding/hex"
 	"encoding/json"
+	"slices"
 	"strings"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -25,12 +27,32 @@ Rotation does not lock out a machine or a copy of its state directory; use "coll
 				reply, err := rotateKey(s, "key rotate", api.KeyRequest{})
 				if err == nil {
 					a.data("switched to cluster key %d; `colloid token` prints the new join token", reply.Rotations)
+					warnUnadmitted(s, "")
 				}
 				return err
 			})
 		},
 	})
 	return command
+}
+
+// warnUnadmitted names the cells that a rotation left without the new key, other than the one just revoked. It ignores
+// errors because the rotation has already succeeded.
+func warnUnadmitted(s *session, revoked string) {
+	view, err := s.trustView(trust.PrefixAdmit)
+	if err != nil || len(admittedCells(view)) == 0 {
+		return
+	}
+	status, err := s.status(false)
+	if err != nil {
+		return
+	}
+	for _, c := range status.Cells {
+		if c.ID != revoked && !c.Revoked && c.State != "gone" && view.Heads[trust.PrefixAdmit+c.ID] == nil {
+			s.app.talk("warning: %s is not admitted, so it gets no new key and appears dead until `colloid trust admit`",
+				printable(describeCells(status.Cells, c.ID)[0]))
+		}
+	}
 }
 
 func rotateKey(s *session, operation string, request api.KeyRequest) (reply api.KeyReply, err error) {
@@ -74,10 +96,16 @@ func revokeCell(a *app, s *session, name string, format outputFormat, force bool
 		return err
 	}
 	cell, err := findCell(status.Cells, name)
+	listed := err == nil
 	if raw, _ := hex.DecodeString(name); len(name) == 16 && len(raw) == 8 {
 		cell.ID = strings.ToLower(name) // a cell that never finished joining is not listed
 	} else if err != nil {
 		return err
+	}
+	earlier := slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Revoked && c.Hostname == name })
+	if earlier >= 0 && !cell.Revoked && !strings.EqualFold(cell.ID, name) {
+		return fail(ExitUsage, "%q names both the revoked cell %s and cell %s: use the cell ID",
+			name, status.Cells[earlier].ID, cell.ID)
 	}
 	if names := volumesNeeding(status.Volumes, cell.ID); len(names) > 0 && !force && !cell.Revoked {
 		return fail(ExitError, "without this cell, too few replicas of %s are reachable: bring the others back, "+
@@ -87,6 +115,10 @@ func revokeCell(a *app, s *session, name string, format outputFormat, force bool
 	if err != nil {
 		return err
 	}
+	if !listed {
+		a.talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", cell.ID)
+	}
+	warnUnadmitted(s, cell.ID)
 	for _, c := range status.Cells {
 		if c.ID != cell.ID && c.State != "gone" && (c.Unreached || c.State == "dead" || c.State == "suspect") {
 			a.talk("colloid: %s is unreachable and trusts the revoked cell until it reaches another member",

@@ -109,8 +109,8 @@ func makeOperatorKey(a *app) error {
 	if err != nil {
 		return err
 	}
-	a.talk("colloid: key written to %s; add this line to /etc/colloid/runnerd.policy of each host, and one like "+
-		"\"exec WORKLOAD\":", path)
+	a.talk("colloid: key written to %s. To sign changes, have the public key added with `colloid trust add`.", path)
+	a.talk("For exec and cp, add this line to /etc/colloid/runnerd.policy of each host, and one like \"exec WORKLOAD\":")
 	a.data("%s", operatorLine(a, key))
 	return nil
 }

@@ -325,6 +325,15 @@ func printAlarms(w io.Writer, status *api.Status) {
 	}
 	for _, alarm := range status.Alarms {
 		printWrapped(w, fmt.Sprintf("%-8s  ", printable(alarm.Severity)), withHostNames(status, alarm.Text))
-		printWrapped(w, "          ", withHostNames(status, alarm.Hint))
+		printWrapped(w, "          ", withHostNames(status, alarmHint(alarm)))
 	}
+}
+
+// alarmHint returns the remedy for an alarm. Helpers report a corrupt journal as a policy error, whose hint does not
+// apply to it.
+func alarmHint(alarm api.Alarm) string {
+	if strings.Contains(alarm.Text, "audit journal is corrupt") {
+		return "on that host, investigate with `colloid audit verify` before sealing; running workloads are not affected"
+	}
+	return alarm.Hint
 }

@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"os"
@@ -75,7 +76,7 @@ func initTrust(s *session, rootFile, name string, replace bool) error {
 	if g.key, err = ensureOperatorKey(s.app); err != nil {
 		return err
 	}
-	root, err := createKey(rootFile)
+	root, err := createRootKey(rootFile)
 	if err != nil {
 		return err
 	}
@@ -95,6 +96,29 @@ func initTrust(s *session, rootFile, name string, replace bool) error {
 	}
 	advisePin(s.app, rootFile, view.Root)
 	return nil
+}
+
+// createRootKey creates no directories, so that a mistyped path to removable media does not leave the key on a cell.
+func createRootKey(path string) (ed25519.PrivateKey, error) {
+	if _, err := os.Stat(filepath.Dir(path)); err != nil {
+		return nil, fail(ExitError, "create the root key: %w: mount or create the directory first", err)
+	}
+	if _, err := os.Lstat(path); err == nil {
+		return nil, fail(ExitError, "create the root key: %s already exists: move it away, or name a new file", path)
+	}
+	return createKey(path)
+}
+
+// admittedCells returns the sorted IDs that have an admission and no revocation, whether or not they have joined.
+func admittedCells(v *trust.View) []string {
+	ids := []string{}
+	for subject := range v.Heads {
+		if id, ok := strings.CutPrefix(subject, trust.PrefixAdmit); ok && v.Heads[trust.PrefixRevoke+id] == nil {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
 }
 
 func advisePin(a *app, file string, root trust.Key) {
@@ -174,7 +198,7 @@ func trustShowCommand(a *app) *cobra.Command {
 	command := &cobra.Command{
 		Use: "show", Short: "Show the root key and the roster", Example: "  colloid trust show", Args: cobra.NoArgs,
 		RunE: online(a, func(s *session, _ []string) error {
-			v, err := s.trustView(trust.SubjectRoster)
+			v, err := s.trustView("")
 			switch {
 			case err != nil:
 				return err
@@ -183,10 +207,22 @@ func trustShowCommand(a *app) *cobra.Command {
 			case format == formatJSON:
 				return a.printJSON(map[string]any{
 					"root": v.Root, "pinned": v.Pinned == v.Root, "epoch": v.Epoch, "frozen": v.Frozen(), "operators": v.Operators(),
+					"admitted": admittedCells(v),
 				})
 			}
 			a.data("Root:    %v\nPinned:  %t\nEpoch:   %d\nFrozen:  %t\n", v.Root, v.Pinned == v.Root, v.Epoch, v.Frozen())
-			return printRoster(a, v.Operators())
+			if err := printRoster(a, v.Operators()); err != nil {
+				return err
+			}
+			status, err := s.status(false)
+			if err != nil {
+				return err
+			}
+			a.data("\nAdmitted cells:")
+			for _, line := range describeCells(status.Cells, admittedCells(v)...) {
+				a.data("  %s", printable(line))
+			}
+			return nil
 		}),
 	}
 	format.register(command)
@@ -212,11 +248,18 @@ the ID from "colloid status" on that machine; any member can claim a host name.`
 			if id.UnmarshalText([]byte(arguments[0])) != nil || len(arguments[0]) != len(id.String()) {
 				return fail(ExitUsage, "invalid cell ID %.80q: use all 16 digits from `colloid status` on that machine", arguments[0])
 			}
-			err := declare(s, trust.PrefixAdmit+id.String(), "admitted")
-			if err == nil {
-				a.data("%v admitted", id)
+			status, err := s.status(false)
+			if err != nil {
+				return err
 			}
-			return err
+			if err := declare(s, trust.PrefixAdmit+id.String(), "admitted"); err != nil {
+				return err
+			}
+			if _, err := findCell(status.Cells, id.String()); err != nil {
+				a.talk("warning: no cell with this ID has joined; if it is mistyped, run `colloid cells revoke %v`", id)
+			}
+			a.data("%v admitted", id)
+			return nil
 		}),
 	}
 }

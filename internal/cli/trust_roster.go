@@ -79,7 +79,11 @@ func publishRoster(g *signer, r roster, current []*trust.Statement) error {
 	for _, s := range current {
 		_, stays := g.Operator(s.Signer)
 		if o, was := before.Operator(s.Signer); was && !stays {
-			g.session.app.talk("review %s: the removed key of %s signed it last, and it stays in effect", s.Subject, o.Name)
+			outcome := "signed it last, and it stays in effect"
+			if s.IsWorkload() && len(s.Value) == 0 {
+				outcome = "deleted it, and it stays deleted"
+			}
+			g.session.app.talk("review %s: the removed key of %s %s", s.Subject, o.Name, outcome)
 		}
 	}
 	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
@@ -134,7 +138,7 @@ func editRoster(a *app, l *trust.Ledger, root ed25519.PrivateKey, change func(*r
 		epoch = nextEpoch(epoch)
 	}
 	if previous := root; e.nextRoot != "" {
-		if root, err = createKey(e.nextRoot); err != nil {
+		if root, err = createRootKey(e.nextRoot); err != nil {
 			return err
 		}
 		next := trust.PublicKey(root)

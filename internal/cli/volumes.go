@@ -63,7 +63,7 @@ func printVolumes(a *app, status *api.Status) error {
 	for _, alarm := range status.Alarms {
 		if strings.HasPrefix(alarm.Text, "volume ") {
 			if a.talk("%s: %s", alarm.Severity, withHostNames(status, alarm.Text)); alarm.Hint != "" {
-				a.talk("  %s", alarm.Hint)
+				a.talk("  %s", alarmHint(alarm))
 			}
 		}
 	}
