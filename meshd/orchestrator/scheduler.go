@@ -232,7 +232,7 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 			evacuate := (m.Drained || m.State == state.Leaving) && !(spec.Job && c.standing() == 0)
 			stays := view.frozen || view.fallback && c.State != state.EndpointPending
 			w.Instances = append(w.Instances, placement.Instance{
-				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current,
+				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current, Pending: c.State == state.EndpointPending,
 				Move: !stays && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
 					s.requestedMove(view, c) != 0 || view.doubledUp(c)),
 			})

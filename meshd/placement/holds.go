@@ -28,7 +28,7 @@ func (p *Planner) startFill() {
 		p.rooms[n].reset(&p.nodes[n].cell.Capacity)
 		p.nodes[n].holds = p.nodes[n].holds[:0]
 	}
-	for _, pass := range []func(*demand){p.bookInstances, p.bookAnchors, p.keepInstances} {
+	for _, pass := range []func(*demand){p.bookInstances, p.bookPending, p.bookAnchors, p.keepInstances} {
 		for _, i := range p.sequence {
 			pass(p.demands[i])
 		}
@@ -41,14 +41,23 @@ func (p *Planner) bookInstances(d *demand) {
 	if d.w.Group != "" && d.stateful {
 		p.groups[d.w.Group] = append(p.groups[d.w.Group], d)
 	}
-	for _, instance := range d.w.Instances {
-		if n, ok := p.lookup(instance.Cell); ok {
-			ask := requestFor(instance.Holds)
-			p.book(d, n, instance.Slot, &ask).pinned = d.w.Frozen || d.w.Anchor(instance.Slot) == instance.Cell
-		}
-	}
+	p.bookOccupied(d, false)
 	for _, replica := range d.w.Idle {
 		d.addIdle(replica.Cell, replica.Slot)
+	}
+}
+
+func (p *Planner) bookPending(d *demand) { p.bookOccupied(d, true) }
+
+func (p *Planner) bookOccupied(d *demand, pending bool) {
+	for _, instance := range d.w.Instances {
+		n, ok := p.lookup(instance.Cell)
+		if !ok || instance.Pending != pending {
+			continue
+		}
+		if ask := requestFor(instance.Holds); !pending || p.rooms[n].lacks(&ask) == blockNothing {
+			p.book(d, n, instance.Slot, &ask).pinned = d.w.Frozen || d.w.Anchor(instance.Slot) == instance.Cell
+		}
 	}
 }
 
@@ -99,7 +108,7 @@ func (p *Planner) keepInstances(d *demand) {
 		}
 		h := p.holdOf(d, n, instance.Slot)
 		if h == nil {
-			continue // preempted by an anchor
+			continue // preempted by an anchor, or a lapsed reservation
 		}
 		if d.w.Frozen || Suits(&p.nodes[n].cell, d.spec) && (instance.Admitted || !d.denied(instance.Cell)) &&
 			(d.goesRound || !p.keeps(d, n)) && p.claim(d, n, instance.Slot, false) != nil {
@@ -172,7 +181,7 @@ func (p *Planner) victims(d *demand, n int32, ask *request) ([]*hold, bool) {
 	}
 	var victims []*hold
 	left := p.rooms[n].clone()
-	for _, h := range p.nodes[n].holds { // by descending priority
+	for _, h := range p.nodes[n].holds {
 		if h.demand.priority < d.priority && !h.pinned && !h.evicted {
 			left.release(&h.ask)
 			victims = append(victims, h)
@@ -181,6 +190,7 @@ func (p *Planner) victims(d *demand, n int32, ask *request) ([]*hold, bool) {
 	if left.lacks(ask) != blockNothing {
 		return nil, false
 	}
+	slices.SortStableFunc(victims, func(a, b *hold) int { return cmp.Compare(b.demand.priority, a.demand.priority) })
 	needed := victims[:0]
 	for _, h := range victims {
 		if left.take(&h.ask); left.lacks(ask) != blockNothing {

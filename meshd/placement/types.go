@@ -58,6 +58,7 @@ type Instance struct {
 	Holds    state.Resources
 	Admitted bool // already runs the desired digest, so a later denial does not apply
 	Move     bool // must move to another cell, but holds resources until it stops
+	Pending  bool // only a reservation, which lapses if the cell has become too small for it
 }
 
 // Replica is one placed replica.

@@ -401,3 +401,18 @@ func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
 	s.pass(time.Minute)
 	s.await("spread.web", 1, 0)
 }
+
+func TestSafety_RebootIntoASmallerMachineMovesTheReplica(t *testing.T) {
+	s := newSite(t, 2, Machine{})
+	s.apply("spread.web", func(w *workload.Spec) { w.CPUMillicores = 1500 })
+	s.pass(time.Minute)
+	host := s.hosts("spread.web")[0]
+	s.Apply(Fault{Verb: Equip, Node: host.Index, Machine: Machine{CPU: 1000}})
+	s.pass(time.Minute)
+	host.PowerOff()
+	host.Boot()
+	s.pass(time.Minute)
+	if s.await("spread.web", 1, 0); s.hosts("spread.web")[0] == host {
+		t.Error("the replica restarted on a machine that is too small for it")
+	}
+}
