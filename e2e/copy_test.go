@@ -40,9 +40,9 @@ func TestCopyStaysInTheInstance(t *testing.T) {
 		}
 	}
 	f.fails(from, 1, "path", "cp", "hello/0:/etc/passwd", directory)
-	f.fails(from, 1, "leads out", "cp", "hello/0:../state", directory)
+	f.fails(from, 1, "outside the", "cp", "hello/0:../state", directory)
 	f.fails(from, 1, "escapes", "cp", "hello/0:copy/root/etc/hostname", directory)
-	f.fails(from, 1, "leads out", "cp", source, "hello/0:copy/root/tmp/x")
+	f.fails(from, 1, "outside the", "cp", source, "hello/0:copy/root/tmp/x")
 	f.fails(from, 1, "no such file", "cp", "hello/0:absent", directory)
 	f.fails(from, 2, "no such file", "cp", filepath.Join(directory, "absent"), "hello/0:x")
 	f.fails(from, 2, "one argument must be", "cp", "a", "b")
