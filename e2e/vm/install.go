@@ -208,7 +208,8 @@ func (s *scenario) fetch(url string) string {
 const (
 	// kernelState lists what removal must restore. systemd's own BPF programs are attached to cgroups.
 	kernelState = `ls /sys/class/net /sys/fs/bpf; ip -br -4 address; ip route; ip rule; ip -6 rule; nft list ruleset
-		tc qdisc; bpftool prog | sed -n '/^[0-9]/{/cgroup_\|lsm/!p}'; sed -n /colloid/p /proc/mounts
+		tc filter show dev eth0 ingress; tc filter show dev eth0 egress
+		bpftool prog | sed -n '/^[0-9]/{/cgroup_\|lsm/!p}'; sed -n /colloid/p /proc/mounts
 		ps -eo comm | sed -n '/meshd\|runnerd\|bpfd\|volumed\|gwd\|httpd/p'`
 	pids      = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
 	booted    = "systemctl is-system-running --wait"
@@ -322,6 +323,8 @@ func (s *scenario) reboot() {
 func (s *scenario) extras() {
 	s.on(1, "echo 'listen http :81' >>/etc/colloid/edged.policy")
 	s.await("colloid ingress | grep ' up '")
+	s.all("systemctl start colloid-console colloid-metrics; grep token= /run/colloid-console/url")
+	s.await("busybox wget -qO- http://127.0.0.1:12481/metrics | grep '^colloid_up 1'")
 }
 
 func (s *scenario) mask() {
@@ -358,7 +361,7 @@ func (s *scenario) failover() {
 	}
 	s.power(owner, "on")
 	s.await(s.healthy())
-	s.await("colloid volumes | grep '^shop.* ok '")
+	s.await("colloid volumes | grep '^shop[^ ]* *ok '")
 	s.same("page after the machine returned", s.fetch(shopURL), "order-17\n")
 }
 

@@ -9,6 +9,9 @@ var unfuzzed = map[string]string{
 	"meshd/keyring Keyring.command": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 	"meshd/keyring Keyring.read":    "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 
+	"internal/doctor Readable":     "reads numeric IDs from the user database",
+	"internal/doctor unitFindings": "compares columns of systemctl output as text",
+
 	"bpfd Daemon.Handle":                   "decodes protobuf and passes the result to admit, which is fuzzed",
 	"bpfd network.restore":                 "decodes protobuf and passes the result to admit, which is fuzzed",
 	"bpfd ownsUDPPort":                     "compares columns of a kernel table as text",

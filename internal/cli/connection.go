@@ -78,6 +78,10 @@ func (a *app) dial() (*session, error) {
 	switch {
 	case errors.Is(refused, os.ErrPermission): // a daemon may be listening
 		return nil, fail(ExitError, "%w", refused)
+	case refused == nil && serviceInstalled() &&
+		slices.Contains(places, filepath.Join(launcher.SystemRunDirectory, "colloid.sock")):
+		return nil, fail(ExitUnreachable, "%w: see `systemctl status colloid-meshd`, or start it with "+
+			"`systemctl start colloid.target`", errNoDaemon)
 	case refused != nil:
 		return nil, fail(ExitUnreachable, "%w", refused)
 	}

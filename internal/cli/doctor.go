@@ -17,6 +17,7 @@ import (
 	"colloid.net/internal/trustfile"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
+	"golang.org/x/sys/unix"
 )
 
 func policyCommand(a *app) *cobra.Command {
@@ -29,21 +30,27 @@ installed policies. The start of the file name selects the helper, as in runnerd
 		Example: "  colloid policy check\n  colloid policy check --helper runnerd draft",
 		RunE: func(command *cobra.Command, files []string) error {
 			if len(files) == 0 {
+				if _, err := os.Stat(a.run.config); err != nil && command.Flags().Changed("config-dir") {
+					return fail(ExitUsage, "--config-dir: %w", err)
+				}
 				files = installedPolicies(a)
 			}
 			if len(files) == 0 {
 				a.data("no policy files in %s", a.run.config)
 			}
-			var problems []error
+			invalid := 0
 			for _, file := range files {
 				if err := checkPolicy(command.Context(), a, name, file); err != nil {
-					problems = append(problems, err)
+					invalid++
+					for line := range strings.SplitSeq(err.Error(), "\n") {
+						a.talk("%s", printable(line))
+					}
 				} else {
 					a.data("%s: ok", file)
 				}
 			}
-			if len(problems) > 0 {
-				return fail(ExitUsage, "%w", errors.Join(problems...))
+			if invalid > 0 {
+				return fail(ExitUsage, "%d of %d policy files are invalid", invalid, len(files))
 			}
 			return nil
 		},
@@ -80,6 +87,14 @@ func checkPolicy(ctx context.Context, a *app, name, file string) error {
 	}
 	if file, err = filepath.Abs(file); err != nil {
 		return err
+	}
+	for _, h := range launcher.Helpers {
+		installed := file == h.PolicyPath(launcher.SystemConfigDirectory)
+		if installed && !slices.Contains(h.Capabilities, unix.CAP_DAC_OVERRIDE) {
+			if err := doctor.Readable(h.User, file); err != nil {
+				return err
+			}
+		}
 	}
 	output, err := exec.CommandContext(ctx, binary, "--check-policy", "--policy", file).CombinedOutput()
 	if err != nil && len(output) > 0 {
@@ -120,14 +135,24 @@ the firewall. The exit status is 3 if a check fails; warnings do not affect it.`
 
 func diagnose(ctx context.Context, a *app, flags *pflag.FlagSet) []doctor.Finding {
 	_, err := serviceProgram(a, flags)
+	managed := serviceInstalled() && a.run.config == launcher.SystemConfigDirectory
+	if managed {
+		err = errors.Join(err, doctor.Readable(launcher.DefaultUser, filepath.Join(a.run.config, configName)))
+		if a.run.tokenFile != filepath.Join(a.run.config, tokenName) { // systemd reads that one
+			err = errors.Join(err, doctor.Readable(launcher.DefaultUser, a.run.tokenFile))
+		}
+	}
 	findings := []doctor.Finding{doctor.Result("config", "valid", err, "correct "+filepath.Join(a.run.config, configName))}
 	for _, file := range installedPolicies(a) {
 		findings = append(findings, doctor.Result("policy", file, checkPolicy(ctx, a, "", file),
 			"correct "+file+"; until then the helper admits nothing new"))
 	}
+	if managed {
+		findings = append(findings, doctor.Units()...)
+	}
 	host := doctor.Host{Files: os.DirFS("/"), Port: PortDefault, Directory: launcher.DefaultDirectory(a.Root, a.Variable)}
 	if bind, err := parseEndpoint("bind", a.run.bind); err == nil {
-		host.Port = bind.Port()
+		host.Address, host.Port = bind.Addr(), bind.Port()
 	}
 	if s, err := a.dial(); err == nil {
 		defer s.close()

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -50,10 +51,11 @@ func Print(w io.Writer, findings []Finding) {
 
 // Host describes what to check.
 type Host struct {
-	Files     fs.FS  // the root file system
-	Directory string // the state directory, which need not exist
-	Port      uint16 // the mesh port
-	Running   bool   // a cell is running, so Port is rightly in use
+	Files     fs.FS      // the root file system
+	Directory string     // the state directory, which need not exist
+	Address   netip.Addr // the bind address, or zero for all
+	Port      uint16     // the mesh port
+	Running   bool       // a cell is running, so Port is rightly in use
 }
 
 // report adds a finding to the current check.
@@ -158,6 +160,12 @@ func (h Host) mtu(add report) string {
 }
 
 func (h Host) port(add report) string {
+	probe, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(h.Address, 0)))
+	if err != nil {
+		add(Fail, err.Error(), "set bind in colloid.conf to an address of this host")
+		return ""
+	}
+	probe.Close()
 	if h.Running {
 		return "the cell is running"
 	}
