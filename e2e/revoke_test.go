@@ -57,9 +57,9 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 		return s.Cell.KeyRotations == 3 && slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
 	n.run(stolen, 0, "leave")
-	n.eventually("meshd to exit", func() error {
-		if len(stolen.Running("meshd")) > 0 {
-			return errors.New("it is still running")
+	n.eventually("meshd and the WireGuard worker to exit", func() error {
+		if len(stolen.Running("meshd"))+len(stolen.Running("bpfd")) > 0 {
+			return errors.New("one is still running")
 		}
 		return nil
 	})

@@ -9,18 +9,20 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/launch"
 )
 
 // Program describes one child.
 type Program struct {
 	Name        string // process and connection name, such as "meshd"
 	Path        string
-	Arguments   []string // --launcher-fd is added
-	Environment []string // NAME=value, added to the inherited environment
-	Device      string   // passed as --device-fd if it can be opened
-	Trigger     string   // policy file of an on-demand child; see startOnDemand
+	Arguments   []string       // --launcher-fd is added
+	Environment []string       // NAME=value, added to the inherited environment
+	Device      string         // passed as --device-fd if it can be opened
+	Trigger     string         // policy file of an on-demand child; see startOnDemand
+	LeaveSignal syscall.Signal // see HelperSpec
 	Confinement Confinement
 }
 
@@ -42,21 +44,22 @@ const (
 
 // child is one Program under supervision. All fields belong to the launcher's goroutine.
 type child struct {
-	program   Program
-	state     state
-	command   *exec.Cmd
-	supply    *os.File // our end of the launcher socket, or nil if not running
-	run       uint64   // counts starts; names a run in exit messages and connections
-	startAt   time.Time
-	startedAt time.Time
-	pause     backoff
-	peerRun   uint64      // helpers: the run of meshd that this run is connected to
-	ownRun    uint64      // helpers: the helper run that the connection belongs to
-	words     *os.File    // crash output
-	ends      []time.Time // unexpected exits within exitsWindow, oldest first
-	reason    string      // of the last one
-	trigger   string      // version of program.Trigger at the last start on demand
-	told      uint64      // the meshd run that was notified of the last exit; 0 = none
+	program    Program
+	state      state
+	command    *exec.Cmd
+	supply     *os.File // our end of the launcher socket, or nil if not running
+	run        uint64   // counts starts; names a run in exit messages and connections
+	startAt    time.Time
+	startedAt  time.Time
+	pause      backoff
+	peerRun    uint64         // helpers: the run of meshd that this run is connected to
+	ownRun     uint64         // helpers: the helper run that the connection belongs to
+	words      *os.File       // crash output
+	ends       []time.Time    // unexpected exits within exitsWindow, oldest first
+	reason     string         // of the last one
+	stopSignal syscall.Signal // 0 means SIGTERM
+	trigger    string         // version of program.Trigger at the last start on demand
+	told       uint64         // the meshd run that was notified of the last exit; 0 = none
 }
 
 // exit reports that a child process has exited.

@@ -12,8 +12,9 @@ import (
 	"syscall"
 	"testing"
 
-	"colloid.net/ipc/launch"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/launch"
 )
 
 // The test binary acts as the children. roleVariable selects the role, and journalVariable names the event log.

@@ -6,8 +6,9 @@ import (
 	"path/filepath"
 	"slices"
 
-	"colloid.net/ipc/operator"
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/operator"
 )
 
 // SystemConfigDirectory holds the host's configuration and one NAME.policy file per helper.
@@ -33,6 +34,8 @@ type HelperSpec struct {
 	// OnDemand marks a client of the API socket that meshd does not command. It runs only while its policy has work
 	// for it.
 	OnDemand bool
+	// LeaveSignal, if set, replaces SIGTERM after the cell has left its cluster, so that the helper cleans up the host.
+	LeaveSignal unix.Signal
 	// Args returns arguments in addition to --directory and --policy. It may be nil.
 	Args func(Options) []string
 }
@@ -49,6 +52,7 @@ var Helpers = []HelperSpec{
 	},
 	{
 		Name: "bpfd", Feature: "cluster network", User: "colloid-bpfd", NeedsRoot: true, Device: "/dev/net/tun",
+		LeaveSignal: unix.SIGUSR1, // helper.ReleaseSignal
 		Capabilities: []uintptr{
 			unix.CAP_NET_ADMIN, // the tunnel interface, its routes, nftables and conntrack
 			unix.CAP_BPF,       // the programs that tunnel VIP traffic
@@ -101,7 +105,7 @@ func (h HelperSpec) PolicyPath(directory string) string {
 // Program returns the child that runs the helper's binary at path. It is confined if o.Identity is set, that is, if
 // the launcher is root.
 func (h HelperSpec) Program(path string, o Options) (Program, error) {
-	p := Program{Name: h.Name, Path: path, Device: h.Device,
+	p := Program{Name: h.Name, Path: path, Device: h.Device, LeaveSignal: h.LeaveSignal,
 		Arguments:   []string{"--directory", ProgramDirectory(o.Directory, h.Name), "--policy", h.PolicyPath(o.ConfigDirectory)},
 		Confinement: Confinement{Bounded: o.Identity != nil, Capabilities: h.Capabilities, NoNewPrivileges: h.User != ""},
 	}

@@ -13,9 +13,10 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
-	"golang.org/x/sys/unix"
 )
 
 // StopGrace is how long a child has between SIGTERM and SIGKILL.
@@ -348,6 +349,9 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 	case c == l.meshd && status == launch.ExitLeft:
 		c.state = down
 		l.options.Log.Info("this cell has left its cluster")
+		for _, h := range l.helpers {
+			h.stopSignal = h.program.LeaveSignal
+		}
 		return true, nil
 	case c == l.meshd && status == launch.ExitMisconfigured:
 		c.state = down
@@ -391,7 +395,7 @@ func (l *launcher) stopChildren(children []*child) {
 	for _, c := range children {
 		if c.state == running {
 			left++
-			c.signal(syscall.SIGTERM)
+			c.signal(cmp.Or(c.stopSignal, syscall.SIGTERM))
 		}
 	}
 	deadline := time.NewTimer(l.options.StopGrace)
