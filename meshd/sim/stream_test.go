@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"net/netip"
 	"slices"
 	"testing"
@@ -263,17 +264,22 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 func TestRebindingSources(t *testing.T) {
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
 	target := w.Node(0)
+	// A source tries the recently heard cells closest to the target as relays, so those two must be the working ones.
+	sources := slices.SortedFunc(slices.Values(w.Nodes()), func(a, b *Node) int {
+		return cmp.Compare(a.ID()^target.ID(), b.ID()^target.ID())
+	})[3:]
+	w.Run(30 * time.Second)
 	w.network.drop = func(from, to *Node, datagram []byte) bool {
 		if !wire.Type(datagram[1]).Relayable() {
 			return false
 		}
-		source := func(n *Node) bool { return n.Index >= 3 }
+		source := func(n *Node) bool { return slices.Contains(sources, n) }
 		return source(from) && to == target || source(to) && from == target || source(from) && source(to)
 	}
 	took := listen(t, target, wire.StreamLogs)
 	const rounds, piece = 6, 60_000
 	var ends []*talker
-	for _, n := range w.Nodes()[3:] {
+	for _, n := range sources {
 		e := &talker{t: t, hold: true}
 		n.Input(func(clock.Instant) {
 			e.s, _ = n.cell.Streams().Open(target.ID(), wire.StreamLogs, []byte("spread.web"), nil, e)
@@ -289,7 +295,7 @@ func TestRebindingSources(t *testing.T) {
 		t.Fatalf("%d of %d streams", len(*took), len(ends))
 	}
 	for round := 1; round <= rounds; round++ {
-		for i, n := range w.Nodes()[3:] {
+		for i, n := range sources {
 			w.rebind(n, uint16(20000+100*round+i))
 			n.Input(func(clock.Instant) {
 				ends[i].left, ends[i].hold = piece, round < rounds
