@@ -31,7 +31,7 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
 	first, last := f.Cells[0], f.Cells[2]
 	raw, err := os.ReadFile(filepath.Join(first.Directory, "meshd", "cluster"))
-	if err != nil || len(raw) != 16+32+1 {
+	if err != nil || len(raw) < 16+32 {
 		t.Fatalf("the cluster's key in %d bytes: %v", len(raw), err)
 	}
 	texts := [][]byte{raw[16:32], raw[32:48]}

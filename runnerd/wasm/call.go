@@ -141,7 +141,7 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 // explainTrap distinguishes traps of the injected counters from the module's own.
 func (w *worker) explainTrap(instance api.Module, fuel api.Global, call *invoke.Invocation, err error) error {
 	if int64(fuel.Get()) < 0 {
-		return refuse(invoke.ErrorTimeout, "the function used up its fuel (%d units, derived from its %d ms deadline)",
+		return refuse(invoke.ErrorTimeout, "the function used up its fuel of %d, which is %d ms of deadline",
 			uint64(call.Milliseconds)*FuelPerMillisecond, call.Milliseconds)
 	}
 	if depth := instance.ExportedGlobal(depthExport); depth != nil && uint32(depth.Get()) > DepthMax {

@@ -113,7 +113,7 @@ func TestWrongInvocationsAreRefusedWithAReason(t *testing.T) {
 		errno     uint16
 		text      string
 	}{
-		{"missing", nil, invoke.ErrorNotFound, `no function "missing", it has add`},
+		{"missing", nil, invoke.ErrorNotFound, `no function "missing"; it exports add`},
 		{"_initialize", nil, invoke.ErrorNotFound, "no function"},
 		{"memory", nil, invoke.ErrorNotFound, "no function"},
 		{"add", []string{"1"}, invoke.ErrorInvalid, "arguments of add: expected 2, got 1"},

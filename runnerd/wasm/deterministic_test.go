@@ -85,7 +85,7 @@ func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 	for range 3 {
 		began := time.Now()
 		got := w.execute(&invoke.Invocation{Function: "spin", Milliseconds: 10})
-		if got.Errno != invoke.ErrorTimeout || !strings.Contains(string(got.Output), "used up its fuel (1000000") {
+		if got.Errno != invoke.ErrorTimeout || !strings.Contains(string(got.Output), "used up its fuel of 1000000") {
 			t.Fatalf("%d %q after %v", got.Errno, got.Output, time.Since(began))
 		}
 	}
