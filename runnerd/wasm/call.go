@@ -145,7 +145,7 @@ func (w *worker) explainTrap(instance api.Module, fuel api.Global, call *invoke.
 			uint64(call.Milliseconds)*FuelPerMillisecond, call.Milliseconds)
 	}
 	if depth := instance.ExportedGlobal(depthExport); depth != nil && uint32(depth.Get()) > DepthMax {
-		return refuse(invoke.ErrorIO, "call depth exceeds %d", DepthMax)
+		return refuse(invoke.ErrorIO, "calls nest deeper than %d", DepthMax)
 	}
 	return err
 }

@@ -93,7 +93,7 @@ func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 		t.Errorf("%+v", got)
 	}
 	if got := call(w, "deep", fmt.Sprint(DepthMax)); got.Errno != invoke.ErrorIO ||
-		!strings.Contains(string(got.Output), "call depth exceeds 1000") {
+		!strings.Contains(string(got.Output), "nest deeper than 1000") {
 		t.Errorf("%d %q", got.Errno, got.Output)
 	}
 	if got := call(w, "calls"); string(got.Output) != "1" {
