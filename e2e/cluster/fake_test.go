@@ -26,6 +26,7 @@ func playMeshd() int {
 	flags := flag.NewFlagSet("meshd", flag.ContinueOnError)
 	descriptor := flags.Int("launcher-fd", -1, "")
 	flags.String("trust-policy", "", "")
+	flags.Uint("edge-uid", 0, "")
 	flags.String("directory", "", "")
 	socket := flags.String("socket", "", "")
 	bind := flags.String("bind", "", "")

@@ -42,7 +42,7 @@ func TestEndlessRecursionIsATrap(t *testing.T) {
 			for function, argument := range map[string][]string{"rec": nil, "around": nil, "large": {"1"}} {
 				r := call(w, function, argument...)
 				if text := string(r.Output); r.Errno != invoke.ErrorIO || !strings.Contains(text, "stack overflow") &&
-					!strings.Contains(text, "call depth exceeds") {
+					!strings.Contains(text, "nest deeper than") {
 					t.Fatalf("%s: errno %d, %q", function, r.Errno, text)
 				}
 				if r := call(w, "down", "100"); r.Errno != 0 || string(r.Output) != "100" {
