@@ -43,7 +43,7 @@ func TestTiesAreRankedByCellID(t *testing.T) {
 	p := NewPlanner(testKey0, testKey1)
 	p.Compute(cells[1:], list)
 	r := &p.demands[0].first
-	r.floor = p.Score(list[0].KeyHash, cells[0].ID, 0) // as if the last of the list had tied with it
+	r.floor = p.Score(list[0].KeyHash, cells[0].ID, 0) // force a tie between the new cell and the lowest ranked one
 	p.Compute(cells, list)
 	checkRankings(t, p)
 	if a, b := (ranked{5, p.order[0]}), (ranked{5, p.order[1]}); !p.precedes(a, b) || p.precedes(b, a) {
