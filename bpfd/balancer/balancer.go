@@ -225,6 +225,10 @@ func (p plan) translations() translations {
 	for _, f := range p.frontends {
 		for _, b := range f.backends {
 			all[translation{f.protocol, f.AddrPort, b.address}] = true
+			if b.ID == clusternet.Gateway(p.cell) {
+				// A process is reached here until the host has an address of the VIP's family, and stays reachable.
+				all[translation{f.protocol, f.AddrPort, f.source}] = true
+			}
 		}
 	}
 	return all
