@@ -47,12 +47,14 @@ func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 	registry := "registry registry.invalid { private }\npod_network none\n"
 	h.replacePolicy(registry)
 	client := runnerdtest.Attach(t, h.open())
+	var slot uint32
 	reason := func(change func(*workload.Spec)) string {
 		spec := &workload.Spec{
 			Runtime: workload.RuntimeOCI, Replicas: 1, Image: "registry.invalid/box:1", ImageDigest: [32]byte{1},
 		}
 		change(spec)
-		m := runnerdtest.StartOf(t, "spread.web", 0, spec)
+		slot++ // the client remembers an earlier denial until the next listing is complete
+		m := runnerdtest.StartOf(t, "spread.web", slot, spec)
 		m.PrepareOnly = true
 		client.AwaitAcknowledged(client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}}))
 		if i := client.Instance(runnerdtest.IDOf(m.Id)); i != nil && i.State == denied {
