@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,8 +82,7 @@ func onPath(part string, answer http.HandlerFunc) func(http.Handler) http.Handle
 func TestRegistryFailuresAreReported(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
-	c.push("web:1", "one", nil)
-	file := c.webFile(c.in("web:1"), 1)
+	image := c.in("web@" + c.push("web:1", "one", nil).String())
 	cases := []hostile{
 		{"lies", onPath("/blobs/", func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte("something else"))
@@ -105,18 +105,10 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 	}
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
-			// Resolve the tag before the registry starts misbehaving.
-			c.run(c.Cells[0], 0, "apply", "-f", file)
-			c.serve(1, "one")
-			c.run(c.Cells[0], 0, "delete", "web")
-			for _, cell := range c.Cells {
-				c.waitLong("no copies", func(context.Context) error { return c.nothingRuns(cell) })
-				c.pruned(cell)
-			}
-			pinned := c.webFile(c.in("web@"+c.digestOf("web:1")), 1)
 			c.registry.Wrap(test.wrap)
 			defer c.registry.Wrap(nil)
-			c.run(c.Cells[0], 0, "apply", "-f", pinned)
+			// Each case is a revision of its own, to which the denials of the previous one do not apply.
+			c.run(c.Cells[0], 0, "apply", "-f", c.webFile(image, 1, "hostname "+strings.Fields(test.name)[0]))
 			for _, cell := range c.Cells {
 				err := cluster.WaitFor(t.Context(), test.limit, "the reason on "+cell.Name, func(ctx context.Context) error {
 					text, err := statusText(ctx, cell)
@@ -134,7 +126,15 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			t.Log(statusText(t.Context(), c.Cells[0]))
+			if !test.interrupted {
+				c.waitLong("every cell to give up", func(ctx context.Context) error {
+					text, err := c.Cells[0].Command(ctx, "explain", "web")
+					if strings.Count(text, "refused by the host") < len(c.Cells) {
+						return fmt.Errorf("%s%v", text, err)
+					}
+					return nil
+				})
+			}
 			for _, cell := range c.Cells {
 				left := slices.DeleteFunc(c.imageRemains(cell), func(name string) bool {
 					return test.interrupted && strings.HasPrefix(name, "blobs/")
@@ -143,28 +143,25 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					t.Errorf("%s keeps %v", cell.Name, left)
 				}
 			}
-			c.registry.Wrap(nil)
-			if long() {
-				c.serve(1, "one") // denials are retried after a minute or two
+			if test.interrupted {
+				return // the last case: the pull must recover by itself
 			}
-			c.run(c.Cells[0], 0, "delete", "web") // clears the denials
+			c.run(c.Cells[0], 0, "delete", "web")
 			for _, cell := range c.Cells {
-				c.waitLong("no copies", func(context.Context) error { return c.nothingRuns(cell) })
+				c.waitLong("the deletion", func(ctx context.Context) error {
+					status, err := cell.Status(ctx)
+					if err == nil && len(status.Workloads) > 0 {
+						return fmt.Errorf("%s still has the workload", cell.Name)
+					}
+					return cmp.Or(err, c.nothingRuns(cell))
+				})
 			}
 		})
 	}
-}
-
-// digestOf returns a tag's digest in the form used in image references.
-func (c *containers) digestOf(tag string) string {
-	c.t.Helper()
-	out := c.run(c.Cells[0], 0, "image", "pull", c.in(tag))
-	c.run(c.Cells[0], 0, "image", "prune")
-	_, digest, found := strings.Cut(strings.TrimSpace(out), "@")
-	if !found {
-		c.t.Fatalf("image pull printed %q", out)
+	if !long() {
+		c.run(c.Cells[0], 0, "apply", "-f", c.webFile(image, 1))
 	}
-	return digest
+	c.serve(1, "one")
 }
 
 // imageRemains lists the contents of a cell's image store.
