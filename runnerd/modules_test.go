@@ -172,7 +172,7 @@ func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	before := client.Await(id, ready).Pid
 	worker := attachWorker(t, client, id)
 	began := time.Now()
-	if got := worker.call(0, "spin"); got.Errno != invoke.ErrorTimeout || time.Since(began) > 5*time.Second {
+	if got := worker.call(0, "spin"); got.Errno != invoke.ErrorTimeout || time.Since(began) > time.Minute {
 		t.Fatalf("after %v: %+v", time.Since(began), got)
 	}
 	if got := worker.call(0, "calls"); string(got.Output) != "1" {

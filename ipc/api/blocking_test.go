@@ -81,9 +81,9 @@ func TestClientTimeout(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), "does not answer") || took < 100*time.Millisecond || took > 5*time.Second {
 			t.Errorf("%s: %v after %v", name, err, took)
 		}
-		began = time.Now()
-		if _, err := c.Do(CodeGet, nil); err == nil || time.Since(began) > 90*time.Millisecond {
-			t.Errorf("%s: the second time %v after %v", name, err, time.Since(began))
+		broken := c.broken
+		if _, err := c.Do(CodeGet, nil); err == nil || err != broken {
+			t.Errorf("%s: the second request returned %v, want the saved error %v", name, err, broken)
 		}
 	}
 }

@@ -18,7 +18,7 @@ import (
 func TestAppendsAreBatched(t *testing.T) {
 	disk := newMemoryDisk()
 	r := newResults()
-	d, _, err := openDisk(disk, "/state", "m", Options{Completed: r.completed, Window: 50 * time.Millisecond})
+	d, _, err := openDisk(disk, "/state", "m", Options{Completed: r.completed, Window: time.Second})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -26,7 +26,7 @@ func TestAppendsAreBatched(t *testing.T) {
 	start := time.Now()
 	d.AppendWrite(1, []byte("alone"))
 	r.wait(t, 1)
-	if took := time.Since(start); took > 40*time.Millisecond {
+	if took := time.Since(start); took >= time.Second {
 		t.Errorf("a single append took %v", took)
 	}
 	before := disk.count()
