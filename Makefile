@@ -11,7 +11,6 @@ PACKAGES ?= ./...
 LDFLAGS  := -s -w -X colloid.net/internal/version.Stamped=$(VERSION)
 DAEMONS  := $(filter-out colloid% internal,$(notdir $(wildcard cmd/*)))
 PROGRAMS := ./cmd/colloid $(DAEMONS:%=./cmd/%)
-DEMO     := bin/demo -bin bin
 
 export CGO_ENABLED := 0
 # Builds started by tests use the same flags, and so share the build cache.
@@ -26,15 +25,17 @@ build: ## build static binaries and the examples into bin/
 	$(GO) build -trimpath -ldflags '$(LDFLAGS)' -o bin/ $(PROGRAMS) ./examples/hello
 	GOOS=wasip1 GOARCH=wasm $(GO) build -trimpath -ldflags "-s -w" -buildmode=c-shared -o bin/hello.wasm ./examples/hello-wasm
 
-.PHONY: demo
-demo: build ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
-	@$(GO) build -o bin/ ./e2e/demo
-	@$(DEMO) $(if $(KEEP),-keep)
+.PHONY: lab
+lab: build ## build bin/colloid-lab, which runs a disposable cluster on this machine
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./e2e/misbehave
 
-.PHONY: demo-stop
-demo-stop: ## stop and remove demos that were left running
-	@$(GO) build -o bin/ ./e2e/demo
-	@bin/demo -stop
+.PHONY: demo
+demo: lab ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
+	@bin/colloid-lab demo $(if $(KEEP),--keep)
+
+.PHONY: chaos
+chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root; ARGS=host-crash selects one
+	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
 # bin/test.json keeps the output and duration of every test.
 RUN_TESTS = $(GO) test -json -vet=off -timeout $(1) $(PACKAGES) | \
@@ -57,7 +58,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 	@COLLOID_TIER=soak $(call RUN_TESTS,6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
 	$(GO) run ./e2e/vm -only netem -run .
-	@$(MAKE) --no-print-directory demo-ten check-packages vm-install
+	@$(MAKE) --no-print-directory chaos demo-ten check-packages vm-install
 
 .PHONY: race
 race: ## run the short tests with the race detector (needs a C compiler)
@@ -109,11 +110,10 @@ vm: ## run the tests that need Linux 6.1 and cgroup v2 in QEMU
 	@bin/vm || { test $$? = 77 && test -z "$$CI"; }
 
 .PHONY: demo-ten
-demo-ten: build ## run the demo ten times
-	@$(GO) build -o bin/ ./e2e/demo
+demo-ten: lab ## run the demo ten times
 	@for round in 1 2 3 4 5 6 7 8 9 10; do \
-		$(DEMO) > bin/demo.log 2>&1 || { cat bin/demo.log; echo "demo $$round of 10 failed"; exit 1; }; \
-		sed -n "s/.*answer again, after the death: \(.*\)/demo $$round of 10 passed, failover: \1/p" bin/demo.log; \
+		bin/colloid-lab demo > bin/demo.log 2>&1 || { cat bin/demo.log; echo "demo $$round of 10 failed"; exit 1; }; \
+		sed -n "s/.*answer again, after the failure: \(.*\)/demo $$round of 10 passed, failover: \1/p" bin/demo.log; \
 	done
 
 .PHONY: fuzz

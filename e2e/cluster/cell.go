@@ -31,7 +31,8 @@ type Cell struct {
 	cluster   *Cluster
 	number    int
 	group     string // cgroup; "" = none
-	keeper    *exec.Cmd
+	keeper    int    // PID; 0 = none
+	isolated  bool   // named in the current partition
 	running   bool
 	bare      bool // the host's address has been removed
 }
@@ -61,23 +62,23 @@ func (c *Cell) Start(context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.keeper = exec.Command(self, c.arguments()...)
-	c.keeper.Env = append(os.Environ(), keeperVariable+"=1")
+	keeper := exec.Command(self, c.arguments()...)
+	keeper.Env = append(os.Environ(), keeperVariable+"=1")
 	if c.cluster.options.GroupFile != "" {
-		c.keeper.Env = append(c.keeper.Env, keeperGroupVariable+"="+c.cluster.options.GroupFile)
+		keeper.Env = append(keeper.Env, keeperGroupVariable+"="+c.cluster.options.GroupFile)
 	}
 	if c.cluster.options.DenyRing {
-		c.keeper.Env = append(c.keeper.Env, keeperDenyVariable+"=1")
+		keeper.Env = append(keeper.Env, keeperDenyVariable+"=1")
 	}
-	c.keeper.Stdout, c.keeper.Stderr = log, log
-	c.keeper.Dir = "/"
-	c.keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keep Ctrl-C from reaching the cell
+	keeper.Stdout, keeper.Stderr = log, log
+	keeper.Dir = "/"
+	keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keep Ctrl-C from reaching the cell
 	c.group = controlGroup(c.cluster.Directory, c.Name)
-	err = startInGroup(c.group, c.keeper, func() error { return c.Do(c.keeper.Start) })
+	err = startInGroup(c.group, keeper, func() error { return c.Do(keeper.Start) })
 	if err != nil {
 		return fmt.Errorf("start %s: %w", c.Name, err)
 	}
-	keeper := c.keeper
+	c.keeper = keeper.Process.Pid
 	go func() { _ = keeper.Wait() }() // only to reap it
 	c.running = true
 	c.cluster.options.Log("started %s at %s", c.Name, c.Address)
@@ -117,11 +118,8 @@ func (c *Cell) arguments() []string {
 }
 
 func (c *Cell) membership() membership {
-	m := membership{namespace: c.cluster.network.namespaceLink(c.number), directory: c.Directory, group: c.group}
-	if c.keeper != nil && c.keeper.Process != nil {
-		m.keeper = c.keeper.Process.Pid
-	}
-	return m
+	return membership{namespace: c.cluster.network.namespaceLink(c.number), directory: c.Directory, group: c.group,
+		keeper: c.keeper}
 }
 
 // Processes lists every process of the cell: keeper, launcher, daemons, workloads.
@@ -132,7 +130,7 @@ func (c *Cell) Processes() []int { return c.membership().find() }
 func (c *Cell) Kill() error {
 	legacy := legacyGroups(c.Processes())
 	err := errors.Join(c.membership().killAll(), unmountBelow(c.Directory), removeGroups(legacy))
-	c.running = false
+	c.running, c.keeper = false, 0
 	if err == nil && c.group != "" {
 		// Up to at least Linux 6.18, a process cloned into a previously killed cgroup is killed immediately.
 		err = removeGroups(groupTree(c.group))
@@ -291,13 +289,20 @@ func (c *Cell) Run(ctx context.Context, arguments ...string) (Result, error) {
 	return c.run(ctx, nil, arguments...)
 }
 
+// CLI prepares a `colloid` command for the cell. It uses the cluster's own operator key instead of the user's.
+func (c *Cell) CLI(ctx context.Context, arguments ...string) *exec.Cmd {
+	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
+		append([]string{"--socket", c.Socket()}, arguments...)...)
+	command.Env = append(os.Environ(), "COLLOID_OPERATOR_KEY="+filepath.Join(c.cluster.Directory, "operator.key"))
+	command.Env = append(command.Env, c.ClientEnvironment...)
+	return command
+}
+
 func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...string) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, cliTimeout)
 	defer cancel()
-	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
-		append([]string{"--socket", c.Socket()}, arguments...)...)
+	command := c.CLI(ctx, arguments...)
 	command.SysProcAttr = &syscall.SysProcAttr{Credential: user}
-	command.Env = append(os.Environ(), c.ClientEnvironment...)
 	var output, messages bytes.Buffer
 	command.Stdout, command.Stderr = &output, &messages
 	err := command.Run()

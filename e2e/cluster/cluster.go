@@ -52,7 +52,9 @@ type Options struct {
 	Denied []int
 	// Policy, if not nil, returns a cell's policy file in place of the default. It is called after the network is set
 	// up and before any cell starts.
-	Policy func(c *Cluster, cell int) (string, error)
+	Policy func(c *Cluster, cell int) (string, error) `json:"-"`
+	// Prepare, if not nil, is called just before the first cell starts.
+	Prepare func(*Cluster) error `json:"-"`
 	// GroupFile replaces /etc/group for the cells' processes. It needs root.
 	GroupFile string
 	// DenyRing blocks io_uring with a seccomp filter, as container runtimes do.
@@ -63,7 +65,7 @@ type Options struct {
 	// Modules are WebAssembly modules in Binaries that the hosts' policy lets workloads run.
 	Modules []string
 	// Log, if not nil, receives progress messages.
-	Log func(format string, arguments ...any)
+	Log func(format string, arguments ...any) `json:"-"`
 }
 
 // Cluster is a set of cells under the caller's control. Except for HTTP, its methods are not safe for concurrent use.
@@ -194,6 +196,11 @@ func (c *Cluster) FreePort(wanted int) (int, error) {
 }
 
 func (c *Cluster) startCells(ctx context.Context) error {
+	if c.options.Prepare != nil {
+		if err := c.options.Prepare(c); err != nil {
+			return err
+		}
+	}
 	for _, cell := range c.Cells {
 		if err := cell.Start(ctx); err != nil {
 			return err

@@ -1,4 +1,4 @@
-// Package cluster runs real cells on one machine for the demo, end-to-end tests and benchmarks. Each cell has its own
+// Package cluster runs real cells on one machine for colloid-lab, end-to-end tests and benchmarks. Each cell has its own
 // launcher, daemons, workloads and state directory.
 //
 // # Networks
@@ -12,5 +12,5 @@
 // Each cell runs under a keeper, a copy of the calling binary that acts as a subreaper, so that even detached workloads
 // can be found and killed. Callers must call RunKeeper first in main or TestMain.
 //
-// Close removes everything, and Leftovers verifies that. Stop cleans up a cluster that another process left running.
+// Close removes everything, and Leftovers verifies that. Open and Stop act on a cluster of another process.
 package cluster

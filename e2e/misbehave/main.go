@@ -1,6 +1,7 @@
 // Command misbehave is a workload for the end-to-end tests. Its first argument selects the behaviour:
 //
 //	crash    exit with code 7
+//	leak     allocate 256 MiB and wait
 //	say      print the second argument and wait
 //	secret   serve the SHA-256 of $PASSWORD and $COLLOID_FILES/etc/key over HTTP
 //	slow     serve HTTP after three seconds
@@ -17,6 +18,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime"
 	"syscall"
 	"time"
 )
@@ -32,6 +34,10 @@ func main() {
 		os.Exit(7)
 	}
 	switch os.Args[1] {
+	case "leak":
+		leaked := bytes.Repeat([]byte{1}, 256<<20)
+		<-terminated().Done()
+		runtime.KeepAlive(leaked)
 	case "say":
 		if len(os.Args) > 2 {
 			fmt.Println(os.Args[2])

@@ -68,6 +68,7 @@ var layers = [][]string{
 	{"cmd", "packaging", "systemd", "examples", "internal/testreport", "internal/invariants", "internal/archtest"},
 	{"e2e/cluster"},
 	{"e2e", "bench"},
+	{"cmd/colloid-lab"},
 }
 
 // forbidden lists imports that the layers would allow. Helpers and meshd share only protocol code, so that a bug in
@@ -95,7 +96,7 @@ var forbidden = []struct {
 		"the launcher only orchestrates processes"},
 	{"console", []string{"meshd", "runnerd"}, nil, "the console is a client of the local API"},
 	{"internal/cli", []string{"meshd", "runnerd", "console"}, nil, "the command line talks to daemons over the socket"},
-	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier", "runnerd/image/imagetest"},
+	{"e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testtier", "internal/canonjson", "runnerd/image/imagetest"},
 		"end-to-end tests use only public interfaces"},
 	{"cmd/meshd", []string{"runnerd", "internal/cli", "internal/launcher"}, nil, "meshd never imports a helper"},
 	{"cmd/runnerd", []string{"meshd", "internal/cli", "internal/launcher"}, nil, "a helper never imports meshd"},

@@ -1,0 +1,33 @@
+package chaos
+
+// Scenarios lists all scenarios in the order in which they run.
+var Scenarios = []Scenario{
+	{"host-crash", "The host with the VIP, the volume and a replica loses power and returns.",
+		"All three fail over, and committed data is kept.", hostCrash},
+	{"daemon-restart", "meshd, runnerd and the launcher get SIGKILL and SIGTERM on two of three hosts.",
+		"No workload restarts and no request fails.", daemonRestart},
+	{"journal-corruption", "An audit journal is torn by a power loss, and then altered.",
+		"The alteration is reported and blocks new work; running work continues.", journalCorruption},
+	{"partition", "The host with the VIP, the volume and a replica is isolated and reconnected.",
+		"The majority takes over, the old owner is fenced, and only surplus instances stop.", partition},
+	{"packet-loss", "10% of the datagrams between cells are lost, and 25% are delayed by up to 50 ms.",
+		"No live cell is declared dead, and a volume replicates and fails over intact.", packetLoss},
+	{"clock-skew", "One host's clock jumps an hour ahead, and another's an hour back.",
+		"Nothing restarts, and failover and updates still work.", clockSkew},
+	{"update-during-partition", "A workload is edited on both sides of a partition, and then on one.",
+		"No edit is lost silently, and the isolated host catches up.", updateDuringPartition},
+	{"replay-and-forgery", "An attacker on the link resends and alters captured datagrams.",
+		"All of them are rejected.", replayAndForgery},
+	{"revoked-host", "The host with the VIP, the volume and a replica is revoked while it runs.",
+		"Its work fails over, and it can neither read nor change the cluster.", revokedHost},
+	{"lost-replica", "Both replicas of a volume are erased in turn; then the owner loses power.",
+		"The replicas are rebuilt, and no committed byte is lost.", lostReplica},
+	{"full-disk", "The disks of meshd and runnerd fill up.",
+		"Writes fail clearly, workloads keep serving, and freeing space is enough to recover.", fullDisk},
+	{"out-of-memory", "A workload allocates more than its memory limit.",
+		"Only that workload is killed, and status names the cause.", outOfMemory},
+	{"interrupted-deployment", "During a rolling update, the applying host and the first updated one lose power.",
+		"The update completes, and some replica always answers.", interruptedDeployment},
+	{"interrupted-volume-write", "A volume's owner loses power while it replicates a snapshot.",
+		"The new owner has the previous snapshot, and the newer data survives as a branch.", interruptedVolumeWrite},
+}
