@@ -14,7 +14,7 @@ import (
 	"strings"
 )
 
-// SizeMax is the maximum size of a record in bytes. It allows for a sandbox's files, quoted twice.
+// SizeMax is the maximum size of a record in bytes. It allows for a sandbox's files and variables.
 const SizeMax = 24 << 20
 
 // Record maps names to their values.
@@ -82,7 +82,7 @@ func sortStrings(list []string) {
 
 // Errors of Parse.
 var (
-	ErrSize = errors.New("record: longer than 512 KiB")
+	ErrSize = errors.New("record: longer than 24 MiB")
 	ErrForm = errors.New("record: line is not a name and a quoted value")
 )
 

@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"cmp"
+	"encoding/base64"
 	"errors"
 	"fmt"
 	"path"
@@ -115,7 +116,9 @@ func (c *Config) Record() record.Record {
 		}
 	}
 	for _, f := range c.Files {
-		for _, value := range []string{f.Path, strconv.FormatUint(uint64(f.Mode), 10), string(f.Content),
+		// Quoting binary content would triple its size and cost seconds of CPU time per start.
+		content := base64.StdEncoding.EncodeToString(f.Content)
+		for _, value := range []string{f.Path, strconv.FormatUint(uint64(f.Mode), 10), content,
 			strconv.FormatBool(f.ReadOnly), strconv.FormatBool(f.Owned), f.Owner} {
 			r.Add("file", value)
 		}
@@ -170,7 +173,11 @@ func ParseRecord(r record.Record) (*Config, error) {
 	}
 	for ; len(files) > 0; files = files[6:] {
 		mode, _ := strconv.ParseUint(files[1], 10, 32)
-		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), Content: []byte(files[2]),
+		content, err := base64.StdEncoding.DecodeString(files[2])
+		if err != nil {
+			return nil, fmt.Errorf("decode file %.100q: %w", files[0], err)
+		}
+		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), Content: content,
 			ReadOnly: files[3] == "true", Owned: files[4] == "true", Owner: files[5]})
 	}
 	return c, c.Validate()
