@@ -36,8 +36,11 @@ demo-stop: ## stop and remove demos that were left running
 	@$(GO) build -o bin/ ./e2e/demo
 	@bin/demo -stop
 
+# The end-to-end tests run last and alone, because the compiler and the simulator would starve their cells of CPU time.
 # bin/test.json keeps the output and duration of every test.
-RUN_TESTS = $(GO) test -json -vet=off -timeout $(1) $(PACKAGES) | \
+RUN_TESTS = all=$$($(GO) list $(PACKAGES)) && for select in -vx -x; do \
+		echo "$$all" | grep $$select colloid.net/e2e | xargs -r $(GO) test -json -vet=off -timeout $(1) || \
+			echo "go test failed"; done | \
 	{ mkdir -p bin && tee bin/test.json; } | $(GO) run ./internal/testreport
 
 .PHONY: test
@@ -48,13 +51,13 @@ test: ## run unit, simulator and end-to-end tests (under 12 minutes)
 .PHONY: test-full
 test-full: ## run make test plus the tests with VMs, routers and databases
 	@.ci/install .ci/packages .ci/packages-full
-	@COLLOID_TIER=full $(call RUN_TESTS,35m)
+	@export COLLOID_TIER=full; $(call RUN_TESTS,35m)
 	@$(MAKE) --no-print-directory vm
 
 .PHONY: soak
 soak: ## run full fault matrices and long repetitions (several hours)
 	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
-	@COLLOID_TIER=soak $(call RUN_TESTS,6h)
+	@export COLLOID_TIER=soak; $(call RUN_TESTS,6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
 	$(GO) run ./e2e/vm -only netem -run .
 	@$(MAKE) --no-print-directory demo-ten check-packages vm-install

@@ -22,7 +22,7 @@ import (
 const (
 	key         = "spread.hello"
 	portWish    = 18080
-	waitTimeout = 60 * time.Second
+	waitTimeout = 2 * time.Minute
 )
 
 func TestMain(m *testing.M) {

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 )
 
 // core lists the packages of the binaries that every cell has.
@@ -31,7 +32,8 @@ func Build(ctx context.Context, directory string, packages ...string) error {
 	if err != nil {
 		return err
 	}
-	command := exec.CommandContext(ctx, "go", append([]string{"build", "-o", directory + "/"}, packages...)...)
+	command := exec.CommandContext(ctx, "go", append([]string{"build", "-ldflags=-s", "-o", directory + "/"},
+		packages...)...)
 	command.Dir = root
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if output, err := command.CombinedOutput(); err != nil {
@@ -71,8 +73,13 @@ func ModuleRoot() (string, error) {
 	}
 }
 
-// copyProgram copies an executable to where every user can run it.
+// copyProgram installs an executable where every user can run it. It prefers a hard link, because writing 100 MB per
+// cluster delays every fsync on the machine.
 func copyProgram(from, to string) error {
+	if info, err := os.Lstat(from); err == nil && info.Mode() == 0o755 &&
+		int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() && os.Link(from, to) == nil {
+		return nil
+	}
 	source, err := os.Open(from)
 	if err != nil {
 		return err

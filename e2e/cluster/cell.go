@@ -3,7 +3,6 @@ package cluster
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -323,20 +322,18 @@ func (c *Cell) Command(ctx context.Context, arguments ...string) (string, error)
 	return result.Output, err
 }
 
-// exitNeedsHuman is the exit status of `colloid status` when the cluster needs attention.
-const exitNeedsHuman = 3
-
-// Status asks the cell for its view of the cluster.
+// Status asks the cell for its view of the cluster, including metrics. It calls the API directly: tests poll it, and
+// starting the CLI each time would take the CPU from the cells.
 func (c *Cell) Status(ctx context.Context) (*api.Status, error) {
-	result, err := c.Run(ctx, "status", "-o", "json")
+	client, err := api.Dial(c.Socket())
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("status of %s: %w", c.Name, err)
 	}
-	if result.Exit != 0 && result.Exit != exitNeedsHuman {
-		return nil, fmt.Errorf("status of %s: exit status %d: %s", c.Name, result.Exit, result.Errors)
-	}
+	defer client.Close()
+	defer context.AfterFunc(ctx, func() { client.Close() })()
+	const withMetrics = 1
 	status := new(api.Status)
-	if err := json.Unmarshal([]byte(result.Output), status); err != nil {
+	if err := client.DoJSON(api.CodeStatus, []byte{withMetrics}, status); err != nil {
 		return nil, fmt.Errorf("status of %s: %w", c.Name, err)
 	}
 	return status, nil

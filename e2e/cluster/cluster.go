@@ -199,7 +199,7 @@ func (c *Cluster) startCells(ctx context.Context) error {
 			return err
 		}
 		// The first cell bootstraps the cluster and the others join it.
-		if err := cell.WaitActive(ctx, 20*time.Second); err != nil {
+		if err := cell.WaitActive(ctx, time.Minute); err != nil {
 			return err
 		}
 	}
@@ -275,15 +275,17 @@ func (c *Cluster) logTails() string {
 	return text.String()
 }
 
-// pollInterval is how often WaitFor polls. It is short because benchmarks time these waits.
-const pollInterval = 50 * time.Millisecond
+// Bounds of the pause between two checks. The minimum is short because benchmarks time these waits.
+const pollMin, pollMax = 50 * time.Millisecond, time.Second
 
-// WaitFor repeats check until it returns nil. On timeout it returns the last error.
+// WaitFor repeats check until it returns nil. On timeout it returns the last error. The pause grows with the
+// duration of the check, so that expensive checks leave the CPU to the work they wait for.
 func WaitFor(ctx context.Context, limit time.Duration, what string, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	last := errors.New("not checked yet")
 	for {
+		began := time.Now()
 		err := check(ctx)
 		if err == nil {
 			return nil
@@ -294,7 +296,7 @@ func WaitFor(ctx context.Context, limit time.Duration, what string, check func(c
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("waited %v for %s: %w", limit, what, last)
-		case <-time.After(pollInterval):
+		case <-time.After(min(max(4*time.Since(began), pollMin), pollMax)):
 		}
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -105,7 +106,7 @@ func (r *reporter) testDone(e event, key string) {
 			r.subfailed[e.Package+" "+parent] = true
 		}
 		r.failures++
-		r.failed = append(r.failed, short(e.Package)+" "+e.Test)
+		r.failed = append(r.failed, short(e.Package)+" "+e.Test+lastMessages(r.output[key]))
 		fmt.Fprintf(r.out, "FAIL  %s %s\n", short(e.Package), e.Test)
 		if !r.subfailed[key] {
 			fmt.Fprint(r.out, strings.Join(r.output[key], ""))
@@ -141,6 +142,20 @@ func (r *reporter) summary() {
 	fmt.Fprintf(r.out, "\n%d packages (%d without tests), %d tests, %d skipped, %d failures\n", r.packages, r.untested,
 		r.tests, len(r.skipped), r.failures)
 }
+
+// lastMessages returns the first line of a test's last messages, so that the summary explains a failure even if the
+// log is truncated.
+func lastMessages(output []string) string {
+	var lines []string
+	for _, line := range output {
+		if message.MatchString(line) {
+			lines = append(lines, fmt.Sprintf("\n      %.400s", strings.TrimSpace(line)))
+		}
+	}
+	return strings.Join(lines[max(0, len(lines)-8):], "")
+}
+
+var message = regexp.MustCompile(`^ +\w+\.go:\d+: `)
 
 // skipReason extracts the t.Skip message from a test's output.
 func skipReason(output []string) string {
