@@ -19,7 +19,7 @@ var layers = [][]string{
 	{"internal/version", "workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
 	{"workload", "ipc/ring", "ipc/operator"},
 	{"ipc/helper", "internal/trust"},
-	{"internal/trustfile"},
+	{"internal/trustfile", "controld/ledger"},
 	{"ipc/fence", "ipc/volumepb"},
 	{"meshd/clock"},
 	{"meshd/wire"},
