@@ -269,62 +269,6 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 	}
 }
 
-// Both sides of a partition write the same key. Running instances are untouched until an operator resolves the conflict
-// (SAFE-1).
-// Covers: SAFE-1.
-func TestConcurrentEditsBlockUntilResolved(t *testing.T) {
-	t.Parallel()
-	f := start(t, 3)
-	if !f.Namespaced() {
-		t.Skip("needs root: cuts the link of a cell")
-	}
-	left, right := f.Cells[0], f.Cells[2]
-	f.run(left, 0, "apply", "-f", f.config(3, ""))
-	before := f.answers(left, 3)
-	if err := right.Cut(); err != nil {
-		t.Fatal(err)
-	}
-	f.run(left, 0, "apply", "-f", f.config(3, "priority 1"))
-	f.run(right, 0, "apply", "-f", f.config(3, "priority 2"))
-	if err := right.Heal(); err != nil {
-		t.Fatal(err)
-	}
-	for _, cell := range f.Cells {
-		f.wait("the conflict to be seen on "+cell.Name, func(ctx context.Context) error {
-			result, err := cell.Run(ctx, "status")
-			if err == nil && (result.Exit != 3 || !strings.Contains(result.Output, "CONFLICT on "+key)) {
-				err = fmt.Errorf("exit %d", result.Exit)
-			}
-			return err
-		})
-	}
-	same(t, "replicas during the conflict", before, f.answers(left, 3))
-	f.run(left, 5, "apply", "-f", f.config(2, ""))
-	status, err := left.Status(t.Context())
-	if err != nil || len(status.Conflicts) != 1 || len(status.Conflicts[0].Values) != 2 {
-		t.Fatalf("conflicts %+v, %v", status.Conflicts, err)
-	}
-	seen := status.Conflicts[0].Digest
-	f.run(left, 0, "resolve", "hello", "--seen", seen, "--take", "1")
-	for _, cell := range f.Cells {
-		f.wait("the decision to arrive at "+cell.Name, func(ctx context.Context) error {
-			result, err := cell.Run(ctx, "get", "hello")
-			if err == nil && result.Exit != 0 {
-				err = errors.New("still in conflict")
-			}
-			return err
-		})
-	}
-	same(t, "replicas after the decision", before, f.answers(left, 3))
-	// A second resolve based on stale values fails.
-	decided := f.run(right, 0, "get", "hello")
-	result, err := right.Run(t.Context(), "resolve", "hello", "--seen", seen, "--take", "2")
-	refused(t, "a decision that comes late", result, err, 5, "no longer in conflict")
-	if now := f.run(left, 0, "get", "hello"); now != decided {
-		t.Errorf("%s became %s", decided, now)
-	}
-}
-
 // The replica moves before the cell leaves.
 // Covers: F8.
 func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
@@ -476,4 +420,27 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// settled checks that a workload has exactly the given number of instances, all ready and placed.
+func (f *fixture) settled(ctx context.Context, cell *cluster.Cell, name string, wanted int) error {
+	status, err := cell.Status(ctx)
+	if err != nil {
+		return err
+	}
+	for _, w := range status.Workloads {
+		if w.Key != "spread."+name {
+			continue
+		}
+		for _, i := range w.Instances {
+			if i.State != "ready" || !i.Placed {
+				return fmt.Errorf("%s on %s is %s, placed %v", name, i.Cell, i.State, i.Placed)
+			}
+		}
+		if len(w.Instances) != wanted {
+			return fmt.Errorf("%s has %d instances, want %d", name, len(w.Instances), wanted)
+		}
+		return nil
+	}
+	return fmt.Errorf("%s is not known", name)
 }

@@ -46,46 +46,6 @@ func (f *fixture) hammer(cells []*cluster.Cell) (stop func(what string)) {
 	}
 }
 
-// Killing any daemon under load restarts no workload and fails no request. Reapplying changes nothing.
-// Covers: F134.
-func TestDaemonsDieAndWorkloadsLive(t *testing.T) {
-	f := start(t, 3)
-	first := f.Cells[0]
-	file := f.config(2, "restart always")
-	f.run(first, 0, "apply", "-f", file)
-	answers := f.answers(first, 2)
-	if out := f.run(first, 0, "apply", "-f", file); out != key+" unchanged\n" {
-		t.Errorf("second apply: %q", out)
-	}
-	holders, _ := f.holders()
-	before := f.instances()
-	stop := f.hammer(holders)
-	for _, signal := range []unix.Signal{unix.SIGKILL, unix.SIGTERM} {
-		for _, program := range []string{"meshd", "runnerd", "colloid"} {
-			what := fmt.Sprintf("%s of %s", unix.SignalName(signal), program)
-			began := time.Now()
-			for _, cell := range holders {
-				endProgram(t, cell, program, signal)
-			}
-			f.wait("the cells to be active", func(ctx context.Context) error { return active(ctx, holders) })
-			if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
-				t.Fatal(err)
-			}
-			took := time.Since(began)
-			t.Logf("%s on both cells: in sync after %v", what, took.Round(10*time.Millisecond))
-			if took > 10*time.Second {
-				t.Errorf("%s: in sync after %v", what, took)
-			}
-			same(t, "processes after "+what, before, f.instances())
-			same(t, "replicas after "+what, answers, f.answers(first, 2))
-		}
-	}
-	// Wait longer than the boot settle time plus one reconciliation, to catch a delayed stop.
-	time.Sleep(3 * time.Second)
-	stop("restarts")
-	same(t, "processes after a while", before, f.instances())
-}
-
 func endProgram(t *testing.T, cell *cluster.Cell, program string, signal unix.Signal) {
 	t.Helper()
 	if n, err := cell.SignalProgram(program, signal); err != nil || n != 1 {

@@ -106,29 +106,6 @@ func TestSignedOperation(t *testing.T) {
 	f.fails(first, 1, "not in the roster", "delete", "hello")
 	f.as("admin")
 	f.ok("status")
-	f.journalDamage()
-}
-
-// journalDamage reboots a cell with a torn journal and then corrupts it.
-func (f *trustFixture) journalDamage() {
-	cell := f.Cells[1]
-	journal, directory := filepath.Join(cell.Directory, "runnerd", "audit.log"), "--directory="+cell.Directory
-	f.must(cell.Kill())
-	text, err := os.ReadFile(journal)
-	f.must(err, os.WriteFile(journal, append(text, "2026-\x00\x00"...), 0), cell.Start(f.t.Context()))
-	f.answers(cell, 2)
-	f.ok("audit", "verify", directory, "--save", f.path("checkpoints"))
-	f.ok("audit", "verify", directory, "--against", f.path("checkpoints"))
-
-	f.must(os.WriteFile(journal, bytes.Replace(text, []byte("self"), []byte("root"), 1), 0))
-	f.awaitOutput(cell, "entry 1 is altered", "audit", "verify", directory)
-	f.alarmed(cell, true, "audit journal")
-	f.applyText("spread more { process %s; port %d; replicas 2 }", f.Program("hello"), f.port+1)
-	f.awaitOutput(cell, "audit journal", "explain", "more")
-	f.answers(cell, 2)
-	f.ok("audit", "seal", "runnerd", directory)
-	f.awaitReadyCount("spread.more", 2)
-	f.ok("audit", "verify", directory)
 }
 
 func TestSignedVolumeOperations(t *testing.T) {

@@ -117,11 +117,13 @@ func expect(ok bool, format string, arguments ...any) error {
 
 // poll waits until all conditions hold, and returns the last error on timeout.
 func (r *run) poll(conditions ...condition) (err error) {
-	for deadline := time.Now().Add(r.Timeout); ; r.sleep(200 * time.Millisecond) {
+	for deadline := time.Now().Add(r.Timeout); ; {
+		began := time.Now()
 		failed := slices.ContainsFunc(conditions, func(c condition) bool { err = c(); return err != nil })
 		if !failed || time.Now().After(deadline) {
 			return err
 		}
+		r.sleep(min(100*time.Millisecond+3*time.Since(began), time.Second)) // leave most of the CPU to the cells
 	}
 }
 

@@ -217,11 +217,16 @@ func (r *run) deploySite() (victim *cluster.Cell, count int) {
 	r.must(r.MakeGateway(number, "", ""))
 	r.deploy(2, r.vip(), fmt.Sprint("constraint number!=", (number+1)%3))
 	r.deploy(2, r.vip())
-	_, err := r.WaitVIP(r.ctx, r.VIP(0), 1)
-	r.must(err, r.MakeGateway(0, "", ""), r.MakeGateway(1, "", ""), r.MakeGateway(2, "", ""))
 	count = r.commit(victim)
-	owner, err := r.WaitVIP(r.ctx, r.VIP(0), 3)
-	r.must(err, expect(owner == victim, "the VIP moved before the fault; is the machine overloaded?"))
+	r.await(func() error { // the VIP stays with its first gateway, unless the machine stalls
+		for _, other := range []int{(number + 1) % 3, (number + 2) % 3} {
+			r.must(r.WriteHelperPolicy(other, "gwd", "# not a gateway"))
+		}
+		_, err := r.WaitVIP(r.ctx, r.VIP(0), 1)
+		r.must(err, r.MakeGateway(0, "", ""), r.MakeGateway(1, "", ""), r.MakeGateway(2, "", ""))
+		owner, err := r.WaitVIP(r.ctx, r.VIP(0), 3)
+		return errors.Join(err, expect(owner == victim, "the VIP moved before the fault"))
+	})
 	r.sleep(time.Second) // a new gateway listens before it may take over
 	return victim, count
 }

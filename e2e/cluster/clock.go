@@ -26,8 +26,7 @@ func (c *Cell) SkewClock(offset time.Duration) error {
 	if runtime.GOARCH != "amd64" {
 		return fmt.Errorf("skew a clock on %s: %w", runtime.GOARCH, errors.ErrUnsupported)
 	}
-	defer c.Resume()
-	for _, pid := range c.membership().signalAll(unix.SIGSTOP) {
+	for _, pid := range c.Processes() {
 		installed := func() bool { return within(readLink(fmt.Sprintf("/proc/%d/exe", pid)), c.cluster.programs()) }
 		if !installed() {
 			continue
@@ -68,11 +67,14 @@ func skewProcess(pid int, offset time.Duration) error {
 	}
 	defer program.Close()
 	if section := program.Section(".noptrbss"); section != nil {
-		data := make([]byte, section.Size)
+		data := make([]byte, min(section.Size, 1<<18)) // the linker puts small variables first
 		if _, err := memory.ReadAt(data, int64(section.Addr)); err != nil {
 			return err
 		}
 		if at := max(bytes.Index(data, pointer(original)), bytes.Index(data, pointer(wrapper))); at >= 0 {
+			_ = unix.Kill(pid, unix.SIGSTOP) // the write is not atomic
+			defer unix.Kill(pid, unix.SIGCONT)
+			time.Sleep(10 * time.Millisecond)
 			_, err = memory.WriteAt(pointer(wrapper), int64(section.Addr)+int64(at))
 			return err
 		}
