@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -288,12 +289,12 @@ func (c *Cell) Run(ctx context.Context, arguments ...string) (Result, error) {
 	return c.run(ctx, nil, arguments...)
 }
 
-// CLI prepares a `colloid` command for the cell. It uses the cluster's own operator key instead of the user's.
+// CLI prepares a `colloid` command for the cell. The operator key defaults to one in the cluster's directory.
 func (c *Cell) CLI(ctx context.Context, arguments ...string) *exec.Cmd {
 	command := exec.CommandContext(ctx, c.cluster.Program("colloid"),
 		append([]string{"--socket", c.Socket()}, arguments...)...)
-	command.Env = append(os.Environ(), "COLLOID_OPERATOR_KEY="+filepath.Join(c.cluster.Directory, "operator.key"))
-	command.Env = append(command.Env, c.ClientEnvironment...)
+	key := "COLLOID_OPERATOR_KEY=" + filepath.Join(c.cluster.Directory, "operator.key")
+	command.Env = slices.Concat([]string{key}, os.Environ(), c.ClientEnvironment)
 	return command
 }
 
