@@ -3,7 +3,6 @@ package chaos
 import (
 	"bytes"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/http"
@@ -195,33 +194,4 @@ func replayAndForgery(r *run) {
 	})
 	r.staysAlive(5 * time.Second)
 	check()
-}
-
-// skew steps a cell's clock, and confirms the fault by the Date header of its web instance.
-func (r *run) skew(cell *cluster.Cell, offset time.Duration) {
-	r.inject(fmt.Sprint("set the clock offset of ", cell.Name, " to ", offset), func() error {
-		return cell.SkewClock(offset)
-	})
-	response, err := r.HTTP(r.Timeout).Head(url(cell))
-	r.must(err)
-	date, err := http.ParseTime(response.Header.Get("Date"))
-	r.must(errors.Join(err, response.Body.Close()),
-		expect((time.Until(date)-offset).Abs() < time.Minute, "the clock of %s shows %v", cell.Name, date))
-}
-
-func clockSkew(r *run) {
-	r.start(cluster.Options{})
-	r.deploy(3)
-	owner := r.deployDB()
-	others := r.Except(owner)
-	check := r.undisturbed(r.Cells...)
-	r.skew(owner, time.Hour)
-	r.skew(others[0], -time.Hour)
-	r.staysAlive(10 * time.Second)
-	data := r.writeData(owner, 4096)
-	count := r.commit(owner)
-	check()
-	r.losesOwner(owner, count, data)
-	r.apply(others[0], r.web(3, 2))
-	r.eventually("the update completes", r.serving(2, 2, others...))
 }

@@ -2,6 +2,10 @@ package chaos
 
 // Scenarios lists all scenarios in the order in which they run.
 var Scenarios = []Scenario{
+	{"leader-crash", "The host of the control plane's leader loses power during a stream of writes.",
+		"Writes resume, and no acknowledged write is lost.", leaderCrash},
+	{"control-plane-outage", "Every controld is killed; then the host with the VIP, the volume and a replica loses power.",
+		"Writes fail clearly, but the workload, the VIP and the volume still fail over.", controlPlaneOutage},
 	{"host-crash", "The host with the VIP, the volume and a replica loses power and returns.",
 		"All three fail over, and committed data is kept.", hostCrash},
 	{"daemon-restart", "meshd, runnerd and the launcher get SIGKILL and SIGTERM on two of three hosts.",
@@ -13,7 +17,7 @@ var Scenarios = []Scenario{
 	{"packet-loss", "10% of the datagrams between cells are lost, and 25% are delayed by up to 50 ms.",
 		"No live cell is declared dead, and a volume replicates and fails over intact.", packetLoss},
 	{"clock-skew", "One host's clock jumps an hour ahead, and another's an hour back.",
-		"Nothing restarts, and failover and updates still work.", clockSkew},
+		"Both hold new revisions from the control plane; nothing restarts, and failover works.", clockSkew},
 	{"update-during-partition", "A workload is edited on both sides of a partition, and then on one.",
 		"No edit is lost silently, and the isolated host catches up.", updateDuringPartition},
 	{"replay-and-forgery", "An attacker on the link resends and alters captured datagrams.",
@@ -30,4 +34,6 @@ var Scenarios = []Scenario{
 		"The update completes, and some replica always answers.", interruptedDeployment},
 	{"interrupted-volume-write", "A volume's owner loses power while it replicates a snapshot.",
 		"The new owner has the previous snapshot, and the newer data survives as a branch.", interruptedVolumeWrite},
+	{"mirror-outage", "The ledger's PostgreSQL mirror crashes and returns.",
+		"Writes continue, and the mirror catches up.", mirrorOutage},
 }
