@@ -24,6 +24,7 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	"./cmd/consoled",
 	"./cmd/gwd",
 	"./cmd/edged",
+	"./cmd/controld",
 }))
 
 // Build compiles packages of this module into a directory, statically, and returns it.

@@ -34,9 +34,9 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 			if err != nil {
 				return err
 			}
-			return a.with(func(s *session) error {
-				steps, err := s.plan(all)
-				if err != nil {
+			var steps []step
+			apply := func(s *session) (err error) {
+				if steps, err = s.plan(all); err != nil {
 					return err
 				}
 				if err := s.validate(steps); err != nil && !force {
@@ -50,13 +50,17 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 				if dryRun {
 					return printPlan(a, steps, force)
 				}
-				if err := applySteps(a, s, steps, force); err != nil {
+				if err := applySteps(a, s, steps, force); err != nil || len(orphans) == 0 {
 					return err
 				}
-				if len(orphans) > 0 {
-					if err := deleteAll(a, s, orphans, false, force); err != nil {
-						return err
-					}
+				return deleteAll(a, s, orphans, false, force)
+			}
+			if dryRun {
+				return a.with(apply)
+			}
+			return a.with(func(s *session) error {
+				if err := s.atomically(func() error { return apply(s) }); err != nil {
+					return err
 				}
 				return wait.wait(command.Context(), a, s, keysOfSteps(steps))
 			})

@@ -124,6 +124,7 @@ func addCommands(root *cobra.Command, a *app) {
 		operatorCommand(a),
 		auditCommand(a),
 		trustCommand(a),
+		controlCommand(a),
 		freezeCommand(a),
 		unfreezeCommand(a),
 		rolloutCommand(a),

@@ -52,6 +52,8 @@ type session struct {
 	client *api.Client
 	path   string
 	app    *app
+
+	transaction *transaction // see atomically
 }
 
 // dial connects to the first socket on which a daemon responds.
@@ -69,7 +71,7 @@ func (a *app) dial() (*session, error) {
 		}
 		client, err := api.Dial(path)
 		if err == nil {
-			return &session{client, path, a}, nil
+			return &session{client: client, path: path, app: a}, nil
 		}
 		if !errors.Is(refused, os.ErrPermission) {
 			refused = err // includes the remedy

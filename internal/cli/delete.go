@@ -25,7 +25,7 @@ command line must exist. Missing workloads in a file are ignored. A Compose file
 			if project, err := files.openProject(); err != nil {
 				return err
 			} else if project != nil {
-				return a.with(func(s *session) error { return deleteProject(a, s, project.Name, force) })
+				return a.change(func(s *session) error { return deleteProject(a, s, project.Name, force) })
 			}
 			mustExist := len(keys) > 0
 			if !mustExist {
@@ -37,7 +37,7 @@ command line must exist. Missing workloads in a file are ignored. A Compose file
 					keys = append(keys, d.key)
 				}
 			}
-			return a.with(func(s *session) error { return deleteAll(a, s, keys, mustExist, force) })
+			return a.change(func(s *session) error { return deleteAll(a, s, keys, mustExist, force) })
 		},
 	}
 	files.register(command)

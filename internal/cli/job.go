@@ -138,7 +138,7 @@ func runJob(ctx context.Context, a *app, d desired, keep bool) error {
 	if err := resolveImages(a, all); err != nil {
 		return err
 	}
-	err := a.with(func(s *session) error {
+	err := a.change(func(s *session) error {
 		steps, err := s.plan(all)
 		if err == nil {
 			err = storeEnvironments(a, s, steps)

@@ -226,7 +226,7 @@ changes. --to selects any version in "colloid rollout history", including a fail
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.completeKeys,
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.with(func(s *session) error { return rolloutUndo(a, s, arguments[0], to) })
+			return a.change(func(s *session) error { return rolloutUndo(a, s, arguments[0], to) })
 		},
 	}
 	command.Flags().StringVar(&to, "to", "", "digest or digest prefix of the version to roll back to")

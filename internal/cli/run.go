@@ -152,7 +152,7 @@ func launcherOptions(a *app) (launcher.Options, error) {
 		return o, err
 	}
 	if a.Root {
-		if err := launcher.RestrictEdge(&o.Meshd); err != nil {
+		if err := launcher.RestrictClients(&o.Meshd); err != nil {
 			return o, fail(ExitError, "%w", err)
 		}
 	}
@@ -332,7 +332,7 @@ func announce(ctx context.Context, a *app, socket string, first func(*session) e
 		if err != nil {
 			continue
 		}
-		s := &session{client, socket, a}
+		s := &session{client: client, path: socket, app: a}
 		reply, err := s.hello()
 		if err == nil && !warned {
 			warned = true

@@ -80,8 +80,8 @@ func restartCommand(a *app) *cobra.Command {
 // editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
 func editWorkloads(ctx context.Context, a *app, names []string, wait waitFlags, done applyResult,
 	edit func(index int, spec *workload.Spec) error) error {
-	return a.with(func(s *session) error {
-		var steps []step
+	var steps []step
+	apply := func(s *session) error {
 		for i, name := range names {
 			key, err := s.workloadKey(name)
 			if err != nil {
@@ -110,7 +110,10 @@ func editWorkloads(ctx context.Context, a *app, names []string, wait waitFlags, 
 			}
 			steps = append(steps, st)
 		}
-		if err := applySteps(a, s, steps, false); err != nil {
+		return applySteps(a, s, steps, false)
+	}
+	return a.with(func(s *session) error {
+		if err := s.atomically(func() error { return apply(s) }); err != nil {
 			return err
 		}
 		return wait.wait(ctx, a, s, keysOfSteps(steps))

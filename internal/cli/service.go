@@ -49,10 +49,12 @@ func serviceProgram(a *app, flags *pflag.FlagSet) (p launcher.Program, err error
 	if p, err = meshdProgram(a, o); err != nil {
 		return p, err
 	}
-	if slices.Contains(a.run.disabled, "edged") && !masked("edged") {
-		return p, errors.New("meshd does not start edged; disable it with `systemctl mask colloid-edged.service`")
+	for _, h := range launcher.Helpers {
+		if h.OnDemand && slices.Contains(a.run.disabled, h.Name) && !masked(h.Name) {
+			return p, errors.New("meshd does not start " + h.Name + "; disable it with `systemctl mask colloid-" + h.Name + ".service`")
+		}
 	}
-	if err := launcher.RestrictEdge(&p); err != nil {
+	if err := launcher.RestrictClients(&p); err != nil {
 		return p, err
 	}
 	helpers, err := enabledHelpers(a)

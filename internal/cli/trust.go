@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/ed25519"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -67,6 +66,9 @@ func initTrust(s *session, rootFile, name string, replace bool) error {
 	case !workload.ValidName(name):
 		return errOperatorName(name)
 	}
+	if view.Controlled() {
+		s.app.talk("warning: replacing the root key disables the control plane; enable it again with `colloid control init`")
+	}
 	g, current := &signer{View: view, session: s, now: uint64(time.Now().UnixMilli())}, view.Statements()
 	if len(current) == 0 {
 		if current, err = unsignedState(g); err != nil {
@@ -81,7 +83,7 @@ func initTrust(s *session, rootFile, name string, replace bool) error {
 		return err
 	}
 	admin := trust.Operator{Name: name, Key: trust.PublicKey(g.key), Role: trust.RoleAdmin}
-	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), []trust.Operator{admin})
+	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), []trust.Operator{admin}, trust.Control{})
 	if err != nil {
 		return err
 	}
@@ -174,7 +176,8 @@ that you trust. Pin a new host before it joins.`,
 				return err
 			}
 			path := filepath.Join(directory, trustfile.PolicyName)
-			err = cmp.Or(os.MkdirAll(directory, 0o755), safepath.WriteFile(path, fmt.Appendf(nil, "root %v\n", root), 0o644))
+			old, _ := os.ReadFile(path)
+			err = cmp.Or(os.MkdirAll(directory, 0o755), safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644))
 			if err != nil {
 				return fail(ExitError, "write %s: %w: run as root, or set --config-dir", path, err)
 			}
@@ -272,7 +275,9 @@ over and rolling back. Needs "colloid trust init" and an admin's key.`,
 		Example: "  colloid freeze", Args: cobra.NoArgs,
 		RunE: online(a, func(s *session, _ []string) error {
 			g, err := newSigner(s, "")
-			if err == nil && !g.Frozen() {
+			if err == nil && !g.Frozen() && g.Controlled() {
+				err = freezeAtIndex(g)
+			} else if err == nil && !g.Frozen() {
 				// Marking the current revisions lets a host that has never seen them accept them during the freeze.
 				freeze := g.draft(trust.SubjectFreeze, []byte("frozen"))
 				drafts := g.redraft(slices.DeleteFunc(g.Statements(), func(s *trust.Statement) bool { return !s.IsWorkload() }))
@@ -287,6 +292,20 @@ over and rolling back. Needs "colloid trust init" and an admin's key.`,
 			return err
 		}),
 	}
+}
+
+// freezeAtIndex freezes a cluster with a control plane at the highest index that this cell or any member knows.
+func freezeAtIndex(g *signer) error {
+	survey, err := surveyControl(g.session, g.View)
+	if err != nil {
+		return err
+	}
+	bundle, _ := g.Bundle()
+	index := max(survey.Index, bundle.Index)
+	for _, revision := range g.Revisions() {
+		index = max(index, revision)
+	}
+	return g.store(g.draft(trust.SubjectFreeze, trust.FrozenAt(index)))
 }
 
 func unfreezeCommand(a *app) *cobra.Command {

@@ -42,11 +42,15 @@ func (r roster) addTo(l *trust.Ledger) error {
 // nextEpoch uses the clock so that the statements of an interrupted change never belong to a later one.
 func nextEpoch(epoch uint64) uint64 { return max(epoch+1, uint64(time.Now().UnixMilli())) }
 
-func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operators []trust.Operator) (roster, error) {
+func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operators []trust.Operator,
+	control trust.Control) (roster, error) {
 	if !slices.ContainsFunc(operators, func(o trust.Operator) bool { return o.Role == trust.RoleAdmin }) {
 		return nil, fail(ExitUsage, "the roster would have no admin: add another one first")
 	}
 	r := roster{{Subject: trust.SubjectRoster}}
+	if !control.Plane.IsZero() {
+		r[0].Value, _ = canonjson.Marshal(control) // has only a digest and a count
+	}
 	for _, o := range operators {
 		value, _ := canonjson.Marshal(o) // has only strings
 		r = append(r, &trust.Statement{Subject: trust.PrefixOperator + o.Name, Value: value})
@@ -75,10 +79,13 @@ func publishRoster(g *signer, r roster, current []*trust.Statement) error {
 		return fail(ExitError, "this change signs all workloads again: set $%s to the key of an admin in the new roster",
 			environmentOperatorKey)
 	}
-	current = slices.DeleteFunc(slices.Clone(current), (*trust.Statement).NeedsRoot)
+	current = slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
+		// The control plane's leader signs the workloads again when it sees the roster.
+		return s.NeedsRoot() || s.Subject == trust.SubjectBundle || s.IsWorkload() && g.Controlled()
+	})
 	for _, s := range current {
 		_, stays := g.Operator(s.Signer)
-		if o, was := before.Operator(s.Signer); was && !stays {
+		if o, was := before.Operator(s.Signer); was && !stays && o.Role != trust.RoleControl {
 			outcome := "signed it last, and it stays in effect"
 			if s.IsWorkload() && len(s.Value) == 0 {
 				outcome = "deleted it, and it stays deleted"
@@ -87,7 +94,13 @@ func publishRoster(g *signer, r roster, current []*trust.Statement) error {
 		}
 	}
 	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
-	return g.store(append(g.redraft(current), all...)...)
+	drafts := g.redraft(current)
+	for _, s := range drafts {
+		if s.IsWorkload() && before.Controlled() && before.Frozen() {
+			s.Freeze = before.Heads[trust.SubjectFreeze][0].Stamp // replaces the index in the freeze
+		}
+	}
+	return g.store(append(drafts, all...)...)
 }
 
 // rosterEdit is a change of the roster in progress.
@@ -124,15 +137,24 @@ func (e *rosterEdit) add(o trust.Operator) error {
 	return nil
 }
 
+func errWrongRoot() error {
+	return fail(ExitError, "--root-key is not the cluster's current root key: see `colloid trust show`")
+}
+
 // editRoster applies a change to the roster in l and passes the signed result to save.
 func editRoster(a *app, l *trust.Ledger, root ed25519.PrivateKey, change func(*rosterEdit) error,
 	save func(roster) error) (err error) {
 	if trust.PublicKey(root) != l.Root {
-		return fail(ExitError, "--root-key is not the cluster's current root key: see `colloid trust show`")
+		return errWrongRoot()
 	}
 	e, epoch, chain := rosterEdit{operators: l.Operators()}, l.Epoch, slices.Clone(l.Heads[trust.SubjectRoot])
 	if err := change(&e); err != nil {
 		return err
+	}
+	for _, member := range l.Members() {
+		if !slices.ContainsFunc(e.operators, func(o trust.Operator) bool { return o.Name == member.Name && o.Role == member.Role }) {
+			return fail(ExitUsage, "%s is a member of the control plane: use `colloid control remove`", member.Name)
+		}
 	}
 	if e.newEpoch {
 		epoch = nextEpoch(epoch)
@@ -145,7 +167,7 @@ func editRoster(a *app, l *trust.Ledger, root ed25519.PrivateKey, change func(*r
 		s := &trust.Statement{Subject: trust.SubjectRoot, Value: next[:], Header: trust.Header{Cluster: l.Cluster, Revision: epoch}}
 		chain, err = append(chain, s), s.Sign(previous)
 	}
-	r, invalid := signRoster(root, l.Cluster, epoch, e.operators)
+	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
 	if err = cmp.Or(err, invalid); err == nil {
 		err = save(append(chain, r...))
 	}

@@ -13,15 +13,26 @@ import (
 )
 
 // write sends a SET, DELETE, RESOLVE or VALIDATE request, and signs it if the cluster requires that. If the key has
-// changed, it returns an *api.ConflictError with the current values.
+// changed, it returns an *api.ConflictError with the current values. With a control plane, the write joins the
+// current transaction or forms one.
 func (s *session) write(code api.Code, request api.WriteRequest) error {
 	_, err := s.client.Do(code, request.Append(nil))
-	if !needsSignature(err) {
+	switch _, changed := errors.AsType[*api.ConflictError](err); {
+	case changed && s.transaction != nil:
+		return errCompareAndSet("compare-and-set failed: " + request.Key + " was changed after it was read")
+	case !needsSignature(err):
 		return err
+	case s.transaction != nil:
+		return s.transaction.add(code, request)
 	}
 	g, err := newSigner(s, request.Key)
-	if err != nil {
+	switch {
+	case err != nil:
 		return err
+	case g.Controlled() && code == api.CodeValidate:
+		return (&transaction{signer: g}).add(code, request)
+	case g.Controlled():
+		return s.transact(func() error { return s.write(code, request) })
 	}
 	statement := g.draft(request.Key, nil)
 	if code != api.CodeDelete {

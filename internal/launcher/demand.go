@@ -3,7 +3,6 @@ package launcher
 import (
 	"fmt"
 	"os"
-	"slices"
 )
 
 // startOnDemand schedules the dormant children whose policy file has changed. A child that exits with status 0
@@ -25,10 +24,17 @@ func (l *launcher) startOnDemand() {
 	}
 }
 
-// RestrictEdge makes meshd restrict edged's user to the ingress commands.
-func RestrictEdge(meshd *Program) error {
-	position := slices.IndexFunc(Helpers, func(h HelperSpec) bool { return h.Name == "edged" })
-	id, err := serviceIdentity(Helpers[position].User, 1+position)
-	meshd.Arguments = append(meshd.Arguments, "--edge-uid", fmt.Sprint(id.User))
-	return err
+// RestrictClients makes meshd restrict the users of edged and controld to their own commands.
+func RestrictClients(meshd *Program) error {
+	for position, h := range Helpers {
+		if h.UIDFlag == "" {
+			continue
+		}
+		id, err := serviceIdentity(h.User, 1+position)
+		if err != nil {
+			return err
+		}
+		meshd.Arguments = append(meshd.Arguments, h.UIDFlag, fmt.Sprint(id.User))
+	}
+	return nil
 }

@@ -34,6 +34,8 @@ type HelperSpec struct {
 	// OnDemand marks a client of the API socket that meshd does not command. It runs only while its policy has work
 	// for it.
 	OnDemand bool
+	// UIDFlag is the flag that tells meshd the user of such a client.
+	UIDFlag string
 	// LeaveSignal, if set, replaces SIGTERM after the cell has left its cluster, so that the helper cleans up the host.
 	LeaveSignal unix.Signal
 	// Args returns arguments in addition to --directory and --policy. It may be nil.
@@ -71,9 +73,16 @@ var Helpers = []HelperSpec{
 		Capabilities: []uintptr{unix.CAP_NET_RAW}, // ARP and NDP
 	},
 	{
-		Name: "edged", Feature: "HTTP ingress", User: "colloid-edged", OnDemand: true,
+		Name: "edged", Feature: "HTTP ingress", User: "colloid-edged", OnDemand: true, UIDFlag: "--edge-uid",
 		Capabilities: []uintptr{unix.CAP_NET_BIND_SERVICE}, // ports 80 and 443
 		Args:         func(o Options) []string { return []string{"--socket", filepath.Join(o.RunDirectory, SocketName)} },
+	},
+	{
+		Name: "controld", Feature: "control plane member", User: "colloid-controld", OnDemand: true, UIDFlag: "--control-uid",
+		Args: func(o Options) []string {
+			return []string{"--socket", filepath.Join(o.RunDirectory, SocketName),
+				"--trust-policy", filepath.Join(o.ConfigDirectory, "trust.policy")}
+		},
 	},
 }
 

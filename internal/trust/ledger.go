@@ -15,8 +15,9 @@ import (
 
 // Roles of operators.
 const (
-	RoleAdmin  = "admin"  // signs everything but the roster
-	RoleDeploy = "deploy" // applies and deletes the workloads whose names have one of its prefixes
+	RoleAdmin   = "admin"   // signs everything but the roster
+	RoleDeploy  = "deploy"  // applies and deletes the workloads whose names have one of its prefixes
+	RoleControl = "control" // a member of the control plane; signs committed workloads and bundles
 )
 
 // Operator is an entry of the roster.
@@ -25,17 +26,21 @@ type Operator struct {
 	Key      Key      `json:"key"`
 	Role     string   `json:"role"`
 	Prefixes []string `json:"prefixes,omitempty"`
-	Hosts    []string `json:"hosts,omitempty"` // ingress hosts that a deploy key may route
+	Hosts    []string `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route
+	Address  string   `json:"address,omitempty"` // of a control plane member
 }
 
 func (o Operator) covers(name string) bool {
 	return slices.ContainsFunc(o.Prefixes, func(prefix string) bool { return strings.HasPrefix(name, prefix) })
 }
 
-func (o Operator) maySign(s *Statement) error {
+// maySign checks the role. ordered means that s must come from the control plane.
+func (o Operator) maySign(s *Statement, ordered bool) error {
 	_, name, isWorkload := workload.SplitKey(s.Subject)
 	switch {
-	case o.Role == RoleAdmin:
+	case ordered && o.Role != RoleControl:
+		return errors.New("it was not committed by the control plane")
+	case ordered, o.Role == RoleAdmin:
 		return nil
 	case o.Role != RoleDeploy || !isWorkload || s.Freeze != 0:
 		return fmt.Errorf("operator %s is not an admin", o.Name)
@@ -78,7 +83,8 @@ type Ledger struct {
 // View is meshd's answer to api.CodeTrust.
 type View struct {
 	Ledger
-	Cell ID `json:"cell"` // the local one
+	Cell     ID   `json:"cell"`               // the local one
+	Isolated bool `json:"isolated,omitempty"` // it is revoked or cannot reach most cells
 }
 
 // Clone returns a copy that later calls of Add do not affect.
@@ -150,7 +156,18 @@ type Check struct {
 
 // Checks runs the admission checks on a statement whose signature is valid. Their order is fixed, and they end with
 // the first failure.
-func (l *Ledger) Checks(s *Statement) (checks []Check) {
+func (l *Ledger) Checks(s *Statement) []Check {
+	return l.checks(s, s.Subject == SubjectBundle || s.IsWorkload() && l.Controlled())
+}
+
+func firstFailure(checks []Check) error {
+	if last := checks[len(checks)-1]; !last.Passed {
+		return errors.New(last.Detail)
+	}
+	return nil
+}
+
+func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 	check := func(name string, passed bool, yes, no string) bool {
 		if !passed {
 			yes = no
@@ -159,8 +176,10 @@ func (l *Ledger) Checks(s *Statement) (checks []Check) {
 		return passed
 	}
 	o, listed := l.Operator(s.Signer)
-	refusal, unfrozen := o.maySign(s), "not frozen"
-	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool { return f.Stamp == s.Freeze })
+	refusal, unfrozen := o.maySign(s, ordered), "not frozen"
+	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool {
+		return !ordered && f.Stamp == s.Freeze || ordered && s.Revision <= f.frozenAt()
+	})
 	if l.Frozen() {
 		unfrozen = "frozen at this revision"
 	}
@@ -176,12 +195,13 @@ func (l *Ledger) Checks(s *Statement) (checks []Check) {
 
 // Authorize returns the reason why Add would refuse s, or nil.
 func (l *Ledger) Authorize(s *Statement) error {
-	if !s.NeedsRoot() {
-		checks := l.Checks(s)
-		if last := checks[len(checks)-1]; !last.Passed {
-			return errors.New(last.Detail)
+	if s.Subject == SubjectBundle {
+		if newest, epoch := l.Bundle(); s.bundle().Index == 0 || s.Epoch == epoch && s.bundle().Index < newest.Index {
+			return errors.New("its index is lower than that of an earlier bundle")
 		}
-		return nil
+	}
+	if !s.NeedsRoot() {
+		return firstFailure(l.Checks(s))
 	}
 	retired := func(old *Statement) bool { return bytes.Equal(old.Signer[:], s.Value) }
 	switch {

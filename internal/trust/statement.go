@@ -46,9 +46,10 @@ func (id *ID) UnmarshalText(text []byte) error {
 // Subjects of statements, besides workload keys and volume removal keys. The root signs the first three.
 const (
 	SubjectRoot    = "root"      // the value is the next root key
-	SubjectRoster  = "roster"    // begins the statement's epoch
+	SubjectRoster  = "roster"    // begins the statement's epoch; the value is a Control, or empty
 	PrefixOperator = "operator." // + name; the value is an Operator
 	SubjectFreeze  = "freeze"    // frozen while the value is not empty
+	SubjectBundle  = "bundle"    // the value is a Bundle
 	PrefixAdmit    = "admit."    // + cell ID
 	PrefixRevoke   = "revoke."   // + cell ID
 	PrefixRestore  = "restore."  // + cell ID; the value is the Unix time until which the cell may overwrite volumes

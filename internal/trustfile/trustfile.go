@@ -6,6 +6,8 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"regexp"
+	"time"
 
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/safepath"
@@ -18,22 +20,66 @@ const PolicyName = "trust.policy"
 
 const ledgerName = "trust.ledger"
 
-// Parse returns the pinned root, which is zero for an empty policy.
-func Parse(name string, text []byte) (root trust.Key, err error) {
+// Policy is the content of the policy file.
+type Policy struct {
+	Root trust.Key // zero if the host pins none
+	trust.Limits
+}
+
+// Parse parses the policy file. name is for error messages.
+func Parse(name string, text []byte) (p Policy, err error) {
 	statements, err := syntax.Parse(name, text)
-	for i, s := range statements {
-		if i > 0 || s.Name != "root" || s.Block || len(s.Arguments) != 1 ||
-			root.UnmarshalText([]byte(s.Arguments[0].Text)) != nil || root.IsZero() {
-			return trust.Key{}, syntax.Errorf(s.Position, "expected one line with root and 64 hexadecimal digits")
+	seen := map[string]bool{}
+	for _, s := range statements {
+		if seen[s.Name] || s.Block || len(s.Arguments) != 1 {
+			return Policy{}, syntax.Errorf(s.Position, "expected each key once, with one value")
+		}
+		seen[s.Name] = true
+		if ok, expected := p.set(s.Name, s.Arguments[0].Text); !ok {
+			return Policy{}, syntax.Errorf(s.Position, "expected %s", expected)
 		}
 	}
-	return root, err
+	return p, err
+}
+
+func (p *Policy) set(key, value string) (ok bool, expected string) {
+	duration, _ := time.ParseDuration(value) // 0 if invalid
+	switch key {
+	case "root":
+		return p.Root.UnmarshalText([]byte(value)) == nil && !p.Root.IsZero(), "root and 64 hexadecimal digits"
+	case "max-age":
+		p.MaxAge = duration
+		return duration >= 3*trust.BundleInterval && duration <= 8760*time.Hour, "a duration from 15s to 8760h"
+	case "max-skew":
+		p.MaxSkew = duration
+		return duration > 0, "a positive duration, such as 1m"
+	case "on-stale":
+		p.StopOnStale = value == "stop"
+	case "on-skew":
+		p.StopOnSkew = value == "stop"
+	default:
+		return false, "root, max-age, max-skew, on-stale or on-skew"
+	}
+	return value == "hold" || value == "stop", "hold or stop"
+}
+
+var rootLine = regexp.MustCompile(`(?m)^((?:[^#\n]*;)?[ \t]*)root[ \t]+[^;\s]+`)
+
+// WithRoot returns the text of a policy with another pin. It keeps the other settings, unless they are invalid.
+func WithRoot(text []byte, root trust.Key) []byte {
+	line := "root " + root.String()
+	for _, edited := range [][]byte{rootLine.ReplaceAll(text, []byte("${1}"+line)), append([]byte(line+"\n"), text...)} {
+		if p, err := Parse(PolicyName, edited); err == nil && p.Root == root {
+			return edited
+		}
+	}
+	return []byte(line + "\n")
 }
 
 // Files is one daemon's access to both files. It is not safe for concurrent use.
 type Files struct {
 	options policyfile.Options
-	policy  *policyfile.File[trust.Key] // nil on a host that never had the file
+	policy  *policyfile.File[Policy] // nil on a host that never had the file
 }
 
 // Open returns the saved ledger, or an empty one. options locates the policy and the daemon's state directory.
@@ -59,7 +105,15 @@ func (f *Files) Pin() (trust.Key, error) {
 		f.policy = policyfile.Open(f.options, Parse)
 	}
 	f.policy.Refresh()
-	return f.policy.Policy(), f.policy.Err()
+	return f.policy.Policy().Root, f.policy.Err()
+}
+
+// Limits returns the limits of the last valid policy that Pin has read.
+func (f *Files) Limits() trust.Limits {
+	if f.policy == nil {
+		return trust.Limits{}
+	}
+	return f.policy.Policy().Limits
 }
 
 // Save stores the ledger durably.

@@ -8,7 +8,7 @@ import (
 func FuzzParse(f *testing.F) {
 	f.Add("root " + strings.Repeat("ab", 32))
 	f.Fuzz(func(t *testing.T, text string) {
-		if root, err := Parse("trust.policy", []byte(text)); err == nil && root.IsZero() && strings.HasPrefix(text, "root") {
+		if p, err := Parse("trust.policy", []byte(text)); err == nil && p.Root.IsZero() && strings.HasPrefix(text, "root") {
 			t.Fatal("a root line pins nothing")
 		}
 	})

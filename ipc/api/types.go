@@ -32,6 +32,7 @@ type Status struct {
 	VIPs           []VIPInfo       `json:"vips,omitempty"`
 	Ingress        *Ingress        `json:"ingress,omitempty"`
 	BGP            []BGPSession    `json:"bgp,omitempty"`
+	Control        *BundleStatus   `json:"control,omitempty"` // nil without a control plane
 }
 
 // CellSelf describes the local cell.

@@ -6,6 +6,7 @@
 package authority
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -34,11 +35,14 @@ type Host interface {
 	Reread(name string)
 	// MembershipChanged reports new answers of Admitted or MayRevoke.
 	MembershipChanged()
+	// Replacing prepares to add a workload's current spec to its revision history. The result completes that.
+	Replacing(key string, value []byte) func()
 }
 
 // Config holds the controller's saved state and its observer. All fields are optional.
 type Config struct {
 	Ledger   *trust.Ledger // with the host's pin applied
+	Limits   trust.Limits
 	Accepted func(*trust.Statement)
 }
 
@@ -72,6 +76,11 @@ type Controller struct {
 	outliers []wire.CellID // see FollowsOtherRoot
 	recount  bool
 
+	bundles      bundleJudge
+	rejudged     bool   // the verdict has changed since the last Tick
+	offer        []byte // of the local controld
+	offerExpires clock.Instant
+
 	unsigned   string // the last register that a peer changed without a signature
 	unsignedAt clock.Instant
 }
@@ -79,6 +88,7 @@ type Controller struct {
 // New returns a controller. Register it before the controllers that read workloads.
 func New(host Host, config Config) *Controller {
 	c := &Controller{host: host, ledger: config.Ledger, accepted: config.Accepted, settles: clock.Never}
+	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
 	if c.ledger == nil {
 		c.ledger = new(trust.Ledger)
 	}
@@ -89,7 +99,10 @@ func New(host Host, config Config) *Controller {
 func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c, Families: []state.FamilyID{state.FamilyTrust}, Verify: c.verify,
-		Commands: map[api.Code]controller.Command{api.CodeTrust: c.viewCommand, api.CodeStatement: c.statementCommand},
+		Commands: map[api.Code]controller.Command{
+			api.CodeTrust: c.viewCommand, api.CodeStatement: c.statementCommand,
+			api.CodeControlOffer: c.offerCommand, api.CodeControlPublish: c.publishCommand,
+		},
 	}
 }
 
@@ -106,6 +119,7 @@ func (c *Controller) Reset() {
 	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
 		c.project(subject)
 	}
+	c.bundleChanged()
 }
 
 // SetPin applies host policy. While err is set, no new statement takes effect. Call it inside Cell.Do.
@@ -158,8 +172,12 @@ func (c *Controller) KeyChanged(_ state.FamilyID, name []byte) {
 	if c.ledger.Epoch == 0 && c.syncing() {
 		c.deferred = true // an old roster would admit the statements of operators who have since been removed
 	} else if r, found := c.host.Store().Get(name); found {
-		if s := c.statementIn(r); s != nil && c.add(s, !c.syncing()) && s.Governs() {
+		if s := c.statementIn(r); s == nil || !c.add(s, !c.syncing()) {
+			return
+		} else if s.Governs() {
 			c.retry()
+		} else if s.Subject == trust.SubjectBundle {
+			c.releaseHeld()
 		}
 	}
 }
@@ -180,11 +198,11 @@ func (c *Controller) replay() {
 func (c *Controller) retry() {
 	order := func(a, b refusal) int { return trust.Compare(a.Statement, b.Statement) }
 	for again := true; again; {
-		root := c.ledger.Root
+		root, verified := c.ledger.Root, c.bundles.verified
 		for _, r := range slices.SortedFunc(maps.Values(c.refused), order) {
 			c.add(r.Statement, false)
 		}
-		again = root != c.ledger.Root
+		again = root != c.ledger.Root || verified != c.bundles.verified
 	}
 }
 
@@ -202,6 +220,9 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		}
 	}
 	err := c.pinError
+	if err == nil && c.bundles.holds(s) && !c.ledger.Obsolete(s) {
+		err = cmp.Or(c.ledger.Authorize(s), errHeld)
+	}
 	if err == nil || !s.IsWorkload() {
 		changed, err = c.ledger.Add(s)
 	}
@@ -209,6 +230,8 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		r := refusal{s, err, c.refused[s.Slot()].since}
 		if s.Epoch < c.ledger.Epoch && c.settles != clock.Never {
 			r.since = 0 // overtaken by the new roster
+		} else if err == errHeld || s.Subject == trust.SubjectBundle && s.Epoch < c.ledger.Epoch {
+			r.since = 0 // not a forgery
 		} else if fresh {
 			r.since = c.host.Now()
 		}
@@ -220,6 +243,12 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	if s.Subject == trust.SubjectRoster && !c.deferred {
 		c.previous, c.settles = members, c.host.Now().Add(transition)
+	}
+	if s.Subject == trust.SubjectRoster || s.Subject == trust.SubjectBundle {
+		c.bundleChanged()
+	}
+	if s.Subject == trust.SubjectBundle {
+		return true // too frequent to save or to send to runnerd, and the store has it
 	}
 	c.version++
 	c.project(s.Subject)
@@ -266,16 +295,25 @@ func (c *Controller) project(subject string) {
 
 // Deadline implements controller.Controller.
 func (c *Controller) Deadline() clock.Instant {
-	if c.review || c.recount || c.deferred && !c.syncing() {
+	if c.review || c.recount || c.rejudged || c.deferred && !c.syncing() {
 		return c.host.Now()
 	}
-	return c.settles
+	return min(c.settles, c.offerExpires, c.bundles.deadline())
 }
 
 // Tick implements controller.Controller.
 func (c *Controller) Tick() {
 	if c.deferred && !c.syncing() {
 		c.replay()
+	}
+	if c.judgeBundle(); c.rejudged {
+		c.rejudged, c.review = false, true
+		c.releaseHeld()
+		c.host.Readvertise()
+	}
+	if c.offerExpires.Reached(c.host.Now()) {
+		c.offer, c.offerExpires = nil, clock.Never
+		c.Republish()
 	}
 	if c.recount {
 		c.countRoots()
@@ -383,7 +421,8 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
-	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(c.host.Self().ID)}
+	self := c.host.Self()
+	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked}
 	for other, heads := range view.Heads {
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
 			delete(view.Heads, other)

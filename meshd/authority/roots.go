@@ -3,6 +3,7 @@ package authority
 import (
 	"slices"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/state"
 	"colloid.net/meshd/wire"
 )
@@ -14,8 +15,10 @@ func rootKey(id wire.CellID) string { return state.PrefixHealth + id.String() + 
 
 // Republish implements controller.Controller.
 func (c *Controller) Republish() {
-	if c.active {
-		c.host.Publish(rootKey(c.host.Self().ID), c.ledger.Root[:])
+	if self := c.host.Self().ID; c.active {
+		c.host.Publish(rootKey(self), c.ledger.Root[:])
+		c.host.Publish(holdKey(self), c.bundles.verdict.holdReport())
+		c.host.Publish(api.ControlOfferKey(self.String()), c.offer)
 	}
 }
 

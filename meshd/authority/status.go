@@ -61,6 +61,10 @@ func (c *Controller) Status(status *api.Status) {
 		alarm("warning", "this host has not pinned the cluster's current root key",
 			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed")
 	}
+	if c.bundles.enabled {
+		status.Control = c.bundleStatus(alarm)
+		c.memberAlarms(alarm)
+	}
 	if c.ledger.Frozen() {
 		alarm("warning", "the cluster is frozen and admits no new revision", "end the freeze with `colloid unfreeze`")
 	}

@@ -46,6 +46,10 @@ func (h host) MembershipChanged()                   { h.c.controllers.clusterCha
 func (h lifecycleHost) Verified() controller.Reader { return reader{h.c} }
 func (h host) Reread(name string)                   { h.c.changed([]byte(name), change{}) }
 
+func (h host) Replacing(key string, value []byte) func() {
+	return h.c.controllers.writes(key).Replace(key, value)
+}
+
 // Authority returns the controller of operator signatures.
 func (c *Cell) Authority() *authority.Controller { return c.authority }
 

@@ -92,7 +92,7 @@ func (c *Cell) publishContact() {
 		arch = runtime.GOARCH
 	}
 	flags := c.controllers.advertisement().Flags
-	if c.store.Degraded() {
+	if c.store.Degraded() || c.authority.Stopped() {
 		flags |= state.FlagDegraded
 	}
 	contact := state.CellContact{

@@ -219,7 +219,7 @@ func (c *Cell) healthOf(view *cellView) health {
 // healthOfSelf is healthOf for this cell. It ignores suspicions, which the cell is about to refute.
 func (c *Cell) healthOfSelf(view *cellView) health {
 	switch {
-	case c.store.Degraded():
+	case c.store.Degraded(), c.authority.Stopped():
 		return healthOut
 	case c.lifecycle.Phase() == Leaving, view.hasCapacity && view.capacity.Cordoned, c.isDrained(c.config.Self),
 		c.authority.FollowsOtherRoot(c.config.Self):

@@ -78,6 +78,10 @@ func (c *client) read() {
 			c.explain(err)
 			return
 		}
+		if api.Code(code) == api.CodeControlDial {
+			c.relay(payload)
+			return
+		}
 		if isStream(api.Code(code)) {
 			ok := c.stream(api.Code(code), payload)
 			c.setBusy(false)

@@ -13,8 +13,9 @@ import (
 type level int
 
 const (
-	levelNone level = iota
-	levelEdge       // only edgeCommands
+	levelNone    level = iota
+	levelEdge          // only edgeCommands
+	levelControl       // only controlCommands
 	levelRead
 	levelWrite
 )
@@ -24,6 +25,8 @@ func (s *Server) levelOf(c *unixsock.Credentials) level {
 	switch {
 	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.EdgeUID:
 		return levelEdge
+	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.ControlUID:
+		return levelControl
 	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
 		return levelWrite
 	case c.InGroup(s.options.ReadGroup):
@@ -34,6 +37,9 @@ func (s *Server) levelOf(c *unixsock.Credentials) level {
 
 // refusal explains to a client why its level is too low.
 func (l level) refusal(uid uint32) string {
+	if l == levelControl {
+		return fmt.Sprintf("uid %d belongs to controld and may use only the control plane's commands", uid)
+	}
 	if l == levelEdge {
 		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
 	}
@@ -60,6 +66,9 @@ func LookupGroup(name string) int {
 var edgeCommands = map[api.Code]bool{
 	api.CodeWatch: true, api.CodeEdgeSync: true, api.CodeEdgeFetch: true, api.CodeEdgeShare: true,
 }
+
+// controlCommands are the only commands open to controld. They are also too frequent to log.
+var controlCommands = map[api.Code]bool{api.CodeTrust: true, api.CodeControlOffer: true, api.CodeControlPublish: true}
 
 // levels maps each command to its required access level. Unlisted commands are rejected.
 var levels = map[api.Code]level{
@@ -91,6 +100,9 @@ var levels = map[api.Code]level{
 	api.CodeTrust:       levelRead,
 	api.CodeStatement:   levelWrite,
 	api.CodeSignedWrite: levelWrite,
+
+	api.CodeControlOffer:   levelWrite,
+	api.CodeControlPublish: levelWrite,
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,

@@ -55,6 +55,10 @@ type Options struct {
 	UID uint32
 	// EdgeUID is edged's user, who may use only the ingress commands, whatever its groups. 0 means none.
 	EdgeUID uint
+	// ControlUID is controld's user, who is restricted in the same way to the control plane's commands.
+	ControlUID uint
+	// DialControl connects to the controld that has a public key. It may be nil.
+	DialControl func(ctx context.Context, key [32]byte) (net.Conn, error)
 	// ReadGroup and WriteGroup are group numbers, NoGroup for none.
 	ReadGroup, WriteGroup int
 	// Resolver is net.DefaultResolver if nil.
@@ -328,7 +332,7 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 		return failure(api.ErrorInvalid,
 			fmt.Sprintf("command %#x is unknown: the daemon may be an older version", byte(code)))
 	}
-	if need > may && !(may == levelEdge && edgeCommands[code]) {
+	if need > may && !(may == levelEdge && edgeCommands[code] || may == levelControl && controlCommands[code]) {
 		s.refusals.say(time.Now(), refusedCommand, who, "was refused %s", describe(code, payload))
 		return failure(api.ErrorPermission, may.refusal(who.UID))
 	}
@@ -341,7 +345,7 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 			return failure(api.ErrorInvalid, err.Error())
 		}
 	}
-	if need == levelWrite && !edgeCommands[code] {
+	if need == levelWrite && !edgeCommands[code] && !controlCommands[code] {
 		s.note(who, code, payload)
 	}
 	return s.options.Handle(s.context, request)

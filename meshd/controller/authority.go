@@ -12,6 +12,8 @@ type Authority interface {
 	// Permits reports whether an encoded spec may start. An empty spec asks whether the workload may be deleted.
 	Permits(key string, spec []byte) bool
 	Admitted(wire.CellID) bool
+	// Stopped reports whether host policy stops all local instances because of a stale bundle or clock skew.
+	Stopped() bool
 	// Explain returns the signature checks of a workload.
 	Explain(key string) []api.AdmissionCheck
 }

@@ -68,8 +68,8 @@ type Options struct {
 	TrustPolicy string // pins the root key; need not exist
 
 	// HelperSockets, if set, is the directory in which each of Helpers listens on NAME.sock.
-	HelperSockets string
-	EdgeUID       uint // see control.Options
+	HelperSockets       string
+	EdgeUID, ControlUID uint // see control.Options
 	// Restart delivers service.RestartSignal. It may be nil.
 	Restart <-chan os.Signal
 	// PortMapping enables requesting a port mapping from the NAT gateway.
@@ -261,6 +261,7 @@ func (d *Daemon) open() (err error) {
 	}
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
+	serve.DialControl, serve.ControlUID = controlDialer(d, loaded.Seed), d.options.ControlUID
 	serve.Log = func(line string) { d.log.Info(line) }
 	serve.OnFault = d.socketFault
 	d.control, err = control.Listen(serve)

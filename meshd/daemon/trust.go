@@ -1,8 +1,13 @@
 package daemon
 
 import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"net"
 	"time"
 
+	"colloid.net/internal/keytls"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trustfile"
@@ -22,7 +27,8 @@ func (t *trustFiles) open(d *Daemon) authority.Config {
 	t.daemon, t.files = d, files
 	root, _ := files.Pin() // watch reports the error
 	ledger.Pin(root)
-	return authority.Config{Ledger: ledger, Accepted: func(s *trust.Statement) { d.runner.SendStatement(s) }}
+	return authority.Config{Ledger: ledger, Limits: files.Limits(),
+		Accepted: func(s *trust.Statement) { d.runner.SendStatement(s) }}
 }
 
 // watch applies changes of the pin and saves the ledger until the daemon stops. The store is durable first, so a
@@ -33,7 +39,10 @@ func (t *trustFiles) watch() {
 		var changed *trust.Ledger
 		var version uint64
 		if !d.Inspect(func(c *cell.Cell) {
-			c.Do(d.reactor.Now(), func() { c.Authority().SetPin(root, err) })
+			c.Do(d.reactor.Now(), func() {
+				c.Authority().SetPin(root, err)
+				c.Authority().SetLimits(t.files.Limits())
+			})
 			if ledger, v := c.Authority().Ledger(); v != t.saved {
 				changed, version = ledger.Clone(), v
 			}
@@ -43,5 +52,17 @@ func (t *trustFiles) watch() {
 		if changed != nil && t.files.Save(changed) == nil {
 			t.saved = version
 		}
+	}
+}
+
+// controlDialer returns a function that connects to a controld and authenticates with the cell's identity.
+func controlDialer(d *Daemon, seed [32]byte) func(context.Context, [32]byte) (net.Conn, error) {
+	identity := ed25519.NewKeyFromSeed(seed[:])
+	return func(ctx context.Context, key [32]byte) (net.Conn, error) {
+		to := trust.Operator{Key: key}
+		if !d.Inspect(func(c *cell.Cell) { to.Address = c.Authority().ControlAddress(key) }) || to.Address == "" {
+			return nil, errors.New("this cell knows no controld with that key")
+		}
+		return keytls.Dial(ctx, identity, to)
 	}
 }

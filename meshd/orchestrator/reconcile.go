@@ -109,7 +109,7 @@ func (o *Orchestrator) logAction(action reconcile.Action) {
 }
 
 func (o *Orchestrator) reconcileInput() reconcile.Input {
-	if o.evacuation.stop || o.host.Self().Revoked {
+	if o.evacuation.stop || o.host.Self().Revoked || o.host.Authority().Stopped() {
 		return reconcile.Input{Self: o.self, Authoritative: true, Plan: o.plan, Actual: o.actualSorted()}
 	}
 	return reconcile.Input{

@@ -1,0 +1,4 @@
+package fsm
+
+// record follows every command that took effect.
+func (s *State) record(*Command) {}

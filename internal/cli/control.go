@@ -1,0 +1,199 @@
+package cli
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/controld/fsm"
+	"colloid.net/controld/protocol"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+)
+
+func controlCommand(a *app) *cobra.Command {
+	command := &cobra.Command{
+		Use: "control", Short: "Order and record changes with an optional Raft control plane",
+		Long: `With the control plane, changes of workloads commit through Raft: each command is atomic, and concurrent edits
+fail instead of conflicting. Changes then need a majority of its members. Failover, VIPs and volumes never do.`,
+		Example: "  colloid control init node1 node2 node3\n  colloid control status",
+	}
+	command.AddCommand(controlEpochCommands(a)...)
+	command.AddCommand(controlStatusCommand(a), controlBackupCommand(a))
+	return command
+}
+
+// controlSurvey is the state of the control plane as its members report it.
+type controlSurvey struct {
+	api.ControlStatus
+	voters []string // according to the leader
+	local  *api.Status
+}
+
+func surveyControl(s *session, view *trust.View) (*controlSurvey, error) {
+	local, err := s.status(false)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Second)
+	defer cancel()
+	members := view.Members()
+	replies, failures := make([]protocol.MemberStatus, len(members)), make([]error, len(members))
+	var group sync.WaitGroup
+	for i, member := range members {
+		group.Go(func() {
+			failures[i] = protocol.ViaCell(s.path, nil).Post(ctx, member, protocol.PathMember, nil, &replies[i])
+		})
+	}
+	group.Wait()
+	survey := &controlSurvey{local: local,
+		ControlStatus: api.ControlStatus{Enabled: view.Controlled(), Epoch: view.Epoch, Members: []api.ControlMember{}}}
+	for i, reply := range replies {
+		m := api.ControlMember{Cell: members[i].Cell().String(), Address: members[i].Address, State: "idle"}
+		cell, _ := findCell(local.Cells, m.Cell)
+		if m.Host = cell.Hostname; failures[i] != nil {
+			m.State, m.Error = "unreachable", failures[i].Error()
+		} else if reply.Plane == view.Control().Plane {
+			m.State, m.Index = reply.State, reply.Index
+			if !survey.Quorum {
+				survey.voters = reply.Voters
+			}
+		}
+		if m.State == "leader" {
+			survey.Quorum, survey.Leader = true, m.Cell
+		}
+		survey.Index, survey.Members = max(survey.Index, m.Index), append(survey.Members, m)
+	}
+	for i, member := range members {
+		survey.Members[i].Voter = slices.Contains(survey.voters, member.Key.String())
+	}
+	return survey, nil
+}
+
+func (c *controlSurvey) print(a *app) error {
+	a.data("Quorum:     %t\nEpoch:      %d", c.Quorum, c.Epoch)
+	if b := c.local.Control; b != nil {
+		a.data("This cell:  index %d, trusted %t, complete %t, fresh %t, clock offset %v", b.Index, b.Trusted, b.Complete, b.Fresh,
+			time.Duration(b.SkewMilliseconds)*time.Millisecond)
+	}
+	a.data("")
+	t := newTable(a.Output, "CELL", "HOST", "ADDRESS", "STATE", "VOTER", "INDEX")
+	for _, m := range c.Members {
+		voter, index := "-", "-"
+		if c.voters != nil {
+			voter = fmt.Sprint(m.Voter)
+		}
+		if m.Index != 0 {
+			index = fmt.Sprint(m.Index)
+		}
+		t.row(m.Cell, orDash(m.Host), m.Address, m.State, voter, index)
+	}
+	err := t.flush()
+	for _, m := range c.Members {
+		if m.Error != "" {
+			a.talk("warning: %s: %s", cellName(c.local, m.Cell), m.Error)
+		}
+	}
+	return err
+}
+
+func controlStatusCommand(a *app) *cobra.Command {
+	var format outputFormat
+	command := &cobra.Command{
+		Use: "status", Short: "Show the members, the leader and this cell's bundle",
+		Long:    "Asks every member. Exits with status 3 if the control plane is enabled and has no quorum.",
+		Example: "  colloid control status", Args: cobra.NoArgs,
+		RunE: online(a, func(s *session, _ []string) error {
+			view, err := s.trustView(trust.SubjectRoster)
+			if err != nil {
+				return err
+			}
+			survey, err := surveyControl(s, view)
+			switch {
+			case err != nil:
+			case format == formatJSON:
+				err = a.printJSON(survey.ControlStatus)
+			case !survey.Enabled:
+				a.data("%v", errNoControl)
+			default:
+				err = survey.print(a)
+			}
+			if err == nil && survey.Enabled && !survey.Quorum {
+				return fail(ExitNeedsHuman, "no quorum: changes need %d of the %d members; if they are lost for good, see "+
+					"`colloid control restore --help`", len(survey.Members)/2+1, len(survey.Members))
+			}
+			return err
+		}),
+	}
+	format.register(command)
+	return command
+}
+
+// transferTimeout limits a call that carries the whole state.
+const transferTimeout = time.Minute
+
+func controlBackupCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "backup FILE", Short: "Save the control plane's state and ledger",
+		Long:    "Needs a quorum. The file has no private keys, secrets or volume data, and can restore only this cluster.",
+		Example: "  colloid control backup control.backup", Args: cobra.ExactArgs(1),
+		RunE: online(a, func(s *session, arguments []string) error {
+			client, err := s.controlClient()
+			if err != nil {
+				return err
+			}
+			ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
+			defer cancel()
+			var text json.RawMessage
+			// The read has the shorter timeout, so a missing quorum is reported promptly.
+			if err = client.Call(context.Background(), protocol.PathRead, protocol.Query{}, nil); err == nil {
+				err = client.Call(ctx, protocol.PathBackup, nil, &text)
+			}
+			if err != nil {
+				return fail(ExitError, "back up the control plane: %w", err)
+			}
+			view, err := s.trustView(trust.SubjectRoster)
+			if err != nil {
+				return err
+			}
+			state, _, err := openBackup(text, &view.Ledger)
+			if err == nil {
+				err = safepath.WriteFile(arguments[0], text, 0o600)
+			}
+			if err != nil {
+				return fail(ExitError, "write %s: %w", arguments[0], err)
+			}
+			a.data("saved index %d in %s", state.Index, arguments[0])
+			return nil
+		}),
+	}
+}
+
+// openBackup verifies a backup against the cluster's root key or one of its predecessors.
+func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, epoch uint64, err error) {
+	var backup protocol.Backup
+	if err := json.Unmarshal(text, &backup); err != nil {
+		return nil, 0, fmt.Errorf("not a complete control plane backup: %w", err)
+	}
+	roots := []trust.Key{cluster.Root}
+	for _, rotation := range cluster.Heads[trust.SubjectRoot] {
+		roots = append(roots, rotation.Signer)
+	}
+	for _, root := range roots {
+		then := &trust.Ledger{Root: root}
+		if roster(backup.Roster).addTo(then) != nil || then.Cluster != cluster.Cluster || then.Epoch > cluster.Epoch {
+			continue
+		}
+		state = new(fsm.State)
+		if signer, err := backup.State.Open(then, protocol.KindBackup, state); err != nil || signer.Role == trust.RoleControl {
+			return state, then.Epoch, err
+		}
+	}
+	return nil, 0, fmt.Errorf("the backup was not signed by a control plane that this cell knows under root %.16s", cluster.Root)
+}

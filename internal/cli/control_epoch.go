@@ -1,0 +1,335 @@
+package cli
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/json"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/controld/fsm"
+	"colloid.net/controld/protocol"
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+)
+
+const (
+	controlMembersMax = 5
+	// offerWait lets a controld that was just configured start and announce itself.
+	offerWait = 10 * time.Second
+	// epochWait is how long the members may take to follow a new roster.
+	epochWait = 40 * time.Second
+)
+
+// epochChange is a command that enables, disables or reconfigures the control plane by signing a new roster.
+type epochChange struct {
+	*signer
+	root   ed25519.PrivateKey
+	admin  trust.Operator
+	status *api.Status
+	force  bool
+}
+
+func controlEpochCommands(a *app) []*cobra.Command {
+	var e epochChange
+	define := func(run func([]string) error, command *cobra.Command) *cobra.Command {
+		rootFile := command.Flags().String("root-key", rootKeyDefault, "file of the root key")
+		command.RunE = online(a, func(s *session, arguments []string) error {
+			if err := e.open(s, *rootFile); err != nil {
+				return err
+			}
+			return run(arguments)
+		})
+		return command
+	}
+	adopting := []*cobra.Command{define(e.enable, &cobra.Command{
+		Use: "init CELL...", Short: "Enable the control plane on 1, 3 or 5 cells",
+		Long: `Needs "colloid trust init", the root key and an admin's key. On each named host, install controld and add
+"listen :12422" to /etc/colloid/controld.policy first. The current workloads are adopted, and nothing restarts.`,
+		Example: "  colloid control init node1 node2 node3 --root-key colloid-root.key", Args: cobra.MinimumNArgs(1),
+	}), define(e.restore, &cobra.Command{
+		Use: "restore FILE CELL...", Short: "Start a new control plane from a backup",
+		Long: `Replaces the members with 1, 3 or 5 cells, which may include old members. It needs no quorum. Changes that the
+cells received after the backup are kept, so nothing restarts or rolls back; only their ledger entries are lost.
+Without a backup, use "colloid control disable" and "colloid control init".`,
+		Example: "  colloid control restore control.backup node4 node5 node6", Args: cobra.MinimumNArgs(2),
+	}), define(e.disable, &cobra.Command{
+		Use: "disable", Short: "Return to changes that operators sign directly",
+		Long: `Signs the current workloads with your key, so nothing restarts. It needs no quorum. To keep the ledger, run
+"colloid control backup" first.`,
+		Example: "  colloid control disable --root-key colloid-root.key", Args: cobra.NoArgs,
+	})}
+	for _, command := range adopting {
+		command.Flags().BoolVar(&e.force, "force", false, "use this cell's workloads even if other cells may have newer ones")
+	}
+	return append(adopting, define(e.add, &cobra.Command{
+		Use: "add CELL...", Short: "Add members, or update a member's key or address",
+		Long:    `Prepare each host as for "colloid control init". Needs a quorum, except to update an address.`,
+		Example: "  colloid control add node4 node5", Args: cobra.MinimumNArgs(1),
+	}), define(e.remove, &cobra.Command{
+		Use: "remove CELL", Short: "Remove a member",
+		Long:    "Hosts stop accepting the member's signature. Needs a quorum, both with and without that member.",
+		Example: "  colloid control remove node2", Args: cobra.ExactArgs(1),
+	}))
+}
+
+func (e *epochChange) open(s *session, rootFile string) (err error) {
+	if e.signer, err = newSigner(s, ""); err != nil {
+		return err
+	}
+	if e.root, err = readKey(rootFile, "root key", "name its file with --root-key"); err != nil {
+		return err
+	} else if trust.PublicKey(e.root) != e.Root {
+		return errWrongRoot()
+	}
+	if e.admin, _ = e.Operator(trust.PublicKey(e.key)); e.admin.Role != trust.RoleAdmin {
+		return fail(ExitError, "this command needs an admin's key: set $%s", environmentOperatorKey)
+	}
+	e.status, err = s.status(false)
+	return err
+}
+
+// candidates returns roster entries for the controlds of the named cells, each of which has answered with its key.
+func (e *epochChange) candidates(names []string) (members []trust.Operator, err error) {
+	for _, name := range names {
+		cell, err := findCell(e.status.Cells, name)
+		member := trust.Operator{Name: trust.MemberPrefix + cell.ID, Role: trust.RoleControl}
+		switch {
+		case err != nil:
+			return nil, err
+		case !slices.Contains(admittedCells(e.View), cell.ID):
+			return nil, fail(ExitError, "cell %s is not admitted: see `colloid trust admit`", name)
+		case slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Name == member.Name }):
+			return nil, fail(ExitUsage, "cell %s is named twice", name)
+		}
+		for deadline := time.Now().Add(offerWait); ; time.Sleep(200 * time.Millisecond) {
+			if err := e.probe(name, &member); err == nil {
+				break
+			} else if time.Now().After(deadline) {
+				return nil, err
+			}
+		}
+		members = append(members, member)
+	}
+	return members, nil
+}
+
+// probe fills in a member's key and address from its cell's offer, and connects to it.
+func (e *epochChange) probe(name string, member *trust.Operator) error {
+	entries, err := e.session.get(api.ControlOfferKey(member.Cell().String()))
+	if err != nil {
+		return err
+	}
+	var offer api.ControlOffer
+	if live := liveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
+		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
+		return fail(ExitError, `controld is not running on %s: install it and add "listen :12422" to `+
+			"/etc/colloid/controld.policy on that host", name)
+	}
+	member.Address = offer.Address.String()
+	if err := e.post(*member, protocol.PathMember, nil); err != nil {
+		return fail(ExitError, "connect to controld on %s: %w: every cell must reach that TCP port", name, err)
+	}
+	return nil
+}
+
+func (e *epochChange) post(to trust.Operator, path string, in any) error {
+	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
+	defer cancel()
+	return protocol.ViaCell(e.session.path, nil).Post(ctx, to, path, in, new(any))
+}
+
+// adopt reads the workloads that the new epoch begins with. They replace those of every host, so this cell must not
+// be behind.
+func (e *epochChange) adopt() (err error) {
+	survey, err := surveyControl(e.session, e.View)
+	if err != nil || survey.Quorum && e.catchUp() == nil {
+		return err
+	}
+	if e.View, err = e.session.trustView(""); err != nil {
+		return err
+	}
+	bundle, epoch := e.Bundle()
+	behind := survey.Index > bundle.Index || epoch == e.Epoch && bundle.Digest != trust.DigestRevisions(e.Revisions())
+	alive, missing := 0, 0
+	for _, cell := range survey.local.Cells {
+		if cell.State == "alive" && !cell.Unreached {
+			alive++
+		} else if cell.State != "gone" && !cell.Revoked {
+			missing++
+			e.session.app.talk("warning: %s is unreachable; changes that only it has received will be lost",
+				cellName(survey.local, cell.ID))
+		}
+	}
+	if (behind || missing >= alive) && !e.force {
+		return fail(ExitError, "this cell lacks committed changes or cannot reach most cells, so this command could undo "+
+			"changes: run it on another cell, or review `colloid status` and use --force")
+	}
+	return nil
+}
+
+func (e *epochChange) enable(names []string) error {
+	if e.Controlled() {
+		return fail(ExitError, "the control plane is already enabled: see `colloid control status`")
+	}
+	return e.start(names, nil, 0)
+}
+
+func (e *epochChange) restore(arguments []string) error {
+	text, err := os.ReadFile(arguments[0])
+	if err != nil {
+		return fail(ExitUsage, "read the backup: %w", err)
+	}
+	backup, epoch, err := openBackup(text, &e.Ledger)
+	if err != nil {
+		return fail(ExitUsage, "%s: %w", arguments[0], err)
+	}
+	return e.start(arguments[1:], backup, epoch)
+}
+
+// start gives every member the genesis before the roster names it, so an interruption changes nothing.
+func (e *epochChange) start(names []string, backup *fsm.State, backupEpoch uint64) error {
+	if len(names)%2 == 0 || len(names) > controlMembersMax {
+		return fail(ExitUsage, "name 1, 3 or 5 cells, not %d", len(names))
+	}
+	members, err := e.candidates(names)
+	if err != nil {
+		return err
+	}
+	if err := e.adopt(); err != nil {
+		return err
+	}
+	genesis, err := fsm.NewGenesis(&e.Ledger, backup, backupEpoch)
+	if err != nil {
+		return fail(ExitConflict, "%w", err)
+	}
+	genesis.Nonce, genesis.Operator = rand.Text(), e.admin.Name
+	for _, member := range members {
+		genesis.Members = append(genesis.Members, member.Key)
+	}
+	signed, err := protocol.Sign(e.key, &e.Ledger, protocol.KindGenesis, genesis)
+	if err != nil {
+		return fail(ExitError, "sign the initial state: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
+	defer cancel()
+	for i := range members {
+		if err := protocol.ViaCell(e.session.path, members[i:i+1]).Call(ctx, protocol.PathPrepare, signed, nil); err != nil {
+			return fail(ExitError, "send the initial state to %s: %w; nothing was changed", names[i], err)
+		}
+	}
+	return e.publish(signed.Digest(), members)
+}
+
+func (e *epochChange) disable([]string) error {
+	if !e.Controlled() {
+		return fail(ExitError, "%w", errNoControl)
+	}
+	if err := e.adopt(); err != nil {
+		return err
+	}
+	return e.publish(trust.Digest{}, nil)
+}
+
+func (e *epochChange) add(names []string) error {
+	if !e.Controlled() {
+		return fail(ExitError, "%w", errNoControl)
+	}
+	added, err := e.candidates(names)
+	if err != nil {
+		return err
+	}
+	members, needsQuorum, changed := e.Members(), false, false
+	for _, member := range added {
+		old, listed := e.Operator(member.Key)
+		needsQuorum, changed = needsQuorum || !listed, changed || old.Address != member.Address || old.Name != member.Name
+		members = append(slices.DeleteFunc(members, func(o trust.Operator) bool {
+			return o.Name == member.Name || o.Key == member.Key
+		}), member)
+	}
+	switch {
+	case !changed:
+		return e.await()
+	case len(members) > controlMembersMax:
+		return fail(ExitUsage, "the control plane has at most %d members: remove one first", controlMembersMax)
+	case needsQuorum:
+		if err := e.catchUp(); err != nil {
+			return fail(ExitError, "add a member: %w: see `colloid control status`", err)
+		}
+	}
+	return e.publish(e.Control().Plane, members)
+}
+
+func (e *epochChange) remove(names []string) error {
+	if !e.Controlled() {
+		return fail(ExitError, "%w", errNoControl)
+	}
+	if err := e.catchUp(); err != nil {
+		return fail(ExitError, "remove a member: %w: see `colloid control status`", err)
+	}
+	survey, err := surveyControl(e.session, e.View)
+	if err != nil {
+		return err
+	}
+	var cells []api.CellInfo // a member's cell may have been forgotten
+	for _, m := range survey.Members {
+		cells = append(cells, api.CellInfo{ID: m.Cell, Hostname: m.Host})
+	}
+	cell, err := findCell(cells, names[0])
+	if err != nil {
+		return fail(ExitError, "%.80q does not name one member: see `colloid control status`", names[0])
+	}
+	members := slices.DeleteFunc(e.Members(), func(o trust.Operator) bool { return o.Cell().String() == cell.ID })
+	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == cell.ID || m.Index == 0 })
+	switch {
+	case len(members) == 0:
+		return fail(ExitError, "%s is the last member: use `colloid control disable`", names[0])
+	case 2*len(working) <= len(members):
+		return fail(ExitError, "the other members would have no quorum: first remove or repair those that are down")
+	}
+	return e.publish(e.Control().Plane, members)
+}
+
+// publish begins an epoch with the given control plane, or with none.
+func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) error {
+	operators := slices.DeleteFunc(e.Operators(), func(o trust.Operator) bool { return o.Role == trust.RoleControl })
+	r, err := signRoster(e.root, e.Cluster, nextEpoch(e.Epoch), append(operators, members...),
+		trust.Control{Plane: plane, Members: len(members)})
+	if err == nil {
+		err = publishRoster(e.signer, r, e.Statements())
+	}
+	switch {
+	case err != nil:
+		return err
+	case len(members) == 0:
+		e.session.app.data("control plane disabled")
+		return nil
+	case len(members)%2 == 0:
+		e.session.app.talk("warning: %d members tolerate no more failures than %d: add or remove one", len(members), len(members)-1)
+	}
+	return e.await()
+}
+
+// await waits until the voters match the roster and this cell has the workloads of the new epoch.
+func (e *epochChange) await() error {
+	for deadline := time.Now().Add(epochWait); time.Now().Before(deadline); time.Sleep(200 * time.Millisecond) {
+		survey, err := surveyControl(e.session, e.View)
+		if err != nil {
+			return err
+		}
+		pending := func(m api.ControlMember) bool { return !m.Voter || m.Index == 0 && m.Error == "" }
+		if survey.Quorum && len(survey.voters) == len(survey.Members) && !slices.ContainsFunc(survey.Members, pending) &&
+			e.catchUp() == nil {
+			if survey.local, err = e.session.status(false); err != nil {
+				return err
+			}
+			return survey.print(e.session.app)
+		}
+	}
+	return fail(ExitNeedsHuman, "the new roster is in effect, but the members have not all followed it: check that they "+
+		"reach each other, and see `colloid control status` and controld's logs")
+}
