@@ -114,7 +114,7 @@ func (m *Member) forward(n *node, r *http.Request, body json.RawMessage) (reply 
 	go func() {
 		defer cancel()
 		for current := id; current == id && ctx.Err() == nil; _, current = n.raft.LeaderWithID() {
-			time.Sleep(m.electionTimeout / 10)
+			time.Sleep(electionTimeout / 10)
 		}
 	}()
 	err = m.post(ctx, leader, r.URL.Path, body, &reply)

@@ -81,7 +81,7 @@ func recordStatements(n *node, roster *trust.Ledger) (err error) {
 // publish stores the committed state that the cell lacks. Every bundle's time has gone through the log, so a deposed
 // leader cannot issue a fresh one.
 func (m *Member) publish(n *node, roster *trust.Ledger, view *trust.View) error {
-	if time.Since(n.leading.renewed) > trust.BundleInterval-2*m.electionTimeout {
+	if time.Since(n.leading.renewed) > trust.BundleInterval-2*electionTimeout {
 		if _, err := n.propose(fsm.Command{}); err != nil {
 			return err
 		}

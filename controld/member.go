@@ -41,6 +41,7 @@ const (
 	logFile     = "raft.db"
 )
 
+// electionTimeout is half of Raft's default, so that writes resume within 3 s even after a split vote.
 const electionTimeout = 500 * time.Millisecond
 
 type config struct {
@@ -48,7 +49,6 @@ type config struct {
 	address                netip.AddrPort
 	cell                   cell
 	dial                   func(context.Context, ed25519.PrivateKey, trust.Operator, ...string) (net.Conn, error)
-	electionTimeout        time.Duration
 	log                    *slog.Logger
 }
 
@@ -159,7 +159,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		case <-ctx.Done():
 		case <-m.wakeup:
 		case <-elected:
-		case <-time.After(2 * m.electionTimeout):
+		case <-time.After(2 * electionTimeout):
 		}
 	}
 }

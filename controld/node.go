@@ -62,8 +62,8 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 	}()
 	c := raft.DefaultConfig()
 	c.LocalID, c.Logger, c.ShutdownOnRemove = raft.ServerID(n.streams.String()), logger, false
-	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = m.electionTimeout, m.electionTimeout, m.electionTimeout
-	c.CommitTimeout = m.electionTimeout / 2
+	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = electionTimeout, electionTimeout, electionTimeout
+	c.CommitTimeout = electionTimeout / 2
 	if name := filepath.Base(directory); m.joined != name {
 		// The first members all bootstrap with the same configuration. Later ones wait for the leader.
 		if genesis, absent := m.genesis(plane); absent == nil && slices.Contains(genesis.Members, trust.PublicKey(m.key)) {

@@ -26,7 +26,7 @@ func Run(ctx context.Context, socket, trustPolicy string, options policyfile.Opt
 		}
 		m, err := newMember(config{
 			directory: options.Directory, trustPolicy: trustPolicy, cell: localCell(socket), dial: keytls.Dial,
-			address: cmp.Or(policy.Advertise, policy.Listen), electionTimeout: electionTimeout, log: slog.Default(),
+			address: cmp.Or(policy.Advertise, policy.Listen), log: slog.Default(),
 		})
 		if err != nil {
 			listener.Close()

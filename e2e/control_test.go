@@ -88,7 +88,8 @@ func (f controlFixture) write() {
 			f.t.Errorf("concurrent edit: %+v", r)
 		}
 	}
-	f.ok("rollout", "undo", "idle")
+	versions := strings.Split(strings.TrimSpace(f.run(f.Cells[0], 0, "rollout", "history", "idle")), "\n")
+	f.ok("rollout", "undo", "idle", "--to", strings.Fields(versions[len(versions)-1])[0])
 	f.ok("delete", "idle")
 	if won == 0 || f.stateIndex() != before+won+3 {
 		f.t.Fatalf("%d concurrent edits succeeded, and the index moved from %d to %d", won, before, f.stateIndex())
@@ -102,7 +103,7 @@ func (f controlFixture) loseAndRestore() {
 	f.fails(first, 3, "no quorum", "control", "status")
 	_, idle := f.holders()
 	f.ok("drain", idle[0].Name)
-	f.ok("undrain", idle[0].Name)
+	f.ok("uncordon", idle[0].Name)
 	f.ok("cells", "revoke", f.strangerID())
 	f.ok("freeze")
 

@@ -9,6 +9,22 @@ var unfuzzed = map[string]string{
 	"meshd/keyring Keyring.command": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 	"meshd/keyring Keyring.read":    "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 
+"controld Member.query": "passes its input to encoding/json",
+"controld Member.genesis": "passes its input to encoding/json",
+"controld node.Apply": "passes its input to encoding/json",
+"controld node.Restore": "passes its input to encoding/json",
+"controld open": "passes its input to encoding/json",
+"controld/protocol Signed.Open": "passes its input to encoding/json",
+"controld/protocol Client.Call": "passes its input to encoding/json",
+"controld/protocol Client.Post": "passes its input to encoding/json",
+"internal/cli epochChange.restore": "passes its input to encoding/json",
+"internal/cli openBackup": "passes its input to encoding/json",
+"meshd/authority Controller.offerOf": "passes its input to encoding/json",
+"meshd/authority Controller.offerCommand": "passes its input to encoding/json",
+"controld route": "passes on a bounded body unparsed",
+"controld Member.loadKey": "passes its own file to encoding/hex",
+"internal/cli trustPinCommand": "passes the file to trustfile.WithRoot, which is fuzzed",
+
 	"internal/doctor Readable":     "reads numeric IDs from the user database",
 	"internal/doctor unitFindings": "compares columns of systemctl output as text",
 

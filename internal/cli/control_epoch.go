@@ -307,6 +307,7 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 		return err
 	case len(members) == 0:
 		e.session.app.data("control plane disabled")
+		e.session.app.talk("colloid: its ledger is now available only from an earlier backup or export")
 		return nil
 	case len(members)%2 == 0:
 		e.session.app.talk("warning: %d members tolerate no more failures than %d: add or remove one", len(members), len(members)-1)

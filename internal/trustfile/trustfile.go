@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"regexp"
+	"fmt"
 	"time"
 
 	"colloid.net/internal/policyfile"
@@ -63,17 +63,18 @@ func (p *Policy) set(key, value string) (ok bool, expected string) {
 	return value == "hold" || value == "stop", "hold or stop"
 }
 
-var rootLine = regexp.MustCompile(`(?m)^((?:[^#\n]*;)?[ \t]*)root[ \t]+[^;\s]+`)
-
-// WithRoot returns the text of a policy with another pin. It keeps the other settings, unless they are invalid.
+// WithRoot returns the text of a policy with another pin. It keeps the other settings, unless the policy is invalid.
 func WithRoot(text []byte, root trust.Key) []byte {
-	line := "root " + root.String()
-	for _, edited := range [][]byte{rootLine.ReplaceAll(text, []byte("${1}"+line)), append([]byte(line+"\n"), text...)} {
-		if p, err := Parse(PolicyName, edited); err == nil && p.Root == root {
-			return edited
+	edited := fmt.Appendf(nil, "root %v\n", root)
+	if _, err := Parse(PolicyName, text); err == nil {
+		statements, _ := syntax.Parse(PolicyName, text)
+		for _, s := range statements {
+			if s.Name != "root" {
+				edited = fmt.Appendf(edited, "%s %s\n", s.Name, s.Arguments[0].Text)
+			}
 		}
 	}
-	return []byte(line + "\n")
+	return edited
 }
 
 // Files is one daemon's access to both files. It is not safe for concurrent use.

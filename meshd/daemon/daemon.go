@@ -262,8 +262,7 @@ func (d *Daemon) open() (err error) {
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.DialControl, serve.ControlUID = controlDialer(d, loaded.Seed), d.options.ControlUID
-	serve.Log = func(line string) { d.log.Info(line) }
-	serve.OnFault = d.socketFault
+	serve.OnFault, serve.Log = d.socketFault, func(line string) { d.log.Info(line) }
 	d.control, err = control.Listen(serve)
 	if errors.Is(err, control.ErrObstructed) {
 		return &ConfigurationError{err}

@@ -9,13 +9,14 @@ import (
 	"colloid.net/internal/trust"
 )
 
-func private(name string) ed25519.PrivateKey {
+// Private returns the private key of a name.
+func Private(name string) ed25519.PrivateKey {
 	seed := sha256.Sum256([]byte(name))
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 
 // Key returns the public key of a name.
-func Key(name string) trust.Key { return trust.PublicKey(private(name)) }
+func Key(name string) trust.Key { return trust.PublicKey(Private(name)) }
 
 // Sign returns a statement that supersedes those in l. edits run before signing.
 func Sign(l *trust.Ledger, signer, subject string, value []byte, edits ...func(*trust.Statement)) *trust.Statement {
@@ -26,7 +27,7 @@ func Sign(l *trust.Ledger, signer, subject string, value []byte, edits ...func(*
 	for _, edit := range edits {
 		edit(s)
 	}
-	if err := s.Sign(private(signer)); err != nil {
+	if err := s.Sign(Private(signer)); err != nil {
 		panic(err)
 	}
 	return s
@@ -44,6 +45,18 @@ func Roster(root string, cluster trust.ID, epoch uint64, deployers ...string) []
 		o.Key = Key(o.Name)
 		value, _ := canonjson.Marshal(o)
 		all = append(all, Sign(l, root, trust.PrefixOperator+o.Name, value))
+	}
+	return all
+}
+
+// ControlRoster is like Roster, with the root "root", the deployer "web" and a control plane of the named members.
+func ControlRoster(cluster trust.ID, epoch uint64, plane trust.Digest, members ...string) []*trust.Statement {
+	l, all := &trust.Ledger{Cluster: cluster, Epoch: epoch}, Roster("root", cluster, epoch, "web")
+	value, _ := canonjson.Marshal(trust.Control{Plane: plane, Members: len(members)})
+	all[0] = Sign(l, "root", trust.SubjectRoster, value)
+	for _, name := range members {
+		value, _ := canonjson.Marshal(trust.Operator{Name: name, Key: Key(name), Role: trust.RoleControl})
+		all = append(all, Sign(l, "root", trust.PrefixOperator+name, value))
 	}
 	return all
 }

@@ -1,0 +1,128 @@
+package controld
+
+import (
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/controld/protocol"
+	"colloid.net/internal/testtier"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
+)
+
+func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
+	p := newTestPlane(t, "a")
+	web, db := protocol.Change{Key: "spread.web", Value: []byte("1")}, protocol.Change{Key: "spread.db", Value: []byte("1")}
+	p.create(db.Key, "a")
+	refused := func(path string, request any, word string) {
+		t.Helper()
+		err := p.call(path, request, nil, "a")
+		if refusal, ok := errors.AsType[*protocol.Refusal](err); !ok || !strings.Contains(refusal.Text, word) {
+			t.Errorf("got %v, want a refusal with %q", err, word)
+		}
+	}
+	altered := p.request("admin", web)
+	altered.Body = append(altered.Body, ' ')
+	for word, request := range map[string]*protocol.Signed{
+		"unsigned":        {Body: altered.Body},
+		"altered":         altered,
+		"may only deploy": p.request("web", web, db),
+		"not an admin":    p.request("a", web),
+		"not a workload":  p.request("admin", protocol.Change{Key: trust.SubjectBundle}),
+		"restored":        p.sign("admin", protocol.KindRequest, protocol.Request{Changes: []protocol.Change{web}}),
+		"compare-and-set": p.request("admin", web, db),
+		"same name":       p.request("admin", web, protocol.Change{Key: "job.db", Value: []byte("1")}),
+	} {
+		refused(protocol.PathCommit, request, word)
+	}
+	refused(protocol.PathPrepare, p.sign("web", protocol.KindGenesis, nil), "not an admin")
+	once := func(cell, path string, request any) error {
+		return p.client(cell).Post(t.Context(), trust.Operator{Name: "a"}, path, request, new(any))
+	}
+	if once("cell", protocol.PathCommit, p.request("evil", web)) == nil || once("evil", protocol.PathMember, nil) == nil {
+		t.Error("an unknown operator or cell was served")
+	}
+
+	// This succeeds only if no refused request has written spread.web. A retry gets the same answer, even in a freeze.
+	request := p.request("web", web)
+	for range 2 {
+		var update protocol.Update
+		if p.must(p.call(protocol.PathCommit, request, &update, "a")); update.Index != 3 {
+			t.Errorf("committed at index %d", update.Index)
+		}
+		p.declare(trust.SubjectFreeze, trust.FrozenAt(3))
+	}
+	refused(protocol.PathCommit, p.request("admin", protocol.Change{Key: "spread.new"}), "frozen")
+
+	for peer, plane := range map[string]trust.Digest{"cell": p.id, "a": {1}} {
+		connection, err := p.dial(t.Context(), peer, "a", raftProtocol)
+		p.must(err)
+		connection.SetDeadline(time.Now().Add(testTimeout))
+		connection.Write(plane[:])
+		if _, err := io.ReadAll(connection); os.IsTimeout(err) {
+			t.Errorf("Raft accepted %s for control plane %v", peer, plane)
+		}
+		connection.Close()
+	}
+	p.declare(trust.PrefixRevoke+testCell, []byte("revoked"))
+	p.await("the revoked cell to be refused", func() bool { return once("cell", protocol.PathMember, nil) != nil })
+
+	m := p.members["a"]
+	m.stop()
+	p.must(os.Remove(filepath.Join(m.planeDirectory(p.id), logFile)))
+	if p.start("a"); p.members["a"].key.Equal(m.key) {
+		t.Error("a member without its log kept its key")
+	}
+}
+
+func TestVotersFollowTheRoster(t *testing.T) {
+	testtier.Full(t)
+	p := newTestPlane(t, "a")
+	p.create("spread.one", "a")
+	first := p.members["a"].node().raft
+	settings := first.ReloadableConfig()
+	settings.TrailingLogs = 0 // so that new members need the snapshot
+	p.must(errors.Join(first.ReloadConfig(settings), first.Snapshot().Error()))
+	names := []string{"a", "b", "c"}
+	settle := func(workloads int) {
+		t.Helper()
+		p.await("the voters, and the workloads of the new epoch", func() bool {
+			voters := p.members[p.leader()].node().voters()
+			missing := func(name string) bool { return !slices.Contains(voters, trusttest.Key(name).String()) }
+			return len(voters) == len(names) && !slices.ContainsFunc(names, missing) && len(p.ledger().Revisions()) == workloads
+		})
+	}
+	p.setMembers(names...)
+	p.create("spread.two", "a") // members that are not running do not block commits
+	p.start("b")
+	p.start("c")
+	settle(2)
+
+	leader := p.members[p.leader()]
+	leader.cellDown.Store(true)
+	p.create("spread.three", names...)
+	settle(3)
+	leader.cellDown.Store(false)
+	for len(names) > 1 {
+		leader := p.leader()
+		names = slices.DeleteFunc(names, func(name string) bool { return name == leader })
+		p.setMembers(names...)
+		settle(3)
+	}
+	p.create("spread.four", names...)
+}
+
+func FuzzParsePolicy(f *testing.F) {
+	f.Add("listen :12422\nadvertise \"[2001:db8::1]:1\"")
+	f.Fuzz(func(t *testing.T, text string) {
+		if p, err := ParsePolicy("p", []byte(text)); err == nil && p.Listen.IsValid() && p.Listen.Port() == 0 {
+			t.Fatal("the port is 0")
+		}
+	})
+}
