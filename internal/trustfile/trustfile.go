@@ -3,10 +3,10 @@ package trustfile
 
 import (
 	"encoding/json"
+	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
-	"fmt"
 	"time"
 
 	"colloid.net/internal/policyfile"
