@@ -77,7 +77,17 @@ func (s *server) act(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *server) versions(w http.ResponseWriter, r *http.Request) {
-	output, _, err := s.run(r.Context(), "rollout", "history", "--output=json", "--", r.PathValue("key"))
+	s.relayJSON(w, r, "rollout", "history", "--output=json", "--", r.PathValue("key"))
+}
+
+func (s *server) audit(w http.ResponseWriter, r *http.Request) {
+	s.relayJSON(w, r, "audit", "log", "--output=json", "--lines=1000",
+		fmt.Sprint("--observations=", r.PathValue("chain") == "observations"))
+}
+
+// relayJSON answers with the output of a command.
+func (s *server) relayJSON(w http.ResponseWriter, r *http.Request, arguments ...string) {
+	output, _, err := s.run(r.Context(), arguments...)
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusBadGateway)
 		return

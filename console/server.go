@@ -53,6 +53,7 @@ func New(options Options) http.Handler {
 	data.HandleFunc("GET /api/workloads/{key}", s.workload)
 	data.Handle("GET /api/workloads/{key}/versions", limit(commandsMax, s.versions))
 	data.Handle("GET /api/workloads/{key}/logs", limit(logStreamsMax, s.logs))
+	data.Handle("GET /api/audit/{chain}", limit(commandsMax, s.audit))
 	data.Handle("POST /api/actions", limit(commandsMax, s.act))
 
 	files, _ := fs.Sub(assets, "web")

@@ -41,6 +41,9 @@ func (m *Member) serve(listener net.Listener) io.Closer {
 	m.leaderRoute(mux, protocol.PathRead, m.query)
 	m.leaderRoute(mux, protocol.PathCommit, m.commit)
 	m.leaderRoute(mux, protocol.PathBackup, m.backup)
+	m.leaderRoute(mux, protocol.PathEntries, m.entries)
+	m.leaderRoute(mux, protocol.PathExport, m.export)
+	m.leaderRoute(mux, protocol.PathObserve, m.observe)
 	server := &http.Server{
 		Handler: mux, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: time.Minute, WriteTimeout: 2 * time.Minute,
 		TLSNextProto: map[string]func(*http.Server, *tls.Conn, http.Handler){raftProtocol: m.acceptRaft},
@@ -214,7 +217,7 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 		if err := recordStatements(n, roster); err != nil {
 			return nil, err
 		}
-		if result, err = n.propose(fsm.Command{Request: signed, Operator: operator.Name}); err != nil {
+		if result, err = n.propose(fsm.Command{Request: signed, Operator: operator.Name, Details: details(&request)}); err != nil {
 			return nil, err
 		}
 		m.wake()

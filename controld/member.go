@@ -60,6 +60,8 @@ type Member struct {
 	wakeup  chan struct{}
 	current atomic.Pointer[node]
 
+	mirrorError atomic.Value // a string, empty while the mirror is current
+
 	updating sync.Mutex // serializes changes of verified, and guards files and unsaved
 	files    *trustfile.Files
 	unsaved  bool
@@ -136,6 +138,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		}
 		view, err := m.refresh("")
 		offer := api.ControlOffer{Key: trust.PublicKey(m.key).String(), Address: m.address}
+		offer.Mirror, _ = m.mirrorError.Load().(string)
 		problem := cmp.Or(m.followRoster(), invalid)
 		if problem != nil {
 			offer.Problem = fmt.Sprintf("%.250s", problem)

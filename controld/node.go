@@ -35,6 +35,7 @@ type node struct {
 	store   *raftboltdb.BoltStore
 	streams *streamLayer
 	leading leading // belongs to Member.run
+	batch   reportBatch
 
 	mutex sync.RWMutex
 	state fsm.State

@@ -2,6 +2,7 @@ package controld
 
 import (
 	"net/netip"
+	"net/url"
 	"strings"
 
 	"colloid.net/workload/syntax"
@@ -11,15 +12,24 @@ import (
 type Policy struct {
 	Listen    netip.AddrPort
 	Advertise netip.AddrPort // where cells and other members connect; optional
+	Mirror    string         // URL of a PostgreSQL database; optional
 }
 
 // ParsePolicy parses controld.policy. name is for error messages.
 func ParsePolicy(name string, text []byte) (p Policy, err error) {
 	statements, err := syntax.Parse(name, text)
 	for _, s := range statements {
+		if s.Name == "mirror" && p.Mirror == "" && !s.Block && len(s.Arguments) == 1 {
+			p.Mirror = s.Arguments[0].Text
+			// The mirror checks the rest, so that a missing certificate file cannot stop the member.
+			if u, err := url.Parse(p.Mirror); err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" || u.Opaque != "" {
+				return Policy{}, syntax.Errorf(s.Position, "expected a URL such as postgres://USER:PASSWORD@HOST/DATABASE")
+			}
+			continue
+		}
 		field := map[string]*netip.AddrPort{"listen": &p.Listen, "advertise": &p.Advertise}[s.Name]
 		if field == nil || field.IsValid() || s.Block || len(s.Arguments) != 1 {
-			return Policy{}, syntax.Errorf(s.Position, "expected listen or advertise, once each and with one address")
+			return Policy{}, syntax.Errorf(s.Position, "expected listen, advertise or mirror, once each and with one address")
 		}
 		address := s.Arguments[0].Text
 		if strings.HasPrefix(address, ":") {

@@ -32,10 +32,12 @@ func Run(ctx context.Context, socket, trustPolicy string, options policyfile.Opt
 			listener.Close()
 			return err
 		}
+		stopMirror := m.startMirror(ctx, policy.Mirror)
 		m.run(ctx, listener, func() (bool, error) {
 			file.Refresh()
 			return file.Policy() == policy, file.Err()
 		})
+		stopMirror()
 	}
 	if err := file.Err(); err != nil {
 		slog.Error("invalid policy", "error", err)

@@ -72,6 +72,7 @@ func (c consoleFixture) emptyPages() {
 	c.tab.visit("network", "No virtual IPs")
 	c.tab.visit("ingress", "No routes")
 	c.tab.visit("events", "Events")
+	c.tab.visit("audit", "No ledger")
 	c.tab.visit("conflicts", "No conflicts")
 }
 

@@ -1,5 +1,6 @@
 #!/bin/sh
 # Installs, upgrades or downgrades Colloid from a release directory, after verifying the package's checksum.
+# --controld adds the optional control plane. Once installed, it is upgraded with the rest.
 set -eu
 
 fail() {
@@ -17,6 +18,7 @@ fetch() {
 }
 
 install_archive() {
+	rm -rf usr etc scripts
 	tar -xzf "$1"
 	find usr etc -type f | while read -r file; do
 		case $file in etc/*) [ ! -e "/$file" ] || continue ;; esac
@@ -27,7 +29,11 @@ install_archive() {
 }
 
 main() {
-	[ $# = 1 ] || [ $# = 2 ] || fail "usage: install.sh DIRECTORY|URL [deb|rpm|tar.gz]"
+	names=colloid
+	if [ "${1:-}" = --controld ] && shift || [ -e /usr/lib/systemd/system/colloid-controld.service ]; then
+		names="colloid colloid-controld"
+	fi
+	[ $# = 1 ] || [ $# = 2 ] || fail "usage: install.sh [--controld] DIRECTORY|URL [deb|rpm|tar.gz]"
 	[ "$(id -u)" = 0 ] || fail "run it as root"
 	source=${1%/}
 	case $(uname -m) in
@@ -42,18 +48,23 @@ main() {
 	work=$(mktemp -d)
 	trap 'rm -rf "$work"' EXIT
 	fetch SHA256SUMS
-	line=$(grep -E "^[0-9a-f]{64}  colloid_[0-9A-Za-z.+~]+_$arch\.$format\$" "$work/SHA256SUMS") ||
-		fail "$source has no $format package for $arch"
-	package=${line##* }
-	fetch "$package"
+	set --
+	for name in $names; do
+		line=$(grep -E "^[0-9a-f]{64}  ${name}_[0-9A-Za-z.+~]+_$arch\.$format\$" "$work/SHA256SUMS") ||
+			fail "$source has no $format package of $name for $arch"
+		package=${line##* }
+		fetch "$package"
+		(cd "$work" && echo "$line" | sha256sum -c) >/dev/null 2>&1 ||
+			fail "checksum mismatch for $package; nothing was installed"
+		set -- "$@" "$package"
+	done
 	cd "$work"
-	echo "$line" | sha256sum -c >/dev/null 2>&1 || fail "checksum mismatch for $package; nothing was installed"
 	case $format in
-	deb) dpkg --force-confdef --force-confold -i "$package" ;;
-	rpm) rpm -U --oldpackage --replacepkgs "$package" ;;
-	*) install_archive "$package" ;;
+	deb) dpkg --force-confdef --force-confold -i "$@" ;;
+	rpm) rpm -U --oldpackage --replacepkgs "$@" ;;
+	*) for package; do install_archive "$package"; done ;;
 	esac
-	echo "Installed $package. Next: colloid doctor"
+	echo "Installed $*. Next: colloid doctor"
 }
 
 main "$@"

@@ -62,8 +62,12 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 		if h.OnDemand {
 			trigger, watched = h.Name+".path", h.PolicyPath(launcher.SystemConfigDirectory)
 		}
+		directories := "tmpfiles.conf"
+		if len(values(t, unit, "StateDirectory")) > 0 {
+			directories = unit
+		}
 		for file, text := range map[string]string{
-			"colloid.target": trigger, "sysusers.conf": h.User, "tmpfiles.conf": "/" + h.Name + " ",
+			"colloid.target": trigger, "sysusers.conf": h.User, directories: "colloid/" + h.Name,
 			"colloid-" + trigger: watched, h.PolicyPath("../packaging/etc"): "#",
 		} {
 			if !strings.Contains(content(t, file), text) {
@@ -75,7 +79,7 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 
 func TestUnitsAreHardened(t *testing.T) {
 	tenths := map[string]int{"meshd": 15, "bpfd": 30, "gwd": 30, "edged": 20, "volumed": 40, "runnerd": 70}
-	tenths["console"], tenths["metrics"] = 20, 20
+	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 15
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
 		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]

@@ -1,6 +1,7 @@
 // The pages. #/NAME shows list(), and #/NAME/ID/TAB shows detail(ID, TAB). key is the shortcut that follows "g".
 
 import {members} from './format.js';
+import {audit} from './pages/audit.js';
 import {cell, cells} from './pages/cells.js';
 import {conflicts} from './pages/conflicts.js';
 import {events} from './pages/events.js';
@@ -19,6 +20,7 @@ export const pages = [
   {name: 'network', title: 'Network', key: 'n', list: network},
   {name: 'ingress', title: 'Ingress', key: 'i', list: ingress},
   {name: 'events', title: 'Events', key: 'e', list: events},
+  {name: 'audit', title: 'Audit', key: 'a', list: audit, detail: audit},
   {name: 'conflicts', title: 'Conflicts', key: 'x', list: conflicts, count: s => s.conflicts.length, urgent: true},
 ];
 

@@ -14,6 +14,7 @@ const icons = {
   network: 'M9 3h6v5H9zM3 16h6v5H3zM15 16h6v5h-6zM12 8v4M6 16v-4h12v4',
   ingress: 'M12 3a9 9 0 100 18 9 9 0 000-18c-5 5-5 13 0 18 5-5 5-13 0-18M3 12h18',
   events: 'M3 12h4l3-7 4 14 3-7h4',
+  audit: 'M6 3h12v18H6zM9 8h6M9 12h6M9 16h3',
   conflicts: 'M12 21v-8L5 5M12 13l7-8M5 10V5h5M19 10V5h-5',
   search: 'M10 4a6 6 0 100 12 6 6 0 000-12M15 15l5 5',
   theme: 'M20 14A8 8 0 1110 4a7 7 0 0010 10',

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/controld/ledger"
 	"colloid.net/controld/protocol"
 	"colloid.net/internal/trust"
 	"colloid.net/workload"
@@ -29,6 +30,7 @@ type State struct {
 	// admissions and so on. They take effect without the control plane, which only records them.
 	Statements map[string]*trust.Statement `json:"statements"`
 	Receipts   []Receipt                   `json:"receipts"`
+	Ledger     ledger.Ledger               `json:"ledger"`
 }
 
 // Workload is the current revision of a workload. A deleted one keeps its entry, with no value.
@@ -87,6 +89,9 @@ type Command struct {
 	Request    *protocol.Signed   `json:"request,omitempty"`
 	Operator   string             `json:"operator,omitempty"` // who signed Request
 	Statements []*trust.Statement `json:"statements,omitempty"`
+	// Details describes the specs in Request, by key. The leader adds it because an older member may not decode them.
+	Details map[string]string          `json:"details,omitempty"`
+	Reports map[trust.ID]ledger.Report `json:"reports,omitempty"`
 }
 
 // Result is the outcome of a command. If Err is set, the state is unchanged.

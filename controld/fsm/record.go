@@ -1,4 +1,120 @@
 package fsm
 
-// record follows every command that took effect.
-func (s *State) record(*Command) {}
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/controld/ledger"
+	"colloid.net/controld/protocol"
+	"colloid.net/internal/trust"
+)
+
+// record adds a command that took effect to the ledger. The text is hashed, so members of different versions must
+// produce the same text for the same command.
+func (s *State) record(c *Command) {
+	add := func(e ledger.Entry, spec []byte) {
+		if e.Time, e.Epoch, e.Index = c.Time, s.Epoch, s.Index; len(spec) > 0 {
+			e.Digest = sha256.Sum256(spec)
+		}
+		s.Ledger.Chains[ledger.Changes].Append(e)
+	}
+	if c.Genesis != nil {
+		s.recordGenesis(c.Genesis, add)
+	}
+	for _, statement := range c.Statements {
+		if !s.repeats(statement) {
+			e := describe(statement)
+			e.Actor, e.Key = s.signerName(statement), statement.Signer
+			add(e, nil)
+		}
+	}
+	if c.Request != nil {
+		var request protocol.Request
+		_ = json.Unmarshal(c.Request.Body, &request) // commit has decoded it
+		for _, change := range request.Changes {
+			e := ledger.Entry{Actor: c.Operator, Action: "apply", Subject: change.Key, Detail: c.Details[change.Key]}
+			if c.Request.Seal != nil {
+				e.Key = c.Request.Seal.Signer
+			}
+			if len(change.Value) == 0 {
+				e.Action = "delete"
+			}
+			add(e, change.Value)
+		}
+	}
+	for _, cell := range slices.Sorted(maps.Keys(c.Reports)) {
+		s.Ledger.Observe(ledger.Entry{Time: c.Time, Epoch: s.Epoch, Index: s.Index}, c.Reports[cell])
+	}
+}
+
+func (s *State) recordGenesis(g *Genesis, add func(ledger.Entry, []byte)) {
+	e := ledger.Entry{Actor: g.Operator, Action: "init", Subject: "control plane"}
+	var recorded map[string]Workload
+	if g.Backup != nil {
+		e.Action, e.Detail, recorded = "restore", fmt.Sprint("from a backup at index ", g.Backup.Index), g.Backup.Workloads
+	}
+	add(e, nil)
+	for _, key := range slices.Sorted(maps.Keys(s.Workloads)) {
+		if spec := s.Workloads[key].Value; !slices.Equal(spec, recorded[key].Value) {
+			if e.Action, e.Subject, e.Detail = "adopt", key, "applied outside this ledger"; len(spec) == 0 {
+				e.Detail = "deleted outside this ledger"
+			}
+			add(e, spec)
+		}
+	}
+}
+
+// repeats reports whether a statement is a recorded one that was signed again for a new roster, and remembers it.
+func (s *State) repeats(statement *trust.Statement) bool {
+	stamp := cmp.Or(statement.Stamp, trust.ID(statement.Epoch+statement.Revision)) // the root's have no stamp
+	if slices.Contains(s.Ledger.Stamps[statement.Subject], stamp) {
+		return true
+	} else if s.Ledger.Stamps == nil {
+		s.Ledger.Stamps = map[string][]trust.ID{}
+	}
+	s.Ledger.Stamps[statement.Subject] = append(s.Ledger.Stamps[statement.Subject], stamp)
+	return false
+}
+
+func (s *State) signerName(statement *trust.Statement) (name string) {
+	if statement.NeedsRoot() {
+		return ledger.RootActor
+	}
+	for _, entry := range s.Statements {
+		var o trust.Operator
+		if strings.HasPrefix(entry.Subject, trust.PrefixOperator) && json.Unmarshal(entry.Value, &o) == nil &&
+			o.Key == statement.Signer {
+			name = max(name, o.Name) // independent of the map's order
+		}
+	}
+	return name
+}
+
+// describe returns the action, subject and detail of a statement.
+func describe(s *trust.Statement) ledger.Entry {
+	kind, name, _ := strings.Cut(s.Subject, ".")
+	volume, _, isRemoval := strings.Cut(name, ".rm.")
+	switch {
+	case s.Subject == trust.SubjectRoot:
+		return ledger.Entry{Action: "rotate-root", Detail: fmt.Sprintf("new key %x", s.Value)}
+	case s.Subject == trust.SubjectRoster:
+		return ledger.Entry{Action: "new-roster", Detail: "only the keys certified after this are valid"}
+	case kind+"." == trust.PrefixOperator:
+		var o trust.Operator
+		_ = json.Unmarshal(s.Value, &o) // the root signed it
+		rights := strings.Join(slices.Concat([]string{o.Role}, o.Prefixes, o.Hosts), " ")
+		return ledger.Entry{Action: "certify", Subject: name, Detail: fmt.Sprintf("key %.20s, role %s", o.Key, rights)}
+	case s.Subject == trust.SubjectFreeze && len(s.Value) == 0:
+		return ledger.Entry{Action: "unfreeze"}
+	case kind+"." == trust.PrefixRestore:
+		return ledger.Entry{Action: "overwrite-volumes", Subject: name}
+	case isRemoval:
+		return ledger.Entry{Action: "remove-volume", Subject: volume}
+	}
+	return ledger.Entry{Action: kind, Subject: name} // freeze, admit or revoke
+}

@@ -20,6 +20,9 @@ const (
 	PathRead    = "/v1/read"    // Query -> Update
 	PathCommit  = "/v1/commit"  // Signed Request -> Update
 	PathBackup  = "/v1/backup"  // nothing -> Backup
+	PathEntries = "/v1/entries" // ledger.Query -> []ledger.Entry
+	PathExport  = "/v1/export"  // nothing -> the bytes of ledger.Chains.Export
+	PathObserve = "/v1/observe" // ledger.Report -> the cell's last committed sequence number
 )
 
 // Size limits in bytes.

@@ -96,7 +96,8 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		run  func()
 	}{
 		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade},
-		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"extras", s.extras}, {"purge", s.purge},
+		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"extras", s.extras},
+		{"control", s.control}, {"purge", s.purge},
 	} {
 		if slices.Contains(strings.Split(*skip, ","), step.name) {
 			continue
@@ -226,7 +227,7 @@ func (s *scenario) healthy() string {
 func (s *scenario) install() {
 	s.await(booted)
 	s.clean[1], s.clean[2] = s.on(1, kernelState), s.on(2, kernelState)
-	s.on(1, `cp -r /root/v1 /tmp/bad; echo >>$(ls /tmp/bad/*.deb); sh /tmp/bad/install.sh /tmp/bad 2>&1 | grep mismatch
+	s.on(1, `cp -r /root/v1 /tmp/bad; echo >>$(ls /tmp/bad/colloid_*.deb); sh /tmp/bad/install.sh /tmp/bad 2>&1 | grep mismatch
 		test ! -e /usr/bin/colloid`)
 	s.all("sh /root/v1/install.sh /root/v1")
 	s.await("colloid doctor")
@@ -325,6 +326,30 @@ func (s *scenario) extras() {
 	s.await("colloid ingress | grep ' up '")
 	s.all("systemctl start colloid-console colloid-metrics; grep token= /run/colloid-console/url")
 	s.await("busybox wget -qO- http://127.0.0.1:12481/metrics | grep '^colloid_up 1'")
+}
+
+// control adds the controld package to a running cell, commits changes across an upgrade, and removes it again.
+func (s *scenario) control() {
+	const operator = "cd /root; export HOME=/root\n"
+	const apply = "echo 'spread audited { image localhost/box:1; command sleep 1d; replicas 0 }' | colloid apply -f -"
+	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
+		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid policy check; colloid image load /root/box.tar`)
+	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid-controld*"), "")
+	root := s.on(1, operator+"colloid trust init >/dev/null 2>&1; colloid trust show | grep -oE '[0-9a-f]{64}' | head -1")
+	s.all("colloid trust pin " + root)
+	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "pgrep -u colloid-controld -x controld") })
+	s.on(1, operator+"colloid control init node1\n"+apply)
+	s.on(1, `grep '^CapBnd:.0*$' /proc/$(pgrep -x controld)/status
+		! setpriv --reuid colloid-controld --groups colloid colloid ps`)
+	s.await(`colloid audit log --observations | grep "$(uname -n) .*accepted"`)
+
+	s.switchTo(1, "2")
+	s.await("colloid control status")
+	s.on(1, operator+"dpkg-query -W colloid-controld | grep 0.0.2; colloid delete audited")
+	s.on(2, "colloid audit export /root/ledger; grep 'apply.*audited' /root/ledger; grep 'delete.*audited' /root/ledger\n"+
+		"colloid audit verify --ledger /root/ledger --root "+root)
+	s.on(1, operator+"colloid control disable; dpkg --purge colloid-controld | grep kept; ! pgrep -x controld")
+	s.await(s.healthy())
 }
 
 func (s *scenario) mask() {

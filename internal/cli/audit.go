@@ -21,7 +21,7 @@ import (
 type journals map[string]string
 
 func auditCommand(a *app) *cobra.Command {
-	var directory, save, against, reason string
+	var directory, save, against, reason, export, root string
 	var count uint16
 	on := func(run func(journals) error) func(*cobra.Command, []string) error {
 		return func(_ *cobra.Command, helpers []string) error {
@@ -33,33 +33,50 @@ func auditCommand(a *app) *cobra.Command {
 		}
 	}
 	command := &cobra.Command{
-		Use: "audit", Short: "Read and verify this host's audit journals",
-		Long: `Each helper records its decisions in a hash-chained journal with signed checkpoints. These commands read the
-files directly, so they need root and no running daemon.`,
-		Example: "  colloid audit verify",
+		Use: "audit", Short: "Read and verify the cluster's ledger and this host's journals",
+		Long: `The optional control plane records who changed what in a ledger: see log, export and verify --ledger.
+
+On every host, each helper records its decisions in a journal: see tail, verify and seal. These commands read the files
+directly, so they need root and no running daemon.`,
+		Example: "  colloid audit log\n  colloid audit verify",
 	}
-	command.PersistentFlags().StringVar(&directory, "directory", "", "state directory of the cell")
 	tail := &cobra.Command{
 		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid audit tail runnerd -n 50",
 		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
 	}
 	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
 	verify := &cobra.Command{
-		Use: "verify [HELPER...]", Short: "Verify the journals and name the first broken entry",
+		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
 		Long: `Root on this host can rewrite a journal and sign it again. To detect that, keep the file from --save on another
-machine and pass it to --against later.`,
-		Example: "  colloid audit verify --against monday.json --save tuesday.json",
-		RunE:    on(func(j journals) error { return verifyJournals(a, j, against, save) }),
+machine and pass it to --against later.
+
+With --ledger, it checks a file from "colloid audit export" instead, and needs only the root's public key. --against then
+takes an earlier export.`,
+		Example: "  colloid audit verify --against monday.json --save tuesday.json\n" +
+			"  colloid audit verify --ledger ledger.jsonl --root 5b1f...",
+		RunE: func(command *cobra.Command, helpers []string) error {
+			if !command.Flags().Changed("ledger") && root == "" {
+				return on(func(j journals) error { return verifyJournals(a, j, against, save) })(command, helpers)
+			} else if export == "" || root == "" || len(helpers) > 0 || save+directory != "" {
+				return fail(ExitUsage, "use --ledger FILE --root KEY, optionally with --against; `colloid trust show` prints the key")
+			}
+			return verifyLedger(a, export, root, against)
+		},
 	}
+	verify.Flags().StringVar(&export, "ledger", "", "verify this exported ledger")
+	verify.Flags().StringVar(&root, "root", "", "public key of the root, for --ledger")
 	verify.Flags().StringVar(&save, "save", "", "write the signed checkpoints to this file")
-	verify.Flags().StringVar(&against, "against", "", "require the journals to continue the checkpoints in this file")
+	verify.Flags().StringVar(&against, "against", "", "require the entries to continue the checkpoints in this file")
 	seal := &cobra.Command{
 		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
 		Example: "  colloid audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
 		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
 	}
 	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
-	command.AddCommand(tail, verify, seal)
+	for _, c := range []*cobra.Command{tail, verify, seal} {
+		c.Flags().StringVar(&directory, "directory", "", "state directory of the cell")
+	}
+	command.AddCommand(auditLogCommand(a), auditExportCommand(a), tail, verify, seal)
 	return command
 }
 
@@ -73,7 +90,7 @@ func findJournals(directory string, helpers []string) (journals, error) {
 	}
 	for _, name := range helpers {
 		if !launcher.IsHelper(name) {
-			return nil, fail(ExitUsage, "%.40q is not a helper: use a name such as runnerd", name)
+			return nil, fail(ExitUsage, "%.40q is not a helper: use a name such as runnerd, or --ledger for an export", name)
 		}
 	}
 	if len(found) < max(1, len(helpers)) {

@@ -18,6 +18,7 @@ type ControlOffer struct {
 	Key     string         `json:"key"`     // hexadecimal
 	Address netip.AddrPort `json:"address"` // meshd replaces a wildcard with the cell's address
 	Problem string         `json:"problem,omitempty"`
+	Mirror  string         `json:"mirror,omitempty"` // why the PostgreSQL mirror is behind
 }
 
 // ControlOfferKey returns the key of a cell's ControlOffer.
@@ -55,6 +56,12 @@ type BundleStatus struct {
 	AgeMilliseconds  int64  `json:"age_ms"`           // since it arrived
 	SkewMilliseconds int64  `json:"skew_ms"`          // the host's clock at arrival minus the bundle's time
 	Action           string `json:"action,omitempty"` // hold or stop
+}
+
+// OutboxStatus counts a cell's observations that the control plane has not committed.
+type OutboxStatus struct {
+	Waiting  int `json:"waiting"`
+	Buffered int `json:"buffered"` // of Waiting, those that have outlasted a failed delivery or a restart
 }
 
 // DialControl connects to the control plane member that has a public key. The cell at path provides the TLS layer.

@@ -33,6 +33,7 @@ type Status struct {
 	Ingress        *Ingress        `json:"ingress,omitempty"`
 	BGP            []BGPSession    `json:"bgp,omitempty"`
 	Control        *BundleStatus   `json:"control,omitempty"` // nil without a control plane
+	Outbox         *OutboxStatus   `json:"outbox,omitempty"`
 }
 
 // CellSelf describes the local cell.

@@ -10,6 +10,7 @@ import (
 	"colloid.net/meshd/ingress"
 	"colloid.net/meshd/names"
 	"colloid.net/meshd/network"
+	"colloid.net/meshd/observer"
 	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/restart"
 	"colloid.net/meshd/vip"
@@ -27,6 +28,7 @@ type Config struct {
 	Volumes      volume.Config // without Desire, volumes are not replicated
 	Network      network.Config
 	VIPs         vip.Config
+	Outbox       observer.Outbox
 }
 
 // Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
@@ -38,6 +40,7 @@ type Assembly struct {
 	Volumes      *volume.Controller
 	Network      *network.Controller
 	VIPs         *vip.Controller
+	Observer     *observer.Controller
 }
 
 // New builds the cell and registers the controllers. The caller starts the cell.
@@ -64,6 +67,8 @@ func New(config Config) *Assembly {
 	a.Cell.Register(ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies).Registration())
 	a.Cell.Register(a.VIPs.Registration())
 	a.Cell.Register(a.Network.Registration())
+	a.Observer = observer.New(a.Cell.Host(), config.Outbox)
+	a.Cell.Register(a.Observer.Registration())
 	a.Cell.Register(events.New(a.Cell.Host()).Registration())
 	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
 	return a

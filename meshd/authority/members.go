@@ -102,6 +102,9 @@ func (c *Controller) memberAlarms(alarm func(severity, text, hint string)) {
 			alarm("critical", name+": "+offer.Problem, "see controld.policy and controld's log on that host")
 		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
 			alarm("warning", name+" has a new key or address", fmt.Sprintf("run `colloid control add %v`", id))
+		case offer.Mirror != "":
+			alarm("warning", name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
+				"check the database and controld.policy; the mirror catches up by itself")
 		}
 	}
 }

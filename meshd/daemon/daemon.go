@@ -93,6 +93,7 @@ func (e *ConfigurationError) Unwrap() error { return e.cause }
 // Daemon is one running cell.
 type Daemon struct {
 	trust       trustFiles
+	outbox      outboxDriver
 	options     Options
 	reactor     reactor.Reactor
 	storage     *storage.Directory
@@ -159,6 +160,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.watchAddresses()
 	go d.watchHelpers()
 	go d.trust.watch()
+	go d.outbox.run(ctx)
 	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
 	for _, name := range d.options.Helpers {
 		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
@@ -283,6 +285,7 @@ func (d *Daemon) open() (err error) {
 		Cell:         config,
 		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		VIPs:         vip.Config{Lease: d.gwd.Lease},
+		Outbox:       d.outbox.open(d, loaded.Seed),
 		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
