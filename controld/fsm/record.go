@@ -1,7 +1,6 @@
 package fsm
 
 import (
-	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -71,14 +70,15 @@ func (s *State) recordGenesis(g *Genesis, add func(ledger.Entry, []byte)) {
 
 // repeats reports whether a statement is a recorded one that was signed again for a new roster, and remembers it.
 func (s *State) repeats(statement *trust.Statement) bool {
-	stamp := cmp.Or(statement.Stamp, trust.ID(statement.Epoch+statement.Revision)) // the root's have no stamp
-	if slices.Contains(s.Ledger.Stamps[statement.Subject], stamp) {
-		return true
-	} else if s.Ledger.Stamps == nil {
-		s.Ledger.Stamps = map[string][]trust.ID{}
+	if statement.NeedsRoot() && statement.Subject != trust.SubjectRoot {
+		return false // each roster is recorded in full
+	} else if s.Ledger.Epochs == nil {
+		s.Ledger.Epochs = map[string]uint64{}
 	}
-	s.Ledger.Stamps[statement.Subject] = append(s.Ledger.Stamps[statement.Subject], stamp)
-	return false
+	id := fmt.Sprintf("%s %v %.8x", statement.Subject, statement.Stamp, sha256.Sum256(statement.Value))
+	epoch, seen := s.Ledger.Epochs[id]
+	s.Ledger.Epochs[id] = statement.Epoch
+	return seen && (epoch < statement.Epoch || statement.Subject == trust.SubjectRoot)
 }
 
 func (s *State) signerName(statement *trust.Statement) (name string) {

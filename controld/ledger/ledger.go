@@ -122,8 +122,8 @@ type Ledger struct {
 	Chains Chains `json:"chains"`
 	// Sequences holds the Sequence of each cell's last observation.
 	Sequences map[trust.ID]uint64 `json:"sequences,omitempty"`
-	// Stamps identifies the recorded statements by subject, so that signing one again is not another change.
-	Stamps map[string][]trust.ID `json:"stamps,omitempty"`
+	// Epochs holds the last epoch of each recorded statement, so that signing one again is not another change.
+	Epochs map[string]uint64 `json:"epochs,omitempty"`
 }
 
 // Query selects the last entries of a chain. A Limit of 0 selects all.
