@@ -6,6 +6,7 @@ import (
 	"os"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/chromedp/chromedp"
@@ -35,13 +36,14 @@ func TestAuditLedger(t *testing.T) {
 	f.must(err, f.EnableControl(t.Context(), cell), os.WriteFile(f.path("secret"), []byte("hunter2"), 0o600))
 	f.applyText("spread hello { process %s; port %d; stop_grace 1s; env B hunter2; secret A from file %s }",
 		f.Program("hello"), f.port, f.path("secret"))
-	f.awaitOutput(cell, "ready", "audit", "log", "--observations")
+	f.awaitOutput(cell, " ready", "audit", "log", "--observations")
 	f.ok("audit", "export", f.path("monday"))
 
 	// An observation outlasts an outage and a crash of meshd, and a broken mirror delays nothing.
 	f.must(f.StopControld(t.Context(), cell))
-	_, err = cell.KillProgram("hello")
-	f.must(err)
+	for pid := range cell.Running("hello") {
+		f.must(syscall.Kill(pid, syscall.SIGKILL))
+	}
 	await("the restart in the saved outbox", func(*api.Status) bool {
 		text, _ := os.ReadFile(cell.Directory + "/meshd/outbox.json")
 		return strings.Contains(string(text), "after restart 1")

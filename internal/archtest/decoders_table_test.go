@@ -36,6 +36,12 @@ var unfuzzed = map[string]string{
 	"internal/cli readDocument":             "passes its input to canonjson, which is fuzzed",
 	"internal/audit Log.restore":            "copies its own file unparsed",
 
+	"controld Member.entries":        "passes its input to encoding/json",
+	"controld Member.observe":        "passes its input to encoding/json",
+	"meshd/daemon outboxDriver.open": "passes its input to encoding/json",
+	"internal/cli readLedger":        "passes its input to encoding/json",
+	"internal/cli verifyLedger":      "passes the files to package ledger, which is fuzzed",
+
 	"internal/doctor Host.kernel":  "reads two numbers from the kernel",
 	"runnerd admittedBeforeReboot": "only compares its own file",
 	"internal/policyfile Read":     "returns the text unparsed, bounded",

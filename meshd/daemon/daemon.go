@@ -277,18 +277,7 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
-	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
-	d.assembly = assembly.New(assembly.Config{
-		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
-		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
-		Restarts:     restart.Config{Recovered: d.helpersSteady},
-		Cell:         config,
-		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
-		VIPs:         vip.Config{Lease: d.gwd.Lease},
-		Outbox:       d.outbox.open(d, loaded.Seed),
-		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
-	})
-	d.cell = d.assembly.Cell
+	d.assemble(config, loaded.Seed)
 	if len(loaded.Damaged) > 0 {
 		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"no configuration was lost; check the disk", true)
@@ -300,6 +289,22 @@ func (d *Daemon) open() (err error) {
 		holders: d.assembly.Orchestrator.Holders}
 	d.setAddresses(config.Addresses)
 	return nil
+}
+
+// assemble creates the cell and its controllers.
+func (d *Daemon) assemble(config cell.Config, seed [32]byte) {
+	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
+	d.assembly = assembly.New(assembly.Config{
+		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
+		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
+		Restarts:     restart.Config{Recovered: d.helpersSteady},
+		Cell:         config,
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
+		VIPs:         vip.Config{Lease: d.gwd.Lease},
+		Outbox:       d.outbox.open(d, seed),
+		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
+	})
+	d.cell = d.assembly.Cell
 }
 
 func (d *Daemon) openReactor() (err error) {

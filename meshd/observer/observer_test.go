@@ -3,6 +3,7 @@ package observer
 import (
 	"encoding/json"
 	"iter"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -50,8 +51,9 @@ func TestOnlyChangesAreObserved(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
-	host.value = (&state.CellEndpoint{Instances: []state.EndpointInstance{
-		{State: state.EndpointExited, ExitCode: 3, Reason: "password=hunter2"}}}).Append(nil)
+	host.value = state.AppendCellEndpoint(nil, state.CellEndpoint{Address: netip.IPv6Loopback(),
+		Instances: []state.EndpointInstance{
+			{State: state.EndpointExited, ExitCode: 3, Reason: "password=hunter2"}}})
 	expect("") // without a control plane
 
 	declare(trust.SubjectRoster, trust.Control{Plane: trust.Digest{1}})
