@@ -41,6 +41,7 @@ const (
 	logFile     = "raft.db"
 )
 
+// electionTimeout is half of Raft's default, so that writes resume within 3 s even after a split vote.
 const electionTimeout = 500 * time.Millisecond
 
 type config struct {
@@ -48,7 +49,6 @@ type config struct {
 	address                netip.AddrPort
 	cell                   cell
 	dial                   func(context.Context, ed25519.PrivateKey, trust.Operator, ...string) (net.Conn, error)
-	electionTimeout        time.Duration
 	log                    *slog.Logger
 }
 
@@ -59,6 +59,8 @@ type Member struct {
 	joined  string
 	wakeup  chan struct{}
 	current atomic.Pointer[node]
+
+	mirrorError atomic.Value // a string, empty while the mirror is current
 
 	updating sync.Mutex // serializes changes of verified, and guards files and unsaved
 	files    *trustfile.Files
@@ -136,6 +138,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		}
 		view, err := m.refresh("")
 		offer := api.ControlOffer{Key: trust.PublicKey(m.key).String(), Address: m.address}
+		offer.Mirror, _ = m.mirrorError.Load().(string)
 		problem := cmp.Or(m.followRoster(), invalid)
 		if problem != nil {
 			offer.Problem = fmt.Sprintf("%.250s", problem)
@@ -159,7 +162,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		case <-ctx.Done():
 		case <-m.wakeup:
 		case <-elected:
-		case <-time.After(2 * m.electionTimeout):
+		case <-time.After(2 * electionTimeout):
 		}
 	}
 }

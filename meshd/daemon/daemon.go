@@ -93,6 +93,7 @@ func (e *ConfigurationError) Unwrap() error { return e.cause }
 // Daemon is one running cell.
 type Daemon struct {
 	trust       trustFiles
+	outbox      outboxDriver
 	options     Options
 	reactor     reactor.Reactor
 	storage     *storage.Directory
@@ -159,6 +160,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.watchAddresses()
 	go d.watchHelpers()
 	go d.trust.watch()
+	go d.outbox.run(ctx)
 	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
 	for _, name := range d.options.Helpers {
 		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
@@ -262,8 +264,7 @@ func (d *Daemon) open() (err error) {
 	serve := control.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.DialControl, serve.ControlUID = controlDialer(d, loaded.Seed), d.options.ControlUID
-	serve.Log = func(line string) { d.log.Info(line) }
-	serve.OnFault = d.socketFault
+	serve.OnFault, serve.Log = d.socketFault, func(line string) { d.log.Info(line) }
 	d.control, err = control.Listen(serve)
 	if errors.Is(err, control.ErrObstructed) {
 		return &ConfigurationError{err}
@@ -275,17 +276,7 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
-	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
-	d.assembly = assembly.New(assembly.Config{
-		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
-		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
-		Restarts:     restart.Config{Recovered: d.helpersSteady},
-		Cell:         config,
-		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
-		VIPs:         vip.Config{Lease: d.gwd.Lease},
-		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
-	})
-	d.cell = d.assembly.Cell
+	d.assemble(config, loaded.Seed)
 	if len(loaded.Damaged) > 0 {
 		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"no configuration was lost; check the disk", true)
@@ -297,6 +288,22 @@ func (d *Daemon) open() (err error) {
 		holders: d.assembly.Orchestrator.Holders}
 	d.setAddresses(config.Addresses)
 	return nil
+}
+
+// assemble creates the cell and its controllers.
+func (d *Daemon) assemble(config cell.Config, seed [32]byte) {
+	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
+	d.assembly = assembly.New(assembly.Config{
+		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64},
+		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
+		Restarts:     restart.Config{Recovered: d.helpersSteady},
+		Cell:         config,
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
+		VIPs:         vip.Config{Lease: d.gwd.Lease},
+		Outbox:       d.outbox.open(d, seed),
+		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
+	})
+	d.cell = d.assembly.Cell
 }
 
 func (d *Daemon) openReactor() (err error) {
