@@ -21,7 +21,7 @@ func TestChaos(t *testing.T) {
 	}
 	for name, full := range map[string]bool{
 		"daemon-restart": false, "full-disk": false, "update-during-partition": false,
-		"journal-corruption": true, "partition": true,
+		"journal-corruption": true, "partition": true, "control-plane-outage": true,
 	} {
 		t.Run(name, func(t *testing.T) {
 			if full {

@@ -27,7 +27,8 @@ const (
 var errExists = errors.New(`a lab already exists; remove it with "colloid-lab down"`)
 
 func (l *lab) options() cluster.Options {
-	options := cluster.Options{Name: labName, Binaries: l.binaries, Named: true, Helpers: []string{"consoled"},
+	options := cluster.Options{Name: labName, Binaries: l.binaries, Named: true,
+		Helpers:  []string{"consoled", "controld", "edged"},
 		Programs: []string{"hello"}, Modules: []string{"hello.wasm"}, PolicyLines: "allow_unlimited\n"}
 	if os.Geteuid() == 0 {
 		options.Helpers = append(options.Helpers, "bpfd", "gwd")
@@ -36,12 +37,15 @@ func (l *lab) options() cluster.Options {
 }
 
 func (l *lab) up() *cobra.Command {
-	var cells int
+	var cells, members int
 	command := &cobra.Command{
 		Use: "up", Short: "Start a cluster and leave it running", Args: cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			if cells < 1 || cells > 200 {
 				return errors.New("--cells must be between 1 and 200")
+			}
+			if members > cells || !slices.Contains([]int{0, 1, 3, 5}, members) {
+				return errors.New("--control must be 1, 3 or 5, and at most --cells")
 			}
 			if len(cluster.Find(labName)) > 0 {
 				return errExists
@@ -55,6 +59,9 @@ func (l *lab) up() *cobra.Command {
 			for i := 0; i < cells && c.Namespaced(); i++ {
 				err = errors.Join(err, c.MakeGateway(i, "", ""))
 			}
+			if err == nil && members > 0 {
+				err = c.EnableControl(command.Context(), c.Cells[:members]...)
+			}
 			if err != nil {
 				return errors.Join(err, c.Close())
 			}
@@ -62,6 +69,7 @@ func (l *lab) up() *cobra.Command {
 		},
 	}
 	command.Flags().IntVar(&cells, "cells", 3, "number of cells")
+	command.Flags().IntVar(&members, "control", 0, "enable the control plane with this many members")
 	return command
 }
 
