@@ -35,9 +35,14 @@ func (c *Cell) isDrained(id wire.CellID) bool {
 // withdrawDrain clears this cell's drain flag when it leaves. It also runs after a join, in case the cell left while
 // unreachable: an operator who connects a machine expects it to be used.
 func (c *Cell) withdrawDrain() {
-	if c.isDrained(c.config.Self) {
-		c.publish(state.DrainKey(c.config.Self), nil)
+	if !c.isDrained(c.config.Self) {
+		return
 	}
+	c.operatorWrite(state.DrainKey(c.config.Self), nil, func(err error) {
+		if err != nil {
+			c.log(LevelWarning, "cannot clear this cell's drain flag: "+err.Error())
+		}
+	})
 }
 
 // drainAbandon is the DRAIN mode that allows leaving volumes behind. Mode 1 is a normal drain.
