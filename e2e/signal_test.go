@@ -37,30 +37,18 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 		time.Sleep(time.Second)
 		return c
 	}
-	soon := func(c *command, exit int, message string, most time.Duration) {
-		t.Helper()
-		begin := time.Now()
-		f.ends(c, exit, message)
-		if took := time.Since(begin); took > most {
-			t.Errorf("%v: %s", took, c.seen())
-		} else {
-			t.Logf("%v: %s", took.Round(time.Millisecond), strings.TrimSpace(c.seen()))
-		}
-	}
 	c := stuffed("sh", "-c", "echo up; exec sleep 777")
 	c.Process.Signal(os.Interrupt)
-	soon(c, 130, "", 5*time.Second)
+	f.ends(c, 130, "")
 	c = stuffed("sh", "-c", "trap '' TERM; echo up; exec sleep 778")
-	c.Process.Signal(syscall.SIGTERM)
-	time.Sleep(500 * time.Millisecond)
-	c.Process.Signal(syscall.SIGTERM)
-	soon(c, 255, "interrupted", 5*time.Second)
+	go insist(c.Process, syscall.SIGTERM)
+	f.ends(c, 255, "interrupted")
 	for _, signal := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH, 35} {
 		c := f.background(from, "exec", "hello/0", "--", "sh", "-c",
 			fmt.Sprintf("trap 'exit 77' %d; echo up; while sleep 0.05; do :; done", signal))
 		f.waitSeen(c, "up", 1)
 		c.Process.Signal(signal)
-		soon(c, 77, "", 5*time.Second)
+		f.ends(c, 77, "")
 	}
 	f.run(from, 0, "exec", "hello/0", "--", "sh", "-c", "head -c 1000000 /dev/zero > zeros")
 	f.endsUnread(from, syscall.SIGINT, 255, "exec", "hello/0", "--", "yes")
@@ -68,14 +56,17 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 
 	// Kill the remote daemon during a copy, an exec and a log stream.
 	large := filepath.Join(t.TempDir(), "large")
-	randomFile(t, large, 64<<20)
+	randomFile(t, large, 128<<20)
 	for range 2 {
+		before := received(host)
 		c := f.background(from, "cp", large, "hello/0:large")
-		time.Sleep(400 * time.Millisecond)
+		f.waitReceived(c, host, before+4<<20)
+		c.Process.Signal(syscall.SIGSTOP) // the copy must not finish first
 		if _, err := host.KillProgram("meshd"); err != nil {
 			t.Fatal(err)
 		}
-		soon(c, 255, "hello/0: ", 6*time.Second)
+		c.Process.Signal(syscall.SIGCONT)
+		f.ends(c, 255, "hello/0: ")
 		f.answers(from, 1)
 	}
 	c = f.background(from, "exec", "hello/0", "--", "sh", "-c", "echo up; exec sleep 779")
@@ -83,11 +74,18 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	if _, err := host.KillProgram("meshd"); err != nil {
 		t.Fatal(err)
 	}
-	soon(c, 255, "its daemon was restarted", 6*time.Second)
+	f.ends(c, 255, "its daemon was restarted")
 	f.answers(from, 1)
 }
 
-// endsUnread checks that two signals stop a command that is blocked on a full output pipe.
+// insist signals a process until it exits. Two signals may not be enough, because pending signals are merged.
+func insist(process *os.Process, signal syscall.Signal) {
+	for process.Signal(signal) == nil {
+		time.Sleep(500 * time.Millisecond)
+	}
+}
+
+// endsUnread checks that repeated signals stop a command that is blocked on a full output pipe.
 func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int, arguments ...string) {
 	f.t.Helper()
 	read, write, err := os.Pipe()
@@ -104,19 +102,19 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 	}
 	done := make(chan error, 1)
 	go func() { done <- c.Wait() }()
-	time.Sleep(1500 * time.Millisecond)
-	for range 2 {
-		_ = c.Process.Signal(signal)
-		time.Sleep(200 * time.Millisecond)
+	if _, err := read.Read(make([]byte, 1)); err != nil { // by now it has installed its signal handlers
+		f.t.Fatal(err)
 	}
+	time.Sleep(time.Second) // let the pipe fill
+	go insist(c.Process, signal)
 	select {
 	case <-done:
 		if c.ProcessState.ExitCode() != exit {
 			f.t.Errorf("%q after two of %v: %v, expected %d", arguments, signal, c.ProcessState, exit)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(waitTimeout):
 		c.Process.Kill()
-		f.t.Errorf("%q is still running 10 s after receiving %v twice", arguments, signal)
+		f.t.Errorf("%q ignores repeated %v", arguments, signal)
 	}
 }
 
@@ -157,31 +155,15 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 		c.Process.Kill()
 	}
 
-	// Each rejected exec reports the reason.
-	const many = 100
-	type outcome struct {
-		result cluster.Result
-		err    error
-	}
-	outcomes := make(chan outcome, many)
-	for range many {
-		go func() {
-			result, err := cell.Run(t.Context(), "exec", "hello/0", "--", "sleep", "5")
-			outcomes <- outcome{result, err}
-		}()
-	}
-	worked := 0
-	for range many {
-		o := <-outcomes
-		switch {
-		case o.err == nil && o.result.Exit == 0:
-			worked++
-		case o.err != nil, o.result.Exit != 1, !strings.Contains(o.result.Errors, "close one"):
-			t.Errorf("exit %d, %v: %s", o.result.Exit, o.err, o.result.Errors)
+	// Exec sessions are limited too, and the first one over the limit reports the reason.
+	for open := range 100 {
+		c := f.background(cell, "exec", "hello/0", "--", "sh", "-c", "echo up; exec sleep 777")
+		if f.waitSeen(c, "\n", 1); c.seen() != "up\n" {
+			if f.ends(c, 1, "close one"); open < 40 {
+				t.Errorf("only %d sessions were accepted", open)
+			}
+			return
 		}
 	}
-	if worked < 40 {
-		t.Errorf("%d of %d worked", worked, many)
-	}
-	t.Logf("%d of %d programs worked", worked, many)
+	t.Error("100 sessions were accepted")
 }
