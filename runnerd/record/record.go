@@ -64,11 +64,30 @@ func (r Record) Encode() []byte {
 		for _, value := range r[name] {
 			text = append(text, name...)
 			text = append(text, ' ')
-			text = strconv.AppendQuote(text, value)
+			text = appendQuoted(text, value)
 			text = append(text, '\n')
 		}
 	}
 	return text
+}
+
+// appendQuoted is strconv.AppendQuote, but copies printable ASCII in bulk: a value can be megabytes of base64.
+func appendQuoted(text []byte, value string) []byte {
+	plain := func(c byte) bool { return c >= ' ' && c <= '~' && c != '"' && c != '\\' }
+	text = append(text, '"')
+	for value != "" {
+		n, verbatim := 1, plain(value[0])
+		for n < len(value) && plain(value[n]) == verbatim {
+			n++
+		}
+		run := value[:n]
+		if !verbatim {
+			run = strconv.Quote(run)
+			run = run[1 : len(run)-1]
+		}
+		text, value = append(text, run...), value[n:]
+	}
+	return append(text, '"')
 }
 
 // sortStrings is an insertion sort: records have a dozen names, and the shim stays small.

@@ -101,6 +101,9 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 // readWord reads the shim's one-line reply.
 func readWord(from *bufio.Reader) (procfs.Process, error) {
 	line, err := from.ReadSlice('\n')
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return procfs.Process{}, fmt.Errorf("the workload did not start within %v: check the host's load", launchTimeout)
+	}
 	if err != nil && !errors.Is(err, bufio.ErrBufferFull) { // truncate a long reply
 		return procfs.Process{}, errors.New("the shim exited without replying")
 	}

@@ -168,7 +168,8 @@ func (w *worker) perform(t task) {
 
 // endSlowCompilation exits the worker if compiling takes too long, because compilation cannot be interrupted.
 func endSlowCompilation() {
-	fmt.Fprintf(os.Stderr, "%sthe module takes longer than %v to compile\n", ReasonPrefix, compileTimeout)
+	fmt.Fprintf(os.Stderr, "%sthe module takes longer than %v to compile: raise its cpu or mem\n",
+		ReasonPrefix, compileTimeout)
 	os.Exit(ExitModule)
 }
 
