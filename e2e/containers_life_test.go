@@ -2,13 +2,17 @@ package e2e
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"math/bits"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -116,31 +120,26 @@ spread crash {
 		return err
 	})
 	t.Log(statusText(t.Context(), watcher))
-	eaters, err := c.copiesOf(t.Context(), "spread.eater")
-	if err != nil || len(eaters) != 1 || eaters[0].instance.OOMKills == 0 {
-		t.Errorf("the instance's cell does not report the OOM kills: %+v, %v", eaters, err)
+	await := func(key, what string, match func(api.InstanceInfo) bool) {
+		c.waitLong(what, func(ctx context.Context) error {
+			all, err := c.copiesOf(ctx, key)
+			if err == nil && !slices.ContainsFunc(all, func(i copyOf) bool { return match(i.instance) }) {
+				err = errors.New(describeCopies(all))
+			}
+			return err
+		})
 	}
-	window, most := 20*time.Second, 4 // starts at 0, 1, 3.5, 9.75 s
+	await("spread.eater", "the OOM kills to be counted", func(i api.InstanceInfo) bool { return i.OOMKills > 0 })
 	if long() {
-		window, most = 5*time.Minute, 8
+		time.Sleep(5 * time.Minute)
 	}
-	time.Sleep(time.Until(began.Add(window)))
-	status, err := watcher.Status(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	w, err := workloadOf(status, "spread.crash")
-	if err != nil || len(w.Instances) != 1 {
-		t.Fatalf("%+v, %v", w, err)
-	}
-	starts := w.Instances[0].Restarts + 1
-	if w.Instances[0].State == "backoff" {
-		starts-- // the next start counts as soon as it is planned
-	}
-	t.Logf("%d starts in %v: %s", starts, window, w.Instances[0].Reason)
-	if starts < 3 || starts > most {
-		t.Errorf("%d starts in %v, want 3 to %d", starts, window, most)
-	}
+	await("spread.crash", "three restarts", func(i api.InstanceInfo) bool {
+		// The delay at least doubles from 1 s, and a restart is counted when it is scheduled.
+		if elapsed := time.Since(began); int(i.Restarts) > 1+bits.Len(uint(elapsed/time.Second)) {
+			t.Fatalf("%d restarts in %v: the restarts do not back off", i.Restarts, elapsed)
+		}
+		return i.Restarts >= 3
+	})
 	same(t, "the copy beside them", quiet, pids(c.serve(1, "one")))
 }
 

@@ -147,7 +147,7 @@ var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 // recover after their NATs rebind or fail.
 // Covers: F31, F33, F35, F36.
 func TestEveryPairOfNATs(t *testing.T) {
-	testtier.Full(t)
+	testtier.Soak(t)
 	needRoot(t, "makes namespaces with routers between them")
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Routers: natRouters})

@@ -144,7 +144,7 @@ func TestBurstOfDatagramsIsNotLost(t *testing.T) {
 		}
 	}
 	var received float64
-	err = cluster.WaitFor(t.Context(), 5*time.Second, "the burst", func(context.Context) error {
+	err = cluster.WaitFor(t.Context(), waitTimeout, "the burst", func(context.Context) error {
 		if received = f.metric(cell, "colloid_datagrams_received_total") - before; received < burst {
 			return fmt.Errorf("%v datagrams of %d", received, burst)
 		}

@@ -3,18 +3,16 @@ package e2e
 import (
 	"context"
 	"crypto/sha256"
-	"errors"
 	"fmt"
 	"net/http"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"colloid.net/e2e/cluster"
-	"colloid.net/ipc/api"
+	"golang.org/x/sys/unix"
 )
 
 // failoverCandidate waits for a cell to report that it is a workload's failover candidate, in the given state.
@@ -118,49 +116,25 @@ func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
 	}
 }
 
-// sinceStart polls for an instance and returns the time from its start command to readiness. Call it before the
-// instance starts.
-func (f *fixture) sinceStart(cell *cluster.Cell, key string) (took time.Duration) {
+// startCost waits until a cell's instance is ready and returns the CPU time that its process has used. Unlike elapsed
+// time, that does not depend on the load of the machine.
+func (f *fixture) startCost(cell *cluster.Cell, key string) time.Duration {
 	f.t.Helper()
-	client, err := api.Dial(cell.Socket())
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	defer client.Close()
-	for end := time.Now().Add(waitTimeout); ; time.Sleep(10 * time.Millisecond) {
-		var status api.Status
-		if err := client.DoJSON(api.CodeStatus, []byte{0}, &status); err != nil {
-			f.t.Fatal(err)
+	var spent unix.Timespec
+	f.wait("an instance of "+key+" on "+cell.Name, func(ctx context.Context) error {
+		status, err := cell.Status(ctx)
+		if err != nil {
+			return err
 		}
-		w, _ := workloadOf(&status, key)
-		if slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Cell == status.Cell.ID && i.State == "ready" }) {
-			break
+		w, _ := workloadOf(status, key)
+		for _, i := range w.Instances {
+			if i.Cell == status.Cell.ID && i.State == "ready" && i.PID != 0 {
+				return unix.ClockGettime(^int32(i.PID)<<3|2, &spent) // the clock of clock_getcpuclockid(3)
+			}
 		}
-		if time.Now().After(end) {
-			f.t.Fatalf("%s has no ready instance of %s after %v: %+v", cell.Name, key, waitTimeout, w)
-		}
-	}
-	ready := time.Now()
-	started, err := startedAt(cell, key)
-	if err != nil {
-		f.t.Fatal(err)
-	}
-	return ready.Sub(started)
-}
-
-// startedAt returns when runnerd received the latest start command for a workload.
-func startedAt(cell *cluster.Cell, key string) (at time.Time, err error) {
-	text, err := os.ReadFile(filepath.Join(cell.Directory, "runnerd", "audit.log"))
-	if err != nil {
-		return at, err
-	}
-	err = errors.New("no start was logged")
-	for line := range strings.Lines(string(text)) {
-		if word, rest, _ := strings.Cut(line, " "); strings.Contains(rest, " start ") && strings.Contains(rest, fmt.Sprintf("%q: allowed", key)) {
-			at, err = time.Parse("2006-01-02T15:04:05.000Z", word)
-		}
-	}
-	return at, err
+		return fmt.Errorf("%+v", w)
+	})
+	return time.Duration(spent.Nano())
 }
 
 func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
@@ -173,7 +147,7 @@ func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	if err := holders[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
-	warm := f.sinceStart(others[0], "wasm.hello-wasm")
+	warm := f.startCost(others[0], "wasm.hello-wasm")
 	binary, err := os.ReadFile(f.Program("hello.wasm"))
 	if err != nil {
 		t.Fatal(err)
@@ -181,8 +155,8 @@ func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	f.run(others[0], 0, "apply", "-f", f.file(fmt.Sprintf("wasm cold {\n\tmodule file://%s\n\tsha256 %x\n\treplicas 2\n"+
 		"\tcapabilities kv_read,kv_write,clock,random,env,stdio\n\tmem 64mb\n}\n",
 		f.Program("hello.wasm"), sha256.Sum256(binary))))
-	cold := f.sinceStart(others[0], "wasm.cold")
-	t.Logf("a start took %v, and a start with compilation took %v", warm, cold)
+	cold := f.startCost(others[0], "wasm.cold")
+	t.Logf("a start took %v of CPU time, and a start with compilation took %v", warm, cold)
 	if warm > cold/2 {
 		t.Errorf("precompiled start took %v, cold start took %v", warm, cold)
 	}

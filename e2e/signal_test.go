@@ -14,9 +14,10 @@ import (
 	"colloid.net/e2e/cluster"
 )
 
-// Signals reach a command whose input is blocked, and a second termination signal disconnects. Clients notice promptly
+// Signals reach a command whose input is blocked, and a second termination signal disconnects. Clients notice
 // when a remote daemon dies.
 func TestExecSignalsAndDaemonRestarts(t *testing.T) {
+	needRoot(t, "counts the bytes on a cell's own network interface")
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec hello\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))

@@ -176,8 +176,7 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 
 // The module also exercises port, secret and capabilities.
 func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
-	testtier.Full(t)
-	t.Parallel()
+	testtier.Full(t) // not parallel: a worker has only a minute to compile this large module
 	needRoot(t, "each cell needs its own network")
 	module := filepath.Join(t.TempDir(), "server.wasm")
 	build := exec.Command("go", "build", "-o", module, "../examples/wasm-server")
@@ -202,7 +201,7 @@ func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
 	f.run(f.Cells[0], 0, "image", "load", "/bin/sleep")
 	f.run(f.Cells[1], 0, "apply", "-f", f.file(fmt.Sprintf(`
 		spread sleeper { process /absent/sleep; sha256 %x; args 999; replicas 2 }
-		wasm server { module file:///absent.wasm; sha256 %x; port 8080; health http 8080 /
+		wasm server { module file:///absent.wasm; sha256 %x; port 8080; health http 8080 /; mem 512mb
 			secret NAME from literal you; capabilities env,clock,random,stdio }`, digest("/bin/sleep"), digest(module))))
 	f.awaitReadyCount("wasm.server", 1)
 	if ready := f.awaitReadyCount("spread.sleeper", 1); ready[0].Cell != f.id(f.Cells[1]) {

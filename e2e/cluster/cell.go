@@ -63,7 +63,8 @@ func (c *Cell) Start(context.Context) error {
 		return err
 	}
 	keeper := exec.Command(self, c.arguments()...)
-	keeper.Env = append(os.Environ(), keeperVariable+"=1")
+	keeper.Env = append(os.Environ(), keeperVariable+"=1",
+		keeperCPUVariable+"="+legacyCPUGroup(c.cluster.Directory, c.Name))
 	if c.cluster.options.GroupFile != "" {
 		keeper.Env = append(keeper.Env, keeperGroupVariable+"="+c.cluster.options.GroupFile)
 	}
@@ -176,7 +177,7 @@ func (c *Cell) KillShims() int {
 // Relaunch restarts a killed launcher once its daemons have exited. Surviving workloads stay under the previous keeper
 // process.
 func (c *Cell) Relaunch(ctx context.Context) error {
-	err := WaitFor(ctx, 10*time.Second, "the daemons of "+c.Name+" to exit", func(context.Context) error {
+	err := WaitFor(ctx, time.Minute, "the daemons of "+c.Name+" to exit", func(context.Context) error {
 		for _, id := range c.Processes() {
 			switch exe := readLink(fmt.Sprintf("/proc/%d/exe", id)); exe {
 			case c.cluster.Program("meshd"), c.cluster.Program("colloid"):

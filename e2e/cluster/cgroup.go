@@ -112,12 +112,40 @@ func killGroup(group string) {
 }
 
 // controlGroups returns a cluster's cgroups, parents before children.
-func controlGroups(directory string) []string {
-	base := controlGroupBase()
-	if base == "" {
-		return nil
+func controlGroups(directory string) (groups []string) {
+	for _, base := range []string{controlGroupBase(), legacyCPUBase()} {
+		if base != "" {
+			groups = append(groups, groupTree(filepath.Join(base, filepath.Base(directory)))...)
+		}
 	}
-	return groupTree(filepath.Join(base, filepath.Base(directory)))
+	return groups
+}
+
+// legacyCPUBase returns this process's directory in the cgroup v1 CPU hierarchy, or "".
+func legacyCPUBase() string {
+	mounts, _ := os.ReadFile("/proc/self/mountinfo")
+	groups, _ := os.ReadFile("/proc/self/cgroup")
+	for line := range strings.Lines(string(groups)) {
+		fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
+		if len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), "cpu") {
+			if root := legacyRoot(string(mounts), fields[1]); root != "" {
+				return filepath.Join(root, fields[2])
+			}
+		}
+	}
+	return ""
+}
+
+// legacyCPUGroup creates a cell's cgroup in the v1 CPU hierarchy and returns its path, or "" if it cannot. Without it,
+// the workloads of all cells share one cgroup, which gets only as much CPU time as a single thread of a test.
+func legacyCPUGroup(clusterDirectory, cell string) string {
+	base := legacyCPUBase()
+	path := filepath.Join(base, filepath.Base(clusterDirectory), cell)
+	if base == "" || os.MkdirAll(path, 0o755) != nil {
+		return ""
+	}
+	_ = os.WriteFile(filepath.Join(filepath.Dir(path), "cpu.shares"), []byte("3072"), 0) // 1024 for each of three cells
+	return path
 }
 
 func groupTree(top string) []string {

@@ -286,12 +286,12 @@ func (c *Cluster) logTails() string {
 const pollMin, pollMax = 50 * time.Millisecond, time.Second
 
 // WaitFor repeats check until it returns nil. On timeout it returns the last error. The pause grows with the
-// duration of the check, so that expensive checks leave the CPU to the work they wait for.
+// duration of the check and of the wait, so that polling leaves the CPU to the work that it waits for.
 func WaitFor(ctx context.Context, limit time.Duration, what string, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	last := errors.New("not checked yet")
-	for {
+	for start := time.Now(); ; {
 		began := time.Now()
 		err := check(ctx)
 		if err == nil {
@@ -303,7 +303,7 @@ func WaitFor(ctx context.Context, limit time.Duration, what string, check func(c
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("waited %v for %s: %w", limit, what, last)
-		case <-time.After(min(max(4*time.Since(began), pollMin), pollMax)):
+		case <-time.After(min(max(4*time.Since(began), time.Since(start)/30, pollMin), pollMax)):
 		}
 	}
 }

@@ -174,7 +174,7 @@ func TestBridgedCellsReachEachOtherUntilCut(t *testing.T) {
 	if err := b.setLink(1, true); err != nil {
 		t.Fatal(err)
 	}
-	if err := WaitFor(context.Background(), 10*time.Second, "the healed link", func(context.Context) error {
+	if err := WaitFor(context.Background(), time.Minute, "the healed link", func(context.Context) error {
 		_, err := fetch(client, "http://"+address)
 		return err
 	}); err != nil {

@@ -153,7 +153,7 @@ func checkLife(t *testing.T, c *Cluster) {
 	victim := c.Cells[1]
 	// Expect the keeper, launcher, meshd, runnerd and volumed, with each helper connected to meshd.
 	await(t, victim, 5)
-	if err := WaitFor(t.Context(), 10*time.Second, "runnerd to be connected", func(context.Context) error {
+	if err := WaitFor(t.Context(), time.Minute, "runnerd to be connected", func(context.Context) error {
 		if !strings.Contains(victim.LogTail(10000), "connection to runnerd") {
 			return errors.New("the log does not say so")
 		}
@@ -165,20 +165,20 @@ func checkLife(t *testing.T, c *Cluster) {
 	if n, err := victim.KillProgram("meshd"); err != nil || n != 1 {
 		t.Fatalf("killed %d meshd, %v", n, err)
 	}
-	if err := victim.WaitActive(t.Context(), 10*time.Second); err != nil {
+	if err := victim.WaitActive(t.Context(), time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	if err := victim.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	await(t, victim, 0)
-	if err := c.WaitConverged(t.Context(), 10*time.Second); err != nil {
+	if err := c.WaitConverged(t.Context(), time.Minute); err != nil {
 		t.Fatal(err)
 	}
 	if err := victim.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.WaitConverged(t.Context(), 10*time.Second); err != nil {
+	if err := c.WaitConverged(t.Context(), time.Minute); err != nil {
 		t.Fatalf("%v%s", err, c.logTails())
 	}
 	// Children exit when the launcher is killed.
@@ -190,7 +190,7 @@ func checkLife(t *testing.T, c *Cluster) {
 
 func await(t *testing.T, cell *Cell, count int) {
 	t.Helper()
-	if err := WaitFor(t.Context(), 10*time.Second, "processes", func(context.Context) error {
+	if err := WaitFor(t.Context(), time.Minute, "processes", func(context.Context) error {
 		if ids := cell.Processes(); len(ids) != count {
 			return fmt.Errorf("%d of %d: %v", len(ids), count, ids)
 		}

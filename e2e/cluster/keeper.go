@@ -16,6 +16,7 @@ const (
 	keeperVariable      = "COLLOID_E2E_KEEPER"
 	keeperGroupVariable = "COLLOID_E2E_GROUP_FILE" // see Options.GroupFile
 	keeperDenyVariable  = "COLLOID_E2E_DENY_RING"  // see Options.DenyRing
+	keeperCPUVariable   = "COLLOID_E2E_CPU_CGROUP" // see legacyCPUGroup
 )
 
 // RunKeeper turns this process into a keeper if it was started as one; otherwise it does nothing.
@@ -38,11 +39,16 @@ func keep(arguments []string) error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become subreaper: %w", err)
 	}
+	if group := os.Getenv(keeperCPUVariable); group != "" {
+		if err := os.WriteFile(group+"/cgroup.procs", []byte("0"), 0); err != nil {
+			return fmt.Errorf("join the cell's cgroup: %w", err)
+		}
+	}
 	runtime.LockOSThread() // the settings below are per thread
 	if err := prepareKeeper(); err != nil {
 		return err
 	}
-	for _, name := range []string{keeperVariable, keeperGroupVariable, keeperDenyVariable} {
+	for _, name := range []string{keeperVariable, keeperGroupVariable, keeperDenyVariable, keeperCPUVariable} {
 		os.Unsetenv(name)
 	}
 	command := exec.Command(arguments[0], arguments[1:]...)
