@@ -8,7 +8,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"colloid.net/e2e/cluster"
 	"github.com/vishvananda/netlink"
