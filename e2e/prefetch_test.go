@@ -138,7 +138,7 @@ func (f *fixture) startCost(cell *cluster.Cell, key string) time.Duration {
 }
 
 func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
-	t.Parallel()
+	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)
 	holders, others := f.modules()
 	if third := f.failoverCandidate("hello-wasm", "prepared"); third != others[0] {

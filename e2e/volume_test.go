@@ -210,7 +210,7 @@ func TestVolumeCommands(t *testing.T) {
 
 func TestVolumeOfModule(t *testing.T) {
 	testtier.Full(t)
-	t.Parallel()
+	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := &volumeFixture{fixture: start(t, 2)}
 	module, err := os.ReadFile(f.Program("hello.wasm"))
 	f.must(err)
