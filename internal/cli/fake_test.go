@@ -135,8 +135,6 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	switch code {
 	case api.CodeEvents:
 		return document([]api.Event{{Sequence: 1, Time: time.Now(), Workload: "api", Cell: ownActor, Text: "ready"}})
-	case api.CodeTrust:
-		return document(struct{}{})
 	case api.CodeValidate, api.CodeVIPs:
 		return api.OK, nil
 	case api.CodeHello:

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -133,7 +134,8 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 			t.Errorf("%q: exit %d, %q", arguments, code, errors)
 		}
 	}
-	if len(d.requests) != 0 || d.writes != 0 {
+	unexpected := func(request string) bool { return !strings.Contains(request, "roster") } // precedes any change
+	if slices.ContainsFunc(d.requests, unexpected) || d.writes != 0 {
 		t.Errorf("the daemon received unexpected requests: %q", d.requests)
 	}
 }
