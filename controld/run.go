@@ -26,16 +26,18 @@ func Run(ctx context.Context, socket, trustPolicy string, options policyfile.Opt
 		}
 		m, err := newMember(config{
 			directory: options.Directory, trustPolicy: trustPolicy, cell: localCell(socket), dial: keytls.Dial,
-			address: cmp.Or(policy.Advertise, policy.Listen), electionTimeout: electionTimeout, log: slog.Default(),
+			address: cmp.Or(policy.Advertise, policy.Listen), log: slog.Default(),
 		})
 		if err != nil {
 			listener.Close()
 			return err
 		}
+		stopMirror := m.startMirror(ctx, policy.Mirror)
 		m.run(ctx, listener, func() (bool, error) {
 			file.Refresh()
 			return file.Policy() == policy, file.Err()
 		})
+		stopMirror()
 	}
 	if err := file.Err(); err != nil {
 		slog.Error("invalid policy", "error", err)
