@@ -40,7 +40,10 @@ func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instanc
 // duplicate reports whether another cell has the better claim to a stateful slot.
 func (r *run) duplicate(w *placement.Workload, slot uint16) bool {
 	if anchor := w.Anchor(slot); anchor != 0 {
-		return anchor != r.self
+		// In a conflict the anchor may belong to another revision, so only an instance there displaces this one.
+		return anchor != r.self && (!w.Frozen || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
+			return i.Cell == anchor && i.Slot == slot
+		}))
 	}
 	ahead := true
 	for _, other := range w.Instances {
