@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"fmt"
 	"time"
 
@@ -62,7 +63,8 @@ func (l *ownWrites) look(w *World) (problem error) {
 				return true
 			}
 			key := ownKey{n, string(r.Name())}
-			if r.Category() == state.Operator {
+			// A key that a join imports is already durable in the record of that join.
+			if r.Category() == state.Operator && !bytes.Contains(n.disk.joining, r.Name()) {
 				w.examined("WRITE-LOG")
 				if l.synced[key] < own {
 					problem = fmt.Errorf("n%d has write %d of %s in memory, but only write %d on disk", n.Index, own, key.key, l.synced[key])
