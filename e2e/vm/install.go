@@ -333,6 +333,7 @@ func (s *scenario) control() {
 	const operator = "cd /root; export HOME=/root\n"
 	const apply = "echo 'spread audited { image localhost/box:1; command sleep 1d; replicas 0 }' | colloid apply -f -"
 	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
+		while systemctl -q is-active colloid-controld; do sleep 1; done
 		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid policy check; colloid image load /root/box.tar`)
 	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid-controld*"), "")
 	root := s.on(1, operator+"colloid trust init >/dev/null 2>&1; colloid trust show | grep -oE '[0-9a-f]{64}' | head -1")
