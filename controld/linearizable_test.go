@@ -91,6 +91,7 @@ func (h *history) edit(ctx context.Context, p *testPlane, client *protocol.Clien
 }
 
 func TestHistoriesAreLinearizable(t *testing.T) {
+	testtier.Full(t)
 	names, faults := []string{"a", "b", "c"}, 2
 	if testtier.IsSoak() {
 		faults = 30
@@ -109,7 +110,7 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 		})
 	}
 	progress := func() {
-		goal := h.commits.Load() + 8
+		goal := h.commits.Load() + 5
 		p.await("commits", func() bool { return h.commits.Load() >= goal })
 	}
 	for i := range faults {

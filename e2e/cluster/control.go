@@ -60,7 +60,7 @@ func (c *Cluster) EnableControl(ctx context.Context, cells ...*Cell) error {
 	if err := c.StartControld(ctx, cells...); err != nil {
 		return err
 	}
-	arguments := []string{"control", "init", "--root-key", c.RootKey()}
+	arguments := []string{"control", "init", "--root-key", c.RootKey(), "--force"} // busy cells may suspect each other
 	for _, cell := range cells {
 		status, err := cell.Status(ctx)
 		if err != nil {
