@@ -46,6 +46,7 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 		}
 		if err = m.publish(n, roster, view); err == nil && !view.Isolated {
 			n.leading.healthy = time.Now()
+			return m.adjustVoters(n, roster)
 		}
 		err = cmp.Or(err, m.adjustVoters(n, roster))
 	}
