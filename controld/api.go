@@ -12,7 +12,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -38,9 +37,9 @@ func (m *Member) serve(listener net.Listener) io.Closer {
 	mux := http.NewServeMux()
 	route(mux, protocol.PathMember, protocol.RequestMax, m.status)
 	route(mux, protocol.PathPrepare, protocol.StateMax, m.prepare)
+	route(mux, protocol.PathBackup, protocol.RequestMax, m.backup)
 	m.leaderRoute(mux, protocol.PathRead, m.query)
 	m.leaderRoute(mux, protocol.PathCommit, m.commit)
-	m.leaderRoute(mux, protocol.PathBackup, m.backup)
 	m.leaderRoute(mux, protocol.PathEntries, m.entries)
 	m.leaderRoute(mux, protocol.PathExport, m.export)
 	m.leaderRoute(mux, protocol.PathObserve, m.observe)
@@ -241,17 +240,4 @@ func authorize(roster *trust.Ledger, operator trust.Operator, request *protocol.
 		}
 	}
 	return nil
-}
-
-func (m *Member) backup(n *node, _ []byte) (any, error) {
-	roster, err := m.signingRoster(n)
-	if err != nil {
-		return nil, err
-	}
-	var state *protocol.Signed
-	if n.read(func(s *fsm.State) { state, err = protocol.Sign(m.key, roster, protocol.KindBackup, s) }); err != nil {
-		return nil, err
-	}
-	certificates := slices.DeleteFunc(roster.Statements(), func(s *trust.Statement) bool { return !s.NeedsRoot() })
-	return protocol.Backup{Roster: certificates, State: *state}, nil
 }

@@ -118,6 +118,18 @@ func TestVotersFollowTheRoster(t *testing.T) {
 	p.create("spread.four", names...)
 }
 
+func TestRestartedSurvivorGivesABackup(t *testing.T) {
+	p := newTestPlane(t, "a", "b") // both members have every commit
+	p.create("spread.one", "a")
+	p.members["a"].stop()
+	p.members["b"].stop()
+	p.start("a")
+	var backup protocol.Backup
+	if p.must(p.call(protocol.PathBackup, nil, &backup, "a")); !strings.Contains(string(backup.State.Body), "spread.one") {
+		t.Fatalf("%s", backup.State.Body)
+	}
+}
+
 func FuzzParsePolicy(f *testing.F) {
 	f.Add("listen :12422\nadvertise \"[2001:db8::1]:1\"")
 	f.Fuzz(func(t *testing.T, text string) {

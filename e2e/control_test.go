@@ -110,6 +110,8 @@ func (f controlFixture) loseAndRestore() {
 	text, err := os.ReadFile(f.path("backup"))
 	f.must(err, os.WriteFile(f.path("altered"), []byte(strings.Replace(string(text), `"body":"eyJ`, `"body":"eyK`, 1)), 0o600))
 	f.fails(first, 2, "altered after", "control", "restore", f.path("altered"), first.Name, "--root-key", f.RootKey())
+	f.fails(first, 0, "no quorum", "control", "backup", f.path("survivor"))
+	f.fails(first, 1, "ledger entries", "control", "restore", f.path("backup"), first.Name, "--root-key", f.RootKey())
 	f.asRoot("control", "restore", f.path("backup"), first.Name, "--force") // under load, cells may suspect each other
 	f.must(f.StartControld(f.t.Context(), f.Cells...), f.WaitBundle(f.t.Context()))
 	if f.stateIndex() <= before {

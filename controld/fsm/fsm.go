@@ -60,7 +60,7 @@ type Genesis struct {
 
 // NewGenesis adopts a cell's workloads. Where a backup, which may be nil, has a higher epoch and index, it takes the
 // backup's revision instead. It fails if a workload is in conflict.
-func NewGenesis(cell *trust.Ledger, backup *State, backupEpoch uint64) (*Genesis, error) {
+func NewGenesis(cell *trust.Ledger, backup *State) (*Genesis, error) {
 	bundle, _ := cell.Bundle()
 	g := &Genesis{Index: bundle.Index + 1, Workloads: map[string]Workload{}, Backup: backup}
 	for _, s := range cell.Statements() {
@@ -73,7 +73,7 @@ func NewGenesis(cell *trust.Ledger, backup *State, backupEpoch uint64) (*Genesis
 	if backup != nil {
 		g.Index = max(g.Index, backup.Index+1)
 		for key, w := range backup.Workloads {
-			if !cell.Reached(&trust.Statement{Subject: key, Header: trust.Header{Epoch: backupEpoch, Revision: w.Index}}) {
+			if !cell.Reached(&trust.Statement{Subject: key, Header: trust.Header{Epoch: backup.Epoch, Revision: w.Index}}) {
 				w.Index = trust.AdoptedIndex
 				g.Workloads[key] = w
 			}

@@ -13,13 +13,13 @@ import (
 	"colloid.net/internal/trust"
 )
 
-// Paths of the API. Each member answers the first two itself, and forwards the others to the leader.
+// Paths of the API. Each member answers the first three itself, and forwards the others to the leader.
 const (
 	PathMember  = "/v1/member"  // nothing -> MemberStatus
 	PathPrepare = "/v1/prepare" // Signed fsm.Genesis -> nothing
+	PathBackup  = "/v1/backup"  // nothing -> Backup
 	PathRead    = "/v1/read"    // Query -> Update
 	PathCommit  = "/v1/commit"  // Signed Request -> Update
-	PathBackup  = "/v1/backup"  // nothing -> Backup
 	PathEntries = "/v1/entries" // ledger.Query -> []ledger.Entry
 	PathExport  = "/v1/export"  // nothing -> the bytes of ledger.Chains.Export
 	PathObserve = "/v1/observe" // ledger.Report -> the cell's last committed sequence number

@@ -13,6 +13,7 @@ var unfuzzed = map[string]string{
 	"controld Member.genesis":                 "passes its input to encoding/json",
 	"controld node.Apply":                     "passes its input to encoding/json",
 	"controld node.Restore":                   "passes its input to encoding/json",
+	"controld node.copyState":                 "passes its own snapshot to encoding/json",
 	"controld open":                           "passes its input to encoding/json",
 	"controld/protocol Signed.Open":           "passes its input to encoding/json",
 	"controld/protocol Client.Call":           "passes its input to encoding/json",

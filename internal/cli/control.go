@@ -3,6 +3,7 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -141,33 +142,29 @@ const transferTimeout = time.Minute
 func controlBackupCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "backup FILE", Short: "Save the control plane's state and ledger",
-		Long:    "Needs a quorum. The file has no private keys, secrets or volume data, and can restore only this cluster.",
+		Long: `Without a quorum, it saves the newest state among the members that answer. The file has no private keys, secrets
+or volume data, and can restore only this cluster.`,
 		Example: "  colloid control backup control.backup", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *session, arguments []string) error {
-			client, err := s.controlClient()
-			if err != nil {
-				return err
-			}
-			ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
-			defer cancel()
-			var text json.RawMessage
-			// The read has the shorter timeout, so a missing quorum is reported promptly.
-			if err = client.Call(context.Background(), protocol.PathRead, protocol.Query{}, nil); err == nil {
-				err = client.Call(ctx, protocol.PathBackup, nil, &text)
-			}
-			if err != nil {
-				return fail(ExitError, "back up the control plane: %w", err)
-			}
 			view, err := s.trustView(trust.SubjectRoster)
 			if err != nil {
 				return err
+			} else if !view.Controlled() {
+				return fail(ExitError, "%w", errNoControl)
 			}
-			state, _, err := openBackup(text, &view.Ledger)
-			if err == nil {
-				err = safepath.WriteFile(arguments[0], text, 0o600)
-			}
+			survey, err := surveyControl(s, view)
 			if err != nil {
+				return err
+			}
+			text, state, err := survey.backup(s, view)
+			if state == nil {
+				return fail(ExitError, "back up the control plane: %w: see `colloid control status`", err)
+			}
+			if err := safepath.WriteFile(arguments[0], text, 0o600); err != nil {
 				return fail(ExitError, "write %s: %w", arguments[0], err)
+			}
+			if !survey.Quorum {
+				a.talk("warning: there is no quorum, so the backup may lack the last changes or include an unconfirmed one")
 			}
 			a.data("saved index %d in %s", state.Index, arguments[0])
 			return nil
@@ -175,11 +172,32 @@ func controlBackupCommand(a *app) *cobra.Command {
 	}
 }
 
+// backup fetches the leader's state or, without a quorum, the newest one. If there is none, err has the last cause.
+func (c *controlSurvey) backup(s *session, view *trust.View) (file []byte, newest *fsm.State, err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
+	defer cancel()
+	err = errors.New("no member answers")
+	for i, member := range view.Members() {
+		if m := c.Members[i]; m.Error != "" || c.Quorum && m.Cell != c.Leader {
+			continue
+		}
+		var text json.RawMessage
+		var state *fsm.State
+		if err = protocol.ViaCell(s.path, nil).Post(ctx, member, protocol.PathBackup, nil, &text); err == nil {
+			state, err = openBackup(text, &view.Ledger)
+		}
+		if err == nil && (newest == nil || state.Sequence > newest.Sequence) {
+			file, newest = text, state
+		}
+	}
+	return file, newest, err
+}
+
 // openBackup verifies a backup against the cluster's root key or one of its predecessors.
-func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, epoch uint64, err error) {
+func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, err error) {
 	var backup protocol.Backup
 	if err := json.Unmarshal(text, &backup); err != nil {
-		return nil, 0, fmt.Errorf("not a complete control plane backup: %w", err)
+		return nil, fmt.Errorf("not a complete control plane backup: %w", err)
 	}
 	roots := []trust.Key{cluster.Root}
 	for _, rotation := range cluster.Heads[trust.SubjectRoot] {
@@ -192,8 +210,8 @@ func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, epoch uin
 		}
 		state = new(fsm.State)
 		if signer, err := backup.State.Open(then, protocol.KindBackup, state); err != nil || signer.Role == trust.RoleControl {
-			return state, then.Epoch, err
+			return state, err
 		}
 	}
-	return nil, 0, fmt.Errorf("the backup was not signed by a control plane that this cell knows under root %.16s", cluster.Root)
+	return nil, fmt.Errorf("the backup was not signed by a control plane that this cell knows under root %.16s", cluster.Root)
 }

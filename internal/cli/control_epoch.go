@@ -64,7 +64,7 @@ Without a backup, use "colloid control disable" and "colloid control init".`,
 		Example: "  colloid control disable --root-key colloid-root.key", Args: cobra.NoArgs,
 	})}
 	for _, command := range adopting {
-		command.Flags().BoolVar(&e.force, "force", false, "use this cell's workloads even if other cells may have newer ones")
+		command.Flags().BoolVar(&e.force, "force", false, "continue even if other cells or members may have newer state")
 	}
 	return append(adopting, define(e.add, &cobra.Command{
 		Use: "add CELL...", Short: "Add members, or update a member's key or address",
@@ -153,6 +153,11 @@ func (e *epochChange) adopt() (err error) {
 	if e.View, err = e.session.trustView(""); err != nil {
 		return err
 	}
+	unreachable := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Error == "" })
+	if 2*len(unreachable) > len(e.Members()) {
+		e.session.app.talk("warning: make sure that the old members are stopped; behind a partition, they would keep " +
+			"accepting changes that are discarded when it heals")
+	}
 	bundle, epoch := e.Bundle()
 	behind := survey.Index > bundle.Index || epoch == e.Epoch && bundle.Digest != trust.DigestRevisions(e.Revisions())
 	alive, missing := 0, 0
@@ -176,7 +181,7 @@ func (e *epochChange) enable(names []string) error {
 	if e.Controlled() {
 		return fail(ExitError, "the control plane is already enabled: see `colloid control status`")
 	}
-	return e.start(names, nil, 0)
+	return e.start(names, nil)
 }
 
 func (e *epochChange) restore(arguments []string) error {
@@ -184,15 +189,32 @@ func (e *epochChange) restore(arguments []string) error {
 	if err != nil {
 		return fail(ExitUsage, "read the backup: %w", err)
 	}
-	backup, epoch, err := openBackup(text, &e.Ledger)
+	backup, err := openBackup(text, &e.Ledger)
 	if err != nil {
 		return fail(ExitUsage, "%s: %w", arguments[0], err)
 	}
-	return e.start(arguments[1:], backup, epoch)
+	survey, err := surveyControl(e.session, e.View)
+	if err != nil {
+		return err
+	}
+	if _, live, _ := survey.backup(e.session, e.View); live != nil && !e.force && hasNewerChanges(live, backup) {
+		return fail(ExitError, "a member has ledger entries that %s lacks: run `colloid control backup` and restore that "+
+			"file, or discard them with --force", arguments[0])
+	}
+	return e.start(arguments[1:], backup)
+}
+
+func hasNewerChanges(live, backup *fsm.State) bool {
+	for _, s := range live.Statements {
+		if !backup.Recorded(s) {
+			return true
+		}
+	}
+	return live.Index > backup.Index
 }
 
 // start gives every member the genesis before the roster names it, so an interruption changes nothing.
-func (e *epochChange) start(names []string, backup *fsm.State, backupEpoch uint64) error {
+func (e *epochChange) start(names []string, backup *fsm.State) error {
 	if len(names)%2 == 0 || len(names) > controlMembersMax {
 		return fail(ExitUsage, "name 1, 3 or 5 cells, not %d", len(names))
 	}
@@ -203,7 +225,7 @@ func (e *epochChange) start(names []string, backup *fsm.State, backupEpoch uint6
 	if err := e.adopt(); err != nil {
 		return err
 	}
-	genesis, err := fsm.NewGenesis(&e.Ledger, backup, backupEpoch)
+	genesis, err := fsm.NewGenesis(&e.Ledger, backup)
 	if err != nil {
 		return fail(ExitConflict, "%w", err)
 	}

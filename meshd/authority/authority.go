@@ -228,7 +228,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	if err != nil {
 		r := refusal{s, err, c.refused[s.Slot()].since}
-		if s.Epoch < c.ledger.Epoch && c.settles != clock.Never {
+		if s.Epoch < c.ledger.Epoch && c.settles != clock.Never && !c.fromEarlierPlane(s) {
 			r.since = 0 // overtaken by the new roster
 		} else if err == errHeld || s.Subject == trust.SubjectBundle && s.Epoch < c.ledger.Epoch {
 			r.since = 0 // not a forgery

@@ -84,8 +84,15 @@ func (c *Controller) Status(status *api.Status) {
 	}
 	for _, slot := range slices.Sorted(maps.Keys(c.refused)) {
 		r := c.refused[slot]
-		if r.since != 0 && !c.ledger.Obsolete(r.Statement) && now.Sub(r.since) > alarmAfter && now.Sub(r.since) < alarmFor {
+		if r.since == 0 || c.ledger.Obsolete(r.Statement) || now.Sub(r.since) <= alarmAfter || now.Sub(r.since) >= alarmFor {
+			continue
+		}
+		if !c.fromEarlierPlane(r.Statement) {
 			alarm("critical", fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason), hintIgnored)
+			break
+		}
+		if heads := c.ledger.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
+			alarm("critical", "discarded a change of "+r.Subject+" from an earlier epoch of the control plane", hintIgnored)
 			break
 		}
 	}

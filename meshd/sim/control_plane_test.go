@@ -108,14 +108,17 @@ func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
 		t.Error("a member froze the cluster")
 	}
 	w.alarms("ignored a signed change")
+	w.pass(time.Hour) // the alarm expires
 
-	replaced := trusttest.Sign(ledgerOf(w.hostile), "b", "spread.web", Spec(4, "/bin/old-plane"))
+	replaced := trusttest.Sign(ledgerOf(w.hostile), "b", "spread.web", Spec(4, "/bin/old-plane"),
+		func(s *trust.Statement) { s.Stamp = w.state.Workloads[s.Subject].Stamp + 1 })
 	w.leader = "c"
 	w.beginEpoch(3, "c")
 	w.put(w.hostile, replaced)
 	w.nodes[1].PowerOff()
 	w.nodes[1].Boot()
 	w.runs(v2, w.nodes...)
+	w.alarms("discarded a change of spread.web")
 }
 
 func TestOutageAndFreezeHoldOnlyNewRevisions(t *testing.T) {
