@@ -50,7 +50,7 @@ test: ## run unit, simulator and end-to-end tests (under 12 minutes)
 	@$(call RUN_TESTS,20m)
 
 .PHONY: test-full
-test-full: ## run make test plus the tests with VMs, routers and databases
+test-full: ## run make test plus the slower tests, with VMs, routers and databases
 	@.ci/install .ci/packages .ci/packages-full
 	@export COLLOID_TIER=full; $(call RUN_TESTS,35m)
 	@$(MAKE) --no-print-directory vm
@@ -139,6 +139,7 @@ fuzz: ## run each fuzz target for T (default 60s)
 	done; rm -f bin/fuzz.test bin/fuzz.log
 
 .PHONY: lint
+lint: export GOGC := 400
 lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture tests
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/meshd/wire"
 )
 
@@ -23,6 +24,7 @@ import (
 // writes do not conflict, and no datagram counter is reused.
 // Covers: F3, F4, F13, F56.
 func TestAnyCellsRestartInAnyOrder(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	rounds := 7 // one round per non-empty subset of cells

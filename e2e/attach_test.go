@@ -23,6 +23,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/grant"
@@ -97,6 +98,7 @@ func (f *fixture) waitSeen(c *command, wanted string, times int) {
 
 // Following continues when a cell dies and its replica moves.
 func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	a := f.Cells[0]
@@ -202,6 +204,7 @@ func (f *fixture) fails(cell *cluster.Cell, exit int, message string, arguments 
 // Only an operator listed in host policy can exec into a remote replica.
 // Covers: F137.
 func TestExecNeedsAGrant(t *testing.T) {
+	testtier.Full(t)
 	outsider := operatorKey(t, "stranger")
 	unknownKey := os.Getenv("COLLOID_OPERATOR_KEY")
 	line := operatorKey(t, "anna")

@@ -272,6 +272,7 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 // The replica moves before the cell leaves.
 // Covers: F8.
 func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -384,6 +385,7 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 // Only a dead cell can be forgotten. If it returns, it becomes a member again.
 // Covers: F46.
 func TestForgottenCellLeavesTheList(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	first, lost := f.Cells[0], f.Cells[2]

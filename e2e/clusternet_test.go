@@ -170,6 +170,7 @@ func (n networked) connect(from box, address string) net.Conn {
 }
 
 func TestClusterNetworkSurvivesItsDaemons(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	client, service := n.pair(0, 1)
@@ -211,6 +212,7 @@ func alarmMentions(status *api.Status, text string) bool {
 }
 
 func TestClusterNetworkHostFirewalls(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2}, func(int) error {
 		return exec.Command("nft", `table inet host { chain input { type filter hook input priority 0; policy drop;

@@ -6,12 +6,14 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testtier"
 	"golang.org/x/sys/unix"
 )
 
 // A copy into a full or read-only container fails with the path and cause, and preserves existing files.
 // Covers: F137.
 func TestCopyIntoContainersThatAreFull(t *testing.T) {
+	testtier.Full(t)
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
 	c.push("web:1", "one", nil)

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // answers holds the addresses that a name resolves to.
@@ -88,6 +89,7 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 // resolver.
 // Covers: F158.
 func TestContainersResolveNames(t *testing.T) {
+	testtier.Full(t)
 	upstream := resolverOfHost(t)
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
@@ -90,6 +91,7 @@ func (c *containers) nothingRuns(cell *cluster.Cell) error {
 // Status reports OOM kills and crash backoff, and other containers are unaffected.
 // Covers: F141.
 func TestMemoryAndCrashLoopsAreShown(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
@@ -146,6 +148,7 @@ spread crash {
 // Two hosts deny an image, so it runs on the third and explain shows why. A policy change lets replicas start.
 // Covers: D2.
 func TestDeniedImageMovesElsewhere(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, func(registry string, cell int) string {
 		return []string{"containers none\n", "image_deny " + registry + "/web*\n", ""}[cell]

@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -57,6 +58,7 @@ func oddImages() []oddImage {
 // concurrently.
 // Covers: F147.
 func TestOddImages(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	var text strings.Builder
@@ -112,6 +114,7 @@ func (c *containers) became(ctx context.Context, o oddImage) error {
 // A host without space for an image reports that, and replicas run elsewhere. Existing instances are unaffected.
 // Covers: F76.
 func TestFullDiskIsAReason(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	var small string
 	c := startContainersOn(t, nil, func(cl *cluster.Cluster) error {

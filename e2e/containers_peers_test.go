@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // asked counts the registry's manifest and blob requests.
@@ -100,6 +101,7 @@ func (c *containers) logs(words string) (count int) {
 // Cells pull from each other without the registry, fall back to it after corrupt data, and never share private images.
 // Covers: F76.
 func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
+	testtier.Full(t)
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))

@@ -20,12 +20,14 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/layout"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/runnerd/image/imagetest"
 )
 
 // Cells run the digest that was applied, even if they pull after the tag has moved. Applying again follows the tag.
 // Covers: F84.
 func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:stable", "one", nil)
@@ -80,6 +82,7 @@ func onPath(part string, answer http.HandlerFunc) func(http.Handler) http.Handle
 // Each registry failure appears in status and explain on every cell. The workload starts once the registry recovers.
 // Covers: F146.
 func TestRegistryFailuresAreReported(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	image := c.in("web@" + c.push("web:1", "one", nil).String())
@@ -181,6 +184,7 @@ func (c *containers) imageRemains(cell *cluster.Cell) (list []string) {
 
 // This covers pull, ls, rm, prune, and running a loaded image without a registry.
 func TestImageCommandsEndToEnd(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	digest := c.push("web:1", "one", nil)

@@ -13,12 +13,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // Secrets and files reach a remote container, even after its daemons restart, and never appear on disk or on the wire.
 // Changing one triggers an update.
 // Covers: F83.
 func TestSecretsReachContainersAndNothingElse(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

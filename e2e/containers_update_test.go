@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -146,6 +147,7 @@ func (l *client) stop(t *testing.T, what string) {
 // serving instances, and status reports it.
 // Covers: F75.
 func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

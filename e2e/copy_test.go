@@ -12,11 +12,13 @@ import (
 	"testing"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // Files can be copied in both directions, and neither paths nor symlinks can escape the instance.
 // Covers: F137.
 func TestCopyStaysInTheInstance(t *testing.T) {
+	testtier.Full(t)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec spread.hel*\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))

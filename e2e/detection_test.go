@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"golang.org/x/sys/unix"
 )
 
@@ -62,6 +63,7 @@ func (f *fixture) id(cell *cluster.Cell) string {
 // causes no change, thanks to indirect probes.
 // Covers: F64.
 func TestDeafCellIsDeadOnce(t *testing.T) {
+	testtier.Full(t)
 	needRoot(t, "filters a cell's incoming packets")
 	t.Parallel()
 	f := start(t, 5)
@@ -154,6 +156,7 @@ func (f *fixture) signalDaemons(cell *cluster.Cell, signal unix.Signal) {
 // The same holds if all cells are suspended during a probe.
 // Covers: F11, F65.
 func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	pause := 10 * time.Second

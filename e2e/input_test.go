@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // refused checks for an exit status, a one-line error containing words, and no output. It ignores apply's informational
@@ -82,6 +83,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 // Each workload kind is placed or gets a reason why it cannot run.
 // Covers: F72, F81.
 func TestEveryKindIsPlannedAndExplained(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]

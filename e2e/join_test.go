@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -57,6 +58,7 @@ func TestLockTokenAndUnlock(t *testing.T) {
 }
 
 func TestJoinWindowCanBeDisabled(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 2, Apart: true, NoToken: true, CellArguments: []string{"--join-window", "0"}})
 	f.restartWith(f.Cells[1], "--join", f.Cells[0].Endpoint())
@@ -93,6 +95,7 @@ func TestClustersOfFreshHostsMerge(t *testing.T) {
 }
 
 func TestMemberKeepsRunningWhenItsSeedIsDown(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 2})
 	first, member := f.Cells[0], f.Cells[1]

@@ -9,9 +9,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testtier"
 )
 
 func TestLargeSpecsAndFilesReachEveryCell(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)

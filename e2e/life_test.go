@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -94,6 +95,7 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 // sees no failures, during the update or `rollout undo`.
 // Covers: F75.
 func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -128,6 +130,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 // A slow-starting instance gets no requests, and the rollout waits for it.
 // Covers: F158.
 func TestSlowStartFailsNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]
@@ -213,6 +216,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 
 // The drain is requested from another cell and survives a restart.
 func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -262,6 +266,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 // Secrets never appear in daemon state, on the wire or in command output. Changing one causes a rolling update.
 // Covers: F83.
 func TestSecretsReachTheWorkloadOnly(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "captures packets")
 	f := start(t, 3)

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // IPv6-only cells behind stateful firewalls connect directly by hole punching. Dial-backs detect the firewall although
 // there is no NAT.
 // Covers: F31, F33, F35.
 func TestIPv6BehindFirewalls(t *testing.T) {
+	testtier.Full(t)
 	needRoot(t, "makes namespaces with firewalls")
 	f := startWith(t, cluster.Options{Cells: 5, Version6: true, Firewalled: []int{3, 4}})
 	begin := time.Now()

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"github.com/vishvananda/netlink"
 )
 
@@ -75,6 +76,7 @@ func TestTheDriverIsShown(t *testing.T) {
 // With an MTU of 1100, both the affected cell and its peers report the problem.
 // Covers: F30.
 func TestLowMTUIsReported(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)

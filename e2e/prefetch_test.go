@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"golang.org/x/sys/unix"
 )
 
@@ -34,6 +35,7 @@ func (f *fixture) failoverCandidate(name, state string) (cell *cluster.Cell) {
 
 // The failover candidate has prefetched the image, so it needs neither the registry nor peers.
 func TestFailoverWithoutRegistry(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, func(string, int) string { return "share_images none\n" })
 	c.push("web:1", "one", nil)
@@ -89,6 +91,7 @@ func (c *containers) updateWaits(words ...string) {
 // Instances with a host port keep serving while the new image cannot be pulled, and are replaced once it can.
 // Covers: F75.
 func TestAnUpdateThatCannotBeFetchedFailsNoRequest(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true
@@ -138,6 +141,7 @@ func (f *fixture) startCost(cell *cluster.Cell, key string) time.Duration {
 }
 
 func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
+	testtier.Full(t)
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)
 	holders, others := f.modules()

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -86,6 +87,7 @@ func TestHostAddressChange(t *testing.T) {
 
 // Covers: F158.
 func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "changes the address of a host")
 	f := start(t, 2)
@@ -117,6 +119,7 @@ func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 // A connected but unresponsive runnerd raises an alarm after 20 s.
 // Covers: F134.
 func TestAHungRunnerdIsCritical(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
@@ -155,6 +158,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 // An isolated cell reports that first, and shows neither unreachable peers as alive nor their stale usage.
 // Covers: F66.
 func TestIsolatedCellStatusEndToEnd(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "takes a link away")
 	f := start(t, 3)

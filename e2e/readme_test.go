@@ -52,6 +52,7 @@ func runSession(f *fixture, session string, applied func()) {
 }
 
 func TestProcessGuideWorks(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 2)
 	local := strings.NewReplacer("/usr/local/bin/hello", f.Program("hello"), "8080", strconv.Itoa(f.port),

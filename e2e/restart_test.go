@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"golang.org/x/sys/unix"
 )
 
@@ -79,6 +80,7 @@ func active(ctx context.Context, cells []*cluster.Cell) error {
 // Killing daemons and shims at random never stops or duplicates a workload.
 // Covers: F134.
 func TestRandomDeathsOfDaemons(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	duration := 12 * time.Second

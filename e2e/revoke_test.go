@@ -10,10 +10,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
 func TestRotateUnderLoadThenRevoke(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 3}, nil)
 	n.deploy(n.idle("spread app", 0), n.idle("spread db", 1, "secret PASSWORD from literal swordfish"),

@@ -35,6 +35,7 @@ func (f *fixture) prints(pattern string, arguments ...string) {
 }
 
 func TestDaemonSettingsTakeEffect(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "--user")
 	f := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--user", "54321"}})
@@ -70,6 +71,7 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 
 // The other keywords are tested with their features, and in e2e/evil.
 func TestPolicyKeywordsTakeEffect(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	needRoot(t, "containers")
 	runc, err := exec.LookPath("runc")

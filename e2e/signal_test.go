@@ -12,11 +12,13 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 )
 
 // Signals reach a command whose input is blocked, and a second termination signal disconnects. Clients notice
 // when a remote daemon dies.
 func TestExecSignalsAndDaemonRestarts(t *testing.T) {
+	testtier.Full(t)
 	needRoot(t, "counts the bytes on a cell's own network interface")
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec hello\n" + line})
@@ -122,6 +124,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 // Forty log followers from one user do not lock out other commands. Excess ones exit with status 1.
 // Covers: F136.
 func TestFollowersLeaveRoomForCommands(t *testing.T) {
+	testtier.Full(t)
 	needRoot(t, "runs commands as another user")
 	line := operatorKey(t, "anna")
 	const readers, user = 61001, 61003

@@ -63,6 +63,7 @@ func (f *trustFixture) processes() (all []map[int][]string) {
 }
 
 func TestSignedOperation(t *testing.T) {
+	testtier.Full(t)
 	f := startTrust(t, 2)
 	first, root := f.Cells[0], "--root-key="+f.path("root")
 	apply := func(secret string) {
@@ -109,6 +110,7 @@ func TestSignedOperation(t *testing.T) {
 }
 
 func TestSignedVolumeOperations(t *testing.T) {
+	testtier.Full(t)
 	f := startTrust(t, 2)
 	f.pin(f.ok("trust", "init", "--root-key", f.path("root")))
 	f.applyCounter()

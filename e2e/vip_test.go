@@ -172,6 +172,7 @@ func (g gateways) surviveKill(cell *cluster.Cell, program string, conns ...net.C
 
 // Covers: F107, F118, F119, F123.
 func TestVIPServesClientsHostsAndContainers(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	g := startGateways(t, cluster.Options{Cells: 2})
 	taken, taken6, empty := g.VIP(1).String(), "fd00:99::101", g.VIP(2).String()

@@ -144,6 +144,7 @@ func chunkPath(cell *cluster.Cell, content string) string {
 
 // Covers: F88, F98.
 func TestVolumeCommands(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	f := &volumeFixture{fixture: start(t, 2)}
 	f.applyCounter()

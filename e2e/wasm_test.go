@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"colloid.net/e2e/cluster"
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 )
@@ -109,6 +110,7 @@ func (f *fixture) endRunaways(cell *cluster.Cell) {
 // A Go module runs on two of three cells and is invoked from all three. Its worker survives meshd and runnerd crashes.
 // Covers: EXEC-4, F144.
 func TestModulesAreInvokedThroughTheCommandLine(t *testing.T) {
+	testtier.Full(t)
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)
 	holders, others := f.modules()

@@ -79,6 +79,7 @@ var containerKeyCases = [][3]string{
 }
 
 func TestContainerKeysTakeEffect(t *testing.T) {
+	testtier.Full(t)
 	t.Parallel()
 	bound := t.TempDir()
 	c := startContainers(t, func(string, int) string {

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/backend"
@@ -349,6 +350,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 
 // This alternates launches with and without a concurrent compilation.
 func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
+	testtier.Soak(t)
 	if testing.Short() {
 		t.Skip("compiles a large module several times: not with -short")
 	}

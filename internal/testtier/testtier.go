@@ -21,7 +21,8 @@ func Repetitions(n int) int {
 	return (n + 3) / 4
 }
 
-// Full skips a test that needs VMs, routers or third-party servers, unless the full or soak tier is selected.
+// Full skips a test that is slow or needs VMs, routers or third-party servers, unless the full or soak tier is
+// selected.
 func Full(t testing.TB) {
 	t.Helper()
 	if os.Getenv("COLLOID_TIER") != "full" && !IsSoak() {

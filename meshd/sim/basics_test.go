@@ -136,6 +136,7 @@ func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 // A crash is known everywhere within 8 s in 99 of 100 cases.
 // Covers: F62.
 func TestCrashIsKnownEverywhere(t *testing.T) {
+	testtier.Full(t)
 	crashes := 8
 	if long() {
 		crashes = 300

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 )
@@ -127,6 +128,7 @@ func TestCellsThatJoinEachOther(t *testing.T) {
 // Concurrent joins lose no acknowledged write, even if processes are killed at random.
 // Covers: BOOT-2.
 func TestCellsThatJoinEachOtherAndCrash(t *testing.T) {
+	testtier.Full(t)
 	for _, cells := range []int{2, 3} {
 		t.Run(fmt.Sprintf("%d cells", cells), func(t *testing.T) {
 			slowest := time.Duration(0)

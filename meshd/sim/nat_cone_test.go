@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/wire"
 )
@@ -13,6 +14,7 @@ import (
 // the first peer that sees its new address.
 // Covers: F31, F36.
 func TestPublicConeComesBackAfterRebinding(t *testing.T) {
+	testtier.Soak(t)
 	for _, kind := range []NATKind{FullCone, OneToOne} {
 		slowest, slowestBack, public := time.Duration(0), time.Duration(0), 0
 		for _, seed := range seeds(8) {
@@ -60,6 +62,7 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 // A cell reconnects when its only reachable peer leaves and rejoins.
 // Covers: F66.
 func TestOnlyReachablePeerRejoins(t *testing.T) {
+	testtier.Full(t)
 	for _, kinds := range [][]NATKind{
 		{Public, Public, Blocked, Symmetric, DoubleNAT, Symmetric, Public, FullCone},
 		{Public, Public, Blocked}, // a single peer never counts as isolation

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/nat"
@@ -107,6 +108,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 // seconds.
 // Covers: F36.
 func TestIdleRelayedCellStaysAMember(t *testing.T) {
+	testtier.Full(t)
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, Blocked, PortRestricted}
 	for _, seed := range seeds(4) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -298,6 +300,7 @@ func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 // Streams work between all NAT kinds, directly or through one or two home relays (STREAM-3).
 // Covers: STREAM-3, F36.
 func TestStreamsThroughAnyRouter(t *testing.T) {
+	testtier.Full(t)
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, PortRestricted, Blocked, OneToOne}
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -387,6 +390,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 // Recovery from rebinding is equally fast in a large cluster.
 // Covers: F36.
 func TestRebindingAmongMany(t *testing.T) {
+	testtier.Soak(t)
 	slowest := time.Duration(0)
 	for _, seed := range seeds(2) {
 		w := formBehind(t, seed, behindAll(2), NetworkOptions{DelayMin: 100 * time.Microsecond, DelayMax: 30 * time.Millisecond})

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
@@ -141,6 +142,7 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 // Exactly one candidate prefetches, once. Explain names it everywhere and shows progress locally. A restart repeats the
 // request.
 func TestExplainShowsFailoverCandidate(t *testing.T) {
+	testtier.Full(t)
 	w := standing(t, Options{Seed: 2, Cells: 5}, func(n *Node) { n.host.Fetch = 20 * time.Second })
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
@@ -190,6 +192,7 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 // A denied prefetch moves on to the next candidate without affecting running instances.
 // Covers: D2.
 func TestDenialMovesFailoverCandidate(t *testing.T) {
+	testtier.Full(t)
 	w := standing(t, Options{Seed: 3, Cells: 6}, func(n *Node) {
 		n.host.Fetch = time.Second
 	})

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 )
 
@@ -16,6 +17,7 @@ const recoveryMax = 6 * time.Second
 // Writes flow in both directions soon after NATs of every kind rebind at once.
 // Covers: F36.
 func TestRecoveryAfterRebinding(t *testing.T) {
+	testtier.Full(t)
 	count, rounds := 2, 4
 	if long() {
 		count, rounds = 60, 10
