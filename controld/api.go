@@ -135,6 +135,9 @@ func (m *Member) status(*http.Request, []byte) (any, error) {
 	if n == nil {
 		return protocol.MemberStatus{State: "idle"}, nil
 	}
+	if err := n.store.failure(); err != nil {
+		return protocol.MemberStatus{Plane: n.plane, State: "failing", Voters: n.voters()}, nil
+	}
 	state := n.raft.State()
 	if state == raft.Leader && n.barrier() != nil {
 		state = raft.Candidate

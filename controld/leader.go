@@ -20,6 +20,7 @@ const handOverAfter = 2 * time.Second
 // leading is the state of one term as leader.
 type leading struct {
 	term    uint64
+	began   time.Time
 	renewed time.Time         // the last bundle without a change
 	healthy time.Time         // when the cell last worked
 	sent    map[string]uint64 // revisions by slot; a cell that holds stores them but does not show them
@@ -31,7 +32,7 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 		if err := m.beginTerm(n); err != nil {
 			return err
 		}
-		n.leading = leading{term: term, healthy: time.Now(), sent: map[string]uint64{}}
+		n.leading = leading{term: term, began: time.Now(), healthy: time.Now(), sent: map[string]uint64{}}
 		m.log.Info("elected leader", "term", term, "index", n.index())
 		m.wake() // refresh the roster from the log before acting on it
 		return nil
@@ -44,14 +45,16 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 		if err := recordStatements(n, roster); err != nil {
 			return err
 		}
-		if err = m.publish(n, roster, view); err == nil && !view.Isolated {
+		// Cells need two bundles to judge a new leader's clock.
+		wrongClock := view.Skewed && time.Since(n.leading.began) > 2*trust.BundleInterval
+		if err = m.publish(n, roster, view); err == nil && !view.Isolated && !wrongClock {
 			n.leading.healthy = time.Now()
 			return m.adjustVoters(n, roster)
 		}
 		err = cmp.Or(err, m.adjustVoters(n, roster))
 	}
 	if time.Since(n.leading.healthy) > handOverAfter && len(n.voters()) > 1 {
-		m.log.Warn("transferring leadership because the local cell is down, isolated or cannot store changes")
+		m.log.Warn("transferring leadership because the local cell is down, isolated or full, or the local clock is wrong")
 		n.leading.healthy = time.Now()
 		return cmp.Or(err, n.raft.LeadershipTransfer().Error())
 	}

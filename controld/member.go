@@ -197,13 +197,13 @@ func (m *Member) refresh(prefix string) (*trust.View, error) {
 	return view, nil
 }
 
-// followRoster starts and stops Raft. A removed member keeps it running, because the others may need its vote to
-// commit the removal. The data of an earlier control plane stays on disk.
+// followRoster starts and stops Raft, and reports its storage errors. A removed member keeps it running, because the
+// others may need its vote to commit the removal. The data of an earlier control plane stays on disk.
 func (m *Member) followRoster() error {
 	roster := m.roster()
 	plane := roster.Control().Plane
 	if n := m.node(); n != nil && n.plane == plane {
-		return nil
+		return n.store.failure()
 	}
 	m.stopNode()
 	directory := m.planeDirectory(plane)

@@ -130,6 +130,17 @@ func TestRestartedSurvivorGivesABackup(t *testing.T) {
 	}
 }
 
+func TestFailedAppendIsReported(t *testing.T) {
+	p := newTestPlane(t, "a")
+	p.create("spread.one", "a")
+	m, n := p.members["a"], p.members["a"].node()
+	m.stop() // closes the store
+	m.current.Store(n)
+	if n.store.StoreLogs(nil) == nil || m.followRoster() == nil {
+		t.Fatal("the member reports no problem")
+	}
+}
+
 func FuzzParsePolicy(f *testing.F) {
 	f.Add("listen :12422\nadvertise \"[2001:db8::1]:1\"")
 	f.Fuzz(func(t *testing.T, text string) {

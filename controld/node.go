@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -32,13 +33,33 @@ const raftTimeout = 5 * time.Second
 type node struct {
 	plane   trust.Digest
 	raft    *raft.Raft
-	store   *raftboltdb.BoltStore
+	store   logStore
 	streams *streamLayer
 	leading leading // belongs to Member.run
 	batch   reportBatch
 
 	mutex sync.RWMutex
 	state fsm.State
+}
+
+// logStore remembers whether the last append failed. A follower with a full disk still answers heartbeats, so nothing
+// else shows that it has stopped replicating.
+type logStore struct {
+	*raftboltdb.BoltStore
+	last atomic.Pointer[error]
+}
+
+func (s *logStore) StoreLogs(entries []*raft.Log) error {
+	err := s.BoltStore.StoreLogs(entries)
+	s.last.Store(&err)
+	return err
+}
+
+func (s *logStore) failure() error {
+	if err := s.last.Load(); err != nil && *err != nil {
+		return fmt.Errorf("cannot write the Raft log: %w", *err)
+	}
+	return nil
 }
 
 func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
@@ -51,7 +72,7 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 		return nil, err
 	}
 	n := &node{plane: plane, streams: newStreamLayer(m, plane)}
-	if n.store, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile)); err != nil {
+	if n.store.BoltStore, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile)); err != nil {
 		return nil, err
 	}
 	transport := raft.NewNetworkTransportWithLogger(n.streams, 2, raftTimeout, logger)
@@ -73,7 +94,7 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 				first.Servers = append(first.Servers,
 					raft.Server{ID: raft.ServerID(key.String()), Address: raft.ServerAddress(key.String())})
 			}
-			err := raft.BootstrapCluster(c, n.store, n.store, snapshots, transport, first)
+			err := raft.BootstrapCluster(c, &n.store, &n.store, snapshots, transport, first)
 			if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 				return nil, err
 			}
@@ -83,7 +104,7 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 		}
 		m.joined = name
 	}
-	n.raft, err = raft.NewRaft(c, n, n.store, n.store, snapshots, transport)
+	n.raft, err = raft.NewRaft(c, n, &n.store, &n.store, snapshots, transport)
 	return n, err
 }
 

@@ -85,6 +85,7 @@ type View struct {
 	Ledger
 	Cell     ID   `json:"cell"`               // the local one
 	Isolated bool `json:"isolated,omitempty"` // it is revoked or cannot reach most cells
+	Skewed   bool `json:"skewed,omitempty"`   // most cells report clock skew against the control plane
 }
 
 // Clone returns a copy that later calls of Add do not affect.

@@ -39,7 +39,7 @@ type ControlMember struct {
 	Cell    string `json:"cell"`
 	Host    string `json:"host,omitempty"`
 	Address string `json:"address"`
-	State   string `json:"state"` // leader, follower, candidate, idle or unreachable
+	State   string `json:"state"` // leader, follower, candidate, idle, failing (cannot write its log) or unreachable
 	Voter   bool   `json:"voter"`
 	Index   uint64 `json:"index"`
 	Error   string `json:"error,omitempty"`

@@ -422,7 +422,8 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 		return
 	}
 	self := c.host.Self()
-	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked}
+	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
+		Skewed: c.bundles.enabled && c.mostCellsSkewed()}
 	for other, heads := range view.Heads {
 		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
 			delete(view.Heads, other)

@@ -1,6 +1,7 @@
 package authority
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -114,16 +115,31 @@ func (c *Controller) releaseHeld() {
 
 func holdKey(id wire.CellID) string { return state.PrefixHealth + id.String() + ".hold" }
 
+const skewReason = "clock skew against the control plane exceeds max-skew"
+
+func (c *Controller) mostCellsSkewed() bool {
+	alive, skewed := 0, 0
+	for m := range c.host.Members() {
+		if m.State == state.Alive && c.Admitted(m.ID) {
+			report, _ := c.host.Value(holdKey(m.ID))
+			if alive++; bytes.HasSuffix(report, []byte(skewReason)) {
+				skewed++
+			}
+		}
+	}
+	return 2*skewed > alive
+}
+
 // holdReport returns the part of the verdict that other cells show. Staleness alone is left out, because an outage
 // would raise one alarm for every cell.
 func (v verdict) holdReport() []byte {
 	switch {
 	case v.stop && v.skewed:
-		return []byte("has stopped its workloads: clock skew against the control plane exceeds max-skew")
+		return []byte("has stopped its workloads: " + skewReason)
 	case v.stop:
 		return []byte("has stopped its workloads: its bundle from the control plane is stale")
 	case v.skewed:
-		return []byte("holds new revisions: clock skew against the control plane exceeds max-skew")
+		return []byte("holds new revisions: " + skewReason)
 	}
 	return nil
 }

@@ -163,6 +163,11 @@ func TestClockSkewHoldsNewRevisionsButNotRestarts(t *testing.T) {
 		v2 := w.commit(Spec(4, "/bin/v2"))
 		w.judges(w.nodes[1], true, true, "hold")
 		w.alarms("clock skew")
+		w.nodes[0].Command(cell.Request{Code: api.CodeTrust}, func(r cell.Response) {
+			if view := new(trust.View); json.Unmarshal(r.Payload, view) != nil || !view.Skewed {
+				t.Error("the leader is not told that most cells disagree with its clock")
+			}
+		})
 		w.runs(v1, w.nodes...)
 		w.skew = 0
 		w.serve(1)
