@@ -44,6 +44,9 @@ const (
 // electionTimeout is half of Raft's default, so that writes resume within 3 s even after a split vote.
 const electionTimeout = 500 * time.Millisecond
 
+// policyWording corrects an error of package policyfile: a member with an invalid policy keeps working.
+var policyWording = strings.NewReplacer("this host admits nothing new", "the previous policy stays in effect")
+
 type config struct {
 	directory, trustPolicy string
 	address                netip.AddrPort
@@ -57,6 +60,7 @@ type Member struct {
 	config
 	key     ed25519.PrivateKey
 	joined  string
+	corrupt trust.Digest // the control plane whose files cannot be opened
 	wakeup  chan struct{}
 	current atomic.Pointer[node]
 
@@ -141,7 +145,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		offer.Mirror, _ = m.mirrorError.Load().(string)
 		problem := cmp.Or(m.followRoster(), invalid)
 		if problem != nil {
-			offer.Problem = fmt.Sprintf("%.250s", problem)
+			offer.Problem = fmt.Sprintf("%.250s", policyWording.Replace(problem.Error()))
 		}
 		if err == nil {
 			err = m.cell.offer(offer)

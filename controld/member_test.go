@@ -130,7 +130,7 @@ func TestRestartedSurvivorGivesABackup(t *testing.T) {
 	}
 }
 
-func TestFailedAppendIsReported(t *testing.T) {
+func TestStorageFailuresAreReported(t *testing.T) {
 	p := newTestPlane(t, "a")
 	p.create("spread.one", "a")
 	m, n := p.members["a"], p.members["a"].node()
@@ -138,6 +138,13 @@ func TestFailedAppendIsReported(t *testing.T) {
 	m.current.Store(n)
 	if n.store.StoreLogs(nil) == nil || m.followRoster() == nil {
 		t.Fatal("the member reports no problem")
+	}
+	m.current.Store(nil)
+	p.must(os.Truncate(filepath.Join(m.planeDirectory(p.id), logFile), int64(2*os.Getpagesize())))
+	for range 2 {
+		if err := m.followRoster(); !errors.Is(err, errCorrupt) {
+			t.Fatalf("with a truncated log: %v", err)
+		}
 	}
 }
 

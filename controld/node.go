@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -27,6 +28,8 @@ import (
 
 // raftTimeout limits one Raft RPC, and the wait for space in the leader's queue.
 const raftTimeout = 5 * time.Second
+
+var errCorrupt = errors.New("corrupt: stop controld, empty its state directory, start it and run `colloid control add`")
 
 // node is a member's part in one control plane. A server's Raft ID and address are both its public key, so a member
 // can move to another IP address without a quorum.
@@ -63,6 +66,17 @@ func (s *logStore) failure() error {
 }
 
 func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
+	// bbolt and Raft panic on corrupt files, and leave them locked, so the error lasts until a restart.
+	defer debug.SetPanicOnFault(debug.SetPanicOnFault(true))
+	defer func() {
+		if cause := recover(); cause != nil {
+			m.log.Error("the Raft log is corrupt", "cause", cause)
+			m.corrupt, err = plane, errCorrupt
+		}
+	}()
+	if m.corrupt == plane {
+		return nil, errCorrupt
+	}
 	directory, logger := m.planeDirectory(plane), raftLogger(m.log)
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return nil, err

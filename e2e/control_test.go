@@ -17,7 +17,6 @@ type controlFixture struct{ *trustFixture }
 
 func TestControlPlane(t *testing.T) {
 	testtier.Full(t)
-	t.Parallel()
 	cells := startWith(t, cluster.Options{Cells: 4, Named: true, Helpers: []string{"controld"}})
 	f := controlFixture{&trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}}
 	f.as("admin")

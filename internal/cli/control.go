@@ -126,8 +126,8 @@ func controlStatusCommand(a *app) *cobra.Command {
 				err = survey.print(a)
 			}
 			if err == nil && survey.Enabled && !survey.Quorum {
-				return fail(ExitNeedsHuman, "no quorum: changes need %d of the %d members; if they are lost for good, see "+
-					"`colloid control restore --help`", len(survey.Members)/2+1, len(survey.Members))
+				return fail(ExitNeedsHuman, "no quorum is reachable from this cell: changes need %d of the %d members; check "+
+					"from another cell, and use `colloid control restore` only if they are lost for good", len(survey.Members)/2+1, len(survey.Members))
 			}
 			return err
 		}),

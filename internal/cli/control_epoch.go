@@ -128,11 +128,12 @@ func (e *epochChange) probe(name string, member *trust.Operator) error {
 	if live := liveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
 		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
 		return fail(ExitError, `controld is not running on %s: install it and add "listen :12422" to `+
-			"/etc/colloid/controld.policy on that host", name)
+			"/etc/colloid/controld.policy on that host, then run `colloid policy check` there", name)
 	}
 	member.Address = offer.Address.String()
 	if err := e.post(*member, protocol.PathMember, nil); err != nil {
-		return fail(ExitError, "connect to controld on %s: %w: every cell must reach that TCP port", name, err)
+		return fail(ExitError, "connect to controld on %s at %s: %w: every cell must reach that TCP address",
+			name, member.Address, err)
 	}
 	return nil
 }

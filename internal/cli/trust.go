@@ -334,6 +334,10 @@ func revokeSigned(s *session, id string) (reply api.KeyReply, err error) {
 	if err := g.sign(statement); err != nil {
 		return reply, err
 	}
+	if slices.ContainsFunc(g.Members(), func(o trust.Operator) bool { return o.Cell().String() == id }) {
+		s.app.talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run "+
+			"`colloid control remove %s` now, or `colloid control restore` without it if the host was compromised", id)
+	}
 	request.Authorization = statement.Encode()
 	return rotateKey(s, "revoke "+id, request)
 }

@@ -91,6 +91,9 @@ func (g *signer) draft(subject string, value []byte) *trust.Statement {
 		Header: trust.Header{Cluster: g.Cluster, Epoch: g.Epoch, Cell: g.Cell, Revision: g.now}}
 	s.Supersede(g.Heads[subject])
 	s.Stamp = trust.ID(s.Revision)
+	for _, head := range g.Heads[subject] {
+		s.Stamp = max(s.Stamp, head.Stamp+1) // hosts compare stamps across epochs to detect a discarded change
+	}
 	return s
 }
 

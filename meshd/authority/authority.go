@@ -219,7 +219,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 			}
 		}
 	}
-	err := c.pinError
+	err, replaced := c.pinError, c.ledger.Heads[s.Subject]
 	if err == nil && c.bundles.holds(s) && !c.ledger.Obsolete(s) {
 		err = cmp.Or(c.ledger.Authorize(s), errHeld)
 	}
@@ -240,6 +240,11 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	if delete(c.refused, s.Slot()); !changed {
 		return false
+	}
+	for _, old := range replaced {
+		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
+			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
+		}
 	}
 	if s.Subject == trust.SubjectRoster && !c.deferred {
 		c.previous, c.settles = members, c.host.Now().Add(transition)

@@ -150,7 +150,7 @@ func (c *Controller) bundleStatus(alarm func(severity, text, hint string)) *api.
 	status := &api.BundleStatus{
 		Epoch: epoch, Index: bundle.Index, Trusted: epoch == c.ledger.Epoch && c.pinError == nil,
 		Complete: bundle.Digest == trust.DigestRevisions(c.ledger.Revisions()),
-		Fresh:    epoch != 0 && !j.verdict.stale, Skewed: j.verdict.skewed,
+		Fresh:    epoch == c.ledger.Epoch && !j.verdict.stale, Skewed: j.verdict.skewed,
 		AgeMilliseconds: c.host.Now().Sub(j.last.at).Milliseconds(), SkewMilliseconds: j.last.offset.Milliseconds(),
 	}
 	if j.verdict.stop {

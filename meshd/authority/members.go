@@ -112,5 +112,5 @@ func (c *Controller) memberAlarms(alarm func(severity, text, hint string)) {
 // fromEarlierPlane reports whether s is a workload of a past epoch in a cluster that has used a control plane. Replaced
 // members keep committing behind a partition, so such a change may have been acknowledged and never adopted.
 func (c *Controller) fromEarlierPlane(s *trust.Statement) bool {
-	return s.IsWorkload() && s.Epoch < c.ledger.Epoch && c.ledger.Heads[trust.SubjectBundle] != nil
+	return s.IsWorkload() && s.Epoch < c.ledger.Epoch && (c.bundles.enabled || c.ledger.Heads[trust.SubjectBundle] != nil)
 }

@@ -98,8 +98,11 @@ func (c *Controller) Status(status *api.Status) {
 	}
 	for _, s := range c.ledger.Statements() {
 		if s.IsWorkload() && len(s.Value) > 0 && s.Epoch < c.ledger.Epoch && c.settles == clock.Never {
-			alarm("warning", s.Subject+" was signed under an earlier roster, so other cells may ignore it",
-				"review it, then restart or delete it from this cell")
+			hint := "review it, then restart or delete it from this cell"
+			if status.Control != nil && !status.Control.Trusted {
+				hint = "the control plane signs it again once it has a quorum: see `colloid control status`"
+			}
+			alarm("warning", s.Subject+" was signed under an earlier roster, so other cells may ignore it", hint)
 		}
 	}
 }

@@ -216,3 +216,14 @@ func TestSilentMemberRaisesAnAlarm(t *testing.T) {
 	w.serve(4)
 	w.alarms("is down")
 }
+
+func TestChangeThatANewEpochMissesRaisesAnAlarm(t *testing.T) {
+	w := newPlaneWorld(t)
+	v1 := w.commit(Spec(4, "/bin/v1"))
+	adopted := w.state.Workloads["spread.web"]
+	w.commit(Spec(4, "/bin/v2"))
+	w.state.Workloads["spread.web"] = adopted
+	w.beginEpoch(3, "a")
+	w.runs(v1, w.nodes...)
+	w.alarms("discarded a change of spread.web")
+}
