@@ -31,6 +31,9 @@ func (s *State) record(c *Command) {
 			e.Actor, e.Key = s.signerName(statement), statement.Signer
 			add(e, nil)
 		}
+		if statement.Subject == trust.SubjectRoster {
+			s.recordRemovals(statement.Signer, add)
+		}
 	}
 	if c.Request != nil {
 		var request protocol.Request
@@ -68,16 +71,39 @@ func (s *State) recordGenesis(g *Genesis, add func(ledger.Entry, []byte)) {
 	}
 }
 
+// recordRemovals names the keys that a new roster lacks.
+func (s *State) recordRemovals(root trust.Key, add func(ledger.Entry, []byte)) {
+	removed := maps.Clone(s.Ledger.Roster)
+	for _, statement := range s.Statements {
+		delete(removed, statement.Subject)
+	}
+	for _, subject := range slices.Sorted(maps.Keys(removed)) {
+		delete(s.Ledger.Roster, subject)
+		name := strings.TrimPrefix(subject, trust.PrefixOperator)
+		add(ledger.Entry{Actor: ledger.RootActor, Key: root, Action: "remove-key", Subject: name}, nil)
+	}
+}
+
+// swap stores a value in a map, which may be nil, and returns the previous one.
+func swap[V any](m *map[string]V, key string, value V) (previous V) {
+	if *m == nil {
+		*m = map[string]V{}
+	}
+	previous, (*m)[key] = (*m)[key], value
+	return previous
+}
+
 // repeats reports whether a statement is a recorded one that was signed again for a new roster, and remembers it.
 func (s *State) repeats(statement *trust.Statement) bool {
-	if statement.NeedsRoot() && statement.Subject != trust.SubjectRoot {
-		return false // each roster is recorded in full
-	} else if s.Ledger.Epochs == nil {
-		s.Ledger.Epochs = map[string]uint64{}
+	if strings.HasPrefix(statement.Subject, trust.PrefixOperator) {
+		digest := trust.Digest(sha256.Sum256(statement.Value))
+		return swap(&s.Ledger.Roster, statement.Subject, digest) == digest
+	} else if statement.Subject == trust.SubjectRoster {
+		return false
 	}
 	id := fmt.Sprintf("%s %v %.8x", statement.Subject, statement.Stamp, sha256.Sum256(statement.Value))
 	epoch, seen := s.Ledger.Epochs[id]
-	s.Ledger.Epochs[id] = statement.Epoch
+	swap(&s.Ledger.Epochs, id, statement.Epoch)
 	return seen && (epoch < statement.Epoch || statement.Subject == trust.SubjectRoot)
 }
 
@@ -103,7 +129,7 @@ func describe(s *trust.Statement) ledger.Entry {
 	case s.Subject == trust.SubjectRoot:
 		return ledger.Entry{Action: "rotate-root", Detail: fmt.Sprintf("new key %x", s.Value)}
 	case s.Subject == trust.SubjectRoster:
-		return ledger.Entry{Action: "new-roster", Detail: "only the keys certified after this are valid"}
+		return ledger.Entry{Action: "new-roster", Detail: fmt.Sprint("epoch ", s.Epoch)}
 	case kind+"." == trust.PrefixOperator:
 		var o trust.Operator
 		_ = json.Unmarshal(s.Value, &o) // the root signed it

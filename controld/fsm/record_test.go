@@ -13,9 +13,9 @@ import (
 )
 
 func TestLedgerRecordsEachChangeOnceAcrossRestore(t *testing.T) {
-	statements := func(epoch uint64) []*trust.Statement {
+	statements := func(epoch uint64, deployers ...string) []*trust.Statement {
 		freeze := trusttest.Sign(&trust.Ledger{Epoch: epoch}, "admin", trust.SubjectFreeze, []byte("yes"))
-		return append(trusttest.Roster("root", 0, epoch), freeze)
+		return append(trusttest.Roster("root", 0, epoch, deployers...), freeze)
 	}
 	apply := func(value string) *Command {
 		body, _ := json.Marshal(protocol.Request{Changes: []protocol.Change{{Key: "spread.web", Value: []byte(value)}}})
@@ -28,7 +28,7 @@ func TestLedgerRecordsEachChangeOnceAcrossRestore(t *testing.T) {
 	run := func() (restored State) {
 		var s, backup State
 		for _, c := range []*Command{
-			{Genesis: &Genesis{Operator: "admin", Index: 1}, Statements: statements(1)},
+			{Genesis: &Genesis{Operator: "admin", Index: 1}, Statements: statements(1, "ci")},
 			apply("one"), apply("one"), apply("loses the race"), {}, {Reports: reports},
 		} {
 			s.Apply(c)
@@ -44,9 +44,10 @@ func TestLedgerRecordsEachChangeOnceAcrossRestore(t *testing.T) {
 	for _, e := range l.Select(ledger.Query{}) {
 		got += strings.TrimSpace(e.Actor+" "+e.Action+" "+e.Subject) + "; "
 	}
-	const roster = "root key new-roster; root key certify admin; "
+	const roster = "root key new-roster; root key certify admin; root key certify ci; "
 	if got != "admin init control plane; "+roster+"admin freeze; ci apply spread.web; "+
-		"admin restore control plane; admin adopt job.later; "+roster || l.Chains[ledger.Observations].Head().Number != 20 {
+		"admin restore control plane; admin adopt job.later; root key new-roster; root key remove-key ci; " ||
+		l.Chains[ledger.Observations].Head().Number != 20 {
 		t.Errorf("got %s and %+v", got, l.Chains[ledger.Observations].Head())
 	}
 	if !reflect.DeepEqual(l, run().Ledger) {

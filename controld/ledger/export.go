@@ -75,7 +75,8 @@ func (c Checkpoint) verify(root trust.Key) error {
 	case err != nil || !ed25519.Verify(c.Signer[:], text, signature):
 		return errors.New("the checkpoint's signature is invalid")
 	case member.Role != trust.RoleControl || member.Name != c.Member || roster.Epoch != c.Epoch || roster.Cluster != c.Cluster:
-		return fmt.Errorf("root key %.16s has not certified the checkpoint's signer as a control plane member", root)
+		return fmt.Errorf("root key %.16s has not certified the checkpoint's signer as a control plane member; "+
+			"an export from before a root rotation needs the earlier key", root)
 	case c.Chains[Changes].Start != Link{}:
 		return errors.New("change 1 is missing")
 	}

@@ -122,6 +122,8 @@ type Ledger struct {
 	Chains Chains `json:"chains"`
 	// Sequences holds the Sequence of each cell's last observation.
 	Sequences map[trust.ID]uint64 `json:"sequences,omitempty"`
+	// Roster holds the digest of each certified roster entry, by subject.
+	Roster map[string]trust.Digest `json:"roster,omitempty"`
 	// Epochs holds the last epoch of each recorded statement, so that signing one again is not another change.
 	Epochs map[string]uint64 `json:"epochs,omitempty"`
 }

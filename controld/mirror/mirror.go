@@ -1,7 +1,8 @@
 // Package mirror copies the ledger to PostgreSQL. Nothing waits for the mirror, and nothing in it affects the cluster.
 //
 // A row's key is the entry's hash and rows are only inserted. Several members can therefore write at once, and the
-// entries that a restore from an older backup discards stay in the table.
+// entries that a restore from an older backup discards stay in the table. The view colloid_changes omits them: it follows
+// the hashes back from the newest epoch.
 package mirror
 
 import (
@@ -27,10 +28,16 @@ const (
 	createTable = `CREATE TABLE IF NOT EXISTS colloid_ledger (
 		hash text PRIMARY KEY, cluster text NOT NULL, chain text NOT NULL, number bigint NOT NULL,
 		time timestamptz NOT NULL, actor text NOT NULL, action text NOT NULL, subject text, detail text,
-		buffered boolean NOT NULL, entry jsonb NOT NULL)`
+		buffered boolean NOT NULL, entry jsonb NOT NULL, previous text NOT NULL);
+		CREATE OR REPLACE VIEW colloid_changes AS WITH RECURSIVE history AS (
+			(SELECT DISTINCT ON (cluster) * FROM colloid_ledger WHERE chain = 'change'
+				ORDER BY cluster, (entry->>'epoch')::bigint DESC, number DESC)
+			UNION SELECT l.* FROM colloid_ledger l JOIN history ON l.hash = history.previous
+		) SELECT * FROM history`
 	insertRows = `INSERT INTO colloid_ledger
 		SELECT e->>'hash', $1, $2, (e->>'number')::bigint, to_timestamp((e->>'time')::bigint / 1000.0),
-			e->>'actor', e->>'action', e->>'subject', e->>'detail', e ? 'buffered', e
+			e->>'actor', e->>'action', e->>'subject', e->>'detail', e ? 'buffered', e,
+			lag(e->>'hash', 1, $4::text) OVER (ORDER BY (e->>'number')::bigint)
 		FROM jsonb_array_elements($3::jsonb) e ON CONFLICT DO NOTHING`
 	findRow   = `SELECT FROM colloid_ledger WHERE hash = $1`
 	findTable = `SELECT WHERE to_regclass('colloid_ledger') IS NOT NULL`
@@ -106,12 +113,13 @@ func (s *session) update(ctx context.Context, url string, source Source) error {
 	for i, chain := range chains {
 		if found, err := s.exec(ctx, findRow, s.copied[i].Hash.String()); err != nil {
 			return err
-		} else if found == 0 {
-			s.copied[i] = ledger.Link{}
+		} else if found == 0 || len(chain.After(s.copied[i])) == len(chain.Entries) {
+			s.copied[i] = chain.Start
 		}
 		for batch := range slices.Chunk(chain.After(s.copied[i]), batchSize) {
 			rows, _ := json.Marshal(batch) // has only strings and integers
-			if _, err := s.exec(ctx, insertRows, cluster.String(), ledger.Names[i], string(rows)); err != nil {
+			_, err := s.exec(ctx, insertRows, cluster.String(), ledger.Names[i], string(rows), s.copied[i].Hash.String())
+			if err != nil {
 				return err
 			}
 			s.copied[i] = batch[len(batch)-1].Link

@@ -55,9 +55,11 @@ func TestMirrorCatchesUp(t *testing.T) {
 	sql("CREATE ROLE writer LOGIN; GRANT CREATE ON SCHEMA public TO writer")
 
 	var chains ledger.Chains
+	var epoch uint64
 	add := func(n int, actor string) {
+		epoch++
 		for i := range n {
-			chains[i%2].Append(ledger.Entry{Time: 1500, Actor: actor, Detail: "'); \x00\\u0000", Buffered: i%2 == 1})
+			chains[i%2].Append(ledger.Entry{Time: 1500, Epoch: epoch, Actor: actor, Detail: "'); \x00\\u0000", Buffered: i%2 == 1})
 		}
 	}
 	// The mirror waits between rounds, so that the test can change the ledger and the database.
@@ -97,10 +99,16 @@ func TestMirrorCatchesUp(t *testing.T) {
 
 	sql("TRUNCATE colloid_ledger")
 	expect("after the loss of all rows", 1204)
+	if got := sql("SELECT count(*) FROM colloid_changes"); got != "602" {
+		t.Errorf("the history has %s changes", got)
+	}
 
 	chains = backup
 	add(2, "carl")
 	expect("after a restore", 1206)
+	if got := sql("SELECT actor FROM colloid_changes ORDER BY number"); got != "anna\nanna\ncarl" {
+		t.Errorf("the restored history is %q", got)
+	}
 }
 
 func TestErrorsOmitThePassword(t *testing.T) {
