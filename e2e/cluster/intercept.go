@@ -32,8 +32,6 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 		if hub, err = netlink.LinkByName(bridgeName); err != nil {
 			return err
 		}
-		// Unless its MAC was set, a bridge changes it with its ports, which would invalidate the cells' ARP entries.
-		err := netlink.LinkSetHardwareAddr(hub, hub.Attrs().HardwareAddr)
 		for _, link := range []netlink.Link{inner, outer, bridge} {
 			err = errors.Join(err, netlink.LinkAdd(link), netlink.LinkSetUp(link))
 		}

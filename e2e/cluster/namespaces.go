@@ -64,7 +64,9 @@ func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Li
 	if err != nil {
 		return nil, nil, err
 	}
-	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName}}
+	// By default a bridge uses the MAC of one of its ports, which Intercept may move to another bridge.
+	mac := net.HardwareAddr{2, 0, 0, 0, 0, switchHost}
+	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, HardwareAddr: mac}}
 	if err := hub.LinkAdd(bridge); err != nil {
 		hub.close()
 		return nil, nil, fmt.Errorf("create bridge: %w", err)
