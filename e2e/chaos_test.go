@@ -1,9 +1,16 @@
 package e2e
 
 import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
 	"testing"
 
 	"colloid.net/e2e/chaos"
+	"colloid.net/e2e/cluster"
 	"colloid.net/internal/testtier"
 )
 
@@ -37,5 +44,53 @@ func TestChaos(t *testing.T) {
 				t.Errorf("%+v", result)
 			}
 		})
+	}
+}
+
+func TestLabCommands(t *testing.T) {
+	testtier.Full(t)
+	needRoot(t, "partitions cells")
+	t.Parallel()
+	binaries, err := programs()
+	if err != nil {
+		t.Fatal(err)
+	}
+	// t.TempDir is not accessible to the daemons' users.
+	directory, err := os.MkdirTemp("", "lab")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer os.RemoveAll(directory)
+	err = errors.Join(os.Chmod(directory, 0o755), cluster.Build(t.Context(), directory, "./cmd/colloid-lab"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, step := range []struct {
+		command string
+		exit    int
+		output  string
+	}{
+		{"up --cells 2", 0, "cell-2 .* running"},
+		{"up", 1, "already exists"},
+		{"kill 1 3", 1, "unknown cell"},
+		{"kill 2", 0, ""},
+		{"pause 1", 0, ""},
+		{"partition cell-2", 0, ""},
+		{"status", 0, "paused\n.*killed, partitioned"},
+		{"heal", 0, ""},
+		{"start 2", 0, ""},
+		{"status", 0, "running\n.*running\n"},
+		{"colloid 1 cells", 0, "cell-2"},
+		{"client ip link", 0, "switch"},
+		{"down", 0, ""},
+		{"status", 1, "no lab"},
+	} {
+		command := exec.Command(filepath.Join(directory, "colloid-lab"),
+			append([]string{"--bin", binaries}, strings.Fields(step.command)...)...)
+		command.Env = append(os.Environ(), "TMPDIR="+directory)
+		output, err := command.CombinedOutput()
+		if command.ProcessState.ExitCode() != step.exit || !regexp.MustCompile(step.output).Match(output) {
+			t.Errorf("%s: %v\n%s", step.command, err, output)
+		}
 	}
 }

@@ -4,7 +4,8 @@ package chaos
 var Scenarios = []Scenario{
 	{"leader-crash", "The host of the control plane's leader loses power during a stream of writes.",
 		"Writes resume, and no acknowledged write is lost.", leaderCrash},
-	{"control-plane-outage", "Every controld is killed; then the host with the VIP, the volume and a replica loses power.",
+	{"control-plane-outage",
+		"Every controld is killed; then the host with the VIP, the volume and a replica loses power.",
 		"Writes fail clearly, but the workload, the VIP and the volume still fail over.", controlPlaneOutage},
 	{"host-crash", "The host with the VIP, the volume and a replica loses power and returns.",
 		"All three fail over, and committed data is kept.", hostCrash},
