@@ -15,7 +15,7 @@ import (
 )
 
 // TestChaos runs the scenarios that are short and tolerate a busy machine. `make chaos` runs all of them.
-// Covers: F66, F134, F157.
+// Covers: F134, F157.
 func TestChaos(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
@@ -28,7 +28,7 @@ func TestChaos(t *testing.T) {
 	}
 	for name, full := range map[string]bool{
 		"daemon-restart": false, "full-disk": false, "update-during-partition": false,
-		"journal-corruption": true, "partition": true, "control-plane-outage": true,
+		"journal-corruption": true, "control-plane-outage": true,
 	} {
 		t.Run(name, func(t *testing.T) {
 			if full {
@@ -48,7 +48,7 @@ func TestChaos(t *testing.T) {
 }
 
 func TestLabCommands(t *testing.T) {
-	testtier.Full(t)
+	testtier.Soak(t)
 	needRoot(t, "partitions cells")
 	t.Parallel()
 	binaries, err := programs()

@@ -53,7 +53,9 @@ func (l *lab) up() *cobra.Command {
 			options := l.options()
 			options.Cells = cells
 			c, err := cluster.Start(command.Context(), options)
-			if err != nil {
+			if errors.Is(err, os.ErrNotExist) {
+				return fmt.Errorf(`%w; run "make lab" or set --bin`, err)
+			} else if err != nil {
 				return err
 			}
 			for i := 0; i < cells && c.Namespaced(); i++ {
