@@ -36,21 +36,21 @@ func (f controlFixture) deploy(secret string) {
 	f.must(os.WriteFile(f.path("secret"), []byte(secret), 0o600))
 	common := fmt.Sprintf("process %s; stop_grace 1s; secret A from file %s", f.Program("hello"), f.path("secret"))
 	f.applyText("spread hello { %s; port %d; replicas 1 }\nspread idle { %[1]s; replicas 0 }", common, f.port)
-	f.ok("rollout", "status", "hello", "--watch")
+	f.wait("the new instance to replace the previous one", func(context.Context) error {
+		if all := fmt.Sprint(f.processes()); strings.Count(all, "COLLOID_WORKLOAD=") != 1 || !strings.Contains(all, "A="+secret) {
+			return fmt.Errorf("running: %s", all)
+		}
+		return nil
+	})
+	f.answers(f.Cells[0], 1)
 }
 
 func (f controlFixture) withoutRestart(change func()) {
 	f.t.Helper()
-	var before string
-	f.wait("the previous instance to exit", func(context.Context) error {
-		if before = fmt.Sprint(f.processes()); strings.Count(before, "COLLOID_WORKLOAD=") != 1 {
-			return fmt.Errorf("running: %s", before)
-		}
-		return nil
-	})
+	before := fmt.Sprint(f.processes())
 	spec := f.run(f.Cells[0], 0, "get", "hello")
 	change()
-	f.ok("rollout", "status", "hello", "--watch")
+	f.answers(f.Cells[0], 1)
 	if after := fmt.Sprint(f.processes()); after != before || f.run(f.Cells[0], 0, "get", "hello") != spec {
 		f.t.Fatalf("the workload changed or restarted: %s became %s", before, after)
 	}
@@ -100,7 +100,7 @@ func (f controlFixture) loseAndRestore() {
 	f.must(f.StopControld(f.t.Context(), f.Cells[2:]...), f.StartControld(f.t.Context(), first))
 	f.fails(first, 1, "no quorum", "delete", "hello")
 	f.fails(first, 3, "no quorum", "control", "status")
-	_, idle := f.holders()
+	idle := slices.DeleteFunc(slices.Clone(f.Cells), func(c *cluster.Cell) bool { return len(c.Running("hello")) > 0 })
 	f.ok("drain", idle[0].Name)
 	f.ok("uncordon", idle[0].Name)
 	f.ok("cells", "revoke", f.strangerID())
