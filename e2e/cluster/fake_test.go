@@ -27,6 +27,7 @@ func playMeshd() int {
 	descriptor := flags.Int("launcher-fd", -1, "")
 	flags.String("trust-policy", "", "")
 	flags.Uint("edge-uid", 0, "")
+	flags.Uint("control-uid", 0, "")
 	flags.String("directory", "", "")
 	socket := flags.String("socket", "", "")
 	bind := flags.String("bind", "", "")
