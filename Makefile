@@ -58,6 +58,7 @@ test-full: ## run make test plus the slower tests, with VMs, routers and databas
 .PHONY: soak
 soak: ## run full fault matrices and long repetitions (several hours)
 	@.ci/install .ci/packages .ci/packages-full .ci/packages-soak
+	GOARCH=arm64 $(GO) vet $(PACKAGES)
 	@export COLLOID_TIER=soak; $(call RUN_TESTS,6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
 	$(GO) run ./e2e/vm -only netem -run .
@@ -140,11 +141,10 @@ fuzz: ## run each fuzz target for T (default 60s)
 
 .PHONY: lint
 lint: export GOGC := 400
-lint: ## run gofmt, vet (amd64 and arm64), staticcheck and the architecture tests
+lint: ## run gofmt, vet, staticcheck, a type check for arm64 and the architecture tests
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
-	GOARCH=amd64 $(GO) vet $(PACKAGES)
-	GOARCH=arm64 $(GO) vet $(PACKAGES)
+	$(GO) vet $(PACKAGES)
 	cd bench && $(GO) vet ./...
 	$(GO) -C tools build -o ../bin/ honnef.co/go/tools/cmd/staticcheck
 	bin/staticcheck $(PACKAGES)

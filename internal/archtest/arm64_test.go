@@ -1,0 +1,62 @@
+package archtest
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+)
+
+type importerFunc func(path string) (*types.Package, error)
+
+func (f importerFunc) Import(path string) (*types.Package, error) { return f(path) }
+
+// The usual portability errors, such as a missing system call number, are type errors. Checking the sources takes
+// seconds, whereas go vet would first compile every dependency for arm64.
+func TestSourcesTypeCheckForARM64(t *testing.T) {
+	list := exec.Command("go", "list", "-deps", "-json=Dir,ImportPath,GoFiles,ImportMap,DepOnly", "./...")
+	list.Dir, list.Env, list.Stderr = "../..", append(os.Environ(), "GOARCH=arm64", "CGO_ENABLED=0"), os.Stderr
+	output, err := list.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	positions, checked := token.NewFileSet(), map[string]*types.Package{"unsafe": types.Unsafe}
+	for packages := json.NewDecoder(bytes.NewReader(output)); packages.More(); { // dependencies come first
+		var p struct {
+			Dir, ImportPath string
+			GoFiles         []string
+			ImportMap       map[string]string
+			DepOnly         bool
+		}
+		if err := packages.Decode(&p); err != nil {
+			t.Fatal(err)
+		}
+		if checked[p.ImportPath] != nil {
+			continue
+		}
+		var files []*ast.File
+		for _, name := range p.GoFiles {
+			file, err := parser.ParseFile(positions, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
+			if err != nil {
+				t.Fatal(err)
+			}
+			files = append(files, file)
+		}
+		config := types.Config{
+			IgnoreFuncBodies: p.DepOnly, Sizes: types.SizesFor("gc", "arm64"),
+			Importer: importerFunc(func(path string) (*types.Package, error) {
+				return checked[cmp.Or(p.ImportMap[path], path)], nil
+			}),
+		}
+		if checked[p.ImportPath], err = config.Check(p.ImportPath, positions, files, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
