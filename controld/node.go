@@ -89,7 +89,11 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 	if n.store.BoltStore, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile)); err != nil {
 		return nil, err
 	}
-	transport := raft.NewNetworkTransportWithLogger(n.streams, 2, raftTimeout, logger)
+	// One RPC in flight turns pipelining off. In raft v1.7.3, a pipeline can deadlock after a failed append, which stops
+	// replication to that follower and blocks the shutdown.
+	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
+		Stream: n.streams, MaxPool: 2, MaxRPCsInFlight: 1, Timeout: raftTimeout, Logger: logger,
+	})
 	defer func() {
 		if err != nil {
 			transport.Close()
