@@ -261,7 +261,8 @@ func (v *workloadView) superseded(lost *occupant) bool {
 // doubledUp reports whether an occupant shares its cell with a lower slot, which the spec no longer allows. The choice
 // ignores their states, or it would change while one of them is being updated.
 func (v *workloadView) doubledUp(c *occupant) bool {
-	return c.Slot > 0 && !v.spec.Oversubscribe && !v.spec.Job && slices.ContainsFunc(v.occupants, func(o occupant) bool {
+	onePerCell := !v.spec.Oversubscribe || slices.ContainsFunc(v.spec.Ports, func(p workload.Port) bool { return p.Host != 0 })
+	return c.Slot > 0 && onePerCell && !v.spec.Job && slices.ContainsFunc(v.occupants, func(o occupant) bool {
 		return o.cell == c.cell && o.Slot < c.Slot
 	})
 }
