@@ -31,20 +31,20 @@ func stack() string { return string(debug.Stack()) }
 // checkConflictFreezes is SAFE-1: during a conflict, only revisions that have run before are started, and only
 // duplicate stateful slots are stopped, unless a leave is forced.
 func checkConflictFreezes() *Checker {
-	started := make(map[uint64]bool) // by digest
+	started := make(map[uint64]bool)            // by digest
+	holders := make(map[slotName][]wire.CellID) // by cell ID, because a wiped machine is another cell
 	return &Checker{Name: "SAFE-1", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
 			w.examined("SAFE-1")
 		}
 		register, found := n.cell.Store().Get([]byte(action.Key))
-		allowed := started[action.ID.Digest]
+		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		if action.Kind == reconcile.Stop {
 			allowed = n.host.instances[action.ID] == nil || n.forced && n.cell.Phase() == cell.Leaving ||
-				strings.HasPrefix(action.Key, state.PrefixStateful) && slices.ContainsFunc(w.nodes, func(other *Node) bool {
-					return other != n && other.host.slots[slotName{action.Key, action.ID.Slot}] != nil
-				})
+				strings.HasPrefix(action.Key, state.PrefixStateful) &&
+					slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
 		} else if action.Kind == reconcile.Start {
-			started[action.ID.Digest] = true
+			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
 		if found && register.Conflicted() && !allowed {
 			return fmt.Errorf("n%d: %v of %s, which is in CONFLICT", n.Index, action.Kind, action.Key)
