@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+	"golang.org/x/sys/unix"
 
 	"colloid.net/controld/fsm"
 	"colloid.net/controld/protocol"
@@ -55,6 +56,15 @@ func (m *testMember) view(string) (*trust.View, error) {
 		return nil, errors.New("meshd is down")
 	}
 	return &trust.View{Ledger: *m.plane.ledger()}, nil
+}
+
+// TestMain keeps the Raft logs in memory if possible. While other packages are being linked, an fsync can take longer
+// than the election timeout.
+func TestMain(m *testing.M) {
+	if unix.Access("/dev/shm", unix.W_OK) == nil {
+		os.Setenv("TMPDIR", "/dev/shm")
+	}
+	m.Run()
 }
 
 func newTestPlane(t *testing.T, names ...string) *testPlane {
