@@ -141,6 +141,11 @@ func oneOwner(w *World) error {
 			if !strings.HasPrefix(i.key, state.PrefixStateful) || w.now-i.started < oneOwnerWithin {
 				continue
 			}
+			// An instance from before a join has its own history, so it runs until an operator resolves the conflict.
+			if r, found := n.cell.Store().Get([]byte(i.key)); found && r.Conflicted() &&
+				i.id.KeyHash != n.cell.Store().Hash([]byte(i.key)) {
+				continue
+			}
 			s := slot{i.key, i.id.Slot}
 			if other := owners[s]; other != nil && other != n {
 				return fmt.Errorf("n%d and n%d both run %s, slot %d", other.Index, n.Index, s.key, s.number)

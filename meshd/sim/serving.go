@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 
@@ -28,7 +29,8 @@ type loss struct {
 }
 
 type serving struct {
-	services map[uint64]*service // by key hash
+	ids      map[*Node]wire.CellID // as last observed
+	services map[uint64]*service   // by key hash
 	ready    map[*Node][]*instance
 	stopping map[*instance]bool
 }
@@ -38,7 +40,8 @@ type serving struct {
 func checkServing() *Checker {
 	s := new(serving)
 	reset := func(*World) {
-		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{}}
+		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{},
+			ids: map[*Node]wire.CellID{}}
 	}
 	return &Checker{Name: "SERVING", Begin: reset, Action: s.judge, Step: func(w *World, n *Node) error {
 		s.observe(w, n)
@@ -62,6 +65,13 @@ func (s *serving) count(hash uint64) (count int) {
 
 // observe records the instances of a machine that began or ceased to serve.
 func (s *serving) observe(w *World, n *Node) {
+	if s.ids[n] != n.disk.self { // to the cluster, the former cell has died with its instances
+		s.ids[n] = n.disk.self
+		for _, i := range s.ready[n] {
+			one := s.services[i.id.KeyHash]
+			one.losses = append(one.losses, loss{n, w.now, true})
+		}
+	}
 	s.ready[n] = slices.DeleteFunc(s.ready[n], func(i *instance) bool {
 		if i.state == reconcile.Ready && n.host.instances[i.id] == i {
 			return false
