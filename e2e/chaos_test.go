@@ -15,13 +15,13 @@ import (
 )
 
 // TestChaos runs the scenarios that are short and tolerate a busy machine. `make chaos` runs all of them.
+// They run apart from the other tests, whose disk writes can delay an fsync beyond Raft's election timeout.
 // Covers: F134, F157.
 func TestChaos(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
 	}
 	needRoot(t, "creates network namespaces")
-	t.Parallel()
 	binaries, err := programs()
 	if err != nil {
 		t.Fatal(err)

@@ -13,7 +13,7 @@ import (
 // A copy into a full or read-only container fails with the path and cause, and preserves existing files.
 // Covers: F137.
 func TestCopyIntoContainersThatAreFull(t *testing.T) {
-	testtier.Full(t)
+	testtier.Soak(t)
 	line := operatorKey(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
 	c.push("web:1", "one", nil)

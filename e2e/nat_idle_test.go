@@ -16,7 +16,7 @@ import (
 // receives writes and serves logs and exec (STREAM-3).
 // Covers: F36.
 func TestIdleBehindSymmetricNAT(t *testing.T) {
-	testtier.Full(t)
+	testtier.Soak(t)
 	needRoot(t, "makes namespaces with a router between them")
 	const port = 18080
 	line := operatorKey(t, "nadia")
