@@ -126,7 +126,7 @@ func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
 		return nil // the roster is still arriving
 	}
 	for _, id := range voters {
-		if id != n.streams.String() && !slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Key.String() == id }) {
+		if len(voters) > 1 && !slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Key.String() == id }) {
 			m.log.Info("removing a voter", "key", id)
 			return n.raft.RemoveServer(raft.ServerID(id), 0, raftTimeout).Error()
 		}
@@ -137,11 +137,6 @@ func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
 			m.log.Info("adding a voter", "key", id, "address", member.Address)
 			return n.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(id), 0, raftTimeout).Error()
 		}
-	}
-	// A leader never removes itself. If one of two voters did so and lost its lease before the entry was replicated, it
-	// could no longer be elected, and would refuse its vote to the other's shorter log.
-	if len(voters) > 1 && !isMember(roster, trust.PublicKey(m.key)) {
-		return n.raft.LeadershipTransfer().Error()
 	}
 	return nil
 }
