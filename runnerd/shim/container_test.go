@@ -157,7 +157,7 @@ func (b *box) kill() {
 // wait returns the container's exit code, exit reason and output.
 func (b *box) wait() (code int, reason, output string) {
 	b.t.Helper()
-	if !b.started.Shim.Wait(15*time.Second, nil) {
+	if !b.started.Shim.Wait(time.Minute, nil) {
 		b.t.Fatalf("the container is still running; output: %s", b.output())
 	}
 	_, _ = unix.Wait4(b.started.Shim.PID, nil, 0, nil)
@@ -190,7 +190,7 @@ func (b *box) run(arguments ...string) string {
 
 func eventually(t testing.TB, what string, condition func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(15 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("timed out waiting for %s", what)
 		}

@@ -45,7 +45,7 @@ func run(word string) int {
 		}
 		fmt.Printf("%d processes, %d zombies\n", len(links), zombies)
 	case "signals": // prints the first signal and exits with its number
-		signals := make(chan os.Signal, 1)
+		signals := make(chan os.Signal, 1024) // the runtime sends SIGURG, and a full channel drops signals
 		signal.Notify(signals)
 		fmt.Println("waiting")
 		for received := range signals {
