@@ -45,7 +45,7 @@ RUN_TESTS = all=$$($(GO) list $(PACKAGES)) && for select in -vx -x; do \
 	{ mkdir -p bin && tee bin/test.json; } | $(GO) run ./internal/testreport
 
 .PHONY: test
-test: ## run unit, simulator and end-to-end tests (under 12 minutes)
+test: ## run unit, simulator and short end-to-end tests
 	@.ci/install .ci/packages
 	@$(call RUN_TESTS,20m)
 
