@@ -146,8 +146,9 @@ func (p *testPlane) start(name string) {
 	m.Member, err = newMember(config{
 		directory: directory, cell: m, log: slog.New(slog.DiscardHandler),
 		dial: func(ctx context.Context, _ ed25519.PrivateKey, to trust.Operator, protocols ...string) (net.Conn, error) {
-			connection, err := p.dial(ctx, name, to.Name, protocols...)
-			return cuttable{connection, func() bool { return p.isolated.Load() == name || p.isolated.Load() == to.Name }}, err
+			peer := to.Address // the test's rosters use names as addresses
+			connection, err := p.dial(ctx, name, peer, protocols...)
+			return cuttable{connection, func() bool { return p.isolated.Load() == name || p.isolated.Load() == peer }}, err
 		},
 	})
 	p.must(err)

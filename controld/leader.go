@@ -126,17 +126,28 @@ func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
 		return nil // the roster is still arriving
 	}
 	for _, id := range voters {
-		if len(voters) > 1 && !slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Key.String() == id }) {
+		listed := slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Key.String() == id })
+		if !listed && id != n.streams.String() {
 			m.log.Info("removing a voter", "key", id)
 			return n.raft.RemoveServer(raft.ServerID(id), 0, raftTimeout).Error()
 		}
 	}
 	for _, member := range members {
-		// A voter that is not running would count against the quorum.
-		if id := member.Key.String(); !slices.Contains(voters, id) && m.isRunning(member, n.plane) {
-			m.log.Info("adding a voter", "key", id, "address", member.Address)
-			return n.raft.AddVoter(raft.ServerID(id), raft.ServerAddress(id), 0, raftTimeout).Error()
+		server := raftServer(member.Key, member.Address)
+		if slices.Contains(n.servers(), server) {
+			continue
 		}
+		// A new voter that is not running would count against the quorum.
+		if slices.Contains(voters, string(server.ID)) || m.isRunning(member, n.plane) {
+			m.log.Info("adding or updating a voter", "key", server.ID, "address", member.Address)
+			return n.raft.AddVoter(server.ID, server.Address, 0, raftTimeout).Error()
+		}
+	}
+	// A leader never removes itself. If one of two voters did so and lost its lease before the entry was replicated, it
+	// could no longer be elected, and would refuse its vote to the other's shorter log.
+	if len(voters) > 1 && !isMember(roster, trust.PublicKey(m.key)) {
+		m.log.Info("transferring leadership because this member was removed")
+		return n.raft.LeadershipTransfer().Error()
 	}
 	return nil
 }

@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/hashicorp/raft"
+
+	"colloid.net/controld/fsm"
 	"colloid.net/controld/protocol"
 	"colloid.net/internal/testtier"
 	"colloid.net/internal/trust"
@@ -116,6 +119,37 @@ func TestVotersFollowTheRoster(t *testing.T) {
 		settle(3)
 	}
 	p.create("spread.four", names...)
+}
+
+// Two voters lose contact while one of them is being removed. The leader has the longer log, so an election needs the
+// removed voter in either case.
+func TestRemovalSurvivesLossOfLeadership(t *testing.T) {
+	t.Parallel()
+	for _, removed := range []string{"leader", "follower"} {
+		t.Run(removed, func(t *testing.T) {
+			p := newTestPlane(t, "a", "b")
+			p.create("spread.one", "a", "b")
+			leader := p.leader()
+			follower := map[string]string{"a": "b", "b": "a"}[leader]
+			m, n, remaining := p.members[leader], p.members[leader].node(), leader
+			p.isolated.Store(follower)
+			if removed == "leader" {
+				remaining = follower
+				p.setMembers(remaining)
+				_ = m.adjustVoters(n, p.ledger()) // fails without a quorum
+			} else if _, err := n.propose(fsm.Command{}); err == nil {
+				t.Fatal("committed without a quorum")
+			}
+			p.await("the leader to lose its lease", func() bool { return n.raft.State() != raft.Leader })
+			p.setMembers(remaining)
+			for _, m := range p.members {
+				p.await("the new roster", func() bool { return m.roster().Epoch == p.ledger().Epoch })
+			}
+			p.isolated.Store("")
+			p.await("the removal", func() bool { return len(p.members[remaining].node().voters()) == 1 })
+			p.create("spread.two", remaining)
+		})
+	}
 }
 
 func TestRestartedSurvivorGivesABackup(t *testing.T) {

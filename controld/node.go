@@ -31,8 +31,7 @@ const raftTimeout = 5 * time.Second
 
 var errCorrupt = errors.New("corrupt: stop controld, empty its state directory, start it and run `colloid control add`")
 
-// node is a member's part in one control plane. A server's Raft ID and address are both its public key, so a member
-// can move to another IP address without a quorum.
+// node is a member's part in one control plane. A server's Raft ID is its public key.
 type node struct {
 	plane   trust.Digest
 	raft    *raft.Raft
@@ -109,8 +108,8 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 		if genesis, absent := m.genesis(plane); absent == nil && slices.Contains(genesis.Members, trust.PublicKey(m.key)) {
 			var first raft.Configuration
 			for _, key := range genesis.Members {
-				first.Servers = append(first.Servers,
-					raft.Server{ID: raft.ServerID(key.String()), Address: raft.ServerAddress(key.String())})
+				member, _ := m.roster().Operator(key) // if the roster lacks the address, the leader adds it later
+				first.Servers = append(first.Servers, raftServer(key, member.Address))
 			}
 			err := raft.BootstrapCluster(c, &n.store, &n.store, snapshots, transport, first)
 			if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
@@ -185,8 +184,10 @@ func (n *node) statements() (all []*trust.Statement) {
 	return all
 }
 
+func (n *node) servers() []raft.Server { return n.raft.GetConfiguration().Configuration().Servers }
+
 func (n *node) voters() (keys []string) {
-	for _, server := range n.raft.GetConfiguration().Configuration().Servers {
+	for _, server := range n.servers() {
 		keys = append(keys, string(server.ID))
 	}
 	return keys

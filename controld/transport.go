@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -50,10 +51,20 @@ func (s *streamLayer) Accept() (net.Conn, error) {
 	}
 }
 
+// raftServer returns a member's entry in the Raft configuration, whose address has the form KEY@HOST:PORT.
+func raftServer(key trust.Key, address string) raft.Server {
+	return raft.Server{ID: raft.ServerID(key.String()), Address: raft.ServerAddress(key.String() + "@" + address)}
+}
+
+// Dial prefers the roster's address, so that a member can move without a quorum. The address in the Raft configuration
+// reaches a voter that has left the roster, whose vote may be needed until its removal is committed.
 func (s *streamLayer) Dial(address raft.ServerAddress, _ time.Duration) (net.Conn, error) {
-	to, found := s.member.lookUp(string(address))
+	id, last, _ := strings.Cut(string(address), "@")
+	to, found := s.member.lookUp(id)
 	if !found {
-		return nil, errNotMember
+		if to.Address = last; to.Key.UnmarshalText([]byte(id)) != nil {
+			return nil, errNotMember
+		}
 	}
 	connection, err := s.member.dial(s.ctx, s.member.key, to, raftProtocol)
 	if err != nil {

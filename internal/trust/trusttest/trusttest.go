@@ -55,7 +55,7 @@ func ControlRoster(cluster trust.ID, epoch uint64, plane trust.Digest, members .
 	value, _ := canonjson.Marshal(trust.Control{Plane: plane, Members: len(members)})
 	all[0] = Sign(l, "root", trust.SubjectRoster, value)
 	for _, name := range members {
-		value, _ := canonjson.Marshal(trust.Operator{Name: name, Key: Key(name), Role: trust.RoleControl})
+		value, _ := canonjson.Marshal(trust.Operator{Name: name, Key: Key(name), Role: trust.RoleControl, Address: name})
 		all = append(all, Sign(l, "root", trust.PrefixOperator+name, value))
 	}
 	return all
