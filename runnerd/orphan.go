@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -88,6 +89,9 @@ func (s *Supervisor) keepRecords() {
 		if i.directory == "" || i.phase == phaseDenied || i.recorded() {
 			continue
 		}
+		if _, failed := s.unwritten.instances[i.id]; failed && exists(i.directory) {
+			continue // a full disk prevented the first write, which writeAgain retries
+		}
 		if err := i.recordAgain(); err != nil {
 			slog.Error("cannot restore the instance record", "instance", i.id, "workload", i.key, "error", err)
 			continue
@@ -112,12 +116,13 @@ func (i *instance) recorded() bool {
 	if i.phase == phaseRunning {
 		names = append(names, shim.FileRun, shim.FileShim)
 	}
-	for _, name := range names {
-		if _, err := os.Lstat(i.path(name)); os.IsNotExist(err) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(names, func(name string) bool { return !exists(i.path(name)) })
+}
+
+// exists returns false only if path is certainly absent.
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return !os.IsNotExist(err)
 }
 
 func (i *instance) recordAgain() error {

@@ -8,7 +8,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
+	"colloid.net/workload"
 )
 
 // Instances keep running and restarting, and the alarm clears when space is freed.
@@ -36,10 +38,19 @@ func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	}
 	_ = first.Signal(unix.SIGKILL)
 	client.Until("the alarm", func() bool { return heardAlarm(client, "no space left on device") })
+	once := runnerdtest.Spec(h.binary, "tick") // fails to start, and never gets a record
+	once.Restart = workload.RestartNever
+	late := client.Start("spread.late", 0, once)
+	client.Await(late, runnerpb.InstanceState_INSTANCE_EXITED)
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
 	client.Until("the alarm to clear", func() bool { return !heardAlarm(client, "no space left on device") })
+	if heardAlarm(client, "records were deleted") {
+		t.Error("a record that could not be written was reported as deleted")
+	}
+	client.Stop(late, 0)
+	client.AwaitGone(late)
 	client.Until("a second run", func() bool { return client.Locked(id).GetState() == ready })
 	d.Kill()
 	d.Run(t)
