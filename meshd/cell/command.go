@@ -320,7 +320,15 @@ func (c *Cell) declareGone(id wire.CellID) {
 	}
 	c.publish(state.StatusKey(id), state.AppendCellStatus(nil, status))
 	for _, name := range c.keysOf(id) {
-		c.publish(name, nil)
+		if state.CategoryOf([]byte(name)) != state.Operator {
+			c.publish(name, nil)
+			continue
+		}
+		c.operatorWrite(name, nil, func(err error) {
+			if err != nil {
+				c.log(LevelWarning, "cannot delete "+name+": "+err.Error())
+			}
+		})
 	}
 }
 

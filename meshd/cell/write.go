@@ -199,9 +199,11 @@ func (c *Cell) renderOwn(name []byte) []byte {
 // otherwise reject as superseded.
 //
 // It does nothing before the first sync, or for a day after writes are known to be lost. A cell restored from a backup
-// lacks some of its own writes, and covering them would make peers discard them.
+// lacks some of its own writes, and covering them would make peers discard them. A cluster's only member has no peer to
+// sync with, so it waits a day instead.
 func (c *Cell) ownStable() {
-	if !c.compared || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
+	alone := c.members.Len() == 0 && c.now.Sub(c.lifecycle.Boot().Since) > tombstoneGrace
+	if !c.compared && !alone || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
 		return
 	}
 	sequence := c.issued()

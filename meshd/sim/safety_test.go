@@ -324,10 +324,36 @@ func TestSafety_LeaveTimeoutStopsNothing(t *testing.T) {
 	}
 }
 
+func TestSafety_OnlyMemberFreesTombstonesAfterARestart(t *testing.T) {
+	s := newSite(t, 1, Machine{})
+	s.pass(time.Minute)
+	s.nodes[0].PowerOff()
+	s.nodes[0].Boot()
+	s.pass(time.Minute)
+	s.apply("spread.web", nil)
+	s.pass(time.Minute)
+	s.Apply(Fault{Verb: Delete, Key: "spread.web"})
+	s.pass(25 * time.Hour)
+	if left, _ := s.nodes[0].cell.Store().Tombstones(); left > 0 {
+		t.Errorf("%d tombstones are left", left)
+	}
+}
+
+func TestSafety_ForgetStoresTheEndOfADrain(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.Apply(Fault{Verb: Drain, Node: 1, Other: 0})
+	s.pass(10 * time.Second)
+	s.nodes[0].PowerOff()
+	s.pass(time.Minute)
+	s.Apply(Fault{Verb: Full, Node: 1, For: time.Minute})
+	s.Apply(Fault{Verb: Forget, Node: 1, Other: 0})
+	s.pass(30 * time.Second) // the WRITE-LOG checker fails if the deletion is visible without being stored
+}
+
 // These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, and
 // writes that were visible before they were synced.
 func TestSafety_RegressionSeeds(t *testing.T) {
-	for _, seed := range []uint64{1798161022, 1798159047, 1798160963, 742835, 743330, 754406} {
+	for _, seed := range []uint64{1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Error(err)
 		}

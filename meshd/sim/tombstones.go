@@ -53,7 +53,9 @@ func (g *tombstoneTracker) look(w *World) error {
 			}
 			continue
 		}
-		delete(g.unsynced, n.cell)
+		if delete(g.unsynced, n.cell); n.cell.Members().Len() == 0 && len(w.nodes) > 1 {
+			g.unsynced[n.cell] = n // it exited before it had saved its first peer, and booted as the only member
+		}
 		before := g.held[n]
 		if g.cell[n] != n.cell {
 			before = nil
