@@ -33,6 +33,13 @@ func stack() string { return string(debug.Stack()) }
 func checkConflictFreezes() *Checker {
 	started := make(map[uint64]bool)            // by digest
 	holders := make(map[slotName][]wire.CellID) // by cell ID, because a wiped machine is another cell
+	// A former holder counts only while a fault can hide that it has stopped.
+	duplicated := func(w *World, n *Node, slot slotName) bool {
+		return slices.ContainsFunc(w.nodes, func(other *Node) bool {
+			last, ran := other.host.slots[slot]
+			return other != n && ran && other.host.instances[last.id] == last
+		}) || !w.undisturbed() && slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
+	}
 	return &Checker{Name: "SAFE-1", Action: func(w *World, n *Node, action reconcile.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
 			w.examined("SAFE-1")
@@ -41,8 +48,7 @@ func checkConflictFreezes() *Checker {
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		if action.Kind == reconcile.Stop {
 			allowed = n.host.instances[action.ID] == nil || n.forced && n.cell.Phase() == cell.Leaving ||
-				strings.HasPrefix(action.Key, state.PrefixStateful) &&
-					slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
+				strings.HasPrefix(action.Key, state.PrefixStateful) && duplicated(w, n, slot)
 		} else if action.Kind == reconcile.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}

@@ -33,6 +33,7 @@ type serving struct {
 	services map[uint64]*service   // by key hash
 	ready    map[*Node][]*instance
 	stopping map[*instance]bool
+	started  map[string][]*workload.Spec // by key; a conflict can restore any of these
 }
 
 // checkServing verifies that the number of serving instances drops below the desired count only through a fault, an
@@ -41,7 +42,7 @@ func checkServing() *Checker {
 	s := new(serving)
 	reset := func(*World) {
 		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{},
-			ids: map[*Node]wire.CellID{}}
+			ids: map[*Node]wire.CellID{}, started: map[string][]*workload.Spec{}}
 	}
 	return &Checker{Name: "SERVING", Begin: reset, Action: s.judge, Step: func(w *World, n *Node) error {
 		s.observe(w, n)
@@ -97,6 +98,11 @@ func (s *serving) observe(w *World, n *Node) {
 
 func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	i := n.host.instances[action.ID]
+	if action.Kind == reconcile.Start && i == nil {
+		if spec, err := workload.Decode(action.Spec); err == nil {
+			s.started[action.Key] = append(s.started[action.Key], spec)
+		}
+	}
 	if action.Kind != reconcile.Stop || i == nil || i.state != reconcile.Ready || s.stopping[i] {
 		return nil
 	}
@@ -113,7 +119,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	one.losses = append(one.losses, loss{n, w.now, false})
 	list := n.wanted()
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
-	if at < 0 || list[at].frozen || w.excused(n, i, &list[at], list) {
+	if at < 0 || list[at].frozen || s.excused(w, n, i, &list[at], list) {
 		one.level = left
 		return nil
 	}
@@ -159,7 +165,7 @@ func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
 }
 
 // excused reports whether a stop follows from a request, a higher priority or a duplicate stateful slot.
-func (w *World) excused(n *Node, i *instance, one *wanted, list []wanted) bool {
+func (s *serving) excused(w *World, n *Node, i *instance, one *wanted, list []wanted) bool {
 	if n.cell.Phase() == cell.Leaving || one.spec.Stateful && i.id.Slot >= one.spec.Replicas {
 		return true
 	}
@@ -169,9 +175,14 @@ func (w *World) excused(n *Node, i *instance, one *wanted, list []wanted) bool {
 			return true
 		}
 	}
+	preempts := func(spec *workload.Spec) bool {
+		return spec.Priority > one.priority() && spec.Replicas > 0 && n.room(spec, func(*instance) bool { return true }) != nil
+	}
 	return slices.ContainsFunc(list, func(other wanted) bool {
-		return other.frozen || other.priority() > one.priority() && other.spec.Replicas > 0 &&
-			n.room(other.spec, func(*instance) bool { return true }) != nil
+		if other.frozen {
+			return slices.ContainsFunc(s.started[other.key], preempts)
+		}
+		return preempts(other.spec)
 	})
 }
 
