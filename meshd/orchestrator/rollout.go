@@ -115,7 +115,18 @@ func goodSpec(key string, good []byte) *workload.Spec {
 // isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
 func (r *rolloutState) isHalted(keyHash uint64) bool {
 	view := r.o.views.byHash[keyHash]
-	return view != nil && view.rolloutFailure != nil && !view.held
+	return view != nil && (view.rolloutFailure != nil && !view.held || r.unfit(view))
+}
+
+// unfit reports whether a revision that has not run yet has fewer replicas placed than its good predecessor had,
+// because it fits nowhere or host policy denies it.
+func (r *rolloutState) unfit(view *workloadView) bool {
+	if view.input == nil || view.frozen || view.fallback || !r.onTrial(view) ||
+		slices.ContainsFunc(view.occupants, func(c occupant) bool { return c.current }) {
+		return false
+	}
+	placed, good := len(r.o.plan.Of(view.hash)), r.o.views.rollout(view).revisions[state.RolloutGood]
+	return placed < min(view.desired(), int(good.spec.Replicas)) && (placed == 0 || len(view.input.Denied) > 0)
 }
 
 // watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
@@ -269,13 +280,14 @@ func (r *rolloutState) prove(view *workloadView) {
 const unplaceable = "could not be placed"
 
 // judgePlacement fails a rollout while a local instance of an older revision keeps serving because its successor
-// fits nowhere.
+// fits nowhere. That instance's cell may be dead or drained, so the first live cell also judges an unfit revision.
 func (r *rolloutState) judgePlacement(view *workloadView) {
 	o := r.o
 	unplaced, reason := o.plan.Unplaced(view.hash)
-	if unplaced == 0 || o.member(o.self).Closed || !slices.ContainsFunc(view.occupants, func(c occupant) bool {
+	stranded := unplaced > 0 && !o.member(o.self).Closed && slices.ContainsFunc(view.occupants, func(c occupant) bool {
 		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
-	}) {
+	})
+	if cells := o.scheduler.cells; !stranded && !(unplaced > 0 && len(cells) > 0 && cells[0].ID == o.self && r.unfit(view)) {
 		if v := view.rolloutFailure; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
 			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 		}
@@ -288,7 +300,9 @@ func (r *rolloutState) judgePlacement(view *workloadView) {
 		r.attempts[id] = a
 	}
 	a.seen = true
-	if end := a.since.Add(min(outageAfter, rolloutDeadline(view.spec))); !end.Reached(o.host.Now()) {
+	// Lost replicas are replaced only after the failure, so it is not delayed once no instance is left.
+	end := a.since.Add(min(outageAfter, rolloutDeadline(view.spec)))
+	if !end.Reached(o.host.Now()) && slices.ContainsFunc(view.occupants, o.scheduler.present) {
 		r.due = min(r.due, end)
 	} else if view.rolloutFailure == nil {
 		r.condemn(view, &reconcile.Actual{Reason: reason}, unplaceable)

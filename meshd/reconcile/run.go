@@ -76,7 +76,7 @@ func (r *run) key(w *placement.Workload, instances []*Actual) {
 	}
 	for _, instance := range instances {
 		if !isWanted(replicas, r.Self, instance.ID.Slot) {
-			r.leave(w, replicas, instance)
+			r.leave(w, replicas, instance, inSlot(instances, instance.ID.Slot))
 		}
 		r.handOver(w, instance)
 	}

@@ -1,13 +1,14 @@
 package reconcile
 
 import (
+	"cmp"
 	"slices"
 
 	"colloid.net/meshd/placement"
 )
 
-// leave handles an instance in a slot that the plan does not assign to this cell.
-func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual) {
+// leave handles an instance in a slot that the plan does not assign to this cell. revisions lists the slot's instances.
+func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual, revisions []*Actual) {
 	slot := instance.ID.Slot
 	if r.Authoritative && !r.HoldStarts &&
 		(instance.State == Denied || w.Spec.Stateful && r.duplicate(w, slot)) {
@@ -32,9 +33,18 @@ func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instanc
 			r.stopFirst(w, instance)
 		}
 	case instance.State == Backoff && instance.ID.Digest == w.Digest && len(replicas) == int(w.Spec.Replicas),
-		r.covered(w, replicas, instance):
+		r.covered(w, replicas, instance), superseded(w, instance, revisions):
 		r.retireServing(w, instance)
 	}
+}
+
+// superseded reports whether a better revision is ready in an instance's slot: the desired one, or else the one that
+// started last. This happens when a slot loses its place during an update.
+func superseded(w *placement.Workload, instance *Actual, revisions []*Actual) bool {
+	return instance.ID.Digest != w.Digest && slices.ContainsFunc(revisions, func(other *Actual) bool {
+		return other.State == Ready && (other.ID.Digest == w.Digest ||
+			cmp.Or(cmp.Compare(other.StartTicks, instance.StartTicks), other.ID.Compare(instance.ID)) > 0)
+	})
 }
 
 // duplicate reports whether another cell has the better claim to a stateful slot.

@@ -353,7 +353,7 @@ func TestSafety_ForgetStoresTheEndOfADrain(t *testing.T) {
 // These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, and
 // writes that were visible before they were synced.
 func TestSafety_RegressionSeeds(t *testing.T) {
-	for _, seed := range []uint64{1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216} {
+	for _, seed := range []uint64{1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216, 772530, 779661} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Error(err)
 		}
@@ -412,6 +412,45 @@ func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
 			})
 		}
 	}
+}
+
+func TestSafety_HostDiesRightAfterAnUnplaceableUpdate(t *testing.T) {
+	for _, key := range []string{"spread.web", "stateful.db"} {
+		t.Run(key, func(t *testing.T) {
+			s := newSite(t, 3, Machine{})
+			s.apply(key, nil)
+			s.pass(30 * time.Second)
+			s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 512 << 10 })
+			s.pass(2 * time.Second)
+			s.hosts(key)[0].PowerOff()
+			s.await(key, 1, 15*time.Second)
+			s.pass(time.Minute)
+			s.await(key, 1, 0)
+			s.expectStatus(key, "stalled", "memory", true)
+		})
+	}
+}
+
+func TestSafety_UnplaceableUpdateFailsOnADrainedCell(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.apply("spread.web", nil)
+	s.pass(30 * time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 512 << 10 })
+	s.Apply(Fault{Verb: Drain, Node: 0, Other: s.hosts("spread.web")[0].Index})
+	s.pass(time.Minute)
+	s.await("spread.web", 1, 0)
+	s.expectStatus("spread.web", "stalled", "memory", true)
+}
+
+func TestSafety_UnplaceableEditFinishesTheUpdateOfASlot(t *testing.T) {
+	s := newSite(t, 1, Machine{})
+	s.apply("spread.web", nil)
+	s.pass(30 * time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.Image = "/bin/b" })
+	s.await("spread.web", 2, 10*time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.Image, w.MemoryMiB = "/bin/b", 512<<10 })
+	s.pass(time.Minute)
+	s.await("spread.web", 1, 0)
 }
 
 func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {

@@ -57,6 +57,18 @@ func (w *volumeWorld) apply(key string) *volumeWorld {
 	return w
 }
 
+func TestVolumeFailsOverDuringAnUnplaceableUpdate(t *testing.T) {
+	w := newVolumeWorld(t, 1, 3, workload.FailoverDefault, 0)
+	owner := w.start()
+	w.spec.MemoryMiB = 512 << 10
+	w.apply("stateful.db").pass(2 * time.Second)
+	owner.PowerOff()
+	w.pass(20 * time.Second)
+	if w.writer() == nil {
+		t.Fatalf("the database is down: %+v", w.status().Workloads)
+	}
+}
+
 // start applies db, waits until it is replicated and returns its owner.
 func (w *volumeWorld) start() *Node {
 	w.t.Helper()
