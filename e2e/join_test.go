@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -64,6 +66,21 @@ func TestJoinWindowCanBeDisabled(t *testing.T) {
 	f.restartWith(f.Cells[1], "--join", f.Cells[0].Endpoint())
 	f.run(f.Cells[0], 0, "cells", "approve", f.awaitLog(f.Cells[1], `cells approve ([a-z2-7-]+)`)[1])
 	f.awaitOneCluster()
+}
+
+func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
+	testtier.Full(t)
+	t.Parallel()
+	f := startWith(t, cluster.Options{Cells: 3, Apart: true, NoToken: true})
+	seed, joiner, stranger := f.Cells[0], f.Cells[1], f.Cells[2]
+	f.run(seed, 0, "lock")
+	if err := errors.Join(joiner.Kill(), os.RemoveAll(filepath.Join(joiner.Directory, "meshd"))); err != nil {
+		t.Fatal(err)
+	}
+	f.restartWith(joiner, "connect", seed.Endpoint())
+	f.awaitLog(joiner, `cells approve`)
+	result, err := stranger.Run(t.Context(), "connect", joiner.Endpoint(), "--wait", "0")
+	refused(t, "joining a pending joiner", result, err, 1, "cells approve")
 }
 
 func TestJoinFlagReplacesRememberedAddresses(t *testing.T) {

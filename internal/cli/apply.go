@@ -25,6 +25,7 @@ if any block is invalid. The result for each key is printed on standard output:
 
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
+An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
 Workloads that are not in the file are kept; remove them with "colloid delete".`,
 		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
 		Args:       cobra.NoArgs,
@@ -68,7 +69,7 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 	}
 	files.register(command)
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
-	command.Flags().BoolVar(&force, "force", false, "overwrite the current value, even if it is in conflict or its VIP is in use")
+	command.Flags().BoolVar(&force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
 	command.Flags().BoolVar(&removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	wait.register(command)
 	command.MarkFlagsMutuallyExclusive("dry-run", "wait")

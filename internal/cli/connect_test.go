@@ -90,7 +90,7 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 		}
 	}
 	d.status.Cells[1].Drained = true
-	d.run("", "uncordon", "two").expect(t, 0, "00000000000000b2 uncordoned\n")
+	d.run("", "uncordon", "two").expect(t, 0, "two uncordoned\n")
 }
 
 // The warning also appears when the last cells leave at the same time.

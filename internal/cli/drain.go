@@ -49,11 +49,11 @@ func uncordonCommand(a *app) *cobra.Command {
 		Args:              cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.with(func(s *session) error {
-				id, err := s.setDrained(arguments[0], drainNo)
+				_, host, err := s.setDrained(arguments[0], drainNo)
 				if err != nil {
 					return err
 				}
-				a.data("%s uncordoned", id)
+				a.data("%s uncordoned", host)
 				return nil
 			})
 		},
@@ -67,24 +67,25 @@ const (
 	drainAbandon = 2 // drain even if volumes stay behind
 )
 
-// setDrained sets the drain mode of the named cell and returns its ID.
-func (s *session) setDrained(name string, drainMode byte) (string, error) {
+// setDrained sets the drain mode of the named cell and returns its ID and display name.
+func (s *session) setDrained(name string, drainMode byte) (cellID, host string, err error) {
 	status, err := s.status(false)
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
 	cell, err := findCell(status.Cells, name)
 	if err != nil {
-		return "", err
+		return "", "", err
 	}
 	if cell.State == "gone" && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
-		return "", fail(ExitError, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
+		return "", "", fail(ExitError, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
 	}
 	var id uint64
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
-		return "", fail(ExitError, "invalid cell ID %q from the daemon: %w", printable(cell.ID), err)
+		return "", "", fail(ExitError, "invalid cell ID %q from the daemon: %w", printable(cell.ID), err)
 	}
-	return cell.ID, s.explain("cell "+cell.ID, s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil))
+	err = s.call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil)
+	return cell.ID, withHostNames(status, cell.ID), s.explain("cell "+cell.ID, err)
 }
 
 func drainCell(ctx context.Context, a *app, s *session, name string, timeout time.Duration, abandon bool) error {
@@ -95,12 +96,12 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 	if abandon {
 		drainMode = drainAbandon
 	}
-	id, err := s.setDrained(name, drainMode)
+	id, host, err := s.setDrained(name, drainMode)
 	if err != nil {
 		return err
 	}
 	if timeout == 0 {
-		a.data("%s accepts no new workloads", id)
+		a.data("%s accepts no new workloads", host)
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -111,7 +112,7 @@ func drainCell(ctx context.Context, a *app, s *session, name string, timeout tim
 		status, again, err := statusAgain(ctx, a, s)
 		if err != nil {
 			return fail(ExitUnreachable, "%s accepts no new workloads, but the drain cannot be monitored because the "+
-				"local daemon is down: %w", id, err)
+				"local daemon is down: %w", host, err)
 		}
 		if again != s { // the caller closes the original session
 			defer again.close()

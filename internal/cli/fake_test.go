@@ -286,7 +286,16 @@ type result struct {
 }
 
 func (d *fakeDaemon) run(input string, arguments ...string) result {
+	d.synchronize()
+	defer d.synchronize()
 	return runCommand(input, map[string]string{"COLLOID_SOCKET": d.path}, arguments...)
+}
+
+// synchronize orders the test's accesses between commands with the daemon's. The race detector cannot see that the
+// socket does so too.
+func (d *fakeDaemon) synchronize() {
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
 }
 
 func runCommand(input string, variables map[string]string, arguments ...string) result {

@@ -55,7 +55,7 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 			var f *failure
 			if errors.As(err, &f) && f.exit == ExitUnreachable && a.socket == "" {
 				c.mode = cmp.Or(c.mode, api.ConnectStartup)
-				a.run.hasToken = target.Key != ""
+				a.run.connecting = true
 				return runAppliance(command, a, func(s *session) error { return c.startup(command.Context(), s) })
 			}
 			if err != nil {
@@ -141,7 +141,8 @@ func readTokenFile(a *app) (string, error) {
 }
 
 // addAdmission passes the shared token and the first join window to meshd. A host that has a token needs no window.
-func addAdmission(a *app, p *launcher.Program, hasToken bool) error {
+// Nor does one that is joining a cluster: while it waits for approval, a stranger could join it and add workloads.
+func addAdmission(a *app, p *launcher.Program, joining bool) error {
 	token, err := readTokenFile(a)
 	if err != nil {
 		return err
@@ -154,7 +155,7 @@ func addAdmission(a *app, p *launcher.Program, hasToken bool) error {
 		if window, err = time.ParseDuration(a.run.window); err != nil || window < 0 {
 			return fail(ExitUsage, "--join-window %q: want a duration such as 15m, or 0 for none", a.run.window)
 		}
-	} else if hasToken || token != "" {
+	} else if joining || token != "" {
 		window = 0
 	}
 	if window > 0 {

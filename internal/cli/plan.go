@@ -2,6 +2,7 @@ package cli
 
 import (
 	"bytes"
+	"fmt"
 	"slices"
 
 	"colloid.net/ipc/api"
@@ -64,6 +65,9 @@ func (s *session) validate(steps []step) error {
 	for _, st := range steps {
 		if st.applyResult == unchanged {
 			continue
+		}
+		if err := checkUpdate(st); err != nil {
+			return rejected(fmt.Sprintf("%s: %v; nothing was written", st.key, err))
 		}
 		if err := s.write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
 			return s.explain(st.key, err)

@@ -321,8 +321,8 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
 	d.status.Cells = []api.CellInfo{cell}
 	d.run("", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
-	d.run("", "uncordon", "one").expect(t, 0, ownActor+" uncordoned\n")
-	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, ownActor+" accepts no new workloads\n")
+	d.run("", "uncordon", "one").expect(t, 0, "one uncordoned\n")
+	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, "one accepts no new workloads\n")
 	d.run("", "drain", "two").expectError(t, ExitError, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, ExitError, "not empty after 10ms",

@@ -36,7 +36,7 @@ type runFlags struct {
 	joins      []string
 	tokenFile  string
 	token      string // content of tokenFile, once read
-	hasToken   bool   // connect was given a token
+	connecting bool   // the cell is started by connect
 	window     string
 	labels     []string
 	user       string
@@ -250,7 +250,7 @@ func addJoins(a *app, p *launcher.Program) error {
 	if key != "" {
 		p.Environment = append(p.Environment, environmentJoinToken+"="+key)
 	}
-	return addAdmission(a, p, key != "" || a.run.hasToken)
+	return addAdmission(a, p, len(a.run.joins) > 0 || a.run.connecting)
 }
 
 // enabledHelpers returns the helpers that the configuration does not disable.
