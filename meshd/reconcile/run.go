@@ -242,8 +242,9 @@ func (r *run) mayUpdate(w *placement.Workload, replicas []placement.Replica, min
 	}
 	for _, other := range w.Instances {
 		// An updated replica that is down still counts after it has lost its place in the plan, as on a drained cell.
+		// The instance in question does not, or announcing its stop would cancel the stop.
 		if other.Admitted && len(replicas) < int(w.Spec.Replicas) && !isWanted(replicas, other.Cell, other.Slot) &&
-			!r.ReadyOld(w.KeyHash, other.Cell, other.Slot) {
+			!r.ReadyOld(w.KeyHash, other.Cell, other.Slot) && (other.Cell != r.self || other.Slot != mine.Slot) {
 			budget--
 		}
 	}

@@ -453,6 +453,23 @@ func TestSafety_UnplaceableEditFinishesTheUpdateOfASlot(t *testing.T) {
 	s.await("spread.web", 1, 0)
 }
 
+func TestSafety_StatefulReplicaMovesWhileAnotherHasNoCell(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.apply("stateful.db", func(w *workload.Spec) { w.Replicas = 2 })
+	s.pass(30 * time.Second)
+	hosts := s.hosts("stateful.db")
+	spare := s.nodes[3-hosts[0].Index-hosts[1].Index]
+	for _, n := range s.nodes {
+		s.Apply(Fault{Verb: Drain, Node: 0, Other: n.Index})
+	}
+	s.pass(5 * time.Second)
+	s.Apply(Fault{Verb: Uncordon, Node: 0, Other: spare.Index})
+	s.pass(time.Minute)
+	if s.await("stateful.db", 2, 0); !slices.Contains(s.hosts("stateful.db"), spare) {
+		t.Error("no replica moved to the only cell that is not drained")
+	}
+}
+
 func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
 	s := newSite(t, 2, Machine{})
 	for _, image := range []string{"/bin/a", imageHangs} {
