@@ -20,9 +20,6 @@ func (c *Cell) restore() (found bool) {
 				"the state will be fetched from other cells; no instance is stopped until then")
 		} else {
 			found = true
-			if c.snapshotWithholds() {
-				c.ownWritesLost()
-			}
 		}
 	}
 	for _, raw := range c.config.Writes {
@@ -53,13 +50,14 @@ func (c *Cell) sessionCompleted(_ clock.Instant, peer wire.CellID, _ bool) {
 	if c.changes.ownAhead != 0 {
 		c.ownDotAhead() // before anything is written
 	}
-	if !c.compared {
-		c.compared = true
-		if c.lifecycle.Boot().Joined && c.wasMember() {
+	if first := !c.recovery.done && len(c.recovery.synced) == 0; first && c.lifecycle.Boot().Joined {
+		if c.wasMember() {
 			c.ownWritesLost()
 		}
+		c.recovery.done = true // a new member has no earlier writes
 		c.ownStable()
 	}
+	c.recovery.add(peer)
 	c.resync.startWanted()
 	c.lifecycle.Synced(peer)
 }

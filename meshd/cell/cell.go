@@ -61,7 +61,7 @@ type Cell struct {
 
 	views           views
 	changes         changes
-	compared        bool // synced with a peer since booting, or bootstrapped the cluster
+	recovery        recovery
 	republished     bool // the self-owned keys have been published since booting
 	isolation       isolationState
 	supervision     supervision

@@ -54,7 +54,7 @@ func (h lifecycleHost) WritesPending() bool { return len(h.c.writes.pending)+len
 func (h lifecycleHost) Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) lifecycle.Replica {
 	c := h.c
 	c.dropPending()
-	c.persist, c.compared, c.republished = persistState{}, bootstrapped, false
+	c.persist, c.recovery, c.republished = persistState{}, recovery{done: bootstrapped}, false
 	c.enter(cluster, contacted)
 	return lifecycle.Replica{Store: c.store, Members: c.members, Sessions: c.sessions}
 }

@@ -153,11 +153,11 @@ func TestOwnStableConditions(t *testing.T) {
 		t.Errorf("with write %d not yet synced, it reports %d as stable", pending, got)
 	}
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
-	c.compared = false
+	c.recovery.done = false
 	if got := vouches(); got != 0 {
-		t.Errorf("before its first sync, the cell reports %d as stable", got)
+		t.Errorf("before it has synced with its peers, the cell reports %d as stable", got)
 	}
-	c.compared = true
+	c.recovery.done = true
 	c.ownWritesLost()
 	if got := vouches(); got != 0 {
 		t.Errorf("after losing writes, the cell reports %d as stable", got)
@@ -169,19 +169,6 @@ func TestOwnStableConditions(t *testing.T) {
 	c.now = c.now.Add(time.Second)
 	if got := vouches(); got != c.issued() {
 		t.Errorf("a day after the loss, the cell reports %d of %d as stable", got, c.issued())
-	}
-}
-
-// Local writes beyond a snapshot's stability vector indicate that its run had lost writes.
-// Covers: F45.
-func TestSnapshotWithholds(t *testing.T) {
-	c, _ := newManualCell(t)
-	if c.snapshotWithholds() {
-		t.Error("the first cell's snapshot withholds writes")
-	}
-	c.store.Write([]byte("spread.x"), []byte("v"), c.nextDot())
-	if !c.snapshotWithholds() {
-		t.Error("a write beyond the stability vector was not detected")
 	}
 }
 

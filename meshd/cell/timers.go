@@ -196,6 +196,7 @@ func (c *Cell) collectGarbage() {
 		}
 		ids = append(ids, id)
 	}
+	c.recovery.check(ids, c.now.Sub(c.lifecycle.Boot().Since))
 	c.ownStable() // its waiting periods can end without a write
 	c.sessions.SetMembers(ids)
 	c.sessions.Collect()

@@ -196,7 +196,7 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
 	if view.id == c.config.Self && status.MemberState == state.Gone && c.lifecycle.Phase() == Active {
-		c.compared, c.republished = false, false
+		c.recovery, c.republished = recovery{}, false
 		c.lifecycle.Expelled()
 	}
 }

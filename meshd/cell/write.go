@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/crdt"
@@ -198,12 +199,10 @@ func (c *Cell) renderOwn(name []byte) []byte {
 // ownStable advances this cell's entry in the stability vector. It excludes pending writes, which the store would
 // otherwise reject as superseded.
 //
-// It does nothing before the first sync, or for a day after writes are known to be lost. A cell restored from a backup
-// lacks some of its own writes, and covering them would make peers discard them. A cluster's only member has no peer to
-// sync with, so it waits a day instead.
+// It does nothing until the cell has recovered its earlier writes, or for a day after some are known to be lost. A cell
+// restored from a backup lacks some of its own writes, and covering them would make all cells discard them.
 func (c *Cell) ownStable() {
-	alone := c.members.Len() == 0 && c.now.Sub(c.lifecycle.Boot().Since) > tombstoneGrace
-	if !c.compared && !alone || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
+	if !c.recovery.done || c.ownLost != 0 && !c.ownLost.Reached(c.now) {
 		return
 	}
 	sequence := c.issued()
@@ -211,6 +210,32 @@ func (c *Cell) ownStable() {
 		sequence = min(sequence, c.writes.pending[i].sequence-1)
 	}
 	c.store.OwnStable(sequence)
+}
+
+// recovery tracks whether a cell has all of its writes from earlier runs. It cannot tell its own disk from a restored
+// backup, and any one peer may be as outdated as that backup, so it must sync with every member.
+type recovery struct {
+	done   bool
+	synced map[wire.CellID]bool // peers with a completed session since booting
+}
+
+func (r *recovery) add(peer wire.CellID) {
+	if r.done {
+		return
+	}
+	if r.synced == nil {
+		r.synced = map[wire.CellID]bool{}
+	}
+	r.synced[peer] = true
+}
+
+// check ends the recovery once all members have synced. A cell without peers waits for tombstoneGrace instead, because
+// its backup may predate them.
+func (r *recovery) check(members []wire.CellID, uptime time.Duration) {
+	if uptime > tombstoneGrace ||
+		len(r.synced) > 0 && !slices.ContainsFunc(members, func(id wire.CellID) bool { return !r.synced[id] }) {
+		*r = recovery{done: true}
+	}
 }
 
 // ownWritesLost records that only peers may hold some of this cell's writes, after a rejoin or a restore from backup.
@@ -221,17 +246,6 @@ func (c *Cell) ownWritesLost() { c.ownLost = c.now.Add(tombstoneGrace) }
 func (c *Cell) wasMember() bool {
 	_, known := c.store.Get([]byte(state.StatusKey(c.config.Self)))
 	return known || c.store.Stable(c.config.Self) > 0
-}
-
-// snapshotWithholds reports whether the loaded snapshot has local writes beyond its stability vector. If so, the
-// previous run had suspended ownStable and this run must too.
-func (c *Cell) snapshotWithholds() (withholds bool) {
-	stable := c.store.Stable(c.config.Self)
-	c.store.Walk("", func(r register) bool {
-		withholds = wire.ContextLookup(r.Context(), c.config.Self) > stable
-		return !withholds
-	})
-	return withholds
 }
 
 // operatorWrite persists and then applies an operator's write. An empty value deletes the key. done is called exactly

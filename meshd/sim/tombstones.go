@@ -18,15 +18,11 @@ type tombstoneTracker struct {
 	// lost holds the machines that left or were restored. Their earlier stability vectors are unreliable, and their
 	// writes become stable only after a day.
 	lost map[*Node]bool
-	// unsynced holds the processes last seen before their first sync. If one exits then, the machine cannot tell its
-	// snapshot from a restored backup, so its writes also take a day to become stable.
-	unsynced map[*cell.Cell]*Node
 }
 
 func newTombstoneTracker() *tombstoneTracker {
 	return &tombstoneTracker{
 		held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool),
-		unsynced: make(map[*cell.Cell]*Node),
 	}
 }
 
@@ -48,13 +44,7 @@ func (g *tombstoneTracker) look(w *World) error {
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			delete(g.held, n)
-			if n.cell != nil {
-				g.unsynced[n.cell] = n
-			}
 			continue
-		}
-		if delete(g.unsynced, n.cell); n.cell.Members().Len() == 0 && len(w.nodes) > 1 {
-			g.unsynced[n.cell] = n // it exited before it had saved its first peer, and booted as the only member
 		}
 		before := g.held[n]
 		if g.cell[n] != n.cell {
@@ -131,15 +121,15 @@ func isGone(n *Node, id wire.CellID) bool {
 }
 
 // collectWithin returns the deadline for freeing tombstones. Each cell must sync with every other, which takes about
-// (N-1) H(N) sessions, half of them outgoing. The deadline is three times that plus five minutes, to cover two rounds
-// and bad luck.
+// (N-1) H(N) sessions, half of them outgoing. The deadline is five times that plus five minutes, to cover three rounds
+// (recovering a cell's own writes, spreading its vector, and collecting all vectors) and bad luck.
 func collectWithin(cells int) time.Duration {
 	harmonic := 0.0
 	for i := range cells {
 		harmonic += 1 / float64(i+1)
 	}
 	const session = 30 * time.Second
-	return 5*time.Minute + 3*time.Duration(float64(cells-1)*harmonic*float64(session)/2)
+	return 5*time.Minute + 5*time.Duration(float64(cells-1)*harmonic*float64(session)/2)
 }
 
 // collected waits until all collectable tombstones have been freed.
@@ -164,9 +154,6 @@ func (g *tombstoneTracker) leak(w *World) string {
 	members := make(map[wire.CellID]bool)
 	for _, n := range w.nodes {
 		members[n.ID()] = !g.lost[n]
-	}
-	for _, n := range g.unsynced {
-		members[n.ID()] = false
 	}
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.hasAbsentMember(n, members) {
