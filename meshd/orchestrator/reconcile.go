@@ -173,10 +173,15 @@ func (o *Orchestrator) isReady(keyHash uint64, cell wire.CellID, slot uint16, di
 }
 
 // serves reports whether a replica is ready on a cell that is not suspected, or has completed. A digest of 0 matches
-// any revision.
+// any revision. A specific revision must have completed successfully, so that a failing one does not advance a rollout.
 func (o *Orchestrator) serves(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
 	view := o.views.byHash[keyHash]
-	return view != nil && (view.hasCompleted(cell, slot) || o.scheduler.trusts(cell) && o.isReady(keyHash, cell, slot, digest))
+	if view == nil {
+		return false
+	}
+	failed := func(c occupant) bool { return c.cell == cell && c.Slot == slot && c.ExitCode != 0 }
+	return view.hasCompleted(cell, slot) && (digest == 0 || !slices.ContainsFunc(view.completed, failed)) ||
+		o.scheduler.trusts(cell) && o.isReady(keyHash, cell, slot, digest)
 }
 
 // gate implements reconcile.Input.Gate.
@@ -189,7 +194,17 @@ func (o *Orchestrator) gate(keyHash uint64, slot uint16) (start, stop bool) {
 	if view.fallback && view.spec.Stateful {
 		start = start && o.scheduler.vacant(view, slot)
 	}
-	return start && (!view.frozen || view.mayRestore(slot)), stop
+	return start && (!view.frozen || view.mayRestore(slot) && !o.runsFromBeforeJoin(view, slot)), stop
+}
+
+// runsFromBeforeJoin reports whether a local slot has an instance with the key hash of this cell's previous cluster.
+func (o *Orchestrator) runsFromBeforeJoin(view *workloadView, slot uint16) bool {
+	for id, actual := range o.runner.actual {
+		if actual.Key == view.key && id.Slot == slot && id.KeyHash != view.hash {
+			return true
+		}
+	}
+	return false
 }
 
 func (o *Orchestrator) endpointOf(keyHash uint64, cell wire.CellID) *state.CellEndpoint {

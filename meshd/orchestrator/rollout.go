@@ -287,7 +287,8 @@ func (r *rolloutState) judgePlacement(view *workloadView) {
 	stranded := unplaced > 0 && !o.member(o.self).Closed && slices.ContainsFunc(view.occupants, func(c occupant) bool {
 		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
 	})
-	if cells := o.scheduler.cells; !stranded && !(unplaced > 0 && len(cells) > 0 && cells[0].ID == o.self && r.unfit(view)) {
+	judge := len(o.scheduler.cells) > 0 && o.scheduler.cells[0].ID == o.self && !o.host.Self().Isolated
+	if !stranded && !(judge && unplaced > 0 && r.unfit(view)) {
 		if v := view.rolloutFailure; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
 			o.host.Publish(state.RolloutKey(state.WorkloadName(view.key), state.RolloutFailed), nil)
 		}

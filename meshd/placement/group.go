@@ -74,7 +74,7 @@ func (p *Planner) fitsMember(d *demand, n int32, slot uint16, plan *Plan, left *
 		return false
 	}
 	extra := p.extra(d, n, slot)
-	fits := left.lacks(&extra) == blockNothing
+	fits := left.lacks(&extra) == blockNothing && p.blocksUpdate(d, n, slot) == blockNothing
 	left.take(&extra)
 	return fits
 }

@@ -90,6 +90,8 @@ func (p *Planner) anchor(d *demand, cell wire.CellID, slot uint16) {
 		b = d.class.refusal(&p.nodes[n].cell)
 	case d.denied(cell):
 		b = blockDenied
+	case p.blocksUpdate(d, n, slot) != blockNothing:
+		b = p.blocksUpdate(d, n, slot)
 	default:
 		if h := p.claim(d, n, slot, true); h != nil {
 			h.kept, h.pinned = true, true
@@ -111,11 +113,25 @@ func (p *Planner) keepInstances(d *demand) {
 			continue // preempted by an anchor, or a lapsed reservation
 		}
 		if d.w.Frozen || Suits(&p.nodes[n].cell, d.spec) && (instance.Admitted || !d.denied(instance.Cell)) &&
-			(d.goesRound || !p.keeps(d, n)) && p.claim(d, n, instance.Slot, false) != nil {
+			(d.goesRound || !p.keeps(d, n)) && p.blocksUpdate(d, n, instance.Slot) == blockNothing &&
+			p.claim(d, n, instance.Slot, false) != nil {
 			h.kept = true
 			d.take(instance.Cell, instance.Slot)
 		}
 	}
+}
+
+// blocksUpdate returns the resource that an outdated instance's successor would lack even after that instance has
+// stopped, because the cell has shrunk below what it runs. An update in place would then lose the replica.
+func (p *Planner) blocksUpdate(d *demand, n int32, slot uint16) blocker {
+	r, h := &p.rooms[n], p.holdOf(d, n, slot)
+	if h == nil || d.w.Frozen || min(r.cpuMillis, r.memory, r.disk, r.instances) >= 0 ||
+		slices.ContainsFunc(d.w.Instances, func(i Instance) bool { return i.Cell == p.nodes[n].cell.ID && i.Slot == slot && i.Admitted }) {
+		return blockNothing
+	}
+	left := r.clone()
+	left.release(&h.ask)
+	return left.lacks(&d.ask)
 }
 
 // keeps reports whether the node has a kept replica of the workload.

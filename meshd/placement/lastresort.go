@@ -25,7 +25,7 @@ func (p *Planner) placeLastResort(plan *Plan, d *demand, index uint16) bool {
 		}
 		extra := p.extra(d, n, slot)
 		victims, ok := p.victims(d, n, &extra)
-		if !ok {
+		if !ok || p.blocksUpdate(d, n, slot) != blockNothing {
 			continue
 		}
 		cost := []int{min(len(victims), 1), slices.Index(d.w.Failed, id), int(p.counts[n]), int(extra.instances)}

@@ -70,9 +70,9 @@ func (h *host) refusal(spec *workload.Spec) string {
 	switch {
 	case count > limit.InstancesMax:
 		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
-	case cpuMillis > limit.CPUMillicores:
+	case spec.CPUMillicores > 0 && cpuMillis > limit.CPUMillicores:
 		return fmt.Sprintf("instances need %d millicores, but the limit is %d", cpuMillis, limit.CPUMillicores)
-	case memory > limit.MemoryMiB:
+	case spec.MemoryMiB > 0 && memory > limit.MemoryMiB:
 		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
 	}
 	return ""

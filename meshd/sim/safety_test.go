@@ -350,10 +350,42 @@ func TestSafety_ForgetStoresTheEndOfADrain(t *testing.T) {
 	s.pass(30 * time.Second) // the WRITE-LOG checker fails if the deletion is visible without being stored
 }
 
-// These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, and
-// writes that were visible before they were synced.
+// A machine returns from a backup, and the first cell that it reaches has also missed its last write.
+func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.pass(time.Minute)
+	s.Apply(Fault{Verb: Backup, Node: 0})
+	s.Apply(Fault{Verb: Partition, Groups: []int{0, 1, 0}, For: 20 * time.Second})
+	s.applyAt(s.nodes[0], "spread.web", nil)
+	s.pass(19 * time.Second)
+	s.nodes[2].Pause()
+	s.Apply(Fault{Verb: Restore, Node: 0, For: 2 * time.Second})
+	s.pass(2 * time.Minute)
+	s.nodes[2].Resume()
+	s.pass(5 * time.Minute)
+	s.await("spread.web", 1, 0)
+}
+
+func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
+	s := newSite(t, 1, Machine{})
+	for _, key := range []string{"stateful.db", "stateful.other"} {
+		s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 400 })
+	}
+	s.pass(30 * time.Second)
+	s.Apply(Fault{Verb: Equip, Node: 0, Machine: Machine{Memory: 512}})
+	s.pass(30 * time.Second)
+	s.apply("stateful.db", func(w *workload.Spec) { w.MemoryMiB, w.Image = 400, "/bin/b" })
+	s.pass(time.Minute)
+	s.expectTotals(2, 0)
+	s.expectStatus("stateful.db", "stalled", "memory", true)
+}
+
+// These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, writes that
+// were visible before they were synced, and updates that exceeded max_unavailable or a cell's capacity.
 func TestSafety_RegressionSeeds(t *testing.T) {
-	for _, seed := range []uint64{1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216, 772530, 779661} {
+	for _, seed := range []uint64{
+		1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216, 772530, 779661, 811143, 818073, 823230,
+	} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Error(err)
 		}

@@ -33,7 +33,7 @@ type serving struct {
 	services map[uint64]*service   // by key hash
 	ready    map[*Node][]*instance
 	stopping map[*instance]bool
-	started  map[string][]*workload.Spec // by key; a conflict can restore any of these
+	started  map[string][]*workload.Spec // by key; a conflict or a stalled update can restore any of these
 }
 
 // checkServing verifies that the number of serving instances drops below the desired count only through a fault, an
@@ -179,10 +179,8 @@ func (s *serving) excused(w *World, n *Node, i *instance, one *wanted, list []wa
 		return spec.Priority > one.priority() && spec.Replicas > 0 && n.room(spec, func(*instance) bool { return true }) != nil
 	}
 	return slices.ContainsFunc(list, func(other wanted) bool {
-		if other.frozen {
-			return slices.ContainsFunc(s.started[other.key], preempts)
-		}
-		return preempts(other.spec)
+		return (other.frozen || other.stalled) && slices.ContainsFunc(s.started[other.key], preempts) ||
+			!other.frozen && preempts(other.spec)
 	})
 }
 

@@ -62,6 +62,7 @@ func checkVersions() *Checker {
 			w.examined("VERSION")
 		}
 		if ok && version == best || wire.Type(datagram[1]).Joining() ||
+			wire.Type(datagram[1]) == wire.RelayLast && to.versions.Includes(version) || // the originator chose it
 			to.disk.identities > 1 || // it may be addressed to the machine's previous cell ID
 			from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin ||
 			from.cell.ClusterID() != to.cell.ClusterID() {
