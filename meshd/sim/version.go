@@ -61,8 +61,8 @@ func checkVersions() *Checker {
 		if from.versions != to.versions {
 			w.examined("VERSION")
 		}
-		if ok && version == best || wire.Type(datagram[1]).Joining() ||
-			wire.Type(datagram[1]) == wire.RelayLast && to.versions.Includes(version) || // the originator chose it
+		if kind := wire.Type(datagram[1]); ok && version == best || kind.Joining() ||
+			(kind == wire.RelayFirst || kind == wire.RelayLast) && version == wire.Version || // the relay header is not negotiated
 			to.disk.identities > 1 || // it may be addressed to the machine's previous cell ID
 			from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin ||
 			from.cell.ClusterID() != to.cell.ClusterID() {
