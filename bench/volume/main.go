@@ -201,7 +201,7 @@ func (b *bench) pgbench() {
 	var rates []float64
 	for _, volume := range []string{"", "volume data /data"} {
 		name := fmt.Sprint("pg", len(rates))
-		b.apply("stateful %s { process /usr/bin/dash; args -c %q; port 5432; %s }", name, script, volume)
+		b.apply("stateful %s { process /usr/bin/dash; args -c %q; port 5432; health tcp 5432; %s }", name, script, volume)
 		var address string
 		check(cluster.WaitFor(b.ctx, time.Minute, "PostgreSQL", func(ctx context.Context) error {
 			for _, instance := range cluster.ReadyInstances(must(b.Cells[0].Status(ctx)), "stateful."+name) {
@@ -210,8 +210,8 @@ func (b *bench) pgbench() {
 			}
 			return fs.ErrNotExist
 		}))
-		pgbench := "nsenter --net=network/switch pgbench -U postgres -h " + address
-		rates = append(rates, number(`tps = ([\d.]+)`, b.shell("%s -i -s 5 -q 2>&1; sleep 30; %[1]s -n -c 4 -T 60", pgbench)))
+		pgbench := "PGDATABASE=postgres nsenter --net=network/switch pgbench -U postgres -h " + address
+		rates = append(rates, number(`tps = ([\d.]+)`, b.shell("%s -i -s 5 -q; sleep 30; %[1]s -n -c 4 -T 60", pgbench)))
 		b.colloid("delete " + name)
 	}
 	report("pgbench_plain_tps", rates[0])
