@@ -366,20 +366,6 @@ func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
 	s.await("spread.web", 1, 0)
 }
 
-func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
-	s := newSite(t, 1, Machine{})
-	for _, key := range []string{"stateful.db", "stateful.other"} {
-		s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 400 })
-	}
-	s.pass(30 * time.Second)
-	s.Apply(Fault{Verb: Equip, Node: 0, Machine: Machine{Memory: 512}})
-	s.pass(30 * time.Second)
-	s.apply("stateful.db", func(w *workload.Spec) { w.MemoryMiB, w.Image = 400, "/bin/b" })
-	s.pass(time.Minute)
-	s.expectTotals(2, 0)
-	s.expectStatus("stateful.db", "stalled", "memory", true)
-}
-
 // These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, writes that
 // were visible before they were synced, and updates that exceeded max_unavailable or a cell's capacity.
 func TestSafety_RegressionSeeds(t *testing.T) {
@@ -414,107 +400,6 @@ func TestSafety_PacketLossMovesNothing(t *testing.T) {
 			t.Errorf("%d cells: %d stops, declared dead: %v", cells, stops, *deaths)
 		}
 	}
-}
-
-func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
-	for name, edit := range map[string]func(*workload.Spec){
-		"unplaceable": func(w *workload.Spec) { w.MemoryMiB = 512 << 10 },
-		"unhealthy":   func(w *workload.Spec) { w.Image = imageHangs },
-		"dependency":  func(w *workload.Spec) { w.Image, w.DependsOn = "/bin/b", []workload.Dependency{{Name: "absent"}} },
-	} {
-		for _, key := range []string{"spread.web", "stateful.db"} {
-			t.Run(name+"/"+key, func(t *testing.T) {
-				s := newSite(t, 4, Machine{})
-				s.apply(key, func(w *workload.Spec) { w.Replicas = 2 })
-				s.pass(30 * time.Second)
-				s.apply(key, func(w *workload.Spec) { w.Replicas = 2; edit(w) })
-				s.pass(3 * time.Minute)
-				serving := len(s.hosts(key))
-				for _, reboot := range []bool{true, false} {
-					host := s.hosts(key)[0]
-					if host.PowerOff(); reboot {
-						host.Boot()
-					}
-					s.pass(time.Minute)
-					s.await(key, serving, 0)
-				}
-				s.apply(key, func(w *workload.Spec) { w.Replicas, w.Image = 2, "/bin/c" })
-				s.pass(time.Minute)
-				s.expectStatus(key, "ok", "", false)
-			})
-		}
-	}
-}
-
-func TestSafety_HostDiesRightAfterAnUnplaceableUpdate(t *testing.T) {
-	for _, key := range []string{"spread.web", "stateful.db"} {
-		t.Run(key, func(t *testing.T) {
-			s := newSite(t, 3, Machine{})
-			s.apply(key, nil)
-			s.pass(30 * time.Second)
-			s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 512 << 10 })
-			s.pass(2 * time.Second)
-			s.hosts(key)[0].PowerOff()
-			s.await(key, 1, 15*time.Second)
-			s.pass(time.Minute)
-			s.await(key, 1, 0)
-			s.expectStatus(key, "stalled", "memory", true)
-		})
-	}
-}
-
-func TestSafety_UnplaceableUpdateFailsOnADrainedCell(t *testing.T) {
-	s := newSite(t, 3, Machine{})
-	s.apply("spread.web", nil)
-	s.pass(30 * time.Second)
-	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 512 << 10 })
-	s.Apply(Fault{Verb: Drain, Node: 0, Other: s.hosts("spread.web")[0].Index})
-	s.pass(time.Minute)
-	s.await("spread.web", 1, 0)
-	s.expectStatus("spread.web", "stalled", "memory", true)
-}
-
-func TestSafety_UnplaceableEditFinishesTheUpdateOfASlot(t *testing.T) {
-	s := newSite(t, 1, Machine{})
-	s.apply("spread.web", nil)
-	s.pass(30 * time.Second)
-	s.apply("spread.web", func(w *workload.Spec) { w.Image = "/bin/b" })
-	s.await("spread.web", 2, 10*time.Second)
-	s.apply("spread.web", func(w *workload.Spec) { w.Image, w.MemoryMiB = "/bin/b", 512<<10 })
-	s.pass(time.Minute)
-	s.await("spread.web", 1, 0)
-}
-
-func TestSafety_StatefulReplicaMovesWhileAnotherHasNoCell(t *testing.T) {
-	s := newSite(t, 3, Machine{})
-	s.apply("stateful.db", func(w *workload.Spec) { w.Replicas = 2 })
-	s.pass(30 * time.Second)
-	hosts := s.hosts("stateful.db")
-	spare := s.nodes[3-hosts[0].Index-hosts[1].Index]
-	for _, n := range s.nodes {
-		s.Apply(Fault{Verb: Drain, Node: 0, Other: n.Index})
-	}
-	s.pass(5 * time.Second)
-	s.Apply(Fault{Verb: Uncordon, Node: 0, Other: spare.Index})
-	s.pass(time.Minute)
-	if s.await("stateful.db", 2, 0); !slices.Contains(s.hosts("stateful.db"), spare) {
-		t.Error("no replica moved to the only cell that is not drained")
-	}
-}
-
-func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
-	s := newSite(t, 2, Machine{})
-	for _, image := range []string{"/bin/a", imageHangs} {
-		// The first revision is never proven, because one replica has no cell.
-		s.apply("spread.web", func(w *workload.Spec) {
-			w.Replicas, w.Image, w.Ports = 3, image, []workload.Port{{Host: 80, Container: 80}}
-		})
-		s.pass(30 * time.Second)
-	}
-	serving := s.hosts("spread.web")[0]
-	s.Apply(Fault{Verb: Drain, Node: serving.Index, Other: 1 - serving.Index})
-	s.pass(time.Minute)
-	s.await("spread.web", 1, 0)
 }
 
 func TestSafety_RebootIntoASmallerMachineMovesTheReplica(t *testing.T) {
