@@ -332,6 +332,8 @@ func (s *scenario) extras() {
 func (s *scenario) control() {
 	const operator = "cd /root; export HOME=/root\n"
 	const apply = "echo 'spread audited { image localhost/box:1; command sleep 1d; replicas 0 }' | colloid apply -f -"
+	// Guest clocks run slow and are set at boot, so a machine that has rebooted is minutes ahead of the others.
+	s.all("date -s @" + strings.TrimSpace(s.on(1, "date +%s")))
 	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
 		while systemctl -q is-active colloid-controld; do sleep 1; done
 		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid policy check; colloid image load /root/box.tar`)
