@@ -53,7 +53,7 @@ func (f *runFlags) register(all *pflag.FlagSet) {
 	flags.StringVar(&f.bind, "bind", "", "ADDR[:PORT] to listen on (default every address, port 12421)")
 	flags.StringArrayVar(&f.joins, "join", nil, "HOST[:PORT][#TOKEN] of a cell to join; may be repeated")
 	flags.StringVar(&f.tokenFile, "join-token-file", "", "file with a join token that this cell presents and accepts")
-	flags.StringVar(&f.window, "join-window", "", "time for which a new cluster admits local networks (default 15m; 0 with a token)")
+	flags.StringVar(&f.window, "join-window", "", "time for which a new cluster admits local networks (default 15m; 0 when joining or with a token)")
 	flags.StringArrayVar(&f.advertises, "advertise", nil, "ADDR[:PORT] where others reach this cell; may be repeated")
 	flags.StringArrayVar(&f.labels, "label", nil, "NAME=VALUE label for placement constraints; may be repeated")
 	flags.StringVar(&f.user, "user", "", "user to run meshd as when started by root (default colloid, or an unused UID)")
