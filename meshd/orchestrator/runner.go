@@ -74,6 +74,7 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 		}
 		if spec, err := workload.Decode(actual.Spec); err == nil {
 			actual.CPUMillicores, actual.MemoryMiB = spec.CPUMillicores, spec.MemoryMiB
+			actual.NoVolumes = len(spec.Volumes) == 0
 			if actual.Grace == 0 {
 				actual.Grace = time.Duration(spec.StopGraceSeconds) * time.Second
 			}

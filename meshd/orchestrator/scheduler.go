@@ -33,6 +33,7 @@ type occupant struct {
 	cell    wire.CellID
 	since   uint64
 	holds   state.Resources // resources reserved by all instances in the slot
+	others  uint8           // number of other instances in the slot
 	live    bool            // the cell takes part in placement
 	trusted bool            // see scheduler.trusts
 	current bool            // an instance in the slot has the desired digest
@@ -165,6 +166,7 @@ func (c *occupant) merge(other *occupant) {
 		c.EndpointInstance = other.EndpointInstance
 	}
 	c.holds, c.current = c.holds.Union(other.holds), c.current || other.current
+	c.others++
 }
 
 // describe returns a workload's input with the spec and replica count that apply now.
@@ -232,7 +234,8 @@ func (s *scheduler) gatherInstances(view *workloadView) {
 			evacuate := (m.Drained || m.State == state.Leaving) && !(spec.Job && c.standing() == 0)
 			stays := view.frozen || view.fallback && c.State != state.EndpointPending
 			w.Instances = append(w.Instances, placement.Instance{
-				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Admitted: c.current, Pending: c.State == state.EndpointPending,
+				Cell: c.cell, Slot: c.Slot, Holds: c.holds, Others: c.others, Admitted: c.current,
+				Pending: c.State == state.EndpointPending,
 				Move: !stays && (evacuate || stuck && c.standing() > 0 || eager && s.suspect(m) ||
 					s.requestedMove(view, c) != 0 || view.doubledUp(c)),
 			})

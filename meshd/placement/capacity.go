@@ -41,7 +41,7 @@ func requestFor(r state.Resources) request {
 func (r *request) beyond(held *request) request {
 	extra := request{
 		cpuMillis: r.cpuMillis - min(r.cpuMillis, held.cpuMillis), memory: r.memory - min(r.memory, held.memory),
-		disk: r.disk - min(r.disk, held.disk), instances: r.instances - held.instances,
+		disk: r.disk - min(r.disk, held.disk), instances: r.instances - min(r.instances, held.instances),
 	}
 	for _, port := range r.ports {
 		if !slices.Contains(held.ports, port) {

@@ -55,7 +55,8 @@ func (p *Planner) bookOccupied(d *demand, pending bool) {
 		if !ok || instance.Pending != pending {
 			continue
 		}
-		if ask := requestFor(instance.Holds); !pending || p.rooms[n].lacks(&ask) == blockNothing {
+		ask := requestFor(instance.Holds)
+		if ask.instances += uint32(instance.Others); !pending || p.rooms[n].lacks(&ask) == blockNothing {
 			p.book(d, n, instance.Slot, &ask).pinned = d.w.Frozen || d.w.Anchor(instance.Slot) == instance.Cell
 		}
 	}

@@ -56,9 +56,10 @@ type Instance struct {
 	Cell     wire.CellID
 	Slot     uint16
 	Holds    state.Resources
-	Admitted bool // already runs the desired digest, so a later denial does not apply
-	Move     bool // must move to another cell, but holds resources until it stops
-	Pending  bool // only a reservation, which lapses if the cell has become too small for it
+	Others   uint8 // further revisions in the slot, each of which counts against the cell's instance limit
+	Admitted bool  // already runs the desired digest, so a later denial does not apply
+	Move     bool  // must move to another cell, but holds resources until it stops
+	Pending  bool  // only a reservation, which lapses if the cell has become too small for it
 }
 
 // Replica is one placed replica.

@@ -53,7 +53,7 @@ func (r *run) visit(w *placement.Workload, list []*Actual) []*Actual {
 // key reconciles one workload and its local instances. The workload is nil if it is deleted or unreadable.
 func (r *run) key(w *placement.Workload, instances []*Actual) {
 	for _, instance := range instances {
-		if _, stop := r.gate(instance.ID.KeyHash, instance.ID.Slot); stop || instance.State == Stopping {
+		if _, stop := r.gate(instance.ID.KeyHash, instance.ID.Slot); stop && !instance.NoVolumes || instance.State == Stopping {
 			r.stop(w, instance)
 		}
 	}

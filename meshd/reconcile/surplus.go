@@ -11,7 +11,7 @@ import (
 func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instance *Actual, revisions []*Actual) {
 	slot := instance.ID.Slot
 	if r.Authoritative && !r.HoldStarts &&
-		(instance.State == Denied || w.Spec.Stateful && r.duplicate(w, slot)) {
+		(instance.State == Denied || w.Spec.Stateful && r.duplicate(w, instance)) {
 		r.stop(w, instance)
 		return
 	}
@@ -48,10 +48,11 @@ func superseded(w *placement.Workload, instance *Actual, revisions []*Actual) bo
 }
 
 // duplicate reports whether another cell has the better claim to a stateful slot.
-func (r *run) duplicate(w *placement.Workload, slot uint16) bool {
+func (r *run) duplicate(w *placement.Workload, instance *Actual) bool {
+	slot := instance.ID.Slot
 	if anchor := w.Anchor(slot); anchor != 0 {
-		// In a conflict the anchor may belong to another revision, so only an instance there displaces this one.
-		return anchor != r.self && (!w.Frozen || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
+		// If the anchor may belong to another revision, only an instance there displaces this one.
+		return anchor != r.self && (!w.Frozen && !instance.NoVolumes || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
 			return i.Cell == anchor && i.Slot == slot
 		}))
 	}
@@ -71,8 +72,15 @@ func (r *run) duplicate(w *placement.Workload, slot uint16) bool {
 // mayMove reports whether a stateful instance may stop so that another cell can start its slot.
 func (r *run) mayMove(w *placement.Workload, replicas []placement.Replica, instance *Actual) bool {
 	i := slices.IndexFunc(replicas, func(p placement.Replica) bool { return p.Slot == instance.ID.Slot })
-	return i >= 0 && (instance.State != Ready || replicas[i].Idle ||
-		!r.halted(w.KeyHash) && r.startable(w) && r.mayUpdate(w, replicas, &replicas[i]))
+	switch {
+	case i < 0:
+		return false
+	case instance.State != Ready:
+		return true
+	case replicas[i].Idle: // an anchored slot is waiting for its cell, so nothing would take over
+		return w.Anchor(instance.ID.Slot) == 0
+	}
+	return !r.halted(w.KeyHash) && r.startable(w) && r.mayUpdate(w, replicas, &replicas[i])
 }
 
 // covered reports whether the workload has its desired count without a surplus instance. Other surplus instances count

@@ -68,6 +68,8 @@ type Actual struct {
 	Grace time.Duration
 	// CPUMillicores and MemoryMiB are the resource requests.
 	CPUMillicores, MemoryMiB uint32
+	// NoVolumes is set if the instance is known to mount no volume, so that volume ownership cannot require it to stop.
+	NoVolumes bool
 	// NeedsEnvironment is set if runnerd needs the secrets and files resent before it can restart the instance.
 	NeedsEnvironment bool
 }

@@ -19,7 +19,12 @@ type site struct {
 }
 
 func newSite(t *testing.T, cells int, machine Machine) site {
-	w := world(t, Options{Seed: seeds(1)[0], Cells: cells})
+	return newSiteWith(t, Options{Cells: cells}, machine)
+}
+
+func newSiteWith(t *testing.T, options Options, machine Machine) site {
+	options.Seed = seeds(1)[0]
+	w := world(t, options)
 	for _, n := range w.nodes {
 		n.equip(machine)
 	}

@@ -122,3 +122,40 @@ func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
 	s.expectTotals(2, 0)
 	s.expectStatus("stateful.db", "stalled", "memory", true)
 }
+
+// The volumes of an earlier revision are on other cells, so every replica has to move.
+func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
+	for name, replicated := range map[string]bool{"pinned": false, "replicated": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newSiteWith(t, Options{Cells: 4, Volumes: replicated}, Machine{})
+			for _, n := range s.nodes[:2] {
+				s.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", "a"}}}})
+			}
+			for _, volumes := range []bool{true, false, true} {
+				s.pass(time.Minute)
+				s.apply("stateful.db", func(w *workload.Spec) {
+					w.Replicas, w.Constraints = 2, []workload.Constraint{{Label: "zone", Value: "a", Negate: !volumes}}
+					if volumes {
+						withVolume(w)
+					}
+				})
+			}
+			s.pass(time.Minute)
+			if hosts := s.hosts("stateful.db"); !slices.Equal(hosts, s.nodes[:2]) {
+				t.Errorf("%d replicas are ready, but not on the cells that have their data", len(hosts))
+			}
+		})
+	}
+}
+
+func TestSafety_StuckUpdateCountsAgainstTheInstanceLimit(t *testing.T) {
+	s := newSite(t, 1, Machine{Instances: 3})
+	s.apply("spread.batch", func(w *workload.Spec) { w.Priority = -1 })
+	for _, image := range []string{"/bin/a", imageHangs} {
+		s.apply("spread.web", func(w *workload.Spec) { w.Image = image })
+		s.pass(30 * time.Second)
+	}
+	s.apply("spread.urgent", nil)
+	s.await("spread.urgent", 1, 15*time.Second)
+	s.await("spread.web", 1, 0)
+}
