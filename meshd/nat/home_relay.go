@@ -34,7 +34,7 @@ func (t *Traversal) tickHomeRelays(now clock.Instant) {
 	silent := 0
 	for i := 0; i < len(t.homeRelays); i++ {
 		m := t.options.Members.Get(t.homeRelays[i])
-		if m == nil || !m.InService() || m.Reach != wire.ReachPublic {
+		if m == nil || !m.InService() || m.NeedsHelp() { // a relay is unclassified for a while after it restarts
 			t.homeRelays = slices.Delete(t.homeRelays, i, i+1)
 			t.changed = true
 			i--

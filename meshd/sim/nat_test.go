@@ -273,6 +273,17 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 	}
 }
 
+// A cell that can reach only its home relay would become unreachable if it gave that relay up.
+func TestHomeRelayIsKeptAcrossItsRestart(t *testing.T) {
+	w := formBehind(t, 3, []NATKind{Public, Public, Blocked}, NetworkOptions{})
+	run(t, w, 45*time.Second)
+	w.Node(0).Kill()
+	w.Node(0).Boot()
+	if took, lost := w.Until(time.Minute, func() bool { return len(w.Node(2).cell.HomeRelays()) == 0 }); lost {
+		t.Errorf("the cell has no home relay %v after the restart", took)
+	}
+}
+
 // A relay's address is never mistaken for the sender's.
 // Covers: F155.
 func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
