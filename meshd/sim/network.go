@@ -177,6 +177,9 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 	if target == nil {
 		if traffic := n.foreign[to]; traffic != nil {
 			traffic.out += len(datagram)
+			if wire.Type(datagram[1]) == wire.TypePong {
+				n.world.disturb(from) // a spoofed copy overtook a probe, so its sender sees packet loss
+			}
 		}
 		if n.foreignTap != nil {
 			n.foreignTap(to, datagram)
