@@ -100,7 +100,7 @@ func TestListingsFitTheTerminalAndNameHosts(t *testing.T) {
 		"rollout status api": "END", "events one": "api@one: ready",
 	} {
 		d.hold(api1)
-		r := runCommand("", map[string]string{"COLLOID_SOCKET": d.path, "COLUMNS": "80"}, strings.Fields(command)...)
+		r := d.runWith("", map[string]string{"COLUMNS": "80"}, strings.Fields(command)...)
 		for line := range strings.SplitSeq(r.output, "\n") {
 			if len([]rune(line)) > 80 || !strings.Contains(r.output, want) {
 				t.Fatalf("%s: want %q within 80 columns, got\n%s%s", command, want, r.output, r.errors)

@@ -286,9 +286,15 @@ type result struct {
 }
 
 func (d *fakeDaemon) run(input string, arguments ...string) result {
+	return d.runWith(input, map[string]string{}, arguments...)
+}
+
+// runWith is like run, with additional environment variables.
+func (d *fakeDaemon) runWith(input string, variables map[string]string, arguments ...string) result {
 	d.synchronize()
 	defer d.synchronize()
-	return runCommand(input, map[string]string{"COLLOID_SOCKET": d.path}, arguments...)
+	variables["COLLOID_SOCKET"] = d.path
+	return runCommand(input, variables, arguments...)
 }
 
 // synchronize orders the test's accesses between commands with the daemon's. The race detector cannot see that the

@@ -35,7 +35,7 @@ func TestPermissionErrorListsGroups(t *testing.T) {
 			done <- result{errors: errno.Error()}
 			return
 		}
-		done <- runCommand("", map[string]string{"COLLOID_SOCKET": d.path}, "status")
+		done <- d.runWith("", map[string]string{}, "status")
 	}()
 	(<-done).expectError(t, ExitError, "permission denied", "group "+api.GroupRead, api.GroupWrite)
 }

@@ -1,17 +1,35 @@
 package cli
 
 import (
-	"bytes"
 	"context"
 	"io"
 	"net"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
+
+// sharedBuffer is safe for concurrent use. An abandoned command keeps writing in a test, where the process does not exit.
+type sharedBuffer struct {
+	mutex sync.Mutex
+	text  strings.Builder
+}
+
+func (b *sharedBuffer) Write(p []byte) (int, error) {
+	b.mutex.Lock()
+	defer b.mutex.Unlock()
+	return b.text.Write(p)
+}
+
+func (b *sharedBuffer) String() string {
+	b.mutex.Lock()
+	defer b.mutex.Unlock()
+	return b.text.String()
+}
 
 // Ctrl-C stops a command that is blocked on a pipe, a terminal or a hung daemon.
 func TestInterruptStopsBlockedCommand(t *testing.T) {
@@ -33,7 +51,7 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 		defer never.Close()
 		ctx, interrupt := context.WithCancel(context.Background())
 		time.AfterFunc(100*time.Millisecond, interrupt)
-		var said bytes.Buffer
+		var said sharedBuffer
 		exit := make(chan int, 1)
 		go func() {
 			Main(ctx, append(strings.Fields(line), "--socket", deaf), Environment{
@@ -61,13 +79,13 @@ func TestInterruptedWatchSucceeds(t *testing.T) {
 	defer listener.Close()
 	ctx, interrupt := context.WithCancel(context.Background())
 	time.AfterFunc(100*time.Millisecond, interrupt)
-	var said bytes.Buffer
+	var said sharedBuffer
 	exit := make(chan int, 1)
 	go Main(ctx, []string{"status", "--watch", "--socket", deaf}, Environment{
 		Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
 		Abandon: func(status int) { exit <- status },
 	})
-	if status := <-exit; status != ExitOK || said.Len() > 0 {
+	if status := <-exit; status != ExitOK || said.String() != "" {
 		t.Errorf("status %d, %q", status, said.String())
 	}
 }

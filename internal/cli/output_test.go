@@ -25,6 +25,8 @@ func fullDevice(t *testing.T) *os.File {
 }
 
 func (d *fakeDaemon) into(output io.Writer, arguments ...string) result {
+	d.synchronize()
+	defer d.synchronize()
 	var errors strings.Builder
 	exit := Main(context.Background(), arguments, Environment{
 		Input: strings.NewReader(web2), Output: output, Errors: &errors,

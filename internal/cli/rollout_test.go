@@ -34,7 +34,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
     file /etc/app.conf from file app.conf mode=0444
 }`)
 	run := func(arguments ...string) result {
-		return runCommand("", map[string]string{"COLLOID_SOCKET": d.path, "TOKEN_HERE": "geheim-2"}, arguments...)
+		return d.runWith("", map[string]string{"TOKEN_HERE": "geheim-2"}, arguments...)
 	}
 	r := run("apply", "-f", file)
 	r.expect(t, 0, "spread.web created\n")
