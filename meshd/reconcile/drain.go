@@ -96,6 +96,17 @@ type yield struct {
 	instance *Actual
 }
 
+// noteEviction makes starts displace an instance that the plan evicts, or wait until it may be stopped.
+func (r *run) noteEviction(w *placement.Workload, instance *Actual) {
+	switch {
+	case !r.Plan.Evicts(w.KeyHash, r.self, instance.ID.Slot):
+	case r.mayStop(w):
+		r.yields = append(r.yields, yield{w, instance})
+	default:
+		r.going = append(r.going, instance)
+	}
+}
+
 // crowded reports whether a start must wait for a port, or for the resources of instances that are stopping.
 func (r *run) crowded(w *placement.Workload) bool {
 	return r.blocked(w) || !r.fits(w) && len(r.going) > 0 || r.recordFull(w) && len(r.going)+len(r.ready) > 0

@@ -75,7 +75,11 @@ func (r *run) key(w *placement.Workload, instances []*Actual) {
 		r.prefetchForFailover(w, replicas, instances)
 	}
 	for _, instance := range instances {
-		if !isWanted(replicas, r.Self, instance.ID.Slot) {
+		placed := isWanted(replicas, r.Self, instance.ID.Slot)
+		if !placed || instance.ID.Digest != w.Digest { // a smaller revision can get the slot of an evicted one
+			r.noteEviction(w, instance)
+		}
+		if !placed {
 			r.leave(w, replicas, instance, inSlot(instances, instance.ID.Slot))
 		}
 		r.handOver(w, instance)

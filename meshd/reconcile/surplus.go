@@ -15,17 +15,8 @@ func (r *run) leave(w *placement.Workload, replicas []placement.Replica, instanc
 		r.stop(w, instance)
 		return
 	}
-	evicted := r.Plan.Evicts(w.KeyHash, r.self, slot)
-	if !r.mayStop(w) {
-		if evicted {
-			r.going = append(r.going, instance)
-		}
-		return
-	}
-	if evicted {
-		r.yields = append(r.yields, yield{w, instance})
-	}
 	switch {
+	case !r.mayStop(w):
 	case instance.State == Exited:
 		r.stop(w, instance)
 	case w.Spec.Stateful:

@@ -140,14 +140,13 @@ func frozen(n *Node, key string) bool {
 	return found && register.Conflicted()
 }
 
-// overcommits checks a start against the host's running instances. It ignores the memory of old revisions and frozen
-// workloads, for which the plan reserves nothing.
+// overcommits checks a start against the host's running instances.
 func overcommits(w *World, n *Node, action reconcile.Action) error {
 	spec, err := workload.Decode(action.Spec)
 	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
 		return nil
 	}
-	cells, workloads, _ := n.Orchestrator().PlanInput()
+	cells, _, _ := n.Orchestrator().PlanInput()
 	at := slices.IndexFunc(cells, func(c placement.Cell) bool { return c.ID == n.cell.Self() })
 	if at < 0 {
 		return nil
@@ -158,11 +157,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 		if err != nil || i.state == reconcile.Denied || i.state == reconcile.Exited {
 			continue
 		}
-		if slices.ContainsFunc(workloads, func(w placement.Workload) bool {
-			return w.KeyHash == i.id.KeyHash && w.Digest == i.id.Digest && !frozen(n, i.key)
-		}) {
-			memory += uint64(other.MemoryMiB)
-		}
+		memory += uint64(other.MemoryMiB)
 		for _, port := range spec.Ports {
 			if port.Host != 0 && slices.ContainsFunc(other.Ports, func(p workload.Port) bool {
 				return p.Host == port.Host && p.Protocol == port.Protocol

@@ -159,3 +159,16 @@ func TestSafety_StuckUpdateCountsAgainstTheInstanceLimit(t *testing.T) {
 	s.await("spread.urgent", 1, 15*time.Second)
 	s.await("spread.web", 1, 0)
 }
+
+// The edit lowers the priority and frees memory, so the slot is both evicted and placed again.
+func TestSafety_StartWaitsForAnEvictedRevision(t *testing.T) {
+	s := newSite(t, 1, Machine{Memory: 1024})
+	s.apply("stateful.db", func(w *workload.Spec) { w.MemoryMiB = 512 })
+	s.pass(30 * time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 1024 })
+	s.pass(30 * time.Second)
+	s.apply("stateful.db", func(w *workload.Spec) { w.Priority = -1 })
+	s.pass(30 * time.Second)
+	s.await("spread.web", 1, 0)
+	s.await("stateful.db", 1, 0)
+}

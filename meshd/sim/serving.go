@@ -23,9 +23,10 @@ type service struct {
 }
 
 type loss struct {
-	node  *Node
-	at    time.Duration
-	fault bool
+	node     *Node
+	at       time.Duration
+	fault    bool
+	expected bool // the replica was stopped on a cell that could start its successor
 }
 
 type serving struct {
@@ -70,7 +71,7 @@ func (s *serving) observe(w *World, n *Node) {
 		s.ids[n] = n.disk.self
 		for _, i := range s.ready[n] {
 			one := s.services[i.id.KeyHash]
-			one.losses = append(one.losses, loss{n, w.now, true})
+			one.losses = append(one.losses, loss{node: n, at: w.now, fault: true})
 		}
 	}
 	s.ready[n] = slices.DeleteFunc(s.ready[n], func(i *instance) bool {
@@ -79,7 +80,7 @@ func (s *serving) observe(w *World, n *Node) {
 		}
 		if one := s.services[i.id.KeyHash]; !s.stopping[i] {
 			one.level--
-			one.losses = append(one.losses, loss{n, w.now, true})
+			one.losses = append(one.losses, loss{node: n, at: w.now, fault: true})
 		}
 		delete(s.stopping, i)
 		return true
@@ -115,8 +116,9 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	if left == before {
 		return nil
 	}
+	one.applyDrains(n, before)
 	unnoticed := one.unnoticed(w, n)
-	one.losses = append(one.losses, loss{n, w.now, false})
+	one.losses = append(one.losses, loss{node: n, at: w.now, expected: !slices.Contains(drains(n), n.ID())})
 	list := n.wanted()
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
 	if at < 0 || list[at].frozen || s.excused(w, n, i, &list[at], list) {
@@ -140,6 +142,16 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		one.level = left
 	}
 	return nil
+}
+
+// applyDrains lowers the level for each replica whose cell was drained while the replica was down for an update. The
+// operator has asked for that replica not to return.
+func (one *service) applyDrains(n *Node, serving int) {
+	for at := range one.losses {
+		if l := &one.losses[at]; l.expected && slices.Contains(drains(n), l.node.ID()) {
+			l.expected, one.level = false, max(serving, one.level-1)
+		}
+	}
 }
 
 // unnoticed counts the losses that a fault may have hidden from a cell.
