@@ -165,7 +165,7 @@ func (c *occupant) merge(other *occupant) {
 	if cmp.Or(cmp.Compare(other.standing(), c.standing()), cmp.Compare(other.State, c.State)) < 0 {
 		c.EndpointInstance = other.EndpointInstance
 	}
-	c.holds, c.current = c.holds.Union(other.holds), c.current || other.current
+	c.holds, c.current = c.holds.Plus(other.holds), c.current || other.current
 	c.others++
 }
 

@@ -148,16 +148,20 @@ func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
 	}
 }
 
-func TestSafety_StuckUpdateCountsAgainstTheInstanceLimit(t *testing.T) {
-	s := newSite(t, 1, Machine{Instances: 3})
-	s.apply("spread.batch", func(w *workload.Spec) { w.Priority = -1 })
-	for _, image := range []string{"/bin/a", imageHangs} {
-		s.apply("spread.web", func(w *workload.Spec) { w.Image = image })
-		s.pass(30 * time.Second)
+func TestSafety_StuckUpdateCountsBothRevisions(t *testing.T) {
+	for name, machine := range map[string]Machine{"instances": {Instances: 3}, "memory": {Memory: 300}} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, 1, machine)
+			s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 100, -1 })
+			for _, image := range []string{"/bin/a", imageHangs} {
+				s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB, w.Image = 100, image })
+				s.pass(30 * time.Second)
+			}
+			s.apply("spread.urgent", func(w *workload.Spec) { w.MemoryMiB = 100 })
+			s.await("spread.urgent", 1, 15*time.Second)
+			s.await("spread.web", 1, 0)
+		})
 	}
-	s.apply("spread.urgent", nil)
-	s.await("spread.urgent", 1, 15*time.Second)
-	s.await("spread.web", 1, 0)
 }
 
 // The edit lowers the priority and frees memory, so the slot is both evicted and placed again.

@@ -2,6 +2,7 @@ package state
 
 import (
 	"encoding/binary"
+	"math"
 	"slices"
 
 	"colloid.net/meshd/wire"
@@ -25,12 +26,13 @@ func ResourcesOf(s *workload.Spec) Resources {
 	return r
 }
 
-// Union returns the smallest Resources that covers both r and other.
-func (r Resources) Union(other Resources) Resources {
+// Plus returns the resources of two instances that run side by side. The sums saturate.
+func (r Resources) Plus(other Resources) Resources {
 	ports := slices.Concat(r.Ports, other.Ports)
 	slices.Sort(ports)
-	return Resources{max(r.CPUMillicores, other.CPUMillicores), max(r.MemoryMiB, other.MemoryMiB),
-		max(r.DiskMiB, other.DiskMiB), slices.Compact(ports)}
+	sum := func(a, b uint32) uint32 { return a + min(b, math.MaxUint32-a) }
+	return Resources{sum(r.CPUMillicores, other.CPUMillicores), sum(r.MemoryMiB, other.MemoryMiB),
+		sum(r.DiskMiB, other.DiskMiB), slices.Compact(ports)}
 }
 
 // Revision gives the resources of the instances with one digest.
