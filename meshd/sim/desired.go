@@ -23,7 +23,8 @@ type wanted struct {
 	applied   *workload.Spec // differs from spec after a rollback
 	dots      uint64
 	completed int
-	stalled   bool // the rollout failed and was not rolled back
+	finished  []string // IDs of the cells of the completed replicas
+	stalled   bool     // the rollout failed and was not rolled back
 	frozen    bool
 }
 
@@ -77,10 +78,9 @@ func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 // must be on an eligible machine with capacity, and a replica may be missing only if no machine could take it.
 func (w *World) placed() error {
 	list := w.nodes[0].wanted()
-	frozen, known := false, make(map[string]*wanted)
+	known := make(map[string]*wanted)
 	for i := range list {
 		known[list[i].key] = &list[i]
-		frozen = frozen || list[i].frozen || list[i].stalled // both reserve capacity until an operator acts
 	}
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
@@ -91,7 +91,7 @@ func (w *World) placed() error {
 	}
 	for i := range list {
 		if one := &list[i]; !one.frozen {
-			if err := w.placedKey(list, one, frozen); err != nil {
+			if err := w.placedKey(list, one); err != nil {
 				return err
 			}
 		}
@@ -116,17 +116,19 @@ func (a *wanted) readRollout(store *crdt.Store) {
 	if a.spec.Restart == workload.RestartAlways {
 		return
 	}
-	store.Walk(state.RolloutKey(name, state.RolloutDone), func(r crdt.Register) bool {
+	prefix := state.RolloutKey(name, state.RolloutDone)
+	store.Walk(prefix, func(r crdt.Register) bool {
 		_, value, _ := r.Latest()
 		if done, _ := state.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() {
 			a.completed += len(done.Instances)
+			a.finished = append(a.finished, string(r.Name()[len(prefix):]))
 		}
 		return true
 	})
 }
 
 // placedKey checks one workload. Misplaced or outdated instances may remain only in place of missing replicas.
-func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
+func (w *World) placedKey(list []wanted, one *wanted) error {
 	spec := one.spec
 	if !works(spec.Image) || one.stalled {
 		return nil // the outcome depends on when the rollout failed
@@ -148,7 +150,7 @@ func (w *World) placedKey(list []wanted, one *wanted, frozen bool) error {
 	if right+other > replicas || right == replicas && len(w.instancesOf(one.hash)) > replicas+one.completed {
 		return fmt.Errorf("%s: %d of %d instances ready, %d others", one.key, right, replicas, other)
 	}
-	if frozen || right+one.completed >= replicas || one.completed > 0 {
+	if right+one.completed >= replicas {
 		return nil
 	}
 	for _, n := range w.nodes {
@@ -177,6 +179,9 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 	if ok, _ := n.machine.offers(spec); !ok || len(spec.Volumes) > 0 && !n.ownsMissingSlot(one) {
 		return false
 	}
+	if !spec.Oversubscribe && slices.Contains(one.finished, n.ID().String()) {
+		return false // the completed run is this machine's replica
+	}
 	var outdated *instance
 	for _, i := range n.host.sorted() {
 		switch {
@@ -190,7 +195,7 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 	return n.room(spec, func(i *instance) bool {
 		at := slices.IndexFunc(list, func(other wanted) bool { return other.hash == i.id.KeyHash })
 		return i != outdated && i.state != reconcile.Exited &&
-			(list[at].priority() >= one.priority() || len(list[at].spec.Volumes) > 0)
+			(at < 0 || list[at].frozen || list[at].priority() >= one.priority() || len(list[at].spec.Volumes) > 0)
 	}) == nil
 }
 
