@@ -291,8 +291,12 @@ func TestVolumeReplicasAreRebuilt(t *testing.T) {
 	for range 3 {
 		w.writer().PowerOff()
 		w.await("degraded")
-		w.await("ok")
+		// "ok" must mean that the next loss is survivable, from its first moment on.
+		for end := w.now + 5*time.Minute; w.status().Volumes[0].State != "ok" && w.now < end; {
+			w.pass(20 * time.Millisecond)
+		}
 	}
+	w.await("ok")
 }
 
 func TestVolumeLostMajorityNeedsOperator(t *testing.T) {

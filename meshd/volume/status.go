@@ -109,6 +109,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		e := r.reportOf(id)
 		return r.observed(id) && e.Head.Number != 0 && !e.Damaged && e.problem == "" && e.Config.Policy == c.Policy
 	})
+	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
 	case r.demand == nil:
 		return "unused"
@@ -126,9 +127,9 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		return "starting"
 	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
 		return "conflict"
-	case copies < v.Factor:
+	case copies < wanted:
 		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
-			copies, v.Factor)
+			copies, wanted)
 		return "degraded"
 	}
 	return "ok"
