@@ -55,6 +55,8 @@ type dial struct {
 	nonce   uint32 // 0 = none
 	scope   scope
 	strange bool
+	failed  bool          // the previous one timed out
+	asked   wire.CellID   // the coordinator
 	due     clock.Instant // when it counts as missed
 	next    clock.Instant // when the next one begins
 	widest  scope         // scope for which the interval was chosen
@@ -64,9 +66,12 @@ type dial struct {
 func (t *Traversal) tickDial(now clock.Instant) {
 	d := &t.dial
 	if d.nonce != 0 && d.due.Reached(now) {
-		t.views[d.scope].dialled(false, d.strange)
-		d.nonce = 0
-		t.judge(now)
+		// If the coordinator was silent too, the cause is an outage and not a filter.
+		if m := t.options.Members.Get(d.asked); m != nil && m.Heard >= d.due.Add(-dialTimeout) {
+			t.views[d.scope].dialled(false, d.strange)
+			t.judge(now)
+		}
+		d.nonce, d.failed = 0, true
 	}
 	if d.next == 0 {
 		d.next = now.Add(dialInterval / 5)
@@ -108,9 +113,12 @@ func (t *Traversal) beginDial(now clock.Instant) {
 		d.nonce = t.options.Nonce()
 	}
 	d.scope, d.strange = scopeOf(coordinator.Address.Addr()), t.strange(now, m.Address.Addr())
-	d.due = now.Add(dialTimeout)
+	d.asked, d.due = coordinator.ID, now.Add(dialTimeout)
 	request := wire.PunchReq{Target: target, Rendezvous: uint64(d.nonce)}
 	t.options.Send(coordinator.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], request))
+	if d.failed { // make the coordinator respond; see tickDial
+		t.options.Send(coordinator.ID, wire.TypePing, t.options.Nonce(), wire.AppendPing(t.payload[:0], netip.AddrPort{}))
+	}
 }
 
 // pickCoordinator picks a random reachable member, preferring global addresses.
@@ -153,7 +161,7 @@ func (t *Traversal) DialBack(now clock.Instant, nonce uint32, from netip.AddrPor
 	if d.nonce == 0 || nonce != d.nonce {
 		return false
 	}
-	d.nonce = 0
+	d.nonce, d.failed = 0, false
 	t.views[d.scope].dialled(true, t.strange(now, from.Addr()))
 	t.judge(now)
 	return true

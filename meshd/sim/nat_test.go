@@ -284,6 +284,20 @@ func TestHomeRelayIsKeptAcrossItsRestart(t *testing.T) {
 	}
 }
 
+// Cells that mistook an outage for a firewall would stop acting as relays.
+func TestOutageDoesNotMakePublicCellsLookFiltered(t *testing.T) {
+	w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, Blocked}, NetworkOptions{})
+	w.Partition(func(i int) int { return i })
+	run(t, w, 80*time.Second)
+	w.Unite()
+	run(t, w, 20*time.Second)
+	for _, n := range w.nodes[:4] {
+		if reach := n.cell.Finding().Reach; reach != wire.ReachPublic {
+			t.Errorf("n%d is %v", n.Index, reach)
+		}
+	}
+}
+
 // A relay's address is never mistaken for the sender's.
 // Covers: F155.
 func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
