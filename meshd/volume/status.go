@@ -107,7 +107,8 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	c := &r.cfg
 	copies := c.count(func(id wire.CellID) bool {
 		e := r.reportOf(id)
-		return r.observed(id) && e.Head.Number != 0 && !e.Damaged && e.problem == "" && e.Config.Policy == c.Policy
+		return r.observed(id) && e.Head.Number != 0 && !e.Damaged && e.problem == "" &&
+			e.Config.Policy == c.Policy && e.Config.Replicas == c.Replicas
 	})
 	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
