@@ -383,6 +383,20 @@ func TestSafety_RegressionSeeds(t *testing.T) {
 	}
 }
 
+// The restored state predates the preemption, and no peer is up to correct it.
+func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
+	s := newSite(t, 2, Machine{Memory: 1024})
+	s.apply("spread.batch", func(w *workload.Spec) { w.Replicas, w.MemoryMiB = 2, 1024 })
+	s.pass(30 * time.Second)
+	s.Apply(Fault{Verb: Backup, Node: 0})
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.MemoryMiB, w.Priority = 2, 1024, 1 })
+	s.pass(30 * time.Second)
+	s.nodes[1].PowerOff()
+	s.Apply(Fault{Verb: Restore, Node: 0, For: time.Second})
+	s.pass(time.Minute)
+	s.await("spread.web", 1, 0)
+}
+
 // Early failover acts on suspicion, so packet loss may start a spare instance but must never cost the original.
 func TestSafety_PacketLossMovesNothing(t *testing.T) {
 	virtual := 10 * time.Minute
