@@ -176,7 +176,7 @@ func checkDeaths() *Checker {
 		if !ok || err != nil || status.MemberState != state.Dead {
 			return nil
 		}
-		if w.stormedWithin(togetherFor) {
+		if w.stormedWithin(togetherFor) || n.router.off() { // a router that is off partitions the cluster
 			return nil
 		}
 		w.examined("FALSE-DEATH")

@@ -13,8 +13,9 @@ import (
 
 // tombstoneTracker records each cell's tombstones, to check that they are freed neither too early nor too late.
 type tombstoneTracker struct {
-	held map[*Node]map[string][]byte // context of each tombstone at the last check, by key
-	cell map[*Node]*cell.Cell        // the cell process at the last check
+	held    map[*Node]map[string][]byte // context of each tombstone at the last check, by key
+	cell    map[*Node]*cell.Cell        // the cell process at the last check
+	outside map[*Node]time.Duration     // when the machine was last seen in another cluster
 	// lost holds the machines that left or were restored. Their earlier stability vectors are unreliable, and their
 	// writes become stable only after a day.
 	lost map[*Node]bool
@@ -23,6 +24,7 @@ type tombstoneTracker struct {
 func newTombstoneTracker() *tombstoneTracker {
 	return &tombstoneTracker{
 		held: make(map[*Node]map[string][]byte), cell: make(map[*Node]*cell.Cell), lost: make(map[*Node]bool),
+		outside: make(map[*Node]time.Duration),
 	}
 }
 
@@ -36,12 +38,15 @@ func checkCollection() *Checker {
 	}
 }
 
-// knownFor is how long a cell must run before the others can be expected to count it.
+// knownFor is how long a cell must run in the cluster before the others can be expected to count it.
 const knownFor = 2 * time.Minute
 
 // look compares each cell's tombstones with those at the last check.
 func (g *tombstoneTracker) look(w *World) error {
 	for _, n := range w.nodes {
+		if n.cell != nil && n.cell.ClusterID() != w.cluster {
+			g.outside[n] = w.now
+		}
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			delete(g.held, n)
 			continue
@@ -85,7 +90,7 @@ func tombstones(n *Node) map[string][]byte {
 func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []byte) error {
 	for _, other := range w.nodes {
 		if other == n || other.cell == nil || g.lost[other] || other.outside || other.cell.ClusterID() != w.cluster ||
-			other.cell.Phase() != cell.Active || w.now-other.booted < knownFor || !countedBy(n, other) {
+			other.cell.Phase() != cell.Active || w.now-max(other.booted, g.outside[other]) < knownFor || !countedBy(n, other) {
 			continue
 		}
 		register, found := other.cell.Store().Get([]byte(name))
