@@ -41,11 +41,12 @@ func superseded(w *placement.Workload, instance *Actual, revisions []*Actual) bo
 // duplicate reports whether another cell has the better claim to a stateful slot.
 func (r *run) duplicate(w *placement.Workload, instance *Actual) bool {
 	slot := instance.ID.Slot
-	if anchor := w.Anchor(slot); anchor != 0 {
-		// If the anchor may belong to another revision, only an instance there displaces this one.
-		return anchor != r.self && (!w.Frozen && !instance.NoVolumes || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
-			return i.Cell == anchor && i.Slot == slot
-		}))
+	// An anchor that may belong to another revision decides only if the slot has an instance there.
+	anchor := w.Anchor(slot)
+	if anchor != 0 && (!w.Frozen && !instance.NoVolumes || slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
+		return i.Cell == anchor && i.Slot == slot
+	})) {
+		return anchor != r.self
 	}
 	ahead := true
 	for _, other := range w.Instances {
