@@ -32,10 +32,15 @@ func (o *Orchestrator) publishEndpoints() {
 
 // publishEndpoint publishes the record of a workload's local instances.
 func (o *Orchestrator) publishEndpoint(name string) {
+	id, key := endpointID{o.self, name}, state.EndpointKey(o.self, name)
 	if !o.runner.listed {
+		// runnerd may have disconnected while this cell could not write. Its instances keep running.
+		if _, local := o.runner.published[name]; local {
+			o.host.Publish(key, encodeEndpoint(o.views.endpoints[id]))
+		}
 		return
 	}
-	id, endpoint := endpointID{o.self, name}, o.localEndpoint(name)
+	endpoint := o.localEndpoint(name)
 	before := o.views.endpoints[id]
 	var value []byte
 	o.runner.published[name] = struct{}{}
@@ -46,14 +51,21 @@ func (o *Orchestrator) publishEndpoint(name string) {
 	} else {
 		delete(o.views.endpoints, id)
 	}
-	if before == nil && value != nil || before != nil && !bytes.Equal(value, state.AppendCellEndpoint(nil, *before)) {
+	if !bytes.Equal(value, encodeEndpoint(before)) {
 		o.planChanged()
 	}
-	key := state.EndpointKey(o.self, name)
 	o.host.Publish(key, value)
 	if _, stored := o.host.Value(key); !stored && value == nil {
 		delete(o.runner.published, name)
 	}
+}
+
+// encodeEndpoint returns the stored form of a record, or nil if there is none.
+func encodeEndpoint(e *state.CellEndpoint) []byte {
+	if e == nil {
+		return nil
+	}
+	return state.AppendCellEndpoint(nil, *e)
 }
 
 // LocalEndpoint returns the latest record of a workload's local instances. A booting cell has not published it yet.

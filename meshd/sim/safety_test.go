@@ -9,6 +9,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/state"
 	"colloid.net/workload"
 )
 
@@ -395,6 +396,25 @@ func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
 	s.Apply(Fault{Verb: Restore, Node: 0, For: time.Second})
 	s.pass(time.Minute)
 	s.await("spread.web", 1, 0)
+}
+
+// A cell that boots alone starts its replicas but publishes nothing until it has synced with a peer.
+func TestSafety_InstancesArePublishedWhileRunnerdIsDown(t *testing.T) {
+	s := newSite(t, 2, Machine{})
+	s.apply("spread.web", nil)
+	s.pass(30 * time.Second)
+	first := s.hosts("spread.web")[0]
+	second := s.nodes[1-first.Index]
+	first.PowerOff()
+	second.PowerOff()
+	second.Boot()
+	s.await("spread.web", 1, time.Minute)
+	s.Apply(Fault{Verb: Runnerd, Node: second.Index, For: time.Hour})
+	first.Boot()
+	s.pass(time.Minute)
+	if _, found := first.cell.Store().Get([]byte(state.EndpointKey(second.ID(), "web"))); !found {
+		t.Error("the cluster does not know of the instance")
+	}
 }
 
 // Early failover acts on suspicion, so packet loss may start a spare instance but must never cost the original.
