@@ -482,10 +482,9 @@ func (c *Cell) incarnationStored(err error) {
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
 	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<state.StatusIncarnationShift)
 	c.transport.SetIncarnation(c.lifecycle.Cluster().Current(), c.incarnation)
+	c.detector.Distrust(c.now) // peers drop the datagrams of a reused incarnation as replays
 	if c.lifecycle.Phase() != Booting {
 		c.republish()
-	}
-	if c.lifecycle.Phase() != Booting {
 		c.lifecycle.CompleteJoin()
 	}
 }

@@ -5,7 +5,7 @@
 // The cipher is ChaCha20-Poly1305 with the per-sender key HKDF-SHA256(cluster key, sender ID). The nonce is four zero
 // bytes and the counter, and the header is the associated data. payload_len excludes the trailer. The counter is
 // incarnation<<40 | n. The incarnation is persisted and raised at every start, so nonces repeat only if the cell's
-// state is cloned. A process uses one [Sealer] throughout, and Rekey preserves its counter.
+// state is cloned or restored. A process uses one [Sealer] throughout, and Rekey preserves its counter.
 //
 // An [Opener] accepts each counter once, and only from a holder of the cluster key. The limitations are:
 //
