@@ -94,6 +94,8 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	for _, other := range o.writes[w.key] {
 		if other.dot == w.dot {
 			other.excused, w.excused = true, true // a restored disk reuses dots
+		} else if other.dot.Actor == own.Actor && other.dot.Sequence < own.Sequence && other.lost[n] {
+			w.seen[own.Actor] = max(w.seen[own.Actor], other.dot.Sequence) // a cell's later write wins after a restore too
 		}
 	}
 	o.writes[w.key] = append(o.writes[w.key], w)
