@@ -110,7 +110,7 @@ func (r *run) noteEviction(w *placement.Workload, instance *Actual) {
 // crowded reports whether a start must wait for a port, or for the resources of instances that are stopping.
 // A plan from an incomplete store may not know every local instance, so it is not trusted to fit.
 func (r *run) crowded(w *placement.Workload) bool {
-	return r.blocked(w) || !r.fits(w) && (len(r.going) > 0 || !r.Authoritative) ||
+	return r.blocked(w) || !r.fits(w) && (len(r.going)+len(r.yields) > 0 || !r.Authoritative) ||
 		r.recordFull(w) && len(r.going)+len(r.ready) > 0
 }
 

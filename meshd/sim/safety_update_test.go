@@ -176,3 +176,14 @@ func TestSafety_StartWaitsForAnEvictedRevision(t *testing.T) {
 	s.await("spread.web", 1, 0)
 	s.await("stateful.db", 1, 0)
 }
+
+// The preemption frees more memory than it needs, and a third workload is placed into the rest.
+func TestSafety_StartWaitsForAnotherWorkloadsPreemption(t *testing.T) {
+	s := newSite(t, 1, Machine{Memory: 1024})
+	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB = 1024 })
+	s.pass(30 * time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 256 })
+	s.pass(30 * time.Second)
+	s.apply("spread.urgent", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 256, 1 })
+	s.await("spread.web", 1, 30*time.Second)
+}
