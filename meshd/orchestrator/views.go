@@ -90,6 +90,9 @@ func (o *Orchestrator) viewEndpoint(key string) {
 	} else {
 		o.views.endpoints[id] = &endpoint
 		o.runner.ranBefore = o.runner.ranBefore || cell == o.self && o.host.Now() == o.started
+		if cell == o.self && !o.host.Self().Booting {
+			o.publishEndpoint(name) // a peer has returned an outdated record, and only runnerd knows what runs here
+		}
 	}
 	o.planChanged()
 }
