@@ -3,6 +3,7 @@ package sim
 import (
 	"encoding/binary"
 	"net/netip"
+	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -245,7 +246,10 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		id := binary.BigEndian.AppendUint64(nil, uint64(other.ID()))
 		n.Command(cell.Request{Code: api.CodeForget, Payload: id}, func(r cell.Response) {
 			w.Tracef("n%d forget n%d: %d %s", n.Index, other.Index, r.Status, r.Text)
-			w.forgot = w.forgot || r.Status == api.OK
+			if r.Status == api.OK {
+				w.forgot = true
+				w.watchForgotten(other, other.ID())
+			}
 		})
 	case Leave:
 		if n.reserved {
@@ -270,6 +274,18 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 			w.rejoin(n)
 		})
 	}
+}
+
+// watchForgotten counts a cell as disturbed while a peer has forgotten it. It may be cut off until an operator connects
+// it again.
+func (w *World) watchForgotten(n *Node, id wire.CellID) {
+	if n.ID() != id {
+		return
+	}
+	if slices.ContainsFunc(w.nodes, func(peer *Node) bool { return peer.cell != nil && isGone(peer, id) }) {
+		w.disturb(n)
+	}
+	w.After(time.Second, func() { w.watchForgotten(n, id) })
 }
 
 // rejoin retries joining the main cluster until the machine succeeds or goes down.

@@ -182,6 +182,9 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 	if !spec.Oversubscribe && slices.Contains(one.finished, n.ID().String()) {
 		return false // the completed run is this machine's replica
 	}
+	if n.awaitsUpdate(list) {
+		return false
+	}
 	var outdated *instance
 	for _, i := range n.host.sorted() {
 		switch {
@@ -197,6 +200,19 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 		return i != outdated && i.state != reconcile.Exited &&
 			(at < 0 || list[at].frozen || list[at].priority() >= one.priority() || len(list[at].spec.Volumes) > 0)
 	}) == nil
+}
+
+// awaitsUpdate reports whether the machine keeps resources free so that a stalled update can resume on it.
+func (n *Node) awaitsUpdate(list []wanted) bool {
+	return slices.ContainsFunc(list, func(one wanted) bool {
+		if !one.stalled {
+			return false
+		}
+		ok, _ := n.machine.offers(one.spec)
+		return ok && slices.ContainsFunc(n.host.sorted(), func(i *instance) bool {
+			return i.id.KeyHash == one.hash && i.id.Digest != one.spec.InstanceDigest()
+		})
+	})
 }
 
 // ownsMissingSlot reports whether a slot has no instance, and has its data on this machine or nowhere.

@@ -180,9 +180,6 @@ func (w *World) undisturbed() bool {
 		if n.QuietFor() < faultFreeFor || n.host.away || n.cell.ClusterID() != w.cluster || n.cell.Phase() != cell.Active {
 			return false
 		}
-		if w.forgot && n.cell.AliveCount() < len(w.nodes) {
-			return false // a forgotten cell may be cut off until an operator connects it again
-		}
 	}
 	return true
 }

@@ -114,7 +114,7 @@ const oneOwnerWithin = 6 * time.Minute
 func checkStatefulOnce() *Checker {
 	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
 		if action.Kind != reconcile.Start || !strings.HasPrefix(action.Key, state.PrefixStateful) ||
-			n.QuietFor() < togetherFor {
+			n.QuietFor() < togetherFor || n.host.instances[action.ID] != nil { // a repeated start only resends secrets
 			return nil
 		}
 		for _, other := range w.nodes {
