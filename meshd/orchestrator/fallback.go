@@ -30,6 +30,7 @@ func (s *scheduler) fallBack(view *workloadView) {
 	if spec.EveryCell || spec.Replicas > w.Spec.Replicas {
 		spec.Replicas = w.Spec.Replicas
 	}
+	spec.Priority = min(spec.Priority, view.spec.Priority) // or the replacement would be preempted and restored forever
 	present, lost := 0, false
 	for _, c := range view.occupants {
 		if s.present(c) {

@@ -187,3 +187,15 @@ func TestSafety_StartWaitsForAnotherWorkloadsPreemption(t *testing.T) {
 	s.apply("spread.urgent", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 256, 1 })
 	s.await("spread.web", 1, 30*time.Second)
 }
+
+func TestSafety_PreemptedReplicaOfAStalledUpdateStaysDown(t *testing.T) {
+	s := newSite(t, 1, Machine{Memory: 1024})
+	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 1024, 1 })
+	s.pass(30 * time.Second)
+	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 2048, -1 })
+	s.pass(time.Minute)
+	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 1024 })
+	s.pass(time.Minute)
+	s.await("spread.web", 1, 0)
+	s.expectTotals(2, 1)
+}
