@@ -195,6 +195,9 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 			return i.state != reconcile.Ready
 		}
 	}
+	if outdated != nil && len(spec.Volumes) > 0 && n.lostSlot(one) {
+		return false // the lost replica uses up max_unavailable
+	}
 	return n.room(spec, func(i *instance) bool {
 		at := slices.IndexFunc(list, func(other wanted) bool { return other.hash == i.id.KeyHash })
 		return i != outdated && i.state != reconcile.Exited &&
@@ -218,18 +221,38 @@ func (n *Node) awaitsUpdate(list []wanted) bool {
 // ownsMissingSlot reports whether a slot has no instance, and has its data on this machine or nowhere.
 func (n *Node) ownsMissingSlot(one *wanted) bool {
 	for slot := range one.spec.Replicas {
-		key := state.RolloutKey(state.WorkloadName(one.key), fmt.Sprintf("%s%016x", state.RolloutOwner, slot))
-		if register, found := n.cell.Store().Get([]byte(key)); found {
-			value, _ := register.Live()
-			if owners, _ := state.ParseAssignments(value); len(owners) == 0 || owners[0].To != n.ID() {
-				continue
-			}
+		if owner, found := n.ownerOf(one, slot); found && owner != n.ID() {
+			continue
 		}
 		if !slices.ContainsFunc(n.world.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot }) {
 			return true
 		}
 	}
 	return false
+}
+
+// lostSlot reports whether a slot's data was on a cell that no longer exists.
+func (n *Node) lostSlot(one *wanted) bool {
+	for slot := range one.spec.Replicas {
+		owner, _ := n.ownerOf(one, slot)
+		if owner != 0 && !slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.ID() == owner }) {
+			return true
+		}
+	}
+	return false
+}
+
+// ownerOf returns the cell in a slot's owner record, or 0 if the record names none.
+func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool) {
+	key := state.RolloutKey(state.WorkloadName(one.key), fmt.Sprintf("%s%016x", state.RolloutOwner, slot))
+	register, found := n.cell.Store().Get([]byte(key))
+	if found {
+		value, _ := register.Live()
+		if owners, _ := state.ParseAssignments(value); len(owners) > 0 {
+			owner = owners[0].To
+		}
+	}
+	return owner, found
 }
 
 // room returns an error if spec does not fit beside the counted instances.
