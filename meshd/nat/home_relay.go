@@ -34,7 +34,9 @@ func (t *Traversal) tickHomeRelays(now clock.Instant) {
 	silent := 0
 	for i := 0; i < len(t.homeRelays); i++ {
 		m := t.options.Members.Get(t.homeRelays[i])
-		if m == nil || !m.InService() || m.NeedsHelp() { // a relay is unclassified for a while after it restarts
+		// Packet loss or a restart can change a relay's class for a while. Without the last relay, this cell might never
+		// learn that it has changed back.
+		if m == nil || !m.InService() || m.NeedsHelp() && len(t.homeRelays) > 1 {
 			t.homeRelays = slices.Delete(t.homeRelays, i, i+1)
 			t.changed = true
 			i--
