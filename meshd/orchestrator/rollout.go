@@ -118,15 +118,22 @@ func (r *rolloutState) isHalted(keyHash uint64) bool {
 	return view != nil && (view.rolloutFailure != nil && !view.held || r.unfit(view))
 }
 
-// unfit reports whether a revision that has not run yet has fewer replicas placed than its good predecessor had,
-// because it fits nowhere or host policy denies it.
+// unfit reports whether a revision has fewer replicas placed than its good predecessor had, because it fits nowhere or
+// host policy denies it. Once the revision runs, only a stateful slot that a denial has left without a cell counts.
 func (r *rolloutState) unfit(view *workloadView) bool {
-	if view.input == nil || view.frozen || view.fallback || !r.onTrial(view) ||
-		slices.ContainsFunc(view.occupants, func(c occupant) bool { return c.current }) {
+	if view.input == nil || view.frozen || view.fallback || !r.onTrial(view) {
 		return false
 	}
-	placed, good := len(r.o.plan.Of(view.hash)), r.o.views.rollout(view).revisions[state.RolloutGood]
-	return placed < min(view.desired(), int(good.spec.Replicas)) && (placed == 0 || len(view.input.Denied) > 0)
+	had := min(view.desired(), int(r.o.views.rollout(view).revisions[state.RolloutGood].spec.Replicas))
+	placed, denied := len(r.o.plan.Of(view.hash)), len(view.input.Denied) > 0
+	for slot := uint16(0); denied && view.spec.Stateful && int(slot) < had; slot++ {
+		if cellOf(r.o.plan, view.hash, slot) == 0 && !slices.ContainsFunc(view.occupants, func(c occupant) bool {
+			return c.Slot == slot && c.ready()
+		}) {
+			return true
+		}
+	}
+	return placed < had && (placed == 0 || denied) && !slices.ContainsFunc(view.occupants, func(c occupant) bool { return c.current })
 }
 
 // watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
