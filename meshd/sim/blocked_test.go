@@ -43,7 +43,9 @@ func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 			slices.Sort(back)
 			t.Logf("joined after %v, at most %v; back after %v, at most %v", joined[len(joined)/2], joined[len(joined)-1],
 				back[len(back)/2], back[len(back)-1])
-			if joined[len(joined)-1] > 10*time.Second || back[len(back)-1] > 10*time.Second {
+			// A booting cell probes its only reachable peer about every 4 s, so each lost probe adds that much.
+			if joined[len(joined)-1] > 10*time.Second || back[len(back)/2] > 10*time.Second || back[len(back)-1] > 20*time.Second ||
+				networkFault.Loss == 0 && back[len(back)-1] > 10*time.Second {
 				t.Errorf("joined after up to %v, back after up to %v", joined[len(joined)-1], back[len(back)-1])
 			}
 		})
