@@ -87,7 +87,7 @@ func joinGroups(workloads []placement.Workload) {
 // claim records this cell as the owner once an instance may have written data. Data that was abandoned on this cell
 // is claimed only if again is set.
 func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bool) {
-	if !view.hasVolumes() {
+	if !view.hasVolumes() && !view.frozen { // in a conflict, the instance may be the only revision with volumes
 		return
 	}
 	o, slot, name := p.o, actual.ID.Slot, state.WorkloadName(view.key)
@@ -100,7 +100,7 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bo
 		actual.State == reconcile.Starting && actual.PID == 0 {
 		return
 	}
-	if spec, err := workload.Decode(actual.Spec); err != nil || len(spec.Volumes) == 0 {
+	if spec, err := workload.Decode(actual.Spec); err != nil || !spec.Stateful || len(spec.Volumes) == 0 {
 		return
 	}
 	if record.From == o.self {

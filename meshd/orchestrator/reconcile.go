@@ -94,8 +94,12 @@ func (o *Orchestrator) actuate() {
 // recordInstances publishes the facts about local instances that must outlive them.
 func (o *Orchestrator) recordInstances() {
 	for _, actual := range o.actualSorted() {
-		if view := o.views.byHash[actual.ID.KeyHash]; view != nil && view.input != nil && actual.State != reconcile.Denied {
-			o.ownership.claim(view, &actual, false)
+		view := o.views.workloads[actual.Key]
+		if view == nil || view.input == nil || actual.State == reconcile.Denied {
+			continue
+		}
+		o.ownership.claim(view, &actual, false) // also for an instance from before a join, whose key hash differs
+		if view.hash == actual.ID.KeyHash {
 			o.history.retain(view, &actual)
 			if actual.State == reconcile.Exited {
 				o.jobs.recordCompletion(view)
