@@ -61,8 +61,8 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 			return fmt.Errorf("n%d suspects n%d, which was undisturbed for %v, without packet loss",
 				n.Index, target.Index, target.QuietFor())
 		}
-		if w.running() < helpedCells {
-			continue
+		if w.running() < helpedCells || n.NAT == Blocked && target.Index == 0 || target.NAT == Blocked && n.Index == 0 {
+			continue // there are too few independent paths to rule out packet loss
 		}
 		s.spurious[suspect{id, status.Incarnation}] = true
 		if len(s.spurious) > spuriousMax {
