@@ -212,7 +212,11 @@ func (n *Node) awaitsUpdate(list []wanted) bool {
 			return false
 		}
 		ok, _ := n.machine.offers(one.spec)
-		return ok && slices.ContainsFunc(n.host.sorted(), func(i *instance) bool {
+		instances := n.host.sorted()
+		if one.spec.Stateful { // the slot may have to move here
+			instances = n.world.instancesOf(one.hash)
+		}
+		return ok && slices.ContainsFunc(instances, func(i *instance) bool {
 			return i.id.KeyHash == one.hash && i.id.Digest != one.spec.InstanceDigest()
 		})
 	})
