@@ -63,10 +63,10 @@ func (l *ownWrites) look(w *World) (problem error) {
 				return true
 			}
 			key := ownKey{n, string(r.Name())}
-			// A key that a join imports is already durable in the record of that join.
+			// A key that a join imports is durable in the record of that join, and later in a snapshot.
 			if r.Category() == state.Operator && !bytes.Contains(n.disk.joining, r.Name()) {
 				w.examined("WRITE-LOG")
-				if l.synced[key] < own {
+				if l.synced[key] < own && !bytes.Contains(n.disk.snapshot, wire.AppendDot(nil, wire.Dot{Actor: n.ID(), Sequence: own})) {
 					problem = fmt.Errorf("n%d has write %d of %s in memory, but only write %d on disk", n.Index, own, key.key, l.synced[key])
 				}
 			} else if l.given[key] < own {
