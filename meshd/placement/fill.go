@@ -198,9 +198,22 @@ func (p *Planner) placeStateful(plan *Plan, d *demand, wanted int) {
 			rest = append(rest, slot)
 		}
 	}
-	for _, slot := range rest {
-		p.placeLastResort(plan, d, slot)
+	// Slots that can be updated in place go first. If another slot took such a cell, it would stop for the move and then
+	// lose the cell to the instance that is still there.
+	for _, inPlace := range []bool{true, false} {
+		for _, slot := range rest {
+			if p.onSuitableCell(d, slot) == inPlace {
+				p.placeLastResort(plan, d, slot)
+			}
+		}
 	}
+}
+
+// onSuitableCell reports whether a stateful slot has an instance on a cell that is eligible for the desired spec.
+func (p *Planner) onSuitableCell(d *demand, slot uint16) bool {
+	return slices.ContainsFunc(d.holds, func(h *hold) bool {
+		return h.slot == slot && !h.evicted && d.class.has(h.node) && !d.denied(p.cellOf(h.node))
+	})
 }
 
 // choose finds the best cell for one stateful slot.

@@ -377,7 +377,7 @@ func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
 func TestSafety_RegressionSeeds(t *testing.T) {
 	for _, seed := range []uint64{
 		1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216, 772530, 779661, 811143, 818073, 823230,
-		1120577, 1121571, 1153733, 1230164, 1242067,
+		1120577, 1121571, 1153733, 1230164, 1242067, 1284651,
 	} {
 		if err := Small(seed).Run(nil).Failure; err != nil {
 			t.Error(err)
