@@ -17,7 +17,7 @@ import (
 
 	"colloid.net/e2e/cluster"
 	"colloid.net/internal/testtier"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Subsets of three cells repeatedly lose power and restart in any order. The cluster keeps its identity, immediate

@@ -15,7 +15,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -92,7 +92,7 @@ func joinRequest(seed netip.AddrPort) cell.Request {
 }
 
 func writeRequest(name string, size int) cell.Request {
-	write := api.WriteRequest{Expect: api.ExpectAbsent, Key: state.PrefixSpread + name, Value: padded(size)}
+	write := api.WriteRequest{Expect: api.ExpectAbsent, Key: schema.PrefixSpread + name, Value: padded(size)}
 	return cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}
 }
 
@@ -123,11 +123,11 @@ type watcher struct {
 
 func (w *watcher) changed(c *cell.Cell, name []byte) {
 	key := string(name)
-	if bench, ok := strings.CutPrefix(key, state.PrefixSpread); ok {
+	if bench, ok := strings.CutPrefix(key, schema.PrefixSpread); ok {
 		w.know("key " + bench)
 		return
 	}
-	id, field, ok := state.HealthKey(key)
+	id, field, ok := schema.HealthKey(key)
 	if !ok || field == "capacity" {
 		return
 	}
@@ -140,7 +140,7 @@ func (w *watcher) changed(c *cell.Cell, name []byte) {
 		return
 	}
 	value, _ := register.Live()
-	if status, err := state.ParseCellStatus(value); err == nil && status.MemberState == state.Dead {
+	if status, err := schema.ParseCellStatus(value); err == nil && status.MemberState == schema.Dead {
 		w.know("dead " + id.String())
 	}
 }

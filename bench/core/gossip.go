@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/gossip"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/gossip"
+	"colloid.net/meshd/store/schema"
 )
 
 // measureGossip propagates one write through up to 10,000 cells (real clusters are limited to 4,096), with 5% loss and
@@ -91,7 +91,7 @@ func newSpread(seed uint64, cells int) *spread {
 		c := &spreadCell{spread: s, id: wire.CellID(s.random.Uint64()>>1 + 2)}
 		s.cells, s.byID[c.id] = append(s.cells, c), c
 		if member := members.Upsert(c.id); member != nil {
-			member.MemberState = state.Alive
+			member.MemberState = schema.Alive
 			member.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), wire.Port)
 		}
 	}

@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/placement"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
 	"colloid.net/workload"
 )
 
@@ -92,8 +92,8 @@ func measurePlacement() {
 	cells := make([]placement.Cell, 1000)
 	for i := range cells {
 		cells[i] = placement.Cell{
-			ID: wire.CellID(uint64(i+1) * 0x9e3779b97f4a7c15), Flags: state.FlagProcess,
-			Capacity: state.CellCapacity{CPUMillicores: 64000, MemoryMiB: 1 << 18},
+			ID: wire.CellID(uint64(i+1) * 0x9e3779b97f4a7c15), Flags: schema.FlagProcess,
+			Capacity: schema.CellCapacity{CPUMillicores: 64000, MemoryMiB: 1 << 18},
 		}
 	}
 	slices.SortFunc(cells, func(a, b placement.Cell) int {

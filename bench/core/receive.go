@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/reactor"
+	"colloid.net/meshd/daemon/reactor"
 	"golang.org/x/sys/unix"
 )
 

@@ -7,8 +7,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
 )
 
 // Arbitrary hash keys for the benchmarked stores.

@@ -13,9 +13,9 @@ import (
 	"time"
 	"unsafe"
 
-	"colloid.net/meshd/netem"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/bench/netem"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"

@@ -26,7 +26,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/meshd/netem"
+	"colloid.net/bench/netem"
 )
 
 var (

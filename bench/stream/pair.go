@@ -5,9 +5,9 @@ import (
 	"log"
 	"os"
 
-	"colloid.net/meshd/netem"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/bench/netem"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // pair is two in-process cells. Any error is fatal.

@@ -4,11 +4,11 @@ import (
 	"log"
 	"time"
 
+	"colloid.net/bench/netem"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/netem"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
 )
 
 const roundTrip = 50 * time.Millisecond

@@ -22,10 +22,10 @@ import (
 	"colloid.net/internal/version"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
-	"colloid.net/meshd/control"
 	"colloid.net/meshd/daemon"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/daemon/apiserver"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/store/schema"
 )
 
 func main() {
@@ -120,11 +120,11 @@ func parse(arguments []string) (daemon.Options, error) {
 		if err != nil {
 			return err
 		}
-		if len(options.Advertise) == state.CandidatesMax {
-			return fmt.Errorf("a cell has at most %d addresses", state.CandidatesMax)
+		if len(options.Advertise) == schema.CandidatesMax {
+			return fmt.Errorf("a cell has at most %d addresses", schema.CandidatesMax)
 		}
 		options.Advertise = append(options.Advertise, address)
-		if reachable := (state.Candidate{Address: withPort(address)}); reachable.Check() != nil {
+		if reachable := (schema.Candidate{Address: withPort(address)}); reachable.Check() != nil {
 			return fmt.Errorf("cannot advertise %s: want a unicast address", address.Addr())
 		}
 		return nil
@@ -169,7 +169,7 @@ func parse(arguments []string) (daemon.Options, error) {
 
 func joinFlags(flags *flag.FlagSet, options *daemon.Options) error {
 	flags.Func("join", "`host`[:port] of a cell to join; may be repeated", func(s string) error {
-		target, err := control.ParseTarget(s)
+		target, err := apiserver.ParseTarget(s)
 		if err == nil && target.Key == "" {
 			target.Key = os.Getenv(joinTokenVariable)
 		}

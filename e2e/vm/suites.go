@@ -22,7 +22,7 @@ type suite struct {
 // suites are ordered from low-level to high-level.
 var suites = []suite{
 	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
-	{name: "reactor", packagePath: "./meshd/reactor", run: ".", skips: map[string]string{
+	{name: "reactor", packagePath: "./meshd/daemon/reactor", run: ".", skips: map[string]string{
 		"TestLoopLatencyUnderGarbageCollection": "its latency limit assumes a real CPU",
 	}},
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
@@ -31,7 +31,7 @@ var suites = []suite{
 	{name: "datapath", packagePath: "./bpfd/datapath", run: "."},
 	{name: "guest", packagePath: "./runnerd/guest", run: "."},
 	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
-	{name: "netem", packagePath: "./meshd/netem", run: "CUBIC/1pct", counted: true},
+	{name: "netem", packagePath: "./bench/netem", run: "CUBIC/1pct", counted: true},
 }
 
 // programs are the binaries that the suites run.
@@ -85,7 +85,8 @@ func compile(ctx context.Context, root string, chosen []suite) error {
 	const strip = "-ldflags=-s -w"
 	for _, s := range chosen {
 		path := filepath.Join(root, testsName, s.name+".test")
-		if err := build("test", "-c", strip, "-o", path, s.packagePath); err != nil {
+		// The build runs in the package's directory because bench is a module of its own.
+		if err := build("test", "-C", s.packagePath, "-c", strip, "-o", path); err != nil {
 			return err
 		}
 	}

@@ -143,7 +143,7 @@ func isTarget(f *function) bool {
 }
 
 // notShipped are packages whose input comes from tests and developers.
-var notShipped = []string{"bench", "e2e", "examples", "internal/archtest", "internal/invariants", "internal/testreport", "meshd/netem",
+var notShipped = []string{"bench", "e2e", "examples", "internal/archtest", "internal/invariants", "internal/testreport", "bench/netem",
 	"runnerd/image/imagetest", "runnerd/runnerdtest", "runnerd/sandbox/escape", "cmd/colloid-sim", "cmd/colloid-lab"}
 
 // decodersOf lists the decoders that are shipped, by package and name.

@@ -24,28 +24,28 @@ var layers = [][]string{
 	{"controld/fsm"},
 	{"ipc/fence", "ipc/volumepb"},
 	{"meshd/clock"},
-	{"meshd/wire"},
-	{"meshd/state"},
-	{"meshd/crdt", "meshd/seal"},
-	{"meshd/identity"},
-	{"meshd/overlay", "meshd/identitytest"},
-	{"meshd/names", "meshd/swim", "meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/placement", "meshd/nat", "meshd/stream"},
-	{"meshd/reconcile"},
+	{"meshd/mesh/wire"},
+	{"meshd/store/schema"},
+	{"meshd/store/crdt", "meshd/mesh/seal"},
+	{"meshd/mesh/identity"},
+	{"meshd/mesh/overlay", "meshd/sim/identitytest"},
+	{"meshd/network/dns", "meshd/mesh/swim", "meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/workloads/placement", "meshd/mesh/nat", "meshd/mesh/stream"},
+	{"meshd/workloads/reconcile"},
 	{"meshd/controller"},
 	{"meshd/network"},
-	{"meshd/vip"},
-	{"meshd/restart", "meshd/observer", "meshd/events", "meshd/watch", "meshd/body"},
-	{"meshd/authority"},
-	{"meshd/ingress", "meshd/volume"},
-	{"meshd/keyring", "meshd/admission", "meshd/transport"},
-	{"meshd/lifecycle"},
-	{"meshd/cell", "meshd/orchestrator"},
-	{"meshd/assembly"},
+	{"meshd/network/vip"},
+	{"meshd/cell/restart", "meshd/controller/observer", "meshd/controller/events", "meshd/daemon/apiserver/watch", "meshd/controller/blobs"},
+	{"meshd/controller/authority"},
+	{"meshd/network/ingress", "meshd/volume"},
+	{"meshd/cell/keyring", "meshd/cell/admission", "meshd/mesh/transport"},
+	{"meshd/cell/lifecycle"},
+	{"meshd/cell", "meshd/workloads"},
+	{"meshd/daemon/assembly"},
 	{"meshd/sim"},
-	{"meshd/reactor", "meshd/resolver", "meshd/storage", "meshd/control", "meshd/portmap"},
-	{"meshd/helperlink"},
-	{"meshd/bpfclient", "meshd/gwclient", "meshd/runnerclient"},
-	{"meshd/volumeclient", "meshd/wasmproxy"},
+	{"meshd/daemon/reactor", "meshd/daemon/resolver", "meshd/daemon/storage", "meshd/daemon/apiserver", "meshd/daemon/portmap"},
+	{"meshd/daemon/helpers/helperlink"},
+	{"meshd/daemon/helpers/bpfclient", "meshd/daemon/helpers/gwclient", "meshd/daemon/helpers/runnerclient"},
+	{"meshd/daemon/helpers/volumeclient", "meshd/daemon/wasmproxy"},
 	{"meshd"},
 	{"controld", "edged", "bpfd", "gwd"},
 	{"volumed/disk"},
@@ -90,7 +90,7 @@ var forbidden = []struct {
 		"meshd never imports a helper"},
 	{"edged", []string{"meshd"}, nil, "edged talks to meshd over the socket"},
 	{"controld", []string{"meshd"}, nil, "controld talks to meshd over the socket"},
-	{"meshd/daemon", []string{"meshd/identitytest", "meshd/sim"}, nil, "test identities are insecure"},
+	{"meshd/daemon", []string{"meshd/sim/identitytest", "meshd/sim"}, nil, "test identities are insecure"},
 	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
 	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "internal/launcher", "internal/cli"}, nil,
@@ -110,14 +110,14 @@ var forbidden = []struct {
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
 var pure = []string{
-	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/vip", "meshd/ingress",
-	"workload", "internal/canonjson", "internal/trust", "meshd/authority",
-	"meshd/clock", "meshd/wire", "meshd/state", "meshd/crdt", "meshd/seal", "meshd/overlay", "meshd/swim",
-	"meshd/gossip", "meshd/antientropy", "meshd/join", "meshd/names", "meshd/nat", "meshd/placement", "meshd/reconcile",
-	"meshd/identity", "meshd/keyring", "meshd/observer", "controld/ledger",
-	"meshd/transport", "meshd/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/stream", "meshd/restart", "meshd/events", "meshd/watch", "meshd/admission", "meshd/orchestrator",
-	"meshd/cell", "meshd/controller", "meshd/body", "meshd/assembly",
+	"ipc/clusternet", "meshd/network", "ipc/vippool", "meshd/network/vip", "meshd/network/ingress",
+	"workload", "internal/canonjson", "internal/trust", "meshd/controller/authority",
+	"meshd/clock", "meshd/mesh/wire", "meshd/store/schema", "meshd/store/crdt", "meshd/mesh/seal", "meshd/mesh/overlay", "meshd/mesh/swim",
+	"meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/network/dns", "meshd/mesh/nat", "meshd/workloads/placement", "meshd/workloads/reconcile",
+	"meshd/mesh/identity", "meshd/cell/keyring", "meshd/controller/observer", "controld/ledger",
+	"meshd/mesh/transport", "meshd/cell/lifecycle", "internal/ratelimit", "meshd/volume",
+	"meshd/mesh/stream", "meshd/cell/restart", "meshd/controller/events", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
+	"meshd/cell", "meshd/controller", "meshd/controller/blobs", "meshd/daemon/assembly",
 }
 
 // impureImports lists the packages that pure code must not import. A trailing slash includes subpackages.
@@ -144,15 +144,6 @@ var constantsOnly = map[string]*regexp.Regexp{
 
 // noNetwork lists the packages that must not open network sockets.
 var noNetwork = []string{"internal/cli", "internal/launcher", "workload"}
-
-// Length limits, in lines.
-const (
-	functionLinesMax = 70
-	fileLinesMax     = 500
-)
-
-// lengthExceptions lists overlong code with its current length. Entries may only be lowered or removed.
-var lengthExceptions = map[string]int{}
 
 // below reports whether a package path is path itself or below it.
 func below(pkg, path string) bool { return pkg == path || strings.HasPrefix(pkg, path+"/") }

@@ -1,7 +1,7 @@
 // Package helper is the framework for the privileged daemons that meshd commands.
 //
 // A helper defines two protobuf messages, Command and Event. Field 1 of each is a uint64 that this package and
-// meshd/helperlink fill in: "sequence" and "acknowledged". A message with no other field is a heartbeat or its
+// meshd/daemon/helpers/helperlink fill in: "sequence" and "acknowledged". A message with no other field is a heartbeat or its
 // answer, and neither side's handler sees it. Messages should describe state and not changes, so that either side
 // can restart and send everything again.
 //

@@ -9,15 +9,15 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 func tell(n *sim.Node, addresses ...netip.AddrPort) {
-	var candidates []state.Candidate
+	var candidates []schema.Candidate
 	for _, address := range addresses {
-		candidates = append(candidates, state.Candidate{Address: address})
+		candidates = append(candidates, schema.Candidate{Address: address})
 	}
 	n.Input(func(now clock.Instant) { n.Cell().SetAddresses(now, candidates) })
 }
@@ -72,7 +72,7 @@ func TestAddressFlapsAreRateLimited(t *testing.T) {
 	w.Run(30 * time.Second)
 	n := w.Node(1)
 	home, other := n.Address, netip.AddrPortFrom(netip.MustParseAddr("20.99.0.7"), wire.Port)
-	key := []byte(state.ContactKey(n.ID()))
+	key := []byte(schema.ContactKey(n.ID()))
 	last, writes := "", -1 // do not count the initial value
 	look := func() {
 		register, _ := n.Cell().Store().Get(key)

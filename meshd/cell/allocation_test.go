@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/identitytest"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
+	"colloid.net/meshd/store/schema"
 )
 
 // voice is a fake peer of the cell under test.
@@ -48,7 +48,7 @@ func (v *voice) delta(now clock.Instant, name, value []byte) {
 	v.nonce++
 	dot := wire.Dot{Actor: v.id, Sequence: v.counter}
 	var proof []byte
-	if state.RequiresSignature(name) {
+	if schema.RequiresSignature(name) {
 		if proof = v.proofs[v.counter]; proof == nil {
 			proof = v.sign(name, dot, value)
 		}
@@ -67,11 +67,11 @@ func (v *voice) delta(now clock.Instant, name, value []byte) {
 }
 
 func (v *voice) introduce(now clock.Instant) {
-	v.delta(now, []byte(state.ContactKey(v.id)), state.AppendCellContact(nil, state.CellContact{
-		SecretHash: uint64(v.id), Candidates: []state.Candidate{{Address: v.address}},
+	v.delta(now, []byte(schema.ContactKey(v.id)), schema.AppendCellContact(nil, schema.CellContact{
+		SecretHash: uint64(v.id), Candidates: []schema.Candidate{{Address: v.address}},
 	}))
-	v.delta(now, []byte(state.StatusKey(v.id)), state.AppendCellStatus(nil, state.CellStatus{
-		MemberState: state.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
+	v.delta(now, []byte(schema.StatusKey(v.id)), schema.AppendCellStatus(nil, schema.CellStatus{
+		MemberState: schema.Alive, Incarnation: 1, Claimants: []wire.CellID{v.id},
 	}))
 }
 
@@ -89,8 +89,8 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 	if c.members.Len() != len(voices) {
 		t.Fatalf("%d members", c.members.Len())
 	}
-	name := []byte(state.LoadKey(20, state.LoadCPU))
-	value := state.AppendLoad(nil, 0)
+	name := []byte(schema.LoadKey(20, schema.LoadCPU))
+	value := schema.AppendLoad(nil, 0)
 	voices[0].proofs = map[uint64][]byte{}
 	for i := range uint64(700) {
 		dot := wire.Dot{Actor: 20, Sequence: voices[0].counter + i}
@@ -125,8 +125,8 @@ func BenchmarkReceiveMergeForward(b *testing.B) {
 		v.introduce(now)
 		voices = append(voices, v)
 	}
-	name := []byte(state.LoadKey(20, state.LoadCPU))
-	value := state.AppendLoad(nil, 0)
+	name := []byte(schema.LoadKey(20, schema.LoadCPU))
+	value := schema.AppendLoad(nil, 0)
 	b.ReportAllocs()
 	for b.Loop() {
 		now = now.Add(25 * time.Millisecond)

@@ -7,10 +7,10 @@ import (
 	"strings"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/authority"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/controller/authority"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/store/schema"
 )
 
 var errUnsigned = errors.New("this cluster requires an operator's signature")
@@ -19,7 +19,9 @@ var errUnsigned = errors.New("this cluster requires an operator's signature")
 // the stored ones.
 type reader struct{ c *Cell }
 
-func (r reader) signed(name []byte) bool { return r.c.authority.Active() && state.NeedsSignature(name) }
+func (r reader) signed(name []byte) bool {
+	return r.c.authority.Active() && schema.NeedsSignature(name)
+}
 
 func (r reader) Hash(name []byte) uint64 { return r.c.store.Hash(name) }
 

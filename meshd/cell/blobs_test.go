@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 

@@ -6,8 +6,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // restore loads the snapshot and the write log. An invalid snapshot raises an alarm and is ignored.
@@ -73,7 +73,7 @@ func (c *Cell) republish() {
 	self := c.config.Self
 	c.publishContact()
 	if capacity := c.controllers.advertisement().Capacity; capacity != nil {
-		c.publish(state.CapacityKey(self), state.AppendCellCapacity(nil, *capacity))
+		c.publish(schema.CapacityKey(self), schema.AppendCellCapacity(nil, *capacity))
 	}
 	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
@@ -91,9 +91,9 @@ func (c *Cell) publishContact() {
 	}
 	flags := c.controllers.advertisement().Flags
 	if c.store.Degraded() || c.authority.Stopped() {
-		flags |= state.FlagDegraded
+		flags |= schema.FlagDegraded
 	}
-	contact := state.CellContact{
+	contact := schema.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.lifecycle.ClusterID(),
 		Flags:      flags | c.lowMTUFlag(),
@@ -104,10 +104,10 @@ func (c *Cell) publishContact() {
 		Arch:       arch,
 		Hostname:   c.config.Hostname,
 		Software:   c.config.Software,
-		Candidates: c.transport.NAT().Candidates(make([]state.Candidate, 0, state.CandidatesMax)),
+		Candidates: c.transport.NAT().Candidates(make([]schema.Candidate, 0, schema.CandidatesMax)),
 		Reach:      c.transport.NAT().Class(),
 		HomeRelays: c.transport.NAT().HomeRelays(),
 		Labels:     c.config.Labels,
 	}
-	c.publish(state.ContactKey(c.config.Self), append(state.AppendCellContact(nil, contact), c.config.ContactExtension...))
+	c.publish(schema.ContactKey(c.config.Self), append(schema.AppendCellContact(nil, contact), c.config.ContactExtension...))
 }

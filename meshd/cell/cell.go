@@ -4,20 +4,20 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/meshd/antientropy"
-	"colloid.net/meshd/authority"
+	"colloid.net/meshd/cell/keyring"
+	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/gossip"
-	"colloid.net/meshd/keyring"
-	"colloid.net/meshd/lifecycle"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/swim"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/controller/authority"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/swim"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/antientropy"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/gossip"
+	"colloid.net/meshd/store/schema"
 )
 
 // Phase is a cell's lifecycle stage.
@@ -107,7 +107,7 @@ func New(config Config) *Cell {
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
-	c.statusIncarnation = config.Incarnation << state.StatusIncarnationShift
+	c.statusIncarnation = config.Incarnation << schema.StatusIncarnationShift
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
@@ -175,7 +175,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	c.load = loadState{}
 	c.schedule = schedule{}
 	c.ownLost = 0
-	c.detector.SetSelf(state.CellStatus{MemberState: state.Alive, Incarnation: c.statusIncarnation})
+	c.detector.SetSelf(schema.CellStatus{MemberState: schema.Alive, Incarnation: c.statusIncarnation})
 	c.controllers.each(controller.Controller.Reset)
 }
 
@@ -256,7 +256,7 @@ func (c *Cell) AliveCount() int {
 	if !v.counted {
 		v.alive, v.counted = 0, true
 		for _, view := range v.cells {
-			if view.hasContact && view.hasStatus && view.status.MemberState == state.Alive {
+			if view.hasContact && view.hasStatus && view.status.MemberState == schema.Alive {
 				v.alive++
 			}
 		}

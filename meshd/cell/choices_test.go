@@ -3,8 +3,8 @@ package cell
 import (
 	"testing"
 
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // A drained cell, local or remote, keeps its instances but gets no new ones.
@@ -12,7 +12,7 @@ import (
 func TestDrainedCellsTakeNothingNew(t *testing.T) {
 	c := lonely(t)
 	for _, id := range []wire.CellID{7, 8} {
-		view := &cellView{id: id, hasContact: true, hasStatus: true, status: state.CellStatus{MemberState: state.Alive, Incarnation: 1}}
+		view := &cellView{id: id, hasContact: true, hasStatus: true, status: schema.CellStatus{MemberState: schema.Alive, Incarnation: 1}}
 		if got := c.healthOf(view); got != healthFull {
 			t.Fatalf("cell %v: %d before", id, got)
 		}
@@ -26,7 +26,7 @@ func TestDrainedCellsTakeNothingNew(t *testing.T) {
 // Covers: F2.
 func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	c := lonely(t)
-	mine := state.CellContact{SecretHash: 9}
+	mine := schema.CellContact{SecretHash: 9}
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.duplicateIDSeen != 0 {
 		t.Fatal("the cell reported itself as a duplicate ID")

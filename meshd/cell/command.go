@@ -8,11 +8,11 @@ import (
 	"strings"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/lifecycle"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -158,10 +158,10 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 	if len(name) == 0 || len(name) > wire.NameMax {
 		return failure(api.ErrorInvalid, fmt.Sprintf("key name of %d bytes: want 1 to %d", len(name), wire.NameMax)), false
 	}
-	if state.CategoryOf(name) != state.Operator {
+	if schema.CategoryOf(name) != schema.Operator {
 		return failure(api.ErrorInvalid, write.Key+": this key is read-only; the cells manage it"), false
 	}
-	if !state.IsWorkload(name) {
+	if !schema.IsWorkload(name) {
 		return failure(api.ErrorInvalid, fmt.Sprintf("%q is not a workload key: want spread.NAME, stateful.NAME or "+
 			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
@@ -192,8 +192,8 @@ func (c *Cell) checkWriteName(code api.Code, write api.WriteRequest) (Response, 
 // namesake returns the key of a workload of another kind with the same name, or "". Endpoints and denials are keyed by
 // name alone, so the two would overwrite each other's.
 func (c *Cell) namesake(key string) string {
-	name := state.WorkloadName(key)
-	for _, kind := range []string{state.PrefixSpread, state.PrefixStateful, state.PrefixWasm, state.PrefixJob} {
+	name := schema.WorkloadName(key)
+	for _, kind := range []string{schema.PrefixSpread, schema.PrefixStateful, schema.PrefixWasm, schema.PrefixJob} {
 		if other := kind + name; other != key && c.holds(other) {
 			return other
 		}
@@ -214,7 +214,7 @@ func (c *Cell) keyLimit() int {
 	smallest := c.config.KeysMax
 	for _, view := range c.views.cells {
 		if view.hasContact && view.contact.KeysMax > 0 && view.contact.KeysMax < smallest &&
-			(!view.hasStatus || view.status.MemberState != state.Gone) {
+			(!view.hasStatus || view.status.MemberState != schema.Gone) {
 			smallest = view.contact.KeysMax
 		}
 	}
@@ -246,11 +246,11 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		names, launch := c.controllers.writes(key).Reveal(key, value)
 		values = append(values, api.EntryValue{
 			Actor: dot.Actor.String(), Sequence: dot.Sequence, Value: slices.Clone(value),
-			Text: state.Describe(key, value), Deleted: len(value) == 0,
+			Text: schema.Describe(key, value), Deleted: len(value) == 0,
 			Sealed: names, Launch: launch,
 		})
 	}
-	if len(values) > 1 && state.IsWorkload([]byte(key)) {
+	if len(values) > 1 && schema.IsWorkload([]byte(key)) {
 		annotateDifferences(values)
 	}
 	return values
@@ -304,7 +304,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
 		return
-	case view.status.MemberState == state.Alive || view.status.MemberState == state.Suspect:
+	case view.status.MemberState == schema.Alive || view.status.MemberState == schema.Suspect:
 		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
 			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
 		return
@@ -315,12 +315,12 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 
 // declareGone marks a cell as gone and deletes the unsigned keys about it. Every cell prunes the signed ones.
 func (c *Cell) declareGone(id wire.CellID) {
-	status := state.CellStatus{
-		MemberState: state.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
+	status := schema.CellStatus{
+		MemberState: schema.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
 	}
-	c.publish(state.StatusKey(id), state.AppendCellStatus(nil, status))
+	c.publish(schema.StatusKey(id), schema.AppendCellStatus(nil, status))
 	for _, name := range c.keysOf(id) {
-		if state.CategoryOf([]byte(name)) != state.Operator {
+		if schema.CategoryOf([]byte(name)) != schema.Operator {
 			c.publish(name, nil)
 			continue
 		}
@@ -336,13 +336,13 @@ func (c *Cell) declareGone(id wire.CellID) {
 func (c *Cell) keysOf(id wire.CellID) []string {
 	var names []string
 	c.store.Walk("", func(r register) bool {
-		if subject := state.FamilyOf(r.Name()).DeleteOnForget; subject != nil && !r.Absent() && subject(r.Name()) == id {
+		if subject := schema.FamilyOf(r.Name()).DeleteOnForget; subject != nil && !r.Absent() && subject(r.Name()) == id {
 			names = append(names, string(r.Name()))
 		}
 		return true
 	})
 	slices.SortFunc(names, func(a, b string) int {
-		return cmp.Or(cmp.Compare(state.FamilyOf([]byte(a)).ID, state.FamilyOf([]byte(b)).ID), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(schema.FamilyOf([]byte(a)).ID, schema.FamilyOf([]byte(b)).ID), cmp.Compare(a, b))
 	})
 	return names
 }

@@ -10,8 +10,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/wire"
 	"colloid.net/workload"
 )
 

@@ -9,8 +9,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Register adds a controller. It must be called before Start.
@@ -46,7 +46,7 @@ func (list controllers) each(event func(controller.Controller)) {
 
 func (list controllers) clusterChanged() { list.each(controller.Controller.ClusterChanged) }
 
-func (list controllers) keyChanged(family state.FamilyID, name []byte) {
+func (list controllers) keyChanged(family schema.FamilyID, name []byte) {
 	for i := range list {
 		if slices.Contains(list[i].Families, family) {
 			list[i].Controller.KeyChanged(family, name)

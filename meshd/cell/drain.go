@@ -4,13 +4,13 @@ import (
 	"encoding/binary"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // viewDrain updates the view of a drain key. If concurrent values disagree, the cell counts as drained.
 func (c *Cell) viewDrain(key string) {
-	id, ok := state.SplitDrain(key)
+	id, ok := schema.SplitDrain(key)
 	if !ok {
 		return
 	}
@@ -38,7 +38,7 @@ func (c *Cell) withdrawDrain() {
 	if !c.isDrained(c.config.Self) {
 		return
 	}
-	c.operatorWrite(state.DrainKey(c.config.Self), nil, func(err error) {
+	c.operatorWrite(schema.DrainKey(c.config.Self), nil, func(err error) {
 		if err != nil {
 			c.log(LevelWarning, "cannot clear this cell's drain flag: "+err.Error())
 		}
@@ -60,7 +60,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
-	case view == nil || view.hasStatus && view.status.MemberState == state.Gone && wantDrained && payload[8] != drainAbandon:
+	case view == nil || view.hasStatus && view.status.MemberState == schema.Gone && wantDrained && payload[8] != drainAbandon:
 		reply(Response{Status: api.NotFound})
 		return
 	}
@@ -70,7 +70,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 			return
 		}
 	}
-	key := state.DrainKey(id)
+	key := schema.DrainKey(id)
 	register, found := c.store.Get([]byte(key))
 	if c.isDrained(id) == wantDrained && !(found && register.Conflicted()) {
 		reply(Response{Status: api.OK})

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Two machines with the same ID, typically from a cloned disk, keep overwriting each other's contact, each time with a

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // Each endpoint has one writer, so churn causes no conflicts, all cells agree, and stale endpoints are deleted.
@@ -33,7 +33,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 		for _, n := range w.Nodes() {
 			ready, conflicts := "", 0
 			for _, m := range w.Nodes() {
-				register, found := n.Cell().Store().Get([]byte(state.EndpointKey(m.ID(), "web")))
+				register, found := n.Cell().Store().Get([]byte(schema.EndpointKey(m.ID(), "web")))
 				if !found {
 					continue
 				}
@@ -41,7 +41,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 					conflicts++
 				}
 				if _, value, ok := register.Latest(); ok && len(value) > 0 {
-					endpoint, err := state.ParseCellEndpoint(value)
+					endpoint, err := schema.ParseCellEndpoint(value)
 					if err != nil {
 						t.Fatal(err)
 					}

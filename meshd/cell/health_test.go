@@ -7,9 +7,9 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/identitytest"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
+	"colloid.net/meshd/store/schema"
 )
 
 // nowhere is a no-op network and storage.
@@ -53,7 +53,7 @@ func TestPlacementEligibility(t *testing.T) {
 	base := func() *cellView {
 		return &cellView{
 			id: 8, hasContact: true, hasStatus: true, hasCapacity: true,
-			status: state.CellStatus{MemberState: state.Alive, Incarnation: 1},
+			status: schema.CellStatus{MemberState: schema.Alive, Incarnation: 1},
 		}
 	}
 	cases := []struct {
@@ -62,14 +62,14 @@ func TestPlacementEligibility(t *testing.T) {
 		want   health
 	}{
 		{"alive", func(*cellView) {}, healthFull},
-		{"suspect stays eligible", func(v *cellView) { v.status.MemberState = state.Suspect }, healthFull},
-		{"leaving", func(v *cellView) { v.status.MemberState = state.Leaving }, healthKeep},
-		{"dead", func(v *cellView) { v.status.MemberState = state.Dead }, healthOut},
-		{"gone", func(v *cellView) { v.status.MemberState = state.Gone }, healthOut},
+		{"suspect stays eligible", func(v *cellView) { v.status.MemberState = schema.Suspect }, healthFull},
+		{"leaving", func(v *cellView) { v.status.MemberState = schema.Leaving }, healthKeep},
+		{"dead", func(v *cellView) { v.status.MemberState = schema.Dead }, healthOut},
+		{"gone", func(v *cellView) { v.status.MemberState = schema.Gone }, healthOut},
 		{"without status", func(v *cellView) { v.hasStatus = false }, healthOut},
 		{"without contact", func(v *cellView) { v.hasContact = false }, healthOut},
-		{"degraded", func(v *cellView) { v.contact.Flags = state.FlagDegraded }, healthOut},
-		{"ephemeral", func(v *cellView) { v.contact.Flags = state.FlagEphemeral }, healthOut},
+		{"degraded", func(v *cellView) { v.contact.Flags = schema.FlagDegraded }, healthOut},
+		{"ephemeral", func(v *cellView) { v.contact.Flags = schema.FlagEphemeral }, healthOut},
 		{"cordoned", func(v *cellView) { v.capacity.Cordoned = true }, healthKeep},
 		{"on hold", func(v *cellView) { v.dampedUntil = c.now + 1 }, healthDamped},
 		{"after the hold", func(v *cellView) { v.dampedUntil = c.now }, healthFull},
@@ -82,7 +82,7 @@ func TestPlacementEligibility(t *testing.T) {
 		}
 	}
 	self := base()
-	self.id, self.status.MemberState = 7, state.Dead
+	self.id, self.status.MemberState = 7, schema.Dead
 	if c.healthOf(self) != healthFull {
 		t.Error("a cell must stay eligible to itself regardless of its status")
 	}
@@ -99,10 +99,10 @@ func TestFlapDampingDoubles(t *testing.T) {
 	view := &cellView{id: 8, hasContact: true, hasStatus: true}
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)
 	absence := func(length time.Duration) time.Duration {
-		view.status.MemberState = state.Dead
+		view.status.MemberState = schema.Dead
 		c.trackHolds()
 		c.now = c.now.Add(length)
-		view.status.MemberState = state.Alive
+		view.status.MemberState = schema.Alive
 		c.trackHolds()
 		if view.dampedUntil <= c.now {
 			return 0

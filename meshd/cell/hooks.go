@@ -6,8 +6,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 func (list controllers) advertisement() (a controller.Advertisement) {
@@ -20,7 +20,7 @@ func (list controllers) advertisement() (a controller.Advertisement) {
 }
 
 func (list controllers) writes(key string) controller.WriteHooks {
-	family := state.FamilyOf([]byte(key)).ID
+	family := schema.FamilyOf([]byte(key)).ID
 	for _, r := range list {
 		if r.Writes != nil && slices.Contains(r.Families, family) {
 			return r.Writes

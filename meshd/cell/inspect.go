@@ -5,11 +5,11 @@ import (
 	"slices"
 
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/gossip"
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/gossip"
 )
 
 // Occupancy is the fill level of a bounded table.

@@ -6,15 +6,15 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/authority"
+	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/lifecycle"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/controller/authority"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Storage persists the cell's state. Each call copies its data, returns without blocking, and results in exactly one
@@ -70,7 +70,7 @@ type Config struct {
 	// Renewed is set if the ID was regenerated because the identity files were corrupt.
 	Renewed bool
 
-	Addresses []state.Candidate // advertised addresses, best first
+	Addresses []schema.Candidate // advertised addresses, best first
 	Hostname  string
 	Arch      string
 	Software  string

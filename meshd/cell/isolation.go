@@ -5,10 +5,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/swim"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/swim"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // isolationState tracks how much of the cluster is reachable. A cell that cannot reach half of the members assumes that
@@ -194,12 +194,12 @@ func (c *Cell) healthOf(view *cellView) health {
 	if view.id == c.config.Self {
 		return c.healthOfSelf(view)
 	}
-	if !view.hasContact || !view.hasStatus || view.contact.Flags&(state.FlagDegraded|state.FlagEphemeral) != 0 {
+	if !view.hasContact || !view.hasStatus || view.contact.Flags&(schema.FlagDegraded|schema.FlagEphemeral) != 0 {
 		return healthOut
 	}
 	switch view.status.MemberState {
-	case state.Alive, state.Suspect:
-	case state.Leaving:
+	case schema.Alive, schema.Suspect:
+	case schema.Leaving:
 		return healthKeep
 	default:
 		return healthOut
@@ -242,7 +242,7 @@ func (c *Cell) trackHolds() clock.Instant {
 		if id == c.config.Self || !view.hasStatus {
 			continue
 		}
-		out := view.status.MemberState == state.Dead || view.status.MemberState == state.Gone
+		out := view.status.MemberState == schema.Dead || view.status.MemberState == schema.Gone
 		switch {
 		case out && view.outSince == 0:
 			view.outSince, view.dampedUntil = c.now, 0

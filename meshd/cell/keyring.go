@@ -3,11 +3,11 @@ package cell
 import (
 	"net/netip"
 
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/keyring"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/cell/keyring"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Keyring returns the controller for revocations and key rotation.
@@ -26,7 +26,7 @@ func (h keyringHost) Merge(from wire.CellID, record *wire.Record) {
 	if c := h.c; c.merge(from, record).Changed {
 		// Do not wait for a snapshot: a crash must not undo a revocation.
 		c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, record))
-		c.keyring.KeyChanged(state.FamilyMember, record.Name)
+		c.keyring.KeyChanged(schema.FamilyMember, record.Name)
 	}
 }
 
@@ -38,7 +38,7 @@ func (h keyringHost) Expel(id wire.CellID) {
 	}
 	c.transport.Pending.Remove(id)
 	c.Streams().Drop(c.now, id)
-	c.changed([]byte(state.StatusKey(id)), change{}) // see viewStatus
+	c.changed([]byte(schema.StatusKey(id)), change{}) // see viewStatus
 }
 
 func (h keyringHost) SavedPeer(id wire.CellID) bool {

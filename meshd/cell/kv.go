@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // valuesPendingMax limits pending writes by workloads, reserving the rest of the queue for operators.
@@ -32,8 +32,8 @@ type Value struct {
 // valueName returns the store key for a workload's key. Keys have no path syntax, so the result cannot escape the
 // workload's prefix.
 func valueName(workload, key string) (string, error) {
-	name := state.PrefixKV + workload + "." + key
-	if !state.ValidWorkloadName(workload) || key == "" || !wire.ValidName([]byte(name)) {
+	name := schema.PrefixKV + workload + "." + key
+	if !schema.ValidWorkloadName(workload) || key == "" || !wire.ValidName([]byte(name)) {
 		return "", ErrValueKey
 	}
 	return name, nil
@@ -41,8 +41,8 @@ func valueName(workload, key string) (string, error) {
 
 // splitValue parses "kv.<workload>.<key>".
 func splitValue(name string) (workload, key string, ok bool) {
-	workload, key, ok = strings.Cut(strings.TrimPrefix(name, state.PrefixKV), ".")
-	return workload, key, ok && state.ValidWorkloadName(workload) && key != ""
+	workload, key, ok = strings.Cut(strings.TrimPrefix(name, schema.PrefixKV), ".")
+	return workload, key, ok && schema.ValidWorkloadName(workload) && key != ""
 }
 
 // viewValue maintains the per-workload key index.

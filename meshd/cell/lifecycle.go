@@ -3,12 +3,12 @@ package cell
 import (
 	"net/netip"
 
-	"colloid.net/meshd/admission"
+	"colloid.net/meshd/cell/admission"
+	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/lifecycle"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 func newLifecycle(c *Cell) *lifecycle.Lifecycle {
@@ -90,10 +90,10 @@ func (h lifecycleHost) PhaseChanged() {
 
 func (h lifecycleHost) Departed() {
 	c := h.c
-	status := state.CellStatus{
-		MemberState: state.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
+	status := schema.CellStatus{
+		MemberState: schema.Gone, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
 	}
-	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
+	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
 	c.withdrawDrain()
 }
 
@@ -129,7 +129,7 @@ func (h lifecycleHost) Import(name string, value, environment []byte, since uint
 
 func (h lifecycleHost) ConflictedKey() (first string) {
 	for key := range h.c.views.conflicts {
-		if state.CategoryOf([]byte(key)) == state.Operator && (first == "" || key < first) {
+		if schema.CategoryOf([]byte(key)) == schema.Operator && (first == "" || key < first) {
 			first = key
 		}
 	}

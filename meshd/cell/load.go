@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // Host load is for display only and is published rarely. Publishing it every second would cost a 1,000-cell cluster
@@ -39,7 +39,7 @@ type loadState struct {
 	cellsWithLoad [3]loadMetric
 }
 
-var loadFields = [3]string{state.LoadCPU, state.LoadMemory, state.LoadDisk}
+var loadFields = [3]string{schema.LoadCPU, schema.LoadMemory, schema.LoadDisk}
 
 // Load records a sample of the host's load. Call it about every 5 s.
 func (c *Cell) Load(now clock.Instant, sample HostLoad) {
@@ -55,7 +55,7 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 		f.add(min(max(value, 0), 100*hundredth), elapsed)
 		if c.lifecycle.Phase() == Active && f.worthSaying(now) {
 			f.said, f.publishedAt, f.published = (f.average+hundredth/2)/hundredth, now, true
-			c.publish(state.LoadKey(c.config.Self, loadFields[i]), state.AppendLoad(nil, uint8(f.said)))
+			c.publish(schema.LoadKey(c.config.Self, loadFields[i]), schema.AppendLoad(nil, uint8(f.said)))
 		}
 	}
 	c.processChanges()

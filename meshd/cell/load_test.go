@@ -11,7 +11,7 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // sample reports load to a cell every 5 s and counts its CPU metric writes.
@@ -21,7 +21,7 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 	n := w.Node(0)
 	n.Boot()
 	w.Run(time.Second)
-	key := []byte(state.LoadKey(n.ID(), state.LoadCPU))
+	key := []byte(schema.LoadKey(n.ID(), schema.LoadCPU))
 	var seen uint64
 	for i := range minutes * 12 {
 		w.Run(5 * time.Second)
@@ -32,7 +32,7 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 				seen = dot.Sequence
 				writes++
 			}
-			last, _ = state.ParseLoad(value)
+			last, _ = schema.ParseLoad(value)
 		}
 	}
 	return writes, last

@@ -4,9 +4,9 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // receiveDelta merges a gossiped write. It always acknowledges it, and forwards it only if it changed the store.
@@ -23,7 +23,7 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	if outcome.Stale {
 		c.answerStale(from)
 	}
-	if c.lifecycle.Phase() == Booting && !outcome.Changed && string(record.Name) == state.StatusKey(c.config.Self) {
+	if c.lifecycle.Phase() == Booting && !outcome.Changed && string(record.Name) == schema.StatusKey(c.config.Self) {
 		c.toldOwnStatus()
 	}
 	c.transport.Send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
@@ -64,7 +64,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 // mayForward applies the per-actor gossip rate limit. Records over the limit spread by anti-entropy. Status records are
 // exempt because placement depends on them.
 func (c *Cell) mayForward(record *wire.Record) bool {
-	if state.CategoryOf(record.Name) == state.Status {
+	if schema.CategoryOf(record.Name) == schema.Status {
 		return true
 	}
 	dot, _, _, ok := wire.NextEntry(record.Entries)
@@ -124,7 +124,7 @@ func (c *Cell) processChanges() {
 		if c.config.Observe != nil {
 			c.config.Observe(c, name)
 		}
-		if note.from != 0 && state.ReclaimedBy(name, c.config.Self) && c.schedule.reclaim == 0 {
+		if note.from != 0 && schema.ReclaimedBy(name, c.config.Self) && c.schedule.reclaim == 0 {
 			c.schedule.reclaim = c.now.Add(reclaimAfter)
 		}
 		if note.spread {

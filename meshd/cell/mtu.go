@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // mtuAlarmDuration is how long the MTU alarm lasts after the last failure.
@@ -58,5 +58,5 @@ func (c *Cell) lowMTUFlag() uint32 {
 	if c.mtuErrorAt == 0 && !c.lowMTULink {
 		return 0
 	}
-	return state.FlagLowMTU
+	return schema.FlagLowMTU
 }

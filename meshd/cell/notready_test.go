@@ -9,9 +9,9 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // The reason appears in status and explain on all cells. An unchanged reason is not republished, and pull progress
@@ -59,7 +59,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 			}
 		}
 		value := func() []byte {
-			register, _ := other.Cell().Store().Get([]byte(state.EndpointKey(host.ID(), "web")))
+			register, _ := other.Cell().Store().Get([]byte(schema.EndpointKey(host.ID(), "web")))
 			return slices.Clone(register.Entries())
 		}
 		before := value()

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -34,19 +34,19 @@ func TestRevisionOutcomesAreKept(t *testing.T) {
 	w.Run(2 * time.Second)
 	set("/bin/c")
 	w.Run(5 * time.Second)
-	marks := func(n *sim.Node) []state.Mark {
-		register, _ := n.Cell().Store().Get([]byte(state.RolloutKey("web", state.RolloutMarks)))
+	marks := func(n *sim.Node) []schema.Mark {
+		register, _ := n.Cell().Store().Get([]byte(schema.RolloutKey("web", schema.RolloutMarks)))
 		raw, _ := register.Live()
-		marks, _ := state.ParseMarks(raw)
+		marks, _ := schema.ParseMarks(raw)
 		return marks
 	}
-	want := []state.Mark{{Digest: bad, Outcome: state.OutcomeFailed}, {Digest: good, Outcome: state.OutcomeGood}}
+	want := []schema.Mark{{Digest: bad, Outcome: schema.OutcomeFailed}, {Digest: good, Outcome: schema.OutcomeGood}}
 	for _, n := range w.Nodes() {
 		if got := marks(n); !reflect.DeepEqual(got, want) {
 			t.Errorf("%v, expected %v and nothing of %016x", got, want, quick)
 		}
 	}
-	for i := range state.RevisionsMax {
+	for i := range schema.RevisionsMax {
 		set("/bin/d" + string(rune('0'+i)))
 		w.Run(time.Second)
 	}

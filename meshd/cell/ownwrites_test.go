@@ -11,10 +11,10 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/identitytest"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -116,7 +116,7 @@ func TestWriteIsInvisibleUntilDurable(t *testing.T) {
 func TestSelfOwnedKeysAreLogged(t *testing.T) {
 	c, p := newManualCell(t)
 	c.Register(controller.Registration{Controller: controller.Base{}, Advertise: func(a *controller.Advertisement) {
-		a.Capacity = &state.CellCapacity{MemoryMiB: 64}
+		a.Capacity = &schema.CellCapacity{MemoryMiB: 64}
 	}})
 	c.Do(c.now, c.Host().Readvertise)
 	facts := 0
@@ -190,7 +190,7 @@ func TestOwnDotAheadRaisesIncarnation(t *testing.T) {
 		t.Error("the stability vector covers lost writes")
 	}
 	answer := set(t, c, "spread.a")
-	c.publish(state.LoadKey(7, state.LoadCPU), []byte("x"))
+	c.publish(schema.LoadKey(7, schema.LoadCPU), []byte("x"))
 	if len(p.records) != before || answer.Status == api.OK {
 		t.Errorf("%d records written meanwhile, answer %d", len(p.records)-before, answer.Status)
 	}
@@ -248,15 +248,15 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 	if gone("spread.b") {
 		t.Error("a member without a known vector must block tombstone collection")
 	}
-	view.status.MemberState = state.Suspect
+	view.status.MemberState = schema.Suspect
 	if gone("spread.s") {
 		t.Error("a suspected member must block tombstone collection")
 	}
-	view.status.MemberState = state.Leaving
+	view.status.MemberState = schema.Leaving
 	if gone("spread.l") {
 		t.Error("a leaving member must block tombstone collection")
 	}
-	view.status.MemberState, view.outSince = state.Dead, c.now.Add(-tombstoneGrace+time.Minute)
+	view.status.MemberState, view.outSince = schema.Dead, c.now.Add(-tombstoneGrace+time.Minute)
 	if gone("spread.c") {
 		t.Error("a member that died less than a day ago must block tombstone collection")
 	}
@@ -264,7 +264,7 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 	if !gone("spread.d") {
 		t.Error("a member that died more than a day ago must not block tombstone collection")
 	}
-	view.outSince, view.status.MemberState = 0, state.Gone
+	view.outSince, view.status.MemberState = 0, schema.Gone
 	if !gone("spread.e") {
 		t.Error("a departed member must not block tombstone collection")
 	}

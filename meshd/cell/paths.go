@@ -2,8 +2,8 @@ package cell
 
 import (
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Paths implements controller.Paths.

@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/lifecycle"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // peersKept is a Storage that keeps the last peers.
@@ -25,15 +25,15 @@ func (p *peersKept) SavePeers(_ uint64, peers []wire.Contact) { p.peers = slices
 func TestRecentPeersAreSaved(t *testing.T) {
 	c, kept := lonely(t), &peersKept{}
 	c.config.Storage = kept
-	add := func(id wire.CellID, heard time.Duration, life state.MemberState) {
+	add := func(id wire.CellID, heard time.Duration, life schema.MemberState) {
 		m := c.members.Upsert(id)
 		m.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(id >> 8), byte(id)}), 12421)
 		m.Heard, m.MemberState = clock.Instant(time.Hour+heard), life
 	}
 	for id := wire.CellID(100); id < 200; id++ {
-		add(id, time.Duration(id)*time.Second, state.Alive)
+		add(id, time.Duration(id)*time.Second, schema.Alive)
 	}
-	add(50, time.Hour, state.Dead)
+	add(50, time.Hour, schema.Dead)
 	c.lifecycle.SavePeers()
 	if len(kept.peers) != lifecycle.PeersMax {
 		t.Fatalf("%d peers", len(kept.peers))
@@ -45,8 +45,8 @@ func TestRecentPeersAreSaved(t *testing.T) {
 	}
 	c = lonely(t)
 	c.config.Storage = kept
-	add(60, 0, state.Alive)
-	add(50, time.Hour, state.Dead)
+	add(60, 0, schema.Alive)
+	add(50, time.Hour, schema.Dead)
 	c.lifecycle.SavePeers()
 	if len(kept.peers) != 2 || kept.peers[0].ID != 60 || kept.peers[1].ID != 50 {
 		t.Errorf("%+v", kept.peers)

@@ -7,8 +7,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/reconcile"
 	"colloid.net/meshd/sim"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

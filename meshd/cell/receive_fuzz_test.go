@@ -8,8 +8,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // counted records the number and size of sent datagrams.
@@ -71,9 +71,9 @@ func FuzzReceive(f *testing.F) {
 		if network.largest > wire.DatagramMax {
 			t.Fatalf("a datagram of %d bytes", network.largest)
 		}
-		load := state.LoadKey(honest.id, state.LoadCPU)
-		honest.delta(now, []byte(load), state.AppendLoad(nil, 7))
-		if value, found := c.newest([]byte(load)); !found || string(value) != string(state.AppendLoad(nil, 7)) {
+		load := schema.LoadKey(honest.id, schema.LoadCPU)
+		honest.delta(now, []byte(load), schema.AppendLoad(nil, 7))
+		if value, found := c.newest([]byte(load)); !found || string(value) != string(schema.AppendLoad(nil, 7)) {
 			t.Fatalf("an honest peer's write is no longer accepted: %x, %t", value, found)
 		}
 		answered := false

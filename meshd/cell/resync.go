@@ -4,12 +4,12 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/meshd/antientropy"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/swim"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/swim"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/antientropy"
+	"colloid.net/meshd/store/schema"
 )
 
 // resync starts anti-entropy sessions outside the periodic rounds, when gossip may have been missed. It implements
@@ -65,7 +65,7 @@ const returnInterval = 5 * time.Second
 // session.
 func (r *resync) Returned(m *member) bool {
 	_, missed := r.missed[m.ID]
-	if r.booting() || m.MemberState != state.Dead && !missed && !r.detector.Suspected(m.ID) {
+	if r.booting() || m.MemberState != schema.Dead && !missed && !r.detector.Suspected(m.ID) {
 		return false
 	}
 	if last, ok := r.returns[m.ID]; ok && r.now().Sub(last) < returnInterval {

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // forgeryAlarmDuration is how long the alarm lasts after the latest forged record.
@@ -33,16 +33,16 @@ func newSignatures(c *Cell) *signatures {
 // verify implements crdt.Verifier for all families.
 func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
 	s.c.counters.verified++
-	if _, owned := state.WriterOf(name); owned {
+	if _, owned := schema.WriterOf(name); owned {
 		return s.Verify(name, e)
 	}
-	family := state.FamilyOf(name)
+	family := schema.FamilyOf(name)
 	for _, r := range s.c.controllers {
 		if family.Signed && r.Verify != nil && slices.Contains(r.Families, family.ID) {
 			return r.Verify(name, e)
 		}
 	}
-	if family.Signed || family.ID == state.FamilyUnknown {
+	if family.Signed || family.ID == schema.FamilyUnknown {
 		return crdt.Ignored // a later version may know how to verify it
 	}
 	return crdt.Forged

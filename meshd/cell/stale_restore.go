@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // A cell restored from a backup reuses old counters, so peers drop its datagrams as replays. To let it recover, a peer
@@ -23,7 +23,7 @@ const (
 // refusedReplay sends a hint if a replayed datagram suggests a restore from backup. The datagram is unauthenticated, so
 // the hint holds no secrets and is subject to the amplification limit.
 func (c *Cell) refusedReplay(from netip.AddrPort, header wire.Header, size int, trailer []byte) {
-	name := []byte(state.StatusKey(header.Sender))
+	name := []byte(schema.StatusKey(header.Sender))
 	if _, found := c.store.Get(name); !found || len(trailer) != wire.TrailerSize || header.Sender == c.config.Self || !c.transport.Admissible(from) {
 		return
 	}

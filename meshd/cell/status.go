@@ -7,9 +7,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // statusFlagMetrics requests metrics in the status reply.
@@ -77,9 +77,9 @@ func (c *Cell) cellInfos() []api.CellInfo {
 		}
 		c.describeContact(&info, view)
 		if m := c.members.Get(id); info.Self || m != nil && !c.unreached(m) { // otherwise the values are stale
-			info.CPUPercent = c.loadOf(id, state.LoadCPU)
-			info.MemoryPercent = c.loadOf(id, state.LoadMemory)
-			info.DiskPercent = c.loadOf(id, state.LoadDisk)
+			info.CPUPercent = c.loadOf(id, schema.LoadCPU)
+			info.MemoryPercent = c.loadOf(id, schema.LoadMemory)
+			info.DiskPercent = c.loadOf(id, schema.LoadDisk)
 		}
 		infos = append(infos, info)
 	}
@@ -102,7 +102,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 		info.Address = m.Address.String()
 	}
 	c.transport.DescribePath(info, m)
-	info.Unreached = info.State != state.Dead.String() && c.unreached(m)
+	info.Unreached = info.State != schema.Dead.String() && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
 	if m.Heard != 0 {
 		info.HeardSeconds = float64(c.now.Sub(m.Heard)/time.Millisecond) / 1000
@@ -111,11 +111,11 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 
 // loadOf returns a cell's load metric, or nil if it has not published one.
 func (c *Cell) loadOf(id wire.CellID, field string) *int {
-	value, ok := c.newest([]byte(state.LoadKey(id, field)))
+	value, ok := c.newest([]byte(schema.LoadKey(id, field)))
 	if !ok {
 		return nil
 	}
-	percent, err := state.ParseLoad(value)
+	percent, err := schema.ParseLoad(value)
 	if err != nil {
 		return nil
 	}
@@ -125,13 +125,13 @@ func (c *Cell) loadOf(id wire.CellID, field string) *int {
 
 func runtimesOf(flags uint32) []string {
 	names := []string{}
-	if flags&state.FlagOCI != 0 {
+	if flags&schema.FlagOCI != 0 {
 		names = append(names, "oci")
 	}
-	if flags&state.FlagProcess != 0 {
+	if flags&schema.FlagProcess != 0 {
 		names = append(names, "process")
 	}
-	if flags&state.FlagWasm != 0 {
+	if flags&schema.FlagWasm != 0 {
 		names = append(names, "wasm")
 	}
 	return names
@@ -177,7 +177,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	}
 	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
-		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == state.Dead {
+		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add("warning", "cell "+id.String()+" is dead", "repair it, or `colloid forget "+id.String()+"`")
 		}
 	}
@@ -190,7 +190,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 			text, hint := t.alarm(id)
 			add("critical", text, hint)
 		}
-		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&state.FlagLowMTU != 0 {
+		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&schema.FlagLowMTU != 0 {
 			add("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
 				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
@@ -202,7 +202,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
-		if id == c.config.Self || view.hasStatus && view.status.MemberState == state.Gone {
+		if id == c.config.Self || view.hasStatus && view.status.MemberState == schema.Gone {
 			continue
 		}
 		if view.contactNewer {

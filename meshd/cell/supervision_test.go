@@ -10,9 +10,9 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/orchestrator"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads"
 	"colloid.net/workload"
 )
 
@@ -80,7 +80,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 		}
 	}
 	lost.Input(func(now clock.Instant) {
-		lost.Cell().Do(now, func() { lost.Orchestrator().HelperHello(orchestrator.HelperHello{Flags: state.FlagProcess}) })
+		lost.Cell().Do(now, func() { lost.Orchestrator().HelperHello(workloads.HelperHello{Flags: schema.FlagProcess}) })
 	})
 	w.Run(3 * time.Second)
 	if s := statusOf(t, w, other); alarmOf(s, "has lost its runnerd").Text != "" {
@@ -250,13 +250,13 @@ func TestRestartKeepsAdvertisedRuntimes(t *testing.T) {
 	n.Kill()
 	w.Run(time.Second)
 	n.Boot() // runnerd connects only once the simulation continues
-	register, found := n.Cell().Store().Get([]byte(state.ContactKey(n.ID())))
+	register, found := n.Cell().Store().Get([]byte(schema.ContactKey(n.ID())))
 	if !found {
 		t.Fatal("no contact")
 	}
 	_, value, _ := register.Latest()
-	contact, err := state.ParseCellContact(value)
-	if err != nil || contact.Flags&state.FlagProcess == 0 {
+	contact, err := schema.ParseCellContact(value)
+	if err != nil || contact.Flags&schema.FlagProcess == 0 {
 		t.Errorf("flags %x, %v", contact.Flags, err)
 	}
 	if s := statusOf(t, w, n); s.Workloads[0].State == "unsatisfied" {

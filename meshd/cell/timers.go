@@ -6,8 +6,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Intervals of periodic tasks. Timing overrides some in tests.
@@ -142,7 +142,7 @@ func (c *Cell) antiEntropyRound() {
 	pick := func(dead bool) bool {
 		var found [1]*member
 		n := c.members.Random(c.config.Random, 1, found[:0], func(m *member) bool {
-			return (m.MemberState == state.Dead) != dead
+			return (m.MemberState == schema.Dead) != dead
 		})
 		if len(n) == 0 {
 			return false
@@ -187,10 +187,10 @@ func (c *Cell) collectGarbage() {
 	ids := make([]wire.CellID, 0, c.members.Len())
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
-		if id == c.config.Self || !view.hasContact || view.hasStatus && view.status.MemberState == state.Gone {
+		if id == c.config.Self || !view.hasContact || view.hasStatus && view.status.MemberState == schema.Gone {
 			continue
 		}
-		if view.hasStatus && view.status.MemberState == state.Dead && view.outSince != 0 &&
+		if view.hasStatus && view.status.MemberState == schema.Dead && view.outSince != 0 &&
 			c.now.Sub(view.outSince) > tombstoneGrace {
 			continue
 		}

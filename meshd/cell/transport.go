@@ -5,10 +5,10 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 func newTransport(c *Cell) *transport.Transport {
@@ -33,7 +33,7 @@ func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, da
 }
 
 // SetAddresses updates the addresses at which peers can reach this cell, best first. An empty list is ignored.
-func (c *Cell) SetAddresses(now clock.Instant, addresses []state.Candidate) {
+func (c *Cell) SetAddresses(now clock.Instant, addresses []schema.Candidate) {
 	c.Do(now, func() { c.transport.SetAddresses(addresses) })
 }
 
@@ -61,7 +61,7 @@ func (h transportHost) Log(level Level, text string) { h.c.log(level, text) }
 func (h transportHost) DuplicateID()                 { h.c.sawOwnIdentity() }
 func (h transportHost) PeerMoved()                   { h.c.persist.peersDirty = true }
 
-func (h transportHost) Contact(id wire.CellID) *state.CellContact {
+func (h transportHost) Contact(id wire.CellID) *schema.CellContact {
 	if view := h.c.views.cells[id]; view != nil && view.hasContact {
 		return &view.contact
 	}

@@ -7,11 +7,11 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/transport"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // Short names for frequently used types.
@@ -34,12 +34,12 @@ type views struct {
 type cellView struct {
 	id           wire.CellID
 	hasContact   bool
-	contact      state.CellContact
+	contact      schema.CellContact
 	contactNewer bool // the contact has an unknown critical field
 	hasCapacity  bool
-	capacity     state.CellCapacity
+	capacity     schema.CellCapacity
 	hasStatus    bool
-	status       state.CellStatus
+	status       schema.CellStatus
 
 	outSince    clock.Instant // when it became ineligible for placement, or 0
 	dampedUntil clock.Instant // end of flap damping
@@ -51,19 +51,19 @@ type cellView struct {
 }
 
 func (v *cellView) restarting(now clock.Instant) bool {
-	return now < v.restartUntil && v.status.MemberState != state.Dead
+	return now < v.restartUntil && v.status.MemberState != schema.Dead
 }
 
-func (v *cellView) setContact(now clock.Instant, contact state.CellContact) {
-	if contact.Flags&state.FlagRestarting == 0 {
+func (v *cellView) setContact(now clock.Instant, contact schema.CellContact) {
+	if contact.Flags&schema.FlagRestarting == 0 {
 		v.restartUntil = 0
-	} else if (contact.Flags^v.contact.Flags)&(state.FlagRestarting|state.RestartCountMask) != 0 {
+	} else if (contact.Flags^v.contact.Flags)&(schema.FlagRestarting|schema.RestartCountMask) != 0 {
 		v.restartUntil = now.Add(controller.RestartGrace)
 	}
 	v.contact = contact
 }
 
-func (v *cellView) gone() bool { return v != nil && v.hasStatus && v.status.MemberState == state.Gone }
+func (v *cellView) gone() bool { return v != nil && v.hasStatus && v.status.MemberState == schema.Gone }
 
 func (v *views) init() {
 	*v = views{
@@ -76,20 +76,20 @@ func (v *views) init() {
 
 // view updates the view of one key.
 func (c *Cell) view(name []byte) {
-	family := state.FamilyOf(name)
+	family := schema.FamilyOf(name)
 	if family.Quiet != nil && family.Quiet(name) {
 		return
 	}
 	key := string(name)
 	switch {
-	case strings.HasPrefix(key, state.PrefixHealth):
+	case strings.HasPrefix(key, schema.PrefixHealth):
 		c.viewHealth(key)
-	case strings.HasPrefix(key, state.PrefixKV):
+	case strings.HasPrefix(key, schema.PrefixKV):
 		c.viewValue(key)
-	case strings.HasPrefix(key, state.PrefixCell):
+	case strings.HasPrefix(key, schema.PrefixCell):
 		c.viewDrain(key)
 	}
-	if state.CategoryOf(name) == state.Operator {
+	if schema.CategoryOf(name) == schema.Operator {
 		c.viewConflict(key)
 	}
 	c.controllers.keyChanged(family.ID, name)
@@ -139,7 +139,7 @@ func (c *Cell) viewConflict(key string) {
 }
 
 func (c *Cell) viewHealth(key string) {
-	id, field, ok := state.HealthKey(key)
+	id, field, ok := schema.HealthKey(key)
 	if !ok {
 		return
 	}
@@ -156,16 +156,16 @@ func (c *Cell) viewHealth(key string) {
 	case "status":
 		c.viewStatus(view, value, live)
 	case "contact":
-		contact, err := state.ParseCellContact(value)
+		contact, err := schema.ParseCellContact(value)
 		view.hasContact = live && err == nil
-		view.contactNewer = live && errors.Is(err, state.ErrCritical)
+		view.contactNewer = live && errors.Is(err, schema.ErrCritical)
 		if view.hasContact {
 			view.setContact(c.now, contact)
 		}
 		c.viewIdentity(view)
 		c.watchDuplicateID(view, key)
 	case "capacity":
-		capacity, err := state.ParseCellCapacity(value)
+		capacity, err := schema.ParseCellCapacity(value)
 		view.hasCapacity = live && err == nil
 		if view.hasCapacity {
 			view.capacity = capacity
@@ -178,9 +178,9 @@ func (c *Cell) viewHealth(key string) {
 }
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
-	status, err := state.ParseCellStatus(value)
+	status, err := schema.ParseCellStatus(value)
 	if view.id != c.config.Self && c.keyring.Revoked(view.id) { // unlike a stored status, this cannot be refuted
-		status.MemberState, live, err = state.Gone, true, nil
+		status.MemberState, live, err = schema.Gone, true, nil
 	}
 	view.hasStatus = live && err == nil
 	if !view.hasStatus {
@@ -195,7 +195,7 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	}
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
-	if view.id == c.config.Self && status.MemberState == state.Gone && c.lifecycle.Phase() == Active {
+	if view.id == c.config.Self && status.MemberState == schema.Gone && c.lifecycle.Phase() == Active {
 		c.recovery, c.republished = recovery{}, false
 		c.lifecycle.Expelled()
 	}
@@ -253,7 +253,7 @@ func (c *Cell) viewMember(view *cellView) {
 	member.Reach, member.HomeRelays = view.contact.Reach, view.contact.HomeRelays
 	member.RestartUntil = view.restartUntil
 	member.Versions = transport.VersionsOf(&view.contact)
-	member.MemberState = state.Alive
+	member.MemberState = schema.Alive
 	if view.hasStatus {
 		member.MemberState, member.StatusIncarnation = view.status.MemberState, view.status.Incarnation
 	}

@@ -9,9 +9,9 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // Errors of operator writes.
@@ -92,7 +92,7 @@ func (c *Cell) publish(name string, value []byte) {
 
 // claim writes a cell's status for the failure detector. Status is a max-register, so a claim that adds nothing is
 // skipped.
-func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatus) {
+func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStatus) {
 	if target == c.config.Self {
 		c.republishStatus(status)
 		return
@@ -100,24 +100,24 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 	if c.lifecycle.Phase() == Booting || c.writes.raising != 0 || c.isolation.muted(c) {
 		return
 	}
-	name := []byte(state.StatusKey(target))
-	value := state.AppendCellStatus(c.valueBuf[:0], status)
+	name := []byte(schema.StatusKey(target))
+	value := schema.AppendCellStatus(c.valueBuf[:0], status)
 	if register, found := c.store.Get(name); found {
 		if present, live := register.Live(); live {
-			if now, err := state.ParseCellStatus(present); err == nil && now.MemberState == state.Dead &&
+			if now, err := schema.ParseCellStatus(present); err == nil && now.MemberState == schema.Dead &&
 				now.Incarnation == status.Incarnation {
 				return // further reporters add nothing
 			}
-			joined := state.JoinStatusValues(nil, present, value)
+			joined := schema.JoinStatusValues(nil, present, value)
 			if bytes.Equal(joined, present) {
 				return
 			}
 		}
 	}
 	switch status.MemberState {
-	case state.Suspect:
+	case schema.Suspect:
 		c.counters.suspects++
-	case state.Dead:
+	case schema.Dead:
 		c.counters.deaths++
 		c.log(LevelWarning, "cell "+target.String()+" does not answer: declared dead")
 	}
@@ -126,7 +126,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status state.CellStatu
 
 // tellStatus sends a status register to a peer. This is how a suspect learns that it must refute.
 func (c *Cell) tellStatus(_ clock.Instant, to, about wire.CellID) {
-	c.store.Frames([]byte(state.StatusKey(about)), wire.SealedPayloadMax, func(record *wire.Record) bool {
+	c.store.Frames([]byte(schema.StatusKey(about)), wire.SealedPayloadMax, func(record *wire.Record) bool {
 		if record.EntryCount == 1 {
 			c.transport.Send(to, wire.TypeDelta, c.config.Random.Uint32(), wire.AppendDelta(c.payload[:0], record))
 		}
@@ -135,7 +135,7 @@ func (c *Cell) tellStatus(_ clock.Instant, to, about wire.CellID) {
 }
 
 // republishStatus publishes this cell's status with a higher incarnation, refuting any suspicion.
-func (c *Cell) republishStatus(status state.CellStatus) {
+func (c *Cell) republishStatus(status schema.CellStatus) {
 	if status.Incarnation > c.statusIncarnation {
 		c.statusIncarnation = status.Incarnation
 		c.counters.refutations++
@@ -148,31 +148,31 @@ func (c *Cell) republishStatus(status state.CellStatus) {
 
 // announceSelf publishes this cell's status with its current incarnation.
 func (c *Cell) announceSelf() {
-	life := state.Alive
+	life := schema.Alive
 	if c.lifecycle.Phase() == Leaving {
-		life = state.Leaving
+		life = schema.Leaving
 	}
 	if view := c.views.cells[c.config.Self]; view != nil && view.hasStatus {
-		mine := state.CellStatus{MemberState: life, Incarnation: c.statusIncarnation}
+		mine := schema.CellStatus{MemberState: life, Incarnation: c.statusIncarnation}
 		if view.status.Outranks(mine) {
 			c.statusIncarnation = view.status.Incarnation + 1
 			c.counters.refutations++
 		}
 	}
-	status := state.CellStatus{
+	status := schema.CellStatus{
 		MemberState: life, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
 	}
-	if run := c.statusIncarnation >> state.StatusIncarnationShift; run > c.incarnation+horizonSlack/2 &&
+	if run := c.statusIncarnation >> schema.StatusIncarnationShift; run > c.incarnation+horizonSlack/2 &&
 		c.writes.raising == 0 && run <= c.config.Incarnation+raiseSpanMax {
 		c.raise(run + 1) // moves the horizon, so that peers accept the status
 	}
 	c.detector.SetSelf(status)
-	c.publish(state.StatusKey(c.config.Self), state.AppendCellStatus(nil, status))
+	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
 }
 
 func (c *Cell) writeNow(name, value []byte) {
 	var outcome crdt.Outcome
-	if owner, owned := state.WriterOf(name); !owned {
+	if owner, owned := schema.WriterOf(name); !owned {
 		outcome = c.store.Write(name, value, c.nextDot())
 	} else if owner == c.config.Self {
 		outcome = c.store.Merge(c.signatures.record(name, value, nil, c.nextDot()))
@@ -244,7 +244,7 @@ func (c *Cell) ownWritesLost() { c.ownLost = c.now.Add(tombstoneGrace) }
 
 // wasMember reports whether this cell was a member of the cluster before.
 func (c *Cell) wasMember() bool {
-	_, known := c.store.Get([]byte(state.StatusKey(c.config.Self)))
+	_, known := c.store.Get([]byte(schema.StatusKey(c.config.Self)))
 	return known || c.store.Stable(c.config.Self) > 0
 }
 
@@ -289,7 +289,7 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 // composeWrite encodes a write that supersedes all local values of the key. A context too large for one record
 // continues in records without entries.
 func (c *Cell) composeWrite(name, value []byte, dot wire.Dot) []byte {
-	if owner, _ := state.WriterOf(name); owner == c.config.Self {
+	if owner, _ := schema.WriterOf(name); owner == c.config.Self {
 		return wire.AppendStateRecord(nil, c.signatures.record(name, value, nil, dot))
 	}
 	var context []byte
@@ -408,7 +408,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	c.ownStable()
 	if changed {
 		c.changed([]byte(write.key), change{spread: true})
-	} else if !state.RequiresSignature([]byte(write.key)) {
+	} else if !schema.RequiresSignature([]byte(write.key)) {
 		err = errSuperseded
 	}
 	write.done(err)
@@ -480,7 +480,7 @@ func (c *Cell) incarnationStored(err error) {
 	}
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
-	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<state.StatusIncarnationShift)
+	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<schema.StatusIncarnationShift)
 	c.transport.SetIncarnation(c.lifecycle.Cluster().Current(), c.incarnation)
 	c.detector.Distrust(c.now) // peers drop the datagrams of a reused incarnation as replays
 	if c.lifecycle.Phase() != Booting {

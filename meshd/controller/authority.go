@@ -2,7 +2,7 @@ package controller
 
 import (
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Authority reports what operators have signed. Until it is active, it permits everything.

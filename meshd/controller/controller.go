@@ -10,9 +10,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // Controller is one cluster feature. Embed [Base] to implement only some of the methods.
@@ -23,7 +23,7 @@ type Controller interface {
 	Reset()
 	// KeyChanged reports a changed or deleted key of a subscribed family, including each key loaded at startup. The
 	// name is valid only during the call.
-	KeyChanged(family state.FamilyID, name []byte)
+	KeyChanged(family schema.FamilyID, name []byte)
 	// ClusterChanged reports a change of members, phase, drains, isolation or helper connections.
 	ClusterChanged()
 	// Tick does the work that is due. It is also called early, and must then be cheap and allocation-free.
@@ -43,7 +43,7 @@ type Controller interface {
 type Registration struct {
 	Controller Controller
 	// Families selects the keys that KeyChanged reports.
-	Families []state.FamilyID
+	Families []schema.FamilyID
 	// Commands serves requests of the local API.
 	Commands map[api.Code]Command
 	// Datagrams receives the messages that members send with [Host.Send]. The payload is authenticated and valid only
@@ -95,7 +95,7 @@ type Base struct{}
 func (Base) Reset() {}
 
 // KeyChanged implements Controller.
-func (Base) KeyChanged(state.FamilyID, []byte) {}
+func (Base) KeyChanged(schema.FamilyID, []byte) {}
 
 // ClusterChanged implements Controller.
 func (Base) ClusterChanged() {}

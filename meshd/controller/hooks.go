@@ -4,14 +4,14 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Advertisement is what the cell offers to the cluster.
 type Advertisement struct {
-	Flags    uint32              // state.Flag*
-	Capacity *state.CellCapacity // nil keeps the published value
+	Flags    uint32               // state.Flag*
+	Capacity *schema.CellCapacity // nil keeps the published value
 }
 
 // WriteHooks maintains the data that accompanies an operator key, such as its secrets and history.

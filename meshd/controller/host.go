@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // Host is a controller's only access to its cell. It is usable from the first call of Reset.
@@ -90,9 +90,9 @@ type Self struct {
 // Member describes a cell of the cluster. Its pointers are never nil, and the values must not be modified.
 type Member struct {
 	ID          wire.CellID
-	State       state.MemberState // zero until the cell's status record arrives
-	Contact     *state.CellContact
-	Capacity    *state.CellCapacity
+	State       schema.MemberState // zero until the cell's status record arrives
+	Contact     *schema.CellContact
+	Capacity    *schema.CellCapacity
 	Address     netip.AddrPort // where this cell sends datagrams for the member
 	InService   bool           // keeps its work: not dead, departed or degraded
 	Eligible    bool           // accepts new work: in service, and not drained, leaving or flapping

@@ -3,7 +3,7 @@ package controller
 import (
 	"net/netip"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Paths lets traffic that does not pass through meshd use the paths that meshd found.

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"golang.org/x/sys/unix"
 )
 
@@ -120,7 +120,7 @@ func (d *Daemon) showAddress(text, hint string) {
 	})
 }
 
-func (d *Daemon) setAddresses(candidates []state.Candidate) {
+func (d *Daemon) setAddresses(candidates []schema.Candidate) {
 	var list []netip.Addr
 	for _, candidate := range candidates {
 		list = append(list, candidate.Address.Addr().Unmap())

@@ -7,13 +7,13 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // advertised returns the addresses to advertise, best first: the operator's choice, else the bound address, else all
 // global host addresses with IPv4 first.
-func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]state.Candidate, error) {
+func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]schema.Candidate, error) {
 	addresses := chosen
 	if len(addresses) == 0 && !bound.Addr().IsUnspecified() {
 		addresses = []netip.AddrPort{bound}
@@ -31,12 +31,12 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]state.Candidat
 		// A host without network is still a cluster of one (BOOT-1).
 		addresses = []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), bound.Port())}
 	}
-	var candidates []state.Candidate
-	for _, address := range addresses[:min(len(addresses), state.CandidatesMax)] {
+	var candidates []schema.Candidate
+	for _, address := range addresses[:min(len(addresses), schema.CandidatesMax)] {
 		if address.Port() == 0 {
 			address = netip.AddrPortFrom(address.Addr(), bound.Port())
 		}
-		candidates = append(candidates, state.Candidate{Address: address, Reach: wire.ReachUnknown})
+		candidates = append(candidates, schema.Candidate{Address: address, Reach: wire.ReachUnknown})
 	}
 	return candidates, nil
 }

@@ -4,9 +4,9 @@ import (
 	"net"
 	"net/netip"
 
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/transport"
+	"colloid.net/meshd/daemon/reactor"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/transport"
 )
 
 // network adapts the reactor to transport.Network, transport.Alternate and transport.Sockets.

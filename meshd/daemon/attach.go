@@ -10,9 +10,9 @@ import (
 
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 const (

@@ -17,8 +17,8 @@ import (
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/runnerclient"
+	"colloid.net/meshd/daemon/helpers/runnerclient"
+	"colloid.net/meshd/daemon/reactor"
 )
 
 // helperPair connects a fake runnerd to a daemon.

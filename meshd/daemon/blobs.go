@@ -13,8 +13,8 @@ import (
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 )
 
 const (

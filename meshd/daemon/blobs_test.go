@@ -16,8 +16,8 @@ import (
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/daemon/reactor"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // blobCells is two cells with fake runnerds: a fetches from b.

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"colloid.net/meshd/body"
+	"colloid.net/meshd/controller/blobs"
 )
 
 // bodyFiles implements body.Disk with one file per body, named WORKLOAD.DIGEST. The body store verifies the content, so
@@ -19,13 +19,13 @@ type bodyFiles struct {
 	last      chan struct{} // closed when the latest operation has finished
 }
 
-func (f *bodyFiles) path(id body.ID) string {
+func (f *bodyFiles) path(id blobs.ID) string {
 	return filepath.Join(f.directory, fmt.Sprintf("%s.%x", id.Workload, id.Digest))
 }
 
 // config loads the readable bodies. Peers supply the others.
-func (f *bodyFiles) config() body.Config {
-	loaded := map[body.ID][]byte{}
+func (f *bodyFiles) config() blobs.Config {
+	loaded := map[blobs.ID][]byte{}
 	files, _ := os.ReadDir(f.directory)
 	for _, file := range files {
 		name, digits, _ := strings.Cut(file.Name(), ".")
@@ -33,12 +33,12 @@ func (f *bodyFiles) config() body.Config {
 		if len(digest) != 32 || !file.Type().IsRegular() {
 			continue
 		}
-		id := body.ID{Workload: name, Digest: [32]byte(digest)}
+		id := blobs.ID{Workload: name, Digest: [32]byte(digest)}
 		if sealed, err := os.ReadFile(f.path(id)); err == nil {
 			loaded[id] = sealed
 		}
 	}
-	return body.Config{Disk: f, Loaded: loaded}
+	return blobs.Config{Disk: f, Loaded: loaded}
 }
 
 // enqueue runs an operation off the reactor's goroutine, after all earlier ones.
@@ -54,7 +54,7 @@ func (f *bodyFiles) enqueue(operation func()) {
 	}()
 }
 
-func (f *bodyFiles) Save(id body.ID, sealed []byte, done func(error)) {
+func (f *bodyFiles) Save(id blobs.ID, sealed []byte, done func(error)) {
 	d := f.daemon
 	f.enqueue(func() {
 		err := f.write(id, sealed)
@@ -62,9 +62,9 @@ func (f *bodyFiles) Save(id body.ID, sealed []byte, done func(error)) {
 	})
 }
 
-func (f *bodyFiles) Remove(id body.ID) { f.enqueue(func() { os.Remove(f.path(id)) }) }
+func (f *bodyFiles) Remove(id blobs.ID) { f.enqueue(func() { os.Remove(f.path(id)) }) }
 
-func (f *bodyFiles) write(id body.ID, sealed []byte) error {
+func (f *bodyFiles) write(id blobs.ID, sealed []byte) error {
 	if err := os.Mkdir(f.directory, 0o700); err != nil && !os.IsExist(err) {
 		return err
 	}

@@ -22,28 +22,28 @@ import (
 	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
-	"colloid.net/meshd/assembly"
-	"colloid.net/meshd/bpfclient"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/cell/lifecycle"
+	"colloid.net/meshd/cell/restart"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/control"
-	"colloid.net/meshd/gwclient"
-	"colloid.net/meshd/helperlink"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/lifecycle"
+	"colloid.net/meshd/daemon/apiserver"
+	"colloid.net/meshd/daemon/assembly"
+	"colloid.net/meshd/daemon/helpers/bpfclient"
+	"colloid.net/meshd/daemon/helpers/gwclient"
+	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/daemon/helpers/runnerclient"
+	"colloid.net/meshd/daemon/helpers/volumeclient"
+	"colloid.net/meshd/daemon/portmap"
+	"colloid.net/meshd/daemon/reactor"
+	"colloid.net/meshd/daemon/storage"
+	"colloid.net/meshd/daemon/wasmproxy"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
 	clusternetwork "colloid.net/meshd/network"
-	"colloid.net/meshd/orchestrator"
-	"colloid.net/meshd/portmap"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/restart"
-	"colloid.net/meshd/runnerclient"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/storage"
-	"colloid.net/meshd/vip"
+	"colloid.net/meshd/network/vip"
 	"colloid.net/meshd/volume"
-	"colloid.net/meshd/volumeclient"
-	"colloid.net/meshd/wasmproxy"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/workloads"
 	"golang.org/x/sys/cpu"
 	"golang.org/x/sys/unix"
 )
@@ -59,11 +59,11 @@ type Options struct {
 	Software   string
 	Labels     [][2]string
 	KeysMax    uint32
-	Join       []control.Target // seeds to join if the cell has not joined a cluster yet
-	JoinToken  *seal.Key        // pre-generated token to present and accept; may be nil
-	JoinWindow time.Duration    // how long a new cluster admits local networks without a token; 0 opens no window
-	LauncherFD int              // launcher socket, or -1
-	Helpers    []string         // helpers that the launcher starts
+	Join       []apiserver.Target // seeds to join if the cell has not joined a cluster yet
+	JoinToken  *seal.Key          // pre-generated token to present and accept; may be nil
+	JoinWindow time.Duration      // how long a new cluster admits local networks without a token; 0 opens no window
+	LauncherFD int                // launcher socket, or -1
+	Helpers    []string           // helpers that the launcher starts
 
 	TrustPolicy string // pins the root key; need not exist
 
@@ -97,7 +97,7 @@ type Daemon struct {
 	options     Options
 	reactor     reactor.Reactor
 	storage     *storage.Directory
-	control     *control.Server
+	control     *apiserver.Server
 	supply      *launch.Receiver
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
@@ -261,12 +261,12 @@ func (d *Daemon) open() (err error) {
 	if loaded.Lost != "" {
 		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
-	serve := control.DefaultOptions(d.options.Socket, d.handle)
+	serve := apiserver.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.DialControl, serve.ControlUID = controlDialer(d, loaded.Seed), d.options.ControlUID
 	serve.OnFault, serve.Log = d.socketFault, func(line string) { d.log.Info(line) }
-	d.control, err = control.Listen(serve)
-	if errors.Is(err, control.ErrObstructed) {
+	d.control, err = apiserver.Listen(serve)
+	if errors.Is(err, apiserver.ErrObstructed) {
 		return &ConfigurationError{err}
 	}
 	if err != nil {
@@ -301,7 +301,7 @@ func (d *Daemon) assemble(config cell.Config, seed [32]byte) {
 		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
 		VIPs:         vip.Config{Lease: d.gwd.Lease},
 		Outbox:       d.outbox.open(d, seed),
-		Orchestrator: orchestrator.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
+		Orchestrator: workloads.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
 	})
 	d.cell = d.assembly.Cell
 }
@@ -377,7 +377,7 @@ func (d *Daemon) stored(ticket uint64, err error) {
 }
 
 // handle passes a control request to the cell and waits for the response.
-func (d *Daemon) handle(ctx context.Context, request control.Request) control.Response {
+func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserver.Response {
 	switch request.Code {
 	case api.CodeHello:
 		if response, known := d.answerHello(); known {
@@ -394,7 +394,7 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 	if request.JoinToken != "" {
 		key, err := api.ParseToken(request.JoinToken)
 		if err != nil {
-			return control.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
+			return apiserver.Response{Status: api.Error, Errno: api.ErrorInvalid, Text: err.Error()}
 		}
 		translated.JoinToken = (*seal.Key)(&key)
 	}
@@ -412,9 +412,9 @@ func (d *Daemon) handle(ctx context.Context, request control.Request) control.Re
 		if request.Code == api.CodeLeave && r.Status == api.OK {
 			d.stop(ErrLeft) // closing the storage flushes its queue
 		}
-		return control.Response{Status: r.Status, Payload: r.Payload, Errno: r.Errno, Text: r.Text}
+		return apiserver.Response{Status: r.Status, Payload: r.Payload, Errno: r.Errno, Text: r.Text}
 	case <-ctx.Done():
-		return control.Response{Status: api.Error, Errno: api.ErrorTimeout, Text: "the daemon is stopping"}
+		return apiserver.Response{Status: api.Error, Errno: api.ErrorTimeout, Text: "the daemon is stopping"}
 	}
 }
 

@@ -14,9 +14,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/control"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/seal"
+	"colloid.net/meshd/daemon/apiserver"
+	"colloid.net/meshd/daemon/reactor"
+	"colloid.net/meshd/mesh/seal"
 	"colloid.net/workload"
 )
 
@@ -188,11 +188,11 @@ func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	seed, joiner := startDaemon(t, ""), startDaemon(t, "")
 	joiner.stop()
 	seed.stop()
-	target, err := control.ParseTarget(seed.options.Bind.String())
+	target, err := apiserver.ParseTarget(seed.options.Bind.String())
 	if err != nil {
 		t.Fatal(err)
 	}
-	joiner.options.Join = []control.Target{target}
+	joiner.options.Join = []apiserver.Target{target}
 	joiner.start()
 	time.Sleep(300 * time.Millisecond)
 	seed.start()

@@ -17,7 +17,7 @@ import (
 	"colloid.net/ipc/helper"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/daemon/helpers/helperlink"
 	"golang.org/x/sys/unix"
 )
 

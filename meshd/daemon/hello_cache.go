@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/control"
+	"colloid.net/meshd/daemon/apiserver"
 )
 
 // helloCacheGrace is how late the reactor may be before HELLO bypasses the cache. A reply must show that the cell
@@ -42,10 +42,10 @@ func (d *Daemon) greet() {
 }
 
 // answerHello returns the cached HELLO reply, or false if it is missing or stale.
-func (d *Daemon) answerHello() (control.Response, bool) {
+func (d *Daemon) answerHello() (apiserver.Response, bool) {
 	reply := d.helloCache.reply.Load()
 	if reply == nil || d.reactor.Now() > clock.Instant(d.helloCache.due.Load()).Add(helloCacheGrace) {
-		return control.Response{}, false
+		return apiserver.Response{}, false
 	}
-	return control.Response{Status: api.OK, Payload: *reply}, true
+	return apiserver.Response{Status: api.OK, Payload: *reply}, true
 }

@@ -10,9 +10,9 @@ import (
 	"colloid.net/ipc/launch"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/helperlink"
-	"colloid.net/meshd/runnerclient"
-	"colloid.net/meshd/wasmproxy"
+	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/daemon/helpers/runnerclient"
+	"colloid.net/meshd/daemon/wasmproxy"
 )
 
 // bindHelpers gives each helper's link its client. It runs once, after the cell is built.

@@ -4,7 +4,7 @@ import (
 	"net"
 	"net/netip"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // linkRounds is the number of load samples between MTU checks.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/meshd/names"
-	"colloid.net/meshd/resolver"
+	"colloid.net/meshd/daemon/resolver"
+	"colloid.net/meshd/network/dns"
 )
 
 const (
@@ -37,7 +37,7 @@ type nameService struct {
 }
 
 type datedTable struct {
-	*names.Table
+	*dns.Table
 	made time.Time
 }
 
@@ -64,7 +64,7 @@ func (n *nameService) network(m *runnerpb.Network) error {
 	}
 	n.table.Store(nil)
 	n.server = resolver.New(resolver.Options{
-		Ranges: ranges, Table: func() *names.Table { return n.current(gateways) },
+		Ranges: ranges, Table: func() *dns.Table { return n.current(gateways) },
 	})
 	for _, r := range ranges {
 		for _, stream := range []bool{false, true} {
@@ -114,7 +114,7 @@ func (n *nameService) close() {
 }
 
 // current returns a recent table. It is called from the server's goroutines.
-func (n *nameService) current(gateways []netip.Addr) *names.Table {
+func (n *nameService) current(gateways []netip.Addr) *dns.Table {
 	if t := n.table.Load(); t != nil && time.Since(t.made) < namesKept {
 		return t.Table
 	}
@@ -124,7 +124,7 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	if before != nil && time.Since(before.made) < namesKept {
 		return before.Table
 	}
-	fresh := make(chan *names.Table, 1)
+	fresh := make(chan *dns.Table, 1)
 	n.daemon.inbox.post(func() { fresh <- n.daemon.assembly.Names(gateways) })
 	timer := time.NewTimer(namesTimeout)
 	defer timer.Stop()
@@ -138,5 +138,5 @@ func (n *nameService) current(gateways []netip.Addr) *names.Table {
 	if before != nil {
 		return before.Table
 	}
-	return names.NewTable(nil)
+	return dns.NewTable(nil)
 }

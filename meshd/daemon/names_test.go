@@ -10,7 +10,7 @@ import (
 
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/meshd/runnerclient"
+	"colloid.net/meshd/daemon/helpers/runnerclient"
 	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"

@@ -14,7 +14,7 @@ import (
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/observer"
+	"colloid.net/meshd/controller/observer"
 )
 
 const (

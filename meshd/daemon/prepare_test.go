@@ -9,8 +9,8 @@ import (
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/runnerclient"
+	"colloid.net/meshd/daemon/helpers/runnerclient"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 	"google.golang.org/protobuf/proto"
 )

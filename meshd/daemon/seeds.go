@@ -6,7 +6,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/control"
+	"colloid.net/meshd/daemon/apiserver"
 )
 
 // Backoff between rounds over the seeds.
@@ -18,7 +18,7 @@ const (
 // joinSeeds retries each seed until it has been found in this cell's cluster, which also refreshes its address. A seed
 // that is this cell itself, as in a list shared by all hosts, is dropped. Failures appear in status, except that a
 // member does not report a seed that is merely down.
-func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
+func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 	report := func(text, severity string, evenAsMember bool) {
 		d.Inspect(func(c *cell.Cell) {
 			if d.seedsOverridden.Load() || c.Joined() && !evenAsMember {
@@ -28,9 +28,9 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []control.Target) {
 		})
 	}
 	report("joining "+seeds[0].Host, "", false)
-	logged := map[control.Target]string{}
+	logged := map[apiserver.Target]string{}
 	for backoff := seedRetryMin; len(seeds) > 0; backoff = min(2*backoff, seedRetryMax) {
-		var remaining []control.Target
+		var remaining []apiserver.Target
 		var text, severity string
 		answered := false // text is about a seed that is up
 		for _, seed := range seeds {
@@ -77,10 +77,10 @@ func (d *Daemon) overrideSeeds() {
 	d.Inspect(func(c *cell.Cell) { c.SetJoining("", "") })
 }
 
-func (d *Daemon) joinSeed(ctx context.Context, seed control.Target) control.Response {
-	addresses, err := control.Resolve(ctx, nil, seed)
+func (d *Daemon) joinSeed(ctx context.Context, seed apiserver.Target) apiserver.Response {
+	addresses, err := apiserver.Resolve(ctx, nil, seed)
 	if err != nil {
-		return control.Response{Status: api.Error, Errno: api.ErrorUnreachable, Text: err.Error()}
+		return apiserver.Response{Status: api.Error, Errno: api.ErrorUnreachable, Text: err.Error()}
 	}
-	return d.handle(ctx, control.Request{Code: api.CodeConnect, Addresses: addresses, JoinToken: seed.Key, Startup: true})
+	return d.handle(ctx, apiserver.Request{Code: api.CodeConnect, Addresses: addresses, JoinToken: seed.Key, Startup: true})
 }

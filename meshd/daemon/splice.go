@@ -7,7 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/attach"
-	"colloid.net/meshd/stream"
+	"colloid.net/meshd/mesh/stream"
 )
 
 // connect starts copying between file and the stream.

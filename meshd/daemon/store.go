@@ -2,7 +2,7 @@ package daemon
 
 import (
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/storage"
+	"colloid.net/meshd/daemon/storage"
 )
 
 // store adapts storage.Directory to cell.Storage.

@@ -8,9 +8,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reactor"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/daemon/reactor"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // blast writes as fast as the stream takes it.

@@ -5,16 +5,16 @@ import (
 	"sync/atomic"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/control"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/daemon/apiserver"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
 // only one client frame and the control.Sink queue; beyond that the stream window provides backpressure.
 type clientStream struct {
 	daemon *Daemon
-	sink   control.Sink
+	sink   apiserver.Sink
 	stream *stream.Stream // nil unless opened successfully
 	up     []byte         // unsent part of the client's frame
 	taken  chan struct{}  // signaled when up is empty
@@ -26,7 +26,7 @@ type clientStream struct {
 }
 
 // openStream implements control.Options.OpenStream, on a client's goroutine.
-func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink control.Sink) control.Handle {
+func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink apiserver.Sink) apiserver.Handle {
 	s := &clientStream{daemon: d, sink: sink, taken: make(chan struct{}, 1)}
 	d.inbox.post(func() { s.open(open) })
 	return s

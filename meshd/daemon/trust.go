@@ -11,8 +11,8 @@ import (
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trustfile"
-	"colloid.net/meshd/authority"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/controller/authority"
 )
 
 // trustFiles connects the authority to the host's pin and to the saved ledger.

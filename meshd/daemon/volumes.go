@@ -3,10 +3,10 @@ package daemon
 import (
 	"time"
 
-	"colloid.net/meshd/helperlink"
+	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/daemon/helpers/volumeclient"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/volume"
-	"colloid.net/meshd/volumeclient"
-	"colloid.net/meshd/wire"
 )
 
 func (d *Daemon) bindVolumes() {

@@ -9,8 +9,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -18,7 +18,7 @@ import (
 type Edge struct {
 	Cell  wire.CellID
 	Ports []uint16 // ports on which it listens on all addresses
-	State state.EndpointState
+	State schema.EndpointState
 }
 
 // SetEdges replaces the edges.
@@ -69,11 +69,11 @@ var endpointStates = map[rank]string{
 func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, port uint16) []api.RouteEndpoint {
 	list := []api.RouteEndpoint{}
 	for _, cell := range slices.Sorted(maps.Keys(c.endpoints[name])) {
-		if m, known := c.host.Member(cell); !known || m.State == state.Gone {
+		if m, known := c.host.Member(cell); !known || m.State == schema.Gone {
 			continue
 		}
 		for _, i := range c.endpoints[name][cell].Instances {
-			if i.State == state.EndpointExited {
+			if i.State == schema.EndpointExited {
 				continue
 			}
 			e := api.RouteEndpoint{
@@ -91,7 +91,7 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, port uint1
 
 // addressOf prefers the cluster network and falls back to a published port. A peer's record cannot name an address
 // outside its own subnet.
-func (c *Controller) addressOf(cell wire.CellID, i state.EndpointInstance, spec *workload.Spec, port uint16) netip.AddrPort {
+func (c *Controller) addressOf(cell wire.CellID, i schema.EndpointInstance, spec *workload.Spec, port uint16) netip.AddrPort {
 	self, p, container := c.host.Self(), c.peer(cell), spec.Runtime == workload.RuntimeOCI
 	tunnel := p != nil && c.up()
 	switch {

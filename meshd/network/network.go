@@ -16,9 +16,9 @@ import (
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/names"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network/dns"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -43,7 +43,7 @@ type Workloads interface {
 	// Specs returns them by key, in key order.
 	Specs() iter.Seq2[string, *workload.Spec]
 	// LocalEndpoint returns this cell's instances of a workload, even if they are not published yet.
-	LocalEndpoint(name string) state.CellEndpoint
+	LocalEndpoint(name string) schema.CellEndpoint
 }
 
 // Controller implements controller.Controller.
@@ -56,16 +56,16 @@ type Controller struct {
 	bpfd      *bpfpb.Host // last report, kept while bpfd restarts
 
 	// Views of the store.
-	claims    map[wire.CellID]state.CellNetwork
+	claims    map[wire.CellID]schema.CellNetwork
 	recorded  map[string]uint32 // service addresses by workload name
-	endpoints map[string]map[wire.CellID]state.CellEndpoint
+	endpoints map[string]map[wire.CellID]schema.CellEndpoint
 
-	own      state.CellNetwork // Subnet is 0 while this cell is not in the network
-	peers    []*peer           // in ID order
+	own      schema.CellNetwork // Subnet is 0 while this cell is not in the network
+	peers    []*peer            // in ID order
 	bySubnet map[uint32]*peer
 	services []*service               // in name order
 	pending  map[record]clock.Instant // when each pending record is due to be written
-	table    *names.Table
+	table    *dns.Table
 	vips     []VIP
 	edges    []Edge
 
@@ -81,41 +81,41 @@ func New(host controller.Host, paths controller.Paths, workloads Workloads, conf
 
 // Registration describes the controller to the cell.
 func (c *Controller) Registration() controller.Registration {
-	return controller.Registration{Controller: c, Families: []state.FamilyID{
-		state.FamilyNetwork, state.FamilyService, state.FamilyEndpoint, state.FamilyWorkload, state.FamilyRollout,
+	return controller.Registration{Controller: c, Families: []schema.FamilyID{
+		schema.FamilyNetwork, schema.FamilyService, schema.FamilyEndpoint, schema.FamilyWorkload, schema.FamilyRollout,
 	}}
 }
 
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
-	c.claims, c.recorded = map[wire.CellID]state.CellNetwork{}, map[string]uint32{}
-	c.endpoints = map[string]map[wire.CellID]state.CellEndpoint{}
+	c.claims, c.recorded = map[wire.CellID]schema.CellNetwork{}, map[string]uint32{}
+	c.endpoints = map[string]map[wire.CellID]schema.CellEndpoint{}
 	c.peers, c.bySubnet, c.services, c.pending, c.table = nil, nil, nil, nil, nil
 	c.due, c.polls = clock.Never, clock.Never
 	c.changed()
 }
 
 // KeyChanged implements controller.Controller.
-func (c *Controller) KeyChanged(family state.FamilyID, key []byte) {
+func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 	if c.config.Configure == nil {
 		return
 	}
 	value, _ := c.host.Value(string(key))
 	switch family {
-	case state.FamilyNetwork:
-		if cell, ok := state.WriterOf(key); ok && string(key) == state.NetworkKey(cell) {
-			claim, err := state.ParseCellNetwork(value)
+	case schema.FamilyNetwork:
+		if cell, ok := schema.WriterOf(key); ok && string(key) == schema.NetworkKey(cell) {
+			claim, err := schema.ParseCellNetwork(value)
 			put(c.claims, cell, claim, err == nil)
 		}
-	case state.FamilyService:
+	case schema.FamilyService:
 		address, ok := netip.AddrFromSlice(value)
-		put(c.recorded, strings.TrimPrefix(string(key), state.PrefixService), clusternet.Number(address), ok)
-	case state.FamilyEndpoint:
-		cell, name, ok := state.SplitEndpoint(string(key))
-		endpoint, err := state.ParseCellEndpoint(value)
+		put(c.recorded, strings.TrimPrefix(string(key), schema.PrefixService), clusternet.Number(address), ok)
+	case schema.FamilyEndpoint:
+		cell, name, ok := schema.SplitEndpoint(string(key))
+		endpoint, err := schema.ParseCellEndpoint(value)
 		cells := c.endpoints[name]
 		if cells == nil {
-			cells = map[wire.CellID]state.CellEndpoint{}
+			cells = map[wire.CellID]schema.CellEndpoint{}
 		}
 		put(cells, cell, endpoint, ok && err == nil)
 		put(c.endpoints, name, cells, len(cells) > 0)
@@ -191,10 +191,10 @@ func (c *Controller) update() {
 		}
 	}
 	if c.up() {
-		c.host.Publish(state.NetworkKey(self.ID), state.AppendCellNetwork(nil, c.own))
+		c.host.Publish(schema.NetworkKey(self.ID), schema.AppendCellNetwork(nil, c.own))
 		c.recordServices(self)
 	} else if _, published := c.claims[self.ID]; published {
-		c.host.Publish(state.NetworkKey(self.ID), nil)
+		c.host.Publish(schema.NetworkKey(self.ID), nil)
 	}
 	if c.own.Subnet == 0 {
 		return

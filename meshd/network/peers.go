@@ -8,8 +8,8 @@ import (
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // silentAfter is the number of seconds of unanswered traffic after which a tunnel counts as silent.
@@ -33,7 +33,7 @@ type observation struct {
 // peer is another cell in the same network. Dead cells stay peers, because only their meshd may be down.
 type peer struct {
 	id       wire.CellID
-	claim    state.CellNetwork
+	claim    schema.CellNetwork
 	homes    []wire.CellID
 	observed observation
 	via      *peer // nil on a direct path
@@ -47,16 +47,16 @@ type peer struct {
 
 func (c *Controller) observe(id wire.CellID) observation {
 	o := observation{Path: c.paths.Path(id)}
-	if m, _ := c.host.Member(id); m.State == state.Dead {
+	if m, _ := c.host.Member(id); m.State == schema.Dead {
 		o.health = dead
-	} else if m.Suspected || m.State == state.Suspect || c.host.Self().Booting {
+	} else if m.Suspected || m.State == schema.Suspect || c.host.Self().Booting {
 		o.health = suspected
 	}
 	return o
 }
 
 // compatible reports whether this cell can have a tunnel to the cell with this claim.
-func (c *Controller) compatible(claim state.CellNetwork) bool {
+func (c *Controller) compatible(claim schema.CellNetwork) bool {
 	return claim.Range == c.own.Range && claim.VXLAN == c.own.VXLAN && claim.PublicKey != c.own.PublicKey
 }
 

@@ -13,9 +13,9 @@ import (
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/names"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network/dns"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -48,15 +48,15 @@ const (
 	onDeadCell
 )
 
-func rankOf(s state.EndpointState, h health) rank {
+func rankOf(s schema.EndpointState, h health) rank {
 	switch {
 	case h == dead:
 		return onDeadCell
-	case s == state.EndpointReady && h == healthy:
+	case s == schema.EndpointReady && h == healthy:
 		return ready
-	case s == state.EndpointReady:
+	case s == schema.EndpointReady:
 		return readyButSuspected
-	case s == state.EndpointDraining:
+	case s == schema.EndpointDraining:
 		return draining
 	}
 	return unready
@@ -83,7 +83,7 @@ func (c *Controller) updateServices(self wire.CellID) {
 		}
 	}
 	for key, spec := range c.workloads.Specs() {
-		specs[state.WorkloadName(key)] = spec
+		specs[schema.WorkloadName(key)] = spec
 	}
 	for _, name := range slices.Sorted(maps.Keys(specs)) {
 		s := &service{name: name, spec: specs[name]}
@@ -114,7 +114,7 @@ func (c *Controller) reachable(self, cell wire.CellID) *peer {
 func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
 	endpoints := c.endpoints[s.name]
 	if phase := c.host.Self(); phase.Booting && phase.MayStart { // a booting cell publishes nothing
-		endpoints = map[wire.CellID]state.CellEndpoint{}
+		endpoints = map[wire.CellID]schema.CellEndpoint{}
 		maps.Copy(endpoints, c.endpoints[s.name])
 		endpoints[self] = c.workloads.LocalEndpoint(s.name)
 	}
@@ -208,9 +208,9 @@ func (c *Controller) recordServices(self controller.Self) {
 		case !due.Reached(now):
 			c.pending[change], c.due = due, min(c.due, due)
 		case change.address == 0:
-			c.host.Publish(state.PrefixService+name, nil)
+			c.host.Publish(schema.PrefixService+name, nil)
 		default:
-			c.host.Publish(state.PrefixService+name, clusternet.Addr(change.address).AsSlice())
+			c.host.Publish(schema.PrefixService+name, clusternet.Addr(change.address).AsSlice())
 		}
 	}
 }
@@ -239,14 +239,14 @@ func (c *Controller) addresses(address uint32, ipv6 bool) []netip.Addr {
 }
 
 // Names returns the DNS table for this cell's containers, or nil if the cell has no cluster network.
-func (c *Controller) Names() *names.Table {
+func (c *Controller) Names() *dns.Table {
 	if c.table != nil || !c.up() {
 		return c.table
 	}
 	self := c.host.Self().ID
-	var list []*names.Service
+	var list []*dns.Service
 	for _, s := range c.services {
-		entry := &names.Service{
+		entry := &dns.Service{
 			Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
 			Addresses: c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI), Replicas: map[string][]netip.Addr{},
 		}
@@ -261,18 +261,18 @@ func (c *Controller) Names() *names.Table {
 				entry.Clients = append(entry.Clients, c.addresses(i.address, true)...)
 			}
 		}
-		var ports []names.Port
+		var ports []dns.Port
 		for _, p := range s.spec.Ports {
-			ports = append(ports, names.Port{Service: p.Container, Number: p.Container, UDP: p.Protocol == workload.UDP})
+			ports = append(ports, dns.Port{Service: p.Container, Number: p.Container, UDP: p.Protocol == workload.UDP})
 		}
 		for _, i := range s.backends() {
-			entry.Targets = append(entry.Targets, names.Target{
+			entry.Targets = append(entry.Targets, dns.Target{
 				Label: fmt.Sprintf("%d-%s", i.slot, i.cell), Addresses: c.addresses(i.address, i.ipv6), Ports: ports,
 				Near: i.cell == self,
 			})
 		}
 		list = append(list, entry)
 	}
-	c.table = names.NewServiceTable(list)
+	c.table = dns.NewServiceTable(list)
 	return c.table
 }

@@ -10,8 +10,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -64,7 +64,7 @@ func list(names []string) string {
 func (c *Controller) workloadAlarms(self wire.CellID, raise func(critical bool, text, hint string)) {
 	var exposed, unaddressed, outside []string
 	for key, spec := range c.workloads.Specs() {
-		name := state.WorkloadName(key)
+		name := schema.WorkloadName(key)
 		here := c.endpoints[name][self].Instances
 		_, served := slices.BinarySearchFunc(c.services, name, func(s *service, name string) int {
 			return cmp.Compare(s.name, name)
@@ -76,7 +76,7 @@ func (c *Controller) workloadAlarms(self wire.CellID, raise func(critical bool, 
 			}
 		case !served && c.due == clock.Never:
 			unaddressed = append(unaddressed, name)
-		case slices.ContainsFunc(here, func(i state.EndpointInstance) bool {
+		case slices.ContainsFunc(here, func(i schema.EndpointInstance) bool {
 			return i.Pod.IsValid() && !clusternet.Prefix(c.own.Subnet).Contains(i.Pod)
 		}):
 			outside = append(outside, name)

@@ -9,8 +9,8 @@ import (
 
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // beats reports whether cell a's claim wins a clash with cell b's.
@@ -23,8 +23,8 @@ func beats(a wire.CellID, aInUse bool, b wire.CellID, bInUse bool) bool {
 
 // rivals returns the other members that hold a claim. A dead cell keeps its claim until it is forgotten, unless its
 // host has come back under a new ID.
-func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, state.CellNetwork] {
-	return func(yield func(controller.Member, state.CellNetwork) bool) {
+func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, schema.CellNetwork] {
+	return func(yield func(controller.Member, schema.CellNetwork) bool) {
 		live := map[[32]byte]bool{c.own.PublicKey: true}
 		for id, claim := range c.claims {
 			if m, _ := c.host.Member(id); m.InService {
@@ -34,7 +34,7 @@ func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, state
 		for m := range c.host.Members() {
 			claim, ok := c.claims[m.ID]
 			ok = ok && c.host.Authority().Admitted(m.ID)
-			if ok && m.ID != self && m.State != state.Gone && (m.InService || !live[claim.PublicKey]) && !yield(m, claim) {
+			if ok && m.ID != self && m.State != schema.Gone && (m.InService || !live[claim.PublicKey]) && !yield(m, claim) {
 				return
 			}
 		}
@@ -45,7 +45,7 @@ func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, state
 func (c *Controller) reserved() []netip.Prefix {
 	list := slices.Clone(c.own.Routes)
 	for m := range c.host.Members() {
-		if m.State != state.Gone {
+		if m.State != schema.Gone {
 			list = append(list, c.claims[m.ID].Routes...)
 		}
 	}
@@ -69,7 +69,7 @@ func (c *Controller) containerSubnets(self wire.CellID) (subnets []uint32) {
 // claim updates c.own.
 func (c *Controller) claim(self wire.CellID) {
 	before := c.own
-	c.own = state.CellNetwork{}
+	c.own = schema.CellNetwork{}
 	if c.bpfd == nil {
 		if c.host.Helper("bpfd").Expected {
 			c.own = c.claims[self] // the kernel still has the configuration from before meshd's restart
@@ -80,7 +80,7 @@ func (c *Controller) claim(self wire.CellID) {
 	if err != nil || c.bpfd.Tunnel == clusternet.None {
 		return
 	}
-	c.own = state.CellNetwork{
+	c.own = schema.CellNetwork{
 		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6, VXLAN: c.bpfd.Tunnel == clusternet.VXLAN,
 	}
 	copy(c.own.PublicKey[:], c.bpfd.PublicKey)

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"colloid.net/ipc/bpfpb"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // VIP is a port of an external address that bpfd should forward to a workload.

@@ -8,7 +8,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/workload"
 )
 

@@ -9,7 +9,7 @@ import (
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // long reports whether the soak tier is selected.
@@ -167,13 +167,13 @@ func TestCrashIsKnownEverywhere(t *testing.T) {
 }
 
 func believesDead(n, victim *Node) bool {
-	register, found := n.cell.Store().Get([]byte(state.StatusKey(victim.ID())))
+	register, found := n.cell.Store().Get([]byte(schema.StatusKey(victim.ID())))
 	if !found {
 		return false
 	}
 	raw, _ := register.Live()
-	status, err := state.ParseCellStatus(raw)
-	return err == nil && status.MemberState == state.Dead
+	status, err := schema.ParseCellStatus(raw)
+	return err == nil && status.MemberState == schema.Dead
 }
 
 // CPU-starved cells neither suspect others wrongly nor get declared dead.

@@ -6,20 +6,20 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/body"
+	"colloid.net/meshd/controller/blobs"
 	"colloid.net/workload"
 )
 
 // applyWithFile applies three replicas with a file of the largest size, and returns once the spec is acknowledged.
-func applyWithFile(t *testing.T, w *World, store bool) body.ID {
+func applyWithFile(t *testing.T, w *World, store bool) blobs.ID {
 	return applyFileOfSize(t, w, store, workload.FileSizeMax)
 }
 
-func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id body.ID) {
+func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id blobs.ID) {
 	t.Helper()
 	e := &workload.Environment{Files: []workload.File{{Path: "/f", Content: make([]byte, size)}}}
-	w.Node(0).Environment("spread.web", e, store, func(digest [32]byte) { id = body.ID{Workload: "web", Digest: digest} })
-	until(t, w, time.Minute, "the digest", func() bool { return id != body.ID{} })
+	w.Node(0).Environment("spread.web", e, store, func(digest [32]byte) { id = blobs.ID{Workload: "web", Digest: digest} })
+	until(t, w, time.Minute, "the digest", func() bool { return id != blobs.ID{} })
 	holds := func(n *Node) bool { return n.disk.bodies[id] != nil }
 	if store && (!holds(w.Node(0)) || !slices.ContainsFunc(w.Nodes()[1:], holds)) {
 		t.Fatal("the body was acknowledged before two disks held it")
@@ -65,8 +65,8 @@ func TestMissingBodyKeepsThePreviousRevision(t *testing.T) {
 func TestApplyEnforcesTheBodyQuota(t *testing.T) {
 	w := form(t, Options{Seed: 3, Cells: 1})
 	var err error
-	w.Node(0).assembly.Bodies.Put(body.ID{Workload: "web"}, make([]byte, body.Quota+1), func(_ bool, e error) { err = e })
-	if err != body.ErrQuota {
+	w.Node(0).assembly.Bodies.Put(blobs.ID{Workload: "web"}, make([]byte, blobs.Quota+1), func(_ bool, e error) { err = e })
+	if err != blobs.ErrQuota {
 		t.Fatalf("Put returned %v, want ErrQuota", err)
 	}
 }

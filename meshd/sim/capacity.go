@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"slices"
 
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -85,7 +85,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 		return slices.Contains(c.Labels, [2]string{wanted.Label, wanted.Value}) != wanted.Negate
 	}
 	offered := map[workload.Runtime]uint32{
-		workload.RuntimeOCI: state.FlagOCI, workload.RuntimeWasm: state.FlagWasm, workload.RuntimeProcess: state.FlagProcess,
+		workload.RuntimeOCI: schema.FlagOCI, workload.RuntimeWasm: schema.FlagWasm, workload.RuntimeProcess: schema.FlagProcess,
 	}
 	switch {
 	case c.Flags&offered[w.Spec.Runtime] == 0:
@@ -94,7 +94,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 		return "the cell has a different architecture"
 	case slices.ContainsFunc(w.Spec.Constraints, func(k workload.Constraint) bool { return !labelled(k) }):
 		return "its labels violate the constraints"
-	case c.Flags&state.FlagDegraded != 0:
+	case c.Flags&schema.FlagDegraded != 0:
 		return "its store is full"
 	case slices.Contains(w.Denied, c.ID):
 		return "the cell's host refuses the workload"
@@ -105,7 +105,7 @@ func unsuitable(c *placement.Cell, w *placement.Workload) string {
 }
 
 // add accounts for a replica and returns an error if it does not fit.
-func (t *taken) add(w *placement.Workload, most *state.CellCapacity) error {
+func (t *taken) add(w *placement.Workload, most *schema.CellCapacity) error {
 	t.cpuMillis += uint64(w.Spec.CPUMillicores)
 	t.memory += uint64(w.Spec.MemoryMiB)
 	t.disk += uint64(w.Spec.DiskMiB)
@@ -178,7 +178,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 // checkDrains verifies that a cell starts nothing new once it knows that it is drained.
 func checkDrains() *Checker {
 	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action reconcile.Action) error {
-		register, found := n.cell.Store().Get([]byte(state.DrainKey(n.cell.Self())))
+		register, found := n.cell.Store().Get([]byte(schema.DrainKey(n.cell.Self())))
 		if !found || register.Absent() {
 			return nil
 		}

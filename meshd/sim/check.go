@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // Checker verifies one rule. Any hook may be nil, and an error ends the run.

@@ -8,7 +8,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -273,9 +273,9 @@ func TestLeaveHandsOver(t *testing.T) {
 			if n == leaver {
 				continue
 			}
-			raw, _ := n.cell.Store().Get([]byte(state.StatusKey(leaver.ID())))
+			raw, _ := n.cell.Store().Get([]byte(schema.StatusKey(leaver.ID())))
 			encoded, _ := raw.Live()
-			if status, err := state.ParseCellStatus(encoded); err != nil || status.MemberState != state.Gone {
+			if status, err := schema.ParseCellStatus(encoded); err != nil || status.MemberState != schema.Gone {
 				t.Fatalf("seed %d: n%d thinks %v (%v)", seed, n.Index, status, err)
 			}
 		}

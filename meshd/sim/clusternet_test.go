@@ -9,7 +9,7 @@ import (
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	clusternetwork "colloid.net/meshd/network"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // smallRange has 63 subnets and 254 service addresses, which makes clashes common.
@@ -92,7 +92,7 @@ func TestServiceAddressesAcrossAPartition(t *testing.T) {
 	until(t, w, 10*time.Minute, "the instances", func() bool { return running(w) == each })
 	addresses := func(n *Node, prefix string) (list []string) {
 		for i := range each {
-			_, address := value(n, fmt.Sprint(state.PrefixService, prefix, i*7919))
+			_, address := value(n, fmt.Sprint(schema.PrefixService, prefix, i*7919))
 			list = append(list, address)
 		}
 		return list

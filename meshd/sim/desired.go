@@ -8,10 +8,10 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -32,7 +32,7 @@ type wanted struct {
 func (n *Node) wanted() (list []wanted) {
 	store := n.cell.Store()
 	store.Walk("", func(r crdt.Register) bool {
-		if !state.IsWorkload(r.Name()) || r.Absent() {
+		if !schema.IsWorkload(r.Name()) || r.Absent() {
 			return true
 		}
 		one := wanted{key: string(r.Name()), hash: r.KeyHash()}
@@ -62,7 +62,7 @@ func (a *wanted) priority() int8 {
 
 // goodOf returns the rollback target of a spec that enables rollback, if there is one.
 func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
-	register, found := store.Get([]byte(state.RolloutKey(state.WorkloadName(key), state.RolloutGood)))
+	register, found := store.Get([]byte(schema.RolloutKey(schema.WorkloadName(key), schema.RolloutGood)))
 	if !found || !spec.Update.AutoRollback {
 		return nil
 	}
@@ -101,12 +101,12 @@ func (w *World) placed() error {
 
 // readRollout applies the recorded rollout failure and completions.
 func (a *wanted) readRollout(store *crdt.Store) {
-	name := state.WorkloadName(a.key)
-	if register, found := store.Get([]byte(state.RolloutKey(name, state.RolloutFailed))); found {
+	name := schema.WorkloadName(a.key)
+	if register, found := store.Get([]byte(schema.RolloutKey(name, schema.RolloutFailed))); found {
 		for raw := register.Entries(); len(raw) > 0; {
 			var value []byte
 			_, value, raw, _ = wire.NextEntry(raw)
-			verdict, _ := state.ParseRolloutFailure(value)
+			verdict, _ := schema.ParseRolloutFailure(value)
 			a.stalled = a.stalled || verdict.Dots == a.dots
 		}
 	}
@@ -116,10 +116,10 @@ func (a *wanted) readRollout(store *crdt.Store) {
 	if a.spec.Restart == workload.RestartAlways {
 		return
 	}
-	prefix := state.RolloutKey(name, state.RolloutDone)
+	prefix := schema.RolloutKey(name, schema.RolloutDone)
 	store.Walk(prefix, func(r crdt.Register) bool {
 		_, value, _ := r.Latest()
-		if done, _ := state.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() {
+		if done, _ := schema.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() {
 			a.completed += len(done.Instances)
 			a.finished = append(a.finished, string(r.Name()[len(prefix):]))
 		}
@@ -248,11 +248,11 @@ func (n *Node) lostSlot(one *wanted) bool {
 
 // ownerOf returns the cell in a slot's owner record, or 0 if the record names none.
 func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool) {
-	key := state.RolloutKey(state.WorkloadName(one.key), fmt.Sprintf("%s%016x", state.RolloutOwner, slot))
+	key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutOwner, slot))
 	register, found := n.cell.Store().Get([]byte(key))
 	if found {
 		value, _ := register.Live()
-		if owners, _ := state.ParseAssignments(value); len(owners) > 0 {
+		if owners, _ := schema.ParseAssignments(value); len(owners) > 0 {
 			owner = owners[0].To
 		}
 	}
@@ -320,8 +320,8 @@ func (w *World) uncordonAll() {
 
 // drains returns the cells that n knows to be drained.
 func drains(n *Node) (ids []wire.CellID) {
-	n.cell.Store().Walk(state.PrefixCell, func(r crdt.Register) bool {
-		if id, ok := state.SplitDrain(string(r.Name())); ok && !r.Absent() {
+	n.cell.Store().Walk(schema.PrefixCell, func(r crdt.Register) bool {
+		if id, ok := schema.SplitDrain(string(r.Name())); ok && !r.Absent() {
 			ids = append(ids, id)
 		}
 		return true

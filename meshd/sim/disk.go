@@ -9,12 +9,12 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/identitytest"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/controller/blobs"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
 )
 
 // image is the content of a state directory.
@@ -29,7 +29,7 @@ type image struct {
 	writes      []logged
 	appended    uint64 // number of the last log entry
 	joining     []byte
-	bodies      map[body.ID][]byte
+	bodies      map[blobs.ID][]byte
 	lost        string // detected corruption
 	renewed     bool   // the identity is corrupt and is regenerated at the next start
 }
@@ -79,7 +79,7 @@ func newDisk(w *World, n *Node) *disk {
 
 // wipe erases the disk, including the identity.
 func (d *disk) wipe() {
-	d.image = image{bodies: map[body.ID][]byte{}}
+	d.image = image{bodies: map[blobs.ID][]byte{}}
 	d.identify()
 }
 

@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Neither replayed nor forged datagrams keep a dead cell alive.

@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -33,8 +33,8 @@ func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 		until(t, w, time.Minute, "the cluster to recover", w.Formed)
 		for _, m := range w.Nodes() {
 			contacts := 0
-			m.cell.Store().Walk(state.PrefixHealth, func(r crdt.Register) bool {
-				if _, field, ok := state.HealthKey(string(r.Name())); ok && field == "contact" && !r.Absent() {
+			m.cell.Store().Walk(schema.PrefixHealth, func(r crdt.Register) bool {
+				if _, field, ok := schema.HealthKey(string(r.Name())); ok && field == "contact" && !r.Absent() {
 					contacts++
 				}
 				return true
@@ -190,12 +190,12 @@ func TestDeafCellDiesOnce(t *testing.T) {
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 20*time.Second)
-		statuses := make(map[state.MemberState]int)
+		statuses := make(map[schema.MemberState]int)
 		deaf := w.Node(2)
 		w.AddChecker(&Checker{Name: "STATUS-FLAP", Write: func(_ *World, _ *Node, record *wire.Record) error {
-			if id, field, ok := state.HealthKey(string(record.Name)); ok && field == "status" && id == deaf.ID() {
+			if id, field, ok := schema.HealthKey(string(record.Name)); ok && field == "status" && id == deaf.ID() {
 				_, raw, _, _ := wire.NextEntry(record.Entries)
-				if status, err := state.ParseCellStatus(raw); err == nil {
+				if status, err := schema.ParseCellStatus(raw); err == nil {
 					statuses[status.MemberState]++
 				}
 			}
@@ -209,18 +209,18 @@ func TestDeafCellDiesOnce(t *testing.T) {
 		}
 		w.Apply(Fault{Verb: Deaf, Node: 2, For: 5 * time.Minute})
 		run(t, w, 5*time.Minute-time.Second)
-		if statuses[state.Alive] != 0 || statuses[state.Dead] == 0 {
+		if statuses[schema.Alive] != 0 || statuses[schema.Dead] == 0 {
 			t.Fatalf("seed %d: statuses of the deaf cell: %v", seed, statuses)
 		}
 		for _, n := range w.Nodes() {
-			register, _ := n.cell.Store().Get([]byte(state.StatusKey(deaf.ID())))
+			register, _ := n.cell.Store().Get([]byte(schema.StatusKey(deaf.ID())))
 			raw, _ := register.Live()
-			if status, err := state.ParseCellStatus(raw); n != deaf && (err != nil || status.MemberState != state.Dead) {
+			if status, err := schema.ParseCellStatus(raw); n != deaf && (err != nil || status.MemberState != schema.Dead) {
 				t.Fatalf("seed %d: n%d sees the deaf cell as %v", seed, n.Index, status.MemberState)
 			}
 		}
 		run(t, w, time.Minute)
-		if statuses[state.Alive] != 1 || !w.Formed() {
+		if statuses[schema.Alive] != 1 || !w.Formed() {
 			t.Fatalf("seed %d: after it can receive again: %v", seed, statuses)
 		}
 	}
@@ -265,7 +265,7 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 		for i, n := range w.Nodes() {
 			n.arch = []string{"amd64", "arm64"}[i/4]
 			if i%2 == 1 {
-				n.host.Flags = state.FlagOCI // no processes here
+				n.host.Flags = schema.FlagOCI // no processes here
 			}
 		}
 		if err := w.Form(30 * time.Second); err != nil {

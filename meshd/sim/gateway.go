@@ -6,7 +6,7 @@ import (
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/gwpb"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/vip"
+	"colloid.net/meshd/network/vip"
 )
 
 // gateway stands in for gwd and for bpfd's balancer. It grants every claim, so only the election keeps owners unique.

@@ -10,7 +10,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/crdt"
+	"colloid.net/meshd/store/crdt"
 )
 
 var (

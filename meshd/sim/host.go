@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/orchestrator"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -77,7 +77,7 @@ func (h *host) greet() {
 	n := h.node
 	n.input(func(now clock.Instant) {
 		n.cell.Do(now, func() {
-			n.Orchestrator().HelperHello(orchestrator.HelperHello{
+			n.Orchestrator().HelperHello(workloads.HelperHello{
 				Software: "sim", Flags: h.Flags,
 				Capacity: n.machine.capacity(),
 			})

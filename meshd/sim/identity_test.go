@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // A cell writes 57 times, restarts, and writes again, with and without a session in between: the new value wins
@@ -170,12 +170,12 @@ func TestForgedLeaveChangesNothing(t *testing.T) {
 func countDeaths(w *World) *map[wire.CellID]wire.CellID {
 	deaths := make(map[wire.CellID]wire.CellID)
 	w.AddChecker(&Checker{Name: "deaths", Write: func(_ *World, n *Node, record *wire.Record) error {
-		id, field, ok := state.HealthKey(string(record.Name))
+		id, field, ok := schema.HealthKey(string(record.Name))
 		if !ok || field != "status" || id == n.cell.Self() {
 			return nil
 		}
 		_, raw, _, _ := wire.NextEntry(record.Entries)
-		if status, err := state.ParseCellStatus(raw); err == nil && status.MemberState == state.Dead {
+		if status, err := schema.ParseCellStatus(raw); err == nil && status.MemberState == schema.Dead {
 			deaths[id] = n.cell.Self()
 		}
 		return nil

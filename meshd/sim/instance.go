@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

@@ -9,11 +9,11 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/admission"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/overlay"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/cell/admission"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 func withoutToken(_ *Node, c *cell.Config) { c.JoinToken = nil }
@@ -240,20 +240,20 @@ func TestLookupFindsMembersWithWrongAddresses(t *testing.T) {
 	a, b := w.Node(1), w.Node(2)
 	nowhere := netip.MustParseAddrPort("10.9.9.9:12421")
 	for _, m := range []*overlay.Member{a.cell.Members().Get(b.ID()), b.cell.Members().Get(a.ID())} {
-		m.Address, m.Candidates = nowhere, []state.Candidate{{Address: nowhere}}
+		m.Address, m.Candidates = nowhere, []schema.Candidate{{Address: nowhere}}
 	}
 	until(t, w, 15*time.Second, "working addresses", func() bool { return addressesKnown(w) })
 }
 
 func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3, Configure: func(_ *Node, c *cell.Config) {
-		c.Addresses = slices.Insert(c.Addresses, 0, state.Candidate{Address: netip.MustParseAddrPort("10.0.2.15:12421")})
+		c.Addresses = slices.Insert(c.Addresses, 0, schema.Candidate{Address: netip.MustParseAddrPort("10.0.2.15:12421")})
 	}})
 	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 15*time.Second)
 	for _, n := range w.Nodes() {
-		_, raw := value(w.Node(0), state.EndpointKey(n.ID(), "web"))
-		if endpoint, err := state.ParseCellEndpoint([]byte(raw)); err != nil || endpoint.Address != n.Address.Addr() {
+		_, raw := value(w.Node(0), schema.EndpointKey(n.ID(), "web"))
+		if endpoint, err := schema.ParseCellEndpoint([]byte(raw)); err != nil || endpoint.Address != n.Address.Addr() {
 			t.Errorf("n%d advertises %v, want %v (%v)", n.Index, endpoint.Address, n.Address.Addr(), err)
 		}
 	}

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 )
 
 // conflicted makes spread.web a key in CONFLICT of which every cell runs an instance.
@@ -94,10 +94,10 @@ func TestConflictDuringALeave(t *testing.T) {
 		if before == 0 {
 			continue // it was handed over before the conflict
 		}
-		raw, _ := w.Node(0).cell.Store().Get([]byte(state.StatusKey(n.ID())))
+		raw, _ := w.Node(0).cell.Store().Get([]byte(schema.StatusKey(n.ID())))
 		encoded, _ := raw.Live()
-		status, _ := state.ParseCellStatus(encoded)
-		if answers[0].Status != api.Error || len(n.Running()) != before || status.MemberState != state.Alive {
+		status, _ := schema.ParseCellStatus(encoded)
+		if answers[0].Status != api.Error || len(n.Running()) != before || status.MemberState != schema.Alive {
 			t.Fatalf("seed %d: answer %+v, runs %v, is %v", seed, answers, n.Running(), status.MemberState)
 		}
 	}
@@ -129,7 +129,7 @@ func TestRejoinClearsDrain(t *testing.T) {
 		if answer.Status != api.OK {
 			t.Fatalf("%+v", answer)
 		}
-		register, found := w.Node(1).cell.Store().Get([]byte(state.DrainKey(drained.ID())))
+		register, found := w.Node(1).cell.Store().Get([]byte(schema.DrainKey(drained.ID())))
 		if wanted := found && !register.Absent(); wanted != unheard {
 			t.Errorf("unheard %v: after the leave the cell is drained: %v", unheard, wanted)
 		}

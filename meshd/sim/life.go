@@ -10,10 +10,10 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -155,7 +155,7 @@ func showWorkloads(n *Node) string {
 
 // encoded returns the encoded spec that a workload status refers to.
 func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
-	for _, key := range []string{w.Key, state.RolloutKey(state.WorkloadName(w.Key), state.RolloutGood)} {
+	for _, key := range []string{w.Key, schema.RolloutKey(schema.WorkloadName(w.Key), schema.RolloutGood)} {
 		register, found := n.cell.Store().Get([]byte(key))
 		if !found {
 			continue
@@ -213,5 +213,5 @@ func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
 	}
 	key := n.disk.cluster.Key
 	return seal.ClusterID(key) != n.cell.ClusterID() ||
-		seal.EnvironmentDigest(key, state.WorkloadName(action.Key), plain) == digest
+		seal.EnvironmentDigest(key, schema.WorkloadName(action.Key), plain) == digest
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -109,7 +109,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 		var judge *Node
 		until(t, w, 30*time.Second, "a verdict", func() bool {
 			for _, n := range w.Nodes() {
-				if r, found := n.cell.Store().Get([]byte(state.RolloutKey("web", state.RolloutFailed))); found && !r.Absent() {
+				if r, found := n.cell.Store().Get([]byte(schema.RolloutKey("web", schema.RolloutFailed))); found && !r.Absent() {
 					judge = n
 					return true
 				}
@@ -332,7 +332,7 @@ func TestHistoryIsBounded(t *testing.T) {
 	// Eight revisions, their list, their outcomes and the good spec; nine environments.
 	run(t, w, 15*time.Minute)
 	count["bodies"] = w.Node(0).Bodies()
-	if count["rollout"] != state.RevisionsMax+3 || count["bodies"] != state.RevisionsMax+1 {
+	if count["rollout"] != schema.RevisionsMax+3 || count["bodies"] != schema.RevisionsMax+1 {
 		t.Errorf("%v", count)
 	}
 }
@@ -383,7 +383,7 @@ func TestDrainConflictIsShown(t *testing.T) {
 	run(t, w, time.Second)
 	w.Heal()
 	run(t, w, 40*time.Second)
-	if _, shown := w.Node(2).cell.ConflictKeys()[state.DrainKey(w.Node(3).ID())]; !shown {
+	if _, shown := w.Node(2).cell.ConflictKeys()[schema.DrainKey(w.Node(3).ID())]; !shown {
 		t.Fatal("no conflict is shown")
 	}
 	w.Node(2).Set("spread.web", Spec(4, "/bin/a"), api.ExpectAny, nil)

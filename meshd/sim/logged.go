@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // ownWrites tracks the submitted and synced sequence of each machine's writes, per key.
@@ -64,7 +64,7 @@ func (l *ownWrites) look(w *World) (problem error) {
 			}
 			key := ownKey{n, string(r.Name())}
 			// A key that a join imports is durable in the record of that join, and later in a snapshot.
-			if r.Category() == state.Operator && !bytes.Contains(n.disk.joining, r.Name()) {
+			if r.Category() == schema.Operator && !bytes.Contains(n.disk.joining, r.Name()) {
 				w.examined("WRITE-LOG")
 				if l.synced[key] < own && !bytes.Contains(n.disk.snapshot, wire.AppendDot(nil, wire.Dot{Actor: n.ID(), Sequence: own})) {
 					problem = fmt.Errorf("n%d has write %d of %s in memory, but only write %d on disk", n.Index, own, key.key, l.synced[key])

@@ -10,9 +10,9 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // warnings returns the texts of the alarms of a severity.
@@ -154,12 +154,12 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 		n.Boot()
 		until(t, w, time.Minute, "three cells, and the old id is gone", func() bool {
 			for _, m := range w.Nodes() {
-				register, found := m.cell.Store().Get([]byte(state.StatusKey(former)))
+				register, found := m.cell.Store().Get([]byte(schema.StatusKey(former)))
 				if !found || m.cell.AliveCount() != 3 {
 					return false
 				}
 				_, raw, _ := register.Latest()
-				if status, err := state.ParseCellStatus(raw); err != nil || status.MemberState != state.Gone {
+				if status, err := schema.ParseCellStatus(raw); err != nil || status.MemberState != schema.Gone {
 					return false
 				}
 			}

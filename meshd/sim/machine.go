@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -21,11 +21,11 @@ type Machine struct {
 }
 
 // plenty is the default capacity.
-var plenty = state.CellCapacity{CPUMillicores: 64000, MemoryMiB: 65536, InstancesMax: 1000}
+var plenty = schema.CellCapacity{CPUMillicores: 64000, MemoryMiB: 65536, InstancesMax: 1000}
 
 // capacity returns the capacity that runnerd reports.
-func (m *Machine) capacity() state.CellCapacity {
-	return state.CellCapacity{
+func (m *Machine) capacity() schema.CellCapacity {
+	return schema.CellCapacity{
 		CPUMillicores: cmp.Or(m.CPU, plenty.CPUMillicores), MemoryMiB: cmp.Or(m.Memory, plenty.MemoryMiB),
 		DiskMiB: m.Disk, InstancesMax: cmp.Or(m.Instances, plenty.InstancesMax),
 	}
@@ -47,7 +47,7 @@ func (n *Node) equip(m Machine) {
 	}
 }
 
-const defaultRuntimes = state.FlagProcess | state.FlagOCI | state.FlagWasm
+const defaultRuntimes = schema.FlagProcess | schema.FlagOCI | schema.FlagWasm
 
 // reequip changes the configuration and restarts colloid. Instances keep running.
 func (w *World) reequip(n *Node, m Machine) {
@@ -69,8 +69,8 @@ func (w *World) reequip(n *Node, m Machine) {
 
 // offers checks whether a machine's configuration allows it to run a spec, and returns the reason if not.
 func (m *Machine) offers(s *workload.Spec) (ok bool, why string) {
-	flag := map[workload.Runtime]uint32{workload.RuntimeProcess: state.FlagProcess,
-		workload.RuntimeOCI: state.FlagOCI, workload.RuntimeWasm: state.FlagWasm}[s.Runtime]
+	flag := map[workload.Runtime]uint32{workload.RuntimeProcess: schema.FlagProcess,
+		workload.RuntimeOCI: schema.FlagOCI, workload.RuntimeWasm: schema.FlagWasm}[s.Runtime]
 	if cmp.Or(m.Runtimes, defaultRuntimes)&flag == 0 {
 		return false, "runtime"
 	}
@@ -95,7 +95,7 @@ func (m *Machine) offers(s *workload.Spec) (ok bool, why string) {
 var runtimeNames = []struct {
 	name string
 	flag uint32
-}{{"process", state.FlagProcess}, {"oci", state.FlagOCI}, {"wasm", state.FlagWasm}}
+}{{"process", schema.FlagProcess}, {"oci", schema.FlagOCI}, {"wasm", schema.FlagWasm}}
 
 // String renders the machine as the options of an equip fault.
 func (m *Machine) String() string {

@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/nat"
+	"colloid.net/meshd/mesh/nat"
 )
 
 // oddities are disruptions during NAT classification and hole punching.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // theory reports whether two machines should be able to connect without a relay.

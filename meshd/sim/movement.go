@@ -6,9 +6,9 @@ import (
 	"reflect"
 	"slices"
 
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
 )
 
 // planned is a plan and its inputs.
@@ -108,7 +108,7 @@ func sameCell(a, b *placement.Cell) bool {
 		slices.Equal(a.Labels, b.Labels) && sameCapacity(&a.Capacity, &b.Capacity)
 }
 
-func sameCapacity(a, b *state.CellCapacity) bool { return reflect.DeepEqual(a, b) }
+func sameCapacity(a, b *schema.CellCapacity) bool { return reflect.DeepEqual(a, b) }
 
 func sameWorkloads(a, b []placement.Workload) bool {
 	return slices.EqualFunc(a, b, func(x, y placement.Workload) bool {

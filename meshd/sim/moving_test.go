@@ -6,7 +6,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/seal"
+	"colloid.net/meshd/mesh/seal"
 )
 
 // A committed join waits for the disk indefinitely. Timing out would leave memory and disk in different clusters and

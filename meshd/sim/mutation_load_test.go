@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -72,10 +72,10 @@ func TestAllowedTombstones(t *testing.T) {
 
 // forgeSuspicion writes a SUSPECT status for target.
 func forgeSuspicion(w *World, by, target *Node) {
-	status := state.CellStatus{MemberState: state.Suspect, Claimants: []wire.CellID{by.ID()}}
+	status := schema.CellStatus{MemberState: schema.Suspect, Claimants: []wire.CellID{by.ID()}}
 	dot := wire.Dot{Actor: by.ID(), Sequence: 9 << wire.CounterBits}
-	record := wire.Record{Name: []byte(state.StatusKey(target.ID())), EntryCount: 1,
-		Entries: wire.AppendEntry(nil, dot, state.AppendCellStatus(nil, status)), Context: wire.AppendDot(nil, dot)}
+	record := wire.Record{Name: []byte(schema.StatusKey(target.ID())), EntryCount: 1,
+		Entries: wire.AppendEntry(nil, dot, schema.AppendCellStatus(nil, status)), Context: wire.AppendDot(nil, dot)}
 	w.written(by, wire.AppendStateRecord(nil, &record))
 }
 
@@ -210,8 +210,8 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 		return s
 	}
 	cell := func(id wire.CellID) placement.Cell {
-		return placement.Cell{ID: id, Flags: state.FlagProcess, Arch: "amd64", Labels: [][2]string{{"zone", "a"}},
-			Capacity: state.CellCapacity{MemoryMiB: 100}}
+		return placement.Cell{ID: id, Flags: schema.FlagProcess, Arch: "amd64", Labels: [][2]string{{"zone", "a"}},
+			Capacity: schema.CellCapacity{MemoryMiB: 100}}
 	}
 	cells := []placement.Cell{cell(1), cell(2)}
 	port := []workload.Port{{Protocol: workload.TCP, Container: 80, Host: 80}}
@@ -227,8 +227,8 @@ func TestCheckerFiresForAPlan(t *testing.T) {
 		{"MiB of disk", func(s *workload.Spec) { s.MemoryMiB, s.DiskMiB = 0, 9 },
 			func(c *placement.Cell) { c.Capacity.DiskMiB = 5 }},
 		{"instances", func(s *workload.Spec) { s.MemoryMiB = 0 }, func(c *placement.Cell) { c.Capacity.InstancesMax = 1 }},
-		{"lacks the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = state.FlagOCI }},
-		{"store is full", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags |= state.FlagDegraded }},
+		{"lacks the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = schema.FlagOCI }},
+		{"store is full", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags |= schema.FlagDegraded }},
 		{"different architecture", func(s *workload.Spec) { s.MemoryMiB, s.Architecture = 0, "amd64" },
 			func(c *placement.Cell) { c.Arch = "arm64" }},
 		{"labels", func(s *workload.Spec) {
@@ -298,7 +298,7 @@ func TestCheckerFiresForUnloggedWrite(t *testing.T) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
 			dot := wire.Dot{Actor: n.ID(), Sequence: uint64(n.disk.incarnation)<<wire.CounterBits | 1<<20}
-			forge(n.cell.Store(), state.LoadKey(n.ID(), state.LoadCPU), dot, state.AppendLoad(nil, 7), nil)
+			forge(n.cell.Store(), schema.LoadKey(n.ID(), schema.LoadCPU), dot, schema.AppendLoad(nil, 7), nil)
 		})
 	})
 }

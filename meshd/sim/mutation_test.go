@@ -10,12 +10,12 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -190,10 +190,10 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 func TestFalseDeathCheckerFires(t *testing.T) {
 	broken(t, "FALSE-DEATH", nil, func(w *World) {
 		w.After(50*time.Second, func() { // a healthy cell is declared dead
-			status := state.CellStatus{MemberState: state.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
+			status := schema.CellStatus{MemberState: schema.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
 			dot := wire.Dot{Actor: w.Node(0).ID(), Sequence: 9 << wire.CounterBits}
-			record := wire.Record{Name: []byte(state.StatusKey(w.Node(1).ID())), EntryCount: 1,
-				Entries: wire.AppendEntry(nil, dot, state.AppendCellStatus(nil, status)),
+			record := wire.Record{Name: []byte(schema.StatusKey(w.Node(1).ID())), EntryCount: 1,
+				Entries: wire.AppendEntry(nil, dot, schema.AppendCellStatus(nil, status)),
 				Context: wire.AppendDot(nil, dot)}
 			w.written(w.Node(0), wire.AppendStateRecord(nil, &record))
 		})

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // NATKind is the type of NAT or firewall in front of a machine.

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // A cell behind a full cone is PUBLIC and has no home relay keepalives. It must learn of a rebinding or NAT reboot from

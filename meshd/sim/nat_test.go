@@ -10,9 +10,9 @@ import (
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // behindAll lists two public machines and one or two behind each kind of NAT.
@@ -92,10 +92,10 @@ func TestClassifyEveryNAT(t *testing.T) {
 		if homes := len(n.cell.HomeRelays()); (want[kind] == wire.ReachPublic) != (homes == 0) {
 			t.Errorf("%v: %d home relays", kind, homes)
 		}
-		raw, _ := w.Node(0).cell.Store().Get([]byte(state.ContactKey(n.ID())))
+		raw, _ := w.Node(0).cell.Store().Get([]byte(schema.ContactKey(n.ID())))
 		value, _ := raw.Live()
-		contact, err := state.ParseCellContact(value)
-		seen := slices.ContainsFunc(contact.Candidates, func(c state.Candidate) bool {
+		contact, err := schema.ParseCellContact(value)
+		seen := slices.ContainsFunc(contact.Candidates, func(c schema.Candidate) bool {
 			return c.Address.Addr() == finding.Observed.Addr()
 		})
 		if err != nil || finding.Translated != (kind != Public && kind != Firewall) || !seen {
@@ -115,7 +115,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 		run(t, w, 30*time.Second)
 		writes := 0
 		w.AddChecker(&Checker{Name: "idle", Write: func(_ *World, n *Node, record *wire.Record) error {
-			if _, field, ok := state.HealthKey(string(record.Name)); ok && (field == "status" || field == "contact") {
+			if _, field, ok := schema.HealthKey(string(record.Name)); ok && (field == "status" || field == "contact") {
 				writes++
 				return fmt.Errorf("n%d writes %s", n.Index, record.Name)
 			}
@@ -184,10 +184,10 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 		run(t, w, 45*time.Second)
 		var wrong []string
 		w.AddChecker(&Checker{Name: "dead", Write: func(w *World, n *Node, record *wire.Record) error {
-			id, field, ok := state.HealthKey(string(record.Name))
+			id, field, ok := schema.HealthKey(string(record.Name))
 			_, raw, _, _ := wire.NextEntry(record.Entries)
-			status, err := state.ParseCellStatus(raw)
-			if ok && field == "status" && err == nil && status.MemberState == state.Dead {
+			status, err := schema.ParseCellStatus(raw)
+			if ok && field == "status" && err == nil && status.MemberState == schema.Dead {
 				for _, target := range w.Nodes() {
 					if target.ID() == id && target.Up() {
 						wrong = append(wrong, fmt.Sprintf("n%d by n%d at %v", target.Index, n.Index, w.Now()))
@@ -224,7 +224,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 		victim := w.Node(4)
 		homes := victim.cell.HomeRelays()
 		w.AddChecker(&Checker{Name: "accuse", Write: func(_ *World, n *Node, record *wire.Record) error {
-			id, field, ok := state.HealthKey(string(record.Name))
+			id, field, ok := schema.HealthKey(string(record.Name))
 			if ok && field == "status" && id == victim.ID() && n != victim && n.ID() != homes[0] && n.ID() != homes[1] {
 				return fmt.Errorf("n%d suspects a relayed cell whose home relays are %v", n.Index, homes)
 			}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // NetworkOptions sets the network's delay and fault rates.

@@ -9,14 +9,14 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/assembly"
-	"colloid.net/meshd/body"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/orchestrator"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/controller/blobs"
+	"colloid.net/meshd/daemon/assembly"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads"
 )
 
 // Node is one simulated machine.
@@ -67,7 +67,7 @@ type Node struct {
 func (n *Node) Cell() *cell.Cell { return n.cell }
 
 // Orchestrator returns the workload controller of the running cell.
-func (n *Node) Orchestrator() *orchestrator.Orchestrator { return n.assembly.Orchestrator }
+func (n *Node) Orchestrator() *workloads.Orchestrator { return n.assembly.Orchestrator }
 
 // Up reports whether meshd runs.
 func (n *Node) Up() bool { return n.cell != nil }
@@ -86,7 +86,7 @@ func (n *Node) Boot() {
 	n.booted = w.now
 	w.disturb(n)
 	config := n.disk.load()
-	config.Addresses = []state.Candidate{{Address: n.Address}}
+	config.Addresses = []schema.Candidate{{Address: n.Address}}
 	config.Hostname = fmt.Sprintf("n%d", n.Index)
 	config.Software = "sim"
 	config.Arch = n.arch
@@ -117,10 +117,10 @@ func (n *Node) Boot() {
 	n.assembly = assembly.New(assembly.Config{
 		VIPs:         n.gateway.start(n),
 		Volumes:      n.volumed.config(),
-		Bodies:       body.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
+		Bodies:       blobs.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Network:      n.bpfd.start(n),
-		Orchestrator: orchestrator.Config{Runner: n.host},
+		Orchestrator: workloads.Config{Runner: n.host},
 	})
 	n.cell = n.assembly.Cell
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)

@@ -10,8 +10,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Addresses in PINGs and unsolicited PONGs do not affect classification.

@@ -9,7 +9,7 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // Routine operations must not look like a restore from backup: alternating writers, lock and unlock on different cells,

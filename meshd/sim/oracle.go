@@ -6,9 +6,9 @@ import (
 	"slices"
 	"time"
 
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // write is an operator write, as recorded in its cell's write log.
@@ -55,7 +55,7 @@ func (o *oracle) checker() *Checker {
 
 // note records a write.
 func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
-	if state.CategoryOf(record.Name) != state.Operator || n.cell.ClusterID() != o.world.cluster {
+	if schema.CategoryOf(record.Name) != schema.Operator || n.cell.ClusterID() != o.world.cluster {
 		return nil
 	}
 	own := wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}
@@ -170,7 +170,7 @@ func (o *oracle) plausible(w *World) (problem error) {
 			continue
 		}
 		n.cell.Store().Walk("", func(r crdt.Register) bool {
-			if r.Category() == state.Operator {
+			if r.Category() == schema.Operator {
 				problem = o.plausibleRegister(n, r)
 			}
 			return problem == nil

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -37,7 +37,7 @@ func (w *volumeWorld) keepsWriting(owner *Node, d time.Duration) {
 			if !n.Up() {
 				continue
 			}
-			if m, _ := n.cell.Host().Member(owner.ID()); m.State > state.Alive {
+			if m, _ := n.cell.Host().Member(owner.ID()); m.State > schema.Alive {
 				w.t.Fatalf("the owner is %v after %v", m.State, w.now-began)
 			}
 		}

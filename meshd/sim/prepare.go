@@ -7,8 +7,8 @@ import (
 
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/placement"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

@@ -10,7 +10,7 @@ import (
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

@@ -6,9 +6,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Regression tests for bugs that random scenarios found. They do not depend on the seed.
@@ -284,13 +284,13 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 				continue
 			}
 			n.Host().exit(0)
-			key := state.EndpointKey(n.ID(), "web")
+			key := schema.EndpointKey(n.ID(), "web")
 			until(t, w, 20*time.Millisecond, "all cells know of the exit", func() bool {
 				for _, m := range w.Nodes() {
 					register, _ := m.cell.Store().Get([]byte(key))
 					raw, _ := register.Live()
-					endpoint, err := state.ParseCellEndpoint(raw)
-					if err != nil || len(endpoint.Instances) != 1 || endpoint.Instances[0].State != state.EndpointBackoff {
+					endpoint, err := schema.ParseCellEndpoint(raw)
+					if err != nil || len(endpoint.Instances) != 1 || endpoint.Instances[0].State != schema.EndpointBackoff {
 						return false
 					}
 				}

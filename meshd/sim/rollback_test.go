@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

@@ -14,9 +14,9 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/join"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/store/schema"
 )
 
 func keyRequest(revoke *Node) cell.Request {
@@ -75,7 +75,7 @@ func TestRotationDisturbsNothingAndReencryptsSecrets(t *testing.T) {
 	until(t, w, time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 })
 	statuses := func() (all string) {
 		for _, n := range w.Nodes() {
-			_, status := value(n, state.StatusKey(n.ID()))
+			_, status := value(n, schema.StatusKey(n.ID()))
 			all += fmt.Sprint(status, n.Running())
 		}
 		return all
@@ -133,7 +133,7 @@ func TestRevocationExpelsALiveCell(t *testing.T) {
 	}
 	rest := []*Node{w.Node(0), w.Node(1), child}
 	until(t, w, time.Second, "the cell to be dropped", func() bool { return sameKey(rest...) })
-	if entries, _ := value(child, state.EndpointKey(stolen.ID(), "web")); entries != 0 {
+	if entries, _ := value(child, schema.EndpointKey(stolen.ID(), "web")); entries != 0 {
 		t.Error("the revoked cell is still a backend")
 	}
 	for range 2 {
@@ -292,7 +292,7 @@ func FuzzKeyOffer(f *testing.F) {
 		}
 		respond(t, to, request(api.CodeKey, string(offer)))
 		record := offer[:min(len(offer), 512)]
-		publishOn(t, from, state.MemberKey(from.ID(), record), string(record))
+		publishOn(t, from, schema.MemberKey(from.ID(), record), string(record))
 		until(t, w, time.Minute, "one key", func() bool { return sameKey(from, to) })
 	})
 }

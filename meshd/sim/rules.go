@@ -9,10 +9,10 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // Checkers returns a new set of the checkers that apply to every run.
@@ -48,7 +48,7 @@ func checkConflictFreezes() *Checker {
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		if action.Kind == reconcile.Stop {
 			allowed = n.host.instances[action.ID] == nil || n.forced && n.cell.Phase() == cell.Leaving ||
-				strings.HasPrefix(action.Key, state.PrefixStateful) && duplicated(w, n, slot)
+				strings.HasPrefix(action.Key, schema.PrefixStateful) && duplicated(w, n, slot)
 		} else if action.Kind == reconcile.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
@@ -113,7 +113,7 @@ const oneOwnerWithin = 6 * time.Minute
 // replacement.
 func checkStatefulOnce() *Checker {
 	return &Checker{Name: "SAFE-5", Every: 5 * time.Second, Periodic: oneOwner, Action: func(w *World, n *Node, action reconcile.Action) error {
-		if action.Kind != reconcile.Start || !strings.HasPrefix(action.Key, state.PrefixStateful) ||
+		if action.Kind != reconcile.Start || !strings.HasPrefix(action.Key, schema.PrefixStateful) ||
 			n.QuietFor() < togetherFor || n.host.instances[action.ID] != nil { // a repeated start only resends secrets
 			return nil
 		}
@@ -144,7 +144,7 @@ func oneOwner(w *World) error {
 			continue
 		}
 		for _, i := range n.host.sorted() {
-			if !strings.HasPrefix(i.key, state.PrefixStateful) || w.now-i.started < oneOwnerWithin {
+			if !strings.HasPrefix(i.key, schema.PrefixStateful) || w.now-i.started < oneOwnerWithin {
 				continue
 			}
 			// An instance from before a join has its own history, so it runs until an operator resolves the conflict.
@@ -167,13 +167,13 @@ func oneOwner(w *World) error {
 // detector is designed for.
 func checkDeaths() *Checker {
 	return &Checker{Name: "FALSE-DEATH", Write: func(w *World, n *Node, record *wire.Record) error {
-		id, field, ok := state.HealthKey(string(record.Name))
+		id, field, ok := schema.HealthKey(string(record.Name))
 		if !ok || field != "status" || id == n.cell.Self() {
 			return nil
 		}
 		_, value, _, ok := wire.NextEntry(record.Entries)
-		status, err := state.ParseCellStatus(value)
-		if !ok || err != nil || status.MemberState != state.Dead {
+		status, err := schema.ParseCellStatus(value)
+		if !ok || err != nil || status.MemberState != schema.Dead {
 			return nil
 		}
 		if w.stormedWithin(togetherFor) || n.router.off() { // a router that is off partitions the cluster
@@ -262,7 +262,7 @@ func samePlan(a, b *Node) (problem error) {
 			a.Index, a.Orchestrator().Plan().Len(), b.Index, b.Orchestrator().Plan().Len())
 	}
 	a.cell.Store().Walk("", func(r crdt.Register) bool {
-		if !state.IsWorkload(r.Name()) {
+		if !schema.IsWorkload(r.Name()) {
 			return true
 		}
 		x, y := a.Orchestrator().Plan().Of(r.KeyHash()), b.Orchestrator().Plan().Of(r.KeyHash())

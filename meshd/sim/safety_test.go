@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -413,7 +413,7 @@ func TestSafety_InstancesArePublishedWhileRunnerdIsDown(t *testing.T) {
 	s.Apply(Fault{Verb: Runnerd, Node: second.Index, For: time.Hour})
 	first.Boot()
 	s.pass(time.Minute)
-	if _, found := first.cell.Store().Get([]byte(state.EndpointKey(second.ID(), "web"))); !found {
+	if _, found := first.cell.Store().Get([]byte(schema.EndpointKey(second.ID(), "web"))); !found {
 		t.Error("the cluster does not know of the instance")
 	}
 }

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // Scenario is a reproducible run: a random seed and a schedule of faults.
@@ -197,7 +197,7 @@ func (w *World) resolveAll() {
 	resolved, repaired := 0, 0
 	for _, key := range w.conflicts() {
 		n := w.nodes[w.random.IntN(len(w.nodes))]
-		if id, ok := state.SplitDrain(key); ok {
+		if id, ok := schema.SplitDrain(key); ok {
 			w.uncordon(n, id)
 		} else {
 			f := Fault{Key: key, Replicas: 1 + w.random.IntN(3), Image: "/bin/resolved"}

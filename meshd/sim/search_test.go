@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/nat"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/nat"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // searchPair returns a cluster of two public cells, one behind a symmetric NAT and one behind the given kind.

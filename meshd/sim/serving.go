@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/reconcile"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 

@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -37,7 +37,7 @@ func (f *Fault) spec() *workload.Spec {
 	s := &f.Shape
 	spec := &workload.Spec{
 		Runtime: workload.RuntimeProcess, Replicas: uint16(f.Replicas), Image: f.Image,
-		Stateful:      strings.HasPrefix(f.Key, state.PrefixStateful),
+		Stateful:      strings.HasPrefix(f.Key, schema.PrefixStateful),
 		CPUMillicores: s.CPU, MemoryMiB: s.Memory, DiskMiB: s.Disk, Ports: slices.Clone(s.Ports),
 		Constraints: slices.Clone(s.Where), Architecture: s.Arch, Priority: s.Priority,
 		Update: workload.Update{UnavailableMax: s.Unavailable, MinReadySeconds: s.MinReady,
@@ -45,7 +45,7 @@ func (f *Fault) spec() *workload.Spec {
 		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile,
 	}
 	switch {
-	case strings.HasPrefix(f.Key, state.PrefixWasm):
+	case strings.HasPrefix(f.Key, schema.PrefixWasm):
 		spec.Runtime, spec.Image = workload.RuntimeWasm, "file://"+f.Image+".wasm"
 	case !strings.HasPrefix(f.Image, "/"):
 		spec.Runtime = workload.RuntimeOCI

@@ -9,9 +9,9 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // sendRecord makes a hostile member send a record to every other cell.
@@ -48,11 +48,11 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 	own := identity.Records{Identity: hostile.disk.identity, Cluster: w.cluster}
 	elsewhere := identity.Records{Identity: victim.disk.identity, Cluster: w.cluster + 1}
 	later, mine := wire.Dot{Actor: victim.ID(), Sequence: 1<<64 - 1}, wire.Dot{Actor: hostile.ID(), Sequence: 1 << 50}
-	raised := wire.ProofAt(storedEntry(victim, state.ContactKey(victim.ID())))
+	raised := wire.ProofAt(storedEntry(victim, schema.ContactKey(victim.ID())))
 	binary.BigEndian.PutUint64(raised, later.Sequence)
 	for _, key := range []string{
-		state.ContactKey(victim.ID()), state.EndpointKey(victim.ID(), "web"), state.NetworkKey(victim.ID()),
-		"volume.db-0.rep." + victim.ID().String(), string(state.AppendFloorKey(nil, victim.ID())),
+		schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "web"), schema.NetworkKey(victim.ID()),
+		"volume.db-0.rep." + victim.ID().String(), string(schema.AppendFloorKey(nil, victim.ID())),
 	} {
 		name, before := []byte(key), storedEntry(witness, key)
 		for _, value := range [][]byte{[]byte("forged"), nil} {
@@ -117,8 +117,8 @@ func TestForgedIncarnationsCannotExpelACell(t *testing.T) {
 	witness, victim, hostile, id := w.Node(0), w.Node(1), w.Node(2), w.Node(1).ID()
 	last := wire.Dot{Actor: id, Sequence: 1<<64 - 2}
 	for _, incarnation := range []uint32{1<<32 - 1, 1026<<8 - 1} { // the highest, and the highest that is plausible
-		gone := state.AppendCellStatus(nil, state.CellStatus{MemberState: state.Gone, Incarnation: incarnation})
-		sendRecord(t, hostile, state.StatusKey(id), last, wire.AppendEntry(nil, last, gone))
+		gone := schema.AppendCellStatus(nil, schema.CellStatus{MemberState: schema.Gone, Incarnation: incarnation})
+		sendRecord(t, hostile, schema.StatusKey(id), last, wire.AppendEntry(nil, last, gone))
 	}
 	witness.cell.Store().RaiseStable(wire.AppendDot(nil, last))
 	run(t, w, 2*time.Minute)

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/meshd/state"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -64,8 +64,8 @@ func (g *generator) machine(node int) Machine {
 		m.Labels = append(m.Labels, [2]string{"disk", "ssd"})
 	}
 	if g.oneIn(3) {
-		m.Runtimes = pick(g, []uint32{state.FlagProcess, state.FlagProcess | state.FlagOCI | state.FlagWasm,
-			state.FlagProcess | state.FlagWasm})
+		m.Runtimes = pick(g, []uint32{schema.FlagProcess, schema.FlagProcess | schema.FlagOCI | schema.FlagWasm,
+			schema.FlagProcess | schema.FlagWasm})
 	}
 	if g.oneIn(8) {
 		m.Deny = "/bin/" + pick(g, lastNames)
@@ -76,7 +76,7 @@ func (g *generator) machine(node int) Machine {
 // specify generates a workload spec. Half have only replicas and a program.
 func (g *generator) specify(f *Fault) {
 	f.Replicas, f.Image = 1+g.random.IntN(4), "/bin/"+pick(g, lastNames)
-	if strings.HasPrefix(f.Key, state.PrefixStateful) && g.oneIn(2) {
+	if strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2) {
 		f.Replicas = 1
 	}
 	if g.oneIn(30) {
@@ -94,7 +94,7 @@ func (g *generator) specify(f *Fault) {
 	case 2, 3:
 		f.Image, s.Grace = imageLingers, uint16(1+g.random.IntN(15))
 	case 4:
-		if !strings.HasPrefix(f.Key, state.PrefixWasm) {
+		if !strings.HasPrefix(f.Key, schema.PrefixWasm) {
 			f.Image = "registry.example/" + pick(g, lastNames)
 		}
 	}
@@ -120,7 +120,7 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(4) {
 		s.Secret = 1 + g.random.IntN(7)
 	}
-	s.Volume = strings.HasPrefix(f.Key, state.PrefixStateful) && g.oneIn(3)
+	s.Volume = strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(3)
 }
 
 // specifyNeeds generates resource requests and constraints.

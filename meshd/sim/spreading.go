@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // spreadMost limits gossip datagrams per cell per write without loss: the fan-out plus a few retransmissions. Package
@@ -78,7 +78,7 @@ func (s *spreading) window(w *World) error {
 
 // reaches checks, after a delay, that an operator's write has reached all cells.
 func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
-	if state.CategoryOf(record.Name) != state.Operator || n.cell == nil || n.cell.ClusterID() != w.cluster || !s.clear(w) {
+	if schema.CategoryOf(record.Name) != schema.Operator || n.cell == nil || n.cell.ClusterID() != w.cluster || !s.clear(w) {
 		return
 	}
 	dot := wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}

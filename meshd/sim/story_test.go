@@ -10,8 +10,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -200,9 +200,9 @@ func showCells(n *Node) string {
 	var parts []string
 	for _, m := range n.world.nodes {
 		life := "unknown"
-		if register, found := n.cell.Store().Get([]byte(state.StatusKey(m.ID()))); found {
+		if register, found := n.cell.Store().Get([]byte(schema.StatusKey(m.ID()))); found {
 			if value, live := register.Live(); live {
-				if status, err := state.ParseCellStatus(value); err == nil {
+				if status, err := schema.ParseCellStatus(value); err == nil {
 					life = status.MemberState.String()
 				}
 			}
@@ -213,21 +213,21 @@ func showCells(n *Node) string {
 }
 
 func showValue(key string, value []byte) string {
-	_, field, _ := state.SplitRollout(key)
+	_, field, _ := schema.SplitRollout(key)
 	switch {
-	case field == state.RolloutFailed:
-		if v, err := state.ParseRolloutFailure(value); err == nil {
+	case field == schema.RolloutFailed:
+		if v, err := schema.ParseRolloutFailure(value); err == nil {
 			return fmt.Sprintf("%016x on %s: %s", v.Digest, v.Cell, v.Reason)
 		}
-	case field == state.RolloutRevisions:
-		if digests, err := state.ParseRevisions(value); err == nil {
+	case field == schema.RolloutRevisions:
+		if digests, err := schema.ParseRevisions(value); err == nil {
 			return fmt.Sprintf("%016x", digests)
 		}
-	case field == state.RolloutMarks:
-		if marks, err := state.ParseMarks(value); err == nil {
+	case field == schema.RolloutMarks:
+		if marks, err := schema.ParseMarks(value); err == nil {
 			return fmt.Sprint(marks)
 		}
-	case strings.HasPrefix(key, state.PrefixCell):
+	case strings.HasPrefix(key, schema.PrefixCell):
 		return string(value)
 	}
 	spec, err := workload.Decode(value)

@@ -11,8 +11,8 @@ import (
 	"colloid.net/internal/testtier"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/stream"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // talker is an endpoint that sends a pattern and verifies received data.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"time"
 
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // suspect identifies a suspected cell and incarnation.
@@ -40,13 +40,13 @@ func checkSuspicions() *Checker {
 }
 
 func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
-	id, field, ok := state.HealthKey(string(record.Name))
+	id, field, ok := schema.HealthKey(string(record.Name))
 	if !ok || field != "status" || id == n.cell.Self() {
 		return nil
 	}
 	_, value, _, ok := wire.NextEntry(record.Entries)
-	status, err := state.ParseCellStatus(value)
-	if !ok || err != nil || status.MemberState != state.Suspect || w.stormedWithin(togetherFor) {
+	status, err := schema.ParseCellStatus(value)
+	if !ok || err != nil || status.MemberState != schema.Suspect || w.stormedWithin(togetherFor) {
 		return nil
 	}
 	if n.router != nil && n.router.off() {

@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 )
 
 // tombstoneTracker records each cell's tombstones, to check that they are freed neither too early nor too late.
@@ -107,7 +107,7 @@ func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []by
 
 // countedBy reports whether n considers other a member.
 func countedBy(n, other *Node) bool {
-	contact, found := n.cell.Store().Get([]byte(state.ContactKey(other.ID())))
+	contact, found := n.cell.Store().Get([]byte(schema.ContactKey(other.ID())))
 	if !found || contact.Absent() {
 		return false
 	}
@@ -116,13 +116,13 @@ func countedBy(n, other *Node) bool {
 
 // isGone reports whether n has the status GONE for id.
 func isGone(n *Node, id wire.CellID) bool {
-	register, found := n.cell.Store().Get([]byte(state.StatusKey(id)))
+	register, found := n.cell.Store().Get([]byte(schema.StatusKey(id)))
 	if !found {
 		return false
 	}
 	value, _ := register.Live()
-	status, err := state.ParseCellStatus(value)
-	return err == nil && status.MemberState == state.Gone
+	status, err := schema.ParseCellStatus(value)
+	return err == nil && status.MemberState == schema.Gone
 }
 
 // collectWithin returns the deadline for freeing tombstones. Each cell must sync with every other, which takes about
@@ -182,8 +182,8 @@ func (g *tombstoneTracker) leak(w *World) string {
 
 // hasAbsentMember reports whether n lists an absent member, which blocks collection for a day.
 func (g *tombstoneTracker) hasAbsentMember(n *Node, members map[wire.CellID]bool) (waits bool) {
-	n.cell.Store().Walk(state.PrefixHealth, func(r crdt.Register) bool {
-		id, field, ok := state.HealthKey(string(r.Name()))
+	n.cell.Store().Walk(schema.PrefixHealth, func(r crdt.Register) bool {
+		id, field, ok := schema.HealthKey(string(r.Name()))
 		if !ok || field != "contact" || r.Absent() {
 			return true
 		}

@@ -9,8 +9,8 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // Replays from spoofed addresses are amplified at most threefold.
@@ -188,7 +188,7 @@ func TestHealOf50(t *testing.T) {
 	run(t, w, 40*time.Second)
 	writes := 0
 	w.AddChecker(&Checker{Name: "writes", Write: func(_ *World, _ *Node, record *wire.Record) error {
-		if state.CategoryOf(record.Name) == state.Status {
+		if schema.CategoryOf(record.Name) == schema.Status {
 			writes++
 		}
 		return nil

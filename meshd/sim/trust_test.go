@@ -15,9 +15,9 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/crdt"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -128,7 +128,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 	w.forge("spread.evil", evil)
 	w.forge("spread.web", nil)
 	for _, s := range ledgerOf(w.hostile).Statements() {
-		key := state.PrefixTrust + s.Slot()
+		key := schema.PrefixTrust + s.Slot()
 		w.forge(key, nil)
 		w.send(wire.Record{Name: []byte(key), Context: w.future()})
 		altered := *s
@@ -136,8 +136,8 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 		w.forgeSigned(key, evil, altered.Encode()[:trust.ProofSize])
 	}
 	deletion := trusttest.Sign(ledgerOf(w.hostile), "evil", "spread.web", nil)
-	w.forgeSigned(state.PrefixTrust+current.Slot(), nil, deletion.Encode())
-	w.forgeSigned(state.PrefixTrust+retired.Slot(), retired.Value, retired.Encode()[:trust.ProofSize])
+	w.forgeSigned(schema.PrefixTrust+current.Slot(), nil, deletion.Encode())
+	w.forgeSigned(schema.PrefixTrust+retired.Slot(), retired.Value, retired.Encode()[:trust.ProofSize])
 	w.pass(5 * time.Second)
 	w.put(w.hostile, append(trusttest.Roster("evil", trust.ID(w.cluster), 9, "evil"), deletion)...)
 	w.runs(current.Value, w.honest...)
@@ -168,9 +168,9 @@ func TestFalseFailureReportReachesOnlyTheSignedRollback(t *testing.T) {
 			w.hostile.cell.Do(now, func() {
 				host := w.hostile.cell.Host()
 				r, _ := host.Store().Get([]byte("spread.web"))
-				failure := state.RolloutFailure{Dots: r.DotDigest(), Digest: spec.InstanceDigest(), Cell: 99, Reason: "lie"}
-				host.Publish(state.RolloutKey("web", state.RolloutGood), c.good)
-				host.Publish(state.RolloutKey("web", state.RolloutFailed), state.AppendRolloutFailure(nil, failure))
+				failure := schema.RolloutFailure{Dots: r.DotDigest(), Digest: spec.InstanceDigest(), Cell: 99, Reason: "lie"}
+				host.Publish(schema.RolloutKey("web", schema.RolloutGood), c.good)
+				host.Publish(schema.RolloutKey("web", schema.RolloutFailed), schema.AppendRolloutFailure(nil, failure))
 			})
 		})
 		w.runs(c.want, w.honest...)
@@ -207,7 +207,7 @@ func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
 		r, _ := w.nodes[0].cell.Store().Get([]byte(key))
 		return crdt.NewRegister(0, r.Name(), r.Entries()).SignedEntry()
 	}
-	for _, key := range []string{state.ContactKey(victim.ID()), state.EndpointKey(victim.ID(), "web")} {
+	for _, key := range []string{schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "web")} {
 		before := entry(key)
 		w.forge(key, nil)
 		w.send(wire.Record{Name: []byte(key), Context: w.future()})

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // This file models a future meshd. It supports one more protocol version, and its contact has an unknown feature and an

@@ -9,11 +9,11 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/identity"
-	"colloid.net/meshd/identitytest"
-	"colloid.net/meshd/seal"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
+	"colloid.net/meshd/store/schema"
 )
 
 // inVersion counts sent datagrams by protocol version.
@@ -134,9 +134,9 @@ func TestMixedVersionsConverge(t *testing.T) {
 			t.Fatalf("seed %d: equal %v, %d datagrams of version 1, %d of version 2", seed, settled(w), counts[1], counts[2])
 		}
 		for _, n := range w.Nodes() {
-			register, _ := n.cell.Store().Get([]byte(state.ContactKey(w.Node(3).ID())))
+			register, _ := n.cell.Store().Get([]byte(schema.ContactKey(w.Node(3).ID())))
 			raw, _ := register.Live()
-			contact, err := state.ParseCellContact(raw)
+			contact, err := schema.ParseCellContact(raw)
 			if err != nil || contact.VersionMax != NextVersions.Max || contact.Features != nextFeature ||
 				!strings.HasSuffix(string(raw), string(nextContact)) {
 				t.Fatalf("seed %d: n%d knows %+v of n3, %v", seed, n.Index, contact, err)
@@ -244,7 +244,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uint64, value, context []byte) {
 	dot := wire.Dot{Actor: from, Sequence: sequence}
 	var proof []byte
-	if state.RequiresSignature([]byte(key)) {
+	if schema.RequiresSignature([]byte(key)) {
 		records := identity.Records{Identity: identitytest.Identity(from), Cluster: w.cluster}
 		proof = records.Proof([]byte(key), dot, value)
 	}
@@ -281,8 +281,8 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	const nonMember = wire.CellID(77)
-	key := state.ContactKey(nonMember)
-	contact := state.AppendCellContact(nil, state.CellContact{VersionMin: 1, VersionMax: 2, Hostname: "later"})
+	key := schema.ContactKey(nonMember)
+	contact := schema.AppendCellContact(nil, schema.CellContact{VersionMin: 1, VersionMax: 2, Hostname: "later"})
 	tellRegister(w, nonMember, w.Node(0), key, 1<<wire.CounterBits|1, append(contact, 200, 1, 9), nil)
 	run(t, w, 2*time.Second)
 	for _, n := range w.Nodes() {

@@ -11,8 +11,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -442,9 +442,9 @@ func TestVolumeTakeoverWaitsForTheLease(t *testing.T) {
 	owner := w.start()
 	w.isolate(owner)
 	n := w.observer()
-	dead := state.CellStatus{MemberState: state.Dead, Incarnation: 1 << 20, Claimants: []wire.CellID{n.ID()}}
+	dead := schema.CellStatus{MemberState: schema.Dead, Incarnation: 1 << 20, Claimants: []wire.CellID{n.ID()}}
 	n.Input(func(now clock.Instant) {
-		n.cell.Do(now, func() { n.cell.Host().Publish(state.StatusKey(owner.ID()), state.AppendCellStatus(nil, dead)) })
+		n.cell.Do(now, func() { n.cell.Host().Publish(schema.StatusKey(owner.ID()), schema.AppendCellStatus(nil, dead)) })
 	})
 	if w.pass(10 * time.Second); w.writer() == nil || w.writer() == owner {
 		t.Fatal("no takeover")

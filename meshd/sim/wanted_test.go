@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // equipped forms a cluster of the given machines, runs operator commands and waits for the desired instances.

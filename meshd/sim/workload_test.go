@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/reconcile"
+	"colloid.net/meshd/workloads/reconcile"
 )
 
 // When a forgotten cell returns after tombstone collection, deleted keys stay deleted and its own writes survive.

@@ -19,8 +19,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -91,7 +91,7 @@ func (c *Controller) Registration() controller.Registration {
 	return controller.Registration{
 		Controller: c,
 		Validate:   c.validate,
-		Families:   []state.FamilyID{state.FamilyVolume},
+		Families:   []schema.FamilyID{schema.FamilyVolume},
 		Commands:   map[api.Code]controller.Command{api.CodeVolume: c.command},
 		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeVolume: c.receive},
 	}
@@ -140,15 +140,15 @@ func (c *Controller) ClusterChanged() {
 func (c *Controller) Republish() { c.ClusterChanged() }
 
 func reportKey(group string, cell wire.CellID) string {
-	return fmt.Sprintf("%s%s.rep.%016x", state.PrefixVolume, group, uint64(cell))
+	return fmt.Sprintf("%s%s.rep.%016x", schema.PrefixVolume, group, uint64(cell))
 }
 
 func removalKey(group string, uid uint64) string {
-	return fmt.Sprintf("%s%s.rm.%016x", state.PrefixVolume, group, uid)
+	return fmt.Sprintf("%s%s.rm.%016x", schema.PrefixVolume, group, uid)
 }
 
 // KeyChanged implements controller.Controller.
-func (c *Controller) KeyChanged(_ state.FamilyID, key []byte) {
+func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	parts := strings.Split(string(key), ".")
 	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)
 	if len(parts) != 4 || err != nil || !workload.ValidVolumeGroup(parts[1]) {
@@ -238,13 +238,13 @@ func (c *Controller) member(id wire.CellID) controller.Member {
 // alive reports whether a cell is a member and has not been declared dead.
 func (c *Controller) alive(id wire.CellID) bool {
 	m := c.member(id)
-	return id == c.self || m.State != 0 && m.State < state.Dead && (m.InService || !m.Suspected) &&
+	return id == c.self || m.State != 0 && m.State < schema.Dead && (m.InService || !m.Suspected) &&
 		c.host.Authority().Admitted(id)
 }
 
 func (c *Controller) departed(id wire.CellID) bool {
 	m, known := c.host.Member(id)
-	return m.State == state.Gone || !known && c.host.Self().Authoritative
+	return m.State == schema.Gone || !known && c.host.Self().Authoritative
 }
 
 func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/workload"
 )
 

@@ -8,8 +8,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -322,7 +322,7 @@ func (g *group) ranked() []wire.CellID {
 	scores := map[wire.CellID]uint64{}
 	var cells []wire.CellID
 	for m := range g.host.Members() {
-		if m.State != 0 && m.State != state.Gone && g.host.Authority().Admitted(m.ID) {
+		if m.State != 0 && m.State != schema.Gone && g.host.Authority().Admitted(m.ID) {
 			cells, scores[m.ID] = append(cells, m.ID), g.host.Store().Hash([]byte(reportKey(g.name, m.ID)))
 		}
 	}

@@ -4,7 +4,7 @@ import (
 	"encoding/binary"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 // Role is what volumed does with a group. The values are those of volumepb.Role.

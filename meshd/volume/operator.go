@@ -10,7 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 )
 
 func (c *Controller) command(payload []byte, reply func(controller.Response)) {

@@ -3,7 +3,7 @@ package volume
 import (
 	"testing"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/workload"
 )
 

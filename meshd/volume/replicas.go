@@ -7,8 +7,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -32,7 +32,7 @@ func (l *leader) standing(id wire.CellID) standing {
 	switch m := l.member(id); {
 	case id == l.self || id == l.move.to:
 		return sound
-	case m.State == state.Leaving || l.departed(id):
+	case m.State == schema.Leaving || l.departed(id):
 		return leaving
 	case l.since(l.peer(id).healthy) > rebuildDelay:
 		return failed

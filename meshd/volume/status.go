@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/state"
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
@@ -29,7 +29,7 @@ func (c *Controller) Status(s *api.Status) {
 	}
 	cells := 0
 	for m := range c.host.Members() {
-		if m.State != state.Gone {
+		if m.State != schema.Gone {
 			cells++
 		}
 	}

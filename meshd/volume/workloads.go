@@ -6,7 +6,7 @@ import (
 	"maps"
 	"slices"
 
-	"colloid.net/meshd/wire"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/workload"
 )
 

@@ -1,0 +1,231 @@
+// Package admission is the controller that decides which machines may join. It keeps the cluster's join window and
+// approved codes in replicated keys, and serves the lock, unlock, token and approve commands.
+package admission
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	// ApprovalLifetime is how long an approved code can be used.
+	ApprovalLifetime = 15 * time.Minute
+	approvalsMax     = 256
+
+	keyWindow      = "window"
+	prefixApproval = "approved."
+	prefixToken    = "token."
+	// locked is the value that "colloid lock" writes. Unlike a deletion, it overrides a concurrent unlock.
+	locked = "locked"
+)
+
+// Options configure a Controller.
+type Options struct {
+	Host    controller.Host
+	Key     func() seal.Key // returns the current cluster key
+	Epoch   func() seal.Epoch
+	Entropy func([]byte)
+	Wall    func() time.Time // time of day; expiry times must survive restarts and agree between cells
+	Token   *seal.Key        // pre-generated token that this cell accepts; may be nil
+}
+
+// Controller reads its state from the store on demand.
+type Controller struct {
+	controller.Base
+	options Options
+	host    controller.Host
+}
+
+// New returns a controller.
+func New(options Options) *Controller { return &Controller{options: options, host: options.Host} }
+
+// Registration connects the controller to a cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c,
+		Commands:   map[api.Code]controller.Command{api.CodeAdmission: c.command},
+	}
+}
+
+// OpenFirstWindow opens the join window of a cluster that was just bootstrapped. Without networks it does nothing.
+func (c *Controller) OpenFirstWindow(d time.Duration, from []netip.Prefix) {
+	if d > 0 && len(from) > 0 {
+		window := join.NewWindow(c.options.Wall(), d, from[:min(len(from), join.NetworksMax)])
+		c.host.Publish(c.key(keyWindow), join.AppendWindow(nil, window))
+	}
+}
+
+// Policy returns the rules for a join request from source.
+func (c *Controller) Policy(source netip.Addr) join.Policy {
+	policy := join.Policy{Key: c.options.Key(), Issued: c.issued, Open: c.OpenTo(source), Approved: c.approved}
+	// A revoked cell may have had the same token file.
+	if token := c.options.Token; token != nil && !join.IsIssued(*token) && c.options.Epoch().Excludes.Count == 0 {
+		policy.Token = token
+	}
+	return policy
+}
+
+// key returns the full name of a key or prefix. The name depends on the cluster key, so a rotation invalidates all
+// windows, approvals and tokens, including those that a revoked cell planted in advance.
+func (c *Controller) key(name string) string {
+	if key := c.options.Epoch().Key; !key.IsZero() {
+		return fmt.Sprintf("%s%016x.%s", schema.PrefixJoin, seal.ClusterID(key), name)
+	}
+	return schema.PrefixJoin + name
+}
+
+// OpenTo reports whether the join window admits source. If windows were written concurrently, all must admit it.
+func (c *Controller) OpenTo(source netip.Addr) bool {
+	windows := c.open(c.key(keyWindow))
+	return len(windows) > 0 && !slices.ContainsFunc(windows, func(w join.Window) bool { return !w.Covers(source) })
+}
+
+func (c *Controller) approved(code join.Code) bool {
+	return len(c.open(c.key(prefixApproval)+code.String())) > 0
+}
+
+// open returns the concurrent values of a key, or nil unless all of them are open windows.
+func (c *Controller) open(key string) []join.Window {
+	register, found := c.host.Store().Get([]byte(key))
+	if !found {
+		return nil
+	}
+	var windows []join.Window
+	for raw := register.Entries(); len(raw) > 0; {
+		_, value, rest, ok := wire.NextEntry(raw)
+		if raw = rest; ok && len(value) == 0 {
+			continue
+		}
+		window, err := join.ParseWindow(value)
+		if err != nil || !window.Open(c.options.Wall()) {
+			return nil
+		}
+		windows = append(windows, window)
+	}
+	return windows
+}
+
+func (c *Controller) keys(prefix string) (names []string) {
+	c.host.Store().Walk(prefix, func(r crdt.Register) bool {
+		if !r.Absent() {
+			names = append(names, string(r.Name()))
+		}
+		return true
+	})
+	slices.Sort(names)
+	return names
+}
+
+// Sweep deletes expired windows, tokens and approvals, so that setting a clock back cannot revive them.
+func (c *Controller) Sweep() {
+	for _, name := range c.keys(schema.PrefixJoin) {
+		value, _ := c.host.Value(name)
+		if w, err := join.ParseWindow(value); err == nil && w.End != 0 && w.End <= c.options.Wall().Unix() {
+			c.host.Publish(name, nil)
+		}
+	}
+}
+
+// Status reports the join window, with a warning if it has no time limit or admits every address.
+func (c *Controller) Status(status *api.Status) {
+	status.Cell.Join = "locked"
+	windows := c.open(c.key(keyWindow))
+	if len(windows) == 0 || c.host.Self().Booting {
+		return
+	}
+	w := windows[0]
+	status.Cell.Join, status.Cell.JoinWindow = "open", c.describe(w)
+	if w.End == 0 || len(w.From) == 0 {
+		status.Alarms = append(status.Alarms, api.Alarm{
+			Severity: "warning", Text: "joining is open to " + c.describe(w),
+			Hint: "a machine that joins can read secrets and run workloads; close the window with `colloid lock`",
+		})
+	}
+}
+
+func (c *Controller) describe(w join.Window) string {
+	var networks []string
+	for _, network := range w.From {
+		networks = append(networks, network.String())
+	}
+	text := cmp.Or(strings.Join(networks, ", "), "any address")
+	if w.End == 0 {
+		return text + " with no time limit"
+	}
+	return fmt.Sprintf("%s for %v", text, time.Duration(w.End-c.options.Wall().Unix())*time.Second)
+}
+
+func (c *Controller) command(payload []byte, reply func(controller.Response)) {
+	var request api.AdmissionRequest
+	if err := json.Unmarshal(payload, &request); err != nil {
+		reply(controller.Failure(api.ErrorInvalid, "malformed admission request"))
+		return
+	}
+	key, value, answer, err := c.plan(request)
+	switch {
+	case err != nil:
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+	case key == "":
+		reply(controller.JSON(answer))
+	case c.host.Self().Booting:
+		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+	default:
+		c.host.Write(key, value, func(err error) {
+			if err != nil {
+				reply(controller.Failure(api.ErrorIO, "not stored: "+err.Error()))
+				return
+			}
+			reply(controller.JSON(answer))
+		})
+	}
+}
+
+// plan validates a request and returns the write that it needs, if any, and the reply.
+func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, answer api.AdmissionReply, err error) {
+	token := api.AdmissionReply{Token: api.FormatToken(join.Token(c.options.Key()))}
+	switch r.Action {
+	case api.AdmissionToken:
+		return "", nil, token, nil
+	case api.AdmissionCreateToken:
+		return c.createToken(r.For)
+	case api.AdmissionListTokens:
+		return "", nil, api.AdmissionReply{Tokens: c.tokens()}, nil
+	case api.AdmissionRevokeToken:
+		key, err = c.findToken(r.Code)
+		return key, nil, answer, err
+	case api.AdmissionLock:
+		return c.key(keyWindow), []byte(locked), token, nil
+	case api.AdmissionUnlock:
+		if r.For < 0 || len(r.From) > join.NetworksMax || slices.Contains(r.From, netip.Prefix{}) {
+			return "", nil, answer, fmt.Errorf("want a positive duration and at most %d networks", join.NetworksMax)
+		}
+		window := join.NewWindow(c.options.Wall(), r.For, r.From)
+		return c.key(keyWindow), join.AppendWindow(nil, window), api.AdmissionReply{Window: c.describe(window)}, nil
+	case api.AdmissionApprove:
+		code, err := join.ParseCode(r.Code)
+		switch {
+		case err != nil:
+		case !code.Matches(c.options.Key()):
+			err = errors.New("the code is mistyped or is for another cluster: check it and the address given to connect")
+		case len(c.keys(c.key(prefixApproval))) >= approvalsMax:
+			err = fmt.Errorf("%d approvals are outstanding: wait for them to expire, or use a join token", approvalsMax)
+		}
+		window := join.NewWindow(c.options.Wall(), ApprovalLifetime, nil)
+		return c.key(prefixApproval) + code.String(), join.AppendWindow(nil, window), answer, err
+	}
+	return "", nil, answer, fmt.Errorf("unknown admission action %.20q", r.Action)
+}

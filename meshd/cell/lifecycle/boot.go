@@ -1,0 +1,268 @@
+package lifecycle
+
+import (
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// A cell boots until its state is authoritative:
+//
+//	bootstrap                             -> authoritative at once
+//	snapshot or join                      -> authoritative after one anti-entropy session
+//	snapshot, no peer responds for 5 min  -> authoritative
+//
+// A session with a peer that is also booting is not enough: after a power cut, both may have lost writes that a third
+// cell still has. In that case every known peer must respond, or the settle time must pass.
+//
+// A booting cell stops nothing, starts only the workloads in its snapshot, and rejects operator writes.
+const (
+	// bootAloneAfter is how long a cell with a snapshot waits for a peer before it acts alone.
+	bootAloneAfter = 5 * time.Minute
+	// bootSilenceShown is how long a booting cell waits for a response before raising an alarm.
+	bootSilenceShown = 20 * time.Second
+	// bootRetryMin and bootRetryMax bound the backoff between attempts to reach a peer. The first rounds are fast
+	// because a restart into a live cluster is the common case.
+	bootRetryMin = 250 * time.Millisecond
+	bootRetryMax = 60 * time.Second
+	// bootAnswerMin is the minimum wait for a peer before trying the next. The wait grows with the backoff to allow for
+	// slow paths.
+	bootAnswerMin = 2 * time.Second
+	// bootCalls is the number of extra peers pinged per attempt. One that responds gets the next session.
+	bootCalls = 3
+)
+
+type bootState struct {
+	authoritative bool
+	hadSnapshot   bool
+	together      bool // only booting peers have responded
+	joined        bool // this boot follows a join, so there is no earlier state to protect
+	since         clock.Instant
+	attempt       clock.Instant // next attempt to open a session
+	tries         int           // sessions attempted
+	calls         int           // peers pinged; see bootCalls
+	settled       clock.Instant // instance starts are delayed until this time
+	holding       bool          // starts are still delayed
+	answered      map[wire.CellID]struct{}
+	peers         []wire.Contact
+}
+
+// startBoot begins the boot phase, which ends at once if there is no peer to sync with.
+func (l *Lifecycle) startBoot() {
+	l.boot.since, l.boot.attempt, l.boot.tries = l.host.Now(), l.host.Now(), 0
+	l.boot.answered = make(map[wire.CellID]struct{})
+	l.boot.peers = slices.Clone(l.config.Peers)
+	l.boot.settled = l.host.Now()
+	for _, contact := range l.config.Peers {
+		if contact.ID != l.config.Self && l.members.Get(contact.ID) == nil {
+			l.transport.Pending.Put(l.host.Now(), contact.ID, contact.Address, true)
+		}
+	}
+	if l.config.Lost != "" {
+		l.boot.hadSnapshot = false // partial state is not safe to act on
+		l.host.OwnWritesLost()
+		l.showLost()
+	} else if l.wholeCluster() {
+		l.becomeAuthoritative("this cell is the cluster's only member")
+		return
+	}
+	l.boot.settled, l.boot.holding = l.host.Now().Add(l.config.BootSettle), true
+	l.config.Random.Shuffle(len(l.boot.peers), func(i, j int) {
+		l.boot.peers[i], l.boot.peers[j] = l.boot.peers[j], l.boot.peers[i]
+	})
+}
+
+func (l *Lifecycle) tickBoot() {
+	if l.boot.holding && l.boot.settled.Reached(l.host.Now()) {
+		l.boot.holding = false
+	}
+	if l.boot.authoritative {
+		return
+	}
+	if l.boot.together && l.boot.settled.Reached(l.host.Now()) {
+		l.becomeAuthoritative("synced with the other booting cells; no other cell responded")
+		return
+	}
+	if l.boot.hadSnapshot && !l.boot.joined && l.host.Now().Sub(l.boot.since) >= bootAloneAfter {
+		l.becomeAuthoritative("no cell responded for 5 minutes; using the local snapshot")
+		return
+	}
+	if !l.boot.attempt.Reached(l.host.Now()) {
+		return
+	}
+	l.contactPeer()
+}
+
+func (l *Lifecycle) bootDeadline() clock.Instant {
+	next := clock.Never
+	if l.boot.holding {
+		next = clock.Earliest(next, l.boot.settled)
+	}
+	if l.boot.authoritative {
+		return next
+	}
+	next = clock.Earliest(next, l.boot.attempt)
+	if l.boot.hadSnapshot && !l.boot.joined {
+		next = clock.Earliest(next, l.boot.since.Add(bootAloneAfter))
+	}
+	return next
+}
+
+// contactPeer opens a bootstrap session with the next known cell.
+func (l *Lifecycle) contactPeer() {
+	candidates := l.bootCandidates()
+	pause := bootRetryMin
+	if round := l.boot.tries / max(1, len(candidates)); round > 2 {
+		pause = min(bootRetryMax, time.Second<<min(round-3, 6))
+	}
+	pause += time.Duration(l.config.Random.Int64N(int64(pause)/4 + 1))
+	l.boot.attempt = l.host.Now().Add(pause)
+	if len(candidates) == 0 {
+		return
+	}
+	peer := l.bootPeer(candidates)
+	l.sessions.AbandonFor(l.host.Now(), peer, max(pause, bootAnswerMin))
+	if l.sessions.Start(l.host.Now(), peer, true) {
+		l.boot.tries++ // otherwise the previous peer has not timed out yet
+	}
+	if l.boot.joined {
+		return // NAT classification needs uncontacted peers, and the seed has just responded
+	}
+	for i := range min(bootCalls, len(candidates)) {
+		id := candidates[(l.boot.calls+i)%len(candidates)]
+		address, named, _ := l.transport.Pending.Address(id)
+		if m := l.members.Get(id); m != nil {
+			address, named = m.Address, true
+		}
+		if named && address.IsValid() { // a saved address needs no amplification limit
+			l.transport.Probe(id, address)
+		}
+	}
+	l.boot.calls += bootCalls
+}
+
+// bootPeer returns the next peer to sync with. It alternates between round-robin and peers that have sent something
+// during this boot, since a cell behind a firewall may reach only one member of a large cluster.
+func (l *Lifecycle) bootPeer(candidates []wire.CellID) wire.CellID {
+	turn := l.boot.tries / 2
+	if l.boot.tries%2 == 1 {
+		for i := range candidates {
+			id := candidates[(turn+i)%len(candidates)]
+			if l.heardWhileBooting(id) {
+				return id
+			}
+		}
+		turn += len(candidates) / 2 // avoid picking the same peer twice in a row
+	}
+	return candidates[turn%len(candidates)]
+}
+
+func (l *Lifecycle) heardWhileBooting(id wire.CellID) bool {
+	if m := l.members.Get(id); m != nil {
+		return m.Heard > l.boot.since
+	}
+	for peer, heard := range l.transport.Pending.All {
+		if peer.ID == id {
+			return heard > l.boot.since
+		}
+	}
+	return false
+}
+
+func (l *Lifecycle) bootCandidates() []wire.CellID {
+	ids := make([]wire.CellID, 0, len(l.boot.peers))
+	for _, contact := range l.boot.peers {
+		if contact.ID != l.config.Self {
+			ids = append(ids, contact.ID)
+		}
+	}
+	l.members.Each(func(m *member) bool {
+		if !slices.Contains(ids, m.ID) {
+			ids = append(ids, m.ID)
+		}
+		return len(ids) < transport.PendingMax
+	})
+	for peer := range l.transport.Pending.All { // pending peers have proved that they hold the cluster key
+		if id := peer.ID; !slices.Contains(ids, id) {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// settledIn reports whether peer has published its status since it started, meaning it has finished booting.
+func (l *Lifecycle) settledIn(peer wire.CellID) bool {
+	view := l.host.Record(peer)
+	return view.Status != nil && view.Status.Incarnation >= l.transport.IncarnationOf(peer)<<schema.StatusIncarnationShift
+}
+
+// Expelled handles the discovery that an operator forgot this cell while it was unreachable. The cell boots again, so
+// that it syncs before it writes anything.
+func (l *Lifecycle) Expelled() {
+	l.host.Log(controller.LevelWarning, "this cell was removed from the cluster while unreachable; rejoining")
+	l.phase = Booting
+	l.boot = bootState{hadSnapshot: true}
+	l.startBoot()
+}
+
+// bootSettled allows instance starts once every saved peer has responded.
+func (l *Lifecycle) bootSettled() {
+	for _, contact := range l.boot.peers {
+		if _, ok := l.boot.answered[contact.ID]; !ok && contact.ID != l.config.Self {
+			return
+		}
+	}
+	l.boot.settled = min(l.boot.settled, l.host.Now())
+}
+
+func (l *Lifecycle) becomeAuthoritative(why string) {
+	l.boot.settled = min(l.boot.settled, l.host.Now())
+	l.boot.authoritative = true
+	l.phase = Active
+	l.host.Log(controller.LevelInfo, "active: "+why)
+	l.host.Activated()
+	l.dropPreviousIDs()
+	l.endLoss()
+	l.CompleteJoin()
+	if l.boot.joined {
+		l.transport.FindNeighbors()
+	}
+}
+
+// Synced records a completed anti-entropy session, which may end the boot phase.
+func (l *Lifecycle) Synced(peer wire.CellID) {
+	if l.boot.answered != nil && len(l.boot.answered) < transport.PendingMax {
+		l.boot.answered[peer] = struct{}{}
+	}
+	l.bootSettled()
+	if l.boot.authoritative {
+		return
+	}
+	if !l.boot.hadSnapshot && !l.boot.joined && !(l.host.Record(peer).Is(schema.Alive) && l.settledIn(peer)) {
+		// Two cells that both lost their state cannot confirm each other. Partial state shows that the peer is alive,
+		// not that the peer's state is complete.
+		return
+	}
+	if !l.boot.joined && !l.settledIn(peer) && !l.boot.settled.Reached(l.host.Now()) {
+		l.boot.together = true // wait for the other peers; see tickBoot
+		return
+	}
+	l.becomeAuthoritative("synced with cell " + peer.String())
+}
+
+// BootAlarm adds a warning if no peer has answered a booting cell.
+func (l *Lifecycle) BootAlarm(add func(severity, text, hint string)) {
+	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && waited >= bootSilenceShown {
+		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
+		if l.boot.hadSnapshot && !l.boot.joined {
+			hint += " This cell continues alone after " + bootAloneAfter.String()
+		}
+		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
+			": existing instances keep running, but changes are on hold", hint)
+	}
+}

@@ -1,0 +1,92 @@
+package lifecycle
+
+import (
+	"slices"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// A cell with corrupt state must not treat it as complete: it would stop workloads whose specs were lost and, if the
+// join lock was lost, accept joins without a token. It stays in Booting until it has synced with a peer or an operator
+// accepts the loss.
+
+// showLost raises the data-loss alarm.
+func (l *Lifecycle) showLost() {
+	hint := "stop colloid and restore the file from a backup if you have one; then run `colloid accept-loss`"
+	if l.cluster.Joined {
+		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid accept-loss`"
+	}
+	l.host.RaiseAlarm(alarmLost, "critical", "configuration of this cell may be lost: "+l.config.Lost+
+		". Until it recovers, it starts and stops no instances and rejects joins and writes", hint)
+}
+
+// endLoss marks the state as complete again.
+func (l *Lifecycle) endLoss() {
+	if l.config.Lost == "" {
+		return
+	}
+	l.config.Lost = ""
+	l.host.ClearAlarm(alarmLost)
+	l.lossOver = true
+	l.host.StateChanged()
+	l.host.SaveSnapshot() // must precede clearing the loss marker; see SnapshotStored
+}
+
+// AcceptLoss handles `colloid accept-loss`.
+func (l *Lifecycle) AcceptLoss(reply func(controller.Response)) {
+	if l.config.Lost == "" || l.phase != Booting {
+		reply(controller.Failure(api.ErrorInvalid, "this cell has not lost any state: see `colloid status`"))
+		return
+	}
+	l.becomeAuthoritative("an operator accepted the loss of " + l.config.Lost)
+	reply(controller.Response{Status: api.OK})
+}
+
+// wholeCluster reports whether this cell is the only member.
+func (l *Lifecycle) wholeCluster() bool {
+	if !l.cluster.Joined && l.members.Len() == 0 {
+		return true
+	}
+	if !l.config.Renewed {
+		return false
+	}
+	for _, id := range l.host.CellIDs() {
+		if view := l.host.Record(id); id != l.config.Self && view.Contact != nil && !l.isPreviousID(view) &&
+			!view.Is(schema.Gone) {
+			return false
+		}
+	}
+	return true
+}
+
+// isPreviousID reports whether view is this cell under a previous ID. In a cluster that never had a second machine, any
+// other ID is; otherwise the host and address must match.
+func (l *Lifecycle) isPreviousID(view Record) bool {
+	if !l.cluster.Joined {
+		return true
+	}
+	return len(view.Contact.Candidates) > 0 && len(l.transport.Addresses()) > 0 && view.Contact.Hostname == l.config.Hostname &&
+		view.Contact.Candidates[0].Address == l.transport.Addresses()[0].Address
+}
+
+// dropPreviousIDs marks this cell's previous IDs as gone. In a one-cell cluster no peer would do so.
+func (l *Lifecycle) dropPreviousIDs() {
+	if !l.config.Renewed {
+		return
+	}
+	var former []wire.CellID
+	for _, id := range slices.Clone(l.host.CellIDs()) {
+		if view := l.host.Record(id); id != l.config.Self && view.Contact != nil && l.isPreviousID(view) &&
+			!view.Is(schema.Gone) {
+			former = append(former, id)
+		}
+	}
+	l.config.Renewed = false
+	for _, id := range former {
+		l.host.Log(controller.LevelInfo, "cell "+id.String()+" is a previous ID of this cell; marking it gone")
+		l.host.DeclareGone(id)
+	}
+}

@@ -1,0 +1,426 @@
+package lifecycle
+
+import (
+	"cmp"
+	"errors"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// To join, a cell performs a Noise handshake with any member and receives the cluster key and some contacts (BOOT-2).
+// It then discards its own cluster's state and syncs. It keeps its ID and running instances.
+const (
+	joinRetry   = 300 * time.Millisecond
+	joinTimeout = 10 * time.Second
+	// joinBusyWait is the retry delay after the seed reports too many concurrent joins.
+	joinBusyWait = time.Second
+	// joinRefusalWait is how long an attempt continues after an unauthenticated refusal.
+	joinRefusalWait = time.Second
+	// joinSyncTimeout bounds the first session after the handshake.
+	joinSyncTimeout = 60 * time.Second
+	// joinMergeMax limits the keys imported by a merge.
+	joinMergeMax = 10000
+)
+
+type joinAttempt struct {
+	token          *seal.Key       // nil if there is none
+	cluster        *join.PublicKey // set once the seed has asked for approval
+	startup        bool            // see api.ConnectStartup
+	invited        bool            // started by an invitation
+	nonce          uint32          // identifies the PINGs that check whether the seed is already a member
+	errno          uint16          // error number for refusal; 0 means a timeout
+	began          clock.Instant
+	handshake      *join.Joiner
+	handshakeStart clock.Instant // start of the current handshake
+	addresses      []netip.AddrPort
+	answered       netip.AddrPort // the address that sent the welcome
+	request        []byte
+	next           clock.Instant
+	until          clock.Instant
+	merge          bool
+	ticket         uint64       // pending storage call; 0 until the cell commits to the join
+	pendingJoin    *pendingJoin // set once the cell commits to the join
+	stored         bool         // the pending join is durable; the cluster key is saved next
+	welcome        join.Welcome
+	entered        bool
+	alone          bool        // the cell had no peers when the attempt began
+	joiner         wire.CellID // cell admitted during the attempt, or 0
+	waits          bool        // handshakes are suspended until that cell arrives
+	refusal        string
+	seedVersion    uint8 // highest protocol version shared with the seed
+	reply          func(controller.Response)
+}
+
+// Connect starts a join and reports the result through reply.
+func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
+	if j := l.joining; j != nil && j.startup && j.ticket == 0 && !request.Startup {
+		l.finishJoin(controller.Failure(api.ErrorBusy, "interrupted by `colloid connect`"))
+	}
+	switch {
+	case l.joining != nil:
+		reply(controller.Failure(api.ErrorBusy, "another connect is in progress: try again"))
+		return
+	case l.leaving != nil && l.leaving.revoked:
+		reply(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+		return
+	case l.phase == Leaving:
+		reply(controller.Failure(api.ErrorBusy, "this cell is leaving its cluster"))
+		return
+	case l.config.Lost != "" && !l.cluster.Joined:
+		reply(controller.Failure(api.ErrorBusy, "this cell lost a part of its state: see `colloid status`"))
+		return
+	case len(request.Addresses) == 0:
+		reply(controller.Failure(api.ErrorInvalid, "no address to connect to"))
+		return
+	}
+	l.joining = &joinAttempt{
+		began:     l.host.Now(),
+		alone:     l.members.Len() == 0,
+		token:     cmp.Or(request.JoinToken, l.config.JoinToken),
+		startup:   request.Startup,
+		nonce:     uint32(l.host.Now()),
+		addresses: request.Addresses,
+		merge:     request.Merge,
+		next:      l.host.Now(),
+		until:     l.host.Now().Add(joinTimeout),
+		reply:     reply,
+	}
+	if !request.Startup && l.awaitsJoiner() {
+		l.joining.joiner = l.joiner.id
+		if l.joiner.several {
+			l.waitForJoiner()
+		}
+	}
+	l.handshake()
+	l.tickJoin()
+}
+
+// handshake starts a Noise handshake for the current attempt.
+func (l *Lifecycle) handshake() {
+	j := l.joining
+	hello := join.Hello{Self: l.config.Self, SecretHash: l.config.SecretHash}
+	random := entropyReader(l.config.Entropy)
+	if j.cluster != nil {
+		var err error
+		if j.handshake, err = join.NewApprovalJoiner(random, hello, l.approval.private, *j.cluster); err != nil {
+			j.cluster = nil
+		}
+	}
+	if j.cluster == nil {
+		j.handshake = join.NewJoiner(random, hello, j.token)
+	}
+	j.handshake.Loopback = l.config.Loopback
+	j.handshakeStart = l.host.Now()
+	j.request = j.handshake.Request()
+}
+
+func (l *Lifecycle) tickJoin() {
+	j := l.joining
+	if j == nil || l.Moving() { // a committed join cannot time out: the new cluster may already be on disk
+		return
+	}
+	if j.until.Reached(l.host.Now()) {
+		l.joinTimedOut()
+		return
+	}
+	if j.ticket != 0 || !j.next.Reached(l.host.Now()) {
+		return
+	}
+	if j.waits && l.awaitsJoiner() {
+		j.next = l.host.Now().Add(joinRetry)
+		return
+	}
+	j.waits = false
+	if l.host.Now().Sub(j.handshakeStart) >= handshakeLifetime {
+		l.handshake()
+	}
+	j.next = l.host.Now().Add(joinRetry)
+	for _, address := range j.addresses {
+		// A member of this cell's own cluster answers a sealed PING, even while it boots and without any admission.
+		if l.cluster.Joined {
+			l.pingSeed(address)
+		}
+		if l.config.Lost == "" && (!l.cluster.Joined || l.host.Now() > j.began) {
+			l.transport.SendJoin(address, wire.TypeJoin, 0, j.request)
+		}
+	}
+}
+
+func (l *Lifecycle) pingSeed(address netip.AddrPort) {
+	l.transport.SendTo(0, address, wire.TypePing, l.joining.nonce, wire.AppendPing(nil, address))
+}
+
+// Reconnected consumes a PONG that shows the seed to be in this cell's cluster already. The address that answered
+// replaces the remembered one.
+func (l *Lifecycle) Reconnected(sender wire.CellID, from netip.AddrPort, nonce uint32) bool {
+	j := l.joining
+	if j == nil || j.ticket != 0 || nonce != j.nonce {
+		return false
+	}
+	l.transport.ConfirmAddress(sender, from)
+	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // odd attempts prefer a peer that has responded
+	l.host.WantSession(sender)
+	l.finishJoin(l.connectReply())
+	return true
+}
+
+// approvalKeyLifetime is how long a waiting cell keeps its approval code.
+const approvalKeyLifetime = time.Hour
+
+// approvalKey is the private key behind this cell's approval code. It is never stored.
+type approvalKey struct {
+	private seal.Key
+	until   clock.Instant
+}
+
+// awaitApproval switches the attempt to the approval handshake. If that is not admitted either, the attempt fails
+// with the code and the caller tries again later.
+func (l *Lifecycle) awaitApproval(cluster *join.PublicKey) {
+	j := l.joining
+	if j.cluster != nil {
+		return
+	}
+	if l.approval.until.Reached(l.host.Now()) {
+		l.config.Entropy(l.approval.private[:])
+		l.approval.until = l.host.Now().Add(approvalKeyLifetime)
+	}
+	code := join.CodeFor(l.approval.private, *cluster)
+	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `colloid cells approve "+code.String()+"`"
+	j.cluster, j.next, j.until = cluster, l.host.Now(), min(j.until, l.host.Now().Add(2*joinRefusalWait))
+	l.handshake()
+}
+
+func (l *Lifecycle) joinDeadline() clock.Instant {
+	switch {
+	case l.joining == nil, l.Moving():
+		return clock.Never
+	case l.joining.entered:
+		return l.joining.until
+	}
+	return clock.Earliest(l.joining.next, l.joining.until)
+}
+
+func (l *Lifecycle) joinTimedOut() {
+	j := l.joining
+	text := "no answer from " + j.addresses[0].String() + ": is colloid running there and UDP allowed?"
+	switch {
+	case j.refusal != "":
+		text = j.refusal
+	case j.entered:
+		text = "joined, but the state has not arrived yet: see `colloid status`"
+	}
+	l.finishJoin(controller.Failure(cmp.Or(j.errno, api.ErrorTimeout), text))
+}
+
+func (l *Lifecycle) finishJoin(response controller.Response) {
+	reply := l.joining.reply
+	l.joining = nil
+	reply(response)
+}
+
+// Receive handles the two handshake messages, which are not sealed with the cluster key.
+func (l *Lifecycle) Receive(from netip.AddrPort, header wire.Header, payload []byte) {
+	if !l.transport.Admissible(from) {
+		return
+	}
+	if header.Type == wire.TypeJoin && join.IsInvitation(payload) {
+		l.receiveInvitation(from, payload)
+		return
+	}
+	if header.Type == wire.TypeJoin {
+		l.answerJoin(from, header, payload)
+		return
+	}
+	j := l.joining
+	if j == nil || j.ticket != 0 || !slices.Contains(j.addresses, from) {
+		return
+	}
+	if l.host.Now().Sub(j.handshakeStart) > handshakeLifetime {
+		return // the seed has stopped waiting for this cell
+	}
+	if header.Version < l.config.Versions.Min {
+		j.refusal = join.RefusedVersion
+		return
+	}
+	welcome, err := j.handshake.Finish(payload)
+	if errors.Is(err, join.ErrFinished) {
+		l.handshake() // too many invalid responses; start over
+	}
+	if err == nil {
+		j.seedVersion, j.answered = min(header.Version, l.config.Versions.Max), from
+		l.welcomed(welcome)
+	}
+}
+
+func (l *Lifecycle) welcomed(welcome join.Welcome) {
+	j := l.joining
+	switch {
+	case welcome.Pending != nil:
+		l.awaitApproval(welcome.Pending)
+		return
+	case welcome.Collision && j.startup && l.cluster.Joined:
+		l.finishJoin(controller.Failure(api.ErrorExists,
+			"this cell's ID is revoked or another machine uses it: remove the cell_id file and restart colloid"))
+		return
+	case welcome.Collision:
+		l.host.Storage().DiscardIdentity(l.host.NextTicket())
+		l.finishJoin(controller.Failure(api.ErrorExists, "the cluster already has a cell with the id "+l.config.Self.String()+
+			": it was revoked or this disk was cloned; restart colloid to generate a new ID"))
+		return
+	case welcome.Refused == join.RefusedTooMany:
+		j.refusal = welcome.Refused
+		j.next = max(j.next, l.host.Now().Add(joinBusyWait))
+		return
+	case welcome.Refused != "" && welcome.Unauthenticated:
+		// The refusal may be forged, so wait briefly for a valid response.
+		j.errno, j.refusal = api.ErrorPermission, welcome.Refused
+		j.until = min(j.until, l.host.Now().Add(joinRefusalWait))
+		return
+	case welcome.Refused != "":
+		l.finishJoin(controller.Failure(api.ErrorPermission, welcome.Refused))
+		return
+	case welcome.Key == l.cluster.Key:
+		if !j.startup && welcome.Epoch != l.cluster.Epoch {
+			l.meet(welcome.Members, j.answered) // the operator vouches for the seed, so its key is accepted
+		}
+		l.pingSeed(j.answered)
+		return
+	}
+	j.errno, j.refusal = 0, ""
+	if j.startup && l.staysWithCluster(welcome) || !j.startup && l.staysFor(welcome) {
+		return
+	}
+	if l.host.WritesPending() {
+		l.handshake() // retry after the pending writes are stored
+		return
+	}
+	keys := l.operatorKeys()
+	if refusal := l.importRefusal(keys); refusal != "" {
+		l.finishJoin(controller.Failure(api.ErrorExists, refusal))
+		return
+	}
+	l.move(welcome, keys)
+}
+
+// importRefusal returns the reason this cell's configuration prevents the join, or "".
+func (l *Lifecycle) importRefusal(keys []importedKey) string {
+	if key := l.host.ConflictedKey(); key != "" {
+		return key + " is in conflict on this cell: `colloid resolve " + key + "` first"
+	}
+	switch {
+	case len(keys) > 0 && !l.joining.merge:
+		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or import it with --merge"
+	case len(keys) > joinMergeMax:
+		return "this cell has too much configuration to import: delete some workloads"
+	}
+	return ""
+}
+
+// move commits to joining another cluster. It blocks further joins and writes, and first persists the keys to import.
+func (l *Lifecycle) move(welcome join.Welcome, keys []importedKey) {
+	j := l.joining
+	contacts := slices.Clone(welcome.Members[:min(len(welcome.Members), PeersMax)])
+	if len(contacts) > 0 {
+		contacts[0].Address = j.answered // the dialed address is known to work
+	}
+	moving := &pendingJoin{
+		cluster: seal.ClusterID(welcome.Key), from: l.clusterID, sequence: l.host.LastSequence(), contacts: contacts, keys: keys,
+	}
+	data := appendPendingJoin(nil, moving)
+	if len(data) > pendingJoinSizeMax {
+		l.finishJoin(controller.Failure(api.ErrorExists, "this cell has too much configuration to import: delete some workloads"))
+		return
+	}
+	j.welcome, j.pendingJoin = welcome, moving
+	j.ticket = l.host.NextTicket()
+	l.host.Storage().SaveJoining(j.ticket, data)
+}
+
+// joinStored continues a join after a storage call completes.
+func (l *Lifecycle) joinStored(err error) {
+	j := l.joining
+	if j.stored {
+		l.clusterStored(err)
+		return
+	}
+	if err != nil {
+		l.joinSaveFailed(err)
+		return
+	}
+	j.stored = true
+	l.saveCluster(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, &j.ticket)
+}
+
+// joinSaveFailed aborts a join after a storage error. The cell stays in its current cluster.
+func (l *Lifecycle) joinSaveFailed(err error) {
+	l.host.StorageResult(err)
+	var data []byte
+	if l.pendingJoin != nil {
+		data = appendPendingJoin(nil, l.pendingJoin)
+	}
+	l.host.Storage().SaveJoining(l.host.NextTicket(), data)
+	l.finishJoin(controller.Failure(api.ErrorIO, "cannot save the cluster membership: "+err.Error()))
+}
+
+// clusterStored enters the new cluster once the membership is durable.
+func (l *Lifecycle) clusterStored(err error) {
+	j := l.joining
+	if err != nil {
+		l.joinSaveFailed(err)
+		return
+	}
+	j.ticket, j.entered = ^uint64(0), true
+	j.until = l.host.Now().Add(joinSyncTimeout)
+	l.pendingJoin, l.joiner, l.bootstrapTicket, l.bootstrapSaveFailed = j.pendingJoin, lastJoiner{}, 0, false
+	l.approval = approvalKey{}
+	l.inviteFormerPeers()
+	l.enter(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, false)
+	l.boot = bootState{joined: true}
+	l.meet(j.welcome.Members, j.answered)
+	l.startBoot()
+	l.boot.peers = slices.Clone(j.pendingJoin.contacts)
+	// Save the seed's address first, so that the cell can find the cluster after a crash.
+	l.host.Storage().SavePeers(l.host.NextTicket(), l.boot.peers)
+	l.host.SaveSnapshot() // replace the previous cluster's snapshot
+	l.tickBoot()
+	l.host.Log(controller.LevelInfo, "joining cluster "+hex64(l.clusterID))
+}
+
+// meet records the addresses of cells that are not in the store yet.
+func (l *Lifecycle) meet(members []wire.Contact, dialled netip.AddrPort) {
+	for i, contact := range members {
+		if contact.ID == l.config.Self || !contact.ID.Valid() {
+			continue
+		}
+		address := contact.Address
+		if i == 0 {
+			address = dialled // the dialed address is known to work
+		}
+		if l.members.Get(contact.ID) == nil {
+			l.transport.Pending.Put(l.host.Now(), contact.ID, address, true)
+			if i == 0 {
+				l.transport.Pending.SetVersion(contact.ID, l.joining.seedVersion)
+			}
+		}
+	}
+}
+
+func (l *Lifecycle) connectReply() controller.Response {
+	alive := 1
+	l.members.Each(func(m *member) bool {
+		if m.MemberState == schema.Alive {
+			alive++
+		}
+		return true
+	})
+	return controller.JSON(api.ConnectReply{Cluster: hex64(l.clusterID), Members: alive})
+}

@@ -1,0 +1,124 @@
+package lifecycle
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// Cells that join each other concurrently, in pairs or in a ring, must not each enter the cluster that the other has
+// just left. Three rules prevent this:
+//
+//   - A cell that has committed to a join admits no joiners.
+//   - A cell that has admitted a joiner stays until the joiner arrives or its handshake expires.
+//   - To avoid deadlock, a joining cell admits only higher IDs: its own seed at once, and others after a delay.
+const (
+	// handshakeLifetime is how long a handshake response is valid.
+	handshakeLifetime = 3 * time.Second
+	// joinerWait is how long a cell waits for an admitted joiner to finish its handshake and disk writes.
+	joinerWait = 2 * handshakeLifetime
+	// joinReserve is how long a joining cell admits only its own seed. After that, the cells of a ring start admitting
+	// higher IDs, staggered by ID over joinSpread. One admission breaks the deadlock.
+	joinReserve = 3 * time.Second
+	joinSpread  = 6 * time.Second
+)
+
+// lastJoiner is the most recently admitted joiner.
+type lastJoiner struct {
+	id      wire.CellID
+	until   clock.Instant // it may arrive until this time
+	several bool          // other joiners may also be in flight
+}
+
+// Moving reports whether the cell has committed to a join and is persisting it.
+func (l *Lifecycle) Moving() bool {
+	j := l.joining
+	return j != nil && j.ticket != 0 && !j.entered
+}
+
+// mayWelcome reports whether this cell may admit a joiner during its own join. An ignored joiner retries.
+func (l *Lifecycle) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
+	j := l.joining
+	if j == nil || j.startup {
+		return true
+	}
+	waited := l.host.Now().Sub(j.began)
+	turn := joinReserve + joinSpread>>24*time.Duration(l.config.Self>>40)
+	switch {
+	case waited >= joinTimeout:
+		return true
+	case waited >= turn, slices.Contains(j.addresses, from):
+		return hello.Self >= l.config.Self // an equal ID gets the duplicate ID refusal
+	}
+	return false
+}
+
+// noteJoiner records an admitted joiner and invalidates responses to this cell's own request, whose senders may since
+// have changed cluster.
+func (l *Lifecycle) noteJoiner(id wire.CellID) {
+	g := &l.joiner
+	g.several = !g.until.Reached(l.host.Now()) && g.until != 0 && (g.several || g.id != id)
+	g.id, g.until = id, l.host.Now().Add(joinerWait)
+	if j := l.joining; j != nil && !j.startup {
+		j.joiner = id
+		l.handshake()
+	}
+}
+
+// awaitsJoiner reports whether an admitted joiner may still arrive.
+func (l *Lifecycle) awaitsJoiner() bool {
+	g := &l.joiner
+	return g.until != 0 && !g.until.Reached(l.host.Now()) && (g.several || l.members.Get(g.id) == nil)
+}
+
+// staysFor reports whether an admitted joiner prevents this cell from accepting welcome. A welcome from that same
+// joiner is safe, because it stays in its cluster while it waits for us.
+func (l *Lifecycle) staysFor(welcome join.Welcome) bool {
+	g := &l.joiner
+	seed := wire.CellID(0)
+	if len(welcome.Members) > 0 {
+		seed = welcome.Members[0].ID
+	}
+	if id := l.newPeer(seed); id != 0 {
+		l.finishJoin(controller.Failure(api.ErrorBusy, "cell "+id.String()+
+			" joined this cell's cluster in the meantime: repeat the command to move only this cell"))
+		return true
+	}
+	if !l.awaitsJoiner() || !g.several && g.id == seed {
+		return false
+	}
+	l.waitForJoiner()
+	return true
+}
+
+// waitForJoiner suspends this cell's join until the admitted joiner arrives or times out.
+func (l *Lifecycle) waitForJoiner() {
+	j := l.joining
+	j.waits, j.until = true, max(j.until, l.joiner.until.Add(joinTimeout/2))
+	l.handshake()
+}
+
+// newPeer returns a peer that appeared during this cell's join attempt, or 0. The peer was admitted by this run or
+// a previous one.
+func (l *Lifecycle) newPeer(seed wire.CellID) (id wire.CellID) {
+	j := l.joining
+	if j.joiner != 0 && j.joiner != seed && l.members.Get(j.joiner) != nil {
+		return j.joiner
+	}
+	if j.alone {
+		l.members.Each(func(m *member) bool {
+			if m.ID != seed && m.MemberState == schema.Alive {
+				id = m.ID
+			}
+			return id == 0
+		})
+	}
+	return id
+}

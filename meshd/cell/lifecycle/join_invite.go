@@ -1,0 +1,164 @@
+package lifecycle
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// Hosts that start together and name each other can form several clusters before all of them are up. A startup join
+// therefore merges whole clusters. A cluster without configuration moves into one that has some, or else into the one
+// with the lower ID. The cell that finds the other cluster either moves and invites its former peers, or stays and
+// invites the seed. An invited cell makes a startup join of its own, so every cell passes admission.
+const (
+	invitationInterval = time.Second
+	invitationLifetime = 2 * time.Minute
+	invitationsMax     = 256
+	formerKeysMax      = 16
+)
+
+type invitation struct {
+	to    wire.Contact
+	key   seal.Key // key of the cluster that the recipient was last seen in
+	until clock.Instant
+}
+
+type invitations struct {
+	sent []invitation // repeated until the recipient is a member
+	next clock.Instant
+	// formerKeys authenticate invitations from former peers that moved to a third cluster at the same time.
+	formerKeys  []seal.Key
+	formerUntil clock.Instant
+}
+
+func (s *invitations) deadline() clock.Instant {
+	if len(s.sent) == 0 {
+		return clock.Never
+	}
+	return s.next
+}
+
+func (s *invitations) add(now clock.Instant, id wire.CellID, address netip.AddrPort, key seal.Key) {
+	s.sent = slices.DeleteFunc(s.sent, func(i invitation) bool { return i.to.ID == id && i.key == key })
+	if address.IsValid() && len(s.sent) < invitationsMax {
+		s.sent = append(s.sent, invitation{wire.Contact{ID: id, Address: address}, key, now.Add(invitationLifetime)})
+		s.next = now
+	}
+}
+
+// enteringCluster reports whether the cell was admitted to a cluster but has not received its state yet.
+func (l *Lifecycle) enteringCluster() bool {
+	return l.phase == Booting && l.pendingJoin != nil && !l.pendingJoin.merged
+}
+
+// empty reports whether the cell is known to lose no configuration by moving to another cluster.
+func (l *Lifecycle) empty() bool {
+	// A rebooted cell whose peers have moved cannot finish booting. Their invitation shows that the cluster was empty.
+	invited := l.joining != nil && l.joining.invited && l.config.Lost == ""
+	empty := (l.phase == Active || l.enteringCluster() || invited) && (l.pendingJoin == nil || len(l.pendingJoin.keys) == 0)
+	l.store.Walk("", func(r crdt.Register) bool {
+		empty = empty && (r.Absent() || schema.CategoryOf(r.Name()) != schema.Operator) &&
+			schema.FamilyOf(r.Name()).ID != schema.FamilyTrust
+		return empty
+	})
+	return empty
+}
+
+// staysWithCluster decides a startup join whose seed is in another cluster. It finishes the attempt and returns true
+// if this cell does not move.
+func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
+	j, empty := l.joining, l.empty()
+	alone := !l.cluster.Joined && l.members.Len() == 0 && !l.awaitsJoiner()
+	if alone && !j.invited || empty && l.enteringCluster() {
+		return false
+	}
+	// Moving hands every member to the other cluster, so this cluster must trust the seed as it would a joiner.
+	trusted := j.token != nil || l.admission.OpenTo(j.answered.Addr())
+	// Just after a restart there may be a joiner of unknown address, which could not be invited to follow.
+	restarted := !l.config.Cluster.Key.IsZero() && l.host.Now().Sub(l.boot.since) < joinerWait
+	switch {
+	case restarted && !l.cluster.Joined:
+		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for cells that were joining before the restart"))
+	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID):
+		return false
+	case trusted && welcome.Empty && len(welcome.Members) > 0:
+		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, cmp.Or(welcome.Epoch.Key, welcome.Key))
+		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
+	case !l.cluster.Joined:
+		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
+	default:
+		l.finishJoin(controller.Failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+
+			"on each running cell that should move"))
+	}
+	return true
+}
+
+// inviteFormerPeers asks the cluster that a startup join is leaving to follow. An operator's connect moves one cell.
+func (l *Lifecycle) inviteFormerPeers() {
+	s, key := &l.invitations, l.cluster.Current()
+	if !l.joining.startup {
+		*s = invitations{}
+		return
+	}
+	l.members.Each(func(m *member) bool {
+		s.add(l.host.Now(), m.ID, m.Address, key)
+		return true
+	})
+	for peer := range l.transport.Pending.All {
+		s.add(l.host.Now(), peer.ID, peer.Address, key)
+	}
+	s.formerKeys = append(s.formerKeys[max(0, len(s.formerKeys)-formerKeysMax+1):], key)
+	s.formerUntil = l.host.Now().Add(invitationLifetime)
+}
+
+func (l *Lifecycle) tickInvitations() {
+	s := &l.invitations
+	if !s.deadline().Reached(l.host.Now()) {
+		return
+	}
+	s.next = l.host.Now().Add(invitationInterval)
+	s.sent = slices.DeleteFunc(s.sent, func(i invitation) bool {
+		return i.until.Reached(l.host.Now()) || l.members.Get(i.to.ID) != nil
+	})
+	for _, i := range s.sent {
+		if l.phase == Active {
+			l.transport.SendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, l.clusterID))
+		}
+	}
+}
+
+func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
+	cluster, ok := join.ParseInvitation(payload, l.cluster.Current())
+	if s := &l.invitations; l.phase == Active && !s.formerUntil.Reached(l.host.Now()) {
+		for i := 0; !ok && i < len(s.formerKeys); i++ {
+			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])
+		}
+	}
+	if !ok || cluster == l.clusterID || l.Moving() {
+		return
+	}
+	if j := l.joining; j != nil {
+		if !j.startup || j.invited && !j.entered {
+			return
+		}
+		l.finishJoin(controller.Failure(api.ErrorBusy, "merging with the cluster of "+from.String()))
+	}
+	l.Connect(Request{Addresses: []netip.AddrPort{from}, Startup: true}, func(r controller.Response) {
+		if r.Status != api.OK && r.Errno != api.ErrorBusy {
+			l.host.Log(controller.LevelWarning, "cannot follow "+from.String()+" to its cluster: "+r.Text)
+		}
+	})
+	if l.joining != nil {
+		l.joining.invited = true
+	}
+}

@@ -1,0 +1,225 @@
+package lifecycle
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// pendingJoin is the persisted state of a pending join: the new cluster's contacts and, with --merge, the keys to import.
+// It is saved before leaving the old cluster and removed once a snapshot of the new one contains the keys.
+type pendingJoin struct {
+	cluster  uint64 // ID of the new cluster
+	from     uint64 // ID of the old cluster
+	sequence uint64 // this cell's last dot before the join
+	contacts []wire.Contact
+	keys     []importedKey
+	merged   bool   // the keys are in the store
+	snapshot uint64 // ticket of an in-flight snapshot with the keys, or 0
+}
+
+// importedKey is a key to import from the old cluster.
+type importedKey struct {
+	name  string
+	value []byte
+	// environment is the spec's plaintext environment, to be sealed with the new cluster's key.
+	environment []byte
+	// waiting is set if the key is left over from an earlier, unfinished import.
+	waiting bool
+}
+
+// Limits of the encoding; see joinMergeMax.
+const (
+	pendingJoinFixed   = 8 + 8 + 8 + 1
+	importedKeyFixed   = 2 + 4 + 4 + 1
+	pendingJoinSizeMax = 64 << 20
+)
+
+var errPendingJoin = errors.New("malformed data")
+
+func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
+	dst = binary.BigEndian.AppendUint64(dst, a.cluster)
+	dst = binary.BigEndian.AppendUint64(dst, a.from)
+	dst = binary.BigEndian.AppendUint64(dst, a.sequence)
+	count, at := 0, len(dst)
+	dst = append(dst, 0)
+	for _, contact := range a.contacts {
+		if count < PeersMax && contact.Check(wire.Options{Loopback: true}) == nil {
+			dst = wire.AppendContact(dst, contact)
+			count++
+		}
+	}
+	dst[at] = byte(count)
+	for _, key := range a.keys {
+		dst = binary.BigEndian.AppendUint16(dst, uint16(len(key.name)))
+		dst = binary.BigEndian.AppendUint32(dst, uint32(len(key.value)))
+		dst = binary.BigEndian.AppendUint32(dst, uint32(len(key.environment)))
+		waiting := byte(0)
+		if key.waiting {
+			waiting = 1
+		}
+		dst = append(append(append(append(dst, waiting), key.name...), key.value...), key.environment...)
+	}
+	return dst
+}
+
+// parsePendingJoin is the inverse of appendPendingJoin. The result aliases raw.
+func parsePendingJoin(raw []byte) (*pendingJoin, error) {
+	if len(raw) < pendingJoinFixed {
+		return nil, errPendingJoin
+	}
+	a := &pendingJoin{
+		cluster: binary.BigEndian.Uint64(raw), from: binary.BigEndian.Uint64(raw[8:]), sequence: binary.BigEndian.Uint64(raw[16:]),
+	}
+	contacts, raw := int(raw[24]), raw[25:]
+	if contacts > PeersMax || contacts*wire.ContactSize > len(raw) {
+		return nil, errPendingJoin
+	}
+	for range contacts {
+		contact, err := wire.ParseContact(raw[:wire.ContactSize], wire.Options{Loopback: true})
+		if err != nil {
+			return nil, err
+		}
+		a.contacts, raw = append(a.contacts, contact), raw[wire.ContactSize:]
+	}
+	for len(raw) > 0 {
+		if len(raw) < importedKeyFixed || raw[10] > 1 || len(a.keys) == joinMergeMax {
+			return nil, errPendingJoin
+		}
+		name, value := int(binary.BigEndian.Uint16(raw)), int64(binary.BigEndian.Uint32(raw[2:]))
+		environment := int64(binary.BigEndian.Uint32(raw[6:]))
+		key := importedKey{waiting: raw[10] == 1}
+		raw = raw[importedKeyFixed:]
+		if name == 0 || name > wire.NameMax || value == 0 || value > wire.ValueMax ||
+			int64(name)+value+environment > int64(len(raw)) {
+			return nil, errPendingJoin
+		}
+		key.name, raw = string(raw[:name]), raw[name:]
+		key.value, raw = raw[:value:value], raw[value:]
+		if environment > 0 {
+			key.environment, raw = raw[:environment:environment], raw[environment:]
+		}
+		a.keys = append(a.keys, key)
+	}
+	return a, nil
+}
+
+// CheckJoining validates data saved by Storage.SaveJoining.
+func CheckJoining(data []byte) error {
+	_, err := parsePendingJoin(data)
+	return err
+}
+
+// restorePendingJoin resumes a join begun by a previous run. If that run never entered the new cluster, only keys left over
+// from an earlier import remain to be written.
+func (l *Lifecycle) restorePendingJoin() {
+	if len(l.config.Joining) == 0 {
+		return
+	}
+	a, err := parsePendingJoin(slices.Clone(l.config.Joining))
+	l.config.Joining = nil
+	switch {
+	case err != nil:
+		l.host.Log(controller.LevelWarning, "cannot parse the pending join: "+err.Error())
+		return
+	case a.cluster == l.clusterID:
+		l.pendingJoin = a
+	case a.from == l.clusterID:
+		a.keys = slices.DeleteFunc(a.keys, func(key importedKey) bool { return !key.waiting })
+		a.cluster, a.contacts = l.clusterID, nil
+		l.pendingJoin = a
+		return
+	default:
+		l.host.Log(controller.LevelWarning, "ignoring a pending join for another cluster")
+		l.host.Storage().SaveJoining(l.host.NextTicket(), nil)
+		return
+	}
+	for _, contact := range l.config.Peers {
+		if !slices.ContainsFunc(a.contacts, func(o wire.Contact) bool { return o.ID == contact.ID }) {
+			a.contacts = append(a.contacts, contact)
+		}
+	}
+	l.config.Peers = a.contacts[:min(len(a.contacts), PeersMax)]
+	l.host.Log(controller.LevelInfo, fmt.Sprintf("resuming the join of cluster %s with %d keys to import", hex64(a.cluster), len(a.keys)))
+}
+
+// CompleteJoin writes the imported keys and completes the connect command.
+func (l *Lifecycle) CompleteJoin() {
+	if !l.host.CanWrite() {
+		return // called again once the new incarnation is durable
+	}
+	if a := l.pendingJoin; a != nil && !a.merged {
+		a.keys = slices.DeleteFunc(a.keys, func(key importedKey) bool { return l.host.Import(key.name, key.value, key.environment, a.sequence) })
+		l.host.StateChanged()
+		if a.merged = len(a.keys) == 0; !a.merged {
+			l.host.RaiseAlarm(alarmImport, "critical", fmt.Sprintf("%d keys could not be imported because the cluster's "+
+				"store is full; the first is %s", len(a.keys), a.keys[0].name), "delete unused keys, then restart colloid "+
+				"on this machine; the keys are kept in its state directory")
+		}
+	}
+	if l.joining != nil && l.joining.entered {
+		l.finishJoin(l.connectReply())
+	}
+}
+
+// SnapshotStored removes the pending join and the loss marker once a snapshot makes them obsolete. A failed snapshot is
+// retried.
+func (l *Lifecycle) SnapshotStored(ticket uint64, err error) {
+	if err != nil {
+		l.host.StateChanged()
+		return
+	}
+	if l.pendingJoin != nil && l.pendingJoin.snapshot == ticket {
+		l.dropPendingJoin()
+	}
+	if l.lossOver {
+		l.lossOver = false
+		l.host.Storage().SaveRecovered(l.host.NextTicket())
+	}
+}
+
+func (l *Lifecycle) dropPendingJoin() {
+	if l.pendingJoin != nil {
+		l.pendingJoin = nil
+		l.host.ClearAlarm(alarmImport)
+		if !l.Moving() { // otherwise the file belongs to the next join
+			l.host.Storage().SaveJoining(l.host.NextTicket(), nil)
+		}
+	}
+}
+
+// operatorKeys returns the operator-written keys, including those still waiting to be imported.
+func (l *Lifecycle) operatorKeys() []importedKey {
+	var keys []importedKey
+	l.host.Verified().Walk("", func(r crdt.Register) bool {
+		if schema.CategoryOf(r.Name()) != schema.Operator {
+			return true
+		}
+		if value, live := r.Live(); live {
+			name := string(r.Name())
+			keys = append(keys, importedKey{name, slices.Clone(value), l.host.Export(name, value), false})
+		}
+		return len(keys) <= joinMergeMax
+	})
+	if l.pendingJoin != nil && !l.pendingJoin.merged {
+		for _, key := range l.pendingJoin.keys {
+			if !slices.ContainsFunc(keys, func(o importedKey) bool { return o.name == key.name }) {
+				key.waiting = true
+				keys = append(keys, key)
+			}
+		}
+	}
+	slices.SortFunc(keys, func(a, b importedKey) int {
+		if a.name < b.name {
+			return -1
+		}
+		return 1
+	})
+	return keys
+}

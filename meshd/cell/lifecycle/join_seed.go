@@ -1,0 +1,85 @@
+package lifecycle
+
+import (
+	"bytes"
+	"net/netip"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/join"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// answerJoin handles a join request on the seed.
+func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload []byte) {
+	if j := l.joining; j != nil && j.ticket == 0 && bytes.Equal(payload, j.request) {
+		l.joinedItself(from)
+		return
+	}
+	if l.phase != Active || l.Moving() || l.bootstrapTicket != 0 || l.bootstrapSaveFailed {
+		return // cannot admit cells right now; the joiner will retry
+	}
+	policy := l.admission.Policy(from.Addr())
+	policy.Outdated = header.Version < l.config.Versions.Min
+	answer, ok := l.seed.Answer(l.host.Now(), from, payload, policy, func(hello join.Hello) (join.Welcome, bool) {
+		if !l.mayWelcome(hello, from) {
+			return join.Welcome{}, false
+		}
+		answer := l.welcome(hello, from)
+		l.transport.Pending.SetVersion(hello.Self, min(header.Version, l.config.Versions.Max))
+		return answer, true
+	})
+	if !ok {
+		l.JoinsDropped++
+		return
+	}
+	l.transport.SendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
+}
+
+// joinedItself handles a join request that looped back to this cell. A DNS name may resolve to several cells including
+// this one, so the attempt fails only if no other address remains.
+func (l *Lifecycle) joinedItself(from netip.AddrPort) {
+	j := l.joining
+	refusal, errno := "the address belongs to this cell itself: specify another machine of the cluster", api.ErrorInvalid
+	if !l.transport.IsOwnAddress(from) {
+		refusal = from.String() + " echoed the request: it is either not running colloid or is this cell " +
+			"behind a NAT; name another machine of the cluster"
+		errno = api.ErrorUnreachable
+	}
+	if len(j.addresses) == 1 && j.ticket == 0 {
+		l.finishJoin(controller.Failure(errno, refusal))
+		return
+	}
+	j.refusal = refusal
+}
+
+// welcomeMembers limits the contacts sent to a joiner. One reachable contact is enough (BOOT-2).
+const welcomeMembers = 20
+
+func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
+	if hello.Self == l.config.Self {
+		return join.Welcome{Collision: true}
+	}
+	if view := l.host.Record(hello.Self); view.Contact != nil &&
+		view.Contact.SecretHash != hello.SecretHash && view.Status != nil && view.Status.MemberState != schema.Gone {
+		return join.Welcome{Collision: true}
+	}
+	if !l.host.Admit(hello.Self) {
+		return join.Welcome{Collision: true}
+	}
+	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
+	l.noteJoiner(hello.Self)
+	welcome := join.Welcome{Key: l.cluster.Key, Epoch: l.cluster.Epoch, Empty: l.empty()}
+	for _, candidate := range l.transport.Addresses()[:min(1, len(l.transport.Addresses()))] {
+		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: candidate.Address})
+	}
+	var found [welcomeMembers]*member
+	for _, m := range l.members.Random(l.config.Random, welcomeMembers-1, found[:0], func(m *member) bool {
+		return m.MemberState != schema.Alive || !m.Address.IsValid()
+	}) {
+		welcome.Members = append(welcome.Members, wire.Contact{ID: m.ID, Address: m.Address})
+	}
+	l.host.Log(controller.LevelInfo, "cell "+hello.Self.String()+" joins from "+from.String())
+	return welcome
+}

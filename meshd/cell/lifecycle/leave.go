@@ -1,0 +1,183 @@
+package lifecycle
+
+import (
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// leaveAttempt is a leave in progress.
+type leaveAttempt struct {
+	gone    bool
+	left    []api.LeftInstance // instances left running
+	sent    int
+	next    clock.Instant
+	reply   func(controller.Response) // nil while a revoked cell waits for the operator
+	revoked bool
+}
+
+const revokedHint = "to reuse this machine, run `colloid leave`, restart colloid and join again"
+
+// Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid leave", because
+// the revocation may have come from an attacker.
+func (l *Lifecycle) Revoked() {
+	if l.leaving != nil && l.leaving.revoked || l.Moving() {
+		return
+	}
+	if l.joining != nil {
+		l.finishJoin(controller.Failure(api.ErrorPermission, "this cell was revoked: "+revokedHint))
+	}
+	if l.leaving == nil {
+		l.leaving = &leaveAttempt{}
+	}
+	l.leaving.revoked, l.phase, l.boot.authoritative = true, Leaving, true
+	if err := l.host.Evacuator().BeginLeave(0, true, true); err != nil {
+		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
+	}
+	l.host.RaiseAlarm(alarmRevoked, "critical", "this cell was revoked and runs no workloads", revokedHint)
+	l.host.PhaseChanged()
+}
+
+// leaveLinger is how long the cell gossips its GONE status before it discards the cluster.
+const leaveLinger = 500 * time.Millisecond
+
+// Flags of a LEAVE request.
+const (
+	leaveForce   = 1 // stop frozen workloads too, and leave even without runnerd
+	leaveAbandon = 2 // leave even if volumes stay behind
+)
+
+// parseLeave decodes a LEAVE request: the drain timeout and an optional flags byte.
+func parseLeave(payload []byte) (drain time.Duration, flags byte, ok bool) {
+	if len(payload) < 2 || len(payload) > 3 || len(payload) == 3 && payload[2]&^(leaveForce|leaveAbandon) != 0 {
+		return 0, 0, false
+	}
+	if len(payload) == 3 {
+		flags = payload[2]
+	}
+	return time.Duration(binary.BigEndian.Uint16(payload)) * time.Second, flags, true
+}
+
+// Leave handles a LEAVE request. It replies once the cell has left or has given up.
+func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
+	limit, flags, ok := parseLeave(payload)
+	if !ok {
+		reply(controller.Failure(api.ErrorInvalid, "leave: malformed request"))
+		return
+	}
+	force := flags&leaveForce != 0
+	if l.leaving != nil && l.leaving.reply == nil {
+		l.leaving.reply = reply
+		return
+	}
+	if l.phase == Leaving || l.Moving() {
+		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving or joining: try again in a moment"))
+		return
+	}
+	if text := l.bootingRefusal(); text != "" && !force {
+		reply(controller.Failure(api.ErrorBusy, text))
+		return
+	}
+	if err := l.host.Evacuator().BeginLeave(limit, force, flags&leaveAbandon != 0); err != nil {
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		return
+	}
+	if l.joining != nil {
+		l.finishJoin(controller.Failure(api.ErrorBusy, "the join was cancelled because this cell is leaving"))
+	}
+	if l.phase == Booting {
+		limit = 0                   // no known peer can take over
+		l.boot.authoritative = true // it will not sync any further
+	}
+	l.phase = Leaving
+	l.leaving = &leaveAttempt{reply: reply}
+	l.host.Log(controller.LevelInfo, "leaving: moving workloads to other cells for up to "+limit.String())
+	l.host.PhaseChanged()
+}
+
+// TickLeave advances a leave. It runs after the controllers, which hand over the instances.
+func (l *Lifecycle) TickLeave() {
+	attempt := l.leaving
+	if attempt == nil {
+		return
+	}
+	if !attempt.gone {
+		evacuator := l.host.Evacuator()
+		done, err := evacuator.ContinueLeave()
+		if err != nil && !attempt.revoked {
+			l.cancelLeave(err.Error())(controller.Failure(api.ErrorInvalid, err.Error()))
+		}
+		if !done {
+			return
+		}
+		attempt.gone, attempt.left = true, evacuator.Remaining()
+		attempt.next = l.host.Now().Add(leaveLinger)
+		l.host.Departed()
+		l.members.Each(func(m *member) bool {
+			l.transport.Send(m.ID, wire.TypeLeave, l.config.Random.Uint32(), nil)
+			attempt.sent++
+			return attempt.sent < 8
+		})
+		return
+	}
+	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
+		l.left()
+	}
+}
+
+// bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
+func (l *Lifecycle) bootingRefusal() string {
+	const force = ": wait, or use `colloid leave --force`"
+	switch {
+	case l.phase != Booting:
+	case l.pendingJoin != nil && !l.pendingJoin.merged && len(l.pendingJoin.keys) > 0:
+		return "the imported configuration (" + l.pendingJoin.keys[0].name + ") is not in the cluster yet" + force
+	case len(l.host.Evacuator().Remaining()) > 0:
+		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
+	}
+	return ""
+}
+
+// cancelLeave cancels the leave and returns its reply function.
+func (l *Lifecycle) cancelLeave(why string) (reply func(controller.Response)) {
+	reply = l.leaving.reply
+	l.leaving = nil
+	l.phase = Active
+	l.host.Log(controller.LevelWarning, "not leaving: "+why)
+	l.host.PhaseChanged()
+	return reply
+}
+
+// left completes a leave by bootstrapping an empty one-cell cluster.
+func (l *Lifecycle) left() {
+	reply, left := l.leaving.reply, l.leaving.left
+	if l.leaving.revoked {
+		l.host.Storage().DiscardIdentity(l.host.NextTicket())
+		l.host.ClearAlarm(alarmRevoked)
+	}
+	l.leaving = nil
+	var cluster Cluster
+	l.config.Entropy(cluster.Key[:])
+	l.saveCluster(cluster, &l.bootstrapTicket)
+	l.host.Storage().SavePeers(l.host.NextTicket(), nil)
+	l.dropPendingJoin()
+	l.invitations = invitations{}
+	l.endLoss()
+	l.config.Peers = nil
+	l.boot = bootState{}
+	l.enter(cluster, true)
+	l.startBoot()
+	l.host.SaveSnapshot()
+	l.host.Log(controller.LevelInfo, "left; this cell is a cluster of one again: "+hex64(l.clusterID))
+	if len(left) > 0 {
+		l.host.Log(controller.LevelWarning, fmt.Sprintf("left the cluster with %d instances still running", len(left)))
+		reply(controller.JSON(api.LeaveReply{Left: left}))
+		return
+	}
+	reply(controller.Response{Status: api.OK})
+}

@@ -1,0 +1,439 @@
+// Package authority is the controller that enforces operator signatures after "colloid trust init".
+//
+// Statements replicate in keys of their own, where a merge checks only the signature. The controller feeds them to a
+// trust.Ledger and presents its heads to the rest of the cell in place of the registers of workloads and volume
+// removals. Those registers are then never read, so forging their values, tombstones or contexts has no effect.
+package authority
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// transition is how long the previous members and workloads stay visible after a new roster, which may overtake the
+// statements that were signed for it.
+const transition = time.Minute
+
+// Host is the controller's cell.
+type Host interface {
+	controller.Host
+	// Reread reports a key as changed to all controllers, at the end of the current input.
+	Reread(name string)
+	// MembershipChanged reports new answers of Admitted or MayRevoke.
+	MembershipChanged()
+	// Replacing prepares to add a workload's current spec to its revision history. The result completes that.
+	Replacing(key string, value []byte) func()
+}
+
+// Config holds the controller's saved state and its observer. All fields are optional.
+type Config struct {
+	Ledger   *trust.Ledger // with the host's pin applied
+	Limits   trust.Limits
+	Accepted func(*trust.Statement)
+}
+
+// refusal is a stored statement that the ledger has not accepted.
+type refusal struct {
+	*trust.Statement
+	reason error
+	since  clock.Instant // 0 if it was part of the state at boot
+}
+
+// Controller implements controller.Controller and controller.Authority.
+type Controller struct {
+	controller.Base
+	host     Host
+	accepted func(*trust.Statement)
+
+	ledger     *trust.Ledger
+	pinError   error
+	version    uint64
+	active     bool
+	admissions bool // the ledger has at least one
+	review     bool // MembershipChanged is due
+	deferred   bool // statements are waiting for the first sync to finish
+	started    clock.Instant
+
+	registers map[string]crdt.Register
+	refused   map[string]refusal // by key
+	previous  []wire.CellID      // the members before the current roster
+	settles   clock.Instant      // end of the transition
+
+	outliers []wire.CellID // see FollowsOtherRoot
+	recount  bool
+
+	bundles      bundleJudge
+	rejudged     bool   // the verdict has changed since the last Tick
+	offer        []byte // of the local controld
+	offerExpires clock.Instant
+
+	unsigned   string // the last register that a peer changed without a signature
+	unsignedAt clock.Instant
+}
+
+// New returns a controller. Register it before the controllers that read workloads.
+func New(host Host, config Config) *Controller {
+	c := &Controller{host: host, ledger: config.Ledger, accepted: config.Accepted, settles: clock.Never}
+	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
+	if c.ledger == nil {
+		c.ledger = new(trust.Ledger)
+	}
+	return c
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c, Families: []schema.FamilyID{schema.FamilyTrust}, Verify: c.verify,
+		Commands: map[api.Code]controller.Command{
+			api.CodeTrust: c.viewCommand, api.CodeStatement: c.statementCommand,
+			api.CodeControlOffer: c.offerCommand, api.CodeControlPublish: c.publishCommand,
+		},
+	}
+}
+
+// Ledger returns the ledger, which the caller must not modify, and a number that changes with it.
+func (c *Controller) Ledger() (ledger *trust.Ledger, version uint64) { return c.ledger, c.version }
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() {
+	if cluster := trust.ID(c.host.Self().Cluster); c.ledger.Cluster != cluster {
+		c.ledger = &trust.Ledger{Pinned: c.ledger.Pinned, Root: c.ledger.Pinned, Cluster: cluster}
+	}
+	c.registers, c.refused, c.admissions = map[string]crdt.Register{}, map[string]refusal{}, false
+	c.active, c.started, c.settles, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
+	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
+		c.project(subject)
+	}
+	c.bundleChanged()
+}
+
+// SetPin applies host policy. While err is set, no new statement takes effect. Call it inside Cell.Do.
+func (c *Controller) SetPin(root trust.Key, err error) {
+	if root == c.ledger.Pinned && fmt.Sprint(err) == fmt.Sprint(c.pinError) {
+		return
+	}
+	c.ledger.Pin(root)
+	c.pinError = err
+	c.version++
+	if c.activate(); c.active && c.ledger.Root.IsZero() && len(c.ledger.Heads) == 0 { // pinned by mistake
+		c.active = false
+		clear(c.registers)
+		c.host.Store().Walk("", func(r crdt.Register) bool { c.host.Reread(string(r.Name())); return true })
+	}
+	c.replay()
+}
+
+func (c *Controller) decode(raw []byte) (*trust.Statement, error) {
+	s, err := trust.Decode(raw)
+	if err == nil && s.Cluster != c.ledger.Cluster {
+		return nil, errors.New("the statement belongs to another cluster")
+	}
+	return s, err
+}
+
+func (c *Controller) verify(name []byte, e crdt.Entry) crdt.Verdict {
+	s, err := c.decode(slices.Concat(e.Proof, e.Value))
+	if err != nil || len(e.Proof) != trust.ProofSize || schema.PrefixTrust+s.Slot() != string(name) {
+		return crdt.Forged
+	}
+	return crdt.Valid
+}
+
+// statementIn returns the statement in a register, or nil.
+func (c *Controller) statementIn(r crdt.Register) *trust.Statement {
+	e := r.SignedEntry()
+	s, _ := c.decode(slices.Concat(e.Proof, e.Value))
+	return s
+}
+
+// syncing reports whether arriving keys may be old ones.
+func (c *Controller) syncing() bool {
+	self := c.host.Self()
+	return c.host.Now() == c.started || self.Booting && !self.MayStart && !self.Authoritative
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
+	if c.ledger.Epoch == 0 && c.syncing() {
+		c.deferred = true // an old roster would admit the statements of operators who have since been removed
+	} else if r, found := c.host.Store().Get(name); found {
+		if s := c.statementIn(r); s == nil || !c.add(s, !c.syncing()) {
+			return
+		} else if s.Governs() {
+			c.retry()
+		} else if s.Subject == trust.SubjectBundle {
+			c.releaseHeld()
+		}
+	}
+}
+
+// replay offers the ledger every stored statement.
+func (c *Controller) replay() {
+	defer func() { c.deferred, c.review = false, true }()
+	c.host.Store().Walk(schema.PrefixTrust, func(r crdt.Register) bool {
+		if s := c.statementIn(r); s != nil {
+			c.refused[s.Slot()] = refusal{Statement: s, since: c.refused[s.Slot()].since}
+		}
+		return true
+	})
+	c.retry()
+}
+
+// retry offers the ledger the refused statements again.
+func (c *Controller) retry() {
+	order := func(a, b refusal) int { return trust.Compare(a.Statement, b.Statement) }
+	for again := true; again; {
+		root, verified := c.ledger.Root, c.bundles.verified
+		for _, r := range slices.SortedFunc(maps.Values(c.refused), order) {
+			c.add(r.Statement, false)
+		}
+		again = root != c.ledger.Root || verified != c.bundles.verified
+	}
+}
+
+func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
+	if s.Subject == trust.SubjectRoster && s.Epoch > 0 && c.ledger.Root.IsZero() {
+		c.ledger.Root = s.Signer // without a pin, trust on first use
+		c.activate()
+	}
+	var members []wire.CellID
+	if s.Subject == trust.SubjectRoster {
+		for m := range c.host.Members() {
+			if c.Admitted(m.ID) {
+				members = append(members, m.ID)
+			}
+		}
+	}
+	err, replaced := c.pinError, c.ledger.Heads[s.Subject]
+	if err == nil && c.bundles.holds(s) && !c.ledger.Obsolete(s) {
+		err = cmp.Or(c.ledger.Authorize(s), errHeld)
+	}
+	if err == nil || !s.IsWorkload() {
+		changed, err = c.ledger.Add(s)
+	}
+	if err != nil {
+		r := refusal{s, err, c.refused[s.Slot()].since}
+		if s.Epoch < c.ledger.Epoch && c.settles != clock.Never && !c.fromEarlierPlane(s) {
+			r.since = 0 // overtaken by the new roster
+		} else if err == errHeld || s.Subject == trust.SubjectBundle && s.Epoch < c.ledger.Epoch {
+			r.since = 0 // not a forgery
+		} else if fresh {
+			r.since = c.host.Now()
+		}
+		c.refused[s.Slot()] = r
+		return false
+	}
+	if delete(c.refused, s.Slot()); !changed {
+		return false
+	}
+	for _, old := range replaced {
+		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
+			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
+		}
+	}
+	if s.Subject == trust.SubjectRoster && !c.deferred {
+		c.previous, c.settles = members, c.host.Now().Add(transition)
+	}
+	if s.Subject == trust.SubjectRoster || s.Subject == trust.SubjectBundle {
+		c.bundleChanged()
+	}
+	if s.Subject == trust.SubjectBundle {
+		return true // too frequent to save or to send to runnerd, and the store has it
+	}
+	c.version++
+	c.project(s.Subject)
+	if c.accepted != nil {
+		c.accepted(s)
+	}
+	return true
+}
+
+// activate stops reading the unsigned registers. Their current values stay visible during the transition.
+func (c *Controller) activate() {
+	if c.active || c.ledger.Root.IsZero() {
+		return
+	}
+	c.host.Store().Walk("", func(r crdt.Register) bool {
+		if schema.NeedsSignature(r.Name()) {
+			c.registers[string(r.Name())] = crdt.NewRegister(r.KeyHash(), r.Name(), r.Entries())
+		}
+		return true
+	})
+	c.active, c.settles = true, c.host.Now().Add(transition)
+}
+
+// project presents the heads of a subject as a register.
+func (c *Controller) project(subject string) {
+	name := []byte(subject)
+	if !schema.NeedsSignature(name) {
+		c.review, c.admissions = true, c.admissions || strings.HasPrefix(subject, trust.PrefixAdmit)
+		return
+	}
+	var entries []byte
+	heads := c.ledger.Heads[subject]
+	for i, s := range heads {
+		same := func(o *trust.Statement) bool {
+			return o.Cell == s.Cell && o.Stamp == s.Stamp && slices.Equal(o.Value, s.Value)
+		}
+		if !slices.ContainsFunc(heads[:i], same) {
+			entries = wire.AppendEntry(entries, wire.Dot{Actor: wire.CellID(s.Cell), Sequence: uint64(s.Stamp)}, s.Value)
+		}
+	}
+	c.registers[subject] = crdt.NewRegister(c.host.Store().Hash(name), name, entries)
+	c.host.Reread(subject)
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant {
+	if c.review || c.recount || c.rejudged || c.deferred && !c.syncing() {
+		return c.host.Now()
+	}
+	return min(c.settles, c.offerExpires, c.bundles.deadline())
+}
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	if c.deferred && !c.syncing() {
+		c.replay()
+	}
+	if c.judgeBundle(); c.rejudged {
+		c.rejudged, c.review = false, true
+		c.releaseHeld()
+		c.host.Readvertise()
+	}
+	if c.offerExpires.Reached(c.host.Now()) {
+		c.offer, c.offerExpires = nil, clock.Never
+		c.Republish()
+	}
+	if c.recount {
+		c.countRoots()
+	}
+	if c.review {
+		c.review = false
+		c.Republish()
+		c.host.MembershipChanged()
+	}
+	if !c.settles.Reached(c.host.Now()) {
+		return
+	}
+	c.settles, c.previous = clock.Never, nil
+	c.review = true
+	for _, key := range slices.Sorted(maps.Keys(c.registers)) {
+		if c.ledger.Heads[key] == nil && c.ledger.Epoch != 0 {
+			delete(c.registers, key)
+			c.host.Reread(key)
+		}
+	}
+}
+
+// Active implements controller.Authority.
+func (c *Controller) Active() bool { return c.active }
+
+// Registers returns the verified values of the keys that state.NeedsSignature selects.
+func (c *Controller) Registers() map[string]crdt.Register { return c.registers }
+
+// Permits implements controller.Authority.
+func (c *Controller) Permits(key string, spec []byte) bool {
+	return !c.deferred && !c.active || c.ledger.Permits(key, spec) == nil
+}
+
+// Admitted implements controller.Authority.
+func (c *Controller) Admitted(id wire.CellID) bool {
+	if !c.admissions || slices.Contains(c.previous, id) {
+		return true
+	}
+	heads := c.ledger.Heads[trust.PrefixAdmit+id.String()]
+	// Comparing with this cell's own admission, and not the roster, lets a cell finish an interrupted sync.
+	own := c.ledger.Heads[trust.PrefixAdmit+c.host.Self().ID.String()]
+	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
+}
+
+// MayRevoke reports whether the revocation of a cell is signed, or needs no signature. A revocation carries
+// its statement, because a cell that was offline receives it before it can sync.
+func (c *Controller) MayRevoke(id wire.CellID, statement []byte) bool {
+	subject := trust.PrefixRevoke + id.String()
+	if s, err := c.decode(statement); err == nil && s.Subject == subject && c.ledger.Authorize(s) == nil {
+		c.add(s, false)
+	}
+	return !c.deferred && !c.active || c.ledger.Heads[subject] != nil
+}
+
+// MayRestore reports whether requests from a cell may overwrite or discard the data of volumes.
+func (c *Controller) MayRestore(id wire.CellID) bool {
+	return !c.active || slices.ContainsFunc(c.ledger.Heads[trust.PrefixRestore+id.String()], func(s *trust.Statement) bool {
+		until, _ := strconv.ParseInt(string(s.Value), 10, 64)
+		return c.host.Wall().Unix() < until
+	})
+}
+
+// Open authorizes an encoded statement about a key. It returns its value and a function that stores it.
+func (c *Controller) Open(key string, statement []byte) (value []byte, write func(done func(error)), err error) {
+	s, err := c.decode(statement)
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case s.Subject != key || c.ledger.Obsolete(s):
+		return nil, nil, errors.New("a newer signed revision has retired this one")
+	case c.pinError != nil:
+		return nil, nil, c.pinError
+	}
+	return s.Value, func(done func(error)) { c.store(s, done) }, c.ledger.Authorize(s)
+}
+
+func (c *Controller) store(s *trust.Statement, done func(error)) {
+	key := schema.PrefixTrust + s.Slot()
+	c.host.WriteSigned(key, s.Value, s.Encode()[:trust.ProofSize], func(err error) {
+		c.KeyChanged(schema.FamilyTrust, []byte(key)) // the reply must reflect the write
+		done(err)
+	})
+}
+
+func (c *Controller) statementCommand(payload []byte, reply func(controller.Response)) {
+	s, err := c.decode(payload)
+	if used, limit := c.host.KeyQuota(); err == nil && used >= limit && s.IsWorkload() {
+		err = errors.New("the cluster's store is full: raise --keys-max")
+	}
+	if err != nil {
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		return
+	}
+	c.store(s, func(err error) {
+		if err != nil {
+			reply(c.host.WriteFailure(s.Subject, err))
+			return
+		}
+		reply(controller.Response{})
+	})
+}
+
+func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)) {
+	if c.host.Self().Booting {
+		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		return
+	}
+	self := c.host.Self()
+	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
+		Skewed: c.bundles.enabled && c.mostCellsSkewed()}
+	for other, heads := range view.Heads {
+		if !strings.HasPrefix(other, string(subject)) && !heads[0].Governs() {
+			delete(view.Heads, other)
+			delete(view.History, other)
+		}
+	}
+	reply(controller.JSON(view))
+}

@@ -1,0 +1,172 @@
+package authority
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"time"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+var errHeld = errors.New("this host holds new revisions")
+
+// sample is the arrival of a bundle.
+type sample struct {
+	at     clock.Instant
+	offset time.Duration // the local wall clock minus the bundle's time
+}
+
+// bundleJudge decides whether the control plane's bundles are fresh and whether the clocks agree.
+//
+// One bundle from the past is either delayed or a sign of skew. It counts as stale until a later one arrives with the
+// same offset, which shows that the leader is alive and its clock differs.
+type bundleJudge struct {
+	limits          trust.Limits
+	enabled         bool
+	last, reference sample
+	steady          bool   // the offset was the same at reference and at the sample before it
+	verified        uint64 // a hold does not apply up to this index
+	verdict         verdict
+}
+
+type verdict struct{ silent, stale, skewed, stop bool }
+
+func (j *bundleJudge) maxAge() time.Duration { return cmp.Or(j.limits.MaxAge, trust.DefaultLimit) }
+
+func (j *bundleJudge) arrived(s sample) {
+	gap, drift := s.at.Sub(j.reference.at), (s.offset - j.reference.offset).Abs()
+	if same := drift < trust.BundleInterval/4; !same || gap >= trust.BundleInterval/2 {
+		j.steady, j.reference = same, s
+	}
+	j.last = s
+}
+
+func (j *bundleJudge) judge(now clock.Instant) (v verdict) {
+	if !j.enabled {
+		return v
+	}
+	maxSkew := cmp.Or(j.limits.MaxSkew, trust.DefaultLimit)
+	v.silent = now.Sub(j.last.at) >= j.maxAge()
+	v.skewed = j.last.offset < -maxSkew || j.last.offset > maxSkew && (j.steady || j.verdict.skewed)
+	v.stale = v.silent || j.last.offset > max(j.maxAge(), maxSkew) && !v.skewed
+	// The bundle on disk is old after every restart, so only silence may stop workloads.
+	v.stop = v.silent && j.limits.StopOnStale || v.skewed && j.limits.StopOnSkew
+	return v
+}
+
+func (j *bundleJudge) deadline() clock.Instant {
+	if !j.enabled || j.verdict.silent {
+		return clock.Never
+	}
+	return j.last.at.Add(j.maxAge())
+}
+
+func (j *bundleJudge) holds(s *trust.Statement) bool {
+	return (j.verdict.stale || j.verdict.skewed) && s.IsWorkload() && s.Revision > max(j.verified, trust.AdoptedIndex)
+}
+
+// SetLimits applies host policy. Call it inside Cell.Do.
+func (c *Controller) SetLimits(limits trust.Limits) {
+	c.bundles.limits = limits
+	c.judgeBundle()
+}
+
+// Stopped implements controller.Authority.
+func (c *Controller) Stopped() bool { return c.bundles.verdict.stop }
+
+// bundleChanged follows a new bundle or roster.
+func (c *Controller) bundleChanged() {
+	j, now := &c.bundles, c.host.Now()
+	if enabled := c.ledger.Controlled(); enabled != j.enabled {
+		*j = bundleJudge{limits: j.limits, verdict: j.verdict, enabled: enabled, last: sample{at: now}}
+	}
+	if bundle, epoch := c.ledger.Bundle(); j.enabled && epoch == c.ledger.Epoch {
+		j.arrived(sample{now, c.host.Wall().Sub(time.UnixMilli(bundle.Time))})
+		// A stale bundle still proves that its revisions were committed. A host that was offline needs them for failover,
+		// as does a host that starts with a wrong clock.
+		if !j.judge(now).skewed || c.deferred || c.host.Self().Booting || j.verified == 0 {
+			j.verified = bundle.Index
+		}
+	}
+	c.judgeBundle()
+}
+
+func (c *Controller) judgeBundle() {
+	if v := c.bundles.judge(c.host.Now()); v != c.bundles.verdict {
+		c.bundles.verdict, c.rejudged = v, true
+	}
+}
+
+// releaseHeld offers the ledger the statements that a hold has refused.
+func (c *Controller) releaseHeld() {
+	for _, r := range c.refused {
+		if r.reason == errHeld && !c.bundles.holds(r.Statement) {
+			c.retry()
+			return
+		}
+	}
+}
+
+func holdKey(id wire.CellID) string { return schema.PrefixHealth + id.String() + ".hold" }
+
+const skewReason = "clock skew against the control plane exceeds max-skew"
+
+func (c *Controller) mostCellsSkewed() bool {
+	alive, skewed := 0, 0
+	for m := range c.host.Members() {
+		if m.State == schema.Alive && c.Admitted(m.ID) {
+			report, _ := c.host.Value(holdKey(m.ID))
+			if alive++; bytes.HasSuffix(report, []byte(skewReason)) {
+				skewed++
+			}
+		}
+	}
+	return 2*skewed > alive
+}
+
+// holdReport returns the part of the verdict that other cells show. Staleness alone is left out, because an outage
+// would raise one alarm for every cell.
+func (v verdict) holdReport() []byte {
+	switch {
+	case v.stop && v.skewed:
+		return []byte("has stopped its workloads: " + skewReason)
+	case v.stop:
+		return []byte("has stopped its workloads: its bundle from the control plane is stale")
+	case v.skewed:
+		return []byte("holds new revisions: " + skewReason)
+	}
+	return nil
+}
+
+func (c *Controller) bundleStatus(alarm func(severity, text, hint string)) *api.BundleStatus {
+	j := &c.bundles
+	bundle, epoch := c.ledger.Bundle()
+	status := &api.BundleStatus{
+		Epoch: epoch, Index: bundle.Index, Trusted: epoch == c.ledger.Epoch && c.pinError == nil,
+		Complete: bundle.Digest == trust.DigestRevisions(c.ledger.Revisions()),
+		Fresh:    epoch == c.ledger.Epoch && !j.verdict.stale, Skewed: j.verdict.skewed,
+		AgeMilliseconds: c.host.Now().Sub(j.last.at).Milliseconds(), SkewMilliseconds: j.last.offset.Milliseconds(),
+	}
+	if j.verdict.stop {
+		status.Action = "stop"
+	} else if j.verdict.stale || j.verdict.skewed || !status.Trusted {
+		status.Action = "hold"
+	}
+	if j.verdict.silent {
+		alarm("critical", fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
+			"see `colloid control status`; changes need a quorum, but restarts and failover do not")
+	}
+	for m := range c.host.Members() {
+		if report, found := c.host.Value(holdKey(m.ID)); found && m.State == schema.Alive {
+			alarm("critical", fmt.Sprintf("cell %v %s", m.ID, report),
+				"check `colloid control status` and trust.policy on that host, and its clock and the leader's")
+		}
+	}
+	return status
+}

@@ -1,0 +1,116 @@
+package authority
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// offerTimeout is how long the local controld may be silent before it counts as down.
+const offerTimeout = 15 * time.Second
+
+func (c *Controller) offerCommand(payload []byte, reply func(controller.Response)) {
+	var offer api.ControlOffer
+	err := json.Unmarshal(payload, &offer)
+	if offer.Address.Addr().IsUnspecified() {
+		offer.Address = netip.AddrPortFrom(c.host.Self().Address, offer.Address.Port())
+	}
+	value, _ := json.Marshal(offer) // has only strings
+	if err != nil || len(value) > wire.ValueMax {
+		reply(controller.Failure(api.ErrorInvalid, "malformed offer"))
+		return
+	}
+	c.offer, c.offerExpires = value, c.host.Now().Add(offerTimeout)
+	c.Republish()
+	reply(controller.Response{})
+}
+
+func (c *Controller) offerOf(id wire.CellID) (offer api.ControlOffer) {
+	if value, found := c.host.Value(api.ControlOfferKey(id.String())); found {
+		_ = json.Unmarshal(value, &offer) // a malformed offer matches no key
+	}
+	return offer
+}
+
+// ControlAddress returns the address of the controld with a key: a member's, or one that an admitted cell offers.
+func (c *Controller) ControlAddress(key trust.Key) (address string) {
+	member, listed := c.ledger.Operator(key)
+	for m := range c.host.Members() {
+		if offer := c.offerOf(m.ID); offer.Key == key.String() && m.State != schema.Gone && c.active && c.Admitted(m.ID) &&
+			(!listed || member.Cell() == trust.ID(m.ID)) {
+			return offer.Address.String()
+		}
+	}
+	return member.Address
+}
+
+// publishCommand stores a committed statement. It skips validation and the key quota, because the change can no longer
+// be refused.
+func (c *Controller) publishCommand(payload []byte, reply func(controller.Response)) {
+	s, err := c.decode(payload)
+	if err != nil {
+		reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		return
+	}
+	if c.ledger.Reached(s) {
+		reply(controller.Response{})
+		return
+	}
+	if signer, _ := c.ledger.Operator(s.Signer); signer.Role != trust.RoleControl || s.Epoch != c.ledger.Epoch {
+		reply(controller.Failure(api.ErrorBusy, "the signer is not a control plane member in this cell's roster"))
+		return
+	}
+	inEffect := func() bool {
+		return slices.ContainsFunc(c.ledger.Heads[s.Subject], func(head *trust.Statement) bool { return head.Stamp == s.Stamp })
+	}
+	replaced := func() {}
+	if s.IsWorkload() && !inEffect() {
+		replaced = c.host.Replacing(s.Subject, s.Value)
+	}
+	c.store(s, func(err error) {
+		if err != nil {
+			reply(c.host.WriteFailure(s.Subject, err))
+			return
+		}
+		if inEffect() {
+			replaced()
+		}
+		reply(controller.Response{})
+	})
+}
+
+func (c *Controller) memberAlarms(alarm func(severity, text, hint string)) {
+	for _, member := range c.ledger.Members() {
+		id := wire.CellID(member.Cell())
+		cell, _ := c.host.Member(id)
+		name := fmt.Sprintf("the control plane member on cell %v", id)
+		switch offer := c.offerOf(id); {
+		case c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil:
+			alarm("critical", name+" can still sign workloads, although its cell is revoked",
+				"run `colloid control remove`, or `colloid control restore` if the host was compromised")
+		case offer.Key == "" || cell.State == schema.Dead || cell.State == schema.Gone:
+			alarm("warning", name+" is down", "see `colloid control status` and controld's log on that host")
+		case offer.Problem != "":
+			alarm("critical", name+": "+offer.Problem, "see controld.policy and controld's log on that host")
+		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
+			alarm("warning", name+" has a new key or address", fmt.Sprintf("run `colloid control add %v`", id))
+		case offer.Mirror != "":
+			alarm("warning", name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
+				"check the database and controld.policy; the mirror catches up by itself")
+		}
+	}
+}
+
+// fromEarlierPlane reports whether s is a workload of a past epoch in a cluster that has used a control plane. Replaced
+// members keep committing behind a partition, so such a change may have been acknowledged and never adopted.
+func (c *Controller) fromEarlierPlane(s *trust.Statement) bool {
+	return s.IsWorkload() && s.Epoch < c.ledger.Epoch && (c.bundles.enabled || c.ledger.Heads[trust.SubjectBundle] != nil)
+}

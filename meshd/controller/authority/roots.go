@@ -1,0 +1,52 @@
+package authority
+
+import (
+	"slices"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// A cell that still follows a replaced root cannot verify new revisions and would start retired ones. Each cell therefore
+// publishes its root, and one that differs from the majority's gets no new work. A single member cannot abuse this.
+
+func rootKey(id wire.CellID) string { return schema.PrefixHealth + id.String() + ".root" }
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() {
+	if self := c.host.Self().ID; c.active {
+		c.host.Publish(rootKey(self), c.ledger.Root[:])
+		c.host.Publish(holdKey(self), c.bundles.verdict.holdReport())
+		c.host.Publish(api.ControlOfferKey(self.String()), c.offer)
+	}
+}
+
+// ClusterChanged implements controller.Controller.
+func (c *Controller) ClusterChanged() { c.recount = c.active }
+
+// Sweep implements controller.Controller. Changes of the published roots are not reported, so it polls them.
+func (c *Controller) Sweep() { c.recount = c.active }
+
+// FollowsOtherRoot reports whether most admitted members follow another root than a cell does.
+func (c *Controller) FollowsOtherRoot(id wire.CellID) bool {
+	return c.active && slices.Contains(c.outliers, id)
+}
+
+func (c *Controller) countRoots() {
+	var members, outliers []wire.CellID
+	roots, votes := map[wire.CellID]string{}, map[string]int{}
+	for m := range c.host.Members() {
+		if root, found := c.host.Value(rootKey(m.ID)); found && m.State != schema.Gone && c.Admitted(m.ID) {
+			members, roots[m.ID] = append(members, m.ID), string(root)
+			votes[string(root)]++
+		}
+	}
+	for root, count := range votes {
+		if 2*count > len(members) {
+			outliers = slices.DeleteFunc(members, func(id wire.CellID) bool { return roots[id] == root })
+		}
+	}
+	c.review = c.review || !slices.Equal(outliers, c.outliers)
+	c.outliers, c.recount = outliers, false
+}

@@ -1,0 +1,108 @@
+package authority
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	// alarmAfter gives the roster that authorizes a statement time to arrive.
+	alarmAfter = 10 * time.Second
+	// alarmFor limits the alarm about an ignored change, because the change itself cannot be deleted.
+	alarmFor = time.Hour
+
+	hintIgnored = "if an operator made this change, repeat it; otherwise a cell or key is compromised: " +
+		"see `colloid cells revoke` and `colloid trust remove`"
+)
+
+// Unsigned reports that a peer changed the stored register of a key that needs a signature.
+func (c *Controller) Unsigned(name []byte) {
+	if !c.host.Self().Booting {
+		c.unsigned, c.unsignedAt = string(name), c.host.Now()
+	}
+}
+
+// Explain implements controller.Authority.
+func (c *Controller) Explain(key string) (checks []api.AdmissionCheck) {
+	heads := c.ledger.Heads[key]
+	if len(heads) == 0 {
+		return []api.AdmissionCheck{{Name: "signature", Detail: "no operator has signed this workload"}}
+	}
+	for _, check := range c.ledger.Checks(heads[len(heads)-1]) {
+		if !check.Passed {
+			check.Detail += "; the revision was verified earlier and keeps running"
+		}
+		checks = append(checks, api.AdmissionCheck(check))
+	}
+	return checks
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	if !c.active {
+		return
+	}
+	alarm := func(severity, text, hint string) {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	}
+	switch l := c.ledger; {
+	case c.pinError != nil:
+		alarm("critical", c.pinError.Error(), "repair trust.policy; verified revisions keep running")
+	case l.Epoch == 0:
+		alarm("critical", fmt.Sprintf("this host admits no new revision: the cluster has no roster signed by root %.16s", l.Root),
+			"join the cluster of that root, or correct trust.policy; verified revisions keep running")
+	case l.Pinned != l.Root:
+		alarm("warning", "this host has not pinned the cluster's current root key",
+			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed")
+	}
+	if c.bundles.enabled {
+		status.Control = c.bundleStatus(alarm)
+		c.memberAlarms(alarm)
+	}
+	if c.ledger.Frozen() {
+		alarm("warning", "the cluster is frozen and admits no new revision", "end the freeze with `colloid unfreeze`")
+	}
+	for m := range c.host.Members() {
+		if c.FollowsOtherRoot(m.ID) {
+			alarm("critical", fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
+				"may run outdated revisions", m.ID), "run `colloid trust pin KEY` with the same key on every host")
+		}
+		if m.State == schema.Alive && !c.Admitted(m.ID) {
+			alarm("warning", fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
+				"read its ID from `colloid status` on that machine and run `colloid trust admit ID`, or revoke it")
+		}
+	}
+	now := c.host.Now()
+	if c.unsigned != "" && now.Sub(c.unsignedAt) < alarmFor {
+		alarm("critical", "ignored an unsigned change of "+c.unsigned, hintIgnored)
+	}
+	for _, slot := range slices.Sorted(maps.Keys(c.refused)) {
+		r := c.refused[slot]
+		if r.since == 0 || c.ledger.Obsolete(r.Statement) || now.Sub(r.since) <= alarmAfter || now.Sub(r.since) >= alarmFor {
+			continue
+		}
+		if !c.fromEarlierPlane(r.Statement) {
+			alarm("critical", fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason), hintIgnored)
+			break
+		}
+		if heads := c.ledger.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
+			alarm("critical", "discarded a change of "+r.Subject+" from an earlier epoch of the control plane", hintIgnored)
+			break
+		}
+	}
+	for _, s := range c.ledger.Statements() {
+		if s.IsWorkload() && len(s.Value) > 0 && s.Epoch < c.ledger.Epoch && c.settles == clock.Never {
+			hint := "review it, then restart or delete it from this cell"
+			if status.Control != nil && !status.Control.Trusted {
+				hint = "the control plane signs it again once it has a quorum: see `colloid control status`"
+			}
+			alarm("warning", s.Subject+" was signed under an earlier roster, so other cells may ignore it", hint)
+		}
+	}
+}

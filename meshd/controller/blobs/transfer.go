@@ -1,0 +1,237 @@
+package blobs
+
+import (
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// A transfer is one stream, named after the workload. The request is a digest followed by the body (push) or
+// by nothing (fetch). The response is one byte once a pushed body is durable, or the fetched body. An empty response
+// means failure. Only the stream encrypts the body, so a transfer can span a key rotation.
+const (
+	fetchesMax  = 4
+	servingMax  = 16
+	pushPeers   = 2 // peers contacted in parallel; the first confirmation completes the push
+	pushTimeout = 4 * time.Second
+	retryMin    = 50 * time.Millisecond
+	retryMax    = 10 * time.Second
+)
+
+type fetch struct {
+	since, due clock.Instant // due is clock.Never during a transfer
+	next       wire.CellID   // where the search for a peer continues; at first, the spec's writer
+	backoff    time.Duration
+}
+
+type push struct {
+	deadline clock.Instant
+	waiting  int
+	done     func(copied bool)
+}
+
+func (p *push) finish(copied bool) {
+	if done := p.done; done != nil {
+		p.done = nil
+		done(copied)
+	}
+}
+
+// peers returns the responsive members in ring order, starting at from, and whether the cluster has other cells.
+func (s *Store) peers(from wire.CellID) (ids []wire.CellID, others bool) {
+	self := s.host.Self().ID
+	for m := range s.host.Members() {
+		if m.ID == self || m.State == schema.Gone {
+			continue
+		}
+		others = true
+		if m.InService && !m.Suspected {
+			ids = append(ids, m.ID)
+		}
+	}
+	at, _ := slices.BinarySearch(ids, from)
+	return slices.Concat(ids[at:], ids[:at]), others
+}
+
+func (s *Store) push(id ID, done func(copied bool)) {
+	peers, others := s.peers(s.host.Self().ID)
+	if len(peers) == 0 {
+		done(!others)
+		return
+	}
+	peers = peers[:min(len(peers), pushPeers)]
+	p := &push{deadline: s.host.Now().Add(pushTimeout), waiting: len(peers), done: done}
+	s.pushes, s.due = append(s.pushes, p), min(s.due, p.deadline)
+	plain, _ := s.Open(id)
+	for _, peer := range peers {
+		s.request(peer, id, plain, func(response []byte) {
+			if p.waiting--; len(response) > 0 || p.waiting == 0 {
+				p.finish(len(response) > 0)
+			}
+		})
+	}
+}
+
+// Deadline implements controller.Controller.
+func (s *Store) Deadline() clock.Instant { return s.due }
+
+// ClusterChanged retries early, because a cell with a missing body may have returned.
+func (s *Store) ClusterChanged() {
+	for _, f := range s.missing {
+		if f.due != clock.Never {
+			f.backoff, f.due = 0, min(f.due, s.host.Now().Add(retryMin))
+			s.due = min(s.due, f.due)
+		}
+	}
+}
+
+// Tick implements controller.Controller.
+func (s *Store) Tick() {
+	now := s.host.Now()
+	if !s.due.Reached(now) {
+		return
+	}
+	s.due = clock.Never
+	for len(s.pushes) > 0 && s.pushes[0].deadline.Reached(now) {
+		s.pushes[0].finish(false)
+		s.pushes = s.pushes[1:]
+	}
+	if len(s.pushes) > 0 {
+		s.due = s.pushes[0].deadline
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
+		if f := s.missing[id]; f.due > now {
+			s.due = min(s.due, f.due)
+		} else if s.fetching < fetchesMax {
+			s.fetch(id, f)
+		}
+	}
+}
+
+func (s *Store) fetch(id ID, f *fetch) {
+	s.fetching++
+	f.due = clock.Never
+	done := func(plain []byte) {
+		s.fetching--
+		f.backoff = min(max(2*f.backoff, retryMin), retryMax)
+		f.due, s.due = s.host.Now().Add(f.backoff), s.host.Now()
+		if sealed, authentic := s.seal(id, plain); authentic {
+			s.Keep(id, sealed, func(error) {})
+		}
+	}
+	peers, _ := s.peers(f.next)
+	if len(peers) == 0 {
+		done(nil)
+		return
+	}
+	f.next = peers[0] + 1
+	s.request(peers[0], id, nil, done)
+}
+
+// seal encrypts a received body and reports whether it matches its digest.
+func (s *Store) seal(id ID, plain []byte) (sealed []byte, authentic bool) {
+	digest, sealed := s.host.Seal(id.Workload, plain)
+	return sealed, len(plain) > 0 && digest == id.Digest
+}
+
+func (s *Store) request(peer wire.CellID, id ID, plain []byte, done func(response []byte)) {
+	x := &exchange{received: done}
+	st, err := s.host.Streams().Open(peer, wire.StreamBody, []byte(id.Workload), nil, x)
+	if err != nil {
+		done(nil)
+		return
+	}
+	x.send(st, slices.Concat(id.Digest[:], plain))
+}
+
+// Serve answers a peer's push or fetch.
+func (s *Store) Serve(st *stream.Stream) {
+	if s.serving >= servingMax {
+		st.Reject(stream.ReasonBusy)
+		return
+	}
+	s.serving++
+	x, name := new(exchange), st.Name()
+	x.received = func(request []byte) {
+		s.serving--
+		s.answer(name, request, func(response []byte) { x.send(st, response) })
+	}
+	st.Accept(x)
+}
+
+func (s *Store) answer(name string, request []byte, respond func([]byte)) {
+	id := ID{Workload: name}
+	plain := request[copy(id.Digest[:], request):]
+	sealed, authentic := s.seal(id, plain)
+	switch {
+	case len(plain) == 0:
+		plain, _ = s.Open(id)
+		respond(plain)
+	case schema.ValidWorkloadName(name) && authentic && (s.Has(id) || s.fits(len(sealed))):
+		s.Keep(id, sealed, func(err error) {
+			if err != nil {
+				respond(nil)
+				return
+			}
+			respond([]byte{1})
+		})
+	default:
+		respond(nil)
+	}
+}
+
+// exchange is a stream.Endpoint that sends one message and receives one.
+type exchange struct {
+	in, out         []byte
+	sending, closed bool
+	received        func([]byte) // called once, with nil if the stream failed
+}
+
+func (x *exchange) send(st *stream.Stream, message []byte) {
+	x.out, x.sending = message, true
+	x.Writable(st)
+}
+
+func (x *exchange) deliver(message []byte) {
+	if received := x.received; received != nil {
+		x.received = nil
+		received(message)
+	}
+}
+
+func (x *exchange) Accepted(st *stream.Stream) { x.Writable(st) }
+
+func (x *exchange) Writable(st *stream.Stream) {
+	if !x.sending || x.closed {
+		return
+	}
+	n, err := st.Write(x.out)
+	if x.out = x.out[n:]; len(x.out) == 0 && err == nil {
+		x.sending = false
+		st.CloseWrite()
+	}
+}
+
+func (x *exchange) Readable(st *stream.Stream) {
+	for data := st.Peek(); len(data) > 0; data = st.Peek() {
+		if len(x.in)+len(data) > SizeMax {
+			st.Reset(stream.ReasonProtocol)
+			return
+		}
+		x.in = append(x.in, data...)
+		st.Discard(len(data))
+	}
+	if st.End() {
+		x.deliver(x.in)
+	}
+}
+
+func (x *exchange) Closed(*stream.Stream, stream.Reason) {
+	x.closed = true
+	x.deliver(nil)
+}

@@ -1,0 +1,143 @@
+// Package observer is the controller that collects a host's observations for the control plane's ledger.
+//
+// It compares samples of the host's state, so an idle host observes nothing. The driver calls Sample, and saves and
+// delivers the outbox. Observations omit error messages, which can quote a workload's output.
+package observer
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/store/schema"
+)
+
+// Controller implements controller.Controller.
+type Controller struct {
+	controller.Base
+	Outbox Outbox
+
+	host    controller.Host
+	keys    map[string]string // this cell's endpoint and denial keys, and the "KIND SUBJECT" of each
+	enabled bool
+}
+
+// New returns a controller that continues a saved outbox, which may be zero.
+func New(host controller.Host, saved Outbox) *Controller {
+	saved.markBuffered()
+	return &Controller{host: host, Outbox: saved}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{Controller: c, Families: []schema.FamilyID{schema.FamilyEndpoint, schema.FamilyDeny}}
+}
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() { c.keys, c.enabled = map[string]string{}, false }
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
+	if writer, _ := schema.WriterOf(name); writer != c.host.Self().ID {
+		return
+	}
+	key, kind := string(name), "instances "
+	if family == schema.FamilyDeny {
+		kind = "denied "
+	}
+	if _, found := c.host.Value(key); found {
+		c.keys[key] = kind + key[strings.LastIndexByte(key, '.')+1:]
+	} else {
+		delete(c.keys, key)
+	}
+}
+
+// Sample adds the changes since the previous call to the outbox. It returns false, and does nothing, while the cell
+// is booting or the cluster has no control plane.
+func (c *Controller) Sample(roster *trust.Ledger) bool {
+	if c.enabled = roster.Controlled() && !c.host.Self().Booting; !c.enabled {
+		return false
+	}
+	o := &c.Outbox
+	if o.Cluster != roster.Cluster {
+		*o = Outbox{Cluster: roster.Cluster}
+	}
+	if plane := roster.Control().Plane; o.Plane != plane {
+		o.Plane, o.Known = plane, nil // a restored ledger may lack earlier observations
+	}
+	current := c.observe(roster)
+	topics := maps.Clone(current)
+	maps.Copy(topics, o.Known)
+	for _, topic := range slices.Sorted(maps.Keys(topics)) {
+		if kind, subject, _ := strings.Cut(topic, " "); current[topic] != o.Known[topic] {
+			o.add(c.host.Wall(), kind, subject, cmp.Or(current[topic], "none"))
+		}
+	}
+	o.Known = current
+	return true
+}
+
+func (c *Controller) observe(roster *trust.Ledger) map[string]string {
+	current := map[string]string{"state": c.Outbox.Known["state"]}
+	if bundle, epoch := roster.Bundle(); epoch == roster.Epoch && bundle.Digest == trust.DigestRevisions(roster.Revisions()) {
+		current["state"] = fmt.Sprint("accepted index ", bundle.Index)
+	}
+	for key, topic := range c.keys {
+		value, _ := c.host.Value(key)
+		current[topic] = describe(key, value)
+	}
+	// A dead cell cannot report itself. If every cell reported it, a partition would cause N² observations.
+	if roster.Heads[trust.PrefixOperator+trust.MemberPrefix+c.host.Self().ID.String()] != nil {
+		for m := range c.host.Members() {
+			if topic := "cell " + m.ID.String(); m.State == schema.Dead || m.State == schema.Gone {
+				current[topic] = m.State.String()
+			} else if c.Outbox.Known[topic] != "" {
+				current[topic] = schema.Alive.String()
+			}
+		}
+	}
+	return current
+}
+
+func describe(key string, value []byte) string {
+	if strings.HasPrefix(key, schema.PrefixDeny) {
+		denial, _ := schema.ParseCellDenial(value)
+		return fmt.Sprintf("version %08x", denial.Digest>>32)
+	}
+	endpoint, _ := schema.ParseCellEndpoint(value)
+	var parts []string
+	for _, i := range endpoint.Instances {
+		text := fmt.Sprintf("%08x %v", i.Digest>>32, i.State)
+		if i.State == schema.EndpointExited {
+			text += fmt.Sprint(" with code ", i.ExitCode)
+		} else if i.Restarts > 0 {
+			text += fmt.Sprint(" after restart ", i.Restarts)
+		}
+		parts = append(parts, text)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	if !c.enabled {
+		return
+	}
+	waiting := c.Outbox.Waiting
+	status.Outbox = &api.OutboxStatus{Waiting: len(waiting)}
+	for _, o := range waiting {
+		if o.Buffered {
+			status.Outbox.Buffered++
+		}
+	}
+	if c.Outbox.failure != nil {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: "warning",
+			Text: fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),
+			Hint: fmt.Sprintf("see `colloid control status`; the newest %d are kept", outboxMax)})
+	}
+}

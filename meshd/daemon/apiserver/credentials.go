@@ -1,0 +1,112 @@
+package apiserver
+
+import (
+	"fmt"
+	"os/user"
+	"strconv"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/unixsock"
+)
+
+// level is a client's access level.
+type level int
+
+const (
+	levelNone    level = iota
+	levelEdge          // only edgeCommands
+	levelControl       // only controlCommands
+	levelRead
+	levelWrite
+)
+
+// levelOf returns the access level for the credentials; see the package documentation.
+func (s *Server) levelOf(c *unixsock.Credentials) level {
+	switch {
+	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.EdgeUID:
+		return levelEdge
+	case c.UID != 0 && c.UID != s.options.UID && uint(c.UID) == s.options.ControlUID:
+		return levelControl
+	case c.UID == 0 || c.UID == s.options.UID || c.InGroup(s.options.WriteGroup):
+		return levelWrite
+	case c.InGroup(s.options.ReadGroup):
+		return levelRead
+	}
+	return levelNone
+}
+
+// refusal explains to a client why its level is too low.
+func (l level) refusal(uid uint32) string {
+	if l == levelControl {
+		return fmt.Sprintf("uid %d belongs to controld and may use only the control plane's commands", uid)
+	}
+	if l == levelEdge {
+		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
+	}
+	return fmt.Sprintf("uid %d has read-only access: run as root or join group %s", uid, api.GroupWrite)
+}
+
+// NoGroup stands for a group that does not exist on this host.
+const NoGroup = -1
+
+// LookupGroup returns a group's GID, or NoGroup if it does not exist.
+func LookupGroup(name string) int {
+	group, err := user.LookupGroup(name)
+	if err != nil {
+		return NoGroup
+	}
+	number, err := strconv.Atoi(group.Gid)
+	if err != nil || number < 0 {
+		return NoGroup
+	}
+	return number
+}
+
+// edgeCommands are the only commands open to edged, which faces the Internet. They are too frequent to log.
+var edgeCommands = map[api.Code]bool{
+	api.CodeWatch: true, api.CodeEdgeSync: true, api.CodeEdgeFetch: true, api.CodeEdgeShare: true,
+}
+
+// controlCommands are the only commands open to controld. They are also too frequent to log.
+var controlCommands = map[api.Code]bool{api.CodeTrust: true, api.CodeControlOffer: true, api.CodeControlPublish: true}
+
+// levels maps each command to its required access level. Unlisted commands are rejected.
+var levels = map[api.Code]level{
+	api.CodeHello:     levelRead,
+	api.CodeStatus:    levelRead,
+	api.CodeGet:       levelRead,
+	api.CodeSet:       levelWrite,
+	api.CodeDelete:    levelWrite,
+	api.CodeResolve:   levelWrite,
+	api.CodeList:      levelRead,
+	api.CodeConnect:   levelWrite,
+	api.CodeLeave:     levelWrite,
+	api.CodeKey:       levelWrite,
+	api.CodeForget:    levelWrite,
+	api.CodeVIPs:      levelRead,
+	api.CodePeers:     levelRead,
+	api.CodeVolume:    levelWrite,
+	api.CodeEvents:    levelRead,
+	api.CodeWatch:     levelRead,
+	api.CodeAccess:    levelRead,
+	api.CodeValidate:  levelRead,
+	api.CodeExplain:   levelRead,
+	api.CodeAdmission: levelWrite,
+
+	api.CodeEdgeSync:    levelWrite,
+	api.CodeEdgeFetch:   levelWrite,
+	api.CodeEdgeShare:   levelWrite,
+	api.CodeRenew:       levelWrite,
+	api.CodeTrust:       levelRead,
+	api.CodeStatement:   levelWrite,
+	api.CodeSignedWrite: levelWrite,
+
+	api.CodeControlOffer:   levelWrite,
+	api.CodeControlPublish: levelWrite,
+
+	api.CodeWasmInvoke:  levelWrite,
+	api.CodeRebalance:   levelWrite,
+	api.CodeDrain:       levelWrite,
+	api.CodeEnvironment: levelWrite,
+	api.CodeAcceptLoss:  levelWrite,
+}

@@ -1,0 +1,83 @@
+// Package assembly builds a cell with all of its controllers, so that meshd and the simulator run the same code.
+package assembly
+
+import (
+	"net/netip"
+
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/cell/restart"
+	"colloid.net/meshd/controller/blobs"
+	"colloid.net/meshd/controller/events"
+	"colloid.net/meshd/controller/observer"
+	"colloid.net/meshd/daemon/apiserver/watch"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network"
+	"colloid.net/meshd/network/dns"
+	"colloid.net/meshd/network/ingress"
+	"colloid.net/meshd/network/vip"
+	"colloid.net/meshd/volume"
+	"colloid.net/meshd/workloads"
+)
+
+// Config holds the cell's configuration and each controller's connection to its helper.
+type Config struct {
+	Cell         cell.Config
+	Bodies       blobs.Config
+	Restarts     restart.Config
+	Orchestrator workloads.Config
+	Volumes      volume.Config // without Desire, volumes are not replicated
+	Network      network.Config
+	VIPs         vip.Config
+	Outbox       observer.Outbox
+}
+
+// Assembly is a cell and its controllers. Drivers call a controller only inside Cell.Do.
+type Assembly struct {
+	Cell         *cell.Cell
+	Bodies       *blobs.Store
+	Restarts     *restart.Controller
+	Orchestrator *workloads.Orchestrator
+	Volumes      *volume.Controller
+	Network      *network.Controller
+	VIPs         *vip.Controller
+	Observer     *observer.Controller
+}
+
+// New builds the cell and registers the controllers. The caller starts the cell.
+func New(config Config) *Assembly {
+	a := &Assembly{Cell: cell.New(config.Cell)}
+	a.Bodies = blobs.New(a.Cell.Host(), config.Bodies)
+	a.Cell.Register(a.Bodies.Registration())
+	a.Cell.Keyring().Secrets = a.Bodies.Secrets
+	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
+	a.Orchestrator = workloads.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
+	workloads := a.Orchestrator.Registration()
+	if config.Volumes.Desire != nil {
+		a.Volumes = volume.New(a.Cell.Host(), a.Orchestrator, config.Volumes)
+		a.Orchestrator.SetVolumes(a.Volumes)
+		a.Cell.Register(a.Volumes.Registration())
+		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+		config.Restarts.Prepared = a.Volumes.PreparedForRestart
+	}
+	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
+	a.Cell.Register(a.Restarts.Registration())
+	a.Cell.Register(workloads)
+	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
+	a.VIPs = vip.New(a.Cell.Host(), a.Orchestrator, a.Network, config.VIPs)
+	a.Cell.Register(ingress.New(a.Cell.Host(), a.Orchestrator, a.Network, a.Bodies).Registration())
+	a.Cell.Register(a.VIPs.Registration())
+	a.Cell.Register(a.Network.Registration())
+	a.Observer = observer.New(a.Cell.Host(), config.Outbox)
+	a.Cell.Register(a.Observer.Registration())
+	a.Cell.Register(events.New(a.Cell.Host()).Registration())
+	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
+	return a
+}
+
+// Names returns the DNS table for this cell's containers, whose default gateways are given.
+func (a *Assembly) Names(gateways []netip.Addr) *dns.Table {
+	if table := a.Network.Names(); table != nil {
+		return table
+	}
+	return dns.NewTable(a.Orchestrator.Names(gateways))
+}

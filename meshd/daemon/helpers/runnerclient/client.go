@@ -1,0 +1,288 @@
+// Package runnerclient translates between runnerd's messages and the orchestrator.
+package runnerclient
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/runnerpb"
+	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// Name is the name of the helper.
+const Name = "runnerd"
+
+// Protocol is the version that runnerd's Hello must carry.
+const Protocol = 1
+
+// Observers receive runnerd's events after the orchestrator. All are required. An error closes the connection.
+type Observers struct {
+	BeginListing, EndListing func()
+	Instance                 func(*reconcile.Actual)
+	BlobRequest              func(*runnerpb.BlobRequest) error
+	Network                  func(*runnerpb.Network) error
+	Disconnected             func()
+}
+
+// Client is meshd's client of runnerd. Its methods must be called on the event loop.
+type Client struct {
+	MeshPort uint16 // meshd's UDP port
+	// Ledger returns the statements in effect, and DigestKey the key of environment digests. Both may be nil.
+	Ledger    func() (*trust.Ledger, uint64)
+	DigestKey func() []byte
+
+	statements []*trust.Statement // not sent yet
+
+	unsent []byte // rest of an encoded Start that is being sent in fragments
+
+	link         *helperlink.Link
+	orchestrator *workloads.Orchestrator
+	observers    Observers
+	cellID       uint64
+	address      []byte
+	addressSent  bool
+}
+
+// New returns the client of a cell. Call Bind before the link connects.
+func New(link *helperlink.Link, self wire.CellID, address netip.Addr) *Client {
+	return &Client{link: link, cellID: uint64(self), address: address.AsSlice()}
+}
+
+// Bind sets the receivers of runnerd's events.
+func (c *Client) Bind(o *workloads.Orchestrator, observers Observers) {
+	c.orchestrator, c.observers = o, observers
+	helperlink.Bind(c.link, "workloads", c)
+}
+
+// SetAddress sets the address at which this host's instances are reached.
+func (c *Client) SetAddress(address netip.Addr) {
+	c.address, c.addressSent = address.AsSlice(), false
+	c.Retry()
+}
+
+// SetUnresponsive passes the result of the link's heartbeats to the orchestrator.
+func (c *Client) SetUnresponsive(unresponsive bool) {
+	if unresponsive {
+		c.orchestrator.HelperSilent(helperlink.UnresponsiveAfter)
+	} else {
+		c.orchestrator.HelperAnswers()
+	}
+}
+
+// Send sends a command; see helperlink.Link.Send.
+func (c *Client) Send(command *runnerpb.Command) bool { return c.link.Send(command) }
+
+// Attach requests a descriptor; see helperlink.Link.RequestFD.
+func (c *Client) Attach(request *runnerpb.Attach, done func(*os.File, error)) (cancel func()) {
+	return c.link.RequestFD(func(tag uint64) proto.Message {
+		request.Channel = tag
+		return &runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: request}}
+	}, done)
+}
+
+// Connected implements helperlink.Client.
+func (c *Client) Connected() {
+	c.addressSent = false
+	c.Retry()
+}
+
+// Retry implements helperlink.Client. The orchestrator repeats its own commands.
+func (c *Client) Retry() {
+	c.sendStatements()
+	c.sendFragments()
+	if !c.addressSent {
+		host := &runnerpb.Host{Address: c.address, Port: uint32(c.MeshPort)}
+		c.addressSent = c.Send(&runnerpb.Command{Body: &runnerpb.Command_Host{Host: host}})
+	}
+}
+
+// Disconnected implements helperlink.Client.
+func (c *Client) Disconnected() {
+	c.unsent, c.statements = nil, nil
+	c.observers.Disconnected()
+	c.orchestrator.HelperGone()
+}
+
+// Event implements helperlink.Client.
+func (c *Client) Event(event *runnerpb.Event) error {
+	switch body := event.Body.(type) {
+	case *runnerpb.Event_Hello:
+		if body.Hello.Protocol != Protocol {
+			return fmt.Errorf("protocol %d: want %d; install matching versions", body.Hello.Protocol, Protocol)
+		}
+		c.resendStatements()
+		c.orchestrator.HelperHello(helloOf(body.Hello))
+		c.observers.BeginListing()
+	case *runnerpb.Event_Instance:
+		actual, err := actualOf(body.Instance)
+		if err != nil {
+			return err
+		}
+		c.orchestrator.HelperInstance(actual)
+		c.observers.Instance(&actual)
+	case *runnerpb.Event_Listing:
+		c.orchestrator.HelperListing()
+		c.observers.EndListing()
+	case *runnerpb.Event_Attached:
+		if body.Attached.Error != "" {
+			c.link.RejectFD(body.Attached.Channel, errors.New(body.Attached.Error))
+		}
+	case *runnerpb.Event_Prepared:
+		id, err := idOf(body.Prepared.Id)
+		if err != nil {
+			return err
+		}
+		c.orchestrator.HelperPrepared(id, body.Prepared.Error)
+	case *runnerpb.Event_BlobRequest:
+		return c.observers.BlobRequest(body.BlobRequest)
+	case *runnerpb.Event_Network:
+		return c.observers.Network(body.Network)
+	}
+	return nil
+}
+
+func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
+	var flags uint32
+	if hello.RunsProcess {
+		flags |= schema.FlagProcess
+	}
+	if hello.RunsOci {
+		flags |= schema.FlagOCI
+	}
+	if hello.RunsWasm {
+		flags |= schema.FlagWasm
+	}
+	if hello.Forbids&runnerpb.ForbidsOCI != 0 {
+		flags |= schema.FlagForbidsOCI
+	}
+	if hello.Forbids&runnerpb.ForbidsWasm != 0 {
+		flags |= schema.FlagForbidsWasm
+	}
+	if hello.Forbids&runnerpb.ForbidsProcess != 0 {
+		flags |= schema.FlagForbidsProcess
+	}
+	var degradations []string
+	var alarms []workloads.HelperAlarm
+	for _, text := range hello.Degradations {
+		if alarm, ok := strings.CutPrefix(text, runnerpb.AlarmPrefix); ok {
+			text, hint, _ := strings.Cut(alarm, runnerpb.HintMark)
+			alarms = append(alarms, workloads.HelperAlarm{Text: text, Hint: hint})
+		} else {
+			degradations = append(degradations, text)
+		}
+	}
+	return workloads.HelperHello{
+		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms,
+		Capacity: schema.CellCapacity{
+			CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
+			InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,
+		},
+	}
+}
+
+var errNoIdentity = errors.New("instance event has no instance ID")
+
+func idOf(id *runnerpb.InstanceID) (reconcile.InstanceID, error) {
+	if id == nil || id.Slot > 0xffff {
+		return reconcile.InstanceID{}, errNoIdentity
+	}
+	return reconcile.InstanceID{KeyHash: id.KeyHash, Slot: uint16(id.Slot), Digest: id.Digest}, nil
+}
+
+func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
+	id, err := idOf(instance.Id)
+	if err != nil {
+		return reconcile.Actual{}, err
+	}
+	actual := reconcile.Actual{
+		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
+		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
+		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment,
+	}
+	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
+	for _, port := range instance.Ports {
+		actual.Ports = append(actual.Ports, uint16(port))
+	}
+	return actual, nil
+}
+
+// Do implements orchestrator.Helper.
+func (c *Client) Do(action reconcile.Action) bool {
+	if !c.link.Connected() || len(c.unsent)+len(c.statements) > 0 {
+		return false
+	}
+	id := &runnerpb.InstanceID{
+		KeyHash: action.ID.KeyHash, Slot: uint32(action.ID.Slot), Digest: action.ID.Digest,
+	}
+	command := &runnerpb.Command{}
+	switch action.Kind {
+	case reconcile.Start, reconcile.Prepare:
+		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
+			PrepareOnly: action.Kind == reconcile.Prepare}
+		if environment := action.Environment; environment != nil {
+			start.Launch = environment.Launch
+			if c.DigestKey != nil {
+				start.DigestKey = c.DigestKey()
+			}
+			for _, v := range environment.Variables {
+				start.Environment = append(start.Environment, v.Name+"="+v.Value)
+			}
+			for _, f := range environment.Files {
+				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content,
+					Owner: f.Owner})
+			}
+		}
+		if proto.Size(start) > fragmentSize {
+			var err error
+			if c.unsent, err = proto.Marshal(start); err != nil {
+				c.unsent = nil
+			}
+			c.sendFragments()
+			return err == nil
+		}
+		command.Body = &runnerpb.Command_Start{Start: start}
+	case reconcile.Withdraw:
+		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id, PreparedOnly: true}}
+	case reconcile.Stop:
+		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{
+			Id: id, GraceMilliseconds: uint32(action.Grace.Milliseconds()),
+		}}
+	default:
+		panic(fmt.Sprintf("runnerclient: unknown action %d", action.Kind))
+	}
+	return c.Send(command)
+}
+
+// ownAddress decodes an instance address from runnerd. An invalid one means that the instance uses the cell's.
+func ownAddress(raw []byte) netip.Addr {
+	a, ok := netip.AddrFromSlice(raw)
+	if !ok || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
+		return netip.Addr{}
+	}
+	return a.Unmap()
+}
+
+const fragmentSize = 32 << 10
+
+// sendFragments sends until the ring is full. Retry continues.
+func (c *Client) sendFragments() {
+	for len(c.unsent) > 0 {
+		n := min(len(c.unsent), fragmentSize)
+		fragment := &runnerpb.StartFragment{Data: c.unsent[:n], Last: n == len(c.unsent)}
+		if !c.Send(&runnerpb.Command{Body: &runnerpb.Command_StartFragment{StartFragment: fragment}}) {
+			return
+		}
+		c.unsent = c.unsent[n:]
+	}
+	c.unsent = nil
+}

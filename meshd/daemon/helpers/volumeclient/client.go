@@ -1,0 +1,96 @@
+// Package volumeclient connects the volume controller to volumed, and volumed's sockets to streams.
+package volumeclient
+
+import (
+	"errors"
+	"math"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller/authority"
+	"colloid.net/meshd/daemon/helpers/helperlink"
+	"colloid.net/meshd/mesh/stream"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/volume"
+	"colloid.net/workload"
+)
+
+// Client implements helperlink.Client. It belongs to meshd's event loop.
+type Client struct {
+	Authority  *authority.Controller
+	Link       *helperlink.Link
+	Controller *volume.Controller
+	Streams    func() *stream.Mux
+}
+
+// Connected implements helperlink.Client.
+func (c *Client) Connected() {}
+
+// Retry implements helperlink.Client. The controller repeats its commands by itself.
+func (c *Client) Retry() {}
+
+// Disconnected implements helperlink.Client.
+func (c *Client) Disconnected() { c.Controller.HelperDisconnected() }
+
+// Event implements helperlink.Client.
+func (c *Client) Event(event *volumepb.Event) error {
+	switch body := event.Body.(type) {
+	case *volumepb.Event_Host:
+		var degradations []string
+		if body.Host.Refusal != "" {
+			degradations = []string{"no new volumes: " + body.Host.Refusal}
+		}
+		c.Controller.HelperListed(body.Host.Refusal, body.Host.PolicyError)
+		c.Link.Describe(body.Host.Software, degradations)
+	case *volumepb.Event_Status:
+		if !workload.ValidVolumeGroup(body.Status.Group) {
+			return errors.New("invalid volume name")
+		}
+		c.Controller.HelperStatus(localOf(body.Status))
+	case *volumepb.Event_Dial:
+		p := newPipe(c.Link)
+		if s, err := c.Streams().Open(wire.CellID(body.Dial.Cell), wire.StreamVolume, []byte("volume"), nil, p); err == nil {
+			p.connect(s, body.Dial.Number, true)
+		}
+	}
+	return nil
+}
+
+// Accept serves an incoming volume stream.
+func (c *Client) Accept(s *stream.Stream) {
+	if !c.Link.Connected() {
+		s.Reject(stream.ReasonKind)
+		return
+	}
+	p := newPipe(c.Link)
+	p.connect(s, 0, !c.Authority.MayRestore(s.Peer()))
+	s.Accept(p)
+}
+
+func localOf(s *volumepb.Status) volume.Local {
+	l := volume.Local{Group: s.Group, State: string(s.State), Open: s.Open, Served: s.Served, Captured: s.Captured,
+		Absent: s.Absent, Staged: s.Staged, Used: s.Used, Replacing: s.Replacing, Damaged: s.Damaged, Late: s.Behind,
+		Branches: uint16(min(s.Branches, math.MaxUint16)), Problem: s.Problem, Lease: clock.Instant(s.Lease)}
+	if h := s.Head; h != nil {
+		l.Head = volume.Snapshot{Time: h.Time, Bytes: h.Bytes, Used: h.Used}
+		l.Head.Epoch, l.Head.Owner, l.Head.Number = h.Epoch, wire.CellID(h.Cell), h.Number
+		copy(l.Head.ID[:], h.Id)
+	}
+	return l
+}
+
+// Desire sends a command of the controller. Instants are CLOCK_BOOTTIME on both sides.
+func (c *Client) Desire(d volume.Desired) {
+	m := &volumepb.Desired{Group: d.Group, Role: volumepb.Role(d.Role), State: []byte(d.State), Lease: int64(d.Lease),
+		Epoch: d.Epoch, Owner: uint64(d.Owner), Create: d.Create, Target: d.Target[:], Stage: d.Stage,
+		Request: d.Request, Committed: d.Committed[:], Protect: c.Authority.Active()}
+	for _, id := range d.Replicas {
+		if id != 0 {
+			m.Peers = append(m.Peers, uint64(id))
+		}
+	}
+	if s := d.Settings; s != nil {
+		m.EverySeconds, m.Keep, m.FreezeMilliseconds, m.Limits = s.EverySeconds, s.Keep, s.FreezeMilliseconds, s.Limits
+	}
+	c.Link.Send(&volumepb.Command{Body: &volumepb.Command_Desired{Desired: m}})
+}

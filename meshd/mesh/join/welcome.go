@@ -1,0 +1,131 @@
+package join
+
+import (
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// Values of Welcome.Refused that this package produces. A seed may refuse for other reasons.
+const (
+	RefusedToken   = "the join token is not valid for this cluster, or no longer: run `colloid token` on a member"
+	RefusedTooMany = "too many joins at the moment: try again in a few seconds"
+	RefusedVersion = "the other cell uses another version of the protocol: upgrade the older one"
+	refusalUnknown = "the other cell refused for a reason this version does not know: upgrade this cell"
+)
+
+const (
+	refusedTextMax       = 160
+	outcomeAccepted      = 1
+	outcomeCollided      = 2
+	outcomeRefused       = 3
+	outcomeAcceptedEmpty = 4
+)
+
+// Wire codes of unauthenticated refusals.
+const (
+	reasonToken   = 2
+	reasonTooMany = 3
+	reasonVersion = 4
+)
+
+var refusals = [...]string{
+	reasonToken:   RefusedToken,
+	reasonTooMany: RefusedTooMany, reasonVersion: RefusedVersion,
+}
+
+const welcomeSizeMax = 1 + seal.KeySize + 1 + MembersMax*wire.ContactSize + seal.EpochSize
+
+// Welcome is a seed's answer. Exactly one of Key, Collision, Refused and Pending is set.
+type Welcome struct {
+	Key     seal.Key       // bootstrap key
+	Epoch   seal.Epoch     // latest rotation, if any
+	Members []wire.Contact // the seed, then other members; at most MembersMax
+	Empty   bool           // the cluster has no configuration, so its cells can move to another one
+
+	Collision bool       // the joiner's cell ID is revoked or used by another machine
+	Refused   string     // one-line reason for the operator
+	Pending   *PublicKey // approval is required; continue with NewApprovalJoiner
+
+	// Unauthenticated marks an answer that an on-path attacker could have forged.
+	Unauthenticated bool
+}
+
+// appendWelcome encodes w. Members beyond MembersMax and those without a usable address are left out; a
+// refusal is truncated to 160 bytes of printable ASCII.
+func appendWelcome(dst []byte, w Welcome) []byte {
+	switch {
+	case w.Refused != "":
+		text := schema.Printable(w.Refused, refusedTextMax)
+		return append(append(dst, outcomeRefused, byte(len(text))), text...)
+	case w.Collision:
+		return append(dst, outcomeCollided)
+	case w.Key.IsZero():
+		panic("join: welcome message has no cluster key")
+	}
+	outcome := byte(outcomeAccepted)
+	if w.Empty {
+		outcome = outcomeAcceptedEmpty
+	}
+	dst = append(dst, outcome)
+	dst = append(dst, w.Key[:]...)
+	at := len(dst)
+	dst = append(dst, 0)
+	for _, member := range w.Members {
+		if dst[at] == MembersMax {
+			break
+		}
+		if member.Check(wire.Options{Loopback: true}) == nil {
+			dst = wire.AppendContact(dst, member)
+			dst[at]++
+		}
+	}
+	if !w.Epoch.Key.IsZero() {
+		dst = w.Epoch.Append(dst)
+	}
+	return dst
+}
+
+// parseWelcome is the strict inverse of appendWelcome. Loopback members are left out
+// unless asked for.
+func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
+	if len(raw) == 0 {
+		return Welcome{}, ErrMalformed
+	}
+	outcome, raw := raw[0], raw[1:]
+	switch {
+	case outcome == outcomeCollided && len(raw) == 0:
+		return Welcome{Collision: true}, nil
+	case outcome == outcomeRefused && len(raw) > 1 && raw[0] <= refusedTextMax && len(raw) == 1+int(raw[0]):
+		text := string(raw[1:])
+		if string(schema.Printable(text, refusedTextMax)) != text {
+			return Welcome{}, ErrMalformed
+		}
+		return Welcome{Refused: text}, nil
+	case (outcome == outcomeAccepted || outcome == outcomeAcceptedEmpty) && len(raw) > seal.KeySize:
+		return parseAccepted(raw, outcome == outcomeAcceptedEmpty, loopback)
+	}
+	return Welcome{}, ErrMalformed
+}
+
+func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
+	w := Welcome{Key: seal.Key(raw[:seal.KeySize]), Empty: empty}
+	count, contacts := int(raw[seal.KeySize]), raw[seal.KeySize+1:]
+	if end := count * wire.ContactSize; len(contacts) == end+seal.EpochSize && !seal.Key(contacts[end:]).IsZero() {
+		w.Epoch, contacts = seal.EpochAt(contacts[end:]), contacts[:end]
+	}
+	if w.Key.IsZero() || count > MembersMax || len(contacts) != count*wire.ContactSize {
+		return Welcome{}, ErrMalformed
+	}
+	w.Members = make([]wire.Contact, 0, count)
+	for ; len(contacts) > 0; contacts = contacts[wire.ContactSize:] {
+		member, err := wire.ParseContact(contacts[:wire.ContactSize], wire.Options{Loopback: true})
+		if err != nil {
+			return Welcome{}, ErrMalformed
+		}
+		if loopback || !member.Address.Addr().IsLoopback() {
+			w.Members = append(w.Members, member)
+		}
+	}
+	return w, nil
+}

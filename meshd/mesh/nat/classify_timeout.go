@@ -1,0 +1,80 @@
+package nat
+
+import (
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// classifyTimeout is how long to wait for NAT classification once two observers are known. It typically takes 8 s.
+const classifyTimeout = 30 * time.Second
+
+// searchClassifyTimeout applies instead if the peer has an endpoint-dependent mapping. The pair may need a port search,
+// which makes earlier attempts pointless.
+const searchClassifyTimeout = time.Minute
+
+// classifyTimeoutFor returns how long to wait for one cell's classification, given the other's reachability.
+func classifyTimeoutFor(known wire.Reach) time.Duration {
+	if known == wire.ReachRelayed {
+		return searchClassifyTimeout
+	}
+	return classifyTimeout
+}
+
+// pending reports whether punching to m should wait for this cell's classification.
+func (t *Traversal) pending(now clock.Instant, m *overlay.Member) bool {
+	// Observers on the LAN reveal nothing about paths through the NAT.
+	unjudged := t.Class() == wire.ReachUnknown || t.scope().private() && globalOf(m.Candidates).IsValid() && t.privateOnly()
+	return unjudged && m.Reach != wire.ReachPublic && (t.begun == 0 || now.Sub(t.begun) < classifyTimeoutFor(m.Reach))
+}
+
+// tickClassifyTimeout starts the classification timeout, and restarts it when a second observer appears. One observer
+// is not enough to classify a NAT.
+func (t *Traversal) tickClassifyTimeout(now clock.Instant) {
+	if t.begun == 0 {
+		t.begun = now
+	}
+	if t.observers >= 2 || t.Class() != wire.ReachUnknown {
+		return
+	}
+	t.observers = 0
+	t.options.Members.Each(func(m *overlay.Member) bool {
+		if m.InService() && m.Heard != 0 && !m.NeedsHelp() && m.Address.IsValid() &&
+			scopeOf(m.Address.Addr()) == t.scope() {
+			t.observers++
+		}
+		return t.observers < 2
+	})
+	if t.observers >= 2 {
+		t.begun = now
+	}
+}
+
+// While unclassified, a cell queries a new observer every seekEvery, or every seekSlow after the classification
+// timeout.
+const (
+	seekEvery = 1500 * time.Millisecond
+	seekSlow  = 30 * time.Second
+)
+
+// seekObserver asks another member for this cell's observed address while the NAT's mapping behavior is unknown. A new
+// cell may otherwise talk only to its seed. This is independent of dial-backs.
+func (t *Traversal) seekObserver(now clock.Instant, v *view) {
+	if t.Class() != wire.ReachUnknown || v.at == 0 || v.agreed > 0 || v.differed >= votesDiffer ||
+		!t.translated() && v.missed == 0 || t.begun == 0 || !t.seekDue.Reached(now) {
+		return
+	}
+	t.seekDue = now.Add(seekEvery)
+	if now.Sub(t.begun) >= classifyTimeout {
+		t.seekDue = now.Add(seekSlow)
+	}
+	var found [1]*overlay.Member
+	for _, m := range t.options.Members.Random(t.options.Random, 1, found[:0], func(m *overlay.Member) bool {
+		return !m.InService() || !m.Address.IsValid() || m.NeedsHelp() || !t.direct(now, m) || t.suspected(m.ID) ||
+			m.Address.Addr() == v.observer || scopeOf(m.Address.Addr()) != t.scope()
+	}) {
+		t.ask(now, m.ID, m.Address)
+	}
+}

@@ -1,0 +1,291 @@
+package swim
+
+import (
+	"fmt"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// phase is the probing state of a peer.
+type phase uint8
+
+const (
+	phaseIdle     phase = iota // not being probed
+	phaseDirect                // a scheduled PING is in flight
+	phaseOnlooker              // suspected by others; this cell waits
+	phaseRounds                // a full round is in flight
+	phaseWaiting               // between full rounds, or queued because of roundsMax
+)
+
+// peer is the detector's state for a member.
+type peer struct {
+	id    wire.CellID
+	phase phase
+	at    int           // position in Detector.active, -1 if not there
+	next  clock.Instant // when step is due
+
+	first clock.Instant // time of the first unanswered PING
+	since clock.Instant // local start of the suspicion, 0 = none
+	heard clock.Instant // when another cell's suspicion first arrived, or 0
+
+	incarnation uint32 // suspected incarnation
+	reporters   int    // reporters in the store, excluding this cell
+	claimed     bool   // this cell has published its suspicion
+	asked       int    // helpers asked in the current round
+	failed      int    // full rounds in a row that failed
+	extended    bool   // the suspicion timeout has already been extended
+
+	told      clock.Instant    // last TellStatus to it
+	deaths    [2]clock.Instant // when it was last declared DEAD, latest first
+	deathSeen bool             // deathOf is valid
+	deathOf   uint32           // incarnation of the latest DEAD
+}
+
+// peer returns the record of a member, making one if needed.
+func (d *Detector) peer(id wire.CellID) *peer {
+	if p := d.peers[id]; p != nil {
+		return p
+	}
+	if len(d.peers) > d.members.Len()+roundsMax {
+		d.forgetNonMembers()
+	}
+	p := &peer{id: id, at: -1}
+	d.peers[id] = p
+	return p
+}
+
+// forgetNonMembers drops the records of former members. Iteration order does not affect the result.
+func (d *Detector) forgetNonMembers() {
+	for id, p := range d.peers {
+		if d.members.Get(id) == nil && p.phase == phaseIdle {
+			delete(d.peers, id)
+		}
+	}
+}
+
+// enterPhase is the only place where a peer changes phase; due is when step is called next.
+func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
+	if p.phase == phaseRounds {
+		d.rounds--
+	}
+	if to == phaseRounds {
+		d.rounds++
+	}
+	p.phase, p.next = to, due
+	switch {
+	case to == phaseIdle && p.at >= 0:
+		last := len(d.active) - 1
+		d.active[p.at] = d.active[last]
+		d.active[p.at].at = p.at
+		d.active[last] = nil
+		d.active = d.active[:last]
+		p.at = -1
+	case to != phaseIdle && p.at < 0:
+		p.at = len(d.active)
+		d.active = append(d.active, p)
+	}
+	if d.rounds < 0 || p.at >= 0 && d.active[p.at] != p {
+		panic(fmt.Sprintf("swim: active list is inconsistent: peer %v at index %d, rounds %d", p.id, p.at, d.rounds))
+	}
+}
+
+// clear cancels the probing of p, keeping its notification time and death history.
+func (d *Detector) clear(p *peer) {
+	d.enterPhase(p, phaseIdle, clock.Never)
+	p.first, p.since, p.heard = 0, 0, 0
+	p.reporters, p.asked, p.failed = 0, 0, 0
+	p.claimed, p.extended = false, false
+}
+
+// step handles a peer whose timer has fired.
+func (d *Detector) step(now clock.Instant, p *peer) {
+	m := d.members.Get(p.id)
+	if m == nil || !m.InService() {
+		d.clear(p)
+		return
+	}
+	switch p.phase {
+	case phaseDirect:
+		m.Failures++
+		p.since = now
+		d.beginRounds(now, p, m)
+	case phaseOnlooker, phaseWaiting:
+		d.beginRounds(now, p, m)
+	case phaseRounds:
+		d.roundFailed(now, p, m)
+	case phaseIdle:
+		panic(fmt.Sprintf("swim: idle peer %v has a deadline", p.id))
+	}
+}
+
+// beginRounds starts full rounds, or queues the peer. A member with no known address is skipped, since failing to reach
+// it would prove nothing.
+func (d *Detector) beginRounds(now clock.Instant, p *peer, m *overlay.Member) {
+	if !overlay.UsableAddress(m.Address) {
+		d.clear(p)
+		return
+	}
+	if p.first == 0 {
+		p.first = now
+	}
+	if d.rounds >= roundsMax {
+		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
+		return
+	}
+	d.round(now, p, m)
+}
+
+// round sends a PING to the target and asks helpers, all at once.
+func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
+	d.ping(now, m, kindRound)
+	p.asked = 0
+	target := wire.Contact{ID: m.ID, Address: m.Address}
+	if target.Check(wire.Options{Loopback: true}) == nil {
+		d.target = m.ID
+		d.helpers = d.homeRelaysOf(m, d.helpers[:0])
+		if len(d.helpers) == 0 || m.HasHomeRelay(d.options.Self) {
+			d.helpers = d.members.Random(d.options.Random, indirectProbeCount-len(d.helpers), d.helpers, d.skipHelp)
+		}
+		for _, helper := range d.helpers {
+			nonce := d.options.Nonce()
+			d.outstanding.add(
+				question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
+			if !m.NeedsHelp() { // a helper with no path to the target stays silent
+				await(now, helper)
+			}
+			d.options.Send(helper.ID, wire.TypePingReq, nonce, wire.AppendPingReq(d.payload[:0], target))
+			p.asked++
+		}
+	}
+	d.enterPhase(p, phaseRounds, now.Add(d.timeout(m)))
+	d.notifySuspect(now, m)
+}
+
+// homeRelaysOf appends m's usable home relays, which may be the only cells with a path to it.
+func (d *Detector) homeRelaysOf(m *overlay.Member, dst []*overlay.Member) []*overlay.Member {
+	for _, id := range m.HomeRelays {
+		if home := d.members.Get(id); home != nil && !d.skipHelper(home) {
+			dst = append(dst, home)
+		}
+	}
+	return dst
+}
+
+func (d *Detector) skipHelper(m *overlay.Member) bool {
+	return m.ID == d.target || !m.Address.IsValid() || d.skipDoubt(m)
+}
+
+// roundFailed handles a full round that timed out.
+func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
+	m.Failures++
+	p.failed++
+	if p.since == 0 {
+		p.since = now
+	}
+	if p.failed == 1 && p.asked > 0 && d.health.lastAnswer < p.first {
+		d.health.worsen() // the helpers were silent too, so the fault may be local
+	}
+	if d.options.MaySuspect != nil && !d.options.MaySuspect(now, m) {
+		// This cell's failure to reach it is not evidence.
+		if p.failed >= suspectRounds {
+			d.clear(p)
+		} else {
+			d.round(now, p, m)
+		}
+		return
+	}
+	if now < m.RestartUntil {
+		// Probing continues, so that gossip and relays avoid the member.
+		p.since = now
+		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
+		return
+	}
+	hearing := d.hearing(now, p) && !d.muted(now, p)
+	if !p.claimed && hearing && (p.failed >= suspectRounds || p.heard != 0) {
+		p.claimed = true
+		if p.reporters < schema.ClaimantsMax {
+			d.claimLater(p.id, schema.Suspect, m.StatusIncarnation)
+		}
+	}
+	if hearing && p.claimed && d.overdue(now, p) && p.failed >= suspectRounds && d.mayDeclareDead(now, p) {
+		d.claimLater(p.id, schema.Dead, m.StatusIncarnation)
+		d.clear(p)
+		return
+	}
+	if !hearing && p.failed > suspectRounds {
+		// The fault is probably local, so slow down.
+		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
+		return
+	}
+	d.round(now, p, m)
+}
+
+// muted reports whether to withhold a suspicion because this cell is isolated. The suspicion is kept, since it is the
+// evidence of isolation.
+func (d *Detector) muted(now clock.Instant, p *peer) bool {
+	return (p.failed >= suspectRounds || p.heard != 0) && d.options.Muted != nil && d.options.Muted(now)
+}
+
+// overdue reports whether the suspicion has lasted long enough.
+func (d *Detector) overdue(now clock.Instant, p *peer) bool {
+	start := p.since
+	if p.heard != 0 && p.heard < start {
+		start = p.heard
+	}
+	return now.Sub(start) >= d.suspicionDuration(p)
+}
+
+// suspicionDuration returns how long p must be suspected before it is declared DEAD.
+func (d *Detector) suspicionDuration(p *peer) time.Duration {
+	timeout := suspicionTimeout
+	if p.reporters >= suspicionReporters {
+		timeout = suspicionFloor
+	}
+	timeout *= time.Duration(d.health.multiplier())
+	if p.extended {
+		timeout += extension
+	}
+	return timeout
+}
+
+// mayDeclareDead reports whether DEAD may be declared. It may not just after a process pause, and a cell that died
+// twice recently needs a second reporter if one can exist.
+func (d *Detector) mayDeclareDead(now clock.Instant, p *peer) bool {
+	if d.health.quiet > 0 {
+		return false
+	}
+	frequent := p.deaths[1] != 0 && now.Sub(p.deaths[1]) < deathsWindow
+	return !frequent || p.reporters > 0 || d.others(2) < 2
+}
+
+// timeout returns the probe timeout for m.
+func (d *Detector) timeout(m *overlay.Member) time.Duration {
+	base := min(max(probeTimeoutMin, probeTimeoutRoundTrips*m.RTT), probeTimeoutMax)
+	return min(base*time.Duration(d.health.multiplier()), stretchedTimeoutMax)
+}
+
+// reached cancels any suspicion of a member that responded.
+func (d *Detector) reached(now clock.Instant, m *overlay.Member) {
+	m.Failures = 0
+	if p := d.attended(m.ID); p != nil && p.phase != phaseIdle {
+		d.clear(p)
+	}
+	d.notifySuspect(now, m)
+}
+
+// notifySuspect sends a suspected or dead cell its status so that it can refute it.
+func (d *Detector) notifySuspect(now clock.Instant, m *overlay.Member) {
+	if m.MemberState != schema.Suspect && m.MemberState != schema.Dead {
+		return
+	}
+	p := d.peer(m.ID)
+	if p.told != 0 && now.Sub(p.told) < tellInterval {
+		return
+	}
+	p.told = now
+	d.options.TellStatus(now, m.ID, m.ID)
+}

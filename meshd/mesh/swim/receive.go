@@ -1,0 +1,124 @@
+package swim
+
+import (
+	"net/netip"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/overlay"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+var unknownAddress netip.AddrPort
+
+// Receive handles an authenticated PING, PONG, PING_REQ or PING_REQ_ACK. address is zero for relayed messages.
+// Malformed and unexpected messages are dropped silently.
+func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.AddrPort,
+	h wire.Header, payload []byte) {
+	d.enter(now)
+	m := d.members.Get(from)
+	if m != nil {
+		if address.IsValid() {
+			m.Source, m.SourceHeard = address, now
+		}
+		d.heard(now, m)
+	}
+	switch h.Type {
+	case wire.TypePing:
+		// Answer any sender: the PONG is no larger than the PING.
+		if _, err := wire.ParsePing(payload); err == nil {
+			d.options.Send(from, wire.TypePong, h.Nonce, wire.AppendPing(d.payload[:0], address))
+		}
+	case wire.TypePong:
+		if observed, err := wire.ParsePing(payload); err == nil && m != nil {
+			d.receivePong(now, m, address, h.Nonce, observed)
+		}
+	case wire.TypePingReq:
+		if target, err := wire.ParsePingReq(payload, d.wireOptions()); err == nil && m != nil {
+			d.receiveRequest(now, from, h.Nonce, target.ID)
+		}
+	case wire.TypePingReqAck:
+		if ack, err := wire.ParsePingReqAck(payload); err == nil && m != nil {
+			d.receiveAck(now, m, h.Nonce, ack)
+		}
+	}
+	d.flush(now)
+}
+
+func (d *Detector) wireOptions() wire.Options { return wire.Options{Loopback: d.options.Loopback} }
+
+// Heard records an authenticated datagram. It does not prove two-way contact, so it only extends a suspicion once, and
+// sends a DEAD cell its status.
+func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
+	d.enter(now)
+	if m := d.members.Get(from); m != nil {
+		d.heard(now, m)
+	}
+	d.flush(now)
+}
+
+func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
+	m.Heard = now
+	if m.MemberState == schema.Dead {
+		d.notifySuspect(now, m)
+		return
+	}
+	if p := d.attended(m.ID); p != nil && (p.since != 0 || p.heard != 0) && p.phase != phaseIdle {
+		p.extended = true
+	}
+}
+
+// receivePong handles a PONG. An echoed nonce is the only proof of two-way connectivity.
+func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address netip.AddrPort,
+	nonce uint32, observed netip.AddrPort) {
+	q, ok := d.outstanding.take(now, m.ID, nonce)
+	if !ok || q.kind == kindRequest {
+		return
+	}
+	d.answered(now)
+	spoke(now, m)
+	// An on-path attacker can forge the response's source. Only the address that we sent the nonce to is validated.
+	if !m.Address.IsValid() {
+		m.Address = address
+		d.members.Revised()
+	}
+	direct := address.IsValid()
+	if direct {
+		m.Validated = now
+	}
+	m.ObserveRTT(now.Sub(q.sent))
+	if q.kind == kindScheduled {
+		d.health.improve()
+	}
+	d.reached(now, m)
+	if q.kind == kindRelay {
+		d.relaySucceeded(m.ID, nonce, observed)
+	}
+	if d.options.Validated != nil && direct {
+		d.options.Validated(now, m)
+	}
+	if d.options.Observed != nil && observed.IsValid() && direct {
+		d.options.Observed(now, m.ID, observed)
+	}
+}
+
+// receiveAck handles the result of an indirect probe. A negative result proves only that the helper is reachable.
+func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce uint32, ack wire.PingReqAck) {
+	q, ok := d.outstanding.take(now, helper.ID, nonce)
+	if !ok || q.kind != kindRequest || q.about != ack.Target {
+		return
+	}
+	d.answered(now)
+	spoke(now, helper)
+	if !ack.Reachable {
+		// The helper may still report a late PONG, so keep the request outstanding.
+		d.outstanding.add(q)
+		return
+	}
+	if target := d.members.Get(ack.Target); target != nil {
+		if p := d.peers[target.ID]; p != nil && p.phase == phaseRounds && d.options.Detour != nil {
+			d.options.Detour(now, target)
+		}
+		d.reached(now, target)
+	}
+}

@@ -1,0 +1,130 @@
+package dns
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"golang.org/x/net/dns/dnsmessage"
+
+	"colloid.net/workload"
+)
+
+// Service holds the records of one workload.
+type Service struct {
+	Name      string
+	Networks  []string
+	Aliases   []workload.Alias
+	Addresses []netip.Addr
+	Targets   []Target
+	Replicas  map[string][]netip.Addr // stateful replicas by index, whether ready or not
+	Clients   []netip.Addr            // its containers on this host
+}
+
+// Table is an immutable set of names, as one client sees it.
+type Table struct {
+	services map[string]map[string][]*Service // by name, then by network
+	clients  map[netip.Addr][]string          // networks by address; nil if all clients share one network
+	networks []string                         // the client's networks; nil if the client is unknown
+}
+
+// NewServiceTable returns the table of a cell in the cluster network. Select a client with For.
+func NewServiceTable(services []*Service) *Table {
+	t := &Table{services: map[string]map[string][]*Service{}, clients: map[netip.Addr][]string{}}
+	for _, s := range services {
+		for _, alias := range append([]workload.Alias{{Name: s.Name}}, s.Aliases...) {
+			if t.services[alias.Name] == nil {
+				t.services[alias.Name] = map[string][]*Service{}
+			}
+			for _, network := range s.Networks {
+				list := t.services[alias.Name][network]
+				if (alias.Network == "" || alias.Network == network) && !slices.Contains(list, s) {
+					t.services[alias.Name][network] = append(list, s)
+				}
+			}
+		}
+		for _, client := range s.Clients {
+			t.clients[client] = s.Networks
+		}
+	}
+	return t
+}
+
+// NewTable returns the table of a cell without the cluster network, where a name stands for a workload's instances.
+func NewTable(workloads map[string][]Target) *Table {
+	shared := []string{workload.DefaultNetwork}
+	var services []*Service
+	for name, targets := range workloads {
+		s := &Service{Name: name, Networks: shared, Targets: targets}
+		for _, target := range preferred(targets) {
+			s.Addresses = append(s.Addresses, target.Addresses...)
+		}
+		if len(targets) > 0 {
+			services = append(services, s)
+		}
+	}
+	return &Table{services: NewServiceTable(services).services, networks: shared}
+}
+
+// For returns the table as the container with this address sees it.
+func (t *Table) For(client netip.Addr) *Table {
+	if t.clients == nil {
+		return t
+	}
+	return &Table{t.services, t.clients, t.clients[client]}
+}
+
+// lookup searches the client's networks in order. Several workloads may share an alias.
+func (t *Table) lookup(name string) []*Service {
+	for _, network := range t.networks {
+		if list := t.services[name][network]; list != nil {
+			return list
+		}
+	}
+	return nil
+}
+
+// answers returns the records of a name without its zone. found is false if the name does not exist.
+func (t *Table) answers(name string, q dnsmessage.Question, turn uint32) (answers, extra []dnsmessage.Resource,
+	found bool) {
+	if list := t.lookup(name); list != nil {
+		var all []netip.Addr
+		for _, s := range list {
+			all = append(all, s.Addresses...)
+		}
+		if q.Type == dnsmessage.TypeSRV {
+			answers, extra = services(list[0].Targets, q.Name, list[0].Name, nil)
+		}
+		return append(answers, addresses(all, q, turn)...), extra, true
+	}
+	labels := strings.Split(name, ".")
+	list := t.lookup(labels[len(labels)-1])
+	if list == nil || len(labels) > 3 {
+		return nil, nil, name == "" // the zone itself exists but has no records
+	}
+	s := list[0]
+	if len(labels) == 2 {
+		own := s.Replicas[labels[0]]
+		if i := slices.IndexFunc(s.Targets, func(t Target) bool { return t.Label == labels[0] }); i >= 0 {
+			own = s.Targets[i].Addresses
+		}
+		return addresses(own, q, 0), nil, own != nil
+	}
+	if port, ok := parseService(labels[0], labels[1]); ok {
+		answers, extra = services(s.Targets, q.Name, s.Name, &port)
+	}
+	if q.Type != dnsmessage.TypeSRV {
+		return nil, nil, len(answers) > 0
+	}
+	return answers, extra, len(answers) > 0
+}
+
+// addresses returns the records of the requested family, rotated by turn.
+func addresses(all []netip.Addr, q dnsmessage.Question, turn uint32) (list []dnsmessage.Resource) {
+	all = slices.DeleteFunc(slices.Clone(all), func(a netip.Addr) bool { return typeOf(a) != q.Type })
+	for i := range min(len(all), AnswersMax) {
+		a := all[(i+int(turn))%len(all)]
+		list = append(list, dnsmessage.Resource{Header: header(q.Name, q.Type), Body: bodyOf(a)})
+	}
+	return list
+}

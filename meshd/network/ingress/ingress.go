@@ -1,0 +1,271 @@
+// Package ingress is the controller behind edged. It derives the routes from the workloads, publishes the local edge's
+// observations, and replicates the secrets that edges share, without interpreting them.
+//
+// A cell writes only its own edge.<cell>.<subject> keys, so there are no conflicts. Input from edged is untrusted.
+package ingress
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/controller/blobs"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+const (
+	// reportTimeout is how long edged may be silent before the edge counts as down.
+	reportTimeout = 4 * api.WatchHeartbeat
+	// publishInterval limits the writes that edged's reports can cause.
+	publishInterval = 200 * time.Millisecond
+)
+
+// Subjects of the keys, besides state.EdgeSecretPrefix. Those with reportPrefix mirror edged's last report.
+const (
+	reportPrefix      = "report"
+	edgeSubject       = reportPrefix                   // api.Edge
+	caSubject         = reportPrefix + "-ca"           // DER
+	certificatePrefix = reportPrefix + "-certificate-" // by host: api.RouteReport without States
+	statesPrefix      = reportPrefix + "-states-"      // by route: see endpointTag
+	renewSubject      = "renew"                        // time of the operator's request
+	renewCASubject    = "renew-ca"
+)
+
+// Controller implements controller.Controller.
+type Controller struct {
+	controller.Base
+	host      controller.Host
+	workloads network.Workloads
+	network   *network.Controller
+	bodies    *blobs.Store
+
+	records map[wire.CellID]map[string][]byte // by subject
+
+	report    *api.EdgeReport // nil until edged reports, and after reportTimeout
+	silentAt  clock.Instant
+	published clock.Instant
+	due       clock.Instant
+	stored    int // recently stored secrets; see storedBurst
+}
+
+// New returns a controller. Register it after the provider of workloads and before the network controller.
+func New(host controller.Host, workloads network.Workloads, network *network.Controller, bodies *blobs.Store) *Controller {
+	return &Controller{host: host, workloads: workloads, network: network, bodies: bodies}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c, Validate: c.validate, Families: []schema.FamilyID{schema.FamilyEdge},
+		Commands: map[api.Code]controller.Command{
+			api.CodeEdgeSync: c.command(c.sync), api.CodeEdgeFetch: c.command(c.fetch),
+			api.CodeEdgeShare: c.command(c.share), api.CodeRenew: c.command(c.renew),
+		},
+	}
+}
+
+// command refuses requests until the store has caught up, so that edged keeps its routes while meshd restarts.
+func (c *Controller) command(serve func([]byte) (any, error)) controller.Command {
+	return func(payload []byte, reply func(controller.Response)) {
+		if self := c.host.Self(); self.Booting || !self.Authoritative && !self.MayStart {
+			c.silentAt = c.host.Now().Add(reportTimeout)
+			reply(controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again"))
+		} else if result, err := serve(payload); err != nil {
+			reply(controller.Failure(api.ErrorInvalid, err.Error()))
+		} else if result == nil {
+			reply(controller.Response{Status: api.OK})
+		} else {
+			reply(controller.JSON(result))
+		}
+	}
+}
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() {
+	c.records, c.report = map[wire.CellID]map[string][]byte{}, nil
+	c.due, c.silentAt = clock.Never, c.host.Now().Add(reportTimeout)
+	c.network.SetEdges(nil)
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
+	cell, ok := schema.WriterOf(key)
+	if !ok {
+		return
+	}
+	if c.records[cell] == nil {
+		c.records[cell] = map[string][]byte{}
+	}
+	subject := strings.TrimPrefix(string(key), schema.EdgeKey(cell, ""))
+	if value, ok := c.host.Value(string(key)); ok {
+		c.records[cell][subject] = slices.Clone(value)
+	} else if delete(c.records[cell], subject); len(c.records[cell]) == 0 {
+		delete(c.records, cell)
+	}
+	if subject == edgeSubject {
+		c.due = c.host.Now()
+	}
+}
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() {
+	if len(c.records) > 0 {
+		c.due = c.host.Now()
+	}
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant { return c.due }
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	now, self := c.host.Now(), c.host.Self().ID
+	if !c.due.Reached(now) {
+		return
+	}
+	if c.due = c.silentAt; c.silentAt.Reached(now) {
+		c.due, c.report = clock.Never, nil
+		if edge, ok := c.edge(self); ok {
+			edge.Up = false
+			c.host.Publish(schema.EdgeKey(self, edgeSubject), fit(&edge, &edge.Problem))
+		}
+	} else if c.report != nil {
+		c.published = now
+		c.replace(reportPrefix, c.encodeReport())
+	}
+	var backends []network.Edge
+	for _, cell := range c.cells() {
+		if edge, ok := c.edge(cell); ok {
+			backends = append(backends, backendOf(cell, edge))
+		}
+	}
+	c.network.SetEdges(backends)
+}
+
+func backendOf(cell wire.CellID, edge api.Edge) network.Edge {
+	backend := network.Edge{Cell: cell, State: schema.EndpointReady}
+	if !edge.Up {
+		backend.State = schema.EndpointUnready
+	} else if edge.Stopping {
+		backend.State = schema.EndpointDraining
+	}
+	for _, text := range slices.Concat(edge.HTTP, edge.HTTPS) {
+		if address, _ := netip.ParseAddrPort(text); address.Addr().IsUnspecified() {
+			backend.Ports = append(backend.Ports, address.Port())
+		}
+	}
+	return backend
+}
+
+func (c *Controller) cells() []wire.CellID { return slices.Sorted(maps.Keys(c.records)) }
+
+// replace makes values this cell's only records whose subjects start with prefix.
+func (c *Controller) replace(prefix string, values map[string][]byte) {
+	self := c.host.Self().ID
+	for _, subject := range slices.Sorted(maps.Keys(values)) {
+		if len(values[subject]) <= wire.ValueMax {
+			c.host.Publish(schema.EdgeKey(self, subject), values[subject])
+		}
+	}
+	for _, subject := range slices.Sorted(maps.Keys(c.records[self])) {
+		if strings.HasPrefix(subject, prefix) && values[subject] == nil {
+			c.host.Publish(schema.EdgeKey(self, subject), nil)
+		}
+	}
+}
+
+func (c *Controller) sync(payload []byte) (any, error) {
+	now, self, report := c.host.Now(), c.host.Self(), new(api.EdgeReport)
+	if err := json.Unmarshal(payload, report); err != nil {
+		return nil, fmt.Errorf("malformed edge report: %w", err)
+	}
+	c.report, c.silentAt = report, now.Add(reportTimeout)
+	c.due = min(c.due, max(now, c.published.Add(publishInterval)))
+	config := api.EdgeConfig{
+		Cluster: self.Cluster, Cell: self.ID.String(),
+		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
+	}
+	config.Routes, _ = c.routes()
+	for _, edge := range c.edges() {
+		config.Edges = append(config.Edges, edge)
+	}
+	config.Secrets, config.Incomplete = c.secretsVersion()
+	return config, nil
+}
+
+// routes returns the routes in order of name. Concurrent applies can claim a route twice or exceed the limit; the
+// workloads that sort last are then refused.
+func (c *Controller) routes() (routes, refused []api.Route) {
+	taken := map[string]bool{}
+	for key, spec := range c.workloads.Specs() {
+		for _, i := range spec.Ingress {
+			route := api.Route{
+				Host: i.Host, Path: i.Path, Workload: schema.WorkloadName(key), Port: i.Port, TLS: i.TLS.String(),
+				TimeoutSeconds: cmp.Or(i.TimeoutSeconds, workload.IngressTimeoutSecondsDefault),
+			}
+			if taken[i.Name()] || len(routes) == api.RoutesMax {
+				refused = append(refused, route)
+				continue
+			}
+			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i.Port)
+			routes, taken[i.Name()] = append(routes, route), true
+		}
+	}
+	slices.SortFunc(routes, func(a, b api.Route) int { return cmp.Compare(a.Name(), b.Name()) })
+	return routes, refused
+}
+
+// validate rejects a workload that claims another one's route.
+func (c *Controller) validate(key string, value []byte) error {
+	if !schema.IsWorkload([]byte(key)) {
+		return nil
+	}
+	if schema.WorkloadName(key) == schema.EdgeSecretOwner && len(value) > 0 {
+		return fmt.Errorf("the name %s is reserved; choose another", schema.EdgeSecretOwner)
+	}
+	spec, err := workload.Decode(value)
+	if err != nil || len(spec.Ingress) == 0 {
+		return nil // the orchestrator reports malformed specs
+	}
+	all, _ := c.routes()
+	others := slices.DeleteFunc(slices.Clone(all), func(r api.Route) bool { return r.Workload == schema.WorkloadName(key) })
+	if len(others)+len(spec.Ingress) > api.RoutesMax {
+		return fmt.Errorf("a cluster can have at most %d ingress lines; remove some or use a wildcard", api.RoutesMax)
+	}
+	for _, other := range others {
+		if slices.ContainsFunc(spec.Ingress, func(i workload.Ingress) bool { return i.Name() == other.Name() }) {
+			return fmt.Errorf("ingress %s is already claimed by %s; remove it there first, or choose another host or path",
+				other.Name(), other.Workload)
+		}
+	}
+	for _, i := range spec.Ingress {
+		// Existing routes may differ, because the workloads of a host change their mode one at a time.
+		exists := slices.ContainsFunc(all, func(r api.Route) bool { return r.Name() == i.Name() })
+		if other := mixed(others, i.Host, i.TLS.String()); other != nil && !exists {
+			return fmt.Errorf("ingress %s needs tls=%s, as in %s, because a host has one certificate", i.Name(), other.TLS,
+				other.Workload)
+		}
+	}
+	return nil
+}
+
+// mixed returns a route that asks for another kind of certificate for the host, or nil.
+func mixed(routes []api.Route, host, tls string) *api.Route {
+	for i, r := range routes {
+		if r.Host == host && r.TLS != tls && r.TLS != "none" && tls != "none" {
+			return &routes[i]
+		}
+	}
+	return nil
+}

@@ -1,0 +1,173 @@
+package ingress
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"iter"
+	"slices"
+	"strconv"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// expiryMargin is the remaining lifetime below which a failing renewal is critical.
+const expiryMargin = 7 * 24 * time.Hour
+
+var endpointStates = []string{api.EndpointPending, api.EndpointRouting, api.EndpointDraining, api.EndpointEjected}
+
+const tagSize = 3
+
+// endpointTag abbreviates an endpoint. A states record is a list of tags, each followed by an index of endpointStates.
+func (c *Controller) endpointTag(id string) []byte {
+	return binary.BigEndian.AppendUint64(nil, c.host.Store().Hash([]byte(id)))[:tagSize]
+}
+
+func (c *Controller) subject(prefix, name string) string {
+	return prefix + strconv.FormatUint(c.host.Store().Hash([]byte(name)), 16)
+}
+
+// fit encodes a record, shortening the text in it until it fits in a value.
+func fit(record any, text *string) []byte {
+	for *text = (*text)[:min(len(*text), wire.ValueMax)]; ; *text = (*text)[:max(0, len(*text)-16)] {
+		if value, _ := json.Marshal(record); len(value) <= wire.ValueMax {
+			return value
+		} else if *text == "" {
+			return nil
+		}
+	}
+}
+
+// encodeReport takes only the routes and endpoints that exist, so edged cannot choose keys.
+func (c *Controller) encodeReport() map[string][]byte {
+	edge := c.report.Edge
+	if len(edge.HTTP)+len(edge.HTTPS) == 0 && edge.Problem == "" {
+		return nil
+	}
+	values := map[string][]byte{edgeSubject: fit(&edge, &edge.Problem), caSubject: c.report.CA}
+	routes, _ := c.routes()
+	for _, route := range routes {
+		report := c.report.Routes[route.Name()]
+		var states []byte
+		for _, e := range route.Endpoints {
+			if i := slices.Index(endpointStates, report.States[e.ID]); i >= 0 && len(states)+tagSize < wire.ValueMax {
+				states = append(append(states, c.endpointTag(e.ID)...), byte(i))
+			}
+		}
+		values[c.subject(statesPrefix, route.Name())] = states
+		if !report.Expires.IsZero() || report.Error != "" {
+			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error}
+			values[c.subject(certificatePrefix, route.Host)] = fit(&certificate, &certificate.Error)
+		}
+	}
+	return values
+}
+
+func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api.RouteReport) {
+	_ = json.Unmarshal(c.records[cell][c.subject(certificatePrefix, route.Host)], &report) // absent without TLS
+	report.States = map[string]string{}
+	states := c.records[cell][c.subject(statesPrefix, route.Name())]
+	for _, e := range route.Endpoints {
+		report.States[e.ID] = api.EndpointUnknown
+		tag := c.endpointTag(e.ID)
+		for entry := range slices.Chunk(states, tagSize+1) {
+			if index, ok := bytes.CutPrefix(entry, tag); ok && len(index) == 1 && int(index[0]) < len(endpointStates) {
+				report.States[e.ID] = endpointStates[index[0]]
+			}
+		}
+	}
+	if cell == c.host.Self().ID && c.report != nil {
+		report.Responses = c.report.Routes[route.Name()].Responses
+	}
+	return report
+}
+
+func (c *Controller) edge(cell wire.CellID) (edge api.Edge, ok bool) {
+	ok = json.Unmarshal(c.records[cell][edgeSubject], &edge) == nil
+	return edge, ok
+}
+
+// edges returns the members that are edges. Those on dead cells are not up, whatever they last published.
+func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
+	return func(yield func(wire.CellID, api.Edge) bool) {
+		for _, cell := range c.cells() {
+			edge, ok := c.edge(cell)
+			m, known := c.host.Member(cell)
+			edge.Cell, edge.Up = cell.String(), edge.Up && m.State != schema.Dead
+			if ok && known && c.host.Authority().Admitted(cell) && m.State != schema.Gone && !yield(cell, edge) {
+				return
+			}
+		}
+	}
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	raise := func(severity, text, hint string) {
+		if alarm := (api.Alarm{Severity: severity, Text: text, Hint: hint}); !slices.Contains(status.Alarms, alarm) {
+			status.Alarms = append(status.Alarms, alarm)
+		}
+	}
+	routes, refused := c.routes()
+	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
+	var up []wire.CellID
+	for cell, edge := range c.edges() {
+		ingress.Edges = append(ingress.Edges, edge)
+		if ca := c.records[cell][caSubject]; ca != nil && (edge.Up || ingress.CA == nil) {
+			ingress.CA = ca
+		}
+		if edge.Up {
+			up = append(up, cell)
+		}
+		m, _ := c.host.Member(cell)
+		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
+			raise("critical", name+": "+edge.Problem, "see edged.policy and edged's log on that host")
+		} else if !edge.Up {
+			raise("warning", name+" is down", "see edged's log on that host")
+		}
+	}
+	if len(routes) > 0 && len(up) == 0 {
+		raise("critical", "no edge serves the ingress routes",
+			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
+	}
+	for _, route := range routes {
+		if mixed(routes, route.Host, route.TLS) != nil {
+			raise("warning", route.Host+" has both tls=acme and tls=local, so it gets an ACME certificate if possible",
+				"use one mode for all routes of a host")
+		}
+		route.Edges = map[string]api.RouteReport{}
+		for _, cell := range up {
+			route.Edges[cell.String()] = c.decodeReport(cell, route)
+			c.checkRoute(route, route.Edges[cell.String()], raise)
+		}
+		ingress.Routes = append(ingress.Routes, route)
+	}
+	for _, route := range refused {
+		raise("critical", fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
+			route.Name(), route.Workload, api.RoutesMax), "remove one of the ingress lines")
+	}
+	if len(ingress.Edges)+len(routes) > 0 {
+		status.Ingress = ingress
+	}
+}
+
+func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise func(severity, text, hint string)) {
+	if report.Error != "" {
+		severity := "warning"
+		if report.Expires.Sub(c.host.Wall()) < expiryMargin {
+			severity = "critical"
+		}
+		raise(severity, "cannot get a certificate for "+route.Host, "see colloid ingress")
+	}
+	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
+		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
+	}) {
+		raise("warning", fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
+			route.Name(), route.Workload, route.Port), "check the route's port= and timeout=; edged's log has the cause")
+	}
+}

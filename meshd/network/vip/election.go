@@ -1,0 +1,80 @@
+package vip
+
+import (
+	"cmp"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+)
+
+const (
+	heartbeatInterval = 200 * time.Millisecond
+	// heartbeatTimeout exceeds gwpb.LeaseTime, so a gwd that lost its meshd gives way to the first probe.
+	heartbeatTimeout = 4 * heartbeatInterval
+)
+
+// Bits of wire.GatewayClaim.Priority. Their order is the election rule: the fitter gateway wins, and among equally fit
+// ones the address stays where it is.
+const (
+	claiming  uint16 = 1 << iota // has asked gwd to announce the address
+	holding                      // gwd announces it
+	able                         // can announce and forward it
+	preferred                    // is able, and has no reason to hand the address over
+)
+
+type heartbeat struct {
+	wire.GatewayClaim
+	at clock.Instant
+}
+
+// election chooses the gateway for one address. It needs no quorum: each side of a partition elects its own, and gwd
+// keeps two on the same segment from both answering.
+type election struct {
+	own       wire.GatewayClaim
+	heard     map[wire.CellID]heartbeat // heartbeats received within heartbeatTimeout
+	highest   uint32                    // highest term seen
+	listen    clock.Instant             // a new candidate only listens until then
+	contested bool                      // another gateway held the address at the same time
+}
+
+func (e *election) is(bit uint16) bool { return e.own.Priority&bit != 0 }
+
+// decide updates this gateway's claim. fitness holds the bits other than claiming, and weight breaks ties.
+func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, weight func(wire.CellID) uint64) {
+	if fitness&able == 0 {
+		e.listen = now.Add(heartbeatTimeout)
+	}
+	if fitness&holding != 0 && fitness&able != 0 {
+		e.listen, fitness = now, fitness|claiming // also resumes a claim from before a restart
+	}
+	if !e.listen.Reached(now) {
+		e.own.Priority = 0
+		return
+	}
+	e.own.Priority = fitness | e.own.Priority&claiming
+	winner, best, rival := self, e.own, false
+	for id, h := range e.heard {
+		rival = rival || h.Priority&holding != 0
+		if cmp.Or(cmp.Compare(h.Priority, best.Priority), cmp.Compare(termOf(h.GatewayClaim), termOf(best)),
+			cmp.Compare(weight(id), weight(winner)), cmp.Compare(id, winner)) > 0 {
+			winner, best = id, h.GatewayClaim
+		}
+	}
+	switch {
+	case winner == self && (!e.is(claiming) || e.contested && !rival):
+		// After a contest, the new term makes gwd correct the neighbors that learned the loser's MAC.
+		e.highest++
+		e.own.Priority, e.own.Term = e.own.Priority|claiming, e.highest
+	case winner != self && (!e.is(holding) || best.Priority&holding != 0): // serve until the successor does
+		e.own.Priority &^= claiming
+	}
+	e.contested = rival
+}
+
+func termOf(c wire.GatewayClaim) uint32 {
+	if c.Priority&claiming == 0 {
+		return 0
+	}
+	return c.Term
+}

@@ -1,0 +1,183 @@
+package vip
+
+import (
+	"cmp"
+	"encoding/binary"
+	"maps"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/gwpb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// helperGrace lets gwd or bpfd restart without moving an address. Neighbor caches and forwarding outlast it.
+const helperGrace = 3 * time.Second
+
+// announcerGrace replaces helperGrace for gwd in a planned restart. It is short because nothing answers ARP meanwhile.
+const announcerGrace = 8 * time.Second
+
+const claimsPerDatagram = wire.SealedPayloadMax / wire.GatewayClaimSize
+
+// GatewayChanged handles gwd's report.
+func (c *Controller) GatewayChanged(report *gwpb.Report) {
+	if !proto.Equal(report, c.gwd) {
+		c.changed()
+	}
+	c.gwd, c.unanswered = report, clock.Never
+}
+
+// BalancerChanged handles bpfd's report.
+func (c *Controller) BalancerChanged(report *bpfpb.Balancer) {
+	c.bpfd = report
+	maps.DeleteFunc(c.traffic, func(port string, _ *bpfpb.PortTraffic) bool {
+		name := addressOf(port).String()
+		return !slices.ContainsFunc(report.Vips, func(s *bpfpb.VIPState) bool { return s.Address == name })
+	})
+	c.changed()
+}
+
+// TrafficChanged takes bpfd's counts for one port.
+func (c *Controller) TrafficChanged(t *bpfpb.PortTraffic) { c.traffic[t.Port] = t }
+
+// stateOf returns a helper's entry for an address, or nil.
+func stateOf[S interface{ GetAddress() string }](list []S, a *address) (state S) {
+	if i := slices.IndexFunc(list, func(s S) bool { return s.GetAddress() == a.name }); i >= 0 {
+		return list[i]
+	}
+	return state
+}
+
+func (c *Controller) receive(from wire.CellID, payload []byte) {
+	for ; len(payload) >= wire.GatewayClaimSize; payload = payload[wire.GatewayClaimSize:] {
+		claim, err := wire.ParseGatewayClaim(payload[:wire.GatewayClaimSize])
+		if a := c.addresses[claim.VIP]; err == nil && a != nil && slices.Contains(a.gateways, from) {
+			if a.heard[from].GatewayClaim != claim {
+				c.changed()
+			}
+			a.heard[from], a.highest = heartbeat{claim, c.host.Now()}, max(a.highest, claim.Term)
+		}
+	}
+}
+
+func (c *Controller) restarting(id wire.CellID) bool {
+	m, _ := c.host.Member(id)
+	return m.Restarting
+}
+
+// fitness returns this cell's priority for an address, and the problem to show for it.
+func (c *Controller) fitness(a *address) (bits uint16, problem string) {
+	now, self := c.host.Now(), c.host.Self()
+	announcer, forwarder := stateOf(c.gwd.GetVips(), a), stateOf(c.bpfd.GetVips(), a)
+	l2, l3 := announcer.GetL2(), announcer.GetL3() && c.host.Helper("gwd").Connected // routes die with gwd
+	restarting, grace := c.restarting(self.ID), helperGrace
+	if restarting {
+		grace = announcerGrace
+	}
+	switch {
+	case self.Revoked:
+		return 0, "this cell was revoked"
+	case c.unanswered != clock.Never && now.Sub(c.unanswered) > grace:
+		return 0, "gwd does not respond"
+	case forwarder == nil || forwarder.Problem != "":
+		return 0, cmp.Or(forwarder.GetProblem(), "bpfd does not forward it")
+	case (announcer == nil || announcer.Checked) && a.l2: // gwd has not answered a lease for it yet
+		return a.own.Priority & (able | preferred), ""
+	case !l2 && !l3:
+		return 0, announcer.GetProblem()
+	}
+	if bits = able; announcer.Held {
+		bits, a.own.Term, a.highest = able|holding, max(a.own.Term, announcer.Term), max(a.highest, announcer.Term)
+	}
+	member, _ := c.host.Member(self.ID)
+	bpfd := c.host.Helper("bpfd")
+	leaving := member.Drained || self.Leaving || c.gwd.Stopping
+	minority := self.Isolated || 2*(len(a.heard)+1) < len(a.gateways) && !restarting
+	impaired := l2 != a.l2 || l3 != a.l3 || !bpfd.Working() && now.Sub(bpfd.Since) > helperGrace && !restarting
+	serves := slices.ContainsFunc(a.ports, func(p port) bool {
+		backends, _ := c.network.Backends(p.VIP)
+		return backends > 0
+	})
+	if serves && !leaving && !minority && !impaired {
+		bits |= preferred
+	}
+	return bits, announcer.Problem
+}
+
+// elect runs the elections that this cell takes part in, renews gwd's lease and sends the heartbeats.
+func (c *Controller) elect() (records map[string]*gwpb.Record) {
+	now, self := c.host.Now(), c.host.Self().ID
+	records = map[string]*gwpb.Record{}
+	lease, heartbeats := new(gwpb.Lease), map[wire.CellID][]byte{}
+	send := c.beat.Reached(now)
+	for _, a := range c.sorted {
+		if !slices.Contains(a.gateways, self) {
+			a.own.Priority, records[a.subject] = 0, new(gwpb.Record)
+			continue
+		}
+		c.expire(a)
+		before := a.own
+		fitness, problem := c.fitness(a)
+		a.decide(now, self, fitness, func(id wire.CellID) uint64 {
+			return c.host.Store().Hash(binary.BigEndian.AppendUint64([]byte(a.name), uint64(id)))
+		})
+		send = send || a.own != before
+		lease.Vips = append(lease.Vips, &gwpb.VIP{
+			Address: a.name, L2: a.l2, L3: a.l3, Claim: a.is(claiming), Weak: !a.is(preferred), Term: a.own.Term,
+		})
+		for _, id := range a.gateways {
+			heartbeats[id] = wire.AppendGatewayClaim(heartbeats[id], a.own)
+		}
+		records[a.subject] = a.record(problem)
+	}
+	if c.addChecks(lease); len(lease.Vips)+len(c.gwd.GetVips()) == 0 {
+		return records
+	}
+	if send {
+		c.beat, c.unanswered = now.Add(heartbeatInterval), min(c.unanswered, now)
+		c.config.Lease(lease)
+		delete(heartbeats, self)
+		for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
+			for payload := range slices.Chunk(heartbeats[id], claimsPerDatagram*wire.GatewayClaimSize) {
+				c.host.Send(id, wire.TypeGatewayClaim, payload)
+			}
+		}
+	}
+	c.due = min(c.due, c.beat)
+	return records
+}
+
+// expire forgets silent gateways.
+func (c *Controller) expire(a *address) {
+	now := c.host.Now()
+	for _, id := range slices.Sorted(maps.Keys(a.heard)) {
+		h := a.heard[id]
+		paused := now.Sub(c.beat) > heartbeatInterval // their heartbeats may be queued
+		if paused || h.Priority&holding != 0 && c.restarting(id) {
+			h.at = now
+			a.heard[id] = h
+		}
+		if deadline := h.at.Add(heartbeatTimeout); deadline.Reached(now) {
+			delete(a.heard, id)
+			c.network.Probe(id)
+		} else {
+			c.due = min(c.due, deadline)
+		}
+	}
+}
+
+func (a *address) record(problem string) *gwpb.Record {
+	const servingMax = 64 // with the problem, this fits in one value
+	r := &gwpb.Record{Held: a.is(holding), Problem: problem}
+	if r.Held {
+		r.Term = a.own.Term
+		for _, p := range a.ports[:min(len(a.ports), servingMax)] {
+			r.Serving = append(r.Serving, p.hash)
+		}
+	}
+	return r
+}

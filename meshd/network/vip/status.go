@@ -1,0 +1,114 @@
+package vip
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/meshd/store/schema"
+)
+
+// ownerlessGrace is how long an election may take before it raises an alarm.
+const ownerlessGrace = 5 * time.Second
+
+const natLoses = "backends do not see client addresses, and connections end when the VIP moves"
+
+const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.policy in /etc/colloid on each gateway`
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	raise := func(severity, text, hint string) {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	}
+	if text := c.gwd.GetPolicyError(); text != "" {
+		raise("critical", "gwd: "+text, "repair or restore the file; existing VIPs are not affected")
+	}
+	if text := c.bpfd.GetDegraded(); text != "" {
+		raise("warning", "VIPs fall back to NAT on this host ("+text+"): "+natLoses,
+			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN")
+	}
+	for _, s := range c.gwd.GetSessions() {
+		session := api.BGPSession{Peer: s.Peer, Established: s.Established, BFD: s.Bfd, Problem: s.Problem}
+		if !c.host.Helper("gwd").Working() {
+			session = api.BGPSession{Peer: s.Peer, Problem: "gwd is down"}
+		} else if s.Problem != "" {
+			raise("warning", "BGP neighbor "+s.Peer+": "+s.Problem, "see /etc/colloid/gwd.policy and gwd's log")
+		}
+		status.BGP = append(status.BGP, session)
+	}
+	for _, a := range c.sorted {
+		info := c.describe(a)
+		info.CountedBy, info.Drops = c.host.Self().ID.String(), stateOf(c.bpfd.GetVips(), a).GetDrops()
+		for i, p := range info.Ports {
+			c.addTraffic(&info, i, c.traffic[p.Address])
+		}
+		status.VIPs = append(status.VIPs, info)
+		problems := strings.Join(info.Problems, "; ")
+		switch {
+		case len(a.gateways) == 0:
+			raise("critical", "VIP "+a.name+" is outside every gateway's pools", poolHint)
+		case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
+			raise("critical", "no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"), "see colloid vips")
+		case a.owner != 0 && problems != "":
+			raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
+		}
+		for _, p := range info.Ports {
+			if p.Path != "nat" && p.Translated > 0 {
+				raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
+					"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
+						"UDP also needs IPv4 cell addresses")
+			}
+		}
+		for _, p := range a.refused {
+			raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
+				"give one of the workloads another address or port")
+		}
+	}
+}
+
+func (c *Controller) describe(a *address) api.VIPInfo {
+	info := api.VIPInfo{Address: a.name, Mode: "both"}
+	if !a.l3 {
+		info.Mode = "l2"
+	} else if !a.l2 {
+		info.Mode = "l3"
+	}
+	if a.owner != 0 {
+		info.Owner = a.owner.String()
+	}
+	for _, p := range a.ports {
+		backends, translated := c.network.Backends(p.VIP)
+		if p.Edges {
+			p.Workload = "(edges)"
+		}
+		info.Ports = append(info.Ports, api.VIPPort{
+			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: backends, Translated: translated,
+			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path],
+		})
+	}
+	for _, id := range a.gateways {
+		if m, _ := c.host.Member(id); m.State == schema.Dead {
+			continue
+		}
+		if problem := c.records[id][a.subject].GetProblem(); problem != "" {
+			info.Problems = append(info.Problems, fmt.Sprintf("on cell %s, %s", id, problem))
+		} else {
+			info.Gateways = append(info.Gateways, id.String())
+		}
+	}
+	return info
+}
+
+func (c *Controller) addTraffic(info *api.VIPInfo, port int, t *bpfpb.PortTraffic) {
+	p := &info.Ports[port]
+	p.Packets, p.Bytes, p.XDPPackets = t.GetPackets(), t.GetBytes(), t.GetXdpPackets()
+	info.Packets += p.Packets
+	for _, cell := range t.GetCells() {
+		if id := c.network.CellOf(cell.Subnet); id != 0 {
+			p.Cells = append(p.Cells, api.VIPCell{Cell: id.String(), Packets: cell.Packets, Bytes: cell.Bytes})
+		}
+	}
+}

@@ -1,0 +1,336 @@
+// Package vip is the controller of VIPs. It derives them from the workloads, has bpfd forward them, and elects the
+// gateway whose gwd announces each address.
+//
+// Elections use heartbeats between gateways, not the store. Each gateway publishes its pools and results under
+// gw.<cell>, which no other cell writes, so there is never a conflict for an operator to resolve.
+package vip
+
+import (
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/gwpb"
+	"colloid.net/ipc/vippool"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/network"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+const (
+	// updateDelay is shorter than the network controller's, whose first configuration must include the VIPs.
+	updateDelay  = 2 * time.Millisecond
+	pollInterval = time.Second
+	poolsSubject = "pools"
+)
+
+// Config connects the controller to its driver.
+type Config struct {
+	// Lease sends a lease to gwd, or drops it. If it is nil, the cell ignores VIPs.
+	Lease func(*gwpb.Lease)
+}
+
+// port is a vip line of a workload.
+type port struct {
+	network.VIP
+	mode, path uint8
+	hash       uint32 // for gwpb.Record.Serving
+}
+
+func (p port) String() string {
+	if p.UDP {
+		return p.Address.String() + "/udp"
+	}
+	return p.Address.String()
+}
+
+func (p port) clashes(other port) bool {
+	return p.Address == other.Address && p.UDP == other.UDP && !p.repeats(other)
+}
+
+// repeats reports whether two workloads have the same line for the edges, which they then share.
+func (p port) repeats(other port) bool {
+	return p.Edges && other.Edges && p.Address == other.Address && p.Target == other.Target &&
+		p.mode == other.mode && p.path == other.path
+}
+
+// address is a VIP. Several workloads may share it on different ports.
+type address struct {
+	election
+	name     string
+	subject  string // the address as it appears in gw keys
+	l2, l3   bool
+	ports    []port
+	refused  []port        // ports rejected because they clash with an entry of ports
+	gateways []wire.CellID // whose pools contain the address, dead or alive
+	owner    wire.CellID   // according to the records, or 0
+	serving  []uint32      // port hashes that the last owner published
+	owned    clock.Instant // when it was created or last had an owner
+
+	local *gwpb.Record // this cell's latest record, which it cannot publish while it boots
+}
+
+// Controller implements controller.Controller.
+type Controller struct {
+	controller.Base
+	host      controller.Host
+	workloads network.Workloads
+	network   *network.Controller
+	config    Config
+
+	gwd        *gwpb.Report                  // kept while the helper restarts
+	bpfd       *bpfpb.Balancer               // likewise
+	unanswered clock.Instant                 // when the oldest unanswered lease was sent
+	traffic    map[string]*bpfpb.PortTraffic // by port
+
+	surveys []*survey
+	checks  map[netip.Addr]clock.Instant // addresses that gwd should probe, and until when
+
+	records            map[wire.CellID]map[string]*gwpb.Record // by subject
+	addresses          map[netip.Addr]*address
+	sorted             []*address
+	started, due, beat clock.Instant
+}
+
+// New returns a controller. Register it after the controller that provides workloads and before the network controller.
+func New(host controller.Host, workloads network.Workloads, network *network.Controller, config Config) *Controller {
+	return &Controller{
+		host: host, workloads: workloads, network: network, config: config,
+		traffic: map[string]*bpfpb.PortTraffic{}, checks: map[netip.Addr]clock.Instant{},
+	}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c, Validate: c.validate,
+		Families: []schema.FamilyID{schema.FamilyGateway, schema.FamilyWorkload, schema.FamilyRollout},
+		Datagrams: map[wire.Type]func(wire.CellID, []byte){
+			wire.TypeGatewayClaim: c.receive, wire.TypeGatewayQuery: c.receiveQuery, wire.TypeGatewayAnswer: c.receiveAnswer,
+		},
+		Commands: map[api.Code]controller.Command{api.CodeVIPs: c.command},
+	}
+}
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() {
+	c.records, c.addresses, c.sorted = map[wire.CellID]map[string]*gwpb.Record{}, nil, nil
+	c.started, c.beat, c.due, c.unanswered = c.host.Now(), c.host.Now(), clock.Never, clock.Never
+	c.changed()
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
+	c.changed()
+	cell, ok := schema.WriterOf(key)
+	if family != schema.FamilyGateway || !ok {
+		return
+	}
+	if c.records[cell] == nil {
+		c.records[cell] = map[string]*gwpb.Record{}
+	}
+	subject, record := strings.TrimPrefix(string(key), schema.GatewayKey(cell, "")), new(gwpb.Record)
+	if value, ok := c.host.Value(string(key)); ok && proto.Unmarshal(value, record) == nil {
+		c.records[cell][subject] = record
+	} else if delete(c.records[cell], subject); len(c.records[cell]) == 0 {
+		delete(c.records, cell)
+	}
+}
+
+// ClusterChanged implements controller.Controller.
+func (c *Controller) ClusterChanged() { c.changed() }
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() { c.changed() }
+
+func (c *Controller) changed() {
+	if c.config.Lease != nil {
+		c.due = min(c.due, c.host.Now().Add(updateDelay))
+	}
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant { return c.due }
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	now := c.host.Now()
+	if !c.due.Reached(now) {
+		return
+	}
+	c.due = clock.Never
+	if c.collect(); len(c.sorted)+len(c.records)+len(c.gwd.GetPools()) > 0 {
+		c.due = now.Add(pollInterval)
+	}
+	c.surveys = slices.DeleteFunc(c.surveys, c.advance)
+	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
+	self := c.host.Self()
+	if (self.Booting || !self.Authoritative) && !self.MayStart ||
+		(c.gwd == nil || c.bpfd == nil) && (now.Sub(c.started) < helperGrace || c.restarting(self.ID)) {
+		return
+	}
+	records := c.elect()
+	for _, a := range c.sorted {
+		a.local = records[a.subject]
+		a.local.Tunnel = stateOf(c.bpfd.GetVips(), a).GetTunnel()
+	}
+	records[poolsSubject] = &gwpb.Record{Pools: c.gwd.GetPools()}
+	for subject := range c.records[self.ID] {
+		records[subject] = cmp.Or(records[subject], new(gwpb.Record))
+	}
+	for _, subject := range slices.Sorted(maps.Keys(records)) {
+		value, _ := proto.Marshal(records[subject]) // an empty record deletes the key
+		if len(value) <= wire.ValueMax && (len(value) > 0 || c.records[self.ID][subject] != nil) {
+			c.host.Publish(schema.GatewayKey(self.ID, subject), value)
+		}
+	}
+}
+
+func (c *Controller) portsOf(key string, spec *workload.Spec) (ports []port) {
+	for _, v := range spec.VIPs {
+		p := port{path: v.Path, mode: cmp.Or(v.Mode, workload.VIPModeL2), VIP: network.VIP{
+			Workload: schema.WorkloadName(key), Address: netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port),
+			UDP: v.Protocol == workload.UDP, Target: spec.TargetOf(v), Edges: v.Edges,
+			Tunneled: v.Path == workload.VIPPathTunnel || v.Path == workload.VIPPathDSR,
+		}}
+		p.hash = uint32(c.host.Store().Hash([]byte(p.Workload + " " + p.String())))
+		ports = append(ports, p)
+	}
+	return ports
+}
+
+func (c *Controller) ports() (ports []port) {
+	for key, spec := range c.workloads.Specs() {
+		ports = append(ports, c.portsOf(key, spec)...)
+	}
+	return ports
+}
+
+// collect rebuilds the addresses from the workloads and hands their ports to the network controller.
+func (c *Controller) collect() {
+	now, previous, ports := c.host.Now(), c.addresses, c.ports()
+	c.addresses, c.sorted = map[netip.Addr]*address{}, nil
+	for _, p := range ports[:min(len(ports), vippool.PortsMax)] {
+		ip := p.Address.Addr()
+		a := cmp.Or(c.addresses[ip], previous[ip])
+		if a == nil {
+			a = &address{name: ip.String(), subject: hex.EncodeToString(ip.AsSlice()), owned: now}
+			a.own.VIP, a.heard, a.listen = ip, map[wire.CellID]heartbeat{}, now.Add(heartbeatTimeout)
+		}
+		if c.addresses[ip] == nil {
+			a.ports, a.refused, a.l2, a.l3, a.gateways = nil, nil, false, false, c.gatewaysOf(ip)
+			c.addresses[ip], c.sorted = a, append(c.sorted, a)
+			c.findOwner(a)
+		}
+		if slices.ContainsFunc(a.ports, p.repeats) {
+			continue
+		}
+		if i := slices.IndexFunc(a.ports, p.clashes); i < 0 {
+			a.ports = append(a.ports, p)
+		} else if slices.Contains(a.serving, p.hash) {
+			a.ports[i], a.refused = p, append(a.refused, a.ports[i])
+		} else {
+			a.refused = append(a.refused, p)
+		}
+	}
+	var vips []network.VIP
+	for _, a := range c.sorted {
+		for i := range a.ports {
+			p := &a.ports[i]
+			a.l2, a.l3 = a.l2 || p.mode&workload.VIPModeL2 != 0, a.l3 || p.mode&workload.VIPModeL3 != 0
+			p.Active = a.serving != nil && now.Sub(a.owned) < ownerlessGrace
+			if p.Tunneled {
+				p.Tunnels = c.tunnelsOf(a)
+			}
+			if p.path == workload.VIPPathTunnel {
+				p.Gateway = a.owner
+			}
+			vips = append(vips, p.VIP)
+		}
+	}
+	c.network.SetVIPs(vips)
+}
+
+func (c *Controller) tunnelsOf(a *address) map[wire.CellID]netip.Addr {
+	tunnels := map[wire.CellID]netip.Addr{}
+	for id, records := range c.records {
+		if tunnel, ok := netip.AddrFromSlice(records[a.subject].GetTunnel()); ok {
+			tunnels[id] = tunnel
+		}
+	}
+	return tunnels
+}
+
+func (c *Controller) gatewaysOf(ip netip.Addr) (gateways []wire.CellID) {
+	for _, id := range slices.Sorted(maps.Keys(c.records)) {
+		m, known := c.host.Member(id)
+		known = known && c.host.Authority().Admitted(id)
+		if known && m.State != schema.Gone && slices.ContainsFunc(c.records[id][poolsSubject].GetPools(), func(s string) bool {
+			pool, _ := netip.ParsePrefix(s)
+			return pool.Contains(ip)
+		}) {
+			gateways = append(gateways, id)
+		}
+	}
+	return gateways
+}
+
+func (c *Controller) findOwner(a *address) {
+	var best *gwpb.Record
+	a.owner = 0
+	for _, id := range a.gateways {
+		r := c.records[id][a.subject]
+		if self := c.host.Self(); self.Booting && id == self.ID && a.local != nil {
+			r = a.local
+		}
+		a.highest = max(a.highest, r.GetTerm())
+		if m, _ := c.host.Member(id); m.State != schema.Dead && r.GetHeld() && r.Term >= best.GetTerm() {
+			best, a.owner, a.serving, a.owned = r, id, r.Serving, c.host.Now()
+		}
+	}
+}
+
+// validate rejects a workload with a new VIP that could not work.
+func (c *Controller) validate(key string, value []byte) error {
+	if schema.FamilyOf([]byte(key)).ID != schema.FamilyWorkload {
+		return nil
+	}
+	spec, err := workload.Decode(value)
+	if err != nil || len(spec.VIPs) == 0 {
+		return nil // the orchestrator reports malformed specs
+	}
+	existing, ports := c.ports(), c.portsOf(key, spec)
+	others := slices.DeleteFunc(slices.Clone(existing), func(p port) bool { return p.Workload == ports[0].Workload })
+	if len(others)+len(ports) > vippool.PortsMax {
+		return fmt.Errorf("a cluster can have at most %d vip lines; remove some", vippool.PortsMax)
+	}
+	for _, p := range ports {
+		if slices.ContainsFunc(existing, func(old port) bool { return old.hash == p.hash }) {
+			continue
+		}
+		if i := slices.IndexFunc(others, p.clashes); i >= 0 {
+			return fmt.Errorf("vip %s is already claimed by %s; choose another address or port", p, others[i].Workload)
+		}
+		for m := range c.host.Members() {
+			if m.State != schema.Gone && m.Address.Addr() == p.Address.Addr() {
+				return fmt.Errorf("vip %s is already in use by cell %s; choose an unused address", p, m.ID)
+			}
+		}
+		if len(c.gatewaysOf(p.Address.Addr())) == 0 {
+			return fmt.Errorf("vip %s is outside every gateway's pools; %s", p, poolHint)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,90 @@
+package crdt
+
+import (
+	"encoding/binary"
+
+	"colloid.net/meshd/mesh/wire"
+)
+
+// FrameBudgetMin is the least budget that holds any single entry.
+const FrameBudgetMin = wire.RecordHeadSize + wire.EntryHeaderSize + wire.ValueMax + wire.ProofMax +
+	wire.DotSize + wire.NameMax
+
+// Frames calls yield with fragments of the named register until it returns false. Each is at most budget bytes in
+// AE_STATE form and has at most wire.FrameContextMax context actors. A fragment's context covers only its own entries,
+// with entryless actors last, so each is a valid older state and may safely be lost, duplicated or reordered.
+//
+// The record is valid only during the call, and yield must not modify the store. Frames panics if budget is below
+// FrameBudgetMin.
+func (s *Store) Frames(name []byte, budget int, yield func(*wire.Record) bool) {
+	r, found := s.Get(name)
+	if !found {
+		return
+	}
+	s.FramesOf(r, budget, yield)
+}
+
+// FramesOf is like Frames for a register that the caller has found already.
+func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) {
+	if budget < FrameBudgetMin {
+		panic("crdt: frame size limit is too small for one entry")
+	}
+	room := budget - wire.RecordHeadSize - len(r.Name())
+	lone := r.ContextCount() - r.EntryCount() // actors without an entry
+	sent := 0
+	entries := r.Entries()
+	for first := true; first || len(entries) > 0 || sent < lone; first = false {
+		frame := &s.frame // a local variable would escape to the heap
+		*frame = wire.Record{KeyHash: r.KeyHash(), Name: r.Name()}
+		size := 0
+		rest := entries
+		for len(rest) > 0 && frame.EntryCount < wire.FrameContextMax {
+			_, _, after, _ := wire.NextEntry(rest)
+			if size+len(rest)-len(after)+wire.DotSize > room {
+				break
+			}
+			size += len(rest) - len(after) + wire.DotSize
+			frame.EntryCount++
+			rest = after
+		}
+		frame.Entries = entries[: len(entries)-len(rest) : len(entries)-len(rest)]
+		entries = rest
+		take := 0
+		if len(entries) == 0 {
+			take = min(lone-sent, wire.FrameContextMax-frame.EntryCount, (room-size)/wire.DotSize)
+		}
+		s.context = appendFrameContext(s.context[:0], r, frame.Entries, sent, sent+take)
+		sent += take
+		frame.Context = s.context
+		if len(frame.Context) > 0 && !yield(frame) {
+			return
+		}
+	}
+}
+
+// appendFrameContext appends the context of the actors of chosen, and of the actors without an entry
+// in r from number low up to number high.
+func appendFrameContext(dst []byte, r Register, chosen []byte, low, high int) []byte {
+	all := r.Entries()
+	lone := 0
+	for rest := r.Context(); len(rest) > 0; rest = rest[wire.DotSize:] {
+		actor := binary.BigEndian.Uint64(rest)
+		for len(all) > 0 && binary.BigEndian.Uint64(all) < actor {
+			_, _, all, _ = wire.NextEntry(all)
+		}
+		for len(chosen) > 0 && binary.BigEndian.Uint64(chosen) < actor {
+			_, _, chosen, _ = wire.NextEntry(chosen)
+		}
+		if len(all) > 0 && binary.BigEndian.Uint64(all) == actor {
+			if len(chosen) > 0 && binary.BigEndian.Uint64(chosen) == actor {
+				dst = append(dst, rest[:wire.DotSize]...)
+			}
+			continue
+		}
+		if lone >= low && lone < high {
+			dst = append(dst, rest[:wire.DotSize]...)
+		}
+		lone++
+	}
+	return dst
+}

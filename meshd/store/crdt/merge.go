@@ -1,0 +1,396 @@
+package crdt
+
+import (
+	"bytes"
+	"encoding/binary"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// Merge joins a copy of record into the store. An entry survives if both sides have it or the other side's context does
+// not cover it, and contexts take the maximum per actor. Merge is commutative, associative and idempotent, and does not
+// allocate for an existing key. It trusts proofs, so records from peers must go through MergeVerified.
+func (s *Store) Merge(record *wire.Record) Outcome { return s.MergeVerified(record, nil) }
+
+// MergeVerified is like Merge, but a signed entry that would change the store must first pass verify.
+func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
+	if len(record.Name) == 0 || !wellFormed(record) {
+		return Outcome{Rejected: true}
+	}
+	hash := s.Hash(record.Name)
+	if hash != record.KeyHash {
+		return Outcome{Rejected: true}
+	}
+	position, found := s.find(hash, record.Name)
+	if len(wire.ProofAt(record.Entries)) > 0 {
+		return s.mergeSigned(position, found, record, verify)
+	}
+	if found && s.at(position).Signed() || verify != nil && schema.RequiresSignature(record.Name) {
+		return Outcome{Forged: true}
+	}
+	var outcome Outcome
+	if own := wire.ContextLookup(record.Context, s.self); own > s.ownSequence {
+		outcome.OwnDotAhead = true
+	}
+	local := emptyRegister
+	var category schema.Category
+	if found {
+		local = s.at(position)
+		category = local.Category()
+		if s.mergeNewer(local, position, record, &outcome) {
+			return outcome
+		}
+	} else {
+		if !wire.ValidName(record.Name) {
+			return Outcome{Rejected: true}
+		}
+		category = schema.CategoryOf(record.Name)
+	}
+	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
+	s.joinContexts(local.Context(), record.Context)
+	var count int
+	if category == schema.Status {
+		count = s.joinStatus(local.Entries(), record.Entries)
+		_, value, _, _ := wire.NextEntry(s.entries)
+		if verify != nil && !s.plausible(schema.StatusRun(record.Name, value)) {
+			return outcome
+		}
+	} else {
+		count, outcome.DuplicateDot = s.joinEntries(local, record)
+	}
+	if len(s.stale) > 0 {
+		outcome.Stale = true
+		s.staleHash, s.staleName = hash, append(s.staleName[:0], record.Name...)
+	}
+	if !found && count == 0 && covered(s.context, s.stable) {
+		return outcome // would be forgotten by the next Collect anyway
+	}
+	s.commit(position, found, hash, record.Name, category, count, &outcome)
+	return outcome
+}
+
+// mergeNewer is the fast path for a duplicate, or an update by a key's only writer. Otherwise it changes nothing and
+// returns false.
+func (s *Store) mergeNewer(local Register, position int, record *wire.Record, outcome *Outcome) bool {
+	const one = wire.DotSize
+	a, b := local.Entries(), record.Entries
+	if len(record.Context) != one || record.EntryCount != 1 || local.EntryCount() != 1 ||
+		local.ContextCount() != 1 || local.Category() == schema.Status ||
+		[8]byte(a[:8]) != [8]byte(b[:8]) {
+		return false
+	}
+	present, incoming := binary.BigEndian.Uint64(a[8:]), binary.BigEndian.Uint64(b[8:])
+	if incoming == present {
+		return bytes.Equal(a, b)
+	}
+	if wire.ContextLookup(s.stable, wire.DotAt(b).Actor) >= incoming {
+		return false
+	}
+	if incoming < present {
+		return true
+	}
+	size := local.size() - len(a) + len(b)
+	if blockSize(size) != s.arena.capacity(s.index.slots[position].reference) {
+		return false
+	}
+	emptied := len(b) == wire.EntryHeaderSize
+	if emptied != (len(a) == wire.EntryHeaderSize) {
+		return false // creating or replacing a tombstone changes the totals
+	}
+	binary.LittleEndian.PutUint32(local.raw[8:], uint32(len(b)))
+	copy(local.Entries(), b)
+	copy(local.Context(), record.Context)
+	s.merkle.touch(leafOf(local.KeyHash()))
+	outcome.Changed = true
+	return true
+}
+
+// emptyRegister represents an absent key in a merge.
+var emptyRegister = Register{make([]byte, registerHeader)}
+
+// Write supersedes all current values of a key, resolving any conflict. An empty value is a tombstone. For status keys
+// the value is joined with the current one instead, and tombstones are rejected.
+//
+// If the register has already seen the dot's sequence or a later one, the write is rejected with OwnDotAhead set.
+func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
+	var scratch [wire.DotSize]byte
+	category := schema.CategoryOf(name)
+	if !wire.ValidName(name) || len(value) > wire.ValueMax || !dot.Actor.Valid() || dot.Sequence == 0 ||
+		category == schema.Status && len(value) == 0 {
+		return Outcome{Rejected: true}
+	}
+	hash := s.Hash(name)
+	position, found := s.find(hash, name)
+	local := emptyRegister
+	if found {
+		local = s.at(position)
+	}
+	if local.Signed() {
+		return Outcome{Rejected: true}
+	}
+	// A status is joined whatever its dot, so that a forged context cannot block a refutation.
+	if category != schema.Status && wire.ContextLookup(local.Context(), dot.Actor) >= dot.Sequence {
+		return Outcome{Rejected: true, OwnDotAhead: true}
+	}
+	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
+	s.joinContexts(local.Context(), wire.AppendDot(scratch[:0], dot))
+	if category == schema.Status {
+		var entry [wire.EntryHeaderSize + wire.ValueMax]byte // joinStatus uses s.value itself
+		s.joinStatus(local.Entries(), wire.AppendEntry(entry[:0], dot, value))
+	} else {
+		s.entries = wire.AppendEntry(s.entries, dot, value)
+	}
+	var outcome Outcome
+	s.commit(position, found, hash, name, category, 1, &outcome)
+	if !outcome.Rejected && dot.Actor == s.self {
+		s.RaiseOwnSequence(dot.Sequence)
+	}
+	return outcome
+}
+
+// StaleAnswer sets answer to the response to the last stale Merge: a record with no entries whose context lists the
+// superseded dots. It is valid until the next mutation.
+func (s *Store) StaleAnswer(answer *wire.Record) {
+	*answer = wire.Record{KeyHash: s.staleHash, Name: s.staleName, Context: s.stale}
+}
+
+// joinContexts writes the pointwise maximum of two contexts to s.context.
+func (s *Store) joinContexts(a, b []byte) {
+	out := s.context
+	for len(a) > 0 && len(b) > 0 {
+		actorA, actorB := binary.BigEndian.Uint64(a), binary.BigEndian.Uint64(b)
+		switch {
+		case actorA < actorB:
+			out, a = append(out, a[:wire.DotSize]...), a[wire.DotSize:]
+		case actorB < actorA:
+			out, b = append(out, b[:wire.DotSize]...), b[wire.DotSize:]
+		default:
+			greater := a
+			if binary.BigEndian.Uint64(b[8:]) > binary.BigEndian.Uint64(a[8:]) {
+				greater = b
+			}
+			out = append(out, greater[:wire.DotSize]...)
+			a, b = a[wire.DotSize:], b[wire.DotSize:]
+		}
+	}
+	out = append(out, a...)
+	s.context = append(out, b...)
+}
+
+// joinEntries writes the surviving entries to s.entries, sorted by actor, and the stale dots to s.stale.
+func (s *Store) joinEntries(local Register, record *wire.Record) (count int, duplicate bool) {
+	a, b := local.Entries(), record.Entries
+	localContext := local.Context()
+	for len(a) > 0 || len(b) > 0 {
+		dotA, valueA, restA, okA := wire.NextEntry(a)
+		dotB, valueB, restB, okB := wire.NextEntry(b)
+		keep := []byte(nil)
+		switch {
+		case okA && (!okB || dotA.Actor < dotB.Actor):
+			if wire.ContextLookup(record.Context, dotA.Actor) < dotA.Sequence {
+				keep = a[:len(a)-len(restA)]
+			}
+			a = restA
+		case okB && (!okA || dotB.Actor < dotA.Actor):
+			if !s.superseded(dotB) && wire.ContextLookup(localContext, dotB.Actor) < dotB.Sequence {
+				keep = b[:len(b)-len(restB)]
+			}
+			b = restB
+		case !okA:
+			panic("crdt: malformed entries passed validation")
+		default: // same actor on both sides: the later dot wins, and equal dots merge
+			greater := dotA.Sequence > dotB.Sequence
+			if dotA == dotB {
+				order := bytes.Compare(valueA, valueB)
+				duplicate = duplicate || order != 0
+				greater = order >= 0
+			}
+			stale := dotA != dotB && s.superseded(dotB)
+			if greater {
+				keep = a[:len(a)-len(restA)]
+			} else if !stale {
+				keep = b[:len(b)-len(restB)]
+			}
+			a, b = restA, restB
+		}
+		if keep != nil {
+			s.entries = append(s.entries, keep...)
+			count++
+		}
+	}
+	return count, duplicate
+}
+
+// superseded reports whether the stability vector covers an entry that the store lacks, meaning that it was
+// overwritten. The sender needs an answer even if the register's context also covers the dot, because the register may
+// be collected before the sender sees it.
+func (s *Store) superseded(dot wire.Dot) bool {
+	if wire.ContextLookup(s.stable, dot.Actor) < dot.Sequence {
+		return false
+	}
+	s.stale = wire.AppendDot(s.stale, dot)
+	return true
+}
+
+// joinStatus writes the single entry of a max-register: the least upper bound of the values, with the highest dot of
+// the joined context, which must already be in s.context. This makes the register a product of two lattices, so merge
+// order is irrelevant. The empty value is the bottom element and yields no entry.
+func (s *Store) joinStatus(a, b []byte) (count int) {
+	_, valueA, _, _ := wire.NextEntry(a)
+	s.value = append(s.value[:0], valueA...)
+	var scratch [2][wire.ValueMax]byte
+	joined := append(scratch[0][:0], valueA...)
+	for i := 0; len(b) > 0; i++ {
+		_, valueB, rest, _ := wire.NextEntry(b)
+		b = rest
+		switch {
+		case len(valueB) == 0:
+		case len(joined) == 0:
+			joined = append(joined, valueB...)
+		default:
+			joined = schema.JoinStatusValues(scratch[(i+1)%2][:0], joined, valueB)
+		}
+	}
+	if len(joined) == 0 {
+		return 0
+	}
+	var greatest wire.Dot
+	for rest := s.context; len(rest) > 0; rest = rest[wire.DotSize:] {
+		if dot := wire.DotAt(rest); dotLess(greatest, dot) {
+			greatest = dot
+		}
+	}
+	s.entries = wire.AppendEntry(s.entries, greatest, joined)
+	return 1
+}
+
+// commit stores the register that the scratch buffers describe.
+func (s *Store) commit(position int, found bool, hash uint64, name []byte, category schema.Category, count int,
+	outcome *Outcome) {
+	size := registerHeader + len(name) + len(s.entries) + len(s.context)
+	if count > countMax || len(s.context)/wire.DotSize > countMax || size > registerSizeMax {
+		s.refuse(outcome)
+		return
+	}
+	if !found {
+		s.commitNew(position, hash, name, category, count, outcome)
+		return
+	}
+	old := s.at(position)
+	if old.EntryCount() == count && bytes.Equal(old.Context(), s.context) &&
+		bytes.Equal(old.Entries(), s.entries) {
+		return
+	}
+	ref := s.index.slots[position].reference
+	fresh := ref
+	if blockSize(size) != s.arena.capacity(ref) {
+		if fresh = s.arena.allocate(size); fresh == 0 {
+			s.refuse(outcome)
+			return
+		}
+	}
+	before := old.Conflicted()
+	digested := old.EntryCount() > 0
+	s.uncount(old)
+	// name may point into the old register, which stays intact until the new one is written.
+	putRegister(s.arena.data(fresh), hash, name, category, s.entries, count, s.context)
+	if fresh != ref {
+		s.arena.release(ref)
+		s.index.slots[position].reference = fresh
+	}
+	r := s.at(position)
+	s.count(r)
+	if digested || count > 0 {
+		s.merkle.touch(leafOf(hash))
+	}
+	outcome.Changed = true
+	outcome.Conflicted = !before && r.Conflicted()
+	outcome.Resolved = before && !r.Conflicted()
+}
+
+func (s *Store) commitNew(position int, hash uint64, name []byte, category schema.Category, count int,
+	outcome *Outcome) {
+	if s.index.count >= s.keysMax || s.index.count >= 1<<indexBitsMax*3/4 {
+		s.refuse(outcome)
+		return
+	}
+	ref := s.arena.allocate(registerHeader + len(name) + len(s.entries) + len(s.context))
+	if ref == 0 {
+		s.refuse(outcome)
+		return
+	}
+	putRegister(s.arena.data(ref), hash, name, category, s.entries, count, s.context)
+	s.index.insert(position, tagOf(hash), ref)
+	r := Register{s.arena.data(ref)}
+	s.count(r)
+	if count > 0 {
+		s.merkle.touch(leafOf(hash))
+	}
+	outcome.Changed = true
+	outcome.Conflicted = r.Conflicted()
+}
+
+func (s *Store) refuse(outcome *Outcome) {
+	s.refused = true
+	*outcome = Outcome{Rejected: true, Full: true}
+}
+
+// count and uncount maintain the totals of conflicts, tombstones and empty registers.
+func (s *Store) count(r Register) {
+	switch {
+	case r.EntryCount() == 0:
+		s.emptied++
+		s.candidates.Set(leafOf(r.KeyHash()))
+	case r.Deleted() && !r.Signed():
+		s.tombstones++
+		s.candidates.Set(leafOf(r.KeyHash()))
+	}
+	if r.Conflicted() {
+		s.conflicts++
+	}
+}
+
+func (s *Store) uncount(r Register) {
+	switch {
+	case r.EntryCount() == 0:
+		s.emptied--
+	case r.Deleted() && !r.Signed():
+		s.tombstones--
+	}
+	if r.Conflicted() {
+		s.conflicts--
+	}
+}
+
+// wellFormed checks the invariants that Merge relies on. It repeats package wire's checks for records from disk. Names
+// are checked only when a key is created.
+func wellFormed(record *wire.Record) bool {
+	context := record.Context
+	if len(context)%wire.DotSize != 0 || len(context)/wire.DotSize > countMax ||
+		len(context) == 0 {
+		return false
+	}
+	last := wire.CellID(0)
+	for rest := context; len(rest) > 0; rest = rest[wire.DotSize:] {
+		dot := wire.DotAt(rest)
+		if dot.Actor <= last || !dot.Actor.Valid() || dot.Sequence == 0 {
+			return false
+		}
+		last = dot.Actor
+	}
+	count := 0
+	last = 0
+	for rest := record.Entries; len(rest) > 0; count++ {
+		dot, value, after, ok := wire.NextEntry(rest)
+		if !ok || len(value) > wire.ValueMax || dot.Actor <= last ||
+			wire.ContextLookup(context, dot.Actor) != dot.Sequence {
+			return false
+		}
+		if proof := len(wire.ProofAt(rest)); proof > wire.ProofMax || proof > 0 && len(context) != wire.DotSize {
+			return false
+		}
+		last, rest = dot.Actor, after
+	}
+	return count == record.EntryCount && count <= countMax
+}

@@ -1,0 +1,94 @@
+package workloads
+
+import (
+	"fmt"
+	"net/netip"
+
+	"colloid.net/meshd/network/dns"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
+)
+
+// Names returns the ready instances of each workload name, with addresses that local containers can reach. For
+// host-network instances, gateways replace the cell's address if that is a loopback address.
+func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
+	table := make(map[string][]dns.Target)
+	for _, actual := range o.actualSorted() {
+		if actual.State != reconcile.Ready || o.reconciler.Draining(actual.ID) {
+			continue
+		}
+		name := schema.WorkloadName(actual.Key)
+		if target := o.nearTarget(&actual, gateways); len(target.Addresses) > 0 {
+			table[name] = append(table[name], target)
+		}
+	}
+	for _, id := range sortedEndpointIDs(o.views.endpoints) {
+		if id.cell == o.self || !o.member(id.cell).InService {
+			continue
+		}
+		endpoint := o.views.endpoints[id]
+		if !endpoint.Address.IsValid() || endpoint.Address.IsLoopback() {
+			continue
+		}
+		var spec *workload.Spec
+		if w := o.views.byHash[endpoint.KeyHash]; w != nil {
+			spec = w.spec
+		}
+		for i := range endpoint.Instances {
+			instance := &endpoint.Instances[i]
+			target := dns.Target{
+				Label: targetLabel(instance.Slot, id.cell.String()), Addresses: []netip.Addr{endpoint.Address},
+			}
+			if instance.State == schema.EndpointReady && farPorts(&target, spec, instance.Ports) {
+				table[id.workload] = append(table[id.workload], target)
+			}
+		}
+	}
+	return table
+}
+
+func targetLabel(slot uint16, cell string) string { return fmt.Sprintf("%d-%s", slot, cell) }
+
+func (o *Orchestrator) nearTarget(actual *reconcile.Actual, gateways []netip.Addr) dns.Target {
+	target := dns.Target{Label: targetLabel(actual.ID.Slot, o.self.String()), Near: true}
+	own := actual.Address.IsValid()
+	switch {
+	case own:
+		target.Addresses = append(target.Addresses, actual.Address)
+		if actual.AddressIPv6.IsValid() {
+			target.Addresses = append(target.Addresses, actual.AddressIPv6)
+		}
+	case o.host.Self().Address.IsValid() && !o.host.Self().Address.IsLoopback():
+		target.Addresses = append(target.Addresses, o.host.Self().Address)
+	default:
+		target.Addresses = append(target.Addresses, gateways...)
+	}
+	spec, err := workload.Decode(actual.Spec)
+	if err != nil {
+		return target
+	}
+	for _, port := range spec.Ports {
+		number := port.Host
+		if own || number == 0 {
+			number = port.Container
+		}
+		target.Ports = append(target.Ports, dns.Port{Service: port.Container, Number: number, UDP: port.Protocol == workload.UDP})
+	}
+	return target
+}
+
+// farPorts sets the published ports of a remote instance and reports whether it has any.
+func farPorts(target *dns.Target, spec *workload.Spec, published []uint16) bool {
+	for i, number := range published {
+		if number == 0 {
+			continue
+		}
+		port := dns.Port{Service: number, Number: number}
+		if spec != nil && len(spec.Ports) == len(published) {
+			port.Service, port.UDP = spec.Ports[i].Container, spec.Ports[i].Protocol == workload.UDP
+		}
+		target.Ports = append(target.Ports, port)
+	}
+	return len(target.Ports) > 0
+}

@@ -1,0 +1,174 @@
+package workloads
+
+import (
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// evacuation implements controller.Evacuator.
+type evacuation struct {
+	o       *Orchestrator
+	until   clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
+	stop    bool          // the remaining instances are being stopped
+	force   bool
+	patient bool // a timeout cancels the leave instead of stopping serving instances
+}
+
+func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
+	return e.o.ownership.release(id, abandon, "colloid drain "+id.String())
+}
+
+func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error {
+	if key, found := e.frozenHere(); found && !force {
+		return e.frozenRefusal(key)
+	}
+	if err := e.o.ownership.release(e.o.self, abandon, "colloid leave"); err != nil {
+		return err
+	}
+	if e.o.host.Self().Booting {
+		limit = 0 // no peer is known that could take over
+	}
+	e.patient = limit > 0 && !force
+	e.until, e.stop, e.force = e.o.host.Now().Add(limit), false, force
+	return nil
+}
+
+func (e *evacuation) ContinueLeave() (done bool, err error) {
+	if done, err = e.advance(); done || err != nil {
+		e.until, e.stop = clock.Never, e.stop && done
+	}
+	return done, err
+}
+
+func (e *evacuation) advance() (done bool, err error) {
+	now, runner := e.o.host.Now(), &e.o.runner
+	switch {
+	case (!runner.listed || runner.silent) && len(e.Remaining()) > 0:
+		if !e.until.Reached(now) && !e.o.unsupervised() {
+			return false, nil // runnerd may be restarting
+		}
+		if !e.force {
+			return false, errors.New("runnerd is gone, so these instances cannot be stopped: " + leftText(e.Remaining()) +
+				"; restart colloid, or leave them running with `colloid leave --force`")
+		}
+	case len(runner.actual) > 0 && runner.connected:
+		if !e.stop && (e.until.Reached(now) || !e.hasPeers()) {
+			if key, found := e.frozenHere(); found && !e.force {
+				return false, e.frozenRefusal(key)
+			}
+			if key := e.stillServing(); key != "" && e.patient && e.hasPeers() {
+				return false, errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
+					"`, allow more time with --drain, or stop it with `colloid leave --force`")
+			}
+			e.stopRest()
+		}
+		return e.until.Reached(now), nil
+	}
+	return true, nil
+}
+
+// hasPeers reports whether another cell could take over.
+func (e *evacuation) hasPeers() bool {
+	for m := range e.o.host.Members() {
+		if m.ID != e.o.self && (m.State == schema.Alive || m.State == schema.Suspect) {
+			return true
+		}
+	}
+	return false
+}
+
+// stopRest begins to stop all remaining instances.
+func (e *evacuation) stopRest() {
+	longest := reconcile.GraceDefault
+	for _, actual := range e.o.runner.actual {
+		longest = max(longest, actual.Grace)
+	}
+	e.stop, e.until = true, e.o.host.Now().Add(longest+stopSlack)
+	e.o.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
+	e.o.views.runDirty = true
+	e.o.actuate()
+}
+
+// frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
+// operator may stop it (SAFE-1).
+func (e *evacuation) frozenHere() (key string, found bool) {
+	for _, actual := range e.o.actualSorted() {
+		if actual.State != reconcile.Denied && e.o.isFrozen(actual.ID.KeyHash) && (!found || actual.Key < key) {
+			key, found = actual.Key, true
+		}
+	}
+	return key, found
+}
+
+func (e *evacuation) frozenRefusal(key string) error {
+	way := "apply a specification that every cell's version can decode"
+	if view := e.o.views.workloads[key]; view != nil && view.conflicted() {
+		way = "`colloid resolve " + key + "`"
+	}
+	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
+		" first, or stop it with `colloid leave --force`")
+}
+
+// stopSlack is added to the longest stop grace period to get the stop timeout.
+const stopSlack = 5 * time.Second
+
+// leftText lists instances so that an operator can stop them manually.
+func leftText(left []api.LeftInstance) string {
+	var names []string
+	for _, l := range left[:min(len(left), replicasNamed)] {
+		name := fmt.Sprintf("%s/%d", l.Key, l.Slot)
+		if l.PID != 0 {
+			name += fmt.Sprintf(" (process %d)", l.PID)
+		}
+		names = append(names, name)
+	}
+	text := strings.Join(names, ", ")
+	if more := len(left) - replicasNamed; more > 0 {
+		text += fmt.Sprintf(" and %d more", more)
+	}
+	return text
+}
+
+// Remaining returns the local instances that may be running, according to runnerd's last report or, failing that, the
+// published endpoints.
+func (e *evacuation) Remaining() []api.LeftInstance {
+	var list []api.LeftInstance
+	for _, actual := range e.o.actualSorted() {
+		if actual.State != reconcile.Denied && actual.State != reconcile.Exited {
+			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
+		}
+	}
+	if e.o.runner.listed || len(list) > 0 || !e.o.runnerExpected() {
+		return list
+	}
+	for _, id := range sortedEndpointIDs(e.o.views.endpoints) {
+		endpoint := e.o.views.endpoints[id]
+		if view := e.o.views.byHash[endpoint.KeyHash]; id.cell == e.o.self && view != nil {
+			for _, instance := range endpoint.Instances {
+				if instance.State != schema.EndpointExited {
+					list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
+				}
+			}
+		}
+	}
+	return list
+}
+
+// stillServing returns the key of a serving local instance that has no replacement yet, or "".
+func (e *evacuation) stillServing() string {
+	for _, actual := range e.o.actualSorted() {
+		if actual.State == reconcile.Ready && !e.o.reconciler.Draining(actual.ID) {
+			return actual.Key
+		}
+	}
+	return ""
+}

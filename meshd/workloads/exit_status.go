@@ -1,0 +1,68 @@
+package workloads
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/ipc/api"
+	"colloid.net/workload"
+)
+
+// States of instances that exited and will not be restarted.
+const (
+	stateEnded  = "ended"  // exit code 0
+	stateFailed = "failed" // any other exit
+)
+
+// endedState derives a workload's state from its finished instances. One failure fails the workload, while success
+// requires every replica. ok is false if neither applies.
+func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
+	ended := 0
+	for _, instance := range status.Instances {
+		if !instance.Placed || instance.Digest != status.Digest {
+			continue
+		}
+		switch instance.State {
+		case stateFailed:
+			return stateFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
+				whyUnknown(instance)), true
+		case stateEnded:
+			ended++
+		}
+	}
+	if ended > 0 && ended+status.Ready >= status.Replicas {
+		return stateEnded, "", true
+	}
+	return "", "", false
+}
+
+// exitText describes how an instance exited.
+func exitText(instance api.InstanceInfo) string {
+	switch {
+	case instance.ExitCode == nil || *instance.ExitCode < 0:
+		return "exited, exit code unknown"
+	case *instance.ExitCode == 0:
+		return "ended (exit 0)"
+	}
+	return fmt.Sprintf("failed (exit %d)", *instance.ExitCode)
+}
+
+// whyUnknown explains a missing exit code. The instance never ran or was killed, so its own log will not help.
+func whyUnknown(instance api.InstanceInfo) string {
+	reason := strings.TrimSuffix(instance.Reason, textNoRestart)
+	if reason == "" || instance.ExitCode != nil && *instance.ExitCode >= 0 {
+		return ""
+	}
+	return ": " + reason
+}
+
+// textNoRestart is appended to the reason of a finished local instance.
+const textNoRestart = ", will not be restarted"
+
+// workloadNotes warns about limits in spec that are not enforced.
+func workloadNotes(spec *workload.Spec) []string {
+	if spec == nil || spec.DiskMiB == 0 || spec.Runtime != workload.RuntimeProcess {
+		return nil
+	}
+	return []string{fmt.Sprintf("disk limit of %d MiB not enforced: it is used only for placement", spec.DiskMiB)}
+}

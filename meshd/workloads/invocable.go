@@ -1,0 +1,95 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+// Serves ranks a cell as a target for invoking a module: 2 if an instance is ready or draining, 1 if one is starting or
+// the state is unknown, and 0 if all have exited.
+func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
+	endpoint := o.views.endpoints[endpointID{on, workloadName}]
+	if endpoint == nil || len(endpoint.Instances) == 0 {
+		return 1
+	}
+	best := 0
+	for _, instance := range endpoint.Instances {
+		switch instance.State {
+		case schema.EndpointReady, schema.EndpointDraining:
+			return 2
+		case schema.EndpointStarting, schema.EndpointUnready:
+			best = 1
+		}
+	}
+	return best
+}
+
+// WhyNotInvoked explains why no instance of the workload accepts invocations. again reports whether a retry may
+// succeed.
+func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bool) {
+	var view *workloadView
+	for _, kind := range workloadKinds {
+		if other := o.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
+			view = other
+		}
+	}
+	switch {
+	case view == nil:
+		return fmt.Sprintf("no workload is named %.80q: see `colloid status`", workloadName), false
+	case !isModule(view):
+		return view.key + " is not a Wasm module: only modules can be invoked", false
+	}
+	o.freshPlan()
+	status := o.reporter.workloadStatus(view)
+	ended := ""
+	for _, instance := range status.Instances {
+		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
+		switch instance.State {
+		case schema.EndpointReady.String(), schema.EndpointDraining.String():
+			return of + " is not responding or has just exited: try again", true
+		case schema.EndpointStarting.String(), schema.EndpointUnready.String():
+			text = of + " is starting"
+			if instance.Restarts > 0 {
+				text += fmt.Sprintf(", after %d restarts", instance.Restarts)
+			}
+			if instance.Reason != "" {
+				text += ", " + instance.Reason
+			}
+			return text + ": try again", true
+		case "unreachable":
+			ended = cmp.Or(ended, fmt.Sprintf("cell %s, which has an instance of %s, is unreachable", instance.Cell, view.key))
+		default:
+			ended = cmp.Or(ended, of+" has exited: "+cmp.Or(instance.Reason, "see `colloid explain "+view.key+"`"))
+		}
+	}
+	if ended != "" {
+		return ended, false
+	}
+	if status.Reason != "" {
+		return fmt.Sprintf("%s has no instance: %s, %s", view.key, status.State, status.Reason), false
+	}
+	return fmt.Sprintf("%s has no instance yet (%s): try again", view.key, status.State), true
+}
+
+// isModule reports whether a workload is a Wasm module, or might be because its spec is unreadable.
+func isModule(view *workloadView) bool {
+	return view.spec == nil || view.spec.Runtime == workload.RuntimeWasm
+}
+
+// Hosts returns the cells that have instances of a workload, sorted by ID. It uses only local state (STREAM-1).
+func (o *Orchestrator) Hosts(key string) []wire.CellID {
+	name := schema.WorkloadName(key)
+	var hosts []wire.CellID
+	for id := range o.views.endpoints {
+		if id.workload == name {
+			hosts = append(hosts, id.cell)
+		}
+	}
+	slices.Sort(hosts)
+	return hosts
+}

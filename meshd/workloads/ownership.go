@@ -1,0 +1,156 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"math"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
+)
+
+// ownership pins each replica with volumes to the cell that has its data. It keeps its own records for the slots
+// that no volume controller manages.
+type ownership struct {
+	o       *Orchestrator
+	volumes Volumes // may be nil
+}
+
+func ownerKey(name string, slot uint16) string {
+	return schema.RolloutKey(name, schema.RolloutOwner+hex64(uint64(slot)))
+}
+
+// managed returns the owner according to the volume controller.
+func (p *ownership) managed(view *workloadView, slot uint16) (wire.CellID, bool) {
+	if p.volumes == nil || !view.hasVolumes() {
+		return 0, false
+	}
+	return p.volumes.Owner(view.key, slot)
+}
+
+func (p *ownership) gate(view *workloadView, slot uint16) (start, stop bool, why string) {
+	if p.volumes == nil || !view.hasVolumes() {
+		return true, false, ""
+	}
+	return p.volumes.Gate(view.key, slot)
+}
+
+// record returns the owner record of a slot. Its To is 0 if the data was abandoned or the slot has never run.
+func (p *ownership) record(view *workloadView, slot uint16) schema.Assignment {
+	if siblings := p.o.views.rollout(view).owners[slot]; len(siblings) > 0 {
+		return siblings[0]
+	}
+	return schema.Assignment{}
+}
+
+// anchor fills in the anchors of a workload's input.
+func (p *ownership) anchor(view *workloadView) {
+	if !view.hasVolumes() {
+		return
+	}
+	for slot := range max(view.spec.Replicas, view.input.Spec.Replicas) {
+		owner, ok := p.managed(view, slot)
+		if !ok {
+			owner = p.record(view, slot).To
+		}
+		view.input.Anchors = append(view.input.Anchors, owner)
+	}
+}
+
+// joinGroups marks the workloads that share volumes, and extends each member's anchors to the others.
+func joinGroups(workloads []placement.Workload) {
+	groups := map[string][]*placement.Workload{}
+	for i := range workloads {
+		if w := &workloads[i]; len(w.Spec.Volumes) > 0 {
+			name := w.Spec.GroupName(w.Key)
+			groups[name] = append(groups[name], w)
+		}
+	}
+	for name, members := range groups {
+		for _, w := range members {
+			for _, other := range members {
+				if other == w {
+					continue
+				}
+				w.Group = name
+				for slot := range w.Anchors {
+					w.Anchors[slot] = cmp.Or(w.Anchors[slot], other.Anchor(uint16(slot)))
+				}
+			}
+		}
+	}
+}
+
+// claim records this cell as the owner once an instance may have written data. Data that was abandoned on this cell
+// is claimed only if again is set.
+func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bool) {
+	if !view.hasVolumes() && !view.frozen { // in a conflict, the instance may be the only revision with volumes
+		return
+	}
+	o, slot, name := p.o, actual.ID.Slot, schema.WorkloadName(view.key)
+	if _, ok := p.managed(view, slot); ok {
+		o.host.Publish(ownerKey(name, slot), nil)
+		return
+	}
+	record, endpoint := p.record(view, slot), o.endpointOf(view.hash, o.self)
+	if record.To != 0 || record.From == o.self && !again || endpoint == nil ||
+		actual.State == reconcile.Starting && actual.PID == 0 {
+		return
+	}
+	if spec, err := workload.Decode(actual.Spec); err != nil || !spec.Stateful || len(spec.Volumes) == 0 {
+		return
+	}
+	if record.From == o.self {
+		record.From = 0
+	}
+	record.Slot, record.To, record.Since = slot, o.self, endpoint.Since
+	o.host.Publish(ownerKey(name, slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
+}
+
+// reclaim pins abandoned replicas again if they stayed here because the drain or leave was cancelled.
+func (p *ownership) reclaim() {
+	for _, actual := range p.o.actualSorted() {
+		view := p.o.views.byHash[actual.ID.KeyHash]
+		if view != nil && actual.State != reconcile.Denied && p.o.plan.Runs(view.hash, p.o.self, actual.ID.Slot) {
+			p.claim(view, &actual, true)
+		}
+	}
+}
+
+// release frees the replicas whose only copy of the data is on a cell, so that they start elsewhere with empty
+// volumes. Unless abandon is set, it refuses with an error that suggests the command.
+func (p *ownership) release(cell wire.CellID, abandon bool, command string) error {
+	var list []string
+	for _, key := range p.o.workloadKeys() {
+		view := p.o.views.workloads[key]
+		for slot := uint16(0); view.hasVolumes() && slot < view.spec.Replicas; slot++ {
+			if _, managed := p.managed(view, slot); managed || p.record(view, slot).To != cell {
+				continue
+			}
+			if list = append(list, fmt.Sprintf("%s/%d", key, slot)); abandon {
+				record := schema.Assignment{Slot: slot, From: cell, Since: math.MaxUint64} // loses to any concurrent claim
+				p.o.host.Publish(ownerKey(schema.WorkloadName(key), slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
+			}
+		}
+	}
+	if len(list) > 0 && !abandon {
+		return volumesRefusal(list, command)
+	}
+	return nil
+}
+
+// otherCopy returns a cell with data that the owner of a slot lacks, or 0. The data was abandoned, or written during
+// a concurrent first start.
+func (p *ownership) otherCopy(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
+	for _, record := range p.o.views.rollout(view).owners[slot] {
+		for _, cell := range [...]wire.CellID{record.From, record.To} {
+			if cell != 0 && cell != owner {
+				return cell
+			}
+		}
+	}
+	return 0
+}

@@ -1,0 +1,119 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// rolloutView mirrors the rollout.* keys of one workload name.
+type rolloutView struct {
+	fields          map[string]struct{}            // fields that have a value
+	rolloutFailures []schema.RolloutFailure        // sorted by cell
+	good            []byte                         // encoded spec
+	revisions       map[string]revision            // by field
+	owners          map[uint16][]schema.Assignment // by slot; the first concurrent value wins
+	done            map[wire.CellID]*schema.CellEndpoint
+	moves           []schema.Assignment
+	run             uint32 // see workload.Spec.Run
+	runDigest       uint64 // digest of the spec that was scheduled
+}
+
+// siblingsOf returns the non-empty values of a register. They are valid until the next write.
+func siblingsOf(r crdt.Register, found bool) (values [][]byte) {
+	for raw := entriesOf(r, found); len(raw) > 0; {
+		var value []byte
+		if _, value, raw, _ = wire.NextEntry(raw); len(value) > 0 {
+			values = append(values, value)
+		}
+	}
+	return values
+}
+
+// viewRollout mirrors one rollout key and applies it to the workload of that name.
+func (r *rolloutState) viewRollout(key string) {
+	name, field, ok := schema.SplitRollout(key)
+	if !ok || field == schema.RolloutRevisions || field == schema.RolloutMarks {
+		return
+	}
+	view := r.o.views.rollouts[name]
+	if view == nil {
+		view = &rolloutView{
+			fields: map[string]struct{}{}, revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
+			done: map[wire.CellID]*schema.CellEndpoint{},
+		}
+		r.o.views.rollouts[name] = view
+	}
+	newest, _ := r.o.host.Value(key)
+	values := siblingsOf(r.o.host.Store().Get([]byte(key)))
+	view.set(field, newest, values)
+	if view.fields[field] = struct{}{}; len(values) == 0 {
+		delete(view.fields, field)
+	}
+	if len(view.fields) == 0 {
+		delete(r.o.views.rollouts, name)
+	}
+	for _, kind := range workloadKinds {
+		if w := r.o.views.workloads[kind+name]; w != nil {
+			r.applyRollout(w)
+		}
+	}
+	r.o.planChanged()
+}
+
+func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
+	kind, suffix, _ := strings.Cut(field, "-")
+	number, _ := strconv.ParseUint(suffix, 16, 64)
+	switch {
+	case field == schema.RolloutFailed:
+		v.rolloutFailures = nil
+		for _, value := range values {
+			if rolloutFailure, err := schema.ParseRolloutFailure(value); err == nil {
+				v.rolloutFailures = append(v.rolloutFailures, rolloutFailure)
+			}
+		}
+		slices.SortFunc(v.rolloutFailures, func(a, b schema.RolloutFailure) int { return cmp.Compare(a.Cell, b.Cell) })
+	case field == schema.RolloutRun:
+		v.run, v.runDigest = 0, 0
+		for _, value := range values {
+			var run uint32
+			var digest uint64
+			if _, err := fmt.Sscanf(string(value), runFormat, &run, &digest); err == nil && run > v.run {
+				v.run, v.runDigest = run, digest
+			}
+		}
+	case field == schema.RolloutMoves:
+		v.moves = assignmentsOf(values)
+	case kind+"-" == schema.RolloutOwner:
+		v.owners[uint16(number)] = assignmentsOf(values)
+	case kind+"-" == schema.RolloutDone:
+		delete(v.done, wire.CellID(number))
+		if done, err := schema.ParseCellEndpoint(newest); err == nil && len(done.Instances) > 0 {
+			v.done[wire.CellID(number)] = &done
+		}
+	default:
+		r, ok := decodeRevision(newest)
+		if v.revisions[field] = r; !ok {
+			delete(v.revisions, field)
+		}
+		if field == schema.RolloutGood {
+			v.good = r.raw
+		}
+	}
+}
+
+// assignmentsOf merges lists of assignments, oldest first.
+func assignmentsOf(values [][]byte) (all []schema.Assignment) {
+	for _, value := range values {
+		list, _ := schema.ParseAssignments(value)
+		all = append(all, list...)
+	}
+	slices.SortStableFunc(all, func(a, b schema.Assignment) int { return cmp.Compare(a.Since, b.Since) })
+	return all
+}

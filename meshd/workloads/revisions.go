@@ -1,0 +1,138 @@
+package workloads
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+// history keeps the previous revisions of workloads.
+type history struct{ o *Orchestrator }
+
+// Replace implements controller.WriteHooks.
+func (h *history) Replace(key string, value []byte) (committed func()) {
+	before, _ := h.o.host.Value(key)
+	before, outcome := slices.Clone(before), h.outcomeOf(key)
+	return func() { h.remember(key, before, value, outcome) }
+}
+
+// entriesOf returns the entries of a register that may be absent.
+func entriesOf(r crdt.Register, found bool) []byte {
+	if !found {
+		return nil
+	}
+	return r.Entries()
+}
+
+// latestOf returns the value with the highest dot in a register that may be absent.
+func latestOf(r crdt.Register, found bool) (dot wire.Dot, value []byte, ok bool) {
+	if !found {
+		return dot, nil, false
+	}
+	return r.Latest()
+}
+
+// revisionsOf returns the digests of a workload's previous revisions, newest first. Concurrent lists are merged.
+func (h *history) revisionsOf(name string) []uint64 {
+	r, found := h.o.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutRevisions)))
+	_, newest, _ := latestOf(r, found)
+	digests, _ := schema.ParseRevisions(newest)
+	for raw := entriesOf(r, found); len(raw) > 0; {
+		_, value, rest, ok := wire.NextEntry(raw)
+		if !ok {
+			break
+		}
+		raw = rest
+		others, _ := schema.ParseRevisions(value)
+		for _, digest := range others {
+			if !slices.Contains(digests, digest) {
+				digests = append(digests, digest)
+			}
+		}
+	}
+	return digests
+}
+
+// outcomeOf returns the outcome of the workload's current rollout, or 0 if it is undecided.
+func (h *history) outcomeOf(key string) schema.Outcome {
+	view := h.o.views.workloads[key]
+	if view == nil || view.wanted == nil {
+		return 0
+	}
+	if view.rolloutFailure != nil {
+		return schema.OutcomeFailed
+	}
+	if rollout := h.o.views.rollouts[schema.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
+		return schema.OutcomeGood
+	}
+	return 0
+}
+
+// mark records a revision's outcome and drops the outcomes of revisions not in kept.
+func (h *history) mark(name string, digest uint64, outcome schema.Outcome, kept []uint64) {
+	r, found := h.o.host.Store().Get([]byte(schema.RolloutKey(name, schema.RolloutMarks)))
+	_, value, _ := latestOf(r, found)
+	before, _ := schema.ParseMarks(value)
+	var marks []schema.Mark
+	for _, former := range kept {
+		at := slices.IndexFunc(before, func(m schema.Mark) bool { return m.Digest == former })
+		switch {
+		case former == digest && outcome != 0:
+			marks = append(marks, schema.Mark{Digest: digest, Outcome: outcome})
+		case at >= 0:
+			marks = append(marks, before[at])
+		}
+	}
+	if !slices.Equal(before, marks) {
+		h.o.host.Publish(schema.RolloutKey(name, schema.RolloutMarks), schema.AppendMarks(nil, marks))
+	}
+}
+
+// remember adds a replaced spec and its outcome to the revision history and prunes old revisions. Deleting or
+// recreating a workload clears its history.
+func (h *history) remember(key string, before, after []byte, outcome schema.Outcome) {
+	name := schema.WorkloadName(key)
+	switch {
+	case len(after) == 0, len(before) == 0:
+		h.withdrawAll(schema.PrefixRollout + name + ".")
+		return
+	case bytes.Equal(before, after):
+		return
+	}
+	spec, err := workload.Decode(before)
+	if err != nil {
+		return
+	}
+	digest := spec.Digest()
+	past := h.revisionsOf(name)
+	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
+	past = slices.Insert(past, 0, digest)
+	kept := past[:min(len(past), schema.RevisionsMax)]
+	h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(digest)), before)
+	h.o.host.Publish(schema.RolloutKey(name, schema.RolloutRevisions), schema.AppendRevisions(nil, kept))
+	h.mark(name, digest, outcome, kept)
+	for _, old := range past[len(kept):] {
+		h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
+	}
+}
+
+// withdrawAll deletes all keys with the prefix, except volume owners.
+func (h *history) withdrawAll(prefix string) {
+	var names []string
+	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {
+		if name := string(r.Name()); !r.Absent() && schema.CategoryOf(r.Name()) == schema.Derived &&
+			strings.HasPrefix(name, prefix) && !strings.HasPrefix(name, prefix+schema.RolloutOwner) {
+			names = append(names, name)
+		}
+		return true
+	})
+	slices.Sort(names)
+	for _, name := range names {
+		h.o.host.Publish(name, nil)
+	}
+}

@@ -1,0 +1,41 @@
+package workloads
+
+import (
+	"fmt"
+
+	"colloid.net/ipc/api"
+)
+
+// unsigned reports whether a workload has neither a signed spec nor a signed deletion. Its instances keep running.
+func (o *Orchestrator) unsigned(key string) bool {
+	return o.views.workloads[key] == nil && !o.host.Authority().Permits(key, nil)
+}
+
+func (r *reporter) unsignedAlarms() (alarms []api.Alarm) {
+	last := ""
+	for _, actual := range r.o.actualSorted() {
+		if actual.Key != last && r.o.unsigned(actual.Key) {
+			last, alarms = actual.Key, append(alarms, api.Alarm{
+				Severity: "warning", Text: actual.Key + " runs here without a signed spec and will not fail over",
+				Hint: "apply it again; to stop it, then delete it",
+			})
+		}
+	}
+	return alarms
+}
+
+// admission lists the checks of a workload in the order in which runnerd makes them.
+func (r *reporter) admission(view *workloadView) []api.AdmissionCheck {
+	if !view.signed.Active() {
+		return nil
+	}
+	revision := api.AdmissionCheck{Name: "revision", Passed: view.signed.Permits(view.key, view.raw), Detail: "current"}
+	if view.held {
+		revision.Detail = "the signed rollback revision"
+	}
+	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no cell has refused it"}
+	if w := view.input; w != nil && len(w.Denied) > 0 {
+		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", w.Denied[0], w.DenialReasons[0])
+	}
+	return append(view.signed.Explain(view.key), revision, host)
+}

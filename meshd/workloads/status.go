@@ -1,0 +1,425 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
+)
+
+// reporter renders the orchestrator's state for status and explain.
+type reporter struct{ o *Orchestrator }
+
+// Status implements controller.Controller.
+func (o *Orchestrator) Status(status *api.Status) {
+	o.freshPlan()
+	status.Workloads = o.reporter.workloadStatuses()
+	status.Alarms = append(status.Alarms, o.reporter.unsignedAlarms()...)
+	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
+		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
+		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
+	})
+	instances := make(map[string]int)
+	for id, endpoint := range o.views.endpoints {
+		instances[id.cell.String()] += len(endpoint.Instances)
+	}
+	for i := range status.Cells {
+		status.Cells[i].Instances = instances[status.Cells[i].ID]
+		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == schema.Alive.String() {
+			c.State, c.InPlacement = "unknown", false // known only from the snapshot
+		}
+	}
+	o.reporter.alarms(status.Workloads, func(severity, text, hint string) {
+		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+	})
+	if status.Metrics != nil {
+		status.Metrics = append(status.Metrics, []api.Metric{
+			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.actions)},
+			{Name: "colloid_actions_delayed_total", Help: "commands that runnerd could not accept immediately",
+				Kind: "counter", Value: float64(o.actionsDelayed)},
+			{Name: "colloid_instances", Help: "instances on this cell", Kind: "gauge", Value: float64(len(o.runner.actual))},
+		}...)
+	}
+}
+
+func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, text, hint string)) {
+	for _, alarm := range r.o.runner.hello.Alarms {
+		if alarm.Hint == "" {
+			alarm.Hint = "find out who changed the state directory; restarting runnerd clears this alarm"
+		}
+		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
+	}
+	r.absenceAlarms(add)
+	r.unlistedAlarms(add)
+	for i := range workloads {
+		volumeAlarms(&workloads[i], add)
+	}
+	for _, w := range workloads {
+		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
+			add("critical", fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
+				cmp.Or(w.Reason, w.State)), "colloid explain "+w.Key)
+		} else if w.State == "unsatisfied" || w.State == "invalid" {
+			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
+		}
+		if w.State == stateFailed { // will not be restarted, so it needs an operator
+			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
+		}
+		if w.State == "held" || w.State == "stalled" {
+			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
+		}
+		for _, kind := range workloadKinds {
+			if other := kind + schema.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
+				add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
+			}
+		}
+	}
+}
+
+// unlistedAlarms reports local instances that do not fit in their endpoint record. Placement avoids this, except for
+// replicas that follow their volumes and for jobs that reuse a cell.
+func (r *reporter) unlistedAlarms(add func(severity, text, hint string)) {
+	counts := map[string]int{}
+	for _, actual := range r.o.runner.actual {
+		if _, published := endpointInstance(actual); published {
+			counts[actual.Key]++
+		}
+	}
+	for _, key := range r.o.workloadKeys() {
+		record := r.o.endpointOf(r.o.views.workloads[key].hash, r.o.self)
+		if record != nil && counts[key] > len(record.Instances) && r.o.truncated(schema.WorkloadName(key)) {
+			add("critical", fmt.Sprintf("%s has %d instances on this cell, but the cluster can track only %d",
+				key, counts[key], len(record.Instances)), "lower its replicas, or split it into several workloads")
+		}
+	}
+}
+
+func (r *reporter) workloadStatuses() []api.WorkloadStatus {
+	statuses := []api.WorkloadStatus{}
+	for _, key := range r.o.workloadKeys() {
+		statuses = append(statuses, r.workloadStatus(r.o.views.workloads[key]))
+	}
+	return statuses
+}
+
+func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
+	status := api.WorkloadStatus{Key: view.key, Digest: hex64(view.digest), Instances: r.instancesOf(view)}
+	if view.spec != nil {
+		status.Runtime = runtimeName(view.spec.Runtime)
+		status.Image, status.Project = view.spec.Image, view.spec.Project
+		if status.Replicas = view.desired(); view.frozen {
+			status.Replicas = int(view.spec.Replicas)
+		}
+		status.Notes = workloadNotes(view.spec)
+	}
+	old := 0
+	for _, instance := range status.Instances {
+		if instance.State != schema.EndpointReady.String() {
+			continue
+		}
+		status.Serving++
+		if instance.Placed && instance.Digest == status.Digest {
+			status.Ready++
+		} else if instance.Digest != status.Digest {
+			old++
+		}
+	}
+	r.describeRollout(&status, view)
+	r.summarize(&status, view, old)
+	return status
+}
+
+// summarize sets the state and reason of a workload, of which old instances serve an earlier revision.
+func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old int) {
+	unplaced, reason := r.o.plan.Unplaced(view.hash)
+	ended, how, hasEnded := endedState(status)
+	switch {
+	case view.conflicted():
+		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
+	case view.invalid != "":
+		status.State, status.Reason = "invalid", view.invalid
+	case hasEnded && ended == stateFailed:
+		status.State, status.Reason = ended, how
+	case view.held:
+		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
+			status.Digest, status.Desired, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
+	case view.rolloutFailure != nil:
+		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.rolloutFailure.Cell,
+			view.rolloutFailure.Reason)
+	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
+		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
+	case r.crashLoops(view):
+		last := view.failures[len(view.failures)-1]
+		status.State, status.Reason = "crash-loop", fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
+	case status.Ready < status.Replicas && r.waitReason(view) != "":
+		status.State, status.Reason = "waiting", r.waitReason(view)
+	case view.nextRun != 0 && len(view.completed) >= status.Replicas:
+		status.State, status.Reason = "scheduled", "next run at "+time.Unix(view.nextRun, 0).UTC().Format(time.RFC3339)
+	case unplaced > 0:
+		status.State, status.Reason = "unsatisfied", reason
+		if denials := view.input.DenialReasons; len(denials) > 0 {
+			status.Reason += fmt.Sprintf("; on cell %s: %s", view.input.Denied[0], denials[0])
+		}
+	case status.Ready >= status.Replicas:
+		status.State = "ok"
+	case hasEnded:
+		status.State = ended
+	case old > 0:
+		status.State, status.Reason = "updating", notReadyReason(status.Instances)
+	default:
+		status.State, status.Reason = "starting", cmp.Or(endedReason(status.Instances), notReadyReason(status.Instances))
+	}
+	if reason := r.waitsForPreparation(view); reason != "" && (status.State == "updating" || status.State == "starting") {
+		status.Reason = reason
+	}
+	if reason := r.o.secrets.waitsForEnvironment(view); reason != "" && status.Reason == "" && status.State != "ok" {
+		status.Reason = reason
+	}
+}
+
+func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadView) {
+	if view.held {
+		status.Desired = hex64(view.wantedDigest)
+	}
+	if rollout := r.o.views.rollouts[schema.WorkloadName(view.key)]; rollout != nil {
+		good := goodSpec(view.key, rollout.good)
+		status.Good = good != nil && good.InstanceDigest() == view.digest
+	}
+}
+
+// endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
+func endedReason(instances []api.InstanceInfo) string {
+	for _, instance := range instances {
+		switch {
+		case instance.State != schema.EndpointBackoff.String():
+		case instance.Reason != "":
+			return "on cell " + instance.Cell + ": " + instance.Reason
+		default:
+			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
+		}
+	}
+	return ""
+}
+
+// notReadyReason returns an instance's health check failure or, for a local instance, its startup progress. Progress
+// changes too often to replicate.
+func notReadyReason(instances []api.InstanceInfo) string {
+	for _, instance := range instances {
+		if (instance.State == schema.EndpointStarting.String() || instance.State == schema.EndpointUnready.String()) &&
+			instance.Reason != "" {
+			return "on cell " + instance.Cell + ": " + instance.Reason
+		}
+	}
+	return ""
+}
+
+// inOutage reports whether a workload needs an alarm for missing replicas. Waiting for a dependency is progress, since
+// the dependency raises its own alarm.
+func (r *reporter) inOutage(view *workloadView) bool {
+	if d := r.o.jobs.blocker(view); d != nil {
+		if other := r.o.views.named(d.Name); other != nil && other.desired() > 0 && r.o.jobs.blocker(other) == nil &&
+			(d.Condition != workload.ConditionCompleted || other.spec.Restart != workload.RestartAlways) {
+			return false
+		}
+	}
+	return view.outage.overdue(r.o.host.Now(), view.spec)
+}
+
+// crashLoops reports whether a workload keeps failing, and trying another cell has not helped or is impossible.
+func (r *reporter) crashLoops(view *workloadView) bool {
+	return len(view.failures) > 0 && view.outage.healthy == 0 &&
+		slices.ContainsFunc(view.occupants, func(c occupant) bool {
+			return c.live && c.current && r.o.plan.Runs(view.hash, c.cell, c.Slot) &&
+				(view.failedOn(c.cell) || c.standing() == 1 && r.inOutage(view))
+		})
+}
+
+// waitReason explains why a replica is deliberately not started, or returns "".
+func (r *reporter) waitReason(view *workloadView) string {
+	for _, replica := range r.o.plan.Of(view.hash) {
+		switch {
+		case view.hasCompleted(replica.Cell, replica.Slot):
+		case replica.Idle && view.hasVolumes():
+			return fmt.Sprintf("the data of replica %d is on cell %s, which is unavailable", replica.Slot, replica.Cell)
+		case replica.Idle:
+			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
+		case replica.Cell == r.o.self:
+			if start, _, why := r.o.ownership.gate(view, replica.Slot); !start && why != "" {
+				return why
+			}
+		}
+	}
+	return r.o.jobs.waitsFor(view)
+}
+
+// instancesOf lists the instances that the cells report, followed by completed ones that have been removed.
+func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
+	infos, self := []api.InstanceInfo{}, r.o.host.Self()
+	removed := slices.Clone(view.completed)
+	for m := range r.o.host.Members() {
+		endpoint := r.o.endpointOf(view.hash, m.ID)
+		if endpoint == nil {
+			continue
+		}
+		for _, instance := range endpoint.Instances {
+			info := r.instanceInfo(view, m.ID, instance)
+			if endpoint.Address.IsValid() {
+				info.Address = endpoint.Address.String()
+			}
+			switch {
+			case instance.State == schema.EndpointExited && instance.Digest == view.digest:
+				removed = slices.DeleteFunc(removed, func(c occupant) bool { return c.cell == m.ID && c.Slot == instance.Slot })
+			case !r.o.scheduler.live(m) || m.Suspected && self.Isolated:
+				info.State = "unreachable"
+			case r.o.unsupervisedAt(m.ID):
+				info.State = stateUnsupervised
+			case !r.o.scheduler.trusts(m.ID) || m.ID == self.ID && !r.o.runner.known:
+				info.State = "unknown"
+			}
+			if m.ID == self.ID {
+				r.describeLocal(&info, view.hash, instance)
+			}
+			infos = append(infos, info)
+		}
+	}
+	for _, c := range removed {
+		infos = append(infos, r.instanceInfo(view, c.cell, c.EndpointInstance))
+	}
+	return numbered(infos, view.spec != nil && view.spec.Stateful)
+}
+
+// numbered orders instances for the CLI, which names them by position. Unreachable instances come last, except that a
+// stateful workload starts with one instance per slot, so that db/1 is the replica with the volume db-1.
+func numbered(infos []api.InstanceInfo, stateful bool) []api.InstanceInfo {
+	unreachable := func(i api.InstanceInfo) int {
+		if i.State == "unreachable" {
+			return 1
+		}
+		return 0
+	}
+	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return unreachable(a) - unreachable(b) })
+	if !stateful {
+		return infos
+	}
+	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
+	first, others := []api.InstanceInfo{}, []api.InstanceInfo{}
+	for i, info := range infos {
+		if i > 0 && info.Slot == infos[i-1].Slot {
+			others = append(others, info)
+		} else {
+			first = append(first, info)
+		}
+	}
+	return append(first, others...)
+}
+
+func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance schema.EndpointInstance) api.InstanceInfo {
+	info := api.InstanceInfo{
+		Cell: cell.String(), Slot: int(instance.Slot), State: instance.State.String(), Ports: instance.Ports,
+		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
+		Placed: slices.ContainsFunc(r.o.plan.Of(view.hash), func(p placement.Replica) bool {
+			return p.Cell == cell && p.Slot == instance.Slot
+		}),
+	}
+	if other := r.o.ownership.otherCopy(view, instance.Slot, cell); other != 0 && info.Placed && view.hasVolumes() {
+		info.DataOn = other.String()
+	}
+	if instance.State == schema.EndpointExited {
+		code := int(instance.ExitCode)
+		if info.State, info.ExitCode = stateEnded, &code; code != 0 {
+			info.State = stateFailed
+		}
+	}
+	return info
+}
+
+func (r *reporter) describeLocal(info *api.InstanceInfo, keyHash uint64, instance schema.EndpointInstance) {
+	actual, ok := r.o.runner.actual[reconcile.InstanceID{KeyHash: keyHash, Slot: instance.Slot, Digest: instance.Digest}]
+	if !ok {
+		return
+	}
+	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
+	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
+		info.Reason = exitReason(&actual)
+	}
+	if actual.State == reconcile.Exited {
+		info.Reason += textNoRestart
+	}
+}
+
+func runtimeName(r workload.Runtime) string {
+	switch r {
+	case workload.RuntimeOCI:
+		return "oci"
+	case workload.RuntimeWasm:
+		return "wasm"
+	case workload.RuntimeProcess:
+		return "process"
+	}
+	return "unknown"
+}
+
+// explainReply explains a workload's placement.
+func (r *reporter) explainReply(key string) controller.Response {
+	view := r.o.views.workloads[key]
+	if view == nil {
+		return controller.Response{Status: api.NotFound}
+	}
+	r.o.freshPlan()
+	status := r.workloadStatus(view)
+	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
+	if view.input != nil {
+		explanation.Denials = map[string]string{}
+		for i, reason := range view.input.DenialReasons {
+			explanation.Denials[view.input.Denied[i].String()] = reason
+		}
+	}
+	explanation.Admission = r.admission(view)
+	for _, ranked := range r.o.planner.Explain(view.hash) {
+		line := api.RankedCell{
+			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
+		}
+		if ranked.IsFailoverCandidate {
+			line.Reason = r.failoverReason(view, &ranked)
+		}
+		if other := r.o.member(ranked.Cell); other.DampedUntil > r.o.host.Now() {
+			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.o.host.Now()))
+		}
+		for _, instance := range status.Instances {
+			if instance.Cell == line.Cell {
+				line.Instance = instance.State
+				if instance.ExitCode != nil {
+					line.Instance = exitText(instance)
+				}
+				if instance.Reason != "" {
+					line.Instance += ": " + instance.Reason
+				}
+			}
+		}
+		explanation.Ranking = append(explanation.Ranking, line)
+	}
+	for m := range r.o.host.Members() {
+		id := m.ID
+		if m.State != 0 && !m.InService && m.State != schema.Gone {
+			rolloutFailure := "not eligible: " + m.State.String()
+			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: rolloutFailure})
+		}
+	}
+	return controller.JSON(explanation)
+}
+
+// dampedReason returns the placement reason for a cell under flap damping.
+func dampedReason(placed bool, rolloutFailure string, left time.Duration) string {
+	counts := fmt.Sprintf("recently recovered, fully eligible in %ds", int((left+time.Second-1)/time.Second))
+	if placed {
+		return rolloutFailure + " as last resort: " + counts
+	}
+	return counts
+}
