@@ -8,11 +8,12 @@ import (
 	"syscall"
 
 	"colloid.net/internal/cli"
+	"colloid.net/internal/cli/client"
 )
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
-	code := cli.Main(ctx, takeArguments(), cli.Environment{
+	code := cli.Main(ctx, takeArguments(), client.Environment{
 		Input: os.Stdin, Output: os.Stdout, Errors: os.Stderr, Variable: os.Getenv, Root: os.Geteuid() == 0,
 		Abandon: os.Exit,
 	})

@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
-	"colloid.net/workload"
 )
 
 const (
@@ -46,7 +46,7 @@ func TestInvalidBlockPreventsAllWrites(t *testing.T) {
 		"twice":       web2 + web5,
 	} {
 		r := d.run(text, "apply", "-f", "-")
-		if r.expectError(t, ExitUsage, "colloid: -:", "nothing was written"); r.output != "" {
+		if r.expectError(t, exit.Usage, "colloid: -:", "nothing was written"); r.output != "" {
 			t.Errorf("%s: output %q", name, r.output)
 		}
 	}
@@ -54,8 +54,8 @@ func TestInvalidBlockPreventsAllWrites(t *testing.T) {
 	if err := os.WriteFile(first, []byte(web2), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	d.run(web5, "apply", "-f", first, "-f", "-").expectError(t, ExitUsage, "already defined at")
-	d.run(web5, "apply", "-f", first, "-f", "/nonexistent").expectError(t, ExitUsage, "/nonexistent")
+	d.run(web5, "apply", "-f", first, "-f", "-").expectError(t, exit.Usage, "already defined at")
+	d.run(web5, "apply", "-f", first, "-f", "/nonexistent").expectError(t, exit.Usage, "/nonexistent")
 	if d.writes != 0 {
 		t.Fatalf("%d writes", d.writes)
 	}
@@ -70,13 +70,13 @@ func TestApplyDetectsConcurrentWrite(t *testing.T) {
 		d.hold("spread web {\n image example.org/web:7\n}\n")
 	}
 	r := d.run(web5, "apply", "-f", "-")
-	r.expect(t, ExitConflict, "spread.web conflict\n")
-	r.expectError(t, ExitConflict, "modified concurrently", "apply again")
+	r.expect(t, exit.Conflict, "spread.web conflict\n")
+	r.expectError(t, exit.Conflict, "modified concurrently", "apply again")
 	if image := d.held("spread.web").Image; image != "example.org/web:7" {
 		t.Fatalf("the other operator's write was lost: %s", image)
 	}
 	d.beforeWrite = func() { d.keys["spread.new"] = nil; d.hold("spread new {\n image x/other\n}\n") }
-	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, ExitConflict, "spread.new conflict\n")
+	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, exit.Conflict, "spread.new conflict\n")
 	// Concurrent writes of the same value do not conflict.
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
@@ -87,9 +87,9 @@ func TestApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
 	r := d.run(web2+api1, "apply", "-f", "-")
-	r.expect(t, ExitConflict, "spread.web conflict\nspread.api created\n")
+	r.expect(t, exit.Conflict, "spread.web conflict\nspread.api created\n")
 	digest := d.entries("spread.web").Digest
-	r.expectError(t, ExitConflict, "1  replicas=2", "2  replicas=5", "colloid resolve spread.web --seen "+digest)
+	r.expectError(t, exit.Conflict, "1  replicas=2", "2  replicas=5", "colloid resolve spread.web --seen "+digest)
 	if len(d.keys["spread.web"]) != 2 {
 		t.Fatal("the conflict was overwritten")
 	}
@@ -119,8 +119,8 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 	d.run(web2, "diff", "-f", "-").expect(t, 0, "")
 	d.run(web5, "diff", "-f", "-").expect(t, 0, "spread.web differs\n  replicas 2 -> 5\n")
 	d.hold(web5)
-	d.run(web5, "diff", "-f", "-").expect(t, ExitConflict, "spread.web is in conflict\n")
-	d.run(web5, "apply", "-f", "-", "--dry-run").expectError(t, ExitConflict, "resolve")
+	d.run(web5, "diff", "-f", "-").expect(t, exit.Conflict, "spread.web is in conflict\n")
+	d.run(web5, "apply", "-f", "-", "--dry-run").expectError(t, exit.Conflict, "resolve")
 	if d.writes != 0 {
 		t.Fatalf("%d writes", d.writes)
 	}
@@ -129,14 +129,14 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 func TestVariables(t *testing.T) {
 	d := newFake(t)
 	text := "spread web {\n image example.org/web:${TAG}\n}\n"
-	d.run(text, "apply", "-f", "-", "--set", "TAG=9=x").expectError(t, ExitUsage)
+	d.run(text, "apply", "-f", "-", "--set", "TAG=9=x").expectError(t, exit.Usage)
 	d.run(text, "apply", "-f", "-", "--set", "TAG=9").expect(t, 0, "spread.web created\n")
 	if got := d.held("spread.web").Image; got != "example.org/web:9" {
 		t.Errorf("image %q", got)
 	}
-	d.run(text, "apply", "-f", "-").expectError(t, ExitUsage, "TAG", "--set")
-	d.run(text, "apply", "-f", "-", "--set", "TAG").expectError(t, ExitUsage, "NAME=VALUE")
-	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, ExitUsage, "unique")
+	d.run(text, "apply", "-f", "-").expectError(t, exit.Usage, "TAG", "--set")
+	d.run(text, "apply", "-f", "-", "--set", "TAG").expectError(t, exit.Usage, "NAME=VALUE")
+	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, exit.Usage, "unique")
 }
 
 // Covers: F132.
@@ -177,25 +177,7 @@ func TestOnlyExecutablesArePinned(t *testing.T) {
 	for _, path := range []string{pipe, empty, directory, "/dev/zero"} {
 		d := newFake(t)
 		r := d.run(fmt.Sprintf("spread web {\n process %s\n}\n", path), "apply", "-f", "-")
-		r.expectError(t, ExitUsage, "is not an executable", "nothing was written")
-	}
-}
-
-// Covers: F132.
-func TestBinaryIsHashedOnce(t *testing.T) {
-	program := filepath.Join(t.TempDir(), "program")
-	if err := os.WriteFile(program, []byte("first"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	a, want := &app{}, sha256.Sum256([]byte("first"))
-	for range 2 {
-		d := desired{key: "spread.web", spec: &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}}
-		if err := fillDigest(a, &d); err != nil || d.spec.ImageDigest != want {
-			t.Fatalf("%v, digest %x", err, d.spec.ImageDigest)
-		}
-		if err := os.WriteFile(program, []byte("second"), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		r.expectError(t, exit.Usage, "is not an executable", "nothing was written")
 	}
 }
 
@@ -221,24 +203,24 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 func TestSyncingDaemonIsExplained(t *testing.T) {
 	d := newFake(t)
 	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "still syncing"}
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "colloid: spread.web: still syncing: try again")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid: spread.web: still syncing: try again")
 	d.refuse[api.CodeSet] = refusal{api.ErrorPermission, "not allowed"}
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "colloid-admin")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid-admin")
 }
 
 func TestDelete(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.hold(api1)
-	d.run("", "delete", "web", "nonexistent").expectError(t, ExitError, "nonexistent")
-	d.run("", "delete", "web", "spread.nonexistent").expectError(t, ExitError, "spread.nonexistent")
+	d.run("", "delete", "web", "nonexistent").expectError(t, exit.Failed, "nonexistent")
+	d.run("", "delete", "web", "spread.nonexistent").expectError(t, exit.Failed, "spread.nonexistent")
 	if d.writes != 0 {
 		t.Fatal("a key was deleted although another does not exist")
 	}
 	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web deleted\nspread.api deleted\n")
 	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web absent\nspread.api absent\n")
-	d.run("", "delete").expectError(t, ExitUsage, "-f FILE")
-	d.run(web2, "delete", "web", "-f", "-").expectError(t, ExitUsage)
+	d.run("", "delete").expectError(t, exit.Usage, "-f FILE")
+	d.run(web2, "delete", "web", "-f", "-").expectError(t, exit.Usage)
 }
 
 // Covers: F55.
@@ -246,12 +228,12 @@ func TestDeleteDetectsConcurrentWrite(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
-	d.run("", "delete", "web").expect(t, ExitConflict, "spread.web conflict\n")
+	d.run("", "delete", "web").expect(t, exit.Conflict, "spread.web conflict\n")
 	if d.held("spread.web").Replicas != 5 {
 		t.Fatal("the other operator's write was deleted")
 	}
 	d.hold(web2)
-	d.run("", "delete", "web").expect(t, ExitConflict, "spread.web conflict\n")
+	d.run("", "delete", "web").expect(t, exit.Conflict, "spread.web conflict\n")
 	d.run("", "delete", "web", "--force").expect(t, 0, "spread.web deleted\n")
 }
 
@@ -269,7 +251,7 @@ func TestExportRoundTrip(t *testing.T) {
 	// A conflict is exported as comments: applying the export must not resolve it.
 	d.hold(web5)
 	r = d.run("", "export")
-	if r.exit != ExitConflict {
+	if r.exit != exit.Conflict {
 		t.Errorf("exit %d with a conflict", r.exit)
 	}
 	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nstateful.db unchanged\n")

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/operator"
 )
 
@@ -21,7 +22,7 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 		"connect a b --merge": "usage: colloid connect HOST",
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
-		if code != ExitUsage || !strings.Contains(errors, want) {
+		if code != exit.Usage || !strings.Contains(errors, want) {
 			t.Errorf("%s: exit %d, %q lacks %q", arguments, code, errors, want)
 		}
 	}
@@ -49,7 +50,7 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 		"image load -- -a":       "-a",
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
-		if code == ExitOK || strings.Contains(errors, "unknown shorthand flag") || strings.Contains(errors, "unknown flag") ||
+		if code == exit.OK || strings.Contains(errors, "unknown shorthand flag") || strings.Contains(errors, "unknown flag") ||
 			strings.Contains(errors, "; usage:") || !strings.Contains(errors, want) {
 			t.Errorf("%s: exit %d, %q lacks %q", arguments, code, errors, want)
 		}
@@ -60,7 +61,7 @@ func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	d := newFake(t)
 	for _, arguments := range []string{"drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
-		if code != ExitUsage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
+		if code != exit.Usage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
@@ -81,7 +82,7 @@ func TestNoDaemonErrorListsSocketPaths(t *testing.T) {
 	d := newFake(t)
 	missing := t.TempDir() + "/missing"
 	_, errors, code := d.words("--socket", missing, "status")
-	if code != ExitUnreachable || !strings.Contains(errors, "(no socket at "+missing+")") {
+	if code != exit.Unreachable || !strings.Contains(errors, "(no socket at "+missing+")") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
 }
@@ -93,12 +94,12 @@ func TestNotFoundExitsWithStatusOne(t *testing.T) {
 	for _, arguments := range []string{"get nothing", "get spread.nothing", "explain nothing", "delete nothing",
 		"resolve nothing --take 1", "rollout status nothing", "rollout history nothing", "rollout undo nothing",
 		"rollout undo web --to ff", "drain nothing", "uncordon nothing", "forget nothing"} {
-		if _, errors, code := d.words(strings.Fields(arguments)...); code != ExitError || errors == "" {
+		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Failed || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
 	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "drain"} {
-		if _, errors, code := d.words(strings.Fields(arguments)...); code != ExitUsage || errors == "" {
+		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Usage || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
@@ -119,7 +120,7 @@ func TestApplyErrorsIncludePosition(t *testing.T) {
 		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: spread.web: "},
 	} {
 		r := d.run(c.file, strings.Fields(c.arguments)...)
-		if r.exit != ExitUsage || !strings.Contains(r.errors, c.want) || strings.Count(r.errors, "read ") > 0 {
+		if r.exit != exit.Usage || !strings.Contains(r.errors, c.want) || strings.Count(r.errors, "read ") > 0 {
 			t.Errorf("%s: exit %d, %q, want %q", c.arguments, r.exit, r.errors, c.want)
 		}
 	}

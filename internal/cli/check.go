@@ -3,13 +3,14 @@ package cli
 import (
 	"strings"
 
+	"colloid.net/internal/cli/client"
 	"github.com/spf13/cobra"
 )
 
 // CheckArguments parses and validates a command line without running it. Tests use it to check the commands shown in
 // the documentation.
 func CheckArguments(arguments []string) error {
-	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
+	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
 	root := rootCommand(a)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
@@ -37,7 +38,7 @@ func CheckArguments(arguments []string) error {
 // Usage returns the help text of a command such as "image pull", and whether the command exists. The empty name selects
 // the root command.
 func Usage(name string) (text string, known bool) {
-	a := &app{Environment: Environment{Variable: func(string) string { return "" }}}
+	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
 	command := rootCommand(a)
 	command.InitDefaultHelpCmd()
 	command.InitDefaultCompletionCmd()
@@ -60,5 +61,5 @@ func Usage(name string) (text string, known bool) {
 
 // Commands returns the command tree, for generating documentation.
 func Commands() *cobra.Command {
-	return rootCommand(&app{Environment: Environment{Variable: func(string) string { return "" }}})
+	return rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}})
 }

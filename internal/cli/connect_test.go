@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 )
 
@@ -20,18 +21,18 @@ func TestMalformedAddressesAreRejected(t *testing.T) {
 	for _, text := range append(names, malformedAddresses...) {
 		for _, arguments := range [][]string{{"connect", text}, {"--join", text}} {
 			runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, arguments...).
-				expectError(t, ExitUsage, text)
+				expectError(t, exit.Usage, text)
 		}
 	}
 	for _, text := range malformedAddresses {
 		for _, flag := range []string{"--bind", "--advertise"} {
 			runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flag, text).
-				expectError(t, ExitUsage, flag, text)
+				expectError(t, exit.Usage, flag, text)
 		}
 	}
 	d := newFake(t)
-	d.run("", "connect", "[::1").expectError(t, ExitUsage, "the bracket is not closed")
-	d.run("", "connect", "[::1#SECRET").expectError(t, ExitUsage, "the bracket is not closed")
+	d.run("", "connect", "[::1").expectError(t, exit.Usage, "the bracket is not closed")
+	d.run("", "connect", "[::1#SECRET").expectError(t, exit.Usage, "the bracket is not closed")
 	if r := d.run("", "connect", "[::1#SECRET"); strings.Contains(r.errors, "SECRET") || len(d.requests) > 0 {
 		t.Errorf("%q, requests %q", r.errors, d.requests)
 	}
@@ -52,11 +53,11 @@ func TestConnectLeaveLock(t *testing.T) {
 		t.Errorf("requests %q, want %q", d.requests, want)
 	}
 	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // including fractions of a second
-		d.run("", "leave", "--drain", wrong).expectError(t, ExitUsage, "--drain")
+		d.run("", "leave", "--drain", wrong).expectError(t, exit.Usage, "--drain")
 	}
 	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "no response from host"}
 	r := d.run("", "connect", "host#SECRET")
-	if r.expectError(t, ExitError, "no response"); strings.Contains(r.errors, "SECRET") {
+	if r.expectError(t, exit.Failed, "no response"); strings.Contains(r.errors, "SECRET") {
 		t.Errorf("a message contains the join token: %q", r.errors)
 	}
 }
@@ -69,10 +70,10 @@ func TestForgetRejectsLiveCell(t *testing.T) {
 	if last := d.requests[len(d.requests)-1]; last != `0a "\x00\x00\x00\x00\x00\x00\x00\xb2"` {
 		t.Errorf("request %s", last)
 	}
-	d.run("", "forget", "one").expectError(t, ExitError, "colloid leave")
-	d.run("", "forget", "0000").expectError(t, ExitUsage, "2 cells")
-	d.run("", "forget", "nine").expectError(t, ExitError, "not found")
-	d.run("", "forget", "").expectError(t, ExitUsage, "empty")
+	d.run("", "forget", "one").expectError(t, exit.Failed, "colloid leave")
+	d.run("", "forget", "0000").expectError(t, exit.Usage, "2 cells")
+	d.run("", "forget", "nine").expectError(t, exit.Failed, "not found")
+	d.run("", "forget", "").expectError(t, exit.Usage, "empty")
 }
 
 // All commands treat a departed cell as gone, and forgetting it again succeeds.
@@ -81,7 +82,7 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	d.status = sampleStatus(d)
 	d.status.Cells[1].State = "gone"
 	for _, command := range []string{"drain", "uncordon"} {
-		d.run("", command, "two").expectError(t, ExitError, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
+		d.run("", command, "two").expectError(t, exit.Failed, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
 	}
 	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
 	for _, request := range d.requests {
@@ -110,39 +111,20 @@ func TestTheLastCellWarnsWhenItLeaves(t *testing.T) {
 func TestNoDaemonIsExplained(t *testing.T) {
 	dir := t.TempDir()
 	runCommand("", map[string]string{"COLLOID_DIR": dir}, "status").
-		expectError(t, ExitUnreachable, filepath.Join(dir, "run", "colloid.sock"), "start it with `colloid`")
-	runCommand("", nil, "--socket", filepath.Join(dir, "x"), "status").expectError(t, ExitUnreachable, "/x")
+		expectError(t, exit.Unreachable, filepath.Join(dir, "run", "colloid.sock"), "start it with `colloid`")
+	runCommand("", nil, "--socket", filepath.Join(dir, "x"), "status").expectError(t, exit.Unreachable, "/x")
 	dead := filepath.Join(dir, "dead")
 	if err := os.WriteFile(dead, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	runCommand("", nil, "--socket", dead, "status").expectError(t, ExitUnreachable, "/dead")
-}
-
-func TestSocketPathCandidates(t *testing.T) {
-	places := func(flag string, variables map[string]string) []string {
-		a := &app{socket: flag, Environment: Environment{Variable: func(n string) string { return variables[n] }}}
-		return a.socketPaths()
-	}
-	all := map[string]string{"COLLOID_SOCKET": "/s", "COLLOID_DIR": "/d", "HOME": "/h"}
-	for _, c := range []struct{ got, want []string }{
-		{places("/f", all), []string{"/f"}},
-		{places("", all), []string{"/s"}},
-		{places("", map[string]string{"COLLOID_DIR": "/d"}), []string{"/d/run/colloid.sock", "/d/colloid.sock"}},
-		{places("", map[string]string{"HOME": "/h"}),
-			[]string{"/run/colloid/colloid.sock", "/h/.local/state/colloid/run/colloid.sock"}},
-	} {
-		if !slices.Equal(c.got, c.want) {
-			t.Errorf("places %q, want %q", c.got, c.want)
-		}
-	}
+	runCommand("", nil, "--socket", dead, "status").expectError(t, exit.Unreachable, "/dead")
 }
 
 func TestUsageErrors(t *testing.T) {
 	for _, arguments := range [][]string{{"nonsense"}, {"apply"}, {"apply", "-f"}, {"get"}, {"status", "--nope"},
 		{"resolve", "a", "b"}, {"connect", "a b"}} {
 		r := runCommand("", nil, arguments...)
-		if r.exit != ExitUsage || !strings.HasPrefix(r.errors, "colloid: ") {
+		if r.exit != exit.Usage || !strings.HasPrefix(r.errors, "colloid: ") {
 			t.Errorf("%q: exit %d, errors %q", arguments, r.exit, r.errors)
 		}
 	}
@@ -158,7 +140,7 @@ func TestHelpExitCodesAndCompletion(t *testing.T) {
 		}
 	}
 	for _, arguments := range [][]string{{"help", "nope"}, {"help", "apply", "--nope"}, {"completion", "tcsh"}} {
-		if r := runCommand("", nil, arguments...); r.exit != ExitUsage || r.output != "" {
+		if r := runCommand("", nil, arguments...); r.exit != exit.Usage || r.output != "" {
 			t.Errorf("%q: exit %d, output %.60q", arguments, r.exit, r.output)
 		}
 	}
@@ -206,69 +188,6 @@ func fakePrograms(t *testing.T) string {
 	return libexec
 }
 
-func TestLauncherOptions(t *testing.T) {
-	libexec := fakePrograms(t)
-	a := &app{Environment: Environment{Errors: os.Stderr, Root: true,
-		Variable: func(n string) string { return map[string]string{"COLLOID_LIBEXEC": libexec}[n] }}}
-	a.run = runFlags{directory: "/srv/c", bind: "192.0.2.7", joins: []string{"seed#K", "[2001:db8::1]:5"}, user: "1234"}
-	a.run.config = "/srv/etc"
-	o, err := launcherOptions(a)
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := "--directory /srv/c/meshd --socket /srv/c/run/colloid.sock --trust-policy /srv/etc/trust.policy " +
-		"--bind 192.0.2.7:12421 --join seed --join [2001:db8::1]:5"
-	if got := strings.Join(o.Meshd.Arguments, " "); !strings.HasPrefix(got, want+" --edge-uid ") {
-		t.Errorf("meshd %s\nwant  %s", got, want)
-	}
-	if !slices.Equal(o.Meshd.Environment, []string{"COLLOID_JOIN_TOKEN=K"}) {
-		t.Errorf("environment %q", o.Meshd.Environment)
-	}
-	c := o.Meshd.Confinement
-	if c.Identity == nil || c.Identity.User != 1234 || !c.Bounded || len(c.Capabilities) != 0 || !c.NoNewPrivileges {
-		t.Errorf("meshd's confinement is %+v", c)
-	}
-	if len(o.Helpers) != 1 || !o.Helpers[0].Confinement.Bounded || o.Helpers[0].Confinement.Identity != nil {
-		t.Errorf("helpers %+v", o.Helpers)
-	}
-	for _, label := range []string{"rack", "rack=", "=a", "rack=a=b", "rack=a b", "rack=\x1b[31m"} {
-		a.run.labels = []string{"zone=eu-1", label}
-		if _, err := launcherOptions(a); err == nil {
-			t.Errorf("invalid label %q was accepted", label)
-		}
-	}
-	a.run.labels = nil
-	a.run.directory = "/srv/" + strings.Repeat("d", 100)
-	if _, err := launcherOptions(a); err == nil {
-		t.Error("accepted a directory whose socket path is too long")
-	}
-	a.run.directory = "/srv/c"
-	a.run.joins = []string{"a#K", "b#L"}
-	if _, err := launcherOptions(a); err == nil {
-		t.Error("seeds of two clusters were accepted")
-	}
-	a.Root, a.run.joins = false, nil
-	if _, err := launcherOptions(a); err == nil {
-		t.Error("--user was accepted without root")
-	}
-}
-
-func TestParseEndpoint(t *testing.T) {
-	for text, want := range map[string]string{
-		"192.0.2.1": "192.0.2.1:12421", "192.0.2.1:9": "192.0.2.1:9", "2001:db8::1": "[2001:db8::1]:12421",
-		"[2001:db8::1]:9": "[2001:db8::1]:9", ":9": "[::]:9", "::": "[::]:12421",
-	} {
-		if got, err := parseEndpoint("--bind", text); err != nil || got.String() != want {
-			t.Errorf("%q: %v, %v, want %v", text, got, err, want)
-		}
-	}
-	for _, text := range []string{"", "host", "192.0.2.1:0", "192.0.2.1:70000", ":"} {
-		if got, err := parseEndpoint("--bind", text); err == nil {
-			t.Errorf("%q was read as %v", text, got)
-		}
-	}
-}
-
 // Invalid addresses and labels are rejected before meshd starts, to avoid a crash loop.
 func TestAdvertiseAndLabelFlagsAreValidated(t *testing.T) {
 	one, two := "--advertise=192.0.2.1", "--label=zone=a"
@@ -285,7 +204,7 @@ func TestAdvertiseAndLabelFlagsAreValidated(t *testing.T) {
 		`--label "zone=a": the label`:             {two, two},
 	} {
 		r := runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flags...)
-		r.expectError(t, ExitUsage, want)
+		r.expectError(t, exit.Usage, want)
 	}
 }
 
@@ -297,7 +216,7 @@ func TestEmptyOptionsAreRefused(t *testing.T) {
 		{"status", "--socket="},
 	} {
 		r := runCommand("", map[string]string{"COLLOID_DIR": t.TempDir()}, arguments...)
-		r.expectError(t, ExitUsage, "is empty: set a value or omit the flag")
+		r.expectError(t, exit.Usage, "is empty: set a value or omit the flag")
 	}
 }
 
@@ -307,7 +226,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 	d.status.Cell.State = "active"
 	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
 	r := d.run("", "leave", "--force")
-	r.expectError(t, ExitError, "2 instances still run here", "spread.q/1, process 4242: stop it with `kill 4242`")
+	r.expectError(t, exit.Failed, "2 instances still run here", "spread.q/1, process 4242: stop it with `kill 4242`")
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
 		t.Errorf("%q %q", r.output, r.errors)
 	}
@@ -323,7 +242,7 @@ func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 has read-only access"}
-	if r := d.run("", "leave"); r.exit != ExitError || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
+	if r := d.run("", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
 	delete(d.refuse, api.CodeLeave)

@@ -1,6 +1,9 @@
 // Package cli implements the colloid command. It validates the operator's input, sends requests to the local meshd over
 // its Unix socket and prints the replies. It holds no cluster state.
 //
+// This package assembles the command tree. Each group of commands is a subpackage, built on packages client, output
+// and exit.
+//
 // # Output
 //
 // Results go to standard output and diagnostics to standard error. An error is one line that starts with "colloid:" and

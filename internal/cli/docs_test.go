@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/host"
 	"github.com/spf13/cobra"
 )
 
@@ -60,7 +61,7 @@ func renderReference(root *cobra.Command) string {
 			help = append(help, command.Long)
 		}
 		if command.HasAvailableLocalFlags() {
-			flags := flagSections(command.LocalFlags())
+			flags := host.FlagSections(command.LocalFlags())
 			if own, _, found := strings.Cut(flags, "Daemon Flags:"); found && command != root {
 				flags = own + "Daemon Flags: the same as for colloid."
 			}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 )
 
@@ -20,8 +21,8 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db created\nspread.shop-web created\n")
 	d.run("", "apply", "-f", file, "-p", "blog", "--set", "SHOP_TAG=2").expect(t, 0, "spread.blog-db created\nspread.blog-web created\n")
 	d.run("", "diff", "-f", file).expect(t, 0, "")
-	d.run("", "apply", "-f", file, "--set", "SHOP_TGA=2").expectError(t, ExitUsage, "not used")
-	d.run("", "logs", "db").expectError(t, ExitError, "did you mean blog-db or shop-db?")
+	d.run("", "apply", "-f", file, "--set", "SHOP_TGA=2").expectError(t, exit.Usage, "not used")
+	d.run("", "logs", "db").expectError(t, exit.Failed, "did you mean blog-db or shop-db?")
 	native := runCommand("", nil, "convert", "-f", file).output
 	d.run(native, "apply", "-f", "-").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web unchanged\n")
 
@@ -42,13 +43,13 @@ func TestComposeProjectLifecycle(t *testing.T) {
 
 	services("store: {image: a, volumes: [/data]}")
 	d.run("", "apply", "-f", file).expect(t, 0, "stateful.shop-store created\n")
-	d.run("", "scale", "shop-store=2").expectError(t, ExitUsage, "cannot share a volume")
+	d.run("", "scale", "shop-store=2").expectError(t, exit.Usage, "cannot share a volume")
 }
 
 func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
 	d := newFake(t)
 	first := d.held(d.hold(web2)).InstanceDigest()
-	d.run("", "scale", "web=9", "missing=1").expectError(t, ExitError, "not found")
+	d.run("", "scale", "web=9", "missing=1").expectError(t, exit.Failed, "not found")
 	d.run("", "scale", "web", "5").expect(t, 0, "spread.web scaled\n")
 	if d.writes != 1 || d.held("spread.web").InstanceDigest() != first {
 		t.Error("scale wrote too much")
@@ -78,8 +79,8 @@ func TestWaitExitStatus(t *testing.T) {
 		good        bool
 		exit        int
 	}{
-		{"spread", "ok", true, ExitOK}, {"spread", "ok", false, ExitError}, {"spread", "held", true, ExitNeedsHuman},
-		{"job", "ok", true, ExitError}, {"job", "ended", false, ExitOK}, {"job", "failed", false, ExitNeedsHuman},
+		{"spread", "ok", true, exit.OK}, {"spread", "ok", false, exit.Failed}, {"spread", "held", true, exit.NeedsOperator},
+		{"job", "ok", true, exit.Failed}, {"job", "ended", false, exit.OK}, {"job", "failed", false, exit.NeedsOperator},
 	} {
 		d := newFake(t)
 		d.status.Workloads = []api.WorkloadStatus{{Key: c.kind + ".a", State: c.state, Good: c.good, Replicas: 1}}

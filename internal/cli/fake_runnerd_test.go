@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 )
@@ -130,7 +131,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d.runnerd.locked(func() { d.runnerd.references = []string{"localhost/app:4", "localhost/app:3"} })
 	digest := fmt.Sprintf("sha256:%x", d.runnerd.digest(""))
 	loaded := "localhost/app:4@" + digest + "\nlocalhost/app:3@" + digest + "\n"
-	d.run("", "image", "load", file).expect(t, ExitOK, loaded)
+	d.run("", "image", "load", file).expect(t, exit.OK, loaded)
 	if r := d.run("", "image", "ls"); strings.Index(r.output, "localhost/app:3 ") > strings.Index(r.output, "localhost/app:4 ") ||
 		!strings.Contains(r.output, "localhost/app:3 ") {
 		t.Errorf("%s", r.output)
@@ -140,14 +141,14 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	}
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some = "image 2 of 2: no space", true })
 	r := d.run("", "image", "load", file)
-	r.expectError(t, ExitError, "colloid: "+file+": image 2 of 2: no space")
+	r.expectError(t, exit.Failed, "colloid: "+file+": image 2 of 2: no space")
 	if r.output != loaded {
 		t.Errorf("output for the existing ones: %s", r.output)
 	}
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some, d.runnerd.usage = "it is no reference", false, true })
-	d.run("", "image", "pull", "UPPER").expectError(t, ExitUsage, "no reference")
-	d.run("", "image", "rm", "").expectError(t, ExitUsage, "argument 1 is empty")
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitUsage, "no reference", "nothing was written")
+	d.run("", "image", "pull", "UPPER").expectError(t, exit.Usage, "no reference")
+	d.run("", "image", "rm", "").expectError(t, exit.Usage, "argument 1 is empty")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Usage, "no reference", "nothing was written")
 }
 
 // A tag is resolved at apply time, and a moved tag counts as an update.
@@ -155,21 +156,21 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
 	r := d.run(web2, "apply", "-f", "-")
-	r.expect(t, ExitOK, "spread.web created\n")
+	r.expect(t, exit.OK, "spread.web created\n")
 	digest := d.runnerd.digest("example.org/web:1")
-	r.expectError(t, ExitOK, fmt.Sprintf("spread.web: example.org/web:1 is sha256:%x", digest))
+	r.expectError(t, exit.OK, fmt.Sprintf("spread.web: example.org/web:1 is sha256:%x", digest))
 	if held := d.held("spread.web"); held.ImageDigest != digest || held.Architecture != "" {
 		t.Errorf("stored %x, arch %q", held.ImageDigest, held.Architecture)
 	}
-	d.run(web2, "apply", "-f", "-").expect(t, ExitOK, "spread.web unchanged\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.generation = "later" })
-	d.run(web2, "apply", "-f", "-").expect(t, ExitOK, "spread.web updated\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")
 	}
 	before := d.runnerd.asked()
 	pinned := fmt.Sprintf("spread web {\n image example.org/web:1@sha256:%x\n replicas 2\n}\n", digest)
-	d.run(pinned, "apply", "-f", "-").expect(t, ExitOK, "spread.web updated\n")
+	d.run(pinned, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
 	if d.runnerd.asked() != before {
 		t.Error("an image with a digest was resolved")
 	}
@@ -180,33 +181,33 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.refuse = "example.org cannot be reached: no route" })
 	r := d.run(web2+api1, "apply", "-f", "-")
-	r.expectError(t, ExitError, "spread.web", "spread.api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
+	r.expectError(t, exit.Failed, "spread.web", "spread.api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
 	if len(d.keys) != 0 || d.writes != 0 {
 		t.Error("something was written")
 	}
 	if err := os.Remove(filepath.Join(filepath.Dir(d.path), operator.SocketName)); err != nil {
 		t.Fatal(err)
 	}
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "runnerd is not running", "@sha256:")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "runnerd is not running", "@sha256:")
 }
 
 // Covers: F77.
 func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"arm64", "s390x"} })
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitOK, "for arm64 only")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.OK, "for arm64 only")
 	if held := d.held("spread.web"); held.Architecture != "arm64" {
 		t.Errorf("arch %q", held.Architecture)
 	}
 	d.run("spread web {\n image a.org/b\n arch amd64\n}\n", "apply", "-f", "-").
-		expectError(t, ExitError, `available for ["arm64" "s390x"]`, "arch amd64")
+		expectError(t, exit.Failed, `available for ["arm64" "s390x"]`, "arch amd64")
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"riscv64"} })
-	d.run(web2, "apply", "-f", "-").expectError(t, ExitError, "riscv64", "amd64 or arm64")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "riscv64", "amd64 or arm64")
 }
 
 func TestImageCommands(t *testing.T) {
 	d := newFake(t)
-	d.run("", "image", "pull", "example.org/web:1").expect(t, ExitOK,
+	d.run("", "image", "pull", "example.org/web:1").expect(t, exit.OK,
 		fmt.Sprintf("example.org/web:1@sha256:%x\n", d.runnerd.digest("example.org/web:1")))
 	file := filepath.Join(t.TempDir(), "image.tar")
 	if err := os.WriteFile(file, []byte("an archive"), 0o600); err != nil {
@@ -215,22 +216,22 @@ func TestImageCommands(t *testing.T) {
 	r := d.run("", "image", "load", file)
 	loaded := ""
 	d.runnerd.locked(func() { loaded = d.runnerd.loaded })
-	if r.exit != ExitOK || loaded != "an archive" || !strings.HasPrefix(r.output, "(no name)@sha256:") {
+	if r.exit != exit.OK || loaded != "an archive" || !strings.HasPrefix(r.output, "(no name)@sha256:") {
 		t.Errorf("%+v, runnerd read %q", r, loaded)
 	}
 	r = d.run("", "image", "ls")
-	if r.exit != ExitOK || !strings.Contains(r.output, "IMAGE") || !strings.Contains(r.output, "2023-11-14") {
+	if r.exit != exit.OK || !strings.Contains(r.output, "IMAGE") || !strings.Contains(r.output, "2023-11-14") {
 		t.Errorf("%+v", r)
 	}
 	if r = d.run("", "image", "ls", "-o", "json"); !strings.Contains(r.output, `"digest": "sha256:`) {
 		t.Errorf("%+v", r)
 	}
-	d.run("", "image", "rm", "example.org/web:1").expect(t, ExitOK, "")
+	d.run("", "image", "rm", "example.org/web:1").expect(t, exit.OK, "")
 	if r = d.run("", "image", "prune"); !strings.Contains(r.output, "removed example.org/web:1") {
 		t.Errorf("%+v", r)
 	}
-	d.run("", "image", "load", filepath.Dir(file)).expectError(t, ExitUsage, "regular file")
+	d.run("", "image", "load", filepath.Dir(file)).expectError(t, exit.Usage, "regular file")
 	d.runnerd.locked(func() { d.runnerd.refuse = "bad\x1b[2J" })
 	r = d.run("", "image", "pull", "x")
-	r.expectError(t, ExitError, "bad?[2J")
+	r.expectError(t, exit.Failed, "bad?[2J")
 }

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/cli/client"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
@@ -211,7 +212,7 @@ func (d *fakeDaemon) list(prefix string) []string {
 func (d *fakeDaemon) entries(key string) api.Entries {
 	hash := fnv.New64a()
 	for _, v := range d.keys[key] {
-		fmt.Fprint(hash, dotOf(v))
+		fmt.Fprint(hash, client.DotOf(v))
 	}
 	return api.Entries{Key: key, Digest: fmt.Sprintf("%016x", hash.Sum64()), Entries: d.keys[key]}
 }
@@ -226,7 +227,7 @@ func (d *fakeDaemon) write(code api.Code, payload []byte) (api.ReplyStatus, []by
 		d.t.Errorf("malformed write request %q", payload)
 	}
 	held := d.entries(request.Key)
-	seen, _ := expectation(&held)
+	seen, _ := client.Expectation(&held)
 	if len(held.Entries) == 0 {
 		seen = api.ExpectAbsent
 	}
@@ -306,25 +307,25 @@ func (d *fakeDaemon) synchronize() {
 
 func runCommand(input string, variables map[string]string, arguments ...string) result {
 	var output, errors bytes.Buffer
-	exit := Main(context.Background(), arguments, Environment{
+	code := Main(context.Background(), arguments, client.Environment{
 		Input: strings.NewReader(input), Output: &output, Errors: &errors,
 		Variable: func(name string) string { return variables[name] },
 	})
-	return result{exit, output.String(), errors.String()}
+	return result{code, output.String(), errors.String()}
 }
 
-func (r result) expect(t *testing.T, exit int, output string) {
+func (r result) expect(t *testing.T, code int, output string) {
 	t.Helper()
-	if r.exit != exit || r.output != output {
-		t.Errorf("exit %d, output %q, errors %q\nwant exit %d, output %q", r.exit, r.output, r.errors, exit, output)
+	if r.exit != code || r.output != output {
+		t.Errorf("exit %d, output %q, errors %q\nwant exit %d, output %q", r.exit, r.output, r.errors, code, output)
 	}
 }
 
 // expectError checks the exit status, and that standard error is well-formed and contains words.
-func (r result) expectError(t *testing.T, exit int, words ...string) {
+func (r result) expectError(t *testing.T, code int, words ...string) {
 	t.Helper()
-	if r.exit != exit {
-		t.Errorf("exit %d, want %d; errors %q", r.exit, exit, r.errors)
+	if r.exit != code {
+		t.Errorf("exit %d, want %d; errors %q", r.exit, code, r.errors)
 	}
 	for _, word := range words {
 		if !strings.Contains(r.errors, word) {

@@ -5,6 +5,7 @@ import (
 	"runtime"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/internal/launcher"
 	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
@@ -37,5 +38,5 @@ func TestPermissionErrorListsGroups(t *testing.T) {
 		}
 		done <- d.runWith("", map[string]string{}, "status")
 	}()
-	(<-done).expectError(t, ExitError, "permission denied", "group "+api.GroupRead, api.GroupWrite)
+	(<-done).expectError(t, exit.Failed, "permission denied", "group "+api.GroupRead, api.GroupWrite)
 }

@@ -1,6 +1,10 @@
 package cli
 
-import "testing"
+import (
+	"testing"
+
+	"colloid.net/internal/cli/exit"
+)
 
 func TestApplyRejectsLikelyTypos(t *testing.T) {
 	const volumes, vip = "volume config /etc/app; volume data /data", "vip 10.0.0.100:80 target="
@@ -26,7 +30,7 @@ func TestApplyRejectsLikelyTypos(t *testing.T) {
 				apply(test.after).expect(t, 0, "stateful.db updated\n")
 				return
 			}
-			if apply(test.after).expectError(t, ExitUsage, test.refusal); d.writes != 1 {
+			if apply(test.after).expectError(t, exit.Usage, test.refusal); d.writes != 1 {
 				t.Fatalf("%d writes, want 1", d.writes)
 			}
 			apply(test.after, "--force").expect(t, 0, "stateful.db updated\n")

@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/host"
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 )
@@ -12,7 +14,7 @@ import (
 // Daemon flags appear in their own section, and only for commands that start a cell.
 func TestHelpShowsTheFlagsOfTheDaemon(t *testing.T) {
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
-	new(runFlags).register(flags)
+	host.RegisterCellFlags(new(client.CellFlags), flags)
 	for _, arguments := range [][]string{{"--help"}, {"connect", "--help"}} {
 		own, daemon, split := strings.Cut(runCommand("", nil, arguments...).output, "\nDaemon Flags:\n")
 		if !split || !strings.Contains(own, "\nFlags:\n") || !strings.Contains(own, "--help") {
@@ -52,5 +54,5 @@ func TestEveryCommandHasExample(t *testing.T) {
 			check(sub)
 		}
 	}
-	check(rootCommand(&app{Environment: Environment{Variable: func(string) string { return "" }}}))
+	check(rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}))
 }

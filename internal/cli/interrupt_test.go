@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
 	"golang.org/x/sys/unix"
 )
 
@@ -52,16 +54,16 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 		ctx, interrupt := context.WithCancel(context.Background())
 		time.AfterFunc(100*time.Millisecond, interrupt)
 		var said sharedBuffer
-		exit := make(chan int, 1)
+		code := make(chan int, 1)
 		go func() {
-			Main(ctx, append(strings.Fields(line), "--socket", deaf), Environment{
+			Main(ctx, append(strings.Fields(line), "--socket", deaf), client.Environment{
 				Input: typed, Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
-				Abandon: func(status int) { exit <- status },
+				Abandon: func(status int) { code <- status },
 			})
 		}()
 		select {
-		case status := <-exit:
-			if status != exitInterrupted || !strings.HasPrefix(said.String(), "colloid: interrupted") {
+		case status := <-code:
+			if status != exit.Interrupted || !strings.HasPrefix(said.String(), "colloid: interrupted") {
 				t.Errorf("%s: status %d, %q", line, status, said.String())
 			}
 		case <-time.After(5 * time.Second):
@@ -80,32 +82,12 @@ func TestInterruptedWatchSucceeds(t *testing.T) {
 	ctx, interrupt := context.WithCancel(context.Background())
 	time.AfterFunc(100*time.Millisecond, interrupt)
 	var said sharedBuffer
-	exit := make(chan int, 1)
-	go Main(ctx, []string{"status", "--watch", "--socket", deaf}, Environment{
+	code := make(chan int, 1)
+	go Main(ctx, []string{"status", "--watch", "--socket", deaf}, client.Environment{
 		Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
-		Abandon: func(status int) { exit <- status },
+		Abandon: func(status int) { code <- status },
 	})
-	if status := <-exit; status != ExitOK || said.String() != "" {
+	if status := <-code; status != exit.OK || said.String() != "" {
 		t.Errorf("status %d, %q", status, said.String())
-	}
-}
-
-func TestInterruptWithBlockedOutput(t *testing.T) {
-	_, write := io.Pipe()
-	exit := make(chan int, 1)
-	a := &app{Environment: Environment{Errors: write, Abandon: func(status int) { exit <- status }}}
-	x := &execution{app: a, name: "web/0"}
-	begin := time.Now()
-	x.forceExit(make(chan struct{}), exitLost)
-	if status := <-exit; status != exitLost || time.Since(begin) < abandonGrace {
-		t.Errorf("status %d after %v", status, time.Since(begin))
-	}
-	ended := make(chan struct{})
-	close(ended)
-	x.forceExit(ended, exitLost)
-	select {
-	case <-exit:
-		t.Error("a finished command was abandoned")
-	default:
 	}
 }

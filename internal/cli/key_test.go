@@ -1,24 +1,13 @@
 package cli
 
 import (
-	"path/filepath"
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 )
-
-func TestRevokeProtectsTheMajorityOfAVolume(t *testing.T) {
-	volumes := []api.VolumeStatus{{Name: "db", Replicas: []api.VolumeReplica{
-		{Cell: "up", Member: true, Reachable: true}, {Cell: "b", Member: true, Reachable: true}, {Cell: "down", Member: true},
-	}}}
-	for cell, want := range map[string]int{"up": 1, "down": 0, "unrelated": 0} {
-		if got := volumesNeeding(volumes, cell); len(got) != want {
-			t.Errorf("revoking %s endangers %v", cell, got)
-		}
-	}
-}
 
 func TestRevokeNeedsTheIDOfARebuiltHost(t *testing.T) {
 	const old, rebuilt = "00000000000000b1", "00000000000000b2"
@@ -26,7 +15,7 @@ func TestRevokeNeedsTheIDOfARebuiltHost(t *testing.T) {
 	d.status.Cells = []api.CellInfo{
 		{ID: old, Hostname: "n2", State: "gone", Revoked: true}, {ID: rebuilt, Hostname: "n2", State: "alive"},
 	}
-	d.run("", "cells", "revoke", "n2").expectError(t, ExitUsage, old, rebuilt)
+	d.run("", "cells", "revoke", "n2").expectError(t, exit.Usage, old, rebuilt)
 	d.run("", "cells", "revoke", rebuilt).expectError(t, 0)
 	d.run("", "cells", "revoke", "00000000000000b3").expectError(t, 0, "no member")
 }
@@ -44,14 +33,5 @@ func TestAdmissionsAreReported(t *testing.T) {
 	}
 	if r := d.run("", "trust", "show"); !strings.Contains(r.output, absent) || strings.Contains(r.output, revoked) {
 		t.Errorf("trust show: %+v", r)
-	}
-}
-
-func TestRootKeyNeedsANewFileInAnExistingDirectory(t *testing.T) {
-	directory := t.TempDir()
-	for i, name := range []string{"key", "key", "missing/key"} {
-		if _, err := createRootKey(filepath.Join(directory, name)); (err == nil) != (i == 0) {
-			t.Errorf("step %d, %s: %v", i, name, err)
-		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/cluster"
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 )
 
@@ -103,7 +105,7 @@ func TestNetcheckDocument(t *testing.T) {
 	d := newFake(t)
 	d.status = behindNAT()
 	r := d.run("", "netcheck", "-o", "json")
-	var got netcheckDocument
+	var got cluster.NetcheckDocument
 	if err := json.Unmarshal([]byte(r.output), &got); err != nil || r.exit != 0 {
 		t.Fatalf("exit %d, %v", r.exit, err)
 	}
@@ -137,7 +139,7 @@ func TestNetcheckWrongFlags(t *testing.T) {
 	d := newFake(t)
 	for _, arguments := range [][]string{{"netcheck", "-o", "yaml"}, {"netcheck", "peer"}, {"netcheck", "--port-mapping", "maybe"},
 		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}, {"--port-search", "maybe"}} {
-		if r := d.run("", arguments...); r.exit != ExitUsage || r.errors == "" {
+		if r := d.run("", arguments...); r.exit != exit.Usage || r.errors == "" {
 			t.Errorf("%v: exit %d, %q", arguments, r.exit, r.errors)
 		}
 	}

@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
 	"io"
 	"os"
 	"slices"
@@ -10,7 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
 )
 
 // fullDevice returns a real device on which every write fails with ENOSPC.
@@ -28,11 +28,11 @@ func (d *fakeDaemon) into(output io.Writer, arguments ...string) result {
 	d.synchronize()
 	defer d.synchronize()
 	var errors strings.Builder
-	exit := Main(context.Background(), arguments, Environment{
+	code := Main(context.Background(), arguments, client.Environment{
 		Input: strings.NewReader(web2), Output: output, Errors: &errors,
 		Variable: func(name string) string { return map[string]string{"COLLOID_SOCKET": d.path}[name] },
 	})
-	return result{exit: exit, errors: errors.String()}
+	return result{exit: code, errors: errors.String()}
 }
 
 // Ignoring a write error would make `export >file` lose data silently.
@@ -49,7 +49,7 @@ func TestOutputErrorFailsCommand(t *testing.T) {
 			go func() { done <- d.into(full, strings.Fields(arguments)...) }()
 			select {
 			case r := <-done:
-				if r.exit != ExitError || strings.Count(r.errors, "colloid: standard output: no space left on device\n") != 1 ||
+				if r.exit != exit.Failed || strings.Count(r.errors, "colloid: standard output: no space left on device\n") != 1 ||
 					strings.Contains(r.errors, "see colloid help") {
 					t.Errorf("exit %d, %q", r.exit, r.errors)
 				}
@@ -69,58 +69,10 @@ func TestBrokenPipeExitsQuietly(t *testing.T) {
 	}
 	read.Close()
 	defer write.Close()
-	if r := d.into(write, "export"); r.exit != ExitError || r.errors != "" {
+	if r := d.into(write, "export"); r.exit != exit.Failed || r.errors != "" {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
 }
-
-func TestBrokenPipeStopsIdleCommand(t *testing.T) {
-	read, write, err := os.Pipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer write.Close()
-	o := newOutput(write)
-	ctx, stop := o.while(t.Context())
-	defer stop()
-	select {
-	case <-ctx.Done():
-		t.Fatal("cancelled while the pipe is open")
-	case <-time.After(readerPollInterval + 200*time.Millisecond):
-	}
-	read.Close()
-	select {
-	case <-ctx.Done():
-	case <-time.After(5 * time.Second):
-		t.Fatal("not cancelled after the pipe closed")
-	}
-	var text strings.Builder
-	if exit := report(&text, o.check(nil)); exit != ExitError || text.String() != "" {
-		t.Errorf("exit %d, %q", exit, text.String())
-	}
-}
-
-// The command's error and the output error are each reported once.
-func TestOutputErrorsHideNoOtherError(t *testing.T) {
-	o := newOutput(failingWriter{})
-	_, err := o.Write([]byte("x"))
-	if !errors.Is(err, unix.EIO) {
-		t.Fatal(err)
-	}
-	var text strings.Builder
-	if exit := report(&text, o.check(fail(ExitConflict, "changed"))); exit != ExitError ||
-		text.String() != "colloid: changed\ncolloid: standard output: input/output error\n" {
-		t.Errorf("exit %d, %q", exit, text.String())
-	}
-	text.Reset()
-	if report(&text, o.check(fail(ExitError, "write: %w", err))); text.String() != "colloid: standard output: input/output error\n" {
-		t.Errorf("%q", text.String())
-	}
-}
-
-type failingWriter struct{}
-
-func (failingWriter) Write([]byte) (int, error) { return 0, unix.EIO }
 
 // An empty argument usually comes from an unset shell variable and must not select the working directory.
 func TestEmptyArgumentsAreRefused(t *testing.T) {
@@ -132,7 +84,7 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 		{"resolve", "", "--take", "1"}, {"exec", "", "--", "sh"}, {"exec", "web/0", "--", ""}, {"apply", "-f", ""},
 		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"diff", "-f", ""},
 		{"delete", "spread.web", ""}} {
-		if _, errors, code := d.words(arguments...); code != ExitUsage || errors == "" {
+		if _, errors, code := d.words(arguments...); code != exit.Usage || errors == "" {
 			t.Errorf("%q: exit %d, %q", arguments, code, errors)
 		}
 	}

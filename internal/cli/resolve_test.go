@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 )
 
@@ -20,13 +21,13 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 	if strings.Contains(r.errors, "replicas 5") {
 		t.Errorf("the chosen value is reported as replaced: %q", r.errors)
 	}
-	d.run("", "resolve", "web", "--take", "1").expectError(t, ExitError, "not in conflict", "apply")
+	d.run("", "resolve", "web", "--take", "1").expectError(t, exit.Failed, "not in conflict", "apply")
 }
 
 func TestResolveFromFile(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
-	d.run(api1, "resolve", "spread.web", "--from-file", "-").expectError(t, ExitUsage, "no block for spread.web")
+	d.run(api1, "resolve", "spread.web", "--from-file", "-").expectError(t, exit.Usage, "no block for spread.web")
 	d.run("spread web {\n image example.org/web:1\n replicas ${N}\n}\n", "resolve", "spread.web", "--from-file", "-",
 		"--set", "N=3").expect(t, 0, "spread.web resolved\n")
 	if d.held("spread.web").Replicas != 3 {
@@ -42,9 +43,9 @@ func TestResolveRefusesWhenAThirdValueArrived(t *testing.T) {
 	seen := d.entries("spread.web").Digest
 	d.hold(third) // after the operator ran status
 	d.run("", "resolve", "web", "--seen", seen, "--take", "1").
-		expectError(t, ExitConflict, "has changed since it was shown", "replicas=9")
+		expectError(t, exit.Conflict, "has changed since it was shown", "replicas=9")
 	d.beforeWrite = func() { d.hold(third) } // between the command's read and write
-	d.run("", "resolve", "web", "--take", "1").expectError(t, ExitConflict, "modified concurrently")
+	d.run("", "resolve", "web", "--take", "1").expectError(t, exit.Conflict, "modified concurrently")
 	if d.writes != 0 {
 		t.Fatal("unseen values were replaced")
 	}
@@ -53,10 +54,10 @@ func TestResolveRefusesWhenAThirdValueArrived(t *testing.T) {
 func TestResolveUsage(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
-	d.run("", "resolve", "web").expectError(t, ExitUsage, "--take")
-	d.run(web2, "resolve", "web", "--take", "1", "--from-file", "-").expectError(t, ExitUsage)
-	d.run("", "resolve", "web", "--take", "0").expectError(t, ExitUsage, "values 1 to 2")
-	d.run("", "resolve", "web", "--take", "3").expectError(t, ExitUsage, "values 1 to 2")
+	d.run("", "resolve", "web").expectError(t, exit.Usage, "--take")
+	d.run(web2, "resolve", "web", "--take", "1", "--from-file", "-").expectError(t, exit.Usage)
+	d.run("", "resolve", "web", "--take", "0").expectError(t, exit.Usage, "values 1 to 2")
+	d.run("", "resolve", "web", "--take", "3").expectError(t, exit.Usage, "values 1 to 2")
 }
 
 func TestResolveMayChooseADeletion(t *testing.T) {
@@ -78,15 +79,15 @@ func TestGetShowsAllValuesOfAConflict(t *testing.T) {
 	}
 	d.hold(web5)
 	r = d.run("", "get", "web")
-	if r.exit != ExitConflict || !strings.Contains(r.output, "#     replicas 2") ||
+	if r.exit != exit.Conflict || !strings.Contains(r.output, "#     replicas 2") ||
 		!strings.Contains(r.output, "#     replicas 5") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
 	r = d.run("", "get", "web", "-o", "json")
-	if r.exit != ExitConflict || !strings.Contains(r.output, `"digest": "`+d.entries("spread.web").Digest) {
+	if r.exit != exit.Conflict || !strings.Contains(r.output, `"digest": "`+d.entries("spread.web").Digest) {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
-	d.run("", "get", "spread.none").expectError(t, ExitError, "not found")
+	d.run("", "get", "spread.none").expectError(t, exit.Failed, "not found")
 }
 
 // Values must be distinguishable even if their summaries are equal.
@@ -95,7 +96,7 @@ func TestConflictShowsDifferences(t *testing.T) {
 	d.hold("spread web {\n process /b\n args 711\n}\n")
 	d.hold("spread web {\n process /b\n args 723\n}\n")
 	r := d.run("spread web {\n process /nowhere/b\n}\n", "apply", "-f", "-")
-	if r.exit != ExitConflict || !strings.Contains(r.errors, "args 711") || !strings.Contains(r.errors, "args 723") {
+	if r.exit != exit.Conflict || !strings.Contains(r.errors, "args 711") || !strings.Contains(r.errors, "args 723") {
 		t.Errorf("exit %d, errors %q", r.exit, r.errors)
 	}
 }
@@ -107,7 +108,7 @@ func TestInvalidKeyIsUsageError(t *testing.T) {
 		"spread." + strings.Repeat("a", 100)} {
 		for _, command := range []string{"get", "delete", "explain"} {
 			r := d.run("", command, name)
-			r.expectError(t, ExitUsage, "invalid key")
+			r.expectError(t, exit.Usage, "invalid key")
 			if len(r.errors) > 500 || strings.Contains(r.errors, "\x1b") {
 				t.Errorf("%s: %d bytes, %.100q", command, len(r.errors), r.errors)
 			}
@@ -130,7 +131,7 @@ func TestRemedyIsNotRepeated(t *testing.T) {
 		d := newFake(t)
 		d.refuse[api.CodeSet] = c.refusal
 		pinned := strings.Replace(web2, "web:1", "web:1@sha256:"+strings.Repeat("a", 64), 1)
-		if r := d.run(pinned, "apply", "-f", "-"); r.exit != ExitError || r.errors != c.want {
+		if r := d.run(pinned, "apply", "-f", "-"); r.exit != exit.Failed || r.errors != c.want {
 			t.Errorf("exit %d, errors %q, want %q", r.exit, r.errors, c.want)
 		}
 	}
@@ -139,9 +140,9 @@ func TestRemedyIsNotRepeated(t *testing.T) {
 func TestShorthandMustBeUnambiguous(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
-	d.run("", "get", "nothing").expectError(t, ExitError, "workload nothing not found")
+	d.run("", "get", "nothing").expectError(t, exit.Failed, "workload nothing not found")
 	d.hold("stateful web {\n image example.org/db:1\n volume data /data\n}\n")
-	d.run("", "get", "web").expectError(t, ExitUsage, "ambiguous", "spread.web", "stateful.web")
+	d.run("", "get", "web").expectError(t, exit.Usage, "ambiguous", "spread.web", "stateful.web")
 	if r := d.run("", "get", "stateful.web"); r.exit != 0 {
 		t.Errorf("exit %d, errors %q", r.exit, r.errors)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 	"colloid.net/workload"
 )
@@ -86,7 +87,7 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 		"secret A from literal " + strings.Repeat("geheim", 30000):                       "pass it as a file",
 	} {
 		r := d.run("spread web { image a/b; "+statement+" }", "apply", "-f", "-")
-		r.expectError(t, ExitUsage, wantError, "nothing was written")
+		r.expectError(t, exit.Usage, wantError, "nothing was written")
 		if strings.Contains(r.errors, "geheim") {
 			t.Errorf("the error shows a value: %.200s", r.errors)
 		}
@@ -128,12 +129,12 @@ func TestRolloutStatusExits(t *testing.T) {
 		exit   int
 		says   string
 	}{
-		{"ok", nil, ExitOK, "2 of 2 ready in version 00000000000000d2"},
-		{"ok", old, ExitError, "old 00000000000000d1"},
-		{"updating", old, ExitError, "updating"},
-		{"held", func(w *api.WorkloadStatus) { w.Reason = "exit code 1\x1b[2J" }, ExitNeedsHuman, "held"},
-		{"stalled", nil, ExitNeedsHuman, "stalled"},
-		{"conflict", nil, ExitNeedsHuman, "conflict"},
+		{"ok", nil, exit.OK, "2 of 2 ready in version 00000000000000d2"},
+		{"ok", old, exit.Failed, "old 00000000000000d1"},
+		{"updating", old, exit.Failed, "updating"},
+		{"held", func(w *api.WorkloadStatus) { w.Reason = "exit code 1\x1b[2J" }, exit.NeedsOperator, "held"},
+		{"stalled", nil, exit.NeedsOperator, "stalled"},
+		{"conflict", nil, exit.NeedsOperator, "conflict"},
 	} {
 		d.workload(test.state, test.change)
 		r := d.run("", "rollout", "status", "web")
@@ -142,17 +143,17 @@ func TestRolloutStatusExits(t *testing.T) {
 		}
 	}
 	d.workload("ok", nil) // ready for less than ten seconds
-	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != ExitError {
+	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != exit.Failed {
 		t.Errorf("watch: exit %d", r.exit)
 	}
 	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
 	r := d.run("", "rollout", "status", "web", "--watch", "-o", "json")
 	var w api.WorkloadStatus
-	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != ExitOK || !w.Good {
+	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != exit.OK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
-	d.run("", "rollout", "status", "other").expectError(t, ExitError, "workload other not found")
-	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, ExitUsage, "--watch")
+	d.run("", "rollout", "status", "other").expectError(t, exit.Failed, "workload other not found")
+	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--watch")
 }
 
 // former adds a revision to the history.
@@ -206,7 +207,7 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 func TestRolloutUndo(t *testing.T) {
 	d := newFake(t)
 	d.hold(web5)
-	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no previous version")
+	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no previous version")
 	oldestStored := d.former(strings.Replace(web2, "web:1", "web:0", 1))
 	beforeStored := d.former(web2)
 	oldest, before := d.instances("rollout.web.past-"+oldestStored), d.instances("rollout.web.past-"+beforeStored)
@@ -214,7 +215,7 @@ func TestRolloutUndo(t *testing.T) {
 		d.instances("spread.web")+"  current          replicas=5, image=example.org/web:1, sha256=1b0bb9e04a8c\n"+
 			before+"  unproven         replicas=2, image=example.org/web:1\n"+
 			oldest+"  unproven         replicas=2, image=example.org/web:0\n")
-	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good", "--to")
+	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "--to")
 	d.marks(oldestStored+"=good", beforeStored+"=good")
 	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=2, image=example.org/web:1\n")
 	if d.held("spread.web").Replicas != 2 {
@@ -224,7 +225,7 @@ func TestRolloutUndo(t *testing.T) {
 		"spread.web rolled back to "+oldest+": replicas=2, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", oldestStored).expect(t, 0,
 		"spread.web rolled back to "+oldest+": replicas=2, image=example.org/web:0\n")
-	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, ExitError, "rollout history")
+	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, exit.Failed, "rollout history")
 	// The last good version comes first.
 	delete(d.keys, "spread.web")
 	d.hold(web5)
@@ -234,7 +235,7 @@ func TestRolloutUndo(t *testing.T) {
 	d.hold(web5)
 	writes := d.writes
 	d.beforeWrite = func() { d.keys["spread.web"][0].Sequence++ }
-	d.run("", "rollout", "undo", "web").expectError(t, ExitConflict, "modified concurrently")
+	d.run("", "rollout", "undo", "web").expectError(t, exit.Conflict, "modified concurrently")
 	if d.writes != writes {
 		t.Error("overwrote a concurrent change")
 	}
@@ -269,9 +270,9 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 	d.marks(badStored + "=failed")
 	d.workload("ok", nil)
 	writes := d.writes
-	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good", "history")
+	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "history")
 	d.marks() // undone before the rollout had an outcome
-	d.run("", "rollout", "undo", "web").expectError(t, ExitError, "no other version that is known to be good")
+	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good")
 	if d.writes != writes {
 		t.Error("something was written")
 	}
@@ -323,9 +324,9 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d.run("", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
 	d.run("", "uncordon", "one").expect(t, 0, "one uncordoned\n")
 	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, "one accepts no new workloads\n")
-	d.run("", "drain", "two").expectError(t, ExitError, `cell "two" not found`)
+	d.run("", "drain", "two").expectError(t, exit.Failed, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
-	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, ExitError, "not empty after 10ms",
+	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
 		"spread.web (ready, no cell for 1 of 2 replicas)")
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
 	if joined := strings.Join(d.requests, "\n"); !strings.Contains(joined, want) {

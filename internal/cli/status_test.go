@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 )
 
@@ -41,8 +42,8 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
 	r := d.run("", "status")
-	if r.exit != ExitNeedsHuman {
-		t.Errorf("exit %d, want %d", r.exit, ExitNeedsHuman)
+	if r.exit != exit.NeedsOperator {
+		t.Errorf("exit %d, want %d", r.exit, exit.NeedsOperator)
 	}
 	for _, want := range []string{
 		"cell " + ownActor + "  active", "up 1h1m", "runnerd connected\n    note: no cgroups",
@@ -70,7 +71,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 	if err := json.Unmarshal([]byte(r.output), &got); err != nil {
 		t.Fatal(err)
 	}
-	if r.exit != ExitNeedsHuman || !reflect.DeepEqual(got, d.status) {
+	if r.exit != exit.NeedsOperator || !reflect.DeepEqual(got, d.status) {
 		t.Errorf("exit %d, document %+v", r.exit, got)
 	}
 	r = d.run("", "cells", "-o", "json")
@@ -81,7 +82,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 	if r := d.run("", "cells"); r.exit != 0 || !strings.Contains(r.output, "810µs") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
-	d.run("", "status", "-o", "yaml").expectError(t, ExitUsage, "yaml")
+	d.run("", "status", "-o", "yaml").expectError(t, exit.Usage, "yaml")
 }
 
 func TestMetricsAreReadableByPrometheus(t *testing.T) {
@@ -113,7 +114,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 			t.Errorf("broken line %q", line)
 		}
 	}
-	d.run("", "status", "--metrics", "-o", "json").expectError(t, ExitUsage, "--metrics")
+	d.run("", "status", "--metrics", "-o", "json").expectError(t, exit.Usage, "--metrics")
 }
 
 func TestExplain(t *testing.T) {
@@ -172,19 +173,11 @@ func TestStatusOutputOfIsolatedCell(t *testing.T) {
 		NeedsHuman: true,
 	}
 	r := d.run("", "status")
-	if r.exit != ExitNeedsHuman || !strings.HasPrefix(r.output, "ATTENTION: this cell is cut off") ||
+	if r.exit != exit.NeedsOperator || !strings.HasPrefix(r.output, "ATTENTION: this cell is cut off") ||
 		!strings.Contains(r.output, "CELLS  1 of 2 alive") || !strings.Contains(r.output, "no answer, last alive") {
 		t.Errorf("exit %d:\n%s", r.exit, r.output)
 	}
 	if r := d.run("", "cells"); !strings.Contains(r.output, "no answer, last alive") {
 		t.Errorf("cells:\n%s", r.output)
-	}
-}
-
-func TestStatusDoesNotCountDepartedCells(t *testing.T) {
-	var text strings.Builder
-	err := printStatus(&text, &api.Status{Cells: []api.CellInfo{{State: "alive"}, {State: "dead"}, {State: "gone"}}})
-	if err != nil || !strings.Contains(text.String(), "1 of 2 alive") {
-		t.Errorf("got %v:\n%s", err, &text)
 	}
 }

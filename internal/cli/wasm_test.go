@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/cli/exit"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 )
@@ -19,13 +20,13 @@ func TestWasmInvokeSendsTheCallAndPrintsTheOutput(t *testing.T) {
 		{"wasm invoke -o hex thumbs", "7468756d627320636f6c6c6f69645f696e766f6b65203130303020303a20\n"},
 	} {
 		out, errors, code := d.words(strings.Fields(c.arguments)...)
-		if code != ExitOK || out != c.output {
+		if code != exit.OK || out != c.output {
 			t.Errorf("%s: exit %d, %q, %q", c.arguments, code, out, errors)
 		}
 	}
 	out, _, code := d.words("wasm", "invoke", "-o", "json", "thumbs", "x")
 	for _, want := range []string{`"status": 0`, `"output": "thumbs colloid_invoke 1000 0: x"`, `"milliseconds": 1.5`} {
-		if code != ExitOK || !strings.Contains(out, want) {
+		if code != exit.OK || !strings.Contains(out, want) {
 			t.Errorf("exit %d, %s lacks %s", code, out, want)
 		}
 	}
@@ -38,11 +39,11 @@ func TestWasmInvokeErrors(t *testing.T) {
 		exit      int
 		message   string
 	}{
-		{"wasm invoke", ExitUsage, "got 0 arguments; usage: colloid wasm invoke NAME [ARGUMENT ...]"},
-		{"wasm invoke -o text thumbs", ExitUsage, "use raw, hex or json"},
-		{"wasm invoke --timeout 2h thumbs", ExitUsage, "expected 1ms to 1m0s"},
-		{"wasm invoke --function " + strings.Repeat("f", 129) + " thumbs", ExitUsage, "function name of 129 bytes"},
-		{"wasm invoke fail x", ExitError, "the function returned status 3"},
+		{"wasm invoke", exit.Usage, "got 0 arguments; usage: colloid wasm invoke NAME [ARGUMENT ...]"},
+		{"wasm invoke -o text thumbs", exit.Usage, "use raw, hex or json"},
+		{"wasm invoke --timeout 2h thumbs", exit.Usage, "expected 1ms to 1m0s"},
+		{"wasm invoke --function " + strings.Repeat("f", 129) + " thumbs", exit.Usage, "function name of 129 bytes"},
+		{"wasm invoke fail x", exit.Failed, "the function returned status 3"},
 	} {
 		_, errors, code := d.words(strings.Fields(c.arguments)...)
 		if code != c.exit || !strings.Contains(errors, c.message) {
@@ -50,19 +51,19 @@ func TestWasmInvokeErrors(t *testing.T) {
 		}
 	}
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorDeadline, "thumbs: spin took longer than its deadline of 1000 ms"}
-	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != ExitError ||
+	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != exit.Failed ||
 		!strings.Contains(errors, "took longer than its deadline of 1000 ms: increase --timeout") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorNotFound, "thumbs has no instance that can be invoked"}
-	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != ExitError ||
+	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != exit.Failed ||
 		!strings.Contains(errors, "has no instance that can be invoked") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
 }
 
 // words runs a command and returns its output, diagnostics and exit status.
-func (d *fakeDaemon) words(arguments ...string) (output, errors string, exit int) {
+func (d *fakeDaemon) words(arguments ...string) (output, errors string, code int) {
 	r := d.run("", arguments...)
 	return r.output, r.errors, r.exit
 }

@@ -1,0 +1,91 @@
+package client
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/internal/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// CompleteFirst completes only the first argument, with the names derived from the current status.
+func (a *App) CompleteFirst(names func(*api.Status) []string) cobra.CompletionFunc {
+	return func(_ *cobra.Command, arguments []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+		if len(arguments) > 0 {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		var found []cobra.Completion
+		err := a.With(func(s *Session) error {
+			status, err := s.Status(false)
+			if err != nil {
+				return err
+			}
+			for _, name := range names(status) {
+				if strings.HasPrefix(name, prefix) && output.Printable(name) == name {
+					found = append(found, name)
+				}
+			}
+			return nil
+		})
+		if err != nil {
+			return nil, cobra.ShellCompDirectiveError
+		}
+		return found, cobra.ShellCompDirectiveNoFileComp
+	}
+}
+
+// CellNames returns cell IDs, because host names may not be unique.
+func CellNames(status *api.Status) (names []string) {
+	for i := range status.Cells {
+		names = append(names, status.Cells[i].ID)
+	}
+	return names
+}
+
+// WorkloadNames returns the keys of all workloads.
+func WorkloadNames(status *api.Status) (names []string) {
+	for i := range status.Workloads {
+		names = append(names, status.Workloads[i].Key)
+	}
+	return names
+}
+
+// ReplicaNames returns KEY/INDEX for every replica.
+func ReplicaNames(status *api.Status) (names []string) {
+	for i := range status.Workloads {
+		w := &status.Workloads[i]
+		for number := range w.Instances {
+			names = append(names, fmt.Sprintf("%s/%d", w.Key, number))
+		}
+	}
+	return names
+}
+
+// WorkloadAndReplicaNames returns the names of all workloads and their replicas, for shell completion.
+func WorkloadAndReplicaNames(status *api.Status) []string {
+	return append(WorkloadNames(status), ReplicaNames(status)...)
+}
+
+// CompleteKeys provides shell completion for workload keys.
+func (a *App) CompleteKeys(_ *cobra.Command, _ []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
+	var found []cobra.Completion
+	err := a.With(func(s *Session) error {
+		for _, kind := range WorkloadKinds {
+			keys, err := s.List(string(kind) + ".")
+			if err != nil {
+				return err
+			}
+			for _, key := range keys {
+				if strings.HasPrefix(key, prefix) {
+					found = append(found, key)
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, cobra.ShellCompDirectiveError
+	}
+	return found, cobra.ShellCompDirectiveNoFileComp
+}

@@ -1,0 +1,241 @@
+package client
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/output"
+	"colloid.net/internal/launcher"
+	"colloid.net/ipc/api"
+	"colloid.net/workload"
+	"golang.org/x/sys/unix"
+)
+
+// environmentSocket is the environment variable that holds the API socket path.
+const environmentSocket = "COLLOID_SOCKET"
+
+// SocketPaths returns the candidate API socket paths in order of preference. An explicit path is the only candidate.
+func (a *App) SocketPaths() []string {
+	if a.Socket != "" {
+		return []string{PlainPath(a.Socket)}
+	}
+	if path := a.Variable(environmentSocket); path != "" {
+		return []string{PlainPath(path)}
+	}
+	if dir := a.Variable(launcher.EnvironmentDirectory); dir != "" {
+		return []string{filepath.Join(launcher.RunDirectory(dir), launcher.SocketName),
+			filepath.Join(dir, launcher.SocketName)}
+	}
+	places := []string{filepath.Join(launcher.SystemRunDirectory, launcher.SocketName)}
+	if dir := launcher.UserDirectory(a.Variable); dir != "" {
+		places = append(places, filepath.Join(launcher.RunDirectory(dir), launcher.SocketName))
+	}
+	return places
+}
+
+// PlainPath prefixes a relative path with "./", because package unixsock rejects names that are not clearly file paths.
+func PlainPath(path string) string {
+	if filepath.IsAbs(path) || strings.HasPrefix(path, ".") || strings.HasPrefix(path, "@") {
+		return path
+	}
+	return "." + string(filepath.Separator) + path
+}
+
+// Session is one connection to the daemon.
+type Session struct {
+	Client *api.Client
+	Path   string
+	App    *App
+
+	transaction *transaction // see atomically
+}
+
+// Dial connects to the first socket on which a daemon responds.
+func (a *App) Dial() (*Session, error) {
+	var refused error
+	places := a.SocketPaths()
+	for _, path := range places {
+		if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
+			continue
+		}
+		if errors.Is(unix.Access(path, unix.W_OK), unix.EACCES) {
+			refused = fmt.Errorf("%s: %w: run as root or join group %s (and %s to make changes)", path,
+				os.ErrPermission, api.GroupRead, api.GroupWrite)
+			continue
+		}
+		client, err := api.Dial(path)
+		if err == nil {
+			return &Session{Client: client, Path: path, App: a}, nil
+		}
+		if !errors.Is(refused, os.ErrPermission) {
+			refused = err // includes the remedy
+		}
+	}
+	switch {
+	case errors.Is(refused, os.ErrPermission): // a daemon may be listening
+		return nil, exit.Errorf(exit.Failed, "%w", refused)
+	case refused == nil && ServiceInstalled() &&
+		slices.Contains(places, filepath.Join(launcher.SystemRunDirectory, "colloid.sock")):
+		return nil, exit.Errorf(exit.Unreachable, "%w: see `systemctl status colloid-meshd`, or start it with "+
+			"`systemctl start colloid.target`", ErrNoDaemon)
+	case refused != nil:
+		return nil, exit.Errorf(exit.Unreachable, "%w", refused)
+	}
+	return nil, exit.Errorf(exit.Unreachable, "%w (no socket at %s): start it with `colloid`, "+
+		"or set --socket", ErrNoDaemon, strings.Join(places, " or "))
+}
+
+// ErrNoDaemon means that none of the candidate sockets exists.
+var ErrNoDaemon = errors.New("the daemon is not running")
+
+func (s *Session) Close() { s.Client.Close() }
+
+// With connects to the daemon, calls f and closes the connection.
+func (a *App) With(f func(*Session) error) error {
+	s, err := a.Dial()
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	return f(s)
+}
+
+// Call sends a request and decodes the JSON reply into document, which is nil if no reply body is expected.
+func (s *Session) Call(code api.Code, payload []byte, document any) error {
+	reply, err := s.Client.Do(code, payload)
+	if err != nil || document == nil {
+		return err
+	}
+	return understand(reply, document)
+}
+
+// CallOptional is like call, but an empty reply leaves document unchanged.
+func (s *Session) CallOptional(code api.Code, payload []byte, document any) error {
+	reply, err := s.Client.Do(code, payload)
+	if err != nil || len(reply) == 0 {
+		return err
+	}
+	return understand(reply, document)
+}
+
+func understand(reply []byte, document any) error {
+	if err := json.Unmarshal(reply, document); err != nil {
+		return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
+	}
+	return nil
+}
+
+// Explain converts an error from call into a failure prefixed with the subject of the request.
+func (s *Session) Explain(what string, err error) error {
+	var f *exit.Error
+	var refused *api.ReplyError
+	switch {
+	case err == nil || errors.As(err, &f):
+		return err
+	case errors.Is(err, api.ErrNotFound):
+		return exit.Errorf(exit.Failed, "%s: not found", what)
+	case errors.As(err, &refused):
+		text := strings.TrimPrefix(refused.Error(), what+": ") // avoid repeating the key
+		return exit.Errorf(exit.Failed, "%s: %s%s", what, output.Printable(text), hint(refused.Errno, text))
+	}
+	return exit.Errorf(exit.Unreachable, "%s: the daemon at %s: %w", what, s.Path, err)
+}
+
+// KeyLengthMax is the maximum length of a key in bytes.
+const KeyLengthMax = 96
+
+// hint returns the remedy for an API error code, unless the daemon's message already includes it.
+func hint(number uint16, text string) string {
+	switch {
+	case number == api.ErrorPermission && !strings.Contains(text, api.GroupWrite):
+		return ": run as root or join group " + api.GroupWrite
+	case number == api.ErrorBusy && !strings.Contains(text, "try again"):
+		return ": try again in a few seconds"
+	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
+		return ": free disk space on this cell"
+	}
+	return ""
+}
+
+// Get reads a key. For a missing key it returns no values and no error.
+func (s *Session) Get(key string) (*api.Entries, error) {
+	entries := &api.Entries{Key: key}
+	err := s.Call(api.CodeGet, []byte(key), entries)
+	if errors.Is(err, api.ErrNotFound) {
+		return &api.Entries{Key: key}, nil
+	}
+	return entries, s.Explain(key, err)
+}
+
+// List returns the keys with a prefix, sorted.
+func (s *Session) List(prefix string) ([]string, error) {
+	var keys api.KeyList
+	if err := s.Call(api.CodeList, []byte(prefix), &keys); err != nil {
+		return nil, s.Explain("list keys", err)
+	}
+	slices.Sort(keys.Keys)
+	return keys.Keys, nil
+}
+
+// Flags of a STATUS request.
+const statusMetrics = 1
+
+// Status returns the cell's view of the cluster.
+func (s *Session) Status(metrics bool) (*api.Status, error) {
+	flags := byte(0)
+	if metrics {
+		flags = statusMetrics
+	}
+	status := new(api.Status)
+	return status, s.Explain("status", s.Call(api.CodeStatus, []byte{flags}, status))
+}
+
+// Hello returns the daemon's identity and state.
+func (s *Session) Hello() (*api.HelloReply, error) {
+	reply := new(api.HelloReply)
+	request := binary.BigEndian.AppendUint16(nil, api.ProtocolVersion)
+	return reply, s.Explain("hello", s.Call(api.CodeHello, request, reply))
+}
+
+// WorkloadKinds lists the key prefixes under which workloads are stored.
+var WorkloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm, workload.KindJob}
+
+// FullKey completes the shorthand "web" to "spread.web" when only one kind of workload has the name.
+func (s *Session) FullKey(name string) (string, error) {
+	if !workload.ValidName(name) {
+		if !strings.Contains(name, ".") || len(name) > KeyLengthMax || output.Printable(name) != name {
+			return "", exit.Errorf(exit.Usage, "invalid key %.80q: use a workload name, or a key such as spread.web", name)
+		}
+		return name, nil // a full key, which the daemon validates
+	}
+	var found []string
+	for _, kind := range WorkloadKinds {
+		key := workload.Key(kind, name)
+		entries, err := s.Get(key)
+		if err != nil {
+			return "", err
+		}
+		if len(LiveValues(entries)) > 0 {
+			found = append(found, key)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", s.UnknownWorkload(name)
+	case 1:
+		return found[0], nil
+	}
+	return "", exit.Errorf(exit.Usage, "%s is ambiguous, use one of %q", name, found)
+}
+
+// ServiceInstalled reports whether systemd manages the system cell on this host.
+func ServiceInstalled() bool {
+	return unix.Access(launcher.SystemHelperSockets, unix.F_OK) == nil && unix.Access("/run/systemd/system", unix.F_OK) == nil
+}

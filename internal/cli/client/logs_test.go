@@ -1,0 +1,39 @@
+package client
+
+import (
+	"strings"
+	"testing"
+
+	"colloid.net/ipc/api"
+)
+
+func TestReplicaReferences(t *testing.T) {
+	status := &api.Status{
+		Cells: []api.CellInfo{{ID: "00000000000000a1", Hostname: "one"}, {ID: "00000000000000b2", Hostname: "two"}},
+		Workloads: []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{
+			{Cell: "00000000000000a1"}, {Cell: "00000000000000a1", Slot: 1}, {Cell: "00000000000000b2"},
+		}}},
+	}
+	for text, want := range map[string]string{
+		"web": "web/0 web/1 web/2", "web/1": "web/1", "web@two": "web/2", "web@00000000000000a1": "web/0 web/1",
+		"web/3": "!no replica 3, only 3 (web/0 to web/2)", "web@three": "!not found", "web/x": "!expected WORKLOAD/INDEX", "web/01": "!expected",
+		"web/-1": "!expected", "web@": "!missing cell", "web/": "!expected",
+	} {
+		r, err := ParseReference(text)
+		var found []Replica
+		if err == nil {
+			found, err = r.Find(status, "spread.web")
+		}
+		var names []string
+		for i := range found {
+			names = append(names, found[i].Name())
+		}
+		if wantError, bad := strings.CutPrefix(want, "!"); bad {
+			if err == nil || !strings.Contains(err.Error(), wantError) {
+				t.Errorf("%s: %v", text, err)
+			}
+		} else if err != nil || strings.Join(names, " ") != want {
+			t.Errorf("%s: %q %v", text, names, err)
+		}
+	}
+}

@@ -1,0 +1,52 @@
+package client
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/ipc/api"
+)
+
+// MemberStateOf formats a cell's membership state, noting if it may be stale.
+func MemberStateOf(c *api.CellInfo) string {
+	if c.Revoked {
+		return "revoked"
+	}
+	if c.Unreached && c.State == "alive" {
+		return "no answer, last alive"
+	}
+	return c.State
+}
+
+// Readiness formats the ready count. During a rollout or conflict, ready instances of other versions count too, up to
+// the desired number, and are noted separately.
+func Readiness(w *api.WorkloadStatus) string {
+	old := 0
+	for _, i := range w.Instances {
+		if i.State == "ready" && i.Digest != w.Digest {
+			old++
+		}
+	}
+	old = min(old, max(w.Replicas-w.Ready, 0))
+	text := fmt.Sprintf("%d/%d", w.Ready+old, w.Replicas)
+	switch {
+	case w.State == "ended" && w.Ready == 0 || w.State == "scheduled":
+		return "-"
+	case old == 0:
+		return text
+	case w.State == "conflict": // neither version is the old one
+		return text + fmt.Sprintf(" (%d in another version)", old)
+	case w.Ready == 0:
+		return text + " (old version)"
+	}
+	return text + fmt.Sprintf(" (%d in the old version)", old)
+}
+
+// AlarmHint returns the remedy for an alarm. Helpers report a corrupt journal as a policy error, whose hint does not
+// apply to it.
+func AlarmHint(alarm api.Alarm) string {
+	if strings.Contains(alarm.Text, "audit journal is corrupt") {
+		return "on that host, investigate with `colloid audit verify` before sealing; running workloads are not affected"
+	}
+	return alarm.Hint
+}

@@ -1,0 +1,2 @@
+// Package volumes implements the volume commands.
+package volumes

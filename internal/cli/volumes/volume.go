@@ -1,0 +1,438 @@
+package volumes
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+	"github.com/spf13/cobra"
+)
+
+// VolumeCommand returns `colloid volume`.
+func VolumeCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:     "volume",
+		Short:   "Snapshot, restore, export and repair volumes",
+		Long:    `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. Any cell can run these commands.`,
+		Example: "  colloid volume snapshot db\n  colloid volume history db",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
+	}
+	list := VolumesCommand(a)
+	list.Use, list.Example = "ls", "  colloid volume ls"
+	command.AddCommand(list, volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
+		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
+		volumeScrubCommand(a))
+	return command
+}
+
+// onVolume completes a command whose first argument is a volume. run receives the other arguments.
+func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, arguments []string) error) *cobra.Command {
+	command.ValidArgsFunction = a.CompleteFirst(volumeNames)
+	command.RunE = func(command *cobra.Command, arguments []string) error {
+		return a.With(func(s *client.Session) error {
+			c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: arguments[0]}, ctx: command.Context(), app: a, session: s}
+			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
+			if err := c.refresh(); err != nil {
+				return err
+			}
+			return run(c, arguments[1:])
+		})
+	}
+	return command
+}
+
+func waitsForCommit(command *cobra.Command) *cobra.Command {
+	command.Flags().Duration("timeout", 10*time.Minute, "maximum time to wait for replication")
+	return command
+}
+
+func volumeSnapshotCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "snapshot VOLUME",
+		Short: "Take a snapshot and wait until it is committed",
+		Long: `Pauses the workload briefly, takes a crash-consistent snapshot and waits until a second cell has it. Manual
+snapshots are retained separately from automatic ones: the newest 8, or keep= if that is larger.`,
+		Example: "  colloid volume snapshot db",
+		Args:    cobra.ExactArgs(1),
+	}), func(c *volumeClient, _ []string) error {
+		reply, err := c.call(c.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT})
+		if err != nil {
+			return err
+		}
+		id, err := c.awaitCommit(reply)
+		if err == nil {
+			a.Data("%s committed", id)
+		}
+		return err
+	})
+}
+
+func volumeHistoryCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := onVolume(a, &cobra.Command{
+		Use:     "history VOLUME",
+		Short:   "List snapshots, branches, restores and repairs",
+		Example: "  colloid volume history db",
+		Args:    cobra.ExactArgs(1),
+	}, func(c *volumeClient, _ []string) error {
+		h, err := c.history()
+		if err != nil {
+			return err
+		}
+		if format == client.FormatJSON {
+			return a.PrintJSON(h)
+		}
+		if err := c.printSnapshots(h.Snapshots); err != nil || len(h.Events) == 0 {
+			return err
+		}
+		a.Data("")
+		t := output.NewTable(a.Output, "TIME", "CELL", "EVENT")
+		for _, e := range h.Events {
+			t.Row(e.Time.Format(time.RFC3339), client.CellName(c.status, e.Cell), client.WithHostNames(c.status, e.Text))
+		}
+		return t.Flush()
+	})
+	format.Register(command)
+	return command
+}
+
+func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
+	t := output.NewTable(c.app.Output, "SNAPSHOT", "TIME", "SIZE", "FILES", "KIND", "CELLS")
+	for _, s := range snapshots {
+		var cells []string
+		for _, cell := range s.Cells {
+			cells = append(cells, client.CellName(c.status, cell))
+		}
+		kind := s.Reason
+		if s.Branch {
+			kind = "branch"
+		}
+		t.Row(s.ID, s.Time.Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
+			strings.Join(cells, ", "))
+	}
+	return t.Flush()
+}
+
+func volumeRestoreCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "restore VOLUME SNAPSHOT",
+		Short: "Replace a volume's data with a snapshot",
+		Long: `Unpacks the snapshot, stops the workload, swaps the data atomically and starts the workload again. The replaced
+data is saved as a snapshot first, so a restore can be undone.`,
+		Example: "  colloid volume restore db 3f9a1c",
+		Args:    cobra.ExactArgs(2),
+	}), func(c *volumeClient, arguments []string) error {
+		s, err := c.findSnapshot(arguments[0])
+		if err != nil {
+			return err
+		}
+		return c.restore(s)
+	})
+}
+
+func (c *volumeClient) restore(s *volumeSnapshot) error {
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
+	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
+		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0])})
+	if err != nil {
+		return err
+	}
+	return c.replaced(reply, "restored from "+s.ID)
+}
+
+func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
+	if _, err := c.awaitCommit(reply); err != nil {
+		return err
+	}
+	c.app.Data("%s %s", c.Name, result)
+	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
+		if strings.HasPrefix(s.Reason, "before ") {
+			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
+			break
+		}
+	}
+	return nil
+}
+
+func volumeExportCommand(a *client.App) *cobra.Command {
+	var id string
+	command := onVolume(a, &cobra.Command{
+		Use:   "export VOLUME FILE",
+		Short: "Write a snapshot as a tar archive",
+		Long: `Takes a snapshot and writes it to FILE, or to standard output for "-". The archive has one top-level directory
+for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
+the owner is down.`,
+		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c",
+		Args:    cobra.ExactArgs(2),
+	}, func(c *volumeClient, arguments []string) error {
+		if arguments[0] == "-" {
+			return c.export(id, a.Output)
+		}
+		// A failed export must not replace the previous backup.
+		if info, err := os.Lstat(arguments[0]); err == nil && !info.Mode().IsRegular() {
+			return exit.Errorf(exit.Usage, `%s is not a regular file; use "-" and redirect the output`, arguments[0])
+		}
+		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
+		if err == nil {
+			defer os.Remove(file.Name())
+			if err = cmp.Or(c.export(id, file), file.Sync(), file.Close()); err == nil {
+				err = os.Rename(file.Name(), arguments[0])
+			}
+		}
+		if err != nil {
+			return exit.Errorf(exit.Failed, "export to %s: %w", arguments[0], err)
+		}
+		return nil
+	})
+	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
+	return command
+}
+
+func (c *volumeClient) export(id string, to io.Writer) error {
+	if id == "" {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}
+		if _, err := c.call(c.Owner, "snapshotting", request); err != nil {
+			return exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
+		}
+	}
+	s, err := c.findSnapshot(id)
+	if err != nil {
+		return err
+	}
+	bar, written := newProgressBar(c.app, "exporting "+s.ID), uint64(0)
+	defer bar.clear()
+	return c.withCell(s.Cells[0], func(conn *volumepb.Conn) error {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id}
+		_, err := conn.Call(request, func(piece *volumepb.Reply) error {
+			n, err := to.Write(piece.Data)
+			written += uint64(n)
+			bar.show(written, s.Bytes)
+			return err
+		})
+		return err
+	})
+}
+
+func volumeImportCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "import VOLUME FILE",
+		Short: "Replace a volume's data with a tar archive",
+		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
+each volume of the workload, which must have been applied. The rest works like "colloid volume restore".`,
+		Example: "  colloid volume import db db.tar",
+		Args:    cobra.ExactArgs(2),
+	}), func(c *volumeClient, arguments []string) error {
+		if arguments[0] == "-" {
+			return c.importArchive(a.Input, 0)
+		}
+		file, err := os.Open(arguments[0])
+		if err != nil {
+			return exit.Errorf(exit.Usage, "%w", err)
+		}
+		defer file.Close()
+		info, err := file.Stat()
+		if err != nil {
+			return exit.Errorf(exit.Failed, "%w", err)
+		}
+		return c.importArchive(file, uint64(info.Size()))
+	})
+}
+
+// byteCounter counts the bytes written to it.
+type byteCounter struct{ atomic.Uint64 }
+
+func (c *byteCounter) Write(p []byte) (int, error) {
+	c.Add(uint64(len(p)))
+	return len(p), nil
+}
+
+func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
+	var reply *volumepb.Reply
+	var sent byteCounter
+	bar := newProgressBar(c.app, "importing")
+	err := c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
+		if err := conn.Send(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Group: c.Name}); err != nil {
+			return err
+		}
+		go func() {
+			last := &volumepb.Reply{Done: true}
+			if _, err := io.Copy(io.MultiWriter(conn, &sent), archive); err != nil {
+				last.Error = output.Printable(err.Error())
+			}
+			_ = conn.Send(last) // Wait reports a broken stream
+		}()
+		reply, err = conn.Wait(func(*volumepb.Reply) error { bar.show(sent.Load(), size); return nil })
+		return err
+	})
+	if bar.clear(); err != nil {
+		return err
+	}
+	return c.replaced(reply, "imported")
+}
+
+func volumeRemoveCommand(a *client.App) *cobra.Command {
+	return onVolume(a, &cobra.Command{
+		Use:   "rm VOLUME",
+		Short: "Delete an unused volume from all cells",
+		Long: `Deletes the data, snapshots and branches of a volume whose workload has been deleted. This cannot be undone. A
+cell that is down deletes its copy when it returns.`,
+		Example: "  colloid volume rm db-0",
+		Args:    cobra.ExactArgs(1),
+	}, func(c *volumeClient, _ []string) error {
+		err := c.request(api.VolumeRequest{Remove: true})
+		if err == nil {
+			a.Data("%s removed", c.Name)
+		}
+		return err
+	})
+}
+
+func volumeScrubCommand(a *client.App) *cobra.Command {
+	return onVolume(a, &cobra.Command{
+		Use:   "scrub VOLUME",
+		Short: "Verify all replicas and repair corruption",
+		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another cell. Files that cannot be
+repaired are listed, and the exit status is 1. Each cell also scrubs once a week.`,
+		Example: "  colloid volume scrub db",
+		Args:    cobra.ExactArgs(1),
+	}, func(c *volumeClient, _ []string) error {
+		var result error
+		cells := c.reachable()
+		for _, cell := range cells {
+			name := client.CellName(c.status, cell)
+			reply, err := c.call(cell, "scrubbing "+name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SCRUB})
+			if err != nil {
+				a.Talk("colloid: %v", err)
+				result = exit.Silent(exit.Failed)
+				continue
+			}
+			for _, note := range reply.Notes {
+				a.Data("%s: %s", name, note.Text)
+			}
+			a.Data("%s: %s verified", name, volumeSize(reply.Progress))
+		}
+		if len(cells) == 0 {
+			return exit.Errorf(exit.Failed, "volume %s has no reachable replica", c.Name)
+		}
+		return result
+	})
+}
+
+func volumeResolveCommand(a *client.App) *cobra.Command {
+	var keep, discard string
+	var force, empty bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "resolve VOLUME",
+		Short: "Choose between branches, or recover from lost cells",
+		Long: `A branch holds writes that a previous owner made and the current owner lacks. Without flags, the branches are
+listed. Inspect one with "colloid volume export --snapshot", then --keep or --discard it.
+
+--force makes the reachable cell with the newest snapshot the owner, without a majority. Use it only if the missing
+cells are switched off: nothing stops them from writing too. If no reachable cell has any data, add --empty.`,
+		Example: "  colloid volume resolve db\n  colloid volume resolve db --discard 3f9a1c\n  colloid volume resolve db --force",
+		Args:    cobra.ExactArgs(1),
+	}), func(c *volumeClient, _ []string) error {
+		switch {
+		case force:
+			return c.force(empty)
+		case empty:
+			return errors.New("--empty needs --force")
+		case keep == "" && discard == "":
+			return c.listBranches()
+		}
+		return c.resolveBranch(keep+discard, keep != "")
+	})
+	command.Flags().StringVar(&keep, "keep", "", "replace the current data with this `BRANCH`")
+	command.Flags().StringVar(&discard, "discard", "", "delete this `BRANCH`")
+	command.Flags().BoolVar(&force, "force", false, "take over without the missing cells")
+	command.Flags().BoolVar(&empty, "empty", false, "with --force, allow an empty volume")
+	command.MarkFlagsMutuallyExclusive("keep", "discard", "force")
+	return command
+}
+
+func (c *volumeClient) listBranches() error {
+	h, err := c.history()
+	if err != nil {
+		return err
+	}
+	branches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !s.Branch })
+	if len(branches) == 0 {
+		c.app.Data("%s has no branches", c.Name)
+		return nil
+	}
+	defer c.app.Talk("colloid: run again with --keep %s to switch to a branch, or --discard %[1]s to delete it", branches[0].ID)
+	return c.printSnapshots(branches)
+}
+
+func (c *volumeClient) resolveBranch(id string, keep bool) error {
+	s, err := c.findSnapshot(id)
+	if err == nil && !s.Branch {
+		err = exit.Errorf(exit.Failed, "%s is not a branch: see colloid volume resolve %s", s.ID, c.Name)
+	}
+	if err == nil && keep {
+		err = c.restore(s)
+	}
+	if err != nil {
+		return err
+	}
+	for _, cell := range s.Cells {
+		if err := c.authorize(cell); err != nil {
+			return err
+		}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DISCARD, Snapshot: s.summary.Id}
+		if _, err := c.call(cell, "deleting the branch", request); err != nil {
+			return err
+		}
+	}
+	if !keep {
+		c.app.Data("branch %s discarded", s.ID)
+	}
+	return nil
+}
+
+func (c *volumeClient) force(empty bool) error {
+	if c.Serving {
+		return exit.Errorf(exit.Failed, "volume %s is being served by %s, so there is nothing to force", c.Name,
+			client.CellName(c.status, c.Owner))
+	}
+	best := api.VolumeReplica{Cell: c.status.Cell.ID}
+	for _, r := range c.Replicas {
+		order := cmp.Or(cmp.Compare(r.Head.Epoch, best.Head.Epoch), cmp.Compare(r.Head.Number, best.Head.Number))
+		if r.Reachable && (order > 0 || order == 0 && r.Cell == c.Owner) { // the owner also has the later writes
+			best = r
+		}
+	}
+	if !best.HasData && !empty && (best.Cell != c.Owner || best.Head.Number == 0) {
+		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
+	}
+	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
+	c.timeout = min(c.timeout, 30*time.Second)
+	err := c.await(name+" to take over", func() (bool, error) {
+		if c.Epoch != epoch {
+			return true, nil
+		}
+		return false, c.request(api.VolumeRequest{Owner: VolumeCellID(best.Cell), Epoch: epoch, Empty: empty})
+	})
+	if err == nil {
+		c.app.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
+	}
+	return err
+}

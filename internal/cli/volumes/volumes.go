@@ -1,0 +1,136 @@
+package volumes
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// VolumesCommand returns `colloid volumes`.
+func VolumesCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "volumes",
+		Short: "List volumes and their replicas",
+		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. COMMITTED is the age of the
+newest snapshot that two cells hold; a failover would lose any later writes. A volume that does not change gets no
+new snapshots.`,
+		Example: "  colloid volumes\n  colloid volumes -o json",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				status, err := s.Status(false)
+				if err != nil {
+					return err
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(append([]api.VolumeStatus{}, status.Volumes...))
+				}
+				return printVolumes(a, status)
+			})
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func printVolumes(a *client.App, status *api.Status) error {
+	t := output.NewTable(a.Output, "VOLUME", "STATE", "OWNER", "SIZE", "FAILOVER", "COMMITTED", "REPLICAS")
+	for _, v := range status.Volumes {
+		var replicas []string
+		for _, r := range v.Replicas {
+			if name := client.CellName(status, r.Cell); r.Member && r.Reachable {
+				replicas = append(replicas, name)
+			} else if r.Member {
+				replicas = append(replicas, name+" (down)")
+			}
+		}
+		age := "never"
+		if !v.Committed.Time.IsZero() {
+			age = output.Duration(max(0, int64(time.Since(v.Committed.Time).Seconds()))) + " ago"
+		}
+		t.Row(v.Name, v.State, output.OrDash(client.CellName(status, v.Owner)), volumeSize(v.Bytes), output.OrDash(v.Failover), age,
+			output.OrDash(strings.Join(replicas, ", ")))
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	for _, alarm := range status.Alarms {
+		if strings.HasPrefix(alarm.Text, "volume ") {
+			if a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text)); alarm.Hint != "" {
+				a.Talk("  %s", client.AlarmHint(alarm))
+			}
+		}
+	}
+	return nil
+}
+
+func volumeSize(bytes uint64) string {
+	if bytes < 1024 {
+		return strconv.FormatUint(bytes, 10) + "B"
+	}
+	size, unit := float64(bytes)/1024, 0
+	for ; size >= 1024; size /= 1024 {
+		unit++
+	}
+	return fmt.Sprintf("%.1f%ciB", size, "KMGTPE"[unit])
+}
+
+func volumeNames(status *api.Status) (names []string) {
+	for _, v := range status.Volumes {
+		names = append(names, v.Name)
+	}
+	return names
+}
+
+// findVolume accepts a name from "colloid volumes", or a group or workload that has only one.
+func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
+	var matches []api.VolumeStatus
+	for _, v := range status.Volumes {
+		if v.Name == strings.Replace(name, "/", "-", 1) {
+			return v, nil
+		}
+		if strings.TrimRight(v.Name, "0123456789") == name+"-" ||
+			slices.ContainsFunc(v.Workloads, func(key string) bool { return key == name || strings.HasSuffix(key, "."+name) }) {
+			matches = append(matches, v)
+		}
+	}
+	switch len(matches) {
+	case 0:
+		return api.VolumeStatus{}, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", name)
+	case 1:
+		return matches[0], nil
+	}
+	return api.VolumeStatus{}, exit.Errorf(exit.Usage, "%s has %d volumes: name one, such as %s", name, len(matches), matches[0].Name)
+}
+
+// VolumesOn lists the volumes that are not yet safe from the loss of a cell that is being drained.
+func VolumesOn(status *api.Status, id string) (left []string) {
+	for _, v := range status.Volumes {
+		holder := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == id && r.Member })
+		if v.Owner == id || holder && (v.State == "starting" || v.Committed.Epoch < v.Epoch) {
+			left = append(left, fmt.Sprintf("volume %s (%s)", v.Name, v.State))
+		}
+	}
+	return left
+}
+
+// NoteKeptVolumes tells the operator that deleting a workload has kept its volumes. status may be nil.
+func NoteKeptVolumes(a *client.App, status *api.Status, key string) {
+	if status == nil {
+		return
+	}
+	for _, v := range status.Volumes {
+		if v.Owner != "" && slices.Contains(v.Workloads, key) {
+			a.Talk("colloid: volume %s is kept; delete its data with `colloid volume rm %[1]s`", v.Name)
+		}
+	}
+}

@@ -1,0 +1,178 @@
+package workloads
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/compose"
+	"colloid.net/workload"
+	"github.com/spf13/cobra"
+)
+
+// ConvertCommand returns `colloid convert`.
+func ConvertCommand(a *client.App) *cobra.Command {
+	var files fileFlags
+	command := &cobra.Command{
+		Use:   "convert -f compose.yaml",
+		Short: "Print a Compose project as native configuration",
+		Long: `Prints the workloads that "colloid apply" would create from Compose files. It needs no daemon. The output
+contains the values of variables, including secrets that come from the environment.`,
+		Example: "  colloid convert -f compose.yaml > shop.colloid",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			project, err := files.openProject()
+			if err != nil {
+				return err
+			}
+			if project == nil {
+				return exit.Errorf(exit.Usage, "specify a Compose file with -f; its name must end in .yaml or .yml")
+			}
+			_, text, err := convertProject(a, files, project, nil)
+			fmt.Fprint(a.Output, text)
+			return err
+		},
+	}
+	files.register(command)
+	return command
+}
+
+// openProject loads the Compose project that the flags select. It returns nil if they name native files.
+func (f fileFlags) openProject() (*compose.Project, error) {
+	options := f.compose
+	options.Files, options.Variables = f.files, f.variables
+	if !slices.ContainsFunc(f.files, compose.IsFile) {
+		if options.Name != "" || len(options.Profiles)+len(options.EnvFiles) > 0 {
+			return nil, exit.Errorf(exit.Usage, "--project-name, --profile and --env-file need -f with a .yaml or .yml file")
+		}
+		return nil, nil
+	}
+	if slices.ContainsFunc(f.files, func(name string) bool { return !compose.IsFile(name) }) {
+		return nil, exit.Errorf(exit.Usage, "Compose files and native files cannot be combined; run the command once for each kind")
+	}
+	project, err := compose.Open(options)
+	if err != nil {
+		return nil, rejected(err.Error())
+	}
+	return project, nil
+}
+
+// rejected returns the failure for invalid input that was found before any write.
+func rejected(problems ...string) error {
+	return &exit.Error{Code: exit.Usage, Lines: append(problems, "nothing was written")}
+}
+
+func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[string]string) ([]workload.Block, string, error) {
+	variables, err := parseVariables(f.variables)
+	if err != nil {
+		return nil, "", err
+	}
+	blocks, text, err := p.Convert(groups)
+	for _, warning := range p.Warnings {
+		a.Talk("warning: %s", warning)
+	}
+	if err != nil {
+		return nil, "", rejected(err.Error())
+	}
+	if problems := unusedVariables(variables, p.Used, f.files); len(problems) > 0 {
+		return nil, "", rejected(problems...)
+	}
+	return blocks, text, nil
+}
+
+// projectBlocks converts a project so that it finds its existing volumes. It also returns the cluster's workloads.
+func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.Block, map[string]*workload.Spec, error) {
+	var specs map[string]*workload.Spec
+	var groups map[string]string
+	err := a.With(func(s *client.Session) (err error) {
+		if specs, err = storedSpecs(s); err == nil {
+			groups, err = volumeGroups(s, specs)
+		}
+		return err
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	blocks, _, err := convertProject(a, f, p, groups)
+	return blocks, specs, err
+}
+
+// prepareProject returns a project's workloads, and the keys of those whose service was removed from it.
+func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desired, orphans []string, err error) {
+	blocks, specs, err := projectBlocks(a, f, p)
+	if err != nil {
+		return nil, nil, err
+	}
+	for _, block := range blocks {
+		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
+			return nil, nil, rejected(block.Key() + " exists outside this project; delete it, or use another --project-name")
+		}
+		d, err := prepareBlock(a, block)
+		if err != nil {
+			return nil, nil, rejected(err.Error())
+		}
+		all = append(all, d)
+	}
+	return all, slices.DeleteFunc(keysOfProject(specs, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) }), nil
+}
+
+// storedSpecs returns all workloads by key, without the settings that workload.Split moves. Of conflicting values it
+// returns any one.
+func storedSpecs(s *client.Session) (map[string]*workload.Spec, error) {
+	specs := map[string]*workload.Spec{}
+	keys, err := s.WorkloadKeys()
+	for _, key := range keys {
+		entries, err := s.Get(key)
+		if err != nil {
+			return nil, err
+		}
+		for _, v := range client.LiveValues(entries) {
+			if spec, err := workload.Decode(v.Value); err == nil {
+				specs[key] = spec
+			}
+		}
+	}
+	return specs, err
+}
+
+// volumeGroups maps the volumes of Compose projects to the groups that hold their data.
+func volumeGroups(s *client.Session, specs map[string]*workload.Spec) (map[string]string, error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+	groups := map[string]string{}
+	for _, v := range status.Volumes { // includes those of deleted workloads; a group is named after one of its volumes
+		if group, first := strings.CutSuffix(v.Name, "-0"); first {
+			groups[group] = group
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		for _, v := range specs[key].Volumes {
+			if specs[key].Project != "" {
+				groups[v.Name] = specs[key].GroupName(key)
+			}
+		}
+	}
+	return groups, nil
+}
+
+func keysOfProject(specs map[string]*workload.Spec, project string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(specs)), func(key string) bool { return specs[key].Project != project })
+}
+
+// deleteProject deletes all workloads of a project, including those that its file no longer has.
+func deleteProject(a *client.App, s *client.Session, project string, force bool) error {
+	specs, err := storedSpecs(s)
+	if err != nil {
+		return err
+	}
+	keys := keysOfProject(specs, project)
+	if len(keys) == 0 {
+		a.Talk("project %s has no workloads", project)
+	}
+	return deleteAll(a, s, keys, false, force)
+}

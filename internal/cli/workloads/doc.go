@@ -1,0 +1,2 @@
+// Package workloads implements the commands that apply, inspect, change and delete workloads.
+package workloads

@@ -1,0 +1,229 @@
+package workloads
+
+import (
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/output"
+	"colloid.net/internal/compose"
+	"colloid.net/workload"
+	"github.com/spf13/cobra"
+)
+
+// fileFlags are the flags of every command that reads configuration.
+type fileFlags struct {
+	files     []string
+	variables []string
+	compose   compose.Options
+}
+
+func (f *fileFlags) register(command *cobra.Command) {
+	command.Flags().StringArrayVarP(&f.files, "file", "f", nil,
+		"configuration file, Compose file (.yaml) or - for standard input; may be repeated")
+	command.Flags().StringVarP(&f.compose.Name, "project-name", "p", "", "Compose project name (default: from the file or its directory)")
+	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
+	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
+	registerVariables(command, &f.variables)
+}
+
+func registerVariables(command *cobra.Command, variables *[]string) {
+	command.Flags().StringArrayVar(variables, "set", nil, "NAME=VALUE for ${NAME} in the file; may be repeated")
+}
+
+// desired is a workload as defined in a file.
+type desired struct {
+	key     string
+	spec    *workload.Spec
+	encoded []byte
+	place   string // file:line
+	note    string // printed once all files are valid
+	// environment holds plaintext secrets and files until the daemon seals them.
+	environment []byte
+	launch      []byte   // settings that workload.Split moved from spec into environment
+	base        [32]byte // the file's env_digest
+	warning     string   // warning returned when environment was stored
+}
+
+// loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
+// orphans lists the workloads of a Compose project that its files no longer define.
+func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string, err error) {
+	project, err := flags.openProject()
+	if project != nil {
+		all, orphans, err = prepareProject(a, flags, project)
+	} else if err == nil {
+		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
+	}
+	if err == nil {
+		err = resolveImages(a, all)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(all) == 0 {
+		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
+	}
+	for _, d := range all {
+		for line := range strings.Lines(d.note) {
+			a.Talk("%s", strings.TrimSuffix(line, "\n"))
+		}
+	}
+	return all, orphans, nil
+}
+
+// named prepares a block for commands that need only its key.
+func named(block workload.Block) (desired, error) {
+	return desired{key: block.Key(), place: placeOf(block)}, nil
+}
+
+func placeOf(block workload.Block) string {
+	return strings.TrimSuffix(fmt.Sprintf("%s:%d", block.File, block.Line), ":0") // generated blocks have no line
+}
+
+func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
+	if len(flags.files) == 0 {
+		return nil, exit.Errorf(exit.Usage, "specify a configuration file with -f FILE, or -f - for standard input")
+	}
+	variables, err := parseVariables(flags.variables)
+	if err != nil {
+		return nil, err
+	}
+	var all []desired
+	var problems []string
+	places, used := map[string]string{}, map[string]bool{}
+	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
+	for _, name := range flags.files {
+		text, err := a.ReadInput(name)
+		if err != nil {
+			return nil, err
+		}
+		blocks, err := workload.Parse(output.Printable(name), text, options)
+		if err != nil {
+			problems = append(problems, err.Error())
+			continue
+		}
+		for _, block := range blocks {
+			d, err := prepare(block)
+			if err == nil && places[d.key] != "" {
+				err = fmt.Errorf("%s: %s is already defined at %s", d.place, d.key, places[d.key])
+			}
+			if err != nil {
+				problems = append(problems, err.Error())
+				continue
+			}
+			places[d.key] = d.place
+			all = append(all, d)
+		}
+	}
+	if len(problems) == 0 { // after an error, some uses may have been missed
+		problems = unusedVariables(variables, used, flags.files)
+	}
+	if len(problems) > 0 {
+		return nil, rejected(problems...)
+	}
+	return all, nil
+}
+
+// unusedVariables returns an error message for each --set variable that no file uses, which is usually a typo.
+func unusedVariables(variables map[string]string, used map[string]bool, files []string) (problems []string) {
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		if !used[name] {
+			problems = append(problems, fmt.Sprintf("--set %s: ${%s} is not used in %s: remove the flag or correct the name",
+				output.Printable(name), output.Printable(name), output.Printable(strings.Join(files, ", "))))
+		}
+	}
+	return problems
+}
+
+func prepareBlock(a *client.App, block workload.Block) (desired, error) {
+	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
+	if err := d.spec.CheckSupported(); err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
+	if err := fillDigest(a, &d); err != nil {
+		return d, fmt.Errorf("%s: %w", d.place, err)
+	}
+	if err := fetchSources(a, &d, block); err != nil {
+		return d, err
+	}
+	if err := workload.CheckKey(d.key, d.spec); err != nil {
+		return d, fmt.Errorf("%s: %w", d.place, err)
+	}
+	encoded, err := workload.Encode(d.spec)
+	if err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
+	d.encoded = encoded
+	return d, nil
+}
+
+// fillDigest pins a process or file:// module that has no digest to the local file, so that every cell runs the same
+// code or reports a mismatch. A process whose binary does not exist locally stays unpinned.
+func fillDigest(a *client.App, d *desired) error {
+	path, isModule := strings.CutPrefix(d.spec.Image, "file://")
+	if d.spec.Runtime != workload.RuntimeProcess && !isModule || d.spec.ImageDigest != [32]byte{} {
+		return nil
+	}
+	digest, known := a.Digests[path] // many blocks may use one binary
+	if !known {
+		var err error
+		digest, err = digestOf(path)
+		if errors.Is(err, os.ErrNotExist) && !isModule {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("%s has no sha256 and %w", d.key, err)
+		}
+		if a.Digests == nil {
+			a.Digests = map[string][sha256.Size]byte{}
+		}
+		a.Digests[path] = digest
+	}
+	d.spec.ImageDigest = digest
+	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)
+	return nil
+}
+
+// digestOf hashes a local binary.
+func digestOf(path string) (digest [sha256.Size]byte, err error) {
+	// O_NONBLOCK avoids hanging if the path is a pipe or a device.
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	if !info.Mode().IsRegular() || info.Size() == 0 {
+		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
+			path, info.Mode(), info.Size())
+	}
+	hash := sha256.New()
+	if _, err := io.Copy(hash, file); err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	copy(digest[:], hash.Sum(nil))
+	return digest, nil
+}
+
+func parseVariables(settings []string) (map[string]string, error) {
+	variables := map[string]string{}
+	for _, setting := range settings {
+		name, value, ok := strings.Cut(setting, "=")
+		if _, twice := variables[name]; !ok || name == "" || twice {
+			return nil, exit.Errorf(exit.Usage, "--set %q: expected NAME=VALUE with a unique name", setting)
+		}
+		variables[name] = value
+	}
+	return variables, nil
+}

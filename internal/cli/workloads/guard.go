@@ -1,0 +1,63 @@
+package workloads
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/workload"
+)
+
+// checkUpdate rejects changes that are valid but probably typos, and whose damage no health check would notice: the new
+// instances become ready without their data, or a VIP no longer reaches them. --force skips it.
+func checkUpdate(st step) error {
+	var previous []*workload.Spec
+	for _, v := range client.LiveValues(st.held) {
+		if old, err := workload.Decode(v.Value); err == nil {
+			previous = append(previous, old)
+		}
+	}
+	for _, old := range previous {
+		if err := checkMounts(old, st.spec); err != nil {
+			return err
+		}
+	}
+	return checkTargets(previous, st.spec)
+}
+
+// checkMounts requires each writable volume of a service to stay mounted at its path.
+func checkMounts(old, spec *workload.Spec) error {
+	for _, v := range old.Volumes {
+		kept := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
+		if !old.Job && !v.ReadOnly && !slices.ContainsFunc(spec.Volumes, kept) {
+			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
+				"check the volume's name and path, or use --force", v.Name, v.MountPath)
+		}
+	}
+	return nil
+}
+
+// checkTargets requires a VIP to target a port that the workload declares or probes. A workload that declares no ports
+// may use any, but not switch to an unknown one.
+func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
+	for _, v := range spec.VIPs {
+		target := spec.TargetOf(v)
+		declared := v.Protocol == workload.TCP && spec.Health.Port == target ||
+			slices.ContainsFunc(spec.Ports, func(p workload.Port) bool { return p.Container == target && p.Protocol == v.Protocol })
+		existed, unchanged := false, false
+		for _, old := range previous {
+			for _, other := range old.VIPs {
+				if other.Address == v.Address && other.Port == v.Port && other.Protocol == v.Protocol && !other.Edges {
+					existed, unchanged = true, unchanged || old.TargetOf(other) == target
+				}
+			}
+		}
+		if !v.Edges && !declared && !unchanged && (existed || len(spec.Ports) > 0) {
+			return fmt.Errorf("vip %s targets port %d, which the workload does not declare: "+
+				"correct target=, or declare the port (`port` in a workload, `expose` in Compose)",
+				netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port), target)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,130 @@
+package workloads
+
+import (
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/output"
+	"colloid.net/ipc/operator"
+	"colloid.net/workload"
+)
+
+// resolveTimeout is the total time allowed for resolving image tags.
+const resolveTimeout = 2 * time.Minute
+
+// architectures lists the supported values of the arch key.
+var architectures = []string{"amd64", "arm64"}
+
+// resolveImages pins each image tag and module URL to its current digest, so that all cells run the same image whenever they start it.
+// The local runnerd queries the registry. A single-architecture image restricts the workload to that architecture.
+func resolveImages(a *client.App, all []desired) error {
+	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
+	defer cancel()
+	known := map[string]*operator.Resolved{}
+	var problems []string
+	code := exit.Usage // unless the error is transient
+	for i := range all {
+		d := &all[i]
+		if d.spec.Runtime == workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
+			continue
+		}
+		resolved, err := known[d.spec.Image], error(nil)
+		if resolved == nil {
+			resolved, err = resolveImage(ctx, a, d.spec.Image)
+		}
+		if err == nil {
+			known[d.spec.Image] = resolved
+			err = d.pin(resolved)
+		}
+		if err != nil {
+			var f *exit.Error
+			if !errors.As(err, &f) || f.Code != exit.Usage {
+				code = exit.Failed
+			}
+			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+		}
+	}
+	if len(problems) > 0 {
+		return &exit.Error{Code: code, Lines: append(problems, "nothing was written")}
+	}
+	return nil
+}
+
+// resolveImage asks runnerd to resolve an image reference.
+func resolveImage(ctx context.Context, a *client.App, reference string) (*operator.Resolved, error) {
+	var resolved *operator.Resolved
+	request := operator.Request{Operation: operator.OperationResolve, Reference: reference}
+	err := askRunnerd(ctx, a, request, nil, func(r operator.Reply) {
+		if r.Resolved != nil {
+			resolved = r.Resolved
+		}
+	})
+	if err == nil && resolved == nil {
+		err = fmt.Errorf("no reply from runnerd")
+	}
+	if err != nil && strings.Contains(reference, "://") {
+		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:DIGEST",
+			reference, err, reference)
+	}
+	return resolved, nil
+}
+
+// pin stores the resolved digest and architecture in the spec.
+func (d *desired) pin(r *operator.Resolved) error {
+	digits, _ := strings.CutPrefix(r.Digest, "sha256:")
+	raw, err := hex.DecodeString(digits)
+	if err != nil || len(raw) != len(d.spec.ImageDigest) {
+		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd: check that colloid and runnerd are the same version",
+			d.spec.Image, output.Printable(r.Digest))
+	}
+	copy(d.spec.ImageDigest[:], raw)
+	d.note = fmt.Sprintf("%s: %s is sha256:%x", d.key, d.spec.Image, raw)
+	if r.Loaded {
+		d.note += ", loaded on this machine"
+	}
+	if err := d.chooseArchitecture(r.Architectures); err != nil {
+		return err
+	}
+	for _, path := range r.Volumes {
+		if !d.spec.Mounts(filepath.Clean(path)) {
+			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
+				"add a volume there in a stateful block, or a tmpfs if that is intended", d.key, path)
+		}
+	}
+	d.encoded, err = workload.Encode(d.spec)
+	return err
+}
+
+// chooseArchitecture checks the image's architectures against the workload's.
+func (d *desired) chooseArchitecture(offered []string) error {
+	if len(offered) == 0 {
+		return nil
+	}
+	var usable []string
+	for _, architecture := range architectures {
+		if slices.Contains(offered, architecture) {
+			usable = append(usable, architecture)
+		}
+	}
+	switch wanted := d.spec.Architecture; {
+	case wanted != "" && !slices.Contains(offered, wanted):
+		return fmt.Errorf("image %s is available for %q, but the workload requires arch %s", d.spec.Image, offered, wanted)
+	case len(usable) == 0:
+		return fmt.Errorf("image %s is available for %q, expected %s", d.spec.Image, offered, strings.Join(architectures, " or "))
+	case wanted == "" && len(usable) == 1:
+		d.spec.Architecture = usable[0]
+		d.note += fmt.Sprintf(", for %s only", usable[0])
+	}
+	return nil
+}

@@ -1,0 +1,194 @@
+package workloads
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/internal/cli/instances"
+	"colloid.net/ipc/api"
+	"colloid.net/workload"
+	"colloid.net/workload/syntax"
+	"github.com/spf13/cobra"
+)
+
+// exitNotRun is the status of `colloid run` if the job has no exit code. docker run uses the same one.
+const exitNotRun = 125
+
+// jobFlags are the flags of `colloid run`.
+type jobFlags struct {
+	files               fileFlags
+	variables, networks []string
+	user, entrypoint    string
+	keep                bool
+}
+
+// RunJobCommand returns `colloid run`.
+func RunJobCommand(a *client.App) *cobra.Command {
+	var flags jobFlags
+	command := &cobra.Command{
+		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
+		Short: "Run a one-off job and print its output",
+		Long: `Runs an image once on some cell, streams its output, deletes the job and exits with the job's exit code, or with
+125 if it could not run. Ctrl-C stops the job. It has no standard input, and runs again if its cell is lost.
+
+With -f, the first argument is a service or workload in that file. The job gets its image, variables, files,
+networks and volumes, but not its ports or DNS names.`,
+		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
+			"  colloid run -f compose.yaml app ./manage.py clearsessions",
+		Args:        cobra.MinimumNArgs(1),
+		Annotations: map[string]string{client.TakesWords: "true"},
+		RunE: func(command *cobra.Command, arguments []string) error {
+			block, err := flags.template(a, arguments[0])
+			if err != nil {
+				return err
+			}
+			if arguments = arguments[1:]; len(arguments) > 0 && arguments[0] == "--" {
+				arguments = arguments[1:]
+			}
+			flags.makeJob(a, &block, arguments)
+			if err := block.Spec.Validate(); err != nil {
+				return rejected(err.Error())
+			}
+			d, err := prepareBlock(a, block)
+			if err != nil {
+				return rejected(err.Error())
+			}
+			return runJob(command.Context(), a, d, flags.keep)
+		},
+	}
+	flags.files.register(command)
+	set := command.Flags()
+	set.SetInterspersed(false)
+	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
+	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
+	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
+	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
+	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
+	return command
+}
+
+// template returns the workload on which the job is based.
+func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) {
+	project, err := f.files.openProject()
+	var blocks []workload.Block
+	switch {
+	case err != nil:
+	case project != nil:
+		blocks, _, err = projectBlocks(a, f.files, project)
+		if !project.Defines(name) {
+			name = project.WorkloadName(name)
+		}
+	case len(f.files.files) > 0:
+		_, err = loadKeys(a, f.files, func(block workload.Block) (desired, error) {
+			blocks = append(blocks, block)
+			return named(block)
+		})
+	default:
+		blocks, err = workload.Parse("run", []byte("job image {\nimage "+syntax.Quote(name)+"\n}"))
+		name = "image"
+	}
+	if err != nil {
+		return workload.Block{}, err
+	}
+	var names []string
+	for _, block := range blocks {
+		if names = append(names, block.Name); block.Name == name {
+			return block, nil
+		}
+	}
+	return workload.Block{}, exit.Errorf(exit.Usage, "the file does not define %s%s", name, client.Suggest(name, names))
+}
+
+// makeJob turns a workload into a uniquely named job that runs once and receives none of the workload's traffic.
+func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []string) {
+	s := block.Spec
+	if s.Stateful = len(s.Volumes) > 0; s.Stateful {
+		s.Group = s.GroupName(block.Key())
+	}
+	block.Kind, block.Line = workload.KindJob, 0
+	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
+	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
+	s.Ports, s.VIPs, s.Ingress, s.Aliases, s.DependsOn = nil, nil, nil, nil, nil
+	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
+	s.Networks = append(s.Networks, f.networks...)
+	if f.entrypoint != "" {
+		s.Command, s.Arguments = []string{f.entrypoint}, nil
+	}
+	if len(arguments) > 0 {
+		s.Arguments = arguments
+	}
+	if f.user != "" {
+		s.User = f.user
+	}
+	for _, variable := range f.variables {
+		name, value, assigned := strings.Cut(variable, "=")
+		if !assigned {
+			value = a.Variable(name)
+		}
+		s.Environment = slices.DeleteFunc(s.Environment, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+		block.Sources = append(slices.DeleteFunc(block.Sources, func(o workload.Source) bool { return o.Name == name }),
+			workload.Source{Name: name, Origin: workload.FromLiteral, From: value})
+	}
+}
+
+func runJob(ctx context.Context, a *client.App, d desired, keep bool) error {
+	all := []desired{d}
+	if err := resolveImages(a, all); err != nil {
+		return err
+	}
+	err := a.Change(func(s *client.Session) error {
+		steps, err := plan(s, all)
+		if err == nil {
+			err = storeEnvironments(a, s, steps)
+		}
+		if err == nil {
+			a.HandlesInterrupt.Store(true)
+			_, err = writeStep(a, s, steps[0], false)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	result := followJob(ctx, a, d.key)
+	if keep || a.With(func(s *client.Session) error {
+		return s.Write(api.CodeDelete, api.WriteRequest{Expect: api.ExpectAny, Key: d.key})
+	}) != nil {
+		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
+	}
+	return result
+}
+
+// followJob prints a job's output until it exits, and returns its exit code as an error.
+func followJob(ctx context.Context, a *client.App, key string) error {
+	var p progress
+	result := exit.Errorf(exitNotRun, "%s did not complete", client.NameOf(key))
+	f := instances.Follower{Reference: client.Reference{Workload: key, Index: -1}, Follow: true, Tail: -1}
+	f.Until = func(status *api.Status, w *api.WorkloadStatus) bool {
+		if w.State != "ended" && !p.failed(w) {
+			if w.State == "waiting" && w.Reason != p.line {
+				p.line = w.Reason
+				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
+			}
+			return false
+		}
+		result = exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
+		for _, i := range w.Instances {
+			if i.Placed && i.ExitCode != nil && *i.ExitCode >= 0 {
+				result = exit.Silent(*i.ExitCode)
+			}
+		}
+		return true
+	}
+	if err := instances.ShowLogs(ctx, a, &f); ctx.Err() != nil {
+		return exit.Silent(exit.Interrupted)
+	} else if err != nil && f.Follow {
+		return err
+	}
+	return result
+}

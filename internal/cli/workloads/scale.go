@@ -1,0 +1,131 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/internal/cli/client"
+	"colloid.net/internal/cli/exit"
+	"colloid.net/workload"
+	"github.com/spf13/cobra"
+)
+
+// ScaleCommand returns `colloid scale`.
+func ScaleCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	command := &cobra.Command{
+		Use:   "scale NAME=REPLICAS...",
+		Short: "Change the number of replicas of workloads",
+		Long: `Adds or removes replicas without restarting the others. 0 stops a workload and keeps its volumes. The next
+"colloid apply" restores the number in the file.`,
+		Example:           "  colloid scale web=5 worker=0\n  colloid scale web 5 --wait",
+		Args:              cobra.MinimumNArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			if len(arguments) == 2 && !strings.Contains(arguments[0], "=") {
+				arguments = []string{strings.Join(arguments, "=")}
+			}
+			var names []string
+			var counts []uint16
+			for _, argument := range arguments {
+				name, text, _ := strings.Cut(argument, "=")
+				count, err := strconv.ParseUint(text, 10, 16)
+				if err != nil {
+					return exit.Errorf(exit.Usage, "%.80q: expected NAME=REPLICAS with a number from 0 to 65535", argument)
+				}
+				names, counts = append(names, name), append(counts, uint16(count))
+			}
+			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec) error {
+				if spec.EveryCell {
+					return errors.New("it runs on every cell; change `replicas all` in its file")
+				}
+				// Under Docker, the new replicas would share the first one's data.
+				if spec.Project != "" && len(spec.Volumes) > 0 && spec.Replicas <= 1 && counts[i] > 1 {
+					return errors.New("replicas cannot share a volume, so clients would reach one without the data; " +
+						"to give each its own volume, set replicas under x-colloid in the Compose file")
+				}
+				spec.Replicas = counts[i]
+				return nil
+			})
+		},
+	}
+	wait.register(command)
+	return command
+}
+
+// RestartCommand returns `colloid restart`.
+func RestartCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	command := &cobra.Command{
+		Use:               "restart NAME...",
+		Short:             "Replace the instances of workloads, or run a job again",
+		Long:              "Starts a rolling update to a new version with the same image and settings.",
+		Example:           "  colloid restart web --wait",
+		Args:              cobra.MinimumNArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, names []string) error {
+			return editWorkloads(command.Context(), a, names, wait, "restarting", func(_ int, spec *workload.Spec) error {
+				if spec.Schedule != "" {
+					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
+				}
+				spec.Generation++
+				return nil
+			})
+		},
+	}
+	wait.register(command)
+	return command
+}
+
+// editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
+func editWorkloads(ctx context.Context, a *client.App, names []string, wait waitFlags, done applyResult,
+	edit func(index int, spec *workload.Spec) error) error {
+	var steps []step
+	apply := func(s *client.Session) error {
+		for i, name := range names {
+			key, err := s.WorkloadKey(name)
+			if err != nil {
+				return err
+			}
+			held, err := s.Get(key)
+			if err != nil {
+				return err
+			}
+			if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
+				adviseConflict(a, held)
+				return exit.Silent(exit.Conflict)
+			}
+			st := step{desired: desired{key: key}, held: held, applyResult: done}
+			if st.spec, err = workload.Decode(client.LiveValues(held)[0].Value); err == nil {
+				err = edit(i, st.spec)
+			}
+			if err == nil {
+				st.encoded, err = workload.Encode(st.spec)
+			}
+			if slices.Contains(keysOfSteps(steps), key) {
+				err = errors.New("it is named twice")
+			}
+			if err != nil {
+				return rejected(key + ": " + err.Error())
+			}
+			steps = append(steps, st)
+		}
+		return applySteps(a, s, steps, false)
+	}
+	return a.With(func(s *client.Session) error {
+		if err := s.Atomically(func() error { return apply(s) }); err != nil {
+			return err
+		}
+		return wait.wait(ctx, a, s, keysOfSteps(steps))
+	})
+}
+
+func keysOfSteps(steps []step) (keys []string) {
+	for _, st := range steps {
+		keys = append(keys, st.key)
+	}
+	return keys
+}
