@@ -103,7 +103,7 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 	return took
 }
 
-// Precompilation leaves only the cache, and further replicas copy it.
+// Precompilation leaves only the cache, which the replica takes over.
 func TestPrecompiledModuleStartsFast(t *testing.T) {
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
@@ -128,16 +128,8 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 	if len(h.caches("*-standby-*")) != 0 {
 		t.Error("the precompiled cache was not removed after use")
 	}
-	second := took
-	for slot := uint32(4); slot < 7 && 2*second > took; slot++ { // the machine may be busy with something else
-		second = h.untilLoaded(client, "wasm.test", slot, spec)
-		t.Logf("a further replica took %v", second)
-	}
-	if 2*second > took {
-		t.Errorf("a start took %v, a further replica %v", took, second)
-	}
-	if id := client.Prepare("wasm.test", 9, spec); client.AwaitPrepared(id, 1) != "" || len(h.caches("*-standby-*")) != 0 {
-		t.Error("the module was recompiled although a local replica has it cached")
+	if id := client.Prepare("wasm.test", 3, spec); client.AwaitPrepared(id, 2) != "" || len(h.caches("*-standby-*")) != 0 {
+		t.Error("the module was recompiled although the replica has it cached")
 	}
 	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	if !strings.Contains(string(audit), `prepare `+id.String()+` "wasm.test": allowed`) {

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -17,9 +16,9 @@ import (
 	"colloid.net/runnerd/wasm"
 )
 
-// Each replica has a compile cache, and each prefetched module has one written by a compile-only worker. A replica with
-// an empty cache copies another for the same workload and module, preferring the prefetched one, whose writer never ran
-// module code. Workers verify each file's MAC, so a bad copy only causes a recompilation.
+// Each replica has a compile cache, and each prefetched module has one written by a compile-only worker. The first
+// replica that starts takes over the prefetched cache; any other compiles the module once. Workers verify each file's
+// MAC, so a damaged cache only causes a recompilation.
 //
 // A file next to each cache, which workers cannot write, records its module and engine.
 
@@ -130,44 +129,26 @@ func (c *compileCaches) holds(directory string, digest [32]byte) bool {
 	return err == nil && len(names) > 0
 }
 
-// find returns a cache with the compiled module, preferring the prefetched one, or "".
-func (c *compileCaches) find(keyHash uint64, digest [32]byte) string {
-	if standby := c.prefetchCacheOf(keyHash, digest); c.holds(standby, digest) {
-		return standby
-	}
-	entries, _ := os.ReadDir(c.root)
-	for _, entry := range entries {
-		path := filepath.Join(c.root, entry.Name())
-		if entry.IsDir() && strings.HasPrefix(entry.Name(), fmt.Sprintf("%016x-", keyHash)) && c.holds(path, digest) {
-			return path
-		}
-	}
-	return ""
-}
-
-// fill populates own from another cache if it lacks the module.
-func (c *compileCaches) fill(own string, keyHash uint64, digest [32]byte, owner cacheOwner) {
+// prepare makes own the cache of the given module. If own lacks the compiled module, it takes over the prefetched one.
+// A failure only causes a compilation at the start.
+func (c *compileCaches) prepare(own string, keyHash uint64, digest [32]byte, owner cacheOwner) {
 	if c.holds(own, digest) {
 		return
 	}
-	from := c.find(keyHash, digest)
-	if !c.isFor(own, digest) && clearCache(own) != nil { // discard code for another module or engine
+	// The cache may hold code for another module or engine.
+	if clearCache(own) != nil || c.claim(own, digest) != nil {
 		return
 	}
-	if c.claim(own, digest) != nil || from == "" {
+	prefetched := c.prefetchCacheOf(keyHash, digest)
+	c.mutex.Lock()
+	defer c.mutex.Unlock()
+	if c.busy[prefetched] != nil || !c.holds(prefetched, digest) {
 		return
 	}
-	if err := copyCompiled(from, own, owner); err != nil {
+	if err := moveCompiled(prefetched, own, owner); err != nil {
 		_ = clearCache(own)
-		return
 	}
-	if strings.Contains(filepath.Base(from), prefetchMark) { // the prefetched cache is no longer needed
-		c.mutex.Lock()
-		defer c.mutex.Unlock()
-		if c.busy[from] == nil {
-			c.remove(from)
-		}
-	}
+	c.remove(prefetched)
 }
 
 func (c *compileCaches) remove(directory string) {
@@ -302,70 +283,28 @@ func listSome(root *os.Root) ([]fs.DirEntry, error) {
 	return entries, err
 }
 
-// copyCompiled copies a cache. Workers may modify either directory concurrently.
-func copyCompiled(from, to string, owner cacheOwner) error {
-	source, err := os.OpenRoot(from)
-	if err != nil {
-		return err
-	}
-	defer source.Close()
-	names, err := compiledIn(source)
-	if err != nil {
-		return err
-	}
-	if err := clearCache(to); err != nil {
-		return err
-	}
-	target, err := os.OpenRoot(to)
-	if err != nil {
-		return err
-	}
-	defer target.Close()
-	for _, name := range names {
-		directory := filepath.Dir(name)
-		if err := target.Mkdir(directory, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+// moveCompiled moves the contents of a prefetched cache into the empty cache of a replica. The worker that wrote them
+// has exited, so they cannot change meanwhile.
+func moveCompiled(from, to string, owner cacheOwner) error {
+	if owner.chown {
+		err := filepath.WalkDir(from, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			return os.Lchown(path, int(owner.uid), int(owner.uid))
+		})
+		if err != nil {
 			return err
 		}
-		if owner.chown {
-			if err := target.Lchown(directory, int(owner.uid), int(owner.uid)); err != nil {
-				return err
-			}
+	}
+	entries, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if err := os.Rename(filepath.Join(from, entry.Name()), filepath.Join(to, entry.Name())); err != nil {
+			return err
 		}
-		for _, file := range []string{name, name + wasm.CodeSuffix} {
-			if err := copyCacheFile(source, target, file, owner); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-func copyCacheFile(source, target *os.Root, name string, owner cacheOwner) error {
-	info, err := source.Lstat(name)
-	if err != nil {
-		return err
-	}
-	if !info.Mode().IsRegular() || info.Size() > wasm.CacheFileMax {
-		return errCacheForm
-	}
-	in, err := source.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0)
-	if err != nil {
-		return err
-	}
-	defer in.Close()
-	if opened, err := in.Stat(); err != nil || !os.SameFile(info, opened) {
-		return errCacheForm // replaced concurrently
-	}
-	out, err := target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return err
-	}
-	defer out.Close()
-	if n, err := io.Copy(out, io.LimitReader(in, wasm.CacheFileMax+1)); err != nil || n > wasm.CacheFileMax {
-		return errors.Join(err, errCacheForm)
-	}
-	if owner.chown {
-		return out.Chown(int(owner.uid), int(owner.uid))
 	}
 	return nil
 }

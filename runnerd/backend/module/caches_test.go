@@ -1,14 +1,11 @@
 package module
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/wasm"
@@ -38,120 +35,26 @@ func newCaches(t *testing.T) *compileCaches {
 	return c
 }
 
-// The source must match in workload, module and engine. A prefetched cache is preferred.
-func TestCacheIsFilledFromAnother(t *testing.T) {
+func TestReplicaTakesOverOnlyThePrefetchedCache(t *testing.T) {
 	c := newCaches(t)
 	digest, older := [32]byte{1}, [32]byte{2}
 	id := backend.InstanceID{KeyHash: 7, Slot: 3}
-	own := cacheOf(filepath.Dir(c.root), id)
-	cacheWith(t, c, "0000000000000007-3", older, "of the last version")
-	cacheWith(t, c, "0000000000000008-3", digest, "of another workload")
-	stale := cacheWith(t, c, "0000000000000007-5", digest, "of another engine")
-	text, _ := os.ReadFile(stale + moduleFileSuffix)
-	if err := os.WriteFile(stale+moduleFileSuffix, append(text, "x"...), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	own := cacheWith(t, c, "0000000000000007-3", older, "of the last version")
+	cacheWith(t, c, "0000000000000007-4", digest, "of another replica")
 	compiled := filepath.Join(own, "engine", "aa")
-	c.fill(own, id.KeyHash, digest, cacheOwner{})
-	if text, err := os.ReadFile(compiled); err == nil || c.holds(own, digest) {
-		t.Errorf("%q was mistaken for the current module", text)
-	}
-	for _, from := range []struct{ name, content string }{
-		{"0000000000000007-4", "of a replica"}, {filepath.Base(c.prefetchCacheOf(7, digest)), "prefetched"},
-	} {
-		cacheWith(t, c, from.name, digest, from.content)
-		cacheWith(t, c, "0000000000000007-3", older, "of the last version")
-		if err := os.WriteFile(filepath.Join(own, wasm.LoadedMark), nil, 0o600); err != nil {
-			t.Fatal(err)
-		}
-		c.fill(own, id.KeyHash, digest, cacheOwner{})
-		text, err := os.ReadFile(compiled)
-		if string(text) != from.content || err != nil || !c.holds(own, digest) {
-			t.Errorf("%q, %v, want %q", text, err, from.content)
-		}
-		if _, err := os.Lstat(filepath.Join(own, wasm.LoadedMark)); err == nil {
-			t.Error("something else was kept")
-		}
-	}
-	if _, err := os.Lstat(c.prefetchCacheOf(7, digest)); err == nil {
-		t.Error("the precompiled cache was not removed after use")
-	}
-	if err := os.WriteFile(compiled, []byte("its own"), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.fill(own, id.KeyHash, digest, cacheOwner{})
-	if text, _ := os.ReadFile(compiled); string(text) != "its own" {
-		t.Errorf("a cache that has its module was replaced: %q", text)
-	}
-}
 
-// This covers symlinks, pipes, oversized files and too many files.
-func TestHostileCachesAreNotCopied(t *testing.T) {
-	secret := filepath.Join(t.TempDir(), "secret")
-	if err := os.WriteFile(secret, []byte("secret"), 0o600); err != nil {
-		t.Fatal(err)
+	c.prepare(own, id.KeyHash, digest, cacheOwner{})
+	if text, err := os.ReadFile(compiled); err == nil {
+		t.Errorf("the cache holds the code %s, want none", text)
 	}
-	digest := [32]byte{1}
-	for name, spoil := range map[string]func(directory string) error{
-		"a link": func(d string) error {
-			_ = os.Remove(d + "/engine/aa")
-			return os.Symlink(secret, d+"/engine/aa")
-		},
-		"a link as the code": func(d string) error {
-			_ = os.Remove(d + "/engine/aa.mac")
-			return os.Symlink(secret, d+"/engine/aa.mac")
-		},
-		"a link as the directory": func(d string) error {
-			_ = os.RemoveAll(d + "/engine")
-			if err := os.Mkdir(filepath.Dir(secret)+"/engine", 0o700); err != nil {
-				return err
-			}
-			for _, name := range []string{"aa", "aa.mac"} {
-				if err := os.WriteFile(filepath.Dir(secret)+"/engine/"+name, nil, 0o600); err != nil {
-					return err
-				}
-			}
-			return os.Symlink(filepath.Dir(secret)+"/engine", d+"/engine")
-		},
-		"a pipe": func(d string) error {
-			_ = os.Remove(d + "/engine/aa")
-			return unix.Mkfifo(d+"/engine/aa", 0o600)
-		},
-		"a large file": func(d string) error { return os.Truncate(d+"/engine/aa", wasm.CacheFileMax+1) },
-		"many files": func(d string) error {
-			for n := range 100 {
-				if err := os.WriteFile(fmt.Sprintf("%s/engine/%d", d, n), nil, 0o600); err != nil {
-					return err
-				}
-			}
-			return nil
-		},
-		"many modules": func(d string) error {
-			for n := range 10 {
-				for _, suffix := range []string{"", ".mac"} {
-					if err := os.WriteFile(fmt.Sprintf("%s/engine/%d%s", d, n, suffix), nil, 0o600); err != nil {
-						return err
-					}
-				}
-			}
-			return nil
-		},
-	} {
-		t.Run(name, func(t *testing.T) {
-			c := newCaches(t)
-			from := cacheWith(t, c, "0000000000000007-4", digest, "compiled")
-			if err := spoil(from); err != nil {
-				t.Fatal(err)
-			}
-			own := filepath.Join(c.root, "0000000000000007-3")
-			if err := os.Mkdir(own, 0o700); err != nil {
-				t.Fatal(err)
-			}
-			c.fill(own, 7, digest, cacheOwner{})
-			if left, _ := filepath.Glob(own + "/*/*"); len(left) > 0 {
-				t.Errorf("copied %q", left)
-			}
-		})
+
+	prefetched := cacheWith(t, c, filepath.Base(c.prefetchCacheOf(id.KeyHash, digest)), digest, "prefetched")
+	c.prepare(own, id.KeyHash, digest, cacheOwner{})
+	if text, err := os.ReadFile(compiled); string(text) != "prefetched" || !c.holds(own, digest) {
+		t.Errorf("the cache holds %q (%v), want the prefetched code", text, err)
+	}
+	if _, err := os.Lstat(prefetched); err == nil {
+		t.Error("the prefetched cache was not removed after use")
 	}
 }
 

@@ -209,7 +209,7 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	if err := os.RemoveAll(filepath.Join(own, wasm.LoadedMark)); err != nil {
 		return err
 	}
-	b.caches.fill(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
+	b.caches.prepare(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
 	if !confined && j.Spec.Group != "" { // without a sandbox, a second writer could race the worker's path checks
 		return backend.Denial{Err: errors.New("modules cannot share volumes on a cell that runs without root")}

@@ -57,10 +57,10 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 	}
 	defer module.Close()
 	digest := j.Spec.ImageDigest
-	if b.caches.find(j.ID.KeyHash, digest) != "" {
+	cache := b.caches.prefetchCacheOf(j.ID.KeyHash, digest)
+	if b.caches.holds(cache, digest) || b.caches.holds(cacheOf(b.directory, j.ID), digest) {
 		return nil
 	}
-	cache := b.caches.prefetchCacheOf(j.ID.KeyHash, digest)
 	keep := func(path string) bool {
 		return path == cache || slices.ContainsFunc(here, func(id backend.InstanceID) bool { return path == cacheOf(b.directory, id) })
 	}
