@@ -141,13 +141,13 @@ fuzz: ## run each fuzz target for T (default 60s)
 
 .PHONY: lint
 lint: export GOGC := 400
-lint: ## run gofmt, vet, staticcheck, a type check for arm64 and the architecture tests
+lint: ## run gofmt, vet, golangci-lint, a type check for arm64 and the architecture tests
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet $(PACKAGES)
 	cd bench && $(GO) vet ./...
-	$(GO) -C tools build -o ../bin/ honnef.co/go/tools/cmd/staticcheck
-	bin/staticcheck $(PACKAGES)
+	$(GO) -C tools build -o ../bin/ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
+	bin/golangci-lint run $(PACKAGES)
 	$(GO) test ./internal/archtest
 
 .PHONY: docs

@@ -117,7 +117,7 @@ type flushingWriter struct{ http.ResponseWriter }
 func (w flushingWriter) Write(p []byte) (int, error) {
 	control := http.NewResponseController(w.ResponseWriter)
 	_ = control.SetWriteDeadline(time.Now().Add(logWriteTimeout))
-	defer control.SetWriteDeadline(time.Time{})
+	defer func() { _ = control.SetWriteDeadline(time.Time{}) }()
 	n, err := w.ResponseWriter.Write(p)
 	return n, cmp.Or(err, control.Flush())
 }

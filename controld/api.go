@@ -50,7 +50,7 @@ func (m *Member) serve(listener net.Listener) io.Closer {
 	}
 	server.SetKeepAlivesEnabled(false) // so that every request is authenticated against the current roster
 	listener = netutil.LimitListener(listener, connectionsMax)
-	go server.Serve(tls.NewListener(listener, keytls.Config(m.key, m.mayConnect, raftProtocol)))
+	go func() { _ = server.Serve(tls.NewListener(listener, keytls.Config(m.key, m.mayConnect, raftProtocol))) }()
 	return server
 }
 

@@ -220,7 +220,7 @@ func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		if answer := d.certs.Answer(r.Context(), proxy.Hostname(r.Host), token); answer != "" {
 			w.Header().Set("Content-Type", "text/plain")
 			w.WriteHeader(http.StatusOK)
-			io.WriteString(w, answer)
+			_, _ = io.WriteString(w, answer)
 			return
 		}
 	}

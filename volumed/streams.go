@@ -229,7 +229,7 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 		return err
 	}
 	tree := w.replica.TakeStaged()
-	defer disk.RemoveAll(tree)
+	defer func() { _ = disk.RemoveAll(tree) }()
 	if err := w.replace(ctx, tree, "restore"); err != nil {
 		return err
 	}
@@ -254,7 +254,7 @@ func (w *worker) replace(ctx context.Context, tree, operation string) error {
 
 func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 	tree := g.replica.Temporary()
-	defer disk.RemoveAll(tree)
+	defer func() { _ = disk.RemoveAll(tree) }()
 	archive, feed := io.Pipe()
 	defer archive.Close()
 	go func() {

@@ -53,7 +53,7 @@ func main() {
 	defer stop()
 	if *launcher >= 0 {
 		go func() {
-			io.Copy(io.Discard, os.NewFile(uintptr(*launcher), "launcher"))
+			_, _ = io.Copy(io.Discard, os.NewFile(uintptr(*launcher), "launcher"))
 			stop()
 		}()
 	}

@@ -73,7 +73,7 @@ func skewProcess(pid int, offset time.Duration) error {
 		}
 		if at := max(bytes.Index(data, pointer(original)), bytes.Index(data, pointer(wrapper))); at >= 0 {
 			_ = unix.Kill(pid, unix.SIGSTOP) // the write is not atomic
-			defer unix.Kill(pid, unix.SIGCONT)
+			defer func() { _ = unix.Kill(pid, unix.SIGCONT) }()
 			time.Sleep(10 * time.Millisecond)
 			_, err = memory.WriteAt(pointer(wrapper), int64(section.Addr)+int64(at))
 			return err

@@ -29,7 +29,7 @@ func (c *Cell) Serve(arguments ...string) (url string, err error) {
 		return "", err
 	}
 	url, err = bufio.NewReader(output).ReadString('\n')
-	go command.Wait()
+	go func() { _ = command.Wait() }()
 	if err != nil {
 		text, _ := os.ReadFile(log.Name())
 		return "", fmt.Errorf("colloid %s exited: %s", arguments[0], text)

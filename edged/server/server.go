@@ -69,7 +69,7 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 	s.http.Protocols.SetHTTP2(true)
 	s.http.Protocols.SetUnencryptedHTTP2(s.tls == nil) // gRPC without TLS
 	go s.accept(listener)
-	go s.http.Serve(s.ready)
+	go func() { _ = s.http.Serve(s.ready) }()
 	return s
 }
 

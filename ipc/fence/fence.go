@@ -117,7 +117,7 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 		return nil, err
 	}
 	raw, _ := listener.SyscallConn() // fails only for a nil file
-	go raw.Read(func(fd uintptr) bool {
+	accept := func(fd uintptr) bool {
 		for {
 			conn, _, err := unix.Accept4(int(fd), unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK)
 			if err != nil {
@@ -125,7 +125,8 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 			}
 			go serve(Conn{os.NewFile(uintptr(conn), "fence")})
 		}
-	})
+	}
+	go func() { _ = raw.Read(accept) }() // Read returns when the listener is closed
 	return listener, nil
 }
 

@@ -77,7 +77,7 @@ func Create(conn *net.UnixConn) (*Link, error) {
 // connection; on an error the caller still does.
 func Accept(conn *net.UnixConn) (*Link, error) {
 	_ = conn.SetReadDeadline(time.Now().Add(helloTimeout))
-	defer conn.SetReadDeadline(time.Time{})
+	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
 	var hello [helloSize]byte
 	control := make([]byte, unix.CmsgSpace(4*helloFDs))
 	// The net package passes MSG_CMSG_CLOEXEC.

@@ -166,8 +166,7 @@ func (c *Client) receive() {
 		}
 		c.take(event)
 		c.Reading.Lock()
-		//lint:ignore SA2001 A test holds the lock to pause this reader.
-		c.Reading.Unlock()
+		c.Reading.Unlock() //nolint:staticcheck // A test holds the lock to pause this reader.
 	}
 }
 

@@ -116,9 +116,9 @@ func show() {
 	directory, _ := os.Getwd()
 	fmt.Fprintln(file, "arguments", strings.Join(os.Args, " "))
 	fmt.Fprintln(file, "directory", directory)
-	file.Write(status)
+	_, _ = file.Write(status)
 	file.Close()
-	os.Rename("shown.new", "shown")
+	_ = os.Rename("shown.new", "shown")
 }
 
 // Binary copies the test binary to a trusted location and returns its path and digest.

@@ -147,7 +147,7 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 		// Without CAP_FSETID the bit only sticks while the directory has this process's group.
 		mode |= unix.S_ISGID
 		if file.Chown(-1, os.Getegid()) == nil {
-			defer file.Chown(-1, int(e.Gid))
+			defer func() { _ = file.Chown(-1, int(e.Gid)) }()
 		}
 	}
 	if err := unix.Fchmod(fd(file), mode); err != nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {

@@ -1,0 +1,33 @@
+version: "2"
+
+run:
+  timeout: 20m
+
+linters:
+  default: none
+  enable:
+    - errcheck
+    - gocognit
+    - staticcheck
+    - unused
+  settings:
+    gocognit:
+      min-complexity: 30
+    staticcheck:
+      # The checks that staticcheck enables by default, and package comments (ST1000).
+      checks: [all, "-QF*", -ST1003, -ST1016, -ST1020, -ST1021, -ST1022, -ST1023]
+  exclusions:
+    presets:
+      - std-error-handling
+    rules:
+      # A test is a list of cases and checks, which gocognit counts as branches. Its assertions catch a failed set-up.
+      - path: _test\.go
+        linters: [errcheck, gocognit]
+      # These functions are over the limit. Remove an entry when you split its function, and add none.
+      - text: '\.(signals|wait|add|joinSeeds|usual|converse)` is high'
+        path: instances/exec|workloads/wait|authority/authority|daemon/seeds|nat/port_preservation|image/fetch
+        linters: [gocognit]
+
+issues:
+  max-issues-per-linter: 0
+  max-same-issues: 0
