@@ -38,11 +38,12 @@ chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root
 	@bin/colloid-lab chaos run --report bin/chaos-report.json $(ARGS)
 
 # The end-to-end tests run last and alone, because the compiler and the simulator would starve their cells of CPU time.
-# bin/test.json keeps the output and duration of every test.
+# TEST_RECORD keeps the output and duration of every test.
+TEST_RECORD ?= bin/test.json
 RUN_TESTS = all=$$($(GO) list $(PACKAGES)) && for select in -vx -x; do \
 		echo "$$all" | grep $$select colloid.net/e2e | xargs -r $(GO) test -json -vet=off -timeout $(1) || \
 			echo "go test failed"; done | \
-	{ mkdir -p bin && tee bin/test.json; } | $(GO) run ./internal/testreport
+	{ mkdir -p bin && tee $(TEST_RECORD); } | $(GO) run ./internal/testreport
 
 .PHONY: test
 test: ## run unit, simulator and short end-to-end tests
