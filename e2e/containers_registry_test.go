@@ -24,7 +24,7 @@ import (
 	"colloid.net/runnerd/image/imagetest"
 )
 
-// Cells run the digest that was applied, even if they pull after the tag has moved. Applying again follows the tag.
+// Cells run the digest that was applied, even if they pull after the tag has moved. Only --pull follows the tag.
 // Covers: F84.
 func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	testtier.Full(t)
@@ -37,7 +37,11 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	c.push("web:stable", "two", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", strings.TrimSuffix(c.pinnedTo(3, c.Cells[0]), "\n"))
 	c.serve(3, "one") // two cells pulled after the tag had moved
-	if out := c.run(c.Cells[1], 0, "apply", "-f", c.webFile(c.in("web:stable"), 3)); !strings.Contains(out, "updated") {
+	file = c.webFile(c.in("web:stable"), 3)
+	if out := c.run(c.Cells[1], 0, "apply", "-f", file); !strings.Contains(out, "unchanged") {
+		t.Errorf("apply without --pull reports %q", out)
+	}
+	if out := c.run(c.Cells[1], 0, "apply", "--pull", "-f", file); !strings.Contains(out, "updated") {
 		t.Errorf("apply reports %q", out)
 	}
 	c.serve(3, "two")

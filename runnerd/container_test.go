@@ -199,7 +199,7 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 		spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}, User: "app"}, script)
 		spec.Environment = []string{"NAME=" + name}
 		spec.Stateful, spec.ReplicationFactor = true, 1
-		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}, {Name: "media", MountPath: "/media"}}
+		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}, {Name: "media", MountPath: "/media", Backing: workload.BackingHost}}
 		if round == 0 {
 			spec.Command, spec.Arguments = []string{"sh", "-c", "chown 1000:1000 /data; touch /data/own; sleep 100"}, nil
 			spec.User = "0"

@@ -24,6 +24,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
 		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: s.forbids(),
+		HostDirectories: s.policy.Containers.BindNames(),
 	}
 }
 

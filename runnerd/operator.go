@@ -222,7 +222,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 	case operator.OperationCheck:
 		return o.check(q, send)
 	case operator.OperationResolve:
-		if strings.Contains(q.Reference, "://") {
+		if strings.Contains(q.Reference, "://") && !q.LoadedOnly {
 			digest, err := images.ResolveModule(ctx, q.Reference)
 			if err == nil {
 				send(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: digest.String()}})
@@ -232,7 +232,11 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		if err := o.allowed(q.Reference); err != nil {
 			return err
 		}
-		r, err := images.Resolve(ctx, q.Reference)
+		resolve := images.Resolve
+		if q.LoadedOnly {
+			resolve = images.ResolveLoaded
+		}
+		r, err := resolve(ctx, q.Reference)
 		if err == nil {
 			send(operator.Reply{Resolved: &operator.Resolved{Reference: r.Reference, Digest: r.Digest.String(),
 				Architectures: r.Architectures, Loaded: r.Loaded, Volumes: r.Volumes}})

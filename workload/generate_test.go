@@ -175,7 +175,7 @@ func drawWords(t *rapid.T, s *Spec) {
 		return Volume{anyName.Draw(t, "volume"), anyPath.Draw(t, "path"), VolumeOptions{
 			rapid.Uint16Range(0, VolumeEveryMax).Draw(t, "every"), rapid.Uint8().Draw(t, "keep"),
 			rapid.Uint32Range(0, VolumeFreezeMax).Draw(t, "freeze"), rapid.Uint32Range(0, 1<<20).Draw(t, "size"),
-		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI}
+		}, rapid.Bool().Draw(t, "read only") && s.Runtime == RuntimeOCI, BackingUnset}
 	}))
 	if len(s.Volumes) > 0 && rapid.Bool().Draw(t, "shared") {
 		s.Group = anyName.Draw(t, "group")

@@ -67,6 +67,7 @@ var recordCodecs = []recordCodec{
 	}},
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),
 	{0xa1, encodeVolumeOptions, decodeVolumeOptions},
+	{0xa2, encodeBackings, decodeBacking},
 	numberRecord(0xb0, func(s *Spec) *uint32 { return &s.Run }),
 	textRecord(0xb8, func(s *Spec) *string { return &s.Project }),
 	numberRecord(0xb9, func(s *Spec) *uint8 { return &s.Generation }),

@@ -15,6 +15,31 @@ type Volume struct {
 	Name, MountPath string
 	VolumeOptions
 	ReadOnly bool
+	Backing  Backing
+}
+
+// Backing says where the files of a volume are stored.
+type Backing uint8
+
+// Backings of a volume.
+const (
+	// BackingUnset is a replicated directory, unless "colloid apply" finds that the volume is new and that a cell
+	// offers a host directory with its name. It then records BackingHost.
+	BackingUnset Backing = iota
+	// BackingHost is the directory that a bind statement in host policy names. It is neither replicated nor backed up.
+	BackingHost
+	// BackingReplicated is a replicated directory, whatever the cells offer.
+	BackingReplicated
+)
+
+// HostDirectories returns the names of the volumes that are backed by a host directory.
+func (s *Spec) HostDirectories() (names []string) {
+	for _, v := range s.Volumes {
+		if v.Backing == BackingHost {
+			names = append(names, v.Name)
+		}
+	}
+	return names
 }
 
 // VolumeOptions control the snapshots of a volume. Zero selects the default.
@@ -36,7 +61,7 @@ const (
 	VolumeFreezeMax = 300_000
 )
 
-const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s] [read_only=true]"
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s] [read_only=true] [host=true]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -69,6 +94,11 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
 		case "read_only":
 			v.ReadOnly = r.boolean(value)
+		case "host":
+			v.Backing = BackingReplicated
+			if r.boolean(value) {
+				v.Backing = BackingHost
+			}
 		case "size":
 			v.SizeMiB = r.mebibytes(value)
 		default:
@@ -103,6 +133,9 @@ func (v Volume) words() []string {
 	if v.ReadOnly {
 		words = append(words, "read_only=true")
 	}
+	if v.Backing != BackingUnset {
+		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
+	}
 	return words
 }
 
@@ -113,6 +146,13 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 	for i, v := range s.Volumes {
 		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
 			"use image")
+		if v.Backing > BackingReplicated || v.Backing == BackingHost && s.Runtime != RuntimeOCI {
+			l.add("volume", i, "only a container can mount a host directory; remove host= from volume %s", v.Name)
+		}
+		if v.Backing == BackingHost && v.VolumeOptions != (VolumeOptions{}) {
+			l.add("volume", i, "volume %s is a host directory, which has no snapshots; remove its snapshot options, "+
+				"or add host=false", v.Name)
+		}
 		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
 			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
 		}
@@ -124,6 +164,9 @@ func (s *Spec) clearReplication() {
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
+		if s.Volumes[i].Backing == BackingReplicated {
+			s.Volumes[i].Backing = BackingUnset
+		}
 	}
 }
 
@@ -140,5 +183,17 @@ func decodeVolumeOptions(r *reader, s *Spec) {
 		s.Volumes[i].VolumeOptions = VolumeOptions{
 			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()),
 		}
+	}
+}
+
+func encodeBackings(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.Backing != BackingUnset, kind, byte(i), byte(v.Backing))
+	}
+}
+
+func decodeBacking(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Volumes) {
+		s.Volumes[i].Backing = Backing(r.byte())
 	}
 }

@@ -96,7 +96,7 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	switch q.Operation {
 	case operator.OperationResolve:
 		send(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: image.Digest,
-			Architectures: d.architectures}})
+			Architectures: d.architectures, Loaded: d.loaded != ""}})
 	case operator.OperationLoad:
 		text, _ := io.ReadAll(file)
 		file.Close()
@@ -151,7 +151,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	d.run(web2, "apply", "-f", "-").expectError(t, exit.Usage, "no reference", "nothing was written")
 }
 
-// A tag is resolved at apply time, and a moved tag counts as an update.
+// A tag is resolved at apply time, and moves only with --pull or when an image is loaded under it.
 // Covers: F84.
 func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
@@ -164,6 +164,12 @@ func TestApplyPinsATag(t *testing.T) {
 	}
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.generation = "later" })
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
+	d.runnerd.locked(func() { d.runnerd.refuse = "the registry is down" })
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
+	d.runnerd.locked(func() { d.runnerd.refuse = "" })
+	d.run(web2, "apply", "--pull", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
+	d.runnerd.locked(func() { d.runnerd.generation, d.runnerd.loaded = "built", "archive" })
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")
@@ -202,7 +208,7 @@ func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	d.run("spread web {\n image a.org/b\n arch amd64\n}\n", "apply", "-f", "-").
 		expectError(t, exit.Failed, `available for ["arm64" "s390x"]`, "arch amd64")
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"riscv64"} })
-	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "riscv64", "amd64 or arm64")
+	d.run(web2, "apply", "--pull", "-f", "-").expectError(t, exit.Failed, "riscv64", "amd64 or arm64")
 }
 
 func TestImageCommands(t *testing.T) {

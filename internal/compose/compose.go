@@ -99,6 +99,16 @@ func (p *Project) Defines(name string) bool {
 	return slices.ContainsFunc(sorted(p.model.AllServices()), func(s string) bool { return p.WorkloadName(s) == name })
 }
 
+// AlwaysPulls reports whether the service with this workload name has pull_policy: always.
+func (p *Project) AlwaysPulls(name string) bool {
+	for service, config := range p.model.Services {
+		if p.WorkloadName(service) == name {
+			return config.PullPolicy == "always"
+		}
+	}
+	return false
+}
+
 // Convert returns the project's workloads and their configuration text, dependencies first. groups maps the names of
 // existing volumes to the groups that hold their data, and may be nil. The error has one line for each problem.
 func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, text string, err error) {

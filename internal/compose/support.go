@@ -32,7 +32,8 @@ var serviceSupport = support{
 		deploy.resources.limits.cpus deploy.resources.limits.memory deploy.resources.limits.pids
 		deploy.update_config.parallelism deploy.update_config.delay deploy.update_config.monitor
 		deploy.update_config.failure_action=rollback deploy.update_config.failure_action=pause
-		depends_on.condition depends_on.required pull_policy=always ipc=private cgroup=private runtime=runc`,
+		depends_on.condition depends_on.required pull_policy=always pull_policy=missing pull_policy=if_not_present
+		ipc=private cgroup=private runtime=runc`,
 	nested: `depends_on networks volumes volumes.volume deploy deploy.restart_policy deploy.placement deploy.resources
 		deploy.resources.limits deploy.resources.reservations deploy.update_config`,
 	harmless: map[string]string{
@@ -42,7 +43,7 @@ var serviceSupport = support{
 		"depends_on.restart":             "a service keeps its address when it is updated, so its clients are not restarted",
 		"develop":                        "apply the file again after a change",
 		"logging":                        "logs are rotated on each cell and read with `colloid logs`",
-		"pull_policy pull_refresh_after": "every apply resolves the image's tag",
+		"pull_policy pull_refresh_after": "a tag is resolved when it is first applied, and again only with --pull or pull_policy: always",
 
 		"mem_reservation cpu_shares deploy.resources.reservations.cpus deploy.resources.reservations.memory": "" +
 			"placement reserves the CPU and memory limits",

@@ -20,6 +20,11 @@ type VolumeRequest struct {
 type VolumeStatus struct {
 	Name      string   `json:"name"`
 	Workloads []string `json:"workloads"` // empty if the workloads were deleted
+	// HostDirectories names the volumes of the group that are directories of the owner's host. They are in no snapshot
+	// or replica.
+	HostDirectories []string `json:"host_directories,omitempty"`
+	// Tied is set if the group has, or last had, host directories. It then stays on its owner until it is released.
+	Tied bool `json:"tied,omitempty"`
 	// State is ok, unused, starting, moving, degraded, behind, conflict or unavailable.
 	State    string          `json:"state"`
 	Owner    string          `json:"owner,omitempty"`

@@ -43,6 +43,8 @@ type Request struct {
 	Reference string `json:"reference,omitempty"`
 	Spec      []byte `json:"spec,omitempty"`
 	Launch    []byte `json:"launch,omitempty"` // see workload.Split
+	// LoadedOnly makes OperationResolve consider only the images that were loaded on this host, and no registry.
+	LoadedOnly bool `json:"loaded_only,omitempty"`
 }
 
 // Reply is one part of a response. A reply with Error set is the last.

@@ -3,6 +3,7 @@ package cell
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -67,7 +68,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			InPlacement: c.healthOf(view) == healthFull, Drained: c.isDrained(id), Reach: view.contact.Reach.String(), HeardSeconds: -1,
 			Version: view.contact.Software, Arch: view.contact.Arch, Runtimes: runtimesOf(view.contact.Flags),
 			CPUMillicores: view.capacity.CPUMillicores, MemoryMiB: view.capacity.MemoryMiB,
-			LimitsEnforced: view.capacity.LimitsEnforced,
+			LimitsEnforced: view.capacity.LimitsEnforced, HostDirectories: strings.Fields(view.capacity.HostDirectories),
 		}
 		if view.hasStatus {
 			info.State = view.status.MemberState.String()

@@ -48,6 +48,15 @@ func (c *Client) ResolveModule(ctx context.Context, url string) (Digest, error) 
 	return outcome.Digest, err
 }
 
+// ResolveLoaded is like Resolve, but finds only images that an operator loaded and contacts no registry.
+func (c *Client) ResolveLoaded(ctx context.Context, reference string) (Resolved, error) {
+	full, _, _, err := registry.Normalize(reference)
+	if err != nil {
+		return Resolved{}, &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
+	}
+	return c.resolveLoaded(ctx, Resolved{Reference: full}, &Refusal{fmt.Sprintf("no image %s was loaded here", full)})
+}
+
 // resolveLoaded resolves a reference among the images that an operator loaded.
 func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error) (Resolved, error) {
 	if os.Geteuid() != 0 {

@@ -23,7 +23,7 @@ type Containers struct {
 	Network      Network
 }
 
-// Bind mounts a host directory into containers that declare a volume with its name.
+// Bind mounts a host directory into containers that have a volume with its name and host=true.
 type Bind struct {
 	Name, Path string
 	ReadOnly   bool
@@ -68,8 +68,9 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 	return nil
 }
 
-// bindsMax limits the number of bind statements.
-const bindsMax = 64
+// bindNamesMax limits the total length of the names in bind statements, counting two more bytes for each. The cell
+// advertises them in one record.
+const bindNamesMax = 448
 
 // bindNever lists paths that can never be mounted, because they would give a container root on the host.
 var bindNever = []string{"/", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin", "/sbin", "/lib", "/root", "/run",
@@ -124,11 +125,35 @@ func (p *parser) bind(s *syntax.Statement) {
 			"system directory", syntax.Quote(b.Path))
 		return
 	}
-	if _, twice := p.policy.Containers.Bind(b.Name); twice || len(p.policy.Containers.Binds) >= bindsMax {
-		p.errorf(words[0].Position, "bind %s is given twice, or there are more than %d", syntax.Quote(b.Name), bindsMax)
+	if _, twice := p.policy.Containers.Bind(b.Name); twice {
+		p.errorf(words[0].Position, "bind %s is given twice", syntax.Quote(b.Name))
+		return
+	}
+	names := append(p.policy.Containers.BindNames(), b.Name)
+	if len(strings.Join(names, ""))+2*len(names) > bindNamesMax {
+		p.errorf(words[0].Position, "the names of the bind statements exceed %d bytes: use fewer or shorter ones", bindNamesMax)
 		return
 	}
 	p.policy.Containers.Binds = append(p.policy.Containers.Binds, b)
+}
+
+// BindNames returns the volume names for which the host offers a directory.
+func (c *Containers) BindNames() (names []string) {
+	for _, b := range c.Binds {
+		names = append(names, b.Name)
+	}
+	return names
+}
+
+// checkDirectories requires a bind statement for each host directory. Without one, the workload would start without
+// its data.
+func (c *Containers) checkDirectories(spec *workload.Spec) error {
+	for _, name := range spec.HostDirectories() {
+		if _, listed := c.Bind(name); !listed {
+			return fmt.Errorf("host policy has no directory for volume %s: add `bind %[1]s /PATH`", name)
+		}
+	}
+	return nil
 }
 
 // Bind returns the bind mount for a volume name.
@@ -157,6 +182,9 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 		if port.Host != 0 && port.Host < p.PortMin {
 			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", port.Host, p.PortMin)
 		}
+	}
+	if err := p.Containers.checkDirectories(spec); err != nil {
+		return Permit{}, err
 	}
 	if err := p.Containers.checkSettings(&spec.Container); err != nil {
 		return Permit{}, err

@@ -30,6 +30,8 @@ if any block is invalid. The result for each key is printed on standard output:
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
 An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
+An image tag is resolved when it is first applied, when the image line changes, and when "colloid image load" has
+loaded another image under it. To follow a tag that has moved in the registry, use --pull.
 Workloads that are not in the file are kept; remove them with "colloid delete".`,
 		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
 		Args:       cobra.NoArgs,
@@ -72,6 +74,7 @@ Workloads that are not in the file are kept; remove them with "colloid delete".`
 		},
 	}
 	files.register(command)
+	files.registerPull(command)
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "print the changes without applying them")
 	command.Flags().BoolVar(&force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
 	command.Flags().BoolVar(&removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
@@ -219,6 +222,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 		},
 	}
 	files.register(command)
+	files.registerPull(command)
 	return command
 }
 

@@ -114,6 +114,7 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 		if err != nil {
 			return nil, nil, rejected(err.Error())
 		}
+		d.pull = p.AlwaysPulls(block.Name)
 		all = append(all, d)
 	}
 	return all, slices.DeleteFunc(keysOfProject(specs, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) }), nil

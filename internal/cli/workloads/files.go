@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"colloid.net/internal/cli/exit"
 	"colloid.net/internal/cli/output"
 	"colloid.net/internal/compose"
+	"colloid.net/ipc/api"
 	"colloid.net/workload"
 	"github.com/spf13/cobra"
 )
@@ -24,6 +26,7 @@ type fileFlags struct {
 	files     []string
 	variables []string
 	compose   compose.Options
+	pull      bool // resolve image tags again
 }
 
 func (f *fileFlags) register(command *cobra.Command) {
@@ -33,6 +36,11 @@ func (f *fileFlags) register(command *cobra.Command) {
 	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
 	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
 	registerVariables(command, &f.variables)
+}
+
+// registerPull adds the flag of the commands that resolve image tags.
+func (f *fileFlags) registerPull(command *cobra.Command) {
+	command.Flags().BoolVar(&f.pull, "pull", false, "move to the images that the tags name now")
 }
 
 func registerVariables(command *cobra.Command, variables *[]string) {
@@ -51,6 +59,69 @@ type desired struct {
 	launch      []byte   // settings that workload.Split moved from spec into environment
 	base        [32]byte // the file's env_digest
 	warning     string   // warning returned when environment was stored
+	basis       string   // for a one-off job, the key of the workload whose image it runs
+	pull        bool     // resolve the image's tag even if it is already pinned
+}
+
+func (d *desired) addNote(format string, arguments ...any) {
+	d.note = strings.TrimPrefix(d.note+"\n"+fmt.Sprintf(format, arguments...), "\n")
+}
+
+// complete adds to the workloads what their files leave open: image digests and the backing of volumes. Earlier
+// choices, which the cluster's workloads record, are kept.
+func complete(a *client.App, all []desired, pull bool) error {
+	var status *api.Status
+	stored := map[string]*workload.Spec{}
+	err := a.With(func(s *client.Session) (err error) {
+		for i := range all {
+			d := &all[i]
+			d.pull = d.pull || pull
+			if len(d.spec.Volumes) > 0 && status == nil {
+				if status, err = s.Status(false); err != nil {
+					return err
+				}
+			}
+		}
+		for _, key := range relatedKeys(status, all) {
+			entries, err := s.Get(key)
+			if err != nil {
+				return err
+			}
+			for _, v := range client.LiveValues(entries) {
+				if spec, err := workload.Decode(v.Value); err == nil {
+					stored[key] = spec
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := resolveImages(a, stored, all); err != nil {
+		return err
+	}
+	return chooseBackings(status, stored, all)
+}
+
+// relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.
+func relatedKeys(status *api.Status, all []desired) (keys []string) {
+	for _, d := range all {
+		if d.needsDigest() {
+			keys = append(keys, cmp.Or(d.basis, d.key))
+		}
+		if len(d.spec.Volumes) == 0 {
+			continue
+		}
+		keys = append(keys, d.key)
+		for _, v := range status.Volumes {
+			if v.Name == d.spec.VolumeGroup(d.key, 0) {
+				keys = append(keys, v.Workloads...)
+			}
+		}
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
 }
 
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
@@ -63,7 +134,7 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return prepareBlock(a, block) })
 	}
 	if err == nil {
-		err = resolveImages(a, all)
+		err = complete(a, all, flags.pull)
 	}
 	if err != nil {
 		return nil, nil, err

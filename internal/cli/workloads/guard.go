@@ -34,6 +34,13 @@ func checkMounts(old, spec *workload.Spec) error {
 			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
 				"check the volume's name and path, or use --force", v.Name, v.MountPath)
 		}
+		switched := func(other workload.Volume) bool {
+			return other.Name == v.Name && (other.Backing == workload.BackingHost) != (v.Backing == workload.BackingHost)
+		}
+		if slices.ContainsFunc(spec.Volumes, switched) {
+			return fmt.Errorf("volume %s would change between a host directory and a replicated one, so the workload "+
+				"would start without its data: check host=, or use --force", v.Name)
+		}
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package workloads
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -23,9 +24,15 @@ const resolveTimeout = 2 * time.Minute
 // architectures lists the supported values of the arch key.
 var architectures = []string{"amd64", "arm64"}
 
-// resolveImages pins each image tag and module URL to its current digest, so that all cells run the same image whenever they start it.
-// The local runnerd queries the registry. A single-architecture image restricts the workload to that architecture.
-func resolveImages(a *client.App, all []desired) error {
+// needsDigest reports whether the file names the image or module only by a tag or URL.
+func (d *desired) needsDigest() bool {
+	return d.spec.Runtime != workload.RuntimeProcess && d.spec.ImageDigest == [32]byte{}
+}
+
+// resolveImages pins each image tag and module URL to a digest, so that all cells run the same image whenever they
+// start it. A single-architecture image restricts the workload to that architecture. stored holds the cluster's
+// workloads by key.
+func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
 	known := map[string]*operator.Resolved{}
@@ -33,16 +40,19 @@ func resolveImages(a *client.App, all []desired) error {
 	code := exit.Usage // unless the error is transient
 	for i := range all {
 		d := &all[i]
-		if d.spec.Runtime == workload.RuntimeProcess || d.spec.ImageDigest != [32]byte{} {
+		if !d.needsDigest() {
 			continue
 		}
-		resolved, err := known[d.spec.Image], error(nil)
-		if resolved == nil {
-			resolved, err = resolveImage(ctx, a, d.spec.Image)
-		}
-		if err == nil {
-			known[d.spec.Image] = resolved
-			err = d.pin(resolved)
+		var err error
+		if previous := stored[cmp.Or(d.basis, d.key)]; d.keepsImageOf(previous) {
+			err = d.keepImage(ctx, a, previous)
+		} else {
+			if known[d.spec.Image] == nil {
+				known[d.spec.Image], err = resolveImage(ctx, a, d.spec.Image)
+			}
+			if err == nil {
+				err = d.pin(known[d.spec.Image])
+			}
 		}
 		if err != nil {
 			var f *exit.Error
@@ -56,6 +66,30 @@ func resolveImages(a *client.App, all []desired) error {
 		return &exit.Error{Code: code, Lines: append(problems, "nothing was written")}
 	}
 	return nil
+}
+
+// keepsImageOf reports whether the workload stays with the digest of its stored revision, which may be nil. A tag that
+// moved must not upgrade a database just because another line of the file has changed.
+func (d *desired) keepsImageOf(previous *workload.Spec) bool {
+	if d.pull || previous == nil || previous.ImageDigest == [32]byte{} {
+		return false
+	}
+	sameArchitecture := d.spec.Architecture == "" || d.spec.Architecture == previous.Architecture
+	return previous.Image == d.spec.Image && sameArchitecture
+}
+
+// keepImage pins the workload like its stored revision, unless the operator has loaded an image under its tag.
+func (d *desired) keepImage(ctx context.Context, a *client.App, previous *workload.Spec) (err error) {
+	var local *operator.Resolved
+	request := operator.Request{Operation: operator.OperationResolve, Reference: d.spec.Image, LoadedOnly: true}
+	// A machine without runnerd has no loaded images.
+	_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { local = cmp.Or(r.Resolved, local) })
+	if local != nil && local.Loaded {
+		return d.pin(local)
+	}
+	d.spec.ImageDigest, d.spec.Architecture = previous.ImageDigest, previous.Architecture
+	d.encoded, err = workload.Encode(d.spec)
+	return err
 }
 
 // resolveImage asks runnerd to resolve an image reference.

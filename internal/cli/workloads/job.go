@@ -50,6 +50,7 @@ networks and volumes, but not its ports or DNS names.`,
 			if arguments = arguments[1:]; len(arguments) > 0 && arguments[0] == "--" {
 				arguments = arguments[1:]
 			}
+			basis := block.Key()
 			flags.makeJob(a, &block, arguments)
 			if err := block.Spec.Validate(); err != nil {
 				return rejected(err.Error())
@@ -58,10 +59,12 @@ networks and volumes, but not its ports or DNS names.`,
 			if err != nil {
 				return rejected(err.Error())
 			}
+			d.basis, d.pull = basis, flags.files.pull
 			return runJob(command.Context(), a, d, flags.keep)
 		},
 	}
 	flags.files.register(command)
+	flags.files.registerPull(command)
 	set := command.Flags()
 	set.SetInterspersed(false)
 	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
@@ -138,7 +141,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 
 func runJob(ctx context.Context, a *client.App, d desired, keep bool) error {
 	all := []desired{d}
-	if err := resolveImages(a, all); err != nil {
+	if err := complete(a, all, false); err != nil {
 		return err
 	}
 	err := a.Change(func(s *client.Session) error {

@@ -3,8 +3,10 @@ package schema
 import (
 	"encoding/binary"
 	"net/netip"
+	"strings"
 
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/workload"
 )
 
 // CellCapacity is the value of health.<id>.capacity: the resources available to workloads. It depends on configuration,
@@ -17,6 +19,18 @@ type CellCapacity struct {
 	LimitsEnforced bool // false if the host lacks the cgroup controllers
 	// Cordoned is set if the cell accepts no new replicas.
 	Cordoned bool
+	// HostDirectories names the volumes that host policy backs with a directory of the host, separated by spaces.
+	HostDirectories string
+}
+
+// OffersDirectory reports whether the cell has a host directory for volumes with this name.
+func (c *CellCapacity) OffersDirectory(name string) bool {
+	for offered := range strings.FieldsSeq(c.HostDirectories) {
+		if offered == name {
+			return true
+		}
+	}
+	return false
 }
 
 const (
@@ -25,14 +39,16 @@ const (
 	tagDisk      = 3
 	tagInstances = 4
 	tagBits      = 5
+	tagDirectory = 6
 	bitEnforced  = 1 << 0
 	bitCordoned  = 1 << 1
 
 	capacitySingle tags = 1<<tagCPU | 1<<tagMemory | 1<<tagDisk | 1<<tagInstances | 1<<tagBits
 )
 
-// AppendCellCapacity encodes c.
+// AppendCellCapacity encodes c. It omits host directories that have an invalid name or exceed the size of a value.
 func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
+	start := len(dst)
 	dst = append(dst, valueVersion)
 	dst = appendTLV32(dst, tagCPU, c.CPUMillicores)
 	dst = appendTLV32(dst, tagMemory, c.MemoryMiB)
@@ -45,7 +61,13 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 	if c.Cordoned {
 		bits |= bitCordoned
 	}
-	return appendTLV32(dst, tagBits, bits)
+	dst = appendTLV32(dst, tagBits, bits)
+	for name := range strings.FieldsSeq(c.HostDirectories) {
+		if workload.ValidName(name) && len(dst)-start+2+len(name) <= wire.ValueMax {
+			dst = appendTLV(dst, tagDirectory, []byte(name))
+		}
+	}
+	return dst
 }
 
 // ParseCellCapacity is the inverse of AppendCellCapacity.
@@ -65,6 +87,11 @@ func ParseCellCapacity(value []byte) (CellCapacity, error) {
 		case tagBits:
 			bits, err = uint32Of(field)
 			c.LimitsEnforced, c.Cordoned = bits&bitEnforced != 0, bits&bitCordoned != 0
+		case tagDirectory:
+			if !workload.ValidName(string(field)) {
+				return errTLV
+			}
+			c.HostDirectories = strings.TrimSpace(c.HostDirectories + " " + string(field))
 		}
 		return err
 	})

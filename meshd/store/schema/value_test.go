@@ -26,7 +26,7 @@ func testContact() CellContact {
 }
 
 var (
-	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true}
+	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans"}
 	testEndpoint = CellEndpoint{9, netip.MustParseAddr("192.0.2.1"),
 		[]EndpointInstance{{1, 2, EndpointReady, 3, 0, "", []uint16{8080}, netip.Addr{}, 0},
 			{2, 2, EndpointStarting, 0, 0, "", nil, netip.Addr{}, 0}}, 0, nil}

@@ -105,6 +105,7 @@ func (p *Planner) classOf(spec *workload.Spec) *class {
 	c := &class{
 		name: string(p.text), runtime: spec.Runtime, architecture: spec.Architecture,
 		constraints: slices.Clone(spec.Constraints),
+		directories: spec.HostDirectories(),
 		members:     make([]uint64, (len(p.nodes)+63)/64),
 	}
 	for _, n := range p.order {

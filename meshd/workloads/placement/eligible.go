@@ -19,6 +19,7 @@ const (
 	blockForbidden // host policy forbids the runtime
 	blockArchitecture
 	blockConstraint
+	blockDirectory // the host lacks a directory that the workload mounts
 	blockDegraded
 	blockNoNew
 	blockHeldBack
@@ -34,12 +35,13 @@ const (
 	blockerCount
 )
 
-// class is the set of workloads that may run on the same cells: equal runtime, architecture and
-// constraints. Membership is a bit per node, kept up to date as cells change.
+// class is the set of workloads that may run on the same cells: equal runtime, architecture, host
+// directories and constraints. Membership is a bit per node, kept up to date as cells change.
 type class struct {
 	runtime      workload.Runtime
 	architecture string
 	constraints  []workload.Constraint
+	directories  []string
 
 	name string // className
 
@@ -101,7 +103,7 @@ func (c *class) gather(blocks []uint64) {
 // matches reports whether a spec belongs to the class.
 func (c *class) matches(s *workload.Spec) bool {
 	return c.runtime == s.Runtime && c.architecture == s.Architecture &&
-		slices.Equal(c.constraints, s.Constraints)
+		slices.Equal(c.constraints, s.Constraints) && slices.Equal(c.directories, s.HostDirectories())
 }
 
 // className returns a key that is equal for two specs exactly when they belong to the same class.
@@ -117,6 +119,9 @@ func className(dst []byte, s *workload.Spec) []byte {
 		dst = append(dst, constraint.Label...)
 		dst = append(dst, byte(len(constraint.Value)>>8), byte(len(constraint.Value)))
 		dst = append(dst, constraint.Value...)
+	}
+	for _, name := range s.HostDirectories() {
+		dst = append(append(dst, 0, 2), name...)
 	}
 	return dst
 }
@@ -176,6 +181,9 @@ func (c *class) refusal(cell *Cell) blocker {
 			return blockConstraint
 		}
 	}
+	if c.missingDirectory(cell) != "" {
+		return blockDirectory
+	}
 	if cell.Flags&schema.FlagDegraded != 0 {
 		return blockDegraded
 	}
@@ -186,6 +194,16 @@ func (c *class) refusal(cell *Cell) blocker {
 		return blockHeldBack
 	}
 	return blockNothing
+}
+
+// missingDirectory returns a host directory that the class needs and the cell does not offer, or "".
+func (c *class) missingDirectory(cell *Cell) string {
+	for _, name := range c.directories {
+		if !cell.Capacity.OffersDirectory(name) {
+			return name
+		}
+	}
+	return ""
 }
 
 // satisfies reports whether the labels meet the constraint. A cell without the label does not equal
@@ -204,7 +222,7 @@ func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
 // sameOffer reports whether two versions of a cell are eligible for the same workloads.
 func sameOffer(a, b *Cell) bool {
 	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.Damped == b.Damped && a.Arch == b.Arch &&
-		slices.Equal(a.Labels, b.Labels)
+		slices.Equal(a.Labels, b.Labels) && a.Capacity.HostDirectories == b.Capacity.HostDirectories
 }
 
 func constraintText(constraint *workload.Constraint) string {
@@ -218,9 +236,10 @@ func constraintText(constraint *workload.Constraint) string {
 	return b.String()
 }
 
-// Suits reports whether the cell has the runtime, architecture and labels that a spec needs.
+// Suits reports whether the cell has the runtime, architecture, labels and host directories that a spec needs.
 func Suits(cell *Cell, spec *workload.Spec) bool {
-	c := class{runtime: spec.Runtime, architecture: spec.Architecture, constraints: spec.Constraints}
+	c := class{runtime: spec.Runtime, architecture: spec.Architecture, constraints: spec.Constraints,
+		directories: spec.HostDirectories()}
 	b := c.refusal(cell)
 	return b == blockNothing || b == blockNoNew || b == blockHeldBack
 }

@@ -130,6 +130,8 @@ func (p *Planner) lackText(d *demand, n int32, b blocker, ask *request) string {
 				return fmt.Sprintf("constraint %s not met", constraintText(&d.class.constraints[i]))
 			}
 		}
+	case blockDirectory:
+		return "its host policy has no `bind " + d.class.missingDirectory(cell) + "`"
 	case blockDegraded:
 		return "its store is full"
 	case blockNoNew:

@@ -12,6 +12,7 @@ import (
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
+	"colloid.net/workload"
 )
 
 // fileVariables stores a container's environment, without secrets, for exec probes. Only root can read it.
@@ -23,7 +24,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	entrypoint, arguments := programOf(j)
 	j.Config.Arguments = append(slices.Clone(entrypoint), arguments...)
 	settings := &spec.Container
-	hostname := cmp.Or(settings.Hostname, hostnameOf(j.Key, j.ID.Slot, j.Cell))
+	hostname := cmp.Or(settings.Hostname, hostnameOf(j))
 	j.Config.Environment = sandbox.MergeVariables([]string{"PATH=" + backend.DefaultPath, "HOSTNAME=" + hostname},
 		j.Image.Environment, j.Config.Environment)
 	for _, t := range settings.Tmpfs {
@@ -76,11 +77,11 @@ func withoutNames(environment, secrets []string) []string {
 // hostnameMax is the longest label of a domain name.
 const hostnameMax = 63
 
-// hostnameOf returns a host name such as "web-0-0ed8834c". It includes a cell ID prefix because slots are numbered per
-// cell.
-func hostnameOf(key string, slot uint16, cell uint64) string {
-	name := key
-	if _, after, found := strings.Cut(key, "."); found {
+// hostnameOf returns a host name such as "web-0-0ed8834c", which ends in a prefix of the cell's ID. A replica with
+// volumes is just "db-0" on every cell, because programs such as RabbitMQ store their data under the host name.
+func hostnameOf(j *backend.Job) string {
+	name := j.Key
+	if _, after, found := strings.Cut(j.Key, "."); found {
 		name = after
 	}
 	name = strings.Map(func(r rune) rune {
@@ -89,7 +90,11 @@ func hostnameOf(key string, slot uint16, cell uint64) string {
 		}
 		return '-'
 	}, strings.ToLower(name))
-	return fmt.Sprintf("%s-%d-%08x", name[:min(len(name), hostnameMax-1-len("65535")-1-8)], slot, cell>>32)
+	name = fmt.Sprintf("%s-%d", name[:min(len(name), hostnameMax-len("-65535-0ed8834c"))], j.ID.Slot)
+	if len(j.Spec.Volumes) > 0 {
+		return name
+	}
+	return fmt.Sprintf("%s-%08x", name, j.Cell>>32)
 }
 
 // sandboxFiles returns the hostname, hosts and resolv.conf files and the workload's own files.
@@ -126,11 +131,12 @@ func resolvers(list []netip.Addr) string {
 	return text.String()
 }
 
-// volumes returns a container's mounts: a policy bind for the volume's name, or else a managed directory.
+// volumes returns a container's mounts: host directories, which the policy check has found, and managed directories.
 func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox.Mount, error) {
 	var mounts []sandbox.Mount
 	for _, v := range j.Spec.Volumes {
-		if bind, listed := j.Permit.Containers.Bind(v.Name); listed {
+		if v.Backing == workload.BackingHost {
+			bind, _ := j.Permit.Containers.Bind(v.Name)
 			mounts = append(mounts, sandbox.Mount{Source: bind.Path, Target: v.MountPath, ReadOnly: bind.ReadOnly || v.ReadOnly,
 				Owners: bind.Owners()})
 			continue

@@ -186,6 +186,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 		Capacity: schema.CellCapacity{
 			CPUMillicores: hello.CpuMillicores, MemoryMiB: hello.MemoryMib, DiskMiB: hello.DiskMib,
 			InstancesMax: hello.InstancesMax, LimitsEnforced: hello.LimitsEnforced,
+			HostDirectories: strings.Join(hello.HostDirectories, " "),
 		},
 	}
 }
