@@ -59,7 +59,8 @@ func TestValuesGolden(t *testing.T) {
 			"0a13" + "00000000000000000000ffffc0000201" + "3085" + "01" +
 			"0b06" + hex.EncodeToString([]byte("rack=7")) + "0b08" + hex.EncodeToString([]byte("zone=a=b"))},
 		{"capacity", AppendCellCapacity(nil, testCapacity),
-			"01" + "010400000fa0" + "020400002000" + "030400000064" + "0404000000fa" + "050400000003"},
+			"01" + "010400000fa0" + "020400002000" + "030400000064" + "0404000000fa" + "050400000003" +
+				"06056d65646961" + "06057363616e73"},
 		{"endpoint", AppendCellEndpoint(nil, testEndpoint),
 			"01" + "01080000000000000009" + "0210" + "00000000000000000000ffffc0000201" +
 				"030f" + "0001" + "0000000000000002" + "02" + "0003" + "1f90" + "030d" + "0002" +
