@@ -55,7 +55,7 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 	if p := a.previous; p != nil {
 		a.known[subnetAction(p)], a.known[portAction(p.Port)] = true, true
 		for _, peer := range p.Peers {
-			a.known[peerAction(peer)], a.known[portAction(peer.LocalPort)] = true, true
+			a.known[peerAction(peer)] = true
 		}
 		for _, s := range p.Services {
 			a.known[serviceAction(s)] = true
@@ -139,9 +139,6 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 		}
 		if endpoint, err := netip.ParseAddrPort(p.Endpoint); err == nil && endpoint.Addr().Zone() == "" {
 			peer.Endpoint = netip.AddrPortFrom(endpoint.Addr().Unmap(), endpoint.Port()).String()
-		}
-		if p.LocalPort != 0 && a.port(p.LocalPort) {
-			peer.LocalPort = p.LocalPort
 		}
 		keys[string(p.PublicKey)], relays[p.Subnet] = true, p.Relay && p.Via == 0
 		peers = append(peers, peer)

@@ -347,7 +347,7 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 	}
 	use(0, 1, "direct", 1420)
 	use(2, 3, "punched", 1420)
-	use(4, 2, "punched", 1420) // by port search, on another of meshd's sockets
+	use(4, 2, "relayed", 1328)
 	use(4, 5, "relayed", 1328)
 	for _, cell := range n.Cells {
 		n.shell(cell.Do, "ip link set mesh0 mtu 1400")

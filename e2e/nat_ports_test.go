@@ -2,7 +2,6 @@ package e2e
 
 import (
 	"context"
-	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -31,9 +30,6 @@ func TestTwoCellsShareOneNATPort(t *testing.T) {
 		now, err := f.matrix(ctx)
 		if now.table != "" {
 			seen = now
-		}
-		if err == nil && !strings.Contains(now.table, "s") {
-			err = fmt.Errorf("no port search has run")
 		}
 		return err
 	})

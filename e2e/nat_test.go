@@ -23,10 +23,17 @@ func canBeDirect(first, a, b *cluster.Cell) bool {
 	switch {
 	case x == cluster.Blocked || y == cluster.Blocked:
 		return a == first || b == first
-	case x == cluster.Symmetric && y == cluster.Symmetric:
+	case x == cluster.Symmetric && filtersPorts(y), y == cluster.Symmetric && filtersPorts(x):
 		return false
 	}
 	return true
+}
+
+// filtersPorts reports whether a router admits only datagrams from a port that the cell has sent to.
+func filtersPorts(r cluster.Router) bool {
+	return slices.Contains([]cluster.Router{
+		cluster.Symmetric, cluster.PortRestricted, cluster.NoHairpin, cluster.DoubleNAT, cluster.Firewalled,
+	}, r)
 }
 
 // netcheck is the output of `netcheck -o json`.
@@ -101,9 +108,6 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 				problem = fmt.Errorf("%s (%s) to %s (%s): %q, want %s", cell.Name, cell.Router(), other.Name,
 					other.Router(), peer.Path, want)
 			}
-			if peer.PathSearched {
-				path = "s"
-			}
 			if want == "d" && peer.PathAttempts > 1 {
 				seen.again = append(seen.again, fmt.Sprintf("%s (%s) to %s (%s) took %d attempts", cell.Name, cell.Router(),
 					other.Name, other.Router(), peer.PathAttempts))
@@ -153,7 +157,6 @@ func TestEveryPairOfNATs(t *testing.T) {
 	f := startWith(t, cluster.Options{Routers: natRouters})
 	var seen matrix
 	begin := time.Now()
-	// A cell behind a symmetric NAT runs one port search at a time, on demand.
 	err := cluster.WaitFor(t.Context(), 120*time.Second, "every pair to be as theory has it", func(ctx context.Context) error {
 		now, err := f.matrix(ctx)
 		if now.table != "" { // otherwise a daemon timed out; keep the previous result
@@ -162,7 +165,7 @@ func TestEveryPairOfNATs(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		return err
 	})
-	t.Logf("want/seen: d direct, p punched, s punched by search, r relayed; %v after all cells joined\n%s",
+	t.Logf("want/seen: d direct, p punched, r relayed; %v after all cells joined\n%s",
 		time.Since(begin).Round(time.Millisecond), seen.table)
 	f.history(seen)
 	if err != nil {

@@ -154,16 +154,3 @@ func TestPortMappingFlagTakesEffect(t *testing.T) {
 		})
 	}
 }
-
-// With the default, this pair finds a direct path; see TestEveryPairOfNATs.
-func TestPortSearchOffStaysRelayed(t *testing.T) {
-	testtier.Soak(t)
-	t.Parallel()
-	needRoot(t, "NATs")
-	f := startWith(t, cluster.Options{CellArguments: []string{"--port-search", "off"},
-		Routers: []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.Symmetric}})
-	time.Sleep(45 * time.Second)
-	if paths := f.run(f.Cells[2], 0, "cells", "-o", "json"); !strings.Contains(paths, `"path": "relayed"`) {
-		t.Error(paths)
-	}
-}

@@ -172,12 +172,6 @@ func (r *rules) sharePort() {
 	r.Rule(out, sent, nft.IPv4, nft.Value(ttl, unix.IPPROTO_UDP), store(nft.Network, 8, 2, 10))
 	r.Rule(out, sent, nft.IPv6, nft.Value(ttl), store(nft.Network, 7, 1, 0))
 	r.Rule(in, isWireGuard, nft.ToPort(uint16(r.Port)), deliver)
-	for _, p := range r.Peers {
-		if endpoint, err := netip.ParseAddrPort(p.Endpoint); err == nil && p.LocalPort != 0 {
-			r.Rule(in, isWireGuard, nft.ToPort(uint16(p.LocalPort)), deliver)
-			r.Rule(out, sent, nft.ToAddr(endpoint.Addr()), nft.ToPort(endpoint.Port()), setPort(source, p.LocalPort))
-		}
-	}
 	r.Rule(out, sent, setPort(source, r.Port))
 }
 

@@ -105,7 +105,6 @@ func parse(arguments []string) (daemon.Options, error) {
 	flags.StringVar(&options.TrustPolicy, "trust-policy", "", "`file` that pins the root key")
 	flags.StringVar(&options.Driver, "driver", "auto", "socket `driver`: auto, io_uring or epoll")
 	mapping := flags.String("port-mapping", "on", "request a port mapping from the NAT gateway (`on` or off)")
-	search := flags.String("port-search", "on", "probe ports to traverse symmetric NATs (`on` or off); when off, those peers use a relay")
 	flags.UintVar(&options.EdgeUID, "edge-uid", 0, "`UID` of edged, which may use only the ingress commands")
 	flags.UintVar(&options.ControlUID, "control-uid", 0, "`UID` of controld, which may only read and publish signed state")
 	flags.StringVar(&options.Hostname, "hostname", "", "`name` shown to operators (default: the host name)")
@@ -149,10 +148,6 @@ func parse(arguments []string) (daemon.Options, error) {
 		return options, fmt.Errorf("port-mapping %q: want on or off", *mapping)
 	}
 	options.PortMapping = *mapping == "on"
-	if *search != "on" && *search != "off" {
-		return options, fmt.Errorf("port-search %q: want on or off", *search)
-	}
-	options.NoPortSearch = *search == "off"
 	if flags.NArg() > 0 {
 		return options, fmt.Errorf("unexpected argument %q", flags.Arg(0))
 	}

@@ -98,7 +98,6 @@ var unfuzzed = map[string]string{
 
 	"meshd/sim Node.Workload": "reads the simulated cell's own answer",
 	"meshd/sim Node.alarms":   "reads the simulated cell's own answer",
-	"meshd/sim Node.receive":  delegatesTo + "Receive",
 	"meshd/sim showWorkloads": "reads the simulated cell's own answer",
 
 	"meshd/store/schema LoadKey": "makes the name of a key",

@@ -28,7 +28,7 @@ func behindNAT() api.Status {
 				RTTMicrosecond: 20345, HeardSeconds: 0.5},
 			{ID: "00000000000000c3", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 3661, PathAttempts: 1,
 				Address: "198.51.100.3:999", HeardSeconds: 0.5},
-			{ID: "00000000000000c4", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 61, PathAttempts: 1, PathSearched: true,
+			{ID: "00000000000000c4", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 61, PathAttempts: 1,
 				Address: "198.51.100.8:999", HeardSeconds: 0.5},
 			{ID: "00000000000000d4", Hostname: "ev\x1b[2Jil", State: "suspect", Reach: "relayed", Path: "relayed",
 				Relay: "00000000000000b2", PathAttempts: 3, Address: "198.51.100.4:1"},
@@ -53,7 +53,7 @@ relay     00000000000000c3 -, never seen
 CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
 00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421
 00000000000000c3  -           punched  punched               1h1m1s  -        1         198.51.100.3:999
-00000000000000c4  -           punched  punched by search     1m1s    -        1         198.51.100.8:999
+00000000000000c4  -           punched  punched               1m1s    -        1         198.51.100.8:999
 00000000000000d4  ev?[2Jil    relayed  relayed via 00000000  -       -        3         198.51.100.4:1
 00000000000000f6  lost        -        none                  -       -        0         198.51.100.6:1
 
@@ -124,7 +124,7 @@ func TestCellsShowPaths(t *testing.T) {
 	d.status = behindNAT()
 	r := d.run("", "cells")
 	for _, want := range []string{"REACH PATH RTT", "public direct 20.35ms", "punched punched - 0.5s ago",
-		"suspect (no new work)|suspect", "punched punched by search - 0.5s ago", "relayed relayed via 00000000", "dead - none"} {
+		"suspect (no new work)|suspect", "relayed relayed via 00000000", "dead - none"} {
 		found := false
 		for _, one := range strings.Split(want, "|") {
 			found = found || strings.Contains(squeeze(r.output), one)
@@ -138,7 +138,7 @@ func TestCellsShowPaths(t *testing.T) {
 func TestNetcheckWrongFlags(t *testing.T) {
 	d := newFake(t)
 	for _, arguments := range [][]string{{"netcheck", "-o", "yaml"}, {"netcheck", "peer"}, {"netcheck", "--port-mapping", "maybe"},
-		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}, {"--port-search", "maybe"}} {
+		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}} {
 		if r := d.run("", arguments...); r.exit != exit.Usage || r.errors == "" {
 			t.Errorf("%v: exit %d, %q", arguments, r.exit, r.errors)
 		}

@@ -89,13 +89,12 @@ type CellInfo struct {
 	InPlacement     bool     `json:"in_placement"`
 	HeldSeconds     int      `json:"held_seconds,omitempty"` // remaining flap damping after recovery
 	Revoked         bool     `json:"revoked,omitempty"`
-	Drained         bool     `json:"drained,omitempty"`       // drained by an operator
-	Reach           string   `json:"reach"`                   // reachability: public, punched, relayed, unknown
-	Path            string   `json:"path,omitempty"`          // direct, punched, relayed, unproven, none: from this cell to it
-	Relay           string   `json:"relay,omitempty"`         // the cell a relayed path goes through
-	PathSeconds     float64  `json:"path_seconds"`            // age of the path, 0 = not known
-	PathAttempts    int      `json:"path_attempts"`           // hole punching attempts by either side
-	PathSearched    bool     `json:"path_searched,omitempty"` // found by port search
+	Drained         bool     `json:"drained,omitempty"` // drained by an operator
+	Reach           string   `json:"reach"`             // reachability: public, punched, relayed, unknown
+	Path            string   `json:"path,omitempty"`    // direct, punched, relayed, unproven, none: from this cell to it
+	Relay           string   `json:"relay,omitempty"`   // the cell a relayed path goes through
+	PathSeconds     float64  `json:"path_seconds"`      // age of the path, 0 = not known
+	PathAttempts    int      `json:"path_attempts"`     // hole punching attempts by either side
 	RTTMicrosecond  int64    `json:"rtt_us"`
 	HeardSeconds    float64  `json:"heard_seconds"` // time since the last verified datagram, -1 = never
 	Version         string   `json:"version,omitempty"`

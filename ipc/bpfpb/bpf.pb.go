@@ -251,11 +251,10 @@ type Peer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Subnet        uint32                 `protobuf:"fixed32,1,opt,name=subnet,proto3" json:"subnet,omitempty"`
 	PublicKey     []byte                 `protobuf:"bytes,2,opt,name=public_key,json=publicKey,proto3" json:"public_key,omitempty"`
-	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"`                     // ADDRESS:PORT of a direct path
-	LocalPort     uint32                 `protobuf:"varint,4,opt,name=local_port,json=localPort,proto3" json:"local_port,omitempty"` // meshd's port on that path, if it is not Network.port
-	Via           uint32                 `protobuf:"fixed32,5,opt,name=via,proto3" json:"via,omitempty"`                             // subnet of the relay, instead of an endpoint
-	Mtu           uint32                 `protobuf:"varint,6,opt,name=mtu,proto3" json:"mtu,omitempty"`                              // of packets inside the tunnel
-	Relay         bool                   `protobuf:"varint,7,opt,name=relay,proto3" json:"relay,omitempty"`                          // relayed packets may arrive through this peer
+	Endpoint      string                 `protobuf:"bytes,3,opt,name=endpoint,proto3" json:"endpoint,omitempty"` // ADDRESS:PORT of a direct path
+	Via           uint32                 `protobuf:"fixed32,5,opt,name=via,proto3" json:"via,omitempty"`         // subnet of the relay, instead of an endpoint
+	Mtu           uint32                 `protobuf:"varint,6,opt,name=mtu,proto3" json:"mtu,omitempty"`          // of packets inside the tunnel
+	Relay         bool                   `protobuf:"varint,7,opt,name=relay,proto3" json:"relay,omitempty"`      // relayed packets may arrive through this peer
 	Ipv6          bool                   `protobuf:"varint,8,opt,name=ipv6,proto3" json:"ipv6,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -310,13 +309,6 @@ func (x *Peer) GetEndpoint() string {
 		return x.Endpoint
 	}
 	return ""
-}
-
-func (x *Peer) GetLocalPort() uint32 {
-	if x != nil {
-		return x.LocalPort
-	}
-	return 0
 }
 
 func (x *Peer) GetVia() uint32 {
@@ -1290,14 +1282,12 @@ const file_bpf_proto_rawDesc = "" +
 	"\x05relay\x18\x04 \x01(\bR\x05relay\x12'\n" +
 	"\x05peers\x18\x05 \x03(\v2\x11.colloid.bpf.PeerR\x05peers\x120\n" +
 	"\bservices\x18\x06 \x03(\v2\x14.colloid.bpf.ServiceR\bservices\x12$\n" +
-	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\"\xc6\x01\n" +
+	"\x04vips\x18\x0f \x03(\v2\x10.colloid.bpf.VIPR\x04vips\"\xa7\x01\n" +
 	"\x04Peer\x12\x16\n" +
 	"\x06subnet\x18\x01 \x01(\aR\x06subnet\x12\x1d\n" +
 	"\n" +
 	"public_key\x18\x02 \x01(\fR\tpublicKey\x12\x1a\n" +
-	"\bendpoint\x18\x03 \x01(\tR\bendpoint\x12\x1d\n" +
-	"\n" +
-	"local_port\x18\x04 \x01(\rR\tlocalPort\x12\x10\n" +
+	"\bendpoint\x18\x03 \x01(\tR\bendpoint\x12\x10\n" +
 	"\x03via\x18\x05 \x01(\aR\x03via\x12\x10\n" +
 	"\x03mtu\x18\x06 \x01(\rR\x03mtu\x12\x14\n" +
 	"\x05relay\x18\a \x01(\bR\x05relay\x12\x12\n" +

@@ -83,7 +83,6 @@ type Config struct {
 	ContactExtension []byte
 	AES              bool   // the CPU accelerates AES-GCM; streams use it if the peer's does too
 	Loopback         bool   // accept loopback contacts (tests, demo)
-	NoPortSearch     bool   // neither start nor assist NAT port searches
 	Directory        string // for status
 	Driver           string // for status
 

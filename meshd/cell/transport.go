@@ -16,19 +16,14 @@ func newTransport(c *Cell) *transport.Transport {
 	return transport.New(transportHost{c}, transport.Config{
 		Self: k.Self, Versions: k.Versions, Network: k.Network, Random: k.Random, Entropy: k.Entropy,
 		Addresses: k.Addresses, FixedAddresses: k.FixedAddresses, AddressChanged: k.AddressChanged,
-		Loopback: k.Loopback, NoPortSearch: k.NoPortSearch, LogPaths: k.Logger != nil, AES: k.AES, Relays: k.Relays,
+		Loopback: k.Loopback, LogPaths: k.Logger != nil, AES: k.AES, Relays: k.Relays,
 	})
 }
 
 // Receive handles one datagram. It may decrypt in place; the slice is not kept.
 func (c *Cell) Receive(now clock.Instant, from netip.AddrPort, datagram []byte) {
-	c.ReceiveVia(now, 0, from, datagram)
-}
-
-// ReceiveVia is like Receive for an auxiliary socket, which accepts only direct datagrams from members.
-func (c *Cell) ReceiveVia(now clock.Instant, socket int, from netip.AddrPort, datagram []byte) {
 	c.now = now
-	c.transport.Receive(socket, from, datagram)
+	c.transport.Receive(from, datagram)
 	c.processChanges()
 }
 

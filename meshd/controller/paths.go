@@ -21,5 +21,4 @@ type Path struct {
 	Address netip.AddrPort // last known
 	Direct  bool           // Address works without a relay
 	Punched bool
-	Socket  int // the auxiliary socket that holds the NAT mapping, or 0 for the main one
 }

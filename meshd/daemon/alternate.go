@@ -5,17 +5,13 @@ import (
 	"net/netip"
 
 	"colloid.net/meshd/daemon/reactor"
-	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/transport"
 )
 
-// network adapts the reactor to transport.Network, transport.Alternate and transport.Sockets.
+// network adapts the reactor to transport.Network and transport.Alternate.
 type network struct {
 	reactor.Reactor
 }
-
-// OpenSocket implements transport.Sockets.
-func (n network) OpenSocket(socket int) bool { return n.Reactor.OpenSocket(socket) == nil }
 
 // SendAlternate sends a datagram from a temporary socket. Dial-backs are rare and limited by overlay.RequestsPerSecond,
 // so the socket is not reused.
@@ -36,7 +32,4 @@ func (n network) SendAlternate(to netip.AddrPort, datagram []byte) {
 	_, _ = socket.WriteToUDPAddrPort(datagram, to)
 }
 
-// Assert that the reactor has enough sockets for NAT traversal.
-const _ = uint(reactor.SocketsMax - nat.SocketsMax)
-
-var _ transport.Sockets = network{}
+var _ transport.Alternate = network{}

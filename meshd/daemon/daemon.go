@@ -74,11 +74,9 @@ type Options struct {
 	Restart <-chan os.Signal
 	// PortMapping enables requesting a port mapping from the NAT gateway.
 	PortMapping bool
-	// NoPortSearch disables port search through symmetric NATs.
-	NoPortSearch bool
-	Quiet        bool                            // log nothing (benchmarks)
-	Observe      func(c *cell.Cell, name []byte) // see cell.Config
-	Reactor      reactor.Options                 // sizes; Bind and Driver are set from the fields above
+	Quiet       bool                            // log nothing (benchmarks)
+	Observe     func(c *cell.Cell, name []byte) // see cell.Config
+	Reactor     reactor.Options                 // sizes; Bind and Driver are set from the fields above
 }
 
 // ErrLeft is returned by Run after an operator made the cell leave its cluster.
@@ -298,7 +296,7 @@ func (d *Daemon) assemble(config cell.Config, seed [32]byte) {
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Restarts:     restart.Config{Recovered: d.helpersSteady},
 		Cell:         config,
-		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.SocketPort},
+		Network:      clusternetwork.Config{Configure: d.bpfd.Configure, Port: d.reactor.LocalAddress().Port()},
 		VIPs:         vip.Config{Lease: d.gwd.Lease},
 		Outbox:       d.outbox.open(d, seed),
 		Orchestrator: workloads.Config{Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd")},
@@ -340,7 +338,7 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
 		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,
-		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES, NoPortSearch: d.options.NoPortSearch,
+		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES,
 		Directory: d.options.Directory, Driver: d.reactor.Driver(),
 		JoinToken: d.options.JoinToken, JoinWindow: d.options.JoinWindow, LocalNetworks: localNetworks(), Wall: time.Now,
 		FixedAddresses: len(d.options.Advertise) > 0, AddressChanged: d.addressChanged,
@@ -431,13 +429,6 @@ func (h *handler) Datagram(from netip.AddrPort, _ netip.Addr, datagram []byte) {
 	h.cell.Receive(h.reactor.Now(), from, datagram)
 }
 
-// DatagramVia handles a datagram from an auxiliary socket.
-func (h *handler) DatagramVia(socket int, from netip.AddrPort, _ netip.Addr, datagram []byte) {
-	if h.started {
-		h.cell.ReceiveVia(h.reactor.Now(), socket, from, datagram)
-	}
-}
-
 func (h *handler) Wake() {
 	if !h.started {
 		h.Tick()
@@ -474,7 +465,4 @@ func (h *handler) SendFailed(to netip.AddrPort, reason unix.Errno) {
 	}
 }
 
-var (
-	_ reactor.SendObserver  = (*handler)(nil)
-	_ reactor.SocketHandler = (*handler)(nil)
-)
+var _ reactor.SendObserver = (*handler)(nil)

@@ -19,7 +19,7 @@ import (
 func (d *Daemon) bindHelpers() {
 	d.bindVolumes()
 	d.runner.Ledger, d.runner.DigestKey = d.cell.Authority().Ledger, func() []byte { return cell.DigestKey(d.cell) }
-	d.runner.MeshPort = d.reactor.SocketPort(0)
+	d.runner.MeshPort = d.reactor.LocalAddress().Port()
 	d.bpfd.Link, d.bpfd.Network = d.link("bpfd"), d.assembly.Network
 	helperlink.Bind(d.bpfd.Link, "the cluster network", &d.bpfd)
 	d.gwd.Link, d.gwd.VIPs, d.bpfd.VIPs = d.link("gwd"), d.assembly.VIPs, d.assembly.VIPs

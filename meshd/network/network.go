@@ -34,8 +34,8 @@ const (
 type Config struct {
 	// Configure hands the desired state to bpfd. If it is nil, the cell has no cluster network.
 	Configure func(*bpfpb.Network)
-	// Port returns the local UDP port of a controller.Path's socket.
-	Port func(socket int) uint16
+	// Port is the cell's mesh port, which WireGuard shares.
+	Port uint16
 }
 
 // Workloads provides the specs in effect.
@@ -199,7 +199,7 @@ func (c *Controller) update() {
 	if c.own.Subnet == 0 {
 		return
 	}
-	n := &bpfpb.Network{Subnet: c.own.Subnet, Port: uint32(c.config.Port(0)), Address: self.Address.String()}
+	n := &bpfpb.Network{Subnet: c.own.Subnet, Port: uint32(c.config.Port), Address: self.Address.String()}
 	c.route(self.ID, n)
 	for _, s := range c.services {
 		n.Services = append(n.Services, s.message(c.own.Subnet))

@@ -112,9 +112,6 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 			m.Via, p.mtu = p.via.claim.Subnet, innerMTU(innerMTU(min(underlay, int(p.via.claim.MTU))))
 		} else if p.observed.Address.IsValid() {
 			m.Endpoint = p.observed.Address.String()
-			if p.observed.Socket != 0 {
-				m.LocalPort = uint32(c.config.Port(p.observed.Socket))
-			}
 		}
 		m.Mtu = uint32(p.mtu)
 		n.Peers = append(n.Peers, m)

@@ -12,7 +12,6 @@ type event struct {
 	source   netip.AddrPort
 	from     int // sender's index, or -1 for a spoofed source
 	node     *Node
-	socket   int    // destination socket of a datagram
 	number   uint64 // tick number; only the latest tick fires
 }
 

@@ -6,7 +6,7 @@ import "slices"
 func (w *World) examined(rule string) { w.examinations[rule]++ }
 
 // worldRules are checked by the world and the scenario runner instead of a Checker.
-var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "RES-2", "SAFE-3", "SAFE-4", "SOCKET", "storage"}
+var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "RES-2", "SAFE-3", "SAFE-4", "storage"}
 
 // Rules returns the sorted names of all rules that count their checks. It excludes "panic".
 func Rules() []string {

@@ -201,7 +201,12 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 	}
 	for _, a := range w.Nodes() {
 		for _, b := range w.Nodes()[:a.Index] {
-			if r, _ := a.cell.PathTo(b.ID()); theory(w, a, b) && r.Attempts > 1 {
+			// On a slow link, a symmetric NAT's burst can end before the other side has opened its filter.
+			allowed := 1
+			if a.NAT == Symmetric || b.NAT == Symmetric {
+				allowed = 2
+			}
+			if r, _ := a.cell.PathTo(b.ID()); theory(w, a, b) && r.Attempts > allowed {
 				t.Errorf("seed %d: %v to %v: %d attempts\n%s", seed, a.NAT, b.NAT, r.Attempts, h.of(a, b))
 			}
 		}

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -15,13 +16,10 @@ func theory(w *World, a, b *Node) bool {
 	if a.NAT == Blocked || b.NAT == Blocked {
 		return a == w.Node(0) || b == w.Node(0)
 	}
-	return a.NAT != Symmetric || b.NAT != Symmetric
-}
-
-// searched reports whether the pair needs a port search.
-func searched(a, b *Node) bool {
-	narrow := func(k NATKind) bool { return k == PortRestricted || k == NoHairpin || k == DoubleNAT || k == Firewall }
-	return a.NAT == Symmetric && narrow(b.NAT) || b.NAT == Symmetric && narrow(a.NAT)
+	filtersPorts := func(k NATKind) bool {
+		return k == Symmetric || k == PortRestricted || k == NoHairpin || k == DoubleNAT || k == Firewall
+	}
+	return !(a.NAT == Symmetric && filtersPorts(b.NAT) || b.NAT == Symmetric && filtersPorts(a.NAT))
 }
 
 // matrixWorld creates two machines per NAT kind. The seed varies the delay and join order.
@@ -90,7 +88,7 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 	run(t, w, 45*time.Second)
 }
 
-// Every pair of NAT kinds that can connect directly does so on the first attempt or port search. The rest are relayed
+// Every pair of NAT kinds that can connect directly does so on the first attempt. The rest are relayed
 // (STREAM-6).
 // Covers: STREAM-6, F35, F36.
 func TestEveryPairOfNATs(t *testing.T) {
@@ -116,16 +114,10 @@ func TestEveryPairOfNATs(t *testing.T) {
 				report, known := a.cell.PathTo(b.ID())
 				seen := report.Kind == nat.KindDirect || report.Kind == nat.KindPunched
 				mark := "dprnu"[report.Kind]
-				if report.Searched {
-					mark = 's'
-				}
 				fmt.Fprintf(&table, "  %c", mark)
 				if want := theory(w, a, b); !known || seen != want || report.Kind == nat.KindNone {
 					table.WriteString("!")
 					t.Errorf("seed %d: %v to %v: %v, can be direct: %v", seed, a.NAT, b.NAT, report.Kind, want)
-				}
-				if report.Searched != searched(a, b) {
-					t.Errorf("seed %d: %v to %v found by a search: %v", seed, a.NAT, b.NAT, report.Searched)
 				}
 				if theory(w, a, b) && report.Attempts > 1 {
 					again++
@@ -137,17 +129,11 @@ func TestEveryPairOfNATs(t *testing.T) {
 		if again > 0 {
 			t.Errorf("seed %d: %d pairs took more than one attempt", seed, again)
 		}
-		t.Logf("seed %d (d direct, p punched, s punched by search, r relayed)\n%s", seed, table.String())
-		for _, n := range w.Nodes() {
-			if stats := n.cell.Traversal(); n.NAT == Symmetric && stats.Searches > 8 || len(n.sockets) > 8 {
-				t.Errorf("seed %d: n%d (%v): %+v, %d sockets", seed, n.Index, n.NAT, stats, len(n.sockets))
-			}
-		}
+		t.Logf("seed %d (d direct, p punched, r relayed)\n%s", seed, table.String())
 	}
 }
 
-// With packet loss, retransmissions let almost every pair connect on its first attempt. Port searches are excluded,
-// because they can miss.
+// With packet loss, retransmissions let almost every pair connect on its first attempt.
 // Covers: F35.
 func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 	count := 2
@@ -162,7 +148,7 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 			for _, a := range w.Nodes() {
 				for _, b := range w.Nodes() {
 					report, _ := a.cell.PathTo(b.ID())
-					if a == b || !theory(w, a, b) || searched(a, b) || report.Attempts == 0 {
+					if a == b || !theory(w, a, b) || report.Attempts == 0 {
 						continue
 					}
 					pairs++
@@ -176,6 +162,42 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 		t.Logf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
 		if again*100 > pairs {
 			t.Errorf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
+		}
+	}
+}
+
+// A path is not abandoned while it answers keepalives, even if other requests go unanswered.
+// Covers: F35.
+func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
+	for _, seed := range seeds(6) {
+		w := New(Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, PortRestricted, PortRestricted}})
+		if err := w.Form(2 * time.Minute); err != nil {
+			t.Fatal(err)
+		}
+		a, b := w.Node(2), w.Node(3)
+		punched := func() bool {
+			there, _ := a.cell.PathTo(b.ID())
+			back, _ := b.cell.PathTo(a.ID())
+			return there.Kind == nat.KindPunched && back.Kind == nat.KindPunched
+		}
+		if _, ok := w.Until(90*time.Second, punched); !ok {
+			t.Fatalf("seed %d: not found", seed)
+		}
+		// Let only keepalives and their responses through.
+		w.network.drop = func(from, to *Node, datagram []byte) bool {
+			if wire.IsRelay(datagram) || from != a && from != b || to != a && to != b {
+				return false
+			}
+			return datagram[1] != byte(wire.TypePing) && datagram[1] != byte(wire.TypePong)
+		}
+		lost := a.cell.Traversal().Lost + b.cell.Traversal().Lost
+		for i := range 10 {
+			key := fmt.Sprintf("spread.k%d", i)
+			a.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
+			run(t, w, 10*time.Second)
+		}
+		if now := a.cell.Traversal().Lost + b.cell.Traversal().Lost; now != lost || !punched() {
+			t.Errorf("seed %d: lost %d paths without a reason", seed, now-lost)
 		}
 	}
 }

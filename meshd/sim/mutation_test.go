@@ -427,21 +427,6 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 	})
 }
 
-func TestSocketCheckerFires(t *testing.T) {
-	broken(t, "SOCKET", nil, func(w *World) {
-		w.After(time.Second, func() { // a cell uses a socket after closing it
-			n := (*port)(w.Node(0))
-			n.OpenSocket(1)
-			n.SendVia(1, w.Node(1).Address, make([]byte, 100))
-			if w.Failure != nil {
-				t.Errorf("an open socket: %v", w.Failure)
-			}
-			n.CloseSocket(1)
-			n.SendVia(1, w.Node(1).Address, make([]byte, 100))
-		})
-	})
-}
-
 // Every rule must have a mutation test that is listed in docs/testing.md.
 func TestEverySimRuleHasMutation(t *testing.T) {
 	var source []byte

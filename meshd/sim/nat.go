@@ -221,36 +221,35 @@ func (r *router) in(source netip.AddrPort, port uint16) (netip.AddrPort, bool) {
 	return m.key.inner, passes
 }
 
-// resolve routes a datagram and returns the receiving node (nil if dropped), the source address that it sees, and its
-// socket.
-func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, seen netip.AddrPort, socket int) {
+// resolve routes a datagram and returns the receiving node (nil if dropped) and the source address that it sees.
+func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, seen netip.AddrPort) {
 	w := n.world
 	for r := from.router; r != nil; r = r.outer {
 		for _, neighbour := range r.inner {
 			if neighbour.Address == to && neighbour != from {
-				return neighbour, source, 0
+				return neighbour, source
 			}
 		}
 		if to.Addr() == r.external {
-			return nil, source, 0 // no hairpin
+			return nil, source // no hairpin
 		}
 		var passes bool
 		if source, passes = r.out(source, to); !passes {
-			return nil, source, 0
+			return nil, source
 		}
 	}
 	r := w.routers[to.Addr()]
 	if r == nil {
-		return w.byAddr[to], source, 0
+		return w.byAddr[to], source
 	}
 	for {
 		inner, passes := r.in(source, to.Port())
 		if !passes {
-			return nil, source, 0
+			return nil, source
 		}
 		for _, m := range r.inner {
-			if socket, open := m.socketAt(inner); open {
-				return m, source, socket
+			if m.Address == inner {
+				return m, source
 			}
 		}
 		next := (*router)(nil)
@@ -260,7 +259,7 @@ func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, 
 			}
 		}
 		if next == nil {
-			return nil, source, 0
+			return nil, source
 		}
 		r = next
 	}

@@ -173,7 +173,7 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 	}
 	n.Sent++
 	n.Bytes += uint64(len(datagram))
-	target, source, socket := n.resolve(from, source, to)
+	target, source := n.resolve(from, source, to)
 	if target == nil {
 		if traffic := n.foreign[to]; traffic != nil {
 			traffic.out += len(datagram)
@@ -201,9 +201,9 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 		n.Lost++
 		return
 	}
-	n.scheduleVia(from.Index, source, target, socket, datagram)
+	n.schedule(from.Index, source, target, datagram)
 	if n.options.Duplicate > 0 && n.world.random.Float64() < n.options.Duplicate {
-		n.scheduleVia(from.Index, source, target, socket, datagram)
+		n.schedule(from.Index, source, target, datagram)
 	}
 }
 
@@ -219,11 +219,6 @@ func (w *World) Inject(source netip.AddrPort, target *Node, datagram []byte) {
 }
 
 func (n *network) schedule(from int, source netip.AddrPort, target *Node, datagram []byte) {
-	n.scheduleVia(from, source, target, 0, datagram)
-}
-
-// scheduleVia schedules delivery to a socket; 0 is the main one.
-func (n *network) scheduleVia(from int, source netip.AddrPort, target *Node, socket int, datagram []byte) {
 	delay := n.options.DelayMin
 	if spread := n.options.DelayMax - n.options.DelayMin; spread > 0 {
 		delay += time.Duration(n.world.random.Int64N(int64(spread)))
@@ -232,7 +227,7 @@ func (n *network) scheduleVia(from int, source netip.AddrPort, target *Node, soc
 		delay += time.Duration(n.world.random.Int64N(int64(n.options.ReorderBy)))
 	}
 	n.world.events.push(n.world.now+delay, event{
-		datagram: append(n.buffer(), datagram...), source: source, from: from, node: target, socket: socket,
+		datagram: append(n.buffer(), datagram...), source: source, from: from, node: target,
 	})
 }
 
@@ -244,10 +239,10 @@ func (n *network) deliver(e event) {
 	}
 	n.Delivered++
 	if target.paused { // queued in the socket buffer, unless that is full
-		target.input(func(now clock.Instant) { target.receive(now, e.socket, e.source, e.datagram) })
+		target.input(func(now clock.Instant) { target.cell.Receive(now, e.source, e.datagram) })
 		return
 	}
-	target.receive(target.instant(), e.socket, e.source, e.datagram)
+	target.cell.Receive(target.instant(), e.source, e.datagram)
 	n.free = append(n.free, e.datagram)
 	target.after()
 }

@@ -52,15 +52,12 @@ type Node struct {
 	backupAt  time.Duration
 	reserved  bool // down or paused by a fault, so other faults skip it
 	joining   bool
-	keysMax   uint32         // key limit; 0 uses Options.KeysMax
-	machine   Machine        // capacity and policy
-	arch      string         // CPU architecture; "" for the native one
-	versions  wire.Versions  // supported protocol versions
-	abandoned bool           // an operator gave up its volumes
-	forced    bool           // it was told to leave by force
-	sockets   map[int]uint16 // ports of the auxiliary sockets
-	noSearch  bool           // port search is disabled
-	nextPort  uint16         // for the next auxiliary socket
+	keysMax   uint32        // key limit; 0 uses Options.KeysMax
+	machine   Machine       // capacity and policy
+	arch      string        // CPU architecture; "" for the native one
+	versions  wire.Versions // supported protocol versions
+	abandoned bool          // an operator gave up its volumes
+	forced    bool          // it was told to leave by force
 }
 
 // Cell returns the running cell, nil while meshd is down.
@@ -100,7 +97,6 @@ func (n *Node) Boot() {
 		}
 	}
 	config.Network = (*port)(n)
-	config.NoPortSearch = n.noSearch
 	config.Storage = n.disk
 	config.Logger = (*nodeLogger)(n)
 	config.Timing = w.options.Timing
@@ -136,7 +132,6 @@ func (n *Node) Kill() {
 	}
 	n.world.Tracef("n%d killed", n.Index)
 	n.cell = nil
-	n.sockets = nil
 	n.armed = 0
 	n.tick++
 	n.run++
@@ -268,58 +263,6 @@ func (p *port) Send(to netip.AddrPort, datagram []byte) {
 func (p *port) SendAlternate(to netip.AddrPort, datagram []byte) {
 	source := netip.AddrPortFrom(p.Address.Addr(), 40000+uint16(p.world.random.IntN(20000)))
 	p.world.network.send((*Node)(p), source, to, datagram)
-}
-
-// OpenSocket implements transport.Sockets.
-func (p *port) OpenSocket(socket int) bool {
-	if len(p.sockets) >= p.world.socketsMax() {
-		return false
-	}
-	if p.sockets == nil {
-		p.sockets = make(map[int]uint16)
-	}
-	p.nextPort++
-	p.sockets[socket] = 20000 + p.nextPort%20000
-	return true
-}
-
-// CloseSocket implements transport.Sockets.
-func (p *port) CloseSocket(socket int) { delete(p.sockets, socket) }
-
-// SendVia implements transport.Sockets.
-func (p *port) SendVia(socket int, to netip.AddrPort, datagram []byte) {
-	p.world.examined("SOCKET")
-	source, open := p.sockets[socket]
-	if !open {
-		p.world.fail("SOCKET", "n%d sends from socket %d, which is not open", p.Index, socket)
-		return
-	}
-	p.world.network.send((*Node)(p), netip.AddrPortFrom(p.Address.Addr(), source), to, datagram)
-}
-
-// socketAt returns the socket at an address of the machine, 0 for the main socket.
-func (n *Node) socketAt(address netip.AddrPort) (socket int, open bool) {
-	if address == n.Address {
-		return 0, true
-	}
-	if address.Addr() != n.Address.Addr() {
-		return 0, false
-	}
-	for socket, source := range n.sockets { // at most one matches, so map order does not matter
-		if source == address.Port() {
-			return socket, true
-		}
-	}
-	return 0, false
-}
-
-// receive hands a datagram to the cell, unless its socket was closed in the meantime.
-func (n *Node) receive(now clock.Instant, socket int, source netip.AddrPort, datagram []byte) {
-	if socket == 0 {
-		n.cell.Receive(now, source, datagram)
-	} else if _, open := n.sockets[socket]; open {
-		n.cell.ReceiveVia(now, socket, source, datagram)
-	}
 }
 
 type nodeLogger Node

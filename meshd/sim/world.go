@@ -14,7 +14,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -43,8 +42,6 @@ type Options struct {
 	Debug func(n *Node, line string)
 	// KeysMax of every cell, 0 = the default.
 	KeysMax uint32
-	// SocketsMax limits each cell's auxiliary sockets; 0 is unlimited.
-	SocketsMax int
 	// NetworkRange, if set, runs the cluster network in this IPv4 range.
 	NetworkRange string
 	// Configure, if set, adjusts a cell's configuration at each boot. By default all cells share a join token.
@@ -228,13 +225,6 @@ func (w *World) Formed() bool {
 		}
 	}
 	return true
-}
-
-func (w *World) socketsMax() int {
-	if w.options.SocketsMax > 0 {
-		return w.options.SocketsMax
-	}
-	return nat.SocketsMax
 }
 
 // instant translates virtual time to a node's clock.

@@ -20,5 +20,4 @@ type CellFlags struct {
 	Accounts   string // registry credentials file
 	Driver     string
 	Mapping    string
-	Search     string
 }

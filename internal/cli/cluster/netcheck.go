@@ -28,8 +28,8 @@ func NetcheckCommand(a *client.App) *cobra.Command {
 		Use:   "netcheck",
 		Short: "Diagnose NAT, firewall and connectivity to other cells",
 		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
-For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching;
-"by search" if it needed a port search) or relayed.
+For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching)
+or relayed.
 
 For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
 service address.`,
@@ -168,11 +168,8 @@ func routerMeaning(n api.NetworkInfo) string {
 	return mapping + ", " + filter
 }
 
-// describePath formats the path to a cell, including any relay or port search.
+// describePath formats the path to a cell, including any relay.
 func describePath(c api.CellInfo) string {
-	if c.Path == "punched" && c.PathSearched {
-		return "punched by search"
-	}
 	if c.Path == "relayed" && len(c.Relay) >= 8 {
 		return "relayed via " + c.Relay[:8]
 	}

@@ -42,7 +42,6 @@ func RegisterCellFlags(f *client.CellFlags, all *pflag.FlagSet) {
 	flags.StringVar(&f.Accounts, "credentials", "", "registry credentials file")
 	flags.StringVar(&f.Driver, "driver", "", "network I/O driver: auto, io_uring or epoll")
 	flags.StringVar(&f.Mapping, "port-mapping", "", "request a port mapping from the NAT gateway (on or off)")
-	flags.StringVar(&f.Search, "port-search", "", "probe ports to traverse symmetric NATs (on or off); when off, those peers use a relay")
 	flags.StringVar(&f.Config, "config-dir", launcher.SystemConfigDirectory, "directory of configuration and policy files")
 	flags.StringArrayVar(&f.Disabled, "disable-helper", nil, "NAME of a helper not to start; may be repeated")
 	flags.StringVar(&f.Hostname, "hostname", "", "name of this cell in status (default: the host name)")
@@ -194,7 +193,6 @@ func meshdProgram(a *client.App, o launcher.Options) (launcher.Program, error) {
 	}{
 		{"--driver", a.Cell.Driver, []string{"auto", "io_uring", "epoll"}},
 		{"--port-mapping", a.Cell.Mapping, []string{"on", "off"}},
-		{"--port-search", a.Cell.Search, []string{"on", "off"}},
 		{"--hostname", a.Cell.Hostname, nil},
 	} {
 		if option.value == "" {

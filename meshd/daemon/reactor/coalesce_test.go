@@ -94,7 +94,7 @@ func TestSegmentSizes(t *testing.T) {
 		binary.NativeEndian.PutUint32(control[controlHeader:], uint32(int32(c.segment)))
 		sink.sizes = nil
 		before := r.Counters().Oversize
-		r.deliver(0, name, control, make([]byte, c.length), false)
+		r.deliver(name, control, make([]byte, c.length), false)
 		if got := r.Counters().Oversize - before; got != c.oversize || !equal(sink.sizes, c.want) {
 			t.Errorf("%d bytes of %d: %v and %d too long", c.length, c.segment, sink.sizes, got)
 		}

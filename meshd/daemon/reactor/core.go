@@ -24,13 +24,9 @@ type core struct {
 	drops    uint32 // the kernel's drop counter as last seen
 	handled  int    // datagrams and events in the current batch
 	// coalesced is set if UDP_GRO is enabled.
-	coalesced  bool
-	driver     string
-	watches    [WatchesMax + 1]watch
-	auxSockets auxSockets
-	many       SocketHandler // the handler, if it implements SocketHandler
-	// watchAux registers the auxiliary epoll set. It is nil if the driver scans watches itself.
-	watchAux func(fd int, generation uint32) error
+	coalesced bool
+	driver    string
+	watches   [WatchesMax]watch
 	waker
 }
 
@@ -96,7 +92,6 @@ func (c *core) free() bool {
 	if c.routes != nil {
 		c.routes.free()
 	}
-	c.auxSockets.free()
 	return true
 }
 
@@ -113,7 +108,6 @@ func (c *core) start(handler Handler) error {
 	c.started = true
 	c.handler = handler
 	c.observer, _ = handler.(SendObserver)
-	c.many, _ = handler.(SocketHandler)
 	return nil
 }
 
@@ -187,8 +181,8 @@ func (c *core) bufferSize() int {
 	return ReceiveBufferSize
 }
 
-// deliver validates a received message and passes its datagrams to the handler. number is 0 for the main socket.
-func (c *core) deliver(number int, name, control, payload []byte, truncated bool) {
+// deliver validates a received message and passes its datagrams to the handler.
+func (c *core) deliver(name, control, payload []byte, truncated bool) {
 	found := parseControl(control)
 	if found.hasDrops {
 		c.counters.kernelDrops.Add(uint64(found.drops - c.drops))
@@ -222,12 +216,7 @@ func (c *core) deliver(number int, name, control, payload []byte, truncated bool
 		} else {
 			c.counters.received.Add(1)
 			c.counters.receivedBytes.Add(uint64(len(datagram)))
-			switch {
-			case number == 0:
-				c.handler.Datagram(from, found.local, datagram)
-			case c.many != nil:
-				c.many.DatagramVia(number, from, found.local, datagram)
-			}
+			c.handler.Datagram(from, found.local, datagram)
 		}
 		if len(payload) == 0 {
 			return
@@ -323,10 +312,6 @@ func (c *core) findWatch(fd int) int {
 // drain reads a ready descriptor and notifies its owner.
 func (c *core) drain(i int) {
 	w := &c.watches[i]
-	if i == auxWatch { // an epoll set cannot be read
-		w.notify()
-		return
-	}
 	var buffer [8]byte
 	// This thread is the only reader, so the read cannot block. The owner is notified even on error.
 	_, _ = unix.Read(w.fd, buffer[:])

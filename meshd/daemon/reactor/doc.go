@@ -10,8 +10,6 @@
 // Time is CLOCK_BOOTTIME, which advances during suspend. The only timer is the Handler's deadline, so an idle reactor
 // uses no CPU.
 //
-// Auxiliary sockets for NAT port search share one epoll set under both drivers.
-//
 // Receive buffers grow on demand up to Options.ReceiveBuffers. The send queue holds Options.SendQueue datagrams and is
 // flushed when full. A cache of 4096 peers selects the source address of replies. Excess datagrams are dropped and
 // counted.

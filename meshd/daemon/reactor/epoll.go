@@ -86,7 +86,6 @@ func (b *inbox) prepare() {
 func openEpoll(shared *core, name string) (Reactor, error) {
 	e := &epoller{core: shared, epoll: -1, timerfd: -1}
 	e.driver = name
-	e.watchAux = e.add
 	if err := e.open(); err != nil {
 		shared.free()
 		e.freeEpoll()
@@ -256,7 +255,7 @@ func (e *epoller) receive() error {
 	e.handled = int(count)
 	for i := range int(count) {
 		name, control, payload, truncated := e.inbox.received(i)
-		e.deliver(0, name, control, payload, truncated)
+		e.deliver(name, control, payload, truncated)
 	}
 	switch {
 	case e.handled > batchMax:
@@ -369,4 +368,14 @@ func (e *epoller) Unwatch(fd int) {
 		_ = unix.EpollCtl(e.epoll, unix.EPOLL_CTL_DEL, fd, nil)
 		e.watches[i].notify = nil
 	}
+}
+
+// received returns the i'th message of the last batch.
+func (b *inbox) received(i int) (name, control, payload []byte, truncated bool) {
+	slot, header := b.slot(i), &b.headers[i]
+	payload = slot[slotPayload:]
+	return slot[:min(header.header.Namelen, nameSize)],
+		slot[slotControl:slotPayload][:min(uint64(header.header.Controllen), receiveControlSize)],
+		payload[:min(int(header.length), len(payload))],
+		header.header.Flags&unix.MSG_TRUNC != 0
 }

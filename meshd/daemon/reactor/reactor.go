@@ -48,16 +48,6 @@ type Reactor interface {
 	WatchEventfd(fd int, notify func()) error
 	// Unwatch cancels WatchEventfd; notify is not called again.
 	Unwatch(fd int)
-	// OpenSocket opens an auxiliary socket on the reactor's address and an ephemeral port. number must be unused and
-	// between 1 and SocketsMax. Only a SocketHandler receives its datagrams. It returns ErrDescriptors if few
-	// descriptors are left.
-	OpenSocket(number int) error
-	// SocketPort returns the local port of an auxiliary socket, or of the main socket for number 0.
-	SocketPort(number int) uint16
-	// CloseSocket closes an auxiliary socket, if open. No more of its datagrams are delivered.
-	CloseSocket(number int)
-	// SendVia sends immediately through an auxiliary socket.
-	SendVia(number int, to netip.AddrPort, datagram []byte)
 	// Driver describes the driver in use, such as "io_uring (defer-taskrun)" or "epoll (io_uring refused: operation not
 	// permitted)". Any thread may call it.
 	Driver() string

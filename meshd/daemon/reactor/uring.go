@@ -24,7 +24,7 @@ type uring struct {
 	waking    bool // the read of the eventfd is armed
 	timerAt   clock.Instant
 	timing    bool // a timer is armed, for timerAt
-	watching  [WatchesMax + 1]bool
+	watching  [WatchesMax]bool
 	canceling bool
 	failures  int // consecutive receive errors
 }
@@ -263,7 +263,7 @@ func (u *uring) unpack(buffer []byte) {
 	flags := binary.NativeEndian.Uint32(buffer[12:])
 	payload := buffer[payloadAt:]
 	truncated := flags&unix.MSG_TRUNC != 0 || payloadLength > len(payload)
-	u.deliver(0, buffer[nameAt:nameAt+nameLength], buffer[controlAt:controlAt+controlLength],
+	u.deliver(buffer[nameAt:nameAt+nameLength], buffer[controlAt:controlAt+controlLength],
 		payload[:min(payloadLength, len(payload))], truncated)
 }
 

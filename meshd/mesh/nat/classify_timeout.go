@@ -11,23 +11,11 @@ import (
 // classifyTimeout is how long to wait for NAT classification once two observers are known. It typically takes 8 s.
 const classifyTimeout = 30 * time.Second
 
-// searchClassifyTimeout applies instead if the peer has an endpoint-dependent mapping. The pair may need a port search,
-// which makes earlier attempts pointless.
-const searchClassifyTimeout = time.Minute
-
-// classifyTimeoutFor returns how long to wait for one cell's classification, given the other's reachability.
-func classifyTimeoutFor(known wire.Reach) time.Duration {
-	if known == wire.ReachRelayed {
-		return searchClassifyTimeout
-	}
-	return classifyTimeout
-}
-
 // pending reports whether punching to m should wait for this cell's classification.
 func (t *Traversal) pending(now clock.Instant, m *overlay.Member) bool {
 	// Observers on the LAN reveal nothing about paths through the NAT.
 	unjudged := t.Class() == wire.ReachUnknown || t.scope().private() && globalOf(m.Candidates).IsValid() && t.privateOnly()
-	return unjudged && m.Reach != wire.ReachPublic && (t.begun == 0 || now.Sub(t.begun) < classifyTimeoutFor(m.Reach))
+	return unjudged && m.Reach != wire.ReachPublic && (t.begun == 0 || now.Sub(t.begun) < classifyTimeout)
 }
 
 // tickClassifyTimeout starts the classification timeout, and restarts it when a second observer appears. One observer

@@ -30,19 +30,12 @@ func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from ne
 	}
 	m := t.options.Members.Get(request.Target.ID)
 	if m == nil || !m.InService() || m.ID == asker.ID || !t.direct(now, m) ||
-		m.NeedsHelp() && now.Sub(m.Heard) >= exchangeFresh || kind == wire.PunchSearchGo && !searchSensible(asker, m) {
+		m.NeedsHelp() && now.Sub(m.Heard) >= exchangeFresh {
 		t.stats.Refused++
 		return
 	}
 	toTarget := wire.PunchReq{Target: observed, Rendezvous: request.Rendezvous}
 	t.options.Send(m.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], toTarget))
-	if kind == wire.PunchSearchGo {
-		toAsker := wire.PunchReq{
-			Target:     wire.Contact{ID: m.ID, Address: m.Address, Reach: m.Reach, Flags: kind},
-			Rendezvous: request.Rendezvous,
-		}
-		t.options.SendTo(asker.ID, from, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], toAsker))
-	}
 }
 
 // introduce sends the requester the target's acceptance and observed address. The requester waits for this so that it

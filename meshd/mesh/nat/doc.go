@@ -14,9 +14,9 @@
 //
 // To punch, a cell asks a coordinator, preferably the peer's home relay, to send each side the other's observed
 // address. Both then send PUNCH_SYN at 0, 50, 100, 200 and 400 ms. Retries reuse the rendezvous number. An
-// endpoint-dependent mapping facing a port-dependent filter needs a port search instead (see portsearch.go). An address
-// is used only after it echoes a nonce, which the caller verifies.
+// endpoint-dependent mapping cannot be punched from behind a port-dependent filter, so such pairs stay relayed. An
+// address is used only after it echoes a nonce, which the caller verifies.
 //
 // A [Traversal] does no I/O and is not safe for concurrent use. It keeps at most 128 direct paths alive, and runs at
-// most 32 attempts and one port search at a time.
+// most 32 attempts at a time.
 package nat

@@ -286,29 +286,6 @@ func TestManyAreIntroducedAtOnce(t *testing.T) {
 	}
 }
 
-// Without a relay for signaling, no port search starts and no backoff is charged.
-// Covers: F35.
-func TestNoSearchWithoutARelay(t *testing.T) {
-	b, _ := classed()
-	b.class[globalV4] = wire.ReachRelayed
-	m := b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1)
-	p := b.path(2)
-	p.failed, p.used = b.now, b.now
-	b.options.OpenSocket = func(int) bool { return true }
-	b.Traversal.options.OpenSocket = b.options.OpenSocket
-	if !b.maySearch(b.now, p, m) {
-		t.Fatal("invalid test setup")
-	}
-	b.members.Get(1).Reach = wire.ReachUnknown // our copy of the relay's contact is stale
-	if !b.maySearch(b.now, p, m) || b.relayFor(b.now, p, m) != 1 {
-		t.Error("the peer's home relay is not used as a relay")
-	}
-	b.members.Get(1).HomeRelays = []wire.CellID{9} // the relay is itself behind NAT
-	if b.maySearch(b.now, p, m) {
-		t.Error("a port search started without a relay")
-	}
-}
-
 // A LAN classification does not apply globally. The first outside peer triggers new dial-backs before any punching.
 // Covers: F31, F35.
 func TestLANClassificationIsNotGlobal(t *testing.T) {

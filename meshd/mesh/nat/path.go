@@ -60,14 +60,6 @@ type Path struct {
 	wanted   bool          // traffic has requested an attempt
 	attempt  *attempt
 
-	failed      clock.Instant  // last failed attempt since the path was open, or 0
-	searchAgain clock.Instant  // earliest time for this cell's next port search
-	searched    clock.Instant  // start of the last port search by either side, or 0
-	searches    int            // port searches since a resulting path lasted for searchEvery
-	refusals    int            // postponed port searches since then
-	silent      int            // consecutive unanswered port search requests
-	found       netip.AddrPort // address found by the last port search
-
 	firstWanted clock.Instant // first request for an attempt since the path was open, or 0
 	reach       wire.Reach    // the peer's last known reachability
 	unanswered  int           // attempts in a row for which no coordinator answered
@@ -286,9 +278,8 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 		p.since = now
 		t.logf(m.ID, "opened at %v after %d attempts", m.Address, p.Attempts)
 	}
-	p.proven, p.asked, p.blocked, p.failed, p.tries, p.wanted = now, 0, 0, 0, 0, false
-	p.firstWanted, p.silent = 0, 0
-	t.foundBySearch(now, p, m)
+	p.proven, p.asked, p.blocked, p.tries, p.wanted = now, 0, 0, 0, false
+	p.firstWanted = 0
 }
 
 // settledFor is how long a new path ignores PUNCH_SYNs from the peer's other addresses.
@@ -361,9 +352,6 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 		return
 	}
 	if !p.open(now) || p.asked != 0 && now.Sub(p.asked) >= lostAfter {
-		if now.Sub(p.since) >= searchEvery {
-			p.searches = 0
-		}
 		p.proven, p.asked = 0, 0
 		p.again, p.tries, p.firstWanted = now, 0, 0
 		t.stats.Lost++
@@ -373,7 +361,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 	if m.InService() && p.doubtful(now, m) && now.Sub(p.pinged) >= doubtRepeat {
 		t.ping(now, p, m.Address)
 	}
-	home := t.isHomeRelay(p.ID) || m.HasHomeRelay(t.options.Self) || t.keeps(p.ID)
+	home := t.isHomeRelay(p.ID) || m.HasHomeRelay(t.options.Self)
 	if !home && (now.Sub(p.used) >= usedFor || *open >= openMax) {
 		return
 	}
@@ -422,7 +410,6 @@ type Report struct {
 	Relay    wire.CellID
 	Age      time.Duration // time in the current state; 0 if unknown
 	Attempts int           // hole punching attempts by either side
-	Searched bool          // found by a port search
 }
 
 // local reports whether m, although behind NAT, is reached on the local network.
@@ -457,7 +444,6 @@ func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 		r.Kind = KindDirect
 	case p.open(now) && !t.local(m):
 		r.Kind, r.Age = KindPunched, now.Sub(p.since)
-		r.Searched = p.found.IsValid() && p.found == m.Address
 	case p.open(now):
 		r.Kind, r.Age = KindDirect, now.Sub(p.since)
 	case p.relay != 0:

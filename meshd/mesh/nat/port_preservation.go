@@ -6,8 +6,6 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/mesh/overlay"
-	"colloid.net/meshd/mesh/wire"
 )
 
 // A port-preserving NAT such as Linux keeps the source port unless another host already uses it towards the same peer.
@@ -101,30 +99,4 @@ func (v *view) seen(now clock.Instant, observed netip.AddrPort) bool {
 	return slices.ContainsFunc(v.reports[:], func(r report) bool {
 		return r.observed == observed && r.at != 0 && !r.old && now.Sub(r.at) < usualFor
 	})
-}
-
-// unseenBy returns this cell's external address that m does not observe, or zero if there is only one.
-func (t *Traversal) unseenBy(m *overlay.Member) netip.AddrPort {
-	v := &t.views[t.scope()]
-	if seen, known := v.reported(m.Address); !known || seen == v.most {
-		return v.other
-	}
-	return v.most
-}
-
-// otherPort returns m's published external port other than told, or zero. Traffic to a new peer may use either.
-func otherPort(m *overlay.Member, told netip.AddrPort) (other netip.AddrPort) {
-	count := 0
-	for _, c := range m.Candidates {
-		if c.Address.Addr() != told.Addr() || c.Reach != wire.ReachPunched {
-			continue
-		}
-		if count++; c.Address != told && !other.IsValid() {
-			other = c.Address
-		}
-	}
-	if count < 2 {
-		return netip.AddrPort{}
-	}
-	return other
 }

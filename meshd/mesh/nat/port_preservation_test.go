@@ -94,65 +94,6 @@ func TestSymmetricNATDespitePortCollision(t *testing.T) {
 	}
 }
 
-// A port search tries both published ports of the easy side and keeps the one that responds.
-// Covers: F35.
-func TestASearchTriesBothPortsOfTheEasySide(t *testing.T) {
-	s := newSearcher(wire.ReachRelayed)
-	told, other := at("203.0.113.99:7777"), at("203.0.113.99:12421")
-	s.partner.Candidates = []schema.Candidate{{Address: other, Reach: wire.ReachPunched}, {Address: told, Reach: wire.ReachPunched}}
-	s.Confirmed(s.now, s.home)
-	s.path(2).used = s.now
-	s.run(time.Second, func(message) {})
-	s.says(s.home, wire.PunchSearchGo, 2, told.String())
-	s.says(s.partner, wire.PunchSearchReady, self, "203.0.113.7:40001")
-	syns := map[string]int{}
-	s.run(mainSocketWait+time.Second, func(m message) {
-		if m.kind == wire.TypePunchSyn {
-			syns[m.address.String()]++
-		}
-	})
-	if syns[told.String()] != searchSockets+len(synOffsets) || syns[other.String()] != syns[told.String()] || len(syns) != 2 {
-		t.Errorf("sent %v", syns)
-	}
-	if s.Arrived(s.now, 7, 2, at("203.0.113.99:7")) || !s.Arrived(s.now, 7, 2, other) || s.SocketFor(other) != 7 || len(s.open) != 1 {
-		t.Error("the other port was ignored")
-	}
-	s.partner.Address = other
-	s.Confirmed(s.now, s.partner)
-	if r := s.Report(s.now, s.partner); !r.Searched || s.search != nil {
-		t.Errorf("%+v", r)
-	}
-}
-
-// The easy side reports its second port directly, since its contact may be stale. A different IP address is ignored.
-// Covers: F14, F35.
-func TestTheEasySideNamesItsOtherPort(t *testing.T) {
-	for said, want := range map[string]string{"203.0.113.99:4000": "203.0.113.99:4000", "203.0.113.98:4000": "", "203.0.113.99:7777": ""} {
-		s := newSearcher(wire.ReachRelayed)
-		s.Confirmed(s.now, s.home)
-		s.path(2).used = s.now
-		s.run(time.Second, func(message) {})
-		s.says(s.partner, wire.PunchSearchReady, self, said)
-		s.says(s.home, wire.PunchSearchGo, 2, "203.0.113.99:7777")
-		if s.search == nil || !s.search.begun || s.search.other.IsValid() != (want != "") || want != "" && s.search.other != at(want) {
-			t.Errorf("said %s: %+v", said, s.search)
-		}
-	}
-	s := newSearcher(wire.ReachPunched)
-	v := &s.views[globalV4]
-	v.most, v.other = at("203.0.113.7:40001"), at("203.0.113.7:12421")
-	s.says(s.home, wire.PunchSearchGo, 2, "203.0.113.99:5555")
-	named := false
-	for _, m := range s.take() {
-		if r, err := wire.ParsePunchReq(m.payload, wire.Options{}); m.kind == wire.TypePunchReq && err == nil && r.Target.Flags == wire.PunchSearchReady {
-			named = r.Target.Address == v.other
-		}
-	}
-	if !named {
-		t.Error("the easy side did not report its second port")
-	}
-}
-
 // A PUNCH_SYN is answered after our burst has ended, and also if the sender's contact does not show a NAT yet.
 // Covers: F35.
 func TestALateSynIsAnswered(t *testing.T) {

@@ -64,21 +64,14 @@ func (t *Traversal) mayPunch(now clock.Instant, p *Path, m *overlay.Member) bool
 		p.firstWanted = now
 	}
 	if t.pending(now, m) || m.Reach == wire.ReachUnknown && t.Class() != wire.ReachPublic &&
-		now.Sub(p.firstWanted) < classifyTimeoutFor(t.Class()) {
+		now.Sub(p.firstWanted) < classifyTimeout {
 		return false
 	}
-	if t.searchFirst(now, p, m) {
-		p.again = now.Add(tickInterval) // avoid rechecking for every datagram
-		return false
-	}
-	return t.sensible(now, p, m)
+	return t.sensible(m)
 }
 
 // sensible reports whether punching can succeed, given the known reachability.
-func (t *Traversal) sensible(now clock.Instant, p *Path, m *overlay.Member) bool {
-	if p.failed != 0 && t.searchable(m) && now.Sub(p.failed) < searchFallbackTimeout {
-		return false // leave it to the port search
-	}
+func (t *Traversal) sensible(m *overlay.Member) bool {
 	if t.Class() == wire.ReachRelayed && m.Reach == wire.ReachRelayed {
 		return sameNAT(t.Candidates(make([]schema.Candidate, 0, schema.CandidatesMax)), m.Candidates)
 	}
@@ -108,7 +101,7 @@ func (t *Traversal) tickAttempt(now clock.Instant, p *Path, m *overlay.Member) {
 	case p.open(now):
 		t.endAttempt(p)
 	default:
-		if a.ours && !t.searchable(m) { // other coordinators would report the same address
+		if a.ours {
 			a.begun, a.syns, a.count, a.rendezvous = 0, 0, 0, 0
 			t.askNext(now, p)
 			return
@@ -186,7 +179,7 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 	pause := min(againMin<<min(p.tries, 10), againMax)
 	p.tries++
 	t.logf(p.ID, "hole punch %x to %v failed", a.rendezvous, a.targets[:a.count])
-	p.unanswered, p.failed = 0, now
+	p.unanswered = 0
 	p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
 }
 
@@ -232,10 +225,6 @@ func (t *Traversal) Receive(now clock.Instant, sender *overlay.Member, from neti
 			t.started(now, request)
 		case wire.PunchDialGo:
 			t.callBack(now, sender, request)
-		case wire.PunchSearch:
-			t.coordinate(now, sender, from, request, wire.PunchSearchGo)
-		default:
-			t.receiveSearch(now, sender, request)
 		}
 	case wire.TypePunchSyn:
 		if rendezvous, err := wire.ParsePunchSyn(payload); err == nil && from.IsValid() {
@@ -261,12 +250,8 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	}
 	a := p.attempt
 	switch {
-	case t.search != nil && t.search.id == m.ID:
+	case a == nil && (t.attempts >= attemptsMax || t.pending(now, m) || !t.sensible(m)):
 		return
-	case a == nil && (t.attempts >= attemptsMax || t.pending(now, m) || !t.sensible(now, p, m)):
-		return
-	case a == nil && t.Class() == wire.ReachRelayed && t.searchFirst(now, p, m):
-		return // the peer did not know our reachability; we will start a port search
 	case a != nil && a.begun != 0 && a.rendezvous != request.Rendezvous && (a.ours || a.syns < len(synOffsets)):
 		return // both sides started an attempt; one is enough
 	case !t.punchLimit.Allow(now, coordinator.ID):
@@ -363,7 +348,7 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 	if p := t.paths[m.ID]; !m.NeedsHelp() && !t.Restricted() && (p == nil || p.attempt == nil) {
 		return // an agreed attempt is exempt, since the peer's contact may be stale
 	}
-	if t.searchHit(now, m, from, rendezvous) || t.Settled(now, m) && m.Address != from {
+	if t.Settled(now, m) && m.Address != from {
 		return
 	}
 	const size = wire.HeaderSize + wire.PunchSynSize + wire.TrailerSize

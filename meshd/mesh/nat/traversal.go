@@ -6,7 +6,6 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/wire"
@@ -35,15 +34,6 @@ type Options struct {
 	SendAlternate func(to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
 	// Check challenges an address with a nonce. If it is echoed, the caller calls Confirmed.
 	Check func(id wire.CellID, address netip.AddrPort)
-	// OpenSocket, CloseSocket and SendVia manage auxiliary sockets numbered 1 to SocketsMax. If they are nil, the cell
-	// starts no port searches.
-	OpenSocket  func(socket int) bool
-	CloseSocket func(socket int)
-	SendVia     func(socket int, to wire.CellID, address netip.AddrPort, t wire.Type, nonce uint32, payload []byte)
-	// NoSearch disables port search in both roles.
-	NoSearch bool
-	// Recheck is like Check but replaces a pending check of the same cell.
-	Recheck func(id wire.CellID, address netip.AddrPort)
 	// Log, if set, receives path events. An id of 0 refers to this cell's reachability.
 	Log func(id wire.CellID, text string)
 	// Suspected reports cells that this cell fails to reach currently. Optional.
@@ -87,12 +77,6 @@ type Traversal struct {
 	trial         wire.CellID // home relay candidate being probed
 	spares        map[wire.CellID]clock.Instant
 
-	search    *search // current port search, or nil
-	searchDue clock.Instant
-	kept      []keptSocket
-	asks      ratelimit.Bucket // port searches started
-	probes    ratelimit.Bucket // probes sent to random ports
-
 	next    clock.Instant
 	payload [wire.PunchReqSize]byte
 	stats   Stats
@@ -104,9 +88,6 @@ type Stats struct {
 	Succeeded uint64 // attempts that opened a direct path
 	Lost      uint64 // direct paths given up
 	Refused   uint64 // requests not served as coordinator
-	Searches  uint64 // port searches as the hard side
-	Probes    uint64 // probes sent as the easy side
-	Found     uint64 // paths found by port search
 	Looked    uint64 // members scanned by reserve
 }
 
@@ -198,7 +179,6 @@ func (t *Traversal) Tick(now clock.Instant) {
 	t.seekObserver(now, &t.views[t.scope()])
 	t.tickHomeRelays(now)
 	t.tickPaths(now)
-	t.tickSearch(now)
 	t.next = now.Add(tickIdle)
 	if d := &t.dial; d.nonce != 0 {
 		t.next = clock.Earliest(t.next, d.due)
@@ -210,9 +190,6 @@ func (t *Traversal) Tick(now clock.Instant) {
 	}
 	if len(t.active) > 0 || t.Restricted() {
 		t.next = clock.Earliest(t.next, now.Add(tickInterval))
-	}
-	if t.search != nil {
-		t.next = clock.Earliest(t.next, t.search.next)
 	}
 	for _, p := range t.active {
 		if a := p.attempt; a != nil {

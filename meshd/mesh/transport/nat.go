@@ -17,14 +17,10 @@ func (t *Transport) enterNetwork(contacted []netip.Addr) {
 		Self: t.config.Self, Random: t.config.Random, Members: t.members, AmplificationLimiter: t.guard,
 		Own: t.config.Addresses, Loopback: t.config.Loopback, Known: contacted,
 		Nonce: t.config.Random.Uint32, Send: t.Send, SendTo: t.SendTo, Check: t.checkAddress,
-		Suspected: t.detector.Suspected, Recheck: t.recheckAddress, NoSearch: t.config.NoPortSearch,
+		Suspected: t.detector.Suspected,
 	}
 	if t.config.LogPaths {
 		options.Log = t.logPath
-	}
-	t.sockets, _ = t.config.Network.(Sockets)
-	if t.sockets != nil {
-		options.OpenSocket, options.CloseSocket, options.SendVia = t.sockets.OpenSocket, t.sockets.CloseSocket, t.sendVia
 	}
 	if alternate, ok := t.config.Network.(Alternate); ok {
 		options.SendAlternate = func(id wire.CellID, to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
@@ -32,9 +28,6 @@ func (t *Transport) enterNetwork(contacted []netip.Addr) {
 				alternate.SendAlternate(to, datagram)
 			}
 		}
-	}
-	if t.nat != nil {
-		t.nat.Close()
 	}
 	t.nat = nat.New(options)
 	t.nat.SetMapped(t.mapped)

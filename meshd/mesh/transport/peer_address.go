@@ -35,12 +35,6 @@ func (t *Transport) checkAddress(id wire.CellID, address netip.AddrPort) {
 	t.askAddress(id, address)
 }
 
-// recheckAddress is like checkAddress but replaces any pending check of the cell.
-func (t *Transport) recheckAddress(id wire.CellID, address netip.AddrPort) {
-	t.cancelCheck(id)
-	t.checkAddress(id, address)
-}
-
 func (t *Transport) cancelCheck(id wire.CellID) {
 	t.checks.list = slices.DeleteFunc(t.checks.list, func(check addressCheck) bool { return check.id == id })
 }

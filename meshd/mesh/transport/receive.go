@@ -8,15 +8,11 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// Receive handles a datagram from the main socket (0) or an auxiliary one. It may decrypt in place.
-func (t *Transport) Receive(socket int, from netip.AddrPort, datagram []byte) {
+// Receive handles a datagram. It may decrypt in place.
+func (t *Transport) Receive(from netip.AddrPort, datagram []byte) {
 	now := t.host.Now()
 	t.Counters.Received++
 	if wire.IsRelay(datagram) {
-		if socket != 0 {
-			t.Counters.Malformed++
-			return
-		}
 		t.receiveRelayed(from, datagram)
 		return
 	}
@@ -25,7 +21,7 @@ func (t *Transport) Receive(socket int, from netip.AddrPort, datagram []byte) {
 		t.countUnknown(header, err)
 		return
 	}
-	if header.Type.Joining() && socket == 0 || header.Type == wire.TypeKey {
+	if header.Type.Joining() || header.Type == wire.TypeKey {
 		t.host.Join(from, header, payload)
 		return
 	}
@@ -56,10 +52,6 @@ func (t *Transport) Receive(socket int, from netip.AddrPort, datagram []byte) {
 	}
 	if !t.vouched(header.Sender, from) {
 		t.guard.Received(now, from, len(datagram))
-	}
-	if socket != 0 && !t.nat.Arrived(now, socket, hop, from) {
-		t.Counters.Unsealed++
-		return
 	}
 	if header.Type.Relayable() || header.Type == wire.TypeRelayOffer {
 		t.Streams.receiveStream(from, header, payload, hop)

@@ -90,23 +90,7 @@ func (t *Transport) transmit(address netip.AddrPort, datagram []byte) {
 func (t *Transport) emit(address netip.AddrPort, datagram []byte) {
 	t.Counters.Sent++
 	t.Counters.SentBytes += uint64(len(datagram))
-	if socket := t.nat.SocketFor(address); socket != 0 {
-		t.sockets.SendVia(socket, address, datagram)
-		return
-	}
 	t.config.Network.Send(address, datagram)
-}
-
-// sendVia sends a message through an auxiliary socket.
-func (t *Transport) sendVia(socket int, to wire.CellID, address netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
-	datagram := t.seal(t.scratch[:0], to, kind, nonce, payload)
-	if datagram == nil {
-		return
-	}
-	t.nat.Contacted(t.host.Now(), address)
-	t.Counters.Sent++
-	t.Counters.SentBytes += uint64(len(datagram))
-	t.sockets.SendVia(socket, address, datagram)
 }
 
 // expectsReply reports whether a message type expects a response.

@@ -41,7 +41,6 @@ func (t *Transport) DescribePath(info *api.CellInfo, m *member) {
 	report := t.nat.Report(t.host.Now(), m)
 	info.Path, info.PathAttempts = report.Kind.String(), report.Attempts
 	info.PathSeconds = report.Age.Seconds()
-	info.PathSearched = report.Searched
 	if report.Relay != 0 {
 		info.Relay = report.Relay.String()
 	}

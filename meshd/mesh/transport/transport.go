@@ -74,7 +74,6 @@ type Config struct {
 	FixedAddresses bool
 	AddressChanged func(netip.Addr)
 	Loopback       bool
-	NoPortSearch   bool
 	LogPaths       bool // log path changes at debug level
 	AES            bool
 	Relays         stream.RelayLimits
@@ -105,9 +104,8 @@ type Transport struct {
 	Streams  Streams
 	Counters Counters
 
-	host    Host
-	config  Config
-	sockets Sockets // nil if the network has no auxiliary sockets
+	host   Host
+	config Config
 
 	// Replaced by Enter.
 	members         *overlay.Members

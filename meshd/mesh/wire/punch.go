@@ -18,20 +18,10 @@ const (
 	PunchDial = 2
 	// PunchDialGo (coordinator to B) requests that PING. Its nonce is the low half of the rendezvous.
 	PunchDialGo = 3
-	// PunchSearch (A to coordinator) requests a port search. A has an endpoint-dependent mapping.
-	PunchSearch = 4
-	// PunchSearchGo (coordinator to both) carries the other side's observed address.
-	PunchSearchGo = 5
-	// PunchSearchReady (B to A, relayed) accepts the port search.
-	PunchSearchReady = 6
-	// PunchSearchBusy (B to A, relayed) asks A to retry later.
-	PunchSearchBusy = 7
-	// PunchSearchBegin (A to B) signals that A's sockets are open.
-	PunchSearchBegin = 8
 	// PunchAccept (B to coordinator) accepts a PunchGo.
-	PunchAccept = 9
+	PunchAccept = 4
 	// PunchStart (coordinator to A) follows PunchAccept and starts A's punching.
-	PunchStart = 10
+	PunchStart = 5
 )
 
 // PunchReq is the payload of PUNCH_REQ. Target is the other party; in messages from the coordinator it has the observed
