@@ -11,7 +11,7 @@ import (
 
 	"colloid.net/internal/service"
 	"colloid.net/internal/testtier"
-	"colloid.net/meshd/volume"
+	"colloid.net/workload"
 )
 
 func TestSlowPlannedRestartKeepsAStatefulWorkloadServing(t *testing.T) {
@@ -38,7 +38,7 @@ func TestSlowPlannedRestartKeepsAStatefulWorkloadServing(t *testing.T) {
 			return nil
 		})
 	}
-	time.Sleep(2 * volume.Lease)
+	time.Sleep(2 * workload.LeaseFor(workload.FailoverAfterMin))
 	if len(owner.Running("meshd")) > 0 {
 		t.Fatal("meshd was started too early")
 	}

@@ -76,6 +76,9 @@ func TestStack(t *testing.T) {
 	if events := s.colloid(0, "events"); !strings.Contains(events, "cell "+drained.Name+": drained") {
 		t.Error("the drain is not among the events")
 	}
+	s.colloid(3, "status")
+	s.colloid(0, "volume", "acknowledge", "stack-db")
+	s.colloid(0, "volume", "acknowledge", "stack-cache")
 	s.await(s.console, "no critical alarm", func(status *api.Status) bool { return !status.NeedsHuman })
 	s.colloid(0, s.withFile("delete", 2)...)
 }
@@ -156,7 +159,7 @@ func (s *stack) serve(images map[string]v1.Image) {
 
 func (s *stack) withFile(command string, release int, more ...string) []string {
 	return append(strings.Fields(fmt.Sprintf("%s -f ../examples/stack/compose.yaml --set DB_PASSWORD=test --set REGISTRY=%s "+
-		"--set APP_IMAGE=%[2]s/app:%[3]d --set RELEASE=%[3]d", command, s.host, release)), more...)
+		"--set APP_IMAGE=%[2]s/app:%[3]d --set RELEASE=%[3]d --set FAILOVER_AFTER=5s", command, s.host, release)), more...)
 }
 
 // colloid runs a command that may take minutes on a busy machine, and logs and returns its output.

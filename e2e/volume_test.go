@@ -41,7 +41,7 @@ func (f *volumeFixture) applyText(format string, arguments ...any) {
 }
 
 func (f *volumeFixture) applyCounter() {
-	f.applyText("stateful db { process %s; port %d; volume data /data every=1h }", f.Program("hello"), f.port)
+	f.applyText("stateful db { process %s; port %d; volume data /data every=1h; failover_after 5s }", f.Program("hello"), f.port)
 	f.served(f.Running(), "ok")
 }
 
@@ -122,6 +122,9 @@ func TestVolumeFailover(t *testing.T) {
 	}
 	f.expectCount(3)
 	f.awaitOutput(f.owner, "lost any writes between", "volumes")
+	f.run(f.owner, 3, "status")
+	f.run(f.owner, 0, "volume", "acknowledge", "db")
+	f.awaitOutput(f.owner, "lost any writes between", "volume", "history", "db")
 
 	f.must(old.Kill(), old.Start(t.Context()))
 	f.served(f.Running(), "conflict")
@@ -168,7 +171,7 @@ func TestVolumeCommands(t *testing.T) {
 		t.Error("killing volumed and the shim restarted the workload")
 	}
 
-	// At a host's shutdown, volumed commits the last writes.
+	// When it is stopped, volumed commits the last writes.
 	f.countTo(5)
 	stopped := fmt.Sprint(f.owner.Running("volumed"))
 	_, err = f.owner.SignalProgram("volumed", unix.SIGUSR1)
@@ -222,7 +225,8 @@ func TestVolumeOfModule(t *testing.T) {
 	f.volume(0, "snapshot")
 	f.must(f.owner.Kill())
 	f.awaitOutput(f.Running()[0], "failover is none", "volumes")
-	f.volume(0, "resolve", "--force")
+	f.volume(1, "promote") // nobody confirms
+	f.volume(0, "promote", "--yes")
 	f.awaitOutput(f.Running()[0], "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")
 }
 

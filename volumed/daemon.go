@@ -104,7 +104,7 @@ func (d *Daemon) Close() {
 const releaseTimeout = 45 * time.Second
 
 // release commits a last snapshot of each group that this cell owns. At a host's shutdown the instances have already
-// stopped, so the failover that follows loses nothing.
+// stopped, so another cell can take over at once and nothing is lost.
 func (d *Daemon) release() {
 	ctx, cancel := context.WithTimeout(d.ctx, releaseTimeout)
 	defer cancel()
@@ -115,6 +115,7 @@ func (d *Daemon) release() {
 				if err := g.flush(ctx); err != nil {
 					slog.Warn("stopping without a committed final snapshot", "volume", g.name, "error", err)
 				}
+				g.handOver(ctx)
 			})
 		}
 	})

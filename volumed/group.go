@@ -24,8 +24,8 @@ import (
 const (
 	stateMax      = 1024
 	deletedSuffix = ".deleted"
-	// overdueGrace is how late a snapshot may be, in addition to one interval, before status reports it.
-	overdueGrace = 30 * time.Second
+	// handOverTimeout is how long meshd has to begin moving a group off a host that shuts down.
+	handOverTimeout = 2 * time.Second
 )
 
 // group is the state of a volume group that its goroutines share.
@@ -44,7 +44,6 @@ type group struct {
 	role      context.Context // cancelled when the role, the epoch or the owner changes
 	cancel    context.CancelFunc
 	status    *volumepb.Status
-	captured  time.Time // when the live directory last equalled the head
 	saveError error
 }
 
@@ -105,7 +104,7 @@ func (g *group) update(change func(*volumepb.Status)) {
 	defer g.mutex.Unlock()
 	before := proto.Clone(g.status)
 	change(g.status)
-	g.users.update(func() { g.users.admit = g.status.Open != 0 && !g.status.Replacing })
+	g.users.update(func() { g.users.admit = g.status.Open != 0 && !g.status.Replacing && !g.status.Closing })
 	if !proto.Equal(before, g.status) {
 		signal(g.daemon.changed)
 	}
@@ -120,7 +119,7 @@ func (g *group) report() (status *volumepb.Status, settled bool) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 	status = proto.CloneOf(g.status)
-	status.Behind = status.Open != 0 && time.Since(g.captured) > 2*interval(g.want)+overdueGrace
+	status.Pristine = g.users.isPristine()
 	status.Lease = g.users.lease()
 	status.Problem = cmp.Or(describe(g.saveError), status.Problem)
 	return status, g.saved() || g.saveError != nil || status.Absent
@@ -172,6 +171,25 @@ func (g *group) flush(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// handOver offers an open group whose instances have exited to the other replicas, and waits until one of them owns
+// it or meshd has declined.
+func (g *group) handOver(ctx context.Context) {
+	var closing bool
+	g.update(func(status *volumepb.Status) {
+		closing = status.Open != 0 && len(g.want.Peers) > 0 && g.users.unused()
+		status.Closing = closing
+	})
+	for active := time.Now(); closing && ctx.Err() == nil && time.Since(active) < handOverTimeout; {
+		time.Sleep(20 * time.Millisecond)
+		g.mutex.Lock()
+		// meshd announces the new owner when it hears that the state is saved, so the last wait is not in vain.
+		if g.want.Role == volumepb.Role_ROLE_SEAL || !g.saved() {
+			active = time.Now()
+		}
+		g.mutex.Unlock()
+	}
 }
 
 // remove deletes the whole group. A rename comes first, so that a crash cannot leave a part of it.

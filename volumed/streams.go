@@ -169,10 +169,14 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 			if !w.opened {
 				return errNotOwner
 			}
+			reason := "manual"
 			if q.Automatic {
-				return w.snapshot(ctx, w.freeze, "")
+				reason = ""
 			}
-			return w.snapshot(ctx, w.freeze, "manual")
+			if q.Stop {
+				return w.whileStopped(ctx, func() error { return w.snapshot(ctx, nil, reason) })
+			}
+			return w.snapshot(ctx, w.freeze, reason)
 		})
 	case volumepb.Operation_OPERATION_RESTORE:
 		return g.do(ctx, func(ctx context.Context, w *worker) error { return w.restore(ctx, id, q.Cell) })
@@ -237,8 +241,8 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 	return nil
 }
 
-// replace asks meshd to stop the instances, and then swaps tree in.
-func (w *worker) replace(ctx context.Context, tree, operation string) error {
+// whileStopped asks meshd to stop the instances, and runs work when they have exited. meshd starts them again.
+func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 	if w.want.Role != volumepb.Role_ROLE_OWN {
 		return errNotOwner
 	}
@@ -248,8 +252,16 @@ func (w *worker) replace(ctx context.Context, tree, operation string) error {
 	if err := w.users.await(ctx, func() bool { return len(w.users.list) == 0 }); err != nil {
 		return err
 	}
-	w.repaired = time.Time{}
-	return w.replica.Replace(ctx, tree, operation)
+	return work()
+}
+
+// replace makes tree the live directory.
+func (w *worker) replace(ctx context.Context, tree, operation string) error {
+	return w.whileStopped(ctx, func() error {
+		w.repaired = time.Time{}
+		w.users.update(func() { w.users.pristine = false })
+		return w.replica.Replace(ctx, tree, operation)
+	})
 }
 
 func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
@@ -261,7 +273,13 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 		_, err := conn.Wait(func(piece *volumepb.Reply) error { _, err := feed.Write(piece.Data); return err })
 		feed.CloseWithError(err)
 	}()
-	if err := snapshot.Import(archive, tree, g.daemon.policy.Load().Reserve); err != nil {
+	var dropped int
+	var example string
+	err := snapshot.Import(archive, tree, g.daemon.policy.Load().Reserve, func(path string) {
+		dropped++
+		example = path
+	})
+	if err != nil {
 		return err
 	}
 	if _, err := io.Copy(io.Discard, archive); err != nil { // the sender confirms that it read all of its input
@@ -283,6 +301,10 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 			return err
 		}
 		w.replica.Note("imported an archive")
+		if dropped > 0 {
+			w.replica.Note("%sthe setuid or setgid bits or privileged attributes of %d files, including %.200q",
+				volumepb.NoteIncomplete, dropped, example)
+		}
 		return nil
 	})
 }

@@ -37,10 +37,11 @@ type users struct {
 	directory string
 	left      func()
 
-	mutex sync.Mutex
-	list  []*user
-	order fence.Order
-	admit bool
+	mutex    sync.Mutex
+	list     []*user
+	order    fence.Order
+	admit    bool
+	pristine bool // no instance has used the live directory since this process unpacked it
 }
 
 func loadUsers(directory string, token uint64, left func()) (*users, error) {
@@ -114,6 +115,11 @@ func (u *users) unused() (unused bool) {
 	return unused
 }
 
+func (u *users) isPristine() (pristine bool) {
+	u.update(func() { pristine = u.pristine })
+	return pristine
+}
+
 // lease returns the value of volumepb.Status.Lease.
 func (u *users) lease() (lease int64) {
 	u.update(func() {
@@ -142,6 +148,7 @@ func (u *users) attach(added *user, token uint64) bool {
 		}))
 	}
 	if open {
+		u.pristine = u.pristine && added.process == ""
 		u.list = append(slices.DeleteFunc(u.list, func(other *user) bool {
 			return added.process != "" && other.process == added.process
 		}), added)

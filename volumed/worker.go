@@ -26,6 +26,7 @@ import (
 const (
 	retryMin       = 250 * time.Millisecond
 	retryMax       = 15 * time.Second
+	slowRetryMax   = time.Hour // between snapshots that keep exceeding the freeze limit
 	repairInterval = 30 * time.Second
 	scrubInterval  = 7 * 24 * time.Hour
 	// reportAfter is the number of consecutive failures that status reports. Single ones are normal around a failover.
@@ -38,31 +39,35 @@ type worker struct {
 	want *volumepb.Desired
 	progress
 
-	used      bool
-	ramp      time.Duration // interval of the first snapshots of a new volume; 0 afterwards
-	pruned    cas.Hash      // the head at the last garbage collection
-	faults    int64         // Store.Faults at the last repair
-	repaired  time.Time
-	scrubbed  time.Time
-	damage    error
-	oversized error
+	used       bool
+	ramp       time.Duration // interval of the first snapshots of a new volume; 0 afterwards
+	pruned     cas.Hash      // the head at the last garbage collection
+	faults     int64         // Store.Faults at the last repair
+	repaired   time.Time
+	scrubbed   time.Time
+	damage     error
+	oversized  error
+	captured   time.Time // when the live directory last equalled the head; zero if this process has not checked
+	longPauses int       // consecutive snapshots that used more than half of the freeze limit
 }
 
 // progress is the part of a worker's state that starts again with each role.
 type progress struct {
 	ctx             context.Context
+	began           time.Time
 	opened          bool
 	sealed, retired bool
 	served          uint64
 	taken           time.Time // end of the last snapshot
 	failure         error
 	failures        int
+	slowFailures    int // those of the failures that exceeded the freeze limit
 	retry           time.Time
 }
 
 func (w *worker) run() {
 	for w.begin() {
-		if !time.Now().Before(w.retry) {
+		if !time.Now().Before(w.retry) || w.opened && w.requested() { // a move does not wait for the backoff
 			w.record(w.step())
 		}
 		if !w.begin() {
@@ -91,17 +96,21 @@ func (w *worker) run() {
 func (w *worker) begin() bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+	if w.group.want.FreezeMilliseconds != w.want.FreezeMilliseconds { // the remedy for slow snapshots
+		w.retry, w.slowFailures, w.longPauses = time.Time{}, 0, 0
+	}
 	if w.want = w.group.want; w.ctx != w.role {
-		w.progress = progress{ctx: w.role, taken: time.Now()}
+		w.progress = progress{ctx: w.role, began: time.Now()}
 	}
 	w.replica.Store.Reserve = w.daemon.policy.Load().Reserve
 	w.replica.Protect = w.want.Protect
+	w.replica.HistoryHours = int(min(cmp.Or(w.want.HistoryHours, math.MaxUint32), workload.VolumeHistoryMax))
 	return w.daemon.ctx.Err() == nil && !w.status.Absent
 }
 
 func (w *worker) record(err error) {
 	if err == nil || w.ctx.Err() != nil {
-		w.failure, w.failures = nil, 0
+		w.failure, w.failures, w.slowFailures = nil, 0, 0
 		return
 	}
 	if describe(err) != describe(w.failure) {
@@ -109,7 +118,9 @@ func (w *worker) record(err error) {
 	}
 	delay := min(retryMin<<min(w.failures, 10), retryMax)
 	if errors.Is(err, snapshot.ErrSlow) { // every attempt pauses the workload
-		delay, w.failures = max(interval(w.want), retryMax), reportAfter
+		delay = min(max(interval(w.want), retryMax)<<min(w.slowFailures, 10), slowRetryMax)
+		w.failures = reportAfter
+		w.slowFailures++
 	}
 	w.failure, w.failures, w.retry = err, w.failures+1, time.Now().Add(delay)
 }
@@ -132,11 +143,15 @@ func (w *worker) publish() {
 	w.update(func(s *volumepb.Status) {
 		s.Head, s.Branches, s.Used, s.Damaged, s.Problem = head.Summary(), branches, w.used, damaged, describe(problem)
 		s.Staged = head != nil && w.replica.Staged() == head.ID
+		s.Strained = w.longPauses >= 2
+		if !w.captured.IsZero() {
+			s.Captured = w.captured.UnixNano()
+		}
 		if w.ctx != w.role {
 			return
 		}
-		if s.Served = w.served; w.opened && s.Open == 0 {
-			s.Open, w.captured = w.want.Epoch, time.Now()
+		if s.Served = w.served; w.opened {
+			s.Open = w.want.Epoch
 		}
 	})
 }
@@ -158,9 +173,12 @@ func (w *worker) step() error {
 		}
 		return w.remove()
 	}
-	if !w.sealed && w.replica.HasLive() {
+	if !w.sealed && w.replica.HasLive() && !w.replica.Sealed() {
 		// The reserve exists so that this snapshot can get the data off a nearly full disk.
 		if err := w.usingReserve(func() error { return w.snapshot(w.ctx, nil, "") }); err != nil {
+			return err
+		}
+		if err := w.replica.Seal(); err != nil {
 			return err
 		}
 	}
@@ -180,20 +198,41 @@ func (w *worker) usingReserve(work func() error) error {
 	return work()
 }
 
+// open provides the live directory.
+func (w *worker) open() error {
+	unpacks := !w.replica.HasLive()
+	err := w.usingReserve(func() error {
+		return w.withRepair(w.ctx, func() error {
+			return w.replica.Own(w.ctx, w.want.Epoch, w.want.Owner, w.want.Create)
+		})
+	})
+	if err != nil {
+		return fmt.Errorf("restore: %w", err)
+	}
+	if unpacks {
+		w.captured = time.Now()
+		w.users.update(func() { w.users.pristine = true })
+	}
+	// The schedule continues from the last snapshot, so that restarts cannot postpone the next one.
+	w.opened, w.taken = true, w.captured
+	if w.taken.IsZero() {
+		w.taken = time.Unix(0, min(w.replica.Head().Summary().GetTime(), time.Now().UnixNano()))
+	}
+	w.replica.Unstage()
+	return nil
+}
+
+// requested reports whether meshd is waiting for a snapshot.
+func (w *worker) requested() bool { return w.want.Request != 0 && w.served != w.want.Request }
+
 func (w *worker) own() error {
 	if !w.opened {
-		err := w.usingReserve(func() error {
-			return w.withRepair(w.ctx, func() error {
-				return w.replica.Own(w.ctx, w.want.Epoch, w.want.Owner, w.want.Create)
-			})
-		})
-		if err != nil {
-			return fmt.Errorf("restore: %w", err)
+		if err := w.open(); err != nil {
+			return err
 		}
-		w.opened, w.taken = true, time.Now()
-		w.replica.Unstage()
 	}
 	if err := w.replica.Claim(); err != nil {
+		w.served = w.want.Request
 		return err
 	}
 	// A new volume gets its first snapshots in quick succession, because it cannot fail over without one.
@@ -202,17 +241,24 @@ func (w *worker) own() error {
 	}
 	w.publish()
 	due := time.Since(w.taken) >= min(cmp.Or(w.ramp, time.Hour), interval(w.want))
-	requested := w.served != w.want.Request && w.want.Request != 0
-	if exited := w.exited.Swap(false); !due && !exited && !requested && w.failure == nil {
-		return nil
+	reason := ""
+	if exited := w.exited.Swap(false); !due && !w.requested() && w.failure == nil {
+		if !exited {
+			return nil
+		}
+		reason = replica.ReasonExit
 	}
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
-	return w.snapshot(w.ctx, w.freeze, "")
+	return w.snapshot(w.ctx, w.freeze, reason)
+}
+
+func (w *worker) freezeLimit() time.Duration {
+	limit := min(cmp.Or(w.want.FreezeMilliseconds, workload.VolumeFreezeDefault), workload.VolumeFreezeMax)
+	return time.Duration(limit) * time.Millisecond
 }
 
 func (w *worker) freeze(ctx context.Context) (context.Context, func() error, error) {
-	limit := min(cmp.Or(w.want.FreezeMilliseconds, workload.VolumeFreezeDefault), workload.VolumeFreezeMax)
-	return w.users.freeze(ctx, time.Duration(limit)*time.Millisecond)
+	return w.users.freeze(ctx, w.freezeLimit())
 }
 
 func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) error {
@@ -224,13 +270,20 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 		w.pruned = cas.Hash{} // gives the space of the unfinished snapshot back
 		return fmt.Errorf("snapshot: %w", err)
 	}
-	if w.taken, w.ramp = time.Now(), 2*w.ramp; w.ramp >= interval(w.want) {
+	if reason != replica.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
+		w.taken = time.Now()
+	}
+	if w.ramp *= 2; w.ramp >= interval(w.want) {
 		w.ramp = 0
 	}
+	if w.longPauses++; capture.Pause <= w.freezeLimit()/2 {
+		w.longPauses = 0
+	}
+	w.captured = capture.Time
 	head := w.replica.Head()
 	w.used = head.Used
 	w.update(func(s *volumepb.Status) {
-		s.Head, s.Captured, w.captured = head.Summary(), capture.Time.UnixNano(), capture.Time
+		s.Head, s.Captured = head.Summary(), capture.Time.UnixNano()
 	})
 	if w.oversized = nil; w.damage != nil {
 		w.repaired = time.Time{}
@@ -246,7 +299,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 func (w *worker) follow() error {
 	target := cas.HashOf(w.want.Target)
 	if head := w.replica.Head(); target != (cas.Hash{}) && (head == nil || head.ID != target) {
-		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
+		err := w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
 			return w.replica.Follow(w.ctx, peer, target)
 		})
 		if isFull(err) { // parts of superseded snapshots may be what fills the disk
@@ -268,7 +321,7 @@ func (w *worker) follow() error {
 }
 
 func (w *worker) retire() error {
-	if w.daemon.mayDelete() != nil || w.want.Protect && time.Since(w.taken) < replica.ProtectFor {
+	if w.daemon.mayDelete() != nil || w.want.Protect && time.Since(w.began) < replica.ProtectFor {
 		return nil
 	}
 	if !w.retired {

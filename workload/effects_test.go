@@ -27,6 +27,8 @@ var effects = map[string]string{
 	"TestJobs_ScheduleRunsOncePerPeriod":           "schedule",
 	"TestPlacement_GroupSharesACell":               "group",
 	"TestVolumePartitionByPolicy":                  "failover",
+	"TestVolumeShortFaultsLoseNothing":             "failover_after",
+	"TestVolumeWaitsBeyondMaxLoss":                 "max_loss",
 	"TestVolumeReplicationFactor":                  "replication_factor",
 	"TestEdgesShareALocalCABehindAVIP":             "ingress",
 	"TestVIPServesClientsHostsAndContainers":       "vip",

@@ -133,6 +133,8 @@ func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(s.Restart != RestartAlways, "restart", s.Restart.String())
 	w.putIf(s.Update != Update{}, "update", s.Update.words()...)
 	w.putIf(s.Failover != FailoverDefault, "failover", s.Failover.String())
+	w.putIf(s.FailoverAfterSeconds != 0, "failover_after", formatSeconds(s.FailoverAfterSeconds))
+	w.putIf(s.MaxLossSeconds != 0, "max_loss", formatSeconds(s.MaxLossSeconds))
 	w.putIf(s.NoFailover, "no_failover", "true")
 	w.putIf(s.Oversubscribe, "oversubscribe", "true")
 	w.putIf(s.StopGraceSeconds != 0, "stop_grace", strconv.Itoa(int(s.StopGraceSeconds))+"s")

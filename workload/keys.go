@@ -58,6 +58,8 @@ func init() {
 		"no_failover":        {"true|false", 1, 1, false, readNoFailover},
 		"read_only":          {"true|false", 1, 1, false, readReadOnly},
 		"failover":           {"ap|quorum|none", 1, 1, false, readFailover},
+		"failover_after":     {"2m", 1, 1, false, readFailoverAfter},
+		"max_loss":           {"5m", 1, 1, false, readMaxLoss},
 		"health":             {healthUsage, 1, many, false, readHealth},
 		"restart":            {"always|on-failure|never", 1, 1, false, readRestart},
 		"update":             {updateUsage, 1, 4, false, readUpdate},

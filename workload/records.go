@@ -68,6 +68,8 @@ var recordCodecs = []recordCodec{
 	textRecord(0xa0, func(s *Spec) *string { return &s.Group }),
 	{0xa1, encodeVolumeOptions, decodeVolumeOptions},
 	{0xa2, encodeBackings, decodeBacking},
+	numberRecord(0xa3, func(s *Spec) *uint32 { return &s.FailoverAfterSeconds }),
+	numberRecord(0xa4, func(s *Spec) *uint32 { return &s.MaxLossSeconds }),
 	numberRecord(0xb0, func(s *Spec) *uint32 { return &s.Run }),
 	textRecord(0xb8, func(s *Spec) *string { return &s.Project }),
 	numberRecord(0xb9, func(s *Spec) *uint8 { return &s.Generation }),

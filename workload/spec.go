@@ -111,7 +111,7 @@ type Failover uint8
 
 // Failover policies.
 const (
-	FailoverDefault Failover = 0 // quorum with three or more replicas, otherwise ap
+	FailoverDefault Failover = 0 // quorum
 	FailoverQuorum  Failover = 1
 	FailoverNone    Failover = 2
 	FailoverAP      Failover = 3
@@ -153,26 +153,28 @@ type Spec struct {
 	Volumes       []Volume
 	Group         string // workloads of one group share volumes by name and run on the same cell
 
-	ReplicationFactor  uint8
-	Command            []string // replaces the image's entrypoint (OCI); for a process: not used
-	Arguments          []string
-	Environment        []string // NAME=value, sorted by name
-	EnvironmentDigest  [32]byte // digest of the sealed environment; zero = none
-	Health             Health
-	Restart            RestartPolicy
-	Update             Update
-	Failover           Failover
-	Architecture       string // "amd64", "arm64", "" = any
-	StopGraceSeconds   uint16 // 0 = default 10
-	User               string
-	Priority           int8
-	Constraints        []Constraint
-	PidsMax            uint32
-	DiskMiB            uint32
-	ReadOnlyRoot       bool
-	SignatureKeyID     [4]byte
-	Signature          [64]byte
-	UnknownInformative [][]byte // complete non-critical TLV records from a newer version
+	ReplicationFactor    uint8
+	Command              []string // replaces the image's entrypoint (OCI); for a process: not used
+	Arguments            []string
+	Environment          []string // NAME=value, sorted by name
+	EnvironmentDigest    [32]byte // digest of the sealed environment; zero = none
+	Health               Health
+	Restart              RestartPolicy
+	Update               Update
+	Failover             Failover
+	FailoverAfterSeconds uint32 // wait before a takeover of the volumes; 0 = FailoverAfterDefault
+	MaxLossSeconds       uint32 // most writes that an automatic takeover may lose; 0 = MaxLossDefault
+	Architecture         string // "amd64", "arm64", "" = any
+	StopGraceSeconds     uint16 // 0 = default 10
+	User                 string
+	Priority             int8
+	Constraints          []Constraint
+	PidsMax              uint32
+	DiskMiB              uint32
+	ReadOnlyRoot         bool
+	SignatureKeyID       [4]byte
+	Signature            [64]byte
+	UnknownInformative   [][]byte // complete non-critical TLV records from a newer version
 
 	Container  Container
 	StopSignal uint8  // 0 means the image's STOPSIGNAL, or SIGTERM

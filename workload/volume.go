@@ -45,23 +45,26 @@ func (s *Spec) HostDirectories() (names []string) {
 // VolumeOptions control the snapshots of a volume. Zero selects the default.
 type VolumeOptions struct {
 	EverySeconds       uint16 // interval between snapshots
-	Keep               uint8  // snapshots retained
+	Keep               uint8  // newest snapshots retained
 	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
 	SizeMiB            uint32 // size above which an alarm is raised; 0 means no limit
+	HistoryHours       uint16 // how far back hourly and daily snapshots are retained
 }
 
 // Defaults and limits of volume options.
 const (
-	VolumeEveryDefault       = 60   // seconds
-	VolumeKeepDefault        = 4    // snapshots
-	VolumeFreezeDefault      = 5000 // milliseconds
+	VolumeEveryDefault       = 60     // seconds
+	VolumeKeepDefault        = 4      // snapshots
+	VolumeFreezeDefault      = 5000   // milliseconds
+	VolumeHistoryDefault     = 7 * 24 // hours
 	ReplicationFactorDefault = 3
 
-	VolumeEveryMax  = 3600
-	VolumeFreezeMax = 300_000
+	VolumeEveryMax   = 3600
+	VolumeFreezeMax  = 300_000
+	VolumeHistoryMax = 30 * 24
 )
 
-const volumeUsage = "NAME /PATH [every=60s] [keep=4] [size=10gb] [freeze=5s] [read_only=true] [host=true]"
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true]"
 
 // GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
 func (s *Spec) GroupName(key string) string {
@@ -90,6 +93,12 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 			v.EverySeconds = uint16(r.seconds(value, 1, VolumeEveryMax))
 		case "keep":
 			v.Keep = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
+		case "history":
+			seconds := r.seconds(value, 3600, VolumeHistoryMax*3600)
+			if seconds%3600 != 0 {
+				r.expected(value, "whole hours, as in 48h")
+			}
+			v.HistoryHours = uint16(seconds / 3600)
 		case "freeze":
 			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
 		case "read_only":
@@ -124,6 +133,9 @@ func (v Volume) words() []string {
 	if v.Keep != 0 {
 		words = append(words, "keep="+strconv.Itoa(int(v.Keep)))
 	}
+	if v.HistoryHours != 0 {
+		words = append(words, "history="+strconv.Itoa(int(v.HistoryHours))+"h")
+	}
 	if v.SizeMiB != 0 {
 		words = append(words, "size="+formatUnits(v.SizeMiB, memoryUnits))
 	}
@@ -140,6 +152,7 @@ func (v Volume) words() []string {
 }
 
 func (s *Spec) checkVolumeOptions(l *problems) {
+	s.checkFailover(l)
 	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
@@ -153,8 +166,9 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 			l.add("volume", i, "volume %s is a host directory, which has no snapshots; remove its snapshot options, "+
 				"or add host=false", v.Name)
 		}
-		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax {
-			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h and freeze=5m", v.Name)
+		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax || v.HistoryHours > VolumeHistoryMax {
+			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h, history=720h and freeze=5m",
+				v.Name)
 		}
 	}
 }
@@ -162,6 +176,7 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 // clearReplication removes the settings that can change without restarting an instance.
 func (s *Spec) clearReplication() {
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
+	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}
 		if s.Volumes[i].Backing == BackingReplicated {
@@ -173,7 +188,8 @@ func (s *Spec) clearReplication() {
 func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
 	for i, v := range s.Volumes {
 		if v.VolumeOptions != (VolumeOptions{}) {
-			w.put(kind, numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB))
+			w.put(kind, numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB,
+				uint32(v.HistoryHours)))
 		}
 	}
 }
@@ -181,7 +197,7 @@ func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
 func decodeVolumeOptions(r *reader, s *Spec) {
 	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
 		s.Volumes[i].VolumeOptions = VolumeOptions{
-			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()),
+			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()),
 		}
 	}
 }

@@ -104,7 +104,12 @@ func (b *bench) apply(format string, arguments ...any) {
 }
 
 func (b *bench) counter(factor int) {
-	b.apply("stateful db { process %s; port %d; volume data /data every=1h; replication_factor %d }", b.Program("hello"), port, factor)
+	delay := ""
+	if factor >= 3 {
+		delay = "failover_after 5s"
+	}
+	b.apply("stateful db { process %s; port %d; volume data /data every=1h; replication_factor %d; %s }",
+		b.Program("hello"), port, factor, delay)
 	time.Sleep(time.Second)
 	b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), "db-0", "ok"))
 	b.awaitAnswer(b.Running())

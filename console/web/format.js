@@ -11,7 +11,7 @@ const restartWindow = 15 * 60000;
 const tones = {
   good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed'],
   busy: ['starting', 'updating', 'pending', 'draining', 'moving', 'leaving', 'info'],
-  warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'drained', 'warning', 'expiring', 'unstable'],
+  warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
     'down', 'denied', 'ejected', 'expired', 'revoked'],
   idle: ['ended', 'scheduled', 'stopped', 'unused', 'gone', 'unproven', 'not placed'],

@@ -31,7 +31,7 @@ func (r *run) web(replicas, version int, lines ...string) string {
 }
 
 func (r *run) db(lines ...string) string {
-	return fmt.Sprintf("stateful db { process %s; port %d; volume data /data every=1h\n%s\n}\n",
+	return fmt.Sprintf("stateful db { process %s; port %d; volume data /data every=1h; failover_after 5s\n%s\n}\n",
 		r.Program("hello"), dbPort, strings.Join(lines, "\n"))
 }
 
@@ -247,6 +247,8 @@ func (r *run) failsOver(victim *cluster.Cell, count int, what string, fault func
 	r.elapsed("workload_failover")
 	r.eventually("the volume fails over with its committed data", r.counts(count, others...))
 	r.elapsed("volume_failover")
+	r.eventually("status reports the possible loss", r.prints(others[0], 3, "lost any writes", "status"))
+	r.colloid(others[0], "volume", "acknowledge", "db")
 	ids := []string{r.status(others[0]).Cell.ID, r.status(others[1]).Cell.ID}
 	err := r.poll(r.reports(func(s *api.Status) error {
 		return expect(len(s.VIPs) == 1 && slices.Contains(ids, s.VIPs[0].Owner), "the VIP is %+v", s.VIPs)

@@ -41,7 +41,7 @@ services:
     stop_grace_period: 1s
     expose: [8080]
     volumes: ["pages:/data"]
-    x-colloid: {vip: "192.168.77.101:8080"}
+    x-colloid: {vip: "192.168.77.101:8080", failover_after: 5s, max_loss: 10m}
 volumes:
   pages:
     x-colloid: {every: 5s}`

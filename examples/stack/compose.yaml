@@ -64,6 +64,9 @@ services:
     healthcheck:
       test: pg_isready --host 127.0.0.1 --username postgres
       interval: 5s
+    x-colloid:
+      failover_after: ${FAILOVER_AFTER:-2m} # long enough for a reboot, which then loses nothing
+      max_loss: 1m # if a failover would lose more, the database waits for its host
 
   cache:
     image: ${REGISTRY:-docker.io/library}/redis:7
@@ -71,6 +74,8 @@ services:
       - 6379
     volumes:
       - cache:/data
+    x-colloid:
+      failover_after: ${FAILOVER_AFTER:-2m}
 
 volumes:
   db:

@@ -5,10 +5,14 @@ import "time"
 // CodeVolume needs write access. It takes a VolumeRequest (JSON) and returns nothing.
 const CodeVolume Code = 0x30
 
-// VolumeRequest removes a volume group or forces its owner.
+// VolumeRequest removes a volume group, acknowledges its losses, releases it from its host or forces its owner.
 type VolumeRequest struct {
 	Name   string `json:"name"`
 	Remove bool   `json:"remove,omitempty"`
+	// Acknowledge clears the alarms of the losses with these IDs.
+	Acknowledge []string `json:"acknowledge,omitempty"`
+	// Release lets a tied group move once, provided that it is still in Epoch. Like Owner, it may get lost.
+	Release bool `json:"release,omitempty"`
 	// Owner becomes the owner without a vote, provided that the group is still in Epoch. The request may get lost, so
 	// repeat it until status shows a later epoch.
 	Owner uint64 `json:"owner,omitempty"`
@@ -23,23 +27,59 @@ type VolumeStatus struct {
 	// HostDirectories names the volumes of the group that are directories of the owner's host. They are in no snapshot
 	// or replica.
 	HostDirectories []string `json:"host_directories,omitempty"`
+	// OnlyHostDirectories is set if the group has no other volumes, and so has neither snapshots nor replicas.
+	OnlyHostDirectories bool `json:"only_host_directories,omitempty"`
 	// Tied is set if the group has, or last had, host directories. It then stays on its owner until it is released.
 	Tied bool `json:"tied,omitempty"`
-	// State is ok, unused, starting, moving, degraded, behind, conflict or unavailable.
+	// State is ok, unused, starting, moving, degraded, behind, conflict, failover (the owner is down and will be
+	// replaced), unavailable (it will not), or host (the group has only host directories).
 	State    string          `json:"state"`
 	Owner    string          `json:"owner,omitempty"`
 	Serving  bool            `json:"serving"`
 	MovingTo string          `json:"moving_to,omitempty"`
 	Epoch    uint64          `json:"epoch"`
-	Failover string          `json:"failover,omitempty"` // the policy in effect
+	Failover string          `json:"failover,omitempty"` // quorum, ap, or none if no cell can take over by itself
 	Bytes    uint64          `json:"bytes"`
 	Factor   int             `json:"replication_factor"` // limited to the number of cells
 	Replicas []VolumeReplica `json:"replicas"`
 	// Committed is the newest snapshot that two cells hold (or one cell, if there is only one replica).
 	Committed VolumeSnapshot `json:"committed,omitzero"`
-	// LostFrom and LostTo bound the writes that the last failover lost.
-	LostFrom time.Time `json:"lost_from,omitzero"`
-	LostTo   time.Time `json:"lost_to,omitzero"`
+	// AtRisk is the period whose writes would be lost if another cell took over now. It is zero if no snapshot is
+	// committed.
+	AtRisk Period `json:"at_risk,omitzero"`
+	// FailoverAfterSeconds and MaxLossSeconds are the settings in effect, or 0 if the policy does not use them.
+	FailoverAfterSeconds uint32 `json:"failover_after_seconds,omitempty"`
+	MaxLossSeconds       uint32 `json:"max_loss_seconds,omitempty"`
+	// Candidates lists the cells that could run the group's workloads, best first. It is set only if the group is
+	// tied or is not being served.
+	Candidates []string `json:"candidates,omitempty"`
+	// Losses lists every period whose writes a change of owner has discarded, oldest first.
+	Losses []VolumeLoss `json:"losses,omitempty"`
+}
+
+// Period is a span of time on the clock of a volume's owner. A zero From stands for the creation of the volume.
+type Period struct {
+	From time.Time `json:"from,omitzero"`
+	To   time.Time `json:"to"`
+}
+
+// Duration returns the length of the period in whole seconds.
+func (p Period) Duration() time.Duration { return max(0, p.To.Sub(p.From)).Round(time.Second) }
+
+// String returns a phrase such as "between 2026-01-02T03:04:05Z and 2026-01-02T03:04:47Z (42s)". It rounds outwards.
+func (p Period) String() string {
+	to := p.To.Add(time.Second - 1).UTC().Format(time.RFC3339)
+	if p.From.IsZero() {
+		return "before " + to
+	}
+	return "between " + p.From.UTC().Format(time.RFC3339) + " and " + to + " (" + p.Duration().String() + ")"
+}
+
+// VolumeLoss is a period whose writes are missing from a volume. It raises a critical alarm until it is acknowledged.
+type VolumeLoss struct {
+	ID string `json:"id"`
+	Period
+	Acknowledged bool `json:"acknowledged,omitempty"`
 }
 
 // VolumeSnapshot identifies a snapshot. Snapshots are ordered by epoch and then by number.

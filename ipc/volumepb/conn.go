@@ -82,3 +82,6 @@ func (c *Conn) Wait(each func(*Reply) error) (*Reply, error) {
 		}
 	}
 }
+
+// NoteIncomplete begins the note of an import that could not keep every attribute.
+const NoteIncomplete = "the import dropped "

@@ -267,6 +267,8 @@ type Desired struct {
 	FreezeMilliseconds uint32                 `protobuf:"varint,15,opt,name=freeze_milliseconds,json=freezeMilliseconds,proto3" json:"freeze_milliseconds,omitempty"`
 	Limits             map[string]uint64      `protobuf:"bytes,16,rep,name=limits,proto3" json:"limits,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // bytes, by volume name
 	Protect            bool                   `protobuf:"varint,17,opt,name=protect,proto3" json:"protect,omitempty"`                                                                         // peers are untrusted: keep a week of earlier heads, also after RETIRE
+	Source             uint64                 `protobuf:"fixed64,18,opt,name=source,proto3" json:"source,omitempty"`                                                                          // FOLLOW: the cell that has the target, if that is not the owner
+	HistoryHours       uint32                 `protobuf:"varint,19,opt,name=history_hours,json=historyHours,proto3" json:"history_hours,omitempty"`
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -418,6 +420,20 @@ func (x *Desired) GetProtect() bool {
 		return x.Protect
 	}
 	return false
+}
+
+func (x *Desired) GetSource() uint64 {
+	if x != nil {
+		return x.Source
+	}
+	return 0
+}
+
+func (x *Desired) GetHistoryHours() uint32 {
+	if x != nil {
+		return x.HistoryHours
+	}
+	return 0
 }
 
 // Connect asks for a socket, which meshd joins to a stream.
@@ -715,11 +731,13 @@ type Status struct {
 	Replacing     bool                   `protobuf:"varint,8,opt,name=replacing,proto3" json:"replacing,omitempty"` // a restore waits for the instances to stop
 	Used          bool                   `protobuf:"varint,9,opt,name=used,proto3" json:"used,omitempty"`           // the live directory has held data
 	Damaged       bool                   `protobuf:"varint,10,opt,name=damaged,proto3" json:"damaged,omitempty"`    // the head lacks chunks
-	Behind        bool                   `protobuf:"varint,11,opt,name=behind,proto3" json:"behind,omitempty"`      // scheduled snapshots are overdue
+	Strained      bool                   `protobuf:"varint,11,opt,name=strained,proto3" json:"strained,omitempty"`  // the last snapshots paused the workload for more than half of the freeze limit
 	Branches      uint32                 `protobuf:"varint,12,opt,name=branches,proto3" json:"branches,omitempty"`
 	Problem       string                 `protobuf:"bytes,13,opt,name=problem,proto3" json:"problem,omitempty"`
 	Captured      int64                  `protobuf:"varint,14,opt,name=captured,proto3" json:"captured,omitempty"` // when the live directory last equalled the head, in Unix nanoseconds
 	Lease         int64                  `protobuf:"varint,15,opt,name=lease,proto3" json:"lease,omitempty"`       // the shortest lease that was sent to a shim; not positive while one is disconnected
+	Pristine      bool                   `protobuf:"varint,16,opt,name=pristine,proto3" json:"pristine,omitempty"` // the live directory was unpacked from the head, and no instance has used it since
+	Closing       bool                   `protobuf:"varint,17,opt,name=closing,proto3" json:"closing,omitempty"`   // the host is shutting down: the instances have exited, and no new one is admitted
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -824,9 +842,9 @@ func (x *Status) GetDamaged() bool {
 	return false
 }
 
-func (x *Status) GetBehind() bool {
+func (x *Status) GetStrained() bool {
 	if x != nil {
-		return x.Behind
+		return x.Strained
 	}
 	return false
 }
@@ -857,6 +875,20 @@ func (x *Status) GetLease() int64 {
 		return x.Lease
 	}
 	return 0
+}
+
+func (x *Status) GetPristine() bool {
+	if x != nil {
+		return x.Pristine
+	}
+	return false
+}
+
+func (x *Status) GetClosing() bool {
+	if x != nil {
+		return x.Closing
+	}
+	return false
 }
 
 // Summary describes a snapshot.
@@ -1296,7 +1328,8 @@ type Live struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Epoch         uint64                 `protobuf:"varint,1,opt,name=epoch,proto3" json:"epoch,omitempty"` // in which it was last opened
 	Cell          uint64                 `protobuf:"fixed64,2,opt,name=cell,proto3" json:"cell,omitempty"`
-	Token         uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"` // changes when the directory is replaced
+	Token         uint64                 `protobuf:"fixed64,3,opt,name=token,proto3" json:"token,omitempty"`  // changes when the directory is replaced
+	Sealed        bool                   `protobuf:"varint,4,opt,name=sealed,proto3" json:"sealed,omitempty"` // the head was taken after its last use, so it needs no further snapshot
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1352,6 +1385,13 @@ func (x *Live) GetToken() uint64 {
 	return 0
 }
 
+func (x *Live) GetSealed() bool {
+	if x != nil {
+		return x.Sealed
+	}
+	return false
+}
+
 // Request is sent over a stream by another volumed or by the CLI.
 type Request struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1361,6 +1401,7 @@ type Request struct {
 	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
 	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`          // RESTORE: the cell that has the snapshot
 	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"` // SNAPSHOT: retain it like a scheduled one
+	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`           // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1433,6 +1474,13 @@ func (x *Request) GetCell() uint64 {
 func (x *Request) GetAutomatic() bool {
 	if x != nil {
 		return x.Automatic
+	}
+	return false
+}
+
+func (x *Request) GetStop() bool {
+	if x != nil {
+		return x.Stop
 	}
 	return false
 }
@@ -1600,7 +1648,7 @@ const file_volume_proto_rawDesc = "" +
 	"\bsequence\x18\x01 \x01(\x04R\bsequence\x123\n" +
 	"\adesired\x18\x02 \x01(\v2\x17.colloid.volume.DesiredH\x00R\adesired\x123\n" +
 	"\aconnect\x18\x03 \x01(\v2\x17.colloid.volume.ConnectH\x00R\aconnectB\x06\n" +
-	"\x04body\"\xb1\x04\n" +
+	"\x04body\"\xee\x04\n" +
 	"\aDesired\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12(\n" +
 	"\x04role\x18\x02 \x01(\x0e2\x14.colloid.volume.RoleR\x04role\x12\x14\n" +
@@ -1619,7 +1667,9 @@ const file_volume_proto_rawDesc = "" +
 	"\x04keep\x18\x0e \x01(\rR\x04keep\x12/\n" +
 	"\x13freeze_milliseconds\x18\x0f \x01(\rR\x12freezeMilliseconds\x12;\n" +
 	"\x06limits\x18\x10 \x03(\v2#.colloid.volume.Desired.LimitsEntryR\x06limits\x12\x18\n" +
-	"\aprotect\x18\x11 \x01(\bR\aprotect\x1a9\n" +
+	"\aprotect\x18\x11 \x01(\bR\aprotect\x12\x16\n" +
+	"\x06source\x18\x12 \x01(\x06R\x06source\x12#\n" +
+	"\rhistory_hours\x18\x13 \x01(\rR\fhistoryHours\x1a9\n" +
 	"\vLimitsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"O\n" +
@@ -1641,7 +1691,7 @@ const file_volume_proto_rawDesc = "" +
 	"\fpolicy_error\x18\x03 \x01(\tR\vpolicyError\"2\n" +
 	"\x04Dial\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\x89\x03\n" +
+	"\x04cell\x18\x02 \x01(\x06R\x04cell\"\xc3\x03\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x14\n" +
@@ -1653,12 +1703,14 @@ const file_volume_proto_rawDesc = "" +
 	"\treplacing\x18\b \x01(\bR\treplacing\x12\x12\n" +
 	"\x04used\x18\t \x01(\bR\x04used\x12\x18\n" +
 	"\adamaged\x18\n" +
-	" \x01(\bR\adamaged\x12\x16\n" +
-	"\x06behind\x18\v \x01(\bR\x06behind\x12\x1a\n" +
+	" \x01(\bR\adamaged\x12\x1a\n" +
+	"\bstrained\x18\v \x01(\bR\bstrained\x12\x1a\n" +
 	"\bbranches\x18\f \x01(\rR\bbranches\x12\x18\n" +
 	"\aproblem\x18\r \x01(\tR\aproblem\x12\x1a\n" +
 	"\bcaptured\x18\x0e \x01(\x03R\bcaptured\x12\x14\n" +
-	"\x05lease\x18\x0f \x01(\x03R\x05lease\"\xdf\x01\n" +
+	"\x05lease\x18\x0f \x01(\x03R\x05lease\x12\x1a\n" +
+	"\bpristine\x18\x10 \x01(\bR\bpristine\x12\x18\n" +
+	"\aclosing\x18\x11 \x01(\bR\aclosing\"\xdf\x01\n" +
 	"\aSummary\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\fR\x02id\x12\x14\n" +
 	"\x05epoch\x18\x02 \x01(\x04R\x05epoch\x12\x12\n" +
@@ -1695,18 +1747,20 @@ const file_volume_proto_rawDesc = "" +
 	"\x06xattrs\x18\b \x03(\v2\x15.colloid.volume.XattrR\x06xattrs\"1\n" +
 	"\x05Xattr\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"F\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"^\n" +
 	"\x04Live\x12\x14\n" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
-	"\x05token\x18\x03 \x01(\x06R\x05token\"\xba\x01\n" +
+	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xce\x01\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
 	"\bsnapshot\x18\x03 \x01(\fR\bsnapshot\x12\x12\n" +
 	"\x04data\x18\x04 \x01(\fR\x04data\x12\x12\n" +
 	"\x04cell\x18\x05 \x01(\x06R\x04cell\x12\x1c\n" +
-	"\tautomatic\x18\x06 \x01(\bR\tautomatic\"\xfa\x01\n" +
+	"\tautomatic\x18\x06 \x01(\bR\tautomatic\x12\x12\n" +
+	"\x04stop\x18\a \x01(\bR\x04stop\"\xfa\x01\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +

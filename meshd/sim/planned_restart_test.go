@@ -54,7 +54,14 @@ func (w *volumeWorld) failsOver(owner *Node, limit time.Duration) {
 func TestSlowRestartsInterruptNothing(t *testing.T) {
 	for cells := 2; cells <= 4; cells++ {
 		t.Run(fmt.Sprint(cells), func(t *testing.T) {
-			w := newVolumeWorld(t, 20, cells, workload.FailoverDefault, 0)
+			policy := workload.FailoverDefault
+			if cells == 2 {
+				policy = workload.FailoverAP
+			}
+			w := newVolumeWorld(t, 20, cells, policy, 0)
+			if policy != workload.FailoverAP {
+				w.spec.MaxLossSeconds = 60
+			}
 			owner := w.start()
 			for _, n := range append([]*Node{owner}, w.nodes...) {
 				w.restart(n, true, 40*time.Second)
@@ -81,6 +88,7 @@ func TestRestartOfTheLastFollowerKeepsTheLease(t *testing.T) {
 
 func TestUnfinishedRestartFailsOver(t *testing.T) {
 	w := newVolumeWorld(t, 22, 3, workload.FailoverQuorum, 0)
+	w.spec.MaxLossSeconds = 60 // the owner may write during the extended lease
 	owner := w.start()
 	w.restart(owner, false, time.Hour)
 	w.failsOver(owner, controller.RestartGrace+15*time.Second)
@@ -89,6 +97,7 @@ func TestUnfinishedRestartFailsOver(t *testing.T) {
 // The simulator fails the test if two cells write at once.
 func TestExtendedPromiseSurvivesACrash(t *testing.T) {
 	w := newVolumeWorld(t, 23, 3, workload.FailoverQuorum, 0)
+	w.spec.MaxLossSeconds = 60
 	owner := w.start()
 	w.restart(w.nodes[(owner.Index+1)%3], false, 3*time.Second)
 	w.pass(2 * time.Second)

@@ -28,6 +28,9 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 	w := &volumeWorld{t: t, spec: workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/db", Stateful: true,
 		Replicas: 1, Failover: policy, ReplicationFactor: factor,
 		Volumes: []workload.Volume{{Name: "d", MountPath: "/d", VolumeOptions: workload.VolumeOptions{EverySeconds: 2}}}}}
+	if factor != 1 && (factor != 2 || policy == workload.FailoverAP) && policy != workload.FailoverNone {
+		w.spec.FailoverAfterSeconds = workload.FailoverAfterMin
+	}
 	w.World = New(Options{Seed: seed, Cells: cells, Volumes: true, Trace: func(line string) {
 		if strings.Contains(line, "volume") || strings.Contains(line, "* ") || strings.Contains(line, "stateful") {
 			trace = append(trace, line)
@@ -172,6 +175,10 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		if w.spec.ReplicationFactor = uint8(1 + r.IntN(5)); w.spec.Failover == workload.FailoverQuorum {
 			w.spec.ReplicationFactor = max(3, w.spec.ReplicationFactor)
 		}
+		w.spec.FailoverAfterSeconds = 0
+		if w.spec.ReplicationFactor >= 3 && w.spec.Failover != workload.FailoverNone {
+			w.spec.FailoverAfterSeconds = []uint32{5, 5, 20, 60}[r.IntN(4)]
+		}
 		raw, _ := workload.Encode(&w.spec)
 		w.nodes[0].Set("stateful.db", raw, api.ExpectAny, nil)
 		return
@@ -241,11 +248,12 @@ func TestVolumePartitionByPolicy(t *testing.T) {
 			w.pass(time.Second)
 			v := w.status().Volumes[0]
 			if writes := owner.volumed.find("db-0").live != before; writes != want.oldWrites || v.Serving != want.takeover ||
-				v.LostFrom.IsZero() == want.takeover {
+				(len(v.Losses) > 0) != want.takeover {
 				t.Fatalf("the old owner writes: %v; %+v", writes, v)
 			}
 			w.Unite()
-			if w.await(map[bool]string{true: "conflict", false: "ok"}[want.takeover]); (w.writer() != owner) != want.takeover {
+			// An owner that never stopped writing continues.
+			if w.await(map[bool]string{true: "conflict", false: "ok"}[want.takeover]); (w.writer() == owner) != want.oldWrites {
 				t.Fatal("the wrong cell serves after the heal")
 			}
 		})
@@ -321,7 +329,7 @@ func TestVolumeLostMajorityNeedsOperator(t *testing.T) {
 
 // Covers: F6.
 func TestVolumeNeverRestartsEmpty(t *testing.T) {
-	for factor, want := range map[uint8]string{1: "unavailable", 2: "ok", 3: "ok"} {
+	for factor, want := range map[uint8]string{1: "unavailable", 2: "unavailable", 3: "ok"} {
 		w := newVolumeWorld(t, 5, 3, workload.FailoverDefault, factor)
 		owner := w.start()
 		owner.PowerOff()
@@ -388,7 +396,7 @@ func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
 func TestVolumeGrowsWithTheCluster(t *testing.T) {
 	w := newVolumeWorld(t, 9, 1, workload.FailoverDefault, 0)
 	owner := w.start()
-	for _, want := range []string{"ap", "quorum"} {
+	for _, want := range []string{"none", "quorum"} {
 		w.Apply(Fault{Verb: Join})
 		for range 200 {
 			if w.pass(100 * time.Millisecond); w.writer() != owner {
@@ -463,5 +471,54 @@ func TestVolumeRebalanceLosesNothing(t *testing.T) {
 	home.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(cell.Response) {})
 	if w.pass(30 * time.Second); w.writer() != home || w.history().lossy > 0 {
 		t.Fatalf("the volume did not move back intact: %+v", w.status().Volumes[0])
+	}
+}
+
+func TestVolumeShortFaultsLoseNothing(t *testing.T) {
+	w := newVolumeWorld(t, 15, 3, workload.FailoverDefault, 0)
+	w.spec.FailoverAfterSeconds = 0
+	owner := w.start()
+	w.isolate(owner)
+	w.pass(100 * time.Second)
+	w.Unite()
+	w.await("ok")
+	w.Apply(Fault{Verb: Crash, Node: owner.Index, For: 90 * time.Second})
+	w.pass(100 * time.Second)
+	if w.await("ok"); w.writer() != owner || w.history().lossy > 0 {
+		t.Fatal("the volume failed over")
+	}
+	owner.PowerOff()
+	w.failsOver(owner, 130*time.Second)
+}
+
+func TestVolumeWaitsBeyondMaxLoss(t *testing.T) {
+	for maxLoss, takeover := range map[uint32]bool{30: false, 300: true} {
+		w := newVolumeWorld(t, 16, 3, workload.FailoverDefault, 0)
+		w.spec.MaxLossSeconds = maxLoss
+		owner := w.start()
+		for _, n := range w.nodes {
+			n.volumed.stuck = true
+		}
+		w.pass(time.Minute)
+		w.await("behind")
+		owner.PowerOff()
+		if w.pass(time.Minute); (w.writer() != nil) != takeover || !w.status().NeedsHuman {
+			t.Fatalf("max_loss %d: %+v", maxLoss, w.status().Alarms)
+		}
+	}
+}
+
+func TestVolumeStaysWithTheOnlyCellThatCanRunIt(t *testing.T) {
+	w := newVolumeWorld(t, 17, 3, workload.FailoverDefault, 0)
+	owner := w.nodes[1]
+	w.Apply(Fault{Verb: Equip, Node: owner.Index, Machine: Machine{Labels: [][2]string{{"disk", "ssd"}}}})
+	w.pass(30 * time.Second)
+	w.spec.Constraints = []workload.Constraint{{Label: "disk", Value: "ssd"}}
+	w.start()
+	w.isolate(owner)
+	w.pass(2 * time.Minute)
+	w.Unite()
+	if w.await("ok"); w.writer() != owner || w.history().lossy > 0 {
+		t.Fatal("another cell took the volume")
 	}
 }

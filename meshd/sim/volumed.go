@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"encoding/binary"
 	"slices"
 	"time"
@@ -63,10 +64,12 @@ func (h *volumeHistory) group(name string) *groupHistory {
 
 // volumed models the helper and the shims of one machine. Every running instance writes whenever it is not fenced.
 type volumed struct {
-	node   *Node
-	groups []*volumeCopy
-	down   bool
-	run    int // run number of the connected meshd, or 0
+	node      *Node
+	groups    []*volumeCopy
+	down      bool
+	unplugged bool // the machine has no uplink
+	stuck     bool // it cannot store snapshots, as with a full disk
+	run       int  // run number of the connected meshd, or 0
 }
 
 type volumeCopy struct {
@@ -93,7 +96,7 @@ func (v *volumed) config() volume.Config {
 	if !v.node.world.options.Volumes {
 		return volume.Config{}
 	}
-	return volume.Config{Desire: v.desire, Random: v.node.world.random.Uint64}
+	return volume.Config{Desire: v.desire, Random: v.node.world.random.Uint64, Uplink: func() bool { return !v.unplugged }}
 }
 
 func (v *volumed) connect() { v.down = false }
@@ -104,6 +107,7 @@ func (v *volumed) crash() {
 	v.down, v.run = true, 0
 	for _, c := range v.groups {
 		c.want, c.Open, c.Served, c.Staged = volume.Desired{State: c.State}, 0, 0, false
+		c.Pristine, c.Closing, c.Captured = false, false, 0
 	}
 }
 
@@ -180,10 +184,10 @@ func (v *volumed) write(c *volumeCopy) {
 	c.users = slices.DeleteFunc(c.users, func(i *instance) bool {
 		return n.host.instances[i.id] != i || !i.holds() || c.want.Role >= volume.Follow
 	})
-	if c.Open != 0 && leased {
+	if c.Open != 0 && leased && !c.Closing {
 		for _, i := range n.host.sorted() {
 			if i.holds() && !slices.Contains(c.users, i) && i.runs.VolumeGroup(i.key, i.id.Slot) == c.Group {
-				c.users = append(c.users, i)
+				c.users, c.Pristine = append(c.users, i), false
 			}
 		}
 	}
@@ -191,7 +195,7 @@ func (v *volumed) write(c *volumeCopy) {
 		return
 	}
 	h, policy := w.volumes.group(c.Group), c.users[0].runs.Failover
-	exclusive := policy == workload.FailoverQuorum || policy == workload.FailoverNone
+	exclusive := policy != workload.FailoverAP
 	w.examined("VOLUME")
 	switch {
 	case exclusive && c.opened != h.ballot && c.opened.Epoch <= h.ballot.Epoch:
@@ -214,6 +218,7 @@ func (v *volumed) write(c *volumeCopy) {
 
 func (v *volumed) snapshot(c *volumeCopy) {
 	w := v.node.world
+	c.Captured = time.Unix(1e9, 0).Add(w.now).UnixNano()
 	if c.taken = w.now; !c.hasLive || c.Head.Ballot == c.opened && w.volumes.snapshot(c.Head.ID).data == c.live {
 		return
 	}
@@ -228,7 +233,7 @@ func (v *volumed) work(c *volumeCopy) {
 	switch {
 	case d.Role == volume.Own && (c.hasLive || c.Head.Number != 0 || d.Create):
 		if !c.hasLive {
-			c.hasLive, c.live = true, w.volumes.snapshot(c.Head.ID).data
+			c.hasLive, c.live, c.Pristine = true, w.volumes.snapshot(c.Head.ID).data, true
 		}
 		c.opened, c.Open, c.Staged = d.Ballot, d.Epoch, false
 		due := d.Settings != nil && w.now-c.taken >= time.Duration(d.Settings.EverySeconds)*time.Second
@@ -243,7 +248,7 @@ func (v *volumed) work(c *volumeCopy) {
 		v.snapshot(c)
 		c.Served, c.Staged = d.Request, d.Stage && c.Head.Number != 0
 		target := w.volumes.snapshot(d.Target)
-		if target.Number == 0 || target.Compare(c.Head.Position) < 0 || !v.reaches(d) {
+		if target.Number == 0 || target.Compare(c.Head.Position) < 0 || !v.reaches(d) || v.stuck {
 			return
 		}
 		if !target.data.includes(w.volumes.snapshot(c.Head.ID).data) {
@@ -259,6 +264,6 @@ func (v *volumed) work(c *volumeCopy) {
 func (v *volumed) reaches(d *volume.Desired) bool {
 	n, net := v.node, &v.node.world.network
 	return n.cell != nil && !n.paused && slices.ContainsFunc(n.world.nodes, func(o *Node) bool {
-		return o.ID() == d.Owner && o.cell != nil && !o.paused && !o.volumed.down && net.groupOf(o.Index) == net.groupOf(n.Index)
+		return o.ID() == cmp.Or(d.Source, d.Owner) && o.cell != nil && !o.paused && !o.volumed.down && net.groupOf(o.Index) == net.groupOf(n.Index)
 	})
 }

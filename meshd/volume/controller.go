@@ -28,10 +28,7 @@ import (
 const HelperName = "volumed"
 
 const (
-	// Lease is how long an owner may write after sending a heartbeat that a majority acknowledged.
-	Lease = 4 * time.Second
-	// promiseTime adds a margin for clock drift and for the time that freezing takes.
-	promiseTime       = Lease + time.Second
+	answerTimeout     = 4 * time.Second // after which a cell that has sent nothing counts as silent
 	heartbeatInterval = 500 * time.Millisecond
 	electionTimeout   = 3 * time.Second
 	bootGrace         = 15 * time.Second // for an owner that was stopped, or is booting after the same outage
@@ -61,6 +58,9 @@ type Config struct {
 	Desire func(Desired)
 	// Random returns the UID of a new volume.
 	Random func() uint64
+	// Uplink reports whether the host is connected to its network. It is asked only while the other cells are silent,
+	// and must not block.
+	Uplink func() bool
 }
 
 // Controller is the volume controller of one cell.
@@ -161,6 +161,10 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 		if exists && !g.isRemoved(id) {
 			g.removed = append(g.removed, id)
 		}
+	case "loss":
+		g.lossChanged(id, value)
+	case "ack":
+		g.verdictChanged(id, value)
 	case "rep":
 		e := evidence{cell: wire.CellID(id)}
 		e.problem, _ = decode(value, &e.report) // an unreadable report still shows that the volume exists
@@ -204,7 +208,8 @@ func (c *Controller) Tick() {
 // Sweep implements controller.Controller.
 func (c *Controller) Sweep() {
 	c.groups = slices.DeleteFunc(c.groups, func(g *group) bool {
-		return g.demand == nil && g.local == nil && !g.stored() && len(g.reports) == 0 && len(g.removed) == 0
+		hasKeys := len(g.reports)+len(g.removed)+len(g.losses)+len(g.verdicts) > 0
+		return g.demand == nil && g.local == nil && !g.stored() && !hasKeys
 	})
 }
 
@@ -214,7 +219,7 @@ func (c *Controller) PreparedForRestart() bool {
 		if g.lead != nil {
 			return !g.lead.prepared()
 		}
-		return g.want.Config.has(c.self) && g.beat.Kind != 0 && c.recent(g.heard, Lease) && !g.beat.Prepared
+		return g.want.Config.has(c.self) && g.beat.Kind != 0 && c.recent(g.heard, answerTimeout) && !g.beat.Prepared
 	})
 }
 
@@ -240,6 +245,17 @@ func (c *Controller) alive(id wire.CellID) bool {
 	m := c.member(id)
 	return id == c.self || m.State != 0 && m.State < schema.Dead && (m.InService || !m.Suspected) &&
 		c.host.Authority().Admitted(id)
+}
+
+// connected reports whether this cell reaches another one, or at least its own network. A cell that reaches neither
+// is the one that was unplugged.
+func (c *Controller) connected() bool {
+	for m := range c.host.Members() {
+		if m.ID != c.self && m.InService && !m.Suspected {
+			return true
+		}
+	}
+	return c.config.Uplink()
 }
 
 func (c *Controller) departed(id wire.CellID) bool {

@@ -33,6 +33,9 @@ func (g *group) beginPhase(phase kind, epoch uint64, delay time.Duration) {
 
 func (g *group) tally(from wire.CellID, m *message) {
 	g.floor = max(g.floor, m.Floor)
+	if m.Config.Ballot == g.exposure.ballot {
+		g.exposure.leaseEnd = max(g.exposure.leaseEnd, m.LeaseEnd)
+	}
 	if e := g.election; e != nil && m.Kind == e.phase+1 && m.Epoch == e.epoch {
 		e.replies[from] = m.Granted
 	}
@@ -63,8 +66,7 @@ func (g *group) successor() wire.CellID {
 		if !g.unfit() && (g.want.Promised > c.Epoch || g.lead != nil && g.lead.outvoted) {
 			return g.self
 		}
-	case !c.has(g.self) || c.Policy == workload.FailoverNone || !g.quietUntil.Reached(now) || g.host.Self().Booting:
-	case g.demand == nil && !g.departed(c.Owner): // no workload needs the volume, so do not risk a lossy failover
+	case !g.preparesTakeover() || !g.quietUntil.Reached(now) || g.host.Self().Booting:
 	case g.available(c.Owner) && (c.Policy == workload.FailoverAP || g.since(g.heard) < silenceMax):
 	case g.fitToTakeOver():
 		return g.self
@@ -72,14 +74,50 @@ func (g *group) successor() wire.CellID {
 	return 0
 }
 
+// ownerIsSilent reports whether the owner's heartbeats have stopped, or have stopped asking for a lease.
+func (g *group) ownerIsSilent() bool { return g.since(g.heard) > answerTimeout }
+
+// preparesTakeover reports whether this cell should get ready to replace the owner. It starts halfway through the
+// delay, and unpacks its snapshot before the election. That proves that it has the space, and lets an owner that
+// returns in the meantime continue.
+func (g *group) preparesTakeover() bool {
+	c := &g.want.Config
+	if c.Owner == g.self || !c.has(g.self) || c.Policy == workload.FailoverNone || g.since(g.heard) < c.delay()/2 {
+		return false
+	}
+	if g.demand == nil { // no workload needs the volume, so risk no loss while the owner may still return
+		return g.departed(c.Owner)
+	}
+	return slices.Contains(g.candidates(), g.self)
+}
+
+// fitToTakeOver reports whether this cell's copy is good enough to replace the owner's.
 func (g *group) fitToTakeOver() bool {
 	head, c := g.head(), &g.want.Config
-	if head.Number == 0 || !head.Used && (g.beat.Used || g.everUsed()) {
+	wouldStartEmpty := !head.Used && (g.beat.Used || g.everUsed())
+	if head.Number == 0 || wouldStartEmpty || !g.local.Staged {
 		return false
 	}
 	committed, _ := g.committed()
-	current := !head.before(committed) && !head.before(g.beat.Committed)
-	return current || c.Policy == workload.FailoverAP && g.since(g.heard) > betterReplicaWait
+	hasCommitted := !head.before(committed) && !head.before(g.beat.Committed)
+	if c.Policy == workload.FailoverAP {
+		return g.connected() && (hasCommitted || g.since(g.heard) > c.delay()+betterReplicaWait)
+	}
+	return hasCommitted && g.withinMaxLoss()
+}
+
+// betterReplica returns the reachable replica with the newest snapshot, if that is newer than this cell's. Copying it
+// lets a cell that can run the workload take over although one that cannot has received more.
+func (g *group) betterReplica() (best evidence) {
+	c := &g.want.Config
+	best.Head = g.head()
+	for _, id := range c.members() {
+		e := g.reportOf(id)
+		if id != c.Owner && g.available(id) && e.Config.UID == c.UID && best.Head.before(e.Head.Position) {
+			best = e
+		}
+	}
+	return best
 }
 
 func (g *group) everUsed() bool {
@@ -156,6 +194,9 @@ func (g *group) vote(from wire.CellID, m *message) {
 	}
 	ballot := Ballot{m.Epoch, from}
 	reply := message{Kind: m.Kind + 1, Epoch: m.Epoch}
+	if g.exposure.ballot == g.saved.Config.Ballot {
+		reply.LeaseEnd = g.exposure.leaseEnd
+	}
 	if m.Epoch < g.nextEpoch() && g.want.Vote != ballot {
 		reply.Floor = g.nextEpoch()
 	}
@@ -174,37 +215,62 @@ func (g *group) vote(from wire.CellID, m *message) {
 // install begins a new epoch.
 func (g *group) install(ballot Ballot) {
 	c, head := &g.want.Config, g.head()
+	base := head.Position
 	switch {
 	case c.Owner != g.self:
-		wall := g.host.Wall()
-		c.LostFrom, c.LostTo = head.Time, wall.UnixNano()
-		if g.beat.Config.Ballot == c.Ballot && g.beat.Head == head {
-			c.LostFrom = max(c.LostFrom, g.beat.Captured)
+		end := g.exposure.leaseEnd
+		if c.Policy == workload.FailoverAP { // the owner grants its own leases
+			end = g.host.Wall().UnixNano()
 		}
-		g.logf(controller.LevelWarning, "taking over from cell %v in epoch %d with snapshot %x", c.Owner, ballot.Epoch,
-			head.ID[:6])
+		g.takeOver(ballot, end)
+		c.Deposed = c.Ballot
 	case ballot.Owner != g.self:
+		if g.lead.move.reason == givingBack {
+			base = g.lead.peer(ballot.Owner).ack.Head.Position
+			g.undoLoss(c.LostTo)
+			c.LostFrom, c.LostTo = 0, 0
+		}
+		c.Deposed = Ballot{}
 		g.handedOver = true
 		g.logf(controller.LevelInfo, "handing over to cell %v in epoch %d", ballot.Owner, ballot.Epoch)
 	}
-	c.Ballot, c.Version, c.Base = ballot, 0, head.Position
-	g.lead, g.election, g.heard = nil, nil, g.host.Now()
+	c.Ballot, c.Version, c.Base = ballot, 0, base
+	g.lead, g.election, g.heard, g.elected = nil, nil, g.host.Now(), g.host.Now()
 	g.promisee, g.promiseEnd = ballot.Owner, g.host.Now().Add(c.promise())
+}
+
+// takeOver notes in the config that the writes between this cell's head and the given time are about to be lost.
+func (g *group) takeOver(ballot Ballot, end int64) {
+	c, head := &g.want.Config, g.head()
+	g.recordLoss(c.LostFrom, c.LostTo) // in case the previous owner never did
+	c.LostFrom, c.LostTo = min(g.currentAt(head.Position, head.Time), end), end
+	g.logf(controller.LevelWarning, "taking over from cell %v in epoch %d with snapshot %x", c.Owner, ballot.Epoch,
+		head.ID[:6])
+}
+
+// reclaim answers a takeover under ap by outranking it, so that the other side's writes become the branch.
+func (g *group) reclaim(rival *config) {
+	c, now := &g.want.Config, g.host.Wall().UnixNano()
+	g.logf(controller.LevelWarning, "cell %v took over during a partition; continuing here", rival.Owner)
+	g.undoLoss(rival.LostTo)
+	c.LostFrom, c.LostTo, c.Deposed = min(rival.LostTo, now), now, Ballot{}
+	g.install(Ballot{max(g.nextEpoch(), rival.Epoch+1), g.self})
 }
 
 // alone returns the config of a volume that only this cell holds.
 func (g *group) alone(uid uint64) config {
-	c := config{Cluster: g.cluster, UID: uid, Ballot: Ballot{Owner: g.self}, Policy: workload.FailoverAP,
-		Factor: workload.ReplicationFactorDefault, Sole: true}
+	c := config{Cluster: g.cluster, UID: uid, Ballot: Ballot{Owner: g.self}, Policy: workload.FailoverQuorum,
+		Factor: workload.ReplicationFactorDefault, Sole: true, Delay: workload.FailoverAfterDefault}
 	if d := g.demand; d != nil {
-		c.Policy, c.Factor = cmp.Or(d.policy, c.Policy), d.factor
+		c.Policy, c.Factor, c.Tied = cmp.Or(d.policy, c.Policy), d.factor, d.tied()
+		c.Delay, c.MaxLoss = uint16(d.delay), d.maxLoss
 	}
 	c.setMembers(g.self)
 	return c
 }
 
-// witnesses returns the cells that confirm a new volume, and how many must. Unless the volume will use ap, that is a
-// majority, so that two sides of a partition cannot both create it.
+// witnesses returns the cells that confirm a new volume, and how many must. That is a majority, so that two sides of a
+// partition cannot both create it, unless the volume will use ap or the cluster is too small to have one.
 func (g *group) witnesses() (cells []wire.CellID, needed int) {
 	cells = g.ranked()
 	cells = cells[:min(len(cells), witnessesMax)]
@@ -282,7 +348,21 @@ func (g *group) force(epoch uint64, empty bool) {
 	next := max(g.nextEpoch(), g.floor, old.Epoch+1)
 	c := g.alone(cmp.Or(old.UID, g.want.Config.UID, g.config.Random()|1))
 	c.Ballot = Ballot{old.Epoch, cmp.Or(old.Owner, g.self)}
+	c.LostFrom, c.LostTo = old.LostFrom, old.LostTo
+	end := g.writesUntil(&old)
 	g.want.Config, g.want.Fresh = c, g.head().Number == 0
+	if c.Owner != g.self {
+		g.takeOver(Ballot{next, g.self}, end)
+		g.want.Config.Owner = g.self // an operator's choice is final, so install must not record a deposed owner
+	}
 	g.install(Ballot{next, g.self})
 	g.wake(g.host.Now())
+}
+
+// release lets a tied group move once. It does nothing once the epoch has changed.
+func (g *group) release(epoch uint64) {
+	if g.lead != nil && g.saved.Config.Epoch == epoch {
+		g.lead.released = true
+		g.wake(g.host.Now())
+	}
 }

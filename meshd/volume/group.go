@@ -20,7 +20,9 @@ type group struct {
 	due      clock.Instant
 	demand   *demand // nil if no workload uses it
 	reports  []evidence
-	removed  []uint64 // UIDs of removed volumes with this name
+	removed  []uint64          // UIDs of removed volumes with this name
+	losses   map[uint64]loss   // by ID
+	verdicts map[uint64]string // by the ID of a loss
 	answered answer
 
 	local       *Local  // nil if volumed does not have it
@@ -32,11 +34,14 @@ type group struct {
 	promisee             wire.CellID
 	promiseEnd           clock.Instant
 	quietUntil           clock.Instant // this cell starts no takeover before then
-	heard                clock.Instant // the last heartbeat, or the start of this process
+	heard                clock.Instant // the last heartbeat, or the start of this process or epoch
+	beatAt               clock.Instant // when beat arrived, even if it asked for no lease
 	beat, ack            message       // the last heartbeat and the answer to it
 	voteOwed, handedOver bool          // a message to send once the state is saved
 	stale                Ballot        // epoch in which this cell, as the owner, found that it had lost snapshots
 	floor                uint64        // the highest epoch that a peer has demanded
+	elected              clock.Instant // when this cell last installed or adopted a config
+	exposure             exposure
 
 	lead     *leader
 	election *election
@@ -45,11 +50,12 @@ type group struct {
 func (g *group) wake(at clock.Instant) { g.due, g.next = min(g.due, at), min(g.next, at) }
 
 // restart discards the volatile state. The cell may have forgotten a lease promise, so it withholds its vote until any
-// such promise has expired.
+// such promise has expired. Only the owner in the saved config can hold one.
 func (g *group) restart() {
 	now := g.host.Now()
 	g.lead, g.election, g.beat, g.voteOwed = nil, nil, message{}, false
-	g.promisee, g.promiseEnd, g.quietUntil, g.heard = 0, now.Add(g.saved.Config.promise()), now.Add(bootGrace), now
+	g.promisee, g.promiseEnd = g.saved.Config.Owner, now.Add(g.saved.Config.promise())
+	g.quietUntil, g.heard = now.Add(bootGrace), now
 }
 
 func (g *group) stored() bool              { return g.want.Config.UID != 0 }
@@ -117,11 +123,22 @@ func (g *group) adopt(c config) {
 	if !g.native(&c) || g.isRemoved(old.UID) || g.native(old) && !c.newer(old) {
 		return
 	}
+	if g.lead != nil && g.lead.outlasted(&c) {
+		g.reclaim(&c)
+		return
+	}
+	if g.lead != nil && c.Owner != g.self {
+		g.lead.recordLateWrites(&c)
+	}
 	if old.Owner == g.self && c.Owner != g.self && old.Epoch > 0 {
 		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
 	}
+	if c.Ballot != old.Ballot {
+		g.heard = g.host.Now() // the new owner has not had time to be silent
+	}
 	g.want.Config, g.want.Fresh, g.lead, g.election = c, false, nil, nil
 	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(c.promise())
+	g.elected = g.host.Now()
 }
 
 func (g *group) step() {
@@ -167,6 +184,7 @@ func (g *group) decide() {
 		}
 	}
 	g.want.Fresh = g.want.Fresh && g.head().Number == 0
+	g.assumeLease()
 	g.updateLeader()
 	if g.lead != nil {
 		g.lead.step()
@@ -208,10 +226,13 @@ func (g *group) publish() {
 		e = evidence{cell: g.self, problem: l.Problem, report: report{Config: g.saved.Config, Head: l.Head, Used: l.Used,
 			Damaged: l.Damaged, Branches: l.Branches, Offline: g.want.Config.Owner == g.self && g.unfit()}}
 		e.Committed, e.CommittedTime = g.committed()
+		if e.Config.Owner == g.self {
+			e.Current = g.currentAt(e.Committed, e.CommittedTime)
+		} else {
+			g.describeFollower(&e.report)
+		}
 		if g.lead != nil {
 			g.lead.describe(&e.report)
-		} else if old := g.reportOf(g.self); e.Config.Owner != g.self { // followers need not gossip every commit
-			e.Committed, e.CommittedTime = old.Committed, old.CommittedTime
 		}
 	case e.cell != 0 && best.has(g.self):
 		e.Offline, e.Serving, e.Head, e.Branches, e.problem = true, false, Snapshot{}, 0, "its copy is missing"
@@ -224,6 +245,16 @@ func (g *group) publish() {
 	}
 	if old, _ := g.host.Value(key); !bytes.Equal(old, value) {
 		g.host.Publish(key, value)
+	}
+}
+
+// describeFollower completes the report of a replica that is not the owner. To keep gossip low, it repeats neither the
+// owner's commits nor its leases, unless the owner is silent.
+func (g *group) describeFollower(r *report) {
+	old := g.reportOf(g.self)
+	r.Committed, r.CommittedTime = old.Committed, old.CommittedTime
+	if r.Config.has(g.self) && g.ownerIsSilent() {
+		r.Current, r.LeaseEnd = g.currentAt(r.Head.Position, r.Head.Time), g.exposure.leaseEnd
 	}
 }
 
@@ -285,6 +316,8 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 		}
 	case kindForce:
 		g.force(m.Epoch, m.Empty)
+	case kindRelease:
+		g.release(m.Epoch)
 	}
 }
 
@@ -294,6 +327,8 @@ func (g *group) heartbeat(from wire.CellID, m *message) {
 		return
 	}
 	now := g.host.Now()
+	g.noteHeartbeat(m)
+	g.beatAt = now
 	if g.beat, g.ack = *m, (message{}); m.Sent != 0 && g.want.Promised <= m.Config.Epoch {
 		g.promisee, g.promiseEnd, g.heard, g.quietUntil, g.election = from, now.Add(g.want.Config.promise()), now, 0, nil
 	}

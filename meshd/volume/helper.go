@@ -32,6 +32,7 @@ type Desired struct {
 	Ballot
 	Create, Stage     bool
 	Target, Committed [32]byte
+	Source            wire.CellID
 	Request           uint64
 	Replicas          [replicasMax]wire.CellID // without this cell; zeros are unused
 	Settings          *Settings                // nil while no workload uses the group
@@ -39,16 +40,17 @@ type Desired struct {
 
 // Local is volumed's report on a group. volumepb.Status documents the fields.
 type Local struct {
-	Group                    string
-	State                    string
-	Head                     Snapshot
-	Open, Served             uint64
-	Lease                    clock.Instant
-	Captured                 int64
-	Absent, Staged, Used     bool
-	Replacing, Damaged, Late bool
-	Branches                 uint16
-	Problem                  string
+	Group                       string
+	State                       string
+	Head                        Snapshot
+	Open, Served                uint64
+	Lease                       clock.Instant
+	Captured                    int64
+	Absent, Staged, Used        bool
+	Replacing, Damaged          bool
+	Pristine, Closing, Strained bool
+	Branches                    uint16
+	Problem                     string
 }
 
 // HelperDisconnected forgets volumed's state. The leases of this cell run out unless volumed returns.
@@ -114,11 +116,25 @@ func (g *group) desired() Desired {
 		d.Role, d.Target = Retire, owner.Head.ID
 	default:
 		d.Role = Follow
-		if g.beat.Config.Ballot == cfg.Ballot && g.recent(g.heard, silenceMax) {
-			if d.Stage = g.beat.Staged; g.head().before(g.beat.Head.Position) {
-				d.Target = g.beat.Head.ID
-			}
-		}
+		g.follow(&d)
 	}
 	return d
+}
+
+// follow chooses the snapshot that a replica copies, and whether it unpacks it.
+func (g *group) follow(d *Desired) {
+	if g.preparesTakeover() {
+		d.Stage = true
+		if better := g.betterReplica(); better.cell != 0 {
+			d.Target, d.Source = better.Head.ID, better.cell
+			return
+		}
+	}
+	if g.beat.Config.Ballot != g.want.Config.Ballot || !g.recent(g.beatAt, answerTimeout) {
+		return
+	}
+	d.Stage = d.Stage || g.beat.Staged
+	if !g.beat.Keep && g.head().before(g.beat.Head.Position) {
+		d.Target = g.beat.Head.ID
+	}
 }

@@ -11,9 +11,13 @@ import (
 	"colloid.net/workload"
 )
 
+// newsTime is how long an owner under ap waits for news of a takeover, after a pause or a restart.
+const newsTime = 5 * time.Second
+
 // leader is the owner's state during one epoch.
 type leader struct {
 	*group
+	began    clock.Instant
 	awake    clock.Instant // start of the current period without a process pause
 	stepped  clock.Instant
 	lease    clock.Instant // lease expiry; Unchanged until the first is granted
@@ -21,10 +25,18 @@ type leader struct {
 	outvoted bool          // a replica has voted in a later epoch
 	peers    map[wire.CellID]*peer
 
-	commit      Snapshot
-	uncommitted clock.Instant // when the newest snapshot began waiting for a commit
-	learner     wire.CellID   // copies the data in order to join the set
-	move        move
+	// With ap: when this cell last ran and was connected, and whether the replicas may have replaced it for a reason
+	// other than a partition since they last answered.
+	contact     clock.Instant
+	interrupted bool
+
+	commit        Snapshot
+	commitCurrent int64         // when commit last equalled the live directory
+	improvement   wire.CellID   // a cell that would spread the replicas better
+	reviewed      clock.Instant // when improvement was chosen
+	released      bool          // an operator allows a tied group to move
+	learner       wire.CellID   // copies the data in order to join the set
+	move          move
 }
 
 // peer is the owner's knowledge of another replica.
@@ -32,6 +44,7 @@ type peer struct {
 	ack     message       // last acknowledgement that granted a lease
 	heard   clock.Instant // when ack arrived
 	granted clock.Instant // when the newest heartbeat that it acknowledged was sent
+	lease   clock.Instant // the end of the lease that this grants
 	healthy clock.Instant // when it last answered and was keeping up
 	shunned clock.Instant // when it last failed as a learner or as the target of a move
 	beat    message
@@ -40,9 +53,10 @@ type peer struct {
 
 func newLeader(g *group) *leader {
 	now := g.host.Now()
-	l := &leader{group: g, awake: now, stepped: now, lease: Unchanged, extended: Unchanged, peers: map[wire.CellID]*peer{}}
-	if g.promisee == g.self && !g.promiseEnd.Reached(now) { // just elected, so no other cell can have taken over
-		l.awake = now.Add(-promiseTime)
+	l := &leader{group: g, began: now, awake: now, stepped: now, lease: Unchanged, extended: Unchanged, interrupted: true,
+		peers: map[wire.CellID]*peer{}}
+	if g.recent(g.elected, answerTimeout) { // no other cell can have taken over yet
+		l.awake = now.Add(-newsTime)
 	}
 	return l
 }
@@ -58,7 +72,7 @@ func (l *leader) leased() bool { return l.lease > l.host.Now() }
 func (l *leader) open() bool   { return l.local.Open == l.saved.Config.Epoch }
 
 func (l *leader) responsive(id wire.CellID) bool {
-	return id == l.self || l.recent(l.peer(id).heard, Lease)
+	return id == l.self || l.recent(l.peer(id).heard, answerTimeout)
 }
 
 // current reports whether a replica has saved the current config.
@@ -94,12 +108,17 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 	}
 	p := l.peer(from)
 	p.ack, p.heard, p.granted = *m, now, max(p.granted, m.Sent)
+	// The replica's promise follows from the config that it has saved, which may have a shorter delay than this one.
+	p.lease = max(p.lease, m.Sent.Add(min(m.Config.lease(), l.want.Config.lease())))
+	l.contact, l.interrupted = now, false
 	if !m.Failing || m.Head == l.head() && !m.Damaged {
 		p.healthy = now
 	}
 }
 
 func (l *leader) step() {
+	l.recordLoss(l.saved.Config.LostFrom, l.saved.Config.LostTo)
+	l.trackContact()
 	l.renew()
 	l.planMove()
 	l.chooseLearner()
@@ -112,9 +131,28 @@ func (l *leader) step() {
 	l.sendHeartbeats()
 }
 
+func (l *leader) trackContact() {
+	c := &l.saved.Config
+	if c.Policy != workload.FailoverAP || c.Sole {
+		return
+	}
+	l.interrupted = l.interrupted || l.since(l.contact) >= c.delay()
+	if l.since(l.contact) > time.Second && l.connected() {
+		l.contact = l.host.Now()
+	}
+}
+
+// outlasted reports whether a config results from a takeover under ap during which this owner never stopped serving.
+func (l *leader) outlasted(rival *config) bool {
+	c := &l.saved.Config
+	deposedThis := rival.UID == c.UID && rival.Deposed == c.Ballot
+	keptServing := l.open() && !l.interrupted && l.since(l.contact) < c.delay()
+	return c.Policy == workload.FailoverAP && deposedThis && keptServing
+}
+
 func (l *leader) renew() {
 	c, now := &l.saved.Config, l.host.Now()
-	if l.since(l.stepped) > Lease {
+	if l.since(l.stepped) > answerTimeout {
 		l.awake = now
 	}
 	l.stepped = now
@@ -122,23 +160,29 @@ func (l *leader) renew() {
 		l.lease = clock.Never
 		return
 	}
+	// A shorter lease must take effect before the config with the shorter promise is saved.
+	longest := now.Add(min(c.lease(), l.want.Config.lease()))
 	var grants []clock.Instant
+	answered := false
 	for _, id := range c.members() {
-		if id != l.self {
-			grants = append(grants, l.peer(id).granted)
+		if p := l.peer(id); id != l.self {
+			p.lease = min(p.lease, longest)
+			grants = append(grants, p.lease)
+			answered = answered || p.granted >= l.awake && p.granted != 0
 		}
 	}
+	l.lease = min(l.lease, longest)
 	slices.SortFunc(grants, func(a, b clock.Instant) int { return cmp.Compare(b, a) })
 	switch {
 	case c.Sole || len(grants) == 0:
-		l.lease = now.Add(Lease)
+		l.lease = longest
 	case c.Policy == workload.FailoverAP:
 		// After a pause or a restart, first give the other replicas time to report a takeover.
-		if grants[0] >= l.awake || l.since(l.awake) >= promiseTime {
-			l.lease = now.Add(Lease)
+		if answered || l.since(l.awake) >= newsTime {
+			l.lease = longest
 		}
 	case grants[c.majority()-2] != 0:
-		l.lease = max(l.lease, grants[c.majority()-2].Add(Lease))
+		l.lease = max(l.lease, grants[c.majority()-2])
 	}
 }
 
@@ -154,7 +198,7 @@ func (l *leader) extend() {
 		return
 	}
 	agreed := c.count(func(id wire.CellID) bool {
-		return id == l.self || l.current(id) && l.peer(id).ack.Sent.Add(Lease) >= l.lease
+		return id == l.self || l.current(id) && l.peer(id).ack.Sent.Add(c.lease()) >= l.lease
 	}) >= c.majority()
 	if c.Policy == workload.FailoverAP {
 		agreed = c.count(func(id wire.CellID) bool { return l.responsive(id) && !l.current(id) }) == 0
@@ -191,10 +235,11 @@ func (l *leader) advanceCommit() {
 			l.commit = l.peer(id).ack.Head
 		}
 	}
+	if l.commit != before {
+		l.commitCurrent = l.commit.Time
+	}
 	if l.commit == head {
-		l.uncommitted = 0
-	} else if l.uncommitted == 0 || l.commit != before {
-		l.uncommitted = l.host.Now()
+		l.commitCurrent = max(l.commit.Time, l.local.Captured)
 	}
 }
 
@@ -209,9 +254,14 @@ func (l *leader) sendHeartbeats() {
 			continue
 		}
 		p := l.peer(id)
-		if m.Sent, m.Staged = 0, id == l.move.to; m != p.beat || l.since(p.sent) >= heartbeatInterval {
-			if p.beat, p.sent = m, now; m.Granted {
+		m.Sent, m.LeaseEnd = 0, 0
+		m.Keep = id == l.deposedOwner()
+		m.Staged = id == l.move.to && !m.Keep
+		if m != p.beat || l.since(p.sent) >= heartbeatInterval {
+			p.beat, p.sent = m, now
+			if m.Granted {
 				m.Sent = now
+				m.LeaseEnd = l.host.Wall().Add(c.lease() + c.extension()).UnixNano()
 			}
 			l.send(id, m)
 		}
@@ -230,13 +280,26 @@ func (l *leader) command(d *Desired) {
 }
 
 func (l *leader) describe(r *report) {
-	if r.Committed.before(l.commit.Position) {
+	if l.commit.Number != 0 && !l.commit.before(r.Committed) {
 		r.Committed, r.CommittedTime = l.commit.Position, l.commit.Time
-	}
-	allowed := 30 * time.Second
-	if l.demand != nil {
-		allowed += time.Duration(l.demand.EverySeconds) * time.Second
+		r.Current = l.currentAt(r.Committed, l.commitCurrent)
 	}
 	r.Serving, r.Stable, r.MovingTo = l.expiry() > l.host.Now() && l.open(), l.stable(), l.move.to
-	r.Behind = l.local.Late || l.uncommitted != 0 && l.since(l.uncommitted) > allowed
+	r.Behind, r.Strained = l.behind(r), l.local.Strained
+}
+
+// behind reports whether the committed snapshot is older than the snapshot interval explains, or too old for a
+// takeover. It goes by the published time, so restarting a daemon does not hide it.
+func (l *leader) behind(r *report) bool {
+	const slack = 30 * time.Second
+	c := &l.saved.Config
+	awaitsFirstCommit := r.Committed.Ballot != c.Ballot && l.since(l.began) < slack
+	if l.demand == nil || !l.open() || awaitsFirstCommit {
+		return false
+	}
+	allowed := 3*time.Duration(l.demand.EverySeconds)*time.Second + slack
+	if c.boundsLoss() {
+		allowed = min(allowed, c.maxLoss()-c.lease())
+	}
+	return l.host.Wall().Sub(time.Unix(0, r.Current)) > allowed
 }

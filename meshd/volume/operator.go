@@ -34,6 +34,13 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		}
 		slices.Sort(uids)
 		c.remove(g.name, slices.Compact(uids), reply)
+	case len(q.Acknowledge) > 0:
+		g.acknowledgeLosses(q.Acknowledge)
+		reply(controller.Response{})
+	case q.Release:
+		g.release(q.Epoch)
+		g.broadcast([]wire.CellID{g.best().Owner}, message{Kind: kindRelease, Epoch: q.Epoch})
+		reply(controller.Response{})
 	case !c.alive(owner) || owner == c.self && !c.listed:
 		reply(controller.Failure(api.ErrorUnreachable, fmt.Sprintf("volumed on cell %v is not reachable", owner)))
 	case owner == c.self:
@@ -48,6 +55,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 // remove writes a permanent marker for each UID, so that a cell that is down deletes its copy when it returns.
 func (c *Controller) remove(name string, uids []uint64, reply func(controller.Response)) {
 	if len(uids) == 0 {
+		c.touch(name).forgetLosses()
 		reply(controller.Response{})
 		return
 	}

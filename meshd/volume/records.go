@@ -56,9 +56,13 @@ type config struct {
 	Version  uint32            // counts changes within the epoch
 	Policy   workload.Failover // never FailoverDefault
 	Factor   uint8
-	Sole     bool // neither this config nor an earlier one allows a takeover, so the owner needs no lease
-	Extended bool // a replica is restarting, so leases and promises last controller.RestartGrace longer
+	Sole     bool   // neither this config nor an earlier one allows a takeover, so the owner needs no lease
+	Extended bool   // a replica is restarting, so leases and promises last controller.RestartGrace longer
+	Tied     bool   // the group has host directories, so it moves only if an operator releases it
+	Delay    uint16 // failover_after, in seconds
+	MaxLoss  uint32 // seconds
 	Replicas [replicasMax]wire.CellID
+	Deposed  Ballot   // the ownership that this owner ended by an automatic takeover, or zero
 	Base     Position // the owner must have at least this snapshot
 	// LostFrom and LostTo bound the writes that the last failover lost, in Unix nanoseconds.
 	LostFrom, LostTo int64
@@ -68,13 +72,30 @@ func (c *config) newer(other *config) bool {
 	return cmp.Or(c.compare(other.Ballot), cmp.Compare(c.Version, other.Version)) > 0
 }
 
-// promise returns how long a replica withholds its vote from other cells after it has heard from the owner.
-func (c *config) promise() time.Duration {
-	if c.Extended {
-		return promiseTime + controller.RestartGrace
-	}
-	return promiseTime
+// delay returns how long the owner must be silent before another cell takes over.
+func (c *config) delay() time.Duration {
+	return time.Duration(max(c.Delay, workload.FailoverAfterMin)) * time.Second
 }
+
+// lease returns how long the owner may write after sending a heartbeat that a majority acknowledged. It is at least a
+// second shorter than the delay, which leaves time for clock drift and for freezing the workload.
+func (c *config) lease() time.Duration { return workload.LeaseFor(uint32(c.Delay)) }
+
+// extension returns the time that a planned restart adds to leases and promises.
+func (c *config) extension() time.Duration {
+	if c.Extended {
+		return controller.RestartGrace
+	}
+	return 0
+}
+
+// promise returns how long a replica withholds its vote from other cells after it has heard from the owner.
+func (c *config) promise() time.Duration { return c.delay() + c.extension() }
+
+func (c *config) maxLoss() time.Duration { return time.Duration(c.MaxLoss) * time.Second }
+
+// boundsLoss reports whether automatic takeovers are possible and subject to max_loss.
+func (c *config) boundsLoss() bool { return c.Policy == workload.FailoverQuorum && !c.exclusive() }
 
 func (c *config) members() []wire.CellID {
 	if n := slices.Index(c.Replicas[:], 0); n >= 0 {
@@ -133,6 +154,10 @@ type report struct {
 	Used             bool // the live directory has held data
 	Offline, Damaged bool
 	Branches         uint16
+	// Current is the last moment at which a snapshot equalled the live directory, on the owner's clock. The owner
+	// reports it for Committed. Another replica reports it for Head, together with the latest time at which a lease
+	// that it granted can end, but only while the owner is silent.
+	Current, LeaseEnd int64
 
 	// The rest is set by the owner.
 	Committed     Position
@@ -140,7 +165,8 @@ type report struct {
 	MovingTo      wire.CellID
 	Serving       bool // the live directory is open and leased
 	Stable        bool // a majority has this config and a snapshot of this epoch is committed
-	Behind        bool
+	Behind        bool // the committed snapshot is too old
+	Strained      bool // snapshots pause the workload for most of the time that they may
 }
 
 type evidence struct {
@@ -160,8 +186,9 @@ const (
 	kindVoteReply
 	kindClaim // asks whether the receiver knows of no other volume with this name
 	kindClaimReply
-	kindStop  // the owner's meshd was stopped, and may be started again
-	kindForce // an operator makes the receiver the owner
+	kindStop    // the owner's meshd was stopped, and may be started again
+	kindForce   // an operator makes the receiver the owner
+	kindRelease // an operator lets the owner move a tied group
 )
 
 // message is the payload of a VOLUME datagram, followed by the group's name.
@@ -175,10 +202,12 @@ type message struct {
 
 	Committed Position
 	Captured  int64 // when the owner's live directory last equalled its head
+	LeaseEnd  int64 // on the owner's clock: the end of the requested lease, or in a reply of the last one granted
 
 	Granted          bool
 	Staged           bool // heartbeat: unpack the head; ack: it is unpacked
 	Prepared         bool // heartbeat: the owner's instances can outlast a restart
+	Keep             bool // heartbeat: keep the live directory, because the volume may be given back
 	Used             bool
 	Failing, Damaged bool
 	Empty            bool // force: the operator accepts an empty volume

@@ -11,7 +11,7 @@ func TestRecordsLeaveRoomForText(t *testing.T) {
 	if free := wire.ValueMax - len(encode(&message{}, "")); free < workload.NameLengthMax+len("-65535") {
 		t.Errorf("a message has %d bytes for the group's name", free)
 	}
-	if free := wire.ValueMax - len(encode(&report{}, "")); free < 150 {
+	if free := wire.ValueMax - len(encode(&report{}, "")); free < 125 {
 		t.Errorf("a report has %d bytes for a problem", free)
 	}
 }

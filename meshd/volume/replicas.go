@@ -16,6 +16,7 @@ const (
 	learnerTimeout = 5 * time.Second  // for a new replica to answer
 	shunTime       = 20 * time.Second // before a cell that failed is tried again
 	sealTimeout    = 10 * time.Minute // for the instances to stop and the last delta to arrive
+	reviewInterval = 10 * time.Second // between searches for a better spread
 )
 
 // standing says how urgently a replica should be replaced.
@@ -48,15 +49,83 @@ func (l *leader) usable(id wire.CellID) bool {
 	return id != l.self && m.InService && !m.Closed && (p == nil || !l.recent(p.shunned, shunTime))
 }
 
-// spare returns the best cell outside the replica set, or 0. Cells that can run the workload come first.
-func (l *leader) spare() wire.CellID {
-	var best wire.CellID
-	for _, id := range slices.Concat(l.candidates(), l.ranked()) {
-		if !l.saved.Config.has(id) && l.usable(id) && (best == 0 || l.lastFailure(id) < l.lastFailure(best)) {
-			best = id
+// spare returns the best cell outside the replica set, or 0. Cells that have not failed come first, then those that
+// give the best spread, then those that can run the workload.
+func (l *leader) spare() (best wire.CellID) {
+	c, candidates := &l.saved.Config, l.candidates()
+	staying := slices.DeleteFunc(slices.Clone(c.members()), func(id wire.CellID) bool { return l.standing(id) != sound })
+	var bestSpread spread
+	for _, id := range slices.Concat(candidates, l.ranked()) {
+		if c.has(id) || !l.usable(id) {
+			continue
+		}
+		s := l.spreadOf(append(staying, id), candidates)
+		if best == 0 || cmp.Or(cmp.Compare(l.lastFailure(best), l.lastFailure(id)), s.compare(bestSpread)) > 0 {
+			best, bestSpread = id, s
 		}
 	}
 	return best
+}
+
+// spread describes how well a replica set survives the loss of its owner's cell or zone.
+type spread struct {
+	successors int // 1 if a replica other than the owner can run the workloads, else 0
+	crowding   int // pairs of replicas in the same zone
+}
+
+// compare returns a positive number if s is better than other.
+func (s spread) compare(other spread) int {
+	return cmp.Or(cmp.Compare(s.successors, other.successors), cmp.Compare(other.crowding, s.crowding))
+}
+
+func (l *leader) spreadOf(members, candidates []wire.CellID) (s spread) {
+	for i, id := range members {
+		if id != l.self && slices.Contains(candidates, id) {
+			s.successors = 1
+		}
+		for _, other := range members[:i] {
+			if l.zone(other) == l.zone(id) {
+				s.crowding++
+			}
+		}
+	}
+	return s
+}
+
+// zone returns the value of a cell's zone label. All cells without one count as a single zone.
+func (l *leader) zone(id wire.CellID) string {
+	if m, known := l.host.Member(id); known {
+		for _, label := range m.Contact.Labels {
+			if label[0] == "zone" {
+				return label[1]
+			}
+		}
+	}
+	return ""
+}
+
+func without(cells []wire.CellID, id wire.CellID) []wire.CellID {
+	return slices.DeleteFunc(slices.Clone(cells), func(other wire.CellID) bool { return other == id })
+}
+
+// findImprovement returns a cell that would improve the spread of a complete and healthy set by replacing one of its
+// replicas, or 0.
+func (l *leader) findImprovement() wire.CellID {
+	c := &l.saved.Config
+	if len(c.members()) != int(c.Factor) || c.count(l.responsive) < len(c.members()) || l.demand == nil {
+		return 0
+	}
+	added, candidates := l.spare(), l.candidates()
+	if added == 0 {
+		return 0
+	}
+	present := l.spreadOf(c.members(), candidates)
+	for _, id := range c.members() {
+		if id != l.self && l.spreadOf(append(without(c.members(), id), added), candidates).compare(present) > 0 {
+			return added
+		}
+	}
+	return 0
 }
 
 func (l *leader) lastFailure(id wire.CellID) clock.Instant {
@@ -75,7 +144,13 @@ func (l *leader) chooseLearner() {
 	case l.move.to != 0 && !c.has(l.move.to):
 		l.learner = l.move.to
 	case c.count(func(id wire.CellID) bool { return l.standing(id) == sound }) >= int(c.Factor):
-		l.learner = 0
+		if !l.recent(l.reviewed, reviewInterval) {
+			l.improvement, l.reviewed = l.findImprovement(), l.host.Now()
+		}
+		if c.has(l.improvement) || !l.usable(l.improvement) {
+			l.improvement = 0
+		}
+		l.learner = l.improvement
 	case l.learner == 0 || c.has(l.learner) || !l.usable(l.learner):
 		l.learner = l.spare()
 	}
@@ -84,18 +159,26 @@ func (l *leader) chooseLearner() {
 	}
 }
 
-// policy returns the failover policy for the current replica set.
+// policy returns the failover policy that the config should have.
 func (l *leader) policy() workload.Failover {
-	c := &l.saved.Config
-	switch {
-	case l.demand == nil:
-		return c.Policy
-	case l.demand.policy != workload.FailoverDefault:
-		return l.demand.policy
-	case min(len(c.members()), int(c.Factor)) >= 3:
-		return workload.FailoverQuorum
+	if l.demand == nil {
+		return l.saved.Config.Policy
 	}
-	return workload.FailoverAP
+	return cmp.Or(l.demand.policy, workload.FailoverQuorum)
+}
+
+// applySettings copies the workloads' settings to a config, and reports whether that changed it.
+func (l *leader) applySettings(c *config) bool {
+	d, before := l.demand, *c
+	if d == nil {
+		return false
+	}
+	c.Factor, c.Tied, c.MaxLoss = d.factor, d.tied(), d.maxLoss
+	// A shim that is not connected cannot be given a shorter lease, so the replicas must keep their promise.
+	if shimsConnected := l.local.Lease > 0; shimsConnected || uint16(d.delay) > c.Delay {
+		c.Delay = uint16(d.delay)
+	}
+	return *c != before
 }
 
 // reconfigure makes at most one change to the config.
@@ -106,8 +189,7 @@ func (l *leader) reconfigure() {
 	switch {
 	case c.Extended != l.needsExtension():
 		c.Extended = !c.Extended
-	case l.demand != nil && c.Factor != l.demand.factor:
-		c.Factor = l.demand.factor
+	case !c.Extended && l.applySettings(&c):
 	case policy != c.Policy && (agreed == len(members) || c.Policy != workload.FailoverAP && agreed >= c.majority()):
 		// A replica that still has the ap failover policy could take over alone, so a change from ap waits for all
 		// replicas.
@@ -149,96 +231,15 @@ func (l *leader) shrink(c *config) bool {
 	candidates := l.candidates()
 	worst := slices.MaxFunc(others, func(a, b wire.CellID) int {
 		return cmp.Or(cmp.Compare(l.standing(a), l.standing(b)),
+			l.spreadOf(without(c.members(), a), candidates).compare(l.spreadOf(without(c.members(), b), candidates)),
 			cmp.Compare(uint(slices.Index(candidates, a)), uint(slices.Index(candidates, b))))
 	})
 	next := *c
-	next.setMembers(slices.DeleteFunc(slices.Clone(c.members()), func(id wire.CellID) bool { return id == worst })...)
+	next.setMembers(without(c.members(), worst)...)
 	if l.head().Ballot != c.Ballot || l.local.Damaged || next.count(l.holds) < min(2, len(next.members())) ||
 		next.count(l.responsive) < next.majority() {
 		return false
 	}
 	*c = next
 	return true
-}
-
-// move is a planned change of owner. The target first unpacks a fresh snapshot while the instances run. Then the owner
-// seals the volume, the target copies the last delta, and the owner wins the next epoch on the target's behalf.
-type move struct {
-	to      wire.CellID
-	since   clock.Instant // start of the current phase
-	request uint64
-	precopy Position // the snapshot that the target must unpack before the instances stop
-	sealing bool
-}
-
-// destination returns the cell that should own the volume instead of this one, or 0.
-func (l *leader) destination() wire.CellID {
-	if runner := l.host.Helper("runnerd"); runner.Expected && !runner.Working() && !l.move.sealing {
-		return 0 // the instances could not be stopped
-	}
-	target := l.target()
-	if target != 0 && l.usable(target) {
-		return target
-	}
-	if target != 0 && target != l.self && l.member(l.self).Closed { // the first choice failed, but this cell must be emptied
-		for _, id := range l.candidates() {
-			if l.usable(id) {
-				return id
-			}
-		}
-	}
-	unpackFailed := !l.open() && l.local.Problem != ""
-	if !unpackFailed && (l.demand != nil || !l.member(l.self).Closed) {
-		return 0
-	}
-	for _, id := range l.saved.Config.members() {
-		if l.usable(id) && l.responsive(id) {
-			return id
-		}
-	}
-	return l.spare()
-}
-
-func (l *leader) planMove() {
-	m, now := &l.move, l.host.Now()
-	if m.sealing {
-		p := l.peer(m.to)
-		if !l.usable(m.to) || !l.responsive(m.to) || l.since(m.since) > sealTimeout ||
-			l.since(m.since) > learnerTimeout && !l.readyToHandOver() && (p.ack.Failing || !l.sealed() && l.local.Problem != "") {
-			l.logf(controller.LevelWarning, "the move to cell %v failed; resuming here", m.to)
-			p.shunned, *m = now, move{}
-		}
-		return
-	}
-	if m.to != 0 && l.peer(m.to).ack.Failing && !l.peer(m.to).ack.Staged && l.since(m.since) > learnerTimeout {
-		l.peer(m.to).shunned = now
-	}
-	// A move that is making progress does not start over just because the first choice may be tried again.
-	if to := l.destination(); to != m.to && (to == 0 || m.to == 0 || !l.usable(m.to) || l.lastFailure(to) == 0) {
-		*m = move{to: to, since: now}
-	}
-	if m.to == 0 || !l.leased() || l.local.Replacing || !l.synced() || !l.settled() || !l.saved.Config.has(m.to) {
-		return
-	}
-	ack := &l.peer(m.to).ack
-	if !ack.Staged || !l.responsive(m.to) {
-		return
-	}
-	if m.request == 0 {
-		m.request = uint64(now)
-	}
-	if m.precopy.Number == 0 && (l.local.Served == m.request || !l.open()) {
-		m.precopy = l.head().Position
-	}
-	if m.precopy.Number != 0 && !ack.Head.before(m.precopy) {
-		m.sealing, m.since, m.request = true, now, m.request+1
-	}
-}
-
-func (l *leader) sealed() bool {
-	return l.move.sealing && l.local.Served == l.move.request && l.local.Open == 0
-}
-
-func (l *leader) readyToHandOver() bool {
-	return l.sealed() && l.peer(l.move.to).ack.Head == l.head() && l.peer(l.move.to).ack.Staged
 }

@@ -11,9 +11,6 @@ import (
 	"colloid.net/workload"
 )
 
-// lossNotice is how long status warns about the writes that a failover lost.
-const lossNotice = 24 * time.Hour
-
 func timeOf(nanoseconds int64) time.Time {
 	if nanoseconds == 0 {
 		return time.Time{}
@@ -57,14 +54,16 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 	c, owner := &r.cfg, r.reportOf(r.cfg.Owner)
 	committed, at := r.committed()
 	v := api.VolumeStatus{Name: r.name, Workloads: []string{}, Replicas: []api.VolumeReplica{}, Epoch: c.Epoch,
-		Bytes: owner.Head.Bytes, Factor: min(int(c.Factor), cells), LostFrom: timeOf(c.LostFrom), LostTo: timeOf(c.LostTo),
+		Bytes: owner.Head.Bytes, Factor: min(int(c.Factor), cells), Losses: r.lossesOf(c), Tied: c.Tied,
 		Committed: api.VolumeSnapshot{Epoch: committed.Epoch, Number: committed.Number, Time: timeOf(at)},
 		Serving:   owner.Serving && owner.Config.Ballot == c.Ballot && r.observed(c.Owner)}
 	if r.demand != nil {
-		v.Workloads = r.demand.keys
+		v.Workloads, v.HostDirectories = r.demand.keys, r.demand.hostDirectories
+		v.OnlyHostDirectories = r.demand.onlyHostDirectories()
 	}
 	if c.Owner != 0 {
-		v.Owner, v.Failover = c.Owner.String(), c.Policy.String()
+		v.Owner = c.Owner.String()
+		r.describeFailover(&v)
 	}
 	if owner.MovingTo != 0 {
 		v.MovingTo = owner.MovingTo.String()
@@ -88,16 +87,64 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 				"conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell)
 		}
 	}
-	if c.LostTo != 0 && r.host.Wall().Sub(v.LostTo) < lossNotice {
-		from := "its creation"
-		if c.LostFrom != 0 {
-			from = v.LostFrom.Format(time.RFC3339)
-		}
-		r.alarm("warning", "if the previous owner returns, they are kept as a branch",
-			"a failover lost any writes between %s and %s", from, v.LostTo.Format(time.RFC3339))
-	}
+	r.addWarnings(&v)
 	v.State = r.state(&v)
 	return v
+}
+
+// describeFailover fills in what a takeover would cost and who could perform it.
+func (r reporter) describeFailover(v *api.VolumeStatus) {
+	c := &r.cfg
+	v.Failover = workload.FailoverNone.String()
+	if !c.exclusive() {
+		v.Failover, v.FailoverAfterSeconds = c.Policy.String(), uint32(c.Delay)
+	}
+	if c.boundsLoss() {
+		v.MaxLossSeconds = c.MaxLoss
+	}
+	v.AtRisk = r.atRisk()
+	if c.Tied || !v.Serving {
+		for _, id := range r.candidates() {
+			v.Candidates = append(v.Candidates, id.String())
+		}
+	}
+}
+
+// atRisk returns the period whose writes a takeover would lose now.
+func (r reporter) atRisk() api.Period {
+	c := &r.cfg
+	snapshot, taken := r.committed()
+	if !r.available(c.Owner) { // what counts is the best copy that is left
+		snapshot, taken = Position{}, 0
+		for _, id := range c.members() {
+			if head := r.reportOf(id).Head; r.available(id) && snapshot.before(head.Position) {
+				snapshot, taken = head.Position, head.Time
+			}
+		}
+	}
+	if snapshot.Number == 0 {
+		return api.Period{}
+	}
+	from := r.currentAt(snapshot, taken)
+	return periodOf(from, max(from, r.writesUntil(c)))
+}
+
+func (r reporter) addWarnings(v *api.VolumeStatus) {
+	c := &r.cfg
+	for _, l := range v.Losses {
+		if !l.Acknowledged {
+			r.alarm("critical", "if their cell returns, it keeps them as a branch; clear this alarm with "+
+				"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l.Period)
+		}
+	}
+	if r.reportOf(c.Owner).Strained && v.Serving {
+		r.alarm("warning", "they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS",
+			"snapshots pause the workload for more than half of the freeze limit")
+	}
+	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
+		r.alarm("warning", "copy the directory to another host with the same bind, then run `colloid volume release "+
+			r.name+"`", "its host directory keeps it on cell %v", c.Owner)
+	}
 }
 
 // observed reports whether a replica's report can be taken as current.
@@ -115,12 +162,16 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	case r.demand == nil:
 		return "unused"
 	case obstacle != "":
-		r.alarm("critical", "bring the missing cells back, or accept the loss with `colloid volume resolve "+r.name+
-			" --force`", "unavailable: %s", obstacle)
+		r.alarm("critical", "bring the missing cells back, or accept the loss with `colloid volume promote "+r.name+"`",
+			"unavailable: %s", obstacle)
 		return "unavailable"
+	case c.Epoch > 0 && !r.available(c.Owner) && !r.host.Self().Booting:
+		r.alarm("warning", "if it returns in time, nothing is lost",
+			"its owner is down; another cell takes over when that has lasted for %v", c.delay())
+		return "failover"
 	case r.reportOf(c.Owner).Behind && r.available(c.Owner):
 		r.alarm("critical", "check the replicas in `colloid volumes`; a failover would lose all later writes",
-			"snapshots are behind: the last committed one is from %s", v.Committed.Time.Format(time.RFC3339))
+			"snapshots are behind: %s", r.describeAge(v))
 		return "behind"
 	case v.MovingTo != "":
 		return "moving"
@@ -128,6 +179,8 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		return "starting"
 	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
 		return "conflict"
+	case r.demand.onlyHostDirectories():
+		return "host"
 	case copies < wanted:
 		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
 			copies, wanted)
@@ -136,15 +189,16 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	return "ok"
 }
 
+func (r reporter) describeAge(v *api.VolumeStatus) string {
+	if v.AtRisk.From.IsZero() {
+		return "none has been committed"
+	}
+	return "no second cell has the writes since " + v.AtRisk.From.Format(time.RFC3339)
+}
+
 // obstacle returns the reason why the group cannot get a working owner by itself, or "".
 func (r reporter) obstacle() string {
 	c := &r.cfg
-	committed, _ := r.committed()
-	holder := func(id wire.CellID) bool {
-		head := r.reportOf(id).Head
-		return r.available(id) && head.Number != 0 && (head.Used || !r.everUsed()) &&
-			(!head.before(committed) || c.Policy == workload.FailoverAP)
-	}
 	switch {
 	case r.host.Self().Booting:
 	case c.Owner == 0 && len(r.reports) > 0:
@@ -157,12 +211,47 @@ func (r reporter) obstacle() string {
 			}) {
 			return "it may already exist on a cell that is down"
 		}
-	case !r.available(c.Owner) && c.Policy == workload.FailoverNone:
+	case !r.available(c.Owner):
+		return r.takeoverObstacle()
+	case c.Policy != workload.FailoverAP && !c.Sole && c.count(r.available) < c.majority():
+		return r.noMajority()
+	}
+	return ""
+}
+
+func (r reporter) noMajority() string {
+	return fmt.Sprintf("only %d of its %d replicas are reachable", r.cfg.count(r.available), len(r.cfg.members()))
+}
+
+// takeoverObstacle returns the reason why no replica will replace the owner, which is unavailable, or "".
+func (r reporter) takeoverObstacle() string {
+	c, candidates := &r.cfg, r.candidates()
+	committed, _ := r.committed()
+	holder := func(id wire.CellID) bool {
+		head := r.reportOf(id).Head
+		hasData := head.Number != 0 && (head.Used || !r.everUsed())
+		return r.available(id) && hasData && (!head.before(committed) || c.Policy == workload.FailoverAP)
+	}
+	canRun := func(id wire.CellID) bool { return r.available(id) && slices.Contains(candidates, id) }
+	hasSpace := func(id wire.CellID) bool { return canRun(id) && r.reportOf(id).problem == "" }
+	switch {
+	case c.Tied:
+		return "the cell with its host directory is down"
+	case c.Policy == workload.FailoverNone:
 		return "its owner is down and failover is none"
-	case c.Policy != workload.FailoverAP && !(c.Sole && r.available(c.Owner)) && c.count(r.available) < c.majority():
-		return fmt.Sprintf("only %d of its %d replicas are reachable", c.count(r.available), len(c.members()))
-	case !r.available(c.Owner) && c.count(holder) == 0:
+	case c.count(holder) == 0:
 		return "its owner is down and no reachable replica has its data"
+	case c.Policy == workload.FailoverQuorum && c.exclusive():
+		return "its owner is down, and an automatic takeover needs three replicas"
+	case c.Policy == workload.FailoverQuorum && c.count(r.available) < c.majority():
+		return r.noMajority()
+	case c.count(canRun) == 0:
+		return "its owner is down and no replica can run its workloads"
+	case c.count(hasSpace) == 0:
+		return "its owner is down and every replica that can run its workloads reports a problem"
+	case c.Policy == workload.FailoverQuorum && r.atRisk().Duration() > c.maxLoss():
+		return fmt.Sprintf("its owner is down, and a takeover would lose the writes %v, more than the max_loss of %v",
+			r.atRisk(), c.maxLoss())
 	}
 	return ""
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"time"
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/workload"
@@ -12,8 +13,8 @@ import (
 
 // Settings are the snapshot options of a group.
 type Settings struct {
-	EverySeconds, Keep, FreezeMilliseconds uint32
-	Limits                                 map[string]uint64 // bytes by volume name; 0 means none
+	EverySeconds, Keep, FreezeMilliseconds, HistoryHours uint32
+	Limits                                               map[string]uint64 // bytes by volume name; 0 means none
 }
 
 // demand merges the volume settings of a group's workloads. Where explicit settings differ, the safest wins.
@@ -23,6 +24,34 @@ type demand struct {
 	slot   uint16
 	factor uint8
 	policy workload.Failover
+
+	delay, maxLoss  uint32 // seconds
+	hostDirectories []string
+}
+
+func newDemand(slot uint16) *demand {
+	return &demand{slot: slot, Settings: Settings{Limits: map[string]uint64{}}}
+}
+
+func (d *demand) tied() bool { return len(d.hostDirectories) > 0 }
+
+// onlyHostDirectories reports whether the group has nothing to replicate.
+func (d *demand) onlyHostDirectories() bool { return len(d.Limits) == 0 }
+
+// fillDefaults completes the demand once all workloads have been added.
+func (d *demand) fillDefaults() {
+	d.factor = cmp.Or(d.factor, workload.ReplicationFactorDefault)
+	d.EverySeconds = cmp.Or(d.EverySeconds, workload.VolumeEveryDefault)
+	d.Keep = cmp.Or(d.Keep, workload.VolumeKeepDefault)
+	d.HistoryHours = cmp.Or(d.HistoryHours, workload.VolumeHistoryDefault)
+	d.delay = cmp.Or(d.delay, workload.FailoverAfterDefault)
+	d.maxLoss = cmp.Or(d.maxLoss, workload.MaxLossDefault(d.EverySeconds, d.delay))
+	if d.tied() {
+		d.policy = workload.FailoverNone
+	}
+	if d.onlyHostDirectories() {
+		d.factor = 1
+	}
 }
 
 var policiesBySafety = []workload.Failover{
@@ -36,7 +65,18 @@ func (d *demand) add(key string, spec *workload.Spec) {
 	} else if slices.Index(policiesBySafety, spec.Failover) > slices.Index(policiesBySafety, d.policy) {
 		d.policy = spec.Failover
 	}
+	d.delay = max(d.delay, spec.FailoverAfterSeconds)
+	if limit := spec.MaxLossSeconds; limit != 0 {
+		d.maxLoss = min(limit, cmp.Or(d.maxLoss, limit))
+	}
 	for _, v := range spec.Volumes {
+		if v.Backing == workload.BackingHost {
+			if !slices.Contains(d.hostDirectories, v.Name) {
+				d.hostDirectories = append(d.hostDirectories, v.Name)
+			}
+			continue
+		}
+		d.HistoryHours = max(d.HistoryHours, uint32(v.HistoryHours))
 		if every := uint32(v.EverySeconds); every != 0 {
 			d.EverySeconds = min(every, cmp.Or(d.EverySeconds, every))
 		}
@@ -65,17 +105,15 @@ func (c *Controller) readWorkloads() {
 		for slot := range specs[key].Replicas {
 			g := c.touch(specs[key].VolumeGroup(key, slot))
 			if g.demand == nil {
-				g.demand = &demand{slot: slot, Settings: Settings{Limits: map[string]uint64{}}}
+				g.demand = newDemand(slot)
 			}
 			g.demand.add(key, specs[key])
 			g.answered = answer{}
 		}
 	}
 	for _, g := range c.groups {
-		if d := g.demand; d != nil {
-			d.factor = cmp.Or(d.factor, workload.ReplicationFactorDefault)
-			d.EverySeconds = cmp.Or(d.EverySeconds, workload.VolumeEveryDefault)
-			d.Keep = cmp.Or(d.Keep, workload.VolumeKeepDefault)
+		if g.demand != nil {
+			g.demand.fillDefaults()
 		}
 	}
 }
@@ -134,7 +172,7 @@ func (g *group) gate() (start, stop bool, why string) {
 	case l.move.sealing:
 		return false, true, "its volume is moving"
 	case g.local.Replacing:
-		return false, true, "its volume is being restored"
+		return false, true, "its volume is being restored or copied"
 	case !l.open() || g.saved.Fresh:
 		return false, false, cmp.Or(g.local.Problem, "unpacking its volume")
 	}
@@ -169,6 +207,8 @@ func (c *Controller) validate(key string, value []byte) error {
 	if err != nil || len(spec.Volumes) == 0 {
 		return nil
 	}
+	merged := newDemand(0)
+	merged.add(key, spec)
 	for _, otherKey := range slices.Sorted(maps.Keys(c.specs)) {
 		other := c.specs[otherKey]
 		same, g := other.GroupName(otherKey) == spec.GroupName(key), c.find(other.VolumeGroup(otherKey, 0))
@@ -181,6 +221,14 @@ func (c *Controller) validate(key string, value []byte) error {
 			return fmt.Errorf("%s cannot share volumes with %s: a group needs one runtime, and its processes one user",
 				key, otherKey)
 		}
+		if otherKey != key && same {
+			merged.add(otherKey, other)
+		}
+	}
+	merged.fillDefaults()
+	if least := workload.MaxLossMin(merged.EverySeconds, merged.delay); merged.maxLoss < least {
+		return fmt.Errorf("the max_loss of group %s cannot be met with the settings of its workloads: raise it to %v, "+
+			"or lower every= or failover_after", spec.GroupName(key), time.Duration(least)*time.Second)
 	}
 	return nil
 }

@@ -152,12 +152,7 @@ func (s *Store) sync(paths []string) error {
 	if len(paths) > syncEachMax {
 		return disk.SyncFS(s.directory)
 	}
-	for _, path := range paths {
-		if err := disk.Sync(path); err != nil {
-			return err
-		}
-	}
-	return nil
+	return disk.SyncAll(paths)
 }
 
 // Buffer is large enough for Get to detect an oversized file.

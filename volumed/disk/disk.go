@@ -3,6 +3,7 @@ package disk
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"golang.org/x/sys/unix"
 )
@@ -18,13 +20,41 @@ import (
 var Step = func() {}
 
 // Sync flushes a file or directory.
-func Sync(path string) error { return flush(path, unix.Fsync) }
+func Sync(path string) error {
+	Step()
+	return flush(path, fsync)
+}
+
+// fsync is replaced by tests that need a slow disk.
+var fsync = unix.Fsync
+
+// syncsMax is the number of files that SyncAll flushes at a time.
+const syncsMax = 64
+
+// SyncAll flushes files or directories. It does so concurrently, which lets the file system serve many of them with
+// one journal commit and one flush of the device.
+func SyncAll(paths []string) error {
+	Step()
+	failures := make([]error, len(paths))
+	var syncs sync.WaitGroup
+	for first := range min(len(paths), syncsMax) {
+		syncs.Go(func() {
+			for i := first; i < len(paths); i += syncsMax {
+				failures[i] = flush(paths[i], fsync)
+			}
+		})
+	}
+	syncs.Wait()
+	return cmp.Or(failures...)
+}
 
 // SyncFS flushes the file system that holds path.
-func SyncFS(path string) error { return flush(path, unix.Syncfs) }
+func SyncFS(path string) error {
+	Step()
+	return flush(path, unix.Syncfs)
+}
 
 func flush(path string, call func(int) error) error {
-	Step()
 	file, err := os.Open(path)
 	if err != nil {
 		return err

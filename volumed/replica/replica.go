@@ -47,6 +47,8 @@ type Replica struct {
 	Progress atomic.Uint64
 	// Protect makes Prune keep earlier heads, which a hostile owner could otherwise push out with new snapshots.
 	Protect bool
+	// HistoryHours is how far back Prune keeps hourly and daily snapshots.
+	HistoryHours int
 
 	directory string
 	scanner   *snapshot.Scanner
@@ -236,15 +238,29 @@ func (r *Replica) saveLive(epoch, cell, token uint64) error {
 	raw, _ := proto.Marshal(&volumepb.Live{Epoch: epoch, Cell: cell, Token: token})
 	err := disk.WriteRecord(r.path("live.state"), raw)
 	if err == nil {
-		r.live.Epoch, r.live.Cell, r.live.Token = epoch, cell, token
+		r.live.Epoch, r.live.Cell, r.live.Token, r.live.Sealed = epoch, cell, token, false
 	}
 	return err
 }
 
+// Seal records that the head was taken from the live directory, and that nothing writes to it until Own is called.
+//
+// Reading a sealed directory again could produce a different snapshot of the same data, which would then look like a
+// branch: whether preallocated space counts as a hole depends on the page cache.
+func (r *Replica) Seal() error {
+	raw, _ := proto.Marshal(&volumepb.Live{Epoch: r.live.Epoch, Cell: r.live.Cell, Token: r.live.Token, Sealed: true})
+	err := disk.WriteRecord(r.path("live.state"), raw)
+	r.live.Sealed = err == nil
+	return err
+}
+
+// Sealed reports whether Seal was called after the live directory was last in use.
+func (r *Replica) Sealed() bool { return r.live.Sealed && r.Head() != nil }
+
 // Own provides the live directory for an epoch, unpacking the head if necessary. Without any data it fails, unless
 // create is set.
 func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) error {
-	if r.live.Epoch != epoch || r.live.Cell != cell {
+	if r.live.Epoch != epoch || r.live.Cell != cell || r.live.Sealed {
 		if err := r.saveLive(epoch, cell, r.live.Token); err != nil {
 			return err
 		}
@@ -346,10 +362,15 @@ func (r *Replica) Replace(ctx context.Context, tree, operation string) error {
 	return err
 }
 
-// Snapshot captures the live directory. Without a reason, it adds no snapshot if nothing has changed.
+// ReasonExit marks the automatic snapshot that follows the exit of an instance.
+const ReasonExit = "exit"
+
+func isManual(reason string) bool { return reason != "" && reason != ReasonExit }
+
+// Snapshot captures the live directory. It adds no automatic snapshot if nothing has changed.
 func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
 	c, err := r.scanner.Take(ctx, freeze)
-	if head := r.Head(); err != nil || reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+	if head := r.Head(); err != nil || !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return c, err
 	}
 	err = r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
@@ -365,8 +386,10 @@ func (r *Replica) dropLive(ctx context.Context) error {
 	if !r.HasLive() {
 		return nil
 	}
-	if _, err := r.Snapshot(ctx, nil, ""); err != nil {
-		return err
+	if !r.Sealed() {
+		if _, err := r.Snapshot(ctx, nil, ""); err != nil {
+			return err
+		}
 	}
 	r.scanner.Forget()
 	trash := r.Temporary()

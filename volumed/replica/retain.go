@@ -13,8 +13,10 @@ import (
 	"colloid.net/volumed/snapshot"
 )
 
-// manualMin is the least number of manual snapshots that are retained.
-const manualMin = 8
+const (
+	manualMin = 8 // the least number of manual snapshots that are retained
+	exitsMax  = 2 // the number of snapshots with ReasonExit that are retained
+)
 
 // diverged reports whether s is not an ancestor of the newest known snapshot.
 func (r *Replica) diverged(s *snapshot.Snapshot) bool {
@@ -53,12 +55,13 @@ func (r *Replica) History() *volumepb.Reply {
 	return history
 }
 
-// Prune deletes old snapshots and unreferenced chunks. It retains the newest keep automatic snapshots, the newest
-// manual ones, the committed one and all branches.
+// Prune deletes old snapshots and unreferenced chunks. It retains all branches, the committed snapshot, the hourly and
+// daily history, and the newest few of each kind: keep scheduled ones, manual ones and those that followed an exit.
+// The kinds are counted separately so that a workload that crashes in a loop cannot push out the others.
 func (r *Replica) Prune(keep int, committed cas.Hash) error {
-	var automatic, manual int
+	var scheduled, manual, exits int
 	var newer *snapshot.Snapshot
-	protected := r.protected(time.Now())
+	protected, history := r.protected(time.Now()), historyOf(r.History().Snapshots, r.HistoryHours)
 	return r.remove(func(s *snapshot.Snapshot) bool {
 		if protected[s.ID] {
 			return false
@@ -66,17 +69,48 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		if r.diverged(s) {
 			return r.redundant(s)
 		}
-		repeated := newer != nil && bytes.Equal(newer.Manifest, s.Manifest)
+		// A new owner records its predecessor's last snapshot again.
+		repeated := newer != nil && newer.Reason != ReasonExit && bytes.Equal(newer.Manifest, s.Manifest)
 		newer = s
+		var surplus bool
 		switch {
-		case s.Reason != "":
+		case isManual(s.Reason):
 			manual++
-			return manual > max(keep, manualMin) && s.ID != committed
-		case !repeated:
-			automatic++
+			surplus = manual > max(keep, manualMin)
+		case repeated:
+			surplus = true
+		case s.Reason == ReasonExit:
+			exits++
+			surplus = exits > exitsMax
+		default:
+			scheduled++
+			surplus = scheduled > max(keep, 1)
 		}
-		return (repeated || automatic > max(keep, 1)) && s.ID != committed
+		return surplus && s.ID != committed && !history[s.ID]
 	})
+}
+
+// historyOf selects the last snapshot of each hour for up to a day, and of each day (UTC) if hours is longer than
+// that. The snapshots are given newest first. Only periods that have a snapshot count, so neither an outage nor a
+// clock that jumps ahead can expire the history.
+func historyOf(snapshots []*volumepb.Summary, hours int) map[cas.Hash]bool {
+	selected := map[cas.Hash]bool{}
+	pick := func(period time.Duration, count int) {
+		seen := map[int64]bool{}
+		for _, s := range snapshots {
+			// The current period is incomplete, so it is in addition to count.
+			if n := s.Time / int64(period); s.Used && !s.Branch && !seen[n] && len(seen) <= count {
+				seen[n], selected[cas.HashOf(s.Id)] = true, true
+			}
+		}
+	}
+	if hours > 0 {
+		pick(time.Hour, min(hours, 24))
+	}
+	if hours > 24 {
+		pick(day, (hours+23)/24)
+	}
+	return selected
 }
 
 // ProtectFor is how far back Protect reaches.

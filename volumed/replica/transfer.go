@@ -138,7 +138,7 @@ func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
 }
 
 // Follow makes a newer snapshot the head, and removes the live directory, which must be unused. It also copies the
-// manual snapshots that this replica has missed.
+// manual, hourly and daily snapshots that this replica has missed, so that the history outlives its first replicas.
 func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 	s, err := r.Fetch(peer, id)
 	if head := r.Head(); err != nil || head != nil && newestFirst(s, head) >= 0 {
@@ -152,8 +152,10 @@ func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 	}
 	// The head is safe now. A failure below is retried with the next snapshot.
 	history, _ := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
+	timed := historyOf(history.GetSnapshots(), r.HistoryHours)
 	for _, summary := range history.GetSnapshots() {
-		if id := cas.HashOf(summary.Id); summary.Reason != "" && !summary.Branch && r.find(id) == nil {
+		id := cas.HashOf(summary.Id)
+		if wanted := timed[id] || isManual(summary.Reason) && !summary.Branch; wanted && r.find(id) == nil {
 			older, err := r.Fetch(peer, id)
 			if err != nil || older.In(s.Lineage) && newestFirst(s, older) < 0 && r.add(older) != nil {
 				break

@@ -26,7 +26,7 @@ import (
 )
 
 // ErrSlow reports that the changed files could not be captured before the workload had to resume.
-var ErrSlow = errors.New("copying the changed files exceeded the freeze limit: raise freeze= or use btrfs or XFS")
+var ErrSlow = errors.New("the pause exceeded the freeze limit: raise freeze=, use btrfs or XFS, or add --stop to an export")
 
 var errChanged = errors.New("the file changed")
 
@@ -38,6 +38,7 @@ type Freezer func(context.Context) (frozen context.Context, thaw func() error, e
 type Capture struct {
 	Manifest     Extents
 	Time         time.Time
+	Pause        time.Duration // for how long the writers were frozen
 	Bytes, Files uint64
 	Sizes        map[string]uint64 // bytes by volume
 	Method       string            // "subvolume", "reflink" or "copy"
@@ -141,7 +142,7 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 		btrfs: magic == unix.BTRFS_SUPER_MAGIC, links: map[uint64]string{}, kept: map[uint64]*content{}}
 	if s.last != nil && p.walkRoot(ctx, s.root, nil) == nil && p.hash.Sum64() == s.fingerprint {
 		unchanged := *s.last
-		unchanged.Time = p.Time
+		unchanged.Time, unchanged.Pause = p.Time, 0
 		return &unchanged, nil
 	}
 	s.last = nil
@@ -199,7 +200,9 @@ func (p *pass) frozen(ctx context.Context, freeze Freezer, work func(context.Con
 		return err
 	}
 	p.Time = time.Now()
-	if err = errors.Join(work(ctx), thaw()); errors.Is(err, context.DeadlineExceeded) {
+	err = errors.Join(work(ctx), thaw())
+	p.Pause = time.Since(p.Time)
+	if errors.Is(err, context.DeadlineExceeded) {
 		return ErrSlow
 	}
 	return err

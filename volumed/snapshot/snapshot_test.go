@@ -158,10 +158,10 @@ func testRoundTrip(t *testing.T, f *fixture) {
 
 	var archive bytes.Buffer
 	must(t, s.Export(f.store, &archive))
-	if Import(bytes.NewReader(archive.Bytes()[:archive.Len()-1024]), f.dir+"/cut", 0) == nil {
+	if Import(bytes.NewReader(archive.Bytes()[:archive.Len()-1024]), f.dir+"/cut", 0, func(string) {}) == nil {
 		t.Error("imported an archive without its end")
 	}
-	must(t, Import(&archive, f.dir+"/imported", 0))
+	must(t, Import(&archive, f.dir+"/imported", 0, func(string) {}))
 	sameTree(t, f.dir+"/imported", f.root)
 
 	_, err = big.WriteAt([]byte("changed"), 5<<20)
@@ -400,6 +400,6 @@ func FuzzImport(f *testing.F) {
 		f.Add(raw.Bytes())
 	}
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		confined(t, func(_ *fixture, target string) { Import(bytes.NewReader(raw), target, -1) })
+		confined(t, func(_ *fixture, target string) { Import(bytes.NewReader(raw), target, -1, func(string) {}) })
 	})
 }

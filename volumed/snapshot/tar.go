@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -75,8 +76,8 @@ func (r *tailReader) Read(p []byte) (int, error) {
 }
 
 // Import extracts an archive in the layout of Export durably to the new directory root, leaving reserve bytes free.
-// The caller removes root after an error.
-func Import(r io.Reader, root string, reserve int64) error {
+// The caller removes root after an error. dropped is called for each file that loses an attribute.
+func Import(r io.Reader, root string, reserve int64, dropped func(path string)) error {
 	b, err := newBuilder(root)
 	if err != nil {
 		return err
@@ -100,6 +101,9 @@ func Import(r io.Reader, root string, reserve int64) error {
 		if err := checkEntry(e); err != nil {
 			return err
 		}
+		if grantsPrivileges(e) {
+			dropped(h.Name)
+		}
 		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
 			file, err := createAt(parent, name)
 			for offset := int64(0); err == nil && offset < h.Size; offset += int64(len(buffer)) {
@@ -119,6 +123,17 @@ func Import(r io.Reader, root string, reserve int64) error {
 			return fmt.Errorf("%q: %w", h.Name, err)
 		}
 	}
+}
+
+// grantsPrivileges reports whether an entry has attributes that are never restored, because a peer could use them to
+// gain privileges on this host.
+func grantsPrivileges(e *volumepb.Entry) bool {
+	if kind(e) == unix.S_IFREG && e.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
+		return true
+	}
+	return slices.ContainsFunc(e.Xattrs, func(x *volumepb.Xattr) bool {
+		return !allowedXattr(string(x.Name)) && string(x.Name) != "security.selinux" // the host assigns labels
+	})
 }
 
 func entryOf(h *tar.Header) *volumepb.Entry {

@@ -9,20 +9,22 @@ export function volumes() {
   if (!all.length) {
     return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
   }
-  const lost = v => v.lost_to &&
-    `The failover ${f.ago(v.lost_to)} lost any writes ${v.lost_from ? `after ${f.clock(v.lost_from)}` : 'before it'}`;
+  const describe = loss =>
+    `The failover ${f.ago(loss.to)} lost any writes ${loss.from ? `after ${f.clock(loss.from)}` : 'before it'}`;
+  const lost = v => v.losses?.filter(loss => !loss.acknowledged).map(loss => ui.note(describe(loss)));
+  const unreplicated = v => ui.note(v.host_directories && `Not replicated: ${v.host_directories.join(', ')}`);
   return [
     title,
     h('.toolbar', ui.filterInput('Filter by name or state')),
     ui.card('', ui.table('matching volumes', all.filter(v => f.matches(store.view.query, v.name, f.label(v.state))), [
       ['Name', v => h('b', v.name), {sort: v => v.name}],
-      ['State', v => [ui.badge(v.state), ui.note(lost(v))], {sort: v => -f.severity(v.state)}],
+      ['State', v => [ui.badge(v.state), lost(v)], {sort: v => -f.severity(v.state)}],
       ['Workloads', v => h('.list', v.workloads?.map(name => ui.workloadLink(name)))],
       ['Owner', v => [ui.cellLink(v.owner), v.moving_to && [' → ', ui.cellLink(v.moving_to)]]],
-      ['Replicas', replicas],
+      ['Replicas', v => [!v.only_host_directories && replicas(v), unreplicated(v)]],
       ['Failover', v => ui.muted(v.failover ?? f.none)],
       ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
-      ['Last snapshot', v => v.committed ? f.ago(v.committed.time) : 'none', {class: 'number'}],
+      ['Last snapshot', v => v.committed && !v.only_host_directories ? f.ago(v.committed.time) : 'none', {class: 'number'}],
     ])),
   ];
 }

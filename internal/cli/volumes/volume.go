@@ -34,7 +34,7 @@ func VolumeCommand(a *client.App) *cobra.Command {
 	list.Use, list.Example = "ls", "  colloid volume ls"
 	command.AddCommand(list, volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
-		volumeScrubCommand(a))
+		volumeScrubCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a), volumeReleaseCommand(a))
 	return command
 }
 
@@ -60,7 +60,8 @@ func waitsForCommit(command *cobra.Command) *cobra.Command {
 }
 
 func volumeSnapshotCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
+	var stop bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "snapshot VOLUME",
 		Short: "Take a snapshot and wait until it is committed",
 		Long: `Pauses the workload briefly, takes a crash-consistent snapshot and waits until a second cell has it. Manual
@@ -68,7 +69,11 @@ snapshots are retained separately from automatic ones: the newest 8, or keep= if
 		Example: "  colloid volume snapshot db",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
-		reply, err := c.call(c.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT})
+		if err := c.checkHostDirectories(true); err != nil {
+			return err
+		}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: stop}
+		reply, err := c.call(c.Owner, "snapshotting", request)
 		if err != nil {
 			return err
 		}
@@ -78,13 +83,35 @@ snapshots are retained separately from automatic ones: the newest 8, or keep= if
 		}
 		return err
 	})
+	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
+	return command
+}
+
+const stopUsage = "stop the workload for the snapshot instead of pausing it, so that no freeze limit applies"
+
+// checkHostDirectories keeps a snapshot from passing for a complete copy of a group that has host directories. With
+// partial, it only warns, unless nothing else is in the group.
+func (c *volumeClient) checkHostDirectories(partial bool) error {
+	if len(c.HostDirectories) == 0 {
+		return nil
+	}
+	names := strings.Join(c.HostDirectories, ", ")
+	switch {
+	case c.OnlyHostDirectories:
+		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots: back it up on its host", c.Name)
+	case !partial:
+		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: back it up "+
+			"on its host, and add --skip-host-directories", c.Name, names)
+	}
+	c.app.Talk("colloid: the host directory %s is not included", names)
+	return nil
 }
 
 func volumeHistoryCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := onVolume(a, &cobra.Command{
 		Use:     "history VOLUME",
-		Short:   "List snapshots, branches, restores and repairs",
+		Short:   "List snapshots, branches, losses, restores and repairs",
 		Example: "  colloid volume history db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error {
@@ -101,7 +128,7 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 		a.Data("")
 		t := output.NewTable(a.Output, "TIME", "CELL", "EVENT")
 		for _, e := range h.Events {
-			t.Row(e.Time.Format(time.RFC3339), client.CellName(c.status, e.Cell), client.WithHostNames(c.status, e.Text))
+			t.Row(e.Time.Format(time.RFC3339), output.OrDash(client.CellName(c.status, e.Cell)), client.WithHostNames(c.status, e.Text))
 		}
 		return t.Flush()
 	})
@@ -171,17 +198,21 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 
 func volumeExportCommand(a *client.App) *cobra.Command {
 	var id string
+	var stop, partial bool
 	command := onVolume(a, &cobra.Command{
 		Use:   "export VOLUME FILE",
 		Short: "Write a snapshot as a tar archive",
 		Long: `Takes a snapshot and writes it to FILE, or to standard output for "-". The archive has one top-level directory
 for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
-the owner is down.`,
+the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.`,
 		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c",
 		Args:    cobra.ExactArgs(2),
 	}, func(c *volumeClient, arguments []string) error {
+		if err := c.checkHostDirectories(partial); err != nil {
+			return err
+		}
 		if arguments[0] == "-" {
-			return c.export(id, a.Output)
+			return c.export(id, stop, a.Output)
 		}
 		// A failed export must not replace the previous backup.
 		if info, err := os.Lstat(arguments[0]); err == nil && !info.Mode().IsRegular() {
@@ -190,7 +221,7 @@ the owner is down.`,
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
 		if err == nil {
 			defer os.Remove(file.Name())
-			if err = cmp.Or(c.export(id, file), file.Sync(), file.Close()); err == nil {
+			if err = cmp.Or(c.export(id, stop, file), file.Sync(), file.Close()); err == nil {
 				err = os.Rename(file.Name(), arguments[0])
 			}
 		}
@@ -200,12 +231,15 @@ the owner is down.`,
 		return nil
 	})
 	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
+	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
+	command.Flags().BoolVar(&partial, "skip-host-directories", false, "export the other volumes of a group with host directories")
+	command.MarkFlagsMutuallyExclusive("snapshot", "stop")
 	return command
 }
 
-func (c *volumeClient) export(id string, to io.Writer) error {
+func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 	if id == "" {
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
 		if _, err := c.call(c.Owner, "snapshotting", request); err != nil {
 			return exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
 		}
@@ -233,7 +267,10 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
-each volume of the workload, which must have been applied. The rest works like "colloid volume restore".`,
+each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
+
+A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
+any, the files are imported without them, and the exit status is 1.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -285,7 +322,15 @@ func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
 	if bar.clear(); err != nil {
 		return err
 	}
-	return c.replaced(reply, "imported")
+	if err := c.replaced(reply, "imported"); err != nil {
+		return err
+	}
+	for _, note := range reply.Notes {
+		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
+			return exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))
+		}
+	}
+	return nil
 }
 
 func volumeRemoveCommand(a *client.App) *cobra.Command {
@@ -345,14 +390,13 @@ func volumeResolveCommand(a *client.App) *cobra.Command {
 		Long: `A branch holds writes that a previous owner made and the current owner lacks. Without flags, the branches are
 listed. Inspect one with "colloid volume export --snapshot", then --keep or --discard it.
 
---force makes the reachable cell with the newest snapshot the owner, without a majority. Use it only if the missing
-cells are switched off: nothing stops them from writing too. If no reachable cell has any data, add --empty.`,
-		Example: "  colloid volume resolve db\n  colloid volume resolve db --discard 3f9a1c\n  colloid volume resolve db --force",
+--force is the same as "colloid volume promote --yes".`,
+		Example: "  colloid volume resolve db\n  colloid volume resolve db --discard 3f9a1c",
 		Args:    cobra.ExactArgs(1),
 	}), func(c *volumeClient, _ []string) error {
 		switch {
 		case force:
-			return c.force(empty)
+			return c.promote(empty, true)
 		case empty:
 			return errors.New("--empty needs --force")
 		case keep == "" && discard == "":
@@ -406,33 +450,4 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 		c.app.Data("branch %s discarded", s.ID)
 	}
 	return nil
-}
-
-func (c *volumeClient) force(empty bool) error {
-	if c.Serving {
-		return exit.Errorf(exit.Failed, "volume %s is being served by %s, so there is nothing to force", c.Name,
-			client.CellName(c.status, c.Owner))
-	}
-	best := api.VolumeReplica{Cell: c.status.Cell.ID}
-	for _, r := range c.Replicas {
-		order := cmp.Or(cmp.Compare(r.Head.Epoch, best.Head.Epoch), cmp.Compare(r.Head.Number, best.Head.Number))
-		if r.Reachable && (order > 0 || order == 0 && r.Cell == c.Owner) { // the owner also has the later writes
-			best = r
-		}
-	}
-	if !best.HasData && !empty && (best.Cell != c.Owner || best.Head.Number == 0) {
-		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
-	}
-	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
-	c.timeout = min(c.timeout, 30*time.Second)
-	err := c.await(name+" to take over", func() (bool, error) {
-		if c.Epoch != epoch {
-			return true, nil
-		}
-		return false, c.request(api.VolumeRequest{Owner: VolumeCellID(best.Cell), Epoch: epoch, Empty: empty})
-	})
-	if err == nil {
-		c.app.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
-	}
-	return err
 }

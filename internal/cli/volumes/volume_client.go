@@ -144,10 +144,10 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 	if len(reply.Snapshots) == 0 {
 		return "", exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
 	}
-	s, lost := reply.Snapshots[0], c.LostTo
+	s, lost := reply.Snapshots[0], len(c.Losses)
 	id := shortSnapshot(s)
 	return id, c.await("a second cell to copy snapshot "+id, func() (bool, error) {
-		if !c.LostTo.Equal(lost) {
+		if len(c.Losses) > lost {
 			return false, exit.Errorf(exit.Failed, "volume %s failed over; check colloid volume history for %s", c.Name, id)
 		}
 		return cmp.Or(cmp.Compare(c.Committed.Epoch, s.Epoch), cmp.Compare(c.Committed.Number, s.Number)) >= 0, nil
@@ -160,6 +160,7 @@ func shortSnapshot(s *volumepb.Summary) string { return hex.EncodeToString(s.Id[
 type volumeHistory struct {
 	Snapshots []*volumeSnapshot `json:"snapshots"` // newest first
 	Events    []volumeEvent     `json:"events"`    // oldest first
+	Losses    []api.VolumeLoss  `json:"losses,omitempty"`
 }
 
 type volumeSnapshot struct {
@@ -197,7 +198,7 @@ func (c *volumeClient) reachable() (cells []string) {
 
 // history merges the histories of all reachable replicas.
 func (c *volumeClient) history() (*volumeHistory, error) {
-	h, byID := &volumeHistory{Events: []volumeEvent{}}, map[string]*volumeSnapshot{}
+	h, byID := &volumeHistory{Events: []volumeEvent{}, Losses: c.Losses}, map[string]*volumeSnapshot{}
 	for _, cell := range c.reachable() {
 		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
 		if err != nil {
@@ -224,6 +225,9 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 		return cmp.Or(cmp.Compare(b.summary.Epoch, a.summary.Epoch), cmp.Compare(b.summary.Cell, a.summary.Cell),
 			cmp.Compare(b.summary.Number, a.summary.Number))
 	})
+	for _, loss := range c.Losses {
+		h.Events = append(h.Events, volumeEvent{Time: loss.To, Text: "lost any writes " + loss.String()})
+	}
 	slices.SortStableFunc(h.Events, func(a, b volumeEvent) int { return a.Time.Compare(b.Time) })
 	return h, nil
 }

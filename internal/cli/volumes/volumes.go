@@ -5,7 +5,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"colloid.net/internal/cli/client"
 	"colloid.net/internal/cli/exit"
@@ -20,9 +19,9 @@ func VolumesCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "volumes",
 		Short: "List volumes and their replicas",
-		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. COMMITTED is the age of the
-newest snapshot that two cells hold; a failover would lose any later writes. A volume that does not change gets no
-new snapshots.`,
+		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
+seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
+cell would take over by itself, as with fewer than three replicas.`,
 		Example: "  colloid volumes\n  colloid volumes -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -43,7 +42,7 @@ new snapshots.`,
 }
 
 func printVolumes(a *client.App, status *api.Status) error {
-	t := output.NewTable(a.Output, "VOLUME", "STATE", "OWNER", "SIZE", "FAILOVER", "COMMITTED", "REPLICAS")
+	t := output.NewTable(a.Output, "VOLUME", "STATE", "OWNER", "SIZE", "FAILOVER", "AT RISK", "REPLICAS")
 	for _, v := range status.Volumes {
 		var replicas []string
 		for _, r := range v.Replicas {
@@ -53,11 +52,17 @@ func printVolumes(a *client.App, status *api.Status) error {
 				replicas = append(replicas, name+" (down)")
 			}
 		}
-		age := "never"
-		if !v.Committed.Time.IsZero() {
-			age = output.Duration(max(0, int64(time.Since(v.Committed.Time).Seconds()))) + " ago"
+		size, atRisk := volumeSize(v.Bytes), "everything"
+		if !v.AtRisk.From.IsZero() && len(v.Replicas) > 1 {
+			atRisk = output.Duration(int64(v.AtRisk.Duration().Seconds()))
 		}
-		t.Row(v.Name, v.State, output.OrDash(client.CellName(status, v.Owner)), volumeSize(v.Bytes), output.OrDash(v.Failover), age,
+		if v.OnlyHostDirectories {
+			size, replicas = "-", nil
+		}
+		if len(v.HostDirectories) > 0 {
+			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
+		}
+		t.Row(v.Name, v.State, output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
 			output.OrDash(strings.Join(replicas, ", ")))
 	}
 	if err := t.Flush(); err != nil {

@@ -118,10 +118,20 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 	case "held", "stalled", "conflict", "invalid":
 		return exit.NeedsOperator
 	case "ok":
+		running := 0
 		for _, instance := range w.Instances {
-			if instance.Digest != w.Digest && instance.State != "unreachable" {
+			if instance.State == "unreachable" {
+				continue
+			}
+			if instance.Digest != w.Digest {
 				return exit.Failed // an old instance is still running
 			}
+			if instance.State != "exited" {
+				running++
+			}
+		}
+		if running > w.Replicas {
+			return exit.Failed // an instance that was scaled away is still stopping
 		}
 		if !settled || w.Good || w.Replicas == 0 {
 			return exit.OK

@@ -188,8 +188,10 @@ func classifyMetric(name []byte) (Category, wire.CellID) {
 }
 
 func classifyVolume(name []byte) (Category, wire.CellID) {
-	if _, _, removal := cutLastCell(name, ".rm."); removal {
-		return Derived, 0
+	for _, kind := range [...]string{".rm.", ".loss.", ".ack."} {
+		if _, _, found := cutLastCell(name, kind); found {
+			return Derived, 0
+		}
 	}
 	volume, cell, ok := cutLastCell(name[len(PrefixVolume):], ".rep.")
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)

@@ -97,7 +97,8 @@ func IsWorkload(name []byte) bool {
 // NeedsSignature reports whether a key is a workload or a volume removal. After "colloid trust init" their values come
 // from signed statements.
 func NeedsSignature(name []byte) bool {
-	return IsWorkload(name) || hasPrefix(name, PrefixVolume) && CategoryOf(name) == Derived
+	_, _, removal := cutLastCell(name, ".rm.")
+	return IsWorkload(name) || removal && hasPrefix(name, PrefixVolume)
 }
 
 // WorkloadName strips the kind from a workload key: "spread.web" becomes "web".

@@ -69,7 +69,8 @@ func (c *Client) Accept(s *stream.Stream) {
 
 func localOf(s *volumepb.Status) volume.Local {
 	l := volume.Local{Group: s.Group, State: string(s.State), Open: s.Open, Served: s.Served, Captured: s.Captured,
-		Absent: s.Absent, Staged: s.Staged, Used: s.Used, Replacing: s.Replacing, Damaged: s.Damaged, Late: s.Behind,
+		Absent: s.Absent, Staged: s.Staged, Used: s.Used, Replacing: s.Replacing, Damaged: s.Damaged,
+		Pristine: s.Pristine, Closing: s.Closing, Strained: s.Strained,
 		Branches: uint16(min(s.Branches, math.MaxUint16)), Problem: s.Problem, Lease: clock.Instant(s.Lease)}
 	if h := s.Head; h != nil {
 		l.Head = volume.Snapshot{Time: h.Time, Bytes: h.Bytes, Used: h.Used}
@@ -83,7 +84,7 @@ func localOf(s *volumepb.Status) volume.Local {
 func (c *Client) Desire(d volume.Desired) {
 	m := &volumepb.Desired{Group: d.Group, Role: volumepb.Role(d.Role), State: []byte(d.State), Lease: int64(d.Lease),
 		Epoch: d.Epoch, Owner: uint64(d.Owner), Create: d.Create, Target: d.Target[:], Stage: d.Stage,
-		Request: d.Request, Committed: d.Committed[:], Protect: c.Authority.Active()}
+		Source: uint64(d.Source), Request: d.Request, Committed: d.Committed[:], Protect: c.Authority.Active()}
 	for _, id := range d.Replicas {
 		if id != 0 {
 			m.Peers = append(m.Peers, uint64(id))
@@ -91,6 +92,7 @@ func (c *Client) Desire(d volume.Desired) {
 	}
 	if s := d.Settings; s != nil {
 		m.EverySeconds, m.Keep, m.FreezeMilliseconds, m.Limits = s.EverySeconds, s.Keep, s.FreezeMilliseconds, s.Limits
+		m.HistoryHours = s.HistoryHours
 	}
 	c.Link.Send(&volumepb.Command{Body: &volumepb.Command_Desired{Desired: m}})
 }

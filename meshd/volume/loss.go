@@ -1,0 +1,197 @@
+package volume
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+// This file works out which writes a takeover would lose, and keeps the record of those that were lost. Times are Unix
+// nanoseconds. Both ends of a period normally come from the owner's clock, so that skew between cells does not matter.
+
+// exposure is what a replica knows about the writes that its snapshots lack.
+type exposure struct {
+	ballot   Ballot // the ownership that leaseEnd refers to
+	leaseEnd int64  // no lease that this replica or its voters granted lasts longer
+
+	snapshot Position
+	current  int64 // when snapshot last equalled the live directory
+}
+
+// assumeLease covers the case that this process has not heard from the owner. Its predecessor may have granted a lease
+// just before it exited.
+func (g *group) assumeLease() {
+	if c := &g.want.Config; g.exposure.ballot != c.Ballot {
+		g.exposure.ballot = c.Ballot
+		g.exposure.leaseEnd = g.host.Wall().Add(c.lease() + c.extension()).UnixNano()
+	}
+}
+
+// noteHeartbeat learns from a heartbeat of the current owner. g.beat is still the previous one.
+func (g *group) noteHeartbeat(m *message) {
+	e := &g.exposure
+	if m.Head == g.head() {
+		e.snapshot, e.current = m.Head.Position, m.Captured
+	}
+	if m.Sent == 0 {
+		return
+	}
+	if reordered := m.Sent < g.beat.Sent && e.ballot == m.Config.Ballot; reordered {
+		e.leaseEnd = max(e.leaseEnd, m.LeaseEnd)
+	} else {
+		e.ballot, e.leaseEnd = m.Config.Ballot, m.LeaseEnd
+	}
+}
+
+// currentAt returns the last moment at which a snapshot, taken at the given time, is known to have equalled the live
+// directory. A volume that does not change gets no new snapshots, so that moment can be much later.
+func (g *group) currentAt(snapshot Position, taken int64) int64 {
+	latest := taken
+	if g.exposure.snapshot == snapshot {
+		latest = max(latest, g.exposure.current)
+	}
+	uid := g.best().UID
+	for i := range g.reports {
+		e := &g.reports[i]
+		described := e.Head.Position
+		if e.Config.Owner == e.cell {
+			described = e.Committed
+		}
+		if described == snapshot && e.Config.UID == uid {
+			latest = max(latest, e.Current)
+		}
+	}
+	return latest
+}
+
+// withinMaxLoss reports whether a takeover with this cell's head loses no more than the operator has accepted. The
+// answer is reliable once a majority has answered a poll, because every lease was granted by one of those cells.
+func (g *group) withinMaxLoss() bool {
+	head := g.head()
+	return time.Duration(g.exposure.leaseEnd-g.currentAt(head.Position, head.Time)) <= g.want.Config.maxLoss()
+}
+
+// writesUntil returns the time after which the owner of a config cannot have written, according to the replicas'
+// reports. That is the present, unless a majority has stopped granting leases.
+func (g *group) writesUntil(c *config) int64 {
+	var end int64
+	silent := 0
+	for _, id := range c.members() {
+		if e := g.reportOf(id); g.available(id) && e.Config.Ballot == c.Ballot && e.LeaseEnd != 0 {
+			silent++
+			end = max(end, e.LeaseEnd)
+		}
+	}
+	if c.Policy == workload.FailoverQuorum && !c.Sole && silent >= c.majority() {
+		return end
+	}
+	return g.host.Wall().UnixNano()
+}
+
+// loss is the value of volume.<group>.loss.<ID>, whose ID is To. The keys stay until the volume is removed.
+type loss struct {
+	UID      uint64
+	From, To int64
+}
+
+// Verdicts are the values of volume.<group>.ack.<ID>.
+const (
+	verdictAcknowledged = "acknowledged"
+	verdictUndone       = "undone" // the previous owner came back with the writes
+)
+
+func lossID(id uint64) string { return fmt.Sprintf("%016x", id) }
+
+func (g *group) lossKey(id uint64) string {
+	return schema.PrefixVolume + g.name + ".loss." + lossID(id)
+}
+func (g *group) verdictKey(id uint64) string {
+	return schema.PrefixVolume + g.name + ".ack." + lossID(id)
+}
+
+func (g *group) lossChanged(id uint64, value []byte) {
+	delete(g.losses, id)
+	var l loss
+	if _, ok := decode(value, &l); ok {
+		if g.losses == nil {
+			g.losses = map[uint64]loss{}
+		}
+		g.losses[id] = l
+	}
+}
+
+func (g *group) verdictChanged(id uint64, value []byte) {
+	delete(g.verdicts, id)
+	if len(value) > 0 {
+		if g.verdicts == nil {
+			g.verdicts = map[uint64]string{}
+		}
+		g.verdicts[id] = string(value)
+	}
+}
+
+// recordLoss publishes a loss. The config has room only for the latest one.
+func (g *group) recordLoss(from, to int64) {
+	if _, known := g.losses[uint64(to)]; to != 0 && !known {
+		g.host.Publish(g.lossKey(uint64(to)), encode(&loss{g.want.Config.UID, from, to}, ""))
+	}
+}
+
+// undoLoss withdraws the loss that ends at the given time.
+func (g *group) undoLoss(to int64) {
+	if to != 0 {
+		g.host.Publish(g.verdictKey(uint64(to)), []byte(verdictUndone))
+	}
+}
+
+// recordLateWrites reports what an owner without fencing wrote between a takeover and the moment it learned of it.
+func (l *leader) recordLateWrites(successor *config) {
+	if l.demand != nil && l.open() && l.expiry() > l.host.Now() {
+		now := l.host.Wall().UnixNano()
+		l.recordLoss(min(successor.LostTo, now), now)
+	}
+}
+
+// lossesOf returns the losses of the volume that a config describes, oldest first.
+func (g *group) lossesOf(c *config) (list []api.VolumeLoss) {
+	all := map[uint64]loss{}
+	maps.Copy(all, g.losses)
+	if c.LostTo != 0 {
+		all[uint64(c.LostTo)] = loss{c.UID, c.LostFrom, c.LostTo}
+	}
+	for _, id := range slices.Sorted(maps.Keys(all)) {
+		if l := all[id]; l.UID == c.UID && g.verdicts[id] != verdictUndone {
+			list = append(list, api.VolumeLoss{ID: lossID(id), Period: periodOf(l.From, l.To),
+				Acknowledged: g.verdicts[id] == verdictAcknowledged})
+		}
+	}
+	return list
+}
+
+func periodOf(from, to int64) api.Period { return api.Period{From: timeOf(from), To: timeOf(to)} }
+
+// acknowledgeLosses clears the alarms of the losses with the given IDs.
+func (g *group) acknowledgeLosses(ids []string) {
+	c := g.best()
+	for _, l := range g.lossesOf(&c) {
+		if id, err := strconv.ParseUint(l.ID, 16, 64); err == nil && slices.Contains(ids, l.ID) {
+			g.host.Publish(g.verdictKey(id), []byte(verdictAcknowledged))
+		}
+	}
+}
+
+// forgetLosses deletes the records of a volume that is being removed.
+func (g *group) forgetLosses() {
+	for _, id := range slices.Sorted(maps.Keys(g.losses)) {
+		g.host.Publish(g.lossKey(id), nil)
+	}
+	for _, id := range slices.Sorted(maps.Keys(g.verdicts)) {
+		g.host.Publish(g.verdictKey(id), nil)
+	}
+}

@@ -1,0 +1,173 @@
+package volume
+
+import (
+	"slices"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/workload"
+)
+
+// move is a planned change of owner. The target first unpacks a fresh snapshot while the instances run. Then the owner
+// seals the volume, the target copies the last delta, and the owner wins the next epoch on the target's behalf.
+type move struct {
+	to      wire.CellID
+	since   clock.Instant // start of the current phase
+	request uint64
+	precopy Position // the snapshot that the target must unpack before the instances stop
+	sealing bool
+	reason  moveReason
+}
+
+// moveReason distinguishes the moves that cannot wait for the target to unpack a snapshot.
+type moveReason uint8
+
+const (
+	placing      moveReason = iota
+	shuttingDown            // the host is stopping, and its instances have already exited
+	givingBack              // the deposed owner has returned before any instance has run here
+)
+
+// deposedOwner returns the owner that this cell replaced, as long as the volume could return to it without loss.
+func (l *leader) deposedOwner() wire.CellID {
+	c := &l.saved.Config
+	id := c.Deposed.Owner
+	if id == l.self || !c.has(id) || !l.local.Pristine {
+		return 0
+	}
+	ack := &l.peer(id).ack
+	hasLostItsData := ack.Head.Ballot != c.Deposed || ack.Head.before(c.Base)
+	if l.responsive(id) && hasLostItsData {
+		return 0
+	}
+	return id
+}
+
+// urgentMove returns a move that begins with sealing, or the zero move.
+func (l *leader) urgentMove() move {
+	c := &l.saved.Config
+	ready := func(id wire.CellID) bool {
+		return c.has(id) && l.usable(id) && l.responsive(id) && !l.peer(id).ack.Failing
+	}
+	if id := l.deposedOwner(); id != 0 && ready(id) {
+		return move{to: id, reason: givingBack}
+	}
+	if l.local.Closing && c.Policy != workload.FailoverNone {
+		for _, id := range l.candidates() {
+			if ready(id) {
+				return move{to: id, reason: shuttingDown}
+			}
+		}
+	}
+	return move{}
+}
+
+// destination returns the cell that should own the volume instead of this one, or 0.
+func (l *leader) destination() wire.CellID {
+	if runner := l.host.Helper("runnerd"); runner.Expected && !runner.Working() && !l.move.sealing {
+		return 0 // the instances could not be stopped
+	}
+	if l.saved.Config.Tied {
+		if i := slices.IndexFunc(l.candidates(), l.usable); l.released && i >= 0 {
+			return l.candidates()[i]
+		}
+		return 0
+	}
+	target := l.target()
+	if target != 0 && l.usable(target) {
+		return target
+	}
+	if target != 0 && target != l.self && l.member(l.self).Closed { // the first choice failed, but this cell must be emptied
+		for _, id := range l.candidates() {
+			if l.usable(id) {
+				return id
+			}
+		}
+	}
+	unpackFailed := !l.open() && l.local.Problem != ""
+	if !unpackFailed && (l.demand != nil || !l.member(l.self).Closed) {
+		return 0
+	}
+	for _, id := range l.saved.Config.members() {
+		if l.usable(id) && l.responsive(id) {
+			return id
+		}
+	}
+	return l.spare()
+}
+
+func (l *leader) planMove() {
+	m, now := &l.move, l.host.Now()
+	if m.sealing {
+		if l.sealingFailed() {
+			l.logf(controller.LevelWarning, "the move to cell %v failed; resuming here", m.to)
+			l.peer(m.to).shunned, *m = now, move{}
+		}
+		return
+	}
+	if urgent := l.urgentMove(); urgent.to != 0 && l.leased() && l.synced() && l.settled() {
+		*m = urgent
+		m.sealing, m.since, m.request = true, now, uint64(now)
+		return
+	}
+	l.prepareMove()
+}
+
+func (l *leader) sealingFailed() bool {
+	m := &l.move
+	if !l.usable(m.to) || !l.responsive(m.to) || l.since(m.since) > sealTimeout {
+		return true
+	}
+	if m.reason == givingBack && l.deposedOwner() != m.to { // an instance was faster
+		return true
+	}
+	failing := l.peer(m.to).ack.Failing || !l.sealed() && l.local.Problem != ""
+	return failing && l.since(m.since) > learnerTimeout && !l.readyToHandOver()
+}
+
+// prepareMove chooses the target of a planned move, and seals the volume once the target has unpacked a snapshot.
+func (l *leader) prepareMove() {
+	m, now := &l.move, l.host.Now()
+	if m.to != 0 && l.peer(m.to).ack.Failing && !l.peer(m.to).ack.Staged && l.since(m.since) > learnerTimeout {
+		l.peer(m.to).shunned = now
+	}
+	// A move that is making progress does not start over just because the first choice may be tried again.
+	if to := l.destination(); to != m.to && (to == 0 || m.to == 0 || !l.usable(m.to) || l.lastFailure(to) == 0) {
+		*m = move{to: to, since: now}
+	}
+	if m.to == 0 || !l.leased() || l.local.Replacing || !l.synced() || !l.settled() || !l.saved.Config.has(m.to) {
+		return
+	}
+	ack := &l.peer(m.to).ack
+	if !ack.Staged || !l.responsive(m.to) {
+		return
+	}
+	if m.request == 0 {
+		m.request = uint64(now)
+	}
+	if m.precopy.Number == 0 && (l.local.Served == m.request || !l.open()) {
+		m.precopy = l.head().Position
+	}
+	if m.precopy.Number != 0 && !ack.Head.before(m.precopy) {
+		m.sealing, m.since, m.request = true, now, m.request+1
+	}
+}
+
+func (l *leader) sealed() bool {
+	return l.move.sealing && l.local.Served == l.move.request && l.local.Open == 0
+}
+
+func (l *leader) readyToHandOver() bool {
+	if !l.sealed() {
+		return false
+	}
+	ack := &l.peer(l.move.to).ack
+	switch l.move.reason {
+	case givingBack:
+		return l.deposedOwner() == l.move.to
+	case shuttingDown:
+		return ack.Head == l.head()
+	}
+	return ack.Head == l.head() && ack.Staged
+}
