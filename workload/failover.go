@@ -64,17 +64,18 @@ func (s *Spec) whyNoTakeover() string {
 func (s *Spec) checkFailover(l *problems) {
 	why := s.whyNoTakeover()
 	if len(s.HostDirectories()) > 0 {
-		l.need(s.Failover == FailoverDefault || s.Failover == FailoverNone, "failover", "has no effect, because %s", why)
+		l.need(s.Failover == FailoverDefault || s.Failover == FailoverNone, "failover", "has no effect because %s, expected no such line", why)
 	}
 	if delay := s.FailoverAfterSeconds; delay != 0 {
-		l.need(why == "", "failover_after", "has no effect, because %s", why)
+		l.need(why == "", "failover_after", "has no effect because %s, expected no such line", why)
 		l.need(delay >= FailoverAfterMin && delay <= FailoverAfterMax, "failover_after", "%d seconds, expected 5s to 12h", delay)
 	}
 	if s.MaxLossSeconds == 0 {
 		return
 	}
-	l.need(why == "", "max_loss", "has no effect, because %s", why)
-	l.need(s.Failover != FailoverAP, "max_loss", "cannot be kept with failover ap, where both sides of a partition may write")
+	l.need(why == "", "max_loss", "has no effect because %s, expected no such line", why)
+	l.need(s.Failover != FailoverAP, "max_loss", "cannot be kept with failover ap, where both sides of a partition may write, "+
+		"expected quorum")
 	l.need(s.MaxLossSeconds <= MaxLossMax, "max_loss", "%d seconds, expected at most 720h", s.MaxLossSeconds)
 	var every uint32
 	for _, v := range s.Volumes {

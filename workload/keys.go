@@ -48,7 +48,7 @@ func init() {
 		"mem":                {"256mb|1gb", 1, 1, false, readMemory},
 		"disk":               {"512mb|10gb", 1, 1, false, readDisk},
 		"pids":               {"NUMBER", 1, 1, false, readPids},
-		"volume":             {volumeUsage, 2, 7, true, readVolume},
+		"volume":             {volumeUsage, 2, 9, true, readVolume},
 		"project":            {"NAME", 1, 1, false, readProject},
 		"group":              {"NAME", 1, 1, false, readGroup},
 		"replication_factor": {"NUMBER", 1, 1, false, readReplicationFactor},
