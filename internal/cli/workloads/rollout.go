@@ -126,7 +126,7 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 			if instance.Digest != w.Digest {
 				return exit.Failed // an old instance is still running
 			}
-			if instance.State != "exited" {
+			if instance.ExitCode == nil {
 				running++
 			}
 		}
