@@ -35,6 +35,7 @@ require (
 	github.com/vishvananda/netlink v1.3.1
 	github.com/vishvananda/netns v0.0.5
 	github.com/zeebo/blake3 v0.2.4
+	go.etcd.io/raft/v3 v3.7.0
 	go.podman.io/storage v1.65.1
 	go.uber.org/zap v1.28.0
 	golang.org/x/crypto v0.59.0

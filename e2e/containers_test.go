@@ -48,7 +48,7 @@ func startContainers(t *testing.T, more func(registry string, cell int) string) 
 
 // startContainersOn is like startContainers but calls a hook before the first cell starts.
 func startContainersOn(t *testing.T, more func(registry string, cell int) string,
-	before func(*cluster.Cluster) error,
+	before func(*cluster.Cluster) error, helpers ...string,
 ) *containers {
 	t.Helper()
 	needRoot(t, "containers are started by root alone")
@@ -59,7 +59,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 		t.Skip("needs a static busybox for the images: Debian package busybox-static")
 	}
 	c := &containers{credentials: filepath.Join(t.TempDir(), "credentials")}
-	c.fixture = startWith(t, cluster.Options{CellArguments: []string{"--credentials", c.credentials}, Policy: func(cl *cluster.Cluster, cell int) (string, error) {
+	c.fixture = startWith(t, cluster.Options{Helpers: helpers, CellArguments: []string{"--credentials", c.credentials}, Policy: func(cl *cluster.Cluster, cell int) (string, error) {
 		if c.registry == nil && before != nil {
 			if err := before(cl); err != nil {
 				return "", err

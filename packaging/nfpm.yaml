@@ -16,9 +16,9 @@ description: |-
 recommends: [ca-certificates]
 overrides:
   deb:
-    depends: ["systemd (>= 252)"]
+    depends: ["systemd (>= 252)", e2fsprogs]
   rpm:
-    depends: ["systemd >= 252"]
+    depends: ["systemd >= 252", e2fsprogs]
 rpm:
   buildhost: localhost
 contents:

@@ -39,7 +39,7 @@ func TestPackagingScriptsParse(t *testing.T) {
 }
 
 func TestUnitsAnnounceRestarts(t *testing.T) {
-	for _, name := range []string{"meshd", "runnerd", "bpfd", "volumed", "gwd"} {
+	for _, name := range []string{"meshd", "runnerd", "bpfd", "volumed", "gwd", "blockd", "mountd"} {
 		if signal := strings.Join(values(t, "colloid-"+name+".service", "RestartKillSignal"), " "); signal != "SIGUSR2" {
 			t.Errorf("%s is restarted with %q, which the other cells would take for a failure", name, signal)
 		}

@@ -90,7 +90,8 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	s := reflect.ValueOf(*full())
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
-		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" {
+		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" ||
+			name == "Replication" {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
@@ -282,6 +283,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
 		s.Project, s.Generation = "shop", 1
+		s.Replication = ReplicationSync
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()
 		if changed := s.InstanceDigest() != all; changed == placementOnly[name] {

@@ -29,6 +29,7 @@ var effects = map[string]string{
 	"TestVolumePartitionByPolicy":                  "failover",
 	"TestVolumeShortFaultsLoseNothing":             "failover_after",
 	"TestVolumeWaitsBeyondMaxLoss":                 "max_loss",
+	"TestSyncVolumeLosesNoAcknowledgedWrite":       "replication",
 	"TestVolumeReplicationFactor":                  "replication_factor",
 	"TestEdgesShareALocalCABehindAVIP":             "ingress",
 	"TestVIPServesClientsHostsAndContainers":       "vip",

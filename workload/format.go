@@ -76,6 +76,7 @@ func (s *Spec) lines() []line {
 		w.put("volume", volume.words()...)
 	}
 	w.putIf(s.Group != "", "group", s.Group)
+	w.putIf(s.Replication != ReplicationDefault, "replication", s.Replication.String())
 	w.putIf(s.ReplicationFactor != 0, "replication_factor", decimal(uint32(s.ReplicationFactor)))
 	w.putIf(s.Capabilities != 0, "capabilities", CapabilityNames(s.Capabilities))
 	w.putIf(s.Deterministic, "deterministic", "true")

@@ -90,7 +90,7 @@ func TestEveryKeyIsFormatted(t *testing.T) {
 	all := Format("job.x", fullJob()) +
 		Format("stateful.x", full()) + Format("wasm.x", &Spec{Runtime: RuntimeWasm, Image: "https://a/b",
 		Capabilities: 1, Deterministic: true, NoFailover: true}) +
-		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b"})
+		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b", Replication: ReplicationSync})
 	for key := range keys {
 		if key == "secret" || key == "file" {
 			continue // the spec stores only their digest

@@ -51,6 +51,7 @@ func init() {
 		"volume":             {volumeUsage, 2, 9, true, readVolume},
 		"project":            {"NAME", 1, 1, false, readProject},
 		"group":              {"NAME", 1, 1, false, readGroup},
+		"replication":        {"sync|snapshot", 1, 1, false, readReplication},
 		"replication_factor": {"NUMBER", 1, 1, false, readReplicationFactor},
 		"capabilities":       {"NAME[,NAME...]", 1, 1, false, readCapabilities},
 		"deterministic":      {"true|false", 1, 1, false, readDeterministic},

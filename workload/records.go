@@ -94,6 +94,7 @@ var recordCodecs = []recordCodec{
 			s.VIPs[i].Edges = true
 		}
 	}},
+	numberRecord(0xd8, func(s *Spec) *uint8 { return (*uint8)(&s.Replication) }),
 }
 
 func codecOf(kind byte) *recordCodec {

@@ -153,6 +153,7 @@ type Spec struct {
 	Volumes       []Volume
 	Group         string // workloads of one group share volumes by name and run on the same cell
 
+	Replication          Replication
 	ReplicationFactor    uint8
 	Command              []string // replaces the image's entrypoint (OCI); for a process: not used
 	Arguments            []string

@@ -47,7 +47,7 @@ type VolumeOptions struct {
 	EverySeconds       uint16 // interval between snapshots
 	Keep               uint8  // newest snapshots retained
 	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
-	SizeMiB            uint32 // size above which an alarm is raised; 0 means no limit
+	SizeMiB            uint32 // a quota if synchronous, otherwise the size above which an alarm is raised; 0 means none
 	HistoryHours       uint16 // how far back hourly and daily snapshots are retained
 }
 
@@ -152,6 +152,7 @@ func (v Volume) words() []string {
 }
 
 func (s *Spec) checkVolumeOptions(l *problems) {
+	s.checkReplication(l)
 	s.checkFailover(l)
 	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Group, NameLengthMax)
@@ -175,6 +176,9 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 
 // clearReplication removes the settings that can change without restarting an instance.
 func (s *Spec) clearReplication() {
+	if s.Replication == ReplicationSnapshot {
+		s.Replication = ReplicationDefault
+	}
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
 	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {

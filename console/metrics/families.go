@@ -59,8 +59,11 @@ var (
 	volumeState     = define("volume_state", "volume state", "1 for the volume's current state.")
 	volumeSize      = define("volume_size_bytes", "volume", "Size of the volume's data.")
 	volumeFactor    = define("volume_replication_factor", "volume", "Desired replicas.")
-	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold a snapshot.")
+	volumeReplicas  = define("volume_replicas", "volume", "Reachable replicas that hold the data.")
 	volumeCommitted = define("volume_committed_timestamp_seconds", "volume", "Time of the newest replicated snapshot.")
+	volumeCapacity  = define("volume_capacity_bytes", "volume", "Size of a synchronous volume's device.")
+	volumeFlush     = define("volume_flush_seconds", "volume", "Recent average time that a flush of a synchronous volume takes.")
+	volumeLag       = define("volume_replica_lag_bytes", "volume cell", "Writes that a replica of a synchronous volume lacks, up to 64 MiB.")
 
 	vipAnnounced = define("vip_announced", "vip", "1 if a gateway announces the address.")
 	vipGateways  = define("vip_gateways", "vip", "Live cells that can announce the address.")

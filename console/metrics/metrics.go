@@ -160,7 +160,10 @@ func (s *scrape) volumes() {
 	for _, v := range s.status.Volumes {
 		var available float64
 		for _, r := range v.Replicas {
-			available += oneIf(r.Member && r.Reachable && r.Head.Number > 0)
+			available += oneIf(r.Member && r.Reachable && (r.Head.Number > 0 || r.HasData))
+		}
+		if v.Replication == api.ReplicationSync {
+			s.syncVolume(&v)
 		}
 		s.add(volumeState, 1, v.Name, v.State)
 		s.add(volumeSize, float64(v.Bytes), v.Name)
@@ -168,6 +171,19 @@ func (s *scrape) volumes() {
 		s.add(volumeReplicas, available, v.Name)
 		if !v.Committed.Time.IsZero() {
 			s.add(volumeCommitted, float64(v.Committed.Time.Unix()), v.Name)
+		}
+	}
+}
+
+func (s *scrape) syncVolume(v *api.VolumeStatus) {
+	s.add(volumeCapacity, float64(v.Capacity), v.Name)
+	if !v.Serving {
+		return // only an owner measures the rest
+	}
+	s.add(volumeFlush, v.FlushSeconds, v.Name)
+	for _, r := range v.Replicas {
+		if r.Member {
+			s.add(volumeLag, float64(r.LagBytes), v.Name, r.Cell)
 		}
 	}
 }

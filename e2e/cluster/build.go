@@ -25,6 +25,8 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	"./cmd/gwd",
 	"./cmd/edged",
 	"./cmd/controld",
+	"./cmd/blockd",
+	"./cmd/mountd",
 }))
 
 // Build compiles packages of this module into a directory, statically, and returns it.

@@ -1,7 +1,7 @@
 # Builds disk1 to disk3 in $1: Debian 12 with the modules of the unpacked kernel package $2. /root holds two versions
 # of the Colloid package and a container image.
 work=$1 kernel=$2 root=$1/root
-packages=systemd,systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,bpftool
+packages=systemd,systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,bpftool,e2fsprogs
 base=${kernel%/*}/debian-$(echo $packages | cksum | cut -d' ' -f1).tar
 if [ ! -e "$base" ]; then
 	mmdebstrap --quiet --variant=apt --include=$packages --format=tar bookworm "$base.new"

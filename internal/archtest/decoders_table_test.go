@@ -5,6 +5,17 @@ const delegatesTo = "delegates to "
 
 // unfuzzed maps "package function" to the reason why that decoder has no fuzz target.
 var unfuzzed = map[string]string{
+	"blockd file.Read":                    "copies bytes unparsed",
+	"blockd mount.Read":                   "copies bytes unparsed",
+	"blockd/store Store.ReadImage":        "copies bytes unparsed",
+	"blockd/replica Device.Read":          "reads only what its own replica has encoded",
+	"blockd loadKey":                      "reads 32 bytes from its own file",
+	"blockd volume.open":                  "passes its own file to protobuf",
+	"blockd volume.receive":               delegatesTo + "readMessage",
+	"ipc/holder Conn.Receive":             "passes its input to encoding/json",
+	"mountd keeper.finishStep":            "reads the output of its own program",
+	"meshd/syncvolume Controller.Command": "passes its input to encoding/json",
+
 	"meshd/cell/keyring Keyring.Receive": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 	"meshd/cell/keyring Keyring.command": "needs a running cell; FuzzKeyOffer in meshd/sim covers it",
 	"meshd/cell/keyring Keyring.read":    "needs a running cell; FuzzKeyOffer in meshd/sim covers it",

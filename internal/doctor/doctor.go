@@ -56,6 +56,8 @@ type Host struct {
 	Address   netip.Addr // the bind address, or zero for all
 	Port      uint16     // the mesh port
 	Running   bool       // a cell is running, so Port is rightly in use
+
+	MountPolicy string // the absolute path of mountd's policy
 }
 
 // report adds a finding to the current check.
@@ -68,7 +70,7 @@ func (h Host) Check() (findings []Finding) {
 		run  func(report) (summary string)
 	}{
 		{"kernel", h.kernel}, {"cgroups", h.cgroups}, {"firewall", h.firewall},
-		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk},
+		{"mtu", h.mtu}, {"port", h.port}, {"disk", h.disk}, {"volumes", h.syncVolumes},
 	} {
 		before := len(findings)
 		summary := c.run(func(level, text, fix string) { findings = append(findings, Finding{c.name, level, text, fix}) })

@@ -31,7 +31,7 @@ type HelperSpec struct {
 	NeedsRoot bool
 	// Device is a device file that User may be unable to open. The launcher opens it and passes it as --device-fd.
 	Device string
-	// OnDemand marks a client of the API socket that meshd does not command. It runs only while its policy has work
+	// OnDemand marks a helper that meshd does not command. It runs only while its policy has work
 	// for it.
 	OnDemand bool
 	// UIDFlag is the flag that tells meshd the user of such a client.
@@ -82,6 +82,20 @@ var Helpers = []HelperSpec{
 		Args: func(o Options) []string {
 			return []string{"--socket", filepath.Join(o.RunDirectory, SocketName),
 				"--trust-policy", filepath.Join(o.ConfigDirectory, "trust.policy")}
+		},
+	},
+	{
+		Name: "blockd", Feature: "synchronous volumes", User: "colloid-blockd", NeedsRoot: true,
+		Capabilities: []uintptr{unix.CAP_SYS_RESOURCE}, // PR_SET_IO_FLUSHER; dropped before anything else runs
+	},
+	{
+		Name: "mountd", Feature: "mounts of synchronous volumes", NeedsRoot: true, OnDemand: true,
+		LeaveSignal: unix.SIGUSR1, // helper.ReleaseSignal
+		Capabilities: []uintptr{
+			unix.CAP_SYS_ADMIN,    // mount FUSE and ext4, and attach loop devices
+			unix.CAP_SYS_RESOURCE, // grow a mounted file system
+			unix.CAP_DAC_OVERRIDE, // connect to blockd's socket
+			unix.CAP_CHOWN,        // take the root of a volume away from its previous group
 		},
 	},
 }

@@ -18,15 +18,17 @@ type HelloReply struct {
 
 // Status answers CodeStatus. NeedsHuman decides exit code 3.
 type Status struct {
-	Cell       CellSelf         `json:"cell"`
-	Cells      []CellInfo       `json:"cells"`
-	Network    NetworkInfo      `json:"network"`
-	Workloads  []WorkloadStatus `json:"workloads"`
-	Volumes    []VolumeStatus   `json:"volumes,omitempty"`
-	Conflicts  []ConflictInfo   `json:"conflicts"`
-	Alarms     []Alarm          `json:"alarms"`
-	NeedsHuman bool             `json:"needs_human"`
-	Metrics    []Metric         `json:"metrics,omitempty"`
+	Cell      CellSelf         `json:"cell"`
+	Cells     []CellInfo       `json:"cells"`
+	Network   NetworkInfo      `json:"network"`
+	Workloads []WorkloadStatus `json:"workloads"`
+	Volumes   []VolumeStatus   `json:"volumes,omitempty"`
+	// SyncCells lists the cells, alive or not, that accept replicas of synchronous volumes.
+	SyncCells  []string       `json:"sync_cells,omitempty"`
+	Conflicts  []ConflictInfo `json:"conflicts"`
+	Alarms     []Alarm        `json:"alarms"`
+	NeedsHuman bool           `json:"needs_human"`
+	Metrics    []Metric       `json:"metrics,omitempty"`
 
 	ClusterNetwork *ClusterNetwork `json:"cluster_network,omitempty"` // nil if the cell has none
 	VIPs           []VIPInfo       `json:"vips,omitempty"`

@@ -20,10 +20,19 @@ type VolumeRequest struct {
 	Empty bool   `json:"empty,omitempty"` // Owner may start without data
 }
 
+// ReplicationSync is the value of VolumeStatus.Replication for a synchronous volume.
+const ReplicationSync = "sync"
+
 // VolumeStatus describes the volumes of one replica of a workload, or of a group of workloads.
 type VolumeStatus struct {
 	Name      string   `json:"name"`
 	Workloads []string `json:"workloads"` // empty if the workloads were deleted
+	// Replication is sync for a synchronous volume, and empty for one that is replicated by snapshots.
+	Replication string `json:"replication,omitempty"`
+	// Capacity is the size of a synchronous volume's device in bytes, and FlushSeconds the recent average time that its
+	// owner waited for a flush to reach a majority.
+	Capacity     uint64  `json:"capacity,omitempty"`
+	FlushSeconds float64 `json:"flush_seconds,omitempty"`
 	// HostDirectories names the volumes of the group that are directories of the owner's host. They are in no snapshot
 	// or replica.
 	HostDirectories []string `json:"host_directories,omitempty"`
@@ -95,6 +104,8 @@ type VolumeReplica struct {
 	Member    bool           `json:"member"` // in the replica set; otherwise it is joining, retiring or holds a branch
 	Reachable bool           `json:"reachable"`
 	Head      VolumeSnapshot `json:"head,omitzero"`
+	Voter     bool           `json:"voter,omitempty"`     // synchronous: counts towards the majority
+	LagBytes  uint64         `json:"lag_bytes,omitempty"` // synchronous: the writes that it lacks, up to 64 MiB
 	HasData   bool           `json:"has_data"`
 	Branches  int            `json:"branches,omitempty"`
 	Problem   string         `json:"problem,omitempty"`

@@ -28,6 +28,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/daemon/apiserver"
 	"colloid.net/meshd/daemon/assembly"
+	"colloid.net/meshd/daemon/helpers/blockclient"
 	"colloid.net/meshd/daemon/helpers/bpfclient"
 	"colloid.net/meshd/daemon/helpers/gwclient"
 	"colloid.net/meshd/daemon/helpers/helperlink"
@@ -42,6 +43,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/network/vip"
+	"colloid.net/meshd/syncvolume"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/workloads"
 	"golang.org/x/sys/cpu"
@@ -100,6 +102,7 @@ type Daemon struct {
 	cell        *cell.Cell
 	assembly    *assembly.Assembly
 	volumes     volumeclient.Client
+	blockd      blockclient.Client
 	bpfd        bpfclient.Client
 	gwd         gwclient.Client
 	started     bool // Cell.Start has been called
@@ -293,6 +296,7 @@ func (d *Daemon) assemble(config cell.Config, seed [32]byte) {
 	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
 		Volumes:      volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64, Uplink: new(uplink).works},
+		SyncVolumes:  syncvolume.Config{Desire: d.blockd.Desire, Random: config.Random.Uint64},
 		Bodies:       (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Restarts:     restart.Config{Recovered: d.helpersSteady},
 		Cell:         config,

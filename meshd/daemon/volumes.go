@@ -3,9 +3,11 @@ package daemon
 import (
 	"time"
 
+	"colloid.net/meshd/daemon/helpers/blockclient"
 	"colloid.net/meshd/daemon/helpers/helperlink"
 	"colloid.net/meshd/daemon/helpers/volumeclient"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/syncvolume"
 	"colloid.net/meshd/volume"
 )
 
@@ -14,6 +16,8 @@ func (d *Daemon) bindVolumes() {
 		Authority: d.cell.Authority()}
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
 	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
+	d.blockd = blockclient.Client{Link: d.link(syncvolume.HelperName), Controller: d.assembly.SyncVolumes}
+	helperlink.Bind(d.blockd.Link, "synchronous volumes", &d.blockd)
 }
 
 // shutDown stops the daemon after telling the replicas of its volumes that this is not a failure.

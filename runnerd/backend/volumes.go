@@ -15,6 +15,7 @@ import (
 
 	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/shim"
+	"colloid.net/workload"
 )
 
 const volumeRetry = 100 * time.Millisecond
@@ -26,10 +27,17 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 		return func() {}, nil
 	}
 	group := j.Spec.VolumeGroup(j.Key, j.ID.Slot)
+	root := fence.LiveDirectory(volumed, group)
+	if j.Spec.Replication == workload.ReplicationSync {
+		// The holder of the group's mount takes volumed's place. It listens in the group's own directory.
+		mountd := filepath.Join(volumed, "../mountd")
+		root = fence.LiveDirectory(mountd, group)
+		volumed = fence.GroupDirectory(mountd, group)
+	}
 	for reported := ""; ctx.Err() == nil; time.Sleep(volumeRetry) {
 		conn, order, err := fence.Open(volumed, group, 0, 0)
 		if err == nil {
-			j.VolumeRoot = fence.LiveDirectory(volumed, group)
+			j.VolumeRoot = root
 			return func() { conn.Close() }, shim.UseVolume(j.Config.Directory, volumed, group, order.Token)
 		}
 		if reported != err.Error() {

@@ -5,7 +5,7 @@ import * as ui from '../ui.js';
 
 export function volumes() {
   const all = store.status.volumes ?? [];
-  const title = ui.heading('Volumes', 'A failover loses the writes made since the last snapshot. Unchanged data gets no new snapshot.');
+  const title = ui.heading('Volumes', 'Unless a volume is synchronous, a failover loses the writes made since its last snapshot.');
   if (!all.length) {
     return [title, ui.card('', ui.empty('volumes', 'No volumes', 'Add `volume data /data` to a stateful workload.'))];
   }
@@ -24,20 +24,26 @@ export function volumes() {
       ['Replicas', v => [!v.only_host_directories && replicas(v), unreplicated(v)]],
       ['Failover', v => ui.muted(v.failover ?? f.none)],
       ['Size', v => f.bytes(v.bytes), {class: 'number', sort: v => v.bytes}],
-      ['Last snapshot', v => v.committed && !v.only_host_directories ? f.ago(v.committed.time) : 'none', {class: 'number'}],
+      ['Last snapshot', lastSnapshot, {class: 'number'}],
     ])),
   ];
 }
 
-function replicaState(r, committed) {
+function lastSnapshot(v) {
+  if (v.replication === 'sync') return 'synchronous';
+  return v.committed && !v.only_host_directories ? f.ago(v.committed.time) : 'none';
+}
+
+function replicaState(r, {committed, replication}) {
   if (!r.reachable) return 'unreachable';
   if (r.problem) return 'failed';
+  if (replication === 'sync') return r.member && r.has_data ? 'ok' : 'pending';
   if (!r.head || !committed) return 'pending';
   return (r.head.epoch - committed.epoch || r.head.number - committed.number) < 0 ? 'behind' : 'ok';
 }
 
 function replicas(v) {
-  const all = (v.replicas ?? []).map(r => ({...r, name: f.cellName(r.cell), state: replicaState(r, v.committed)}))
+  const all = (v.replicas ?? []).map(r => ({...r, name: f.cellName(r.cell), state: replicaState(r, v)}))
     .sort((a, b) => f.compare(a.name, b.name));
   return [
     h('.list', all.map(r => ui.badge(r.state, r.state === 'ok' ? r.name : `${r.name}: ${r.state}`))),

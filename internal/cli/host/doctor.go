@@ -156,6 +156,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 		findings = append(findings, doctor.Units()...)
 	}
 	host := doctor.Host{Files: os.DirFS("/"), Port: PortDefault, Directory: launcher.DefaultDirectory(a.Root, a.Variable)}
+	host.MountPolicy, _ = filepath.Abs(filepath.Join(a.Cell.Config, "mountd.policy")) // fails only without a working directory
 	if bind, err := ParseEndpoint("bind", a.Cell.Bind); err == nil {
 		host.Address, host.Port = bind.Addr(), bind.Port()
 	}

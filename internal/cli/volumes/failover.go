@@ -39,6 +39,8 @@ keeps its later writes as a branch.`,
 func (c *volumeClient) successor() api.VolumeReplica {
 	preference := func(r api.VolumeReplica) int {
 		switch {
+		case c.Replication == api.ReplicationSync && r.Cell == c.status.Cell.ID:
+			return 3 // only the local cell can promote itself
 		case r.Cell == c.Owner:
 			return 2
 		case slices.Contains(c.Candidates, r.Cell):
@@ -63,6 +65,8 @@ func (c *volumeClient) successor() api.VolumeReplica {
 // describeLoss returns what making a replica the owner gives up.
 func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	switch {
+	case c.Replication == api.ReplicationSync:
+		return "without a majority, this loses any writes that only the missing cells have"
 	case successor.Cell == c.Owner && successor.Head.Number != 0:
 		return "it keeps its own data, but any takeover by the missing cells is overruled or overrules it"
 	case c.OnlyHostDirectories:

@@ -48,6 +48,9 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 			if err := c.refresh(); err != nil {
 				return err
 			}
+			if err := c.checkKind(command); err != nil {
+				return err
+			}
 			return run(c, arguments[1:])
 		})
 	}

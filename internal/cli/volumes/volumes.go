@@ -21,7 +21,8 @@ func VolumesCommand(a *client.App) *cobra.Command {
 		Short: "List volumes and their replicas",
 		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
-cell would take over by itself, as with fewer than three replicas.`,
+cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas has
+nothing at risk.`,
 		Example: "  colloid volumes\n  colloid volumes -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -55,6 +56,9 @@ func printVolumes(a *client.App, status *api.Status) error {
 		size, atRisk := volumeSize(v.Bytes), "everything"
 		if !v.AtRisk.From.IsZero() && len(v.Replicas) > 1 {
 			atRisk = output.Duration(int64(v.AtRisk.Duration().Seconds()))
+		}
+		if v.Replication == api.ReplicationSync {
+			atRisk = syncRisk(&v)
 		}
 		if v.OnlyHostDirectories {
 			size, replicas = "-", nil

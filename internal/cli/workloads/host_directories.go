@@ -35,7 +35,7 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 }
 
 func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *desired, name string) bool {
-	if d.spec.Runtime != workload.RuntimeOCI {
+	if d.spec.Runtime != workload.RuntimeOCI || d.spec.Replication == workload.ReplicationSync {
 		return false
 	}
 	mounted := false

@@ -15,6 +15,7 @@ import (
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/network/ingress"
 	"colloid.net/meshd/network/vip"
+	"colloid.net/meshd/syncvolume"
 	"colloid.net/meshd/volume"
 	"colloid.net/meshd/workloads"
 )
@@ -26,6 +27,7 @@ type Config struct {
 	Restarts     restart.Config
 	Orchestrator workloads.Config
 	Volumes      volume.Config // without Desire, volumes are not replicated
+	SyncVolumes  syncvolume.Config
 	Network      network.Config
 	VIPs         vip.Config
 	Outbox       observer.Outbox
@@ -38,6 +40,7 @@ type Assembly struct {
 	Restarts     *restart.Controller
 	Orchestrator *workloads.Orchestrator
 	Volumes      *volume.Controller
+	SyncVolumes  *syncvolume.Controller
 	Network      *network.Controller
 	VIPs         *vip.Controller
 	Observer     *observer.Controller
@@ -53,10 +56,10 @@ func New(config Config) *Assembly {
 	a.Orchestrator = workloads.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
 	workloads := a.Orchestrator.Registration()
 	if config.Volumes.Desire != nil {
-		a.Volumes = volume.New(a.Cell.Host(), a.Orchestrator, config.Volumes)
-		a.Orchestrator.SetVolumes(a.Volumes)
-		a.Cell.Register(a.Volumes.Registration())
-		workloads.Evacuator = a.Volumes.Evacuator(workloads.Evacuator)
+		a.Volumes = volume.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
+		a.SyncVolumes = syncvolume.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
+		a.registerVolumes()
+		workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
 		config.Restarts.Prepared = a.Volumes.PreparedForRestart
 	}
 	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)

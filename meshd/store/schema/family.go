@@ -194,5 +194,8 @@ func classifyVolume(name []byte) (Category, wire.CellID) {
 		}
 	}
 	volume, cell, ok := cutLastCell(name[len(PrefixVolume):], ".rep.")
+	if !ok {
+		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".sync.")
+	}
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)
 }

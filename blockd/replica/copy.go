@@ -1,0 +1,185 @@
+package replica
+
+import (
+	"encoding/json"
+	"math"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"colloid.net/blockd/store"
+)
+
+const (
+	extentsPerReply = 4
+	copyRetry       = 2 * time.Second
+)
+
+// CopyRequest asks a leader for the next extents that have changed since a log index.
+type CopyRequest struct {
+	Term   uint64
+	Since  uint64
+	Cursor int64 // the first extent to consider
+}
+
+// CopyReply answers a CopyRequest.
+type CopyReply struct {
+	CopyRequest
+	State      store.State // the leader's applied state when it read the extents
+	Newest     uint64      // no sector of the leader's image was newer than this index
+	FirstIndex uint64      // of the leader's log
+	Extents    []Extent    // in ascending order; none if the round is complete
+}
+
+// Extent is a part of an image.
+type Extent struct {
+	Number  int64
+	Changed uint64 // the index of the last entry that changed it
+	Data    []byte
+}
+
+type copyPhase uint8
+
+const (
+	marking   copyPhase = iota // a checkpoint records that the image is about to be mixed
+	receiving                  // extents arrive
+	saving                     // a checkpoint makes them durable
+)
+
+// imageCopy is a follower's attempt to catch up with a leader whose log no longer reaches back far enough.
+//
+// The follower fetches the changed extents in rounds, while the leader keeps writing. After a round, every sector is at
+// least as new as the state at which the round began. If the leader still has the entries since then, that state is
+// given to Raft as a snapshot, and the log does the rest. Otherwise the next round fetches what has changed since.
+type imageCopy struct {
+	leader  uint64
+	phase   copyPhase
+	request CopyRequest
+	sent    time.Duration
+	base    store.State // the state at which the round began
+	seen    uint64      // the leader's applied index in the last reply
+	newest  uint64      // no sector is newer than this index
+	before  uint64      // the store's MixedUntil before the copy
+}
+
+func (c *imageCopy) needsCheckpoint() bool { return c.phase != receiving }
+
+func (r *Replica) beginCopy(leader, term uint64) {
+	// The leader's heartbeats bring this replica into its term first.
+	if term != r.raft.BasicStatus().GetTerm() || (r.copy != nil && r.copy.request.Term == term) {
+		return
+	}
+	r.cancelCopy()
+	r.copy = &imageCopy{leader: leader, request: CopyRequest{Term: term, Since: r.store.State.Index}, before: r.store.MixedUntil}
+	r.store.MixedUntil = math.MaxUint64
+}
+
+// cancelCopy must be called before an entry is applied, since that may put older data into extents already copied.
+func (r *Replica) cancelCopy() {
+	if c := r.copy; c != nil {
+		r.store.MixedUntil = max(c.before, c.newest)
+		r.copy = nil
+	}
+}
+
+func (r *Replica) requestExtents() {
+	r.copy.sent = r.config.Now()
+	r.config.Send(&Message{From: r.id, To: r.copy.leader, Request: new(r.copy.request)})
+}
+
+func (r *Replica) retryCopy() {
+	switch c := r.copy; {
+	case c == nil:
+	case c.request.Term != r.raft.BasicStatus().GetTerm():
+		r.cancelCopy()
+	case c.phase == receiving && r.config.Now()-c.sent >= copyRetry:
+		r.requestExtents()
+	}
+}
+
+// continueCopy is called when the checkpoint that the copy was waiting for is durable.
+func (r *Replica) continueCopy() error {
+	c := r.copy
+	if c.phase == marking {
+		c.phase = receiving
+		r.requestExtents()
+		return nil
+	}
+	if c.before == math.MaxUint64 {
+		c.before = 0 // a restart interrupted an earlier copy, which cannot have brought anything that this leader lacks
+	}
+	r.cancelCopy()
+	data, err := json.Marshal(store.Snapshot{State: c.base, MixedUntil: r.store.MixedUntil})
+	if err != nil {
+		return err
+	}
+	metadata := &pb.SnapshotMetadata{Index: new(c.base.Index), Term: new(c.base.Term), ConfState: c.base.ConfState()}
+	return r.raft.Step(&pb.Message{Type: pb.MsgSnap.Enum(), From: new(c.leader), To: new(r.id), Term: new(c.request.Term),
+		Snapshot: &pb.Snapshot{Metadata: metadata, Data: data}})
+}
+
+func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
+	state := &r.store.State
+	// A new leader must answer too, because it may need this follower to commit its first entry.
+	isCurrent := r.isLeader() && request.Term == r.raft.BasicStatus().GetTerm()
+	if !isCurrent || request.Cursor < 0 || indexOf(state.Members, to) < 0 {
+		return nil
+	}
+	reply := &CopyReply{CopyRequest: *request, State: state.Clone()}
+	reply.FirstIndex, reply.Newest = r.store.Bounds()
+	if r.leading() {
+		reply.Newest = state.Index
+	}
+	size := r.store.Identity().ExtentSize
+	for cursor := request.Cursor; len(reply.Extents) < extentsPerReply; {
+		number, changed := r.store.NextChange(cursor, request.Since)
+		if changed == 0 || number*size >= state.Size {
+			break
+		}
+		extent := Extent{Number: number, Changed: changed, Data: make([]byte, min(size, state.Size-number*size))}
+		if err := r.store.ReadImage(extent.Data, number*size); err != nil {
+			return err
+		}
+		reply.Extents = append(reply.Extents, extent)
+		cursor = number + 1
+	}
+	r.config.Send(&Message{From: r.id, To: to, Reply: reply})
+	return nil
+}
+
+func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
+	c := r.copy
+	if c == nil || c.phase != receiving || from != c.leader || reply.CopyRequest != c.request {
+		return nil
+	}
+	// A delayed reply to an earlier copy can match the request, but hold data from before this round.
+	if reply.State.Index < max(c.seen, c.request.Since) {
+		return nil
+	}
+	if c.request.Cursor == 0 {
+		c.base = reply.State
+	}
+	c.seen = reply.State.Index
+	c.newest = max(c.newest, reply.Newest)
+	size := r.store.Identity().ExtentSize
+	for _, extent := range reply.Extents {
+		if extent.Number < c.request.Cursor || extent.Number >= SizeMax/size || int64(len(extent.Data)) > size {
+			return errMalformed
+		}
+		if err := r.store.WriteImage(extent.Data, extent.Number*size, extent.Changed); err != nil {
+			return err
+		}
+		c.request.Cursor = extent.Number + 1
+	}
+	switch {
+	case len(reply.Extents) > 0:
+	case c.base.Index+1 >= reply.FirstIndex:
+		c.phase = saving
+		return nil
+	default:
+		c.request.Since = c.base.Index
+		c.request.Cursor = 0
+	}
+	r.requestExtents()
+	return nil
+}

@@ -1,0 +1,208 @@
+package replica
+
+import (
+	"errors"
+	"sync/atomic"
+	"unsafe"
+)
+
+// Errors of a Device.
+var (
+	// ErrWait means that nothing was done, and that the caller should try again after the replica's next event.
+	ErrWait = errors.New("the device is waiting for its replicas")
+	// ErrDeposed means that the device will never work again, because another replica may have changed the volume.
+	ErrDeposed = errors.New("another cell has taken over the volume")
+	// ErrRange means that a request is too large or lies outside the device.
+	ErrRange = errors.New("the request is out of range")
+)
+
+// StageSize returns the bytes of memory that Attach needs for a replica with the given size of log.
+func StageSize(logSize int64) int {
+	return stageHeaderSize + 2*(limitsFor(logSize).batch+operationHeaderSize)
+}
+
+// The stage starts with one word, so that a process that is killed never leaves half an update. Its low bits are the
+// length of the staged operations, and its high bits count the batches that the mount has written to the log.
+const (
+	stageHeaderSize = 8
+	lengthBits      = 22
+)
+
+// Device is the block device that one mount sees.
+//
+// A write completes once it is in the stage, which is memory that lives as long as the mount. Staged writes go to the
+// log in numbered batches. Whenever the replica has become the leader again, after a restart or an outage, the device
+// compares its count of batches with the replicated state. The mount continues only if none of its batches was lost and
+// no other mount has written since, because only then do the kernel's caches still match the volume.
+type Device struct {
+	replica *Replica
+	writer  uint64
+	word    *atomic.Uint64
+	stage   []byte
+	term    uint64 // in which the comparison last succeeded
+	deposed bool
+}
+
+// Attach returns the device of a mount, and deposes any earlier one. writer is a random number, other than 0, that
+// identifies the mount. stage has StageSize bytes, is aligned to 8 bytes, and is zero for a new mount.
+func (r *Replica) Attach(writer uint64, stage []byte) *Device {
+	r.Detach()
+	r.device = &Device{replica: r, writer: writer, stage: stage[stageHeaderSize:]}
+	r.device.word = (*atomic.Uint64)(unsafe.Pointer(&stage[0]))
+	r.Campaign()
+	return r.device
+}
+
+// Detach deposes the current device, if there is one.
+func (r *Replica) Detach() {
+	if r.device != nil {
+		r.device.deposed = true
+		r.device = nil
+	}
+}
+
+// Deposed reports whether the device has stopped working for good.
+func (d *Device) Deposed() bool { return d.deposed }
+
+func (d *Device) sequence() uint64 { return d.word.Load() >> lengthBits }
+func (d *Device) staged() []byte   { return d.stage[:d.word.Load()&(1<<lengthBits-1)] }
+
+// Ready returns nil if the device can serve requests, and otherwise ErrWait or ErrDeposed.
+func (d *Device) Ready() error {
+	r := d.replica
+	if d.deposed {
+		return ErrDeposed
+	}
+	if r.err != nil || !r.leading() {
+		return ErrWait
+	}
+	state := &r.store.State
+	if d.term == state.Term {
+		return nil
+	}
+	if _, last := r.store.Bounds(); state.Index < last {
+		return ErrWait
+	}
+	wroteLast := state.Writer == d.writer
+	switch {
+	case wroteLast && state.Sequence == d.sequence():
+	case wroteLast && state.Sequence == d.sequence()+1:
+		// The previous process died between logging a batch and counting it.
+		d.word.Store(state.Sequence << lengthBits)
+	case d.sequence() == 0:
+		// A new mount claims the volume before its first read, which ends any earlier mount.
+		if err := d.logBatch(); err != nil {
+			return err
+		}
+	default:
+		d.deposed = true
+		return ErrDeposed
+	}
+	d.term = state.Term
+	return nil
+}
+
+// logBatch moves the staged operations to the log.
+func (d *Device) logBatch() error {
+	r := d.replica
+	if !r.hasRoom() {
+		return ErrWait
+	}
+	next := d.sequence() + 1
+	var refusal error
+	r.run(func() error {
+		refusal = r.raft.Propose(newBatch(d.writer, next, d.staged()))
+		return nil
+	})
+	if refusal != nil || r.err != nil {
+		return ErrWait
+	}
+	d.word.Store(next << lengthBits)
+	return nil
+}
+
+func (d *Device) add(o operation) error {
+	if err := d.Ready(); err != nil {
+		return err
+	}
+	r := d.replica
+	if !o.within(r.store.State.Size) || len(o.data) > r.limits.batch {
+		return ErrRange
+	}
+	if len(d.staged()) >= r.limits.batch {
+		if err := d.logBatch(); err != nil {
+			return err
+		}
+	}
+	staged := o.appendTo(d.staged())
+	d.word.Store(d.sequence()<<lengthBits | uint64(len(staged)))
+	return nil
+}
+
+// Write writes at most 1/256 of the log's size. The data is durable only after a flush.
+func (d *Device) Write(p []byte, offset int64) error {
+	return d.add(operation{kind: opWrite, offset: offset, length: int64(len(p)), data: p})
+}
+
+// Zero is like Write with zeros, and has no limit on the length.
+func (d *Device) Zero(offset, length int64) error {
+	return d.add(operation{kind: opZero, offset: offset, length: length})
+}
+
+// Read fills p with what was last written, whether it was flushed or not.
+func (d *Device) Read(p []byte, offset int64) error {
+	if err := d.Ready(); err != nil {
+		return err
+	}
+	r := d.replica
+	if !(operation{offset: offset, length: int64(len(p))}).within(r.store.State.Size) {
+		return ErrRange
+	}
+	if r.err = d.read(p, offset); r.err != nil {
+		return ErrWait
+	}
+	return nil
+}
+
+func (d *Device) read(p []byte, offset int64) error {
+	s := d.replica.store
+	if err := s.ReadImage(p, offset); err != nil {
+		return err
+	}
+	_, last := s.Bounds()
+	for index := s.State.Index + 1; index <= last; index++ {
+		e, err := s.Entry(index)
+		if err == nil && isBatch(e) {
+			err = overlay(p, offset, e.Data[batchHeaderSize:])
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return overlay(p, offset, d.staged())
+}
+
+// Size returns the size of the device in bytes.
+func (d *Device) Size() (int64, error) {
+	err := d.Ready()
+	return d.replica.store.State.Size, err
+}
+
+// Flush starts to make all earlier writes durable, and returns the argument for Flushed.
+func (d *Device) Flush() (ticket uint64, err error) {
+	if err = d.Ready(); err == nil && len(d.staged()) > 0 {
+		err = d.logBatch()
+	}
+	return d.sequence(), err
+}
+
+// Flushed returns nil once a majority of the voters has synced the writes that preceded a Flush.
+func (d *Device) Flushed(ticket uint64) error {
+	if state := &d.replica.store.State; d.replica.err == nil && state.Writer == d.writer && state.Sequence >= ticket {
+		return nil
+	}
+	if err := d.Ready(); err != nil {
+		return err
+	}
+	return ErrWait
+}

@@ -1,0 +1,167 @@
+package replica
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/blockd/store"
+)
+
+// MembersMax limits the members of a volume, including those that are joining or leaving.
+const MembersMax = 12
+
+// membership is a leader's knowledge of the other members.
+type membership struct {
+	wanted []store.Member
+	heard  map[uint64]time.Duration // when each last answered
+	// commits holds the commit index at each of the last ticks, oldest first. Under load no follower ever has the newest
+	// entry, so the oldest of these is the bar for being current.
+	commits  [4]uint64
+	proposed uint64 // the index of the last change that this replica proposed
+}
+
+// Progress is a leader's view of one member.
+type Progress struct {
+	Responding bool
+	// Current is set if the member responds and has everything that was committed a second ago.
+	Current bool
+	// Lag is the log space of the entries that the member lacks, in bytes. It is at most the size of the log.
+	Lag int64
+}
+
+func (r *Replica) progress() []Progress {
+	members := r.store.State.Members
+	all := make([]Progress, len(members))
+	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+		heard, ever := r.members.heard[id]
+		p := &all[indexOf(members, id)]
+		p.Responding = id == r.id || (ever && r.config.Now()-heard < promiseTime)
+		p.Current = p.Responding && progress.Match > 0 && progress.Match >= r.members.commits[0]
+		p.Lag = r.store.BytesAfter(progress.Match)
+	})
+	return all
+}
+
+func indexOf(members []store.Member, replica uint64) int {
+	return slices.IndexFunc(members, func(m store.Member) bool { return m.Replica == replica })
+}
+
+// SetMembers sets the configuration that this replica works towards while it leads, one change at a time. It adds a
+// member as a learner, and lets it vote once it is current. It takes a vote away only after all promotions are done,
+// and only if a majority of the remaining voters is current. It does nothing unless it is itself a wanted voter.
+func (r *Replica) SetMembers(wanted []store.Member) { r.members.wanted = wanted }
+
+func (r *Replica) reconfigure() {
+	m := &r.members
+	if m.commits[0] == 0 {
+		m.commits = [...]uint64{r.store.State.Index, r.store.State.Index, r.store.State.Index, r.store.State.Index}
+	}
+	copy(m.commits[:], m.commits[1:])
+	m.commits[len(m.commits)-1] = r.raft.BasicStatus().GetCommit()
+
+	self := indexOf(m.wanted, r.id)
+	_, last := r.store.Bounds()
+	changing := r.store.State.Index < min(m.proposed, last)
+	if self < 0 || !m.wanted[self].Voter || changing || !r.hasRoom() {
+		return
+	}
+	kind, member, found := nextChange(r.store.State.Members, r.progress(), m.wanted)
+	if !found {
+		return
+	}
+	change := &pb.ConfChange{Type: kind.Enum(), NodeId: new(member.Replica)}
+	change.Context = binary.LittleEndian.AppendUint64(nil, member.Cell)
+	if r.raft.ProposeConfChange(change) == nil {
+		m.proposed = last + 1
+	}
+}
+
+// nextChange returns the next step from members towards wanted.
+func nextChange(members []store.Member, progress []Progress, wanted []store.Member) (pb.ConfChangeType, store.Member, bool) {
+	for _, m := range members {
+		if !m.Voter && indexOf(wanted, m.Replica) < 0 {
+			return pb.ConfChangeRemoveNode, m, true
+		}
+	}
+	var ready, behind []store.Member // learners that should vote
+	for _, w := range wanted {
+		switch i := indexOf(members, w.Replica); {
+		case i < 0:
+			return pb.ConfChangeAddLearnerNode, w, len(members) < MembersMax
+		case !w.Voter || members[i].Voter:
+		case progress[i].Current:
+			ready = append(ready, w)
+		default:
+			behind = append(behind, w)
+		}
+	}
+	voters, current := countVoters(members, progress)
+	// Two voters stop when either fails, so a single voter waits until it can pass through that state quickly.
+	if len(ready) > 0 && (voters > 1 || len(ready) > 1 || len(behind) == 0) {
+		return pb.ConfChangeAddNode, ready[0], true
+	}
+	if len(ready)+len(behind) > 0 {
+		return 0, store.Member{}, false
+	}
+	// Voters that are not current go first, because the majority does not depend on them.
+	for _, isCurrent := range []bool{false, true} {
+		for i, m := range members {
+			w := indexOf(wanted, m.Replica)
+			staysVoter := w >= 0 && wanted[w].Voter
+			if !m.Voter || staysVoter || progress[i].Current != isCurrent {
+				continue
+			}
+			if isCurrent {
+				current--
+			}
+			return pb.ConfChangeAddLearnerNode, m, current > (voters-1)/2
+		}
+	}
+	return 0, store.Member{}, false
+}
+
+func countVoters(members []store.Member, progress []Progress) (voters, current int) {
+	for i, m := range members {
+		if !m.Voter {
+			continue
+		}
+		voters++
+		if progress[i].Current {
+			current++
+		}
+	}
+	return voters, current
+}
+
+func (r *Replica) applyMembership(e *pb.Entry) error {
+	change, member, err := decodeChange(e.Data)
+	if err != nil {
+		return err
+	}
+	r.raft.ApplyConfChange(change)
+	state := &r.store.State
+	state.MembersIndex = e.GetIndex()
+	state.Members = slices.DeleteFunc(state.Members, func(m store.Member) bool { return m.Replica == member.Replica })
+	if change.GetType() == pb.ConfChangeRemoveNode {
+		delete(r.members.heard, member.Replica)
+	} else {
+		state.Members = append(state.Members, member)
+	}
+	return nil
+}
+
+func decodeChange(data []byte) (*pb.ConfChange, store.Member, error) {
+	change := &pb.ConfChange{}
+	if proto.Unmarshal(data, change) != nil || len(change.Context) != 8 || change.GetNodeId() == raft.None {
+		return nil, store.Member{}, errMalformed
+	}
+	member := store.Member{Replica: change.GetNodeId(), Cell: binary.LittleEndian.Uint64(change.Context)}
+	member.Voter = change.GetType() == pb.ConfChangeAddNode
+	return change, member, nil
+}

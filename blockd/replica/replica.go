@@ -1,0 +1,492 @@
+// Package replica replicates one block device with Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014).
+//
+// It guarantees that once [Device.Flushed] has reported a flush as complete, every later mount on any replica sees the
+// writes that preceded the flush. docs/design/sync-volumes.md has the argument.
+//
+// A Replica is a deterministic state machine. Its driver supplies the files, the clock, the network and a way to run
+// slow disk operations, and must serialize all calls.
+package replica
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"math"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+
+	"colloid.net/blockd/store"
+)
+
+const (
+	// TickInterval is how often the driver calls Tick.
+	TickInterval = 250 * time.Millisecond
+	// leaseTime is how long an owner may serve after it sent a heartbeat that a majority answered.
+	leaseTime = 1500 * time.Millisecond
+	// promiseTime is how long a replica withholds its vote after hearing from a leader. It exceeds leaseTime by a
+	// margin for clock drift and for the time that it takes to pause a workload.
+	promiseTime = 2 * time.Second
+	// electionTime is how long a candidate waits for votes, each of which needs a disk write.
+	electionTime = time.Second
+)
+
+// Config holds a replica's dependencies.
+type Config struct {
+	Files store.Files
+	// Now returns the time on a clock that keeps running while the host is suspended.
+	Now func() time.Duration
+	// Send queues a message, which may be lost, delayed or reordered. It returns false if it dropped the message.
+	Send func(*Message) bool
+	// Background calls run concurrently with the replica, and then calls done as it would call a method.
+	Background func(run func() error, done func(error))
+}
+
+// Replica is one member of a volume's Raft group.
+type Replica struct {
+	config Config
+	store  *store.Store
+	raft   *raft.RawNode
+	id     uint64
+	limits limits
+	err    error
+
+	firstTerm uint64 // the term when the replica was opened
+
+	syncing, checkpointing bool
+	unsynced               bool          // the log has records that no sync in progress covers
+	responses              []*pb.Message // wait for the next sync
+
+	// No replica but promisee gets this replica's vote before promiseEnd.
+	promisee   uint64
+	promiseEnd time.Duration
+	campaigned time.Duration
+	lease      time.Duration
+
+	members membership
+	copy    *imageCopy
+	device  *Device
+}
+
+// limits bound the memory that a replica uses. They follow from the size of its log.
+type limits struct {
+	batch  int   // bytes at which a batch of writes becomes an entry, and the size of the largest write
+	window int64 // log space that the leader fills with entries that are not yet applied
+	margin int64 // log space that only votes, snapshots and other small records may use
+}
+
+func limitsFor(logSize int64) limits {
+	return limits{batch: int(logSize / 256), window: logSize / 16, margin: logSize / 8}
+}
+
+// Open loads a replica that store.Create has initialized.
+func Open(config Config) (r *Replica, err error) {
+	s, err := store.Open(config.Files)
+	if err != nil {
+		return nil, err
+	}
+	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
+	r.members.heard = map[uint64]time.Duration{}
+	r.run(func() error {
+		r.raft, err = raft.NewRawNode(&raft.Config{
+			ID: r.id, Storage: s, Applied: s.State.Index,
+			// Only a leader is ticked. It sends heartbeats to renew its lease, so it needs few of Raft's own.
+			HeartbeatTick: 4, ElectionTick: 12,
+			PreVote: true, CheckQuorum: true, StepDownOnRemoval: true, DisableProposalForwarding: true,
+			AsyncStorageWrites: true,
+			MaxSizePerMsg:      uint64(r.limits.window / 4), MaxInflightMsgs: 1024, MaxInflightBytes: uint64(r.limits.window),
+			Logger: quietLogger{&raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)}},
+		})
+		if err == nil {
+			r.firstTerm = r.raft.BasicStatus().GetTerm()
+			// The previous process may have made a promise, most likely to the replica that it voted for.
+			r.promise(r.raft.BasicStatus().GetVote())
+		}
+		return err
+	})
+	return r, r.err
+}
+
+// quietLogger does not even format the messages that Raft logs for each write. It still panics when asked to.
+type quietLogger struct{ raft.Logger }
+
+func (quietLogger) Infof(string, ...any) {}
+
+// Err returns the error that stopped the replica, or nil. A stopped replica does nothing. Unless the error is
+// store.ErrDamaged, the driver may open the files again once the background operations have finished.
+func (r *Replica) Err() error { return r.err }
+
+// run performs an action and all the work that follows from it.
+func (r *Replica) run(action func() error) {
+	if r.err != nil {
+		return
+	}
+	// Raft panics on errors of the storage and on impossible messages. Neither may stop the other volumes.
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case error:
+			r.err = cause
+		default:
+			r.err = fmt.Errorf("raft: %v", cause)
+		}
+	}()
+	if r.err = action(); r.err == nil {
+		r.err = r.process()
+	}
+}
+
+func (r *Replica) process() error {
+	for r.raft.HasReady() {
+		ready := r.raft.Ready()
+		// The driver sends messages at once, so the log comes first. A follower must never hold an entry that a
+		// restarted leader has forgotten while its mount lives on.
+		for _, m := range ready.Messages {
+			if m.GetTo() == raft.LocalAppendThread {
+				if err := r.append(m); err != nil {
+					return err
+				}
+			}
+		}
+		for _, m := range ready.Messages {
+			if err := r.dispatch(m); err != nil {
+				return err
+			}
+		}
+		for _, read := range ready.ReadStates {
+			r.lease = max(r.lease, time.Duration(binary.LittleEndian.Uint64(read.RequestCtx))+leaseTime)
+		}
+		if !r.unsynced && !r.syncing {
+			r.respond(r.takeResponses())
+		}
+	}
+	r.startSync()
+	r.startCheckpoint()
+	return nil
+}
+
+func (r *Replica) append(m *pb.Message) error {
+	wrote, err := r.store.Append(m)
+	r.unsynced = r.unsynced || wrote
+	r.responses = append(r.responses, m.Responses...)
+	return err
+}
+
+func (r *Replica) dispatch(m *pb.Message) error {
+	switch m.GetTo() {
+	case raft.LocalAppendThread:
+	case raft.LocalApplyThread:
+		r.cancelCopy()
+		for _, e := range m.Entries {
+			if err := r.apply(e); err != nil {
+				return err
+			}
+		}
+		r.respond(m.Responses)
+	default:
+		r.send(m)
+	}
+	return nil
+}
+
+func (r *Replica) apply(e *pb.Entry) (err error) {
+	if e.GetType() == pb.EntryNormal {
+		err = applyBatch(r.store, e)
+	} else {
+		err = r.applyMembership(e)
+	}
+	if err != nil {
+		return err
+	}
+	r.store.Applied(e)
+	// A restart forgets how far an interrupted copy got, but an entry of a later term is beyond all of it.
+	if r.store.MixedUntil == math.MaxUint64 && e.GetTerm() > r.firstTerm {
+		r.store.MixedUntil = 0
+	}
+	return nil
+}
+
+func (r *Replica) send(m *pb.Message) {
+	if !r.config.Send(&Message{From: r.id, To: m.GetTo(), Raft: m}) {
+		r.raft.ReportUnreachable(m.GetTo())
+	}
+}
+
+func (r *Replica) takeResponses() []*pb.Message {
+	responses := r.responses
+	r.responses = nil
+	return responses
+}
+
+func (r *Replica) respond(responses []*pb.Message) {
+	for _, m := range responses {
+		if m.GetTo() == r.id {
+			_ = r.raft.Step(m) // fails only if this replica has been removed
+		} else {
+			r.send(m)
+		}
+	}
+}
+
+// startSync syncs the log, and then releases the acknowledgements and votes that depend on it.
+func (r *Replica) startSync() {
+	if r.syncing || !r.unsynced {
+		return
+	}
+	responses := r.takeResponses()
+	r.syncing = true
+	r.unsynced = false
+	r.config.Background(r.store.SyncLog, func(err error) {
+		r.run(func() error {
+			if err != nil {
+				return err
+			}
+			r.syncing = false
+			r.respond(responses)
+			if !r.unsynced {
+				r.respond(r.takeResponses())
+			}
+			return nil
+		})
+	})
+}
+
+func (r *Replica) startCheckpoint() {
+	waiting := r.copy
+	if waiting != nil && !waiting.needsCheckpoint() {
+		waiting = nil
+	}
+	due := r.store.Reclaimable() >= r.store.Identity().LogSize/4
+	if r.checkpointing || (waiting == nil && !due) {
+		return
+	}
+	r.checkpointing = true
+	checkpoint := r.store.BeginCheckpoint()
+	r.config.Background(checkpoint.Run, func(err error) {
+		r.run(func() error {
+			if err != nil {
+				return err
+			}
+			r.checkpointing = false
+			r.store.FinishCheckpoint(checkpoint)
+			if waiting != nil && waiting == r.copy {
+				return r.continueCopy()
+			}
+			return nil
+		})
+	})
+}
+
+// Receive handles a message whose sender the driver has authenticated.
+func (r *Replica) Receive(m *Message) {
+	if m.To != r.id {
+		return // meant for an earlier replica on this cell
+	}
+	r.run(func() error {
+		switch {
+		case m.Request != nil:
+			return r.serveCopy(m.From, m.Request)
+		case m.Reply != nil:
+			return r.receiveCopy(m.From, m.Reply)
+		case m.Raft.GetFrom() == m.From:
+			return r.step(m.Raft)
+		}
+		return nil
+	})
+}
+
+func (r *Replica) step(m *pb.Message) error {
+	switch m.GetType() {
+	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgSnap:
+		if m.GetTerm() >= r.raft.BasicStatus().GetTerm() {
+			return r.follow(m)
+		}
+	case pb.MsgPreVote, pb.MsgVote:
+		isTransfer := len(m.Context) > 0
+		if !isTransfer && !r.mayVoteFor(m.GetFrom()) {
+			return nil
+		}
+		// Raft ignores candidates for as long as it remembers a leader, and only ticks would make it forget.
+		_ = r.raft.ForgetLeader() // cannot fail
+	case pb.MsgAppResp, pb.MsgHeartbeatResp:
+		r.members.heard[m.GetFrom()] = r.config.Now()
+	case pb.MsgPreVoteResp, pb.MsgVoteResp, pb.MsgTimeoutNow:
+	default:
+		return nil
+	}
+	_ = r.raft.Step(m) // fails only for a response from a replica that has been removed
+	return nil
+}
+
+// follow handles a message from the current leader.
+func (r *Replica) follow(m *pb.Message) error {
+	r.promise(m.GetFrom())
+	if r.device != nil {
+		r.device.deposed = true
+	}
+	var space int64
+	for _, e := range m.Entries {
+		space += store.RecordSize(len(e.Data))
+	}
+	_, last := r.store.Bounds()
+	switch {
+	case m.GetType() == pb.MsgSnap:
+		r.beginCopy(m.GetFrom(), m.GetTerm())
+		return nil
+	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > last:
+		return fmt.Errorf("%w: its log ends at entry %d, but it has acknowledged entry %d", store.ErrDamaged, last, m.GetCommit())
+	case space > 0 && space > r.store.Free()-r.limits.margin:
+		return nil // the leader repeats the entries, and a checkpoint makes room in the meantime
+	}
+	return r.raft.Step(m)
+}
+
+func (r *Replica) promise(leader uint64) {
+	r.promisee = leader
+	r.promiseEnd = r.config.Now() + promiseTime
+}
+
+func (r *Replica) mayVoteFor(candidate uint64) bool {
+	return candidate == r.promisee || r.config.Now() >= r.promiseEnd
+}
+
+func (r *Replica) isLeader() bool { return r.raft.BasicStatus().RaftState == raft.StateLeader }
+
+// leading reports whether this replica leads and has applied an entry of its own term. Its image then holds everything
+// that earlier leaders committed.
+func (r *Replica) leading() bool {
+	status := r.raft.BasicStatus()
+	return status.RaftState == raft.StateLeader && r.store.State.Term == status.GetTerm()
+}
+
+// Tick does the periodic work.
+func (r *Replica) Tick() {
+	r.run(func() error {
+		r.retryCopy()
+		if !r.isLeader() {
+			// A mounted owner does not depend on anyone else to resume after a restart or an outage.
+			if r.device != nil && !r.device.deposed {
+				r.campaign()
+			}
+			return nil
+		}
+		r.promise(r.id)
+		r.raft.Tick()
+		// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
+		// copy, or restarts one that was interrupted.
+		r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+			if progress.State == tracker.StateSnapshot {
+				r.raft.ReportSnapshot(id, raft.SnapshotFailure)
+			}
+		})
+		if r.leading() {
+			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.config.Now())))
+			r.reconfigure()
+		}
+		return nil
+	})
+	if r.device != nil {
+		// Writes that nobody flushes still reach the replicas. The next tick repeats a failed attempt.
+		_, _ = r.device.Flush()
+	}
+}
+
+// Campaign tries to make this replica the leader, unless another leader was heard recently. A replica that lacks
+// committed entries cannot win. The caller repeats the call for as long as it wants this replica to lead.
+func (r *Replica) Campaign() {
+	r.run(func() error {
+		r.campaign()
+		return nil
+	})
+}
+
+func (r *Replica) campaign() {
+	status := r.raft.BasicStatus()
+	now := r.config.Now()
+	// The delay differs between replicas and terms, so that a split vote does not repeat.
+	timeout := electionTime + time.Duration((r.id+status.GetTerm()*(r.id>>8))%4)*TickInterval
+	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
+	if status.RaftState == raft.StateLeader || voting || !r.mayVoteFor(r.id) {
+		return
+	}
+	r.campaigned = now
+	_ = r.raft.Campaign() // cannot fail
+}
+
+// Transfer hands the leadership to another voter. It does nothing while a device is attached.
+func (r *Replica) Transfer(to uint64) {
+	r.run(func() error {
+		if r.device == nil && r.leading() {
+			r.raft.TransferLeader(to)
+		}
+		return nil
+	})
+}
+
+// Status describes a replica.
+type Status struct {
+	store.Identity
+	State store.State
+	Term  uint64
+	// LastTerm and LastIndex identify the last entry of the log.
+	LastTerm, LastIndex uint64
+	// Leading is set once this replica leads and has applied all entries of earlier leaders.
+	Leading bool
+	// HasLeader is set while this replica leads or has recently heard from a leader.
+	HasLeader bool
+	// Complete is unset while the image lacks a part of a copy from another replica.
+	Complete bool
+	// Lease is the time before which no other replica can be elected, except by a transfer.
+	Lease time.Duration
+	// Progress describes the members, in the order of State.Members. Only a leader sets it.
+	Progress []Progress
+}
+
+// Status returns the replica's status.
+func (r *Replica) Status() Status {
+	basic := r.raft.BasicStatus()
+	s := Status{Identity: r.store.Identity(), State: r.store.State.Clone(), Term: basic.GetTerm(), Lease: r.lease}
+	_, s.LastIndex = r.store.Bounds()
+	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
+	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
+	if r.err != nil {
+		return s
+	}
+	s.Leading = r.leading()
+	s.HasLeader = r.isLeader() || (basic.Lead != raft.None && r.config.Now() < r.promiseEnd)
+	if s.Leading {
+		s.Progress = r.progress()
+	}
+	return s
+}
+
+// ErrIncomplete is returned by Recover for a replica that was in the middle of a copy.
+var ErrIncomplete = errors.New("this replica was still copying the volume, so its data is unusable")
+
+// Recover makes a closed replica the only member of a new generation of its volume. It keeps all the entries that the
+// replica has, and loses those that only other replicas have.
+func Recover(files store.Files, self store.Member, generation uint64) error {
+	s, err := store.Open(files)
+	if err != nil {
+		return err
+	}
+	_, last := s.Bounds()
+	if s.State.Index == 0 || last < s.MixedUntil {
+		return ErrIncomplete
+	}
+	for s.State.Index < last {
+		e, err := s.Entry(s.State.Index + 1)
+		if err == nil && e.GetType() == pb.EntryNormal {
+			err = applyBatch(s, e)
+		}
+		if err != nil {
+			return err
+		}
+		s.Applied(e)
+	}
+	return s.Fork(self, generation)
+}

@@ -1,0 +1,67 @@
+package replica
+
+import (
+	"errors"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"colloid.net/blockd/store"
+)
+
+func TestAReplicaThatLostAcknowledgedEntriesStops(t *testing.T) {
+	r, _ := openFollower(t, newFollowerDisk(t))
+	r.Receive(&Message{From: 1, To: 2, Raft: &pb.Message{Type: pb.MsgHeartbeat.Enum(), From: new(uint64(1)), To: new(uint64(2)),
+		Term: new(uint64(1)), Commit: new(uint64(5))}})
+	if !errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	}
+}
+
+func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.config.Send = func(m *Message) bool {
+		t.Errorf("sent %v", m.Raft)
+		return true
+	}
+	r.Receive(appendMessage(pb.EntryNormal, nil))
+	disk.blown = true
+	settle()
+	if !errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	}
+}
+
+func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	m := appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: 2, data: []byte("hi")}.appendTo(nil)))
+	m.Raft.Commit = new(uint64(1))
+	r.Receive(m)
+	settle()
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+
+	r, settle = openFollower(t, disk)
+	r.config.Now = func() time.Duration { return time.Hour }
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	settle()
+	found := make([]byte, 2)
+	if err := device.Read(found, 0); err != nil || string(found) != "hi" || r.Status().Generation != 1 {
+		t.Fatalf("read %q, %v; status %+v", found, err, r.Status())
+	}
+}
+
+func TestRecoverRefusesAPartialCopy(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.beginCopy(1, 1)
+	r.Tick()
+	settle()
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != ErrIncomplete {
+		t.Fatalf("got %v, want %v", err, ErrIncomplete)
+	}
+}

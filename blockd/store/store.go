@@ -1,0 +1,268 @@
+// Package store keeps one replica of a block device on disk: a Raft log, an image of the device, and a checkpoint that
+// says where in the log the image needs to be replayed from.
+//
+// The image obeys one invariant: each of its sectors holds the value that the sector had at some committed log index,
+// at or after the applied one. Entries overwrite whole byte ranges, so replaying the log repairs an image that a power
+// cut or an interrupted copy has left as a mixture of several points in time.
+//
+// The package reaches the disk only through [Files] and is not safe for concurrent use, except where noted.
+package store
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+)
+
+// ErrDamaged marks an error after which the replica's files cannot be trusted again.
+var ErrDamaged = errors.New("the replica is damaged")
+
+// File is a file of unlimited length, in which bytes that were never written read as zeros.
+type File interface {
+	Read(p []byte, offset int64) error
+	Write(p []byte, offset int64) error
+	Zero(offset, length int64) error
+	// Sync makes all earlier changes durable. It may run concurrently with the other methods.
+	Sync() error
+}
+
+// Files are the files of one replica.
+type Files struct {
+	Log        File // a ring of records
+	Image      File // the contents of the device
+	Extents    File // for each extent of the image, the index of the last entry that changed it
+	Checkpoint File // two slots that are written in turn
+}
+
+// Identity holds the properties of a replica that are chosen when it is created.
+type Identity struct {
+	Volume     uint64 // shared by the replicas of one volume
+	Generation uint64 // counts the times that an operator has recovered the volume from a single replica
+	Replica    uint64 // the Raft ID: random, and never used for other files
+	LogSize    int64  // bytes; a multiple of 4096
+	ExtentSize int64  // bytes; the same on all replicas
+}
+
+// Member is a replica in the Raft configuration.
+type Member struct {
+	Replica uint64
+	Cell    uint64
+	Voter   bool
+}
+
+// State is the replicated state besides the image, as of one log index.
+type State struct {
+	Index, Term  uint64
+	Members      []Member
+	MembersIndex uint64 // the index of the last change to Members
+	Size         int64  // of the device, in bytes
+	Formatted    bool   // the device holds a file system, and must never be formatted again
+	Writer       uint64 // the mount that wrote last
+	Sequence     uint64 // the number of that mount's last batch
+}
+
+// ConfState returns the members in Raft's terms.
+func (s *State) ConfState() *pb.ConfState {
+	conf := &pb.ConfState{AutoLeave: new(false)}
+	for _, m := range s.Members {
+		if m.Voter {
+			conf.Voters = append(conf.Voters, m.Replica)
+		} else {
+			conf.Learners = append(conf.Learners, m.Replica)
+		}
+	}
+	return conf
+}
+
+// Clone returns a copy that shares no memory with s.
+func (s *State) Clone() State {
+	clone := *s
+	clone.Members = slices.Clone(s.Members)
+	return clone
+}
+
+// checkpoint is the content of one slot of Files.Checkpoint.
+type checkpoint struct {
+	Number uint64 // the slot with the higher number is the newer one
+	Identity
+	State      State
+	MixedUntil uint64
+	Term, Vote uint64
+	Position   int64  // the log position at which replay starts
+	Oldest     uint32 // the session that wrote the record at Position
+	Session    uint32 // counts the times that the store was opened
+}
+
+const slotSize = 4096
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// Store is an open replica. It implements raft.Storage.
+type Store struct {
+	// State is the result of the entries that have been applied to the image. The caller maintains it.
+	State State
+	// MixedUntil is the index up to which the log must be applied before the image shows a single point in time. The
+	// caller raises it, and completes a checkpoint, before it copies extents from another replica.
+	MixedUntil uint64
+
+	files   Files
+	durable checkpoint
+	log     ring
+	extents extentTable
+}
+
+// Create initializes empty files. The first replica of a volume passes a state with itself as the only member, at
+// index 1 and term 1. The others pass the zero state.
+func Create(files Files, identity Identity, state State) error {
+	first := checkpoint{Number: 1, Identity: identity, State: state, Term: state.Term}
+	return first.write(files.Checkpoint)
+}
+
+// Open reads the checkpoint and the log. The caller then applies the committed entries after State.Index.
+func Open(files Files) (*Store, error) {
+	c, err := readCheckpoint(files.Checkpoint)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{State: c.State.Clone(), MixedUntil: c.MixedUntil, files: files}
+	s.log = newRing(files.Log, &c)
+	if err := s.log.replay(s.restore); err != nil {
+		return nil, err
+	}
+	// After a crash of the process, the log may have records that are only in the page cache. Raft takes everything
+	// that it finds at startup to be durable.
+	if err := syncFile(files.Log); err != nil {
+		return nil, err
+	}
+	c.Number++
+	c.Session++
+	if err := c.write(files.Checkpoint); err != nil {
+		return nil, err
+	}
+	s.durable = c
+	s.log.session = c.Session
+	s.extents = extentTable{size: c.ExtentSize, dirty: map[int64]bool{}}
+	return s, s.extents.load(files.Extents, s.State.Size)
+}
+
+// Identity returns the properties that the replica was created with.
+func (s *Store) Identity() Identity { return s.durable.Identity }
+
+// syncFile never leaves room for a retry: Linux reports a failed writeback once, and then drops the data.
+func syncFile(file File) error {
+	if err := file.Sync(); err != nil {
+		return fmt.Errorf("%w: sync: %w", ErrDamaged, err)
+	}
+	return nil
+}
+
+// SyncLog makes the records durable that were appended before the call. It may run concurrently with other methods.
+func (s *Store) SyncLog() error { return syncFile(s.files.Log) }
+
+func (c *checkpoint) write(file File) error {
+	text, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	slot := make([]byte, slotSize)
+	if copy(slot[8:], text) < len(text) {
+		return errors.New("write checkpoint: the volume has too many members")
+	}
+	binary.LittleEndian.PutUint32(slot[4:], uint32(len(text)))
+	binary.LittleEndian.PutUint32(slot, crc32.Checksum(slot[4:], castagnoli))
+	if err := file.Write(slot, int64(c.Number%2)*slotSize); err != nil {
+		return fmt.Errorf("write checkpoint: %w", err)
+	}
+	return syncFile(file)
+}
+
+func readCheckpoint(file File) (newest checkpoint, err error) {
+	slots := make([]byte, 2*slotSize)
+	if err := file.Read(slots, 0); err != nil {
+		return newest, fmt.Errorf("read checkpoint: %w", err)
+	}
+	for slot := range slices.Chunk(slots, slotSize) {
+		if c, ok := decodeCheckpoint(slot); ok && c.Number > newest.Number {
+			newest = c
+		}
+	}
+	if newest.Number == 0 {
+		return newest, fmt.Errorf("%w: it has no valid checkpoint", ErrDamaged)
+	}
+	// The newest slot may be only in the page cache. It must reach the disk before the other slot is overwritten.
+	return newest, syncFile(file)
+}
+
+func decodeCheckpoint(slot []byte) (c checkpoint, ok bool) {
+	if len(slot) != slotSize || binary.LittleEndian.Uint32(slot) != crc32.Checksum(slot[4:], castagnoli) {
+		return c, false
+	}
+	length := binary.LittleEndian.Uint32(slot[4:])
+	if length > slotSize-8 || json.Unmarshal(slot[8:8+length], &c) != nil {
+		return c, false
+	}
+	return c, c.LogSize > 0 && c.ExtentSize > 0
+}
+
+// Checkpoint is a checkpoint in progress. A store has at most one at a time.
+type Checkpoint struct {
+	files   Files
+	content checkpoint
+	pages   []tablePage
+}
+
+// BeginCheckpoint captures the applied state. The caller runs the result and passes it to FinishCheckpoint.
+func (s *Store) BeginCheckpoint() *Checkpoint {
+	c := s.durable
+	c.Number++
+	c.State = s.State.Clone()
+	c.MixedUntil = s.MixedUntil
+	c.Term = s.log.term
+	c.Vote = s.log.vote
+	c.Position, c.Oldest = s.log.after(s.State.Index)
+	return &Checkpoint{files: s.files, content: c, pages: s.extents.takeDirty()}
+}
+
+// Run syncs the image and then writes the checkpoint. It may run concurrently with the store's methods. After an
+// error the store must be opened again.
+func (c *Checkpoint) Run() error {
+	for _, page := range c.pages {
+		if err := c.files.Extents.Write(page.data, page.offset); err != nil {
+			return fmt.Errorf("write extent table: %w", err)
+		}
+	}
+	if err := errors.Join(syncFile(c.files.Image), syncFile(c.files.Extents)); err != nil {
+		return err
+	}
+	return c.content.write(c.files.Checkpoint)
+}
+
+// FinishCheckpoint releases the log space that a completed checkpoint has made unnecessary.
+func (s *Store) FinishCheckpoint(c *Checkpoint) {
+	s.durable = c.content
+	s.log.tail = c.content.Position
+}
+
+// Fork turns the replica into the only member of a new generation of its volume, with the applied state. The store
+// must not be used afterwards.
+func (s *Store) Fork(self Member, generation uint64) error {
+	c := s.BeginCheckpoint()
+	content := &c.content
+	content.Generation = generation
+	content.Replica = self.Replica
+	content.Term++
+	content.Vote = 0
+	content.Position = s.log.head
+	content.Oldest = s.log.session
+	content.State.Index++
+	content.State.Term = content.Term
+	content.State.Members = []Member{self}
+	content.State.MembersIndex = content.State.Index
+	content.State.Writer = 0
+	return c.Run()
+}

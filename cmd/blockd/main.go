@@ -1,0 +1,53 @@
+// Command blockd stores and replicates the block devices of synchronous volumes.
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/blockd"
+	"colloid.net/ipc/helper"
+)
+
+func main() {
+	if err := becomeFlusher(); err != nil {
+		fmt.Fprintln(os.Stderr, "blockd:", err)
+		os.Exit(1)
+	}
+	// A thread that blocks in fdatasync must not hold up the others until the runtime notices.
+	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), 4))
+	helper.Main("blockd", nil, blockd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+		d, err := blockd.Open(p)
+		if err != nil {
+			return err
+		}
+		defer d.Close()
+		return helper.Serve(ctx, p, d)
+	})
+}
+
+// becomeFlusher tells the kernel that this process is part of the I/O path, so that reclaiming memory for it never
+// waits for the writeback that it has to serve. The flag belongs to a thread, and reaches all of them only through exec.
+// The exec also drops CAP_SYS_RESOURCE, which is why the new process does not repeat this.
+func becomeFlusher() error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	if isSet, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || isSet == 1 {
+		return nil
+	}
+	if err := unix.Prctl(unix.PR_SET_IO_FLUSHER, 1, 0, 0, 0); err != nil {
+		return fmt.Errorf("set PR_SET_IO_FLUSHER: %w", err)
+	}
+	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
+		return fmt.Errorf("drop capabilities: %w", err)
+	}
+	path, err := os.Executable() // the process keeps its name, which it would lose with /proc/self/exe
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("start %s again: %w", path, unix.Exec(path, os.Args, os.Environ()))
+}

@@ -1,0 +1,141 @@
+// Package holder is the protocol between blockd, which serves the block devices of synchronous volumes, and mountd,
+// which has the privileges to mount them.
+//
+// mountd and each of its holders, one per mount, connect to a socket in blockd's state directory, and connect again when
+// blockd restarts. They send Reports and receive Orders. Both describe a state and not a change. mountd treats blockd as
+// compromised.
+package holder
+
+import (
+	"encoding/json"
+	"errors"
+	"net"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/unixsock"
+)
+
+// MemorySize is the size of the memory in which a holder keeps a mount's requests and its newest writes for blockd.
+const MemorySize = 3 << 20
+
+const (
+	socketName  = "holder.sock"
+	messageMax  = 4096
+	sendTimeout = time.Second
+)
+
+// Report is a message to blockd. A holder's first Report carries /dev/fuse and the memory.
+type Report struct {
+	// Group is empty in a report from mountd itself.
+	Group string
+	// Problem is why mountd starts no holder for a new volume, or why a holder failed to mount or grow its volume.
+	Problem     string
+	PolicyError string
+
+	Mount     uint64 // random; identifies the mount
+	Formatted bool   // this holder has created a file system and flushed it
+	Mounted   bool
+	Size      int64 // the size of device that the file system has been fitted to, in bytes
+	Used      int64
+	Available int64
+}
+
+// Order is a message from blockd.
+type Order struct {
+	// Group asks mountd to start a holder, unless the group has one. The other fields are for holders.
+	Group string
+	Goal  Goal
+	Size  int64 // of the device, in bytes
+	Lease int64 // CLOCK_BOOTTIME nanoseconds until which workloads may run
+}
+
+// Goal is the state that a holder should reach.
+type Goal uint8
+
+// Goals. After Unmount or Abort the holder exits.
+const (
+	Wait    Goal = iota // change nothing
+	Format              // create a file system
+	Mount               // mount the file system, and grow it with the device
+	Unmount             // admit no new workload, and unmount once the last has exited
+	Abort               // fail all I/O, kill the workloads and unmount
+)
+
+// Conn is a connection between blockd and mountd or a holder.
+type Conn struct{ *net.UnixConn }
+
+// withAddress calls use with the socket's address. Going through /proc avoids the limit of 108 bytes.
+func withAddress(directory string, use func(*net.UnixAddr) error) error {
+	parent, err := unix.Open(directory, unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return &os.PathError{Op: "open", Path: directory, Err: err}
+	}
+	defer unix.Close(parent)
+	return use(&net.UnixAddr{Net: "unixpacket", Name: "/proc/self/fd/" + strconv.Itoa(parent) + "/" + socketName})
+}
+
+// Listen creates the socket in blockd's state directory. Only root and the caller's user can connect.
+func Listen(directory string) (listener *net.UnixListener, err error) {
+	err = withAddress(directory, func(address *net.UnixAddr) error {
+		_ = os.Remove(address.Name) // left by the previous process
+		if listener, err = net.ListenUnix(address.Net, address); err != nil {
+			return err
+		}
+		listener.SetUnlinkOnClose(false)
+		return os.Chmod(address.Name, 0o600)
+	})
+	return listener, err
+}
+
+// Dial connects to the blockd with the given state directory.
+func Dial(directory string) (conn Conn, err error) {
+	err = withAddress(directory, func(address *net.UnixAddr) error {
+		conn.UnixConn, err = net.DialUnix(address.Net, nil, address)
+		return err
+	})
+	return conn, err
+}
+
+// Send sends a Report or an Order, with descriptors. It waits for at most a second.
+func (c Conn) Send(message any, descriptors ...int) error {
+	text, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+	var rights []byte
+	if len(descriptors) > 0 {
+		rights = unix.UnixRights(descriptors...)
+	}
+	_ = c.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write reports a closed socket
+	_, _, err = c.WriteMsgUnix(text, rights, nil)
+	return err
+}
+
+// Receive reads a Report or an Order. The caller owns the descriptors.
+func (c Conn) Receive(message any) (descriptors []int, err error) {
+	var text [messageMax]byte
+	control := make([]byte, unix.CmsgSpace(8))
+	n, controlLength, _, _, err := c.ReadMsgUnix(text[:], control)
+	if err != nil {
+		return nil, err
+	}
+	descriptors, err = unixsock.Descriptors(control[:controlLength])
+	if err = errors.Join(err, json.Unmarshal(text[:n], message)); err != nil {
+		unixsock.Close(descriptors)
+		return nil, err
+	}
+	return descriptors, nil
+}
+
+// Describe returns an error as text that fits a Report, or "" for nil.
+func Describe(err error) string {
+	if err == nil {
+		return ""
+	}
+	text := err.Error()
+	return text[:min(len(text), 300)]
+}

@@ -1,0 +1,61 @@
+package assembly
+
+import (
+	"iter"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/syncvolume"
+	"colloid.net/meshd/volume"
+	"colloid.net/meshd/workloads"
+	"colloid.net/workload"
+)
+
+// registerVolumes lets the two volume controllers share the orchestrator and the volume command.
+func (a *Assembly) registerVolumes() {
+	a.Orchestrator.SetVolumes(bothKinds{a.Volumes, a.SyncVolumes})
+	snapshots := a.Volumes.Registration()
+	command := snapshots.Commands[api.CodeVolume]
+	snapshots.Commands[api.CodeVolume] = func(payload []byte, reply func(controller.Response)) {
+		if !a.SyncVolumes.Command(payload, reply) {
+			command(payload, reply)
+		}
+	}
+	a.Cell.Register(snapshots)
+	a.Cell.Register(a.SyncVolumes.Registration())
+}
+
+// snapshotWorkloads hides the workloads with synchronous volumes from the controller of snapshot volumes.
+type snapshotWorkloads struct{ *workloads.Orchestrator }
+
+func (w snapshotWorkloads) Workloads() iter.Seq2[string, *workload.Spec] {
+	return func(yield func(string, *workload.Spec) bool) {
+		for key, spec := range w.Orchestrator.Workloads() {
+			isSync := spec != nil && spec.Replication == workload.ReplicationSync
+			if !isSync && !yield(key, spec) {
+				return
+			}
+		}
+	}
+}
+
+// bothKinds answers the orchestrator's questions about a replica from the controller that has its volumes.
+type bothKinds struct {
+	*volume.Controller
+	sync *syncvolume.Controller
+}
+
+func (b bothKinds) Owner(key string, slot uint16) (wire.CellID, bool) {
+	if b.sync.Manages(key, slot) {
+		return b.sync.Owner(key, slot)
+	}
+	return b.Controller.Owner(key, slot)
+}
+
+func (b bothKinds) Gate(key string, slot uint16) (start, stop bool, why string) {
+	if b.sync.Manages(key, slot) {
+		return b.sync.Gate(key, slot)
+	}
+	return b.Controller.Gate(key, slot)
+}

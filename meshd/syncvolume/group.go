@@ -1,0 +1,455 @@
+package syncvolume
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	stepInterval = time.Second
+	// silenceMax is how long a volume may lack a leader while the owner's cell is alive. It lets blockd restart there.
+	silenceMax = 6 * time.Second
+	// stagger separates the campaigns of the replicas, so that the preferred one usually wins.
+	stagger = 500 * time.Millisecond
+	// retireDelay is how long a replica that was removed must have heard no leader before it is deleted.
+	retireDelay = 10 * time.Second
+	// offlineDelay is how long blockd may be away before the cell reports its replicas as offline.
+	offlineDelay = 5 * time.Second
+	// metricsInterval limits how often a report is published only because a measurement has changed.
+	metricsInterval = 10 * time.Second
+	peersMax        = 16
+)
+
+// identity names one line of a volume's history. Replicas talk to each other only within it.
+type identity struct{ volume, generation uint64 }
+
+func identityOf(s *blockpb.Status) identity { return identity{s.GetVolume(), s.GetGeneration()} }
+
+// group is this cell's knowledge of one volume group.
+type group struct {
+	*Controller
+	name            string
+	demand          *demand // nil if no workload uses it as a synchronous volume
+	reports         map[wire.CellID]*blockpb.Report
+	removed         map[uint64]bool      // IDs of volumes with this name that an operator has removed
+	snapshotHolders map[wire.CellID]bool // cells that have a snapshot volume with this name
+
+	local      *blockpb.Status // nil if blockd has no replica
+	hadLeader  clock.Instant   // when the local replica last had a leader, or was first seen
+	sent       *blockpb.Desired
+	published  clock.Instant
+	answered   answer
+	creating   uint64 // the ID of the volume that this cell is creating
+	recoverTo  uint64 // the generation that an operator has asked this cell to begin
+	promotedIn uint64 // the epoch in which an operator has asked this cell to campaign
+	lead       *leader
+}
+
+func newGroup(c *Controller, name string) *group {
+	return &group{Controller: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
+		snapshotHolders: map[wire.CellID]bool{}}
+}
+
+func (g *group) logf(level controller.Level, format string, arguments ...any) {
+	g.host.Log(level, "volume "+g.name+": "+fmt.Sprintf(format, arguments...))
+}
+
+// holders returns the cells that report a replica of a volume that has not been removed, in ascending order.
+func (g *group) holders() []wire.CellID {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(g.reports)), func(cell wire.CellID) bool {
+		return g.removed[g.reports[cell].Status.Volume]
+	})
+}
+
+// weight orders volumes that share a name, which happens if two cells create one at the same moment, or if a cell brings
+// one from another cluster. A volume that holds data outweighs one that does not, and then more replicas outweigh fewer.
+func (g *group) weight(volume uint64) (weight int) {
+	for _, report := range g.reports {
+		if report.Status.Volume == volume && report.Status.Formatted {
+			weight++
+		}
+	}
+	return weight
+}
+
+// current returns the identity that the cluster uses, or the zero value if no cell has the volume.
+func (g *group) current() (best identity) {
+	for _, cell := range g.holders() {
+		id := identityOf(g.reports[cell].Status)
+		order := cmp.Or(cmp.Compare(g.weight(id.volume), g.weight(best.volume)), cmp.Compare(id.volume, best.volume),
+			cmp.Compare(id.generation, best.generation))
+		if id.volume != 0 && (best.volume == 0 || order > 0) {
+			best = id
+		}
+	}
+	return best
+}
+
+// replicas returns the cells that report a replica with the current identity, in ascending order.
+func (g *group) replicas() []wire.CellID {
+	current := g.current()
+	return slices.DeleteFunc(g.holders(), func(cell wire.CellID) bool { return identityOf(g.reports[cell].Status) != current })
+}
+
+// owner returns the cell that led last, whether it is alive or not, and its report. Both are zero if there is none.
+func (g *group) owner() (owner wire.CellID, report *blockpb.Report) {
+	for _, cell := range g.replicas() {
+		if g.reports[cell].Led > report.GetLed() {
+			owner = cell
+			report = g.reports[cell]
+		}
+	}
+	return owner, report
+}
+
+// leaderReport returns the owner's report if, as far as this cell knows, the owner still leads.
+func (g *group) leaderReport() *blockpb.Report {
+	if owner, report := g.owner(); owner != 0 && report.Status.Leading && g.alive(owner) {
+		return report
+	}
+	return nil
+}
+
+// members returns the newest known Raft configuration.
+func (g *group) members() []*blockpb.Member {
+	_, report := g.owner()
+	newest := report.GetStatus()
+	for _, cell := range g.replicas() {
+		if status := g.reports[cell].Status; status.MembersIndex > newest.GetMembersIndex() || len(newest.GetMembers()) == 0 {
+			newest = status
+		}
+	}
+	return newest.GetMembers()
+}
+
+func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
+	return slices.ContainsFunc(members, func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell })
+}
+
+// hasCurrent reports whether this cell has a replica with the current identity.
+func (g *group) hasCurrent() bool {
+	return g.local.GetVolume() != 0 && identityOf(g.local) == g.current()
+}
+
+func (g *group) step() {
+	// With an incomplete store, a command could cut a working replica off from its peers.
+	if self := g.host.Self(); !self.Booting && self.Authoritative {
+		g.updateLeader()
+		g.publishReport()
+		g.command()
+	}
+	a := answer{}
+	a.owner, _ = g.owner()
+	if a.start, a.stop, a.why = g.gate(); a != g.answered {
+		g.answered = a
+		g.workloads.VolumesChanged()
+	}
+	switch {
+	case g.local != nil && !g.local.HasLeader:
+		g.wake(stagger / 5)
+	case g.local != nil || g.reports[g.self] != nil || (g.blockd != nil && a.owner == 0):
+		g.wake(stepInterval)
+	}
+}
+
+func (g *group) command() {
+	if g.blockd == nil {
+		return
+	}
+	d := g.desired()
+	if d == nil || proto.Equal(d, g.sent) {
+		return
+	}
+	if d.Campaign && !g.sent.GetCampaign() {
+		if owner, _ := g.owner(); owner != 0 && owner != g.self {
+			g.logf(controller.LevelWarning, "cell %v no longer leads; asking the replicas to elect this cell", owner)
+		}
+	}
+	if g.config.Desire(d) {
+		g.sent = d
+	} else {
+		g.wake(stagger)
+	}
+}
+
+// desired returns the command for blockd, or nil if this cell has nothing to do with the group.
+func (g *group) desired() *blockpb.Desired {
+	d := &blockpb.Desired{Group: g.name, Cell: uint64(g.self), Volume: g.local.GetVolume(), Generation: g.local.GetGeneration()}
+	current := g.current()
+	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
+		g.creating = 0
+	}
+	if g.recoverTo <= current.generation {
+		g.recoverTo = 0
+	}
+	switch {
+	case g.local != nil && g.isObsolete():
+		d.Action = blockpb.Action_ACTION_DELETE
+	case g.shouldJoin():
+		d.Action = blockpb.Action_ACTION_JOIN
+		d.Volume = current.volume
+		d.Generation = current.generation
+	case g.local.GetVolume() == 0 && g.shouldCreate():
+		g.creating = cmp.Or(g.creating, g.config.Random()|1)
+		d.Action = blockpb.Action_ACTION_CREATE
+		d.Volume = g.creating
+	case g.local == nil:
+		return nil
+	case !g.hasCurrent():
+	case g.recoverTo != 0:
+		d.Action = blockpb.Action_ACTION_RECOVER
+		d.Generation = g.recoverTo
+	default:
+		d.Peers = g.peers()
+		d.Campaign = g.shouldCampaign()
+		if g.lead != nil {
+			g.lead.command(d)
+		}
+		// An owner that has lost its majority for the moment keeps its mount.
+		owner, _ := g.owner()
+		d.Mount = g.demand != nil && owner == g.self && !g.isMoving() && (g.local.Formatted || g.hasEnoughVoters())
+		if g.demand != nil {
+			d.Quota = g.demand.quota()
+		}
+	}
+	return d
+}
+
+// hasEnoughVoters reports whether a new volume may take its first write. Otherwise the writes of its first seconds would
+// be acknowledged by one cell alone.
+func (g *group) hasEnoughVoters() bool {
+	if g.demand.factor < 3 || g.countAllowing() < 3 {
+		return true
+	}
+	return countVoters(g.local.Members) >= 3
+}
+
+func countVoters(members []*blockpb.Member) (n int) {
+	for _, m := range members {
+		if m.Voter {
+			n++
+		}
+	}
+	return n
+}
+
+// isObsolete reports whether the local replica can be deleted without any loss.
+func (g *group) isObsolete() bool {
+	// A damaged replica may not know its volume any more.
+	volume := cmp.Or(g.local.Volume, g.reports[g.self].GetStatus().GetVolume())
+	current := g.current()
+	if g.removed[volume] {
+		return true
+	}
+	if volume == 0 || current.volume == 0 || g.local.Damaged {
+		return false
+	}
+	if volume != current.volume {
+		return g.local.Volume != 0 && g.local.Problem == "" && !g.local.Formatted && g.weight(volume) == 0
+	}
+	leader := g.leaderReport()
+	if leader == nil || !g.hasCurrent() || g.local.HasLeader || g.since(g.hadLeader) < retireDelay {
+		return false
+	}
+	// Reports can be stale, so the leader's must be no older than what the replica itself has seen.
+	isRecent := leader.Status.Term >= g.local.Term && leader.Status.MembersIndex >= g.local.MembersIndex
+	isWanted := hasCell(leader.Status.Members, g.self) || slices.Contains(leader.Invited, uint64(g.self))
+	return isRecent && !isWanted
+}
+
+// shouldJoin reports whether a leader wants a replica on this cell, which has none that works.
+func (g *group) shouldJoin() bool {
+	owner, _ := g.owner()
+	if owner == g.self || !slices.Contains(g.leaderReport().GetInvited(), uint64(g.self)) {
+		return false
+	}
+	current := g.current()
+	switch own := cmp.Or(g.local.GetVolume(), g.reports[g.self].GetStatus().GetVolume()); {
+	case g.local == nil:
+		return true
+	case own != 0 && own != current.volume:
+		return false
+	case g.local.Volume == 0:
+		return true // damaged, or not yet created
+	}
+	return g.local.Damaged || g.local.Generation < current.generation
+}
+
+// shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
+// must be alive, so that two sides of a partition do not both create it.
+func (g *group) shouldCreate() bool {
+	if g.demand == nil || len(g.holders()) > 0 || len(g.snapshotHolders) > 0 || g.local.GetDamaged() {
+		return false
+	}
+	return g.seesMajority() && g.firstUsable(slices.Concat([]wire.CellID{g.target()}, g.candidates())) == g.self
+}
+
+func (g *group) seesMajority() bool {
+	balance := 0
+	for m := range g.host.Members() {
+		if g.alive(m.ID) {
+			balance++
+		} else if m.State != schema.Gone {
+			balance--
+		}
+	}
+	return balance > 0
+}
+
+func (g *group) firstUsable(cells []wire.CellID) wire.CellID {
+	if i := slices.IndexFunc(cells, g.usable); i >= 0 {
+		return cells[i]
+	}
+	return 0
+}
+
+// shouldCampaign reports whether the local replica should try to become the leader. All voters try in the end, because
+// only one with all committed entries can win. If the winner cannot run the workload, it hands over.
+func (g *group) shouldCampaign() bool {
+	owner, _ := g.owner()
+	switch {
+	case g.local.HasLeader:
+		return false
+	case owner == 0 || (owner == g.self && !g.isMoving()):
+		return true
+	case g.promotedIn == g.epoch():
+		return true
+	case !hasCell(g.members(), g.self):
+		return false
+	case g.demand != nil && g.demand.noFailover && !g.departed(owner):
+		return false
+	}
+	delay := time.Duration(g.rank(owner)) * stagger
+	m, report := g.member(owner), g.reports[owner]
+	hasFailed := !g.alive(owner) || m.Suspected || report.Offline || report.Status.Damaged
+	if !hasFailed || m.Restarting {
+		delay += silenceMax
+	}
+	return g.since(g.hadLeader) >= delay
+}
+
+// rank returns the number of live voters that are better placed than this cell to succeed the owner.
+func (g *group) rank(owner wire.CellID) (better int) {
+	candidates := g.candidates()
+	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
+	for _, m := range g.local.Members {
+		id := wire.CellID(m.Cell)
+		isBetter := cmp.Or(cmp.Compare(place(id), place(g.self)), cmp.Compare(id, g.self)) < 0
+		if m.Voter && id != owner && g.alive(id) && isBetter {
+			better++
+		}
+	}
+	return better
+}
+
+func (g *group) peers() (peers []*blockpb.Peer) {
+	for _, cell := range g.replicas() {
+		host := g.hosts[cell]
+		address := netip.AddrPortFrom(g.member(cell).Address.Addr().Unmap(), uint16(host.GetPort()))
+		replica := g.reports[cell].Status.Replica
+		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
+		if cell != g.self && isTrusted && host != nil && replica != 0 && len(peers) < peersMax {
+			peers = append(peers, &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()})
+		}
+	}
+	return peers
+}
+
+// publishReport updates this cell's report. If the replica is gone, the report stays for as long as it may be the only
+// evidence that the volume exists.
+func (g *group) publishReport() {
+	old := g.reports[g.self]
+	var report *blockpb.Report
+	switch {
+	case g.blockd == nil && (old == nil || g.since(g.lost) < offlineDelay):
+		return
+	case g.blockd == nil:
+		report = offline(old, "blockd is not running")
+	case g.local.GetVolume() != 0:
+		report = g.describeLocal(old)
+	case old == nil:
+		return
+	case g.local != nil:
+		report = offline(old, g.local.Problem)
+		report.Status.Damaged = g.local.Damaged
+	case !g.mayWithdraw(old):
+		report = offline(old, "its copy is missing")
+	default:
+		g.publish(g.name, nil)
+		return
+	}
+	if old != nil && g.since(g.published) < metricsInterval && proto.Equal(withoutMetrics(report), withoutMetrics(old)) {
+		return
+	}
+	g.published = g.host.Now()
+	g.reports[g.self] = report
+	if excess := proto.Size(report) - wire.ValueMax; excess > 0 {
+		problem := report.Status.Problem
+		report.Status.Problem = strings.ToValidUTF8(problem[:max(0, len(problem)-excess)], "")
+	}
+	g.publish(g.name, encode(report))
+}
+
+// mayWithdraw reports whether the report of a replica that is gone is no longer needed.
+func (g *group) mayWithdraw(old *blockpb.Report) bool {
+	if g.removed[old.Status.Volume] || g.weight(old.Status.Volume) == 0 {
+		return true
+	}
+	leader := g.leaderReport()
+	return leader != nil && leader != old && !hasCell(leader.Status.Members, g.self)
+}
+
+func offline(old *blockpb.Report, problem string) *blockpb.Report {
+	s := old.Status
+	return &blockpb.Report{Led: old.Led, Offline: true, Status: &blockpb.Status{
+		Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Formatted: s.Formatted, Size: s.Size,
+		Members: s.Members, MembersIndex: s.MembersIndex, Problem: problem,
+	}}
+}
+
+func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
+	report := &blockpb.Report{Status: proto.CloneOf(g.local)}
+	s := report.Status
+	s.Group = ""
+	if old.GetStatus().GetVolume() == s.Volume {
+		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
+		s.Formatted = s.Formatted || old.Status.Formatted
+		s.Used = cmp.Or(s.Used, old.Status.Used)
+	}
+	if old.GetStatus().GetReplica() == s.Replica {
+		report.Led = old.Led
+	}
+	if s.Leading {
+		report.Led = s.Term
+	}
+	if g.lead != nil {
+		report.MovingTo = uint64(g.lead.destination)
+		for _, cell := range g.lead.invited {
+			report.Invited = append(report.Invited, uint64(cell))
+		}
+	}
+	return report
+}
+
+func withoutMetrics(report *blockpb.Report) *blockpb.Report {
+	report = proto.CloneOf(report)
+	report.Status.Used = 0
+	report.Status.FlushMicroseconds = 0
+	for _, m := range report.Status.Members {
+		m.Lag = 0
+	}
+	return report
+}

@@ -1,0 +1,248 @@
+package syncvolume
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	// rebuildDelay is how long a replica may be silent before a spare cell replaces it.
+	rebuildDelay = time.Minute
+	// shunTime is how long a cell that failed counts as worse than others.
+	shunTime = 5 * time.Minute
+	// moveDelay is how long a destination must hold before the workload stops. Right after an election, the orchestrator
+	// still plans around the previous owner.
+	moveDelay = time.Second
+	// mountTimeout is how long an owner tries to mount before it lets another replica try.
+	mountTimeout = 20 * time.Second
+)
+
+// leader is the owner's state during one term.
+type leader struct {
+	*group
+	term     uint64
+	invited  []wire.CellID                 // the cells that should have a replica
+	answers  map[wire.CellID]clock.Instant // when each cell last responded, or was first invited
+	mountsOK clock.Instant                 // when the volume was last mounted, or had no problem
+
+	destination wire.CellID // the cell that should own the volume instead, or 0
+	chosen      clock.Instant
+	handingOver bool // the destination is ready, so the workload must stop
+}
+
+// updateLeader plans the replica set and the next owner. The plan outlasts the leadership until another cell is known to
+// own the volume, so that the workload does not start again in the middle of a handover.
+func (g *group) updateLeader() {
+	now := g.host.Now()
+	owner, _ := g.owner()
+	switch {
+	case !g.hasCurrent() || (!g.local.Leading && owner != g.self):
+		g.lead = nil
+		return
+	case !g.local.Leading:
+		return
+	case g.lead == nil || g.lead.term != g.local.Term:
+		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now}
+		g.logf(controller.LevelInfo, "this cell leads in term %d", g.local.Term)
+	}
+	l := g.lead
+	for _, m := range g.local.Members {
+		if cell := wire.CellID(m.Cell); m.Responding || l.answers[cell] == 0 {
+			l.answers[cell] = now
+		}
+	}
+	maps.DeleteFunc(l.answers, func(cell wire.CellID, last clock.Instant) bool {
+		return g.since(last) > shunTime && !hasCell(g.local.Members, cell) && !slices.Contains(l.invited, cell)
+	})
+	if g.local.Serving || g.local.Problem == "" {
+		l.mountsOK = now
+	}
+	l.planMove()
+	l.chooseReplicas()
+}
+
+func (g *group) isMoving() bool { return g.lead != nil && g.lead.handingOver }
+
+// failing reports whether a cell has been silent for long although it should have a replica.
+func (l *leader) failing(cell wire.CellID) bool {
+	last, known := l.answers[cell]
+	return known && l.since(last) > rebuildDelay
+}
+
+// memberOn returns the member that is the replica which a cell reports, or nil.
+func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
+	replica := l.reports[cell].GetStatus().GetReplica()
+	if i := slices.IndexFunc(l.local.Members, func(m *blockpb.Member) bool { return m.Replica == replica }); i >= 0 {
+		return l.local.Members[i]
+	}
+	return nil
+}
+
+func (l *leader) planMove() {
+	if destination := l.chooseDestination(); destination != l.destination {
+		l.destination = destination
+		l.chosen = l.host.Now()
+		l.handingOver = false
+	}
+	m := l.memberOn(l.destination)
+	switch {
+	case l.destination == 0 || !m.GetVoter() || !m.Responding:
+		l.handingOver = false
+	case m.Current && l.since(l.chosen) >= moveDelay && !l.handingOver:
+		l.handingOver = true
+		l.logf(controller.LevelInfo, "handing over to cell %v", l.destination)
+	}
+}
+
+func (l *leader) chooseDestination() wire.CellID {
+	target := l.target()
+	isMisplaced := target != 0 && target != l.self
+	cannotMount := l.local.Formatted && l.since(l.mountsOK) > mountTimeout
+	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
+	if !isMisplaced && !cannotMount && !mustLeave {
+		return 0
+	}
+	if runner := l.host.Helper("runnerd"); runner.Expected && !runner.Working() && !l.handingOver && l.local.Attached {
+		return 0 // the instances could not be stopped
+	}
+	// A move that has begun keeps its destination. Otherwise a cell that has a replica saves a full copy.
+	choices := []wire.CellID{l.destination, target}
+	if l.demand == nil {
+		choices = slices.Concat(choices, l.invited, l.ranked())
+	}
+	choices = append(choices, l.candidates()...)
+	isRequested := slices.Contains(l.candidates(), l.self) && !l.member(l.self).Closed && !cannotMount
+	if isRequested && l.demand != nil {
+		choices = []wire.CellID{target} // a rebalance, which no other cell would satisfy
+	}
+	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
+}
+
+// ranked returns all cells, in an order that is specific to the group.
+func (l *leader) ranked() (cells []wire.CellID) {
+	scores := map[wire.CellID]uint64{}
+	for m := range l.host.Members() {
+		cells = append(cells, m.ID)
+		scores[m.ID] = l.host.Store().Hash([]byte(keyOf(l.name, "sync", uint64(m.ID))))
+	}
+	slices.SortStableFunc(cells, func(a, b wire.CellID) int { return cmp.Compare(scores[b], scores[a]) })
+	return cells
+}
+
+// factor returns the number of replicas that the volume should have. An unused volume keeps the number that it has.
+func (l *leader) factor() int {
+	if l.demand != nil {
+		return l.demand.factor
+	}
+	if len(l.invited) > 0 && l.destination == 0 {
+		return len(l.invited)
+	}
+	return max(countVoters(l.local.Members), min(len(l.local.Members), 2))
+}
+
+// chooseReplicas keeps the replicas that work, adds spare cells, and fills up with replicas that are down or drained.
+// Those still count, so that a cell that is only rebooting never shrinks the majority.
+func (l *leader) chooseReplicas() {
+	var holders []wire.CellID
+	for _, isVoter := range []bool{true, false} {
+		for _, m := range l.local.Members {
+			if m.Voter == isVoter {
+				holders = append(holders, wire.CellID(m.Cell))
+			}
+		}
+	}
+	holders = slices.DeleteFunc(append(holders, l.invited...), func(cell wire.CellID) bool {
+		return l.departed(cell) || l.member(cell).State == schema.Leaving
+	})
+	sound := slices.DeleteFunc(slices.Clone(holders), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
+	spares := slices.DeleteFunc(slices.Concat(l.candidates(), l.ranked()), func(cell wire.CellID) bool {
+		return !l.usable(cell) || l.failing(cell)
+	})
+
+	invited := []wire.CellID{l.self}
+	factor := l.factor()
+	if l.destination != 0 {
+		invited = append(invited, l.destination)
+		if !slices.Contains(holders, l.destination) || len(l.invited) > factor {
+			factor++ // the next owner removes the extra replica
+		}
+	}
+	invited = l.fill(l.fill(l.fill(invited, sound, factor), spares, factor), holders, factor)
+	for _, cell := range invited {
+		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
+	}
+	if slices.Sort(invited); !slices.Equal(invited, l.invited) {
+		l.invited = invited
+		l.logf(controller.LevelInfo, "replicas should be on %v", invited)
+	}
+}
+
+// fill adds choices to cells until there are enough. It prefers the zone with the fewest replicas, then earlier choices.
+func (l *leader) fill(cells, choices []wire.CellID, enough int) []wire.CellID {
+	crowding := func(choice wire.CellID) (n int) {
+		for _, cell := range cells {
+			if l.zone(cell) == l.zone(choice) {
+				n++
+			}
+		}
+		return n
+	}
+	for len(cells) < enough {
+		left := slices.DeleteFunc(slices.Clone(choices), func(choice wire.CellID) bool { return slices.Contains(cells, choice) })
+		if len(left) == 0 {
+			break
+		}
+		cells = append(cells, slices.MinFunc(left, func(a, b wire.CellID) int { return cmp.Compare(crowding(a), crowding(b)) }))
+	}
+	return cells
+}
+
+func (l *leader) zone(cell wire.CellID) string {
+	if m, known := l.host.Member(cell); known {
+		for _, label := range m.Contact.Labels {
+			if label[0] == "zone" {
+				return label[1]
+			}
+		}
+	}
+	return ""
+}
+
+// command adds the leader's part to a command.
+func (l *leader) command(d *blockpb.Desired) {
+	// Two voters would stop when either fails, so a second replica only follows, except to take over.
+	allVote := len(l.invited) >= 3
+	replicas := l.replicas()
+	isComplete := true
+	for _, cell := range l.invited {
+		report := l.reports[cell]
+		if !slices.Contains(replicas, cell) || report.Status.Replica == 0 {
+			isComplete = false
+			continue
+		}
+		isVoter := allVote || cell == l.self || cell == l.destination
+		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: isVoter})
+	}
+	if !isComplete {
+		// Until every invited cell has a replica, nobody gains or loses a vote.
+		for _, wanted := range d.Members {
+			wanted.Voter = l.memberOn(wire.CellID(wanted.Cell)).GetVoter()
+		}
+		for _, m := range l.local.Members {
+			if m.Voter && !slices.ContainsFunc(d.Members, func(wanted *blockpb.Member) bool { return wanted.Replica == m.Replica }) {
+				d.Members = append(d.Members, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
+			}
+		}
+	}
+	if l.handingOver {
+		d.Transfer = l.memberOn(l.destination).GetReplica()
+	}
+}

@@ -1,0 +1,127 @@
+package syncvolume
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// Command handles an api.CodeVolume request if it names a synchronous volume, and reports whether it did.
+func (c *Controller) Command(payload []byte, reply func(controller.Response)) bool {
+	var q api.VolumeRequest
+	if json.Unmarshal(payload, &q) != nil {
+		return false
+	}
+	g := c.groups[q.Name]
+	if g == nil || (!g.exists() && g.demand == nil) {
+		return false
+	}
+	refuse := func(format string, arguments ...any) {
+		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf(format, arguments...)))
+	}
+	switch {
+	case c.host.Self().Booting:
+		reply(controller.Failure(api.ErrorBusy, "this cell has not synced with its cluster yet: try again"))
+	case q.Remove && g.demand != nil:
+		refuse("volume %s is used by %s: delete the workload first", g.name, strings.Join(g.demand.keys, ", "))
+	case q.Remove:
+		g.remove(reply)
+	case q.Owner == 0:
+		refuse("volume %s is synchronous, and does not support this request", g.name)
+	case q.Empty:
+		refuse("to start a synchronous volume empty, delete its workload, run `colloid volume rm %s` and apply again", g.name)
+	case wire.CellID(q.Owner) != c.self:
+		refuse("cell %v has the newest reachable copy of volume %s: run the command there", wire.CellID(q.Owner), g.name)
+	case g.epoch() != q.Epoch || g.recoverTo != 0:
+		reply(controller.Response{})
+	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
+		refuse("this cell has no complete copy of volume %s", g.name)
+	case g.local.HasLeader:
+		refuse("volume %s still has a leader, so there is nothing to force", g.name)
+	case g.hasMajority():
+		g.promotedIn = q.Epoch // an election loses nothing
+		g.wake(0)
+		reply(controller.Response{})
+	default:
+		g.recoverTo = q.Epoch>>generationShift + 1
+		g.logf(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
+		g.wake(0)
+		reply(controller.Response{})
+	}
+	return true
+}
+
+// remove writes a permanent marker for each volume with the group's name, so that a cell that is down deletes its copy
+// when it returns.
+func (g *group) remove(reply func(controller.Response)) {
+	holders := g.holders()
+	if len(holders) == 0 {
+		reply(controller.Response{})
+		return
+	}
+	volume := g.reports[holders[0]].Status.Volume
+	key := keyOf(g.name, "rm", volume)
+	g.host.Write(key, []byte("removed"), func(err error) {
+		if err != nil {
+			reply(g.host.WriteFailure(key, err))
+			return
+		}
+		g.removed[volume] = true
+		g.remove(reply)
+	})
+}
+
+// Evacuator wraps another evacuator so that a cell leaves only after its synchronous volumes have let it go.
+func (c *Controller) Evacuator(next controller.Evacuator) controller.Evacuator {
+	return &evacuator{Evacuator: next, c: c}
+}
+
+type evacuator struct {
+	controller.Evacuator
+	c       *Controller
+	until   clock.Instant
+	abandon bool
+}
+
+const abandonHint = ", or leave the data on this machine with `colloid leave --abandon-volumes`"
+
+func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
+	c := e.c
+	for _, g := range c.sortedGroups() {
+		hasSuccessor := slices.ContainsFunc(g.allCells(), func(id wire.CellID) bool { return id != c.self && c.usable(id) })
+		if !abandon && !hasSuccessor && hasCell(g.members(), c.self) {
+			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes%s", g.name, abandonHint)
+		}
+	}
+	e.until = c.host.Now().Add(limit)
+	e.abandon = abandon
+	return e.Evacuator.BeginLeave(limit, force, abandon)
+}
+
+func (c *Controller) allCells() (cells []wire.CellID) {
+	for m := range c.host.Members() {
+		cells = append(cells, m.ID)
+	}
+	return cells
+}
+
+func (e *evacuator) ContinueLeave() (done bool, err error) {
+	for _, g := range e.c.sortedGroups() {
+		switch {
+		case e.abandon || !hasCell(g.members(), e.c.self):
+		case e.until.Reached(g.host.Now()):
+			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid drain` first and check "+
+				"`colloid volumes`%s", g.name, abandonHint)
+		default:
+			return false, nil
+		}
+	}
+	return e.Evacuator.ContinueLeave()
+}

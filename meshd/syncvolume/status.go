@@ -1,0 +1,209 @@
+package syncvolume
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// An epoch, as status shows it, is the owner's Raft term, with the volume's generation in the high bits.
+const generationShift = 32
+
+func (g *group) epoch() (epoch uint64) {
+	volume := g.current().volume
+	for _, cell := range g.holders() {
+		if report := g.reports[cell]; report.Status.Volume == volume && report.Led != 0 {
+			epoch = max(epoch, report.Status.Generation<<generationShift+report.Led)
+		}
+	}
+	return epoch
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(s *api.Status) {
+	if text := c.blockd.GetPolicyError(); text != "" {
+		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "synchronous volumes: " + text,
+			Hint: "repair or restore the file; existing volumes keep replicating"})
+	}
+	for _, cell := range slices.Sorted(maps.Keys(c.hosts)) {
+		if c.allows(cell) {
+			s.SyncCells = append(s.SyncCells, cell.String())
+		}
+	}
+	before := len(s.Volumes)
+	for _, g := range c.sortedGroups() {
+		if g.demand != nil || g.exists() {
+			s.Volumes = append(s.Volumes, reporter{g, s}.describe())
+		}
+	}
+	if len(s.Volumes) > before {
+		slices.SortStableFunc(s.Volumes, func(a, b api.VolumeStatus) int { return cmp.Compare(a.Name, b.Name) })
+	}
+}
+
+// reporter describes one group.
+type reporter struct {
+	*group
+	status *api.Status
+}
+
+func (r reporter) alarm(severity, hint, format string, arguments ...any) {
+	text := "volume " + r.name + ": " + fmt.Sprintf(format, arguments...)
+	r.status.Alarms = append(r.status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
+}
+
+// available reports whether a cell's report can be taken as current, and describes a replica that works.
+func (g *group) available(cell wire.CellID) bool {
+	report := g.reports[cell]
+	return report != nil && !report.Offline && !report.Status.Damaged && g.alive(cell) && !g.host.Self().Booting
+}
+
+// isUp reports whether a member's cell is available and still has that very replica.
+func (g *group) isUp(m *blockpb.Member) bool {
+	cell := wire.CellID(m.Cell)
+	return g.available(cell) && g.reports[cell].Status.Replica == m.Replica
+}
+
+func (g *group) countVotersUp() int {
+	return countVoters(slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !g.isUp(m) }))
+}
+
+func (g *group) hasMajority() bool { return g.countVotersUp() > countVoters(g.members())/2 }
+
+func (r reporter) describe() api.VolumeStatus {
+	owner, report := r.owner()
+	s := report.GetStatus()
+	v := api.VolumeStatus{Name: r.name, Replication: api.ReplicationSync, Workloads: []string{}, Replicas: []api.VolumeReplica{},
+		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(s.GetUsed()), Capacity: uint64(s.GetSize()),
+		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
+	v.Committed.Epoch = v.Epoch
+	if v.Serving {
+		v.FlushSeconds = float64(s.FlushMicroseconds) / 1e6
+	}
+	if r.demand != nil {
+		v.Workloads = r.demand.keys
+		v.Factor = min(r.demand.factor, max(r.countAllowing(), len(r.members())))
+	}
+	if (r.demand != nil && r.demand.noFailover) || countVoters(r.members()) < 3 {
+		v.Failover = "none"
+	}
+	if owner != 0 {
+		v.Owner = owner.String()
+	}
+	if cell := wire.CellID(report.GetMovingTo()); cell != 0 {
+		v.MovingTo = cell.String()
+	}
+	for _, cell := range r.holders() {
+		if !r.departed(cell) || hasCell(r.members(), cell) {
+			v.Replicas = append(v.Replicas, r.describeReplica(cell, owner))
+		}
+	}
+	v.State = r.state(&v)
+	return v
+}
+
+func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
+	s := r.reports[cell].Status
+	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem}
+	if current := r.current(); identityOf(s) != current {
+		switch {
+		case s.Volume == current.volume:
+			r.alarm("warning", "it is set aside when the cell becomes a replica again",
+				"cell %v has a copy from before the forced recovery, which is not used", cell)
+		case r.weight(s.Volume) > 0:
+			r.alarm("critical", "its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm",
+				"conflict: cell %v has a different volume with this name, which is not used", cell)
+		}
+		return replica
+	}
+	replica.HasData = s.Complete && s.Formatted
+	if replica.HasData {
+		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: s.LastIndex}
+	}
+	for _, m := range r.members() {
+		if m.Replica == s.Replica {
+			replica.Member = true
+			replica.Voter = m.Voter
+			replica.LagBytes = uint64(m.Lag)
+		}
+	}
+	if s.Problem != "" && r.alive(cell) {
+		severity := "warning"
+		if cell == owner {
+			severity = "critical"
+		}
+		r.alarm(severity, "", "cell %v: %s", cell, s.Problem)
+	}
+	return replica
+}
+
+func (r reporter) state(v *api.VolumeStatus) string {
+	members := r.members()
+	voters := countVoters(members)
+	healthy := 0
+	for _, m := range members {
+		if r.isUp(m) && m.Current && (m.Voter || v.Factor < 3) {
+			healthy++
+		}
+	}
+	r.reportSilentReplicas()
+	switch obstacle, hint := r.obstacle(); {
+	case r.demand == nil:
+		return "unused"
+	case obstacle != "":
+		r.alarm("critical", hint, "unavailable: %s", obstacle)
+		return "unavailable"
+	case v.Owner != "" && r.leaderReport() == nil:
+		return "failover"
+	case v.MovingTo != "":
+		return "moving"
+	case !v.Serving:
+		return "starting"
+	case healthy < max(v.Factor, voters):
+		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
+			healthy, max(v.Factor, voters))
+		return "degraded"
+	case voters < 3 && r.demand.factor >= 3:
+		r.alarm("warning", allowHint+" on three hosts, or set replication_factor to accept this",
+			"writes are acknowledged by one cell alone, and there is no automatic failover")
+	}
+	return "ok"
+}
+
+// reportSilentReplicas names the working replicas that the leader cannot reach, which usually means a firewall.
+func (r reporter) reportSilentReplicas() {
+	leader := r.leaderReport()
+	if leader == nil {
+		return
+	}
+	for _, cell := range r.replicas() {
+		s := r.reports[cell].Status
+		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
+		if isSilent && r.available(cell) {
+			r.alarm("warning", fmt.Sprintf("the cells must reach each other on TCP port %d", r.hosts[cell].GetPort()),
+				"the replica on cell %v does not answer the owner", cell)
+		}
+	}
+}
+
+// obstacle returns the reason why the group cannot get a working owner by itself, or "".
+func (r reporter) obstacle() (obstacle, hint string) {
+	voters := countVoters(r.members())
+	const forceHint = "bring the missing cells back, or accept a possible loss with `colloid volume promote %s`"
+	owner, _ := r.owner()
+	switch {
+	case r.host.Self().Booting:
+	case !r.exists():
+		return r.creationObstacle(), ""
+	case voters > 0 && !r.hasMajority():
+		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
+	case owner != 0 && !r.available(owner) && r.demand != nil && r.demand.noFailover:
+		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
+	}
+	return "", ""
+}

@@ -1,0 +1,267 @@
+package syncvolume
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/workload"
+)
+
+// allowHint tells an operator how to make a host accept synchronous volumes.
+const allowHint = "write `sync_volumes true` to /etc/colloid/mountd.policy"
+
+// demand merges the settings of a group's workloads. Where they differ, the larger or safer one wins.
+type demand struct {
+	keys       []string
+	slot       uint16
+	factor     int
+	noFailover bool
+	sizes      map[string]int64 // bytes by volume name; 0 means no quota
+}
+
+func (d *demand) add(key string, spec *workload.Spec) {
+	d.keys = append(d.keys, key)
+	d.factor = max(d.factor, int(spec.ReplicationFactor))
+	d.noFailover = d.noFailover || spec.NoFailover || spec.Failover == workload.FailoverNone
+	for _, v := range spec.Volumes {
+		d.sizes[v.Name] = max(d.sizes[v.Name], int64(v.SizeMiB)<<20)
+	}
+}
+
+// quota returns the size of the group's device, or 0 if it grows as needed.
+func (d *demand) quota() (sum int64) {
+	for _, size := range d.sizes {
+		if size == 0 {
+			return 0
+		}
+		sum += size
+	}
+	return min(sum, workload.SyncSizeMaxMiB<<20)
+}
+
+func isSync(spec *workload.Spec) bool { return spec.Replication == workload.ReplicationSync }
+
+func (c *Controller) readWorkloads() {
+	if c.generation != c.workloads.Generation() {
+		c.generation = c.workloads.Generation()
+		c.ClusterChanged()
+		c.readSpecs()
+	}
+}
+
+func (c *Controller) readSpecs() {
+	specs := map[string]*workload.Spec{}
+	for key, spec := range c.workloads.Workloads() {
+		if spec != nil && len(spec.Volumes) > 0 {
+			specs[key] = spec
+		}
+	}
+	if maps.Equal(specs, c.specs) {
+		return
+	}
+	c.specs = specs
+	for _, g := range c.groups {
+		g.demand = nil
+	}
+	for _, key := range slices.Sorted(maps.Keys(specs)) {
+		for slot := uint16(0); isSync(specs[key]) && slot < specs[key].Replicas; slot++ {
+			g := c.group(specs[key].VolumeGroup(key, slot))
+			if g.demand == nil {
+				g.demand = &demand{slot: slot, sizes: map[string]int64{}}
+			}
+			g.demand.add(key, specs[key])
+			g.answered = answer{}
+		}
+	}
+	for _, g := range c.groups {
+		if g.demand != nil {
+			g.demand.factor = cmp.Or(g.demand.factor, workload.ReplicationFactorDefault)
+		}
+	}
+	c.ClusterChanged()
+}
+
+// groupOf returns the group of a workload's replica, or nil.
+func (c *Controller) groupOf(key string, slot uint16) *group {
+	if c.specs[key] == nil { // the orchestrator may ask before this controller's next tick
+		c.readSpecs()
+	}
+	if spec := c.specs[key]; spec != nil {
+		return c.groups[spec.VolumeGroup(key, slot)]
+	}
+	return nil
+}
+
+// Manages reports whether Owner and Gate apply to a replica: its workload asks for a synchronous volume, or its data is in
+// one.
+func (c *Controller) Manages(key string, slot uint16) bool {
+	g := c.groupOf(key, slot)
+	return g != nil && (isSync(c.specs[key]) || g.exists())
+}
+
+func (g *group) exists() bool { return len(g.holders()) > 0 }
+
+// Owner returns the cell that owns the volumes of a managed replica, whether it is alive or not.
+func (c *Controller) Owner(key string, slot uint16) (wire.CellID, bool) {
+	owner, _ := c.groupOf(key, slot).owner()
+	return owner, owner != 0
+}
+
+// Gate reports whether this cell may start a managed replica, or must stop it. If it may not start, why gives the reason.
+func (c *Controller) Gate(key string, slot uint16) (start, stop bool, why string) {
+	g := c.groupOf(key, slot)
+	if !isSync(c.specs[key]) {
+		return false, false, "its data is in the synchronous volume " + g.name + ": add `replication sync`"
+	}
+	return g.gate()
+}
+
+// answer is the part of a group's state that the orchestrator sees.
+type answer struct {
+	owner       wire.CellID
+	start, stop bool
+	why         string
+}
+
+func (g *group) gate() (start, stop bool, why string) {
+	owner, _ := g.owner()
+	switch {
+	case owner != 0 && owner != g.self:
+		return false, true, "another cell owns its volume"
+	case owner == 0:
+		return false, false, cmp.Or(g.creationObstacle(), "creating its volume")
+	case g.blockd == nil:
+		return false, false, "waiting for blockd"
+	case !g.hasCurrent() || g.local.Damaged:
+		return false, true, "this cell has lost its volume's data: see `colloid volumes`"
+	case g.isMoving():
+		return false, true, "its volume is moving"
+	case g.local.Serving:
+		return true, false, ""
+	case !g.local.Leading:
+		return false, false, "waiting for a majority of its volume's replicas"
+	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
+		return false, false, "waiting for three replicas of its new volume: see `colloid volumes`"
+	}
+	return false, false, cmp.Or(g.local.Problem, "mounting its volume")
+}
+
+// creationObstacle returns the reason why no cell creates the volume, or "".
+func (g *group) creationObstacle() string {
+	switch {
+	case g.exists() || g.demand == nil || g.host.Self().Booting:
+	case len(g.snapshotHolders) > 0:
+		return "its data is in the snapshot volume " + g.name + ": remove `replication sync`"
+	case g.local.GetProblem() != "":
+		return "cannot create its volume: " + g.local.Problem
+	case g.countAllowing() == 0 || (len(g.candidates()) > 0 && g.firstUsable(g.candidates()) == 0):
+		return "no cell that can run it allows synchronous volumes: " + allowHint
+	case !g.seesMajority():
+		return "its volume may already exist on a cell that is down"
+	}
+	return ""
+}
+
+// target returns the cell on which the orchestrator wants the group, or 0.
+func (g *group) target() wire.CellID {
+	if g.demand != nil {
+		for _, key := range g.demand.keys {
+			if cell := g.workloads.Target(key, g.demand.slot); cell != 0 {
+				return cell
+			}
+		}
+	}
+	return 0
+}
+
+func (g *group) candidates() []wire.CellID {
+	if g.demand == nil {
+		return nil
+	}
+	return g.workloads.Candidates(g.demand.keys[0], g.demand.slot)
+}
+
+// validate rejects a workload that would be separated from its data, or whose settings could not take effect.
+func (c *Controller) validate(key string, value []byte) error {
+	if _, _, ok := workload.SplitKey(key); !ok {
+		return nil
+	}
+	spec, err := workload.Decode(value)
+	if err != nil || len(spec.Volumes) == 0 {
+		return nil
+	}
+	c.readSpecs()
+	if old := c.specs[key]; old != nil && old.GroupName(key) != spec.GroupName(key) {
+		if g := c.groups[old.VolumeGroup(key, 0)]; g != nil && g.exists() {
+			return fmt.Errorf("%s would leave its data behind in volume %s: keep `group %s`, or delete the workload first",
+				key, g.name, old.GroupName(key))
+		}
+	}
+	merged := demand{sizes: map[string]int64{}}
+	merged.add(key, spec)
+	for _, otherKey := range slices.Sorted(maps.Keys(c.specs)) {
+		other := c.specs[otherKey]
+		if otherKey == key || other.GroupName(otherKey) != spec.GroupName(key) {
+			continue
+		}
+		if err := checkSharing(key, spec, otherKey, other); err != nil {
+			return err
+		}
+		merged.add(otherKey, other)
+	}
+	for slot := range max(spec.Replicas, 1) {
+		if err := c.checkData(key, spec, spec.VolumeGroup(key, slot), &merged); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func checkSharing(key string, spec *workload.Spec, otherKey string, other *workload.Spec) error {
+	sameUser := spec.Runtime != workload.RuntimeProcess || spec.User == other.User
+	switch {
+	case isSync(spec) != isSync(other):
+		return fmt.Errorf("%s cannot share volumes with %s: either both or neither must say `replication sync`", key, otherKey)
+	case isSync(spec) && (spec.Runtime != other.Runtime || !sameUser):
+		return fmt.Errorf("%s cannot share volumes with %s: a group needs one runtime, and its processes one user", key, otherKey)
+	}
+	return nil
+}
+
+// checkData compares a workload with the volume that one of its replicas would use.
+func (c *Controller) checkData(key string, spec *workload.Spec, name string, merged *demand) error {
+	g := c.groups[name]
+	if g == nil {
+		g = newGroup(c, name)
+	}
+	const convertHint = "a volume cannot change its kind: keep the setting, or copy the data to a workload with another name"
+	if !isSync(spec) {
+		if g.exists() {
+			return fmt.Errorf("%s lacks `replication sync`, but its data is in the synchronous volume %s; %s", key, name, convertHint)
+		}
+		return nil
+	}
+	var sized, sum int64
+	for _, size := range merged.sizes {
+		sum += size
+		sized += min(size, 1)
+	}
+	_, report := g.owner()
+	switch size := report.GetStatus().GetSize(); {
+	case !g.exists() && len(g.snapshotHolders) > 0:
+		return fmt.Errorf("%s says `replication sync`, but its data is in the snapshot volume %s; %s", key, name, convertHint)
+	case !g.exists() && c.countAllowing() == 0:
+		return fmt.Errorf("%s says `replication sync`, but no cell allows synchronous volumes: %s on at least three "+
+			"hosts, and check them with `colloid doctor`", key, allowHint)
+	case sized > 0 && int(sized) < len(merged.sizes):
+		return fmt.Errorf("the volumes of %s share one device: give size= to all of them or to none", key)
+	case sum > workload.SyncSizeMaxMiB<<20:
+		return fmt.Errorf("the volumes of %s are too large together, expected at most 4096gb", key)
+	case sum > 0 && sum < size:
+		return fmt.Errorf("volume %s has %d MiB and cannot shrink to %d MiB: raise size=", name, size>>20, sum>>20)
+	}
+	return nil
+}

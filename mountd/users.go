@@ -1,0 +1,108 @@
+package mountd
+
+import (
+	"sync"
+	"time"
+
+	"colloid.net/ipc/fence"
+)
+
+// users tracks the workloads that use a mount, and passes the lease to their shims. See package fence.
+type users struct {
+	left chan struct{} // signalled when a user disconnects
+
+	mutex sync.Mutex
+	order fence.Order
+	admit bool
+	shims map[fence.Conn]chan struct{} // each channel signals a new order
+}
+
+func newUsers(token uint64) *users {
+	return &users{left: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]chan struct{}{}}
+}
+
+func notify(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// update extends the lease, and sets whether runnerd may prepare new instances.
+func (u *users) update(lease int64, admit bool) {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.admit = admit
+	if lease > u.order.Lease {
+		u.order.Lease = lease
+		for _, wake := range u.shims {
+			notify(wake)
+		}
+	}
+}
+
+// kill tells each shim to kill its workload. A shim that misses this pauses its workload when the lease expires.
+func (u *users) kill() {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.order.Kill = true
+	for conn := range u.shims {
+		_ = conn.Send(&u.order)
+	}
+}
+
+func (u *users) unused() bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	return len(u.shims) == 0
+}
+
+func (u *users) current() fence.Order {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	return u.order
+}
+
+// add admits runnerd while the volume is open, and a shim if runnerd prepared its instance on this very mount.
+func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	admitted := attach.Token == u.order.Token
+	if attach.PID == 0 {
+		admitted = u.admit && u.order.Lease > fence.Now()
+	}
+	if admitted {
+		u.shims[conn] = wake
+	}
+	return admitted
+}
+
+// serve handles one connection until it closes.
+func (u *users) serve(conn fence.Conn) {
+	defer conn.Close()
+	var attach fence.Attach
+	if conn.Receive(&attach, 5*time.Second) != nil {
+		return
+	}
+	wake := make(chan struct{}, 1)
+	wake <- struct{}{}
+	if !u.add(conn, &attach, wake) {
+		_ = conn.Send(&fence.Order{Kill: true}) // the connection closes either way
+		return
+	}
+	go func() {
+		for range wake {
+			// A stopped shim misses some orders, but still counts as a user. runnerd reads only the first order.
+			if _ = conn.Send(new(u.current())); attach.PID == 0 {
+				return
+			}
+		}
+	}()
+	for frozen := (fence.Frozen{}); conn.Receive(&frozen, 0) == nil; {
+	}
+	u.mutex.Lock()
+	delete(u.shims, conn)
+	u.mutex.Unlock()
+	close(wake)
+	notify(u.left)
+}
