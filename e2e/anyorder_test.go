@@ -167,11 +167,11 @@ func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 			}
 			datagram := frame[14+20+8 : n]
 			header, _, trailer, err := wire.ParseHeader(datagram)
-			if err != nil || header.Type.Joining() || len(trailer) < 8 {
+			if err != nil || header.Type.Plain() || len(trailer) != wire.TrailerSize {
 				continue
 			}
 			// The capture sees each frame on both the bridge and its ports, so ignore identical copies.
-			of := counter{uint64(header.Sender), binary.BigEndian.Uint64(trailer)}
+			of := counter{uint64(header.Sender), binary.BigEndian.Uint64(trailer[16:])} // session index and counter
 			content := maphash.Bytes(seed, datagram)
 			if before, known := seen[of]; known && before != content {
 				again = fmt.Sprintf("cell %v used counter %016x twice", header.Sender, of.number)

@@ -14,7 +14,7 @@ import (
 	"colloid.net/ipc/api"
 )
 
-func TestRotateUnderLoadThenRevoke(t *testing.T) {
+func TestRevokeUnderLoad(t *testing.T) {
 	testtier.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 3}, nil)
@@ -30,12 +30,6 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 	n.check(err)
 
 	stop := requestContinuously(app.do, service)
-	for i, cell := range n.Cells {
-		n.run(cell, 0, "key", "rotate")
-		for _, other := range n.Cells {
-			n.await(other, "the new key", func(s *api.Status) bool { return int(s.Cell.KeyRotations) == i+1 })
-		}
-	}
 	// A stolen machine does not cooperate: its containers and tunnel stay up.
 	_, err = stolen.SignalProgram("meshd", unix.SIGSTOP)
 	n.check(err)
@@ -56,8 +50,9 @@ func TestRotateUnderLoadThenRevoke(t *testing.T) {
 	_, err = stolen.SignalProgram("meshd", unix.SIGCONT)
 	n.check(err)
 	n.await(stolen, "the notice of revocation", func(s *api.Status) bool {
-		return s.Cell.KeyRotations == 3 && slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
+		return slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
+	n.run(stolen, 1, "delete", "db")
 	n.run(stolen, 0, "leave")
 	n.eventually("meshd and the WireGuard worker to exit", func() error {
 		if len(stolen.Running("meshd"))+len(stolen.Running("bpfd")) > 0 {

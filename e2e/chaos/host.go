@@ -122,17 +122,10 @@ func revokedHost(r *run) {
 	others, id := r.Except(victim), r.status(victim).Cell.ID
 	check := r.undisturbed(others...)
 	r.failsOver(victim, count, "revoke", r.prints(others[0], 0, "", "cells", "revoke", id))
-	rotations := func(rotated bool) func(*api.Status) error {
-		return func(s *api.Status) error {
-			return expect(s.Cell.KeyRotations > 0 == rotated, "has key %d", s.Cell.KeyRotations)
-		}
-	}
-	_, err := victim.Run(r.ctx, "delete", "web") // whether it refuses this itself is irrelevant
+	_, err := victim.Run(r.ctx, "delete", "web") // it refuses only once it knows of its revocation
 	r.must(err)
 	r.apply(others[0], r.idle())
 	r.sleep(5 * time.Second) // gossip needs less than 2 s
-	r.check("the revoked host gets no new key", r.reports(rotations(true), others...)(),
-		r.reports(rotations(false), victim)())
 	leaked := r.prints(victim, 0, "", "get", "idle")() == nil
 	r.check("the revoked host can neither read nor write", expect(!leaked, "it received a new workload"),
 		r.prints(others[0], 0, "VERSION", "get", "web")())

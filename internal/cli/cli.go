@@ -91,7 +91,6 @@ func addCommands(root *cobra.Command, a *client.App) {
 		cluster.LockCommand(a),
 		cluster.UnlockCommand(a),
 		cluster.TokenCommand(a),
-		security.KeyCommand(a),
 		instances.LogsCommand(a),
 		instances.TopCommand(a),
 		host.ConsoleCommand(a),

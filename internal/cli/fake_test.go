@@ -25,22 +25,23 @@ import (
 
 // fakeDaemon serves the API on a real Unix socket, backed by a store with dots and compare-and-swap.
 type fakeDaemon struct {
-	left     []api.LeftInstance // returned by LEAVE
-	listener net.Listener
-	dying    bool // see restart
-	drained  bool // a drain was asked for
-	t        *testing.T
-	path     string
-	runnerd  *fakeRunnerd
-	mutex    sync.Mutex
-	keys     map[string][]api.EntryValue
-	sequence uint64
-	writes   int      // successful SET, DELETE and RESOLVE requests
-	requests []string // code and payload of everything but GET, LIST and HELLO
-	status   api.Status
-	trust    trust.View
-	refuse   map[api.Code]refusal
-	sealed   []string // environments that were stored
+	left       []api.LeftInstance // returned by LEAVE
+	listener   net.Listener
+	dying      bool // see restart
+	drained    bool // a drain was asked for
+	t          *testing.T
+	path       string
+	runnerd    *fakeRunnerd
+	mutex      sync.Mutex
+	keys       map[string][]api.EntryValue
+	sequence   uint64
+	writes     int      // successful SET, DELETE and RESOLVE requests
+	requests   []string // code and payload of everything but GET, LIST and HELLO
+	status     api.Status
+	trust      trust.View
+	revocation api.RevokeReply
+	refuse     map[api.Code]refusal
+	sealed     []string // environments that were stored
 	// beforeWrite runs once before the next write, to simulate a concurrent operator.
 	beforeWrite func()
 }
@@ -166,8 +167,8 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		return document(d.status)
 	case api.CodeTrust:
 		return document(d.trust)
-	case api.CodeKey:
-		return document(api.KeyReply{Rotations: 1})
+	case api.CodeRevoke:
+		return document(d.revocation)
 	case api.CodeWasmInvoke:
 		return d.invoke(payload)
 	case api.CodeConnect:

@@ -19,9 +19,10 @@ const (
 	AdmissionUnlock  = "unlock"
 	AdmissionApprove = "approve"
 
-	AdmissionCreateToken = "token create"
-	AdmissionListTokens  = "token ls"
-	AdmissionRevokeToken = "token revoke"
+	AdmissionCreateToken  = "token create"
+	AdmissionListTokens   = "token ls"
+	AdmissionRevokeToken  = "token revoke"
+	AdmissionRotateTokens = "token rotate"
 )
 
 // AdmissionRequest is the JSON payload of CodeAdmission.
@@ -45,16 +46,20 @@ type JoinToken struct {
 	Expires time.Time `json:"expires,omitzero"`
 }
 
-// KeyRequest is the JSON payload of CodeKey, which rotates the cluster key.
-type KeyRequest struct {
-	Revoke        string `json:"revoke,omitempty"`        // ID of a cell to revoke first
-	Authorization []byte `json:"authorization,omitempty"` // operator's signature of the revocation, at most 480 bytes
+// RevokeRequest is the JSON payload of CodeRevoke.
+type RevokeRequest struct {
+	Cell string `json:"cell"` // ID of the cell to revoke
+	// Keep lists the IDs of the cells that stay although Cell admitted them. All other such cells are expelled.
+	Keep []string `json:"keep,omitempty"`
+	// Preview changes nothing, and reports the outcome of a revocation that keeps no cell.
+	Preview       bool   `json:"preview,omitempty"`
+	Authorization []byte `json:"authorization,omitempty"` // an operator's signed statement, at most 495 bytes
 }
 
-// KeyReply answers CodeKey once the new key is durable. Only a revocation sets the lists.
-type KeyReply struct {
-	Rotations uint32   `json:"rotations"`
+// RevokeReply answers CodeRevoke once the revocation is durable.
+type RevokeReply struct {
 	Secrets   []string `json:"secrets,omitempty"`   // that the revoked cell could have read
-	Admitted  []string `json:"admitted,omitempty"`  // IDs of the cells that it admitted
-	Remaining []string `json:"remaining,omitempty"` // IDs of all cells that can obtain the new key
+	Expelled  []string `json:"expelled,omitempty"`  // IDs of the cells that are expelled with it
+	Remaining []string `json:"remaining,omitempty"` // IDs of all other cells on the allow list
+	Workloads []string `json:"workloads,omitempty"` // last applied on an expelled cell, latest first
 }

@@ -22,7 +22,7 @@ const (
 	CodeValidate Code = 0x2d // r  WriteRequest -> nothing, or the error that CodeSet would return
 	CodeExplain  Code = 0x0E // r  workload key -> Explanation (JSON)
 
-	CodeKey       Code = 0x58 // w  KeyRequest -> KeyReply (both JSON)
+	CodeRevoke    Code = 0x58 // w  RevokeRequest -> RevokeReply (both JSON)
 	CodeAdmission Code = 0x0F // w  AdmissionRequest -> AdmissionReply (both JSON)
 
 	// Streams have no replies; the daemon sends these codes itself, see streams.go.

@@ -44,8 +44,7 @@ type CellSelf struct {
 	State          string       `json:"state"`
 	Version        string       `json:"version"`
 	Cluster        string       `json:"cluster"`
-	Join           string       `json:"join"` // open or locked
-	KeyRotations   uint32       `json:"key_rotations,omitempty"`
+	Join           string       `json:"join"`                  // open or locked
 	JoinWindow     string       `json:"join_window,omitempty"` // networks and remaining time, if open
 	Address        string       `json:"address"`
 	Isolated       string       `json:"isolated,omitempty"` // set while this cell reaches less than half of the cluster

@@ -7,7 +7,6 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/schema"
@@ -19,21 +18,23 @@ type voice struct {
 	to      *Cell
 	id      wire.CellID
 	address netip.AddrPort
-	sealer  *seal.Sealer
+	sealer  *identitytest.Speaker
 	nonce   uint32
 	counter uint64
 	entry   []byte
 	context []byte
 	payload []byte
-	buffer  []byte
 	proofs  map[uint64][]byte // by sequence; made in advance because signing allocates
 }
 
 func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
+	self := identitytest.Identity(id)
+	to.Do(to.now, func() { to.membership.Admit(self.Public()) })
+	sealer := identitytest.NewSpeaker(to.now, self, to.lifecycle.Cluster().Key, to.config.Identity.Public(), to.Sessions())
 	return &voice{
-		t: t, to: to, id: id, sealer: seal.NewSealer(to.lifecycle.Cluster().Key, id, 1), counter: 1 << wire.CounterBits,
+		t: t, to: to, id: id, sealer: sealer, counter: 1 << wire.CounterBits,
 		address: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(id)}), wire.Port),
-		buffer:  make([]byte, 0, wire.DatagramMax), payload: make([]byte, 0, wire.PayloadMax),
+		payload: make([]byte, 0, wire.PayloadMax),
 	}
 }
 
@@ -62,7 +63,7 @@ func (v *voice) delta(now clock.Instant, name, value []byte) {
 	header := wire.Header{
 		Type: wire.TypeDelta, PayloadLength: uint16(len(v.payload)), Sender: v.id, Nonce: v.nonce,
 	}
-	datagram := v.sealer.Seal(append(wire.AppendHeader(v.buffer[:0], header), v.payload...))
+	datagram := v.sealer.Seal(header, v.payload)
 	v.to.Receive(now, v.address, datagram)
 }
 

@@ -44,9 +44,14 @@ func (r reader) Walk(prefix string, yield func(register) bool) {
 }
 
 func (h host) Authority() controller.Authority      { return h.c.authority }
-func (h host) MembershipChanged()                   { h.c.controllers.clusterChanged() }
 func (h lifecycleHost) Verified() controller.Reader { return reader{h.c} }
 func (h host) Reread(name string)                   { h.c.changed([]byte(name), change{}) }
+
+func (h host) MembershipChanged() {
+	h.c.membership.Review()
+	h.c.membership.Update()
+	h.c.controllers.clusterChanged()
+}
 
 func (h host) Replacing(key string, value []byte) func() {
 	return h.c.controllers.writes(key).Replace(key, value)

@@ -37,6 +37,7 @@ func (c *Cell) restore() (found bool) {
 	}
 	c.config.Snapshot, c.config.Writes = nil, nil
 	c.viewAll()
+	c.succeed()
 	return found
 }
 

@@ -4,8 +4,8 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/meshd/cell/keyring"
 	"colloid.net/meshd/cell/lifecycle"
+	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/controller/authority"
@@ -37,7 +37,7 @@ type Cell struct {
 
 	transport   *transport.Transport
 	lifecycle   *lifecycle.Lifecycle
-	keyring     *keyring.Keyring
+	membership  *membership.Controller
 	controllers controllers
 	helpers     helpers
 	authority   *authority.Controller
@@ -73,7 +73,6 @@ type Cell struct {
 	lowMTULink   bool          // a local link's MTU is too small
 	load         loadState
 	schedule     schedule
-	behind       map[wire.CellID]clock.Instant // last hint sent to each cell restored from a backup
 	persist      persistState
 	counters     counters
 	alarms       alarmBook
@@ -114,9 +113,8 @@ func New(config Config) *Cell {
 	c.authority = authority.New(host{c}, config.Authority)
 	c.Register(c.authority.Registration())
 	c.transport = newTransport(c)
-	c.keyring = keyring.New(keyringHost{host{c}})
-	c.Register(c.keyring.Registration())
-	c.keyring.Admitted, c.keyring.MayRevoke = c.authority.Admitted, c.authority.MayRevoke
+	c.membership = membership.New(membershipHost{host{c}})
+	c.Register(c.membership.Registration())
 	c.lifecycle = newLifecycle(c)
 	return c
 }
@@ -168,8 +166,8 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
 	}
 	c.transport.Enter(transport.Cluster{
-		Key: cluster.Current(), Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
-	}, c.incarnation)
+		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
+	})
 	c.views.init()
 	c.changes = changes{}
 	c.load = loadState{}

@@ -128,6 +128,9 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if response, ok := c.checkWriteName(code, write); !ok {
 		return response, false
 	}
+	if c.membership.Revoked(c.config.Self) {
+		return failure(api.ErrorPermission, errRevoked.Error()), false
+	}
 	if c.lifecycle.Phase() == Booting {
 		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}

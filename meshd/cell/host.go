@@ -31,7 +31,7 @@ func (h host) Self() controller.Self {
 		ID: c.config.Self, Cluster: c.lifecycle.ClusterID(), Address: c.transport.Address(),
 		Booting: c.lifecycle.Phase() == Booting, Leaving: c.lifecycle.Phase() == Leaving,
 		Authoritative: c.lifecycle.Boot().Authoritative, MayStart: c.mayStart(), Isolated: c.isolation.since != 0,
-		Revoked: c.keyring.Revoked(c.config.Self),
+		Revoked: c.membership.Revoked(c.config.Self),
 	}
 }
 
@@ -95,11 +95,13 @@ func (h host) Readvertise() {
 }
 
 func (h host) Seal(workload string, plain []byte) ([32]byte, []byte) {
-	return h.c.lifecycle.Keys.Seal(workload, plain)
+	cluster := h.c.lifecycle.Cluster()
+	return seal.SealEnvironment(cluster.Key, cluster.Local, workload, plain)
 }
 
 func (h host) Open(workload string, digest [32]byte, sealed []byte) ([]byte, error) {
-	return h.c.lifecycle.Keys.Open(workload, digest, sealed)
+	cluster := h.c.lifecycle.Cluster()
+	return seal.OpenEnvironment(cluster.Key, cluster.Local, workload, digest, sealed)
 }
 
 func (h host) HashKey() (k0, k1 uint64) { return seal.HashKey(h.c.lifecycle.Cluster().Key) }

@@ -69,6 +69,8 @@ type Config struct {
 	Lost string
 	// Renewed is set if the ID was regenerated because the identity files were corrupt.
 	Renewed bool
+	// Predecessor is the identity that this start has replaced, for example on a copied disk. It admits the new one.
+	Predecessor identity.Identity
 
 	Addresses []schema.Candidate // advertised addresses, best first
 	Hostname  string

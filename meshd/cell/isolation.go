@@ -79,7 +79,7 @@ func (c *Cell) unreached(m *member) bool {
 
 // isolationAlarm adds an alarm if this cell is isolated.
 func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
-	if c.isolation.since == 0 || c.keyring.Revoked(c.config.Self) {
+	if c.isolation.since == 0 || c.membership.Revoked(c.config.Self) {
 		return
 	}
 	reached, all := 0, c.members.Len()
@@ -143,7 +143,7 @@ func (c *Cell) probeDeparted() {
 	s.probedAt = c.now
 	next, first := wire.CellID(0), wire.CellID(0)
 	for id, view := range c.views.cells {
-		if !view.gone() || !view.hasContact || id == c.config.Self || c.keyring.Revoked(id) {
+		if !view.gone() || !view.hasContact || id == c.config.Self || c.membership.Revoked(id) {
 			continue
 		}
 		if id > s.lastProbed && (next == 0 || id < next) {

@@ -5,7 +5,9 @@ import (
 
 	"colloid.net/meshd/cell/admission"
 	"colloid.net/meshd/cell/lifecycle"
+	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -15,12 +17,14 @@ func newLifecycle(c *Cell) *lifecycle.Lifecycle {
 	k := c.config
 	c.config.Joining = nil // may be large, and the lifecycle releases it
 	rules := admission.New(admission.Options{
-		Host: c.Host(), Key: func() seal.Key { return c.lifecycle.Cluster().Current() },
-		Epoch: keyringHost{host{c}}.Epoch, Entropy: k.Entropy, Wall: k.Wall, Token: k.JoinToken,
+		Host: c.Host(), Secret: func() seal.Key { return c.lifecycle.Cluster().Key }, Revocations: c.membership.Revocations,
+		Member:  func(id wire.CellID) bool { return c.membership.Standing(id) == membership.Member },
+		Entropy: k.Entropy, Wall: k.Wall, Token: k.JoinToken,
 	})
 	c.Register(rules.Registration())
+	c.membership.Revoking = rules.EnsureSalt
 	return lifecycle.New(lifecycleHost{transportHost{c}}, c.transport, rules, lifecycle.Config{
-		Self: k.Self, SecretHash: k.SecretHash, Hostname: k.Hostname, Versions: k.Versions, Loopback: k.Loopback,
+		Self: k.Self, Public: k.Identity.Public(), SecretHash: k.SecretHash, Hostname: k.Hostname, Versions: k.Versions, Loopback: k.Loopback,
 		Cluster: k.Cluster, Peers: k.Peers, Joining: k.Joining, Lost: k.Lost, Renewed: k.Renewed,
 		JoinToken: k.JoinToken, JoinWindow: k.JoinWindow, LocalNetworks: k.LocalNetworks,
 		BootSettle: c.timing.BootSettle, Random: k.Random, Entropy: k.Entropy,
@@ -67,17 +71,18 @@ func (h lifecycleHost) Record(id wire.CellID) lifecycle.Record {
 	return record
 }
 
-func (h lifecycleHost) Admit(id wire.CellID) bool { return h.c.keyring.Admit(id) }
+func (h lifecycleHost) Admit(key identity.PublicKey) []byte { return h.c.membership.Admit(key) }
+func (h lifecycleHost) Revoked(id wire.CellID) bool         { return h.c.membership.Revoked(id) }
+func (h lifecycleHost) MergeAdmission(record []byte)        { h.c.mergeMembership(0, record, true) }
 
-func (h lifecycleHost) KeySaved() {
-	for _, r := range h.c.controllers {
-		if r.Rekeyed != nil {
-			r.Rekeyed()
-		}
-	}
+func (h lifecycleHost) Admitted() bool {
+	h.c.membership.Update()
+	return h.c.membership.Standing(h.c.config.Self) != membership.Unknown
 }
 
 func (h lifecycleHost) Activated() {
+	h.c.membership.Review()
+	h.c.membership.Update()
 	h.c.republish()
 	h.c.controllers.clusterChanged()
 }

@@ -23,9 +23,6 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	if outcome.Stale {
 		c.answerStale(from)
 	}
-	if c.lifecycle.Phase() == Booting && !outcome.Changed && string(record.Name) == schema.StatusKey(c.config.Self) {
-		c.toldOwnStatus()
-	}
 	c.transport.Send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
 }
 
@@ -116,7 +113,7 @@ func (c *Cell) processChanges() {
 	}
 	c.changes.draining = true
 	begin := 0
-	for i := 0; i < len(c.changes.list); i++ {
+	for i := 0; c.changesLeft(i); i++ {
 		note := c.changes.list[i]
 		name := c.changes.text[begin:note.end:note.end]
 		begin = note.end
@@ -130,9 +127,6 @@ func (c *Cell) processChanges() {
 		if note.spread {
 			c.gossip.Queue(c.now, name, note.from)
 		}
-		if c.signatures.pruneDue {
-			c.signatures.prune()
-		}
 	}
 	c.changes.text, c.changes.list = c.changes.text[:0], c.changes.list[:0]
 	c.changes.draining = false
@@ -140,4 +134,16 @@ func (c *Cell) processChanges() {
 		c.ownDotAhead()
 	}
 	c.resync.watchSuccessor()
+}
+
+// changesLeft reports whether the queue has more than done changes. At its end, it first does the work that is done
+// once for a whole batch, which may queue more.
+func (c *Cell) changesLeft(done int) bool {
+	if done == len(c.changes.list) {
+		c.membership.Update()
+		if c.signatures.pruneDue {
+			c.signatures.prune()
+		}
+	}
+	return done < len(c.changes.list)
 }

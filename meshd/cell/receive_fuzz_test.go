@@ -37,6 +37,9 @@ func FuzzReceive(f *testing.F) {
 	f.Add(append(message(wire.TypeAEBegin, make([]byte, 60)), message(wire.TypeAEMerkleReq, make([]byte, 40))...))
 	f.Add(append(message(wire.TypeStreamOpen, make([]byte, 80)), message(wire.TypeStreamData, make([]byte, 50))...))
 	f.Add(append(message(wire.TypeRelayOffer, make([]byte, 40)), message(wire.TypeGatewayClaim, make([]byte, 40))...))
+	f.Add(append(message(wire.TypeBriefing, make([]byte, 90)), message(wire.TypeBriefingAck, make([]byte, 10))...))
+	f.Add(message(wire.RelayFirst, wire.AppendHeader(nil, wire.Header{Type: wire.TypeIdentify, Sender: 21})))
+	f.Add(append(message(wire.TypeInitiation, make([]byte, 176)), message(wire.TypeNoSession, nil)...))
 	f.Fuzz(func(t *testing.T, script []byte) {
 		network := &counted{}
 		c := lonely(t, func(config *Config) { config.Network = network })
@@ -55,11 +58,10 @@ func FuzzReceive(f *testing.F) {
 			}
 			before := network.sent
 			header := wire.Header{
-				Type: wire.TypePing, PayloadLength: uint16(len(payload)), Sender: liar.id, Nonce: uint32(flags >> 1),
+				Sender: liar.id, Nonce: uint32(flags >> 1),
 			}
-			datagram := append(wire.AppendHeader(nil, header), payload...)
-			datagram[1] = kind // including unknown types
-			c.Receive(now, liar.address, liar.sealer.Seal(datagram))
+			header.Type = wire.Type(kind) // including unknown types
+			c.Receive(now, liar.address, liar.datagram(header, payload))
 			if answers := network.sent - before; answers > answersMax {
 				t.Fatalf("%d datagrams follow one of type %d, %v", answers, kind, header)
 			}
@@ -86,3 +88,19 @@ func FuzzReceive(f *testing.F) {
 
 // answersMax is a generous limit on the datagrams that one message may trigger.
 const answersMax = 64
+
+// datagram returns a message in the form that its type needs: plain, sealed, or as the content of a relay's envelope.
+func (v *voice) datagram(header wire.Header, payload []byte) []byte {
+	switch {
+	case header.Type == wire.RelayFirst || header.Type == wire.RelayLast:
+		target := v.to.Self()
+		if header.Nonce%2 == 1 {
+			target = v.id + 1
+		}
+		return v.sealer.Envelope(header.Type, target, payload)
+	case header.Type.Plain():
+		header.PayloadLength = uint16(len(payload))
+		return append(wire.AppendHeader(nil, header), payload...)
+	}
+	return v.sealer.Seal(header, payload)
+}

@@ -86,7 +86,7 @@ func (s *signatures) forged(text string) {
 	c.counters.forged++
 	s.lastForgery = c.now
 	c.alarms.raise(alarmForgery, "critical", text,
-		"a holder of the cluster key is compromised: find the machine and run `colloid cells revoke`")
+		"a member is compromised: find the machine and run `colloid cells revoke`")
 }
 
 func (s *signatures) prune() {

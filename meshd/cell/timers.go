@@ -43,14 +43,15 @@ func (t Timing) withDefaults() Timing {
 }
 
 type schedule struct {
-	antiEntropy clock.Instant
-	rounds      int
-	wanted      clock.Instant
-	snapshot    clock.Instant
-	garbage     clock.Instant
-	peers       clock.Instant
-	republish   bool
-	reclaim     clock.Instant // when to republish the self-owned keys, or 0
+	antiEntropy  clock.Instant
+	rounds       int
+	wanted       clock.Instant
+	snapshot     clock.Instant
+	garbage      clock.Instant
+	peers        clock.Instant
+	checkRevoked bool // this cell's standing has changed
+	republish    bool
+	reclaim      clock.Instant // when to republish the self-owned keys, or 0
 }
 
 type persistState struct {
@@ -75,6 +76,10 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 
 func (c *Cell) tickSchedule() {
 	s := &c.schedule
+	if s.checkRevoked && c.membership.Revoked(c.config.Self) {
+		c.lifecycle.Revoked()
+	}
+	s.checkRevoked = false
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
 		s.republish, s.reclaim = true, 0
 	}
@@ -99,6 +104,7 @@ func (c *Cell) tickSchedule() {
 		c.collectGarbage()
 		c.signatures.sweep()
 		c.expireDuplicateIDAlarm()
+		c.transport.Sweep()
 		c.lifecycle.Sweep()
 		c.expireMTUAlarm()
 		c.controllers.each(controller.Controller.Sweep)
@@ -131,6 +137,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	consider(c.persist.peersDirty, s.peers)
 	consider(c.persist.peersDirty && !c.lifecycle.Cluster().Joined && c.members.Len() > 0, c.now)
 	consider(s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0, c.now)
+	consider(s.checkRevoked, c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }

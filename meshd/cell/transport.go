@@ -5,6 +5,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/session"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/transport"
 	"colloid.net/meshd/mesh/wire"
@@ -14,7 +16,7 @@ import (
 func newTransport(c *Cell) *transport.Transport {
 	k := &c.config
 	return transport.New(transportHost{c}, transport.Config{
-		Self: k.Self, Versions: k.Versions, Network: k.Network, Random: k.Random, Entropy: k.Entropy,
+		Self: k.Self, Identity: k.Identity, Versions: k.Versions, Network: k.Network, Random: k.Random, Entropy: k.Entropy,
 		Addresses: k.Addresses, FixedAddresses: k.FixedAddresses, AddressChanged: k.AddressChanged,
 		Loopback: k.Loopback, LogPaths: k.Logger != nil, AES: k.AES, Relays: k.Relays,
 	})
@@ -47,13 +49,15 @@ func (c *Cell) Serve(kind wire.StreamType, service func(s *stream.Stream)) {
 // replaces it.
 func (c *Cell) Streams() *stream.Mux { return c.transport.Streams.Mux() }
 
+// Sessions returns the sessions with other cells, for tests and metrics.
+func (c *Cell) Sessions() *session.Table { return c.transport.Sessions() }
+
 // transportHost implements transport.Host.
 type transportHost struct{ c *Cell }
 
 func (h transportHost) Now() clock.Instant           { return h.c.now }
 func (h transportHost) Booting() bool                { return h.c.lifecycle.Phase() == Booting }
 func (h transportHost) Log(level Level, text string) { h.c.log(level, text) }
-func (h transportHost) DuplicateID()                 { h.c.sawOwnIdentity() }
 func (h transportHost) PeerMoved()                   { h.c.persist.peersDirty = true }
 
 func (h transportHost) Contact(id wire.CellID) *schema.CellContact {
@@ -61,6 +65,23 @@ func (h transportHost) Contact(id wire.CellID) *schema.CellContact {
 		return &view.contact
 	}
 	return nil
+}
+
+func (h transportHost) Incarnation() uint32                 { return h.c.incarnation }
+func (h transportHost) Allowed(key identity.PublicKey) bool { return h.c.allowed(key) }
+func (h transportHost) Revocations() uint64                 { return h.c.membership.Revocations() }
+func (h transportHost) Briefing() [][]byte                  { return h.c.membership.Briefing() }
+
+func (h transportHost) Briefed(from identity.PublicKey, records []byte) {
+	h.c.mergeMembership(from.ID(), records, h.c.allowed(from))
+}
+
+func (h transportHost) Identified(id wire.CellID, address netip.AddrPort) {
+	h.c.lifecycle.Identified(id, address)
+}
+
+func (h transportHost) PublicKey(id wire.CellID) (identity.PublicKey, bool) {
+	return h.c.signatures.PublicKey(id)
 }
 
 func (h transportHost) SharedSecret(id wire.CellID) ([32]byte, bool) {
@@ -75,19 +96,7 @@ func (h transportHost) Message(from netip.AddrPort, header wire.Header, payload 
 }
 
 func (h transportHost) Join(from netip.AddrPort, header wire.Header, payload []byte) {
-	if header.Type == wire.TypeKey {
-		h.c.keyring.Receive(from, payload)
-		return
-	}
 	h.c.lifecycle.Receive(from, header, payload)
-}
-
-func (h transportHost) WrongKey(sender wire.CellID, from netip.AddrPort, size int) {
-	h.c.keyring.WrongKey(sender, from, size)
-}
-
-func (h transportHost) Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte) {
-	h.c.refusedReplay(from, header, size, trailer)
 }
 
 func (h transportHost) PublishContact(moved bool) {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/overlay"
@@ -103,6 +104,12 @@ func (c *Cell) viewAll() {
 		return true
 	})
 	slices.Sort(names)
+	for _, name := range names { // the other views depend on the allow list
+		if strings.HasPrefix(name, schema.PrefixMember) {
+			c.membership.KeyChanged(schema.FamilyMember, []byte(name))
+		}
+	}
+	c.membership.Update()
 	for _, name := range names {
 		c.view([]byte(name))
 	}
@@ -157,6 +164,7 @@ func (c *Cell) viewHealth(key string) {
 		c.viewStatus(view, value, live)
 	case "contact":
 		contact, err := schema.ParseCellContact(value)
+		live = live && (id == c.config.Self || c.membership.Standing(id) != membership.Unknown)
 		view.hasContact = live && err == nil
 		view.contactNewer = live && errors.Is(err, schema.ErrCritical)
 		if view.hasContact {
@@ -179,7 +187,7 @@ func (c *Cell) viewHealth(key string) {
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	status, err := schema.ParseCellStatus(value)
-	if view.id != c.config.Self && c.keyring.Revoked(view.id) { // unlike a stored status, this cannot be refuted
+	if view.id != c.config.Self && c.membership.Standing(view.id) == membership.Expelled { // unlike a stored status, this cannot be refuted
 		status.MemberState, live, err = schema.Gone, true, nil
 	}
 	view.hasStatus = live && err == nil
@@ -187,6 +195,9 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 		return
 	}
 	wasGone := view.gone()
+	if run := status.Incarnation >> schema.StatusIncarnationShift; run > view.status.Incarnation>>schema.StatusIncarnationShift {
+		c.transport.PeerRestarted(view.id, run)
+	}
 	view.status = status
 	if view.gone() && !wasGone {
 		c.signatures.pruneDue = true
@@ -211,7 +222,7 @@ func (c *Cell) viewIdentity(view *cellView) {
 func (c *Cell) sawOwnIdentity() {
 	c.duplicateIDSeen = c.now
 	c.alarms.raise(alarmIdentity, "critical", "another machine uses the id of this cell, "+c.config.Self.String(),
-		"a disk image was cloned: stop one of them, remove its cell_id file, start it again")
+		"a disk image was cloned: stop one of them, remove its cell_id file, start it and join again")
 }
 
 // viewMember keeps a cell in the member list exactly when it has a contact and is not gone.

@@ -20,6 +20,7 @@ var (
 	errStoreFull  = errors.New("the store of this cell is full")
 	errWritesFull = errors.New("too many writes are being stored: try again")
 	errSuperseded = errors.New("a peer claims a later write of this cell: try again, or use another cell")
+	errRevoked    = errors.New("this cell was revoked, so no other cell would get the change: use a member of the cluster")
 	errMoving     = errors.New("this cell is joining another cluster: try again in a moment")
 )
 
@@ -40,14 +41,13 @@ type pendingWrite struct {
 }
 
 type writeState struct {
-	ticket      uint64
-	pending     []pendingWrite
-	held        []func() // writes deferred until the snapshot is taken
-	raising     uint64   // ticket of a pending SaveIncarnation, or 0
-	raiseTo     uint32
-	raises      int  // incarnation raises in this run caused by peers holding later dots
-	blindRaises int  // incarnations tried while booting without a response
-	spent       bool // incarnations are exhausted; the next start generates a new ID
+	ticket  uint64
+	pending []pendingWrite
+	held    []func() // writes deferred until the snapshot is taken
+	raising uint64   // ticket of a pending SaveIncarnation, or 0
+	raiseTo uint32
+	raises  int  // incarnation raises in this run caused by peers holding later dots
+	spent   bool // incarnations are exhausted; the next start generates a new ID
 }
 
 func (c *Cell) nextTicket() uint64 {
@@ -261,6 +261,10 @@ func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
 
 // durableWrite is like operatorWrite but calls compose to encode the record once it has a dot.
 func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done func(error)) {
+	if c.membership.Revoked(c.config.Self) {
+		done(errRevoked)
+		return
+	}
 	if c.lifecycle.Moving() {
 		done(errMoving) // the set of keys to import is already fixed
 		return
@@ -481,8 +485,6 @@ func (c *Cell) incarnationStored(err error) {
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
 	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<schema.StatusIncarnationShift)
-	c.transport.SetIncarnation(c.lifecycle.Cluster().Current(), c.incarnation)
-	c.detector.Distrust(c.now) // peers drop the datagrams of a reused incarnation as replays
 	if c.lifecycle.Phase() != Booting {
 		c.republish()
 		c.lifecycle.CompleteJoin()

@@ -53,8 +53,6 @@ type Registration struct {
 	Validate func(key string, value []byte) error
 	// Verify checks a peer's entry of a signed family in Families before it is merged.
 	Verify crdt.Verifier
-	// Rekeyed is called when [Host.Seal] starts to use a new key.
-	Rekeyed func()
 	// Advertise adds to the cell's contact and capacity records. Call [Host.Readvertise] after a change.
 	Advertise func(*Advertisement)
 	// Writes follows operator writes of the keys in Families. The first registration for a family is used.

@@ -50,8 +50,8 @@ type Host interface {
 	Readvertise()
 	// UpdateHolds starts and ends the flap damping of recovered cells. It returns when the next hold expires.
 	UpdateHolds() clock.Instant
-	// Seal encrypts a workload's secrets without exposing the cluster key, and Open decrypts them. The digest is
-	// the same on every cell and never changes. The ciphertext is for this cell only; package body re-encrypts it.
+	// Seal encrypts a workload's secrets with this cell's local key, and Open decrypts them. The digest is
+	// the same on every cell and never changes. The ciphertext is for this cell only.
 	Seal(workload string, plain []byte) (digest [32]byte, sealed []byte)
 	Open(workload string, digest [32]byte, sealed []byte) ([]byte, error)
 

@@ -340,7 +340,7 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 		Self:      loaded.Self, Incarnation: loaded.Incarnation, SecretHash: loaded.SecretHash,
 		Cluster: cell.Cluster(loaded.Cluster),
 		Peers:   loaded.Peers, Snapshot: loaded.Snapshot, Writes: loaded.Writes,
-		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed,
+		Joining: loaded.Joining, Lost: loaded.Lost, Renewed: loaded.Renewed, Predecessor: loaded.Predecessor,
 		Addresses: addresses, Hostname: hostname, Software: d.options.Software, Labels: d.options.Labels,
 		KeysMax: d.options.KeysMax, Loopback: true, AES: hardwareAES,
 		Directory: d.options.Directory, Driver: d.reactor.Driver(),

@@ -187,6 +187,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 		w.losing(other, 0)
 		other.PowerOff()
 		other.disk.restore(&n.disk.image)
+		other.disk.predecessor = other.disk.identity
 		other.disk.identify() // a different machine-id makes the storage generate a new ID
 	case Pause:
 		n.Pause()

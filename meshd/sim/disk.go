@@ -30,8 +30,9 @@ type image struct {
 	appended    uint64 // number of the last log entry
 	joining     []byte
 	bodies      map[blobs.ID][]byte
-	lost        string // detected corruption
-	renewed     bool   // the identity is corrupt and is regenerated at the next start
+	lost        string            // detected corruption
+	predecessor identity.Identity // readable, but replaced at the next start
+	renewed     bool              // the identity is corrupt and is regenerated at the next start
 }
 
 // logged is a write log entry. A snapshot removes the entries submitted before it.
@@ -107,10 +108,10 @@ func (d *disk) load() cell.Config {
 	if !d.keepsIncarnation {
 		d.incarnation++
 	}
-	renewed := d.renewed
-	d.renewed = false
+	renewed, predecessor := d.renewed, d.predecessor
+	d.renewed, d.predecessor = false, nil
 	return cell.Config{
-		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed, Identity: d.identity,
+		Joining: bytes.Clone(d.joining), Lost: d.lost, Renewed: renewed, Identity: d.identity, Predecessor: predecessor,
 		Self: d.self, Incarnation: d.incarnation, SecretHash: d.secretHash, Cluster: d.cluster,
 		Peers: slices.Clone(d.peers), Snapshot: bytes.Clone(d.snapshot), Writes: d.records(),
 	}

@@ -125,7 +125,7 @@ func TestHundredRestartsReuseNoCounter(t *testing.T) {
 	n := w.Node(1)
 	used := make(map[uint64]string)
 	w.AddChecker(&Checker{Name: "NONCE-REUSE", Datagram: func(_ *World, from, _ *Node, datagram []byte) error {
-		if from != n || wire.Type(datagram[1]).Joining() {
+		if from != n || wire.Type(datagram[1]).Plain() {
 			return nil
 		}
 		counter := binary.BigEndian.Uint64(datagram[len(datagram)-wire.TrailerSize:])

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -147,17 +146,17 @@ func TestClockJump(t *testing.T) {
 	}
 }
 
-// Any member can forge a LEAVE, so it must have no effect.
+// A LEAVE is only a hint, and has no effect while its sender answers.
 // Covers: F8.
 func TestForgedLeaveChangesNothing(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim, target := w.Node(1), w.Node(0)
-	sealer := seal.NewSealer(victim.disk.cluster.Key, victim.ID(), 200)
+	sealer := speaker(victim.disk.identity, target)
 	before := target.cell.Store().Root()
 	for i := range 20 {
 		header := wire.Header{Type: wire.TypeLeave, Sender: victim.ID(), Nonce: uint32(i)}
-		datagram := sealer.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header))
+		datagram := sealer.Seal(header, nil)
 		w.network.schedule(victim.Index, victim.Address, target, datagram)
 	}
 	run(t, w, 2*time.Second)

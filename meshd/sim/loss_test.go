@@ -10,7 +10,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -152,6 +151,13 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 		n.Kill()
 		n.disk.renewed = true
 		n.Boot()
+		run(t, w, 10*time.Minute)
+		if texts := warnings(n, "warning"); n.cell.Phase() != cell.Booting || len(texts) == 0 {
+			t.Fatalf("seed %d: a cell that nobody admitted is %v, with the alarms %q", seed, n.cell.Phase(), texts)
+		}
+		if !joinWith(t, n, w.Node(2), defaultToken(t, w.Node(2))) {
+			t.Fatalf("seed %d: cannot join again", seed)
+		}
 		until(t, w, time.Minute, "three cells, and the old id is gone", func() bool {
 			for _, m := range w.Nodes() {
 				register, found := m.cell.Store().Get([]byte(schema.StatusKey(former)))
@@ -168,8 +174,7 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 	}
 }
 
-// A reflected datagram raises no duplicate ID alarm. One that this cell cannot have sent does, until the evidence
-// expires.
+// A reflected datagram raises no duplicate ID alarm.
 // Covers: F2.
 func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
@@ -191,23 +196,6 @@ func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	run(t, w, 5*time.Second)
 	if texts := warnings(n, "critical"); len(texts) > 0 {
 		t.Fatalf("after %d datagrams: %q", len(captured), texts)
-	}
-	for _, incarnation := range []uint32{n.disk.incarnation, n.disk.incarnation + 1} {
-		duplicate := seal.NewSealer(n.disk.cluster.Key, n.ID(), incarnation)
-		header := wire.Header{Version: wire.Supported.Max, Type: wire.TypePing, Sender: n.ID(), Nonce: 7}
-		for range 3 { // counters of a clone with the same uptime
-			w.Inject(thief, n, duplicate.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header)))
-		}
-		if incarnation > n.disk.incarnation {
-			run(t, w, 5*time.Second)
-			if texts := warnings(n, "critical"); len(texts) != 1 || !strings.Contains(texts[0], "id of this cell") {
-				t.Fatalf("the duplicate ID was not detected: %q", texts)
-			}
-		}
-	}
-	run(t, w, 12*time.Minute)
-	if texts := warnings(n, "critical"); len(texts) > 0 {
-		t.Fatalf("the alarm did not expire: %q", texts)
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -26,10 +25,10 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 			t.Fatalf("%v: %v before, want %v", kind, before.Reach, want)
 		}
 		random := rand.New(rand.NewPCG(23, 23))
-		// Impersonate a member whose traffic the NAT admits. It is stopped, so its counters are unused.
+		// Speak as a member whose traffic the NAT admits.
 		liar := w.Node(1)
 		liar.Pause()
-		forged := seal.NewSealer(liar.disk.cluster.Key, liar.ID(), 200)
+		forged := speaker(liar.disk.identity, victim)
 		unsealed := metricOf(t, victim, "colloid_datagrams_unsealed_total")
 		for nonce := range uint32(600) {
 			lie := netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(random.Uint32()), byte(random.Uint32())}), 4444)
@@ -37,8 +36,7 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 			if nonce%2 == 1 {
 				header.Type = wire.TypePong
 			}
-			datagram := wire.AppendPing(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header), lie)
-			w.network.schedule(liar.Index, liar.Address, victim, forged.Seal(datagram))
+			w.network.schedule(liar.Index, liar.Address, victim, forged.Seal(header, wire.AppendPing(nil, lie)))
 			run(t, w, 50*time.Millisecond)
 		}
 		if now := metricOf(t, victim, "colloid_datagrams_unsealed_total"); now != unsealed {

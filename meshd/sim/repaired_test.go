@@ -6,8 +6,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/mesh/seal"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -195,33 +193,6 @@ func TestConflictPlanIsOrderIndependent(t *testing.T) {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
 		}
-	}
-}
-
-// After a restore, a cell reuses the incarnation of a run that sent datagrams but wrote nothing. Its datagrams look
-// like replays and its status holds nothing new, yet it finds a free incarnation.
-// Covers: F1, F13.
-func TestRestoreBehindRunWithoutWrites(t *testing.T) {
-	for _, seed := range seeds(3) {
-		w := form(t, Options{Seed: seed, Cells: 3})
-		run(t, w, 20*time.Second)
-		n := w.Node(1)
-		n.Kill()
-		// Simulate the 20,000th datagram of a run that wrote no keys.
-		sealer := seal.NewSealer(n.disk.cluster.Key, n.ID(), n.disk.incarnation+1)
-		var last []byte
-		for range 20000 {
-			header := wire.Header{Type: wire.TypeLeave, Sender: n.ID()}
-			last = sealer.Seal(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header))
-		}
-		for _, m := range w.Nodes() {
-			if m != n {
-				w.network.schedule(n.Index, n.Address, m, last)
-			}
-		}
-		run(t, w, time.Second)
-		n.Boot()
-		until(t, w, 20*time.Second, "active again", func() bool { return phases(w) == 3 })
 	}
 }
 

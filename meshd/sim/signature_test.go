@@ -82,7 +82,7 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 	w.Heal()
 	until(t, w, 5*time.Minute, "the authentic record", func() bool {
 		_, got := value(witness, key)
-		return got == "authentic" && sameKey(w.Nodes()...)
+		return got == "authentic" && agree(w.Nodes()...)
 	})
 }
 
@@ -106,7 +106,7 @@ func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
 		run(t, w, 4*time.Minute)
 	}
 	w.Heal()
-	until(t, w, 5*time.Minute, "equal stores", func() bool { return sameKey(w.Nodes()...) })
+	until(t, w, 5*time.Minute, "equal stores", func() bool { return agree(w.Nodes()...) })
 	if _, got := value(away, key(0)); got != "old" || storedEntry(away, key(1)) != nil {
 		t.Error("want the live record kept and the tombstones freed")
 	}
@@ -123,7 +123,7 @@ func TestForgedIncarnationsCannotExpelACell(t *testing.T) {
 	witness.cell.Store().RaiseStable(wire.AppendDot(nil, last))
 	run(t, w, 2*time.Minute)
 	victim.Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
-	until(t, w, time.Minute, "3 replicas", func() bool { return sameKey(w.Nodes()...) && readyNow(w, "") == 3 })
+	until(t, w, time.Minute, "3 replicas", func() bool { return agree(w.Nodes()...) && readyNow(w, "") == 3 })
 	if victim.ID() != id || victim.alarms()["critical"] == 0 {
 		t.Error("the victim discarded its identity or shows no alarm")
 	}

@@ -141,7 +141,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 	w.pass(5 * time.Second)
 	w.put(w.hostile, append(trusttest.Roster("evil", trust.ID(w.cluster), 9, "evil"), deletion)...)
 	w.runs(current.Value, w.honest...)
-	w.alarms("ignored an unsigned change", "ignored a signed change", "holder of the cluster key")
+	w.alarms("ignored an unsigned change", "ignored a signed change", "a member is compromised")
 
 	for _, n := range w.honest {
 		n.PowerOff()
@@ -261,12 +261,16 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
 	revoke := func(from, target *Node, signer string) {
 		s := trusttest.Sign(ledgerOf(from), signer, trust.PrefixRevoke+target.ID().String(), []byte("revoked"))
-		payload, _ := json.Marshal(api.KeyRequest{Revoke: target.ID().String(), Authorization: s.Encode()})
-		callJSON[api.KeyReply](t, from, cell.Request{Code: api.CodeKey, Payload: payload})
+		if signer == "admin" {
+			payload, _ := json.Marshal(api.RevokeRequest{Cell: target.ID().String(), Authorization: s.Encode()})
+			callJSON[api.RevokeReply](t, from, cell.Request{Code: api.CodeRevoke, Payload: payload})
+		} else {
+			writeRevocation(from, target.ID(), nil)
+			writeRevocation(from, target.ID(), s.Encode())
+		}
 		w.pass(time.Minute)
 	}
 	victim, offline := w.honest[1], w.honest[2]
-	w.hostile.cell.Keyring().MayRevoke = nil
 	revoke(w.hostile, victim, "web")
 	w.alarms("revocation")
 	offline.PowerOff()
@@ -274,7 +278,7 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 	offline.Boot()
 	w.runs(spec, w.honest...)
 	for _, n := range w.honest {
-		if k := n.cell.Keyring(); k.Revoked(victim.ID()) || !k.Revoked(w.hostile.ID()) || n.cell.AliveCount() != 3 {
+		if k := n.cell.Membership(); k.Revoked(victim.ID()) || !k.Revoked(w.hostile.ID()) || n.cell.AliveCount() != 3 {
 			t.Errorf("n%d has the wrong members: %d are alive", n.Index, n.cell.AliveCount())
 		}
 	}

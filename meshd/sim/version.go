@@ -61,7 +61,7 @@ func checkVersions() *Checker {
 		if from.versions != to.versions {
 			w.examined("VERSION")
 		}
-		if kind := wire.Type(datagram[1]); ok && version == best || kind.Joining() ||
+		if kind := wire.Type(datagram[1]); ok && version == best || kind.Plain() ||
 			(kind == wire.RelayFirst || kind == wire.RelayLast) && version == wire.Version || // the relay header is not negotiated
 			to.disk.identities > 1 || // it may be addressed to the machine's previous cell ID
 			from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin ||

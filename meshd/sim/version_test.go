@@ -10,7 +10,6 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/identity"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/schema"
@@ -20,7 +19,7 @@ import (
 func inVersion(w *World) *[256]int {
 	counts := new([256]int)
 	w.AddChecker(&Checker{Name: "count", Datagram: func(_ *World, _, _ *Node, datagram []byte) error {
-		if !wire.Type(datagram[1]).Joining() {
+		if !wire.Type(datagram[1]).Plain() {
 			counts[datagram[0]]++
 		}
 		return nil
@@ -252,9 +251,8 @@ func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uin
 		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: withDot(context, dot)}
 	payload := wire.AppendDelta(nil, &record)
 	header := wire.Header{Type: wire.TypeDelta, PayloadLength: uint16(len(payload)), Sender: from, Nonce: uint32(sequence)}
-	sealer := seal.NewSealer(to.disk.cluster.Key, from, uint32(sequence>>wire.CounterBits))
-	w.Inject(netip.MustParseAddrPort("192.0.2.9:12421"), to,
-		sealer.Seal(append(wire.AppendHeader(make([]byte, 0, wire.DatagramMax), header), payload...)))
+	on(to, func() { to.cell.Membership().Admit(identitytest.Identity(from).Public()) })
+	w.Inject(netip.MustParseAddrPort("192.0.2.9:12421"), to, speaker(identitytest.Identity(from), to).Seal(header, payload))
 }
 
 // withDot adds a dot to a context, in order.

@@ -142,7 +142,7 @@ func TokenCommand(a *client.App) *cobra.Command {
 		Use:   "token",
 		Short: "Print the cluster's join token, or generate one for new hosts",
 		Long: `Prints the token that every member accepts in "colloid connect HOST#TOKEN". Keep it secret: a machine
-that joins can read secrets and run workloads. It is valid until the next key rotation or revocation.
+that joins can read secrets and run workloads. It is valid until "colloid token rotate" or the next revocation.
 "colloid token create" issues a token that expires.
 
 With --generate, prints a new random token without contacting a cell. Hosts started with that token
@@ -159,7 +159,7 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 		},
 	}
 	command.Flags().BoolVar(&generate, "generate", false, "print a new token for --join-token-file")
-	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a))
+	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a), tokenRotateCommand(a))
 	return command
 }
 

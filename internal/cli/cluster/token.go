@@ -23,7 +23,7 @@ func tokenCreateCommand(a *client.App) *cobra.Command {
 		Use:   "create",
 		Short: "Issue a join token that expires and can be revoked",
 		Long: `Prints a token for "colloid connect HOST#TOKEN" or --join-token-file. Any number of machines can use it
-until it expires, it is revoked or the cluster key is rotated.`,
+until it expires, it is revoked, or a cell is revoked.`,
 		Example: "  colloid token create --ttl 1h",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
@@ -81,6 +81,21 @@ func tokenRevokeCommand(a *client.App) *cobra.Command {
 			}
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: arguments[0]},
 				func(api.AdmissionReply) { a.Data("token %s revoked", arguments[0]) })
+		},
+	}
+}
+
+func tokenRotateCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate",
+		Short: "Invalidate all join tokens that the cluster has issued",
+		Long: `Replaces the token that "colloid token" prints, and invalidates those from "colloid token create" and all approvals.
+Machines that have joined remain members; "colloid cells revoke" expels one.`,
+		Example: "  colloid token rotate",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRotateTokens},
+				func(api.AdmissionReply) { a.Data("join tokens replaced; `colloid token` prints the new one") })
 		},
 	}
 }

@@ -247,8 +247,8 @@ func printRoster(a *client.App, operators []trust.Operator) error {
 func trustAdmitCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "admit CELL-ID", Short: "Sign the admission of a cell",
-		Long: `A cell gets no work, traffic, volumes or new cluster keys until an admin admits it, before or after it joins. Read
-the ID from "colloid status" on that machine; any member can claim a host name.`,
+		Long: `A cell gets no work, traffic or volumes until an admin admits it, before or after it joins, and any revocation
+expels it. Read the ID from "colloid status" on that machine; any member can claim a host name.`,
 		Example: "  colloid trust admit 3f9a6c01d2b47e58", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			var id trust.ID
@@ -328,11 +328,11 @@ func UnfreezeCommand(a *client.App) *cobra.Command {
 }
 
 // revokeSigned revokes a cell, with a signature if the cluster requires one.
-func revokeSigned(s *client.Session, id string) (reply api.KeyReply, err error) {
-	request := api.KeyRequest{Revoke: id}
+func revokeSigned(s *client.Session, request api.RevokeRequest) (reply api.RevokeReply, err error) {
+	id := request.Cell
 	g, err := client.NewSigner(s, trust.PrefixRevoke+id)
 	if errors.Is(err, client.ErrNoTrust) {
-		return rotateKey(s, "revoke "+id, request)
+		return callRevoke(s, request)
 	} else if err != nil {
 		return reply, err
 	}
@@ -345,5 +345,5 @@ func revokeSigned(s *client.Session, id string) (reply api.KeyReply, err error) 
 			"`colloid control remove %s` now, or `colloid control restore` without it if the host was compromised", id)
 	}
 	request.Authorization = statement.Encode()
-	return rotateKey(s, "revoke "+id, request)
+	return callRevoke(s, request)
 }

@@ -3,6 +3,7 @@
 package admission
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,8 @@ const (
 	ApprovalLifetime = 15 * time.Minute
 	approvalsMax     = 256
 
+	keySalt        = "salt"
+	saltSize       = 16
 	keyWindow      = "window"
 	prefixApproval = "approved."
 	prefixToken    = "token."
@@ -35,9 +38,12 @@ const (
 
 // Options configure a Controller.
 type Options struct {
-	Host    controller.Host
-	Key     func() seal.Key // returns the current cluster key
-	Epoch   func() seal.Epoch
+	Host   controller.Host
+	Secret func() seal.Key // returns the cluster's secret
+	// Revocations returns a digest of the revocations in effect, or 0 if there are none.
+	Revocations func() uint64
+	// Member reports whether a cell is on the allow list.
+	Member  func(wire.CellID) bool
 	Entropy func([]byte)
 	Wall    func() time.Time // time of day; expiry times must survive restarts and agree between cells
 	Token   *seal.Key        // pre-generated token that this cell accepts; may be nil
@@ -46,8 +52,9 @@ type Options struct {
 // Controller reads its state from the store on demand.
 type Controller struct {
 	controller.Base
-	options Options
-	host    controller.Host
+	options  Options
+	host     controller.Host
+	unsalted seal.Key // random; see Key
 }
 
 // New returns a controller.
@@ -71,21 +78,74 @@ func (c *Controller) OpenFirstWindow(d time.Duration, from []netip.Prefix) {
 
 // Policy returns the rules for a join request from source.
 func (c *Controller) Policy(source netip.Addr) join.Policy {
-	policy := join.Policy{Key: c.options.Key(), Issued: c.issued, Open: c.OpenTo(source), Approved: c.approved}
+	policy := join.Policy{Key: c.Key(), Issued: c.issued, Open: c.OpenTo(source), Approved: c.approved}
 	// A revoked cell may have had the same token file.
-	if token := c.options.Token; token != nil && !join.IsIssued(*token) && c.options.Epoch().Excludes.Count == 0 {
+	if token := c.options.Token; token != nil && !join.IsIssued(*token) && c.options.Revocations() == 0 {
 		policy.Token = token
 	}
 	return policy
 }
 
-// key returns the full name of a key or prefix. The name depends on the cluster key, so a rotation invalidates all
-// windows, approvals and tokens, including those that a revoked cell planted in advance.
-func (c *Controller) key(name string) string {
-	if key := c.options.Epoch().Key; !key.IsZero() {
-		return fmt.Sprintf("%s%016x.%s", schema.PrefixJoin, seal.ClusterID(key), name)
+// Key returns the key from which tokens and approval codes derive. A revoked cell knows the cluster's secret, so after a
+// revocation the key also depends on a salt in the store, which that cell can no longer read. Until a member has
+// written the salt, the key is a random one that matches no token.
+func (c *Controller) Key() seal.Key {
+	if salt := c.salt(); salt != nil {
+		return seal.Derive(c.options.Secret(), "colloid v1 join salt "+string(salt))
 	}
-	return schema.PrefixJoin + name
+	if c.options.Revocations() == 0 {
+		return c.options.Secret()
+	}
+	if c.unsalted.IsZero() {
+		c.options.Entropy(c.unsalted[:])
+	}
+	return c.unsalted
+}
+
+// salt returns the greatest salt that a member has written, or nil.
+func (c *Controller) salt() (salt []byte) {
+	register, found := c.host.Store().Get([]byte(c.generation() + keySalt))
+	if !found {
+		return nil
+	}
+	for raw := register.Entries(); len(raw) > 0; {
+		dot, value, rest, _ := wire.NextEntry(raw)
+		if len(value) == saltSize && c.options.Member(dot.Actor) && bytes.Compare(value, salt) > 0 {
+			salt = value
+		}
+		raw = rest
+	}
+	return salt
+}
+
+func (c *Controller) newSalt() []byte {
+	salt := make([]byte, saltSize)
+	c.options.Entropy(salt)
+	return salt
+}
+
+// EnsureSalt writes the salt that Key needs after a revocation, unless a member has done so.
+func (c *Controller) EnsureSalt() {
+	if c.options.Revocations() != 0 && c.salt() == nil {
+		c.host.Publish(c.generation()+keySalt, c.newSalt())
+	}
+}
+
+// generation returns the prefix of the keys that are valid. It changes unpredictably with each revocation, which
+// invalidates all windows, approvals and tokens, including those that a revoked cell planted in advance.
+func (c *Controller) generation() string {
+	if digest := c.options.Revocations(); digest != 0 {
+		return fmt.Sprintf("%s%016x.", schema.PrefixJoin, digest)
+	}
+	return schema.PrefixJoin
+}
+
+// key returns the full name of a window, or the prefix of approvals or tokens. Those also depend on the salt.
+func (c *Controller) key(name string) string {
+	if name != keyWindow && c.salt() != nil {
+		return fmt.Sprintf("%s%016x.%s", c.generation(), seal.ClusterID(c.Key()), name)
+	}
+	return c.generation() + name
 }
 
 // OpenTo reports whether the join window admits source. If windows were written concurrently, all must admit it.
@@ -106,8 +166,8 @@ func (c *Controller) open(key string) []join.Window {
 	}
 	var windows []join.Window
 	for raw := register.Entries(); len(raw) > 0; {
-		_, value, rest, ok := wire.NextEntry(raw)
-		if raw = rest; ok && len(value) == 0 {
+		dot, value, rest, ok := wire.NextEntry(raw)
+		if raw = rest; ok && len(value) == 0 || !c.options.Member(dot.Actor) {
 			continue
 		}
 		window, err := join.ParseWindow(value)
@@ -132,9 +192,10 @@ func (c *Controller) keys(prefix string) (names []string) {
 
 // Sweep deletes expired windows, tokens and approvals, so that setting a clock back cannot revive them.
 func (c *Controller) Sweep() {
+	c.EnsureSalt()
 	for _, name := range c.keys(schema.PrefixJoin) {
 		value, _ := c.host.Value(name)
-		if w, err := join.ParseWindow(value); err == nil && w.End != 0 && w.End <= c.options.Wall().Unix() {
+		if w, err := join.ParseWindow(value); err == nil && !strings.HasSuffix(name, keySalt) && w.End != 0 && w.End <= c.options.Wall().Unix() {
 			c.host.Publish(name, nil)
 		}
 	}
@@ -175,6 +236,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "malformed admission request"))
 		return
 	}
+	c.EnsureSalt()
 	key, value, answer, err := c.plan(request)
 	switch {
 	case err != nil:
@@ -196,7 +258,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 
 // plan validates a request and returns the write that it needs, if any, and the reply.
 func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, answer api.AdmissionReply, err error) {
-	token := api.AdmissionReply{Token: api.FormatToken(join.Token(c.options.Key()))}
+	token := api.AdmissionReply{Token: api.FormatToken(join.Token(c.Key()))}
 	switch r.Action {
 	case api.AdmissionToken:
 		return "", nil, token, nil
@@ -207,6 +269,8 @@ func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, ans
 	case api.AdmissionRevokeToken:
 		key, err = c.findToken(r.Code)
 		return key, nil, answer, err
+	case api.AdmissionRotateTokens:
+		return c.generation() + keySalt, c.newSalt(), answer, nil
 	case api.AdmissionLock:
 		return c.key(keyWindow), []byte(locked), token, nil
 	case api.AdmissionUnlock:
@@ -219,7 +283,7 @@ func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, ans
 		code, err := join.ParseCode(r.Code)
 		switch {
 		case err != nil:
-		case !code.Matches(c.options.Key()):
+		case !code.Matches(c.Key()):
 			err = errors.New("the code is mistyped or is for another cluster: check it and the address given to connect")
 		case len(c.keys(c.key(prefixApproval))) >= approvalsMax:
 			err = fmt.Errorf("%d approvals are outstanding: wait for them to expire, or use a join token", approvalsMax)

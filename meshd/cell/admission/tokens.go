@@ -15,7 +15,7 @@ import (
 // tokensMax limits the valid tokens, because a seed tries each one.
 const tokensMax = 32
 
-// tokens lists the valid tokens. The store holds only their IDs and lifetimes; the secrets derive from the cluster key.
+// tokens lists the valid tokens. The store holds only their IDs and lifetimes; the secrets derive from Key.
 func (c *Controller) tokens() (list []api.JoinToken) {
 	prefix := c.key(prefixToken)
 	for _, name := range c.keys(prefix) {
@@ -35,7 +35,7 @@ func describeToken(id string, w join.Window) api.JoinToken {
 
 func (c *Controller) issued() (secrets []seal.Key) {
 	for _, token := range c.tokens() {
-		secrets = append(secrets, join.IssuedToken(c.options.Key(), token.ID))
+		secrets = append(secrets, join.IssuedToken(c.Key(), token.ID))
 	}
 	return secrets
 }
@@ -50,7 +50,7 @@ func (c *Controller) createToken(ttl time.Duration) (key string, value []byte, a
 	var random [6]byte
 	c.options.Entropy(random[:])
 	id, window := hex.EncodeToString(random[:]), join.NewWindow(c.options.Wall(), ttl, nil)
-	answer.Token = api.FormatToken(join.IssuedToken(c.options.Key(), id))
+	answer.Token = api.FormatToken(join.IssuedToken(c.Key(), id))
 	answer.Tokens = []api.JoinToken{describeToken(id, window)}
 	return c.key(prefixToken) + id, join.AppendWindow(nil, window), answer, nil
 }
@@ -58,7 +58,7 @@ func (c *Controller) createToken(ttl time.Duration) (key string, value []byte, a
 func (c *Controller) findToken(id string) (key string, err error) {
 	key = c.key(prefixToken) + id
 	if _, found := c.host.Value(key); !found {
-		return "", errors.New("no token has this ID: see `colloid token ls`; `colloid key rotate` replaces the default token")
+		return "", errors.New("no token has this ID: see `colloid token ls`; `colloid token rotate` replaces the default token")
 	}
 	return key, nil
 }

@@ -77,6 +77,17 @@ func (l *Lifecycle) startBoot() {
 	})
 }
 
+// mayActAlone reports whether the boot can end without a peer. A cell that has a new identity is refused by its peers,
+// and must not conclude from their silence that they are down.
+func (l *Lifecycle) mayActAlone() bool {
+	return l.boot.hadSnapshot && !l.boot.joined && l.host.Admitted()
+}
+
+// SavedPeer reports whether the latest boot began with a contact of the cell.
+func (l *Lifecycle) SavedPeer(id wire.CellID) bool {
+	return slices.ContainsFunc(l.boot.peers, func(c wire.Contact) bool { return c.ID == id })
+}
+
 func (l *Lifecycle) tickBoot() {
 	if l.boot.holding && l.boot.settled.Reached(l.host.Now()) {
 		l.boot.holding = false
@@ -88,7 +99,7 @@ func (l *Lifecycle) tickBoot() {
 		l.becomeAuthoritative("synced with the other booting cells; no other cell responded")
 		return
 	}
-	if l.boot.hadSnapshot && !l.boot.joined && l.host.Now().Sub(l.boot.since) >= bootAloneAfter {
+	if l.mayActAlone() && l.host.Now().Sub(l.boot.since) >= bootAloneAfter {
 		l.becomeAuthoritative("no cell responded for 5 minutes; using the local snapshot")
 		return
 	}
@@ -107,7 +118,7 @@ func (l *Lifecycle) bootDeadline() clock.Instant {
 		return next
 	}
 	next = clock.Earliest(next, l.boot.attempt)
-	if l.boot.hadSnapshot && !l.boot.joined {
+	if l.mayActAlone() {
 		next = clock.Earliest(next, l.boot.since.Add(bootAloneAfter))
 	}
 	return next
@@ -127,8 +138,10 @@ func (l *Lifecycle) contactPeer() {
 	}
 	peer := l.bootPeer(candidates)
 	l.sessions.AbandonFor(l.host.Now(), peer, max(pause, bootAnswerMin))
-	if l.sessions.Start(l.host.Now(), peer, true) {
-		l.boot.tries++ // otherwise the previous peer has not timed out yet
+	// A session that the peer has opened counts as an attempt, since it may stall. Any other refusal means that the
+	// previous peer has not timed out yet.
+	if l.sessions.Start(l.host.Now(), peer, true) || l.sessions.Serving(peer) {
+		l.boot.tries++
 	}
 	if l.boot.joined {
 		return // NAT classification needs uncontacted peers, and the seed has just responded
@@ -187,7 +200,7 @@ func (l *Lifecycle) bootCandidates() []wire.CellID {
 		}
 		return len(ids) < transport.PendingMax
 	})
-	for peer := range l.transport.Pending.All { // pending peers have proved that they hold the cluster key
+	for peer := range l.transport.Pending.All { // pending peers are on the allow list
 		if id := peer.ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
@@ -225,6 +238,7 @@ func (l *Lifecycle) becomeAuthoritative(why string) {
 	l.boot.authoritative = true
 	l.phase = Active
 	l.host.Log(controller.LevelInfo, "active: "+why)
+	l.refound()
 	l.host.Activated()
 	l.dropPreviousIDs()
 	l.endLoss()
@@ -243,7 +257,7 @@ func (l *Lifecycle) Synced(peer wire.CellID) {
 	if l.boot.authoritative {
 		return
 	}
-	if !l.boot.hadSnapshot && !l.boot.joined && !(l.host.Record(peer).Is(schema.Alive) && l.settledIn(peer)) {
+	if !l.mayActAlone() && !(l.host.Record(peer).Is(schema.Alive) && l.settledIn(peer)) {
 		// Two cells that both lost their state cannot confirm each other. Partial state shows that the peer is alive,
 		// not that the peer's state is complete.
 		return
@@ -259,8 +273,10 @@ func (l *Lifecycle) Synced(peer wire.CellID) {
 func (l *Lifecycle) BootAlarm(add func(severity, text, hint string)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && waited >= bootSilenceShown {
 		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
-		if l.boot.hadSnapshot && !l.boot.joined {
+		if l.mayActAlone() {
 			hint += " This cell continues alone after " + bootAloneAfter.String()
+		} else if l.boot.hadSnapshot && !l.boot.joined {
+			hint = "this cell has a new identity, which no member has admitted: run `colloid connect HOST#TOKEN`"
 		}
 		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
 			": existing instances keep running, but changes are on hold", hint)

@@ -90,3 +90,15 @@ func (l *Lifecycle) dropPreviousIDs() {
 		l.host.DeclareGone(id)
 	}
 }
+
+// refound makes this cell the founder if it is about to act without an admission. That happens to the last cell of a
+// cluster after it has lost its identity or its store. Admitting the previous founder keeps all other admissions valid.
+func (l *Lifecycle) refound() {
+	if l.host.Admitted() {
+		return
+	}
+	previous := l.cluster.Founder
+	l.cluster.Founder = l.config.Public
+	l.saveCluster(l.cluster, &l.bootstrapTicket)
+	l.host.Admit(previous)
+}

@@ -5,6 +5,7 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/antientropy"
@@ -32,10 +33,14 @@ type Host interface {
 	// WantSession queues an anti-entropy session.
 	WantSession(peer wire.CellID)
 
-	// Admit records that this cell admits a joiner. It reports false if the joiner is revoked.
-	Admit(wire.CellID) bool
-	// KeySaved reports that Seal uses a new key.
-	KeySaved()
+	// Admit puts a joiner on the allow list and returns the record of that, or nil if it could not be stored.
+	Admit(identity.PublicKey) []byte
+	// MergeAdmission stores the record with which a seed admitted this cell.
+	MergeAdmission([]byte)
+	// Admitted reports whether the store shows how this cell was admitted.
+	Admitted() bool
+	// Revoked reports whether a cell is out for good.
+	Revoked(wire.CellID) bool
 
 	// Activated publishes the self-owned keys when the boot phase ends.
 	Activated()

@@ -16,7 +16,7 @@ import (
 	"colloid.net/meshd/store/schema"
 )
 
-// To join, a cell performs a Noise handshake with any member and receives the cluster key and some contacts (BOOT-2).
+// To join, a cell performs a Noise handshake with any member and receives its admission and some contacts (BOOT-2).
 // It then discards its own cluster's state and syncs. It keeps its ID and running instances.
 const (
 	joinRetry   = 300 * time.Millisecond
@@ -51,6 +51,7 @@ type joinAttempt struct {
 	pendingJoin    *pendingJoin // set once the cell commits to the join
 	stored         bool         // the pending join is durable; the cluster key is saved next
 	welcome        join.Welcome
+	destination    Cluster // set with stored
 	entered        bool
 	alone          bool        // the cell had no peers when the attempt began
 	joiner         wire.CellID // cell admitted during the attempt, or 0
@@ -107,7 +108,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 // handshake starts a Noise handshake for the current attempt.
 func (l *Lifecycle) handshake() {
 	j := l.joining
-	hello := join.Hello{Self: l.config.Self, SecretHash: l.config.SecretHash}
+	hello := join.Hello{Self: l.config.Self, SecretHash: l.config.SecretHash, Key: l.config.Public}
 	random := entropyReader(l.config.Entropy)
 	if j.cluster != nil {
 		var err error
@@ -145,18 +146,21 @@ func (l *Lifecycle) tickJoin() {
 	}
 	j.next = l.host.Now().Add(joinRetry)
 	for _, address := range j.addresses {
-		// A member of this cell's own cluster answers a sealed PING, even while it boots and without any admission.
+		// A member of this cell's own cluster identifies itself, even while it boots and without any admission.
 		if l.cluster.Joined {
-			l.pingSeed(address)
+			l.transport.Identify(address)
 		}
-		if l.config.Lost == "" && (!l.cluster.Joined || l.host.Now() > j.began) {
+		if (l.config.Lost == "" || l.config.Renewed) && (!l.cluster.Joined || l.host.Now() > j.began) {
 			l.transport.SendJoin(address, wire.TypeJoin, 0, j.request)
 		}
 	}
 }
 
-func (l *Lifecycle) pingSeed(address netip.AddrPort) {
-	l.transport.SendTo(0, address, wire.TypePing, l.joining.nonce, wire.AppendPing(nil, address))
+// Identified checks whether a seed that claims to be in this cell's cluster accepts this cell as a member.
+func (l *Lifecycle) Identified(id wire.CellID, address netip.AddrPort) {
+	if j := l.joining; j != nil && j.ticket == 0 && slices.Contains(j.addresses, address) {
+		l.transport.Introduce(id, address, j.nonce)
+	}
 }
 
 // Reconnected consumes a PONG that shows the seed to be in this cell's cluster already. The address that answered
@@ -227,7 +231,7 @@ func (l *Lifecycle) finishJoin(response controller.Response) {
 	reply(response)
 }
 
-// Receive handles the two handshake messages, which are not sealed with the cluster key.
+// Receive handles the two handshake messages of a join.
 func (l *Lifecycle) Receive(from netip.AddrPort, header wire.Header, payload []byte) {
 	if !l.transport.Admissible(from) {
 		return
@@ -269,7 +273,7 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 		return
 	case welcome.Collision && j.startup && l.cluster.Joined:
 		l.finishJoin(controller.Failure(api.ErrorExists,
-			"this cell's ID is revoked or another machine uses it: remove the cell_id file and restart colloid"))
+			"this cell's ID is revoked or another machine uses it: remove the cell_id file, restart colloid and join again"))
 		return
 	case welcome.Collision:
 		l.host.Storage().DiscardIdentity(l.host.NextTicket())
@@ -289,11 +293,11 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 		l.finishJoin(controller.Failure(api.ErrorPermission, welcome.Refused))
 		return
 	case welcome.Key == l.cluster.Key:
-		if !j.startup && welcome.Epoch != l.cluster.Epoch {
-			l.meet(welcome.Members, j.answered) // the operator vouches for the seed, so its key is accepted
-		}
-		l.pingSeed(j.answered)
+		l.host.MergeAdmission(welcome.Admission) // the cell may have a new identity
+		l.transport.Identify(j.answered)
 		return
+	case l.config.Lost != "":
+		return // the lost state could not be imported
 	}
 	j.errno, j.refusal = 0, ""
 	if j.startup && l.staysWithCluster(welcome) || !j.startup && l.staysFor(welcome) {
@@ -334,6 +338,7 @@ func (l *Lifecycle) move(welcome join.Welcome, keys []importedKey) {
 	}
 	moving := &pendingJoin{
 		cluster: seal.ClusterID(welcome.Key), from: l.clusterID, sequence: l.host.LastSequence(), contacts: contacts, keys: keys,
+		admission: welcome.Admission,
 	}
 	data := appendPendingJoin(nil, moving)
 	if len(data) > pendingJoinSizeMax {
@@ -357,7 +362,9 @@ func (l *Lifecycle) joinStored(err error) {
 		return
 	}
 	j.stored = true
-	l.saveCluster(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, &j.ticket)
+	j.destination = Cluster{Key: j.welcome.Key, Founder: j.welcome.Founder, Joined: true}
+	l.config.Entropy(j.destination.Local[:])
+	l.saveCluster(j.destination, &j.ticket)
 }
 
 // joinSaveFailed aborts a join after a storage error. The cell stays in its current cluster.
@@ -383,8 +390,9 @@ func (l *Lifecycle) clusterStored(err error) {
 	l.pendingJoin, l.joiner, l.bootstrapTicket, l.bootstrapSaveFailed = j.pendingJoin, lastJoiner{}, 0, false
 	l.approval = approvalKey{}
 	l.inviteFormerPeers()
-	l.enter(Cluster{Key: j.welcome.Key, Epoch: j.welcome.Epoch, Joined: true}, false)
+	l.enter(j.destination, false)
 	l.boot = bootState{joined: true}
+	l.host.MergeAdmission(j.welcome.Admission)
 	l.meet(j.welcome.Members, j.answered)
 	l.startBoot()
 	l.boot.peers = slices.Clone(j.pendingJoin.contacts)

@@ -1,7 +1,6 @@
 package lifecycle
 
 import (
-	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -92,7 +91,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	case trusted && empty && (!welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID):
 		return false
 	case trusted && welcome.Empty && len(welcome.Members) > 0:
-		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, cmp.Or(welcome.Epoch.Key, welcome.Key))
+		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, welcome.Key)
 		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
 	case !l.cluster.Joined:
 		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
@@ -105,7 +104,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 
 // inviteFormerPeers asks the cluster that a startup join is leaving to follow. An operator's connect moves one cell.
 func (l *Lifecycle) inviteFormerPeers() {
-	s, key := &l.invitations, l.cluster.Current()
+	s, key := &l.invitations, l.admission.Key()
 	if !l.joining.startup {
 		*s = invitations{}
 		return
@@ -138,7 +137,7 @@ func (l *Lifecycle) tickInvitations() {
 }
 
 func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
-	cluster, ok := join.ParseInvitation(payload, l.cluster.Current())
+	cluster, ok := join.ParseInvitation(payload, l.admission.Key())
 	if s := &l.invitations; l.phase == Active && !s.formerUntil.Reached(l.host.Now()) {
 		for i := 0; !ok && i < len(s.formerKeys); i++ {
 			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])

@@ -15,13 +15,14 @@ import (
 // pendingJoin is the persisted state of a pending join: the new cluster's contacts and, with --merge, the keys to import.
 // It is saved before leaving the old cluster and removed once a snapshot of the new one contains the keys.
 type pendingJoin struct {
-	cluster  uint64 // ID of the new cluster
-	from     uint64 // ID of the old cluster
-	sequence uint64 // this cell's last dot before the join
-	contacts []wire.Contact
-	keys     []importedKey
-	merged   bool   // the keys are in the store
-	snapshot uint64 // ticket of an in-flight snapshot with the keys, or 0
+	cluster   uint64 // ID of the new cluster
+	from      uint64 // ID of the old cluster
+	sequence  uint64 // this cell's last dot before the join
+	contacts  []wire.Contact
+	admission []byte // this cell's, which other members may not have received
+	keys      []importedKey
+	merged    bool   // the keys are in the store
+	snapshot  uint64 // ticket of an in-flight snapshot with the keys, or 0
 }
 
 // importedKey is a key to import from the old cluster.
@@ -36,7 +37,7 @@ type importedKey struct {
 
 // Limits of the encoding; see joinMergeMax.
 const (
-	pendingJoinFixed   = 8 + 8 + 8 + 1
+	pendingJoinFixed   = 8 + 8 + 8 + 1 + 2
 	importedKeyFixed   = 2 + 4 + 4 + 1
 	pendingJoinSizeMax = 64 << 20
 )
@@ -56,6 +57,7 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 		}
 	}
 	dst[at] = byte(count)
+	dst = append(binary.BigEndian.AppendUint16(dst, uint16(len(a.admission))), a.admission...)
 	for _, key := range a.keys {
 		dst = binary.BigEndian.AppendUint16(dst, uint16(len(key.name)))
 		dst = binary.BigEndian.AppendUint32(dst, uint32(len(key.value)))
@@ -78,7 +80,7 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 		cluster: binary.BigEndian.Uint64(raw), from: binary.BigEndian.Uint64(raw[8:]), sequence: binary.BigEndian.Uint64(raw[16:]),
 	}
 	contacts, raw := int(raw[24]), raw[25:]
-	if contacts > PeersMax || contacts*wire.ContactSize > len(raw) {
+	if contacts > PeersMax || contacts*wire.ContactSize+2 > len(raw) {
 		return nil, errPendingJoin
 	}
 	for range contacts {
@@ -88,6 +90,11 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 		}
 		a.contacts, raw = append(a.contacts, contact), raw[wire.ContactSize:]
 	}
+	size, raw := int(binary.BigEndian.Uint16(raw)), raw[2:]
+	if size > len(raw) {
+		return nil, errPendingJoin
+	}
+	a.admission, raw = append(a.admission, raw[:size]...), raw[size:]
 	for len(raw) > 0 {
 		if len(raw) < importedKeyFixed || raw[10] > 1 || len(a.keys) == joinMergeMax {
 			return nil, errPendingJoin
@@ -132,7 +139,7 @@ func (l *Lifecycle) restorePendingJoin() {
 		l.pendingJoin = a
 	case a.from == l.clusterID:
 		a.keys = slices.DeleteFunc(a.keys, func(key importedKey) bool { return !key.waiting })
-		a.cluster, a.contacts = l.clusterID, nil
+		a.cluster, a.contacts, a.admission = l.clusterID, nil, nil
 		l.pendingJoin = a
 		return
 	default:

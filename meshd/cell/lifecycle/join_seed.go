@@ -23,12 +23,12 @@ func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload 
 	policy := l.admission.Policy(from.Addr())
 	policy.Outdated = header.Version < l.config.Versions.Min
 	answer, ok := l.seed.Answer(l.host.Now(), from, payload, policy, func(hello join.Hello) (join.Welcome, bool) {
-		if !l.mayWelcome(hello, from) {
+		if hello.Key.ID() != hello.Self || !l.mayWelcome(hello, from) {
 			return join.Welcome{}, false
 		}
 		answer := l.welcome(hello, from)
 		l.transport.Pending.SetVersion(hello.Self, min(header.Version, l.config.Versions.Max))
-		return answer, true
+		return answer, answer.Collision || answer.Admission != nil
 	})
 	if !ok {
 		l.JoinsDropped++
@@ -55,7 +55,7 @@ func (l *Lifecycle) joinedItself(from netip.AddrPort) {
 }
 
 // welcomeMembers limits the contacts sent to a joiner. One reachable contact is enough (BOOT-2).
-const welcomeMembers = 20
+const welcomeMembers = join.MembersMax
 
 func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome {
 	if hello.Self == l.config.Self {
@@ -65,12 +65,16 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 		view.Contact.SecretHash != hello.SecretHash && view.Status != nil && view.Status.MemberState != schema.Gone {
 		return join.Welcome{Collision: true}
 	}
-	if !l.host.Admit(hello.Self) {
+	if l.host.Revoked(hello.Self) {
 		return join.Welcome{Collision: true}
+	}
+	admission := l.host.Admit(hello.Key)
+	if admission == nil {
+		return join.Welcome{} // the joiner will retry
 	}
 	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
 	l.noteJoiner(hello.Self)
-	welcome := join.Welcome{Key: l.cluster.Key, Epoch: l.cluster.Epoch, Empty: l.empty()}
+	welcome := join.Welcome{Key: l.cluster.Key, Founder: l.cluster.Founder, Admission: admission, Empty: l.empty()}
 	for _, candidate := range l.transport.Addresses()[:min(1, len(l.transport.Addresses()))] {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: candidate.Address})
 	}

@@ -161,8 +161,7 @@ func (l *Lifecycle) left() {
 		l.host.ClearAlarm(alarmRevoked)
 	}
 	l.leaving = nil
-	var cluster Cluster
-	l.config.Entropy(cluster.Key[:])
+	cluster := l.config.newCluster()
 	l.saveCluster(cluster, &l.bootstrapTicket)
 	l.host.Storage().SavePeers(l.host.NextTicket(), nil)
 	l.dropPendingJoin()

@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/cell/admission"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/join"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/seal"
@@ -45,11 +46,10 @@ func (p Phase) String() string { return phaseNames[p] }
 
 // Cluster is the membership of a cell in a cluster.
 type Cluster struct {
-	Key    seal.Key // bootstrap key, which never changes
-	Joined bool     // the cell has joined or been joined, so it must never bootstrap again
-	Epoch  seal.Epoch
-	// Retired holds the earlier keys under which secrets may still be stored on this cell, concatenated, newest first.
-	Retired string
+	Key     seal.Key           // the cluster's secret, which never changes; see package seal
+	Joined  bool               // the cell has joined or been joined, so it must never bootstrap again
+	Founder identity.PublicKey // where every chain of admissions begins
+	Local   seal.Key           // encrypts the secrets on this cell's disk, and never leaves it
 }
 
 // entropyReader adapts Config.Entropy to io.Reader.
@@ -63,6 +63,7 @@ func (e entropyReader) Read(p []byte) (int, error) {
 // Config holds the cell's identity and saved membership. See cell.Config for the meaning of the fields.
 type Config struct {
 	Self       wire.CellID
+	Public     identity.PublicKey
 	SecretHash uint64
 	Hostname   string
 	Versions   wire.Versions
@@ -94,7 +95,6 @@ type Request struct {
 type Lifecycle struct {
 	// JoinsDropped counts join requests that got no reply.
 	JoinsDropped uint64
-	Keys         Keys
 
 	host      Host
 	config    Config
@@ -133,8 +133,7 @@ func (l *Lifecycle) Start() {
 	cluster := l.config.Cluster
 	bootstrap := cluster.Key.IsZero()
 	if bootstrap {
-		l.config.Entropy(cluster.Key[:])
-		cluster.Joined = false
+		cluster = l.config.newCluster()
 		l.saveCluster(cluster, &l.bootstrapTicket)
 		l.host.Log(controller.LevelInfo, "no cluster yet: bootstrapping cluster "+hex64(seal.ClusterID(cluster.Key)))
 	} else if !cluster.Joined {
@@ -144,10 +143,21 @@ func (l *Lifecycle) Start() {
 	l.enter(cluster, bootstrap)
 	l.restorePendingJoin()
 	l.boot.hadSnapshot = l.host.Restore()
+	if l.pendingJoin != nil {
+		l.host.MergeAdmission(l.pendingJoin.admission)
+	}
 	l.startBoot()
 	if bootstrap && !l.config.Renewed {
 		l.admission.OpenFirstWindow(l.config.JoinWindow, l.config.LocalNetworks)
 	}
+}
+
+// newCluster returns a cluster that this cell founds.
+func (c *Config) newCluster() Cluster {
+	cluster := Cluster{Founder: c.Public}
+	c.Entropy(cluster.Key[:])
+	c.Entropy(cluster.Local[:])
+	return cluster
 }
 
 func (l *Lifecycle) enter(cluster Cluster, bootstrapped bool) {
@@ -161,8 +171,6 @@ func (l *Lifecycle) enter(cluster Cluster, bootstrapped bool) {
 		}
 	}
 	l.cluster, l.clusterID, l.phase = cluster, seal.ClusterID(cluster.Key), Booting
-	l.Keys.finish(errMoved)
-	l.Keys = Keys{l: l, durable: cluster.Current()}
 	r := l.host.Enter(cluster, contacted, bootstrapped)
 	l.store, l.members, l.sessions = r.Store, r.Members, r.Sessions
 }
@@ -197,6 +205,7 @@ type Boot struct {
 	Authoritative bool // the state is complete enough to act on
 	HadSnapshot   bool // the boot began with saved state
 	Joined        bool // the boot followed a join
+	FirstSync     bool // the cell has joined and not yet received the cluster's state
 	Lost          bool // saved state was lost and has not been recovered
 	Since         clock.Instant
 	Settled       clock.Instant // instance starts are delayed until this time
@@ -208,7 +217,7 @@ func (l *Lifecycle) Boot() Boot {
 	b := &l.boot
 	return Boot{
 		Authoritative: b.authoritative, HadSnapshot: b.hadSnapshot, Joined: b.joined, Lost: l.config.Lost != "",
-		Since: b.since, Settled: b.settled, Answered: len(b.answered),
+		FirstSync: b.joined && l.phase == Booting, Since: b.since, Settled: b.settled, Answered: len(b.answered),
 	}
 }
 

@@ -62,8 +62,6 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 	case ticket == 0:
 	case ticket == l.bootstrapTicket:
 		l.bootstrapTicket, l.bootstrapSaveFailed = 0, err != nil
-	case ticket == l.Keys.ticket:
-		l.Keys.keySaved(err)
 	case l.joining != nil && ticket == l.joining.ticket:
 		l.joinStored(err)
 		return true
@@ -71,9 +69,8 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 	return false
 }
 
-// Sweep retries saving a new key.
+// Sweep retries saving a new cluster.
 func (l *Lifecycle) Sweep() {
-	l.Keys.saveKey()
 	if l.bootstrapSaveFailed {
 		l.bootstrapSaveFailed = false
 		l.saveCluster(l.cluster, &l.bootstrapTicket)

@@ -363,15 +363,24 @@ func (c *Controller) Admitted(id wire.CellID) bool {
 	return len(heads) > 0 && (len(own) == 0 || heads[0].Epoch >= own[0].Epoch)
 }
 
-// MayRevoke reports whether the revocation of a cell is signed, or needs no signature. A revocation carries
-// its statement, because a cell that was offline receives it before it can sync.
-func (c *Controller) MayRevoke(id wire.CellID, statement []byte) bool {
-	subject := trust.PrefixRevoke + id.String()
-	if s, err := c.decode(statement); err == nil && s.Subject == subject && c.ledger.Authorize(s) == nil {
-		c.add(s, false)
+// ProvesRevocation reports whether statement is an admin's revocation of a cell, and adds it to the ledger if so. A
+// revocation carries its statement, because a cell that was offline receives it before it can sync.
+func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
+	s, err := c.decode(statement)
+	if err != nil || s.Subject != trust.PrefixRevoke+id.String() || c.ledger.Authorize(s) != nil {
+		return false
 	}
-	return !c.deferred && !c.active || c.ledger.Heads[subject] != nil
+	c.add(s, false)
+	return true
 }
+
+// MayRevoke reports whether the revocation of a cell is in the ledger, or needs no signature.
+func (c *Controller) MayRevoke(id wire.CellID) bool {
+	return !c.deferred && !c.active || c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil
+}
+
+// Deferred reports whether stored statements are waiting for the first sync to finish.
+func (c *Controller) Deferred() bool { return c.deferred }
 
 // MayRestore reports whether requests from a cell may overwrite or discard the data of volumes.
 func (c *Controller) MayRestore(id wire.CellID) bool {

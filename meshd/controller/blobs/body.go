@@ -98,7 +98,7 @@ func New(host controller.Host, config Config) *Store {
 
 // Registration describes the store to the cell.
 func (s *Store) Registration() controller.Registration {
-	return controller.Registration{Controller: s, Rekeyed: s.reencrypt, Families: []schema.FamilyID{
+	return controller.Registration{Controller: s, Families: []schema.FamilyID{
 		schema.FamilyWorkload, schema.FamilyRollout, schema.FamilyEdge,
 	}}
 }
@@ -111,15 +111,12 @@ func (s *Store) Reset() {
 	}
 }
 
-// Has reports whether an intact copy of a body is available. It re-encrypts a copy that predates a key rotation.
+// Has reports whether an intact copy of a body is available.
 func (s *Store) Has(id ID) bool {
 	e := s.entries[id]
 	if e != nil && !e.verified {
-		if plain, err := s.Open(id); err == nil {
-			_, sealed := s.host.Seal(id.Workload, plain)
-			e = &entry{sealed: sealed, verified: true, durable: e.durable && bytes.Equal(sealed, e.sealed), used: e.used}
-			s.entries[id] = e
-		}
+		_, err := s.Open(id)
+		e.verified = err == nil
 	}
 	return e != nil && e.verified
 }
@@ -224,15 +221,6 @@ func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
 		s.references[key] = append(s.references[key], id)
 		if s.missing[id] == nil && !s.Has(id) {
 			s.missing[id], s.due = &fetch{since: s.host.Now(), next: dot.Actor}, s.host.Now()
-		}
-	}
-}
-
-// reencrypt stores every body under a new key. After a crash, Sweep completes the work.
-func (s *Store) reencrypt() {
-	for _, id := range slices.SortedFunc(maps.Keys(s.entries), compareIDs) {
-		if s.entries[id].verified = false; s.Has(id) {
-			s.Keep(id, s.entries[id].sealed, func(error) {})
 		}
 	}
 }

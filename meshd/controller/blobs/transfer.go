@@ -13,7 +13,7 @@ import (
 
 // A transfer is one stream, named after the workload. The request is a digest followed by the body (push) or
 // by nothing (fetch). The response is one byte once a pushed body is durable, or the fetched body. An empty response
-// means failure. Only the stream encrypts the body, so a transfer can span a key rotation.
+// means failure. Only the stream encrypts the body; each cell stores it under its own key.
 const (
 	fetchesMax  = 4
 	servingMax  = 16

@@ -19,7 +19,7 @@ func TestControldCannotUseOperatorCommands(t *testing.T) {
 	who := &unixsock.Credentials{UID: 54010, GID: 54011}
 	for code, want := range map[api.Code]bool{
 		api.CodeTrust: true, api.CodeControlPublish: true,
-		api.CodeGet: false, api.CodeStatement: false, api.CodeKey: false, api.CodeEdgeFetch: false,
+		api.CodeGet: false, api.CodeStatement: false, api.CodeRevoke: false, api.CodeEdgeFetch: false,
 	} {
 		if got := s.execute(who, s.levelOf(who), code, nil); (got.Status == api.OK) != want {
 			t.Errorf("command %#x: %+v", code, got)

@@ -81,7 +81,7 @@ var levels = map[api.Code]level{
 	api.CodeList:      levelRead,
 	api.CodeConnect:   levelWrite,
 	api.CodeLeave:     levelWrite,
-	api.CodeKey:       levelWrite,
+	api.CodeRevoke:    levelWrite,
 	api.CodeForget:    levelWrite,
 	api.CodeVIPs:      levelRead,
 	api.CodePeers:     levelRead,

@@ -148,7 +148,7 @@ func TestEveryCommandHasALevel(t *testing.T) {
 		api.CodeHello: levelRead, api.CodeStatus: levelRead, api.CodeGet: levelRead, api.CodeList: levelRead,
 		api.CodePeers: levelRead, api.CodeExplain: levelRead, api.CodeSet: levelWrite, api.CodeDelete: levelWrite,
 		api.CodeResolve: levelWrite, api.CodeConnect: levelWrite, api.CodeLeave: levelWrite,
-		api.CodeKey:    levelWrite,
+		api.CodeRevoke: levelWrite,
 		api.CodeForget: levelWrite, api.CodeAdmission: levelWrite, api.CodeWasmInvoke: levelWrite,
 	} {
 		if levels[code] != want {

@@ -436,8 +436,8 @@ func describe(code api.Code, payload []byte) string {
 			return fmt.Sprintf("invoke %q of %q", call.Function, name)
 		}
 		return "invoke"
-	case api.CodeKey:
-		return fmt.Sprintf("key rotation %.60q", payload)
+	case api.CodeRevoke:
+		return fmt.Sprintf("revocation %.300q", payload)
 	case api.CodeAdmission:
 		return fmt.Sprintf("admission %.300q", payload)
 	}

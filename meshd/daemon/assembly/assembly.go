@@ -51,7 +51,7 @@ func New(config Config) *Assembly {
 	a := &Assembly{Cell: cell.New(config.Cell)}
 	a.Bodies = blobs.New(a.Cell.Host(), config.Bodies)
 	a.Cell.Register(a.Bodies.Registration())
-	a.Cell.Keyring().Secrets = a.Bodies.Secrets
+	a.Cell.Membership().Secrets = a.Bodies.Secrets
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = workloads.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
 	workloads := a.Orchestrator.Registration()

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	cellkey "colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -82,6 +83,8 @@ type Loaded struct {
 	Writes      [][]byte // own writes that the snapshot does not contain, oldest first
 	// Joining is the data last passed to SaveJoining, or nil.
 	Joining []byte
+	// Predecessor is the identity that this start has replaced, if it was still readable.
+	Predecessor cellkey.Identity
 	// Renewed is set if the ID was regenerated because the identity files were missing or corrupt.
 	Renewed bool
 	// Lost, if not empty, names corrupt or missing files that may have held acknowledged writes. It persists across

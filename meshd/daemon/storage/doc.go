@@ -2,7 +2,7 @@
 //
 //	cell_id         cell ID, secret, MAC and machine-id
 //	incarnation     run number, raised and synced before Open returns
-//	cluster         cluster key and joined flag
+//	cluster         cluster secret, joined flag, founder and local key
 //	peers           up to 64 last known contacts
 //	state.snapshot  replicated state; .previous is the older generation
 //	writes.log      local writes since the snapshot; .previous is the older generation

@@ -84,6 +84,7 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 	if err != nil {
 		return err
 	}
+	readable := found
 	switch {
 	case !found && incarnation == IncarnationMax:
 		l.note("the previous identity was discarded: this cell gets a new ID")
@@ -100,6 +101,9 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 	case found && incarnation == IncarnationMax:
 		l.note("cell %v has exhausted its incarnation numbers and gets a new id", id.cell)
 		found, incarnation = false, 0
+	}
+	if readable && !found {
+		l.loaded.Predecessor = id.keys()
 	}
 	if !found {
 		if id, err = newIdentity(random, machineID); err != nil {

@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"slices"
 
+	cellkey "colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -14,9 +16,9 @@ type Cluster struct {
 	Key seal.Key
 	// Joined is set once the cell has had a peer. It must then never bootstrap again.
 	Joined bool
-	// Epoch is the latest key rotation, and Retired holds earlier keys, concatenated.
-	Epoch   seal.Epoch
-	Retired string
+	// Founder is where every chain of admissions begins, and Local encrypts the secrets in this directory.
+	Founder cellkey.PublicKey
+	Local   seal.Key
 }
 
 func marshalCluster(c Cluster) []byte {
@@ -24,18 +26,19 @@ func marshalCluster(c Cluster) []byte {
 	if c.Joined {
 		joined = 1
 	}
-	return append(c.Epoch.Append(append(c.Key[:], joined)), c.Retired...)
+	return slices.Concat(c.Key[:], []byte{joined}, c.Founder[:], c.Local[:])
 }
 
-func parseCluster(payload []byte) (c Cluster, err error) {
-	const fixed = seal.KeySize + 1 + seal.EpochSize
-	if len(payload) < fixed || (len(payload)-fixed)%seal.KeySize != 0 || payload[len(c.Key)] > 1 {
-		return c, fmt.Errorf("storage: %s: %w: invalid format", nameCluster, ErrDamaged)
+func parseCluster(payload []byte) (Cluster, error) {
+	const founderAt = seal.KeySize + 1
+	const localAt = founderAt + cellkey.PublicSize
+	if len(payload) != localAt+seal.KeySize || payload[seal.KeySize] > 1 {
+		return Cluster{}, fmt.Errorf("storage: %s: %w: invalid format", nameCluster, ErrDamaged)
 	}
-	copy(c.Key[:], payload)
-	c.Joined = payload[len(c.Key)] == 1
-	c.Epoch, c.Retired = seal.EpochAt(payload[seal.KeySize+1:]), string(payload[fixed:])
-	return c, nil
+	return Cluster{
+		Key: seal.Key(payload), Joined: payload[seal.KeySize] == 1,
+		Founder: cellkey.PublicKey(payload[founderAt:]), Local: seal.Key(payload[localAt:]),
+	}, nil
 }
 
 // PeersMax limits the saved contacts.

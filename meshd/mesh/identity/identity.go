@@ -7,8 +7,11 @@ import (
 	"crypto/ed25519"
 	"crypto/sha512"
 	"encoding/binary"
+	"io"
 	"math/big"
 	"slices"
+
+	"github.com/flynn/noise"
 
 	"colloid.net/meshd/mesh/wire"
 )
@@ -37,6 +40,11 @@ type Identity interface {
 	// Shared returns key material that only this cell and peer can compute, or false if peer is not a usable key. Pass
 	// it through a key derivation function.
 	Shared(peer PublicKey) ([32]byte, bool)
+	// Agreement returns the Diffie-Hellman function and this cell's key pair for one Noise handshake. The pair's private
+	// half is a placeholder that only the returned function understands.
+	Agreement() (noise.DHFunc, noise.DHKey)
+	// AgreementKey returns the public key that a peer uses in a handshake, or nil if peer is not a usable key.
+	AgreementKey(peer PublicKey) []byte
 }
 
 // sharedMax bounds the cache of shared secrets, which is cleared when full.
@@ -83,6 +91,48 @@ func (k *keyPair) Shared(peer PublicKey) ([32]byte, bool) {
 	}
 	k.shared[peer] = [32]byte(secret)
 	return [32]byte(secret), true
+}
+
+func (k *keyPair) AgreementKey(peer PublicKey) []byte { return montgomery(peer) }
+
+func (k *keyPair) Agreement() (noise.DHFunc, noise.DHKey) {
+	return &curve{static: k.agreement}, noise.DHKey{Private: []byte{staticKey}, Public: k.agreement.PublicKey().Bytes()}
+}
+
+// curve is X25519 for one handshake. Unlike noise.DH25519, it keeps the parsed private keys. Parsing one computes its
+// public key, which would double the cost of every operation.
+type curve struct{ static, ephemeral *ecdh.PrivateKey }
+
+// Placeholders for the private keys of a curve.
+const (
+	staticKey = iota
+	ephemeralKey
+)
+
+func (*curve) DHLen() int     { return 32 }
+func (*curve) DHName() string { return "25519" }
+
+func (c *curve) GenerateKeypair(random io.Reader) (noise.DHKey, error) {
+	var seed [32]byte
+	_, err := io.ReadFull(random, seed[:])
+	if err == nil {
+		c.ephemeral, err = ecdh.X25519().NewPrivateKey(seed[:])
+	}
+	if err != nil {
+		return noise.DHKey{}, err
+	}
+	return noise.DHKey{Private: []byte{ephemeralKey}, Public: c.ephemeral.PublicKey().Bytes()}, nil
+}
+
+func (c *curve) DH(private, public []byte) ([]byte, error) {
+	peer, err := ecdh.X25519().NewPublicKey(public)
+	if err != nil {
+		return nil, err
+	}
+	if private[0] == staticKey {
+		return c.static.ECDH(peer)
+	}
+	return c.ephemeral.ECDH(peer)
 }
 
 // montgomery converts an Ed25519 key to X25519 with u = (1+y)/(1-y) from RFC 7748, section 4.1. It returns nil for the

@@ -42,6 +42,14 @@ func (r *Records) Proof(name []byte, dot wire.Dot, value []byte) []byte {
 	return append(proof, r.Identity.Sign(r.message(name, dot, value))...)
 }
 
+// Signer returns the key that signed the entry of a self-owned key, or zero if the proof has another form.
+func Signer(e crdt.Entry) PublicKey {
+	if len(e.Proof) != proofSize {
+		return PublicKey{}
+	}
+	return PublicKey(e.Proof[8:])
+}
+
 // Verify is the crdt.Verifier for self-owned keys.
 func (r *Records) Verify(name []byte, e crdt.Entry) crdt.Verdict {
 	owner, _ := schema.WriterOf(name)

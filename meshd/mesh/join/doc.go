@@ -1,7 +1,7 @@
-// Package join implements the handshake that gives a new cell the cluster key, and the rules that admit it. A Joiner
+// Package join implements the handshake in which a new cell is admitted, and the rules that decide that. A Joiner
 // is one attempt by the new cell; a Seed answers on behalf of a member. The package does no I/O.
 //
-//	JOIN       version 1 | mode 1 | Noise message 1 with hello 16, padded with zeros to RequestSize
+//	JOIN       version 1 | mode 1 | Noise message 1 with hello 48, padded with zeros to RequestSize
 //	JOIN_REPLY version 1 | kind 1 | echo 16 | Noise message 2 with a welcome, or reason 1, or public key 32
 //
 // There are three modes, all over 25519, ChaChaPoly and BLAKE2s:
@@ -22,6 +22,7 @@ import (
 	"errors"
 	"io"
 
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
 	"github.com/flynn/noise"
 )
@@ -30,7 +31,7 @@ import (
 const RequestSize = wire.PayloadMax
 
 // MembersMax bounds the contacts of a welcome.
-const MembersMax = 32
+const MembersMax = 20
 
 const (
 	joinVersion = 1
@@ -49,7 +50,7 @@ const (
 	requestHeadSize = 2
 	echoSize        = 16
 	replyHeadSize   = 2 + echoSize
-	helloSize       = 16
+	helloSize       = wire.DotSize + identity.PublicSize
 	replySizeMax    = replyHeadSize + dhSize + welcomeSizeMax + tagSize
 )
 
@@ -68,12 +69,13 @@ var (
 // Hello identifies the joiner.
 type Hello struct {
 	Self       wire.CellID
-	SecretHash uint64 // hash of its identity secret; distinguishes a restart from a duplicate ID
+	SecretHash uint64             // hash of its identity secret; distinguishes a restart from a duplicate ID
+	Key        identity.PublicKey // to be admitted
 }
 
 func appendHello(dst []byte, h Hello) []byte {
 	dst = wire.AppendDot(dst, wire.Dot{Actor: h.Self, Sequence: h.SecretHash})
-	return dst
+	return append(dst, h.Key[:]...)
 }
 
 // parseHello decodes a hello followed by zero padding.
@@ -90,7 +92,7 @@ func parseHello(raw []byte) (Hello, error) {
 	if !dot.Actor.Valid() {
 		return Hello{}, ErrMalformed
 	}
-	return Hello{dot.Actor, dot.Sequence}, nil
+	return Hello{dot.Actor, dot.Sequence, identity.PublicKey(raw[wire.DotSize:])}, nil
 }
 
 var suite = noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s)

@@ -13,7 +13,7 @@ import (
 
 // Policy decides whether a request is admitted. With only Key set, it admits holders of the cluster's token.
 type Policy struct {
-	Key      seal.Key          // cluster key; if zero, requests are ignored
+	Key      seal.Key          // from which tokens and approval codes derive; if zero, requests are ignored
 	Token    *seal.Key         // pre-generated token accepted in addition to the cluster's; may be nil
 	Issued   func() []seal.Key // returns the valid results of IssuedToken; may be nil
 	Open     bool              // a join window covers the source address

@@ -1,6 +1,7 @@
 package join
 
 import (
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -34,14 +35,21 @@ var refusals = [...]string{
 	reasonTooMany: RefusedTooMany, reasonVersion: RefusedVersion,
 }
 
-const welcomeSizeMax = 1 + seal.KeySize + 1 + MembersMax*wire.ContactSize + seal.EpochSize
+// AdmissionMax is the size limit of Welcome.Admission in bytes.
+const AdmissionMax = 320
+
+const (
+	acceptedHeadSize = seal.KeySize + identity.PublicSize + 1
+	welcomeSizeMax   = 1 + acceptedHeadSize + MembersMax*wire.ContactSize + AdmissionMax
+)
 
 // Welcome is a seed's answer. Exactly one of Key, Collision, Refused and Pending is set.
 type Welcome struct {
-	Key     seal.Key       // bootstrap key
-	Epoch   seal.Epoch     // latest rotation, if any
-	Members []wire.Contact // the seed, then other members; at most MembersMax
-	Empty   bool           // the cluster has no configuration, so its cells can move to another one
+	Key       seal.Key           // the cluster's secret
+	Founder   identity.PublicKey // where every chain of admissions begins
+	Admission []byte             // the joiner's, in AE_STATE form
+	Members   []wire.Contact     // the seed, then other members; at most MembersMax
+	Empty     bool               // the cluster has no configuration, so its cells can move to another one
 
 	Collision bool       // the joiner's cell ID is revoked or used by another machine
 	Refused   string     // one-line reason for the operator
@@ -69,6 +77,7 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 	}
 	dst = append(dst, outcome)
 	dst = append(dst, w.Key[:]...)
+	dst = append(dst, w.Founder[:]...)
 	at := len(dst)
 	dst = append(dst, 0)
 	for _, member := range w.Members {
@@ -80,10 +89,7 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 			dst[at]++
 		}
 	}
-	if !w.Epoch.Key.IsZero() {
-		dst = w.Epoch.Append(dst)
-	}
-	return dst
+	return append(dst, w.Admission...)
 }
 
 // parseWelcome is the strict inverse of appendWelcome. Loopback members are left out
@@ -102,21 +108,21 @@ func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 			return Welcome{}, ErrMalformed
 		}
 		return Welcome{Refused: text}, nil
-	case (outcome == outcomeAccepted || outcome == outcomeAcceptedEmpty) && len(raw) > seal.KeySize:
+	case (outcome == outcomeAccepted || outcome == outcomeAcceptedEmpty) && len(raw) >= acceptedHeadSize:
 		return parseAccepted(raw, outcome == outcomeAcceptedEmpty, loopback)
 	}
 	return Welcome{}, ErrMalformed
 }
 
 func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
-	w := Welcome{Key: seal.Key(raw[:seal.KeySize]), Empty: empty}
-	count, contacts := int(raw[seal.KeySize]), raw[seal.KeySize+1:]
-	if end := count * wire.ContactSize; len(contacts) == end+seal.EpochSize && !seal.Key(contacts[end:]).IsZero() {
-		w.Epoch, contacts = seal.EpochAt(contacts[end:]), contacts[:end]
-	}
-	if w.Key.IsZero() || count > MembersMax || len(contacts) != count*wire.ContactSize {
+	w := Welcome{Key: seal.Key(raw), Founder: identity.PublicKey(raw[seal.KeySize:]), Empty: empty}
+	count, rest := int(raw[acceptedHeadSize-1]), raw[acceptedHeadSize:]
+	end := count * wire.ContactSize
+	if w.Key.IsZero() || count > MembersMax || len(rest) < end || len(rest) > end+AdmissionMax {
 		return Welcome{}, ErrMalformed
 	}
+	contacts := rest[:end]
+	w.Admission = append(w.Admission, rest[end:]...)
 	w.Members = make([]wire.Contact, 0, count)
 	for ; len(contacts) > 0; contacts = contacts[wire.ContactSize:] {
 		member, err := wire.ParseContact(contacts[:wire.ContactSize], wire.Options{Loopback: true})

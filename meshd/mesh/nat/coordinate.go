@@ -67,7 +67,6 @@ func (t *Traversal) callBack(now clock.Instant, sender *overlay.Member, request 
 
 func (t *Traversal) call(id wire.CellID, to netip.AddrPort, rendezvous uint64) {
 	if t.options.SendAlternate != nil {
-		t.options.SendAlternate(id, to, wire.TypePing, uint32(rendezvous),
-			wire.AppendPing(t.payload[:0], netip.AddrPort{}))
+		t.options.SendAlternate(id, to, wire.TypeDialBack, uint32(rendezvous), nil)
 	}
 }

@@ -154,8 +154,7 @@ func (t *Traversal) pickUncontacted(now clock.Instant, coordinator *overlay.Memb
 	return list[0].ID
 }
 
-// DialBack reports whether a direct PING is the expected dial-back. If so, the caller must not use its source as the
-// sender's address.
+// DialBack handles a DIAL_BACK and reports whether it was the expected one.
 func (t *Traversal) DialBack(now clock.Instant, nonce uint32, from netip.AddrPort) bool {
 	d := &t.dial
 	if d.nonce == 0 || nonce != d.nonce {

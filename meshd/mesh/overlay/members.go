@@ -31,7 +31,6 @@ type Member struct {
 
 	MemberState       schema.MemberState // from the store; 0 until a status arrives
 	StatusIncarnation uint32
-	Sealing           uint32 // latest incarnation seen in its datagrams, or 0
 
 	RTT       time.Duration // round trip, EWMA with weight 0.25; 0 until the first PONG
 	Heard     clock.Instant // last verified datagram of any kind

@@ -28,19 +28,19 @@ func DigestKey(k Key) []byte {
 
 // SealEnvironment encrypts an environment for storage. The nonce is a prefix of the keyed digest of the plaintext, so
 // equal content has equal ciphertext and different content has different nonces.
-// The digest uses the bootstrap key and the cipher uses k, so a rotation changes no digest.
-func SealEnvironment(bootstrap, k Key, workload string, plain []byte) (digest [32]byte, sealed []byte) {
-	digest = EnvironmentDigest(bootstrap, workload, plain)
-	return digest, environmentCipher(k).Seal(nil, digest[:chacha20poly1305.NonceSizeX], plain, digest[:])
+// The digest uses the cluster's secret, so it is the same on every cell. The cipher uses the cell's local key.
+func SealEnvironment(cluster, local Key, workload string, plain []byte) (digest [32]byte, sealed []byte) {
+	digest = EnvironmentDigest(cluster, workload, plain)
+	return digest, environmentCipher(local).Seal(nil, digest[:chacha20poly1305.NonceSizeX], plain, digest[:])
 }
 
 // ErrEnvironment means that a sealed environment does not match its digest or belongs to another cluster.
 var ErrEnvironment = errors.New("seal: cannot decrypt environment")
 
 // OpenEnvironment decrypts the output of SealEnvironment and verifies its digest.
-func OpenEnvironment(bootstrap, k Key, workload string, digest [32]byte, sealed []byte) ([]byte, error) {
-	plain, err := environmentCipher(k).Open(nil, digest[:chacha20poly1305.NonceSizeX], sealed, digest[:])
-	if err != nil || EnvironmentDigest(bootstrap, workload, plain) != digest {
+func OpenEnvironment(cluster, local Key, workload string, digest [32]byte, sealed []byte) ([]byte, error) {
+	plain, err := environmentCipher(local).Open(nil, digest[:chacha20poly1305.NonceSizeX], sealed, digest[:])
+	if err != nil || EnvironmentDigest(cluster, workload, plain) != digest {
 		return nil, ErrEnvironment
 	}
 	return plain, nil

@@ -2,26 +2,21 @@ package seal
 
 import (
 	"crypto/hkdf"
-	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"hash"
 	"io"
-
-	"colloid.net/meshd/mesh/wire"
 )
 
 // KeySize is the size of a cluster key.
 const KeySize = 32
 
-// Key is the cluster's shared secret. Formatting it prints the cluster ID, never the key.
+// Key is a cluster's secret or a key that derives from one. Formatting it prints the cluster ID, never the key.
 type Key [KeySize]byte
 
 // Key derivation labels, for domain separation. They are part of the protocol.
 const (
-	labelSender = "colloid v1 datagram sender"
-	labelHash   = "colloid v1 key hash"
+	labelHash = "colloid v1 key hash"
 )
 
 // GenerateKey generates a cluster key. random must be cryptographically secure.
@@ -62,34 +57,4 @@ func Derive(k Key, label string) Key {
 		panic("seal: " + err.Error()) // unreachable: the lengths are constant
 	}
 	return Key(raw)
-}
-
-// senderKeys derives per-sender keys with HKDF-SHA256. It extracts once per cluster key, so each derivation is one HMAC
-// and does not allocate.
-type senderKeys struct {
-	mac   hash.Hash
-	input [len(labelSender) + 9]byte
-	key   [KeySize]byte
-}
-
-func newSenderKeys(k Key) *senderKeys {
-	if k.IsZero() {
-		panic("seal: cluster key was never set")
-	}
-	extracted, err := hkdf.Extract(sha256.New, k[:], nil)
-	if err != nil {
-		panic("seal: " + err.Error())
-	}
-	s := &senderKeys{mac: hmac.New(sha256.New, extracted)}
-	copy(s.input[:], labelSender)
-	s.input[len(s.input)-1] = 1 // HKDF block counter
-	return s
-}
-
-// of returns the key of one sender, valid until the next call.
-func (s *senderKeys) of(sender wire.CellID) []byte {
-	binary.BigEndian.PutUint64(s.input[len(labelSender):], uint64(sender))
-	s.mac.Reset()
-	s.mac.Write(s.input[:])
-	return s.mac.Sum(s.key[:0])
 }

@@ -1,6 +1,7 @@
 package stream
 
 import (
+	"encoding/binary"
 	"math/rand/v2"
 	"slices"
 
@@ -36,10 +37,8 @@ type Options struct {
 	Entropy func([]byte)
 	// Send seals and sends a message of this cell to the next hop. The payload is valid during the call.
 	Send func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte)
-	// SendOpen forwards another cell's STREAM_OPEN, keeping its sender ID but sealing it with this cell's key.
-	SendOpen func(to, originator wire.CellID, nonce uint32, payload []byte)
-	// Forward sends a sealed datagram of another cell as it is.
-	Forward func(to wire.CellID, sealed []byte)
+	// Forward sends another cell's message to the next hop. The header keeps that cell as its sender.
+	Forward func(to wire.CellID, header wire.Header, payload []byte)
 	// Route returns the first hop of the attempt'th best route to target, wrapping around, or 0 if there is none.
 	Route func(target wire.CellID, attempt int) wire.CellID
 	// NextHop returns the next hop for a relayed stream, or 0. The Mux checks that it makes progress.
@@ -93,8 +92,6 @@ type Mux struct {
 	streams map[streamKey]*Stream // never iterated
 	list    []*Stream             // in order of class, then of age
 	relays  relayTable
-	nextID  uint32
-	drawn   bool
 	now     clock.Instant
 	kicked  bool
 	starved bool // a writer waits for memory
@@ -223,14 +220,13 @@ func (m *Mux) Open(target wire.CellID, kind wire.StreamType, name, grant []byte,
 	return s, nil
 }
 
-// newID returns an unused stream ID. Bit 31 identifies the initiator, so the two ends cannot collide.
+// newID returns an unused stream ID. Bit 31 identifies the initiator, so the two ends cannot collide. The rest is
+// unpredictable: any member can pose as a relay, and could reset a stream whose ID it knew.
 func (m *Mux) newID(target wire.CellID) uint32 {
-	if !m.drawn { // seed lazily, so that a cell with no streams consumes no randomness
-		m.nextID, m.drawn = m.options.Random.Uint32(), true
-	}
-	for {
-		m.nextID++
-		id := m.nextID &^ (1 << 31)
+	random := make([]byte, 4)
+	m.options.Entropy(random)
+	for next := binary.BigEndian.Uint32(random); ; next++ {
+		id := next &^ (1 << 31)
 		if m.options.Self > target {
 			id |= 1 << 31
 		}

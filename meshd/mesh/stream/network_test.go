@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"bytes"
 	"container/heap"
 	"math/rand/v2"
 	"testing"
@@ -149,11 +148,10 @@ func (b *bench) add(id wire.CellID, incoming func(s *Stream)) *place {
 		Send: func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
 			b.send(p, to, kind, id, nonce, payload)
 		},
-		SendOpen: func(to, originator wire.CellID, nonce uint32, payload []byte) {
-			b.send(p, to, wire.TypeStreamOpen, originator, nonce, payload)
+		Forward: func(to wire.CellID, header wire.Header, payload []byte) {
+			b.send(p, to, header.Type, header.Sender, header.Nonce, payload)
 		},
-		Forward: func(to wire.CellID, sealed []byte) { b.launch(p, to, bytes.Clone(sealed)) },
-		Route:   func(target wire.CellID, attempt int) wire.CellID { return p.routes(target, attempt) },
+		Route: func(target wire.CellID, attempt int) wire.CellID { return p.routes(target, attempt) },
 		NextHop: func(target, source, previous wire.CellID) wire.CellID {
 			return p.next(target, source, previous)
 		},
@@ -300,7 +298,7 @@ func (b *bench) step() {
 			b.t.Fatal(err)
 		}
 		f.to.mux.Receive(b.now, &Datagram{
-			Header: header, Payload: payload, Hop: f.hop, Validated: true, Sealed: f.raw,
+			Header: header, Payload: payload, Hop: f.hop, Validated: true,
 		})
 		b.arm(f.to)
 	}

@@ -11,12 +11,10 @@ import (
 type Datagram struct {
 	Header  wire.Header
 	Payload []byte
-	// Hop is the cell that sealed it: the sender, or the relay that passes on the sender's STREAM_OPEN.
+	// Hop is the cell that sealed it: the sender, or a relay. A relay can name any sender.
 	Hop wire.CellID
 	// Validated is set if the source address has been validated.
 	Validated bool
-	// Sealed is the original encrypted datagram, for relaying. It may be nil.
-	Sealed []byte
 }
 
 // Receive handles a stream message. Messages for unknown streams change no state.

@@ -1,7 +1,6 @@
 package stream
 
 import (
-	"encoding/binary"
 	"time"
 
 	"colloid.net/internal/ratelimit"
@@ -64,9 +63,6 @@ func (t *relayTable) init(limits RelayLimits) {
 	}
 	t.limits, t.due = limits, clock.Never
 }
-
-// Relaying reports whether this cell relays any stream. If so, the caller must set Datagram.Sealed.
-func (m *Mux) Relaying() bool { return len(m.relays.entries) > 0 }
 
 // Relays returns how many streams pass through this cell.
 func (m *Mux) Relays() int { return len(m.relays.entries) }
@@ -145,15 +141,12 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 	if e == nil {
 		return false
 	}
-	if d.Sealed == nil {
-		panic("stream: cannot relay a datagram without its sealed form")
-	}
 	e.heard = now
 	fromSource := d.Header.Sender == e.source
 	if !fromSource {
 		e.answeredAt = now
 	}
-	size := len(d.Sealed)
+	size := wire.HeaderSize + len(d.Payload) + wire.TrailerSize
 	if !e.bucket.Take(int64(now), byteRate(m.relays.limits.StreamPerSecond), size) ||
 		!m.relays.bucket.Take(int64(now), byteRate(m.relays.limits.BytesPerSecond), size) {
 		m.stats.RelayLimited++
@@ -165,37 +158,11 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 	}
 	m.stats.Relayed++
 	m.stats.RelayedBytes += uint64(size)
-	m.options.Forward(to, d.Sealed)
+	m.options.Forward(to, d.Header, d.Payload)
 	if d.Header.Type == wire.TypeStreamClose || d.Header.Type == wire.TypeVolumeDone {
 		m.relayClose(e, d, fromSource)
 	}
 	return true
-}
-
-// HopOf returns the expected previous hop of a datagram, or 0. The source address belongs to that cell, not necessarily
-// to the sender.
-func (m *Mux) HopOf(d *Datagram) wire.CellID {
-	if d.Header.Type == wire.TypeStreamOpen {
-		return d.Hop
-	}
-	if len(d.Payload) < 4 {
-		return 0
-	}
-	id := binary.BigEndian.Uint32(d.Payload)
-	if d.Header.Nonce == low(m.options.Self) {
-		if s := m.streams[streamKey{d.Header.Sender, id}]; s != nil {
-			return s.via
-		}
-		return 0
-	}
-	e := m.relays.find(id, d.Header.Sender, d.Header.Nonce, true)
-	switch {
-	case e == nil:
-		return 0
-	case e.source == d.Header.Sender:
-		return e.previous
-	}
-	return e.next
 }
 
 // relayClose updates an entry after relaying a CLOSE.
@@ -238,7 +205,7 @@ func (m *Mux) relayOpen(now clock.Instant, d *Datagram, open *wire.StreamOpen) {
 	ext := append(m.extension[:0], open.Extensions...)
 	ext[2] = hops // ExtensionHops sorts first
 	m.stats.Relayed++
-	m.options.SendOpen(e.next, e.source, d.Header.Nonce, wire.AppendStreamOpen(m.payload[:0], wire.StreamOpen{
+	m.options.Forward(e.next, d.Header, wire.AppendStreamOpen(m.payload[:0], wire.StreamOpen{
 		Stream: e.id, Target: e.target, Type: open.Type, Name: open.Name, Extensions: ext,
 	}))
 }

@@ -38,7 +38,11 @@ func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 		relay := wire.CellID(0x2001 + i%8)
 		p := b.add(id, nil)
 		p.routes = func(wire.CellID, int) wire.CellID { return relay }
-		p.mux.nextID, p.mux.drawn = 7, true
+		entropy := p.mux.options.Entropy
+		p.mux.options.Entropy = func(id []byte) {
+			copy(id, []byte{0, 0, 0, 8})
+			p.mux.options.Entropy = entropy
+		}
 		e := &end{pattern: uint64(id), other: uint64(id) + 1000, write: 50000, half: true}
 		s := b.open(id, target, wire.StreamExec, e)
 		if s.ID()&^(1<<31) != 8 {
@@ -308,7 +312,7 @@ func TestStreamSurvivesRelayFailures(t *testing.T) {
 	}
 }
 
-// There is no hop-by-hop sealing here, so the tap sees the same bytes as a relay with the cluster key.
+// There is no hop-by-hop sealing here, so the tap sees the same bytes as a relay does.
 // Covers: F17, F154.
 func TestRelaysSeeNoPlaintext(t *testing.T) {
 	b := newBench(t, 1, near)

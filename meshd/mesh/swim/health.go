@@ -27,9 +27,6 @@ func (d *Detector) enter(now clock.Instant) {
 	d.lastEntry = now
 }
 
-// Distrust discards this cell's unanswered probes. Call it when peers may have rejected them through no fault of theirs.
-func (d *Detector) Distrust(now clock.Instant) { d.dropSuspicions(now) }
-
 // dropSuspicions discards local suspicions and forbids DEAD for quietRounds.
 func (d *Detector) dropSuspicions(now clock.Instant) {
 	for len(d.active) > 0 {

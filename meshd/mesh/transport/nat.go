@@ -23,10 +23,8 @@ func (t *Transport) enterNetwork(contacted []netip.Addr) {
 		options.Log = t.logPath
 	}
 	if alternate, ok := t.config.Network.(Alternate); ok {
-		options.SendAlternate = func(id wire.CellID, to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
-			if datagram := t.seal(t.scratch[:0], id, kind, nonce, payload); datagram != nil {
-				alternate.SendAlternate(to, datagram)
-			}
+		options.SendAlternate = func(_ wire.CellID, to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
+			alternate.SendAlternate(to, t.plain(kind, nonce, payload))
 		}
 	}
 	t.nat = nat.New(options)

@@ -14,12 +14,12 @@ type pendingPeer struct {
 	id      wire.CellID
 	address netip.AddrPort
 	named   bool // the address came from an operator, a welcome or the saved peers
-	greeted bool // the cluster key was sent here, so a sealed datagram validates the address
+	greeted bool // a welcome was sent here, so a sealed datagram validates the address
 	heard   clock.Instant
 	version uint8 // protocol version of its last message, or 0
 }
 
-// PendingPeers holds the pending peers: cells that have the cluster key but no contact record yet.
+// PendingPeers holds the pending peers: cells that are admitted but have no contact record yet.
 type PendingPeers struct{ list []pendingPeer }
 
 // Address returns the address of a peer and whether it is named; see Put.
@@ -74,7 +74,7 @@ func (t *PendingPeers) version(id wire.CellID) uint8 {
 	return 0
 }
 
-// Greet records that the cluster key is being sent to a joiner.
+// Greet records that a welcome is being sent to a joiner.
 func (t *PendingPeers) Greet(now clock.Instant, id wire.CellID, address netip.AddrPort) {
 	t.Put(now, id, address, false)
 	for i := range t.list {
@@ -84,7 +84,7 @@ func (t *PendingPeers) Greet(now clock.Instant, id wire.CellID, address netip.Ad
 	}
 }
 
-// greeted reports whether the joiner was sent the cluster key at this address.
+// greeted reports whether the joiner was sent a welcome at this address.
 func (t *PendingPeers) greeted(id wire.CellID, address netip.AddrPort) bool {
 	for i := range t.list {
 		if t.list[i].id == id {

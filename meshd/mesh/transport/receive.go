@@ -4,71 +4,69 @@ import (
 	"net/netip"
 
 	"colloid.net/meshd/mesh/overlay"
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 )
 
 // Receive handles a datagram. It may decrypt in place.
 func (t *Transport) Receive(from netip.AddrPort, datagram []byte) {
-	now := t.host.Now()
 	t.Counters.Received++
-	if wire.IsRelay(datagram) {
-		t.receiveRelayed(from, datagram)
-		return
+	switch {
+	case !t.Admissible(from):
+		t.Counters.Malformed++
+	case wire.IsRelay(datagram):
+		t.receiveEnvelope(from, datagram)
+	default:
+		t.receive(nextHop{Address: from}, datagram)
 	}
+}
+
+// receive handles a datagram that arrived directly or in an authentic envelope.
+func (t *Transport) receive(via nextHop, datagram []byte) {
 	header, payload, trailer, err := t.config.Versions.ParseHeader(datagram)
-	if err != nil {
+	switch {
+	case err != nil:
 		t.countUnknown(header, err)
 		return
-	}
-	if header.Type.Joining() || header.Type == wire.TypeKey {
-		t.host.Join(from, header, payload)
+	case header.Type.Plain():
+		t.connector.receivePlain(via, header, payload)
 		return
-	}
-	t.Streams.keepSealed(header.Type, datagram)
-	mine := header.Sender != t.config.Self || t.mayHaveSent(trailer) // check first: opening overwrites the tag
-	header, payload, hop, err := t.opener.OpenHop(datagram)
-	if err != nil {
+	case len(trailer) == 0:
 		t.Counters.Unsealed++
-		if err == seal.ErrReplayed {
-			t.host.Replayed(from, header, len(datagram), trailer)
-		} else if err == seal.ErrForged {
-			t.host.WrongKey(header.Sender, from, len(datagram))
-		}
 		return
 	}
-	if header.Sender == t.config.Self {
-		if !header.Type.Relayable() && !t.IsOwnAddress(from) && !mine {
-			t.host.DuplicateID()
-		}
+	peer := t.connector.open(via, header.Sender, datagram, wire.HeaderSize)
+	if peer == nil {
 		return
 	}
-	if !t.Admissible(from) {
-		t.Counters.Malformed++
-		return
+	hop := peer.Key.ID()
+	if via.Relay == 0 && !t.vouched(hop, via.Address) {
+		t.guard.Received(t.host.Now(), via.Address, len(datagram))
 	}
-	if header.Type == wire.TypePing && t.nat.DialBack(now, header.Nonce, from) {
-		return
+	switch {
+	case header.Sender != hop && !header.Type.Relayable() || header.Sender == t.config.Self:
+		// Only a stream relay speaks for another cell, and streams have their own end-to-end keys.
+		t.Counters.Unsealed++
+	case header.Type == wire.TypeBriefing || header.Type == wire.TypeBriefingAck:
+		t.connector.receiveBriefing(peer, via, header.Type, payload)
+	case !t.host.Allowed(peer.Key):
+		t.connector.refuse(peer, via)
+	case header.Type.Relayable() || header.Type == wire.TypeRelayOffer:
+		t.Streams.receiveStream(via, header, payload, hop)
+	case via.Relay != 0:
+		t.receiveRelayed(via, header, payload)
+	default:
+		t.heardVersion(hop, header.Version)
+		t.heard(hop, via.Address, header.Type)
+		t.Pending.SetVersion(hop, header.Version)
+		t.deliver(replyPath{to: hop, address: via.Address}, header, payload)
 	}
-	if !t.vouched(header.Sender, from) {
-		t.guard.Received(now, from, len(datagram))
-	}
-	if header.Type.Relayable() || header.Type == wire.TypeRelayOffer {
-		t.Streams.receiveStream(from, header, payload, hop)
-		return
-	}
-	t.heardVersion(header.Sender, header.Version)
-	t.heard(header.Sender, from, header.Type)
-	t.Streams.detectRestart(header.Sender)
-	t.Pending.SetVersion(header.Sender, header.Version)
-	t.deliver(replyPath{to: header.Sender, address: from}, header, payload)
 }
 
 // replyPath is the way back to the sender of a message.
 type replyPath struct {
 	to      wire.CellID
 	address netip.AddrPort // source address; invalid if the message was relayed
-	relay   netip.AddrPort // the relay used, if the sender is not a member
+	relay   nextHop        // the relay used, if the sender is not a member
 }
 
 func (t *Transport) deliver(reply replyPath, header wire.Header, payload []byte) {
@@ -122,13 +120,8 @@ func (t *Transport) countUnknown(header wire.Header, err error) {
 	}
 }
 
-// heard records an authenticated datagram. Stream and volume messages are relayed under the originator's ID, so they
-// prove neither its address nor its liveness.
+// heard records an authenticated datagram that came directly from its sender.
 func (t *Transport) heard(sender wire.CellID, from netip.AddrPort, kind wire.Type) {
-	if kind >= wire.TypeStreamOpen && kind <= wire.TypeVolumeDone && kind != wire.TypeAEMerkleReq &&
-		kind != wire.TypeAEMerkleResp && kind != wire.TypeAEVector {
-		return
-	}
 	member := t.members.Get(sender)
 	if member == nil {
 		t.Pending.Put(t.host.Now(), sender, from, false)

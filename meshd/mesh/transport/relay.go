@@ -3,33 +3,37 @@ package transport
 import (
 	"net/netip"
 
-	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
 )
 
-// receiveRelayed handles a relayed datagram, addressed either to this cell or to a peer.
-func (t *Transport) receiveRelayed(from netip.AddrPort, datagram []byte) {
-	kind, target, inner, err := wire.ParseRelay(datagram)
+// receiveEnvelope handles a relayed datagram, addressed either to this cell or to a peer.
+func (t *Transport) receiveEnvelope(from netip.AddrPort, envelope []byte) {
+	kind, target, inner, err := wire.ParseRelay(envelope)
 	if err != nil {
 		t.Counters.Malformed++
 		return
 	}
-	if target != t.config.Self {
-		t.relayDatagram(from, kind, target, datagram, inner)
+	via := nextHop{Address: from}
+	peer := t.connector.open(via, 0, envelope, len(envelope)-wire.TrailerSize)
+	if peer == nil {
 		return
 	}
-	t.Streams.keepSealed(wire.Type(inner[1]), inner)
-	header, payload, hop, err := t.opener.OpenHop(inner)
-	t.checkRelayedKey(err, header.Sender, from, len(datagram))
-	if err != nil || header.Sender == t.config.Self {
-		t.Counters.Unsealed++
-		return
+	hop := peer.Key.ID()
+	if !t.vouched(hop, from) {
+		t.guard.Received(t.host.Now(), from, len(envelope))
 	}
-	if header.Type.Relayable() || header.Type == wire.TypeRelayOffer {
-		t.Streams.receiveStream(netip.AddrPort{}, header, payload, hop)
-		return
+	switch {
+	case !t.host.Allowed(peer.Key):
+		t.connector.refuse(peer, via)
+	case target == t.config.Self:
+		t.receive(nextHop{Address: from, Relay: hop}, inner)
+	default:
+		t.relayDatagram(from, hop, kind, target, inner)
 	}
-	// The sender is authenticated, but the source address is the relay's.
+}
+
+// receiveRelayed delivers an authenticated message whose source address is the relay's.
+func (t *Transport) receiveRelayed(via nextHop, header wire.Header, payload []byte) {
 	t.heardVersion(header.Sender, header.Version)
 	reply := replyPath{to: header.Sender}
 	if m := t.members.Get(header.Sender); m != nil {
@@ -37,48 +41,15 @@ func (t *Transport) receiveRelayed(from netip.AddrPort, datagram []byte) {
 		t.detector.Heard(t.host.Now(), m.ID)
 		m.Heard = t.host.Now()
 		t.nat.HeardRelayed(t.host.Now(), m.ID)
-		t.creditRelay(from)
+		t.creditRelay(via.Address)
 		if returned {
 			t.resync.Want(m.ID)
 		}
-	} else if relay := t.memberAt(from); relay != nil {
-		reply.relay = from // only the relay can reach an unknown peer
-		t.resync.UnknownPeer(header.Sender, relay.ID)
+	} else {
+		reply.relay = via
+		t.resync.UnknownPeer(header.Sender, via.Relay)
 	}
 	t.deliver(reply, header, payload)
-}
-
-// checkRelayedKey reports a relayed datagram under another key. Keys are not relayed, so the previous hop is asked.
-func (t *Transport) checkRelayedKey(err error, sender wire.CellID, from netip.AddrPort, size int) {
-	if err != seal.ErrForged {
-		return
-	}
-	for _, id := range t.nat.HomeRelays() {
-		if m := t.members.Get(id); m != nil && m.Address == from {
-			sender = id
-		}
-	}
-	t.host.WrongKey(sender, from, size)
-}
-
-// memberAt returns the member with the address, or nil. It is called rarely enough for a linear scan.
-func (t *Transport) memberAt(address netip.AddrPort) (found *member) {
-	t.members.Each(func(m *member) bool {
-		if m.Address == address {
-			found = m
-		}
-		return found == nil
-	})
-	return found
-}
-
-// sendBack replies to an unknown peer through the relay that delivered its request.
-func (t *Transport) sendBack(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
-	head := wire.AppendRelay(t.scratch[:0], wire.RelayFirst, to)
-	t.Counters.Relayed++
-	if datagram := t.seal(head, to, kind, nonce, payload); datagram != nil {
-		t.transmit(t.reply.relay, datagram)
-	}
 }
 
 // creditRelay records that the home relay at from is alive.
@@ -90,40 +61,28 @@ func (t *Transport) creditRelay(from netip.AddrPort) {
 	}
 }
 
-// relayDatagram relays a datagram if it is authentic and not a replay, which prevents loops and use by outsiders.
-func (t *Transport) relayDatagram(from netip.AddrPort, kind wire.Type, target wire.CellID, datagram, inner []byte) {
-	m := t.members.Get(target)
-	if m == nil || !m.InService() || !m.Address.IsValid() || t.host.Booting() {
-		t.Counters.RelayRefused++
-		return
-	}
-	t.relayCopy = append(t.relayCopy[:0], inner...) // opening decrypts in place
-	header, _, hop, err := t.opener.OpenHop(t.relayCopy)
-	t.checkRelayedKey(err, header.Sender, from, len(datagram))
-	if err != nil || header.Sender == t.config.Self || header.Sender == target {
-		t.Counters.RelayRefused++
-		return
-	}
-	origin := t.members.Get(hop)
-	if origin == nil || !origin.InService() {
+// relayDatagram passes a member's datagram on in a new envelope. A datagram takes at most two relays, so it cannot loop.
+func (t *Transport) relayDatagram(from netip.AddrPort, hop wire.CellID, kind wire.Type, target wire.CellID, inner []byte) {
+	m, origin := t.members.Get(target), t.members.Get(hop)
+	reachable := m != nil && m.InService() && m.Address.IsValid()
+	if !reachable || origin == nil || !origin.InService() || hop == target || t.host.Booting() {
 		t.Counters.RelayRefused++
 		return
 	}
 	// Streams have a separate rate limit so that they cannot starve the sender's probes.
-	streams := header.Type.Relayable() || header.Type == wire.TypeRelayOffer
+	streams := wire.Type(inner[1]).Relayable() || wire.Type(inner[1]) == wire.TypeRelayOffer
 	limit := &t.relayLimit
 	if streams {
 		limit = &t.streamLimit
 	}
-	if kind == wire.RelayFirst && !streams { // first hop, so from is the sender's address
-		t.guard.Received(t.host.Now(), from, len(datagram))
-		t.heard(header.Sender, from, wire.TypePunchKeep)
+	if !streams {
+		t.heard(hop, from, wire.TypePunchKeep)
 	}
 	if !limit.Allow(t.host.Now(), hop) {
 		t.Counters.RelayRefused++
 		return
 	}
-	next := m.Address
+	next := m
 	if !t.nat.Direct(t.host.Now(), m) {
 		if kind == wire.RelayLast {
 			// A home relay still tries if it has temporarily lost its client.
@@ -132,12 +91,14 @@ func (t *Transport) relayDatagram(from netip.AddrPort, kind wire.Type, target wi
 				return
 			}
 		} else if home := t.homeRelayOf(m, origin.ID); home != nil {
-			next = home.Address
+			next = home
 		}
 	}
 	t.Counters.PassedOn++
-	wire.AppendRelay(datagram[:0], wire.RelayLast, target)
-	t.transmit(next, datagram)
+	t.connector.post(message{
+		to: next.ID, via: nextHop{Address: next.Address},
+		header: wire.Header{Type: wire.RelayLast}, target: target, payload: inner,
+	})
 }
 
 // homeRelayOf returns a reachable home relay of m.

@@ -26,8 +26,8 @@ func (t *Transport) Send(to wire.CellID, kind wire.Type, nonce uint32, payload [
 		t.SendTo(to, address, kind, nonce, payload)
 		return
 	}
-	if to == t.reply.to && t.reply.relay.IsValid() {
-		t.sendBack(to, kind, nonce, payload)
+	if to == t.reply.to && t.reply.relay.Relay != 0 {
+		t.connector.post(t.compose(to, t.reply.relay, kind, nonce, payload)) // only the relay can reach an unknown peer
 		return
 	}
 	address, named, ok := t.Pending.Address(to)
@@ -45,45 +45,27 @@ func (t *Transport) Send(to wire.CellID, kind wire.Type, nonce uint32, payload [
 
 // SendTo sends to a cell at an address, in a version that the cell understands.
 func (t *Transport) SendTo(to wire.CellID, address netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
-	datagram := t.seal(t.scratch[:0], to, kind, nonce, payload)
-	if datagram == nil {
-		return
-	}
-	m := t.members.Get(to)
-	switch {
-	case m == nil:
-		t.transmit(address, datagram)
-	case m.Contactee == address.Addr() && t.host.Now().Sub(m.Contacted) < nat.ContactedEvery:
-		t.emit(address, datagram)
-	default:
-		m.Contacted, m.Contactee = t.host.Now(), address.Addr()
-		t.transmit(address, datagram)
-	}
+	t.connector.post(t.compose(to, nextHop{Address: address}, kind, nonce, payload))
 }
 
-// seal appends a sealed datagram to dst. It returns nil if the recipient shares no protocol version.
-func (t *Transport) seal(dst []byte, to wire.CellID, kind wire.Type, nonce uint32, payload []byte) []byte {
+// compose returns a message of this cell.
+func (t *Transport) compose(to wire.CellID, via nextHop, kind wire.Type, nonce uint32, payload []byte) message {
 	if len(payload) > wire.SealedPayloadMax {
 		panic("transport: payload too large for a sealed datagram")
 	}
-	version, ok := t.versionFor(to)
-	if !ok {
-		t.Counters.NoVersion++
-		return nil
-	}
-	header := wire.Header{
-		Version: version, Type: kind, PayloadLength: uint16(len(payload)), Sender: t.config.Self, Nonce: nonce,
-	}
-	begin := len(dst)
-	dst = append(wire.AppendHeader(dst, header), payload...)
-	dst = append(dst[:begin], t.sealer.Seal(dst[begin:])...)
-	t.sentLately.note(dst[len(dst)-wire.TrailerSize:])
-	return dst
+	return message{to: to, via: via, header: wire.Header{Type: kind, Sender: t.config.Self, Nonce: nonce}, payload: payload}
 }
 
-// transmit hands a datagram to the network.
-func (t *Transport) transmit(address netip.AddrPort, datagram []byte) {
-	t.nat.Contacted(t.host.Now(), address)
+// transmit hands a datagram for a cell to the network, and tells NAT classification about the address.
+func (t *Transport) transmit(to wire.CellID, address netip.AddrPort, datagram []byte) {
+	now := t.host.Now()
+	switch m := t.members.Get(to); {
+	case m == nil:
+		t.nat.Contacted(now, address)
+	case m.Contactee != address.Addr() || now.Sub(m.Contacted) >= nat.ContactedEvery:
+		m.Contacted, m.Contactee = now, address.Addr()
+		t.nat.Contacted(now, address)
+	}
 	t.emit(address, datagram)
 }
 
@@ -102,32 +84,12 @@ func expectsReply(kind wire.Type) bool {
 	return false
 }
 
-// SendJoin sends a message of the join handshake, which is not sealed with the cluster key.
+// SendJoin sends a message of the join handshake, which has its own encryption.
 func (t *Transport) SendJoin(to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
-	header := wire.Header{
-		Version: t.config.Versions.Max, Type: kind, PayloadLength: uint16(len(payload)), Sender: t.config.Self,
-		Nonce: nonce,
-	}
-	t.config.Network.Send(to, append(wire.AppendHeader(t.scratch[:0], header), payload...))
+	t.config.Network.Send(to, t.plain(kind, nonce, payload))
 }
 
-// SendKey sends a KEY message. Unless the address is known to be the recipient's, the amplification limit applies.
-func (t *Transport) SendKey(to wire.CellID, address netip.AddrPort, payload []byte) {
-	known, named, _ := t.Pending.Address(to)
-	if m := t.members.Get(to); m != nil {
-		known, named = m.Address, true
-	}
-	if (!named || known != address) && !t.guard.AllowSend(t.host.Now(), address, wire.HeaderSize+len(payload)) {
-		t.Counters.Guarded++
-		return
-	}
-	header := wire.Header{
-		Version: t.config.Versions.Max, Type: wire.TypeKey, PayloadLength: uint16(len(payload)), Sender: t.config.Self,
-	}
-	t.transmit(address, append(wire.AppendHeader(t.scratch[:0], header), payload...))
-}
-
-// nextHop is the next hop of a datagram.
+// nextHop is the next hop of an outgoing datagram, or the previous hop of an incoming one.
 type nextHop struct {
 	Address netip.AddrPort
 	Relay   wire.CellID // 0 for a direct path
@@ -153,15 +115,7 @@ func (t *Transport) sendMember(m *member, kind wire.Type, nonce uint32, payload 
 	asks := expectsReply(kind)
 	for _, hop := range hops[:count] {
 		t.nat.Sent(t.host.Now(), m.ID, nat.Route{Direct: hop.Relay == 0, Relay: hop.Relay}, asks)
-		if hop.Relay == 0 {
-			t.SendTo(m.ID, hop.Address, kind, nonce, payload)
-			continue
-		}
-		head := wire.AppendRelay(t.scratch[:0], wire.RelayFirst, m.ID)
-		t.Counters.Relayed++
-		if datagram := t.seal(head, m.ID, kind, nonce, payload); datagram != nil {
-			t.transmit(hop.Address, datagram)
-		}
+		t.connector.post(t.compose(m.ID, hop, kind, nonce, payload))
 	}
 	if count == 0 {
 		t.Counters.Unroutable++

@@ -51,5 +51,6 @@ func (t *Transport) Occupancies() []controller.Occupancy {
 	return []controller.Occupancy{
 		{Name: "pending peers", Used: t.Pending.Len(), Most: PendingMax},
 		{Name: "address checks", Used: len(t.checks.list), Most: addressChecksMax},
+		{Name: "messages waiting for a session", Used: t.connector.held, Most: heldMax},
 	}
 }

@@ -2,9 +2,9 @@ package transport
 
 import (
 	"cmp"
-	"net/netip"
 	"slices"
 
+	"colloid.net/meshd/mesh/session"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -18,28 +18,27 @@ type Streams struct {
 	mux      *stream.Mux
 	services [256]func(s *stream.Stream) // by stream type; kept when the cluster changes
 	datagram stream.Datagram
-	sealed   []byte // undecrypted copy of the current datagram, for relaying
 	routes   []*member
 }
 
-// enterStreams closes the old cluster's streams and creates a new multiplexer.
-func (x *Streams) enterStreams() {
+// shutdown closes all streams.
+func (x *Streams) shutdown() {
 	if x.mux != nil {
 		x.mux.Shutdown(stream.ReasonStopping)
 	}
-	if x.sealed == nil {
-		x.sealed = make([]byte, 0, wire.DatagramMax)
-	}
+}
+
+// enterStreams creates the multiplexer of a new cluster.
+func (x *Streams) enterStreams() {
 	x.mux = stream.New(stream.Options{
-		Self:     x.t.config.Self,
-		Secret:   x.t.host.SharedSecret,
-		Random:   x.t.config.Random,
-		Entropy:  x.t.config.Entropy,
-		Send:     x.t.Send,
-		SendOpen: x.sendStreamOpen,
-		Forward:  x.forward,
-		Route:    x.streamRoute,
-		NextHop:  x.nextHop,
+		Self:    x.t.config.Self,
+		Secret:  x.t.host.SharedSecret,
+		Random:  x.t.config.Random,
+		Entropy: x.t.config.Entropy,
+		Send:    x.t.Send,
+		Forward: x.forward,
+		Route:   x.streamRoute,
+		NextHop: x.nextHop,
 		Member: func(id wire.CellID) bool {
 			m := x.t.members.Get(id)
 			return m != nil && m.InService()
@@ -54,17 +53,10 @@ func (x *Streams) enterStreams() {
 	})
 }
 
-// detectRestart detects a peer's restart from its incarnation and probes the streams that were open to it.
-func (x *Streams) detectRestart(id wire.CellID) {
-	m := x.t.members.Get(id)
-	if m == nil {
-		return
-	}
-	if life := x.t.opener.Newest(id); life > m.Sealing {
-		if m.Sealing != 0 {
-			x.mux.Suspect(x.t.host.Now(), id)
-		}
-		m.Sealing = life
+// detectRestart detects a peer's restart in a handshake, and probes the streams that were open to it.
+func (x *Streams) detectRestart(peer *session.Peer) {
+	if peer.Rebooted {
+		x.mux.Suspect(x.t.host.Now(), peer.Key.ID())
 	}
 }
 
@@ -80,70 +72,29 @@ func (x *Streams) incomingStream(s *stream.Stream) {
 	}
 }
 
-// receiveStream handles a stream message. It may have been relayed, so it proves neither the sender's address nor its
-// liveness. from is zero if the message had a relay header.
-func (x *Streams) receiveStream(from netip.AddrPort, header wire.Header, payload []byte, hop wire.CellID) {
+// receiveStream handles a stream message that hop has sealed. It does not count as a sign of life.
+func (x *Streams) receiveStream(via nextHop, header wire.Header, payload []byte, hop wire.CellID) {
+	m := x.t.members.Get(hop)
+	known := m != nil && (m.Address == via.Address || via.Relay != 0) // replies use the route to m
 	x.datagram = stream.Datagram{
-		Header: header, Payload: payload, Hop: hop, Validated: x.t.guard.Validated(x.t.host.Now(), from),
-		Sealed: x.sealed,
-	}
-	if m := x.t.members.Get(hop); m != nil && (m.Address == from || !from.IsValid()) {
-		x.datagram.Validated = true // the address is known, or replies use the route to m
+		Header: header, Payload: payload, Hop: hop, Validated: known || x.t.guard.Validated(x.t.host.Now(), via.Address),
 	}
 	x.mux.Receive(x.t.host.Now(), &x.datagram)
-	if !from.IsValid() {
-		return
-	}
-	// If the hop has moved, verify its new address with a PING.
-	if hop = x.mux.HopOf(&x.datagram); hop != 0 {
-		if m := x.t.members.Get(hop); m != nil && m.Address.IsValid() && m.Address != from {
-			x.t.checkAddress(hop, from)
-		}
+	if m != nil && !known && m.Address.IsValid() {
+		x.t.checkAddress(hop, via.Address) // the hop has moved
 	}
 }
 
-// keepSealed copies a datagram that may need relaying, before it is decrypted in place.
-func (x *Streams) keepSealed(kind wire.Type, datagram []byte) {
-	x.sealed = x.sealed[:0]
-	if kind.Relayable() && x.mux.Relaying() {
-		x.sealed = append(x.sealed, datagram...)
-	}
-}
-
-// sendStreamOpen forwards a STREAM_OPEN with the originator's ID and this cell's seal.
-func (x *Streams) sendStreamOpen(to, originator wire.CellID, nonce uint32, payload []byte) {
-	if wire.RelayHeadSize+wire.HeaderSize+len(payload)+wire.HopTrailerSize > wire.DatagramMax {
-		x.t.Counters.Malformed++
-		return
-	}
-	version, ok := x.t.versionFor(to)
-	if !ok {
-		x.t.Counters.NoVersion++
-		return
-	}
-	header := wire.Header{
-		Version: version, Type: wire.TypeStreamOpen, PayloadLength: uint16(len(payload)), Sender: originator, Nonce: nonce,
-	}
-	datagram := append(wire.AppendHeader(x.t.scratch[:0], header), payload...)
-	x.forward(to, x.t.sealer.SealHop(datagram))
-}
-
-// forward sends a sealed datagram unchanged to the next hop.
-func (x *Streams) forward(to wire.CellID, sealed []byte) {
+// forward passes another cell's stream message to the next hop.
+func (x *Streams) forward(to wire.CellID, header wire.Header, payload []byte) {
 	m := x.t.members.Get(to)
-	if m == nil || !m.Address.IsValid() {
+	if m == nil || !m.Address.IsValid() || len(payload) > wire.SealedPayloadMax {
 		x.t.Counters.Unroutable++
 		return
 	}
 	hops, count := x.t.route(m)
 	for _, hop := range hops[:count] {
-		if hop.Relay == 0 {
-			x.t.transmit(hop.Address, sealed)
-			continue
-		}
-		x.t.Counters.Relayed++
-		x.t.relayCopy = append(wire.AppendRelay(x.t.relayCopy[:0], wire.RelayFirst, to), sealed...)
-		x.t.transmit(hop.Address, x.t.relayCopy)
+		x.t.connector.post(message{to: to, via: hop, header: header, payload: payload})
 	}
 	if count == 0 {
 		x.t.Counters.Unroutable++

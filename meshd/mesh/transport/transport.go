@@ -1,7 +1,8 @@
-// Package transport carries sealed messages between the cells of a cluster. It authenticates datagrams, chooses and
+// Package transport carries messages between the cells of a cluster. It opens sessions on demand, chooses and
 // verifies peer addresses, relays for peers behind NAT, negotiates protocol versions and routes streams.
 //
-// It does no I/O, runs on the cell's goroutine, and does not allocate when it sends or receives a datagram.
+// It does no I/O, runs on the cell's goroutine, and does not allocate when it sends or receives a datagram
+// on an established session.
 package transport
 
 import (
@@ -10,9 +11,11 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/session"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/swim"
 	"colloid.net/meshd/mesh/wire"
@@ -20,9 +23,6 @@ import (
 )
 
 type member = overlay.Member
-
-// sendersMax limits the number of replay windows, one per sender.
-const sendersMax = 8192
 
 // Host receives a transport's messages and events. Its methods may send. Slices are valid only during the call.
 type Host interface {
@@ -32,19 +32,27 @@ type Host interface {
 	Log(controller.Level, string)
 	// Contact returns the contact record of a current or departed member, or nil.
 	Contact(wire.CellID) *schema.CellContact
+	// PublicKey returns the key of a cell whose contact is stored.
+	PublicKey(wire.CellID) (identity.PublicKey, bool)
+	// Allowed reports whether a key is on the allow list. It must not allocate.
+	Allowed(identity.PublicKey) bool
+	// Revocations returns a digest of the known revocations, or 0 if there are none.
+	Revocations() uint64
+	// Briefing returns the membership records that a peer needs, in pages of at most BriefingPageMax bytes.
+	Briefing() [][]byte
+	// Briefed delivers one page of a peer that need not be allowed. It must take effect before the call returns.
+	Briefed(from identity.PublicKey, records []byte)
+	// Incarnation returns this cell's current incarnation.
+	Incarnation() uint32
 	// SharedSecret returns the secret that this cell's identity shares with a member's.
 	SharedSecret(wire.CellID) ([32]byte, bool)
 	// Message delivers an authenticated message; from is invalid if it was relayed. Messages sent to its sender during
 	// the call take the reverse path.
 	Message(from netip.AddrPort, header wire.Header, payload []byte)
-	// Join delivers an unauthenticated JOIN, JOIN_REPLY or KEY.
+	// Join delivers an unauthenticated JOIN or JOIN_REPLY.
 	Join(from netip.AddrPort, header wire.Header, payload []byte)
-	// Replayed reports an unauthenticated datagram of the given size whose counter was already used.
-	Replayed(from netip.AddrPort, header wire.Header, size int, trailer []byte)
-	// WrongKey reports a datagram that failed authentication. Its claimed sender may have another cluster key.
-	WrongKey(sender wire.CellID, from netip.AddrPort, size int)
-	// DuplicateID reports that another machine sends with this cell's ID.
-	DuplicateID()
+	// Identified reports the unauthenticated answer to Identify.
+	Identified(id wire.CellID, address netip.AddrPort)
 	// PeerMoved reports that a member's address was verified and should be saved.
 	PeerMoved()
 	// PublishContact writes this cell's contact record. moved is true if its local addresses changed.
@@ -66,6 +74,7 @@ type Resync interface {
 // Config holds the settings that outlive a change of cluster. See cell.Config for their meaning.
 type Config struct {
 	Self           wire.CellID
+	Identity       identity.Identity
 	Versions       wire.Versions
 	Network        Network
 	Random         *rand.Rand
@@ -93,6 +102,7 @@ type Counters struct {
 	Received, Sent, SentBytes       uint64
 	Malformed, Unsealed             uint64
 	Unroutable, Guarded             uint64
+	Refused                         uint64 // from cells that are not on the allow list
 	Relayed, PassedOn, RelayRefused uint64
 	OtherVersion, NoVersion         uint64
 	UnknownTypes                    [256]uint64 // by message type
@@ -111,18 +121,15 @@ type Transport struct {
 	members         *overlay.Members
 	detector        *swim.Detector
 	resync          Resync
-	sealer          *seal.Sealer
-	opener          *seal.Opener
+	connector       connector
 	guard           *overlay.AmplificationLimiter
 	finder          *overlay.Finder
 	nat             *nat.Traversal
 	checks          addressChecks
 	observedVersion map[wire.CellID]observedVersion
 
-	sentLately       sentRing
 	relayLimit       nat.Limiter
 	streamLimit      nat.Limiter      // rate limit for relayed stream datagrams
-	relayCopy        []byte           // scratch copy for authenticating a relayed datagram
 	mapped           []netip.AddrPort // see SetMapped
 	addresses        ownAddresses
 	candidates       [schema.CandidatesMax]schema.Candidate
@@ -134,9 +141,10 @@ type Transport struct {
 	caughtUp         clock.Instant // next catch-up session; see catchUp
 	caughtUntil      clock.Instant // end of the catch-up period; 0 before it begins
 
-	reply   replyPath // return path of the message being delivered
-	scratch []byte    // one outgoing datagram
-	payload []byte    // one outgoing payload
+	reply    replyPath // return path of the message being delivered
+	scratch  []byte    // one outgoing datagram
+	envelope []byte    // one outgoing datagram for a relay
+	payload  []byte    // one outgoing payload
 }
 
 // New returns a transport that is not in a cluster yet.
@@ -144,17 +152,22 @@ func New(host Host, config Config) *Transport {
 	t := &Transport{
 		host: host, config: config,
 		scratch: make([]byte, 0, wire.DatagramMax), payload: make([]byte, 0, wire.PayloadMax),
+		envelope: make([]byte, 0, wire.DatagramMax),
 	}
 	t.Streams.t = t
 	return t
 }
 
 // Enter switches to a cluster, closing all streams and forgetting all peers.
-func (t *Transport) Enter(cluster Cluster, incarnation uint32) {
-	if t.sealer == nil {
-		t.SetIncarnation(cluster.Key, incarnation)
-	}
-	t.Rekey(cluster.Key)
+func (t *Transport) Enter(cluster Cluster) {
+	t.Streams.shutdown() // while the old sessions can still carry the resets
+	table := session.New(session.Config{
+		Identity: t.config.Identity, Cluster: cluster.Key, Entropy: t.config.Entropy, Trusted: t.host.Allowed,
+		Greeting: func() session.Greeting {
+			return session.Greeting{Incarnation: t.host.Incarnation(), Revocations: t.host.Revocations()}
+		},
+	})
+	t.connector = connector{t: t, sessions: table, connections: map[wire.CellID]*connection{}}
 	t.members, t.detector, t.resync = cluster.Members, cluster.Detector, cluster.Resync
 	t.guard = overlay.NewAmplificationLimiter(t.config.Random)
 	t.enterNetwork(cluster.Contacted)
@@ -162,21 +175,13 @@ func (t *Transport) Enter(cluster Cluster, incarnation uint32) {
 	t.Pending, t.checks, t.observedVersion = PendingPeers{}, addressChecks{}, nil
 }
 
-// Rekey switches to another key. The previous key is rejected at once, because a revoked cell could use it to
-// impersonate any sender. The protocols retransmit the datagrams in flight, and streams stay open.
-func (t *Transport) Rekey(key seal.Key) {
-	t.sealer.Rekey(key) // keeps the nonce counter, since the key may have been used before
-	t.opener = seal.NewOpener(key, sendersMax)
-	t.opener.SetVersions(t.config.Versions)
+// IncarnationOf returns a peer's incarnation at the latest handshake, or 0.
+func (t *Transport) IncarnationOf(id wire.CellID) uint32 {
+	if peer := t.connector.sessions.Peer(id); peer != nil {
+		return peer.Incarnation
+	}
+	return 0
 }
-
-// SetIncarnation restarts the nonce counter. The incarnation must be durable and never used before.
-func (t *Transport) SetIncarnation(key seal.Key, incarnation uint32) {
-	t.sealer = seal.NewSealer(key, t.config.Self, incarnation)
-}
-
-// IncarnationOf returns the highest incarnation under which a peer has sealed a datagram.
-func (t *Transport) IncarnationOf(id wire.CellID) uint32 { return t.opener.Newest(id) }
 
 // NAT returns the NAT traversal state of the current cluster.
 func (t *Transport) NAT() *nat.Traversal { return t.nat }
@@ -188,4 +193,41 @@ func (t *Transport) AmplificationLimiter() *overlay.AmplificationLimiter { retur
 func (t *Transport) Forget(id wire.CellID) {
 	t.nat.Forget(id)
 	t.finder.Forget(id)
+}
+
+// Identify asks the machine at an address for its public key. Only a cell of this cluster answers; see
+// Host.Identified.
+func (t *Transport) Identify(address netip.AddrPort) {
+	t.transmit(0, address, t.plain(wire.TypeIdentify, 0, t.connector.sessions.Identify(true)))
+}
+
+// Introduce pings a cell that has just identified itself at an address.
+func (t *Transport) Introduce(id wire.CellID, address netip.AddrPort, nonce uint32) {
+	t.SendTo(id, address, wire.TypePing, nonce, wire.AppendPing(t.payload[:0], address))
+}
+
+// PeerRestarted reports that a cell has published a status under a new incarnation. A session from before is replaced
+// now, which saves the datagram that the cell would reject.
+func (t *Transport) PeerRestarted(id wire.CellID, incarnation uint32) {
+	if peer := t.connector.sessions.Peer(id); peer != nil && peer.Incarnation < incarnation {
+		peer.Restarted()
+	}
+}
+
+// Sweep forgets expired keys and messages. Call it about once a minute.
+func (t *Transport) Sweep() {
+	t.connector.sessions.Sweep(t.host.Now())
+	t.connector.dropStale()
+}
+
+// Sessions returns the sessions of the current cluster.
+func (t *Transport) Sessions() *session.Table { return t.connector.sessions }
+
+// plain returns a datagram that belongs to no session. It is valid until the next message is sent.
+func (t *Transport) plain(kind wire.Type, nonce uint32, payload []byte) []byte {
+	header := wire.Header{
+		Version: t.config.Versions.Max, Type: kind, PayloadLength: uint16(len(payload)), Sender: t.config.Self,
+		Nonce: nonce,
+	}
+	return append(wire.AppendHeader(t.scratch[:0], header), payload...)
 }

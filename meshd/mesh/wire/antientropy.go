@@ -4,11 +4,11 @@ import "encoding/binary"
 
 // Limits of sealed anti-entropy messages.
 const (
-	BeginVectorMax  = (SealedPayloadMax - beginHeadSize) / DotSize  // 71
-	VectorMax       = (SealedPayloadMax - vectorHeadSize) / DotSize // 71
-	MerkleRangesMax = SealedPayloadMax / MerkleRangeSize            // 287
-	MerkleLevelsMax = 7                                             // 128 hashes in one response
-	MerkleDepth     = 16                                            // leaf = top 16 bits of the key hash
+	BeginVectorMax  = (SealedPayloadMax - beginHeadSize) / DotSize
+	VectorMax       = (SealedPayloadMax - vectorHeadSize) / DotSize
+	MerkleRangesMax = SealedPayloadMax / MerkleRangeSize
+	MerkleLevelsMax = 7  // 128 hashes in one response
+	MerkleDepth     = 16 // leaf = top 16 bits of the key hash
 
 	MerkleRangeSize    = 4
 	beginHeadSize      = 13

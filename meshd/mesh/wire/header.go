@@ -15,7 +15,9 @@ var typeNames = [256]string{
 	TypeVolumeRequest: "VOL_REPL_REQ", TypeVolumeChunk: "VOL_REPL_CHUNK", TypeVolumeDone: "VOL_REPL_DONE",
 	TypeVolume:       "VOLUME",
 	TypeGatewayQuery: "GW_QUERY", TypeGatewayAnswer: "GW_ANSWER",
-	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY", TypeKey: "KEY",
+	TypeGatewayClaim: "GW_CLAIM", TypeJoin: "JOIN", TypeJoinReply: "JOIN_REPLY",
+	TypeInitiation: "INITIATION", TypeResponse: "RESPONSE", TypeCookie: "COOKIE", TypeNoSession: "NO_SESSION",
+	TypeIdentify: "IDENTIFY", TypeDialBack: "DIAL_BACK", TypeBriefing: "BRIEFING", TypeBriefingAck: "BRIEFING_ACK",
 }
 
 // Known reports whether this version supports the message type.
@@ -29,8 +31,8 @@ func (t Type) String() string {
 	return "UNKNOWN"
 }
 
-// Joining reports whether t hands over the cluster key. Such messages have their own encryption and no trailer.
-func (t Type) Joining() bool { return t == TypeJoin || t == TypeJoinReply || t == TypeKey }
+// Plain reports whether messages of type t belong to no session. They have no trailer.
+func (t Type) Plain() bool { return t >= TypeJoin && t <= TypeDialBack }
 
 // Relayable reports whether stream relays forward type t, in which case the source address need not be the sender's.
 func (t Type) Relayable() bool {
@@ -48,8 +50,8 @@ func ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err e
 }
 
 // ParseHeader splits a datagram into header, payload and trailer. The trailer is empty if the datagram is unsealed,
-// HopTrailerSize bytes for a relayed STREAM_OPEN, and otherwise TrailerSize bytes. The header is valid even with
-// ErrVersion or ErrType. Join messages are the same in all versions and carry the sender's highest version.
+// and otherwise TrailerSize bytes. The header is valid even with ErrVersion or ErrType.
+// Plain messages are the same in all versions and carry the sender's highest version.
 func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer []byte, err error) {
 	if len(datagram) < HeaderSize {
 		return Header{}, nil, nil, ErrShort
@@ -64,7 +66,7 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 		Sender:        CellID(binary.BigEndian.Uint64(datagram[4:])),
 		Nonce:         binary.BigEndian.Uint32(datagram[12:]),
 	}
-	if !v.Includes(header.Version) && (header.Version == 0 || !header.Type.Joining()) {
+	if !v.Includes(header.Version) && (header.Version == 0 || !header.Type.Plain()) {
 		return header, nil, nil, ErrVersion
 	}
 	if !header.Type.Known() {
@@ -75,8 +77,7 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 		return header, nil, nil, ErrLength
 	}
 	trailer = datagram[end:]
-	hop := len(trailer) == HopTrailerSize && header.Type == TypeStreamOpen
-	if len(trailer) != 0 && !hop && (len(trailer) != TrailerSize || header.Type.Joining()) {
+	if len(trailer) != 0 && (len(trailer) != TrailerSize || header.Type.Plain()) {
 		return header, nil, nil, ErrTrailer
 	}
 	if !header.Sender.Valid() {

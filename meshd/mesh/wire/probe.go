@@ -15,8 +15,8 @@ const (
 
 // NodesMax is the number of contacts that fit in a sealed NODES message.
 const (
-	NodesMax     = (SealedPayloadMax - 2) / ContactSize // 41
-	nodesOpenMax = (PayloadMax - 2) / ContactSize       // 42
+	NodesMax     = (SealedPayloadMax - 2) / ContactSize
+	nodesOpenMax = (PayloadMax - 2) / ContactSize // 42
 )
 
 // AppendPing appends the payload of a PING or PONG: the receiver's observed address, or zero if unknown. A PING must

@@ -16,7 +16,7 @@ const (
 	PunchGo = 1
 	// PunchDial (A to coordinator) requests a dial-back from a port that A never sent to.
 	PunchDial = 2
-	// PunchDialGo (coordinator to B) requests that PING. Its nonce is the low half of the rendezvous.
+	// PunchDialGo (coordinator to B) requests that DIAL_BACK. Its nonce is the low half of the rendezvous.
 	PunchDialGo = 3
 	// PunchAccept (B to coordinator) accepts a PunchGo.
 	PunchAccept = 4

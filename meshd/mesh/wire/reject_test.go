@@ -65,14 +65,14 @@ func TestTypesOfTheTable(t *testing.T) {
 		if Type(i).Known() == (Type(i).String() == "UNKNOWN") {
 			t.Errorf("type %d: known %t, name %s", i, Type(i).Known(), Type(i))
 		}
-		// Exactly the message codes 0x10..0x22 without RELAY_OFFER and the anti-entropy ones.
-		relayable := Type(i).Known() && i >= 0x10 && i <= 0x22 && (i < 0x14 || i > 0x17)
+		// Exactly the message codes 0x10..0x22 without RELAY_OFFER, anti-entropy and briefings.
+		relayable := Type(i).Known() && i >= 0x10 && i <= 0x22 && (i < 0x14 || i >= 0x20)
 		if Type(i).Relayable() != relayable {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
 		}
 	}
-	if known != 33 {
-		t.Errorf("%d known types, want 33", known)
+	if known != 40 {
+		t.Errorf("%d known types, want 40", known)
 	}
 }
 

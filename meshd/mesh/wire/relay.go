@@ -2,13 +2,15 @@ package wire
 
 import "encoding/binary"
 
-// RelayHeadSize is the size of the header that precedes an unmodified sealed datagram when it is relayed. The header is
-// not authenticated, so an on-path attacker can redirect a datagram once (see package seal). Relays verify the inner
-// seal and replay window, which prevents loops and use by outsiders.
+// A relayed datagram travels unmodified inside an envelope. Each hop authenticates the whole envelope with its session
+// with the next, so only members can use a relay, and the relay learns nothing but the inner header.
 //
 //	offset  0        1     2       10
-//	        version  kind  target  header ... payload ... trailer
-const RelayHeadSize = 10
+//	        version  kind  target  datagram ... trailer
+const (
+	RelayHeadSize = 10
+	RelayOverhead = RelayHeadSize + TrailerSize
+)
 
 // Relay header kinds. They occupy the message type field but are not message types.
 const (
@@ -33,7 +35,7 @@ func AppendRelay(dst []byte, kind Type, target CellID) []byte {
 	return binary.BigEndian.AppendUint64(dst, uint64(target))
 }
 
-// ParseRelay splits a relayed datagram. inner is long enough to be sealed but has not been authenticated.
+// ParseRelay splits a relayed datagram. inner is at least a header long. Nothing has been authenticated.
 func ParseRelay(datagram []byte) (kind Type, target CellID, inner []byte, err error) {
 	if len(datagram) < RelayHeadSize+HeaderSize+TrailerSize {
 		return 0, 0, nil, ErrShort
@@ -51,5 +53,5 @@ func ParseRelay(datagram []byte) (kind Type, target CellID, inner []byte, err er
 	if !target.Valid() {
 		return 0, 0, nil, ErrCell
 	}
-	return Type(datagram[1]), target, datagram[RelayHeadSize:], nil
+	return Type(datagram[1]), target, datagram[RelayHeadSize : len(datagram)-TrailerSize], nil
 }

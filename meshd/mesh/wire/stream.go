@@ -19,9 +19,9 @@ const (
 
 // Sizes of the stream messages. StreamDataMax is the largest chunk that leaves space for the authentication trailer.
 const (
-	StreamDataMax      = SealedPayloadMax - streamDataHeadSize // 1140
-	StreamResetSize    = 5                                     // STREAM_CLOSE with RST
-	StreamFinSize      = 25                                    // STREAM_CLOSE with FIN
+	StreamDataMax      = SealedPayloadMax - streamDataHeadSize
+	StreamResetSize    = 5  // STREAM_CLOSE with RST
+	StreamFinSize      = 25 // STREAM_CLOSE with FIN
 	RelayOfferSize     = 20
 	VolumeRequestSize  = 16
 	streamOpenHeadSize = 14

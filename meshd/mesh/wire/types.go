@@ -14,15 +14,14 @@ import (
 
 // Protocol limits.
 const (
-	Version        = 0x01
-	Port           = 12421
-	HeaderSize     = 16
-	TrailerSize    = 24   // 8-byte counter and 16-byte AEAD tag
-	HopTrailerSize = 32   // a relayed STREAM_OPEN adds the relay's ID
-	DatagramMax    = 1200 // RES-2
-	PayloadMax     = DatagramMax - HeaderSize
-	// SealedPayloadMax leaves space for the trailer and a relay header.
-	SealedPayloadMax = PayloadMax - TrailerSize - RelayHeadSize
+	Version     = 0x01
+	Port        = 12421
+	HeaderSize  = 16
+	TrailerSize = 24   // AEAD tag, session index and counter; see package session
+	DatagramMax = 1200 // RES-2
+	PayloadMax  = DatagramMax - HeaderSize
+	// SealedPayloadMax leaves space for the trailer and a relay's envelope.
+	SealedPayloadMax = PayloadMax - TrailerSize - RelayOverhead
 	ValueMax         = 512
 	ProofMax         = 384 // see AppendSignedEntry
 	NameMax          = 96
@@ -59,6 +58,8 @@ const (
 	TypeAEMerkleReq   Type = 0x15
 	TypeAEMerkleResp  Type = 0x16
 	TypeAEVector      Type = 0x17
+	TypeBriefing      Type = 0x1A // admissions and revocations; see package transport
+	TypeBriefingAck   Type = 0x1B
 	TypeVolumeRequest Type = 0x20
 	TypeVolumeChunk   Type = 0x21
 	TypeVolumeDone    Type = 0x22
@@ -68,7 +69,12 @@ const (
 	TypeGatewayAnswer Type = 0x32
 	TypeJoin          Type = 0x40 // Noise handshake, joiner to seed
 	TypeJoinReply     Type = 0x41
-	TypeKey           Type = 0x42 // cluster key and revocations; see package keyring
+	TypeInitiation    Type = 0x42 // Noise handshake between members; see package session
+	TypeResponse      Type = 0x43
+	TypeCookie        Type = 0x44
+	TypeNoSession     Type = 0x45 // the nonce is a session index that the sender does not know
+	TypeIdentify      Type = 0x46
+	TypeDialBack      Type = 0x47 // unsolicited, so it cannot have a session; the nonce authenticates it
 )
 
 // CellID identifies a cell. Zero and all ones are reserved.

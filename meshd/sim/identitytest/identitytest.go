@@ -4,8 +4,10 @@ package identitytest
 import (
 	"crypto/subtle"
 	"encoding/binary"
+	"io"
 
 	"github.com/dchest/siphash"
+	"github.com/flynn/noise"
 
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
@@ -37,4 +39,31 @@ func (i Identity) Shared(peer identity.PublicKey) (secret [32]byte, ok bool) {
 	own := i.Public()
 	subtle.XORBytes(secret[:], own[:], peer[:])
 	return secret, true
+}
+
+// AgreementKey implements identity.Identity.
+func (Identity) AgreementKey(peer identity.PublicKey) []byte { return peer[:] }
+
+// Agreement implements identity.Identity.
+func (i Identity) Agreement() (noise.DHFunc, noise.DHKey) {
+	own := i.Public()
+	return xor{}, noise.DHKey{Private: own[:], Public: own[:]}
+}
+
+// xor is a Diffie-Hellman function whose public keys are the private ones.
+type xor struct{}
+
+func (xor) DHLen() int     { return identity.PublicSize }
+func (xor) DHName() string { return "XOR" }
+
+func (xor) GenerateKeypair(random io.Reader) (noise.DHKey, error) {
+	key := make([]byte, identity.PublicSize)
+	_, err := io.ReadFull(random, key)
+	return noise.DHKey{Private: key, Public: key}, err
+}
+
+func (xor) DH(private, public []byte) ([]byte, error) {
+	shared := make([]byte, identity.PublicSize)
+	subtle.XORBytes(shared, private, public)
+	return shared, nil
 }

@@ -159,6 +159,12 @@ func (a *Sessions) AbandonFor(now clock.Instant, peer wire.CellID, timeout time.
 	}
 }
 
+// Serving reports whether a session that peer began is in progress.
+func (a *Sessions) Serving(peer wire.CellID) bool {
+	s := a.find(peer)
+	return s != nil && s != a.slot(0)
+}
+
 // Running reports whether a session with peer is in progress.
 func (a *Sessions) Running(peer wire.CellID) bool { return a.find(peer) != nil }
 

@@ -28,10 +28,23 @@ func TestAdmissionsAreReported(t *testing.T) {
 	for _, subject := range []string{"admit." + ownActor, "admit." + absent, "admit." + revoked, "revoke." + revoked} {
 		d.trust.Heads[subject] = []*trust.Statement{{Subject: subject}}
 	}
-	if r := d.run("", "key", "rotate"); !strings.Contains(r.errors, unadmitted) || strings.Contains(r.errors, ownActor) {
-		t.Errorf("key rotate: %+v", r)
-	}
 	if r := d.run("", "trust", "show"); !strings.Contains(r.output, absent) || strings.Contains(r.output, revoked) {
 		t.Errorf("trust show: %+v", r)
 	}
+}
+
+func TestRevokeNeedsAChoiceForEachDependentCell(t *testing.T) {
+	const stolen, honest, madeUp = "00000000000000b1", "00000000000000b2", "00000000000000b3"
+	d := newFake(t)
+	d.status.Cells = []api.CellInfo{{ID: stolen, Hostname: "n1", State: "alive"}, {ID: honest, Hostname: "n2", State: "alive"}}
+	d.revocation.Expelled = []string{honest, madeUp}
+	d.run("", "cells", "revoke", "n1").expectError(t, exit.Usage, "nothing was revoked", honest, madeUp)
+	d.run("", "cells", "revoke", "n1", "--keep", "n2").expectError(t, exit.Usage, madeUp)
+	d.run("", "cells", "revoke", "n1", "--keep", "n2", "--expel", honest).expectError(t, exit.Usage, "both")
+	d.run("", "cells", "revoke", "n1", "--keep", "n2", "--expel", madeUp).expectError(t, 0)
+
+	// The only copy of a volume is on a cell that would be expelled.
+	d.status.Volumes = []api.VolumeStatus{{Name: "db", Replicas: []api.VolumeReplica{{Cell: honest, Member: true, Reachable: true}}}}
+	d.run("", "cells", "revoke", "n1", "--expel", "others").expectError(t, exit.Failed, "db", "--force")
+	d.run("", "cells", "revoke", "n1", "--keep", "n2", "--expel", "others").expectError(t, 0)
 }

@@ -1,0 +1,94 @@
+package cell
+
+import (
+	"colloid.net/meshd/cell/membership"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// Membership returns the controller of the allow list.
+func (c *Cell) Membership() *membership.Controller { return c.membership }
+
+// membershipHost implements membership.Host.
+type membershipHost struct{ host }
+
+func (h membershipHost) Public() identity.PublicKey    { return h.c.config.Identity.Public() }
+func (h membershipHost) Founder() identity.PublicKey   { return h.c.lifecycle.Cluster().Founder }
+func (h membershipHost) Entropy(p []byte)              { h.c.config.Entropy(p) }
+func (h membershipHost) MayRevoke(id wire.CellID) bool { return h.c.authority.MayRevoke(id) }
+func (h membershipHost) FirstSync() bool               { return h.c.lifecycle.Boot().FirstSync }
+
+func (h membershipHost) ProvesRevocation(id wire.CellID, statement []byte) bool {
+	return h.c.authority.ProvesRevocation(id, statement)
+}
+
+func (h membershipHost) HasState() bool {
+	boot := h.c.lifecycle.Boot()
+	return boot.Authoritative || boot.HadSnapshot
+}
+
+func (h membershipHost) StandingChanged(id wire.CellID) {
+	c := h.c
+	if id == c.config.Self {
+		c.schedule.checkRevoked = true
+		return
+	}
+	if c.views.cells[id] != nil {
+		c.view([]byte(schema.ContactKey(id)))
+		c.view([]byte(schema.StatusKey(id)))
+	}
+	if c.membership.Standing(id) != membership.Member {
+		c.transport.Pending.Remove(id)
+		c.Streams().Drop(c.now, id)
+	}
+}
+
+// allowed reports whether the cell talks to a peer. While a revocation cannot be judged yet, a cell that is catching up
+// talks only to the peers that it began with.
+func (c *Cell) allowed(key identity.PublicKey) bool {
+	if c.membership.Undecided() && (c.lifecycle.Boot().FirstSync || c.authority.Deferred()) && !c.lifecycle.SavedPeer(key.ID()) {
+		return false
+	}
+	return c.membership.Allowed(key)
+}
+
+// mergeMembership stores membership records that arrive outside gossip and anti-entropy, and applies each before it
+// reads the next. Unless trusted is set, it takes only records that a member has signed.
+func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
+	for len(raw) > 0 {
+		var record wire.Record
+		var err error
+		if raw, err = wire.NextStateRecord(raw, &record); err != nil {
+			c.transport.Counters.Malformed++
+			return
+		}
+		author := identity.Signer(crdt.Entry{Proof: wire.ProofAt(record.Entries)})
+		if schema.FamilyOf(record.Name).ID != schema.FamilyMember || !trusted && !c.membership.Allowed(author) {
+			continue
+		}
+		if c.merge(from, &record).Changed {
+			// Do not wait for a snapshot: a crash must not undo a revocation.
+			c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
+			c.membership.KeyChanged(schema.FamilyMember, record.Name)
+			c.membership.Update()
+		}
+	}
+}
+
+// succeed lets the identity that this start has replaced admit the new one.
+func (c *Cell) succeed() {
+	predecessor := c.config.Predecessor
+	c.config.Predecessor = nil
+	if predecessor == nil {
+		return
+	}
+	id := predecessor.Public().ID()
+	value := c.membership.Admission(c.config.Identity.Public())
+	name := []byte(schema.MemberKey(id, value))
+	dot := wire.Dot{Actor: id, Sequence: 1} // precedes all of its runs
+	signer := identity.Records{Identity: predecessor, Cluster: c.lifecycle.ClusterID()}
+	record := c.signatures.record(name, value, signer.Proof(name, dot, value), dot)
+	c.mergeMembership(0, wire.AppendStateRecord(nil, record), true)
+}

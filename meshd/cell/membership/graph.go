@@ -1,0 +1,187 @@
+package membership
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+	"strings"
+
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+)
+
+type key = identity.PublicKey
+
+// The value of a schema.MemberKey is one of:
+//
+//	admission, keep   kind 1 | public key 32 | number of revocations known 4
+//	revocation        kind 1 | cell ID 8 | random 8 | the operator's statement, if any
+//
+// A keep is an admission that was written for a revocation, and must reach a peer before it.
+const (
+	kindAdmission  = 1
+	kindRevocation = 2
+	kindKeep       = 3
+
+	admissionSize      = 1 + identity.PublicSize + 4
+	revocationHeadSize = 1 + 8 + 8
+	statementMax       = wire.ValueMax - revocationHeadSize
+)
+
+// record is a decoded admission or revocation.
+type record struct {
+	name   string
+	kind   byte
+	author key
+
+	subject    key    // admission
+	generation uint32 // admission
+
+	target    wire.CellID // revocation
+	statement []byte      // revocation
+	checked   bool        // proven is current
+	proven    bool        // an admin has signed the statement
+}
+
+func parseRecord(name string, author key, value []byte) (*record, bool) {
+	r := &record{name: name, author: author}
+	switch {
+	case len(value) == admissionSize && (value[0] == kindAdmission || value[0] == kindKeep):
+		r.subject = key(value[1:])
+		r.generation = binary.BigEndian.Uint32(value[1+identity.PublicSize:])
+	case len(value) >= revocationHeadSize && value[0] == kindRevocation:
+		r.target = wire.CellID(binary.BigEndian.Uint64(value[1:]))
+		r.statement = bytes.Clone(value[revocationHeadSize:])
+	default:
+		return nil, false
+	}
+	r.kind = value[0]
+	return r, true
+}
+
+// graph holds all stored records, whether or not they have an effect.
+type graph struct {
+	founder     key
+	records     map[string]*record
+	admitted    map[key][]*record // by author, sorted by name
+	admitters   map[key][]*record // by subject
+	revocations []*record         // in order of arrival
+	authored    map[key]int       // number of records
+}
+
+func newGraph(founder key) graph {
+	return graph{
+		founder: founder, records: map[string]*record{}, authored: map[key]int{},
+		admitted: map[key][]*record{}, admitters: map[key][]*record{},
+	}
+}
+
+func compareNames(a, b *record) int { return strings.Compare(a.name, b.name) }
+
+func insert(list []*record, r *record) []*record {
+	at, _ := slices.BinarySearchFunc(list, r, compareNames)
+	return slices.Insert(list, at, r)
+}
+
+func (g *graph) add(r *record) {
+	g.records[r.name] = r
+	g.authored[r.author]++
+	if r.kind == kindRevocation {
+		g.revocations = append(g.revocations, r)
+		return
+	}
+	g.admitted[r.author] = insert(g.admitted[r.author], r)
+	g.admitters[r.subject] = append(g.admitters[r.subject], r)
+}
+
+func (g *graph) remove(r *record) {
+	same := func(other *record) bool { return other == r }
+	delete(g.records, r.name)
+	if g.authored[r.author]--; g.authored[r.author] == 0 {
+		delete(g.authored, r.author)
+	}
+	if r.kind == kindRevocation {
+		g.revocations = slices.DeleteFunc(g.revocations, same)
+		return
+	}
+	if g.admitted[r.author] = slices.DeleteFunc(g.admitted[r.author], same); len(g.admitted[r.author]) == 0 {
+		delete(g.admitted, r.author)
+	}
+	if g.admitters[r.subject] = slices.DeleteFunc(g.admitters[r.subject], same); len(g.admitters[r.subject]) == 0 {
+		delete(g.admitters, r.subject)
+	}
+}
+
+// history maps every cell that was ever admitted to the last admission of its shortest chain from the founder, and the
+// founder to nil.
+func (g *graph) history() map[key]*record {
+	chains := map[key]*record{g.founder: nil}
+	for queue := []key{g.founder}; len(queue) > 0; queue = queue[1:] {
+		for _, r := range g.admitted[queue[0]] {
+			if _, seen := chains[r.subject]; !seen {
+				chains[r.subject] = r
+				queue = append(queue, r.subject)
+			}
+		}
+	}
+	return chains
+}
+
+// descends reports whether ancestor admitted cell, directly or indirectly.
+func (g *graph) descends(cell key, ancestor wire.CellID) bool {
+	seen := map[key]bool{cell: true}
+	for queue := []key{cell}; len(queue) > 0; queue = queue[1:] {
+		for _, r := range g.admitters[queue[0]] {
+			if r.author.ID() == ancestor {
+				return true
+			}
+			if !seen[r.author] {
+				seen[r.author] = true
+				queue = append(queue, r.author)
+			}
+		}
+	}
+	return false
+}
+
+// heirs returns the cells that take the place of a revoked cell, given its revocations. A cell that revokes its own
+// ancestor stays, but only if every other revoker has kept it. An identity that the revoked cell made up therefore
+// cannot save itself by revoking its maker too.
+func (g *graph) heirs(revocations []*record) (heirs []key) {
+	for _, r := range revocations {
+		notKept := func(other *record) bool {
+			kept := slices.ContainsFunc(g.admitters[r.author], func(a *record) bool { return a.author == other.author })
+			return other.author != r.author && !kept
+		}
+		if !slices.ContainsFunc(revocations, notKept) && g.descends(r.author, r.target) {
+			heirs = append(heirs, r.author)
+		}
+	}
+	return heirs
+}
+
+// members returns the cells that can be reached from roots without passing a revoked cell. Admissions of an earlier
+// generation are ignored.
+func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generation uint32, inherit bool) map[key]bool {
+	members, seen := map[key]bool{}, map[key]bool{}
+	for queue := roots; len(queue) > 0; queue = queue[1:] {
+		cell := queue[0]
+		if seen[cell] {
+			continue
+		}
+		seen[cell] = true
+		if revocations := revoked[cell.ID()]; revocations != nil {
+			if inherit {
+				queue = append(queue, g.heirs(revocations)...)
+			}
+			continue
+		}
+		members[cell] = true
+		for _, r := range g.admitted[cell] {
+			if r.generation >= generation {
+				queue = append(queue, r.subject)
+			}
+		}
+	}
+	return members
+}

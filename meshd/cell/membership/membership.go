@@ -1,0 +1,433 @@
+// Package membership is the controller that maintains the allow list: the public keys with which this cell talks.
+//
+// The founder is a member, and so is every key that a member has admitted. A revocation removes a cell, and with it
+// every cell that has no other chain of admissions. Once operators sign admissions, the cells that they have admitted
+// take the founder's place, and every revocation removes the cells that they have not admitted.
+//
+// The list is a function of the stored records and does not depend on their order, so cells with equal stores agree on
+// it. See docs/design/identity.md.
+package membership
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/transport"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// RecordsReserved is the number of membership records that are stored even if the store is otherwise full.
+const RecordsReserved = 16384
+
+// Host extends controller.Host with the cell's identity and sessions.
+type Host interface {
+	controller.Host
+	Public() identity.PublicKey
+	Founder() identity.PublicKey
+	Entropy([]byte)
+	// ProvesRevocation reports whether statement is an admin's revocation of target.
+	ProvesRevocation(target wire.CellID, statement []byte) bool
+	// MayRevoke reports whether an admin has revoked target, or none needs to.
+	MayRevoke(target wire.CellID) bool
+	// FirstSync reports whether the cell has joined and not yet received the cluster's state.
+	FirstSync() bool
+	// StandingChanged reports that a cell, which may be this one, has been admitted or expelled.
+	StandingChanged(wire.CellID)
+	// HasState reports whether the store has ever been complete, even if the cell is booting now.
+	HasState() bool
+}
+
+// Standing is a cell's relation to the allow list.
+type Standing uint8
+
+// Standings.
+const (
+	Unknown  Standing = iota // no chain of admissions is known; it may be yet to arrive
+	Member                   // on the allow list
+	Expelled                 // revoked, or admitted only through a revoked cell
+)
+
+// Controller implements controller.Controller.
+type Controller struct {
+	controller.Base
+	// Secrets describes the stored secrets, without their values. It is optional; set it before the cell starts.
+	Secrets func() []string
+
+	// Revoking is called after this cell has revoked another. It is optional.
+	Revoking func()
+
+	host  Host
+	graph graph
+	stale bool // the fields below must be computed again
+
+	chains       map[key]*record // see graph.history
+	members      map[key]bool
+	standings    map[wire.CellID]Standing
+	revoked      map[wire.CellID][]*record // revocations that have taken effect, by target
+	unauthorized []*record                 // revocations that lack an operator's signature
+	digest       uint64
+	briefing     [][]byte // nil until needed
+	revoking     bool     // a revoke command is writing its records
+}
+
+// New returns a controller.
+func New(host Host) *Controller { return &Controller{host: host} }
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c, Families: []schema.FamilyID{schema.FamilyMember},
+		Commands: map[api.Code]controller.Command{api.CodeRevoke: c.command},
+	}
+}
+
+// Reset implements controller.Controller.
+func (c *Controller) Reset() {
+	founder := c.host.Founder()
+	*c = Controller{
+		Secrets: c.Secrets, Revoking: c.Revoking, host: c.host, graph: newGraph(founder), stale: true,
+		chains: map[key]*record{founder: nil}, members: map[key]bool{founder: true},
+		standings: map[wire.CellID]Standing{founder.ID(): Member},
+	}
+}
+
+// KeyChanged implements controller.Controller.
+func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
+	known := c.graph.records[string(name)]
+	register, stored := c.host.Store().Get(name)
+	if known != nil && !stored {
+		c.graph.remove(known)
+		c.stale = true
+	}
+	if known != nil || !stored || !register.Signed() {
+		return
+	}
+	entry := register.SignedEntry()
+	if r, ok := parseRecord(string(name), identity.Signer(entry), entry.Value); ok {
+		c.graph.add(r)
+		c.stale = c.stale || !c.extend(r)
+	}
+}
+
+// extend updates the list for a new record if that is simple, and reports whether it was. It spares a growing cluster
+// from computing the whole list for each joiner, and keeps a member from causing that work with useless records.
+func (c *Controller) extend(r *record) bool {
+	if _, admitted := c.chains[r.author]; !admitted {
+		return true // no effect before the author is admitted
+	}
+	if r.kind == kindRevocation {
+		if !c.authorized(r) {
+			c.unauthorized = append(c.unauthorized, r)
+			return true
+		}
+		first := c.revoked[r.target]
+		return c.host.Authority().Active() && first != nil && !supersedes(r, first[0])
+	}
+	_, known := c.chains[r.subject]
+	outdated := int(r.generation) < len(c.revoked) && c.host.Authority().Active()
+	if known || outdated || !c.members[r.author] || c.graph.authored[r.subject] > 0 || c.revoked[r.subject.ID()] != nil {
+		return false
+	}
+	c.chains[r.subject] = r
+	c.members[r.subject] = true
+	c.standings[r.subject.ID()] = Member
+	c.briefing = nil
+	c.host.StandingChanged(r.subject.ID())
+	return true
+}
+
+// authorized reports whether a revocation may take effect. During the first sync none may, because the cell cannot
+// know yet whether operators sign. A statement shows that they do.
+func (c *Controller) authorized(r *record) bool {
+	if len(r.statement) > 0 && !r.checked {
+		r.checked = true
+		r.proven = c.host.ProvesRevocation(r.target, r.statement)
+	}
+	early := c.host.FirstSync() || len(r.statement) > 0 && !c.host.Authority().Active()
+	return !early && c.host.MayRevoke(r.target)
+}
+
+// supersedes chooses among the revocations of one cell when operators sign. Any member can copy a statement, so only
+// one record counts.
+func supersedes(r, other *record) bool {
+	if r.proven != other.proven {
+		return r.proven
+	}
+	return r.name < other.name
+}
+
+// Review makes the next Update compute the list again. Call it when the operators' statements change,
+// and when a boot ends.
+func (c *Controller) Review() {
+	c.stale = true
+	for _, r := range c.graph.revocations {
+		r.checked = r.proven
+	}
+}
+
+// Update applies the changes since the last call. The cell calls it before it sends or receives another message.
+func (c *Controller) Update() {
+	if !c.stale && c.graph.founder == c.host.Founder() {
+		return
+	}
+	c.stale = false
+	c.briefing = nil
+	c.graph.founder = c.host.Founder()
+	c.chains = c.graph.history()
+	c.findRevoked()
+	c.members = c.compute(&c.graph, c.revoked)
+
+	before := c.standings
+	c.standings = make(map[wire.CellID]Standing, len(c.chains))
+	for cell := range c.chains {
+		if !c.members[cell] && c.standings[cell.ID()] == Unknown {
+			c.standings[cell.ID()] = Expelled
+		} else if c.members[cell] {
+			c.standings[cell.ID()] = Member
+		}
+	}
+	for id := range c.revoked {
+		c.standings[id] = Expelled
+	}
+	c.report(before)
+}
+
+// findRevoked selects the revocations that take effect. One by a cell that was expelled later still counts, because
+// nothing shows reliably which came first.
+func (c *Controller) findRevoked() {
+	c.revoked = map[wire.CellID][]*record{}
+	c.unauthorized = nil
+	for _, r := range c.graph.revocations {
+		_, admitted := c.chains[r.author]
+		switch others := c.revoked[r.target]; {
+		case !admitted:
+		case !c.authorized(r):
+			c.unauthorized = append(c.unauthorized, r)
+		case others == nil || !c.host.Authority().Active():
+			c.revoked[r.target] = append(others, r)
+		case supersedes(r, others[0]):
+			others[0] = r
+		}
+	}
+	c.digest = 0
+	if len(c.revoked) > 0 {
+		var names []string
+		for _, revocations := range c.revoked {
+			for _, r := range revocations {
+				names = append(names, r.name)
+			}
+		}
+		slices.Sort(names)
+		sum := sha256.Sum256([]byte(strings.Join(names, "\n")))
+		c.digest = binary.BigEndian.Uint64(sum[:]) | 1
+	}
+}
+
+// compute returns the allow list for the given records.
+func (c *Controller) compute(g *graph, revoked map[wire.CellID][]*record) map[key]bool {
+	authority := c.host.Authority()
+	var roots []key
+	if authority.Active() && len(revoked) > 0 {
+		for cell := range c.chains { // the order does not affect the result
+			if authority.Admitted(cell.ID()) {
+				roots = append(roots, cell)
+			}
+		}
+	}
+	// Until an operator has admitted some cell, the authority admits them all, and only the chains can tell them apart.
+	if len(roots) == 0 || authority.Admitted(0) {
+		return g.members([]key{g.founder}, revoked, 0, true)
+	}
+	return g.members(roots, revoked, uint32(len(revoked)), false)
+}
+
+// report tells the cell about every change of standing.
+func (c *Controller) report(before map[wire.CellID]Standing) {
+	all := maps.Clone(before)
+	maps.Copy(all, c.standings)
+	for _, id := range slices.Sorted(maps.Keys(all)) {
+		if before[id] == c.standings[id] {
+			continue
+		}
+		if revocations := c.revoked[id]; revocations != nil && before[id] == Member && !c.host.Self().Booting {
+			c.host.Log(controller.LevelWarning, fmt.Sprintf("cell %v was revoked by cell %v", id, revocations[0].author.ID()))
+		}
+		c.host.StandingChanged(id)
+	}
+}
+
+// Allowed reports whether a key is on the allow list. It does not allocate.
+func (c *Controller) Allowed(cell identity.PublicKey) bool { return c.members[cell] }
+
+// Standing returns the standing of the cell with an ID. It does not allocate.
+func (c *Controller) Standing(id wire.CellID) Standing { return c.standings[id] }
+
+// Revoked reports whether a cell is out for good. That excludes an expelled cell that only waits for an operator's
+// admission.
+func (c *Controller) Revoked(id wire.CellID) bool {
+	return c.revoked[id] != nil || c.standings[id] == Expelled && !c.host.Authority().Active()
+}
+
+// Revocations returns a digest of the revocations in effect, or 0 if there are none. It cannot be known in advance.
+func (c *Controller) Revocations() uint64 { return c.digest }
+
+// Undecided reports whether a stored revocation lacks an operator's signature that this cell can verify.
+func (c *Controller) Undecided() bool { return len(c.unauthorized) > 0 }
+
+func admission(kind byte, subject key, generation int) []byte {
+	return binary.BigEndian.AppendUint32(append([]byte{kind}, subject[:]...), uint32(generation))
+}
+
+// Admission returns the value of a record that admits a cell now.
+func (c *Controller) Admission(cell identity.PublicKey) []byte {
+	return admission(kindAdmission, cell, len(c.revoked))
+}
+
+// Admit puts a joiner on the allow list. It returns the admission in AE_STATE form, or nil if it could not be stored.
+func (c *Controller) Admit(joiner identity.PublicKey) []byte {
+	value := c.Admission(joiner)
+	name := schema.MemberKey(c.host.Self().ID, value)
+	c.host.Publish(name, value)
+	c.KeyChanged(schema.FamilyMember, []byte(name))
+	return c.encode(name)
+}
+
+func (c *Controller) encode(name string) []byte {
+	register, found := c.host.Store().Get([]byte(name))
+	if !found {
+		return nil
+	}
+	var r wire.Record
+	register.Record(&r)
+	return wire.AppendStateRecord(nil, &r)
+}
+
+// Briefing returns the records that prove this cell's membership and every revocation, split into pages. Each record
+// follows those that give it effect.
+func (c *Controller) Briefing() [][]byte {
+	if c.briefing != nil {
+		return c.briefing
+	}
+	c.briefing = [][]byte{nil}
+	c.walkProofs(func(r *record) {
+		encoded, last := c.encode(r.name), len(c.briefing)-1
+		if len(c.briefing[last])+len(encoded) > transport.BriefingPageMax {
+			c.briefing = append(c.briefing, encoded)
+		} else {
+			c.briefing[last] = append(c.briefing[last], encoded...)
+		}
+	})
+	return c.briefing
+}
+
+// walkProofs yields the records of the briefing once each.
+func (c *Controller) walkProofs(yield func(*record)) {
+	done := map[*record]bool{}
+	var visit func(r *record)
+	visit = func(r *record) {
+		if r != nil && !done[r] {
+			done[r] = true
+			visit(c.chains[r.author])
+			yield(r)
+		}
+	}
+	self := c.host.Public()
+	visit(c.chains[self])
+	for _, r := range c.graph.admitters[self] {
+		// The shortest chain may pass a revoked cell, and a joiner does not know its seed's chain yet.
+		if c.members[r.author] && !c.members[c.admitterOf(self)] || c.standings[self.ID()] == Unknown {
+			visit(r)
+		}
+	}
+	keepers := map[key]bool{}
+	// A peer most likely lacks the latest revocation, and ends the briefing as soon as it has all.
+	for _, r := range slices.Backward(c.graph.revocations) {
+		if !slices.Contains(c.revoked[r.target], r) {
+			continue
+		}
+		if !keepers[r.author] {
+			keepers[r.author] = true
+			for _, keep := range c.graph.admitted[r.author] {
+				if keep.kind == kindKeep {
+					visit(keep)
+				}
+			}
+		}
+		visit(r)
+	}
+}
+
+// admitterOf returns the cell before the given one in its shortest chain, or zero.
+func (c *Controller) admitterOf(cell key) key {
+	if r := c.chains[cell]; r != nil {
+		return r.author
+	}
+	return key{}
+}
+
+// Needed returns the names of the records on which the list depends, although their authors may have been expelled.
+func (c *Controller) Needed() map[string]bool {
+	needed := map[string]bool{}
+	// All admissions that lead to a member or a revoker count, because they decide who descends from whom.
+	var queue []key
+	for _, revocations := range c.revoked { // the order does not affect the result
+		for _, r := range revocations {
+			needed[r.name] = true
+			queue = append(queue, r.author)
+		}
+	}
+	queue = slices.AppendSeq(queue, maps.Keys(c.members))
+	for seen := map[key]bool{}; len(queue) > 0; queue = queue[1:] {
+		cell := queue[0]
+		if seen[cell] {
+			continue
+		}
+		seen[cell] = true
+		for _, r := range c.graph.admitters[cell] {
+			if r == c.chains[cell] || r.kind == kindKeep && c.revokes(r.author) || c.members[r.author] {
+				needed[r.name] = true
+				queue = append(queue, r.author)
+			}
+		}
+	}
+	return needed
+}
+
+func (c *Controller) revokes(author key) bool {
+	return slices.ContainsFunc(c.graph.revocations, func(r *record) bool { return r.author == author && c.revoked[r.target] != nil })
+}
+
+// Reserved reports whether a membership record must be stored even if the store is full. The revocation of a member
+// always is, if it can take effect: each one shortens the list, so their number is bounded.
+func (c *Controller) Reserved(value []byte) bool {
+	if len(c.graph.records) < RecordsReserved {
+		return true
+	}
+	r, ok := parseRecord("", key{}, value)
+	return ok && r.kind == kindRevocation && c.standings[r.target] == Member && c.authorized(r)
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(status *api.Status) {
+	for _, r := range c.unauthorized {
+		if c.members[r.author] && !c.host.Self().Booting {
+			status.Alarms = append(status.Alarms, api.Alarm{
+				Severity: "critical", Text: fmt.Sprintf("ignored a revocation by cell %v that no admin has signed", r.author.ID()),
+				Hint: "if an admin made it, repeat it; otherwise revoke that cell",
+			})
+			break
+		}
+	}
+	for i := range status.Cells {
+		id, _ := wire.DecodeCellID(status.Cells[i].ID)
+		status.Cells[i].Revoked = c.Revoked(id)
+	}
+}

@@ -1,0 +1,167 @@
+package membership
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"maps"
+	"slices"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// recentMax limits the workloads that a reply lists.
+const recentMax = 20
+
+// write is a record that a revocation has yet to store.
+type write struct {
+	name  string
+	value []byte
+}
+
+func (c *Controller) command(payload []byte, reply func(controller.Response)) {
+	var request api.RevokeRequest
+	err := json.Unmarshal(payload, &request)
+	target, valid := wire.DecodeCellID(request.Cell)
+	refuse := func(errno uint16, text string) { reply(controller.Failure(errno, text)) }
+	switch self := c.host.Self(); {
+	case err != nil || !valid || len(request.Authorization) > statementMax:
+		refuse(api.ErrorInvalid, "malformed revocation request")
+	case !c.host.HasState() || c.revoking:
+		// Booting alone is no reason to refuse: any member can make a cell boot again by reporting it as gone.
+		refuse(api.ErrorBusy, "this cell is still syncing or storing another revocation: try again in a moment")
+	case self.Leaving || !c.members[c.host.Public()]:
+		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
+	case target == self.ID:
+		refuse(api.ErrorInvalid, "a cell cannot revoke itself: run the command on another member")
+	case c.revoked[target] != nil:
+		reply(controller.JSON(c.describe(target, nil)))
+	case c.standings[target] == Unknown && request.Authorization == nil && !c.host.Authority().Active():
+		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`") // an admin can admit an ID in advance
+	case request.Preview:
+		reply(controller.JSON(c.describe(target, c.dependents(target))))
+	case !c.authorized(&record{target: target, statement: request.Authorization}):
+		refuse(api.ErrorPermission, "the revocation needs an administrator's signature: see `colloid help trust`")
+	default:
+		c.revoke(target, request, reply)
+	}
+}
+
+func (c *Controller) revoke(target wire.CellID, request api.RevokeRequest, reply func(controller.Response)) {
+	var writes []write
+	var kept, expelled []key
+	dependents := c.dependents(target)
+	for _, cell := range dependents {
+		if !slices.Contains(request.Keep, cell.ID().String()) {
+			expelled = append(expelled, cell)
+			continue
+		}
+		kept = append(kept, cell)
+		value := admission(kindKeep, cell, len(c.revoked)+1)
+		writes = append(writes, write{schema.MemberKey(c.host.Self().ID, value), value})
+	}
+	writes = append(writes, c.revocation(target, request.Authorization))
+	// A kept cell would keep the cells that it admitted, so those need revocations of their own. With operators'
+	// admissions they do not: the admissions that cells made before this revocation expire with it.
+	for _, cell := range expelled {
+		byKept := func(r *record) bool { return slices.Contains(kept, r.author) }
+		if slices.ContainsFunc(c.graph.admitters[cell], byKept) && !c.host.Authority().Active() {
+			writes = append(writes, c.revocation(cell.ID(), nil))
+		}
+	}
+	c.revoking = true
+	c.store(writes, func(err error) {
+		c.revoking = false
+		if err != nil {
+			reply(c.host.WriteFailure("revocation", err))
+			return
+		}
+		if c.Revoking != nil {
+			c.Revoking()
+		}
+		reply(controller.JSON(c.describe(target, expelled)))
+	})
+}
+
+func (c *Controller) revocation(target wire.CellID, statement []byte) write {
+	value := binary.BigEndian.AppendUint64([]byte{kindRevocation}, uint64(target))
+	value = append(value, make([]byte, 8)...)
+	c.host.Entropy(value[len(value)-8:]) // makes Revocations unpredictable
+	value = append(value, statement...)
+	return write{schema.MemberKey(c.host.Self().ID, value), value}
+}
+
+// store makes the records durable in order, so that no crash leaves a revocation without its keeps.
+func (c *Controller) store(writes []write, done func(error)) {
+	if len(writes) == 0 {
+		done(nil)
+		return
+	}
+	c.host.Write(writes[0].name, writes[0].value, func(err error) {
+		if err != nil {
+			done(err)
+			return
+		}
+		c.KeyChanged(schema.FamilyMember, []byte(writes[0].name))
+		c.Update()
+		c.store(writes[1:], done)
+	})
+}
+
+// dependents returns the other members that this cell's revocation of target would expel, sorted by ID.
+func (c *Controller) dependents(target wire.CellID) []key {
+	self := c.host.Public()
+	revoked := maps.Clone(c.revoked)
+	revoked[target] = []*record{{kind: kindRevocation, author: self, target: target}}
+	remaining := c.compute(&c.graph, revoked)
+	var dependents []key
+	for cell := range c.members {
+		if !remaining[cell] && cell.ID() != target && cell != self {
+			dependents = append(dependents, cell)
+		}
+	}
+	slices.SortFunc(dependents, func(a, b key) int { return slices.Compare(a[:], b[:]) })
+	return dependents
+}
+
+// describe reports what the operator must check after target and the other cells are expelled.
+func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.RevokeReply) {
+	if c.Secrets != nil {
+		reply.Secrets = c.Secrets()
+	}
+	writers := map[wire.CellID]bool{target: true}
+	for _, cell := range expelled {
+		writers[cell.ID()] = true
+		reply.Expelled = append(reply.Expelled, cell.ID().String())
+	}
+	for cell := range c.members {
+		if !writers[cell.ID()] {
+			reply.Remaining = append(reply.Remaining, cell.ID().String())
+		}
+	}
+	slices.Sort(reply.Remaining)
+	reply.Workloads = c.recentWorkloads(writers)
+	return reply
+}
+
+// recentWorkloads returns the workloads whose current spec was applied on one of the cells, latest first.
+func (c *Controller) recentWorkloads(writers map[wire.CellID]bool) (names []string) {
+	sequences := map[string]uint64{}
+	c.host.Store().Walk("", func(r crdt.Register) bool {
+		if dot, value, ok := r.Latest(); ok && len(value) > 0 && writers[dot.Actor] && schema.IsWorkload(r.Name()) {
+			sequences[string(r.Name())] = dot.Sequence
+		}
+		return true
+	})
+	names = slices.Sorted(maps.Keys(sequences))
+	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(sequences[b], sequences[a]) })
+	if len(names) > recentMax {
+		names = append(names[:recentMax], fmt.Sprintf("and %d earlier ones", len(names)-recentMax))
+	}
+	return names
+}

@@ -1,0 +1,227 @@
+package sim
+
+// The tests in this file are played by a stolen member, which runs the real code and misuses its keys.
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/identity"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/sim/identitytest"
+	"colloid.net/meshd/store/crdt"
+	"colloid.net/meshd/store/schema"
+)
+
+// speaker returns a scripted peer that has the given identity and a session with n.
+func speaker(self identity.Identity, n *Node) *identitytest.Speaker {
+	return identitytest.NewSpeaker(n.instant(), self, n.disk.cluster.Key, n.disk.identity.Public(), n.cell.Sessions())
+}
+
+// on calls f as one input of n's cell.
+func on(n *Node, f func()) {
+	n.Input(func(now clock.Instant) { n.cell.Do(now, f) })
+}
+
+// Neither a restored backup, a reverted disk nor a clone repeats a session index and counter, and none of them
+// produces a key stream that was used before.
+func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
+	w := New(Options{Seed: 1, Cells: 3, Ed25519: true})
+	type nonce struct {
+		sender          wire.CellID
+		indexAndCounter [8]byte
+	}
+	nonces, keyStreams := map[nonce]bool{}, map[[8]byte]bool{}
+	w.network.tap = func(_, _ *Node, datagram []byte) {
+		header, payload, trailer, err := wire.ParseHeader(datagram)
+		if err != nil || header.Type.Plain() {
+			return
+		}
+		used := nonce{header.Sender, [8]byte(trailer[16:])}
+		if nonces[used] {
+			t.Fatalf("cell %v used %x twice", used.sender, used.indexAndCounter)
+		}
+		nonces[used] = true
+		// A PONG starts with the zeros of an IPv4-mapped address, so its ciphertext shows the key stream.
+		if header.Type == wire.TypePong {
+			if keyStreams[[8]byte(payload)] {
+				t.Fatalf("cell %v used the key stream %x twice", header.Sender, payload[:8])
+			}
+			keyStreams[[8]byte(payload)] = true
+		}
+	}
+	if err := w.Form(time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	run(t, w, 15*time.Second)
+	n := w.Node(1)
+	backup := n.disk.clone()
+	for range 3 {
+		n.Kill()
+		n.disk.restore(backup)
+		n.Boot()
+		until(t, w, 20*time.Second, "the restored cell to be active", func() bool { return phases(w) == 3 })
+		run(t, w, 20*time.Second)
+	}
+	n.PowerOff()
+	for range 2 {
+		clone := w.AddNode()
+		clone.disk.restore(backup)
+		clone.Boot()
+	}
+	w.Run(30 * time.Second)
+	if len(keyStreams) < 100 {
+		t.Fatalf("only %d PONGs were captured", len(keyStreams))
+	}
+}
+
+// A member that sends in its peers' names, with their session indexes and the highest counter, has no effect. That
+// includes votes and heartbeats.
+func TestMemberCannotSpeakForAnother(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4, Ed25519: true})
+	run(t, w, 15*time.Second)
+	stolen, honest, deaths := w.Node(3), w.Nodes()[:3], countDeaths(w)
+	indexes := map[[2]*Node][]byte{}
+	w.network.tap = func(from, to *Node, datagram []byte) {
+		if !wire.Type(datagram[1]).Plain() {
+			indexes[[2]*Node{from, to}] = slices.Clone(datagram[len(datagram)-8:][:4])
+		}
+	}
+	run(t, w, 15*time.Second)
+	kinds := []wire.Type{wire.TypePing, wire.TypeVolume, wire.TypeGatewayClaim, wire.TypeDelta, wire.TypeLeave}
+	for _, to := range honest {
+		liar, before := speaker(stolen.disk.identity, to), metricOf(t, to, "colloid_datagrams_unsealed_total")
+		for _, victim := range slices.DeleteFunc(slices.Clone(honest), func(n *Node) bool { return n == to }) {
+			for _, kind := range kinds {
+				datagram := liar.Seal(wire.Header{Type: kind, Sender: victim.ID()}, make([]byte, wire.PingSize))
+				w.network.schedule(victim.Index, victim.Address, to, datagram)
+				copy(datagram[len(datagram)-8:], binary.BigEndian.AppendUint32(indexes[[2]*Node{victim, to}], 1<<31-1))
+				w.network.schedule(victim.Index, victim.Address, to, datagram)
+			}
+		}
+		run(t, w, 100*time.Millisecond)
+		if dropped := metricOf(t, to, "colloid_datagrams_unsealed_total") - before; int(dropped) < 4*len(kinds) {
+			t.Errorf("n%d dropped only %v datagrams", to.Index, dropped)
+		}
+	}
+	run(t, w, time.Minute)
+	if len(*deaths) > 0 || !agree(w.Nodes()...) {
+		t.Errorf("declared dead: %v; %s", *deaths, w.describe())
+	}
+}
+
+// makeUp lets a member admit an identity of its own making, which announces itself to another cell.
+func makeUp(maker *Node, id wire.CellID, to *Node) {
+	on(maker, func() { maker.cell.Membership().Admit(identitytest.Identity(id).Public()) })
+	maker.world.Run(200 * time.Millisecond)
+	contact := schema.AppendCellContact(nil, schema.CellContact{Candidates: []schema.Candidate{{Address: maker.Address}}})
+	sendAs(id, maker, to, schema.ContactKey(id), contact)
+}
+
+// sendAs writes a self-owned key of a made-up identity to a cell, from the address of its maker.
+func sendAs(id wire.CellID, maker, to *Node, key string, value []byte) {
+	self, dot := identitytest.Identity(id), wire.Dot{Actor: id, Sequence: 1<<wire.CounterBits + uint64(maker.world.now)}
+	records := identity.Records{Identity: self, Cluster: maker.world.cluster}
+	record := wire.Record{
+		KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1, Context: wire.AppendDot(nil, dot),
+		Entries: wire.AppendSignedEntry(nil, dot, value, records.Proof([]byte(key), dot, value)),
+	}
+	datagram := speaker(self, to).Seal(wire.Header{Type: wire.TypeDelta, Sender: id}, wire.AppendDelta(nil, &record))
+	maker.world.network.schedule(maker.Index, maker.Address, to, datagram)
+	maker.world.Run(200 * time.Millisecond)
+}
+
+func revocationOf(target wire.CellID) []byte {
+	return append(binary.BigEndian.AppendUint64([]byte{2}, uint64(target)), make([]byte, 8)...)
+}
+
+func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
+	for _, founder := range []bool{false, true} {
+		w := form(t, Options{Seed: 1, Cells: 4})
+		run(t, w, 15*time.Second)
+		stolen, honest := w.Node(3), w.Nodes()[:3]
+		if founder {
+			stolen, honest = w.Node(0), w.Nodes()[1:]
+		}
+		madeUp := []wire.CellID{101, 102, 103, 104}
+		for _, id := range madeUp[:3] {
+			makeUp(stolen, id, honest[1])
+		}
+		grandchild := stolen.cell.Membership().Admission(identitytest.Identity(104).Public())
+		sendAs(101, stolen, honest[1], schema.MemberKey(101, grandchild), grandchild)
+		if !honest[0].cell.Membership().Allowed(identitytest.Identity(104).Public()) {
+			t.Fatal("the made-up identities were not admitted")
+		}
+
+		callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest[1:]...))
+		run(t, w, time.Second)
+		for _, id := range madeUp {
+			for _, n := range honest {
+				// Neither a write nor a revocation of an honest cell gets through.
+				sendAs(id, stolen, n, schema.MemberKey(id, revocationOf(n.ID())), revocationOf(n.ID()))
+				if m, _ := n.cell.Host().Member(id); m.InService || n.cell.Membership().Allowed(identitytest.Identity(id).Public()) {
+					t.Errorf("founder %t: n%d still accepts %v", founder, n.Index, id)
+				}
+			}
+		}
+		until(t, w, time.Minute, "agreement", func() bool { return agree(honest...) })
+		if late := bootedNode(w); !joinWith(t, late, honest[2], defaultToken(t, honest[2])) {
+			t.Errorf("founder %t: cannot join after the revocation", founder)
+		} else {
+			until(t, w, time.Minute, "the joiner", func() bool { return agree(append(slices.Clone(honest), late)...) })
+		}
+	}
+}
+
+// An identity that revokes its own maker, through a cell that knows no better, does not survive the real revocation.
+func TestMadeUpIdentityCannotInheritItsMakersPlace(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4})
+	run(t, w, 15*time.Second)
+	stolen, unaware := w.Node(3), w.Node(2)
+	makeUp(stolen, 101, unaware)
+	w.Partition(func(i int) int { return i / 2 })
+	callJSON[api.RevokeReply](t, w.Node(0), revokeRequest(stolen))
+	sendAs(101, stolen, unaware, schema.MemberKey(101, revocationOf(stolen.ID())), revocationOf(stolen.ID()))
+	w.Unite()
+	until(t, w, 10*time.Minute, "agreement", func() bool { return agree(w.Nodes()[:3]...) })
+	if unaware.cell.Membership().Allowed(identitytest.Identity(101).Public()) {
+		t.Error("the made-up identity is a member")
+	}
+}
+
+// A cell that missed a revocation gets it before any later write, so the revoked cell cannot read them there.
+func TestRevokedCellObtainsNothingThroughAnUnawareCell(t *testing.T) {
+	for _, seed := range seeds(8) {
+		w := form(t, Options{Seed: seed, Cells: 4})
+		run(t, w, 15*time.Second)
+		stolen, unaware := w.Node(3), w.Node(2)
+		w.Partition(func(i int) int { return i / 2 })
+		callJSON[api.RevokeReply](t, w.Node(0), revokeRequest(stolen))
+		for i := range 100 {
+			w.Node(0).Set(fmt.Sprint("spread.later", i), Spec(0, "/bin/a"), api.ExpectAny, nil)
+			run(t, w, 20*time.Millisecond)
+		}
+		w.Unite()
+		later := func(n *Node) (found bool) {
+			n.cell.Store().Walk("spread.later", func(crdt.Register) bool { found = true; return false })
+			return found
+		}
+		until(t, w, 10*time.Minute, "the later writes", func() bool { return later(unaware) })
+		if !unaware.cell.Membership().Revoked(stolen.ID()) {
+			t.Errorf("seed %d: a write overtook the revocation", seed)
+		}
+		if run(t, w, time.Minute); later(stolen) {
+			t.Errorf("seed %d: the revoked cell has a later write", seed)
+		}
+		write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
+		if r := respond(t, stolen, request(api.CodeSet, string(write.Append(nil)))); !strings.Contains(r.Text, "revoked") {
+			t.Errorf("seed %d: apply on the revoked cell: %+v", seed, r)
+		}
+	}
+}
