@@ -15,6 +15,7 @@ const (
 	alarmDuplicateDot = "duplicate-dot"
 	alarmIdentity     = "identity"
 	alarmForgery      = "forgery"
+	alarmQuota        = "quota"
 	alarmSpent        = "spent"
 	alarmOwnDot       = "own-dot"
 	alarmSnapshot     = "snapshot"

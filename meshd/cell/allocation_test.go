@@ -40,7 +40,10 @@ func newVoice(t testing.TB, to *Cell, id wire.CellID) *voice {
 
 func (v *voice) sign(name []byte, dot wire.Dot, value []byte) []byte {
 	records := identity.Records{Identity: identitytest.Identity(v.id), Cluster: v.to.ClusterID()}
-	return records.Proof(name, dot, value)
+	if schema.RequiresSignature(name) {
+		return records.Proof(name, dot, value)
+	}
+	return records.WriterProof(name, dot, value)
 }
 
 // delta sends the cell a new write.
@@ -48,11 +51,9 @@ func (v *voice) delta(now clock.Instant, name, value []byte) {
 	v.counter++
 	v.nonce++
 	dot := wire.Dot{Actor: v.id, Sequence: v.counter}
-	var proof []byte
-	if schema.RequiresSignature(name) {
-		if proof = v.proofs[v.counter]; proof == nil {
-			proof = v.sign(name, dot, value)
-		}
+	proof := v.proofs[v.counter]
+	if proof == nil {
+		proof = v.sign(name, dot, value)
 	}
 	v.entry = wire.AppendSignedEntry(v.entry[:0], dot, value, proof)
 	v.context = wire.AppendDot(v.context[:0], dot)

@@ -61,6 +61,7 @@ type Cell struct {
 
 	views           views
 	changes         changes
+	junk            junk
 	recovery        recovery
 	republished     bool // the self-owned keys have been published since booting
 	isolation       isolationState
@@ -137,6 +138,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	c.store = crdt.New(crdt.Options{
 		Self: self, HashKey0: k0, HashKey1: k1, KeysMax: c.config.KeysMax,
 		Horizon:     func(id wire.CellID) uint32 { return c.signatures.horizon(id) },
+		Reserved:    c.membership.Reserved,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
 	c.signatures = newSignatures(c)
@@ -170,6 +172,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	})
 	c.views.init()
 	c.changes = changes{}
+	c.junk = junk{c: c}
 	c.load = loadState{}
 	c.schedule = schedule{}
 	c.ownLost = 0
@@ -220,6 +223,7 @@ func (c *Cell) Tick(now clock.Instant) {
 	c.lifecycle.Tick()
 	c.resync.tickEdge()
 	c.tickSchedule()
+	c.junk.tick()
 	c.transport.Tick()
 	c.processChanges()
 	c.controllers.each(controller.Controller.Tick)

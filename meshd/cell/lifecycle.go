@@ -120,7 +120,7 @@ func (h lifecycleHost) Import(name string, value, environment []byte, since uint
 	dot := c.nextDot()
 	record := wire.Record{
 		KeyHash: c.store.Hash([]byte(name)), Name: []byte(name), EntryCount: 1,
-		Entries: wire.AppendEntry(nil, dot, value), Context: wire.AppendDot(nil, dot),
+		Entries: c.signatures.entry([]byte(name), value, dot), Context: wire.AppendDot(nil, dot),
 	}
 	if c.store.Merge(&record).Rejected {
 		c.counters.rejected++

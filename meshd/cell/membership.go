@@ -40,6 +40,7 @@ func (h membershipHost) StandingChanged(id wire.CellID) {
 		c.view([]byte(schema.StatusKey(id)))
 	}
 	if c.membership.Standing(id) != membership.Member {
+		c.junk.due = true
 		c.transport.Pending.Remove(id)
 		c.Streams().Drop(c.now, id)
 	}

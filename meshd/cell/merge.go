@@ -34,6 +34,10 @@ func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Reco
 // merge is the only path by which remote records enter the store. Changes are gossiped unless this cell is catching up.
 // Views are updated at the end of the input, because the caller may be in the middle of a session.
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
+	if c.junk.overQuota(record) {
+		c.counters.rejected++
+		return crdt.Outcome{Rejected: true}
+	}
 	outcome := c.store.MergeVerified(record, c.signatures.verify)
 	if outcome.Forged {
 		c.signatures.forged("rejected a forged record of " + string(record.Name) + ", sent as cell " + from.String())
@@ -61,6 +65,10 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 // mayForward applies the per-actor gossip rate limit. Records over the limit spread by anti-entropy. Status records are
 // exempt because placement depends on them.
 func (c *Cell) mayForward(record *wire.Record) bool {
+	if c.junk.flooded(c.now) && !c.junk.byMember(record.Name, record.Entries) {
+		c.junk.due = true
+		return false
+	}
 	if schema.CategoryOf(record.Name) == schema.Status {
 		return true
 	}

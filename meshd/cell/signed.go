@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
@@ -37,15 +38,31 @@ func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
 		return s.Verify(name, e)
 	}
 	family := schema.FamilyOf(name)
-	for _, r := range s.c.controllers {
-		if family.Signed && r.Verify != nil && slices.Contains(r.Families, family.ID) {
-			return r.Verify(name, e)
+	switch {
+	case family.Signed:
+		for _, r := range s.c.controllers {
+			if r.Verify != nil && slices.Contains(r.Families, family.ID) {
+				return r.Verify(name, e)
+			}
 		}
-	}
-	if family.Signed || family.ID == schema.FamilyUnknown {
+		return crdt.Ignored
+	case schema.CategoryOf(name) == schema.Status:
+		subject, _, _ := schema.HealthKey(string(name))
+		return s.VerifyStatus(subject, name, e, s.mayReport)
+	case family.ID == schema.FamilyUnknown && len(e.Proof) != 0 && len(e.Proof) != wire.WriterProofSize:
 		return crdt.Ignored // a later version may know how to verify it
 	}
-	return crdt.Forged
+	return s.VerifyWriter(name, e)
+}
+
+// mayReport reports whether a cell's failure reports count. A booting cell may not have its admission yet.
+func (s *signatures) mayReport(id wire.CellID) bool {
+	return s.c.membership.Standing(id) != membership.Unknown || s.c.lifecycle.Phase() == Booting
+}
+
+// entry returns a write of this cell to a key that has several writers.
+func (s *signatures) entry(name, value []byte, dot wire.Dot) []byte {
+	return wire.AppendSignedEntry(nil, dot, value, s.WriterProof(name, dot, value))
 }
 
 // record returns a signed write. If proof is nil, this cell signs it.
@@ -59,7 +76,7 @@ func (s *signatures) record(name, value, proof []byte, dot wire.Dot) *wire.Recor
 	}
 }
 
-// Statuses, contexts and stability vectors are unsigned. These limits keep a member from using up another cell's
+// Any member can write statuses, contexts and stability vectors. These limits keep a member from using up another cell's
 // incarnations, which would expel that cell for good.
 const (
 	horizonSlack = 1024    // beyond the incarnation that signed the cell's contact

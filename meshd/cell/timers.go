@@ -76,7 +76,8 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 
 func (c *Cell) tickSchedule() {
 	s := &c.schedule
-	if s.checkRevoked && c.membership.Revoked(c.config.Self) {
+	// A full store may have had no room for the admission that keeps this cell.
+	if self := c.config.Self; s.checkRevoked && c.membership.Revoked(self) && (c.membership.Named(self) || !c.store.Degraded()) {
 		c.lifecycle.Revoked()
 	}
 	s.checkRevoked = false
@@ -104,6 +105,8 @@ func (c *Cell) tickSchedule() {
 		c.collectGarbage()
 		c.signatures.sweep()
 		c.expireDuplicateIDAlarm()
+		c.junk.due = true
+		c.alarms.clear(alarmQuota) // raised again by the next refusal
 		c.transport.Sweep()
 		c.lifecycle.Sweep()
 		c.expireMTUAlarm()
@@ -137,7 +140,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	consider(c.persist.peersDirty, s.peers)
 	consider(c.persist.peersDirty && !c.lifecycle.Cluster().Joined && c.members.Len() > 0, c.now)
 	consider(s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0, c.now)
-	consider(s.checkRevoked, c.now)
+	consider(s.checkRevoked || c.junk.ready(), c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }

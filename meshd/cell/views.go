@@ -151,6 +151,9 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	view := c.views.cells[id]
+	if _, stored := c.store.Get([]byte(key)); view == nil && !stored {
+		return
+	}
 	if view == nil {
 		view = &cellView{id: id}
 		c.views.cells[id] = view
@@ -182,7 +185,18 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	c.viewMember(view)
+	if id != c.config.Self && !view.hasContact && !view.hasStatus && !view.hasCapacity && !c.describes(id) {
+		delete(c.views.cells, id) // its keys were junk
+		at, _ := slices.BinarySearch(c.views.ids, id)
+		c.views.ids = slices.Delete(c.views.ids, at, at+1)
+	}
 	c.controllers.clusterChanged()
+}
+
+// describes reports whether the store has a cell's contact, even one that is not shown.
+func (c *Cell) describes(id wire.CellID) bool {
+	_, found := c.signatures.Contact(id)
+	return found
 }
 
 func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {

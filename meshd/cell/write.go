@@ -101,6 +101,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStat
 		return
 	}
 	name := []byte(schema.StatusKey(target))
+	status.Claimants = []wire.CellID{c.config.Self} // the store adds those that have signed the same
 	value := schema.AppendCellStatus(c.valueBuf[:0], status)
 	if register, found := c.store.Get(name); found {
 		if present, live := register.Live(); live {
@@ -173,7 +174,8 @@ func (c *Cell) announceSelf() {
 func (c *Cell) writeNow(name, value []byte) {
 	var outcome crdt.Outcome
 	if owner, owned := schema.WriterOf(name); !owned {
-		outcome = c.store.Write(name, value, c.nextDot())
+		dot := c.nextDot()
+		outcome = c.store.WriteProven(name, value, c.signatures.WriterProof(name, dot, value), dot)
 	} else if owner == c.config.Self {
 		outcome = c.store.Merge(c.signatures.record(name, value, nil, c.nextDot()))
 	}
@@ -284,6 +286,11 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		}
 	}
 	dot := c.nextDot()
+	if present, found := c.store.Get([]byte(name)); found && !present.Signed() &&
+		wire.ContextLookup(present.Context(), dot.Actor) >= dot.Sequence {
+		done(errSuperseded) // the write would remove the present values without adding its own
+		return
+	}
 	record := compose(dot)
 	ticket := c.nextTicket()
 	c.writes.pending = append(c.writes.pending, pendingWrite{ticket, dot.Sequence, name, record, done})
@@ -315,7 +322,7 @@ func (c *Cell) composeOver(name, value []byte, dot wire.Dot, context []byte) []b
 	others = others[len(first)-1:]
 	slices.SortFunc(first, func(a, b wire.Dot) int { return cmp.Compare(a.Actor, b.Actor) })
 	record := wire.Record{KeyHash: c.store.Hash(name), Name: name, EntryCount: 1,
-		Entries: wire.AppendEntry(nil, dot, value), Context: appendDots(nil, first)}
+		Entries: c.signatures.entry(name, value, dot), Context: appendDots(nil, first)}
 	rendered := wire.AppendStateRecord(nil, &record)
 	for len(others) > 0 {
 		n := min(len(others), wire.FrameContextMax)

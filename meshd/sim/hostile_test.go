@@ -4,13 +4,17 @@ package sim
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
@@ -22,6 +26,15 @@ import (
 // speaker returns a scripted peer that has the given identity and a session with n.
 func speaker(self identity.Identity, n *Node) *identitytest.Speaker {
 	return identitytest.NewSpeaker(n.instant(), self, n.disk.cluster.Key, n.disk.identity.Public(), n.cell.Sessions())
+}
+
+// proofBy signs a write in the form that its key needs.
+func proofBy(writer identity.Identity, cluster uint64, key string, dot wire.Dot, value []byte) []byte {
+	records := identity.Records{Identity: writer, Cluster: cluster}
+	if schema.RequiresSignature([]byte(key)) {
+		return records.Proof([]byte(key), dot, value)
+	}
+	return records.WriterProof([]byte(key), dot, value)
 }
 
 // on calls f as one input of n's cell.
@@ -124,13 +137,12 @@ func makeUp(maker *Node, id wire.CellID, to *Node) {
 	sendAs(id, maker, to, schema.ContactKey(id), contact)
 }
 
-// sendAs writes a self-owned key of a made-up identity to a cell, from the address of its maker.
+// sendAs writes a key as a made-up identity to a cell, from the address of its maker.
 func sendAs(id wire.CellID, maker, to *Node, key string, value []byte) {
 	self, dot := identitytest.Identity(id), wire.Dot{Actor: id, Sequence: 1<<wire.CounterBits + uint64(maker.world.now)}
-	records := identity.Records{Identity: self, Cluster: maker.world.cluster}
 	record := wire.Record{
 		KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1, Context: wire.AppendDot(nil, dot),
-		Entries: wire.AppendSignedEntry(nil, dot, value, records.Proof([]byte(key), dot, value)),
+		Entries: wire.AppendSignedEntry(nil, dot, value, proofBy(self, maker.world.cluster, key, dot, value)),
 	}
 	datagram := speaker(self, to).Seal(wire.Header{Type: wire.TypeDelta, Sender: id}, wire.AppendDelta(nil, &record))
 	maker.world.network.schedule(maker.Index, maker.Address, to, datagram)
@@ -222,6 +234,131 @@ func TestRevokedCellObtainsNothingThroughAnUnawareCell(t *testing.T) {
 		write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
 		if r := respond(t, stolen, request(api.CodeSet, string(write.Append(nil)))); !strings.Contains(r.Text, "revoked") {
 			t.Errorf("seed %d: apply on the revoked cell: %+v", seed, r)
+		}
+	}
+}
+
+// deliver sends a record from a member to other cells.
+func deliver(from *Node, key string, dot wire.Dot, value, proof []byte, to ...*Node) {
+	record := wire.Record{
+		KeyHash: from.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
+	}
+	on(from, func() {
+		for _, n := range to {
+			from.cell.Host().Send(n.ID(), wire.TypeAEState, wire.AppendStateRecord(nil, &record))
+		}
+	})
+}
+
+func TestWritesAndFailureReportsNeedTheirAuthorsSignature(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4, Ed25519: true})
+	run(t, w, 15*time.Second)
+	stolen, framed, victim, target := w.Node(3), w.Node(2), w.Node(1), w.Node(0)
+	status := func(state schema.MemberState, claimants ...wire.CellID) []byte {
+		return schema.AppendCellStatus(nil, schema.CellStatus{MemberState: state, Incarnation: 1 << 9 << 8, Claimants: claimants})
+	}
+	before, statusKey := target.cell.Store().Root(), schema.StatusKey(victim.ID())
+	for name, forged := range map[string]struct {
+		key   string
+		value []byte
+	}{
+		"a workload":               {"spread.a", Spec(1, "/bin/a")},
+		"a key of no known family": {"other.a", []byte("x")},
+		"a failure report":         {statusKey, status(schema.Dead, framed.ID())},
+		"a confirmation":           {statusKey, status(schema.Suspect, framed.ID(), stolen.ID())},
+		"a report of good health":  {statusKey, status(schema.Alive, stolen.ID())},
+	} {
+		dot := wire.Dot{Actor: framed.ID(), Sequence: 1<<wire.CounterBits + 1000}
+		proof := proofBy(stolen.disk.identity, w.cluster, forged.key, dot, forged.value)
+		for _, proof := range [][]byte{nil, proof, slices.Concat(proof, proof)} {
+			deliver(stolen, forged.key, dot, forged.value, proof, target)
+		}
+		if run(t, w, 100*time.Millisecond); target.cell.Store().Root() != before {
+			t.Fatalf("%s was accepted", name)
+		}
+	}
+	if texts := warnings(target, "critical"); len(texts) != 1 || !strings.Contains(texts[0], stolen.ID().String()) {
+		t.Errorf("the alarm does not name the sender: %q", texts)
+	}
+}
+
+// flood makes a member send count keys of several kinds to the given cells, signed by writer.
+func flood(from *Node, writer identity.Identity, count int, to ...*Node) {
+	w, id := from.world, writer.Public().ID()
+	for i := range count {
+		prefix := []string{"junk.", "spread.", "kv.none.", "volume.", "join.", schema.PrefixDeny + id.String() + "."}[i%6]
+		key, dot := fmt.Sprintf("%sk%v-%d", prefix, id, i), wire.Dot{Actor: id, Sequence: 2<<wire.CounterBits + uint64(i)}
+		deliver(from, key, dot, []byte("junk"), proofBy(writer, w.cluster, key, dot, []byte("junk")), to...)
+		if i%64 == 0 {
+			w.Run(time.Millisecond)
+		}
+	}
+	w.Run(time.Second)
+}
+
+func TestRevocationWorksInAFullStoreAndTheJunkGoes(t *testing.T) {
+	const keysMax = 1000
+	w := form(t, Options{Seed: 1, Cells: 4, KeysMax: keysMax})
+	run(t, w, 15*time.Second)
+	stolen, honest := w.Node(0), w.Nodes()[1:]
+	stolen.Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
+	until(t, w, time.Minute, "3 replicas", func() bool { return running(w) == 3 })
+	before := honest[0].cell.Store().Len()
+
+	flood(stolen, stolen.disk.identity, 3*keysMax, honest...)
+	if store := honest[0].cell.Store(); store.Degraded() || store.Written(stolen.ID()) > keysMax {
+		t.Fatalf("one writer has stored %d keys", store.Written(stolen.ID()))
+	}
+	if texts := warnings(honest[0], "critical"); !strings.Contains(fmt.Sprint(texts), stolen.ID().String()+" has written more") {
+		t.Errorf("no alarm names the writer: %q", texts)
+	}
+	for id := wire.CellID(101); id < 104; id++ {
+		on(stolen, func() { stolen.cell.Membership().Admit(identitytest.Identity(id).Public()) })
+		flood(stolen, identitytest.Identity(id), keysMax, honest...)
+	}
+	if !honest[0].cell.Store().Degraded() {
+		t.Fatal("the made-up identities did not fill the store")
+	}
+	run(t, w, 15*time.Second)
+	honest[2].Kill() // it must be able to boot from the full store
+	reply := callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
+	if !slices.Equal(reply.Workloads[:min(1, len(reply.Workloads))], []string{"spread.web"}) {
+		t.Errorf("the reply lists the workloads %q", reply.Workloads)
+	}
+	run(t, w, time.Second)
+	honest[2].Boot()
+	until(t, w, 3*time.Minute, "the junk to go", func() bool { return agree(honest...) && honest[0].cell.Store().Len() < before+20 })
+	honest[1].Set("spread.later", Spec(3, "/bin/b"), api.ExpectAny, nil)
+	until(t, w, time.Minute, "both workloads on the honest cells", func() bool {
+		return len(honest[0].Running())+len(honest[1].Running())+len(honest[2].Running()) == 6
+	})
+}
+
+func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
+	w := newTrustWorld(t)
+	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
+	guest := bootedNode(w.World)
+	if !joinWith(t, guest, w.honest[1], defaultToken(t, w.hostile)) {
+		t.Fatal("the stolen token does not work")
+	}
+	flood(w.hostile, w.hostile.disk.identity, 70000, w.honest[0])
+	flood(w.hostile, identitytest.Identity(101), 65000, w.honest[0])
+	s := trusttest.Sign(ledgerOf(w.honest[0]), "admin", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
+	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
+	callJSON[api.RevokeReply](t, w.honest[0], cell.Request{Code: api.CodeRevoke, Payload: payload})
+	until(t, w.World, 3*time.Minute, "the junk to go", func() bool { return agree(w.honest...) && w.honest[0].cell.Store().Len() < 300 })
+	w.runs(spec, w.honest...)
+
+	w.declare("spread.later", Spec(0, "/bin/v2"))
+	late := bootedNode(w.World)
+	if !joinWith(t, late, w.honest[1], defaultToken(t, w.honest[1])) {
+		t.Fatal("cannot join after the revocation")
+	}
+	w.pass(2 * time.Minute)
+	for n, want := range map[*Node]bool{w.hostile: false, guest: false, late: true} {
+		if _, got := n.cell.Host().Value("spread.later"); got != want {
+			t.Errorf("n%d has the later workload: %t", n.Index, got)
 		}
 	}
 }

@@ -80,15 +80,20 @@ func TestClonedCell(t *testing.T) {
 	}
 }
 
-// A member forges another cell's highest possible dot. The victim keeps its ID and can write all other keys.
+// A member forges another cell's highest possible dot in a context. The victim keeps its ID and can write all other keys.
 // Covers: F10.
 func TestForgedLastDot(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim := w.Node(1)
 	id := victim.ID()
-	store := w.Node(0).cell.Store()
-	forge(store, "spread.a", wire.Dot{Actor: id, Sequence: ^uint64(0)}, Spec(0, "/bin/forged"), nil)
+	store, liar := w.Node(0).cell.Store(), w.Node(0)
+	dot, forged := wire.Dot{Actor: liar.ID(), Sequence: store.OwnSequence() + 1}, Spec(0, "/bin/forged")
+	store.Merge(&wire.Record{
+		KeyHash: store.Hash([]byte("spread.a")), Name: []byte("spread.a"), EntryCount: 1,
+		Entries: wire.AppendSignedEntry(nil, dot, forged, proofBy(liar.disk.identity, w.cluster, "spread.a", dot, forged)),
+		Context: withDot(wire.AppendDot(nil, dot), wire.Dot{Actor: id, Sequence: ^uint64(0)}),
+	})
 	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 	run(t, w, 2*time.Minute)
 	if victim.ID() != id {

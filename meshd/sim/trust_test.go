@@ -15,6 +15,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
@@ -86,10 +87,13 @@ func (w *trustWorld) send(r wire.Record) {
 	w.pass(100 * time.Millisecond)
 }
 
-// forge sends an unsigned value or tombstone that claims to supersede all others.
+// forge sends a value or tombstone that only the hostile cell has signed, and that claims to supersede all others.
 func (w *trustWorld) forge(key string, value []byte) {
 	context := w.future()
-	w.send(wire.Record{Name: []byte(key), EntryCount: 1, Entries: wire.AppendEntry(nil, wire.DotAt(context), value), Context: context})
+	dot := wire.Dot{Actor: w.hostile.ID(), Sequence: wire.ContextLookup(context, w.hostile.ID())}
+	records := identity.Records{Identity: w.hostile.disk.identity, Cluster: w.cluster}
+	entries := wire.AppendSignedEntry(nil, dot, value, records.WriterProof([]byte(key), dot, value))
+	w.send(wire.Record{Name: []byte(key), EntryCount: 1, Entries: entries, Context: context})
 }
 
 func (w *trustWorld) forgeSigned(key string, value, proof []byte) {

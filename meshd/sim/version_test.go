@@ -9,7 +9,6 @@ import (
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/schema"
@@ -242,11 +241,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 // tellRegister delivers a register to a cell from a fake member.
 func tellRegister(w *World, from wire.CellID, to *Node, key string, sequence uint64, value, context []byte) {
 	dot := wire.Dot{Actor: from, Sequence: sequence}
-	var proof []byte
-	if schema.RequiresSignature([]byte(key)) {
-		records := identity.Records{Identity: identitytest.Identity(from), Cluster: w.cluster}
-		proof = records.Proof([]byte(key), dot, value)
-	}
+	proof := proofBy(identitytest.Identity(from), w.cluster, key, dot, value)
 	record := wire.Record{KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
 		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: withDot(context, dot)}
 	payload := wire.AppendDelta(nil, &record)

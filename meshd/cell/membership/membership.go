@@ -276,6 +276,9 @@ func (c *Controller) Revoked(id wire.CellID) bool {
 	return c.revoked[id] != nil || c.standings[id] == Expelled && !c.host.Authority().Active()
 }
 
+// Named reports whether a revocation names the cell itself.
+func (c *Controller) Named(id wire.CellID) bool { return c.revoked[id] != nil }
+
 // Revocations returns a digest of the revocations in effect, or 0 if there are none. It cannot be known in advance.
 func (c *Controller) Revocations() uint64 { return c.digest }
 

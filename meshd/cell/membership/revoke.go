@@ -13,6 +13,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
 )
 
 // recentMax limits the workloads that a reply lists.
@@ -153,8 +154,10 @@ func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.Rev
 func (c *Controller) recentWorkloads(writers map[wire.CellID]bool) (names []string) {
 	sequences := map[string]uint64{}
 	c.host.Store().Walk("", func(r crdt.Register) bool {
-		if dot, value, ok := r.Latest(); ok && len(value) > 0 && writers[dot.Actor] && schema.IsWorkload(r.Name()) {
-			sequences[string(r.Name())] = dot.Sequence
+		if dot, value, ok := r.Latest(); ok && writers[dot.Actor] && schema.IsWorkload(r.Name()) {
+			if _, err := workload.Decode(value); err == nil {
+				sequences[string(r.Name())] = dot.Sequence
+			}
 		}
 		return true
 	})

@@ -179,6 +179,8 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 		} else if s.Subject == trust.SubjectBundle {
 			c.releaseHeld()
 		}
+	} else {
+		delete(c.refused, strings.TrimPrefix(string(name), schema.PrefixTrust)) // dropped as junk
 	}
 }
 
@@ -377,6 +379,16 @@ func (c *Controller) ProvesRevocation(id wire.CellID, statement []byte) bool {
 // MayRevoke reports whether the revocation of a cell is in the ledger, or needs no signature.
 func (c *Controller) MayRevoke(id wire.CellID) bool {
 	return !c.deferred && !c.active || c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil
+}
+
+// UnknownSigner reports whether a stored statement was refused, and neither the root nor an operator has signed it.
+func (c *Controller) UnknownSigner(name []byte) bool {
+	r, refused := c.refused[strings.TrimPrefix(string(name), schema.PrefixTrust)]
+	if !refused {
+		return false
+	}
+	_, listed := c.ledger.Operator(r.Signer)
+	return !listed && r.Signer != c.ledger.Root
 }
 
 // Deferred reports whether stored statements are waiting for the first sync to finish.

@@ -12,11 +12,12 @@ import (
 // ID, dot, key name and value.
 const (
 	labelRecord = "colloid v1 cell record\x00"
+	labelWrite  = "colloid v1 write\x00"
 	signatureAt = 8 + PublicSize
 	proofSize   = signatureAt + SignatureSize
 )
 
-// Records signs and verifies the self-owned keys in one cluster's store.
+// Records signs and verifies the entries in one cluster's store.
 type Records struct {
 	Identity Identity
 	Cluster  uint64
@@ -28,18 +29,18 @@ type Records struct {
 	nextFloor uint64 // set between the two steps of Compact
 }
 
-func (r *Records) message(name []byte, dot wire.Dot, value []byte) []byte {
-	m := binary.BigEndian.AppendUint64(append(r.scratch[:0], labelRecord...), r.Cluster)
+func (r *Records) message(label string, name []byte, dot wire.Dot, value []byte) []byte {
+	m := binary.BigEndian.AppendUint64(append(r.scratch[:0], label...), r.Cluster)
 	m = append(wire.AppendDot(m, dot), byte(len(name)))
 	r.scratch = append(append(m, name...), value...)
 	return r.scratch
 }
 
-// Proof signs a write of this cell.
+// Proof signs a write of one of this cell's self-owned keys.
 func (r *Records) Proof(name []byte, dot wire.Dot, value []byte) []byte {
 	public := r.Identity.Public()
 	proof := append(binary.BigEndian.AppendUint64(make([]byte, 0, proofSize), dot.Sequence), public[:]...)
-	return append(proof, r.Identity.Sign(r.message(name, dot, value))...)
+	return append(proof, r.Identity.Sign(r.message(labelRecord, name, dot, value))...)
 }
 
 // Signer returns the key that signed the entry of a self-owned key, or zero if the proof has another form.
@@ -64,10 +65,54 @@ func (r *Records) Verify(name []byte, e crdt.Entry) crdt.Verdict {
 		return crdt.Forged
 	case r.Obsolete(name, e):
 		return crdt.Ignored
-	case !r.Identity.Verify(signer, r.message(name, e.Dot, e.Value), e.Proof[signatureAt:]):
+	case !r.Identity.Verify(signer, r.message(labelRecord, name, e.Dot, e.Value), e.Proof[signatureAt:]):
 		return crdt.Forged
 	}
 	return crdt.Valid
+}
+
+// WriterProof signs a write of a key that has several writers: public key 32 | signature 64. A status must have this
+// cell as its only claimant. Its signature covers neither the dot nor other claimants, which a join replaces.
+func (r *Records) WriterProof(name []byte, dot wire.Dot, value []byte) []byte {
+	if schema.CategoryOf(name) == schema.Status {
+		dot, value = wire.Dot{}, value[:min(len(value), schema.StatusHeadSize)]
+	}
+	public := r.Identity.Public()
+	return append(public[:], r.Identity.Sign(r.message(labelWrite, name, dot, value))...)
+}
+
+func (r *Records) signedBy(writer wire.CellID, proof, name []byte, dot wire.Dot, value []byte) bool {
+	signer := PublicKey(proof)
+	return signer.ID() == writer && r.Matches(signer) &&
+		r.Identity.Verify(signer, r.message(labelWrite, name, dot, value), proof[PublicSize:wire.WriterProofSize])
+}
+
+// VerifyWriter is the crdt.Verifier for the keys that have several writers, other than statuses.
+func (r *Records) VerifyWriter(name []byte, e crdt.Entry) crdt.Verdict {
+	if len(e.Proof) != wire.WriterProofSize || !r.signedBy(e.Dot.Actor, e.Proof, name, e.Dot, e.Value) {
+		return crdt.Forged
+	}
+	return crdt.Valid
+}
+
+// VerifyStatus checks the signature of each claimant of the status of subject. Only the subject itself can report that
+// it is alive or leaving. Reports of other cells are ignored unless known accepts them.
+func (r *Records) VerifyStatus(subject wire.CellID, name []byte, e crdt.Entry, known func(wire.CellID) bool) crdt.Verdict {
+	status, err := schema.ParseCellStatus(e.Value)
+	if err != nil || len(status.Claimants) == 0 || len(e.Proof) != len(status.Claimants)*wire.WriterProofSize {
+		return crdt.Forged
+	}
+	verdict := crdt.Valid
+	for i, claimant := range status.Claimants {
+		signed := r.signedBy(claimant, e.Proof[i*wire.WriterProofSize:], name, wire.Dot{}, e.Value[:schema.StatusHeadSize])
+		if !signed || claimant != subject && status.MemberState < schema.Suspect {
+			return crdt.Forged
+		}
+		if claimant != subject && !known(claimant) {
+			verdict = crdt.Ignored
+		}
+	}
+	return verdict
 }
 
 // Contact returns the entry of a cell's contact.

@@ -42,7 +42,7 @@ func AppendEntry(dst []byte, dot Dot, value []byte) []byte {
 }
 
 // AppendSignedEntry appends an entry with a proof: an 8-byte rank, followed by a signature whose format depends on the
-// key's family. The proof's size must be a multiple of 8 and at most ProofMax.
+// key's family. The proof's size must be a multiple of 8 and at most ProofMax. See also WriterProofSize.
 func AppendSignedEntry(dst []byte, dot Dot, value, proof []byte) []byte {
 	if len(value) > ValueMax || len(proof) > ProofMax || len(proof)%8 != 0 {
 		panic("wire: invalid size of an entry's value or proof")

@@ -24,10 +24,13 @@ const (
 	SealedPayloadMax = PayloadMax - TrailerSize - RelayOverhead
 	ValueMax         = 512
 	ProofMax         = 384 // see AppendSignedEntry
-	NameMax          = 96
-	FrameContextMax  = 32 // context dots per frame; larger contexts span frames
-	ContactSize      = 28
-	DotSize          = 16
+	// WriterProofSize is the size of a public key and a signature. A proof of this size has no rank: it only shows who
+	// wrote one of a key's concurrent values. A member status has one for each reporter.
+	WriterProofSize = 96
+	NameMax         = 96
+	FrameContextMax = 32 // context dots per frame; larger contexts span frames
+	ContactSize     = 28
+	DotSize         = 16
 )
 
 // Type is the message type in the header.

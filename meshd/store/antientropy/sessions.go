@@ -159,6 +159,16 @@ func (a *Sessions) AbandonFor(now clock.Instant, peer wire.CellID, timeout time.
 	}
 }
 
+// Idle reports whether no session is in progress.
+func (a *Sessions) Idle() bool {
+	for _, s := range a.sessions {
+		if s != nil && s.active {
+			return false
+		}
+	}
+	return true
+}
+
 // Serving reports whether a session that peer began is in progress.
 func (a *Sessions) Serving(peer wire.CellID) bool {
 	s := a.find(peer)

@@ -8,6 +8,7 @@
 //
 // # Signed registers
 //
+// Every entry of a peer carries the signature of its writer. In a signed register, the proof also has a rank.
 // Any member can forge a context or a stability vector, so neither applies to a signed register. It holds one entry,
 // which only a verified entry of higher rank replaces. A deletion is a signed tombstone, and only [Store.Prune] frees
 // it. Rejecting an entry leaves no trace, so it cannot keep an authentic entry from arriving later.

@@ -2,6 +2,7 @@ package crdt
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 
 	"colloid.net/meshd/mesh/wire"
@@ -13,7 +14,7 @@ import (
 // allocate for an existing key. It trusts proofs, so records from peers must go through MergeVerified.
 func (s *Store) Merge(record *wire.Record) Outcome { return s.MergeVerified(record, nil) }
 
-// MergeVerified is like Merge, but a signed entry that would change the store must first pass verify.
+// MergeVerified is like Merge, but an entry that would change the store must first pass verify.
 func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	if len(record.Name) == 0 || !wellFormed(record) {
 		return Outcome{Rejected: true}
@@ -23,41 +24,66 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 		return Outcome{Rejected: true}
 	}
 	position, found := s.find(hash, record.Name)
-	if len(wire.ProofAt(record.Entries)) > 0 {
-		return s.mergeSigned(position, found, record, verify)
-	}
-	if found && s.at(position).Signed() || verify != nil && schema.RequiresSignature(record.Name) {
-		return Outcome{Forged: true}
-	}
-	var outcome Outcome
-	if own := wire.ContextLookup(record.Context, s.self); own > s.ownSequence {
-		outcome.OwnDotAhead = true
-	}
-	local := emptyRegister
-	var category schema.Category
-	if found {
+	local, category := emptyRegister, schema.Operator
+	switch {
+	case found:
 		local = s.at(position)
 		category = local.Category()
-		if s.mergeNewer(local, position, record, &outcome) {
-			return outcome
-		}
-	} else {
-		if !wire.ValidName(record.Name) {
-			return Outcome{Rejected: true}
-		}
+	case !wire.ValidName(record.Name):
+		return Outcome{Rejected: true}
+	default:
 		category = schema.CategoryOf(record.Name)
+	}
+	if !proofsFit(category, record) {
+		return Outcome{Rejected: true}
+	}
+	if ranked(category, wire.ProofAt(record.Entries)) {
+		return s.mergeSigned(position, found, record, verify)
+	}
+	if local.Signed() || verify != nil && schema.RequiresSignature(record.Name) {
+		return Outcome{Forged: true}
+	}
+	if verify != nil && category != schema.Status {
+		if verdict := s.verifyWriters(local, record, verify); verdict != Valid {
+			return Outcome{Forged: verdict == Forged}
+		}
+	}
+	return s.mergeValues(position, found, local, category, record, verify)
+}
+
+// proofsFit reports whether a ranked proof occurs only in a record of one entry and no other context.
+func proofsFit(category schema.Category, record *wire.Record) bool {
+	for rest := record.Entries; len(rest) > 0; _, _, rest, _ = wire.NextEntry(rest) {
+		if ranked(category, wire.ProofAt(rest)) && len(record.Context) != wire.DotSize {
+			return false
+		}
+	}
+	return true
+}
+
+// mergeValues merges a record into a multi-value register or a status.
+func (s *Store) mergeValues(position int, found bool, local Register, category schema.Category, record *wire.Record,
+	verify Verifier) (outcome Outcome) {
+	hash := record.KeyHash
+	outcome.OwnDotAhead = wire.ContextLookup(record.Context, s.self) > s.ownSequence
+	if found && s.mergeNewer(local, position, record, &outcome) {
+		return outcome
 	}
 	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
 	s.joinContexts(local.Context(), record.Context)
 	var count int
 	if category == schema.Status {
 		count = s.joinStatus(local.Entries(), record.Entries)
-		_, value, _, _ := wire.NextEntry(s.entries)
-		if verify != nil && !s.plausible(schema.StatusRun(record.Name, value)) {
-			return outcome
-		}
 	} else {
 		count, outcome.DuplicateDot = s.joinEntries(local, record)
+	}
+	if category == schema.Status && verify != nil {
+		if _, value, _, _ := wire.NextEntry(s.entries); !s.plausible(schema.StatusRun(record.Name, value)) {
+			return outcome
+		}
+		if verdict := s.verifyStatuses(local, record, verify); verdict != Valid {
+			return Outcome{Forged: verdict == Forged}
+		}
 	}
 	if len(s.stale) > 0 {
 		outcome.Stale = true
@@ -94,8 +120,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	if blockSize(size) != s.arena.capacity(s.index.slots[position].reference) {
 		return false
 	}
-	emptied := len(b) == wire.EntryHeaderSize
-	if emptied != (len(a) == wire.EntryHeaderSize) {
+	if emptied := len(entryAt(b).Value) == 0; emptied != (len(entryAt(a).Value) == 0) {
 		return false // creating or replacing a tombstone changes the totals
 	}
 	binary.LittleEndian.PutUint32(local.raw[8:], uint32(len(b)))
@@ -114,6 +139,11 @@ var emptyRegister = Register{make([]byte, registerHeader)}
 //
 // If the register has already seen the dot's sequence or a later one, the write is rejected with OwnDotAhead set.
 func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
+	return s.WriteProven(name, value, nil, dot)
+}
+
+// WriteProven is like Write, with the writer's proof; see wire.WriterProofSize.
+func (s *Store) WriteProven(name, value, proof []byte, dot wire.Dot) Outcome {
 	var scratch [wire.DotSize]byte
 	category := schema.CategoryOf(name)
 	if !wire.ValidName(name) || len(value) > wire.ValueMax || !dot.Actor.Valid() || dot.Sequence == 0 ||
@@ -136,10 +166,10 @@ func (s *Store) Write(name, value []byte, dot wire.Dot) Outcome {
 	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
 	s.joinContexts(local.Context(), wire.AppendDot(scratch[:0], dot))
 	if category == schema.Status {
-		var entry [wire.EntryHeaderSize + wire.ValueMax]byte // joinStatus uses s.value itself
-		s.joinStatus(local.Entries(), wire.AppendEntry(entry[:0], dot, value))
+		var entry [wire.EntryHeaderSize + wire.ValueMax + wire.WriterProofSize]byte // joinStatus uses s.value itself
+		s.joinStatus(local.Entries(), wire.AppendSignedEntry(entry[:0], dot, value, proof))
 	} else {
-		s.entries = wire.AppendEntry(s.entries, dot, value)
+		s.entries = wire.AppendSignedEntry(s.entries, dot, value, proof)
 	}
 	var outcome Outcome
 	s.commit(position, found, hash, name, category, 1, &outcome)
@@ -204,7 +234,7 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 			if dotA == dotB {
 				order := bytes.Compare(valueA, valueB)
 				duplicate = duplicate || order != 0
-				greater = order >= 0
+				greater = cmp.Or(order, bytes.Compare(wire.ProofAt(a), wire.ProofAt(b))) >= 0
 			}
 			stale := dotA != dotB && s.superseded(dotB)
 			if greater {
@@ -241,9 +271,9 @@ func (s *Store) joinStatus(a, b []byte) (count int) {
 	s.value = append(s.value[:0], valueA...)
 	var scratch [2][wire.ValueMax]byte
 	joined := append(scratch[0][:0], valueA...)
-	for i := 0; len(b) > 0; i++ {
-		_, valueB, rest, _ := wire.NextEntry(b)
-		b = rest
+	for i, rest := 0, b; len(rest) > 0; i++ {
+		var valueB []byte
+		_, valueB, rest, _ = wire.NextEntry(rest)
 		switch {
 		case len(valueB) == 0:
 		case len(joined) == 0:
@@ -261,7 +291,8 @@ func (s *Store) joinStatus(a, b []byte) (count int) {
 			greatest = dot
 		}
 	}
-	s.entries = wire.AppendEntry(s.entries, greatest, joined)
+	var proof [wire.ProofMax]byte
+	s.entries = wire.AppendSignedEntry(s.entries, greatest, joined, appendStatusProof(proof[:0], joined, a, b))
 	return 1
 }
 
@@ -336,8 +367,9 @@ func (s *Store) refuse(outcome *Outcome) {
 	*outcome = Outcome{Rejected: true, Full: true}
 }
 
-// count and uncount maintain the totals of conflicts, tombstones and empty registers.
+// count and uncount maintain the totals of conflicts, tombstones, empty registers and writers.
 func (s *Store) count(r Register) {
+	s.countWriters(r, 1)
 	switch {
 	case r.EntryCount() == 0:
 		s.emptied++
@@ -351,7 +383,21 @@ func (s *Store) count(r Register) {
 	}
 }
 
+func (s *Store) countWriters(r Register, change int) {
+	if !schema.NamesWriter(r.Name()) {
+		return
+	}
+	for rest := r.Entries(); len(rest) > 0; {
+		var dot wire.Dot
+		dot, _, rest, _ = wire.NextEntry(rest)
+		if s.written[dot.Actor] += change; s.written[dot.Actor] == 0 {
+			delete(s.written, dot.Actor)
+		}
+	}
+}
+
 func (s *Store) uncount(r Register) {
+	s.countWriters(r, -1)
 	switch {
 	case r.EntryCount() == 0:
 		s.emptied--
@@ -387,7 +433,7 @@ func wellFormed(record *wire.Record) bool {
 			wire.ContextLookup(context, dot.Actor) != dot.Sequence {
 			return false
 		}
-		if proof := len(wire.ProofAt(rest)); proof > wire.ProofMax || proof > 0 && len(context) != wire.DotSize {
+		if len(wire.ProofAt(rest)) > wire.ProofMax {
 			return false
 		}
 		last, rest = dot.Actor, after

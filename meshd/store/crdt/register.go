@@ -108,7 +108,13 @@ func (r Register) Deleted() bool {
 
 // Absent reports whether the register has no entries other than tombstones.
 func (r Register) Absent() bool {
-	return r.entriesSize() == r.EntryCount()*wire.EntryHeaderSize+len(wire.ProofAt(r.Entries()))
+	for rest := r.Entries(); len(rest) > 0; {
+		var value []byte
+		if _, value, rest, _ = wire.NextEntry(rest); len(value) > 0 {
+			return false
+		}
+	}
+	return true
 }
 
 // Conflicted reports whether an operator key has entries that differ, so an operator must decide (SAFE-1, SAFE-2).

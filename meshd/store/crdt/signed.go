@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"math"
+	"slices"
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
-// Entry is the content of a signed register. Its slices alias a record or the store.
+// Entry is one value of a register, with its proof. Its slices alias a record or the store.
 type Entry struct {
 	Dot   wire.Dot
 	Value []byte // empty for a tombstone
@@ -24,8 +26,12 @@ func entryAt(raw []byte) Entry {
 	return Entry{dot, value, wire.ProofAt(raw)}
 }
 
-// Signed reports whether the register holds an entry with a proof.
-func (r Register) Signed() bool { return len(wire.ProofAt(r.Entries())) > 0 }
+// Signed reports whether the register holds one entry with a ranked proof, and not concurrent values.
+func (r Register) Signed() bool { return ranked(r.Category(), wire.ProofAt(r.Entries())) }
+
+func ranked(category schema.Category, proof []byte) bool {
+	return len(proof) > 0 && len(proof) != wire.WriterProofSize && category != schema.Status
+}
 
 // SignedEntry returns the entry of a signed register.
 func (r Register) SignedEntry() Entry { return entryAt(r.Entries()) }
@@ -40,14 +46,11 @@ const (
 	Valid
 )
 
-// Verifier checks a signed entry. It may read the store but must not modify it.
+// Verifier checks an entry. It may read the store but must not modify it.
 type Verifier func(name []byte, e Entry) Verdict
 
 // mergeSigned keeps the greater of two signed entries. Duplicates and replays lose before their signature is checked.
 func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verify Verifier) (outcome Outcome) {
-	if !found && !wire.ValidName(record.Name) {
-		return Outcome{Rejected: true}
-	}
 	e, duplicate := entryAt(record.Entries), false
 	if found && s.at(position).Signed() {
 		raw := s.at(position).Entries()
@@ -70,8 +73,109 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 		outcome.OwnDotAhead = e.Dot.Actor == s.self && e.Dot.Sequence > s.ownSequence
 	}
 	s.entries, s.context = append(s.entries[:0], record.Entries...), append(s.context[:0], record.Context...)
+	if s.hasReservedRoom(record.Name, e.Value, verify == nil) {
+		defer s.setLimits(s.setLimits(unlimited, unlimited))
+	}
 	s.commit(position, found, record.KeyHash, record.Name, category, 1, &outcome)
 	return outcome
+}
+
+// hasReservedRoom reports whether a record is exempt from the store's limits. This cell's own admissions and
+// revocations always are.
+func (s *Store) hasReservedRoom(name, value []byte, own bool) bool {
+	return schema.FamilyOf(name).ID == schema.FamilyMember && (own || s.reserved != nil && s.reserved(value))
+}
+
+const unlimited = math.MaxInt / 2
+
+// setLimits replaces the limits on keys and memory, and returns the previous ones.
+func (s *Store) setLimits(keys, bytes int) (previousKeys, previousBytes int) {
+	previousKeys, previousBytes = s.keysMax, s.arena.bytesMax
+	s.keysMax, s.arena.bytesMax = keys, bytes
+	return previousKeys, previousBytes
+}
+
+// verifyWriters checks the entries of a multi-value record that the store might take.
+func (s *Store) verifyWriters(local Register, record *wire.Record, verify Verifier) Verdict {
+	for rest := record.Entries; len(rest) > 0; {
+		e := entryAt(rest)
+		raw := rest[:wire.EntryHeaderSize+len(e.Value)+len(e.Proof)]
+		rest = rest[len(raw):]
+		seen := wire.ContextLookup(local.Context(), e.Dot.Actor)
+		if seen > e.Dot.Sequence || seen == e.Dot.Sequence && !conflicts(local, raw) {
+			continue
+		}
+		if verdict := verify(record.Name, e); verdict != Valid {
+			return verdict
+		}
+	}
+	return Valid
+}
+
+// conflicts reports whether the register has another entry with the same dot as raw.
+func conflicts(r Register, raw []byte) bool {
+	for rest := r.Entries(); len(rest) > 0; {
+		dot, _, after, _ := wire.NextEntry(rest)
+		if dot == wire.DotAt(raw) {
+			return !bytes.Equal(rest[:len(rest)-len(after)], raw)
+		}
+		rest = after
+	}
+	return false
+}
+
+// verifyStatuses checks the entries of a status record, unless joining them changed nothing but the context.
+func (s *Store) verifyStatuses(local Register, record *wire.Record, verify Verifier) Verdict {
+	if len(s.entries) == 0 || len(local.Entries()) > 0 && bytes.Equal(local.Entries()[wire.DotSize:], s.entries[wire.DotSize:]) {
+		return Valid
+	}
+	for rest := record.Entries; len(rest) > 0; _, _, rest, _ = wire.NextEntry(rest) {
+		if verdict := verify(record.Name, entryAt(rest)); verdict != Valid {
+			return verdict
+		}
+	}
+	return Valid
+}
+
+// appendStatusProof appends the signature of each claimant of the joined status, taken from the entries that were
+// joined. It appends nothing unless all have one.
+func appendStatusProof(dst, joined []byte, sources ...[]byte) []byte {
+	var claimants [schema.ClaimantsMax]wire.CellID
+	begin := len(dst)
+	for _, claimant := range schema.Claimants(claimants[:0], joined) {
+		var best []byte
+		for _, entries := range sources {
+			for ; len(entries) > 0; _, _, entries, _ = wire.NextEntry(entries) {
+				// A claimant can make several valid signatures, so the choice must not depend on their order.
+				if proof := proofOf(entryAt(entries), joined, claimant); bytes.Compare(proof, best) > 0 {
+					best = proof
+				}
+			}
+		}
+		if best == nil {
+			return dst[:begin]
+		}
+		dst = append(dst, best...)
+	}
+	return dst
+}
+
+// proofOf returns a claimant's signature in a status entry, if that reports the same as joined.
+func proofOf(e Entry, joined []byte, claimant wire.CellID) []byte {
+	var buffer [schema.ClaimantsMax]wire.CellID
+	claimants := schema.Claimants(buffer[:0], e.Value)
+	at := slices.Index(claimants, claimant)
+	if at < 0 || len(e.Proof) != len(claimants)*wire.WriterProofSize || !bytes.HasPrefix(e.Value, joined[:schema.StatusHeadSize]) {
+		return nil
+	}
+	return e.Proof[at*wire.WriterProofSize:][:wire.WriterProofSize]
+}
+
+// Remove forgets a key without a tombstone. A peer that still has it can bring it back.
+func (s *Store) Remove(name []byte) {
+	if position, found := s.find(s.Hash(name), name); found {
+		s.drop(position)
+	}
 }
 
 // Prune frees the obsolete signed registers and returns their names. The verifier must ignore the same entries, or
@@ -84,8 +188,7 @@ func (s *Store) Prune(obsolete func(name []byte, e Entry) bool) (names [][]byte)
 		return true
 	})
 	for _, name := range names {
-		position, _ := s.find(s.Hash(name), name)
-		s.drop(position)
+		s.Remove(name)
 	}
 	return names
 }

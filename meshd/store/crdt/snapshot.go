@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
 )
 
 // A snapshot holds all registers and the stability vector:
@@ -118,15 +119,20 @@ func (s *Store) load(data []byte) error {
 	if uint64(registers)*(snapshotLine+1+wire.DotSize) > uint64(len(rest)) {
 		return ErrSnapshotDamaged
 	}
-	if int(registers) > s.keysMax {
-		return ErrSnapshotFull
-	}
+	// Membership records may have been stored beyond the limits, so the limits are checked at the end, without them.
+	keysMax, bytesMax := s.setLimits(unlimited, unlimited)
+	defer s.setLimits(keysMax, bytesMax)
 	s.index.initialise(int(registers))
 	for range registers {
 		var err error
 		if rest, err = s.loadRegister(rest); err != nil {
 			return err
 		}
+	}
+	exempt := 0
+	s.Walk(schema.PrefixMember, func(Register) bool { exempt++; return true })
+	if s.Len()-exempt > keysMax || s.arena.bytes-exempt*pageSize > bytesMax {
+		return ErrSnapshotFull
 	}
 	if len(rest) != 0 {
 		return ErrSnapshotDamaged

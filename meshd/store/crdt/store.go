@@ -23,6 +23,8 @@ type Options struct {
 	// Horizon, if set, returns the highest plausible incarnation of a cell. Statuses and stability claims beyond it are
 	// ignored, because the cell could never outrank them. Both are offered again in every session.
 	Horizon func(wire.CellID) uint32
+	// Reserved, if set, reports whether a peer's membership record with the given value is exempt from the limits.
+	Reserved func(value []byte) bool
 }
 
 // KeysDefault is the default for Options.KeysMax.
@@ -60,6 +62,7 @@ type Store struct {
 	ownSequence        uint64
 	keysMax            int
 	horizon            func(wire.CellID) uint32
+	reserved           func(value []byte) bool
 	refused            bool // a mutation was rejected as Full; see Degraded
 
 	arena arena
@@ -71,6 +74,7 @@ type Store struct {
 	tombstones int // registers whose entries are all tombstones
 	emptied    int // registers without entries
 	candidates LeafSet
+	written    map[wire.CellID]int // entries by writer
 
 	merkle merkle
 
@@ -94,6 +98,7 @@ func New(options Options) *Store {
 	s := &Store{
 		self: options.Self, hashKey0: options.HashKey0, hashKey1: options.HashKey1, hashMask: ^uint64(0),
 		ownSequence: options.OwnSequence, keysMax: 2 * int(options.KeysMax), horizon: options.Horizon,
+		reserved: options.Reserved,
 	}
 	s.arena.bytesMax = options.MemoryMax
 	s.reset(0)
@@ -109,6 +114,7 @@ func (s *Store) reset(count int) {
 	s.stable = s.stable[:0]
 	s.conflicts, s.tombstones, s.emptied, s.refused = 0, 0, 0, false
 	s.candidates = LeafSet{}
+	s.written = map[wire.CellID]int{}
 	s.merkle.reset()
 }
 
@@ -196,6 +202,9 @@ func (s *Store) Walk(prefix string, yield func(Register) bool) {
 
 // Len returns the number of registers, tombstones and registers without entries included.
 func (s *Store) Len() int { return s.index.count }
+
+// Written returns the number of entries that a cell has written; see schema.NamesWriter.
+func (s *Store) Written(writer wire.CellID) int { return s.written[writer] }
 
 // Tombstones returns the number of registers with only tombstones and the number with no entries. Both await garbage
 // collection.

@@ -125,6 +125,14 @@ func RequiresSignature(name []byte) bool {
 	return family.Signed || category == SingleWriter
 }
 
+// NamesWriter reports whether the dots of a key's entries show who wrote them. Those of a status are computed, and an
+// operator's statement can be written by any cell.
+func NamesWriter(name []byte) bool {
+	family := FamilyOf(name)
+	category, _ := family.classify(name)
+	return !family.Signed && category != Status
+}
+
 // ReclaimedBy reports whether cell must republish its keys after another cell changed this one.
 func ReclaimedBy(name []byte, cell wire.CellID) bool {
 	owner, _ := WriterOf(name)

@@ -121,6 +121,17 @@ func JoinStatusValues(dst, a, b []byte) []byte {
 	return appendClaimantList(dst, all)
 }
 
+// StatusHeadSize is the size of the part of an encoded status that each claimant signs: version, state and incarnation.
+const StatusHeadSize = 6
+
+// Claimants appends the claimants of an encoded status to dst. A malformed status has none.
+func Claimants(dst []wire.CellID, value []byte) []wire.CellID {
+	if statusRank(value) == 0 {
+		return dst
+	}
+	return appendClaimants(dst, value)
+}
+
 // statusRank orders values by (incarnation, state) and returns 0 for malformed ones. It must accept only the canonical
 // encoding: with unsorted claimants the join would not be idempotent.
 func statusRank(value []byte) uint64 {

@@ -1,0 +1,167 @@
+package cell
+
+import (
+	"strings"
+	"time"
+
+	"colloid.net/meshd/cell/membership"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+// Junk is what cells that are not members have written, apart from workloads and the records that belong to them.
+//
+// A cell stores junk like any other record, because the writer's admission may merely be late, and an anti-entropy
+// session must not claim to have stored what it has not. It drops junk only once there is a flood of it, and only
+// between sessions. For a while it then drops all that its peers offer again, so that the junk dies out.
+const (
+	junkTolerated = 256
+	floodDuration = 5 * time.Minute
+)
+
+type junk struct {
+	c          *Cell
+	due        bool          // look for junk as soon as no session is running
+	floodUntil clock.Instant // 0 if there has been no flood
+}
+
+func (j *junk) flooded(now clock.Instant) bool { return now < j.floodUntil }
+
+// overQuota reports whether a record would add a key for a writer that has used up its quota. A booting cell has no
+// quotas: if the state does not fit, it must find out that its store is full.
+func (j *junk) overQuota(record *wire.Record) bool {
+	c := j.c
+	dot, value, _, ok := wire.NextEntry(record.Entries)
+	if !ok || c.store.Written(dot.Actor) < int(c.config.KeysMax) || c.lifecycle.Phase() == Booting {
+		return false
+	}
+	if _, found := c.store.Get(record.Name); found || !schema.NamesWriter(record.Name) {
+		return false
+	}
+	if schema.FamilyOf(record.Name).ID == schema.FamilyMember && c.membership.Reserved(value) {
+		return false
+	}
+	if !c.alarms.has(alarmQuota) {
+		c.alarms.raise(alarmQuota, "critical", "cell "+dot.Actor.String()+" has written more keys than its quota, so its new keys are refused",
+			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell")
+	}
+	return true
+}
+
+// byMember reports whether a member has written one of the entries. A status belongs to the cell that it describes.
+func (j *junk) byMember(name, entries []byte) bool {
+	c := j.c
+	if schema.CategoryOf(name) == schema.Status {
+		id, _, _ := schema.HealthKey(string(name))
+		return c.membership.Standing(id) == membership.Member
+	}
+	for len(entries) > 0 {
+		var dot wire.Dot
+		if dot, _, entries, _ = wire.NextEntry(entries); c.membership.Standing(dot.Actor) == membership.Member {
+			return true
+		}
+	}
+	return false
+}
+
+// tick drops the junk if that is due and there is a flood.
+func (j *junk) tick() {
+	c := j.c
+	if !j.ready() {
+		return
+	}
+	j.due = false
+	names := j.find()
+	if len(names) > junkTolerated {
+		j.floodUntil = c.now.Add(floodDuration)
+	}
+	if len(names) == 0 || !j.flooded(c.now) {
+		return
+	}
+	degraded := c.store.Degraded()
+	for _, name := range names {
+		c.store.Remove([]byte(name))
+		c.changed([]byte(name), change{})
+	}
+	c.alarms.clear(alarmQuota)
+	c.schedule.republish = c.schedule.republish || degraded // the contact says whether the store is full
+}
+
+// ready also holds for a cell that boots from a full store, which could otherwise never sync.
+func (j *junk) ready() bool {
+	c := j.c
+	return j.due && c.sessions.Idle() && membershipHost{host{c}}.HasState()
+}
+
+func (j *junk) find() (names []string) {
+	c := j.c
+	var suspects []register
+	volumes := map[string]bool{} // that members have written about
+	full := c.store.Len() >= c.keyLimit()
+	c.store.Walk("", func(r register) bool {
+		switch family := schema.FamilyOf(r.Name()).ID; {
+		case family == schema.FamilyTrust:
+			// A statement does not show which cell wrote it, and some refused ones are history that other hosts need.
+			if full && c.authority.UnknownSigner(r.Name()) {
+				names = append(names, string(r.Name()))
+			}
+		case !j.byMember(r.Name(), r.Entries()):
+			suspects = append(suspects, r)
+		case family == schema.FamilyVolume:
+			volumes[subjectOf(r.Name())] = true
+		}
+		return true
+	})
+	if len(suspects) == 0 {
+		return names
+	}
+	needed := c.membership.Needed()
+	for _, r := range suspects {
+		if !needed[string(r.Name())] && !j.inUse(r, volumes) {
+			names = append(names, string(r.Name()))
+		}
+	}
+	return names
+}
+
+// subjectOf returns the second part of a key's name, which is a workload, a volume or a cell in most families.
+func subjectOf(name []byte) string {
+	_, rest, _ := strings.Cut(string(name), ".")
+	subject, _, _ := strings.Cut(rest, ".")
+	return subject
+}
+
+// inUse reports whether a register matters although no member has written it.
+func (j *junk) inUse(r register, volumes map[string]bool) bool {
+	c := j.c
+	name, subject := string(r.Name()), subjectOf(r.Name())
+	id, _ := wire.DecodeCellID(subject)
+	switch family := schema.FamilyOf(r.Name()).ID; {
+	case r.Absent():
+		return false
+	case family == schema.FamilyWorkload:
+		return schema.IsWorkload(r.Name()) && !c.authority.Active() && hasValidSpec(r)
+	case family == schema.FamilyHealth:
+		return c.membership.Named(id) && (name == schema.ContactKey(id) || name == schema.StatusKey(id))
+	case family == schema.FamilyCell:
+		return c.membership.Standing(id) == membership.Member && name == schema.DrainKey(id)
+	case family == schema.FamilyVolume && volumes[subject]:
+		return true
+	case family == schema.FamilyVolume, family == schema.FamilyKV, family == schema.FamilyRollout, family == schema.FamilyService:
+		return c.namesake("."+subject) != ""
+	}
+	return false
+}
+
+func hasValidSpec(r register) bool {
+	for rest := r.Entries(); len(rest) > 0; {
+		var value []byte
+		_, value, rest, _ = wire.NextEntry(rest)
+		if _, err := workload.Decode(value); err == nil {
+			return true
+		}
+	}
+	return false
+}
