@@ -32,7 +32,7 @@ func TestCopyStaysInTheInstance(t *testing.T) {
 	os.WriteFile(filepath.Join(source, "sub", "data"), data, 0o640)
 	f.run(from, 0, "cp", source, "hello/0:copy")
 	f.run(from, 0, "exec", "hello/0", "--", "sh", "-c", "ln -s /etc/passwd copy/link; ln -s / copy/root; mkfifo copy/pipe")
-	f.run(from, 0, "cp", "hello/0:copy", filepath.Join(directory, "back"))
+	f.fails(from, 1, "incomplete", "cp", "hello/0:copy", filepath.Join(directory, "back"))
 	if got, err := os.ReadFile(filepath.Join(directory, "back", "sub", "data")); err != nil || !bytes.Equal(got, data) {
 		t.Fatal(len(got), err)
 	}

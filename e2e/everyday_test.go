@@ -52,7 +52,7 @@ services:
 	}
 	n.prints(3, "port_min 80", "status", "low")
 	n.prints(1, "Read-only", "run", "-f", file, "-p", "red", "db", "busybox", "touch", "/data/new")
-	if got := n.run(cell, 7, "run", "-e", "A=a", image, "sh", "-c", "echo $A; printf b; sleep 2; printf c; exit 7"); got != "a\nbc\n" {
+	if got := n.run(cell, 7, "run", "-e", "A=a", image, "sh", "-c", "echo $A; printf b; sleep 2; printf c; exit 7"); got != "a\nbc" {
 		t.Errorf("run printed %q", got)
 	}
 

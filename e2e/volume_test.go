@@ -159,6 +159,12 @@ func TestVolumeCommands(t *testing.T) {
 	f.expectCount(2)
 	f.volume(0, "import", archive)
 	f.expectCount(4)
+	f.volume(0, "export", "--stop", archive)
+	f.expectCount(4)
+	privileged := t.TempDir()
+	f.must(shellIn(privileged, "tar xf "+archive+"; chmod u+s data/count; tar cf setuid.tar data"))
+	f.fails(f.owner, 1, "dropped the setuid", "volume", "import", "db", privileged+"/setuid.tar")
+	f.expectCount(4)
 	f.must(os.Truncate(archive, 1536))
 	f.volume(1, "import", archive)
 

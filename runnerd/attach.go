@@ -76,6 +76,10 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		a.attachLogs(from, m.Channel, i, what.Logs)
 		return nil
 	}
+	if x := m.GetExec(); x != nil && (i.phase == phaseLaunching || i.phase == phaseWaiting) && i.spec.Client != "" {
+		a.attachClient(from, m.Channel, a.supervisor.clientOf(i), x.Arguments, x.Input)
+		return nil
+	}
 	if i.phase != phaseRunning {
 		return refuse("the instance is not running: it is %s%s", i.phase, because(i.reason))
 	}

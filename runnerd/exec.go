@@ -180,8 +180,7 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 	} else {
 		exit = e.run()
 	}
-	_ = connection.SetWriteDeadline(time.Now().Add(exitFrameTimeout))
-	_ = e.frames.Write(attach.KindExit, exit.Append(nil))
+	e.sendExit(exit)
 	if exit.Reason != "" {
 		return fmt.Sprintf("exit %d (%s)", exit.Code, exit.Reason)
 	}
@@ -193,8 +192,8 @@ const (
 	codeNotFound = 127
 	// execDrain is how long to wait for more output after a command exits.
 	execDrain = 500 * time.Millisecond
-	// exitFrameTimeout is generous, because the client loses the exit code if it expires.
-	exitFrameTimeout = 10 * time.Second
+	// exitFrameTimeout is generous, because the client loses the exit code if it expires, and it may be slow to read.
+	exitFrameTimeout = 10 * time.Minute
 	// execPollInterval is how often to check whether the client has disconnected.
 	execPollInterval = 500 * time.Millisecond
 )

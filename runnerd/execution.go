@@ -1,6 +1,7 @@
 package runnerd
 
 import (
+	"errors"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -19,7 +20,7 @@ import (
 type execution struct {
 	connection *os.File
 	frames     *attach.Writer
-	inside     *shim.Inside
+	inside     command
 	terminal   *os.File    // pty master, or nil
 	input      *os.File    // the command's standard input, or nil
 	queue      *inputQueue // buffers input; nil for a copy, which takes no signals
@@ -28,6 +29,15 @@ type execution struct {
 	gone       chan struct{} // closed when the command exits
 	quit       chan struct{} // closed when runnerd stops
 	tidies     bool          // on EOF the command removes partial files and exits
+}
+
+// command is the process at the far end of an execution.
+type command interface {
+	// Wait returns the exit code. It is called once.
+	Wait() (code int, err error)
+	Signal(syscall.Signal) error
+	// Close kills the process if it is still running.
+	Close()
 }
 
 // tidyLimit is how long a copy has to clean up.
@@ -178,10 +188,27 @@ func (e *execution) send(o output) {
 			e.inside.Close()
 			return
 		}
-		if err != nil {
+		// On a busy host, the deadline can pass before the read is even attempted.
+		if err != nil && !(errors.Is(err, os.ErrDeadlineExceeded) && hasUnread(o.file)) {
 			return // EOF, a timeout, or EIO after the pty slave was closed
 		}
 	}
+}
+
+func hasUnread(file *os.File) (unread bool) {
+	if raw, err := file.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			n, err := unix.IoctlGetInt(int(fd), unix.TIOCINQ)
+			unread = err == nil && n > 0
+		})
+	}
+	return unread
+}
+
+// sendExit sends the last frame.
+func (e *execution) sendExit(exit attach.Exit) {
+	_ = e.connection.SetWriteDeadline(time.Now().Add(exitFrameTimeout))
+	_ = e.frames.Write(attach.KindExit, exit.Append(nil)) // the client reports a lost connection
 }
 
 // receive handles the client's frames. EOF or a malformed frame kills the command.

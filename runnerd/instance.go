@@ -85,6 +85,8 @@ type instance struct {
 	failed   string                // error from the last launch, or ""
 	hung     string                // why it is being killed for a restart
 
+	client *jobClient // see Supervisor.clientOf
+
 	moved bool // the host's address changed before it was ready
 
 	dirty bool // its state has not been sent to the current session

@@ -62,9 +62,14 @@ func (s *Supervisor) launchNow(i *instance) {
 	i.cancel = cancel
 	over := make(chan struct{})
 	i.launchOver = over
+	client := s.clientOf(i)
 	go func() {
 		defer close(over)
 		err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+		if err == nil {
+			job.Config.Standard, err = client.await(ctx)
+			defer job.Config.CloseStandard()
+		}
 		if err == nil {
 			var release func()
 			// The helpers' state directories are siblings.

@@ -17,6 +17,7 @@ import (
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/helper"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/snapshot"
 	"colloid.net/workload"
 )
 
@@ -158,4 +159,36 @@ func FuzzParsePolicy(f *testing.F) {
 			t.Fatalf("accepted %+v", p)
 		}
 	})
+}
+
+func TestRestartsDoNotPostponeSnapshots(t *testing.T) {
+	directory := t.TempDir()
+	f := start(t, directory)
+	f.own()
+	f.stop()
+	time.Sleep(3 * time.Second)
+	f.must(os.MkdirAll(fence.LiveDirectory(directory+"/volumed", "db-0")+"/data", 0o755))
+
+	f = start(t, directory)
+	g, command := f.group("db-0"), desire("db-0", volumepb.Role_ROLE_OWN)
+	before := g.replica.Head()
+	command.GetDesired().Request, command.GetDesired().EverySeconds = 0, 3
+	f.must(f.handle(command))
+	// The worker runs a job between its steps, so two jobs enclose a step in the new role.
+	for range 2 {
+		f.must(g.do(t.Context(), func(context.Context, *worker) error { return nil }))
+	}
+	if g.replica.Head() == before {
+		t.Error("an overdue snapshot was not taken")
+	}
+}
+
+func TestSlowSnapshotsBackOff(t *testing.T) {
+	w := &worker{group: &group{}, want: &volumepb.Desired{EverySeconds: 60}, progress: progress{ctx: t.Context()}}
+	for _, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
+		w.record(snapshot.ErrSlow)
+		if got := time.Until(w.retry).Round(time.Minute); got != want*time.Minute {
+			t.Fatalf("the next attempt is in %v, want %v", got, want*time.Minute)
+		}
+	}
 }

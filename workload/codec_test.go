@@ -91,7 +91,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 	for i := range s.NumField() {
 		name := s.Type().Field(i).Name
 		if name == "Deterministic" || name == "NoFailover" || name == "Capabilities" || name == "Run" || name == "Generation" ||
-			name == "Replication" {
+			name == "Replication" || name == "Client" {
 			continue // mutually exclusive with fields that are set
 		}
 		if s.Field(i).IsZero() && reflect.ValueOf(*fullJob()).Field(i).IsZero() {
@@ -282,7 +282,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		s.NoFailover, s.Deterministic, s.Capabilities = true, true, 1
 		s.Container.Init, s.StopSignal, s.Job, s.EveryCell, s.Schedule = true, 3, true, true, "@daily"
 		s.DependsOn, s.Run = []Dependency{{Name: "db"}}, 1
-		s.Project, s.Generation = "shop", 1
+		s.Project, s.Generation, s.Client = "shop", 1, ClientDigest("token")
 		s.Replication = ReplicationSync
 		all := s.InstanceDigest()
 		reflect.ValueOf(s).Elem().Field(i).SetZero()

@@ -1,6 +1,8 @@
 package workload
 
 import (
+	"crypto/sha256"
+	"encoding/hex"
 	"slices"
 	"strings"
 	"time"
@@ -48,6 +50,12 @@ func (s *Spec) NextRun(after int64) int64 {
 	return max(0, schedule.Next(time.Unix(after, 0).UTC()).Unix())
 }
 
+// ClientDigest returns the value of Spec.Client for a secret token.
+func ClientDigest(token string) string {
+	sum := sha256.Sum256([]byte(token))
+	return hex.EncodeToString(sum[:16])
+}
+
 func readSchedule(r *blockReader, s *syntax.Statement) {
 	if r.spec.Schedule = strings.Join(texts(s.Arguments), " "); r.spec.Schedule == "" {
 		r.expected(s.Arguments[0], "a cron expression")
@@ -67,6 +75,10 @@ func (s *Spec) checkScheduling(l *problems) {
 	l.need(!s.Job || s.Restart != RestartAlways, "restart", "a job runs to completion, expected never or on-failure")
 	l.need(!s.Job || s.Stateful == (len(s.Volumes) > 0), "", "wrong stateful flag; it must be set if and only if the job "+
 		"has volumes")
+	if s.Client != "" {
+		runsOnce := s.Job && s.Restart == RestartNever && s.Schedule == ""
+		l.need(runsOnce && len(s.Client) == len(ClientDigest("")), "", "invalid client, expected a digest in a job that runs once")
+	}
 	if s.Schedule != "" {
 		l.need(s.Job, "schedule", "only jobs can be scheduled, expected a job block")
 		l.need(len(s.Schedule) <= 255 && validText(s.Schedule) && s.NextRun(0) != 0, "schedule",

@@ -186,4 +186,7 @@ type Spec struct {
 	DependsOn  []Dependency
 	Project    string // groups workloads in the CLI; the name of a Compose project
 	Generation uint8  // incremented by `colloid restart` to replace the instances; not part of the configuration text
+	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
+	// and then has the client's standard streams instead of a log. It is not part of the configuration text.
+	Client string
 }

@@ -43,10 +43,11 @@ func Select(names ...string) (selected []Scenario, err error) {
 	return selected, nil
 }
 
-// Options configure a run. All fields are required.
+// Options configure a run. All fields but Seed are required.
 type Options struct {
 	Binaries string        // directory with cluster.Appliance, hello and misbehave
 	Timeout  time.Duration // for each wait
+	Seed     uint64        // selects the faults of the randomized scenarios
 	Log      func(format string, arguments ...any)
 }
 

@@ -37,4 +37,12 @@ var Scenarios = []Scenario{
 		"The new owner has the previous snapshot, and the newer data survives as a branch.", interruptedVolumeWrite},
 	{"mirror-outage", "The ledger's PostgreSQL mirror crashes and returns.",
 		"Writes continue, and the mirror catches up.", mirrorOutage},
+	{"random-faults-2", "Two hosts suffer random blips, reboots, one-way partitions, full disks and drains while a client writes.",
+		"No acknowledged write is lost.", randomFaults(2, "quorum")},
+	{"random-faults-2-ap", "The same with `failover ap`.",
+		"Short faults lose no acknowledged write, and status reports every loss.", randomFaults(2, "ap")},
+	{"random-faults-3", "The same on three hosts, with `failover quorum`.",
+		"Short faults lose no acknowledged write, no loss exceeds `max_loss`, and status reports every loss.", randomFaults(3, "quorum")},
+	{"random-faults-4", "The same on four hosts, so that replicas are replaced.",
+		"Short faults lose no acknowledged write, no loss exceeds `max_loss`, and status reports every loss.", randomFaults(4, "quorum")},
 }

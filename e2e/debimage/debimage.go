@@ -75,6 +75,30 @@ func PostgreSQL(t testing.TB) v1.Image {
 		directory("var/run/postgresql", 999), tar.Header{Name: script, Mode: 0o755}))
 }
 
+// MariaDB returns an image that runs MariaDB without access control, with its data and its socket in /data. It
+// includes mariadb and mariadb-dump.
+func MariaDB(t testing.TB) v1.Image {
+	t.Helper()
+	const conf = "[client-server]\nsocket=/data/socket\n[server]\ndatadir=/data\nskip-grant-tables\n" +
+		"innodb-use-native-aio=0\ninnodb-log-file-size=8M\ninnodb-buffer-pool-size=32M\n"
+	return Image(t, v1.Config{Cmd: []string{"mariadbd"}, User: "app"},
+		Layer(t, "/usr/sbin/mariadbd", "/usr/bin/mariadb", "/usr/bin/mariadb-dump", "/usr/share/mysql/english"),
+		imagetest.TarWith(t, map[string]string{"etc/my.cnf": conf}, directory("data", 1000), tar.Header{Name: "etc/my.cnf"}))
+}
+
+// RabbitMQ returns an image with rabbitmq-server and rabbitmqctl, which keep their data in /data.
+func RabbitMQ(t testing.TB) v1.Image {
+	t.Helper()
+	scripts, _ := filepath.Glob("/usr/lib/rabbitmq/lib/*/sbin")
+	if len(scripts) == 0 {
+		t.Skip("needs the Debian package rabbitmq-server")
+	}
+	return Image(t, v1.Config{Cmd: []string{"rabbitmq-server"}, User: "app", Env: []string{
+		searchPath + ":/usr/lib/erlang/bin:" + scripts[0], "HOME=/data", "RABBITMQ_MNESIA_BASE=/data/mnesia",
+		"RABBITMQ_LOG_BASE=/tmp", "LANG=C.UTF-8", "ELIXIR_ERL_OPTIONS=+fnu",
+	}}, Layer(t, "/usr/lib/erlang", "/usr/lib/rabbitmq/lib", "/usr/bin/env"), imagetest.Tar(t, directory("data", 1000)))
+}
+
 // Image returns an image of the busybox base layer and the given layers. An empty config.Env gets a default PATH.
 func Image(t testing.TB, config v1.Config, layers ...[]byte) v1.Image {
 	t.Helper()

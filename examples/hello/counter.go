@@ -27,3 +27,20 @@ func count(w http.ResponseWriter, r *http.Request) {
 	}
 	fmt.Fprintln(w, total)
 }
+
+func journalPath() string { return filepath.Join(os.Getenv("COLLOID_VOLUME_DATA"), "journal") }
+
+// appendToJournal adds a line to a file in the volume "data", and answers once it is on disk.
+func appendToJournal(w http.ResponseWriter, r *http.Request) {
+	file, err := os.OpenFile(journalPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err == nil {
+		// Starting with the line break keeps this entry apart from one that a full disk has cut short.
+		_, err = file.WriteString("\n" + r.PathValue("entry"))
+		err = errors.Join(err, file.Sync(), file.Close())
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusInternalServerError)
+	}
+}
+
+func readJournal(w http.ResponseWriter, r *http.Request) { http.ServeFile(w, r, journalPath()) }

@@ -78,5 +78,7 @@ func handler(cell string) http.Handler {
 	})
 	mux.HandleFunc("GET /count", count)
 	mux.HandleFunc("POST /count", count)
+	mux.HandleFunc("GET /journal", readJournal)
+	mux.HandleFunc("POST /journal/{entry}", appendToJournal)
 	return mux
 }

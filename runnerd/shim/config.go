@@ -35,6 +35,10 @@ type Config struct {
 	// closes its own copies after Launch.
 	Extra []*os.File
 	extra int // number of Extra files
+	// Standard, if set, holds the workload's standard input, output and error, which then bypass the log. They travel
+	// behind Extra, and the caller closes its own copies after Launch.
+	Standard []*os.File
+	attached bool // the last three extra files are Standard
 	// Runtime is the external OCI runtime, or "" for the built-in one. Name is the container's name.
 	Runtime, Name string
 	// Terminal makes an exec process's standard input its controlling terminal.
@@ -47,7 +51,7 @@ type Config struct {
 
 // configVersion must change whenever an older shim could misread the configuration. Otherwise a partly upgraded host
 // might run an image unsandboxed.
-const configVersion = "4"
+const configVersion = "5"
 
 func (c *Config) record() record.Record {
 	r := record.Record{}
@@ -70,6 +74,7 @@ func (c *Config) record() record.Record {
 	r.Set("binary", strconv.FormatBool(c.binary))
 	r.Set("nested", strconv.FormatBool(c.nested))
 	r.SetInt("extra", int64(c.extra))
+	r.Set("attached", strconv.FormatBool(c.attached))
 	if c.Sandbox != nil {
 		r.Set("sandbox", string(c.Sandbox.Record().Encode()))
 	}
@@ -107,6 +112,7 @@ func parseConfig(r record.Record) (*Config, error) {
 		binary:      r.Get("binary") == "true",
 		nested:      r.Get("nested") == "true",
 		extra:       int(r.Int("extra")),
+		attached:    r.Get("attached") == "true",
 	}
 	if text := r.Get("sandbox"); text != "" {
 		inner, err := record.Parse([]byte(text))
@@ -121,7 +127,7 @@ func parseConfig(r record.Record) (*Config, error) {
 	if !bytes.Equal(c.record().Encode(), r.Encode()) {
 		return nil, errForm
 	}
-	if c.extra < 0 || c.extra > extraMax || c.Nice < 0 || c.Nice > NiceMax {
+	if c.extra < 0 || c.extra > extraMax || c.attached && c.extra < standardCount || c.Nice < 0 || c.Nice > NiceMax {
 		return nil, errConfig
 	}
 	if c.Directory == "" || !c.Watch && len(c.Arguments) == 0 {

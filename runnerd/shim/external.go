@@ -168,6 +168,9 @@ func (s *shim) callExternal(arguments ...string) error {
 	_ = os.Remove(log)
 	command := external(ctx, s.config.Runtime, s.config.Directory, append([]string{"--log", log}, arguments...)...)
 	command.Stdout, command.Stderr = s.keep, s.keep
+	if files := s.config.Standard; files != nil && arguments[0] == "create" { // the container inherits them
+		command.Stdin, command.Stdout, command.Stderr = files[0], files[1], files[2]
+	}
 	if err := command.Run(); err != nil {
 		text, _ := os.ReadFile(log)
 		return fmt.Errorf("%s %s: %w: %s", s.config.Runtime, arguments[0], err, lastLine(text))

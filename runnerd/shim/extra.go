@@ -2,6 +2,7 @@ package shim
 
 import (
 	"fmt"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
@@ -10,8 +11,30 @@ import (
 // descriptors.
 const ExtraFirst = 200
 
-// extraMax bounds Config.Extra.
-const extraMax = 24
+// standardCount is the length of Config.Standard, if that is set.
+const standardCount = 3
+
+// extraMax bounds Config.Extra and Config.Standard together.
+const extraMax = 24 + standardCount
+
+// takeStandard removes the files of Config.Standard from the extra descriptors that the shim has inherited.
+func (c *Config) takeStandard() {
+	if !c.attached {
+		return
+	}
+	c.extra, c.attached = c.extra-standardCount, false
+	for i := range standardCount {
+		c.Standard = append(c.Standard, os.NewFile(uintptr(ExtraFirst+c.extra+i), "standard"))
+	}
+}
+
+// CloseStandard closes this process's copies of Standard, so that the other ends see when the workload closes its own.
+func (c *Config) CloseStandard() {
+	for _, file := range c.Standard {
+		file.Close()
+	}
+	c.Standard = nil
+}
 
 // placeExtra stores descriptor at index ExtraFirst+number.
 func placeExtra(files []uintptr, number int, descriptor uintptr) []uintptr {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -35,7 +36,8 @@ type Started struct {
 // Launch starts a shim and waits for the workload to run. binary is the verified executable, or nil in watch mode. On
 // error the shim exits. The caller must reap Started.Shim whenever it is set.
 func Launch(c *Config, binary *os.File) (Started, error) {
-	c.binary, c.extra = binary != nil, len(c.Extra)
+	c.binary, c.extra = binary != nil, len(c.Extra)+len(c.Standard)
+	c.attached = c.Standard != nil
 	if c.extra > extraMax {
 		return Started{}, fmt.Errorf("cannot start a shim: %d extra descriptors, expected at most %d", c.extra, extraMax)
 	}
@@ -83,7 +85,7 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 		return launched, nil, err
 	}
 	files := []uintptr{null.Fd(), null.Fd(), null.Fd(), configRead.Fd(), binary.Fd(), readyWrite.Fd()}
-	for i, extra := range c.Extra {
+	for i, extra := range slices.Concat(c.Extra, c.Standard) {
 		files = placeExtra(files, i, extra.Fd())
 	}
 	pid, err := forkSelf(ArgumentShim, files, &syscall.SysProcAttr{Setsid: true}, c.mark())

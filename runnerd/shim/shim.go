@@ -173,6 +173,8 @@ func (s *shim) start() error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("shim: become subreaper: %w", err)
 	}
+	s.config.takeStandard()
+	defer s.config.CloseStandard()
 	if s.config.Runtime != "" {
 		unix.Close(descriptorBinary)
 		return s.startExternal()
@@ -221,7 +223,10 @@ func (s *shim) startStage() (*stageProcess, error) {
 		return nil, err
 	}
 	defer null.Close()
-	pipe := s.keep.Fd()
+	standard := [3]uintptr{null.Fd(), s.keep.Fd(), s.keep.Fd()}
+	for i, file := range s.config.Standard {
+		standard[i] = file.Fd()
+	}
 	var host *sandbox.Host
 	if s.config.Sandbox != nil {
 		if host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage); err != nil {
@@ -229,7 +234,7 @@ func (s *shim) startStage() (*stageProcess, error) {
 		}
 		defer host.Close()
 	}
-	stage, err := forkStage(s.config, [3]uintptr{null.Fd(), pipe, pipe}, descriptorBinary, host)
+	stage, err := forkStage(s.config, standard, descriptorBinary, host)
 	unix.Close(descriptorBinary)
 	s.config.dropExtra()
 	return stage, err

@@ -30,7 +30,8 @@ relative to the scratch directory for a host process. Directories are copied rec
 directory, SOURCE is copied into it. Existing files are replaced; a device or pipe is written to.
 
 Files are read and written as the workload's user, and ownership is not preserved. SOURCE and TARGET may be
-symbolic links. Inside a directory, sockets, devices and links that point outside it are skipped with a warning.
+symbolic links. Inside a directory, sockets, pipes, devices and links that point outside it are skipped, and so are
+setuid, setgid and sticky bits, ACLs and extended attributes. The rest is copied, and the exit status is then 1.
 Host policy must allow access, as for "colloid exec".`,
 		Example: "  colloid cp web/0:/etc/nginx nginx-of-web\n  colloid cp fix.conf web/0:/etc/nginx/conf.d",
 		Args:    cobra.ExactArgs(2),
@@ -76,8 +77,8 @@ func copyRun(ctx context.Context, a *client.App, name string, request *attach.Re
 		if errors.As(err, &f) && len(f.Lines) == 0 { // the remote process printed the cause
 			return exit.Errorf(exit.Failed, "%s: %s", target.Name(), said)
 		}
-		if err == nil && len(said.text) > 0 { // warnings about skipped files
-			a.Talk("colloid: %s: %s", target.Name(), said)
+		if err == nil && len(said.text) > 0 { // the list of what was skipped
+			return exit.Errorf(exit.Failed, "%s: the copy is incomplete: %s", target.Name(), said)
 		}
 		return err
 	})
@@ -232,7 +233,7 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string) erro
 	case receiveErr != nil:
 		return exit.Errorf(exit.Failed, "%s: %s", local, withoutName(receiveErr, filepath.Base(local)))
 	case result.Skipped > 0:
-		a.Talk("colloid: skipped %s pointing outside the copied directory", output.Counted(int(result.Skipped), "link"))
+		return exit.Errorf(exit.Failed, "the copy is incomplete: skipped %s pointing outside the copied directory", output.Counted(int(result.Skipped), "link"))
 	}
 	return nil
 }
@@ -285,7 +286,7 @@ func copyInto(ctx context.Context, a *client.App, local, name, path string) erro
 	default:
 	}
 	if text := left.String(); err == nil && text != "" {
-		a.Talk("colloid: %s", text)
+		return exit.Errorf(exit.Failed, "the copy is incomplete: %s", text)
 	}
 	return err
 }

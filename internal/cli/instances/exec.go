@@ -120,6 +120,34 @@ func runExec(ctx context.Context, a *client.App, name string, request *attach.Re
 	})
 }
 
+// AttachJob connects the standard streams to a job of "colloid run", which waits for the given token. It returns the
+// job's exit status as an error. The status is notRun if the job's own is unknown.
+func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token string, input bool, notRun int) error {
+	return a.With(func(s *client.Session) error {
+		streams, err := client.DialStreams(s)
+		if err != nil {
+			return err
+		}
+		defer streams.Close()
+		request := job.Request()
+		request.Arguments, request.Input = []string{token}, input
+		stream, err := streams.Open(api.StreamExec, job.CellID(), job.Key, nil, request)
+		if err != nil {
+			return s.Explain(job.Name(), err)
+		}
+		s.Close()
+		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: client.NameOf(job.Key), request: request}
+		err = x.run(ctx)
+		if failure, ok := errors.AsType[*exit.Error](err); ok && len(failure.Lines) > 0 {
+			failure.Code = notRun
+		}
+		return err
+	})
+}
+
+// HasTerminalInput reports whether standard input is a terminal.
+func HasTerminalInput(a *client.App) bool { return openTerminal(a) != nil }
+
 // localTerminal is the terminal that the command was started on.
 type localTerminal struct {
 	fd    int
@@ -160,8 +188,9 @@ type execution struct {
 	output      io.Writer
 	errors      io.Writer
 	input       func(*attach.Writer) error
-	interrupted atomic.Bool // the operator interrupted a copy
-	cut         atomic.Bool // this side closed the connection
+	interrupted atomic.Bool           // the operator interrupted a copy
+	cut         atomic.Bool           // this side closed the connection
+	inputError  atomic.Pointer[error] // why standard input could not be read to its end
 }
 
 func (x *execution) run(ctx context.Context) error {
@@ -183,6 +212,8 @@ func (x *execution) run(ctx context.Context) error {
 		switch {
 		case errors.As(err, &no):
 			return exit.Errorf(exit.Failed, "%s: %s", x.name, no.Reason)
+		case x.inputError.Load() != nil:
+			return exit.Errorf(exitLost, "%s: read standard input: %w", x.name, *x.inputError.Load())
 		case x.interrupted.Load():
 			return exit.Errorf(exit.Interrupted, "%s: interrupted", x.name)
 		case err != nil && (ctx.Err() != nil || x.cut.Load()):
@@ -200,7 +231,9 @@ func (x *execution) run(ctx context.Context) error {
 				return err // from x.output or standard output
 			}
 		case kind == attach.KindErrors:
-			_, _ = cmp.Or(x.errors, x.app.Errors).Write(payload)
+			if _, err := cmp.Or(x.errors, x.app.Errors).Write(payload); err != nil {
+				return err
+			}
 		case kind == attach.KindExit:
 			return x.exited(payload)
 		default:
@@ -274,6 +307,11 @@ func (x *execution) passInput() {
 				return
 			}
 			rest = rest[size:]
+		}
+		if err != nil && err != io.EOF && x.local == nil { // the command must not take a part for the whole
+			x.inputError.Store(&err)
+			x.abandon()
+			return
 		}
 		if err != nil {
 			if x.request.Terminal && last != '\n' { // after a partial line, the host's Ctrl-D only flushes the line

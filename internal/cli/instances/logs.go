@@ -95,8 +95,6 @@ type Follower struct {
 	Tail       int
 	timestamps bool
 	previous   bool
-	// Until is set by `colloid run`. Following ends when it returns true, and lines have no prefix.
-	Until func(*api.Status, *api.WorkloadStatus) bool
 
 	app     *client.App
 	key     string
@@ -140,7 +138,6 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	defer stop()
 	f.app, f.sources, f.events = a, map[client.Instance]*source{}, make(chan logEvent, 64)
 	f.printer = newLogPrinter(a, f.timestamps)
-	f.printer.bare = f.Until != nil
 	s, err := a.Dial()
 	if err != nil {
 		return err
@@ -258,9 +255,7 @@ func (f *Follower) allEnded() bool {
 // say prints a diagnostic unless it repeats the previous one.
 func (f *Follower) say(format string, arguments ...any) {
 	f.printer.flush()
-	if f.Until == nil || !f.Follow { // a job's log is expected to be missing until it starts
-		f.app.Talk("colloid: "+format, arguments...)
-	}
+	f.app.Talk("colloid: "+format, arguments...)
 }
 
 func (f *Follower) open(s *source) {

@@ -17,7 +17,6 @@ type logPrinter struct {
 	app        *client.App
 	timestamps bool
 	single     bool // only one replica was selected, so lines have no prefix
-	bare       bool // omit the prefix in any case
 	terminal   bool
 	colour     bool
 	gathering  bool
@@ -117,7 +116,7 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 }
 
 func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
-	if !p.single && !p.bare {
+	if !p.single {
 		s := line.source
 		name := fmt.Sprintf("%s %s | ", strings.TrimSuffix(s.replica.Name(), "@"+s.host), s.host)
 		if p.colour {

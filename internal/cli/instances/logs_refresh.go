@@ -34,14 +34,6 @@ func (f *Follower) refresh() bool {
 		f.say("%s was deleted", output.Printable(f.key))
 		return true
 	}
-	if w != nil && f.Until != nil && f.Until(status, w) {
-		f.Follow, f.said = false, "" // reopen each log to read it to its end
-		for _, s := range f.sources {
-			if s.held, s.retry = nil, (time.Time{}); s.open {
-				f.close(s)
-			}
-		}
-	}
 	f.look(status, f.wanted(status))
 	return false
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/internal/cli/client"
 	"colloid.net/internal/cli/exit"
@@ -24,7 +25,7 @@ type jobFlags struct {
 	files               fileFlags
 	variables, networks []string
 	user, entrypoint    string
-	keep                bool
+	keep, input         bool
 }
 
 // RunJobCommand returns `colloid run`.
@@ -33,13 +34,17 @@ func RunJobCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
 		Short: "Run a one-off job and print its output",
-		Long: `Runs an image once on some cell, streams its output, deletes the job and exits with the job's exit code, or with
-125 if it could not run. Ctrl-C stops the job. It has no standard input, and runs again if its cell is lost.
+		Long: `Runs an image once on some cell, connected to this command's standard output and standard error, and to its
+standard input unless that is a terminal. Every byte is delivered, and nothing is logged. The job is deleted afterwards.
+
+The exit status is the job's, or 125 if it could not run or the connection was lost. The job is then killed, and never
+runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
 
 With -f, the first argument is a service or workload in that file. The job gets its image, variables, files,
 networks and volumes, but not its ports or DNS names.`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
-			"  colloid run -f compose.yaml app ./manage.py clearsessions",
+			"  colloid run -f compose.yaml app ./manage.py clearsessions\n" +
+			"  colloid run -f compose.yaml app pg_dump -h db > backup.sql",
 		Args:        cobra.MinimumNArgs(1),
 		Annotations: map[string]string{client.TakesWords: "true"},
 		RunE: func(command *cobra.Command, arguments []string) error {
@@ -52,6 +57,11 @@ networks and volumes, but not its ports or DNS names.`,
 			}
 			basis := block.Key()
 			flags.makeJob(a, &block, arguments)
+			token := rand.Text()
+			block.Spec.Client = workload.ClientDigest(token)
+			if !command.Flags().Changed("interactive") {
+				flags.input = !instances.HasTerminalInput(a)
+			}
 			if err := block.Spec.Validate(); err != nil {
 				return rejected(err.Error())
 			}
@@ -60,7 +70,7 @@ networks and volumes, but not its ports or DNS names.`,
 				return rejected(err.Error())
 			}
 			d.basis, d.pull = basis, flags.files.pull
-			return runJob(command.Context(), a, d, flags.keep)
+			return runJob(command.Context(), a, d, token, &flags)
 		},
 	}
 	flags.files.register(command)
@@ -71,6 +81,7 @@ networks and volumes, but not its ports or DNS names.`,
 	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
 	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
 	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
+	set.BoolVarP(&flags.input, "interactive", "i", false, "forward standard input even if it is a terminal; -i=false never does")
 	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
 	return command
 }
@@ -139,7 +150,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	}
 }
 
-func runJob(ctx context.Context, a *client.App, d desired, keep bool) error {
+func runJob(ctx context.Context, a *client.App, d desired, token string, flags *jobFlags) error {
 	all := []desired{d}
 	if err := complete(a, all, false); err != nil {
 		return err
@@ -158,8 +169,11 @@ func runJob(ctx context.Context, a *client.App, d desired, keep bool) error {
 	if err != nil {
 		return err
 	}
-	result := followJob(ctx, a, d.key)
-	if keep || a.With(func(s *client.Session) error {
+	job, result := awaitJob(ctx, a, d.key)
+	if result == nil {
+		result = instances.AttachJob(ctx, a, job, token, flags.input, exitNotRun)
+	}
+	if flags.keep || a.With(func(s *client.Session) error {
 		return s.Write(api.CodeDelete, api.WriteRequest{Expect: api.ExpectAny, Key: d.key})
 	}) != nil {
 		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
@@ -167,31 +181,37 @@ func runJob(ctx context.Context, a *client.App, d desired, keep bool) error {
 	return result
 }
 
-// followJob prints a job's output until it exits, and returns its exit code as an error.
-func followJob(ctx context.Context, a *client.App, key string) error {
+// jobPollInterval is how often "colloid run" checks whether its job has reached a cell.
+const jobPollInterval = 50 * time.Millisecond
+
+// awaitJob waits until a cell has accepted a job, and returns that instance.
+func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Replica, err error) {
 	var p progress
-	result := exit.Errorf(exitNotRun, "%s did not complete", client.NameOf(key))
-	f := instances.Follower{Reference: client.Reference{Workload: key, Index: -1}, Follow: true, Tail: -1}
-	f.Until = func(status *api.Status, w *api.WorkloadStatus) bool {
-		if w.State != "ended" && !p.failed(w) {
+	err = a.With(func(s *client.Session) error {
+		for ; ctx.Err() == nil; time.Sleep(jobPollInterval) {
+			status, err := s.Status(false)
+			if err != nil {
+				return err
+			}
+			w := client.FindWorkload(status, key)
+			if w == nil {
+				return exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
+			}
+			if p.failed(w) {
+				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
+			}
+			for i, instance := range w.Instances {
+				if instance.State == "starting" {
+					job = &client.Replica{Key: key, Index: i, Info: instance}
+					return nil
+				}
+			}
 			if w.State == "waiting" && w.Reason != p.line {
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}
-			return false
 		}
-		result = exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
-		for _, i := range w.Instances {
-			if i.Placed && i.ExitCode != nil && *i.ExitCode >= 0 {
-				result = exit.Silent(*i.ExitCode)
-			}
-		}
-		return true
-	}
-	if err := instances.ShowLogs(ctx, a, &f); ctx.Err() != nil {
 		return exit.Silent(exit.Interrupted)
-	} else if err != nil && f.Follow {
-		return err
-	}
-	return result
+	})
+	return job, err
 }

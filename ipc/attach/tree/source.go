@@ -24,8 +24,9 @@ const (
 
 // LeftOut counts the entries that a copy skipped.
 type LeftOut struct {
-	Special int // sockets, pipes and devices
-	Links   int // symlinks that point outside the tree
+	Special    int // sockets, pipes and devices
+	Links      int // symlinks that point outside the tree
+	Attributes int // entries that were copied without a setuid, setgid or sticky bit, an ACL or a user attribute
 }
 
 // String describes the skipped entries, or returns "" if there are none.
@@ -36,6 +37,9 @@ func (l LeftOut) String() string {
 	}
 	if l.Links > 0 {
 		parts = append(parts, fmt.Sprintf("%d links pointing outside the copied directory", l.Links))
+	}
+	if l.Attributes > 0 {
+		parts = append(parts, fmt.Sprintf("the special mode bits, ACLs or extended attributes of %d entries", l.Attributes))
 	}
 	if len(parts) == 0 {
 		return ""
@@ -101,6 +105,21 @@ func (s *sender) unreadable(name string, depth int, err error) error {
 	return fmt.Errorf("%s: %w", name, bare(err))
 }
 
+// countAttributes notes an open file or directory that has attributes which the archive does not carry.
+func (s *sender) countAttributes(file *os.File) {
+	info, err := file.Stat()
+	special := err == nil && info.Mode()&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky) != 0
+	var names [4096]byte
+	size, _ := unix.Flistxattr(int(file.Fd()), names[:]) // many file systems have none
+	for name := range strings.SplitSeq(string(names[:max(size, 0)]), "\x00") {
+		special = special || strings.HasPrefix(name, "user.") || strings.HasPrefix(name, "system.posix_acl_") ||
+			name == "security.capability"
+	}
+	if special {
+		s.left.Attributes++
+	}
+}
+
 func (s *sender) link(header *tar.Header, name, as string) error {
 	target, err := s.root.Readlink(name)
 	if err != nil {
@@ -137,6 +156,7 @@ func (s *sender) directory(header *tar.Header, name, as string, depth int) error
 	if err != nil {
 		return s.unreadable(name, depth, err)
 	}
+	s.countAttributes(directory)
 	list, err := directory.ReadDir(nestedMax + 1)
 	directory.Close()
 	if err != nil && err != io.EOF {
@@ -172,6 +192,7 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is no longer a regular file", name)
 	}
+	s.countAttributes(file)
 	var begin bytes.Buffer
 	n, err := io.Copy(&begin, io.LimitReader(file, peek))
 	if err == nil && n == peek && info.Size() <= n {

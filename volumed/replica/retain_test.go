@@ -1,0 +1,93 @@
+package replica
+
+import (
+	"fmt"
+	"os"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/volumepb"
+	"colloid.net/volumed/cas"
+)
+
+// commitAt adds a scheduled snapshot with the given time, and prunes.
+func commitAt(t *testing.T, r *Replica, version string, at time.Time) {
+	write(t, r, version)
+	c, err := r.scanner.Take(t.Context(), nil)
+	must(t, err)
+	must(t, r.extend(&volumepb.Header{Time: at.UnixNano(), Files: c.Files, Manifest: c.Manifest}), r.Prune(2, cas.Hash{}))
+}
+
+func TestCrashLoopDoesNotFlushSnapshots(t *testing.T) {
+	r := own(t, open(t, t.TempDir()), 1)
+	commit(t, r, "older", "")
+	commit(t, r, "good", "")
+	for n := range 8 {
+		commit(t, r, fmt.Sprint("crash", n), ReasonExit)
+		must(t, r.Prune(2, cas.Hash{}))
+	}
+	expect(t, r, "live=crash7 crash7 crash6 good older")
+}
+
+func TestHistoryIsKeptByTimeAndFollowsTheVolume(t *testing.T) {
+	r := own(t, open(t, t.TempDir()), 1)
+	r.HistoryHours = 2
+	midnight := time.Now().Truncate(day)
+	for _, clock := range []string{"1h", "1h50m", "2h", "2h50m", "3h", "3h50m", "4h", "4h1m", "4h2m", "4h3m"} {
+		offset, _ := time.ParseDuration(clock)
+		commitAt(t, r, clock, midnight.Add(offset))
+	}
+	expect(t, r, "live=4h3m 4h3m 4h2m 3h50m 2h50m")
+
+	added := open(t, t.TempDir())
+	added.HistoryHours = r.HistoryHours
+	must(t, added.Follow(t.Context(), dial(t, r, 1<<30), r.Head().ID), added.Prune(2, cas.Hash{}))
+	expect(t, added, "4h3m 3h50m 2h50m")
+
+	commitAt(t, r, "jump", midnight.AddDate(1, 0, 0))
+	expect(t, r, "live=jump jump 4h3m 3h50m")
+}
+
+func TestDefaultHistoryIsHourlyForADayAndDailyForAWeek(t *testing.T) {
+	var snapshots []*volumepb.Summary
+	end := time.Unix(0, 0).Add(100*day + 12*time.Hour)
+	for age := time.Minute; age < 20*day; age += 10 * time.Minute {
+		id := cas.Sum(fmt.Append(nil, age))
+		snapshots = append(snapshots, &volumepb.Summary{Id: id[:], Time: end.Add(-age).UnixNano(), Used: true})
+	}
+	var lastDay int
+	var oldest time.Duration
+	history := historyOf(snapshots, 7*24)
+	for _, s := range snapshots {
+		if age := end.Sub(time.Unix(0, s.Time)); history[cas.HashOf(s.Id)] {
+			if oldest = age; age < day {
+				lastDay++
+			}
+		}
+	}
+	if lastDay != 24 || oldest < 6*day || len(history) > 24+8 {
+		t.Errorf("%d snapshots are kept, %d of the last day, and the oldest is %v old", len(history), lastDay, oldest)
+	}
+}
+
+// Databases preallocate their files. Reading such a file makes ext4 and XFS report its unwritten part as data.
+func TestHandOverLeavesNoBranch(t *testing.T) {
+	directory := t.TempDir()
+	old := own(t, open(t, directory), 1)
+	write(t, old, "1")
+	file, err := os.Create(old.path("live/data/log"))
+	must(t, err, unix.Fallocate(int(file.Fd()), 0, 0, 1<<20), file.Close())
+	final := commit(t, old, "1", "")
+	must(t, old.Seal())
+
+	successor := open(t, t.TempDir())
+	must(t, successor.Follow(t.Context(), dial(t, old, 1<<30), final.ID))
+	commit(t, own(t, successor, 2), "2", "")
+
+	_, err = os.ReadFile(old.path("live/data/log"))
+	old = open(t, directory) // as after a reboot
+	must(t, err, old.Follow(t.Context(), dial(t, successor, 1<<30), successor.Head().ID))
+	expect(t, old, "2 1")
+}
