@@ -74,9 +74,9 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 		rows++
 		f.query(postgres, fmt.Sprintf(postgres.insert, rows)+" on conflict do nothing")
 	}
-	verify := func(fault string, cells []*cluster.Cell) {
+	verify := func(fault, state string) {
 		t.Helper()
-		f.served(cells, "ok", "degraded")
+		f.served(f.Running(), state)
 		if got := f.query(postgres, "select count(*) from t"); got != fmt.Sprint(rows) {
 			t.Fatalf("%s: %s of %d rows are left", fault, got, rows)
 		}
@@ -99,9 +99,12 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 	f.awaitOutput(f.others()[0], "its owner is down", "volumes")
 	time.Sleep(5 * time.Second)
 	f.must(f.owner.Heal())
-	verify("a network blip", f.Running())
+	verify("a network blip", "ok")
 
 	apply("failover_after 5s; max_loss 10s")
+	for _, cell := range f.others() {
+		f.awaitOutput(cell, `"max_loss_seconds": 10`, "volumes", "-o", "json")
+	}
 	reserve("reserve_mb 4000000000")
 	f.wait("the replicas to fall behind", func(context.Context) error {
 		if insert(); f.volumeStatus(f.owner).AtRisk.Duration() <= 10*time.Second {
@@ -116,12 +119,11 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 	time.Sleep(5 * time.Second)
 	f.must(f.owner.Heal())
 	apply("max_loss 2m")
-	verify("an outage while the replicas are stale", f.Running())
+	verify("an outage while the replicas are stale", "ok")
 
-	f.served(f.Running(), "ok")
 	insert()
 	f.shutDown()
-	verify("a clean shutdown", f.Running())
+	verify("a clean shutdown", "degraded")
 
 	f.run(f.owner, 0, "scale", "db=0", "--wait")
 	if left, _ := filepath.Glob(f.owner.VolumePath("db-0", "live/pg/data/postmaster.pid")); len(left) > 0 {
@@ -157,7 +159,7 @@ func TestRunDeliversEveryByte(t *testing.T) {
 	}
 	command.Process.Kill()
 	command.Wait()
-	c.awaitOutput("status", "signal 9")
+	c.awaitOutput("status", "exit 137")
 }
 
 func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
