@@ -174,8 +174,8 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 	if !r.copy {
 		e.queue = newInputQueue()
 	}
-	exit, err := e.start(job, r)
-	if err != nil {
+	var exit attach.Exit
+	if err := e.start(job, r); err != nil {
 		exit = attach.Exit{Code: codeNotFound, Reason: shorten(err.Error())}
 	} else {
 		exit = e.run()

@@ -49,10 +49,10 @@ type output struct {
 }
 
 // start sets up standard I/O and starts the command.
-func (e *execution) start(job *backend.Job, r *execRequest) (attach.Exit, error) {
+func (e *execution) start(job *backend.Job, r *execRequest) error {
 	config, binary, err := r.program(job)
 	if err != nil {
-		return attach.Exit{}, err
+		return err
 	}
 	if binary != nil {
 		defer binary.Close()
@@ -74,7 +74,7 @@ func (e *execution) start(job *backend.Job, r *execRequest) (attach.Exit, error)
 	if err != nil {
 		e.close()
 	}
-	return attach.Exit{}, err
+	return err
 }
 
 func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error) {

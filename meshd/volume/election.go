@@ -67,6 +67,7 @@ func (g *group) successor() wire.CellID {
 			return g.self
 		}
 	case !g.preparesTakeover() || !g.quietUntil.Reached(now) || g.host.Self().Booting:
+	case g.since(g.heard) < g.takeoverDelay(c):
 	case g.available(c.Owner) && (c.Policy == workload.FailoverAP || g.since(g.heard) < silenceMax):
 	case g.fitToTakeOver():
 		return g.self
@@ -77,12 +78,26 @@ func (g *group) successor() wire.CellID {
 // ownerIsSilent reports whether the owner's heartbeats have stopped, or have stopped asking for a lease.
 func (g *group) ownerIsSilent() bool { return g.since(g.heard) > answerTimeout }
 
+// forbidsTakeover reports whether failover is none. Like a longer failover_after, that takes effect even if it is
+// applied after the owner has failed.
+func (g *group) forbidsTakeover(c *config) bool {
+	return c.Policy == workload.FailoverNone || g.demand != nil && g.demand.policy == workload.FailoverNone
+}
+
+// takeoverDelay returns failover_after. A shorter value needs the owner's consent, because it holds a longer lease.
+func (g *group) takeoverDelay(c *config) time.Duration {
+	if g.demand != nil {
+		return max(c.delay(), time.Duration(g.demand.delay)*time.Second)
+	}
+	return c.delay()
+}
+
 // preparesTakeover reports whether this cell should get ready to replace the owner. It starts halfway through the
 // delay, and unpacks its snapshot before the election. That proves that it has the space, and lets an owner that
 // returns in the meantime continue.
 func (g *group) preparesTakeover() bool {
 	c := &g.want.Config
-	if c.Owner == g.self || !c.has(g.self) || c.Policy == workload.FailoverNone || g.since(g.heard) < c.delay()/2 {
+	if c.Owner == g.self || !c.has(g.self) || g.forbidsTakeover(c) || g.since(g.heard) < c.delay()/2 {
 		return false
 	}
 	if g.demand == nil { // no workload needs the volume, so risk no loss while the owner may still return

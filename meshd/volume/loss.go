@@ -70,11 +70,20 @@ func (g *group) currentAt(snapshot Position, taken int64) int64 {
 	return latest
 }
 
+// acceptedLoss returns max_loss. Only the owner updates the config, so a value that was applied during its absence
+// comes from the workloads.
+func (g *group) acceptedLoss(c *config) time.Duration {
+	if g.demand != nil {
+		return time.Duration(g.demand.maxLoss) * time.Second
+	}
+	return c.maxLoss()
+}
+
 // withinMaxLoss reports whether a takeover with this cell's head loses no more than the operator has accepted. The
 // answer is reliable once a majority has answered a poll, because every lease was granted by one of those cells.
 func (g *group) withinMaxLoss() bool {
 	head := g.head()
-	return time.Duration(g.exposure.leaseEnd-g.currentAt(head.Position, head.Time)) <= g.want.Config.maxLoss()
+	return time.Duration(g.exposure.leaseEnd-g.currentAt(head.Position, head.Time)) <= g.acceptedLoss(&g.want.Config)
 }
 
 // writesUntil returns the time after which the owner of a config cannot have written, according to the replicas'

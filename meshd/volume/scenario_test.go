@@ -59,6 +59,10 @@ var scenarios = map[string]string{
 		full a; cut b; 10m; off a; unsuited c; heal b; 10m; writer nobody`,
 	"a larger max_loss allows the takeover": `cells a b c; with max_loss 1h; 2m
 		full b c; 10m; off a; free b c; 125s; writer b; lost 11m`,
+	"so does one that is applied after the failure": `cells a b c; with; 2m
+		full b c; 10m; off a; free b c; 5m; writer nobody; with max_loss 1h; 5s; writer b`,
+	"an operator can call off a takeover": `cells a b c; with; 2m
+		off a; 1m; with failover_after 10m; 8m; writer nobody; with failover none; 5m; writer nobody; on a; 5s; lost 0s`,
 
 	"no cell takes a volume that it cannot run": `cells a b c; unsuited b c; with; 5m
 		cut a; 10m; writer nobody; alarm no replica can run; heal a; 5s; writer a; lost 0s`,

@@ -167,7 +167,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		return "unavailable"
 	case c.Epoch > 0 && !r.available(c.Owner) && !r.host.Self().Booting:
 		r.alarm("warning", "if it returns in time, nothing is lost",
-			"its owner is down; another cell takes over when that has lasted for %v", c.delay())
+			"its owner is down; another cell takes over when that has lasted for %v", r.takeoverDelay(c))
 		return "failover"
 	case r.reportOf(c.Owner).Behind && r.available(c.Owner):
 		r.alarm("critical", "check the replicas in `colloid volumes`; a failover would lose all later writes",
@@ -237,7 +237,7 @@ func (r reporter) takeoverObstacle() string {
 	switch {
 	case c.Tied:
 		return "the cell with its host directory is down"
-	case c.Policy == workload.FailoverNone:
+	case r.forbidsTakeover(c):
 		return "its owner is down and failover is none"
 	case c.count(holder) == 0:
 		return "its owner is down and no reachable replica has its data"
@@ -249,9 +249,9 @@ func (r reporter) takeoverObstacle() string {
 		return "its owner is down and no replica can run its workloads"
 	case c.count(hasSpace) == 0:
 		return "its owner is down and every replica that can run its workloads reports a problem"
-	case c.Policy == workload.FailoverQuorum && r.atRisk().Duration() > c.maxLoss():
+	case c.Policy == workload.FailoverQuorum && r.atRisk().To.Sub(r.atRisk().From) > r.acceptedLoss(c):
 		return fmt.Sprintf("its owner is down, and a takeover would lose the writes %v, more than the max_loss of %v",
-			r.atRisk(), c.maxLoss())
+			r.atRisk(), r.acceptedLoss(c))
 	}
 	return ""
 }
