@@ -67,7 +67,7 @@ type progress struct {
 
 func (w *worker) run() {
 	for w.begin() {
-		if !time.Now().Before(w.retry) || w.opened && w.requested() { // a move does not wait for the backoff
+		if !time.Now().Before(w.retry) || w.skipsBackoff() {
 			w.record(w.step())
 		}
 		if !w.begin() {
@@ -90,6 +90,13 @@ func (w *worker) run() {
 			w.retry = time.Time{}
 		}
 	}
+}
+
+// skipsBackoff reports whether a failed snapshot should be repeated early: because a move is waiting for it, or
+// because the last instance has exited, so that there is nothing to pause.
+func (w *worker) skipsBackoff() bool {
+	becameIdle := w.exited.Load() && w.users.unused()
+	return w.opened && (w.requested() || becameIdle)
 }
 
 // begin reads the desired state and reports whether the worker should go on.

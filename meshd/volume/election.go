@@ -57,22 +57,35 @@ func (g *group) nextEpoch() uint64 {
 
 // successor returns the cell for which this one should win an epoch now, or 0.
 func (g *group) successor() wire.CellID {
-	c, now := &g.want.Config, g.host.Now()
-	switch {
-	case g.lead != nil && g.lead.readyToHandOver():
+	c := &g.want.Config
+	if g.lead != nil && g.lead.readyToHandOver() {
 		return g.lead.move.to
-	case c.Owner == g.self:
-		// A failed election has left votes behind that block the lease.
-		if !g.unfit() && (g.want.Promised > c.Epoch || g.lead != nil && g.lead.outvoted) {
+	}
+	if c.Owner != g.self {
+		if g.preparesTakeover() && g.hasWaitedForOwner() && g.fitToTakeOver() {
 			return g.self
 		}
-	case !g.preparesTakeover() || !g.quietUntil.Reached(now) || g.host.Self().Booting:
-	case g.since(g.heard) < g.takeoverDelay(c):
-	case g.available(c.Owner) && (c.Policy == workload.FailoverAP || g.since(g.heard) < silenceMax):
-	case g.fitToTakeOver():
+		return 0
+	}
+	// A failed election leaves votes behind that block the lease until the owner wins a later epoch.
+	outvoted := g.lead != nil && g.lead.outvoted
+	if !g.unfit() && (outvoted || g.want.Promised > c.Epoch) {
 		return g.self
 	}
 	return 0
+}
+
+// hasWaitedForOwner reports whether the owner has had all the time that it is owed.
+func (g *group) hasWaitedForOwner() bool {
+	c, silence := &g.want.Config, g.since(g.heard)
+	if silence < g.takeoverDelay(c) || !g.quietUntil.Reached(g.host.Now()) || g.host.Self().Booting {
+		return false
+	}
+	if !g.available(c.Owner) {
+		return true
+	}
+	// Other cells still reach the owner. Under ap it is not fenced, so replacing it would only add a second writer.
+	return c.Policy != workload.FailoverAP && silence >= silenceMax
 }
 
 // ownerIsSilent reports whether the owner's heartbeats have stopped, or have stopped asking for a lease.
@@ -81,7 +94,8 @@ func (g *group) ownerIsSilent() bool { return g.since(g.heard) > answerTimeout }
 // forbidsTakeover reports whether failover is none. Like a longer failover_after, that takes effect even if it is
 // applied after the owner has failed.
 func (g *group) forbidsTakeover(c *config) bool {
-	return c.Policy == workload.FailoverNone || g.demand != nil && g.demand.policy == workload.FailoverNone
+	justApplied := g.demand != nil && g.demand.policy == workload.FailoverNone
+	return c.Policy == workload.FailoverNone || justApplied
 }
 
 // takeoverDelay returns failover_after. A shorter value needs the owner's consent, because it holds a longer lease.
@@ -97,7 +111,8 @@ func (g *group) takeoverDelay(c *config) time.Duration {
 // returns in the meantime continue.
 func (g *group) preparesTakeover() bool {
 	c := &g.want.Config
-	if c.Owner == g.self || !c.has(g.self) || g.forbidsTakeover(c) || g.since(g.heard) < c.delay()/2 {
+	isFollower := c.Owner != g.self && c.has(g.self)
+	if !isFollower || g.forbidsTakeover(c) || g.since(g.heard) < c.delay()/2 {
 		return false
 	}
 	if g.demand == nil { // no workload needs the volume, so risk no loss while the owner may still return
@@ -215,10 +230,13 @@ func (g *group) vote(from wire.CellID, m *message) {
 	if m.Epoch < g.nextEpoch() && g.want.Vote != ballot {
 		reply.Floor = g.nextEpoch()
 	}
-	// A working owner never votes for another cell. The incumbent's head may be older than a snapshot that its
-	// predecessor never committed.
-	reply.Granted = reply.Floor == 0 && *c == m.Config && g.mayVoteFor(from) && (c.Owner != g.self || g.unfit()) &&
-		(!m.Head.before(g.head().Position) || from == c.Owner && g.head().Ballot != c.Ballot)
+	isCurrent := reply.Floor == 0 && *c == m.Config
+	isWorkingOwner := c.Owner == g.self && !g.unfit()
+	mayVote := !isWorkingOwner && g.mayVoteFor(from)
+	// The incumbent's head may be older than a snapshot that its predecessor never committed.
+	isIncumbent := from == c.Owner && g.head().Ballot != c.Ballot
+	hasData := isIncumbent || !m.Head.before(g.head().Position)
+	reply.Granted = isCurrent && mayVote && hasData
 	if !reply.Granted || m.Kind == kindPoll {
 		g.send(from, reply)
 		return

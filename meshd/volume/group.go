@@ -158,7 +158,10 @@ func (g *group) step() {
 		g.answered = a
 		g.workloads.VolumesChanged()
 	}
-	if g.stored() || g.reportOf(g.self).cell != 0 || g.listed && g.demand != nil && a.owner == 0 {
+	holdsReplica := g.stored() || g.reportOf(g.self).cell != 0
+	// Until a cell has claimed the volume, no message would wake this group.
+	awaitsOwner := g.listed && g.demand != nil && a.owner == 0
+	if holdsReplica || awaitsOwner {
 		g.wake(now.Add(heartbeatInterval))
 	}
 }

@@ -83,8 +83,11 @@ func (l *leader) current(id wire.CellID) bool {
 // holds reports whether a replica answers and has the committed snapshot or a later one of this epoch.
 func (l *leader) holds(id wire.CellID) bool {
 	ack := &l.peer(id).ack
-	return id == l.self || l.responsive(id) && !ack.Damaged && ack.Head.Ballot == l.saved.Config.Ballot &&
-		!ack.Head.before(l.commit.Position)
+	if id == l.self {
+		return true
+	}
+	isRecent := ack.Head.Ballot == l.saved.Config.Ballot && !ack.Head.before(l.commit.Position)
+	return l.responsive(id) && !ack.Damaged && isRecent
 }
 
 // settled reports whether the previous config can no longer win an election.
@@ -168,7 +171,9 @@ func (l *leader) renew() {
 		if p := l.peer(id); id != l.self {
 			p.lease = min(p.lease, longest)
 			grants = append(grants, p.lease)
-			answered = answered || p.granted >= l.awake && p.granted != 0
+			if p.granted != 0 && p.granted >= l.awake {
+				answered = true
+			}
 		}
 	}
 	l.lease = min(l.lease, longest)
@@ -231,7 +236,10 @@ func (l *leader) advanceCommit() {
 		l.commit = head
 	}
 	for _, id := range append(c.members(), l.learner) {
-		if id != 0 && id != l.self && (c.has(id) && l.want.Config.has(id) || len(c.members()) == 1) && l.holds(id) {
+		// A replica that is being removed does not count, and a learner only if it will be the second replica.
+		staysMember := c.has(id) && l.want.Config.has(id)
+		isPeer := id != 0 && id != l.self
+		if isPeer && (staysMember || len(c.members()) == 1) && l.holds(id) {
 			l.commit = l.peer(id).ack.Head
 		}
 	}

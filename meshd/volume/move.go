@@ -122,7 +122,8 @@ func (l *leader) sealingFailed() bool {
 	if m.reason == givingBack && l.deposedOwner() != m.to { // an instance was faster
 		return true
 	}
-	failing := l.peer(m.to).ack.Failing || !l.sealed() && l.local.Problem != ""
+	cannotSeal := !l.sealed() && l.local.Problem != ""
+	failing := cannotSeal || l.peer(m.to).ack.Failing
 	return failing && l.since(m.since) > learnerTimeout && !l.readyToHandOver()
 }
 

@@ -136,7 +136,8 @@ func (c *config) count(condition func(wire.CellID) bool) (n int) {
 // exclusive reports whether every election under this config needs the owner's vote.
 func (c *config) exclusive() bool {
 	n := len(c.members())
-	return n == 1 || c.Policy == workload.FailoverNone || c.Policy == workload.FailoverQuorum && n == 2
+	majorityNeedsOwner := c.Policy == workload.FailoverQuorum && n == 2
+	return n == 1 || c.Policy == workload.FailoverNone || majorityNeedsOwner
 }
 
 // durable is the state that volumed stores beside the data. Nothing is sent or published before it is saved.

@@ -370,8 +370,11 @@ func isManual(reason string) bool { return reason != "" && reason != ReasonExit 
 // Snapshot captures the live directory. It adds no automatic snapshot if nothing has changed.
 func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason string) (*snapshot.Capture, error) {
 	c, err := r.scanner.Take(ctx, freeze)
-	if head := r.Head(); err != nil || !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+	if err != nil {
 		return c, err
+	}
+	if head := r.Head(); !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
+		return c, nil
 	}
 	err = r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
 		Reason: reason})

@@ -155,7 +155,8 @@ func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 	timed := historyOf(history.GetSnapshots(), r.HistoryHours)
 	for _, summary := range history.GetSnapshots() {
 		id := cas.HashOf(summary.Id)
-		if wanted := timed[id] || isManual(summary.Reason) && !summary.Branch; wanted && r.find(id) == nil {
+		wanted := !summary.Branch && (timed[id] || isManual(summary.Reason))
+		if wanted && r.find(id) == nil {
 			older, err := r.Fetch(peer, id)
 			if err != nil || older.In(s.Lineage) && newestFirst(s, older) < 0 && r.add(older) != nil {
 				break
