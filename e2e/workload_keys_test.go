@@ -164,10 +164,15 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 	apply("double", "replicas 2; oversubscribe true; constraint zone=a; arch "+runtime.GOARCH)
 	apply("low", "cpu 600m; stop_signal CONT; stop_grace 1s")
 	f.awaitReadyCount("spread.low", 1)
+	for _, name := range []string{"a", "b", "c"} {
+		apply(name, "cpu 600m")
+	}
 	apply("high", "cpu 600m; priority 1")
+	f.awaitReadyCount("spread.high", 0)
+	apply("low", "cpu 600m; stop_signal CONT; stop_grace 1s; replicas 0") // the highest priority gets the room
 	f.awaitReadyCount("spread.high", 1)
 	if log, _ := os.ReadFile(filepath.Join(f.Cells[0].Directory, "runnerd", "audit.log")); !bytes.Contains(log, []byte("grace 1s")) {
-		t.Errorf("the preempted instance did not get its grace period:\n%s", log)
+		t.Errorf("the stopped instance did not get its grace period:\n%s", log)
 	}
 	for name, n := range map[string]int{"elsewhere": 0, "foreign": 0, "single": 1, "double": 2, "low": 0} {
 		f.awaitReadyCount("spread."+name, n)

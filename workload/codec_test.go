@@ -273,7 +273,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 		t.Error("computing the digest changed the specification")
 	}
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
-		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "DependsOn": true,
+		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true}
 	for i := range reflect.TypeFor[Spec]().NumField() {

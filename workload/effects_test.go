@@ -25,6 +25,7 @@ var effects = map[string]string{
 	"TestSafety_PinnedReplicaWaitsForItsCell":      "no_failover",
 	"TestJobs_DependenciesOrderStartsAndUpdates":   "depends_on",
 	"TestJobs_ScheduleRunsOncePerPeriod":           "schedule",
+	"TestPlacement_AvoidSeparatesWorkloads":        "avoid",
 	"TestPlacement_GroupSharesACell":               "group",
 	"TestVolumePartitionByPolicy":                  "failover",
 	"TestVolumeShortFaultsLoseNothing":             "failover_after",

@@ -67,6 +67,7 @@ func (s *Spec) lines() []line {
 	for _, d := range s.DependsOn {
 		w.put("depends_on", d.Name, d.Condition.String())
 	}
+	w.putIf(len(s.Avoid) > 0, "avoid", s.Avoid...)
 	s.networkLines(&w)
 	w.putIf(s.CPUMillicores != 0, "cpu", formatCPU(s.CPUMillicores))
 	w.putIf(s.MemoryMiB != 0, "mem", formatUnits(s.MemoryMiB, memoryUnits))

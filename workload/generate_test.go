@@ -218,7 +218,7 @@ func drawPolicies(t *rapid.T, s *Spec) {
 func fullJob() *Spec {
 	return &Spec{
 		Runtime: RuntimeOCI, Image: "a", Replicas: 1, Project: "shop", Job: true, Restart: RestartNever, Schedule: "@daily",
-		EveryCell: true, DependsOn: []Dependency{{"db", ConditionHealthy}}, StopSignal: 3,
+		EveryCell: true, DependsOn: []Dependency{{"db", ConditionHealthy}}, Avoid: []string{"db"}, StopSignal: 3,
 		Container: Container{
 			ShmMiB: 128, Tmpfs: []Tmpfs{{"/t", 1, 0o700}}, Ulimits: []Ulimit{{"core", 1, Unlimited}}, WorkDir: "/w",
 			Hostname: "h", Init: true, Sysctls: []string{"net.a=1"}, CapAdd: []string{"KILL"}, CapDrop: []string{"ALL"},

@@ -71,7 +71,24 @@ func readDependsOn(r *blockReader, s *syntax.Statement) {
 	r.spec.DependsOn = append(r.spec.DependsOn, d)
 }
 
+// AvoidMax limits the workloads that one workload avoids.
+const AvoidMax = 16
+
+func readAvoid(r *blockReader, s *syntax.Statement) { r.spec.Avoid = texts(s.Arguments) }
+
+func (s *Spec) checkAvoid(l *problems) {
+	if len(s.Avoid) > AvoidMax {
+		l.need(false, "avoid", "%d workloads, expected at most %d", len(s.Avoid), AvoidMax)
+		return
+	}
+	for i, name := range s.Avoid {
+		l.need(ValidName(name), "avoid", "invalid name %q, expected a workload name without its kind", name)
+		l.need(!slices.Contains(s.Avoid[:i], name), "avoid", "%q is given twice; remove one", name)
+	}
+}
+
 func (s *Spec) checkScheduling(l *problems) {
+	s.checkAvoid(l)
 	l.need(!s.Job || s.Restart != RestartAlways, "restart", "a job runs to completion, expected never or on-failure")
 	l.need(!s.Job || s.Stateful == (len(s.Volumes) > 0), "", "wrong stateful flag; it must be set if and only if the job "+
 		"has volumes")

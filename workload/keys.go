@@ -82,6 +82,7 @@ func init() {
 		"cap_drop":           {"NAME...", 1, many, false, readCapDrop},
 		"stop_signal":        {"SIGNAL", 1, 1, false, readStopSignal},
 		"schedule":           {"CRON", 1, 5, false, readSchedule},
+		"avoid":              {"NAME...", 1, many, false, readAvoid},
 		"depends_on":         {"NAME [started|healthy|completed]", 1, 2, true, readDependsOn},
 	}
 }

@@ -84,6 +84,7 @@ var recordCodecs = []recordCodec{
 			s.Volumes[i].ReadOnly = true
 		}
 	}},
+	listRecord(0xbb, func(s *Spec) *[]string { return &s.Avoid }),
 	{0xc8, encodeIngress, decodeIngress},
 	// VIP in front of the edges: index
 	{0xc9, func(w *tlvWriter, kind byte, s *Spec) {

@@ -184,8 +184,9 @@ type Spec struct {
 	Run        uint32 // set by meshd in place of Schedule: the run of this instance, in minutes since 1970
 	EveryCell  bool   // one instance on every eligible cell; Replicas is then 1
 	DependsOn  []Dependency
-	Project    string // groups workloads in the CLI; the name of a Compose project
-	Generation uint8  // incremented by `colloid restart` to replace the instances; not part of the configuration text
+	Avoid      []string // names of workloads with which this one must not share a cell
+	Project    string   // groups workloads in the CLI; the name of a Compose project
+	Generation uint8    // incremented by `colloid restart` to replace the instances; not part of the configuration text
 	// Client is set by `colloid run`: the ClientDigest of a token. The job starts when a client presents that token,
 	// and then has the client's standard streams instead of a log. It is not part of the configuration text.
 	Client string

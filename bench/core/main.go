@@ -21,7 +21,7 @@ func main() {
 		measure func()
 	}{
 		{"store", measureStore}, {"antientropy", measureAntiEntropy}, {"gossip", measureGossip},
-		{"placement", measurePlacement}, {"simulator", measureSimulator}, {"receive", measureReceive},
+		{"simulator", measureSimulator}, {"receive", measureReceive},
 	} {
 		if *only == "" || *only == part.name {
 			part.measure()

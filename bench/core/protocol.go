@@ -1,18 +1,13 @@
 package main
 
 import (
-	"fmt"
 	"log"
-	"slices"
 	"syscall"
 	"time"
 
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 const largeStore = 100_000
@@ -85,51 +80,6 @@ func differ(keys int) (bytes, seconds float64) {
 		began = w.Now()
 	}
 	return float64(last - before), (w.Now() - began - time.Second).Seconds()
-}
-
-// measurePlacement places 100,000 replicas on 1,000 cells, and again after one of them died.
-func measurePlacement() {
-	cells := make([]placement.Cell, 1000)
-	for i := range cells {
-		cells[i] = placement.Cell{
-			ID: wire.CellID(uint64(i+1) * 0x9e3779b97f4a7c15), Flags: schema.FlagProcess,
-			Capacity: schema.CellCapacity{CPUMillicores: 64000, MemoryMiB: 1 << 18},
-		}
-	}
-	slices.SortFunc(cells, func(a, b placement.Cell) int {
-		if a.ID < b.ID {
-			return -1
-		}
-		return 1
-	})
-	const replicas = 3
-	workloads := make([]placement.Workload, 100_000/replicas+1)
-	for i := range workloads {
-		spec := &workload.Spec{
-			Runtime: workload.RuntimeProcess, Replicas: replicas, Image: "/bin/web", CPUMillicores: 100, MemoryMiB: 64,
-		}
-		workloads[i] = placement.Workload{
-			Key: fmt.Sprintf("spread.w%d", i), KeyHash: uint64(i+1) * 0xd1b54a32d192ed03, Spec: spec, Digest: 1,
-		}
-	}
-	slices.SortFunc(workloads, func(a, b placement.Workload) int {
-		if a.KeyHash < b.KeyHash {
-			return -1
-		}
-		return 1
-	})
-	var replace []float64
-	bench("place_100k_on_1000_s", medianOf(func() float64 {
-		planner := placement.NewPlanner(1, 2)
-		begin := time.Now()
-		planner.Compute(cells, workloads)
-		took := time.Since(begin).Seconds()
-		begin = time.Now()
-		planner.Compute(slices.Delete(slices.Clone(cells), 500, 501), workloads)
-		replace = append(replace, milliseconds(begin))
-		return took
-	}))
-	bench("replace_after_death_ms", median(replace))
 }
 
 // measureSimulator reports the simulated seconds of a 50-cell cluster per CPU second.

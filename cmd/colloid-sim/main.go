@@ -55,12 +55,13 @@ type arguments struct {
 	set    string
 	count  int
 	jobs   int
+	shrink bool
 }
 
 // Flags that apply only to a single scenario, or only to a set.
 var (
 	ofOne = []string{"cells", "hours", "faults", "trace"}
-	ofSet = []string{"count", "jobs"}
+	ofSet = []string{"count", "jobs", "shrink"}
 )
 
 func parse() *arguments {
@@ -73,6 +74,7 @@ func parse() *arguments {
 	flag.StringVar(&a.set, "set", "", "seed set: ci, or long to run until interrupted")
 	flag.IntVar(&a.count, "count", 0, "number of seeds to run with -set (0 uses the set's default)")
 	flag.IntVar(&a.jobs, "jobs", runtime.GOMAXPROCS(0), "number of parallel scenarios with -set")
+	flag.BoolVar(&a.shrink, "shrink", true, "shrink the first failure of a set, which takes hundreds of runs")
 	flag.Parse()
 	switch {
 	case flag.NArg() > 0:

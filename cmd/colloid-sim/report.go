@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -84,6 +86,7 @@ func (a *arguments) many(ctx context.Context, count int) int {
 	workers.Wait()
 	t.show()
 	fmt.Printf("hash %016x\n", t.hash)
+	t.showCounts()
 	whole := a.set == "ci" && a.count == 0
 	switch {
 	case len(t.failed) > 0:
@@ -122,7 +125,7 @@ func (t *tally) add(ctx context.Context, a *arguments, scenario sim.Scenario, re
 	}
 	if result.Failure != nil {
 		t.failed = append(t.failed, scenario.Seed)
-		if len(t.failed) == 1 {
+		if len(t.failed) == 1 && a.shrink {
 			a.report(ctx, scenario, result.Failure)
 		} else {
 			a.fail(scenario, result.Failure)
@@ -131,6 +134,13 @@ func (t *tally) add(ctx context.Context, a *arguments, scenario sim.Scenario, re
 	if time.Since(t.reported) > 10*time.Second {
 		t.reported = time.Now()
 		t.show()
+	}
+}
+
+// showCounts prints how often each rule was checked and each step taken, and how many seeds used each exemption.
+func (t *tally) showCounts() {
+	for _, name := range slices.Sorted(maps.Keys(t.examined)) {
+		fmt.Printf("%12d  %s\n", t.examined[name], name)
 	}
 }
 

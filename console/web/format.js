@@ -10,7 +10,7 @@ const restartWindow = 15 * 60000;
 // A state that is missing here is drawn as unknown, never as healthy.
 const tones = {
   good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed'],
-  busy: ['starting', 'updating', 'pending', 'draining', 'moving', 'leaving', 'info'],
+  busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
     'down', 'denied', 'ejected', 'expired', 'revoked'],

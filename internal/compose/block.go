@@ -91,9 +91,23 @@ func (s *service) extend() {
 				s.fail(extension+"."+key, "expected one line of arguments, or a list of such lines")
 				continue
 			}
+			if key == "avoid" {
+				text = s.workloadNames(text)
+			}
 			s.lines = append(s.lines, line{extension + "." + key, key, text})
 		}
 	}
+}
+
+// workloadNames replaces the names of the project's services in a list with the names of their workloads.
+func (s *service) workloadNames(list string) string {
+	names := strings.Fields(list)
+	for i, name := range names {
+		if _, isService := s.project.model.Services[name]; isService {
+			names[i] = s.project.WorkloadName(name)
+		}
+	}
+	return strings.Join(names, " ")
 }
 
 func (s *service) text() string {

@@ -55,6 +55,7 @@ func TestKeysAreTranslated(t *testing.T) {
 		{`healthcheck: {test: a b, interval: 90s, retries: 5}`, `health exec /bin/sh -c "a b" interval=1m30s timeout=30s failures=5`},
 		{`healthcheck: {disable: true}, restart: "no"`, "health none|restart never"},
 		{`deploy: {replicas: 3, resources: {limits: {cpus: "0.3", memory: 1G}}}`, "replicas 3|oversubscribe true|cpu 300m|mem 1024mb"},
+		{`deploy: {placement: {max_replicas_per_node: 1, constraints: ["node.hostname != a"]}}`, "constraint hostname!=a"},
 		{`deploy: {mode: global, placement: {constraints: ["node.labels.zone == a"]}}`, "replicas all|constraint zone=a"},
 		{`deploy: {update_config: {failure_action: rollback, delay: 1500ms}}`, "update rollback=true min_ready=2s"},
 		{`ulimits: {nofile: 9, memlock: {soft: -1, hard: -1}}, shm_size: 1g`, "ulimit nofile 9:9|ulimit memlock -1:-1|shm_size 1024mb"},

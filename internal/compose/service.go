@@ -140,10 +140,13 @@ func (s *service) placement() {
 		"deploy.replicas", "oversubscribe", "true")
 	for _, constraint := range s.Deploy.Placement.Constraints {
 		const key = "deploy.placement.constraints"
-		if label, ok := strings.CutPrefix(strings.ReplaceAll(constraint, " ", ""), "node.labels."); ok {
-			s.put(key, "constraint", strings.Replace(label, "==", "=", 1))
+		text := strings.Replace(strings.ReplaceAll(constraint, " ", ""), "==", "=", 1)
+		if label, ok := strings.CutPrefix(text, "node.labels."); ok {
+			s.put(key, "constraint", label)
+		} else if strings.HasPrefix(text, "node.hostname=") || strings.HasPrefix(text, "node.hostname!=") {
+			s.put(key, "constraint", strings.TrimPrefix(text, "node."))
 		} else {
-			s.fail(key, "%q is not a label; start cells with --label NAME=VALUE and use node.labels.NAME", constraint)
+			s.fail(key, "%q is not a label; use node.hostname, or label the cells and use node.labels.NAME", constraint)
 		}
 	}
 	switch strings.TrimPrefix(s.Platform, "linux/") {

@@ -153,7 +153,7 @@ func TestWritesAreChecked(t *testing.T) {
 		{"", spec(t, 1), "1 to 96"},
 		{strings.Repeat("x", 97), spec(t, 1), "1 to 96"},
 		{"health." + n.ID().String() + ".status", spec(t, 1), "read-only"},
-		{"ep." + n.ID().String() + ".web", spec(t, 1), "read-only"},
+		{"ep." + n.ID().String() + ".web.0.spr", spec(t, 1), "read-only"},
 		{"join.window", []byte("locked"), "read-only"},
 		{"note.a", []byte("x"), "not a workload key"},
 		{"spread.UPPER", spec(t, 1), "a-z"},

@@ -33,7 +33,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 		for _, n := range w.Nodes() {
 			ready, conflicts := "", 0
 			for _, m := range w.Nodes() {
-				register, found := n.Cell().Store().Get([]byte(schema.EndpointKey(m.ID(), "web")))
+				register, found := n.Cell().Store().Get([]byte(m.EndpointKey("spread.web")))
 				if !found {
 					continue
 				}

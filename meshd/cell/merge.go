@@ -57,12 +57,13 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.authority.Unsigned(record.Name)
 	}
 	if outcome.Changed {
-		c.changed(record.Name, change{from: from, spread: c.lifecycle.Phase() != Booting && c.mayForward(record)})
+		spread := c.lifecycle.Phase() != Booting
+		c.changed(record.Name, change{from: from, spread: spread, late: spread && !c.mayForward(record)})
 	}
 	return outcome
 }
 
-// mayForward applies the per-actor gossip rate limit. Records over the limit spread by anti-entropy. Status records are
+// mayForward applies the per-actor gossip rate limit. Records over the limit are forwarded late. Status records are
 // exempt because placement depends on them.
 func (c *Cell) mayForward(record *wire.Record) bool {
 	if c.junk.flooded(c.now) && !c.junk.byMember(record.Name, record.Entries) {
@@ -91,6 +92,7 @@ type change struct {
 	end    int // end offset of the name in changes.text
 	from   wire.CellID
 	spread bool // gossip it to peers other than its source
+	late   bool // its writer has exceeded the rate limit
 }
 
 // changes is the queue processed at the end of each input. Gossip follows the view updates so that it includes members
@@ -132,7 +134,9 @@ func (c *Cell) processChanges() {
 		if note.from != 0 && schema.ReclaimedBy(name, c.config.Self) && c.schedule.reclaim == 0 {
 			c.schedule.reclaim = c.now.Add(reclaimAfter)
 		}
-		if note.spread {
+		if note.late {
+			c.gossip.QueueLate(c.now, name, note.from)
+		} else if note.spread {
 			c.gossip.Queue(c.now, name, note.from)
 		}
 	}

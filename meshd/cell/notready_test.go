@@ -10,7 +10,6 @@ import (
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/sim"
-	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -59,7 +58,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 			}
 		}
 		value := func() []byte {
-			register, _ := other.Cell().Store().Get([]byte(schema.EndpointKey(host.ID(), "web")))
+			register, _ := other.Cell().Store().Get([]byte(host.EndpointKey("spread.web")))
 			return slices.Clone(register.Entries())
 		}
 		before := value()

@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/helpers/runnerclient"
 	"colloid.net/workload"
 	"golang.org/x/sys/unix"
@@ -136,7 +137,10 @@ func TestReadyContainersHaveNames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	instance := &runnerpb.Instance{Id: &runnerpb.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}, Key: "spread.web",
+	r.set("spread.web", spec)
+	var hash uint64
+	r.inspect(func(c *cell.Cell) { hash = c.Store().Hash([]byte("spread.web")) })
+	instance := &runnerpb.Instance{Id: &runnerpb.InstanceID{KeyHash: hash, Digest: spec.InstanceDigest()}, Key: "spread.web",
 		State: runnerpb.InstanceState_INSTANCE_STARTING, Spec: encoded, Address: []byte{10, 64, 0, 2}}
 	report := func() {
 		f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: instance}})

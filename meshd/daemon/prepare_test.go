@@ -85,8 +85,8 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	prepared(ahead.Id, "no such\x1b image"+strings.Repeat("!", 1000))
 	eventually(t, "the failure is known", func() (known bool) {
 		r.inspect(func(c *cell.Cell) {
-			p, ok := r.daemon.assembly.Orchestrator.Preparation(reconcile.InstanceID{KeyHash: ahead.Id.KeyHash, Digest: ahead.Id.Digest})
-			known = ok && strings.HasPrefix(p.Failure, "no such? image!!!") && len(p.Failure) == 200
+			_, failure, ok := r.daemon.assembly.Orchestrator.Prefetched(reconcile.InstanceID{KeyHash: ahead.Id.KeyHash, Digest: ahead.Id.Digest})
+			known = ok && strings.HasPrefix(failure, "no such? image!!!") && len(failure) == 200
 		})
 		return known
 	})

@@ -1,8 +1,8 @@
 package network
 
 import (
+	"cmp"
 	"fmt"
-	"maps"
 	"net/netip"
 	"reflect"
 	"slices"
@@ -52,7 +52,7 @@ func (c *Controller) edgeService(self wire.CellID, v VIP) *service {
 				rank = preferred // NAT would hide the client's address from any other edge
 			}
 			s.instances = append(s.instances, instance{
-				cell: e.Cell, address: clusternet.Gateway(p.claim.Subnet), ipv6: p.claim.IPv6, rank: rank,
+				cell: e.Cell, spec: s.spec, address: clusternet.Gateway(p.claim.Subnet), ipv6: p.claim.IPv6, rank: rank,
 			})
 		}
 	}
@@ -64,29 +64,36 @@ var endpointStates = map[rank]string{
 	unready: api.EndpointPending,
 }
 
-// RouteEndpoints returns a workload's instances, with the addresses at which this host reaches one of their ports.
+// RouteEndpoints returns the instances of a workload, with the addresses at which this host reaches them for a route.
 // Those on dead cells are included, because only their meshd may be down.
-func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, port uint16) []api.RouteEndpoint {
+func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route workload.Ingress) []api.RouteEndpoint {
 	list := []api.RouteEndpoint{}
-	for _, cell := range slices.Sorted(maps.Keys(c.endpoints[name])) {
-		if m, known := c.host.Member(cell); !known || m.State == schema.Gone {
+	for _, i := range c.workloads.Endpoints(name) {
+		if m, known := c.host.Member(i.Cell); !known || m.State == schema.Gone || i.State == schema.EndpointExited {
 			continue
 		}
-		for _, i := range c.endpoints[name][cell].Instances {
-			if i.State == schema.EndpointExited {
-				continue
-			}
-			e := api.RouteEndpoint{
-				ID: fmt.Sprintf("%s-%d-%x", cell, i.Slot, i.Digest), Cell: cell.String(),
-				State: endpointStates[rankOf(i.State, min(c.observe(cell).health, suspected))],
-			}
-			if address := c.addressOf(cell, i, spec, port); address.IsValid() {
-				e.Address = address.String()
-			}
-			list = append(list, e)
+		e := api.RouteEndpoint{
+			ID: fmt.Sprintf("%s-%d-%x", i.Cell, i.Slot, i.Digest), Cell: i.Cell.String(),
+			State: endpointStates[rankOf(i.State, min(c.observe(i.Cell).health, suspected))],
 		}
+		running := cmp.Or(i.Spec, spec)
+		if address := c.addressOf(i.Cell, i.EndpointInstance, running, routePort(running, spec, route)); address.IsValid() {
+			e.Address = address.String()
+		}
+		list = append(list, e)
 	}
 	return list
+}
+
+// routePort returns the port on which a running revision serves a route of the desired one.
+func routePort(running, desired *workload.Spec, route workload.Ingress) uint16 {
+	declared := slices.ContainsFunc(desired.Ports, func(p workload.Port) bool { return p.Container == route.Port })
+	for _, old := range running.Ingress {
+		if !declared && old.Name() == route.Name() {
+			return old.Port
+		}
+	}
+	return portIn(running, desired, route.Port, workload.TCP)
 }
 
 // addressOf prefers the cluster network and falls back to a published port. A peer's record cannot name an address

@@ -42,8 +42,8 @@ type Config struct {
 type Workloads interface {
 	// Specs returns them by key, in key order.
 	Specs() iter.Seq2[string, *workload.Spec]
-	// LocalEndpoint returns this cell's instances of a workload, even if they are not published yet.
-	LocalEndpoint(name string) schema.CellEndpoint
+	// Endpoints returns the instances of a workload, including local ones that are not published yet.
+	Endpoints(name string) []controller.Endpoint
 }
 
 // Controller implements controller.Controller.
@@ -57,8 +57,9 @@ type Controller struct {
 
 	// Views of the store.
 	claims    map[wire.CellID]schema.CellNetwork
-	recorded  map[string]uint32 // service addresses by workload name
-	endpoints map[string]map[wire.CellID]schema.CellEndpoint
+	recorded  map[string]uint32                // service addresses by workload name
+	endpoints map[string][]controller.Endpoint // by workload name
+	outdated  map[string]struct{}              // names whose endpoints have changed since
 
 	own      schema.CellNetwork // Subnet is 0 while this cell is not in the network
 	peers    []*peer            // in ID order
@@ -67,6 +68,7 @@ type Controller struct {
 	pending  map[record]clock.Instant // when each pending record is due to be written
 	table    *dns.Table
 	vips     []VIP
+	targets  []uint16 // the port to which each VIP is forwarded
 	edges    []Edge
 
 	movedFrom  uint32 // subnet lost in a clash while it was in use
@@ -89,7 +91,7 @@ func (c *Controller) Registration() controller.Registration {
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
 	c.claims, c.recorded = map[wire.CellID]schema.CellNetwork{}, map[string]uint32{}
-	c.endpoints = map[string]map[wire.CellID]schema.CellEndpoint{}
+	c.endpoints, c.outdated = map[string][]controller.Endpoint{}, map[string]struct{}{}
 	c.peers, c.bySubnet, c.services, c.pending, c.table = nil, nil, nil, nil, nil
 	c.due, c.polls = clock.Never, clock.Never
 	c.changed()
@@ -111,14 +113,11 @@ func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 		address, ok := netip.AddrFromSlice(value)
 		put(c.recorded, strings.TrimPrefix(string(key), schema.PrefixService), clusternet.Number(address), ok)
 	case schema.FamilyEndpoint:
-		cell, name, ok := schema.SplitEndpoint(string(key))
-		endpoint, err := schema.ParseCellEndpoint(value)
-		cells := c.endpoints[name]
-		if cells == nil {
-			cells = map[wire.CellID]schema.CellEndpoint{}
-		}
-		put(cells, cell, endpoint, ok && err == nil)
-		put(c.endpoints, name, cells, len(cells) > 0)
+		_, workloadKey, _, _ := schema.SplitEndpoint(string(key))
+		c.outdated[schema.WorkloadName(workloadKey)] = struct{}{}
+	case schema.FamilyWorkload, schema.FamilyRollout: // these hold the specs of the endpoints
+		name, _, _ := strings.Cut(schema.WorkloadName(string(key)), ".")
+		c.outdated[name] = struct{}{}
 	}
 	c.changed()
 }
@@ -174,8 +173,22 @@ func (c *Controller) Tick() {
 // up reports whether service addresses work on this cell.
 func (c *Controller) up() bool { return c.own.Subnet != 0 && (c.bpfd == nil || c.bpfd.Driver != "") }
 
+func (c *Controller) refreshEndpoints(self controller.Self) {
+	if self.Booting { // a booting cell publishes nothing, so no key tells of its instances
+		for key := range c.workloads.Specs() {
+			c.outdated[schema.WorkloadName(key)] = struct{}{}
+		}
+	}
+	for name := range c.outdated {
+		endpoints := c.workloads.Endpoints(name)
+		put(c.endpoints, name, endpoints, len(endpoints) > 0)
+	}
+	clear(c.outdated)
+}
+
 func (c *Controller) update() {
 	self := c.host.Self()
+	c.refreshEndpoints(self)
 	c.claim(self.ID)
 	c.updatePeers(self.ID)
 	c.updateServices(self.ID)

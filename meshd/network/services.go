@@ -31,6 +31,7 @@ type service struct {
 type instance struct {
 	cell    wire.CellID
 	slot    uint16
+	spec    *workload.Spec // the revision that it runs
 	address uint32
 	ipv6    bool
 	rank    rank
@@ -56,7 +57,7 @@ func rankOf(s schema.EndpointState, h health) rank {
 		return ready
 	case s == schema.EndpointReady:
 		return readyButSuspected
-	case s == schema.EndpointDraining:
+	case s == schema.EndpointDraining || s == schema.EndpointStopping:
 		return draining
 	}
 	return unready
@@ -96,6 +97,7 @@ func (c *Controller) updateServices(self wire.CellID) {
 		}
 	}
 	c.assignAddresses()
+	c.chooseTargets()
 }
 
 // reachable returns a cell, possibly this one, or nil if there is no route to its instances.
@@ -112,28 +114,34 @@ func (c *Controller) reachable(self, cell wire.CellID) *peer {
 }
 
 func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
-	endpoints := c.endpoints[s.name]
-	if phase := c.host.Self(); phase.Booting && phase.MayStart { // a booting cell publishes nothing
-		endpoints = map[wire.CellID]schema.CellEndpoint{}
-		maps.Copy(endpoints, c.endpoints[s.name])
-		endpoints[self] = c.workloads.LocalEndpoint(s.name)
-	}
-	for _, cell := range slices.Sorted(maps.Keys(endpoints)) {
-		p := c.reachable(self, cell)
+	for _, e := range c.endpoints[s.name] {
+		p := c.reachable(self, e.Cell)
 		if p == nil {
 			continue
 		}
-		for _, e := range endpoints[cell].Instances {
-			i := instance{cell, e.Slot, clusternet.Number(e.Pod), p.claim.IPv6, rankOf(e.State, p.observed.health)}
-			if !e.Pod.IsValid() && s.spec.Runtime != workload.RuntimeOCI {
-				i.address, i.ipv6 = clusternet.Gateway(p.claim.Subnet), false
-			}
-			if clusternet.SubnetOf(i.address) == p.claim.Subnet {
-				list = append(list, i)
-			}
+		i := instance{
+			cell: e.Cell, slot: e.Slot, spec: cmp.Or(e.Spec, s.spec), address: clusternet.Number(e.Pod), ipv6: p.claim.IPv6,
+			rank: rankOf(e.State, p.observed.health),
+		}
+		if !e.Pod.IsValid() && i.spec.Runtime != workload.RuntimeOCI {
+			i.address, i.ipv6 = clusternet.Gateway(p.claim.Subnet), false
+		}
+		if clusternet.SubnetOf(i.address) == p.claim.Subnet {
+			list = append(list, i)
 		}
 	}
 	return list
+}
+
+// portIn returns the port of a running revision that corresponds to a port of the desired one, which an update may have
+// changed. Ports correspond by their position in the spec.
+func portIn(running, desired *workload.Spec, port uint16, protocol workload.Protocol) uint16 {
+	matches := func(p workload.Port) bool { return p.Container == port && p.Protocol == protocol }
+	at := slices.IndexFunc(desired.Ports, matches)
+	if at < 0 || at >= len(running.Ports) || running.Ports[at].Protocol != protocol || slices.ContainsFunc(running.Ports, matches) {
+		return port
+	}
+	return running.Ports[at].Container
 }
 
 // assignAddresses gives every cell the same result for the same store, so an address can be used before it is recorded.
@@ -223,9 +231,13 @@ func (s *service) message(ownSubnet uint32) *bpfpb.Service {
 	for _, i := range s.backends() {
 		m.Backends = append(m.Backends, i.address)
 	}
-	if slices.Contains(m.Instances, clusternet.Gateway(ownSubnet)) {
-		for _, port := range s.spec.Ports {
-			m.HostPorts = append(m.HostPorts, &bpfpb.Port{Number: uint32(port.Host), Udp: port.Protocol == workload.UDP})
+	var hostPorts []workload.Port
+	for _, i := range s.instances {
+		for _, port := range i.spec.Ports {
+			if i.address == clusternet.Gateway(ownSubnet) && !slices.Contains(hostPorts, port) {
+				hostPorts = append(hostPorts, port)
+				m.HostPorts = append(m.HostPorts, &bpfpb.Port{Number: uint32(port.Host), Udp: port.Protocol == workload.UDP})
+			}
 		}
 	}
 	return m
@@ -261,11 +273,11 @@ func (c *Controller) Names() *dns.Table {
 				entry.Clients = append(entry.Clients, c.addresses(i.address, true)...)
 			}
 		}
-		var ports []dns.Port
-		for _, p := range s.spec.Ports {
-			ports = append(ports, dns.Port{Service: p.Container, Number: p.Container, UDP: p.Protocol == workload.UDP})
-		}
 		for _, i := range s.backends() {
+			var ports []dns.Port
+			for _, p := range i.spec.Ports {
+				ports = append(ports, dns.Port{Service: p.Container, Number: p.Container, UDP: p.Protocol == workload.UDP})
+			}
 			entry.Targets = append(entry.Targets, dns.Target{
 				Label: fmt.Sprintf("%d-%s", i.slot, i.cell), Addresses: c.addresses(i.address, i.ipv6), Ports: ports,
 				Near: i.cell == self,

@@ -10,6 +10,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
@@ -65,7 +66,7 @@ func (c *Controller) workloadAlarms(self wire.CellID, raise func(critical bool, 
 	var exposed, unaddressed, outside []string
 	for key, spec := range c.workloads.Specs() {
 		name := schema.WorkloadName(key)
-		here := c.endpoints[name][self].Instances
+		here := slices.DeleteFunc(slices.Clone(c.endpoints[name]), func(e controller.Endpoint) bool { return e.Cell != self })
 		_, served := slices.BinarySearchFunc(c.services, name, func(s *service, name string) int {
 			return cmp.Compare(s.name, name)
 		})
@@ -76,7 +77,7 @@ func (c *Controller) workloadAlarms(self wire.CellID, raise func(critical bool, 
 			}
 		case !served && c.due == clock.Never:
 			unaddressed = append(unaddressed, name)
-		case slices.ContainsFunc(here, func(i schema.EndpointInstance) bool {
+		case slices.ContainsFunc(here, func(i controller.Endpoint) bool {
 			return i.Pod.IsValid() && !clusternet.Prefix(c.own.Subnet).Contains(i.Pod)
 		}):
 			outside = append(outside, name)

@@ -55,9 +55,9 @@ func (c *Controller) reserved() []netip.Prefix {
 
 // containerSubnets returns the subnets of this cell's containers, sorted.
 func (c *Controller) containerSubnets(self wire.CellID) (subnets []uint32) {
-	for _, cells := range c.endpoints {
-		for _, i := range cells[self].Instances {
-			if i.Pod.IsValid() {
+	for _, endpoints := range c.endpoints {
+		for _, i := range endpoints {
+			if i.Cell == self && i.Pod.IsValid() {
 				subnets = append(subnets, clusternet.SubnetOf(clusternet.Number(i.Pod)))
 			}
 		}

@@ -8,6 +8,7 @@ import (
 
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/workload"
 )
 
 // VIP is a port of an external address that bpfd should forward to a workload.
@@ -69,10 +70,50 @@ func (c *Controller) tunnels(v VIP, p *peer) bool {
 		v.Tunnels[p.id] == p.observed.Address.Addr().Unmap()
 }
 
-func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
+// chooseTargets picks the port to which each VIP is forwarded. A VIP has only one, so while an update changes it, the
+// revision with the most backends gets the new connections.
+func (c *Controller) chooseTargets() {
+	c.targets = c.targets[:0]
 	for _, v := range c.vips {
+		s, target := c.serviceOf(v), v.Target
+		backends := map[uint16]int{}
+		for _, i := range s.backends() {
+			port := v.targetIn(i.spec, s.spec)
+			if backends[port]++; backends[port] > backends[target] {
+				target = port
+			}
+		}
+		for n := range s.instances {
+			if i := &s.instances[n]; len(backends) > 1 && v.targetIn(i.spec, s.spec) != target {
+				i.rank = max(i.rank, draining)
+			}
+		}
+		c.targets = append(c.targets, target)
+	}
+}
+
+// targetIn returns the port on which a running revision serves the VIP.
+func (v VIP) targetIn(running, desired *workload.Spec) uint16 {
+	if running == desired {
+		return v.Target
+	}
+	protocol := workload.TCP
+	if v.UDP {
+		protocol = workload.UDP
+	}
+	declared := slices.ContainsFunc(desired.Ports, func(p workload.Port) bool { return p.Container == v.Target })
+	for _, old := range running.VIPs {
+		if !declared && old.Port == v.Address.Port() && old.Protocol == protocol {
+			return running.TargetOf(old)
+		}
+	}
+	return portIn(running, desired, v.Target, protocol)
+}
+
+func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
+	for n, v := range c.vips {
 		m := &bpfpb.VIP{
-			Address: v.Address.Addr().String(), Port: uint32(v.Address.Port()), Udp: v.UDP, Target: uint32(v.Target),
+			Address: v.Address.Addr().String(), Port: uint32(v.Address.Port()), Udp: v.UDP, Target: uint32(c.targets[n]),
 			Service: c.serviceOf(v).address, Active: v.Active, Tunneled: v.Tunneled, Gateway: c.claims[v.Gateway].Subnet,
 		}
 		for _, p := range c.peers {

@@ -53,7 +53,9 @@ func (w *World) Apply(f Fault) {
 	switch f.Verb {
 	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
 	default:
-		w.faultsEnd = max(w.faultsEnd, w.now+f.For)
+		if w.faultsEnd = max(w.faultsEnd, w.now); f.For != forGood {
+			w.faultsEnd = max(w.faultsEnd, w.now+f.For)
+		}
 	}
 	switch f.Verb {
 	case NetworkFaults, Partition, Cut, Deaf:

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -17,6 +19,8 @@ type Checker struct {
 	Step func(w *World, n *Node) error
 	// Action is called for every command that a cell sends to runnerd.
 	Action func(w *World, n *Node, action reconcile.Action) error
+	// Decided is called for every step that a cell takes, with the previous state of the instance.
+	Decided func(w *World, n *Node, before schema.EndpointState, step decide.Step) error
 	// Write is called when a cell logs a local write.
 	Write func(w *World, n *Node, record *wire.Record) error
 	// Synced is called when a local write becomes durable.
@@ -28,6 +32,9 @@ type Checker struct {
 	// Periodic is called every Every of virtual time, if Every is not 0.
 	Every    time.Duration
 	Periodic func(w *World) error
+	// Unrepaired is polled once the faults have stopped, while dead machines are still dead and bad updates still
+	// applied. It must return nil within workloadsWithin.
+	Unrepaired func(w *World) error
 	// Settled is called once the cluster has had time to recover from the last fault.
 	Settled func(w *World) error
 }
@@ -89,6 +96,21 @@ func (w *World) acting(n *Node, action reconcile.Action) {
 	for _, check := range w.checks {
 		if check.Action != nil {
 			w.note(check, check.Action(w, n, action))
+		}
+	}
+}
+
+// stepped records a step of the workload controller.
+func (n *Node) stepped(key string, before schema.EndpointState, step decide.Step) {
+	w := n.world
+	w.examined(stepPrefix + string(step.Reason))
+	if step.Action != decide.Start { // the host's own line follows
+		w.Tracef("n%d decides: %v %s/%d (%04x, generation %d): %s", n.Index, step.Action, key, step.Record.Slot,
+			step.Record.Digest>>48, step.Record.Generation, step.Reason)
+	}
+	for _, check := range w.checks {
+		if check.Decided != nil {
+			w.note(check, check.Decided(w, n, before, step))
 		}
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -25,6 +26,7 @@ type wanted struct {
 	completed int
 	finished  []string // IDs of the cells of the completed replicas
 	stalled   bool     // the rollout failed and was not rolled back
+	held      bool     // the rollout failed and was rolled back
 	frozen    bool
 }
 
@@ -91,7 +93,7 @@ func (w *World) placed() error {
 	}
 	for i := range list {
 		if one := &list[i]; !one.frozen {
-			if err := w.placedKey(list, one); err != nil {
+			if err := w.placedKey(one); err != nil {
 				return err
 			}
 		}
@@ -111,7 +113,7 @@ func (a *wanted) readRollout(store *crdt.Store) {
 		}
 	}
 	if good := goodOf(store, a.key, a.spec); a.stalled && good != nil {
-		a.spec, a.stalled = good, false
+		a.spec, a.stalled, a.held = good, false, true
 	}
 	if a.spec.Restart == workload.RestartAlways {
 		return
@@ -119,23 +121,29 @@ func (a *wanted) readRollout(store *crdt.Store) {
 	prefix := schema.RolloutKey(name, schema.RolloutDone)
 	store.Walk(prefix, func(r crdt.Register) bool {
 		_, value, _ := r.Latest()
-		if done, _ := schema.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() {
-			a.completed += len(done.Instances)
-			a.finished = append(a.finished, string(r.Name()[len(prefix):]))
+		if done, _ := schema.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() &&
+			(done.Instances[0].Slot < a.spec.Replicas || a.spec.EveryCell) {
+			a.completed++
+			a.finished = append(a.finished, done.Cell.String())
 		}
 		return true
 	})
 }
 
 // placedKey checks one workload. Misplaced or outdated instances may remain only in place of missing replicas.
-func (w *World) placedKey(list []wanted, one *wanted) error {
+func (w *World) placedKey(one *wanted) error {
 	spec := one.spec
-	if !works(spec.Image) || one.stalled {
-		return nil // the outcome depends on when the rollout failed
+	switch {
+	case w.exempt(!works(spec.Image) || one.stalled, "EXEC-1, the update is bad (see PROGRESS)"):
+		return nil
+	case w.exempt(len(spec.DependsOn) > 0 && !one.held && !w.hasStarted(one), "EXEC-1, a dependency is unmet"):
+		return nil
+	case spec.EveryCell:
+		return w.placedEverywhere(one)
 	}
 	digest, right, other := spec.InstanceDigest(), 0, 0
 	for _, n := range w.nodes {
-		ok, why := n.machine.offers(spec)
+		ok, why := n.offers(spec)
 		for _, i := range n.host.sorted() {
 			switch {
 			case i.id.KeyHash != one.hash || i.state == reconcile.Exited:
@@ -154,11 +162,50 @@ func (w *World) placedKey(list []wanted, one *wanted) error {
 		return nil
 	}
 	for _, n := range w.nodes {
-		if n.couldRun(list, one) {
+		if n.couldRun(one) {
 			return fmt.Errorf("%s: %d of %d instances ready, and n%d could run one", one.key, right, replicas, n.Index)
 		}
 	}
 	return nil
+}
+
+// hasStarted reports whether the desired revision has an instance, or the workload on which it depends is ready.
+func (w *World) hasStarted(one *wanted) bool {
+	for _, other := range w.firstUp().wanted() {
+		awaited := schema.WorkloadName(other.key) == one.spec.DependsOn[0].Name
+		if (awaited || other.key == one.key) && !other.frozen && slices.ContainsFunc(w.instancesOf(other.hash), func(i *instance) bool {
+			return i.id.Digest == other.spec.InstanceDigest() && i.state == reconcile.Ready
+		}) {
+			return true
+		}
+	}
+	return false
+}
+
+// placedEverywhere checks a workload with one replica per cell.
+func (w *World) placedEverywhere(one *wanted) error {
+	for _, n := range w.nodes {
+		here := slices.DeleteFunc(n.host.sorted(), func(i *instance) bool { return i.id.KeyHash != one.hash || i.state == reconcile.Exited })
+		if len(here) > 1 {
+			return fmt.Errorf("%s: n%d has %d instances", one.key, n.Index, len(here))
+		}
+		if n.couldRun(one) {
+			return fmt.Errorf("%s: n%d could run an instance", one.key, n.Index)
+		}
+	}
+	return nil
+}
+
+func (w *World) firstUp() *Node { return w.nodes[slices.IndexFunc(w.nodes, (*Node).Up)] }
+
+// runsRival reports whether the machine runs a workload that must not share it with another.
+func (n *Node) runsRival(key string, spec *workload.Spec) bool {
+	return slices.ContainsFunc(n.wanted(), func(other wanted) bool {
+		// The spec of a workload in conflict is not known here.
+		rival := slices.Contains(spec.Avoid, schema.WorkloadName(other.key)) || other.key != key &&
+			(other.frozen || slices.Contains(other.spec.Avoid, schema.WorkloadName(key)))
+		return rival && slices.Contains(n.Running(), other.key)
+	})
 }
 
 func (w *World) instancesOf(hash uint64) (list []*instance) {
@@ -173,17 +220,17 @@ func (w *World) instancesOf(hash uint64) (list []*instance) {
 }
 
 // couldRun reports whether the machine could start a missing replica, or update an outdated one, without stopping
-// anything of the same or a higher priority.
-func (n *Node) couldRun(list []wanted, one *wanted) bool {
+// anything else.
+func (n *Node) couldRun(one *wanted) bool {
 	spec := one.spec
-	if ok, _ := n.machine.offers(spec); !ok || len(spec.Volumes) > 0 && !n.ownsMissingSlot(one) {
+	if ok, _ := n.offers(spec); !ok || !n.takesWork() || n.runsRival(one.key, spec) || len(spec.Volumes) > 0 && !n.ownsMissingSlot(one) {
 		return false
 	}
-	if !spec.Oversubscribe && slices.Contains(one.finished, n.ID().String()) {
+	if n.world.exempt(spec.NoFailover && n.awaitsCell(one), "EXEC-1, pinned to a cell that no longer exists") {
+		return false
+	}
+	if !spec.Oversubscribe && !spec.Job && slices.Contains(one.finished, n.ID().String()) {
 		return false // the completed run is this machine's replica
-	}
-	if n.awaitsUpdate(list) {
-		return false
 	}
 	var outdated *instance
 	for _, i := range n.host.sorted() {
@@ -199,26 +246,16 @@ func (n *Node) couldRun(list []wanted, one *wanted) bool {
 		return false // the lost replica uses up max_unavailable
 	}
 	return n.room(spec, func(i *instance) bool {
-		at := slices.IndexFunc(list, func(other wanted) bool { return other.hash == i.id.KeyHash })
-		return i != outdated && i.state != reconcile.Exited &&
-			(at < 0 || list[at].frozen || list[at].priority() >= one.priority() || len(list[at].spec.Volumes) > 0)
+		return i != outdated && i.state != reconcile.Exited
 	}) == nil
 }
 
-// awaitsUpdate reports whether the machine keeps resources free so that a stalled update can resume on it.
-func (n *Node) awaitsUpdate(list []wanted) bool {
-	return slices.ContainsFunc(list, func(one wanted) bool {
-		if !one.stalled {
-			return false
-		}
-		ok, _ := n.machine.offers(one.spec)
-		instances := n.host.sorted()
-		if one.spec.Stateful { // the slot may have to move here
-			instances = n.world.instancesOf(one.hash)
-		}
-		return ok && slices.ContainsFunc(instances, func(i *instance) bool {
-			return i.id.KeyHash == one.hash && i.id.Digest != one.spec.InstanceDigest()
-		})
+func (n *Node) takesWork() bool { return n.cell != nil && !slices.Contains(drains(n), n.ID()) }
+
+// awaitsCell reports whether a replica is pinned to a cell that is down.
+func (n *Node) awaitsCell(one *wanted) bool {
+	return slices.ContainsFunc(n.Orchestrator().Plan(one.key).Replicas, func(r decide.Replica) bool {
+		return r.Waiting && !slices.ContainsFunc(n.world.nodes, func(other *Node) bool { return other.ID() == r.Cell && other.Up() })
 	})
 }
 
@@ -227,6 +264,11 @@ func (n *Node) ownsMissingSlot(one *wanted) bool {
 	for slot := range one.spec.Replicas {
 		if owner, found := n.ownerOf(one, slot); found && owner != n.ID() {
 			continue
+		}
+		if n.world.options.Volumes {
+			if open, _, _ := n.assembly.Volumes.Gate(one.key, slot); n.world.exempt(!open, "EXEC-1, the volume is not available") {
+				continue
+			}
 		}
 		if !slices.ContainsFunc(n.world.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot }) {
 			return true
@@ -248,6 +290,9 @@ func (n *Node) lostSlot(one *wanted) bool {
 
 // ownerOf returns the cell in a slot's owner record, or 0 if the record names none.
 func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool) {
+	if n.world.options.Volumes {
+		return n.assembly.Volumes.Owner(one.key, slot)
+	}
 	key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutOwner, slot))
 	register, found := n.cell.Store().Get([]byte(key))
 	if found {
@@ -259,38 +304,27 @@ func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool)
 	return owner, found
 }
 
-// room returns an error if spec does not fit beside the counted instances.
+// room returns an error if spec does not fit beside the counted instances. A machine that has shrunk still has room
+// for a spec that does not request the resource which is short.
 func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
-	limit := n.machine.capacity()
-	var used [4]uint64
-	ask := func(s *workload.Spec, one uint64) {
-		used[0] += uint64(s.CPUMillicores)
-		used[1] += uint64(s.MemoryMiB)
-		used[2] += uint64(s.DiskMiB)
-		used[3] += one
-	}
-	var others []*instance
+	requests := func(s *workload.Spec) [4]uint32 { return [4]uint32{s.CPUMillicores, s.MemoryMiB, s.DiskMiB, 1} }
+	asked := requests(spec)
+	used := asked
 	for _, i := range n.host.sorted() {
 		if !counts(i) {
 			continue
 		}
-		ask(i.runs, 1)
 		if portsCollide(i.runs, spec) {
-			return fmt.Errorf("n%d: a port of %s is taken", n.Index, i.key)
+			return fmt.Errorf("n%d: %s is using the port", n.Index, i.key)
 		}
-		for _, other := range others {
-			if portsCollide(i.runs, other.runs) {
-				return fmt.Errorf("n%d: %s and %s use the same port", n.Index, i.key, other.key)
-			}
+		for at, amount := range requests(i.runs) {
+			used[at] += amount
 		}
-		others = append(others, i)
 	}
-	if len(spec.Image) > 0 {
-		ask(spec, 1)
-	}
+	limit := n.machine.capacity()
 	for at, most := range [4]uint32{limit.CPUMillicores, limit.MemoryMiB, limit.DiskMiB, limit.InstancesMax} {
-		if most != 0 && used[at] > uint64(most) {
-			return fmt.Errorf("n%d uses %d %s, but its capacity is %d", n.Index, used[at],
+		if most != 0 && asked[at] != 0 && used[at] > most {
+			return fmt.Errorf("n%d would use %d %s, but its capacity is %d", n.Index, used[at],
 				[4]string{"millicores", "MiB of memory", "MiB of disk", "instances"}[at], most)
 		}
 	}

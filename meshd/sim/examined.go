@@ -5,6 +5,20 @@ import "slices"
 // examined counts a non-trivial check by a rule, so that vacuous rules can be detected; see Unexamined.
 func (w *World) examined(rule string) { w.examinations[rule]++ }
 
+// Prefixes of the other entries of Result.Examined: the reasons for the cells' steps, and the exemptions from rules.
+const (
+	stepPrefix      = "step: "
+	exemptionPrefix = "exemption: "
+)
+
+// exempt notes that the run uses an exemption from a rule if it applies, and reports whether it does.
+func (w *World) exempt(applies bool, name string) bool {
+	if applies {
+		w.examinations[exemptionPrefix+name] = 1
+	}
+	return applies
+}
+
 // worldRules are checked by the world and the scenario runner instead of a Checker.
 var worldRules = []string{"BOOT-2", "CONV-2", "EXEC-1", "RES-2", "SAFE-3", "SAFE-4", "storage"}
 

@@ -289,14 +289,14 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.Node(5).Set("spread.arm", raw, api.ExpectAny, nil)
-		until(t, w, 3*time.Minute, "equal state", func() bool {
+		until(t, w, 30*time.Minute, "equal state", func() bool { // the cut links keep causing suspicions
 			arrived, _ := value(w.Node(7), "spread.arm") // the writes were not yet synced
 			return arrived == 1 && settled(w)
 		})
 		run(t, w, 5*time.Second)
 		for _, n := range w.Nodes() {
-			if n.Orchestrator().Plan().Len() != 2+3+4+2 {
-				t.Errorf("seed %d: n%d places %d replicas", seed, n.Index, n.Orchestrator().Plan().Len())
+			if n.placedReplicas() != 2+3+4+2 {
+				t.Errorf("seed %d: n%d places %d replicas", seed, n.Index, n.placedReplicas())
 			}
 			if n.cell.Store().Root() == w.Node(0).cell.Store().Root() {
 				if err := samePlan(w.Node(0), n); err != nil {

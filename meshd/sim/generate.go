@@ -31,11 +31,20 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		f.At = at.Round(time.Millisecond)
 		s.Faults = append(s.Faults, f)
 	}
+	s.Volumes, s.Routing = g.oneIn(3), g.oneIn(3)
+	if g.has(Crash) && cells > 2 && g.oneIn(2) { // a machine that stays down until progress has been checked
+		at := time.Duration(g.random.Int64N(int64(duration))).Round(time.Millisecond)
+		s.Faults = append(s.Faults, Fault{At: at, For: forGood, Verb: Crash, Node: g.random.IntN(cells)})
+		slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
+	}
 	if g.has(Rebind) || g.has(Reboot) {
 		s.addRouters(verbs)
 	}
 	return s
 }
+
+// forGood is the duration of a fault that only the final repair ends.
+const forGood = 1000 * time.Hour
 
 // One in routersOneIn clusters has NATs.
 const routersOneIn = 8

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
@@ -256,6 +257,16 @@ func (n *Node) Running() []string {
 	}
 	slices.Sort(keys)
 	return keys
+}
+
+// EndpointKey returns the key of the node's first instance of a workload, or that of replica 0 if it has none.
+func (n *Node) EndpointKey(key string) string {
+	for _, i := range n.host.sorted() {
+		if i.key == key {
+			return schema.EndpointKey(n.ID(), key, i.id.Slot)
+		}
+	}
+	return schema.EndpointKey(n.ID(), key, 0)
 }
 
 // Host returns the node's model of runnerd.

@@ -153,14 +153,50 @@ func TestPlacement_Rebalance(t *testing.T) {
 	s.expectTotals(8+moves, moves)
 }
 
-func TestJobs_TooManyCompletionsOnOneCellRaiseAnAlarm(t *testing.T) {
+func TestJobs_ManyReplicasCompleteOnOneCell(t *testing.T) {
 	s := newSite(t, 1, Machine{})
 	s.apply("job.batch", func(w *workload.Spec) {
 		asJob(w)
-		w.Replicas, w.Oversubscribe = 16, true
+		w.Replicas, w.Oversubscribe = 100, true
 	})
 	s.pass(10 * time.Second)
 	s.finish("job.batch", 0)
 	s.pass(time.Second)
-	s.expectStatus("job.batch", "starting", "", true)
+	s.expectTotals(100, 0)
+	s.expectStatus("job.batch", "ended", "", false)
+}
+
+func TestPlacement_AvoidSeparatesWorkloads(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	apart := func(keys ...string) {
+		t.Helper()
+		s.pass(time.Minute)
+		cells := map[*Node]bool{}
+		for _, key := range keys {
+			s.await(key, 1, 0)
+			cells[s.hosts(key)[0]] = true
+		}
+		if len(cells) != len(keys) {
+			t.Fatal(s.describe())
+		}
+	}
+	for i, avoid := range [][]string{{"zk1", "zk2"}, {"zk2"}, nil} {
+		s.applyAt(s.nodes[i], fmt.Sprint("stateful.zk", i), func(w *workload.Spec) { w.Avoid = avoid })
+	}
+	apart("stateful.zk0", "stateful.zk1", "stateful.zk2")
+	s.apply("spread.fourth", func(w *workload.Spec) { w.Avoid = []string{"zk0", "zk1", "zk2"} })
+	s.pass(time.Second)
+	s.expectStatus("spread.fourth", "unsatisfied", "3 running a workload that it avoids", false)
+
+	// The rule also separates what already runs.
+	for _, key := range []string{"spread.a", "spread.b"} {
+		s.apply(key, func(w *workload.Spec) { w.Constraints = []workload.Constraint{{Label: "hostname", Value: "n1"}} })
+	}
+	s.pass(10 * time.Second)
+	if s.hosts("spread.a")[0] != s.nodes[1] || s.hosts("spread.b")[0] != s.nodes[1] {
+		t.Fatal(s.describe())
+	}
+	s.apply("spread.a", func(w *workload.Spec) { w.Avoid = []string{"b"} })
+	s.apply("spread.b", nil)
+	apart("spread.a", "spread.b")
 }

@@ -252,7 +252,7 @@ func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
 	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 15*time.Second)
 	for _, n := range w.Nodes() {
-		_, raw := value(w.Node(0), schema.EndpointKey(n.ID(), "web"))
+		_, raw := value(w.Node(0), n.EndpointKey("spread.web"))
 		if endpoint, err := schema.ParseCellEndpoint([]byte(raw)); err != nil || endpoint.Address != n.Address.Addr() {
 			t.Errorf("n%d advertises %v, want %v (%v)", n.Index, endpoint.Address, n.Address.Addr(), err)
 		}

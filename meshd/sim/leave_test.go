@@ -108,9 +108,10 @@ func TestRejoinClearsDrain(t *testing.T) {
 	for _, unheard := range []bool{false, true} {
 		w := form(t, Options{Seed: 8, Cells: 3})
 		run(t, w, 15*time.Second)
-		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		drained := w.Node(2)
 		w.Node(0).Drain(drained, true)
+		run(t, w, time.Second)
+		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, time.Minute, "empty", func() bool { return len(drained.Running()) == 0 && running(w) == 2 })
 		drained.Kill()
 		run(t, w, 5*time.Second)

@@ -59,6 +59,7 @@ func (n *Node) Drain(target *Node, wantDrained bool) { n.drain(target, wantDrain
 
 func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Response)) {
 	flag := byte(0)
+	target.emptied = true
 	switch {
 	case wantDrained && abandon:
 		flag, target.abandoned = 2, true

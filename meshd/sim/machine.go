@@ -68,7 +68,8 @@ func (w *World) reequip(n *Node, m Machine) {
 }
 
 // offers checks whether a machine's configuration allows it to run a spec, and returns the reason if not.
-func (m *Machine) offers(s *workload.Spec) (ok bool, why string) {
+func (n *Node) offers(s *workload.Spec) (ok bool, why string) {
+	m := &n.machine
 	flag := map[workload.Runtime]uint32{workload.RuntimeProcess: schema.FlagProcess,
 		workload.RuntimeOCI: schema.FlagOCI, workload.RuntimeWasm: schema.FlagWasm}[s.Runtime]
 	if cmp.Or(m.Runtimes, defaultRuntimes)&flag == 0 {
@@ -78,7 +79,7 @@ func (m *Machine) offers(s *workload.Spec) (ok bool, why string) {
 		return false, "architecture"
 	}
 	for _, c := range s.Constraints {
-		has := false
+		has := c.Label == "hostname" && c.Value == fmt.Sprint("n", n.Index)
 		for _, label := range m.Labels {
 			has = has || label[0] == c.Label && label[1] == c.Value
 		}

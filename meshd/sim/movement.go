@@ -1,156 +1,122 @@
 package sim
 
 import (
-	"bytes"
 	"fmt"
-	"reflect"
 	"slices"
+	"time"
 
-	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/cell"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
 )
 
-// planned is a plan and its inputs.
-type planned struct {
-	plan      *placement.Plan
-	cells     []placement.Cell
-	workloads []placement.Workload
+// settledInstance describes the circumstances in which an instance was found to be the only one of its replica.
+type settledInstance struct {
+	at       time.Duration
+	dots     uint64
+	restarts uint32
 }
 
-// checkMovement verifies EXEC-3: if consecutive plans differ by one eligible cell, only that cell's replicas move. It
-// does not apply when capacity is short.
+// checkMovement verifies EXEC-3: whatever happens to other cells, an instance stays where it is until something
+// happens to its own cell or workload.
 func checkMovement() *Checker {
-	last := make(map[*Node]planned)
-	return &Checker{Name: "EXEC-3", Step: func(w *World, n *Node) error {
-		if n.cell == nil || n.Orchestrator().Plan() == last[n].plan {
+	settled := make(map[*instance]settledInstance)
+	forget := func(*World) { clear(settled) }
+	return &Checker{
+		Name: "EXEC-3", Every: 10 * time.Second, Begin: forget,
+		Lost: func(w *World, _ *Node) { forget(w) }, // a restored disk brings back records that are older still
+		Periodic: func(w *World) error {
+			if w.undisturbed() && w.sameState() {
+				w.findSettled(settled)
+			}
+			return nil
+		},
+		Action: func(w *World, n *Node, action reconcile.Action) error {
+			i := n.host.instances[action.ID]
+			mark, found := settled[i]
+			if action.Kind != reconcile.Stop || !found {
+				return nil
+			}
+			delete(settled, i)
+			if n.runsRival(i.key, &workload.Spec{}) || slices.ContainsFunc(n.wanted(), func(one wanted) bool {
+				return one.key == i.key && !one.frozen && len(one.spec.Avoid) > 0
+			}) {
+				return nil // an edit of another workload can separate the two
+			}
+			unchanged := slices.ContainsFunc(n.wanted(), func(one wanted) bool {
+				return one.key == i.key && one.dots == mark.dots && !one.frozen && one.spec == one.applied
+			})
+			age := w.now - mark.at
+			touched := n.QuietFor() < age || w.stormedWithin(age) || i.state != reconcile.Ready || i.restarts != mark.restarts
+			if unchanged && !touched && !n.emptied && !w.rebalanced && n.cell.Phase() == cell.Active {
+				return fmt.Errorf("n%d stops %s/%d, although nothing has happened to it", n.Index, i.key, i.id.Slot)
+			}
+			return nil
+		},
+	}
+}
+
+// findSettled marks the instances that have no reason to move.
+func (w *World) findSettled(settled map[*instance]settledInstance) {
+	list := w.nodes[0].wanted()
+	for _, one := range list {
+		all := w.instancesOf(one.hash)
+		if one.frozen || len(one.spec.Volumes) > 0 || one.spec.Schedule != "" || len(all) != int(one.spec.Replicas) {
+			continue
+		}
+		for _, n := range w.nodes {
+			suits, _ := n.offers(one.spec)
+			for _, i := range n.host.sorted() {
+				alone := !slices.ContainsFunc(all, func(other *instance) bool { return other != i && other.id.Slot == i.id.Slot })
+				wanted := i.id.KeyHash == one.hash && i.id.Digest == one.spec.InstanceDigest() && i.id.Slot < one.spec.Replicas
+				if wanted && alone && suits && i.state == reconcile.Ready && w.now-i.started > togetherFor {
+					settled[i] = settledInstance{w.now, one.dots, i.restarts}
+					w.examined("EXEC-3")
+				}
+			}
+		}
+	}
+}
+
+// transitions lists the states in which each step may be taken. It is the diagram of docs/design/workloads.md.
+var transitions = map[decide.Action][]schema.EndpointState{
+	decide.Reserve: {0, schema.EndpointStopped},
+	decide.Start:   {schema.EndpointReserved},
+	decide.Release: {schema.EndpointReserved},
+	decide.Forget:  {schema.EndpointReserved, schema.EndpointStopped},
+	decide.Drain:   {schema.EndpointReady},
+	decide.Resume:  {schema.EndpointDraining},
+	decide.Stop: {
+		schema.EndpointStarting, schema.EndpointReady, schema.EndpointUnready, schema.EndpointBackoff, schema.EndpointDraining,
+		schema.EndpointExited, schema.EndpointRequested,
+	},
+}
+
+// checkTransitions verifies that records change only along the arrows of the diagram.
+func checkTransitions() *Checker {
+	return &Checker{Name: "TRANSITION", Decided: func(w *World, n *Node, before schema.EndpointState, step decide.Step) error {
+		w.examined("TRANSITION")
+		if step.Action == decide.Renumber && step.Record.State == before || slices.Contains(transitions[step.Action], before) {
 			return nil
 		}
-		cells, workloads, current := n.Orchestrator().PlanInput()
-		if !current {
-			delete(last, n)
-			return nil
-		}
-		before := last[n]
-		now := planned{n.Orchestrator().Plan(), cells, workloads}
-		last[n] = now
-		if before.plan == nil {
-			return nil
-		}
-		compared, err := movement(before, now)
-		if compared {
-			w.examined("EXEC-3")
-		}
-		if err != nil {
-			return fmt.Errorf("n%d: %w", n.Index, err)
-		}
-		return nil
+		return fmt.Errorf("n%d takes the step %q in state %q", n.Index, step.Action, before)
 	}}
 }
 
-// movement compares two plans if they differ by one cell and nothing else; compared says whether they do.
-func movement(before, now planned) (compared bool, problem error) {
-	smaller, larger := before, now
-	if len(before.cells) > len(now.cells) {
-		smaller, larger = now, before
-	}
-	if !sameWorkloads(before.workloads, now.workloads) {
-		return false, nil
-	}
-	changed, ok := oneMore(smaller.cells, larger.cells)
-	if !ok || !roomy(larger.cells, now.workloads) {
-		return false, nil
-	}
-	for i := range now.workloads {
-		w := &now.workloads[i]
-		if !slices.Equal(claims(&before.workloads[i], changed), claims(w, changed)) {
-			continue
-		}
-		for _, replica := range larger.plan.Of(w.KeyHash) {
-			if placedOn(claims(w, changed), replica) && !placedOn(smaller.plan.Of(w.KeyHash), replica) {
-				return true, fmt.Errorf("a membership change of cell %v moved the unrelated replica of %s on %v", changed, w.Key, replica.Cell)
+// checkQueue verifies that a pass over all workloads finds nothing that a cell's queue has missed.
+func checkQueue() *Checker {
+	return &Checker{Name: "QUEUE", Every: 3 * time.Second, Periodic: func(w *World) error {
+		for _, n := range w.nodes {
+			if n.cell == nil || n.paused || !n.Orchestrator().Idle() {
+				continue
+			}
+			w.examined("QUEUE")
+			if err := n.Orchestrator().Audit(); err != nil {
+				return fmt.Errorf("n%d is idle, but %w", n.Index, err)
 			}
 		}
-	}
-	return true, nil
-}
-
-func placedOn(replicas []placement.Replica, wanted placement.Replica) bool {
-	return slices.ContainsFunc(replicas, func(r placement.Replica) bool {
-		return r.Cell == wanted.Cell && r.Slot == wanted.Slot
-	})
-}
-
-// oneMore returns the one cell that is in larger but not in smaller, if that is the only difference. Both must be
-// sorted.
-func oneMore(smaller, larger []placement.Cell) (extra wire.CellID, ok bool) {
-	if len(larger) != len(smaller)+1 {
-		return 0, false
-	}
-	at := 0
-	for at < len(smaller) && smaller[at].ID == larger[at].ID {
-		at++
-	}
-	for i := range smaller {
-		other := i
-		if i >= at {
-			other++
-		}
-		if !sameCell(&smaller[i], &larger[other]) {
-			return 0, false
-		}
-	}
-	return larger[at].ID, true
-}
-
-func sameCell(a, b *placement.Cell) bool {
-	return a.ID == b.ID && a.Flags == b.Flags && a.Arch == b.Arch && a.NoNew == b.NoNew &&
-		slices.Equal(a.Labels, b.Labels) && sameCapacity(&a.Capacity, &b.Capacity)
-}
-
-func sameCapacity(a, b *schema.CellCapacity) bool { return reflect.DeepEqual(a, b) }
-
-func sameWorkloads(a, b []placement.Workload) bool {
-	return slices.EqualFunc(a, b, func(x, y placement.Workload) bool {
-		return x.KeyHash == y.KeyHash && bytes.Equal(x.Encoded, y.Encoded) &&
-			slices.Equal(x.Denied, y.Denied) && slices.Equal(x.Failed, y.Failed) && slices.Equal(x.Idle, y.Idle) &&
-			x.Frozen == y.Frozen && slices.Equal(x.Anchors, y.Anchors)
-	})
-}
-
-// roomy reports whether every cell could hold all workloads at once. Otherwise a displaced replica may displace
-// another.
-func roomy(cells []placement.Cell, workloads []placement.Workload) bool {
-	var cpuMillis, memory, disk, count uint64
-	for i := range workloads {
-		spec := workloads[i].Spec
-		for _, other := range workloads[:i] {
-			if portsCollide(spec, other.Spec) {
-				return false
-			}
-		}
-		n := uint64(1)
-		if spec.Oversubscribe {
-			n = uint64(spec.Replicas)
-		}
-		cpuMillis += n * uint64(spec.CPUMillicores)
-		memory += n * uint64(spec.MemoryMiB)
-		disk += n * uint64(spec.DiskMiB)
-		count += n
-	}
-	fits := func(limit uint32, used uint64) bool { return limit == 0 || used <= uint64(limit) }
-	return !slices.ContainsFunc(cells, func(c placement.Cell) bool {
-		return !fits(c.Capacity.CPUMillicores, cpuMillis) || !fits(c.Capacity.MemoryMiB, memory) ||
-			!fits(c.Capacity.DiskMiB, disk) || !fits(c.Capacity.InstancesMax, count)
-	})
-}
-
-// claims lists the instances that may keep their place, except those on one cell.
-func claims(w *placement.Workload, except wire.CellID) (list []placement.Replica) {
-	for _, i := range w.Instances {
-		if i.Cell != except && !i.Move {
-			list = append(list, placement.Replica{Cell: i.Cell, Slot: i.Slot})
-		}
-	}
-	return list
+		return nil
+	}}
 }

@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -139,24 +139,25 @@ func TestCheckerFiresForMissedGossip(t *testing.T) {
 // A cell stops a moving replica before its replacement is ready.
 // Covers: F75.
 func TestMoveCheckerFires(t *testing.T) {
-	faults := quietWorkload()
-	for i := range 3 { // one of them has a replica
-		faults = append(faults, Fault{At: 60 * time.Second, Verb: Drain, Node: 3, Other: i})
-	}
 	breaks := false
 	breaker := &Checker{Name: "nothing", Step: func(_ *World, n *Node) error {
 		if !breaks || n.cell == nil {
 			return nil
 		}
 		for _, i := range n.host.sorted() {
-			if i.state == reconcile.Ready && !n.Orchestrator().Plan().Runs(i.id.KeyHash, n.ID(), i.id.Slot) {
+			if i.state == reconcile.Ready && !n.plans(i.key, i.id.Slot) {
 				breaks = false
 				n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
 			}
 		}
 		return nil
 	}}
-	brokenFor(t, []*Checker{checkServing(), breaker}, "SERVING", faults, func(*World) { breaks = true })
+	brokenFor(t, []*Checker{checkServing(), breaker}, "SERVING", quietWorkload(), func(w *World) {
+		w.After(time.Minute, func() {
+			breaks = true
+			w.Node(0).Drain(w.runner(t, "spread.web"), true)
+		})
+	})
 }
 
 // demandingSpec asks for memory and a port of the host.
@@ -201,74 +202,64 @@ func TestCheckerFiresForAPort(t *testing.T) {
 	})
 }
 
-// The plan was computed for cells with different properties.
 // Covers: F72.
-func TestCheckerFiresForAPlan(t *testing.T) {
-	spec := func(change func(s *workload.Spec)) *workload.Spec {
-		s := &workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/x", MemoryMiB: 60}
-		change(s)
-		return s
+func TestCheckerFiresForAConstraint(t *testing.T) {
+	broken(t, "CAPACITY", nil, func(w *World) {
+		spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", Constraints: []workload.Constraint{{Label: "zone", Value: "a"}}}
+		w.After(40*time.Second, func() { w.Node(0).host.Do(startOf("spread.a", 1, encoded(t, spec))) })
+	})
+}
+
+// A machine dies for good, and the others cannot start anything until they are repaired.
+func TestProgressCheckerFires(t *testing.T) {
+	brokenFor(t, []*Checker{checkProgress()}, "PROGRESS", quietWorkload(), func(w *World) {
+		w.After(90*time.Second, func() {
+			for _, n := range w.nodes {
+				n.host.StartDelay = time.Hour
+			}
+			w.runner(t, "spread.web").PowerOff()
+		})
+	})
+}
+
+func TestRoutingCheckerFires(t *testing.T) {
+	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Routing: true, Checkers: []*Checker{checkRouting()}, Faults: []Fault{
+		{Verb: Write, Key: "spread.web", Replicas: 1, Image: "registry.example/a", Shape: Shape{Route: 80, Ports: []workload.Port{{Container: 80}}}},
+	}}
+	if err := s.Run(nil).Failure; err != nil {
+		t.Fatal(err)
 	}
-	cell := func(id wire.CellID) placement.Cell {
-		return placement.Cell{ID: id, Flags: schema.FlagProcess, Arch: "amd64", Labels: [][2]string{{"zone", "a"}},
-			Capacity: schema.CellCapacity{MemoryMiB: 100}}
+	s.Prepare = func(w *World) { // the program listens on another port than its spec says
+		w.After(30*time.Second, func() { w.runner(t, "spread.web").host.sorted()[0].runs.Ingress[0].Port++ })
 	}
-	cells := []placement.Cell{cell(1), cell(2)}
-	port := []workload.Port{{Protocol: workload.TCP, Container: 80, Host: 80}}
-	tests := []struct {
-		want  string
-		other func(s *workload.Spec)  // a second workload
-		then  func(c *placement.Cell) // changes the cell after planning
-	}{
-		{"", func(s *workload.Spec) { s.MemoryMiB = 40 }, func(*placement.Cell) {}},
-		{"MiB of memory", func(*workload.Spec) {}, func(c *placement.Cell) { c.Capacity.MemoryMiB = 50 }},
-		{"millicores", func(s *workload.Spec) { s.MemoryMiB, s.CPUMillicores = 0, 9 },
-			func(c *placement.Cell) { c.Capacity.CPUMillicores = 5 }},
-		{"MiB of disk", func(s *workload.Spec) { s.MemoryMiB, s.DiskMiB = 0, 9 },
-			func(c *placement.Cell) { c.Capacity.DiskMiB = 5 }},
-		{"instances", func(s *workload.Spec) { s.MemoryMiB = 0 }, func(c *placement.Cell) { c.Capacity.InstancesMax = 1 }},
-		{"lacks the runtime", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags = schema.FlagOCI }},
-		{"store is full", func(*workload.Spec) {}, func(c *placement.Cell) { c.Flags |= schema.FlagDegraded }},
-		{"different architecture", func(s *workload.Spec) { s.MemoryMiB, s.Architecture = 0, "amd64" },
-			func(c *placement.Cell) { c.Arch = "arm64" }},
-		{"labels", func(s *workload.Spec) {
-			s.MemoryMiB, s.Constraints = 0, []workload.Constraint{{Label: "zone", Value: "a"}}
-		}, func(c *placement.Cell) { c.Labels = nil }},
-		{"accepts no new", func(*workload.Spec) {}, func(c *placement.Cell) { c.NoNew = true }},
-	}
-	for _, test := range tests {
-		before := []placement.Cell{cells[0], cells[1]}
-		if test.want == "MiB of memory" {
-			before[0].Capacity.MemoryMiB, before[1].Capacity.MemoryMiB = 1000, 1000
-		}
-		workloads := []placement.Workload{
-			{Key: "spread.a", KeyHash: 1, Spec: spec(func(*workload.Spec) {})},
-			{Key: "spread.b", KeyHash: 2, Spec: spec(test.other)},
-		}
-		plan := placement.NewPlanner(1, 2).Compute(before, workloads)
-		now := []placement.Cell{before[0], before[1]}
-		for i := range now {
-			test.then(&now[i])
-		}
-		err := fitting(now, workloads, plan)
-		if (err == nil) != (test.want == "") || err != nil && !strings.Contains(err.Error(), test.want) {
-			t.Errorf("want %q: %v", test.want, err)
-		}
-	}
-	// Two workloads with the same host port are planned independently.
-	alone := func(hash uint64, key string) (placement.Workload, *placement.Plan) {
-		w := placement.Workload{Key: key, KeyHash: hash, Spec: spec(func(s *workload.Spec) { s.MemoryMiB, s.Ports = 0, port })}
-		return w, placement.NewPlanner(1, 2).Compute(cells, []placement.Workload{w})
-	}
-	a, plan := alone(1, "spread.a")
-	if err := fitting(cells, []placement.Workload{a}, plan); err != nil {
-		t.Errorf("one workload: %v", err)
-	}
-	load := &taken{ports: make(map[workload.Port]string)}
-	if b, _ := alone(2, "spread.b"); load.add(&a, &cells[0].Capacity) != nil || load.add(&b, &cells[0].Capacity) == nil {
-		t.Error("the checker accepted two workloads on one port")
+	if err := s.Run(nil).Failure; RuleOf(err) != "ROUTING" {
+		t.Fatalf("got %v", err)
 	}
 }
+
+func TestTransitionCheckerFires(t *testing.T) {
+	broken(t, "TRANSITION", nil, func(w *World) {
+		w.Node(0).stepped("spread.web", schema.EndpointStopped, decide.Step{Action: decide.Start})
+	})
+}
+
+// The controller is not told that the volume controller's answer has changed.
+func TestQueueCheckerFires(t *testing.T) {
+	write := Fault{Verb: Write, Key: "stateful.db", Replicas: 1, Image: "/bin/a", Shape: Shape{Volume: true}}
+	brokenFor(t, []*Checker{checkQueue()}, "QUEUE", []Fault{write}, func(w *World) {
+		w.After(30*time.Second, func() {
+			for _, n := range w.nodes {
+				n.Orchestrator().SetVolumes(fencing{})
+			}
+		})
+	})
+}
+
+// fencing is a volume controller that lets nothing run.
+type fencing struct{}
+
+func (fencing) Owner(string, uint16) (wire.CellID, bool)           { return 0, false }
+func (fencing) Gate(string, uint16) (start, stop bool, why string) { return false, true, "" }
 
 func TestDrainCheckerFires(t *testing.T) {
 	faults := append(quietWorkload(), Fault{At: 20 * time.Second, Verb: Drain, Node: 0, Other: 1})

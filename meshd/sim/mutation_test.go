@@ -14,7 +14,6 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -231,7 +230,7 @@ func TestSamePlanCheckerFires(t *testing.T) {
 	if err := check.Settled(w); err != nil {
 		t.Fatal(err)
 	}
-	*w.Node(1).Orchestrator().Plan() = *placement.NewPlanner(1, 2).Compute(nil, nil) // one cell plans nothing
+	w.Node(1).Orchestrator().Plan("spread.web").Replicas[0].Cell++
 	if check.Name != "EXEC-2" || check.Settled(w) == nil {
 		t.Fatal("the checker missed differing plans")
 	}
@@ -239,7 +238,7 @@ func TestSamePlanCheckerFires(t *testing.T) {
 
 // Covers: EXEC-1.
 func TestReplicaCountCheckerFires(t *testing.T) {
-	broken(t, "EXEC-1", quietWorkload(), func(w *World) {
+	brokenFor(t, []*Checker{}, "EXEC-1", quietWorkload(), func(w *World) {
 		for _, n := range w.Nodes() { // hosts that never get a workload ready
 			n.host.StartDelay = time.Hour
 		}
@@ -302,26 +301,13 @@ func TestVersionCheckerFires(t *testing.T) {
 // Simulate a placement that reshuffles healthy replicas whenever a cell dies.
 // Covers: EXEC-3.
 func TestMinimalMoveCheckerFires(t *testing.T) {
-	faults := append(quietWorkload(), Fault{At: 40 * time.Second, For: 30 * time.Second, Verb: Crash, Node: 1})
-	for i := range 4 {
-		faults = append(faults, Fault{At: 16 * time.Second, Verb: Write, Key: "spread.w" + string(rune('a'+i)),
-			Replicas: 2, Image: "/bin/w"})
-	}
-	breaks := false
-	breaker := &Checker{Name: "nothing", Step: func(w *World, n *Node) error {
-		if !breaks || n.Index != 0 || n.cell == nil {
-			return nil
-		}
-		if cells, workloads, current := n.Orchestrator().PlanInput(); current && len(cells) == 3 {
-			workloads = slices.Clone(workloads)
-			for i := range workloads {
-				workloads[i].Instances = nil
-			}
-			*n.Orchestrator().Plan() = *placement.NewPlanner(uint64(len(cells)), 2).Compute(cells, workloads)
-		}
-		return nil
-	}}
-	brokenFor(t, []*Checker{breaker, checkMovement()}, "EXEC-3", faults, func(*World) { breaks = true })
+	brokenIn(t, 3*time.Minute, []*Checker{checkMovement()}, "EXEC-3", quietWorkload(), func(w *World) {
+		w.After(2*time.Minute, func() {
+			n := w.runner(t, "spread.web")
+			i := n.host.sorted()[0]
+			n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
+		})
+	})
 }
 
 // Simulate a table that exceeds its declared limit.
@@ -384,7 +370,7 @@ func TestStorageCheckerFires(t *testing.T) {
 
 // Covers: F75.
 func TestHandoverCheckerFires(t *testing.T) {
-	broken(t, "SERVING", quietWorkload(), func(w *World) {
+	brokenFor(t, []*Checker{checkServing()}, "SERVING", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // two cells stop serving instances at once
 			for _, n := range w.Nodes() {
 				for _, i := range n.host.sorted() {

@@ -56,6 +56,7 @@ type Node struct {
 	machine   Machine       // capacity and policy
 	arch      string        // CPU architecture; "" for the native one
 	versions  wire.Versions // supported protocol versions
+	emptied   bool          // an operator has drained it at some time
 	abandoned bool          // an operator gave up its volumes
 	forced    bool          // it was told to leave by force
 }
@@ -116,7 +117,7 @@ func (n *Node) Boot() {
 		Bodies:       blobs.Config{Disk: bodyDisk{n.disk}, Loaded: n.disk.bodies},
 		Cell:         config,
 		Network:      n.bpfd.start(n),
-		Orchestrator: workloads.Config{Runner: n.host},
+		Orchestrator: workloads.Config{Runner: n.host, Trace: n.stepped},
 	})
 	n.cell = n.assembly.Cell
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)
@@ -278,6 +279,7 @@ func (l *nodeLogger) Log(level cell.Level, text string) {
 
 // Command sends a request to the node's local socket.
 func (n *Node) Command(request cell.Request, reply func(cell.Response)) {
+	n.world.rebalanced = n.world.rebalanced || request.Code == api.CodeRebalance
 	n.input(func(now clock.Instant) { n.cell.Command(now, request, reply) })
 }
 

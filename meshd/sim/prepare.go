@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
@@ -133,7 +134,8 @@ func checkPrefetch() *Checker {
 		}
 		w.examined("PREFETCH")
 		spec, err := workload.Decode(action.Spec)
-		planned := n.Orchestrator().Plan().Runs(action.ID.KeyHash, n.ID(), action.ID.Slot)
+		plan := n.Orchestrator().Plan(action.Key)
+		planned := slices.ContainsFunc(plan.Steps, func(s decide.Step) bool { return s.Record.Slot == action.ID.Slot })
 		switch {
 		case err != nil || !placement.Fetches(spec) && !planned:
 			return fmt.Errorf("n%d prefetches %s, which has no image or module", n.Index, action.Key)
@@ -142,7 +144,7 @@ func checkPrefetch() *Checker {
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
-		if _, ok := n.Orchestrator().Plan().IsFailoverCandidate(action.ID.KeyHash, n.ID()); ok || planned {
+		if plan.Prefetch || planned {
 			return nil
 		}
 		return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)

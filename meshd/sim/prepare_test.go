@@ -88,7 +88,7 @@ func (w *World) failoverCandidateOf(key string) *Node {
 		if n.cell == nil {
 			continue
 		}
-		if _, ok := n.Orchestrator().Plan().IsFailoverCandidate(n.cell.Store().Hash([]byte(key)), n.ID()); ok {
+		if n.Orchestrator().Plan(key).Prefetch {
 			return n
 		}
 	}

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -162,8 +163,8 @@ func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 		w.Apply(Fault{Verb: Restore, Node: 0, For: 2 * time.Second})
 		run(t, w, 2*time.Minute)
 		for _, n := range w.Nodes() {
-			if cells, _, current := n.Orchestrator().PlanInput(); !current || len(cells) != 3 {
-				t.Fatalf("seed %d: n%d places on %d cells: %s", seed, n.Index, len(cells), w.describe())
+			if cells := statusOf(t, n).Cells; len(cells) != 3 || slices.ContainsFunc(cells, func(c api.CellInfo) bool { return !c.InPlacement }) {
+				t.Fatalf("seed %d: n%d does not place on all cells: %s", seed, n.Index, w.describe())
 			}
 		}
 	}
@@ -255,7 +256,7 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 				continue
 			}
 			n.Host().exit(0)
-			key := schema.EndpointKey(n.ID(), "web")
+			key := n.EndpointKey("spread.web")
 			until(t, w, 20*time.Millisecond, "all cells know of the exit", func() bool {
 				for _, m := range w.Nodes() {
 					register, _ := m.cell.Store().Get([]byte(key))

@@ -90,7 +90,7 @@ func TestRevocationExpelsALiveCell(t *testing.T) {
 	}
 	rest := []*Node{w.Node(0), w.Node(1), child}
 	until(t, w, time.Second, "the cell to be dropped", func() bool { return agree(rest...) })
-	if entries, _ := value(child, schema.EndpointKey(stolen.ID(), "web")); entries != 0 {
+	if entries, _ := value(child, schema.EndpointKey(stolen.ID(), "spread.web", 0)); entries != 0 {
 		t.Error("the revoked cell is still a backend")
 	}
 	for range 2 {

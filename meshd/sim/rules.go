@@ -12,6 +12,7 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -20,7 +21,7 @@ func Checkers() []*Checker {
 	return []*Checker{
 		checkConflictFreezes(), checkConflictIsSeen(), checkNothingStopsEarly(), checkStatefulOnce(),
 		checkDeaths(), checkSameState(), checkSamePlan(), checkIdle(), checkAmplification(), checkBounds(),
-		checkVersions(), checkMovement(),
+		checkVersions(), checkMovement(), checkTransitions(), checkQueue(), checkProgress(), checkRouting(),
 		checkServing(), checkData(), checkEnvironments(), checkPrefetch(),
 		checkSuspicions(), checkSpreading(), checkCapacity(), checkDrains(), checkCollection(), checkLogged(),
 	}
@@ -29,7 +30,7 @@ func Checkers() []*Checker {
 func stack() string { return string(debug.Stack()) }
 
 // checkConflictFreezes is SAFE-1: during a conflict, only revisions that have run before are started, and only
-// duplicate stateful slots are stopped, unless a leave is forced.
+// duplicates of stateful replicas and jobs are stopped, unless a leave is forced.
 func checkConflictFreezes() *Checker {
 	started := make(map[uint64]bool)            // by digest
 	holders := make(map[slotName][]wire.CellID) // by cell ID, because a wiped machine is another cell
@@ -46,9 +47,10 @@ func checkConflictFreezes() *Checker {
 		}
 		register, found := n.cell.Store().Get([]byte(action.Key))
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
-		if action.Kind == reconcile.Stop {
+		exclusive := strings.HasPrefix(action.Key, schema.PrefixStateful) || strings.HasPrefix(action.Key, schema.PrefixJob)
+		if action.Kind == reconcile.Stop && found && register.Conflicted() {
 			allowed = n.host.instances[action.ID] == nil || n.forced && n.cell.Phase() == cell.Leaving ||
-				strings.HasPrefix(action.Key, schema.PrefixStateful) && duplicated(w, n, slot)
+				exclusive && duplicated(w, n, slot) || w.exempt(n.isFenced(n.host.instances[action.ID]), "SAFE-1, its volume moves")
 		} else if action.Kind == reconcile.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
@@ -123,7 +125,7 @@ func checkStatefulOnce() *Checker {
 			}
 			w.examined("SAFE-5")
 			for _, i := range other.host.sorted() {
-				if i.key == action.Key && i.id.Slot == action.ID.Slot && w.now-i.started > togetherFor {
+				if i.key == action.Key && i.id.Slot == action.ID.Slot && i.state != reconcile.Exited && w.now-i.started > togetherFor {
 					return fmt.Errorf("n%d starts %s, slot %d, which n%d runs", n.Index, i.key, i.id.Slot, other.Index)
 				}
 			}
@@ -144,7 +146,7 @@ func oneOwner(w *World) error {
 			continue
 		}
 		for _, i := range n.host.sorted() {
-			if !strings.HasPrefix(i.key, schema.PrefixStateful) || w.now-i.started < oneOwnerWithin {
+			if !strings.HasPrefix(i.key, schema.PrefixStateful) || i.state == reconcile.Exited || w.now-i.started < oneOwnerWithin {
 				continue
 			}
 			// An instance from before a join has its own history, so it runs until an operator resolves the conflict.
@@ -244,7 +246,7 @@ func checkSamePlan() *Checker {
 				plans[root] = n
 				continue
 			}
-			if first.Orchestrator().Plan().Len() > 0 {
+			if first.placedReplicas() > 0 {
 				w.examined("EXEC-2")
 			}
 			if err := samePlan(first, n); err != nil {
@@ -256,24 +258,43 @@ func checkSamePlan() *Checker {
 	return &Checker{Name: "EXEC-2", Every: 10 * time.Second, Periodic: look, Settled: look}
 }
 
-func samePlan(a, b *Node) (problem error) {
-	if a.Orchestrator().Plan().Len() != b.Orchestrator().Plan().Len() {
-		return fmt.Errorf("equal state, but n%d places %d replicas and n%d %d",
-			a.Index, a.Orchestrator().Plan().Len(), b.Index, b.Orchestrator().Plan().Len())
+func samePlan(a, b *Node) error {
+	for _, one := range a.wanted() {
+		// The replicas of a volume learn of a new owner from its election, before the store has it.
+		if a.world.exempt(a.world.options.Volumes && a.disagreesOnOwner(b, one.key), "EXEC-2, a volume is changing owners") {
+			continue
+		}
+		if x, y := a.Orchestrator().Plan(one.key), b.Orchestrator().Plan(one.key); !slices.Equal(x.Replicas, y.Replicas) {
+			return fmt.Errorf("equal state, but n%d and n%d place %s differently: %+v and %+v",
+				a.Index, b.Index, one.key, x.Replicas, y.Replicas)
+		}
 	}
-	a.cell.Store().Walk("", func(r crdt.Register) bool {
-		if !schema.IsWorkload(r.Name()) {
+	return nil
+}
+
+func (n *Node) disagreesOnOwner(other *Node, key string) bool {
+	for slot := range uint16(n.Orchestrator().Plan(key).Desired) {
+		mine, _ := n.assembly.Volumes.Owner(key, slot)
+		if theirs, _ := other.assembly.Volumes.Owner(key, slot); mine != theirs {
 			return true
 		}
-		x, y := a.Orchestrator().Plan().Of(r.KeyHash()), b.Orchestrator().Plan().Of(r.KeyHash())
-		for i := range x {
-			if i >= len(y) || x[i] != y[i] {
-				problem = fmt.Errorf("equal state, but n%d and n%d place %s differently", a.Index, b.Index, r.Name())
-			}
-		}
-		return problem == nil
+	}
+	return false
+}
+
+// placedReplicas returns the number of replicas that have a cell in the node's plans.
+func (n *Node) placedReplicas() (count int) {
+	for key := range n.Orchestrator().Specs() {
+		count += len(n.Orchestrator().Plan(key).Replicas)
+	}
+	return count
+}
+
+// plans reports whether the node's plan has a replica on the node itself.
+func (n *Node) plans(key string, slot uint16) bool {
+	return slices.ContainsFunc(n.Orchestrator().Plan(key).Replicas, func(r decide.Replica) bool {
+		return r.Cell == n.ID() && r.Slot == slot
 	})
-	return problem
 }
 
 // idleDatagrams is the AVAIL-4 limit, in datagrams sent per cell per second: 2 for probes and the rest for anti-entropy
@@ -286,6 +307,11 @@ const idleBehind = 10
 // checkIdle verifies AVAIL-4: an idle cluster sends only probes and occasional anti-entropy sessions.
 func checkIdle() *Checker {
 	return &Checker{Name: "AVAIL-4", Settled: func(w *World) error {
+		hasVIP := func(one wanted) bool { return one.frozen || len(one.spec.VIPs) > 0 }
+		heartbeats := len(w.volumes.groups) > 0 || w.options.Pools != nil && slices.ContainsFunc(w.firstUp().wanted(), hasVIP)
+		if w.exempt(heartbeats, "AVAIL-4, volumes and VIPs have heartbeats") {
+			return nil
+		}
 		before, _ := w.Traffic()
 		const watched = 60 * time.Second
 		if err := w.Run(watched); err != nil {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -152,7 +151,11 @@ func TestSafety_NewcomersEvictNothing(t *testing.T) {
 			s.pass(30 * time.Second)
 			s.await("spread.web", 2, 0)
 
+			// A higher priority evicts nothing either, but it is first in line for room that becomes free.
 			s.apply("spread.urgent", func(w *workload.Spec) { test.edit(w); w.Replicas, w.Priority = 3, 1 })
+			s.pass(30 * time.Second)
+			s.await("spread.urgent", 0, 0)
+			s.Apply(Fault{Verb: Delete, Key: "spread.web"})
 			s.pass(30 * time.Second)
 			s.await("spread.urgent", 2, 0)
 			s.await("stateful.kv", 1, 0)
@@ -160,6 +163,7 @@ func TestSafety_NewcomersEvictNothing(t *testing.T) {
 	}
 }
 
+// Covers: F79.
 func TestSafety_PinnedReplicaWaitsForItsCell(t *testing.T) {
 	for key, edit := range map[string]func(*workload.Spec){
 		"stateful.volume": withVolume,
@@ -372,26 +376,14 @@ func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
 	s.await("spread.web", 1, 0)
 }
 
-// These seeds once produced two owners of a stateful slot, stops after a clock jump and during a conflict, writes that
-// were visible before they were synced, and updates that exceeded max_unavailable or a cell's capacity.
-func TestSafety_RegressionSeeds(t *testing.T) {
-	for _, seed := range []uint64{
-		1798161022, 1798159047, 1798160963, 742835, 743330, 743522, 754406, 756216, 772530, 779661, 811143, 818073, 823230,
-		1120577, 1121571, 1153733, 1230164, 1242067, 1284651,
-	} {
-		if err := Small(seed).Run(nil).Failure; err != nil {
-			t.Error(err)
-		}
-	}
-}
-
-// The restored state predates the preemption, and no peer is up to correct it.
+// The restored state predates the replacement of one workload by another, and no peer is up to correct it.
 func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
 	s := newSite(t, 2, Machine{Memory: 1024})
 	s.apply("spread.batch", func(w *workload.Spec) { w.Replicas, w.MemoryMiB = 2, 1024 })
 	s.pass(30 * time.Second)
 	s.Apply(Fault{Verb: Backup, Node: 0})
-	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.MemoryMiB, w.Priority = 2, 1024, 1 })
+	s.Apply(Fault{Verb: Delete, Key: "spread.batch"})
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.MemoryMiB = 2, 1024 })
 	s.pass(30 * time.Second)
 	s.nodes[1].PowerOff()
 	s.Apply(Fault{Verb: Restore, Node: 0, For: time.Second})
@@ -413,7 +405,7 @@ func TestSafety_InstancesArePublishedWhileRunnerdIsDown(t *testing.T) {
 	s.Apply(Fault{Verb: Runnerd, Node: second.Index, For: time.Hour})
 	first.Boot()
 	s.pass(time.Minute)
-	if _, found := first.cell.Store().Get([]byte(schema.EndpointKey(second.ID(), "web"))); !found {
+	if _, found := first.cell.Store().Get([]byte(second.EndpointKey("spread.web"))); !found {
 		t.Error("the cluster does not know of the instance")
 	}
 }

@@ -157,45 +157,12 @@ func TestSafety_StuckUpdateCountsBothRevisions(t *testing.T) {
 				s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB, w.Image = 100, image })
 				s.pass(30 * time.Second)
 			}
-			s.apply("spread.urgent", func(w *workload.Spec) { w.MemoryMiB = 100 })
-			s.await("spread.urgent", 1, 15*time.Second)
+			s.apply("spread.late", func(w *workload.Spec) { w.MemoryMiB = 100 })
+			s.pass(15 * time.Second)
+			s.expectTotals(3, 0)
+			s.Apply(Fault{Verb: Delete, Key: "spread.batch"})
+			s.await("spread.late", 1, 15*time.Second)
 			s.await("spread.web", 1, 0)
 		})
 	}
-}
-
-// The edit lowers the priority and frees memory, so the slot is both evicted and placed again.
-func TestSafety_StartWaitsForAnEvictedRevision(t *testing.T) {
-	s := newSite(t, 1, Machine{Memory: 1024})
-	s.apply("stateful.db", func(w *workload.Spec) { w.MemoryMiB = 512 })
-	s.pass(30 * time.Second)
-	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 1024 })
-	s.pass(30 * time.Second)
-	s.apply("stateful.db", func(w *workload.Spec) { w.Priority = -1 })
-	s.pass(30 * time.Second)
-	s.await("spread.web", 1, 0)
-	s.await("stateful.db", 1, 0)
-}
-
-// The preemption frees more memory than it needs, and a third workload is placed into the rest.
-func TestSafety_StartWaitsForAnotherWorkloadsPreemption(t *testing.T) {
-	s := newSite(t, 1, Machine{Memory: 1024})
-	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB = 1024 })
-	s.pass(30 * time.Second)
-	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 256 })
-	s.pass(30 * time.Second)
-	s.apply("spread.urgent", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 256, 1 })
-	s.await("spread.web", 1, 30*time.Second)
-}
-
-func TestSafety_PreemptedReplicaOfAStalledUpdateStaysDown(t *testing.T) {
-	s := newSite(t, 1, Machine{Memory: 1024})
-	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 1024, 1 })
-	s.pass(30 * time.Second)
-	s.apply("spread.batch", func(w *workload.Spec) { w.MemoryMiB, w.Priority = 2048, -1 })
-	s.pass(time.Minute)
-	s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB = 1024 })
-	s.pass(time.Minute)
-	s.await("spread.web", 1, 0)
-	s.expectTotals(2, 1)
 }

@@ -17,6 +17,8 @@ type Scenario struct {
 	Duration time.Duration // length of the fault phase
 	Network  NetworkOptions
 	NAT      []NATKind // see Options.NAT
+	Volumes  bool      // machines replicate volumes
+	Routing  bool      // machines run the cluster network, and are gateways
 	Faults   []Fault   // sorted by time
 	// Prepare, if set, is called when the cluster has formed, before the first fault. Tests use it to
 	// break rules.
@@ -61,9 +63,18 @@ func (r Result) String() string {
 		r.Converged.Round(time.Millisecond), r.Settled.Round(time.Millisecond))
 }
 
-// Run forms the cluster, injects the faults, repairs them and checks that the cluster recovers. trace may be nil.
+func (s Scenario) options(trace func(line string)) Options {
+	options := Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Volumes: s.Volumes, Trace: trace}
+	if s.Routing {
+		options.NetworkRange, options.Pools = "10.64.0.0/12", []string{"192.0.2.0/24"}
+	}
+	return options
+}
+
+// Run forms the cluster and injects the faults. It checks that the cluster makes progress with what is left, then
+// repairs everything and checks that the cluster recovers. trace may be nil.
 func (s Scenario) Run(trace func(line string)) (result Result) {
-	w := New(Options{Seed: s.Seed, Cells: s.Cells, Network: s.Network, NAT: s.NAT, Trace: trace})
+	w := New(s.options(trace))
 	w.flaky = true
 	oracle := newOracle(w)
 	defer func() {
@@ -104,7 +115,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	for _, f := range faults {
 		w.After(f.At, func() { w.Apply(f) })
 	}
-	if w.Run(s.Duration) == nil {
+	if w.Run(s.Duration) == nil && w.awaitProgress() {
 		result.Converged, result.Settled = w.awaitRecovery()
 	}
 	result.Hash = w.finalHash()

@@ -34,16 +34,15 @@ type serving struct {
 	services map[uint64]*service   // by key hash
 	ready    map[*Node][]*instance
 	stopping map[*instance]bool
-	started  map[string][]*workload.Spec // by key; a conflict or a stalled update can restore any of these
 }
 
 // checkServing verifies that the number of serving instances drops below the desired count only through a fault, an
-// explicit request, a higher priority or max_unavailable. It never looks at a cell's plan.
+// explicit request or max_unavailable. It never looks at a cell's plan.
 func checkServing() *Checker {
 	s := new(serving)
 	reset := func(*World) {
 		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{},
-			ids: map[*Node]wire.CellID{}, started: map[string][]*workload.Spec{}}
+			ids: map[*Node]wire.CellID{}}
 	}
 	return &Checker{Name: "SERVING", Begin: reset, Action: s.judge, Step: func(w *World, n *Node) error {
 		s.observe(w, n)
@@ -51,18 +50,17 @@ func checkServing() *Checker {
 	}}
 }
 
-// count returns the number of serving replicas. Two revisions in one slot are one replica.
-func (s *serving) count(hash uint64) (count int) {
+// count returns the number of serving replicas, however many instances each of them has.
+func (s *serving) count(hash uint64) int {
+	slots := map[uint16]bool{}
 	for _, list := range s.ready {
-		slots := map[uint16]bool{}
 		for _, i := range list {
 			if i.id.KeyHash == hash && !s.stopping[i] {
 				slots[i.id.Slot] = true
 			}
 		}
-		count += len(slots)
 	}
-	return count
+	return len(slots)
 }
 
 // observe records the instances of a machine that began or ceased to serve.
@@ -99,11 +97,6 @@ func (s *serving) observe(w *World, n *Node) {
 
 func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	i := n.host.instances[action.ID]
-	if action.Kind == reconcile.Start && i == nil {
-		if spec, err := workload.Decode(action.Spec); err == nil {
-			s.started[action.Key] = append(s.started[action.Key], spec)
-		}
-	}
 	if action.Kind != reconcile.Stop || i == nil || i.state != reconcile.Ready || s.stopping[i] {
 		return nil
 	}
@@ -121,7 +114,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	one.losses = append(one.losses, loss{node: n, at: w.now, expected: !slices.Contains(drains(n), n.ID())})
 	list := n.wanted()
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
-	if at < 0 || list[at].frozen || s.excused(w, n, i, &list[at], list) {
+	if at < 0 || list[at].frozen || excused(w, n, i, list[at].spec) {
 		one.level = left
 		return nil
 	}
@@ -130,6 +123,10 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		one.write, one.level = write, left+1
 	}
 	least := min(one.level, int(spec.Replicas)-list[at].completed)
+	if spec.Job || spec.EveryCell { // neither has a count of serving replicas to maintain
+		w.exempt(true, "SERVING, a job or one replica per cell")
+		return nil
+	}
 	if spec.Stateful || i.id.Digest != spec.InstanceDigest() && n.couldReplace(i, spec) {
 		least -= max(1, int(spec.Update.UnavailableMax))
 	} else {
@@ -168,32 +165,33 @@ func (one *service) unnoticed(w *World, n *Node) (count int) {
 	return count
 }
 
-// couldReplace reports whether the machine could run a spec in place of an instance, preempting where allowed.
+// couldReplace reports whether the machine could run a spec in place of an instance.
 func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
-	ok, _ := n.machine.offers(spec)
+	ok, _ := n.offers(spec)
 	most := n.machine.capacity()
 	return ok && spec.MemoryMiB <= max(most.MemoryMiB, i.runs.MemoryMiB) &&
 		spec.CPUMillicores <= max(most.CPUMillicores, i.runs.CPUMillicores)
 }
 
-// excused reports whether a stop follows from a request, a higher priority or a duplicate stateful slot.
-func (s *serving) excused(w *World, n *Node, i *instance, one *wanted, list []wanted) bool {
-	if n.cell.Phase() == cell.Leaving || one.spec.Stateful && i.id.Slot >= one.spec.Replicas {
-		return true
-	}
-	for _, other := range w.nodes {
-		if last, ran := other.host.slots[slotName{i.key, i.id.Slot}]; one.spec.Stateful && other != n && ran &&
-			(other.host.instances[last.id] == last || !w.undisturbed()) {
-			return true
-		}
-	}
-	preempts := func(spec *workload.Spec) bool {
-		return spec.Priority > one.priority() && spec.Replicas > 0 && n.room(spec, func(*instance) bool { return true }) != nil
-	}
-	return slices.ContainsFunc(list, func(other wanted) bool {
-		return (other.frozen || other.stalled) && slices.ContainsFunc(s.started[other.key], preempts) ||
-			!other.frozen && preempts(other.spec)
+// excused reports whether a stop follows from a request or a duplicate stateful replica.
+func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
+	surplus := !spec.EveryCell && i.id.Slot >= spec.Replicas
+	duplicate := slices.ContainsFunc(w.nodes, func(other *Node) bool {
+		last, ran := other.host.slots[slotName{i.key, i.id.Slot}]
+		return other != n && ran && (other.host.instances[last.id] == last || !w.undisturbed())
 	})
+	return w.exempt(n.isFenced(i), "SERVING, its volume moves") ||
+		w.exempt(n.cell.Phase() == cell.Leaving, "SERVING, the cell leaves") ||
+		w.exempt(surplus, "SERVING, scaled down") ||
+		w.exempt(spec.Stateful && duplicate, "SERVING, duplicate of an exclusive replica")
+}
+
+// isFenced reports whether the volume controller requires an instance to stop.
+func (n *Node) isFenced(i *instance) (fenced bool) {
+	if n.world.options.Volumes && len(i.runs.Volumes) > 0 {
+		_, fenced, _ = n.assembly.Volumes.Gate(i.key, i.id.Slot)
+	}
+	return fenced
 }
 
 // slotName identifies a replica of a stateful workload.
@@ -211,6 +209,9 @@ func checkData() *Checker {
 		Begin: func(*World) { clear(holders) },
 		Lost:  func(*World, *Node) { clear(holders) },
 		Periodic: func(w *World) error {
+			if w.options.Volumes {
+				return nil // replicated data may move, and rule VOLUME follows it
+			}
 			if slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }) ||
 				!w.sameState() {
 				return nil

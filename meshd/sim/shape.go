@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -24,9 +25,17 @@ type Shape struct {
 	Restart           workload.RestartPolicy
 	Pile              bool // several replicas on one machine, if need be (oversubscribe)
 	Volume            bool
-	Variable          int // one plain variable with this value
-	Secret            int // size of the sealed environment in units of secretSize; also varies its content
+	Everywhere        bool   // replicas all
+	Pinned            bool   // no_failover
+	Avoid             string // name of a workload
+	After             string // name of a workload that must have started
+	Route             uint16 // port to which an ingress route and a VIP lead
+	Variable          int    // one plain variable with this value
+	Secret            int    // size of the sealed environment in units of secretSize; also varies its content
 }
+
+// routeAddress is the VIP of all workloads with Shape.Route.
+var routeAddress = netip.MustParseAddr("192.0.2.100")
 
 // secretSize is the unit of Shape.Secret, in bytes.
 const secretSize = 150
@@ -42,7 +51,7 @@ func (f *Fault) spec() *workload.Spec {
 		Constraints: slices.Clone(s.Where), Architecture: s.Arch, Priority: s.Priority,
 		Update: workload.Update{UnavailableMax: s.Unavailable, MinReadySeconds: s.MinReady,
 			DeadlineSeconds: s.Deadline, AutoRollback: f.Rollback},
-		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile,
+		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile, EveryCell: s.Everywhere, NoFailover: s.Pinned,
 	}
 	switch {
 	case strings.HasPrefix(f.Key, schema.PrefixWasm):
@@ -52,6 +61,20 @@ func (f *Fault) spec() *workload.Spec {
 	}
 	if s.Volume {
 		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
+	}
+	if strings.HasPrefix(f.Key, schema.PrefixJob) {
+		spec.Job, spec.Stateful, spec.Restart = true, s.Volume, max(s.Restart, workload.RestartOnFailure)
+	}
+	if s.Avoid != "" {
+		spec.Avoid = []string{s.Avoid}
+	}
+	if s.After != "" {
+		spec.DependsOn = []workload.Dependency{{Name: s.After}}
+	}
+	if s.Route != 0 {
+		name := schema.WorkloadName(f.Key)
+		spec.Ingress = []workload.Ingress{{Host: name + ".example.com", Port: s.Route, TLS: workload.TLSNone}}
+		spec.VIPs = []workload.VIP{{Address: routeAddress.As16(), Port: 1000 + uint16(name[0]), Target: s.Route}}
 	}
 	if s.Variable != 0 {
 		spec.Environment = []string{"LEVEL=" + strconv.Itoa(s.Variable)}
@@ -108,11 +131,18 @@ func (s *Shape) String() string {
 	for _, flag := range []struct {
 		name string
 		set  bool
-	}{{"pile", s.Pile}, {"volume", s.Volume}} {
+	}{{"pile", s.Pile}, {"volume", s.Volume}, {"everywhere", s.Everywhere}, {"pinned", s.Pinned}} {
 		if flag.set {
 			b.WriteString(" " + flag.name + "=true")
 		}
 	}
+	if s.Avoid != "" {
+		b.WriteString(" avoid=" + s.Avoid)
+	}
+	if s.After != "" {
+		b.WriteString(" after=" + s.After)
+	}
+	number("route", int(s.Route))
 	number("variable", s.Variable)
 	number("secret", s.Secret)
 	return b.String()
@@ -157,6 +187,16 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		s.Pile, err = strconv.ParseBool(value)
 	case "volume":
 		s.Volume, err = strconv.ParseBool(value)
+	case "everywhere":
+		s.Everywhere, err = strconv.ParseBool(value)
+	case "pinned":
+		s.Pinned, err = strconv.ParseBool(value)
+	case "avoid":
+		s.Avoid = value
+	case "after":
+		s.After = value
+	case "route":
+		s.Route = uint16(number(0, 65535))
 	case "variable":
 		s.Variable = int(number(0, 1<<20))
 	case "secret":

@@ -51,7 +51,7 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 	raised := wire.ProofAt(storedEntry(victim, schema.ContactKey(victim.ID())))
 	binary.BigEndian.PutUint64(raised, later.Sequence)
 	for _, key := range []string{
-		schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "web"), schema.NetworkKey(victim.ID()),
+		schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "spread.web", 0), schema.NetworkKey(victim.ID()),
 		"volume.db-0.rep." + victim.ID().String(), string(schema.AppendFloorKey(nil, victim.ID())),
 	} {
 		name, before := []byte(key), storedEntry(witness, key)

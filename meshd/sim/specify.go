@@ -11,7 +11,7 @@ import (
 
 // Value pools for random scenarios. They are small so that values collide.
 var (
-	keyPool   = []string{"spread.a", "spread.b", "spread.c", "stateful.d", "stateful.e", "wasm.f"}
+	keyPool   = []string{"spread.a", "spread.b", "spread.c", "stateful.d", "stateful.e", "wasm.f", "job.g"}
 	zones     = []string{"a", "b", "c"}
 	portPool  = []uint16{80, 443, 8080}
 	memories  = []uint32{0, 256, 512, 1024, 2048}
@@ -93,16 +93,13 @@ func (g *generator) specify(f *Fault) {
 		f.Image = imageHangs
 	case 2, 3:
 		f.Image, s.Grace = imageLingers, uint16(1+g.random.IntN(15))
-	case 4:
+	case 4, 5, 6:
 		if !strings.HasPrefix(f.Key, schema.PrefixWasm) {
 			f.Image = "registry.example/" + pick(g, lastNames)
 		}
 	}
-	if !works(f.Image) { // otherwise the expected replicas would be undefined
-		f.Rollback = true
-	}
 	g.specifyNeeds(f)
-	if f.Rollback = f.Rollback || g.oneIn(4); f.Rollback {
+	if f.Rollback = g.oneIn(3); f.Rollback || !works(f.Image) {
 		s.Deadline = uint16(g.random.IntN(2) * 20)
 	}
 	if g.oneIn(4) {
@@ -120,7 +117,28 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(4) {
 		s.Secret = 1 + g.random.IntN(7)
 	}
-	s.Volume = strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(3)
+	s.Volume = strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2)
+	g.specifyRelations(f)
+}
+
+// specifyRelations generates the settings that tie a workload to cells, other workloads and clients.
+func (g *generator) specifyRelations(f *Fault) {
+	s := &f.Shape
+	if other := pick(g, g.keys); other != f.Key && g.oneIn(6) {
+		s.Avoid = schema.WorkloadName(other)
+	}
+	if other := pick(g, g.keys); other != f.Key && g.oneIn(8) {
+		s.After = schema.WorkloadName(other)
+	}
+	switch spread := strings.HasPrefix(f.Key, schema.PrefixSpread); {
+	case spread && !s.Pile && g.oneIn(8):
+		s.Everywhere, f.Replicas = true, 1
+	case g.oneIn(12):
+		s.Pinned = true
+	}
+	if len(s.Ports) > 0 && s.Ports[0].Protocol == workload.TCP && !strings.HasPrefix(f.Key, schema.PrefixJob) {
+		s.Route = s.Ports[0].Container
+	}
 }
 
 // specifyNeeds generates resource requests and constraints.
@@ -139,7 +157,10 @@ func (g *generator) specifyNeeds(f *Fault) {
 		host := pick(g, portPool)
 		port := workload.Port{Host: host, Container: host}
 		if !strings.HasPrefix(f.Image, "/") && g.oneIn(2) {
-			port.Container = 8000
+			port.Container = pick(g, []uint16{8000, 9000})
+			if g.oneIn(2) && !strings.HasPrefix(f.Key, schema.PrefixWasm) {
+				port.Host = 0
+			}
 		}
 		if g.oneIn(4) {
 			port.Protocol = workload.UDP

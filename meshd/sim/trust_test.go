@@ -211,7 +211,7 @@ func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
 		r, _ := w.nodes[0].cell.Store().Get([]byte(key))
 		return crdt.NewRegister(0, r.Name(), r.Entries()).SignedEntry()
 	}
-	for _, key := range []string{schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "web")} {
+	for _, key := range []string{schema.ContactKey(victim.ID()), victim.EndpointKey("spread.web")} {
 		before := entry(key)
 		w.forge(key, nil)
 		w.send(wire.Record{Name: []byte(key), Context: w.future()})

@@ -64,11 +64,12 @@ type World struct {
 	Failure error  // first violation; Run stops there
 	cluster uint64 // ID of the main cluster
 
-	forgot    bool             // an operator has run forget
-	faultsEnd time.Duration    // end of the last fault other than an operator command
-	drained   map[int]struct{} // machines that an operator has drained
-	faultFree bool             // the fault phase is over
-	flaky     bool             // prefetches fail occasionally
+	forgot     bool             // an operator has run forget
+	rebalanced bool             // an operator has run rebalance
+	faultsEnd  time.Duration    // end of the last fault other than an operator command
+	drained    map[int]struct{} // machines that an operator has drained
+	faultFree  bool             // the fault phase is over
+	flaky      bool             // prefetches fail occasionally
 
 	examinations map[string]int // by rule, see examined
 

@@ -23,7 +23,7 @@ func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, mos
 	for _, view := range o.views.workloads {
 		for _, spec := range []*workload.Spec{view.spec, view.wanted} {
 			if spec != nil && spec.ImageDigest == image {
-				o.rankHolders(ranks, schema.WorkloadName(view.key), spec.InstanceDigest())
+				o.rankHolders(ranks, view, spec.InstanceDigest())
 			}
 		}
 	}
@@ -40,23 +40,21 @@ func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, mos
 }
 
 // rankHolders ranks the cells that have an endpoint for the workload.
-func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, name string, digest uint64) {
-	for id, endpoint := range o.views.endpoints {
-		if id.workload != name || id.cell == o.self {
+func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, view *workloadView, digest uint64) {
+	for cell, instance := range view.instances() {
+		if cell == o.self || instance.State == schema.EndpointStopped {
 			continue
 		}
-		for _, instance := range endpoint.Instances {
-			rank := holderRan
-			switch {
-			case instance.Digest != digest:
-				rank = holderAnother
-			case instance.State == schema.EndpointReady || instance.State == schema.EndpointUnready ||
-				instance.State == schema.EndpointDraining:
-				rank = holderRuns
-			}
-			if before, known := ranks[id.cell]; !known || rank < before {
-				ranks[id.cell] = rank
-			}
+		rank := holderRan
+		switch {
+		case instance.Digest != digest:
+			rank = holderAnother
+		case instance.State == schema.EndpointReady || instance.State == schema.EndpointUnready ||
+			instance.State == schema.EndpointDraining:
+			rank = holderRuns
+		}
+		if before, known := ranks[cell]; !known || rank < before {
+			ranks[cell] = rank
 		}
 	}
 }

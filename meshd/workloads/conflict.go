@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -43,84 +42,81 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 	return found, ok
 }
 
-// restoreRevision selects the spec with which a workload in conflict replaces lost replicas, and returns the replica
-// count to maintain. The spec is the one last published for a lost replica, or the lowest digest in a tie.
-func (v *workloadView) restoreRevision(rollout *rolloutView) (replicas int) {
-	chosen, best := v.siblings[0], (*occupant)(nil)
-	live, limit, slots := 0, 0, 0
-	for i := range v.occupants {
-		c := &v.occupants[i]
-		r, known := v.revision(rollout, c.Digest)
-		if c.live {
-			live++
+// specOf returns the spec of a revision, or nil if it is unknown.
+func (o *Orchestrator) specOf(view *workloadView, digest uint64) *workload.Spec {
+	if digest == view.digest {
+		return view.spec
+	}
+	r, _ := view.revision(o.views.rollout(view), digest)
+	return r.spec
+}
+
+// resolveConflict selects the spec that stands for a workload in conflict, and returns the number of replicas to
+// maintain. Each replica keeps its own revision, so the spec matters only for status, routing and volumes.
+func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
+	chosen, running := view.siblings[0], false
+	for cell, instance := range view.instances() {
+		r, known := view.revision(o.views.rollout(view), instance.Digest)
+		present := o.cell(cell).Live() && instance.State != schema.EndpointStopped
+		if present || known && instance.Slot < r.spec.Replicas {
+			replicas = max(replicas, int(instance.Slot)+1)
 		}
-		if c.live || known && c.Slot < r.spec.Replicas {
-			slots = max(slots, int(c.Slot)+1)
+		if known && (!running || len(r.spec.Volumes) > len(chosen.spec.Volumes)) {
+			chosen, running = r, true
 		}
-		if !known {
+	}
+	if chosen.digest != view.digest || view.spec == nil {
+		o.setSpec(view, chosen)
+	}
+	return replicas
+}
+
+// sweep deletes a workload's retained specs that no record names, and its moves once they are finished.
+func (h *history) sweep(view *workloadView) {
+	rollout := h.o.views.rollout(view)
+	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
+		if strings.HasPrefix(field, schema.RolloutLive) && !view.names(rollout.revisions[field].digest) {
+			h.o.host.Publish(schema.RolloutKey(view.name, field), nil)
+		}
+	}
+	if len(rollout.moves) > 0 && !h.o.rebalancer.isMoving(view) {
+		h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
+	}
+}
+
+// sweepOrphans deletes the derived keys that arrived after their workload was deleted.
+func (o *Orchestrator) sweepOrphans() {
+	var orphans []string
+	for name, rollout := range o.views.rollouts {
+		if o.views.anyNamed(name) {
 			continue
 		}
-		if limit = max(limit, int(r.spec.Replicas)); best == nil || v.compareLost(c, best, r.spec.Stateful) < 0 {
-			chosen, best = r, c
+		for field := range rollout.fields {
+			finished := strings.HasPrefix(field, schema.RolloutDone) && o.host.Self().Authoritative
+			if finished || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves {
+				orphans = append(orphans, schema.RolloutKey(name, field))
+			}
 		}
 	}
-	v.spec, v.raw, v.digest = chosen.spec, chosen.raw, chosen.digest
-	if v.spec.Stateful {
-		return slots
-	}
-	return max(live, min(limit, len(v.occupants)))
-}
-
-// compareLost orders occupants by how urgently their revision is needed.
-func (v *workloadView) compareLost(a, b *occupant, stateful bool) int {
-	need := func(c *occupant) int {
-		switch {
-		case c.live && c.State == schema.EndpointPending:
-			return 0
-		case c.live || stateful && slices.ContainsFunc(v.occupants, func(o occupant) bool { return o.live && o.Slot == c.Slot }):
-			return 2
+	for name := range o.views.denials {
+		if !o.views.anyNamed(name) && o.denials.ownDenial(name) != nil {
+			orphans = append(orphans, schema.DenyKey(o.self, name))
 		}
-		return 1
 	}
-	return cmp.Or(cmp.Compare(need(a), need(b)), cmp.Compare(b.since, a.since), cmp.Compare(a.Digest, b.Digest))
-}
-
-// mayRestore reports whether the selected revision has run in the slot, so that starting it changes nothing.
-func (v *workloadView) mayRestore(slot uint16) bool {
-	return v.spec != nil && slices.ContainsFunc(v.occupants, func(c occupant) bool {
-		return c.Digest == v.digest && (c.Slot == slot || !v.spec.Stateful)
-	})
+	slices.Sort(orphans)
+	for _, key := range orphans {
+		o.host.Publish(key, nil)
+	}
 }
 
 // retain keeps the spec of a local instance replicated after it has dropped out of the history.
 func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
 	digest := actual.ID.Digest
-	if digest == view.digest || digest == view.wantedDigest || view.spec.Job || len(actual.Spec) > wire.ValueMax ||
+	if digest == view.digest || digest == view.wantedDigest || view.spec == nil || view.spec.Job || len(actual.Spec) > wire.ValueMax ||
 		!view.signed.Permits(view.key, actual.Spec) {
 		return
 	}
 	if _, known := view.revision(h.o.views.rollout(view), digest); !known {
 		h.o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutLive+hex64(digest)), actual.Spec)
-	}
-}
-
-// sweep deletes retained specs that no instance names, finished moves, and this cell's obsolete completions.
-func (h *history) sweep() {
-	for _, name := range slices.Sorted(maps.Keys(h.o.views.rollouts)) {
-		rollout, view := h.o.views.rollouts[name], cmp.Or(h.o.views.named(name), &workloadView{})
-		remove := func(field string) { h.o.host.Publish(schema.RolloutKey(name, field), nil) }
-		for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
-			named := func(c occupant) bool { return c.Digest == rollout.revisions[field].digest }
-			if strings.HasPrefix(field, schema.RolloutLive) && !slices.ContainsFunc(view.occupants, named) {
-				remove(field)
-			}
-		}
-		moving := func(c occupant) bool { return h.o.scheduler.isMoving(view, &c) }
-		if len(rollout.moves) > 0 && !slices.ContainsFunc(view.occupants, moving) {
-			remove(schema.RolloutMoves)
-		}
-		if done := rollout.done[h.o.self]; done != nil && !view.frozen && done.Instances[0].Digest != view.digest {
-			remove(schema.RolloutDone + h.o.self.String())
-		}
 	}
 }

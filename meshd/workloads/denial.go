@@ -1,91 +1,153 @@
 package workloads
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
-// denialBackoffMax is the maximum lifetime of a denial, in units of garbageInterval.
+// denialBackoffMax is the maximum lifetime of a denial that blocks a replica, in sweeps.
 const denialBackoffMax = 16
 
-// denialID identifies a workload revision that the host denied.
-type denialID struct{ keyHash, digest uint64 }
-
-// denialAge is the retry backoff of a denial, in units of garbageInterval.
-type denialAge struct {
-	left  int // time until it is withdrawn
-	pause int // previous backoff
+// denial is a cell's report that its host refuses a workload, or that the workload kept failing there.
+type denial struct {
+	cell wire.CellID
+	*schema.CellDenial
 }
 
-// reviewDenials withdraws this cell's denials with exponential backoff so that the workloads are retried: a missing
-// image or file may have appeared. A denial stays while all replicas are placed elsewhere.
-// It runs once per garbageInterval.
-func (o *Orchestrator) reviewDenials() {
-	for id := range o.runner.denials {
-		if view := o.views.byHash[id.keyHash]; view == nil || view.digest != id.digest {
-			delete(o.runner.denials, id) // keeps the map bounded by the number of workloads
-		}
-	}
-	if !o.runner.listed || o.host.Self().Booting {
+func (d denial) refuses(digest uint64) bool {
+	return d.Digest == digest && d.Failure == 0 || slices.Contains(d.Earlier, digest)
+}
+
+// denialAge is the retry backoff of this cell's denial, in sweeps.
+type denialAge struct {
+	digest  uint64
+	left    int // until the denial is withdrawn
+	backoff int
+}
+
+// denials tracks which hosts refuse which revisions.
+type denials struct{ o *Orchestrator }
+
+func (ds *denials) viewDenial(key string) {
+	cell, name, ok := schema.SplitDeny(key)
+	if !ok {
 		return
 	}
-	o.dropOrphanedDenials()
-	for _, at := range sortedEndpointIDs(o.views.denials) {
-		if at.cell != o.self {
-			continue
+	list := slices.DeleteFunc(ds.o.views.denials[name], func(d denial) bool { return d.cell == cell })
+	value, _ := ds.o.host.Value(key)
+	if parsed, err := schema.ParseCellDenial(value); err == nil {
+		list = append(list, denial{cell, &parsed})
+		slices.SortFunc(list, func(a, b denial) int { return cmp.Compare(a.cell, b.cell) })
+	}
+	if ds.o.views.denials[name] = list; len(list) == 0 {
+		delete(ds.o.views.denials, name)
+	}
+	for _, kind := range workloadKinds {
+		if view := ds.o.views.all[kind+name]; view != nil {
+			ds.o.queue.enqueue(view)
+			ds.o.queue.enqueueNeighbours(view)
 		}
-		denial := o.views.denials[at]
-		view := o.views.byHash[denial.KeyHash]
-		if view == nil {
-			continue
-		}
-		if denial.Failure != 0 {
-			if view.digest != denial.Digest || view.outage.healthyFor(o.host.Now()) >= failureMemory {
-				o.host.Publish(schema.DenyKey(at.cell, at.workload), nil)
-			}
-			continue
-		}
-		if unplaced, _ := o.plan.Unplaced(view.hash); unplaced == 0 || view.digest != denial.Digest {
-			continue
-		}
-		id := denialID{view.hash, view.digest}
-		age := o.runner.denials[id]
-		if age.pause == 0 {
-			age = denialAge{left: 1, pause: 1}
-		}
-		if age.left--; age.left <= 0 {
-			o.host.Publish(schema.DenyKey(at.cell, at.workload), nil)
-			age.pause = min(2*age.pause, denialBackoffMax)
-			age.left = age.pause
-		}
-		o.runner.denials[id] = age
 	}
 }
 
-// dropOrphanedDenials deletes this cell's denials of deleted workloads, so that applying one again is a fresh attempt.
-func (o *Orchestrator) dropOrphanedDenials() {
-	for _, at := range sortedEndpointIDs(o.views.denials) {
-		hash := o.views.denials[at].KeyHash
-		if at.cell == o.self && !o.host.Self().Booting && o.views.byHash[hash] == nil &&
-			!slices.ContainsFunc(o.actualSorted(), func(a reconcile.Actual) bool { return a.ID.KeyHash == hash }) {
-			o.host.Publish(schema.DenyKey(at.cell, at.workload), nil)
+// ownDenial returns this cell's denial of a workload name, or nil.
+func (ds *denials) ownDenial(name string) *schema.CellDenial {
+	for _, d := range ds.o.views.denials[name] {
+		if d.cell == ds.o.self {
+			return d.CellDenial
 		}
+	}
+	return nil
+}
+
+// refusals returns the denials of the hosts that refuse a revision.
+func (ds *denials) refusals(view *workloadView, digest uint64) (list []denial) {
+	for _, d := range ds.o.views.denials[view.name] {
+		if d.KeyHash == view.hash && d.refuses(digest) {
+			list = append(list, d)
+		}
+	}
+	return list
+}
+
+func (ds *denials) hasRefused(view *workloadView, cell wire.CellID, digest uint64) bool {
+	return slices.ContainsFunc(ds.refusals(view, digest), func(d denial) bool { return d.cell == cell })
+}
+
+// failuresOf returns the reports of the cells where a revision kept failing, oldest first.
+func (ds *denials) failuresOf(view *workloadView, digest uint64) (list []denial) {
+	for _, d := range ds.o.views.denials[view.name] {
+		if d.KeyHash == view.hash && d.Digest == digest && d.Failure != 0 {
+			list = append(list, d)
+		}
+	}
+	slices.SortStableFunc(list, func(a, b denial) int { return cmp.Compare(a.Failure, b.Failure) })
+	return list
+}
+
+// deny tells the cluster that this host refuses a revision.
+func (ds *denials) deny(view *workloadView, digest uint64, reason string) {
+	ds.publishDenial(view, schema.CellDenial{Digest: digest, Reason: reason})
+}
+
+// publishDenial publishes a denial that also keeps the earlier refusals, so that two revisions do not take turns in
+// being tried here.
+func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
+	key := schema.DenyKey(ds.o.self, view.name)
+	value, _ := ds.o.host.Value(key)
+	if before, err := schema.ParseCellDenial(value); err == nil && before.KeyHash == view.hash {
+		if d.Earlier = before.Earlier; before.Failure == 0 {
+			d.Earlier = slices.Insert(d.Earlier, 0, before.Digest)
+		}
+		d.Earlier = slices.DeleteFunc(d.Earlier, func(digest uint64) bool { return digest == d.Digest })
+	}
+	d.KeyHash = view.hash
+	ds.o.host.Publish(key, schema.AppendCellDenial(nil, d))
+}
+
+// reviewDenial withdraws this cell's denial with exponential backoff so that the workload is retried: a missing image
+// or file may have appeared. A denial stays while all replicas are placed elsewhere. It runs once per sweep.
+func (ds *denials) reviewDenial(view *workloadView) {
+	d, plan := ds.ownDenial(view.name), &view.plan
+	if d == nil || d.KeyHash != view.hash || !ds.o.runner.listed {
+		return
+	}
+	withdraw := false
+	switch {
+	case plan.Unplaced+plan.Blocked+plan.Stranded > 0 && (d.Failure == 0 || len(d.Earlier) > 0):
+		if view.retry.digest != view.digest {
+			view.retry = denialAge{digest: view.digest, left: 1, backoff: 1}
+		}
+		if view.retry.left--; view.retry.left <= 0 {
+			withdraw = true
+			view.retry.backoff = min(2*view.retry.backoff, denialBackoffMax)
+			view.retry.left = view.retry.backoff
+		}
+	case d.Failure != 0:
+		obsolete := d.Digest != view.digest && !view.names(d.Digest)
+		withdraw = obsolete || view.outage.healthyFor(ds.o.host.Now()) >= failureMemory
+	}
+	if withdraw {
+		ds.o.host.Publish(schema.DenyKey(ds.o.self, view.name), nil)
 	}
 }
 
 // withdrawDenials deletes this cell's denials after host policy may have changed, except those just confirmed.
-func (o *Orchestrator) withdrawDenials() {
-	for _, id := range sortedEndpointIDs(o.views.denials) {
-		if id.cell == o.self && o.runner.retry {
-			o.host.Publish(schema.DenyKey(id.cell, id.workload), nil)
+func (ds *denials) withdrawDenials() {
+	if ds.o.runner.retry {
+		for _, name := range slices.Sorted(maps.Keys(ds.o.views.denials)) {
+			ds.o.host.Publish(schema.DenyKey(ds.o.self, name), nil)
 		}
 	}
-	o.runner.retry = false
-	for _, actual := range o.actualSorted() {
-		if actual.State == reconcile.Denied && o.runner.listed {
-			o.publishDenial(actual)
+	ds.o.runner.retry = false
+	for _, actual := range ds.o.actualSorted() {
+		if view := ds.o.views.all[actual.Key]; view != nil && actual.State == reconcile.Denied && ds.o.runner.listed {
+			ds.deny(view, actual.ID.Digest, actual.Reason)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 	table := make(map[string][]dns.Target)
 	for _, actual := range o.actualSorted() {
-		if actual.State != reconcile.Ready || o.reconciler.Draining(actual.ID) {
+		if !o.supervisor.takesTraffic(&actual) {
 			continue
 		}
 		name := schema.WorkloadName(actual.Key)
@@ -23,25 +23,18 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 			table[name] = append(table[name], target)
 		}
 	}
-	for _, id := range sortedEndpointIDs(o.views.endpoints) {
-		if id.cell == o.self || !o.member(id.cell).InService {
-			continue
-		}
-		endpoint := o.views.endpoints[id]
-		if !endpoint.Address.IsValid() || endpoint.Address.IsLoopback() {
-			continue
-		}
-		var spec *workload.Spec
-		if w := o.views.byHash[endpoint.KeyHash]; w != nil {
-			spec = w.spec
-		}
-		for i := range endpoint.Instances {
-			instance := &endpoint.Instances[i]
-			target := dns.Target{
-				Label: targetLabel(instance.Slot, id.cell.String()), Addresses: []netip.Addr{endpoint.Address},
+	for _, key := range o.workloadKeys() {
+		view := o.views.workloads[key]
+		for _, record := range view.records {
+			if record.cell == o.self || !o.member(record.cell).InService || !record.Address.IsValid() || record.Address.IsLoopback() {
+				continue
 			}
-			if instance.State == schema.EndpointReady && farPorts(&target, spec, instance.Ports) {
-				table[id.workload] = append(table[id.workload], target)
+			for i := range record.Instances {
+				instance := &record.Instances[i]
+				target := dns.Target{Label: targetLabel(instance.Slot, record.cell.String()), Addresses: []netip.Addr{record.Address}}
+				if instance.State == schema.EndpointReady && farPorts(&target, o.specOf(view, instance.Digest), instance.Ports) {
+					table[view.name] = append(table[view.name], target)
+				}
 			}
 		}
 	}

@@ -1,182 +1,196 @@
 package workloads
 
 import (
-	"bytes"
-	"fmt"
-	"maps"
+	"cmp"
+	"iter"
 	"slices"
 
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
+	"colloid.net/meshd/workloads/placement"
 )
 
-// reasonFetching replaces pull progress in instance records, because the progress changes too often to replicate.
-const reasonFetching = "fetching the image"
-
-// publishEndpoints publishes the records of all local instances and deletes stale ones.
-func (o *Orchestrator) publishEndpoints() {
-	names := maps.Clone(o.runner.published)
-	for _, actual := range o.runner.actual {
-		names[schema.WorkloadName(actual.Key)] = struct{}{}
-	}
-	for id := range o.views.endpoints {
-		if id.cell == o.self {
-			names[id.workload] = struct{}{}
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(names)) {
-		o.publishEndpoint(name)
-	}
+// record holds the instances of one replica on one cell. For the local cell it may be ahead of the store, and it is
+// empty while its key remains to be deleted.
+type record struct {
+	cell wire.CellID
+	slot uint16
+	schema.CellEndpoint
+	// What the record contributes to its cell's view.
+	footprint placement.Footprint
+	counted   int
 }
 
-// publishEndpoint publishes the record of a workload's local instances.
-func (o *Orchestrator) publishEndpoint(name string) {
-	id, key := endpointID{o.self, name}, schema.EndpointKey(o.self, name)
-	if !o.runner.listed {
-		// runnerd may have disconnected while this cell could not write. Its instances keep running.
-		if _, local := o.runner.published[name]; local {
-			o.host.Publish(key, encodeEndpoint(o.views.endpoints[id]))
-		}
-		return
-	}
-	endpoint := o.localEndpoint(name)
-	before := o.views.endpoints[id]
-	var value []byte
-	o.runner.published[name] = struct{}{}
-	if len(endpoint.Instances) > 0 {
-		value = schema.AppendCellEndpoint(nil, endpoint)
-		endpoint, _ = schema.ParseCellEndpoint(value) // as peers see it, which may be truncated
-		o.views.endpoints[id] = &endpoint
-	} else {
-		delete(o.views.endpoints, id)
-	}
-	if !bytes.Equal(value, encodeEndpoint(before)) {
-		o.planChanged()
-	}
-	o.host.Publish(key, value)
-	if _, stored := o.host.Value(key); !stored && value == nil {
-		delete(o.runner.published, name)
-	}
+func (v *workloadView) searchRecord(cell wire.CellID, slot uint16) (int, bool) {
+	return slices.BinarySearchFunc(v.records, 0, func(r *record, _ int) int {
+		return cmp.Or(cmp.Compare(r.slot, slot), cmp.Compare(r.cell, cell))
+	})
 }
 
-// encodeEndpoint returns the stored form of a record, or nil if there is none.
-func encodeEndpoint(e *schema.CellEndpoint) []byte {
-	if e == nil {
-		return nil
-	}
-	return schema.AppendCellEndpoint(nil, *e)
+// instances returns all instance records of a workload, with their cells.
+func (v *workloadView) instances() iter.Seq2[wire.CellID, *schema.EndpointInstance] {
+	return instancesIn(v.records)
 }
 
-// LocalEndpoint returns the latest record of a workload's local instances. A booting cell has not published it yet.
-func (o *Orchestrator) LocalEndpoint(name string) schema.CellEndpoint {
-	if e := o.views.endpoints[endpointID{o.self, name}]; e != nil {
-		return *e
+// instancesOf is like instances, for one replica.
+func (v *workloadView) instancesOf(slot uint16) iter.Seq2[wire.CellID, *schema.EndpointInstance] {
+	start, _ := v.searchRecord(0, slot)
+	end := start
+	for end < len(v.records) && v.records[end].slot == slot {
+		end++
 	}
-	return schema.CellEndpoint{}
+	return instancesIn(v.records[start:end])
 }
 
-// localEndpoint builds the record of a workload's local instances.
-func (o *Orchestrator) localEndpoint(name string) schema.CellEndpoint {
-	e := schema.CellEndpoint{Address: o.host.Self().Address}
-	add := func(instance schema.EndpointInstance, holds schema.Resources) {
-		e.Instances = append(e.Instances, instance)
-		if !slices.ContainsFunc(e.Revisions, func(r schema.Revision) bool { return r.Digest == instance.Digest }) {
-			e.Revisions = append(e.Revisions, schema.Revision{Digest: instance.Digest, Resources: holds})
-		}
-	}
-	view := o.views.named(name)
-	for _, actual := range o.actualSorted() {
-		instance, ok := endpointInstance(actual)
-		if !ok || schema.WorkloadName(actual.Key) != name || view != nil && view.key != actual.Key {
-			continue
-		}
-		if instance.State == schema.EndpointReady && o.reconciler.Draining(actual.ID) {
-			instance.State = schema.EndpointDraining
-		}
-		var holds schema.Resources
-		if spec, err := workload.Decode(actual.Spec); err == nil {
-			holds = schema.ResourcesOf(spec)
-		}
-		e.KeyHash = o.host.Store().Hash([]byte(actual.Key))
-		add(instance, holds)
-	}
-	before := o.views.endpoints[endpointID{o.self, name}]
-	if before == nil {
-		e.Since = uint64(max(1, o.host.Wall().Unix()))
-		for id, other := range o.views.endpoints {
-			if id.workload == name {
-				e.Since = max(e.Since, other.Since+1)
+func instancesIn(records []*record) iter.Seq2[wire.CellID, *schema.EndpointInstance] {
+	return func(yield func(wire.CellID, *schema.EndpointInstance) bool) {
+		for _, r := range records {
+			for i := range r.Instances {
+				if !yield(r.cell, &r.Instances[i]) {
+					return
+				}
 			}
 		}
-		return e
 	}
-	// An emptied slot stays reserved until a plan releases it, so that it survives a reboot or a stop-first update.
-	e.Since = before.Since
-	for _, old := range before.Instances {
-		if view != nil && view.hash == before.KeyHash && (o.views.planDirty || o.plan.Runs(view.hash, o.self, old.Slot)) &&
-			!slices.ContainsFunc(e.Instances, func(i schema.EndpointInstance) bool { return i.Slot == old.Slot }) &&
-			old.State != schema.EndpointExited {
-			e.KeyHash = view.hash
-			add(schema.EndpointInstance{Slot: old.Slot, Digest: old.Digest, State: schema.EndpointPending}, before.Holds(old.Digest))
+}
+
+// names reports whether a record has a revision.
+func (v *workloadView) names(digest uint64) bool {
+	for _, instance := range v.instances() {
+		if instance.Digest == digest {
+			return true
 		}
 	}
-	return e
+	return false
 }
 
-// releaseSlots drops the reservations that the plan no longer needs.
-func (o *Orchestrator) releaseSlots() {
-	for _, name := range slices.Sorted(maps.Keys(o.runner.published)) {
-		e := o.views.endpoints[endpointID{o.self, name}]
-		if e != nil && slices.ContainsFunc(e.Instances, func(i schema.EndpointInstance) bool {
-			return i.State == schema.EndpointPending
-		}) {
-			o.publishEndpoint(name)
+// find returns the instance of a revision, or nil.
+func (r *record) find(digest uint64) *schema.EndpointInstance {
+	if at := slices.IndexFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Digest == digest }); at >= 0 {
+		return &r.Instances[at]
+	}
+	return nil
+}
+
+// record returns a replica's record on a cell, creating it if necessary.
+func (o *Orchestrator) record(view *workloadView, cell wire.CellID, slot uint16) *record {
+	at, found := view.searchRecord(cell, slot)
+	if !found {
+		view.records = slices.Insert(view.records, at, &record{cell: cell, slot: slot})
+		o.cell(cell).workloads[view]++
+	}
+	return view.records[at]
+}
+
+// dropRecord removes an empty record.
+func (o *Orchestrator) dropRecord(view *workloadView, r *record) {
+	at, _ := view.searchRecord(r.cell, r.slot)
+	view.records = slices.Delete(view.records, at, at+1)
+	workloads := o.cell(r.cell).workloads
+	if workloads[view]--; workloads[view] == 0 {
+		delete(workloads, view)
+	}
+}
+
+// account updates the ledger after a change of a record.
+func (o *Orchestrator) account(r *record) {
+	c, footprint := o.cell(r.cell), placement.FootprintOf(r.Instances)
+	o.cells.freed = o.cells.freed || !footprint.Covers(&r.footprint)
+	o.cells.filled = o.cells.filled || !r.footprint.Covers(&footprint)
+	c.Ledger.Remove(&r.footprint)
+	c.Ledger.Add(&footprint)
+	r.footprint = footprint
+
+	c.instances -= r.counted
+	r.counted = 0
+	for i := range r.Instances {
+		if r.Instances[i].Exists() {
+			r.counted++
+		}
+	}
+	c.instances += r.counted
+}
+
+func (o *Orchestrator) viewEndpoint(key string) {
+	cell, workloadKey, slot, ok := schema.SplitEndpoint(key)
+	if !ok {
+		return
+	}
+	value, stored := o.host.Value(key)
+	if !stored && o.views.all[workloadKey] == nil {
+		return
+	}
+	view := o.view(workloadKey)
+	r := o.record(view, cell, slot)
+	o.queue.enqueue(view)
+	o.queue.enqueueNeighbours(view)
+	if self := o.host.Self(); cell == o.self && o.runner.adopted && (!self.Booting || self.MayStart) {
+		return // only runnerd knows what runs here; if a peer has returned an outdated record, it is published again
+	}
+	r.CellEndpoint, _ = schema.ParseCellEndpoint(value)
+	r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Slot != slot })
+	o.account(r)
+	if cell == o.self && r.counted > 0 && o.host.Now() == o.started {
+		o.runner.ranBefore = true
+	}
+	if len(r.Instances) == 0 {
+		o.dropRecord(view, r)
+	}
+}
+
+// publishRecords publishes the local records of a workload. Until runnerd has listed its instances, those of the
+// previous run stay.
+func (o *Orchestrator) publishRecords(view *workloadView) {
+	if !o.runner.adopted {
+		return
+	}
+	for _, r := range slices.Backward(view.records) {
+		if r.cell != o.self {
+			continue
+		}
+		key := schema.EndpointKey(o.self, view.key, r.slot)
+		if len(r.Instances) > 0 {
+			r.Address = o.host.Self().Address
+			o.host.Publish(key, schema.AppendCellEndpoint(nil, r.CellEndpoint))
+			continue
+		}
+		o.host.Publish(key, nil)
+		if _, stored := o.host.Value(key); !stored {
+			o.dropRecord(view, r)
 		}
 	}
 }
 
-func endpointInstance(actual reconcile.Actual) (schema.EndpointInstance, bool) {
-	instance := schema.EndpointInstance{
-		Slot: actual.ID.Slot, Digest: actual.ID.Digest, Ports: actual.Ports,
-		Restarts: uint16(min(actual.Restarts, 65535)), Pod: actual.Address,
-	}
-	if len(actual.Ports) > 0 && slices.Max(actual.Ports) == 0 {
-		instance.Ports = nil // none is published, and the record needs the space for addresses
-	}
-	switch actual.State {
-	case reconcile.Starting:
-		instance.State = schema.EndpointStarting
-		if instance.Reason = actual.Reason; actual.PID == 0 && actual.Reason != "" {
-			instance.Reason = reasonFetching
+// isOusted reports whether an instance has lost its volume to a younger one, which its own cell may be unable to say.
+func (o *Orchestrator) isOusted(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
+	for cell, other := range view.instancesOf(instance.Slot) {
+		if cell != on && other.Exists() && other.Since > instance.Since {
+			owner, _ := o.ownership.managed(view, instance.Slot)
+			return owner == cell
 		}
-	case reconcile.Ready:
-		instance.State = schema.EndpointReady
-	case reconcile.Unready:
-		instance.State, instance.Reason = schema.EndpointUnready, actual.Reason
-	case reconcile.Stopping:
-		instance.State = schema.EndpointDraining
-	case reconcile.Backoff:
-		instance.State, instance.Reason = schema.EndpointBackoff, exitReason(&actual)
-	case reconcile.Exited:
-		instance.State, instance.ExitCode, instance.Reason = schema.EndpointExited, actual.ExitCode, actual.Reason
-	default:
-		return instance, false
 	}
-	return instance, true
+	return false
 }
 
-// exitReason returns the exit reason of an instance that will be restarted.
-func exitReason(actual *reconcile.Actual) string {
-	if actual.Reason == "" {
-		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
+// Endpoints returns the started instances of the workloads with a name, in a deterministic order. They include the
+// local ones that a booting cell has not published yet.
+func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
+	for _, kind := range workloadKinds {
+		view := o.views.all[kind+name]
+		if view == nil {
+			continue
+		}
+		for cell, instance := range view.instances() {
+			if !instance.Exists() {
+				continue
+			}
+			e := controller.Endpoint{EndpointInstance: *instance, Cell: cell, Spec: o.specOf(view, instance.Digest)}
+			if e.State == schema.EndpointReady && e.Spec != nil && len(e.Spec.Volumes) > 0 && o.isOusted(view, cell, instance) {
+				e.State = schema.EndpointUnready
+			}
+			list = append(list, e)
+		}
 	}
-	return actual.Reason
-}
-
-// truncated reports whether the local instances of a workload exceed the size of a record.
-func (o *Orchestrator) truncated(name string) bool {
-	all := o.localEndpoint(name)
-	listed, _ := schema.ParseCellEndpoint(schema.AppendCellEndpoint(nil, all))
-	return len(listed.Instances) < len(all.Instances)
+	return list
 }

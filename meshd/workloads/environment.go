@@ -8,7 +8,6 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -96,17 +95,8 @@ func (s *secrets) available(key string, spec *workload.Spec) bool {
 		s.bodies.Has(blobs.ID{Workload: schema.WorkloadName(key), Digest: spec.EnvironmentDigest})
 }
 
-func (s *secrets) startable(w *placement.Workload) bool { return s.available(w.Key, w.Spec) }
-
-// fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable. A failover
-// candidate's prefetch gets no secrets; a prefetch for an update does, so that host policy can check them.
+// fillEnvironment attaches the decrypted environment to an action and reports false if it is unavailable.
 func (o *Orchestrator) fillEnvironment(action *reconcile.Action) bool {
-	if action.Kind == reconcile.Stop || action.Kind == reconcile.Withdraw {
-		return true
-	}
-	if p, _ := o.reconciler.Preparation(action.ID); action.Kind == reconcile.Prepare && !p.ForUpdate {
-		return true
-	}
 	spec, err := workload.Decode(action.Spec)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return true

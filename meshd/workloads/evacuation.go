@@ -90,19 +90,18 @@ func (e *evacuation) hasPeers() bool {
 func (e *evacuation) stopRest() {
 	longest := reconcile.GraceDefault
 	for _, actual := range e.o.runner.actual {
-		longest = max(longest, actual.Grace)
+		longest = max(longest, graceOf(&actual))
 	}
 	e.stop, e.until = true, e.o.host.Now().Add(longest+stopSlack)
 	e.o.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
-	e.o.views.runDirty = true
-	e.o.actuate()
+	e.o.ClusterChanged()
 }
 
 // frozenHere returns the first frozen workload with a local instance. No peer takes over such an instance, and only an
 // operator may stop it (SAFE-1).
 func (e *evacuation) frozenHere() (key string, found bool) {
 	for _, actual := range e.o.actualSorted() {
-		if actual.State != reconcile.Denied && e.o.isFrozen(actual.ID.KeyHash) && (!found || actual.Key < key) {
+		if actual.State != reconcile.Denied && e.o.isFrozen(actual.Key) && (!found || actual.Key < key) {
 			key, found = actual.Key, true
 		}
 	}
@@ -150,13 +149,10 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 	if e.o.runner.listed || len(list) > 0 || !e.o.runnerExpected() {
 		return list
 	}
-	for _, id := range sortedEndpointIDs(e.o.views.endpoints) {
-		endpoint := e.o.views.endpoints[id]
-		if view := e.o.views.byHash[endpoint.KeyHash]; id.cell == e.o.self && view != nil {
-			for _, instance := range endpoint.Instances {
-				if instance.State != schema.EndpointExited {
-					list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
-				}
+	for _, view := range e.o.cell(e.o.self).sortedWorkloads() {
+		for cell, instance := range view.instances() {
+			if cell == e.o.self && instance.Exists() && instance.State != schema.EndpointExited {
+				list = append(list, api.LeftInstance{Key: view.key, Slot: int(instance.Slot)})
 			}
 		}
 	}
@@ -166,7 +162,7 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 // stillServing returns the key of a serving local instance that has no replacement yet, or "".
 func (e *evacuation) stillServing() string {
 	for _, actual := range e.o.actualSorted() {
-		if actual.State == reconcile.Ready && !e.o.reconciler.Draining(actual.ID) {
+		if e.o.supervisor.takesTraffic(&actual) {
 			return actual.Key
 		}
 	}

@@ -26,77 +26,65 @@ const (
 	recoveryAfter = 5 * time.Second
 )
 
-// failure is a cell's report that a workload kept failing there.
-type failure struct {
-	cell wire.CellID
-	*schema.CellDenial
-}
-
-func (v *workloadView) failedOn(cell wire.CellID) bool {
-	return slices.ContainsFunc(v.failures, func(f failure) bool { return f.cell == cell })
-}
-
-// failures reports local instances that keep failing, so that placement tries another cell.
-type failures struct {
-	o       *Orchestrator
-	streaks map[reconcile.InstanceID]streak
-	due     clock.Instant
-}
-
 // streak holds the start of an instance's current period of failure and of readiness, or 0.
 type streak struct {
 	failing, ready clock.Instant
 	restarts       uint32
 }
 
-// watch runs after every reconciliation.
-func (f *failures) watch() {
-	before := f.streaks
-	f.streaks, f.due = make(map[reconcile.InstanceID]streak, len(before)), clock.Never
-	for _, actual := range f.o.actualSorted() {
-		view := f.o.views.byHash[actual.ID.KeyHash]
-		if view != nil && view.digest == actual.ID.Digest && f.o.plan.Runs(view.hash, f.o.self, actual.ID.Slot) {
-			s := before[actual.ID]
-			f.observe(view, &actual, &s)
-			f.streaks[actual.ID] = s
+// failures watches for instances that keep failing, and for outages.
+type failures struct{ o *Orchestrator }
+
+func (fs *failures) failedOn(view *workloadView, cell wire.CellID, digest uint64) bool {
+	return slices.ContainsFunc(fs.o.denials.failuresOf(view, digest), func(d denial) bool { return d.cell == cell })
+}
+
+// watchFailures reports the local instances that keep failing, so that another cell is tried.
+func (fs *failures) watchFailures(view *workloadView) {
+	if view.spec == nil || view.plan.Desired == 0 {
+		return
+	}
+	for _, l := range view.local {
+		if !l.exists() || l.stopping {
+			continue
+		}
+		s := &l.streak
+		if l.actual.State != reconcile.Ready || l.actual.Restarts != s.restarts {
+			s.ready, s.restarts = 0, l.actual.Restarts
+		}
+		if l.actual.State == reconcile.Ready {
+			fs.watchRecovery(view, l)
+		} else if !fs.o.ownInstance(view, l.slot, l.digest).Finished {
+			fs.watchFailure(view, l)
 		}
 	}
 }
 
-// elapsed reports whether d has passed since start, and schedules a check if not.
-func (f *failures) elapsed(start clock.Instant, d time.Duration) bool {
-	end := start.Add(d)
-	if end.Reached(f.o.host.Now()) {
-		return true
+// watchRecovery withdraws this cell's report once its instances are stable.
+func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
+	s := &l.streak
+	if l.actual.Restarts == 0 {
+		s.failing = 0
 	}
-	f.due = min(f.due, end)
-	return false
+	if s.ready = cmp.Or(s.ready, fs.o.host.Now()); !fs.o.elapsed(view, s.ready, goodAfter) {
+		return
+	}
+	s.failing = 0
+	unwell := func(other *localInstance) bool {
+		return other.exists() && other.digest == l.digest && other.actual.State != reconcile.Ready
+	}
+	if fs.failedOn(view, fs.o.self, l.digest) && !slices.ContainsFunc(view.local, unwell) {
+		fs.o.host.Publish(schema.DenyKey(fs.o.self, view.name), nil)
+	}
 }
 
-func (f *failures) observe(view *workloadView, actual *reconcile.Actual, s *streak) {
-	o, now := f.o, f.o.host.Now()
-	key := schema.DenyKey(o.self, schema.WorkloadName(view.key))
-	if actual.State != reconcile.Ready || actual.Restarts != s.restarts {
-		s.ready, s.restarts = 0, actual.Restarts
-	}
-	last := uint32(0)
-	for _, other := range view.failures {
+func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
+	actual, s, last := &l.actual, &l.streak, uint32(0)
+	for _, other := range fs.o.denials.failuresOf(view, l.digest) {
 		last = other.Failure
 	}
-	limit, reason := failAfter<<min(int(last)/view.desired(), failDoublingsMax), exitReason(actual)
+	limit, reason := failAfter<<min(int(last)/view.plan.Desired, failDoublingsMax), exitReason(actual)
 	switch {
-	case actual.State == reconcile.Ready:
-		if actual.Restarts == 0 {
-			s.failing = 0
-		}
-		if s.ready = cmp.Or(s.ready, now); f.elapsed(s.ready, goodAfter) {
-			s.failing = 0
-			unwell := func(c occupant) bool { return c.cell == o.self && c.standing() > 0 }
-			if view.failedOn(o.self) && !slices.ContainsFunc(view.occupants, unwell) {
-				o.host.Publish(key, nil)
-			}
-		}
-		return
 	case actual.State == reconcile.Backoff, actual.State == reconcile.Exited:
 	case actual.State == reconcile.Unready:
 		limit, reason = 2*limit, cmp.Or(actual.Reason, "the health check fails")
@@ -106,17 +94,17 @@ func (f *failures) observe(view *workloadView, actual *reconcile.Actual, s *stre
 	default:
 		return
 	}
-	if s.failing = cmp.Or(s.failing, now); !f.elapsed(s.failing, limit) {
+	if s.failing = cmp.Or(s.failing, fs.o.host.Now()); !fs.o.elapsed(view, s.failing, limit) {
 		return
 	}
-	// A new revision is first judged as a rollout, and a denial must not be overwritten.
-	if o.rollout.onTrial(view) && view.rolloutFailure == nil || slices.Contains(view.input.Denied, o.self) {
+	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
+	if l.digest == view.digest && fs.o.rollouts.onTrial(view) || fs.o.denials.hasRefused(view, fs.o.self, l.digest) {
 		return
 	}
-	s.failing, f.due = now, min(f.due, now.Add(limit))
-	o.host.Log(controller.LevelWarning, view.key+" keeps failing on this cell: "+reason)
-	o.host.Publish(key, schema.AppendCellDenial(nil,
-		schema.CellDenial{KeyHash: view.hash, Digest: view.digest, Reason: reason, Failure: last + 1}))
+	s.failing = fs.o.host.Now()
+	fs.o.wakeAt(view, s.failing.Add(limit))
+	fs.o.host.Log(controller.LevelWarning, view.key+" keeps failing on this cell: "+reason)
+	fs.o.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: last + 1})
 }
 
 func startPeriod(spec *workload.Spec) time.Duration {
@@ -133,18 +121,21 @@ type outage struct {
 	peak     int // most instances ready at digest
 }
 
-func (u *outage) observe(now clock.Instant, view *workloadView) {
-	serving, updated, progress := len(view.completed), 0, u.fetching || u.since == 0
+func (fs *failures) observeOutage(view *workloadView) {
+	u, now := &view.outage, fs.o.host.Now()
+	serving, updated, progress := view.finished(), 0, u.fetching || u.since == 0
 	u.fetching, u.starting = false, false
-	for i := range view.occupants {
-		c := &view.occupants[i]
-		if c.ready() && !view.failedOn(c.cell) {
-			if serving++; c.Digest == view.digest {
+	for cell, instance := range view.instances() {
+		if !fs.o.cell(cell).Trusted {
+			continue
+		}
+		if instance.State == schema.EndpointReady && !fs.failedOn(view, cell, instance.Digest) {
+			if serving++; instance.Digest == view.digest {
 				updated++
 			}
 		}
-		if c.trusted && c.State == schema.EndpointStarting && c.Restarts == 0 && len(view.failures) == 0 {
-			u.starting, u.fetching = true, u.fetching || c.Reason == reasonFetching
+		if instance.State == schema.EndpointStarting && instance.Restarts == 0 && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
+			u.starting, u.fetching = true, u.fetching || instance.Fetching
 		}
 	}
 	if u.digest != view.digest || updated > u.peak {
@@ -153,7 +144,7 @@ func (u *outage) observe(now clock.Instant, view *workloadView) {
 	if progress || u.healthyFor(now) >= recoveryAfter {
 		u.since = now
 	}
-	if u.healthy = cmp.Or(u.healthy, now); serving < view.desired() {
+	if u.healthy = cmp.Or(u.healthy, now); serving < view.plan.Desired {
 		u.healthy = 0
 	}
 }

@@ -1,36 +1,67 @@
 package workloads
 
 import (
+	"fmt"
+	"slices"
+
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
-// Plan returns the latest placement, for tests. It is valid until the next input.
-func (o *Orchestrator) Plan() *placement.Plan { return o.plan }
-
-// PlanInput returns the inputs of Plan, for tests. current is false if they have since changed.
-func (o *Orchestrator) PlanInput() (cells []placement.Cell, workloads []placement.Workload, current bool) {
-	if o.views.planDirty {
-		return nil, nil, false
+// Plan returns the latest decision about a workload, for tests.
+func (o *Orchestrator) Plan(key string) decide.Plan {
+	if view := o.views.workloads[key]; view != nil {
+		return view.plan
 	}
-	return o.scheduler.cells, o.scheduler.workloads, true
+	return decide.Plan{}
 }
 
-// PlanIsShared reports whether the plan is current and depends only on replicated state. The local exceptions are
+// Idle reports whether the cell has decided about every change that it knows of.
+func (o *Orchestrator) Idle() bool {
+	return o.queue.due == clock.Never && !o.queue.nextTimer().Reached(o.host.Now()) && o.mode() == o.cells.mode
+}
+
+// PlanIsShared reports whether the plans are current and depend only on replicated state. The local exceptions are
 // isolation, flap damping, a full store, and a report of this cell's death that it has yet to refute.
 func (o *Orchestrator) PlanIsShared() bool {
 	self, m := o.host.Self(), o.member(o.self)
-	return o.scheduler.distrustUntil == 0 && m.State == schema.Alive && m.InService && !self.Booting && !self.Leaving && !self.Isolated &&
-		!o.views.planDirty && o.runner.holds == clock.Never
+	settling := func(key string) bool { return o.views.workloads[key].settling(o.host.Now()) }
+	return o.Idle() && o.cells.due == clock.Never && m.State == schema.Alive && m.InService && !self.Booting &&
+		!self.Leaving && self.Authoritative && self.MayStart && !slices.ContainsFunc(o.workloadKeys(), settling)
+}
+
+// Audit decides about every workload without acting, and returns an error if that finds a step which the queue has
+// missed. The cell must be Idle.
+func (o *Orchestrator) Audit() error {
+	if !o.cells.mode.acts {
+		return nil
+	}
+	for _, view := range o.views.all {
+		plan := decide.Decide(&o.cells.cluster, o.reconciler.describe(view))
+		for _, step := range plan.Steps {
+			if step.Action != decide.Prepare {
+				return fmt.Errorf("%s/%d: the step %q is due, because %s", view.key, step.Record.Slot, step.Action, step.Reason)
+			}
+		}
+	}
+	return nil
+}
+
+// Prefetched returns the result of an instance's prefetch, for tests. ok is false if the cell needs none.
+func (o *Orchestrator) Prefetched(id reconcile.InstanceID) (done bool, failure string, ok bool) {
+	if _, p := o.prefetches.lookupPrefetch(id); p != nil {
+		return p.done != 0, p.failure, true
+	}
+	return false, "", false
 }
 
 // Occupancies lists the bounded tables, for the simulator.
 func (o *Orchestrator) Occupancies() []controller.Occupancy {
 	return []controller.Occupancy{
 		{Name: "instances", Used: len(o.runner.actual), Most: instancesMax},
-		{Name: "preparations", Used: o.reconciler.Preparations(), Most: reconcile.PreparationsMax + instancesMax},
+		{Name: "preparations", Used: o.prefetches.count, Most: failoverImagesMax + instancesMax},
 	}
 }

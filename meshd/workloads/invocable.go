@@ -13,20 +13,28 @@ import (
 // Serves ranks a cell as a target for invoking a module: 2 if an instance is ready or draining, 1 if one is starting or
 // the state is unknown, and 0 if all have exited.
 func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
-	endpoint := o.views.endpoints[endpointID{on, workloadName}]
-	if endpoint == nil || len(endpoint.Instances) == 0 {
+	view := o.views.all[schema.PrefixWasm+workloadName]
+	if view == nil {
 		return 1
 	}
-	best := 0
-	for _, instance := range endpoint.Instances {
+	exited, starting := false, false
+	for cell, instance := range view.instances() {
+		if cell != on {
+			continue
+		}
 		switch instance.State {
-		case schema.EndpointReady, schema.EndpointDraining:
+		case schema.EndpointReady, schema.EndpointDraining, schema.EndpointStopping:
 			return 2
 		case schema.EndpointStarting, schema.EndpointUnready:
-			best = 1
+			starting = true
+		case schema.EndpointBackoff, schema.EndpointExited:
+			exited = true
 		}
 	}
-	return best
+	if exited && !starting {
+		return 0
+	}
+	return 1
 }
 
 // WhyNotInvoked explains why no instance of the workload accepts invocations. again reports whether a retry may
@@ -44,15 +52,16 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 	case !isModule(view):
 		return view.key + " is not a Wasm module: only modules can be invoked", false
 	}
-	o.freshPlan()
+	o.queue.refresh(view)
 	status := o.reporter.workloadStatus(view)
 	ended := ""
 	for _, instance := range status.Instances {
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
 		switch instance.State {
-		case schema.EndpointReady.String(), schema.EndpointDraining.String():
+		case schema.EndpointReady.String(), schema.EndpointDraining.String(), schema.EndpointStopping.String():
 			return of + " is not responding or has just exited: try again", true
-		case schema.EndpointStarting.String(), schema.EndpointUnready.String():
+		case schema.EndpointStarting.String(), schema.EndpointUnready.String(), schema.EndpointReserved.String(),
+			schema.EndpointRequested.String():
 			text = of + " is starting"
 			if instance.Restarts > 0 {
 				text += fmt.Sprintf(", after %d restarts", instance.Restarts)
@@ -83,13 +92,10 @@ func isModule(view *workloadView) bool {
 
 // Hosts returns the cells that have instances of a workload, sorted by ID. It uses only local state (STREAM-1).
 func (o *Orchestrator) Hosts(key string) []wire.CellID {
-	name := schema.WorkloadName(key)
 	var hosts []wire.CellID
-	for id := range o.views.endpoints {
-		if id.workload == name {
-			hosts = append(hosts, id.cell)
-		}
+	for _, endpoint := range o.Endpoints(schema.WorkloadName(key)) {
+		hosts = append(hosts, endpoint.Cell)
 	}
 	slices.Sort(hosts)
-	return hosts
+	return slices.Compact(hosts)
 }

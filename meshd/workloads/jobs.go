@@ -9,9 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/meshd/clock"
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/workload"
 )
@@ -23,108 +22,80 @@ const (
 	triggerStagger = 2 * time.Second
 )
 
+// outranksCompletion reports whether a finished instance should be recorded in place of other, which may be nil.
+func outranksCompletion(i *schema.EndpointInstance, other *schema.CellEndpoint) bool {
+	if other == nil {
+		return true
+	}
+	known := &other.Instances[0]
+	return i.Generation > known.Generation || i.Generation == known.Generation && i.ExitCode == 0 && known.ExitCode != 0
+}
+
 // jobs handles completion, schedules and dependencies.
-type jobs struct {
-	o   *Orchestrator
-	due clock.Instant // when the next scheduled run is due
-}
+type jobs struct{ o *Orchestrator }
 
-// gatherCompleted lists the replicas that have run to completion at the current digest.
-func (j *jobs) gatherCompleted(view *workloadView) {
-	if view.spec.Restart == workload.RestartAlways {
+// recordCompletion copies the record of a finished local instance to a key that outlives this cell.
+func (j *jobs) recordCompletion(view *workloadView, instance *schema.EndpointInstance) {
+	id := uint64(instance.Slot)
+	if view.spec.EveryCell {
+		id = uint64(j.o.self)
+	}
+	if !instance.Finished || !outranksCompletion(instance, j.o.views.rollout(view).done[id]) {
 		return
 	}
-	add := func(c occupant) {
-		if c.State == schema.EndpointExited && c.Digest == view.digest && !view.hasCompleted(c.cell, c.Slot) {
-			view.completed = append(view.completed, c)
-		}
-	}
-	for cell, done := range j.o.views.rollout(view).done {
-		for _, instance := range done.Instances {
-			add(occupant{EndpointInstance: instance, cell: cell})
-		}
-	}
-	for _, c := range view.occupants {
-		add(c)
-	}
-	slices.SortFunc(view.completed, func(a, b occupant) int {
-		return cmp.Or(cmp.Compare(uint32(a.ExitCode), uint32(b.ExitCode)), cmp.Compare(a.Slot, b.Slot), cmp.Compare(a.cell, b.cell))
-	})
-	for _, c := range view.completed {
-		if !view.spec.EveryCell || j.o.member(c.cell).InService {
-			view.input.Idle = append(view.input.Idle, placement.Replica{Cell: c.cell, Slot: c.Slot})
-		}
-	}
+	done := *instance
+	done.State, done.Pod, done.Ports, done.Holds = schema.EndpointStopped, netip.Addr{}, nil, schema.Resources{}
+	j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
+		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: j.o.self, Instances: []schema.EndpointInstance{done}}))
 }
 
-func (v *workloadView) hasCompleted(cell wire.CellID, slot uint16) bool {
-	return slices.ContainsFunc(v.completed, func(c occupant) bool { return c.cell == cell && c.Slot == slot })
-}
-
-// recordCompletion copies the local completions to a key that outlives the instances and this cell.
-func (j *jobs) recordCompletion(view *workloadView) {
-	done := schema.CellEndpoint{KeyHash: view.hash}
-	for _, c := range view.completed {
-		if c.cell == j.o.self {
-			c.Pod, c.Ports = netip.Addr{}, nil
-			done.Instances = append(done.Instances, c.EndpointInstance)
-		}
+// scheduledRun returns the latest run of a scheduled job, or r itself. Each run is a revision of its own.
+func scheduledRun(r revision, rollout *rolloutView) revision {
+	if r.spec.Schedule == "" || rollout.runDigest != r.digest {
+		return r
 	}
-	if len(done.Instances) > 0 {
-		key := schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutDone+j.o.self.String())
-		j.o.host.Publish(key, schema.AppendCellEndpoint(nil, done))
-	}
-}
-
-// applyRun replaces the spec of a scheduled job with that of its latest run. Each run is a revision of its own.
-func (v *workloadView) applyRun(rollout *rolloutView) {
-	if v.spec == nil || v.spec.Schedule == "" || rollout.runDigest != v.digest {
-		return
-	}
-	run := *v.spec
+	run := *r.spec
 	run.Schedule, run.Run = "", rollout.run
-	if raw, err := workload.Encode(&run); err == nil {
-		v.spec, v.raw, v.digest = &run, raw, run.InstanceDigest()
+	raw, err := workload.Encode(&run)
+	if err != nil {
+		return r
 	}
+	return revision{&run, raw, run.InstanceDigest()}
 }
 
-// trigger starts the scheduled runs that are due. A run waits for the previous one to complete.
-func (j *jobs) trigger() {
-	o := j.o
-	if j.due = clock.Never; o.views.planDirty || o.host.Self().Booting {
-		return // called again after the next plan
+// triggerRun starts a scheduled run if one is due. A run waits for the previous one to complete.
+func (j *jobs) triggerRun(view *workloadView) {
+	if view.frozen || view.wanted == nil || view.wanted.Schedule == "" || j.o.cells.mode.booting {
+		return
 	}
-	for i := range o.scheduler.workloads {
-		view := o.views.byHash[o.scheduler.workloads[i].KeyHash]
-		if view.frozen || view.wanted.Schedule == "" {
-			continue
-		}
-		now := o.host.Wall()
-		if last := int64(o.views.rollout(view).run) * 60; view.nextRun <= last {
-			view.nextRun = view.wanted.NextRun(max(last, now.Unix()))
-		}
-		turn := slices.IndexFunc(o.scheduler.cells, func(c placement.Cell) bool { return c.ID == o.self })
-		wait := time.Unix(view.nextRun, 0).Sub(now) + time.Duration(max(turn, 0))*triggerStagger
-		switch {
-		case view.nextRun == 0:
-		case wait > 0:
-			j.due = min(j.due, o.host.Now().Add(min(wait, time.Minute))) // the time of day may be adjusted
-		case len(view.completed) >= view.desired():
-			key := schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutRun)
-			o.host.Publish(key, fmt.Appendf(nil, runFormat, now.Unix()/60, view.wantedDigest))
-		}
+	now := j.o.host.Wall()
+	if last := int64(j.o.views.rollout(view).run) * 60; view.nextRun <= last {
+		view.nextRun = view.wanted.NextRun(max(last, now.Unix()))
+	}
+	turn := slices.IndexFunc(j.o.cells.cluster.Live, func(c *placement.Cell) bool { return c.ID == j.o.self })
+	wait := time.Unix(view.nextRun, 0).Sub(now) + time.Duration(max(turn, 0))*triggerStagger
+	switch {
+	case view.nextRun == 0:
+	case wait > 0:
+		j.o.wakeAt(view, j.o.host.Now().Add(min(wait, time.Minute))) // the time of day may be adjusted
+	case view.finished() >= view.plan.Desired:
+		j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutRun), fmt.Appendf(nil, runFormat, now.Unix()/60, view.wantedDigest))
 	}
 }
 
 // blocker returns the first unmet dependency, or nil. Dependencies only delay the first start of a revision, so that
 // they never hold up a restart, a failover or a rollback.
 func (j *jobs) blocker(view *workloadView) *workload.Dependency {
-	if view.spec == nil || view.held || len(view.completed) > 0 ||
-		slices.ContainsFunc(view.occupants, func(c occupant) bool { return c.current || c.Digest == view.digest }) {
+	if view.spec == nil || len(view.spec.DependsOn) == 0 || view.held || view.names(view.digest) {
 		return nil
 	}
+	for _, done := range j.o.views.rollout(view).done {
+		if done.Instances[0].Digest == view.digest {
+			return nil
+		}
+	}
 	for i, d := range view.spec.DependsOn {
-		if other := j.o.views.named(d.Name); other == nil || !other.meets(d.Condition) {
+		if other := j.o.views.named(d.Name); other == nil || !other.reached.has(d.Condition) {
 			return &view.spec.DependsOn[i]
 		}
 	}
@@ -143,19 +114,36 @@ func (j *jobs) waitsFor(view *workloadView) string {
 	}
 }
 
-// meets reports whether the current revision has reached a condition.
-func (v *workloadView) meets(condition workload.Condition) bool {
-	if n := v.desired(); n > 0 && len(v.completed) >= n && v.completed[n-1].ExitCode == 0 {
-		return true
+// conditions is a set of workload.Condition.
+type conditions uint8
+
+func (c conditions) has(condition workload.Condition) bool { return c&(1<<condition) != 0 }
+
+// updateConditions works out what the desired revision has reached, and queues the workloads that wait for it.
+func (j *jobs) updateConditions(view *workloadView) {
+	const started, healthy, completed = 1 << workload.ConditionStarted, 1 << workload.ConditionHealthy, 1 << workload.ConditionCompleted
+	var reached conditions
+	for cell, instance := range view.instances() {
+		c := j.o.cell(cell)
+		if !c.Live() || !instance.Exists() || instance.Fetching || instance.Digest != view.digest && view.rolloutFailure == nil {
+			continue
+		}
+		if reached |= started; c.Trusted && instance.State == schema.EndpointReady {
+			reached |= healthy
+		}
 	}
-	return condition != workload.ConditionCompleted && slices.ContainsFunc(v.occupants, func(c occupant) bool {
-		started := c.live && c.State != schema.EndpointPending && c.Reason != reasonFetching
-		return (c.Digest == v.digest || v.rolloutFailure != nil) && (c.ready() || condition == workload.ConditionStarted && started)
-	})
+	failed := func(r decide.Replica) bool { return r.ExitCode != 0 }
+	if n := view.plan.Desired; n > 0 && view.finished() >= n && !slices.ContainsFunc(view.plan.Replicas, failed) {
+		reached = started | healthy | completed
+	}
+	if reached != view.reached {
+		view.reached = reached
+		j.o.queue.enqueueAll(j.o.views.referrers[view.name])
+	}
 }
 
-// validate rejects a spec that would close a dependency cycle.
-func (j *jobs) validate(key string, value []byte) error {
+// validateDependencies rejects a spec that would close a dependency cycle.
+func (j *jobs) validateDependencies(key string, value []byte) error {
 	spec, err := workload.Decode(value)
 	if err != nil || !schema.IsWorkload([]byte(key)) {
 		return nil

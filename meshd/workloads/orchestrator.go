@@ -1,5 +1,5 @@
-// Package workloads is the workload controller. It mirrors specs and instance records, computes the placement,
-// tells runnerd what to start and stop, judges rollouts and reports workload status.
+// Package workloads is the workload controller. It mirrors specs and instance records, asks package decide what to do
+// about each workload that has changed, tells runnerd what to start and stop, judges rollouts and reports status.
 //
 // The Helper methods deliver runnerd's events and must be called inside cell.Do. All other methods must be called on
 // the cell's goroutine.
@@ -14,7 +14,7 @@ import (
 	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 )
 
@@ -23,6 +23,8 @@ type Config struct {
 	Runner Helper
 	// RunnerExpected is set if this host starts a runnerd, whose previous offer then stays valid until it connects.
 	RunnerExpected bool
+	// Trace, if set, is called for every step that this cell takes, with the instance's previous state or 0.
+	Trace func(key string, before schema.EndpointState, step decide.Step)
 }
 
 // Orchestrator implements controller.Controller for workloads.
@@ -34,20 +36,23 @@ type Orchestrator struct {
 	runner  runnerState // survives a change of cluster
 
 	views      views
-	planner    *placement.Planner
-	plan       *placement.Plan
-	reconciler *reconcile.Reconciler
-	rollout    rolloutState
+	cells      cells
+	queue      queue
+	prefetches prefetches
+	reconciler reconciler
+	supervisor supervisor
+	rollouts   rollouts
+	denials    denials
+	failures   failures
+	jobs       jobs
+	tenancy    tenancy
+	rebalancer rebalancer
 	evacuation evacuation
 	secrets    secrets
 	history    history
 	reporter   reporter
-	scheduler  scheduler
 	ownership  ownership
-	failures   failures
-	jobs       jobs
-	generation uint64 // number of plans computed
-	couldStart bool
+	generation uint64 // see Generation
 
 	actions, actionsDelayed uint64
 }
@@ -55,10 +60,12 @@ type Orchestrator struct {
 // New returns an orchestrator. Pass its Registration to the cell.
 func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator {
 	o := &Orchestrator{host: host, config: config, secrets: secrets{host, bodies}}
-	bodies.Arrived = func() { o.views.runDirty = true }
+	bodies.Arrived = o.reconciler.bodyArrived
 	o.history, o.reporter = history{o}, reporter{o}
-	o.ownership.o = o
-	o.runner.init()
+	o.reconciler, o.supervisor, o.rollouts = reconciler{o}, supervisor{o}, rollouts{o}
+	o.denials, o.failures, o.jobs, o.tenancy = denials{o}, failures{o}, jobs{o}, tenancy{o}
+	o.ownership.o, o.rebalancer.o = o, o
+	o.runner.actual = make(map[reconcile.InstanceID]reconcile.Actual)
 	return o
 }
 
@@ -71,10 +78,10 @@ func (o *Orchestrator) Registration() controller.Registration {
 		},
 		Commands: map[api.Code]controller.Command{
 			api.CodeEnvironment: o.secrets.environmentCommand,
-			api.CodeRebalance:   o.scheduler.rebalanceCommand,
+			api.CodeRebalance:   o.rebalancer.rebalanceCommand,
 			api.CodeExplain:     func(key []byte, reply func(controller.Response)) { reply(o.reporter.explainReply(string(key))) },
 		},
-		Validate:  o.jobs.validate,
+		Validate:  o.jobs.validateDependencies,
 		Advertise: o.advertise,
 		Writes: struct {
 			*history
@@ -89,14 +96,20 @@ func (o *Orchestrator) Reset() {
 	if o.self == 0 {
 		o.self, o.started, o.runner.away = o.host.Self().ID, o.host.Now(), o.host.Now()
 	}
-	o.planner = placement.NewPlanner(o.host.HashKey())
-	o.plan = o.planner.Compute(nil, nil)
-	o.reconciler = reconcile.New(o.self)
+	for _, r := range o.rebalancer.requests {
+		r.reply(controller.Failure(api.ErrorBusy, "rebalance: this cell has entered another cluster; try again"))
+	}
+	o.rebalancer.requests = nil
 	o.views = newViews()
-	clear(o.runner.published)
-	o.rollout.init(o)
-	o.scheduler, o.failures, o.jobs = scheduler{o: o}, failures{o: o, due: clock.Never}, jobs{o: o, due: clock.Never}
+	o.queue = queue{o: o, due: clock.Never}
+	o.prefetches = prefetches{o: o, outstanding: map[*prefetch]*workloadView{}, waiting: viewSet{}}
 	o.evacuation = evacuation{o: o, until: clock.Never}
+	o.resetCells()
+	o.generation++
+	o.runner.finished = make(map[reconcile.InstanceID]struct{})
+	for _, actual := range o.actualSorted() {
+		o.supervisor.noteActual(actual)
+	}
 }
 
 // KeyChanged implements controller.Controller.
@@ -109,61 +122,60 @@ func (o *Orchestrator) KeyChanged(family schema.FamilyID, name []byte) {
 	case schema.FamilyEndpoint:
 		o.viewEndpoint(key)
 	case schema.FamilyDeny:
-		o.viewDenial(key)
+		o.denials.viewDenial(key)
 	case schema.FamilyRollout:
-		o.rollout.viewRollout(key)
+		o.viewRollout(key)
 	}
 }
 
 // ClusterChanged implements controller.Controller.
 func (o *Orchestrator) ClusterChanged() {
-	if o.reconciler != nil {
-		o.planChanged()
-	}
+	o.cells.stale = true
+	o.queue.wakeSoon()
 }
 
 // Tick implements controller.Controller.
 func (o *Orchestrator) Tick() {
-	if may := o.host.Self().MayStart; may != o.couldStart {
-		o.couldStart = may
-		o.planChanged()
+	now := o.host.Now()
+	if o.mode() != o.cells.mode || o.cells.due.Reached(now) {
+		o.cells.due = clock.Never
+		o.ClusterChanged()
 	}
 	o.tickSupervision()
-	if o.jobs.due.Reached(o.host.Now()) {
-		o.jobs.trigger()
+	o.queue.expireTimers()
+	if o.queue.due.Reached(now) {
+		o.queue.work()
+	} else if len(o.rebalancer.requests) > 0 {
+		o.rebalancer.continueRebalance()
 	}
-	o.actuate()
 }
 
-// Sweep implements controller.Controller.
+// Sweep implements controller.Controller. It visits every workload in the background, to collect garbage and to
+// update the failover candidates, which any cell's change can affect.
 func (o *Orchestrator) Sweep() {
-	if !o.host.Self().Booting {
-		o.freshPlan()
-		o.reviewDenials()
-		o.history.sweep()
-		o.ownership.reclaim()
+	if o.host.Self().Booting {
+		return
 	}
+	for _, view := range o.views.all {
+		view.sweepDue = true
+		o.queue.enqueueAt(view, background)
+	}
+	o.sweepOrphans()
+	o.cells.sweepCells()
 }
 
 // Republish implements controller.Controller.
 func (o *Orchestrator) Republish() {
-	o.withdrawDenials()
-	o.publishEndpoints()
-	o.views.runDirty = true
+	o.denials.withdrawDenials()
+	o.queue.enqueueLocal()
 }
 
 // Deadline implements controller.Controller.
 func (o *Orchestrator) Deadline() clock.Instant {
-	next := min(o.runner.holds, o.supervisionDeadline(), o.evacuation.until, o.jobs.due)
-	switch {
-	case o.views.planDirty:
-		return min(next, o.views.planDue)
-	case !o.runner.listed || !o.runner.works():
-		return next
-	case o.views.runDirty:
+	if len(o.rebalancer.requests) > 0 {
 		return o.host.Now()
 	}
-	return min(next, o.reconciler.Deadline(), o.rollout.due, o.failures.due)
+	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.supervisionDeadline(), o.evacuation.until)
 }
 
 // member returns a cell, or the zero Member if it is unknown.

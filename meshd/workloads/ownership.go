@@ -1,13 +1,11 @@
 package workloads
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -46,47 +44,55 @@ func (p *ownership) record(view *workloadView, slot uint16) schema.Assignment {
 	return schema.Assignment{}
 }
 
-// anchor fills in the anchors of a workload's input.
-func (p *ownership) anchor(view *workloadView) {
-	if !view.hasVolumes() {
-		return
+// dataCell returns the cell that has the volumes of a replica, or 0. Members of a group share them.
+func (p *ownership) dataCell(view *workloadView, slot uint16) wire.CellID {
+	if owner, ok := p.managed(view, slot); ok {
+		return owner
 	}
-	for slot := range max(view.spec.Replicas, view.input.Spec.Replicas) {
-		owner, ok := p.managed(view, slot)
-		if !ok {
-			owner = p.record(view, slot).To
+	if owner := p.record(view, slot).To; owner != 0 {
+		return owner
+	}
+	for _, member := range p.o.views.groups[view.group] {
+		if owner := p.record(member, slot).To; owner != 0 {
+			return owner
 		}
-		view.input.Anchors = append(view.input.Anchors, owner)
 	}
+	return 0
 }
 
-// joinGroups marks the workloads that share volumes, and extends each member's anchors to the others.
-func joinGroups(workloads []placement.Workload) {
-	groups := map[string][]*placement.Workload{}
-	for i := range workloads {
-		if w := &workloads[i]; len(w.Spec.Volumes) > 0 {
-			name := w.Spec.GroupName(w.Key)
-			groups[name] = append(groups[name], w)
-		}
-	}
-	for name, members := range groups {
-		for _, w := range members {
-			for _, other := range members {
-				if other == w {
-					continue
-				}
-				w.Group = name
-				for slot := range w.Anchors {
-					w.Anchors[slot] = cmp.Or(w.Anchors[slot], other.Anchor(uint16(slot)))
-				}
+// firstCell returns the cell on which the volumes of a replica are about to be created, or 0. That is where the oldest
+// instance of the group is.
+func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellID) {
+	since := uint64(math.MaxUint64)
+	for _, member := range p.o.views.groups[view.group] {
+		for cell, instance := range member.instancesOf(slot) {
+			c, spec := p.o.cell(cell), p.o.specOf(member, instance.Digest)
+			if !c.Live() || c.Emptying() || instance.State == schema.EndpointStopped || spec == nil || len(spec.Volumes) == 0 {
+				continue
+			}
+			if instance.Since < since || instance.Since == since && cell < first {
+				first, since = cell, instance.Since
 			}
 		}
 	}
+	return first
+}
+
+// owner implements decide.Workload.Owner.
+func (p *ownership) owner(view *workloadView, slot uint16) (owner wire.CellID, leased bool) {
+	if owner, leased = p.managed(view, slot); leased {
+		return owner, true
+	}
+	owner = p.dataCell(view, slot)
+	if owner == 0 && len(p.o.views.groups[view.group]) > 1 {
+		return p.firstCell(view, slot), false
+	}
+	return owner, false
 }
 
 // claim records this cell as the owner once an instance may have written data. Data that was abandoned on this cell
 // is claimed only if again is set.
-func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bool) {
+func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since uint64, again bool) {
 	if !view.hasVolumes() && !view.frozen { // in a conflict, the instance may be the only revision with volumes
 		return
 	}
@@ -95,8 +101,8 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bo
 		o.host.Publish(ownerKey(name, slot), nil)
 		return
 	}
-	record, endpoint := p.record(view, slot), o.endpointOf(view.hash, o.self)
-	if record.To != 0 || record.From == o.self && !again || endpoint == nil ||
+	record := p.record(view, slot)
+	if record.To != 0 || record.From == o.self && !again ||
 		actual.State == reconcile.Starting && actual.PID == 0 {
 		return
 	}
@@ -106,18 +112,8 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, again bo
 	if record.From == o.self {
 		record.From = 0
 	}
-	record.Slot, record.To, record.Since = slot, o.self, endpoint.Since
+	record.Slot, record.To, record.Since = slot, o.self, since
 	o.host.Publish(ownerKey(name, slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
-}
-
-// reclaim pins abandoned replicas again if they stayed here because the drain or leave was cancelled.
-func (p *ownership) reclaim() {
-	for _, actual := range p.o.actualSorted() {
-		view := p.o.views.byHash[actual.ID.KeyHash]
-		if view != nil && actual.State != reconcile.Denied && p.o.plan.Runs(view.hash, p.o.self, actual.ID.Slot) {
-			p.claim(view, &actual, true)
-		}
-	}
 }
 
 // release frees the replicas whose only copy of the data is on a cell, so that they start elsewhere with empty

@@ -1,136 +1,284 @@
 package workloads
 
 import (
+	"cmp"
 	"fmt"
-	"strings"
+	"slices"
 	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
-// prepareFailureMax limits a stored prefetch error, in bytes.
-const prepareFailureMax = 200
+// Images and modules are prefetched in two cases: on a failover candidate, so that failover needs no pull, and for a
+// reservation that a running instance must make way for, so that nothing stops for an unavailable image.
+const (
+	// failoverPrefetchDelay is how long a failover candidate waits for the replicas to become ready before prefetching
+	// anyway. It gives their pulls priority.
+	failoverPrefetchDelay = 10 * time.Second
+	// failoverPrefetchesMax limits the outstanding requests for failover, so that updates do not queue behind them.
+	failoverPrefetchesMax = 4
+	// failoverImagesMax limits the images that a cell keeps for failover.
+	failoverImagesMax = 1024
+	// Exponential backoff after a failed prefetch.
+	prepareBackoff    = 30 * time.Second
+	prepareBackoffMax = 30 * time.Minute
+	// lostFailures is the failure count assigned when a prefetched image is removed. It yields the maximum backoff.
+	lostFailures = 8
+	// prepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
+	prepareAgain = 6 * time.Hour
+	// prepareTimeout is how long to wait for a result before treating the request as failed.
+	prepareTimeout = time.Hour
+	// prepareFailureMax limits a stored prefetch error, in bytes.
+	prepareFailureMax = 200
+)
 
-// HelperPrepared records the result of a Prepare action; failure is empty on success. Results for outdated specs are
-// ignored.
-func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
-	if failure != "" {
-		failure = string(schema.Printable(failure, prepareFailureMax))
+// prefetches counts the prefetches of all workloads.
+type prefetches struct {
+	o           *Orchestrator
+	count       int
+	outstanding map[*prefetch]*workloadView // requests without an answer
+	waiting     viewSet                     // for one of those to be answered
+}
+
+// prefetch is the state of one instance's prefetch.
+type prefetch struct {
+	id        reconcile.InstanceID
+	forUpdate bool
+	needed    bool // by the latest decision
+
+	since       clock.Instant // when it was first needed
+	asked       clock.Instant // time of the outstanding request, or 0
+	done        clock.Instant // time of success, or 0
+	again       clock.Instant // earliest retry
+	failure     string        // last error, or ""
+	failing     clock.Instant // since when it has failed, or 0
+	failures    int           // consecutive failures
+	tried       bool          // requested on this connection, so runnerd may be pinning the image
+	interrupted int           // consecutive connections that closed before the answer
+}
+
+func (v *workloadView) findPrefetch(slot uint16, digest uint64) *prefetch {
+	for _, p := range v.prefetches {
+		if p.id.Slot == slot && p.id.Digest == digest {
+			return p
+		}
 	}
-	if !o.reconciler.Prepared(o.host.Now(), id, failure) {
+	return nil
+}
+
+// prefetch requests what the plan needs, and withdraws the rest.
+func (ps *prefetches) prefetch(view *workloadView) {
+	ps.waiting.set(view, false)
+	for _, p := range view.prefetches {
+		// A reservation keeps its prefetch, and a cell that cannot act keeps all of them.
+		instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
+		p.needed = p.forUpdate && instance != nil && instance.State == schema.EndpointReserved ||
+			!ps.o.cells.cluster.MayStart && view.spec != nil
+	}
+	for _, step := range view.plan.Steps {
+		if step.Action == decide.Prepare && ps.o.cells.mode.authoritative {
+			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, true))
+		}
+	}
+	if view.plan.Prefetch {
+		ps.prefetchForFailover(view)
+	}
+	view.prefetches = slices.DeleteFunc(view.prefetches, func(p *prefetch) bool { return !p.needed && ps.withdraw(view, p) })
+}
+
+func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUpdate bool) *prefetch {
+	p := view.findPrefetch(slot, digest)
+	if p == nil {
+		p = &prefetch{id: reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: digest}, since: ps.o.host.Now()}
+		view.prefetches = append(view.prefetches, p)
+		ps.count++
+	}
+	if forUpdate && !p.forUpdate {
+		p.done, p.again = 0, 0 // host policy has yet to see the secrets
+	}
+	p.needed, p.forUpdate = true, forUpdate
+	return p
+}
+
+func (ps *prefetches) prefetchForFailover(view *workloadView) {
+	mode, slot := ps.o.cells.mode, view.plan.PrefetchSlot
+	if !ps.o.cells.cluster.MayStart || !mode.authoritative || mode.booting || view.stalled() {
 		return
 	}
-	if view := o.views.byHash[id.KeyHash]; view != nil && failure != "" {
-		o.host.Log(controller.LevelWarning, "cannot prepare "+view.key+" ("+hex64(id.Digest)+"): "+failure)
+	if !ps.o.secrets.available(view.key, view.spec) {
+		ps.o.views.bodiless.set(view, true)
+		return
 	}
-	o.views.runDirty = true
+	if ps.count >= failoverImagesMax && view.findPrefetch(slot, view.digest) == nil {
+		return
+	}
+	p := ps.need(view, slot, view.digest, false)
+	starting := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return !r.Updated && !r.Finished })
+	switch {
+	case p.done != 0 && !ps.o.elapsed(view, p.done, prepareAgain):
+	case p.done == 0 && starting && !ps.o.elapsed(view, p.since, failoverPrefetchDelay):
+	default:
+		ps.request(view, p)
+	}
 }
 
-// Preparation returns the prefetch state of an instance, for tests.
-func (o *Orchestrator) Preparation(id reconcile.InstanceID) (reconcile.Preparation, bool) {
-	return o.reconciler.Preparation(id)
+// request asks runnerd for a prefetch, unless it is done, outstanding or backing off.
+func (ps *prefetches) request(view *workloadView, p *prefetch) {
+	if p.asked != 0 {
+		if !ps.o.elapsed(view, p.asked, prepareTimeout) {
+			return
+		}
+		ps.prefetchAnswered(view, p.id)
+		p.fail(ps.o.host.Now(), fmt.Sprintf("runnerd has not answered for %v", prepareTimeout))
+	}
+	if p.forUpdate && p.done != 0 || !ps.o.elapsed(view, p.again, 0) {
+		return
+	}
+	forFailover := 0
+	for other := range ps.outstanding {
+		if !other.forUpdate {
+			forFailover++
+		}
+	}
+	if len(ps.outstanding) >= reconcile.PreparesMax || !p.forUpdate && forFailover >= failoverPrefetchesMax {
+		ps.waiting.set(view, true)
+		return
+	}
+	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.o.reconciler.rawOf(view, p.id.Digest)}
+	// A failover candidate gets no secrets. An update does, so that host policy can check them.
+	if p.forUpdate && !ps.o.fillEnvironment(&action) || !ps.o.supervisor.send(view, action) {
+		return
+	}
+	p.asked, p.tried = ps.o.host.Now(), true
+	ps.outstanding[p] = view
+	ps.o.wakeAt(view, p.asked.Add(prepareTimeout))
 }
 
-// preparing returns this cell's prefetch of the workload's effective spec, for an update or as a failover candidate.
-func (o *Orchestrator) preparing(view *workloadView) (reconcile.InstanceID, reconcile.Preparation, bool) {
-	for _, replica := range o.plan.Of(view.hash) {
-		if replica.Cell != o.self {
-			continue
-		}
-		id := reconcile.InstanceID{KeyHash: view.hash, Slot: replica.Slot, Digest: view.digest}
-		if p, ok := o.reconciler.Preparation(id); ok && p.ForUpdate {
-			return id, p, true
+// withdraw ends a prefetch, so that runnerd stops fetching and unpins the image. It reports whether that is done.
+func (ps *prefetches) withdraw(view *workloadView, p *prefetch) bool {
+	instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
+	used := instance != nil && instance.Exists()
+	if p.tried && !used && !ps.o.supervisor.send(view, reconcile.Action{Kind: reconcile.Withdraw, ID: p.id}) {
+		return false
+	}
+	ps.endRequest(p)
+	ps.count--
+	return true
+}
+
+// prefetchAnswered ends the outstanding request for an instance, if there is one.
+func (ps *prefetches) prefetchAnswered(view *workloadView, id reconcile.InstanceID) {
+	if p := view.findPrefetch(id.Slot, id.Digest); p != nil {
+		ps.endRequest(p)
+	}
+}
+
+func (ps *prefetches) endRequest(p *prefetch) {
+	if p.asked != 0 {
+		p.asked = 0
+		delete(ps.outstanding, p)
+		ps.o.queue.enqueueAll(ps.waiting)
+	}
+}
+
+func (p *prefetch) fail(now clock.Instant, why string) {
+	p.failures++
+	p.done, p.failure, p.failing = 0, why, cmp.Or(p.failing, now)
+	p.again = now.Add(backoff(p.failures))
+}
+
+func backoff(failures int) time.Duration {
+	return min(prepareBackoff<<min(failures-1, 16), prepareBackoffMax)
+}
+
+// invalidatePrefetches forgets all results after a hello from runnerd, whose policy may have changed. anew marks a new
+// connection. A request that is interrupted twice in a row backs off, since it may be crashing runnerd.
+func (ps *prefetches) invalidatePrefetches(anew bool) {
+	for _, view := range ps.o.views.all {
+		for _, p := range view.prefetches {
+			if anew && p.asked == 0 {
+				p.interrupted = 0
+			} else if anew {
+				p.interrupted++
+				p.again = ps.o.host.Now().Add(backoff(max(1, p.interrupted-1)))
+			}
+			if p.interrupted < 2 {
+				p.again = 0
+			}
+			ps.endRequest(p)
+			p.done, p.failures, p.failure, p.failing, p.tried = 0, 0, "", 0, p.tried && !anew
+			ps.o.queue.enqueue(view)
 		}
 	}
-	if slot, ok := o.plan.IsFailoverCandidate(view.hash, o.self); ok {
-		id := reconcile.InstanceID{KeyHash: view.hash, Slot: slot, Digest: view.digest}
-		p, ok := o.reconciler.Preparation(id)
-		return id, p, ok
+}
+
+// lookupPrefetch returns the prefetch of an instance, or nil.
+func (ps *prefetches) lookupPrefetch(id reconcile.InstanceID) (*workloadView, *prefetch) {
+	for p, view := range ps.outstanding {
+		if p.id == id {
+			return view, p
+		}
 	}
-	return reconcile.InstanceID{}, reconcile.Preparation{}, false
+	for _, view := range ps.o.views.all {
+		if view.hash == id.KeyHash {
+			return view, view.findPrefetch(id.Slot, id.Digest)
+		}
+	}
+	return nil, nil
+}
+
+// HelperPrepared records the result of a Prepare action; failure is empty on success. A failure after a success means
+// that the image was removed. Other unexpected results are ignored.
+func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
+	view, p := o.prefetches.lookupPrefetch(id)
+	if p == nil || p.asked == 0 && (p.done == 0 || failure == "") {
+		return
+	}
+	if p.asked == 0 && !p.forUpdate { // removed deliberately, so do not refetch at once
+		p.failures = lostFailures
+	}
+	o.prefetches.endRequest(p)
+	o.queue.enqueue(view)
+	if p.interrupted = 0; failure == "" {
+		p.done, p.failure, p.failing, p.failures, p.again = o.host.Now(), "", 0, 0, 0
+		return
+	}
+	p.fail(o.host.Now(), string(schema.Printable(failure, prepareFailureMax)))
+	o.host.Log(controller.LevelWarning, "cannot prepare "+view.key+" ("+hex64(id.Digest)+"): "+p.failure)
 }
 
 // waitsForPreparation returns the status reason for an update that is blocked on a prefetch, or "".
 func (r *reporter) waitsForPreparation(view *workloadView) string {
-	_, p, ok := r.o.preparing(view)
-	if !ok || !p.ForUpdate || p.Done {
-		return ""
+	for _, p := range view.prefetches {
+		text := "on cell " + r.o.self.String() + ": the update is waiting, "
+		switch {
+		case !p.forUpdate || p.done != 0:
+		case p.failure != "":
+			return text + "prefetch failed: " + p.failure
+		default:
+			return text + "its image or module is being fetched"
+		}
 	}
-	text := "on cell " + r.o.self.String() + ": the update is waiting, "
-	if p.Failure != "" {
-		return text + "prefetch failed: " + p.Failure
-	}
-	return text + "its image or module is being fetched"
+	return ""
 }
 
 // failoverReason returns the placement reason for a failover candidate. Prefetch progress is known only for this cell.
-func (r *reporter) failoverReason(view *workloadView, ranked *placement.Ranked) string {
+func (r *reporter) failoverReason(view *workloadView, ranked *decide.Ranked) string {
 	text := ranked.Reason + "; failover candidate"
 	if ranked.Cell != r.o.self {
 		return text
 	}
-	_, p, _ := r.o.preparing(view)
-	switch {
-	case p.Failure != "":
-		return text + ", prefetch failed: " + p.Failure
-	case p.Done:
+	switch p := cmp.Or(view.findPrefetch(view.plan.PrefetchSlot, view.digest), &prefetch{}); {
+	case p.failure != "":
+		return text + ", prefetch failed: " + p.failure
+	case p.done != 0:
 		return text + ", prepared"
-	case p.Asked:
+	case p.asked != 0:
 		return text + ", prefetching"
 	}
 	return text + ", not prepared yet"
-}
-
-// unprepared prefixes the reason of a rollout that failed to prefetch. It is matched in replicated data.
-const unprepared = "could not be prepared"
-
-// saysUnprepared reports whether the rollout failed because this cell's prefetch did.
-func (r *rolloutState) saysUnprepared(view *workloadView) bool {
-	v := view.rolloutFailure
-	return v != nil && v.Cell == r.o.self && strings.HasPrefix(v.Reason, unprepared)
-}
-
-// judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
-// failure, since the old instances keep serving.
-func (r *rolloutState) judgePreparation(view *workloadView) {
-	if r.o.reconciler.Preparations() == 0 {
-		return
-	}
-	id, p, ok := r.o.preparing(view)
-	if !ok || !p.ForUpdate || !r.onTrial(view) {
-		return
-	}
-	if p.Failure == "" {
-		if p.Done && r.saysUnprepared(view) {
-			r.o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutFailed), nil) // the prefetch has recovered
-		}
-		return
-	}
-	a := r.attempts[id]
-	if a == nil || a.dots != view.dots {
-		a = &attempt{dots: view.dots, since: r.o.host.Now()}
-		r.attempts[id] = a
-	}
-	a.seen = true
-	limit := rolloutDeadline(view.spec)
-	if end := a.since.Add(limit); !end.Reached(r.o.host.Now()) {
-		r.due = clock.Earliest(r.due, end)
-		return
-	}
-	if view.rolloutFailure == nil {
-		r.condemn(view, &reconcile.Actual{Reason: p.Failure}, fmt.Sprintf("%s for %s", unprepared, limit))
-	}
-}
-
-// rolloutDeadline returns how long an instance may take to become ready.
-func rolloutDeadline(spec *workload.Spec) time.Duration {
-	if spec.Update.DeadlineSeconds != 0 {
-		return time.Duration(spec.Update.DeadlineSeconds) * time.Second
-	}
-	return deadlineDefault
 }

@@ -1,89 +1,103 @@
 package workloads
 
 import (
-	"cmp"
-	"slices"
-
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/workload"
 )
 
-// requestedMove returns the cell to which "colloid rebalance" sent an occupant, or 0.
-func (s *scheduler) requestedMove(view *workloadView, c *occupant) wire.CellID {
-	for _, move := range s.o.views.rollout(view).moves {
-		if move.From == c.cell && move.Slot == c.Slot && move.Since == c.since && s.o.member(move.To).InService {
+// rebalancesMax limits the requests in progress.
+const rebalancesMax = 4
+
+// rebalance is a "colloid rebalance" request. It is answered over several ticks.
+type rebalance struct {
+	keys   []string // workloads that remain to be examined
+	dryRun bool
+	result api.Rebalance
+	reply  func(controller.Response)
+}
+
+// rebalancer serves "colloid rebalance".
+type rebalancer struct {
+	o        *Orchestrator
+	requests []*rebalance // in progress, oldest first
+}
+
+// requestedMove returns the cell to which "colloid rebalance" sent an instance, or 0.
+func (rb *rebalancer) requestedMove(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) wire.CellID {
+	for _, move := range rb.o.views.rollout(view).moves {
+		if move.From == cell && move.Slot == instance.Slot && move.Since == instance.Since && rb.o.cell(move.To).Live() {
 			return move.To
 		}
 	}
 	return 0
 }
 
-// isMoving reports whether a requested move of an occupant is still in progress.
-func (s *scheduler) isMoving(view *workloadView, c *occupant) bool {
-	if !c.live || s.requestedMove(view, c) == 0 {
-		return false
+// isMoving reports whether a requested move is still in progress. One whose destination cannot take it is not.
+func (rb *rebalancer) isMoving(view *workloadView) bool {
+	for cell, instance := range view.instances() {
+		if !instance.Exists() || !rb.o.cell(cell).Live() || rb.requestedMove(view, cell, instance) == 0 {
+			continue
+		}
+		if !view.placed(cell, instance.Slot) || view.hasVolumes() && rb.o.Target(view.key, instance.Slot) != cell {
+			return true
+		}
 	}
-	return !s.o.plan.Runs(view.hash, c.cell, c.Slot) || view.hasVolumes() && s.o.Target(view.key, c.Slot) != c.cell
+	return false
 }
 
 // rebalanceCommand moves replicas to the cells that would get them if they were started now.
-func (s *scheduler) rebalanceCommand(payload []byte, reply func(controller.Response)) {
-	o := s.o
-	if len(payload) != 1 || payload[0] > 1 {
+func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Response)) {
+	switch self := rb.o.host.Self(); {
+	case len(payload) != 1 || payload[0] > 1:
 		reply(controller.Failure(api.ErrorInvalid, "rebalance: malformed request"))
-		return
-	}
-	if self := o.host.Self(); self.Booting || self.Isolated {
+	case self.Booting || self.Isolated:
 		reply(controller.Failure(api.ErrorBusy, "rebalance: this cell is not in sync with the cluster; try again later"))
-		return
+	case len(rb.requests) == rebalancesMax:
+		reply(controller.Failure(api.ErrorBusy, "rebalance: other requests are in progress; try again later"))
+	default:
+		rb.requests = append(rb.requests, &rebalance{
+			keys: rb.o.workloadKeys(), dryRun: payload[0] == 1, result: api.Rebalance{Moves: []api.Move{}}, reply: reply,
+		})
+		rb.continueRebalance()
 	}
-	o.freshPlan()
-	result := api.Rebalance{Moves: []api.Move{}}
-	planner, inputs := placement.NewPlanner(o.host.HashKey()), slices.Clone(s.workloads)
-	for i := range inputs {
-		view := o.views.byHash[inputs[i].KeyHash]
-		moves := s.movesFor(view, planner, inputs, &inputs[i])
-		for _, m := range moves {
-			result.Moves = append(result.Moves, api.Move{Key: view.key, Slot: int(m.Slot), From: m.From.String(), To: m.To.String()})
-		}
-		if len(moves) > 0 && payload[0] == 0 {
-			o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutMoves), schema.AppendAssignments(nil, moves))
-		}
-	}
-	slices.SortStableFunc(result.Moves, func(a, b api.Move) int { return cmp.Compare(a.Key, b.Key) })
-	reply(controller.JSON(result))
 }
 
-// movesFor recomputes the placement of one healthy workload with all other instances fixed, so that each destination
-// has capacity before the source stops. It adds the destinations to w, an element of inputs.
-func (s *scheduler) movesFor(view *workloadView, planner *placement.Planner, inputs []placement.Workload,
-	w *placement.Workload) (moves []schema.Assignment) {
-	_, replicated := s.o.ownership.managed(view, 0)
-	if view.frozen || view.rolloutFailure != nil || view.outage.healthy == 0 || w.Group != "" || w.Spec.NoFailover ||
-		w.Spec.Restart != workload.RestartAlways || view.hasVolumes() && !replicated {
-		return nil
-	}
-	w.Instances, w.Anchors = nil, nil
-	ideal := planner.Compute(s.cells, inputs)
-	w.Instances, w.Anchors = slices.Clone(view.input.Instances), view.input.Anchors
-	targets := slices.DeleteFunc(slices.Clone(ideal.Of(w.KeyHash)), func(r placement.Replica) bool {
-		return slices.ContainsFunc(w.Instances, func(i placement.Instance) bool {
-			return i.Cell == r.Cell && (i.Slot == r.Slot || !w.Spec.Oversubscribe)
-		})
-	})
-	for _, c := range view.occupants {
-		i := slices.IndexFunc(targets, func(r placement.Replica) bool { return r.Slot == c.Slot || !w.Spec.Stateful })
-		if i < 0 || !c.live || ideal.Runs(w.KeyHash, c.cell, c.Slot) || len(moves) == schema.AssignmentsMax {
-			continue
+// continueRebalance does one tick's share of the oldest request.
+func (rb *rebalancer) continueRebalance() {
+	r := rb.requests[0]
+	for left := workPerTick; left > 0 && len(r.keys) > 0; r.keys = r.keys[1:] {
+		if view := rb.o.views.workloads[r.keys[0]]; view != nil {
+			left -= workPerWorkload + rb.rebalanceWorkload(view, r)
 		}
-		to := targets[i]
-		targets = slices.Delete(targets, i, i+1)
-		moves = append(moves, schema.Assignment{Slot: c.Slot, From: c.cell, To: to.Cell, Since: c.since})
-		w.Instances = append(w.Instances, placement.Instance{Cell: to.Cell, Slot: to.Slot, Holds: c.holds})
 	}
-	return moves
+	if len(r.keys) == 0 {
+		rb.requests = rb.requests[1:]
+		r.reply(controller.JSON(r.result))
+	}
+}
+
+// rebalanceWorkload moves the replicas of one workload if it is healthy. It returns the work done.
+func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
+	rb.o.queue.refresh(view)
+	if view.frozen || view.rolloutFailure != nil || view.spec.NoFailover || view.spec.Restart != workload.RestartAlways {
+		return 0
+	}
+	if _, replicated := rb.o.ownership.managed(view, 0); view.hasVolumes() && (!replicated || len(rb.o.views.groups[view.group]) > 1) {
+		return 0
+	}
+	relocations, work := decide.Rebalance(&rb.o.cells.cluster, rb.o.reconciler.describe(view))
+	var moves []schema.Assignment
+	for _, m := range relocations[:min(len(relocations), schema.AssignmentsMax)] {
+		x := m.Instance
+		moves = append(moves, schema.Assignment{Slot: x.Slot, From: x.Cell, To: m.To, Since: x.Since})
+		r.result.Moves = append(r.result.Moves, api.Move{Key: view.key, Slot: int(x.Slot), From: x.Cell.String(), To: m.To.String()})
+	}
+	if len(moves) > 0 && !r.dryRun {
+		rb.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), schema.AppendAssignments(nil, moves))
+	}
+	return work
 }

@@ -1,253 +1,318 @@
 package workloads
 
 import (
+	"cmp"
+	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
-	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/workload"
 )
 
 const (
-	// planDelay batches changes that arrive together.
-	planDelay = 10 * time.Millisecond
-	// planInterval limits the rate of planning under continuous change.
-	planInterval = 100 * time.Millisecond
+	// linger is how long a serving instance is published as draining before it is stopped. A record reaches every cell
+	// in about a second, so clients have moved on by then, and a peer that decided the same has been heard.
+	linger = 2 * time.Second
+	// reserveWait is how long a stateful replica or a job is published as reserved before it starts.
+	reserveWait = time.Second
+	// bodyTimeout is how long a reservation waits for secrets and files before another cell is tried.
+	bodyTimeout = 10 * time.Second
+	// roundsMax limits how often one visit decides again after taking steps.
+	roundsMax = 6
 )
 
-// planChanged schedules a new plan.
-func (o *Orchestrator) planChanged() {
-	if v := &o.views; !v.planDirty {
-		v.planDirty, v.planDue = true, max(o.host.Now().Add(planDelay), v.plannedAt.Add(planInterval))
+// reconciler prepares the decision about one workload, and carries it out.
+type reconciler struct{ o *Orchestrator }
+
+// reconcile decides about a workload and acts. It returns the work done, and whether the decision has come to rest.
+func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
+	rc.o.supervisor.followHost(view)
+	rc.o.views.bodiless.set(view, false)
+	if rc.o.cells.mode.acts {
+		rc.recordLasting(view)
+	}
+	var input *decide.Workload
+	for round := 0; round < roundsMax && !stable; round++ {
+		input = rc.describe(view)
+		view.plan = decide.Decide(&rc.o.cells.cluster, input)
+		work += view.plan.Work
+		stable = !rc.o.cells.mode.acts || !rc.takeSteps(view)
+	}
+	if rc.o.cells.mode.acts {
+		rc.o.supervisor.command(view)
+		rc.o.prefetches.prefetch(view)
+		rc.o.rollouts.watchRollout(view)
+		rc.o.failures.watchFailures(view)
+	}
+	view.plan.Steps = nil
+	rc.o.publishRecords(view)
+	rc.o.failures.observeOutage(view)
+	rc.o.jobs.updateConditions(view)
+	rc.o.jobs.triggerRun(view)
+	if view.sweepDue {
+		view.sweepDue = false
+		rc.o.denials.reviewDenial(view)
+		rc.o.history.sweep(view)
+	}
+	if view.settling(rc.o.host.Now()) {
+		rc.o.wakeAt(view, view.settled)
+	}
+	if view.group != "" {
+		rc.o.generation++
+	}
+	unsigned := view.signed.Active() && (input.Frozen || input.Desired != nil && input.Desired.Barred)
+	rc.o.views.seeking.set(view, view.plan.Seeks || input.Policy.EveryCell || unsigned)
+	rc.tidy(view)
+	return work, stable
+}
+
+// tidy drops the local state that has no instance any more, and the view itself once nothing is left of the workload.
+func (rc *reconciler) tidy(view *workloadView) {
+	view.local = slices.DeleteFunc(view.local, func(l *localInstance) bool {
+		return !l.reported && rc.o.ownInstance(view, l.slot, l.digest) == nil
+	})
+	if rc.o.views.workloads[view.key] != nil || len(view.local) > 0 {
+		return
+	}
+	// Applying the workload again is a fresh attempt.
+	if denial := rc.o.denials.ownDenial(view.name); denial != nil && denial.KeyHash == view.hash {
+		rc.o.host.Publish(schema.DenyKey(rc.o.self, view.name), nil)
+	}
+	if len(view.records)+len(view.prefetches) == 0 {
+		delete(rc.o.views.all, view.key)
+		delete(rc.o.views.seeking, view)
+		delete(rc.o.prefetches.waiting, view)
+		view.due, view.armed = clock.Never, clock.Never
 	}
 }
 
-// freshPlan recomputes the plan if anything it depends on has changed.
-func (o *Orchestrator) freshPlan() {
-	if !o.views.planDirty {
+// recordLasting publishes the facts about local instances that must outlive them.
+func (rc *reconciler) recordLasting(view *workloadView) {
+	if view.spec == nil {
 		return
 	}
-	o.runner.holds = o.host.UpdateHolds()
-	o.views.planDirty, o.views.plannedAt = false, o.host.Now()
-	o.scheduler.gather()
-	o.plan = o.planner.Compute(o.scheduler.cells, o.scheduler.workloads)
-	o.generation++
-	o.runner.holds = min(o.runner.holds, o.scheduler.deadline())
-	o.jobs.trigger()
-	for _, view := range o.views.workloads {
-		view.outage.observe(o.host.Now(), view)
+	for _, l := range view.local {
+		if !l.exists() {
+			continue
+		}
+		instance := rc.o.ownInstance(view, l.slot, l.digest)
+		// A replica whose data was abandoned is pinned again if it has stayed, because the drain or leave was cancelled.
+		stayed := view.sweepDue && view.placed(rc.o.self, l.slot) && !rc.o.cell(rc.o.self).Emptying()
+		rc.o.ownership.claim(view, &l.actual, instance.Since, stayed)
+		if l.actual.ID.KeyHash == view.hash {
+			rc.o.history.retain(view, &l.actual)
+			rc.o.jobs.recordCompletion(view, instance)
+		}
 	}
-	o.views.runDirty = true
 }
 
-// actuate recomputes the plan when its inputs changed and turns differences into actions.
-func (o *Orchestrator) actuate() {
-	if min(o.rollout.due, o.failures.due).Reached(o.host.Now()) {
-		o.views.runDirty = true
-	}
-	if o.runner.holds.Reached(o.host.Now()) {
-		o.runner.holds = clock.Never // recomputed with the plan
-		o.planChanged()
-	}
-	if o.views.planDirty && o.views.planDue.Reached(o.host.Now()) {
-		o.freshPlan()
-	}
-	if !o.runner.works() || !o.runner.listed {
-		return
-	}
-	if o.views.planDirty || !o.views.runDirty && !o.reconciler.Deadline().Reached(o.host.Now()) {
-		return
-	}
-	o.views.runDirty = false
-	o.recordInstances()
-	input := o.reconcileInput()
-	for _, action := range o.reconciler.Run(o.host.Now(), &input) {
-		if !o.fillEnvironment(&action) {
-			o.reconciler.Unsent(action) // the environment just vanished; retry on the next change
-			continue
-		}
-		if o.config.Runner == nil || !o.config.Runner.Do(action) {
-			o.actionsDelayed++
-			o.reconciler.Unsent(action)
-			continue
-		}
-		o.actions++
-		if action.Kind != reconcile.Withdraw { // Withdraw has no completion report
-			o.logAction(action)
+// describe returns the input for a decision about a workload.
+func (rc *reconciler) describe(view *workloadView) *decide.Workload {
+	w := &decide.Workload{Frozen: rc.o.isFrozen(view.key), Settling: view.settling(rc.o.host.Now()), Stalled: view.stalled()}
+	switch {
+	case view.conflicted() && len(view.siblings) > 0:
+		w.Replicas = rc.o.resolveConflict(view)
+	case w.Frozen && len(view.records) > 0:
+		w.Replicas = int(view.records[len(view.records)-1].slot) + 1
+	case !w.Frozen && view.spec != nil:
+		w.Desired = rc.describeRevision(view, revision{view.spec, view.raw, view.digest})
+		w.Desired.Barred = w.Desired.Barred || rc.o.jobs.blocker(view) != nil
+		if view.spec.Schedule == "" { // otherwise no run is due
+			w.Replicas = int(view.spec.Replicas)
 		}
 	}
-	o.releaseSlots()
-	o.dropOrphanedDenials()
-	for _, id := range o.reconciler.DrainingChanged() {
-		if actual, here := o.runner.actual[id]; here {
-			o.publishEndpoint(schema.WorkloadName(actual.Key))
-		}
+	if w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec; w.Policy == nil {
+		// Without a spec, nothing tells whether two instances with one number are duplicates.
+		w.Policy = &workload.Spec{EveryCell: w.Frozen}
 	}
-	o.rollout.watchRollouts()
-	o.failures.watch()
+	rc.describeNeighbours(view, w)
+	rc.describeInstances(view, w)
+	return w
 }
 
-// recordInstances publishes the facts about local instances that must outlive them.
-func (o *Orchestrator) recordInstances() {
-	for _, actual := range o.actualSorted() {
-		view := o.views.workloads[actual.Key]
-		if view == nil || view.input == nil || actual.State == reconcile.Denied {
-			continue
+func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.Revision {
+	described := &decide.Revision{
+		Digest: r.digest, Spec: r.spec, Needs: schema.ResourcesOf(r.spec), Barred: !view.signed.Permits(view.key, r.raw),
+	}
+	// Volume ownership follows the spec in effect, so a revision with other volumes could start without its data.
+	for _, volume := range r.spec.Volumes {
+		shared := slices.ContainsFunc(view.spec.Volumes, func(v workload.Volume) bool { return v.Name == volume.Name })
+		described.Barred = described.Barred || !shared || r.spec.GroupName(view.key) != view.group
+	}
+	for _, d := range rc.o.denials.refusals(view, r.digest) {
+		described.Denied = append(described.Denied, d.cell)
+	}
+	for _, d := range rc.o.denials.failuresOf(view, r.digest) {
+		described.Failed = append(described.Failed, d.cell)
+	}
+	return described
+}
+
+func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload) {
+	if view.group != "" {
+		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.o.ownership.owner(view, slot) }
+	}
+	for _, other := range rc.o.views.groups[view.group] {
+		if other != view {
+			w.Companions = append(w.Companions, rc.describeRevision(other, revision{other.spec, other.raw, other.digest}))
 		}
-		o.ownership.claim(view, &actual, false) // also for an instance from before a join, whose key hash differs
-		if view.hash == actual.ID.KeyHash {
-			o.history.retain(view, &actual)
-			if actual.State == reconcile.Exited {
-				o.jobs.recordCompletion(view)
+	}
+	for _, rival := range rc.o.views.rivals(view) {
+		for cell, instance := range rival.instances() {
+			if instance.State == schema.EndpointStopped || instance.Finished {
+				continue
+			}
+			if w.Rivals == nil {
+				w.Rivals = make(map[wire.CellID]bool)
+			}
+			w.Rivals[cell] = true
+		}
+	}
+}
+
+func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) {
+	rollout := rc.o.views.rollout(view)
+	w.Instances = make([]decide.Instance, 0, len(view.records)+len(rollout.done))
+	var seen []uint64
+	for cell, record := range view.instances() {
+		if (w.Desired == nil || record.Digest != view.digest) && view.spec != nil && !slices.Contains(seen, record.Digest) {
+			seen = append(seen, record.Digest)
+			if r, known := view.revision(rollout, record.Digest); known {
+				w.Revisions = append(w.Revisions, rc.describeRevision(view, r))
 			}
 		}
+		x := decide.Instance{Cell: cell, MoveTo: rc.o.rebalancer.requestedMove(view, cell, record)}
+		x.Displaced = w.Rivals[cell] && rc.o.hasRival(view, cell, record)
+		if cell == rc.o.self && rc.o.cells.mode.acts {
+			rc.describeLocal(view, record, &x)
+		}
+		x.EndpointInstance = *record
+		w.Instances = append(w.Instances, x)
+	}
+	if view.spec == nil || len(rollout.done) == 0 {
+		return
+	}
+	for _, id := range slices.Sorted(maps.Keys(rollout.done)) {
+		done := rollout.done[id]
+		w.Instances = append(w.Instances, decide.Instance{EndpointInstance: done.Instances[0], Cell: done.Cell, Archived: true})
 	}
 }
 
-func (o *Orchestrator) logAction(action reconcile.Action) {
-	o.host.Log(controller.LevelInfo, action.Kind.String()+" "+action.Key+" ("+hex64(action.ID.Digest)+")")
+// describeLocal adds what only this cell knows about an instance.
+func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointInstance, x *decide.Instance) {
+	l, mode := view.localOf(record.Slot, record.Digest), rc.o.cells.mode
+	if record.State == schema.EndpointReserved {
+		rc.describeReservation(view, record, l, x)
+		return
+	}
+	if record.State == schema.EndpointDraining {
+		x.Announced = rc.o.elapsed(view, l.since, linger)
+	}
+	if spec := cmp.Or(rc.o.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
+		_, x.Fenced, _ = rc.o.ownership.gate(view, record.Slot)
+	}
+	// Key hashes differ between clusters, so an instance from before a join is restarted under its new identity.
+	x.Protected = l.exists() && l.actual.ID.KeyHash != view.hash
+	removable := mode.authoritative && !mode.booting && !rc.o.isFrozen(view.key)
+	x.Fenced = x.Fenced || mode.stopsAll || removable && (x.Protected || l.evicted)
 }
 
-func (o *Orchestrator) reconcileInput() reconcile.Input {
-	if o.evacuation.stop || o.host.Self().Revoked || o.host.Authority().Stopped() {
-		return reconcile.Input{Self: o.self, Authoritative: true, Plan: o.plan, Actual: o.actualSorted()}
+func (rc *reconciler) describeReservation(view *workloadView, record *schema.EndpointInstance, l *localInstance, x *decide.Instance) {
+	x.Gated = l.reported // a denial has yet to be dismissed
+	spec, fenced := rc.o.specOf(view, record.Digest), false
+	if spec == nil {
+		return
 	}
-	return reconcile.Input{
-		Self:          o.self,
-		Authoritative: o.host.Self().Authoritative,
-		HoldStarts:    !o.host.Self().MayStart,
-		Plan:          o.plan,
-		Workloads:     o.scheduler.workloads,
-		Frozen:        o.isFrozen,
-		Ready:         o.serves,
-		ReadyOld: func(keyHash uint64, cell wire.CellID, slot uint16) bool {
-			return o.serves(keyHash, cell, slot, 0)
-		},
-		Occupied: o.isOccupied,
-		Halted:   o.rollout.isHalted,
-		Startable: func(w *placement.Workload) bool {
-			view := o.views.byHash[w.KeyHash]
-			return view.signed.Permits(w.Key, w.Encoded) && o.secrets.startable(w) &&
-				(view.fallback || o.jobs.blocker(view) == nil)
-		},
-		Gate:     o.gate,
-		Leaving:  o.host.Self().Leaving,
-		Capacity: o.runner.capacity(),
-		Drained:  o.member(o.self).Drained,
-		Unprepared: func(keyHash uint64) bool {
-			view := o.views.byHash[keyHash]
-			return view != nil && o.rollout.saysUnprepared(view)
-		},
-		Actual: o.actualSorted(),
+	if len(spec.Volumes) > 0 {
+		start, _, _ := rc.o.ownership.gate(view, record.Slot)
+		_, fenced = rc.o.ownership.managed(view, record.Slot)
+		// The record of an existing owner may arrive just after the spec.
+		x.Gated = x.Gated || !start || view.settling(rc.o.host.Now()) && rc.o.ownership.dataCell(view, record.Slot) == 0
 	}
-}
-
-func (o *Orchestrator) isFrozen(keyHash uint64) bool {
-	if view := o.views.byHash[keyHash]; view != nil {
-		return view.frozen || view.fallback
-	}
-	// Key hashes differ between clusters, so an instance started before a join must be matched by key.
-	for id, actual := range o.runner.actual {
-		if id.KeyHash == keyHash {
-			view := o.views.workloads[actual.Key]
-			return view != nil && view.frozen || o.unsigned(actual.Key)
+	if !rc.o.secrets.available(view.key, spec) {
+		x.Gated = true
+		rc.o.views.bodiless.set(view, true)
+		// A replica with volumes is not worth moving for a slow transfer.
+		if len(spec.Volumes) == 0 && rc.o.elapsed(view, l.since, bodyTimeout) {
+			rc.o.denials.deny(view, record.Digest, blobs.ErrMissing.Error())
 		}
 	}
-	return false
+	// The lease of a replicated volume excludes a second instance better than waiting does.
+	unopposed := fenced || len(rc.o.cells.cluster.Live) == 1 || !strings.HasPrefix(view.key, schema.PrefixStateful) && !spec.Job
+	x.Announced = unopposed || rc.o.elapsed(view, l.since, reserveWait)
+	p := view.findPrefetch(record.Slot, record.Digest)
+	record.Prepared = p != nil && p.forUpdate && p.done != 0 && !x.Gated
 }
 
-// isReady reports whether a cell has published a ready instance in the slot. Digest 0 matches any revision.
-func (o *Orchestrator) isReady(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
-	endpoint := o.endpointOf(keyHash, cell)
-	if endpoint == nil {
-		return false
-	}
-	for i := range endpoint.Instances {
-		instance := &endpoint.Instances[i]
-		if instance.State == schema.EndpointReady && instance.Slot == slot &&
-			(digest == 0 || instance.Digest == digest) {
-			return true
+// takeSteps changes the local records as the plan says, and reports whether any changed.
+func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
+	for _, step := range view.plan.Steps {
+		if step.Action == decide.Prepare {
+			continue // see prefetch
+		}
+		changed = true
+		next := step.Record
+		r, l := rc.o.record(view, rc.o.self, next.Slot), view.localOf(next.Slot, next.Digest)
+		if rc.o.config.Trace != nil {
+			rc.o.config.Trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
+		}
+		switch step.Action {
+		case decide.Reserve:
+			next.Since = max(next.Since, rc.o.wallSeconds())
+		case decide.Start:
+			l.starting, l.raw, l.asked, l.unready = true, rc.rawOf(view, next.Digest), 0, 0
+		case decide.Stop:
+			l.starting, l.stopping, l.asked = false, true, 0
+			rc.o.host.Log(controller.LevelDebug, "stopping "+view.key+" ("+hex64(next.Digest)+"): "+string(step.Reason))
+		}
+		if record := r.find(next.Digest); step.Action == decide.Forget {
+			r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Digest == next.Digest })
+		} else if record != nil {
+			*record = next
+		} else {
+			r.Instances = append(r.Instances, next)
 		}
 	}
-	return false
+	if changed {
+		rc.o.supervisor.followHost(view)
+		rc.o.queue.enqueueNeighbours(view)
+	}
+	return changed
 }
 
-// serves reports whether a replica is ready on a cell that is not suspected, or has completed. A digest of 0 matches
-// any revision. A specific revision must have completed successfully, so that a failing one does not advance a rollout.
-func (o *Orchestrator) serves(keyHash uint64, cell wire.CellID, slot uint16, digest uint64) bool {
-	view := o.views.byHash[keyHash]
-	if view == nil {
-		return false
+// rawOf returns the encoded spec of a revision that a decision has used.
+func (rc *reconciler) rawOf(view *workloadView, digest uint64) []byte {
+	if digest == view.digest {
+		return view.raw
 	}
-	failed := func(c occupant) bool { return c.cell == cell && c.Slot == slot && c.ExitCode != 0 }
-	return view.hasCompleted(cell, slot) && (digest == 0 || !slices.ContainsFunc(view.completed, failed)) ||
-		o.scheduler.trusts(cell) && o.isReady(keyHash, cell, slot, digest)
+	r, _ := view.revision(rc.o.views.rollout(view), digest)
+	return r.raw
 }
 
-// gate implements reconcile.Input.Gate.
-func (o *Orchestrator) gate(keyHash uint64, slot uint16) (start, stop bool) {
-	view := o.views.byHash[keyHash]
-	if view == nil {
-		return false, false
-	}
-	start, stop, _ = o.ownership.gate(view, slot)
-	if view.fallback && view.spec.Stateful {
-		start = start && o.scheduler.vacant(view, slot)
-	}
-	return start && (!view.frozen || view.mayRestore(slot) && !o.runsFromBeforeJoin(view, slot)), stop
-}
-
-// runsFromBeforeJoin reports whether a local slot has an instance with the key hash of this cell's previous cluster.
-func (o *Orchestrator) runsFromBeforeJoin(view *workloadView, slot uint16) bool {
-	for id, actual := range o.runner.actual {
-		if actual.Key == view.key && id.Slot == slot && id.KeyHash != view.hash {
-			return true
+// bodyArrived lets the workloads go on that were waiting for secrets and files.
+func (rc *reconciler) bodyArrived() {
+	rc.o.queue.enqueueAll(rc.o.views.bodiless)
+	var names []string
+	for name := range rc.o.views.denials {
+		if d := rc.o.denials.ownDenial(name); d != nil && d.Reason == blobs.ErrMissing.Error() {
+			names = append(names, name)
 		}
 	}
-	return false
-}
-
-func (o *Orchestrator) endpointOf(keyHash uint64, cell wire.CellID) *schema.CellEndpoint {
-	view := o.views.byHash[keyHash]
-	if view == nil {
-		return nil
-	}
-	endpoint := o.views.endpoints[endpointID{cell, schema.WorkloadName(view.key)}]
-	if endpoint == nil || endpoint.KeyHash != keyHash {
-		return nil
-	}
-	return endpoint
-}
-
-// isOccupied reports whether another live cell still has an instance in a stateful slot (SAFE-5).
-func (o *Orchestrator) isOccupied(keyHash uint64, slot uint16) bool {
-	return slices.ContainsFunc(o.views.byHash[keyHash].occupants, func(c occupant) bool {
-		return c.Slot == slot && c.cell != o.self && c.live && c.State != schema.EndpointPending
-	})
-}
-
-func sortedEndpointIDs[V any](m map[endpointID]V) []endpointID {
-	ids := make([]endpointID, 0, len(m))
-	for id := range m {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, func(a, b endpointID) int {
-		if a.cell != b.cell {
-			if a.cell < b.cell {
-				return -1
-			}
-			return 1
+	slices.Sort(names)
+	for _, name := range names {
+		view := rc.o.views.named(name)
+		if view == nil {
+			continue
 		}
-		if a.workload < b.workload {
-			return -1
-		} else if a.workload > b.workload {
-			return 1
+		if spec := rc.o.specOf(view, rc.o.denials.ownDenial(name).Digest); spec == nil || rc.o.secrets.available(view.key, spec) {
+			rc.o.host.Publish(schema.DenyKey(rc.o.self, name), nil)
 		}
-		return 0
-	})
-	return ids
+	}
 }

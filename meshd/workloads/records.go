@@ -14,12 +14,12 @@ import (
 
 // rolloutView mirrors the rollout.* keys of one workload name.
 type rolloutView struct {
-	fields          map[string]struct{}            // fields that have a value
-	rolloutFailures []schema.RolloutFailure        // sorted by cell
-	good            []byte                         // encoded spec
-	revisions       map[string]revision            // by field
-	owners          map[uint16][]schema.Assignment // by slot; the first concurrent value wins
-	done            map[wire.CellID]*schema.CellEndpoint
+	fields          map[string]struct{}             // fields that have a value
+	rolloutFailures []schema.RolloutFailure         // sorted by cell
+	good            []byte                          // encoded spec
+	revisions       map[string]revision             // by field
+	owners          map[uint16][]schema.Assignment  // by slot; the first concurrent value wins
+	done            map[uint64]*schema.CellEndpoint // by replica
 	moves           []schema.Assignment
 	run             uint32 // see workload.Spec.Run
 	runDigest       uint64 // digest of the spec that was scheduled
@@ -37,34 +37,33 @@ func siblingsOf(r crdt.Register, found bool) (values [][]byte) {
 }
 
 // viewRollout mirrors one rollout key and applies it to the workload of that name.
-func (r *rolloutState) viewRollout(key string) {
+func (o *Orchestrator) viewRollout(key string) {
 	name, field, ok := schema.SplitRollout(key)
 	if !ok || field == schema.RolloutRevisions || field == schema.RolloutMarks {
 		return
 	}
-	view := r.o.views.rollouts[name]
+	view := o.views.rollouts[name]
 	if view == nil {
 		view = &rolloutView{
 			fields: map[string]struct{}{}, revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
-			done: map[wire.CellID]*schema.CellEndpoint{},
+			done: map[uint64]*schema.CellEndpoint{},
 		}
-		r.o.views.rollouts[name] = view
+		o.views.rollouts[name] = view
 	}
-	newest, _ := r.o.host.Value(key)
-	values := siblingsOf(r.o.host.Store().Get([]byte(key)))
+	newest, _ := o.host.Value(key)
+	values := siblingsOf(o.host.Store().Get([]byte(key)))
 	view.set(field, newest, values)
 	if view.fields[field] = struct{}{}; len(values) == 0 {
 		delete(view.fields, field)
 	}
 	if len(view.fields) == 0 {
-		delete(r.o.views.rollouts, name)
+		delete(o.views.rollouts, name)
 	}
 	for _, kind := range workloadKinds {
-		if w := r.o.views.workloads[kind+name]; w != nil {
-			r.applyRollout(w)
+		if w := o.views.workloads[kind+name]; w != nil {
+			o.rollouts.applyRollout(w)
 		}
 	}
-	r.o.planChanged()
 }
 
 func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
@@ -93,9 +92,12 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 	case kind+"-" == schema.RolloutOwner:
 		v.owners[uint16(number)] = assignmentsOf(values)
 	case kind+"-" == schema.RolloutDone:
-		delete(v.done, wire.CellID(number))
-		if done, err := schema.ParseCellEndpoint(newest); err == nil && len(done.Instances) > 0 {
-			v.done[wire.CellID(number)] = &done
+		delete(v.done, number)
+		for _, value := range values { // concurrent values of one replica differ only after a partition
+			done, err := schema.ParseCellEndpoint(value)
+			if err == nil && len(done.Instances) > 0 && outranksCompletion(&done.Instances[0], v.done[number]) {
+				v.done[number] = &done
+			}
 		}
 	default:
 		r, ok := decodeRevision(newest)

@@ -3,7 +3,6 @@ package workloads
 import (
 	"testing"
 
-	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -15,7 +14,7 @@ func FuzzRolloutRecords(f *testing.F) {
 	f.Fuzz(func(t *testing.T, value []byte) {
 		v := &rolloutView{
 			revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
-			done: map[wire.CellID]*schema.CellEndpoint{},
+			done: map[uint64]*schema.CellEndpoint{},
 		}
 		for _, field := range []string{"verdict", "good", "run", "moves", "owner-1", "done-1", "live-1"} {
 			v.set(field, value, [][]byte{value})

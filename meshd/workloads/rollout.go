@@ -2,14 +2,16 @@ package workloads
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
@@ -24,66 +26,49 @@ const (
 	crashesMax = 3
 )
 
-// rolloutState holds the local rollout timers, at most one per instance and workload.
-type rolloutState struct {
-	o        *Orchestrator
-	attempts map[reconcile.InstanceID]*attempt
-	proofs   map[uint64]*proof // by key hash
-	due      clock.Instant
-}
-
-// attempt is an instance of a specification that is not known to be good.
+// attempt follows a local instance of a spec that is not known to be good.
 type attempt struct {
-	dots       uint64
-	restarts   uint32 // restart count when first seen
-	since      clock.Instant
-	lastReady  uint32 // restarts when it was last seen ready
-	readySince clock.Instant
-	seen       bool
-}
-
-// proof tracks how long all replicas of a spec have been ready.
-type proof struct {
-	dots     uint64
-	restarts int
+	dots     uint64 // of the write that it was started for
+	restarts uint32 // restart count when first seen
 	since    clock.Instant
-	seen     bool
 }
 
-func (r *rolloutState) init(o *Orchestrator) {
-	*r = rolloutState{o: o, attempts: make(map[reconcile.InstanceID]*attempt), proofs: make(map[uint64]*proof),
-		due: clock.Never}
+// trial holds this cell's timers for the rollout of one write of a workload. Zero times are not running.
+type trial struct {
+	dots     uint64
+	blocked  clock.Instant // since when no cell could take the revision
+	ready    clock.Instant // since when all placed replicas have been ready
+	restarts int           // their restarts at that time
 }
 
 // workloadKinds lists the workload key prefixes.
 var workloadKinds = [...]string{schema.PrefixSpread, schema.PrefixStateful, schema.PrefixWasm, schema.PrefixJob}
 
+// rollouts selects the spec in effect, and judges updates.
+type rollouts struct{ o *Orchestrator }
+
 // applyRollout selects a workload's effective spec: the desired one or, if its rollout failed, the last good one. It
 // depends only on the store, so all cells agree (EXEC-2).
-func (r *rolloutState) applyRollout(view *workloadView) {
-	view.spec, view.raw, view.digest = view.wanted, view.wantedRaw, view.wantedDigest
+func (rs *rollouts) applyRollout(view *workloadView) {
+	r, rollout := revision{view.wanted, view.wantedRaw, view.wantedDigest}, rs.o.views.rollout(view)
 	view.rolloutFailure, view.held = nil, false
-	rollout := r.o.views.rollouts[schema.WorkloadName(view.key)]
-	if rollout != nil && !view.frozen && view.wanted != nil {
-		for i := range rollout.rolloutFailures {
-			if v := &rollout.rolloutFailures[i]; v.Dots == view.dots && v.Digest == view.wantedDigest {
-				view.rolloutFailure = v
-				break
-			}
-		}
-		if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
-			r.hold(view, view.rollbackSpec(rollout))
-		}
-	}
-	view.applyRun(r.o.views.rollout(view))
-}
-
-func (r *rolloutState) hold(view *workloadView, good []byte) {
-	spec := goodSpec(view.key, good)
-	if spec == nil || spec.InstanceDigest() == view.wantedDigest {
+	if view.frozen || view.wanted == nil {
+		rs.o.setSpec(view, r)
 		return
 	}
-	view.spec, view.raw, view.digest, view.held = spec, good, spec.InstanceDigest(), true
+	if at := slices.IndexFunc(rollout.rolloutFailures, func(f schema.RolloutFailure) bool {
+		return f.Dots == view.dots && f.Digest == view.wantedDigest
+	}); at >= 0 {
+		view.rolloutFailure = &rollout.rolloutFailures[at]
+	}
+	if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
+		good, ok := decodeRevision(view.rollbackSpec(rollout))
+		// The record may belong to another workload kind with the same name.
+		if ok && workload.CheckKey(view.key, good.spec) == nil && good.digest != view.wantedDigest {
+			r, view.held = good, true
+		}
+	}
+	rs.o.setSpec(view, scheduledRun(r, rollout))
 }
 
 // rollbackSpec returns the last good spec. Any member can write that record, so with signatures only the revision that
@@ -100,219 +85,167 @@ func (v *workloadView) rollbackSpec(rollout *rolloutView) []byte {
 	return nil
 }
 
-// goodSpec decodes the last good specification of a key, nil if there is none.
-func goodSpec(key string, good []byte) *workload.Spec {
-	if len(good) == 0 {
-		return nil
-	}
-	spec, err := workload.Decode(good)
-	if err != nil || workload.CheckKey(key, spec) != nil {
-		return nil // belongs to another workload kind with the same name
-	}
-	return spec
+// stalled reports whether an instance of the desired revision has failed. The other kinds of failure stop no update,
+// because it cannot proceed until their cause has gone.
+func (v *workloadView) stalled() bool {
+	return v.rolloutFailure != nil && v.rolloutFailure.Kind == schema.FailedToRun && !v.held
 }
 
-// isHalted reports whether a failed rollout forbids replacing the workload's serving instances.
-func (r *rolloutState) isHalted(keyHash uint64) bool {
-	view := r.o.views.byHash[keyHash]
-	return view != nil && (view.rolloutFailure != nil && !view.held || r.unfit(view))
+// onTrial reports whether the desired spec is unproven and has a good predecessor.
+func (rs *rollouts) onTrial(view *workloadView) bool {
+	good, ok := rs.o.views.rollout(view).revisions[schema.RolloutGood]
+	return ok && !view.held && good.digest != view.digest && workload.CheckKey(view.key, good.spec) == nil
 }
 
-// unfit reports whether a revision has fewer replicas placed than its good predecessor had, because it fits nowhere or
-// host policy denies it. Once the revision runs, only a stateful slot that a denial has left without a cell counts.
-func (r *rolloutState) unfit(view *workloadView) bool {
-	if view.input == nil || view.frozen || view.fallback || !r.onTrial(view) {
-		return false
+// watchRollout publishes the failure or success of a workload's rollout.
+func (rs *rollouts) watchRollout(view *workloadView) {
+	if view.trial.dots != view.dots {
+		view.trial = trial{dots: view.dots}
 	}
-	had := min(view.desired(), int(r.o.views.rollout(view).revisions[schema.RolloutGood].spec.Replicas))
-	placed, denied := len(r.o.plan.Of(view.hash)), len(view.input.Denied) > 0
-	for slot := uint16(0); denied && view.spec.Stateful && int(slot) < had; slot++ {
-		if cellOf(r.o.plan, view.hash, slot) == 0 && !slices.ContainsFunc(view.occupants, func(c occupant) bool {
-			return c.Slot == slot && c.ready()
-		}) {
-			return true
-		}
-	}
-	return placed < had && (placed == 0 || denied) && !slices.ContainsFunc(view.occupants, func(c occupant) bool { return c.current })
-}
-
-// watchRollouts publishes rollout failures and successes. It runs after every reconciliation.
-func (r *rolloutState) watchRollouts() {
-	r.due = clock.Never
-	if self := r.o.host.Self(); self.Booting || self.Leaving {
+	if self := rs.o.host.Self(); self.Booting || self.Leaving || view.frozen || view.spec == nil || view.held || view.spec.Job {
 		return
 	}
-	for _, a := range r.attempts {
-		a.seen = false
-	}
-	for _, p := range r.proofs {
-		p.seen = false
-	}
-	for _, actual := range r.o.actualSorted() {
-		if view := r.o.views.byHash[actual.ID.KeyHash]; view != nil && actual.ID.Digest == view.digest && !view.frozen {
-			r.judge(view, &actual)
+	// A first revision is exempt, because there is nothing to roll back to.
+	if rs.onTrial(view) {
+		for _, l := range view.local {
+			if l.exists() && l.digest == view.digest && l.actual.State != reconcile.Stopping {
+				rs.judgeInstance(view, l)
+			}
 		}
+		rs.judgePreparation(view)
 	}
-	for _, key := range r.o.workloadKeys() {
-		if view := r.o.views.workloads[key]; !view.frozen && !view.fallback && view.spec != nil && !view.held && !view.spec.Job {
-			r.judgePlacement(view)
-			r.judgePreparation(view)
-			r.prove(view)
-		}
-	}
-	for id, a := range r.attempts {
-		if !a.seen {
-			delete(r.attempts, id)
-		}
-	}
-	for hash, p := range r.proofs {
-		if !p.seen {
-			delete(r.proofs, hash)
-		}
-	}
+	rs.judgePlacement(view)
+	rs.prove(view)
 }
 
-// judge checks a local instance of the desired spec for rollout failure. A first revision is exempt because there is
-// nothing to roll back to.
-func (r *rolloutState) judge(view *workloadView, actual *reconcile.Actual) {
-	if actual.State == reconcile.Denied || actual.State == reconcile.Stopping || !r.onTrial(view) {
+// judgeInstance checks a local instance of the desired spec.
+func (rs *rollouts) judgeInstance(view *workloadView, l *localInstance) {
+	actual, a := &l.actual, &l.attempt
+	if a.dots != view.dots {
+		*a = attempt{dots: view.dots, restarts: actual.Restarts, since: rs.o.host.Now()}
+	}
+	limit, reason := rolloutDeadline(view.spec)+startPeriod(view.spec), ""
+	switch stable := l.streak.ready != 0 && l.streak.restarts == actual.Restarts; {
+	case actual.State == reconcile.Ready && stable && rs.o.elapsed(view, l.streak.ready, goodAfter):
+		a.restarts = actual.Restarts
+		if f := view.rolloutFailure; f != nil && f.Kind == schema.FailedToRun && f.Cell == rs.o.self {
+			rs.acquit(view)
+		}
 		return
-	}
-	a := r.attempts[actual.ID]
-	if a == nil || a.dots != view.dots {
-		a = &attempt{dots: view.dots, restarts: actual.Restarts, since: r.o.host.Now()}
-		r.attempts[actual.ID] = a
-	}
-	a.seen = true
-	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
-	if actual.State != reconcile.Ready || actual.Restarts != a.lastReady {
-		a.readySince = 0
-	}
-	if actual.State == reconcile.Ready && a.readySince == 0 {
-		a.readySince, a.lastReady = r.o.host.Now(), actual.Restarts
-	}
-	reason := ""
-	switch end := a.since.Add(limit); {
 	case actual.Restarts >= a.restarts+crashesMax:
 		reason = fmt.Sprintf("restarted %d times", actual.Restarts-a.restarts)
 	case actual.State == reconcile.Exited && actual.ExitCode != 0:
 		reason = "ended"
-	case actual.State == reconcile.Ready:
-		r.withdraw(view, a)
-		return
-	case end.Reached(r.o.host.Now()):
+	case actual.State != reconcile.Ready && actual.State != reconcile.Exited && rs.o.elapsed(view, a.since, limit):
 		reason = fmt.Sprintf("not ready within %s of its start", limit)
 	default:
-		r.due = clock.Earliest(r.due, end)
 		return
 	}
-	if view.rolloutFailure == nil {
-		r.condemn(view, actual, reason)
-	}
-}
-
-// onTrial reports whether the desired spec is unproven and has a good predecessor.
-func (r *rolloutState) onTrial(view *workloadView) bool {
-	good, ok := r.o.views.rollout(view).revisions[schema.RolloutGood]
-	return ok && !view.held && good.digest != view.digest && workload.CheckKey(view.key, good.spec) == nil
-}
-
-func (r *rolloutState) condemn(view *workloadView, actual *reconcile.Actual, reason string) {
 	if actual.Reason != "" {
 		reason += ": " + actual.Reason
 	} else if actual.ExitCode != 0 {
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
-	r.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
-	r.o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutFailed),
-		schema.AppendRolloutFailure(nil, schema.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: r.o.self, Reason: reason}))
+	rs.condemn(view, schema.FailedToRun, reason)
 }
 
-// withdraw retracts this cell's rollout failure once its instance is stable again.
-func (r *rolloutState) withdraw(view *workloadView, a *attempt) {
-	if view.rolloutFailure == nil || view.rolloutFailure.Cell != r.o.self || strings.HasPrefix(view.rolloutFailure.Reason, unplaceable) {
-		return
+// judgePreparation fails a rollout whose prefetch has kept failing for the rollout deadline. A slow prefetch is not a
+// failure, since the old instances keep serving.
+func (rs *rollouts) judgePreparation(view *workloadView) {
+	limit := rolloutDeadline(view.spec)
+	for _, p := range view.prefetches {
+		if p.forUpdate && p.id.Digest == view.digest && p.failing != 0 && rs.o.elapsed(view, p.failing, limit) {
+			rs.condemn(view, schema.FailedToPrepare, fmt.Sprintf("could not be prepared for %s: %s", limit, p.failure))
+		}
 	}
-	if end := a.readySince.Add(goodAfter); !end.Reached(r.o.host.Now()) {
-		r.due = clock.Earliest(r.due, end)
-		return
-	}
-	a.restarts = a.lastReady
-	r.o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutFailed), nil)
 }
 
-// prove records a spec as good once all replicas have been ready for long enough. The cell with rank 0 does this; if
-// plans differ, two cells may write the same value.
-func (r *rolloutState) prove(view *workloadView) {
-	replicas := r.o.plan.Of(view.hash)
-	if unplaced, _ := r.o.plan.Unplaced(view.hash); len(replicas) == 0 || unplaced > 0 ||
-		replicas[0].Cell != r.o.self {
+// judgePlacement fails a rollout while a replica's successor fits nowhere. That replica's cell is the judge. Once the
+// revision runs and nothing is left waiting, it ends this failure and that of a prefetch.
+func (rs *rollouts) judgePlacement(view *workloadView) {
+	plan := &view.plan
+	first := slices.IndexFunc(plan.Replicas, func(r decide.Replica) bool { return r.Blocked })
+	if first >= 0 && plan.Replicas[first].Cell == rs.o.self && !rs.o.host.Self().Isolated {
+		view.trial.blocked = cmp.Or(view.trial.blocked, rs.o.host.Now())
+		if rs.o.elapsed(view, view.trial.blocked, min(outageAfter, rolloutDeadline(view.spec))) {
+			rs.condemn(view, schema.FailedToPlace, "could not be placed: "+rs.o.shortfall(view))
+		}
 		return
 	}
-	name := schema.WorkloadName(view.key)
-	rollout := r.o.views.rollouts[name]
-	if rollout != nil && bytes.Equal(rollout.good, view.raw) {
+	view.trial.blocked = 0
+	if f := view.rolloutFailure; f == nil || f.Kind == schema.FailedToRun || plan.Blocked > 0 {
+		return
+	}
+	runsHere := false
+	for cell, instance := range view.instances() {
+		if instance.Digest != view.digest || !rs.o.cell(cell).Live() {
+			continue
+		}
+		if instance.State == schema.EndpointReserved && !instance.Prepared {
+			return
+		}
+		runsHere = runsHere || cell == rs.o.self && instance.Exists()
+	}
+	if runsHere {
+		rs.acquit(view)
+	}
+}
+
+// condemn publishes the failure of a rollout, unless one is known already.
+func (rs *rollouts) condemn(view *workloadView, kind schema.FailureKind, reason string) {
+	if f := view.rolloutFailure; f != nil && (f.Kind == schema.FailedToRun || kind != schema.FailedToRun) {
+		return
+	}
+	rs.o.host.Log(controller.LevelWarning, "update of "+view.key+" has failed here: "+reason)
+	failure := schema.RolloutFailure{Dots: view.dots, Digest: view.wantedDigest, Cell: rs.o.self, Kind: kind, Reason: reason}
+	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), schema.AppendRolloutFailure(nil, failure))
+}
+
+func (rs *rollouts) acquit(view *workloadView) {
+	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutFailed), nil)
+}
+
+// prove records a spec as good once it has been ready on every placed replica for long enough. Replicas that have no
+// cell, or whose cell is down or drained, do not count. The cell of the first other replica writes the record.
+func (rs *rollouts) prove(view *workloadView) {
+	rollout := rs.o.views.rollout(view)
+	if bytes.Equal(rollout.good, view.raw) {
+		return
+	}
+	since, writer := view.trial.ready, wire.CellID(0)
+	view.trial.ready = 0
+	for _, replica := range view.plan.Replicas {
+		if !replica.Updated && !replica.Waiting && !rs.o.cell(replica.Cell).Emptying() {
+			return
+		}
+		if replica.Updated {
+			writer = cmp.Or(writer, replica.Cell)
+		}
+	}
+	if writer != rs.o.self {
 		return
 	}
 	restarts := 0
-	for i := range replicas {
-		replica := &replicas[i]
-		if replica.Idle || !r.o.isReady(view.hash, replica.Cell, replica.Slot, view.digest) {
-			return
-		}
-		for _, instance := range r.o.endpointOf(view.hash, replica.Cell).Instances {
-			if instance.Slot == replica.Slot && instance.Digest == view.digest {
-				restarts += int(instance.Restarts)
-			}
+	for _, instance := range view.instances() {
+		if instance.Digest == view.digest {
+			restarts += int(instance.Restarts)
 		}
 	}
-	p := r.proofs[view.hash]
-	if p == nil || p.dots != view.dots || p.restarts != restarts {
-		p = &proof{dots: view.dots, restarts: restarts, since: r.o.host.Now()}
-		r.proofs[view.hash] = p
+	if since == 0 || restarts != view.trial.restarts {
+		since = rs.o.host.Now()
 	}
-	p.seen = true
-	end := p.since.Add(goodAfter + time.Duration(view.spec.Update.MinReadySeconds)*time.Second)
-	if !end.Reached(r.o.host.Now()) {
-		r.due = clock.Earliest(r.due, end)
+	view.trial.ready, view.trial.restarts = since, restarts
+	if !rs.o.elapsed(view, since, goodAfter+time.Duration(view.spec.Update.MinReadySeconds)*time.Second) {
 		return
 	}
-	r.o.host.Publish(schema.RolloutKey(name, schema.RolloutGood), view.raw)
-	if rollout != nil && len(rollout.rolloutFailures) > 0 {
-		r.o.host.Publish(schema.RolloutKey(name, schema.RolloutFailed), nil)
+	failed := len(rollout.rolloutFailures) > 0
+	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutGood), view.raw)
+	if failed {
+		rs.acquit(view)
 	}
 }
 
-// unplaceable begins the failure reason of a revision that fits on too few cells.
-const unplaceable = "could not be placed"
-
-// judgePlacement fails a rollout while a local instance of an older revision keeps serving because its successor
-// fits nowhere. That instance's cell may be dead or drained, so the first live cell also judges an unfit revision.
-func (r *rolloutState) judgePlacement(view *workloadView) {
-	o := r.o
-	unplaced, reason := o.plan.Unplaced(view.hash)
-	stranded := unplaced > 0 && !o.member(o.self).Closed && slices.ContainsFunc(view.occupants, func(c occupant) bool {
-		return c.cell == o.self && c.ready() && !c.current && !o.plan.Runs(view.hash, c.cell, c.Slot)
-	})
-	judge := len(o.scheduler.cells) > 0 && o.scheduler.cells[0].ID == o.self && !o.host.Self().Isolated
-	if !stranded && !(judge && unplaced > 0 && r.unfit(view)) {
-		if v := view.rolloutFailure; v != nil && unplaced == 0 && strings.HasPrefix(v.Reason, unplaceable) {
-			o.host.Publish(schema.RolloutKey(schema.WorkloadName(view.key), schema.RolloutFailed), nil)
-		}
-		return
-	}
-	id := reconcile.InstanceID{KeyHash: view.hash}
-	a := r.attempts[id]
-	if a == nil || a.dots != view.dots {
-		a = &attempt{dots: view.dots, since: o.host.Now()}
-		r.attempts[id] = a
-	}
-	a.seen = true
-	// Lost replicas are replaced only after the failure, so it is not delayed once no instance is left.
-	end := a.since.Add(min(outageAfter, rolloutDeadline(view.spec)))
-	if !end.Reached(o.host.Now()) && slices.ContainsFunc(view.occupants, o.scheduler.present) {
-		r.due = min(r.due, end)
-	} else if view.rolloutFailure == nil {
-		r.condemn(view, &reconcile.Actual{Reason: reason}, unplaceable)
-	}
+// rolloutDeadline returns how long an instance may take to become ready.
+func rolloutDeadline(spec *workload.Spec) time.Duration {
+	return cmp.Or(time.Duration(spec.Update.DeadlineSeconds)*time.Second, deadlineDefault)
 }

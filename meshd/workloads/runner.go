@@ -1,6 +1,8 @@
 package workloads
 
 import (
+	"cmp"
+	"maps"
 	"slices"
 	"time"
 
@@ -8,7 +10,6 @@ import (
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 // runnerState tracks runnerd and the local instances.
@@ -19,9 +20,8 @@ type runnerState struct {
 	listed    bool                                      // the list of instances is complete
 	actual    map[reconcile.InstanceID]reconcile.Actual // instances that exist here
 	unlisted  map[reconcile.InstanceID]struct{}         // known before this connection but not yet listed on it
-	published map[string]struct{}                       // workloads whose local record does not come from the store
-	denials   map[denialID]denialAge                    // backoff of this cell's denials
-	holds     clock.Instant                             // next flap damping expiry
+	finished  map[reconcile.InstanceID]struct{}         // have exited for good, but count against the host's limits
+	adopted   bool                                      // a listing was seen, so this cell's records follow runnerd
 	retry     bool                                      // host policy may have changed, so the denials must be withdrawn
 	away      clock.Instant                             // when runnerd disconnected or stopped responding
 	silent    bool                                      // connected but unresponsive
@@ -29,27 +29,13 @@ type runnerState struct {
 	ranBefore bool                                      // the restored state lists local instances
 }
 
-func (r *runnerState) init() {
-	r.actual = make(map[reconcile.InstanceID]reconcile.Actual)
-	r.published = make(map[string]struct{})
-	r.denials = make(map[denialID]denialAge)
-	r.holds = clock.Never
-}
-
 // runnerFlagsMask selects the contact flags that runnerd controls.
 const runnerFlagsMask = schema.FlagProcess | schema.FlagOCI | schema.FlagWasm | schema.FlagForbidsProcess |
 	schema.FlagForbidsOCI | schema.FlagForbidsWasm
 
-func (r *runnerState) capacity() schema.CellCapacity {
-	if !r.known {
-		return schema.CellCapacity{}
-	}
-	return r.hello.Capacity
-}
-
 // HelperHello begins a full instance listing from runnerd. Instances not reported before HelperListing are dropped.
 func (o *Orchestrator) HelperHello(hello HelperHello) {
-	o.reconciler.Greeted(o.host.Now(), !o.runner.connected)
+	o.prefetches.invalidatePrefetches(!o.runner.connected)
 	o.runner.connected, o.runner.known, o.runner.listed, o.runner.marked = true, true, false, false
 	o.runner.silent = false
 	o.runner.hello = hello
@@ -59,48 +45,62 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 	}
 	o.runner.retry = true
 	o.host.Readvertise()
-	o.views.runDirty = true
+	o.ClusterChanged()
 }
 
 // HelperInstance reports one instance.
 func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 	delete(o.runner.unlisted, actual.ID)
-	switch actual.State {
-	case reconcile.Gone:
+	known, isKnown := o.runner.actual[actual.ID]
+	if actual.State == reconcile.Gone {
+		actual.Key = cmp.Or(actual.Key, known.Key)
 		delete(o.runner.actual, actual.ID)
-	default:
-		if _, known := o.runner.actual[actual.ID]; !known && len(o.runner.actual) >= instancesMax {
-			return
-		}
-		if spec, err := workload.Decode(actual.Spec); err == nil {
-			actual.CPUMillicores, actual.MemoryMiB = spec.CPUMillicores, spec.MemoryMiB
-			actual.NoVolumes = len(spec.Volumes) == 0
-			if actual.Grace == 0 {
-				actual.Grace = time.Duration(spec.StopGraceSeconds) * time.Second
-			}
-		}
+	} else if isKnown || len(o.runner.actual) < instancesMax {
 		o.runner.actual[actual.ID] = actual
+	} else {
+		return
+	}
+	view := o.supervisor.noteActual(actual)
+	if view == nil {
+		return
 	}
 	if actual.State == reconcile.Denied {
-		o.publishDenial(actual)
+		o.denials.deny(view, actual.ID.Digest, actual.Reason)
+		o.prefetches.prefetchAnswered(view, actual.ID)
 	}
-	o.views.runDirty = true
-	o.publishEndpoint(schema.WorkloadName(actual.Key))
+	o.supervisor.followHost(view)
+}
+
+// HelperListing ends the list of instances that follows a Hello.
+func (o *Orchestrator) HelperListing() {
+	for _, id := range slices.SortedFunc(maps.Keys(o.runner.unlisted), reconcile.InstanceID.Compare) {
+		o.HelperInstance(reconcile.Actual{ID: id, State: reconcile.Gone})
+	}
+	o.runner.unlisted = nil
+	o.runner.listed, o.runner.adopted = true, true
+	for _, view := range o.views.all {
+		for _, local := range view.local {
+			local.starting = false // the command was lost with the connection
+		}
+		o.supervisor.followHost(view)
+	}
+	o.ClusterChanged()
+}
+
+// Instances returns the local instances of a workload in a deterministic order.
+func (o *Orchestrator) Instances(key string) (list []reconcile.Actual) {
+	if view := o.views.all[key]; view != nil {
+		for _, local := range view.local {
+			if local.reported {
+				list = append(list, local.actual)
+			}
+		}
+	}
+	return list
 }
 
 // instancesMax limits the instances that runnerd may report. Any more are counted and ignored.
 const instancesMax = 4096
-
-// HelperListing ends the list of instances that follows a Hello.
-func (o *Orchestrator) HelperListing() {
-	for id := range o.runner.unlisted {
-		delete(o.runner.actual, id)
-	}
-	o.runner.unlisted = nil
-	o.runner.listed = true
-	o.views.runDirty = true
-	o.publishEndpoints()
-}
 
 // HelperGone records that runnerd disconnected. Its instances keep running.
 func (o *Orchestrator) HelperGone() {
@@ -121,23 +121,14 @@ func (o *Orchestrator) HelperSilent(since time.Duration) {
 // HelperAnswers records that runnerd is responding again.
 func (o *Orchestrator) HelperAnswers() {
 	if o.runner.silent {
-		o.runner.silent, o.views.runDirty = false, true
+		o.runner.silent = false
+		o.ClusterChanged()
 		o.host.Log(controller.LevelInfo, "runnerd is responding again")
 	}
 }
 
 // works reports whether runnerd is connected and responsive.
 func (r *runnerState) works() bool { return r.connected && !r.silent }
-
-func (o *Orchestrator) publishDenial(actual reconcile.Actual) {
-	denial := schema.CellDenial{KeyHash: actual.ID.KeyHash, Digest: actual.ID.Digest, Reason: actual.Reason}
-	o.host.Publish(schema.DenyKey(o.self, schema.WorkloadName(actual.Key)), schema.AppendCellDenial(nil, denial))
-}
-
-// Instances returns the local instances of a workload in a deterministic order.
-func (o *Orchestrator) Instances(key string) []reconcile.Actual {
-	return slices.DeleteFunc(o.actualSorted(), func(a reconcile.Actual) bool { return a.Key != key })
-}
 
 func (o *Orchestrator) actualSorted() []reconcile.Actual {
 	list := make([]reconcile.Actual, 0, len(o.runner.actual))

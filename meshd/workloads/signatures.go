@@ -34,8 +34,8 @@ func (r *reporter) admission(view *workloadView) []api.AdmissionCheck {
 		revision.Detail = "the signed rollback revision"
 	}
 	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no cell has refused it"}
-	if w := view.input; w != nil && len(w.Denied) > 0 {
-		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", w.Denied[0], w.DenialReasons[0])
+	if refusals := r.o.denials.refusals(view, view.digest); len(refusals) > 0 {
+		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", refusals[0].cell, refusals[0].Reason)
 	}
 	return append(view.signed.Explain(view.key), revision, host)
 }

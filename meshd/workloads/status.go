@@ -7,9 +7,11 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
@@ -20,16 +22,18 @@ type reporter struct{ o *Orchestrator }
 
 // Status implements controller.Controller.
 func (o *Orchestrator) Status(status *api.Status) {
-	o.freshPlan()
+	if o.queue.due != clock.Never {
+		o.queue.work()
+	}
 	status.Workloads = o.reporter.workloadStatuses()
 	status.Alarms = append(status.Alarms, o.reporter.unsignedAlarms()...)
 	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
 		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
 		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
 	})
-	instances := make(map[string]int)
-	for id, endpoint := range o.views.endpoints {
-		instances[id.cell.String()] += len(endpoint.Instances)
+	instances := make(map[string]int, len(o.cells.byID))
+	for id, cell := range o.cells.byID {
+		instances[id.String()] = cell.instances
 	}
 	for i := range status.Cells {
 		status.Cells[i].Instances = instances[status.Cells[i].ID]
@@ -58,7 +62,6 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 		add("critical", "runnerd: "+alarm.Text, alarm.Hint)
 	}
 	r.absenceAlarms(add)
-	r.unlistedAlarms(add)
 	for i := range workloads {
 		volumeAlarms(&workloads[i], add)
 	}
@@ -83,24 +86,6 @@ func (r *reporter) alarms(workloads []api.WorkloadStatus, add func(severity, tex
 	}
 }
 
-// unlistedAlarms reports local instances that do not fit in their endpoint record. Placement avoids this, except for
-// replicas that follow their volumes and for jobs that reuse a cell.
-func (r *reporter) unlistedAlarms(add func(severity, text, hint string)) {
-	counts := map[string]int{}
-	for _, actual := range r.o.runner.actual {
-		if _, published := endpointInstance(actual); published {
-			counts[actual.Key]++
-		}
-	}
-	for _, key := range r.o.workloadKeys() {
-		record := r.o.endpointOf(r.o.views.workloads[key].hash, r.o.self)
-		if record != nil && counts[key] > len(record.Instances) && r.o.truncated(schema.WorkloadName(key)) {
-			add("critical", fmt.Sprintf("%s has %d instances on this cell, but the cluster can track only %d",
-				key, counts[key], len(record.Instances)), "lower its replicas, or split it into several workloads")
-		}
-	}
-}
-
 func (r *reporter) workloadStatuses() []api.WorkloadStatus {
 	statuses := []api.WorkloadStatus{}
 	for _, key := range r.o.workloadKeys() {
@@ -114,7 +99,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image, status.Project = view.spec.Image, view.spec.Project
-		if status.Replicas = view.desired(); view.frozen {
+		if status.Replicas = view.plan.Desired; view.frozen {
 			status.Replicas = int(view.spec.Replicas)
 		}
 		status.Notes = workloadNotes(view.spec)
@@ -138,7 +123,6 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 
 // summarize sets the state and reason of a workload, of which old instances serve an earlier revision.
 func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old int) {
-	unplaced, reason := r.o.plan.Unplaced(view.hash)
 	ended, how, hasEnded := endedState(status)
 	switch {
 	case view.conflicted():
@@ -156,17 +140,15 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
 		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
 	case r.crashLoops(view):
-		last := view.failures[len(view.failures)-1]
+		failures := r.o.denials.failuresOf(view, view.digest)
+		last := failures[len(failures)-1]
 		status.State, status.Reason = "crash-loop", fmt.Sprintf("on cell %s: %s", last.cell, last.Reason)
 	case status.Ready < status.Replicas && r.waitReason(view) != "":
 		status.State, status.Reason = "waiting", r.waitReason(view)
-	case view.nextRun != 0 && len(view.completed) >= status.Replicas:
+	case view.nextRun != 0 && view.finished() >= status.Replicas:
 		status.State, status.Reason = "scheduled", "next run at "+time.Unix(view.nextRun, 0).UTC().Format(time.RFC3339)
-	case unplaced > 0:
-		status.State, status.Reason = "unsatisfied", reason
-		if denials := view.input.DenialReasons; len(denials) > 0 {
-			status.Reason += fmt.Sprintf("; on cell %s: %s", view.input.Denied[0], denials[0])
-		}
+	case view.plan.Unplaced+view.plan.Blocked+view.plan.Stranded > 0:
+		status.State, status.Reason = "unsatisfied", r.o.shortfall(view)
 	case status.Ready >= status.Replicas:
 		status.State = "ok"
 	case hasEnded:
@@ -184,14 +166,24 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 	}
 }
 
+// shortfall explains why replicas of a workload find no cell.
+func (o *Orchestrator) shortfall(view *workloadView) string {
+	plan := &view.plan
+	missing := min(plan.Unplaced+max(plan.Blocked, plan.Stranded), plan.Desired)
+	text := fmt.Sprintf("no cell for %d of %d replicas: %s", missing, plan.Desired,
+		cmp.Or(plan.Shortfall, "their revision cannot be started"))
+	if refusals := o.denials.refusals(view, view.digest); len(refusals) > 0 && refusals[0].Digest == view.digest {
+		text += fmt.Sprintf("; on cell %s: %s", refusals[0].cell, refusals[0].Reason)
+	}
+	return text
+}
+
 func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadView) {
 	if view.held {
 		status.Desired = hex64(view.wantedDigest)
 	}
-	if rollout := r.o.views.rollouts[schema.WorkloadName(view.key)]; rollout != nil {
-		good := goodSpec(view.key, rollout.good)
-		status.Good = good != nil && good.InstanceDigest() == view.digest
-	}
+	good, ok := r.o.views.rollout(view).revisions[schema.RolloutGood]
+	status.Good = ok && good.digest == view.digest
 }
 
 // endedReason explains why an instance exited, or names the cell to ask if the reason did not fit in its endpoint.
@@ -224,7 +216,7 @@ func notReadyReason(instances []api.InstanceInfo) string {
 // the dependency raises its own alarm.
 func (r *reporter) inOutage(view *workloadView) bool {
 	if d := r.o.jobs.blocker(view); d != nil {
-		if other := r.o.views.named(d.Name); other != nil && other.desired() > 0 && r.o.jobs.blocker(other) == nil &&
+		if other := r.o.views.named(d.Name); other != nil && other.plan.Desired > 0 && r.o.jobs.blocker(other) == nil &&
 			(d.Condition != workload.ConditionCompleted || other.spec.Restart != workload.RestartAlways) {
 			return false
 		}
@@ -234,21 +226,28 @@ func (r *reporter) inOutage(view *workloadView) bool {
 
 // crashLoops reports whether a workload keeps failing, and trying another cell has not helped or is impossible.
 func (r *reporter) crashLoops(view *workloadView) bool {
-	return len(view.failures) > 0 && view.outage.healthy == 0 &&
-		slices.ContainsFunc(view.occupants, func(c occupant) bool {
-			return c.live && c.current && r.o.plan.Runs(view.hash, c.cell, c.Slot) &&
-				(view.failedOn(c.cell) || c.standing() == 1 && r.inOutage(view))
-		})
+	if view.outage.healthy != 0 || len(r.o.denials.failuresOf(view, view.digest)) == 0 {
+		return false
+	}
+	for cell, instance := range view.instances() {
+		if instance.Digest != view.digest || !instance.Exists() || !view.placed(cell, instance.Slot) || !r.o.cell(cell).Live() {
+			continue
+		}
+		if r.o.failures.failedOn(view, cell, view.digest) || instance.State != schema.EndpointReady && r.inOutage(view) {
+			return true
+		}
+	}
+	return false
 }
 
 // waitReason explains why a replica is deliberately not started, or returns "".
 func (r *reporter) waitReason(view *workloadView) string {
-	for _, replica := range r.o.plan.Of(view.hash) {
+	for _, replica := range view.plan.Replicas {
 		switch {
-		case view.hasCompleted(replica.Cell, replica.Slot):
-		case replica.Idle && view.hasVolumes():
+		case replica.Finished:
+		case replica.Waiting && view.hasVolumes():
 			return fmt.Sprintf("the data of replica %d is on cell %s, which is unavailable", replica.Slot, replica.Cell)
-		case replica.Idle:
+		case replica.Waiting:
 			return fmt.Sprintf("a replica is pinned to cell %s, which is unavailable", replica.Cell)
 		case replica.Cell == r.o.self:
 			if start, _, why := r.o.ownership.gate(view, replica.Slot); !start && why != "" {
@@ -259,40 +258,68 @@ func (r *reporter) waitReason(view *workloadView) string {
 	return r.o.jobs.waitsFor(view)
 }
 
-// instancesOf lists the instances that the cells report, followed by completed ones that have been removed.
+// instancesOf lists the instances that the cells report, followed by finished ones that have been removed.
 func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
-	infos, self := []api.InstanceInfo{}, r.o.host.Self()
-	removed := slices.Clone(view.completed)
-	for m := range r.o.host.Members() {
-		endpoint := r.o.endpointOf(view.hash, m.ID)
-		if endpoint == nil {
-			continue
-		}
-		for _, instance := range endpoint.Instances {
-			info := r.instanceInfo(view, m.ID, instance)
-			if endpoint.Address.IsValid() {
-				info.Address = endpoint.Address.String()
+	infos := make([]api.InstanceInfo, 0, len(view.records))
+	for _, record := range view.records {
+		for i := range record.Instances {
+			instance := &record.Instances[i]
+			// A reservation is listed only while nothing else stands for its replica.
+			if instance.State == schema.EndpointStopped || !instance.Exists() && r.runsReplica(view, instance.Slot) {
+				continue
 			}
-			switch {
-			case instance.State == schema.EndpointExited && instance.Digest == view.digest:
-				removed = slices.DeleteFunc(removed, func(c occupant) bool { return c.cell == m.ID && c.Slot == instance.Slot })
-			case !r.o.scheduler.live(m) || m.Suspected && self.Isolated:
-				info.State = "unreachable"
-			case r.o.unsupervisedAt(m.ID):
-				info.State = stateUnsupervised
-			case !r.o.scheduler.trusts(m.ID) || m.ID == self.ID && !r.o.runner.known:
-				info.State = "unknown"
+			info := r.instanceInfo(view, record.cell, instance)
+			if record.Address.IsValid() {
+				info.Address = record.Address.String()
 			}
-			if m.ID == self.ID {
-				r.describeLocal(&info, view.hash, instance)
+			if !instance.Finished || instance.Digest != view.digest {
+				info.State = cmp.Or(r.doubt(record.cell), info.State)
+			}
+			if record.cell == r.o.self {
+				describeLocal(&info, view, instance)
 			}
 			infos = append(infos, info)
 		}
 	}
-	for _, c := range removed {
-		infos = append(infos, r.instanceInfo(view, c.cell, c.EndpointInstance))
+	for _, replica := range view.plan.Replicas {
+		if replica.Finished && !view.hasInstance(replica.Cell, replica.Slot, replica.Digest) {
+			infos = append(infos, r.instanceInfo(view, replica.Cell, &schema.EndpointInstance{
+				Slot: replica.Slot, Digest: replica.Digest, Finished: true, ExitCode: replica.ExitCode,
+			}))
+		}
 	}
 	return numbered(infos, view.spec != nil && view.spec.Stateful)
+}
+
+func (r *reporter) runsReplica(view *workloadView, slot uint16) bool {
+	for cell, instance := range view.instancesOf(slot) {
+		if instance.Exists() && !instance.Finished && r.o.cell(cell).Live() {
+			return true
+		}
+	}
+	return false
+}
+
+func (v *workloadView) hasInstance(on wire.CellID, slot uint16, digest uint64) bool {
+	for cell, instance := range v.instancesOf(slot) {
+		if cell == on && instance.Digest == digest && instance.State != schema.EndpointStopped {
+			return true
+		}
+	}
+	return false
+}
+
+// doubt returns the state to show for the instances of a cell whose records may be outdated, or "".
+func (r *reporter) doubt(id wire.CellID) string {
+	switch c := r.o.cell(id); {
+	case c.Trusted && (id != r.o.self || r.o.runner.known):
+		return ""
+	case !c.Live() || r.o.member(id).Suspected && r.o.host.Self().Isolated:
+		return "unreachable"
+	case r.o.unsupervisedAt(id):
+		return stateUnsupervised
+	}
+	return "unknown"
 }
 
 // numbered orders instances for the CLI, which names them by position. Unreachable instances come last, except that a
@@ -320,18 +347,18 @@ func numbered(infos []api.InstanceInfo, stateful bool) []api.InstanceInfo {
 	return append(first, others...)
 }
 
-func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance schema.EndpointInstance) api.InstanceInfo {
+func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) api.InstanceInfo {
 	info := api.InstanceInfo{
 		Cell: cell.String(), Slot: int(instance.Slot), State: instance.State.String(), Ports: instance.Ports,
 		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
-		Placed: slices.ContainsFunc(r.o.plan.Of(view.hash), func(p placement.Replica) bool {
-			return p.Cell == cell && p.Slot == instance.Slot
-		}),
+		Placed: view.placed(cell, instance.Slot),
 	}
-	if other := r.o.ownership.otherCopy(view, instance.Slot, cell); other != 0 && info.Placed && view.hasVolumes() {
-		info.DataOn = other.String()
+	if info.Placed && view.hasVolumes() {
+		if other := r.o.ownership.otherCopy(view, instance.Slot, cell); other != 0 {
+			info.DataOn = other.String()
+		}
 	}
-	if instance.State == schema.EndpointExited {
+	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
 		if info.State, info.ExitCode = stateEnded, &code; code != 0 {
 			info.State = stateFailed
@@ -340,14 +367,15 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance s
 	return info
 }
 
-func (r *reporter) describeLocal(info *api.InstanceInfo, keyHash uint64, instance schema.EndpointInstance) {
-	actual, ok := r.o.runner.actual[reconcile.InstanceID{KeyHash: keyHash, Slot: instance.Slot, Digest: instance.Digest}]
-	if !ok {
+func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.EndpointInstance) {
+	at, found := view.searchLocal(instance.Slot, instance.Digest)
+	if !found || !view.local[at].exists() {
 		return
 	}
+	actual := &view.local[at].actual
 	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
 	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
-		info.Reason = exitReason(&actual)
+		info.Reason = exitReason(actual)
 	}
 	if actual.State == reconcile.Exited {
 		info.Reason += textNoRestart
@@ -372,19 +400,20 @@ func (r *reporter) explainReply(key string) controller.Response {
 	if view == nil {
 		return controller.Response{Status: api.NotFound}
 	}
-	r.o.freshPlan()
+	r.o.queue.refresh(view)
 	status := r.workloadStatus(view)
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
-	if view.input != nil {
-		explanation.Denials = map[string]string{}
-		for i, reason := range view.input.DenialReasons {
-			explanation.Denials[view.input.Denied[i].String()] = reason
-		}
+	explanation.Denials = map[string]string{}
+	for _, d := range r.o.denials.refusals(view, view.digest) {
+		explanation.Denials[d.cell.String()] = d.Reason
 	}
 	explanation.Admission = r.admission(view)
-	for _, ranked := range r.o.planner.Explain(view.hash) {
+	for _, ranked := range r.rank(view) {
 		line := api.RankedCell{
 			Cell: ranked.Cell.String(), Score: hex64(ranked.Score), Placed: ranked.Placed, Reason: ranked.Reason,
+		}
+		if reason := explanation.Denials[line.Cell]; reason != "" && ranked.Blocker == placement.Denied {
+			line.Reason += ": " + reason
 		}
 		if ranked.IsFailoverCandidate {
 			line.Reason = r.failoverReason(view, &ranked)
@@ -413,6 +442,13 @@ func (r *reporter) explainReply(key string) controller.Response {
 		}
 	}
 	return controller.JSON(explanation)
+}
+
+func (r *reporter) rank(view *workloadView) []decide.Ranked {
+	if view.spec == nil {
+		return nil
+	}
+	return decide.Explain(&r.o.cells.cluster, r.o.reconciler.describe(view))
 }
 
 // dampedReason returns the placement reason for a cell under flap damping.

@@ -102,12 +102,7 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 }
 
 func (r *reporter) runsOn(id wire.CellID) string {
-	n := 0
-	for at, endpoint := range r.o.views.endpoints {
-		if at.cell == id {
-			n += len(endpoint.Instances)
-		}
-	}
+	n := r.o.cell(id).instances
 	if n == 1 {
 		return "1 instance at the last report"
 	}

@@ -2,59 +2,84 @@ package workloads
 
 import (
 	"cmp"
+	"iter"
+	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/workload"
 )
 
+const (
+	// settleQuiet is how long an edited workload must stay unchanged before its instances are replaced or stopped.
+	settleQuiet = time.Second
+	// settleMax bounds that wait under continuous edits.
+	settleMax = 5 * time.Second
+)
+
+type viewSet map[*workloadView]struct{}
+
+// set adds or removes a view.
+func (s viewSet) set(view *workloadView, member bool) {
+	if member {
+		s[view] = struct{}{}
+	} else {
+		delete(s, view)
+	}
+}
+
 // views mirror the workload keys of the store in decoded form.
 type views struct {
-	workloads map[string]*workloadView
-	byHash    map[uint64]*workloadView
-	endpoints map[endpointID]*schema.CellEndpoint
-	denials   map[endpointID]*schema.CellDenial
-	rollouts  map[string]*rolloutView // by workload name
-	planDirty bool                    // an input of placement changed
-	plannedAt clock.Instant
-	planDue   clock.Instant
-	runDirty  bool // an input of reconciliation changed
+	// all also has the workloads of which only instances or records are left. workloads has those with a spec.
+	all, workloads map[string]*workloadView
+	keys           []string                // of workloads, sorted; nil if outdated
+	denials        map[string][]denial     // by workload name, sorted by cell
+	rollouts       map[string]*rolloutView // by workload name
+
+	// Indexes that tell which workloads a change affects.
+	groups    map[string][]*workloadView // with volumes, by group name, sorted by key
+	referrers map[string]viewSet         // by the name of a workload that they depend on or avoid
+	seeking   viewSet                    // need a cell, or otherwise depend on the whole cluster
+	bodiless  viewSet                    // wait for secrets and files
+	crowded   viewSet                    // wait for finished instances to be removed
 }
 
 func newViews() views {
 	return views{
+		all:       make(map[string]*workloadView),
 		workloads: make(map[string]*workloadView),
-		byHash:    make(map[uint64]*workloadView),
-		endpoints: make(map[endpointID]*schema.CellEndpoint),
-		denials:   make(map[endpointID]*schema.CellDenial),
+		denials:   make(map[string][]denial),
 		rollouts:  make(map[string]*rolloutView),
-		planDirty: true,
-		runDirty:  true,
+		groups:    make(map[string][]*workloadView),
+		referrers: make(map[string]viewSet),
+		seeking:   viewSet{},
+		bodiless:  viewSet{},
+		crowded:   viewSet{},
 	}
 }
 
-type endpointID struct {
-	cell     wire.CellID
-	workload string
-}
-
-// workloadView is a decoded workload key. A frozen workload is neither updated nor scaled.
+// workloadView is everything that the cell knows about one workload key.
 type workloadView struct {
-	key     string
-	hash    uint64
+	key, name string
+	hash      uint64
+	signed    controller.Authority
+
+	// The spec in effect, which is nil if the workload is deleted or unreadable.
 	spec    *workload.Spec
 	raw     []byte
 	digest  uint64
-	frozen  bool
-	signed  controller.Authority
-	invalid string // why the specification cannot be used
+	frozen  bool           // in conflict or unreadable, so neither updated nor scaled
+	invalid string         // why the specification cannot be used
+	group   string         // of its volumes, or ""
+	demand  *workload.Spec // see volumeDemand
 
-	// The desired spec. spec, raw and digest differ from it only after a rollback.
+	// The spec that the operator applied. The one in effect differs from it only after a rollback and for a scheduled run.
 	wanted         *workload.Spec
 	wantedRaw      []byte
 	wantedDigest   uint64
@@ -62,121 +87,208 @@ type workloadView struct {
 	rolloutFailure *schema.RolloutFailure // rollout failure of this write, or nil
 	held           bool                   // rolled back to the last good spec
 	siblings       []revision             // the readable specs of a conflict
+	firstEdit      clock.Instant          // of the current series of edits
+	settled        clock.Instant          // when that series counts as over
 
-	// Results of the last plan.
-	input     *placement.Workload // nil without a usable spec
-	occupants []occupant          // best claim first
-	completed []occupant          // at the current digest, successes first
-	failures  []failure           // at the current digest, oldest first
-	outage    outage
-	fallback  bool // input has the last good revision; see scheduler.fallBack
+	records    []*record        // sorted by replica number and cell
+	local      []*localInstance // sorted by replica number and digest
+	prefetches []*prefetch
 
+	// Results of the last decision.
+	plan    decide.Plan
+	reached conditions
+	outage  outage
+	trial   trial
+	retry   denialAge
 	nextRun int64 // next run of a scheduled job, in Unix seconds
+
+	place    place
+	due      clock.Instant // when the visit in progress wants the next one
+	armed    clock.Instant // when its timer fires
+	sweepDue bool
 }
 
-func (o *Orchestrator) viewEndpoint(key string) {
-	cell, name, ok := schema.SplitEndpoint(key)
-	if !ok {
-		return
-	}
-	if _, local := o.runner.published[name]; local && cell == o.self {
-		return // publishEndpoint maintains the view, also while the cell cannot write
-	}
-	id := endpointID{cell, name}
-	value, live := o.host.Value(key)
-	endpoint, err := schema.ParseCellEndpoint(value)
-	if !live || err != nil {
-		delete(o.views.endpoints, id)
-	} else {
-		o.views.endpoints[id] = &endpoint
-		o.runner.ranBefore = o.runner.ranBefore || cell == o.self && o.host.Now() == o.started
-		if cell == o.self && !o.host.Self().Booting {
-			o.publishEndpoint(name) // a peer has returned an outdated record, and only runnerd knows what runs here
+// view returns the view of a workload key, creating it if necessary.
+func (o *Orchestrator) view(key string) *workloadView {
+	view := o.views.all[key]
+	if view == nil {
+		view = &workloadView{
+			key: key, name: schema.WorkloadName(key), hash: o.host.Store().Hash([]byte(key)),
+			signed: o.host.Authority(), armed: clock.Never,
 		}
+		o.views.all[key] = view
 	}
-	o.planChanged()
-}
-
-func (o *Orchestrator) viewDenial(key string) {
-	cell, name, ok := schema.SplitDeny(key)
-	if !ok {
-		return
-	}
-	id := endpointID{cell, name}
-	value, live := o.host.Value(key)
-	denial, err := schema.ParseCellDenial(value)
-	if !live || err != nil {
-		delete(o.views.denials, id)
-	} else {
-		o.views.denials[id] = &denial
-	}
-	o.planChanged()
+	return view
 }
 
 // viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload.
 func (o *Orchestrator) viewWorkload(key string) {
 	register, found := o.host.Store().Get([]byte(key))
-	view := o.views.workloads[key]
-	if !found || register.Absent() {
-		if view != nil {
-			delete(o.views.workloads, key)
-			delete(o.views.byHash, view.hash)
-			o.reconciler.Edited(o.host.Now(), view.hash)
-			o.planChanged()
-		}
-		o.views.runDirty = o.views.runDirty || o.host.Authority().Active() // see isFrozen
+	exists := found && !register.Absent()
+	if !exists && o.views.all[key] == nil {
 		return
 	}
-	if view == nil {
-		view = &workloadView{key: key, hash: register.KeyHash(), signed: o.host.Authority()}
-		o.views.workloads[key] = view
-		o.views.byHash[view.hash] = view
+	view, existed := o.view(key), o.views.workloads[key] != nil
+	dots := uint64(0)
+	if exists {
+		dots = register.DotDigest()
 	}
-	o.planChanged()
+	// A new stateful workload settles too, because the record of its volume's owner may arrive just after it.
+	if dots != view.dots && (existed || strings.HasPrefix(key, schema.PrefixStateful)) {
+		view.edited(o.host.Now())
+	}
+	if exists != existed {
+		o.views.keys = nil
+	}
+	view.dots, view.siblings, view.nextRun = dots, nil, 0
+	view.frozen, view.invalid = false, ""
+	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
+	defer o.rollouts.applyRollout(view)
+	if !exists {
+		delete(o.views.workloads, key)
+		return
+	}
+	o.views.workloads[key] = view
 	value, single := register.Live()
-	view.invalid = ""
-	view.frozen = !single
-	if !single {
+	if view.frozen = !single; view.frozen {
 		_, value, _ = register.Latest()
-	}
-	if view.dots != register.DotDigest() && (view.dots != 0 || strings.HasPrefix(key, schema.PrefixStateful)) {
-		o.reconciler.Edited(o.host.Now(), view.hash)
-	}
-	view.dots, view.siblings, view.nextRun = register.DotDigest(), nil, 0
-	if !single {
 		for _, sibling := range siblingsOf(register, true) {
 			if r, ok := decodeRevision(sibling); ok {
 				view.siblings = append(view.siblings, r)
 			}
 		}
 	}
-	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
-	defer o.rollout.applyRollout(view)
 	spec, err := workload.Decode(value)
 	if err == nil {
 		err = workload.CheckKey(key, spec)
 	}
-	if err != nil {
-		if single {
-			view.frozen, view.invalid = true, err.Error()
-		}
-		return
+	if err == nil {
+		view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
+	} else if single {
+		view.frozen, view.invalid = true, err.Error()
 	}
-	view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
 }
 
-// workloadKeys returns the keys of all workloads, ascending.
-func (o *Orchestrator) workloadKeys() []string {
-	keys := make([]string, 0, len(o.views.workloads))
-	for key := range o.views.workloads {
-		keys = append(keys, key)
+func (v *workloadView) edited(now clock.Instant) {
+	if !v.settling(now) {
+		v.firstEdit = now
 	}
-	slices.Sort(keys)
-	return keys
+	v.settled = min(now.Add(settleQuiet), v.firstEdit.Add(settleMax))
+}
+
+func (v *workloadView) settling(now clock.Instant) bool { return v.settled > now }
+
+// setSpec replaces the spec in effect, and updates the indexes that depend on it.
+func (o *Orchestrator) setSpec(view *workloadView, r revision) {
+	o.queue.enqueue(view)
+	if view.spec == r.spec {
+		return
+	}
+	o.queue.enqueueNeighbours(view)
+	o.index(view, false)
+	if r.digest != view.digest {
+		view.reached = 0
+	}
+	view.spec, view.raw, view.digest, view.demand = r.spec, r.raw, r.digest, nil
+	o.index(view, true)
+	o.queue.enqueueNeighbours(view)
+}
+
+// index enters a workload in the indexes, or removes it.
+func (o *Orchestrator) index(view *workloadView, present bool) {
+	if view.spec == nil {
+		return
+	}
+	names := slices.Clone(view.spec.Avoid)
+	for _, d := range view.spec.DependsOn {
+		names = append(names, d.Name)
+	}
+	for _, name := range names {
+		if o.views.referrers[name] == nil {
+			o.views.referrers[name] = viewSet{}
+		}
+		if o.views.referrers[name].set(view, present); len(o.views.referrers[name]) == 0 {
+			delete(o.views.referrers, name)
+		}
+	}
+	if !view.hasVolumes() {
+		return
+	}
+	o.generation++
+	group := view.spec.GroupName(view.key)
+	members := slices.DeleteFunc(o.views.groups[group], func(other *workloadView) bool { return other == view })
+	if view.group = ""; present {
+		view.group, members = group, append(members, view)
+		slices.SortFunc(members, compareKeys)
+	}
+	if o.views.groups[group] = members; len(members) == 0 {
+		delete(o.views.groups, group)
+	}
+}
+
+func compareKeys(a, b *workloadView) int { return cmp.Compare(a.key, b.key) }
+
+// rivals returns the workloads with which a workload must not share a cell. Either of the two may have said so.
+func (v *views) rivals(view *workloadView) (list []*workloadView) {
+	if view.spec != nil {
+		for _, name := range view.spec.Avoid {
+			if other := v.named(name); other != nil && other != view {
+				list = append(list, other)
+			}
+		}
+	}
+	for other := range v.referrers[view.name] {
+		if other != view && slices.Contains(other.spec.Avoid, view.name) {
+			list = append(list, other)
+		}
+	}
+	return list
+}
+
+// hasRival reports whether a cell has an instance of a rival. If instance is given, only older ones count.
+func (o *Orchestrator) hasRival(view *workloadView, on wire.CellID, instance *schema.EndpointInstance) bool {
+	for _, rival := range o.views.rivals(view) {
+		for cell, other := range rival.instances() {
+			if cell != on || other.State == schema.EndpointStopped || other.Finished {
+				continue
+			}
+			if instance == nil || cmp.Or(cmp.Compare(other.Since, instance.Since), cmp.Compare(rival.hash, view.hash)) < 0 {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// workloadKeys returns the keys of all workloads, ascending. The slice must not be modified.
+func (o *Orchestrator) workloadKeys() []string {
+	if o.views.keys == nil {
+		o.views.keys = slices.Sorted(maps.Keys(o.views.workloads))
+	}
+	return o.views.keys
+}
+
+// Specs returns the spec in effect for each workload, in key order.
+func (o *Orchestrator) Specs() iter.Seq2[string, *workload.Spec] {
+	return func(yield func(string, *workload.Spec) bool) {
+		for _, key := range o.workloadKeys() {
+			if spec := o.views.workloads[key].spec; spec != nil && !yield(key, spec) {
+				return
+			}
+		}
+	}
 }
 
 // conflicted reports whether the workload has concurrent specs.
 func (v *workloadView) conflicted() bool { return v.frozen && v.invalid == "" }
+
+// isFrozen reports whether a workload's instances must stay as they are until an operator acts.
+func (o *Orchestrator) isFrozen(key string) bool {
+	if view := o.views.workloads[key]; view != nil {
+		return view.frozen
+	}
+	return o.unsigned(key)
+}
 
 // named returns the workload with a name, of any kind, or nil.
 func (v *views) named(name string) *workloadView {
@@ -188,17 +300,36 @@ func (v *views) named(name string) *workloadView {
 	return nil
 }
 
+// anyNamed reports whether a workload with the name exists, or has left instances or records.
+func (v *views) anyNamed(name string) bool {
+	return slices.ContainsFunc(workloadKinds[:], func(kind string) bool { return v.all[kind+name] != nil })
+}
+
 // rollout returns the rollout records of a workload. The result is never nil and must not be modified.
 func (v *views) rollout(view *workloadView) *rolloutView {
-	return cmp.Or(v.rollouts[schema.WorkloadName(view.key)], &noRollout)
+	return cmp.Or(v.rollouts[view.name], &noRollout)
 }
 
 var noRollout rolloutView
 
-// desired returns the number of replicas that should exist now.
-func (v *workloadView) desired() int {
-	if v.input == nil {
-		return 0
+// finished returns the number of replicas that have run to completion at the desired revision.
+func (v *workloadView) finished() (count int) {
+	for i := range v.plan.Replicas {
+		if v.plan.Replicas[i].Finished {
+			count++
+		}
 	}
-	return int(v.input.Spec.Replicas)
+	return count
+}
+
+// placed reports whether a replica runs, or is about to run, on a cell where it may stay.
+func (v *workloadView) placed(cell wire.CellID, slot uint16) bool {
+	everyCell := v.spec != nil && v.spec.EveryCell
+	at, found := slices.BinarySearchFunc(v.plan.Replicas, 0, func(r decide.Replica, _ int) int {
+		if everyCell {
+			return cmp.Compare(r.Cell, cell)
+		}
+		return cmp.Compare(r.Slot, slot)
+	})
+	return found && v.plan.Replicas[at].Cell == cell && !v.plan.Replicas[at].Stranded
 }

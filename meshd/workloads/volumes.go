@@ -5,11 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"iter"
+	"maps"
+	"slices"
 	"strings"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/workload"
 )
@@ -27,72 +30,237 @@ type Volumes interface {
 func (o *Orchestrator) SetVolumes(v Volumes) { o.ownership.volumes = v }
 
 // VolumesChanged must be called when an answer of [Volumes] changes.
-func (o *Orchestrator) VolumesChanged() { o.planChanged() }
+func (o *Orchestrator) VolumesChanged() {
+	for _, members := range o.views.groups {
+		for _, view := range members {
+			o.queue.enqueue(view)
+		}
+	}
+}
 
 // Generation changes whenever the results of Workloads, Target or Candidates may have changed.
 func (o *Orchestrator) Generation() uint64 { return o.generation }
 
-// Workloads returns the key and effective spec of every workload in the current plan, in a deterministic order.
+// Workloads returns the key and effective spec of every workload with volumes, in a deterministic order. The replica
+// count is lowered to not far above the replicas that exist, so that the cost follows what is placed.
 func (o *Orchestrator) Workloads() iter.Seq2[string, *workload.Spec] {
 	return func(yield func(string, *workload.Spec) bool) {
-		for _, w := range o.scheduler.workloads {
-			if !yield(w.Key, w.Spec) {
-				return
+		for _, group := range slices.Sorted(maps.Keys(o.views.groups)) {
+			for _, view := range o.views.groups[group] {
+				if !yield(view.key, view.volumeDemand()) {
+					return
+				}
 			}
 		}
 	}
 }
 
-// Candidates returns the cells that could run a stateful slot and its group, best first.
+// demandStep is the number of replicas by which the count that the volume controller sees grows.
+const demandStep = 32
+
+// volumeDemand returns the spec for Workloads. The pointer stays the same while the content does.
+func (v *workloadView) volumeDemand() *workload.Spec {
+	recorded := 0
+	if len(v.records) > 0 {
+		recorded = int(v.records[len(v.records)-1].slot) + 1
+	}
+	replicas := int(v.spec.Replicas)
+	switch {
+	case v.frozen:
+		replicas = v.plan.Desired
+	case v.spec.Schedule != "":
+		replicas = 0 // no run is due
+	}
+	replicas = min(replicas, (recorded/demandStep+1)*demandStep)
+	if replicas == int(v.spec.Replicas) {
+		return v.spec
+	}
+	if v.demand == nil || int(v.demand.Replicas) != replicas {
+		v.demand = new(*v.spec)
+		v.demand.Replicas = uint16(replicas)
+	}
+	return v.demand
+}
+
+// Candidates returns the cells that could restore a replica and the rest of its group, best first. Cells that accept no
+// new work are left out.
 func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
-	return o.planner.Candidates(o.host.Store().Hash([]byte(key)), slot)
+	view := o.views.workloads[key]
+	if view == nil || view.group == "" {
+		return nil
+	}
+	if cells := o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, false)); len(cells) > 0 {
+		return cells
+	}
+	// A current revision that fits nowhere counts as failing, so the replica would be updated.
+	return o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, true))
+}
+
+// tenant is a member of a group, with the revision that it would run.
+type tenant struct {
+	view   *workloadView
+	digest uint64
+	spec   *workload.Spec
+	needs  schema.Resources
+}
+
+// tenancy works out which cells can host the workloads that share a replica's volumes.
+type tenancy struct{ o *Orchestrator }
+
+// tenants lists the members of a group that have a replica in a slot, with their desired or their current revisions.
+func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list []tenant) {
+	for _, member := range ty.o.views.groups[view.group] {
+		if slot >= member.volumeDemand().Replicas {
+			continue
+		}
+		t, generation := tenant{view: member, digest: member.digest, spec: member.spec}, uint32(0)
+		for _, instance := range member.instancesOf(slot) {
+			spec := ty.o.specOf(member, instance.Digest)
+			if !desired && instance.Current && instance.Generation >= generation && spec != nil && len(spec.Volumes) > 0 {
+				t.digest, t.spec, generation = instance.Digest, spec, instance.Generation
+			}
+		}
+		t.needs = schema.ResourcesOf(t.spec)
+		list = append(list, t)
+	}
+	return list
+}
+
+// canHost reports whether a cell runs, or could start, all tenants of a slot.
+func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) bool {
+	total := c.Ledger.Amount
+	for _, t := range tenants {
+		if placement.Refusal(c, t.spec) != placement.Nothing {
+			return false
+		}
+		var held placement.Footprint
+		running, displaced := false, ty.o.hasRival(t.view, c.ID, nil)
+		for cell, instance := range t.view.instancesOf(slot) {
+			if cell == c.ID && instance.State != schema.EndpointStopped {
+				held.Add(instance)
+				running = running || instance.Digest == t.digest && instance.Exists()
+				displaced = ty.o.hasRival(t.view, c.ID, instance)
+			}
+		}
+		if displaced {
+			return false
+		}
+		if running {
+			continue
+		}
+		total = total.Minus(held.Amount()).Plus(placement.AmountOf(&t.needs))
+		portTaken := slices.ContainsFunc(t.needs.Ports, func(port uint32) bool {
+			return c.Ledger.PortHolders(port) > 0 && !held.HasPort(port)
+		})
+		if portTaken || total.Exceeds(&c.Capacity, &t.needs) != placement.Nothing || ty.o.denials.hasRefused(t.view, c.ID, t.digest) {
+			return false
+		}
+	}
+	return true
+}
+
+// candidates ranks the cells that can host a slot like package decide does, but spreading is only a preference here:
+// sharing a cell with another replica is better than staying down.
+func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant) []wire.CellID {
+	onCell, inZone := map[wire.CellID]int{}, map[string]int{}
+	for _, replica := range view.plan.Replicas {
+		if c := ty.o.cell(replica.Cell); replica.Slot != slot && c.Zone != "" {
+			inZone[c.Zone]++
+		}
+		if replica.Slot != slot {
+			onCell[replica.Cell]++
+		}
+	}
+	cells := slices.DeleteFunc(slices.Clone(ty.o.cells.cluster.Live), func(c *placement.Cell) bool {
+		return c.Closed || !ty.canHost(c, slot, tenants)
+	})
+	ranking := placement.NewRanking(ty.o.cells.cluster.K0, ty.o.cells.cluster.K1, ty.rankingHash(view))
+	lastResort := func(c *placement.Cell) int {
+		if c.Damped {
+			return onCell[c.ID] + 1
+		}
+		return onCell[c.ID]
+	}
+	slices.SortFunc(cells, func(a, b *placement.Cell) int {
+		if order := cmp.Or(lastResort(a)-lastResort(b), inZone[a.Zone]-inZone[b.Zone]); order != 0 {
+			return order
+		}
+		return cmp.Compare(ranking.Score(b.ID, slot), ranking.Score(a.ID, slot))
+	})
+	ids := make([]wire.CellID, len(cells))
+	for i, c := range cells {
+		ids[i] = c.ID
+	}
+	return ids
+}
+
+// rankingHash returns the hash by which a workload ranks the cells. The members of a group share one.
+func (ty *tenancy) rankingHash(view *workloadView) uint64 {
+	if view.group == "" {
+		return view.hash
+	}
+	return ty.o.host.Store().Hash([]byte(schema.PrefixStateful + view.group))
 }
 
 // Target returns the cell on which a stateful slot should run, or 0. If that is not the slot's live owner, the volumes
 // should be moved there.
 func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
 	view := o.views.workloads[key]
-	if view == nil || view.input == nil {
+	if view == nil || view.group == "" {
 		return 0
 	}
-	owner := view.input.Anchor(slot)
+	owner := o.ownership.dataCell(view, slot)
 	if owner == 0 {
-		return cellOf(o.plan, view.hash, slot)
+		return o.ownership.firstCell(view, slot)
 	}
-	m, requested := o.member(owner), wire.CellID(0)
-	stay := m.InService && !m.Drained && m.State != schema.Leaving
-	for i := range o.scheduler.workloads {
-		w := &o.scheduler.workloads[i]
-		member := o.views.byHash[w.KeyHash]
-		if member == nil || member != view && (w.Group == "" || w.Group != view.input.Group) {
-			continue
+	c, current, desired := &o.cell(owner).Cell, o.tenancy.tenants(view, slot, false), o.tenancy.tenants(view, slot, true)
+	takesDesired := o.tenancy.canHost(c, slot, desired)
+	var cells []wire.CellID
+	switch {
+	case !c.Live() || c.Emptying() || !takesDesired && !o.tenancy.canHost(c, slot, current):
+		cells = o.Candidates(key, slot)
+	case !takesDesired && slices.ContainsFunc(desired, func(t tenant) bool { return t.view.movesForUpdate(slot) }):
+		cells = o.tenancy.candidates(view, slot, desired)
+	default:
+		if requested := o.tenancy.requestedOwner(current, slot, owner); requested != 0 && slices.Contains(o.Candidates(key, slot), requested) {
+			return requested
 		}
-		stay = stay && (slot >= w.Spec.Replicas || cellOf(o.plan, w.KeyHash, slot) != 0)
-		for _, c := range member.occupants {
-			if c.cell == owner && c.Slot == slot {
-				requested = cmp.Or(requested, o.scheduler.requestedMove(member, &c))
+	}
+	if len(cells) == 0 {
+		return owner
+	}
+	return cells[0]
+}
+
+// movesForUpdate reports whether a replica may take its volumes to a cell that can run the desired revision. The move
+// stops it, so only the first such replica goes, and only while all others serve.
+func (v *workloadView) movesForUpdate(slot uint16) bool {
+	first := slices.IndexFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Blocked })
+	if first < 0 || v.plan.Replicas[first].Slot != slot || v.stalled() {
+		return false
+	}
+	for _, replica := range v.plan.Replicas {
+		serves := false
+		for cell, instance := range v.instancesOf(replica.Slot) {
+			serves = serves || cell == replica.Cell && instance.State == schema.EndpointReady
+		}
+		if replica.Slot != slot && !serves {
+			return false
+		}
+	}
+	return true
+}
+
+// requestedOwner returns the cell to which "colloid rebalance" has sent a slot's volumes, or 0.
+func (ty *tenancy) requestedOwner(tenants []tenant, slot uint16, owner wire.CellID) (requested wire.CellID) {
+	for _, t := range tenants {
+		for cell, instance := range t.view.instancesOf(slot) {
+			if cell == owner {
+				requested = cmp.Or(requested, ty.o.rebalancer.requestedMove(t.view, cell, instance))
 			}
 		}
 	}
-	if stay && requested == 0 {
-		return owner
-	}
-	for _, cell := range o.Candidates(key, slot) {
-		if !stay || cell == requested {
-			return cell
-		}
-	}
-	return owner
-}
-
-// cellOf returns the cell of a stateful slot in a plan, or 0.
-func cellOf(plan *placement.Plan, keyHash uint64, slot uint16) wire.CellID {
-	for _, replica := range plan.Of(keyHash) {
-		if replica.Slot == slot {
-			return replica.Cell
-		}
-	}
-	return 0
+	return requested
 }
 
 // hasVolumes reports whether replicas of a workload have volumes of their own.

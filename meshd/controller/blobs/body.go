@@ -273,6 +273,20 @@ func (s *Store) Sweep() {
 // Status implements controller.Controller.
 func (s *Store) Status(status *api.Status) {
 	overdue := func(id ID) bool { return s.missing[id] != nil && s.host.Now().Sub(s.missing[id].since) > alarmAfter }
+	if len(s.missing) == 0 {
+		return
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
+		if peer := s.missing[id].stalled; peer != 0 && overdue(id) {
+			status.Alarms = append(status.Alarms, api.Alarm{
+				Severity: "critical",
+				Text: fmt.Sprintf("cell %v accepts requests for secrets and files, but its data does not arrive: "+
+					"the path may have an MTU too small for datagrams of %d bytes", peer, wire.DatagramMax),
+				Hint: "check the MTU of the links and tunnels between the two cells",
+			})
+			break
+		}
+	}
 	for _, key := range slices.Sorted(maps.Keys(s.references)) {
 		if schema.IsWorkload([]byte(key)) && slices.ContainsFunc(s.references[key], overdue) {
 			status.Alarms = append(status.Alarms, api.Alarm{

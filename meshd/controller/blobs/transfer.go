@@ -27,6 +27,8 @@ type fetch struct {
 	since, due clock.Instant // due is clock.Never during a transfer
 	next       wire.CellID   // where the search for a peer continues; at first, the spec's writer
 	backoff    time.Duration
+	// stalled is the last peer that accepted a request and then neither sent the body nor declined, or 0.
+	stalled wire.CellID
 }
 
 type push struct {
@@ -130,7 +132,13 @@ func (s *Store) fetch(id ID, f *fetch) {
 		return
 	}
 	f.next = peers[0] + 1
-	s.request(peers[0], id, nil, done)
+	if x := s.request(peers[0], id, nil, done); x != nil {
+		x.waiting = func(waiting bool) {
+			if f.stalled = 0; waiting {
+				f.stalled = peers[0]
+			}
+		}
+	}
 }
 
 // seal encrypts a received body and reports whether it matches its digest.
@@ -139,14 +147,15 @@ func (s *Store) seal(id ID, plain []byte) (sealed []byte, authentic bool) {
 	return sealed, len(plain) > 0 && digest == id.Digest
 }
 
-func (s *Store) request(peer wire.CellID, id ID, plain []byte, done func(response []byte)) {
+func (s *Store) request(peer wire.CellID, id ID, plain []byte, done func(response []byte)) *exchange {
 	x := &exchange{received: done}
 	st, err := s.host.Streams().Open(peer, wire.StreamBody, []byte(id.Workload), nil, x)
 	if err != nil {
 		done(nil)
-		return
+		return nil
 	}
 	x.send(st, slices.Concat(id.Digest[:], plain))
+	return x
 }
 
 // Serve answers a peer's push or fetch.
@@ -190,6 +199,8 @@ type exchange struct {
 	in, out         []byte
 	sending, closed bool
 	received        func([]byte) // called once, with nil if the stream failed
+	// waiting, if set, is called with true when the peer accepts the stream, and with false when its answer is complete.
+	waiting func(bool)
 }
 
 func (x *exchange) send(st *stream.Stream, message []byte) {
@@ -204,7 +215,12 @@ func (x *exchange) deliver(message []byte) {
 	}
 }
 
-func (x *exchange) Accepted(st *stream.Stream) { x.Writable(st) }
+func (x *exchange) Accepted(st *stream.Stream) {
+	if x.waiting != nil {
+		x.waiting(true)
+	}
+	x.Writable(st)
+}
 
 func (x *exchange) Writable(st *stream.Stream) {
 	if !x.sending || x.closed {
@@ -227,6 +243,9 @@ func (x *exchange) Readable(st *stream.Stream) {
 		st.Discard(len(data))
 	}
 	if st.End() {
+		if x.waiting != nil {
+			x.waiting(false)
+		}
 		x.deliver(x.in)
 	}
 }

@@ -89,10 +89,13 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 			facts = []fact{{text: "applied " + version(spec.InstanceDigest()) + ": " + workload.Summary(spec), gone: "deleted"}}
 		}
 	case schema.FamilyEndpoint:
-		cell, name, _ = schema.SplitEndpoint(key)
+		cell, name, _, _ = schema.SplitEndpoint(key)
+		name = schema.WorkloadName(name)
 		endpoint, _ := schema.ParseCellEndpoint(value)
 		for _, i := range endpoint.Instances {
-			facts = append(facts, instanceFact(i))
+			if i.Exists() {
+				facts = append(facts, instanceFact(i))
+			}
 		}
 	case schema.FamilyDeny:
 		cell, name, _ = schema.SplitDeny(key)

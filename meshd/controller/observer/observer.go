@@ -46,12 +46,15 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	if writer, _ := schema.WriterOf(name); writer != c.host.Self().ID {
 		return
 	}
-	key, kind := string(name), "instances "
-	if family == schema.FamilyDeny {
-		kind = "denied "
+	key := string(name)
+	_, denied, _ := schema.SplitDeny(key)
+	topic := "denied " + denied
+	if family == schema.FamilyEndpoint {
+		_, workloadKey, _, _ := schema.SplitEndpoint(key)
+		topic = "instances " + schema.WorkloadName(workloadKey)
 	}
 	if _, found := c.host.Value(key); found {
-		c.keys[key] = kind + key[strings.LastIndexByte(key, '.')+1:]
+		c.keys[key] = topic
 	} else {
 		delete(c.keys, key)
 	}
@@ -87,9 +90,11 @@ func (c *Controller) observe(roster *trust.Ledger) map[string]string {
 	if bundle, epoch := roster.Bundle(); epoch == roster.Epoch && bundle.Digest == trust.DigestRevisions(roster.Revisions()) {
 		current["state"] = fmt.Sprint("accepted index ", bundle.Index)
 	}
-	for key, topic := range c.keys {
+	for _, key := range slices.Sorted(maps.Keys(c.keys)) { // each replica has a key of its own
 		value, _ := c.host.Value(key)
-		current[topic] = describe(key, value)
+		if topic, text := c.keys[key], describe(key, value); text != "" {
+			current[topic] = strings.TrimPrefix(current[topic]+", "+text, ", ")
+		}
 	}
 	// A dead cell cannot report itself. If every cell reported it, a partition would cause N² observations.
 	if roster.Heads[trust.PrefixOperator+trust.MemberPrefix+c.host.Self().ID.String()] != nil {
@@ -112,6 +117,9 @@ func describe(key string, value []byte) string {
 	endpoint, _ := schema.ParseCellEndpoint(value)
 	var parts []string
 	for _, i := range endpoint.Instances {
+		if !i.Exists() {
+			continue
+		}
 		text := fmt.Sprintf("%08x %v", i.Digest>>32, i.State)
 		if i.State == schema.EndpointExited {
 			text += fmt.Sprint(" with code ", i.ExitCode)

@@ -39,8 +39,8 @@ func TestOnlyChangesAreObserved(t *testing.T) {
 		t.Helper()
 		c := New(host, saved) // a restart must not repeat anything
 		c.Reset()
-		c.KeyChanged(schema.FamilyEndpoint, []byte(schema.PrefixEndpoint+"0000000000000001.web"))
-		c.KeyChanged(schema.FamilyEndpoint, []byte(schema.PrefixEndpoint+"0000000000000002.other"))
+		c.KeyChanged(schema.FamilyEndpoint, []byte(schema.PrefixEndpoint+"0000000000000001.web.0.spr"))
+		c.KeyChanged(schema.FamilyEndpoint, []byte(schema.PrefixEndpoint+"0000000000000002.other.0.spr"))
 		c.Sample(roster)
 		c.Sample(roster)
 		var got []string

@@ -218,7 +218,7 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 				refused = append(refused, route)
 				continue
 			}
-			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i.Port)
+			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i)
 			routes, taken[i.Name()] = append(routes, route), true
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 var names = []string{"spread.web", "stateful.db", "health.0000000000000001.status",
 	"health.0000000000000002.contact",
-	"kv.app.counter", "svc.web", "ep.0000000000000003.web", "health.0000000000000002.status"}
+	"kv.app.counter", "svc.web", "ep.0000000000000003.web.0.spr", "health.0000000000000002.status"}
 
 func seeded(t *rapid.T) *rand.Rand {
 	return rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1))

@@ -95,6 +95,7 @@ type Gossip struct {
 	pick      func(*wire.Record) bool
 	buffer    [wire.PayloadMax]byte
 
+	backlog      backlog
 	queue        []queued
 	flushDue     clock.Instant // next flush
 	flushed      clock.Instant // last flush
@@ -163,6 +164,7 @@ func (g *Gossip) Forget(peer wire.CellID) {
 
 // Tick flushes the queue and retransmits overdue frames.
 func (g *Gossip) Tick(now clock.Instant) {
+	g.releaseBacklog(now)
 	if len(g.queue) > 0 && g.flushDue.Reached(now) {
 		g.flush(now)
 	}
@@ -181,6 +183,9 @@ func (g *Gossip) Deadline() clock.Instant {
 	if len(g.queue) > 0 {
 		next = g.flushDue
 	}
+	if len(g.backlog.list) > 0 {
+		next = min(next, g.backlog.due)
+	}
 	if i := g.pending.first(); i >= 0 {
 		next = clock.Earliest(next, g.pending.slots[i].due)
 	}
@@ -195,7 +200,7 @@ func (g *Gossip) Stats() Stats {
 }
 
 // Allow reports whether another change by actor may be forwarded, and counts it if so. The limit is 50 per second with
-// a burst of 200. Other changes are still merged and spread by anti-entropy.
+// a burst of 200. Other changes should be passed to QueueLate.
 func (g *Gossip) Allow(now clock.Instant, actor wire.CellID) bool {
 	if g.buckets.allow(now, actor) {
 		return true

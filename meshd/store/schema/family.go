@@ -54,7 +54,10 @@ var families = [...]Family{
 		ID: FamilyHealth, Prefix: PrefixHealth, Classify: classifyHealth, Describe: describeHealth,
 		Quiet: isLoad, Reclaim: true,
 	},
-	perCell(FamilyEndpoint, PrefixEndpoint, describeEndpoint),
+	{
+		ID: FamilyEndpoint, Prefix: PrefixEndpoint, Classify: classifyEndpoint, Describe: describeEndpoint,
+		Reclaim: true, DeleteOnForget: endpointCell,
+	},
 	perCell(FamilyNetwork, PrefixNetwork, describeNetwork),
 	{ID: FamilyService, Prefix: PrefixService, Classify: always(Derived), Describe: describeService},
 	{
@@ -183,6 +186,16 @@ func classifyHealth(name []byte) (Category, wire.CellID) {
 func isLoad(name []byte) bool {
 	_, field, _ := splitCell(name, PrefixHealth)
 	return string(field) != fieldStatus && string(field) != fieldContact && string(field) != fieldCapacity
+}
+
+func endpointCell(name []byte) wire.CellID {
+	cell, _, _, _ := splitEndpoint(name)
+	return cell
+}
+
+func classifyEndpoint(name []byte) (Category, wire.CellID) {
+	cell := endpointCell(name)
+	return ifWellFormed(cell != 0, SingleWriter, cell)
 }
 
 func classifyRollout(name []byte) (Category, wire.CellID) {

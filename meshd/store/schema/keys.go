@@ -6,6 +6,8 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/hex"
+	"math"
+	"strconv"
 	"strings"
 
 	"colloid.net/meshd/mesh/wire"
@@ -143,9 +145,14 @@ func MemberKey(author wire.CellID, value []byte) string {
 	return PrefixMember + author.String() + "." + hex.EncodeToString(sum[:20])
 }
 
-// EndpointKey returns the key listing a cell's instances of a workload. The workload name must be valid.
-func EndpointKey(cell wire.CellID, workload string) string {
-	return PrefixEndpoint + cell.String() + "." + workload
+// kindLetters is how much of a workload's kind an endpoint key has room for.
+const kindLetters = 3
+
+// EndpointKey returns the key of a cell's instances of one replica: "ep.<cell>.<name>.<replica>.<kind>", with the kind
+// abbreviated. The workload key must be valid.
+func EndpointKey(cell wire.CellID, workloadKey string, replica uint16) string {
+	return PrefixEndpoint + cell.String() + "." + WorkloadName(workloadKey) + "." + strconv.Itoa(int(replica)) + "." +
+		workloadKey[:kindLetters]
 }
 
 // DenyKey returns the key of a cell's denial of a workload. The workload name must be valid.
@@ -163,9 +170,39 @@ func HealthKey(name string) (cell wire.CellID, field string, ok bool) {
 	return splitCell(name, PrefixHealth)
 }
 
-// SplitEndpoint splits "ep.<cell>.<workload>".
-func SplitEndpoint(name string) (cell wire.CellID, workload string, ok bool) {
-	return splitCell(name, PrefixEndpoint)
+// SplitEndpoint is the inverse of EndpointKey.
+func SplitEndpoint(key string) (cell wire.CellID, workloadKey string, replica uint16, ok bool) {
+	cell, name, prefix, replica := splitEndpoint(key)
+	if cell == 0 {
+		return 0, "", 0, false
+	}
+	return cell, prefix + name, replica, true
+}
+
+// splitEndpoint parses an endpoint key without allocating. The cell is 0 unless the key is in canonical form.
+func splitEndpoint[T text](key T) (cell wire.CellID, name T, prefix string, replica uint16) {
+	end := len(key) - kindLetters - 1
+	if end < 0 || key[end] != '.' {
+		return 0, name, "", 0
+	}
+	for _, candidate := range [...]string{PrefixSpread, PrefixStateful, PrefixWasm, PrefixJob} {
+		if hasPrefix(key[end+1:], candidate[:kindLetters]) {
+			prefix = candidate
+		}
+	}
+	start, number := end, 0
+	for unit := 1; start > 0 && unit <= 10000 && key[start-1] >= '0' && key[start-1] <= '9'; unit *= 10 {
+		start--
+		number += unit * int(key[start]-'0')
+	}
+	if prefix == "" || start == end || start == 0 || key[start-1] != '.' {
+		return 0, name, "", 0
+	}
+	if padded := key[start] == '0' && end-start > 1; padded || number > math.MaxUint16 {
+		return 0, name, "", 0
+	}
+	cell, name, _ = splitCell(key[:start-1], PrefixEndpoint)
+	return cell, name, prefix, uint16(number)
 }
 
 // SplitDeny splits "deny.<cell>.<workload>".

@@ -18,7 +18,7 @@ func TestKeysHaveOneForm(t *testing.T) {
 		{StatusKey(cellA), "health.0a000000000000ff.status"},
 		{ContactKey(cellA), "health.0a000000000000ff.contact"},
 		{CapacityKey(cellA), "health.0a000000000000ff.capacity"},
-		{EndpointKey(cellA, "web"), "ep.0a000000000000ff.web"},
+		{EndpointKey(cellA, "spread.web", 2), "ep.0a000000000000ff.web.2.spr"},
 		{DenyKey(cellA, "web-2"), "deny.0a000000000000ff.web-2"},
 		{GatewayKey(cellA, "pools"), "gw.0a000000000000ff.pools"},
 	} {
@@ -26,7 +26,7 @@ func TestKeysHaveOneForm(t *testing.T) {
 			t.Errorf("key %q, want %q", test.got, test.want)
 		}
 	}
-	if n := len(EndpointKey(cellA, strings.Repeat("w", WorkloadNameMax))); n > wire.NameMax {
+	if n := len(EndpointKey(cellA, PrefixStateful+strings.Repeat("w", WorkloadNameMax), 65535)); n > wire.NameMax {
 		t.Errorf("endpoint key of %d bytes", n)
 	}
 	for _, name := range []string{"health.0A000000000000ff.status", "health.a000000000000ff.status",
@@ -43,7 +43,8 @@ func TestSplittersUndoBuilders(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cell := wire.CellID(rapid.Uint64Range(1, 1<<64-2).Draw(t, "cell"))
 		workload := rapid.StringMatching(`[a-z0-9-]{1,63}`).Draw(t, "workload")
-		if c, w, ok := SplitEndpoint(EndpointKey(cell, workload)); !ok || c != cell || w != workload {
+		if c, w, n, ok := SplitEndpoint(EndpointKey(cell, PrefixJob+workload, uint16(cell))); !ok || c != cell ||
+			w != PrefixJob+workload || n != uint16(cell) {
 			t.Fatalf("endpoint key of %s %s round-tripped to %s %s", cell, workload, c, w)
 		}
 		if c, w, ok := SplitDeny(DenyKey(cell, workload)); !ok || c != cell || w != workload {
@@ -95,7 +96,7 @@ func TestCategories(t *testing.T) {
 		"health." + id + ".status":       Status,
 		"health." + id + ".contact":      SingleWriter,
 		"health." + id + ".cpu":          SingleWriter,
-		"ep." + id + ".web":              SingleWriter,
+		"ep." + id + ".web.0.spr":        SingleWriter,
 		"deny." + id + ".web":            SingleWriter,
 		"metric.web." + id:               SingleWriter,
 		"volume.v.rep." + id:             SingleWriter,
@@ -129,7 +130,7 @@ func TestCategories(t *testing.T) {
 }
 
 func TestKeysDoNotAllocate(t *testing.T) {
-	names := [][]byte{[]byte(StatusKey(cellA)), []byte(ContactKey(cellA)), []byte(EndpointKey(cellA, "web")),
+	names := [][]byte{[]byte(StatusKey(cellA)), []byte(ContactKey(cellA)), []byte(EndpointKey(cellA, "spread.web", 0)),
 		[]byte("volume.v.rep.0a000000000000ff"), []byte("spread.web")}
 	key := StatusKey(cellA)
 	if n := testing.AllocsPerRun(100, func() {
@@ -146,7 +147,7 @@ func TestKeysDoNotAllocate(t *testing.T) {
 }
 
 func FuzzKeys(f *testing.F) {
-	for _, name := range []string{StatusKey(cellA), EndpointKey(cellA, "web"), "vip.10.0.0.1",
+	for _, name := range []string{StatusKey(cellA), EndpointKey(cellA, "spread.web", 0), "vip.10.0.0.1",
 		"volume.v.rep." + cellA.String()} {
 		f.Add(name)
 	}
@@ -159,7 +160,7 @@ func FuzzKeys(f *testing.F) {
 		if cell, field, ok := HealthKey(name); ok && name != "health."+cell.String()+"."+field {
 			t.Fatalf("%q was parsed as the key of %s %s", name, cell, field)
 		}
-		if cell, workload, ok := SplitEndpoint(name); ok && name != EndpointKey(cell, workload) {
+		if cell, workload, replica, ok := SplitEndpoint(name); ok && name != EndpointKey(cell, workload, replica) {
 			t.Fatalf("%q was parsed as the key of %s %s", name, cell, workload)
 		}
 		if cell, workload, ok := SplitDeny(name); ok && name != DenyKey(cell, workload) {

@@ -12,7 +12,7 @@ import (
 const (
 	// RolloutFailed holds the RolloutFailure of one write of the workload key.
 	RolloutFailed = "verdict"
-	// RolloutGood holds the last spec whose replicas were all ready. The highest dot wins.
+	// RolloutGood holds the last spec that was ready on every placed replica. The highest dot wins.
 	RolloutGood = "good"
 	// RolloutRevisions holds the digests of previous revisions, newest first. Concurrent values are merged.
 	RolloutRevisions = "past"
@@ -27,8 +27,8 @@ const (
 	// is a cell whose copy was abandoned. The oldest concurrent value wins. The key outlives its workload, as the data
 	// does.
 	RolloutOwner = "owner-"
-	// RolloutDone, followed by a cell ID, holds a CellEndpoint with the instances that completed on that cell. The key
-	// outlives the cell.
+	// RolloutDone, followed by a replica number as 16 hex digits, holds a CellEndpoint with the instance that completed
+	// the replica. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.
 	RolloutDone = "done-"
 	// RolloutLive, followed by an instance digest, holds a spec that still runs but is stored under no other key.
 	RolloutLive = "live-"
@@ -113,16 +113,28 @@ type RolloutFailure struct {
 	Dots   uint64 // digest of the failed write's dots
 	Digest uint64 // workload.InstanceDigest of the failed spec
 	Cell   wire.CellID
+	Kind   FailureKind
 	Reason string
 }
+
+// FailureKind is the stage at which a rollout failed.
+type FailureKind uint32
+
+// Kinds of rollout failure.
+const (
+	FailedToRun     FailureKind = 0 // an instance kept exiting or did not become ready
+	FailedToPlace   FailureKind = 1 // no cell can take the revision
+	FailedToPrepare FailureKind = 2 // its image or module could not be fetched
+)
 
 const (
 	tagFailureDots   = 1
 	tagFailureDigest = 2
 	tagFailureCell   = 3
 	tagFailureReason = 4
+	tagFailureKind   = 5
 
-	failureSingle tags = 1<<tagFailureDots | 1<<tagFailureDigest | 1<<tagFailureCell | 1<<tagFailureReason
+	failureSingle tags = 1<<tagFailureDots | 1<<tagFailureDigest | 1<<tagFailureCell | 1<<tagFailureReason | 1<<tagFailureKind
 )
 
 // AppendRolloutFailure encodes v; the reason is cut to 200 bytes and made printable.
@@ -131,7 +143,11 @@ func AppendRolloutFailure(dst []byte, v RolloutFailure) []byte {
 	dst = appendTLV64(dst, tagFailureDots, v.Dots)
 	dst = appendTLV64(dst, tagFailureDigest, v.Digest)
 	dst = appendTLV64(dst, tagFailureCell, uint64(v.Cell))
-	return appendTLV(dst, tagFailureReason, Printable(v.Reason, 200))
+	dst = appendTLV(dst, tagFailureReason, Printable(v.Reason, 200))
+	if v.Kind != FailedToRun {
+		dst = appendTLV32(dst, tagFailureKind, uint32(v.Kind))
+	}
+	return dst
 }
 
 // ParseRolloutFailure is the inverse of AppendRolloutFailure.
@@ -149,6 +165,10 @@ func ParseRolloutFailure(value []byte) (RolloutFailure, error) {
 			v.Cell = wire.CellID(cell)
 		case tagFailureReason:
 			v.Reason, err = textOf(field)
+		case tagFailureKind:
+			var kind uint32
+			kind, err = uint32Of(field)
+			v.Kind = FailureKind(kind)
 		}
 		return err
 	})

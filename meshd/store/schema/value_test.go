@@ -27,22 +27,7 @@ func testContact() CellContact {
 
 var (
 	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans"}
-	testEndpoint = CellEndpoint{9, netip.MustParseAddr("192.0.2.1"),
-		[]EndpointInstance{{1, 2, EndpointReady, 3, 0, "", []uint16{8080}, netip.Addr{}, 0},
-			{2, 2, EndpointStarting, 0, 0, "", nil, netip.Addr{}, 0}}, 0, nil}
-	testExits = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{Slot: 0, Digest: 1, State: EndpointExited, ExitCode: -1},
-		{Slot: 1, Digest: 1, State: EndpointReady}, {Slot: 2, Digest: 1, State: EndpointExited, ExitCode: 7}}}
-	testReasons = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
-		{Slot: 0, Digest: 1, State: EndpointBackoff, Restarts: 3, Reason: "ended with exit code 7"},
-		{Slot: 1, Digest: 1, State: EndpointExited, ExitCode: 1, Reason: "memory"}}}
-	testNotReady = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
-		{Slot: 0, Digest: 1, State: EndpointStarting, Reason: "tcp 81: connection refused"},
-		{Slot: 1, Digest: 1, State: EndpointBackoff, Reason: "memory"},
-		{Slot: 2, Digest: 1, State: EndpointUnready, Reason: "http 80 / answers 503"}}}
-	testMoved = CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
-		{Slot: 0, Digest: 1, State: EndpointReady, Pod: netip.MustParseAddr("10.1.2.3"), DataOn: 0xc3},
-		{Slot: 1, Digest: 1, State: EndpointBackoff, Reason: "killed", DataOn: 0xc4}}}
-	testDenial = CellDenial{9, 7, "no host paths", 0}
+	testDenial   = CellDenial{9, 7, "no host paths", 0, nil}
 )
 
 // The encodings are fixed because different versions exchange them.
@@ -62,12 +47,9 @@ func TestValuesGolden(t *testing.T) {
 			"01" + "010400000fa0" + "020400002000" + "030400000064" + "0404000000fa" + "050400000003" +
 				"06056d65646961" + "06057363616e73"},
 		{"endpoint", AppendCellEndpoint(nil, testEndpoint),
-			"01" + "01080000000000000009" + "0210" + "00000000000000000000ffffc0000201" +
-				"030f" + "0001" + "0000000000000002" + "02" + "0003" + "1f90" + "030d" + "0002" +
-				"0000000000000002" + "01" + "0000"},
-		{"endpoint without its data", AppendCellEndpoint(nil, CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{
-			{Slot: 1, Digest: 2, State: EndpointReady, DataOn: 0xc3}}}), "01" + "01080000000000000009" +
-			"030d" + "0001" + "0000000000000002" + "02" + "0000" + "0712" + "0001" + "0000000000000002" + "00000000000000c3"},
+			"01" + "021000000000000000000000ffffc0000201" +
+				"0336" + "0001" + "0000000000000002" + "02" + "03" + "0003" + "0000000000000005" + "00000000" + "00000004" +
+				"000000060000000700000008" + "040a400002" + "021f90" + "03010035" + "05050062757379"},
 		{"denial", AppendCellDenial(nil, testDenial),
 			"01" + "01080000000000000009" + "02080000000000000007" + "030d" +
 				hex.EncodeToString([]byte("no host paths"))},
@@ -91,14 +73,11 @@ func TestValuesRoundTrip(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(endpoint, testEndpoint) {
 		t.Errorf("endpoint %+v, %v", endpoint, err)
 	}
-	if moved, err := ParseCellEndpoint(AppendCellEndpoint(nil, testMoved)); err != nil || !reflect.DeepEqual(moved, testMoved) {
-		t.Errorf("endpoint %+v, %v", moved, err)
-	}
 	denial, err := ParseCellDenial(AppendCellDenial(nil, testDenial))
-	if err != nil || denial != testDenial {
+	if err != nil || !reflect.DeepEqual(denial, testDenial) {
 		t.Errorf("denial %+v, %v", denial, err)
 	}
-	bare := CellEndpoint{KeyHash: 1}
+	bare := CellEndpoint{}
 	if got, err := ParseCellEndpoint(AppendCellEndpoint(nil, bare)); err != nil || !reflect.DeepEqual(got,
 		bare) {
 		t.Errorf("endpoint without address: %+v, %v", got, err)
@@ -211,18 +190,7 @@ func TestValuesFitTheirRegister(t *testing.T) {
 		len(got.Candidates) != CandidatesMax || got.Software != strings.Repeat("?", 31) {
 		t.Fatalf("contact of %d bytes, %d labels: %+v, %v", len(value), len(got.Labels), got, err)
 	}
-	endpoint := CellEndpoint{KeyHash: 1, Address: netip.MustParseAddr("2001:db8::1")}
-	for i := range 20 {
-		endpoint.Instances = append(endpoint.Instances, EndpointInstance{Slot: uint16(i), Ports: make([]uint16,
-			20)})
-	}
-	value = AppendCellEndpoint(prefix, endpoint)[len(prefix):]
-	if got, err := ParseCellEndpoint(value); err != nil || len(value) > wire.ValueMax ||
-		len(got.Instances) != 10 ||
-		len(got.Instances[0].Ports) != EndpointPortsMax {
-		t.Fatalf("endpoint of %d bytes, %d instances, %v", len(value), len(got.Instances), err)
-	}
-	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0})
+	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0, nil})
 	if got, err := ParseCellDenial(value); err != nil || got.Reason != strings.Repeat("?", 200) {
 		t.Fatalf("denial %+v, %v", got, err)
 	}
@@ -293,8 +261,7 @@ func FuzzValues(f *testing.F) {
 	f.Add(AppendCellContact(nil, testContact()))
 	f.Add(AppendCellCapacity(nil, testCapacity))
 	f.Add(AppendCellEndpoint(nil, testEndpoint))
-	f.Add(AppendCellEndpoint(nil, testExits))
-	f.Add(AppendCellEndpoint(nil, testReasons))
+	f.Add(AppendCellEndpoint(nil, fullEndpoint()))
 	f.Add(AppendCellDenial(nil, testDenial))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if contact, err := ParseCellContact(b); err == nil {
@@ -324,78 +291,9 @@ func FuzzValues(f *testing.F) {
 		}
 		if denial, err := ParseCellDenial(b); err == nil {
 			again, err := ParseCellDenial(AppendCellDenial(nil, denial))
-			if again.Reason = denial.Reason; err != nil || again != denial {
+			if again.Reason = denial.Reason; err != nil || !reflect.DeepEqual(again, denial) {
 				t.Fatalf("denial %+v became %+v, %v", denial, again, err)
 			}
 		}
 	})
-}
-
-// Reasons are included while they fit, must be printable, and must match the instance's state.
-func TestEndpointReasons(t *testing.T) {
-	value := AppendCellEndpoint(nil, testReasons)
-	if got, err := ParseCellEndpoint(value); err != nil || !reflect.DeepEqual(got, testReasons) {
-		t.Fatalf("%+v, %v", got, err)
-	}
-	notReady := AppendCellEndpoint(nil, testNotReady)
-	if got, err := ParseCellEndpoint(notReady); err != nil || !reflect.DeepEqual(got, testNotReady) {
-		t.Fatalf("%+v, %v", got, err)
-	}
-	running := CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{Digest: 1, State: EndpointReady, Reason: "none"}}}
-	plain := AppendCellEndpoint(nil, running)
-	tail := appendTLV(nil, tagWhy, append(make([]byte, 9), "\x01no"...))
-	if got, err := ParseCellEndpoint(append(plain, tail...)); err == nil {
-		t.Errorf("the reason of an instance that runs was accepted: %+v", got)
-	}
-	// Older versions reject tagWhy for running instances, so those use a tag that they skip.
-	for _, mismatch := range []struct {
-		tag   byte
-		state EndpointState
-	}{{tagWhy, EndpointStarting}, {tagNotReady, EndpointBackoff}, {tagNotReady, EndpointReady}} {
-		value := AppendCellEndpoint(nil, CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{State: mismatch.state}}})
-		value = append(value, appendTLV(nil, mismatch.tag, append(make([]byte, 10), "no"...))...)
-		if got, err := ParseCellEndpoint(value); err == nil {
-			t.Errorf("tag %d of one that is %v was accepted: %+v", mismatch.tag, mismatch.state, got)
-		}
-	}
-	for _, text := range []string{"", "a\x1b[2J", strings.Repeat("x", EndpointReasonMax+1)} {
-		ended := AppendCellEndpoint(nil, CellEndpoint{KeyHash: 9, Instances: []EndpointInstance{{State: EndpointBackoff}}})
-		tail := appendTLV(nil, tagWhy, append(make([]byte, 10), text...))
-		if got, err := ParseCellEndpoint(append(ended, tail...)); err == nil {
-			t.Errorf("reason %q was accepted: %+v", text, got)
-		}
-	}
-	many := CellEndpoint{KeyHash: 9}
-	for i := range EndpointInstancesMax {
-		many.Instances = append(many.Instances, EndpointInstance{Slot: uint16(i), State: EndpointBackoff,
-			Reason: strings.Repeat("é", EndpointReasonMax)})
-	}
-	value = AppendCellEndpoint(nil, many)
-	got, err := ParseCellEndpoint(value)
-	if err != nil || len(value) > wire.ValueMax || len(got.Instances) != EndpointInstancesMax || got.Instances[0].Reason == "" {
-		t.Errorf("%d bytes, %d instances, %v", len(value), len(got.Instances), err)
-	}
-}
-
-// Exit codes round-trip and are rejected for instances that have not exited.
-func TestEndpointExitCodes(t *testing.T) {
-	value := AppendCellEndpoint(nil, testExits)
-	got, err := ParseCellEndpoint(value)
-	if err != nil || !reflect.DeepEqual(got, testExits) {
-		t.Fatalf("%+v, %v", got, err)
-	}
-	stray := testExits
-	stray.Instances = stray.Instances[1:2]
-	tail := value[len(value)-16:]
-	if got, err := ParseCellEndpoint(append(AppendCellEndpoint(nil, stray), tail...)); err == nil {
-		t.Errorf("an exit code without its instance was accepted: %+v", got)
-	}
-	many := CellEndpoint{KeyHash: 9}
-	for i := range EndpointInstancesMax {
-		many.Instances = append(many.Instances, EndpointInstance{Slot: uint16(i), State: EndpointExited, ExitCode: 1})
-	}
-	value = AppendCellEndpoint(nil, many)
-	if got, err := ParseCellEndpoint(value); err != nil || len(value) > wire.ValueMax || len(got.Instances) < 14 {
-		t.Errorf("%d bytes, %d instances, %v", len(value), len(got.Instances), err)
-	}
 }

@@ -1,204 +1,154 @@
 package placement
 
 import (
-	"math/bits"
+	"fmt"
 	"slices"
-	"strings"
 
+	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
 )
 
-// blocker is the reason a cell cannot take a replica.
-type blocker uint8
-
+// Labels that placement interprets.
 const (
-	blockNothing blocker = iota
-	// Blockers that depend on the cell and the class of the workload only.
-	blockRuntime
-	blockForbidden // host policy forbids the runtime
-	blockArchitecture
-	blockConstraint
-	blockDirectory // the host lacks a directory that the workload mounts
-	blockDegraded
-	blockNoNew
-	blockHeldBack
-	// Blockers that depend on the workload or on earlier placements.
-	blockDenied
-	blockHolds   // it has a replica of this workload already
-	blockPerCell // it has as many replicas of this workload as it can publish
-	blockCPU
-	blockMemory
-	blockDisk
-	blockInstances
-	blockPort
+	// LabelZone names a cell's failure domain. Replicas are spread over its values.
+	LabelZone = "zone"
+	// LabelHostname is the cell's host name, unless the cell sets a label of this name.
+	LabelHostname = "hostname"
+)
+
+// Presence is what the local cell knows about another cell being up.
+type Presence uint8
+
+// Presences. The instances of a cell count only while it is Up or Suspect.
+const (
+	Down        Presence = iota // dead, departed, degraded or unknown
+	Unconfirmed                 // up according to a snapshot, which the booting local cell has yet to check
+	Suspect
+	Up
+)
+
+// Offer is the part of a cell's state that does not depend on its instances.
+type Offer struct {
+	Presence Presence
+	Flags    uint32 // schema.Flag*
+	Arch     string
+	Hostname string
+	Zone     string
+	Capacity schema.CellCapacity
+	// Trusted is set if the cell's instance records are known to be current.
+	Trusted bool
+	// Closed is set if the cell is cordoned, drained or leaving. Drained and Leaving also move its instances away.
+	Closed, Drained, Leaving bool
+	// Damped marks an unreliable cell. It receives only replicas that fit nowhere else.
+	Damped bool
+}
+
+// Cell is a cell as placement sees it.
+type Cell struct {
+	ID wire.CellID
+	Offer
+	Labels [][2]string // name, value
+	Ledger Ledger
+}
+
+// Live reports whether the cell takes part in placement.
+func (c *Cell) Live() bool { return c.Presence >= Suspect }
+
+// Emptying reports whether the cell's instances should move away.
+func (c *Cell) Emptying() bool { return c.Drained || c.Leaving }
+
+// Blocker is the reason why a cell cannot take an instance. The order is that of messages, most actionable first.
+type Blocker uint8
+
+// Blockers.
+const (
+	Nothing Blocker = iota
+	HasReplica
+	HasRival // it runs a workload that must not share a cell with this one
+	LacksCPU
+	LacksMemory
+	LacksDisk
+	LacksSlot
+	PortTaken
+	Denied
+	Closed
+	Forbidden // host policy forbids the runtime
+	LacksRuntime
+	WrongArchitecture
+	WrongLabels
+	LacksDirectory // the host lacks a directory that the workload mounts
+	Degraded
 	blockerCount
 )
 
-// class is the set of workloads that may run on the same cells: equal runtime, architecture, host
-// directories and constraints. Membership is a bit per node, kept up to date as cells change.
-type class struct {
-	runtime      workload.Runtime
-	architecture string
-	constraints  []workload.Constraint
-	directories  []string
-
-	name string // className
-
-	members []uint64 // bit per node
-	count   int
-	// Membership changes in this Compute, used to repair rankings.
-	shrunk bool
-	added  []int32
-	used   uint64 // number of the last Compute that saw a workload of this class
-	// The member nodes and their hash input blocks, built on demand so that all can be scored in one loop.
-	list     []int32
-	blocks   []uint64
-	gathered bool
-
-	// A request that fit on no member in this placement pass. Capacity only shrinks during a pass, so larger requests
-	// can be skipped.
-	fullFill uint64
-	full     request
-	// The blocker counts for the first such request, reused for the rest of the pass.
-	fullTally     *tally
-	fullTallyFill uint64
-}
-
-func (c *class) has(node int32) bool {
-	return c.members[node>>6]&(1<<(node&63)) != 0
-}
-
-func (c *class) set(node int32, member bool) {
-	bit := uint64(1) << (node & 63)
-	word := &c.members[node>>6]
-	if (*word&bit != 0) == member {
-		return
-	}
-	*word ^= bit
-	c.gathered = false
-	if member {
-		c.count++
-		c.added = append(c.added, node)
-	} else {
-		c.count--
-		c.shrunk = true
-	}
-}
-
-// gather builds the class's list and blocks fields.
-func (c *class) gather(blocks []uint64) {
-	if c.gathered {
-		return
-	}
-	c.list, c.blocks, c.gathered = c.list[:0], c.blocks[:0], true
-	for i, word := range c.members {
-		for ; word != 0; word &= word - 1 {
-			n := int32(i<<6 + bits.TrailingZeros64(word))
-			c.list, c.blocks = append(c.list, n), append(c.blocks, blocks[n])
+// Refusal returns the reason why a cell cannot run a spec however much room it has, or Nothing.
+func Refusal(cell *Cell, spec *workload.Spec) Blocker {
+	runtime := &runtimes[spec.Runtime]
+	if cell.Flags&runtime.offered == 0 {
+		if cell.Flags&runtime.forbidden != 0 {
+			return Forbidden
 		}
+		return LacksRuntime
 	}
-}
-
-// matches reports whether a spec belongs to the class.
-func (c *class) matches(s *workload.Spec) bool {
-	return c.runtime == s.Runtime && c.architecture == s.Architecture &&
-		slices.Equal(c.constraints, s.Constraints) && slices.Equal(c.directories, s.HostDirectories())
-}
-
-// className returns a key that is equal for two specs exactly when they belong to the same class.
-func className(dst []byte, s *workload.Spec) []byte {
-	dst = append(dst, byte(s.Runtime))
-	dst = append(dst, s.Architecture...)
-	for _, constraint := range s.Constraints {
-		dst = append(dst, 0, 0)
-		if constraint.Negate {
-			dst[len(dst)-1] = 1
-		}
-		dst = append(dst, byte(len(constraint.Label)>>8), byte(len(constraint.Label)))
-		dst = append(dst, constraint.Label...)
-		dst = append(dst, byte(len(constraint.Value)>>8), byte(len(constraint.Value)))
-		dst = append(dst, constraint.Value...)
+	if spec.Architecture != "" && spec.Architecture != cell.Arch {
+		return WrongArchitecture
 	}
-	for _, name := range s.HostDirectories() {
-		dst = append(append(dst, 0, 2), name...)
+	if unmet(cell, spec) != nil {
+		return WrongLabels
 	}
-	return dst
-}
-
-// runtimeFlag returns the contact flag that offers a runtime; 0 for a runtime this version does not know.
-func runtimeFlag(r workload.Runtime) uint32 {
-	switch r {
-	case workload.RuntimeOCI:
-		return schema.FlagOCI
-	case workload.RuntimeWasm:
-		return schema.FlagWasm
-	case workload.RuntimeProcess:
-		return schema.FlagProcess
-	}
-	return 0
-}
-
-// forbidFlag returns the contact flag for a runtime that host policy forbids.
-func forbidFlag(r workload.Runtime) uint32 {
-	switch r {
-	case workload.RuntimeOCI:
-		return schema.FlagForbidsOCI
-	case workload.RuntimeWasm:
-		return schema.FlagForbidsWasm
-	case workload.RuntimeProcess:
-		return schema.FlagForbidsProcess
-	}
-	return 0
-}
-
-func runtimeName(r workload.Runtime) string {
-	switch r {
-	case workload.RuntimeOCI:
-		return "oci"
-	case workload.RuntimeWasm:
-		return "wasm"
-	case workload.RuntimeProcess:
-		return "process"
-	}
-	return "unknown"
-}
-
-// refusal returns the reason why the cell cannot run workloads of the class. NoNew and Damped are checked last, because
-// they do not apply to replicas that are pinned to the cell.
-func (c *class) refusal(cell *Cell) blocker {
-	if cell.Flags&runtimeFlag(c.runtime) == 0 {
-		if cell.Flags&forbidFlag(c.runtime) != 0 {
-			return blockForbidden
-		}
-		return blockRuntime
-	}
-	if c.architecture != "" && c.architecture != cell.Arch {
-		return blockArchitecture
-	}
-	for i := range c.constraints {
-		if !satisfies(cell.Labels, &c.constraints[i]) {
-			return blockConstraint
-		}
-	}
-	if c.missingDirectory(cell) != "" {
-		return blockDirectory
+	if missingDirectory(cell, spec) != "" {
+		return LacksDirectory
 	}
 	if cell.Flags&schema.FlagDegraded != 0 {
-		return blockDegraded
+		return Degraded
 	}
-	if cell.NoNew {
-		return blockNoNew
-	}
-	if cell.Damped {
-		return blockHeldBack
-	}
-	return blockNothing
+	return Nothing
 }
 
-// missingDirectory returns a host directory that the class needs and the cell does not offer, or "".
-func (c *class) missingDirectory(cell *Cell) string {
-	for _, name := range c.directories {
+// runtimes has an entry for every value of workload.Runtime. No cell offers those that this version does not know.
+var runtimes = [256]struct {
+	name               string
+	offered, forbidden uint32
+}{
+	workload.RuntimeOCI:     {"oci", schema.FlagOCI, schema.FlagForbidsOCI},
+	workload.RuntimeWasm:    {"wasm", schema.FlagWasm, schema.FlagForbidsWasm},
+	workload.RuntimeProcess: {"process", schema.FlagProcess, schema.FlagForbidsProcess},
+}
+
+// Fetches reports whether a spec has an image or module to prefetch.
+func Fetches(spec *workload.Spec) bool {
+	return spec.Runtime == workload.RuntimeOCI || spec.Runtime == workload.RuntimeWasm
+}
+
+// Label returns the value of a label, or false if the list lacks it.
+func Label(labels [][2]string, name string) (string, bool) {
+	for i := range labels {
+		if labels[i][0] == name {
+			return labels[i][1], true
+		}
+	}
+	return "", false
+}
+
+// unmet returns the first constraint that the cell violates, or nil. A missing label does not equal any value.
+func unmet(cell *Cell, spec *workload.Spec) *workload.Constraint {
+	for i := range spec.Constraints {
+		constraint := &spec.Constraints[i]
+		equal := slices.Contains(cell.Labels, [2]string{constraint.Label, constraint.Value})
+		if _, overridden := Label(cell.Labels, constraint.Label); constraint.Label == LabelHostname && !overridden {
+			equal = cell.Hostname == constraint.Value
+		}
+		if equal == constraint.Negate {
+			return constraint
+		}
+	}
+	return nil
+}
+
+// missingDirectory returns a host directory that a spec needs and the cell does not offer, or "".
+func missingDirectory(cell *Cell, spec *workload.Spec) string {
+	for _, name := range spec.HostDirectories() {
 		if !cell.Capacity.OffersDirectory(name) {
 			return name
 		}
@@ -206,40 +156,103 @@ func (c *class) missingDirectory(cell *Cell) string {
 	return ""
 }
 
-// satisfies reports whether the labels meet the constraint. A cell without the label does not equal
-// any value.
-func satisfies(labels [][2]string, constraint *workload.Constraint) bool {
-	found := false
-	for i := range labels {
-		if labels[i][0] == constraint.Label && labels[i][1] == constraint.Value {
-			found = true
-			break
+// Describe explains a blocker of a spec on a cell in one lower-case sentence.
+func Describe(b Blocker, cell *Cell, spec *workload.Spec) string {
+	short := func(used int64, request, capacity uint32) int64 { return used + int64(request) - int64(capacity) }
+	switch b {
+	case HasReplica:
+		return "already runs a replica"
+	case HasRival:
+		return "runs a workload that must not share a cell with this one"
+	case LacksCPU:
+		return fmt.Sprintf("needs %d more millicores of cpu", short(cell.Ledger.CPU, spec.CPUMillicores, cell.Capacity.CPUMillicores))
+	case LacksMemory:
+		return fmt.Sprintf("needs %d MiB more memory", short(cell.Ledger.Memory, spec.MemoryMiB, cell.Capacity.MemoryMiB))
+	case LacksDisk:
+		return fmt.Sprintf("needs %d MiB more disk", short(cell.Ledger.Disk, spec.DiskMiB, cell.Capacity.DiskMiB))
+	case LacksSlot:
+		return fmt.Sprintf("all %d instance slots taken", cell.Capacity.InstancesMax)
+	case PortTaken:
+		return describePort(cell, spec)
+	case Denied:
+		return "refused by the host"
+	case Closed:
+		return describeClosed(cell)
+	case Forbidden:
+		return fmt.Sprintf("runtime %s not offered: its host's policy forbids it", runtimes[spec.Runtime].name)
+	case LacksRuntime:
+		return fmt.Sprintf("runtime %s not offered: runnerd does not support it or is not running", runtimes[spec.Runtime].name)
+	case WrongArchitecture:
+		return fmt.Sprintf("needs architecture %s, but the cell is %s", spec.Architecture, cell.Arch)
+	case WrongLabels:
+		constraint, operator := unmet(cell, spec), "="
+		if constraint.Negate {
+			operator = "!="
+		}
+		return "constraint " + constraint.Label + operator + constraint.Value + " not met"
+	case LacksDirectory:
+		return "its host policy has no `bind " + missingDirectory(cell, spec) + "`"
+	case Degraded:
+		return "its store is full"
+	}
+	return ""
+}
+
+func describeClosed(cell *Cell) string {
+	switch {
+	case cell.Capacity.Cordoned:
+		return "cordoned"
+	case cell.Drained:
+		return "drained"
+	}
+	return "leaving"
+}
+
+func describePort(cell *Cell, spec *workload.Spec) string {
+	for _, port := range schema.ResourcesOf(spec).Ports {
+		if cell.Ledger.ports[port] == 0 {
+			continue
+		}
+		protocol := "tcp"
+		if workload.Protocol(port>>16) == workload.UDP {
+			protocol = "udp"
+		}
+		return fmt.Sprintf("host port %d/%s taken", uint16(port), protocol)
+	}
+	return "host port taken"
+}
+
+// Tally counts cells by blocker.
+type Tally [blockerCount]int32
+
+var tallyPhrases = [blockerCount]string{
+	HasReplica:        "already running a replica",
+	HasRival:          "running a workload that it avoids",
+	LacksCPU:          "short of cpu",
+	LacksMemory:       "short of memory",
+	LacksDisk:         "short of disk",
+	LacksSlot:         "without a free instance slot",
+	PortTaken:         "with the host port taken",
+	Denied:            "whose host refused the workload",
+	Closed:            "leaving or drained",
+	Forbidden:         "whose policy forbids the runtime",
+	LacksRuntime:      "without the runtime",
+	WrongArchitecture: "with a different architecture",
+	WrongLabels:       "not matching the constraints",
+	LacksDirectory:    "without the host directory",
+	Degraded:          "with a full store",
+}
+
+// String lists the counts, for example "2 short of memory, 1 leaving or drained".
+func (t *Tally) String() string {
+	text := ""
+	for b := Nothing + 1; b < blockerCount; b++ {
+		if t[b] > 0 {
+			text += fmt.Sprintf(", %d %s", t[b], tallyPhrases[b])
 		}
 	}
-	return found != constraint.Negate
-}
-
-// sameOffer reports whether two versions of a cell are eligible for the same workloads.
-func sameOffer(a, b *Cell) bool {
-	return a.Flags == b.Flags && a.NoNew == b.NoNew && a.Damped == b.Damped && a.Arch == b.Arch &&
-		slices.Equal(a.Labels, b.Labels) && a.Capacity.HostDirectories == b.Capacity.HostDirectories
-}
-
-func constraintText(constraint *workload.Constraint) string {
-	var b strings.Builder
-	b.WriteString(constraint.Label)
-	if constraint.Negate {
-		b.WriteByte('!')
+	if text == "" {
+		return "no cell is healthy"
 	}
-	b.WriteString("=")
-	b.WriteString(constraint.Value)
-	return b.String()
-}
-
-// Suits reports whether the cell has the runtime, architecture, labels and host directories that a spec needs.
-func Suits(cell *Cell, spec *workload.Spec) bool {
-	c := class{runtime: spec.Runtime, architecture: spec.Architecture, constraints: spec.Constraints,
-		directories: spec.HostDirectories()}
-	b := c.refusal(cell)
-	return b == blockNothing || b == blockNoNew || b == blockHeldBack
+	return text[len(", "):]
 }

@@ -17,11 +17,16 @@ import (
 // scoreSize is the length of the hashed message.
 const scoreSize = 18
 
-// sipState is SipHash after the block with the key hash.
-type sipState struct{ v0, v1, v2, v3 uint64 }
+// Ranking orders the cells for one workload. It is the state of SipHash after the block with the key hash.
+type Ranking struct{ v0, v1, v2, v3 uint64 }
 
-// absorbKey hashes the first block.
-func absorbKey(k0, k1, keyHash uint64) sipState {
+// Score returns the weight of a cell for one replica. The greatest wins.
+func (s Ranking) Score(cell wire.CellID, index uint16) uint64 {
+	return s.finish(cellBlock(cell), indexBlock(index))
+}
+
+// NewRanking returns a workload's ranking under the cluster's hash key.
+func NewRanking(k0, k1, keyHash uint64) Ranking {
 	v0 := k0 ^ 0x736f6d6570736575
 	v1 := k1 ^ 0x646f72616e646f6d
 	v2 := k0 ^ 0x6c7967656e657261
@@ -30,7 +35,7 @@ func absorbKey(k0, k1, keyHash uint64) sipState {
 	v3 ^= m
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
-	return sipState{v0 ^ m, v1, v2, v3}
+	return Ranking{v0 ^ m, v1, v2, v3}
 }
 
 // cellBlock returns the second block: the cell ID as SipHash reads it.
@@ -42,7 +47,7 @@ func indexBlock(index uint16) uint64 {
 }
 
 // finish hashes the two remaining blocks.
-func (s sipState) finish(cell, index uint64) uint64 {
+func (s Ranking) finish(cell, index uint64) uint64 {
 	v0, v1, v2, v3 := s.v0, s.v1, s.v2, s.v3^cell
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
@@ -57,14 +62,6 @@ func (s sipState) finish(cell, index uint64) uint64 {
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
 	v0, v1, v2, v3 = sipRound(v0, v1, v2, v3)
 	return v0 ^ v1 ^ v2 ^ v3
-}
-
-// finishAll appends the scores of many cells for one index.
-func (s sipState) finishAll(dst, cells []uint64, index uint64) []uint64 {
-	for _, cell := range cells {
-		dst = append(dst, s.finish(cell, index))
-	}
-	return dst
 }
 
 // sipRound is small enough for the compiler to inline.

@@ -31,7 +31,7 @@ func TestGoldenVectors(t *testing.T) {
 		{0xfedcba9876543210, 0x0123456789abcdef, 0, 0x34c8b085ea50cc73},
 		{0xffffffffffffffff, 0xfffffffffffffffe, 0xffff, 0xa5034148eeedde0b},
 	} {
-		if got := NewPlanner(testKey0, testKey1).Score(v.key, v.cell, v.index); got != v.score {
+		if got := NewRanking(testKey0, testKey1, v.key).Score(v.cell, v.index); got != v.score {
 			t.Errorf("score(%x, %s, %d) = %x, want %x", v.key, v.cell, v.index, got, v.score)
 		}
 	}
@@ -48,14 +48,14 @@ func TestScoreIsSipHashOfTheConcatenation(t *testing.T) {
 		binary.BigEndian.PutUint64(raw[8:], cell)
 		binary.BigEndian.PutUint16(raw[16:], index)
 		want := siphash.Hash(k0, k1, raw[:])
-		if got := NewPlanner(k0, k1).Score(key, wire.CellID(cell), index); got != want {
+		if got := NewRanking(k0, k1, key).Score(wire.CellID(cell), index); got != want {
 			t.Fatalf("score %x, want %x", got, want)
 		}
 	})
 }
 
 func BenchmarkScore(b *testing.B) {
-	s, sum := absorbKey(testKey0, testKey1, 77), uint64(0)
+	s, sum := NewRanking(testKey0, testKey1, 77), uint64(0)
 	last := indexBlock(0)
 	for i := 0; b.Loop(); i++ {
 		sum += s.finish(uint64(i), last)

@@ -165,6 +165,9 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 	if errors.As(err, &refused) {
 		return lease, backend.Denial{Err: refused}
 	}
+	if errors.Is(err, podnet.ErrFull) { // another cell may have an address
+		return lease, backend.Denial{Err: err}
+	}
 	if err != nil {
 		return lease, fmt.Errorf("prepare the network: %w", err)
 	}

@@ -1,0 +1,15 @@
+package controller
+
+import (
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/workload"
+)
+
+// Endpoint is an instance that has been started, as the workload controller presents it to those that route traffic.
+type Endpoint struct {
+	schema.EndpointInstance
+	Cell wire.CellID
+	// Spec is the revision that the instance runs, or nil if that is unknown.
+	Spec *workload.Spec
+}

@@ -1,0 +1,228 @@
+package sim
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
+)
+
+// faultsEndWithin is how long after the last fault has begun all are over, except those that last for good.
+const faultsEndWithin = 5 * time.Minute
+
+// awaitProgress lets the faults run out and checks the cluster as it is then, before anything is repaired. It reports
+// whether the run may go on.
+func (w *World) awaitProgress() bool {
+	if w.Run(min(max(w.faultsEnd-w.now, 0), faultsEndWithin)) != nil {
+		return false
+	}
+	w.Tracef("* the faults have ended")
+	var agreed time.Duration // for how long the survivors have been one cluster
+	for begin := w.now; w.now-begin < 2*workloadsWithin; {
+		const poll = 2 * time.Second
+		if w.survivorsAgree() {
+			failing, err := w.unrepaired()
+			if agreed += poll; err != nil && agreed >= workloadsWithin {
+				w.fail(failing.Name, "no progress without a repair: %w; %s", err, w.describe())
+			}
+			if err == nil || w.Failure != nil {
+				return w.Failure == nil
+			}
+		} else if agreed == 0 && w.now-begin > stateWithin {
+			break
+		}
+		if w.Run(poll) != nil {
+			return false
+		}
+	}
+	// Only an operator can reunite cells that have forgotten each other, or that were reachable only through a dead one.
+	return w.exempt(true, "PROGRESS, the survivors are not one cluster")
+}
+
+func (w *World) unrepaired() (*Checker, error) {
+	for _, check := range w.checks {
+		if check.Unrepaired == nil {
+			continue
+		}
+		if err := check.Unrepaired(w); err != nil {
+			return check, err
+		}
+	}
+	return nil, nil
+}
+
+// survivorsAgree reports whether the machines that are up form one working cluster with equal state.
+func (w *World) survivorsAgree() bool {
+	survivors := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() && len(n.host.instances) == 0 })
+	return len(survivors) > 0 && !slices.ContainsFunc(survivors, func(n *Node) bool {
+		return !n.Up() || n.paused || n.host.away || n.cell.ClusterID() != w.cluster || n.cell.AliveCount() != len(survivors) ||
+			!n.cell.MayStart() || n.cell.Store().Root() != survivors[0].cell.Store().Root()
+	})
+}
+
+// progress remembers with which revision each replica has served.
+type progress struct {
+	served  map[slotName]*workload.Spec
+	written map[string][]*workload.Spec // by key
+}
+
+// checkProgress verifies that the cluster uses what is left of it. Every replica whose revision works and fits serves,
+// while machines stay dead and bad updates stay applied.
+func checkProgress() *Checker {
+	p := &progress{served: map[slotName]*workload.Spec{}, written: map[string][]*workload.Spec{}}
+	return &Checker{
+		Name: "PROGRESS", Every: 5 * time.Second, Periodic: p.observe, Action: p.act, Write: p.write, Unrepaired: p.check,
+		Begin: func(*World) { clear(p.served) },
+		Lost:  func(*World, *Node) { clear(p.served) },
+	}
+}
+
+// observe notes the replicas that all cells know to be serving.
+func (p *progress) observe(w *World) error {
+	if w.forgot {
+		clear(p.served) // the records of a forgotten cell are deleted
+		return nil
+	}
+	if !w.survivorsAgree() {
+		return nil
+	}
+	for _, one := range w.firstUp().wanted() {
+		all := w.instancesOf(one.hash)
+		for _, i := range all {
+			rival := func(other *instance) bool {
+				return other != i && other.id.Slot == i.id.Slot && !works(other.runs.Image)
+			}
+			desired := !one.frozen && !one.spec.EveryCell && i.id.Slot < one.spec.Replicas
+			if desired && i.state == reconcile.Ready && w.now-i.started > noticeWithin && !slices.ContainsFunc(all, rival) {
+				p.served[slotName{i.key, i.id.Slot}] = i.runs
+			}
+		}
+	}
+	return nil
+}
+
+// act forgets a replica's revision when another one may take over.
+func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
+	name := slotName{action.Key, action.ID.Slot}
+	served := p.served[name]
+	spec, err := workload.Decode(action.Spec)
+	if served == nil || err != nil || action.ID.Digest == served.InstanceDigest() {
+		return nil
+	}
+	inPlace := action.Kind == reconcile.Prepare && n.plans(action.Key, action.ID.Slot)
+	if inPlace || action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful) {
+		delete(p.served, name)
+	}
+	return nil
+}
+
+// write forgets the replicas that an operator removes.
+func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
+	if !schema.IsWorkload(record.Name) {
+		return nil
+	}
+	key := string(record.Name)
+	_, value, _, _ := wire.NextEntry(record.Entries)
+	spec, err := workload.Decode(value)
+	if err == nil {
+		p.written[key] = append(p.written[key], spec)
+	}
+	for name := range p.served {
+		if name.key == key && (err != nil || spec.EveryCell || name.slot >= spec.Replicas) {
+			delete(p.served, name)
+		}
+	}
+	return nil
+}
+
+func (p *progress) check(w *World) error {
+	for _, one := range w.firstUp().wanted() {
+		if one.frozen || one.spec.Restart != workload.RestartAlways {
+			continue
+		}
+		for slot := range one.spec.Replicas {
+			if err := p.checkReplica(w, &one, slot); err != nil {
+				return err
+			}
+		}
+		// A replica that is tied to a dead machine may hold up the update of the others.
+		if tied := len(one.spec.Volumes) > 0 || one.spec.NoFailover; !w.exempt(tied, "PROGRESS, tied to a cell") {
+			if err := w.placedKey(&one); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkReplica verifies that a replica which has served still does, if a machine could run its revision.
+func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
+	spec := p.served[slotName{one.key, slot}]
+	if spec == nil || len(spec.Volumes) > 0 || spec.Restart != workload.RestartAlways || one.spec.NoFailover {
+		return nil
+	}
+	w.examined("PROGRESS")
+	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
+		return nil
+	}
+	for _, n := range w.nodes {
+		// Constraints are not part of a revision, so any that were written with it may apply.
+		unsuited := slices.ContainsFunc(p.written[one.key], func(other *workload.Spec) bool {
+			ok, _ := n.offers(other)
+			return !ok && other.InstanceDigest() == spec.InstanceDigest()
+		})
+		occupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
+		if !unsuited && !occupied && n.takesWork() && !n.runsRival(one.key, one.spec) && n.room(spec, func(*instance) bool { return true }) == nil {
+			return fmt.Errorf("%s/%d does not serve, although n%d could run %s", one.key, slot, n.Index, spec.Image)
+		}
+	}
+	return nil
+}
+
+// checkRouting verifies that every cell routes to each serving instance, at the port on which its revision listens.
+func checkRouting() *Checker {
+	look := func(w *World) error {
+		if w.options.NetworkRange == "" {
+			return nil
+		}
+		for _, one := range w.firstUp().wanted() {
+			if one.frozen || len(one.spec.Ingress) == 0 {
+				continue
+			}
+			for _, n := range w.nodes {
+				if err := n.routes(&one); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	return &Checker{Name: "ROUTING", Unrepaired: look}
+}
+
+func (n *Node) routes(one *wanted) error {
+	if !n.Up() {
+		return nil
+	}
+	endpoints := n.assembly.Network.RouteEndpoints(schema.WorkloadName(one.key), one.spec, one.spec.Ingress[0])
+	for _, host := range n.world.nodes {
+		for _, i := range host.host.sorted() {
+			if i.key != one.key || i.state != reconcile.Ready || len(i.runs.Ingress) == 0 {
+				continue
+			}
+			n.world.examined("ROUTING")
+			id := fmt.Sprintf("%s-%d-%x", host.ID(), i.id.Slot, i.id.Digest)
+			want := netip.AddrPortFrom(host.bpfd.address(i), i.runs.Ingress[0].Port).String()
+			if !slices.ContainsFunc(endpoints, func(e api.RouteEndpoint) bool { return e.ID == id && e.Address == want }) {
+				return fmt.Errorf("n%d does not route %s to %s on n%d: %+v", n.Index, one.key, want, host.Index, endpoints)
+			}
+		}
+	}
+	return nil
+}

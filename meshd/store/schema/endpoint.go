@@ -1,0 +1,266 @@
+package schema
+
+import (
+	"encoding/binary"
+	"net/netip"
+
+	"colloid.net/meshd/mesh/wire"
+)
+
+// EndpointState is the published state of an instance. docs/design/workloads.md has the transitions.
+type EndpointState uint8
+
+// States of an instance.
+const (
+	EndpointStarting  EndpointState = 1
+	EndpointReady     EndpointState = 2
+	EndpointUnready   EndpointState = 3  // runs, but its health check fails
+	EndpointDraining  EndpointState = 4  // still serves, but has announced its stop
+	EndpointBackoff   EndpointState = 5  // exited and waiting to restart
+	EndpointExited    EndpointState = 6  // exited and will not be restarted
+	EndpointReserved  EndpointState = 7  // holds resources, but has not been started
+	EndpointStopping  EndpointState = 8  // has been told to stop
+	EndpointStopped   EndpointState = 9  // holds nothing, and only remembers its revision
+	EndpointRequested EndpointState = 10 // the host has been told to start it, and has not answered yet
+)
+
+var endpointNames = [...]string{
+	"unknown", "starting", "ready", "unready", "draining", "backoff", "exited", "reserved", "stopping", "stopped",
+	"requested",
+}
+
+// String returns the name used in status output.
+func (s EndpointState) String() string {
+	if int(s) < len(endpointNames) {
+		return endpointNames[s]
+	}
+	return "invalid"
+}
+
+// EndpointInstance is the record of one instance. Only the instance's cell writes it.
+type EndpointInstance struct {
+	Slot   uint16 // replica number
+	Digest uint64 // workload.InstanceDigest of its revision
+	State  EndpointState
+	// Generation orders the revisions of a replica. A successor gets one above the highest seen, and an instance that
+	// restores or moves the replica inherits it.
+	Generation uint32
+	// Since is when the instance was reserved, in Unix seconds. It is raised above that of every record of the replica
+	// known at the time, so a replacement is younger than the original even if clocks differ.
+	Since uint64
+	Holds Resources
+
+	Current  bool // its revision has taken over the replica
+	Proven   bool // its revision has been ready in the replica
+	Replaces bool // reserved, and cannot start until its predecessor has stopped
+	Prepared bool // reserved, and the host has admitted and fetched it
+	Overdue  bool // has missed the deadline for becoming ready
+	Warming  bool // ready, but not yet for min_ready
+	Finished bool // has run to completion
+	Fetching bool // starting, and its image or module is being fetched
+
+	Restarts uint16
+	ExitCode int32 // of an instance that has exited for good; -1 = unknown
+	// Reason optionally explains why the instance exited or is not ready. No decision reads it.
+	Reason string
+	Ports  []uint16 // ports published on the cell's address, in spec order
+	// Pod is the instance's address on the container network, if it has one.
+	Pod netip.Addr
+}
+
+// Exists reports whether the host has the instance.
+func (i *EndpointInstance) Exists() bool {
+	return i.State != EndpointReserved && i.State != EndpointRequested && i.State != EndpointStopped
+}
+
+// Limits of a CellEndpoint. Within them, everything but the reasons fits in one value.
+const (
+	EndpointInstancesMax = 3
+	EndpointPortsMax     = 16
+	EndpointReasonMax    = 120 // bytes
+)
+
+// CellEndpoint is the value of an EndpointKey: the instances of one replica on one cell. They share a key so that peers
+// see an update in place as one change.
+type CellEndpoint struct {
+	Address   netip.Addr
+	Instances []EndpointInstance
+	// Cell is set only under RolloutDone, whose key does not name the cell.
+	Cell wire.CellID
+}
+
+const (
+	tagAddress  = 2
+	tagInstance = 3
+	tagCell     = 4
+	tagWhy      = 5 // index of an instance, and its reason
+
+	endpointSingle tags = 1<<tagAddress | 1<<tagCell
+
+	instanceHeadSize = 42
+)
+
+func (i *EndpointInstance) flags() [8]*bool {
+	return [...]*bool{&i.Current, &i.Proven, &i.Replaces, &i.Prepared, &i.Overdue, &i.Warming, &i.Finished, &i.Fetching}
+}
+
+// AppendCellEndpoint appends the encoding of e to dst. It omits instances and ports beyond the limits, and shortens
+// reasons to fit. It panics on an unspecified or multicast address.
+func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
+	start := len(dst)
+	dst = append(dst, valueVersion)
+	if e.Address.IsValid() {
+		if !answerable(e.Address) {
+			panic("state: invalid endpoint address " + e.Address.String())
+		}
+		raw := e.Address.As16()
+		dst = appendTLV(dst, tagAddress, raw[:])
+	}
+	instances := e.Instances[:min(len(e.Instances), EndpointInstancesMax)]
+	for i := range instances {
+		var field [tlvLengthMax]byte
+		dst = appendTLV(dst, tagInstance, appendInstance(field[:0], &instances[i]))
+	}
+	if e.Cell != 0 {
+		dst = appendTLV64(dst, tagCell, uint64(e.Cell))
+	}
+	for i := range instances {
+		const overhead = 3 // tag, length and index
+		room := min(EndpointReasonMax, wire.ValueMax-(len(dst)-start)-overhead)
+		if reason := instances[i].Reason; reason != "" && room > 0 {
+			dst = appendTLV(dst, tagWhy, append([]byte{byte(i)}, Printable(reason, room)...))
+		}
+	}
+	return dst
+}
+
+// appendInstance encodes the fixed fields, followed by three lists that each begin with their size in bytes: the pod
+// address, the published ports and the reserved ports.
+func appendInstance(dst []byte, i *EndpointInstance) []byte {
+	var flags byte
+	for bit, set := range i.flags() {
+		if *set {
+			flags |= 1 << bit
+		}
+	}
+	dst = binary.BigEndian.AppendUint16(dst, i.Slot)
+	dst = binary.BigEndian.AppendUint64(dst, i.Digest)
+	dst = append(dst, byte(i.State), flags)
+	dst = binary.BigEndian.AppendUint16(dst, i.Restarts)
+	dst = binary.BigEndian.AppendUint64(dst, i.Since)
+	for _, v := range [...]uint32{uint32(i.ExitCode), i.Generation, i.Holds.CPUMillicores, i.Holds.MemoryMiB, i.Holds.DiskMiB} {
+		dst = binary.BigEndian.AppendUint32(dst, v)
+	}
+	var pod []byte
+	if i.Pod.IsValid() && answerable(i.Pod) {
+		pod = i.Pod.Unmap().AsSlice()
+	}
+	dst = append(append(dst, byte(len(pod))), pod...)
+
+	ports := i.Ports[:min(len(i.Ports), EndpointPortsMax)]
+	dst = append(dst, byte(2*len(ports)))
+	for _, port := range ports {
+		dst = binary.BigEndian.AppendUint16(dst, port)
+	}
+	held := i.Holds.Ports[:min(len(i.Holds.Ports), EndpointPortsMax)]
+	dst = append(dst, byte(3*len(held)))
+	for _, port := range held {
+		dst = append(dst, byte(port>>16), byte(port>>8), byte(port))
+	}
+	return dst
+}
+
+// ParseCellEndpoint is the inverse of AppendCellEndpoint.
+func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
+	var e CellEndpoint
+	err := eachTLV(value, endpointSingle, func(tag byte, field []byte) error {
+		switch tag {
+		case tagAddress:
+			if len(field) != 16 {
+				return errTLV
+			}
+			e.Address = netip.AddrFrom16([16]byte(field)).Unmap()
+			if !answerable(e.Address) {
+				return errTLV
+			}
+		case tagInstance:
+			return e.addInstance(field)
+		case tagCell:
+			cell, err := uint64Of(field)
+			e.Cell = wire.CellID(cell)
+			return err
+		case tagWhy:
+			return e.addReason(field)
+		}
+		return nil
+	})
+	if err != nil {
+		return CellEndpoint{}, err
+	}
+	return e, nil
+}
+
+// answerable reports whether a is a valid endpoint address. Loopback is allowed for single-machine clusters.
+func answerable(a netip.Addr) bool { return !a.Unmap().IsUnspecified() && !a.Unmap().IsMulticast() }
+
+func (e *CellEndpoint) addInstance(field []byte) error {
+	if len(field) < instanceHeadSize || len(e.Instances) == EndpointInstancesMax {
+		return errTLV
+	}
+	word := func(at int) uint32 { return binary.BigEndian.Uint32(field[at:]) }
+	i := EndpointInstance{
+		Slot:       binary.BigEndian.Uint16(field),
+		Digest:     binary.BigEndian.Uint64(field[2:]),
+		State:      EndpointState(field[10]),
+		Restarts:   binary.BigEndian.Uint16(field[12:]),
+		Since:      binary.BigEndian.Uint64(field[14:]),
+		ExitCode:   int32(word(22)),
+		Generation: word(26),
+		Holds:      Resources{CPUMillicores: word(30), MemoryMiB: word(34), DiskMiB: word(38)},
+	}
+	for bit, set := range i.flags() {
+		*set = field[11]&(1<<bit) != 0
+	}
+	if err := i.parseLists(field[instanceHeadSize:]); err != nil {
+		return err
+	}
+	e.Instances = append(e.Instances, i)
+	return nil
+}
+
+func (i *EndpointInstance) parseLists(rest []byte) error {
+	var lists [3][]byte
+	for n, unit := range [...]int{1, 2, 3} {
+		if len(rest) == 0 {
+			return errTLV
+		}
+		size := int(rest[0])
+		if len(rest) <= size || size%unit != 0 || size > unit*EndpointPortsMax {
+			return errTLV
+		}
+		lists[n], rest = rest[1:1+size], rest[1+size:]
+	}
+	if len(lists[0]) > 0 {
+		pod, ok := netip.AddrFromSlice(lists[0])
+		if !ok || !answerable(pod) {
+			return errTLV
+		}
+		i.Pod = pod.Unmap()
+	}
+	for raw := lists[1]; len(raw) > 0; raw = raw[2:] {
+		i.Ports = append(i.Ports, binary.BigEndian.Uint16(raw))
+	}
+	for raw := lists[2]; len(raw) > 0; raw = raw[3:] {
+		i.Holds.Ports = append(i.Holds.Ports, uint32(raw[0])<<16|uint32(binary.BigEndian.Uint16(raw[1:])))
+	}
+	return nil
+}
+
+// addReason sets the reason of an already decoded instance.
+func (e *CellEndpoint) addReason(field []byte) (err error) {
+	if len(field) < 2 || len(field) > 1+EndpointReasonMax || int(field[0]) >= len(e.Instances) {
+		return errTLV
+	}
+	e.Instances[field[0]].Reason, err = textOf(field[1:])
+	return err
+}

@@ -1,0 +1,185 @@
+package workloads
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
+)
+
+// snapshotDistrust is how long a cell that booted without reaching a peer keeps ignoring the readiness of remote
+// instances once it is active. The failure detector needs this time to correct the snapshot.
+const snapshotDistrust = 20 * time.Second
+
+// cells is the controller's view of the members, with their ledgers.
+type cells struct {
+	o       *Orchestrator
+	byID    map[wire.CellID]*cellView
+	cluster decide.Cluster
+	mode    mode
+	stale   bool          // a member may have changed
+	due     clock.Instant // when a member changes without an event
+	// freed and filled are set if a ledger has shrunk or grown since the seeking workloads were last checked.
+	freed, filled bool
+
+	distrustUntil clock.Instant // see snapshotDistrust
+}
+
+type cellView struct {
+	placement.Cell
+	workloads map[*workloadView]int // number of records
+	instances int
+}
+
+func (c *cellView) sortedWorkloads() []*workloadView {
+	return slices.SortedFunc(maps.Keys(c.workloads), compareKeys)
+}
+
+// mode is the state of the local cell on which every decision depends.
+type mode struct {
+	booting, authoritative, mayStart bool
+	acts                             bool // runnerd takes commands, and its instances are known
+	stopsAll                         bool
+}
+
+func (o *Orchestrator) mode() mode {
+	self := o.host.Self()
+	return mode{
+		booting: self.Booting, authoritative: self.Authoritative, mayStart: self.MayStart,
+		acts:     o.runner.works() && o.runner.listed,
+		stopsAll: o.evacuation.stop || self.Revoked || o.host.Authority().Stopped(),
+	}
+}
+
+func (o *Orchestrator) resetCells() {
+	o.cells = cells{o: o, byID: make(map[wire.CellID]*cellView), due: clock.Never}
+	o.cells.cluster = decide.Cluster{Self: o.self, Cell: func(id wire.CellID) *placement.Cell { return &o.cell(id).Cell }}
+	o.cells.cluster.K0, o.cells.cluster.K1 = o.host.HashKey()
+	o.ClusterChanged()
+}
+
+// cell returns the view of a cell. One that is not a member is down.
+func (o *Orchestrator) cell(id wire.CellID) *cellView {
+	c := o.cells.byID[id]
+	if c == nil {
+		c = &cellView{Cell: placement.Cell{ID: id}, workloads: make(map[*workloadView]int)}
+		o.cells.byID[id] = c
+	}
+	return c
+}
+
+func (cs *cells) sweepCells() {
+	for id, c := range cs.byID {
+		if _, known := cs.o.host.Member(id); !known && len(c.workloads) == 0 && !c.Live() {
+			delete(cs.byID, id)
+		}
+	}
+}
+
+// refreshCells takes in the changes of members and ledgers, and queues the workloads that they affect.
+func (cs *cells) refreshCells() {
+	c := &cs.o.cells
+	if c.stale || cs.o.mode() != c.mode {
+		cs.refreshMembers()
+		c.freed = true // signatures and a freeze may have changed too
+	}
+	if c.freed && len(cs.o.views.groups) > 0 {
+		cs.o.generation++
+	}
+	if c.freed || c.filled {
+		for view := range cs.o.views.seeking {
+			if view.place.index == 0 && (c.freed || slices.ContainsFunc(view.plan.Claims, cs.isVoid)) {
+				cs.o.queue.enqueue(view)
+			}
+		}
+	}
+	c.freed, c.filled = false, false
+}
+
+// isVoid reports whether the cell that was expected to reserve an instance may have given the room to another.
+func (cs *cells) isVoid(claim decide.Claim) bool {
+	return cs.o.cell(claim.Cell).Lacks(claim.Needs) != placement.Nothing
+}
+
+func (cs *cells) refreshMembers() {
+	c, self, now := &cs.o.cells, cs.o.host.Self(), cs.o.host.Now()
+	c.due = cs.o.host.UpdateHolds()
+	c.stale = false
+	switch {
+	case self.Booting && self.MayStart:
+		c.distrustUntil = clock.Never
+	case c.distrustUntil == clock.Never:
+		c.distrustUntil = now.Add(snapshotDistrust)
+	case c.distrustUntil.Reached(now):
+		c.distrustUntil = 0
+	}
+	if c.due = min(c.due, cmp.Or(c.distrustUntil, clock.Never)); self.Isolated {
+		c.due = min(c.due, now.Add(time.Second)) // an isolated cell does not publish its suspicions
+	}
+	if current := cs.o.mode(); current != c.mode {
+		c.mode = current
+		c.cluster.Authoritative, c.cluster.MayStart = current.authoritative, current.mayStart && !current.stopsAll
+		for _, view := range cs.o.views.all {
+			cs.o.queue.enqueue(view)
+		}
+	}
+	before := c.cluster.Live
+	c.cluster.Live = make([]*placement.Cell, 0, len(before))
+	for m := range cs.o.host.Members() {
+		cell := cs.o.cell(m.ID)
+		cs.updateCell(cell, cs.offerOf(m, self), m.Contact.Labels)
+		if cell.Live() {
+			c.cluster.Live = append(c.cluster.Live, &cell.Cell)
+		}
+	}
+	for _, cell := range before {
+		if _, known := cs.o.host.Member(cell.ID); !known {
+			cs.updateCell(cs.o.cell(cell.ID), placement.Offer{}, nil)
+		}
+	}
+}
+
+func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]string) {
+	offer.Zone, _ = placement.Label(labels, placement.LabelZone)
+	if offer == c.Offer && slices.Equal(labels, c.Labels) {
+		return
+	}
+	c.Offer, c.Labels = offer, slices.Clone(labels)
+	for view := range c.workloads {
+		cs.o.queue.enqueue(view)
+	}
+}
+
+func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Offer {
+	remote := m.ID != cs.o.self
+	offer := placement.Offer{
+		Flags: m.Contact.Flags, Arch: m.Contact.Arch, Hostname: m.Contact.Hostname, Capacity: *m.Capacity,
+		Closed: m.Closed, Drained: m.Drained || m.State == schema.Gone, Leaving: m.State == schema.Leaving,
+	}
+	if !remote && cs.o.runner.known {
+		offer.Capacity = cs.o.runner.hello.Capacity // a booting cell has not published it yet
+	}
+	switch {
+	case !m.InService:
+		offer.Presence = placement.Down
+	case remote && self.Booting:
+		// A booting cell knows its peers only from its snapshot. It acts on that only if no peer answers in time.
+		offer.Presence = placement.Unconfirmed
+	case remote && m.State == schema.Suspect:
+		offer.Presence = placement.Suspect
+	default:
+		offer.Presence = placement.Up
+	}
+	up := offer.Presence == placement.Up
+	doubted := remote && (m.Suspected && self.Isolated || cs.distrustUntil != 0)
+	offer.Trusted = up && !doubted && !cs.o.unsupervisedAt(m.ID)
+	offer.Damped = !m.Closed && (!m.Eligible || !up || m.Contact.Flags&schema.FlagUnsupervised != 0)
+	return offer
+}

@@ -1,0 +1,336 @@
+package decide
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+)
+
+// choice is an instance that a cell should reserve.
+type choice struct {
+	cell     *placement.Cell
+	revision *Revision
+	replaces bool // see schema.EndpointInstance.Replaces
+	replica  *replica
+	adds     placement.Amount // to the cell's ledger
+}
+
+// load is what a workload has on one cell.
+type load struct {
+	replicas int        // counted for spreading
+	holders  []*replica // have an instance or a choice there
+	expected placement.Amount
+	choices  []*choice
+}
+
+// spread tracks the replicas of a workload by cell and zone while a pass places them.
+type spread struct {
+	cells map[wire.CellID]*load
+	zones map[string]int
+}
+
+func (s *spread) on(cell wire.CellID) *load {
+	l := s.cells[cell]
+	if l == nil {
+		l = new(load)
+		s.cells[cell] = l
+	}
+	return l
+}
+
+// begin counts the replicas that have been ready. The others are counted in the order of their numbers, so that cells
+// agree on the layout of a new workload whichever of its records they have seen so far.
+func (s *spread) begin(p *pass) {
+	s.cells = make(map[wire.CellID]*load, len(p.replicas))
+	s.zones = make(map[string]int)
+	for _, r := range p.replicas {
+		for _, x := range r.live {
+			l := s.on(x.Cell)
+			l.holders = append(l.holders, r)
+		}
+		if r.finished != nil && !p.Policy.Job && p.isDesired(r.finished.Digest) { // only a job reuses the cell
+			l := s.on(r.finished.Cell)
+			l.holders = append(l.holders, r)
+		}
+		if r.desired && r.proven {
+			s.countExisting(r)
+		}
+	}
+}
+
+func (s *spread) countExisting(r *replica) {
+	if len(r.live) > 0 && r.live[0].penalty < mustLeave {
+		s.count(r, r.live[0].cell)
+	}
+}
+
+// count moves a replica to a cell, or to none if that is nil.
+func (s *spread) count(r *replica, cell *placement.Cell) {
+	if r.counted != nil {
+		s.on(r.counted.ID).replicas--
+		s.zones[r.counted.Zone]--
+	}
+	if r.counted = cell; cell != nil {
+		s.on(cell.ID).replicas++
+		s.zones[cell.Zone]++
+	}
+}
+
+// expect accounts for a choice, which may be nil.
+func (s *spread) expect(r *replica, c *choice) {
+	if c == nil {
+		return
+	}
+	l := s.on(c.cell.ID)
+	l.holders, l.choices = append(l.holders, r), append(l.choices, c)
+	l.expected = l.expected.Plus(c.adds)
+	s.count(r, c.cell)
+}
+
+// cancel undoes expect.
+func (s *spread) cancel(c *choice) {
+	if c == nil {
+		return
+	}
+	l := s.on(c.cell.ID)
+	at := slices.Index(l.holders, c.replica)
+	l.holders = slices.Delete(l.holders, at, at+1)
+	l.choices = slices.DeleteFunc(l.choices, func(other *choice) bool { return other == c })
+	l.expected = l.expected.Minus(c.adds)
+	s.count(c.replica, nil)
+	s.countExisting(c.replica)
+}
+
+// cost orders the cells that could take an instance.
+type cost struct {
+	penalty      int
+	damped       bool
+	inZone, here int // replicas of the workload
+	score        uint64
+}
+
+func (a cost) compare(b cost) int {
+	return cmp.Or(cmp.Compare(a.penalty, b.penalty), trueFirst(!a.damped, !b.damped), cmp.Compare(a.inZone, b.inZone),
+		cmp.Compare(a.here, b.here), cmp.Compare(b.score, a.score))
+}
+
+func (p *pass) costOf(r *replica, revision *Revision, c *placement.Cell) cost {
+	k := cost{penalty: p.failurePenalty(revision, c.ID), damped: c.Damped, score: p.score(r, c.ID)}
+	if l := p.spread.cells[c.ID]; l != nil {
+		k.here = l.replicas
+	}
+	// A cell without a zone is a failure domain of its own.
+	if k.inZone = k.here; c.Zone != "" {
+		k.inZone = p.spread.zones[c.Zone]
+	}
+	return k
+}
+
+// score is the rendezvous weight. Interchangeable replicas share one ranking, and so one failover candidate.
+func (p *pass) score(r *replica, cell wire.CellID) uint64 {
+	if p.Policy.Stateful {
+		return p.ranking.Score(cell, r.slot)
+	}
+	return p.ranking.Score(cell, 0)
+}
+
+// choose applies rule 3. It returns the cell for a new instance of a replica, or nil if none has a penalty below limit.
+func (p *pass) choose(r *replica, revision *Revision, limit int) (chosen *choice) {
+	p.plan.Seeks = true
+	if pin := p.pin(r, revision); pin != 0 {
+		chosen = p.choosePinned(r, revision, p.Cell(pin))
+	} else if chosen = p.chooseOwn(r, revision); chosen == nil {
+		chosen = p.chooseAny(r, revision, limit)
+	}
+	p.spread.expect(r, chosen)
+	return chosen
+}
+
+func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *choice {
+	if !c.Live() {
+		if len(r.live) == 0 {
+			r.waitsFor = c.ID
+		}
+		return nil
+	}
+	chosen, blocker := p.try(r, revision, c)
+	if chosen == nil && p.plan.Shortfall == "" {
+		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, placement.Describe(blocker, c, revision.Spec))
+		if !p.Policy.EveryCell {
+			p.plan.Shortfall = "waiting for the owner of the volume, " + p.plan.Shortfall
+		}
+	}
+	return chosen
+}
+
+// chooseOwn keeps a replica on its cell when the revision changes.
+func (p *pass) chooseOwn(r *replica, revision *Revision) *choice {
+	for _, x := range r.live {
+		if x.penalty < mustLeave && x.Digest != revision.Digest {
+			if chosen, _ := p.try(r, revision, x.cell); chosen != nil {
+				return chosen
+			}
+		}
+	}
+	return nil
+}
+
+func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *choice) {
+	if slices.Contains(p.exhausted, revision) {
+		return nil
+	}
+	existing := r.best(revision.Digest)
+	if existing != nil && existing.MoveTo != 0 && !existing.cell.Emptying() {
+		chosen, _ = p.try(r, revision, p.Cell(existing.MoveTo))
+		return chosen
+	}
+	counted := r.counted
+	p.spread.count(r, nil)
+	var tally placement.Tally
+	var best cost
+	for _, c := range p.Live {
+		k := p.costOf(r, revision, c)
+		if k.penalty >= limit || chosen != nil && k.compare(best) >= 0 {
+			continue
+		}
+		candidate, blocker := p.try(r, revision, c)
+		if tally[blocker]++; candidate != nil {
+			chosen, best = candidate, k
+		}
+	}
+	p.spread.count(r, counted)
+	p.plan.Work += len(p.Live)
+	if chosen == nil && existing == nil {
+		p.exhausted = append(p.exhausted, revision)
+	}
+	if chosen == nil && limit == mustLeave && (p.plan.Shortfall == "" || existing == nil && revision == p.Desired) {
+		p.plan.Shortfall = tally.String()
+	}
+	return chosen
+}
+
+// try returns the choice of a cell for a new instance, or what stands against it.
+func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, placement.Blocker) {
+	if b := p.admits(r, revision, c); b != placement.Nothing {
+		return nil, b
+	}
+	records := 0
+	for _, x := range r.records {
+		if x.Cell != c.ID || x.Archived {
+			continue
+		}
+		if x.Digest != revision.Digest {
+			records++
+		} else if x.State != schema.EndpointStopped {
+			return nil, placement.HasReplica // the host cannot tell two such instances apart
+		}
+	}
+	if records >= schema.EndpointInstancesMax {
+		return nil, placement.HasReplica
+	}
+	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
+	replaces := isSuccessor && p.exclusive()
+	adds, b := p.room(r, &revision.Needs, c, replaces, nil)
+	if b != placement.Nothing && isSuccessor && !replaces && r.has(func(x *member) bool { return x.Cell == c.ID }) {
+		replaces = true
+		adds, b = p.room(r, &revision.Needs, c, replaces, nil)
+	}
+	if b == placement.Nothing && len(revision.Spec.Volumes) > 0 && r.owner == 0 {
+		b = p.admitsCompanions(r, c, adds)
+	}
+	if b != placement.Nothing {
+		return nil, b
+	}
+	return &choice{cell: c, revision: revision, replaces: replaces, replica: r, adds: adds}, placement.Nothing
+}
+
+// admits checks everything about a cell except its room.
+func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placement.Blocker {
+	if b := placement.Refusal(c, revision.Spec); b != placement.Nothing {
+		return b
+	}
+	pinned := p.pin(r, revision) == c.ID
+	resident := r.has(func(x *member) bool { return x.Cell == c.ID })
+	switch {
+	case !pinned && (!c.Live() || c.Emptying() || c.Closed && !resident):
+		return placement.Closed
+	case slices.Contains(revision.Denied, c.ID):
+		return placement.Denied
+	case p.Rivals[c.ID] && (!pinned || p.Policy.EveryCell):
+		return placement.HasRival
+	case pinned || revision.Spec.Oversubscribe:
+		return placement.Nothing
+	}
+	if l := p.spread.cells[c.ID]; l != nil {
+		// Of several replicas on a cell, the lowest may stay.
+		if slices.ContainsFunc(l.holders, func(other *replica) bool { return other != r && (!resident || other.id < r.id) }) {
+			return placement.HasReplica
+		}
+	}
+	return placement.Nothing
+}
+
+// room checks a cell's ledger for an instance of a replica, and returns what the instance would add to it. If the
+// instance has a record already, that is given as self.
+func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPlace bool, self *member) (placement.Amount, placement.Blocker) {
+	var held, others, running placement.Footprint
+	for _, x := range r.live {
+		if x.Cell != c.ID {
+			continue
+		}
+		held.Add(&x.EndpointInstance)
+		if x != self {
+			others.Add(&x.EndpointInstance)
+		}
+		if x != self && !x.Replaces {
+			running.Add(&x.EndpointInstance)
+		}
+	}
+	others.Reserve(needs, inPlace)
+	adds := others.Amount().Minus(held.Amount())
+	if p.without == ruleResources {
+		return adds, placement.Nothing
+	}
+	total := c.Ledger.Plus(adds)
+	var choices []*choice
+	if l := p.spread.cells[c.ID]; l != nil && self == nil {
+		total, choices = total.Plus(l.expected), l.choices
+	}
+	if b := total.Exceeds(&c.Capacity, needs); b != placement.Nothing {
+		return adds, b
+	}
+	for _, port := range needs.Ports {
+		holders := c.Ledger.PortHolders(port)
+		if held.HasPort(port) && (inPlace || !running.HasPort(port)) {
+			holders--
+		}
+		expected := slices.ContainsFunc(choices, func(other *choice) bool { return slices.Contains(other.revision.Needs.Ports, port) })
+		if holders > 0 || expected {
+			return adds, placement.PortTaken
+		}
+	}
+	return adds, placement.Nothing
+}
+
+// admitsCompanions checks that a cell can also run the other workloads that will share a replica's new volumes.
+func (p *pass) admitsCompanions(r *replica, c *placement.Cell, adds placement.Amount) placement.Blocker {
+	total := c.Ledger.Plus(adds)
+	for _, other := range p.Companions {
+		if r.slot >= other.Spec.Replicas {
+			continue
+		}
+		if slices.Contains(other.Denied, c.ID) {
+			return placement.Denied
+		}
+		total = total.Plus(placement.AmountOf(&other.Needs))
+		b := cmp.Or(placement.Refusal(c, other.Spec), c.Lacks(&other.Needs), total.Exceeds(&c.Capacity, &other.Needs))
+		if b != placement.Nothing {
+			return b
+		}
+	}
+	return placement.Nothing
+}

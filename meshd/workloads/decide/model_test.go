@@ -1,0 +1,451 @@
+package decide
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/workload"
+)
+
+// This file models a cluster around Decide: three cells with their own views, hosts, gossip and an operator. A state is
+// a small comparable value, so that search_test.go can visit all of them.
+
+const (
+	cells     = 3
+	slots     = 3
+	revisions = 3
+	capacity  = 4 // units of memory per cell
+	// counterMax bounds generations and ages, which cells with outdated views can raise for as long as gossip is delayed.
+	counterMax = 5
+)
+
+// setup is the fixed part of a model.
+type setup struct {
+	name     string
+	policy   workload.Spec
+	replicas uint8
+	size     [revisions]uint32
+	broken   [revisions]bool // never becomes ready
+	port     bool
+	volumes  bool
+}
+
+// entry is a compact instance record. The zero value is no record.
+type entry struct {
+	state                                         schema.EndpointState
+	generation, since                             uint8
+	current, proven, replaces, prepared, finished bool
+}
+
+func (e entry) running() bool {
+	return e.state != 0 && e.state != schema.EndpointReserved && e.state != schema.EndpointStopped && !e.finished
+}
+
+func (e entry) serving() bool {
+	return e.state == schema.EndpointReady || e.state == schema.EndpointDraining
+}
+
+// published is what one cell writes.
+type published struct {
+	records [slots][revisions]entry
+	other   uint8 // memory that other workloads hold
+}
+
+// facts is the replicated state that no single cell owns.
+type facts struct {
+	revision, replicas uint8
+	conflict           bool
+	drained, dead      [cells]bool
+	isolated           uint8        // the cell, plus one, that a partition cuts off
+	owner              [slots]uint8 // the cell, plus one, that has the volume
+	sealed             [slots]bool  // the volume is about to move
+}
+
+// knowledge is the input of one cell's decision.
+type knowledge struct {
+	facts
+	cells [cells]published // the cell's own entry is the truth
+}
+
+type state struct {
+	truth facts
+	views [cells]knowledge
+	// down marks the replicas that a cell has stopped on purpose, until they serve again.
+	down                [slots]bool
+	events              uint8
+	faulted, wasDivided bool
+}
+
+func (s *state) own(c int) *published { return &s.views[c].cells[c] }
+
+func (f *facts) connected(a, b int) bool {
+	return !f.dead[a] && !f.dead[b] && (a == b || int(f.isolated) != a+1 && int(f.isolated) != b+1)
+}
+
+func idOf(c int) wire.CellID { return wire.CellID(c + 1) }
+
+// model runs Decide on the states of one setup.
+type model struct {
+	*setup
+	without   rule
+	revisions [revisions]*Revision
+	decisions map[question][]Step
+	reasons   map[Reason]int
+	// broadcast makes a cell's records reach both peers at the same time, which leaves far fewer states.
+	broadcast bool
+	tracing   bool // moves name their cell
+}
+
+// question is everything on which a decision depends.
+type question struct {
+	knowledge
+	self                     uint8
+	announced, gated, fenced [slots]bool
+}
+
+func newModel(k *setup, without rule) *model {
+	m := &model{setup: k, without: without, decisions: map[question][]Step{}, reasons: map[Reason]int{}}
+	for i := range m.revisions {
+		spec := k.policy
+		spec.Runtime, spec.MemoryMiB = workload.RuntimeProcess, k.size[i]
+		if k.port {
+			spec.Ports = []workload.Port{{Host: 80, Container: 80}}
+		}
+		if k.volumes {
+			spec.Volumes = []workload.Volume{{Name: "data"}}
+		}
+		m.revisions[i] = &Revision{Digest: uint64(i + 1), Spec: &spec, Needs: schema.ResourcesOf(&spec)}
+	}
+	return m
+}
+
+func (m *model) expand(e entry, slot, revision int) schema.EndpointInstance {
+	return schema.EndpointInstance{
+		Slot: uint16(slot), Digest: uint64(revision + 1), State: e.state, Generation: uint32(e.generation), Since: uint64(e.since),
+		Holds: m.revisions[revision].Needs, Current: e.current, Proven: e.proven, Replaces: e.replaces, Prepared: e.prepared,
+		Finished: e.finished, Overdue: m.broken[revision] && e.state == schema.EndpointStarting,
+	}
+}
+
+func compact(i *schema.EndpointInstance) entry {
+	return entry{i.State, uint8(i.Generation), uint8(i.Since), i.Current, i.Proven, i.Replaces, i.Prepared, i.Finished}
+}
+
+// change applies a function of the production code to an entry.
+func (m *model) change(e *entry, f func(*schema.EndpointInstance)) {
+	record := m.expand(*e, 0, 0)
+	f(&record)
+	*e = compact(&record)
+}
+
+// ask returns the question that a cell faces. An announcement has had time to spread once every cell that this one can
+// reach has received it, and has learned of the latest command or fault. A volume's gate follows the truth, because a lease backs it.
+func (m *model) ask(s *state, c int) question {
+	q := question{knowledge: s.views[c], self: uint8(c)}
+	for slot := range slots {
+		q.announced[slot] = true
+		for peer := range cells {
+			if s.truth.connected(c, peer) && (s.views[peer].cells[c].records[slot] != s.own(c).records[slot] || s.views[peer].facts != s.truth) {
+				q.announced[slot] = false
+			}
+		}
+		q.gated[slot] = m.volumes && (int(s.truth.owner[slot]) != c+1 || s.truth.sealed[slot])
+		q.fenced[slot] = q.gated[slot]
+	}
+	return q
+}
+
+func (m *model) answer(q *question) []Step {
+	if steps, known := m.decisions[*q]; known {
+		return steps
+	}
+	self := int(q.self)
+	all := make([]placement.Cell, cells)
+	cluster := &Cluster{
+		Self: idOf(self), Authoritative: true, MayStart: true, without: m.without,
+		Cell: func(id wire.CellID) *placement.Cell { return &all[id-1] },
+	}
+	w := &Workload{Hash: 1, Policy: m.revisions[q.revision].Spec, Replicas: int(q.replicas), Revisions: m.revisions[:], Frozen: q.conflict}
+	if !q.conflict {
+		w.Desired = m.revisions[q.revision]
+	}
+	if m.volumes {
+		w.Owner = func(slot uint16) (wire.CellID, bool) { return wire.CellID(q.owner[slot]), true }
+	}
+	for c := range all {
+		all[c] = placement.Cell{ID: idOf(c), Offer: placement.Offer{
+			Flags: schema.FlagProcess, Capacity: schema.CellCapacity{MemoryMiB: capacity}, Closed: q.drained[c], Drained: q.drained[c],
+		}}
+		if q.connected(self, c) {
+			all[c].Presence, all[c].Trusted = placement.Up, true
+			cluster.Live = append(cluster.Live, &all[c])
+		}
+		all[c].Ledger.Memory = int64(q.cells[c].other)
+		m.addRecords(q, w, c, &all[c].Ledger)
+	}
+	steps := Decide(cluster, w).Steps
+	m.decisions[*q] = steps
+	for _, step := range steps {
+		m.reasons[step.Reason]++
+	}
+	return steps
+}
+
+func (m *model) addRecords(q *question, w *Workload, c int, ledger *placement.Ledger) {
+	for slot := range slots {
+		var footprint placement.Footprint
+		for revision, e := range q.cells[c].records[slot] {
+			if e.state == 0 {
+				continue
+			}
+			x := Instance{EndpointInstance: m.expand(e, slot, revision), Cell: idOf(c)}
+			if c == int(q.self) {
+				x.Announced, x.Gated, x.Fenced = q.announced[slot], q.gated[slot], q.fenced[slot]
+			}
+			footprint.Add(&x.EndpointInstance)
+			w.Instances = append(w.Instances, x)
+		}
+		ledger.Add(&footprint)
+	}
+}
+
+// decide lets a cell take steps until it has none left, as the controller does. It returns a violation or "".
+func (m *model) decide(s *state, c int) (violation string) {
+	for range 10 {
+		q, changed := m.ask(s, c), false
+		for _, step := range m.answer(&q) {
+			if step.Action == Prepare {
+				continue
+			}
+			changed = true
+			slot := int(step.Record.Slot)
+			e := &s.own(c).records[slot][step.Record.Digest-1]
+			wasServing := e.serving()
+			if *e = compact(&step.Record); step.Action == Forget {
+				*e = entry{}
+			}
+			if step.Action == Stop && q.conflict && step.Reason != Duplicate && step.Reason != Fenced {
+				return "an instance is stopped during a conflict"
+			}
+			// A move of a volume stops its replica too, but that is the volume controller's decision.
+			if wasServing && !e.serving() && step.Reason != Fenced && step.Reason != ScaledDown && !s.serves(slot) {
+				s.down[slot] = true
+			}
+		}
+		if !changed {
+			return ""
+		}
+	}
+	return "a cell keeps changing its mind without any input"
+}
+
+// count returns the number of a replica's instances on living cells that satisfy f.
+func (s *state) count(slot int, f func(e entry, revision int) bool) (n int) {
+	for c := range cells {
+		for revision, e := range s.own(c).records[slot] {
+			if !s.truth.dead[c] && e.state != 0 && f(e, revision) {
+				n++
+			}
+		}
+	}
+	return n
+}
+
+func (s *state) serves(slot int) bool {
+	return s.count(slot, func(e entry, _ int) bool { return e.serving() }) > 0
+}
+
+func (m *model) used(s *state, c int, f func(entry) bool) (memory uint32, instances int) {
+	memory = uint32(s.own(c).other)
+	for slot := range slots {
+		for revision, e := range s.own(c).records[slot] {
+			if f(e) {
+				memory += m.size[revision]
+				instances++
+			}
+		}
+	}
+	return memory, instances
+}
+
+// everyCell as a decider means that all living cells decide, each from its own view.
+const everyCell = cells
+
+// A visitor receives a change of state, after which the named cell decides. That is -1 if none does.
+type visitor func(what string, next state, decider int)
+
+// progress visits what can happen without a fault or an operator: deliveries, the hosts' work and volume moves.
+func (m *model) progress(s *state, visit visitor) {
+	for c := range cells {
+		if s.truth.dead[c] {
+			continue
+		}
+		visit("timer", *s, c)
+		m.deliveries(s, c, visit)
+		m.broadcasts(s, c, visit)
+		m.hostWork(s, c, visit)
+	}
+	if s.truth.isolated != 0 {
+		next := *s
+		next.truth.isolated = 0
+		visit("the partition heals", next, -1)
+	}
+	for slot := 0; m.volumes && slot < slots; slot++ {
+		m.moveVolume(s, slot, visit)
+	}
+}
+
+func (m *model) deliveries(s *state, c int, visit visitor) {
+	all, outdated := *s, 0
+	if next := *s; s.views[c].facts != s.truth {
+		next.views[c].facts, all.views[c].facts = s.truth, s.truth
+		outdated++
+		visit("the shared state arrives", next, c)
+	}
+	for from := 0; from < cells && !m.broadcast; from++ {
+		if next := *s; s.truth.connected(c, from) && s.views[c].cells[from] != *s.own(from) {
+			next.views[c].cells[from], all.views[c].cells[from] = *s.own(from), *s.own(from)
+			outdated++
+			visit([...]string{"records of 0 arrive", "records of 1 arrive", "records of 2 arrive"}[from], next, c)
+		}
+	}
+	if outdated > 1 {
+		visit("everything arrives", all, c)
+	}
+}
+
+// broadcasts delivers a cell's records to all its peers at once.
+func (m *model) broadcasts(s *state, from int, visit visitor) {
+	next := *s
+	for c := 0; c < cells && m.broadcast; c++ {
+		if s.truth.connected(c, from) {
+			next.views[c].cells[from] = *s.own(from)
+		}
+	}
+	visit([...]string{"records of 0 spread", "records of 1 spread", "records of 2 spread"}[from], next, everyCell)
+}
+
+func (m *model) hostWork(s *state, c int, visit visitor) {
+	q := m.ask(s, c)
+	for _, step := range m.answer(&q) {
+		if slot := step.Record.Slot; step.Action == Prepare && !step.Record.Prepared && !q.gated[slot] {
+			next := *s
+			next.own(c).records[slot][step.Record.Digest-1].prepared = true
+			visit("a revision is fetched", next, c)
+		}
+	}
+	for slot := range slots {
+		for revision, e := range s.own(c).records[slot] {
+			observed, what := schema.EndpointState(0), "an instance stops"
+			switch {
+			case e.state == schema.EndpointRequested && m.broken[revision]:
+				observed, what = schema.EndpointStarting, "an instance hangs"
+			case e.state == schema.EndpointRequested:
+				observed, what = schema.EndpointReady, "an instance becomes ready"
+			case e.serving() && m.policy.Job:
+				observed, what = schema.EndpointExited, "a job finishes"
+			case e.state != schema.EndpointStopping:
+				continue
+			}
+			next := *s
+			m.change(&next.own(c).records[slot][revision], func(record *schema.EndpointInstance) {
+				if observed == 0 {
+					Vanish(record)
+					return
+				}
+				Observe(record, observed)
+				record.Finished = observed == schema.EndpointExited
+			})
+			next.down[slot] = next.down[slot] && observed != schema.EndpointReady
+			visit(what, next, c)
+		}
+	}
+}
+
+// moveVolume takes a volume off a cell that is dead, drained or cut off, once no instance uses it there.
+func (m *model) moveVolume(s *state, slot int, visit visitor) {
+	f, owner := &s.truth, int(s.truth.owner[slot])-1
+	unusable := func(c int) bool { return f.dead[c] || f.drained[c] || int(f.isolated) == c+1 }
+	if slot >= int(f.replicas) || !f.sealed[slot] && !unusable(owner) {
+		return
+	}
+	inUse := false
+	for _, e := range s.own(owner).records[slot] {
+		inUse = inUse || e.running() && !f.dead[owner]
+	}
+	for c := range cells {
+		next := *s
+		if memory, _ := m.used(s, c, entry.running); unusable(c) || memory+m.size[0] > capacity {
+			continue
+		}
+		if !f.sealed[slot] {
+			next.truth.sealed[slot] = true
+			visit("a volume is sealed", next, -1)
+		} else if !inUse {
+			next.truth.owner[slot], next.truth.sealed[slot] = uint8(c+1), false
+			visit("a volume moves", next, -1)
+		}
+		return
+	}
+}
+
+// disturbances visits the commands and faults.
+func (m *model) disturbances(s *state, visit visitor) {
+	event := func(what string, possible bool, change func(*state)) {
+		if next := *s; possible {
+			next.events++
+			change(&next)
+			visit(what, next, -1)
+		}
+	}
+	f := &s.truth
+	for revision := range uint8(revisions) { // applying an earlier revision is a rollback
+		event(fmt.Sprint("apply revision ", revision), revision != f.revision || f.conflict, func(n *state) {
+			n.truth.revision, n.truth.conflict = revision, false
+		})
+	}
+	event("scale up", f.replicas < slots && !f.conflict && !m.volumes, func(n *state) { n.truth.replicas++ })
+	event("scale down", f.replicas > 1 && !f.conflict, func(n *state) { n.truth.replicas-- })
+	event("conflict", !f.conflict, func(n *state) { n.truth.conflict = true })
+	for c := range cells {
+		if f.dead[c] {
+			continue
+		}
+		event(fmt.Sprint("drain ", c), !f.drained[c], func(n *state) { n.truth.drained[c] = true })
+		event(fmt.Sprint("death of ", c), true, func(n *state) { n.truth.dead[c], n.faulted, n.down = true, true, [slots]bool{} })
+		event(fmt.Sprint("partition off ", c), f.isolated == 0, func(n *state) { n.truth.isolated, n.wasDivided = uint8(c+1), true })
+		event(fmt.Sprint("reboot of ", c), *s.own(c) != published{}, func(n *state) { m.reboot(n, c) })
+		held, _ := m.used(s, c, func(e entry) bool { return e.running() || e.state == schema.EndpointReserved })
+		event(fmt.Sprint("another workload fills ", c), held < capacity, func(n *state) { n.own(c).other += uint8(capacity - held) })
+	}
+}
+
+func (m *model) reboot(s *state, c int) {
+	s.faulted = true
+	for slot := range slots {
+		for revision := range revisions {
+			if e := &s.own(c).records[slot][revision]; e.state != 0 {
+				m.change(e, Vanish)
+				e.prepared = false
+			}
+		}
+	}
+}
+
+// describe lists the true records, for a failure message.
+func (s *state) describe() string {
+	var b strings.Builder
+	for c := range cells {
+		for slot := range slots {
+			for revision, e := range s.own(c).records[slot] {
+				if e.state != 0 {
+					fmt.Fprintf(&b, " [cell %d: replica %d, revision %d, %v, generation %d]", c, slot, revision, e.state, e.generation)
+				}
+			}
+		}
+	}
+	return b.String()
+}

@@ -1,0 +1,404 @@
+package decide
+
+import (
+	"cmp"
+	"math"
+	"slices"
+
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+)
+
+const (
+	// mustLeave is the penalty of an instance that should run on any other cell instead.
+	mustLeave = math.MaxInt32
+	// newReplicasMax limits the new replicas that one pass places. The next pass continues once they have records.
+	newReplicasMax = 512
+	// missesMax is how many new replicas may find no cell before a pass stops trying. It is more than one because a
+	// later replica may have a volume somewhere. The cost of a pass thus follows what is placed, not the desired count.
+	missesMax = 16
+)
+
+// member is an instance with what the pass has worked out about it.
+type member struct {
+	*Instance
+	cell *placement.Cell
+	// penalty is 0 for an instance that is where it belongs. A cell with a lower penalty would be better.
+	penalty int
+}
+
+func (x *member) reserved() bool { return x.State == schema.EndpointReserved }
+func (x *member) stopping() bool { return x.State == schema.EndpointStopping }
+
+// serving reports whether the instance can take requests. Draining counts, or announcing a stop would cancel it.
+func (x *member) serving() bool {
+	return x.State == schema.EndpointReady || x.State == schema.EndpointDraining
+}
+
+// ready reports whether other cells can rely on the instance to keep serving.
+func (x *member) ready() bool { return x.State == schema.EndpointReady && x.cell.Trusted }
+
+// failing reports whether the instance has had its chance to become ready.
+func (x *member) failing() bool {
+	return x.Overdue || x.State == schema.EndpointBackoff || x.State == schema.EndpointUnready ||
+		x.State == schema.EndpointExited
+}
+
+// active reports whether the record stands for an instance that runs or is about to.
+func (x *member) active() bool { return x.State != schema.EndpointStopped && !x.Finished }
+
+// replica is one replica with its records.
+type replica struct {
+	id      uint64 // the number or, with "replicas all", the cell
+	slot    uint16
+	desired bool
+
+	records []*member // including those of dead cells
+	live    []*member // the active instances on live cells, best first
+	// current is the record that names the revision with which the replica is restored, or nil for a new replica.
+	current  *member
+	proven   bool        // the current revision has been ready in this replica
+	finished *member     // the instance that completed the current revision, or nil
+	waitsFor wire.CellID // the unavailable cell to which the replica is pinned, or 0
+	owner    wire.CellID // the cell that has its volumes, or 0
+
+	// Results of the pass.
+	restore   *choice         // a new instance of the current revision
+	successor *choice         // a new instance of the desired revision
+	turn      bool            // may have a successor
+	unplaced  bool            // has no instance, and no cell can take one
+	blocked   bool            // no cell can take its successor
+	stranded  bool            // no cell can take its move
+	counted   *placement.Cell // where the replica is counted for spreading
+}
+
+func (r *replica) has(f func(*member) bool) bool { return slices.ContainsFunc(r.live, f) }
+
+// best returns the best instance of a revision that is not stopping, or nil.
+func (r *replica) best(digest uint64) *member {
+	for _, x := range r.live {
+		if x.Digest == digest && !x.stopping() {
+			return x
+		}
+	}
+	return nil
+}
+
+func (r *replica) isCurrent(digest uint64) bool {
+	return r.current != nil && r.current.Digest == digest
+}
+
+func (r *replica) nextGeneration() uint32 {
+	highest := uint32(0)
+	for _, x := range r.records {
+		highest = max(highest, x.Generation)
+	}
+	return highest + min(1, math.MaxUint32-highest)
+}
+
+// better reports whether a should outlast b. The order depends on the desired revision in no way, so cells that
+// disagree about it never stop their instances for each other.
+func (r *replica) better(a, b *member) bool { return r.compare(a, b) < 0 }
+
+func (r *replica) compare(a, b *member) int {
+	generation := func(x *member) uint32 {
+		if r.isCurrent(x.Digest) {
+			return r.current.Generation
+		}
+		return x.Generation
+	}
+	return cmp.Or(
+		trueFirst(!a.stopping(), !b.stopping()),
+		cmp.Compare(generation(b), generation(a)),
+		trueFirst(r.isCurrent(a.Digest), r.isCurrent(b.Digest)),
+		cmp.Compare(a.Digest, b.Digest),
+		cmp.Compare(a.penalty, b.penalty),
+		trueFirst(a.serving(), b.serving()),
+		trueFirst(!a.reserved(), !b.reserved()),
+		cmp.Compare(a.Since, b.Since),
+		cmp.Compare(a.Cell, b.Cell),
+		cmp.Compare(a.Slot, b.Slot),
+	)
+}
+
+func trueFirst(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case a:
+		return -1
+	}
+	return 1
+}
+
+// gather groups the records by replica.
+func (p *pass) gather() {
+	members := make([]member, len(p.Instances))
+	sorted := make([]*member, len(members))
+	for i := range members {
+		members[i] = member{Instance: &p.Instances[i], cell: p.Cell(p.Instances[i].Cell)}
+		sorted[i] = &members[i]
+	}
+	slices.SortStableFunc(sorted, func(a, b *member) int { return cmp.Compare(p.idOf(a), p.idOf(b)) })
+	for len(sorted) > 0 {
+		id, n := p.idOf(sorted[0]), 1
+		for n < len(sorted) && p.idOf(sorted[n]) == id {
+			n++
+		}
+		p.replicas = append(p.replicas, &replica{id: id, slot: sorted[0].Slot, records: sorted[:n]})
+		sorted = sorted[n:]
+	}
+	if p.plan.Desired = p.Replicas; p.Policy.EveryCell {
+		p.desireEveryCell()
+	}
+	for _, r := range p.replicas {
+		r.desired = r.desired || !p.Policy.EveryCell && int(r.slot) < p.Replicas
+		p.examine(r)
+	}
+	p.plan.Work += len(members)
+}
+
+func (p *pass) idOf(x *member) uint64 {
+	if p.Policy.EveryCell {
+		return uint64(x.Cell)
+	}
+	return uint64(x.Slot)
+}
+
+func (p *pass) search(id uint64) (int, bool) {
+	return slices.BinarySearchFunc(p.replicas, id, func(r *replica, id uint64) int { return cmp.Compare(r.id, id) })
+}
+
+// desireEveryCell gives each suitable cell a replica. A new one gets an unused number, so that its instance can stay
+// if the operator switches to a fixed count.
+func (p *pass) desireEveryCell() {
+	used := make(map[uint16]bool, len(p.replicas))
+	for _, r := range p.replicas {
+		used[r.slot] = true
+	}
+	suits := func(c *placement.Cell) bool { return placement.Refusal(c, p.Policy) == placement.Nothing }
+	// A spec that suits no cell is more likely a mistake than a way to stop the workload.
+	keepAll := p.Frozen || !slices.ContainsFunc(p.Live, suits)
+	desired, slot := 0, uint16(0)
+	for _, c := range p.Live {
+		at, found := p.search(uint64(c.ID))
+		if c.Emptying() && !p.Frozen || c.Closed && !found || !suits(c) && !(keepAll && found) {
+			continue
+		}
+		if !found {
+			for used[slot] {
+				slot++
+			}
+			used[slot] = true
+			p.replicas = slices.Insert(p.replicas, at, &replica{id: uint64(c.ID), slot: slot})
+		}
+		p.replicas[at].desired = true
+		desired++
+	}
+	p.plan.Desired = max(desired, 1)
+	p.plan.Work += len(p.Live)
+	if desired == 0 {
+		var tally placement.Tally
+		for _, c := range p.Live {
+			tally[cmp.Or(placement.Refusal(c, p.Policy), placement.Closed)]++
+		}
+		p.plan.Unplaced, p.plan.Shortfall = 1, tally.String()
+	}
+}
+
+// examine applies rule 1, and ranks the replica's instances.
+func (p *pass) examine(r *replica) {
+	leased := false
+	if p.Owner != nil {
+		r.owner, leased = p.Owner(r.slot)
+	}
+	for _, x := range r.records {
+		// A cell always sees its own instances, also while the others have written it off.
+		ousted := leased && x.Cell != cmp.Or(p.pin(r, p.revision(x.Digest)), x.Cell)
+		if x.active() && (x.cell.Live() && !ousted || x.Cell == p.Self) {
+			x.penalty = p.penalty(r, x)
+			r.live = append(r.live, x)
+		}
+		if (x.Current || !x.reserved()) && (r.current == nil || namesLaterRevision(x, r.current)) {
+			r.current = x
+		}
+	}
+	slices.SortFunc(r.live, r.compare)
+	if r.current == nil {
+		return
+	}
+	for _, x := range r.records {
+		if x.Digest != r.current.Digest {
+			continue
+		}
+		r.proven = r.proven || x.Proven
+		if x.Finished && x.Generation == r.current.Generation && (r.finished == nil || x.ExitCode == 0) {
+			r.finished = x
+		}
+	}
+	if len(r.live) == 0 && r.finished == nil {
+		r.waitsFor = p.awaitedCell(r)
+	}
+}
+
+// namesLaterRevision reports whether a has the better claim to name the current revision. Until some revision has
+// taken over, the last one that was started stands in.
+func namesLaterRevision(a, b *member) bool {
+	return cmp.Or(trueFirst(a.Current, b.Current), cmp.Compare(b.Generation, a.Generation), cmp.Compare(a.Digest, b.Digest)) < 0
+}
+
+// awaitedCell returns the unavailable cell for which a replica without instances must wait, or 0.
+func (p *pass) awaitedCell(r *replica) wire.CellID {
+	last := slices.MaxFunc(r.records, func(a, b *member) int { return cmp.Compare(a.Since, b.Since) })
+	if !last.active() || last.cell.Drained || r.owner != 0 {
+		return 0
+	}
+	if p.pinned() || !p.eager() && last.cell.Presence == placement.Unconfirmed {
+		return last.Cell
+	}
+	return 0
+}
+
+// pin returns the only cell on which a replica can run a revision, or 0.
+func (p *pass) pin(r *replica, revision *Revision) wire.CellID {
+	if p.Policy.EveryCell {
+		return wire.CellID(r.id)
+	}
+	if revision != nil && len(revision.Spec.Volumes) > 0 {
+		return r.owner
+	}
+	return 0
+}
+
+// penalty says how badly an instance is placed.
+func (p *pass) penalty(r *replica, x *member) int {
+	revision := p.revision(x.Digest)
+	if pin := p.pin(r, revision); pin != 0 && pin != x.Cell {
+		return mustLeave
+	} else if pin != 0 || p.Frozen {
+		return 0
+	}
+	finishesHere := p.Policy.Job && x.serving()
+	unsuitable := revision != nil && placement.Refusal(x.cell, revision.Spec) != placement.Nothing
+	suspected := p.eager() && x.cell.Presence == placement.Suspect
+	if x.cell.Emptying() && !finishesHere || !x.cell.Live() || unsuitable || suspected || x.MoveTo != 0 || x.Displaced {
+		return mustLeave
+	}
+	if x.serving() || !p.movable() || revision == nil {
+		return 0
+	}
+	if x.cell.Flags&schema.FlagUnsupervised != 0 {
+		return mustLeave
+	}
+	return p.failurePenalty(revision, x.Cell)
+}
+
+// failurePenalty is highest for the cell on which a revision failed last, and 0 if it has not failed there.
+func (p *pass) failurePenalty(revision *Revision, cell wire.CellID) int {
+	if !p.movable() {
+		return 0
+	}
+	return slices.Index(revision.Failed, cell) + 1
+}
+
+// placeReplicas finds a cell for each desired replica that is new, lost or badly placed.
+func (p *pass) placeReplicas() {
+	p.spread.begin(p)
+	existing := p.replicas
+	p.replicas = make([]*replica, 0, len(existing)+min(p.Replicas, 4))
+	next, added, misses := 0, 0, 0
+	addUpTo := func(end int) {
+		for ; next < end && added < newReplicasMax && misses < missesMax && p.Desired.startable(); next++ {
+			r := &replica{id: uint64(next), slot: uint16(next), desired: true}
+			p.examine(r)
+			p.place(r)
+			p.replicas = append(p.replicas, r)
+			if added++; r.unplaced {
+				misses++
+			}
+		}
+		if misses == missesMax {
+			p.plan.Unplaced += max(0, end-next)
+		}
+	}
+	for _, r := range existing {
+		if !p.Policy.EveryCell {
+			addUpTo(min(int(r.slot), p.Replicas))
+			next = int(r.slot) + 1
+		}
+		if r.desired {
+			p.place(r)
+		}
+		p.replicas = append(p.replicas, r)
+	}
+	if !p.Policy.EveryCell {
+		addUpTo(p.Replicas)
+	}
+}
+
+// unprotected reports whether a replica may go straight to the desired revision, because it has no working one to
+// keep or to restore first.
+func (p *pass) unprotected(r *replica) bool {
+	if !r.proven || r.finished != nil || p.Policy.Job || p.without == ruleRevision && len(r.live) == 0 {
+		return true
+	}
+	return p.revision(r.current.Digest) == nil && r.best(r.current.Digest) == nil
+}
+
+// place gives a replica an instance of its current revision, or of the desired one if it is unprotected.
+func (p *pass) place(r *replica) {
+	p.spread.countExisting(r)
+	if r.waitsFor != 0 {
+		return
+	}
+	if p.Desired.startable() && !r.isCurrent(p.Desired.Digest) && p.unprotected(r) {
+		r.turn = true
+		if x := r.best(p.Desired.Digest); x != nil && x.penalty < mustLeave {
+			return
+		}
+		if len(r.live) > 0 && !p.mayChange() {
+			return
+		}
+		if r.successor = p.choose(r, p.Desired, mustLeave); r.successor != nil {
+			return
+		}
+		if r.blocked = r.current != nil && len(r.live) > 0; r.blocked {
+			p.plan.Blocked++
+		}
+	}
+	if r.finished != nil {
+		r.unplaced = r.turn
+	} else {
+		p.restore(r)
+	}
+	if r.unplaced && r.waitsFor == 0 {
+		p.plan.Unplaced++
+	}
+}
+
+// restore replaces the instance of a replica's current revision if it is lost, or if a better cell can take it.
+func (p *pass) restore(r *replica) {
+	if r.current == nil {
+		r.unplaced = r.turn && len(r.live) == 0
+		return
+	}
+	if r.has(func(y *member) bool { return y.Replaces && p.isDesired(y.Digest) && (y.Prepared || !y.reserved()) }) {
+		return // the current revision is making way for its successor
+	}
+	limit, x := mustLeave, r.best(r.current.Digest)
+	if x != nil {
+		limit = x.penalty
+	}
+	if revision := p.revision(r.current.Digest); limit > 0 && revision.startable() && p.without != ruleRevision {
+		r.restore = p.choose(r, revision, limit)
+	}
+	r.unplaced = r.restore == nil && len(r.live) == 0
+	if x != nil && r.restore == nil && limit == mustLeave && x.cell.Presence == placement.Up && x.MoveTo == 0 {
+		r.stranded = true
+		p.plan.Stranded++
+	}
+}
+
+// mayChange reports whether the desired state is reliable enough to stop or update instances.
+func (p *pass) mayChange() bool { return p.Authoritative && p.MayStart && !p.Frozen && !p.Settling }

@@ -1,0 +1,348 @@
+package decide
+
+import (
+	"slices"
+
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/placement"
+)
+
+// addSteps adds the steps for the local instances of a replica.
+func (p *pass) addSteps(r *replica) {
+	for _, c := range [...]*choice{r.restore, r.successor} {
+		if c != nil {
+			p.reserve(r, c)
+		}
+	}
+	for _, x := range r.records {
+		if x.Cell != p.Self || x.Archived {
+			continue
+		}
+		if record, reason, changed := p.renumbered(r, x); changed {
+			p.plan.Steps = append(p.plan.Steps, Step{Renumber, reason, record})
+		} else if action, reason := p.next(r, x); action != 0 {
+			p.plan.Steps = append(p.plan.Steps, stepOf(action, reason, x.EndpointInstance))
+		}
+	}
+}
+
+var stateAfter = [...]schema.EndpointState{
+	Prepare: schema.EndpointReserved, Start: schema.EndpointRequested, Drain: schema.EndpointDraining,
+	Resume: schema.EndpointReady, Stop: schema.EndpointStopping, Release: schema.EndpointStopped,
+	Forget: schema.EndpointStopped,
+}
+
+func stepOf(action Action, reason Reason, record schema.EndpointInstance) Step {
+	if action == Release && !record.Current {
+		action = Forget // there is nothing to remember
+	}
+	record.State = stateAfter[action]
+	return Step{action, reason, record}
+}
+
+// reserve turns a choice into a step if it is for this cell, and if the budget would let the instance start.
+func (p *pass) reserve(r *replica, c *choice) {
+	record := schema.EndpointInstance{
+		Slot: r.slot, Digest: c.revision.Digest, State: schema.EndpointReserved, Holds: c.revision.Needs,
+		Generation: r.nextGeneration(), Replaces: c.replaces,
+	}
+	for _, x := range r.records {
+		record.Since = max(record.Since, x.Since+1)
+	}
+	reason := Update
+	switch {
+	case r.current == nil:
+		reason = NewReplica
+	case r.isCurrent(record.Digest):
+		record.Generation, record.Current, record.Proven = r.current.Generation, r.current.Current, r.proven
+		if reason = Restore; r.best(record.Digest) != nil {
+			reason = Move
+		}
+	}
+	y := &member{Instance: &Instance{EndpointInstance: record, Cell: c.cell.ID}, cell: c.cell}
+	switch {
+	case p.overBudget(r, y) || p.yields(r, y):
+	case c.cell.ID != p.Self:
+		p.plan.Claims = append(p.plan.Claims, Claim{c.cell.ID, &c.revision.Needs})
+	case p.MayStart:
+		p.plan.Steps = append(p.plan.Steps, Step{Reserve, reason, record})
+	}
+}
+
+// renumbered keeps the generation of a record in line with the role of its revision.
+func (p *pass) renumbered(r *replica, x *member) (record schema.EndpointInstance, reason Reason, changed bool) {
+	record = x.EndpointInstance
+	if !x.active() || x.stopping() || r.current == nil {
+		return record, "", false
+	}
+	switch {
+	case r.isCurrent(x.Digest) && x.Generation < r.current.Generation:
+		// The record that names the current revision may disappear before this one.
+		record.Generation, record.Current = r.current.Generation, r.current.Current
+		return record, Restore, true
+	case !r.isCurrent(x.Digest) && p.isDesired(x.Digest) && x.Generation <= r.current.Generation && p.mayChange() &&
+		!r.has(func(y *member) bool { return y.serving() && r.isCurrent(y.Digest) }):
+		// After a rollback, an instance that has outlasted its failing successor takes the replica back. If the successor
+		// serves, this cell may just not have heard of the update yet.
+		record.Generation, record.Current = r.nextGeneration(), x.serving()
+		return record, Desired, record.Generation != x.Generation
+	}
+	return record, "", false
+}
+
+// next returns the step for a local instance, or 0.
+func (p *pass) next(r *replica, x *member) (Action, Reason) {
+	switch {
+	case x.stopping():
+		return 0, ""
+	case x.State == schema.EndpointStopped:
+		return p.nextStopped(r, x)
+	case x.reserved():
+		return p.nextReserved(r, x)
+	case x.Fenced:
+		return Stop, Fenced
+	case p.plan.Desired == 0 && p.Authoritative && !p.Frozen && !p.Settling:
+		return Stop, ScaledDown // no other replica could take its traffic
+	case !x.Finished && p.isDuplicate(r, x):
+		return Stop, Duplicate
+	case x.serving():
+		return p.nextServing(r, x)
+	case !p.mayChange():
+		return 0, ""
+	case x.Finished:
+		return p.nextFinished(r, x)
+	}
+	if reason := p.whyStopUnready(r, x); reason != "" {
+		return Stop, reason
+	}
+	return 0, ""
+}
+
+// isWanted reports whether an instance has the replica's current revision, or is a successor that may go on.
+func (p *pass) isWanted(r *replica, x *member) bool {
+	switch {
+	case !r.desired:
+		return false
+	case r.isCurrent(x.Digest):
+		return r.finished == nil
+	case !p.isDesired(x.Digest):
+		return false
+	}
+	return r.current == nil || x.penalty < mustLeave && (r.turn || !x.reserved())
+}
+
+// blocks reports whether x must be gone before y can start.
+func (p *pass) blocks(x, y *member) bool {
+	// One that has been started in place of another uses that one's resources, whichever of the two is wanted now.
+	inPlace := y.Replaces || x.Replaces && !x.reserved()
+	return x != y && (p.exclusive() || x.Cell == y.Cell && inPlace)
+}
+
+// isAwaited reports whether a better instance is waiting only for x to stop.
+func (p *pass) isAwaited(r *replica, x *member) bool {
+	return r.has(func(y *member) bool {
+		return y.reserved() && y.Prepared && y.cell.Trusted && p.blocks(x, y) && r.better(y, x) && p.isWanted(r, y)
+	})
+}
+
+// yields reports whether a reservation stands in the way of a better instance, or adds nothing to it.
+func (p *pass) yields(r *replica, x *member) bool {
+	return r.has(func(y *member) bool {
+		if y == x || !r.better(y, x) {
+			return false
+		}
+		committed := !y.reserved() || y.Prepared
+		return y.Digest == x.Digest || p.blocks(x, y) && committed && p.isWanted(r, y)
+	})
+}
+
+// isDuplicate reports whether an exclusive replica has a better instance running elsewhere, as after a partition.
+func (p *pass) isDuplicate(r *replica, x *member) bool {
+	if !p.exclusive() || !p.Authoritative || !p.MayStart || x.Protected {
+		return false
+	}
+	return r.has(func(y *member) bool {
+		return y.Cell != x.Cell && !y.reserved() && y.cell.Trusted && r.better(y, x) && (y.Current || p.isWanted(r, y))
+	})
+}
+
+// othersDown counts the other replicas that do not serve, or that have the right to stop before r.
+//
+// A draining replica may have stopped already, so it counts before the final stop. Until then a higher number does not,
+// because it will give way. Otherwise two replicas that announce together would both withdraw, again and again.
+func (p *pass) othersDown(r *replica, final bool) (down int) {
+	for _, other := range p.replicas {
+		if other == r || !other.desired || p.isExcused(other) {
+			continue
+		}
+		serves := other.has(func(x *member) bool {
+			if other.id < r.id {
+				return x.ready() && !p.isAwaited(other, x)
+			}
+			return x.ready() || !final && x.serving() && x.cell.Trusted
+		})
+		if !serves {
+			down++
+		}
+	}
+	return down
+}
+
+// isExcused reports whether a replica's absence does not count against the budget. Waiting for a replica that no cell
+// can take would block every update.
+func (p *pass) isExcused(r *replica) bool {
+	if r.finished != nil && len(r.live) == 0 {
+		return true
+	}
+	return r.unplaced && r.waitsFor == 0 && r.owner == 0 && !p.brokenByUpdate(r)
+}
+
+func (p *pass) withinBudget(r *replica, final bool) bool {
+	return p.without == ruleStopping || p.othersDown(r, final) < p.maxUnavailable()
+}
+
+// overBudget reports whether y would have to wait for a serving instance that the budget protects.
+func (p *pass) overBudget(r *replica, y *member) bool {
+	return r.has(func(x *member) bool { return x.serving() && p.blocks(x, y) }) && !p.withinBudget(r, false)
+}
+
+func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
+	if !r.desired && p.Authoritative && !p.Frozen {
+		return Release, ScaledDown
+	}
+	if !p.MayStart {
+		return 0, ""
+	}
+	if reason := p.whyRelease(r, x); reason != "" {
+		return Release, reason
+	}
+	// A better reservation that is not prepared yet does not hold up the revision that works.
+	waits := r.has(func(z *member) bool { return p.blocks(z, x) && !(z.reserved() && r.better(z, x)) })
+	if waits || x.Replaces && !x.Prepared {
+		return Prepare, MakesWay
+	}
+	if x.Gated || p.exclusive() && !x.Announced && p.without != ruleAnnounce {
+		return 0, ""
+	}
+	return Start, Unblocked
+}
+
+func (p *pass) whyRelease(r *replica, x *member) Reason {
+	revision := p.revision(x.Digest)
+	switch {
+	case !p.isWanted(r, x) || !revision.startable():
+		return Obsolete
+	case x.penalty == mustLeave || slices.Contains(revision.Denied, x.Cell):
+		return Unfit
+	case placement.Refusal(x.cell, revision.Spec) != placement.Nothing:
+		return Unfit
+	case p.yields(r, x):
+		return Replaced
+	case p.overBudget(r, x):
+		return OverBudget
+	}
+	// The cell may have shrunk, or an instance that it did not know of may have appeared.
+	if _, b := p.room(r, &x.Holds, x.cell, x.Replaces, x); b != placement.Nothing {
+		return Unfit
+	}
+	return ""
+}
+
+// nextServing applies rules 4 and 5.
+func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
+	draining := x.State == schema.EndpointDraining
+	reason := p.whyStopServing(r, x, false)
+	switch {
+	case reason == "" && draining:
+		return Resume, StillNeeded
+	case reason == "":
+		return 0, ""
+	case reason == MakesWay && p.plan.Desired == 1 || p.without == ruleAnnounce:
+		return Stop, reason // there is neither a budget to share nor a replica to take the traffic
+	case !draining:
+		return Drain, reason
+	case x.Announced && p.whyStopServing(r, x, true) != "":
+		return Stop, reason
+	}
+	return 0, ""
+}
+
+func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
+	switch {
+	case !p.mayChange():
+		return ""
+	case !r.desired:
+		return ScaledDown
+	case r.finished != nil && r.isCurrent(x.Digest):
+		return Duplicate
+	case r.has(func(y *member) bool { return y.ready() && r.better(y, x) }):
+		return Replaced
+	case p.isAwaited(r, x) && p.withinBudget(r, final):
+		return MakesWay
+	case p.isStrandedByLeave(r, x) && p.othersDown(r, final) == 0:
+		return CellLeaves
+	}
+	return ""
+}
+
+// isStrandedByLeave reports whether x has nowhere to go from a leaving cell, while the workload can do without it.
+func (p *pass) isStrandedByLeave(r *replica, x *member) bool {
+	if !x.cell.Leaving || p.exclusive() || r.restore != nil || r.successor != nil {
+		return false
+	}
+	staying := func(y *member) bool { return !y.cell.Leaving }
+	return !r.has(staying) && slices.ContainsFunc(p.replicas, func(other *replica) bool {
+		return other.desired && other.has(func(y *member) bool { return y.ready() && staying(y) })
+	})
+}
+
+// whyStopUnready returns the reason to stop an instance that runs without serving, or "".
+func (p *pass) whyStopUnready(r *replica, x *member) Reason {
+	switch {
+	case !r.desired:
+		return ScaledDown
+	case !p.isWanted(r, x):
+		return Obsolete
+	case r.has(func(y *member) bool {
+		return y.cell.Trusted && r.better(y, x) && (y.ready() || y.Digest == x.Digest && !p.exclusive())
+	}):
+		return Replaced
+	case p.isAwaited(r, x):
+		return MakesWay
+	case p.isStrandedByLeave(r, x):
+		return CellLeaves
+	}
+	return ""
+}
+
+// nextFinished removes a finished instance, which has been kept for its log.
+func (p *pass) nextFinished(r *replica, x *member) (Action, Reason) {
+	switch {
+	case !r.desired:
+		return Stop, ScaledDown
+	case !r.isCurrent(x.Digest) || x.Generation < r.current.Generation:
+		return Stop, Obsolete
+	case x.cell.Emptying():
+		return Stop, CellLeaves
+	}
+	return 0, ""
+}
+
+// nextStopped deletes a record once the replica's revision can be told without it.
+func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
+	outdatedExists := false
+	for _, y := range r.records {
+		carriesOn := y.Archived || !x.Finished && y.active() && !y.reserved() && y.cell.Live()
+		same := y.Generation == x.Generation && y.Digest == x.Digest
+		if y != x && y.Current && (same && carriesOn || !same && namesLaterRevision(y, x)) {
+			return Forget, Replaced
+		}
+		outdatedExists = outdatedExists || y.Digest != x.Digest
+	}
+	// If the replica is desired again, a dead cell's record must not bring back an earlier revision.
+	deleted := p.Desired == nil
+	if !r.desired && p.Authoritative && !p.Frozen && (deleted || !outdatedExists) {
+		return Forget, ScaledDown
+	}
+	return 0, ""
+}

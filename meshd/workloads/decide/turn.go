@@ -1,0 +1,107 @@
+package decide
+
+import (
+	"cmp"
+	"slices"
+)
+
+// Places in the order of turns.
+const (
+	// begun replicas have gone too far towards the desired revision to give up their turn. A bad update therefore
+	// never spreads, not even to a replica that fails for another reason.
+	begun = iota
+	failing
+	working
+)
+
+// giveTurns applies rule 2.
+func (p *pass) giveTurns() {
+	if !p.Desired.startable() {
+		return
+	}
+	var outdated []*replica
+	for _, r := range p.replicas {
+		if r.desired && r.waitsFor == 0 && !p.isDone(r) {
+			outdated = append(outdated, r)
+		}
+	}
+	slices.SortStableFunc(outdated, func(a, b *replica) int { return cmp.Compare(p.urgency(a), p.urgency(b)) })
+	turns := p.maxUnavailable()
+	for _, r := range outdated {
+		switch {
+		case p.urgency(r) == begun:
+			r.turn = true
+			if !r.unplaced || p.brokenByUpdate(r) {
+				turns--
+			}
+		case turns <= 0 && p.without != ruleTurn:
+			return
+		case p.offerTurn(r):
+			turns--
+		}
+	}
+}
+
+// isUpdated reports whether a replica is ready at the desired revision.
+func (p *pass) isUpdated(r *replica) bool {
+	return r.has(func(x *member) bool { return p.isDesired(x.Digest) && x.serving() && x.cell.Trusted })
+}
+
+// isDone reports whether a replica has no more use for a turn.
+func (p *pass) isDone(r *replica) bool {
+	if r.finished != nil && p.isDesired(r.finished.Digest) {
+		return r.finished.ExitCode == 0
+	}
+	return r.isCurrent(p.Desired.Digest) && p.isUpdated(r) &&
+		!r.has(func(x *member) bool { return p.isDesired(x.Digest) && x.Warming })
+}
+
+// brokenByUpdate reports whether a replica gave up a revision for the desired one, which has never been ready in it.
+func (p *pass) brokenByUpdate(r *replica) bool {
+	return r.current != nil && r.current.Current && p.isDesired(r.current.Digest) && !r.proven
+}
+
+func (p *pass) urgency(r *replica) int {
+	if p.unprotected(r) || r.isCurrent(p.Desired.Digest) {
+		return begun
+	}
+	if y := r.best(p.Desired.Digest); y != nil && y.penalty < mustLeave && (!y.reserved() || !r.has((*member).ready)) {
+		return begun
+	}
+	if x := r.best(r.current.Digest); r.unplaced || x != nil && x.failing() {
+		return failing
+	}
+	return working
+}
+
+// offerTurn looks for a successor's cell. It returns false if there is none, so that the replica yields its turn.
+func (p *pass) offerTurn(r *replica) bool {
+	if y := r.best(p.Desired.Digest); y != nil && y.penalty < mustLeave {
+		r.turn = !p.Stalled
+		return true
+	}
+	x := r.best(r.current.Digest)
+	settled := x != nil && x.serving() && r.restore == nil
+	if !settled && p.urgency(r) != failing {
+		return true // a replica is restored or moved before it is updated
+	}
+	p.spread.cancel(r.restore)
+	successor := p.choose(r, p.Desired, mustLeave)
+	if successor != nil && p.mayChange() && !p.Stalled {
+		r.turn, r.successor, r.restore = true, successor, nil
+		if r.unplaced {
+			r.unplaced = false
+			p.plan.Unplaced--
+		}
+		return true
+	}
+	p.spread.cancel(successor)
+	p.spread.expect(r, r.restore)
+	// A replica that is stranded on a drained cell says nothing against the desired revision.
+	stranded := x != nil && x.cell.Emptying() && slices.ContainsFunc(p.replicas, p.isUpdated)
+	if successor == nil && !r.unplaced && r.waitsFor == 0 && !stranded {
+		r.blocked = true
+		p.plan.Blocked++
+	}
+	return successor != nil
+}

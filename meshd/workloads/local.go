@@ -1,0 +1,314 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/placement"
+	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/workload"
+)
+
+const (
+	// reasonFetching replaces pull progress in instance records, because the progress changes too often to replicate.
+	reasonFetching = "fetching the image"
+	// busyRetry is the wait after runnerd could not accept a command.
+	busyRetry = 50 * time.Millisecond
+)
+
+// localInstance is what only this cell knows about one of its instances.
+type localInstance struct {
+	slot     uint16
+	digest   uint64
+	actual   reconcile.Actual // valid if reported
+	reported bool
+	spec     *workload.Spec // of actual; never nil
+
+	starting bool          // a start has been decided, and runnerd has not answered it
+	raw      []byte        // the spec to start
+	stopping bool          // a stop has been decided
+	evicted  bool          // finished, and in the way of a start
+	asked    clock.Instant // when the outstanding command was last sent, or 0
+
+	state   schema.EndpointState // of its record
+	since   clock.Instant        // when that state began
+	unready clock.Instant        // since when it has not served, or 0
+	streak  streak
+	attempt attempt
+}
+
+// exists reports whether the host has the instance. A denial is only a report.
+func (l *localInstance) exists() bool { return l.reported && l.actual.State != reconcile.Denied }
+
+func (v *workloadView) searchLocal(slot uint16, digest uint64) (int, bool) {
+	return slices.BinarySearchFunc(v.local, 0, func(l *localInstance, _ int) int {
+		return cmp.Or(cmp.Compare(l.slot, slot), cmp.Compare(l.digest, digest))
+	})
+}
+
+// localOf returns the local state of an instance, creating it if necessary.
+func (v *workloadView) localOf(slot uint16, digest uint64) *localInstance {
+	at, found := v.searchLocal(slot, digest)
+	if !found {
+		v.local = slices.Insert(v.local, at, &localInstance{slot: slot, digest: digest, spec: new(workload.Spec)})
+	}
+	return v.local[at]
+}
+
+// ownInstance returns the record of a local instance, or nil.
+func (o *Orchestrator) ownInstance(view *workloadView, slot uint16, digest uint64) *schema.EndpointInstance {
+	if at, found := view.searchRecord(o.self, slot); found {
+		return view.records[at].find(digest)
+	}
+	return nil
+}
+
+// supervisor keeps the records of local instances in line with runnerd, and sends it commands.
+type supervisor struct{ o *Orchestrator }
+
+// takesTraffic reports whether a local instance is ready and has not announced its stop.
+func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
+	view := sv.o.views.all[actual.Key]
+	if view == nil || actual.State != reconcile.Ready {
+		return false
+	}
+	instance := sv.o.ownInstance(view, actual.ID.Slot, actual.ID.Digest)
+	return instance == nil || instance.State != schema.EndpointDraining && instance.State != schema.EndpointStopping
+}
+
+// noteActual files a report from runnerd under its workload, which it returns.
+func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
+	if !schema.IsWorkload([]byte(actual.Key)) {
+		return nil
+	}
+	view := sv.o.view(actual.Key)
+	l := view.localOf(actual.ID.Slot, actual.ID.Digest)
+	if !l.reported {
+		if spec, err := workload.Decode(actual.Spec); err == nil {
+			l.spec = spec
+		}
+	}
+	if l.starting || actual.State == reconcile.Gone {
+		l.starting, l.raw, l.asked = false, nil, 0
+	}
+	if l.actual, l.reported = actual, actual.State != reconcile.Gone; !l.exists() {
+		l.stopping, l.evicted, l.streak, l.attempt = false, false, streak{}, attempt{}
+	}
+	if _, was := sv.o.runner.finished[actual.ID]; actual.State == reconcile.Exited {
+		sv.o.runner.finished[actual.ID] = struct{}{}
+	} else if was && actual.State != reconcile.Stopping {
+		delete(sv.o.runner.finished, actual.ID)
+		sv.o.queue.enqueueAll(sv.o.views.crowded)
+	}
+	sv.o.queue.enqueue(view)
+	return view
+}
+
+// followHost makes the local records of a workload reflect what runnerd has reported.
+func (sv *supervisor) followHost(view *workloadView) {
+	if !sv.o.runner.listed {
+		return
+	}
+	for _, l := range view.local {
+		if l.exists() && sv.o.ownInstance(view, l.slot, l.digest) == nil {
+			// The record was lost with the state directory, or belongs to the cluster that this cell has left.
+			r := sv.o.record(view, sv.o.self, l.slot)
+			r.Instances = append(r.Instances, schema.EndpointInstance{Slot: l.slot, Digest: l.digest, Since: sv.o.wallSeconds()})
+		}
+	}
+	for _, r := range view.records {
+		if r.cell != sv.o.self {
+			continue
+		}
+		for i := range r.Instances {
+			sv.follow(view, &r.Instances[i], view.localOf(r.slot, r.Instances[i].Digest))
+		}
+		// If there are too many to publish, those that hold nothing are left out.
+		slices.SortStableFunc(r.Instances, func(a, b schema.EndpointInstance) int {
+			return cmp.Compare(publishOrder(&a), publishOrder(&b))
+		})
+		sv.o.account(r)
+	}
+}
+
+func publishOrder(i *schema.EndpointInstance) int {
+	if i.State == schema.EndpointStopped {
+		return 1
+	}
+	return 0
+}
+
+func (o *Orchestrator) wallSeconds() uint64 { return uint64(max(1, o.host.Wall().Unix())) }
+
+var publishedStates = map[reconcile.State]schema.EndpointState{
+	reconcile.Ready: schema.EndpointReady, reconcile.Unready: schema.EndpointUnready,
+	reconcile.Stopping: schema.EndpointStopping, reconcile.Backoff: schema.EndpointBackoff,
+	reconcile.Exited: schema.EndpointExited,
+}
+
+// follow updates one record.
+func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
+	switch {
+	case l.exists():
+		copyReport(record, l)
+	case !l.starting && !l.stopping:
+		decide.Vanish(record)
+		record.Ports, record.Pod, record.Fetching, record.Restarts = nil, netip.Addr{}, false, 0
+		if !record.Finished {
+			record.Reason = ""
+		}
+	}
+	now := sv.o.host.Now()
+	if record.State != l.state {
+		// An instance that was found ready has no known age, and starts its min_ready again only if it was in it.
+		record.Warming = record.State == schema.EndpointReady && (record.Warming || l.state != 0 && l.state != schema.EndpointDraining)
+		l.state, l.since = record.State, now
+	}
+	policy := cmp.Or(view.spec, l.spec)
+	if record.Warming {
+		record.Warming = !sv.o.elapsed(view, l.since, time.Duration(policy.Update.MinReadySeconds)*time.Second)
+	}
+	if record.State == schema.EndpointStopped || record.Exists() && record.State != schema.EndpointStarting {
+		l.unready = 0
+		return
+	}
+	l.unready = cmp.Or(l.unready, now)
+	record.Overdue = record.Overdue || sv.o.elapsed(view, l.unready, rolloutDeadline(policy)+startPeriod(policy))
+}
+
+func copyReport(record *schema.EndpointInstance, l *localInstance) {
+	actual := &l.actual
+	state := cmp.Or(publishedStates[actual.State], schema.EndpointStarting)
+	if l.stopping {
+		state = schema.EndpointStopping
+	}
+	decide.Observe(record, state)
+	record.Holds = schema.ResourcesOf(l.spec)
+	record.Restarts = uint16(min(actual.Restarts, math.MaxUint16))
+	record.Pod, record.Ports = actual.Address, actual.Ports
+	if len(actual.Ports) > 0 && slices.Max(actual.Ports) == 0 {
+		record.Ports = nil
+	}
+	record.Fetching = actual.State == reconcile.Starting && actual.PID == 0 && actual.Reason != ""
+	switch {
+	case record.Fetching:
+		record.Reason = reasonFetching
+	case actual.State == reconcile.Backoff:
+		record.Reason = exitReason(actual)
+	case actual.State == reconcile.Exited:
+		record.Reason, record.ExitCode = actual.Reason, actual.ExitCode
+		record.Finished = l.spec.Restart != workload.RestartAlways
+		record.Current = record.Current || record.Finished
+	case actual.State == reconcile.Starting || actual.State == reconcile.Unready:
+		record.Reason, record.Finished = actual.Reason, false
+	case !record.Finished:
+		record.Reason = ""
+	}
+}
+
+// exitReason returns the exit reason of an instance that will be restarted.
+func exitReason(actual *reconcile.Actual) string {
+	if actual.Reason == "" {
+		return fmt.Sprintf("exited with exit code %d", actual.ExitCode)
+	}
+	return actual.Reason
+}
+
+// graceOf returns the stop grace period of an instance.
+func graceOf(actual *reconcile.Actual) time.Duration {
+	if spec, err := workload.Decode(actual.Spec); err == nil && actual.Grace == 0 && spec.StopGraceSeconds != 0 {
+		return time.Duration(spec.StopGraceSeconds) * time.Second
+	}
+	return cmp.Or(actual.Grace, reconcile.GraceDefault)
+}
+
+// command sends runnerd the outstanding commands for a workload's instances.
+func (sv *supervisor) command(view *workloadView) {
+	sv.o.views.crowded.set(view, false)
+	for _, l := range view.local {
+		action := reconcile.Action{ID: reconcile.InstanceID{KeyHash: view.hash, Slot: l.slot, Digest: l.digest}, Key: view.key}
+		if l.reported {
+			action.ID = l.actual.ID // the key hash differs if the instance is from before a join
+		}
+		// A denial that has been published needs no instance to remember it.
+		dismiss := l.reported && !l.exists() && sv.o.cells.mode.authoritative && !sv.o.cells.mode.booting
+		switch {
+		case l.reported && l.actual.State == reconcile.Stopping:
+			continue
+		case l.stopping || dismiss:
+			action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
+		case l.starting && sv.makeRoom(view, l):
+			action.Kind, action.Spec = reconcile.Start, l.raw
+		case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:
+			// runnerd keeps secrets only in memory, and needs them again before it can restart the instance.
+			action.Kind, action.Spec = reconcile.Start, l.actual.Spec
+		default:
+			continue
+		}
+		if l.asked != 0 && !sv.o.elapsed(view, l.asked, reconcile.RepeatInterval) {
+			continue
+		}
+		if action.Kind == reconcile.Start && !sv.o.fillEnvironment(&action) {
+			sv.o.views.bodiless.set(view, true)
+		} else if sv.send(view, action) {
+			l.asked = sv.o.host.Now()
+			sv.o.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
+		}
+	}
+}
+
+// send hands an action to runnerd. If runnerd cannot take it, the workload is tried again soon.
+func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
+	if sv.o.config.Runner == nil || !sv.o.config.Runner.Do(action) {
+		sv.o.actionsDelayed++
+		sv.o.wakeAt(view, sv.o.host.Now().Add(busyRetry))
+		return false
+	}
+	sv.o.actions++
+	if action.Kind != reconcile.Withdraw {
+		sv.o.host.Log(controller.LevelInfo, action.Kind.String()+" "+action.Key+" ("+hex64(action.ID.Digest)+")")
+	}
+	return true
+}
+
+// makeRoom reports whether the host has room for a start. Finished instances are not in the ledger, but the host counts
+// them until they are removed, which this requests as far as necessary.
+func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool {
+	if len(sv.o.runner.finished) == 0 || starting.asked != 0 {
+		return true
+	}
+	self, needs := sv.o.cell(sv.o.self), &sv.o.ownInstance(view, starting.slot, starting.digest).Holds
+	total, free := self.Ledger.Amount, true
+	for _, id := range slices.SortedFunc(maps.Keys(sv.o.runner.finished), reconcile.InstanceID.Compare) {
+		other := sv.o.view(sv.o.runner.actual[id].Key)
+		l := other.localOf(id.Slot, id.Digest)
+		holds := schema.ResourcesOf(l.spec)
+		with := total.Plus(placement.AmountOf(&holds))
+		clashes := slices.ContainsFunc(holds.Ports, func(port uint32) bool { return slices.Contains(needs.Ports, port) })
+		if l.spec.Restart == workload.RestartAlways {
+			continue // has not finished, so the ledger has it
+		}
+		if !clashes && with.Exceeds(&self.Capacity, needs) == placement.Nothing {
+			total = with
+			continue
+		}
+		if free = false; !l.evicted {
+			l.evicted = true
+			sv.o.queue.enqueue(other)
+			sv.o.wakeAt(view, sv.o.host.Now().Add(batchDelay)) // other may be view itself
+		}
+	}
+	if !free {
+		sv.o.views.crowded.set(view, true)
+	}
+	return free
+}
