@@ -192,3 +192,28 @@ func TestSlowSnapshotsBackOff(t *testing.T) {
 		}
 	}
 }
+
+func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
+	const limit = 2 * time.Second
+	f := start(t, t.TempDir())
+	f.own()
+	g := f.group("db-0")
+	f.must(os.MkdirAll(fence.LiveDirectory(f.process.Directory, "db-0")+"/data", 0o755))
+	for i, step := range []struct {
+		pause    time.Duration
+		strained bool
+	}{{limit * 6 / 10, false}, {limit * 6 / 10, true}} {
+		freeze := func(ctx context.Context) (context.Context, func() error, error) {
+			return ctx, func() error { time.Sleep(step.pause); return nil }, nil
+		}
+		f.must(os.WriteFile(fence.LiveDirectory(f.process.Directory, "db-0")+"/data/file", []byte{byte(i)}, 0o644))
+		f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
+			defer func(want *volumepb.Desired) { w.want = want }(w.want)
+			w.want = &volumepb.Desired{FreezeMilliseconds: uint32(limit.Milliseconds())}
+			return w.snapshot(ctx, freeze, "")
+		}))
+		if status, _ := g.report(); status.Strained != step.strained {
+			t.Errorf("snapshot %d: strained is %v", i, status.Strained)
+		}
+	}
+}

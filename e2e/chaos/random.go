@@ -243,6 +243,7 @@ func (r *run) playFaults(random *rand.Rand, failsOver bool) {
 		}
 		fault := fmt.Sprintf("%d. %s of %s for %.0f s while %s is the owner", n+1, round.name, victim.Name, length.Seconds(),
 			owner.Name)
+		r.sleep(time.Duration(random.Int64N(int64(snapshotInterval)))) // otherwise it would always follow a commit
 		r.Log("%s", fault)
 		outage := round.play(owner, victim, length)
 		if !failsOver {

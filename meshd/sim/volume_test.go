@@ -185,6 +185,14 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 	case "restart":
 		w.restart(n, f.Other%2 == 0, f.For)
 		return
+	case "shutdown":
+		w.Tracef("* shutdown %d", n.Index)
+		for _, c := range n.volumed.groups {
+			c.users, c.Closing = nil, c.Open != 0
+		}
+		f.Verb = Crash
+		w.After(time.Duration(r.Int64N(int64(2*time.Second))), func() { w.Apply(f) })
+		return
 	case "volumed":
 		w.Tracef("* volumed %d for %v", n.Index, f.For)
 		n.volumed.crash()
@@ -211,7 +219,7 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 			for range 30 {
 				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
 				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed", "resize",
-					"restart", "restart")
+					"restart", "restart", "shutdown")
 			}
 			w.pass(95 * time.Second)
 			for _, n := range w.nodes {
