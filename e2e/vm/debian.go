@@ -20,6 +20,9 @@ import (
 //go:embed debian.sh
 var debianScript string
 
+//go:embed sync.sh
+var syncScript string
+
 //go:embed node.sh
 var nodeScript []byte
 

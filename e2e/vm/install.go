@@ -96,7 +96,7 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		run  func()
 	}{
 		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade},
-		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"extras", s.extras},
+		{"reboot", s.reboot}, {"mask", s.mask}, {"failover", s.failover}, {"sync", s.syncVolumes}, {"extras", s.extras},
 		{"control", s.control}, {"purge", s.purge},
 	} {
 		if slices.Contains(strings.Split(*skip, ","), step.name) {
@@ -391,6 +391,15 @@ func (s *scenario) failover() {
 	s.await(s.healthy())
 	s.await("colloid volumes | grep '^shop[^ ]* *ok '")
 	s.same("page after the machine returned", s.fetch(shopURL), "order-17\n")
+}
+
+// syncVolumes needs the three machines of the failover step.
+func (s *scenario) syncVolumes() {
+	if s.err == nil {
+		s.err = shell(s.ctx, syncScript, s.work,
+			"deploy", "grow", "upgrade", "short_memory", "power_cut", "shutdown_alone", "hostile_superblock")
+	}
+	s.await(s.healthy())
 }
 
 func (s *scenario) power(m machine, state string) {

@@ -1,0 +1,160 @@
+# Tests synchronous volumes on three VMs that form a cluster and have the image localhost/box:1. $1 is the directory of
+# the script "node". The other arguments are steps, in order.
+work=$1
+shift
+
+# on N SCRIPT
+on() {
+	output=$("$work/node" "$1" "set -e; $2")
+	case $output in
+	*"exit 0") printf %s "${output%exit 0}" ;;
+	*) echo "node$1: $2: $output" >&2 && return 1 ;;
+	esac
+}
+
+# await COMMAND...
+await() {
+	for _ in $(seq 200); do
+		"$@" >/dev/null 2>&1 && return
+		sleep 3
+	done
+	"$@"
+}
+
+# find_owner sets owner to the machine, among those given, that serves the volume.
+find_owner() {
+	for owner; do
+		request "$owner" /cgi-bin/put?0 | grep -q ok && return
+	done
+	return 1
+}
+
+request() { "$work/node" lan curl -sf -m 20 "http://192.168.77.$1:8090$2"; }
+is_ok() { on "$1" "colloid volumes | grep '^ledger-0 *ok .*quorum'"; }
+live=/var/lib/colloid/mountd/groups/ledger-0/live
+
+# A client appends numbers on the owner, and notes which of them were acknowledged.
+start_client() {
+	rm -f "$work/failed"
+	while :; do
+		number=$(date +%s%N)
+		if request "$owner" "/cgi-bin/put?$number" | grep -q ok; then
+			echo "$number" >>"$work/acknowledged"
+		else
+			echo "$number" >>"$work/failed"
+		fi
+		sleep 0.5
+	done &
+	client=$!
+	trap 'kill $client' EXIT
+	sleep 10
+}
+
+stop_client() {
+	kill "$client"
+	trap - EXIT
+}
+
+check_ledger() {
+	request "$owner" /ledger >"$work/ledger"
+	if grep -vxFf "$work/ledger" "$work/acknowledged"; then
+		echo "these acknowledged writes were lost" && return 1
+	fi
+	echo "all $(wc -l <"$work/acknowledged") acknowledged writes are present on node$owner"
+}
+
+deploy() {
+	for n in 1 2 3; do
+		on $n "echo 'sync_volumes true' >>/etc/colloid/mountd.policy"
+	done
+	await on 1 "test \$(colloid status -o json | grep -A3 sync_cells | grep -c '\"[0-9a-f]\{16\}\"') = 3"
+	on 1 'colloid doctor | grep "^ok *volumes *FUSE"; colloid apply -f - <<EOF
+stateful ledger {
+	image localhost/box:1
+	command httpd -f -p 8080 -h /data
+	port 8090:8080
+	replication sync
+	volume data /data
+	stop_grace 1s
+	mem 64mb
+}
+EOF'
+	await is_ok 1
+	for n in 1 2 3; do
+		on $n "test -d $live/lost+found || exit 0; mkdir -p $live/data/cgi-bin; cd $live/data/cgi-bin
+			printf '#!/bin/sh\necho\necho \$QUERY_STRING >>/data/ledger && sync /data/ledger && echo ok\n' >put
+			chmod 755 put; sync -f put"
+	done
+	await find_owner 1 2 3
+	# blockd has become an I/O flusher (PF_MEMALLOC_NOIO), and has then dropped its capability.
+	on "$owner" 'pid=$(pgrep -x blockd); grep "^CapPrm:.0*$" /proc/$pid/status; test $(($(cut -d" " -f9 /proc/$pid/stat) & 0x80000)) != 0'
+}
+
+grow() {
+	on "$owner" "fallocate -l 700M $live/ballast"
+	await on "$owner" "test \$(df -m --output=size $live | tail -1) -gt 1900"
+	on "$owner" "fallocate -l 1200M $live/ballast; rm $live/ballast"
+}
+
+upgrade() {
+	before=$(on "$owner" "pgrep -of 'httpd.*-h /data'")
+	start_client
+	on "$owner" 'version=$(dpkg-query -W colloid | grep -q 0.0.2 && echo 1 || echo 2); sh /root/v$version/install.sh /root/v$version' >/dev/null
+	sleep 10
+	stop_client
+	test ! -e "$work/failed"
+	test "$(on "$owner" "pgrep -of 'httpd.*-h /data'")" = "$before"
+	check_ledger
+}
+
+# The host has almost no memory left, and the container writes more than that.
+short_memory() {
+	on "$owner" 'mkdir -p /hog; mount -t tmpfs -o size=100% hog /hog
+		fallocate -l $(awk "/MemAvailable/ { print \$2 - 120000 }" /proc/meminfo)K /hog/file
+		colloid exec ledger -- dd if=/dev/zero of=/data/ballast bs=1M count=200 conv=fsync; umount /hog'
+	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
+}
+
+power_cut() {
+	await is_ok "$owner"
+	start_client
+	old=$owner
+	"$work/node" "$old" off
+	stop_client
+	await find_owner $(echo 1 2 3 | tr -d "$old")
+	check_ledger
+	"$work/node" "$old" on
+	await is_ok "$old"
+}
+
+# The owner has unsynced data and no majority, and must still shut down.
+shutdown_alone() {
+	others=$(echo 1 2 3 | tr -d "$owner")
+	for n in $others; do
+		on "$n" "pkill -STOP -x blockd"
+	done
+	on "$owner" "touch /run/old; systemd-run dd if=/dev/zero of=$live/data/ballast bs=1M count=8 conv=fsync
+		systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
+	await on "$owner" "test ! -e /run/old"
+	on "$owner" "! journalctl -q -b -1 -u 'colloid*' | grep 'timed out'"
+	for n in $others; do
+		on "$n" "pkill -CONT -x blockd"
+	done
+	await find_owner 1 2 3
+	check_ledger
+}
+
+hostile_superblock() {
+	on "$owner" "tune2fs -e panic \$(findmnt -no source $live); colloid scale ledger 0"
+	await on "$owner" "! findmnt $live"
+	on "$owner" "colloid scale ledger 1"
+	await on "$owner" "colloid volumes 2>&1 | grep 'asks the kernel to panic'"
+	on "$owner" "colloid delete ledger"
+	await on "$owner" "colloid volume rm ledger-0"
+}
+
+[ "$1" = deploy ] || await find_owner 1 2 3
+for step; do
+	"$step"
+	echo "sync: $step: done"
+done
