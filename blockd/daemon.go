@@ -182,21 +182,16 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 	if err != nil {
 		return
 	}
-	if report.Group != "" {
-		if v := d.volume(report.Group); v != nil && len(descriptors) == 2 {
-			v.serveHolder(conn, report, descriptors[0], descriptors[1])
-			return
-		}
-		_ = conn.Send(holder.Order{Goal: holder.Abort}) // the holder asks again if this fails
+	if len(descriptors) == 2 {
+		d.serveHolder(conn, report, descriptors[0], descriptors[1])
+		return
 	}
 	var link *mountdLink
-	for err == nil {
+	for err == nil && report.Group == "" {
 		unixsock.Close(descriptors)
-		if report.Group == "" {
-			link = &mountdLink{conn, report}
-			d.mountd.Store(link)
-			signal(d.changed)
-		}
+		link = &mountdLink{conn, report}
+		d.mountd.Store(link)
+		signal(d.changed)
 		descriptors, err = conn.Receive(&report)
 	}
 	d.mountd.CompareAndSwap(link, nil)

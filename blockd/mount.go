@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -47,21 +48,40 @@ type mount struct {
 	flushTime time.Duration
 }
 
-// serveHolder serves a holder until its connection closes. It owns the two descriptors.
-func (v *volume) serveHolder(conn holder.Conn, report holder.Report, fuseFD, memoryFD int) {
+// serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
+func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, memoryFD int) {
 	_ = unix.SetNonblock(fuseFD, true) // cannot fail for an open descriptor
 	connection := os.NewFile(uintptr(fuseFD), "fuse")
 	defer connection.Close()
 	memory, err := unix.Mmap(memoryFD, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	unix.Close(memoryFD)
 	if err != nil {
-		slog.Error("cannot map the memory of a mount", "volume", v.group, "error", err)
+		slog.Error("cannot map the memory of a mount", "volume", report.Group, "error", err)
 		return
 	}
 	defer func() { _ = unix.Munmap(memory) }() // cannot fail for a whole mapping
 	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
 	_ = unix.Mlock(memory)
 
+	group, isView := strings.CutSuffix(report.Group, holder.ViewSuffix)
+	switch v := d.volume(group); {
+	case v == nil:
+		refuse(conn)
+	case isView:
+		v.serveView(conn, report, connection, memory)
+	default:
+		v.serveMount(conn, report, connection, memory)
+	}
+}
+
+// refuse tells a holder to abort, and waits until it has exited.
+func refuse(conn holder.Conn) {
+	for err := conn.Send(holder.Order{Goal: holder.Abort}); err == nil; {
+		err = conn.Skip()
+	}
+}
+
+func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
 	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report}
 	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
 	if !m.begin() {
@@ -78,7 +98,7 @@ func (v *volume) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 			_ = conn.Send(order)
 		}
 	}()
-	for err == nil {
+	for err := error(nil); err == nil; {
 		v.do(func() { m.reported(report) })
 		_, err = conn.Receive(&report)
 	}

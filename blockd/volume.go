@@ -343,6 +343,7 @@ func (v *volume) publish(s *replica.Status) {
 	if m := v.mount; m != nil {
 		status.Attached = true
 		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
+		status.Reserved = m.report.Reserved
 		status.Used = m.report.Used
 		status.FlushMicroseconds = m.flushTime.Microseconds()
 	}

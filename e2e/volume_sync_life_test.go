@@ -84,6 +84,13 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 		t.Fatalf("writing more than the quota: %v", err)
 	}
 
+	archive := filepath.Join(t.TempDir(), "db.tar")
+	f.volume(0, "export", archive)
+	f.countTo(4)
+	f.expectRefusal("cannot be undone", "volume", "import", "db", archive)
+	f.volume(0, "import", archive, "--force")
+	f.expectCount(3)
+
 	// A damaged replica is set aside and rebuilt.
 	damaged := f.others()[0]
 	f.must(damaged.Kill(), os.WriteFile(replicaPath(damaged, "db-0/checkpoint"), nil, 0o600))
@@ -115,14 +122,19 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectCount(6)
 
 	f.expectRefusal("delete the workload first", "volume", "rm", "db-0")
+	f.volume(0, "export", archive, "--stop")
 	f.run(f.owner, 0, "delete", "stateful.db")
 	f.awaitOutput(f.owner, "removed", "volume", "rm", "db-0")
 	for _, cell := range f.Cells {
 		f.awaitNoReplica(cell)
 	}
-	f.run(f.owner, 0, "apply", "-f", f.file(syncSettings))
+
+	// The archive carries the data to the other kind of volume.
+	f.run(f.owner, 0, "apply", "-f", f.file("volume data /data"))
 	f.served(f.Running(), "ok")
 	f.expectCount(0)
+	f.volume(0, "import", archive)
+	f.expectCount(6)
 }
 
 // Each owner leaves in turn, so the volume moves to a spare cell, shrinks to one voter, and moves between two cells.

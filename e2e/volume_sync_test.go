@@ -315,6 +315,21 @@ func (f *syncFixture) drainOwner() {
 	f.run(f.owner, 0, "uncordon", id)
 }
 
+// exportAndImport replaces the data with an export that was taken under load.
+func (f *syncFixture) exportAndImport() {
+	f.watchdog.Reset(syncWatchdogPeriod)
+	f.served(f.Running(), "ok")
+	stop := f.write()
+	f.awaitWrites(10)
+	before := f.written()
+	archive := filepath.Join(f.t.TempDir(), "db.tar")
+	f.volume(0, "export", archive)
+	stop()
+	f.volume(0, "import", archive, "--force")
+	f.verify("export and import", f.Running(), before)
+	f.must(os.Remove(archive))
+}
+
 // checkImages stops the databases and runs e2fsck on each replica.
 func (f *syncFixture) checkImages() {
 	f.watchdog.Reset(syncWatchdogPeriod)
@@ -347,6 +362,7 @@ func (f *syncFixture) faults() []func() {
 		func() { f.isolateOwner("pause", pause, resume) },
 		f.loseOwnerDuringCatchUp,
 		f.loseDisk,
+		f.exportAndImport,
 		func() { f.restartDaemon("blockd", unix.SIGUSR2) },
 		func() { f.restartDaemon("mountd", unix.SIGKILL) },
 		func() { f.restartDaemon("meshd", unix.SIGKILL) },

@@ -7,6 +7,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -77,13 +78,18 @@ func hold(directory, blockd string) error {
 		return err
 	}
 	k.users = newUsers(k.report.Mount)
-	listener, err := fence.Listen(directory, k.users.serve)
-	if err != nil {
+	terminate := make(chan os.Signal, 1)
+	signal.Notify(terminate, unix.SIGTERM)
+	if k.isView() {
+		go func() {
+			_, _ = io.Copy(io.Discard, os.Stdin)
+			terminate <- unix.SIGTERM
+		}()
+	} else if err := k.listen(blockd); err != nil {
 		return err
 	}
-	defer listener.Close()
 
-	err = k.run(blockd)
+	err = k.run(blockd, terminate)
 	k.users.kill()
 	k.fuse.abort()
 	if k.running != "" {
@@ -101,9 +107,21 @@ func hold(directory, blockd string) error {
 	return err
 }
 
-func (k *keeper) run(blockd string) error {
-	terminate := make(chan os.Signal, 1)
-	signal.Notify(terminate, unix.SIGTERM)
+func (k *keeper) isView() bool { return strings.HasSuffix(k.directory, holder.ViewSuffix) }
+
+// listen serves runnerd, the shims and volumed until the process exits.
+func (k *keeper) listen(blockd string) error {
+	if _, err := fence.Listen(k.directory, k.users.serve); err != nil {
+		return err
+	}
+	listener, err := holder.Listen(k.directory)
+	if err == nil {
+		go (&access{directory: k.directory, blockd: blockd, users: k.users}).accept(listener)
+	}
+	return err
+}
+
+func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 	connections := make(chan holder.Conn)
 	orders := make(chan holder.Order)
 	go follow(context.Background(), blockd, connections, orders)
@@ -113,6 +131,7 @@ func (k *keeper) run(blockd string) error {
 		select {
 		case k.conn = <-connections:
 			k.send(k.fuse.device, k.fuse.memory)
+			k.report.Reconnected = true
 		case k.order = <-orders:
 			k.obey()
 		case result := <-k.results:
@@ -120,7 +139,7 @@ func (k *keeper) run(blockd string) error {
 		case <-terminate:
 			k.closing = true
 			k.deadline = time.Now().Add(releaseTimeout)
-		case <-k.users.left:
+		case <-k.users.changed:
 		case <-ticks:
 		}
 		if err == nil {
@@ -130,6 +149,7 @@ func (k *keeper) run(blockd string) error {
 			return err
 		}
 		k.users.update(k.order.Lease, k.report.Mounted && !k.closing)
+		k.report.Reserved = k.users.isReserved()
 		k.measure()
 		k.startStep()
 		if k.report != before {
@@ -236,6 +256,9 @@ func (k *keeper) finishStep(result stepResult) error {
 	default:
 		k.report.Mounted = true
 		k.report.Problem = ""
+		if k.isView() {
+			fmt.Println("mounted")
+		}
 		_, err := fmt.Sscan(result.output, &k.loop, &k.report.Size)
 		return err
 	}

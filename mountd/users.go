@@ -9,16 +9,17 @@ import (
 
 // users tracks the workloads that use a mount, and passes the lease to their shims. See package fence.
 type users struct {
-	left chan struct{} // signalled when a user disconnects
+	changed chan struct{} // signalled when a user disconnects or the reservation changes
 
-	mutex sync.Mutex
-	order fence.Order
-	admit bool
-	shims map[fence.Conn]chan struct{} // each channel signals a new order
+	mutex    sync.Mutex
+	order    fence.Order
+	admit    bool
+	reserved bool                         // volumed has the volume, or waits for the workloads to stop
+	shims    map[fence.Conn]chan struct{} // each channel signals a new order
 }
 
 func newUsers(token uint64) *users {
-	return &users{left: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]chan struct{}{}}
+	return &users{changed: make(chan struct{}, 1), order: fence.Order{Token: token}, shims: map[fence.Conn]chan struct{}{}}
 }
 
 func notify(c chan struct{}) {
@@ -54,7 +55,35 @@ func (u *users) kill() {
 func (u *users) unused() bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
-	return len(u.shims) == 0
+	return len(u.shims) == 0 && !u.reserved
+}
+
+func (u *users) count() int {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	return len(u.shims)
+}
+
+// reserve keeps new instances out and the volume mounted until unreserve. It fails unless the volume is open.
+func (u *users) reserve() bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.reserved = u.admit
+	notify(u.changed)
+	return u.reserved
+}
+
+func (u *users) unreserve() {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	u.reserved = false
+	notify(u.changed)
+}
+
+func (u *users) isReserved() bool {
+	u.mutex.Lock()
+	defer u.mutex.Unlock()
+	return u.reserved
 }
 
 func (u *users) current() fence.Order {
@@ -69,7 +98,7 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 	defer u.mutex.Unlock()
 	admitted := attach.Token == u.order.Token
 	if attach.PID == 0 {
-		admitted = u.admit && u.order.Lease > fence.Now()
+		admitted = u.admit && !u.reserved && u.order.Lease > fence.Now()
 	}
 	if admitted {
 		u.shims[conn] = wake
@@ -104,5 +133,5 @@ func (u *users) serve(conn fence.Conn) {
 	delete(u.shims, conn)
 	u.mutex.Unlock()
 	close(wake)
-	notify(u.left)
+	notify(u.changed)
 }

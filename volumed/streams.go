@@ -19,7 +19,6 @@ import (
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/replica"
-	"colloid.net/volumed/snapshot"
 )
 
 const (
@@ -111,16 +110,18 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		var reply *volumepb.Reply
 		var err error
 		g, byOperator := d.group(q.Group), q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT
-		if g != nil && byOperator {
-			d.process.Audit.Record(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), "requested")
+		if q.Synchronous || (g != nil && byOperator) {
+			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
 			time.Sleep(d.process.Audit.Delay())
 		}
 		switch {
-		case g == nil:
+		case g == nil && !q.Synchronous:
 			err = fmt.Errorf("the cell has no copy of volume %.80q", q.Group)
 		case restricted && slices.Contains(destructive, q.Operation):
 			err = errors.New("overwriting a volume needs an admin's signature")
 			d.process.Audit.Denied(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), err.Error())
+		case q.Synchronous:
+			reply, err = d.serveSynchronous(conn, q)
 		case byOperator && q.Operation != volumepb.Operation_OPERATION_EXPORT:
 			reply, err = g.operate(conn, q)
 		default:
@@ -267,22 +268,8 @@ func (w *worker) replace(ctx context.Context, tree, operation string) error {
 func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 	tree := g.replica.Temporary()
 	defer func() { _ = disk.RemoveAll(tree) }()
-	archive, feed := io.Pipe()
-	defer archive.Close()
-	go func() {
-		_, err := conn.Wait(func(piece *volumepb.Reply) error { _, err := feed.Write(piece.Data); return err })
-		feed.CloseWithError(err)
-	}()
-	var dropped int
-	var example string
-	err := snapshot.Import(archive, tree, g.daemon.policy.Load().Reserve, func(path string) {
-		dropped++
-		example = path
-	})
+	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve)
 	if err != nil {
-		return err
-	}
-	if _, err := io.Copy(io.Discard, archive); err != nil { // the sender confirms that it read all of its input
 		return err
 	}
 	return g.do(ctx, func(ctx context.Context, w *worker) error {
@@ -301,9 +288,8 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 			return err
 		}
 		w.replica.Note("imported an archive")
-		if dropped > 0 {
-			w.replica.Note("%sthe setuid or setgid bits or privileged attributes of %d files, including %.200q",
-				volumepb.NoteIncomplete, dropped, example)
+		if note != "" {
+			w.replica.Note("%s", note)
 		}
 		return nil
 	})

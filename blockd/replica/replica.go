@@ -427,6 +427,14 @@ func (r *Replica) Transfer(to uint64) {
 	})
 }
 
+// OpenView returns a view of the volume with every flush that has been acknowledged, or nil unless this replica leads.
+func (r *Replica) OpenView(scratch store.File) *store.View {
+	if r.err != nil || !r.leading() {
+		return nil
+	}
+	return r.store.OpenView(scratch)
+}
+
 // Status describes a replica.
 type Status struct {
 	store.Identity

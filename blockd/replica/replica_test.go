@@ -55,6 +55,34 @@ func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
 	}
 }
 
+func TestAViewKeepsItsInstant(t *testing.T) {
+	disk := newFollowerDisk(t)
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+	r, settle := openFollower(t, disk)
+	r.config.Now = func() time.Duration { return time.Hour }
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	const offset = simExtentSize - 2 // the text spans two extents
+	write := func(text string) {
+		settle()
+		err := device.Write([]byte(text), offset)
+		if _, flushErr := device.Flush(); err != nil || flushErr != nil {
+			t.Fatal(err, flushErr)
+		}
+		settle()
+	}
+	write("old")
+	view := r.OpenView(newSimDisk(false).files[0])
+	write("newer")
+	view.Write([]byte("O"), offset)
+	inView, inVolume := make([]byte, 5), make([]byte, 5)
+	err := errors.Join(view.Read(inView, offset), device.Read(inVolume, offset))
+	if err != nil || string(inView) != "Old\x00\x00" || string(inVolume) != "newer" {
+		t.Fatalf("the view has %q and the volume %q: %v", inView, inVolume, err)
+	}
+}
+
 func TestRecoverRefusesAPartialCopy(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)

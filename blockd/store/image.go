@@ -74,7 +74,8 @@ func (s *Store) ReadImage(p []byte, offset int64) error {
 
 // WriteImage writes to the image on behalf of the committed entry with the given index.
 func (s *Store) WriteImage(p []byte, offset int64, index uint64) error {
-	for extent := offset / s.extents.size; extent*s.extents.size < offset+int64(len(p)); extent++ {
+	for extent := range s.extentsOf(offset, int64(len(p))) {
+		s.view.save(extent)
 		s.extents.mark(extent, index)
 	}
 	if err := s.files.Image.Write(p, offset); err != nil {
@@ -87,10 +88,11 @@ func (s *Store) WriteImage(p []byte, offset int64, index uint64) error {
 // file system adds nothing to a later copy.
 func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 	size := s.extents.size
-	for extent := offset / size; extent*size < offset+length; extent++ {
+	for extent := range s.extentsOf(offset, length) {
 		if s.extents.get(extent) == 0 {
 			continue
 		}
+		s.view.save(extent)
 		s.extents.mark(extent, index)
 		start := max(offset, extent*size)
 		end := min(offset+length, (extent+1)*size)

@@ -114,6 +114,7 @@ type Store struct {
 	durable checkpoint
 	log     ring
 	extents extentTable
+	view    *View // nil if none is open
 }
 
 // Create initializes empty files. The first replica of a volume passes a state with itself as the only member, at

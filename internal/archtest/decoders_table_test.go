@@ -9,6 +9,8 @@ var unfuzzed = map[string]string{
 	"blockd mount.Read":                   "copies bytes unparsed",
 	"blockd/store Store.ReadImage":        "copies bytes unparsed",
 	"blockd/replica Device.Read":          "reads only what its own replica has encoded",
+	"blockd viewMount.Read":               "copies bytes unparsed",
+	"blockd/store View.Read":              "copies bytes unparsed",
 	"blockd loadKey":                      "reads 32 bytes from its own file",
 	"blockd volume.open":                  "passes its own file to protobuf",
 	"blockd volume.receive":               delegatesTo + "readMessage",

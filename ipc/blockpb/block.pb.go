@@ -597,6 +597,7 @@ type Status struct {
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
 	LastTerm      uint64 `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	LastIndex     uint64 `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
+	Reserved      bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"` // an import or export needs the workloads to be stopped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -778,6 +779,13 @@ func (x *Status) GetLastIndex() uint64 {
 	return 0
 }
 
+func (x *Status) GetReserved() bool {
+	if x != nil {
+		return x.Reserved
+	}
+	return false
+}
+
 // Report is the value of the key volume.<group>.sync.<cell>, in which a cell describes its replica to the cluster.
 type Report struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -901,7 +909,7 @@ const file_block_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\"\xe2\x04\n" +
+	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\"\xfe\x04\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -928,7 +936,8 @@ const file_block_proto_rawDesc = "" +
 	"\x12flush_microseconds\x18\x13 \x01(\x03R\x11flushMicroseconds\x12\x1b\n" +
 	"\tlast_term\x18\x14 \x01(\x04R\blastTerm\x12\x1d\n" +
 	"\n" +
-	"last_index\x18\x15 \x01(\x04R\tlastIndex\"\x9a\x01\n" +
+	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1a\n" +
+	"\breserved\x18\x16 \x01(\bR\breserved\"\x9a\x01\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +

@@ -4,6 +4,8 @@
 // mountd and each of its holders, one per mount, connect to a socket in blockd's state directory, and connect again when
 // blockd restarts. They send Reports and receive Orders. Both describe a state and not a change. mountd treats blockd as
 // compromised.
+//
+// Each holder also listens in its group's directory, for the Requests with which volumed exports and imports files.
 package holder
 
 import (
@@ -36,12 +38,14 @@ type Report struct {
 	Problem     string
 	PolicyError string
 
-	Mount     uint64 // random; identifies the mount
-	Formatted bool   // this holder has created a file system and flushed it
-	Mounted   bool
-	Size      int64 // the size of device that the file system has been fitted to, in bytes
-	Used      int64
-	Available int64
+	Mount       uint64 // random; identifies the mount
+	Formatted   bool   // this holder has created a file system and flushed it
+	Mounted     bool
+	Reserved    bool  // a Request needs the workloads to be stopped
+	Reconnected bool  // an earlier blockd has served this mount
+	Size        int64 // the size of device that the file system has been fitted to, in bytes
+	Used        int64
+	Available   int64
 }
 
 // Order is a message from blockd.
@@ -78,7 +82,7 @@ func withAddress(directory string, use func(*net.UnixAddr) error) error {
 	return use(&net.UnixAddr{Net: "unixpacket", Name: "/proc/self/fd/" + strconv.Itoa(parent) + "/" + socketName})
 }
 
-// Listen creates the socket in blockd's state directory. Only root and the caller's user can connect.
+// Listen creates the socket in a directory. Only root and the caller's user can connect.
 func Listen(directory string) (listener *net.UnixListener, err error) {
 	err = withAddress(directory, func(address *net.UnixAddr) error {
 		_ = os.Remove(address.Name) // left by the previous process
@@ -91,7 +95,7 @@ func Listen(directory string) (listener *net.UnixListener, err error) {
 	return listener, err
 }
 
-// Dial connects to the blockd with the given state directory.
+// Dial connects to the socket in a directory.
 func Dial(directory string) (conn Conn, err error) {
 	err = withAddress(directory, func(address *net.UnixAddr) error {
 		conn.UnixConn, err = net.DialUnix(address.Net, nil, address)

@@ -1399,9 +1399,10 @@ type Request struct {
 	Group         string                 `protobuf:"bytes,2,opt,name=group,proto3" json:"group,omitempty"`
 	Snapshot      []byte                 `protobuf:"bytes,3,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Data          []byte                 `protobuf:"bytes,4,opt,name=data,proto3" json:"data,omitempty"`
-	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`          // RESTORE: the cell that has the snapshot
-	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"` // SNAPSHOT: retain it like a scheduled one
-	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`           // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
+	Cell          uint64                 `protobuf:"fixed64,5,opt,name=cell,proto3" json:"cell,omitempty"`               // RESTORE: the cell that has the snapshot
+	Automatic     bool                   `protobuf:"varint,6,opt,name=automatic,proto3" json:"automatic,omitempty"`      // SNAPSHOT: retain it like a scheduled one
+	Stop          bool                   `protobuf:"varint,7,opt,name=stop,proto3" json:"stop,omitempty"`                // SNAPSHOT: stop the instances instead of pausing them, so that no freeze limit applies
+	Synchronous   bool                   `protobuf:"varint,40,opt,name=synchronous,proto3" json:"synchronous,omitempty"` // EXPORT, IMPORT: the group is a synchronous volume; stop also applies to EXPORT
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1481,6 +1482,13 @@ func (x *Request) GetAutomatic() bool {
 func (x *Request) GetStop() bool {
 	if x != nil {
 		return x.Stop
+	}
+	return false
+}
+
+func (x *Request) GetSynchronous() bool {
+	if x != nil {
+		return x.Synchronous
 	}
 	return false
 }
@@ -1752,7 +1760,7 @@ const file_volume_proto_rawDesc = "" +
 	"\x05epoch\x18\x01 \x01(\x04R\x05epoch\x12\x12\n" +
 	"\x04cell\x18\x02 \x01(\x06R\x04cell\x12\x14\n" +
 	"\x05token\x18\x03 \x01(\x06R\x05token\x12\x16\n" +
-	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xce\x01\n" +
+	"\x06sealed\x18\x04 \x01(\bR\x06sealed\"\xf0\x01\n" +
 	"\aRequest\x127\n" +
 	"\toperation\x18\x01 \x01(\x0e2\x19.colloid.volume.OperationR\toperation\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\tR\x05group\x12\x1a\n" +
@@ -1760,7 +1768,8 @@ const file_volume_proto_rawDesc = "" +
 	"\x04data\x18\x04 \x01(\fR\x04data\x12\x12\n" +
 	"\x04cell\x18\x05 \x01(\x06R\x04cell\x12\x1c\n" +
 	"\tautomatic\x18\x06 \x01(\bR\tautomatic\x12\x12\n" +
-	"\x04stop\x18\a \x01(\bR\x04stop\"\xfa\x01\n" +
+	"\x04stop\x18\a \x01(\bR\x04stop\x12 \n" +
+	"\vsynchronous\x18( \x01(\bR\vsynchronous\"\xfa\x01\n" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x12\n" +

@@ -139,6 +139,8 @@ func (g *group) gate() (start, stop bool, why string) {
 		return false, true, "this cell has lost its volume's data: see `colloid volumes`"
 	case g.isMoving():
 		return false, true, "its volume is moving"
+	case g.local.Reserved:
+		return false, true, "its volume is being imported or exported"
 	case g.local.Serving:
 		return true, false, ""
 	case !g.local.Leading:
@@ -237,7 +239,8 @@ func (c *Controller) checkData(key string, spec *workload.Spec, name string, mer
 	if g == nil {
 		g = newGroup(c, name)
 	}
-	const convertHint = "a volume cannot change its kind: keep the setting, or copy the data to a workload with another name"
+	const convertHint = "a volume cannot change its kind in place: export it, delete the workload, remove the volume, " +
+		"apply and import"
 	if !isSync(spec) {
 		if g.exists() {
 			return fmt.Errorf("%s lacks `replication sync`, but its data is in the synchronous volume %s; %s", key, name, convertHint)

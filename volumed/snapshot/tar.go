@@ -25,22 +25,9 @@ const paxXattr = "SCHILY.xattr."
 func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
 	archive, r := tar.NewWriter(w), &extentReader{store: store}
 	err := s.Walk(store, func(e *volumepb.Entry) error {
-		h := &tar.Header{Name: string(e.Path), Linkname: string(e.Link), Mode: int64(e.Mode & 0o7777), Uid: int(e.Uid),
-			Gid: int(e.Gid), ModTime: time.Unix(0, e.Mtime), Format: tar.FormatPAX, PAXRecords: map[string]string{}}
-		for _, x := range e.Xattrs {
-			h.PAXRecords[paxXattr+string(x.Name)] = string(x.Value)
-		}
-		switch {
-		case kind(e) == unix.S_IFDIR:
-			h.Typeflag, h.Name = tar.TypeDir, h.Name+"/"
-		case kind(e) == unix.S_IFLNK:
-			h.Typeflag = tar.TypeSymlink
-		case kind(e) == unix.S_IFIFO:
-			h.Typeflag = tar.TypeFifo
-		case hardLink(e):
-			h.Typeflag = tar.TypeLink
-		default:
-			h.Typeflag, r.extents = tar.TypeReg, e.Extents
+		h := tarHeader(e)
+		if h.Typeflag == tar.TypeReg {
+			r.extents = e.Extents
 			h.Size, _ = r.extents.size()
 		}
 		err := archive.WriteHeader(h)
@@ -56,6 +43,28 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
 		return err
 	}
 	return archive.Close()
+}
+
+// tarHeader describes an entry, except for the size of a regular file.
+func tarHeader(e *volumepb.Entry) *tar.Header {
+	h := &tar.Header{Name: string(e.Path), Linkname: string(e.Link), Mode: int64(e.Mode & 0o7777), Uid: int(e.Uid),
+		Gid: int(e.Gid), ModTime: time.Unix(0, e.Mtime), Format: tar.FormatPAX, PAXRecords: map[string]string{}}
+	for _, x := range e.Xattrs {
+		h.PAXRecords[paxXattr+string(x.Name)] = string(x.Value)
+	}
+	switch {
+	case kind(e) == unix.S_IFDIR:
+		h.Typeflag, h.Name = tar.TypeDir, h.Name+"/"
+	case kind(e) == unix.S_IFLNK:
+		h.Typeflag = tar.TypeSymlink
+	case kind(e) == unix.S_IFIFO:
+		h.Typeflag = tar.TypeFifo
+	case hardLink(e):
+		h.Typeflag = tar.TypeLink
+	default:
+		h.Typeflag = tar.TypeReg
+	}
+	return h
 }
 
 var tarTypes = map[byte]uint32{

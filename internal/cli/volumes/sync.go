@@ -7,14 +7,25 @@ import (
 	"colloid.net/ipc/api"
 )
 
+func (c *volumeClient) isSynchronous() bool { return c.Replication == api.ReplicationSync }
+
 // checkKind refuses a command that needs snapshots if the volume is synchronous.
 func (c *volumeClient) checkKind(command *cobra.Command) error {
-	if c.Replication != api.ReplicationSync {
+	if !c.isSynchronous() {
 		return nil
 	}
 	switch command.Name() {
 	case "rm", "promote":
 		return nil
+	case "export":
+		if !command.Flags().Changed("snapshot") {
+			return nil
+		}
+	case "import":
+		if force, _ := command.Flags().GetBool("force"); force {
+			return nil
+		}
+		return exit.Errorf(exit.Failed, "volume %s is synchronous, so an import cannot be undone: export it first, and add --force", c.Name)
 	case "resolve":
 		if command.Flags().Changed("force") {
 			return nil
@@ -24,7 +35,7 @@ func (c *volumeClient) checkKind(command *cobra.Command) error {
 		return exit.Errorf(exit.Failed, "volume %s is synchronous, so there is nothing to %s", c.Name, command.Name())
 	}
 	return exit.Errorf(exit.Failed, "`colloid volume %s` needs snapshots, which the synchronous volume %s does not have; "+
-		"use the application's own backup tools", command.Name(), c.Name)
+		"use `colloid volume export` and `import`", command.Name(), c.Name)
 }
 
 // syncRisk describes what the loss of its owner would cost a synchronous volume.

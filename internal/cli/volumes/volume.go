@@ -207,7 +207,9 @@ func volumeExportCommand(a *client.App) *cobra.Command {
 		Short: "Write a snapshot as a tar archive",
 		Long: `Takes a snapshot and writes it to FILE, or to standard output for "-". The archive has one top-level directory
 for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
-the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.`,
+the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.
+
+A synchronous volume is exported as it was at one instant, without pausing the workload. That needs its owner.`,
 		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c",
 		Args:    cobra.ExactArgs(2),
 	}, func(c *volumeClient, arguments []string) error {
@@ -241,6 +243,10 @@ the owner is down. If the volume is too large or busy to snapshot within its fre
 }
 
 func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
+	if c.isSynchronous() {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
+		return c.receiveArchive(c.Owner, request, "exporting", c.Bytes, to)
+	}
 	if id == "" {
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
 		if _, err := c.call(c.Owner, "snapshotting", request); err != nil {
@@ -251,14 +257,18 @@ func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	bar, written := newProgressBar(c.app, "exporting "+s.ID), uint64(0)
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id}
+	return c.receiveArchive(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+}
+
+func (c *volumeClient) receiveArchive(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
+	bar, written := newProgressBar(c.app, label), uint64(0)
 	defer bar.clear()
-	return c.withCell(s.Cells[0], func(conn *volumepb.Conn) error {
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id}
+	return c.withCell(cell, func(conn *volumepb.Conn) error {
 		_, err := conn.Call(request, func(piece *volumepb.Reply) error {
 			n, err := to.Write(piece.Data)
 			written += uint64(n)
-			bar.show(written, s.Bytes)
+			bar.show(written, size)
 			return err
 		})
 		return err
@@ -266,14 +276,16 @@ func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 }
 
 func volumeImportCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
+	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
 		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
 each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
 
 A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
-any, the files are imported without them, and the exit status is 1.`,
+any, the files are imported without them, and the exit status is 1.
+
+A synchronous volume keeps no snapshot of the replaced data, so it needs --force. Its workload is stopped meanwhile.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
@@ -291,6 +303,8 @@ any, the files are imported without them, and the exit status is 1.`,
 		}
 		return c.importArchive(file, uint64(info.Size()))
 	})
+	command.Flags().Bool("force", false, "replace the data of a synchronous volume, which cannot be undone")
+	return command
 }
 
 // byteCounter counts the bytes written to it.
@@ -309,7 +323,7 @@ func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
 	var sent byteCounter
 	bar := newProgressBar(c.app, "importing")
 	err := c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
-		if err := conn.Send(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Group: c.Name}); err != nil {
+		if err := conn.Send(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Group: c.Name, Synchronous: c.isSynchronous()}); err != nil {
 			return err
 		}
 		go func() {
@@ -325,7 +339,9 @@ func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
 	if bar.clear(); err != nil {
 		return err
 	}
-	if err := c.replaced(reply, "imported"); err != nil {
+	if c.isSynchronous() {
+		c.app.Data("%s imported", c.Name)
+	} else if err := c.replaced(reply, "imported"); err != nil {
 		return err
 	}
 	for _, note := range reply.Notes {

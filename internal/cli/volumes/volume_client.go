@@ -118,6 +118,9 @@ func (c *volumeClient) authorize(cell string) error {
 	}
 	return c.await("your signature to reach "+client.CellName(c.status, cell), func() (bool, error) {
 		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		if c.isSynchronous() && reply != nil {
+			err = nil // it has no history, but the refusal also says whether the stream is restricted
+		}
 		return !reply.GetRestricted(), err
 	})
 }

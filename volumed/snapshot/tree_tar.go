@@ -1,0 +1,72 @@
+package snapshot
+
+import (
+	"archive/tar"
+	"context"
+	"hash/maphash"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/ipc/volumepb"
+)
+
+// ExportTree writes the volumes below root, which nothing may change meanwhile, as a tar archive in the layout of
+// Snapshot.Export. It calls confirm before it writes the end of the archive, so that no failure leaves a valid one.
+func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() error) error {
+	const xattrSizeMax = 64 << 10
+	t := &treeExport{archive: tar.NewWriter(w), links: map[uint64]string{}, buffer: make([]byte, xattrSizeMax)}
+	walker := &pass{Scanner: &Scanner{seed: maphash.MakeSeed()}}
+	if err := walker.walkRoot(ctx, root, t.add); err != nil {
+		return err
+	}
+	if err := confirm(); err != nil {
+		return err
+	}
+	return t.archive.Close()
+}
+
+type treeExport struct {
+	archive *tar.Writer
+	links   map[uint64]string // the first path of each inode with several
+	buffer  []byte
+}
+
+func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *unix.Stat_t) error {
+	e := &volumepb.Entry{Path: []byte(path), Mode: stat.Mode, Uid: fence.InnerID(stat.Uid), Gid: fence.InnerID(stat.Gid),
+		Mtime: stat.Mtim.Nano(), Link: []byte(t.links[stat.Ino])}
+	if kind(e) == unix.S_IFLNK {
+		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), t.buffer)
+		if err != nil {
+			return err
+		}
+		e.Link = t.buffer[:size]
+	}
+	if len(e.Link) > 0 || kind(e) == unix.S_IFIFO {
+		return t.archive.WriteHeader(tarHeader(e))
+	}
+	file, err := openAt(parent, filepath.Base(path), unix.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer file.Close()
+	if e.Xattrs, err = readXattrs(file, t.buffer); err != nil {
+		return err
+	}
+	header := tarHeader(e)
+	if kind(e) == unix.S_IFDIR {
+		return t.archive.WriteHeader(header)
+	}
+	if stat.Nlink > 1 {
+		t.links[stat.Ino] = path
+	}
+	header.Size = stat.Size
+	if err := t.archive.WriteHeader(header); err != nil {
+		return err
+	}
+	_, err = io.CopyN(t.archive, file, stat.Size)
+	return err
+}
