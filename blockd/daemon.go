@@ -256,7 +256,8 @@ func (d *Daemon) port() uint16 {
 func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 	want := command.GetDesired()
 	tooLarge := len(want.GetPeers()) > 2*replica.MembersMax || len(want.GetMembers()) > replica.MembersMax
-	if !workload.ValidVolumeGroup(want.GetGroup()) || tooLarge || want.Quota < 0 || want.Quota > replica.SizeMax {
+	badQuota := want.GetQuota() < 0 || want.GetQuota() > replica.SizeMax
+	if !workload.ValidVolumeGroup(want.GetGroup()) || tooLarge || badQuota {
 		return errors.New("invalid command")
 	}
 	v := d.volume(want.Group)

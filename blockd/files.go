@@ -93,6 +93,15 @@ func (f *replicaFiles) byName() map[string]*file {
 	return map[string]*file{"log": &f.log, "image": &f.image, "extents": &f.extents, "checkpoint": &f.checkpoint}
 }
 
+// reserve allocates everything that a device of the given size needs, so that a full disk does not stop the replica.
+func (f *replicaFiles) reserve(size int64) error {
+	const tablePage = 4096
+	if err := f.image.reserve(size); err != nil {
+		return err
+	}
+	return f.extents.reserve(size/extentSize*8 + tablePage)
+}
+
 func (f *replicaFiles) close() {
 	for _, each := range f.byName() {
 		each.Close()

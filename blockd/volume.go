@@ -368,8 +368,8 @@ func (v *volume) reserve(size int64) bool {
 		return size <= r.size
 	}
 	r.running = true
-	image := v.files.image
-	v.inBackground(func() error { return image.reserve(size) }, func(err error) {
+	files := v.files
+	v.inBackground(func() error { return files.reserve(size) }, func(err error) {
 		r.running = false
 		if r.err = err; err != nil {
 			r.retry = time.Now().Add(retryDelay)

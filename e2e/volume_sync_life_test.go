@@ -24,9 +24,9 @@ func startSyncCounter(t *testing.T, cells int) *syncCounter {
 
 func (f *syncCounter) allow() {
 	for cell := range f.Cells {
-		f.must(f.WriteHelperPolicy(cell, "mountd", syncPolicy))
+		f.must(f.WriteHelperPolicy(cell, "mountd", cluster.SyncPolicy))
 	}
-	f.awaitSyncCells(len(f.Cells))
+	f.must(cluster.WaitSyncCells(f.t.Context(), f.Cells))
 }
 
 func (f *syncCounter) file(settings string) string {

@@ -25,7 +25,6 @@ import (
 )
 
 const (
-	syncPolicy         = "sync_volumes true\n"
 	privateMountsFlag  = "COLLOID_E2E_PRIVATE_MOUNTS"
 	syncWatchdogPeriod = 4 * time.Minute
 )
@@ -85,7 +84,7 @@ type syncFixture struct {
 func startSyncDatabases(t *testing.T) *syncFixture {
 	c := startContainersOn(t, nil, func(cl *cluster.Cluster) error {
 		for cell := range 3 {
-			if err := cl.WriteHelperPolicy(cell, "mountd", syncPolicy); err != nil {
+			if err := cl.WriteHelperPolicy(cell, "mountd", cluster.SyncPolicy); err != nil {
 				return err
 			}
 		}
@@ -106,7 +105,7 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 	c.registry.Push(t, "pg:1", debimage.PostgreSQL(t))
 	c.registry.Push(t, "redis:1", debimage.Redis(t))
 	c.registry.Push(t, "sqlite:1", sqliteImage(t))
-	f.awaitSyncCells(3)
+	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
 	f.applyText(`stateful db { image %s; port 15432:5432; replication sync; volume pg /var/lib/postgresql }
 		stateful redis { image %s; port 16379:6379; replication sync; group db; volume redis /data
 			command redis-server --protected-mode no --appendonly yes --appendfsync always --enable-debug-command yes }
@@ -118,19 +117,6 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 	}
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live")) // the image runs initdb with --no-sync
 	return f
-}
-
-func (f *volumeFixture) awaitSyncCells(want int) {
-	f.t.Helper()
-	for _, cell := range f.Running() {
-		f.wait("cells that allow synchronous volumes", func(ctx context.Context) error {
-			status, err := cell.Status(ctx)
-			if err == nil && len(status.SyncCells) != want {
-				err = fmt.Errorf("%s knows of %v", cell.Name, status.SyncCells)
-			}
-			return err
-		})
-	}
 }
 
 // write inserts numbers into each database, on whichever cell answers, until the result is called.
@@ -293,14 +279,46 @@ func (f *syncFixture) loseOwnerDuringCatchUp() {
 		victim = f.owner
 		behind := f.others()[0]
 		f.powerOff(behind)
-		f.must(shellIn(filepath.Join(victim.Directory, "mountd/groups/db-0/live"),
-			"dd if=/dev/urandom of=ballast bs=1M count=80 conv=fsync"))
+		f.writeBallast()
 		f.powerOn(behind)
 		time.Sleep(rand.N(2 * time.Second))
 		f.powerOff(victim)
 		return f.Running()
 	})
 	f.powerOn(victim)
+}
+
+// fillDisks checks that the volume keeps working, through a checkpoint, while no host has any space left.
+func (f *syncFixture) fillDisks() {
+	f.survive("full disks", func() []*cluster.Cell {
+		for _, cell := range f.Cells {
+			f.must(shellIn(cell.Directory, "fallocate -l 3G blockd/filler || cat /dev/zero >>blockd/filler || :"))
+		}
+		f.writeBallast()
+		return f.Running()
+	})
+	for _, cell := range f.Cells {
+		f.must(os.Remove(filepath.Join(cell.Directory, "blockd/filler")))
+	}
+}
+
+// writeBallast writes more than the log holds.
+func (f *syncFixture) writeBallast() {
+	f.must(shellIn(f.owner.Directory, "dd if=/dev/urandom of=mountd/groups/db-0/live/ballast bs=1M count=80 conv=fsync"))
+}
+
+// killHolder checks that the workloads start again on a new mount.
+func (f *syncFixture) killHolder() {
+	f.survive("kill of the holder", func() []*cluster.Cell {
+		for pid := range f.owner.Running("mountd") {
+			if arguments, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); strings.Contains(string(arguments), "\x00hold\x00") {
+				f.must(unix.Kill(pid, unix.SIGKILL))
+				return f.Running()
+			}
+		}
+		f.t.Fatal("the owner has no holder")
+		return nil
+	})
 }
 
 func (f *syncFixture) drainOwner() {
@@ -363,6 +381,8 @@ func (f *syncFixture) faults() []func() {
 		f.loseOwnerDuringCatchUp,
 		f.loseDisk,
 		f.exportAndImport,
+		f.fillDisks,
+		f.killHolder,
 		func() { f.restartDaemon("blockd", unix.SIGUSR2) },
 		func() { f.restartDaemon("mountd", unix.SIGKILL) },
 		func() { f.restartDaemon("meshd", unix.SIGKILL) },

@@ -34,18 +34,24 @@ const (
 var parts = []struct {
 	name string
 	run  func(*bench)
-}{{"transfer", (*bench).transfer}, {"pgbench", (*bench).pgbench}, {"files", (*bench).files}, {"large", (*bench).large}}
+}{{"transfer", (*bench).transfer}, {"pgbench", (*bench).pgbench}, {"files", (*bench).files}, {"large", (*bench).large},
+	{"sync-pgbench", (*bench).syncPgbench}, {"sync-failover", (*bench).syncFailover}, {"sync-idle", (*bench).syncIdle}}
+
+var (
+	rounds    = flag.Int("rounds", 3, "runs of each server and number of clients in sync-pgbench")
+	gigabytes = flag.Int("gigabytes", 10, "data in the volume for the second failover of sync-failover")
+)
 
 func main() {
 	cluster.RunKeeper()
 	binaries := flag.String("bin", "../bin", "directory with the binaries")
-	only := flag.String("only", "", "run one part: transfer, pgbench, files or large")
+	only := flag.String("only", "", "run one part: transfer, pgbench, files, large, sync-pgbench, sync-failover or sync-idle")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	for _, part := range parts {
 		if *only == "" || *only == part.name {
-			measure(ctx, *binaries, part.run)
+			measure(ctx, *binaries, part.name, part.run)
 		}
 	}
 }
@@ -80,9 +86,13 @@ type bench struct {
 	owner *cluster.Cell
 }
 
-func measure(ctx context.Context, binaries string, run func(*bench)) {
-	c := must(cluster.Start(ctx, cluster.Options{Name: "colloid-bench", Binaries: must(filepath.Abs(binaries)),
-		Programs: []string{"hello"}, PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}))
+func measure(ctx context.Context, binaries, name string, run func(*bench)) {
+	options := cluster.Options{Name: "colloid-bench", Binaries: must(filepath.Abs(binaries)),
+		Programs: []string{"hello"}, PolicyLines: "process /usr/bin/dash { sha256 any; args any; port 1024-65535 }\n"}
+	if strings.HasPrefix(name, "sync") {
+		options.AllowSyncVolumes()
+	}
+	c := must(cluster.Start(ctx, options))
 	defer c.Close()
 	run(&bench{Cluster: c, ctx: ctx})
 }

@@ -51,7 +51,7 @@ func (o operation) appendTo(p []byte) []byte {
 }
 
 func (o operation) within(size int64) bool {
-	return o.offset >= 0 && o.length >= 0 && o.length <= size && o.offset <= size-o.length
+	return o.offset >= 0 && o.length >= 0 && o.offset <= size-o.length
 }
 
 // decodeOperations calls visit for each operation, and stops at the first error.

@@ -149,7 +149,8 @@ func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
 
 func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	c := r.copy
-	if c == nil || c.phase != receiving || from != c.leader || reply.CopyRequest != c.request {
+	isWaiting := c != nil && c.phase == receiving
+	if !isWaiting || from != c.leader || reply.CopyRequest != c.request {
 		return nil
 	}
 	// A delayed reply to an earlier copy can match the request, but hold data from before this round.

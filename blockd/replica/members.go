@@ -68,7 +68,8 @@ func (r *Replica) reconfigure() {
 	self := indexOf(m.wanted, r.id)
 	_, last := r.store.Bounds()
 	changing := r.store.State.Index < min(m.proposed, last)
-	if self < 0 || !m.wanted[self].Voter || changing || !r.hasRoom() {
+	staysVoter := self >= 0 && m.wanted[self].Voter
+	if !staysVoter || changing || !r.hasRoom() {
 		return
 	}
 	kind, member, found := nextChange(r.store.State.Members, r.progress(), m.wanted)
@@ -103,7 +104,8 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 	}
 	voters, current := countVoters(members, progress)
 	// Two voters stop when either fails, so a single voter waits until it can pass through that state quickly.
-	if len(ready) > 0 && (voters > 1 || len(ready) > 1 || len(behind) == 0) {
+	wouldStayAtTwo := voters == 1 && len(ready) == 1 && len(behind) > 0
+	if len(ready) > 0 && !wouldStayAtTwo {
 		return pb.ConfChangeAddNode, ready[0], true
 	}
 	if len(ready)+len(behind) > 0 {

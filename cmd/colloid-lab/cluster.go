@@ -33,6 +33,7 @@ func (l *lab) options() cluster.Options {
 	if os.Geteuid() == 0 {
 		options.Helpers = append(options.Helpers, "bpfd", "gwd")
 	}
+	options.AllowSyncVolumes()
 	return options
 }
 

@@ -160,7 +160,8 @@ func (s *scrape) volumes() {
 	for _, v := range s.status.Volumes {
 		var available float64
 		for _, r := range v.Replicas {
-			available += oneIf(r.Member && r.Reachable && (r.Head.Number > 0 || r.HasData))
+			holdsCopy := r.Head.Number > 0 || r.HasData
+			available += oneIf(r.Member && r.Reachable && holdsCopy)
 		}
 		if v.Replication == api.ReplicationSync {
 			s.syncVolume(&v)

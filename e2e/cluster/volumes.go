@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -50,4 +51,37 @@ func (c *Cell) Count(ctx context.Context, method string, port int) (count int, e
 	defer response.Body.Close()
 	_, err = fmt.Fscan(response.Body, &count)
 	return count, err
+}
+
+// SyncPolicy is the policy of mountd that allows synchronous volumes.
+const SyncPolicy = "sync_volumes true\n"
+
+// AllowSyncVolumes adds the helpers and the policy for synchronous volumes, if this host and user can mount them.
+func (o *Options) AllowSyncVolumes() {
+	for _, path := range []string{"/dev/fuse", "/dev/loop-control", "/sbin/mkfs.ext4"} {
+		if _, err := os.Stat(path); err != nil || os.Geteuid() != 0 {
+			return
+		}
+	}
+	o.Helpers = append(o.Helpers, "blockd", "mountd")
+	if o.HelperPolicies == nil {
+		o.HelperPolicies = map[string]string{}
+	}
+	o.HelperPolicies["mountd"] = SyncPolicy
+}
+
+// WaitSyncCells waits until each of the cells knows that all of them allow synchronous volumes.
+func WaitSyncCells(ctx context.Context, cells []*Cell) error {
+	return WaitFor(ctx, time.Minute, "the cells to allow synchronous volumes", func(ctx context.Context) error {
+		for _, cell := range cells {
+			status, err := cell.Status(ctx)
+			if err != nil {
+				return err
+			}
+			if len(status.SyncCells) < len(cells) {
+				return fmt.Errorf("%s knows of %v", cell.Name, status.SyncCells)
+			}
+		}
+		return nil
+	})
 }

@@ -1,6 +1,7 @@
 // Package demo shows Colloid on one machine. It starts three cells with two replicas each of a process, a Wasm module
 // and, as root, a container, plus a counter on a replicated volume. It then kills the counter's cell, waits until
-// everything answers again, checks the counter's value and cleans up.
+// everything answers again, checks the counter's value and cleans up. As root, the volume is synchronous, and a client
+// writes to it up to the moment of the kill.
 package demo
 
 import (
@@ -19,6 +20,8 @@ type demo struct {
 	cluster *cluster.Cluster
 	port    int // port of the process workload
 	ids     map[*cluster.Cell]string
+
+	synchronous bool // the cells allow synchronous volumes
 }
 
 // say prints a line with the time since the start.
@@ -34,6 +37,7 @@ func Run(ctx context.Context, options cluster.Options, keep bool) (err error) {
 	}
 	d := &demo{start: time.Now(), ids: map[*cluster.Cell]string{}}
 	options.Log = d.say
+	d.synchronous = options.HelperPolicies["mountd"] == cluster.SyncPolicy
 	if d.cluster, err = cluster.Start(ctx, options); err != nil {
 		return err
 	}

@@ -270,7 +270,8 @@ func (c *Controller) member(id wire.CellID) controller.Member {
 // alive reports whether a cell is a member and has not been declared dead.
 func (c *Controller) alive(id wire.CellID) bool {
 	m := c.member(id)
-	isUp := m.State != 0 && m.State < schema.Dead && (m.InService || !m.Suspected)
+	isFailing := !m.InService && m.Suspected
+	isUp := m.State != 0 && m.State < schema.Dead && !isFailing
 	return id == c.self || (isUp && c.host.Authority().Admitted(id))
 }
 
@@ -289,7 +290,8 @@ func (c *Controller) allows(id wire.CellID) bool {
 // usable reports whether a cell can receive a replica or a workload now.
 func (c *Controller) usable(id wire.CellID) bool {
 	m := c.member(id)
-	return c.allows(id) && c.alive(id) && m.InService && !m.Closed
+	takesWork := m.InService && !m.Closed
+	return c.allows(id) && c.alive(id) && takesWork
 }
 
 func (c *Controller) countAllowing() (n int) {

@@ -135,6 +135,11 @@ func (g *group) members() []*blockpb.Member {
 	return newest.GetMembers()
 }
 
+// works reports whether a report, which may be nil, describes a replica that is running.
+func works(report *blockpb.Report) bool {
+	return report != nil && !report.Offline && !report.Status.Damaged
+}
+
 func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
 	return slices.ContainsFunc(members, func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell })
 }
@@ -157,10 +162,11 @@ func (g *group) step() {
 		g.answered = a
 		g.workloads.VolumesChanged()
 	}
+	mayCreate := g.blockd != nil && a.owner == 0
 	switch {
 	case g.local != nil && !g.local.HasLeader:
 		g.wake(stagger / 5)
-	case g.local != nil || g.reports[g.self] != nil || (g.blockd != nil && a.owner == 0):
+	case g.local != nil || g.reports[g.self] != nil || mayCreate:
 		g.wake(stepInterval)
 	}
 }
@@ -218,14 +224,21 @@ func (g *group) desired() *blockpb.Desired {
 		if g.lead != nil {
 			g.lead.command(d)
 		}
-		// An owner that has lost its majority for the moment keeps its mount.
-		owner, _ := g.owner()
-		d.Mount = g.demand != nil && owner == g.self && !g.isMoving() && (g.local.Formatted || g.hasEnoughVoters())
+		d.Mount = g.shouldMount()
 		if g.demand != nil {
 			d.Quota = g.demand.quota()
 		}
 	}
 	return d
+}
+
+// shouldMount does not ask whether the replica leads: an owner that has lost its majority for the moment keeps its mount.
+func (g *group) shouldMount() bool {
+	owner, _ := g.owner()
+	if g.demand == nil || owner != g.self || g.isMoving() {
+		return false
+	}
+	return g.local.Formatted || g.hasEnoughVoters()
 }
 
 // hasEnoughVoters reports whether a new volume may take its first write. Otherwise the writes of its first seconds would
@@ -258,10 +271,12 @@ func (g *group) isObsolete() bool {
 		return false
 	}
 	if volume != current.volume {
-		return g.local.Volume != 0 && g.local.Problem == "" && !g.local.Formatted && g.weight(volume) == 0
+		isOpen := g.local.Volume != 0 && g.local.Problem == ""
+		return isOpen && !g.local.Formatted && g.weight(volume) == 0
 	}
 	leader := g.leaderReport()
-	if leader == nil || !g.hasCurrent() || g.local.HasLeader || g.since(g.hadLeader) < retireDelay {
+	isAbandoned := !g.local.HasLeader && g.since(g.hadLeader) >= retireDelay
+	if leader == nil || !g.hasCurrent() || !isAbandoned {
 		return false
 	}
 	// Reports can be stale, so the leader's must be no older than what the replica itself has seen.
@@ -291,7 +306,8 @@ func (g *group) shouldJoin() bool {
 // shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
 // must be alive, so that two sides of a partition do not both create it.
 func (g *group) shouldCreate() bool {
-	if g.demand == nil || len(g.holders()) > 0 || len(g.snapshotHolders) > 0 || g.local.GetDamaged() {
+	mayExist := g.exists() || len(g.snapshotHolders) > 0 || g.local.GetDamaged()
+	if g.demand == nil || mayExist {
 		return false
 	}
 	return g.seesMajority() && g.firstUsable(slices.Concat([]wire.CellID{g.target()}, g.candidates())) == g.self
@@ -329,17 +345,19 @@ func (g *group) shouldCampaign() bool {
 		return true
 	case !hasCell(g.members(), g.self):
 		return false
-	case g.demand != nil && g.demand.noFailover && !g.departed(owner):
+	case g.waitsForOwner() && !g.departed(owner):
 		return false
 	}
 	delay := time.Duration(g.rank(owner)) * stagger
-	m, report := g.member(owner), g.reports[owner]
-	hasFailed := !g.alive(owner) || m.Suspected || report.Offline || report.Status.Damaged
+	m := g.member(owner)
+	hasFailed := !g.alive(owner) || m.Suspected || !works(g.reports[owner])
 	if !hasFailed || m.Restarting {
 		delay += silenceMax
 	}
 	return g.since(g.hadLeader) >= delay
 }
+
+func (g *group) waitsForOwner() bool { return g.demand != nil && g.demand.noFailover }
 
 // rank returns the number of live voters that are better placed than this cell to succeed the owner.
 func (g *group) rank(owner wire.CellID) (better int) {
@@ -348,7 +366,8 @@ func (g *group) rank(owner wire.CellID) (better int) {
 	for _, m := range g.local.Members {
 		id := wire.CellID(m.Cell)
 		isBetter := cmp.Or(cmp.Compare(place(id), place(g.self)), cmp.Compare(id, g.self)) < 0
-		if m.Voter && id != owner && g.alive(id) && isBetter {
+		isRival := m.Voter && id != owner && g.alive(id)
+		if isRival && isBetter {
 			better++
 		}
 	}
@@ -361,11 +380,12 @@ func (g *group) peers() (peers []*blockpb.Peer) {
 		address := netip.AddrPortFrom(g.member(cell).Address.Addr().Unmap(), uint16(host.GetPort()))
 		replica := g.reports[cell].Status.Replica
 		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
-		if cell != g.self && isTrusted && host != nil && replica != 0 && len(peers) < peersMax {
+		isKnown := host != nil && replica != 0
+		if cell != g.self && isTrusted && isKnown {
 			peers = append(peers, &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()})
 		}
 	}
-	return peers
+	return peers[:min(len(peers), peersMax)]
 }
 
 // publishReport updates this cell's report. If the replica is gone, the report stays for as long as it may be the only

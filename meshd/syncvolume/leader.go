@@ -110,7 +110,9 @@ func (l *leader) chooseDestination() wire.CellID {
 	if !isMisplaced && !cannotMount && !mustLeave {
 		return 0
 	}
-	if runner := l.host.Helper("runnerd"); runner.Expected && !runner.Working() && !l.handingOver && l.local.Attached {
+	runner := l.host.Helper("runnerd")
+	runnerIsDown := runner.Expected && !runner.Working()
+	if runnerIsDown && !l.handingOver && l.local.Attached {
 		return 0 // the instances could not be stopped
 	}
 	// A move that has begun keeps its destination. Otherwise a cell that has a replica saves a full copy.

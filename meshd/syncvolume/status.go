@@ -59,8 +59,7 @@ func (r reporter) alarm(severity, hint, format string, arguments ...any) {
 
 // available reports whether a cell's report can be taken as current, and describes a replica that works.
 func (g *group) available(cell wire.CellID) bool {
-	report := g.reports[cell]
-	return report != nil && !report.Offline && !report.Status.Damaged && g.alive(cell) && !g.host.Self().Booting
+	return works(g.reports[cell]) && g.alive(cell) && !g.host.Self().Booting
 }
 
 // isUp reports whether a member's cell is available and still has that very replica.
@@ -89,7 +88,7 @@ func (r reporter) describe() api.VolumeStatus {
 		v.Workloads = r.demand.keys
 		v.Factor = min(r.demand.factor, max(r.countAllowing(), len(r.members())))
 	}
-	if (r.demand != nil && r.demand.noFailover) || countVoters(r.members()) < 3 {
+	if r.waitsForOwner() || countVoters(r.members()) < 3 {
 		v.Failover = "none"
 	}
 	if owner != 0 {
@@ -147,7 +146,8 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	voters := countVoters(members)
 	healthy := 0
 	for _, m := range members {
-		if r.isUp(m) && m.Current && (m.Voter || v.Factor < 3) {
+		hasJoined := m.Voter || v.Factor < 3
+		if r.isUp(m) && m.Current && hasJoined {
 			healthy++
 		}
 	}
@@ -202,7 +202,7 @@ func (r reporter) obstacle() (obstacle, hint string) {
 		return r.creationObstacle(), ""
 	case voters > 0 && !r.hasMajority():
 		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
-	case owner != 0 && !r.available(owner) && r.demand != nil && r.demand.noFailover:
+	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	}
 	return "", ""
