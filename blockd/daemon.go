@@ -24,7 +24,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/blockd/replica"
+	"colloid.net/blockd/store"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/blockpb"
@@ -255,8 +255,8 @@ func (d *Daemon) port() uint16 {
 // Handle implements helper.Handler.
 func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 	want := command.GetDesired()
-	tooLarge := len(want.GetPeers()) > 2*replica.MembersMax || len(want.GetMembers()) > replica.MembersMax
-	badQuota := want.GetQuota() < 0 || want.GetQuota() > replica.SizeMax
+	tooLarge := len(want.GetPeers()) > 2*store.MembersMax || len(want.GetMembers()) > store.MembersMax
+	badQuota := want.GetQuota() < 0 || want.GetQuota() > store.SizeMax
 	if !workload.ValidVolumeGroup(want.GetGroup()) || tooLarge || badQuota {
 		return errors.New("invalid command")
 	}

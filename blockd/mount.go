@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/blockd/fuse"
 	"colloid.net/blockd/replica"
+	"colloid.net/blockd/store"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/holder"
 )
@@ -209,7 +210,7 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 	case want.Quota > 0:
 		v.grow(want.Quota, status)
 	case report.Available < max(freeMin, size/4):
-		v.grow(min(size+max(sizeFirst, size/2), replica.SizeMax), status)
+		v.grow(min(size+max(sizeFirst, size/2), store.SizeMax), status)
 	}
 	return holder.Mount
 }

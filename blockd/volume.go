@@ -23,6 +23,9 @@ import (
 // retryDelay is the time before a failed operation on a replica's files is tried again.
 const retryDelay = 2 * time.Second
 
+// retiredMax limits the old replicas that a host keeps of one volume.
+const retiredMax = 8
+
 // Files in a replica's directory, besides those of package store.
 const (
 	fileDamaged = "damaged" // the reason why the replica has stopped for good
@@ -150,7 +153,7 @@ func (v *volume) fail(err error) {
 	}
 	v.damage = err
 	v.do(v.abortMount)
-	// A disk that cannot take the marker is unlikely to let the replica be opened either.
+	// Without the marker, the next process opens the replica again, and rewrites whatever had not been synced.
 	_ = replaceFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)))
 }
 
@@ -164,6 +167,10 @@ func (v *volume) open() error {
 		return err
 	}
 	v.files = files
+	if info, err := files.log.Stat(); err == nil && info.Size() != logSize {
+		v.close()
+		return fmt.Errorf("%w: its log has %d bytes instead of %d", store.ErrDamaged, info.Size(), logSize)
+	}
 	if v.saved == nil {
 		v.saved = &blockpb.Desired{}
 		raw, _ := os.ReadFile(filepath.Join(v.directory, filePeers))
@@ -229,12 +236,12 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		if err := v.daemon.mayDelete(); err != nil {
 			return err
 		}
-		if err := v.moveTo(v.directory + draftSuffix); err != nil {
+		if err := errors.Join(os.RemoveAll(v.directory+draftSuffix), v.moveTo(v.directory+draftSuffix)); err != nil {
 			return err
 		}
 		return os.RemoveAll(v.directory + draftSuffix)
 	case action == blockpb.Action_ACTION_JOIN && (superseded || v.damage != nil):
-		return v.moveTo(v.directory + ".retired-" + time.Now().UTC().Format("20060102T150405Z"))
+		return v.retire()
 	case action == blockpb.Action_ACTION_RECOVER && superseded && v.damage == nil:
 		return v.recover(want)
 	case v.isCurrent(want) && v.damage == nil:
@@ -248,12 +255,21 @@ func (v *volume) isCurrent(want *blockpb.Desired) bool {
 	return want != nil && want.Volume == v.identity.Volume && want.Generation == v.identity.Generation
 }
 
+// retire sets the replica's files aside. Only an operator deletes them.
+func (v *volume) retire() error {
+	prefix := v.directory + ".retired-"
+	if kept, _ := filepath.Glob(prefix + "*"); len(kept) >= retiredMax {
+		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
+	}
+	return v.moveTo(prefix + time.Now().UTC().Format("20060102T150405.000Z")) // fails if the name is taken
+}
+
 func (v *volume) moveTo(path string) error {
 	v.do(v.abortMount)
 	v.close()
 	slog.Info("removing the replica", "volume", v.group, "to", path)
 	signal(v.wake)
-	return errors.Join(os.RemoveAll(path), rename(v.directory, path))
+	return rename(v.directory, path)
 }
 
 func (v *volume) recover(want *blockpb.Desired) error {
@@ -326,6 +342,12 @@ func (v *volume) publish(s *replica.Status) {
 		Term: s.Term, Leading: s.Leading, HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex,
 		Formatted: s.State.Formatted, Complete: s.Complete, Size: s.State.Size, Damaged: v.damage != nil,
 		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.err)),
+	}
+	if s.Leading {
+		status.Committed = s.State.Index
+	}
+	if s.Stalled && status.Problem == "" {
+		status.Problem = "its disk does not finish writing"
 	}
 	if !s.HasLeader {
 		status.LastTerm = s.LastTerm

@@ -9,9 +9,6 @@ import (
 	"colloid.net/blockd/store"
 )
 
-// SizeMax is the size of the largest device, in bytes. It bounds the memory for the table of extents.
-const SizeMax = 4 << 40
-
 // An entry holds a batch: the writer and the sequence number, followed by operations. Each operation is a kind, an
 // offset and a length, followed by the data of a write. All numbers are 64 bits, little-endian. The writer is 0 in a
 // batch that comes from the leader itself.
@@ -66,7 +63,7 @@ func decodeOperations(p []byte, visit func(operation) error) error {
 			length: int64(binary.LittleEndian.Uint64(p[16:])),
 		}
 		p = p[operationHeaderSize:]
-		if !o.within(SizeMax) || (o.kind == opWrite && o.length > int64(len(p))) {
+		if !o.within(store.SizeMax) || (o.kind == opWrite && o.length > int64(len(p))) {
 			return errMalformed
 		}
 		if o.kind == opWrite {
@@ -131,7 +128,7 @@ func (r *Replica) hasRoom() bool {
 
 func (r *Replica) proposeOwn(o operation) {
 	r.run(func() error {
-		if r.leading() && r.hasRoom() && o.within(SizeMax) {
+		if r.leading() && r.hasRoom() && o.within(store.SizeMax) {
 			_ = r.raft.Propose(newBatch(0, 0, o.appendTo(nil))) // the caller repeats its request
 		}
 		return nil

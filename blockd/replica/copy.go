@@ -157,6 +157,9 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	if reply.State.Index < max(c.seen, c.request.Since) {
 		return nil
 	}
+	if err := reply.State.Validate(); err != nil {
+		return err
+	}
 	if c.request.Cursor == 0 {
 		c.base = reply.State
 	}
@@ -164,7 +167,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	c.newest = max(c.newest, reply.Newest)
 	size := r.store.Identity().ExtentSize
 	for _, extent := range reply.Extents {
-		if extent.Number < c.request.Cursor || extent.Number >= SizeMax/size || int64(len(extent.Data)) > size {
+		if extent.Number < c.request.Cursor || extent.Number >= store.SizeMax/size || int64(len(extent.Data)) > size {
 			return errMalformed
 		}
 		if err := r.store.WriteImage(extent.Data, extent.Number*size, extent.Changed); err != nil {

@@ -49,6 +49,10 @@ func (r *Replica) Attach(writer uint64, stage []byte) *Device {
 	r.Detach()
 	r.device = &Device{replica: r, writer: writer, stage: stage[stageHeaderSize:]}
 	r.device.word = (*atomic.Uint64)(unsafe.Pointer(&stage[0]))
+	// A mount that has outlived the previous process shows that this replica was the leader, and has promised nothing.
+	if r.promisee == 0 && r.device.sequence() > 0 && r.raft.BasicStatus().GetVote() == r.id {
+		r.promisee = r.id
+	}
 	r.Campaign()
 	return r.device
 }

@@ -13,9 +13,6 @@ import (
 	"colloid.net/blockd/store"
 )
 
-// MembersMax limits the members of a volume, including those that are joining or leaving.
-const MembersMax = 12
-
 // membership is a leader's knowledge of the other members.
 type membership struct {
 	wanted []store.Member
@@ -94,7 +91,7 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 	for _, w := range wanted {
 		switch i := indexOf(members, w.Replica); {
 		case i < 0:
-			return pb.ConfChangeAddLearnerNode, w, len(members) < MembersMax
+			return pb.ConfChangeAddLearnerNode, w, len(members) < store.MembersMax
 		case !w.Voter || members[i].Voter:
 		case progress[i].Current:
 			ready = append(ready, w)
@@ -155,7 +152,7 @@ func (r *Replica) applyMembership(e *pb.Entry) error {
 	} else {
 		state.Members = append(state.Members, member)
 	}
-	return nil
+	return state.Validate()
 }
 
 func decodeChange(data []byte) (*pb.ConfChange, store.Member, error) {

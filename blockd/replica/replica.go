@@ -14,6 +14,7 @@ import (
 	"io"
 	"log"
 	"math"
+	"slices"
 	"time"
 
 	"go.etcd.io/raft/v3"
@@ -33,6 +34,9 @@ const (
 	promiseTime = 2 * time.Second
 	// electionTime is how long a candidate waits for votes, each of which needs a disk write.
 	electionTime = time.Second
+	// A replica whose disk takes longer than these times counts as stalled.
+	syncTimeout       = 15 * time.Second
+	checkpointTimeout = 2 * time.Minute
 )
 
 // Config holds a replica's dependencies.
@@ -57,9 +61,10 @@ type Replica struct {
 
 	firstTerm uint64 // the term when the replica was opened
 
-	syncing, checkpointing bool
-	unsynced               bool          // the log has records that no sync in progress covers
-	responses              []*pb.Message // wait for the next sync
+	syncing, checkpointing     bool
+	syncBegan, checkpointBegan time.Duration
+	unsynced                   bool          // the log has records that no sync in progress covers
+	responses                  []*pb.Message // wait for the next sync
 
 	// No replica but promisee gets this replica's vote before promiseEnd.
 	promisee   uint64
@@ -103,8 +108,7 @@ func Open(config Config) (r *Replica, err error) {
 		})
 		if err == nil {
 			r.firstTerm = r.raft.BasicStatus().GetTerm()
-			// The previous process may have made a promise, most likely to the replica that it voted for.
-			r.promise(r.raft.BasicStatus().GetVote())
+			r.promise(raft.None) // the previous process may have made a promise
 		}
 		return err
 	})
@@ -238,7 +242,9 @@ func (r *Replica) startSync() {
 		return
 	}
 	responses := r.takeResponses()
+	head := r.store.Head()
 	r.syncing = true
+	r.syncBegan = r.config.Now()
 	r.unsynced = false
 	r.config.Background(r.store.SyncLog, func(err error) {
 		r.run(func() error {
@@ -246,6 +252,7 @@ func (r *Replica) startSync() {
 				return err
 			}
 			r.syncing = false
+			r.store.Synced(head)
 			r.respond(responses)
 			if !r.unsynced {
 				r.respond(r.takeResponses())
@@ -265,6 +272,7 @@ func (r *Replica) startCheckpoint() {
 		return
 	}
 	r.checkpointing = true
+	r.checkpointBegan = r.config.Now()
 	checkpoint := r.store.BeginCheckpoint()
 	r.config.Background(checkpoint.Run, func(err error) {
 		r.run(func() error {
@@ -281,10 +289,20 @@ func (r *Replica) startCheckpoint() {
 	})
 }
 
+// stalled reports whether the disk hangs. Heartbeats need no disk, so they would keep a lease alive under which no flush
+// can finish. A stalled replica therefore falls silent, and the others treat it as failed.
+func (r *Replica) stalled() bool {
+	now := r.config.Now()
+	if r.syncing && now-r.syncBegan > syncTimeout {
+		return true
+	}
+	return r.checkpointing && now-r.checkpointBegan > checkpointTimeout
+}
+
 // Receive handles a message whose sender the driver has authenticated.
 func (r *Replica) Receive(m *Message) {
-	if m.To != r.id {
-		return // meant for an earlier replica on this cell
+	if m.To != r.id || r.stalled() { // the first is meant for an earlier replica on this cell
+		return
 	}
 	r.run(func() error {
 		switch {
@@ -365,6 +383,9 @@ func (r *Replica) leading() bool {
 
 // Tick does the periodic work.
 func (r *Replica) Tick() {
+	if r.stalled() {
+		return
+	}
 	r.run(func() error {
 		r.retryCopy()
 		if !r.isLeader() {
@@ -399,7 +420,9 @@ func (r *Replica) Tick() {
 // committed entries cannot win. The caller repeats the call for as long as it wants this replica to lead.
 func (r *Replica) Campaign() {
 	r.run(func() error {
-		r.campaign()
+		if !r.stalled() {
+			r.campaign()
+		}
 		return nil
 	})
 }
@@ -410,7 +433,8 @@ func (r *Replica) campaign() {
 	// The delay differs between replicas and terms, so that a split vote does not repeat.
 	timeout := electionTime + time.Duration((r.id+status.GetTerm()*(r.id>>8))%4)*TickInterval
 	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
-	if status.RaftState == raft.StateLeader || voting || !r.mayVoteFor(r.id) {
+	isFree := r.mayVoteFor(r.id) || slices.Equal(r.store.State.ConfState().Voters, []uint64{r.id})
+	if status.RaftState == raft.StateLeader || voting || !isFree {
 		return
 	}
 	r.campaigned = now
@@ -448,6 +472,8 @@ type Status struct {
 	HasLeader bool
 	// Complete is unset while the image lacks a part of a copy from another replica.
 	Complete bool
+	// Stalled is set while a write to the disk has been running for too long.
+	Stalled bool
 	// Lease is the time before which no other replica can be elected, except by a transfer.
 	Lease time.Duration
 	// Progress describes the members, in the order of State.Members. Only a leader sets it.
@@ -461,7 +487,7 @@ func (r *Replica) Status() Status {
 	_, s.LastIndex = r.store.Bounds()
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
-	if r.err != nil {
+	if s.Stalled = r.stalled(); r.err != nil || s.Stalled {
 		return s
 	}
 	s.Leading = r.leading()

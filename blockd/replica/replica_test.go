@@ -19,6 +19,59 @@ func TestAReplicaThatLostAcknowledgedEntriesStops(t *testing.T) {
 	}
 }
 
+func TestADamagedRecordIsNotTakenForTheEndOfTheLog(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	for index := uint64(2); index <= 3; index++ {
+		m := appendMessage(pb.EntryNormal, nil)
+		m.Raft.Index = new(index - 1)
+		m.Raft.Entries[0].Index = new(index)
+		r.Receive(m)
+		settle()
+	}
+	disk.files[0].Write([]byte{0xff}, 40)
+	if _, err := store.Open(disk.Files()); !errors.Is(err, store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", err)
+	}
+}
+
+func TestAHungDiskEndsTheLease(t *testing.T) {
+	disk := newFollowerDisk(t)
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+	r, settle := openFollower(t, disk)
+	now := time.Minute
+	r.config.Now = func() time.Duration { return now }
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	settle()
+	if _, err := device.Flush(); err != nil { // its sync never runs
+		t.Fatal(err)
+	}
+	for end := now + syncTimeout + 2*leaseTime; now < end; now += TickInterval {
+		r.Tick()
+	}
+	if status := r.Status(); status.Lease > now || !status.Stalled {
+		t.Fatalf("at %v, the status is %+v", now, status)
+	}
+}
+
+func TestACopyWithAnImpossibleSizeIsRefused(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.beginCopy(1, 1)
+	r.Tick()
+	settle()
+	state := r.Status().State
+	state.Index = 100
+	state.Size = -1 << 40
+	r.Receive(&Message{From: 1, To: 2, Reply: &CopyReply{CopyRequest: r.copy.request, State: state}})
+	settle()
+	if r, _ = openFollower(t, disk); r.Status().State.Index != 1 {
+		t.Fatalf("the replica has adopted %+v", r.Status().State)
+	}
+}
+
 func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
 	disk := newFollowerDisk(t)
 	r, settle := openFollower(t, disk)
@@ -46,7 +99,6 @@ func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
 	}
 
 	r, settle = openFollower(t, disk)
-	r.config.Now = func() time.Duration { return time.Hour }
 	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
 	settle()
 	found := make([]byte, 2)
@@ -61,7 +113,6 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 		t.Fatal(err)
 	}
 	r, settle := openFollower(t, disk)
-	r.config.Now = func() time.Duration { return time.Hour }
 	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
 	const offset = simExtentSize - 2 // the text spans two extents
 	write := func(text string) {

@@ -83,6 +83,7 @@ type cell struct {
 	replica     *Replica // nil while the process is down
 	mount       *mount
 	pausedUntil time.Duration
+	hungUntil   time.Duration // of the disk
 }
 
 type contents [simSectors]uint64
@@ -189,7 +190,7 @@ func (c *cell) start() {
 	var started []func()
 	background := func(run func() error, done func(error)) {
 		begin := func() {
-			c.later(c.latency(), func() {
+			c.later(max(c.latency(), c.hungUntil-c.now), func() {
 				err := run()
 				c.later(c.latency(), func() { done(err) })
 			})
@@ -455,7 +456,7 @@ func (w *world) injectFault() {
 	if leader := w.leader(); leader != nil && w.random.IntN(2) == 0 {
 		c = leader
 	}
-	switch choice := w.random.IntN(12); choice {
+	switch choice := w.random.IntN(13); choice {
 	case 0, 1:
 		c.stop(choice == 0)
 	case 2, 3:
@@ -481,6 +482,8 @@ func (w *world) injectFault() {
 		}
 	case 9:
 		w.replaceDisk(c)
+	case 10:
+		c.hungUntil = w.now + w.upTo(2*syncTimeout)
 	default:
 		w.heal()
 	}

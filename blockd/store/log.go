@@ -31,12 +31,13 @@ type header struct {
 	// reappear once the torn one has been overwritten.
 	Session uint32
 	Kind    uint32
+	Synced  int64 // the log was durable up to this position when the record was written
 
 	Term, Vote, Commit uint64 // Raft's hard state
 	Index, EntryTerm   uint64
 }
 
-const headerSize = 64
+const headerSize = 72
 
 // RecordSize returns the log space that an entry with the given bytes of data occupies.
 func RecordSize(length int) int64 {
@@ -59,6 +60,7 @@ type ring struct {
 	size       int64
 	seed       uint32 // of the checksums; unknown to the workload, whose data must never pass for a record
 	head, tail int64
+	synced     int64 // the position up to which the log is known to be durable
 	session    uint32
 	buffer     []byte
 
@@ -68,7 +70,7 @@ type ring struct {
 }
 
 func newRing(file File, c *checkpoint) ring {
-	return ring{file: file, size: c.LogSize, seed: uint32(c.Replica), head: c.Position, tail: c.Position, session: c.Oldest,
+	return ring{file: file, size: c.LogSize, seed: uint32(c.Replica), head: c.Position, tail: c.Position, synced: c.Position, session: c.Oldest,
 		term: c.Term, vote: c.Vote, commit: c.State.Index, baseIndex: c.State.Index, baseTerm: c.State.Term}
 }
 
@@ -130,6 +132,7 @@ func (r *ring) replay(restore func(Snapshot)) error {
 			return nil
 		}
 		r.session = h.Session
+		r.synced = max(r.synced, h.Synced)
 		// The checkpoint may have a newer vote than the first records.
 		if h.Term > r.term || (h.Term == r.term && h.Vote != 0) {
 			r.term = h.Term
@@ -147,6 +150,44 @@ func (r *ring) replay(restore func(Snapshot)) error {
 			return err
 		}
 	}
+}
+
+// checkEnd tells a torn end of the log from a damaged record in its middle. A power cut can only tear records that were
+// not yet synced, so no record beyond the head may claim that the log was durable past it.
+func (r *ring) checkEnd() error {
+	// Flow control keeps the unsynced part below a sixteenth of the log. Reading all of it would delay every restart.
+	end := min(r.head+r.size/8, r.tail+r.size)
+	chunk := make([]byte, min(r.size/8, 256*recordAlignment))
+	for start := r.head; start < end; start += int64(len(chunk)) {
+		if err := r.transfer(r.file.Read, chunk, start); err != nil {
+			return fmt.Errorf("read log: %w", err)
+		}
+		for offset := 0; offset < len(chunk); offset += recordAlignment {
+			position := start + int64(offset)
+			if int64(binary.LittleEndian.Uint64(chunk[offset+8:])) != position { // header.Position
+				continue
+			}
+			if h, _, err := r.read(position); err == nil && h.Synced > r.head {
+				return fmt.Errorf("%w: a record of its log that had been synced is unreadable", ErrDamaged)
+			}
+		}
+	}
+	return nil
+}
+
+// secure makes all records durable. Those that the previous process had not synced may be only in the page cache, but
+// Raft takes everything that it finds at startup to be on disk. They are written again first, because after a failed sync
+// Linux keeps the pages and no longer considers them dirty.
+func (r *ring) secure() error {
+	unsynced := make([]byte, r.head-r.synced)
+	if err := r.transfer(r.file.Read, unsynced, r.synced); err != nil {
+		return fmt.Errorf("read log: %w", err)
+	}
+	if err := r.transfer(r.file.Write, unsynced, r.synced); err != nil {
+		return fmt.Errorf("write log: %w", err)
+	}
+	r.synced = r.head
+	return syncFile(r.file)
 }
 
 // advance accounts for the record at the head.
@@ -177,6 +218,7 @@ func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	h.Length = uint32(len(data))
 	h.Position = r.head
 	h.Session = r.session
+	h.Synced = r.synced
 	h.Term = r.term
 	h.Vote = r.vote
 	record, err := binary.Append(r.buffer[:0], binary.LittleEndian, &h)

@@ -22,6 +22,13 @@ import (
 // ErrDamaged marks an error after which the replica's files cannot be trusted again.
 var ErrDamaged = errors.New("the replica is damaged")
 
+const (
+	// SizeMax is the size of the largest device, in bytes. It bounds the memory for the table of extents.
+	SizeMax = 4 << 40
+	// MembersMax limits the members of a volume, including those that are joining or leaving.
+	MembersMax = 12
+)
+
 // File is a file of unlimited length, in which bytes that were never written read as zeros.
 type File interface {
 	Read(p []byte, offset int64) error
@@ -42,7 +49,7 @@ type Files struct {
 // Identity holds the properties of a replica that are chosen when it is created.
 type Identity struct {
 	Volume     uint64 // shared by the replicas of one volume
-	Generation uint64 // counts the times that an operator has recovered the volume from a single replica
+	Generation uint64 // increases when an operator recovers the volume from a single replica
 	Replica    uint64 // the Raft ID: random, and never used for other files
 	LogSize    int64  // bytes; a multiple of 4096
 	ExtentSize int64  // bytes; the same on all replicas
@@ -64,6 +71,21 @@ type State struct {
 	Formatted    bool   // the device holds a file system, and must never be formatted again
 	Writer       uint64 // the mount that wrote last
 	Sequence     uint64 // the number of that mount's last batch
+}
+
+// Validate checks a state that comes from a peer or from the disk.
+func (s *State) Validate() error {
+	if s.Size < 0 || s.Size > SizeMax || len(s.Members) > MembersMax {
+		return fmt.Errorf("a device of %d bytes with %d members is out of range", s.Size, len(s.Members))
+	}
+	seen := map[uint64]bool{0: true}
+	for _, m := range s.Members {
+		if seen[m.Replica] {
+			return fmt.Errorf("replica %x is not a valid member", m.Replica)
+		}
+		seen[m.Replica] = true
+	}
+	return nil
 }
 
 // ConfState returns the members in Raft's terms.
@@ -135,9 +157,13 @@ func Open(files Files) (*Store, error) {
 	if err := s.log.replay(s.restore); err != nil {
 		return nil, err
 	}
-	// After a crash of the process, the log may have records that are only in the page cache. Raft takes everything
-	// that it finds at startup to be durable.
-	if err := syncFile(files.Log); err != nil {
+	if err := s.State.Validate(); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	if err := s.log.checkEnd(); err != nil {
+		return nil, err
+	}
+	if err := s.log.secure(); err != nil {
 		return nil, err
 	}
 	c.Number++
@@ -164,6 +190,12 @@ func syncFile(file File) error {
 
 // SyncLog makes the records durable that were appended before the call. It may run concurrently with other methods.
 func (s *Store) SyncLog() error { return syncFile(s.files.Log) }
+
+// Head returns the position of the next record.
+func (s *Store) Head() int64 { return s.log.head }
+
+// Synced records that a SyncLog has succeeded which began when Head returned position.
+func (s *Store) Synced(position int64) { s.log.synced = position }
 
 func (c *checkpoint) write(file File) error {
 	text, err := json.Marshal(c)

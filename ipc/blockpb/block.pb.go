@@ -136,7 +136,7 @@ type Desired struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Group         string                 `protobuf:"bytes,1,opt,name=group,proto3" json:"group,omitempty"`
 	Volume        uint64                 `protobuf:"fixed64,2,opt,name=volume,proto3" json:"volume,omitempty"`        // distinguishes the volume from others that had its name
-	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // counts the recoveries from a single replica
+	Generation    uint64                 `protobuf:"varint,3,opt,name=generation,proto3" json:"generation,omitempty"` // the high 32 bits count the recoveries from a single replica; the others are random
 	Cell          uint64                 `protobuf:"fixed64,4,opt,name=cell,proto3" json:"cell,omitempty"`            // this cell
 	Action        Action                 `protobuf:"varint,5,opt,name=action,proto3,enum=colloid.block.Action" json:"action,omitempty"`
 	Peers         []*Peer                `protobuf:"bytes,6,rep,name=peers,proto3" json:"peers,omitempty"`
@@ -597,7 +597,8 @@ type Status struct {
 	// The last entry of the log. It is set only without a leader, when an operator may have to choose a replica.
 	LastTerm      uint64 `protobuf:"varint,20,opt,name=last_term,json=lastTerm,proto3" json:"last_term,omitempty"`
 	LastIndex     uint64 `protobuf:"varint,21,opt,name=last_index,json=lastIndex,proto3" json:"last_index,omitempty"`
-	Reserved      bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"` // an import or export needs the workloads to be stopped
+	Committed     uint64 `protobuf:"varint,23,opt,name=committed,proto3" json:"committed,omitempty"` // an index up to which this replica, as a leader, knew the log to be committed
+	Reserved      bool   `protobuf:"varint,22,opt,name=reserved,proto3" json:"reserved,omitempty"`   // an import or export needs the workloads to be stopped
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -779,6 +780,13 @@ func (x *Status) GetLastIndex() uint64 {
 	return 0
 }
 
+func (x *Status) GetCommitted() uint64 {
+	if x != nil {
+		return x.Committed
+	}
+	return 0
+}
+
 func (x *Status) GetReserved() bool {
 	if x != nil {
 		return x.Reserved
@@ -794,6 +802,7 @@ type Report struct {
 	Invited       []uint64               `protobuf:"fixed64,4,rep,packed,name=invited,proto3" json:"invited,omitempty"`            // from a leader: the cells that should have a replica
 	MovingTo      uint64                 `protobuf:"fixed64,5,opt,name=moving_to,json=movingTo,proto3" json:"moving_to,omitempty"` // from a leader: the cell that will own the volume next
 	Offline       bool                   `protobuf:"varint,6,opt,name=offline,proto3" json:"offline,omitempty"`                    // blockd is not running, or the replica's files are gone
+	Rival         bool                   `protobuf:"varint,7,opt,name=rival,proto3" json:"rival,omitempty"`                        // the cluster already had another volume with this name when the replica appeared
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -863,6 +872,13 @@ func (x *Report) GetOffline() bool {
 	return false
 }
 
+func (x *Report) GetRival() bool {
+	if x != nil {
+		return x.Rival
+	}
+	return false
+}
+
 var File_block_proto protoreflect.FileDescriptor
 
 const file_block_proto_rawDesc = "" +
@@ -909,7 +925,7 @@ const file_block_proto_rawDesc = "" +
 	"\x03key\x18\x02 \x01(\fR\x03key\x12\x12\n" +
 	"\x04port\x18\x03 \x01(\rR\x04port\x12\x18\n" +
 	"\arefusal\x18\x04 \x01(\tR\arefusal\x12!\n" +
-	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\"\xfe\x04\n" +
+	"\fpolicy_error\x18\x05 \x01(\tR\vpolicyError\"\x9c\x05\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05group\x18\x01 \x01(\tR\x05group\x12\x16\n" +
 	"\x06absent\x18\x02 \x01(\bR\x06absent\x12\x16\n" +
@@ -936,14 +952,16 @@ const file_block_proto_rawDesc = "" +
 	"\x12flush_microseconds\x18\x13 \x01(\x03R\x11flushMicroseconds\x12\x1b\n" +
 	"\tlast_term\x18\x14 \x01(\x04R\blastTerm\x12\x1d\n" +
 	"\n" +
-	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1a\n" +
-	"\breserved\x18\x16 \x01(\bR\breserved\"\x9a\x01\n" +
+	"last_index\x18\x15 \x01(\x04R\tlastIndex\x12\x1c\n" +
+	"\tcommitted\x18\x17 \x01(\x04R\tcommitted\x12\x1a\n" +
+	"\breserved\x18\x16 \x01(\bR\breserved\"\xb0\x01\n" +
 	"\x06Report\x12-\n" +
 	"\x06status\x18\x02 \x01(\v2\x15.colloid.block.StatusR\x06status\x12\x10\n" +
 	"\x03led\x18\x03 \x01(\x04R\x03led\x12\x18\n" +
 	"\ainvited\x18\x04 \x03(\x06R\ainvited\x12\x1b\n" +
 	"\tmoving_to\x18\x05 \x01(\x06R\bmovingTo\x12\x18\n" +
-	"\aoffline\x18\x06 \x01(\bR\aoffline*d\n" +
+	"\aoffline\x18\x06 \x01(\bR\aoffline\x12\x14\n" +
+	"\x05rival\x18\a \x01(\bR\x05rival*d\n" +
 	"\x06Action\x12\x0f\n" +
 	"\vACTION_KEEP\x10\x00\x12\x11\n" +
 	"\rACTION_CREATE\x10\x01\x12\x0f\n" +

@@ -242,6 +242,54 @@ func TestFailoverNoneWaitsForTheOwner(t *testing.T) {
 	}
 }
 
+func TestAReplicaThatLacksCommittedEntriesDoesNotCampaign(t *testing.T) {
+	for last, want := range map[uint64]bool{499: false, 500: true} {
+		c := newCell(t, 3)
+		c.settle(2)
+		owner := c.status(2, 2, 1, 2, 3)
+		owner.Committed = 500
+		c.report(2, owner, 1, 2, 3)
+		c.kill(2)
+		local := c.status(1, 0, 1, 2, 3)
+		local.LastIndex = last
+		c.c.HelperStatus(local)
+		if c.wait(time.Minute); c.command.Campaign != want {
+			t.Errorf("with a log up to entry %d, the command is %v", last, c.command)
+		}
+	}
+}
+
+func TestAVolumeFromAnotherClusterYields(t *testing.T) {
+	for _, volume := range []uint64{testVolume - 1, testVolume + 1} {
+		c := newCell(t, 2)
+		c.report(2, c.status(2, 2, 2), 1, 2)
+		brought := c.status(1, 1, 1)
+		brought.Volume = volume
+		c.c.HelperStatus(brought)
+		c.wait(time.Minute)
+		if owner, _ := c.c.Owner(testKey, 0); owner != 2 || c.command.Mount || c.command.Action != blockpb.Action_ACTION_KEEP {
+			t.Errorf("cell %v owns the volume, and the command is %v", owner, c.command)
+		}
+	}
+}
+
+func TestTwoRecoveriesAreAConflict(t *testing.T) {
+	c := newCell(t, 2)
+	ours, theirs := c.status(1, 1, 1), c.status(2, 2, 2)
+	ours.Generation = 1<<generationShift | 5
+	theirs.Generation = 1<<generationShift | 6
+	c.c.HelperStatus(ours)
+	c.wait(time.Second)
+	c.report(2, theirs, 1, 2)
+	c.wait(time.Minute)
+	var status api.Status
+	c.c.Status(&status)
+	isAlarmed := slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Severity == "critical" })
+	if !isAlarmed || c.command.Action != blockpb.Action_ACTION_KEEP || len(c.command.Peers) > 0 {
+		t.Fatalf("got %v and the alarms %v, want both histories kept apart", c.command, status.Alarms)
+	}
+}
+
 func TestADeadReplicaKeepsItsVoteWithoutASpare(t *testing.T) {
 	c := newCell(t, 3)
 	c.settle(1)

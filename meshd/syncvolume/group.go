@@ -36,6 +36,11 @@ const (
 // identity names one line of a volume's history. Replicas talk to each other only within it.
 type identity struct{ volume, generation uint64 }
 
+// A generation, and an epoch as status shows it, has the number of forced recoveries in its high bits.
+const generationShift = 32
+
+func (id identity) recoveries() uint64 { return id.generation >> generationShift }
+
 func identityOf(s *blockpb.Status) identity { return identity{s.GetVolume(), s.GetGeneration()} }
 
 // group is this cell's knowledge of one volume group.
@@ -74,28 +79,48 @@ func (g *group) holders() []wire.CellID {
 	})
 }
 
-// weight orders volumes that share a name, which happens if two cells create one at the same moment, or if a cell brings
-// one from another cluster. A volume that holds data outweighs one that does not, and then more replicas outweigh fewer.
-func (g *group) weight(volume uint64) (weight int) {
+// hasData reports whether any cell has seen a file system on the volume with the given ID.
+func (g *group) hasData(volume uint64) bool {
 	for _, report := range g.reports {
 		if report.Status.Volume == volume && report.Status.Formatted {
-			weight++
+			return true
 		}
 	}
-	return weight
+	return false
 }
 
 // current returns the identity that the cluster uses, or the zero value if no cell has the volume.
+//
+// Volumes share a name if two cells create one at the same moment, or if a cell brings one from another cluster. The choice
+// must not move a workload to other data, so a volume with data outranks an empty one, and a rival yields to the volume
+// that was there first.
 func (g *group) current() (best identity) {
+	bestStanding := 0
 	for _, cell := range g.holders() {
 		id := identityOf(g.reports[cell].Status)
-		order := cmp.Or(cmp.Compare(g.weight(id.volume), g.weight(best.volume)), cmp.Compare(id.volume, best.volume),
+		standing := 0
+		if g.hasData(id.volume) {
+			standing = 2
+		}
+		if g.reports[cell].Rival {
+			standing--
+		}
+		order := cmp.Or(cmp.Compare(standing, bestStanding), cmp.Compare(id.volume, best.volume),
 			cmp.Compare(id.generation, best.generation))
 		if id.volume != 0 && (best.volume == 0 || order > 0) {
 			best = id
+			bestStanding = standing
 		}
 	}
 	return best
+}
+
+// isBehind reports whether a replica without a leader lacks entries that a leader has reported as committed. Raft would
+// never elect it, unless other replicas have lost entries too, for example because they were restored from a backup.
+func (g *group) isBehind(s *blockpb.Status) bool {
+	return !s.HasLeader && slices.ContainsFunc(g.replicas(), func(cell wire.CellID) bool {
+		return g.reports[cell].Status.Committed > s.LastIndex
+	})
 }
 
 // replicas returns the cells that report a replica with the current identity, in ascending order.
@@ -198,7 +223,7 @@ func (g *group) desired() *blockpb.Desired {
 	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
 		g.creating = 0
 	}
-	if g.recoverTo <= current.generation {
+	if g.recoverTo>>generationShift <= current.recoveries() {
 		g.recoverTo = 0
 	}
 	switch {
@@ -272,7 +297,7 @@ func (g *group) isObsolete() bool {
 	}
 	if volume != current.volume {
 		isOpen := g.local.Volume != 0 && g.local.Problem == ""
-		return isOpen && !g.local.Formatted && g.weight(volume) == 0
+		return isOpen && !g.local.Formatted && !g.hasData(volume)
 	}
 	leader := g.leaderReport()
 	isAbandoned := !g.local.HasLeader && g.since(g.hadLeader) >= retireDelay
@@ -300,7 +325,7 @@ func (g *group) shouldJoin() bool {
 	case g.local.Volume == 0:
 		return true // damaged, or not yet created
 	}
-	return g.local.Damaged || g.local.Generation < current.generation
+	return g.local.Damaged || identityOf(g.local).recoveries() < current.recoveries()
 }
 
 // shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
@@ -337,7 +362,7 @@ func (g *group) firstUsable(cells []wire.CellID) wire.CellID {
 func (g *group) shouldCampaign() bool {
 	owner, _ := g.owner()
 	switch {
-	case g.local.HasLeader:
+	case g.local.HasLeader || g.isBehind(g.local):
 		return false
 	case owner == 0 || (owner == g.self && !g.isMoving()):
 		return true
@@ -425,7 +450,7 @@ func (g *group) publishReport() {
 
 // mayWithdraw reports whether the report of a replica that is gone is no longer needed.
 func (g *group) mayWithdraw(old *blockpb.Report) bool {
-	if g.removed[old.Status.Volume] || g.weight(old.Status.Volume) == 0 {
+	if g.removed[old.Status.Volume] || !g.hasData(old.Status.Volume) {
 		return true
 	}
 	leader := g.leaderReport()
@@ -434,9 +459,9 @@ func (g *group) mayWithdraw(old *blockpb.Report) bool {
 
 func offline(old *blockpb.Report, problem string) *blockpb.Report {
 	s := old.Status
-	return &blockpb.Report{Led: old.Led, Offline: true, Status: &blockpb.Status{
+	return &blockpb.Report{Led: old.Led, Rival: old.Rival, Offline: true, Status: &blockpb.Status{
 		Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Formatted: s.Formatted, Size: s.Size,
-		Members: s.Members, MembersIndex: s.MembersIndex, Problem: problem,
+		Members: s.Members, MembersIndex: s.MembersIndex, Committed: s.Committed, Problem: problem,
 	}}
 }
 
@@ -448,6 +473,13 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
 		s.Formatted = s.Formatted || old.Status.Formatted
 		s.Used = cmp.Or(s.Used, old.Status.Used)
+	}
+	if identityOf(old.GetStatus()) == identityOf(s) {
+		s.Committed = max(s.Committed, old.Status.Committed)
+	}
+	current := g.current()
+	if s.Volume != current.volume && g.hasData(current.volume) {
+		report.Rival = true
 	}
 	if old.GetStatus().GetReplica() == s.Replica {
 		report.Led = old.Led
@@ -467,6 +499,7 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	report = proto.CloneOf(report)
 	report.Status.Used = 0
+	report.Status.Committed = 0
 	report.Status.FlushMicroseconds = 0
 	for _, m := range report.Status.Members {
 		m.Lag = 0

@@ -45,12 +45,13 @@ func (c *Controller) Command(payload []byte, reply func(controller.Response)) bo
 		refuse("this cell has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:
 		refuse("volume %s still has a leader, so there is nothing to force", g.name)
-	case g.hasMajority():
+	case g.hasMajority() && !g.isBehind(g.local):
 		g.promotedIn = q.Epoch // an election loses nothing
 		g.wake(0)
 		reply(controller.Response{})
 	default:
-		g.recoverTo = q.Epoch>>generationShift + 1
+		// The random bits tell this recovery from one that an operator has started on another side of a partition.
+		g.recoverTo = (g.current().recoveries()+1)<<generationShift | g.config.Random()>>generationShift
 		g.logf(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
 		g.wake(0)
 		reply(controller.Response{})

@@ -11,14 +11,12 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-// An epoch, as status shows it, is the owner's Raft term, with the volume's generation in the high bits.
-const generationShift = 32
-
+// epoch returns the last term in which a replica led, above the number of forced recoveries.
 func (g *group) epoch() (epoch uint64) {
 	volume := g.current().volume
 	for _, cell := range g.holders() {
 		if report := g.reports[cell]; report.Status.Volume == volume && report.Led != 0 {
-			epoch = max(epoch, report.Status.Generation<<generationShift+report.Led)
+			epoch = max(epoch, identityOf(report.Status).recoveries()<<generationShift+report.Led)
 		}
 	}
 	return epoch
@@ -72,6 +70,10 @@ func (g *group) countVotersUp() int {
 	return countVoters(slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !g.isUp(m) }))
 }
 
+func (g *group) couldLead(m *blockpb.Member) bool {
+	return m.Voter && g.isUp(m) && !g.isBehind(g.reports[wire.CellID(m.Cell)].Status)
+}
+
 func (g *group) hasMajority() bool { return g.countVotersUp() > countVoters(g.members())/2 }
 
 func (r reporter) describe() api.VolumeStatus {
@@ -111,12 +113,12 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem}
 	if current := r.current(); identityOf(s) != current {
 		switch {
-		case s.Volume == current.volume:
+		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
 			r.alarm("warning", "it is set aside when the cell becomes a replica again",
 				"cell %v has a copy from before the forced recovery, which is not used", cell)
-		case r.weight(s.Volume) > 0:
+		case r.hasData(s.Volume):
 			r.alarm("critical", "its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm",
-				"conflict: cell %v has a different volume with this name, which is not used", cell)
+				"conflict: cell %v has a volume with this name and a different history, which is not used", cell)
 		}
 		return replica
 	}
@@ -200,8 +202,13 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case r.host.Self().Booting:
 	case !r.exists():
 		return r.creationObstacle(), ""
+	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
+		return "the cell that was creating it is down",
+			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
 	case voters > 0 && !r.hasMajority():
 		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
+	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
+		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", fmt.Sprintf(forceHint, r.name)
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	}
