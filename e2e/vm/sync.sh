@@ -5,7 +5,7 @@ shift
 
 # on N SCRIPT
 on() {
-	output=$("$work/node" "$1" "set -e; $2")
+	output=$("$work/node" "$1" "set -e; export HOME=/root; $2")
 	case $output in
 	*"exit 0") printf %s "${output%exit 0}" ;;
 	*) echo "node$1: $2: $output" >&2 && return 1 ;;
