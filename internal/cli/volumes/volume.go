@@ -245,7 +245,7 @@ A synchronous volume is exported as it was at one instant, without pausing the w
 func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 	if c.isSynchronous() {
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
-		return c.receiveArchive(c.Owner, request, "exporting", c.Bytes, to)
+		return c.download(c.Owner, request, "exporting", c.Bytes, to)
 	}
 	if id == "" {
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
@@ -258,10 +258,10 @@ func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 		return err
 	}
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id}
-	return c.receiveArchive(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
 }
 
-func (c *volumeClient) receiveArchive(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
+func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
 	bar, written := newProgressBar(c.app, label), uint64(0)
 	defer bar.clear()
 	return c.withCell(cell, func(conn *volumepb.Conn) error {
