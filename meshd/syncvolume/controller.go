@@ -67,6 +67,7 @@ type Controller struct {
 	specs      map[string]*workload.Spec // of all workloads with volumes, of either kind
 	generation uint64
 	next       clock.Instant
+	deferred   []deferredCommand
 
 	blockd *blockpb.Host // nil until blockd has reported all its replicas
 	lost   clock.Instant // when blockd disconnected
@@ -208,6 +209,7 @@ func (c *Controller) Tick() {
 		return
 	}
 	c.next = clock.Never
+	c.executeDeferred()
 	if b := c.blockd; b != nil {
 		var value []byte
 		if b.Port != 0 {

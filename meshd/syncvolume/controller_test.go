@@ -96,6 +96,11 @@ func (c *cell) Publish(name string, value []byte) {
 	c.c.KeyChanged(schema.FamilyVolume, []byte(name))
 }
 
+func (c *cell) Write(name string, value []byte, done func(error)) {
+	c.Publish(name, value)
+	done(nil)
+}
+
 func specOf(t *testing.T, settings string) *workload.Spec {
 	definitions, err := workload.Parse("test", []byte("stateful db { image example.com/db:1; "+settings+" }"))
 	if err != nil {
@@ -359,6 +364,21 @@ func TestARemovedReplicaIsDeletedOnlyOnTheWordOfACurrentLeader(t *testing.T) {
 		if deletes := c.command.Action == blockpb.Action_ACTION_DELETE; deletes != (index > 9) {
 			t.Fatalf("with the leader's members from index %d, the command is %v", index, c.command)
 		}
+	}
+}
+
+func TestRemovalWaitsUntilTheDeletionOfTheWorkloadHasSettled(t *testing.T) {
+	c := newCell(t, 3)
+	c.settle(1)
+	c.spec = nil
+	c.c.readSpecs()
+	replies := 0
+	c.c.Command([]byte(`{"name": "db-0", "remove": true}`), func(controller.Response) { replies++ })
+	if c.wait(removalDelay / 2); replies != 0 {
+		t.Fatal("the volume was removed at once")
+	}
+	if c.wait(removalDelay); replies != 1 || c.command.Action != blockpb.Action_ACTION_DELETE {
+		t.Fatalf("got %d replies and the command %v", replies, c.command)
 	}
 }
 

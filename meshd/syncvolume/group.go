@@ -52,15 +52,16 @@ type group struct {
 	removed         map[uint64]bool      // IDs of volumes with this name that an operator has removed
 	snapshotHolders map[wire.CellID]bool // cells that have a snapshot volume with this name
 
-	local      *blockpb.Status // nil if blockd has no replica
-	hadLeader  clock.Instant   // when the local replica last had a leader, or was first seen
-	sent       *blockpb.Desired
-	published  clock.Instant
-	answered   answer
-	creating   uint64 // the ID of the volume that this cell is creating
-	recoverTo  uint64 // the generation that an operator has asked this cell to begin
-	promotedIn uint64 // the epoch in which an operator has asked this cell to campaign
-	lead       *leader
+	local       *blockpb.Status // nil if blockd has no replica
+	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
+	sent        *blockpb.Desired
+	removableAt clock.Instant // see removalDelay
+	published   clock.Instant
+	answered    answer
+	creating    uint64 // the ID of the volume that this cell is creating
+	recoverTo   uint64 // the generation that an operator has asked this cell to begin
+	promotedIn  uint64 // the epoch in which an operator has asked this cell to campaign
+	lead        *leader
 }
 
 func newGroup(c *Controller, name string) *group {

@@ -16,9 +16,34 @@ import (
 // Command handles an api.CodeVolume request if it names a synchronous volume, and reports whether it did.
 func (c *Controller) Command(payload []byte, reply func(controller.Response)) bool {
 	var q api.VolumeRequest
-	if json.Unmarshal(payload, &q) != nil {
-		return false
+	return json.Unmarshal(payload, &q) == nil && c.execute(q, reply)
+}
+
+// removalDelay is how long a volume must have been unused before it is removed. The orchestrator takes a workload that is
+// deleted and applied again within a second for an update, and would keep waiting for the volume of the old revision.
+const removalDelay = 2 * time.Second
+
+// deferredCommand is a request that is executed again later.
+type deferredCommand struct {
+	request api.VolumeRequest
+	due     clock.Instant
+	reply   func(controller.Response)
+}
+
+func (c *Controller) executeDeferred() {
+	waiting := c.deferred
+	c.deferred = nil
+	for _, d := range waiting {
+		if !d.due.Reached(c.host.Now()) {
+			c.deferred = append(c.deferred, d)
+			c.next = min(c.next, d.due)
+		} else if !c.execute(d.request, d.reply) {
+			d.reply(controller.Failure(api.ErrorNotFound, "no such volume: see `colloid volumes`"))
+		}
 	}
+}
+
+func (c *Controller) execute(q api.VolumeRequest, reply func(controller.Response)) bool {
 	g := c.groups[q.Name]
 	if g == nil || (!g.exists() && g.demand == nil) {
 		return false
@@ -31,6 +56,9 @@ func (c *Controller) Command(payload []byte, reply func(controller.Response)) bo
 		reply(controller.Failure(api.ErrorBusy, "this cell has not synced with its cluster yet: try again"))
 	case q.Remove && g.demand != nil:
 		refuse("volume %s is used by %s: delete the workload first", g.name, strings.Join(g.demand.keys, ", "))
+	case q.Remove && !g.removableAt.Reached(c.host.Now()):
+		c.deferred = append(c.deferred, deferredCommand{q, g.removableAt, reply})
+		c.wake(0)
 	case q.Remove:
 		g.remove(reply)
 	case q.Owner == 0:

@@ -64,6 +64,9 @@ func (c *Controller) readSpecs() {
 	}
 	c.specs = specs
 	for _, g := range c.groups {
+		if g.demand != nil {
+			g.removableAt = c.host.Now().Add(removalDelay)
+		}
 		g.demand = nil
 	}
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
