@@ -227,6 +227,7 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 	c.awaitOutput("logs db", "db-0 has film-on-"+first.Name)
 	f.awaitOutput(f.Cells[0], "not replicated: media", "volumes")
 	f.fails(f.Cells[0], 1, "host directory", "volume", "export", "db", "-")
+	f.fails(f.Cells[0], 1, "host directory", "volume", "import", "db", "-")
 
 	f.volume(0, "release")
 	f.served(f.others(), "host")

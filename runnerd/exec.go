@@ -190,8 +190,9 @@ func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.F
 const (
 	// codeNotFound is the shell's exit code for a command that could not be started.
 	codeNotFound = 127
-	// execDrain is how long to wait for more output after a command exits.
+	// execDrain is how long to wait for more output on a terminal after a command exits, and pipeDrain on a pipe.
 	execDrain = 500 * time.Millisecond
+	pipeDrain = 3 * time.Second
 	// exitFrameTimeout is generous, because the client loses the exit code if it expires, and it may be slow to read.
 	exitFrameTimeout = 10 * time.Minute
 	// execPollInterval is how often to check whether the client has disconnected.

@@ -26,6 +26,7 @@ type execution struct {
 	queue      *inputQueue // buffers input; nil for a copy, which takes no signals
 	outputs    []output
 	exited     atomic.Bool
+	cutShort   atomic.Bool   // a pipe was still open when the wait for more output ended
 	gone       chan struct{} // closed when the command exits
 	quit       chan struct{} // closed when runnerd stops
 	tidies     bool          // on EOF the command removes partial files and exits
@@ -165,15 +166,25 @@ func (e *execution) run() attach.Exit {
 	close(e.gone)
 	e.exited.Store(true)
 	for _, o := range e.outputs {
-		_ = o.file.SetReadDeadline(time.Now().Add(execDrain)) // a daemonized child may hold it open
+		_ = o.file.SetReadDeadline(time.Now().Add(e.drainTime())) // a daemonized child may hold it open
 	}
 	copies.Wait()
 	e.close()
 	exit := attach.Exit{Code: int32(min(max(code, -1), 255))}
 	if err != nil {
 		exit = attach.Exit{Code: -1, Reason: shorten(err.Error())}
+	} else if code == 0 && e.cutShort.Load() {
+		exit = attach.Exit{Code: -1, Reason: "the command exited with code 0, but a process that it started still has " +
+			"its output open, which may be incomplete: wait for that process, or redirect its output"}
 	}
 	return exit
+}
+
+func (e *execution) drainTime() time.Duration {
+	if e.terminal != nil {
+		return execDrain
+	}
+	return pipeDrain
 }
 
 // send forwards one output stream.
@@ -181,7 +192,7 @@ func (e *execution) send(o output) {
 	buffer := make([]byte, 16<<10)
 	for {
 		if e.exited.Load() {
-			_ = o.file.SetReadDeadline(time.Now().Add(execDrain))
+			_ = o.file.SetReadDeadline(time.Now().Add(e.drainTime()))
 		}
 		n, err := o.file.Read(buffer)
 		if n > 0 && e.frames.Write(o.kind, buffer[:n]) != nil {
@@ -189,20 +200,28 @@ func (e *execution) send(o output) {
 			return
 		}
 		// On a busy host, the deadline can pass before the read is even attempted.
-		if err != nil && !(errors.Is(err, os.ErrDeadlineExceeded) && hasUnread(o.file)) {
+		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
+		if timedOut && isReadable(o.file) {
+			continue
+		}
+		if timedOut && e.terminal == nil {
+			e.cutShort.Store(true)
+		}
+		if err != nil {
 			return // EOF, a timeout, or EIO after the pty slave was closed
 		}
 	}
 }
 
-func hasUnread(file *os.File) (unread bool) {
+// isReadable reports whether a read would return data or the end of the file.
+func isReadable(file *os.File) (readable bool) {
 	if raw, err := file.SyscallConn(); err == nil {
 		_ = raw.Control(func(fd uintptr) {
-			n, err := unix.IoctlGetInt(int(fd), unix.TIOCINQ)
-			unread = err == nil && n > 0
+			n, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, 0)
+			readable = err == nil && n > 0
 		})
 	}
-	return unread
+	return readable
 }
 
 // sendExit sends the last frame.

@@ -64,14 +64,30 @@ func (c *jobClient) phaseChanged() {
 		return
 	}
 	switch i := c.instance; {
-	case i.phase == phaseRunning && c.abandoned:
+	case i.phase == phaseRunning && (c.abandoned || !c.attached): // without a client, it was adopted after a crash
 		c.kill()
 	case i.phase == phaseExited && i.exitCode >= 0:
 		c.finish(i.exitCode, nil)
 	case i.phase == phaseExited || i.phase == phaseDenied:
 		c.finish(-1, errors.New(i.reason))
-	case i.phase == phaseStopping:
-		c.finish(-1, errors.New("the job was stopped"+because(i.reason)))
+	}
+}
+
+// forgotten tells the client that the job was stopped. Doing that before it has exited would close its input, which
+// it could take for the end of the data.
+func (c *jobClient) forgotten() {
+	if c != nil {
+		c.finish(-1, errors.New("the job was stopped"+because(c.instance.reason)))
+	}
+}
+
+// killJobsOfClients kills the running jobs of "colloid run". Their pipes close when runnerd exits.
+func (s *Supervisor) killJobsOfClients() {
+	for _, i := range s.instances {
+		if i.client != nil && i.phase == phaseRunning {
+			run := s.runOf(i)
+			run.Kill()
+		}
 	}
 }
 

@@ -239,7 +239,7 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		r, err := resolve(ctx, q.Reference)
 		if err == nil {
 			send(operator.Reply{Resolved: &operator.Resolved{Reference: r.Reference, Digest: r.Digest.String(),
-				Architectures: r.Architectures, Loaded: r.Loaded, Volumes: r.Volumes}})
+				Architectures: r.Architectures, Loaded: r.Loaded, LoadedAt: r.LoadedAt, Volumes: r.Volumes}})
 		}
 		return err
 	}

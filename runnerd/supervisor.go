@@ -114,7 +114,10 @@ func Open(options Options) (_ *Supervisor, err error) {
 
 // Close stops the supervisor and closes the session. Instances keep running.
 func (s *Supervisor) Close() {
-	s.once.Do(func() { close(s.quit) })
+	s.once.Do(func() {
+		s.do(s.killJobsOfClients)
+		close(s.quit)
+	})
 	<-s.stopped
 	s.prefetch.Wait() // outside the loop, because prefetches call into it
 }
@@ -208,6 +211,7 @@ func (s *Supervisor) enter(i *instance, next phase, reason string) {
 
 // forget removes an instance and its directory and tells meshd that it is gone.
 func (s *Supervisor) forget(i *instance) {
+	i.client.forgotten()
 	i.stopTimers()
 	delete(s.instances, i.id)
 	if i.directory != "" {

@@ -21,7 +21,7 @@ func (s *Supervisor) running(i *instance) {
 	wasReady := i.ready == readinessReady && i.phase == phaseRunning // true for an adopted instance that was ready
 	i.stopTimers()
 	i.phase, i.dirty, i.reason, i.failed = phaseRunning, true, "", ""
-	i.client.phaseChanged()
+	s.clientOf(i).phaseChanged()
 	if !wasReady {
 		i.ready = readinessUnknown
 	}

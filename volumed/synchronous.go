@@ -113,7 +113,7 @@ func receiveArchive(conn *volumepb.Conn, tree string, reserve int64) (note strin
 	dropped := 0
 	err = snapshot.Import(archive, tree, reserve, func(path string) {
 		dropped++
-		note = fmt.Sprintf("%sthe setuid or setgid bits or privileged attributes of %d files, including %.200q",
+		note = fmt.Sprintf("%sthe setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
 			volumepb.NoteIncomplete, dropped, path)
 	})
 	if err != nil {

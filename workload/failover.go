@@ -30,9 +30,9 @@ func lossOf(intervals, every, failoverAfter uint32) uint32 {
 // MaxLossDefault returns the default of max_loss: three snapshot intervals plus the lease. All values are seconds.
 func MaxLossDefault(every, failoverAfter uint32) uint32 { return lossOf(3, every, failoverAfter) }
 
-// MaxLossMin returns the smallest max_loss that a healthy volume can keep: one snapshot interval plus the lease. All
-// values are seconds.
-func MaxLossMin(every, failoverAfter uint32) uint32 { return lossOf(1, every, failoverAfter) }
+// MaxLossMin returns the smallest max_loss that a healthy volume can keep: the lease, one snapshot interval, and another
+// in which the next snapshot is taken and copied. All values are seconds.
+func MaxLossMin(every, failoverAfter uint32) uint32 { return lossOf(2, every, failoverAfter) }
 
 func readFailoverAfter(r *blockReader, s *syntax.Statement) {
 	r.spec.FailoverAfterSeconds = r.seconds(s.Arguments[0], FailoverAfterMin, FailoverAfterMax)
@@ -84,6 +84,6 @@ func (s *Spec) checkFailover(l *problems) {
 		}
 	}
 	least := MaxLossMin(cmp.Or(every, VolumeEveryDefault), cmp.Or(s.FailoverAfterSeconds, FailoverAfterDefault))
-	l.need(s.MaxLossSeconds >= least, "max_loss", "cannot be met, expected at least %s: the snapshot interval plus "+
+	l.need(s.MaxLossSeconds >= least, "max_loss", "cannot be met, expected at least %s: two snapshot intervals plus "+
 		"the lease, which is a quarter of failover_after", formatSeconds(least))
 }

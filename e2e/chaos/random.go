@@ -75,15 +75,20 @@ func (r *run) startWriters() *journal {
 
 // faultRound is one fault of a random sequence. It returns for how long the owner may have been unreachable.
 type faultRound struct {
-	name string
-	play func(owner, victim *cluster.Cell, length time.Duration) time.Duration
+	name   string
+	fences bool // if it lasts and strikes the owner, a majority must take over
+	play   func(owner, victim *cluster.Cell, length time.Duration) time.Duration
 }
 
-// lasting keeps a fault in place for a while, and returns how long it took until it was repaired.
+// lasting keeps a fault in place for a while, and until r.replaced is no longer the owner. It returns how long it took until it was repaired.
 func (r *run) lasting(length time.Duration, cause, repair func() error) time.Duration {
 	began := time.Now()
 	r.must(cause())
 	r.sleep(length)
+	if r.replaced != nil {
+		_, err := cluster.WaitVolume(r.ctx, r.Except(r.replaced), volume, "ok", "degraded", "conflict")
+		r.check("another cell takes over", err)
+	}
 	r.must(repair())
 	return time.Since(began)
 }
@@ -147,8 +152,8 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 		r.colloid(victim, "uncordon", victim.Name)
 		return 0
 	}
-	return []faultRound{{"blip", blip}, {"reboot", reboot}, {"one-way partition", oneWay}, {"full disk", fullDisk},
-		{"blip with stale replicas", staleReplicas}, {"drain", drain}}
+	return []faultRound{{"blip", true, blip}, {"reboot", true, reboot}, {"one-way partition", true, oneWay},
+		{"full disk", false, fullDisk}, {"blip with stale replicas", false, staleReplicas}, {"drain", false, drain}}
 }
 
 // settledVolume waits until all cells agree on an owner that commits snapshots, and returns it with the volume's status.
@@ -238,8 +243,12 @@ func (r *run) playFaults(random *rand.Rand, failsOver bool) {
 			victim = other
 		}
 		length := time.Duration((0.1 + 0.5*random.Float64()) * float64(failoverAfter))
+		r.replaced = nil
 		if random.IntN(2) == 0 {
 			length += failoverAfter + 5*time.Second
+			if victim == owner && len(r.Cells) >= 3 && round.fences {
+				r.replaced = owner
+			}
 		}
 		fault := fmt.Sprintf("%d. %s of %s for %.0f s while %s is the owner", n+1, round.name, victim.Name, length.Seconds(),
 			owner.Name)

@@ -55,10 +55,11 @@ type Options struct {
 type run struct {
 	*cluster.Cluster
 	Options
-	ctx     context.Context
-	result  Result
-	faulted time.Time // of the latest fault or repair
-	cleanup []func()
+	ctx      context.Context
+	result   Result
+	faulted  time.Time // of the latest fault or repair
+	cleanup  []func()
+	replaced *cluster.Cell // under random faults, the owner whose volume must fail over; or nil
 }
 
 // Run plays the scenario on a new cluster and removes the cluster afterwards.

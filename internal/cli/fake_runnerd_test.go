@@ -28,6 +28,7 @@ type fakeRunnerd struct {
 	some          bool     // send one image before the error
 	references    []string // names of every image; nil echoes the request
 	loaded        string   // content of the last file
+	loadedAt      time.Time
 	requests      []string
 }
 
@@ -96,7 +97,7 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 	switch q.Operation {
 	case operator.OperationResolve:
 		send(operator.Reply{Resolved: &operator.Resolved{Reference: q.Reference, Digest: image.Digest,
-			Architectures: d.architectures, Loaded: d.loaded != ""}})
+			Architectures: d.architectures, Loaded: d.loaded != "", LoadedAt: d.loadedAt}})
 	case operator.OperationLoad:
 		text, _ := io.ReadAll(file)
 		file.Close()
@@ -170,6 +171,8 @@ func TestApplyPinsATag(t *testing.T) {
 	d.runnerd.locked(func() { d.runnerd.refuse = "" })
 	d.run(web2, "apply", "--pull", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
 	d.runnerd.locked(func() { d.runnerd.generation, d.runnerd.loaded = "built", "archive" })
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n") // it was loaded long ago
+	d.runnerd.locked(func() { d.runnerd.loadedAt = time.Now() })
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")

@@ -88,7 +88,17 @@ func (p Period) String() string {
 type VolumeLoss struct {
 	ID string `json:"id"`
 	Period
+	// Unfenced is set if nothing stopped the previous owner, so that it may have accepted later writes as well.
+	Unfenced     bool `json:"unfenced,omitempty"`
 	Acknowledged bool `json:"acknowledged,omitempty"`
+}
+
+// String returns a phrase that follows "lost any writes".
+func (l VolumeLoss) String() string {
+	if l.Unfenced {
+		return l.Period.String() + ", and any that the previous owner accepted later"
+	}
+	return l.Period.String()
 }
 
 // VolumeSnapshot identifies a snapshot. Snapshots are ordered by epoch and then by number.
@@ -103,6 +113,7 @@ type VolumeReplica struct {
 	Cell      string         `json:"cell"`
 	Member    bool           `json:"member"` // in the replica set; otherwise it is joining, retiring or holds a branch
 	Reachable bool           `json:"reachable"`
+	Offline   bool           `json:"offline,omitempty"` // its volumed is down, or has lost the data
 	Head      VolumeSnapshot `json:"head,omitzero"`
 	Voter     bool           `json:"voter,omitempty"`     // synchronous: counts towards the majority
 	LagBytes  uint64         `json:"lag_bytes,omitempty"` // synchronous: the writes that it lacks, up to 64 MiB

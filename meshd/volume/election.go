@@ -255,28 +255,30 @@ func (g *group) install(ballot Ballot) {
 		if c.Policy == workload.FailoverAP { // the owner grants its own leases
 			end = g.host.Wall().UnixNano()
 		}
-		g.takeOver(ballot, end)
+		g.takeOver(ballot, end, c.Policy != workload.FailoverAP)
 		c.Deposed = c.Ballot
 	case ballot.Owner != g.self:
 		if g.lead.move.reason == givingBack {
 			base = g.lead.peer(ballot.Owner).ack.Head.Position
-			g.undoLoss(c.LostTo)
-			c.LostFrom, c.LostTo = 0, 0
+			c.Returned = true
 		}
 		c.Deposed = Ballot{}
 		g.handedOver = true
 		g.logf(controller.LevelInfo, "handing over to cell %v in epoch %d", ballot.Owner, ballot.Epoch)
 	}
 	c.Ballot, c.Version, c.Base = ballot, 0, base
+	g.want.LeaseLimit = 0
 	g.lead, g.election, g.heard, g.elected = nil, nil, g.host.Now(), g.host.Now()
 	g.promisee, g.promiseEnd = ballot.Owner, g.host.Now().Add(c.promise())
 }
 
 // takeOver notes in the config that the writes between this cell's head and the given time are about to be lost.
-func (g *group) takeOver(ballot Ballot, end int64) {
+// That time is 0 if the owner never had a lease.
+func (g *group) takeOver(ballot Ballot, end int64, fenced bool) {
 	c, head := &g.want.Config, g.head()
-	g.recordLoss(c.LostFrom, c.LostTo) // in case the previous owner never did
+	g.recordLoss(c.lastLoss()) // in case the previous owner never did
 	c.LostFrom, c.LostTo = min(g.currentAt(head.Position, head.Time), end), end
+	c.Unfenced, c.Returned = !fenced, false
 	g.logf(controller.LevelWarning, "taking over from cell %v in epoch %d with snapshot %x", c.Owner, ballot.Epoch,
 		head.ID[:6])
 }
@@ -285,8 +287,8 @@ func (g *group) takeOver(ballot Ballot, end int64) {
 func (g *group) reclaim(rival *config) {
 	c, now := &g.want.Config, g.host.Wall().UnixNano()
 	g.logf(controller.LevelWarning, "cell %v took over during a partition; continuing here", rival.Owner)
-	g.undoLoss(rival.LostTo)
-	c.LostFrom, c.LostTo, c.Deposed = min(rival.LostTo, now), now, Ballot{}
+	g.recordLoss(loss{UID: c.UID, From: min(rival.LostTo, now), To: now})
+	c.LostFrom, c.LostTo, c.Unfenced, c.Returned, c.Deposed = rival.LostFrom, rival.LostTo, false, true, Ballot{}
 	g.install(Ballot{max(g.nextEpoch(), rival.Epoch+1), g.self})
 }
 
@@ -381,11 +383,11 @@ func (g *group) force(epoch uint64, empty bool) {
 	next := max(g.nextEpoch(), g.floor, old.Epoch+1)
 	c := g.alone(cmp.Or(old.UID, g.want.Config.UID, g.config.Random()|1))
 	c.Ballot = Ballot{old.Epoch, cmp.Or(old.Owner, g.self)}
-	c.LostFrom, c.LostTo = old.LostFrom, old.LostTo
-	end := g.writesUntil(&old)
+	c.LostFrom, c.LostTo, c.Unfenced, c.Returned = old.LostFrom, old.LostTo, old.Unfenced, old.Returned
+	end, fenced := g.writesUntil(&old)
 	g.want.Config, g.want.Fresh = c, g.head().Number == 0
 	if c.Owner != g.self {
-		g.takeOver(Ballot{next, g.self}, end)
+		g.takeOver(Ballot{next, g.self}, end, fenced)
 		g.want.Config.Owner = g.self // an operator's choice is final, so install must not record a deposed owner
 	}
 	g.install(Ballot{next, g.self})

@@ -41,6 +41,7 @@ type group struct {
 	stale                Ballot        // epoch in which this cell, as the owner, found that it had lost snapshots
 	floor                uint64        // the highest epoch that a peer has demanded
 	elected              clock.Instant // when this cell last installed or adopted a config
+	lateWrites           loss          // what this cell wrote after it had been deposed
 	exposure             exposure
 
 	lead     *leader
@@ -127,14 +128,13 @@ func (g *group) adopt(c config) {
 		g.reclaim(&c)
 		return
 	}
-	if g.lead != nil && c.Owner != g.self {
-		g.lead.recordLateWrites(&c)
-	}
 	if old.Owner == g.self && c.Owner != g.self && old.Epoch > 0 {
+		g.noteLateWrites(&c)
 		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
 	}
 	if c.Ballot != old.Ballot {
 		g.heard = g.host.Now() // the new owner has not had time to be silent
+		g.want.LeaseLimit = 0
 	}
 	g.want.Config, g.want.Fresh, g.lead, g.election = c, false, nil, nil
 	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(c.promise())
@@ -187,7 +187,10 @@ func (g *group) decide() {
 		}
 	}
 	g.want.Fresh = g.want.Fresh && g.head().Number == 0
-	g.assumeLease()
+	g.trackLeases()
+	if !g.isRemoved(g.lateWrites.UID) {
+		g.recordLoss(g.lateWrites) // repeated, because a booting cell cannot publish
+	}
 	g.updateLeader()
 	if g.lead != nil {
 		g.lead.step()
@@ -346,6 +349,9 @@ func (g *group) acknowledge() {
 	}
 	ack := message{Kind: kindAck, Config: *c, Head: g.head(), Sent: g.beat.Sent, Floor: g.want.Promised,
 		Staged: g.local.Staged, Failing: g.local.Problem != "", Damaged: g.local.Damaged}
+	if !g.mayGrantLease() {
+		ack.Sent = 0
+	}
 	if ack.Head.compare(c.Ballot) > 0 { // data from another cluster, which the owner has to outrank
 		ack.Floor = max(ack.Floor, ack.Head.Epoch+1)
 	}

@@ -32,6 +32,8 @@ type leader struct {
 
 	commit        Snapshot
 	commitCurrent int64         // when commit last equalled the live directory
+	steppedWall   time.Time     // the time of day at the last step
+	setBack       time.Duration // by how much it has been set back since commitCurrent
 	improvement   wire.CellID   // a cell that would spread the replicas better
 	reviewed      clock.Instant // when improvement was chosen
 	released      bool          // an operator allows a tied group to move
@@ -55,6 +57,9 @@ func newLeader(g *group) *leader {
 	now := g.host.Now()
 	l := &leader{group: g, began: now, awake: now, stepped: now, lease: Unchanged, extended: Unchanged, interrupted: true,
 		peers: map[wire.CellID]*peer{}}
+	if l.open() && g.local.Lease > now { // meshd was restarted, and the workload has kept running
+		l.contact, l.interrupted = now, false
+	}
 	if g.recent(g.elected, answerTimeout) { // no other cell can have taken over yet
 		l.awake = now.Add(-newsTime)
 	}
@@ -112,7 +117,9 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 	p := l.peer(from)
 	p.ack, p.heard, p.granted = *m, now, max(p.granted, m.Sent)
 	// The replica's promise follows from the config that it has saved, which may have a shorter delay than this one.
-	p.lease = max(p.lease, m.Sent.Add(min(m.Config.lease(), l.want.Config.lease())))
+	if m.Sent != 0 { // otherwise it has promised nothing
+		p.lease = max(p.lease, m.Sent.Add(min(m.Config.lease(), l.want.Config.lease())))
+	}
 	l.contact, l.interrupted = now, false
 	if !m.Failing || m.Head == l.head() && !m.Damaged {
 		p.healthy = now
@@ -120,7 +127,8 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 }
 
 func (l *leader) step() {
-	l.recordLoss(l.saved.Config.LostFrom, l.saved.Config.LostTo)
+	l.recordLoss(l.saved.Config.lastLoss())
+	l.trackClock()
 	l.trackContact()
 	l.renew()
 	l.planMove()
@@ -133,6 +141,18 @@ func (l *leader) step() {
 	l.extend()
 	l.sendHeartbeats()
 }
+
+// trackClock notices when the time of day is set back, which would make the committed snapshot look younger.
+func (l *leader) trackClock() {
+	wall := l.host.Wall().Round(0) // without a monotonic reading, which hides steps
+	if step := l.since(l.stepped) - wall.Sub(l.steppedWall); !l.steppedWall.IsZero() && step > time.Second {
+		l.setBack += step
+	}
+	l.steppedWall = wall
+}
+
+// wall returns the time of day on the clock that dated the committed snapshot.
+func (l *leader) wall() time.Time { return l.host.Wall().Add(l.setBack) }
 
 func (l *leader) trackContact() {
 	c := &l.saved.Config
@@ -203,7 +223,9 @@ func (l *leader) extend() {
 		return
 	}
 	agreed := c.count(func(id wire.CellID) bool {
-		return id == l.self || l.current(id) && l.peer(id).ack.Sent.Add(c.lease()) >= l.lease
+		sent := l.peer(id).ack.Sent
+		grantedLease := sent != 0 && sent.Add(c.lease()) >= l.lease
+		return id == l.self || (l.current(id) && grantedLease)
 	}) >= c.majority()
 	if c.Policy == workload.FailoverAP {
 		agreed = c.count(func(id wire.CellID) bool { return l.responsive(id) && !l.current(id) }) == 0
@@ -243,11 +265,15 @@ func (l *leader) advanceCommit() {
 			l.commit = l.peer(id).ack.Head
 		}
 	}
+	wasCurrent := l.commitCurrent
 	if l.commit != before {
 		l.commitCurrent = l.commit.Time
 	}
 	if l.commit == head {
 		l.commitCurrent = max(l.commit.Time, l.local.Captured)
+	}
+	if l.commitCurrent != wasCurrent {
+		l.setBack = 0
 	}
 }
 
@@ -255,8 +281,9 @@ func (l *leader) sendHeartbeats() {
 	c, now := &l.saved.Config, l.host.Now()
 	m := message{Kind: kindHeartbeat, Config: *c, Head: l.head(), Committed: l.commit.Position, Used: l.local.Used,
 		Captured: l.local.Captured, Prepared: l.prepared()}
-	// An owner that cannot reach a majority requests no lease, which would only delay its replacement.
-	m.Granted = l.leased() || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
+	// An owner that cannot reach a majority requests no lease, which would only delay its replacement and add to
+	// the loss that the replicas must assume.
+	m.Granted = c.Sole || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
 	for _, id := range append(c.members(), l.learner) {
 		if id == 0 || id == l.self {
 			continue
@@ -269,7 +296,7 @@ func (l *leader) sendHeartbeats() {
 			p.beat, p.sent = m, now
 			if m.Granted {
 				m.Sent = now
-				m.LeaseEnd = l.host.Wall().Add(c.lease() + c.extension()).UnixNano()
+				m.LeaseEnd = l.wall().Add(c.lease() + c.extension()).UnixNano()
 			}
 			l.send(id, m)
 		}
@@ -309,5 +336,5 @@ func (l *leader) behind(r *report) bool {
 	if c.boundsLoss() {
 		allowed = min(allowed, c.maxLoss()-c.lease())
 	}
-	return l.host.Wall().Sub(time.Unix(0, r.Current)) > allowed
+	return l.wall().Sub(time.Unix(0, r.Current)) > allowed
 }

@@ -24,13 +24,29 @@ type exposure struct {
 	current  int64 // when snapshot last equalled the live directory
 }
 
-// assumeLease covers the case that this process has not heard from the owner. Its predecessor may have granted a lease
-// just before it exited.
-func (g *group) assumeLease() {
-	if c := &g.want.Config; g.exposure.ballot != c.Ballot {
-		g.exposure.ballot = c.Ballot
-		g.exposure.leaseEnd = g.host.Wall().Add(c.lease() + c.extension()).UnixNano()
+// trackLeases keeps the durable bound on the granted leases in step with the exact one, which a restart forgets.
+func (g *group) trackLeases() {
+	c, e := &g.want.Config, &g.exposure
+	if e.ballot != c.Ballot {
+		e.ballot, e.leaseEnd = c.Ballot, g.want.LeaseLimit
 	}
+	if c.Policy != workload.FailoverQuorum {
+		return
+	}
+	// The bound runs ahead, so that a heartbeat rarely has to wait for the disk.
+	lead := min(max((c.maxLoss()-c.lease())/3, 20*time.Second), time.Minute)
+	switch {
+	case c.Owner == g.self:
+	case g.ownerIsSilent():
+		g.want.LeaseLimit = min(g.want.LeaseLimit, e.leaseEnd)
+	case g.beat.Config.Ballot == c.Ballot && g.beat.Sent != 0 && g.want.LeaseLimit < g.beat.LeaseEnd+int64(lead/2):
+		g.want.LeaseLimit = g.beat.LeaseEnd + int64(lead)
+	}
+}
+
+// mayGrantLease reports whether the saved bound covers the lease that the last heartbeat asks for.
+func (g *group) mayGrantLease() bool {
+	return !g.saved.Config.boundsLoss() || g.beat.LeaseEnd <= min(g.saved.LeaseLimit, g.want.LeaseLimit)
 }
 
 // noteHeartbeat learns from a heartbeat of the current owner. g.beat is still the previous one.
@@ -52,6 +68,9 @@ func (g *group) noteHeartbeat(m *message) {
 // currentAt returns the last moment at which a snapshot, taken at the given time, is known to have equalled the live
 // directory. A volume that does not change gets no new snapshots, so that moment can be much later.
 func (g *group) currentAt(snapshot Position, taken int64) int64 {
+	if c := g.best(); c.Returned && snapshot.Ballot != c.Ballot { // it still lacks the writes that were given back
+		return c.LostFrom
+	}
 	latest := taken
 	if g.exposure.snapshot == snapshot {
 		latest = max(latest, g.exposure.current)
@@ -70,10 +89,10 @@ func (g *group) currentAt(snapshot Position, taken int64) int64 {
 	return latest
 }
 
-// acceptedLoss returns max_loss. Only the owner updates the config, so a value that was applied during its absence
+// acceptedLoss returns max_loss. Only the owner updates the config, so an explicit value that was applied during its absence
 // comes from the workloads.
 func (g *group) acceptedLoss(c *config) time.Duration {
-	if g.demand != nil {
+	if g.demand != nil && g.demand.hasMaxLoss {
 		return time.Duration(g.demand.maxLoss) * time.Second
 	}
 	return c.maxLoss()
@@ -87,9 +106,8 @@ func (g *group) withinMaxLoss() bool {
 }
 
 // writesUntil returns the time after which the owner of a config cannot have written, according to the replicas'
-// reports. That is the present, unless a majority has stopped granting leases.
-func (g *group) writesUntil(c *config) int64 {
-	var end int64
+// reports. That is the present, unless a majority has stopped granting leases, which fences the owner.
+func (g *group) writesUntil(c *config) (end int64, fenced bool) {
 	silent := 0
 	for _, id := range c.members() {
 		if e := g.reportOf(id); g.available(id) && e.Config.Ballot == c.Ballot && e.LeaseEnd != 0 {
@@ -98,16 +116,19 @@ func (g *group) writesUntil(c *config) int64 {
 		}
 	}
 	if c.Policy == workload.FailoverQuorum && !c.Sole && silent >= c.majority() {
-		return end
+		return end, true
 	}
-	return g.host.Wall().UnixNano()
+	return g.host.Wall().UnixNano(), false
 }
 
 // loss is the value of volume.<group>.loss.<ID>, whose ID is To. The keys stay until the volume is removed.
 type loss struct {
 	UID      uint64
 	From, To int64
+	Unfenced bool
 }
+
+func (c *config) lastLoss() loss { return loss{c.UID, c.LostFrom, c.LostTo, c.Unfenced} }
 
 // Verdicts are the values of volume.<group>.ack.<ID>.
 const (
@@ -145,25 +166,34 @@ func (g *group) verdictChanged(id uint64, value []byte) {
 	}
 }
 
-// recordLoss publishes a loss. The config has room only for the latest one.
-func (g *group) recordLoss(from, to int64) {
-	if _, known := g.losses[uint64(to)]; to != 0 && !known {
-		g.host.Publish(g.lossKey(uint64(to)), encode(&loss{g.want.Config.UID, from, to}, ""))
+// recordLoss publishes a loss, unless it is known or zero. The config has room only for the latest one.
+func (g *group) recordLoss(l loss) {
+	if _, known := g.losses[uint64(l.To)]; l.To != 0 && !known {
+		g.host.Publish(g.lossKey(uint64(l.To)), encode(&l, ""))
 	}
 }
 
-// undoLoss withdraws the loss that ends at the given time.
-func (g *group) undoLoss(to int64) {
-	if to != 0 {
-		g.host.Publish(g.verdictKey(uint64(to)), []byte(verdictUndone))
+// confirmReturn withdraws the loss of the writes that were given back, once a second cell has them. It reports
+// whether it has changed the config.
+func (l *leader) confirmReturn(c *config) bool {
+	if !c.Returned || l.commitCurrent <= c.LostTo {
+		return false
 	}
+	if c.LostTo != 0 {
+		l.host.Publish(l.verdictKey(uint64(c.LostTo)), []byte(verdictUndone))
+	}
+	c.LostFrom, c.LostTo, c.Unfenced, c.Returned = 0, 0, false, false
+	return true
 }
 
-// recordLateWrites reports what an owner without fencing wrote between a takeover and the moment it learned of it.
-func (l *leader) recordLateWrites(successor *config) {
-	if l.demand != nil && l.open() && l.expiry() > l.host.Now() {
-		now := l.host.Wall().UnixNano()
-		l.recordLoss(min(successor.LostTo, now), now)
+// noteLateWrites runs when this cell learns that it was deposed. An owner without fencing may have written since the
+// takeover: it is still serving, or has taken a snapshot since.
+func (g *group) noteLateWrites(successor *config) {
+	now := g.host.Wall().UnixNano()
+	serving := g.lead != nil && g.lead.open() && g.lead.expiry() > g.host.Now()
+	wroteLater := successor.Unfenced && g.head().Time > successor.LostTo
+	if serving || wroteLater {
+		g.lateWrites = loss{UID: successor.UID, From: min(successor.LostTo, now), To: now}
 	}
 }
 
@@ -172,11 +202,11 @@ func (g *group) lossesOf(c *config) (list []api.VolumeLoss) {
 	all := map[uint64]loss{}
 	maps.Copy(all, g.losses)
 	if c.LostTo != 0 {
-		all[uint64(c.LostTo)] = loss{c.UID, c.LostFrom, c.LostTo}
+		all[uint64(c.LostTo)] = c.lastLoss()
 	}
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if l := all[id]; l.UID == c.UID && g.verdicts[id] != verdictUndone {
-			list = append(list, api.VolumeLoss{ID: lossID(id), Period: periodOf(l.From, l.To),
+			list = append(list, api.VolumeLoss{ID: lossID(id), Period: periodOf(l.From, l.To), Unfenced: l.Unfenced,
 				Acknowledged: g.verdicts[id] == verdictAcknowledged})
 		}
 	}

@@ -66,6 +66,8 @@ type config struct {
 	Base     Position // the owner must have at least this snapshot
 	// LostFrom and LostTo bound the writes that the last failover lost, in Unix nanoseconds.
 	LostFrom, LostTo int64
+	Unfenced         bool // the previous owner may have gone on writing after LostTo
+	Returned         bool // the owner has those writes again, but no second cell does yet
 }
 
 func (c *config) newer(other *config) bool {
@@ -146,6 +148,8 @@ type durable struct {
 	Vote     Ballot // the last vote of this cell
 	Promised uint64 // the highest epoch in which it voted for another cell
 	Fresh    bool   // this owner may start without data
+	// LeaseLimit bounds the end of every lease that this cell has granted in the config's epoch, on the owner's clock.
+	LeaseLimit int64
 }
 
 // report is the value of volume.<group>.rep.<cell>, followed by the text of a problem.

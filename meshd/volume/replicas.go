@@ -190,6 +190,7 @@ func (l *leader) reconfigure() {
 	case c.Extended != l.needsExtension():
 		c.Extended = !c.Extended
 	case !c.Extended && l.applySettings(&c):
+	case l.confirmReturn(&c):
 	case policy != c.Policy && (agreed == len(members) || c.Policy != workload.FailoverAP && agreed >= c.majority()):
 		// A replica that still has the ap failover policy could take over alone, so a change from ap waits for all
 		// replicas.

@@ -53,7 +53,7 @@ var scenarios = map[string]string{
 		promote b; 5s; writer b; lost 11m`,
 	"restarts do not hide an old commit": `cells a b c; with; 2m
 		full b c; 170s; restart a; 50s; restart a b c; 5s; state behind`,
-	"a replica that restarted assumes the worst": `cells a b c; with; 2m
+	"a replica remembers its leases across a restart": `cells a b c; with; 2m
 		full a; 10m; off a; restart b c; 10m; writer nobody`,
 	"a replica that missed the owner's last leases learns of them": `cells a b c; with; 2m
 		full a; cut b; 10m; off a; unsuited c; heal b; 10m; writer nobody`,
@@ -63,6 +63,26 @@ var scenarios = map[string]string{
 		full b c; 10m; off a; free b c; 5m; writer nobody; with max_loss 1h; 5s; writer b`,
 	"an operator can call off a takeover": `cells a b c; with; 2m
 		off a; 1m; with failover_after 10m; 8m; writer nobody; with failover none; 5m; writer nobody; on a; 5s; lost 0s`,
+	"also if the owner's clock is ahead": `cells a b c; ahead a; with; 2m
+		full a; 10m; off a; restart b c; 10m; writer nobody`,
+	"setting the owner's clock back hides no loss": `cells a b c; ahead a; with; 2m
+		full a; 10s; set-back a; 10m; state behind; off a; 10m; writer nobody`,
+	"a long outage of all cells needs no operator": `cells a b c; with; 330s
+		off a b c; 10m; on b c; 130s; writer b; lost 61s`,
+	"nor does a replica that reboots during the delay": `cells a b c; with volume data /data every=5s; 2m
+		off a; 10s; off b; 40s; on b; 130s; writer b; lost 6s`,
+	"a deaf owner is replaced": `cells a b c; with volume data /data every=5s; 2m
+		deafen a; 3m; writer b; lost 36s`,
+	"shortening the delay after the failure does not prevent the takeover": `cells a b c; with volume data /data every=5s; 2m
+		off a; 10s; with failover_after 5s, volume data /data every=5s; 2m; writer b`,
+	"a loss stands until the writes that were given back are committed": `cells a b c; with max_loss 1h; 330s
+		stalled b c; off a; 5m; full b c; on a; 10s; writer a; off a; free b c; unstalled b c; 130s; writer b; lost 6m`,
+	"writes after a promotion are reported even if their owner was switched off": `cells a b; with; 330s
+		cut a; 5m; promote b; 5m; off a; heal a; on a; 1m; writer b; lost 11m`,
+	"with ap, restarting meshd does not count as stopping": `cells a b; with failover ap; 5m
+		cut b; 10s; restart a; 10m; heal b; 1m; writer a`,
+	"a lease is not counted from the boot": `cells a b c; with; 2m
+		off a; 10s; on a; 200ms; cut a; 5s; writer nobody`,
 
 	"no cell takes a volume that it cannot run": `cells a b c; unsuited b c; with; 5m
 		cut a; 10m; writer nobody; alarm no replica can run; heal a; 5s; writer a; lost 0s`,
@@ -112,7 +132,7 @@ var scenarios = map[string]string{
 
 var faults = map[string]func(*testCell){
 	"off":        (*testCell).powerOff,
-	"on":         func(c *testCell) { c.off = false; c.startMeshd() },
+	"on":         func(c *testCell) { c.off, c.booted = false, c.now; c.startMeshd() },
 	"kill-meshd": func(c *testCell) { c.volumes = nil },
 	"restart":    (*testCell).startMeshd,
 	"cut":        func(c *testCell) { c.cut = true },
@@ -123,6 +143,9 @@ var faults = map[string]func(*testCell){
 	"cramped":    func(c *testCell) { c.cramped = true },
 	"unsuited":   func(c *testCell) { c.unsuited = true },
 	"stalled":    func(c *testCell) { c.stalled = true },
+	"unstalled":  func(c *testCell) { c.stalled = false },
+	"deafen":     func(c *testCell) { c.deaf = true },
+	"set-back":   func(c *testCell) { c.skew -= time.Hour },
 	"ahead":      func(c *testCell) { c.skew = time.Hour },
 	"shutdown": func(c *testCell) {
 		c.running, c.local.Closing = false, true

@@ -73,7 +73,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 			continue
 		}
 		v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: e.cell.String(), Member: c.has(e.cell),
-			Reachable: r.alive(e.cell), HasData: e.Head.Used, Branches: int(e.Branches), Problem: e.problem,
+			Reachable: r.alive(e.cell), Offline: e.Offline, HasData: e.Head.Used, Branches: int(e.Branches), Problem: e.problem,
 			Head: api.VolumeSnapshot{Epoch: e.Head.Epoch, Number: e.Head.Number, Time: timeOf(e.Head.Time)}})
 		if e.problem != "" && r.alive(e.cell) {
 			severity := "warning"
@@ -126,15 +126,16 @@ func (r reporter) atRisk() api.Period {
 		return api.Period{}
 	}
 	from := r.currentAt(snapshot, taken)
-	return periodOf(from, max(from, r.writesUntil(c)))
+	end, _ := r.writesUntil(c)
+	return periodOf(from, max(from, end))
 }
 
 func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range v.Losses {
 		if !l.Acknowledged {
-			r.alarm("critical", "if their cell returns, it keeps them as a branch; clear this alarm with "+
-				"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l.Period)
+			r.alarm("critical", "if their cell returns, it may still have them; clear this alarm with "+
+				"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l)
 		}
 	}
 	if r.reportOf(c.Owner).Strained && v.Serving {

@@ -26,6 +26,7 @@ type demand struct {
 	policy workload.Failover
 
 	delay, maxLoss  uint32 // seconds
+	hasMaxLoss      bool   // a workload sets it
 	hostDirectories []string
 }
 
@@ -68,6 +69,7 @@ func (d *demand) add(key string, spec *workload.Spec) {
 	d.delay = max(d.delay, spec.FailoverAfterSeconds)
 	if limit := spec.MaxLossSeconds; limit != 0 {
 		d.maxLoss = min(limit, cmp.Or(d.maxLoss, limit))
+		d.hasMaxLoss = true
 	}
 	for _, v := range spec.Volumes {
 		if v.Backing == workload.BackingHost {

@@ -71,7 +71,9 @@ type testCell struct {
 	store      map[string]entry
 	seen       map[wire.CellID]time.Duration
 
+	booted              time.Duration
 	off, cut, unplugged bool
+	deaf                bool // it can send but not receive
 	unsuited            bool // the workload cannot be placed here
 	stalled             bool // the workload is placed but does not start
 	full                bool // the disk takes no more snapshots
@@ -91,13 +93,18 @@ type testCell struct {
 }
 
 func (c *testCell) reaches(other *testCell) bool {
-	return c.volumes != nil && other.volumes != nil && (c == other || !c.cut && !other.cut)
+	return c.hears(other) && other.hears(c)
+}
+
+func (c *testCell) hears(other *testCell) bool {
+	connected := !c.cut && !other.cut && !c.deaf
+	return c.volumes != nil && other.volumes != nil && (c == other || connected)
 }
 
 func (c *testCell) Self() controller.Self {
 	return controller.Self{ID: c.id, Cluster: 1, Authoritative: true, MayStart: true}
 }
-func (c *testCell) Now() clock.Instant { return clock.Instant(0).Add(time.Hour + c.now) }
+func (c *testCell) Now() clock.Instant { return clock.Instant(0).Add(time.Second + c.now - c.booted) }
 func (c *testCell) Wall() time.Time    { return worldEpoch.Add(c.now + c.skew) }
 
 func (c *testCell) Member(id wire.CellID) (controller.Member, bool) {
@@ -159,7 +166,7 @@ func (c *testCell) merge(name string, e entry) {
 
 func (c *testCell) Send(to wire.CellID, _ wire.Type, payload []byte) {
 	c.datagrams = append(c.datagrams, func() {
-		if other := c.cells[to-1]; c.reaches(other) {
+		if other := c.cells[to-1]; other.hears(c) {
 			other.volumes.receive(c.id, payload)
 		}
 	})
@@ -191,6 +198,9 @@ func (c *testCell) Target(key string, slot uint16) wire.CellID {
 
 // startMeshd starts a controller with the stored keys, and connects it to volumed.
 func (c *testCell) startMeshd() {
+	for _, other := range c.cells {
+		c.seen[other.id] = max(c.seen[other.id], c.booted)
+	}
 	c.volumes = New(c, c, Config{Desire: c.desire, Random: func() uint64 { return 42 }, Uplink: func() bool { return !c.unplugged }})
 	c.volumes.Reset()
 	for _, name := range slices.Sorted(maps.Keys(c.store)) {
@@ -251,6 +261,7 @@ func (c *testCell) runVolumed() {
 	case d.Role == Own:
 		if !c.hasLive {
 			c.hasLive, c.live, l.Pristine = true, c.contentOf(l.Head.ID), true
+			l.Captured = c.Wall().UnixNano()
 		}
 		c.opened, l.Open, l.Staged = d.Ballot, d.Epoch, false
 		due := d.Settings == nil || c.now-c.taken >= time.Duration(d.Settings.EverySeconds)*time.Second

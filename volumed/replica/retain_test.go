@@ -91,3 +91,18 @@ func TestHandOverLeavesNoBranch(t *testing.T) {
 	must(t, err, old.Follow(t.Context(), dial(t, successor, 1<<30), successor.Head().ID))
 	expect(t, old, "2 1")
 }
+
+func TestRetiringReplicaKeepsHistoryThatTheOwnerLacks(t *testing.T) {
+	old := own(t, open(t, t.TempDir()), 1)
+	old.HistoryHours = 24
+	for hour := range 3 {
+		commitAt(t, old, fmt.Sprint(hour), time.Now().Add(time.Duration(hour-3)*time.Hour))
+	}
+	successor := open(t, t.TempDir()) // it copies no history, as if its disk were too small
+	must(t, successor.Follow(t.Context(), dial(t, old, 1<<30), old.Head().ID))
+	own(t, successor, 2)
+	if err := old.Retire(t.Context(), dial(t, successor, 1<<30), successor.Head().ID); err == nil {
+		t.Error("the missing history was not reported")
+	}
+	expect(t, old, "1 0")
+}

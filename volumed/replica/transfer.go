@@ -1,6 +1,8 @@
 package replica
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -166,7 +168,8 @@ func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 	return nil
 }
 
-// Retire deletes the unused live directory and all ancestors of a snapshot that the peer has. Branches remain.
+// Retire deletes the unused live directory and all ancestors of a snapshot that the peer has. Branches remain,
+// and so does history that the peer has not copied, which is then reported as an error.
 func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	s, err := peer.header(id)
 	if err != nil {
@@ -184,5 +187,40 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	r.mutex.Lock()
 	r.successor = s
 	r.mutex.Unlock()
-	return r.remove(func(old *snapshot.Snapshot) bool { return !r.diverged(old) || r.redundant(old) })
+	theirs, err := peer.call(volumepb.Operation_OPERATION_HISTORY, nil)
+	if err != nil {
+		return err
+	}
+	unique := r.historyMissingFrom(theirs.Snapshots)
+	err = r.remove(func(old *snapshot.Snapshot) bool { return !unique[old.ID] && (!r.diverged(old) || r.redundant(old)) })
+	if err == nil && len(unique) > 0 {
+		err = fmt.Errorf("the owner lacks %d older snapshots, so this cell keeps them until they expire", len(unique))
+	}
+	return err
+}
+
+// historyMissingFrom returns the manual, hourly and daily snapshots of this replica that a peer would retain if it had
+// them.
+func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bool {
+	missing := map[cas.Hash]bool{}
+	all := slices.Clone(theirs)
+	for _, s := range r.History().Snapshots {
+		if !slices.ContainsFunc(theirs, func(other *volumepb.Summary) bool { return bytes.Equal(other.Id, s.Id) }) {
+			all = append(all, s)
+		}
+	}
+	// The sort is stable, so the peer's copy wins if a new owner has recorded a snapshot again.
+	slices.SortStableFunc(all, func(a, b *volumepb.Summary) int { return cmp.Compare(b.Time, a.Time) })
+	timed, manual := historyOf(all, r.HistoryHours), 0
+	for _, s := range all {
+		retained := timed[cas.HashOf(s.Id)]
+		if isManual(s.Reason) && !s.Branch {
+			manual++
+			retained = retained || manual <= manualMin
+		}
+		if retained && !slices.Contains(theirs, s) {
+			missing[cas.HashOf(s.Id)] = true
+		}
+	}
+	return missing
 }

@@ -110,7 +110,8 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 		if err := checkEntry(e); err != nil {
 			return err
 		}
-		if grantsPrivileges(e) {
+		// ACLs are restored from their extended attributes, not from the text that GNU tar writes with --acls.
+		if grantsPrivileges(e) || hasOnlyTextACL(h) {
 			dropped(h.Name)
 		}
 		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
@@ -143,6 +144,13 @@ func grantsPrivileges(e *volumepb.Entry) bool {
 	return slices.ContainsFunc(e.Xattrs, func(x *volumepb.Xattr) bool {
 		return !allowedXattr(string(x.Name)) && string(x.Name) != "security.selinux" // the host assigns labels
 	})
+}
+
+func hasOnlyTextACL(h *tar.Header) bool {
+	// An access ACL without a mask only repeats the mode.
+	access := strings.Contains(h.PAXRecords["SCHILY.acl.access"], "mask:") && h.PAXRecords[paxXattr+"system.posix_acl_access"] == ""
+	inherited := h.PAXRecords["SCHILY.acl.default"] != "" && h.PAXRecords[paxXattr+"system.posix_acl_default"] == ""
+	return access || inherited
 }
 
 func entryOf(h *tar.Header) *volumepb.Entry {

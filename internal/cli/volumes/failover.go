@@ -49,13 +49,13 @@ func (c *volumeClient) successor() api.VolumeReplica {
 		return 0
 	}
 	best := api.VolumeReplica{Cell: c.status.Cell.ID}
-	if len(c.Candidates) > 0 {
-		best.Cell = c.Candidates[0]
+	if i := slices.IndexFunc(c.Candidates, func(cell string) bool { return cell != c.Owner }); i >= 0 {
+		best.Cell = c.Candidates[i]
 	}
 	for _, r := range c.Replicas {
 		order := cmp.Or(cmp.Compare(r.Head.Epoch, best.Head.Epoch), cmp.Compare(r.Head.Number, best.Head.Number),
 			cmp.Compare(preference(r), preference(best)))
-		if r.Reachable && order > 0 {
+		if r.Reachable && !r.Offline && order > 0 {
 			best = r
 		}
 	}
@@ -147,7 +147,7 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 			if err := c.request(api.VolumeRequest{Acknowledge: []string{loss.ID}}); err != nil {
 				return err
 			}
-			a.Data("%s: acknowledged the loss of any writes %v", c.Name, loss.Period)
+			a.Data("%s: acknowledged the loss of any writes %v", c.Name, loss)
 		}
 		return nil
 	})

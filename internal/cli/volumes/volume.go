@@ -101,9 +101,9 @@ func (c *volumeClient) checkHostDirectories(partial bool) error {
 	names := strings.Join(c.HostDirectories, ", ")
 	switch {
 	case c.OnlyHostDirectories:
-		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots: back it up on its host", c.Name)
+		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots: copy its files on its host", c.Name)
 	case !partial:
-		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: back it up "+
+		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: copy its files "+
 			"on its host, and add --skip-host-directories", c.Name, names)
 	}
 	c.app.Talk("colloid: the host directory %s is not included", names)
@@ -174,6 +174,9 @@ data is saved as a snapshot first, so a restore can be undone.`,
 }
 
 func (c *volumeClient) restore(s *volumeSnapshot) error {
+	if err := c.checkHostDirectories(true); err != nil {
+		return err
+	}
 	if err := c.authorize(c.Owner); err != nil {
 		return err
 	}
@@ -247,18 +250,30 @@ func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
 		return c.download(c.Owner, request, "exporting", c.Bytes, to)
 	}
-	if id == "" {
-		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
-		if _, err := c.call(c.Owner, "snapshotting", request); err != nil {
-			return exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
-		}
-	}
-	s, err := c.findSnapshot(id)
+	s, err := c.snapshotToExport(id, stop)
 	if err != nil {
 		return err
 	}
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id}
 	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+}
+
+// snapshotToExport returns the snapshot with an ID, or a new one for "". The newest one that can be found would not
+// do: if the owner has just failed, that is a replica's, and may be days old.
+func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, error) {
+	if id != "" {
+		return c.findSnapshot(id)
+	}
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
+	reply, err := c.call(c.Owner, "snapshotting", request)
+	if err == nil && len(reply.Snapshots) == 0 {
+		err = errors.New("volumed reported no snapshot")
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
+	}
+	s := reply.Snapshots[0]
+	return &volumeSnapshot{ID: shortSnapshot(s), Bytes: s.Bytes, Cells: []string{c.Owner}, summary: s}, nil
 }
 
 func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
@@ -276,6 +291,7 @@ func (c *volumeClient) download(cell string, request *volumepb.Request, label st
 }
 
 func volumeImportCommand(a *client.App) *cobra.Command {
+	var partial bool
 	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "import VOLUME FILE",
 		Short: "Replace a volume's data with a tar archive",
@@ -283,12 +299,15 @@ func volumeImportCommand(a *client.App) *cobra.Command {
 each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
 
 A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
-any, the files are imported without them, and the exit status is 1.
+any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
 
 A synchronous volume keeps no snapshot of the replaced data, so it needs --force. Its workload is stopped meanwhile.`,
 		Example: "  colloid volume import db db.tar",
 		Args:    cobra.ExactArgs(2),
 	}), func(c *volumeClient, arguments []string) error {
+		if err := c.checkHostDirectories(partial); err != nil {
+			return err
+		}
 		if arguments[0] == "-" {
 			return c.importArchive(a.Input, 0)
 		}
@@ -303,6 +322,7 @@ A synchronous volume keeps no snapshot of the replaced data, so it needs --force
 		}
 		return c.importArchive(file, uint64(info.Size()))
 	})
+	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
 	command.Flags().Bool("force", false, "replace the data of a synchronous volume, which cannot be undone")
 	return command
 }

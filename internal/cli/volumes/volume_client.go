@@ -235,14 +235,14 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 	return h, nil
 }
 
-// findSnapshot returns the snapshot with a unique ID prefix, or the newest for "".
+// findSnapshot returns the snapshot with a unique ID prefix.
 func (c *volumeClient) findSnapshot(prefix string) (*volumeSnapshot, error) {
 	h, err := c.history()
 	if err != nil {
 		return nil, err
 	}
 	matches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !strings.HasPrefix(s.ID, prefix) })
-	if prefix != "" && len(matches) != 1 {
+	if prefix == "" || len(matches) != 1 {
 		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see colloid volume history %s", len(matches), prefix, c.Name)
 	}
 	return matches[0], nil

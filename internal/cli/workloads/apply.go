@@ -31,7 +31,7 @@ A key that has concurrent values, or that changed during the command, is a confl
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
 An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
 An image tag is resolved when it is first applied, when the image line changes, and when "colloid image load" has
-loaded another image under it. To follow a tag that has moved in the registry, use --pull.
+loaded another image under it within the last hour. To follow a tag that has moved in the registry, use --pull.
 Workloads that are not in the file are kept; remove them with "colloid delete".`,
 		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
 		Args:       cobra.NoArgs,

@@ -18,8 +18,14 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 		d := &all[i]
 		for n := range d.spec.Volumes {
 			v := &d.spec.Volumes[n]
-			if v.Backing == workload.BackingUnset && isHostDirectory(status, stored, d, v.Name) {
-				v.Backing = workload.BackingHost
+			if v.Backing == workload.BackingUnset {
+				isHost, err := isHostDirectory(status, stored, d, v.Name)
+				if err != nil {
+					return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+				}
+				if isHost {
+					v.Backing = workload.BackingHost
+				}
 			}
 			if v.Backing == workload.BackingHost {
 				d.addNote("%s: volume %s is a host directory (offered by %s); it is neither replicated nor backed up",
@@ -34,9 +40,9 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 	return nil
 }
 
-func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *desired, name string) bool {
+func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *desired, name string) (bool, error) {
 	if d.spec.Runtime != workload.RuntimeOCI || d.spec.Replication == workload.ReplicationSync {
-		return false
+		return false, nil
 	}
 	mounted := false
 	for key, other := range stored {
@@ -44,20 +50,29 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 			continue
 		}
 		if slices.Contains(other.HostDirectories(), name) {
-			return true
+			return true, nil
 		}
 		mounted = mounted || slices.ContainsFunc(other.Volumes, func(v workload.Volume) bool { return v.Name == name })
 	}
 	if mounted {
-		return false
+		return false, nil
 	}
+	offered := len(cellsOffering(status, name)) > 0
 	for _, v := range status.Volumes {
-		// The workload was deleted and its data was kept. Status knows only whether the group had host directories.
-		if v.Name == d.spec.VolumeGroup(d.key, 0) && len(v.Workloads) == 0 && !v.Tied {
-			return false
+		if v.Name != d.spec.VolumeGroup(d.key, 0) {
+			continue
 		}
+		// The group may hold data of a volume that no workload mounts now, and status does not list those.
+		if v.Tied {
+			return false, fmt.Errorf("volume group %s has had host directories: say whether %s is one, with host=true "+
+				"or host=false", v.Name, name)
+		}
+		if offered {
+			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true", d.key, name, v.Name)
+		}
+		return false, nil
 	}
-	return len(cellsOffering(status, name)) > 0
+	return offered, nil
 }
 
 // cellsOffering returns the names of the cells that have a host directory for a volume, even if they are down.

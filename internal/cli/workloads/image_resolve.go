@@ -78,14 +78,22 @@ func (d *desired) keepsImageOf(previous *workload.Spec) bool {
 	return previous.Image == d.spec.Image && sameArchitecture
 }
 
-// keepImage pins the workload like its stored revision, unless the operator has loaded an image under its tag.
+// justLoaded is how long loading an image counts as a request to use it. An older one may have been superseded.
+const justLoaded = time.Hour
+
+// keepImage pins the workload like its stored revision, unless the operator has just loaded an image under its tag.
 func (d *desired) keepImage(ctx context.Context, a *client.App, previous *workload.Spec) (err error) {
 	var local *operator.Resolved
 	request := operator.Request{Operation: operator.OperationResolve, Reference: d.spec.Image, LoadedOnly: true}
 	// A machine without runnerd has no loaded images.
 	_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { local = cmp.Or(r.Resolved, local) })
 	if local != nil && local.Loaded {
-		return d.pin(local)
+		if time.Since(local.LoadedAt) < justLoaded {
+			return d.pin(local)
+		}
+		if local.Digest != fmt.Sprintf("sha256:%x", previous.ImageDigest) {
+			d.addNote("%s: keeping its image; to use the one that was loaded here as %s, load it again", d.key, d.spec.Image)
+		}
 	}
 	d.spec.ImageDigest, d.spec.Architecture = previous.ImageDigest, previous.Architecture
 	d.encoded, err = workload.Encode(d.spec)

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"time"
 
 	"go.podman.io/storage/pkg/archive"
 	"go.podman.io/storage/pkg/chrootarchive"
@@ -95,6 +96,7 @@ func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 		if err := s.claim(wanted); err != nil {
 			return Image{}, err
 		}
+		d.record.LoadedAt = time.Now().UTC()
 	}
 	for _, reference := range wanted.References {
 		d.record.References = appendReference(d.record.References, reference)

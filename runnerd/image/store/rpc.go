@@ -59,8 +59,9 @@ type Image struct {
 	Created      time.Time       `json:"created"`
 	Architecture string          `json:"architecture"`
 	Layers       int             `json:"layers"`
-	Loaded       bool            `json:"loaded,omitempty"` // loaded from a file rather than pulled
-	Users        int             `json:"users,omitempty"`  // mounted roots that use it
+	Loaded       bool            `json:"loaded,omitempty"`   // loaded from a file rather than pulled
+	LoadedAt     time.Time       `json:"loaded_at,omitzero"` // of the latest load
+	Users        int             `json:"users,omitempty"`    // mounted roots that use it
 }
 
 // Reply is a response to a Request; the last one has Done set. If Error is set, the result fields are invalid.
