@@ -97,7 +97,7 @@ func TestUnfinishedRestartFailsOver(t *testing.T) {
 // The simulator fails the test if two cells write at once.
 func TestExtendedPromiseSurvivesACrash(t *testing.T) {
 	w := newVolumeWorld(t, 23, 3, workload.FailoverQuorum, 0)
-	w.spec.MaxLossSeconds = 60
+	w.spec.MaxLossSeconds = 90 // the replica that crashes remembers only an upper bound on its leases
 	owner := w.start()
 	w.restart(w.nodes[(owner.Index+1)%3], false, 3*time.Second)
 	w.pass(2 * time.Second)
