@@ -530,3 +530,24 @@ func TestVolumeStaysWithTheOnlyCellThatCanRunIt(t *testing.T) {
 		t.Fatal("another cell took the volume")
 	}
 }
+
+func TestVolumesSurviveTheLossOfAZone(t *testing.T) {
+	const databases = 8
+	w := newVolumeWorld(t, 18, 6, workload.FailoverDefault, 0)
+	for _, n := range w.nodes {
+		w.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", fmt.Sprint(n.Index / 2)}}}})
+	}
+	w.pass(30 * time.Second)
+	for i := range databases {
+		w.apply(fmt.Sprint("stateful.db", i))
+	}
+	w.pass(30 * time.Second)
+	w.nodes[0].PowerOff()
+	w.nodes[1].PowerOff()
+	w.pass(30 * time.Second)
+	for _, v := range w.status().Volumes[:databases] {
+		if !v.Serving {
+			t.Errorf("%s is down: %+v", v.Name, v)
+		}
+	}
+}
