@@ -129,6 +129,11 @@ func (g *group) follow(d *Desired) {
 			d.Target, d.Source = better.Head.ID, better.cell
 			return
 		}
+		// An owner that can send but not receive keeps announcing snapshots that cannot be copied, and volumed unpacks
+		// nothing until it has its target.
+		if !g.available(g.want.Config.Owner) || g.local.Problem != "" {
+			return
+		}
 	}
 	if g.beat.Config.Ballot != g.want.Config.Ballot || !g.recent(g.beatAt, answerTimeout) {
 		return

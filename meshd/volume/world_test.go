@@ -271,9 +271,13 @@ func (c *testCell) runVolumed() {
 		l.Served = d.Request
 	case d.Role > Own && !c.running:
 		c.snapshot()
-		l.Served, l.Staged = d.Request, d.Stage && !c.cramped
+		l.Served = d.Request
 		if n := binary.BigEndian.Uint64(d.Target[:]); n != 0 && d.Role == Follow && !c.full {
 			c.copy(c.headers[n-1])
+		}
+		// volumed unpacks only after it has copied the target.
+		if d.Target == [32]byte{} || d.Target == l.Head.ID {
+			l.Staged = d.Stage && !c.cramped
 		}
 	}
 }
