@@ -82,7 +82,7 @@ func (c *jobClient) forgotten() {
 }
 
 // killJobsOfClients kills the running jobs of "colloid run". Their pipes close when runnerd exits.
-func (s *Supervisor) killJobsOfClients() {
+func killJobsOfClients(s *Supervisor) {
 	for _, i := range s.instances {
 		if i.client != nil && i.phase == phaseRunning {
 			run := s.runOf(i)

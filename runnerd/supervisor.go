@@ -115,7 +115,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 // Close stops the supervisor and closes the session. Instances keep running.
 func (s *Supervisor) Close() {
 	s.once.Do(func() {
-		s.do(s.killJobsOfClients)
+		s.do(func() { killJobsOfClients(s) })
 		close(s.quit)
 	})
 	<-s.stopped
