@@ -5,7 +5,7 @@ shift
 
 # on N SCRIPT
 on() {
-	output=$("$work/node" "$1" "set -e; export HOME=/root; $2")
+	output=$("$work/node" "$1" "set -e; $2")
 	case $output in
 	*"exit 0") printf %s "${output%exit 0}" ;;
 	*) echo "node$1: $2: $output" >&2 && return 1 ;;
@@ -107,11 +107,11 @@ upgrade() {
 	check_ledger
 }
 
-# The host has almost no memory left, and the container writes more than that.
+# The host has almost no memory left, and a process with a memory limit writes more than that.
 short_memory() {
 	on "$owner" 'mkdir -p /hog; mount -t tmpfs -o size=100% hog /hog
 		fallocate -l $(awk "/MemAvailable/ { print \$2 - 120000 }" /proc/meminfo)K /hog/file
-		colloid exec ledger -- dd if=/dev/zero of=/data/ballast bs=1M count=200 conv=fsync; umount /hog'
+		systemd-run -q --scope -p MemoryMax=64M dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=200 conv=fsync; umount /hog'
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
 }
 
