@@ -101,6 +101,10 @@ bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, 
 	cd bench && $(GO) run ./vip -bin ../bin
 	$(GO) test -run '^$$' -bench . ./bpfd/datapath
 
+.PHONY: bench-scale
+bench-scale: ## benchmark the controllers with the records of 1,000 cells and 10,000 workloads
+	cd bench && $(GO) run ./scale
+
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
 	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)

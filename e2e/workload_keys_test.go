@@ -177,6 +177,15 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 	for name, n := range map[string]int{"elsewhere": 0, "foreign": 0, "single": 1, "double": 2, "low": 0} {
 		f.awaitReadyCount("spread."+name, n)
 	}
+	status, err := f.Cells[0].Status(t.Context())
+	if err != nil {
+		t.Fatal(err)
+	}
+	f.run(f.Cells[0], 0, "cells", "label", status.Cell.ID, "zone=b", "disk=ssd")
+	f.awaitReadyCount("spread.elsewhere", 1)
+	if got := f.run(f.Cells[0], 0, "cells", "label", status.Cell.ID); got != "disk=ssd\nzone=b\n" {
+		t.Errorf("the labels are %q", got)
+	}
 	f.fails(f.Cells[0], 2, "only to containers", "apply", "-f", f.file("spread x { process /bin/sleep; disk 1gb }"))
 }
 

@@ -1,10 +1,15 @@
 package workload
 
+import (
+	"slices"
+	"strconv"
+)
+
 // RegisterSizeMax bounds the part of an encoded spec that is stored in the workload's register, in bytes.
 const RegisterSizeMax = 512
 
 // Split moves the settings that only matter for starting an instance out of a spec that does not fit its register:
-// command, arguments, variables, health command and container options. They travel as Environment.Launch, and [Join]
+// command, arguments, variables, health command, container options and, if that is not enough, mount paths. They travel as Environment.Launch, and [Join]
 // restores them. If the spec fits, head is a copy of it and launch is nil.
 func Split(s *Spec) (head *Spec, launch []byte) {
 	head = new(*s)
@@ -16,6 +21,14 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 		moved.Health = Health{Kind: HealthExec, Command: []string{"..."}} // keeps head valid
 	}
 	swapLaunch(head, &moved)
+	if pinnedSize(head) > RegisterSizeMax {
+		// Placement needs the names of the volumes, but not where they are mounted.
+		head.Volumes = slices.Clone(head.Volumes)
+		for i := range head.Volumes {
+			moved.Volumes = append(moved.Volumes, Volume{MountPath: head.Volumes[i].MountPath})
+			head.Volumes[i].MountPath = "/" + strconv.Itoa(i)
+		}
+	}
 	return head, appendSpec(nil, &moved)
 }
 
@@ -30,6 +43,10 @@ func Join(head *Spec, launch []byte) (*Spec, error) {
 	}
 	s := new(*head)
 	swapLaunch(s, moved)
+	s.Volumes = slices.Clone(s.Volumes)
+	for i := range min(len(s.Volumes), len(moved.Volumes)) {
+		s.Volumes[i].MountPath = moved.Volumes[i].MountPath
+	}
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}

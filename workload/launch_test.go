@@ -24,3 +24,23 @@ func FuzzJoin(f *testing.F) {
 		}
 	})
 }
+
+func TestManyVolumesWithLongNamesFit(t *testing.T) {
+	s := &Spec{
+		Runtime: RuntimeOCI, Stateful: true, Replicas: 1, Image: "ghcr.io/paperless-ngx/paperless-ngx:2.14",
+		Project: "document-archive", Networks: []string{"document-archive-default"}, Group: "document-archive-data",
+	}
+	for _, name := range []string{"data", "media", "export", "consume", "thumbnails", "search-index"} {
+		s.Volumes = append(s.Volumes, Volume{Name: "document-archive-paperless-" + name, MountPath: "/usr/src/paperless/storage/volumes/" + name})
+	}
+	if err := s.Validate(); err != nil {
+		t.Fatal(err)
+	}
+	head, launch := Split(s)
+	if err := head.Validate(); err != nil || pinnedSize(head) > RegisterSizeMax {
+		t.Fatalf("the head has %d bytes: %v", pinnedSize(head), err)
+	}
+	if joined, err := Join(head, launch); err != nil || joined.Digest() != s.Digest() {
+		t.Errorf("got %+v, %v", joined, err)
+	}
+}

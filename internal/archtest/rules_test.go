@@ -35,7 +35,7 @@ var layers = [][]string{
 	{"meshd/controller"},
 	{"meshd/network"},
 	{"meshd/network/vip"},
-	{"meshd/cell/restart", "meshd/controller/observer", "meshd/controller/events", "meshd/daemon/apiserver/watch", "meshd/controller/blobs"},
+	{"meshd/cell/restart", "meshd/controller/observer", "meshd/controller/events", "meshd/controller/labels", "meshd/daemon/apiserver/watch", "meshd/controller/blobs"},
 	{"meshd/controller/authority"},
 	{"meshd/network/ingress", "meshd/volume", "meshd/syncvolume"},
 	{"meshd/cell/admission", "meshd/mesh/transport"},
@@ -129,7 +129,7 @@ var pure = []string{
 	"meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/network/dns", "meshd/mesh/nat", "meshd/workloads/placement", "meshd/workloads/reconcile", "meshd/workloads/decide",
 	"meshd/mesh/identity", "meshd/cell/membership", "meshd/mesh/session", "meshd/controller/observer", "controld/ledger",
 	"meshd/mesh/transport", "meshd/cell/lifecycle", "internal/ratelimit", "meshd/volume",
-	"meshd/mesh/stream", "meshd/cell/restart", "meshd/controller/events", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
+	"meshd/mesh/stream", "meshd/cell/restart", "meshd/controller/events", "meshd/controller/labels", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
 	"meshd/cell", "meshd/controller", "meshd/controller/blobs", "meshd/daemon/assembly",
 }
 

@@ -81,34 +81,35 @@ type LeftInstance struct {
 
 // CellInfo is one member as this cell knows it.
 type CellInfo struct {
-	ID              string   `json:"id"`
-	Hostname        string   `json:"hostname,omitempty"`
-	Address         string   `json:"address"`
-	State           string   `json:"state"`               // alive, suspect, dead, leaving, gone
-	Unreached       bool     `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
-	Self            bool     `json:"self,omitempty"`
-	InPlacement     bool     `json:"in_placement"`
-	HeldSeconds     int      `json:"held_seconds,omitempty"` // remaining flap damping after recovery
-	Revoked         bool     `json:"revoked,omitempty"`
-	Drained         bool     `json:"drained,omitempty"` // drained by an operator
-	Reach           string   `json:"reach"`             // reachability: public, punched, relayed, unknown
-	Path            string   `json:"path,omitempty"`    // direct, punched, relayed, unproven, none: from this cell to it
-	Relay           string   `json:"relay,omitempty"`   // the cell a relayed path goes through
-	PathSeconds     float64  `json:"path_seconds"`      // age of the path, 0 = not known
-	PathAttempts    int      `json:"path_attempts"`     // hole punching attempts by either side
-	RTTMicrosecond  int64    `json:"rtt_us"`
-	HeardSeconds    float64  `json:"heard_seconds"` // time since the last verified datagram, -1 = never
-	Version         string   `json:"version,omitempty"`
-	Arch            string   `json:"arch,omitempty"`
-	Runtimes        []string `json:"runtimes"`
-	HostDirectories []string `json:"host_directories,omitempty"` // volume names that host policy backs with a directory
-	CPUMillicores   uint32   `json:"cpu_millicores"`
-	MemoryMiB       uint32   `json:"memory_mib"`
-	LimitsEnforced  bool     `json:"limits_enforced"`
-	Instances       int      `json:"instances"`
-	CPUPercent      *int     `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
-	MemoryPercent   *int     `json:"memory_percent,omitempty"`
-	DiskPercent     *int     `json:"disk_percent,omitempty"`
+	ID              string            `json:"id"`
+	Hostname        string            `json:"hostname,omitempty"`
+	Labels          map[string]string `json:"labels,omitempty"`
+	Address         string            `json:"address"`
+	State           string            `json:"state"`               // alive, suspect, dead, leaving, gone
+	Unreached       bool              `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
+	Self            bool              `json:"self,omitempty"`
+	InPlacement     bool              `json:"in_placement"`
+	HeldSeconds     int               `json:"held_seconds,omitempty"` // remaining flap damping after recovery
+	Revoked         bool              `json:"revoked,omitempty"`
+	Drained         bool              `json:"drained,omitempty"` // drained by an operator
+	Reach           string            `json:"reach"`             // reachability: public, punched, relayed, unknown
+	Path            string            `json:"path,omitempty"`    // direct, punched, relayed, unproven, none: from this cell to it
+	Relay           string            `json:"relay,omitempty"`   // the cell a relayed path goes through
+	PathSeconds     float64           `json:"path_seconds"`      // age of the path, 0 = not known
+	PathAttempts    int               `json:"path_attempts"`     // hole punching attempts by either side
+	RTTMicrosecond  int64             `json:"rtt_us"`
+	HeardSeconds    float64           `json:"heard_seconds"` // time since the last verified datagram, -1 = never
+	Version         string            `json:"version,omitempty"`
+	Arch            string            `json:"arch,omitempty"`
+	Runtimes        []string          `json:"runtimes"`
+	HostDirectories []string          `json:"host_directories,omitempty"` // volume names that host policy backs with a directory
+	CPUMillicores   uint32            `json:"cpu_millicores"`
+	MemoryMiB       uint32            `json:"memory_mib"`
+	LimitsEnforced  bool              `json:"limits_enforced"`
+	Instances       int               `json:"instances"`
+	CPUPercent      *int              `json:"cpu_percent,omitempty"` // smoothed host CPU usage, or nil if unknown
+	MemoryPercent   *int              `json:"memory_percent,omitempty"`
+	DiskPercent     *int              `json:"disk_percent,omitempty"`
 }
 
 // NetworkInfo describes how peers reach the local cell.

@@ -90,7 +90,8 @@ func (c *Cell) publishContact() {
 	if arch == "" {
 		arch = runtime.GOARCH
 	}
-	flags := c.controllers.advertisement().Flags
+	advertised := c.controllers.advertisement()
+	flags := advertised.Flags
 	if c.store.Degraded() || c.authority.Stopped() {
 		flags |= schema.FlagDegraded
 	}
@@ -108,7 +109,7 @@ func (c *Cell) publishContact() {
 		Candidates: c.transport.NAT().Candidates(make([]schema.Candidate, 0, schema.CandidatesMax)),
 		Reach:      c.transport.NAT().Class(),
 		HomeRelays: c.transport.NAT().HomeRelays(),
-		Labels:     c.config.Labels,
+		Labels:     controller.OverrideLabels(c.config.Labels, advertised.Labels),
 	}
 	c.publish(schema.ContactKey(c.config.Self), append(schema.AppendCellContact(nil, contact), c.config.ContactExtension...))
 }

@@ -146,7 +146,7 @@ func (j *junk) inUse(r register, volumes map[string]bool) bool {
 	case family == schema.FamilyHealth:
 		return c.membership.Named(id) && (name == schema.ContactKey(id) || name == schema.StatusKey(id))
 	case family == schema.FamilyCell:
-		return c.membership.Standing(id) == membership.Member && name == schema.DrainKey(id)
+		return c.membership.Standing(id) == membership.Member && (name == schema.DrainKey(id) || name == schema.LabelsKey(id))
 	case family == schema.FamilyVolume && volumes[subject]:
 		return true
 	case family == schema.FamilyVolume, family == schema.FamilyKV, family == schema.FamilyRollout, family == schema.FamilyService:

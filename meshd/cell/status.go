@@ -64,7 +64,8 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			continue
 		}
 		info := api.CellInfo{
-			ID: id.String(), Hostname: view.contact.Hostname, State: "unknown", Self: id == c.config.Self,
+			Labels: labelMap(view.contact.Labels),
+			ID:     id.String(), Hostname: view.contact.Hostname, State: "unknown", Self: id == c.config.Self,
 			InPlacement: c.healthOf(view) == healthFull, Drained: c.isDrained(id), Reach: view.contact.Reach.String(), HeardSeconds: -1,
 			Version: view.contact.Software, Arch: view.contact.Arch, Runtimes: runtimesOf(view.contact.Flags),
 			CPUMillicores: view.capacity.CPUMillicores, MemoryMiB: view.capacity.MemoryMiB,
@@ -225,4 +226,15 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
 			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
 	}
+}
+
+func labelMap(labels [][2]string) map[string]string {
+	if len(labels) == 0 {
+		return nil
+	}
+	byName := make(map[string]string, len(labels))
+	for _, label := range labels {
+		byName[label[0]] = label[1]
+	}
+	return byName
 }

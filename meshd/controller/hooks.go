@@ -1,6 +1,8 @@
 package controller
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"colloid.net/ipc/api"
@@ -12,6 +14,22 @@ import (
 type Advertisement struct {
 	Flags    uint32               // state.Flag*
 	Capacity *schema.CellCapacity // nil keeps the published value
+	Labels   map[string]string    // see OverrideLabels
+}
+
+// OverrideLabels returns labels with the overrides applied, sorted by name. An empty override removes its label.
+func OverrideLabels(labels [][2]string, overrides map[string]string) (result [][2]string) {
+	merged := map[string]string{}
+	for _, label := range labels {
+		merged[label[0]] = label[1]
+	}
+	maps.Copy(merged, overrides)
+	for _, name := range slices.Sorted(maps.Keys(merged)) {
+		if value, overridden := overrides[name]; !overridden || value != "" {
+			result = append(result, [2]string{name, merged[name]})
+		}
+	}
+	return result
 }
 
 // WriteHooks maintains the data that accompanies an operator key, such as its secrets and history.

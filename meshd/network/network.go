@@ -9,6 +9,7 @@ package network
 import (
 	"iter"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -20,12 +21,15 @@ import (
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/workload"
+	"google.golang.org/protobuf/reflect/protoreflect"
 )
 
 const (
 	// An update waits updateDelay for related changes, plus entryDelay per peer and service to bound its share of CPU.
 	updateDelay = 5 * time.Millisecond
 	entryDelay  = 200 * time.Microsecond
+	// updateDelayMax keeps that well below the two seconds for which an instance drains.
+	updateDelayMax = 500 * time.Millisecond
 	// pollInterval is how often paths and suspicions are read. They change without notice.
 	pollInterval = 250 * time.Millisecond
 )
@@ -67,6 +71,7 @@ type Controller struct {
 	services []*service               // in name order
 	pending  map[record]clock.Instant // when each pending record is due to be written
 	table    *dns.Table
+	sent     *bpfpb.Network // the last message, while only instances have changed since
 	vips     []VIP
 	targets  []uint16 // the port to which each VIP is forwarded
 	edges    []Edge
@@ -115,6 +120,8 @@ func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 	case schema.FamilyEndpoint:
 		_, workloadKey, _, _ := schema.SplitEndpoint(string(key))
 		c.outdated[schema.WorkloadName(workloadKey)] = struct{}{}
+		c.schedule()
+		return
 	case schema.FamilyWorkload, schema.FamilyRollout: // these hold the specs of the endpoints
 		name, _, _ := strings.Cut(schema.WorkloadName(string(key)), ".")
 		c.outdated[name] = struct{}{}
@@ -142,9 +149,16 @@ func (c *Controller) HostChanged(host *bpfpb.Host) {
 	c.changed()
 }
 
+// changed schedules an update of everything.
 func (c *Controller) changed() {
+	c.sent = nil
+	c.schedule()
+}
+
+func (c *Controller) schedule() {
 	if c.config.Configure != nil {
-		c.due = min(c.due, c.host.Now().Add(updateDelay+entryDelay*time.Duration(len(c.peers)+len(c.services))))
+		delay := updateDelay + entryDelay*time.Duration(len(c.peers)+len(c.services))
+		c.due = min(c.due, c.host.Now().Add(min(delay, updateDelayMax)))
 	}
 }
 
@@ -164,7 +178,10 @@ func (c *Controller) Tick() {
 	}
 	if c.due.Reached(now) {
 		c.due, c.polls = clock.Never, clock.Never
-		if c.update(); len(c.peers) > 0 {
+		if !c.updateInstances() {
+			c.update()
+		}
+		if len(c.peers) > 0 {
 			c.polls = now.Add(pollInterval)
 		}
 	}
@@ -188,6 +205,7 @@ func (c *Controller) refreshEndpoints(self controller.Self) {
 
 func (c *Controller) update() {
 	self := c.host.Self()
+	c.sent = nil
 	c.refreshEndpoints(self)
 	c.claim(self.ID)
 	c.updatePeers(self.ID)
@@ -219,4 +237,52 @@ func (c *Controller) update() {
 	}
 	n.Vips = c.vipMessages()
 	c.config.Configure(n)
+	if !self.Booting && len(c.pending) == 0 {
+		c.sent = n
+	}
+}
+
+// updateInstances updates only the services whose instances have changed. It returns false if that is not enough,
+// because something else has changed, or because a service address or this cell's subnet may have come into or out of
+// use.
+func (c *Controller) updateInstances() bool {
+	if c.sent == nil || len(c.outdated) == 0 {
+		return false
+	}
+	self, n := c.host.Self().ID, c.sent
+	subnetsHere := func(endpoints []controller.Endpoint) (subnets []uint32) {
+		for _, e := range endpoints {
+			if e.Cell == self && e.Pod.IsValid() {
+				subnets = append(subnets, clusternet.SubnetOf(clusternet.Number(e.Pod)))
+			}
+		}
+		return slices.Compact(subnets)
+	}
+	services := slices.Clone(n.Services)
+	for name := range c.outdated {
+		at, found := c.findService(VIP{Workload: name})
+		before, after := c.endpoints[name], c.workloads.Endpoints(name)
+		if !found || len(before) == 0 || len(after) == 0 || !slices.Equal(subnetsHere(before), subnetsHere(after)) ||
+			len(c.services[at].spec.VIPs) > 0 {
+			return false
+		}
+		c.endpoints[name] = after
+		c.services[at].instances = c.instances(self, c.services[at])
+		services[at] = c.services[at].message(c.own.Subnet)
+	}
+	clear(c.outdated)
+	c.table = nil
+	c.sent = &bpfpb.Network{}
+	copyNetwork(c.sent, n)
+	c.sent.Services = services
+	c.config.Configure(c.sent)
+	return true
+}
+
+// copyNetwork makes dst share the fields of src. The driver may still be reading a message that it was given.
+func copyNetwork(dst, src *bpfpb.Network) {
+	src.ProtoReflect().Range(func(field protoreflect.FieldDescriptor, value protoreflect.Value) bool {
+		dst.ProtoReflect().Set(field, value)
+		return true
+	})
 }

@@ -121,7 +121,8 @@ func (a *wanted) readRollout(store *crdt.Store) {
 	prefix := schema.RolloutKey(name, schema.RolloutDone)
 	store.Walk(prefix, func(r crdt.Register) bool {
 		_, value, _ := r.Latest()
-		if done, _ := schema.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Digest == a.spec.InstanceDigest() &&
+		if done, _ := schema.ParseCellEndpoint(value); len(done.Instances) > 0 && done.Instances[0].Finished &&
+			done.Instances[0].Digest == a.spec.InstanceDigest() &&
 			(done.Instances[0].Slot < a.spec.Replicas || a.spec.EveryCell) {
 			a.completed++
 			a.finished = append(a.finished, done.Cell.String())
@@ -235,7 +236,7 @@ func (n *Node) couldRun(one *wanted) bool {
 	var outdated *instance
 	for _, i := range n.host.sorted() {
 		switch {
-		case i.id.KeyHash != one.hash:
+		case i.id.KeyHash != one.hash || i.state == reconcile.Exited && spec.Job:
 		case i.id.Digest != spec.InstanceDigest():
 			outdated = i
 		case !spec.Oversubscribe:
@@ -247,7 +248,18 @@ func (n *Node) couldRun(one *wanted) bool {
 	}
 	return n.room(spec, func(i *instance) bool {
 		return i != outdated && i.state != reconcile.Exited
-	}) == nil
+	}) == nil && !n.awaitsVolume(one.key)
+}
+
+// awaitsVolume reports whether the machine holds room for a replica of another workload whose volume is not available.
+func (n *Node) awaitsVolume(except string) bool {
+	return n.world.options.Volumes && n.world.exempt(slices.ContainsFunc(n.wanted(), func(other wanted) bool {
+		return other.key != except && !other.frozen && len(other.spec.Volumes) > 0 &&
+			slices.ContainsFunc(n.Orchestrator().Plan(other.key).Replicas, func(r decide.Replica) bool {
+				open, _, _ := n.assembly.Volumes.Gate(other.key, r.Slot)
+				return r.Cell == n.ID() && !open
+			})
+	}), "EXEC-1, room is reserved for a replica that waits for its volume")
 }
 
 func (n *Node) takesWork() bool { return n.cell != nil && !slices.Contains(drains(n), n.ID()) }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/workloads/reconcile"
 	"colloid.net/workload"
 )
 
@@ -207,5 +209,206 @@ func TestPlacement_CellThatCannotFetchSecretsIsPassedOver(t *testing.T) {
 	}
 	if alarms := statusOf(t, narrow).Alarms; !slices.ContainsFunc(alarms, func(a api.Alarm) bool { return strings.Contains(a.Text+a.Hint, "MTU") }) {
 		t.Errorf("no alarm names the MTU: %.300s", fmt.Sprint(alarms))
+	}
+}
+
+// expectAtLeast fails the test if fewer instances of a workload ever serve from now on.
+func (s site) expectAtLeast(key string, count int) {
+	s.AddChecker(&Checker{Name: "least", Every: 20 * time.Millisecond, Periodic: func(*World) error {
+		if serving := len(s.hosts(key)); serving < count {
+			return fmt.Errorf("%d instances of %s serve, want at least %d", serving, key, count)
+		}
+		return nil
+	}})
+}
+
+func asDatabase(replicas uint16, image string) func(*workload.Spec) {
+	return func(w *workload.Spec) {
+		withVolume(w)
+		w.Replicas, w.Image, w.FailoverAfterSeconds = replicas, image, workload.FailoverAfterMin
+	}
+}
+
+func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
+	s := newSiteWith(t, Options{Cells: 6, Volumes: true}, Machine{})
+	s.apply("stateful.db", asDatabase(3, "/bin/a"))
+	s.pass(time.Minute)
+	s.expectAtLeast("stateful.db", 2)
+	before := s.hosts("stateful.db")
+	for _, n := range before {
+		s.first().Drain(n, true)
+	}
+	s.pass(3 * time.Minute)
+	if s.await("stateful.db", 3, 0); slices.ContainsFunc(before, func(n *Node) bool { return len(n.Running()) > 0 }) {
+		t.Fatal(s.describe())
+	}
+}
+
+func TestUpdate_DatabasesSurviveTheLossOfAZone(t *testing.T) {
+	s := site{world(t, Options{Seed: 1, Cells: 6, Volumes: true}), t}
+	for i, n := range s.nodes {
+		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
+	}
+	if err := s.Form(time.Minute); err != nil {
+		t.Fatal(err)
+	}
+	for i := range 8 {
+		s.apply(fmt.Sprint("stateful.db", i), asDatabase(1, "/bin/a"))
+	}
+	s.pass(2 * time.Minute)
+	s.nodes[2].PowerOff()
+	s.nodes[3].PowerOff()
+	s.pass(time.Minute)
+	if ready := readyNow(s.World, ""); ready != 8 {
+		t.Errorf("%d of 8 databases serve", ready)
+	}
+}
+
+func TestUpdate_ScalingDownKeepsWhatWorks(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	web := func(replicas uint16, image string) {
+		s.apply("spread.web", func(w *workload.Spec) {
+			w.Replicas, w.Image, w.Ports = replicas, image, []workload.Port{{Host: 80, Container: 80}}
+		})
+		s.pass(time.Minute)
+	}
+	web(3, "/bin/a")
+	s.expectAtLeast("spread.web", 1)
+	web(3, imageHangs)
+	web(1, imageHangs)
+	s.expectImages("spread.web", "/bin/a")
+	web(1, "/bin/b")
+	s.expectImages("spread.web", "/bin/b")
+}
+
+// forbid fails the test if a program is started from now on.
+func (s site) forbid(image string) {
+	s.AddChecker(&Checker{Name: "forbidden", Action: func(_ *World, n *Node, a reconcile.Action) error {
+		if a.Kind == reconcile.Start && program(a.Spec) == image {
+			return fmt.Errorf("n%d starts %s", n.Index, image)
+		}
+		return nil
+	}})
+}
+
+func TestUpdate_PowerLossDoesNotDowngradeData(t *testing.T) {
+	s := newSite(t, 1, Machine{})
+	s.apply("stateful.db", func(w *workload.Spec) { withVolume(w) })
+	s.pass(time.Minute)
+	s.apply("stateful.db", func(w *workload.Spec) { withVolume(w); w.Image = "/bin/b" })
+	until(t, s.World, time.Minute, "the new revision", func() bool { return s.nodes[0].host.Starts == 2 })
+	s.forbid("/bin/a")
+	s.nodes[0].PowerOff()
+	s.nodes[0].Boot()
+	s.pass(time.Minute)
+	s.expectImages("stateful.db", "/bin/b")
+}
+
+func TestUpdate_ForgettingACellKeepsTheRevisionOfItsData(t *testing.T) {
+	s := newSiteWith(t, Options{Cells: 5, Volumes: true}, Machine{})
+	patient := func(image string) func(*workload.Spec) {
+		return func(w *workload.Spec) { asDatabase(2, image)(w); w.FailoverAfterSeconds = 60 }
+	}
+	s.apply("stateful.db", patient("/bin/a"))
+	s.pass(time.Minute)
+	s.apply("stateful.db", patient(imageHangs))
+	s.pass(3 * time.Minute)
+	host := s.hosts("stateful.db")[0]
+	host.PowerOff()
+	s.pass(20 * time.Second)
+	s.Apply(Fault{Verb: Forget, Node: s.first().Index, Other: host.Index})
+	s.pass(3 * time.Minute)
+	s.expectImages("stateful.db", "/bin/a")
+}
+
+func TestUpdate_MoveAvoidsACellThatCannotFetch(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.apply("stateful.db", func(w *workload.Spec) { w.Runtime, w.Image = workload.RuntimeOCI, "registry.example/a" })
+	s.pass(500 * time.Millisecond)
+	s.failoverCandidateOf("stateful.db").host.Missing = func(*workload.Spec) string { return "no route to the registry" }
+	s.pass(time.Minute)
+	host := s.hosts("stateful.db")[0]
+	s.first().Drain(host, true)
+	s.pass(4 * time.Minute)
+	if s.await("stateful.db", 1, 0); len(host.Running()) > 0 {
+		t.Fatal(s.describe())
+	}
+}
+
+func TestUpdate_CellWithoutRunnerdHoldsUpNoOtherReplica(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 3 })
+	s.pass(30 * time.Second)
+	first := s.nodes[slices.IndexFunc(s.nodes, func(n *Node) bool { return n.plans("spread.web", 0) })]
+	s.Apply(Fault{Verb: Runnerd, Node: first.Index, For: time.Hour})
+	s.pass(30 * time.Second)
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.Image = 3, "/bin/b" })
+	s.pass(time.Minute)
+	s.expectImages("spread.web", "/bin/a", "/bin/b", "/bin/b")
+}
+
+func TestJobs_RecreatedJobRunsAgain(t *testing.T) {
+	for name, cellDies := range map[string]bool{"at once": false, "while its cell is down": true} {
+		t.Run(name, func(t *testing.T) {
+			s := newSite(t, 3, Machine{})
+			s.apply("job.migrate", asJob)
+			s.pass(10 * time.Second)
+			host := s.hosts("job.migrate")[0]
+			s.finish("job.migrate", 0)
+			if s.pass(15 * time.Second); cellDies {
+				host.PowerOff()
+				s.pass(time.Minute)
+			}
+			s.first().Delete("job.migrate")
+			s.pass(100 * time.Millisecond)
+			s.apply("job.migrate", asJob)
+			s.await("job.migrate", 1, 10*time.Second)
+			host.Boot()
+			s.pass(time.Minute)
+			s.await("job.migrate", 1, 0)
+			s.finish("job.migrate", 0)
+			s.pass(time.Minute)
+			s.expectStatus("job.migrate", "ended", "", false)
+			if starts := s.nodes[0].host.Starts + s.nodes[1].host.Starts + s.nodes[2].host.Starts; starts != 2 {
+				t.Errorf("%d starts, want 2", starts)
+			}
+		})
+	}
+}
+
+func TestJobs_ScheduleOnEveryCellWaitsForItsTime(t *testing.T) {
+	s := newSite(t, 3, Machine{})
+	s.apply("job.prune", func(w *workload.Spec) { asJob(w); w.EveryCell, w.Schedule = true, "*/5 * * * *" })
+	s.pass(30 * time.Second)
+	s.expectTotals(0, 0)
+	s.await("job.prune", 3, 5*time.Minute)
+}
+
+func TestPlacement_LabelsChangeWithoutARestart(t *testing.T) {
+	// The checkers know only the labels that a machine was equipped with, so this cluster has none.
+	s := site{form(t, Options{Seed: 1, Cells: 3, Configure: func(_ *Node, c *cell.Config) { c.Labels = [][2]string{{"disk", "ssd"}} }}), t}
+	label := func(n *Node, labels string) (reply response) {
+		payload := fmt.Sprintf(`{"cell": "%v", "labels": {%s}}`, n.ID(), labels)
+		s.first().Command(request(api.CodeLabel, payload), func(r response) { reply = r })
+		s.pass(10 * time.Second)
+		return reply
+	}
+	s.apply("spread.web", func(w *workload.Spec) {
+		w.Constraints = []workload.Constraint{{Label: "tier", Value: "web"}, {Label: "disk", Value: "ssd"}}
+	})
+	label(s.nodes[1], `"tier": "web"`)
+	s.await("spread.web", 1, 0)
+	label(s.nodes[2], `"tier": "web"`)
+	s.nodes[2].Kill()
+	s.nodes[2].Boot()
+	label(s.nodes[1], `"disk": ""`)
+	if hosts := s.hosts("spread.web"); !slices.Equal(hosts, s.nodes[2:]) {
+		t.Errorf("the replica has not followed the labels: %s", s.describe())
+	}
+	long := strings.Repeat("x", 60)
+	for _, labels := range []string{`"a b": "c"`, fmt.Sprintf(`"a%s": "%[1]s", "b%[1]s": "%[1]s"`, long)} {
+		if reply := label(s.nodes[1], labels); reply.Status != api.Error {
+			t.Errorf("%s: %+v", labels, reply)
+		}
 	}
 }

@@ -79,14 +79,18 @@ func checkProgress() *Checker {
 	return &Checker{
 		Name: "PROGRESS", Every: 5 * time.Second, Periodic: p.observe, Action: p.act, Write: p.write, Unrepaired: p.check,
 		Begin: func(*World) { clear(p.served) },
-		Lost:  func(*World, *Node) { clear(p.served) },
+		Lost: func(w *World, _ *Node) {
+			if w.exempt(len(p.served) > 0, "PROGRESS, a lost disk takes records with it") {
+				clear(p.served)
+			}
+		},
 	}
 }
 
 // observe notes the replicas that all cells know to be serving.
 func (p *progress) observe(w *World) error {
-	if w.forgot {
-		clear(p.served) // the records of a forgotten cell are deleted
+	if w.exempt(w.forgot, "PROGRESS, the records of a forgotten cell are deleted") {
+		clear(p.served)
 		return nil
 	}
 	if !w.survivorsAgree() {
@@ -178,7 +182,8 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 			return !ok && other.InstanceDigest() == spec.InstanceDigest()
 		})
 		occupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
-		if !unsuited && !occupied && n.takesWork() && !n.runsRival(one.key, one.spec) && n.room(spec, func(*instance) bool { return true }) == nil {
+		fits := n.room(spec, func(*instance) bool { return true }) == nil
+		if fits && !unsuited && !occupied && n.takesWork() && !n.runsRival(one.key, one.spec) && !n.awaitsVolume(one.key) {
 			return fmt.Errorf("%s/%d does not serve, although n%d could run %s", one.key, slot, n.Index, spec.Image)
 		}
 	}

@@ -123,8 +123,14 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		one.write, one.level = write, left+1
 	}
 	least := min(one.level, int(spec.Replicas)-list[at].completed)
-	if spec.Job || spec.EveryCell { // neither has a count of serving replicas to maintain
-		w.exempt(true, "SERVING, a job or one replica per cell")
+	if w.exempt(spec.Job, "SERVING, a job serves no clients") {
+		return nil
+	}
+	if spec.EveryCell {
+		return n.mayLoseItsOwn(i, spec)
+	}
+	if w.exempt(i.id.Slot >= spec.Replicas && n.Orchestrator().Plan(i.key).Unplaced+n.Orchestrator().Plan(i.key).Blocked > 0,
+		"SERVING, a desired replica needs the cell of a surplus one") {
 		return nil
 	}
 	if spec.Stateful || i.id.Digest != spec.InstanceDigest() && n.couldReplace(i, spec) {
@@ -175,15 +181,25 @@ func (n *Node) couldReplace(i *instance, spec *workload.Spec) bool {
 
 // excused reports whether a stop follows from a request or a duplicate stateful replica.
 func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
-	surplus := !spec.EveryCell && i.id.Slot >= spec.Replicas
+	surplus := spec.Stateful && i.id.Slot >= spec.Replicas
 	duplicate := slices.ContainsFunc(w.nodes, func(other *Node) bool {
 		last, ran := other.host.slots[slotName{i.key, i.id.Slot}]
 		return other != n && ran && (other.host.instances[last.id] == last || !w.undisturbed())
 	})
 	return w.exempt(n.isFenced(i), "SERVING, its volume moves") ||
 		w.exempt(n.cell.Phase() == cell.Leaving, "SERVING, the cell leaves") ||
-		w.exempt(surplus, "SERVING, scaled down") ||
+		w.exempt(surplus, "SERVING, a stateful workload is scaled down") ||
 		w.exempt(spec.Stateful && duplicate, "SERVING, duplicate of an exclusive replica")
+}
+
+// mayLoseItsOwn checks the stop of an instance of a workload that has one replica per cell.
+func (n *Node) mayLoseItsOwn(i *instance, spec *workload.Spec) error {
+	suits, _ := n.offers(spec)
+	another := slices.ContainsFunc(n.host.sorted(), func(other *instance) bool { return other != i && other.key == i.key })
+	if n.world.examined("SERVING"); suits && !another && n.takesWork() && i.id.Digest == spec.InstanceDigest() {
+		return fmt.Errorf("n%d stops %s, which should run on every cell", n.Index, i.key)
+	}
+	return nil
 }
 
 // isFenced reports whether the volume controller requires an instance to stop.
@@ -209,8 +225,8 @@ func checkData() *Checker {
 		Begin: func(*World) { clear(holders) },
 		Lost:  func(*World, *Node) { clear(holders) },
 		Periodic: func(w *World) error {
-			if w.options.Volumes {
-				return nil // replicated data may move, and rule VOLUME follows it
+			if w.exempt(w.options.Volumes, "DATA, replicated data may move (see VOLUME)") {
+				return nil
 			}
 			if slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }) ||
 				!w.sameState() {

@@ -180,6 +180,6 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	up := offer.Presence == placement.Up
 	doubted := remote && (m.Suspected && self.Isolated || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.o.unsupervisedAt(m.ID)
-	offer.Damped = !m.Closed && (!m.Eligible || !up || m.Contact.Flags&schema.FlagUnsupervised != 0)
+	offer.Damped = !m.Closed && (!m.Eligible || !up)
 	return offer
 }

@@ -75,7 +75,7 @@ func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
 func (h *history) sweep(view *workloadView) {
 	rollout := h.o.views.rollout(view)
 	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
-		if strings.HasPrefix(field, schema.RolloutLive) && !view.names(rollout.revisions[field].digest) {
+		if strings.HasPrefix(field, schema.RolloutLive) && !h.o.archive.names(view, rollout.revisions[field].digest) {
 			h.o.host.Publish(schema.RolloutKey(view.name, field), nil)
 		}
 	}
@@ -92,7 +92,7 @@ func (o *Orchestrator) sweepOrphans() {
 			continue
 		}
 		for field := range rollout.fields {
-			finished := strings.HasPrefix(field, schema.RolloutDone) && o.host.Self().Authoritative
+			finished := (strings.HasPrefix(field, schema.RolloutDone) || field == schema.RolloutBorn) && o.host.Self().Authoritative
 			if finished || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves {
 				orphans = append(orphans, schema.RolloutKey(name, field))
 			}

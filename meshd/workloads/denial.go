@@ -129,7 +129,7 @@ func (ds *denials) reviewDenial(view *workloadView) {
 			view.retry.left = view.retry.backoff
 		}
 	case d.Failure != 0:
-		obsolete := d.Digest != view.digest && !view.names(d.Digest)
+		obsolete := d.Digest != view.digest && !ds.o.archive.names(view, d.Digest)
 		withdraw = obsolete || view.outage.healthyFor(ds.o.host.Now()) >= failureMemory
 	}
 	if withdraw {

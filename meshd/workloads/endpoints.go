@@ -55,16 +55,6 @@ func instancesIn(records []*record) iter.Seq2[wire.CellID, *schema.EndpointInsta
 	}
 }
 
-// names reports whether a record has a revision.
-func (v *workloadView) names(digest uint64) bool {
-	for _, instance := range v.instances() {
-		if instance.Digest == digest {
-			return true
-		}
-	}
-	return false
-}
-
 // find returns the instance of a revision, or nil.
 func (r *record) find(digest uint64) *schema.EndpointInstance {
 	if at := slices.IndexFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Digest == digest }); at >= 0 {

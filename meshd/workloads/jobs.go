@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -22,32 +21,8 @@ const (
 	triggerStagger = 2 * time.Second
 )
 
-// outranksCompletion reports whether a finished instance should be recorded in place of other, which may be nil.
-func outranksCompletion(i *schema.EndpointInstance, other *schema.CellEndpoint) bool {
-	if other == nil {
-		return true
-	}
-	known := &other.Instances[0]
-	return i.Generation > known.Generation || i.Generation == known.Generation && i.ExitCode == 0 && known.ExitCode != 0
-}
-
-// jobs handles completion, schedules and dependencies.
+// jobs handles schedules and dependencies.
 type jobs struct{ o *Orchestrator }
-
-// recordCompletion copies the record of a finished local instance to a key that outlives this cell.
-func (j *jobs) recordCompletion(view *workloadView, instance *schema.EndpointInstance) {
-	id := uint64(instance.Slot)
-	if view.spec.EveryCell {
-		id = uint64(j.o.self)
-	}
-	if !instance.Finished || !outranksCompletion(instance, j.o.views.rollout(view).done[id]) {
-		return
-	}
-	done := *instance
-	done.State, done.Pod, done.Ports, done.Holds = schema.EndpointStopped, netip.Addr{}, nil, schema.Resources{}
-	j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
-		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: j.o.self, Instances: []schema.EndpointInstance{done}}))
-}
 
 // scheduledRun returns the latest run of a scheduled job, or r itself. Each run is a revision of its own.
 func scheduledRun(r revision, rollout *rolloutView) revision {
@@ -86,13 +61,8 @@ func (j *jobs) triggerRun(view *workloadView) {
 // blocker returns the first unmet dependency, or nil. Dependencies only delay the first start of a revision, so that
 // they never hold up a restart, a failover or a rollback.
 func (j *jobs) blocker(view *workloadView) *workload.Dependency {
-	if view.spec == nil || len(view.spec.DependsOn) == 0 || view.held || view.names(view.digest) {
+	if view.spec == nil || len(view.spec.DependsOn) == 0 || view.held || j.o.archive.names(view, view.digest) {
 		return nil
-	}
-	for _, done := range j.o.views.rollout(view).done {
-		if done.Instances[0].Digest == view.digest {
-			return nil
-		}
 	}
 	for i, d := range view.spec.DependsOn {
 		if other := j.o.views.named(d.Name); other == nil || !other.reached.has(d.Condition) {

@@ -33,8 +33,12 @@ type localInstance struct {
 	reported bool
 	spec     *workload.Spec // of actual; never nil
 
-	starting bool          // a start has been decided, and runnerd has not answered it
-	raw      []byte        // the spec to start
+	starting bool   // a start has been decided, and runnerd has not answered it
+	raw      []byte // the spec to start
+	// A start waits while the archive is being written, and until peers have had time to learn of it.
+	unrecorded bool
+	notBefore  clock.Instant
+
 	stopping bool          // a stop has been decided
 	evicted  bool          // finished, and in the way of a start
 	asked    clock.Instant // when the outstanding command was last sent, or 0
@@ -246,6 +250,8 @@ func (sv *supervisor) command(view *workloadView) {
 			continue
 		case l.stopping || dismiss:
 			action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
+		case l.starting && (l.unrecorded || !sv.o.elapsed(view, l.notBefore, 0)):
+			continue
 		case l.starting && sv.makeRoom(view, l):
 			action.Kind, action.Spec = reconcile.Start, l.raw
 		case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:

@@ -46,6 +46,7 @@ type Orchestrator struct {
 	failures   failures
 	jobs       jobs
 	tenancy    tenancy
+	archive    archive
 	rebalancer rebalancer
 	evacuation evacuation
 	secrets    secrets
@@ -64,7 +65,7 @@ func New(host controller.Host, bodies *blobs.Store, config Config) *Orchestrator
 	o.history, o.reporter = history{o}, reporter{o}
 	o.reconciler, o.supervisor, o.rollouts = reconciler{o}, supervisor{o}, rollouts{o}
 	o.denials, o.failures, o.jobs, o.tenancy = denials{o}, failures{o}, jobs{o}, tenancy{o}
-	o.ownership.o, o.rebalancer.o = o, o
+	o.ownership.o, o.rebalancer.o, o.archive.o = o, o, o
 	o.runner.actual = make(map[reconcile.InstanceID]reconcile.Actual)
 	return o
 }

@@ -2,7 +2,9 @@ package workloads
 
 import (
 	"fmt"
+	"maps"
 	"math"
+	"slices"
 
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -122,8 +124,11 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 	var list []string
 	for _, key := range p.o.workloadKeys() {
 		view := p.o.views.workloads[key]
-		for slot := uint16(0); view.hasVolumes() && slot < view.spec.Replicas; slot++ {
-			if _, managed := p.managed(view, slot); managed || p.record(view, slot).To != cell {
+		if !view.hasVolumes() {
+			continue
+		}
+		for _, slot := range slices.Sorted(maps.Keys(p.o.views.rollout(view).owners)) {
+			if _, managed := p.managed(view, slot); managed || slot >= view.spec.Replicas || p.record(view, slot).To != cell {
 				continue
 			}
 			if list = append(list, fmt.Sprintf("%s/%d", key, slot)); abandon {

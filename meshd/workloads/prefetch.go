@@ -84,6 +84,13 @@ func (ps *prefetches) prefetch(view *workloadView) {
 			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, true))
 		}
 	}
+	for _, p := range view.prefetches {
+		// An update is judged as a rollout instead, so that a missing image does not send its replica round the cluster.
+		judged := p.id.Digest == view.digest && ps.o.rollouts.onTrial(view)
+		if p.needed && p.forUpdate && p.failing != 0 && view.spec != nil && !judged && ps.o.elapsed(view, p.failing, rolloutDeadline(view.spec)) {
+			ps.o.denials.deny(view, p.id.Digest, p.failure)
+		}
+	}
 	if view.plan.Prefetch {
 		ps.prefetchForFailover(view)
 	}

@@ -2,7 +2,6 @@ package workloads
 
 import (
 	"cmp"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -36,6 +35,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 	rc.o.supervisor.followHost(view)
 	rc.o.views.bodiless.set(view, false)
 	if rc.o.cells.mode.acts {
+		rc.o.archive.discardStale(view)
 		rc.recordLasting(view)
 	}
 	var input *decide.Workload
@@ -108,7 +108,7 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 		rc.o.ownership.claim(view, &l.actual, instance.Since, stayed)
 		if l.actual.ID.KeyHash == view.hash {
 			rc.o.history.retain(view, &l.actual)
-			rc.o.jobs.recordCompletion(view, instance)
+			rc.o.archive.keep(view, instance, len(l.spec.Volumes) > 0)
 		}
 	}
 }
@@ -124,11 +124,13 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 	case !w.Frozen && view.spec != nil:
 		w.Desired = rc.describeRevision(view, revision{view.spec, view.raw, view.digest})
 		w.Desired.Barred = w.Desired.Barred || rc.o.jobs.blocker(view) != nil
-		if view.spec.Schedule == "" { // otherwise no run is due
-			w.Replicas = int(view.spec.Replicas)
-		}
+		w.Replicas = int(view.spec.Replicas)
 	}
-	if w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec; w.Policy == nil {
+	w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec
+	if w.Desired != nil && view.spec.Schedule != "" { // no run is due
+		w.Replicas, w.Policy = 0, new(*view.spec)
+		w.Policy.EveryCell = false
+	} else if w.Policy == nil {
 		// Without a spec, nothing tells whether two instances with one number are duplicates.
 		w.Policy = &workload.Spec{EveryCell: w.Frozen}
 	}
@@ -181,27 +183,30 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 	rollout := rc.o.views.rollout(view)
 	w.Instances = make([]decide.Instance, 0, len(view.records)+len(rollout.done))
 	var seen []uint64
+	add := func(x decide.Instance, record *schema.EndpointInstance) {
+		x.EndpointInstance = *record
+		w.Instances = append(w.Instances, x)
+		if w.Desired != nil && record.Digest == view.digest || view.spec == nil || slices.Contains(seen, record.Digest) {
+			return
+		}
+		seen = append(seen, record.Digest)
+		if r, known := view.revision(rollout, record.Digest); known {
+			w.Revisions = append(w.Revisions, rc.describeRevision(view, r))
+		}
+	}
 	for cell, record := range view.instances() {
-		if (w.Desired == nil || record.Digest != view.digest) && view.spec != nil && !slices.Contains(seen, record.Digest) {
-			seen = append(seen, record.Digest)
-			if r, known := view.revision(rollout, record.Digest); known {
-				w.Revisions = append(w.Revisions, rc.describeRevision(view, r))
-			}
+		if rc.o.archive.isStale(view, cell, record) {
+			continue
 		}
 		x := decide.Instance{Cell: cell, MoveTo: rc.o.rebalancer.requestedMove(view, cell, record)}
 		x.Displaced = w.Rivals[cell] && rc.o.hasRival(view, cell, record)
 		if cell == rc.o.self && rc.o.cells.mode.acts {
 			rc.describeLocal(view, record, &x)
 		}
-		x.EndpointInstance = *record
-		w.Instances = append(w.Instances, x)
+		add(x, record)
 	}
-	if view.spec == nil || len(rollout.done) == 0 {
-		return
-	}
-	for _, id := range slices.Sorted(maps.Keys(rollout.done)) {
-		done := rollout.done[id]
-		w.Instances = append(w.Instances, decide.Instance{EndpointInstance: done.Instances[0], Cell: done.Cell, Archived: true})
+	for cell, record := range rc.o.archive.archived(view) {
+		add(decide.Instance{Cell: cell, Archived: true}, record)
 	}
 }
 
@@ -257,17 +262,23 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 		if step.Action == decide.Prepare {
 			continue // see prefetch
 		}
-		changed = true
 		next := step.Record
 		r, l := rc.o.record(view, rc.o.self, next.Slot), view.localOf(next.Slot, next.Digest)
+		if step.Action == decide.Reserve && l.exists() {
+			continue // an instance of an earlier life has the same identity; its removal will queue the workload
+		}
+		changed = true
 		if rc.o.config.Trace != nil {
 			rc.o.config.Trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
 		}
 		switch step.Action {
 		case decide.Reserve:
-			next.Since = max(next.Since, rc.o.wallSeconds())
+			next.Since = max(next.Since, rc.o.wallSeconds(), rc.o.views.rollout(view).born)
 		case decide.Start:
 			l.starting, l.raw, l.asked, l.unready = true, rc.rawOf(view, next.Digest), 0, 0
+			if next.Replaces && len(rc.o.specOf(view, next.Digest).Volumes) > 0 {
+				rc.o.archive.writeAhead(view, &next, l)
+			}
 		case decide.Stop:
 			l.starting, l.stopping, l.asked = false, true, 0
 			rc.o.host.Log(controller.LevelDebug, "stopping "+view.key+" ("+hex64(next.Digest)+"): "+string(step.Reason))

@@ -21,6 +21,7 @@ type rolloutView struct {
 	owners          map[uint16][]schema.Assignment  // by slot; the first concurrent value wins
 	done            map[uint64]*schema.CellEndpoint // by replica
 	moves           []schema.Assignment
+	born            uint64 // see schema.RolloutBorn
 	run             uint32 // see workload.Spec.Run
 	runDigest       uint64 // digest of the spec that was scheduled
 }
@@ -87,6 +88,12 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 				v.run, v.runDigest = run, digest
 			}
 		}
+	case field == schema.RolloutBorn:
+		v.born = 0
+		for _, value := range values {
+			born, _ := strconv.ParseUint(string(value), 10, 63)
+			v.born = max(v.born, born)
+		}
 	case field == schema.RolloutMoves:
 		v.moves = assignmentsOf(values)
 	case kind+"-" == schema.RolloutOwner:
@@ -95,7 +102,7 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 		delete(v.done, number)
 		for _, value := range values { // concurrent values of one replica differ only after a partition
 			done, err := schema.ParseCellEndpoint(value)
-			if err == nil && len(done.Instances) > 0 && outranksCompletion(&done.Instances[0], v.done[number]) {
+			if err == nil && len(done.Instances) > 0 && outranksArchived(&done.Instances[0], v.done[number]) {
 				v.done[number] = &done
 			}
 		}

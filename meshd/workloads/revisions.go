@@ -2,7 +2,9 @@ package workloads
 
 import (
 	"bytes"
+	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/meshd/mesh/wire"
@@ -99,7 +101,10 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	name := schema.WorkloadName(key)
 	switch {
 	case len(after) == 0, len(before) == 0:
-		h.withdrawAll(schema.PrefixRollout + name + ".")
+		h.withdrawAll(name)
+		if len(after) > 0 {
+			h.beginLife(key)
+		}
 		return
 	case bytes.Equal(before, after):
 		return
@@ -121,18 +126,28 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	}
 }
 
-// withdrawAll deletes all keys with the prefix, except volume owners.
-func (h *history) withdrawAll(prefix string) {
-	var names []string
-	h.o.host.Store().Walk(prefix, func(r crdt.Register) bool {
-		if name := string(r.Name()); !r.Absent() && schema.CategoryOf(r.Name()) == schema.Derived &&
-			strings.HasPrefix(name, prefix) && !strings.HasPrefix(name, prefix+schema.RolloutOwner) {
-			names = append(names, name)
+// beginLife marks the records that a deleted workload has left, so that the new one of its name is not taken for it.
+func (h *history) beginLife(key string) {
+	view := h.o.views.all[key]
+	if view == nil || len(view.records) == 0 {
+		return
+	}
+	born := uint64(0)
+	for _, instance := range view.instances() {
+		born = max(born, instance.Since+1)
+	}
+	h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutBorn), strconv.AppendUint(nil, born, 10))
+}
+
+// withdrawAll deletes the rollout keys of a workload name, except for the owners of volumes.
+func (h *history) withdrawAll(name string) {
+	var fields []string
+	if rollout := h.o.views.rollouts[name]; rollout != nil {
+		fields = slices.Sorted(maps.Keys(rollout.fields))
+	}
+	for _, field := range append(fields, schema.RolloutRevisions, schema.RolloutMarks) {
+		if !strings.HasPrefix(field, schema.RolloutOwner) {
+			h.o.host.Publish(schema.RolloutKey(name, field), nil)
 		}
-		return true
-	})
-	slices.Sort(names)
-	for _, name := range names {
-		h.o.host.Publish(name, nil)
 	}
 }

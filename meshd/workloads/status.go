@@ -268,6 +268,9 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if instance.State == schema.EndpointStopped || !instance.Exists() && r.runsReplica(view, instance.Slot) {
 				continue
 			}
+			if r.o.archive.isStale(view, record.cell, instance) {
+				continue
+			}
 			info := r.instanceInfo(view, record.cell, instance)
 			if record.Address.IsValid() {
 				info.Address = record.Address.String()

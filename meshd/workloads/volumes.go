@@ -213,16 +213,28 @@ func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
 	if owner == 0 {
 		return o.ownership.firstCell(view, slot)
 	}
-	c, current, desired := &o.cell(owner).Cell, o.tenancy.tenants(view, slot, false), o.tenancy.tenants(view, slot, true)
-	takesDesired := o.tenancy.canHost(c, slot, desired)
+	destination := o.tenancy.destination(view, slot, owner)
+	overBudget := func(member *workloadView) bool { return !o.tenancy.mayStop(member, slot, owner) }
+	if destination != owner && o.cell(owner).Live() && slices.ContainsFunc(o.views.groups[view.group], overBudget) {
+		return owner
+	}
+	return destination
+}
+
+// destination returns the cell that should own a replica's volumes. That is the present owner unless there is a reason
+// and a place to move.
+func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellID) wire.CellID {
+	c, current, desired := &ty.o.cell(owner).Cell, ty.tenants(view, slot, false), ty.tenants(view, slot, true)
+	takesDesired := ty.canHost(c, slot, desired)
 	var cells []wire.CellID
 	switch {
-	case !c.Live() || c.Emptying() || !takesDesired && !o.tenancy.canHost(c, slot, current):
-		cells = o.Candidates(key, slot)
-	case !takesDesired && slices.ContainsFunc(desired, func(t tenant) bool { return t.view.movesForUpdate(slot) }):
-		cells = o.tenancy.candidates(view, slot, desired)
+	case !c.Live() || c.Emptying() || !takesDesired && !ty.canHost(c, slot, current):
+		cells = ty.o.Candidates(view.key, slot)
+	case !takesDesired && slices.ContainsFunc(desired, func(t tenant) bool { return t.view.isBlocked(slot) }):
+		cells = ty.candidates(view, slot, desired)
 	default:
-		if requested := o.tenancy.requestedOwner(current, slot, owner); requested != 0 && slices.Contains(o.Candidates(key, slot), requested) {
+		requested := ty.requestedOwner(current, slot, owner)
+		if requested != 0 && slices.Contains(ty.o.Candidates(view.key, slot), requested) {
 			return requested
 		}
 	}
@@ -232,23 +244,37 @@ func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
 	return cells[0]
 }
 
-// movesForUpdate reports whether a replica may take its volumes to a cell that can run the desired revision. The move
-// stops it, so only the first such replica goes, and only while all others serve.
-func (v *workloadView) movesForUpdate(slot uint16) bool {
-	first := slices.IndexFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Blocked })
-	if first < 0 || v.plan.Replicas[first].Slot != slot || v.stalled() {
-		return false
+// isBlocked reports whether it is a replica's turn to be updated, but the owner of its volumes cannot take the update.
+func (v *workloadView) isBlocked(slot uint16) bool {
+	return !v.stalled() && slices.ContainsFunc(v.plan.Replicas, func(r decide.Replica) bool { return r.Slot == slot && r.Blocked })
+}
+
+// mayStop reports whether max_unavailable allows the move of a replica's volumes, which stops it. A lower number that
+// has to move too goes first.
+func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) bool {
+	if view.spec.Job || !ty.serves(view, slot, owner) {
+		return true
 	}
-	for _, replica := range v.plan.Replicas {
-		serves := false
-		for cell, instance := range v.instancesOf(replica.Slot) {
-			serves = serves || cell == replica.Cell && instance.State == schema.EndpointReady
+	down := 0
+	for _, other := range view.plan.Replicas {
+		if other.Slot == slot || other.Finished {
+			continue
 		}
-		if replica.Slot != slot && !serves {
-			return false
+		home := cmp.Or(ty.o.ownership.dataCell(view, other.Slot), other.Cell)
+		if !ty.serves(view, other.Slot, home) || other.Slot < slot && ty.destination(view, other.Slot, home) != home {
+			down++
 		}
 	}
-	return true
+	return down < max(1, int(view.spec.Update.UnavailableMax))
+}
+
+func (ty *tenancy) serves(view *workloadView, slot uint16, on wire.CellID) bool {
+	for cell, instance := range view.instancesOf(slot) {
+		if cell == on && instance.State == schema.EndpointReady && ty.o.cell(cell).Trusted {
+			return true
+		}
+	}
+	return false
 }
 
 // requestedOwner returns the cell to which "colloid rebalance" has sent a slot's volumes, or 0.

@@ -36,7 +36,7 @@ func CellsCommand(a *client.App) *cobra.Command {
 		},
 	}
 	format.Register(command)
-	command.AddCommand(approveCommand(a), security.RevokeCommand(a))
+	command.AddCommand(approveCommand(a), labelCommand(a), security.RevokeCommand(a))
 	return command
 }
 

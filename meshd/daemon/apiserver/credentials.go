@@ -106,6 +106,7 @@ var levels = map[api.Code]level{
 
 	api.CodeWasmInvoke:  levelWrite,
 	api.CodeRebalance:   levelWrite,
+	api.CodeLabel:       levelWrite,
 	api.CodeDrain:       levelWrite,
 	api.CodeEnvironment: levelWrite,
 	api.CodeAcceptLoss:  levelWrite,

@@ -424,6 +424,8 @@ func describe(code api.Code, payload []byte) string {
 		return fmt.Sprintf("forget %x", payload[:min(len(payload), 8)])
 	case api.CodeRebalance:
 		return fmt.Sprintf("rebalance %.1x", payload)
+	case api.CodeLabel:
+		return fmt.Sprintf("label %.300q", payload)
 	case api.CodeDrain:
 		return fmt.Sprintf("drain %x", payload[:min(len(payload), 9)])
 	case api.CodeEnvironment: // never log secret values

@@ -8,6 +8,7 @@ import (
 	"colloid.net/meshd/cell/restart"
 	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/controller/events"
+	"colloid.net/meshd/controller/labels"
 	"colloid.net/meshd/controller/observer"
 	"colloid.net/meshd/daemon/apiserver/watch"
 	"colloid.net/meshd/mesh/wire"
@@ -72,6 +73,7 @@ func New(config Config) *Assembly {
 	a.Cell.Register(a.Network.Registration())
 	a.Observer = observer.New(a.Cell.Host(), config.Outbox)
 	a.Cell.Register(a.Observer.Registration())
+	a.Cell.Register(labels.New(a.Cell.Host()).Registration())
 	a.Cell.Register(events.New(a.Cell.Host()).Registration())
 	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
 	return a

@@ -23,12 +23,15 @@ const (
 	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest concurrent value
 	// wins.
 	RolloutRun = "run"
+	// RolloutBorn holds the lowest EndpointInstance.Since of the workload's present life, in decimal. It is written only
+	// if a deleted workload of the same name has left records. The highest concurrent value wins.
+	RolloutBorn = "born"
 	// RolloutOwner, followed by a slot as 16 hex digits, holds one Assignment to the cell with the slot's volumes. From
 	// is a cell whose copy was abandoned. The oldest concurrent value wins. The key outlives its workload, as the data
 	// does.
 	RolloutOwner = "owner-"
 	// RolloutDone, followed by a replica number as 16 hex digits, holds a CellEndpoint with the instance that completed
-	// the replica. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.
+	// the replica, or else the one whose revision last had its volumes. With "replicas all" the cell ID takes the place of the number. The key outlives the cell.
 	RolloutDone = "done-"
 	// RolloutLive, followed by an instance digest, holds a spec that still runs but is stored under no other key.
 	RolloutLive = "live-"
@@ -56,7 +59,7 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 		return workload, field, false
 	}
 	switch string(field) {
-	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun:
+	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn:
 		return workload, field, true
 	}
 	for _, prefix := range [...]string{revisionPrefix, RolloutOwner, RolloutDone, RolloutLive} {
@@ -101,6 +104,9 @@ func hexOf(digest uint64) string {
 
 // DrainKey returns the key that marks a cell as drained. Any value means drained.
 func DrainKey(cell wire.CellID) string { return PrefixCell + cell.String() + ".drain" }
+
+// LabelsKey returns the key of an operator's changes to a cell's labels: "NAME=VALUE" pairs, separated by spaces.
+func LabelsKey(cell wire.CellID) string { return PrefixCell + cell.String() + ".labels" }
 
 // SplitDrain splits "cell.<id>.drain".
 func SplitDrain(name string) (cell wire.CellID, ok bool) {

@@ -204,7 +204,8 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	}
 	p.spread.count(r, counted)
 	p.plan.Work += len(p.Live)
-	if chosen == nil && existing == nil {
+	// With oversubscription, the cell that a replica is leaving could still take another.
+	if chosen == nil && (existing == nil || limit == mustLeave && !revision.Spec.Oversubscribe) {
 		p.exhausted = append(p.exhausted, revision)
 	}
 	if chosen == nil && limit == mustLeave && (p.plan.Shortfall == "" || existing == nil && revision == p.Desired) {
@@ -258,6 +259,8 @@ func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placeme
 	switch {
 	case !pinned && (!c.Live() || c.Emptying() || c.Closed && !resident):
 		return placement.Closed
+	case c.Unsupervised():
+		return placement.Unsupervised
 	case slices.Contains(revision.Denied, c.ID):
 		return placement.Denied
 	case p.Rivals[c.ID] && (!pinned || p.Policy.EveryCell):

@@ -60,7 +60,7 @@ type Revision struct {
 type Instance struct {
 	schema.EndpointInstance
 	Cell wire.CellID
-	// Archived marks a copy of a finished instance's record that is kept for when its cell is forgotten.
+	// Archived marks a copy of a record that is kept for when the original is lost with its cell.
 	Archived bool
 	// MoveTo is the cell to which an operator has sent the instance, or 0.
 	MoveTo wire.CellID

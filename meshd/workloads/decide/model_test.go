@@ -230,6 +230,10 @@ func (m *model) decide(s *state, c int) (violation string) {
 			if step.Action == Stop && q.conflict && step.Reason != Duplicate && step.Reason != Fenced {
 				return "an instance is stopped during a conflict"
 			}
+			scalesDown := step.Action == Stop && step.Reason == ScaledDown && wasServing && !m.policy.Stateful && !m.policy.Job
+			if scalesDown && s.servingBelow(slots) == 0 && !s.faulted && !s.wasDivided && s.knowsAll(c) {
+				return "scaling down stops the last replica that serves"
+			}
 			// A move of a volume stops its replica too, but that is the volume controller's decision.
 			if wasServing && !e.serving() && step.Reason != Fenced && step.Reason != ScaledDown && !s.serves(slot) {
 				s.down[slot] = true
@@ -240,6 +244,11 @@ func (m *model) decide(s *state, c int) (violation string) {
 		}
 	}
 	return "a cell keeps changing its mind without any input"
+}
+
+// knowsAll reports whether a cell's view of the other cells is up to date.
+func (s *state) knowsAll(c int) bool {
+	return s.views[c].cells == [cells]published{*s.own(0), *s.own(1), *s.own(2)}
 }
 
 // count returns the number of a replica's instances on living cells that satisfy f.

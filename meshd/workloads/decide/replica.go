@@ -13,8 +13,9 @@ import (
 const (
 	// mustLeave is the penalty of an instance that should run on any other cell instead.
 	mustLeave = math.MaxInt32
-	// newReplicasMax limits the new replicas that one pass places. The next pass continues once they have records.
+	// A pass places new replicas until it reaches one of these limits. The next continues once they have records.
 	newReplicasMax = 512
+	workMax        = 20_000
 	// missesMax is how many new replicas may find no cell before a pass stops trying. It is more than one because a
 	// later replica may have a volume somewhere. The cost of a pass thus follows what is placed, not the desired count.
 	missesMax = 16
@@ -177,13 +178,23 @@ func (p *pass) desireEveryCell() {
 	for _, r := range p.replicas {
 		used[r.slot] = true
 	}
-	suits := func(c *placement.Cell) bool { return placement.Refusal(c, p.Policy) == placement.Nothing }
+	// A full store is no reason to stop anything, although it takes the cell out of placement.
+	suits := func(c *placement.Cell) bool {
+		refusal := placement.Refusal(c, p.Policy)
+		return refusal == placement.Nothing || refusal == placement.Degraded
+	}
+	cells := p.Live
+	if self := p.Cell(p.Self); !self.Live() {
+		cells = append(slices.Clip(cells), self)
+	}
 	// A spec that suits no cell is more likely a mistake than a way to stop the workload.
-	keepAll := p.Frozen || !slices.ContainsFunc(p.Live, suits)
+	keepAll := p.Frozen || !slices.ContainsFunc(cells, suits)
 	desired, slot := 0, uint16(0)
-	for _, c := range p.Live {
+	for _, c := range cells {
 		at, found := p.search(uint64(c.ID))
-		if c.Emptying() && !p.Frozen || c.Closed && !found || !suits(c) && !(keepAll && found) {
+		keeps := found && (p.Frozen || !c.Emptying() && (keepAll || suits(c)))
+		gains := !found && c.Live() && !c.Closed && suits(c)
+		if !keeps && !gains {
 			continue
 		}
 		if !found {
@@ -288,7 +299,7 @@ func (p *pass) penalty(r *replica, x *member) int {
 	if x.serving() || !p.movable() || revision == nil {
 		return 0
 	}
-	if x.cell.Flags&schema.FlagUnsupervised != 0 {
+	if x.cell.Unsupervised() {
 		return mustLeave
 	}
 	return p.failurePenalty(revision, x.Cell)
@@ -307,12 +318,14 @@ func (p *pass) placeReplicas() {
 	p.spread.begin(p)
 	existing := p.replicas
 	p.replicas = make([]*replica, 0, len(existing)+min(p.Replicas, 4))
-	next, added, misses := 0, 0, 0
+	next, added, searched, misses := 0, 0, 0, 0
 	addUpTo := func(end int) {
-		for ; next < end && added < newReplicasMax && misses < missesMax && p.Desired.startable(); next++ {
+		for ; next < end && added < newReplicasMax && searched < workMax && misses < missesMax && p.Desired.startable(); next++ {
 			r := &replica{id: uint64(next), slot: uint16(next), desired: true}
 			p.examine(r)
+			before := p.plan.Work
 			p.place(r)
+			searched += p.plan.Work - before
 			p.replicas = append(p.replicas, r)
 			if added++; r.unplaced {
 				misses++

@@ -90,7 +90,7 @@ func (m *model) checkAtRest(s *state) string {
 			return fmt.Sprintf("replica %d keeps a reservation for ever", slot)
 		case f.conflict: // spare instances stay, and new replicas wait
 		case slot >= int(f.replicas):
-			if running > 0 {
+			if running > 0 && (m.policy.Stateful || m.policy.Job || s.servingBelow(slot) >= int(f.replicas)) {
 				return fmt.Sprintf("replica %d still runs", slot)
 			}
 		case running-broken > 1 || broken > 1:
@@ -111,6 +111,15 @@ func (m *model) checkAtRest(s *state) string {
 		return "the broken revision has spread to several replicas"
 	}
 	return ""
+}
+
+func (s *state) servingBelow(end int) (n int) {
+	for slot := range end {
+		if s.serves(slot) {
+			n++
+		}
+	}
+	return n
 }
 
 // search is a breadth-first visit of all states of a model.

@@ -271,7 +271,7 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 	switch {
 	case !p.mayChange():
 		return ""
-	case !r.desired:
+	case !r.desired && p.isDispensable(r, x):
 		return ScaledDown
 	case r.finished != nil && r.isCurrent(x.Digest):
 		return Duplicate
@@ -283,6 +283,25 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 		return CellLeaves
 	}
 	return ""
+}
+
+// isDispensable reports whether the workload has enough serving replicas without a surplus one. Scaling down must not
+// stop the replicas that work and keep one that an update has broken. Higher numbers go first.
+func (p *pass) isDispensable(r *replica, x *member) bool {
+	if p.exclusive() || p.Policy.EveryCell {
+		return true // its replicas cannot stand in for each other
+	}
+	// A desired replica without a cell may be waiting for this very one.
+	offersCell := p.Desired.startable() && !x.cell.Closed && placement.Refusal(x.cell, p.Desired.Spec) == placement.Nothing &&
+		!slices.Contains(p.Desired.Denied, x.Cell)
+	missing := p.plan.Desired
+	for _, other := range p.replicas {
+		waits := other.desired && offersCell && (other.unplaced || other.blocked)
+		if other.id < r.id && (waits || other.has((*member).ready) || other.desired && other.finished != nil) {
+			missing--
+		}
+	}
+	return missing <= 0
 }
 
 // isStrandedByLeave reports whether x has nowhere to go from a leaving cell, while the workload can do without it.
@@ -332,7 +351,7 @@ func (p *pass) nextFinished(r *replica, x *member) (Action, Reason) {
 func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 	outdatedExists := false
 	for _, y := range r.records {
-		carriesOn := y.Archived || !x.Finished && y.active() && !y.reserved() && y.cell.Live()
+		carriesOn := y.Archived && y.Finished == x.Finished || !x.Finished && y.active() && !y.reserved() && y.cell.Live()
 		same := y.Generation == x.Generation && y.Digest == x.Digest
 		if y != x && y.Current && (same && carriesOn || !same && namesLaterRevision(y, x)) {
 			return Forget, Replaced

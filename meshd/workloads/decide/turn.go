@@ -21,7 +21,9 @@ func (p *pass) giveTurns() {
 	}
 	var outdated []*replica
 	for _, r := range p.replicas {
-		if r.desired && r.waitsFor == 0 && !p.isDone(r) {
+		// Nothing can be done about an instance whose cell has lost runnerd, so it does not hold up the others.
+		unattended := len(r.live) > 0 && !r.has(func(x *member) bool { return !x.cell.Unsupervised() })
+		if r.desired && r.waitsFor == 0 && !p.isDone(r) && (!unattended || p.brokenByUpdate(r)) {
 			outdated = append(outdated, r)
 		}
 	}

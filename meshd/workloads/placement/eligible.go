@@ -58,6 +58,9 @@ func (c *Cell) Live() bool { return c.Presence >= Suspect }
 // Emptying reports whether the cell's instances should move away.
 func (c *Cell) Emptying() bool { return c.Drained || c.Leaving }
 
+// Unsupervised reports whether the cell has lost its runnerd, so that it can neither start nor stop anything.
+func (c *Cell) Unsupervised() bool { return c.Flags&schema.FlagUnsupervised != 0 }
+
 // Blocker is the reason why a cell cannot take an instance. The order is that of messages, most actionable first.
 type Blocker uint8
 
@@ -73,7 +76,8 @@ const (
 	PortTaken
 	Denied
 	Closed
-	Forbidden // host policy forbids the runtime
+	Unsupervised // it has lost its runnerd
+	Forbidden    // host policy forbids the runtime
 	LacksRuntime
 	WrongArchitecture
 	WrongLabels
@@ -178,6 +182,8 @@ func Describe(b Blocker, cell *Cell, spec *workload.Spec) string {
 		return "refused by the host"
 	case Closed:
 		return describeClosed(cell)
+	case Unsupervised:
+		return "it has lost its runnerd"
 	case Forbidden:
 		return fmt.Sprintf("runtime %s not offered: its host's policy forbids it", runtimes[spec.Runtime].name)
 	case LacksRuntime:
@@ -235,6 +241,7 @@ var tallyPhrases = [blockerCount]string{
 	PortTaken:         "with the host port taken",
 	Denied:            "whose host refused the workload",
 	Closed:            "leaving or drained",
+	Unsupervised:      "without runnerd",
 	Forbidden:         "whose policy forbids the runtime",
 	LacksRuntime:      "without the runtime",
 	WrongArchitecture: "with a different architecture",

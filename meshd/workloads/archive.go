@@ -1,0 +1,151 @@
+package workloads
+
+import (
+	"cmp"
+	"iter"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// writeAheadWait is how long peers get to learn that a revision is about to use a replica's volumes.
+const writeAheadWait = 200 * time.Millisecond
+
+// archive keeps the facts about a replica that must outlive its cell's records: that it has finished, and which
+// revision has written to its volumes.
+type archive struct{ o *Orchestrator }
+
+// outranksArchived reports whether a record should be archived in place of other, which may be nil.
+func outranksArchived(i *schema.EndpointInstance, other *schema.CellEndpoint) bool {
+	if other == nil {
+		return true
+	}
+	progress := func(i *schema.EndpointInstance) int {
+		switch {
+		case i.Finished && i.ExitCode == 0:
+			return 3
+		case i.Finished:
+			return 2
+		case i.Proven:
+			return 1
+		}
+		return 0
+	}
+	known := &other.Instances[0]
+	return cmp.Or(cmp.Compare(i.Generation, known.Generation), cmp.Compare(progress(i), progress(known))) > 0
+}
+
+// entry returns the key and value that archive a local instance. The value is nil if the archive has a better one.
+func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (key string, value []byte) {
+	id := uint64(instance.Slot)
+	if view.spec.EveryCell {
+		id = uint64(a.o.self)
+	}
+	known := a.o.views.rollout(view).done[id]
+	if known != nil && !a.isStale(view, 0, &known.Instances[0]) && !outranksArchived(instance, known) {
+		return "", nil
+	}
+	copied := *instance
+	copied.State, copied.Current, copied.Replaces = schema.EndpointStopped, true, false
+	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
+	copied.Since = max(copied.Since, a.o.views.rollout(view).born)
+	return schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
+		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: a.o.self, Instances: []schema.EndpointInstance{copied}})
+}
+
+// keep archives a local instance that has finished, or whose revision has taken over a replica with volumes.
+func (a *archive) keep(view *workloadView, instance *schema.EndpointInstance, hasVolumes bool) {
+	if !instance.Finished && !(hasVolumes && instance.Current) || a.isStale(view, a.o.self, instance) {
+		return
+	}
+	if key, value := a.entry(view, instance); value != nil {
+		a.o.host.Publish(key, value)
+	}
+}
+
+// writeAhead records durably that a new revision is about to use a replica's volumes, and holds up its start until
+// then. Otherwise the old revision could be restored after a power loss, on data that the new one has converted.
+func (a *archive) writeAhead(view *workloadView, instance *schema.EndpointInstance, l *localInstance) {
+	key, value := a.entry(view, instance)
+	if value == nil {
+		return
+	}
+	l.unrecorded = true
+	a.o.host.Write(key, value, func(err error) {
+		if err != nil {
+			// The old revision has stopped, so waiting for the disk would keep the replica down.
+			a.o.host.Log(controller.LevelWarning, "cannot store the new revision of "+view.key+" before it starts: "+err.Error())
+			a.o.host.Publish(key, value)
+		}
+		l.unrecorded = false
+		if len(a.o.cells.cluster.Live) > 1 {
+			l.notBefore = a.o.host.Now().Add(writeAheadWait)
+		}
+		if a.o.views.all[view.key] == view {
+			a.o.queue.enqueue(view)
+		}
+	})
+}
+
+// archived returns the archived records of a workload, in a deterministic order.
+func (a *archive) archived(view *workloadView) iter.Seq2[wire.CellID, *schema.EndpointInstance] {
+	return func(yield func(wire.CellID, *schema.EndpointInstance) bool) {
+		done := a.o.views.rollout(view).done
+		if view.spec == nil || len(done) == 0 {
+			return
+		}
+		for _, id := range slices.Sorted(maps.Keys(done)) {
+			if !a.isStale(view, 0, &done[id].Instances[0]) && !yield(done[id].Cell, &done[id].Instances[0]) {
+				return
+			}
+		}
+	}
+}
+
+// names reports whether a record or an archived one has a revision, not counting those of an earlier life.
+func (a *archive) names(view *workloadView, digest uint64) bool {
+	for cell, instance := range view.instances() {
+		if instance.Digest == digest && !a.isStale(view, cell, instance) {
+			return true
+		}
+	}
+	for _, instance := range a.archived(view) {
+		if instance.Digest == digest {
+			return true
+		}
+	}
+	return false
+}
+
+// isStale reports whether a record was left by a deleted workload of the same name, and says nothing about the present
+// one. An instance that still runs on a live cell is adopted instead. The cell is 0 for an archived record.
+func (a *archive) isStale(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) bool {
+	if instance.Since >= a.o.views.rollout(view).born {
+		return false
+	}
+	return cell == 0 || instance.Finished || cell != a.o.self && !a.o.cell(cell).Live()
+}
+
+// discardStale removes the local instances that finished in an earlier life of the workload, and then their records.
+func (a *archive) discardStale(view *workloadView) {
+	if a.o.views.rollout(view).born == 0 || !a.o.cells.mode.authoritative {
+		return
+	}
+	for _, r := range view.records {
+		if r.cell != a.o.self {
+			continue
+		}
+		r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool {
+			l := view.localOf(i.Slot, i.Digest)
+			stale := a.isStale(view, r.cell, &i)
+			l.stopping = l.stopping || stale && l.exists()
+			return stale && !l.exists()
+		})
+		a.o.account(r)
+	}
+}
