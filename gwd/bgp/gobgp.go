@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 	"net/netip"
+	"time"
 
-	api "github.com/osrg/gobgp/v3/api"
-	"github.com/osrg/gobgp/v3/pkg/log"
-	"github.com/osrg/gobgp/v3/pkg/server"
-	"google.golang.org/protobuf/proto"
-	"google.golang.org/protobuf/types/known/anypb"
+	"github.com/osrg/gobgp/v4/api"
+	"github.com/osrg/gobgp/v4/pkg/apiutil"
+	packet "github.com/osrg/gobgp/v4/pkg/packet/bgp"
+	"github.com/osrg/gobgp/v4/pkg/server"
 
 	"colloid.net/gwd/policy"
 )
@@ -23,26 +23,26 @@ const (
 )
 
 // start returns a server without neighbors that imports and exports only its own routes.
-func start(ctx context.Context, c policy.BGP, changed func(*api.WatchEventResponse)) (*server.BgpServer, error) {
+func start(ctx context.Context, c policy.BGP, changed func(*apiutil.WatchEventMessage_PeerEvent, time.Time)) (*server.BgpServer, error) {
 	if !c.RouterID.IsValid() {
 		return nil, errors.New("the interface has no IPv4 address; set router_id in gwd.policy")
 	}
-	s := server.NewBgpServer(server.LoggerOption(logger{}))
+	s := server.NewBgpServer(server.LoggerOption(slog.With("protocol", "BGP"), new(slog.LevelVar)))
 	go s.Serve()
 	own := &api.Policy{Name: "own", Statements: []*api.Statement{{
 		Name: "own", Conditions: &api.Conditions{RouteType: api.Conditions_ROUTE_TYPE_LOCAL},
-		Actions: &api.Actions{RouteAction: api.RouteAction_ACCEPT},
+		Actions: &api.Actions{RouteAction: api.RouteAction_ROUTE_ACTION_ACCEPT},
 	}}}
 	filter := func(direction api.PolicyDirection) error {
 		return s.AddPolicyAssignment(ctx, &api.AddPolicyAssignmentRequest{Assignment: &api.PolicyAssignment{
-			Name: "global", Direction: direction, Policies: []*api.Policy{own}, DefaultAction: api.RouteAction_REJECT,
+			Name: "global", Direction: direction, Policies: []*api.Policy{own}, DefaultAction: api.RouteAction_ROUTE_ACTION_REJECT,
 		}})
 	}
 	if err := errors.Join(
 		s.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: c.ASN, RouterId: c.RouterID.String(), ListenPort: -1}}),
 		s.AddPolicy(ctx, &api.AddPolicyRequest{Policy: own}),
-		filter(api.PolicyDirection_IMPORT), filter(api.PolicyDirection_EXPORT),
-		s.WatchEvent(ctx, &api.WatchEventRequest{Peer: &api.WatchEventRequest_Peer{}}, changed),
+		filter(api.PolicyDirection_POLICY_DIRECTION_IMPORT), filter(api.PolicyDirection_POLICY_DIRECTION_EXPORT),
+		s.WatchEvent(ctx, server.WatchEventMessageCallbacks{OnPeerUpdate: changed}, server.WatchPeer()),
 	); err != nil {
 		s.Stop()
 		return nil, fmt.Errorf("start BGP: %w", err)
@@ -57,8 +57,9 @@ func familyOf(a netip.Addr) *api.Family {
 	return &api.Family{Afi: api.Family_AFI_IP, Safi: api.Family_SAFI_UNICAST}
 }
 
-func peerOf(n policy.Neighbor) *api.Peer {
+func peerOf(n policy.Neighbor, port uint32) *api.Peer {
 	return &api.Peer{
+		Transport:   &api.Transport{RemotePort: port},
 		Conf:        &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password},
 		TtlSecurity: &api.TtlSecurity{Enabled: n.TTLSecurity, TtlMin: 255},
 		Timers: &api.Timers{Config: &api.TimersConfig{
@@ -72,30 +73,19 @@ func peerOf(n policy.Neighbor) *api.Peer {
 }
 
 // pathOf returns a host route. gobgp replaces the unspecified next hop with each session's local address.
-func pathOf(a netip.Addr, med uint32) *api.Path {
-	pack := func(m proto.Message) *anypb.Any {
-		packed, _ := anypb.New(m) // its strings are ASCII
-		return packed
-	}
-	prefix := pack(&api.IPAddressPrefix{Prefix: a.String(), PrefixLen: uint32(a.BitLen())})
-	nextHop := pack(&api.NextHopAttribute{NextHop: "0.0.0.0"})
+func pathOf(a netip.Addr, med uint32) []*apiutil.Path {
+	// The constructors fail only for an invalid address.
+	prefix, _ := packet.NewIPAddrPrefix(netip.PrefixFrom(a, a.BitLen()))
+	path := &apiutil.Path{Family: packet.RF_IPv4_UC, Nlri: prefix}
+	var nextHop packet.PathAttributeInterface
 	if a.Is6() {
-		nextHop = pack(&api.MpReachNLRIAttribute{Family: familyOf(a), NextHops: []string{"::"}, Nlris: []*anypb.Any{prefix}})
+		path.Family = packet.RF_IPv6_UC
+		nextHop, _ = packet.NewPathAttributeMpReachNLRI(path.Family, []packet.PathNLRI{{NLRI: prefix}}, netip.IPv6Unspecified())
+	} else {
+		nextHop, _ = packet.NewPathAttributeNextHop(netip.IPv4Unspecified())
 	}
-	return &api.Path{
-		Family: familyOf(a), Nlri: prefix,
-		Pattrs: []*anypb.Any{pack(&api.OriginAttribute{}), nextHop, pack(&api.MultiExitDiscAttribute{Med: med})},
+	path.Attrs = []packet.PathAttributeInterface{
+		packet.NewPathAttributeOrigin(packet.BGP_ORIGIN_ATTR_TYPE_IGP), nextHop, packet.NewPathAttributeMultiExitDisc(med),
 	}
+	return []*apiutil.Path{path}
 }
-
-// logger passes gobgp's messages to slog.
-type logger struct{}
-
-func (logger) Panic(text string, _ log.Fields) { panic("gobgp: " + text) }
-func (logger) Fatal(text string, _ log.Fields) { panic("gobgp: " + text) }
-func (logger) Error(text string, f log.Fields) { slog.Error("BGP: "+text, "details", f) }
-func (logger) Warn(text string, f log.Fields)  { slog.Warn("BGP: "+text, "details", f) }
-func (logger) Info(text string, f log.Fields)  { slog.Info("BGP: "+text, "details", f) }
-func (logger) Debug(string, log.Fields)        {}
-func (logger) SetLevel(log.LogLevel)           {}
-func (logger) GetLevel() log.LogLevel          { return log.InfoLevel }

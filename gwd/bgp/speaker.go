@@ -15,8 +15,10 @@ import (
 	"sync"
 	"time"
 
-	api "github.com/osrg/gobgp/v3/api"
-	"github.com/osrg/gobgp/v3/pkg/server"
+	"github.com/osrg/gobgp/v4/api"
+	"github.com/osrg/gobgp/v4/pkg/apiutil"
+	packet "github.com/osrg/gobgp/v4/pkg/packet/bgp"
+	"github.com/osrg/gobgp/v4/pkg/server"
 
 	"colloid.net/gwd/bfd"
 	"colloid.net/gwd/policy"
@@ -59,6 +61,7 @@ type Speaker struct {
 	running policy.BGP
 	stop    context.CancelFunc
 	bfd     bfd.Server
+	port    uint32 // of the neighbors; 0 means 179
 }
 
 func (s *Speaker) locked(f func()) {
@@ -168,7 +171,7 @@ func (s *Speaker) connect(n policy.Neighbor) (err error) {
 		})
 	}
 	if err == nil {
-		err = running.AddPeer(ctx, &api.AddPeerRequest{Peer: peerOf(n)})
+		err = running.AddPeer(ctx, &api.AddPeerRequest{Peer: peerOf(n, s.port)})
 	}
 	if err != nil {
 		cancel()
@@ -177,20 +180,19 @@ func (s *Speaker) connect(n policy.Neighbor) (err error) {
 	return err
 }
 
-func (s *Speaker) peerChanged(event *api.WatchEventResponse) {
-	state := event.GetPeer().GetPeer().GetState()
-	address, _ := netip.ParseAddr(state.GetNeighborAddress())
+func (s *Speaker) peerChanged(event *apiutil.WatchEventMessage_PeerEvent, _ time.Time) {
+	state := event.Peer.State
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
-	session := s.sessions[address]
+	session := s.sessions[state.NeighborAddress]
 	if session == nil {
 		return
 	}
-	established, opened := state.SessionState == api.PeerState_ESTABLISHED, state.SessionState >= api.PeerState_OPENSENT
+	established, opened := state.SessionState == packet.BGP_FSM_ESTABLISHED, state.SessionState >= packet.BGP_FSM_OPENSENT
 	switch {
 	case established:
 		session.Problem = nil
-	case state.AdminState == api.PeerState_PFX_CT:
+	case state.AdminState == api.PeerState_ADMIN_STATE_PFX_CT:
 		session.Problem = errTooMany
 	case session.Established:
 		session.Problem = errClosed
@@ -203,7 +205,7 @@ func (s *Speaker) peerChanged(event *api.WatchEventResponse) {
 func (s *Speaker) announce(routes Routes) error {
 	for address, med := range s.announced {
 		if _, keep := routes[address]; !keep {
-			if err := s.server.DeletePath(context.Background(), &api.DeletePathRequest{Path: pathOf(address, med)}); err != nil {
+			if err := s.server.DeletePath(apiutil.DeletePathRequest{Paths: pathOf(address, med)}); err != nil {
 				return fmt.Errorf("withdraw %s: %w", address, err)
 			}
 			s.locked(func() { delete(s.announced, address) })
@@ -211,7 +213,7 @@ func (s *Speaker) announce(routes Routes) error {
 	}
 	for address, med := range routes {
 		if old, ok := s.announced[address]; !ok || old != med {
-			if _, err := s.server.AddPath(context.Background(), &api.AddPathRequest{Path: pathOf(address, med)}); err != nil {
+			if _, err := s.server.AddPath(apiutil.AddPathRequest{Paths: pathOf(address, med)}); err != nil {
 				return fmt.Errorf("announce %s: %w", address, err)
 			}
 			s.locked(func() { s.announced[address] = med })
