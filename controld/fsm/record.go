@@ -133,7 +133,7 @@ func describe(s *trust.Statement) ledger.Entry {
 	case kind+"." == trust.PrefixOperator:
 		var o trust.Operator
 		_ = json.Unmarshal(s.Value, &o) // the root signed it
-		rights := strings.Join(slices.Concat([]string{o.Role}, o.Prefixes, o.Hosts), " ")
+		rights := strings.Join(slices.Concat([]string{o.Role}, o.Prefixes, o.Grants()), " ")
 		return ledger.Entry{Action: "certify", Subject: name, Detail: fmt.Sprintf("key %.20s, role %s", o.Key, rights)}
 	case s.Subject == trust.SubjectFreeze && len(s.Value) == 0:
 		return ledger.Entry{Action: "unfreeze"}

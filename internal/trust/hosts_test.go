@@ -7,7 +7,7 @@ import (
 )
 
 func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {
-	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Hosts: []string{"shop.test"}}
+	o := Operator{Role: RoleDeploy, Prefixes: []string{"shop-"}, Ports: []uint16{80}, Hosts: []string{"shop.test"}}
 	for host, allowed := range map[string]bool{"shop.test": true, "web.test": false} {
 		value, err := workload.Encode(&workload.Spec{
 			Runtime: workload.RuntimeOCI, Image: "registry.example/a", Ports: []workload.Port{{Host: 80, Container: 80, Protocol: workload.TCP}},

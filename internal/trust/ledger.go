@@ -2,11 +2,13 @@ package trust
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strings"
 
@@ -22,12 +24,14 @@ const (
 
 // Operator is an entry of the roster.
 type Operator struct {
-	Name     string   `json:"name"`
-	Key      Key      `json:"key"`
-	Role     string   `json:"role"`
-	Prefixes []string `json:"prefixes,omitempty"`
-	Hosts    []string `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route
-	Address  string   `json:"address,omitempty"` // of a control plane member
+	Name     string       `json:"name"`
+	Key      Key          `json:"key"`
+	Role     string       `json:"role"`
+	Prefixes []string     `json:"prefixes,omitempty"`
+	Hosts    []string     `json:"hosts,omitempty"`   // ingress hosts that a deploy key may route
+	Ports    []uint16     `json:"ports,omitempty"`   // host ports that a deploy key may publish
+	VIPs     []netip.Addr `json:"vips,omitempty"`    // virtual IP addresses that it may use
+	Address  string       `json:"address,omitempty"` // of a control plane member
 }
 
 func (o Operator) covers(name string) bool {
@@ -51,15 +55,80 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 	if err != nil {
 		return nil // a deletion, or a spec that no cell runs
 	}
+	return cmp.Or(o.mayName(spec), o.mayExpose(spec))
+}
+
+// owns reports whether a network or a project belongs to the operator. The prefix "shop-" covers the name "shop".
+func (o Operator) owns(name string) bool {
+	return name != workload.DefaultNetwork && o.covers(name+"-")
+}
+
+// mayName checks every name that a deploy key's spec claims.
+func (o Operator) mayName(spec *workload.Spec) error {
+	refuse := func(what, name string) error {
+		return fmt.Errorf("operator %s may not use the %s %s: its names must begin with %s", o.Name, what, name,
+			strings.Join(o.Prefixes, " or "))
+	}
+	for _, network := range spec.Networks {
+		if network != workload.DefaultNetwork && !o.owns(network) {
+			return refuse("network", network)
+		}
+	}
+	for _, alias := range spec.Aliases {
+		networks := spec.JoinedNetworks()
+		if alias.Network != "" {
+			networks = []string{alias.Network}
+		}
+		// In the operator's own networks, any alias is harmless. Elsewhere, one with a dot could be an Internet name.
+		shared := slices.ContainsFunc(networks, func(network string) bool { return !o.owns(network) })
+		if shared && (!o.covers(alias.Name) || strings.Contains(alias.Name, ".")) {
+			return refuse("alias", alias.Name)
+		}
+	}
+	for _, directory := range spec.HostDirectories() {
+		if !o.covers(directory) {
+			return refuse("host directory", directory)
+		}
+	}
+	if spec.Group != "" && !o.covers(spec.Group) {
+		return refuse("volumes of group", spec.Group)
+	}
+	if spec.Project != "" && !o.owns(spec.Project) {
+		return refuse("project", spec.Project)
+	}
+	return nil
+}
+
+// mayExpose checks the hosts, ports and addresses that a deploy key's spec claims. The roster lists them.
+func (o Operator) mayExpose(spec *workload.Spec) error {
 	for _, route := range spec.Ingress {
 		if !slices.Contains(o.Hosts, route.Host) {
 			return fmt.Errorf("operator %s may not route the host %s: allow it with `colloid trust add --host`", o.Name, route.Host)
 		}
 	}
-	if spec.Group != "" && !o.covers(spec.Group) {
-		return fmt.Errorf("operator %s may not use the volumes of group %s", o.Name, spec.Group)
+	for _, port := range spec.Ports {
+		if port.Host != 0 && !slices.Contains(o.Ports, port.Host) {
+			return fmt.Errorf("operator %s may not publish port %d: allow it with `colloid trust add --port`", o.Name, port.Host)
+		}
+	}
+	for _, vip := range spec.VIPs {
+		if address := netip.AddrFrom16(vip.Address).Unmap(); !slices.Contains(o.VIPs, address) {
+			return fmt.Errorf("operator %s may not use the address %v: allow it with `colloid trust add --vip`", o.Name, address)
+		}
 	}
 	return nil
+}
+
+// Grants lists the hosts, ports and addresses that a deploy key may claim.
+func (o Operator) Grants() []string {
+	grants := slices.Clone(o.Hosts)
+	for _, port := range o.Ports {
+		grants = append(grants, fmt.Sprint(":", port))
+	}
+	for _, address := range o.VIPs {
+		grants = append(grants, address.String())
+	}
+	return grants
 }
 
 // historyMax bounds Ledger.History per workload. It exceeds the revisions that "colloid rollout undo" offers.

@@ -237,9 +237,9 @@ func trustShowCommand(a *client.App) *cobra.Command {
 }
 
 func printRoster(a *client.App, operators []trust.Operator) error {
-	t := output.NewTable(a.Output, "OPERATOR", "ROLE", "PREFIXES", "HOSTS", "KEY")
+	t := output.NewTable(a.Output, "OPERATOR", "ROLE", "PREFIXES", "MAY CLAIM", "KEY")
 	for _, o := range operators {
-		t.Row(o.Name, o.Role, output.OrDash(strings.Join(o.Prefixes, ",")), output.OrDash(strings.Join(o.Hosts, ",")), o.Key.String())
+		t.Row(o.Name, o.Role, output.OrDash(strings.Join(o.Prefixes, ",")), output.OrDash(strings.Join(o.Grants(), ",")), o.Key.String())
 	}
 	return t.Flush()
 }

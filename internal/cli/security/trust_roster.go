@@ -3,7 +3,9 @@ package security
 import (
 	"cmp"
 	"crypto/ed25519"
+	"net/netip"
 	"slices"
+	"strconv"
 	"time"
 
 	"colloid.net/internal/canonjson"
@@ -127,7 +129,7 @@ func (e *rosterEdit) add(o trust.Operator) error {
 	switch {
 	case !workload.ValidName(o.Name):
 		return errOperatorName(o.Name)
-	case !(o.Role == trust.RoleAdmin && len(o.Prefixes)+len(o.Hosts) == 0 || o.Role == trust.RoleDeploy && len(o.Prefixes) > 0):
+	case !(o.Role == trust.RoleAdmin && len(o.Prefixes)+len(o.Grants()) == 0 || o.Role == trust.RoleDeploy && len(o.Prefixes) > 0):
 		return exit.Errorf(exit.Usage, "use either --role admin, or --role deploy with --prefix")
 	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
 		return exit.Errorf(exit.Usage, "invalid --prefix: use the beginning of a workload name, such as shop-")
@@ -214,8 +216,27 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 	return command
 }
 
+func parseGrants(ports, vips []string) (numbers []uint16, addresses []netip.Addr, err error) {
+	for _, text := range ports {
+		number, err := strconv.ParseUint(text, 10, 16)
+		if err != nil || number == 0 {
+			return nil, nil, exit.Errorf(exit.Usage, "invalid --port %.20q: want a number from 1 to 65535", text)
+		}
+		numbers = append(numbers, uint16(number))
+	}
+	for _, text := range vips {
+		address, err := netip.ParseAddr(text)
+		if err != nil || address.Zone() != "" {
+			return nil, nil, exit.Errorf(exit.Usage, "invalid --vip %.60q: want an IP address", text)
+		}
+		addresses = append(addresses, address.Unmap())
+	}
+	return numbers, addresses, nil
+}
+
 func rosterCommands(a *client.App) []*cobra.Command {
 	var o trust.Operator
+	var ports, vips []string
 	add := withRoster(a, &cobra.Command{
 		Use: "add NAME KEY", Short: "Add an operator, or replace an operator's key or role",
 		Long:    `KEY is the public key that "colloid operator show" prints for that operator.`,
@@ -226,11 +247,16 @@ func rosterCommands(a *client.App) []*cobra.Command {
 			return err
 		}
 		o.Name = arguments[0]
+		if o.Ports, o.VIPs, err = parseGrants(ports, vips); err != nil {
+			return err
+		}
 		return e.add(o)
 	})
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
-	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the workload names that a deploy key may change")
+	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
+	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
+	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 	remove := withRoster(a, &cobra.Command{
 		Use: "remove NAME", Short: "Remove an operator",
 		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed

@@ -1,0 +1,45 @@
+package trust
+
+import (
+	"net/netip"
+	"testing"
+
+	"colloid.net/workload"
+)
+
+func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
+	granted, other := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
+	ci := Operator{Name: "ci", Role: RoleDeploy, Prefixes: []string{"ci-"}, Ports: []uint16{8080}, VIPs: []netip.Addr{granted}}
+	alias := func(name string) []workload.Alias { return []workload.Alias{{Name: name}} }
+	vip := func(a netip.Addr) workload.Spec {
+		return workload.Spec{VIPs: []workload.VIP{{Address: a.As16(), Port: 80, Target: 80}}}
+	}
+	directory := []workload.Volume{{Name: "media", MountPath: "/m", Backing: workload.BackingHost}}
+	for name, test := range map[string]struct {
+		spec    workload.Spec
+		allowed bool
+	}{
+		"another's alias":              {workload.Spec{Aliases: alias("db")}, false},
+		"an Internet name":             {workload.Spec{Aliases: alias("ci-x.example.com")}, false},
+		"its own alias":                {workload.Spec{Aliases: alias("ci-db")}, true},
+		"any alias in its network":     {workload.Spec{Networks: []string{"ci"}, Aliases: alias("db")}, true},
+		"an alias in a shared network": {workload.Spec{Networks: []string{"ci", "default"}, Aliases: alias("db")}, false},
+		"another's network":            {workload.Spec{Networks: []string{"shop"}}, false},
+		"another's project":            {workload.Spec{Project: "shop"}, false},
+		"a host directory":             {workload.Spec{Stateful: true, Volumes: directory}, false},
+		"a port":                       {workload.Spec{Ports: []workload.Port{{Host: 443, Container: 80}}}, false},
+		"a granted port":               {workload.Spec{Ports: []workload.Port{{Host: 8080, Container: 80}}}, true},
+		"an address":                   {vip(other), false},
+		"a granted address":            {vip(granted), true},
+	} {
+		test.spec.Runtime, test.spec.Image, test.spec.Replicas = workload.RuntimeOCI, "example.com/app:1", 1
+		value, err := workload.Encode(&test.spec)
+		if err != nil {
+			t.Errorf("%s: %v", name, err)
+			continue
+		}
+		if err := ci.maySign(&Statement{Subject: "spread.ci-app", Value: value}, false); (err == nil) != test.allowed {
+			t.Errorf("%s: got %v, want allowed %t", name, err, test.allowed)
+		}
+	}
+}
