@@ -360,3 +360,26 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 	n.check(n.Cells[slices.Index(ids, tunnel.Relay)].Kill())
 	n.recovers("the relay died", boxes[5], service[0])
 }
+
+// A member that has removed its own rules still cannot reach a network in which it runs nothing.
+func TestReceiverEnforcesNetworks(t *testing.T) {
+	testtier.Full(t)
+	t.Parallel()
+	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
+	n.deploy(n.idle("stateful db", 1, "network shop"), n.idle("stateful open", 1, "network blog"),
+		n.idle("spread blog", 0, "network blog"))
+	db, blog := n.enter("stateful.db", 1), n.enter("spread.blog", 0)
+	open := n.enter("stateful.open", 1)
+	n.service(blog.cell, "db", 1)
+	n.service(blog.cell, "open", 1)
+	private, shared := n.resolve(db, "0.db.colloid"), n.resolve(open, "0.open.colloid")
+	n.reaches(db.do, private...)
+	_, err := blog.cell.SignalProgram("bpfd", unix.SIGSTOP)
+	n.check(err)
+	defer blog.cell.SignalProgram("bpfd", unix.SIGCONT)
+	n.shell(blog.cell.Do, "nft flush chain inet colloid-cluster isolation")
+	for _, from := range []netns{blog.do, blog.cell.Do} {
+		n.reaches(from, shared...)
+		n.cannotReach(from, private...)
+	}
+}

@@ -1,8 +1,8 @@
 // Package firewall holds the nftables rules of the cluster network: the UDP port that WireGuard shares with meshd,
 // service addresses, and isolation between networks. It needs CAP_NET_ADMIN and trusts its input.
 //
-// The client's cell both picks the backend and decides whether the connection is allowed. It knows a new container
-// before any other cell does, so a container's first connection does not wait for gossip.
+// The client's cell picks the backend. Both cells check that the connection is allowed, so a compromised one cannot
+// reach the networks in which it runs nothing.
 package firewall
 
 import (
@@ -20,6 +20,7 @@ import (
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/nft"
 	"colloid.net/ipc/clusternet"
+	"colloid.net/workload"
 )
 
 const tableName = "colloid-cluster"
@@ -291,10 +292,10 @@ func (f family) isolate() {
 	// Without its route, a packet for a peer would leave in plaintext.
 	f.Rule(f.postrouting, nft.Not(toTunnel), nft.Not(nft.Output("lo")), destination, remote, nft.Drop)
 
-	f.Rule(f.forward, fromTunnel, nft.Not(toTunnel), nft.To(local), nft.Accept)
 	f.Rule(f.forward, fromTunnel, nft.Not(nft.To(local)), nft.Drop)
 	f.Rule(f.forward, nft.Not(toTunnel), nft.Not(nft.To(local)), nft.Accept) // not cluster traffic
 	// Published ports and VIPs are open to every network.
+	f.acceptOpenPorts()
 	f.Rule(f.forward, nft.Translated, f.originalDestination(), nft.Not(nft.Within(f.prefix(f.Range.Services()))),
 		nft.Accept)
 
@@ -309,10 +310,48 @@ func (f family) isolate() {
 		if joined[name] {
 			member := f.in("network_"+name, members[name])
 			f.Rule(f.forward, source, member, destination, member, nft.Accept)
+			f.Rule(f.forward, fromTunnel, source, f.in("hosts_"+name, f.hostsIn(name, members[name])), destination, member, nft.Accept)
 		}
 	}
 	// Dropping rather than rejecting lets TCP retry while a new container is not listed yet.
 	f.Rule(f.forward, nft.Family(f.ipv6), nft.Drop)
+}
+
+// hostsIn returns the addresses of the other hosts that belong to a network: those that run one of its instances, whose
+// address they could use anyway. Every host belongs to the default network.
+func (f family) hostsIn(network string, instances []uint32) (hosts []uint32) {
+	present := map[uint32]bool{}
+	for _, instance := range instances {
+		present[clusternet.SubnetOf(instance)] = true
+	}
+	for _, p := range f.Peers {
+		if present[p.Subnet] || network == workload.DefaultNetwork {
+			hosts = append(hosts, clusternet.Gateway(p.Subnet))
+		}
+	}
+	return hosts
+}
+
+// acceptOpenPorts lets edges, gateways and other hosts reach the ports that local instances offer to the outside.
+func (f family) acceptOpenPorts() {
+	byPort := map[uint32][]uint32{} // local instances by protocol<<16 | port
+	for _, s := range f.Services {
+		for _, port := range s.OpenPorts {
+			key := unix.IPPROTO_TCP<<16 | port.Number
+			if port.Udp {
+				key = unix.IPPROTO_UDP<<16 | port.Number
+			}
+			for _, instance := range s.Instances {
+				if clusternet.SubnetOf(instance) == f.Subnet && !slices.Contains(byPort[key], instance) {
+					byPort[key] = append(byPort[key], instance)
+				}
+			}
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(byPort)) {
+		port := slices.Concat(nft.Meta(expr.MetaKeyL4PROTO), nft.Equal(byte(key>>16)), nft.ToPort(uint16(key)))
+		f.Rule(f.forward, fromTunnel, port, nft.Destination(f.ipv6), f.in(fmt.Sprintf("open_%x", key), byPort[key]), nft.Accept)
+	}
 }
 
 func (f family) originalDestination() nft.Expr {

@@ -344,9 +344,10 @@ type Service struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Address       uint32                 `protobuf:"fixed32,1,opt,name=address,proto3" json:"address,omitempty"`
 	Networks      []string               `protobuf:"bytes,2,rep,name=networks,proto3" json:"networks,omitempty"`
-	Instances     []uint32               `protobuf:"fixed32,3,rep,packed,name=instances,proto3" json:"instances,omitempty"`         // keep their connections
-	Backends      []uint32               `protobuf:"fixed32,4,rep,packed,name=backends,proto3" json:"backends,omitempty"`           // the instances that get new connections
-	HostPorts     []*Port                `protobuf:"bytes,5,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"` // of a process or module that runs on this host
+	Instances     []uint32               `protobuf:"fixed32,3,rep,packed,name=instances,proto3" json:"instances,omitempty"`          // keep their connections
+	Backends      []uint32               `protobuf:"fixed32,4,rep,packed,name=backends,proto3" json:"backends,omitempty"`            // the instances that get new connections
+	HostPorts     []*Port                `protobuf:"bytes,5,rep,name=host_ports,json=hostPorts,proto3" json:"host_ports,omitempty"`  // of a process or module that runs on this host
+	OpenPorts     []*Port                `protobuf:"bytes,10,rep,name=open_ports,json=openPorts,proto3" json:"open_ports,omitempty"` // that every member may reach: published, or the target of a route or VIP
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -412,6 +413,13 @@ func (x *Service) GetBackends() []uint32 {
 func (x *Service) GetHostPorts() []*Port {
 	if x != nil {
 		return x.HostPorts
+	}
+	return nil
+}
+
+func (x *Service) GetOpenPorts() []*Port {
+	if x != nil {
+		return x.OpenPorts
 	}
 	return nil
 }
@@ -1291,14 +1299,17 @@ const file_bpf_proto_rawDesc = "" +
 	"\x03via\x18\x05 \x01(\aR\x03via\x12\x10\n" +
 	"\x03mtu\x18\x06 \x01(\rR\x03mtu\x12\x14\n" +
 	"\x05relay\x18\a \x01(\bR\x05relay\x12\x12\n" +
-	"\x04ipv6\x18\b \x01(\bR\x04ipv6\"\xab\x01\n" +
+	"\x04ipv6\x18\b \x01(\bR\x04ipv6\"\xdd\x01\n" +
 	"\aService\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\aR\aaddress\x12\x1a\n" +
 	"\bnetworks\x18\x02 \x03(\tR\bnetworks\x12\x1c\n" +
 	"\tinstances\x18\x03 \x03(\aR\tinstances\x12\x1a\n" +
 	"\bbackends\x18\x04 \x03(\aR\bbackends\x120\n" +
 	"\n" +
-	"host_ports\x18\x05 \x03(\v2\x11.colloid.bpf.PortR\thostPorts\"0\n" +
+	"host_ports\x18\x05 \x03(\v2\x11.colloid.bpf.PortR\thostPorts\x120\n" +
+	"\n" +
+	"open_ports\x18\n" +
+	" \x03(\v2\x11.colloid.bpf.PortR\topenPorts\"0\n" +
 	"\x04Port\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x10\n" +
 	"\x03udp\x18\x02 \x01(\bR\x03udp\"\xf3\x01\n" +
@@ -1413,20 +1424,21 @@ var file_bpf_proto_depIdxs = []int32{
 	4,  // 2: colloid.bpf.Network.services:type_name -> colloid.bpf.Service
 	11, // 3: colloid.bpf.Network.vips:type_name -> colloid.bpf.VIP
 	5,  // 4: colloid.bpf.Service.host_ports:type_name -> colloid.bpf.Port
-	7,  // 5: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
-	9,  // 6: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
-	14, // 7: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
-	12, // 8: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
-	8,  // 9: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
-	10, // 10: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
-	13, // 11: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
-	16, // 12: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
-	15, // 13: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	5,  // 5: colloid.bpf.Service.open_ports:type_name -> colloid.bpf.Port
+	7,  // 6: colloid.bpf.Event.host:type_name -> colloid.bpf.Host
+	9,  // 7: colloid.bpf.Event.traffic:type_name -> colloid.bpf.Traffic
+	14, // 8: colloid.bpf.Event.port:type_name -> colloid.bpf.PortTraffic
+	12, // 9: colloid.bpf.Event.balancer:type_name -> colloid.bpf.Balancer
+	8,  // 10: colloid.bpf.Host.alarms:type_name -> colloid.bpf.Alarm
+	10, // 11: colloid.bpf.Traffic.peers:type_name -> colloid.bpf.PeerTraffic
+	13, // 12: colloid.bpf.Balancer.vips:type_name -> colloid.bpf.VIPState
+	16, // 13: colloid.bpf.VIPState.drops:type_name -> colloid.bpf.VIPState.DropsEntry
+	15, // 14: colloid.bpf.PortTraffic.cells:type_name -> colloid.bpf.CellTraffic
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_bpf_proto_init() }

@@ -240,7 +240,27 @@ func (s *service) message(ownSubnet uint32) *bpfpb.Service {
 			}
 		}
 	}
+	if slices.ContainsFunc(m.Instances, func(a uint32) bool { return clusternet.SubnetOf(a) == ownSubnet }) {
+		m.OpenPorts = openPorts(s.spec)
+	}
 	return m
+}
+
+// openPorts returns the ports of a workload's instances that traffic from outside its networks is meant to reach.
+func openPorts(spec *workload.Spec) (ports []*bpfpb.Port) {
+	add := func(number uint16, protocol workload.Protocol) {
+		ports = append(ports, &bpfpb.Port{Number: uint32(number), Udp: protocol == workload.UDP})
+	}
+	for _, port := range spec.Ports {
+		add(port.Container, port.Protocol)
+	}
+	for _, route := range spec.Ingress {
+		add(route.Port, workload.TCP)
+	}
+	for _, vip := range spec.VIPs {
+		add(spec.TargetOf(vip), vip.Protocol)
+	}
+	return ports
 }
 
 func (c *Controller) addresses(address uint32, ipv6 bool) []netip.Addr {
