@@ -117,7 +117,13 @@ func (d *Daemon) load() (err error) {
 		return err
 	}
 	context.AfterFunc(d.ctx, func() { holders.Close() })
-	go accept(holders, func(conn net.Conn) { go d.serveMountd(holder.Conn{UnixConn: conn.(*net.UnixConn)}) })
+	go accept(holders, func(conn net.Conn) {
+		if unixsock.FromRootOrSelf(conn.(*net.UnixConn)) {
+			go d.serveMountd(holder.Conn{UnixConn: conn.(*net.UnixConn)})
+		} else {
+			conn.Close()
+		}
+	})
 	return nil
 }
 

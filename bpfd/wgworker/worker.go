@@ -20,6 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun"
+
+	"colloid.net/ipc/unixsock"
 )
 
 // Argument is the first argument of a worker process.
@@ -107,7 +109,11 @@ func run() error {
 				failed <- err
 				return
 			}
-			go wg.IpcHandle(conn)
+			if unixsock.FromRootOrSelf(conn.(*net.UnixConn)) {
+				go wg.IpcHandle(conn)
+			} else {
+				conn.Close()
+			}
 		}
 	}()
 	select {
@@ -119,7 +125,7 @@ func run() error {
 }
 
 // systemCalls are those of the Go runtime and of I/O on open descriptors.
-const systemCalls = `accept4 brk clock_gettime clock_nanosleep clone clone3 close epoll_ctl epoll_pwait exit exit_group
+const systemCalls = `accept4 geteuid getsockopt brk clock_gettime clock_nanosleep clone clone3 close epoll_ctl epoll_pwait exit exit_group
 	fcntl futex getpid getrandom getsockname gettid gettimeofday madvise mmap mprotect munmap nanosleep pread64 read
 	recvmmsg recvmsg restart_syscall rseq rt_sigaction rt_sigprocmask rt_sigreturn sched_getaffinity sched_yield
 	sendmmsg sendmsg set_robust_list sigaltstack tgkill write writev`

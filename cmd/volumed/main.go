@@ -3,6 +3,7 @@ package main
 
 import (
 	"context"
+	"log/slog"
 	"runtime/debug"
 
 	"colloid.net/ipc/helper"
@@ -12,6 +13,11 @@ import (
 func main() {
 	debug.SetGCPercent(50) // most of the heap is the long-lived list of files
 	helper.Main("volumed", nil, volumed.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+		if confined, err := volumed.Confine(p.Directory, p.Policy.Path); err != nil {
+			return err
+		} else if !confined {
+			slog.Warn("Landlock is not available, so only the service manager confines volumed")
+		}
 		d, err := volumed.Open(p)
 		if err != nil {
 			return err

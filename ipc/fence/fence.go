@@ -18,6 +18,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/unixsock"
 )
 
 // Special values of Order.Lease.
@@ -123,7 +125,11 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 			if err != nil {
 				return false
 			}
-			go serve(Conn{os.NewFile(uintptr(conn), "fence")})
+			if file := os.NewFile(uintptr(conn), "fence"); unixsock.FromRootOrSelf(file) {
+				go serve(Conn{file})
+			} else {
+				file.Close()
+			}
 		}
 	}
 	go func() { _ = raw.Read(accept) }() // Read returns when the listener is closed

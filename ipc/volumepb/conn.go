@@ -5,11 +5,14 @@ package volumepb
 
 import (
 	"bufio"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"slices"
 
 	"google.golang.org/protobuf/encoding/protodelim"
+	"google.golang.org/protobuf/encoding/protowire"
 	"google.golang.org/protobuf/proto"
 )
 
@@ -38,11 +41,55 @@ func (c *Conn) Send(m proto.Message) error {
 
 // Receive reads one message. The end of the stream is io.ErrUnexpectedEOF.
 func (c *Conn) Receive(m proto.Message) error {
-	err := protodelim.UnmarshalOptions{MaxSize: MessageMax}.UnmarshalFrom(c.r, m)
+	err := ReadDelimited(c.r, MessageMax, m)
 	if err == io.EOF {
 		return io.ErrUnexpectedEOF
 	}
 	return err
+}
+
+// fieldsMax limits the top-level fields of a message, because each element of a repeated field takes about 50 times its
+// smallest encoding in memory. It exceeds the attributes of one file and the snapshots of one group.
+const fieldsMax = 65536
+
+// ReadDelimited reads a length-prefixed message of at most limit bytes from an untrusted source. Its memory grows with
+// the bytes that arrive, not with the length claimed. It returns io.EOF only if r ends before the message begins.
+func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
+	size, err := binary.ReadUvarint(r)
+	if err != nil {
+		return err
+	}
+	if size > limit {
+		return fmt.Errorf("a message has %d bytes, want at most %d", size, limit)
+	}
+	raw, err := r.Peek(int(size))
+	if err == nil {
+		defer r.Discard(len(raw)) // cannot fail after Peek
+	} else if err == bufio.ErrBufferFull {
+		raw, err = io.ReadAll(io.LimitReader(r, int64(size)))
+	}
+	if err != nil && err != io.EOF {
+		return err
+	}
+	if uint64(len(raw)) < size {
+		return io.ErrUnexpectedEOF
+	}
+	if CountFields(raw) > fieldsMax {
+		return errors.New("a message has too many fields")
+	}
+	return proto.Unmarshal(raw, m)
+}
+
+// CountFields returns the number of top-level fields of an encoded message, up to the first malformed one.
+func CountFields(message []byte) (count int) {
+	for ; len(message) > 0; count++ {
+		_, _, size := protowire.ConsumeField(message)
+		if size < 0 {
+			break
+		}
+		message = message[size:]
+	}
+	return count
 }
 
 // Write sends p as the data of replies.

@@ -99,6 +99,9 @@ func dial(directory string) (*net.UnixConn, error) {
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
 		return nil, fmt.Errorf("cannot connect to the container's monitor process: %w", err)
 	}
+	if err := unixsock.ProvePrivilege(fd, parent, FileControl); err != nil {
+		return nil, err
+	}
 	conn, err := net.FileConn(file)
 	if err != nil {
 		return nil, err
@@ -178,7 +181,7 @@ func (r *request) refuse(err error) {
 	r.conn.Close()
 }
 
-// accept serves the control socket. Only root on the host can connect, because the socket is outside the sandbox.
+// accept serves the control socket. The socket is outside the sandbox, and only root on the host is served.
 func (p *monitor) accept(requests chan<- *request) {
 	file := os.NewFile(descriptorControl, FileControl)
 	listener, err := net.FileListener(file)
@@ -208,6 +211,9 @@ func (p *monitor) accept(requests chan<- *request) {
 }
 
 func receive(conn *net.UnixConn) (*request, error) {
+	if err := unixsock.CheckPrivilege(conn); err != nil {
+		return nil, err
+	}
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	buffer, control := make([]byte, requestMax), make([]byte, unix.CmsgSpace(4*4))
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(buffer, control)

@@ -48,7 +48,7 @@ func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.F
 		return nil, nil, err
 	}
 	h.files = append(h.files, statusWrite)
-	control, err := listen(directory)
+	control, err := listen(directory, c.UIDBase)
 	if err != nil {
 		status.Close()
 		return nil, nil, err
@@ -114,8 +114,8 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 }
 
 // listen binds the control socket. The path is reached through a descriptor: it may be longer than an
-// address of a Unix socket.
-func listen(directory string) (*os.File, error) {
+// address of a Unix socket. owner is the monitor's user on the host; see unixsock.ProvePrivilege.
+func listen(directory string, owner uint32) (*os.File, error) {
 	parent, err := unix.Open(directory, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open %s: %w", directory, err)
@@ -129,6 +129,9 @@ func listen(directory string) (*os.File, error) {
 	name := filepath.Join("/proc/self/fd", fmt.Sprint(parent), FileControl)
 	if err = unix.Bind(fd, &unix.SockaddrUnix{Name: name}); err == nil {
 		err = unix.Fchmodat(parent, FileControl, 0o600, 0)
+	}
+	if err == nil {
+		err = unix.Fchownat(parent, FileControl, int(owner), -1, unix.AT_SYMLINK_NOFOLLOW)
 	}
 	if err == nil {
 		err = unix.Listen(fd, 16)

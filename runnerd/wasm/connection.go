@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/ipc/invoke"
+	"colloid.net/ipc/unixsock"
 )
 
 // task is an invocation and where its result goes.
@@ -41,6 +42,10 @@ func (c *connection) accept(file *os.File, hello invoke.Hello) {
 			socket, err := listener.Accept()
 			if err != nil {
 				return
+			}
+			if unixsock.CheckPrivilege(socket.(*net.UnixConn)) != nil {
+				socket.Close()
+				continue
 			}
 			passed, err := socket.(*net.UnixConn).File()
 			socket.Close()

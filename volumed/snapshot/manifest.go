@@ -17,7 +17,6 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
-	"google.golang.org/protobuf/encoding/protodelim"
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/ipc/volumepb"
@@ -31,6 +30,10 @@ const (
 	depthMax    = 255
 	filesMax    = 10_000_000
 	fileSizeMax = 1 << 50
+	// A manifest may be expansionSlack bytes plus expansionMax times the size of its distinct chunks. A peer therefore
+	// has to send about as much as it makes this cell hold in memory.
+	expansionSlack = 16 << 20
+	expansionMax   = 4
 	// LineageMax is the number of owners that a header remembers. Older snapshots count as branches.
 	LineageMax = 256
 )
@@ -45,6 +48,9 @@ type Snapshot struct {
 // ParseHeader decodes and validates a header.
 func ParseHeader(raw []byte) (*Snapshot, error) {
 	s := &Snapshot{Header: &volumepb.Header{}, ID: cas.Sum(raw), Raw: raw}
+	if volumepb.CountFields(raw) > 2*LineageMax { // decoding a repeated field takes many times its size
+		return nil, errors.New("invalid snapshot header")
+	}
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, s.Header); err != nil {
 		return nil, fmt.Errorf("invalid snapshot header: %w", err)
 	}
@@ -169,10 +175,13 @@ func (r *extentReader) Read(p []byte) (n int, err error) {
 
 // Walk calls visit for each validated entry of the manifest and stops at the first error.
 func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) error {
+	if err := checkExpansion(s.Manifest); err != nil {
+		return err
+	}
 	r := bufio.NewReader(&extentReader{store: store, extents: s.Manifest})
 	for range filesMax + 1 {
 		e := &volumepb.Entry{}
-		if err := (protodelim.UnmarshalOptions{MaxSize: entryMax}).UnmarshalFrom(r, e); err == io.EOF {
+		if err := volumepb.ReadDelimited(r, entryMax, e); err == io.EOF {
 			return nil
 		} else if err != nil {
 			return fmt.Errorf("read the file list: %w", err)
@@ -185,6 +194,22 @@ func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) err
 		}
 	}
 	return errTooManyFiles
+}
+
+// checkExpansion rejects a manifest that consists mostly of holes or repeated chunks. Every prefix must pass, because a
+// reader finds out only later whether the remaining chunks exist.
+func checkExpansion(manifest Extents) error {
+	seen, distinct := map[cas.Hash]bool{}, int64(0)
+	for e := range manifest.all {
+		if !e.hole() && !seen[e.hash] {
+			seen[e.hash] = true
+			distinct += e.length
+		}
+		if e.offset+e.length > expansionSlack+expansionMax*distinct {
+			return errors.New("the file list repeats itself too often")
+		}
+	}
+	return nil
 }
 
 var errTooManyFiles = fmt.Errorf("more than %d files", filesMax)

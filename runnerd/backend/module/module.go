@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/ipc/unixsock"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
@@ -95,7 +96,11 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := b.places(j, settings); err != nil {
 		return nil, err
 	}
-	listener, err := listenWorker(j.Config.Directory)
+	owner := -1
+	if backend.CanSwitchUser() {
+		owner = int(jobUser(j))
+	}
+	listener, err := listenWorker(j.Config.Directory, owner)
 	if err != nil {
 		return nil, err
 	}
@@ -189,13 +194,18 @@ func wasmUser(id backend.InstanceID) uint32 {
 	return wasmUserFirst + uint32(hash>>(64-wasmUserBits))
 }
 
+// jobUser returns the host UID of a job's worker, if runnerd can switch users.
+func jobUser(j *backend.Job) uint32 {
+	if j.VolumeRoot == "" {
+		return wasmUser(j.ID)
+	}
+	sum := sha256.Sum256([]byte(j.VolumeRoot)) // modules that share volumes share a user
+	return wasmUser(backend.InstanceID{KeyHash: binary.BigEndian.Uint64(sum[:])})
+}
+
 // places creates the worker's directories and, as root, its sandbox.
 func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
-	uid, confined := wasmUser(j.ID), backend.CanSwitchUser()
-	if j.VolumeRoot != "" { // modules that share volumes share a user
-		sum := sha256.Sum256([]byte(j.VolumeRoot))
-		uid = wasmUser(backend.InstanceID{KeyHash: binary.BigEndian.Uint64(sum[:])})
-	}
+	uid, confined := jobUser(j), backend.CanSwitchUser()
 	key, err := b.cacheKey(j)
 	if err != nil {
 		return err
@@ -299,8 +309,8 @@ func workerSocket() (*os.File, error) {
 }
 
 // listenWorker creates the worker's listening socket, which only runnerd can connect to. The worker inherits it, so it
-// survives a runnerd restart.
-func listenWorker(directory string) (*os.File, error) {
+// survives a runnerd restart. owner is the worker's user, or -1 for runnerd's; see unixsock.ProvePrivilege.
+func listenWorker(directory string, owner int) (*os.File, error) {
 	address, parent, err := workerAddress(directory)
 	if err != nil {
 		return nil, err
@@ -312,9 +322,8 @@ func listenWorker(directory string) (*os.File, error) {
 	}
 	_ = unix.Unlinkat(parent, fileInvoke, 0)
 	if err = unix.Bind(int(socket.Fd()), address); err == nil {
-		if err = unix.Fchmodat(parent, fileInvoke, 0o600, 0); err == nil {
-			err = unix.Listen(int(socket.Fd()), 4)
-		}
+		err = errors.Join(unix.Fchmodat(parent, fileInvoke, 0o600, 0),
+			unix.Fchownat(parent, fileInvoke, owner, -1, unix.AT_SYMLINK_NOFOLLOW), unix.Listen(int(socket.Fd()), 4))
 	}
 	if err != nil {
 		socket.Close()
@@ -337,6 +346,10 @@ func Connect(directory string) (*os.File, error) {
 	}
 	// Non-blocking, so that a hung worker's full backlog is an error.
 	if err := unix.Connect(int(socket.Fd()), address); err != nil {
+		socket.Close()
+		return nil, fmt.Errorf("connect to the worker: %w", err)
+	}
+	if err := unixsock.ProvePrivilege(int(socket.Fd()), parent, fileInvoke); err != nil {
 		socket.Close()
 		return nil, fmt.Errorf("connect to the worker: %w", err)
 	}
