@@ -2,6 +2,7 @@ package cell
 
 import (
 	"net/netip"
+	"runtime"
 	"testing"
 	"time"
 
@@ -135,5 +136,24 @@ func BenchmarkReceiveMergeForward(b *testing.B) {
 		value[1] = (value[1] + 1) % 100
 		voices[0].delta(now, name, value)
 		c.gossip.Tick(now)
+	}
+}
+
+// BenchmarkIdleCellAmong1000 reports the heap of a cell that knows 999 members and has a session with each.
+func BenchmarkIdleCellAmong1000(b *testing.B) {
+	heap := func() float64 {
+		var stats runtime.MemStats
+		runtime.GC()
+		runtime.ReadMemStats(&stats)
+		return float64(stats.HeapAlloc) / (1 << 20)
+	}
+	for b.Loop() {
+		before, c := heap(), lonely(b)
+		for id := wire.CellID(20); id < 20+999; id++ {
+			c.now = c.now.Add(10 * time.Millisecond) // stay within the rate limit of handshakes
+			newVoice(b, c, id).introduce(c.now)
+		}
+		b.ReportMetric(heap()-before, "MiB")
+		b.ReportMetric(float64(c.Sessions().Len()), "sessions")
 	}
 }

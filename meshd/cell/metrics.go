@@ -9,6 +9,7 @@ import (
 // metrics returns the counters and gauges of status.
 func (c *Cell) metrics() []api.Metric {
 	n, t := &c.counters, &c.transport.Counters
+	sessions := c.Sessions().Stats
 	counter := func(name, help string, value uint64) api.Metric {
 		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "counter", Value: float64(value)}
 	}
@@ -21,6 +22,10 @@ func (c *Cell) metrics() []api.Metric {
 		counter("datagram_bytes_sent_total", "bytes written to the socket", t.SentBytes),
 		counter("datagrams_malformed_total", "datagrams that could not be parsed", t.Malformed),
 		counter("datagrams_unsealed_total", "datagrams that failed authentication", t.Unsealed),
+		counter("datagrams_refused_total", "authentic datagrams from cells that are not members", t.Refused),
+		counter("handshakes_total", "session handshakes begun or answered", sessions.Initiated+sessions.Responded),
+		counter("handshakes_deferred_total", "handshakes answered with a cookie because of load", sessions.Cookies),
+		counter("handshakes_dropped_total", "handshakes that were invalid or over a rate limit", sessions.Dropped),
 		counter("records_rejected_total", "records refused by the store", n.rejected),
 		counter("records_verified_total", "signed records checked before merging", n.verified),
 		counter("records_forged_total", "records with a missing or invalid signature", n.forged),

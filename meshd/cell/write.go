@@ -275,7 +275,10 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		c.writes.held = append(c.writes.held, func() { c.durableWrite(name, compose, done) })
 		return
 	}
-	if len(c.writes.pending) >= writesPendingMax || c.writes.raising != 0 {
+	// A hostile member can keep this cell raising its incarnation. A revocation need not wait for that: its name is
+	// unique, so a dot that was used before does no harm.
+	busy := len(c.writes.pending) >= writesPendingMax || c.writes.raising != 0
+	if busy && schema.FamilyOf([]byte(name)).ID != schema.FamilyMember {
 		done(errWritesFull)
 		return
 	}

@@ -362,3 +362,26 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 		}
 	}
 }
+
+// A member that claims ever later writes of a cell keeps it saving new incarnations, and one that reports it as gone
+// keeps it booting.
+func TestHarassedCellCanStillRevoke(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 3})
+	run(t, w, 15*time.Second)
+	stolen, victim := w.Node(2), w.Node(0)
+	victim.disk.latency = time.Second
+	gone := schema.AppendCellStatus(nil, schema.CellStatus{MemberState: schema.Gone, Incarnation: 9 << 8, Claimants: []wire.CellID{stolen.ID()}})
+	on(stolen, func() {
+		stolen.cell.Host().Publish(schema.StatusKey(victim.ID()), gone)
+	})
+	name := []byte("spread.a")
+	claim := wire.Record{
+		KeyHash: stolen.cell.Store().Hash(name), Name: name,
+		Context: wire.AppendDot(nil, wire.Dot{Actor: victim.ID(), Sequence: 50 << wire.CounterBits}),
+	}
+	datagram := speaker(stolen.disk.identity, victim).Seal(wire.Header{Type: wire.TypeAEState, Sender: stolen.ID()}, wire.AppendStateRecord(nil, &claim))
+	w.network.schedule(stolen.Index, stolen.Address, victim, datagram)
+	w.Run(100 * time.Millisecond)
+	callJSON[api.RevokeReply](t, victim, revokeRequest(stolen))
+	until(t, w, 2*time.Minute, "agreement", func() bool { return agree(victim, w.Node(1)) })
+}

@@ -84,7 +84,10 @@ func chooseKept(cells []api.CellInfo, dependents []string, flags revokeFlags) (k
 			if err != nil {
 				return nil, err
 			}
-			if id = cell.ID; !keep && !slices.Contains(dependents, id) {
+			id = cell.ID
+			if listed := slices.Contains(dependents, id); !listed && keep {
+				kept = append(kept, id) // a flood of identities may have pushed it off the list
+			} else if !listed {
 				return nil, exit.Errorf(exit.Usage, "--expel %s: that cell does not depend on the revoked one: revoke it separately", name)
 			}
 		}

@@ -379,15 +379,14 @@ func (c *Controller) admitterOf(cell key) key {
 // Needed returns the names of the records on which the list depends, although their authors may have been expelled.
 func (c *Controller) Needed() map[string]bool {
 	needed := map[string]bool{}
-	// All admissions that lead to a member or a revoker count, because they decide who descends from whom.
-	var queue []key
+	revokers := map[key]bool{}
 	for _, revocations := range c.revoked { // the order does not affect the result
 		for _, r := range revocations {
 			needed[r.name] = true
-			queue = append(queue, r.author)
+			revokers[r.author] = true
 		}
 	}
-	queue = slices.AppendSeq(queue, maps.Keys(c.members))
+	queue := slices.AppendSeq(slices.Collect(maps.Keys(revokers)), maps.Keys(c.members))
 	for seen := map[key]bool{}; len(queue) > 0; queue = queue[1:] {
 		cell := queue[0]
 		if seen[cell] {
@@ -395,17 +394,14 @@ func (c *Controller) Needed() map[string]bool {
 		}
 		seen[cell] = true
 		for _, r := range c.graph.admitters[cell] {
-			if r == c.chains[cell] || r.kind == kindKeep && c.revokes(r.author) || c.members[r.author] {
+			// A revoker may owe its place to any of its admissions; see graph.heirs.
+			if r == c.chains[cell] || c.members[r.author] || revokers[cell] || r.kind == kindKeep && revokers[r.author] {
 				needed[r.name] = true
 				queue = append(queue, r.author)
 			}
 		}
 	}
 	return needed
-}
-
-func (c *Controller) revokes(author key) bool {
-	return slices.ContainsFunc(c.graph.revocations, func(r *record) bool { return r.author == author && c.revoked[r.target] != nil })
 }
 
 // Reserved reports whether a membership record must be stored even if the store is full. The revocation of a member

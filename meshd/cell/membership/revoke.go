@@ -16,8 +16,11 @@ import (
 	"colloid.net/workload"
 )
 
-// recentMax limits the workloads that a reply lists.
-const recentMax = 20
+// Limits of the lists in a reply.
+const (
+	recentMax = 20
+	listedMax = 8192
+)
 
 // write is a record that a revocation has yet to store.
 type write struct {
@@ -138,16 +141,32 @@ func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.Rev
 	writers := map[wire.CellID]bool{target: true}
 	for _, cell := range expelled {
 		writers[cell.ID()] = true
-		reply.Expelled = append(reply.Expelled, cell.ID().String())
 	}
+	var remaining []key
 	for cell := range c.members {
 		if !writers[cell.ID()] {
-			reply.Remaining = append(reply.Remaining, cell.ID().String())
+			remaining = append(remaining, cell)
 		}
 	}
-	slices.Sort(reply.Remaining)
+	reply.Expelled, reply.Remaining = c.list(expelled), c.list(remaining)
 	reply.Workloads = c.recentWorkloads(writers)
 	return reply
+}
+
+// list returns at most listedMax IDs. Cells that have shown up come first, since made-up identities can be countless.
+func (c *Controller) list(cells []key) []string {
+	var seen, silent []string
+	for _, cell := range cells {
+		if _, known := c.host.Member(cell.ID()); known {
+			seen = append(seen, cell.ID().String())
+		} else {
+			silent = append(silent, cell.ID().String())
+		}
+	}
+	slices.Sort(seen)
+	slices.Sort(silent)
+	all := append(seen, silent...)
+	return all[:min(len(all), listedMax)]
 }
 
 // recentWorkloads returns the workloads whose current spec was applied on one of the cells, latest first.
