@@ -64,7 +64,7 @@ func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
 	}
 	raw, err := r.Peek(int(size))
 	if err == nil {
-		defer r.Discard(len(raw)) // cannot fail after Peek
+		defer func() { _, _ = r.Discard(len(raw)) }() // cannot fail after Peek
 	} else if err == bufio.ErrBufferFull {
 		raw, err = io.ReadAll(io.LimitReader(r, int64(size)))
 	}
