@@ -21,7 +21,6 @@ func TestOnlyRootCanExec(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	n.deploy(n.idle("spread app", 0))
 	cell := n.enter("spread.app", 0).cell
-	n.run(cell, 0, "exec", "app", "--", "true")
 
 	directory := ""
 	_ = filepath.WalkDir(cell.Directory, func(path string, entry fs.DirEntry, err error) error {

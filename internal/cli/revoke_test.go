@@ -37,7 +37,7 @@ func TestRevokeNeedsAChoiceForEachDependentCell(t *testing.T) {
 	const stolen, honest, madeUp = "00000000000000b1", "00000000000000b2", "00000000000000b3"
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: stolen, Hostname: "n1", State: "alive"}, {ID: honest, Hostname: "n2", State: "alive"}}
-	d.revocation.Expelled = []string{honest, madeUp}
+	d.revocation.Dependents = []string{honest, madeUp}
 	d.run("", "cells", "revoke", "n1").expectError(t, exit.Usage, "nothing was revoked", honest, madeUp)
 	d.run("", "cells", "revoke", "n1", "--keep", "n2").expectError(t, exit.Usage, madeUp)
 	d.run("", "cells", "revoke", "n1", "--keep", "n2", "--expel", honest).expectError(t, exit.Usage, "both")

@@ -53,13 +53,14 @@ type RevokeRequest struct {
 	Keep []string `json:"keep,omitempty"`
 	// Preview changes nothing, and reports the outcome of a revocation that keeps no cell.
 	Preview       bool   `json:"preview,omitempty"`
-	Authorization []byte `json:"authorization,omitempty"` // an operator's signed statement, at most 495 bytes
+	Authorization []byte `json:"authorization,omitempty"` // an operator's signed statement, at most 494 bytes
 }
 
 // RevokeReply answers CodeRevoke once the revocation is durable.
 type RevokeReply struct {
-	Secrets   []string `json:"secrets,omitempty"`   // that the revoked cell could have read
-	Expelled  []string `json:"expelled,omitempty"`  // IDs of the cells that are expelled with it
-	Remaining []string `json:"remaining,omitempty"` // IDs of all other cells on the allow list
-	Workloads []string `json:"workloads,omitempty"` // last applied on an expelled cell, latest first
+	Secrets    []string `json:"secrets,omitempty"`    // that the revoked cell could have read
+	Expelled   []string `json:"expelled,omitempty"`   // IDs of the cells that are expelled with it
+	Dependents []string `json:"dependents,omitempty"` // Preview: those of them that are still members
+	Remaining  []string `json:"remaining,omitempty"`  // IDs of all other cells on the allow list
+	Workloads  []string `json:"workloads,omitempty"`  // last applied on an expelled cell, latest first
 }

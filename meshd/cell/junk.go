@@ -1,6 +1,9 @@
 package cell
 
 import (
+	"cmp"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
@@ -22,29 +25,39 @@ const (
 )
 
 type junk struct {
-	c          *Cell
-	due        bool          // look for junk as soon as no session is running
-	floodUntil clock.Instant // 0 if there has been no flood
+	c           *Cell
+	due         bool          // look for junk as soon as no session is running
+	excessUntil clock.Instant // the same for records that look useful; see excess
+	floodUntil  clock.Instant // 0 if there has been no flood
 }
 
 func (j *junk) flooded(now clock.Instant) bool { return now < j.floodUntil }
 
 // overQuota reports whether a record would add a key for a writer that has used up its quota. A booting cell has no
 // quotas: if the state does not fit, it must find out that its store is full.
-func (j *junk) overQuota(record *wire.Record) bool {
+func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 	c := j.c
-	dot, value, _, ok := wire.NextEntry(record.Entries)
-	if !ok || c.store.Written(dot.Actor) < int(c.config.KeysMax) || c.lifecycle.Phase() == Booting {
+	dot, value, _, _ := wire.NextEntry(record.Entries)
+	quota := int(c.config.KeysMax)
+	exhausted := c.store.Written(dot.Actor) >= quota && schema.NamesWriter(record.Name)
+	// Keys that no member has admitted are countless, so together they get only half of the room above the key limit.
+	crowded := c.store.Len() >= quota+quota/2 && !j.byMember(record.Name, record.Entries)
+	if !exhausted && !crowded || c.lifecycle.Phase() == Booting {
 		return false
 	}
-	if _, found := c.store.Get(record.Name); found || !schema.NamesWriter(record.Name) {
+	if _, found := c.store.Get(record.Name); found {
 		return false
+	}
+	culprit := dot.Actor
+	if !exhausted {
+		culprit = from
 	}
 	if schema.FamilyOf(record.Name).ID == schema.FamilyMember && c.membership.Reserved(value) {
 		return false
 	}
 	if !c.alarms.has(alarmQuota) {
-		c.alarms.raise(alarmQuota, "critical", "cell "+dot.Actor.String()+" has written more keys than its quota, so its new keys are refused",
+		c.alarms.raise(alarmQuota, "critical", "cell "+culprit.String()+" has written more keys than its quota, or passes on keys of "+
+			"unknown cells; further ones are refused",
 			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell")
 	}
 	return true
@@ -92,7 +105,7 @@ func (j *junk) tick() {
 // ready also holds for a cell that boots from a full store, which could otherwise never sync.
 func (j *junk) ready() bool {
 	c := j.c
-	return j.due && c.sessions.Idle() && membershipHost{host{c}}.HasState()
+	return j.due && c.sessions.Idle() && host{c}.HasState()
 }
 
 func (j *junk) find() (names []string) {
@@ -118,9 +131,57 @@ func (j *junk) find() (names []string) {
 		return names
 	}
 	needed := c.membership.Needed()
+	var used []register
 	for _, r := range suspects {
-		if !needed[string(r.Name())] && !j.inUse(r, volumes) {
+		switch {
+		case needed[string(r.Name())]:
+		case j.inUse(r, volumes):
+			used = append(used, r)
+		default:
 			names = append(names, string(r.Name()))
+		}
+	}
+	return append(names, j.excess(used)...)
+}
+
+// excess returns the keys to drop if cells that are not members have filled the store with records that look useful.
+// Honest cells cannot have written that many, because they stop at the key limit. The records go in groups of one writer
+// and one subject: first those of keys that no revocation names, and then the largest.
+func (j *junk) excess(used []register) (names []string) {
+	c := j.c
+	room := c.keyLimit() / 4
+	if len(used) >= c.keyLimit() {
+		j.excessUntil = c.now.Add(floodDuration)
+	}
+	if c.now >= j.excessUntil {
+		return nil
+	}
+	type group struct {
+		label string
+		named bool
+		names []string
+	}
+	byLabel := map[string]*group{}
+	for _, r := range used {
+		dot, _, _ := r.Latest()
+		family := schema.FamilyOf(r.Name())
+		label := dot.Actor.String() + family.Prefix
+		if family.ID != schema.FamilyWorkload {
+			label += subjectOf(r.Name())
+		}
+		if byLabel[label] == nil {
+			byLabel[label] = &group{label: label, named: c.membership.Named(dot.Actor)}
+		}
+		byLabel[label].names = append(byLabel[label].names, string(r.Name()))
+	}
+	groups := slices.SortedFunc(maps.Values(byLabel), func(a, b *group) int {
+		return cmp.Or(cmp.Compare(len(b.names), len(a.names)), cmp.Compare(a.label, b.label))
+	})
+	for _, named := range []bool{false, true} {
+		for _, g := range groups {
+			if g.named == named && len(used)-len(names) > room {
+				names = append(names, g.names...)
+			}
 		}
 	}
 	return names

@@ -20,11 +20,15 @@ func (h membershipHost) Entropy(p []byte)              { h.c.config.Entropy(p) }
 func (h membershipHost) MayRevoke(id wire.CellID) bool { return h.c.authority.MayRevoke(id) }
 func (h membershipHost) FirstSync() bool               { return h.c.lifecycle.Boot().FirstSync }
 
+func (h membershipHost) Credentials(subjects []string) []string {
+	return h.c.authority.Credentials(subjects)
+}
+
 func (h membershipHost) ProvesRevocation(id wire.CellID, statement []byte) bool {
 	return h.c.authority.ProvesRevocation(id, statement)
 }
 
-func (h membershipHost) HasState() bool {
+func (h host) HasState() bool {
 	boot := h.c.lifecycle.Boot()
 	return boot.Authoritative || boot.HadSnapshot
 }
@@ -35,7 +39,7 @@ func (h membershipHost) StandingChanged(id wire.CellID) {
 		c.schedule.checkRevoked = true
 		return
 	}
-	if c.views.cells[id] != nil {
+	if c.views.cells[id] != nil || c.membership.Named(id) { // "trust init" must find every revoked cell
 		c.view([]byte(schema.ContactKey(id)))
 		c.view([]byte(schema.StatusKey(id)))
 	}
@@ -46,17 +50,25 @@ func (h membershipHost) StandingChanged(id wire.CellID) {
 	}
 }
 
-// allowed reports whether the cell talks to a peer. While a revocation cannot be judged yet, a cell that is catching up
-// talks only to the peers that it began with.
+// allowed reports whether the cell talks to a peer. While revocations cannot be judged yet, it talks only to the peers
+// that it began with.
 func (c *Cell) allowed(key identity.PublicKey) bool {
-	if c.membership.Undecided() && (c.lifecycle.Boot().FirstSync || c.authority.Deferred()) && !c.lifecycle.SavedPeer(key.ID()) {
-		return false
-	}
-	return c.membership.Allowed(key)
+	undecided := c.lifecycle.Boot().FirstSync || c.membership.Undecided() && c.authority.Deferred()
+	return c.membership.Allowed(key) && (!undecided || c.lifecycle.SavedPeer(key.ID()))
 }
 
-// mergeMembership stores membership records that arrive outside gossip and anti-entropy, and applies each before it
-// reads the next. Unless trusted is set, it takes only records that a member has signed.
+// briefed handles one page of a briefing. A joiner listens only to the cells that its seed has named, because it does
+// not know yet who is revoked.
+func (c *Cell) briefed(from identity.PublicKey, records []byte) {
+	if !c.lifecycle.Boot().FirstSync {
+		c.mergeMembership(from.ID(), records, c.allowed(from))
+	} else if c.lifecycle.SavedPeer(from.ID()) {
+		c.mergeMembership(from.ID(), records, true)
+	}
+}
+
+// mergeMembership stores the records of a briefing, and applies each before it reads the next. Unless trusted is set,
+// it takes only records that a member or an operator has signed.
 func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 	for len(raw) > 0 {
 		var record wire.Record
@@ -65,16 +77,29 @@ func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 			c.transport.Counters.Malformed++
 			return
 		}
-		author := identity.Signer(crdt.Entry{Proof: wire.ProofAt(record.Entries)})
-		if schema.FamilyOf(record.Name).ID != schema.FamilyMember || !trusted && !c.membership.Allowed(author) {
+		dot, value, _, _ := wire.NextEntry(record.Entries)
+		entry := crdt.Entry{Dot: dot, Value: value, Proof: wire.ProofAt(record.Entries)}
+		family := schema.FamilyOf(record.Name).ID
+		wanted := family == schema.FamilyTrust && c.authority.Authorizes(entry) ||
+			family == schema.FamilyMember && (trusted || c.membership.Allowed(identity.Signer(entry)))
+		if !wanted {
 			continue
 		}
-		if c.merge(from, &record).Changed {
-			// Do not wait for a snapshot: a crash must not undo a revocation.
-			c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
-			c.membership.KeyChanged(schema.FamilyMember, record.Name)
-			c.membership.Update()
+		if !trusted && c.signatures.verify(record.Name, entry) == crdt.Forged {
+			return // raise no alarm, since no command could stop a sender that is not a member
 		}
+		if !c.merge(from, &record).Changed {
+			continue
+		}
+		// Do not wait for a snapshot: a crash must not undo a revocation.
+		c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
+		if family == schema.FamilyTrust {
+			c.authority.KeyChanged(family, record.Name)
+			c.membership.Review()
+		} else {
+			c.membership.KeyChanged(family, record.Name)
+		}
+		c.membership.Update()
 	}
 }
 

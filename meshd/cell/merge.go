@@ -34,7 +34,7 @@ func (c *Cell) mergeSession(_ clock.Instant, from wire.CellID, record *wire.Reco
 // merge is the only path by which remote records enter the store. Changes are gossiped unless this cell is catching up.
 // Views are updated at the end of the input, because the caller may be in the middle of a session.
 func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
-	if c.junk.overQuota(record) {
+	if c.junk.overQuota(from, record) {
 		c.counters.rejected++
 		return crdt.Outcome{Rejected: true}
 	}

@@ -34,7 +34,10 @@ func newSignatures(c *Cell) *signatures {
 // verify implements crdt.Verifier for all families.
 func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
 	s.c.counters.verified++
-	if _, owned := schema.WriterOf(name); owned {
+	if author, owned := schema.WriterOf(name); owned {
+		if schema.FamilyOf(name).ID == schema.FamilyMember && !s.c.membership.Timely(author, name, e.Value) {
+			return crdt.Ignored
+		}
 		return s.Verify(name, e)
 	}
 	family := schema.FamilyOf(name)

@@ -76,8 +76,7 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 
 func (c *Cell) tickSchedule() {
 	s := &c.schedule
-	// A full store may have had no room for the admission that keeps this cell.
-	if self := c.config.Self; s.checkRevoked && c.membership.Revoked(self) && (c.membership.Named(self) || !c.store.Degraded()) {
+	if s.checkRevoked && c.membership.Revoked(c.config.Self) {
 		c.lifecycle.Revoked()
 	}
 	s.checkRevoked = false

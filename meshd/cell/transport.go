@@ -73,7 +73,7 @@ func (h transportHost) Revocations() uint64                 { return h.c.members
 func (h transportHost) Briefing() [][]byte                  { return h.c.membership.Briefing() }
 
 func (h transportHost) Briefed(from identity.PublicKey, records []byte) {
-	h.c.mergeMembership(from.ID(), records, h.c.allowed(from))
+	h.c.briefed(from, records)
 }
 
 func (h transportHost) Identified(id wire.CellID, address netip.AddrPort) {

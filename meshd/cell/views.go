@@ -151,7 +151,7 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	view := c.views.cells[id]
-	if _, stored := c.store.Get([]byte(key)); view == nil && !stored {
+	if _, stored := c.store.Get([]byte(key)); view == nil && !stored && !c.membership.Named(id) {
 		return
 	}
 	if view == nil {

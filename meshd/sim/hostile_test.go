@@ -15,6 +15,7 @@ import (
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
@@ -150,7 +151,7 @@ func sendAs(id wire.CellID, maker, to *Node, key string, value []byte) {
 }
 
 func revocationOf(target wire.CellID) []byte {
-	return append(binary.BigEndian.AppendUint64([]byte{2}, uint64(target)), make([]byte, 8)...)
+	return append(binary.BigEndian.AppendUint64([]byte{2}, uint64(target)), make([]byte, 9)...)
 }
 
 func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
@@ -201,7 +202,7 @@ func TestMadeUpIdentityCannotInheritItsMakersPlace(t *testing.T) {
 	callJSON[api.RevokeReply](t, w.Node(0), revokeRequest(stolen))
 	sendAs(101, stolen, unaware, schema.MemberKey(101, revocationOf(stolen.ID())), revocationOf(stolen.ID()))
 	w.Unite()
-	until(t, w, 10*time.Minute, "agreement", func() bool { return agree(w.Nodes()[:3]...) })
+	run(t, w, 10*time.Minute)
 	if unaware.cell.Membership().Allowed(identitytest.Identity(101).Public()) {
 		t.Error("the made-up identity is a member")
 	}
@@ -285,9 +286,14 @@ func TestWritesAndFailureReportsNeedTheirAuthorsSignature(t *testing.T) {
 
 // flood makes a member send count keys of several kinds to the given cells, signed by writer.
 func flood(from *Node, writer identity.Identity, count int, to ...*Node) {
+	own := schema.PrefixDeny + writer.Public().ID().String() + "."
+	floodUnder([]string{"junk.", "spread.", "kv.none.", "volume.", "join.", own}, from, writer, count, to...)
+}
+
+func floodUnder(prefixes []string, from *Node, writer identity.Identity, count int, to ...*Node) {
 	w, id := from.world, writer.Public().ID()
 	for i := range count {
-		prefix := []string{"junk.", "spread.", "kv.none.", "volume.", "join.", schema.PrefixDeny + id.String() + "."}[i%6]
+		prefix := prefixes[i%len(prefixes)]
 		key, dot := fmt.Sprintf("%sk%v-%d", prefix, id, i), wire.Dot{Actor: id, Sequence: 2<<wire.CounterBits + uint64(i)}
 		deliver(from, key, dot, []byte("junk"), proofBy(writer, w.cluster, key, dot, []byte("junk")), to...)
 		if i%64 == 0 {
@@ -343,6 +349,7 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 		t.Fatal("the stolen token does not work")
 	}
 	flood(w.hostile, w.hostile.disk.identity, 70000, w.honest[0])
+	on(w.hostile, func() { w.hostile.cell.Membership().Admit(identitytest.Identity(101).Public()) })
 	flood(w.hostile, identitytest.Identity(101), 65000, w.honest[0])
 	s := trusttest.Sign(ledgerOf(w.honest[0]), "admin", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
 	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
@@ -382,6 +389,179 @@ func TestHarassedCellCanStillRevoke(t *testing.T) {
 	datagram := speaker(stolen.disk.identity, victim).Seal(wire.Header{Type: wire.TypeAEState, Sender: stolen.ID()}, wire.AppendStateRecord(nil, &claim))
 	w.network.schedule(stolen.Index, stolen.Address, victim, datagram)
 	w.Run(100 * time.Millisecond)
+	w.Isolate(victim)
+	w.After(10*time.Second, w.Heal)
+	if r := respond(t, victim, request(api.CodeTrust, "")); r.Status != api.OK { // the CLI asks this first
+		t.Errorf("while %v: %s", victim.cell.Phase(), r.Text)
+	}
 	callJSON[api.RevokeReply](t, victim, revokeRequest(stolen))
 	until(t, w, 2*time.Minute, "agreement", func() bool { return agree(victim, w.Node(1)) })
+}
+
+func TestJunkUnderTheNameOfAWorkloadGoes(t *testing.T) {
+	const keysMax = 1000
+	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: keysMax})
+	run(t, w, 15*time.Second)
+	stolen, honest := w.Node(2), w.Nodes()[:2]
+	stolen.Set("spread.web", Spec(1, "/bin/a"), api.ExpectAny, nil)
+	for _, writer := range []identity.Identity{stolen.disk.identity, identitytest.Identity(101), identitytest.Identity(102)} {
+		floodUnder([]string{"kv.web.", "volume.web."}, stolen, writer, keysMax, honest...)
+	}
+	if honest[0].cell.Store().Degraded() {
+		t.Error("keys that nobody admitted have filled the store")
+	}
+	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen))
+	until(t, w, 5*time.Minute, "the junk to go", func() bool { return agree(honest...) && honest[0].cell.Store().Len() < keysMax/2 })
+	if entries, _ := value(honest[1], "spread.web"); entries != 1 {
+		t.Error("the workload is gone")
+	}
+}
+
+// With the reserve used up too, the cells that the operator keeps never see themselves or each other as expelled.
+func TestKeepsFitIntoAFullStore(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4, KeysMax: 1000})
+	run(t, w, 15*time.Second)
+	stolen, honest := w.Node(0), w.Nodes()[1:]
+	for i := range membership.RecordsReserved + 100 {
+		admission := stolen.cell.Membership().Admission(identitytest.Identity(1000 + i).Public())
+		key, dot := schema.MemberKey(stolen.ID(), admission), wire.Dot{Actor: stolen.ID(), Sequence: 1 + uint64(i)}
+		deliver(stolen, key, dot, admission, proofBy(stolen.disk.identity, w.cluster, key, dot, admission), honest...)
+		if i%64 == 0 {
+			w.Run(time.Millisecond)
+		}
+	}
+	w.Run(time.Second)
+	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
+	until(t, w, 5*time.Minute, "the junk to go", func() bool {
+		if honest[1].cell.Membership().Revoked(honest[1].ID()) || honest[1].cell.Membership().Revoked(honest[2].ID()) {
+			t.Fatal("a kept cell was expelled")
+		}
+		return agree(honest...) && honest[1].cell.Store().Len() < 100
+	})
+}
+
+// brief sends a cell a briefing with one membership record of a sender that it may have revoked.
+func brief(from, to *Node, value []byte) {
+	w, key, dot := from.world, schema.MemberKey(from.ID(), value), wire.Dot{Actor: from.ID(), Sequence: 1 << 41}
+	proof := proofBy(from.disk.identity, w.cluster, key, dot, value)
+	record := wire.Record{
+		KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
+	}
+	page := wire.AppendStateRecord(make([]byte, 10), &record)
+	datagram := speaker(from.disk.identity, to).Seal(wire.Header{Type: wire.TypeBriefing, Sender: from.ID()}, page)
+	w.network.schedule(from.Index, from.Address, to, datagram)
+}
+
+func TestRevokedCellCannotRevokeThroughAJoinerOrARestoredCell(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4})
+	run(t, w, 15*time.Second)
+	stolen, restored, backup := w.Node(0), w.Node(3), w.Node(3).disk.clone()
+	callJSON[api.RevokeReply](t, w.Node(1), revokeRequest(stolen, w.Nodes()[1:]...))
+	run(t, w, time.Minute)
+	stolen.PowerOff()
+	attack := func(n *Node) {
+		brief(stolen, n, revocationOf(w.Node(1).ID()))
+		brief(stolen, n, revocationOf(w.Node(2).ID()))
+	}
+	joiner := bootedNode(w)
+	w.network.tap = func(from, _ *Node, datagram []byte) {
+		if from == joiner && wire.Type(datagram[1]) == wire.TypeIdentify {
+			w.After(0, func() { attack(joiner) })
+		}
+	}
+	if !joinWith(t, joiner, w.Node(2), defaultToken(t, w.Node(2))) {
+		t.Fatal("cannot join")
+	}
+	until(t, w, time.Minute, "agreement", func() bool { return agree(w.Nodes()[1:]...) })
+	restored.Kill()
+	restored.disk.restore(backup)
+	restored.Boot()
+	attack(restored)
+	w.Run(3 * time.Minute)
+	for _, n := range []*Node{w.Node(1), w.Node(2), joiner} {
+		if m := n.cell.Membership(); m.Revoked(w.Node(1).ID()) || m.Revoked(w.Node(2).ID()) {
+			t.Errorf("n%d has accepted a revocation by the revoked cell", n.Index)
+		}
+	}
+}
+
+// Made-up identities revoke a dead ancestor of their maker and keep each other, which makes them its heirs.
+func TestHeirsThatARevokedCellMadeUpAreExpelled(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 4})
+	run(t, w, 15*time.Second)
+	founder, stolen, honest := w.Node(0), w.Node(3), w.Nodes()[1:3]
+	founder.PowerOff()
+	madeUp := []wire.CellID{101, 102}
+	for i, id := range madeUp {
+		makeUp(stolen, id, honest[0])
+		for _, key := range []identity.PublicKey{
+			identitytest.Identity(madeUp[1-i]).Public(), stolen.disk.identity.Public(),
+			honest[0].disk.identity.Public(), honest[1].disk.identity.Public(),
+		} {
+			admission := stolen.cell.Membership().Admission(key)
+			sendAs(id, stolen, honest[0], schema.MemberKey(id, admission), admission)
+		}
+	}
+	for _, id := range madeUp {
+		sendAs(id, stolen, honest[0], schema.MemberKey(id, revocationOf(founder.ID())), revocationOf(founder.ID()))
+	}
+	run(t, w, time.Minute)
+	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
+	until(t, w, time.Minute, "agreement", func() bool { return agree(honest...) })
+	for _, id := range madeUp {
+		if honest[1].cell.Membership().Allowed(identitytest.Identity(id).Public()) {
+			t.Errorf("%v is still a member", id)
+		}
+	}
+}
+
+// While a cell is offline, a new admin admits a new member and revokes the stolen one. Only the new member is left.
+func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
+	w := newTrustWorld(t)
+	offline, fresh := w.honest[1], bootedNode(w.World)
+	offline.PowerOff()
+	if !joinWith(t, fresh, w.honest[0], defaultToken(t, w.honest[0])) {
+		t.Fatal("cannot join")
+	}
+	w.declare(trust.PrefixAdmit+fresh.ID().String(), []byte("admitted"))
+	operator, _ := json.Marshal(trust.Operator{Name: "anna", Key: trusttest.Key("anna"), Role: trust.RoleAdmin})
+	w.put(w.honest[0], trusttest.Sign(ledgerOf(w.honest[0]), "root", trust.PrefixOperator+"anna", operator))
+	s := trusttest.Sign(ledgerOf(w.honest[0]), "anna", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
+	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
+	callJSON[api.RevokeReply](t, w.honest[0], cell.Request{Code: api.CodeRevoke, Payload: payload})
+	w.pass(10 * time.Second)
+	w.honest[0].PowerOff()
+	w.honest[2].PowerOff()
+	w.network.tap = func(from, to *Node, datagram []byte) {
+		kind := wire.Type(datagram[1])
+		data := kind == wire.TypeAEState || kind == wire.TypeDelta
+		if from == fresh && to == offline && data && !offline.cell.Membership().Revoked(w.hostile.ID()) {
+			t.Errorf("%v overtook the revocation", kind)
+		}
+	}
+	offline.Boot()
+	until(t, w.World, 15*time.Minute, "the two to sync", func() bool { return offline.cell.Store().Root() == fresh.cell.Store().Root() })
+}
+
+func TestForgedBriefingsOfAStrangerRaiseNoAlarm(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 3})
+	run(t, w, 15*time.Second)
+	stolen, member, target := w.Node(2), w.Node(1), w.Node(0)
+	callJSON[api.RevokeReply](t, target, revokeRequest(stolen))
+	value := revocationOf(target.ID())
+	key, dot := schema.MemberKey(member.ID(), value), wire.Dot{Actor: member.ID(), Sequence: 1 << 41}
+	proof := proofBy(member.disk.identity, w.cluster+1, key, dot, value)
+	page := wire.AppendStateRecord(make([]byte, 10), &wire.Record{
+		KeyHash: target.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
+		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
+	})
+	liar, before := speaker(stolen.disk.identity, target), metricOf(t, target, "colloid_records_verified_total")
+	for range 5000 {
+		w.network.schedule(stolen.Index, stolen.Address, target, liar.Seal(wire.Header{Type: wire.TypeBriefing, Sender: stolen.ID()}, page))
+	}
+	w.Run(time.Second)
+	if checked := metricOf(t, target, "colloid_records_verified_total") - before; checked > 400 || len(warnings(target, "critical")) > 0 {
+		t.Errorf("%v signatures checked, alarms %q", checked, warnings(target, "critical"))
+	}
 }

@@ -28,7 +28,7 @@ func revokeRequest(target *Node, keep ...*Node) cell.Request {
 
 // writeRevocation makes n write a revocation without the checks of the command.
 func writeRevocation(n *Node, target wire.CellID, statement []byte) {
-	value := slices.Concat(binary.BigEndian.AppendUint64([]byte{2}, uint64(target)), make([]byte, 8), statement)
+	value := slices.Concat(binary.BigEndian.AppendUint64([]byte{2}, uint64(target)), make([]byte, 9), statement)
 	on(n, func() { n.cell.Host().Publish(schema.MemberKey(n.ID(), value), value) })
 }
 

@@ -142,12 +142,12 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 		return err
 	}
 	request := api.RevokeRequest{Cell: cell.ID}
-	if !cell.Revoked {
-		if request.Keep, err = chooseKept(status.Cells, preview.Expelled, flags); err != nil {
+	if !cell.Revoked || len(preview.Dependents) > 0 {
+		if request.Keep, err = chooseKept(status.Cells, preview.Dependents, flags); err != nil {
 			return err
 		}
 	}
-	out := slices.DeleteFunc(append(preview.Expelled, cell.ID), func(id string) bool { return slices.Contains(request.Keep, id) })
+	out := slices.DeleteFunc(append(preview.Dependents, cell.ID), func(id string) bool { return slices.Contains(request.Keep, id) })
 	if names := volumesNeeding(status.Volumes, out...); len(names) > 0 && !flags.force && !cell.Revoked {
 		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
 			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))

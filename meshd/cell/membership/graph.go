@@ -2,6 +2,7 @@ package membership
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"encoding/binary"
 	"slices"
 	"strings"
@@ -15,8 +16,9 @@ type key = identity.PublicKey
 // The value of a schema.MemberKey is one of:
 //
 //	admission, keep   kind 1 | public key 32 | number of revocations known 4
-//	revocation        kind 1 | cell ID 8 | random 8 | the operator's statement, if any
+//	revocation        kind 1 | cell ID 8 | random 8 | count 1 | earlier 8 each | the operator's statement, if any
 //
+// Earlier lists the revocations that the expelled cells had written by then; see Controller.Timely.
 // A keep is an admission that was written for a revocation, and must reach a peer before it.
 const (
 	kindAdmission  = 1
@@ -24,7 +26,8 @@ const (
 	kindKeep       = 3
 
 	admissionSize      = 1 + identity.PublicSize + 4
-	revocationHeadSize = 1 + 8 + 8
+	revocationHeadSize = 1 + 8 + 8 + 1
+	earlierMax         = (wire.ValueMax - revocationHeadSize) / 8
 	statementMax       = wire.ValueMax - revocationHeadSize
 )
 
@@ -39,6 +42,8 @@ type record struct {
 
 	target    wire.CellID // revocation
 	statement []byte      // revocation
+	earlier   []byte      // revocation
+	honoured  bool        // it took effect before operators signed
 	checked   bool        // proven is current
 	proven    bool        // an admin has signed the statement
 }
@@ -49,14 +54,21 @@ func parseRecord(name string, author key, value []byte) (*record, bool) {
 	case len(value) == admissionSize && (value[0] == kindAdmission || value[0] == kindKeep):
 		r.subject = key(value[1:])
 		r.generation = binary.BigEndian.Uint32(value[1+identity.PublicSize:])
-	case len(value) >= revocationHeadSize && value[0] == kindRevocation:
+	case len(value) >= revocationHeadSize && value[0] == kindRevocation && len(value) >= revocationHeadSize+8*int(value[revocationHeadSize-1]):
 		r.target = wire.CellID(binary.BigEndian.Uint64(value[1:]))
-		r.statement = bytes.Clone(value[revocationHeadSize:])
+		rest, size := bytes.Clone(value[revocationHeadSize:]), 8*int(value[revocationHeadSize-1])
+		r.earlier, r.statement = rest[:size], rest[size:]
 	default:
 		return nil, false
 	}
 	r.kind = value[0]
 	return r, true
+}
+
+// fingerprint returns the 8 bytes by which one revocation lists another.
+func fingerprint(name string) []byte {
+	sum := sha256.Sum256([]byte(name))
+	return sum[:8]
 }
 
 // graph holds all stored records, whether or not they have an effect.
@@ -161,8 +173,8 @@ func (g *graph) heirs(revocations []*record) (heirs []key) {
 }
 
 // members returns the cells that can be reached from roots without passing a revoked cell. Admissions of an earlier
-// generation are ignored.
-func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generation uint32, inherit bool) map[key]bool {
+// generation are ignored. inherits selects the heirs that count, and may be nil for none.
+func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generation uint32, inherits func(key) bool) map[key]bool {
 	members, seen := map[key]bool{}, map[key]bool{}
 	for queue := roots; len(queue) > 0; queue = queue[1:] {
 		cell := queue[0]
@@ -171,8 +183,8 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 		}
 		seen[cell] = true
 		if revocations := revoked[cell.ID()]; revocations != nil {
-			if inherit {
-				queue = append(queue, g.heirs(revocations)...)
+			if inherits != nil {
+				queue = append(queue, slices.DeleteFunc(g.heirs(revocations), func(heir key) bool { return !inherits(heir) })...)
 			}
 			continue
 		}

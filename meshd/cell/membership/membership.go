@@ -9,6 +9,7 @@
 package membership
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/trust"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/identity"
@@ -37,6 +39,8 @@ type Host interface {
 	ProvesRevocation(target wire.CellID, statement []byte) bool
 	// MayRevoke reports whether an admin has revoked target, or none needs to.
 	MayRevoke(target wire.CellID) bool
+	// Credentials returns the keys of the roster's statements and of those about the given subjects, in order.
+	Credentials(subjects []string) []string
 	// FirstSync reports whether the cell has joined and not yet received the cluster's state.
 	FirstSync() bool
 	// StandingChanged reports that a cell, which may be this one, has been admitted or expelled.
@@ -152,7 +156,10 @@ func (c *Controller) authorized(r *record) bool {
 		r.proven = c.host.ProvesRevocation(r.target, r.statement)
 	}
 	early := c.host.FirstSync() || len(r.statement) > 0 && !c.host.Authority().Active()
-	return !early && c.host.MayRevoke(r.target)
+	if !early && !c.host.Authority().Active() && c.host.MayRevoke(r.target) {
+		r.honoured = true // a new root must not suspend it while its statement is on the way
+	}
+	return r.honoured || !early && c.host.MayRevoke(r.target)
 }
 
 // supersedes chooses among the revocations of one cell when operators sign. Any member can copy a statement, so only
@@ -183,7 +190,7 @@ func (c *Controller) Update() {
 	c.graph.founder = c.host.Founder()
 	c.chains = c.graph.history()
 	c.findRevoked()
-	c.members = c.compute(&c.graph, c.revoked)
+	c.members = c.compute(c.revoked, everyHeir)
 
 	before := c.standings
 	c.standings = make(map[wire.CellID]Standing, len(c.chains))
@@ -200,8 +207,7 @@ func (c *Controller) Update() {
 	c.report(before)
 }
 
-// findRevoked selects the revocations that take effect. One by a cell that was expelled later still counts, because
-// nothing shows reliably which came first.
+// findRevoked selects the revocations that take effect. One by a cell that was expelled later still counts; see Timely.
 func (c *Controller) findRevoked() {
 	c.revoked = map[wire.CellID][]*record{}
 	c.unauthorized = nil
@@ -231,8 +237,11 @@ func (c *Controller) findRevoked() {
 	}
 }
 
-// compute returns the allow list for the given records.
-func (c *Controller) compute(g *graph, revoked map[wire.CellID][]*record) map[key]bool {
+func everyHeir(key) bool { return true }
+
+// compute returns the allow list for the given revocations.
+func (c *Controller) compute(revoked map[wire.CellID][]*record, inherits func(key) bool) map[key]bool {
+	g := &c.graph
 	authority := c.host.Authority()
 	var roots []key
 	if authority.Active() && len(revoked) > 0 {
@@ -244,9 +253,9 @@ func (c *Controller) compute(g *graph, revoked map[wire.CellID][]*record) map[ke
 	}
 	// Until an operator has admitted some cell, the authority admits them all, and only the chains can tell them apart.
 	if len(roots) == 0 || authority.Admitted(0) {
-		return g.members([]key{g.founder}, revoked, 0, true)
+		return g.members([]key{g.founder}, revoked, 0, inherits)
 	}
-	return g.members(roots, revoked, uint32(len(revoked)), false)
+	return g.members(roots, revoked, uint32(len(revoked)), nil)
 }
 
 // report tells the cell about every change of standing.
@@ -320,14 +329,23 @@ func (c *Controller) Briefing() [][]byte {
 		return c.briefing
 	}
 	c.briefing = [][]byte{nil}
-	c.walkProofs(func(r *record) {
-		encoded, last := c.encode(r.name), len(c.briefing)-1
+	// A peer that was offline may lack the roster, this cell's admission, and the statements that confirm old revocations.
+	subjects := []string{trust.PrefixAdmit + c.host.Self().ID.String()}
+	for id, revocations := range c.revoked {
+		if !revocations[0].proven {
+			subjects = append(subjects, trust.PrefixRevoke+id.String())
+		}
+	}
+	names := c.host.Credentials(subjects)
+	c.walkProofs(func(r *record) { names = append(names, r.name) })
+	for _, name := range names {
+		encoded, last := c.encode(name), len(c.briefing)-1
 		if len(c.briefing[last])+len(encoded) > transport.BriefingPageMax {
 			c.briefing = append(c.briefing, encoded)
 		} else {
 			c.briefing[last] = append(c.briefing[last], encoded...)
 		}
-	})
+	}
 	return c.briefing
 }
 
@@ -404,13 +422,41 @@ func (c *Controller) Needed() map[string]bool {
 	return needed
 }
 
+// Timely reports whether a peer's membership record may be stored. A revocation by a cell that is not a member may not,
+// unless it carries an operator's statement or was known when that cell was expelled. An expelled cell could otherwise
+// revoke all others through one that has not learned of its expulsion. Peers offer the record again in every session.
+func (c *Controller) Timely(author wire.CellID, name, value []byte) bool {
+	if len(value) == 0 || value[0] != kindRevocation || c.standings[author] == Member || c.host.FirstSync() {
+		return true
+	}
+	r, ok := parseRecord(string(name), key{}, value)
+	if !ok || c.host.Authority().Active() {
+		return ok && c.authorized(r)
+	}
+	listed := fingerprint(r.name)
+	for _, revocations := range c.revoked {
+		for _, other := range revocations {
+			for earlier := range slices.Chunk(other.earlier, len(listed)) {
+				if bytes.Equal(earlier, listed) {
+					return true
+				}
+			}
+		}
+	}
+	return false
+}
+
 // Reserved reports whether a membership record must be stored even if the store is full. The revocation of a member
-// always is, if it can take effect: each one shortens the list, so their number is bounded.
+// always is, if it can take effect: each one shortens the list, so their number is bounded. So is the keep of
+// a member, which the revocation would otherwise expel.
 func (c *Controller) Reserved(value []byte) bool {
 	if len(c.graph.records) < RecordsReserved {
 		return true
 	}
 	r, ok := parseRecord("", key{}, value)
+	if ok && r.kind == kindKeep {
+		return c.members[r.subject] && !c.host.Authority().Active()
+	}
 	return ok && r.kind == kindRevocation && c.standings[r.target] == Member && c.authorized(r)
 }
 

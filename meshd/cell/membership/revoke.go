@@ -43,12 +43,16 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
 	case target == self.ID:
 		refuse(api.ErrorInvalid, "a cell cannot revoke itself: run the command on another member")
-	case c.revoked[target] != nil:
+	case c.host.Authority().Active() && !c.host.Authority().Admitted(self.ID):
+		refuse(api.ErrorInvalid, "no admin has admitted this cell, so the revocation would expel it: use another member")
+	case c.revoked[target] != nil && len(c.dependents(target)) == 0:
 		reply(controller.JSON(c.describe(target, nil)))
 	case c.standings[target] == Unknown && request.Authorization == nil && !c.host.Authority().Active():
 		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`") // an admin can admit an ID in advance
 	case request.Preview:
-		reply(controller.JSON(c.describe(target, c.dependents(target))))
+		answer := c.describe(target, c.dependents(target))
+		answer.Dependents = answer.Expelled
+		reply(controller.JSON(answer))
 	case !c.authorized(&record{target: target, statement: request.Authorization}):
 		refuse(api.ErrorPermission, "the revocation needs an administrator's signature: see `colloid help trust`")
 	default:
@@ -56,28 +60,41 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	}
 }
 
-func (c *Controller) revoke(target wire.CellID, request api.RevokeRequest, reply func(controller.Response)) {
-	var writes []write
-	var kept, expelled []key
-	dependents := c.dependents(target)
-	for _, cell := range dependents {
-		if !slices.Contains(request.Keep, cell.ID().String()) {
+// plan returns the records of a revocation and the other cells that it expels. The target's own revocation comes last,
+// so that repeating the command completes an interrupted one.
+func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes []write, expelled []key) {
+	kept, out := map[key]bool{}, map[wire.CellID]bool{target: true}
+	for _, cell := range c.dependents(target) {
+		if kept[cell] = slices.Contains(request.Keep, cell.ID().String()); kept[cell] {
+			value := admission(kindKeep, cell, len(c.revoked)+1)
+			writes = append(writes, write{schema.MemberKey(c.host.Self().ID, value), value})
+		} else {
 			expelled = append(expelled, cell)
-			continue
+			out[cell.ID()] = true
 		}
-		kept = append(kept, cell)
-		value := admission(kindKeep, cell, len(c.revoked)+1)
-		writes = append(writes, write{schema.MemberKey(c.host.Self().ID, value), value})
 	}
-	writes = append(writes, c.revocation(target, request.Authorization))
-	// A kept cell would keep the cells that it admitted, so those need revocations of their own. With operators'
-	// admissions they do not: the admissions that cells made before this revocation expire with it.
+	if c.host.Authority().Active() { // the admissions that cells have made expire with this revocation
+		return append(writes, c.revocation(target, nil, request.Authorization)), expelled
+	}
+	var earlier []byte
+	heirs := map[key]bool{}
+	for _, r := range c.graph.revocations {
+		if out[r.author.ID()] && len(earlier) < 8*earlierMax {
+			earlier = append(earlier, fingerprint(r.name)...)
+		}
+		heirs[r.author] = true
+	}
+	// A cell that a kept one has admitted, or that has taken an ancestor's place, would stay unless it is named.
 	for _, cell := range expelled {
-		byKept := func(r *record) bool { return slices.Contains(kept, r.author) }
-		if slices.ContainsFunc(c.graph.admitters[cell], byKept) && !c.host.Authority().Active() {
-			writes = append(writes, c.revocation(cell.ID(), nil))
+		if heirs[cell] || slices.ContainsFunc(c.graph.admitters[cell], func(r *record) bool { return kept[r.author] }) {
+			writes = append(writes, c.revocation(cell.ID(), earlier, nil))
 		}
 	}
+	return append(writes, c.revocation(target, earlier, nil)), expelled
+}
+
+func (c *Controller) revoke(target wire.CellID, request api.RevokeRequest, reply func(controller.Response)) {
+	writes, expelled := c.plan(target, request)
 	c.revoking = true
 	c.store(writes, func(err error) {
 		c.revoking = false
@@ -92,11 +109,11 @@ func (c *Controller) revoke(target wire.CellID, request api.RevokeRequest, reply
 	})
 }
 
-func (c *Controller) revocation(target wire.CellID, statement []byte) write {
+func (c *Controller) revocation(target wire.CellID, earlier, statement []byte) write {
 	value := binary.BigEndian.AppendUint64([]byte{kindRevocation}, uint64(target))
 	value = append(value, make([]byte, 8)...)
 	c.host.Entropy(value[len(value)-8:]) // makes Revocations unpredictable
-	value = append(value, statement...)
+	value = slices.Concat(value, []byte{byte(len(earlier) / 8)}, earlier, statement)
 	return write{schema.MemberKey(c.host.Self().ID, value), value}
 }
 
@@ -117,12 +134,13 @@ func (c *Controller) store(writes []write, done func(error)) {
 	})
 }
 
-// dependents returns the other members that this cell's revocation of target would expel, sorted by ID.
+// dependents returns the other members that this cell's revocation of target would expel, sorted by ID. They
+// include descendants of target that have taken the place of another revoked cell, since target can arrange that.
 func (c *Controller) dependents(target wire.CellID) []key {
 	self := c.host.Public()
 	revoked := maps.Clone(c.revoked)
-	revoked[target] = []*record{{kind: kindRevocation, author: self, target: target}}
-	remaining := c.compute(&c.graph, revoked)
+	revoked[target] = append(slices.Clone(revoked[target]), &record{kind: kindRevocation, author: self, target: target})
+	remaining := c.compute(revoked, func(heir key) bool { return heir == self || !c.graph.descends(heir, target) })
 	var dependents []key
 	for cell := range c.members {
 		if !remaining[cell] && cell.ID() != target && cell != self {
@@ -137,6 +155,13 @@ func (c *Controller) dependents(target wire.CellID) []key {
 func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.RevokeReply) {
 	if c.Secrets != nil {
 		reply.Secrets = c.Secrets()
+	}
+	if c.revoked[target] != nil && len(expelled) == 0 { // a repeated command
+		for cell := range c.chains {
+			if !c.members[cell] && cell.ID() != target && c.graph.descends(cell, target) {
+				expelled = append(expelled, cell)
+			}
+		}
 	}
 	writers := map[wire.CellID]bool{target: true}
 	for _, cell := range expelled {
@@ -169,11 +194,12 @@ func (c *Controller) list(cells []key) []string {
 	return all[:min(len(all), listedMax)]
 }
 
-// recentWorkloads returns the workloads whose current spec was applied on one of the cells, latest first.
+// recentWorkloads returns the workloads whose current spec was applied on one of the cells or by any other
+// key that is not a member, latest first.
 func (c *Controller) recentWorkloads(writers map[wire.CellID]bool) (names []string) {
 	sequences := map[string]uint64{}
 	c.host.Store().Walk("", func(r crdt.Register) bool {
-		if dot, value, ok := r.Latest(); ok && writers[dot.Actor] && schema.IsWorkload(r.Name()) {
+		if dot, value, ok := r.Latest(); ok && schema.IsWorkload(r.Name()) && (writers[dot.Actor] || c.standings[dot.Actor] != Member) {
 			if _, err := workload.Decode(value); err == nil {
 				sequences[string(r.Name())] = dot.Sequence
 			}

@@ -35,6 +35,8 @@ type Host interface {
 	Reread(name string)
 	// MembershipChanged reports new answers of Admitted or MayRevoke.
 	MembershipChanged()
+	// HasState reports whether the store has ever been complete, even if the cell is booting now.
+	HasState() bool
 	// Replacing prepares to add a workload's current spec to its revision history. The result completes that.
 	Replacing(key string, value []byte) func()
 }
@@ -391,6 +393,28 @@ func (c *Controller) UnknownSigner(name []byte) bool {
 	return !listed && r.Signer != c.ledger.Root
 }
 
+// Credentials returns the keys of the statements that a peer needs before it can judge statements about the given
+// subjects, followed by the keys of those statements.
+func (c *Controller) Credentials(subjects []string) (names []string) {
+	var statements []*trust.Statement
+	for subject, heads := range c.ledger.Heads {
+		if len(heads) > 0 && heads[0].NeedsRoot() || slices.Contains(subjects, subject) {
+			statements = append(statements, heads...)
+		}
+	}
+	slices.SortFunc(statements, trust.Compare)
+	for _, s := range statements {
+		names = append(names, schema.PrefixTrust+s.Slot())
+	}
+	return names
+}
+
+// Authorizes reports whether an entry holds a statement that the root or one of its operators may make.
+func (c *Controller) Authorizes(e crdt.Entry) bool {
+	s, err := c.decode(slices.Concat(e.Proof, e.Value))
+	return err == nil && c.active && !s.IsWorkload() && c.ledger.Authorize(s) == nil
+}
+
 // Deferred reports whether stored statements are waiting for the first sync to finish.
 func (c *Controller) Deferred() bool { return c.deferred }
 
@@ -443,7 +467,8 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 }
 
 func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)) {
-	if c.host.Self().Booting {
+	// A hostile member can keep a cell booting, and its revocation begins with this command.
+	if !c.host.HasState() || c.deferred {
 		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}

@@ -91,11 +91,15 @@ const (
 	overLimit
 )
 
-// admit decides whether an initiation is worth the work of a response.
-func (g *floodGuard) admit(now clock.Instant, from Source, initiation []byte) decision {
+// proves reports whether an initiation is known to come from its source.
+func (g *floodGuard) proves(now clock.Instant, from Source, initiation []byte) bool {
 	end := len(initiation) - macSize
-	proven := from.Relay != 0 ||
+	return from.Relay != 0 ||
 		subtle.ConstantTimeCompare(mac(g.cookie(now, from), initiation[:end]), initiation[end:]) == 1
+}
+
+// admit decides whether an initiation is worth the work of a response.
+func (g *floodGuard) admit(now clock.Instant, from Source, proven bool) decision {
 	switch {
 	case g.unproven.Take(int64(now), unprovenRate, 1):
 		return admitted

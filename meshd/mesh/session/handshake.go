@@ -151,10 +151,17 @@ func (t *Table) Respond(now clock.Instant, from Source, sender wire.CellID, payl
 		return 0, nil
 	}
 	if s := t.answered(sender, payload); s != nil {
-		s.source = from
+		if !s.proven {
+			s.source = from
+		}
 		return wire.TypeResponse, s.response
 	}
-	switch t.flood.admit(now, from, payload) {
+	// Only an initiation with a cookie may displace another. Replays could otherwise evict a real handshake for ever.
+	proven, verdict := t.flood.proves(now, from, payload), needCookie
+	if proven || !t.crowded(now, sender) {
+		verdict = t.flood.admit(now, from, proven)
+	}
+	switch verdict {
 	case needCookie:
 		t.Stats.Cookies++
 		return wire.TypeCookie, t.flood.cookieReply(now, from, payload)
@@ -162,14 +169,25 @@ func (t *Table) Respond(now clock.Instant, from Source, sender wire.CellID, payl
 		t.Stats.Dropped++
 		return 0, nil
 	}
-	s := t.accept(now, sender, payload[:message1Size])
+	s := t.accept(now, from, sender, payload[:message1Size])
 	if s == nil {
 		t.Stats.Dropped++
 		return 0, nil
 	}
 	t.Stats.Responded++
+	s.proven = proven
 	s.source = from
 	return wire.TypeResponse, s.response
+}
+
+// crowded reports whether a peer has no room for another unconfirmed session.
+func (t *Table) crowded(now clock.Instant, id wire.CellID) bool {
+	p := t.peers[id]
+	if p == nil {
+		return false
+	}
+	t.discard(p, func(s *session) bool { return s.expired(now) })
+	return len(p.unconfirmed) == sessionsPerPeer
 }
 
 // answered returns the session that an earlier copy of the initiation created, or nil.
@@ -185,7 +203,7 @@ func (t *Table) answered(sender wire.CellID, payload []byte) *session {
 }
 
 // accept performs the responder's half of the handshake and returns an unconfirmed session, or nil.
-func (t *Table) accept(now clock.Instant, sender wire.CellID, message []byte) *session {
+func (t *Table) accept(now clock.Instant, from Source, sender wire.CellID, message []byte) *session {
 	state := t.begin(nil)
 	hello, _, _, err := state.ReadMessage(nil, message)
 	if err != nil {
@@ -205,8 +223,13 @@ func (t *Table) accept(now clock.Instant, sender wire.CellID, message []byte) *s
 		return nil
 	}
 	if len(p.unconfirmed) == sessionsPerPeer {
-		oldest := p.unconfirmed[0]
-		t.discard(p, func(s *session) bool { return s == oldest })
+		// One source holds at most one place for long, and sessions without a cookie go first.
+		at := slices.IndexFunc(p.unconfirmed, func(s *session) bool { return s.proven && s.source == from })
+		if at < 0 {
+			at = max(0, slices.IndexFunc(p.unconfirmed, func(s *session) bool { return !s.proven }))
+		}
+		evicted := p.unconfirmed[at]
+		t.discard(p, func(s *session) bool { return s == evicted })
 	}
 	s := t.newSession(now, p, index, hello, send, receive)
 	s.ephemeral = [dhSize]byte(message)

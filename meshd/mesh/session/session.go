@@ -117,6 +117,7 @@ type session struct {
 	ephemeral [dhSize]byte // the initiator's; identifies retransmitted initiations
 	response  []byte       // nil once the session is confirmed
 	source    Source       // of the latest initiation
+	proven    bool         // by a cookie or a relay
 }
 
 // Table holds a cell's sessions in one cluster.

@@ -242,3 +242,21 @@ func BenchmarkHandshake(b *testing.B) {
 		connect(b, now, initiator, responder)
 	}
 }
+
+func TestReplayedInitiationsCannotEvictAHandshake(t *testing.T) {
+	a, b := newTable(1, cluster), newTable(2, cluster)
+	replay := func() {
+		for range 2 * sessionsPerPeer {
+			b.Respond(start, source, a.key().ID(), newTable(1, cluster).initiation(start, b))
+		}
+	}
+	replay()
+	kind, reply := b.Respond(start, source, a.key().ID(), a.initiation(start, b))
+	if kind == wire.TypeCookie && a.AcceptCookie(a.Peer(b.key().ID()), reply) {
+		_, reply = b.Respond(start, source, a.key().ID(), a.initiation(start, b))
+	}
+	replay()
+	if a.Finish(start, reply) == nil || !b.accepts(start, a.datagram(b, "")) {
+		t.Error("the handshake failed")
+	}
+}

@@ -3,6 +3,7 @@ package transport
 import (
 	"encoding/binary"
 
+	"colloid.net/internal/ratelimit"
 	"colloid.net/meshd/mesh/session"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -12,7 +13,7 @@ import (
 //   - This cell's chain of admissions, so that a peer that missed its join accepts it.
 //   - Every revocation. A cell sends nothing to a peer that lacks one, because the revoked cell could read it there.
 //
-// The records are signed and hold only public keys, so any cell with a session may ask for them. That is how a revoked
+// The records are signed and hold only public keys and the roster, so any cell with a session may ask for them. That is how a revoked
 // cell learns of its revocation. A briefing runs page by page:
 //
 //	BRIEFING      digest 8 | page 2 | records in AE_STATE form
@@ -28,6 +29,9 @@ const (
 	pageNone = 0
 	pageDone = 0xffff
 )
+
+// strangerPagesRate limits the pages from cells that are not allowed, each of which costs several signature checks.
+var strangerPagesRate = ratelimit.PerSecond(50, 256)
 
 // briefed reports whether the peer has all revocations that this cell knows.
 func (k *connector) briefed(peer *session.Peer) bool {
@@ -104,6 +108,10 @@ func (k *connector) receiveBriefing(peer *session.Peer, via nextHop, kind wire.T
 }
 
 func (k *connector) receivePage(peer *session.Peer, via nextHop, digest uint64, page uint16, records []byte) {
+	if !k.t.host.Allowed(peer.Key) && !k.strangerPages.Take(int64(k.t.host.Now()), strangerPagesRate, 1) {
+		k.t.Counters.Refused++
+		return
+	}
 	k.t.host.Briefed(peer.Key, records)
 	next := min(page, pageDone-1) + 1
 	if digest == k.t.host.Revocations() {

@@ -53,12 +53,12 @@ type connection struct {
 
 // connector opens sessions, and sends and receives on them.
 type connector struct {
-	t           *Transport
-	sessions    *session.Table
-	connections map[wire.CellID]*connection
-	held        int           // messages in all connections
-	droppedAt   clock.Instant // see dropStale
-	noSessions  ratelimit.Bucket
+	t                         *Transport
+	sessions                  *session.Table
+	connections               map[wire.CellID]*connection
+	held                      int           // messages in all connections
+	droppedAt                 clock.Instant // see dropStale
+	noSessions, strangerPages ratelimit.Bucket
 }
 
 // post seals and sends a message, or holds it until the peer is ready.
