@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/holder"
+	"colloid.net/ipc/unixsock"
 )
 
 // access lets volumed export and import the files of a mounted volume, one request at a time.
@@ -34,8 +36,21 @@ func (a *access) accept(listener *net.UnixListener) {
 	}
 }
 
+// fromVolumed reports whether the peer is root or the owner of volumed's state directory, a sibling of blockd's.
+func (a *access) fromVolumed(conn holder.Conn) bool {
+	var volumed unix.Stat_t
+	peer, err := unixsock.PeerCredentials(conn)
+	if err != nil {
+		return false
+	}
+	return peer.UID == 0 || unix.Stat(filepath.Join(a.blockd, "../volumed"), &volumed) == nil && peer.UID == volumed.Uid
+}
+
 func (a *access) serve(conn holder.Conn) {
 	defer conn.Close()
+	if !a.fromVolumed(conn) {
+		return
+	}
 	var request holder.Request
 	if descriptors, err := conn.Receive(&request); err != nil || len(descriptors) > 0 {
 		return

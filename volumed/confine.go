@@ -30,8 +30,9 @@ func handledAccess(version uintptr) uint64 {
 	return last<<1 - 1
 }
 
-// Confine uses Landlock to limit the whole process to its state directory, and to reading /proc and the directory of
-// its policy file. CAP_DAC_OVERRIDE would otherwise open every file on the host. It reports false if the kernel lacks
+// Confine uses Landlock to limit the whole process to its state directory and to mountd's, which has the synchronous
+// volumes, and to reading /proc and the directory of its policy file.
+// CAP_DAC_OVERRIDE would otherwise open every file on the host. It reports false if the kernel lacks
 // version 2 of Landlock (Linux 5.19), without which files could not move between directories.
 func Confine(directory, policy string) (confined bool, err error) {
 	version, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
@@ -55,6 +56,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 		rules[socket] = all & connectAccess
 	}
 	rules[directory] = all
+	rules[mountdDirectory(directory)] = all
 	for path, access := range rules {
 		if err := allow(ruleset, path, access); err != nil {
 			return false, fmt.Errorf("allow access to %s: %w", path, err)

@@ -24,6 +24,9 @@ import (
 // accessTimeout bounds the wait for the workloads of a synchronous volume to stop.
 const accessTimeout = 10 * time.Minute
 
+// mountdDirectory returns mountd's state directory, which is a sibling of volumed's.
+func mountdDirectory(own string) string { return filepath.Join(own, "../mountd") }
+
 // serveSynchronous exports or imports the files of a synchronous volume that is mounted on this cell. volumed stores
 // nothing of such a volume; it borrows the mount from mountd.
 func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request) (*volumepb.Reply, error) {
@@ -31,8 +34,7 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request) (*vo
 	if !workload.ValidVolumeGroup(q.Group) || (!isImport && q.Operation != volumepb.Operation_OPERATION_EXPORT) {
 		return nil, errors.New("a synchronous volume supports only export and import")
 	}
-	// The helpers' state directories are siblings.
-	mount, err := holder.Dial(fence.GroupDirectory(filepath.Join(d.process.Directory, "../mountd"), q.Group))
+	mount, err := holder.Dial(fence.GroupDirectory(mountdDirectory(d.process.Directory), q.Group))
 	if err != nil {
 		return nil, errNotOwner
 	}

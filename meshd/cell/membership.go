@@ -57,9 +57,10 @@ func (c *Cell) allowed(key identity.PublicKey) bool {
 	return c.membership.Allowed(key) && (!undecided || c.lifecycle.SavedPeer(key.ID()))
 }
 
-// briefed handles one page of a briefing. A joiner listens only to the cells that its seed has named, because it does
+// Briefed handles one page of a briefing. A joiner listens only to the cells that its seed has named, because it does
 // not know yet who is revoked.
-func (c *Cell) briefed(from identity.PublicKey, records []byte) {
+func (h transportHost) Briefed(from identity.PublicKey, records []byte) {
+	c := h.c
 	if !c.lifecycle.Boot().FirstSync {
 		c.mergeMembership(from.ID(), records, c.allowed(from))
 	} else if c.lifecycle.SavedPeer(from.ID()) {

@@ -72,10 +72,6 @@ func (h transportHost) Allowed(key identity.PublicKey) bool { return h.c.allowed
 func (h transportHost) Revocations() uint64                 { return h.c.membership.Revocations() }
 func (h transportHost) Briefing() [][]byte                  { return h.c.membership.Briefing() }
 
-func (h transportHost) Briefed(from identity.PublicKey, records []byte) {
-	h.c.briefed(from, records)
-}
-
 func (h transportHost) Identified(id wire.CellID, address netip.AddrPort) {
 	h.c.lifecycle.Identified(id, address)
 }
