@@ -93,7 +93,7 @@ func TestSignedOperation(t *testing.T) {
 		t.Fatalf("signing restarted instances: %s became %s", before, after)
 	}
 
-	f.ok("trust", "add", "ci", key, "--prefix", "hel", root)
+	f.ok("trust", "add", "ci", key, "--prefix", "hel", "--port", fmt.Sprint(f.port), root)
 	f.as("ci")
 	f.fails(first, 1, "not an admin", "freeze")
 	apply("two")
