@@ -160,7 +160,8 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 			}
 		}
 		t.Logf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
-		if again*100 > pairs {
+		// The rate is about 0.1 %, but the ordinary tier has too few paths to show that.
+		if again > max(2, pairs/100) {
 			t.Errorf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
 		}
 	}
