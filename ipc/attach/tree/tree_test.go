@@ -72,7 +72,7 @@ func TestTreeRoundTrip(t *testing.T) {
 		t.Fatal(err)
 	}
 	var archive bytes.Buffer
-	if skipped, err := Send(&archive, open(t, from), "d", "d"); err != nil || skipped != (LeftOut{Special: 1, Links: 2}) {
+	if skipped, err := Send(&archive, open(t, from), "d", "d"); err != nil || skipped != (LeftOut{Special: 1, Links: 2, Attributes: 1}) {
 		t.Fatal(skipped, err)
 	}
 	result, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), "new")
