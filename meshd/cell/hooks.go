@@ -48,4 +48,5 @@ func (noHooks) Import(_ string, value, _ []byte) []byte    { return value }
 func (noHooks) BeforeDrain(wire.CellID, bool) error        { return nil }
 func (noHooks) BeginLeave(time.Duration, bool, bool) error { return nil }
 func (noHooks) ContinueLeave() (bool, error)               { return true, nil }
+func (noHooks) CancelLeave()                               {}
 func (noHooks) Remaining() []api.LeftInstance              { return nil }

@@ -52,6 +52,8 @@ type Evacuator interface {
 	BeginLeave(limit time.Duration, force, abandon bool) error
 	// ContinueLeave is called on every tick until it reports completion or an error, which cancels the leave.
 	ContinueLeave() (done bool, err error)
+	// CancelLeave ends the handover, whichever evacuator has reported the error.
+	CancelLeave()
 	// Remaining lists the local instances that may still be running.
 	Remaining() []api.LeftInstance
 }

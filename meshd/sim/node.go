@@ -42,7 +42,9 @@ type Node struct {
 	tick    uint64        // number of the newest tick event
 	armed   time.Duration // time of the scheduled tick, or 0
 	due     clock.Instant // the cell's deadline after its last input
-	run     int           // counts meshd starts on this machine
+	ticks   int           // consecutive ticks at tickAt
+	tickAt  clock.Instant
+	run     int // counts meshd starts on this machine
 
 	// Time of the last fault affecting the machine, its process or its links.
 	disturbed time.Duration
@@ -248,9 +250,18 @@ func (n *Node) ticked(number uint64) {
 		n.arm()
 		return
 	}
+	if n.tickAt != now {
+		n.tickAt, n.ticks = now, 0
+	}
+	if n.ticks++; n.ticks > ticksAtOnceMax {
+		n.world.fail("BUSY-LOOP", "n%d keeps asking for a tick at once", n.Index)
+	}
 	n.cell.Tick(now)
 	n.after()
 }
+
+// ticksAtOnceMax is far more ticks than any backlog needs. Virtual time stands still while a cell asks for them.
+const ticksAtOnceMax = 50_000
 
 // port is the node's socket.
 type port Node

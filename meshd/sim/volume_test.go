@@ -292,6 +292,17 @@ func TestVolumePlannedMovesLoseNothing(t *testing.T) {
 	}
 }
 
+func TestLeaveThatAVolumeCancelsLeavesTheCellIdle(t *testing.T) {
+	w := newVolumeWorld(t, 2, 3, workload.FailoverDefault, 2)
+	owner := w.start()
+	var reply cell.Response
+	owner.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 0}}, func(r cell.Response) { reply = r })
+	w.pass(time.Minute)
+	if !strings.Contains(reply.Text, "still depends on this cell") || w.writer() == nil {
+		t.Fatalf("reply %+v, volume %+v", reply, w.status().Volumes[0])
+	}
+}
+
 func TestVolumeReplicationFactor(t *testing.T) {
 	w := newVolumeWorld(t, 3, 4, workload.FailoverDefault, 2)
 	w.start()

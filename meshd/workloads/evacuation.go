@@ -18,6 +18,7 @@ import (
 type evacuation struct {
 	o       *Orchestrator
 	until   clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
+	due     clock.Instant // until, or clock.Never once a tick has seen it
 	stop    bool          // the remaining instances are being stopped
 	force   bool
 	patient bool // a timeout cancels the leave instead of stopping serving instances
@@ -39,14 +40,24 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 	}
 	e.patient = limit > 0 && !force
 	e.until, e.stop, e.force = e.o.host.Now().Add(limit), false, force
+	e.due = e.until
 	return nil
 }
 
 func (e *evacuation) ContinueLeave() (done bool, err error) {
 	if done, err = e.advance(); done || err != nil {
-		e.until, e.stop = clock.Never, e.stop && done
+		e.until, e.due, e.stop = clock.Never, clock.Never, e.stop && done
 	}
 	return done, err
+}
+
+func (e *evacuation) CancelLeave() { e.until, e.due, e.stop = clock.Never, clock.Never, false }
+
+// tick clears a deadline that has passed, because a wrapping evacuator may not pass ContinueLeave on.
+func (e *evacuation) tick() {
+	if e.due.Reached(e.o.host.Now()) {
+		e.due = clock.Never
+	}
 }
 
 func (e *evacuation) advance() (done bool, err error) {
@@ -93,6 +104,7 @@ func (e *evacuation) stopRest() {
 		longest = max(longest, graceOf(&actual))
 	}
 	e.stop, e.until = true, e.o.host.Now().Add(longest+stopSlack)
+	e.due = e.until
 	e.o.host.Log(controller.LevelInfo, "leaving: stopping the remaining instances")
 	e.o.ClusterChanged()
 }

@@ -104,7 +104,7 @@ func (o *Orchestrator) Reset() {
 	o.views = newViews()
 	o.queue = queue{o: o, due: clock.Never}
 	o.prefetches = prefetches{o: o, outstanding: map[*prefetch]*workloadView{}, waiting: viewSet{}}
-	o.evacuation = evacuation{o: o, until: clock.Never}
+	o.evacuation = evacuation{o: o, until: clock.Never, due: clock.Never}
 	o.resetCells()
 	o.generation++
 	o.runner.finished = make(map[reconcile.InstanceID]struct{})
@@ -143,6 +143,7 @@ func (o *Orchestrator) Tick() {
 		o.ClusterChanged()
 	}
 	o.tickSupervision()
+	o.evacuation.tick()
 	o.queue.expireTimers()
 	if o.queue.due.Reached(now) {
 		o.queue.work()
@@ -176,7 +177,7 @@ func (o *Orchestrator) Deadline() clock.Instant {
 	if len(o.rebalancer.requests) > 0 {
 		return o.host.Now()
 	}
-	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.supervisionDeadline(), o.evacuation.until)
+	return min(o.queue.due, o.queue.nextTimer(), o.cells.due, o.supervisionDeadline(), o.evacuation.due)
 }
 
 // member returns a cell, or the zero Member if it is unknown.

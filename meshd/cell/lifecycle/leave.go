@@ -148,6 +148,7 @@ func (l *Lifecycle) cancelLeave(why string) (reply func(controller.Response)) {
 	reply = l.leaving.reply
 	l.leaving = nil
 	l.phase = Active
+	l.host.Evacuator().CancelLeave()
 	l.host.Log(controller.LevelWarning, "not leaving: "+why)
 	l.host.PhaseChanged()
 	return reply
