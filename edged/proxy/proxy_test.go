@@ -157,7 +157,7 @@ func TestGRPC(t *testing.T) {
 	for address, security := range map[string]credentials.TransportCredentials{
 		e.plain: insecure.NewCredentials(), e.secure: credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}),
 	} {
-		conn := must(grpc.Dial(address, grpc.WithTransportCredentials(security)))
+		conn := must(grpc.NewClient(address, grpc.WithTransportCredentials(security)))
 		client := healthpb.NewHealthClient(conn)
 		must(must(client.Watch(t.Context(), &healthpb.HealthCheckRequest{})).Recv())
 		for range 200 { // an error has its status in the header, which must end the stream
