@@ -186,12 +186,19 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		w.restart(n, f.Other%2 == 0, f.For)
 		return
 	case "shutdown":
+		if n.reserved { // the machine would not power off, and its volumes would stay closed
+			return
+		}
+		n.reserved = true
 		w.Tracef("* shutdown %d", n.Index)
 		for _, c := range n.volumed.groups {
 			c.users, c.Closing = nil, c.Open != 0
 		}
 		f.Verb = Crash
-		w.After(time.Duration(r.Int64N(int64(2*time.Second))), func() { w.Apply(f) })
+		w.After(time.Duration(r.Int64N(int64(2*time.Second))), func() {
+			n.reserved = false
+			w.Apply(f)
+		})
 		return
 	case "volumed":
 		w.Tracef("* volumed %d for %v", n.Index, f.For)
