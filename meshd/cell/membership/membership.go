@@ -137,7 +137,8 @@ func (c *Controller) extend(r *record) bool {
 	}
 	_, known := c.chains[r.subject]
 	outdated := int(r.generation) < len(c.revoked) && c.host.Authority().Active()
-	if known || outdated || !c.members[r.author] || c.graph.authored[r.subject] > 0 || c.revoked[r.subject.ID()] != nil {
+	hasHistory := known || c.graph.authored[r.subject] > 0 || c.revoked[r.subject.ID()] != nil
+	if hasHistory || outdated || !c.members[r.author] {
 		return false
 	}
 	c.chains[r.subject] = r
@@ -155,11 +156,15 @@ func (c *Controller) authorized(r *record) bool {
 		r.checked = true
 		r.proven = c.host.ProvesRevocation(r.target, r.statement)
 	}
-	early := c.host.FirstSync() || len(r.statement) > 0 && !c.host.Authority().Active()
+	awaitsRoster := len(r.statement) > 0 && !c.host.Authority().Active()
+	early := c.host.FirstSync() || awaitsRoster
 	if !early && !c.host.Authority().Active() && c.host.MayRevoke(r.target) {
 		r.honoured = true // a new root must not suspend it while its statement is on the way
 	}
-	return r.honoured || !early && c.host.MayRevoke(r.target)
+	if r.honoured {
+		return true
+	}
+	return !early && c.host.MayRevoke(r.target)
 }
 
 // supersedes chooses among the revocations of one cell when operators sign. Any member can copy a statement, so only
@@ -282,7 +287,10 @@ func (c *Controller) Standing(id wire.CellID) Standing { return c.standings[id] 
 // Revoked reports whether a cell is out for good. That excludes an expelled cell that only waits for an operator's
 // admission.
 func (c *Controller) Revoked(id wire.CellID) bool {
-	return c.revoked[id] != nil || c.standings[id] == Expelled && !c.host.Authority().Active()
+	if c.Named(id) {
+		return true
+	}
+	return c.standings[id] == Expelled && !c.host.Authority().Active()
 }
 
 // Named reports whether a revocation names the cell itself.
@@ -364,7 +372,8 @@ func (c *Controller) walkProofs(yield func(*record)) {
 	visit(c.chains[self])
 	for _, r := range c.graph.admitters[self] {
 		// The shortest chain may pass a revoked cell, and a joiner does not know its seed's chain yet.
-		if c.members[r.author] && !c.members[c.admitterOf(self)] || c.standings[self.ID()] == Unknown {
+		replacesChain := c.members[r.author] && !c.members[c.admitterOf(self)]
+		if replacesChain || c.standings[self.ID()] == Unknown {
 			visit(r)
 		}
 	}
@@ -413,7 +422,9 @@ func (c *Controller) Needed() map[string]bool {
 		seen[cell] = true
 		for _, r := range c.graph.admitters[cell] {
 			// A revoker may owe its place to any of its admissions; see graph.heirs.
-			if r == c.chains[cell] || c.members[r.author] || revokers[cell] || r.kind == kindKeep && revokers[r.author] {
+			keptByRevoker := r.kind == kindKeep && revokers[r.author]
+			concernsRevoker := revokers[cell] || keptByRevoker
+			if r == c.chains[cell] || c.members[r.author] || concernsRevoker {
 				needed[r.name] = true
 				queue = append(queue, r.author)
 			}
@@ -426,7 +437,8 @@ func (c *Controller) Needed() map[string]bool {
 // unless it carries an operator's statement or was known when that cell was expelled. An expelled cell could otherwise
 // revoke all others through one that has not learned of its expulsion. Peers offer the record again in every session.
 func (c *Controller) Timely(author wire.CellID, name, value []byte) bool {
-	if len(value) == 0 || value[0] != kindRevocation || c.standings[author] == Member || c.host.FirstSync() {
+	isRevocation := len(value) > 0 && value[0] == kindRevocation
+	if !isRevocation || c.standings[author] == Member || c.host.FirstSync() {
 		return true
 	}
 	r, ok := parseRecord(string(name), key{}, value)
@@ -457,7 +469,8 @@ func (c *Controller) Reserved(value []byte) bool {
 	if ok && r.kind == kindKeep {
 		return c.members[r.subject] && !c.host.Authority().Active()
 	}
-	return ok && r.kind == kindRevocation && c.standings[r.target] == Member && c.authorized(r)
+	revokesMember := ok && r.kind == kindRevocation && c.standings[r.target] == Member
+	return revokesMember && c.authorized(r)
 }
 
 // Status implements controller.Controller.
