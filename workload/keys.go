@@ -4,7 +4,6 @@ import (
 	"encoding/hex"
 	"math"
 	"net/netip"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -155,10 +154,6 @@ func readImage(r *blockReader, s *syntax.Statement) {
 	word := s.Arguments[0]
 	reference, digest, pinned := strings.Cut(word.Text, "@")
 	r.run(s, RuntimeOCI, reference)
-	if validReference(reference) && !wellFormedReference(reference) { // Validate reports other errors
-		r.fail(word.Position, "invalid image reference %q, expected [HOST[:PORT]/]NAME[:TAG] with the name in lower case, "+
-			"for instance docker.io/nginx:1.27", reference)
-	}
 	if !pinned {
 		return
 	}
@@ -174,49 +169,6 @@ func readImage(r *blockReader, s *syntax.Statement) {
 	}
 	word.Text = hexDigits
 	r.hex(word, r.spec.ImageDigest[:], "64 hexadecimal digits after @sha256:")
-}
-
-// Components of an image reference.
-var (
-	registryName  = regexp.MustCompile(`^[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?$`)
-	referenceName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9._-]*)*$`)
-	referenceTag  = regexp.MustCompile(`^[a-zA-Z0-9_.-]{1,128}$`)
-)
-
-// wellFormedReference validates a reference in a file. Stored specs use the more lenient validReference, because a cell
-// must accept specs that other versions allowed.
-func wellFormedReference(reference string) bool {
-	if i := strings.LastIndexByte(reference, ':'); i >= 0 && !strings.Contains(reference[i:], "/") {
-		if !referenceTag.MatchString(reference[i+1:]) {
-			return false
-		}
-		reference = reference[:i]
-	}
-	host, name, split := strings.Cut(reference, "/")
-	namesRegistry := split && (strings.ContainsAny(host, ".:") || host == "localhost")
-	if !namesRegistry {
-		return referenceName.MatchString(reference)
-	}
-	return ValidRegistryHost(host) && referenceName.MatchString(name)
-}
-
-// ValidRegistryHost reports whether text is HOST[:PORT], where HOST is a name, an IPv4 address or a bracketed IPv6
-// address.
-func ValidRegistryHost(text string) bool {
-	host := text
-	if i := strings.LastIndexByte(text, ':'); i > strings.LastIndexByte(text, ']') {
-		port, ok := number(text[i+1:], math.MaxUint16)
-		if !ok || port == 0 {
-			return false
-		}
-		host = text[:i]
-	}
-	if inside, bracketed := strings.CutPrefix(host, "["); bracketed {
-		address, err := netip.ParseAddr(strings.TrimSuffix(inside, "]"))
-		validIPv6 := err == nil && address.Is6() && address.Zone() == ""
-		return validIPv6 && strings.HasSuffix(host, "]")
-	}
-	return registryName.MatchString(host)
 }
 
 func readSHA256(r *blockReader, s *syntax.Statement) {

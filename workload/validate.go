@@ -108,8 +108,8 @@ func (s *Spec) checkImage(l *problems) {
 	}
 	switch s.Runtime {
 	case RuntimeOCI:
-		l.need(validReference(s.Image), key, "invalid image reference %q, expected for instance docker.io/nginx:1.27",
-			s.Image)
+		l.need(validReference(s.Image), key, "invalid image reference %q, expected [HOST[:PORT]/]NAME[:TAG] with the name "+
+			"in lower case, for instance docker.io/nginx:1.27", s.Image)
 	case RuntimeWasm:
 		l.need(validModule(s.Image), key, "invalid module address %q, expected an http, https or oci URL, or "+
 			"file:///PATH", s.Image)
@@ -117,16 +117,6 @@ func (s *Spec) checkImage(l *problems) {
 		l.need(validPath(s.Image) && s.Image != "/", key, "invalid executable path %q, expected a clean absolute path",
 			s.Image)
 	}
-}
-
-// validReference loosely checks an OCI reference without a digest. The registry client validates it fully.
-func validReference(image string) bool {
-	for _, r := range []byte(image) {
-		if !isAlphanumeric(r) && strings.IndexByte("._-/:[]", r) < 0 {
-			return false
-		}
-	}
-	return image != "" && strings.IndexByte("._-/:", image[0]) < 0
 }
 
 // isAlphanumeric reports whether c is an ASCII letter or digit.
