@@ -8,7 +8,8 @@ import (
 // FuzzNormalize checks that Normalize is idempotent and returns the host that will be contacted.
 func FuzzNormalize(f *testing.F) {
 	for _, reference := range []string{"nginx", "a/b:c", "registry.example.com:5000/x/y:z", "[::1]:5000/a", "https://x/y",
-		"localhost/a@sha256:" + strings.Repeat("0a", 32), "A/b", "docker.io/a", "index.docker.io/library/a"} {
+		"localhost/a@sha256:" + strings.Repeat("0a", 32), "A/b", "docker.io/a", "index.docker.io/library/a",
+		"docker.io:443/a", "registry:443/a"} {
 		f.Add(reference)
 	}
 	f.Fuzz(func(t *testing.T, reference string) {

@@ -124,7 +124,11 @@ const (
 
 // hostName returns the canonical name used in policy and credentials.
 func hostName(host string) string {
-	host = strings.TrimSuffix(strings.ToLower(host), ":443")
+	host = strings.ToLower(host)
+	// Without its port, a host of one word would read as the name of a user of Docker Hub.
+	if bare := strings.TrimSuffix(host, ":443"); strings.ContainsAny(bare, ".:") || bare == "localhost" {
+		host = bare
+	}
 	if host == dockerHost {
 		return dockerName
 	}
@@ -149,6 +153,10 @@ var repositoryForm = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]*(/[a-z0-9][a-z0-9.
 // parseTag parses a reference, ignoring any digest.
 func parseTag(reference string) (name.Tag, error) {
 	reference, _, _ = strings.Cut(reference, "@")
+	// The library recognizes Docker Hub, whose official images are in "library/", only in its usual spelling.
+	if host, path, split := strings.Cut(reference, "/"); split && hostName(host) == dockerName {
+		reference = dockerName + "/" + path
+	}
 	parsed, err := name.NewTag(reference, name.WeakValidation)
 	if err != nil {
 		return parsed, err
