@@ -104,6 +104,10 @@ func (f *file) add(s statement) {
 	if f.text != "" && !strings.HasSuffix(f.text, "\n") {
 		f.text += "\n"
 	}
+	// A final backslash would continue the last statement on the new line.
+	if strings.HasSuffix(strings.TrimRight(f.text, "\r\n"), `\`) {
+		f.text += "\n"
+	}
 	f.text += s.text + "\n"
 	f.record("+", s)
 }
