@@ -123,7 +123,7 @@ func (p *pool) parse(r record.Record) (err error) {
 	if !p.ipv4.Addr().Is4() || !p.ipv6.Addr().Is6() {
 		return errors.New("an address range has the wrong IP family")
 	}
-	if err := errors.Join(policy.CheckPrefix(p.ipv4), policy.CheckPrefix(p.ipv6)); err != nil {
+	if err := cmp.Or(policy.CheckPrefix(p.ipv4), policy.CheckPrefix(p.ipv6)); err != nil {
 		return err
 	}
 	p.next, p.fixed = int(r.Int("next")), r.Get("fixed") == "true"

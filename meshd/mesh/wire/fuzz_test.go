@@ -135,7 +135,9 @@ func FuzzAntiEntropy(f *testing.F) {
 		case 0:
 			// 72 and 73 dots fit only in unsealed datagrams.
 			if begin, err := ParseBegin(b); err == nil && len(begin.Vector) <= BeginVectorMax*DotSize {
-				same(t, b, AppendBegin(nil, begin))
+				known := bytes.Clone(b)
+				known[13] &= beginAuthoritative // receivers ignore the other flags
+				same(t, known, AppendBegin(nil, begin))
 			}
 		case 1:
 			if vector, err := ParseVector(b); err == nil {
