@@ -64,8 +64,9 @@ func (c *Cell) Authority() *authority.Controller { return c.authority }
 // DigestKey returns the key of the cluster's environment digests, which decrypts nothing.
 func DigestKey(c *Cell) []byte { return seal.DigestKey(c.lifecycle.Cluster().Key) }
 
-// unwrap converts a signed write to the plain request that it stands for. It returns the function that stores it.
-func unwrap(c *Cell, code *api.Code, write *api.WriteRequest) (store func(done func(error)), err error) {
+// openSignedWrite converts a signed write to the plain request that it stands for, and leaves any other write as it
+// is. It returns the function that stores the write.
+func openSignedWrite(c *Cell, code *api.Code, write *api.WriteRequest) (store func(done func(error)), err error) {
 	if *code != api.CodeSignedWrite {
 		return func(done func(error)) { c.operatorWrite(write.Key, slices.Clone(write.Value), done) }, nil
 	}

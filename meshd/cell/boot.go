@@ -14,16 +14,18 @@ import (
 // restore loads the snapshot and the write log. It reports whether they held any state. An invalid snapshot
 // raises an alarm and is ignored.
 func (c *Cell) restore() (found bool) {
-	// A snapshot begins with the ID of its cluster; see saveSnapshot.
-	if data := c.config.Snapshot; len(data) >= 8 && binary.BigEndian.Uint64(data) != c.lifecycle.ClusterID() {
+	const clusterIDSize = 8 // a snapshot begins with the ID of its cluster; see saveSnapshot
+	switch data := c.config.Snapshot; {
+	case len(data) < clusterIDSize: // there is no snapshot
+	case binary.BigEndian.Uint64(data) != c.lifecycle.ClusterID():
 		c.log(LevelWarning, "ignoring a state snapshot from another cluster")
-	} else if len(data) >= 8 {
-		if err := c.store.LoadSnapshot(data[8:]); err != nil {
+	default:
+		err := c.store.LoadSnapshot(data[clusterIDSize:])
+		if err != nil {
 			c.alarms.raise(alarmSnapshot, "warning", "the state snapshot is unusable: "+err.Error(),
 				"the state will be fetched from other cells; no instance is stopped until then")
-		} else {
-			found = true
 		}
+		found = err == nil
 	}
 	for _, raw := range c.config.Writes {
 		for len(raw) > 0 {
@@ -40,11 +42,12 @@ func (c *Cell) restore() (found bool) {
 	}
 	c.config.Snapshot, c.config.Writes = nil, nil
 	c.viewAll()
-	c.admitByPredecessor()
+	c.admitByPredecessor() // if this start has replaced the cell's identity
 	return found
 }
 
-// sessionCompleted is called when an anti-entropy session has exchanged all differences.
+// sessionCompleted is called when an anti-entropy session has exchanged all differences. It checks whether the
+// peer knows of writes by this cell that its disk lacks, and may end the boot.
 func (c *Cell) sessionCompleted(_ clock.Instant, session antientropy.Result) {
 	c.counters.sessions++
 	// If our later writes were superseded, the stability vector may be the only trace of their dots.
@@ -54,13 +57,14 @@ func (c *Cell) sessionCompleted(_ clock.Instant, session antientropy.Result) {
 	if c.changes.ownAhead != 0 {
 		c.ownDotAhead() // before anything is written
 	}
-	// The first session after a join ends the recovery. A returning member instead waits for its earlier writes through
-	// ownWritesLost.
-	if first := !c.recovery.done && len(c.recovery.synced) == 0; first && c.lifecycle.Boot().Joined {
+	// A cell that has just joined need not sync with every member to recover its writes. A new member has made none, and
+	// a returning one accepts them back for a limited time instead.
+	firstSession := !c.recovery.done && len(c.recovery.synced) == 0
+	if firstSession && c.lifecycle.Boot().Joined {
 		if c.wasMember() {
 			c.ownWritesLost()
 		}
-		c.recovery.done = true // a new member has no earlier writes
+		c.recovery.done = true
 		c.ownStable()
 	}
 	c.recovery.add(session.Peer)

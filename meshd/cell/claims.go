@@ -31,25 +31,26 @@ func (s *signatures) claimLimit(id wire.CellID) (incarnation uint32, known bool)
 	return contact.Dot.Incarnation() + claimSlack, true
 }
 
-// revocationsOutranked returns the number of revoked cells whose claims this incarnation outranks. The contact records
-// it, so that a restart neither repeats nor skips a move.
+// revocationsOutranked returns the number of revocations for which this cell has already raised its incarnation; see
+// outrankClaims. The contact records the number, so that a restart neither repeats nor skips a raise.
 func (s *signatures) revocationsOutranked() uint32 {
 	c := s.c
 	revoked := uint32(c.membership.RevokedCount())
 	entry, found := s.Contact(c.config.Self)
-	// No claim limit applies before the first contact, so there is no move to make.
+	// No claim limit applies before the first contact, so no raise is needed.
 	if !found {
 		return revoked
 	}
 	contact, _ := schema.ParseCellContact(entry.Value)
-	// The cell has moved beyond the limit that its stored contact sets.
+	// The incarnation is beyond every claim that peers accept under the stored contact.
 	if c.incarnation > entry.Dot.Incarnation()+claimSlack {
 		return max(revoked, contact.Revocations)
 	}
 	return contact.Revocations
 }
 
-// outrankClaims starts the move to a new incarnation if a revocation requires one.
+// outrankClaims raises this cell's incarnation after a new revocation. The revoked cell may have claimed that this cell's
+// future writes are superseded, but only up to claimLimit, so writes in a higher incarnation are safe.
 func (s *signatures) outrankClaims() {
 	c := s.c
 	revoked := c.membership.RevokedCount()
@@ -58,7 +59,9 @@ func (s *signatures) outrankClaims() {
 		return
 	}
 	c.writes.revocationsChecked = revoked
-	if revoked <= int(s.revocationsOutranked()) || c.membership.Standing(c.config.Self) == membership.Expelled {
+	alreadyOutranked := revoked <= int(s.revocationsOutranked())
+	expelled := c.membership.Standing(c.config.Self) == membership.Expelled // it has no writes left to protect
+	if alreadyOutranked || expelled {
 		return
 	}
 	s.dropExcessiveClaims()
@@ -68,7 +71,7 @@ func (s *signatures) outrankClaims() {
 	if alreadyRaising || target >= incarnationMax {
 		return
 	}
-	c.writes.raiseBase = target // the revoked cell may have used up the span
+	c.writes.raiseBase = target // renews the allowance of raiseSpanMax, which the revoked cell may have used up
 	c.raise(target)
 }
 

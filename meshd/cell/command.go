@@ -63,15 +63,15 @@ func document(v any) Response { return controller.JSON(v) }
 
 func failure(errno uint16, text string) Response { return controller.Failure(errno, text) }
 
-// writeCommand validates a write before changing anything: the key, the value, the values it supersedes, whether this
-// cell has synced, and the key limit.
+// writeCommand serves set, resolve, delete and their signed form, and replies with the key's new digest once the write is
+// durable. It makes every check before it changes anything. A validate request ends after the checks.
 func (c *Cell) writeCommand(request Request, reply func(Response)) {
 	write, err := api.ParseWriteRequest(request.Payload)
 	if err != nil {
 		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
-	store, err := unwrap(c, &request.Code, &write)
+	store, err := openSignedWrite(c, &request.Code, &write)
 	if err != nil {
 		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
 		return
@@ -91,7 +91,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(failure(errno, write.Key+": "+err.Error()))
 		return
 	}
-	// A validation returns the error that the same write would get.
+	// Once operators sign, an unsigned write is refused, and its validation must report the same error.
 	if request.Code == api.CodeValidate && c.authority.Active() {
 		reply(writeFailure(write.Key, errUnsigned))
 		return
@@ -101,7 +101,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		return
 	}
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
-	committed := c.controllers.writes(name).Replace(name, value)
+	committed := c.controllers.writes(name).Replace(name, value) // maintains the key's secrets and history
 	store(func(err error) {
 		if err != nil {
 			reply(writeFailure(name, err))
@@ -149,7 +149,8 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if code == api.CodeDelete && !live {
 		return Response{Status: api.NotFound}, false
 	}
-	if code == api.CodeResolve && write.Expect <= api.ExpectAbsent {
+	expectsDigest := write.Expect != api.ExpectAny && write.Expect != api.ExpectAbsent
+	if code == api.CodeResolve && !expectsDigest {
 		return failure(api.ErrorInvalid, write.Key+": resolve must list the values it supersedes"), false
 	}
 	// Compare-and-set: the key must be as the client expects. A conflict carries the present values.

@@ -45,29 +45,33 @@ func (c *Cell) withdrawDrain() {
 	})
 }
 
-// drainAbandon is the DRAIN mode that allows leaving volumes behind. Mode 1 is a normal drain.
-const drainAbandon = 2
+// Modes of a DRAIN request.
+const (
+	drainCancel  = 0
+	drainNormal  = 1
+	drainAbandon = 2 // volumes may be left behind
+)
 
-// drainCommand starts or cancels the drain of any cell. The payload is the cell's ID and a mode; mode 0 cancels.
+// drainCommand starts or cancels the drain of any cell. The payload is the cell's ID in 8 bytes, and the mode in one.
 func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	if len(payload) != 9 || payload[8] > drainAbandon {
 		reply(failure(api.ErrorInvalid, "drain: malformed request"))
 		return
 	}
-	id, wantDrained := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8] != 0
+	id, mode := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8]
+	wantDrained := mode != drainCancel
 	view := c.views.cells[id]
-	plainDrain := wantDrained && payload[8] != drainAbandon
 	switch {
 	case c.lifecycle.Phase() == Booting:
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	// A departed cell has no work to move, but its flag can still be cleared and its volumes abandoned.
-	case view == nil || (view.gone() && plainDrain):
+	case view == nil || (view.gone() && mode == drainNormal):
 		reply(Response{Status: api.NotFound})
 		return
 	}
 	if wantDrained {
-		if err := c.controllers.evacuator().BeforeDrain(id, payload[8] == drainAbandon); err != nil {
+		if err := c.controllers.evacuator().BeforeDrain(id, mode == drainAbandon); err != nil {
 			reply(failure(api.ErrorInvalid, err.Error()))
 			return
 		}

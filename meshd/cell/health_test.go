@@ -100,16 +100,16 @@ func TestFlapDampingDoubles(t *testing.T) {
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)
 	absence := func(length time.Duration) time.Duration {
 		view.status.MemberState = schema.Dead
-		c.trackHolds()
+		c.updateDamping()
 		c.now = c.now.Add(length)
 		view.status.MemberState = schema.Alive
-		c.trackHolds()
+		c.updateDamping()
 		if view.dampedUntil <= c.now {
 			return 0
 		}
 		hold := view.dampedUntil.Sub(c.now)
 		c.now = view.dampedUntil
-		if next := c.trackHolds(); next != clock.Never || view.dampedUntil != 0 {
+		if next := c.updateDamping(); next != clock.Never || view.dampedUntil != 0 {
 			t.Fatalf("flap damping did not expire: %v", next)
 		}
 		return hold

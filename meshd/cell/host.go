@@ -89,7 +89,7 @@ func (h host) Send(to wire.CellID, kind wire.Type, payload []byte) {
 
 func (h host) WriteFailure(name string, err error) Response { return writeFailure(name, err) }
 func (h host) KeyQuota() (used, limit int)                  { return h.c.store.Len(), h.c.keyLimit() }
-func (h host) UpdateHolds() clock.Instant                   { return h.c.trackHolds() }
+func (h host) UpdateHolds() clock.Instant                   { return h.c.updateDamping() }
 
 func (h host) Readvertise() {
 	if h.c.lifecycle.Phase() != Booting {

@@ -43,31 +43,33 @@ const silentMin = 5
 // minority reports whether this cell is probably isolated: more than half of all members are unresponsive, or more than
 // half of those probed since the first failure. Large clusters need the second test, because a cell probes one peer per
 // second and must decide within five seconds.
-//
-// Peers that only their home relays may suspect count when they are silent, but not being suspected does not make them
-// reachable. Long-dead members are ignored.
 func (c *Cell) minority() bool {
 	since := c.detector.Doubted()
 	// No suspicion is open, so there are no probes to count.
 	if since == 0 {
 		return c.detector.Isolated(c.now)
 	}
-	lost, silent, answered, unknown := 0, 0, 1, 0 // count this cell as responsive
+	suspected, silent, undecided := 0, 0, 0
+	answered := 1 // this cell
 	for i := range c.members.Len() {
 		switch m := c.members.At(i); {
 		case c.detector.Suspected(m.ID):
-			lost++
+			suspected++
 		case m.Answered >= since:
 			answered++
 		case !m.InService():
+			// A long-dead member says nothing about this cell's network.
 		case swim.Silent(c.now, since, m):
-			silent++
+			silent++ // its response is overdue, but it is not suspected
 		case c.transport.NAT().MaySuspect(c.now, m):
-			unknown++
+			// It has the benefit of the doubt. A peer that only its home relays may suspect does not, because this cell
+			// would not suspect it even if it were unreachable.
+			undecided++
 		}
 	}
-	mostMembersLost := lost > silent+answered+unknown
-	mostProbesFailed := lost+silent >= silentMin && lost+silent > answered
+	mostMembersLost := suspected > silent+answered+undecided
+	failed := suspected + silent
+	mostProbesFailed := failed >= silentMin && failed > answered
 	return mostMembersLost || mostProbesFailed || c.detector.Isolated(c.now)
 }
 
@@ -253,8 +255,12 @@ const flapMemory = 10 * time.Minute
 // brieflyOut is the longest absence that does not trigger flap damping.
 const brieflyOut = 2 * time.Second
 
-// trackHolds starts and expires flap damping and returns the next expiry.
-func (c *Cell) trackHolds() clock.Instant {
+// dampingDoublingsMax is how often repeated failures double a cell's flap damping.
+const dampingDoublingsMax = 5
+
+// updateDamping starts the flap damping of the cells that have returned from being dead or gone, and ends it where it
+// has expired. It returns the next expiry.
+func (c *Cell) updateDamping() clock.Instant {
 	next := clock.Never
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
@@ -286,14 +292,15 @@ func (c *Cell) readmit(view *cellView) {
 	if absent < brieflyOut {
 		return
 	}
-	if view.lastOut == 0 || c.now.Sub(view.lastOut) > flapMemory {
-		view.holdTimes = 0
+	if view.returnedAt == 0 || c.now.Sub(view.returnedAt) > flapMemory {
+		view.flaps = 0
 	}
-	hold := min(c.timing.ReadmissionHold<<min(view.holdTimes, 5), max(readmissionHoldMax, c.timing.ReadmissionHold))
-	view.holdTimes++
-	view.lastOut = c.now
-	view.dampedUntil = c.now.Add(hold)
-	c.log(LevelInfo, "cell "+view.id.String()+" is back; eligible for placement in "+hold.String())
+	delayMax := max(readmissionHoldMax, c.timing.ReadmissionHold) // a longer configured delay is not shortened
+	delay := min(c.timing.ReadmissionHold<<min(view.flaps, dampingDoublingsMax), delayMax)
+	view.flaps++
+	view.returnedAt = c.now
+	view.dampedUntil = c.now.Add(delay)
+	c.log(LevelInfo, "cell "+view.id.String()+" is back; eligible for placement in "+delay.String())
 }
 
 // MayStart reports whether this cell may start instances now, for tests.

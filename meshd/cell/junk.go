@@ -43,7 +43,8 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 	dot, value, _, _ := wire.NextEntry(record.Entries)
 	quota := int(c.config.KeysMax)
 	exhausted := c.store.Written(dot.Actor) >= quota && schema.NamesWriter(record.Name)
-	// Keys that no member has admitted are countless, so together they get only half of the room above the key limit.
+	// Anyone can make up writers that are not members, so they share one quota. It ends halfway between KeysMax and the
+	// store's hard limit, which is twice that.
 	crowded := c.store.Len() >= quota+quota/2 && !j.byMember(record.Name, record.Entries)
 	limited := exhausted || crowded
 	if !limited || c.lifecycle.Phase() == Booting {
@@ -158,10 +159,11 @@ func (j *junk) ready() bool {
 	return j.due && c.sessions.Idle() && host{c}.HasState()
 }
 
-// find returns the keys that are junk, and those that are bloated with it.
+// find returns the keys that are junk, and those that are bloated with it. A key that no member has written is junk
+// unless the allow list depends on it or it is in use.
 func (j *junk) find() (names, bloated []string) {
 	c := j.c
-	var suspects []register
+	var foreign []register       // written by no member
 	volumes := map[string]bool{} // that members have written about
 	full := c.store.Len() >= c.keyLimit()
 	c.store.Walk("", func(r register) bool {
@@ -171,22 +173,23 @@ func (j *junk) find() (names, bloated []string) {
 		switch family := schema.FamilyOf(r.Name()).ID; {
 		case family == schema.FamilyTrust:
 			// A statement does not show which cell wrote it, and some refused ones are history that other hosts need.
+			// It is therefore junk only if its signer is unknown and its space is needed.
 			if full && c.authority.UnknownSigner(r.Name()) {
 				names = append(names, string(r.Name()))
 			}
 		case !j.byMember(r.Name(), r.Entries()):
-			suspects = append(suspects, r)
+			foreign = append(foreign, r)
 		case family == schema.FamilyVolume:
 			volumes[subjectOf(r.Name())] = true
 		}
 		return true
 	})
-	if len(suspects) == 0 {
+	if len(foreign) == 0 {
 		return names, bloated
 	}
 	needed := c.membership.Needed()
 	var used []register
-	for _, r := range suspects {
+	for _, r := range foreign {
 		switch {
 		case needed[string(r.Name())]: // the allow list depends on it
 		case j.inUse(r, volumes):
@@ -199,11 +202,13 @@ func (j *junk) find() (names, bloated []string) {
 }
 
 // excess returns the keys to drop if cells that are not members have filled the store with records that look useful.
-// Honest cells cannot have written that many, because they stop at the key limit. The records go in groups of one writer
-// and one subject: first those of keys that no revocation names, and then the largest.
+// Honest cells cannot have written that many, because they stop at the key limit.
+//
+// The records go in groups of one writer and one subject, until the rest fits in a quarter of the key limit. Groups of
+// writers that no revocation names go before those of revoked cells, and large groups before small ones.
 func (j *junk) excess(used []register) (names []string) {
 	c := j.c
-	room := c.keyLimit() / 4
+	keptMax := c.keyLimit() / 4
 	// As with other floods, the cell goes on dropping for a while, because its peers offer the records again.
 	if len(used) >= c.keyLimit() {
 		j.excessUntil = c.now.Add(floodDuration)
@@ -212,29 +217,29 @@ func (j *junk) excess(used []register) (names []string) {
 		return nil
 	}
 	type group struct {
-		label string
-		named bool
-		names []string
+		label   string
+		revoked bool
+		names   []string
 	}
 	byLabel := map[string]*group{}
 	for _, r := range used {
 		dot, _, _ := r.Latest()
 		family := schema.FamilyOf(r.Name())
 		label := dot.Actor.String() + family.Prefix
-		if family.ID != schema.FamilyWorkload {
+		if family.ID != schema.FamilyWorkload { // a writer's workloads of one kind form a single group
 			label += subjectOf(r.Name())
 		}
 		if byLabel[label] == nil {
-			byLabel[label] = &group{label: label, named: c.membership.Named(dot.Actor)}
+			byLabel[label] = &group{label: label, revoked: c.membership.Named(dot.Actor)}
 		}
 		byLabel[label].names = append(byLabel[label].names, string(r.Name()))
 	}
 	groups := slices.SortedFunc(maps.Values(byLabel), func(a, b *group) int {
 		return cmp.Or(cmp.Compare(len(b.names), len(a.names)), cmp.Compare(a.label, b.label))
 	})
-	for _, named := range []bool{false, true} {
+	for _, revoked := range []bool{false, true} {
 		for _, g := range groups {
-			if g.named == named && len(used)-len(names) > room {
+			if g.revoked == revoked && len(used)-len(names) > keptMax {
 				names = append(names, g.names...)
 			}
 		}

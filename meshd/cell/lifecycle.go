@@ -115,7 +115,8 @@ func (h lifecycleHost) Export(name string, value []byte) []byte {
 	return h.c.controllers.writes(name).Export(name, value)
 }
 
-// Import implements lifecycle.Writer.
+// Import implements lifecycle.Writer. It writes a key from the previous cluster without superseding any value, and
+// returns false if the store is full. since is the sequence of this cell's last dot before the join.
 func (h lifecycleHost) Import(name string, value, environment []byte, since uint64) bool {
 	c := h.c
 	if register, found := c.store.Get([]byte(name)); found {

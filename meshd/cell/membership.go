@@ -69,6 +69,11 @@ func (h transportHost) Briefed(from identity.PublicKey, records []byte) (unappli
 	} else if c.lifecycle.SavedPeer(from.ID()) {
 		c.mergeMembership(from.ID(), records, true)
 	}
+	return h.unappliedRevocations(records)
+}
+
+// unappliedRevocations returns the cells that records revoke, but that this cell would still accept.
+func (h transportHost) unappliedRevocations(records []byte) (unapplied []wire.CellID) {
 	for len(records) > 0 {
 		var record wire.Record
 		var err error
@@ -79,7 +84,7 @@ func (h transportHost) Briefed(from identity.PublicKey, records []byte) (unappli
 			continue
 		}
 		_, value, _, _ := wire.NextEntry(record.Entries)
-		if target := c.membership.Unapplied(record.Name, value); target != 0 {
+		if target := h.c.membership.Unapplied(record.Name, value); target != 0 {
 			unapplied = append(unapplied, target)
 		}
 	}

@@ -79,7 +79,8 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	}
 	if outcome.Changed {
 		spread := c.lifecycle.Phase() != Booting
-		c.changed(record.Name, change{from: from, spread: spread, late: spread && !c.mayForward(record)})
+		rateLimited := spread && !c.mayForward(record)
+		c.changed(record.Name, change{from: from, spread: spread, late: rateLimited})
 	}
 	return outcome
 }

@@ -61,8 +61,8 @@ func (r *resync) startWanted() {
 // returnInterval rate-limits sessions with a returning peer, which sends several datagrams before its suspicion clears.
 const returnInterval = 5 * time.Second
 
-// Returned reports whether m has just become reachable again. Gossip gives up after 1.75 s, so both sides need a
-// session.
+// Returned is called when m has been heard from. It reports whether m was unreachable until now, in which case both
+// sides need a session, because gossip gives up after 1.75 s. It reports true at most once per returnInterval.
 func (r *resync) Returned(m *member) bool {
 	_, missed := r.missed[m.ID]
 	if r.booting() {

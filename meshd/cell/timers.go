@@ -88,10 +88,11 @@ func (c *Cell) tickSchedule() {
 		c.lifecycle.Revoked()
 	}
 	s.checkRevoked = false
+	// A peer has changed a self-owned key, so write it again.
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
 		s.republish, s.reclaim = true, 0
 	}
-	if s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0 {
+	if s.republishDue(c) {
 		c.republish()
 	}
 	c.resync.tickUnknownPeer()
@@ -113,15 +114,7 @@ func (c *Cell) tickSchedule() {
 		c.saveSnapshot()
 	}
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
-		c.collectGarbage()
-		c.signatures.sweep()
-		c.expireDuplicateIDAlarm()
-		c.junk.due = true
-		c.alarms.clear(alarmQuota) // raised again by the next refusal
-		c.transport.Sweep()
-		c.lifecycle.Sweep()
-		c.expireMTUAlarm()
-		c.controllers.each(controller.Controller.Sweep)
+		sweep(c)
 	}
 	if !c.persist.peersDirty {
 		return
@@ -132,6 +125,25 @@ func (c *Cell) tickSchedule() {
 		c.persist.peersDirty = false
 		c.lifecycle.SavePeers()
 	}
+}
+
+// sweep frees the tombstones and lets every component drop what has expired. It runs once per Timing.GarbageInterval.
+func sweep(c *Cell) {
+	c.collectGarbage()
+	c.signatures.sweep()
+	c.expireDuplicateIDAlarm()
+	c.junk.due = true
+	c.alarms.clear(alarmQuota) // raised again by the next refusal
+	c.transport.Sweep()
+	c.lifecycle.Sweep()
+	c.expireMTUAlarm()
+	c.controllers.each(controller.Controller.Sweep)
+}
+
+// republishDue reports whether the self-owned keys need writing, and the cell has the state and a durable incarnation
+// to do so.
+func (s *schedule) republishDue(c *Cell) bool {
+	return s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0
 }
 
 // scheduleDeadline returns when tickSchedule, resync or the junk collector next has work.
@@ -155,8 +167,9 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	consider(c.persist.isUrgent(), c.now)
 	consider(true, s.garbage)
 	consider(c.persist.peersDirty, s.peers)
-	consider(c.persist.peersDirty && !c.lifecycle.Cluster().Joined && c.members.Len() > 0, c.now)
-	consider(s.republish && c.lifecycle.Phase() != Booting && c.writes.raising == 0, c.now)
+	hasFirstPeer := !c.lifecycle.Cluster().Joined && c.members.Len() > 0
+	consider(c.persist.peersDirty && hasFirstPeer, c.now)
+	consider(s.republishDue(c), c.now)
 	consider(s.checkRevoked || c.junk.ready(), c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next

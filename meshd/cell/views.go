@@ -44,8 +44,8 @@ type cellView struct {
 
 	outSince    clock.Instant // when it became ineligible for placement, or 0
 	dampedUntil clock.Instant // end of flap damping
-	holdTimes   int           // consecutive recoveries; each doubles the damping
-	lastOut     clock.Instant
+	flaps       int           // consecutive recoveries; each doubles the damping
+	returnedAt  clock.Instant // when flap damping last began, or 0
 	duplicated  duplicateIDWatch
 
 	restartUntil clock.Instant // end of the grace period of an announced restart
@@ -66,6 +66,18 @@ func (v *cellView) setContact(now clock.Instant, contact schema.CellContact) {
 	v.contact = contact
 }
 
+// copyTo updates the cell's entry in the member list. A cell without a status counts as alive.
+func (v *cellView) copyTo(m *member) {
+	m.Flags, m.Candidates = v.contact.Flags, v.contact.Candidates
+	m.Reach, m.HomeRelays = v.contact.Reach, v.contact.HomeRelays
+	m.RestartUntil = v.restartUntil
+	m.Versions = transport.VersionsOf(&v.contact)
+	m.MemberState = schema.Alive
+	if v.hasStatus {
+		m.MemberState, m.StatusIncarnation = v.status.MemberState, v.status.Incarnation
+	}
+}
+
 func (v *cellView) gone() bool { return v != nil && v.hasStatus && v.status.MemberState == schema.Gone }
 
 func (v *views) init() {
@@ -75,6 +87,22 @@ func (v *views) init() {
 		values:    make(map[string]map[string]struct{}),
 		drained:   make(map[wire.CellID]struct{}),
 	}
+}
+
+// addCell creates the view of a cell that has none.
+func (v *views) addCell(id wire.CellID) *cellView {
+	view := &cellView{id: id}
+	v.cells[id] = view
+	at, _ := slices.BinarySearch(v.ids, id)
+	v.ids = slices.Insert(v.ids, at, id)
+	return view
+}
+
+// removeCell deletes the view of a cell that has one.
+func (v *views) removeCell(id wire.CellID) {
+	delete(v.cells, id)
+	at, _ := slices.BinarySearch(v.ids, id)
+	v.ids = slices.Delete(v.ids, at, at+1)
 }
 
 // view updates the view of one key.
@@ -160,12 +188,9 @@ func (c *Cell) viewHealth(key string) {
 		return
 	}
 	if view == nil {
-		view = &cellView{id: id}
-		c.views.cells[id] = view
-		at, _ := slices.BinarySearch(c.views.ids, id)
-		c.views.ids = slices.Insert(c.views.ids, at, id)
+		view = c.views.addCell(id)
 	}
-	c.views.counted = false
+	c.views.counted = false // the number of alive cells may change
 	value, live := c.newest([]byte(key))
 	switch field {
 	case "status":
@@ -193,9 +218,7 @@ func (c *Cell) viewHealth(key string) {
 	c.viewMember(view)
 	hasRecords := view.hasContact || view.hasStatus || view.hasCapacity
 	if id != c.config.Self && !hasRecords && !c.hasStoredContact(id) {
-		delete(c.views.cells, id) // its keys were junk
-		at, _ := slices.BinarySearch(c.views.ids, id)
-		c.views.ids = slices.Delete(c.views.ids, at, at+1)
+		c.views.removeCell(id) // its keys were junk
 	}
 	c.controllers.clusterChanged()
 }
@@ -227,7 +250,8 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	if view.gone() && !wasGone {
 		c.signatures.pruneDue = true
 	} else if wasGone && !view.gone() && view.id != c.config.Self {
-		defer c.resync.Want(view.id) // its records were ignored while it was gone
+		// Its records were ignored while it was gone. The session starts after viewMember has made it a member again.
+		defer c.resync.Want(view.id)
 	}
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
@@ -251,7 +275,8 @@ func (c *Cell) sawOwnIdentity() {
 		"a disk image was cloned: stop the copy, remove its cell_id file, start it and join again")
 }
 
-// viewMember keeps a cell in the member list exactly when it has a contact and is not gone.
+// viewMember keeps a cell in the member list exactly when it has a contact and is not gone, and copies its contact
+// and status into that list.
 func (c *Cell) viewMember(view *cellView) {
 	if view.id == c.config.Self {
 		return
@@ -284,18 +309,13 @@ func (c *Cell) viewMember(view *cellView) {
 			c.transport.Pending.Remove(view.id)
 		}
 	}
-	if member.ID == c.resync.successor && len(member.HomeRelays) == 0 && len(view.contact.HomeRelays) > 0 {
-		c.resync.edgeDue = c.now.Add(edgeDelay) // earlier gossip could not reach it
+	// Gossip could not reach the ring successor while it had no home relay, so it needs a session.
+	gainedRelay := len(member.HomeRelays) == 0 && len(view.contact.HomeRelays) > 0
+	if member.ID == c.resync.successor && gainedRelay {
+		c.resync.edgeDue = c.now.Add(edgeDelay)
 	}
 	previous := member.Candidates
-	member.Flags, member.Candidates = view.contact.Flags, view.contact.Candidates
-	member.Reach, member.HomeRelays = view.contact.Reach, view.contact.HomeRelays
-	member.RestartUntil = view.restartUntil
-	member.Versions = transport.VersionsOf(&view.contact)
-	member.MemberState = schema.Alive
-	if view.hasStatus {
-		member.MemberState, member.StatusIncarnation = view.status.MemberState, view.status.Incarnation
-	}
+	view.copyTo(member)
 	c.members.Revised()
 	c.transport.ChooseAddress(member, previous, fresh)
 	if fresh && view.hasStatus {

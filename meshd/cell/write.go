@@ -276,7 +276,8 @@ func (c *Cell) operatorWrite(name string, value []byte, done func(error)) {
 	c.durableWrite(name, compose, done)
 }
 
-// durableWrite is like operatorWrite but calls compose to encode the record once it has a dot.
+// durableWrite appends a record to the write log, and merges it into the store once it is durable. compose encodes the
+// record when it has a dot. The write may first wait for a snapshot or a new incarnation. done is called exactly once.
 func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done func(error)) {
 	if c.membership.Revoked(c.config.Self) {
 		done(errRevoked)
@@ -291,6 +292,7 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		c.writes.held = append(c.writes.held, func() { c.durableWrite(name, compose, done) })
 		return
 	}
+	// A write waits for the new incarnation, and is refused if too many are waiting.
 	// A hostile member can keep this cell raising its incarnation. A revocation need not wait for that: its name is
 	// unique, so a dot that was used before does no harm.
 	urgent := schema.FamilyOf([]byte(name)).ID == schema.FamilyMember
@@ -310,8 +312,9 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		}
 	}
 	dot := c.nextDot()
-	if present, found := c.store.Get([]byte(name)); found && !present.Signed() &&
-		wire.ContextLookup(present.Context(), dot.Actor) >= dot.Sequence {
+	present, found := c.store.Get([]byte(name))
+	dotAlreadyCovered := found && !present.Signed() && wire.ContextLookup(present.Context(), dot.Actor) >= dot.Sequence
+	if dotAlreadyCovered {
 		done(errSuperseded) // the write would remove the present values without adding its own
 		return
 	}

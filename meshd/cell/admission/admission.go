@@ -199,10 +199,11 @@ func (c *Controller) keys(prefix string) (names []string) {
 // ahead for a short time would otherwise destroy every token that has a lifetime.
 const expiredSweeps = 15
 
-// Sweep deletes expired windows, tokens and approvals, so that setting a clock back cannot revive them.
+// Sweep deletes expired windows, tokens and approvals, so that setting a clock back cannot revive them. A key must
+// stay expired for expiredSweeps sweeps in a row, in case the clock is ahead.
 func (c *Controller) Sweep() {
 	c.EnsureSalt()
-	expired := map[string]int{}
+	expired := map[string]int{} // rebuilt each time, so that a key that is valid again starts from zero
 	for _, name := range c.keys(schema.PrefixJoin) {
 		value, _ := c.host.Value(name)
 		window, err := join.ParseWindow(value)

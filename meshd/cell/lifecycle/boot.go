@@ -134,12 +134,8 @@ func (l *Lifecycle) bootDeadline() clock.Instant {
 // contactPeer opens a bootstrap session with the next known cell.
 func (l *Lifecycle) contactPeer() {
 	candidates := l.bootCandidates()
-	// The first three rounds over all candidates are fast. After that the pause doubles with each round.
-	pause := bootRetryMin
-	if round := l.boot.tries / max(1, len(candidates)); round > 2 {
-		pause = min(bootRetryMax, time.Second<<min(round-3, 6))
-	}
-	pause += time.Duration(l.config.Random.Int64N(int64(pause)/4 + 1))
+	pause := bootBackoff(l.boot.tries / max(1, len(candidates)))
+	pause += time.Duration(l.config.Random.Int64N(int64(pause)/4 + 1)) // up to 25% of jitter
 	l.boot.attempt = l.host.Now().Add(pause)
 	if len(candidates) == 0 {
 		return
@@ -161,11 +157,25 @@ func (l *Lifecycle) contactPeer() {
 		if m := l.members.Get(id); m != nil {
 			address, named = m.Address, true
 		}
-		if named && address.IsValid() { // a saved address needs no amplification limit
+		// Probe skips the amplification limit, so it must not get an address that only the peer's own datagram has shown.
+		if named && address.IsValid() {
 			l.transport.Probe(id, address)
 		}
 	}
 	l.boot.calls += bootCalls
+}
+
+// bootBackoff returns the interval between attempts after the given number of rounds over all candidates. The first
+// rounds are fast. After them the interval starts at one second and doubles with each round.
+func bootBackoff(rounds int) time.Duration {
+	const (
+		fastRounds   = 3
+		doublingsMax = 6 // enough to reach bootRetryMax
+	)
+	if rounds < fastRounds {
+		return bootRetryMin
+	}
+	return min(bootRetryMax, time.Second<<min(rounds-fastRounds, doublingsMax))
 }
 
 // bootPeer returns the next peer to sync with. It alternates between round-robin and peers that have sent something
@@ -267,12 +277,13 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 	if l.boot.authoritative {
 		return
 	}
-	confirmed := peerAuthoritative && l.host.Record(peer).Is(schema.Alive)
-	if !confirmed && !l.mayActAlone() {
-		// Two cells that both lost their state cannot confirm each other. Partial state shows that the peer is alive,
-		// not that the peer's state is complete.
+	// A cell that may not act alone needs a peer whose state is complete. The peer's status alone does not show that:
+	// two cells that both lost a part of their state may still list each other as alive.
+	peerComplete := peerAuthoritative && l.host.Record(peer).Is(schema.Alive)
+	if !peerComplete && !l.mayActAlone() {
 		return
 	}
+	// Two booting cells may both lack writes that a third one has.
 	if !peerAuthoritative && !allAnswered {
 		// The wait for the other peers begins with the first one, because hosts that lost power together return together.
 		if l.boot.together == 0 {

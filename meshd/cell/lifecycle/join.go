@@ -61,10 +61,13 @@ type joinAttempt struct {
 	reply          func(controller.Response)
 }
 
+// committed reports whether the cell has accepted a welcome, and is storing the join or has entered the new cluster.
+func (j *joinAttempt) committed() bool { return j.ticket != 0 }
+
 // Connect starts a join and reports the result through reply.
 func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 	// An operator's request takes precedence over a startup join that has stored nothing yet.
-	interruptible := l.joining != nil && l.joining.startup && l.joining.ticket == 0
+	interruptible := l.joining != nil && l.joining.startup && !l.joining.committed()
 	if interruptible && !request.Startup {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "interrupted by `colloid connect`"))
 	}
@@ -140,9 +143,10 @@ func (l *Lifecycle) tickJoin() {
 		l.joinTimedOut()
 		return
 	}
-	if j.ticket != 0 || !j.next.Reached(l.host.Now()) { // a cell that has entered the cluster only waits for its state
+	if j.committed() || !j.next.Reached(l.host.Now()) { // a cell that has entered the cluster only waits for its state
 		return
 	}
+	// The attempt is suspended while a cell that this one has admitted may still arrive; see waitForJoiner.
 	if j.waits && l.awaitsJoiner() {
 		j.next = l.host.Now().Add(joinRetry)
 		return
@@ -169,7 +173,7 @@ func (l *Lifecycle) tickJoin() {
 
 // Identified checks whether a seed that claims to be in this cell's cluster accepts this cell as a member.
 func (l *Lifecycle) Identified(id wire.CellID, address netip.AddrPort) {
-	if j := l.joining; j != nil && j.ticket == 0 && slices.Contains(j.addresses, address) {
+	if j := l.joining; j != nil && !j.committed() && slices.Contains(j.addresses, address) {
 		l.transport.Introduce(id, address, j.nonce)
 	}
 }
@@ -178,7 +182,7 @@ func (l *Lifecycle) Identified(id wire.CellID, address netip.AddrPort) {
 // replaces the remembered one.
 func (l *Lifecycle) Reconnected(sender wire.CellID, from netip.AddrPort, nonce uint32) bool {
 	j := l.joining
-	if j == nil || j.ticket != 0 || nonce != j.nonce {
+	if j == nil || j.committed() || nonce != j.nonce {
 		return false
 	}
 	l.transport.ConfirmAddress(sender, from)
@@ -257,7 +261,7 @@ func (l *Lifecycle) Receive(from netip.AddrPort, header wire.Header, payload []b
 		return
 	}
 	j := l.joining
-	if j == nil || j.ticket != 0 || !slices.Contains(j.addresses, from) {
+	if j == nil || j.committed() || !slices.Contains(j.addresses, from) {
 		return
 	}
 	if l.host.Now().Sub(j.handshakeStart) > handshakeLifetime {
@@ -312,10 +316,16 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 		l.transport.Identify(j.answered)
 		return
 	case l.config.Lost != "":
-		return // the lost state could not be imported
+		return // a cell that has lost state stays, because it could not take that state along
 	}
-	// The seed has admitted this cell to another cluster.
-	j.errno, j.refusal = 0, ""
+	l.admittedElsewhere(welcome)
+}
+
+// admittedElsewhere begins the move to the cluster that has admitted this cell, unless the cell must stay for other
+// cells or cannot take its configuration along.
+func (l *Lifecycle) admittedElsewhere(welcome join.Welcome) {
+	j := l.joining
+	j.errno, j.refusal = 0, "" // earlier refusals no longer apply
 	stays := l.staysFor
 	if j.startup {
 		stays = l.staysWithCluster

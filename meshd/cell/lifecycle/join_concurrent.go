@@ -40,22 +40,26 @@ type lastJoiner struct {
 // Moving reports whether the cell has committed to a join and is persisting it.
 func (l *Lifecycle) Moving() bool {
 	j := l.joining
-	return j != nil && j.ticket != 0 && !j.entered
+	return j != nil && j.committed() && !j.entered
 }
 
 // mayWelcome reports whether this cell may admit a joiner during its own join. An ignored joiner retries.
+//
+// Cells that join each other would deadlock if none admitted the other, and would swap clusters if all did. A joining
+// cell therefore admits only higher IDs: its own seed at once, and others when its turn has come.
 func (l *Lifecycle) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	j := l.joining
 	if j == nil || j.startup {
 		return true // startup joins have rules of their own; see join_invite.go
 	}
 	waited := l.host.Now().Sub(j.began)
-	// The top 24 bits of the ID select a point within joinSpread.
-	turn := joinReserve + joinSpread>>24*time.Duration(l.config.Self>>40)
+	// The cells of a ring get different turns: the top 24 bits of the ID select a point within joinSpread.
+	turn := joinReserve + (joinSpread>>24)*time.Duration(l.config.Self>>40)
+	isOwnSeed := slices.Contains(j.addresses, from)
 	switch {
 	case waited >= joinTimeout:
 		return true // an attempt that waitForJoiner has extended does not keep others out any longer
-	case waited >= turn, slices.Contains(j.addresses, from):
+	case waited >= turn, isOwnSeed:
 		return hello.Self >= l.config.Self // an equal ID gets the duplicate ID refusal
 	}
 	return false
@@ -110,14 +114,16 @@ func (l *Lifecycle) waitForJoiner() {
 	l.handshake()
 }
 
-// newPeer returns a peer that appeared during this cell's join attempt, or 0. The peer was admitted by this run or
-// a previous one.
+// newPeer returns a cell other than seed that has become a member during this cell's join attempt, or 0. Moving now
+// would leave that cell behind.
 func (l *Lifecycle) newPeer(seed wire.CellID) (id wire.CellID) {
 	j := l.joining
-	if j.joiner != 0 && j.joiner != seed && l.members.Get(j.joiner) != nil {
+	joinerArrived := j.joiner != 0 && l.members.Get(j.joiner) != nil
+	if joinerArrived && j.joiner != seed {
 		return j.joiner
 	}
-	// A cell that began alone may be reached by a joiner that it does not remember.
+	// A cell that began alone may be reached by a joiner that it does not remember, such as one that a previous run
+	// has admitted.
 	if j.alone {
 		l.members.Each(func(m *member) bool {
 			if m.ID != seed && m.MemberState == schema.Alive {

@@ -78,7 +78,8 @@ func (l *Lifecycle) empty() bool {
 }
 
 // staysWithCluster decides a startup join whose seed is in another cluster. It finishes the attempt and returns true
-// if this cell does not move.
+// if this cell does not move. A cluster without configuration moves into one that has some; two clusters that both have
+// configuration are left to the operator.
 func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	j, empty := l.joining, l.empty()
 	alone := !l.cluster.Joined && l.members.Len() == 0 && !l.awaitsJoiner()
@@ -98,12 +99,13 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	case restarted && !l.cluster.Joined:
 		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for cells that were joining before the restart"))
 	case trusted && empty && otherPrevails:
-		return false
+		return false // it moves, and then invites its peers to follow
 	case trusted && welcome.Empty && len(welcome.Members) > 0:
 		// This cluster remains, so the seed is asked to move.
 		l.invitations.add(l.host.Now(), welcome.Members[0].ID, j.answered, welcome.Key)
 		l.finishJoin(controller.Failure(api.ErrorBusy, "waiting for "+j.answered.String()+" to join this cell's cluster"))
 	case !l.cluster.Joined:
+		// The cell has no saved peer, and may be alone again at the next attempt.
 		l.finishJoin(controller.Failure(api.ErrorBusy, "another cell may be joining this one: try again"))
 	default:
 		l.finishJoin(controller.Failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+

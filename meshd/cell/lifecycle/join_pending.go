@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -44,12 +45,16 @@ const (
 
 var errPendingJoin = errors.New("malformed data")
 
-// appendPendingJoin encodes a pending join. It omits the contacts that parsePendingJoin would reject.
+// appendPendingJoin encodes a pending join. It omits the contacts that parsePendingJoin would reject. Integers are
+// big-endian, and sizes are in bytes:
+//
+//	cluster 8 | from 8 | sequence 8 | contact count 1 | contacts | admission size 2 | admission | keys
+//	key: name size 2 | value size 4 | environment size 4 | waiting 1 | name | value | environment
 func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, a.cluster)
 	dst = binary.BigEndian.AppendUint64(dst, a.from)
 	dst = binary.BigEndian.AppendUint64(dst, a.sequence)
-	count, at := 0, len(dst)
+	count, countAt := 0, len(dst)
 	dst = append(dst, 0)
 	for _, contact := range a.contacts {
 		if count < PeersMax && contact.Check(wire.Options{Loopback: true}) == nil {
@@ -57,7 +62,7 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 			count++
 		}
 	}
-	dst[at] = byte(count)
+	dst[countAt] = byte(count)
 	dst = append(binary.BigEndian.AppendUint16(dst, uint16(len(a.admission))), a.admission...)
 	for _, key := range a.keys {
 		dst = binary.BigEndian.AppendUint16(dst, uint16(len(key.name)))
@@ -67,7 +72,10 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 		if key.waiting {
 			waiting = 1
 		}
-		dst = append(append(append(append(dst, waiting), key.name...), key.value...), key.environment...)
+		dst = append(dst, waiting)
+		dst = append(dst, key.name...)
+		dst = append(dst, key.value...)
+		dst = append(dst, key.environment...)
 	}
 	return dst
 }
@@ -97,27 +105,39 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 	}
 	a.admission, raw = append(a.admission, raw[:size]...), raw[size:]
 	for len(raw) > 0 {
-		if len(raw) < importedKeyFixed || raw[10] > 1 || len(a.keys) == joinMergeMax {
+		key, rest, ok := parseImportedKey(raw)
+		if !ok || len(a.keys) == joinMergeMax {
 			return nil, errPendingJoin
 		}
-		name, value := int(binary.BigEndian.Uint16(raw)), int64(binary.BigEndian.Uint32(raw[2:]))
-		environment := int64(binary.BigEndian.Uint32(raw[6:]))
-		key := importedKey{waiting: raw[10] == 1}
-		raw = raw[importedKeyFixed:]
-		validName := name != 0 && name <= wire.NameMax
-		validValue := value != 0 && value <= wire.ValueMax
-		truncated := int64(name)+value+environment > int64(len(raw))
-		if !validName || !validValue || truncated {
-			return nil, errPendingJoin
-		}
-		key.name, raw = string(raw[:name]), raw[name:]
-		key.value, raw = raw[:value:value], raw[value:]
-		if environment > 0 {
-			key.environment, raw = raw[:environment:environment], raw[environment:]
-		}
+		raw = rest
 		a.keys = append(a.keys, key)
 	}
 	return a, nil
+}
+
+// parseImportedKey decodes the first key in raw; see appendPendingJoin. ok is false if it is malformed.
+func parseImportedKey(raw []byte) (key importedKey, rest []byte, ok bool) {
+	if len(raw) < importedKeyFixed {
+		return key, nil, false
+	}
+	nameSize := int(binary.BigEndian.Uint16(raw))
+	valueSize := int64(binary.BigEndian.Uint32(raw[2:]))
+	environmentSize := int64(binary.BigEndian.Uint32(raw[6:]))
+	waiting := raw[10]
+	rest = raw[importedKeyFixed:]
+	validName := nameSize != 0 && nameSize <= wire.NameMax
+	validValue := valueSize != 0 && valueSize <= wire.ValueMax
+	truncated := int64(nameSize)+valueSize+environmentSize > int64(len(rest))
+	if !validName || !validValue || waiting > 1 || truncated {
+		return key, nil, false
+	}
+	key.waiting = waiting == 1
+	key.name, rest = string(rest[:nameSize]), rest[nameSize:]
+	key.value, rest = rest[:valueSize:valueSize], rest[valueSize:]
+	if environmentSize > 0 {
+		key.environment, rest = rest[:environmentSize:environmentSize], rest[environmentSize:]
+	}
+	return key, rest, true
 }
 
 // CheckJoining validates data saved by Storage.SaveJoining.
@@ -160,7 +180,8 @@ func (l *Lifecycle) restorePendingJoin() {
 	l.host.Log(controller.LevelInfo, fmt.Sprintf("resuming the join of cluster %s with %d keys to import", hex64(a.cluster), len(a.keys)))
 }
 
-// CompleteJoin writes the imported keys and completes the connect command.
+// CompleteJoin writes the keys that a join brings from the previous cluster, and replies to the connect command. Keys
+// that do not fit stay in the pending join and raise an alarm.
 func (l *Lifecycle) CompleteJoin() {
 	if !l.host.CanWrite() {
 		return // called again once the new incarnation is durable
@@ -216,7 +237,9 @@ func (l *Lifecycle) operatorKeys() []importedKey {
 		}
 		if value, live := r.Live(); live {
 			name := string(r.Name())
-			keys = append(keys, importedKey{name, slices.Clone(value), l.host.Export(name, value), false})
+			keys = append(keys, importedKey{
+				name: name, value: slices.Clone(value), environment: l.host.Export(name, value),
+			})
 		}
 		return len(keys) <= joinMergeMax // one key too many is enough for importRefusal
 	})
@@ -228,11 +251,6 @@ func (l *Lifecycle) operatorKeys() []importedKey {
 			}
 		}
 	}
-	slices.SortFunc(keys, func(a, b importedKey) int {
-		if a.name < b.name {
-			return -1
-		}
-		return 1
-	})
+	slices.SortFunc(keys, func(a, b importedKey) int { return strings.Compare(a.name, b.name) })
 	return keys
 }

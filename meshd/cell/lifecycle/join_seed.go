@@ -14,7 +14,7 @@ import (
 // answerJoin handles a join request on the seed.
 func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload []byte) {
 	// This cell has received its own request.
-	if j := l.joining; j != nil && j.ticket == 0 && bytes.Equal(payload, j.request) {
+	if j := l.joining; j != nil && !j.committed() && bytes.Equal(payload, j.request) {
 		l.joinedItself(from)
 		return
 	}
@@ -31,7 +31,9 @@ func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload 
 		}
 		answer := l.welcome(hello, from)
 		l.transport.Pending.SetVersion(hello.Self, min(header.Version, l.config.Versions.Max))
-		return answer, answer.Collision || answer.Admission != nil
+		// With neither, the admission could not be stored. The request is then dropped, and the joiner retries.
+		decided := answer.Collision || answer.Admission != nil
+		return answer, decided
 	})
 	if !ok {
 		l.JoinsDropped++
@@ -50,7 +52,7 @@ func (l *Lifecycle) joinedItself(from netip.AddrPort) {
 			"behind a NAT; name another machine of the cluster"
 		errno = api.ErrorUnreachable
 	}
-	if len(j.addresses) == 1 && j.ticket == 0 {
+	if len(j.addresses) == 1 && !j.committed() {
 		l.finishJoin(controller.Failure(errno, refusal))
 		return
 	}
@@ -82,13 +84,12 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
 	l.noteJoiner(hello.Self)
 	welcome := join.Welcome{Key: l.cluster.Key, Founder: l.cluster.Founder, Admission: admission, Empty: l.empty()}
-	for _, candidate := range l.transport.Addresses()[:min(1, len(l.transport.Addresses()))] {
-		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: candidate.Address})
+	if own := l.transport.Addresses(); len(own) > 0 {
+		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: own[0].Address})
 	}
 	var found [welcomeMembers]*member
-	for _, m := range l.members.Random(l.config.Random, welcomeMembers-1, found[:0], func(m *member) bool {
-		return m.MemberState != schema.Alive || !m.Address.IsValid() // skips those that the joiner could not use
-	}) {
+	skip := func(m *member) bool { return m.MemberState != schema.Alive || !m.Address.IsValid() }
+	for _, m := range l.members.Random(l.config.Random, welcomeMembers-1, found[:0], skip) {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: m.ID, Address: m.Address})
 	}
 	l.host.Log(controller.LevelInfo, "cell "+hello.Self.String()+" joins from "+from.String())

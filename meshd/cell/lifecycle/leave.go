@@ -23,6 +23,9 @@ type leaveAttempt struct {
 	wasBooting bool
 }
 
+// leaveHintsMax is the number of members to which a departing cell sends LEAVE.
+const leaveHintsMax = 8
+
 const revokedHint = "to reuse this machine, run `colloid leave`, restart colloid and join again"
 
 // Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid leave", because
@@ -38,8 +41,12 @@ func (l *Lifecycle) Revoked() {
 	if l.leaving == nil {
 		l.leaving = &leaveAttempt{}
 	}
-	l.leaving.revoked, l.phase, l.boot.authoritative = true, Leaving, true
-	if err := l.host.Evacuator().BeginLeave(0, true, true); err != nil {
+	l.leaving.revoked = true
+	l.phase = Leaving
+	l.boot.authoritative = true // it will not sync any further
+	// A revoked cell cannot hand anything over, so it does not wait, and neither instances nor volumes may veto.
+	const limit, force, abandon = 0, true, true
+	if err := l.host.Evacuator().BeginLeave(limit, force, abandon); err != nil {
 		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
 	}
 	l.host.RaiseAlarm(alarmRevoked, "critical", "this cell was revoked and runs no workloads", revokedHint)
@@ -106,7 +113,8 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	l.host.PhaseChanged()
 }
 
-// TickLeave advances a leave. It runs after the controllers, which hand over the instances.
+// TickLeave advances a leave. It runs after the controllers, which hand over the instances. Once they have finished,
+// the cell announces its departure, and stays for leaveLinger so that the announcement can spread.
 func (l *Lifecycle) TickLeave() {
 	attempt := l.leaving
 	if attempt == nil {
@@ -130,10 +138,11 @@ func (l *Lifecycle) TickLeave() {
 		l.members.Each(func(m *member) bool {
 			l.transport.Send(m.ID, wire.TypeLeave, l.config.Random.Uint32(), nil)
 			attempt.sent++
-			return attempt.sent < 8
+			return attempt.sent < leaveHintsMax
 		})
 		return
 	}
+	// A revoked cell has no reply function until an operator runs `colloid leave`, and keeps its state until then.
 	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
 		l.left()
 	}

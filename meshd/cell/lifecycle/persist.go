@@ -32,6 +32,7 @@ func (l *Lifecycle) SavePeers() {
 		})
 		kept = kept[:PeersMax]
 	}
+	// The saved order does not depend on when each member was last heard from: live ones first, then by ID.
 	slices.SortFunc(kept, func(a, b *member) int { return cmp.Or(dead(a)-dead(b), cmp.Compare(a.ID, b.ID)) })
 	contacts := make([]wire.Contact, 0, len(kept))
 	for _, m := range kept {

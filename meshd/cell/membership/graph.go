@@ -27,7 +27,8 @@ const (
 
 	admissionSize      = 1 + identity.PublicSize + 4
 	revocationHeadSize = 1 + 8 + 8 + 1
-	earlierMax         = (wire.ValueMax - revocationHeadSize) / 8
+	fingerprintSize    = 8
+	earlierMax         = (wire.ValueMax - revocationHeadSize) / fingerprintSize
 	statementMax       = wire.ValueMax - revocationHeadSize
 )
 
@@ -56,10 +57,14 @@ func parseRecord(name string, author key, value []byte) (*record, bool) {
 	case len(value) == admissionSize && (value[0] == kindAdmission || value[0] == kindKeep):
 		r.subject = key(value[1:])
 		r.generation = binary.BigEndian.Uint32(value[1+identity.PublicSize:])
-	case len(value) >= revocationHeadSize && value[0] == kindRevocation && len(value) >= revocationHeadSize+8*int(value[revocationHeadSize-1]):
+	case len(value) >= revocationHeadSize && value[0] == kindRevocation:
+		earlierSize := fingerprintSize * int(value[revocationHeadSize-1]) // the head ends with the count
+		if len(value) < revocationHeadSize+earlierSize {
+			return nil, false
+		}
 		r.target = wire.CellID(binary.BigEndian.Uint64(value[1:]))
-		rest, size := bytes.Clone(value[revocationHeadSize:]), 8*int(value[revocationHeadSize-1])
-		r.earlier, r.statement = rest[:size], rest[size:]
+		rest := bytes.Clone(value[revocationHeadSize:])
+		r.earlier, r.statement = rest[:earlierSize], rest[earlierSize:]
 	default:
 		return nil, false
 	}
@@ -70,7 +75,7 @@ func parseRecord(name string, author key, value []byte) (*record, bool) {
 // fingerprint returns the 8 bytes by which one revocation lists another.
 func fingerprint(name string) []byte {
 	sum := sha256.Sum256([]byte(name))
-	return sum[:8]
+	return sum[:fingerprintSize]
 }
 
 // graph holds all stored records, whether or not they have an effect.
@@ -197,8 +202,11 @@ func (g *graph) heirs(revocations []*record) (heirs []key) {
 	return heirs
 }
 
-// members returns the cells that can be reached from roots without passing a revoked cell. Admissions of an earlier
-// generation are ignored. inherits selects the heirs that count, and may be nil for none.
+// members returns the cells that can be reached from roots through admissions, without passing a revoked cell. It
+// ignores the admissions whose authors knew of fewer revocations than generation.
+//
+// The search continues at a revoked cell's heirs, which are the descendants that have revoked it, so that they do not
+// expel themselves. inherits selects the heirs that count, and may be nil for none.
 func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generation uint32, inherits func(key) bool) map[key]bool {
 	members, seen := map[key]bool{}, map[key]bool{}
 	for queue := roots; len(queue) > 0; queue = queue[1:] {
@@ -223,7 +231,8 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 	return members
 }
 
-// supports maps each member to one admission that suffices to keep it a member. The founder and heirs need none.
+// supports maps each member to one admission that suffices to keep it a member. The founder needs none, and neither
+// does an heir, which has taken the place of an ancestor that it revoked.
 func (g *graph) supports(members map[key]bool, revoked map[wire.CellID][]*record) map[key]*record {
 	roots := []key{g.founder}
 	for _, r := range g.revocations {

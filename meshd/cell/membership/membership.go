@@ -128,9 +128,9 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 	}
 }
 
-// extend updates the list for a new record if that is simple, and reports whether it was. It spares a growing cluster
-// from computing the whole list for each joiner, and keeps a member from causing that work with useless records.
-func (c *Controller) extend(r *record) bool {
+// extend updates the allow list for a new record if that is simple. It returns false if the whole list must be computed
+// again. It spares a growing cluster that work for each joiner, and keeps a member from causing it with useless records.
+func (c *Controller) extend(r *record) (upToDate bool) {
 	if _, admitted := c.chains[r.author]; !admitted {
 		return true // no effect before the author is admitted
 	}
@@ -145,6 +145,7 @@ func (c *Controller) extend(r *record) bool {
 	}
 	// The simple case is a member's current admission of a key that appears in no other record.
 	_, known := c.chains[r.subject]
+	// When operators sign, a revocation voids the admissions that cells made before it.
 	outdated := int(r.generation) < len(c.revoked) && c.host.Authority().Active()
 	hasHistory := known || c.graph.authored[r.subject] > 0 || c.revoked[r.subject.ID()] != nil
 	if hasHistory || outdated || !c.members[r.author] {
@@ -158,22 +159,26 @@ func (c *Controller) extend(r *record) bool {
 	return true
 }
 
-// authorized reports whether a revocation may take effect. During the first sync none may, because the cell cannot
-// know yet whether operators sign. A statement shows that they do.
+// authorized reports whether a revocation may take effect: an admin has revoked its target, or operators do not sign.
+// A revocation that took effect before operators began to sign stays in effect.
 func (c *Controller) authorized(r *record) bool {
-	if len(r.statement) > 0 && !r.checked {
+	hasStatement := len(r.statement) > 0
+	if hasStatement && !r.checked {
 		r.checked = true
-		r.proven = c.host.ProvesRevocation(r.target, r.statement)
+		r.proven = c.host.ProvesRevocation(r.target, r.statement) // a valid statement also makes MayRevoke true
 	}
-	awaitsRoster := len(r.statement) > 0 && !c.host.Authority().Active()
-	early := c.host.FirstSync() || awaitsRoster
-	if !early && !c.host.Authority().Active() && c.host.MayRevoke(r.target) {
+	operatorsSign := c.host.Authority().Active()
+	// During the first sync the cell cannot know whether operators sign. A statement shows that they do, even if their
+	// roster has not arrived. In both cases it is too early to decide.
+	awaitsRoster := hasStatement && !operatorsSign
+	if c.host.FirstSync() || awaitsRoster {
+		return r.honoured
+	}
+	mayRevoke := c.host.MayRevoke(r.target)
+	if mayRevoke && !operatorsSign {
 		r.honoured = true // a new root must not suspend it while its statement is on the way
 	}
-	if r.honoured {
-		return true
-	}
-	return !early && c.host.MayRevoke(r.target)
+	return mayRevoke || r.honoured
 }
 
 // supersedes chooses among the revocations of one cell when operators sign. Any member can copy a statement, so only
@@ -234,27 +239,34 @@ func (c *Controller) findRevoked() {
 			c.unauthorized = append(c.unauthorized, r)
 		case others == nil || !c.host.Authority().Active():
 			c.revoked[r.target] = append(others, r)
-		case supersedes(r, others[0]):
+		case supersedes(r, others[0]): // when operators sign, only one revocation of a cell counts
 			others[0] = r
 		}
 	}
-	c.digest = 0
-	if len(c.revoked) > 0 {
-		var names []string
-		for _, revocations := range c.revoked {
-			for _, r := range revocations {
-				names = append(names, r.name)
-			}
-		}
-		slices.Sort(names)
-		sum := sha256.Sum256([]byte(strings.Join(names, "\n")))
-		c.digest = binary.BigEndian.Uint64(sum[:]) | 1 // 0 means no revocations
+	c.digest = digestOf(c.revoked)
+}
+
+// digestOf returns a digest of the revocations' names. It is 0 only if there are none.
+func digestOf(revoked map[wire.CellID][]*record) uint64 {
+	if len(revoked) == 0 {
+		return 0
 	}
+	var names []string
+	for _, revocations := range revoked {
+		for _, r := range revocations {
+			names = append(names, r.name)
+		}
+	}
+	slices.Sort(names)
+	sum := sha256.Sum256([]byte(strings.Join(names, "\n")))
+	return binary.BigEndian.Uint64(sum[:]) | 1
 }
 
 func everyHeir(key) bool { return true }
 
-// compute returns the allow list for the given revocations.
+// compute returns the allow list for the given revocations. Chains of admissions normally begin at the founder. Once
+// operators sign and some cell is revoked, they begin at the cells that an operator has admitted, and include only the
+// admissions made since the latest revocation. inherits is passed to graph.members.
 func (c *Controller) compute(revoked map[wire.CellID][]*record, inherits func(key) bool) map[key]bool {
 	g := &c.graph
 	authority := c.host.Authority()
@@ -370,7 +382,8 @@ func (c *Controller) Briefing() [][]byte {
 	return c.briefing
 }
 
-// walkProofs yields the records of the briefing once each.
+// walkProofs yields the records of the briefing once each: this cell's admissions, and then the revocations in effect.
+// Each record follows the chain of admissions from the founder to its author.
 func (c *Controller) walkProofs(yield func(*record)) {
 	done := map[*record]bool{}
 	var visit func(r *record)
@@ -384,13 +397,14 @@ func (c *Controller) walkProofs(yield func(*record)) {
 	self := c.host.Public()
 	visit(c.chains[self])
 	for _, r := range c.graph.admitters[self] {
-		// The shortest chain may pass a revoked cell, and a joiner does not know its seed's chain yet.
+		// The shortest chain is no proof if its last author is no longer a member, so add the admissions by members. A
+		// joiner that does not know its seed's chain yet adds all that it has.
 		replacesChain := c.members[r.author] && !c.members[c.admitterOf(self)]
 		if replacesChain || c.standings[self.ID()] == Unknown {
 			visit(r)
 		}
 	}
-	keepers := map[key]bool{}
+	keepers := map[key]bool{} // the authors whose keeps have been visited
 	// A peer most likely lacks the latest revocation, and ends the briefing as soon as it has all.
 	for _, r := range slices.Backward(c.graph.revocations) {
 		if !slices.Contains(c.revoked[r.target], r) {
@@ -418,6 +432,7 @@ func (c *Controller) admitterOf(cell key) key {
 }
 
 // Needed returns the names of the records on which the list depends, although their authors may have been expelled.
+// They are the revocations in effect, and the admissions that lead from the founder to each member and each revoker.
 func (c *Controller) Needed() map[string]bool {
 	needed := map[string]bool{}
 	revokers := map[key]bool{}
@@ -438,7 +453,8 @@ func (c *Controller) Needed() map[string]bool {
 			// A revoker may owe its place to any of its admissions; see graph.heirs.
 			keptByRevoker := r.kind == kindKeep && revokers[r.author]
 			concernsRevoker := revokers[cell] || keptByRevoker
-			if r == c.chains[cell] || c.members[r.author] || concernsRevoker {
+			onShortestChain := r == c.chains[cell]
+			if onShortestChain || c.members[r.author] || concernsRevoker {
 				needed[r.name] = true
 				queue = append(queue, r.author)
 			}
@@ -503,6 +519,7 @@ func (c *Controller) Binding(target wire.CellID) bool {
 // so do those through which a cell is a member.
 func (c *Controller) SurplusKeeps() (names []string) {
 	keeps := c.graph.keeps
+	// The keeps that the previous call had to leave do not count as a flood, or every call would repeat the work.
 	if len(keeps) < c.keepsNeeded+RecordsReserved {
 		return nil
 	}

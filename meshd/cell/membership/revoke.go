@@ -67,15 +67,14 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 // so that repeating the command completes an interrupted one.
 func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes []write, expelled []key) {
 	var kept []key
-	out := map[wire.CellID]bool{target: true}
 	for _, cell := range c.dependents(target) {
 		if slices.Contains(request.Keep, cell.ID().String()) {
 			kept = append(kept, cell)
 		} else {
 			expelled = append(expelled, cell)
-			out[cell.ID()] = true
 		}
 	}
+	// A cell that the operator keeps needs a record only if the revocation cuts all of its chains.
 	remaining := c.without(target, expelled)
 	for _, cell := range kept {
 		if !remaining[cell] {
@@ -87,10 +86,20 @@ func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes
 	if c.host.Authority().Active() { // the admissions that cells have made expire with this revocation
 		return append(writes, c.revocation(target, nil, request.Authorization)), expelled
 	}
+	return append(writes, c.unsignedRevocations(target, expelled)...), expelled
+}
+
+// unsignedRevocations returns the revocations that remove target and the expelled cells from a cluster whose operators
+// do not sign. An expelled cell needs none if that cuts its chains anyway. The last revocation is target's.
+func (c *Controller) unsignedRevocations(target wire.CellID, expelled []key) (writes []write) {
+	out := map[wire.CellID]bool{target: true}
+	for _, cell := range expelled {
+		out[cell.ID()] = true
+	}
 	var earlier []byte // the revocations by the expelled cells that remain valid; see Timely
 	revokers := map[key]bool{}
 	for _, r := range c.graph.revocations {
-		if out[r.author.ID()] && len(earlier) < 8*earlierMax {
+		if out[r.author.ID()] && len(earlier) < fingerprintSize*earlierMax {
 			earlier = append(earlier, fingerprint(r.name)...)
 		}
 		revokers[r.author] = true
@@ -102,7 +111,7 @@ func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes
 			writes = append(writes, c.revocation(cell.ID(), earlier, nil))
 		}
 	}
-	return append(writes, c.revocation(target, earlier, nil)), expelled
+	return append(writes, c.revocation(target, earlier, nil))
 }
 
 // revoke stores the records of a revocation. It replies once they are durable and the Revoking hook has finished.

@@ -61,27 +61,27 @@ type Controller struct {
 	host     Host
 	accepted func(*trust.Statement)
 
-	ledger     *trust.Ledger
-	pinError   error
-	version    uint64
-	active     bool
-	admissions bool // the ledger has at least one
-	review     bool // MembershipChanged is due
-	deferred   bool // statements are waiting for the first sync to finish
-	started    clock.Instant
+	ledger            *trust.Ledger
+	pinError          error
+	version           uint64
+	active            bool
+	hasAdmissions     bool // the ledger has at least one
+	membershipChanged bool // MembershipChanged is due
+	deferred          bool // statements are waiting for the first sync to finish
+	started           clock.Instant
 
-	registers map[string]crdt.Register
-	refused   map[string]refusal // by key
-	previous  []wire.CellID      // the members before the current roster
-	settles   clock.Instant      // end of the transition
+	registers      map[string]crdt.Register
+	refused        map[string]refusal // by key
+	previous       []wire.CellID      // the members before the current roster
+	transitionEnds clock.Instant      // clock.Never outside a transition
 
-	outliers []wire.CellID // see FollowsOtherRoot
-	recount  bool
+	outliers     []wire.CellID // see FollowsOtherRoot
+	recountRoots bool          // countRoots is due
 
-	bundles      bundleJudge
-	rejudged     bool   // the verdict has changed since the last Tick
-	offer        []byte // of the local controld
-	offerExpires clock.Instant
+	bundles        bundleJudge
+	verdictChanged bool   // since the last Tick
+	offer          []byte // of the local controld
+	offerExpires   clock.Instant
 
 	unsigned   string // the last register that a peer changed without a signature
 	unsignedAt clock.Instant
@@ -89,7 +89,7 @@ type Controller struct {
 
 // New returns a controller. Register it before the controllers that read workloads.
 func New(host Host, config Config) *Controller {
-	c := &Controller{host: host, ledger: config.Ledger, accepted: config.Accepted, settles: clock.Never}
+	c := &Controller{host: host, ledger: config.Ledger, accepted: config.Accepted, transitionEnds: clock.Never}
 	c.bundles.limits, c.offerExpires = config.Limits, clock.Never
 	if c.ledger == nil {
 		c.ledger = new(trust.Ledger)
@@ -116,8 +116,8 @@ func (c *Controller) Reset() {
 	if cluster := trust.ID(c.host.Self().Cluster); c.ledger.Cluster != cluster {
 		c.ledger = &trust.Ledger{Pinned: c.ledger.Pinned, Root: c.ledger.Pinned, Cluster: cluster}
 	}
-	c.registers, c.refused, c.admissions = map[string]crdt.Register{}, map[string]refusal{}, false
-	c.active, c.started, c.settles, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
+	c.registers, c.refused, c.hasAdmissions = map[string]crdt.Register{}, map[string]refusal{}, false
+	c.active, c.started, c.transitionEnds, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
 	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
 		c.project(subject)
 	}
@@ -202,7 +202,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 
 // replay offers the ledger every stored statement.
 func (c *Controller) replay() {
-	defer func() { c.deferred, c.review = false, true }()
+	defer func() { c.deferred, c.membershipChanged = false, true }()
 	c.host.Store().Walk(schema.PrefixTrust, func(r crdt.Register) bool {
 		if s := c.statementIn(r); s != nil {
 			c.refused[s.Slot()] = refusal{Statement: s, since: c.refused[s.Slot()].since}
@@ -234,39 +234,19 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	var members []wire.CellID // those admitted so far, who stay admitted during the transition to a new roster
 	if s.Subject == trust.SubjectRoster {
-		for m := range c.host.Members() {
-			if c.Admitted(m.ID) {
-				members = append(members, m.ID)
-			}
-		}
+		members = c.admittedMembers()
 	}
-	err, replaced := c.pinError, c.ledger.Heads[s.Subject]
-	// A faulty pin and a hold block only workloads. A statement that is also unauthorized is refused for that reason.
-	if err == nil && c.bundles.holds(s) && !c.ledger.Obsolete(s) {
-		err = cmp.Or(c.ledger.Authorize(s), errHeld)
-	}
-	if err == nil || !s.IsWorkload() {
-		changed, err = c.ledger.Add(s)
-	}
+	replaced := c.ledger.Heads[s.Subject]
+	changed, err := c.addUnlessBlocked(s)
 	if err != nil {
-		// A refusal without a time raises no alarm.
-		r := refusal{s, err, c.refused[s.Slot()].since}
-		pastEpoch := s.Epoch < c.ledger.Epoch
-		lateBundle := pastEpoch && s.Subject == trust.SubjectBundle
-		if pastEpoch && c.settles != clock.Never && !c.fromEarlierPlane(s) {
-			r.since = 0 // overtaken by the new roster
-		} else if err == errHeld || lateBundle {
-			r.since = 0 // not a forgery
-		} else if fresh {
-			r.since = c.host.Now()
-		}
-		c.refused[s.Slot()] = r
+		c.refuse(s, err, fresh)
 		return false
 	}
 	delete(c.refused, s.Slot())
 	if !changed {
 		return false
 	}
+	// A replaced control plane may have acknowledged a later change than s, which is now lost.
 	for _, old := range replaced {
 		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
 			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
@@ -274,7 +254,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	}
 	// A roster that is replayed after the first sync is not a change, so it starts no transition.
 	if s.Subject == trust.SubjectRoster && !c.deferred {
-		c.previous, c.settles = members, c.host.Now().Add(transition)
+		c.previous, c.transitionEnds = members, c.host.Now().Add(transition)
 	}
 	if s.Subject == trust.SubjectRoster || s.Subject == trust.SubjectBundle {
 		c.bundleChanged()
@@ -290,6 +270,44 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	return true
 }
 
+// admittedMembers returns the members that count as admitted now.
+func (c *Controller) admittedMembers() (ids []wire.CellID) {
+	for m := range c.host.Members() {
+		if c.Admitted(m.ID) {
+			ids = append(ids, m.ID)
+		}
+	}
+	return ids
+}
+
+// addUnlessBlocked adds s to the ledger, unless it is a workload that a faulty pin or a hold blocks.
+func (c *Controller) addUnlessBlocked(s *trust.Statement) (changed bool, err error) {
+	if c.pinError != nil && s.IsWorkload() {
+		return false, c.pinError
+	}
+	if c.bundles.holds(s) && !c.ledger.Obsolete(s) {
+		// A statement that is also unauthorized is refused for that reason.
+		return false, cmp.Or(c.ledger.Authorize(s), errHeld)
+	}
+	return c.ledger.Add(s)
+}
+
+// refuse keeps s for retry. It records the time only for a refusal that should raise an alarm; see add for fresh.
+func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
+	r := refusal{Statement: s, reason: reason, since: c.refused[s.Slot()].since}
+	pastEpoch := s.Epoch < c.ledger.Epoch
+	inTransition := c.transitionEnds != clock.Never
+	overtakenByRoster := pastEpoch && inTransition && !c.fromEarlierPlane(s)
+	lateBundle := pastEpoch && s.Subject == trust.SubjectBundle
+	switch {
+	case overtakenByRoster, lateBundle, reason == errHeld:
+		r.since = 0 // these happen without any forgery
+	case fresh:
+		r.since = c.host.Now()
+	}
+	c.refused[s.Slot()] = r
+}
+
 // activate stops reading the unsigned registers. Their current values stay visible during the transition.
 func (c *Controller) activate() {
 	if c.active || c.ledger.Root.IsZero() {
@@ -301,15 +319,17 @@ func (c *Controller) activate() {
 		}
 		return true
 	})
-	c.active, c.settles = true, c.host.Now().Add(transition)
+	c.active, c.transitionEnds = true, c.host.Now().Add(transition)
 }
 
-// project presents the heads of a subject as a register, in which identical heads are one entry. Any other subject, such
-// as an admission, has no register and may change the membership instead.
+// project makes the ledger's current statements about a subject visible to the cell. A workload or a volume removal
+// becomes a register with one entry for each distinct statement. Any other subject, such as an admission, has no
+// register and may change the membership instead.
 func (c *Controller) project(subject string) {
 	name := []byte(subject)
 	if !schema.NeedsSignature(name) {
-		c.review, c.admissions = true, c.admissions || strings.HasPrefix(subject, trust.PrefixAdmit)
+		c.membershipChanged = true
+		c.hasAdmissions = c.hasAdmissions || strings.HasPrefix(subject, trust.PrefixAdmit)
 		return
 	}
 	var entries []byte
@@ -328,43 +348,48 @@ func (c *Controller) project(subject string) {
 
 // Deadline implements controller.Controller.
 func (c *Controller) Deadline() clock.Instant {
-	hasWork := c.review || c.recount || c.rejudged
+	hasWork := c.membershipChanged || c.recountRoots || c.verdictChanged
 	if hasWork || (c.deferred && !c.syncing()) {
 		return c.host.Now()
 	}
-	return min(c.settles, c.offerExpires, c.bundles.deadline())
+	return min(c.transitionEnds, c.offerExpires, c.bundles.deadline())
 }
 
-// Tick implements controller.Controller.
+// Tick implements controller.Controller. It replays the statements that waited for the first sync, acts on a new verdict
+// on the control plane's bundles, reports changes of membership, and ends the transition to a new roster.
 func (c *Controller) Tick() {
 	if c.deferred && !c.syncing() {
 		c.replay()
 	}
 	c.judgeBundle()
-	if c.rejudged {
-		c.rejudged, c.review = false, true
+	if c.verdictChanged {
+		c.verdictChanged = false
+		c.membershipChanged = true
 		c.releaseHeld()
 		c.host.Readvertise()
 	}
-	if c.offerExpires.Reached(c.host.Now()) {
+	if c.offerExpires.Reached(c.host.Now()) { // the local controld has stopped renewing its offer
 		c.offer, c.offerExpires = nil, clock.Never
 		c.Republish()
 	}
-	if c.recount {
+	if c.recountRoots {
 		c.countRoots()
 	}
-	if c.review {
-		c.review = false
+	if c.membershipChanged {
+		c.membershipChanged = false
 		c.Republish()
 		c.host.MembershipChanged()
 	}
-	if !c.settles.Reached(c.host.Now()) {
-		return
+	if c.transitionEnds.Reached(c.host.Now()) {
+		c.endTransition()
 	}
-	// The transition is over: drop the previous members, and the workloads that have no signed statement. Without
-	// a roster none can have one, so they stay.
-	c.settles, c.previous = clock.Never, nil
-	c.review = true
+}
+
+// endTransition drops the previous members, and the workloads that have no signed statement. Without a roster none can
+// have one, so they stay.
+func (c *Controller) endTransition() {
+	c.transitionEnds, c.previous = clock.Never, nil
+	c.membershipChanged = true
 	for _, key := range slices.Sorted(maps.Keys(c.registers)) {
 		if c.ledger.Heads[key] == nil && c.ledger.Epoch != 0 {
 			delete(c.registers, key)
@@ -389,7 +414,7 @@ func (c *Controller) requiresSignatures() bool { return c.active || c.deferred }
 
 // Admitted implements controller.Authority. Until an admin has admitted some cell, every cell counts as admitted.
 func (c *Controller) Admitted(id wire.CellID) bool {
-	if !c.admissions || slices.Contains(c.previous, id) {
+	if !c.hasAdmissions || slices.Contains(c.previous, id) {
 		return true
 	}
 	heads := c.ledger.Heads[trust.PrefixAdmit+id.String()]

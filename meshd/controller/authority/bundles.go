@@ -58,6 +58,7 @@ func (j *bundleJudge) judge(now clock.Instant) (v verdict) {
 	maxSkew := cmp.Or(j.limits.MaxSkew, trust.DefaultLimit)
 	v.silent = now.Sub(j.last.at) >= j.maxAge()
 	fromFuture := j.last.offset < -maxSkew
+	// One late bundle may merely be delayed, so skew begins only with a steady offset. It lasts while bundles are late.
 	persistentlyLate := j.last.offset > maxSkew && (j.steady || j.verdict.skewed)
 	v.skewed = fromFuture || persistentlyLate
 	delayed := j.last.offset > max(j.maxAge(), maxSkew) && !v.skewed
@@ -92,7 +93,8 @@ func (c *Controller) SetLimits(limits trust.Limits) {
 // Stopped implements controller.Authority.
 func (c *Controller) Stopped() bool { return c.bundles.verdict.stop }
 
-// bundleChanged follows a new bundle or roster.
+// bundleChanged updates the verdict after a new bundle or roster. A bundle of the current epoch also exempts the
+// revisions that it covers from a hold, unless the clocks disagree.
 func (c *Controller) bundleChanged() {
 	j, now := &c.bundles, c.host.Now()
 	if enabled := c.ledger.Controlled(); enabled != j.enabled {
@@ -113,7 +115,7 @@ func (c *Controller) bundleChanged() {
 
 func (c *Controller) judgeBundle() {
 	if v := c.bundles.judge(c.host.Now()); v != c.bundles.verdict {
-		c.bundles.verdict, c.rejudged = v, true
+		c.bundles.verdict, c.verdictChanged = v, true
 	}
 }
 

@@ -23,10 +23,10 @@ func (c *Controller) Republish() {
 }
 
 // ClusterChanged implements controller.Controller.
-func (c *Controller) ClusterChanged() { c.recount = c.active }
+func (c *Controller) ClusterChanged() { c.recountRoots = c.active }
 
 // Sweep implements controller.Controller. Changes of the published roots are not reported, so it polls them.
-func (c *Controller) Sweep() { c.recount = c.active }
+func (c *Controller) Sweep() { c.recountRoots = c.active }
 
 // FollowsOtherRoot reports whether most admitted members follow another root than a cell does.
 func (c *Controller) FollowsOtherRoot(id wire.CellID) bool {
@@ -49,6 +49,6 @@ func (c *Controller) countRoots() {
 			outliers = slices.DeleteFunc(members, func(id wire.CellID) bool { return roots[id] == root })
 		}
 	}
-	c.review = c.review || !slices.Equal(outliers, c.outliers)
-	c.outliers, c.recount = outliers, false
+	c.membershipChanged = c.membershipChanged || !slices.Equal(outliers, c.outliers)
+	c.outliers, c.recountRoots = outliers, false
 }

@@ -75,7 +75,7 @@ func (c *Controller) Status(status *api.Status) {
 	// After the transition, every workload should have been signed again for the current roster.
 	for _, s := range c.ledger.Statements() {
 		isSpec := s.IsWorkload() && len(s.Value) > 0
-		if isSpec && s.Epoch < c.ledger.Epoch && c.settles == clock.Never {
+		if isSpec && s.Epoch < c.ledger.Epoch && c.transitionEnds == clock.Never {
 			hint := "review it, then restart or delete it from this cell"
 			if status.Control != nil && !status.Control.Trusted {
 				hint = "the control plane signs it again once it has a quorum: see `colloid control status`"

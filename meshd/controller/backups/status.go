@@ -60,19 +60,20 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 // overdueAlarms returns one alarm for each destination of which no host knows a recent backup, or in which a host that
 // can read it finds none. That way, a member that lies cannot overrule the others.
 func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
-	latest := map[string]api.BackupHost{}
-	findsNone := func(h api.BackupHost) bool {
+	deciding := map[string]api.BackupHost{} // by destination
+	// A host that is running and has no problem can read the destination, so its missed deadline is evidence.
+	confirmsOverdue := func(h api.BackupHost) bool {
 		return h.State != api.BackupDown && h.Problem == "" && !h.Overdue.IsZero() && !now.Before(h.Overdue)
 	}
-	// For each destination, the first host that finds no backup decides, or else the one with the latest deadline.
+	// For each destination, the first host with such evidence decides, or else the one with the latest deadline.
 	for _, h := range hosts {
-		other := latest[h.Destination]
-		if !findsNone(other) && (findsNone(h) || h.Overdue.After(other.Overdue)) {
-			latest[h.Destination] = h
+		current := deciding[h.Destination]
+		if !confirmsOverdue(current) && (confirmsOverdue(h) || h.Overdue.After(current.Overdue)) {
+			deciding[h.Destination] = h
 		}
 	}
-	for _, destination := range slices.Sorted(maps.Keys(latest)) {
-		h := latest[destination]
+	for _, destination := range slices.Sorted(maps.Keys(deciding)) {
+		h := deciding[destination]
 		if now.Before(h.Overdue) {
 			continue
 		}

@@ -223,7 +223,8 @@ func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
 		}
 		s.references[key] = append(s.references[key], id)
 		if s.missing[id] == nil && !s.Has(id) {
-			s.missing[id], s.due = &fetch{since: s.host.Now(), next: dot.Actor}, s.host.Now()
+			s.missing[id] = &fetch{since: s.host.Now(), next: dot.Actor} // ask the spec's writer first
+			s.due = s.host.Now()
 		}
 	}
 }

@@ -63,9 +63,9 @@ func (s *Store) peers(from wire.CellID) (ids []wire.CellID, others bool) {
 // push sends a body to the next responsive cells on the ring. It calls done at the first confirmation, or when all have
 // failed or timed out. In a cluster of one, the body counts as copied.
 func (s *Store) push(id ID, done func(copied bool)) {
-	peers, others := s.peers(s.host.Self().ID)
+	peers, hasOtherCells := s.peers(s.host.Self().ID)
 	if len(peers) == 0 {
-		done(!others)
+		done(!hasOtherCells)
 		return
 	}
 	peers = peers[:min(len(peers), pushPeers)]
@@ -74,8 +74,10 @@ func (s *Store) push(id ID, done func(copied bool)) {
 	plain, _ := s.Open(id)
 	for _, peer := range peers {
 		s.request(peer, id, plain, func(response []byte) {
-			if p.waiting--; len(response) > 0 || p.waiting == 0 {
-				p.finish(len(response) > 0)
+			p.waiting--
+			confirmed := len(response) > 0
+			if confirmed || p.waiting == 0 {
+				p.finish(confirmed)
 			}
 		})
 	}
@@ -126,7 +128,8 @@ func (s *Store) fetch(id ID, f *fetch) {
 	done := func(plain []byte) {
 		s.fetching--
 		f.backoff = min(max(2*f.backoff, retryMin), retryMax)
-		f.due, s.due = s.host.Now().Add(f.backoff), s.host.Now()
+		f.due = s.host.Now().Add(f.backoff) // has no effect after a success, because Keep removes the fetch
+		s.due = s.host.Now()                // another fetch may be waiting for this one to end
 		if sealed, authentic := s.seal(id, plain); authentic {
 			s.Keep(id, sealed, func(error) {})
 		}
@@ -138,6 +141,7 @@ func (s *Store) fetch(id ID, f *fetch) {
 	}
 	f.next = peers[0] + 1
 	if x := s.request(peers[0], id, nil, done); x != nil {
+		// Status reports a peer that accepts the stream but never completes its answer.
 		x.waiting = func(waiting bool) {
 			f.stalled = 0
 			if waiting {
@@ -181,13 +185,14 @@ func (s *Store) Serve(st *stream.Stream) {
 	st.Accept(x)
 }
 
-// answer serves a fetch, or stores a pushed body if it matches its digest and fits. An empty response declines.
+// answer serves a fetch, or stores a pushed body if it matches its digest and fits. The request is a digest,
+// followed by the body if it is a push. An empty response declines.
 func (s *Store) answer(name string, request []byte, respond func([]byte)) {
 	id := ID{Workload: name}
 	plain := request[copy(id.Digest[:], request):]
 	sealed, authentic := s.seal(id, plain)
 	switch {
-	case len(plain) == 0:
+	case len(plain) == 0: // a fetch
 		plain, _ = s.Open(id)
 		respond(plain)
 	case schema.ValidWorkloadName(name) && authentic && s.hasSpaceFor(id, len(sealed)):
@@ -196,7 +201,7 @@ func (s *Store) answer(name string, request []byte, respond func([]byte)) {
 				respond(nil)
 				return
 			}
-			respond([]byte{1})
+			respond([]byte{1}) // confirms that the body is durable
 		})
 	default:
 		respond(nil)

@@ -123,7 +123,8 @@ func merge(advertised [][2]string, overrides, changes map[string]string) ([]byte
 	}
 	size, value := 0, strings.Join(fields, " ")
 	for _, label := range controller.OverrideLabels(advertised, overrides) {
-		size += len(label[0]) + len(label[1]) + len("= ") + 1
+		const tagAndLength = 2 // precede each label in the contact
+		size += tagAndLength + len(label[0]) + len("=") + len(label[1])
 	}
 	if size > sizeMax || len(value) > wire.ValueMax {
 		return nil, fmt.Errorf("the labels of a cell are limited to %d bytes together: remove some, or use shorter ones", sizeMax)

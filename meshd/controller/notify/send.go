@@ -68,6 +68,7 @@ func (c *Controller) serve(payload []byte, reply func(controller.Response)) {
 	reply(controller.JSON(answer))
 }
 
+// checkRequest returns an error if notifyd's request is malformed, or would add too many webhooks.
 func (c *Controller) checkRequest(request api.NotifyRequest) error {
 	if !validID.MatchString(request.Webhook) {
 		return fmt.Errorf("webhook %.40q: expected 16 hexadecimal digits", request.Webhook)
@@ -149,25 +150,28 @@ func (c *Controller) isReachable(cell wire.CellID) bool {
 	return m.State != schema.Dead && m.State != schema.Gone
 }
 
+// recordDelivery publishes what a webhook has been told, so that no sender repeats it. The record of a raised alarm is
+// written, and that of a cleared one is deleted.
 func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 	delete(c.problems, webhook)
 	var value []byte
 	if !n.Cleared {
 		value = record{severity: n.Severity, host: n.Host, text: n.Text, hint: n.Hint}.encode()
 	}
-	r, valid := parseRecord(value)
-	if valid && len(c.notified[webhook]) > 4*openMax {
+	r, isOpen := parseRecord(value) // a cleared alarm has no value, which does not parse
+	if isOpen && len(c.notified[webhook]) > 4*openMax {
 		return // only a faulty notifyd reports more than it was given
 	}
-	if !valid {
+	if !isOpen {
 		value = nil
 	}
 	c.host.Publish(notifiedKey(webhook, n.ID), value)
 	// The reply to this request must not offer the same notification again.
-	mirror(c.notified, webhook, n.ID, r, valid)
+	mirror(c.notified, webhook, n.ID, r, isOpen)
 }
 
-// work compares the raised alarms with what a webhook has been told.
+// work returns the next notification for a webhook, if there is one: a raised alarm that it has not been told about, or
+// the end of one that it has. On request, the reply also lists the alarms that are open at the webhook.
 func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	var reply api.NotifyReply
 	if c.tracker == nil {
@@ -190,8 +194,10 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	}
 	for _, id := range byUrgency(told) {
 		_, isRaised := raised[id]
-		// A cell withdraws an alarm about itself only when it has cleared.
-		isOver := told[id].host != "" || c.tracker.hasCleared(id)
+		// A cell withdraws an alarm about itself only when it has cleared. For an alarm about the cluster, this cell must
+		// have observed that, since it may have started only recently.
+		isAboutOneCell := told[id].host != ""
+		isOver := isAboutOneCell || c.tracker.hasCleared(id)
 		if isCurrent && !isRaised && isOver {
 			n := c.notification(id, told[id])
 			n.Cleared = true

@@ -74,7 +74,7 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 		o.Plane, o.Known = plane, nil // a restored ledger may lack earlier observations
 	}
 	current := c.observe(roster)
-	topics := maps.Clone(current)
+	topics := maps.Clone(current) // with the known ones, so that a topic that has disappeared is reported as "none"
 	maps.Copy(topics, o.Known)
 	for _, topic := range slices.Sorted(maps.Keys(topics)) {
 		if kind, subject, _ := strings.Cut(topic, " "); current[topic] != o.Known[topic] {
@@ -85,7 +85,8 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 	return true
 }
 
-// observe returns the present detail of each topic, by "KIND SUBJECT".
+// observe returns the present detail of each topic, by "KIND SUBJECT". The topics are the bundle that this host has
+// accepted, its instances and denials, and the cells that have failed.
 func (c *Controller) observe(roster *trust.Ledger) map[string]string {
 	// The accepted index advances only when this host has every revision of a bundle.
 	current := map[string]string{"state": c.Outbox.Known["state"]}
@@ -100,7 +101,8 @@ func (c *Controller) observe(roster *trust.Ledger) map[string]string {
 	}
 	// A dead cell cannot report itself. If every cell reported it, a partition would cause N² observations.
 	// Only the cells that run a member of the control plane report it.
-	if roster.Heads[trust.PrefixOperator+trust.MemberPrefix+c.host.Self().ID.String()] != nil {
+	runsMember := roster.Heads[trust.PrefixOperator+trust.MemberPrefix+c.host.Self().ID.String()] != nil
+	if runsMember {
 		for m := range c.host.Members() {
 			if topic := "cell " + m.ID.String(); m.State == schema.Dead || m.State == schema.Gone {
 				current[topic] = m.State.String()
