@@ -101,15 +101,17 @@ func routePort(running, desired *workload.Spec, route workload.Ingress) uint16 {
 // addressOf returns the address at which this host reaches a TCP port of an instance, or an invalid one. It prefers the
 // cluster network and falls back to a published port. A peer's record cannot name an address outside its own subnet.
 func (c *Controller) addressOf(cell wire.CellID, i schema.EndpointInstance, spec *workload.Spec, port uint16) netip.AddrPort {
-	self, p, container := c.host.Self(), c.peer(cell), spec.Runtime == workload.RuntimeOCI
-	tunnel := p != nil && c.up()
-	inPeerSubnet := tunnel && i.Pod.IsValid() && clusternet.Prefix(p.claim.Subnet).Contains(i.Pod)
+	self, p := c.host.Self(), c.peer(cell)
+	isContainer := spec.Runtime == workload.RuntimeOCI
+	hasTunnel := p != nil && c.up() // never to this cell itself
+	inPeerSubnet := hasTunnel && i.Pod.IsValid() && clusternet.Prefix(p.claim.Subnet).Contains(i.Pod)
 	switch {
 	case i.Pod.IsValid() && (cell == self.ID || inPeerSubnet):
 		return netip.AddrPortFrom(i.Pod, port)
-	case tunnel && !container: // a process or module listens on its cell's gateway address
+	case hasTunnel && !isContainer: // a process or module listens on its cell's gateway address
 		return netip.AddrPortFrom(clusternet.Addr(clusternet.Gateway(p.claim.Subnet)), port)
 	}
+	// The cluster network does not lead to the instance, so use a port on its host's own address.
 	host := self.Address
 	if m, _ := c.host.Member(cell); cell != self.ID {
 		host = m.Address.Addr().Unmap()

@@ -75,9 +75,9 @@ type Controller struct {
 	subnets   map[uint32]int                   // number of this cell's containers by subnet
 
 	// The work for the next update.
-	stale     bool                // the cells, the VIPs or the edges may have changed
-	outdated  map[string]struct{} // names whose spec, endpoints or cells have changed
-	unsettled map[string]struct{} // names whose address may differ from their svc key
+	cellsChanged bool                // the cells, the VIPs or the edges may have changed
+	outdated     map[string]struct{} // names whose spec, endpoints or cells have changed
+	unsettled    map[string]struct{} // names whose address may differ from their svc key
 
 	own        schema.CellNetwork // Subnet is 0 while this cell is not in the network
 	peers      []*peer            // in ID order
@@ -95,9 +95,11 @@ type Controller struct {
 
 	blockPort uint16
 
-	movedFrom  uint32 // subnet lost in a clash while it was in use
-	movedAt    clock.Instant
-	due, polls clock.Instant
+	movedFrom uint32 // subnet lost in a clash while it was in use
+	movedAt   clock.Instant
+
+	due     clock.Instant // of the next update
+	pollDue clock.Instant // when the peers are next checked for changes
 }
 
 // New returns a controller. Register it after the controller that provides workloads.
@@ -126,7 +128,7 @@ func (c *Controller) Reset() {
 	c.reaches = nil
 	c.ports = portClaims{}
 	c.peers, c.bySubnet, c.services, c.pending, c.table = nil, nil, nil, nil, nil
-	c.due, c.polls = clock.Never, clock.Never
+	c.due, c.pollDue = clock.Never, clock.Never
 	c.changed()
 }
 
@@ -197,7 +199,7 @@ func (c *Controller) HostAddress(id wire.CellID) netip.Addr {
 
 // changed schedules an update of the cells, and of the services that it turns out to affect.
 func (c *Controller) changed() {
-	c.stale = true
+	c.cellsChanged = true
 	c.schedule()
 }
 
@@ -215,13 +217,14 @@ func (c *Controller) schedule() {
 }
 
 // Deadline implements controller.Controller.
-func (c *Controller) Deadline() clock.Instant { return min(c.due, c.polls) }
+func (c *Controller) Deadline() clock.Instant { return min(c.due, c.pollDue) }
 
-// Tick implements controller.Controller.
+// Tick implements controller.Controller. It polls the peers' paths and health, which change without notice, and runs
+// the update if one is due.
 func (c *Controller) Tick() {
 	now := c.host.Now()
-	if c.polls.Reached(now) {
-		c.polls = now.Add(pollInterval)
+	if c.pollDue.Reached(now) {
+		c.pollDue = now.Add(pollInterval)
 		for _, p := range c.peers {
 			if c.observe(p.id) != p.observed {
 				c.changed()
@@ -229,10 +232,10 @@ func (c *Controller) Tick() {
 		}
 	}
 	if c.due.Reached(now) {
-		c.due, c.polls = clock.Never, clock.Never
+		c.due, c.pollDue = clock.Never, clock.Never
 		c.update()
 		if len(c.peers) > 0 {
-			c.polls = now.Add(pollInterval)
+			c.pollDue = now.Add(pollInterval)
 		}
 	}
 }
@@ -243,24 +246,24 @@ func (c *Controller) up() bool { return c.own.Subnet != 0 && (c.bpfd == nil || c
 // update works off the changes, over several ticks if there are many, and then hands the result to bpfd.
 func (c *Controller) update() {
 	self := c.host.Self()
-	if !c.catchUp(self.ID) {
-		c.due = c.host.Now()
+	if !c.processChanges(self.ID) {
+		c.due = c.host.Now() // continue at the next tick
 		return
 	}
 	c.assignAddresses()
-	c.table = nil
+	c.table = nil     // Names builds the DNS table again
 	if self.Booting { // a booting cell publishes nothing, so no key tells of its instances
 		c.outdateAll()
 	}
-	// A restarted cell leaves the kernel alone until it has caught up: a stale store would cut connections.
-	// If no peer answers, it starts workloads alone, and they need the network.
 	caughtUp := self.Authoritative || self.MayStart
 	if self.Booting || !caughtUp {
 		// Poll until the cell has caught up.
-		c.stale = true
+		c.cellsChanged = true
 		if c.own.Subnet != 0 {
 			c.due = c.host.Now().Add(pollInterval)
 		}
+		// A restarted cell leaves the kernel alone meanwhile: a stale store would cut connections. But if no peer answers,
+		// it starts workloads from its saved state, and they need the network.
 		if !self.MayStart {
 			return
 		}
@@ -272,10 +275,14 @@ func (c *Controller) update() {
 		c.host.Publish(schema.NetworkKey(self.ID), nil) // without a working tunnel, peers must not route here
 	}
 	c.publishPorts()
-	if c.own.Subnet == 0 {
-		return
+	if c.own.Subnet != 0 {
+		c.config.Configure(c.networkMessage(self))
 	}
-	// The driver may keep the message, so its parts are shared with later ones but never modified.
+}
+
+// networkMessage returns the whole configuration for bpfd. The driver may keep the message, so its parts are shared
+// with later ones but never modified.
+func (c *Controller) networkMessage(self controller.Self) *bpfpb.Network {
 	n := &bpfpb.Network{Subnet: c.own.Subnet, Port: uint32(c.config.Port), Address: self.Address.String()}
 	n.BlockPort = uint32(c.blockPort)
 	n.Relay = c.routing.Relay
@@ -289,12 +296,12 @@ func (c *Controller) update() {
 		n.Services = append(n.Services, s.sent)
 	}
 	n.Vips = c.vipMessages()
-	c.config.Configure(n)
+	return n
 }
 
-// catchUp updates the cells and the outdated services as far as one tick allows, and reports whether that was all.
-// The services come first, because the choice of this cell's subnet depends on its containers.
-func (c *Controller) catchUp(self wire.CellID) bool {
+// processChanges updates the cells and the outdated services as far as one tick allows, and reports whether it has
+// finished. The services come first, because the choice of this cell's subnet depends on its containers.
+func (c *Controller) processChanges(self wire.CellID) bool {
 	left := servicesPerTick
 	for {
 		for name := range c.outdated {
@@ -306,10 +313,10 @@ func (c *Controller) catchUp(self wire.CellID) bool {
 			c.updateEndpoints(self, name)
 			c.updateService(self, name)
 		}
-		if !c.stale {
+		if !c.cellsChanged {
 			return true
 		}
-		c.stale = false
+		c.cellsChanged = false
 		c.updateCells(self)
 	}
 }
@@ -333,10 +340,11 @@ func (c *Controller) updateCells(self wire.CellID) {
 	if c.own.Subnet != before.Subnet || c.own.Range != before.Range || c.own.IPv6 != before.IPv6 {
 		c.outdateAll()
 	}
-	c.outdateOn(c.updateReaches(self))
+	changedPeers := c.updateReaches(self)
+	c.outdateOn(changedPeers)
 	// No spec announces a change of the edges' services, so mark both those that exist and those that VIPs need.
 	for _, s := range c.services {
-		if s.key == "" {
+		if s.isForEdges() {
 			c.outdated[s.name] = struct{}{}
 		}
 	}

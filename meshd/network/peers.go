@@ -96,7 +96,8 @@ type reach struct {
 	health health
 }
 
-// updateReaches returns the peers whose reach has changed since the last call.
+// updateReaches records the subnet, IPv6 support and health of each reachable peer. It returns the cells for which any
+// of these has changed since the last call, including those that became reachable or unreachable.
 func (c *Controller) updateReaches(self wire.CellID) (changed map[wire.CellID]bool) {
 	before := c.reaches
 	c.reaches = make(map[wire.CellID]reach, len(c.peers))

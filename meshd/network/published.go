@@ -113,16 +113,21 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 	if running == desired {
 		return port.Container
 	}
+	// Find the container port: the one that the running revision maps the same host port to, or else its counterpart of
+	// the desired container port.
 	target := portIn(running, desired, port.Container, port.Protocol)
-	// If the running revision has the same host port, its own mapping counts. old may be a range.
 	if at := slices.IndexFunc(running.Ports, port.Collides); at >= 0 {
 		old := running.Ports[at]
-		target = old.Container + (port.Host - old.Host)
+		offsetInRange := port.Host - old.Host
+		target = old.Container + offsetInRange
 	}
+	// Check that the running revision has published that container port too.
 	for _, old := range running.Ports {
+		isPublished := old.Host != 0
 		hasTarget := old.Protocol == port.Protocol && old.Container <= target && target <= old.Container+old.Following
-		isAsWide := !old.Address.IsValid() || old.Address == port.Address || port.Address.IsLoopback()
-		if old.Host != 0 && hasTarget && isAsWide {
+		onAllAddresses := !old.Address.IsValid()
+		isAsWide := onAllAddresses || old.Address == port.Address || port.Address.IsLoopback()
+		if isPublished && hasTarget && isAsWide {
 			return target
 		}
 	}

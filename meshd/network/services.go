@@ -30,6 +30,9 @@ type service struct {
 	entry *dns.Service
 }
 
+// isForEdges reports whether the service stands for the edges behind a VIP, and not for a workload.
+func (s *service) isForEdges() bool { return s.key == "" }
+
 // instance is a running instance that this cell has a route to. A process has its cell's gateway address.
 type instance struct {
 	cell    wire.CellID
@@ -222,26 +225,39 @@ func (s *service) message(ownSubnet uint32) *bpfpb.Service {
 			m.Fallbacks = append(m.Fallbacks, i.address)
 		}
 	}
-	var hostPorts []workload.Port // of the local instances that listen on the gateway address
+	m.HostPorts = s.localHostPorts(ownSubnet)
+	m.OpenPorts = s.localOpenPorts(ownSubnet)
+	return m
+}
+
+// localHostPorts returns the ports of the service's processes and modules on this cell, which listen on its gateway
+// address.
+func (s *service) localHostPorts(ownSubnet uint32) (ports []*bpfpb.Port) {
+	var seen []workload.Port
 	for _, i := range s.instances {
 		for _, port := range i.spec.Ports {
-			if i.address == clusternet.Gateway(ownSubnet) && !slices.Contains(hostPorts, port) {
-				hostPorts = append(hostPorts, port)
-				m.HostPorts = append(m.HostPorts, &bpfpb.Port{Number: uint32(port.Host), Udp: port.Protocol == workload.UDP})
+			if i.address == clusternet.Gateway(ownSubnet) && !slices.Contains(seen, port) {
+				seen = append(seen, port)
+				ports = append(ports, &bpfpb.Port{Number: uint32(port.Host), Udp: port.Protocol == workload.UDP})
 			}
 		}
 	}
-	var revisions []*workload.Spec // that run here
+	return ports
+}
+
+// localOpenPorts returns the openPorts of the revisions that run on this cell and, if there is any, of the desired one.
+func (s *service) localOpenPorts(ownSubnet uint32) (ports []*bpfpb.Port) {
+	var revisions []*workload.Spec
 	for _, i := range s.instances {
 		if clusternet.SubnetOf(i.address) == ownSubnet && !slices.Contains(revisions, i.spec) {
 			revisions = append(revisions, i.spec)
-			m.OpenPorts = append(m.OpenPorts, openPorts(i.spec)...)
+			ports = append(ports, openPorts(i.spec)...)
 		}
 	}
 	if len(revisions) > 0 && !slices.Contains(revisions, s.spec) {
-		m.OpenPorts = append(m.OpenPorts, openPorts(s.spec)...) // a new route or VIP applies to every revision
+		ports = append(ports, openPorts(s.spec)...) // a new route or VIP applies to every revision
 	}
-	return m
+	return ports
 }
 
 // openPorts returns the ports of a workload's instances that traffic from outside its networks is meant to reach.
@@ -289,9 +305,10 @@ func (c *Controller) Names() *dns.Table {
 // entryOf returns the DNS entry of a service: its own and its replicas' addresses, its local instances as clients, and
 // its SRV targets.
 func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
+	hasIPv6 := s.spec.Runtime == workload.RuntimeOCI // other instances listen on their cell's IPv4 gateway address
 	entry := &dns.Service{
 		Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
-		Addresses: c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI), Replicas: map[string][]netip.Addr{},
+		Addresses: c.addresses(s.address, hasIPv6), Replicas: map[string][]netip.Addr{},
 	}
 	// Worst first, so that a successor replaces the instance that it took the slot from.
 	for _, i := range slices.SortedStableFunc(slices.Values(s.instances), func(a, b instance) int {
@@ -302,6 +319,7 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 			entry.Replicas[fmt.Sprint(i.slot)] = c.addresses(i.address, i.ipv6)
 		}
 		if i.cell == self {
+			// A query's source address, IPv4 or IPv6, identifies the client and thus the names that it may see.
 			entry.Clients = append(entry.Clients, dns.Client{
 				Addresses: c.addresses(i.address, true), IsInternal: i.spec.NetworkMode == workload.NetworkInternal,
 				IsOnlyReplica: s.spec.Replicas == 1 && !s.spec.EveryCell && i.spec.Runtime == workload.RuntimeOCI,

@@ -59,9 +59,11 @@ func alarmsOf(status *api.Status) func(critical bool, text, hint string) {
 	}
 }
 
-// statusPage adds the services and alarms of the workloads on a page. The first page also has those of the edges.
+// statusPage adds the services and alarms of the workloads on a page: those whose keys follow after, up to and
+// including status.Next. An empty bound is open. The edges' services have an empty key, so they are on the first page.
 func (c *Controller) statusPage(status *api.Status, after string) {
 	c.workloadAlarms(c.host.Self().ID, status.Workloads, alarmsOf(status))
+	// A clash of published ports concerns the whole cluster, unlike the alarms above.
 	first := len(status.Alarms)
 	c.ports.alarms(status.Workloads, alarmsOf(status))
 	api.MarkClusterWide(status.Alarms[first:])
@@ -189,6 +191,7 @@ func (c *Controller) describe() *api.ClusterNetwork {
 	return n
 }
 
+// describeService returns the addresses, published ports and backends of a service for status.
 func (c *Controller) describeService(s *service) api.ServiceInfo {
 	info := api.ServiceInfo{Name: s.name, Networks: s.spec.JoinedNetworks(), Backends: []string{}}
 	for _, address := range c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI) {
@@ -196,7 +199,7 @@ func (c *Controller) describeService(s *service) api.ServiceInfo {
 	}
 	for _, port := range s.spec.Ports {
 		// The edges' ports are their own, and a deleted workload no longer publishes any.
-		if port.Host != 0 && s.key != "" && !s.isDeleted {
+		if port.Host != 0 && !s.isForEdges() && !s.isDeleted {
 			info.Published = append(info.Published, strings.Join(port.Words(), " "))
 		}
 	}

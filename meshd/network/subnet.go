@@ -70,7 +70,7 @@ func (c *Controller) countContainers(self wire.CellID, endpoints []controller.En
 		after := before + delta
 		put(c.subnets, subnet, after, after > 0)
 		if before == 0 || after == 0 { // the subnet has come into use, or gone out of use
-			c.stale = true
+			c.cellsChanged = true
 		}
 	}
 }
@@ -112,9 +112,9 @@ func (c *Controller) claim(self wire.CellID) {
 }
 
 // chooseSubnet keeps the first valid subnet of previous if it can, and otherwise picks a free one. It returns 0 if the
-// range is full.
+// range is full. used lists the subnets in which this cell's containers run.
 func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uint32 {
-	r, reserved := c.own.Range, c.reserved()
+	r, routesOfAllHosts := c.own.Range, c.reserved()
 	overlaps := func(list []netip.Prefix, subnet uint32) bool {
 		return slices.ContainsFunc(list, clusternet.Prefix(subnet).Overlaps)
 	}
@@ -126,12 +126,14 @@ func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uin
 	for m, claim := range c.rivals(self) {
 		taken[claim.Subnet] = true
 		if claim.Subnet == current && beats(m.ID, claim.InUse, self, inUse) {
-			current = 0
+			current = 0 // this cell has lost a clash and must move
 		}
 	}
-	// One host whose routes cover the whole range must not leave the others without a subnet.
-	for _, avoid := range [][]netip.Prefix{reserved, c.own.Routes} {
-		// Containers are not restarted for a route. The host that has the route raises an alarm.
+	// First avoid the routes of all hosts, and failing that only this host's own: one host whose routes cover the whole
+	// range must not leave the others without a subnet.
+	for _, avoid := range [][]netip.Prefix{routesOfAllHosts, c.own.Routes} {
+		// A subnet in use stays even if a route overlaps it, because moving would restart the containers. The host that
+		// has the route raises an alarm.
 		if current != 0 && (inUse || !overlaps(avoid, current)) {
 			return current
 		}

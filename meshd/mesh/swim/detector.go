@@ -55,10 +55,10 @@ type Detector struct {
 	options Options
 	members *overlay.Members
 
-	self   schema.CellStatus
-	peers  map[wire.CellID]*peer // never iterated except to forget
-	active []*peer               // peers with a pending timer
-	rounds int                   // peers being probed both directly and indirectly
+	self           schema.CellStatus
+	peers          map[wire.CellID]*peer // never iterated except to forget
+	active         []*peer               // peers with a pending timer
+	roundsInFlight int                   // peers being probed both directly and indirectly
 
 	schedule    schedule
 	outstanding outstanding
@@ -68,14 +68,17 @@ type Detector struct {
 	flushing    bool
 	lastEntry   clock.Instant // time of the last call, for detecting process pauses
 
-	payload   [wire.PingReqAckSize + wire.ContactSize]byte
-	helpers   []*overlay.Member
-	target    wire.CellID // argument of skipHelper
-	skipRing  func(*overlay.Member) bool
-	skipHelp  func(*overlay.Member) bool
-	skipLive  func(*overlay.Member) bool
-	skipDoubt func(*overlay.Member) bool
-	claimant  [1]wire.CellID
+	// Scratch buffers.
+	payload  [wire.PingReqAckSize + wire.ContactSize]byte
+	helpers  []*overlay.Member
+	target   wire.CellID // argument of cannotHelp
+	claimant [1]wire.CellID
+
+	// Filters for selecting members. They are bound once, because a method value allocates.
+	skipTarget     func(*overlay.Member) bool
+	skipHelper     func(*overlay.Member) bool
+	skipDeadTarget func(*overlay.Member) bool
+	skipFailing    func(*overlay.Member) bool
 }
 
 // claim is a status write, deferred to the end of the current call so that the callback can safely reenter the
@@ -99,22 +102,31 @@ func New(options Options) *Detector {
 		helpers: make([]*overlay.Member, 0, indirectProbeCount),
 	}
 	d.outstanding.ring = make([]question, outstandingMax)
-	d.skipRing = func(m *overlay.Member) bool {
-		return !m.InService() || !overlay.UsableAddress(m.Address) || d.underProbe(m.ID)
-	}
-	d.skipHelp = d.skipHelper
-	d.skipLive = func(m *overlay.Member) bool {
-		return m.MemberState != schema.Dead || !overlay.UsableAddress(m.Address) || d.addressReused(m)
-	}
-	d.skipDoubt = func(m *overlay.Member) bool {
-		return !m.InService() || m.MemberState == schema.Suspect || d.Suspected(m.ID)
-	}
+	d.skipTarget = d.needsNoScheduledProbe
+	d.skipHelper = d.cannotHelp
+	d.skipDeadTarget = d.needsNoDeadProbe
+	d.skipFailing = d.isFailing
 	return d
+}
+
+// needsNoScheduledProbe reports whether the regular schedule passes over m.
+func (d *Detector) needsNoScheduledProbe(m *overlay.Member) bool {
+	return !m.InService() || !overlay.UsableAddress(m.Address) || d.underProbe(m.ID)
+}
+
+// needsNoDeadProbe reports whether probeDead passes over m.
+func (d *Detector) needsNoDeadProbe(m *overlay.Member) bool {
+	return m.MemberState != schema.Dead || !overlay.UsableAddress(m.Address) || d.addressReused(m)
+}
+
+// isFailing reports whether m is out of service or suspected by any cell, so that it cannot be relied on to probe.
+func (d *Detector) isFailing(m *overlay.Member) bool {
+	return !m.InService() || m.MemberState == schema.Suspect || d.Suspected(m.ID)
 }
 
 // Tick runs the timers that are due. Calling it early is harmless.
 func (d *Detector) Tick(now clock.Instant) {
-	d.enter(now)
+	d.checkForPause(now)
 	for i := 0; i < len(d.active); {
 		p := d.active[i]
 		if !p.next.Reached(now) {
@@ -122,7 +134,9 @@ func (d *Detector) Tick(now clock.Instant) {
 			continue
 		}
 		d.step(now, p)
-		if i < len(d.active) && d.active[i] == p && p.next.Reached(now) {
+		// If p has become idle, another peer has taken its place in the list, so index i is checked again.
+		keptPlace := i < len(d.active) && d.active[i] == p
+		if keptPlace && p.next.Reached(now) {
 			i++ // due again immediately; leave it for the next Tick
 		}
 	}
@@ -149,7 +163,7 @@ func (d *Detector) Deadline() clock.Instant {
 // ProbeNow probes a member immediately, directly and indirectly, for example after a hint that it has left. It does
 // nothing if the member is already being probed or is out of service.
 func (d *Detector) ProbeNow(now clock.Instant, id wire.CellID) {
-	d.enter(now)
+	d.checkForPause(now)
 	if m := d.members.Get(id); m != nil && m.InService() {
 		if p := d.peer(id); p.phase == phaseIdle || p.phase == phaseOnlooker {
 			d.beginRounds(now, p, m)
@@ -162,7 +176,7 @@ func (d *Detector) ProbeNow(now clock.Instant, id wire.CellID) {
 // skips such members.
 func (d *Detector) Suspected(id wire.CellID) bool {
 	p := d.attended(id)
-	return p != nil && p.failed > 0
+	return p != nil && p.failedRounds > 0
 }
 
 // attended returns the record of an active peer, or nil. It runs for every datagram and few peers are active, so it
@@ -185,8 +199,8 @@ const activeFew = 8
 // Doubted returns the first probe time of this cell's oldest open suspicion, or 0.
 func (d *Detector) Doubted() (since clock.Instant) {
 	for _, p := range d.active {
-		if p.failed > 0 && (since == 0 || p.first < since) {
-			since = p.first
+		if p.failedRounds > 0 && (since == 0 || p.firstPing < since) {
+			since = p.firstPing
 		}
 	}
 	return since

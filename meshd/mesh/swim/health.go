@@ -16,9 +16,9 @@ func (h *health) worsen() { h.score = min(h.score+1, healthMax-1) }
 
 func (h *health) improve() { h.score = max(h.score-1, 0) }
 
-// enter runs at the start of every timed call. If the process was suspended for pauseMin, it discards pending timeouts,
-// which prove nothing.
-func (d *Detector) enter(now clock.Instant) {
+// checkForPause runs at the start of every timed call. If the process was suspended for pauseMin, it discards pending
+// timeouts, which prove nothing.
+func (d *Detector) checkForPause(now clock.Instant) {
 	// A long gap between calls shows a pause only if a timer was missed during it.
 	if d.schedule.next != 0 && now.Sub(d.lastEntry) > pauseMin &&
 		now.Sub(d.Deadline()) > pauseMin-probeInterval {
@@ -41,8 +41,8 @@ func (d *Detector) dropSuspicions(now clock.Instant) {
 	}
 }
 
-// answered records a response from any peer. If this cell was isolated, its suspicions are discarded.
-func (d *Detector) answered(now clock.Instant) {
+// noteConnectivity records a response from any peer. If this cell was isolated, its suspicions are discarded.
+func (d *Detector) noteConnectivity(now clock.Instant) {
 	if d.Isolated(now) {
 		d.dropSuspicions(now)
 	}
@@ -59,7 +59,7 @@ func (d *Detector) Isolated(now clock.Instant) bool {
 // hearing reports whether some peer has responded recently and since p was first probed, proving that this cell can
 // receive. No proof is needed if there is no other peer.
 func (d *Detector) hearing(now clock.Instant, p *peer) bool {
-	if d.health.lastAnswer > p.first && now.Sub(d.health.lastAnswer) <= d.evidenceLifetime() {
+	if d.health.lastAnswer > p.firstPing && now.Sub(d.health.lastAnswer) <= d.evidenceLifetime() {
 		return true
 	}
 	return d.others(2) < 2

@@ -66,7 +66,7 @@ func TestLateTicksWorsenHealth(t *testing.T) {
 		for _, m := range b.take() { // respond promptly, so that only the tick is late
 			if m.kind == wire.TypePing {
 				b.outstanding.take(b.now, m.to, m.nonce)
-				b.reached(b.now, b.members.Get(m.to))
+				b.cancelSuspicion(b.now, b.members.Get(m.to))
 			}
 		}
 	}

@@ -69,8 +69,8 @@ func await(now clock.Instant, m *overlay.Member) {
 	m.Asked = now
 }
 
-// spoke records a response from m.
-func spoke(now clock.Instant, m *overlay.Member) { m.Answered, m.Awaited = now, 0 }
+// recordResponse records that m has responded and owes nothing more.
+func recordResponse(now clock.Instant, m *overlay.Member) { m.Answered, m.Awaited = now, 0 }
 
 // ping sends a PING and records its nonce. The payload is the member's observed address, if recent.
 func (d *Detector) ping(now clock.Instant, m *overlay.Member, k kind) (nonce uint32) {

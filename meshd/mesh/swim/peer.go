@@ -23,26 +23,26 @@ const (
 
 // peer is the detector's state for a member.
 type peer struct {
-	id    wire.CellID
-	phase phase
-	at    int           // position in Detector.active, -1 if not there
-	next  clock.Instant // when step is due
+	id          wire.CellID
+	phase       phase
+	activeIndex int           // position in Detector.active, -1 if not there
+	next        clock.Instant // when step is due
 
-	first clock.Instant // time of the first unanswered PING
-	since clock.Instant // local start of the suspicion, 0 = none
-	heard clock.Instant // when another cell's suspicion first arrived, or 0
+	firstPing   clock.Instant // time of the first unanswered PING
+	suspectedAt clock.Instant // local start of the suspicion, 0 = none
+	reportedAt  clock.Instant // when another cell's suspicion first arrived, or 0
 
-	incarnation uint32 // suspected incarnation
-	reporters   int    // reporters in the store, excluding this cell
-	claimed     bool   // this cell has published its suspicion
-	asked       int    // helpers asked in the current round
-	failed      int    // full rounds in a row that failed
-	extended    bool   // the suspicion timeout has already been extended
+	incarnation  uint32 // suspected incarnation
+	reporters    int    // reporters in the store, excluding this cell
+	hasReported  bool   // this cell has published its suspicion
+	helpersAsked int    // helpers asked in the current round
+	failedRounds int    // full rounds in a row that failed
+	extended     bool   // the suspicion timeout has already been extended
 
-	told      clock.Instant    // last TellStatus to it
-	deaths    [2]clock.Instant // when it was last declared DEAD, latest first
-	deathSeen bool             // deathOf is valid
-	deathOf   uint32           // incarnation of the latest DEAD
+	told             clock.Instant    // last TellStatus to it
+	deaths           [2]clock.Instant // when it was last declared DEAD, latest first
+	deathSeen        bool             // deathIncarnation is valid
+	deathIncarnation uint32           // incarnation of the latest DEAD
 }
 
 // peer returns the record of a member, making one if needed.
@@ -53,7 +53,7 @@ func (d *Detector) peer(id wire.CellID) *peer {
 	if len(d.peers) > d.members.Len()+roundsMax {
 		d.forgetNonMembers()
 	}
-	p := &peer{id: id, at: -1}
+	p := &peer{id: id, activeIndex: -1}
 	d.peers[id] = p
 	return p
 }
@@ -70,37 +70,38 @@ func (d *Detector) forgetNonMembers() {
 // enterPhase is the only place where a peer changes phase; due is when step is called next.
 func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
 	if p.phase == phaseRounds {
-		d.rounds--
+		d.roundsInFlight--
 	}
 	if to == phaseRounds {
-		d.rounds++
+		d.roundsInFlight++
 	}
 	p.phase, p.next = to, due
 	switch {
 	// Every peer that is not idle is in the active list. The last one fills the gap of one that leaves.
-	case to == phaseIdle && p.at >= 0:
+	case to == phaseIdle && p.activeIndex >= 0:
 		last := len(d.active) - 1
-		d.active[p.at] = d.active[last]
-		d.active[p.at].at = p.at
+		d.active[p.activeIndex] = d.active[last]
+		d.active[p.activeIndex].activeIndex = p.activeIndex
 		d.active[last] = nil
 		d.active = d.active[:last]
-		p.at = -1
-	case to != phaseIdle && p.at < 0:
-		p.at = len(d.active)
+		p.activeIndex = -1
+	case to != phaseIdle && p.activeIndex < 0:
+		p.activeIndex = len(d.active)
 		d.active = append(d.active, p)
 	}
-	misplaced := p.at >= 0 && d.active[p.at] != p
-	if d.rounds < 0 || misplaced {
-		panic(fmt.Sprintf("swim: active list is inconsistent: peer %v at index %d, rounds %d", p.id, p.at, d.rounds))
+	misplaced := p.activeIndex >= 0 && d.active[p.activeIndex] != p
+	if d.roundsInFlight < 0 || misplaced {
+		panic(fmt.Sprintf("swim: active list is inconsistent: peer %v at index %d, rounds %d",
+			p.id, p.activeIndex, d.roundsInFlight))
 	}
 }
 
 // clear cancels the probing of p, keeping its notification time and death history.
 func (d *Detector) clear(p *peer) {
 	d.enterPhase(p, phaseIdle, clock.Never)
-	p.first, p.since, p.heard = 0, 0, 0
-	p.reporters, p.asked, p.failed = 0, 0, 0
-	p.claimed, p.extended = false, false
+	p.firstPing, p.suspectedAt, p.reportedAt = 0, 0, 0
+	p.reporters, p.helpersAsked, p.failedRounds = 0, 0, 0
+	p.hasReported, p.extended = false, false
 }
 
 // step handles a peer whose timer has fired.
@@ -113,9 +114,11 @@ func (d *Detector) step(now clock.Instant, p *peer) {
 	switch p.phase {
 	case phaseDirect: // the scheduled PING is lost, and the local suspicion starts
 		m.Failures++
-		p.since = now
+		p.suspectedAt = now
 		d.beginRounds(now, p, m)
-	case phaseOnlooker, phaseWaiting:
+	case phaseOnlooker: // the reporters have not declared it DEAD in time, so they may have died too
+		d.beginRounds(now, p, m)
+	case phaseWaiting: // the delay before the next round is over
 		d.beginRounds(now, p, m)
 	case phaseRounds:
 		d.roundFailed(now, p, m)
@@ -131,10 +134,10 @@ func (d *Detector) beginRounds(now clock.Instant, p *peer, m *overlay.Member) {
 		d.clear(p)
 		return
 	}
-	if p.first == 0 {
-		p.first = now
+	if p.firstPing == 0 {
+		p.firstPing = now
 	}
-	if d.rounds >= roundsMax {
+	if d.roundsInFlight >= roundsMax {
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
 		return
 	}
@@ -144,88 +147,99 @@ func (d *Detector) beginRounds(now clock.Instant, p *peer, m *overlay.Member) {
 // round sends a PING to the target and asks helpers, all at once.
 func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 	d.ping(now, m, kindRound)
-	p.asked = 0
+	p.helpersAsked = 0
 	target := wire.Contact{ID: m.ID, Address: m.Address}
 	// A PING_REQ must carry a valid contact. Without one, the round is only the PING.
 	if target.Check(wire.Options{Loopback: true}) == nil {
-		d.target = m.ID
-		d.helpers = d.homeRelaysOf(m, d.helpers[:0])
-		// Other helpers may have no path to a cell that has home relays. A home relay asks them nevertheless, because
-		// its own failure counts as evidence.
-		if len(d.helpers) == 0 || m.HasHomeRelay(d.options.Self) {
-			d.helpers = d.members.Random(d.options.Random, indirectProbeCount-len(d.helpers), d.helpers, d.skipHelp)
-		}
-		for _, helper := range d.helpers {
+		for _, helper := range d.chooseHelpers(m) {
 			nonce := d.options.Nonce()
-			d.outstanding.add(
-				question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
-			if !m.NeedsHelp() { // a helper with no path to the target stays silent
+			d.outstanding.add(question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
+			// A helper with no path to the target stays silent, which must not look like a lost answer.
+			if targetIsPublic := !m.NeedsHelp(); targetIsPublic {
 				await(now, helper)
 			}
 			d.options.Send(helper.ID, wire.TypePingReq, nonce, wire.AppendPingReq(d.payload[:0], target))
-			p.asked++
+			p.helpersAsked++
 		}
 	}
 	d.enterPhase(p, phaseRounds, now.Add(d.timeout(m)))
 	d.notifySuspect(now, m)
 }
 
+// chooseHelpers returns the members to ask for an indirect probe of m. The result is valid until the next call.
+func (d *Detector) chooseHelpers(m *overlay.Member) []*overlay.Member {
+	d.target = m.ID
+	d.helpers = d.homeRelaysOf(m, d.helpers[:0])
+	// Other helpers may have no path to a cell that has home relays. A home relay asks them nevertheless, because its
+	// own failure counts as evidence.
+	if len(d.helpers) == 0 || m.HasHomeRelay(d.options.Self) {
+		d.helpers = d.members.Random(d.options.Random, indirectProbeCount-len(d.helpers), d.helpers, d.skipHelper)
+	}
+	return d.helpers
+}
+
 // homeRelaysOf appends m's usable home relays, which may be the only cells with a path to it.
 func (d *Detector) homeRelaysOf(m *overlay.Member, dst []*overlay.Member) []*overlay.Member {
 	for _, id := range m.HomeRelays {
-		if home := d.members.Get(id); home != nil && !d.skipHelper(home) {
+		if home := d.members.Get(id); home != nil && !d.cannotHelp(home) {
 			dst = append(dst, home)
 		}
 	}
 	return dst
 }
 
-func (d *Detector) skipHelper(m *overlay.Member) bool {
-	return m.ID == d.target || !m.Address.IsValid() || d.skipDoubt(m)
+// cannotHelp reports whether m is unfit to probe d.target for this cell.
+func (d *Detector) cannotHelp(m *overlay.Member) bool {
+	return m.ID == d.target || !m.Address.IsValid() || d.isFailing(m)
 }
 
 // roundFailed handles a full round that timed out. It publishes SUSPECT and later DEAD when the evidence suffices, and
 // otherwise goes on probing.
 func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 	m.Failures++
-	p.failed++
-	d.silent(m)
-	if p.since == 0 {
-		p.since = now
+	p.failedRounds++
+	d.notifySilent(m)
+	if p.suspectedAt == 0 {
+		p.suspectedAt = now
 	}
-	if p.failed == 1 && p.asked > 0 && d.health.lastAnswer < p.first {
-		d.health.worsen() // the helpers were silent too, so the fault may be local
+	helpersWereSilent := p.helpersAsked > 0 && d.health.lastAnswer < p.firstPing
+	if p.failedRounds == 1 && helpersWereSilent {
+		d.health.worsen() // the fault may be local; this counts once per suspicion
 	}
-	if d.options.MaySuspect != nil && !d.options.MaySuspect(now, m) {
-		// This cell's failure to reach it is not evidence.
-		if p.failed >= suspectRounds {
-			d.clear(p)
-		} else {
-			d.round(now, p, m)
-		}
-		return
-	}
-	if now < m.RestartUntil {
-		// Probing continues, so that gossip and relays avoid the member.
-		p.since = now
+	isEvidence := d.options.MaySuspect == nil || d.options.MaySuspect(now, m)
+	switch {
+	case !isEvidence && p.failedRounds >= suspectRounds:
+		d.clear(p) // this cell has tried as often as for a suspicion, and may not publish one
+	case !isEvidence:
+		d.round(now, p, m)
+	case now < m.RestartUntil:
+		// The member has announced a restart, so the suspicion timeout starts over. Probing continues, so that gossip
+		// and relays avoid the member.
+		p.suspectedAt = now
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
-		return
+	default:
+		d.escalate(now, p, m)
 	}
+}
+
+// escalate acts on a failed round that counts as evidence. It publishes SUSPECT once, and DEAD when the suspicion has
+// timed out. Until then it schedules another round.
+func (d *Detector) escalate(now clock.Instant, p *peer, m *overlay.Member) {
 	// A cell that may itself be isolated publishes nothing.
-	hearing := d.hearing(now, p) && !d.muted(now, p)
-	if !p.claimed && hearing && p.warrantsSuspicion() {
-		p.claimed = true
+	mayPublish := d.hearing(now, p) && !d.muted(now, p)
+	if !p.hasReported && mayPublish && p.warrantsSuspicion() {
+		p.hasReported = true
 		if p.reporters < schema.ClaimantsMax { // a status lists no more reporters than that
 			d.claimLater(p.id, schema.Suspect, m.StatusIncarnation)
 		}
 	}
-	confirmed := p.claimed && p.failed >= suspectRounds && d.overdue(now, p)
-	if hearing && confirmed && d.mayDeclareDead(now, p) {
+	confirmed := p.hasReported && p.failedRounds >= suspectRounds && d.overdue(now, p)
+	if mayPublish && confirmed && d.mayDeclareDead(now, p) {
 		d.claimLater(p.id, schema.Dead, m.StatusIncarnation)
 		d.clear(p)
 		return
 	}
-	if !hearing && p.failed > suspectRounds {
+	if !mayPublish && p.failedRounds > suspectRounds {
 		// The fault is probably local, so slow down.
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
 		return
@@ -234,9 +248,9 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 }
 
 // warrantsSuspicion reports whether enough rounds have failed, or another cell suspects the peer too.
-func (p *peer) warrantsSuspicion() bool { return p.failed >= suspectRounds || p.heard != 0 }
+func (p *peer) warrantsSuspicion() bool { return p.failedRounds >= suspectRounds || p.reportedAt != 0 }
 
-func (d *Detector) silent(m *overlay.Member) {
+func (d *Detector) notifySilent(m *overlay.Member) {
 	if d.options.Silent != nil {
 		d.options.Silent(m)
 	}
@@ -250,9 +264,9 @@ func (d *Detector) muted(now clock.Instant, p *peer) bool {
 
 // overdue reports whether the suspicion has lasted long enough.
 func (d *Detector) overdue(now clock.Instant, p *peer) bool {
-	start := p.since
-	if p.heard != 0 && p.heard < start {
-		start = p.heard
+	start := p.suspectedAt
+	if p.reportedAt != 0 && p.reportedAt < start {
+		start = p.reportedAt
 	}
 	return now.Sub(start) >= d.suspicionDuration(p)
 }
@@ -286,8 +300,8 @@ func (d *Detector) timeout(m *overlay.Member) time.Duration {
 	return min(base*time.Duration(d.health.multiplier()), stretchedTimeoutMax)
 }
 
-// reached cancels any suspicion of a member that responded.
-func (d *Detector) reached(now clock.Instant, m *overlay.Member) {
+// cancelSuspicion ends any local suspicion of a member that responded.
+func (d *Detector) cancelSuspicion(now clock.Instant, m *overlay.Member) {
 	m.Failures = 0
 	if p := d.attended(m.ID); p != nil && p.phase != phaseIdle {
 		d.clear(p)

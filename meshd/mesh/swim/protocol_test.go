@@ -230,8 +230,8 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 		}
 	}
 	p := b.peers[peerA]
-	if p.failed != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
-		t.Errorf("after refusals: failed %d, reporters %d, claims %v", p.failed, p.reporters, b.claims)
+	if p.failedRounds != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
+		t.Errorf("after refusals: failed %d, reporters %d, claims %v", p.failedRounds, p.reporters, b.claims)
 	}
 }
 
@@ -482,8 +482,8 @@ func FuzzReceive(f *testing.F) {
 				b.Tick(b.now)
 			}
 			b.Deadline()
-			if len(b.active) > 8 || len(b.relays) > relaysMax || b.rounds > len(b.active) {
-				t.Fatalf("active %d, relays %d, rounds %d", len(b.active), len(b.relays), b.rounds)
+			if len(b.active) > 8 || len(b.relays) > relaysMax || b.roundsInFlight > len(b.active) {
+				t.Fatalf("active %d, relays %d, rounds %d", len(b.active), len(b.relays), b.roundsInFlight)
 			}
 		}
 	})

@@ -15,7 +15,7 @@ var unknownAddress netip.AddrPort
 // Malformed and unexpected messages are dropped silently.
 func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.AddrPort,
 	h wire.Header, payload []byte) {
-	d.enter(now)
+	d.checkForPause(now)
 	m := d.members.Get(from)
 	if m != nil {
 		if address.IsValid() {
@@ -50,7 +50,7 @@ func (d *Detector) wireOptions() wire.Options { return wire.Options{Loopback: d.
 // Heard records an authenticated datagram. It does not prove two-way contact, so it only extends a suspicion once, and
 // sends a DEAD cell its status.
 func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
-	d.enter(now)
+	d.checkForPause(now)
 	if m := d.members.Get(from); m != nil {
 		d.heard(now, m)
 	}
@@ -59,9 +59,9 @@ func (d *Detector) Heard(now clock.Instant, from wire.CellID) {
 
 // Reached records that a member has echoed a nonce of another protocol, which proves two-way contact as a probe does.
 func (d *Detector) Reached(now clock.Instant, id wire.CellID) {
-	d.enter(now)
+	d.checkForPause(now)
 	if m := d.members.Get(id); m != nil {
-		d.reached(now, m)
+		d.cancelSuspicion(now, m)
 	}
 	d.flush(now)
 }
@@ -74,22 +74,23 @@ func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
 		return
 	}
 	p := d.attended(m.ID)
-	suspected := p != nil && (p.since != 0 || p.heard != 0)
+	suspected := p != nil && (p.suspectedAt != 0 || p.reportedAt != 0)
 	if suspected && p.phase != phaseIdle {
 		p.extended = true
 	}
 }
 
-// receivePong handles a PONG. An echoed nonce is the only proof of two-way connectivity.
+// receivePong handles a PONG. An echoed nonce is the only proof of two-way connectivity. address is the PONG's source,
+// or zero if it was relayed, and observed is this cell's address as m sees it.
 func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address netip.AddrPort,
 	nonce uint32, observed netip.AddrPort) {
 	q, ok := d.outstanding.take(now, m.ID, nonce)
 	if !ok || q.kind == kindRequest { // a PING_REQ is answered by PING_REQ_ACK
 		return
 	}
-	d.answered(now)
-	spoke(now, m)
-	// An on-path attacker can forge the response's source. Only the address that we sent the nonce to is validated.
+	d.noteConnectivity(now)
+	recordResponse(now, m)
+	// An on-path attacker can forge the PONG's source, so it never replaces the address that the nonce was sent to.
 	if !m.Address.IsValid() {
 		m.Address = address
 		d.members.Revised()
@@ -102,8 +103,8 @@ func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address net
 	if q.kind == kindScheduled {
 		d.health.improve()
 	}
-	d.reached(now, m)
-	if q.kind == kindRelay {
+	d.cancelSuspicion(now, m)
+	if q.kind == kindRelay { // this cell has probed m for another cell, which awaits the result
 		d.relaySucceeded(m.ID, nonce, observed)
 	}
 	if d.options.Validated != nil && direct {
@@ -120,8 +121,8 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 	if !ok || q.kind != kindRequest || q.about != ack.Target {
 		return
 	}
-	d.answered(now)
-	spoke(now, helper)
+	d.noteConnectivity(now)
+	recordResponse(now, helper)
 	if !ack.Reachable {
 		// The helper may still report a late PONG, so keep the request outstanding.
 		d.outstanding.add(q)
@@ -132,6 +133,6 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 		if p := d.peers[target.ID]; p != nil && p.phase == phaseRounds && d.options.Detour != nil {
 			d.options.Detour(now, target)
 		}
-		d.reached(now, target)
+		d.cancelSuspicion(now, target)
 	}
 }

@@ -11,12 +11,12 @@ import (
 // relay is a probe made for another cell. It stays for probeTimeoutMax after its negative answer went
 // out, so that a late PONG still helps.
 type relay struct {
-	requester wire.CellID
-	target    wire.CellID
-	request   uint32 // nonce of the PING_REQ
-	nonce     uint32 // nonce of the PING
-	due       clock.Instant
-	refused   bool // the negative answer went out
+	requester   wire.CellID
+	target      wire.CellID
+	request     uint32 // nonce of the PING_REQ
+	nonce       uint32 // nonce of the PING
+	due         clock.Instant
+	failureSent bool // the negative answer went out
 }
 
 // receiveRequest probes a target for another member, at the locally known address and never the one in the request. If
@@ -61,12 +61,13 @@ func (d *Detector) expireRelays(now clock.Instant) {
 		switch {
 		case !r.due.Reached(now):
 			i++
-		case r.refused:
+		case r.failureSent:
 			d.removeRelay(i)
 		default:
-			r.refused, r.due = true, now.Add(probeTimeoutMax)
+			r.failureSent, r.due = true, now.Add(probeTimeoutMax)
 			d.answerRelay(*r, false, unknownAddress)
-			d.probeAsHomeRelay(now, r.target) // only a home relay may suspect a relayed cell, so the requester cannot
+			// Only its home relays may suspect a relayed cell. If this cell is one, it takes over from the requester.
+			d.probeAsHomeRelay(now, r.target)
 			i++
 		}
 	}

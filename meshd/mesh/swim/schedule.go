@@ -22,10 +22,11 @@ type schedule struct {
 func (d *Detector) tickSchedule(now clock.Instant) {
 	s := &d.schedule
 	if d.members.Len() == 0 {
-		s.next = 0
+		s.next = 0 // the schedule stops until there is a member
 		return
 	}
 	if s.next == 0 {
+		// Start the schedule. The time without members must not count as isolation.
 		s.next = now.Add(d.jitter())
 		d.health.lastAnswer, d.health.unanswered = now, 0
 		return
@@ -41,7 +42,7 @@ func (d *Detector) tickSchedule(now clock.Instant) {
 	if late >= probeInterval {
 		s.next = now.Add(probeInterval)
 	}
-	if d.health.quiet > 0 {
+	if d.health.quiet > 0 { // DEAD is withheld for a few probes after a process pause
 		d.health.quiet--
 	}
 	s.ticks++
@@ -61,7 +62,7 @@ func (d *Detector) jitter() time.Duration {
 // nextTarget returns the next member to probe, or nil if all are out of service or already being probed.
 func (d *Detector) nextTarget() *overlay.Member {
 	s := &d.schedule
-	successor := d.members.Successor(d.options.Self, d.skipRing)
+	successor := d.members.Successor(d.options.Self, d.skipTarget)
 	if successor == nil || s.ticks%2 == 1 {
 		return successor
 	}
@@ -72,7 +73,7 @@ func (d *Detector) nextTarget() *overlay.Member {
 		}
 		m := d.members.Get(s.rotation[s.position])
 		s.position++
-		if m != nil && m != successor && !d.skipRing(m) {
+		if m != nil && m != successor && !d.needsNoScheduledProbe(m) {
 			return m
 		}
 	}
@@ -99,7 +100,7 @@ func (d *Detector) scheduledProbe(now clock.Instant, m *overlay.Member) {
 		d.beginRounds(now, p, m)
 		return
 	}
-	p.first = now
+	p.firstPing = now
 	d.ping(now, m, kindScheduled)
 	d.enterPhase(p, phaseDirect, now.Add(d.timeout(m)))
 	d.notifySuspect(now, m)
@@ -108,10 +109,10 @@ func (d *Detector) scheduledProbe(now clock.Instant, m *overlay.Member) {
 // probeDead pings the next DEAD member in ring order, to detect a healed partition.
 func (d *Detector) probeDead(now clock.Instant) {
 	s := &d.schedule
-	if m := d.members.Successor(s.dead, d.skipLive); m != nil {
+	if m := d.members.Successor(s.dead, d.skipDeadTarget); m != nil {
 		s.dead = m.ID
 		d.ping(now, m, kindDead)
-		d.silent(m)
+		d.notifySilent(m)
 	}
 }
 

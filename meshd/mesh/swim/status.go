@@ -21,51 +21,56 @@ func (d *Detector) Self() schema.CellStatus { return d.self }
 // StatusChanged updates a member's state and incarnation. Call it whenever a status register changes, and after adding
 // a member whose status is already known.
 func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status schema.CellStatus) {
-	d.enter(now)
+	d.checkForPause(now)
 	if id == d.options.Self {
 		d.refute(status)
 	} else if m := d.members.Get(id); m != nil {
 		m.MemberState, m.StatusIncarnation = status.MemberState, status.Incarnation
-		d.judge(now, d.peer(id), m, status)
+		d.peerStatusChanged(now, d.peer(id), m, status)
 	}
 	d.flush(now)
 }
 
-// refute responds to a suspicion of this cell by raising its incarnation, unless that is exhausted. GONE comes from an
-// operator and is not refuted.
-func (d *Detector) refute(status schema.CellStatus) {
+// refute compares this cell's stored status with its actual one, and writes a status that outranks a wrong one. GONE
+// comes from an operator and is not refuted, and no incarnation can outrank math.MaxUint32.
+func (d *Detector) refute(stored schema.CellStatus) {
+	isExhausted := stored.Incarnation == math.MaxUint32
 	switch {
-	case status.MemberState == schema.Gone:
+	case stored.MemberState == schema.Gone:
 		return
-	case status.Incarnation < d.self.Incarnation:
+	case stored.Incarnation < d.self.Incarnation:
 		// The store is behind our own status; write it again.
-	case status.MemberState == schema.Suspect || status.MemberState == schema.Dead:
-		if status.Incarnation == math.MaxUint32 {
+	case stored.MemberState == schema.Suspect || stored.MemberState == schema.Dead:
+		if isExhausted {
 			return
 		}
-		d.health.worsen()
-		d.self.Incarnation = status.Incarnation + 1
-	case status.Incarnation == d.self.Incarnation && status.MemberState >= d.self.MemberState:
+		d.health.worsen() // a peer could not reach this cell, so the fault may be local
+		d.self.Incarnation = stored.Incarnation + 1
+	case stored.Incarnation == d.self.Incarnation && stored.MemberState >= d.self.MemberState:
 		return // our own status
+	case stored.MemberState == d.self.MemberState:
+		// An earlier run of this cell wrote the same state with a higher incarnation.
+		d.self.Incarnation = stored.Incarnation
+		return
+	case stored.MemberState < d.self.MemberState:
+		// This cell is LEAVING, which outranks the stored ALIVE at the same incarnation.
+		d.self.Incarnation = stored.Incarnation
 	default:
-		d.self.Incarnation = status.Incarnation // an earlier run of this cell used a higher incarnation
-		if status.MemberState > d.self.MemberState {
-			if status.Incarnation == math.MaxUint32 {
-				return
-			}
-			d.self.Incarnation++ // override the earlier run's LEAVING status
+		// An earlier run wrote LEAVING, which ALIVE outranks only with a higher incarnation.
+		d.self.Incarnation = stored.Incarnation
+		if isExhausted {
+			return
 		}
-		if status.MemberState == d.self.MemberState {
-			return // the stored status is correct as it is
-		}
+		d.self.Incarnation++
 	}
 	d.claimLater(d.options.Self, d.self.MemberState, d.self.Incarnation)
 }
 
-// judge updates a peer's probe state after its status register has changed.
-func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status schema.CellStatus) {
+// peerStatusChanged updates a peer's probe state after its status register has changed.
+func (d *Detector) peerStatusChanged(now clock.Instant, p *peer, m *overlay.Member, status schema.CellStatus) {
 	switch status.MemberState {
 	case schema.Suspect:
+		// Count the reporters other than this cell.
 		p.reporters = 0
 		for _, c := range status.Claimants {
 			if c != d.options.Self {
@@ -75,8 +80,8 @@ func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status s
 		d.noteSuspicion(now, p, m, status.Incarnation)
 	case schema.Dead:
 		// Count one death per incarnation, however often the register changes; see mayDeclareDead.
-		if !p.deathSeen || p.deathOf != status.Incarnation {
-			p.deathSeen, p.deathOf = true, status.Incarnation
+		if !p.deathSeen || p.deathIncarnation != status.Incarnation {
+			p.deathSeen, p.deathIncarnation = true, status.Incarnation
 			p.deaths[1], p.deaths[0] = p.deaths[0], now
 		}
 		d.clear(p)
@@ -87,19 +92,20 @@ func (d *Detector) judge(now clock.Instant, p *peer, m *overlay.Member, status s
 
 // noteSuspicion starts or updates the local timer for a published suspicion.
 func (d *Detector) noteSuspicion(now clock.Instant, p *peer, m *overlay.Member, incarnation uint32) {
-	if p.phase == phaseIdle && m.Validated != 0 && now.Sub(m.Validated) < freshContact {
+	justAnswered := m.Validated != 0 && now.Sub(m.Validated) < freshContact
+	if p.phase == phaseIdle && justAnswered {
 		d.notifySuspect(now, m) // it is alive and only needs to refute
 		return
 	}
-	if p.heard == 0 || p.incarnation != incarnation {
-		p.heard, p.incarnation = now, incarnation
+	if isNewSuspicion := p.reportedAt == 0 || p.incarnation != incarnation; isNewSuspicion {
+		p.reportedAt, p.incarnation = now, incarnation
 	}
 	switch p.phase {
-	case phaseRounds, phaseWaiting:
+	case phaseRounds, phaseWaiting: // this cell is probing it already
 		d.notifySuspect(now, m)
 	case phaseIdle, phaseDirect:
 		// The suspect's ring predecessors probe it at once. All other cells wait, in case the reporters die.
-		if d.members.Precedes(m.ID, predecessorsMax, d.skipDoubt) {
+		if d.members.Precedes(m.ID, predecessorsMax, d.skipFailing) {
 			d.beginRounds(now, p, m)
 		} else if p.phase == phaseIdle {
 			d.enterPhase(p, phaseOnlooker, d.onlookerDue(p))
@@ -114,5 +120,5 @@ func (d *Detector) noteSuspicion(now clock.Instant, p *peer, m *overlay.Member, 
 func (d *Detector) onlookerDue(p *peer) clock.Instant {
 	spread := min(onlookerDelayMin+time.Duration(d.members.Len())*onlookerDelayPerMember, onlookerDelayMax)
 	wait := time.Duration(d.options.Random.Int64N(int64(spread)))
-	return p.heard.Add(d.suspicionDuration(p)).Add(probeTimeoutMin + wait)
+	return p.reportedAt.Add(d.suspicionDuration(p)).Add(probeTimeoutMin + wait)
 }

@@ -86,17 +86,11 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 	if failure != dnsmessage.RCodeSuccess {
 		return q.reply(buffer, failure, nil, nil, stream), Answer
 	}
-	// A short name is one outside the zone, such as "db". It may belong to a workload or to the outside world.
-	name, short := strings.ToLower(q.question.Name.String()), !q.inZone()
-	if !short {
-		name = strings.TrimSuffix(name, Zone)
-	}
-	// A container's first search domain turns "db" into "db.short.colloid", which is answered like "db".
-	if stem, found := strings.CutSuffix(name+Zone, "."+resolvconf.ShortNames+"."); found && !short && t.lookup(stem) != nil {
-		name, short = stem, true
-	}
-	switch name = strings.TrimSuffix(name, "."); {
-	case t.networks == nil && (!short || t.services[name] != nil):
+	name, short := t.workloadName(&q)
+	isUnknownClient := t.networks == nil
+	mayBeWorkload := !short || t.services[name] != nil // in any network
+	switch {
+	case isUnknownClient && mayBeWorkload:
 		// The answer depends on the client's networks, and a new container may not be in the table yet.
 		return q.reply(buffer, dnsmessage.RCodeServerFailure, nil, nil, stream), Retry
 	case short && t.lookup(name) == nil && t.client.IsInternal:
@@ -109,7 +103,7 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 		return q.reply(buffer, dnsmessage.RCodeSuccess, nil, nil, stream), Answer
 	}
 	switch q.question.Type {
-	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, 251: // 251 is IXFR; ANY invites amplification
+	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, typeIXFR: // ANY invites amplification, and the others transfer the zone
 		return q.reply(buffer, dnsmessage.RCodeRefused, nil, nil, stream), Answer
 	}
 	answers, extra, found := t.answers(name, q.question, turn)
@@ -134,6 +128,23 @@ func Fail(raw []byte, code dnsmessage.RCode, truncated bool, buffer []byte) ([]b
 func Size(raw []byte) int {
 	q, _, _ := parse(raw)
 	return max(q.size, SizePlain)
+}
+
+// typeIXFR is the query type of an incremental zone transfer (RFC 1995).
+const typeIXFR dnsmessage.Type = 251
+
+// workloadName returns the queried name in lower case, without the zone and the final dot. short is set for a name
+// outside the zone, such as "db", which may belong to a workload or to the outside world.
+func (t *Table) workloadName(q *query) (name string, short bool) {
+	name = strings.ToLower(q.question.Name.String())
+	if !q.inZone() {
+		return strings.TrimSuffix(name, "."), true
+	}
+	// A container's first search domain turns "db" into "db.short.colloid", which is answered like "db".
+	if stem, found := strings.CutSuffix(name, "."+resolvconf.ShortNames+"."); found && t.lookup(stem) != nil {
+		return strings.TrimSuffix(stem, "."), true
+	}
+	return strings.TrimSuffix(strings.TrimSuffix(name, Zone), "."), false
 }
 
 // Normalize returns a query for which Respond returned Forward in the form to send upstream. It drops the EDNS options,

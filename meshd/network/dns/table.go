@@ -114,6 +114,7 @@ func (t *Table) answers(name string, q dnsmessage.Question, turn uint32) (answer
 		var all []netip.Addr
 		for _, s := range list {
 			if s == t.client.service && t.client.IsOnlyReplica {
+				// The client asks for its own name, and a server must be able to bind to the answer.
 				all = append(all, t.client.Addresses...)
 			} else {
 				all = append(all, s.Addresses...)
@@ -125,13 +126,17 @@ func (t *Table) answers(name string, q dnsmessage.Question, turn uint32) (answer
 		}
 		return append(answers, addresses(all, q, turn)...), extra, true
 	}
-	// The name is not a workload's, so its last label must be.
+	return t.subdomainAnswers(name, q)
+}
+
+// subdomainAnswers is like answers for a name below a workload's: a replica, an SRV target or a port.
+func (t *Table) subdomainAnswers(name string, q dnsmessage.Question) (answers, extra []dnsmessage.Resource, found bool) {
 	labels := strings.Split(name, ".")
 	list := t.lookup(labels[len(labels)-1])
 	if list == nil || len(labels) > 3 {
 		return nil, nil, name == "" // the zone itself exists but has no records
 	}
-	s := list[0]
+	s := list[0] // of the workloads that share an alias, only the first has subdomains
 	if len(labels) == 2 {
 		// INDEX.NAME for a replica, or the LABEL.NAME of an SRV target.
 		own := s.Replicas[labels[0]]

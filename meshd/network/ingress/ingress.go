@@ -52,11 +52,11 @@ type Controller struct {
 
 	records map[wire.CellID]map[string][]byte // by subject
 
-	report    *api.EdgeReport // nil until edged reports, and after reportTimeout
-	silentAt  clock.Instant
-	published clock.Instant
-	due       clock.Instant
-	stored    int // recently stored secrets; see storedBurst
+	report        *api.EdgeReport // nil until edged reports, and after reportTimeout
+	silentAt      clock.Instant
+	published     clock.Instant
+	due           clock.Instant
+	recentSecrets int // recently stored secrets; see storedBurst
 }
 
 // New returns a controller. Register it after the provider of workloads and before the network controller.
@@ -146,11 +146,11 @@ func (c *Controller) Tick() {
 		c.due, c.report = clock.Never, nil
 		if edge, ok := c.edge(self); ok {
 			edge.Up = false
-			c.host.Publish(schema.EdgeKey(self, edgeSubject), fit(&edge, &edge.Problem))
+			c.host.Publish(schema.EdgeKey(self, edgeSubject), encodeTruncating(&edge, &edge.Problem))
 		}
 	} else if c.report != nil {
 		c.published = now
-		c.replace(reportPrefix, c.encodeReport())
+		c.replaceRecords(reportPrefix, c.encodeReport())
 	}
 	var backends []network.Edge
 	for _, cell := range c.cells() {
@@ -180,8 +180,8 @@ func backendOf(cell wire.CellID, edge api.Edge) network.Edge {
 
 func (c *Controller) cells() []wire.CellID { return slices.Sorted(maps.Keys(c.records)) }
 
-// replace makes values this cell's only records whose subjects start with prefix.
-func (c *Controller) replace(prefix string, values map[string][]byte) {
+// replaceRecords makes values this cell's only records whose subjects start with prefix.
+func (c *Controller) replaceRecords(prefix string, values map[string][]byte) {
 	self := c.host.Self().ID
 	for _, subject := range slices.Sorted(maps.Keys(values)) {
 		if len(values[subject]) <= wire.ValueMax {

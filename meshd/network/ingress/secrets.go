@@ -21,7 +21,7 @@ const (
 )
 
 // Sweep implements controller.Controller.
-func (c *Controller) Sweep() { c.stored = max(0, c.stored-storedPerSweep) }
+func (c *Controller) Sweep() { c.recentSecrets = max(0, c.recentSecrets-storedPerSweep) }
 
 // secrets yields the key and body of each edge's secrets.
 func (c *Controller) secrets(yield func(string, blobs.ID) bool) {
@@ -74,15 +74,16 @@ func (c *Controller) share(payload []byte) (any, error) {
 	for _, plain := range secrets {
 		digest, sealed := c.host.Seal(schema.EdgeSecretOwner, plain)
 		if id := (blobs.ID{Workload: schema.EdgeSecretOwner, Digest: digest}); !c.bodies.Has(id) {
-			if c.stored == storedBurst {
+			// The rate limit keeps a compromised edged from filling every cell's disk. Sweep lowers the count.
+			if c.recentSecrets == storedBurst {
 				return nil, errors.New("too many new secrets; try again in a minute")
 			}
-			c.stored++
+			c.recentSecrets++
 			c.bodies.Keep(id, sealed, func(error) {}) // the store retries a failed write
 		}
 		values[schema.EdgeSecretPrefix+hex.EncodeToString(digest[:8])] = digest[:]
 	}
-	c.replace(schema.EdgeSecretPrefix, values)
+	c.replaceRecords(schema.EdgeSecretPrefix, values)
 	return nil, nil
 }
 

@@ -35,9 +35,9 @@ func (c *Controller) subject(prefix, name string) string {
 	return prefix + strconv.FormatUint(c.host.Store().Hash([]byte(name)), 16)
 }
 
-// fit encodes a record, shortening the field that text points to until it fits in a value. It returns nil if that is
-// not enough.
-func fit(record any, text *string) []byte {
+// encodeTruncating encodes a record, shortening the field that text points to until it fits in a value. It returns nil
+// if that is not enough.
+func encodeTruncating(record any, text *string) []byte {
 	*text = (*text)[:min(len(*text), wire.ValueMax)]
 	for {
 		if value, _ := json.Marshal(record); len(value) <= wire.ValueMax {
@@ -57,7 +57,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 	if len(edge.HTTP)+len(edge.HTTPS) == 0 && edge.Problem == "" {
 		return nil // host policy names no listener, so this cell is not an edge
 	}
-	values := map[string][]byte{edgeSubject: fit(&edge, &edge.Problem), caSubject: c.report.CA}
+	values := map[string][]byte{edgeSubject: encodeTruncating(&edge, &edge.Problem), caSubject: c.report.CA}
 	routes, _ := c.routes()
 	for _, route := range routes {
 		report := c.report.Routes[route.Name()]
@@ -70,7 +70,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 		values[c.subject(statesPrefix, route.Name())] = states
 		if !report.Expires.IsZero() || report.Error != "" {
 			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error}
-			values[c.subject(certificatePrefix, route.Host)] = fit(&certificate, &certificate.Error)
+			values[c.subject(certificatePrefix, route.Host)] = encodeTruncating(&certificate, &certificate.Error)
 		}
 	}
 	return values
@@ -125,7 +125,7 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 	}
 }
 
-// Status implements controller.Controller.
+// Status implements controller.Controller. It adds the edges, the routes as each edge sees them, and their alarms.
 func (c *Controller) Status(status *api.Status) {
 	raise := func(severity, text, hint string) {
 		if alarm := (api.Alarm{Severity: severity, Text: text, Hint: hint}); !slices.Contains(status.Alarms, alarm) {
@@ -137,33 +137,18 @@ func (c *Controller) Status(status *api.Status) {
 			raise("warning", fmt.Sprintf("edged: %.400s", warning.Text), fmt.Sprintf("%.400s", warning.Hint))
 		}
 	}
+	// The remaining alarms come from the store, so they concern the whole cluster.
 	first := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[first:]) }()
 	routes, refused := c.routes()
 	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
-	var up []wire.CellID
-	for cell, edge := range c.edges() {
-		ingress.Edges = append(ingress.Edges, edge)
-		// An edge that is down may have missed a renewal, so its CA is only a fallback.
-		if ca := c.records[cell][caSubject]; ca != nil && (edge.Up || ingress.CA == nil) {
-			ingress.CA = ca
-		}
-		if edge.Up {
-			up = append(up, cell)
-		}
-		m, _ := c.host.Member(cell)
-		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
-			raise("critical", name+": "+edge.Problem, "see edged.policy and edged's log on that host")
-		} else if !edge.Up {
-			raise("warning", name+" is down", "see edged's log on that host")
-		}
-	}
+	up := c.describeEdges(ingress, raise)
 	if len(routes) > 0 && len(up) == 0 {
 		raise("critical", "no edge serves the ingress routes",
 			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
 	}
 	for _, route := range routes {
-		if mixed(routes, route.Host, route.TLS) != nil {
+		if hasMixedTLS := mixed(routes, route.Host, route.TLS) != nil; hasMixedTLS {
 			raise("warning", route.Host+" has routes with different tls= modes, but gets one certificate",
 				"use one mode for all routes of a host")
 		}
@@ -182,6 +167,28 @@ func (c *Controller) Status(status *api.Status) {
 	if len(ingress.Edges)+len(routes) > 0 {
 		status.Ingress = ingress
 	}
+}
+
+// describeEdges adds the edges and their CA to ingress, and raises an alarm for each edge that has a problem or is down.
+// It returns the cells whose edges are up.
+func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, text, hint string)) (up []wire.CellID) {
+	for cell, edge := range c.edges() {
+		ingress.Edges = append(ingress.Edges, edge)
+		// An edge that is down may have missed a renewal, so its CA is only a fallback.
+		if ca := c.records[cell][caSubject]; ca != nil && (edge.Up || ingress.CA == nil) {
+			ingress.CA = ca
+		}
+		if edge.Up {
+			up = append(up, cell)
+		}
+		m, _ := c.host.Member(cell)
+		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
+			raise("critical", name+": "+edge.Problem, "see edged.policy and edged's log on that host")
+		} else if !edge.Up {
+			raise("warning", name+" is down", "see edged's log on that host")
+		}
+	}
+	return up
 }
 
 // checkRoute raises alarms for one edge's report on a route: a missing certificate, or a ready instance that the edge

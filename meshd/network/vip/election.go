@@ -31,43 +31,34 @@ type heartbeat struct {
 // election chooses the gateway for one address. It needs no quorum: each side of a partition elects its own, and gwd
 // keeps two on the same segment from both answering.
 type election struct {
-	own       wire.GatewayClaim
-	heard     map[wire.CellID]heartbeat // heartbeats received within heartbeatTimeout
-	highest   uint32                    // highest term seen
-	listen    clock.Instant             // a new candidate only listens until then
-	contested bool                      // another gateway held the address at the same time
+	own         wire.GatewayClaim
+	heard       map[wire.CellID]heartbeat // heartbeats received within heartbeatTimeout
+	highest     uint32                    // highest term seen
+	listenUntil clock.Instant             // a new candidate only listens until then
+	contested   bool                      // another gateway held the address at the same time
 }
 
 func (e *election) is(bit uint16) bool { return e.own.Priority&bit != 0 }
 
-// decide updates this gateway's claim. fitness holds the bits other than claiming, and weight breaks ties.
+// decide updates this gateway's claim: it starts claiming the address if it wins the election, and stops if it loses.
+// fitness holds the priority bits other than claiming, and weight breaks ties.
 func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, weight func(wire.CellID) uint64) {
 	switch {
 	case fitness&able == 0:
 		// Once it becomes able, the gateway must first have time to hear of a present holder.
-		e.listen = now.Add(heartbeatTimeout)
+		e.listenUntil = now.Add(heartbeatTimeout)
 	case fitness&holding != 0:
 		// gwd announces the address already. This also resumes a claim from before a restart.
-		e.listen = now
+		e.listenUntil = now
 		fitness |= claiming
 	}
-	if !e.listen.Reached(now) {
-		e.own.Priority = 0
+	if !e.listenUntil.Reached(now) {
+		e.own.Priority = 0 // not a candidate yet
 		return
 	}
 	e.own.Priority = fitness | e.own.Priority&claiming
-	// Priority decides, then the later term, so that of two holders the more recent stays. Weight spreads the addresses
-	// over equal gateways.
-	winner, best := self, e.own
-	otherHolds := false
-	for id, h := range e.heard {
-		otherHolds = otherHolds || h.Priority&holding != 0
-		order := cmp.Or(cmp.Compare(h.Priority, best.Priority), cmp.Compare(termOf(h.GatewayClaim), termOf(best)),
-			cmp.Compare(weight(id), weight(winner)), cmp.Compare(id, winner))
-		if order > 0 {
-			winner, best = id, h.GatewayClaim
-		}
-	}
+	winner, best, otherHolds := e.tally(self, weight)
+	// A contest is a time in which another gateway holds the address too, as after a partition.
 	contestEnded := e.contested && !otherHolds
 	// A holder that has lost keeps serving until its successor does.
 	awaitsSuccessor := e.is(holding) && best.Priority&holding == 0
@@ -81,6 +72,23 @@ func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, w
 		e.own.Priority &^= claiming
 	}
 	e.contested = otherHolds
+}
+
+// tally returns the best gateway and its claim, and whether a gateway other than this one holds the address. Priority
+// decides, then the later term, so that of two holders the more recent stays. Weight spreads the addresses over equal
+// gateways.
+func (e *election) tally(self wire.CellID, weight func(wire.CellID) uint64) (winner wire.CellID, best wire.GatewayClaim,
+	otherHolds bool) {
+	winner, best = self, e.own
+	for id, h := range e.heard {
+		otherHolds = otherHolds || h.Priority&holding != 0
+		order := cmp.Or(cmp.Compare(h.Priority, best.Priority), cmp.Compare(termOf(h.GatewayClaim), termOf(best)),
+			cmp.Compare(weight(id), weight(winner)), cmp.Compare(id, winner))
+		if order > 0 {
+			winner, best = id, h.GatewayClaim
+		}
+	}
+	return winner, best, otherHolds
 }
 
 // termOf returns the term of a claim, or 0 if the gateway has given it up.

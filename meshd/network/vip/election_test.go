@@ -27,7 +27,7 @@ type segment struct {
 
 func (s *segment) add(id wire.CellID) *testGateway {
 	g := &testGateway{id: id, fitness: able | preferred}
-	g.listen = s.now.Add(heartbeatTimeout)
+	g.listenUntil = s.now.Add(heartbeatTimeout)
 	s.gateways = append(s.gateways, g)
 	return g
 }

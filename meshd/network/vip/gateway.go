@@ -30,7 +30,7 @@ func (c *Controller) GatewayChanged(report *gwpb.Report) {
 	if !proto.Equal(report, c.gwd) {
 		c.changed()
 	}
-	c.gwd, c.unanswered = report, clock.Never
+	c.gwd, c.unansweredSince = report, clock.Never
 }
 
 // BalancerChanged handles bpfd's report.
@@ -73,26 +73,30 @@ func (c *Controller) restarting(id wire.CellID) bool {
 	return m.Restarting
 }
 
-// fitness returns this cell's priority for an address, and the problem to show for it.
+// fitness returns this cell's priority bits for an address, other than claiming, and the problem to show for it. The
+// bits are 0 if it cannot be the gateway.
 func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	now, self := c.host.Now(), c.host.Self()
 	announcer, forwarder := stateOf(c.gwd.GetVips(), a), stateOf(c.bpfd.GetVips(), a)
-	l2, l3 := announcer.GetL2(), announcer.GetL3() && c.host.Helper("gwd").Connected // routes die with gwd
-	restarting, grace := c.restarting(self.ID), helperGrace
-	if restarting {
+	canL2 := announcer.GetL2()
+	canL3 := announcer.GetL3() && c.host.Helper("gwd").Connected // routes die with gwd
+	grace := helperGrace
+	if c.restarting(self.ID) {
 		grace = announcerGrace
 	}
+	// gwd may have restarted, or may have only checked that the address is unused.
+	awaitsLeaseAnswer := announcer == nil || announcer.Checked
 	switch {
 	case self.Revoked:
 		return 0, "this cell was revoked"
-	case c.unanswered != clock.Never && now.Sub(c.unanswered) > grace:
+	case c.unansweredSince != clock.Never && now.Sub(c.unansweredSince) > grace:
 		return 0, "gwd does not respond"
 	case forwarder == nil || forwarder.Problem != "":
 		return 0, cmp.Or(forwarder.GetProblem(), "bpfd does not forward it")
-	case (announcer == nil || announcer.Checked) && a.l2:
-		// gwd has not answered a lease for it yet, or only a check, so the last known fitness stands.
+	case awaitsLeaseAnswer && a.l2:
+		// Neighbor caches outlast a restart of gwd, unlike routes, so the last known fitness stands.
 		return a.own.Priority & (able | preferred), ""
-	case !l2 && !l3 && !announcer.GetHook(): // gwd has no means to announce it
+	case !canL2 && !canL3 && !announcer.GetHook(): // gwd has no means to announce it
 		return 0, announcer.GetProblem()
 	}
 	bits = able
@@ -102,26 +106,38 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 		a.own.Term = max(a.own.Term, announcer.Term)
 		a.highest = max(a.highest, announcer.Term)
 	}
-	// The rest decides whether the gateway is preferred. One that is not still serves if no other can.
-	member, _ := c.host.Member(self.ID)
-	bpfd := c.host.Helper("bpfd")
-	leaving := member.Drained || self.Leaving || c.gwd.Stopping
-	// Both halves of an even split may consider themselves isolated. For a hook, defers decides between them.
-	isolated := self.Isolated && !(a.hook && controller.ReachOf(c.host).IsHalf())
-	hearsFew := 2*(len(a.heard)+1) < len(a.gateways) && !restarting
-	minority := isolated || hearsFew
-	bpfdFailed := !bpfd.Working() && now.Sub(bpfd.Since) > helperGrace && !restarting
-	impaired := l2 != a.l2 || l3 != a.l3 || bpfdFailed
-	serves := slices.ContainsFunc(a.ports, func(p port) bool {
-		backends, _ := c.network.Backends(p.VIP)
-		return backends > 0
-	})
-	cannotMove := a.hook && (announcer.Problem != "" || c.hasUnheardOwner(a))
-	isFit := serves && !impaired && !cannotMove
-	if isFit && !leaving && !minority {
+	announcesAsAsked := canL2 == a.l2 && canL3 == a.l3
+	hookFailed := a.hook && announcer.Problem != ""
+	if announcesAsAsked && !hookFailed && c.isPreferred(a) {
 		bits |= preferred
 	}
 	return bits, announcer.Problem
+}
+
+// isPreferred reports whether this cell, whose gwd can announce an address, has no reason to hand it over. A gateway
+// that is not preferred still serves if no other can.
+func (c *Controller) isPreferred(a *address) bool {
+	self := c.host.Self()
+	member, _ := c.host.Member(self.ID)
+	leaving := member.Drained || self.Leaving || c.gwd.Stopping
+
+	// Both halves of an even split may consider themselves isolated. For a hook, defers decides between them.
+	isHookInEvenSplit := a.hook && controller.ReachOf(c.host).IsHalf()
+	isolated := self.Isolated && !isHookInEvenSplit
+	// An announced restart explains missing heartbeats and a stopped bpfd.
+	hearsMinority := 2*(len(a.heard)+1) < len(a.gateways) && !member.Restarting
+	bpfd := c.host.Helper("bpfd")
+	bpfdFailed := !bpfd.Working() && c.host.Now().Sub(bpfd.Since) > helperGrace && !member.Restarting
+	if leaving || isolated || hearsMinority || bpfdFailed {
+		return false
+	}
+	if a.hook && c.hasUnheardOwner(a) {
+		return false
+	}
+	return slices.ContainsFunc(a.ports, func(p port) bool {
+		backends, _ := c.network.Backends(p.VIP)
+		return backends > 0
+	})
 }
 
 // hasUnheardOwner reports whether a gateway that the cluster sees alive has an address with mode=hook, although its
@@ -157,7 +173,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 	now, self := c.host.Now(), c.host.Self().ID
 	records = map[string]*gwpb.Record{}
 	lease, heartbeats := new(gwpb.Lease), map[wire.CellID][]byte{}
-	send := c.beat.Reached(now)
+	send := c.heartbeatDue.Reached(now)
 	for _, a := range c.sorted {
 		if !slices.Contains(a.gateways, self) {
 			// This cell is no gateway for the address, so it has no claim and no result to publish.
@@ -171,10 +187,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 			return c.host.Store().Hash(binary.BigEndian.AppendUint64([]byte(a.name), uint64(id)))
 		})
 		send = send || a.own != before // a changed claim does not wait for the next heartbeat
-		lease.Vips = append(lease.Vips, &gwpb.VIP{
-			Address: a.name, L2: a.l2, L3: a.l3, Hook: a.hook, Claim: a.is(claiming), Weak: !a.is(preferred), Term: a.own.Term,
-			Defers: c.defers(a),
-		})
+		lease.Vips = append(lease.Vips, c.leaseEntry(a))
 		for _, id := range a.gateways {
 			heartbeats[id] = wire.AppendGatewayClaim(heartbeats[id], a.own)
 		}
@@ -186,17 +199,32 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 		return records
 	}
 	if send {
-		c.beat, c.unanswered = now.Add(heartbeatInterval), min(c.unanswered, now)
+		c.heartbeatDue = now.Add(heartbeatInterval)
+		c.unansweredSince = min(c.unansweredSince, now) // until gwd's next report
 		c.config.Lease(lease)
 		delete(heartbeats, self)
-		for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
-			for payload := range slices.Chunk(heartbeats[id], claimsPerDatagram*wire.GatewayClaimSize) {
-				c.host.Send(id, wire.TypeGatewayClaim, payload)
-			}
+		c.sendHeartbeats(heartbeats)
+	}
+	c.due = min(c.due, c.heartbeatDue)
+	return records
+}
+
+// leaseEntry tells gwd whether and how to announce an address, after its election.
+func (c *Controller) leaseEntry(a *address) *gwpb.VIP {
+	return &gwpb.VIP{
+		Address: a.name, L2: a.l2, L3: a.l3, Hook: a.hook, Claim: a.is(claiming), Term: a.own.Term,
+		Weak:   !a.is(preferred), // gwd gives way to a gateway whose claim is not weak
+		Defers: c.defers(a),
+	}
+}
+
+// sendHeartbeats sends each gateway its encoded claims, in as few datagrams as possible.
+func (c *Controller) sendHeartbeats(heartbeats map[wire.CellID][]byte) {
+	for _, id := range slices.Sorted(maps.Keys(heartbeats)) {
+		for payload := range slices.Chunk(heartbeats[id], claimsPerDatagram*wire.GatewayClaimSize) {
+			c.host.Send(id, wire.TypeGatewayClaim, payload)
 		}
 	}
-	c.due = min(c.due, c.beat)
-	return records
 }
 
 // expire forgets silent gateways. Silence does not count while this cell was itself paused, or while the holder is in
@@ -205,7 +233,7 @@ func (c *Controller) expire(a *address) {
 	now := c.host.Now()
 	for _, id := range slices.Sorted(maps.Keys(a.heard)) {
 		h := a.heard[id]
-		paused := now.Sub(c.beat) > heartbeatInterval // their heartbeats may be queued
+		paused := now.Sub(c.heartbeatDue) > heartbeatInterval // their heartbeats may be queued
 		holderRestarts := h.Priority&holding != 0 && c.restarting(id)
 		if paused || holderRestarts {
 			h.at = now

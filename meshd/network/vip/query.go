@@ -60,21 +60,23 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 // askOwners prepares a survey that lists the VIPs with their owners' counts.
 func (c *Controller) askOwners(s *survey) {
 	list := []api.VIPInfo{}
-	var places [][2]int // of each question's VIP and port in list
+	type place struct{ vip, port int } // indexes into list and into its Ports
+	var places []place                 // one for each question
 	for i, a := range c.sorted {
 		list = append(list, c.describe(a))
 		for j, p := range a.ports {
 			if a.owner != 0 {
-				s.questions, places = append(s.questions, question{to: a.owner, subject: p.String()}), append(places, [2]int{i, j})
+				s.questions = append(s.questions, question{to: a.owner, subject: p.String()})
+				places = append(places, place{vip: i, port: j})
 			}
 		}
 	}
 	s.result = func() controller.Response {
 		for i, q := range s.questions {
-			info, traffic := &list[places[i][0]], new(bpfpb.PortTraffic)
+			info, traffic := &list[places[i].vip], new(bpfpb.PortTraffic)
 			if q.answer != nil && proto.Unmarshal(q.answer.Traffic, traffic) == nil {
 				info.CountedBy, info.Drops = info.Owner, q.answer.Drops
-				c.addTraffic(info, places[i][1], traffic)
+				c.addTraffic(info, places[i].port, traffic)
 			}
 		}
 		return controller.JSON(list)
@@ -168,30 +170,40 @@ func addressOf(port string) netip.Addr {
 	return parsed.Addr()
 }
 
-// answer returns a port's traffic if the subject is a port of a VIP, and otherwise whether the subject, an address, is
-// in use. That needs a check by gwd, so answer returns nil until a repeated query finds the result.
+// answer returns a port's traffic if the subject is a port of a VIP, and otherwise the result of answerCheck.
 func (c *Controller) answer(query *gwpb.Query) *gwpb.Query {
-	answer := &gwpb.Query{Id: query.Id, Subject: query.Subject}
-	if a := c.addresses[addressOf(query.Subject)]; a != nil {
-		answer.Traffic, _ = proto.Marshal(c.traffic[query.Subject])
-		answer.Drops = stateOf(c.bpfd.GetVips(), a).GetDrops()
-		return answer
+	a := c.addresses[addressOf(query.Subject)]
+	if a == nil {
+		return c.answerCheck(query)
 	}
+	answer := &gwpb.Query{Id: query.Id, Subject: query.Subject}
+	answer.Traffic, _ = proto.Marshal(c.traffic[query.Subject])
+	answer.Drops = stateOf(c.bpfd.GetVips(), a).GetDrops()
+	return answer
+}
+
+// answerCheck returns whether the subject, an address, is in use. That needs a check by gwd, so it starts one and
+// returns nil until a repeated query finds the result.
+func (c *Controller) answerCheck(query *gwpb.Query) *gwpb.Query {
+	answer := &gwpb.Query{Id: query.Id, Subject: query.Subject}
 	ip, _ := netip.ParseAddr(query.Subject)
 	report := stateOf(c.gwd.GetVips(), &address{name: ip.String()})
-	switch _, checking := c.checks[ip]; {
-	case c.addresses[ip] != nil || report.GetHeld(): // a VIP of this cluster, possibly just deleted
+	if c.addresses[ip] != nil || report.GetHeld() { // a VIP of this cluster, possibly just deleted
 		answer.Known = true
 		return answer
-	case checking && report.GetChecked():
+	}
+	_, checking := c.checks[ip]
+	if checking && report.GetChecked() {
 		delete(c.checks, ip)
 		answer.Problem = report.Problem
 		return answer
-	case report == nil && len(c.checks) < vippool.PortsMax && slices.Contains(c.gatewaysOf(ip), c.host.Self().ID):
-		// A check starts only after gwd has forgotten the previous one, so its result is never stale.
+	}
+	// A check starts only after gwd has forgotten the previous one, so its result is never stale.
+	mayStart := report == nil && len(c.checks) < vippool.PortsMax
+	if mayStart && slices.Contains(c.gatewaysOf(ip), c.host.Self().ID) {
 		c.checks[ip] = c.host.Now().Add(queryTimeout)
 		if !checking {
-			c.changed()
+			c.changed() // the next lease asks gwd for the check
 		}
 	}
 	return nil

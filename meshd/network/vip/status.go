@@ -18,7 +18,7 @@ const natLoses = "backends do not see client addresses, and connections end when
 
 const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.policy in /etc/colloid on each gateway`
 
-// Status implements controller.Controller.
+// Status implements controller.Controller. It adds this host's BGP sessions, the VIPs, and the alarms of both.
 func (c *Controller) Status(status *api.Status) {
 	raise := func(severity, text, hint string) {
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
@@ -39,6 +39,7 @@ func (c *Controller) Status(status *api.Status) {
 		}
 		status.BGP = append(status.BGP, session)
 	}
+	// The remaining alarms concern the whole cluster, not only this host.
 	first := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[first:]) }()
 	for _, a := range c.sorted {
@@ -48,26 +49,32 @@ func (c *Controller) Status(status *api.Status) {
 			c.addTraffic(&info, i, c.traffic[p.Address])
 		}
 		status.VIPs = append(status.VIPs, info)
-		problems := strings.Join(info.Problems, "; ")
-		switch {
-		case len(a.gateways) == 0:
-			raise("critical", "VIP "+a.name+" is outside every gateway's pools", poolHint)
-		case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
-			raise("critical", "no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"), "see colloid vips")
-		case a.owner != 0 && problems != "":
-			raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
+		c.addressAlarms(a, info, raise)
+	}
+}
+
+// addressAlarms reports an address that no gateway announces, its gateways' problems, and its ports that do not work as
+// their vip lines ask.
+func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(severity, text, hint string)) {
+	problems := strings.Join(info.Problems, "; ")
+	switch {
+	case len(a.gateways) == 0:
+		raise("critical", "VIP "+a.name+" is outside every gateway's pools", poolHint)
+	case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
+		raise("critical", "no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"), "see colloid vips")
+	case a.owner != 0 && problems != "":
+		raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
+	}
+	for _, p := range info.Ports {
+		if p.Path != "nat" && p.Translated > 0 {
+			raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
+				"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
+					"UDP also needs IPv4 cell addresses")
 		}
-		for _, p := range info.Ports {
-			if p.Path != "nat" && p.Translated > 0 {
-				raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
-					"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
-						"UDP also needs IPv4 cell addresses")
-			}
-		}
-		for _, p := range a.refused {
-			raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
-				"give one of the workloads another address or port")
-		}
+	}
+	for _, p := range a.refused {
+		raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
+			"give one of the workloads another address or port")
 	}
 }
 

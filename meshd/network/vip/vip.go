@@ -98,18 +98,18 @@ type Controller struct {
 	network   *network.Controller
 	config    Config
 
-	gwd        *gwpb.Report                  // kept while the helper restarts
-	bpfd       *bpfpb.Balancer               // likewise
-	unanswered clock.Instant                 // when the oldest unanswered lease was sent
-	traffic    map[string]*bpfpb.PortTraffic // by port
+	gwd             *gwpb.Report                  // kept while the helper restarts
+	bpfd            *bpfpb.Balancer               // likewise
+	unansweredSince clock.Instant                 // when the oldest unanswered lease was sent
+	traffic         map[string]*bpfpb.PortTraffic // by port
 
 	surveys []*survey
 	checks  map[netip.Addr]clock.Instant // addresses that gwd should probe, and until when
 
-	records            map[wire.CellID]map[string]*gwpb.Record // by subject
-	addresses          map[netip.Addr]*address
-	sorted             []*address
-	started, due, beat clock.Instant
+	records                    map[wire.CellID]map[string]*gwpb.Record // by subject
+	addresses                  map[netip.Addr]*address
+	sorted                     []*address
+	started, due, heartbeatDue clock.Instant
 }
 
 // New returns a controller. Register it after the controller that provides workloads and before the network controller.
@@ -135,7 +135,7 @@ func (c *Controller) Registration() controller.Registration {
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
 	c.records, c.addresses, c.sorted = map[wire.CellID]map[string]*gwpb.Record{}, nil, nil
-	c.started, c.beat, c.due, c.unanswered = c.host.Now(), c.host.Now(), clock.Never, clock.Never
+	c.started, c.heartbeatDue, c.due, c.unansweredSince = c.host.Now(), c.host.Now(), clock.Never, clock.Never
 	c.changed()
 }
 
@@ -248,45 +248,67 @@ func (c *Controller) collect() {
 		a := cmp.Or(c.addresses[ip], previous[ip]) // an address keeps the state of its election
 		if a == nil {
 			a = &address{name: ip.String(), subject: hex.EncodeToString(ip.AsSlice()), owned: now}
-			a.own.VIP, a.heard, a.listen = ip, map[wire.CellID]heartbeat{}, now.Add(heartbeatTimeout)
+			a.own.VIP, a.heard, a.listenUntil = ip, map[wire.CellID]heartbeat{}, now.Add(heartbeatTimeout)
 		}
 		if c.addresses[ip] == nil { // its first port in this pass
-			a.ports, a.refused, a.l2, a.l3, a.gateways = nil, nil, false, false, c.gatewaysOf(ip)
-			a.hook = false
-			c.addresses[ip], c.sorted = a, append(c.sorted, a)
+			a.ports, a.refused = nil, nil
+			a.l2, a.l3, a.hook = false, false, false
+			a.gateways = c.gatewaysOf(ip)
+			c.addresses[ip] = a
+			c.sorted = append(c.sorted, a)
 			c.findOwner(a)
 		}
-		if slices.ContainsFunc(a.ports, p.repeats) {
-			continue
-		}
-		// Concurrent applies can claim a port twice. The workload that the owner already serves keeps it, or else the
-		// first.
-		if i := slices.IndexFunc(a.ports, p.clashes); i < 0 {
-			a.ports = append(a.ports, p)
-		} else if slices.Contains(a.serving, p.hash) {
-			a.ports[i], a.refused = p, append(a.refused, a.ports[i])
-		} else {
-			a.refused = append(a.refused, p)
-		}
+		a.addPort(p)
 	}
 	var vips []network.VIP
 	for _, a := range c.sorted {
 		for i := range a.ports {
 			p := &a.ports[i]
-			a.l2, a.l3 = a.l2 || p.mode&workload.VIPModeL2 != 0, a.l3 || p.mode&workload.VIPModeL3 != 0
-			a.hook = a.hook || p.mode == workload.VIPModeHook
-			// An address counts as the cluster's once it has had an owner, and stays so during a failover.
-			p.Active = a.serving != nil && now.Sub(a.owned) < ownerlessGrace
-			if p.Tunneled {
-				p.Tunnels = c.tunnelsOf(a)
-			}
-			if p.path == workload.VIPPathTunnel {
-				p.Gateway = a.owner // replies return through it, unlike with dsr
-			}
+			a.addMode(p.mode)
+			c.setForwarding(a, p)
 			vips = append(vips, p.VIP)
 		}
 	}
 	c.network.SetVIPs(vips)
+}
+
+// addPort adds p to the ports of the address, or to the refused ones. Concurrent applies can claim a port twice. The
+// workload that the owner already serves then keeps it, or else the first.
+func (a *address) addPort(p port) {
+	if slices.ContainsFunc(a.ports, p.repeats) {
+		return // workloads share identical lines for the edges
+	}
+	rival := slices.IndexFunc(a.ports, p.clashes)
+	isServed := slices.Contains(a.serving, p.hash)
+	switch {
+	case rival < 0:
+		a.ports = append(a.ports, p)
+	case isServed:
+		a.refused = append(a.refused, a.ports[rival])
+		a.ports[rival] = p
+	default:
+		a.refused = append(a.refused, p)
+	}
+}
+
+// addMode notes the mode of a port. An address is announced in every way that one of its ports asks for.
+func (a *address) addMode(mode uint8) {
+	a.l2 = a.l2 || mode&workload.VIPModeL2 != 0
+	a.l3 = a.l3 || mode&workload.VIPModeL3 != 0
+	a.hook = a.hook || mode == workload.VIPModeHook
+}
+
+// setForwarding sets the fields of a port that depend on the gateways' records.
+func (c *Controller) setForwarding(a *address, p *port) {
+	// An address counts as the cluster's once it has had an owner, and stays so during a failover.
+	hasHadOwner := a.serving != nil
+	p.Active = hasHadOwner && c.host.Now().Sub(a.owned) < ownerlessGrace
+	if p.Tunneled {
+		p.Tunnels = c.tunnelsOf(a)
+	}
+	if p.path == workload.VIPPathTunnel {
+		p.Gateway = a.owner // replies return through it, unlike with dsr
+	}
 }
 
 // tunnelsOf returns the addresses at which cells accept the VIP's packets in VXLAN.

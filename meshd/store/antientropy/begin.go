@@ -35,7 +35,8 @@ func (a *Sessions) sendBegin(now clock.Instant, s *session) {
 // fitsInBegin reports whether a BEGIN holds the entire vector. A full BEGIN is always followed by AE_VV.
 func fitsInBegin(vector []byte) bool { return len(vector) < wire.BeginVectorMax*wire.DotSize }
 
-// receiveBegin starts a session as the responder, or continues one that this cell initiated.
+// receiveBegin starts a session as the responder, or continues one that this cell initiated. s is the running session
+// with the sender, or nil.
 func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID, nonce uint32,
 	payload []byte) {
 	begin, err := wire.ParseBegin(payload)
@@ -48,7 +49,7 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 		return
 	}
 	if a.begunHere(from, nonce) {
-		a.stats.Dropped++ // late or duplicate reply
+		a.stats.Dropped++ // a late or duplicate reply to a session of ours that is over
 		return
 	}
 	bootstrap := false
@@ -65,7 +66,8 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 		a.fail(s)
 	case a.Self > from || s.stalled(now):
 		// Both cells have begun a session. The higher ID yields, and so does a session that makes no progress.
-		bootstrap = s.bootstrap // the peer's session replaces ours
+		// The peer's session replaces ours, so its completion must count as our bootstrap if ours was one.
+		bootstrap = s.bootstrap
 		a.fail(s)
 	default: // simultaneous open; the peer will yield
 		return
@@ -88,26 +90,27 @@ func (a *Sessions) respond(now clock.Instant, from wire.CellID, nonce uint32, be
 	s := a.freeIncoming()
 	a.open(s, now, from, false, nonce)
 	s.bootstrap, s.begun = bootstrap, true
+	isVectorDue := a.count%VectorEvery == 0 // the stability vector goes with every VectorEvery-th session
 	a.count++
 	root := a.Store.Root()
 	peerSentVector := len(begin.Vector) > 0
-	isVectorDue := (a.count-1)%VectorEvery == 0
 	a.prepareBegin(s, root, peerSentVector || isVectorDue)
-	equal := s.endsWithBegin(root, begin)
-	if !equal { // most sessions end here, and views are expensive
+	inSync := s.endsWithBegin(root, begin)
+	if !inSync { // most sessions find no difference, and need no expensive view of the Merkle tree
 		s.view = a.Store.View()
 	}
 	a.recordBegin(s, begin)
 	s.replied = now
 	a.Send(from, wire.TypeAEBegin, nonce, s.begin)
 	a.setDeadline(s)
-	if equal {
+	if inSync {
 		a.stats.Equal++
 		a.complete(now, s)
 	}
 }
 
-// receiveReply handles the responder's BEGIN.
+// receiveReply handles the responder's BEGIN. It completes the session if the stores are equal, and otherwise starts to
+// compare the Merkle trees.
 func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin) {
 	if s.begun {
 		return // duplicate
@@ -130,8 +133,9 @@ func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin)
 	case root == begin.Root:
 		// Only the vectors remain to be exchanged.
 	case root == 0 || begin.Root == 0:
-		s.differ(0, 0) // one side is empty, so there is nothing to compare
+		s.differ(0, 0) // one side is empty, so exchange everything below the root without comparing
 	default:
+		// Ask for the digests of the first levels below the root.
 		s.descents = append(s.descents, wire.MerkleRange{Levels: descendLevels(0)})
 	}
 }

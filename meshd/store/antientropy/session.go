@@ -108,7 +108,7 @@ func (a *Sessions) complete(now clock.Instant, s *session) {
 }
 
 // cost returns the rate limit cost of one message and the maximum burst.
-func (s *session) cost() (each, burst time.Duration) {
+func (s *session) cost() (messageCost, burst time.Duration) {
 	if s.fast {
 		return fastCost, fastBurst
 	}
@@ -128,14 +128,14 @@ func (a *Sessions) work(now clock.Instant, s *session) {
 		a.fail(s)
 		return
 	}
-	each, burst := s.cost()
+	messageCost, burst := s.cost()
 	s.window.refill(now, burst)
-	if !a.retransmit(now, s, each) {
+	if !a.retransmit(now, s, messageCost) {
 		a.fail(s)
 		return
 	}
 	// Send new messages until none is left, the window is full or the rate limit is reached.
-	for s.begun && s.window.credit >= each && a.sendNext(now, s) {
+	for s.begun && s.window.credit >= messageCost && a.sendNext(now, s) {
 	}
 	if a.finish(now, s) {
 		return
@@ -215,21 +215,22 @@ func (a *Sessions) attempt(now clock.Instant, s *session, o *outstanding) {
 }
 
 // retransmit sends overdue messages again. It returns false if one has exhausted its attempts.
-func (a *Sessions) retransmit(now clock.Instant, s *session, each time.Duration) bool {
+func (a *Sessions) retransmit(now clock.Instant, s *session, messageCost time.Duration) bool {
 	for i := range s.window.frames {
 		for _, o := range [2]*outstanding{&s.window.frames[i], &s.window.answers[i]} {
 			if o.kind == kindFree || !o.due.Reached(now) {
 				continue
 			}
-			if o.kind == kindEnd && now.Sub(s.heard) < s.window.timeout(1) {
-				o.due = s.heard.Add(s.window.timeout(1)) // the peer is still sending: it will answer when done
+			// The responder answers END only when it has sent everything, so END is not repeated while it is heard.
+			if firstTimeout := s.window.timeout(1); o.kind == kindEnd && now.Sub(s.heard) < firstTimeout {
+				o.due = s.heard.Add(firstTimeout)
 				continue
 			}
 			beginExhausted := o.kind == kindBegin && o.attempts >= beginAttemptsMax
 			if o.attempts >= attemptsMax || beginExhausted {
 				return false
 			}
-			if s.window.credit < each {
+			if s.window.credit < messageCost {
 				continue // rate limited, but the other messages must still be checked for exhaustion
 			}
 			a.stats.Repeated++
@@ -242,19 +243,19 @@ func (a *Sessions) retransmit(now clock.Instant, s *session, each time.Duration)
 // setDeadline schedules the next call of work: for a timeout, a retransmission or a new message, whichever is first.
 func (a *Sessions) setDeadline(s *session) {
 	deadline := clock.Earliest(s.heard.Add(s.idleTimeout()), s.started.Add(durationMax))
-	each, _ := s.cost()
-	credited := s.window.creditAt // when the rate limit allows the next message
-	if short := each - s.window.credit; short > 0 {
-		credited = credited.Add(short)
+	messageCost, _ := s.cost()
+	allowedAt := s.window.creditAt                             // when the rate limit allows the next message
+	if missing := messageCost - s.window.credit; missing > 0 { // credit is time, so this is also the wait
+		allowedAt = allowedAt.Add(missing)
 	}
 	if due := s.window.next(); due != clock.Never {
-		deadline = clock.Earliest(deadline, max(due, credited))
+		deadline = clock.Earliest(deadline, max(due, allowedAt))
 	}
-	if s.begun && s.window.used < slotsMax && a.pending(s) {
+	if canSendNew := s.begun && s.window.used < slotsMax && a.pending(s); canSendNew {
 		if s.fast {
-			credited = credited.Add(8 * each) // send in bursts, so that the timer need not run at 2 kHz
+			allowedAt = allowedAt.Add(fastBatch * messageCost) // send in bursts, so that the timer need not run at 2 kHz
 		}
-		deadline = clock.Earliest(deadline, credited)
+		deadline = clock.Earliest(deadline, allowedAt)
 	}
 	s.deadline = deadline
 }

@@ -42,6 +42,7 @@ const (
 	steadyBurst = slotsMax * steadyCost // enough for most sessions to finish in one burst
 	fastCost    = time.Second / 2000    // per message during a bulk transfer
 	fastBurst   = slotsMax * fastCost
+	fastBatch   = 8 // further messages that a bulk transfer saves credit for before it wakes up
 )
 
 // Options configures Sessions. All fields but Merge, Authoritative and Completed are required.

@@ -59,7 +59,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 			return
 		}
 		a.stats.Records++
-		if outcome.Stale && !a.willSee(s, &a.record) {
+		if outcome.Stale && !a.willSendAnyway(s, &a.record) {
 			// An answer takes 16 bytes per entry and the record took at least 34, so all answers fit in one message.
 			a.Store.StaleAnswer(&a.answer)
 			answers = wire.AppendStateRecord(answers, &a.answer)
@@ -80,8 +80,8 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 	}
 }
 
-// willSee reports whether this session will send the record's register anyway, making a stale answer unnecessary.
-func (a *Sessions) willSee(s *session, record *wire.Record) bool {
+// willSendAnyway reports whether this session will send the record's register, making a stale answer unnecessary.
+func (a *Sessions) willSendAnyway(s *session, record *wire.Record) bool {
 	leaf := crdt.LeafOf(record.KeyHash)
 	// In the leaf that is being sent, the cursor may have passed the register already.
 	if s == nil || !s.wanted.Has(leaf) || s.cursor.leaf == leaf {
@@ -134,11 +134,12 @@ func (c *cursor) pass(r crdt.Register) {
 	c.fragment = 0
 }
 
-// nextRegister returns the next register to send, skipping completed leaves.
+// nextRegister returns the first register after the cursor in the wanted leaves, or false if none is left. It moves the
+// leaves that it has passed from wanted to done. The caller advances the cursor once it has sent the register.
 func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 	for {
 		c := &s.cursor
-		if c.leaf < 0 {
+		if c.leaf < 0 { // no leaf is in progress, so start at the lowest hash of the first wanted one
 			leaf, found := s.wanted.Next(0)
 			if !found {
 				return crdt.Register{}, false
@@ -149,7 +150,7 @@ func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 		if ok && crdt.LeafOf(r.KeyHash()) == c.leaf {
 			return r, true
 		}
-		// Leaves between here and the next register are empty.
+		// This leaf is finished. So are those before the leaf of the next register, because they are empty.
 		next := crdt.Leaves
 		if ok {
 			next = crdt.LeafOf(r.KeyHash())

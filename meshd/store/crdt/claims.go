@@ -105,7 +105,8 @@ func (s *Store) DropExcessiveClaims() (names [][]byte) {
 }
 
 // KeepDots makes a register forget the dots that keep rejects, together with their entries. A peer that still has them
-// can bring them back. A status keeps its value, and a signed register is left alone.
+// can bring them back. A status keeps its value, and a signed register is left alone. entrySize is 0 for a dot that has
+// no entry.
 func (s *Store) KeepDots(name []byte, keep func(dot wire.Dot, entrySize int) bool) {
 	hash := s.Hash(name)
 	position, found := s.find(hash, name)
@@ -134,6 +135,8 @@ func (s *Store) KeepDots(name []byte, keep func(dot wire.Dot, entrySize int) boo
 		// The dot of a status is the highest of its context, so the entry must be built again.
 		count = s.joinStatus(r.Entries(), nil)
 	}
-	defer s.setLimits(s.setLimits(unlimited, unlimited)) // the smaller copy is written before the old one is freed
+	// The smaller copy is written before the old one is freed, which must work in a full store too.
+	keysMax, bytesMax := s.setLimits(unlimited, unlimited)
+	defer s.setLimits(keysMax, bytesMax)
 	s.commit(position, true, hash, name, r.Category(), count, &Outcome{})
 }

@@ -51,16 +51,16 @@ func (x *index) seek(tag uint32) int {
 		step *= 2
 	}
 	// The result is above low and at most low+step. Bisect that range.
-	for high := low + step; high-low > 1; {
+	high := low + step
+	for high-low > 1 {
 		middle := int(uint(low+high) >> 1)
 		if x.before(middle, tag) {
 			low = middle
 		} else {
 			high = middle
 		}
-		step = high - low
 	}
-	return low + step
+	return high
 }
 
 func (x *index) before(i int, tag uint32) bool {

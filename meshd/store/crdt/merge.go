@@ -14,7 +14,8 @@ import (
 // allocate for an existing key. It trusts proofs, so records from peers must go through MergeVerified.
 func (s *Store) Merge(record *wire.Record) Outcome { return s.MergeVerified(record, nil) }
 
-// MergeVerified is like Merge, but an entry that would change the store must first pass verify.
+// MergeVerified is like Merge, but an entry that would change the store must first pass verify. A nil verify trusts the
+// record, as Merge does.
 func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	if len(record.Name) == 0 || !wellFormed(record) {
 		return Outcome{Rejected: true}
@@ -34,10 +35,10 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	default:
 		category = schema.CategoryOf(record.Name)
 	}
-	if !proofsFit(category, record) {
+	if !rankedEntryIsAlone(category, record) {
 		return Outcome{Rejected: true}
 	}
-	if ranked(category, wire.ProofAt(record.Entries)) {
+	if isSignedRegister := ranked(category, wire.ProofAt(record.Entries)); isSignedRegister {
 		return s.mergeSigned(position, found, record, verify)
 	}
 	// The record has no ranked proof, so it must not replace a signed entry, and a peer must not send it for a signed
@@ -49,15 +50,15 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	// mergeValues verifies a status, because only the join shows whether that is necessary.
 	if verify != nil && category != schema.Status {
 		if verdict := s.verifyWriters(local, record, verify); verdict != Valid {
-			return Outcome{Forged: verdict == Forged}
+			return Outcome{Forged: verdict == Forged} // an entry that cannot be verified yet is only ignored
 		}
 		record = s.limitClaims(local, record)
 	}
 	return s.mergeValues(position, found, local, category, record, verify)
 }
 
-// proofsFit reports whether a ranked proof occurs only in a record of one entry and no other context.
-func proofsFit(category schema.Category, record *wire.Record) bool {
+// rankedEntryIsAlone reports whether a ranked proof occurs only in a record of one entry and no other context.
+func rankedEntryIsAlone(category schema.Category, record *wire.Record) bool {
 	for rest := record.Entries; len(rest) > 0; _, _, rest, _ = wire.NextEntry(rest) {
 		if ranked(category, wire.ProofAt(rest)) && len(record.Context) != wire.DotSize {
 			return false
@@ -66,7 +67,8 @@ func proofsFit(category schema.Category, record *wire.Record) bool {
 	return true
 }
 
-// mergeValues merges a record into a multi-value register or a status.
+// mergeValues merges a record into a multi-value register or a status. position and found are the results of find, and
+// local is the stored register or an empty one. The join is built in the scratch buffers, and stored only by commit.
 func (s *Store) mergeValues(position int, found bool, local Register, category schema.Category, record *wire.Record,
 	verify Verifier) (outcome Outcome) {
 	hash := record.KeyHash
@@ -84,7 +86,7 @@ func (s *Store) mergeValues(position int, found bool, local Register, category s
 	}
 	if category == schema.Status && verify != nil {
 		_, joined, _, _ := wire.NextEntry(s.entries)
-		if !s.plausible(schema.StatusRun(record.Name, joined)) {
+		if cell, incarnation := schema.StatusRun(record.Name, joined); !s.plausible(cell, incarnation) {
 			return outcome // its incarnation is so high that the cell could never refute it; see Options.Horizon
 		}
 		if verdict := s.verifyStatuses(local, record, verify); verdict != Valid {
@@ -92,15 +94,18 @@ func (s *Store) mergeValues(position int, found bool, local Register, category s
 		}
 	}
 	if len(s.stale) > 0 {
+		// The sender holds entries that have been overwritten. StaleAnswer builds the reply from these fields.
 		outcome.Stale = true
 		s.staleHash, s.staleName = hash, append(s.staleName[:0], record.Name...)
 	}
 	if !found && count == 0 && covered(s.context, s.stable) {
-		return outcome // would be forgotten by the next Collect anyway
+		return outcome // a new register without entries, which the next Collect would free anyway
 	}
 	s.commit(position, found, hash, record.Name, category, count, &outcome)
 	if category == schema.Status && !outcome.Changed {
-		outcome.OwnDotAhead = false // a status keeps a forged dot for good, but it blocks nothing
+		// The context of a status keeps a forged dot of this cell for good, so every duplicate would report it again.
+		// Such a dot blocks no write; see WriteProven.
+		outcome.OwnDotAhead = false
 	}
 	return outcome
 }
@@ -124,7 +129,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 		return bytes.Equal(stored, incoming) // joinEntries chooses between different entries with one dot
 	}
 	if wire.ContextLookup(s.stable, incomingDot.Actor) >= incomingDot.Sequence {
-		return false // the sender needs a stale answer; see superseded
+		return false // the sender needs a stale answer; see noteIfStale
 	}
 	if incomingDot.Sequence < storedDot.Sequence {
 		return true // already overwritten
@@ -137,7 +142,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 		return false // creating or replacing a tombstone changes the totals
 	}
 	// The header's length of the entries comes first, because Entries and Context read it.
-	binary.LittleEndian.PutUint32(local.raw[8:], uint32(len(incoming)))
+	local.setEntriesSize(len(incoming))
 	copy(local.Entries(), incoming)
 	copy(local.Context(), record.Context)
 	s.merkle.touch(leafOf(local.KeyHash()))
@@ -224,44 +229,47 @@ func (s *Store) joinContexts(a, b []byte) {
 	s.context = append(out, b...)
 }
 
-// joinEntries writes the surviving entries to s.entries, sorted by actor, and the stale dots to s.stale.
+// joinEntries writes the surviving entries to s.entries, sorted by actor, and the stale dots to s.stale. count is the
+// number of those entries, and duplicate is set if two different values have the same dot.
 func (s *Store) joinEntries(local Register, record *wire.Record) (count int, duplicate bool) {
-	a, b := local.Entries(), record.Entries
+	ours, theirs := local.Entries(), record.Entries
 	localContext := local.Context()
-	for len(a) > 0 || len(b) > 0 {
-		dotA, valueA, restA, okA := wire.NextEntry(a)
-		dotB, valueB, restB, okB := wire.NextEntry(b)
+	for len(ours) > 0 || len(theirs) > 0 {
+		ourDot, ourValue, ourRest, haveOurs := wire.NextEntry(ours)
+		theirDot, theirValue, theirRest, haveTheirs := wire.NextEntry(theirs)
 		keep := []byte(nil)
 		switch {
-		case okA && (!okB || dotA.Actor < dotB.Actor):
+		case haveOurs && (!haveTheirs || ourDot.Actor < theirDot.Actor):
 			// Only the store has an entry of this actor. It stays unless the sender has seen it and dropped it.
-			if wire.ContextLookup(record.Context, dotA.Actor) < dotA.Sequence {
-				keep = a[:len(a)-len(restA)]
+			if wire.ContextLookup(record.Context, ourDot.Actor) < ourDot.Sequence {
+				keep = ours[:len(ours)-len(ourRest)]
 			}
-			a = restA
-		case okB && (!okA || dotB.Actor < dotA.Actor):
+			ours = ourRest
+		case haveTheirs && (!haveOurs || theirDot.Actor < ourDot.Actor):
 			// Only the record has one. It is added unless the store has seen it and dropped it.
-			if !s.superseded(dotB) && wire.ContextLookup(localContext, dotB.Actor) < dotB.Sequence {
-				keep = b[:len(b)-len(restB)]
+			stale := s.noteIfStale(theirDot)
+			if !stale && wire.ContextLookup(localContext, theirDot.Actor) < theirDot.Sequence {
+				keep = theirs[:len(theirs)-len(theirRest)]
 			}
-			b = restB
-		case !okA:
+			theirs = theirRest
+		case !haveOurs:
 			panic("crdt: malformed entries passed validation")
 		default: // same actor on both sides: the later dot wins, and equal dots merge
-			greater := dotA.Sequence > dotB.Sequence
-			if dotA == dotB {
+			oursWins := ourDot.Sequence > theirDot.Sequence
+			if ourDot == theirDot {
 				// A cloned cell can give two values one dot. Every cell must keep the same one.
-				order := bytes.Compare(valueA, valueB)
+				order := bytes.Compare(ourValue, theirValue)
 				duplicate = duplicate || order != 0
-				greater = cmp.Or(order, bytes.Compare(wire.ProofAt(a), wire.ProofAt(b))) >= 0
+				oursWins = cmp.Or(order, bytes.Compare(wire.ProofAt(ours), wire.ProofAt(theirs))) >= 0
 			}
-			stale := dotA != dotB && s.superseded(dotB)
-			if greater {
-				keep = a[:len(a)-len(restA)]
+			// If their entry is later but stale, it has overwritten ours and was overwritten itself, so neither stays.
+			stale := ourDot != theirDot && s.noteIfStale(theirDot)
+			if oursWins {
+				keep = ours[:len(ours)-len(ourRest)]
 			} else if !stale {
-				keep = b[:len(b)-len(restB)]
+				keep = theirs[:len(theirs)-len(theirRest)]
 			}
-			a, b = restA, restB
+			ours, theirs = ourRest, theirRest
 		}
 		if keep != nil {
 			s.entries = append(s.entries, keep...)
@@ -271,10 +279,10 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 	return count, duplicate
 }
 
-// superseded reports whether the stability vector covers an entry that the store lacks, meaning that it was
-// overwritten. The sender needs an answer even if the register's context also covers the dot, because the register may
-// be collected before the sender sees it.
-func (s *Store) superseded(dot wire.Dot) bool {
+// noteIfStale reports whether the stability vector covers an entry that the store lacks, meaning that it was
+// overwritten, and adds its dot to s.stale if so. The sender needs an answer even if the register's context also covers
+// the dot, because the register may be collected before the sender sees it.
+func (s *Store) noteIfStale(dot wire.Dot) bool {
 	if wire.ContextLookup(s.stable, dot.Actor) < dot.Sequence {
 		return false
 	}
@@ -333,27 +341,28 @@ func (s *Store) commit(position int, found bool, hash uint64, name []byte, categ
 		bytes.Equal(old.Entries(), s.entries) {
 		return // unchanged
 	}
-	ref := s.index.slots[position].reference
-	fresh := ref
-	if blockSize(size) != s.arena.capacity(ref) {
-		if fresh = s.arena.allocate(size); fresh == 0 {
+	// The register is overwritten in place, unless it needs a block of another size.
+	oldBlock := s.index.slots[position].reference
+	newBlock := oldBlock
+	if blockSize(size) != s.arena.capacity(oldBlock) {
+		if newBlock = s.arena.allocate(size); newBlock == 0 {
 			s.refuse(outcome)
 			return
 		}
 	}
 	wasConflicted := old.Conflicted()
-	digested := old.EntryCount() > 0
+	hadEntries := old.EntryCount() > 0
 	s.uncount(old)
 	// name may point into the old register, which stays intact until the new one is written.
-	putRegister(s.arena.data(fresh), hash, name, category, s.entries, count, s.context)
-	if fresh != ref {
-		s.arena.release(ref)
-		s.index.slots[position].reference = fresh
+	putRegister(s.arena.data(newBlock), hash, name, category, s.entries, count, s.context)
+	if newBlock != oldBlock {
+		s.arena.release(oldBlock)
+		s.index.slots[position].reference = newBlock
 	}
 	r := s.at(position)
 	s.count(r)
 	// A register without entries is not part of the Merkle tree.
-	if digested || count > 0 {
+	if hadEntries || count > 0 {
 		s.merkle.touch(leafOf(hash))
 	}
 	outcome.Changed = true

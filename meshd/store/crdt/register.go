@@ -52,6 +52,8 @@ func (r Register) ContextCount() int { return int(binary.LittleEndian.Uint16(r.r
 
 func (r Register) entriesSize() int { return int(binary.LittleEndian.Uint32(r.raw[8:])) }
 
+func (r Register) setEntriesSize(size int) { binary.LittleEndian.PutUint32(r.raw[8:], uint32(size)) }
+
 // Entries returns the entries in the form of wire.Record, sorted by actor; use wire.NextEntry.
 func (r Register) Entries() []byte {
 	start := registerHeader + int(r.raw[16])

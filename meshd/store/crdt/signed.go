@@ -57,14 +57,14 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 	if found && s.at(position).Signed() {
 		raw := s.at(position).Entries()
 		old := entryAt(raw)
-		values := bytes.Compare(e.Value, old.Value)
+		valueOrder := bytes.Compare(e.Value, old.Value)
 		// The bytes break a tie of ranks, so that every cell keeps the same entry.
-		order := cmp.Or(cmp.Compare(e.Rank(), old.Rank()), values, bytes.Compare(e.Proof, old.Proof),
+		order := cmp.Or(cmp.Compare(e.Rank(), old.Rank()), valueOrder, bytes.Compare(e.Proof, old.Proof),
 			bytes.Compare(record.Entries, raw))
 		if order <= 0 {
 			return outcome
 		}
-		duplicate = e.Dot == old.Dot && values != 0
+		duplicate = e.Dot == old.Dot && valueOrder != 0
 	}
 	if verify != nil {
 		if verdict := verify(record.Name, e); verdict != Valid {
@@ -72,21 +72,24 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 		}
 	}
 	category := schema.CategoryOf(record.Name)
-	if category == schema.SingleWriter { // other signatures do not cover the dot
+	// The dot can show a cloned or restored cell only if it is authentic. Other categories' signatures do not cover it.
+	if category == schema.SingleWriter {
 		outcome.DuplicateDot = duplicate
 		outcome.OwnDotAhead = e.Dot.Actor == s.self && e.Dot.Sequence > s.ownSequence
 	}
 	s.entries, s.context = append(s.entries[:0], record.Entries...), append(s.context[:0], record.Context...)
-	if s.hasReservedRoom(record.Name, e.Value, verify == nil) {
-		defer s.setLimits(s.setLimits(unlimited, unlimited))
+	isOwn := verify == nil // only records from peers are verified
+	if s.isExemptFromLimits(record.Name, e.Value, isOwn) {
+		keysMax, bytesMax := s.setLimits(unlimited, unlimited)
+		defer s.setLimits(keysMax, bytesMax)
 	}
 	s.commit(position, found, record.KeyHash, record.Name, category, 1, &outcome)
 	return outcome
 }
 
-// hasReservedRoom reports whether a record is exempt from the store's limits. This cell's own admissions and
-// revocations always are.
-func (s *Store) hasReservedRoom(name, value []byte, own bool) bool {
+// isExemptFromLimits reports whether a record may exceed the store's limits. This cell's own admissions and revocations
+// always may.
+func (s *Store) isExemptFromLimits(name, value []byte, own bool) bool {
 	if schema.FamilyOf(name).ID != schema.FamilyMember {
 		return false
 	}
@@ -207,6 +210,7 @@ func (s *Store) Prune(obsolete func(name []byte, e Entry) bool) (names [][]byte)
 	return names
 }
 
+// plausible reports whether a cell can have reached an incarnation; see Options.Horizon.
 func (s *Store) plausible(cell wire.CellID, incarnation uint32) bool {
 	return s.horizon == nil || incarnation <= s.horizon(cell)
 }

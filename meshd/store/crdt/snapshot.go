@@ -29,10 +29,18 @@ import (
 // A cell treats a snapshot that it cannot load as lost. A new version therefore also needs a new version of the file
 // around it (see package storage), which makes an older meshd refuse to start.
 const (
-	snapshotVersion = 1
-	snapshotHead    = 34
-	snapshotLine    = 9
-	snapshotTail    = 4
+	snapshotVersion      = 1
+	snapshotHead         = 34
+	snapshotRegisterHead = 9
+	snapshotTail         = 4
+)
+
+// Offsets in the head of a snapshot.
+const (
+	offsetVersion       = 8
+	offsetActorCount    = 18
+	offsetRegisterCount = 22
+	offsetTotalLength   = 26
 )
 
 var (
@@ -60,20 +68,20 @@ func (s *Store) AppendSnapshot(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, uint64(s.self))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(s.stable)/wire.DotSize))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(s.index.count))
-	dst = append(dst, make([]byte, 8)...)
+	dst = append(dst, make([]byte, 8)...) // the total length, filled in below
 	dst = append(dst, s.stable...)
 	for i := range s.index.slots {
 		if s.index.slots[i].reference == 0 {
 			continue
 		}
 		r := s.at(i)
-		dst = append(dst, r.raw[16])
+		dst = append(dst, byte(len(r.Name())))
 		dst = binary.BigEndian.AppendUint16(dst, uint16(r.EntryCount()))
 		dst = binary.BigEndian.AppendUint16(dst, uint16(r.ContextCount()))
 		dst = binary.BigEndian.AppendUint32(dst, uint32(r.entriesSize()))
-		dst = append(dst, r.raw[registerHeader:r.size()]...)
+		dst = append(dst, r.raw[registerHeader:r.size()]...) // name, entries and context
 	}
-	binary.BigEndian.PutUint64(dst[start+26:], uint64(len(dst)-start+snapshotTail))
+	binary.BigEndian.PutUint64(dst[start+offsetTotalLength:], uint64(len(dst)-start+snapshotTail))
 	return binary.BigEndian.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
 
@@ -82,7 +90,7 @@ func (s *Store) snapshotSize() int {
 	size := snapshotHead + len(s.stable) + snapshotTail
 	for i := range s.index.slots {
 		if s.index.slots[i].reference != 0 {
-			size += snapshotLine + s.at(i).size() - registerHeader
+			size += snapshotRegisterHead + s.at(i).size() - registerHeader
 		}
 	}
 	return size
@@ -103,16 +111,17 @@ func (s *Store) load(data []byte) error {
 	if len(data) < snapshotHead+snapshotTail || [8]byte(data[:8]) != snapshotMagic {
 		return ErrSnapshotDamaged
 	}
-	if version := binary.BigEndian.Uint16(data[8:]); version > snapshotVersion {
+	if version := binary.BigEndian.Uint16(data[offsetVersion:]); version > snapshotVersion {
 		return fmt.Errorf("%w (format %d, this version supports %d)", ErrSnapshotVersion, version, snapshotVersion)
 	}
 	body := data[:len(data)-snapshotTail]
-	isWhole := binary.BigEndian.Uint64(data[26:]) == uint64(len(data))
-	hasVersion := binary.BigEndian.Uint16(data[8:]) != 0
+	isWhole := binary.BigEndian.Uint64(data[offsetTotalLength:]) == uint64(len(data))
+	hasVersion := binary.BigEndian.Uint16(data[offsetVersion:]) != 0
 	if !isWhole || !hasVersion || crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(data[len(body):]) {
 		return ErrSnapshotDamaged
 	}
-	actors, registers := binary.BigEndian.Uint32(data[18:]), binary.BigEndian.Uint32(data[22:])
+	actors := binary.BigEndian.Uint32(data[offsetActorCount:])
+	registers := binary.BigEndian.Uint32(data[offsetRegisterCount:])
 	rest := body[snapshotHead:]
 	if uint64(actors)*wire.DotSize > uint64(len(rest)) || actors > StableActorsMax ||
 		wire.CheckVector(rest[:actors*wire.DotSize]) != nil {
@@ -121,7 +130,8 @@ func (s *Store) load(data []byte) error {
 	vector := rest[:actors*wire.DotSize]
 	rest = rest[len(vector):]
 	// Check the count against the file size before allocating.
-	if uint64(registers)*(snapshotLine+1+wire.DotSize) > uint64(len(rest)) {
+	const smallestRegister = snapshotRegisterHead + 1 + wire.DotSize // a name of one byte, and one dot
+	if uint64(registers)*smallestRegister > uint64(len(rest)) {
 		return ErrSnapshotDamaged
 	}
 	// Membership records may have been stored beyond the limits, so the limits are checked at the end, without them.
@@ -150,14 +160,14 @@ func (s *Store) load(data []byte) error {
 
 // loadRegister adds the first register in raw to the store, and returns the bytes that follow it.
 func (s *Store) loadRegister(raw []byte) ([]byte, error) {
-	if len(raw) < snapshotLine {
+	if len(raw) < snapshotRegisterHead {
 		return nil, ErrSnapshotDamaged
 	}
 	nameSize := int(raw[0])
 	entryCount := int(binary.BigEndian.Uint16(raw[1:]))
 	contextSize := wire.DotSize * int(binary.BigEndian.Uint16(raw[3:]))
 	entriesSize := int(binary.BigEndian.Uint32(raw[5:]))
-	raw = raw[snapshotLine:]
+	raw = raw[snapshotRegisterHead:]
 	if nameSize+entriesSize+contextSize > len(raw) {
 		return nil, ErrSnapshotDamaged
 	}

@@ -83,14 +83,17 @@ func (s *Store) floor(members [][]byte) []byte {
 	return floor
 }
 
-// collectLeaf does the work of Collect for one leaf. The leaf stays a candidate while it has registers to free later.
+// collectLeaf does the work of Collect for one leaf. floor covers the writes that every member has seen. The leaf stays
+// a candidate while it has registers to free later.
 func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 	waiting := false
+	// The key hashes of the leaf range from first to last.
 	first := uint64(leaf) << (64 - leafBits)
+	last := first | (1<<(64-leafBits) - 1)
 	for i := s.index.seek(tagOf(first)); i < len(s.index.slots); {
 		if s.index.slots[i].reference == 0 {
 			// No run crosses an empty slot, so the leaf goes on only if some of its home slots lie further on.
-			if i >= s.index.home(tagOf(first|(1<<(64-leafBits)-1))) {
+			if i >= s.index.home(tagOf(last)) {
 				break
 			}
 			i++
@@ -108,6 +111,8 @@ func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 		switch {
 		case r.Signed(): // a vector can be forged, so only Prune frees these
 		case emptied && covered(r.Context(), s.stable), r.Deleted() && covered(r.Context(), floor):
+			// The stability vector now rejects the overwritten entries in the register's place. A tombstone is an entry
+			// itself, so it must also have reached every member.
 			s.drop(i)
 			freed++
 			continue // the next entry has moved here

@@ -33,6 +33,12 @@ type Options struct {
 // KeysDefault is the default for Options.KeysMax.
 const KeysDefault = 65536
 
+// These determine the default for Options.MemoryMax.
+const (
+	defaultBytesPerKey = 4096
+	defaultMemoryMin   = 16 << 20
+)
+
 // Outcome is the result of a mutation. The zero value means that nothing changed.
 type Outcome struct {
 	// Changed is set if the register changed and should be gossiped.
@@ -97,7 +103,7 @@ func New(options Options) *Store {
 		options.KeysMax = KeysDefault
 	}
 	if options.MemoryMax == 0 {
-		options.MemoryMax = max(4096*int(options.KeysMax), 16<<20)
+		options.MemoryMax = max(defaultBytesPerKey*int(options.KeysMax), defaultMemoryMin)
 	}
 	s := &Store{
 		self: options.Self, hashKey0: options.HashKey0, hashKey1: options.HashKey1, hashMask: ^uint64(0),

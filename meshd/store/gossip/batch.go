@@ -83,17 +83,19 @@ func (g *Gossip) flush(now clock.Instant) {
 // flushBatches sends the queue to one set of targets. A change that came from one of them is spread separately, to keep
 // its fan-out.
 func (g *Gossip) flushBatches(now clock.Instant) {
+	// The changes have different sources, so no member is excluded, and the fan-out is that of a forwarded change.
 	g.now, g.except = now, 0
-	g.choose(false)
+	g.chooseTargets(false)
 	g.batchTargets = append(g.batchTargets[:0], g.targets...)
-	ring := g.ringFirst
+	firstIsSuccessor := g.ringFirst
 	for i, target := range g.batchTargets {
-		g.startBatch(target, ring && i == 0)
+		g.startBatch(target, firstIsSuccessor && i == 0)
 		for j := range g.queue {
 			q := &g.queue[j]
 			if !g.cameFromTarget(q) {
+				// joinFrame adds each frame to the batch, and takes its arguments from these fields.
 				g.name, g.except, g.frame = q.name[:q.length], q.except, 0
-				g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.join)
+				g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.joinFrameFunc)
 			}
 		}
 		g.sendBatch()

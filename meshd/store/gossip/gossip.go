@@ -80,32 +80,32 @@ type Gossip struct {
 	stats   Stats
 
 	// Arguments and results of the callbacks below. The callbacks are created once to avoid allocations.
-	now       clock.Instant
-	name      []byte
-	except    wire.CellID
-	frame     int
-	wanted    int
-	rendered  []byte
-	form      wire.Type
-	keyHash   uint64
-	targets   []*overlay.Member
-	ringFirst bool // targets[0] is the ring successor
-	skip      func(*overlay.Member) bool
-	spread    func(*wire.Record) bool
-	pick      func(*wire.Record) bool
-	buffer    [wire.PayloadMax]byte
+	now             clock.Instant
+	name            []byte
+	except          wire.CellID
+	frame           int
+	wanted          int
+	rendered        []byte
+	form            wire.Type
+	keyHash         uint64
+	targets         []*overlay.Member
+	ringFirst       bool // targets[0] is the ring successor
+	skip            func(*overlay.Member) bool
+	spreadFrameFunc func(*wire.Record) bool
+	pickFrameFunc   func(*wire.Record) bool
+	buffer          [wire.PayloadMax]byte
 
-	backlog      backlog
-	queue        []queued
-	flushDue     clock.Instant // next flush
-	flushed      clock.Instant // last flush
-	stormSince   clock.Instant // beginning of the period being counted
-	stormCount   int           // changes in the current period
-	stormBefore  int           // changes in the previous period
-	batch        batch
-	batchTargets []*overlay.Member // targets of the current batch
-	join         func(*wire.Record) bool
-	batchBuffer  [wire.PayloadMax]byte
+	backlog       backlog
+	queue         []queued
+	flushDue      clock.Instant // next flush
+	flushed       clock.Instant // last flush
+	stormSince    clock.Instant // beginning of the period being counted
+	stormCount    int           // changes in the current period
+	stormBefore   int           // changes in the previous period
+	batch         batch
+	batchTargets  []*overlay.Member // targets of the current batch
+	joinFrameFunc func(*wire.Record) bool
+	batchBuffer   [wire.PayloadMax]byte
 }
 
 // New returns a Gossip with nothing pending.
@@ -117,7 +117,7 @@ func New(options Options) *Gossip {
 	g.pending.init(options.Random.Uint64())
 	g.buckets.init(options.Random.Uint64())
 	g.skip = g.unfit
-	g.spread, g.pick, g.join = g.spreadFrame, g.pickFrame, g.joinFrame
+	g.spreadFrameFunc, g.pickFrameFunc, g.joinFrameFunc = g.spreadFrame, g.pickFrame, g.joinFrame
 	return g
 }
 
@@ -133,9 +133,9 @@ func (g *Gossip) spreadTo(now clock.Instant, name []byte, except wire.CellID, ow
 		return
 	}
 	g.now, g.name, g.except, g.frame = now, name, except, 0
-	g.choose(own)
+	g.chooseTargets(own)
 	if len(g.targets) > 0 {
-		g.options.Store.Frames(name, wire.SealedPayloadMax, g.spread)
+		g.options.Store.Frames(name, wire.SealedPayloadMax, g.spreadFrameFunc)
 	}
 }
 
@@ -156,7 +156,7 @@ func (g *Gossip) Ack(_ clock.Instant, from wire.CellID, nonce uint32) bool {
 func (g *Gossip) Forget(peer wire.CellID) {
 	for i := range g.pending.slots {
 		if s := &g.pending.slots[i]; s.used && s.peer == peer {
-			s.lost = true
+			s.peerGone = true
 			g.pending.reschedule(int32(i), 0)
 		}
 	}
@@ -217,9 +217,9 @@ func (g *Gossip) unfit(m *overlay.Member) bool {
 	return g.options.Suspected != nil && g.options.Suspected(m.ID)
 }
 
-// choose sets g.targets for a change: the ring successor first, and random members up to the fan-out. own is true for a
-// local write.
-func (g *Gossip) choose(own bool) {
+// chooseTargets sets g.targets for a change: the ring successor first, and random members up to the fan-out. own is
+// true for a local write.
+func (g *Gossip) chooseTargets(own bool) {
 	g.targets = g.targets[:0]
 	g.ringFirst = false
 	if successor := g.options.Members.Successor(g.options.Self, g.skip); successor != nil {
@@ -331,7 +331,8 @@ func (g *Gossip) wait(m *overlay.Member, attempts uint8) time.Duration {
 	return wait + time.Duration(g.options.Random.Int64N(int64(wait)*2*jitterPercent/100+1)) - wait*jitterPercent/100
 }
 
-// retry handles a slot that is due: send again, move the ring edge on, or give up.
+// retry handles a frame whose acknowledgment is overdue. It sends the frame again, passes it to the next successor on
+// the ring, or gives up.
 func (g *Gossip) retry(now clock.Instant, at int32) {
 	s := &g.pending.slots[at]
 	m := g.options.Members.Get(s.peer)
@@ -339,7 +340,7 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 	attempts := s.attempts
 	fit := m != nil && !g.unfit(m)
 	exhausted := attempts >= s.attemptsMax()
-	if !fit || s.lost || exhausted {
+	if !fit || s.peerGone || exhausted {
 		// This peer is given up. A ring edge starts over with the next successor, and any other frame is dropped.
 		successorMissedIt := fit && exhausted && s.ring
 		if successorMissedIt && g.options.Missed != nil {
@@ -357,14 +358,12 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 		g.stats.Retried++
 	}
 	// A slot holds no payload, so the frame is built again from the register's current value.
-	g.name, g.frame, g.wanted, g.rendered = s.name[:s.nameLength], 0, int(s.frame), nil
-	g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.pick)
-	if g.rendered == nil {
+	if !g.renderAgain(s) {
 		g.pending.remove(at) // the register has fewer frames now; they went out when it changed
 		return
 	}
 	g.send(now, at, m, attempts)
-	// handOver needs a slot, and must not evict a frame for it.
+	// The peer may be dead, so the next successor gets the frame too. That needs a slot, but must not evict a frame.
 	if attempts == handOverAttempts && g.pending.count < PendingMax {
 		g.handOver(now, at)
 	}
@@ -386,6 +385,13 @@ func (g *Gossip) handOver(now clock.Instant, at int32) {
 	g.send(now, further, next, 0)
 }
 
+// renderAgain renders the frame of a slot, and reports whether the register still has a frame with that number.
+func (g *Gossip) renderAgain(s *slot) bool {
+	g.name, g.frame, g.wanted, g.rendered = s.name[:s.nameLength], 0, int(s.frame), nil
+	g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.pickFrameFunc)
+	return g.rendered != nil
+}
+
 // pickFrame renders the frame with the wanted number.
 func (g *Gossip) pickFrame(r *wire.Record) bool {
 	if g.frame == g.wanted {
@@ -404,12 +410,18 @@ func (g *Gossip) nextSuccessor(s *slot) *overlay.Member {
 		return nil
 	}
 	next := g.options.Members.Successor(s.peer, g.skip)
-	if next == nil || next.ID-g.options.Self <= s.peer-g.options.Self {
+	if next == nil {
+		return nil
+	}
+	// Unsigned subtraction gives the distance from this cell along the ring, which shrinks only on passing this cell.
+	if wrappedAround := next.ID-g.options.Self <= s.peer-g.options.Self; wrappedAround {
 		return nil
 	}
 	if other := g.pending.byKey(next.ID, s.keyHash, int(s.frame)); other >= 0 {
 		o := &g.pending.slots[other]
-		o.ring, o.moves, s.moved = true, max(o.moves, s.moves+1), true
+		o.ring = true
+		o.moves = max(o.moves, s.moves+1)
+		s.moved = true
 		return nil
 	}
 	return next

@@ -19,7 +19,7 @@ type slot struct {
 	used       bool
 	ring       bool // sent to the ring successor; retargeted if it does not respond
 	moved      bool // a further successor was given the frame already
-	lost       bool // the peer is known to be gone
+	peerGone   bool // the peer is known to be gone
 	attempts   uint8
 	moves      uint8 // successors given up before this peer
 	nameLength uint8
@@ -106,7 +106,7 @@ func (p *pending) add(peer wire.CellID, keyHash uint64, frame int) int32 {
 	p.count++
 	p.linkKey(at)
 	p.linkNonce(at)
-	p.linkRank(at)
+	p.linkAttempts(at)
 	p.push(at)
 	return at
 }
@@ -119,7 +119,7 @@ func (p *pending) remove(at int32) {
 	}
 	p.unlinkKey(at)
 	p.unlinkNonce(at)
-	p.unlinkRank(at)
+	p.unlinkAttempts(at)
 	p.pull(at)
 	s.used = false
 	s.nonceNext, p.free = p.free, at
@@ -130,10 +130,10 @@ func (p *pending) remove(at int32) {
 func (p *pending) sent(at int32, nonce uint32, attempts uint8, due clock.Instant) {
 	s := &p.slots[at]
 	p.unlinkNonce(at)
-	p.unlinkRank(at)
-	s.nonce, s.attempts, s.lost = nonce, attempts, false
+	p.unlinkAttempts(at)
+	s.nonce, s.attempts, s.peerGone = nonce, attempts, false
 	p.linkNonce(at)
-	p.linkRank(at)
+	p.linkAttempts(at)
 	p.reschedule(at, due)
 }
 
@@ -220,8 +220,8 @@ func (p *pending) unlinkKey(at int32) {
 	*link = s.keyNext
 }
 
-// linkRank makes a slot the newest of those with its number of attempts.
-func (p *pending) linkRank(at int32) {
+// linkAttempts makes a slot the newest of those with its number of attempts.
+func (p *pending) linkAttempts(at int32) {
 	s := &p.slots[at]
 	newest := p.rankNew[s.attempts]
 	s.rankBefore, s.rankAfter = newest, none
@@ -233,8 +233,8 @@ func (p *pending) linkRank(at int32) {
 	}
 }
 
-// unlinkRank removes a slot from the list for its number of attempts.
-func (p *pending) unlinkRank(at int32) {
+// unlinkAttempts removes a slot from the list for its number of attempts.
+func (p *pending) unlinkAttempts(at int32) {
 	s := &p.slots[at]
 	if s.rankBefore == none {
 		p.rankOld[s.attempts] = s.rankAfter

@@ -183,7 +183,8 @@ func SplitEndpoint(key string) (cell wire.CellID, workloadKey string, replica ui
 	return cell, prefix + name, replica, true
 }
 
-// splitEndpoint parses an endpoint key without allocating. The cell is 0 unless the key is in canonical form.
+// splitEndpoint parses "ep.<cell>.<name>.<replica>.<kind>" without allocating. prefix is the workload key prefix that
+// kind abbreviates to its first kindLetters letters. The cell is 0 unless the key is in canonical form.
 func splitEndpoint[T text](key T) (cell wire.CellID, name T, prefix string, replica uint16) {
 	// The key is read from its end: the kind, the replica number, and then the rest.
 	end := len(key) - kindLetters - 1

@@ -49,9 +49,12 @@ func ResourcesOf(s *workload.Spec) Resources {
 			}
 		}
 	}
-	// A job of `colloid run` has to fit beside the service on which it is based.
-	if s.NetworkMode == workload.NetworkHost && s.Client == "" {
-		r.Ports = append(r.Ports, ProtocolHostNetwork<<16|crc32.ChecksumIEEE([]byte(s.HostNetwork))&0xffff)
+	// The ports of a container on the host's network are unknown, so it reserves a stand-in port for its grant. A job of
+	// `colloid run` does not, because it has to fit beside the service on which it is based.
+	isRunJob := s.Client != ""
+	if s.NetworkMode == workload.NetworkHost && !isRunJob {
+		number := crc32.ChecksumIEEE([]byte(s.HostNetwork)) & 0xffff
+		r.Ports = append(r.Ports, ProtocolHostNetwork<<16|number)
 	}
 	return r
 }
