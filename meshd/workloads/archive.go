@@ -16,6 +16,9 @@ import (
 // writeAheadWait is how long peers get to learn that a revision is about to use a replica's volumes.
 const writeAheadWait = 200 * time.Millisecond
 
+// inArchive takes the place of the cell in a call of isStale for an archived record.
+const inArchive wire.CellID = 0
+
 // archive keeps the facts about a replica that must outlive its cell's records: that it has finished, which
 // revision has written to its volumes, and that scaling down has removed it.
 type archive struct{ o *Orchestrator }
@@ -52,13 +55,17 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 		id = uint64(a.o.self)
 	}
 	known := a.o.views.rollout(view).done[id]
-	if known != nil && !a.isStale(view, 0, &known.Instances[0]) && !outranksArchived(instance, known) {
+	if known != nil && !a.isStale(view, inArchive, &known.Instances[0]) && !outranksArchived(instance, known) {
 		return "", nil
 	}
-	// The copy only names a revision and its result. It holds nothing, and must not look older than the workload.
+	// The copy names the replica's current revision and its result, even if the instance has yet to start.
 	copied := *instance
-	copied.State, copied.Current, copied.Replaces = schema.EndpointStopped, true, false
+	copied.Current = true
+	copied.Replaces = false
+	// It stands for no process, so it holds nothing.
+	copied.State = schema.EndpointStopped
 	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
+	// If the instance was adopted from a deleted workload of this name, the copy must not count as stale.
 	copied.Since = max(copied.Since, a.o.views.rollout(view).born)
 	return schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
 		schema.AppendCellEndpoint(nil, schema.CellEndpoint{Cell: a.o.self, Instances: []schema.EndpointInstance{copied}})
@@ -121,7 +128,7 @@ func (a *archive) archived(view *workloadView) iter.Seq2[wire.CellID, *schema.En
 			return
 		}
 		for _, id := range slices.Sorted(maps.Keys(done)) {
-			if !a.isStale(view, 0, &done[id].Instances[0]) && !yield(done[id].Cell, &done[id].Instances[0]) {
+			if !a.isStale(view, inArchive, &done[id].Instances[0]) && !yield(done[id].Cell, &done[id].Instances[0]) {
 				return
 			}
 		}
@@ -144,20 +151,22 @@ func (a *archive) names(view *workloadView, digest uint64) bool {
 }
 
 // isStale reports whether a record was left by a deleted workload of the same name, and says nothing about the present
-// one. An instance that still runs on a live cell is adopted instead. The cell is 0 for an archived record.
+// one. An instance that still runs on a live cell is adopted instead.
 func (a *archive) isStale(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) bool {
 	if instance.Since >= a.o.views.rollout(view).born {
 		return false
 	}
-	if cell == 0 || instance.Finished {
+	if cell == inArchive || instance.Finished {
 		return true
 	}
 	return cell != a.o.self && !a.o.cell(cell).Live()
 }
 
-// discardStale removes the local instances that finished in an earlier life of the workload, and then their records.
+// discardStale removes the finished local instances that a deleted workload of the same name has left. It has runnerd
+// remove each instance first, and deletes the record in a later call, once the instance is gone.
 func (a *archive) discardStale(view *workloadView) {
-	if a.o.views.rollout(view).born == 0 || !a.o.cells.mode.authoritative {
+	wasRecreated := a.o.views.rollout(view).born != 0
+	if !wasRecreated || !a.o.cells.mode.authoritative {
 		return
 	}
 	for _, r := range view.records {
@@ -166,11 +175,14 @@ func (a *archive) discardStale(view *workloadView) {
 		}
 		r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool {
 			l := view.localOf(i.Slot, i.Digest)
-			stale := a.isStale(view, r.cell, &i)
-			if stale && l.exists() {
-				l.stopping = true
+			if !a.isStale(view, r.cell, &i) {
+				return false
 			}
-			return stale && !l.exists()
+			if l.exists() {
+				l.stopping = true
+				return false
+			}
+			return true
 		})
 		a.o.account(r)
 	}

@@ -1,7 +1,6 @@
 package workloads
 
 import (
-	"cmp"
 	"maps"
 	"slices"
 	"time"
@@ -83,26 +82,30 @@ func (cs *cells) sweepCells() {
 	}
 }
 
-// refreshCells takes in the changes of members and ledgers, and queues the workloads that they affect.
+// refreshCells takes in the changes of members and ledgers, and queues the seeking workloads that they affect: those
+// that look for a cell, or otherwise depend on the whole cluster.
 func (cs *cells) refreshCells() {
-	c := &cs.o.cells
-	if c.stale || cs.o.mode() != c.mode {
+	if cs.stale || cs.o.mode() != cs.mode {
 		cs.refreshMembers()
-		c.freed = true // signatures and a freeze may have changed too
+		// Like freed room, a changed member, signature or freeze can let any seeking workload go on.
+		cs.freed = true
 	}
 	// Freed room can change the candidates for volumes; see Generation.
-	if c.freed && len(cs.o.views.groups) > 0 {
+	if cs.freed && len(cs.o.views.groups) > 0 {
 		cs.o.generation++
 	}
-	if c.freed || c.filled {
-		// Less room matters only to a workload that was counting on it. One that is queued needs no check.
+	if cs.freed || cs.filled {
 		for view := range cs.o.views.seeking {
-			if view.place.index == 0 && (c.freed || slices.ContainsFunc(view.plan.Claims, cs.isVoid)) {
+			if view.isQueued() {
+				continue
+			}
+			// Less room matters only to a workload that was counting on it.
+			if cs.freed || slices.ContainsFunc(view.plan.Claims, cs.isVoid) {
 				cs.o.queue.enqueue(view)
 			}
 		}
 	}
-	c.freed, c.filled = false, false
+	cs.freed, cs.filled = false, false
 }
 
 // isVoid reports whether the cell that was expected to reserve an instance may have given the room to another.
@@ -110,38 +113,61 @@ func (cs *cells) isVoid(claim decide.Claim) bool {
 	return cs.o.cell(claim.Cell).Lacks(claim.Needs) != placement.Nothing
 }
 
-// refreshMembers rebuilds the offers and the list of live cells, and queues the workloads that a change affects.
+// refreshMembers takes in the state of the members and of the local cell, and queues the workloads that a change
+// affects. It sets due to the time at which that state next changes without an event.
 func (cs *cells) refreshMembers() {
-	c, self, now := &cs.o.cells, cs.o.host.Self(), cs.o.host.Now()
-	c.due = cs.o.host.UpdateHolds()
-	c.stale = false
-	// A cell that may start while it is still booting has reached no peer. It distrusts its snapshot for the rest of
-	// the boot and for snapshotDistrust after that.
+	self, now := cs.o.host.Self(), cs.o.host.Now()
+	cs.due = cs.o.host.UpdateHolds() // when the next flap damping ends
+	cs.stale = false
+	cs.updateDistrust(self, now)
+	if cs.distrustUntil != 0 {
+		cs.due = min(cs.due, cs.distrustUntil)
+	}
+	if self.Isolated {
+		// An isolated cell does not publish its suspicions, so no event reports them and it has to poll.
+		cs.due = min(cs.due, now.Add(time.Second))
+	}
+	cs.updateMode()
+	cs.updateOffers(self)
+}
+
+// updateDistrust starts and ends the period in which the cell ignores the readiness of remote instances. A cell that
+// may start while it is still booting has reached no peer. It distrusts its snapshot for the rest of the boot and for
+// snapshotDistrust after that.
+func (cs *cells) updateDistrust(self controller.Self, now clock.Instant) {
 	switch {
 	case self.Booting && self.MayStart:
-		c.distrustUntil = clock.Never
-	case c.distrustUntil == clock.Never:
-		c.distrustUntil = now.Add(snapshotDistrust)
-	case c.distrustUntil.Reached(now):
-		c.distrustUntil = 0
+		cs.distrustUntil = clock.Never
+	case cs.distrustUntil == clock.Never: // the boot has just ended
+		cs.distrustUntil = now.Add(snapshotDistrust)
+	case cs.distrustUntil.Reached(now):
+		cs.distrustUntil = 0
 	}
-	if c.due = min(c.due, cmp.Or(c.distrustUntil, clock.Never)); self.Isolated {
-		c.due = min(c.due, now.Add(time.Second)) // an isolated cell does not publish its suspicions
+}
+
+// updateMode takes in the mode of the local cell. Every decision depends on it, so a change queues all workloads.
+func (cs *cells) updateMode() {
+	current := cs.o.mode()
+	if current == cs.mode {
+		return
 	}
-	if current := cs.o.mode(); current != c.mode {
-		c.mode = current
-		c.cluster.Authoritative, c.cluster.MayStart = current.authoritative, current.mayStart && !current.stopsAll
-		for _, view := range cs.o.views.all {
-			cs.o.queue.enqueue(view)
-		}
+	cs.mode = current
+	cs.cluster.Authoritative = current.authoritative
+	cs.cluster.MayStart = current.mayStart && !current.stopsAll
+	for _, view := range cs.o.views.all {
+		cs.o.queue.enqueue(view)
 	}
-	before := c.cluster.Live
-	c.cluster.Live = make([]*placement.Cell, 0, len(before))
+}
+
+// updateOffers rebuilds the offer of every member, and the list of live cells.
+func (cs *cells) updateOffers(self controller.Self) {
+	before := cs.cluster.Live
+	cs.cluster.Live = make([]*placement.Cell, 0, len(before))
 	for m := range cs.o.host.Members() {
 		cell := cs.o.cell(m.ID)
 		cs.updateCell(cell, cs.offerOf(m, self), m.Contact.Labels)
 		if cell.Live() {
-			c.cluster.Live = append(c.cluster.Live, &cell.Cell)
+			cs.cluster.Live = append(cs.cluster.Live, &cell.Cell)
 		}
 	}
 	// A cell that is no longer a member is down.

@@ -26,7 +26,8 @@ func decodeRevision(raw []byte) (revision, bool) {
 	return revision{spec, slices.Clone(raw), spec.InstanceDigest()}, true
 }
 
-// revision finds a stored spec by instance digest. Of matching siblings it returns the one with the most replicas.
+// revision finds a stored spec by instance digest, among the siblings of a conflict or else under the rollout keys.
+// Specs that differ in scale can share a digest. Of such siblings it returns the one with the most replicas.
 func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revision, ok bool) {
 	matches := func(r revision) bool { return r.digest == digest && workload.CheckKey(v.key, r.spec) == nil }
 	for _, r := range v.siblings {
@@ -35,14 +36,17 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 			ok = true
 		}
 	}
-	// Any member can write the rollout keys, so a spec from there needs the operator's signature, if those are
-	// required.
-	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) { // "good" sorts first
-		if r := rollout.revisions[field]; !ok && matches(r) && v.signed.Permits(v.key, r.raw) {
+	if ok {
+		return found, true
+	}
+	// The fields are sorted so that all cells find the same spec, the last good one if it matches.
+	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
+		// Any member can write the rollout keys, so the spec needs the operator's signature, if those are required.
+		if r := rollout.revisions[field]; matches(r) && v.signed.Permits(v.key, r.raw) {
 			return r, true
 		}
 	}
-	return found, ok
+	return revision{}, false
 }
 
 // specOf returns the spec of a revision, or nil if it is unknown.
@@ -57,7 +61,8 @@ func (o *Orchestrator) specOf(view *workloadView, digest uint64) *workload.Spec 
 // resolveConflict selects the spec that stands for a workload in conflict, and returns the number of replicas to
 // maintain. Each replica keeps its own revision, so the spec matters only for status, routing and volumes.
 func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
-	chosen, running := view.siblings[0], false
+	chosen := view.siblings[0]
+	chosenHasRecord := false
 	for cell, instance := range view.instances() {
 		r, known := view.revision(o.views.rollout(view), instance.Digest)
 		present := o.cell(cell).Live() && instance.State != schema.EndpointStopped
@@ -67,8 +72,9 @@ func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
 			replicas = max(replicas, int(instance.Slot)+1)
 		}
 		// A revision with records is preferred, and of those the one with the most volumes, so that they keep an owner.
-		if known && (!running || len(r.spec.Volumes) > len(chosen.spec.Volumes)) {
-			chosen, running = r, true
+		if known && (!chosenHasRecord || len(r.spec.Volumes) > len(chosen.spec.Volumes)) {
+			chosen = r
+			chosenHasRecord = true
 		}
 	}
 	if chosen.digest != view.digest || view.spec == nil {
@@ -90,7 +96,8 @@ func (h *history) sweep(view *workloadView) {
 	}
 }
 
-// sweepOrphans deletes the derived keys that arrived after their workload was deleted.
+// sweepOrphans deletes the results, retained specs, moves and own denials that arrived after their workload was deleted.
+// The owners of volumes outlive a workload, and withdrawAll deletes the other rollout keys when the name is used again.
 func (o *Orchestrator) sweepOrphans() {
 	var orphans []string
 	for name, rollout := range o.views.rollouts {
@@ -98,9 +105,12 @@ func (o *Orchestrator) sweepOrphans() {
 			continue
 		}
 		for field := range rollout.fields {
+			isResult := strings.HasPrefix(field, schema.RolloutDone) || field == schema.RolloutBorn
 			// An incomplete store may only lack the spec so far, and a job whose result was deleted would run again.
-			finished := (strings.HasPrefix(field, schema.RolloutDone) || field == schema.RolloutBorn) && o.host.Self().Authoritative
-			if finished || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves {
+			if isResult && !o.host.Self().Authoritative {
+				continue
+			}
+			if isResult || strings.HasPrefix(field, schema.RolloutLive) || field == schema.RolloutMoves {
 				orphans = append(orphans, schema.RolloutKey(name, field))
 			}
 		}

@@ -31,6 +31,21 @@ type denialAge struct {
 	backoff int
 }
 
+// countSweep counts one sweep, and reports whether the denial is due to be withdrawn. The wait then doubles. It starts
+// again at one sweep when the desired revision, given by its digest, changes.
+func (a *denialAge) countSweep(digest uint64) (expired bool) {
+	if a.digest != digest {
+		*a = denialAge{digest: digest, left: 1, backoff: 1}
+	}
+	a.left--
+	if a.left > 0 {
+		return false
+	}
+	a.backoff = min(2*a.backoff, denialBackoffMax)
+	a.left = a.backoff
+	return true
+}
+
 // denials tracks which hosts refuse which revisions.
 type denials struct{ o *Orchestrator }
 
@@ -46,7 +61,8 @@ func (ds *denials) viewDenial(key string) {
 		list = append(list, denial{cell, &parsed})
 		slices.SortFunc(list, func(a, b denial) int { return cmp.Compare(a.cell, b.cell) })
 	}
-	if ds.o.views.denials[name] = list; len(list) == 0 {
+	ds.o.views.denials[name] = list
+	if len(list) == 0 {
 		delete(ds.o.views.denials, name)
 	}
 	for _, kind := range workloadKinds {
@@ -104,7 +120,8 @@ func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
 	value, _ := ds.o.host.Value(key)
 	if before, err := schema.ParseCellDenial(value); err == nil && before.KeyHash == view.hash {
 		// The previous denial is kept only if it was a refusal, and not the report of a failure.
-		if d.Earlier = before.Earlier; before.Failure == 0 {
+		d.Earlier = before.Earlier
+		if before.Failure == 0 {
 			d.Earlier = slices.Insert(d.Earlier, 0, before.Digest)
 		}
 		d.Earlier = slices.DeleteFunc(d.Earlier, func(digest uint64) bool { return digest == d.Digest })
@@ -114,26 +131,22 @@ func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
 }
 
 // reviewDenial withdraws this cell's denial with exponential backoff so that the workload is retried: a missing image
-// or file may have appeared. A denial stays while all replicas are placed elsewhere. It runs once per sweep.
+// or file may have appeared. A refusal stays while all replicas are placed elsewhere. It runs once per sweep.
 func (ds *denials) reviewDenial(view *workloadView) {
 	d, plan := ds.ownDenial(view.name), &view.plan
 	if d == nil || d.KeyHash != view.hash || !ds.o.runner.listed {
 		return
 	}
+	// A denial is a refusal by the host or the report of a failure. Both also carry the refusals of earlier revisions.
+	reportsFailure := d.Failure != 0
+	hasRefusal := !reportsFailure || len(d.Earlier) > 0
+	replicaLacksCell := plan.Unplaced+plan.Blocked+plan.Stranded > 0
 	withdraw := false
 	switch {
-	case plan.Unplaced+plan.Blocked+plan.Stranded > 0 && (d.Failure == 0 || len(d.Earlier) > 0):
-		// A replica lacks a cell, and the denial includes a refusal that may be the cause.
-		if view.retry.digest != view.digest {
-			view.retry = denialAge{digest: view.digest, left: 1, backoff: 1}
-		}
-		if view.retry.left--; view.retry.left <= 0 {
-			withdraw = true
-			view.retry.backoff = min(2*view.retry.backoff, denialBackoffMax)
-			view.retry.left = view.retry.backoff
-		}
-	case d.Failure != 0:
-		// The report of a failure ends with its revision, or once the workload has been healthy for long enough.
+	case replicaLacksCell && hasRefusal:
+		withdraw = view.retry.countSweep(view.digest)
+	case reportsFailure:
+		// The report ends with its revision, or once the workload has been healthy for long enough.
 		obsolete := d.Digest != view.digest && !ds.o.archive.names(view, d.Digest)
 		withdraw = obsolete || view.outage.healthyFor(ds.o.host.Now()) >= failureMemory
 	}

@@ -78,16 +78,22 @@ func (o *Orchestrator) dropRecord(view *workloadView, r *record) {
 	at, _ := view.searchRecord(r.cell, r.slot)
 	view.records = slices.Delete(view.records, at, at+1)
 	workloads := o.cell(r.cell).workloads
-	if workloads[view]--; workloads[view] == 0 {
+	workloads[view]--
+	if workloads[view] == 0 {
 		delete(workloads, view)
 	}
 }
 
-// account updates the ledger after a change of a record.
+// account updates a changed record's share of its cell's ledger and instance count.
 func (o *Orchestrator) account(r *record) {
 	c, footprint := o.cell(r.cell), placement.FootprintOf(r.Instances)
-	o.cells.freed = o.cells.freed || !footprint.Covers(&r.footprint)
-	o.cells.filled = o.cells.filled || !r.footprint.Covers(&footprint)
+	// refreshCells passes these on to the workloads that look for room. One change can both free and take resources.
+	if !footprint.Covers(&r.footprint) {
+		o.cells.freed = true
+	}
+	if !r.footprint.Covers(&footprint) {
+		o.cells.filled = true
+	}
 	c.Ledger.Remove(&r.footprint)
 	c.Ledger.Add(&footprint)
 	r.footprint = footprint

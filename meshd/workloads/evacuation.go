@@ -16,20 +16,21 @@ import (
 
 // evacuation implements controller.Evacuator.
 type evacuation struct {
-	o       *Orchestrator
-	until   clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
-	due     clock.Instant // until, or clock.Never once a tick has seen it
-	stop    bool          // the remaining instances are being stopped
-	force   bool
-	patient bool // a timeout cancels the leave instead of stopping serving instances
+	o     *Orchestrator
+	until clock.Instant // end of the handover, then of the stop phase; clock.Never when idle
+	due   clock.Instant // until, or clock.Never once a tick has seen it
+	stop  bool          // the remaining instances are being stopped
+	force bool
+
+	cancelsOnTimeout bool // instead of stopping the instances that still serve when the handover ends
 }
 
 func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
 	return e.o.ownership.release(id, abandon, "colloid drain "+id.String())
 }
 
-// BeginLeave starts the handover. It refuses if leaving would stop a frozen workload or abandon volumes, unless force
-// or abandon allows that.
+// BeginLeave starts the handover, which may take up to limit. It refuses if leaving would stop a frozen workload or
+// abandon volumes, unless force or abandon allows that.
 func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error {
 	if key, found := e.frozenHere(); found && !force {
 		return e.frozenRefusal(key)
@@ -40,8 +41,10 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 	if e.o.host.Self().Booting {
 		limit = 0 // no peer is known that could take over
 	}
-	e.patient = limit > 0 && !force
-	e.until, e.stop, e.force = e.o.host.Now().Add(limit), false, force
+	e.cancelsOnTimeout = limit > 0 && !force // a limit of 0 asks for no handover
+	e.force = force
+	e.stop = false
+	e.until = e.o.host.Now().Add(limit)
 	e.due = e.until
 	return nil
 }
@@ -63,34 +66,49 @@ func (e *evacuation) tick() {
 }
 
 // advance takes a leave through its two phases: the handover, in which other cells replace the instances, and then the
-// stop of those that remain. An error cancels the leave.
+// stop of those that remain. done reports that the cell may go. An error cancels the leave.
 func (e *evacuation) advance() (done bool, err error) {
 	now, runner := e.o.host.Now(), &e.o.runner
-	switch {
-	case (!runner.listed || runner.silent) && len(e.Remaining()) > 0:
-		// Instances may be running, but runnerd cannot be told to stop them.
-		if !e.until.Reached(now) && !e.o.unsupervised() {
-			return false, nil // runnerd may be restarting
+	runnerIsAway := !runner.listed || runner.silent
+	if runnerIsAway && len(e.Remaining()) > 0 {
+		return e.advanceWithoutRunner()
+	}
+	if len(runner.actual) == 0 || !runner.connected {
+		return true, nil // nothing is left to stop
+	}
+	// The handover ends at its deadline, or at once if no cell could take over.
+	handoverEnds := !e.stop && (e.until.Reached(now) || !e.hasPeers())
+	if handoverEnds {
+		if err := e.checkStop(); err != nil {
+			return false, err
 		}
-		if !e.force {
-			return false, errors.New("runnerd is gone, so these instances cannot be stopped: " + leftText(e.Remaining()) +
-				"; restart colloid, or leave them running with `colloid leave --force`")
-		}
-	case len(runner.actual) > 0 && runner.connected:
-		// The handover ends at its deadline, or at once if no cell could take over.
-		if !e.stop && (e.until.Reached(now) || !e.hasPeers()) {
-			if key, found := e.frozenHere(); found && !e.force {
-				return false, e.frozenRefusal(key)
-			}
-			if key := e.stillServing(); key != "" && e.patient && e.hasPeers() {
-				return false, errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
-					"`, allow more time with --drain, or stop it with `colloid leave --force`")
-			}
-			e.stopRest()
-		}
-		return e.until.Reached(now), nil // after stopRest, this is the timeout of the stop phase
+		e.stopRest()
+	}
+	return e.until.Reached(now), nil // after stopRest, this is the timeout of the stop phase
+}
+
+// advanceWithoutRunner is advance for a cell on which instances may be running, but runnerd cannot be told to stop them.
+func (e *evacuation) advanceWithoutRunner() (done bool, err error) {
+	if !e.until.Reached(e.o.host.Now()) && !e.o.unsupervised() {
+		return false, nil // runnerd may be restarting
+	}
+	if !e.force {
+		return false, errors.New("runnerd is gone, so these instances cannot be stopped: " + leftText(e.Remaining()) +
+			"; restart colloid, or leave them running with `colloid leave --force`")
 	}
 	return true, nil
+}
+
+// checkStop returns an error if the instances that remain after the handover must not be stopped.
+func (e *evacuation) checkStop() error {
+	if key, found := e.frozenHere(); found && !e.force {
+		return e.frozenRefusal(key)
+	}
+	if key := e.stillServing(); key != "" && e.cancelsOnTimeout && e.hasPeers() {
+		return errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
+			"`, allow more time with --drain, or stop it with `colloid leave --force`")
+	}
+	return nil
 }
 
 // hasPeers reports whether another cell could take over.

@@ -15,7 +15,8 @@ const (
 )
 
 // endedState derives a workload's state from its finished instances. One failure fails the workload, while success
-// requires every replica. ok is false if neither applies.
+// requires every replica. The state is "ok" if some have succeeded and the rest are ready. The last result is false if
+// none of these applies.
 func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 	ended := 0
 	for _, instance := range status.Instances {

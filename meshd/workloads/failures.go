@@ -18,6 +18,8 @@ const (
 	// failDoublingsMax times.
 	failAfter        = 10 * time.Second
 	failDoublingsMax = 5
+	// unhealthyAfter is like failAfter, for an instance that runs but fails its health check.
+	unhealthyAfter = 2 * failAfter
 	// failureMemory is how long a workload must be healthy before placement stops avoiding the cells where it failed.
 	failureMemory = 10 * time.Minute
 	// outageAfter is how long a workload may stay below its desired count, without progress, before an alarm is raised.
@@ -68,7 +70,8 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	if l.actual.Restarts == 0 {
 		s.failing = 0
 	}
-	if s.ready = cmp.Or(s.ready, fs.o.host.Now()); !fs.o.elapsed(view, s.ready, goodAfter) {
+	s.ready = cmp.Or(s.ready, fs.o.host.Now())
+	if !fs.o.elapsed(view, s.ready, goodAfter) {
 		return
 	}
 	s.failing = 0
@@ -80,26 +83,20 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	}
 }
 
-// watchFailure reports an instance that has not been ready for too long. Reports are numbered across the cells, and the
-// limit doubles whenever there has been one more for each replica.
+// watchFailure reports an instance that has not been ready for too long, so that placement tries another cell.
 func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
-	actual, s, last := &l.actual, &l.streak, uint32(0)
+	// The reports about a revision are numbered across the cells.
+	lastReport := uint32(0)
 	for _, other := range fs.o.denials.failuresOf(view, l.digest) {
-		last = other.Failure
+		lastReport = other.Failure
 	}
-	limit, reason := failAfter<<min(int(last)/view.plan.Desired, failDoublingsMax), exitReason(actual)
-	switch {
-	case actual.State == reconcile.Backoff, actual.State == reconcile.Exited:
-		// An instance that exits gets the basic limit.
-	case actual.State == reconcile.Unready:
-		limit, reason = 2*limit, cmp.Or(actual.Reason, "the health check fails")
-	case actual.State == reconcile.Starting && actual.PID != 0:
-		limit += rolloutDeadline(view.spec) + startPeriod(view.spec)
-		reason = cmp.Or(actual.Reason, "did not become ready")
-	default:
-		return // it is stopping, or its process has not been launched yet
+	limit, reason, isFailing := failureLimit(view, &l.actual, int(lastReport))
+	if !isFailing {
+		return
 	}
-	if s.failing = cmp.Or(s.failing, fs.o.host.Now()); !fs.o.elapsed(view, s.failing, limit) {
+	s := &l.streak
+	s.failing = cmp.Or(s.failing, fs.o.host.Now())
+	if !fs.o.elapsed(view, s.failing, limit) {
 		return
 	}
 	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
@@ -111,7 +108,24 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	s.failing = fs.o.host.Now()
 	fs.o.wakeAt(view, s.failing.Add(limit))
 	fs.o.host.Log(controller.LevelWarning, view.key+" keeps failing on this cell: "+reason)
-	fs.o.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: last + 1})
+	fs.o.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: lastReport + 1})
+}
+
+// failureLimit returns how long an instance may go on failing in its present way before it is reported, and the reason
+// to report. reports is the number of earlier reports about its revision.
+func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (limit time.Duration, reason string, isFailing bool) {
+	// Moves slow down if they do not help: the limit doubles each time that there is one more report per replica.
+	doublings := min(reports/view.plan.Desired, failDoublingsMax)
+	switch {
+	case actual.State == reconcile.Backoff, actual.State == reconcile.Exited:
+		return failAfter << doublings, exitReason(actual), true
+	case actual.State == reconcile.Unready:
+		return unhealthyAfter << doublings, cmp.Or(actual.Reason, "the health check fails"), true
+	case actual.State == reconcile.Starting && actual.PID != 0:
+		timeToStart := rolloutDeadline(view.spec) + startPeriod(view.spec)
+		return timeToStart + failAfter<<doublings, cmp.Or(actual.Reason, "did not become ready"), true
+	}
+	return 0, "", false // it is stopping, or its process has not been launched yet
 }
 
 func startPeriod(spec *workload.Spec) time.Duration {
@@ -122,8 +136,8 @@ func startPeriod(spec *workload.Spec) time.Duration {
 type outage struct {
 	since    clock.Instant // start of the shortfall, or its last progress
 	healthy  clock.Instant // when the desired count was reached; 0 during a shortfall
-	fetching bool
-	starting bool
+	fetching bool          // a first attempt is fetching its image
+	starting bool          // a first attempt is starting
 	digest   uint64
 	peak     int // most instances ready at digest
 }
@@ -131,33 +145,63 @@ type outage struct {
 // observeOutage updates a workload's outage from its records. Progress restarts the time to the alarm: an image is
 // being fetched, or more instances of the desired revision are ready than ever before.
 func (fs *failures) observeOutage(view *workloadView) {
-	u, now := &view.outage, fs.o.host.Now()
-	serving, updated, progress := view.finished(), 0, u.fetching || u.since == 0
-	u.fetching, u.starting = false, false
+	outage, now := &view.outage, fs.o.host.Now()
+	seen := fs.survey(view)
+
+	isFirstVisit := outage.since == 0
+	progress := outage.fetching // the fetch has lasted until now, even if it is over
+	if outage.digest != view.digest {
+		outage.digest = view.digest
+		outage.peak = 0
+	}
+	if seen.updated > outage.peak {
+		outage.peak = seen.updated
+		progress = true
+	}
+	// After a lasting recovery, a shortfall is a new outage. After a brief one, the earlier outage goes on.
+	recovered := outage.healthyFor(now) >= recoveryAfter
+	if isFirstVisit || progress || recovered {
+		outage.since = now
+	}
+
+	outage.starting = seen.starting
+	outage.fetching = seen.fetching
+	if seen.serving+view.finished() < view.plan.Desired {
+		outage.healthy = 0
+	} else if outage.healthy == 0 {
+		outage.healthy = now
+	}
+}
+
+// availability sums up the instances of a workload.
+type availability struct {
+	serving int
+	updated int // serving at the desired revision
+	// These report whether an instance is on its first attempt to start, and whether such a one is fetching its image.
+	starting, fetching bool
+}
+
+// survey returns the availability of a workload on the cells whose records can be trusted.
+func (fs *failures) survey(view *workloadView) (seen availability) {
 	for cell, instance := range view.instances() {
 		if !fs.o.cell(cell).Trusted {
 			continue
 		}
 		// An instance that keeps failing does not count while it is briefly ready.
 		if instance.State == schema.EndpointReady && !fs.failedOn(view, cell, instance.Digest) {
-			if serving++; instance.Digest == view.digest {
-				updated++
+			seen.serving++
+			if instance.Digest == view.digest {
+				seen.updated++
 			}
 		}
 		// Only a first attempt is excused for fetching or starting, or a crash loop would never raise the alarm.
-		if instance.State == schema.EndpointStarting && instance.Restarts == 0 && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
-			u.starting, u.fetching = true, u.fetching || instance.Fetching
+		isFirstStart := instance.State == schema.EndpointStarting && instance.Restarts == 0
+		if isFirstStart && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
+			seen.starting = true
+			seen.fetching = seen.fetching || instance.Fetching
 		}
 	}
-	if u.digest != view.digest || updated > u.peak {
-		u.digest, u.peak, progress = view.digest, updated, progress || updated > 0
-	}
-	if progress || u.healthyFor(now) >= recoveryAfter {
-		u.since = now
-	}
-	if u.healthy = cmp.Or(u.healthy, now); serving < view.plan.Desired {
-		u.healthy = 0
-	}
+	return seen
 }
 
 func (u *outage) healthyFor(now clock.Instant) time.Duration { return now.Sub(cmp.Or(u.healthy, now)) }

@@ -65,7 +65,8 @@ func (j *jobs) updateConditions(view *workloadView) {
 		if !isRunning || !counts {
 			continue
 		}
-		if reached |= started; c.Trusted && instance.State == schema.EndpointReady {
+		reached |= started
+		if c.Trusted && instance.State == schema.EndpointReady {
 			reached |= healthy
 		}
 	}

@@ -99,34 +99,50 @@ func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
 	return instance.State != schema.EndpointDraining && instance.State != schema.EndpointStopping
 }
 
-// noteActual files a report from runnerd under its workload, which it returns.
+// noteActual files a report from runnerd under its workload, which it queues and returns. It returns nil if the report
+// names no workload.
 func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	if !schema.IsWorkload([]byte(actual.Key)) {
 		return nil
 	}
 	view := sv.o.view(actual.Key)
-	l := view.localOf(actual.ID.Slot, actual.ID.Digest)
-	if !l.reported { // the spec of an instance never changes
+	view.localOf(actual.ID.Slot, actual.ID.Digest).setReport(actual)
+
+	// The host counts an exited instance until its removal is complete, and a start may be waiting for that; see
+	// makeRoom.
+	_, hadExited := sv.o.runner.finished[actual.ID]
+	if actual.State == reconcile.Exited {
+		sv.o.runner.finished[actual.ID] = struct{}{}
+	} else if hadExited && actual.State != reconcile.Stopping {
+		delete(sv.o.runner.finished, actual.ID)
+		sv.o.queue.enqueueAll(sv.o.views.crowded)
+	}
+	sv.o.queue.enqueue(view)
+	return view
+}
+
+// setReport stores runnerd's latest report about the instance, and ends the command that it answers.
+func (l *localInstance) setReport(actual reconcile.Actual) {
+	if !l.reported { // the spec of an instance never changes, so it is decoded once
 		if spec, err := workload.Decode(actual.Spec); err == nil {
 			l.spec = spec
 		}
 	}
 	// Any report answers a start, but only Gone answers a stop.
 	if l.starting || actual.State == reconcile.Gone {
-		l.starting, l.raw, l.asked = false, nil, 0
+		l.starting = false
+		l.raw = nil
+		l.asked = 0
 	}
-	if l.actual, l.reported = actual, actual.State != reconcile.Gone; !l.exists() {
-		l.stopping, l.evicted, l.streak, l.attempt = false, false, streak{}, attempt{}
+	l.actual = actual
+	l.reported = actual.State != reconcile.Gone
+	if !l.exists() {
+		// A later instance with the same identity begins afresh.
+		l.stopping = false
+		l.evicted = false
+		l.streak = streak{}
+		l.attempt = attempt{}
 	}
-	// The host counts an exited instance until it is removed, and a start may be waiting for that; see makeRoom.
-	if _, was := sv.o.runner.finished[actual.ID]; actual.State == reconcile.Exited {
-		sv.o.runner.finished[actual.ID] = struct{}{}
-	} else if was && actual.State != reconcile.Stopping {
-		delete(sv.o.runner.finished, actual.ID)
-		sv.o.queue.enqueueAll(sv.o.views.crowded)
-	}
-	sv.o.queue.enqueue(view)
-	return view
 }
 
 // followHost makes the local records of a workload reflect what runnerd has reported.
@@ -196,8 +212,7 @@ var publishedStates = map[reconcile.State]schema.EndpointState{
 	reconcile.Exited: schema.EndpointExited,
 }
 
-// follow updates one record from runnerd's report, and runs its timers for min_ready (Warming) and for the deadline to
-// become ready (Overdue).
+// follow updates one record from runnerd's report and from its timers.
 func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
 	switch {
 	case l.exists():
@@ -210,24 +225,31 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 			record.Reason = ""
 		}
 	}
-	now := sv.o.host.Now()
 	if record.State != l.state {
-		// An instance that was found ready has no known age, and starts its min_ready again only if it was in it.
-		becameReady := l.state != 0 && l.state != schema.EndpointDraining
-		record.Warming = record.State == schema.EndpointReady && (record.Warming || becameReady)
+		// An instance that becomes ready begins its min_ready (Warming). One that meshd finds ready after its own
+		// restart, or that resumes from draining, has been ready before, and waits only if it was waiting then.
+		isFirstSight := l.state == 0
+		wasReadyBefore := isFirstSight || l.state == schema.EndpointDraining
+		record.Warming = record.State == schema.EndpointReady && (record.Warming || !wasReadyBefore)
 		l.state = record.State
-		l.since = now
+		l.since = sv.o.host.Now()
 	}
-	policy := cmp.Or(view.spec, l.spec)
+	sv.runTimers(view, record, l)
+}
+
+// runTimers clears a record's Warming once min_ready has passed, and sets Overdue if the instance is still reserved or
+// starting at its deadline.
+func (sv *supervisor) runTimers(view *workloadView, record *schema.EndpointInstance, l *localInstance) {
+	policy := cmp.Or(view.spec, l.spec) // a deleted or unreadable workload has no spec in effect
 	if record.Warming {
 		record.Warming = !sv.o.elapsed(view, l.since, time.Duration(policy.Update.MinReadySeconds)*time.Second)
 	}
 	hasStarted := record.Exists() && record.State != schema.EndpointStarting
 	if record.State == schema.EndpointStopped || hasStarted || l.awaitsData() {
-		l.unready = 0
+		l.unready = 0 // no deadline runs
 		return
 	}
-	l.unready = cmp.Or(l.unready, now)
+	l.unready = cmp.Or(l.unready, sv.o.host.Now())
 	record.Overdue = record.Overdue || sv.o.elapsed(view, l.unready, rolloutDeadline(policy)+startPeriod(policy))
 }
 
@@ -256,7 +278,9 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 		record.Reason = exitReason(actual)
 	case actual.State == reconcile.Exited:
 		record.Reason, record.ExitCode = actual.Reason, actual.ExitCode
+		// An instance that should always run has failed rather than finished, and keeps its resources.
 		record.Finished = l.spec.Restart != workload.RestartAlways
+		// A revision that has run to its end has taken over the replica, even if it was never ready.
 		record.Current = record.Current || record.Finished
 	case actual.State == reconcile.Starting || actual.State == reconcile.Unready:
 		record.Reason, record.Finished = actual.Reason, false
@@ -284,43 +308,55 @@ func graceOf(actual *reconcile.Actual) time.Duration {
 	return cmp.Or(actual.Grace, reconcile.GraceDefault)
 }
 
-// command sends runnerd the outstanding commands for a workload's instances.
+// command sends runnerd the outstanding commands for a workload's instances, and repeats those without an answer.
 func (sv *supervisor) command(view *workloadView) {
-	sv.o.views.crowded.set(view, false)
+	sv.o.views.crowded.set(view, false) // makeRoom sets it again if a start still has to wait
 	for _, l := range view.local {
-		action := reconcile.Action{ID: reconcile.InstanceID{KeyHash: view.hash, Slot: l.slot, Digest: l.digest}, Key: view.key}
-		if l.reported {
-			action.ID = l.actual.ID // the key hash differs if the instance is from before a join
-		}
-		// A denial that has been published needs no instance to remember it.
-		denied := l.reported && !l.exists()
-		dismiss := denied && sv.o.cells.mode.authoritative && !sv.o.cells.mode.booting
-		switch {
-		case l.reported && l.actual.State == reconcile.Stopping:
-			continue
-		case l.stopping || dismiss:
-			action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
-		case l.starting && (l.unrecorded || !sv.o.elapsed(view, l.notBefore, 0)):
-			// See writeAhead.
-			continue
-		case l.starting && sv.makeRoom(view, l):
-			action.Kind, action.Spec = reconcile.Start, l.raw
-		case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:
-			// runnerd keeps secrets only in memory, and needs them again before it can restart the instance.
-			action.Kind, action.Spec = reconcile.Start, l.actual.Spec
-		default:
+		action, isDue := sv.actionFor(view, l)
+		if !isDue {
 			continue
 		}
-		if l.asked != 0 && !sv.o.elapsed(view, l.asked, reconcile.RepeatInterval) {
+		sentRecently := l.asked != 0 && !sv.o.elapsed(view, l.asked, reconcile.RepeatInterval)
+		if sentRecently {
 			continue
 		}
 		if action.Kind == reconcile.Start && !sv.o.fillEnvironment(&action) {
-			sv.o.views.bodiless.set(view, true)
-		} else if sv.send(view, action) {
+			sv.o.views.bodiless.set(view, true) // it is queued again when secrets and files arrive
+			continue
+		}
+		if sv.send(view, action) {
 			l.asked = sv.o.host.Now()
 			sv.o.wakeAt(view, l.asked.Add(reconcile.RepeatInterval))
 		}
 	}
+}
+
+// actionFor returns the command that runnerd should get for an instance now, if there is one.
+func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action reconcile.Action, isDue bool) {
+	action = reconcile.Action{ID: reconcile.InstanceID{KeyHash: view.hash, Slot: l.slot, Digest: l.digest}, Key: view.key}
+	if l.reported {
+		action.ID = l.actual.ID // the key hash differs if the instance is from before a join
+	}
+	// runnerd lists a denied instance until a stop dismisses it. That is safe once the cell can publish the denial.
+	denied := l.reported && l.actual.State == reconcile.Denied
+	dismiss := denied && sv.o.cells.mode.authoritative && !sv.o.cells.mode.booting
+	switch {
+	case l.reported && l.actual.State == reconcile.Stopping:
+		return action, false // runnerd is stopping it already
+	case l.stopping || dismiss:
+		action.Kind, action.Grace = reconcile.Stop, graceOf(&l.actual)
+	case l.starting && (l.unrecorded || !sv.o.elapsed(view, l.notBefore, 0)):
+		return action, false // the disk and the peers must learn of its revision first; see writeAhead
+	case l.starting && sv.makeRoom(view, l):
+		action.Kind, action.Spec = reconcile.Start, l.raw
+	case l.exists() && l.actual.NeedsEnvironment && view.spec != nil:
+		// runnerd keeps secrets only in memory, and needs them again before it can restart the instance. It does not
+		// get those of a deleted or unreadable workload.
+		action.Kind, action.Spec = reconcile.Start, l.actual.Spec
+	default:
+		return action, false
+	}
+	return action, true
 }
 
 // send hands an action to runnerd. If runnerd cannot take it, the workload is tried again soon.
@@ -344,25 +380,28 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 		return true // nothing can be in the way, or the start has been sent before
 	}
 	self, needs := sv.o.cell(sv.o.self), &sv.o.ownInstance(view, starting.slot, starting.digest).Holds
-	total, free := self.Ledger.Amount, true
+	total := self.Ledger.Amount // includes the reservation of the starting instance
+	free := true
 	// Finished instances are kept for their logs as long as they fit beside the new one. The others are evicted.
 	for _, id := range slices.SortedFunc(maps.Keys(sv.o.runner.finished), reconcile.InstanceID.Compare) {
 		other := sv.o.view(sv.o.runner.actual[id].Key)
 		l := other.localOf(id.Slot, id.Digest)
-		holds := schema.ResourcesOf(l.spec).On(self.Flags)
-		with := total.Plus(placement.AmountOf(&holds))
-		clashes := slices.ContainsFunc(holds.Ports, func(port uint32) bool { return slices.Contains(needs.Ports, port) })
 		if l.spec.Restart == workload.RestartAlways {
 			continue // has not finished, so the ledger has it
 		}
+		holds := schema.ResourcesOf(l.spec).On(self.Flags)
+		with := total.Plus(placement.AmountOf(&holds))
+		clashes := slices.ContainsFunc(holds.Ports, func(port uint32) bool { return slices.Contains(needs.Ports, port) })
 		if !clashes && with.Exceeds(&self.Capacity, needs) == placement.Nothing {
 			total = with
 			continue
 		}
-		if free = false; !l.evicted {
+		free = false
+		if !l.evicted {
 			l.evicted = true
 			sv.o.queue.enqueue(other)
-			sv.o.wakeAt(view, sv.o.host.Now().Add(batchDelay)) // other may be view itself
+			// If other is view itself, it leaves the queue when this decision ends, and needs a timer instead.
+			sv.o.wakeAt(view, sv.o.host.Now().Add(batchDelay))
 		}
 	}
 	if !free {

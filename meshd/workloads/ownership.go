@@ -90,7 +90,8 @@ func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellI
 
 // owner implements decide.Workload.Owner.
 func (p *ownership) owner(view *workloadView, slot uint16) (owner wire.CellID, leased bool) {
-	if owner, leased = p.managed(view, slot); leased {
+	owner, leased = p.managed(view, slot)
+	if leased {
 		return owner, true
 	}
 	owner = p.dataCell(view, slot)
@@ -101,9 +102,10 @@ func (p *ownership) owner(view *workloadView, slot uint16) (owner wire.CellID, l
 	return owner, false
 }
 
-// claim records this cell as the owner once an instance may have written data. Data that was abandoned on this cell
-// is claimed only if again is set.
-func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since uint64, again bool) {
+// claim records this cell as the owner of a replica's volumes once an instance may have written to them. since is the
+// time at which the instance was reserved: of concurrent claims, the oldest wins. Data that was abandoned on this cell
+// is claimed only if reclaim is set.
+func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since uint64, reclaim bool) {
 	if !view.hasVolumes() && !view.frozen { // in a conflict, the instance may be the only revision with volumes
 		return
 	}
@@ -113,16 +115,18 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since ui
 		return
 	}
 	record := p.record(view, slot)
-	staysAbandoned := record.From == o.self && !again
+	hasOwner := record.To != 0
+	abandonedHere := record.From == o.self
+	staysAbandoned := abandonedHere && !reclaim
 	notLaunched := actual.State == reconcile.Starting && actual.PID == 0
-	if record.To != 0 || staysAbandoned || notLaunched {
+	if hasOwner || staysAbandoned || notLaunched {
 		return
 	}
 	if spec, err := workload.Decode(actual.Spec); err != nil || !spec.Stateful || len(spec.Volumes) == 0 {
-		return
+		return // the instance's own revision has no volumes
 	}
 	// The data here is no longer abandoned. A copy on another cell stays on record, for otherCopy.
-	if record.From == o.self {
+	if abandonedHere {
 		record.From = 0
 	}
 	record.Slot, record.To, record.Since = slot, o.self, since
@@ -144,7 +148,8 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 			if _, managed := p.managed(view, slot); managed || slot >= view.spec.Replicas || p.record(view, slot).To != cell {
 				continue
 			}
-			if list = append(list, fmt.Sprintf("%s/%d", key, slot)); abandon {
+			list = append(list, fmt.Sprintf("%s/%d", key, slot))
+			if abandon {
 				record := schema.Assignment{Slot: slot, From: cell, Since: math.MaxUint64} // loses to any concurrent claim
 				p.o.host.Publish(ownerKey(schema.WorkloadName(key), slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
 			}

@@ -28,6 +28,8 @@ const (
 	prepareBackoffMax = 30 * time.Minute
 	// lostFailures is the failure count assigned when a prefetched image is removed. It yields the maximum backoff.
 	lostFailures = 8
+	// interruptionsMax is the number of consecutive unanswered requests at which a prefetch begins to back off.
+	interruptionsMax = 2
 	// prepareAgain is how often a failover candidate repeats its prefetch, in case the image was evicted.
 	prepareAgain = 6 * time.Hour
 	// prepareTimeout is how long to wait for a result before treating the request as failed.
@@ -219,25 +221,42 @@ func backoff(failures int) time.Duration {
 	return min(prepareBackoff<<min(failures-1, 16), prepareBackoffMax)
 }
 
-// invalidatePrefetches forgets all results after a hello from runnerd, whose policy may have changed. anew marks a new
-// connection. A request that is interrupted twice in a row backs off, since it may be crashing runnerd.
-func (ps *prefetches) invalidatePrefetches(anew bool) {
+// invalidatePrefetches forgets all results after a hello from runnerd, whose policy may have changed.
+func (ps *prefetches) invalidatePrefetches(isNewConnection bool) {
 	for _, view := range ps.o.views.all {
 		for _, p := range view.prefetches {
-			if anew && p.asked == 0 {
-				p.interrupted = 0
-			} else if anew {
-				p.interrupted++
-				p.again = ps.o.host.Now().Add(backoff(max(1, p.interrupted-1)))
+			if isNewConnection {
+				p.noteReconnect(ps.o.host.Now())
 			}
-			if p.interrupted < 2 {
-				p.again = 0
+			if p.interrupted < interruptionsMax {
+				p.again = 0 // it may be retried at once
 			}
 			ps.endRequest(p)
-			p.done, p.failures, p.failure, p.failing, p.tried = 0, 0, "", 0, p.tried && !anew
+			p.done = 0
+			p.clearFailure()
 			ps.o.queue.enqueue(view)
 		}
 	}
+}
+
+// noteReconnect counts a request that the previous connection to runnerd has left unanswered. One that is interrupted
+// again and again backs off, since it may be crashing runnerd.
+func (p *prefetch) noteReconnect(now clock.Instant) {
+	p.tried = false
+	if p.asked == 0 {
+		p.interrupted = 0
+		return
+	}
+	p.interrupted++
+	if p.interrupted >= interruptionsMax {
+		p.again = now.Add(backoff(p.interrupted - interruptionsMax + 1))
+	}
+}
+
+func (p *prefetch) clearFailure() {
+	p.failure = ""
+	p.failing = 0
+	p.failures = 0
 }
 
 // retryFailed ends the backoff of the prefetches that updates wait for. It is called when a cell has come back, which
@@ -276,17 +295,23 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 	if p == nil {
 		return
 	}
-	imageRemoved := p.done != 0 && failure != ""
-	if p.asked == 0 && !imageRemoved {
-		return
-	}
-	if p.asked == 0 && !p.forUpdate { // removed deliberately, so do not refetch at once
-		p.failures = lostFailures
+	if p.asked == 0 { // no request is outstanding
+		imageRemoved := p.done != 0 && failure != ""
+		if !imageRemoved {
+			return
+		}
+		// The removal was deliberate, so a failover candidate waits for the longest backoff before it fetches again.
+		if !p.forUpdate {
+			p.failures = lostFailures
+		}
 	}
 	o.prefetches.endRequest(p)
 	o.queue.enqueue(view)
-	if p.interrupted = 0; failure == "" {
-		p.done, p.failure, p.failing, p.failures, p.again = o.host.Now(), "", 0, 0, 0
+	p.interrupted = 0
+	if failure == "" {
+		p.done = o.host.Now()
+		p.again = 0
+		p.clearFailure()
 		return
 	}
 	p.fail(o.host.Now(), string(schema.Printable(failure, prepareFailureMax)))

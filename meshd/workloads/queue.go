@@ -37,6 +37,8 @@ type place struct {
 	round    uint64
 }
 
+func (v *workloadView) isQueued() bool { return v.place.index != 0 }
+
 type changedHeap []*workloadView
 
 func (h changedHeap) Len() int { return len(h) }
@@ -106,7 +108,7 @@ func (q *queue) enqueue(view *workloadView) {
 // enqueueAt is like enqueue with a given priority. It never lowers that of a workload that is queued already.
 func (q *queue) enqueueAt(view *workloadView, priority int) {
 	switch {
-	case view.place.index == 0:
+	case !view.isQueued():
 		view.place = place{priority: priority, round: q.round}
 		heap.Push(&q.changed, view)
 	case view.place.priority < priority:
@@ -178,7 +180,8 @@ func (q *queue) work() {
 		}
 	}
 	// Leftover work continues with the next tick. A changed ledger needs one more round, for refreshCells to see it.
-	if q.due = clock.Never; len(q.changed) > 0 {
+	q.due = clock.Never
+	if len(q.changed) > 0 {
 		q.due = q.o.host.Now()
 	} else if q.o.cells.freed || q.o.cells.filled {
 		q.wakeSoon()
@@ -187,22 +190,24 @@ func (q *queue) work() {
 
 // refresh brings the plan of one workload up to date, for a query.
 func (q *queue) refresh(view *workloadView) {
-	if q.o.cells.refreshCells(); view.place.index != 0 {
+	q.o.cells.refreshCells()
+	if view.isQueued() {
 		q.process(view)
 	}
 }
 
 // process decides about a workload, acts, and sets its timer. It returns the work done.
 func (q *queue) process(view *workloadView) (work int) {
-	view.due = clock.Never
+	view.due = clock.Never // wakeAt lowers it to the time at which the decision wants to be repeated
 	work, stable := q.o.reconciler.reconcile(view)
-	if view.place.index != 0 { // its own steps may have queued it again
+	// The workload leaves the queue only now, because its own steps may have queued it again.
+	if view.isQueued() {
 		heap.Remove(&q.changed, view.place.index-1)
 	}
 	if !stable {
 		q.o.wakeAt(view, q.o.host.Now().Add(batchDelay))
 	}
-	// A timer that fires early does no harm, so only an earlier one is added.
+	// A timer that fires early does no harm, so the one that is armed is replaced only by an earlier one.
 	if view.due < view.armed {
 		view.armed = view.due
 		heap.Push(&q.timers, timer{view.due, view})

@@ -55,7 +55,8 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 	return false
 }
 
-// rebalanceCommand moves replicas to the cells that would get them if they were started now.
+// rebalanceCommand moves replicas to the cells that would get them if they were started now. The payload is one
+// byte: 1 for a dry run, which only lists the moves, and otherwise 0.
 func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Response)) {
 	switch self := rb.o.host.Self(); {
 	case len(payload) != 1 || payload[0] > 1:

@@ -239,10 +239,14 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	if spec := cmp.Or(rc.o.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
 		_, x.Fenced, _ = rc.o.ownership.gate(view, record.Slot)
 	}
-	// Key hashes differ between clusters, so an instance from before a join is restarted under its new identity.
-	x.Protected = l.exists() && l.actual.ID.KeyHash != view.hash
+	// Key hashes differ between clusters. An instance from before a join has data of its own, so it must not be stopped
+	// as the duplicate of another cell's instance.
+	fromBeforeJoin := l.exists() && l.actual.ID.KeyHash != view.hash
+	x.Protected = fromBeforeJoin
+	// Once the desired state is known, such an instance is stopped so that it can restart under its new identity. An
+	// evicted one has finished, and is in the way of a start; see makeRoom.
 	removable := mode.authoritative && !mode.booting && !rc.o.isFrozen(view.key)
-	mustGo := removable && (x.Protected || l.evicted)
+	mustGo := removable && (fromBeforeJoin || l.evicted)
 	x.Fenced = x.Fenced || mode.stopsAll || mustGo
 }
 

@@ -28,7 +28,8 @@ type rolloutView struct {
 func siblingsOf(r crdt.Register, found bool) (values [][]byte) {
 	for raw := entriesOf(r, found); len(raw) > 0; {
 		var value []byte
-		if _, value, raw, _ = wire.NextEntry(raw); len(value) > 0 {
+		_, value, raw, _ = wire.NextEntry(raw)
+		if len(value) > 0 {
 			values = append(values, value)
 		}
 	}
@@ -53,7 +54,8 @@ func (o *Orchestrator) viewRollout(key string) {
 	newest, _ := o.host.Value(key)
 	values := siblingsOf(o.host.Store().Get([]byte(key)))
 	view.set(field, newest, values)
-	if view.fields[field] = struct{}{}; len(values) == 0 {
+	view.fields[field] = struct{}{}
+	if len(values) == 0 {
 		delete(view.fields, field)
 	}
 	if len(view.fields) == 0 {
@@ -108,7 +110,8 @@ func (v *rolloutView) set(field string, newest []byte, values [][]byte) {
 	default:
 		// All other fields hold a spec: the last good one, a previous one, or one that still runs.
 		r, ok := decodeRevision(newest)
-		if v.revisions[field] = r; !ok {
+		v.revisions[field] = r
+		if !ok {
 			delete(v.revisions, field)
 		}
 		if field == schema.RolloutGood {

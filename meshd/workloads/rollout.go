@@ -120,6 +120,7 @@ func (rs *rollouts) onTrial(view *workloadView) bool {
 
 // watchRollout publishes the failure or success of a workload's rollout.
 func (rs *rollouts) watchRollout(view *workloadView) {
+	// The dots identify the operator's write. Each write starts a new trial, even if it repeats a spec.
 	if view.trial.dots != view.dots {
 		view.trial = trial{dots: view.dots}
 	}
@@ -131,11 +132,7 @@ func (rs *rollouts) watchRollout(view *workloadView) {
 	if !hasRollout || view.frozen || view.held {
 		return
 	}
-	// missesDeadline sets checked again if a deadline is still running.
-	if t, now := &view.trial, rs.o.host.Now(); t.checked != 0 && now.Sub(t.checked) > suspendedAfter {
-		t.resumed = now
-	}
-	view.trial.checked = 0
+	view.trial.detectSuspension(rs.o.host.Now())
 	// A first revision is exempt, because there is nothing to roll back to.
 	if rs.onTrial(view) {
 		for _, l := range view.local {
@@ -147,6 +144,14 @@ func (rs *rollouts) watchRollout(view *workloadView) {
 	}
 	rs.judgePlacement(view)
 	rs.prove(view)
+}
+
+// detectSuspension notes that the cell was suspended if the periodic check of a running deadline is long overdue.
+func (t *trial) detectSuspension(now clock.Instant) {
+	if t.checked != 0 && now.Sub(t.checked) > suspendedAfter {
+		t.resumed = now
+	}
+	t.checked = 0 // missesDeadline sets it again if a deadline is still running
 }
 
 // missesDeadline reports whether limit has passed since start. The deadline starts again after the cell was suspended:
@@ -213,21 +218,32 @@ func (rs *rollouts) judgePreparation(view *workloadView) {
 	}
 }
 
-// judgePlacement fails a rollout while a replica's successor fits nowhere. That replica's cell is the judge. Once the
-// revision runs and nothing is left waiting, it ends this failure and that of a prefetch.
+// judgePlacement fails a rollout if a replica's successor has fitted nowhere for too long, and clears the failure once
+// that is over.
 func (rs *rollouts) judgePlacement(view *workloadView) {
-	plan := &view.plan
-	first := slices.IndexFunc(plan.Replicas, func(r decide.Replica) bool { return r.Blocked })
-	if first >= 0 && plan.Replicas[first].Cell == rs.o.self && !rs.o.host.Self().Isolated {
-		view.trial.blocked = cmp.Or(view.trial.blocked, rs.o.host.Now())
-		if rs.missesDeadline(view, view.trial.blocked, min(outageAfter, rolloutDeadline(view.spec))) {
-			rs.publishFailure(view, schema.FailedToPlace, "could not be placed: "+rs.o.shortfall(view))
+	replicas := view.plan.Replicas
+	// Only the cell of the first blocked replica judges. While it is isolated, the partition may be the cause.
+	first := slices.IndexFunc(replicas, func(r decide.Replica) bool { return r.Blocked })
+	isJudge := first >= 0 && replicas[first].Cell == rs.o.self && !rs.o.host.Self().Isolated
+	if !isJudge {
+		view.trial.blocked = 0
+		if rs.hasOvercomeFailure(view) {
+			rs.clearFailure(view)
 		}
 		return
 	}
-	view.trial.blocked = 0
-	if f := view.rolloutFailure; f == nil || f.Kind == schema.FailedToRun || plan.Blocked > 0 {
-		return
+	view.trial.blocked = cmp.Or(view.trial.blocked, rs.o.host.Now())
+	// The wait is as long as that for the alarm about any other shortfall, unless the spec has a shorter deadline.
+	if rs.missesDeadline(view, view.trial.blocked, min(outageAfter, rolloutDeadline(view.spec))) {
+		rs.publishFailure(view, schema.FailedToPlace, "could not be placed: "+rs.o.shortfall(view))
+	}
+}
+
+// hasOvercomeFailure reports whether a rollout that could not be placed or prepared has gone on after all: the revision
+// runs on this cell, and no successor waits for a cell or a prefetch. A failure to run is left to judgeInstance.
+func (rs *rollouts) hasOvercomeFailure(view *workloadView) bool {
+	if f := view.rolloutFailure; f == nil || f.Kind == schema.FailedToRun || view.plan.Blocked > 0 {
+		return false
 	}
 	runsHere := false
 	for cell, instance := range view.instances() {
@@ -235,15 +251,13 @@ func (rs *rollouts) judgePlacement(view *workloadView) {
 			continue
 		}
 		if instance.State == schema.EndpointReserved && !instance.Prepared {
-			return // a successor is still waiting for its prefetch
+			return false
 		}
 		if cell == rs.o.self && instance.Exists() {
 			runsHere = true
 		}
 	}
-	if runsHere {
-		rs.clearFailure(view)
-	}
+	return runsHere
 }
 
 // publishFailure publishes the failure of a rollout, unless one is known already. Only a failure to run

@@ -145,7 +145,8 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image, status.Project = view.spec.Image, view.spec.Project
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
-		if status.Replicas = view.plan.Desired; view.frozen {
+		status.Replicas = view.plan.Desired
+		if view.frozen {
 			status.Replicas = int(view.spec.Replicas)
 		}
 		status.Notes = workloadNotes(view.spec)
@@ -459,7 +460,9 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 	}
 	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
-		if info.State, info.ExitCode = stateEnded, &code; code != 0 {
+		info.ExitCode = &code
+		info.State = stateEnded
+		if code != 0 {
 			info.State = stateFailed
 		}
 	}
@@ -538,7 +541,8 @@ func (r *reporter) explainReply(key string) controller.Response {
 	// The ranking has only live cells. Those that are down follow it, unless they have left for good.
 	for m := range r.o.host.Members() {
 		id := m.ID
-		if m.State != 0 && !m.InService && m.State != schema.Gone {
+		hasStatus := m.State != 0 // the record of a new member may not have arrived yet
+		if hasStatus && !m.InService && m.State != schema.Gone {
 			reason := "not eligible: " + m.State.String()
 			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: reason})
 		}

@@ -11,6 +11,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/workload"
@@ -125,51 +126,67 @@ func (o *Orchestrator) view(key string) *workloadView {
 	return view
 }
 
-// viewWorkload decodes a spec. A conflicting or unusable spec freezes the workload.
+// viewWorkload updates the view of a workload after its key has changed, and selects the spec in effect.
 func (o *Orchestrator) viewWorkload(key string) {
 	register, found := o.host.Store().Get([]byte(key))
 	exists := found && !register.Absent()
 	if !exists && o.views.all[key] == nil {
 		return
 	}
-	view, existed := o.view(key), o.views.workloads[key] != nil
-	dots := uint64(0)
+	view := o.view(key)
+	existed := o.views.workloads[key] != nil
+	dots := uint64(0) // identifies the operator's write
 	if exists {
 		dots = register.DotDigest()
 	}
-	// A new stateful workload settles too, because the record of its volume's owner may arrive just after it.
-	if dots != view.dots && (existed || strings.HasPrefix(key, schema.PrefixStateful)) {
+	// An edit is left to settle before it takes effect, so that a concurrent one can surface first. A new workload waits
+	// only if it is stateful, because the record of its volume's owner may arrive just after it.
+	mustSettle := existed || strings.HasPrefix(key, schema.PrefixStateful)
+	if dots != view.dots && mustSettle {
 		view.edited(o.host.Now())
 	}
 	if exists != existed {
-		o.views.keys = nil
+		o.views.keys = nil // workloadKeys rebuilds the list
 	}
-	view.dots, view.siblings, view.nextRun = dots, nil, 0
-	view.frozen, view.invalid = false, ""
-	view.wanted, view.wantedRaw, view.wantedDigest = nil, nil, 0
-	defer o.rollouts.applyRollout(view)
-	if !exists {
+	view.dots = dots
+	view.forgetWanted()
+	if exists {
+		o.views.workloads[key] = view
+		view.decodeWanted(register)
+	} else {
 		delete(o.views.workloads, key)
-		return
 	}
-	o.views.workloads[key] = view
+	o.rollouts.applyRollout(view)
+}
+
+// forgetWanted clears everything that was derived from the operator's previous write.
+func (v *workloadView) forgetWanted() {
+	v.wanted, v.wantedRaw, v.wantedDigest = nil, nil, 0
+	v.frozen, v.invalid = false, ""
+	v.siblings = nil
+	v.nextRun = 0
+}
+
+// decodeWanted decodes the spec that the operator applied. A conflicting or unusable spec freezes the workload.
+func (v *workloadView) decodeWanted(register crdt.Register) {
 	value, single := register.Live()
-	if view.frozen = !single; view.frozen {
+	if !single {
+		v.frozen = true
 		_, value, _ = register.Latest() // stands in until resolveConflict has chosen
 		for _, sibling := range siblingsOf(register, true) {
 			if r, ok := decodeRevision(sibling); ok {
-				view.siblings = append(view.siblings, r)
+				v.siblings = append(v.siblings, r)
 			}
 		}
 	}
 	spec, err := workload.Decode(value)
 	if err == nil {
-		err = workload.CheckKey(key, spec)
+		err = workload.CheckKey(v.key, spec)
 	}
 	if err == nil {
-		view.wanted, view.wantedRaw, view.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
+		v.wanted, v.wantedRaw, v.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
 	} else if single { // a conflict is reported as such, even if its latest spec is unusable
-		view.frozen, view.invalid = true, err.Error()
+		v.frozen, v.invalid = true, err.Error()
 	}
 }
 
@@ -218,7 +235,8 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 		if o.views.referrers[name] == nil {
 			o.views.referrers[name] = viewSet{}
 		}
-		if o.views.referrers[name].set(view, present); len(o.views.referrers[name]) == 0 {
+		o.views.referrers[name].set(view, present)
+		if len(o.views.referrers[name]) == 0 {
 			delete(o.views.referrers, name)
 		}
 	}
@@ -228,11 +246,13 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 	o.generation++
 	group := view.spec.GroupName(view.key)
 	members := slices.DeleteFunc(o.views.groups[group], func(other *workloadView) bool { return other == view })
-	if view.group = ""; present {
+	view.group = ""
+	if present {
 		view.group, members = group, append(members, view)
 		slices.SortFunc(members, compareKeys)
 	}
-	if o.views.groups[group] = members; len(members) == 0 {
+	o.views.groups[group] = members
+	if len(members) == 0 {
 		delete(o.views.groups, group)
 	}
 }

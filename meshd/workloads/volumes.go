@@ -57,12 +57,8 @@ func (o *Orchestrator) Workloads() iter.Seq2[string, *workload.Spec] {
 // demandStep is the number of replicas by which the count that the volume controller sees grows.
 const demandStep = 32
 
-// volumeDemand returns the spec for Workloads. The pointer stays the same while the content does.
-func (v *workloadView) volumeDemand() *workload.Spec {
-	recorded := 0
-	if len(v.records) > 0 {
-		recorded = int(v.records[len(v.records)-1].slot) + 1
-	}
+// replicasNeedingVolumes returns the number of replicas for which the volume controller should provide volumes.
+func (v *workloadView) replicasNeedingVolumes() int {
 	replicas := int(v.spec.Replicas)
 	switch {
 	case v.frozen:
@@ -70,7 +66,19 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 	case v.spec.Schedule != "":
 		replicas = 0 // no run is due
 	}
-	replicas = min(replicas, (recorded/demandStep+1)*demandStep)
+	// The count stops at the next multiple of demandStep above the replicas that have records, so that the cost follows
+	// the placed replicas rather than the desired count.
+	recorded := 0
+	if len(v.records) > 0 {
+		recorded = int(v.records[len(v.records)-1].slot) + 1
+	}
+	return min(replicas, (recorded/demandStep+1)*demandStep)
+}
+
+// volumeDemand returns the spec that the volume controller sees: the one in effect, or a copy with the number of
+// replicas and the kind of volume corrected. The pointer stays the same while the content does.
+func (v *workloadView) volumeDemand() *workload.Spec {
+	replicas := v.replicasNeedingVolumes()
 	// A rollback changes the revision, but the data stays in the kind of volume that the operator's spec names.
 	applied := v.spec
 	if v.held && len(v.wanted.Volumes) > 0 {
@@ -118,7 +126,8 @@ type tenant struct {
 // tenancy works out which cells can host the workloads that share a replica's volumes.
 type tenancy struct{ o *Orchestrator }
 
-// tenants lists the members of a group that have a replica in a slot, with their desired or their current revisions.
+// tenants lists the members of a group that have a replica in a slot. Each has its desired revision if desired is set.
+// Otherwise it has the latest revision with volumes that has taken over the replica, if there is one.
 func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list []tenant) {
 	for _, member := range ty.o.views.groups[view.group] {
 		if slot >= member.volumeDemand().Replicas {
@@ -150,27 +159,30 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 		}
 		// The ledger includes whatever the tenant holds here already, and a new instance would take its place.
 		var held placement.Footprint
-		running, displaced := false, ty.o.views.hasRival(t.view, c.ID, nil)
+		var resident *schema.EndpointInstance // the tenant's last record here, or nil
+		running := false
 		for cell, instance := range t.view.instancesOf(slot) {
 			if cell == c.ID && instance.State != schema.EndpointStopped {
 				held.Add(instance)
 				if instance.Digest == t.digest && instance.Exists() {
 					running = true
 				}
-				displaced = ty.o.views.hasRival(t.view, c.ID, instance)
+				resident = instance
 			}
 		}
-		if displaced {
+		// Any rival keeps a newcomer out, but only an older one displaces a resident.
+		if ty.o.views.hasRival(t.view, c.ID, resident) {
 			return false
 		}
 		if running {
-			continue
+			continue // the host has admitted it, and it has its resources
 		}
 		total = total.Minus(held.Amount()).Plus(placement.AmountOf(&t.needs))
 		portTaken := slices.ContainsFunc(t.needs.On(c.Flags).Ports, func(port uint32) bool {
 			return c.Ledger.PortHolders(port) > 0 && !held.HasPort(port)
 		})
-		if portTaken || total.Exceeds(&c.Capacity, &t.needs) != placement.Nothing || ty.o.denials.hasRefused(t.view, c.ID, t.digest) {
+		lacksRoom := total.Exceeds(&c.Capacity, &t.needs) != placement.Nothing
+		if portTaken || lacksRoom || ty.o.denials.hasRefused(t.view, c.ID, t.digest) {
 			return false
 		}
 	}

@@ -42,8 +42,9 @@ func (s *spread) on(cell wire.CellID) *load {
 	return l
 }
 
-// begin counts the replicas that have been ready. The others are counted in the order of their numbers, so that cells
-// agree on the layout of a new workload whichever of its records they have seen so far.
+// begin notes which replicas occupy each cell, and counts those that have been ready towards their cell and zone. The
+// others are counted only as place reaches them, in the order of their numbers, so that cells agree on the layout of a
+// new workload whichever of its records they have seen so far.
 func (s *spread) begin(p *pass) {
 	s.cells = make(map[wire.CellID]*load, len(p.replicas))
 	s.zones = make(map[string]int)
@@ -76,7 +77,8 @@ func (s *spread) count(r *replica, cell *placement.Cell) {
 		s.on(r.counted.ID).replicas--
 		s.zones[r.counted.Zone]--
 	}
-	if r.counted = cell; cell != nil {
+	r.counted = cell
+	if cell != nil {
 		s.on(cell.ID).replicas++
 		s.zones[cell.Zone]++
 	}
@@ -184,7 +186,7 @@ func (p *pass) chooseOwn(r *replica, revision *Revision) *choice {
 }
 
 // chooseAny returns the live cell with the lowest cost that can take the instance, or the cell that a rebalance has
-// requested. If there is none, it records the shortfall.
+// requested. Only cells with a penalty below limit qualify, so mustLeave admits all. If there is none, it returns nil.
 func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *choice) {
 	if slices.Contains(p.exhausted, revision) {
 		return nil // an earlier replica of this pass has found no cell
@@ -198,7 +200,7 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	// The replica must not count against its own cell and zone.
 	counted := r.counted
 	p.spread.count(r, nil)
-	var tally placement.Tally
+	var tally placement.Tally // is used only if no cell is chosen, and then has the blocker of every cell that qualifies
 	var best cost
 	for _, c := range p.Live {
 		k := p.costOf(r, revision, c)
@@ -216,21 +218,26 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	}
 	p.spread.count(r, counted)
 	p.plan.Work += len(p.Live)
-	if chosen != nil {
-		return chosen
+	if chosen == nil {
+		p.noteFailedSearch(revision, existing, limit, &tally)
 	}
-	// The search would fail for later replicas too, unless this one only wanted a better cell (a lower limit). With
-	// oversubscription, the cell that a replica is leaving could still take another.
-	fitsNowhere := limit == mustLeave && !revision.Spec.Oversubscribe
+	return chosen
+}
+
+// noteFailedSearch keeps later replicas from repeating a search that has found no cell, and explains the shortfall in
+// the plan. existing is the instance that was to move, or nil if the replica has none of the revision.
+func (p *pass) noteFailedSearch(revision *Revision, existing *member, limit int, tally *placement.Tally) {
+	triedAllCells := limit == mustLeave // otherwise the instance may stay, and only wanted a better cell
+	// With oversubscription, the cell that a replica is leaving could still take another.
+	fitsNowhere := triedAllCells && !revision.Spec.Oversubscribe
 	if existing == nil || fitsNowhere {
 		p.exhausted = append(p.exhausted, revision)
 	}
 	// The plan explains the first shortfall, but prefers that of a missing instance of the desired revision.
 	lacksDesired := existing == nil && revision == p.Desired
-	if limit == mustLeave && (p.plan.Shortfall == "" || lacksDesired) {
+	if triedAllCells && (p.plan.Shortfall == "" || lacksDesired) {
 		p.plan.Shortfall = tally.String()
 	}
-	return nil
 }
 
 // try returns the choice of a cell for a new instance, or what stands against it.
@@ -238,18 +245,18 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 	if b := p.admits(r, revision, c); b != placement.Nothing {
 		return nil, b
 	}
-	records := 0
+	otherRevisions := 0 // records of the replica on this cell
 	for _, x := range r.records {
 		if x.Cell != c.ID || x.Archived {
 			continue
 		}
 		if x.Digest != revision.Digest {
-			records++
+			otherRevisions++
 		} else if x.State != schema.EndpointStopped {
 			return nil, placement.HasReplica // the host cannot tell two such instances apart
 		}
 	}
-	if records >= schema.EndpointInstancesMax {
+	if otherRevisions >= schema.EndpointInstancesMax {
 		return nil, placement.HasReplica // the replica's key on this cell can hold no more
 	}
 	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
@@ -271,12 +278,13 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 	return &choice{cell: c, revision: revision, replaces: replaces, replica: r, adds: adds}, placement.Nothing
 }
 
-// admits checks everything about a cell except its room.
+// admits checks everything about a cell except its room, and returns the blocker for a new instance, or Nothing.
 func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placement.Blocker {
 	if b := placement.Refusal(c, revision.Spec); b != placement.Nothing {
 		return b
 	}
 	pinned := p.pin(r, revision) == c.ID
+	pinnedByVolumes := pinned && !p.Policy.EveryCell
 	resident := r.has(func(x *member) bool { return x.Cell == c.ID })
 	// A closed cell still takes a new instance of a replica that it already has.
 	closedToReplica := c.Closed && !resident
@@ -289,17 +297,20 @@ func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placeme
 		return placement.Unsupervised
 	case slices.Contains(revision.Denied, c.ID):
 		return placement.Denied
-	case p.Rivals[c.ID] && (!pinned || p.Policy.EveryCell):
-		// For a replica that is pinned by its volumes, rivals are checked when the owner is chosen.
+	case p.Rivals[c.ID] && !pinnedByVolumes: // with volumes, rivals are checked when their owner is chosen
 		return placement.HasRival
 	case pinned || revision.Spec.Oversubscribe:
 		return placement.Nothing
 	}
-	if l := p.spread.cells[c.ID]; l != nil {
-		// Of several replicas on a cell, the lowest may stay.
-		if slices.ContainsFunc(l.holders, func(other *replica) bool { return other != r && (!resident || other.id < r.id) }) {
-			return placement.HasReplica
+	// Any other replica keeps a newcomer off the cell. Of several that are there already, the lowest may stay.
+	excludes := func(other *replica) bool {
+		if resident {
+			return other.id < r.id
 		}
+		return other != r
+	}
+	if l := p.spread.cells[c.ID]; l != nil && slices.ContainsFunc(l.holders, excludes) {
+		return placement.HasReplica
 	}
 	return placement.Nothing
 }
@@ -329,7 +340,7 @@ func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPl
 	}
 	after.Reserve(needs, inPlace)
 	adds := after.Amount().Minus(before.Amount())
-	if p.without == ruleResources {
+	if p.disabledByTest(ruleResources) {
 		return adds, placement.Nothing
 	}
 	total := c.Ledger.Plus(adds)

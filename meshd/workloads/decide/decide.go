@@ -45,6 +45,8 @@ const (
 	ruleAnnounce
 )
 
+func (c *Cluster) disabledByTest(r rule) bool { return c.without == r }
+
 // Revision is a version of a workload.
 type Revision struct {
 	Digest uint64

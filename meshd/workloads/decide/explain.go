@@ -19,7 +19,8 @@ func (p *pass) findPrefetch() {
 }
 
 // isFailoverCandidate reports whether a cell without instances of the workload would get a replica should that
-// replica's cell fail. Such a cell prefetches the image, so that failover needs no pull.
+// replica's cell fail. Such a cell prefetches the image, so that failover needs no pull. slot is the number of that
+// replica, or 0 if the replicas are interchangeable.
 func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 	if !p.Desired.startable() || !placement.Fetches(p.Desired.Spec) {
 		return 0, false
@@ -32,7 +33,8 @@ func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 		return 0, false
 	}
 	for _, r := range p.replicas[:min(len(p.replicas), prefetchReplicasMax)] {
-		if r.counted != nil && p.isNextFor(r, c) {
+		hasCell := r.counted != nil
+		if hasCell && p.isNextFor(r, c) {
 			// Interchangeable replicas share one candidate; see score.
 			if p.Policy.Stateful {
 				slot = r.slot

@@ -148,7 +148,7 @@ func trueFirst(a, b bool) int {
 	return 1
 }
 
-// gather groups the records by replica.
+// gather groups the records by replica, marks the desired replicas, and examines each one.
 func (p *pass) gather() {
 	members := make([]member, len(p.Instances))
 	sorted := make([]*member, len(members))
@@ -165,7 +165,8 @@ func (p *pass) gather() {
 		p.replicas = append(p.replicas, &replica{id: id, slot: sorted[0].Slot, records: sorted[:n]})
 		sorted = sorted[n:]
 	}
-	if p.plan.Desired = p.Replicas; p.Policy.EveryCell {
+	p.plan.Desired = p.Replicas
+	if p.Policy.EveryCell {
 		p.desireEveryCell()
 	}
 	for _, r := range p.replicas {
@@ -244,21 +245,47 @@ func (p *pass) desireEveryCell() {
 	}
 }
 
-// examine applies rule 1, and ranks the replica's instances.
+// examine works out from a replica's records which instances it has, which revision is its current one (rule 1), and
+// whether it must wait for an unavailable cell.
 func (p *pass) examine(r *replica) {
+	p.findLive(r)
+	r.findCurrent()
+	slices.SortFunc(r.live, r.compare) // the order depends on the current revision
+	if r.current == nil {
+		return
+	}
+	r.findOutcome()
+	if len(r.live) == 0 && r.finished == nil {
+		r.waitsFor = p.awaitedCell(r)
+	}
+}
+
+// findLive sets the owner of a replica's volumes, and collects the instances that may be running, with their penalties.
+func (p *pass) findLive(r *replica) {
 	leased := false
 	if p.Owner != nil {
 		r.owner, leased = p.Owner(r.slot)
 	}
 	for _, x := range r.records {
 		// The lease of a volume keeps an instance from running on any cell but the owner.
-		ousted := leased && x.Cell != cmp.Or(p.pin(r, p.revision(x.Digest)), x.Cell)
+		ousted := false
+		if leased {
+			pin := p.pin(r, p.revision(x.Digest))
+			ousted = pin != 0 && pin != x.Cell
+		}
 		mayRun := x.cell.Live() && !ousted
 		// A cell always sees its own instances, also while the others have written it off.
 		if x.active() && (mayRun || x.Cell == p.Self) {
 			x.penalty = p.penalty(r, x)
 			r.live = append(r.live, x)
 		}
+	}
+}
+
+// findCurrent selects the record that names the replica's current revision, if there is one.
+func (r *replica) findCurrent() {
+	// A removal mark voids the generations below its own; see remembers.
+	for _, x := range r.records {
 		if x.Removed {
 			r.firstGeneration = max(r.firstGeneration, x.Generation)
 		}
@@ -270,10 +297,10 @@ func (p *pass) examine(r *replica) {
 			r.current = x
 		}
 	}
-	slices.SortFunc(r.live, r.compare)
-	if r.current == nil {
-		return
-	}
+}
+
+// findOutcome notes whether the replica's current revision has ever been ready, and whether it has run to completion.
+func (r *replica) findOutcome() {
 	for _, x := range r.records {
 		if x.Digest != r.current.Digest || !r.remembers(x) {
 			continue
@@ -283,9 +310,6 @@ func (p *pass) examine(r *replica) {
 		if completesCurrent && (r.finished == nil || x.ExitCode == 0) { // a success outranks a failure
 			r.finished = x
 		}
-	}
-	if len(r.live) == 0 && r.finished == nil {
-		r.waitsFor = p.awaitedCell(r)
 	}
 }
 
@@ -362,30 +386,14 @@ func (p *pass) failurePenalty(revision *Revision, cell wire.CellID) int {
 func (p *pass) placeReplicas() {
 	p.spread.begin(p)
 	existing := p.replicas
-	p.replicas = make([]*replica, 0, len(existing)+min(p.Replicas, 4))
-	next, added, searched, misses := 0, 0, 0, 0
-	withinBudget := func() bool { return added < newReplicasMax && searched < workMax && misses < missesMax }
-	// addUpTo creates and places the replicas from next to end-1, which have no records.
-	addUpTo := func(end int) {
-		for ; next < end && withinBudget() && p.Desired.startable(); next++ {
-			r := &replica{id: uint64(next), slot: uint16(next), desired: true}
-			p.examine(r)
-			before := p.plan.Work
-			p.place(r)
-			searched += p.plan.Work - before
-			p.replicas = append(p.replicas, r)
-			if added++; r.unplaced {
-				misses++
-			}
-		}
-		if misses == missesMax {
-			p.plan.Unplaced += max(0, end-next) // those that were not tried are assumed to find no cell either
-		}
-	}
-	// Replicas are placed in the order of their numbers, new or not. With "replicas all", gather has created them all.
+	p.replicas = make([]*replica, 0, len(existing))
+	// Replicas are placed in the order of their numbers, so the new ones fill the gaps between the existing ones. With
+	// "replicas all", gather has created them all.
+	var spent effort
+	next := 0
 	for _, r := range existing {
 		if !p.Policy.EveryCell {
-			addUpTo(min(int(r.slot), p.Replicas))
+			p.placeNew(next, min(int(r.slot), p.Replicas), &spent)
 			next = int(r.slot) + 1
 		}
 		if r.desired {
@@ -394,51 +402,98 @@ func (p *pass) placeReplicas() {
 		p.replicas = append(p.replicas, r)
 	}
 	if !p.Policy.EveryCell {
-		addUpTo(p.Replicas)
+		p.placeNew(next, p.Replicas, &spent)
 	}
 }
 
-// unprotected reports whether a replica may go straight to the desired revision, because it has no working one to
-// keep or to restore first.
-func (p *pass) unprotected(r *replica) bool {
+// effort counts the work of a pass on new replicas.
+type effort struct {
+	added  int // replicas
+	work   int // see Plan.Work
+	misses int // replicas that found no cell
+}
+
+func (e *effort) withinLimits() bool {
+	return e.added < newReplicasMax && e.work < workMax && e.misses < missesMax
+}
+
+// placeNew creates and places the replicas from first to end-1, which have no records, as far as the limits of a pass
+// allow.
+func (p *pass) placeNew(first, end int, spent *effort) {
+	slot := first
+	for ; slot < end && spent.withinLimits() && p.Desired.startable(); slot++ {
+		r := &replica{id: uint64(slot), slot: uint16(slot), desired: true}
+		p.examine(r)
+		workBefore := p.plan.Work
+		p.place(r)
+		p.replicas = append(p.replicas, r)
+		spent.added++
+		spent.work += p.plan.Work - workBefore
+		if r.unplaced {
+			spent.misses++
+		}
+	}
+	if spent.misses == missesMax {
+		p.plan.Unplaced += max(0, end-slot) // those that were not tried are assumed to find no cell either
+	}
+}
+
+// hasNothingToRestore reports whether a replica may go straight to the desired revision, because it has no working one
+// to keep or to restore first.
+func (p *pass) hasNothingToRestore(r *replica) bool {
 	if !r.proven || r.finished != nil || p.Policy.Job {
 		return true
 	}
-	if p.without == ruleRevision && len(r.live) == 0 {
+	if p.disabledByTest(ruleRevision) && len(r.live) == 0 {
 		return true
 	}
 	// A revision whose spec is lost cannot be restored once its instance is gone.
 	return p.revision(r.current.Digest) == nil && r.best(r.current.Digest) == nil
 }
 
-// place gives a replica an instance of its current revision, or of the desired one if it is unprotected.
+// existingSuccessor returns the replica's best instance of the desired revision, or nil if it has none that may stay on
+// its cell.
+func (p *pass) existingSuccessor(r *replica) *member {
+	if x := r.best(p.Desired.Digest); x != nil && x.penalty < mustLeave {
+		return x
+	}
+	return nil
+}
+
+// place gives a replica an instance of its current revision. A replica that has nothing to restore gets the desired
+// revision instead, without waiting for its turn.
 func (p *pass) place(r *replica) {
 	p.spread.countExisting(r)
 	if r.waitsFor != 0 {
 		return
 	}
-	if p.Desired.startable() && !r.isCurrent(p.Desired.Digest) && p.unprotected(r) {
+	outdated := p.Desired.startable() && !r.isCurrent(p.Desired.Digest)
+	if outdated && p.hasNothingToRestore(r) {
 		r.turn = true
-		if x := r.best(p.Desired.Digest); x != nil && x.penalty < mustLeave {
-			return // it has its successor already
+		if p.existingSuccessor(r) != nil {
+			return
 		}
 		if len(r.live) > 0 && !p.mayChange() {
 			return // replacing an instance is an update, which needs a reliable desired state
 		}
-		if r.successor = p.choose(r, p.Desired, mustLeave); r.successor != nil {
+		r.successor = p.choose(r, p.Desired, mustLeave)
+		if r.successor != nil {
 			return
 		}
 		// No cell takes the desired revision. That blocks the update of a replica that has an instance. Any other falls
 		// back to its current revision below.
-		if r.blocked = r.current != nil && len(r.live) > 0; r.blocked {
+		r.blocked = r.current != nil && len(r.live) > 0
+		if r.blocked {
 			p.plan.Blocked++
 		}
 	}
 	if r.finished != nil {
-		r.unplaced = r.turn // a finished revision is never restored, so only a missing successor counts
+		// A finished revision is never restored. The replica lacks a cell only if the search above has failed.
+		r.unplaced = r.turn
 	} else {
 		p.restore(r)
 	}
+	// The search may have found that the replica must wait for its cell, which is not a lack of room.
 	if r.unplaced && r.waitsFor == 0 {
 		p.plan.Unplaced++
 	}
@@ -447,7 +502,8 @@ func (p *pass) place(r *replica) {
 // restore replaces the instance of a replica's current revision if it is lost, or if a better cell can take it.
 func (p *pass) restore(r *replica) {
 	if r.current == nil {
-		r.unplaced = r.turn && len(r.live) == 0 // a new replica has nothing to restore
+		// A new replica has nothing to restore. If it has the turn, place has found no cell for the desired revision.
+		r.unplaced = r.turn && len(r.live) == 0
 		return
 	}
 	takesItsPlace := func(y *member) bool {
@@ -462,7 +518,9 @@ func (p *pass) restore(r *replica) {
 	if x != nil {
 		limit = x.penalty
 	}
-	if revision := p.revision(r.current.Digest); limit > 0 && revision.startable() && p.without != ruleRevision {
+	wellPlaced := limit == 0
+	revision := p.revision(r.current.Digest)
+	if !wellPlaced && revision.startable() && !p.disabledByTest(ruleRevision) {
 		r.restore = p.choose(r, revision, limit)
 	}
 	r.unplaced = r.restore == nil && len(r.live) == 0

@@ -272,7 +272,7 @@ func (p *pass) isExcused(r *replica) bool {
 
 // withinBudget reports whether r may stop serving without exceeding the limit of unavailable replicas.
 func (p *pass) withinBudget(r *replica, final bool) bool {
-	return p.without == ruleStopping || p.othersDown(r, final) < p.maxUnavailable()
+	return p.disabledByTest(ruleStopping) || p.othersDown(r, final) < p.maxUnavailable()
 }
 
 // overBudget reports whether y would have to wait for a serving instance that the budget protects.
@@ -292,14 +292,17 @@ func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
 	if reason := p.whyRelease(r, x); reason != "" {
 		return Release, reason
 	}
-	// A better reservation that is not prepared yet does not hold up the revision that works.
-	waits := r.has(func(z *member) bool { return p.blocks(z, x) && !(z.reserved() && r.better(z, x)) })
+	waits := r.has(func(other *member) bool {
+		// A better reservation does not hold up the revision that works. x yields to it once it is prepared.
+		betterReservation := other.reserved() && r.better(other, x)
+		return p.blocks(other, x) && !betterReservation
+	})
 	// A replacement is always prepared first, because its start makes its revision the current one; see Observe.
 	mustPrepare := x.Replaces && !x.Prepared
 	if waits || mustPrepare {
 		return Prepare, MakesWay
 	}
-	mustAnnounce := p.exclusive() && !x.Announced && p.without != ruleAnnounce
+	mustAnnounce := p.exclusive() && !x.Announced && !p.disabledByTest(ruleAnnounce)
 	if x.Gated || mustAnnounce {
 		return 0, ""
 	}
@@ -341,7 +344,7 @@ func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 		return Resume, StillNeeded
 	case reason == "":
 		return 0, ""
-	case onlyReplicaMakesWay || p.without == ruleAnnounce:
+	case onlyReplicaMakesWay || p.disabledByTest(ruleAnnounce):
 		return Stop, reason // there is neither a budget to share nor a replica to take the traffic
 	case !draining:
 		return Drain, reason
@@ -378,6 +381,7 @@ func (p *pass) isDispensable(r *replica, x *member) bool {
 	// A desired replica without a cell may be waiting for this very one.
 	suitsDesired := p.Desired.startable() && placement.Refusal(x.cell, p.Desired.Spec) == placement.Nothing
 	offersCell := suitsDesired && !x.cell.Closed && !slices.Contains(p.Desired.Denied, x.Cell)
+	// The lower numbers must cover the desired count: by serving, by having completed, or by taking this cell.
 	missing := p.plan.Desired
 	for _, other := range p.replicas {
 		if other.id >= r.id {
@@ -430,12 +434,12 @@ func (p *pass) nextFinished(r *replica, x *member) (Action, Reason) {
 	return 0, ""
 }
 
-// nextStopped deletes a record once the replica's revision can be told without it.
+// nextStopped returns Forget for a stopped record that is no longer needed to tell the replica's revision, or 0.
 func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 	if !r.remembers(x) {
-		return Forget, ScaledDown
+		return Forget, ScaledDown // it is from before the removal of the replica
 	}
-	outdatedExists := false
+	otherRevisionOnRecord := false
 	for _, y := range r.records {
 		if !r.remembers(y) {
 			continue
@@ -443,12 +447,16 @@ func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 		if y != x && y.Current && supersedes(y, x) {
 			return Forget, Replaced
 		}
-		outdatedExists = outdatedExists || y.Digest != x.Digest
+		if y.Digest != x.Digest {
+			otherRevisionOnRecord = true
+		}
 	}
-	// If the replica is desired again, a dead cell's record must not bring back an earlier revision.
-	deleted := p.Desired == nil
 	scaledDown := !r.desired && p.Authoritative && !p.Frozen
-	if scaledDown && (deleted || !outdatedExists) {
+	// The replica may be desired again unless the workload is deleted. Without x, the record of an earlier revision,
+	// which a dead cell cannot delete, would then bring that revision back.
+	deleted := p.Desired == nil
+	guardsRevision := !deleted && otherRevisionOnRecord
+	if scaledDown && !guardsRevision {
 		return Forget, ScaledDown
 	}
 	return 0, ""

@@ -14,17 +14,15 @@ const (
 	working
 )
 
-// giveTurns applies rule 2.
+// giveTurns selects the outdated replicas that may have a successor: at most max_unavailable, most urgent first
+// (rule 2).
 func (p *pass) giveTurns() {
 	if !p.Desired.startable() {
 		return
 	}
 	var outdated []*replica
 	for _, r := range p.replicas {
-		// Nothing can be done about an instance whose cell has lost runnerd, so it does not hold up the others.
-		unattended := len(r.live) > 0 && !r.has(func(x *member) bool { return !x.cell.Unsupervised() })
-		needsTurn := r.desired && r.waitsFor == 0 && !p.isDone(r)
-		if needsTurn && (!unattended || p.brokenByUpdate(r)) {
+		if p.needsTurn(r) {
 			outdated = append(outdated, r)
 		}
 	}
@@ -33,17 +31,28 @@ func (p *pass) giveTurns() {
 	for _, r := range outdated {
 		switch {
 		case p.urgency(r) == begun:
-			r.turn = true
+			r.turn = true // it cannot go back, even if no turn is left
 			// A replica that no cell can take uses up no turn, unless the update is the reason why it is down.
 			if !r.unplaced || p.brokenByUpdate(r) {
 				turns--
 			}
-		case turns <= 0 && p.without != ruleTurn:
+		case turns <= 0 && !p.disabledByTest(ruleTurn):
 			return
 		case p.offerTurn(r):
 			turns--
 		}
 	}
+}
+
+// needsTurn reports whether a replica has yet to complete its update, and competes with the others for that.
+func (p *pass) needsTurn(r *replica) bool {
+	if !r.desired || r.waitsFor != 0 || p.isDone(r) {
+		return false
+	}
+	// Nothing can be done about an instance whose cell has lost runnerd, so it does not hold up the others. One that
+	// the update has broken does, so that a bad revision does not spread.
+	supervised := func(x *member) bool { return !x.cell.Unsupervised() }
+	return len(r.live) == 0 || r.has(supervised) || p.brokenByUpdate(r)
 }
 
 // isUpdated reports whether a replica is ready at the desired revision.
@@ -69,13 +78,12 @@ func (p *pass) brokenByUpdate(r *replica) bool {
 
 // urgency returns a replica's place in the order of turns: begun, failing or working.
 func (p *pass) urgency(r *replica) int {
-	if p.unprotected(r) || r.isCurrent(p.Desired.Digest) {
-		return begun
+	if p.hasNothingToRestore(r) || r.isCurrent(p.Desired.Digest) {
+		return begun // it has no earlier revision to stay with
 	}
-	y := r.best(p.Desired.Digest)
-	hasSuccessor := y != nil && y.penalty < mustLeave
+	successor := p.existingSuccessor(r)
 	// A successor that is only reserved can still be given up, as long as the replica is ready without it.
-	if hasSuccessor && (!y.reserved() || !r.has((*member).ready)) {
+	if successor != nil && (!successor.reserved() || !r.has((*member).ready)) {
 		return begun
 	}
 	x := r.best(r.current.Digest)
@@ -86,10 +94,12 @@ func (p *pass) urgency(r *replica) int {
 	return working
 }
 
-// offerTurn looks for a successor's cell. It returns false if there is none, so that the replica yields its turn.
-func (p *pass) offerTurn(r *replica) bool {
-	if y := r.best(p.Desired.Digest); y != nil && y.penalty < mustLeave {
-		r.turn = !p.Stalled // it has a successor already, whose reservation is released if the update has stalled
+// offerTurn looks for a cell for a replica's successor, and reports whether the replica uses up a turn. It does even if
+// its update must wait, so that a later replica cannot overtake it. It yields the turn only if no cell can take the
+// successor.
+func (p *pass) offerTurn(r *replica) (usesTurn bool) {
+	if p.existingSuccessor(r) != nil {
+		r.turn = !p.Stalled // the reservation is released if the update has stalled
 		return true
 	}
 	x := r.best(r.current.Digest)
@@ -101,7 +111,9 @@ func (p *pass) offerTurn(r *replica) bool {
 	p.spread.cancel(r.restore)
 	successor := p.choose(r, p.Desired, mustLeave)
 	if successor != nil && p.mayChange() && !p.Stalled {
-		r.turn, r.successor, r.restore = true, successor, nil
+		r.turn = true
+		r.successor = successor
+		r.restore = nil
 		if r.unplaced {
 			r.unplaced = false
 			p.plan.Unplaced--
@@ -111,12 +123,20 @@ func (p *pass) offerTurn(r *replica) bool {
 	// There is no successor for now, so the restore stands.
 	p.spread.cancel(successor)
 	p.spread.expect(r, r.restore)
-	// A replica that is stranded on a drained cell says nothing against the desired revision.
-	stranded := x != nil && x.cell.Emptying() && slices.ContainsFunc(p.replicas, p.isUpdated)
-	hasOtherCause := r.unplaced || r.waitsFor != 0 || stranded
-	if successor == nil && !hasOtherCause {
+	if successor == nil && p.blamesRevision(r, x) {
 		r.blocked = true
 		p.plan.Blocked++
 	}
 	return successor != nil
+}
+
+// blamesRevision reports whether the lack of a cell for a replica's successor counts against the desired revision,
+// which fails the rollout if it lasts. x is the instance of the replica's current revision, or nil.
+func (p *pass) blamesRevision(r *replica, x *member) bool {
+	if r.unplaced || r.waitsFor != 0 {
+		return false // the current revision has no cell either
+	}
+	// If the replica's cell is being emptied and the revision runs in another replica, the drain is the cause.
+	strandedByDrain := x != nil && x.cell.Emptying() && slices.ContainsFunc(p.replicas, p.isUpdated)
+	return !strandedByDrain
 }
