@@ -91,8 +91,8 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 	}()
 }
 
-// discard removes an instance from a previous boot or with a corrupt record. In the latter case, processes may still be
-// running.
+// discard removes an instance from a previous boot or with a corrupt record, and reports it as gone. i is nil if the
+// record could not be read at all.
 func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	r := backend.Run{Directory: directory, Process: backend.LoadProcess(filepath.Join(directory, shim.FileRun)),
 		Shim: backend.LoadProcess(filepath.Join(directory, shim.FileShim)), Groups: s.options.Groups, Release: s.release}
@@ -101,11 +101,11 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	if i != nil {
 		gone.Key, r.Group = i.key, i.group
 	}
-	if r.Process.Alive() {
+	if r.Process.Alive() { // the record is corrupt, but the workload still runs
 		r.Kill()
 		r.Settle()
 	} else {
-		r.Release(directory)
+		r.Release(directory) // its mounts and network
 	}
 	s.dispose(id, directory)
 	s.announceGone(gone)

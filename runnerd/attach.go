@@ -155,7 +155,7 @@ func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *
 	}
 	directory := i.directory
 	options := logs.Options{
-		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, 1<<48)), Follow: m.Follow,
+		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, logs.Never)), Follow: m.Follow,
 	}
 	a.attachPipe(from, channel, &a.logs, func(to *pipeSink) error {
 		return logs.Copy(to.context, directory, options, to)

@@ -72,6 +72,8 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	}
 }
 
+// askForBlob asks meshd to fetch a blob of an image, from offset on, from a cell that is not in avoid. It returns the number
+// under which request waits for the answer.
 func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, offset int64, avoid []uint64) (uint64, error) {
 	if s.session == nil {
 		return 0, errNoMeshd

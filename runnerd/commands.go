@@ -60,7 +60,8 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	if !ok {
 		return fmt.Errorf("host address has %d bytes, expected 4 or 16", len(m.Address))
 	}
-	address, s.meshPort = address.Unmap(), uint16(m.Port)
+	address = address.Unmap()
+	s.meshPort = uint16(m.Port)
 	for _, i := range s.instances {
 		if i.address == address || i.phase == phaseDenied {
 			continue
@@ -68,6 +69,7 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 		i.address = address
 		container := i.spec.Runtime == workload.RuntimeOCI
 		started := i.phase == phaseRunning || i.phase == phaseLaunching
+		// A process that is not ready may be waiting for the old address, so it starts its next health check as failing.
 		i.moved = !container && started && i.ready != readinessReady
 		s.write(i)
 		if i.phase == phaseRunning && !container {
@@ -89,16 +91,20 @@ func instanceID(m *runnerpb.InstanceID) (InstanceID, error) {
 	return InstanceID{KeyHash: m.KeyHash, Slot: uint16(m.Slot), Digest: m.Digest}, nil
 }
 
-// start starts an instance or reports its current state. A check-only request gets a reply only if policy forbids it.
+// start starts an instance, or reports its state if it exists. With PrepareOnly it only prefetches the workload. A start
+// that the host refuses becomes a denial; an error is a protocol violation.
 func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	id, err := instanceID(m.Id)
-	if err != nil || s.releasing { // see release
+	if err != nil {
 		return err
+	}
+	if s.releasing {
+		return nil // the host is shutting down, and accepts the command again after its restart
 	}
 	s.checkPolicy()
 	if i := s.instances[id]; i != nil && i.phase != phaseDenied {
 		if m.PrepareOnly {
-			s.prefetch.Follow(id)
+			s.prefetch.Follow(id) // the result of its launch answers the prefetch
 			return nil
 		}
 		i.dirty = true // reply to a repeated command by resending the state
@@ -106,24 +112,25 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	}
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
 	permit, err := s.admit(i, m)
-	if err == nil && m.PrepareOnly {
-		_, err = s.check(i.spec) // includes the image, which a real start checks at launch
+	if err == nil {
+		if m.PrepareOnly {
+			_, err = s.check(i.spec) // includes the image, which a real start checks at launch
+		} else {
+			err = s.room(i.spec)
+		}
 	}
-	if err == nil && m.PrepareOnly {
+	if err != nil {
+		s.deny(i, err)
+		s.audit.Denied(from.Source(), "start "+id.String()+" "+quoteKey(i.key), i.reason)
+		return nil
+	}
+	if m.PrepareOnly {
 		// The host now allows the revision, so an earlier denial is void.
 		if denied := s.instances[id]; denied != nil {
 			s.dropDenial(id)
 			s.forget(denied)
 		}
 		s.prefetch.Add(from.Source(), s.newJob(i, permit))
-		return nil
-	}
-	if err == nil {
-		err = s.room(i.spec)
-	}
-	if err != nil {
-		s.deny(i, err)
-		s.audit.Denied(from.Source(), "start "+id.String()+" "+quoteKey(i.key), i.reason)
 		return nil
 	}
 	s.dropDenial(id)
@@ -212,7 +219,8 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	if i.phase == phaseRunning && i.ready != readinessFailed {
 		s.running(i) // restart the health check, which needs the secrets
 	}
-	if i.phase == phaseWaiting && i.next <= procfs.BootTime() {
+	isBackoffOver := i.next <= procfs.BootTime() // otherwise the timer of waitForNext launches it
+	if i.phase == phaseWaiting && isBackoffOver {
 		s.beginLaunch(i, i.reason)
 	}
 	return nil

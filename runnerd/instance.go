@@ -84,12 +84,12 @@ type instance struct {
 	denied     string // reason for a stop by policy; the instance is then reported as denied
 
 	supplied     *workload.Environment // secrets and files from the last Start command, or nil
-	failed       string                // error from the last launch, or ""
+	launchError  string                // error from the last launch, or ""
 	forcedReason string                // why this run is being ended by force, or ""; see forceRestart
 
 	client *jobClient // see Supervisor.clientOf
 
-	moved bool // the host's address changed before it was ready
+	moved bool // the host's address changed before the process was ready; see Supervisor.running
 
 	dirty bool // its state has not been sent to the current session
 }
@@ -102,6 +102,7 @@ const fileState = "state"
 // save persists the state across runnerd restarts, but not reboots.
 func (i *instance) save() error { return record.Keep(i.path(fileState), i.record()) }
 
+// record returns the contents of the state file, which parseInstance reads. It omits the secrets.
 func (i *instance) record() record.Record {
 	r := record.Record{}
 	r.Set("boot", procfs.BootID())

@@ -38,12 +38,12 @@ func (s *Supervisor) beginLaunch(i *instance, reason string) {
 	})
 }
 
-// launchNow checks the instance against the current host policy. In the background, it then fetches the image, waits
-// for the client and the volumes, and runs the process. launched receives the result.
+// launchNow checks the instance against the current host policy, and launches it in the background. launched receives
+// the result.
 func (s *Supervisor) launchNow(i *instance) {
 	permit, err := s.check(i.spec)
 	if err != nil {
-		s.stop(i, 0, "", err.Error())
+		stopDenied(s, i, 0, err)
 		return
 	}
 	if i.awaitsEnvironment() {
@@ -62,42 +62,49 @@ func (s *Supervisor) launchNow(i *instance) {
 	job.Limits = cgroup.Limits{
 		CPUMillicores: i.spec.CPUMillicores, MemoryMiB: i.spec.MemoryMiB, PIDs: i.spec.PidsMax,
 	}
-	id, epoch := i.id, i.epoch
+	epoch := i.epoch
 	ctx, cancel := context.WithCancel(context.Background())
 	i.cancel = cancel
 	over := make(chan struct{})
-	i.launchOver = over
+	i.launchOver = over // stop waits for it, so that no process starts after the stop
 	client := s.clientOf(i)
 	go func() {
 		defer close(over)
-		err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
-		if err == nil {
-			job.Config.Standard, err = client.await(ctx)
-			defer job.Config.CloseStandard()
-		}
-		if err == nil {
-			var release func()
-			// The helpers' state directories are siblings.
-			release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), s.progressReporter(id, epoch))
-			defer release()
-		}
-		if err != nil {
-			s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
-			return
-		}
-		// Only the start itself counts against launchesAtOnce, so that a slow pull holds up no other instance.
-		select {
-		case s.launch <- struct{}{}:
-		case <-ctx.Done():
-			return
-		}
-		defer func() { <-s.launch }()
-		if ctx.Err() != nil {
-			return
-		}
-		started, err := job.Run(ctx)
-		s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
+		runLaunch(ctx, s, job, epoch, client)
 	}()
+}
+
+// runLaunch fetches a job's image, waits for its client and its volumes, and starts its process. client is nil unless the
+// job comes from "colloid run". runLaunch blocks, so it must not run on the supervisor goroutine.
+func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, client *jobClient) {
+	id := job.ID
+	err := job.Backend.Fetch(ctx, job, s.progressReporter(id, epoch))
+	if err == nil {
+		job.Config.Standard, err = client.await(ctx)
+		defer job.Config.CloseStandard()
+	}
+	if err == nil {
+		var release func()
+		// The helpers' state directories are siblings.
+		release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), s.progressReporter(id, epoch))
+		defer release()
+	}
+	if err != nil {
+		s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
+		return
+	}
+	// Only the start itself counts against launchesAtOnce, so that a slow pull holds up no other instance.
+	select {
+	case s.launch <- struct{}{}:
+	case <-ctx.Done():
+		return
+	}
+	defer func() { <-s.launch }()
+	if ctx.Err() != nil {
+		return
+	}
+	started, err := job.Run(ctx)
+	s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
 }
 
 // progressReporter returns a function that shows fetch progress as the instance's reason in status.
@@ -185,14 +192,16 @@ func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Starte
 		if errors.As(err, &refused) {
 			slog.Warn("instance denied", "instance", i.id, "workload", i.key, "error", err)
 			s.audit.Denied(audit.Source{}, "launch "+i.id.String()+" "+quoteKey(i.key), err.Error())
-			s.stop(i, 0, "", err.Error())
+			stopDenied(s, i, 0, err)
 			return
 		}
-		i.failed = "cannot start: " + err.Error()
-		s.ended(i, shim.UnknownCode, i.failed, 0)
+		i.launchError = "cannot start: " + err.Error()
+		s.ended(i, shim.UnknownCode, i.launchError, 0)
 		return
 	}
-	i.process, i.shim, i.ownAddress = started.Workload, started.Shim, job.Address
+	i.process = started.Workload
+	i.shim = started.Shim
+	i.ownAddress = job.Address
 	i.ownAddressIPv6 = job.AddressIPv6
 	s.running(i)
 }

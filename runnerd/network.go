@@ -190,7 +190,11 @@ func (s *Supervisor) allowPorts() {
 	}
 	var ports []workload.Port
 	for _, i := range s.instances {
-		if i.phase != phaseRunning || i.ownAddress.IsValid() || i.spec.Runtime == workload.RuntimeOCI {
+		if i.phase != phaseRunning {
+			continue
+		}
+		isContainer := i.ownAddress.IsValid() || i.spec.Runtime == workload.RuntimeOCI
+		if isContainer {
 			continue
 		}
 		for _, port := range i.spec.Ports {
@@ -204,12 +208,14 @@ func (s *Supervisor) allowPorts() {
 	access := podnet.Access{Ports: ports, Metadata: s.policy.Containers.Network.Metadata, MeshPort: s.meshPort}
 	access.Services = s.policy.Containers.Network.HostPorts
 	access.Edge = s.network.edgePorts
+	// Only one update runs at a time. The loop calls allowPorts again when it ends, which applies any later change.
 	if reflect.DeepEqual(access, s.allowed) || s.allowing {
 		return
 	}
-	s.allowed, s.allowing = access, true
+	s.allowed = access
+	s.allowing = true
 	go func() {
-		defer s.post(func() { s.allowing = false }) // later changes are then applied
+		defer s.post(func() { s.allowing = false })
 		if err := s.options.Network.Allow(access); err != nil {
 			slog.Error("cannot open process ports to containers", "error", err)
 		}

@@ -39,7 +39,7 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	for _, i := range s.instances {
 		if _, err := check(i.spec); err != nil && i.phase != phaseStopping {
 			s.audit.Record(audit.Source{}, "policy "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())
-			s.stop(i, graceOf(i), "", err.Error())
+			stopDenied(s, i, graceOf(i), err)
 		}
 	}
 }

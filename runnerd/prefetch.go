@@ -40,8 +40,8 @@ func (h prefetchHost) LaunchResult(id InstanceID) error {
 		return prefetch.ErrLaunching
 	case i.phase == phaseStopping:
 		return errors.New("the instance is being stopped")
-	case i.phase == phaseWaiting && i.failed != "":
-		return errors.New(i.failed)
+	case i.phase == phaseWaiting && i.launchError != "":
+		return errors.New(i.launchError)
 	}
 	return nil
 }

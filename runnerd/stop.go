@@ -8,6 +8,11 @@ import (
 	"colloid.net/runnerd/procfs"
 )
 
+// stopDenied stops an instance that host policy or its backend has refused, and then reports it as denied.
+func stopDenied(s *Supervisor, i *instance, grace time.Duration, refusal error) {
+	s.stop(i, grace, "", refusal.Error())
+}
+
 // stop stops an instance permanently. It is then recorded as denied if denied is set, and removed otherwise. A second
 // stop with no grace period kills it immediately.
 func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied string) {

@@ -18,11 +18,15 @@ import (
 	"colloid.net/workload"
 )
 
-// running starts watching a workload's process, shim and health.
+// running puts an instance into phaseRunning, and starts watching its process, shim and health. For an instance that is
+// already running, it starts the watches again.
 func (s *Supervisor) running(i *instance) {
 	wasReady := i.ready == readinessReady && i.phase == phaseRunning // true for an adopted instance that was ready
 	i.stopTimers()
-	i.phase, i.dirty, i.reason, i.failed = phaseRunning, true, "", ""
+	i.phase = phaseRunning
+	i.dirty = true
+	i.reason = ""
+	i.launchError = ""
 	s.clientOf(i).phaseChanged()
 	if !wasReady {
 		i.ready = readinessUnknown
@@ -30,7 +34,9 @@ func (s *Supervisor) running(i *instance) {
 	s.write(i)
 	ctx, cancel := context.WithCancel(context.Background())
 	i.cancel = cancel
-	if i.moved { // it may be waiting for an address that no longer exists
+	if i.moved {
+		// The host's address changed before the process was ready, so it may wait forever for the old one. The liveness
+		// timer restarts it with the new address, unless a health check passes first.
 		i.ready = readinessFailed
 		s.watchLiveness(i)
 	}
@@ -190,12 +196,16 @@ func (s *Supervisor) healthFails(i *instance, reason string) {
 	i.reason, i.dirty = reason, true
 }
 
-// ended applies the restart policy after a workload exits.
+// ended applies the restart policy after a workload has exited with code, or has failed to start. ran is the duration of
+// the run.
 func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Duration) {
-	i.exitCode, i.process, i.group = code, procfs.Process{}, ""
-	isForced := i.forcedReason != ""
+	i.exitCode = code
+	i.process = procfs.Process{}
+	i.group = ""
+	isForced := i.forcedReason != "" // Colloid or the host has stopped it, which explains the exit better than its code
 	if isForced {
-		reason, i.forcedReason = i.forcedReason, ""
+		reason = i.forcedReason
+		i.forcedReason = ""
 	}
 	// A job that has timed out is not retried, because that could hold up the next scheduled run for good.
 	hasTimedOut := isForced && reason == timeoutReason(i.spec)
@@ -204,14 +214,14 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 	}
 	if hasTimedOut || isFinal(i.spec, code, isForced) {
 		if isForced && i.exitCode == 0 {
-			i.exitCode = 128 + int(unix.SIGTERM) // the job has not completed
+			i.exitCode = 128 + int(unix.SIGTERM) // as if the signal had killed it, because 0 would mean that the job completed
 		}
 		s.enter(i, phaseExited, reason)
 		return
 	}
 	timing := &s.options.Timing
 	if ran >= timing.BackoffReset {
-		i.delay = 0
+		i.delay = 0 // it ran for long, so this is no crash loop and the backoff starts over
 	}
 	i.delay = NextDelay(i.delay, *timing)
 	i.restarts++

@@ -44,6 +44,11 @@ func newBatch(writer, sequence uint64, operations []byte) []byte {
 	return append(batch, operations...)
 }
 
+// writerOf returns the mount that wrote a batch, or 0 if the batch comes from the leader itself.
+func writerOf(batch []byte) uint64 { return binary.LittleEndian.Uint64(batch) }
+
+func sequenceOf(batch []byte) uint64 { return binary.LittleEndian.Uint64(batch[8:]) }
+
 func (o operation) appendTo(p []byte) []byte {
 	p = binary.LittleEndian.AppendUint64(p, o.kind)
 	p = binary.LittleEndian.AppendUint64(p, uint64(o.offset))
@@ -90,9 +95,10 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 	if len(e.Data) < batchHeaderSize {
 		return errMalformed
 	}
-	if writer := binary.LittleEndian.Uint64(e.Data); writer != 0 {
+	// Device.Ready needs the last batch of a mount, to tell whether another mount has written since.
+	if writer := writerOf(e.Data); writer != 0 {
 		s.State.Writer = writer
-		s.State.Sequence = binary.LittleEndian.Uint64(e.Data[8:])
+		s.State.Sequence = sequenceOf(e.Data)
 	}
 	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
 		switch {

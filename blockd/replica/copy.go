@@ -38,6 +38,10 @@ type Extent struct {
 	Data    []byte // empty if it has only zeros, as after a trim
 }
 
+// mixedUnknown is the store's MixedUntil during a copy, and after a restart has interrupted one. No applied index
+// reaches it, so the image does not count as complete.
+const mixedUnknown = math.MaxUint64
+
 type copyPhase uint8
 
 const (
@@ -59,7 +63,8 @@ type imageCopy struct {
 	base    store.State // the state at which the round began
 	seen    uint64      // the leader's applied index in the last reply
 	newest  uint64      // no sector is newer than this index
-	before  uint64      // the store's MixedUntil before the copy
+
+	oldMixedUntil uint64 // the store's MixedUntil before the copy
 }
 
 func (c *imageCopy) needsCheckpoint() bool { return c.phase != receiving }
@@ -71,18 +76,20 @@ func (r *Replica) beginCopy(leader, term uint64) {
 		return
 	}
 	r.cancelCopy()
-	r.copy = &imageCopy{leader: leader, request: CopyRequest{Term: term, Since: r.store.State.Index}, before: r.store.MixedUntil}
-	r.store.MixedUntil = math.MaxUint64 // the real bound is known only when the copy ends
-	if r.scrub.Sum == 0 {
+	r.copy = &imageCopy{leader: leader, request: CopyRequest{Term: term, Since: r.store.State.Index},
+		oldMixedUntil: r.store.MixedUntil}
+	r.store.MixedUntil = mixedUnknown // the real bound is known only when the copy ends
+	if !r.scrub.isFinished() {
 		r.scrub.Scrub = Scrub{} // the copy may skip all its remaining entries
 	}
 }
 
-// cancelCopy must be called before an entry is applied, since that may put older data into extents already copied.
+// cancelCopy ends the copy, if there is one, and records up to which index the image now mixes old and new data. It
+// must be called before an entry is applied, since that may put older data into extents already copied.
 func (r *Replica) cancelCopy() {
 	if c := r.copy; c != nil {
 		r.copiedUntil = max(r.copiedUntil, c.newest)
-		r.store.MixedUntil = max(c.before, r.copiedUntil)
+		r.store.MixedUntil = max(c.oldMixedUntil, r.copiedUntil)
 		r.copy = nil
 	}
 }
@@ -112,10 +119,12 @@ func (r *Replica) continueCopy() error {
 		r.requestExtents()
 		return nil
 	}
-	if c.before == math.MaxUint64 {
-		c.before = 0 // a restart interrupted an earlier copy, which cannot have brought anything that this leader lacks
+	if c.oldMixedUntil == mixedUnknown {
+		// A restart interrupted an earlier copy. That copy cannot have brought anything that this leader lacks, so the
+		// bound of the present one covers both.
+		c.oldMixedUntil = 0
 	}
-	r.cancelCopy()
+	r.cancelCopy() // also ends a finished copy, and sets the MixedUntil that the snapshot carries
 	data, err := json.Marshal(store.Snapshot{State: c.base, MixedUntil: r.store.MixedUntil})
 	if err != nil {
 		return err

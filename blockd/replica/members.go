@@ -93,9 +93,9 @@ func (r *Replica) reconfigure() {
 	}
 }
 
-// nextChange returns the next step from members towards wanted.
-// Its last result is false if there is none, or if the step must wait.
-func nextChange(members []store.Member, progress []Progress, wanted []store.Member) (pb.ConfChangeType, store.Member, bool) {
+// nextChange returns the next step from members towards wanted. It removes learners first, then adds learners, then
+// promotes, and demotes last. ok is false if there is no step, or if the step must wait.
+func nextChange(members []store.Member, progress []Progress, wanted []store.Member) (kind pb.ConfChangeType, member store.Member, ok bool) {
 	for _, m := range members {
 		if !m.Voter && indexOf(wanted, m.Replica) < 0 { // removing a learner never affects the majority
 			return pb.ConfChangeRemoveNode, m, true
@@ -114,7 +114,7 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 			behind = append(behind, w)
 		}
 	}
-	voters, current := countVoters(members, progress)
+	voters, _ := countVoters(members, progress)
 	// Two voters stop when either fails, so a single voter waits until it can pass through that state quickly.
 	wouldStayAtTwo := voters == 1 && len(ready) == 1 && len(behind) > 0
 	if len(ready) > 0 && !wouldStayAtTwo {
@@ -124,6 +124,14 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 	if len(ready)+len(behind) > 0 {
 		return 0, store.Member{}, false
 	}
+	member, ok = nextDemotion(members, progress, wanted)
+	return pb.ConfChangeAddLearnerNode, member, ok // adding a voter as a learner demotes it
+}
+
+// nextDemotion returns a voter that should lose its vote. ok is false if there is none, or if a majority of the remaining
+// voters would not be current.
+func nextDemotion(members []store.Member, progress []Progress, wanted []store.Member) (member store.Member, ok bool) {
+	voters, current := countVoters(members, progress)
 	// Voters that are not current go first, because the majority does not depend on them.
 	for _, isCurrent := range []bool{false, true} {
 		for i, m := range members {
@@ -135,11 +143,10 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 			if isCurrent {
 				current--
 			}
-			// Adding a voter as a learner demotes it. A majority of the remaining voters must be current.
-			return pb.ConfChangeAddLearnerNode, m, current > (voters-1)/2
+			return m, current > (voters-1)/2
 		}
 	}
-	return 0, store.Member{}, false
+	return store.Member{}, false
 }
 
 func countVoters(members []store.Member, progress []Progress) (voters, current int) {

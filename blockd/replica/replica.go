@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -194,7 +193,7 @@ func (r *Replica) dispatch(m *pb.Message) error {
 	case raft.LocalAppendThread:
 		// process has appended it.
 	case raft.LocalApplyThread:
-		r.cancelCopy()
+		r.cancelCopy() // the entries may put older data into extents that are already copied
 		for _, e := range m.Entries {
 			if err := r.apply(e); err != nil {
 				return err
@@ -221,11 +220,12 @@ func (r *Replica) apply(e *pb.Entry) (err error) {
 		return err
 	}
 	r.store.Applied(e)
-	if isBatch(e) && binary.LittleEndian.Uint64(e.Data) != 0 { // it has a writer, so it comes from a mount
+	if isBatch(e) && writerOf(e.Data) != 0 { // it comes from a mount
 		r.members.lastWrite = e.GetIndex()
 	}
-	// A restart forgets how far an interrupted copy got, but an entry of a later term is beyond all of it.
-	if r.store.MixedUntil == math.MaxUint64 && e.GetTerm() > r.firstTerm {
+	// A restart forgets how new the data is that an interrupted copy has brought. An entry of a later term is newer than
+	// all of it, so only the copies since the restart still keep the image from being complete.
+	if r.store.MixedUntil == mixedUnknown && e.GetTerm() > r.firstTerm {
 		r.store.MixedUntil = r.copiedUntil
 	}
 	return nil

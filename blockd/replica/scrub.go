@@ -22,6 +22,8 @@ type Scrub struct {
 	Sum    uint64 // 0 until the whole device has been read
 }
 
+func (s Scrub) isFinished() bool { return s.Sum != 0 }
+
 type scrubber struct {
 	Scrub
 	hash hash.Hash
@@ -32,16 +34,18 @@ type scrubber struct {
 	proposed, proposedIn uint64
 }
 
-// Scrub proposes the next range, if this replica leads. It continues the scrub in progress, or begins one unless the last
-// began at or after the index since, which may be 0. It reports whether the caller should call again soon.
+// Scrub proposes the next range of a scrub, if this replica leads. It begins a new scrub if the last one began before the
+// log index since, and otherwise continues the one in progress, so a since of 0 only continues. It reports whether the
+// caller should call again soon.
 func (r *Replica) Scrub(since uint64) (busy bool) {
 	r.run(func() error {
 		s := &r.scrub
 		_, last := r.store.Bounds()
 		// A scrub that began now would not reach a since beyond the log, and would be restarted again and again.
 		begins := s.Index < since && since <= last+1
-		continues := s.Index != 0 && s.Sum == 0
+		continues := s.Index != 0 && !s.isFinished()
 		busy = r.leading() && (begins || continues)
+		// The next range starts where the last one ended, which is known only once its entry has been applied.
 		isPending := s.proposedIn == r.store.State.Term && s.proposed > r.store.State.Index
 		if !busy || isPending || !r.hasRoom() {
 			return nil
@@ -51,6 +55,7 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 			position = Scrub{}
 		}
 		o := operation{kind: opScrub, offset: position.Offset, length: r.scrubEnd(position.Offset) - position.Offset}
+		// The batch has no writer, and names its scrub in the place of the sequence number.
 		if r.raft.Propose(newBatch(0, position.Index, o.appendTo(nil))) == nil {
 			s.proposed = last + 1
 			s.proposedIn = r.store.State.Term
@@ -74,32 +79,34 @@ func (r *Replica) scrubEnd(offset int64) int64 {
 	return min(next*size, r.store.State.Size)
 }
 
-// applyScrub handles an entry that applyBatch has accepted. Its sequence number is the scrub's Index, or 0 in the first.
+// applyScrub adds the range that an entry names, if any, to this replica's checksum. applyBatch has validated the entry.
 func (r *Replica) applyScrub(e *pb.Entry) error {
-	if !isBatch(e) || binary.LittleEndian.Uint64(e.Data) != 0 {
-		return nil
+	if !isBatch(e) || writerOf(e.Data) != 0 {
+		return nil // only the leader's own batches scrub
 	}
 	s := &r.scrub
-	index := binary.LittleEndian.Uint64(e.Data[8:])
+	index := sequenceOf(e.Data) // the Index of the scrub that the entry continues
 	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
 		if o.kind != opScrub {
 			return nil
 		}
-		if index == 0 {
+		if index == 0 { // the entry begins a new scrub
 			index = e.GetIndex()
 			s.Scrub = Scrub{Index: index}
 			s.hash = sha256.New()
 		}
 		// The replica drops out if its image may hold later writes, or if it has missed a range of this scrub.
 		showsOneInstant := e.GetIndex() > max(s.replayed, r.store.MixedUntil)
-		if !showsOneInstant || s.Scrub != (Scrub{Index: index, Offset: o.offset}) {
+		isNextRange := s.Scrub == Scrub{Index: index, Offset: o.offset}
+		if !showsOneInstant || !isNextRange {
 			s.Scrub = Scrub{}
 			return nil
 		}
 		if err := r.store.HashImage(s.hash, o.offset, o.length); err != nil {
 			return err
 		}
-		if s.Offset += o.length; s.Offset >= r.store.State.Size {
+		s.Offset += o.length
+		if s.Offset >= r.store.State.Size {
 			s.Sum = binary.LittleEndian.Uint64(s.hash.Sum(nil)) | 1 // never 0, which means unfinished
 		}
 		return nil

@@ -58,25 +58,30 @@ type Genesis struct {
 	Backup    *State              `json:"backup,omitempty"` // set by "control restore"
 }
 
-// NewGenesis adopts a cell's workloads. Where a backup, which may be nil, has a higher epoch and index, it takes the
-// backup's revision instead. It fails if a workload is in conflict.
+// NewGenesis returns the initial state of a control plane, with the workloads that a cell's ledger holds. A backup, which
+// may be nil, supplies the workloads of which the cell has an older revision or none. NewGenesis fails if the cell has
+// concurrent values for a workload.
 func NewGenesis(cell *trust.Ledger, backup *State) (*Genesis, error) {
-	bundle, _ := cell.Bundle()
+	bundle, _ := cell.Bundle() // has index 0 if there has been no control plane
 	g := &Genesis{Index: bundle.Index + 1, Workloads: map[string]Workload{}, Backup: backup}
 	for _, s := range cell.Statements() {
 		if other, found := g.Workloads[s.Subject]; found && !slices.Equal(other.Value, s.Value) {
 			return nil, fmt.Errorf("%s has concurrent values: see `colloid resolve`", s.Subject)
-		} else if s.IsWorkload() {
-			g.Workloads[s.Subject] = Workload{trust.AdoptedIndex, s.Value, s.Rollback, s.Cell, s.Stamp}
+		}
+		if s.IsWorkload() {
+			g.Workloads[s.Subject] = Workload{Index: trust.AdoptedIndex, Value: s.Value, Rollback: s.Rollback,
+				Cell: s.Cell, Stamp: s.Stamp}
 		}
 	}
-	if backup != nil {
-		g.Index = max(g.Index, backup.Index+1)
-		for key, w := range backup.Workloads {
-			if !cell.Reached(&trust.Statement{Subject: key, Header: trust.Header{Epoch: backup.Epoch, Revision: w.Index}}) {
-				w.Index = trust.AdoptedIndex
-				g.Workloads[key] = w
-			}
+	if backup == nil {
+		return g, nil
+	}
+	g.Index = max(g.Index, backup.Index+1)
+	for key, w := range backup.Workloads {
+		backedUp := &trust.Statement{Subject: key, Header: trust.Header{Epoch: backup.Epoch, Revision: w.Index}}
+		if cellIsBehind := !cell.Reached(backedUp); cellIsBehind {
+			w.Index = trust.AdoptedIndex
+			g.Workloads[key] = w
 		}
 	}
 	return g, nil
@@ -109,13 +114,7 @@ func (s *State) Apply(c *Command) Result {
 	case c.Genesis != nil && s.Index != 0:
 		return Result{Index: s.Index} // a previous leader proposed it too
 	case c.Genesis != nil:
-		if c.Genesis.Backup != nil {
-			// The ledger continues from the backup. The genesis already includes its workloads.
-			*s = *c.Genesis.Backup
-		}
-		s.Index, s.Receipts = c.Genesis.Index, nil
-		s.Workloads, s.Statements = map[string]Workload{}, map[string]*trust.Statement{}
-		maps.Copy(s.Workloads, c.Genesis.Workloads)
+		s.begin(c.Genesis)
 	case s.Index == 0:
 		return Result{Err: ErrStarting}
 	case c.Request != nil:
@@ -129,15 +128,34 @@ func (s *State) Apply(c *Command) Result {
 	// Any command can carry statements. record must see only the new ones.
 	c.Statements = slices.DeleteFunc(c.Statements, s.Recorded)
 	for _, statement := range c.Statements {
-		if statement.Subject == trust.SubjectRoster { // its epoch invalidates the statements of earlier ones
-			s.Epoch = statement.Epoch
-			maps.DeleteFunc(s.Statements, func(_ string, old *trust.Statement) bool { return s.outdated(old) })
-		}
-		s.Statements[statement.Slot()] = statement
+		s.addStatement(statement)
 	}
-	s.Sequence, s.Time = s.Sequence+1, c.Time
+	s.Sequence++
+	s.Time = c.Time
 	s.record(c)
 	return Result{Index: s.Index}
+}
+
+// begin sets the initial state. The ledger, the sequence and the epoch continue from a backup, whose workloads the genesis
+// already includes.
+func (s *State) begin(g *Genesis) {
+	if g.Backup != nil {
+		*s = *g.Backup
+	}
+	s.Index = g.Index
+	s.Receipts = nil
+	s.Statements = map[string]*trust.Statement{}
+	s.Workloads = map[string]Workload{}
+	maps.Copy(s.Workloads, g.Workloads)
+}
+
+// addStatement stores a new statement. A roster begins an epoch, which invalidates the statements of earlier ones.
+func (s *State) addStatement(statement *trust.Statement) {
+	if statement.Subject == trust.SubjectRoster {
+		s.Epoch = statement.Epoch
+		maps.DeleteFunc(s.Statements, func(_ string, old *trust.Statement) bool { return s.outdated(old) })
+	}
+	s.Statements[statement.Slot()] = statement
 }
 
 // outdated reports whether a statement belongs to an earlier roster. Rotations of the root key outlive all rosters.
@@ -173,7 +191,8 @@ func (s *State) commit(c *Command) error {
 		}
 		// The stamp must exceed the one that it replaces, even if the leader's clock is behind.
 		stamp := max(change.Expect+1, trust.ID(c.Time))
-		next[change.Key] = Workload{s.Index + 1, change.Value, change.Rollback, request.Cell, stamp}
+		next[change.Key] = Workload{Index: s.Index + 1, Value: change.Value, Rollback: change.Rollback,
+			Cell: request.Cell, Stamp: stamp}
 	}
 	for _, change := range request.Changes {
 		// A new workload must not take the name of one of another kind, which comparing its own key cannot detect.

@@ -17,7 +17,10 @@ import (
 // produce the same text for the same command.
 func (s *State) record(c *Command) {
 	add := func(e ledger.Entry, spec []byte) {
-		if e.Time, e.Epoch, e.Index = c.Time, s.Epoch, s.Index; len(spec) > 0 {
+		e.Time = c.Time
+		e.Epoch = s.Epoch
+		e.Index = s.Index
+		if len(spec) > 0 {
 			e.Digest = sha256.Sum256(spec)
 		}
 		s.Ledger.Chains[ledger.Changes].Append(e)
@@ -57,19 +60,24 @@ func (s *State) record(c *Command) {
 // recordGenesis records the start of a control plane, and each workload that differs from the ledger's last record of
 // it: all of them after init, and those that have changed since the backup after a restore.
 func (s *State) recordGenesis(g *Genesis, add func(ledger.Entry, []byte)) {
-	e := ledger.Entry{Actor: g.Operator, Action: "init", Subject: "control plane"}
+	start := ledger.Entry{Actor: g.Operator, Action: "init", Subject: "control plane"}
 	var recorded map[string]Workload
 	if g.Backup != nil {
-		e.Action, e.Detail, recorded = "restore", fmt.Sprint("from a backup at index ", g.Backup.Index), g.Backup.Workloads
+		start.Action = "restore"
+		start.Detail = fmt.Sprint("from a backup at index ", g.Backup.Index)
+		recorded = g.Backup.Workloads
 	}
-	add(e, nil)
+	add(start, nil)
 	for _, key := range slices.Sorted(maps.Keys(s.Workloads)) {
-		if spec := s.Workloads[key].Value; !slices.Equal(spec, recorded[key].Value) {
-			if e.Action, e.Subject, e.Detail = "adopt", key, "applied outside this ledger"; len(spec) == 0 {
-				e.Detail = "deleted outside this ledger"
-			}
-			add(e, spec)
+		spec := s.Workloads[key].Value
+		if slices.Equal(spec, recorded[key].Value) {
+			continue
 		}
+		detail := "applied outside this ledger"
+		if len(spec) == 0 {
+			detail = "deleted outside this ledger"
+		}
+		add(ledger.Entry{Actor: g.Operator, Action: "adopt", Subject: key, Detail: detail}, spec)
 	}
 }
 

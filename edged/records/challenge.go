@@ -40,29 +40,40 @@ type challenges map[dnszone.Record]time.Time
 // be alive. found is the content of the zone at readAt.
 func (p *pass) arbitrate(ctx context.Context, zone string, found []dnszone.Record, readAt time.Time) (spared []netip.Addr, err error) {
 	g := p.goal
-	var changes []change
-	for _, record := range found {
-		isChallenge := record.Name == challengeName(zone) && strings.HasPrefix(record.Data, "cluster="+g.cluster+" ")
-		// With a majority, the remaining challenges are left over from a split.
-		if isChallenge && (strings.HasSuffix(record.Data, " to="+g.self) || !g.isTied) {
-			changes = append(changes, change{record: record})
-		}
-	}
+	changes := g.answerChallenges(zone, found)
 	for _, r := range g.rivals {
 		own := challenge(zone, g.cluster, g.self, r.cell)
-		if !slices.Contains(found, own) {
+		theirs := challenge(zone, g.cluster, r.cell, g.self)
+		switch {
+		case !slices.Contains(found, own):
 			// The rival has answered by removing the challenge, or has had none yet. Its time starts once the record is
 			// seen.
 			delete(p.challenges, own)
-			changes = append(changes, change{add: true, record: own})
-		} else if p.challenges[own].IsZero() || slices.Contains(found, challenge(zone, g.cluster, r.cell, g.self)) {
-			// The record is seen for the first time, or a challenge from the rival shows that it was alive after this
-			// edge last answered one.
+			changes = append(changes, addition(own))
+		case p.challenges[own].IsZero():
+			p.challenges[own] = readAt // the record is seen for the first time
+		case slices.Contains(found, theirs):
+			// The rival was alive after this edge last answered it, so its time starts again.
 			p.challenges[own] = readAt
 		}
-		if since, isOpen := p.challenges[own]; !isOpen || readAt.Sub(since) < challengeTimeout {
+		since, isOpen := p.challenges[own]
+		hasTimedOut := isOpen && readAt.Sub(since) >= challengeTimeout
+		if !hasTimedOut {
 			spared = append(spared, r.addresses...)
 		}
 	}
 	return spared, p.apply(ctx, changes)
+}
+
+// answerChallenges returns the removals that show this edge to be alive. An edge that reaches a majority removes all
+// challenges of its cluster, because they are left over from a split.
+func (g goal) answerChallenges(zone string, found []dnszone.Record) (changes []change) {
+	for _, record := range found {
+		isChallenge := record.Name == challengeName(zone) && strings.HasPrefix(record.Data, "cluster="+g.cluster+" ")
+		isToSelf := strings.HasSuffix(record.Data, " to="+g.self)
+		if isChallenge && (isToSelf || !g.isTied) {
+			changes = append(changes, removal(record))
+		}
+	}
+	return changes
 }

@@ -93,13 +93,7 @@ func (k *Keeper) Configure(ctx context.Context, zones Zones, dns policy.DNS, con
 
 // goalOf returns the desired records, and the number of edges that should make a change before this one.
 func goalOf(dns policy.DNS, config api.EdgeConfig) (g goal, rank int) {
-	// A writer is an edge that has a DNS provider and is fit to change records.
-	isWriter := func(e api.Edge) bool {
-		isSteady := !e.Unstable && !e.Suspected
-		return e.DNS && e.Healthy() && isSteady
-	}
 	hasOtherWriter := slices.ContainsFunc(config.Edges, func(e api.Edge) bool { return isWriter(e) && e.Cell != config.Cell })
-	isSelfWriter := slices.ContainsFunc(config.Edges, func(e api.Edge) bool { return isWriter(e) && e.Cell == config.Cell })
 	for _, edge := range config.Edges {
 		addresses := addressesOf(edge)
 		g.known = append(g.known, addresses...)
@@ -120,10 +114,6 @@ func goalOf(dns policy.DNS, config api.EdgeConfig) (g goal, rank int) {
 		default:
 			g.healthy = append(g.healthy, addresses...)
 		}
-		// Writers take turns in the order of their IDs. An edge that is not a writer comes after all of them.
-		if isWriter(edge) && (edge.Cell < config.Cell || !isSelfWriter) {
-			rank++
-		}
 	}
 	if len(g.known) == 0 {
 		return goal{}, 0 // the provider serves only DNS-01
@@ -133,14 +123,40 @@ func goalOf(dns policy.DNS, config api.EdgeConfig) (g goal, rank int) {
 	g.cluster = fmt.Sprintf("%016x", config.Cluster)
 	g.self = config.Cell
 	g.isTied = config.Half
+	g.hosts = hostsByZone(dns, config)
+	rank, isSelfWriter := rankOf(config)
+	// The edges' policies may differ, so only the first writer sets the TTL. In an even split, each half has a first one.
 	g.setsTTL = isSelfWriter && rank == 0 && !g.isTied
-	g.hosts = map[string][]string{}
-	for _, route := range config.Routes { // sorted by name
-		if zone := dns.ZoneOf(route.Host); zone != "" && !slices.Contains(g.hosts[zone], route.Host) {
-			g.hosts[zone] = append(g.hosts[zone], route.Host)
+	return g, rank
+}
+
+// isWriter reports whether an edge has a DNS provider and is fit to change records.
+func isWriter(e api.Edge) bool {
+	isSteady := !e.Unstable && !e.Suspected
+	return e.DNS && e.Healthy() && isSteady
+}
+
+// rankOf returns the number of writers whose turn comes before this edge's. Writers take turns in the order of their IDs,
+// and an edge that is not a writer comes after all of them.
+func rankOf(config api.EdgeConfig) (rank int, isSelfWriter bool) {
+	isSelfWriter = slices.ContainsFunc(config.Edges, func(e api.Edge) bool { return isWriter(e) && e.Cell == config.Cell })
+	for _, edge := range config.Edges {
+		if isWriter(edge) && (edge.Cell < config.Cell || !isSelfWriter) {
+			rank++
 		}
 	}
-	return g, rank
+	return rank, isSelfWriter
+}
+
+// hostsByZone returns the routes' host names that lie in a zone of host policy.
+func hostsByZone(dns policy.DNS, config api.EdgeConfig) map[string][]string {
+	hosts := map[string][]string{}
+	for _, route := range config.Routes { // sorted by name
+		if zone := dns.ZoneOf(route.Host); zone != "" && !slices.Contains(hosts[zone], route.Host) {
+			hosts[zone] = append(hosts[zone], route.Host)
+		}
+	}
+	return hosts
 }
 
 func addressesOf(edge api.Edge) (addresses []netip.Addr) {

@@ -21,6 +21,9 @@ type change struct {
 	record dnszone.Record
 }
 
+func addition(record dnszone.Record) change { return change{add: true, record: record} }
+func removal(record dnszone.Record) change  { return change{record: record} }
+
 // markerName returns the name of a host's markers. A wildcard cannot have names below it.
 func markerName(host string) string {
 	if parent, isWildcard := strings.CutPrefix(host, "*."); isWildcard {
@@ -79,9 +82,9 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 			continue
 		}
 		if !slices.Contains(h.marked, address) {
-			changes = append(changes, change{add: true, record: marker(host, cluster, address)})
+			changes = append(changes, addition(marker(host, cluster, address)))
 		}
-		changes = append(changes, change{add: true, record: addressRecord(host, address)})
+		changes = append(changes, addition(addressRecord(host, address)))
 	}
 	// Only an address with a marker is this cluster's to remove.
 	for _, address := range h.marked {
@@ -89,11 +92,11 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 			continue
 		}
 		if slices.Contains(h.present, address) {
-			changes = append(changes, change{record: addressRecord(host, address)})
+			changes = append(changes, removal(addressRecord(host, address)))
 		}
 		// The edge may return while the removal is on its way, and its record would then be left without a marker.
 		if !slices.Contains(g.known, address) {
-			changes = append(changes, change{record: marker(host, cluster, address)})
+			changes = append(changes, removal(marker(host, cluster, address)))
 		}
 	}
 	return changes

@@ -105,21 +105,42 @@ func (g *group) current() (best identity) {
 	bestStanding := 0
 	for _, cell := range g.holders() {
 		id := identityOf(g.reports[cell].Status)
-		standing := 0
-		if g.hasData(id.volume) {
-			standing = 2
+		if id.volume == 0 {
+			continue // the report names no volume
 		}
-		if g.reports[cell].Rival {
-			standing--
-		}
+		standing := g.standing(cell)
+		// The volume ID only breaks ties, in the same way on all cells. Within a volume, the later recovery wins.
 		order := cmp.Or(cmp.Compare(standing, bestStanding), cmp.Compare(id.volume, best.volume),
 			cmp.Compare(id.generation, best.generation))
-		if id.volume != 0 && (best.volume == 0 || order > 0) {
+		if best.volume == 0 || order > 0 {
 			best = id
 			bestStanding = standing
 		}
 	}
 	return best
+}
+
+// Standings rank the volumes that share a name, from worst to best. A rival appeared when the cluster already had another
+// volume with the name.
+const (
+	emptyRival = iota
+	emptyOriginal
+	rivalWithData
+	originalWithData
+)
+
+// standing returns the standing of the volume that a cell reports.
+func (g *group) standing(cell wire.CellID) int {
+	report := g.reports[cell]
+	switch hasData := g.hasData(report.Status.Volume); {
+	case hasData && !report.Rival:
+		return originalWithData
+	case hasData:
+		return rivalWithData
+	case !report.Rival:
+		return emptyOriginal
+	}
+	return emptyRival
 }
 
 // isBehind reports whether a replica without a leader lacks entries that a leader has reported as committed. Raft would
@@ -194,15 +215,18 @@ func (g *group) step() {
 	}
 	a := answer{}
 	a.owner, _ = g.owner()
-	if a.start, a.stop, a.why = g.gate(); a != g.answered {
+	a.start, a.stop, a.why = g.gate()
+	if a != g.answered {
 		g.answered = a
 		g.workloads.VolumeChanged(g.name)
 	}
+	// Timeouts decide much of the above, so a cell that has a part in the volume, or may create it, polls.
+	holdsReplica := g.local != nil || g.reports[g.self] != nil
 	mayCreate := g.blockd != nil && a.owner == 0
 	switch {
 	case g.local != nil && !g.local.HasLeader:
 		g.wake(stagger / 5) // often enough to keep the campaigns of the replicas apart
-	case g.local != nil || g.reports[g.self] != nil || mayCreate:
+	case holdsReplica || mayCreate:
 		g.wake(stepInterval)
 	}
 }
@@ -256,15 +280,7 @@ func (g *group) command() {
 func (g *group) desired() *blockpb.Desired {
 	d := &blockpb.Desired{Group: g.name, Cell: uint64(g.self), Volume: g.local.GetVolume(), Generation: g.local.GetGeneration()}
 	current := g.current()
-	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
-		g.creating = 0 // this cell or another has created the volume
-	}
-	if g.recoverTo>>generationShift <= current.recoveries() {
-		g.recoverTo = 0 // the recovery is done, here or on another cell
-	}
-	if g.isClosedByFailure() {
-		g.recoverTo = 0 // blockd does not repeat a recovery that has failed, so the operator must be able to ask again
-	}
+	g.forgetFinishedRequests(current)
 	switch {
 	case g.local != nil && g.isObsolete():
 		d.Action = blockpb.Action_ACTION_DELETE
@@ -273,6 +289,7 @@ func (g *group) desired() *blockpb.Desired {
 		d.Volume = current.volume
 		d.Generation = current.generation
 	case g.local.GetVolume() == 0 && g.shouldCreate():
+		// A repeated command keeps its ID. The ID is odd, so that it is never 0.
 		g.creating = cmp.Or(g.creating, g.config.Random()|1)
 		d.Action = blockpb.Action_ACTION_CREATE
 		d.Volume = g.creating
@@ -294,6 +311,20 @@ func (g *group) desired() *blockpb.Desired {
 		d.Quota = g.quota()
 	}
 	return d
+}
+
+// forgetFinishedRequests clears the pending creation and the pending recovery once they must no longer be repeated.
+func (g *group) forgetFinishedRequests(current identity) {
+	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
+		g.creating = 0 // this cell or another has created the volume
+	}
+	requested := identity{current.volume, g.recoverTo}
+	if requested.recoveries() <= current.recoveries() {
+		g.recoverTo = 0 // the recovery is done, here or on another cell
+	}
+	if g.isClosedByFailure() {
+		g.recoverTo = 0 // blockd does not repeat a recovery that has failed, so the operator must be able to ask again
+	}
 }
 
 // isClosedByFailure reports whether blockd has a replica that it cannot use, and has said why.
@@ -330,10 +361,15 @@ func countVoters(members []*blockpb.Member) (n int) {
 	return n
 }
 
+// localVolume returns the ID of the volume that the local replica belongs to, or 0. A damaged replica may not know it any
+// more, but this cell's last report does.
+func (g *group) localVolume() uint64 {
+	return cmp.Or(g.local.GetVolume(), g.reports[g.self].GetStatus().GetVolume())
+}
+
 // isObsolete reports whether the local replica can be deleted without any loss.
 func (g *group) isObsolete() bool {
-	// A damaged replica may not know its volume any more.
-	volume := cmp.Or(g.local.Volume, g.reports[g.self].GetStatus().GetVolume())
+	volume := g.localVolume()
 	current := g.current()
 	if volume != 0 && g.removed[volume] {
 		return true
@@ -361,11 +397,12 @@ func (g *group) isObsolete() bool {
 // shouldJoin reports whether a leader wants a replica on this cell, which has none that works.
 func (g *group) shouldJoin() bool {
 	owner, _ := g.owner()
-	if owner == g.self || !slices.Contains(g.leaderReport().GetInvited(), uint64(g.self)) {
+	isInvited := slices.Contains(g.leaderReport().GetInvited(), uint64(g.self))
+	if owner == g.self || !isInvited {
 		return false
 	}
 	current := g.current()
-	switch own := cmp.Or(g.local.GetVolume(), g.reports[g.self].GetStatus().GetVolume()); {
+	switch own := g.localVolume(); {
 	case g.local == nil:
 		return true
 	case own != 0 && own != current.volume: // joining must not replace another volume of the same name
@@ -373,8 +410,9 @@ func (g *group) shouldJoin() bool {
 	case g.local.Volume == 0:
 		return true // damaged, or not yet created
 	}
-	// blockd sets aside a replica that is damaged or from before a forced recovery.
-	return g.local.Damaged || identityOf(g.local).recoveries() < current.recoveries()
+	// blockd sets such a replica aside, and joins with a new one.
+	predatesRecovery := identityOf(g.local).recoveries() < current.recoveries()
+	return g.local.Damaged || predatesRecovery
 }
 
 // shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells

@@ -115,11 +115,7 @@ func (l *leader) planMove() {
 func (l *leader) chooseDestination() wire.CellID {
 	target := l.target()
 	isMisplaced := target != 0 && target != l.self
-	timeout := mountTimeout
-	if !l.allows(l.self) {
-		timeout = refusalTimeout
-	}
-	cannotMount := l.local.Formatted && l.since(l.mountsOK) > timeout
+	cannotMount := l.cannotMount()
 	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
 	if !isMisplaced && !cannotMount && !mustLeave {
 		return 0
@@ -129,17 +125,31 @@ func (l *leader) chooseDestination() wire.CellID {
 	if runnerIsDown && !l.handingOver && l.local.Attached {
 		return 0 // the instances could not be stopped
 	}
-	// A move that has begun keeps its destination. Otherwise a cell that has a replica saves a full copy.
-	choices := []wire.CellID{l.destination, target}
-	if l.demand == nil {
-		choices = slices.Concat(choices, l.invited, l.ranked())
+	choices := l.destinations(target, cannotMount)
+	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
+}
+
+// cannotMount reports whether this cell has failed to mount the volume for so long that another replica should try.
+func (l *leader) cannotMount() bool {
+	timeout := mountTimeout
+	if !l.allows(l.self) {
+		timeout = refusalTimeout
 	}
-	choices = append(choices, l.candidates()...)
+	return l.local.Formatted && l.since(l.mountsOK) > timeout
+}
+
+// destinations returns the cells to which the volume could move, best first. target is the orchestrator's choice, or 0.
+func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellID {
 	couldStay := slices.Contains(l.candidates(), l.self) && !l.member(l.self).Closed && !cannotMount
 	if couldStay && l.demand != nil {
-		choices = []wire.CellID{target} // a rebalance, which no other cell would satisfy
+		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
 	}
-	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
+	choices := []wire.CellID{l.destination, target} // a move that has begun keeps its destination
+	if l.demand == nil {
+		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
+		choices = slices.Concat(choices, l.invited, l.ranked())
+	}
+	return append(choices, l.candidates()...)
 }
 
 // ranked returns all cells, in an order that is specific to the group.
@@ -169,41 +179,57 @@ func (l *leader) factor() int {
 // chooseReplicas keeps the replicas that work, adds spare cells, and fills up with replicas that are down or drained.
 // Those still count, so that a cell that is only rebooting never shrinks the majority.
 func (l *leader) chooseReplicas() {
-	// Voters come first, so that a surplus costs a learner its place.
-	var holders []wire.CellID
-	for _, isVoter := range []bool{true, false} {
-		for _, m := range l.local.Members {
-			if m.Voter == isVoter {
-				holders = append(holders, wire.CellID(m.Cell))
-			}
-		}
-	}
-	holders = slices.DeleteFunc(append(holders, l.invited...), func(cell wire.CellID) bool {
-		return l.departed(cell) || l.member(cell).State == schema.Leaving
-	})
-	sound := slices.DeleteFunc(slices.Clone(holders), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
-	spares := slices.DeleteFunc(slices.Concat(l.candidates(), l.ranked()), func(cell wire.CellID) bool {
-		return !l.usable(cell) || l.failing(cell)
-	})
-	spares = preferring(spares, func(cell wire.CellID) bool { return l.areNear(l.self, cell) })
+	present := l.presentReplicas()
+	sound := slices.DeleteFunc(slices.Clone(present), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
+	spares := l.spares()
 
 	invited := []wire.CellID{l.self}
 	factor := l.factor()
 	if l.destination != 0 {
 		invited = append(invited, l.destination)
 		// A destination without a replica is added to the set, and the set stays that large once it has one.
-		if !slices.Contains(holders, l.destination) || len(l.invited) > factor {
+		needsReplica := !slices.Contains(present, l.destination)
+		isEnlarged := len(l.invited) > factor
+		if needsReplica || isEnlarged {
 			factor++ // the next owner removes the extra replica
 		}
 	}
-	invited = l.fill(l.fill(l.fill(invited, sound, factor), spares, factor), holders, factor)
+	invited = l.fill(invited, sound, factor)
+	invited = l.fill(invited, spares, factor)
+	invited = l.fill(invited, present, factor)
 	for _, cell := range invited {
+		// A cell that never answers counts as silent since its invitation.
 		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
 	}
-	if slices.Sort(invited); !slices.Equal(invited, l.invited) {
+	slices.Sort(invited)
+	if !slices.Equal(invited, l.invited) {
 		l.invited = invited
 		l.logf(controller.LevelInfo, "replicas should be on %v", invited)
 	}
+}
+
+// presentReplicas returns the members and the invited cells, except those that are leaving or have left. Voters come
+// first, so that a surplus costs a learner its place.
+func (l *leader) presentReplicas() []wire.CellID {
+	var voters, learners []wire.CellID
+	for _, m := range l.local.Members {
+		if m.Voter {
+			voters = append(voters, wire.CellID(m.Cell))
+		} else {
+			learners = append(learners, wire.CellID(m.Cell))
+		}
+	}
+	return slices.DeleteFunc(slices.Concat(voters, learners, l.invited), func(cell wire.CellID) bool {
+		return l.departed(cell) || l.member(cell).State == schema.Leaving
+	})
+}
+
+// spares returns the cells that could take a replica. Near cells come first, and then those that can run the workload.
+func (l *leader) spares() []wire.CellID {
+	spares := slices.DeleteFunc(slices.Concat(l.candidates(), l.ranked()), func(cell wire.CellID) bool {
+		return !l.usable(cell) || l.failing(cell)
+	})
+	return preferring(spares, func(cell wire.CellID) bool { return l.areNear(l.self, cell) })
 }
 
 // fill adds choices to cells until there are enough. It prefers the zone with the fewest replicas, then earlier choices.

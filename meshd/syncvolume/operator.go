@@ -117,27 +117,38 @@ func (c *Controller) execute(q api.VolumeRequest, reply func(controller.Response
 	case wire.CellID(q.Owner) != c.self:
 		c.forward(wire.CellID(q.Owner), q)
 		reply(controller.Response{})
-	case g.epoch() != q.Epoch || g.recoverTo != 0:
+	default:
+		if err := g.promote(q.Epoch); err != nil {
+			refuse("%v", err)
+		} else {
+			reply(controller.Response{})
+		}
+	}
+	return true
+}
+
+// promote makes this cell the owner at an operator's request: by an election if it can win one, and otherwise by a forced
+// recovery, which may lose writes. epoch is the one that the operator saw. The error is the reason for a refusal.
+func (g *group) promote(epoch uint64) error {
+	switch {
+	case g.epoch() != epoch || g.recoverTo != 0:
 		// The request is repeated or out of date: the volume has had a new leader since, or is being recovered.
-		reply(controller.Response{})
+		return nil
 	case g.isClosedByFailure():
-		refuse("this cell cannot use its copy of volume %s: %s", g.name, g.local.Problem)
+		return fmt.Errorf("this cell cannot use its copy of volume %s: %s", g.name, g.local.Problem)
 	case !g.hasCurrent() || !g.local.Complete || g.local.Damaged:
-		refuse("this cell has no complete copy of volume %s", g.name)
+		return fmt.Errorf("this cell has no complete copy of volume %s", g.name)
 	case g.local.HasLeader:
-		refuse("volume %s still has a leader, so there is nothing to force", g.name)
+		return fmt.Errorf("volume %s still has a leader, so there is nothing to force", g.name)
 	case g.hasMajority() && !g.isBehind(g.local):
-		g.promotedIn = q.Epoch // an election loses nothing
-		g.wake(0)
-		reply(controller.Response{})
+		g.promotedIn = epoch // an election loses nothing
 	default:
 		// The random bits tell this recovery from one that an operator has started on another side of a partition.
 		g.recoverTo = (g.current().recoveries()+1)<<generationShift | g.config.Random()>>generationShift
 		g.logf(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
-		g.wake(0)
-		reply(controller.Response{})
 	}
-	return true
+	g.wake(0)
+	return nil
 }
 
 // remove writes a permanent marker for each volume with the group's name, so that a cell that is down deletes its copy

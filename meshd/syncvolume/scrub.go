@@ -23,7 +23,7 @@ func (g *group) lastScrub() (index uint64) {
 
 // planScrub begins a scrub if none has finished for long, and all replicas can take part.
 func (l *leader) planScrub() {
-	var last int64
+	var last int64 // Unix time of the last scrub, or 0 until a published report has started the schedule
 	for _, cell := range l.replicas() {
 		last = max(last, l.reports[cell].Scrubbed)
 	}
@@ -34,6 +34,7 @@ func (l *leader) planScrub() {
 	isBehind := func(m *blockpb.Member) bool { return !m.Current }
 	allTakePart := l.local.Formatted && !slices.ContainsFunc(l.local.Members, isBehind)
 	if isDue && !isRunning && allTakePart {
+		// blockd begins a scrub unless one has begun at or after this log index.
 		l.scrub = max(l.scrub, l.local.Scrub.GetIndex()+1)
 	}
 }

@@ -231,8 +231,13 @@ func (c *Controller) validate(key string, value []byte) error {
 		return nil
 	}
 	c.readSpecs()
-	if isStep, err := c.checkConversion(key, spec); isStep || err != nil || len(spec.Volumes) == 0 {
+	isStep, err := c.checkConversion(key, spec)
+	if err != nil {
 		return err
+	}
+	// A step of a conversion changes nothing else in the spec, and a spec without volumes has no data to compare.
+	if isStep || len(spec.Volumes) == 0 {
+		return nil
 	}
 	if old := c.specs[key]; old != nil && old.GroupName(key) != spec.GroupName(key) {
 		if g := c.groups[old.VolumeGroup(key, 0)]; g != nil && g.exists() {

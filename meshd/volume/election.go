@@ -37,8 +37,7 @@ func (g *group) tally(from wire.CellID, m *message) {
 	if m.Config.Ballot == g.exposure.ballot {
 		g.exposure.leaseEnd = max(g.exposure.leaseEnd, m.LeaseEnd)
 	}
-	// The kind of each reply follows that of its request.
-	if e := g.election; e != nil && m.Kind == e.phase+1 && m.Epoch == e.epoch {
+	if e := g.election; e != nil && m.Kind == e.phase.reply() && m.Epoch == e.epoch {
 		e.replies[from] = m.Granted
 	}
 }
@@ -231,14 +230,16 @@ func (g *group) carried() bool {
 	case c.Owner == g.self && c.Sole: // no other cell can have been elected
 		return true
 	case c.Policy == workload.FailoverAP: // every replica within reach must agree
-		return c.count(func(id wire.CellID) bool {
+		blocks := func(id wire.CellID) bool {
 			granted, replied := replies[id]
 			if granted {
 				return false
 			}
-			refused := replied && g.alive(id)
-			return refused || g.available(id)
-		}) == 0
+			hasRefused := replied && g.alive(id)
+			shouldAnswer := g.available(id)
+			return hasRefused || shouldAnswer
+		}
+		return c.count(blocks) == 0
 	}
 	return c.count(func(id wire.CellID) bool { return replies[id] }) >= c.majority()
 }
@@ -247,11 +248,11 @@ func (g *group) carried() bool {
 // new as its own, and only if no promise forbids it.
 func (g *group) vote(from wire.CellID, m *message) {
 	c := &g.want.Config
-	if !g.native(c) {
+	if !g.existsInCluster(c) {
 		return
 	}
 	ballot := Ballot{m.Epoch, from}
-	reply := message{Kind: m.Kind + 1, Epoch: m.Epoch}
+	reply := message{Kind: m.Kind.reply(), Epoch: m.Epoch}
 	// The candidate needs the end of the owner's last lease to work out the loss.
 	if g.exposure.ballot == g.saved.Config.Ballot {
 		reply.LeaseEnd = g.exposure.leaseEnd
@@ -272,21 +273,27 @@ func (g *group) vote(from wire.CellID, m *message) {
 		return
 	}
 	// decide sends the vote once it is saved. The promise gives the candidate time to finish.
-	g.want.Vote, g.want.Promised, g.voteOwed, g.election = ballot, m.Epoch, true, nil
-	g.promisee, g.promiseEnd = from, max(g.promiseEnd, g.host.Now().Add(electionTimeout))
+	g.want.Vote = ballot
+	g.want.Promised = m.Epoch
+	g.voteOwed = true
+	g.election = nil
+	g.promisee = from
+	g.promiseEnd = max(g.promiseEnd, g.host.Now().Add(electionTimeout))
 }
 
 // install begins a new epoch, whose owner is this cell or the target of its planned move.
 func (g *group) install(ballot Ballot) {
-	c, head := &g.want.Config, g.head()
-	base := head.Position
+	c := &g.want.Config
+	base := g.head().Position // the snapshot that the new owner must have
 	switch {
 	case c.Owner != g.self: // a takeover
-		end := g.exposure.leaseEnd
-		if c.Policy == workload.FailoverAP { // the owner grants its own leases
-			end = g.host.Wall().UnixNano()
+		// The previous owner could write until its last lease ended. Under ap it grants its own leases, and may still write.
+		fenced := c.Policy != workload.FailoverAP
+		wroteUntil := g.exposure.leaseEnd
+		if !fenced {
+			wroteUntil = g.host.Wall().UnixNano()
 		}
-		g.takeOver(ballot, end, c.Policy != workload.FailoverAP)
+		g.noteTakeover(ballot, wroteUntil, fenced)
 		c.Deposed = c.Ballot
 		c.Tenure = uint32(ballot.Epoch) // a planned move keeps it; when an ap partition heals, the earlier tenure continues
 	case ballot.Owner != g.self: // a planned move
@@ -299,15 +306,28 @@ func (g *group) install(ballot Ballot) {
 		g.handedOver = true
 		g.logf(controller.LevelInfo, "handing over to cell %v in epoch %d", ballot.Owner, ballot.Epoch)
 	}
-	c.Ballot, c.Version, c.Base = ballot, 0, base
-	g.want.LeaseLimit = 0
-	g.lead, g.election, g.heard, g.elected = nil, nil, g.host.Now(), g.host.Now()
-	g.promisee, g.promiseEnd = ballot.Owner, g.host.Now().Add(c.promise())
+	c.Ballot = ballot
+	c.Version = 0
+	c.Base = base
+	g.want.LeaseLimit = 0 // this cell has granted no lease in the new epoch
+	g.heard = g.host.Now()
+	g.enterConfig()
 }
 
-// takeOver notes in the config that the writes between this cell's head and the given time are about to be lost.
-// That time is 0 if the owner never had a lease.
-func (g *group) takeOver(ballot Ballot, end int64, fenced bool) {
+// enterConfig follows the installation or adoption of a config. It ends the leadership and the election of the previous
+// config, and promises this cell's vote to the owner of the new one.
+func (g *group) enterConfig() {
+	c, now := &g.want.Config, g.host.Now()
+	g.lead = nil
+	g.election = nil
+	g.elected = now
+	g.promisee = c.Owner
+	g.promiseEnd = now.Add(c.promise())
+}
+
+// noteTakeover notes in the config that the writes between this cell's head and the time end are about to be lost. end is
+// 0 if the owner never had a lease. fenced means that the owner cannot have written after it.
+func (g *group) noteTakeover(ballot Ballot, end int64, fenced bool) {
 	c, head := &g.want.Config, g.head()
 	g.recordLoss(c.lastLoss()) // in case the previous owner never did
 	c.LostFrom, c.LostTo = min(g.currentAt(head.Position, head.Time), end), end
@@ -422,8 +442,8 @@ func (g *group) confirmClaim() {
 	g.install(Ballot{1, g.self})
 }
 
-// rehome imports a volume into its owner's new cluster, unless that cluster has one with the same name.
-func (g *group) rehome() {
+// importIntoCluster imports a volume into its owner's new cluster, unless that cluster has one with the same name.
+func (g *group) importIntoCluster() {
 	old := g.want.Config
 	other := func(e evidence) bool { return e.Config.UID != old.UID || e.Config.newer(&old) }
 	neededHere := old.Owner == g.self && g.demand != nil
@@ -432,28 +452,31 @@ func (g *group) rehome() {
 	}
 }
 
-// force makes this cell the only replica and the owner without a vote. It does nothing once the epoch has changed,
-// or if the cell has no snapshot, unless empty allows it to start without data.
-func (g *group) force(epoch uint64, empty bool) {
+// force makes this cell the only replica and the owner without a vote. It does nothing unless the volume is still in the
+// given epoch. A cell without a snapshot also needs allowEmpty, and then starts without data.
+func (g *group) force(epoch uint64, allowEmpty bool) {
 	old := g.best()
-	lacksData := g.head().Number == 0 && !empty
+	lacksData := g.head().Number == 0 && !allowEmpty
 	if old.Epoch != epoch || g.isRemoved(g.want.Config.UID) || lacksData {
 		return
 	}
-	next := max(g.nextEpoch(), g.floor, old.Epoch+1)
+	next := Ballot{max(g.nextEpoch(), g.floor, old.Epoch+1), g.self}
 	// The volume keeps its UID if any is known. A new one is odd, so that it is never 0.
 	c := g.alone(cmp.Or(old.UID, g.want.Config.UID, g.config.Random()|1))
 	// Start from the previous owner's ballot and its record of lost writes, as an elected successor would.
-	c.Ballot = Ballot{old.Epoch, cmp.Or(old.Owner, g.self)}
+	previousOwner := cmp.Or(old.Owner, g.self)
+	c.Ballot = Ballot{old.Epoch, previousOwner}
 	c.LostFrom, c.LostTo, c.Unfenced, c.Returned = old.LostFrom, old.LostTo, old.Unfenced, old.Returned
-	end, fenced := g.writesUntil(&old)
+	wroteUntil, fenced := g.writesUntil(&old)
 	g.want.Config = c
 	g.want.Fresh = g.head().Number == 0
-	if c.Owner != g.self {
-		g.takeOver(Ballot{next, g.self}, end, fenced)
-		g.want.Config.Owner = g.self // an operator's choice is final, so install must not record a deposed owner
+	if previousOwner != g.self {
+		g.noteTakeover(next, wroteUntil, fenced)
+		// An operator's choice is final. If install saw another owner, it would record it as deposed, and the volume
+		// could be given back.
+		g.want.Config.Owner = g.self
 	}
-	g.install(Ballot{next, g.self})
+	g.install(next)
 	g.wake(g.host.Now())
 }
 

@@ -63,8 +63,8 @@ func (g *group) stored() bool              { return g.want.Config.UID != 0 }
 func (g *group) synced() bool              { return g.local != nil && g.want == g.saved }
 func (g *group) isRemoved(uid uint64) bool { return slices.Contains(g.removed, uid) }
 
-// native reports whether a config describes an existing volume of this cluster.
-func (g *group) native(c *config) bool {
+// existsInCluster reports whether a config describes an existing volume of this cluster.
+func (g *group) existsInCluster(c *config) bool {
 	exists := c.UID != 0 && !g.isRemoved(c.UID)
 	return exists && c.Cluster == g.cluster && c.valid()
 }
@@ -87,11 +87,11 @@ func (g *group) reportOf(cell wire.CellID) evidence {
 
 // best returns the newest known config, or the zero config.
 func (g *group) best() (best config) {
-	if g.native(&g.want.Config) {
+	if g.existsInCluster(&g.want.Config) {
 		best = g.want.Config
 	}
 	for i := range g.reports {
-		if c := &g.reports[i].Config; g.native(c) && c.newer(&best) {
+		if c := &g.reports[i].Config; g.existsInCluster(c) && c.newer(&best) {
 			best = *c
 		}
 	}
@@ -126,27 +126,29 @@ func (g *group) logf(level controller.Level, format string, arguments ...any) {
 func (g *group) adopt(c config) {
 	old := &g.want.Config
 	// The copy of a removed volume must be deleted before this cell stores another of the same name.
-	if !g.native(&c) || g.isRemoved(old.UID) {
+	if !g.existsInCluster(&c) || g.isRemoved(old.UID) {
 		return
 	}
-	if g.native(old) && !c.newer(old) {
+	if g.existsInCluster(old) && !c.newer(old) {
 		return
 	}
 	if g.lead != nil && g.lead.outlasted(&c) {
+		// An ap partition has healed, and this owner served throughout. Its data continues, not the other side's.
 		g.reclaim(&c)
 		return
 	}
-	if old.Owner == g.self && c.Owner != g.self && old.Epoch > 0 {
+	wasOwner := old.Owner == g.self && old.Epoch > 0 // epoch 0 is only a claim
+	if wasOwner && c.Owner != g.self {
 		g.noteLateWrites(&c)
 		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
 	}
 	if c.Ballot != old.Ballot {
 		g.heard = g.host.Now() // the new owner has not had time to be silent
-		g.want.LeaseLimit = 0
+		g.want.LeaseLimit = 0  // nor has this cell granted it a lease
 	}
-	g.want.Config, g.want.Fresh, g.lead, g.election = c, false, nil, nil
-	g.promisee, g.promiseEnd = c.Owner, g.host.Now().Add(c.promise())
-	g.elected = g.host.Now()
+	g.want.Config = c
+	g.want.Fresh = false
+	g.enterConfig()
 }
 
 // step makes the group's decisions, and passes the result to volumed, the other cells and the orchestrator.
@@ -164,7 +166,8 @@ func (g *group) step() {
 	}
 	g.publish()
 	a := answer{owner: g.best().Owner}
-	if a.start, a.stop, a.why = g.gate(); a != g.answered {
+	a.start, a.stop, a.why = g.gate()
+	if a != g.answered {
 		g.answered = a
 		g.workloads.VolumeChanged(g.name)
 	}
@@ -187,9 +190,9 @@ func (g *group) decide() {
 	}
 	g.adopt(g.best())
 	c := &g.want.Config
-	if !g.native(c) {
+	if !g.existsInCluster(c) { // it was removed, or its data comes from another cluster
 		g.lead, g.election = nil, nil
-		g.rehome()
+		g.importIntoCluster()
 		return
 	}
 	// If a peer has a snapshot of this owner's epoch that the owner lacks, the owner's disk was rolled back.
@@ -210,7 +213,8 @@ func (g *group) decide() {
 	g.elect() // may begin a new epoch, and so replace the leader
 	g.updateLeader()
 	g.acknowledge()
-	if g.handedOver && g.synced() { // gossip would take longer
+	// A handover and a vote are announced only once they are saved.
+	if g.handedOver && g.synced() { // any message carries the new config, and gossip would take longer
 		g.handedOver = false
 		g.broadcast(c.members(), message{Kind: kindAck})
 	}
@@ -236,38 +240,49 @@ func (g *group) updateLeader() {
 // publish updates this cell's report. If the data is gone, the report stays while the cell is a replica, because it
 // may be the only evidence that the volume exists.
 func (g *group) publish() {
-	e, best, key := g.reportOf(g.self), g.best(), reportKey(g.name, g.self)
+	e := g.reportOf(g.self)
+	hasReport := e.cell != 0
+	best := g.best()
+	var value []byte // nil deletes the report
 	switch {
-	case !g.listed && (e.cell == 0 || g.since(g.lost) < bootGrace):
+	case !g.listed && (!hasReport || g.since(g.lost) < bootGrace):
 		// There is no report to correct, or volumed may only be restarting.
 		return
 	case !g.listed:
-		e.Offline, e.Serving, e.problem = true, false, "volumed is not running"
+		e.Offline = true
+		e.Serving = false
+		value = encode(&e.report, "volumed is not running")
 	case g.saved.Config.UID != 0 && !g.isRemoved(g.saved.Config.UID):
-		l := g.local
-		e = evidence{cell: g.self, problem: l.Problem, report: report{Config: g.saved.Config, Head: l.Head, Used: l.Used,
-			Damaged: l.Damaged, Branches: l.Branches, Offline: g.want.Config.Owner == g.self && g.unfit()}}
-		e.Committed, e.CommittedTime = g.committed()
-		if e.Config.Owner == g.self {
-			e.Current = g.currentAt(e.Committed, e.CommittedTime)
-		} else {
-			g.describeFollower(&e.report)
-		}
-		if g.lead != nil {
-			g.lead.describe(&e.report)
-		}
-	case e.cell != 0 && best.has(g.self):
-		e.Offline, e.Serving, e.Head, e.Branches, e.problem = true, false, Snapshot{}, 0, "its copy is missing"
-	default:
-		e.cell = 0 // deletes the report
+		value = encode(g.describeLocal(), g.local.Problem)
+	case hasReport && best.has(g.self):
+		e.Offline = true
+		e.Serving = false
+		e.Head = Snapshot{}
+		e.Branches = 0
+		value = encode(&e.report, "its copy is missing")
 	}
-	var value []byte
-	if e.cell != 0 {
-		value = encode(&e.report, e.problem)
-	}
+	key := reportKey(g.name, g.self)
 	if old, _ := g.host.Value(key); !bytes.Equal(old, value) {
 		g.host.Publish(key, value)
 	}
+}
+
+// describeLocal returns the report for the replica that volumed holds.
+func (g *group) describeLocal() *report {
+	l := g.local
+	r := &report{Config: g.saved.Config, Head: l.Head, Used: l.Used, Damaged: l.Damaged, Branches: l.Branches}
+	// An owner that lacks its data counts as unavailable, so that a replica takes over.
+	r.Offline = g.want.Config.Owner == g.self && g.unfit()
+	r.Committed, r.CommittedTime = g.committed()
+	if r.Config.Owner == g.self {
+		r.Current = g.currentAt(r.Committed, r.CommittedTime)
+	} else {
+		g.describeFollower(r)
+	}
+	if g.lead != nil {
+		g.lead.describe(r)
+	}
+	return r
 }
 
 // describeFollower completes the report of a replica that is not the owner. To keep gossip low, it repeats neither the
@@ -352,7 +367,7 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 
 // heartbeat records the owner's heartbeat, which acknowledge answers in the next step.
 func (g *group) heartbeat(from wire.CellID, m *message) {
-	if !g.native(&g.want.Config) || m.Config.Ballot != g.want.Config.Ballot || from != m.Config.Owner {
+	if !g.existsInCluster(&g.want.Config) || m.Config.Ballot != g.want.Config.Ballot || from != m.Config.Owner {
 		g.send(from, message{Kind: kindAck, Failing: true}) // carries the newer config
 		return
 	}
@@ -377,18 +392,22 @@ func (g *group) acknowledge() {
 	c := &g.saved.Config
 	// The answer waits until the heartbeat's epoch is saved, and stops once a later one is adopted.
 	sameBallot := g.beat.Config.Ballot == c.Ballot && g.want.Config.Ballot == c.Ballot
-	if g.beat.Kind == 0 || g.local == nil || !sameBallot {
+	hasHeartbeat := g.beat.Kind == kindHeartbeat
+	if !hasHeartbeat || g.local == nil || !sameBallot {
 		return
 	}
-	ack := message{Kind: kindAck, Config: *c, Head: g.head(), Sent: g.beat.Sent, Floor: g.want.Promised,
+	ack := message{Kind: kindAck, Config: *c, Head: g.head(), Sent: g.beat.Sent,
 		Staged: g.local.Staged, Failing: g.local.Problem != "", Damaged: g.local.Damaged}
 	if !g.mayGrantLease() {
 		ack.Sent = 0 // grants no lease until trackLeases has had the bound saved
 	}
+	// Floor is the lowest epoch that this cell accepts. An owner below it must win another election.
+	ack.Floor = g.want.Promised
 	if ack.Head.compare(c.Ballot) > 0 { // data from another cluster, which the owner has to outrank
 		ack.Floor = max(ack.Floor, ack.Head.Epoch+1)
 	}
-	if ack.Granted = ack.Floor <= c.Epoch; ack != g.ack {
+	ack.Granted = ack.Floor <= c.Epoch
+	if ack != g.ack {
 		g.ack = ack
 		g.send(c.Owner, ack)
 	}

@@ -120,7 +120,7 @@ func (g *group) desired() Desired {
 	case cfg.Owner == g.self && !g.unfit():
 		// This cell is the owner, but has yet to win or save its epoch. Running instances keep the lease that they have.
 		d.Lease = Unchanged
-	case cfg.Owner == g.self || !g.native(cfg):
+	case cfg.Owner == g.self || !g.existsInCluster(cfg):
 		// An owner that lacks its data, or a volume of another cluster, has no owner to follow. It holds what it has.
 	case !cfg.has(g.self) && g.since(g.heard) > retireDelay && ownerConfirms:
 		// This cell is no longer a replica, and the owner reports that the config without it is stable.
@@ -132,7 +132,8 @@ func (g *group) desired() Desired {
 	return d
 }
 
-// follow chooses the snapshot that a replica copies, and whether it unpacks it.
+// follow fills in the command for a replica that is not the owner: the snapshot to copy (Target), the cell to copy it from
+// if that is not the owner (Source), and whether to unpack it because this cell is about to become the owner (Stage).
 func (g *group) follow(d *Desired) {
 	if g.preparesTakeover() {
 		d.Stage = true
@@ -150,7 +151,9 @@ func (g *group) follow(d *Desired) {
 	if g.beat.Config.Ballot != g.want.Config.Ballot || !g.recent(g.beatAt, answerTimeout) {
 		return
 	}
-	d.Stage = d.Stage || g.beat.Staged
+	if g.beat.Staged { // this cell is the target of a planned move
+		d.Stage = true
+	}
 	// A deposed owner that may get the volume back copies nothing, so that it keeps its live directory.
 	if !g.beat.Keep && g.head().before(g.beat.Head.Position) {
 		d.Target = g.beat.Head.ID

@@ -206,44 +206,50 @@ func (l *leader) earliestTakeover() int64 {
 	return l.host.Wall().Add(c.delay() - silence).UnixNano()
 }
 
-// renew computes the owner's lease from the grants of the other replicas.
+// renew computes the owner's lease. Under quorum it lasts as long as a majority has granted. Under ap the owner grants it
+// to itself.
 func (l *leader) renew() {
 	c, now := &l.saved.Config, l.host.Now()
 	if l.since(l.stepped) > answerTimeout { // the process was paused
 		l.awake = now
 	}
 	l.stepped = now
-	if c.Sole && l.want.Config.Sole {
+	if c.Sole && l.want.Config.Sole { // no other cell can take over, under this config or the next
 		l.lease = clock.Never
 		return
 	}
 	// A shorter lease must take effect before the config with the shorter promise is saved.
 	longest := now.Add(min(c.lease(), l.want.Config.lease()))
-	var grants []clock.Instant
-	answered := false
+	var grants []clock.Instant // when the lease that each other replica grants ends
+	answeredSinceWaking := false
 	for _, id := range c.members() {
-		if p := l.peer(id); id != l.self {
-			p.lease = min(p.lease, longest)
-			grants = append(grants, p.lease)
-			if p.granted != 0 && p.granted >= l.awake {
-				answered = true
-			}
+		p := l.peer(id)
+		if id == l.self {
+			continue
+		}
+		p.lease = min(p.lease, longest)
+		grants = append(grants, p.lease)
+		if p.granted != 0 && p.granted >= l.awake {
+			answeredSinceWaking = true
 		}
 	}
 	l.lease = min(l.lease, longest)
-	slices.SortFunc(grants, func(a, b clock.Instant) int { return cmp.Compare(b, a) })
 	switch {
 	case c.Sole || len(grants) == 0:
 		// No grant is needed yet, but the next config may allow a takeover, so the lease is finite.
 		l.lease = longest
 	case c.Policy == workload.FailoverAP:
 		// After a pause or a restart, first give the other replicas time to report a takeover.
-		if answered || l.since(l.awake) >= newsTime {
+		if answeredSinceWaking || l.since(l.awake) >= newsTime {
 			l.lease = longest
 		}
-	case grants[c.majority()-2] != 0:
-		// The owner is one of the majority, and needs majority-1 grants. They are sorted latest first.
-		l.lease = max(l.lease, grants[c.majority()-2])
+	default:
+		slices.SortFunc(grants, func(a, b clock.Instant) int { return cmp.Compare(b, a) }) // latest first
+		// The owner is one of the majority. A grant of 0 is none.
+		needed := c.majority() - 1
+		if end := grants[needed-1]; end != 0 {
+			l.lease = max(l.lease, end)
+		}
 	}
 }
 
@@ -290,8 +296,8 @@ func (l *leader) prepared() bool {
 // expiry returns the time until which running instances may write.
 func (l *leader) expiry() clock.Instant { return max(l.lease, l.extended) }
 
-// advanceCommit counts only snapshots of this epoch, which outrank whatever a previous owner still has. It also updates
-// commitCurrent.
+// advanceCommit commits the newest snapshot that a second cell has acknowledged, or the head if the owner is the only
+// replica. It counts only snapshots of this epoch, which outrank whatever a previous owner still has.
 func (l *leader) advanceCommit() {
 	c, head, before := &l.saved.Config, l.head(), l.commit
 	alone := len(c.members()) == 1 && l.learner == 0
@@ -307,11 +313,17 @@ func (l *leader) advanceCommit() {
 			l.commit = l.peer(id).ack.Head
 		}
 	}
+	l.updateCommitCurrent(before)
+}
+
+// updateCommitCurrent records when the committed snapshot last equalled the live directory. before is the commit of the
+// previous step.
+func (l *leader) updateCommitCurrent(before Snapshot) {
 	wasCurrent := l.commitCurrent
 	if l.commit != before {
 		l.commitCurrent = l.commit.Time
 	}
-	if l.commit == head {
+	if l.commit == l.head() {
 		l.commitCurrent = max(l.commit.Time, l.local.Captured) // an unchanged directory gets no new snapshot
 	}
 	if l.commitCurrent != wasCurrent {
@@ -357,7 +369,9 @@ func (l *leader) sendHeartbeats() {
 		Captured: l.local.Captured, Prepared: l.prepared()}
 	// An owner that cannot reach a majority requests no lease, which would only delay its replacement and add to
 	// the loss that the replicas must assume.
-	m.Granted = c.Sole || c.Policy != workload.FailoverQuorum || c.count(l.responsive) >= c.majority()
+	needsMajority := !c.Sole && c.Policy == workload.FailoverQuorum
+	requestsLease := !needsMajority || c.count(l.responsive) >= c.majority()
+	m.Granted = requestsLease
 	for _, id := range append(c.members(), l.learner) {
 		if id == 0 || id == l.self {
 			continue
@@ -365,11 +379,13 @@ func (l *leader) sendHeartbeats() {
 		p := l.peer(id)
 		// The times differ in each heartbeat, so they are left out of the comparison with the last one.
 		m.Sent, m.LeaseEnd = 0, 0
+		// A deposed owner keeps its live directory, in case it gets the volume back. Any other target of a move unpacks
+		// the head.
 		m.Keep = id == l.deposedOwner()
 		m.Staged = id == l.move.to && !m.Keep
 		if m != p.beat || l.since(p.sent) >= heartbeatInterval {
 			p.beat, p.sent = m, now
-			if m.Granted {
+			if requestsLease {
 				m.Sent = now
 				m.LeaseEnd = l.leaseEndFor(p)
 			}

@@ -24,24 +24,30 @@ type exposure struct {
 	current  int64 // when snapshot last equalled the live directory
 }
 
-// trackLeases keeps the durable bound on the granted leases in step with the exact one, which a restart forgets.
+// trackLeases maintains LeaseLimit, a saved upper bound on the end of the leases that this replica has granted. The exact
+// end, exposure.leaseEnd, is only in memory. After a restart, the bound takes its place when a takeover's loss is computed.
 func (g *group) trackLeases() {
 	c, e := &g.want.Config, &g.exposure
-	if e.ballot != c.Ballot {
-		e.ballot, e.leaseEnd = c.Ballot, g.want.LeaseLimit
+	if e.ballot != c.Ballot { // a restart or a new epoch
+		e.ballot = c.Ballot
+		e.leaseEnd = g.want.LeaseLimit
 	}
-	if c.Policy != workload.FailoverQuorum {
+	if c.Policy != workload.FailoverQuorum { // no other policy bounds the loss
 		return
 	}
-	// The bound runs ahead, so that a heartbeat rarely has to wait for the disk.
-	margin := min(max((c.maxLoss()-c.lease())/3, 20*time.Second), time.Minute)
+	// The bound runs ahead, so that a heartbeat rarely has to wait for the disk. After a restart the margin counts as lost,
+	// so it takes only a part of the time that max_loss leaves beyond the lease.
+	const marginMin, marginMax = 20 * time.Second, time.Minute
+	margin := min(max((c.maxLoss()-c.lease())/3, marginMin), marginMax)
+	asksForLease := g.beat.Config.Ballot == c.Ballot && g.beat.Sent != 0
+	isMarginHalfUsed := g.want.LeaseLimit < g.beat.LeaseEnd+int64(margin/2)
 	switch {
 	case c.Owner == g.self:
 		// The owner grants no leases.
 	case g.ownerIsSilent():
 		// No further lease is asked for. After a restart, the margin would only add to the assumed loss.
 		g.want.LeaseLimit = min(g.want.LeaseLimit, e.leaseEnd)
-	case g.beat.Config.Ballot == c.Ballot && g.beat.Sent != 0 && g.want.LeaseLimit < g.beat.LeaseEnd+int64(margin/2):
+	case asksForLease && isMarginHalfUsed:
 		g.want.LeaseLimit = g.beat.LeaseEnd + int64(margin)
 	}
 }
@@ -71,7 +77,9 @@ func (g *group) noteHeartbeat(m *message) {
 // currentAt returns the last moment at which a snapshot, taken at the given time, is known to have equalled the live
 // directory. A volume that does not change gets no new snapshots, so that moment can be much later.
 func (g *group) currentAt(snapshot Position, taken int64) int64 {
-	if c := g.best(); c.Returned && snapshot.Ballot != c.Ballot { // it still lacks the writes that were given back
+	// The owner has got back the writes that a failover had lost, from LostFrom on. A snapshot of an earlier epoch lacks
+	// them, even if it was taken later.
+	if c := g.best(); c.Returned && snapshot.Ballot != c.Ballot {
 		return c.LostFrom
 	}
 	latest := taken

@@ -1,8 +1,6 @@
 package volume
 
 import (
-	"slices"
-
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -67,12 +65,14 @@ func (l *leader) urgentMove() move {
 
 // destination returns the cell that should own the volume instead of this one, or 0.
 func (l *leader) destination() wire.CellID {
-	if runner := l.host.Helper("runnerd"); runner.Expected && !runner.Working() && !l.move.sealing {
+	runner := l.host.Helper("runnerd")
+	runnerIsDown := runner.Expected && !runner.Working()
+	if runnerIsDown && !l.move.sealing {
 		return 0 // the instances could not be stopped
 	}
-	if l.saved.Config.Tied { // it moves only once an operator has released it
-		if i := slices.IndexFunc(l.candidates(), l.usable); l.released && i >= 0 {
-			return l.candidates()[i]
+	if l.saved.Config.Tied { // its host directories keep it here, until an operator has released it
+		if l.released {
+			return l.bestCandidate()
 		}
 		return 0
 	}
@@ -80,25 +80,37 @@ func (l *leader) destination() wire.CellID {
 	if target != 0 && l.usable(target) {
 		return target
 	}
-	if target != 0 && target != l.self && l.member(l.self).Closed { // the first choice failed, but this cell must be emptied
-		for _, id := range l.candidates() {
-			if l.usable(id) {
-				return id
-			}
+	mustEmpty := l.member(l.self).Closed // this cell is drained, cordoned or leaving
+	targetFailed := target != 0 && target != l.self
+	if targetFailed && mustEmpty {
+		if id := l.bestCandidate(); id != 0 {
+			return id
 		}
 	}
 	// The orchestrator names no usable target. The volume still moves if it cannot be opened here, or if it is unused
-	// and this cell must be emptied. A replica is preferred, because it saves a full copy.
+	// and this cell must be emptied.
 	unpackFailed := !l.open() && l.local.Problem != ""
-	if !unpackFailed && (l.demand != nil || !l.member(l.self).Closed) {
+	mustMove := unpackFailed || (l.demand == nil && mustEmpty)
+	if !mustMove {
 		return 0
 	}
+	// A replica is preferred, because it saves a full copy.
 	for _, id := range l.saved.Config.members() {
 		if l.usable(id) && l.responsive(id) {
 			return id
 		}
 	}
 	return l.spare()
+}
+
+// bestCandidate returns the best cell that can run the workloads and may receive the volume, or 0.
+func (l *leader) bestCandidate() wire.CellID {
+	for _, id := range l.candidates() {
+		if l.usable(id) {
+			return id
+		}
+	}
+	return 0
 }
 
 // planMove starts or advances a planned move. Once the volume is being sealed, the move can only finish or fail.
@@ -118,6 +130,7 @@ func (l *leader) planMove() {
 		m.request = uint64(now)
 		return
 	}
+	l.chooseMoveTarget()
 	l.prepareMove()
 }
 
@@ -139,20 +152,29 @@ func (l *leader) sealingFailed() bool {
 	return failing && l.since(m.since) > learnerTimeout && !l.readyToHandOver()
 }
 
-// prepareMove chooses the target of a planned move, and seals the volume once the target has unpacked a snapshot.
-func (l *leader) prepareMove() {
+// chooseMoveTarget begins, redirects or cancels a planned move. It shuns a target that fails to unpack a snapshot.
+func (l *leader) chooseMoveTarget() {
 	m, now := &l.move, l.host.Now()
 	cannotStage := m.to != 0 && l.peer(m.to).ack.Failing && !l.peer(m.to).ack.Staged
 	if cannotStage && l.since(m.since) > learnerTimeout {
 		l.peer(m.to).shunned = now
 	}
-	// A move that is making progress does not start over just because the first choice may be tried again.
-	if to := l.destination(); to != m.to {
-		redirects := to != 0 && m.to != 0
-		if !redirects || !l.usable(m.to) || l.lastFailure(to) == 0 {
-			*m = move{to: to, since: now}
-		}
+	to := l.destination()
+	if to == m.to {
+		return
 	}
+	// A move that is making progress does not start over just because a cell that has failed may be tried again.
+	isProgressing := m.to != 0 && l.usable(m.to)
+	isRetry := to != 0 && l.lastFailure(to) != 0
+	if isProgressing && isRetry {
+		return
+	}
+	*m = move{to: to, since: now}
+}
+
+// prepareMove seals the volume, which stops its instances, once the target of the move has unpacked a fresh snapshot.
+func (l *leader) prepareMove() {
+	m, now := &l.move, l.host.Now()
 	if m.to == 0 || !l.leased() || l.local.Replacing { // Replacing: a restore is about to change the data
 		return
 	}
@@ -167,12 +189,14 @@ func (l *leader) prepareMove() {
 	// The target has unpacked its head, which may be old. A fresh snapshot keeps the last delta small, and so the time
 	// for which the instances are stopped. Without an open directory, the head is as fresh as any.
 	if m.request == 0 {
-		m.request = uint64(now)
+		m.request = uint64(now) // a new value asks volumed for a snapshot, and Served echoes it once that is taken
 	}
-	if m.precopy.Number == 0 && (l.local.Served == m.request || !l.open()) {
+	isHeadFresh := l.local.Served == m.request || !l.open()
+	if m.precopy.Number == 0 && isHeadFresh {
 		m.precopy = l.head().Position
 	}
-	if m.precopy.Number != 0 && !ack.Head.before(m.precopy) {
+	targetHasPrecopy := m.precopy.Number != 0 && !ack.Head.before(m.precopy)
+	if targetHasPrecopy {
 		m.sealing = true
 		m.since = now
 		m.request++ // asks for the final snapshot

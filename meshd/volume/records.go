@@ -200,6 +200,9 @@ const (
 	kindRelease // an operator lets the owner move a tied group
 )
 
+// reply returns the kind of the answer to a poll, a request for a vote or a claim.
+func (k kind) reply() kind { return k + 1 }
+
 // message is the payload of a VOLUME datagram, followed by the group's name.
 type message struct {
 	Kind   kind
@@ -213,7 +216,7 @@ type message struct {
 	Captured  int64 // when the owner's live directory last equalled its head
 	LeaseEnd  int64 // on the owner's clock: the end of the requested lease, or in a reply of the last one granted
 
-	Granted          bool
+	Granted          bool // heartbeat: it asks for a lease; ack: the epoch is accepted; reply: the sender agrees
 	Staged           bool // heartbeat: unpack the head; ack: it is unpacked
 	Prepared         bool // heartbeat: the owner's instances can outlast a restart
 	Keep             bool // heartbeat: keep the live directory, because the volume may be given back

@@ -191,7 +191,8 @@ func (l *leader) applySettings(c *config) bool {
 	return *c != before
 }
 
-// reconfigure makes at most one change to the config.
+// reconfigure makes the first change to the config that is due, if any. A case that passes &c to a method is one in which
+// the method makes the change, and reports whether it did.
 func (l *leader) reconfigure() {
 	c := l.saved.Config
 	members, policy := c.members(), l.policy()
@@ -206,12 +207,15 @@ func (l *leader) reconfigure() {
 		// Settings wait for the end of an extension, because a shorter failover_after would not shorten the extended
 		// lease.
 	case l.confirmReturn(&c):
+		// A second cell has the writes that a failover had lost.
 	case policy != c.Policy && mayChangePolicy:
 		c.Policy = policy
 	case c.exclusive() && !c.Sole:
-		// The caller has checked that no earlier config can win an election, so the owner needs no more leases.
+		// This config allows no takeover, and the caller has checked that no earlier one can win an election. The owner
+		// needs no more leases.
 		c.Sole = true
 	case l.shrink(&c):
+		// The set had a surplus, or a replica was leaving.
 	case l.mayAdd():
 		c.setMembers(append(members, l.learner)...)
 	default:
@@ -221,7 +225,7 @@ func (l *leader) reconfigure() {
 		l.logf(controller.LevelInfo, "replicas are now %v", c.members())
 	}
 	c.Version++
-	c.Sole = c.Sole && c.exclusive()
+	c.Sole = c.Sole && c.exclusive() // the change may have made a takeover possible
 	l.want.Config = c
 }
 
@@ -240,6 +244,7 @@ func (l *leader) mayAdd() bool {
 }
 
 // shrink removes the least useful replica, if the set is too large or that replica is leaving without a replacement.
+// It reports whether it has changed c.
 func (l *leader) shrink(c *config) bool {
 	others := slices.DeleteFunc(slices.Clone(c.members()), func(id wire.CellID) bool { return id == l.self || id == l.move.to })
 	isLeaving := func(id wire.CellID) bool { return l.standing(id) == leaving }
@@ -247,19 +252,17 @@ func (l *leader) shrink(c *config) bool {
 		return false
 	}
 	hasSurplus := len(c.members()) > int(c.Factor)
-	if !hasSurplus && (l.learner != 0 || c.count(isLeaving) == 0) {
-		return false
+	if !hasSurplus {
+		// The set falls below its factor only for a replica that is leaving, and only if no learner will replace it.
+		if l.learner != 0 || c.count(isLeaving) == 0 {
+			return false
+		}
 	}
-	if l.move.to != 0 && len(c.members()) == int(c.Factor)+1 && c.has(l.move.to) {
+	surplusIsMoveTarget := l.move.to != 0 && c.has(l.move.to) && len(c.members()) == int(c.Factor)+1
+	if surplusIsMoveTarget {
 		return false // the next owner decides, and usually removes this cell
 	}
-	candidates := l.candidates()
-	// The least useful has the worst standing, then leaves the best spread, then is the worst or no candidate.
-	worst := slices.MaxFunc(others, func(a, b wire.CellID) int {
-		return cmp.Or(cmp.Compare(l.standing(a), l.standing(b)),
-			l.spreadOf(without(c.members(), a), candidates).compare(l.spreadOf(without(c.members(), b), candidates)),
-			cmp.Compare(uint(slices.Index(candidates, a)), uint(slices.Index(candidates, b))))
-	})
+	worst := l.leastUseful(others, c.members())
 	next := *c
 	next.setMembers(without(c.members(), worst)...)
 	// holds always counts the owner, which is right only if it has an intact snapshot of this epoch.
@@ -272,4 +275,19 @@ func (l *leader) shrink(c *config) bool {
 	}
 	*c = next
 	return true
+}
+
+// leastUseful returns the one of choices that members can best do without. It has the worst standing, then leaves the best
+// spread, and then is the worst candidate for the workloads.
+func (l *leader) leastUseful(choices, members []wire.CellID) wire.CellID {
+	candidates := l.candidates()
+	spreadWithout := func(id wire.CellID) spread { return l.spreadOf(without(members, id), candidates) }
+	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
+	return slices.MaxFunc(choices, func(a, b wire.CellID) int {
+		return cmp.Or(
+			cmp.Compare(l.standing(a), l.standing(b)),
+			spreadWithout(a).compare(spreadWithout(b)),
+			cmp.Compare(place(a), place(b)),
+		)
+	})
 }

@@ -158,12 +158,14 @@ func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
 	return joined
 }
 
+// addWarnings adds the alarms that apply in any state of the volume: lost writes, snapshots that near the freeze limit,
+// and a host directory that keeps the volume on a cell that should be emptied.
 func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range unacknowledged(v.Losses) {
 		r.alarm("critical", "if their cell returns, it may still have them; clear this alarm with "+
 			"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l)
-		r.lastAlarm().Key += " " + l.From.String() // each loss is news
+		r.lastAlarm().Key += " " + l.From.String() // a key of its own, so that each loss is a new alarm
 	}
 	if r.reportOf(c.Owner).Strained && v.Serving {
 		r.alarm("warning", "they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS",
@@ -254,7 +256,7 @@ func (r reporter) obstacle() string {
 		reachable := slices.DeleteFunc(cells, func(id wire.CellID) bool { return !r.alive(id) })
 		// A claim must be the only record, and only the cell that made it can complete it.
 		blocksClaim := func(e evidence) bool {
-			if !r.native(&e.Config) {
+			if !r.existsInCluster(&e.Config) {
 				return true
 			}
 			return e.Config.Owner == e.cell && !r.available(e.cell)
