@@ -58,6 +58,12 @@ func (z *zone) Remove(_ context.Context, r dnszone.Record) error {
 
 func (z *zone) UpdateTTL(context.Context, []dnszone.Record) error { return nil }
 
+func (z *zone) setFailAdd(fail bool) {
+	z.mutex.Lock()
+	defer z.mutex.Unlock()
+	z.failAdd = fail
+}
+
 // note appends the last digits of the addresses to the history.
 func (z *zone) note(changed dnszone.Record) {
 	var digits []string
@@ -100,6 +106,8 @@ func (s *site) expect(d time.Duration, want ...string) {
 	s.Helper()
 	time.Sleep(d)
 	synctest.Wait()
+	s.zone.mutex.Lock()
+	defer s.zone.mutex.Unlock()
 	if !slices.Equal(s.zone.history, want) {
 		s.Fatalf("the zone had the addresses %q, want %q", s.zone.history, want)
 	}
@@ -133,13 +141,13 @@ func TestNothingIsRemovedUntilAHealthyAddressIsPublished(t *testing.T) {
 	runSite(t, func(s *site) {
 		s.sees("123", "12")
 		s.expect(time.Minute, "12")
-		s.zone.failAdd = true
+		s.zone.setFailAdd(true)
 		s.sees("123", "39") // the third cell of the majority is not an edge
 		s.expect(time.Minute)
 		if problem := s.keepers[3].Problem(); !strings.Contains(problem, "quota") {
 			s.Errorf("the problem is %q", problem)
 		}
-		s.zone.failAdd = false
+		s.zone.setFailAdd(false)
 		s.expect(time.Minute, "123", "13", "3")
 	})
 }
@@ -162,7 +170,7 @@ func TestOneOfTwoEdgesWithdrawsOnlyADeadOne(t *testing.T) {
 		s := &site{T: t, cells: "12"}
 		s.sees("12", "12")
 		s.expect(time.Hour, "2", "12")
-		before := len(s.zone.records)
+		before, _ := s.zone.Get(s.Context(), "test", nil)
 		s.sees("1", "1")
 		s.expect(5 * time.Second)
 		s.sees("2", "2")
@@ -174,8 +182,8 @@ func TestOneOfTwoEdgesWithdrawsOnlyADeadOne(t *testing.T) {
 		s.expect(time.Hour, "12")
 		s.sees("12", "12")
 		s.expect(time.Hour)
-		if len(s.zone.records) != before {
-			t.Errorf("challenges are left in %v", s.zone.records)
+		if after, _ := s.zone.Get(s.Context(), "test", nil); len(after) != len(before) {
+			t.Errorf("challenges are left in %v", after)
 		}
 	})
 }
@@ -189,8 +197,10 @@ func TestLastRecordStays(t *testing.T) {
 
 func TestForeignRecordsStay(t *testing.T) {
 	runSite(t, func(s *site) {
+		s.zone.mutex.Lock()
 		s.zone.records = append(s.zone.records, dnszone.Record{Name: host, Type: "A", Data: "192.0.2.9"},
 			dnszone.Record{Name: markerName(host), Type: "TXT", Data: fmt.Sprintf("cluster=%016x address=192.0.2.9", 7)})
+		s.zone.mutex.Unlock()
 		s.sees("123", "12")
 		s.expect(time.Hour, "129")
 		if problem := s.keepers[1].Problem(); !strings.Contains(problem, "192.0.2.9, which Colloid did not add") {
