@@ -166,7 +166,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	c.sessions = antientropy.New(antientropy.Options{
 		Self: self, Random: c.config.Random, Store: c.store,
 		Send: c.transport.Send, Merge: c.mergeSession, Completed: c.sessionCompleted,
-		Authoritative: func() bool { return c.lifecycle.Boot().Authoritative },
+		Authoritative: func() bool { return c.lifecycle.Vouches() },
 	})
 	c.resync = &resync{
 		self: self, now: transportHost{c}.Now, booting: transportHost{c}.Booting,

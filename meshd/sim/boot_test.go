@@ -55,3 +55,27 @@ func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 		}
 	}
 }
+
+// A cell that leaves before it has synced may lack writes, so a session with it must not end the wait for the others.
+func TestCellThatLeavesWhileBootingVouchesForNothing(t *testing.T) {
+	for _, seed := range seeds(10) {
+		w := form(t, Options{Seed: seed, Cells: 3})
+		run(t, w, 45*time.Second) // let the cells save snapshots
+		for _, n := range w.Nodes() {
+			n.PowerOff()
+		}
+		staying := w.Node(0)
+		leaving := w.Node(1)
+		staying.Boot()
+		leaving.Boot()
+		leaving.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
+			if r.Status != api.OK {
+				t.Errorf("seed %d: leave refused: %s", seed, r.Text)
+			}
+		})
+		run(t, w, 3*time.Second)
+		if staying.cell.Phase() != cell.Booting {
+			t.Errorf("seed %d: n0 did not wait for n2", seed)
+		}
+	}
+}
