@@ -216,8 +216,14 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
 		return nil
 	}
-	if i.phase == phaseRunning && i.ready != readinessFailed {
+	if i.phase == phaseRunning {
+		wasUnready := i.ready == readinessFailed
+		reason := i.reason
 		s.running(i) // restart the health check, which needs the secrets
+		if wasUnready {
+			// The failure stands until the check passes, so that an instance that is really unhealthy is still restarted.
+			s.healthChanged(i, false, reason)
+		}
 	}
 	isBackoffOver := i.next <= procfs.BootTime() // otherwise the timer of waitForNext launches it
 	if i.phase == phaseWaiting && isBackoffOver {

@@ -114,6 +114,31 @@ func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	}
 }
 
+// A health check that needs a secret fails between a restart of runnerd and the return of meshd.
+func TestHealthCheckRecoversWhenTheSecretsReturn(t *testing.T) {
+	h := newHost(t)
+	s := h.open()
+	client := runnerdtest.Attach(t, s)
+	spec := secretSpec(h, "sleep")
+	spec.Restart = workload.RestartNever // only the health check can make it ready again
+	spec.Health = workload.Health{
+		Kind: workload.HealthExec, Command: []string{h.binary, "workload", "need", "PASSWORD"},
+		IntervalMillisecond: 100, TimeoutMillisecond: 15000, FailuresMax: 1,
+	}
+	command := supplied(t, spec, nil)
+	client.Send(command)
+	id := runnerdtest.IDOf(command.GetStart().Id)
+	pid := client.Await(id, ready).Pid
+	s.Close()
+
+	client = runnerdtest.Attach(t, h.open())
+	client.Await(id, unready)
+	client.Send(supplied(t, spec, nil))
+	if i := client.Await(id, ready); i.Pid != pid {
+		t.Errorf("the instance was restarted: %+v", i)
+	}
+}
+
 // Covers: F83.
 func TestHostileEnvironmentsAreRefused(t *testing.T) {
 	h := newHost(t)

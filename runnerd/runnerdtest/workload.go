@@ -48,6 +48,10 @@ func workloadMain(words []string) int {
 	case "exit":
 		fmt.Println("leaving")
 		return len(words) - 2 // "exit" = -1 -> 255, "exit x" = 0, "exit x y" = 1
+	case "need": // succeeds if a variable is set
+		if os.Getenv(words[1]) != "" {
+			return 0
+		}
 	case "stubborn": // ignores SIGTERM
 		signal.Ignore(syscall.SIGTERM)
 		fmt.Println("stubborn")
