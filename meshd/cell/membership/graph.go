@@ -40,7 +40,7 @@ type record struct {
 	sequence uint64 // orders the records of one author
 
 	subject    key    // admission
-	generation uint32 // admission
+	generation uint32 // admission: the number of revoked cells that its author knew of
 
 	target    wire.CellID // revocation
 	statement []byte      // revocation

@@ -328,6 +328,7 @@ func (c *Controller) Revocations() uint64 { return c.digest }
 // Undecided reports whether a stored revocation lacks an operator's signature that this cell can verify.
 func (c *Controller) Undecided() bool { return len(c.unauthorized) > 0 }
 
+// admission returns the value of a record that admits or keeps subject; see record.generation.
 func admission(kind byte, subject key, generation int) []byte {
 	return binary.BigEndian.AppendUint32(append([]byte{kind}, subject[:]...), uint32(generation))
 }

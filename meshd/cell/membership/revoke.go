@@ -78,12 +78,14 @@ func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes
 	remaining := c.without(target, expelled)
 	for _, cell := range kept {
 		if !remaining[cell] {
-			// The keep must count after this revocation, so it belongs to the next generation.
+			// A generation is a number of revoked cells, and once operators sign, records of an earlier generation are
+			// ignored. The keep must outlast this revocation, so its generation includes it.
 			value := admission(kindKeep, cell, len(c.revoked)+1)
 			writes = append(writes, write{schema.MemberKey(c.host.Self().ID, value), value})
 		}
 	}
-	if c.host.Authority().Active() { // the admissions that cells have made expire with this revocation
+	if c.host.Authority().Active() {
+		// The new generation voids the admissions that cells have made, so the expelled cells need no revocations.
 		return append(writes, c.revocation(target, nil, request.Authorization)), expelled
 	}
 	return append(writes, c.unsignedRevocations(target, expelled)...), expelled
@@ -104,7 +106,8 @@ func (c *Controller) unsignedRevocations(target wire.CellID, expelled []key) (wr
 		}
 		revokers[r.author] = true
 	}
-	// A cell that a remaining one has admitted, or that has taken an ancestor's place, would stay unless it is named.
+	// Two kinds of cell stay unless they are revoked by name: one that a remaining cell has admitted, and one that has
+	// revoked its own ancestor and so taken its place (see heirs). Any author of a revocation may be of the second kind.
 	byRemaining := func(r *record) bool { return c.members[r.author] && !out[r.author.ID()] }
 	for _, cell := range expelled {
 		if revokers[cell] || slices.ContainsFunc(c.graph.admitters[cell], byRemaining) {
