@@ -36,7 +36,7 @@ func (s *Supervisor) running(i *instance) {
 	i.cancel = cancel
 	if i.moved {
 		// The host's address changed before the process was ready, so it may wait forever for the old one. The liveness
-		// timer restarts it with the new address, unless a health check passes first.
+		// timer restarts it with the new address, if its restart policy allows, unless a health check passes first.
 		i.ready = readinessFailed
 		s.watchLiveness(i)
 	}

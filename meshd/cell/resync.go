@@ -62,7 +62,8 @@ func (r *resync) startWanted() {
 const returnInterval = 5 * time.Second
 
 // Returned is called when m has been heard from. It reports whether m was unreachable until now, in which case both
-// sides need a session, because gossip gives up after 1.75 s. It reports true at most once per returnInterval.
+// sides need a session, because gossip gives up after 1.75 s. It reports true about once per returnInterval for
+// each member.
 func (r *resync) Returned(m *member) bool {
 	_, missed := r.missed[m.ID]
 	if r.booting() {

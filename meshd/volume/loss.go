@@ -36,7 +36,7 @@ func (g *group) trackLeases() {
 		return
 	}
 	// The bound runs ahead, so that a heartbeat rarely has to wait for the disk. After a restart the margin counts as lost,
-	// so it takes only a part of the time that max_loss leaves beyond the lease.
+	// so it is a third of the time that max_loss leaves beyond the lease, within these limits.
 	const marginMin, marginMax = 20 * time.Second, time.Minute
 	margin := min(max((c.maxLoss()-c.lease())/3, marginMin), marginMax)
 	asksForLease := g.beat.Config.Ballot == c.Ballot && g.beat.Sent != 0

@@ -265,8 +265,8 @@ func digestOf(revoked map[wire.CellID][]*record) uint64 {
 func everyHeir(key) bool { return true }
 
 // compute returns the allow list for the given revocations. Chains of admissions normally begin at the founder. Once
-// operators sign and some cell is revoked, they begin at the cells that an operator has admitted, and include only the
-// admissions made since the latest revocation. inherits is passed to graph.members.
+// an operator has admitted a cell and some cell is revoked, they begin at the cells that operators have admitted, and
+// include only the admissions made since the latest revocation. inherits is passed to graph.members.
 func (c *Controller) compute(revoked map[wire.CellID][]*record, inherits func(key) bool) map[key]bool {
 	g := &c.graph
 	authority := c.host.Authority()

@@ -94,7 +94,7 @@ func (c *Controller) SetLimits(limits trust.Limits) {
 func (c *Controller) Stopped() bool { return c.bundles.verdict.stop }
 
 // bundleChanged updates the verdict after a new bundle or roster. A bundle of the current epoch also exempts the
-// revisions that it covers from a hold, unless the clocks disagree.
+// revisions that it covers from a hold, unless the clocks disagree and this cell is past its start.
 func (c *Controller) bundleChanged() {
 	j, now := &c.bundles, c.host.Now()
 	if enabled := c.ledger.Controlled(); enabled != j.enabled {

@@ -78,8 +78,8 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 		outcome.OwnDotAhead = e.Dot.Actor == s.self && e.Dot.Sequence > s.ownSequence
 	}
 	s.entries, s.context = append(s.entries[:0], record.Entries...), append(s.context[:0], record.Context...)
-	isOwn := verify == nil // only records from peers are verified
-	if s.isExemptFromLimits(record.Name, e.Value, isOwn) {
+	isLocal := verify == nil // this cell wrote the record, or loaded it from its snapshot
+	if s.isExemptFromLimits(record.Name, e.Value, isLocal) {
 		keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 		defer s.setLimits(keysMax, bytesMax)
 	}

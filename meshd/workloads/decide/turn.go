@@ -14,8 +14,8 @@ const (
 	working
 )
 
-// giveTurns selects the outdated replicas that may have a successor: at most max_unavailable, most urgent first
-// (rule 2).
+// giveTurns selects the outdated replicas that may have a successor: those that have begun, and then the most urgent
+// up to max_unavailable (rule 2).
 func (p *pass) giveTurns() {
 	if !p.Desired.startable() {
 		return
