@@ -586,9 +586,11 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 		// blockd reports it only while it leads, but isBehind needs it when there is no leader.
 		s.Committed = max(s.Committed, old.Status.Committed)
 	}
+	// Rival is not carried over, but sustains itself: in current, the mark in the old report ranks this replica below
+	// the original volume, for as long as that is reported with data.
 	current := g.current()
 	if s.Volume != current.volume && g.hasData(current.volume) {
-		report.Rival = true // see current
+		report.Rival = true
 	}
 	if old.GetStatus().GetReplica() == s.Replica {
 		report.Led = old.Led

@@ -279,7 +279,8 @@ func (l *leader) command(d *blockpb.Desired) {
 		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: isVoter})
 	}
 	if !isComplete {
-		// Until every invited cell has a replica, no member gains or loses a vote.
+		// Until every invited cell has a replica, no member gains or loses a vote. The list above is too short: it could
+		// promote a second voter before a third exists, or drop a voter before its replacement exists.
 		for _, wanted := range d.Members {
 			wanted.Voter = l.memberOn(wire.CellID(wanted.Cell)).GetVoter()
 		}

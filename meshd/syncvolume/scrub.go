@@ -168,7 +168,9 @@ func (g *group) scrubResult(cell wire.CellID) string {
 	isHealthy := func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell && g.isUp(m) && m.Current }
 	switch {
 	case index == 0:
+		// No replica reports a scrub.
 	case report.FailedScrub == index && !tookPart && slices.ContainsFunc(g.members(), isHealthy):
+		// FailedScrub stays with the cell. The replica that failed is gone, and its replacement took no part.
 		return api.ScrubRebuilt
 	case report.FailedScrub == index:
 		return api.ScrubDamaged

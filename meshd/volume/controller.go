@@ -43,6 +43,7 @@ const (
 type Workloads interface {
 	// Generation changes whenever the results of the other methods may have changed.
 	Generation() uint64
+	// Workloads yields the workloads that need snapshot volumes, by key. The caller of New filters out the others.
 	Workloads() iter.Seq2[string, *workload.Spec]
 	// Target returns the cell on which a replica should run, or 0.
 	Target(key string, slot uint16) wire.CellID

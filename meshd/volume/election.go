@@ -245,7 +245,7 @@ func (g *group) carried() bool {
 }
 
 // vote answers a poll or a request for a vote. It grants either only to a cell with the same config and a snapshot as
-// new as its own, and only if no promise forbids it.
+// new as its own (with one exception for the owner), and only if no promise forbids it.
 func (g *group) vote(from wire.CellID, m *message) {
 	c := &g.want.Config
 	if !g.existsInCluster(c) {
@@ -264,7 +264,9 @@ func (g *group) vote(from wire.CellID, m *message) {
 	isCurrent := reply.Floor == 0 && *c == m.Config
 	isWorkingOwner := c.Owner == g.self && !g.unfit()
 	mayVote := !isWorkingOwner && g.mayVoteFor(from)
-	// The incumbent's head may be older than a snapshot that its predecessor never committed.
+	// The owner may win another epoch although this cell's head is newer, if that head is from a different ballot: it
+	// is then a snapshot that a predecessor never committed. A head of the owner's own ballot gets no such exception,
+	// because an owner that lacks it has lost data.
 	isIncumbent := from == c.Owner && g.head().Ballot != c.Ballot
 	hasData := isIncumbent || !m.Head.before(g.head().Position)
 	reply.Granted = isCurrent && mayVote && hasData

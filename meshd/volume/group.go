@@ -85,7 +85,8 @@ func (g *group) reportOf(cell wire.CellID) evidence {
 	return evidence{}
 }
 
-// best returns the newest known config, or the zero config.
+// best returns the newest known config, or the zero config. It ignores configs that are invalid, or describe a removed
+// volume or one of another cluster, so it can be zero although there are reports.
 func (g *group) best() (best config) {
 	if g.existsInCluster(&g.want.Config) {
 		best = g.want.Config
@@ -368,7 +369,9 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 // heartbeat records the owner's heartbeat, which acknowledge answers in the next step.
 func (g *group) heartbeat(from wire.CellID, m *message) {
 	if !g.existsInCluster(&g.want.Config) || m.Config.Ballot != g.want.Config.Ballot || from != m.Config.Owner {
-		g.send(from, message{Kind: kindAck, Failing: true}) // carries the newer config
+		// An ack without Granted refuses the heartbeat. send adds this cell's saved config, from which a deposed owner
+		// learns of its successor.
+		g.send(from, message{Kind: kindAck, Failing: true})
 		return
 	}
 	now := g.host.Now()

@@ -141,8 +141,9 @@ func (g *group) follow(d *Desired) {
 			d.Target, d.Source = better.Head.ID, better.cell
 			return
 		}
-		// An owner that can send but not receive keeps announcing snapshots that cannot be copied, and volumed unpacks
-		// nothing until it has its target.
+		// Without a Target, volumed unpacks the head that it has. With one, it unpacks nothing until it has copied it.
+		// So the heartbeats are ignored if the owner is unavailable or volumed reports a problem, such as a failed
+		// copy: an owner that can send but not receive keeps announcing snapshots that cannot be copied.
 		if !g.available(g.want.Config.Owner) || g.local.Problem != "" {
 			return
 		}

@@ -44,7 +44,7 @@ type leader struct {
 
 // peer is the owner's knowledge of another replica.
 type peer struct {
-	ack     message       // last acknowledgement that granted a lease
+	ack     message       // last acknowledgement that accepted the epoch; it granted a lease if Sent is set
 	heard   clock.Instant // when ack arrived
 	granted clock.Instant // when the newest heartbeat that it acknowledged was sent
 	lease   clock.Instant // the end of the lease that this grants
@@ -112,7 +112,8 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 	}
 	l.detectRollback(m.Head.Position)
 	if m.Floor > c.Epoch {
-		// The replica no longer accepts this epoch, so the owner needs an election for a later one.
+		// The replica no longer accepts this epoch, so the owner needs an election for a later one. The replica may
+		// already have voted in epoch m.Floor, so that election must be for a higher one.
 		l.outvoted = true
 		l.floor = max(l.floor, m.Floor+1)
 	}

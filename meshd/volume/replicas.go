@@ -44,7 +44,8 @@ func (l *leader) standing(id wire.CellID) standing {
 	return sound
 }
 
-// usable reports whether a cell may receive the volume.
+// usable reports whether a cell may receive the volume: it is not this cell, is in service and not closed, and has not
+// been shunned within shunTime.
 func (l *leader) usable(id wire.CellID) bool {
 	m, p := l.member(id), l.peers[id]
 	if id == l.self || !m.InService || m.Closed {
