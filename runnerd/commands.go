@@ -194,8 +194,9 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if err != nil {
 		return policy.Permit{}, err
 	}
+	// A prefetch needs no secrets. meshd sends them with the prefetch of an update, so that they are checked early.
 	if m.PrepareOnly && len(m.Environment)+len(m.Files) == 0 {
-		return permit, nil // nothing is started, so no secrets are needed
+		return permit, nil
 	}
 	if err := i.setSecrets(m, permit, &s.verifier); err != nil {
 		return policy.Permit{}, err

@@ -24,6 +24,8 @@ func (i *instance) awaitsEnvironment() bool {
 var errNoEnvironment = errors.New("the command lacks the secrets and files that the specification names")
 
 // setSecrets validates and stores the environment of a Start command. It does not trust meshd's validation.
+// The environment has three parts, which the spec's EnvironmentDigest covers together: secrets, files, and the launch
+// settings that did not fit into the spec (see workload.Split). admit has already joined those to the spec.
 func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifier) error {
 	if i.spec.EnvironmentDigest == [32]byte{} {
 		if len(m.Environment)+len(m.Files)+len(m.Launch) > 0 {

@@ -161,7 +161,9 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	case !slices.Contains(phases, i.phase) || i.ready > readinessFailed || i.delay < 0:
 		return i, fmt.Errorf("invalid saved state of %s: phase %.20q, readiness %d, delay %v", id, i.phase, i.ready, i.delay)
 	}
-	for name, values := range i.record() { // re-encoding detects invalid or out-of-range numbers
+	// Encoding the instance again detects invalid or out-of-range numbers. A field that the file lacks is accepted. The
+	// boot ID is not compared, because record writes the current one; loadInstance checks it.
+	for name, values := range i.record() {
 		if name != "boot" && len(r[name]) > 0 && !slices.Equal(r[name], values) {
 			return i, fmt.Errorf("the saved state of %s has an invalid %s %.40q", id, name, r.Get(name))
 		}

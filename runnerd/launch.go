@@ -123,7 +123,9 @@ func environment(i *instance) []string {
 		"COLLOID_ADDRESS=" + i.address.String(),
 	}
 	if i.spec.Runtime == workload.RuntimeWasm {
-		// A module sees only what its spec declares. It opts in to one of these with an empty value.
+		// A module sees only what its spec declares. It opts in to one of these with an empty value, which the
+		// merge replaces because list comes last. A deterministic module must see the same values on every cell, so it
+		// gets none of them.
 		list = slices.DeleteFunc(list, func(variable string) bool {
 			return i.spec.Deterministic || !slices.Contains(i.spec.Environment, variable[:strings.Index(variable, "=")+1])
 		})

@@ -32,6 +32,7 @@ func (s *Supervisor) reclaimOrphans() {
 		name := filepath.Base(found.Directory)
 		run := backend.LoadProcess(filepath.Join(found.Directory, shim.FileRun))
 		watcher := backend.LoadProcess(filepath.Join(found.Directory, shim.FileShim))
+		// The directory records this shim, and also its workload unless none is running.
 		if watcher == found.Shim && (run == found.Workload || found.Workload.PID == 0) {
 			continue // not an orphan
 		}

@@ -21,7 +21,8 @@ import (
 // running puts an instance into phaseRunning, and starts watching its process, shim and health. For an instance that is
 // already running, it starts the watches again.
 func (s *Supervisor) running(i *instance) {
-	wasReady := i.ready == readinessReady && i.phase == phaseRunning // true for an adopted instance that was ready
+	// A ready instance stays ready when it is adopted, or when its watches start again.
+	wasReady := i.ready == readinessReady && i.phase == phaseRunning
 	i.stopTimers()
 	i.phase = phaseRunning
 	i.dirty = true
@@ -132,7 +133,7 @@ func (s *Supervisor) configureLog(id InstanceID, config *shim.Config) {
 	})
 }
 
-// watchHealth runs the instance's health check until ctx is cancelled. wasReady keeps an adopted instance in service
+// watchHealth runs the instance's health check until ctx is cancelled. wasReady keeps a ready instance in service
 // while its checks begin again.
 func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool) {
 	id, epoch, address := i.id, i.epoch, i.address
@@ -155,7 +156,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	if check.Spec.Health.Kind == workload.HealthExec {
 		permit, err := s.check(i.spec)
 		if err != nil {
-			return // checkPolicy stops the instance
+			return // the check's command needs a permit, so the instance goes without a health check
 		}
 		check.Execute = s.newProbe(i, permit, check.Spec.Health.Command)
 	}

@@ -78,6 +78,7 @@ func (r *Replica) reconfigure() {
 	_, last := r.store.Bounds()
 	// Raft allows one change at a time. A proposal beyond the end of the log was dropped, and is not waited for.
 	changing := r.store.State.Index < min(m.proposed, last)
+	// A leader never demotes itself, so one that is not a wanted voter leaves all changes to its successor.
 	staysVoter := self >= 0 && m.wanted[self].Voter
 	if !staysVoter || changing || !r.hasRoom() {
 		return

@@ -320,7 +320,8 @@ func (r *Replica) stalled() bool {
 
 // Receive handles a message whose sender the driver has authenticated.
 func (r *Replica) Receive(m *Message) {
-	if m.To != r.id || r.stalled() { // the first is meant for an earlier replica on this cell
+	// A message with another ID is meant for an earlier replica on this cell.
+	if m.To != r.id || r.stalled() {
 		return
 	}
 	r.run(func() error {
@@ -472,6 +473,7 @@ func (r *Replica) campaign() {
 	// The delay differs between replicas and terms, so that a split vote does not repeat.
 	ticks := rand.NewPCG(r.id, status.GetTerm()).Uint64() % 4
 	timeout := electionTime + time.Duration(ticks)*TickInterval
+	// A candidate's own vote counts only once it is on disk, so the election does not time out during a sync.
 	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
 	// A promise protects another leader's lease, and the only voter can have no other leader.
 	isFree := r.mayVoteFor(r.id) || slices.Equal(r.store.State.ConfState().Voters, []uint64{r.id})
@@ -552,11 +554,13 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 		return err
 	}
 	_, last := s.Bounds()
+	// An image that a copy has left mixed shows one instant again only once the entries up to MixedUntil are applied.
 	if s.State.Index == 0 || last < s.MixedUntil {
 		return ErrIncomplete
 	}
 	for s.State.Index < last {
 		e, err := s.Entry(s.State.Index + 1)
+		// Changes of the members are skipped, because Fork replaces all members.
 		if err == nil && e.GetType() == pb.EntryNormal {
 			err = applyBatch(s, e)
 		}

@@ -41,7 +41,7 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 	r.run(func() error {
 		s := &r.scrub
 		_, last := r.store.Bounds()
-		// A scrub that began now would not reach a since beyond the log, and would be restarted again and again.
+		// A new scrub gets the Index last+1. If that were still less than since, every call would begin it again.
 		begins := s.Index < since && since <= last+1
 		continues := s.Index != 0 && !s.isFinished()
 		busy = r.leading() && (begins || continues)

@@ -136,7 +136,7 @@ func (s *State) signerName(statement *trust.Statement) (name string) {
 // describe returns the action, subject and detail of a statement.
 func describe(s *trust.Statement) ledger.Entry {
 	kind, name, _ := strings.Cut(s.Subject, ".")
-	volume, _, isRemoval := strings.Cut(name, ".rm.")
+	volume, _, isRemoval := strings.Cut(name, ".rm.") // the removal of a volume has the subject volume.NAME.rm.ID
 	switch {
 	case s.Subject == trust.SubjectRoot:
 		return ledger.Entry{Action: "rotate-root", Detail: fmt.Sprintf("new key %x", s.Value)}

@@ -273,7 +273,8 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 	}
 }
 
-// updateTTL applies a changed dns_ttl. A set of records has one lifetime, so a set with a foreign record is left alone.
+// updateTTL applies a changed dns_ttl. A set of records has one lifetime, so a host that has any foreign record is
+// left alone.
 func (p *pass) updateTTL(ctx context.Context, host string, h hostRecords, found []dnszone.Record) error {
 	if unmanaged(host, h) != "" {
 		return nil

@@ -94,7 +94,8 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 		if slices.Contains(h.present, address) {
 			changes = append(changes, removal(addressRecord(host, address)))
 		}
-		// The edge may return while the removal is on its way, and its record would then be left without a marker.
+		// The marker stays for as long as the address belongs to an edge. That edge may return while the removal is in
+		// flight, and its record would otherwise be left without a marker.
 		if !slices.Contains(g.known, address) {
 			changes = append(changes, removal(marker(host, cluster, address)))
 		}
