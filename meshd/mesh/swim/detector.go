@@ -39,12 +39,13 @@ type Options struct {
 	// Direct reports whether a member is reachable without a relay, a requirement for probing it for others. Optional;
 	// the default is true.
 	Direct func(now clock.Instant, member *overlay.Member) bool
-	// MaySuspect reports whether this cell's failed probes count as evidence against a member. Optional; the default is
-	// true.
+	// MaySuspect reports whether this cell's failed probes count as evidence against a member. They do not if a NAT
+	// or firewall may have blocked them. Optional; the default is true.
 	MaySuspect func(now clock.Instant, member *overlay.Member) bool
 	// Muted reports whether this cell is probably isolated and must not publish suspicions. Optional.
 	Muted func(now clock.Instant) bool
-	// Detour is called for a member that answered only an indirect probe. Optional.
+	// Detour is called for a member that answered only an indirect probe, so that the caller can look for another path
+	// to it. Optional.
 	Detour func(now clock.Instant, member *overlay.Member)
 	// Silent is called for a member that has not answered a full round, and for each probe of a dead one. Optional.
 	Silent func(member *overlay.Member)

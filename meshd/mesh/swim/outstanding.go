@@ -61,7 +61,8 @@ func (o *outstanding) take(now clock.Instant, cell wire.CellID, nonce uint32) (q
 	return question{}, false
 }
 
-// await records that m owes a response. Expired requests do not count.
+// await records that m owes a response, so that Silent reports m once the response is overdue. Expired requests do not
+// count.
 func await(now clock.Instant, m *overlay.Member) {
 	if m.Awaited == 0 || now.Sub(m.Asked) > nonceLifetime {
 		m.Awaited = now

@@ -154,7 +154,8 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 		for _, helper := range d.chooseHelpers(m) {
 			nonce := d.options.Nonce()
 			d.outstanding.add(question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
-			// A helper with no path to the target stays silent, which must not look like a lost answer.
+			// The helper owes an answer only about a public target. It may have no path to any other target, and then
+			// stays silent, which must not count as evidence that this cell is isolated.
 			if targetIsPublic := !m.NeedsHelp(); targetIsPublic {
 				await(now, helper)
 			}

@@ -35,6 +35,8 @@ func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status schem
 // comes from an operator and is not refuted, and no incarnation can outrank math.MaxUint32.
 func (d *Detector) refute(stored schema.CellStatus) {
 	isExhausted := stored.Incarnation == math.MaxUint32
+	// Statuses rank by incarnation, and then by state: ALIVE < LEAVING < SUSPECT < DEAD < GONE. This cell's actual
+	// state is ALIVE or LEAVING.
 	switch {
 	case stored.MemberState == schema.Gone:
 		return
@@ -47,7 +49,9 @@ func (d *Detector) refute(stored schema.CellStatus) {
 		d.health.worsen() // a peer could not reach this cell, so the fault may be local
 		d.self.Incarnation = stored.Incarnation + 1
 	case stored.Incarnation == d.self.Incarnation && stored.MemberState >= d.self.MemberState:
-		return // our own status
+		// Only this cell writes ALIVE or LEAVING for itself, so either one at its current incarnation is taken for its
+		// own write.
+		return
 	case stored.MemberState == d.self.MemberState:
 		// An earlier run of this cell wrote the same state with a higher incarnation.
 		d.self.Incarnation = stored.Incarnation
@@ -104,7 +108,8 @@ func (d *Detector) noteSuspicion(now clock.Instant, p *peer, m *overlay.Member, 
 	case phaseRounds, phaseWaiting: // this cell is probing it already
 		d.notifySuspect(now, m)
 	case phaseIdle, phaseDirect:
-		// The suspect's ring predecessors probe it at once. All other cells wait, in case the reporters die.
+		// The suspect's ring predecessors probe it at once. All other cells wait, in case the reporters die. One with a
+		// scheduled PING in flight keeps that timer, which starts the rounds if the PING is lost.
 		if d.members.Precedes(m.ID, predecessorsMax, d.skipFailing) {
 			d.beginRounds(now, p, m)
 		} else if p.phase == phaseIdle {

@@ -66,7 +66,7 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 		a.fail(s)
 	case a.Self > from || s.stalled(now):
 		// Both cells have begun a session. The higher ID yields, and so does a session that makes no progress.
-		// The peer's session replaces ours, so its completion must count as our bootstrap if ours was one.
+		// The peer's session replaces ours and inherits the bootstrap flag, unless it has to be queued below.
 		bootstrap = s.bootstrap
 		a.fail(s)
 	default: // simultaneous open; the peer will yield

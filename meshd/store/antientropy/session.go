@@ -12,7 +12,7 @@ import (
 type session struct {
 	active    bool
 	initiator bool
-	bootstrap bool // started locally as a bootstrap session
+	bootstrap bool // started locally as a bootstrap session, or replaced one; Abandon spares it
 	fast      bool
 	begun     bool // the peer's BEGIN has arrived
 	peerEnded bool // responder: the initiator's END is here

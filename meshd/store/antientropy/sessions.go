@@ -64,7 +64,7 @@ type Options struct {
 // Result describes a completed session.
 type Result struct {
 	Peer      wire.CellID
-	Bootstrap bool // it was started here as a bootstrap session
+	Bootstrap bool // it was started here as a bootstrap session, or directly replaced one
 	// Authoritative is set if the peer had finished booting when it began the session. A session delivers only what the
 	// peer had at that moment, so the peer's present phase says nothing about the state that has arrived.
 	Authoritative bool
@@ -206,7 +206,7 @@ func (a *Sessions) Running(peer wire.CellID) bool { return a.find(peer) != nil }
 func (a *Sessions) Stats() Stats { return a.stats }
 
 // Receive handles one verified message of the types 0x06 to 0x09 and 0x15 to 0x17. An AE_STATE
-// message is merged and acknowledged whether or not a session runs (gossip sends them too).
+// message is merged whether or not a session runs, because gossip sends them too.
 func (a *Sessions) Receive(now clock.Instant, from wire.CellID, header wire.Header, payload []byte) {
 	s := a.find(from)
 	if s != nil && header.Type != wire.TypeAEBegin && header.Type != wire.TypeDeltaAck {

@@ -69,8 +69,9 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 	case len(answers) == 0:
 		a.acknowledge(from, nonce, firstHash)
 	case s == nil:
-		// Without a session the answer is not tracked, so withhold the acknowledgment: the peer may still have a
-		// session open. Gossip gives up after a few tries.
+		// Without a session the answer is sent once and may be lost, so withhold the acknowledgment. A peer that still
+		// has a session open would take it to mean that it has merged the answer. If the frame came from gossip, the
+		// sender gives up after a few tries.
 		a.Send(from, wire.TypeAEState, a.Random.Uint32(), answers)
 	default:
 		o := s.window.take(kindAnswer)
@@ -155,7 +156,7 @@ func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 		if ok {
 			next = crdt.LeafOf(r.KeyHash())
 		}
-		s.wanted.Set(c.leaf) // so that it is marked done even if no longer requested
+		s.wanted.Set(c.leaf) // only a precaution: the leaf in progress stays in wanted until this Move
 		s.wanted.Move(c.leaf, next, &s.done)
 		c.leaf = -1
 	}

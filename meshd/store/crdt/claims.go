@@ -87,7 +87,8 @@ func (s *Store) DropExcessiveClaims() (names [][]byte) {
 		return within || entrySize > 0
 	}
 	s.Walk("", func(r Register) bool {
-		// A claim cannot block the write of a status, and a register with an entry for every dot has no claims.
+		// An excessive claim blocks its actor's writes, except to a status, which WriteProven accepts with any dot.
+		// A register with an entry for every dot has no claims.
 		if r.Category() == schema.Status || r.ContextCount() == r.EntryCount() {
 			return true
 		}

@@ -139,7 +139,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 		return false // the register must move to a block of another size
 	}
 	if emptied := len(entryAt(incoming).Value) == 0; emptied != (len(entryAt(stored).Value) == 0) {
-		return false // creating or replacing a tombstone changes the totals
+		return false // a value becomes a tombstone or the reverse, and only commit updates the count of tombstones
 	}
 	// The header's length of the entries comes first, because Entries and Context read it.
 	local.setEntriesSize(len(incoming))
@@ -373,7 +373,7 @@ func (s *Store) commit(position int, found bool, hash uint64, name []byte, categ
 // commitNew is commit for a key that the store does not have yet.
 func (s *Store) commitNew(position int, hash uint64, name []byte, category schema.Category, count int,
 	outcome *Outcome) {
-	indexFull := s.index.count >= 1<<indexBitsMax*3/4 // the largest table at its highest load
+	indexFull := s.index.count >= 1<<indexBitsMax*3/4 // the largest table cannot grow, so it takes keys up to 75% load
 	if s.index.count >= s.keysMax || indexFull {
 		s.refuse(outcome)
 		return

@@ -402,9 +402,9 @@ func (g *Gossip) pickFrame(r *wire.Record) bool {
 	return true
 }
 
-// nextSuccessor returns the next member for a ring edge. It returns nil if the slot is not a ring edge, was already
-// extended, has reached SuccessorsMax or has wrapped around. If that member already has the frame pending, its slot
-// becomes the ring edge and the result is nil.
+// nextSuccessor returns the next member for a ring edge. It returns nil if the slot is not a ring edge, if a further
+// successor was given the frame already, if SuccessorsMax have been tried, or if the search would pass this cell. If
+// the next member already has the frame pending, its slot becomes the ring edge and the result is nil.
 func (g *Gossip) nextSuccessor(s *slot) *overlay.Member {
 	if !s.ring || s.moved || s.moves+1 >= SuccessorsMax {
 		return nil

@@ -238,7 +238,8 @@ func (e *CellEndpoint) addInstance(field []byte) error {
 // parseLists decodes the three lists that end an instance; see appendInstance.
 func (i *EndpointInstance) parseLists(rest []byte) error {
 	var lists [3][]byte
-	// unit is the size of an item. The pod address counts as a list of up to 16 bytes.
+	// unit is the size of an item. The pod address counts as a list of single bytes. It shares the limit of the port
+	// lists, which works because EndpointPortsMax is 16, the size of an IPv6 address.
 	for n, unit := range [...]int{1, 2, 3} {
 		if len(rest) == 0 {
 			return errTLV

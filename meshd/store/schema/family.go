@@ -215,7 +215,8 @@ func classifyMetric(name []byte) (Category, wire.CellID) {
 }
 
 // classifyVolume classifies volume.<group>.<kind>.<ID>. For a removal, a loss and its acknowledgment, the ID only has
-// the form of a cell ID, and no cell owns the key. The other kinds are reports by the cell that the ID names.
+// the form of a cell ID, and no cell owns the key. The other kinds are reports by the cell that the ID names. Only a
+// report is checked for a missing group.
 func classifyVolume(name []byte) (Category, wire.CellID) {
 	for _, kind := range [...]string{".rm.", ".loss.", ".ack."} {
 		if _, _, found := cutLastCell(name, kind); found {
