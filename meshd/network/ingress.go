@@ -103,7 +103,7 @@ func routePort(running, desired *workload.Spec, route workload.Ingress) uint16 {
 func (c *Controller) addressOf(cell wire.CellID, i schema.EndpointInstance, spec *workload.Spec, port uint16) netip.AddrPort {
 	self, p := c.host.Self(), c.peer(cell)
 	isContainer := spec.Runtime == workload.RuntimeOCI
-	hasTunnel := p != nil && c.up() // never to this cell itself
+	hasTunnel := p != nil && c.up() // p is nil for this cell itself
 	inPeerSubnet := hasTunnel && i.Pod.IsValid() && clusternet.Prefix(p.claim.Subnet).Contains(i.Pod)
 	switch {
 	case i.Pod.IsValid() && (cell == self.ID || inPeerSubnet):

@@ -251,13 +251,15 @@ func (c *Controller) update() {
 		return
 	}
 	c.assignAddresses()
-	c.table = nil     // Names builds the DNS table again
-	if self.Booting { // a booting cell publishes nothing, so no key tells of its instances
+	c.table = nil // Names builds the DNS table again
+	// A booting cell publishes no endpoint keys, so KeyChanged does not see its own instances change. The next update
+	// must therefore read the instances of every service again.
+	if self.Booting {
 		c.outdateAll()
 	}
 	caughtUp := self.Authoritative || self.MayStart
 	if self.Booting || !caughtUp {
-		// Poll until the cell has caught up.
+		// Poll until the cell has caught up. Without a subnet there is nothing to send to bpfd, so no need to poll.
 		c.cellsChanged = true
 		if c.own.Subnet != 0 {
 			c.due = c.host.Now().Add(pollInterval)

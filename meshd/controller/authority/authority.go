@@ -246,7 +246,7 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	if !changed {
 		return false
 	}
-	// A replaced control plane may have acknowledged a later change than s, which is now lost.
+	// s may have displaced a newer change that the control plane of an earlier epoch acknowledged. That change is lost.
 	for _, old := range replaced {
 		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
 			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
@@ -530,7 +530,8 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 
 // viewCommand returns the ledger, reduced to the subjects with the given prefix and the statements that govern them.
 func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)) {
-	// A hostile member can keep a cell booting, and its revocation begins with this command.
+	// Refuse only while the ledger may be incomplete, and not for as long as the cell is booting: a hostile member can
+	// keep a cell booting, and its revocation begins with this command.
 	if !c.host.HasState() || c.deferred {
 		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return

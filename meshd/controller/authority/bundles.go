@@ -63,7 +63,7 @@ func (j *bundleJudge) judge(now clock.Instant) (v verdict) {
 	v.skewed = fromFuture || persistentlyLate
 	delayed := j.last.offset > max(j.maxAge(), maxSkew) && !v.skewed
 	v.stale = v.silent || delayed
-	// The bundle on disk is old after every restart, so only silence may stop workloads.
+	// StopOnStale applies to silence but not to a delayed bundle, because the one on disk is old after every restart.
 	stopForSilence := v.silent && j.limits.StopOnStale
 	stopForSkew := v.skewed && j.limits.StopOnSkew
 	v.stop = stopForSilence || stopForSkew

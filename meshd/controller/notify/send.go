@@ -159,6 +159,7 @@ func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 		value = record{severity: n.Severity, host: n.Host, text: n.Text, hint: n.Hint}.encode()
 	}
 	r, isOpen := parseRecord(value) // a cleared alarm has no value, which does not parse
+	// work hands out openMax alarms for each of the two severities. The limit here allows twice that total.
 	if isOpen && len(c.notified[webhook]) > 4*openMax {
 		return // only a faulty notifyd reports more than it was given
 	}

@@ -302,7 +302,7 @@ func (q *query) reply(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 	if stream {
 		limit = 1<<16 - 1
 	}
-	truncated := q.header.Truncated
+	truncated := q.header.Truncated // Fail sets this to ask for a truncated response
 	for {
 		response := q.build(buffer, code, answers, extra, truncated)
 		switch {

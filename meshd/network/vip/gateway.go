@@ -84,7 +84,8 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	if c.restarting(self.ID) {
 		grace = announcerGrace
 	}
-	// gwd may have restarted, or may have only checked that the address is unused.
+	// gwd has yet to report whether it can announce the address if it has no entry for it, as after its restart, or if
+	// the entry is only the result of a check that the address is unused.
 	awaitsLeaseAnswer := announcer == nil || announcer.Checked
 	switch {
 	case self.Revoked:
@@ -121,7 +122,8 @@ func (c *Controller) isPreferred(a *address) bool {
 	member, _ := c.host.Member(self.ID)
 	leaving := member.Drained || self.Leaving || c.gwd.Stopping
 
-	// Both halves of an even split may consider themselves isolated. For a hook, defers decides between them.
+	// Both halves of an even split may consider themselves isolated. With mode=hook, that does not count against
+	// either: the lease tells gwd which half must give way; see Controller.defers.
 	isHookInEvenSplit := a.hook && controller.ReachOf(c.host).IsHalf()
 	isolated := self.Isolated && !isHookInEvenSplit
 	// An announced restart explains missing heartbeats and a stopped bpfd.

@@ -98,7 +98,7 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 		}
 		info.Ports = append(info.Ports, api.VIPPort{
 			Address: p.String(), Workload: p.Workload, Target: p.Target, Backends: backends, Translated: translated,
-			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path], // indexed by the workload.VIPPath constants
+			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path], // by workload.VIPPath*; the default, 0, is NAT
 		})
 	}
 	for _, id := range a.gateways {
