@@ -42,7 +42,7 @@ type Cell struct {
 	helpers     helpers
 	authority   *authority.Controller
 
-	// State that survives a change of cluster.
+	// State that survives a change of cluster, except for ownLost, which enter resets.
 	ownLost           clock.Instant // until this time some of our own writes may be missing locally; 0 if none are
 	incarnation       uint32        // incarnation for new dots; persisted before use
 	counter           uint64        // counter of the last dot issued

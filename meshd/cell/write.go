@@ -287,14 +287,15 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		done(errMoving) // the set of keys to import is already fixed
 		return
 	}
-	// A snapshot is waiting for the pending writes, and further ones would keep it waiting.
+	// A snapshot is waiting for the pending writes, and further ones would keep it waiting. If too many writes are held
+	// already, this one goes ahead of the snapshot, subject to the limits below.
 	if c.persist.snapshotWanted && len(c.writes.held) < writesPendingMax {
 		c.writes.held = append(c.writes.held, func() { c.durableWrite(name, compose, done) })
 		return
 	}
-	// A write waits for the new incarnation, and is refused if too many are waiting.
-	// A hostile member can keep this cell raising its incarnation. A revocation need not wait for that: its name is
-	// unique, so a dot that was used before does no harm.
+	// A write waits for the new incarnation, and is refused if too many are waiting or pending. Membership records are
+	// exempt, or a hostile member could delay its revocation by making this cell raise its incarnation repeatedly.
+	// Their names are unique, so a dot that was used before does no harm.
 	urgent := schema.FamilyOf([]byte(name)).ID == schema.FamilyMember
 	raising := c.writes.raising != 0
 	if raising && !urgent && len(c.writes.awaitingRaise) < writesPendingMax {

@@ -136,7 +136,9 @@ func (l *Lifecycle) handshake() {
 // tickJoin ends an attempt that has timed out, and otherwise sends its request again when that is due.
 func (l *Lifecycle) tickJoin() {
 	j := l.joining
-	if j == nil || l.Moving() { // a committed join cannot time out: the new cluster may already be on disk
+	// A join cannot time out while it is being stored, because the new cluster may already be on disk. Once the cell has
+	// entered that cluster, a timeout only ends the wait for its state, and the cell stays.
+	if j == nil || l.Moving() {
 		return
 	}
 	if j.until.Reached(l.host.Now()) {

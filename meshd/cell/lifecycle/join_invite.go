@@ -64,6 +64,7 @@ func (l *Lifecycle) enteringCluster() bool {
 func (l *Lifecycle) empty() bool {
 	// A rebooted cell whose peers have moved cannot finish booting. Their invitation shows that the cluster was empty.
 	invited := l.joining != nil && l.joining.invited && l.config.Lost == ""
+	// A cell that is entering a cluster has not synced with it, so it can lose only the keys that are checked below.
 	knowsState := l.phase == Active || l.enteringCluster() || invited
 	importsKeys := l.pendingJoin != nil && len(l.pendingJoin.keys) > 0
 	empty := knowsState && !importsKeys
@@ -154,6 +155,8 @@ func (l *Lifecycle) tickInvitations() {
 // cluster or of one that this cell has recently left.
 func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
 	cluster, ok := join.ParseInvitation(payload, l.admission.Key())
+	// Former keys do not count while the cell boots, so a former peer cannot interrupt its first sync with the new
+	// cluster. The sender repeats the invitation.
 	if s := &l.invitations; l.phase == Active && !s.formerUntil.Reached(l.host.Now()) {
 		for i := 0; !ok && i < len(s.formerKeys); i++ {
 			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])

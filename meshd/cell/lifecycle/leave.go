@@ -32,7 +32,7 @@ const revokedHint = "to reuse this machine, run `colloid leave`, restart colloid
 // the revocation may have come from an attacker.
 func (l *Lifecycle) Revoked() {
 	alreadyRevoked := l.leaving != nil && l.leaving.revoked
-	if alreadyRevoked || l.Moving() {
+	if alreadyRevoked || l.Moving() { // a moving cell is about to discard the cluster that has revoked it
 		return
 	}
 	if l.joining != nil {
@@ -104,7 +104,8 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	}
 	wasBooting := l.phase == Booting
 	if wasBooting {
-		limit = 0                   // no known peer can take over
+		// No known peer can take over, so BeginLeave has already skipped the handover of the instances.
+		limit = 0                   // only for the log message
 		l.boot.authoritative = true // it will not sync any further
 	}
 	l.phase = Leaving
@@ -128,7 +129,7 @@ func (l *Lifecycle) TickLeave() {
 			reply := l.cancelLeave(err.Error())
 			reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		}
-		if !done {
+		if !done { // also after an error
 			return
 		}
 		attempt.gone, attempt.left = true, evacuator.Remaining()

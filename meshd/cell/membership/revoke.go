@@ -51,7 +51,9 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		// The revocation is complete already, so a repeated command only reports on it.
 		reply(controller.JSON(c.describe(target, nil)))
 	case c.standings[target] == Unknown && request.Authorization == nil && !c.host.Authority().Active():
-		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`") // an admin can admit an ID in advance
+		// An unknown ID is refused only if nothing shows that operators sign. If they do, an admin may have admitted the
+		// ID before its cell has joined, and must be able to revoke it.
+		refuse(api.ErrorInvalid, "no cell has this ID: see `colloid cells`")
 	case request.Preview:
 		answer := c.describe(target, c.dependents(target))
 		answer.Dependents = answer.Expelled

@@ -43,6 +43,8 @@ func (c *Controller) unconfirmed() (ids []string) {
 // that refuses a revocation.
 func (c *Controller) Status(status *api.Status) {
 	for _, r := range c.unauthorized {
+		// The alarm is pointless if the author is not a member, or if another record has revoked the target. A booting
+		// cell may not have received the admin's statement yet.
 		if c.members[r.author] && !c.Named(r.target) && !c.host.Self().Booting {
 			status.Alarms = append(status.Alarms, api.Alarm{
 				Severity: "critical",
