@@ -219,7 +219,8 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	outOfReach := m.Suspected && self.Isolated
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.o.unsupervisedAt(m.ID)
-	// A cell that is open, but flapping or not known to be up, is the last resort.
+	// A cell that is open, but flapping or not known to be up, is the last resort. A closed cell is never Eligible, so
+	// that tells nothing about its reliability.
 	offer.Damped = !m.Closed && (!m.Eligible || !up)
 	return offer
 }

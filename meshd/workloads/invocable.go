@@ -10,8 +10,8 @@ import (
 	"colloid.net/workload"
 )
 
-// Serves ranks a cell as a target for invoking a module: 2 if an instance is ready or draining, 1 if one is starting or
-// the state is unknown, and 0 if all have exited.
+// Serves ranks a cell as a target for invoking a module: 2 if an instance is ready, draining or stopping; otherwise 0
+// if one has exited and none is starting or unready; and otherwise 1, which includes an unknown state.
 func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
 	view := o.views.all[schema.PrefixWasm+workloadName]
 	if view == nil {

@@ -287,7 +287,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	case actual.State == reconcile.Ready && !record.Finished:
 		record.Reason = actual.Reason // a limit that it has hit
 	case !record.Finished:
-		// A finished instance keeps the reason for its exit while it is being removed.
+		// The instance is stopping. A finished one skips this case, and so keeps the reason for its exit.
 		record.Reason = ""
 	}
 }

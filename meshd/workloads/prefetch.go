@@ -76,7 +76,8 @@ func (v *workloadView) findPrefetch(slot uint16, digest uint64) *prefetch {
 func (ps *prefetches) prefetch(view *workloadView) {
 	ps.waiting.set(view, false)
 	for _, p := range view.prefetches {
-		// A reservation keeps its prefetch, and a cell that cannot act keeps all of them.
+		// A reservation keeps its prefetch, and a cell that may not start anything keeps all those of a workload that
+		// still has a spec. The others are withdrawn at the end, unless need marks them again.
 		instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
 		reserved := p.forUpdate && instance != nil && instance.State == schema.EndpointReserved
 		cannotAct := !ps.o.cells.cluster.MayStart && view.spec != nil

@@ -109,6 +109,8 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 		}
 		instance := rc.o.ownInstance(view, l.slot, l.digest)
 		// A replica whose data was abandoned is pinned again if it has stayed, because the drain or leave was cancelled.
+		// The data is abandoned before the drain is written, so a check at every visit could pin it again in between.
+		// Only the sweep checks, about once a minute.
 		stayed := view.sweepDue && view.placed(rc.o.self, l.slot) && !rc.o.cell(rc.o.self).Emptying()
 		rc.o.ownership.claim(view, &l.actual, instance.Since, stayed)
 		if l.actual.ID.KeyHash == view.hash { // otherwise it is from before a join, and about to be restarted
@@ -135,7 +137,8 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 	}
 	w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec
 	if w.Desired != nil && view.spec.Schedule != "" {
-		// A scheduled job has no replicas between runs. EveryCell would override that number.
+		// The spec in effect has a schedule only until its first run; see scheduledRun. Until then the job has no
+		// replicas. EveryCell would override that number.
 		w.Replicas = 0
 		w.Policy = new(*view.spec)
 		w.Policy.EveryCell = false

@@ -276,7 +276,8 @@ func (rs *rollouts) clearFailure(view *workloadView) {
 }
 
 // prove records a spec as good once it has been ready on every placed replica for long enough. Replicas that have no
-// cell, or whose cell is down or drained, do not count. The cell of the first other replica writes the record.
+// cell, or whose cell is down, drained or leaving, need not be ready. The cell of the first updated replica writes the
+// record.
 func (rs *rollouts) prove(view *workloadView) {
 	rollout := rs.o.views.rollout(view)
 	if bytes.Equal(rollout.good, view.raw) {

@@ -64,7 +64,7 @@ func (v *workloadView) replicasNeedingVolumes() int {
 	case v.frozen:
 		replicas = v.plan.Desired // a frozen workload keeps the replicas that it has
 	case v.spec.Schedule != "":
-		replicas = 0 // no run is due
+		replicas = 0 // the spec has not run yet; that of a run has no schedule, see scheduledRun
 	}
 	// The count stops at the next multiple of demandStep above the replicas that have records, so that the cost follows
 	// the placed replicas rather than the desired count.

@@ -480,8 +480,8 @@ func (p *pass) place(r *replica) {
 		if r.successor != nil {
 			return
 		}
-		// No cell takes the desired revision. That blocks the update of a replica that has an instance. Any other falls
-		// back to its current revision below.
+		// No cell takes the desired revision. The replica keeps its current revision, and counts as blocked if it has
+		// both such a revision and an instance.
 		r.blocked = r.current != nil && len(r.live) > 0
 		if r.blocked {
 			p.plan.Blocked++

@@ -22,6 +22,7 @@ func (p *pass) findRemoval(r *replica) {
 	mark := schema.EndpointInstance{Slot: r.slot, State: schema.EndpointStopped, Generation: r.nextGeneration(), Removed: true}
 	remains := false
 	for _, x := range r.records {
+		// The next replica's first instance is dated after the mark, and so after all these records; see reserve.
 		mark.Since = max(mark.Since, x.Since)
 		// A live cell deletes its own records; see nextStopped.
 		if r.remembers(x) && (x.Archived || !x.cell.Live()) {
@@ -114,7 +115,8 @@ func (p *pass) renumbered(r *replica, x *member) (record schema.EndpointInstance
 		record.Generation, record.Current = generation, r.current.Current
 		return record, Restore, true
 	case p.mayChange() && p.takesBack(r, x):
-		// After a rollback, the old revision becomes the latest one.
+		// After a rollback, the old revision becomes the latest one. It takes over the replica now if x serves, and
+		// otherwise when Observe finds x ready. The generation stays the same only if nextGeneration has saturated.
 		record.Generation = r.nextGeneration()
 		record.Current = x.serving()
 		return record, Desired, record.Generation != x.Generation
@@ -236,8 +238,9 @@ func (p *pass) isDuplicate(r *replica, x *member) bool {
 
 // othersDown counts the other replicas that do not serve, or that have the right to stop before r.
 //
-// A draining replica may have stopped already, so it counts before the final stop. Until then a higher number does not,
-// because it will give way. Otherwise two replicas that announce together would both withdraw, again and again.
+// final is set if r is about to stop, and unset if it would only drain. A draining replica may have stopped already, so
+// with final it counts as down. Without final, one with a higher number than r does not, because it will give way.
+// Otherwise two replicas that begin to drain together would both resume, again and again.
 func (p *pass) othersDown(r *replica, final bool) (down int) {
 	for _, other := range p.replicas {
 		if other == r || !other.desired || p.isExcused(other) {
@@ -326,7 +329,8 @@ func (p *pass) whyRelease(r *replica, x *member) Reason {
 	case x.Lapsed:
 		return "" // it needs no room until its volumes are available
 	}
-	// The cell may have shrunk, an instance that it did not know of may have appeared, or the reservation may have lapsed.
+	// The room that x reserved may be gone: the cell may have shrunk, an instance that it did not know of may have
+	// appeared, or another workload may have taken the room during a lapse of x that has now ended.
 	if _, b := p.room(r, &x.Holds, x.cell, x.Replaces, x); b != placement.Nothing {
 		return Unfit
 	}
