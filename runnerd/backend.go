@@ -45,9 +45,18 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 	return nil
 }
 
-// check validates a spec against host policy, including a container's image and limits.
+// check validates a spec against host policy, and that the host can enforce its limits.
 func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
-	permit, err := s.policy.Check(spec)
+	permit, err := permitOf(s.policy, spec)
+	if err != nil {
+		return permit, err
+	}
+	return permit, s.checkLimits(spec)
+}
+
+// permitOf validates a spec against host policy, including a container's image.
+func permitOf(p *policy.Policy, spec *workload.Spec) (policy.Permit, error) {
+	permit, err := p.Check(spec)
 	if err != nil || spec.Runtime != workload.RuntimeOCI {
 		return permit, err
 	}
@@ -55,10 +64,10 @@ func (s *Supervisor) check(spec *workload.Spec) (policy.Permit, error) {
 	if err != nil {
 		return policy.Permit{}, fmt.Errorf("invalid image reference %.200q: %w", spec.Image, err)
 	}
-	if err := s.policy.CheckImage(repository); err != nil {
+	if err := p.CheckImage(repository); err != nil {
 		return policy.Permit{}, err
 	}
-	return permit, s.checkLimits(spec)
+	return permit, nil
 }
 
 // openBackends creates one backend per runtime class. The policy decides which of them may be used.

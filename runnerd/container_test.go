@@ -163,6 +163,21 @@ func TestContainerLifecycle(t *testing.T) {
 	}
 }
 
+func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
+	c := newContainers(t, "allow_unlimited")
+	d := c.daemon(0)
+	d.Run(t)
+	client := d.Connect()
+	id := client.Start("spread.box", 0, c.spec(v1.Config{Entrypoint: []string{"sleep", "100"}, StopSignal: "SIGKILL"}))
+	client.Await(id, ready)
+	d.Kill()
+
+	c.replacePolicy("allow_unlimited\npod_network none\nimage_deny " + c.registry.Host + "/test/box\n")
+	if i := c.connect().Await(id, denied); !strings.Contains(i.Reason, "image_deny") {
+		t.Errorf("denied for another reason: %s", i.Reason)
+	}
+}
+
 // A restarted container does not see the files that its previous run wrote.
 func TestAContainerRestartsFresh(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")

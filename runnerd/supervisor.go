@@ -117,8 +117,8 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.publisher.open(s)
 	s.retainNetworks()
 	s.adoptAll()
-	// The policy may have changed while no runnerd was running.
-	s.enforcePolicy(s.policy.Check)
+	// The policy may have changed while no runnerd was running. A missing cgroup controller stops nothing that runs.
+	s.enforcePolicy(func(spec *workload.Spec) (policy.Permit, error) { return permitOf(s.policy, spec) })
 	s.cleaner.start(s)
 	go s.loop()
 	return s, nil

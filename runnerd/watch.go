@@ -154,9 +154,9 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		check.Loaded = module.Ready(s.options.Directory, id, i.process)
 	}
 	if check.Spec.Health.Kind == workload.HealthExec {
-		permit, err := s.check(i.spec)
+		permit, err := permitOf(s.policy, i.spec)
 		if err != nil {
-			return // the check's command needs a permit, so the instance goes without a health check
+			return // the check's command needs a permit, and enforcePolicy stops an instance that has none
 		}
 		check.Execute = s.newProbe(i, permit, check.Spec.Health.Command)
 	}
