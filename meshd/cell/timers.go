@@ -84,10 +84,12 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 // collection and saving the peers. scheduleDeadline must have the same conditions.
 func (c *Cell) tickSchedule() {
 	s := &c.schedule
-	if s.checkRevoked && c.membership.Revoked(c.config.Self) {
-		c.lifecycle.Revoked()
+	if s.revocationCheckDue(c) {
+		s.checkRevoked = false
+		if c.membership.Revoked(c.config.Self) {
+			c.lifecycle.Revoked()
+		}
 	}
-	s.checkRevoked = false
 	// A peer has changed a self-owned key, so write it again.
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
 		s.republish, s.reclaim = true, 0
@@ -140,6 +142,10 @@ func sweep(c *Cell) {
 	c.controllers.each(controller.Controller.Sweep)
 }
 
+// revocationCheckDue reports whether this cell should find out if it was revoked. The check waits for the end of a move to
+// another cluster, because the move can fail and leave the cell in the cluster that has revoked it.
+func (s *schedule) revocationCheckDue(c *Cell) bool { return s.checkRevoked && !c.lifecycle.Moving() }
+
 // republishDue reports whether the self-owned keys need writing, and the cell has the state and a durable incarnation
 // to do so.
 func (s *schedule) republishDue(c *Cell) bool {
@@ -170,7 +176,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	hasFirstPeer := !c.lifecycle.Cluster().Joined && c.members.Len() > 0
 	consider(c.persist.peersDirty && hasFirstPeer, c.now)
 	consider(s.republishDue(c), c.now)
-	consider(s.checkRevoked || c.junk.ready(), c.now)
+	consider(s.revocationCheckDue(c) || c.junk.ready(), c.now)
 	consider(s.reclaim != 0, s.reclaim)
 	return next
 }
