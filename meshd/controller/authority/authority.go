@@ -64,7 +64,7 @@ type Controller struct {
 	ledger            *trust.Ledger
 	pinError          error
 	version           uint64
-	active            bool
+	active            bool // a root key is known, so operators sign
 	hasAdmissions     bool // the ledger has at least one
 	membershipChanged bool // MembershipChanged is due
 	deferred          bool // statements are waiting for the first sync to finish

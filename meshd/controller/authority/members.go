@@ -42,7 +42,8 @@ func (c *Controller) offerOf(id wire.CellID) (offer api.ControlOffer) {
 	return offer
 }
 
-// ControlAddress returns the address of the controld with a key: a member's, or one that an admitted cell offers.
+// ControlAddress returns the address of the controld with a key, or "" if none is known. The address that an admitted
+// cell offers is more recent than the one in the roster, so it comes first. The caller authenticates the key.
 func (c *Controller) ControlAddress(key trust.Key) (address string) {
 	member, listed := c.ledger.Operator(key)
 	for m := range c.host.Members() {
@@ -51,8 +52,9 @@ func (c *Controller) ControlAddress(key trust.Key) (address string) {
 			continue
 		}
 		admitted := c.active && c.Admitted(m.ID)
-		matchesRoster := !listed || member.Cell() == trust.ID(m.ID)
-		if admitted && matchesRoster {
+		// A controld that is about to be added is not in the roster yet. Once it is, only its own cell speaks for it.
+		contradictsRoster := listed && member.Cell() != trust.ID(m.ID)
+		if admitted && !contradictsRoster {
 			return offer.Address.String()
 		}
 	}
