@@ -20,10 +20,10 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// within polls until condition is true.
+// within polls until condition is true. On a busy machine a prefetch gets no CPU time until aheadLeast has passed.
 func within(t *testing.T, what string, condition func() bool) {
 	t.Helper()
-	for end := time.Now().Add(30 * time.Second); !condition(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(4 * aheadLeast); !condition(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting for %s", what)
 		}
@@ -236,6 +236,7 @@ func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
 	needRoot(t)
 	for range 20 {
 		command := exec.Command("true")
+		command.SysProcAttr = &unix.SysProcAttr{Setsid: true} // start lowers the priority of the child's whole session
 		if err := start(command, true); err != nil {
 			t.Fatal(err)
 		}
