@@ -465,6 +465,10 @@ func (s *scenario) failover() {
 	if s.err == nil {
 		fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds()/float64(*slowdown))
 	}
+	// A snapshot volume cannot know that nothing was written after its last snapshot, so it reports a possible loss.
+	survivor := owner%3 + 1
+	s.eventually(func() (string, error) { return survivor.run(s.ctx, "colloid status | grep 'a failover lost'") })
+	s.on(survivor, "colloid volume acknowledge shop-pages-0")
 	s.power(owner, "on")
 	s.await(s.healthy())
 	s.await("colloid volumes | grep '^shop.* ok '")
