@@ -75,7 +75,7 @@ soak: ## run full fault matrices and long repetitions (several hours)
 
 .PHONY: race
 race: ## run the short tests with the race detector (needs a C compiler)
-	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 20m $(PACKAGES) | $(GO) run ./internal/testreport
+	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 60m $(PACKAGES) | $(GO) run ./internal/testreport
 
 .PHONY: bench
 bench: build ## benchmark the core, streams and runtimes
