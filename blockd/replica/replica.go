@@ -392,6 +392,7 @@ func (r *Replica) follow(m *pb.Message) error {
 	return r.raft.Step(m)
 }
 
+// promise binds this replica to vote for no other candidate than leader during promiseTime. See mayVoteFor.
 func (r *Replica) promise(leader uint64) {
 	r.promisee = leader
 	r.promiseEnd = r.config.Now() + promiseTime
@@ -431,7 +432,7 @@ func (r *Replica) Tick() {
 			}
 			return nil
 		}
-		r.promise(r.id)
+		r.promise(r.id) // like its followers, the leader votes for no rival while its lease may last
 		r.raft.Tick()
 		// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
 		// copy, or restarts one that was interrupted.

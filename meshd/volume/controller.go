@@ -150,7 +150,8 @@ func removalKey(group string, uid uint64) string {
 	return fmt.Sprintf("%s%s.rm.%016x", schema.PrefixVolume, group, uid)
 }
 
-// KeyChanged implements controller.Controller.
+// KeyChanged implements controller.Controller. A key ends in GROUP.KIND.ID. The ID names a volume in a removal marker
+// ("rm"), a loss in its record ("loss") and in the operator's verdict on it ("ack"), and a cell in its report ("rep").
 func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	parts := strings.Split(string(key), ".")
 	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)

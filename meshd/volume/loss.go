@@ -171,6 +171,7 @@ func (g *group) lossChanged(id uint64, value []byte) {
 	}
 }
 
+// verdictChanged notes how an operator has settled the loss with the given ID. An empty value removes the verdict.
 func (g *group) verdictChanged(id uint64, value []byte) {
 	delete(g.verdicts, id)
 	if len(value) > 0 {

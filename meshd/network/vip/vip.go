@@ -189,6 +189,7 @@ func (c *Controller) Tick() {
 	}
 	c.surveys = slices.DeleteFunc(c.surveys, c.advance)
 	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
+	// A cell that may start instances from its snapshot also elects gateways from it.
 	self := c.host.Self()
 	catchingUp := (self.Booting || !self.Authoritative) && !self.MayStart
 	if catchingUp {
