@@ -361,6 +361,14 @@ func FuzzDecode(f *testing.F) {
 		if err := CheckKey(key, s); err != nil {
 			t.Fatal(err)
 		}
+		// Commands and meshd set these fields, so a file has no keys for them.
+		s.Run = 0
+		s.Generation = 0
+		s.Client = ""
+		s.StoppedReplicas = 0
+		s.StoppedEveryCell = false
+		s.Conversion = ConversionNone
+		s.ConversionID = 0
 		blocks, err := Parse("f", []byte(Format(key, s)))
 		if err != nil || !reflect.DeepEqual(blocks[0].Spec, s) {
 			t.Fatalf("text form\n%s\nreads as %+v, %v\nwant %+v", Format(key, s), blocks, err, s)
