@@ -166,7 +166,8 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 	c.sessions = antientropy.New(antientropy.Options{
 		Self: self, Random: c.config.Random, Store: c.store,
 		Send: c.transport.Send, Merge: c.mergeSession, Completed: c.sessionCompleted,
-		Authoritative: func() bool { return c.lifecycle.Vouches() },
+		// A leaving cell may have given up its boot without a sync, so a booting peer must not rely on its state.
+		Authoritative: func() bool { return c.lifecycle.Boot().Authoritative && c.lifecycle.Phase() != Leaving },
 	})
 	c.resync = &resync{
 		self: self, now: transportHost{c}.Now, booting: transportHost{c}.Booting,

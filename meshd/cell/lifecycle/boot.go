@@ -264,10 +264,6 @@ func (l *Lifecycle) becomeAuthoritative(why string) {
 	}
 }
 
-// Vouches reports whether a booting peer may take this cell's state for complete. A leaving cell may have given up its
-// boot without a sync.
-func (l *Lifecycle) Vouches() bool { return l.boot.authoritative && l.phase != Leaving }
-
 // Synced records a completed anti-entropy session, which may end the boot phase. peerAuthoritative says whether the
 // peer had finished its own boot when the session began.
 func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
