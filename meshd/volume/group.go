@@ -39,6 +39,7 @@ type group struct {
 	beat, ack            message       // the last heartbeat and the answer to it
 	voteOwed, handedOver bool          // a message to send once the state is saved
 	stale                Ballot        // epoch in which this cell, as the owner, found that it had lost snapshots
+	staleUID             uint64        // the volume of that epoch; a later one with the same name repeats its ballots
 	floor                uint64        // the highest epoch that a peer has demanded
 	elected              clock.Instant // when this cell last installed or adopted a config
 	lateWrites           loss          // what this cell wrote after it had been deposed
@@ -108,13 +109,15 @@ func (g *group) unfit() bool {
 	if g.want.Fresh {
 		return false // the volume starts empty
 	}
-	return g.head().Number == 0 || g.head().before(c.Base) || g.stale == c.Ballot
+	wasRolledBack := g.stale == c.Ballot && g.staleUID == c.UID
+	return g.head().Number == 0 || g.head().before(c.Base) || wasRolledBack
 }
 
 // detectRollback notices that this cell's disk was rolled back: a peer has a snapshot of its own epoch that it lacks.
 func (g *group) detectRollback(head Position) {
 	if c := &g.want.Config; c.Owner == g.self && head.Ballot == c.Ballot && g.head().before(head) {
 		g.stale = c.Ballot
+		g.staleUID = c.UID
 	}
 }
 
