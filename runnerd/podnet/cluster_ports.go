@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"maps"
 	"net/netip"
@@ -48,7 +47,7 @@ type SkippedPort struct {
 
 // clusterPort is the state of one port of the Publication.
 type clusterPort struct {
-	socket  io.Closer // nil unless the port is held
+	socket  *heldPort // nil unless the port is held
 	failure error     // why it is not held; nil if there is nothing to report
 	busyAt  time.Time // when another program was last seen to have it
 }
@@ -143,7 +142,7 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 			c.failure, c.busyAt = err, time.Now()
 			n.pool.contested[number] = true
 		case time.Since(c.busyAt) < n.vacancy:
-			socket.Close()
+			socket.close()
 			c.failure = errors.New("another program has used it recently")
 		default:
 			c.socket = socket
@@ -172,7 +171,7 @@ func (n *Network) clusterRelay(port workload.Port) *relay {
 
 func (c *clusterPort) close() {
 	if c.socket != nil {
-		c.socket.Close()
+		c.socket.close()
 		c.socket = nil
 	}
 }

@@ -1,6 +1,7 @@
 package podnet
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -368,4 +371,62 @@ func TestClusterPortWaitsForTheProgramThatHadIt(t *testing.T) {
 		t.Errorf("the port is not taken once it has been free: %v", s.n.SkippedPorts())
 	}
 	publish(nil)
+}
+
+// A client that is refused tries another host. One that is accepted and then reset has lost its request.
+func TestPortAcceptsNoClientBeforeItCanServeIt(t *testing.T) {
+	const rounds = 10
+	s := newStage(t)
+	var accepted, refused int
+	var done atomic.Bool
+	var client sync.WaitGroup
+	client.Go(func() {
+		_ = s.within(s.outside, func() error {
+			for !done.Load() {
+				conn, err := net.DialTimeout("tcp", at(hostOutside4, 8200).String(), 100*time.Millisecond)
+				if err == nil {
+					conn.Close()
+					accepted++
+				} else if errors.Is(err, unix.ECONNREFUSED) {
+					refused++
+				}
+			}
+			return nil
+		})
+	})
+	// Nothing serves the ports: the cluster's has no backend, and the container has no server.
+	func() {
+		defer client.Wait()
+		defer done.Store(true)
+		for range rounds {
+			ports := map[workload.Port]string{{Host: 8200}: "spread.web"}
+			s.must(s.n.Publish(Publication{IsEnabled: true, Ports: ports}, policy.Network{}))
+			s.must(s.n.Publish(Publication{}, policy.Network{}))
+			s.prepare("a", workload.Port{Host: 8200, Container: 80})
+			s.must(s.n.Release("a"))
+		}
+	}()
+	if accepted > 0 || refused == 0 {
+		t.Errorf("%d clients were accepted and %d refused, want refusals only", accepted, refused)
+	}
+}
+
+func TestHeldPortCannotBeTakenWhileItRefusesClients(t *testing.T) {
+	s := newStage(t)
+	held, err := new(relay).hold(workload.Port{Host: 8200}, 80)
+	s.must(err)
+	defer held.close()
+	expectHeld := func(when string) {
+		for _, address := range []string{"127.0.0.1:8200", "[::1]:8200", ":8200"} {
+			if listener, err := net.Listen("tcp", address); err == nil {
+				listener.Close()
+				t.Errorf("%s, another program could listen on %s", when, address)
+			}
+		}
+	}
+	expectHeld("before it listens")
+	s.must(held.listen())
+	expectHeld("while it listens")
+	held.stopListening()
+	expectHeld("after it has stopped listening")
 }

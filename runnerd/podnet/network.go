@@ -318,6 +318,7 @@ func (n *Network) release(name string) error {
 	if err := n.pool.drop(name); err != nil {
 		return err
 	}
+	n.stopListening(name)
 	defer n.closeSockets(name) // after the rules, so that no other program gets a port that is still translated
 	var err error
 	if n.pool.isIdle() {

@@ -4,10 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/netip"
 	"slices"
-	"strconv"
 	"syscall"
 
 	"github.com/vishvananda/netlink"
@@ -22,14 +20,14 @@ type sockets struct {
 	// published has a socket of the host for each published port, which keeps other programs from binding it. Only ports
 	// that have one are translated. The sockets themselves get just the clients that the kernel cannot forward, such as
 	// those of [::1].
-	published map[workload.Port]io.Closer
+	published map[workload.Port]*heldPort
 	fallback  []io.Closer // in the container's namespace; see fallback.go
 }
 
 func (n *Network) socketsOf(name string) *sockets {
 	s := n.sockets[name]
 	if s == nil {
-		s = &sockets{published: map[workload.Port]io.Closer{}}
+		s = &sockets{published: map[workload.Port]*heldPort{}}
 		s.quotas = n.relayed
 		s.onLimit = func(container netip.Addr, limit string) {
 			n.postLimit(container, limit, "make the server listen on IPv6 too")
@@ -41,11 +39,20 @@ func (n *Network) socketsOf(name string) *sockets {
 	return s
 }
 
+// stopListening makes the published ports of a container refuse clients. They stay bound.
+func (n *Network) stopListening(name string) {
+	if s := n.sockets[name]; s != nil {
+		for _, socket := range s.published {
+			socket.stopListening()
+		}
+	}
+}
+
 func (n *Network) closeSockets(name string) {
 	if s := n.sockets[name]; s != nil {
 		s.closeFallback()
 		for _, socket := range s.published {
-			socket.Close()
+			socket.close()
 		}
 		delete(n.sockets, name)
 	}
@@ -56,7 +63,7 @@ func (n *Network) holdPorts(name string) (added []workload.Port, failure error) 
 	s, ports := n.socketsOf(name), n.pool.ownPorts(n.pool.leases[name].ports)
 	for port, socket := range s.published {
 		if !slices.Contains(ports, port) {
-			socket.Close()
+			socket.close()
 			delete(s.published, port)
 		}
 	}
@@ -92,26 +99,6 @@ func (n *Network) holdMissingPorts() error {
 		failures = append(failures, n.applyRules(), forgetFlows(added))
 	}
 	return errors.Join(failures...)
-}
-
-// hold binds a port of the host, and relays the clients that reach the socket to the port target.
-func (r *relay) hold(port workload.Port, target uint16) (io.Closer, error) {
-	var config net.ListenConfig
-	if port.Host == resolverPort {
-		config.Control = setOption(unix.SO_REUSEPORT) // the resolver has this port on the bridge's addresses
-	}
-	address := ":" + strconv.Itoa(int(port.Host))
-	if port.Address.IsValid() {
-		address = netip.AddrPortFrom(port.Address, port.Host).String()
-	}
-	socket, err := r.listen(config, protocolName(port.Protocol), address, func(*net.TCPConn, []byte) uint16 { return target })
-	switch {
-	case errors.Is(err, unix.EADDRNOTAVAIL):
-		return nil, &Refusal{fmt.Sprintf("this host lacks the address %v of port %d", port.Address, port.Host)}
-	case errors.Is(err, unix.EADDRINUSE):
-		return nil, fmt.Errorf("port %d/%s is in use on this host by another program", port.Host, protocolName(port.Protocol))
-	}
-	return socket, err
 }
 
 // setOption returns a net.ListenConfig.Control that turns a socket option on.

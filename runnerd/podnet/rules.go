@@ -78,7 +78,7 @@ type rules struct {
 	from, to     nft.Expr // match packets from and to the bridge
 }
 
-// applyRules installs the rules for all leases.
+// applyRules installs the rules for all leases and held ports, and then lets the ports accept clients.
 func (n *Network) applyRules() error {
 	bridge := n.pool.bridge
 	r := &rules{Batch: nft.NewBatch(), pool: n.pool, Access: n.access, from: nft.Input(bridge), to: nft.Output(bridge)}
@@ -98,7 +98,7 @@ func (n *Network) applyRules() error {
 	} else if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName(bridge), err)
 	}
-	return nil
+	return n.listenOnPorts()
 }
 
 func removeRules(bridge string) error {
