@@ -189,7 +189,7 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 	if m.device.Ready() == nil {
 		order.Lease = int64(status.Lease)
 		order.Goal = v.goal(want, status)
-		order.Growing = v.needsSpace(want, status.State.Size) && v.reservation.err == nil
+		order.Growing = mayGrow(want, status.State.Size) && v.reservation.err == nil
 	}
 	if m.closing {
 		order.Goal = holder.Unmount
@@ -219,9 +219,13 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 // needsSpace reports whether a mounted device without a quota should be larger than size.
 func (v *volume) needsSpace(want *blockpb.Desired, size int64) bool {
 	report := &v.mount.report
+	return mayGrow(want, size) && report.Mounted && report.Available < max(freeMin, size/4)
+}
+
+// mayGrow reports whether a device of size bytes is to be enlarged whenever it needs space.
+func mayGrow(want *blockpb.Desired, size int64) bool {
 	// The command to unmount the volume of a stopped workload does not carry its quota.
-	mayGrow := want.GetMount() && want.Quota == 0 && size < store.SizeMax
-	return mayGrow && report.Mounted && report.Available < max(freeMin, size/4)
+	return want.GetMount() && want.Quota == 0 && size < store.SizeMax
 }
 
 // signalAfterCommit spares a step the wait for the next tick, since a commit usually takes only a moment.

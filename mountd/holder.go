@@ -35,12 +35,20 @@ const (
 	growRetry      = 10 * time.Second
 )
 
-// The page cache accepts writes faster than a volume can grow. While one grows, the holder therefore measures it often,
-// and pauses the workloads before they would get ENOSPC.
+// The page cache accepts writes faster than a volume can grow. The holder therefore watches the free space of a growing
+// volume, and pauses the workloads before they would get ENOSPC.
 const (
-	burstInterval = 10 * time.Millisecond
-	burstReserve  = 256 << 20 // bytes
+	burstInterval = 10 * time.Millisecond // the least time between two measurements
+	burstReserve  = 256 << 20             // free bytes below which the workloads are paused
+	burstRate     = 8 << 30               // bytes per second that the fastest writer is assumed to take
 )
+
+// measureInterval returns how long a volume with the given free bytes can go unmeasured: the time in which the fastest
+// writer would reach the reserve.
+func measureInterval(available int64) time.Duration {
+	seconds := float64(available-burstReserve) / burstRate
+	return max(burstInterval, time.Duration(seconds*float64(time.Second)))
+}
 
 // keeper is the state of a holder.
 type keeper struct {
@@ -140,7 +148,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		var err error
 		var measureAgain <-chan time.Time
 		if k.isGrowing() {
-			measureAgain = time.After(burstInterval)
+			measureAgain = time.After(measureInterval(k.report.Available))
 		}
 		select {
 		case <-measureAgain:
@@ -206,10 +214,10 @@ func (k *keeper) checkAbort() error {
 	return nil
 }
 
-// isGrowing reports whether more space is on its way. After a failure, the workloads may use up the rest.
+// isGrowing reports whether the volume gets more space when it needs some. After a failure, the workloads may use up the rest.
 func (k *keeper) isGrowing() bool {
 	working := k.conn.UnixConn != nil && k.report.Problem == "" && !k.closing
-	return k.order.Growing && working
+	return k.order.Growing && k.report.Mounted && working
 }
 
 // measure updates the usage in the report. ext4 answers from memory.

@@ -94,12 +94,13 @@ EOF'
 	on "$owner" 'pid=$(pgrep -x blockd); grep "^CapPrm:.0*$" /proc/$pid/status; test $(($(cut -d" " -f9 /proc/$pid/stat) & 0x80000)) != 0'
 }
 
-# The workload allocates twice the size of the volume without a break. The emulated CPU could not write that fast.
+# The workload allocates twice the size of the volume, since the emulated CPU could not write that fast. The sleep keeps
+# it below the 8 GiB/s that the guide promises, however fast the guest runs.
 grow() {
 	on "$owner" "cd $live/data/cgi-bin; cat >burst <<'EOF'
 #!/bin/sh
 echo
-for n in \$(seq 100); do fallocate -l 20000000 /data/ballast.\$n 2>&1 || exit; done
+for n in \$(seq 100); do fallocate -l 20000000 /data/ballast.\$n 2>&1 || exit; sleep 0.0025; done
 echo ok
 EOF
 		chmod 755 burst"

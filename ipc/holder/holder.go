@@ -55,7 +55,8 @@ type Order struct {
 	Goal  Goal
 	Size  int64 // of the device, in bytes
 	Lease int64 // CLOCK_BOOTTIME nanoseconds until which workloads may run
-	// Growing is set while blockd is enlarging the device because its file system is running out of space.
+	// Growing is set while blockd can and will enlarge the device whenever its file system runs short of space. It is
+	// set in advance, so that the holder can pause a fast writer without waiting for blockd.
 	Growing bool
 }
 
