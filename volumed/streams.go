@@ -134,7 +134,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		}
 		switch {
 		case g == nil && !q.Synchronous:
-			err = fmt.Errorf("the cell has no copy of volume %.80q", q.Group)
+			err = unknownVolume(q.Group)
 		case restricted && slices.Contains(destructive, q.Operation):
 			err = errors.New("overwriting a volume needs an admin's signature")
 			d.process.Audit.Denied(source, fmt.Sprintf("volume %s: %v", q.Group, q.Operation), err.Error())
@@ -342,4 +342,10 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 		}
 		return nil
 	})
+}
+
+// unknownVolume returns the error for a volume that volumed does not serve. A copy may still be on disk, because meshd
+// names the cell's volumes only after it has synced.
+func unknownVolume(group string) error {
+	return fmt.Errorf("the cell has no copy of volume %.80q, or has just started and not opened it yet", group)
 }

@@ -40,7 +40,7 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 	h := d.history(q.Group)
 	switch {
 	case h == nil:
-		return nil, fmt.Errorf("the cell has no copy of volume %.80q", q.Group)
+		return nil, unknownVolume(q.Group)
 	case q.Operation == volumepb.Operation_OPERATION_OFFER:
 		return nil, h.offered(q.Cell)
 	case q.Operation < volumepb.Operation_OPERATION_SNAPSHOT || q.Operation == volumepb.Operation_OPERATION_EXPORT:

@@ -186,8 +186,10 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 	}
 	why := reason.String()
 	if reason == stream.ReasonBusy {
-		why = fmt.Sprintf("busy: a cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) "+
-			"and try again", stream.StreamsMax, stream.PeerStreamsMax)
+		// A cell that is still syncing sends the same reason as one that has reached a limit.
+		why = fmt.Sprintf("busy: the cell is still syncing after a start, or has reached a limit: try again in a moment. "+
+			"A cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) if this lasts",
+			stream.StreamsMax, stream.PeerStreamsMax)
 	}
 	s.close(errno, fmt.Sprintf("stream to %s on cell %v: %s", from.Name(), from.Peer(), why))
 }
