@@ -290,6 +290,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 			}
 			return nil
 		})
+		f.awaitActive(victim.cell)
 		f.answers(a, 1)
 	}
 }

@@ -70,6 +70,7 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 		}
 		c.Process.Signal(syscall.SIGCONT)
 		f.ends(c, 255, "hello/0: ")
+		f.awaitActive(host)
 		f.answers(from, 1)
 	}
 	c = f.background(from, "exec", "hello/0", "--", "sh", "-c", "echo up; exec sleep 779")
