@@ -36,7 +36,7 @@ clients: ## build the CLI for Linux, macOS and Windows into bin/SYSTEM-ARCH/; CL
 
 .PHONY: lab
 lab: build ## build bin/colloid-lab, which runs a disposable cluster on this machine
-	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./e2e/misbehave
+	$(GO) build -ldflags '$(LDFLAGS)' -o bin/ ./cmd/colloid-lab ./test/e2e/misbehave
 
 .PHONY: demo
 demo: lab ## start three cells, kill one and watch the failover; KEEP=1 leaves them running
@@ -52,16 +52,16 @@ chaos: lab ## run the chaos scenarios and sign bin/chaos-report.json; needs root
 # TEST_RECORD keeps the output and duration of every test. The argument holds more flags for go test.
 TEST_RECORD ?= bin/test.json
 RUN_TESTS = all=$$($(GO) list $(PACKAGES)) && for select in -vx -x; do \
-		echo "$$all" | sort -r | grep $$select colloid.net/e2e | \
+		echo "$$all" | sort -r | grep $$select colloid.net/test/e2e | \
 			xargs -r $(GO) test -json -vet=off -toolexec 'env GOGC=400' $(1) || \
 			echo "go test failed"; done | \
-	{ mkdir -p bin && tee $(TEST_RECORD); } | $(GO) run ./internal/testreport
+	{ mkdir -p bin && tee $(TEST_RECORD); } | $(GO) run ./test/testreport
 
 # On a fresh machine, Go fetches and compiles the end-to-end tests, and with them most of the code, while apt installs
 # the packages. It then runs one package more than there are CPUs, which uses the time in which tests wait.
 .PHONY: test
 test: ## run unit, simulator and short end-to-end tests
-	@GOGC=400 $(GO) list -export -test ./e2e >/dev/null & build=$$!; .ci/install .ci/packages && wait $$build
+	@GOGC=400 $(GO) list -export -test ./test/e2e >/dev/null & build=$$!; .ci/install .ci/packages && wait $$build
 	@$(call RUN_TESTS,-timeout 20m -p $$(($$(getconf _NPROCESSORS_ONLN) + 1)))
 
 .PHONY: test-full
@@ -76,24 +76,24 @@ soak: ## run full fault matrices and long repetitions (several hours)
 	GOARCH=arm64 $(GO) vet $(PACKAGES)
 	@export COLLOID_TIER=soak; $(call RUN_TESTS,-timeout 6h)
 	$(GO) run ./cmd/colloid-sim -set long -count 10000 -seed $(or $(SEED),$$(date +%s))
-	$(GO) run ./e2e/vm -only netem -run .
+	$(GO) run ./test/vm -only netem -run .
 	@$(MAKE) --no-print-directory clients chaos demo-ten check-packages vm-install
 
 # The simulator's tests start no goroutine, so they cannot race, and the detector would make them take half an hour.
 .PHONY: race
 race: ## run the short tests with the race detector (needs a C compiler)
-	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -vx colloid.net/meshd/sim) | \
-		$(GO) run ./internal/testreport
+	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -vx colloid.net/test/sim) | \
+		$(GO) run ./test/testreport
 
 .PHONY: bench
 bench: build ## benchmark the core, streams and runtimes
-	cd bench && $(GO) run ./core && $(GO) run ./stream && $(GO) run ./runtimes && $(GO) run -ldflags=-checklinkname=0 ./giouring
-	cd bench && $(GO) run ./wasm -bin ../bin
+	cd test/bench && $(GO) run ./core && $(GO) run ./stream && $(GO) run ./runtimes && $(GO) run -ldflags=-checklinkname=0 ./giouring
+	cd test/bench && $(GO) run ./wasm -bin ../../bin
 	@$(GO) test -run '^$$' -bench '^BenchmarkColdStart$$' -benchtime 200x ./runnerd/wasm | \
 		awk '/ns\/op/ { printf "BENCH wasm_cold_ms %.2f\n", $$3 / 1e6 }'
 	@$(GO) test -run '^$$' -bench '^BenchmarkContainerStart$$' -benchtime 1x ./runnerd | awk '/ms\/start/ { \
 		for (i = 2; i < NF; i++) { if ($$(i + 1) == "ms/start") print "BENCH container_command_ms", $$i } }'
-	@$(GO) build -o bin/ ./e2e/vm
+	@$(GO) build -o bin/ ./test/vm
 	@bin/vm -only netem -run . -figures || { code=$$?; test $$code = 77; }
 
 .PHONY: bench-packages
@@ -102,40 +102,40 @@ bench-packages: ## run the Go benchmarks of all packages
 
 .PHONY: bench-net
 bench-net: ## benchmark the cluster network against plain WireGuard, and the resolver; needs root
-	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmark(ClusterNetwork|Resolver)$$' ./e2e
-	@$(GO) build -o bin/ ./e2e/vm
+	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmark(ClusterNetwork|Resolver)$$' ./test/e2e
+	@$(GO) build -o bin/ ./test/vm
 	@bin/vm -only wireguard -figures || { code=$$?; test $$code = 77; }
 
 .PHONY: bench-volume
 bench-volume: build ## benchmark volumes against rsync and restic; needs root and 35 GB; ARGS="-only transfer"
-	cd bench && $(GO) run ./volume -bin ../bin $(ARGS)
+	cd test/bench && $(GO) run ./volume -bin ../../bin $(ARGS)
 
 .PHONY: bench-edge
 bench-edge: build ## benchmark the HTTP ingress against Caddy and HAProxy; needs root, caddy, haproxy, knot and wrk
-	cd bench && $(GO) run ./edge -bin ../bin $(ARGS)
-	COLLOID_TIER=full $(GO) test ./e2e -count=1 -v -run '^TestDNSRecordsFollowTheHealthyEdges$$' | grep -o 'BENCH .*'
+	cd test/bench && $(GO) run ./edge -bin ../../bin $(ARGS)
+	COLLOID_TIER=full $(GO) test ./test/e2e -count=1 -v -run '^TestDNSRecordsFollowTheHealthyEdges$$' | grep -o 'BENCH .*'
 
 .PHONY: bench-vip
 bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, bird2 and keepalived
-	cd bench && $(GO) run ./vip -bin ../bin
+	cd test/bench && $(GO) run ./vip -bin ../../bin
 	$(GO) test -run '^$$' -bench . ./bpfd/datapath
 
 .PHONY: bench-scale
 bench-scale: ## benchmark the controllers with the records of 1,000 cells and 10,000 workloads, and as root 300 containers
-	cd bench && $(GO) run ./scale
-	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkManyContainers$$' ./e2e
+	cd test/bench && $(GO) run ./scale
+	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkManyContainers$$' ./test/e2e
 
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"
-	cd bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../bin $(ARGS)
+	cd test/bench && TMPDIR=$$(test -d /dev/shm && echo /dev/shm || echo $${TMPDIR:-/tmp}) $(GO) run ./cluster -bin ../../bin $(ARGS)
 
 .PHONY: e2e
 e2e: build ## run all end-to-end tests, including the long ones
-	COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 60m ./e2e/...
+	COLLOID_TIER=soak $(GO) test -count=1 -v -timeout 60m ./test/e2e/...
 
 .PHONY: vm
 vm: ## run the tests that need Linux 6.1 and cgroup v2 in QEMU
-	@$(GO) build -o bin/ ./e2e/vm
+	@$(GO) build -o bin/ ./test/vm
 	@bin/vm || { test $$? = 77 && test -z "$$CI"; }
 
 .PHONY: demo-ten
@@ -177,10 +177,10 @@ lint: ## run gofmt, vet, golangci-lint, a type check for arm64 and the architect
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); \
 		if [ -n "$$unformatted" ]; then echo "not formatted with gofmt:"; echo "$$unformatted"; exit 1; fi
 	$(GO) vet $(PACKAGES)
-	cd bench && $(GO) vet ./...
-	$(GO) -C tools build -o ../bin/ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
+	cd test/bench && $(GO) vet ./...
+	$(GO) -C test/tools build -o ../../bin/ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	bin/golangci-lint run $(PACKAGES)
-	$(GO) test ./internal/archtest
+	$(GO) test ./test/archtest
 
 .PHONY: vulncheck
 vulncheck: ## report known vulnerabilities that the code can reach (needs the network)
@@ -188,7 +188,7 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 
 .PHONY: docs
 docs: ## regenerate the CLI and metrics references
-	$(GO) test -count=1 ./internal/cli ./console/metrics -run '^TestReferenceIsCurrent$$' -rewrite
+	$(GO) test -count=1 ./cli ./addons/console/metrics -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)
@@ -215,7 +215,7 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 
 .PHONY: vm-install
 vm-install: ## install, upgrade, reboot, cut power and purge on Debian VMs; test the .rpm and arm64 (needs root)
-	@$(GO) build -o bin/ ./e2e/vm
+	@$(GO) build -o bin/ ./test/vm
 	bin/vm -install -timeout 60m $(ARGS)
 	$(if $(ARGS),,bin/vm -install -laptop -timeout 40m)
 	$(if $(ARGS),,bin/vm -install -rpm -timeout 40m)
@@ -235,4 +235,4 @@ sim-long: ## run simulator seeds until interrupted, starting at SEED
 
 .PHONY: invariants
 invariants: ## list the tests that cover each requirement; fail if one has none
-	$(GO) run ./internal/invariants
+	$(GO) run ./test/invariants

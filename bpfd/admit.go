@@ -11,9 +11,9 @@ import (
 
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/workload"
 )
 
 type refusal struct{ action, reason string }

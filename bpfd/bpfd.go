@@ -15,10 +15,10 @@ import (
 
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/bpfpb"
-	"colloid.net/ipc/helper"
 )
 
 const (

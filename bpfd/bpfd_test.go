@@ -21,10 +21,10 @@ import (
 
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/wgworker"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/ipc/helper"
 )
 
 func TestMain(m *testing.M) {

@@ -20,15 +20,15 @@ import (
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/audit"
-	"colloid.net/internal/dnat"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/hostnet"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
-	"colloid.net/internal/sysctl"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/ipc/helper"
 )
 
 const (

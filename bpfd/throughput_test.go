@@ -15,8 +15,8 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"colloid.net/internal/sysctl"
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/hostnet/sysctl"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )
@@ -25,7 +25,7 @@ import (
 // runs it on one CPU that executes an instruction per nanosecond, so only the ratios say something about real machines.
 func TestKernelThroughput(t *testing.T) {
 	if os.Getenv("COLLOID_VM") == "" {
-		testtier.SkipToVM(t, "the instruction clock of make bench-net")
+		testenv.SkipToVM(t, "the instruction clock of make bench-net")
 	}
 	const vip = "192.168.2.100"
 	client, gateway, server := newHost(t, "10.64.1.0"), newHost(t, "10.64.2.0"), newHost(t, "10.64.3.0")

@@ -24,10 +24,10 @@ import (
 	"colloid.net/gwd/neighbor"
 	"colloid.net/gwd/policy"
 	"colloid.net/internal/audit"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/gwpb"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/vippool"
 )
 

@@ -10,8 +10,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/helper"
 	"colloid.net/ipc/gwpb"
-	"colloid.net/ipc/helper"
 )
 
 // Covers: F116, F123.

@@ -9,11 +9,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/logs"
-	"colloid.net/workload"
 )
 
 // Limits on concurrent attachments. Requests above them are rejected.

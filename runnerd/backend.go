@@ -7,13 +7,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/backend/process"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // containerImages returns the image source, or nil if runnerd is not root and so cannot run containers.

@@ -5,9 +5,9 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // A check applies the policy but ignores ports and capacity currently in use.

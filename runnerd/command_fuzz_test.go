@@ -11,9 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/workload"
 )
 
 // FuzzCommand sends arbitrary commands under a deny-all policy. Nothing may run, and the next session must work.

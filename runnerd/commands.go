@@ -7,11 +7,11 @@ import (
 	"path/filepath"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
-	"colloid.net/workload"
 )
 
 // command handles one command. It returns an error only for a protocol violation, which closes the session.

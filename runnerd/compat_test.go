@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/compat"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/logs"
@@ -20,7 +20,7 @@ import (
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
+	"colloid.net/test/compat"
 )
 
 // The fixture has two instances of this workload. The first is running, and the second exited while runnerd was down.

@@ -14,11 +14,11 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // containers is a test host with a registry.

@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -11,9 +11,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 	"google.golang.org/protobuf/proto"
 )
 

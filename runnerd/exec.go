@@ -11,11 +11,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // execRequest is an operator's exec or cp request.

@@ -6,9 +6,9 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/record"
-	"colloid.net/workload"
 )
 
 // someInstance returns the record of a running instance.

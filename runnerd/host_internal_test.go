@@ -10,10 +10,10 @@ import (
 	"slices"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/process"
-	"colloid.net/workload"
 )
 
 // noBackend fails every launch and reports the environment that it was given.

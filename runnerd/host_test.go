@@ -4,9 +4,9 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // A process that listens only on the old address is restarted with the new one.

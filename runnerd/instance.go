@@ -10,12 +10,12 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
-	"colloid.net/workload"
 )
 
 // phase is an instance's lifecycle state; see the package comment.

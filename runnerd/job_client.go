@@ -9,8 +9,8 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
-	"colloid.net/workload"
 )
 
 // clientTimeout is how long a job of "colloid run" waits for its client once its image is there.

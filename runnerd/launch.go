@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/process"
 	"colloid.net/runnerd/cgroup"
@@ -20,7 +21,6 @@ import (
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // beginLaunch starts one launch attempt as soon as the rate limit allows.

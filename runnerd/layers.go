@@ -3,8 +3,8 @@ package runnerd
 import (
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/image"
-	"colloid.net/workload"
 )
 
 const (

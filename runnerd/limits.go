@@ -6,10 +6,10 @@ import (
 	"log/slog"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
-	"colloid.net/workload"
 )
 
 // limitShown is how long status says that a running instance has hit a limit.

@@ -6,10 +6,10 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // This covers hosts with no cgroups and with cgroup v1.

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // watchLiveness starts or stops the timer that restarts an instance whose health check keeps failing.

@@ -11,12 +11,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/invoke"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/wasm"
-	"colloid.net/workload"
 )
 
 // moduleHost returns a host whose policy lists one module.

@@ -13,13 +13,13 @@ import (
 	"strings"
 	"sync/atomic"
 
-	edgepolicy "colloid.net/edged/policy"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
+	edgepolicy "colloid.net/internal/policyfile/edge"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
-	"colloid.net/workload"
 )
 
 // networkState is the supervisor's view of the container network.

@@ -16,9 +16,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
-	"colloid.net/workload"
 )
 
 // inOwnNetwork reruns the test in a child with new network and mount namespaces. It returns true in the child.

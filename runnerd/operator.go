@@ -14,11 +14,11 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image"
-	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 )
 

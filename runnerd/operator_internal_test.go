@@ -3,8 +3,8 @@ package runnerd
 import (
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/image"
-	"colloid.net/workload"
 )
 
 // Prune must keep the image of an instance in backoff, which has no mounted root.

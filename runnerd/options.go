@@ -3,8 +3,8 @@ package runnerd
 import (
 	"time"
 
+	"colloid.net/internal/helper"
 	"colloid.net/internal/safepath"
-	"colloid.net/ipc/helper"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/cgroup"
 )

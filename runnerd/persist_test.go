@@ -8,9 +8,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // Instances keep running and restarting, and the alarm clears when space is freed.

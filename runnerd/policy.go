@@ -6,8 +6,8 @@ import (
 	"slices"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // checkPolicy reloads the policy file and, if it changed, applies it and reports the new capacity to meshd.

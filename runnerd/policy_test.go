@@ -8,10 +8,10 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 )
 

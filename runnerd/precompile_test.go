@@ -12,7 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/backend"
@@ -22,7 +23,6 @@ import (
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
-	"colloid.net/workload"
 )
 
 // largeModuleHost returns a host whose policy lists a module that takes a while to compile.
@@ -342,7 +342,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 
 // This alternates launches with and without a concurrent compilation.
 func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
-	testtier.Soak(t)
+	testenv.Soak(t)
 	if testing.Short() {
 		t.Skip("compiles a large module several times: not with -short")
 	}

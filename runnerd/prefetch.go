@@ -7,9 +7,9 @@ import (
 	"strings"
 	"unicode"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/prefetch"
-	"colloid.net/workload"
 )
 
 // prefetchHost implements prefetch.Host.

@@ -9,9 +9,9 @@ import (
 	"slices"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/podnet"
-	"colloid.net/workload"
 )
 
 // Bounds on what meshd may ask for.

@@ -4,9 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 func TestHealthCheckOutputShowsNoPartOfASecret(t *testing.T) {

@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend/oci"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // addressesMax limits the addresses in a Hello. It is more than a cell can advertise, so meshd sees when some are missing.

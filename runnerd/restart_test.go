@@ -8,12 +8,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 func TestRestartPolicies(t *testing.T) {

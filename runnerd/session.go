@@ -4,7 +4,7 @@ import (
 	"context"
 	"net"
 
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
 	"colloid.net/ipc/runnerpb"
 )
 

@@ -15,10 +15,10 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 // BenchmarkContainerStart reports the median time from a Start command to exec, with the real daemon, networking and

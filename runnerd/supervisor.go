@@ -9,8 +9,9 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
@@ -22,7 +23,6 @@ import (
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/prefetch"
 	"colloid.net/runnerd/procfs"
-	"colloid.net/workload"
 )
 
 // Supervisor runs the instances of one directory. Its methods may be called from any goroutine.

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
@@ -18,7 +19,6 @@ import (
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 const (

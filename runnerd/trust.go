@@ -7,9 +7,9 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/trust"
-	"colloid.net/internal/trustfile"
+	"colloid.net/internal/trust/trustfile"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/workload"
 )
 
 // verifier checks operator signatures on a host that pins a root key. It keeps a ledger of its own, so that a

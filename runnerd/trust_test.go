@@ -8,9 +8,9 @@ import (
 
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {

@@ -13,17 +13,17 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // TestOfficialWASISuite runs the preview 1 tests of github.com/WebAssembly/wasi-testsuite in real workers.
 // COLLOID_WASI_SUITE must name a checkout of its branch prod/testsuite-base.
 func TestOfficialWASISuite(t *testing.T) {
-	testtier.Soak(t)
+	testenv.Soak(t)
 	const plainWazero = 58
 	modules, _ := filepath.Glob(os.Getenv("COLLOID_WASI_SUITE") + "/tests/*/testsuite/wasm32-wasip1/*.wasm")
 	if len(modules) == 0 || os.Geteuid() != 0 {

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
 	"colloid.net/runnerd/backend/oci"
@@ -15,7 +16,6 @@ import (
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // running puts an instance into phaseRunning, and starts watching its process, shim and health. For an instance that is

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/internal/launcher"
-	"colloid.net/internal/paths"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/host/launcher"
 )
 
 // values returns the words of all assignments to key in a file.

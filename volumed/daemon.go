@@ -20,13 +20,13 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/workload"
 )
 
 // Daemon implements helper.Handler.

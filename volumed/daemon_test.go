@@ -18,13 +18,13 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/helper"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
-	"colloid.net/workload"
 )
 
 type fixture struct {
@@ -291,7 +291,7 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 // The guide says up to how many files snapshots on ext4 are practical. Up to there, the pause must not grow with the
 // content of idle files, and status must warn when listing them takes too long.
 func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
-	testtier.Full(t)
+	testenv.Full(t)
 	guide, err := os.ReadFile("../docs/guides/volumes.md")
 	limit := regexp.MustCompile(`stay below about (\d+),000 files`).FindSubmatch(guide)
 	if limit == nil {

@@ -10,10 +10,10 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/holder"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
-	"colloid.net/workload"
+	"colloid.net/volumed/holder"
 )
 
 // A fill gives a volume its first content. The files are unpacked beside the group's volumes, made durable, and then

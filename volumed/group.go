@@ -14,11 +14,11 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/replica"
-	"colloid.net/workload"
 )
 
 const (

@@ -12,11 +12,11 @@ import (
 	"sync"
 	"time"
 
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/replica"
-	"colloid.net/workload"
 )
 
 const (

@@ -3,7 +3,7 @@ package volumed
 import (
 	"strconv"
 
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Policy is the host's policy for volumes.

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"

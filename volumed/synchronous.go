@@ -13,14 +13,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/fence"
-	"colloid.net/ipc/holder"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
+	"colloid.net/volumed/holder"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
-	"colloid.net/workload"
 )
 
 // accessTimeout bounds the wait for the workloads of a synchronous volume to stop.

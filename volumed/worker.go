@@ -15,12 +15,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/replica"
 	"colloid.net/volumed/snapshot"
-	"colloid.net/workload"
 )
 
 const (

@@ -21,8 +21,8 @@ import (
 
 	"colloid.net/bpfd/datapath"
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/dnat"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/dnat"
+	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

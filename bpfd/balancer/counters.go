@@ -10,7 +10,7 @@ import (
 	"github.com/google/nftables/expr"
 
 	"colloid.net/bpfd/datapath"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
 	"colloid.net/ipc/clusternet"
 )
 

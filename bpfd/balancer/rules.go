@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/bpfd/datapath"
-	"colloid.net/internal/dnat"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
 )
 
 const tableName = "colloid-vip"

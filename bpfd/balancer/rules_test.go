@@ -7,9 +7,9 @@ import (
 
 	"github.com/google/nftables"
 
-	"colloid.net/bpfd/netnstest"
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/testenv/netnstest"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

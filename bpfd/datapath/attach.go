@@ -9,7 +9,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/ipc/clusternet"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/dnat"
+	"colloid.net/internal/hostnet/dnat"
 	"colloid.net/ipc/clusternet"
 )
 

@@ -5,10 +5,10 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
-	"colloid.net/bpfd/netnstest"
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/dnat"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/testenv/netnstest"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

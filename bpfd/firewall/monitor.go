@@ -11,8 +11,8 @@ import (
 	"github.com/google/nftables/expr"
 
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/firewalls"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/firewalls"
+	"colloid.net/internal/hostnet/nft"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

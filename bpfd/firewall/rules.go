@@ -18,9 +18,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/bpfd/tunnel"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/workload"
 )
 
 const tableName = "colloid-cluster"

@@ -9,8 +9,8 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/dnat"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

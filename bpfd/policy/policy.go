@@ -7,9 +7,9 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/vippool"
-	"colloid.net/workload/syntax"
 )
 
 // Policy is the parsed file.

@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )

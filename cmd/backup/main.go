@@ -5,9 +5,9 @@ package main
 import (
 	"context"
 
-	"colloid.net/backup"
+	"colloid.net/addons/backup"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
-	"colloid.net/ipc/helper"
 )
 
 func main() {

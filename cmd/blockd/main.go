@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/blockd"
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
+	"colloid.net/volumed/blockd"
 )
 
 func main() {

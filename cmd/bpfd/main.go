@@ -13,7 +13,7 @@ import (
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/bpfd/wgworker"
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
 )
 
 func main() {

@@ -12,7 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"colloid.net/e2e/chaos"
+	"colloid.net/test/chaos"
 )
 
 func (l *lab) chaos() *cobra.Command {

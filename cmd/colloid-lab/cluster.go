@@ -14,8 +14,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"colloid.net/e2e/chaos"
-	"colloid.net/e2e/cluster"
+	"colloid.net/test/chaos"
+	"colloid.net/test/cluster"
 )
 
 // Prefixes of cluster directories.

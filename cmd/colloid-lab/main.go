@@ -13,8 +13,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"colloid.net/e2e/cluster"
-	"colloid.net/e2e/demo"
+	"colloid.net/test/cluster"
+	"colloid.net/test/demo"
 )
 
 // lab holds the global flags.

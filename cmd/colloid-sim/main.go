@@ -1,4 +1,4 @@
-// Command colloid-sim is a developer tool that runs simulated clusters (see package meshd/sim). It runs many seeds, or
+// Command colloid-sim is a developer tool that runs simulated clusters (see package test/sim). It runs many seeds, or
 // a single scenario whose faults it shrinks on failure.
 //
 //	go run ./cmd/colloid-sim -cells 50 -hours 1 -seed 7 -faults all
@@ -22,7 +22,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/meshd/sim"
+	"colloid.net/test/sim"
 )
 
 const (

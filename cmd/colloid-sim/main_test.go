@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/meshd/sim"
+	"colloid.net/test/sim"
 )
 
 // TestMain runs main when a test re-executes the binary, optionally with a checker that always fails.

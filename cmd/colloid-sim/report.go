@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"colloid.net/meshd/sim"
+	"colloid.net/test/sim"
 )
 
 const (

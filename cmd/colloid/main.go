@@ -7,8 +7,8 @@ import (
 	"os/signal"
 	"syscall"
 
-	"colloid.net/internal/cli"
-	"colloid.net/internal/cli/client"
+	"colloid.net/cli"
+	"colloid.net/cli/client"
 )
 
 func main() {

@@ -21,9 +21,9 @@ import (
 
 	"golang.org/x/net/netutil"
 
-	"colloid.net/console"
-	"colloid.net/console/feed"
-	"colloid.net/console/metrics"
+	"colloid.net/addons/console"
+	"colloid.net/addons/console/feed"
+	"colloid.net/addons/console/metrics"
 	"colloid.net/internal/service"
 )
 

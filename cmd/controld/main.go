@@ -6,9 +6,9 @@ import (
 	"context"
 	"flag"
 
-	"colloid.net/controld"
+	"colloid.net/addons/controld"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
-	"colloid.net/ipc/helper"
 )
 
 func main() {

@@ -12,11 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/edged"
-	"colloid.net/edged/policy"
+	"colloid.net/addons/edged"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/policyfile/edge"
 	"colloid.net/internal/service"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/launch"
 )
 
@@ -25,7 +25,7 @@ func main() {
 	signal.Notify(restart, service.RestartSignal)
 	binary, _ := os.Executable() // an upgrade replaces the file at this path
 	var sockets string
-	helper.ClientMain("edged", policy.Parse, func(ctx context.Context, socket string, options policyfile.Options) error {
+	helper.ClientMain("edged", edge.Parse, func(ctx context.Context, socket string, options policyfile.Options) error {
 		sockets = edged.Run(ctx, socket, options, restart)
 		return nil
 	})

@@ -6,7 +6,7 @@ import (
 
 	"colloid.net/gwd"
 	"colloid.net/gwd/policy"
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
 )
 
 func main() {

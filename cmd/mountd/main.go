@@ -13,11 +13,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/service"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/launch"
-	"colloid.net/mountd"
+	"colloid.net/volumed/mountd"
 )
 
 func main() {

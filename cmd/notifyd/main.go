@@ -5,9 +5,9 @@ package main
 import (
 	"context"
 
+	"colloid.net/addons/notifyd"
+	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
-	"colloid.net/ipc/helper"
-	"colloid.net/notifyd"
 )
 
 func main() {

@@ -14,8 +14,8 @@ import (
 	"os"
 	"path/filepath"
 
+	"colloid.net/internal/helper"
 	"colloid.net/internal/version"
-	"colloid.net/ipc/helper"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"runtime/debug"
 
-	"colloid.net/ipc/helper"
+	"colloid.net/internal/helper"
 	"colloid.net/volumed"
 )
 

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/vippool"
-	"colloid.net/workload/syntax"
 )
 
 // Policy is the parsed file. With the zero value, the host is not a gateway.

@@ -19,9 +19,9 @@ import (
 	"github.com/google/nftables"
 	"github.com/vishvananda/netlink"
 
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/internal/notice"
-	"colloid.net/internal/sysctl"
 	"colloid.net/ipc/clusternet"
 )
 

@@ -13,8 +13,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/nft"
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/ipc/clusternet"
 )
 

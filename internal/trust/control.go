@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Control is the value of the roster statement while the control plane is enabled.

@@ -3,7 +3,7 @@ package trust
 import (
 	"testing"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 func TestDeployKeyRoutesOnlyItsHosts(t *testing.T) {

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Roles of operators.

@@ -15,7 +15,7 @@ import (
 	"strings"
 
 	"colloid.net/internal/canonjson"
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 type (

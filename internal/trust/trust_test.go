@@ -11,7 +11,7 @@ import (
 	"colloid.net/internal/canonjson"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 var sign = trusttest.Sign

@@ -10,8 +10,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/test/sim"
 )
 
 func tell(n *sim.Node, addresses ...netip.AddrPort) {

@@ -9,8 +9,8 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/test/sim/identitytest"
 )
 
 // voice is a fake peer of the cell under test.

@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell/authority"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/authority"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/store/schema"
 )

@@ -5,10 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 // Holders returns the cells running the image, in a different order for each caller, excluding the caller and dead or

@@ -4,11 +4,11 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/meshd/cell/authority"
 	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/authority"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/swim"

@@ -8,13 +8,13 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Command executes a request from the control socket. It calls reply exactly once, possibly after returning.

@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 // These tests send API requests to simulated cells, with disk latency and packet loss.

@@ -6,8 +6,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/test/sim"
 )
 
 // Each endpoint has one writer, so churn causes no conflicts, all cells agree, and stale endpoints are deleted.

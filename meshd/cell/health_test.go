@@ -8,8 +8,8 @@ import (
 
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/test/sim/identitytest"
 )
 
 // nowhere is a no-op network and storage.

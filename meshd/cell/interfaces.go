@@ -6,9 +6,9 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell/authority"
 	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/authority"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/stream"

@@ -7,7 +7,7 @@ import (
 
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
+	"colloid.net/test/sim"
 )
 
 // An isolated cell lists a critical alarm first, marks unreachable peers, and omits their load.

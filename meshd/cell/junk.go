@@ -7,11 +7,11 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Junk is what cells that are not members have written, apart from workloads and the records that belong to them.

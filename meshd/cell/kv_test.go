@@ -9,12 +9,12 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 // put writes a value as the daemon does for a worker, and waits until it is stored or refused.

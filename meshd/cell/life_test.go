@@ -6,10 +6,10 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/sim"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 func sealed(t *testing.T, key, value string, store bool) cell.Request {

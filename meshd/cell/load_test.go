@@ -10,8 +10,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/test/sim"
 )
 
 // sample reports load to a cell every 5 s and counts its CPU metric writes.

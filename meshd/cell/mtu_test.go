@@ -8,7 +8,7 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
+	"colloid.net/test/sim"
 )
 
 // One cell's MTU problem appears in every cell's status and clears with its cause.

@@ -9,8 +9,8 @@ import (
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/workloads/reconcile"
+	"colloid.net/test/sim"
 )
 
 // The reason appears in status and explain on all cells. An unchanged reason is not republished, and pull progress

@@ -5,10 +5,10 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 // Every cell keeps each revision's outcome for as long as the revision.

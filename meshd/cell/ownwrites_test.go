@@ -8,14 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/sim/identitytest"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
+	"colloid.net/test/sim/identitytest"
 )
 
 // manualStorage records calls and completes them on demand.

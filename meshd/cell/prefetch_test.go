@@ -5,11 +5,11 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 // A failover candidate's prefetch gets no secrets. An update's prefetch does, for the host policy check.

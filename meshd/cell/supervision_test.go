@@ -7,13 +7,13 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/sim"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads"
-	"colloid.net/workload"
+	"colloid.net/test/sim"
 )
 
 func statusOf(t *testing.T, w *sim.World, n *sim.Node) (status api.Status) {

@@ -1,9 +1,9 @@
 package controller
 
 import (
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Endpoint is an instance that has been started, as the workload controller presents it to those that route traffic.

@@ -5,9 +5,9 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/workload"
 )
 
 // VolumeAlarm returns a cluster-wide alarm about a volume. Its key covers the format and the cells among the arguments,

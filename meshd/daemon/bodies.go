@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"colloid.net/meshd/controller/blobs"
+	"colloid.net/meshd/workloads/blobs"
 )
 
 // bodyFiles implements body.Disk with one file per body, named WORKLOAD.DIGEST. The body store verifies the content, so

@@ -43,8 +43,8 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	clusternetwork "colloid.net/meshd/network"
 	"colloid.net/meshd/network/vip"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/meshd/volume"
+	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads"
 	"golang.org/x/sys/cpu"
 	"golang.org/x/sys/unix"
@@ -305,8 +305,8 @@ func (d *Daemon) open() (err error) {
 func (d *Daemon) assemble(config cell.Config, loaded storage.Loaded) {
 	d.runner = runnerclient.New(d.link(runnerclient.Name), config.Self, config.Addresses[0].Address.Addr())
 	d.assembly = assembly.New(assembly.Config{
-		Volumes:     volume.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64, Uplink: new(uplink).works},
-		SyncVolumes: syncvolume.Config{Desire: d.blockd.Desire, History: d.volumes.History, Random: config.Random.Uint64},
+		Volumes:     snapshot.Config{Desire: d.volumes.Desire, Random: config.Random.Uint64, Uplink: new(uplink).works},
+		SyncVolumes: synchronous.Config{Desire: d.blockd.Desire, History: d.volumes.History, Random: config.Random.Uint64},
 		Bodies:      (&bodyFiles{daemon: d, directory: filepath.Join(d.options.Directory, "bodies")}).config(),
 		Restarts:    restart.Config{Recovered: d.helpersSteady},
 		Cell:        config,

@@ -12,12 +12,12 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/apiserver"
 	"colloid.net/meshd/daemon/reactor"
 	"colloid.net/meshd/mesh/seal"
-	"colloid.net/workload"
 )
 
 // running is an in-process daemon with a real socket and state directory.

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/safepath"
-	"colloid.net/meshd/controller/events"
+	"colloid.net/meshd/report/events"
 )
 
 // eventSaveInterval bounds the events that a power failure loses.

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/controller/events"
+	"colloid.net/meshd/report/events"
 )
 
 func TestEventFileIsBoundedAndSurvivesATornLine(t *testing.T) {

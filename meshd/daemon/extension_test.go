@@ -12,9 +12,9 @@ import (
 	"slices"
 	"testing"
 
-	"colloid.net/internal/launcher"
+	"colloid.net/cli/host/launcher"
+	"colloid.net/internal/helper"
 	"colloid.net/ipc/api"
-	"colloid.net/ipc/helper"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/daemon/helpers/helperlink"

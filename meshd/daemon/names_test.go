@@ -8,11 +8,11 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/helpers/runnerclient"
-	"colloid.net/workload"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 )

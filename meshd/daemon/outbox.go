@@ -9,12 +9,12 @@ import (
 	"path/filepath"
 	"time"
 
-	"colloid.net/controld/ledger"
-	"colloid.net/controld/protocol"
+	"colloid.net/internal/control/ledger"
+	"colloid.net/internal/control/protocol"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/controller/observer"
+	"colloid.net/meshd/report/observer"
 )
 
 const (

@@ -5,13 +5,13 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/helpers/runnerclient"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 	"google.golang.org/protobuf/proto"
 )
 

@@ -7,12 +7,12 @@ import (
 	"net"
 	"time"
 
-	"colloid.net/internal/keytls"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/trust"
-	"colloid.net/internal/trustfile"
+	"colloid.net/internal/trust/keytls"
+	"colloid.net/internal/trust/trustfile"
 	"colloid.net/meshd/cell"
-	"colloid.net/meshd/controller/authority"
+	"colloid.net/meshd/cell/authority"
 )
 
 // trustFiles connects the authority to the host's pin and to the saved ledger.

@@ -7,16 +7,16 @@ import (
 	"colloid.net/meshd/daemon/helpers/helperlink"
 	"colloid.net/meshd/daemon/helpers/volumeclient"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/meshd/volume"
+	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 )
 
 func (d *Daemon) bindVolumes() {
-	d.volumes = volumeclient.Client{Link: d.link(volume.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams,
+	d.volumes = volumeclient.Client{Link: d.link(snapshot.HelperName), Controller: d.assembly.Volumes, Streams: d.cell.Streams,
 		Authority: d.cell.Authority(), SyncVolumes: d.assembly.SyncVolumes}
 	helperlink.Bind(d.volumes.Link, "volumes", &d.volumes)
 	d.cell.Serve(wire.StreamVolume, d.volumes.Accept)
-	d.blockd = blockclient.Client{Link: d.link(syncvolume.HelperName), Controller: d.assembly.SyncVolumes}
+	d.blockd = blockclient.Client{Link: d.link(synchronous.HelperName), Controller: d.assembly.SyncVolumes}
 	helperlink.Bind(d.blockd.Link, "synchronous volumes", &d.blockd)
 }
 

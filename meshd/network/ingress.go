@@ -7,11 +7,11 @@ import (
 	"reflect"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Edge is a cell whose edged can be the backend of a VIP.

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/clock"
@@ -19,7 +20,6 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 const (

@@ -3,10 +3,10 @@ package network
 import (
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Publication tells runnerd which ports to publish although no instance may run here. runnerd checks them against host

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 func TestUpdateExposesNoOldRevision(t *testing.T) {

@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // service is a workload with its address.

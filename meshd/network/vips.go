@@ -6,9 +6,9 @@ import (
 	"reflect"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/workload"
 )
 
 // VIP is a port of an external address that bpfd should forward to a workload.

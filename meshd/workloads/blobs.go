@@ -4,10 +4,10 @@ import (
 	"cmp"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Ranks of cells that may have an image, most likely first.

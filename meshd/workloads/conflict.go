@@ -5,10 +5,10 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 // revision is a decoded spec.

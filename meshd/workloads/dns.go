@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"net/netip"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 // Names returns the ready instances of each workload name, with addresses that local containers can reach. For

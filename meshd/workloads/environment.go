@@ -4,12 +4,12 @@ import (
 	"errors"
 	"fmt"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 // secrets stores and opens the sealed environments of workloads.

@@ -4,8 +4,8 @@ import (
 	"fmt"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/workload"
 )
 
 // States of instances that exited and will not be restarted.

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
-	"colloid.net/workload"
 )
 
 // A finished workload is "ended", or "failed" with an exit code if any instance failed.

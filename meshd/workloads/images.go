@@ -3,8 +3,8 @@ package workloads
 import (
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // ImagesInUse returns the digests of the images and modules that any revision names. The value is true for those that a

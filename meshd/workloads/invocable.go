@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Serves ranks a cell as a target for invoking a module: 2 if an instance is ready, draining or stopping; otherwise 0

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/workload"
 )
 
 // jobs handles schedules and dependencies.

@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -17,7 +18,6 @@ import (
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 const (

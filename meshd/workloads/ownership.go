@@ -6,10 +6,10 @@ import (
 	"math"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 // ownership pins each replica with volumes to the cell that has its data. It keeps its own records for the slots

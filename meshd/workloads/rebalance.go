@@ -1,12 +1,12 @@
 package workloads
 
 import (
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/workload"
 )
 
 // rebalancesMax limits the requests in progress.

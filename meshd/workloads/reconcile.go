@@ -6,13 +6,13 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/blobs"
 	"colloid.net/meshd/workloads/decide"
-	"colloid.net/workload"
 )
 
 const (

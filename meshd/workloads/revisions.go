@@ -7,10 +7,10 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // history keeps the previous revisions of workloads.

@@ -8,10 +8,10 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 const (

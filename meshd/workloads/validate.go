@@ -5,9 +5,9 @@ import (
 	"fmt"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // keysPerWorkload counts the keys that every workload needs, whatever its size: its spec and its last good revision.

@@ -9,12 +9,12 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/decide"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 // Volumes decides which cell owns the volumes of a replica. It is asked only about workloads with volumes.

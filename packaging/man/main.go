@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra/doc"
 
-	"colloid.net/internal/cli"
+	"colloid.net/cli"
 )
 
 func main() {

@@ -14,13 +14,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // Job is one launch or exec, run on its own goroutine. It shares only immutable data with the supervisor.

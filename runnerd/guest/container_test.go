@@ -13,7 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // This uses complete containers, with init, overlay root, user namespace and network.

@@ -11,12 +11,12 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/runnerdtest"
-	"colloid.net/workload"
 )
 
 func TestMain(m *testing.M) {
@@ -36,7 +36,7 @@ type host struct {
 func newHost(t *testing.T) *host {
 	t.Helper()
 	if os.Getenv("COLLOID_VM") == "" {
-		testtier.SkipToVM(t, "a disposable Linux 6.1 host")
+		testenv.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
 	root, own, err := cgroup.Mount()
 	if err != nil {

@@ -16,14 +16,14 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
-	"colloid.net/internal/launcher"
-	"colloid.net/internal/testtier"
+	"colloid.net/cli/host/launcher"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/runnerdtest"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // pods runs the real runnerd binary in a delegated cgroup, with an image loaded through the CLI.
@@ -49,7 +49,7 @@ const boxText = "of the image\n"
 func newPods(t *testing.T) *pods {
 	t.Helper()
 	if os.Getenv("COLLOID_VM") == "" {
-		testtier.SkipToVM(t, "a disposable Linux 6.1 host")
+		testenv.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
 	base := t.TempDir()
 	p := &pods{t: t, directory: filepath.Join(base, "state")}

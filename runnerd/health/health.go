@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Default probe settings.

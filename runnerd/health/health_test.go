@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 type result struct {

@@ -10,7 +10,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // reason describes a failed check in one short, printable line. It omits addresses and times, so that repeated failures

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // fails runs a failing check. The returned function waits for the first reported reason.

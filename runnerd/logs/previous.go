@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 const (

@@ -10,9 +10,9 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/firewalls"
-	"colloid.net/internal/nft"
-	"colloid.net/workload"
+	"colloid.net/internal/hostnet/firewalls"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/workload"
 )
 
 // blockedReported is how long after its publication a port is reported if the host's firewall lets nobody reach it. A

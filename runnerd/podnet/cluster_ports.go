@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // vacancy is how long a port stays free after another program has used it. That program may only be restarting.

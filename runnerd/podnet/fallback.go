@@ -11,8 +11,8 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/nft"
-	"colloid.net/workload"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/workload"
 )
 
 // Many servers listen on 0.0.0.0 only. In the container's namespace, a rule therefore diverts each IPv6 connection for

@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/record"
-	"colloid.net/workload"
 )
 
 // FuzzPool checks that the lease file round-trips and never assigns an address twice.

@@ -7,7 +7,7 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
 )
 
 // A port that is translated on arrival bypasses the input rules of the host's firewall, which is how Docker's ports come

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // heldPort is the socket that keeps other programs from binding a published port.

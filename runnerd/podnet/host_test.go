@@ -18,8 +18,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // shell runs a script in a namespace ("" = the host) and returns its output.

@@ -16,9 +16,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/record"
-	"colloid.net/workload"
 )
 
 // lease is a container's address index and published ports.

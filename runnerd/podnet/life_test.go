@@ -20,9 +20,9 @@ import (
 	"github.com/vishvananda/netlink"
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 func TestStartsAndStopsLeaveNothing(t *testing.T) {

@@ -11,8 +11,8 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/nft"
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/hostnet/sysctl"
 )
 
 // queriesPerSecond limits the DNS datagrams of one container, so that it cannot fill the resolver's socket buffer.

@@ -14,7 +14,7 @@ import (
 	"runtime"
 	"time"
 
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/ipc/clusternet"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"

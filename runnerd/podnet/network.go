@@ -14,11 +14,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostnet"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/internal/notice"
-	"colloid.net/internal/sysctl"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
-	"colloid.net/workload"
 )
 
 // Options configures a Network.

@@ -18,8 +18,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/sysctl"
-	"colloid.net/workload"
+	"colloid.net/internal/hostnet/sysctl"
+	"colloid.net/internal/workload"
 )
 
 // environmentInside marks the child process that runs in its own namespaces, so that the host's network is never

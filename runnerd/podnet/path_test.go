@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // echo echoes each byte until an 'x', then counts the rest.

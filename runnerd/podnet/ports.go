@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // sockets holds what runnerd listens on for one container.

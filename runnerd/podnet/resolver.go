@@ -11,7 +11,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/resolvconf"
+	"colloid.net/internal/hostnet/resolvconf"
 )
 
 // resolver holds the DNS sockets. runnerd binds them for meshd, which cannot bind privileged ports.

@@ -11,10 +11,10 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/dnat"
-	"colloid.net/internal/nft"
+	"colloid.net/internal/hostnet/dnat"
+	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
-	"colloid.net/workload"
 )
 
 // tableName returns the name of the inet and bridge tables.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Permit describes a workload that Check allowed.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 	"colloid.net/runnerd/sandbox"
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
 )
 
 // Containers is the host's container policy. The zero value allows containers in a user namespace, with the default

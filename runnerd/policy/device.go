@@ -5,8 +5,8 @@ import (
 	"fmt"
 	"slices"
 
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Device grants containers a device node of the host, or the nodes in a directory.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/grant"
-	"colloid.net/workload/syntax"
 )
 
 // OperatorsMax bounds the operators of a host.

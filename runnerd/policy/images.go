@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Limits on image statements.

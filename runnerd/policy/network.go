@@ -6,8 +6,8 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Network is the host's container network policy. The zero value selects the defaults of package podnet.

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Parse parses a policy. The error lists each problem with its line.

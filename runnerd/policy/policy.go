@@ -5,7 +5,7 @@
 package policy
 
 import (
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Defaults and bounds.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 const digestA = "0000000000000000000000000000000000000000000000000000000000000001"

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Default and maximum module memory, in MiB.

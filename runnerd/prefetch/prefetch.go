@@ -16,8 +16,8 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
-	"colloid.net/workload"
 )
 
 const (

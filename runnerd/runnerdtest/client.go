@@ -15,10 +15,10 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
-	"colloid.net/workload"
 )
 
 // Timeout is how long tests wait for an expected event. It is longer under CPU emulation.

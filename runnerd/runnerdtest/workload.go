@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
-	"colloid.net/workload"
 )
 
 // Main runs the shim, stage, test workload or image subprocess if the test binary was started as one. Call it first in

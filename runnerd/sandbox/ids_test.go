@@ -8,8 +8,8 @@ import (
 
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/record"
-	"colloid.net/workload"
 )
 
 // This runs random sequences of Take, Return and reopening.

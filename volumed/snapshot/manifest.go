@@ -19,9 +19,9 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
-	"colloid.net/workload"
 )
 
 const (

@@ -21,7 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protodelim"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -220,7 +220,7 @@ func TestSnapshots(t *testing.T) {
 }
 
 func TestFileSystems(t *testing.T) {
-	testtier.Full(t)
+	testenv.Full(t)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}

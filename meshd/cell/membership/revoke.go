@@ -8,12 +8,12 @@ import (
 	"maps"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Limits of the lists in a reply.

@@ -5,22 +5,22 @@ import (
 	"net/netip"
 
 	"colloid.net/meshd/cell"
+	"colloid.net/meshd/cell/labels"
 	"colloid.net/meshd/cell/restart"
-	"colloid.net/meshd/controller/backups"
-	"colloid.net/meshd/controller/blobs"
-	"colloid.net/meshd/controller/events"
-	"colloid.net/meshd/controller/labels"
-	"colloid.net/meshd/controller/notify"
-	"colloid.net/meshd/controller/observer"
 	"colloid.net/meshd/daemon/apiserver/watch"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/network/dns"
 	"colloid.net/meshd/network/ingress"
 	"colloid.net/meshd/network/vip"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/meshd/volume"
+	"colloid.net/meshd/report/events"
+	"colloid.net/meshd/report/notify"
+	"colloid.net/meshd/report/observer"
+	"colloid.net/meshd/volumes/backups"
+	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/blobs"
 )
 
 // Config holds the cell's configuration and each controller's connection to its helper.
@@ -29,8 +29,8 @@ type Config struct {
 	Bodies       blobs.Config
 	Restarts     restart.Config
 	Orchestrator workloads.Config
-	Volumes      volume.Config // without Desire, volumes are not replicated
-	SyncVolumes  syncvolume.Config
+	Volumes      snapshot.Config // without Desire, volumes are not replicated
+	SyncVolumes  synchronous.Config
 	Network      network.Config
 	VIPs         vip.Config
 	Outbox       observer.Outbox
@@ -43,8 +43,8 @@ type Assembly struct {
 	Bodies       *blobs.Store
 	Restarts     *restart.Controller
 	Orchestrator *workloads.Orchestrator
-	Volumes      *volume.Controller
-	SyncVolumes  *syncvolume.Controller
+	Volumes      *snapshot.Controller
+	SyncVolumes  *synchronous.Controller
 	Network      *network.Controller
 	VIPs         *vip.Controller
 	Observer     *observer.Controller
@@ -63,10 +63,10 @@ func New(config Config) *Assembly {
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	if config.Volumes.Desire != nil {
 		config.Volumes.IsTaken = func(name string) bool { return a.SyncVolumes.HasData(name) }
-		a.Volumes = volume.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
+		a.Volumes = snapshot.New(a.Cell.Host(), snapshotWorkloads{a.Orchestrator}, config.Volumes)
 		config.SyncVolumes.HasSnapshotVolume = a.Volumes.Exists
 		config.SyncVolumes.Network = a.Network
-		a.SyncVolumes = syncvolume.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
+		a.SyncVolumes = synchronous.New(a.Cell.Host(), a.Orchestrator, config.SyncVolumes)
 		a.registerVolumes()
 		workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
 		config.Restarts.Prepared = a.Volumes.PreparedForRestart

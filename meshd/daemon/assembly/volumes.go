@@ -3,13 +3,13 @@ package assembly
 import (
 	"iter"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/meshd/volume"
+	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 	"colloid.net/meshd/workloads"
-	"colloid.net/workload"
 )
 
 // registerVolumes lets the two volume controllers share the orchestrator and the volume command.
@@ -41,8 +41,8 @@ func (w snapshotWorkloads) Workloads() iter.Seq2[string, *workload.Spec] {
 
 // bothKinds answers the orchestrator's questions about a replica from the controller that has its volumes.
 type bothKinds struct {
-	*volume.Controller
-	sync *syncvolume.Controller
+	*snapshot.Controller
+	sync *synchronous.Controller
 }
 
 func (b bothKinds) Owner(key string, slot uint16) (wire.CellID, bool) {

@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
-	"colloid.net/internal/resolvconf"
+	"colloid.net/internal/hostnet/resolvconf"
 	"colloid.net/meshd/network/dns"
 )
 

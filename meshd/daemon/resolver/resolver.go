@@ -20,8 +20,8 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
+	"colloid.net/internal/hostnet/resolvconf"
 	"colloid.net/internal/notice"
-	"colloid.net/internal/resolvconf"
 	"colloid.net/meshd/network/dns"
 )
 

@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -213,7 +213,7 @@ func TestPowerCutAtEachCall(t *testing.T) {
 func TestErrorAtEachCall(t *testing.T) {
 	for _, fault := range []error{unix.ENOSPC, unix.EIO} {
 		for _, length := range []int{1, 2, 7} {
-			for seed := range uint64(testtier.Repetitions(8)) {
+			for seed := range uint64(testenv.Repetitions(8)) {
 				for target := 1; ; target++ {
 					h := newHistory(t, rand.New(rand.NewPCG(seed, 2)))
 					disk := newMemoryDisk()

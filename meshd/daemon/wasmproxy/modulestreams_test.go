@@ -5,9 +5,9 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/invoke"
 	"colloid.net/meshd/cell"
-	"colloid.net/workload"
 )
 
 // callThrough calls a function of another workload over a stream, as a module does.

@@ -10,11 +10,11 @@ import (
 	"time"
 
 	"colloid.net/internal/ratelimit"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/apiserver"
-	"colloid.net/workload"
 )
 
 // account holds a workload's rate limits and metrics, shared by its local instances.

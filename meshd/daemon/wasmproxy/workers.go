@@ -7,12 +7,12 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/invoke"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/reconcile"
-	"colloid.net/workload"
 )
 
 const (

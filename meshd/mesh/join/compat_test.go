@@ -7,8 +7,8 @@ import (
 	"reflect"
 	"testing"
 
-	"colloid.net/internal/compat"
 	"colloid.net/meshd/mesh/seal"
+	"colloid.net/test/compat"
 )
 
 // With fixed keys and entropy, both sides must send and accept the very bytes that a release sent.

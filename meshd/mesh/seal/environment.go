@@ -5,7 +5,7 @@ import (
 
 	"golang.org/x/crypto/chacha20poly1305"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Key derivation labels for environments.

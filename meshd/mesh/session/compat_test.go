@@ -6,8 +6,8 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"colloid.net/internal/compat"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/test/compat"
 )
 
 // With fixed keys and entropy, both sides must send and accept the very bytes that a release sent.

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/compat"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/test/compat"
 )
 
 // With fixed keys and entropy, both ends must send and accept the very bytes that a release sent. Only the first

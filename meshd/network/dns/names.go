@@ -19,7 +19,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
-	"colloid.net/internal/resolvconf"
+	"colloid.net/internal/hostnet/resolvconf"
 )
 
 // Bounds.

@@ -7,7 +7,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Service holds the records of one workload.

@@ -14,14 +14,14 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
+	"colloid.net/meshd/workloads/blobs"
 )
 
 const (

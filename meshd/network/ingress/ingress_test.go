@@ -10,13 +10,13 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
-	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/controller/controllertest"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
+	"colloid.net/meshd/workloads/blobs"
 )
 
 // specs holds workloads without instances, by key.

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"colloid.net/ipc/api"
-	"colloid.net/meshd/controller/blobs"
 	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/blobs"
 )
 
 // The rate of new secrets is limited, so that a compromised edged cannot fill every cell's disk.

@@ -17,6 +17,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/gwpb"
@@ -26,7 +27,6 @@ import (
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/network"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 const (

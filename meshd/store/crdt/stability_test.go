@@ -6,7 +6,7 @@ import (
 	"math/rand/v2"
 	"testing"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -413,12 +413,12 @@ const gcHistories, gcSteps = 6000, 60
 
 // Covers: F45.
 func TestNothingIsResurrectedLostOrLeaked(t *testing.T) {
-	newWorld(t, ruleF45, false).run(testtier.Repetitions(gcHistories), gcSteps)
+	newWorld(t, ruleF45, false).run(testenv.Repetitions(gcHistories), gcSteps)
 }
 
 // Covers: F45.
 func TestNothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T) {
-	newWorld(t, ruleF45, true).run(testtier.Repetitions(gcHistories), gcSteps)
+	newWorld(t, ruleF45, true).run(testenv.Repetitions(gcHistories), gcSteps)
 }
 
 // Each weaker collection rule must fail, which shows that the random histories are thorough enough.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
 )
 
 // With 5% loss and undetected dead cells, 99% of writes must reach every live cell. With 10% dead, a write costs at
@@ -39,7 +39,7 @@ func TestGossipReachesEveryCell(t *testing.T) {
 	} {
 		t.Run(fmt.Sprintf("%d cells, loss %.2f, dead %.2f", c.n, c.loss, c.dead), func(t *testing.T) {
 			if c.n >= 1000 && c.loss > 0 {
-				testtier.Soak(t)
+				testenv.Soak(t)
 			}
 			complete, have, alive, frames := 0, 0, 0, uint64(0)
 			var depths []int

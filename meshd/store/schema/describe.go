@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // Describe renders the value of a key for an operator. It returns "" if the value has no readable form.

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/workload"
 )
 
 // CellCapacity is the value of health.<id>.capacity: the resources available to workloads. It depends on configuration,

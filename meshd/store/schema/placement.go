@@ -5,8 +5,8 @@ import (
 	"hash/crc32"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/workload"
 )
 
 // Resources is what one instance reserves on its cell.

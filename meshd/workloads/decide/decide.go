@@ -13,10 +13,10 @@ package decide
 import (
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 // Cluster is the deciding cell's view of all cells.

@@ -4,10 +4,10 @@ import (
 	"slices"
 	"testing"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 // A full store takes a cell out of placement, but says nothing against what it runs.

@@ -4,10 +4,10 @@ import (
 	"fmt"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 	"colloid.net/meshd/workloads/placement"
-	"colloid.net/workload"
 )
 
 // This file models a cluster around Decide: three cells with their own views, hosts, gossip and an operator. A state is

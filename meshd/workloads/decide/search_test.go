@@ -9,9 +9,9 @@ import (
 	"testing"
 	"time"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // In every setup, revision 1 is broken and revision 2 works.
@@ -306,7 +306,7 @@ var searchTime = flag.Duration("search-time", 30*time.Minute, "time for all sear
 // Covers: SAFE-1, SAFE-5, EXEC-1.
 func TestSearch(t *testing.T) {
 	events, limit := uint8(1), 10*time.Minute
-	if testtier.IsSoak() {
+	if testenv.IsSoak() {
 		events, limit = 2, *searchTime/time.Duration(3*len(setups))
 	}
 	used := map[Reason]int{}
@@ -314,7 +314,7 @@ func TestSearch(t *testing.T) {
 		for _, name := range []string{"steady", "bad update", "good update"} {
 			t.Run(k.name+"/"+name, func(t *testing.T) {
 				if name == "good update" {
-					testtier.Soak(t) // it has as many states as all the others together, twice over
+					testenv.Soak(t) // it has as many states as all the others together, twice over
 				}
 				m := newModel(k, 0)
 				m.broadcast = name != "steady"

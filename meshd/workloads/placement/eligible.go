@@ -5,9 +5,9 @@ import (
 	"net/netip"
 	"slices"
 
+	"colloid.net/internal/workload"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
-	"colloid.net/workload"
 )
 
 // Labels that placement interprets.

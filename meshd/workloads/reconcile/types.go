@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"colloid.net/workload"
+	"colloid.net/internal/workload"
 )
 
 // InstanceID identifies an instance on one cell. Changing the spec yields a new ID; reapplying the same spec does not.

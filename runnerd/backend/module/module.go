@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/unixsock"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
@@ -29,7 +30,6 @@ import (
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 	"colloid.net/runnerd/wasm"
-	"colloid.net/workload"
 )
 
 const (

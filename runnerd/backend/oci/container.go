@@ -8,12 +8,12 @@ import (
 	"slices"
 	"strings"
 
-	"colloid.net/internal/resolvconf"
+	"colloid.net/internal/hostnet/resolvconf"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
-	"colloid.net/workload"
 )
 
 // fileVariables stores a container's environment, without secrets, for exec probes. Only root can read it.

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"syscall"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/sandbox"
-	"colloid.net/workload"
 )
 
 // DeviceNodes returns the nodes that a device stands for now: itself, or those below it if it is a directory. The path

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image"
 	"colloid.net/runnerd/podnet"
@@ -23,7 +24,6 @@ import (
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // Images provides container root file systems. *image.Client implements it.

@@ -11,11 +11,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/image/manifest"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
-	"colloid.net/workload"
 )
 
 func stopSignal(j *backend.Job) int {

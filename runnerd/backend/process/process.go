@@ -12,10 +12,10 @@ import (
 	"strings"
 
 	"colloid.net/internal/safepath"
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/policy"
 	"colloid.net/runnerd/shim"
-	"colloid.net/workload"
 )
 
 // DirFiles is the subdirectory of an instance that holds its files.

@@ -7,8 +7,8 @@ import (
 	"io/fs"
 
 	"colloid.net/internal/safepath"
-	"colloid.net/workload"
-	"colloid.net/workload/syntax"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
 )
 
 // Credentials are a user and a password for one registry.

@@ -9,8 +9,8 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/name"
 
+	"colloid.net/internal/workload"
 	"colloid.net/runnerd/image/manifest"
-	"colloid.net/workload"
 )
 
 // Version of Job, Message and Grant.

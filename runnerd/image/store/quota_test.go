@@ -8,7 +8,7 @@ import (
 	"testing"
 	"unsafe"
 
-	"colloid.net/internal/testtier"
+	"colloid.net/internal/testenv"
 	"golang.org/x/sys/unix"
 )
 
@@ -21,7 +21,7 @@ func needProjects(t *testing.T, directory string) {
 	}
 	defer unix.Close(fd)
 	if !projectsLimited(fd) {
-		testtier.SkipToVM(t, "a file system mounted with prjquota")
+		testenv.SkipToVM(t, "a file system mounted with prjquota")
 	}
 }
 

@@ -4,16 +4,16 @@ package blockclient
 import (
 	"errors"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/meshd/daemon/helpers/helperlink"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/workload"
+	"colloid.net/meshd/volumes/synchronous"
 )
 
 // Client implements helperlink.Client. It belongs to meshd's event loop.
 type Client struct {
 	Link       *helperlink.Link
-	Controller *syncvolume.Controller
+	Controller *synchronous.Controller
 }
 
 // Connected implements helperlink.Client.

@@ -1,5 +1,5 @@
 // Package helperlink is meshd's end of the connection to a helper. It owns the rings, sequence numbers, heartbeats
-// and descriptor requests. Package ipc/helper is the other end and describes the message conventions.
+// and descriptor requests. Package internal/helper is the other end and describes the message conventions.
 package helperlink
 
 import (

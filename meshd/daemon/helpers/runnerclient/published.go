@@ -1,9 +1,9 @@
 package runnerclient
 
 import (
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/network"
-	"colloid.net/workload"
 )
 
 // Publish replaces the ports that runnerd is to publish for the cluster. They are sent again after each reconnection.

@@ -6,26 +6,26 @@ import (
 	"math"
 	"strings"
 
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/cell/authority"
 	"colloid.net/meshd/clock"
-	"colloid.net/meshd/controller/authority"
 	"colloid.net/meshd/daemon/helpers/helperlink"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
-	"colloid.net/meshd/syncvolume"
-	"colloid.net/meshd/volume"
-	"colloid.net/workload"
+	"colloid.net/meshd/volumes/snapshot"
+	"colloid.net/meshd/volumes/synchronous"
 )
 
 // Client implements helperlink.Client. It belongs to meshd's event loop.
 type Client struct {
 	Authority  *authority.Controller
 	Link       *helperlink.Link
-	Controller *volume.Controller
+	Controller *snapshot.Controller
 	Streams    func() *stream.Mux
 	// SyncVolumes decides about the snapshots of synchronous volumes.
-	SyncVolumes *syncvolume.Controller
+	SyncVolumes *synchronous.Controller
 }
 
 // Connected implements helperlink.Client.
@@ -78,13 +78,13 @@ func (c *Client) Accept(s *stream.Stream) {
 	s.Accept(p)
 }
 
-func localOf(s *volumepb.Status) volume.Local {
-	l := volume.Local{Group: s.Group, State: string(s.State), Open: s.Open, Served: s.Served, Captured: s.Captured,
+func localOf(s *volumepb.Status) snapshot.Local {
+	l := snapshot.Local{Group: s.Group, State: string(s.State), Open: s.Open, Served: s.Served, Captured: s.Captured,
 		Absent: s.Absent, Staged: s.Staged, Used: s.Used, Replacing: s.Replacing, Damaged: s.Damaged,
 		Pristine: s.Pristine, Closing: s.Closing, Strained: s.Strained, AtRest: s.AtRest,
 		Branches: uint16(min(s.Branches, math.MaxUint16)), Problem: s.Problem, Lease: clock.Instant(s.Lease)}
 	if h := s.Head; h != nil {
-		l.Head = volume.Snapshot{Time: h.Time, Bytes: h.Bytes, Used: h.Used}
+		l.Head = snapshot.Snapshot{Time: h.Time, Bytes: h.Bytes, Used: h.Used}
 		l.Head.Epoch, l.Head.Owner, l.Head.Number = h.Epoch, wire.CellID(h.Cell), h.Number
 		copy(l.Head.ID[:], h.Id)
 	}
@@ -92,7 +92,7 @@ func localOf(s *volumepb.Status) volume.Local {
 }
 
 // Desire sends a command of the controller. Instants are CLOCK_BOOTTIME on both sides.
-func (c *Client) Desire(d volume.Desired) {
+func (c *Client) Desire(d snapshot.Desired) {
 	m := &volumepb.Desired{Group: d.Group, Role: volumepb.Role(d.Role), State: []byte(d.State), Lease: int64(d.Lease),
 		Epoch: d.Epoch, Owner: uint64(d.Owner), Create: d.Create, Target: d.Target[:], Stage: d.Stage,
 		Source: uint64(d.Source), Request: d.Request, Committed: d.Committed[:], Protect: c.Authority.Active()}

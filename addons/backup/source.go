@@ -1,0 +1,283 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"slices"
+	"strconv"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+const (
+	// servingTimeout is how long a backup waits for a volume that is being started, mounted or moved.
+	servingTimeout  = time.Minute
+	servingInterval = 250 * time.Millisecond
+)
+
+// source reads a cluster's definitions and volumes through the local meshd.
+type source struct{ dialer api.Dialer }
+
+// with calls f with a connection of its own, because meshd may have restarted since the last one.
+func (s source) with(f func(*api.Client) error) error {
+	client, err := s.dialer.Client()
+	if err != nil {
+		return err
+	}
+	defer client.Close()
+	return f(client)
+}
+
+func (s source) status() (status *api.Status, err error) {
+	err = s.with(func(client *api.Client) error {
+		status, err = api.ReadStatus(client.DoJSON, 0)
+		return err
+	})
+	return status, err
+}
+
+func (s source) sync(report api.BackupHost) (turn api.BackupTurn, err error) {
+	payload, err := json.Marshal(report)
+	if err != nil {
+		return turn, err
+	}
+	err = s.with(func(client *api.Client) error { return client.DoJSON(api.CodeBackupSync, payload, &turn) })
+	return turn, err
+}
+
+// definition is a workload, ready to be saved.
+type definition struct {
+	api.BackupDefinition
+	spec *workload.Spec
+}
+
+// definitions returns all workloads, except for the jobs of "colloid run".
+func (s source) definitions() (all []definition, err error) {
+	err = s.with(func(client *api.Client) error {
+		for _, kind := range []workload.Kind{workload.KindStateful, workload.KindSpread, workload.KindWasm, workload.KindJob} {
+			var list api.KeyList
+			if err := client.DoJSON(api.CodeList, []byte(kind+"."), &list); err != nil {
+				return err
+			}
+			for _, key := range slices.Sorted(slices.Values(list.Keys)) {
+				d, err := fetchDefinition(client, key)
+				if err != nil {
+					return fmt.Errorf("%s: %w", key, err)
+				}
+				if d.spec != nil && d.spec.Client == "" {
+					all = append(all, d)
+				}
+			}
+		}
+		return nil
+	})
+	return all, err
+}
+
+// fetchDefinition returns a definition without a spec if the workload does not exist.
+func fetchDefinition(client *api.Client, key string) (d definition, err error) {
+	var entries api.Entries
+	if err := client.DoJSON(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
+		return d, err
+	}
+	for _, v := range entries.Entries {
+		if spec, err := workload.Decode(v.Value); err == nil && !v.Deleted && workload.CheckKey(key, spec) == nil {
+			d = definition{api.BackupDefinition{Key: key, Spec: v.Value}, spec}
+		}
+	}
+	switch {
+	case d.spec == nil:
+		return d, nil
+	case len(entries.Entries) > 1:
+		d.Problem = "it is in conflict, so only one of its values is saved"
+	case d.spec.IsBeingRestored():
+		d.Problem = "it is being restored"
+	}
+	if d.spec.EnvironmentDigest == [32]byte{} {
+		d.Text = workload.Format(key, d.spec)
+		return d, nil
+	}
+	d.Environment, err = client.Do(api.CodeBackupEnvironment, append(d.spec.EnvironmentDigest[:], key...))
+	if refusal, ok := errors.AsType[*api.ReplyError](err); ok {
+		d.Problem = refusal.Text
+		return d, nil
+	} else if err != nil {
+		return d, err
+	}
+	return d, d.addReadableFields()
+}
+
+func (d *definition) addReadableFields() error {
+	environment, err := workload.DecodeEnvironment(d.Environment)
+	if err != nil {
+		return err
+	}
+	whole, err := workload.Join(d.spec, environment.Launch)
+	if err != nil {
+		return err
+	}
+	d.Text = workload.Format(d.Key, whole)
+	d.Secrets = map[string][]byte{}
+	d.Files = map[string][]byte{}
+	for _, v := range environment.Variables {
+		d.Secrets[v.Name] = []byte(v.Value)
+	}
+	for _, f := range environment.Files {
+		d.Files[f.Path] = f.Content
+	}
+	return nil
+}
+
+// volumeNames returns the volume groups that have data to back up.
+func volumeNames(status *api.Status) (names []string) {
+	for _, v := range status.Volumes {
+		hasNeverExisted := v.Owner == "" && len(v.Replicas) == 0
+		if !v.OnlyHostDirectories && !hasNeverExisted && workload.ValidVolumeGroup(v.Name) {
+			names = append(names, v.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// awaitedData returns the volumes in a group that the workloads do not start without.
+func awaitedData(all []definition, name string) (awaited []string) {
+	_, slot := workload.SplitVolumeGroup(name)
+	for _, d := range all {
+		for _, v := range d.spec.Volumes {
+			if slot < v.AwaitData && d.spec.IsVolumeGroup(d.Key, name) {
+				awaited = append(awaited, v.Name)
+			}
+		}
+	}
+	return awaited
+}
+
+// volume is a volume group that its owner is serving.
+type volume struct {
+	source
+	api.VolumeStatus
+	loan *api.Stream // makes the owner serve it even if no workload does; may be nil
+}
+
+// openVolume waits until a volume is served. The caller must close it.
+func (s source) openVolume(ctx context.Context, name string) (*volume, error) {
+	v := &volume{source: s}
+	for began := time.Now(); ; time.Sleep(servingInterval) {
+		err := v.refresh(name)
+		if err == nil && v.Serving {
+			return v, nil
+		}
+		canRecover := v.State != "unavailable" && time.Since(began) < servingTimeout && ctx.Err() == nil
+		if err == nil && !canRecover {
+			err = fmt.Errorf("no cell serves it (%s): see `colloid volumes`", v.State)
+		}
+		if err != nil {
+			v.close()
+			return nil, err
+		}
+	}
+}
+
+var errVolumeRemoved = errors.New("it has been removed")
+
+// refresh reads the volume's status, and borrows it from its present owner.
+func (v *volume) refresh(name string) error {
+	status, err := v.status()
+	if err != nil {
+		return err
+	}
+	matches := slices.DeleteFunc(status.Volumes, func(other api.VolumeStatus) bool { return other.Name != name })
+	if len(matches) == 0 {
+		return errVolumeRemoved
+	}
+	if group, _ := workload.SplitVolumeGroup(name); len(matches) > 1 || len(status.Conversions[group]) > 0 {
+		return errors.New("it is being converted, or a volume of each kind has its name")
+	}
+	previousOwner := v.Owner
+	v.VolumeStatus = matches[0]
+	if v.Owner != previousOwner && v.Owner != "" {
+		v.close()
+		v.loan, err = v.dial()
+	}
+	return err
+}
+
+func (v *volume) close() {
+	if v.loan != nil {
+		v.loan.Close()
+	}
+}
+
+func (v *volume) dial() (*api.Stream, error) {
+	owner, _ := strconv.ParseUint(v.Owner, 16, 64) // meshd formatted it
+	return v.dialer.OpenStream(api.StreamOpen{Kind: api.StreamVolume, Cell: owner, Name: api.VolumeStreamRead + v.Name})
+}
+
+// call sends one request to the owner's volumed, and writes the data of its replies.
+func (v *volume) call(ctx context.Context, request *volumepb.Request, to io.Writer) (*volumepb.Reply, error) {
+	stream, err := v.dial()
+	if err != nil {
+		return nil, err
+	}
+	defer stream.Close()
+	defer context.AfterFunc(ctx, func() { stream.Close() })()
+	request.Group = v.Name
+	request.Synchronous = v.Replication == api.ReplicationSync
+	reply, err := volumepb.NewConn(stream).Call(request, func(piece *volumepb.Reply) error {
+		_, err := to.Write(piece.Data)
+		return err
+	})
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errors.New("volumed closed the connection")
+	}
+	return reply, err
+}
+
+// export writes the volume, as it is at one instant, as a tar archive. A synchronous volume is read from a view of its
+// device, so its workloads keep running.
+func (v *volume) export(ctx context.Context, awaited []string, to io.Writer) error {
+	if err := v.checkFilled(ctx, awaited); err != nil {
+		return err
+	}
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT}
+	if v.Replication != api.ReplicationSync {
+		reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}, to)
+		if err != nil {
+			return err
+		}
+		if len(reply.Snapshots) == 0 {
+			return errors.New("volumed reported no snapshot")
+		}
+		request.Snapshot = reply.Snapshots[0].Id
+	}
+	reply, err := v.call(ctx, request, to)
+	for _, note := range reply.GetNotes() {
+		slog.Warn("the backup lacks some attributes", "volume", v.Name, "omitted", note.Text)
+	}
+	return err
+}
+
+// checkFilled keeps a volume that is still waiting for its data from passing for an empty one.
+func (v *volume) checkFilled(ctx context.Context, awaited []string) error {
+	if len(awaited) == 0 {
+		return nil
+	}
+	reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST}, io.Discard)
+	if err != nil {
+		return err
+	}
+	for _, name := range awaited {
+		if _, exists := reply.Volumes[name]; !exists {
+			return fmt.Errorf("%s is still waiting for its data", name)
+		}
+	}
+	return nil
+}

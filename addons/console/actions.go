@@ -1,0 +1,134 @@
+package console
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/http"
+	"strings"
+
+	"colloid.net/internal/workload"
+)
+
+const (
+	actionBytesMax = 64 << 10
+	// jobOutputMax is how many of the last bytes of a job's output the console shows.
+	jobOutputMax = 64 << 10
+)
+
+// action is the body of POST /api/actions.
+type action struct {
+	Name   string `json:"name"`
+	Target string `json:"target"` // a key, a volume, a cell ID or an approval code
+	// Targets lists the keys for stop, start and delete. A project's name could select workloads that were not shown.
+	Targets  []string `json:"targets"`
+	Replicas *uint16  `json:"replicas"` // scale
+	Take     int      `json:"take"`     // resolve: the value to keep, from 1
+	Digest   string   `json:"digest"`   // resolve: the values that were shown; rollback: the version, optional
+	Source   string   `json:"source"`   // restore: the ID of the snapshot or backup
+}
+
+func parseAction(body io.Reader) (a action, err error) {
+	if err := json.NewDecoder(body).Decode(&a); err != nil {
+		return a, fmt.Errorf("malformed action: %w", err)
+	}
+	return a, nil
+}
+
+// invocation returns an action's command. Text from the browser appears only as a flag's value or after "--".
+func (a action) invocation() (invocation, error) {
+	quick := func(arguments ...string) (invocation, error) { return invocation{arguments: arguments}, nil }
+	slow := func(arguments ...string) (invocation, error) {
+		return invocation{arguments: arguments, timeout: dataTimeout}, nil
+	}
+	switch {
+	case a.Name == "scale" && a.Replicas != nil:
+		return quick("scale", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas))
+	case a.Name == "restart", a.Name == "uncordon":
+		return quick(a.Name, "--", a.Target)
+	case a.Name == "stop", a.Name == "start", a.Name == "delete":
+		return quick(append([]string{a.Name, "--"}, a.Targets...)...)
+	case a.Name == "rollback" && a.Digest != "":
+		return quick("rollout", "undo", "--to="+a.Digest, "--", a.Target)
+	case a.Name == "rollback":
+		return quick("rollout", "undo", "--", a.Target)
+	case a.Name == "drain":
+		return quick("drain", "--timeout=0", "--", a.Target)
+	case a.Name == "approve":
+		return quick("cells", "approve", "--", a.Target)
+	case a.Name == "resolve" && a.Digest != "":
+		return quick("resolve", fmt.Sprint("--take=", a.Take), "--seen="+a.Digest, "--", a.Target)
+	case a.Name == "run":
+		_, name, _ := workload.SplitKey(a.Target)
+		return slow("run", "--self-contained", "--file=-", "--interactive=false", "--", name)
+	case a.Name == "snapshot":
+		return slow("volume", "snapshot", "--", a.Target)
+	case a.Name == "restore-snapshot":
+		return slow("volume", "restore", "--", a.Target, a.Source)
+	case a.Name == "backup":
+		return slow("backup", "now")
+	case a.Name == "restore-backup":
+		return slow("backup", "restore", "--yes", "--volume", "--from="+a.Source, "--", a.Target)
+	}
+	return invocation{}, fmt.Errorf("action %.40q is unknown or incomplete", a.Name)
+}
+
+func (s *server) act(w http.ResponseWriter, r *http.Request) {
+	a, err := parseAction(http.MaxBytesReader(w, r.Body, actionBytesMax))
+	var command invocation
+	if err == nil {
+		command, err = a.invocation()
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusBadRequest)
+		return
+	}
+	// Slow commands have their own limit, so that hung jobs cannot block the action that deletes them.
+	slots := s.quickActions
+	if command.timeout > commandTimeout {
+		slots = s.slowActions
+	}
+	slots.serve(w, func() { s.perform(w, r, a, command) })
+}
+
+func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, command invocation) {
+	if a.Name == "run" {
+		var err error
+		command.outputMax = jobOutputMax
+		if command.input, err = s.jobDefinition(r.Context(), a.Target); err != nil {
+			refuse(w, err)
+			return
+		}
+	}
+	allowSlowReply(w, command.timeout)
+	// Closing the page must not interrupt a change.
+	output, notes, err := s.run(context.WithoutCancel(r.Context()), command)
+	slog.Info("action", "command", strings.Join(command.arguments, " "), "client", r.RemoteAddr, "ok", err == nil)
+	if err != nil {
+		refuse(w, withOutput(err, output))
+		return
+	}
+	writeJSON(w, r, map[string]string{"output": output, "notes": notes})
+}
+
+// jobDefinition returns the file from which `colloid run` makes a one-off copy of a scheduled job.
+func (s *server) jobDefinition(ctx context.Context, key string) (string, error) {
+	entries, err := s.entries(ctx, key)
+	if err != nil {
+		return "", fmt.Errorf("read %s: %w", key, err)
+	}
+	spec, err := soleSpec(entries)
+	switch {
+	case err != nil:
+		return "", err
+	case spec.Schedule == "":
+		return "", fmt.Errorf("%s is not a scheduled job", key)
+	case len(entries.Entries[0].Sealed) > 0:
+		return "", errors.New("the job has secrets or files, which a copy cannot use: run `colloid run -f FILE NAME`")
+	}
+	spec.EnvironmentDigest = [32]byte{} // it covers only settings that the text includes
+	return workload.Format(key, spec), nil
+}

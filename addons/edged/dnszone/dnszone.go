@@ -1,0 +1,133 @@
+// Package dnszone reads and changes DNS records at the operator's provider: a server that accepts dynamic updates
+// (RFC 2136), Cloudflare, or Amazon Route 53.
+package dnszone
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/libdns/cloudflare"
+	"github.com/libdns/libdns"
+	"github.com/libdns/route53"
+
+	"colloid.net/internal/policyfile/edge"
+)
+
+// requestTimeout limits one call to the provider, which may be several HTTP requests.
+const requestTimeout = 30 * time.Second
+
+// Record is a resource record of type A, AAAA, TXT or CNAME.
+type Record struct {
+	Name string // lower case, without a trailing dot
+	Type string
+	Data string // an address, or the text without quotes
+	// HasOtherTTL is set by Get for an address record whose lifetime differs from that in the policy.
+	HasOtherTTL bool
+}
+
+// provider is the part of libdns that all providers implement.
+type provider interface {
+	libdns.RecordAppender
+	libdns.RecordDeleter
+	libdns.RecordSetter
+	// recordsOf returns at least the records with the given absolute names.
+	recordsOf(ctx context.Context, zone string, names []string) ([]libdns.Record, error)
+}
+
+// Client changes the zones that host policy names. It is safe for concurrent use.
+type Client struct {
+	config   edge.DNS
+	provider provider
+}
+
+// New returns a client, or nil if the policy has no provider. transport is used for Cloudflare, and may be nil.
+func New(config edge.DNS, transport http.RoundTripper) *Client {
+	c := &Client{config: config}
+	switch config.Provider {
+	case edge.ProviderRFC2136:
+		c.provider = rfc2136(config)
+	case edge.ProviderCloudflare:
+		c.provider = listing{&cloudflare.Provider{APIToken: config.Secret, HTTPClient: &http.Client{Transport: transport}}}
+	case edge.ProviderRoute53:
+		c.provider = amazon{&route53.Provider{AccessKeyId: config.KeyName, SecretAccessKey: config.Secret, Region: "us-east-1"}}
+	default:
+		return nil
+	}
+	return c
+}
+
+// Get returns the records with the given names, which must be in zone.
+func (c *Client) Get(ctx context.Context, zone string, names []string) ([]Record, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	found, err := c.provider.recordsOf(ctx, zone+".", names)
+	if err != nil {
+		return nil, fmt.Errorf("read the zone %s: %w", zone, err)
+	}
+	var records []Record
+	for _, record := range found {
+		rr := record.RR()
+		name := strings.ToLower(strings.TrimSuffix(libdns.AbsoluteName(rr.Name, zone+"."), "."))
+		name = strings.Replace(name, `\052`, "*", 1) // Route 53 escapes the asterisk
+		if slices.Contains(names, name) {
+			isAddress := rr.Type == "A" || rr.Type == "AAAA"
+			records = append(records, Record{Name: name, Type: rr.Type, Data: rr.Data, HasOtherTTL: isAddress && c.hasOtherTTL(rr)})
+		}
+	}
+	return records, nil
+}
+
+// hasOtherTTL reports whether a record's lifetime differs from that in the policy.
+func (c *Client) hasOtherTTL(rr libdns.RR) bool {
+	// Cloudflare reports 1 s for the lifetime "automatic", which the operator has chosen there.
+	isAutomatic := c.config.Provider == edge.ProviderCloudflare && rr.TTL == time.Second
+	return rr.TTL != c.config.TTL.Truncate(time.Second) && !isAutomatic
+}
+
+// Add adds a record to those of its name and type.
+func (c *Client) Add(ctx context.Context, record Record) error {
+	return c.change(ctx, "add", c.provider.AppendRecords, record)
+}
+
+// Remove removes one record.
+func (c *Client) Remove(ctx context.Context, record Record) error {
+	return c.change(ctx, "remove", c.provider.DeleteRecords, record)
+}
+
+// UpdateTTL gives records the lifetime in the policy. They must be all records of one name and type.
+func (c *Client) UpdateTTL(ctx context.Context, records []Record) error {
+	return c.change(ctx, "change the lifetime of", c.provider.SetRecords, records...)
+}
+
+type changeFunc func(ctx context.Context, zone string, records []libdns.Record) ([]libdns.Record, error)
+
+func (c *Client) change(ctx context.Context, verb string, change changeFunc, records ...Record) (err error) {
+	name, kind := records[0].Name, records[0].Type
+	zone := c.config.ZoneOf(name)
+	if zone == "" {
+		return fmt.Errorf("%s is in no dns_zone of edged.policy; add its zone", name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	rr := libdns.RR{Name: libdns.RelativeName(name+".", zone+"."), Type: kind, TTL: c.config.TTL}
+	if c.config.Provider == edge.ProviderRoute53 {
+		// The provider merges a change with the existing records whose name equals it as Route 53 spells it.
+		rr.Name = strings.Replace(rr.Name, "*", `\052`, 1)
+	}
+	parsed := make([]libdns.Record, len(records))
+	for i := 0; i < len(records) && err == nil; i++ {
+		rr.Data = records[i].Data
+		parsed[i], err = rr.Parse()
+	}
+	if err == nil {
+		_, err = change(ctx, zone+".", parsed)
+	}
+	if err != nil {
+		return fmt.Errorf("%s the %s record of %s: %w", verb, kind, name, err)
+	}
+	return nil
+}

@@ -1,0 +1,157 @@
+package dnszone
+
+import (
+	"encoding/json"
+	"encoding/xml"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/policyfile/edge"
+)
+
+// exercise adds and removes records one at a time, and checks that their siblings stay.
+func exercise(t *testing.T, c *Client) {
+	kept := []Record{
+		{"*.example.com", "A", "192.0.2.1", false}, {"_colloid.example.com", "TXT", "address=192.0.2.11", false}, {"example.com", "A", "192.0.2.1", false},
+	}
+	removed := []Record{
+		{"*.example.com", "A", "192.0.2.2", false}, {"_colloid.example.com", "TXT", "address=192.0.2.1", false}, {"example.com", "AAAA", "2001:db8::1", false},
+	}
+	for _, record := range slices.Concat(kept, removed) {
+		if err := c.Add(t.Context(), record); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.config.TTL *= 2
+	for _, set := range [][]Record{{kept[0], removed[0]}, kept[2:]} {
+		if before, _ := c.Get(t.Context(), "example.com", []string{set[0].Name}); len(before) == 0 || !before[0].HasOtherTTL {
+			t.Errorf("the old lifetime of %v is not reported", before)
+		}
+		if err := c.UpdateTTL(t.Context(), set); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, record := range removed {
+		if err := c.Remove(t.Context(), record); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := c.Get(t.Context(), "example.com", []string{"*.example.com", "_colloid.example.com", "example.com"})
+	slices.SortFunc(got, func(a, b Record) int { return strings.Compare(a.Name, b.Name) })
+	if err != nil || !slices.Equal(got, kept) {
+		t.Errorf("got %v, %v; want %v", got, err, kept)
+	}
+	if err := c.Add(t.Context(), Record{"notexample.com", "A", "192.0.2.1", false}); err == nil {
+		t.Error("a name outside the zones was changed")
+	}
+}
+
+func configFor(provider string) edge.DNS {
+	return edge.DNS{Provider: provider, KeyName: "id", Secret: "secret", Zones: []string{"example.com"}, TTL: time.Minute}
+}
+
+type handlerTransport http.HandlerFunc
+
+func (h handlerTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	recorder := httptest.NewRecorder()
+	h(recorder, r)
+	return recorder.Result(), nil
+}
+
+func TestCloudflareStandIn(t *testing.T) {
+	type record struct {
+		ID      string `json:"id"`
+		Name    string `json:"name"`
+		Type    string `json:"type"`
+		Content string `json:"content"`
+		TTL     int    `json:"ttl"`
+	}
+	var records []record
+	created := 0
+	exercise(t, New(configFor(edge.ProviderCloudflare), handlerTransport(func(w http.ResponseWriter, r *http.Request) {
+		var result any
+		query := r.URL.Query()
+		switch {
+		case r.Header.Get("Authorization") != "Bearer secret":
+			w.WriteHeader(http.StatusForbidden)
+		case strings.HasSuffix(r.URL.Path, "/zones"):
+			result = []record{{ID: "zone", Name: "example.com"}}
+		case r.Method == http.MethodPost:
+			var added record
+			_ = json.NewDecoder(r.Body).Decode(&added)
+			created++
+			added.ID = strconv.Itoa(created)
+			added.Name = strings.TrimPrefix(added.Name+".example.com", "@.")
+			records = append(records, added)
+			result = added
+		case r.Method == http.MethodPatch:
+			i := slices.IndexFunc(records, func(other record) bool { return strings.HasSuffix(r.URL.Path, "/"+other.ID) })
+			var changed record
+			_ = json.NewDecoder(r.Body).Decode(&changed)
+			records[i].TTL = changed.TTL
+			result = records[i]
+		case r.Method == http.MethodDelete:
+			i := slices.IndexFunc(records, func(other record) bool { return strings.HasSuffix(r.URL.Path, "/"+other.ID) })
+			result = records[i]
+			records = slices.Delete(records, i, i+1)
+		default:
+			result = slices.DeleteFunc(slices.Clone(records), func(other record) bool {
+				differs := func(key, value string) bool {
+					return query.Has(key) && strings.TrimSuffix(query.Get(key), ".") != value
+				}
+				return differs("name", other.Name) || differs("type", other.Type) || differs("content.exact", other.Content)
+			})
+		}
+		_ = json.NewEncoder(w).Encode(map[string]any{
+			"success": true, "result": result, "result_info": map[string]int{"per_page": 100, "total_count": 1},
+		})
+	})))
+}
+
+func TestRoute53StandIn(t *testing.T) {
+	type recordSet struct {
+		XMLName     xml.Name `xml:"ResourceRecordSet"`
+		Name, Type  string
+		TTL         int
+		AliasTarget *struct{ DNSName string }
+		Records     []struct{ Value string } `xml:"ResourceRecords>ResourceRecord"`
+	}
+	sets := map[string]recordSet{"alias": {Name: "cdn.example.com.", Type: "A", AliasTarget: &struct{ DNSName string }{"cdn.test."}}}
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case strings.HasSuffix(r.URL.Path, "/hostedzonesbyname"):
+			fmt.Fprint(w, "<R><HostedZones><HostedZone><Id>/hostedzone/Z</Id><Name>example.com.</Name></HostedZone></HostedZones></R>")
+		case r.Method == http.MethodPost:
+			var request struct {
+				Action string    `xml:"ChangeBatch>Changes>Change>Action"`
+				Set    recordSet `xml:"ChangeBatch>Changes>Change>ResourceRecordSet"`
+			}
+			_ = xml.NewDecoder(r.Body).Decode(&request)
+			request.Set.Name = strings.Replace(request.Set.Name, "*", `\052`, 1)
+			sets[request.Set.Name+request.Set.Type] = request.Set
+			if request.Action == "DELETE" {
+				delete(sets, request.Set.Name+request.Set.Type)
+			}
+			fmt.Fprint(w, "<R><ChangeInfo><Id>C</Id><Status>INSYNC</Status></ChangeInfo></R>")
+		default:
+			fmt.Fprint(w, "<R><ResourceRecordSets>")
+			for _, set := range sets {
+				_ = xml.NewEncoder(w).Encode(set)
+			}
+			fmt.Fprint(w, "</ResourceRecordSets><IsTruncated>false</IsTruncated></R>")
+		}
+	}))
+	defer server.Close()
+	t.Setenv("AWS_ENDPOINT_URL", server.URL)
+	client := New(configFor(edge.ProviderRoute53), nil)
+	exercise(t, client)
+	if got, err := client.Get(t.Context(), "example.com", []string{"cdn.example.com"}); len(got) != 1 || got[0].Type != "CNAME" {
+		t.Errorf("the alias is reported as %v, %v", got, err)
+	}
+}

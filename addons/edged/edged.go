@@ -1,0 +1,348 @@
+// Package edged is the HTTP ingress daemon. It follows meshd over the API socket, and keeps its routes and certificates
+// while meshd is down.
+package edged
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/addons/edged/certs"
+	"colloid.net/addons/edged/dnszone"
+	"colloid.net/addons/edged/proxy"
+	"colloid.net/addons/edged/records"
+	"colloid.net/addons/edged/server"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/policyfile/edge"
+	"colloid.net/ipc/api"
+)
+
+const (
+	syncInterval = 50 * time.Millisecond
+	// A stopping edge keeps accepting for handover, while VIPs move away from it, and then gives open requests
+	// stopGrace. The sum is below the launcher's limit.
+	handover, stopGrace = 1500 * time.Millisecond, 3 * time.Second
+	// reloadGrace is for the requests of a listener that a policy change replaces.
+	reloadGrace = 10 * time.Minute
+	// markerName exists in the state directory while the cluster may list this cell as an edge.
+	markerName = "registered"
+	// healthPath is answered by the edge itself, for any host.
+	healthPath = "/.colloid/health"
+)
+
+// listening is the part of the policy that a running server depends on.
+type listening struct {
+	edge.Listener
+	maxConnections int
+	clientTimeout  time.Duration
+}
+
+// daemon belongs to the follower's goroutine, except for the first group of fields.
+type daemon struct {
+	proxy          *proxy.Proxy
+	certs          *certs.Manager
+	file           *policyfile.File[edge.Policy]
+	access         chan proxy.Access
+	trustedProxies atomic.Pointer[[]netip.Prefix]
+	unhealthy      atomic.Bool // the edge is stopping, drained, or lacks a listener
+
+	records records.Keeper
+	dns     edge.DNS      // from which zones was made
+	zones   records.Zones // nil without a provider
+	servers map[listening]*server.Server
+	// listeners are the sockets of the servers. inherited are those of the previous edged, until this one has routes.
+	listeners, inherited sockets
+
+	edge    api.Edge
+	routes  []api.Route
+	started bool // has had routes, and so can listen
+	shared  bool // meshd has this edge's secrets
+	lost    string
+}
+
+// Run serves until ctx is cancelled, or until the policy has no listeners and the cluster knows that.
+//
+// It also returns after a signal on restart, but then leaves its listening sockets open and the edge in the cluster. The
+// caller must execute edged again, with the returned variable in its environment. Otherwise the result is "".
+func Run(ctx context.Context, socket string, options policyfile.Options, restart <-chan os.Signal) (variable string) {
+	d := &daemon{
+		proxy: proxy.New(), certs: certs.New(filepath.Join(options.Directory, "accounts")),
+		file: policyfile.Open(options, edge.Parse), servers: map[listening]*server.Server{},
+		access: make(chan proxy.Access, 4096), inherited: inheritSockets(), listeners: sockets{},
+	}
+	marker := filepath.Join(options.Directory, markerName)
+	if _, err := os.Stat(marker); err != nil && d.idle() {
+		return ""
+	}
+	if err := os.WriteFile(marker, nil, 0o600); err != nil {
+		slog.Warn("cannot write to the state directory", "error", err)
+	}
+	following, stop := context.WithCancel(context.Background())
+	defer stop()
+	defer context.AfterFunc(ctx, func() {
+		d.unhealthy.Store(true)
+		time.AfterFunc(handover, stop)
+	})()
+	var isRestarting atomic.Bool
+	go func() {
+		select {
+		case <-restart:
+			isRestarting.Store(true)
+			stop()
+		case <-following.Done():
+		}
+	}()
+	go d.logAccess(following)
+	api.Follower{Socket: socket, Interval: syncInterval, Lost: d.disconnected, Read: func(client *api.Client, _ bool) error {
+		d.applyPolicy()
+		d.edge.Stopping = ctx.Err() != nil
+		err := d.sync(ctx, client)
+		if err == nil && d.idle() {
+			os.Remove(marker)
+			stop()
+		}
+		return err
+	}}.Run(following)
+	if isRestarting.Load() && ctx.Err() == nil {
+		maps.Copy(d.listeners, d.inherited)
+		variable = d.listeners.bequeath()
+	}
+	var stopped []<-chan struct{}
+	for _, s := range d.servers {
+		stopped = append(stopped, s.Stop(stopGrace))
+	}
+	for _, done := range stopped {
+		<-done
+	}
+	d.proxy.SetRoutes(nil)
+	if ctx.Err() != nil {
+		return "" // it was told to stop while the requests ended
+	}
+	return variable
+}
+
+func (d *daemon) idle() bool { return len(d.file.Policy().Listeners) == 0 && d.file.Err() == nil }
+
+func (d *daemon) disconnected(err error) {
+	// Without meshd, the last list of healthy edges grows stale, and would undo the changes of the other edges.
+	d.records.Configure(context.Background(), nil, d.dns, api.EdgeConfig{})
+	if d.shared = false; d.lost != err.Error() {
+		d.lost = err.Error()
+		slog.Warn("cannot follow meshd; keeping the current routes", "error", err)
+	}
+	d.applyPolicy()
+}
+
+// applyPolicy reloads the policy, opens and closes listeners, and describes the result in d.edge.
+func (d *daemon) applyPolicy() {
+	d.file.Refresh()
+	p, problem := d.file.Policy(), d.file.Err()
+	d.proxy.HTTPSPort.Store(uint32(p.First(true).Port()))
+	d.proxy.WorkloadShare.Store(int64(p.MaxConnections) * 3 / 4)
+	d.trustedProxies.Store(&p.TrustedProxies)
+	if p.AccessLog {
+		d.proxy.AccessLog.Store(&d.access)
+	} else {
+		d.proxy.AccessLog.Store(nil)
+	}
+	var desired []listening
+	for _, l := range p.Listeners {
+		desired = append(desired, listening{l, p.MaxConnections, p.ClientTimeout})
+	}
+	for l, s := range d.servers {
+		if !slices.Contains(desired, l) && !d.idle() { // Run waits for the last ones
+			s.Stop(reloadGrace)
+			delete(d.servers, l)
+			delete(d.listeners, l.Address)
+		}
+	}
+	edge := api.Edge{DNS: p.DNS.Provider != ""}
+	for _, address := range p.PublicAddresses {
+		edge.Addresses = append(edge.Addresses, address.String())
+	}
+	for _, l := range desired {
+		if err := d.listen(l); err != nil {
+			problem = errors.Join(problem, err)
+			edge.Impaired = true
+		} else if l.TLS {
+			edge.HTTPS = append(edge.HTTPS, l.Address.String())
+		} else {
+			edge.HTTP = append(edge.HTTP, l.Address.String())
+		}
+	}
+	if edge.Up = len(d.servers)+len(d.inherited) > 0; problem != nil {
+		if edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; "); edge.Problem != d.edge.Problem {
+			slog.Error("cannot apply the policy", "error", edge.Problem)
+		}
+	}
+	d.edge = edge
+}
+
+func (d *daemon) listen(l listening) error {
+	if d.servers[l] != nil || !d.started {
+		return nil
+	}
+	listener, err := d.open(l.Address)
+	if err != nil {
+		return err
+	}
+	d.listeners[l.Address] = listener
+	options := server.Options{MaxConnections: l.maxConnections, ClientTimeout: l.clientTimeout, Notices: &d.proxy.Notices}
+	options.ProxyProtocol = l.ProxyProtocol
+	options.TrustedProxies = func() []netip.Prefix { return *d.trustedProxies.Load() }
+	if l.TLS {
+		options.Certificate = d.certs.Certificate
+	}
+	d.servers[l] = server.Start(listener, d, options)
+	slog.Info("listening", "address", l.Address, "tls", l.TLS)
+	return nil
+}
+
+func (d *daemon) open(address netip.AddrPort) (*net.TCPListener, error) {
+	if listener := d.inherited[address]; listener != nil {
+		delete(d.inherited, address)
+		return listener, nil
+	}
+	network := "tcp"
+	if address.Addr().Is4() {
+		network = "tcp4"
+	}
+	listener, err := net.Listen(network, strings.TrimPrefix(address.String(), "[::]")) // also works without IPv6
+	if err != nil {
+		return nil, err
+	}
+	return listener.(*net.TCPListener), nil
+}
+
+// sync exchanges this edge's state for the cluster's.
+func (d *daemon) sync(ctx context.Context, client *api.Client) error {
+	var config api.EdgeConfig
+	if err := client.DoJSON(api.CodeEdgeSync, d.report(), &config); err != nil || len(d.file.Policy().Listeners) == 0 {
+		return err
+	}
+	// A broken policy admits no new hosts. A new path of a known host is admitted, because it may restrict access.
+	if d.file.Err() != nil && d.started {
+		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
+			return !slices.ContainsFunc(d.routes, func(served api.Route) bool { return served.Host == r.Host })
+		})
+	}
+	d.routes = config.Routes
+	d.proxy.SetRoutes(config.Routes)
+	d.followEdges(ctx, config)
+	var err error
+	if d.certs.Configure(d.file.Policy(), config) || !d.shared {
+		var all [][]byte
+		if err := client.DoJSON(api.CodeEdgeFetch, nil, &all); err != nil {
+			return err
+		}
+		held, _ := json.Marshal(d.certs.Merge(all))
+		_, err = client.Do(api.CodeEdgeShare, held)
+	}
+	if !d.started {
+		d.started = true
+		d.applyPolicy()
+		d.inherited.close()
+	}
+	d.certs.Maintain(ctx)
+	if d.shared = err == nil; d.shared {
+		d.lost = ""
+	}
+	return err
+}
+
+// followEdges updates the answer of the health URL, and the records in DNS.
+func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
+	isDraining := slices.ContainsFunc(config.Edges, func(e api.Edge) bool { return e.Cell == config.Cell && e.Draining })
+	d.unhealthy.Store(isDraining || d.edge.Impaired || ctx.Err() != nil)
+	if dns := d.file.Policy().DNS; !reflect.DeepEqual(dns, d.dns) {
+		d.dns = dns
+		d.zones = nil
+		if dns.Provider != "" {
+			d.zones = dnszone.New(dns, nil)
+		}
+	}
+	d.records.Configure(ctx, d.zones, d.dns, config)
+}
+
+func (d *daemon) report() []byte {
+	report := api.EdgeReport{Edge: d.edge, CA: d.certs.CA(), Routes: map[string]api.RouteReport{}}
+	for _, route := range d.routes {
+		r, _ := d.proxy.Report(route.Name())
+		if route.TLS != "none" {
+			var err error
+			if r.Expires, err = d.certs.Status(route.Host); err != nil {
+				r.Error = fmt.Sprintf("%.1000s", err)
+			}
+		}
+		report.Routes[route.Name()] = r
+	}
+	for _, n := range d.proxy.Notices.List() {
+		report.Warnings = append(report.Warnings, api.Alarm{Text: n.Text, Hint: n.Hint})
+	}
+	if problem := d.records.Problem(); problem != "" && report.Edge.Problem == "" {
+		report.Edge.Problem = "DNS: " + strings.ReplaceAll(problem, "\n", "; ")
+	}
+	encoded, _ := json.Marshal(report)
+	return encoded
+}
+
+func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if r.URL.Path == healthPath {
+		d.serveHealth(w)
+		return
+	}
+	if token, ok := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/"); ok {
+		if answer := d.certs.Answer(r.Context(), proxy.Hostname(r.Host), token); answer != "" {
+			w.Header().Set("Content-Type", "text/plain")
+			w.WriteHeader(http.StatusOK)
+			_, _ = io.WriteString(w, answer)
+			return
+		}
+	}
+	d.proxy.ServeHTTP(w, r)
+}
+
+// serveHealth tells a load balancer whether to send new clients.
+func (d *daemon) serveHealth(w http.ResponseWriter) {
+	w.Header().Set("Cache-Control", "no-store")
+	if d.unhealthy.Load() {
+		http.Error(w, "not taking new clients", http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain")
+	w.WriteHeader(http.StatusOK)
+	_, _ = io.WriteString(w, "ok\n")
+}
+
+func (d *daemon) logAccess(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case a := <-d.access:
+			fields := []any{"client", a.Client, "method", a.Method, "host", a.Host, "path", a.Path, "protocol", a.Protocol,
+				"status", a.Status, "bytes", a.Bytes, "duration", a.Duration.Round(time.Microsecond)}
+			if a.Err != nil {
+				fields = append(fields, "error", a.Err)
+			}
+			if n := d.proxy.Unlogged.Swap(0); n > 0 {
+				fields = append(fields, "dropped_lines", n)
+			}
+			slog.Info("request", fields...)
+		}
+	}
+}

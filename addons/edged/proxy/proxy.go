@@ -1,0 +1,240 @@
+// Package proxy routes HTTP requests to the instances of workloads, and tracks their health.
+package proxy
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"path"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+	"unicode"
+
+	"colloid.net/addons/edged/server"
+	"colloid.net/internal/notice"
+)
+
+// Proxy is the http.Handler for all routes.
+type Proxy struct {
+	// HTTPSPort is the port in redirects to HTTPS. 0 means 443.
+	HTTPSPort atomic.Uint32
+	// AccessLog, if not nil, receives each request. Entries are dropped while it is full, and counted in Unlogged.
+	AccessLog atomic.Pointer[chan Access]
+	Unlogged  atomic.Uint64
+	// WorkloadShare limits the open requests of one workload while others have routes too. 0 means no limit.
+	WorkloadShare atomic.Int64
+	// Notices receives the limits that were hit.
+	Notices notice.Board
+
+	table     atomic.Pointer[table]
+	endpoints map[endpointKey]*endpoint
+	owners    map[string]*owner // by workload
+}
+
+// Access describes a finished request. It omits the query, which often carries credentials.
+type Access struct {
+	Client, Method, Host, Path, Protocol string
+	Status                               int // 499 if the client left first
+	Bytes                                int64
+	Duration                             time.Duration
+	Err                                  error // why no backend answered
+}
+
+const statusClientLeft = 499
+
+// New returns a proxy without routes.
+func New() *Proxy {
+	p := &Proxy{endpoints: map[endpointKey]*endpoint{}}
+	p.table.Store(new(table))
+	return p
+}
+
+// ServeHTTP rejects, redirects or forwards a request.
+func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
+	w, host := &recorder{ResponseWriter: writer}, Hostname(r.Host)
+	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))
+	r.URL.RawPath = repairEscapes(r.URL.RawPath)
+	defer p.record(w, r, route, time.Now())
+	if route != nil {
+		w.rules = route.rules.Load()
+	}
+	switch {
+	case r.Method == http.MethodConnect || !unambiguous(r.URL.Path) || strings.ContainsAny(r.Host, `/\@?#`):
+		http.Error(w, "invalid request target", http.StatusBadRequest)
+	case route == nil:
+		http.Error(w, "no route for this host and path", http.StatusNotFound)
+	case p.table.Load().evadesRestriction(host, r.URL.Path, route):
+		http.Error(w, "ambiguous spelling of a restricted path", http.StatusBadRequest)
+	case r.TLS == nil && route.secure.Load():
+		if port := int(p.HTTPSPort.Load()); port != 0 && port != 443 {
+			host += ":" + strconv.Itoa(port)
+		}
+		w.Header().Set("Location", "https://"+host+r.URL.RequestURI())
+		w.WriteHeader(http.StatusPermanentRedirect)
+	case w.rules.answer(w, r, route.path):
+	default:
+		// An h2c tunnel would carry requests past the routes and the forwarded headers.
+		if strings.Contains(strings.ToLower(r.Header.Get("Upgrade")), "h2") {
+			r.Header.Del("Upgrade")
+		}
+		p.forward(w, r, route)
+	}
+}
+
+// forward passes a request on, unless its workload has used up its share. A hung workload thus cannot block the others.
+func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route) {
+	owner, share := route.owner.Load(), p.WorkloadShare.Load()
+	defer owner.requests.Add(-1)
+	if open := owner.requests.Add(1); share == 0 || open <= share || owner.isAlone.Load() {
+		route.reverse.ServeHTTP(w, r)
+		return
+	}
+	p.Notices.Post(fmt.Sprintf("%s reached its share of %d open requests", owner.workload, share), server.LimitHint)
+	w.Header().Set("Connection", "close") // an idle connection would still count against max_connections
+	http.Error(w, "too many concurrent requests", http.StatusServiceUnavailable)
+}
+
+// unambiguous rejects dot segments, with which a backend could resolve the path to one outside the route.
+func unambiguous(path string) bool {
+	for segment := range strings.FieldsFuncSeq(path, func(c rune) bool { return c == '/' || c == '\\' }) {
+		if name, _, _ := strings.Cut(segment, ";"); name == ".." {
+			return false
+		}
+	}
+	return strings.HasPrefix(path, "/")
+}
+
+func (p *Proxy) record(w *recorder, r *http.Request, route *route, start time.Time) {
+	status := cmp.Or(w.status, http.StatusSwitchingProtocols) // which is written to the hijacked connection
+	if route != nil {
+		route.responses[min(status/100, 5)-1].Add(1)
+	}
+	if log := p.AccessLog.Load(); log != nil {
+		short := func(s string) string { return strings.Clone(s[:min(len(s), 512)]) }
+		select {
+		case *log <- Access{
+			r.RemoteAddr, short(r.Method), short(r.Host), short(r.URL.Path), short(r.Proto), status, w.bytes,
+			time.Since(start), w.err,
+		}:
+		default:
+			p.Unlogged.Add(1)
+		}
+	}
+}
+
+func newReverseProxy(r *route) *httputil.ReverseProxy {
+	return &httputil.ReverseProxy{
+		Transport: r, Rewrite: r.rewrite, ErrorHandler: fail, BufferPool: bufferPool{},
+		ErrorLog: slog.NewLogLogger(slog.Default().Handler(), slog.LevelDebug),
+	}
+}
+
+func (r *route) rewrite(request *httputil.ProxyRequest) {
+	request.Out.URL.RawQuery = request.In.URL.RawQuery // ReverseProxy drops parameters with semicolons
+	for name := range request.Out.Header {
+		if isProxyHeader(name) {
+			delete(request.Out.Header, name)
+		}
+	}
+	request.SetXForwarded()
+	client, _, _ := net.SplitHostPort(request.In.RemoteAddr)
+	request.Out.Header["X-Real-Ip"] = []string{client}
+	if r.rules.Load().strip && r.path != "" {
+		stripPath(request.Out.URL, r.path)
+		request.Out.Header["X-Forwarded-Prefix"] = []string{r.path}
+	}
+}
+
+// isProxyHeader reports whether backends commonly trust a header to come from their proxy.
+func isProxyHeader(name string) bool {
+	if folded := strings.Map(foldPunctuation, name); folded != name {
+		name = http.CanonicalHeaderKey(folded)
+	}
+	switch name {
+	case "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
+		"X-Replaced-Path", "Proxy":
+		return true
+	}
+	return strings.HasPrefix(name, "X-Forwarded")
+}
+
+// foldPunctuation makes header names equal that CGI servers and PHP do not distinguish.
+func foldPunctuation(c rune) rune {
+	if unicode.IsLetter(c) || unicode.IsDigit(c) {
+		return c
+	}
+	return '-'
+}
+
+// repairEscapes escapes the bytes for which net/url would discard a raw path, and so turn %2F into a slash.
+func repairEscapes(raw string) string {
+	var repaired []byte
+	for _, c := range []byte(raw) {
+		if c <= ' ' || c > '~' || strings.IndexByte("\"#<>\\^`{|}", c) >= 0 {
+			repaired = fmt.Appendf(repaired, "%%%02X", c)
+		} else {
+			repaired = append(repaired, c)
+		}
+	}
+	return string(repaired)
+}
+
+func fail(w http.ResponseWriter, r *http.Request, err error) {
+	w.(*recorder).err = err
+	status := http.StatusBadGateway
+	switch {
+	case errors.Is(err, server.ErrBody):
+		status = http.StatusBadRequest
+	case r.Context().Err() != nil:
+		status = statusClientLeft
+	case errors.Is(err, errNoEndpoint):
+		status = http.StatusServiceUnavailable
+	case isTimeout(err):
+		status = http.StatusGatewayTimeout
+	}
+	http.Error(w, http.StatusText(status), status)
+}
+
+type recorder struct {
+	http.ResponseWriter
+	rules  *rules // nil without a route
+	status int
+	bytes  int64
+	err    error
+}
+
+func (r *recorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }
+
+func (r *recorder) WriteHeader(status int) {
+	if r.rules != nil {
+		r.rules.setHeaders(r.Header())
+	}
+	if header := r.Header(); header["Content-Type"] == nil {
+		header["Content-Type"] = nil // keeps net/http from guessing one
+	}
+	r.ResponseWriter.WriteHeader(status)
+	r.status = status
+}
+
+func (r *recorder) Write(p []byte) (int, error) {
+	n, err := r.ResponseWriter.Write(p)
+	r.bytes += int64(n)
+	return n, err
+}
+
+type (
+	buffer     [32 << 10]byte
+	bufferPool struct{}
+)
+
+var buffers = sync.Pool{New: func() any { return new(buffer) }}
+
+func (bufferPool) Get() []byte  { return buffers.Get().(*buffer)[:] }
+func (bufferPool) Put(b []byte) { buffers.Put((*buffer)(b)) }

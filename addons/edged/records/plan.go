@@ -1,0 +1,118 @@
+// Package records keeps the A and AAAA records of the routes' hosts equal to the addresses of the healthy edges.
+//
+// Each address record that an edge creates has a marker: a TXT record under _colloid.HOST that names the cluster and the
+// address. A record without a marker is never removed. The marker is written first and removed last, so that an edge
+// which dies in between leaves no record without one.
+//
+// Edges take no locks. Each one reads the zone and makes the changes that are still missing, the later ones after a delay.
+package records
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+
+	"colloid.net/addons/edged/dnszone"
+)
+
+// change is one step towards the desired records.
+type change struct {
+	add    bool
+	record dnszone.Record
+}
+
+func addition(record dnszone.Record) change { return change{add: true, record: record} }
+func removal(record dnszone.Record) change  { return change{record: record} }
+
+// markerName returns the name of a host's markers. A wildcard cannot have names below it.
+func markerName(host string) string {
+	if parent, isWildcard := strings.CutPrefix(host, "*."); isWildcard {
+		return "_colloid-wildcard." + parent
+	}
+	return "_colloid." + host
+}
+
+func markerPrefix(cluster string) string { return "cluster=" + cluster + " address=" }
+
+func marker(host, cluster string, address netip.Addr) dnszone.Record {
+	return dnszone.Record{Name: markerName(host), Type: "TXT", Data: markerPrefix(cluster) + address.String()}
+}
+
+func addressRecord(host string, address netip.Addr) dnszone.Record {
+	if address.Is4() {
+		return dnszone.Record{Name: host, Type: "A", Data: address.String()}
+	}
+	return dnszone.Record{Name: host, Type: "AAAA", Data: address.String()}
+}
+
+// hostRecords is what a zone holds for one host.
+type hostRecords struct {
+	present, marked []netip.Addr
+	isAlias         bool
+}
+
+// readHost picks a host's address records and this cluster's markers for it from the records of a zone.
+func readHost(host, cluster string, zone []dnszone.Record) (h hostRecords) {
+	for _, record := range zone {
+		text, isMarker := strings.CutPrefix(record.Data, markerPrefix(cluster))
+		address, err := netip.ParseAddr(text)
+		switch {
+		case record.Name == host && record.Type == "CNAME":
+			h.isAlias = true
+		case err != nil: // no address, as in a challenge or another cluster's marker
+		case record.Name == host && (record.Type == "A" || record.Type == "AAAA"):
+			h.present = append(h.present, address)
+		case record.Name == markerName(host) && isMarker:
+			h.marked = append(h.marked, address)
+		}
+	}
+	return h
+}
+
+// plan returns the changes for one host, in the order in which they must be made. If one fails, the rest must wait.
+//
+// Additions come first, and nothing is removed unless some edge is healthy, so the host never loses its last record.
+func (g goal) plan(host string, h hostRecords) (changes []change) {
+	cluster, healthy := g.cluster, g.healthy
+	if len(healthy) == 0 || h.isAlias {
+		return nil
+	}
+	for _, address := range healthy {
+		if slices.Contains(h.present, address) {
+			continue
+		}
+		if !slices.Contains(h.marked, address) {
+			changes = append(changes, addition(marker(host, cluster, address)))
+		}
+		changes = append(changes, addition(addressRecord(host, address)))
+	}
+	// Only an address with a marker is this cluster's to remove.
+	for _, address := range h.marked {
+		if slices.Contains(healthy, address) || slices.Contains(g.untouched, address) {
+			continue
+		}
+		if slices.Contains(h.present, address) {
+			changes = append(changes, removal(addressRecord(host, address)))
+		}
+		// The marker stays for as long as the address belongs to an edge. That edge may return while the removal is in
+		// flight, and its record would otherwise be left without a marker.
+		if !slices.Contains(g.known, address) {
+			changes = append(changes, removal(marker(host, cluster, address)))
+		}
+	}
+	return changes
+}
+
+// unmanaged describes the records of a host that keep failover from working, or returns "".
+func unmanaged(host string, h hostRecords) string {
+	if h.isAlias {
+		return host + " is a CNAME or an alias, so it cannot have address records; delete that record"
+	}
+	for _, address := range h.present {
+		if !slices.Contains(h.marked, address) {
+			return host + " has the address " + address.String() + ", which Colloid did not add and will never withdraw; " +
+				"delete that record"
+		}
+	}
+	return ""
+}

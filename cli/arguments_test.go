@@ -1,0 +1,131 @@
+package cli
+
+import (
+	"encoding/json"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/operator"
+)
+
+func TestWrongArgumentCountPrintsUsage(t *testing.T) {
+	d := newFake(t)
+	for arguments, want := range map[string]string{
+		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
+		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
+		"export web":          "colloid export: got 1 argument; usage: colloid export [flags]",
+		"rollout undo":        "usage: colloid rollout undo NAME",
+		"image rm":            "usage: colloid image rm IMAGE",
+		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
+		"rollout nosuch":      `unknown command "nosuch" for "colloid rollout"`,
+		"connect a b --merge": "usage: colloid connect HOST",
+	} {
+		_, errors, code := d.words(strings.Fields(arguments)...)
+		if code != exit.Usage || !strings.Contains(errors, want) {
+			t.Errorf("%s: exit %d, %q lacks %q", arguments, code, errors, want)
+		}
+	}
+}
+
+// A workload name may start with a hyphen.
+func TestTwoHyphensEndTheFlags(t *testing.T) {
+	d := newFake(t)
+	d.run(web2, "apply", "-f", "-")
+	for arguments, want := range map[string]string{
+		"get -- -a":              "workload -a not found",
+		"delete -- -a":           "workload -a not found",
+		"explain -- -a":          "-a",
+		"resolve --take 1 -- -a": "workload -a not found",
+		"rollout status -- -a":   "-a",
+		"rollout undo -- -a":     "-a",
+		"rollout history -- -a":  "-a",
+		"logs -- -a":             "-a",
+		"top --once -- -a":       "-a",
+		"exec -- -a/0 -- true":   "-a",
+		"cp -- -a/0:/x /tmp":     "-a",
+		"forget -- -a":           "-a",
+		"drain -- -a":            "-a",
+		"uncordon -- -a":         "-a",
+		"image load -- -a":       "-a",
+	} {
+		_, errors, code := d.words(strings.Fields(arguments)...)
+		if code == exit.OK || strings.Contains(errors, "unknown shorthand flag") || strings.Contains(errors, "unknown flag") ||
+			strings.Contains(errors, "; usage:") || !strings.Contains(errors, want) {
+			t.Errorf("%s: exit %d, %q lacks %q", arguments, code, errors, want)
+		}
+	}
+}
+
+func TestNegativeTimeoutsAreRefused(t *testing.T) {
+	d := newFake(t)
+	for _, arguments := range []string{"drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
+		_, errors, code := d.words(strings.Fields(arguments)...)
+		if code != exit.Usage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
+			t.Errorf("%s: exit %d, %q", arguments, code, errors)
+		}
+	}
+	if len(d.requests) != 0 {
+		t.Errorf("the daemon received unexpected requests: %q", d.requests)
+	}
+}
+
+// Covers: F84.
+func TestUnknownImageDateIsOmitted(t *testing.T) {
+	text, err := json.Marshal(operator.Image{Digest: "sha256:00"})
+	if err != nil || strings.Contains(string(text), "0001-01-01") {
+		t.Errorf("%s, %v", text, err)
+	}
+}
+
+func TestNoDaemonErrorListsSocketPaths(t *testing.T) {
+	d := newFake(t)
+	missing := t.TempDir() + "/missing"
+	_, errors, code := d.words("--socket", missing, "status")
+	if code != exit.Unreachable || !strings.Contains(errors, "(no socket at "+missing+")") {
+		t.Errorf("exit %d, %q", code, errors)
+	}
+}
+
+// Every command exits with 1 for a missing object and 2 for an invalid argument.
+func TestNotFoundExitsWithStatusOne(t *testing.T) {
+	d := newFake(t)
+	d.hold(web2)
+	for _, arguments := range []string{"get nothing", "get spread.nothing", "explain nothing", "delete nothing",
+		"resolve nothing --take 1", "rollout status nothing", "rollout history nothing", "rollout undo nothing",
+		"rollout undo web --to ff", "drain nothing", "uncordon nothing", "forget nothing"} {
+		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Failed || errors == "" {
+			t.Errorf("%s: exit %d, %q", arguments, code, errors)
+		}
+	}
+	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "drain"} {
+		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Usage || errors == "" {
+			t.Errorf("%s: exit %d, %q", arguments, code, errors)
+		}
+	}
+}
+
+// Each error in a file or in --set is reported once, with its position, and nothing is written.
+// Covers: F156.
+func TestApplyErrorsIncludePosition(t *testing.T) {
+	d := newFake(t)
+	file := "spread web {\n  image a/b\n  env A ${A}\n}\n"
+	for _, c := range []struct {
+		file, arguments, want string
+	}{
+		{"", "apply -f /etc", "colloid: /etc is a directory, expected a file\n"},
+		{file, "apply -f - --set A=1 --set B=2", "--set B: ${B} is not used in -"},
+		{file, "diff -f - --set A=1 --set B=2", "--set B: "},
+		{"spread web {\n  image NGINX::\n}\n", "apply -f -", `-:2:3: image: invalid image reference "NGINX::"`},
+		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: spread.web: "},
+	} {
+		r := d.run(c.file, strings.Fields(c.arguments)...)
+		if r.exit != exit.Usage || !strings.Contains(r.errors, c.want) || strings.Count(r.errors, "read ") > 0 {
+			t.Errorf("%s: exit %d, %q, want %q", c.arguments, r.exit, r.errors, c.want)
+		}
+	}
+	if d.writes != 0 {
+		t.Errorf("%d writes", d.writes)
+	}
+	d.run(file, "apply", "-f", "-", "--set", "A=1").expect(t, 0, "spread.web created\n")
+}

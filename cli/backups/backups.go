@@ -1,0 +1,190 @@
+// Package backups implements "colloid backup".
+package backups
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+)
+
+const (
+	// documentMax limits the list of backups and the definitions, in bytes. Secrets and files appear twice, in base64.
+	documentMax = 512 << 20
+	// signatureTimeout is how long an operator's signature may take to reach the unit's cell.
+	signatureTimeout = 30 * time.Second
+	withdrawTimeout  = 10 * time.Second
+	pollInterval     = 200 * time.Millisecond
+)
+
+// Command returns `colloid backup`.
+func Command(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "backup",
+		Short: "List, make and restore off-site backups",
+		Long: `A host that has a destination in /etc/colloid/backup.policy backs up all volumes and workloads, including their
+secrets, on a schedule. These commands work through any cell.`,
+		Example: "  colloid backup list\n  colloid backup restore shop",
+		Args:    cobra.NoArgs,
+	}
+	command.AddCommand(listCommand(a), nowCommand(a), restoreCommand(a))
+	return command
+}
+
+// unit sends requests to the backup unit of one host.
+type unit struct {
+	api.BackupHost
+	ctx     context.Context
+	session *client.Session
+	status  *api.Status
+	isNamed bool // the operator has chosen the host
+}
+
+// onUnit completes a command that talks to a backup unit.
+func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments []string) error) *cobra.Command {
+	cell := command.Flags().String("cell", "", "use the destination of this `CELL` (default: the local one, if it has any)")
+	command.RunE = func(command *cobra.Command, arguments []string) error {
+		return a.With(func(s *client.Session) (err error) {
+			u := &unit{ctx: command.Context(), session: s, isNamed: *cell != ""}
+			if u.status, err = s.Status(false); err != nil {
+				return err
+			}
+			if u.BackupHost, err = chooseHost(u.status, *cell); err != nil {
+				return exit.Errorf(exit.Failed, "%w", err)
+			}
+			return run(u, arguments)
+		})
+	}
+	return command
+}
+
+func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {
+	if cell == "" {
+		return api.BackupHostFor(status)
+	}
+	for _, h := range status.Backups {
+		matches := h.Cell == cell || client.CellName(status, h.Cell) == cell
+		if matches && h.State != api.BackupDown {
+			return h, nil
+		}
+	}
+	return api.BackupHost{}, errors.New("no cell of that name is up and has a backup destination: see `colloid status`")
+}
+
+// open sends a request. Cancelling the command closes the reply.
+func (u *unit) open(request, argument string) (io.ReadCloser, error) {
+	reply, err := u.session.Dialer.OpenBackup(volumes.VolumeCellID(u.Cell), request, argument)
+	if err == nil {
+		context.AfterFunc(u.ctx, func() { reply.Close() })
+	}
+	return reply, err
+}
+
+// call sends a request whose reply is a JSON document.
+func (u *unit) call(request, argument string, document any) error {
+	reply, err := u.open(request, argument)
+	if err != nil {
+		return err
+	}
+	defer reply.Close()
+	text, err := io.ReadAll(io.LimitReader(reply, documentMax))
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, document)
+}
+
+// explain adds the destination and the host to an error.
+func (u *unit) explain(err error) error {
+	if err == nil {
+		return nil
+	}
+	text := u.Destination + " on " + client.CellName(u.status, u.Cell) + ": " + client.WithHostNames(u.status, err.Error())
+	return exit.Errorf(exit.Failed, "%s", output.Printable(text))
+}
+
+func (u *unit) list() (backups []api.Backup, err error) {
+	err = u.call(api.BackupList, "", &backups)
+	return backups, u.explain(err)
+}
+
+func listCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := onUnit(a, &cobra.Command{
+		Use:   "list [VOLUME|PROJECT]",
+		Short: "List the backups at the destination",
+		Long: `Lists the backups, newest first, or only those that have a volume or a project. SIZE is that of the volumes before
+restic removes duplicates and compresses them. An incomplete backup names what it lacks.`,
+		Example: "  colloid backup list\n  colloid backup list shop-db-0 -o json",
+		Aliases: []string{"ls"},
+		Args:    cobra.MaximumNArgs(1),
+	}, func(u *unit, arguments []string) error {
+		backups, err := u.list()
+		if err != nil {
+			return err
+		}
+		for _, name := range arguments {
+			backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return targetIn(b, name) == target{} })
+		}
+		if format == client.FormatJSON {
+			return a.PrintJSON(backups)
+		}
+		if len(backups) == 0 {
+			defer a.Talk("colloid: found no backup in %s", u.Destination)
+		}
+		return printBackups(a, u.status, backups)
+	})
+	format.Register(command)
+	return command
+}
+
+func printBackups(a *client.App, status *api.Status, backups []api.Backup) error {
+	t := output.NewTable(a.Output, "BACKUP", "TIME", "CLUSTER", "VOLUMES", "SIZE", "PROJECTS", "MISSING")
+	for _, b := range backups {
+		cluster := b.Cluster
+		if cluster == status.Cell.Cluster {
+			cluster = "this"
+		}
+		t.Row(b.ID, b.Time.Format(time.RFC3339), cluster, strconv.Itoa(len(b.Volumes)), totalSize(b),
+			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(b.Missing, ", ")))
+	}
+	return t.Flush()
+}
+
+func totalSize(b api.Backup) string {
+	var bytes uint64
+	for _, v := range b.Volumes {
+		bytes += v.Bytes
+	}
+	return volumes.Size(bytes)
+}
+
+func nowCommand(a *client.App) *cobra.Command {
+	return onUnit(a, &cobra.Command{
+		Use:   "now",
+		Short: "Make a backup and wait for it",
+		Long: `Backs up all volumes and workloads, after any backup that is running. The backup has every write that was
+acknowledged before the command began. If the command is interrupted, the backup continues.`,
+		Example: "  colloid backup now",
+		Args:    cobra.NoArgs,
+	}, func(u *unit, _ []string) error {
+		var b api.Backup
+		if err := u.call(api.BackupNow, "", &b); err != nil {
+			return u.explain(err)
+		}
+		a.Data("%s saved to %s: %s, %s", b.ID, u.Destination, output.Counted(len(b.Volumes), "volume"), totalSize(b))
+		return nil
+	})
+}

@@ -1,0 +1,315 @@
+package backups
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// restore is one run of "colloid backup restore".
+type restore struct {
+	*unit
+	app              *client.App
+	from             string
+	isVolume         bool // --volume
+	all, yes, dryRun bool
+	timeout          time.Duration
+	backup           api.Backup
+	isSigned         bool // the cluster requires signed changes
+}
+
+func restoreCommand(a *client.App) *cobra.Command {
+	r := &restore{app: a}
+	command := onUnit(a, &cobra.Command{
+		Use:   "restore VOLUME|PROJECT|--all",
+		Short: "Restore a volume, a project or everything",
+		Long: `Restores from the newest complete backup. If several clusters have one there, choose with --from. Workloads that
+do not exist are created, and start only when all data is in place. Workloads that exist keep their present definitions;
+to go back to those in the backup, delete them first.
+
+A volume that exists is replaced after confirmation, as by "colloid volume import": its workloads restart, and the replaced
+data is kept as a snapshot. If the command is interrupted, run it again.
+
+The data passes through this machine, so run the command on a host if the volumes are large.`,
+		Example: "  colloid backup restore --all\n  colloid backup restore shop\n  colloid backup restore shop-db-0 --from 3f9a1c0b72de",
+		Args:    cobra.MaximumNArgs(1),
+		PreRunE: func(_ *cobra.Command, arguments []string) error {
+			if r.all == (len(arguments) == 1) {
+				return exit.Errorf(exit.Usage, "name a volume or a project, or use --all")
+			}
+			return nil
+		},
+	}, func(u *unit, arguments []string) error {
+		r.unit = u
+		return r.run(strings.Join(arguments, ""))
+	})
+	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP` of \"colloid backup list\"")
+	command.Flags().BoolVar(&r.all, "all", false, "restore all workloads and volumes")
+	command.Flags().BoolVar(&r.isVolume, "volume", false, "restore the volume with this name, even if a project has it too")
+	command.MarkFlagsMutuallyExclusive("volume", "all")
+	command.Flags().BoolVarP(&r.yes, "yes", "y", false, "do not ask for confirmation")
+	command.Flags().BoolVar(&r.dryRun, "dry-run", false, "print the changes without making them")
+	command.Flags().DurationVar(&r.timeout, "timeout", 10*time.Minute, "maximum time to wait for a volume to be created or replicated")
+	return command
+}
+
+func (r *restore) run(name string) error {
+	if err := r.chooseBackup(name); err != nil {
+		return err
+	}
+	t := targetIn(r.backup, name)
+	if r.isVolume {
+		if _, exists := r.backup.Volume(name); !exists {
+			return exit.Errorf(exit.Failed, "backup %s has no volume %.80q: see `colloid backup list`", r.backup.ID, name)
+		}
+		t = target{volume: name}
+	}
+	p, err := r.plan(t)
+	if err != nil {
+		return err
+	}
+	if err := r.checkAvailable(p.replaced); err != nil {
+		return err
+	}
+	for _, line := range p.describe() {
+		r.app.Talk("  %s", line)
+	}
+	for _, definitions := range [][]workloads.Definition{p.create, p.held()} {
+		if err := workloads.CheckDefinitions(r.session, definitions); err != nil {
+			return err
+		}
+	}
+	if r.dryRun {
+		return nil
+	}
+	// A signature vouches for definitions that a cell has supplied.
+	if (len(p.replaced) > 0 || r.isSigned) && !r.yes {
+		if err := volumes.Confirm(r.app); err != nil {
+			return err
+		}
+	}
+	return r.execute(p)
+}
+
+// checkAvailable refuses to wait for a volume that no cell will serve.
+func (r *restore) checkAvailable(replaced []string) error {
+	for _, v := range r.status.Volumes {
+		if v.State == "unavailable" && slices.Contains(replaced, v.Name) {
+			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
+				"workloads, run `colloid volume rm %[1]s` and restore it then", v.Name)
+		}
+	}
+	return nil
+}
+
+func (r *restore) chooseBackup(name string) error {
+	backups, err := r.list()
+	if err != nil {
+		return err
+	}
+	if r.backup, err = chooseBackup(backups, r.from, name, time.Now()); err != nil {
+		return r.explain(fmt.Errorf("%w: see `colloid backup list`", err))
+	}
+	origin := "this cluster"
+	if r.backup.Cluster != r.status.Cell.Cluster {
+		origin = "cluster " + r.backup.Cluster
+	}
+	age := output.Duration(int64(max(0, time.Since(r.backup.Time).Seconds())))
+	r.app.Talk("backup %s of %s, from %s (%s ago), read by %s:", r.backup.ID, origin, r.backup.Time.Format(time.RFC3339), age,
+		client.CellName(r.status, r.Cell))
+	if newest := backups[0]; r.from == "" && newest.ID != r.backup.ID {
+		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backup list`")
+	}
+	return nil
+}
+
+func (r *restore) plan(t target) (*plan, error) {
+	now, err := r.readCluster()
+	if err != nil {
+		return nil, err
+	}
+	var saved []api.BackupDefinition
+	err = r.withSignature(func() error { return r.call(api.BackupRead, r.backup.ID+"/"+api.BackupDefinitions, &saved) })
+	if err != nil {
+		return nil, r.explain(err)
+	}
+	p, err := makePlan(r.backup, saved, t, now)
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%s; nothing was changed", output.Printable(err.Error()))
+	}
+	return p, nil
+}
+
+func (r *restore) readCluster() (cluster, error) {
+	now := cluster{volumes: map[string]bool{}, workloads: map[string]string{}, interrupted: map[string]bool{}}
+	keys, err := r.session.WorkloadKeys()
+	if err != nil {
+		return now, err
+	}
+	for _, key := range keys {
+		entries, err := r.session.Get(key)
+		if err != nil {
+			return now, err
+		}
+		for _, v := range client.LiveValues(entries) {
+			if spec, err := workload.Decode(v.Value); err == nil && spec.IsBeingRestored() {
+				now.interrupted[spec.GroupName(key)] = true
+			} else {
+				now.workloads[client.NameOf(key)] = key
+			}
+		}
+	}
+	status, err := r.session.Status(false)
+	if err != nil {
+		return now, err
+	}
+	for _, v := range status.Volumes {
+		now.volumes[v.Name] = true
+	}
+	return now, nil
+}
+
+// withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.
+func (r *restore) withSignature(read func() error) (err error) {
+	if r.isSigned, err = volumes.SignRestore(r.session, r.status); err != nil {
+		return err
+	}
+	if r.isSigned && !r.isNamed && r.Cell != r.status.Cell.ID {
+		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell")
+	}
+	for began := time.Now(); ; time.Sleep(pollInterval) {
+		err := read()
+		refusal, isRefused := errors.AsType[*api.ReplyError](err)
+		awaitsSignature := r.isSigned && isRefused && refusal.Errno == api.ErrorPermission
+		if !awaitsSignature || time.Since(began) > signatureTimeout {
+			return err
+		}
+	}
+}
+
+func (r *restore) execute(p *plan) error {
+	if err := workloads.ApplyDefinitions(r.session, p.held()); err != nil {
+		return err
+	}
+	var incomplete error
+	for _, v := range p.volumes {
+		err := volumes.Import{
+			Name: v.Name, Bytes: v.Bytes, IsNew: !slices.Contains(p.replaced, v.Name), Timeout: r.timeout,
+			Open: func() (io.ReadCloser, error) { return r.openVolume(v.Name, p.directoriesOf(v.Name)) },
+		}.Run(r.ctx, r.session)
+		if volumes.IsDropped(err) {
+			r.app.Talk("colloid: %v", err)
+			incomplete = exit.Silent(exit.Failed)
+		} else if err != nil {
+			r.app.Talk("colloid: the restore is not finished; run it again with --from %s", r.backup.ID)
+			return err
+		}
+	}
+	if err := r.withdraw(p.held()); err != nil {
+		return err
+	}
+	if err := workloads.ApplyDefinitions(r.session, p.create); err != nil {
+		return err
+	}
+	for _, d := range p.create {
+		r.app.Data("%s created", d.Key)
+	}
+	return incomplete
+}
+
+// withdraw removes the waiting instances of held workloads. A workload that has an instance does not wait for its
+// dependencies. If some remain, those workloads merely start too early, as after a reboot.
+func (r *restore) withdraw(held []workloads.Definition) error {
+	for _, d := range held {
+		d.Spec.Replicas = 0
+	}
+	if err := workloads.ApplyDefinitions(r.session, held); err != nil {
+		return err
+	}
+	for began := time.Now(); time.Since(began) < withdrawTimeout; time.Sleep(pollInterval) {
+		status, err := r.session.Status(false)
+		hasInstances := func(d workloads.Definition) bool {
+			w := client.FindWorkload(status, d.Key)
+			return w != nil && len(w.Instances) > 0
+		}
+		if err != nil || !slices.ContainsFunc(held, hasInstances) {
+			return err
+		}
+	}
+	return nil
+}
+
+// openVolume returns the archive of a volume group, with at least the given top-level directories.
+func (r *restore) openVolume(name string, directories []string) (io.ReadCloser, error) {
+	var saved io.ReadCloser
+	var first [1]byte
+	err := r.withSignature(func() (err error) {
+		if saved, err = r.open(api.BackupRead, r.backup.ID+"/"+name); err != nil {
+			return err
+		}
+		// An import stops the workloads of a synchronous volume, so it begins only when data is arriving.
+		if _, err = io.ReadFull(saved, first[:]); err != nil {
+			saved.Close()
+		}
+		return err
+	})
+	if err != nil {
+		return nil, r.explain(err)
+	}
+	archive, feed := io.Pipe()
+	go func() {
+		defer saved.Close()
+		feed.CloseWithError(copyArchive(feed, io.MultiReader(bytes.NewReader(first[:]), saved), directories))
+	}()
+	return archive, nil
+}
+
+// copyArchive copies a tar archive, and adds the top-level directories that it lacks. A volume has none until its workload
+// first starts, but an import requires them all.
+func copyArchive(to io.Writer, from io.Reader, directories []string) error {
+	buffer := bufio.NewWriterSize(to, api.ReplyChunkMax)
+	reader, writer := tar.NewReader(from), tar.NewWriter(buffer)
+	for {
+		header, err := reader.Next()
+		if errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return err
+		}
+		top, _, _ := strings.Cut(header.Name, "/")
+		directories = slices.DeleteFunc(directories, func(name string) bool { return name == top })
+		header.Format = tar.FormatPAX
+		if err := writer.WriteHeader(header); err != nil {
+			return err
+		}
+		if _, err := io.Copy(writer, reader); err != nil {
+			return err
+		}
+	}
+	// The unit confirms only at the very end that restic has succeeded.
+	if _, err := io.Copy(io.Discard, from); err != nil {
+		return err
+	}
+	for _, name := range directories {
+		if err := writer.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o755, ModTime: time.Now()}); err != nil {
+			return err
+		}
+	}
+	return errors.Join(writer.Close(), buffer.Flush())
+}

@@ -1,0 +1,65 @@
+package cli
+
+import (
+	"strings"
+
+	"colloid.net/cli/client"
+	"github.com/spf13/cobra"
+)
+
+// CheckArguments parses and validates a command line without running it. Tests use it to check the commands shown in
+// the documentation.
+func CheckArguments(arguments []string) error {
+	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	root := rootCommand(a)
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	command, rest, err := root.Find(arguments)
+	if err != nil {
+		return err
+	}
+	command.InitDefaultHelpFlag()
+	command.InitDefaultVersionFlag()
+	if err := command.ParseFlags(rest); err != nil {
+		return err
+	}
+	if err := command.ValidateRequiredFlags(); err != nil {
+		return err
+	}
+	if err := command.ValidateFlagGroups(); err != nil {
+		return err
+	}
+	if command.Args == nil {
+		return cobra.ArbitraryArgs(command, command.Flags().Args())
+	}
+	return command.ValidateArgs(command.Flags().Args())
+}
+
+// Usage returns the help text of a command such as "image pull", and whether the command exists. The empty name selects
+// the root command.
+func Usage(name string) (text string, known bool) {
+	a := &client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}
+	command := rootCommand(a)
+	command.InitDefaultHelpCmd()
+	command.InitDefaultCompletionCmd()
+	if name != "" {
+		found, rest, err := command.Find(strings.Fields(name))
+		if err != nil || found == command || len(rest) > 0 {
+			return "", false
+		}
+		command = found
+	}
+	command.InitDefaultHelpFlag()
+	text = command.UsageString()
+	if name != "" {
+		for _, sub := range command.Commands() { // as in "rollout status NAME --watch"
+			text += sub.UsageString()
+		}
+	}
+	return text, true
+}
+
+// Commands returns the command tree, for generating documentation.
+func Commands() *cobra.Command {
+	return rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}})
+}

@@ -1,0 +1,239 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/cli/backups"
+	"colloid.net/cli/client"
+	"colloid.net/cli/cluster"
+	"colloid.net/cli/contexts"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/host"
+	"colloid.net/cli/instances"
+	"colloid.net/cli/output"
+	"colloid.net/cli/provision"
+	"colloid.net/cli/security"
+	"colloid.net/cli/volumes"
+	"colloid.net/cli/workloads"
+	"colloid.net/internal/version"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// Main runs one command and returns its exit status.
+func Main(ctx context.Context, arguments []string, environment client.Environment) int {
+	out := output.NewWriter(environment.Output)
+	out.Columns, _ = strconv.Atoi(environment.Variable("COLUMNS"))
+	environment.Output = out
+	if output.IsTerminal(environment.Errors) {
+		environment.Errors = output.NewWriter(environment.Errors)
+	}
+	a := &client.App{Environment: environment, Out: out}
+	root := rootCommand(a)
+	root.SetArgs(arguments)
+	root.SetIn(environment.Input)
+	root.SetOut(environment.Output)
+	refuseUnknownTopics(root) // must follow the output setup
+	root.SetErr(environment.Errors)
+	return a.Execute(ctx, root.ExecuteContext)
+}
+
+func rootCommand(a *client.App) *cobra.Command {
+	root := &cobra.Command{
+		Use:   "colloid",
+		Short: "Run workloads on a cluster with no control plane",
+		Long: `To set up a cluster from this machine, run "colloid init USER@HOST".
+
+Without a command, colloid runs this machine's cell (a cluster node) in the foreground, as a cluster of one.
+Other machines join it with "colloid connect HOST".`,
+		Example:       "  colloid --label zone=a\n  colloid apply -f web.colloid\n  colloid status",
+		Args:          cobra.NoArgs,
+		SilenceErrors: true,
+		SilenceUsage:  true,
+		PersistentPreRunE: func(command *cobra.Command, _ []string) error {
+			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
+		},
+		Version: version.String(),
+		RunE:    func(command *cobra.Command, _ []string) error { return host.RunCell(command, a, nil) },
+	}
+	root.SetVersionTemplate("colloid {{.Version}}\n")
+	root.SetFlagErrorFunc(flagError)
+	root.PersistentFlags().StringVar(&a.Socket, "socket", "", "path of the local daemon's API socket")
+	root.PersistentFlags().StringVar(&a.Context, "context", "", "cluster to use instead of the current context")
+	root.PersistentFlags().StringVar(&a.SSH, "ssh", "", "reach a cell at `[USER@]HOST[:PORT]`; separate alternatives with commas")
+	root.MarkFlagsMutuallyExclusive("socket", "context", "ssh")
+	host.RegisterCellFlags(&a.Cell, root.Flags())
+	addCommands(root, a)
+	addUsageToArgErrors(root)
+	host.SplitHelp(root)
+	return root
+}
+
+func addCommands(root *cobra.Command, a *client.App) {
+	cells := cluster.CellsCommand(a)
+	cells.AddCommand(provision.AddCommand(a), provision.UpgradeCommand(a))
+	policy := host.PolicyCommand(a)
+	policy.AddCommand(provision.PolicyCommands(a)...)
+	addGroup(root, "Set up a cluster",
+		provision.InitCommand(a),
+		cells,
+		contexts.Command(a),
+		policy,
+		provision.RegistryCommand(a),
+		host.DoctorCommand(a),
+	)
+	addGroup(root, "Deploy",
+		workloads.ApplyCommand(a),
+		workloads.DiffCommand(a),
+		workloads.ConvertCommand(a),
+		workloads.ImageCommand(a),
+		workloads.RolloutCommand(a),
+		workloads.ScaleCommand(a),
+		workloads.StopCommand(a),
+		workloads.StartCommand(a),
+		workloads.RestartCommand(a),
+		workloads.DeleteCommand(a),
+		workloads.ResolveCommand(a),
+	)
+	addGroup(root, "Inspect",
+		cluster.StatusCommand(a),
+		workloads.PsCommand(a),
+		instances.LogsCommand(a),
+		workloads.EventsCommand(a),
+		instances.TopCommand(a),
+		workloads.ExplainCommand(a),
+		workloads.GetCommand(a),
+		workloads.ExportCommand(a),
+		host.ConsoleCommand(a),
+		host.MetricsCommand(a),
+	)
+	addGroup(root, "Work inside workloads",
+		instances.ExecCommand(a),
+		instances.CopyCommand(a),
+		instances.PortForwardCommand(a),
+		workloads.RunJobCommand(a),
+		workloads.WasmCommand(a),
+	)
+	addGroup(root, "Storage and networking",
+		volumes.VolumesCommand(a),
+		volumes.VolumeCommand(a),
+		backups.Command(a),
+		workloads.IngressCommand(a),
+		workloads.VipsCommand(a),
+		cluster.NetcheckCommand(a),
+	)
+	addGroup(root, "Maintain cells",
+		cluster.ConnectCommand(a),
+		cluster.DrainCommand(a),
+		cluster.UncordonCommand(a),
+		cluster.RebalanceCommand(a),
+		cluster.LeaveCommand(a),
+		cluster.ForgetCommand(a),
+		cluster.AcceptLossCommand(a),
+	)
+	addGroup(root, "Control access",
+		cluster.TokenCommand(a),
+		cluster.LockCommand(a),
+		cluster.UnlockCommand(a),
+		security.OperatorCommand(a),
+		security.TrustCommand(a),
+		security.ControlCommand(a),
+		security.FreezeCommand(a),
+		security.UnfreezeCommand(a),
+		security.AuditCommand(a),
+	)
+	root.AddCommand(
+		host.RelayCommand(a),
+		host.ServiceCommand(a),
+		host.VersionCommand(a),
+		&cobra.Command{Use: "exit-codes", Short: "Exit statuses of colloid commands", Long: exit.Help},
+	)
+}
+
+// addGroup adds commands that the help lists under one title.
+func addGroup(root *cobra.Command, title string, commands ...*cobra.Command) {
+	root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+	for _, command := range commands {
+		command.GroupID = title
+	}
+	root.AddCommand(commands...)
+}
+
+// addUsageToArgErrors adds the usage line to argument count errors. Cobra omits it, and reports an extra argument as an
+// unknown subcommand even for commands that have none.
+func addUsageToArgErrors(command *cobra.Command) {
+	for _, sub := range command.Commands() {
+		addUsageToArgErrors(sub)
+	}
+	if command.HasSubCommands() && command.Use == command.Name() {
+		command.Args = noSubcommand
+		if !command.Runnable() { // otherwise cobra skips the check
+			command.RunE = func(command *cobra.Command, _ []string) error { return command.Help() }
+		}
+	}
+	count := command.Args
+	if count == nil || command.HasSubCommands() {
+		return
+	}
+	command.Args = func(command *cobra.Command, arguments []string) error {
+		if count(command, arguments) == nil {
+			return refuseEmptyArguments(command, arguments)
+		}
+		return exit.Errorf(exit.Usage, "%s: got %s; usage: %s; see %s --help", command.CommandPath(),
+			output.Counted(len(arguments), "argument"), command.UseLine(), command.CommandPath())
+	}
+}
+
+// refuseEmptyArguments rejects empty arguments. They usually come from an unset shell variable and would otherwise
+// select the working directory or match everything.
+func refuseEmptyArguments(command *cobra.Command, arguments []string) error {
+	for i, argument := range arguments {
+		if argument == "" && (i == 0 || command.Annotations[client.TakesWords] == "") {
+			return exit.Errorf(exit.Usage, "%s: argument %d is empty; usage: %s", command.CommandPath(), i+1, command.UseLine())
+		}
+	}
+	return nil
+}
+
+// refuseEmptyFlags rejects empty flag values. They usually come from an unset shell variable, and falling back to the
+// default could select the wrong directory or daemon.
+func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
+	flags.Visit(func(f *pflag.Flag) {
+		empty := f.Value.String() == ""
+		if list, ok := f.Value.(pflag.SliceValue); ok {
+			empty = slices.Contains(list.GetSlice(), "")
+		}
+		if empty && err == nil && f.Value.Type() != "FORMAT" {
+			err = exit.Errorf(exit.Usage, "--%s is empty: set a value or omit the flag", f.Name)
+		}
+	})
+	return err
+}
+
+// refuseUnknownTopics adds cobra's help and completion commands and makes them fail on an unknown topic or shell. By
+// default they print unrelated help and succeed.
+func refuseUnknownTopics(root *cobra.Command) {
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+	for _, command := range root.Commands() {
+		switch command.Name() {
+		case "help":
+			command.Args = func(_ *cobra.Command, topic []string) error {
+				found, rest, err := root.Find(topic)
+				unknown := found == root && len(rest) > 0
+				if err != nil || unknown {
+					return fmt.Errorf("unknown help topic %.80q", strings.Join(topic, " "))
+				}
+				return nil
+			}
+		case "completion":
+			command.Args = cobra.NoArgs // supported shells are subcommands
+			command.RunE = func(command *cobra.Command, _ []string) error { return command.Help() }
+		}
+	}
+}

@@ -1,0 +1,153 @@
+package client
+
+import (
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"sync/atomic"
+	"syscall"
+
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"github.com/spf13/cobra"
+)
+
+// Environment holds the process resources that the CLI uses.
+type Environment struct {
+	Input    io.Reader
+	Output   io.Writer
+	Errors   io.Writer
+	Variable func(string) string // os.Getenv
+	Root     bool                // effective user is root
+	// Abandon exits the process while Main is still running, like os.Exit. If nil, Main always waits for the command.
+	Abandon func(status int)
+}
+
+// App holds the I/O streams, global flags and daemon connection settings of one CLI run. Commands are plain
+// functions that take it as an argument.
+type App struct {
+	Environment
+	Out     *output.Writer // the same writer as Output
+	Socket  string         // --socket
+	SSH     string         // --ssh
+	Context string         // --context
+	// Local is set for commands that act on this host, and so ignore the current context.
+	Local bool
+	Cell  CellFlags
+	// Digests caches the hashes of binaries by path.
+	Digests map[string][sha256.Size]byte
+	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
+	HandlesInterrupt atomic.Bool
+	// Watches is set by commands that run until interrupted, for which an interrupt is not a failure.
+	Watches atomic.Bool
+
+	remote remote
+}
+
+// TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.
+const TakesWords = "takes-words"
+
+// Talk prints a diagnostic line on standard error.
+func (a *App) Talk(format string, arguments ...any) {
+	fmt.Fprintln(a.Errors, output.SafeSprintf(format, arguments...))
+}
+
+// Data prints a line of the result on standard output.
+func (a *App) Data(format string, arguments ...any) {
+	fmt.Fprintln(a.Output, output.SafeSprintf(format, arguments...))
+}
+
+// OutputFormat is the value of -o.
+type OutputFormat string
+
+// FormatJSON selects JSON output.
+const FormatJSON OutputFormat = "json"
+
+func (f *OutputFormat) String() string { return string(*f) }
+
+// Type implements pflag.Value.
+func (f *OutputFormat) Type() string { return "FORMAT" }
+
+// Set implements pflag.Value. It accepts "json" and "text".
+func (f *OutputFormat) Set(text string) error {
+	switch text {
+	case "json":
+		*f = FormatJSON
+	case "text":
+		*f = ""
+	default:
+		return fmt.Errorf("%q is not an output format, use json or text", text)
+	}
+	return nil
+}
+
+// Register adds the -o flag to command.
+func (f *OutputFormat) Register(command *cobra.Command) {
+	command.Flags().VarP(f, "output", "o", "output format: text or json")
+	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
+		[]cobra.Completion{"text", "json"}, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// PrintJSON prints document as indented JSON.
+func (a *App) PrintJSON(document any) error {
+	encoder := json.NewEncoder(a.Output)
+	encoder.SetIndent("", "  ")
+	encoder.SetEscapeHTML(false)
+	return encoder.Encode(document)
+}
+
+// ReadInput reads a file of at most inputSizeMax bytes. The name "-" selects standard input.
+func (a *App) ReadInput(name string) ([]byte, error) {
+	if name == "-" {
+		return readBounded(a.Input, "standard input")
+	}
+	file, err := os.Open(name)
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	defer file.Close()
+	if info, err := file.Stat(); err == nil && info.IsDir() {
+		return nil, exit.Errorf(exit.Usage, "%s is a directory, expected a file", output.Printable(name))
+	}
+	return readBounded(file, name)
+}
+
+// inputSizeMax is the maximum size of a configuration file in bytes.
+const inputSizeMax = 16 << 20
+
+func readBounded(r io.Reader, name string) ([]byte, error) {
+	text, err := io.ReadAll(io.LimitReader(r, inputSizeMax+1))
+	if broken := new(os.PathError); errors.As(err, &broken) { // avoid repeating the file name
+		err = broken.Err
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "read %s: %w", name, err)
+	}
+	if len(text) > inputSizeMax {
+		return nil, exit.Errorf(exit.Usage, "%s is larger than %d MiB; split it into several files", name, inputSizeMax>>20)
+	}
+	return text, nil
+}
+
+// CheckOutput combines the command's error with any output error. A write error fails the command, but a broken pipe prints
+// no message.
+func CheckOutput(o *output.Writer, err error) error {
+	o.Mutex.Lock()
+	defer o.Mutex.Unlock()
+	o.Flush()
+	if o.Err == nil {
+		return err
+	}
+	var f *exit.Error
+	lines := []string(nil)
+	if errors.As(err, &f) && !errors.Is(err, o.Err) {
+		lines = f.Lines
+	}
+	if !errors.Is(o.Err, syscall.EPIPE) {
+		lines = append(lines, "standard output: "+output.WithoutPath(o.Err))
+	}
+	return &exit.Error{Code: exit.Failed, Lines: lines, Cause: o.Err}
+}

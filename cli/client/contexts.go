@@ -1,0 +1,146 @@
+package client
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+)
+
+// LocalContext is the reserved name of the context that selects this host's cell.
+const LocalContext = "local"
+
+// Context describes how to reach a cluster. Only the operator adds destinations to it, and never a cell.
+type Context struct {
+	// Name is empty for the cells of --ssh.
+	Name string `json:"-"`
+	// Cluster is the cluster's ID. A host that belongs to another cluster is skipped. Empty matches any.
+	Cluster string `json:"cluster,omitempty"`
+	// Root is the cluster's root key when a change was first signed for it, or zero. No cell can replace it.
+	Root trust.Key `json:"root,omitzero"`
+	// Cells are tried in order. The one that answered last comes first.
+	Cells []ssh.Destination `json:"cells"`
+	// Policy holds the statements that new hosts get, by helper. If it is nil, they get the defaults.
+	Policy map[string][]string `json:"policy,omitzero"`
+	// Packages is the directory or URL from which the hosts were last installed.
+	Packages string `json:"packages,omitempty"`
+}
+
+// Contexts is the content of contexts.json in the operator's configuration directory.
+type Contexts struct {
+	Current string              `json:"current,omitempty"` // empty selects the local cell
+	All     map[string]*Context `json:"contexts"`
+}
+
+// configDirectory returns the directory of the operator's own files, or "" if the operator has no home directory.
+func (a *App) configDirectory() string {
+	if base := a.Variable("XDG_CONFIG_HOME"); base != "" {
+		return filepath.Join(base, "colloid")
+	}
+	if home := cmp.Or(a.Variable("HOME"), a.Variable("USERPROFILE")); home != "" {
+		return filepath.Join(home, ".config", "colloid")
+	}
+	return ""
+}
+
+const contextsName = "contexts.json"
+
+// Contexts reads the operator's contexts. Without a file there are none.
+func (a *App) Contexts() (*Contexts, error) {
+	contexts := &Contexts{All: map[string]*Context{}}
+	if a.configDirectory() == "" {
+		return contexts, nil
+	}
+	path := filepath.Join(a.configDirectory(), contextsName)
+	text, err := os.ReadFile(path)
+	// A service's user may be unable to enter the home directory that it has inherited.
+	_, directoryErr := os.Stat(a.configDirectory())
+	if errors.Is(err, fs.ErrNotExist) || directoryErr != nil {
+		return contexts, nil
+	}
+	if err == nil {
+		err = json.Unmarshal(text, contexts)
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "read %s: %w: correct or remove the file", path, err)
+	}
+	if contexts.All == nil {
+		contexts.All = map[string]*Context{}
+	}
+	for name, c := range contexts.All {
+		if c == nil || len(c.Cells) == 0 {
+			return nil, exit.Errorf(exit.Usage, "read %s: context %q has no cells: correct or remove the file", path, name)
+		}
+		c.Name = name
+	}
+	return contexts, nil
+}
+
+// Find returns the context with a name.
+func (c *Contexts) Find(name string) (*Context, error) {
+	if found := c.All[name]; found != nil {
+		return found, nil
+	}
+	return nil, exit.Errorf(exit.Usage, "context %q not found%s: see `colloid context ls`", name,
+		Suggest(name, slices.Collect(maps.Keys(c.All))))
+}
+
+// UpdateContexts applies a change to the operator's contexts and saves them.
+func (a *App) UpdateContexts(change func(*Contexts) error) error {
+	directory := a.configDirectory()
+	if directory == "" {
+		return exit.Errorf(exit.Usage, "cannot locate your contexts: set HOME or XDG_CONFIG_HOME")
+	}
+	contexts, err := a.Contexts()
+	if err != nil {
+		return err
+	}
+	if err := change(contexts); err != nil {
+		return err
+	}
+	text, err := json.MarshalIndent(contexts, "", "  ")
+	if err == nil {
+		err = os.MkdirAll(directory, 0o700)
+	}
+	if err == nil {
+		err = safepath.WriteFile(filepath.Join(directory, contextsName), append(text, '\n'), 0o600)
+	}
+	if err != nil {
+		return exit.Errorf(exit.Failed, "save the contexts: %w", err)
+	}
+	return nil
+}
+
+// CheckContextName returns an error if a context cannot have the name.
+func CheckContextName(name string) error {
+	if name == LocalContext || !workload.ValidName(name) {
+		return exit.Errorf(exit.Usage, "invalid context name %.80q: use lowercase letters, digits and hyphens, and not %q",
+			name, LocalContext)
+	}
+	return nil
+}
+
+// Destinations parses SSH destinations and drops repeated ones.
+func Destinations(texts []string) ([]ssh.Destination, error) {
+	var all []ssh.Destination
+	for _, text := range texts {
+		d, err := ssh.ParseDestination(text)
+		if err != nil {
+			return nil, exit.Errorf(exit.Usage, "%w", err)
+		}
+		if !slices.Contains(all, d) {
+			all = append(all, d)
+		}
+	}
+	return all, nil
+}

@@ -1,0 +1,129 @@
+package client
+
+import (
+	"regexp"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// Suggest returns " (did you mean X?)" for the candidates that resemble typed, or "". A Compose service's name
+// suggests its workload.
+func Suggest(typed string, candidates []string) string {
+	matcher := &cobra.Command{SuggestionsMinimumDistance: min(2, len(typed)-1)}
+	for _, name := range candidates {
+		candidate := &cobra.Command{Use: name, Run: func(*cobra.Command, []string) {}}
+		if strings.HasSuffix(name, "-"+typed) {
+			candidate.SuggestFor = []string{typed}
+		}
+		matcher.AddCommand(candidate)
+	}
+	return DidYouMean(matcher.SuggestionsFor(typed))
+}
+
+// DidYouMean formats suggested names as a hint to append to an error.
+func DidYouMean(names []string) string {
+	if names = slices.Compact(names); len(names) == 0 {
+		return ""
+	}
+	return " (did you mean " + strings.Join(names[:min(3, len(names))], " or ") + "?)"
+}
+
+// WorkloadKey is like fullKey, but accepts only existing workloads.
+func (s *Session) WorkloadKey(name string) (string, error) {
+	key, err := s.FullKey(name)
+	if err != nil {
+		return "", err
+	}
+	keys, err := s.WorkloadKeys()
+	if err == nil && !slices.Contains(keys, key) {
+		err = s.UnknownWorkload(name)
+	}
+	return key, err
+}
+
+// UnknownWorkload returns the error for a name that matches no workload.
+func (s *Session) UnknownWorkload(name string) error {
+	names, _ := s.WorkloadKeys() // only for the suggestion
+	for i, key := range names {
+		if !strings.Contains(name, ".") {
+			names[i] = NameOf(key)
+		}
+	}
+	return exit.Errorf(exit.Failed, "workload %s not found%s: see colloid status", name, Suggest(name, names))
+}
+
+var cellIDPattern = regexp.MustCompile(`\b[0-9a-f]{16}\b`)
+
+// WithHostNames replaces the cell IDs in text with host names, where those are unambiguous.
+func WithHostNames(status *api.Status, text string) string {
+	return cellIDPattern.ReplaceAllStringFunc(text, func(id string) string {
+		name := HostOf(status, id)
+		namesake := func(c api.CellInfo) bool { return c.Hostname == name && c.ID != id && c.State != "gone" }
+		if name == output.ShortID(id) || slices.ContainsFunc(status.Cells, namesake) {
+			return id
+		}
+		return name
+	})
+}
+
+// CellName returns a short name that identifies a cell in any command: its host name, or else an ID prefix.
+func CellName(status *api.Status, id string) string {
+	if name := WithHostNames(status, id); name != id {
+		return name
+	}
+	return output.ShortID(id)
+}
+
+// WorkloadKeys returns the keys of all stored workloads.
+func (s *Session) WorkloadKeys() (all []string, err error) {
+	for _, kind := range WorkloadKinds {
+		keys, err := s.List(string(kind) + ".")
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, keys...)
+	}
+	return all, nil
+}
+
+// NameOf returns a workload's name without its kind.
+func NameOf(key string) string {
+	_, name, _ := strings.Cut(key, ".")
+	return name
+}
+
+// FindCell looks up a cell by ID, host name or ID prefix, in that order. If several cells have the name, it ignores
+// departed ones.
+func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
+	for _, matches := range []func(api.CellInfo) bool{
+		func(c api.CellInfo) bool { return strings.EqualFold(c.ID, name) },
+		func(c api.CellInfo) bool { return c.Hostname == name && c.State != "gone" },
+		func(c api.CellInfo) bool { return c.Hostname == name },
+		func(c api.CellInfo) bool { return strings.HasPrefix(c.ID, strings.ToLower(name)) },
+	} {
+		found := slices.DeleteFunc(slices.Clone(cells), func(c api.CellInfo) bool { return name == "" || !matches(c) })
+		if len(found) == 1 {
+			return found[0], nil
+		} else if len(found) > 1 {
+			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d cells: use a longer ID prefix", name, len(found))
+		}
+	}
+	var hosts []string
+	for _, c := range cells {
+		hosts = append(hosts, c.Hostname)
+	}
+	return api.CellInfo{}, exit.Errorf(exit.Failed, "cell %q not found%s: see colloid cells", name, Suggest(name, hosts))
+}
+
+// FindWorkload returns the status of a workload, or nil.
+func FindWorkload(status *api.Status, key string) *api.WorkloadStatus {
+	if i := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Key == key }); i >= 0 {
+		return &status.Workloads[i]
+	}
+	return nil
+}

@@ -1,0 +1,99 @@
+package client
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"encoding/hex"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+	"time"
+
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/attach"
+	"colloid.net/ipc/grant"
+)
+
+const (
+	// EnvironmentOperatorKey is the environment variable that holds the path of the operator key.
+	EnvironmentOperatorKey = "COLLOID_OPERATOR_KEY"
+	// grantLifetime is how long a grant is valid.
+	grantLifetime = time.Minute
+	// KeyFilePrefix precedes the key in the key file.
+	KeyFilePrefix = "colloid-operator-key-1 "
+)
+
+// OperatorKeyFile returns the path of the operator's private key.
+func OperatorKeyFile(a *App) (string, error) {
+	if path := a.Variable(EnvironmentOperatorKey); path != "" {
+		return path, nil
+	}
+	directory := a.configDirectory()
+	if directory == "" {
+		return "", exit.Errorf(exit.Usage, "cannot locate your operator key: set %s or HOME", EnvironmentOperatorKey)
+	}
+	return filepath.Join(directory, "operator.key"), nil
+}
+
+// OperatorKey reads the key file. It fails if other users can read the file.
+func OperatorKey(a *App) (ed25519.PrivateKey, error) {
+	path, err := OperatorKeyFile(a)
+	if err != nil {
+		return nil, err
+	}
+	return ReadKey(path, "operator key", "create one with `colloid operator keygen`, or set $"+EnvironmentOperatorKey)
+}
+
+// ReadKey reads a private key file.
+func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, exit.Errorf(exit.Usage, "no %s at %s: %s", kind, path, remedy)
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	if !info.Mode().IsRegular() { // never suggest chmod for a device or directory
+		return nil, exit.Errorf(exit.Usage, "%s is not a regular file: %s", path, remedy)
+	}
+	// Windows has no permission bits. There, the ACL of the user's profile protects the file.
+	if runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
+		return nil, exit.Errorf(exit.Usage, "%s is accessible to other users: restrict it with chmod 600", path)
+	}
+	text := make([]byte, 256)
+	n, _ := file.Read(text)
+	digits, found := strings.CutPrefix(strings.TrimSpace(string(text[:n])), KeyFilePrefix)
+	seed, err := hex.DecodeString(digits)
+	if !found || err != nil || len(seed) != ed25519.SeedSize {
+		return nil, exit.Errorf(exit.Usage, "%s is not a valid %s: %s", path, kind, remedy)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}
+
+// SignGrant signs a grant for one exec or copy in a workload.
+func SignGrant(a *App, key string, r *attach.Request) ([]byte, error) {
+	private, err := OperatorKey(a)
+	if err != nil {
+		return nil, err
+	}
+	g := grant.Grant{Workload: key, Expiry: time.Now().Add(grantLifetime)}
+	g.Command = grant.Command{
+		Arguments: r.Arguments, Environment: r.Environment, User: r.User, Terminal: r.Terminal, Input: r.Input,
+		Path: r.Path, Into: r.Into,
+	}.Digest()
+	_, _ = rand.Read(g.Nonce[:]) // never fails
+	raw, err := grant.Sign(g, private)
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	return raw, nil
+}

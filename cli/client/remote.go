@@ -1,0 +1,290 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/client/relay"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+)
+
+// Environment variables that select a remote cluster, like the flags --ssh and --context.
+const (
+	environmentSSH     = "COLLOID_SSH"
+	environmentContext = "COLLOID_CONTEXT"
+)
+
+// remote holds the connections of one CLI run to a remote cluster.
+type remote struct {
+	selectOnce sync.Once
+	target     *Context
+	selectErr  error
+
+	dialMutex sync.Mutex // guards the fields below, and is held while connecting
+	current   *link
+	failure   error // of the last attempt to reach any cell
+	failedAt  time.Time
+	reported  map[ssh.Destination]bool // cells whose failure has been printed
+
+	exitMutex sync.Mutex // guards closers
+	closers   []func()
+}
+
+// link is an SSH connection to a cell.
+type link struct {
+	destination ssh.Destination
+	relay       *relay.Client
+}
+
+// Target returns the remote cluster that the flags, the environment or the current context select, in that order. It
+// returns nil for the local cell.
+func (a *App) Target() (*Context, error) {
+	a.remote.selectOnce.Do(func() { a.remote.target, a.remote.selectErr = a.selectTarget() })
+	return a.remote.target, a.remote.selectErr
+}
+
+func (a *App) selectTarget() (*Context, error) {
+	if a.Local || a.Socket != "" {
+		return nil, nil
+	}
+	cells, name := a.SSH, a.Context
+	if cells == "" && name == "" {
+		if a.Variable(environmentSocket) != "" || a.Variable(paths.EnvironmentDirectory) != "" {
+			return nil, nil
+		}
+		cells, name = a.Variable(environmentSSH), a.Variable(environmentContext)
+	}
+	if cells != "" {
+		destinations, err := Destinations(strings.Split(cells, ","))
+		if err != nil {
+			return nil, err
+		}
+		return &Context{Cells: destinations}, nil
+	}
+	contexts, err := a.Contexts()
+	if err != nil {
+		return nil, err
+	}
+	if name = cmp.Or(name, contexts.Current, LocalContext); name == LocalContext {
+		return nil, nil
+	}
+	return contexts.Find(name)
+}
+
+// IsRemote reports whether commands go to another host.
+func (a *App) IsRemote() bool {
+	target, _ := a.Target()
+	return target != nil
+}
+
+// loginInterval keeps a command that polls from flooding hosts with logins while no cell answers.
+const loginInterval = 3 * time.Second
+
+// dialRemote opens a session on the cell that this run already uses. If there is none, or it has failed, it tries each
+// cell of the target. A session stays on its cell, so no request is ever sent twice.
+func (a *App) dialRemote(target *Context) (*Session, error) {
+	r := &a.remote
+	r.dialMutex.Lock()
+	defer r.dialMutex.Unlock()
+	if r.current != nil {
+		if s, err := a.sessionOn(r.current); err == nil {
+			return s, nil
+		}
+	}
+	if time.Since(r.failedAt) < loginInterval {
+		return nil, r.failure
+	}
+	var failures []string
+	var failed []ssh.Destination
+	var impaired *link
+	r.current = nil
+	for _, destination := range target.Cells {
+		l, self, err := a.connect(destination, destination.Start, target.Cluster)
+		if err != nil {
+			failures = append(failures, output.Printable(fmt.Sprintf("%s: %v", destination, err)))
+			failed = append(failed, destination)
+			continue
+		}
+		if self.State == "active" && self.Isolated == "" {
+			r.current = l
+			break
+		}
+		// A change through a cell that is cut off or starting would reach the others late.
+		impaired = cmp.Or(impaired, l)
+	}
+	if r.current = cmp.Or(r.current, impaired); r.current == nil {
+		r.failure = &exit.Error{Code: exit.Unreachable, Lines: failures}
+		r.failedAt = time.Now()
+		return nil, r.failure
+	}
+	if r.reported == nil {
+		r.reported = map[ssh.Destination]bool{}
+	}
+	for i, destination := range failed {
+		if !r.reported[destination] {
+			r.reported[destination] = true
+			a.Talk("warning: %s; using %s", failures[i], r.current.destination)
+		}
+	}
+	a.preferCell(target, r.current.destination)
+	s, err := a.sessionOn(r.current)
+	if err != nil {
+		return nil, exit.Errorf(exit.Unreachable, "%s: %w", r.current.destination, err)
+	}
+	return s, nil
+}
+
+// preferCell moves a cell to the front of its context, so that the next command neither waits for a dead host nor
+// reads from a cell that has yet to receive this command's changes.
+func (a *App) preferCell(target *Context, cell ssh.Destination) {
+	if target.Cells[0] == cell {
+		return
+	}
+	moveToFront := func(c *Context) {
+		if i := slices.Index(c.Cells, cell); i > 0 {
+			c.Cells = slices.Concat(c.Cells[i:], c.Cells[:i])
+		}
+	}
+	moveToFront(target)
+	if target.Name == "" {
+		return
+	}
+	// The order is only a preference, and the file may be read-only.
+	_ = a.UpdateContexts(func(contexts *Contexts) error {
+		saved, err := contexts.Find(target.Name)
+		if err == nil {
+			moveToFront(saved)
+		}
+		return err
+	})
+}
+
+// DialCell opens a session on one remote cell, whatever the selected cluster is.
+func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
+	l, _, err := a.connect(destination, destination.StartFresh, "")
+	var s *Session
+	if err == nil {
+		s, err = a.sessionOn(l)
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Unreachable, "%s: %w", destination, err)
+	}
+	return s, nil
+}
+
+// connect logs in to a host and checks that its cell answers and, unless cluster is empty, belongs to that cluster.
+func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.Process, error), cluster string,
+) (*link, *api.CellSelf, error) {
+	process, err := start("colloid", "relay")
+	if err != nil {
+		return nil, nil, err
+	}
+	a.AtExit(func() { process.Close() })
+	connection, err := relay.NewClient(process)
+	if errors.Is(err, relay.ErrNoGreeting) {
+		err = cmp.Or(process.Err(), err)
+	}
+	if failure, ok := errors.AsType[*ssh.ExitError](err); ok && failure.Status == ssh.StatusNotFound {
+		err = errors.New("the host has no colloid command: install it with `colloid init` or `colloid cells add`")
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	l := &link{destination, connection}
+	self, err := a.identify(l)
+	if err == nil && cluster != "" && self.Cluster != cluster {
+		err = errors.New("its cell belongs to another cluster: correct the context with `colloid context set`")
+	}
+	if err != nil {
+		connection.Close()
+		return nil, nil, err
+	}
+	return l, self, nil
+}
+
+func (a *App) identify(l *link) (*api.CellSelf, error) {
+	s, err := a.sessionOn(l)
+	if err != nil {
+		return nil, err
+	}
+	defer s.Close()
+	var status api.Status
+	err = s.Call(api.CodeStatus, []byte{0}, &status)
+	return &status.Cell, err
+}
+
+func (a *App) sessionOn(l *link) (*Session, error) {
+	dialer := api.Dialer(l.relay.DialAPI)
+	connection, err := dialer.Client()
+	if err != nil {
+		return nil, err
+	}
+	return &Session{Client: connection, Dialer: dialer, Path: l.destination.String(), Relay: l.relay, App: a}, nil
+}
+
+// AtExit registers a function that closes a connection when the command returns or is abandoned.
+func (a *App) AtExit(closer func()) {
+	a.remote.exitMutex.Lock()
+	defer a.remote.exitMutex.Unlock()
+	a.remote.closers = append(a.remote.closers, closer)
+}
+
+// disconnect ends every ssh process of this run.
+func (a *App) disconnect() {
+	a.remote.exitMutex.Lock()
+	defer a.remote.exitMutex.Unlock()
+	var closing sync.WaitGroup
+	for _, closer := range a.remote.closers {
+		closing.Go(closer)
+	}
+	closing.Wait()
+	a.remote.closers = nil
+}
+
+// Runnerd is like operator.Do for the runnerd of the selected cell.
+func (a *App) Runnerd(ctx context.Context, q operator.Request, file *os.File, each func(operator.Reply)) error {
+	target, err := a.Target()
+	if err != nil {
+		return err
+	}
+	if target == nil {
+		path, err := a.runnerdSocket()
+		if err != nil {
+			return err
+		}
+		return operator.Do(ctx, path, q, file, each)
+	}
+	a.remote.dialMutex.Lock()
+	current := a.remote.current
+	a.remote.dialMutex.Unlock()
+	if current != nil {
+		return current.relay.Runnerd(ctx, q, file, each)
+	}
+	return a.With(func(s *Session) error { return s.Relay.Runnerd(ctx, q, file, each) })
+}
+
+// runnerdSocket returns the path of the local runnerd's socket, which is next to meshd's.
+func (a *App) runnerdSocket() (string, error) {
+	places := a.SocketPaths()
+	for _, place := range places {
+		path := filepath.Join(filepath.Dir(place), operator.SocketName)
+		if _, err := os.Lstat(path); err == nil || errors.Is(err, os.ErrPermission) {
+			return path, nil // on a permission error, dialing reports the required group
+		}
+	}
+	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q): start the cell with `colloid`",
+		operator.SocketName, places)
+}

@@ -1,0 +1,24 @@
+package client
+
+import (
+	"crypto/ed25519"
+	"testing"
+
+	"colloid.net/cli/client/relay"
+	"colloid.net/internal/trust"
+)
+
+// A cell can sign a spec of its own, but not with a key that the root has authorized.
+func TestRemoteSessionRefusesToSignAPlantedSpec(t *testing.T) {
+	root, _, _ := ed25519.GenerateKey(nil)
+	_, attacker, _ := ed25519.GenerateKey(nil)
+	planted := &trust.Statement{Subject: "spread.web", Value: []byte("planted"), Header: trust.Header{Cluster: 1, Epoch: 1}}
+	planted.Sign(attacker)
+	view := &trust.View{Ledger: trust.Ledger{Root: trust.Key(root), Cluster: 1, Epoch: 1,
+		Heads: map[string][]*trust.Statement{"spread.web": {planted}}}}
+	g := &Signer{View: view, Session: &Session{Relay: new(relay.Client)}}
+	g.Session.EditedFrom("spread.web", planted.Value)
+	if err := g.checkOrigin("spread.web"); err == nil {
+		t.Error("the spec was accepted")
+	}
+}

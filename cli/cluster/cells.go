@@ -1,0 +1,118 @@
+package cluster
+
+import (
+	"encoding/binary"
+	"fmt"
+	"io"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/security"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// CellsCommand returns `colloid cells`.
+func CellsCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "cells",
+		Short:   "List the cells (machines) in the cluster",
+		Example: "  colloid cells\n  colloid cells -o json",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				status, err := s.Status(false)
+				if err != nil {
+					return err
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(status.Cells)
+				}
+				return printCells(a.Output, status.Cells)
+			})
+		},
+	}
+	format.Register(command)
+	command.AddCommand(approveCommand(a), labelCommand(a), security.RevokeCommand(a))
+	return command
+}
+
+func printCells(w io.Writer, cells []api.CellInfo) error {
+	t := output.NewTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "PATH", "RTT", "HEARD", "CPU", "MEMORY", "RUNTIMES",
+		"INSTANCES", "VERSION").Optional("RUNTIMES", "HEARD", "REACH", "VERSION", "RTT", "CPU", "MEMORY", "PATH")
+	for _, c := range cells {
+		state := client.MemberStateOf(&c)
+		switch {
+		case c.Drained:
+			state += " (drained)"
+		case !c.InPlacement && c.State == "alive":
+			state += " (no new work)"
+		}
+		heard := "never"
+		switch {
+		case c.Self:
+			heard = "self"
+		case c.HeardSeconds >= 0:
+			heard = fmt.Sprintf("%.1fs ago", c.HeardSeconds)
+		}
+		t.Row(c.ID, output.OrDash(c.Hostname), c.Address, state, describeReach(c), describePath(c), describeRTT(c), heard,
+			fmt.Sprintf("%dm", c.CPUMillicores), fmt.Sprintf("%dMiB", c.MemoryMiB),
+			output.OrDash(strings.Join(c.Runtimes, ",")), fmt.Sprint(c.Instances), output.OrDash(c.Version))
+	}
+	return t.Flush()
+}
+
+// ForgetCommand returns `colloid forget`.
+func ForgetCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:               "forget CELL",
+		ValidArgsFunction: a.CompleteFirst(client.CellNames),
+		Short:             "Permanently remove a dead cell from the cluster",
+		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cluster stops waiting for the cell and deletes its
+records. To remove a cell that is alive, run "colloid leave" on it instead. A forgotten cell rejoins if it
+returns; "colloid cells revoke" prevents that.`,
+		Example: "  colloid forget node3",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error { return forgetCell(a, s, arguments[0]) })
+		},
+	}
+}
+
+func forgetCell(a *client.App, s *client.Session, name string) error {
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	cell, err := client.FindCell(status.Cells, name)
+	if err != nil {
+		return err
+	}
+	if cell.State == "alive" || cell.State == "leaving" || cell.Self {
+		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid leave` on that machine", cell.ID, output.Printable(cell.State))
+	}
+	if cell.State == "gone" {
+		a.Data("%s has already left or been forgotten", cell.ID)
+		return nil
+	}
+	var id uint64
+	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
+		return exit.Errorf(exit.Failed, "invalid cell ID %q from the daemon: %w", output.Printable(cell.ID), err)
+	}
+	if err := s.Call(api.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
+		return s.Explain("forget "+cell.ID, err)
+	}
+	a.Data("%s forgotten", cell.ID)
+	return nil
+}
+
+// describeReach formats a cell's reachability, which is unknown for dead and departed cells.
+func describeReach(c api.CellInfo) string {
+	if c.State == "dead" || c.State == "gone" {
+		return "-"
+	}
+	return output.OrDash(c.Reach)
+}

@@ -1,0 +1,187 @@
+package cluster
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// LeaveCommand returns `colloid leave`.
+func LeaveCommand(a *client.App) *cobra.Command {
+	var drain time.Duration
+	var force, abandon bool
+	command := &cobra.Command{
+		Use:   "leave",
+		Short: "Remove this cell from its cluster",
+		Long: `Moves this cell's workloads to other cells, waits up to --drain for the replacements to become ready, stops the
+local instances and shuts down the daemon. If a serving instance has no ready replacement by then, the cell stays,
+unless --force is given. If this is the last cell, its workloads stop.
+
+A cell refuses to leave while it runs a workload that is in conflict or cannot be decoded, because no other cell
+would take over. Resolve the key first, or use --force to stop the instance anyway. It also refuses while runnerd
+is down; --force then leaves the instances running, lists them and exits with status 1.
+
+Volumes move to other cells first, and the leave is cancelled if that takes longer than --drain. With
+--abandon-volumes the cell does not wait for them, and their data stays on this machine.`,
+		Example: "  colloid leave --drain 2m",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			seconds := int64((drain + time.Second - 1) / time.Second)
+			if drain < 0 || seconds > 1<<16-1 {
+				return exit.Errorf(exit.Usage, "--drain %v: use 0s to %ds", drain, 1<<16-1)
+			}
+			request := binary.BigEndian.AppendUint16(nil, uint16(seconds))
+			if force || abandon {
+				flags := byte(0)
+				if force {
+					flags |= leaveForce
+				}
+				if abandon {
+					flags |= leaveAbandon
+				}
+				request = append(request, flags)
+			}
+			return a.With(func(s *client.Session) error { return leaveCluster(command.Context(), a, s, request, drain) })
+		},
+	}
+	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other cells")
+	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
+	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this cell")
+	return command
+}
+
+// Flags of a LEAVE request.
+const (
+	leaveForce   = 1
+	leaveAbandon = 2
+)
+
+// leaveSlack is added to the drain timeout to cover the stop grace period.
+const leaveSlack = 30 * time.Second
+
+// leaveCluster asks the daemon to leave and waits for it to exit. It prints progress only after the request is
+// accepted.
+func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request []byte, drain time.Duration) error {
+	last := lastCell{app: a}
+	last.look()
+	answer := make(chan error, 1)
+	var left api.LeaveReply // valid after the reply
+	go func() { answer <- s.CallOptional(api.CodeLeave, request, &left) }()
+	limit := time.Now().Add(drain + leaveSlack)
+	said, accepted := false, false
+	for {
+		last.look()
+		select {
+		case err := <-answer:
+			if err != nil && !(said && daemonGone(a)) {
+				return s.Explain("leave", err)
+			}
+			accepted, answer = true, nil
+		case <-ctx.Done():
+			return exit.Errorf(exit.Failed, "interrupted; the cell is still leaving")
+		case <-time.After(200 * time.Millisecond):
+		}
+		state, err := daemonState(a)
+		if accepted || state == "leaving" {
+			last.say()
+		}
+		if accepted && (err != nil || state == "gone") {
+			if len(left.Left) > 0 {
+				return leftRunning(left.Left)
+			}
+			a.Data("left the cluster")
+			return nil
+		}
+		if !said && state == "leaving" {
+			a.Talk("leaving; waiting up to %v for workloads to move", drain)
+			said = true
+		}
+		if time.Now().After(limit) {
+			return exit.Errorf(exit.Failed, "this cell is still %s: see colloid status", output.Printable(state))
+		}
+	}
+}
+
+// lastCell warns that the configuration will be lost because this is the only cell or all others are leaving too.
+type lastCell struct {
+	app  *client.App
+	text string // empty if no warning is needed
+	said bool
+}
+
+func (l *lastCell) look() {
+	if l.text != "" {
+		return
+	}
+	s, err := l.app.Dial()
+	if err != nil {
+		return
+	}
+	defer s.Close()
+	status, err := s.Status(false)
+	if err != nil || len(status.Workloads) == 0 || status.Cell.State == "gone" {
+		return
+	}
+	for _, c := range status.Cells {
+		if !c.Self && c.State != "leaving" && c.State != "gone" {
+			return // even an unreachable cell has the configuration and may return
+		}
+	}
+	l.text = fmt.Sprintf("no other cell remains: the configuration of %s will be lost",
+		output.Counted(len(status.Workloads), "workload"))
+}
+
+// say prints the warning, at most once. Call it when the leave has been accepted.
+func (l *lastCell) say() {
+	if l.text != "" && !l.said {
+		l.said = true
+		l.app.Talk("colloid: %s", l.text)
+	}
+}
+
+// leftRunning returns an error that lists the orphaned instances and how to stop them.
+func leftRunning(left []api.LeftInstance) error {
+	run := "run"
+	if len(left) == 1 {
+		run = "runs"
+	}
+	f := &exit.Error{Code: exit.Failed, Lines: []string{
+		fmt.Sprintf("left the cluster, but %s still %s here:", output.Counted(len(left), "instance"), run),
+	}}
+	for _, l := range left {
+		line := fmt.Sprintf("%s/%d", output.Printable(l.Key), l.Slot)
+		if l.PID > 0 {
+			line += fmt.Sprintf(", process %d: stop it with `kill %d`", l.PID, l.PID)
+		}
+		f.Lines = append(f.Lines, line)
+	}
+	f.Lines = append(f.Lines, "starting `colloid` again with this state directory also stops them")
+	return f
+}
+
+// daemonState returns the daemon's lifecycle state, using a new connection.
+func daemonState(a *client.App) (string, error) {
+	probe, err := a.Dial()
+	if err != nil {
+		return "", err
+	}
+	defer probe.Close()
+	reply, err := probe.Hello()
+	if err != nil {
+		return "", err
+	}
+	return reply.State, nil
+}
+
+// daemonGone reports whether the daemon has stopped responding.
+func daemonGone(a *client.App) bool {
+	_, err := daemonState(a)
+	return err != nil
+}

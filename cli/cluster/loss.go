@@ -1,0 +1,30 @@
+package cluster
+
+import (
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// AcceptLossCommand returns `colloid accept-loss`.
+func AcceptLossCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "accept-loss",
+		Short: "Resume a cell whose state was lost or corrupted",
+		Long: `A cell with corrupt or missing state files does not start or stop instances, accept joins or accept configuration
+until it has recovered the state from another cell. If there is no other cell and no backup, this command accepts
+the remaining state as complete. Instances whose configuration was lost are then stopped. Run "colloid status"
+first to see which files are affected.`,
+		Example: "  colloid accept-loss",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				if err := s.Explain("accept-loss", s.Call(api.CodeAcceptLoss, nil, nil)); err != nil {
+					return err
+				}
+				a.Data("data loss accepted; this cell continues with its remaining state")
+				return nil
+			})
+		},
+	}
+}

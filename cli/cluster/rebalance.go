@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"fmt"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// RebalanceCommand returns `colloid rebalance`.
+func RebalanceCommand(a *client.App) *cobra.Command {
+	var dryRun bool
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "rebalance",
+		Short: "Spread running workloads over all cells",
+		Long: `Instances stay where they are when a cell joins or recovers. This command moves them to the cells that would get
+them if they were started now. It lists the moves and returns; "colloid status" shows their progress.
+
+A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
+it. Jobs, and workloads that are unhealthy, set no_failover or share a group do not move.`,
+		Example: "  colloid rebalance --dry-run",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				request := []byte{0}
+				if dryRun {
+					request[0] = 1
+				}
+				var result api.Rebalance
+				if err := s.Call(api.CodeRebalance, request, &result); err != nil {
+					return s.Explain("rebalance", err)
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(result)
+				}
+				return printMoves(a, s, result.Moves)
+			})
+		},
+	}
+	command.Flags().BoolVar(&dryRun, "dry-run", false, "list the moves without making them")
+	format.Register(command)
+	return command
+}
+
+func printMoves(a *client.App, s *client.Session, moves []api.Move) error {
+	if len(moves) == 0 {
+		a.Data("nothing to move")
+		return nil
+	}
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	hosts := make(map[string]string)
+	for _, c := range status.Cells {
+		hosts[c.ID] = fmt.Sprintf("%s (%s)", output.OrDash(c.Hostname), output.ShortID(c.ID))
+	}
+	t := output.NewTable(a.Output, "WORKLOAD", "SLOT", "FROM", "TO")
+	for _, m := range moves {
+		t.Row(m.Key, fmt.Sprint(m.Slot), hosts[m.From], hosts[m.To])
+	}
+	return t.Flush()
+}

@@ -1,0 +1,101 @@
+package cluster
+
+import (
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+func describeExpiry(token api.JoinToken) string {
+	if token.Expires.IsZero() {
+		return "never"
+	}
+	return token.Expires.Format(time.RFC3339)
+}
+
+func tokenCreateCommand(a *client.App) *cobra.Command {
+	request := api.AdmissionRequest{Action: api.AdmissionCreateToken}
+	command := &cobra.Command{
+		Use:   "create",
+		Short: "Issue a join token that expires and can be revoked",
+		Long: `Prints a token for "colloid connect HOST#TOKEN" or --join-token-file. Any number of machines can use it
+until it expires, it is revoked, or a cell is revoked.`,
+		Example: "  colloid token create --ttl 1h",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return admissionCall(a, request, func(r api.AdmissionReply) {
+				for _, token := range r.Tokens {
+					a.Talk("token ID: %s, expires: %s", output.Printable(token.ID), describeExpiry(token))
+				}
+				a.Data("%s", r.Token)
+			})
+		},
+	}
+	command.Flags().DurationVar(&request.For, "ttl", 24*time.Hour, "how long the token is valid; 0 for no limit")
+	return command
+}
+
+func tokenListCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "ls",
+		Aliases: []string{"list"},
+		Short:   "List the valid tokens from \"colloid token create\"",
+		Example: "  colloid token ls",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			tokens := []api.JoinToken{}
+			err := admissionCall(a, api.AdmissionRequest{Action: api.AdmissionListTokens},
+				func(r api.AdmissionReply) { tokens = append(tokens, r.Tokens...) })
+			if err != nil {
+				return err
+			}
+			if format == client.FormatJSON {
+				return a.PrintJSON(tokens)
+			}
+			t := output.NewTable(a.Output, "ID", "EXPIRES")
+			for _, token := range tokens {
+				t.Row(output.Printable(token.ID), describeExpiry(token))
+			}
+			return t.Flush()
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func tokenRevokeCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:     "revoke ID",
+		Short:   "Invalidate a join token",
+		Long:    `ID comes from "colloid token ls". Machines that joined with the token remain members.`,
+		Example: "  colloid token revoke 5c1f09e2b7d4",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			if _, err := api.ParseToken(arguments[0]); err == nil { // requests are logged
+				return exit.Errorf(exit.Usage, "that is a token, not its ID: see `colloid token ls`")
+			}
+			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: arguments[0]},
+				func(api.AdmissionReply) { a.Data("token %s revoked", arguments[0]) })
+		},
+	}
+}
+
+func tokenRotateCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rotate",
+		Short: "Invalidate all join tokens that the cluster has issued",
+		Long: `Replaces the token that "colloid token" prints, and invalidates those from "colloid token create" and all approvals.
+Machines that have joined remain members; "colloid cells revoke" expels one.`,
+		Example: "  colloid token rotate",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRotateTokens},
+				func(api.AdmissionReply) { a.Data("join tokens replaced; `colloid token` prints the new one") })
+		},
+	}
+}

@@ -1,0 +1,252 @@
+// Package compose converts a Compose project to workloads.
+//
+// It writes native configuration text and parses that, so `colloid convert` prints exactly what `colloid apply` uses,
+// and package workload remains the only validator. Every key of the project is translated, reported as having no
+// effect, or rejected; see support.go.
+package compose
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"colloid.net/internal/workload"
+	"github.com/compose-spec/compose-go/v2/cli"
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/sirupsen/logrus"
+)
+
+// IsFile reports whether name has the extension of a Compose file.
+func IsFile(name string) bool { return filepath.Ext(name) == ".yaml" || filepath.Ext(name) == ".yml" }
+
+// topLevelKey matches the start of a Compose file's main sections, in YAML or JSON. No native statement has this form.
+var topLevelKey = regexp.MustCompile(`(?m)^(services|include) *:|\A\s*\{\s*"`)
+
+// IsText reports whether text is a Compose file and not native configuration.
+func IsText(text []byte) bool { return topLevelKey.Match(text) }
+
+// Options selects a project. The fields mean the same as the flags of docker compose.
+type Options struct {
+	Files     []string // merged in order
+	Input     []byte   // content of the file named "-"
+	Build     bool     // the caller runs the builds
+	Name      string
+	Profiles  []string
+	EnvFiles  []string // default: .env next to the first file
+	Variables []string // NAME=VALUE; they override the environment and EnvFiles
+	// SelfContained loads only Input, and rejects the keys that name local files. The environment is not used.
+	SelfContained bool
+}
+
+// Project is a loaded Compose project.
+type Project struct {
+	Name     string          // valid as a workload name
+	Used     map[string]bool // the variables that the project refers to
+	Warnings []string        // Convert adds more
+	Notes    []string        // set by Convert: how each bind mount is treated
+
+	model    *types.Project
+	file     string
+	building bool // Options.Build
+	problems []string
+	// hostDirectories maps the names of host directories to their paths.
+	hostDirectories map[string]string
+}
+
+// loggerMutex guards the global logger, to which compose-go writes its warnings.
+var loggerMutex sync.Mutex
+
+// warningCollector is a logrus formatter that prints nothing.
+type warningCollector struct{ p *Project }
+
+// Format implements logrus.Formatter.
+func (c warningCollector) Format(entry *logrus.Entry) ([]byte, error) {
+	if !slices.Contains(c.p.Warnings, entry.Message) {
+		c.p.Warnings = append(c.p.Warnings, entry.Message)
+	}
+	return nil, nil
+}
+
+// Open reads, merges and interpolates the files of a project.
+func Open(o Options) (*Project, error) {
+	p := &Project{file: o.Files[0], building: o.Build, Used: map[string]bool{}, hostDirectories: map[string]string{}}
+	loggerMutex.Lock()
+	defer loggerMutex.Unlock()
+	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
+	logrus.SetFormatter(warningCollector{p})
+
+	open := p.openFiles
+	if o.SelfContained {
+		open = p.openSelfContained
+	}
+	model, err := open(o)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
+	}
+	p.model = model.WithoutUnnecessaryResources()
+	p.Name = nativeName(p.model.Name)
+	return p, nil
+}
+
+// openFiles loads a project as docker compose does.
+func (p *Project) openFiles(o Options) (*types.Project, error) {
+	if slices.Contains(o.Files, "-") {
+		restore, err := replaceStdin(o.Input)
+		if err != nil {
+			return nil, err
+		}
+		defer restore()
+	}
+	options, err := cli.NewProjectOptions(o.Files, cli.WithEnv(o.Variables), cli.WithOsEnv,
+		cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv, cli.WithName(o.Name), cli.WithDefaultProfiles(o.Profiles...),
+		cli.WithLoadOptions(p.recordVariables))
+	if err != nil {
+		return nil, err
+	}
+	return options.LoadProject(context.Background())
+}
+
+// replaceStdin makes os.Stdin yield text. compose-go reads the file "-" only from there, and the caller has already
+// consumed the real one.
+func replaceStdin(text []byte) (restore func(), err error) {
+	reader, writer, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	go func() {
+		_, _ = writer.Write(text) // fails only after restore
+		writer.Close()
+	}()
+	original := os.Stdin
+	os.Stdin = reader
+	return func() {
+		os.Stdin = original
+		reader.Close()
+	}, nil
+}
+
+func (p *Project) recordVariables(o *loader.Options) {
+	if o.Interpolate == nil {
+		return
+	}
+	lookup := o.Interpolate.LookupValue
+	o.Interpolate.LookupValue = func(name string) (string, bool) {
+		p.Used[name] = true
+		return lookup(name)
+	}
+}
+
+// Defines reports whether a workload name belongs to a service of the project, in any profile.
+func (p *Project) Defines(name string) bool {
+	return slices.ContainsFunc(sorted(p.model.AllServices()), func(s string) bool { return p.WorkloadName(s) == name })
+}
+
+// AlwaysPulls reports whether the service with this workload name has pull_policy: always.
+func (p *Project) AlwaysPulls(name string) bool {
+	for service, config := range p.model.Services {
+		if p.WorkloadName(service) == name {
+			return config.PullPolicy == "always"
+		}
+	}
+	return false
+}
+
+// Convert returns the project's workloads and their configuration text, dependencies first. groups maps the names of
+// existing volumes to the groups that hold their data, and may be nil. The error has one line for each problem.
+func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, text string, err error) {
+	p.checkProject()
+	var services []*service
+	for _, name := range p.dependencyOrder() {
+		s := &service{ServiceConfig: p.model.Services[name], project: p}
+		s.translate()
+		services = append(services, s)
+	}
+	assignGroups(services, groups)
+	var texts []string
+	for _, s := range services {
+		s.extend()
+		blocks, texts = append(blocks, s.validate()...), append(texts, s.text())
+	}
+	if len(p.problems) > 0 {
+		return nil, "", errors.New(strings.Join(p.problems, "\n"))
+	}
+	return blocks, strings.Join(texts, "\n"), nil
+}
+
+// Volumes returns the native names of the volumes that the project's services mount. It reports no problems.
+func (p *Project) Volumes() (names []string) {
+	scratch := &Project{Name: p.Name, Used: map[string]bool{}, model: p.model, hostDirectories: map[string]string{}}
+	for _, name := range sorted(p.model.Services) {
+		s := &service{ServiceConfig: p.model.Services[name], project: scratch}
+		s.translate()
+		names = append(names, s.volumes...)
+	}
+	return names
+}
+
+// dependencyOrder sorts the services so that an updated service never sees the old revision of its dependency.
+func (p *Project) dependencyOrder() (order []string) {
+	seen := map[string]bool{}
+	var visit func([]string)
+	visit = func(names []string) {
+		for _, name := range names {
+			if s, enabled := p.model.Services[name]; enabled && !seen[name] {
+				seen[name] = true
+				visit(sorted(s.DependsOn))
+				order = append(order, name)
+			}
+		}
+	}
+	visit(sorted(p.model.Services))
+	return order
+}
+
+// fail records a problem. subject is, for example, "service web".
+func (p *Project) fail(subject, key, text string) {
+	if line := fmt.Sprintf("%s: %s: %s: %s", p.file, subject, key, text); !slices.Contains(p.problems, line) {
+		p.problems = append(p.problems, line)
+	}
+}
+
+func (p *Project) warn(subject, key, text string) {
+	if line := fmt.Sprintf("%s: %s: %s", subject, key, text); !slices.Contains(p.Warnings, line) {
+		p.Warnings = append(p.Warnings, line)
+	}
+}
+
+// WorkloadName returns the name of a service's workload.
+func (p *Project) WorkloadName(service string) string { return nativeName(p.Name + "-" + service) }
+
+// nativeName converts a Compose name to one that workload.ValidName accepts. A long name ends in a hash.
+func nativeName(name string) string {
+	name = strings.Map(func(r rune) rune {
+		if workload.ValidName(string(r)) {
+			return r
+		}
+		return '-'
+	}, strings.ToLower(name))
+	if len(name) > workload.NameLengthMax {
+		sum := sha256.Sum256([]byte(name))
+		return fmt.Sprintf("%s-%x", name[:workload.NameLengthMax-9], sum[:4])
+	}
+	return name
+}
+
+func sorted[M ~map[string]V, V any](m M) []string { return slices.Sorted(maps.Keys(m)) }
+
+// orZero dereferences an optional setting.
+func orZero[T any](p *T) (value T) {
+	if p != nil {
+		value = *p
+	}
+	return value
+}

@@ -1,0 +1,267 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"colloid.net/internal/workload"
+)
+
+// healthDefault is Docker's default for both the interval and the timeout of a health check.
+const healthDefault = types.Duration(30 * time.Second)
+
+func (s *service) translate() {
+	s.project.checkKeys("service "+s.Name, "", s.ServiceConfig, serviceSupport)
+	s.Deploy = cmp.Or(s.Deploy, &types.DeployConfig{})
+	s.put("name", "project", s.project.Name)
+	s.program()
+	s.networks()
+	s.ports()
+	s.mounts()
+	s.lifecycle()
+	s.placement()
+	s.health()
+	s.update()
+	s.resources()
+	s.container()
+}
+
+func (s *service) program() {
+	image := s.project.imageOf(s.ServiceConfig)
+	if s.Build != nil && !s.project.building {
+		s.warn("build", "only `colloid apply --build` builds the image %s", image)
+	}
+	s.put("image", "image", image)
+	entrypoint, command := s.Entrypoint, s.Command
+	if entrypoint != nil && strings.Join(entrypoint, "") == "" {
+		if entrypoint, command = command, nil; len(entrypoint) == 0 {
+			s.fail("entrypoint", "is empty, which leaves nothing to run; add a command")
+		}
+	}
+	s.putIf(len(entrypoint) > 0, "entrypoint", "command", entrypoint...)
+	s.putIf(len(command) > 0, "command", "args", command...)
+	for _, name := range sorted(s.Environment) {
+		s.project.Used[name] = true
+		s.putIf(s.Environment[name] != nil, "environment", "env", name, orZero(s.Environment[name]))
+	}
+}
+
+// isInternal reports whether all networks of the service are internal.
+func (s *service) isInternal() bool {
+	isOpen := func(name string) bool { return !s.project.model.Networks[name].Internal }
+	return len(s.Networks) > 0 && !slices.ContainsFunc(sorted(s.Networks), isOpen)
+}
+
+// isOutsideCluster reports whether the service has neither an address nor a name in the cluster network.
+func (s *service) isOutsideCluster() bool { return s.NetworkMode == "host" || s.NetworkMode == "none" }
+
+func (s *service) networks() {
+	s.putIf(s.NetworkMode == "host", "network_mode", "network_mode", "host", s.project.WorkloadName(s.Name))
+	s.putIf(s.NetworkMode == "none", "network_mode", "network_mode", "none")
+	s.putIf(s.isInternal(), "networks", "network_mode", "internal")
+	if s.isOutsideCluster() {
+		return
+	}
+	model := s.project.model
+	var networks []string
+	for _, name := range s.NetworksByPriority() {
+		networks = append(networks, nativeName(model.Networks[name].Name))
+	}
+	s.putIf(len(networks) > 0, "networks", "network", networks...)
+	s.put("name", "alias", strings.ToLower(s.Name))
+	s.putIf(s.ContainerName != "", "container_name", "alias", strings.ToLower(s.ContainerName))
+	s.putIf(s.Hostname != "", "hostname", "alias", strings.ToLower(s.Hostname))
+	for _, name := range sorted(s.Networks) {
+		for _, alias := range orZero(s.Networks[name]).Aliases {
+			s.put("networks.aliases", "alias", strings.ToLower(alias), "network="+nativeName(model.Networks[name].Name))
+		}
+	}
+	for _, other := range sorted(model.Services) {
+		for _, link := range model.Services[other].Links {
+			alias, found := strings.CutPrefix(link, s.Name+":")
+			s.putIf(found, "links", "alias", strings.ToLower(alias))
+		}
+	}
+}
+
+var conditions = map[string]workload.Condition{
+	types.ServiceConditionHealthy:               workload.ConditionHealthy,
+	types.ServiceConditionCompletedSuccessfully: workload.ConditionCompleted,
+}
+
+func (s *service) lifecycle() {
+	policy, attempts, _ := strings.Cut(cmp.Or(orZero(s.Deploy.RestartPolicy).Condition, s.Restart), ":")
+	if attempts != "" {
+		s.warn("restart", "the limit has no effect: %s", restartsBackOff)
+	}
+	policy = cmp.Or(map[string]string{"no": "never", "none": "never", "any": "always", "unless-stopped": "always"}[policy],
+		policy)
+	s.job = strings.HasSuffix(s.Deploy.Mode, "-job") || s.native()["schedule"] != nil
+	for _, other := range s.project.model.AllServices() {
+		s.job = s.job || other.DependsOn[s.Name].Condition == types.ServiceConditionCompletedSuccessfully
+	}
+	// As under Docker, a service that has finished stays stopped. Unlike there, one that fails is restarted.
+	if policy == "" && !s.job {
+		policy = "on-failure"
+	}
+	s.putIf(policy != "" && (policy != "always" || s.job), "restart", "restart", policy)
+	for _, name := range sorted(s.DependsOn) {
+		_, enabled := s.project.model.Services[name]
+		s.putIf(enabled, "depends_on", "depends_on", s.project.WorkloadName(name),
+			conditions[s.DependsOn[name].Condition].String())
+	}
+	s.putIf(s.StopSignal != "", "stop_signal", "stop_signal", s.StopSignal)
+	s.putIf(s.StopGracePeriod != nil, "stop_grace_period", "stop_grace", seconds(max(orZero(s.StopGracePeriod), 1)))
+}
+
+func (s *service) placement() {
+	mode := strings.TrimSuffix(s.Deploy.Mode, "-job")
+	if mode != "" && mode != "global" && mode != "replicated" {
+		s.fail("deploy.mode", "unknown mode %q, expected replicated, global, replicated-job or global-job", s.Deploy.Mode)
+	}
+	everywhere := mode == "global" || s.native()["replicas"] == "all"
+	s.putIf(everywhere, "deploy.mode", "replicas", "all")
+	s.putIf(!everywhere && s.GetScale() != 1, "deploy.replicas", "replicas", fmt.Sprint(s.GetScale()))
+	// Compose runs any number of replicas on one machine.
+	published := slices.ContainsFunc(s.Ports, func(p types.ServicePortConfig) bool { return p.Published != "" })
+	onePerCell := everywhere || published || len(s.volumes) > 0
+	s.putIf(!onePerCell && s.Deploy.Placement.MaxReplicas == 0, "deploy.replicas", "oversubscribe", "true")
+	for _, constraint := range s.Deploy.Placement.Constraints {
+		const key = "deploy.placement.constraints"
+		text := strings.Replace(strings.ReplaceAll(constraint, " ", ""), "==", "=", 1)
+		if label, ok := strings.CutPrefix(text, "node.labels."); ok {
+			s.put(key, "constraint", label)
+		} else if strings.HasPrefix(text, "node.hostname=") || strings.HasPrefix(text, "node.hostname!=") {
+			s.put(key, "constraint", strings.TrimPrefix(text, "node."))
+		} else {
+			s.fail(key, "%q is not a label; use node.hostname, or label the cells and use node.labels.NAME", constraint)
+		}
+	}
+	switch strings.TrimPrefix(s.Platform, "linux/") {
+	case "", "linux":
+	case "amd64", "x86_64":
+		s.put("platform", "arch", "amd64")
+	case "arm64", "arm64/v8", "aarch64":
+		s.put("platform", "arch", "arm64")
+	default:
+		s.fail("platform", "%s is not supported; use linux/amd64 or linux/arm64, or a native wasm block", s.Platform)
+	}
+}
+
+func (s *service) health() {
+	if s.HealthCheck == nil {
+		return
+	}
+	h, words := *s.HealthCheck, []string{"default"}
+	testIsNone := len(h.Test) > 0 && h.Test[0] == "NONE"
+	if h.Disable || testIsNone {
+		s.put("healthcheck", "health", "none")
+		return
+	}
+	if len(h.Test) > 0 {
+		if words = []string{"exec"}; h.Test[0] == "CMD-SHELL" {
+			words = append(words, "/bin/sh", "-c")
+		}
+		words = append(words, h.Test[1:]...)
+		h.Interval, h.Timeout = cmp.Or(h.Interval, new(healthDefault)), cmp.Or(h.Timeout, new(healthDefault))
+	}
+	s.put("healthcheck", "health", slices.Concat(words, option("interval", orZero(h.Interval)),
+		option("timeout", orZero(h.Timeout)), option("failures", min(orZero(h.Retries), 255)),
+		option("start_period", orZero(h.StartPeriod)))...)
+}
+
+// option returns the word NAME=VALUE, or nothing if value is zero.
+func option[T comparable](name string, value T) []string {
+	if value == *new(T) {
+		return nil
+	}
+	return []string{fmt.Sprintf("%s=%v", name, value)}
+}
+
+func (s *service) update() {
+	u := orZero(s.Deploy.UpdateConfig)
+	words := option("rollback", u.FailureAction == "rollback")
+	if u.Parallelism != nil { // 0 means all at once
+		words = append(words, option("max_unavailable", min(cmp.Or(*u.Parallelism, 255), 255))...)
+	}
+	if wait := max(u.Delay, u.Monitor); wait > 0 {
+		words = append(words, "min_ready="+seconds(wait))
+	}
+	s.putIf(len(words) > 0, "deploy.update_config", "update", words...)
+}
+
+func (s *service) resources() {
+	limits := orZero(s.Deploy.Resources.Limits)
+	cpus := cmp.Or(float32(limits.NanoCPUs), s.CPUS, float32(s.CPUQuota)/float32(cmp.Or(s.CPUPeriod, 100_000)))
+	memory, pids := cmp.Or(limits.MemoryBytes, s.MemLimit), cmp.Or(limits.Pids, s.PidsLimit)
+	if pids < 0 {
+		pids = workload.PidsLimitMax
+	}
+	if memory > 0 && memory < 6<<20 { // Docker's minimum
+		s.fail("mem_limit", "%d bytes is below the minimum of 6m; check the unit, as in 512m", memory)
+	}
+	s.putIf(cpus > 0, "cpus", "cpu", fmt.Sprintf("%.0fm", cpus*1000))
+	s.putIf(memory > 0, "mem_limit", "mem", mebibytes(memory))
+	s.putIf(pids > 0, "pids_limit", "pids", fmt.Sprint(pids))
+	s.putIf(s.ShmSize > 0, "shm_size", "shm_size", mebibytes(s.ShmSize))
+	for _, name := range sorted(s.Ulimits) {
+		u := orZero(s.Ulimits[name])
+		s.put("ulimits", "ulimit", name, fmt.Sprintf("%d:%d", cmp.Or(u.Single, u.Soft), cmp.Or(u.Single, u.Hard)))
+	}
+}
+
+func (s *service) container() {
+	s.putIf(s.User != "", "user", "user", s.User)
+	s.putIf(s.WorkingDir != "", "working_dir", "workdir", absolute("/", s.WorkingDir))
+	s.putIf(s.Hostname != "", "hostname", "hostname", s.Hostname)
+	s.putIf(orZero(s.Init), "init", "init", "true")
+	s.putIf(s.ReadOnly, "read_only", "read_only", "true")
+	s.putIf(len(s.CapAdd) > 0, "cap_add", "cap_add", s.CapAdd...)
+	s.putIf(len(s.CapDrop) > 0, "cap_drop", "cap_drop", s.CapDrop...)
+	for _, name := range sorted(s.Sysctls) {
+		s.put("sysctls", "sysctl", name, s.Sysctls[name])
+	}
+	s.putIf(len(s.DNS) > 0, "dns", "dns", s.DNS...)
+	s.putIf(len(s.DNSSearch) > 0, "dns_search", "dns_search", s.DNSSearch...)
+	for _, name := range sorted(s.ExtraHosts) {
+		for _, address := range s.ExtraHosts[name] {
+			s.put("extra_hosts", "extra_host", name, address)
+		}
+	}
+	for _, d := range s.Devices {
+		s.device(d)
+	}
+	for _, o := range s.SecurityOpt {
+		if !strings.HasPrefix(o, "no-new-privileges") || strings.HasSuffix(o, "false") {
+			s.fail("security_opt", "%s is not supported, because only the host configures the sandbox; remove it", o)
+		}
+	}
+}
+
+// seconds and mebibytes round up to the units of the native keys.
+func seconds(d types.Duration) string {
+	return fmt.Sprintf("%ds", (time.Duration(d)+time.Second-1)/time.Second)
+}
+
+func mebibytes(n types.UnitBytes) string { return fmt.Sprintf("%dmb", (n+1<<20-1)>>20) }
+
+// device translates an entry of devices. The permission m is ignored, because no container can create device nodes.
+func (s *service) device(d types.DeviceMapping) {
+	permissions := cmp.Or(d.Permissions, "rw")
+	words := []string{d.Source, cmp.Or(d.Target, d.Source)}
+	switch {
+	case !strings.HasPrefix(d.Source, "/"):
+		s.fail("devices", "%s is a CDI name, which is not supported; give the device's path", d.Source)
+	case !strings.Contains(permissions, "r") || strings.Trim(permissions, "rwm") != "":
+		s.fail("devices", "%s has the permissions %q; use r or rw", d.Source, permissions)
+	case strings.Contains(permissions, "w"):
+		s.put("devices", "device", words...)
+	default:
+		s.put("devices", "device", append(words, "read_only=true")...)
+	}
+}

@@ -1,0 +1,79 @@
+package cli
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/host"
+	"github.com/spf13/cobra"
+)
+
+var rewriteReference = flag.Bool("rewrite", false, "regenerate the CLI reference")
+
+const referencePath = "../docs/reference/cli.md"
+
+func TestReferenceIsCurrent(t *testing.T) {
+	want := renderReference(Commands())
+	if *rewriteReference {
+		if err := os.WriteFile(referencePath, []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(referencePath)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if string(got) != want {
+		t.Errorf("%s differs from the command help; run make docs", referencePath)
+	}
+}
+
+// renderReference returns the help of all visible commands as one Markdown page.
+func renderReference(root *cobra.Command) string {
+	var index []string
+	var page strings.Builder
+	block := func(language, text string) {
+		if text != "" {
+			fmt.Fprintf(&page, "\n```%s\n%s\n```\n", language, strings.TrimRight(text, "\n"))
+		}
+	}
+	var render func(*cobra.Command)
+	render = func(command *cobra.Command) {
+		if command.Hidden {
+			return
+		}
+		path := command.CommandPath()
+		if command.IsAdditionalHelpTopicCommand() {
+			path = "colloid help " + command.Name()
+		}
+		if command.Parent() == root {
+			index = append(index, fmt.Sprintf("[%s](#%s)", command.Name(), strings.ReplaceAll(path, " ", "-")))
+		}
+		fmt.Fprintf(&page, "\n## %s\n\n%s.\n", path, command.Short)
+		var help []string
+		if command.Runnable() {
+			help = append(help, "Usage: "+command.UseLine())
+		}
+		if command.Long != "" {
+			help = append(help, command.Long)
+		}
+		if command.HasAvailableLocalFlags() {
+			flags := host.FlagSections(command.LocalFlags())
+			if own, _, found := strings.Cut(flags, "Daemon Flags:"); found && command != root {
+				flags = own + "Daemon Flags: the same as for colloid."
+			}
+			help = append(help, flags)
+		}
+		block("text", strings.Join(help, "\n\n"))
+		block("sh", strings.TrimPrefix(strings.ReplaceAll(command.Example, "\n  ", "\n"), "  "))
+		for _, sub := range command.Commands() {
+			render(sub)
+		}
+	}
+	render(root)
+	return "# Command line\n\nThis page is generated from the command help by `make docs`. Do not edit it.\n\n" +
+		strings.Join(index, " ·\n") + "\n" + page.String()
+}

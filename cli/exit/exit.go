@@ -1,0 +1,81 @@
+package exit
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+
+	"colloid.net/cli/output"
+)
+
+// Exit statuses. They are documented in docs/reference/cli.md and `colloid help exit-codes`.
+const (
+	OK            = 0
+	Failed        = 1 // the command failed; also if there is no such cell, workload, version or key
+	Usage         = 2 // invalid arguments or file; also Go's status after a panic
+	NeedsOperator = 3 // the cluster needs an operator's attention
+	Unreachable   = 4 // the daemon is unreachable
+	Conflict      = 5 // the key holds concurrent values, or changed since it was read
+	// Misconfigured means that the cell's configuration or state directory is unusable, so a restart will not help.
+	Misconfigured = 78
+)
+
+// Help is the text of `colloid help exit-codes`.
+const Help = `Exit statuses of every command:
+
+    0  success
+    1  the command failed, or the cell, workload, key or version was not found
+    2  invalid arguments or an invalid file (nothing was written)
+    3  status, rollout status, --wait: a conflict, failed rollout or critical alarm needs attention
+    4  the daemon is unreachable
+    5  the key has concurrent values, or changed since it was read
+   78  the cell's configuration or state directory is unusable; an init system should not restart it
+  125  run: the job could not run; otherwise run exits with the job's code
+  130  interrupted by Ctrl-C or SIGTERM
+`
+
+// Error is an error with an exit status. Each line is printed as a separate message.
+type Error struct {
+	Code  int
+	Lines []string
+	Cause error
+}
+
+func (f *Error) Error() string { return strings.Join(f.Lines, "\n") }
+
+func (f *Error) Unwrap() error { return f.Cause }
+
+// Errorf returns a one-line failure.
+func Errorf(code int, format string, arguments ...any) error {
+	err := fmt.Errorf(format, arguments...)
+	return &Error{Code: code, Lines: []string{output.Printable(err.Error())}, Cause: err}
+}
+
+// ErrNotLinux is the failure of a command that acts on the local host, on a system that cannot run a cell.
+var ErrNotLinux = Errorf(Usage, "this command acts on the local cell, and cells run only on Linux: run it on a host, "+
+	"or see `colloid --help`")
+
+// Silent returns a failure that sets the exit status and prints nothing.
+func Silent(code int) error { return &Error{Code: code} }
+
+// Report prints err and returns the corresponding exit status.
+func Report(w io.Writer, err error) int {
+	if err == nil {
+		return OK
+	}
+	var f *Error
+	if !errors.As(err, &f) {
+		// Other errors are usage errors from cobra or pflag.
+		f = &Error{Code: Usage, Lines: []string{err.Error() + "; see colloid help"}}
+	}
+	for _, line := range f.Lines {
+		for single := range strings.Lines(line) {
+			fmt.Fprintf(w, "colloid: %s\n", output.Printable(strings.TrimRight(single, "\n")))
+		}
+	}
+	return f.Code
+}
+
+// Interrupted is the conventional shell exit status after SIGINT.
+const Interrupted = 130

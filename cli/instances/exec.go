@@ -1,0 +1,494 @@
+package instances
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"math"
+	"os"
+	"os/signal"
+	"runtime"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/attach"
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+)
+
+// ExecCommand returns `colloid exec`.
+func ExecCommand(a *client.App) *cobra.Command {
+	var interactive, terminal bool
+	var user string
+	var variables []string
+	command := &cobra.Command{
+		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
+		ValidArgsFunction: a.CompleteFirst(client.ReplicaNames),
+		Short:             "Run a command in a replica",
+		Long: `Runs a command in a replica on any cell, with the replica's user, cgroup and namespaces. Select the replica with
+WORKLOAD/INDEX, as numbered by "colloid status", or with WORKLOAD@CELL. Host policy must allow exec and list your
+key; see "colloid help operator". Use -it for an interactive shell.
+
+Signals are forwarded to the command. A second INT, TERM, HUP or QUIT closes the connection and kills it.
+
+The exit status is the command's, 128+n if signal n killed it, 127 if it could not be started, or 255 if the
+connection was lost.`,
+		Example:     "  colloid exec -it web/0 -- sh",
+		Args:        cobra.MinimumNArgs(2),
+		Annotations: map[string]string{client.TakesWords: "yes"},
+		RunE: func(command *cobra.Command, arguments []string) error {
+			words := arguments[1:]
+			if words[0] == "--" { // flag parsing stops at the replica, so "--" is still here
+				words = words[1:]
+			}
+			if len(words) == 0 || words[0] == "" {
+				return exit.Errorf(exit.Usage, "missing command: use colloid exec REPLICA -- COMMAND")
+			}
+			for i, variable := range variables {
+				if !strings.Contains(variable, "=") {
+					variables[i] += "=" + a.Variable(variable)
+				}
+			}
+			return runExec(command.Context(), a, arguments[0], &attach.Request{
+				Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables,
+			})
+		},
+	}
+	command.Flags().SetInterspersed(false)
+	command.Flags().StringVarP(&user, "user", "u", "", "run as USER[:GROUP] of the container")
+	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
+	command.Flags().BoolVarP(&interactive, "interactive", "i", false, "forward standard input")
+	command.Flags().BoolVarP(&terminal, "tty", "t", false, "allocate a terminal")
+	return command
+}
+
+// exitLost is the exit status of exec when the command's own status is unknown.
+const exitLost = 255
+
+// openInside opens an exec or copy stream to a replica.
+func openInside(a *client.App, s *client.Session, kind uint8, name string, request *attach.Request) (*client.Multiplexer, *client.Remote, *client.Replica, error) {
+	target, _, err := client.FindReplica(a, s, name)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	permission, err := client.SignGrant(a, target.Key, request)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	whole := target.Request()
+	whole.User, whole.Environment = request.User, request.Environment
+	whole.Arguments, whole.Terminal, whole.Input = request.Arguments, request.Terminal, request.Input
+	whole.Rows, whole.Columns, whole.Path, whole.Into = request.Rows, request.Columns, request.Path, request.Into
+	streams, err := client.DialStreams(s)
+	if err != nil {
+		return nil, nil, nil, err
+	}
+	stream, err := streams.Open(kind, target.CellID(), target.Key, permission, whole)
+	if err != nil {
+		streams.Close()
+		return nil, nil, nil, s.Explain(target.Name(), err)
+	}
+	return streams, stream, target, nil
+}
+
+func runExec(ctx context.Context, a *client.App, name string, request *attach.Request) error {
+	local := openTerminal(a)
+	if request.Terminal && local != nil {
+		if columns, rows, err := local.size(); err == nil {
+			request.Rows, request.Columns = uint16(rows), uint16(columns)
+		}
+	}
+	return a.With(func(s *client.Session) error {
+		streams, stream, target, err := openInside(a, s, api.StreamExec, name, request)
+		if err != nil {
+			return err
+		}
+		defer streams.Close()
+		s.Close() // long-running commands hold only one connection
+		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
+		if request.Terminal && local != nil && request.Input {
+			x.local = local
+		}
+		return x.run(ctx)
+	})
+}
+
+// AttachJob connects the standard streams to a job of "colloid run", which waits for the given token. It returns the
+// job's exit status as an error. The status is notRun if the job's own is unknown.
+func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token string, input bool, notRun int) error {
+	return a.With(func(s *client.Session) error {
+		streams, err := client.DialStreams(s)
+		if err != nil {
+			return err
+		}
+		defer streams.Close()
+		request := job.Request()
+		request.Arguments, request.Input = []string{token}, input
+		stream, err := streams.Open(api.StreamExec, job.CellID(), job.Key, nil, request)
+		if err != nil {
+			return s.Explain(job.Name(), err)
+		}
+		s.Close()
+		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: client.NameOf(job.Key), request: request}
+		err = x.run(ctx)
+		if failure, ok := errors.AsType[*exit.Error](err); ok && len(failure.Lines) > 0 {
+			failure.Code = notRun
+		}
+		return err
+	})
+}
+
+// HasTerminalInput reports whether standard input is a terminal.
+func HasTerminalInput(a *client.App) bool { return openTerminal(a) != nil }
+
+// localTerminal is the terminal that the command was started on.
+type localTerminal struct {
+	fd    int
+	saved *term.State
+}
+
+func openTerminal(a *client.App) *localTerminal {
+	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		return &localTerminal{fd: int(file.Fd())}
+	}
+	return nil
+}
+
+func (t *localTerminal) size() (columns, rows int, err error) {
+	if runtime.GOOS == "windows" { // where only the output handle has a size
+		return term.GetSize(int(os.Stdout.Fd()))
+	}
+	return term.GetSize(t.fd)
+}
+
+func (t *localTerminal) raw() (err error) {
+	t.saved, err = term.MakeRaw(t.fd)
+	return err
+}
+
+func (t *localTerminal) restore() {
+	if t.saved != nil {
+		_ = term.Restore(t.fd, t.saved)
+	}
+}
+
+// execution holds the state of the exec command.
+type execution struct {
+	app     *client.App
+	stream  *client.Remote
+	frames  *attach.Writer
+	local   *localTerminal
+	name    string
+	request *attach.Request
+	begin   sync.Once
+
+	inputWindow *inputWindow
+
+	// The cp command sets these to replace the standard streams.
+	output      io.Writer
+	errors      io.Writer
+	input       func(*attach.Writer) error
+	interrupted atomic.Bool           // the operator interrupted a copy
+	cut         atomic.Bool           // this side closed the connection
+	inputError  atomic.Pointer[error] // why standard input could not be read to its end
+}
+
+func (x *execution) run(ctx context.Context) error {
+	x.app.HandlesInterrupt.Store(true)
+	stop := make(chan struct{})
+	defer close(stop)
+	go x.signals(ctx, stop)
+	defer func() {
+		if x.local != nil {
+			x.local.restore()
+		}
+	}()
+	return x.exchange(ctx)
+}
+
+// exchange passes input and output until the command exits.
+func (x *execution) exchange(ctx context.Context) error {
+	x.inputWindow = newInputWindow()
+	defer x.inputWindow.raise(math.MaxUint64) // releases passInput
+	reader := attach.NewReader(x.stream)
+	accepted := false
+	for {
+		kind, payload, err := client.Next(reader)
+		var no *client.Refused
+		switch {
+		case errors.As(err, &no):
+			return exit.Errorf(exit.Failed, "%s: %s", x.name, no.Reason)
+		case x.inputError.Load() != nil:
+			return exit.Errorf(exitLost, "%s: read standard input: %w", x.name, *x.inputError.Load())
+		case x.interrupted.Load():
+			return exit.Errorf(exit.Interrupted, "%s: interrupted", x.name)
+		case err != nil && (ctx.Err() != nil || x.cut.Load()):
+			return exit.Errorf(exitLost, "%s: interrupted", x.name)
+		case err != nil:
+			return exit.Errorf(lostOrRefused(err, accepted), "%s: %s", x.name, client.DescribeStreamError(err))
+		case kind == attach.KindAccepted:
+			accepted = true
+			x.begin.Do(x.started)
+			if limit, ok := attach.ParseLimit(payload); ok {
+				x.inputWindow.raise(limit)
+			}
+		case kind == attach.KindOutput:
+			if err := x.write(payload, x.app.Output); err != nil {
+				return err // from x.output or standard output
+			}
+		case kind == attach.KindErrors:
+			if _, err := cmp.Or(x.errors, x.app.Errors).Write(payload); err != nil {
+				return err
+			}
+		case kind == attach.KindExit:
+			return x.exited(payload)
+		default:
+			return exit.Errorf(exitLost, "%s: cannot decode the host's reply: check that the cells run the same version", x.name)
+		}
+	}
+}
+
+// lostOrRefused returns the exit status for a failed stream: exitLost, unless the command certainly never started.
+func lostOrRefused(err error, accepted bool) int {
+	var reply *api.ReplyError
+	if accepted || !errors.As(err, &reply) {
+		return exitLost
+	}
+	switch reply.Errno {
+	case api.ErrorBusy, api.ErrorPermission, api.ErrorInvalid:
+		return exit.Failed
+	}
+	return exitLost
+}
+
+func (x *execution) write(payload []byte, to io.Writer) error {
+	if x.output != nil {
+		to = x.output
+	}
+	_, err := to.Write(payload)
+	return err
+}
+
+func (x *execution) exited(payload []byte) error {
+	code, err := attach.ParseExit(payload)
+	switch {
+	case err != nil:
+		return exit.Errorf(exitLost, "%s: %w", x.name, err)
+	case code.Reason != "" && code.Code < 0:
+		return exit.Errorf(exitLost, "%s: %s", x.name, output.Printable(code.Reason))
+	case code.Reason != "":
+		return exit.Errorf(int(code.Code), "%s: %s", x.name, output.Printable(code.Reason))
+	case code.Code != 0:
+		return exit.Silent(int(code.Code))
+	}
+	return nil
+}
+
+// started begins forwarding input once the remote command is running.
+func (x *execution) started() {
+	if x.local != nil {
+		if err := x.local.raw(); err != nil {
+			x.app.Talk("colloid: %v", err)
+		}
+	}
+	if x.input != nil {
+		go func() {
+			if x.input(x.frames) == nil {
+				_ = x.frames.Write(attach.KindInputEnd, nil)
+			}
+		}()
+	} else if x.request.Input {
+		go x.passInput()
+	}
+}
+
+func (x *execution) passInput() {
+	buffer := make([]byte, 16<<10)
+	last := byte('\n')
+	for {
+		n, err := x.app.Input.Read(buffer)
+		if n > 0 {
+			last = buffer[n-1]
+		}
+		for rest := buffer[:n]; len(rest) > 0; {
+			size := x.inputWindow.take(len(rest))
+			if x.frames.Write(attach.KindInput, rest[:size]) != nil {
+				return
+			}
+			rest = rest[size:]
+		}
+		if err != nil && err != io.EOF && x.local == nil { // the command must not take a part for the whole
+			x.inputError.Store(&err)
+			x.abandon()
+			return
+		}
+		if err != nil {
+			if x.request.Terminal && last != '\n' { // after a partial line, the host's Ctrl-D only flushes the line
+				_ = x.frames.Write(attach.KindInput, []byte{endOfTransmission})
+			}
+			_ = x.frames.Write(attach.KindInputEnd, nil)
+			return
+		}
+	}
+}
+
+// endOfTransmission is Ctrl-D, which a terminal treats as end of input at the start of a line.
+const endOfTransmission = 4
+
+// inputWindow limits input to the amount that the host can buffer, so that signals later in the stream arrive even if
+// the command is not reading. Older hosts advertise no window.
+type inputWindow struct {
+	mutex sync.Mutex
+	more  sync.Cond
+	sent  uint64
+	limit uint64 // 0 = not known
+	free  bool   // the host advertises no window
+}
+
+// inputWindowTimeout is how long to wait for the host's window after sending attach.InputFirst bytes.
+const inputWindowTimeout = time.Second
+
+func newInputWindow() *inputWindow {
+	a := &inputWindow{}
+	a.more.L = &a.mutex
+	return a
+}
+
+// take waits for the window to open and returns how many of n bytes may be sent.
+func (a *inputWindow) take(n int) int {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	if a.limit == 0 && a.sent >= attach.InputFirst && !a.free {
+		timer := time.AfterFunc(inputWindowTimeout, func() {
+			a.mutex.Lock()
+			defer a.mutex.Unlock()
+			a.free = true
+			a.more.Broadcast()
+		})
+		defer timer.Stop()
+	}
+	for {
+		room := uint64(n)
+		switch {
+		case a.limit > 0:
+			room = a.limit - min(a.sent, a.limit)
+		case !a.free:
+			room = attach.InputFirst - min(a.sent, attach.InputFirst)
+		}
+		if room > 0 {
+			n = int(min(uint64(n), room))
+			a.sent += uint64(n)
+			return n
+		}
+		a.more.Wait()
+	}
+}
+
+// raise records the limit advertised by the host.
+func (a *inputWindow) raise(limit uint64) {
+	a.mutex.Lock()
+	defer a.mutex.Unlock()
+	a.limit = max(a.limit, limit)
+	a.more.Broadcast()
+}
+
+// signals forwards signals to the remote command. A second termination signal closes the connection, which kills the
+// command. It never blocks on the stream, which may be stalled.
+func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
+	received := make(chan os.Signal, 16)
+	notifyForwarded(received, x.local, stop)
+	defer signal.Stop(received)
+	out := make(chan attachFrame, 16)
+	defer close(out)
+	go func() {
+		for frame := range out {
+			_ = x.frames.Write(frame.kind, frame.payload)
+		}
+	}()
+	send := func(kind attach.Kind, payload []byte) {
+		select {
+		case out <- attachFrame{kind, payload}:
+		default: // the stream is stalled and the queue is full: drop the signal
+		}
+	}
+	interrupts := 0
+	for {
+		select {
+		case <-stop:
+			return
+		case s := <-received:
+			number, ok := s.(syscall.Signal)
+			ends := terminates(number)
+			switch {
+			case !ok:
+			case number == signalResize && x.local != nil:
+				if columns, rows, err := x.local.size(); err == nil {
+					send(attach.KindResize, attach.AppendSize(nil, uint16(rows), uint16(columns)))
+				}
+			case x.output != nil || x.input != nil: // a copy is cancelled by closing its input
+				if ends {
+					x.interrupted.Store(true)
+					x.abandon()
+					x.forceExit(stop, exit.Interrupted)
+					return
+				}
+			default:
+				if ends {
+					interrupts++
+				}
+				isRepeated := ends && interrupts > 1
+				hasHungUp := number == syscall.SIGHUP && ctx.Err() != nil
+				if isRepeated || hasHungUp {
+					x.abandon()
+					x.forceExit(stop, exitLost)
+					return
+				}
+				send(attach.KindSignal, []byte{byte(number)})
+			}
+		}
+	}
+}
+
+// terminates reports whether a signal asks a process to exit.
+func terminates(number syscall.Signal) bool {
+	switch number {
+	case syscall.SIGINT, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGQUIT:
+		return true
+	}
+	return false
+}
+
+type attachFrame struct {
+	kind    attach.Kind
+	payload []byte
+}
+
+// forceExit exits the process if the command does not return after abandon. It may be blocked writing to a pipe that is
+// no longer read.
+func (x *execution) forceExit(stop <-chan struct{}, status int) {
+	select {
+	case <-stop:
+	case <-time.After(abandonGrace):
+		if x.local != nil {
+			x.local.restore()
+		}
+		x.app.AbandonWith(exit.Errorf(status, "%s: interrupted", x.name))
+	}
+}
+
+// abandonGrace gives a copy time to remove incomplete files.
+const abandonGrace = 2 * time.Second
+
+// abandon closes the connection, even during a blocked write. The cell then closes the stream.
+func (x *execution) abandon() {
+	x.cut.Store(true)
+	_ = x.stream.Of.Connection.Close()
+}

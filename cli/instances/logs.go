@@ -1,0 +1,398 @@
+package instances
+
+import (
+	"context"
+	"errors"
+	"io"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/attach"
+	"github.com/spf13/cobra"
+)
+
+const (
+	// logsPollInterval is how often --follow checks for new or moved replicas.
+	logsPollInterval = time.Second
+	// Stored lines are buffered for up to logsGather, or logsGatherMax bytes, to sort them by time. Later lines are
+	// printed as they arrive.
+	logsGather    = 3 * time.Second
+	logsGatherMax = 8 << 20
+	// logsRetry is the delay before a failed log stream is reopened.
+	logsRetry = 2 * time.Second
+	// logsNever is a time in the far future, in Unix milliseconds.
+	logsNever = 1 << 48
+	// logsHeld is the longest line, in bytes, that is printed without splitting.
+	logsHeld = 64 << 10
+)
+
+// LogsCommand returns `colloid logs`.
+func LogsCommand(a *client.App) *cobra.Command {
+	var f Follower
+	var since string
+	command := &cobra.Command{
+		Use:               "logs WORKLOAD[/INDEX | @CELL] | PROJECT",
+		ValidArgsFunction: a.CompleteFirst(client.WorkloadAndReplicaNames),
+		Short:             "Print the logs of a workload or a project",
+		Long: `Prints the standard output and standard error of all replicas, prefixing each line with the replica's name.
+WORKLOAD/INDEX selects one replica, as numbered by "colloid ps"; WORKLOAD@CELL selects those on one cell.
+Each replica keeps its last 10 to 20 MiB of output, across restarts.
+
+--follow streams new output and tracks replicas as they move, restart or are replaced. Exits with status 1 if
+the log of any replica is unavailable.`,
+		Example: "  colloid logs web --since 10m\n  colloid logs web/0 --follow --tail 20",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			var err error
+			if f.Reference, err = client.ParseReference(arguments[0]); err != nil {
+				return err
+			}
+			if since != "" {
+				if f.since, err = ParseSince(since, time.Now()); err != nil {
+					return err
+				}
+			}
+			if f.previous && (f.Follow || f.Reference.Index >= 0) {
+				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
+			}
+			if f.Tail < -1 {
+				return exit.Errorf(exit.Usage, "--tail is %d, expected a number of lines or -1 for all", f.Tail)
+			}
+			return ShowLogs(command.Context(), a, &f)
+		},
+	}
+	flags := command.Flags()
+	flags.BoolVarP(&f.previous, "previous", "p", false, "show the last removed instance on each cell, such as a failed update")
+	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
+	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
+	flags.IntVar(&f.Tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
+	flags.BoolVarP(&f.timestamps, "timestamps", "t", false, "show timestamps (accurate to 0.1s)")
+	return command
+}
+
+// ParseSince converts a timestamp, or a duration before now, to Unix milliseconds.
+func ParseSince(text string, now time.Time) (int64, error) {
+	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
+		return max(1, now.Add(-ago).UnixMilli()), nil
+	}
+	at, err := time.Parse(time.RFC3339, text)
+	if err != nil || at.UnixMilli() <= 0 {
+		return 0, exit.Errorf(exit.Usage, "--since is %.60q, expected a duration as in 10m or a time as in %s", text,
+			now.UTC().Format(time.RFC3339))
+	}
+	return at.UnixMilli(), nil
+}
+
+// Follower holds the state of the logs command. Only the printing goroutine accesses its fields.
+type Follower struct {
+	Reference  client.Reference
+	Follow     bool
+	since      int64 // Unix milliseconds
+	Tail       int
+	timestamps bool
+	previous   bool
+
+	app     *client.App
+	keys    []string // of the workloads
+	name    string   // of the workload or project, for messages
+	streams *client.Multiplexer
+	sources map[client.Instance]*source
+	events  chan logEvent
+	printer logPrinter
+	chain   *chain // set if a replica was selected by index
+	failed  bool   // some replica's log was unavailable
+	said    string
+}
+
+// source is the log of one replica.
+type source struct {
+	replica client.Replica
+	host    string
+	remote  *client.Remote
+	open    bool
+	fresh   bool      // appeared after the command started
+	present bool      // all stored lines have arrived
+	retry   time.Time // earliest retry after a failure
+	gone    bool      // its cell was reported as unreachable
+	// The resume position: the last timestamp, and the number of lines seen with it.
+	last int64
+	seen int
+	skip int // lines to skip after reopening
+	held []byte
+}
+
+type logEvent struct {
+	from *source
+	by   *client.Remote // events from a replaced stream are ignored
+	line attach.Line
+	kind attach.Kind // KindLine, KindPresent or, at the end, 0
+	err  error
+}
+
+// ShowLogs prints the logs of the referenced replicas.
+func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
+	ctx, stop := a.Out.While(ctx)
+	defer stop()
+	f.app, f.sources, f.events = a, map[client.Instance]*source{}, make(chan logEvent, 64)
+	f.printer = newLogPrinter(a, f.timestamps)
+	s, err := a.Dial()
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	if err := f.selectWorkloads(s); err != nil {
+		return err
+	}
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	if err := client.Known(status, f.keys[0]); err != nil {
+		return err
+	}
+	replicas, err := f.find(status)
+	if err != nil {
+		return err
+	}
+	if len(replicas) == 0 && !f.Follow {
+		return exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", f.name, f.name)
+	}
+	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1
+	f.printer.single = f.Reference.Index >= 0 || aloneOnCell
+	f.printer.gathering = !f.printer.single // a single log needs no sorting
+	if f.Reference.Index >= 0 {
+		f.chain = newChain(&replicas[0], f.keys[0], status)
+	}
+	a.Watches.Store(f.Follow)
+	if f.streams, err = client.DialStreams(s); err != nil {
+		return err
+	}
+	defer f.disconnect()
+	s.Close() // long-running commands hold only one connection
+	f.look(status, replicas)
+	f.printer.started = f.printer.started || !f.printer.gathering
+	err = f.run(ctx)
+	f.printer.flush()
+	if err == nil && f.previous && len(f.sources) == 0 {
+		return exit.Errorf(exit.Failed, "%s has no previous log; output from before a restart is in the current log",
+			f.name)
+	}
+	if err == nil && f.failed && !f.Follow {
+		return exit.Silent(exit.Failed)
+	}
+	return err
+}
+
+// selectWorkloads resolves the reference's name. A replica's index needs a single workload.
+func (f *Follower) selectWorkloads(s *client.Session) (err error) {
+	if f.Reference.Index >= 0 {
+		f.name, err = s.FullKey(f.Reference.Workload)
+		f.keys = []string{f.name}
+		return err
+	}
+	f.name = f.Reference.Workload
+	if f.keys, err = s.Keys(f.name); len(f.keys) == 1 {
+		f.name = f.keys[0]
+	}
+	return err
+}
+
+// find returns the replicas that the reference selects.
+func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
+	find := f.Reference.Find
+	if f.previous {
+		find = f.Reference.FindPrevious
+	}
+	var all []client.Replica
+	for _, key := range f.keys {
+		replicas, err := find(status, key)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, replicas...)
+	}
+	return all, nil
+}
+
+func (f *Follower) disconnect() {
+	if f.streams == nil {
+		return
+	}
+	f.streams.Close()
+	f.streams = nil
+	for _, s := range f.sources {
+		s.open = false
+	}
+}
+
+// run prints lines until all streams close or ctx is done.
+func (f *Follower) run(ctx context.Context) error {
+	gather := time.NewTimer(logsGather)
+	defer gather.Stop()
+	look := time.NewTicker(logsPollInterval)
+	defer look.Stop()
+	for {
+		if f.printer.gathering && f.allPresent() {
+			f.printer.flush()
+		}
+		if !f.Follow && f.allEnded() {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			if !f.Follow {
+				return ctx.Err() // the output is incomplete
+			}
+			return nil
+		case event := <-f.events:
+			f.handle(event)
+		case <-gather.C:
+			f.printer.flush()
+		case <-look.C:
+			if !f.Follow {
+				continue
+			}
+			if over := f.refresh(); over {
+				return nil
+			}
+		}
+	}
+}
+
+func (f *Follower) allPresent() bool {
+	for _, s := range f.sources {
+		if s.open && !s.present {
+			return false
+		}
+	}
+	return true
+}
+
+func (f *Follower) allEnded() bool {
+	for _, s := range f.sources {
+		if s.open {
+			return false
+		}
+	}
+	return true
+}
+
+// say prints a diagnostic unless it repeats the previous one.
+func (f *Follower) say(format string, arguments ...any) {
+	f.printer.flush()
+	f.app.Talk("colloid: "+format, arguments...)
+}
+
+func (f *Follower) open(s *source) {
+	request := s.replica.Request()
+	request.Previous = f.previous
+	request.Follow, request.SinceUnixMilliseconds = f.Follow, uint64(f.since)
+	switch {
+	case s.last > 0: // resume
+		request.SinceUnixMilliseconds, s.skip = uint64(s.last), s.seen
+	case s.fresh: // read a new replica's whole log
+	case f.Tail == 0: // skip stored lines, regardless of clock skew
+		request.SinceUnixMilliseconds = logsNever
+	case f.Tail > 0:
+		request.TailLines = uint32(min(f.Tail, 1<<31))
+	}
+	opened, err := f.streams.Open(api.StreamLogs, s.replica.CellID(), s.replica.Key, nil, request)
+	if err != nil {
+		f.ended(s, err)
+		return
+	}
+	s.remote, s.open = opened, true
+	go f.read(s, opened)
+}
+
+// read converts a stream into events. It runs in its own goroutine.
+func (f *Follower) read(s *source, from *client.Remote) {
+	defer from.Close()
+	if !f.Follow {
+		_ = from.CloseWrite()
+	}
+	reader := attach.NewReader(from)
+	for {
+		event := logEvent{from: s, by: from}
+		kind, payload, err := client.Next(reader)
+		switch {
+		case err != nil:
+			event.err = err
+		case kind == attach.KindAccepted:
+			continue
+		case kind == attach.KindPresent:
+			event.kind = kind
+		case kind == attach.KindLine:
+			event.kind = kind
+			if event.line, event.err = attach.ParseLine(payload); event.err == nil {
+				event.line.Text = append([]byte(nil), event.line.Text...)
+			}
+		default:
+			event.err = attach.ErrMalformed
+		}
+		f.events <- event
+		if event.err != nil {
+			return
+		}
+	}
+}
+
+func (f *Follower) handle(event logEvent) {
+	s := event.from
+	switch {
+	case event.by != s.remote:
+		return
+	case event.err != nil:
+		f.ended(s, event.err)
+	case event.kind == attach.KindPresent:
+		s.present = true
+	default:
+		f.line(s, event.line)
+	}
+}
+
+func (f *Follower) line(s *source, line attach.Line) {
+	if s.last > 0 && line.UnixMilliseconds > 0 && s.skip > 0 {
+		if line.UnixMilliseconds < s.last {
+			return
+		}
+		if line.UnixMilliseconds == s.last {
+			if !line.Partial { // count a split line once
+				s.skip--
+			}
+			return
+		}
+		s.skip = 0
+	}
+	if line.UnixMilliseconds != s.last {
+		s.last, s.seen = line.UnixMilliseconds, 0
+	}
+	if !line.Partial {
+		s.seen++
+	}
+	f.printer.line(s, line)
+}
+
+// ended handles a log stream that finished or failed.
+func (f *Follower) ended(s *source, err error) {
+	s.open = false
+	f.printer.finish(s)
+	if f.previous && strings.Contains(err.Error(), attach.NoPreviousLog) {
+		delete(f.sources, s.replica.Instance())
+		return
+	}
+	if errors.Is(err, io.EOF) && !f.Follow {
+		s.present = true
+		return
+	}
+	s.retry = time.Now().Add(logsRetry)
+	reason := client.DescribeStreamError(err)
+	f.failed = true
+	if text := s.replica.Name() + " on " + s.host + ": " + reason; text != f.said {
+		f.said = text
+		f.say("%s", text)
+	}
+}

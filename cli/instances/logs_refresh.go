@@ -1,0 +1,110 @@
+package instances
+
+import (
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
+)
+
+// refresh updates the set of followed replicas. It returns true when there is nothing left to follow.
+func (f *Follower) refresh() bool {
+	if f.streams != nil && f.streams.Ended() {
+		f.say("%s: waiting for the daemon", client.DescribeStreamError(f.streams.Broken))
+		f.disconnect()
+	}
+	s, err := f.app.Dial()
+	if err != nil {
+		return false // the stream connection will fail too
+	}
+	defer s.Close()
+	status, err := s.Status(false)
+	if err != nil {
+		return false
+	}
+	if f.streams == nil {
+		if f.streams, err = client.DialStreams(s); err != nil {
+			return false
+		}
+		f.say("reconnected to the daemon")
+	}
+	exists := slices.ContainsFunc(f.keys, func(key string) bool { return client.FindWorkload(status, key) != nil })
+	if !exists && status.Cell.Authoritative {
+		f.say("%s was deleted", f.name)
+		return true
+	}
+	f.look(status, f.wanted(status))
+	return false
+}
+
+// wanted returns the replicas to follow.
+func (f *Follower) wanted(status *api.Status) []client.Replica {
+	if f.chain != nil {
+		before := f.chain.current
+		r, remark := f.chain.next(status)
+		if remark != "" {
+			f.say("%s", remark)
+		}
+		if s := f.sources[before]; s != nil && before != f.chain.current && s.open {
+			f.close(s)
+		}
+		if r == nil {
+			return nil
+		}
+		return []client.Replica{*r}
+	}
+	replicas, err := f.find(status)
+	if err != nil {
+		return nil // the cell is not currently a member
+	}
+	if f.printer.single && len(replicas) > 1 {
+		f.say("%s has %d replicas now", f.Reference.Name(replicas[0].Key), len(replicas))
+		f.printer.single = false
+	}
+	return replicas
+}
+
+// close stops reading a replica.
+func (f *Follower) close(s *source) {
+	s.open = false
+	f.printer.finish(s)
+	s.remote.Close()
+	s.remote = nil // ignore events still in flight
+}
+
+// look opens the missing log streams. Streams of removed replicas close by themselves.
+func (f *Follower) look(status *api.Status, replicas []client.Replica) {
+	listed := map[client.Instance]bool{}
+	for _, r := range replicas {
+		id := r.Instance()
+		listed[id] = true
+		s := f.sources[id]
+		if s == nil {
+			s = &source{replica: r, host: client.HostOf(status, r.Info.Cell), fresh: f.printer.started}
+			if f.sources[id] = s; f.printer.started && f.chain == nil {
+				f.say("%s: now on %s", r.Name(), s.host)
+			}
+		}
+		s.replica = r
+		switch {
+		case r.Info.State == "unreachable":
+			if !s.gone {
+				s.gone = true
+				f.failed = true
+				f.say("%s: cell %s is unreachable", r.Name(), s.host)
+			}
+		case s.gone:
+			s.gone = false
+			f.say("%s: cell %s is reachable again", r.Name(), s.host)
+		}
+		if !s.open && !s.gone && !time.Now().Before(s.retry) {
+			f.open(s)
+		}
+	}
+	for id, s := range f.sources {
+		if !listed[id] && !s.open && f.chain == nil { // a chain keeps positions in case a replica returns
+			delete(f.sources, id)
+		}
+	}
+}

@@ -1,0 +1,146 @@
+package cli
+
+import (
+	"encoding/json"
+	"reflect"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/cluster"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+)
+
+// behindNAT returns the status of a cell behind a symmetric NAT, with two home relays and one peer of each kind.
+func behindNAT() api.Status {
+	return api.Status{
+		Cell: api.CellSelf{ID: ownActor, State: "active"},
+		Network: api.NetworkInfo{
+			Reach: "relayed", Scope: "global IPv4", Translated: true, Observed: "203.0.113.7:40001",
+			Mapping: "per-destination", Filter: "closed", Mapped: []string{"203.0.113.7:12421"},
+			HomeRelays: []api.HomeRelayInfo{{Cell: "00000000000000b2", Hostname: "two", HeardSeconds: 1.25},
+				{Cell: "00000000000000c3", HeardSeconds: -1}},
+			Candidates: []api.AddressInfo{{Address: "203.0.113.7:40001", Reach: "punched"}, {Address: "192.168.1.10:12421", Reach: "unknown"}},
+		},
+		Cells: []api.CellInfo{
+			{ID: ownActor, Hostname: "one", Self: true, State: "alive"},
+			{ID: "00000000000000b2", Hostname: "two", State: "alive", Reach: "public", Path: "direct", Address: "198.51.100.2:12421",
+				RTTMicrosecond: 20345, HeardSeconds: 0.5},
+			{ID: "00000000000000c3", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 3661, PathAttempts: 1,
+				Address: "198.51.100.3:999", HeardSeconds: 0.5},
+			{ID: "00000000000000c4", State: "alive", Reach: "punched", Path: "punched", PathSeconds: 61, PathAttempts: 1,
+				Address: "198.51.100.8:999", HeardSeconds: 0.5},
+			{ID: "00000000000000d4", Hostname: "ev\x1b[2Jil", State: "suspect", Reach: "relayed", Path: "relayed",
+				Relay: "00000000000000b2", PathAttempts: 3, Address: "198.51.100.4:1"},
+			{ID: "00000000000000e5", Hostname: "old", State: "gone", Path: "none"},
+			{ID: "00000000000000f6", Hostname: "lost", State: "dead", Path: "none", Address: "198.51.100.6:1"},
+		},
+	}
+}
+
+func TestNetcheckOutput(t *testing.T) {
+	d := newFake(t)
+	d.status = behindNAT()
+	r := d.run("", "netcheck")
+	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
+nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
+seen as   203.0.113.7:40001
+mapped    203.0.113.7:12421, by the NAT gateway
+address   192.168.1.10:12421
+relay     00000000000000b2 two, seen 1.2s ago
+relay     00000000000000c3 -, never seen
+
+CELL              HOST        REACH    PATH                  AGE     RTT      ATTEMPTS  ADDRESS
+00000000000000b2  two         public   direct                -       20.35ms  0         198.51.100.2:12421
+00000000000000c3  -           punched  punched               1h1m1s  -        1         198.51.100.3:999
+00000000000000c4  -           punched  punched               1m1s    -        1         198.51.100.8:999
+00000000000000d4  ev?[2Jil    relayed  relayed via 00000000  -       -        3         198.51.100.4:1
+00000000000000f6  lost        -        none                  -       -        0         198.51.100.6:1
+
+tunnel    none: this cell has no cluster network, which needs bpfd
+`
+	if r.exit != 0 || squeeze(r.output) != squeeze(want) || strings.Contains(r.output, "\x1b") {
+		t.Errorf("exit %d:\n%s\nwant:\n%s", r.exit, r.output, want)
+	}
+}
+
+// squeeze collapses column padding.
+func squeeze(text string) string {
+	var lines []string
+	for line := range strings.Lines(text) {
+		lines = append(lines, strings.Join(strings.Fields(line), " "))
+	}
+	return strings.Join(lines, "\n")
+}
+
+func TestNetcheckDescribesEachNATType(t *testing.T) {
+	for _, test := range []struct {
+		network api.NetworkInfo
+		want    []string
+	}{
+		{api.NetworkInfo{Reach: "public", Scope: "private IPv4", Mapping: "none", Filter: "open"},
+			[]string{"reach     public (private IPv4): this cell accepts unsolicited traffic", "no NAT, allows unsolicited traffic"}},
+		{api.NetworkInfo{Reach: "punched", Scope: "global IPv6", Mapping: "none", Filter: "closed"},
+			[]string{"punched (global IPv6): peers reach this cell by hole punching", "no NAT, blocks unsolicited traffic"}},
+		{api.NetworkInfo{Reach: "punched", Mapping: "one-port", Filter: "closed"},
+			[]string{"NAT with endpoint-independent mapping, blocks unsolicited traffic"}},
+		{api.NetworkInfo{Reach: "relayed", Mapping: "per-destination", Filter: "unknown"},
+			[]string{"endpoint-dependent mapping, filtering not known yet", "relay     none: no public cell is available"}},
+		{api.NetworkInfo{Reach: "unknown", Scope: "private IPv4", Mapping: "unknown", Filter: "unknown"},
+			[]string{"not known yet: detection requires other cells", "nat       not known yet\n", "no other cells yet"}},
+	} {
+		d := newFake(t)
+		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
+		r := d.run("", "netcheck")
+		for _, want := range test.want {
+			if r.exit != 0 || !strings.Contains(r.output, want) {
+				t.Errorf("%+v: exit %d, lacks %q:\n%s", test.network, r.exit, want, r.output)
+			}
+		}
+	}
+}
+
+// The JSON output omits the local cell and departed cells from the peers.
+func TestNetcheckDocument(t *testing.T) {
+	d := newFake(t)
+	d.status = behindNAT()
+	r := d.run("", "netcheck", "-o", "json")
+	var got cluster.NetcheckDocument
+	if err := json.Unmarshal([]byte(r.output), &got); err != nil || r.exit != 0 {
+		t.Fatalf("exit %d, %v", r.exit, err)
+	}
+	if !reflect.DeepEqual(got.Network, d.status.Network) || len(got.Peers) != 5 ||
+		!reflect.DeepEqual(got.Peers[:4], d.status.Cells[1:5]) {
+		t.Errorf("%+v", got)
+	}
+	d.status.Cells = d.status.Cells[:1]
+	if r := d.run("", "netcheck", "-o", "json"); !strings.Contains(r.output, `"peers": []`) {
+		t.Errorf("alone: %s", r.output)
+	}
+}
+
+func TestCellsShowPaths(t *testing.T) {
+	d := newFake(t)
+	d.status = behindNAT()
+	r := d.run("", "cells")
+	for _, want := range []string{"REACH PATH RTT", "public direct 20.35ms", "punched punched - 0.5s ago",
+		"suspect (no new work)|suspect", "relayed relayed via 00000000", "dead - none"} {
+		found := false
+		for _, one := range strings.Split(want, "|") {
+			found = found || strings.Contains(squeeze(r.output), one)
+		}
+		if !found {
+			t.Errorf("lacks %q:\n%s", want, r.output)
+		}
+	}
+}
+
+func TestNetcheckWrongFlags(t *testing.T) {
+	d := newFake(t)
+	for _, arguments := range [][]string{{"netcheck", "-o", "yaml"}, {"netcheck", "peer"}, {"netcheck", "--port-mapping", "maybe"},
+		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}} {
+		if r := d.run("", arguments...); r.exit != exit.Usage || r.errors == "" {
+			t.Errorf("%v: exit %d, %q", arguments, r.exit, r.errors)
+		}
+	}
+}

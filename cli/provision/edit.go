@@ -1,0 +1,298 @@
+package provision
+
+import (
+	"context"
+	"crypto/sha256"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload/syntax"
+)
+
+// statement is a top-level statement of a policy or credentials file.
+type statement struct {
+	words []string // the name and the arguments
+	text  string   // the whole statement on one line, in a canonical form
+}
+
+func newStatement(s syntax.Statement) statement {
+	result := statement{words: []string{s.Name}, text: s.Name}
+	for _, argument := range s.Arguments {
+		result.words = append(result.words, argument.Text)
+		word := syntax.Quote(argument.Text)
+		if argument.Quoted && word == argument.Text { // a quoted word is never a keyword such as "any"
+			word = `"` + word + `"`
+		}
+		result.text += " " + word
+	}
+	if s.Block {
+		var body []string
+		for _, inner := range s.Body {
+			body = append(body, newStatement(inner).text)
+		}
+		result.text += " { " + strings.Join(body, "; ") + " }"
+	}
+	return result
+}
+
+// parseStatements parses the statements of a text. name is for error messages.
+func parseStatements(name, text string) ([]statement, error) {
+	tree, err := syntax.Parse(name, []byte(text))
+	var all []statement
+	for _, s := range tree {
+		all = append(all, newStatement(s))
+	}
+	return all, err
+}
+
+func (s statement) startsWith(words ...string) bool {
+	return len(s.words) >= len(words) && slices.Equal(s.words[:len(words)], words)
+}
+
+// matches reports whether s is the statement that an operator has named, in full or by its first words.
+func (s statement) matches(pattern statement) bool {
+	if strings.HasSuffix(pattern.text, "}") {
+		return s.text == pattern.text
+	}
+	return s.startsWith(pattern.words...)
+}
+
+// file is a configuration file of one host, with the changes that have not been written yet.
+type file struct {
+	machine *machine
+	name    string // in the configuration directory
+	old     string // as it was read; empty if the file is missing
+	text    string
+	changes []string // for display: "+ STATEMENT" or "- STATEMENT"
+}
+
+const credentialsName = "registries.credentials"
+
+func (f *file) path() string { return paths.SystemConfigDirectory + "/" + f.name }
+
+// open reads a file from the host's configuration directory.
+func (m *machine) open(ctx context.Context, name string) (*file, error) {
+	f := &file{machine: m, name: name}
+	text, err := m.run(ctx, nil, `if [ -e "$1" ]; then cat "$1"; fi`, f.path())
+	if err != nil {
+		return nil, m.failure("read "+f.path(), err)
+	}
+	f.old = text
+	f.text = text
+	if _, err := parseStatements(f.path(), text); err != nil {
+		return nil, m.failure("correct the file on the host", err)
+	}
+	return f, nil
+}
+
+// statements returns the file's statements. Every edit keeps the text valid.
+func (f *file) statements() []statement {
+	all, _ := parseStatements(f.name, f.text)
+	return all
+}
+
+// add appends a statement unless the file has it.
+func (f *file) add(s statement) {
+	if slices.ContainsFunc(f.statements(), func(other statement) bool { return other.text == s.text }) {
+		return
+	}
+	if f.text != "" && !strings.HasSuffix(f.text, "\n") {
+		f.text += "\n"
+	}
+	// A final backslash would continue the last statement on the new line.
+	if strings.HasSuffix(strings.TrimRight(f.text, "\r\n"), `\`) {
+		f.text += "\n"
+	}
+	f.text += s.text + "\n"
+	f.record("+", s)
+}
+
+// remove deletes the lines of the selected statements, and keeps all others and their comments.
+func (f *file) remove(selected func(statement) bool) error {
+	tree, err := syntax.Parse(f.path(), []byte(f.text))
+	if err != nil {
+		return err
+	}
+	lines := strings.SplitAfter(f.text, "\n")
+	for _, parsed := range tree {
+		s := newStatement(parsed)
+		if !selected(s) {
+			continue
+		}
+		own := linesOf(s, lines[parsed.Line-1:])
+		if own == nil {
+			return fmt.Errorf("%s:%d: the statement shares a line with another: edit the file on the host", f.path(), parsed.Line)
+		}
+		clear(own)
+		f.record("-", s)
+	}
+	f.text = strings.Join(lines, "")
+	return nil
+}
+
+// linesOf returns the first lines, if they hold the statement and nothing else, or nil.
+func linesOf(s statement, lines []string) []string {
+	for count := 1; count <= min(len(lines), statementLinesMax); count++ {
+		found, err := parseStatements("", strings.Join(lines[:count], ""))
+		if err != nil { // a block is still open
+			continue
+		}
+		if len(found) == 1 && found[0].text == s.text {
+			return lines[:count]
+		}
+		break
+	}
+	return nil
+}
+
+// statementLinesMax bounds the search for the end of a block, which takes quadratic time.
+const statementLinesMax = 500
+
+func (f *file) record(sign string, s statement) {
+	f.changes = append(f.changes, sign+" "+f.withoutSecrets(s))
+}
+
+// webhookSecrets matches everything in a URL but its scheme and host.
+var webhookSecrets = regexp.MustCompile(`(://)(?:[^/]*@)?([^/?#\s"]*).*`)
+
+// withoutSecrets returns the text of a statement as it may be shown.
+func (f *file) withoutSecrets(s statement) string {
+	switch f.name {
+	case credentialsName: // the body holds the password
+		return strings.Join(s.words, " ") + " { ... }"
+	case "backup.policy":
+		if s.words[0] == "password" || s.words[0] == "s3_key" {
+			return s.words[0] + " ..."
+		}
+	case "notifyd.policy":
+		return webhookSecrets.ReplaceAllString(s.text, "$1$2/...")
+	}
+	return s.text
+}
+
+// show prints the pending changes, if there are any.
+func (f *file) show() {
+	if len(f.changes) > 0 {
+		f.machine.app.Data("  %s:", f.path())
+	}
+	for _, change := range f.changes {
+		f.machine.app.Data("    %s", change)
+	}
+}
+
+// writeScript replaces the file $1 with standard input, if the old content has the digest $2 and the new content the
+// digest $3. A new file gets the mode $4, and an existing one keeps its mode and owner. With $5 set to "check", the
+// script only validates the new content. Helpers and systemd never see a partial file.
+const writeScript = `
+new=$(mktemp "$1.XXXXXX")
+trap 'rm -f "$new"' EXIT
+digest() { if [ -e "$1" ]; then cat "$1"; fi | sha256sum | cut -c -64; }
+cat >"$new"
+[ "$(digest "$new")" = "$3" ] || { echo "the transfer was interrupted" >&2; exit 1; }
+if [ -e "$1" ]; then chown --reference="$1" "$new"; chmod --reference="$1" "$new"; else chmod "$4" "$new"; fi
+case $1 in */notifyd.policy) chgrp colloid-notifyd "$new"; chmod 640 "$new" ;; esac
+case $1 in */backup.policy) chgrp colloid-backup "$new"; chmod 640 "$new" ;; esac
+case $1 in *.policy) colloid policy check "$new" >/dev/null ;; *) chmod o= "$new" ;; esac
+[ "$(digest "$1")" = "$2" ] || { echo "the file was changed meanwhile: repeat the command" >&2; exit 1; }
+[ "$5" != check ] || exit 0
+sync "$new"
+mv "$new" "$1"
+sync "${1%/*}"
+`
+
+// check validates the new content with the helper's own parser.
+func (f *file) check(ctx context.Context) error { return f.send(ctx, "check") }
+
+// write validates the new content and replaces the file.
+func (f *file) write(ctx context.Context) error { return f.send(ctx, "write") }
+
+func (f *file) send(ctx context.Context, action string) error {
+	if len(f.changes) == 0 {
+		return nil
+	}
+	digest := func(text string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(text))) }
+	mode := "644"
+	if f.name == credentialsName {
+		mode = "600"
+	}
+	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action)
+	if err != nil {
+		return f.machine.failure(action+" "+f.path(), err)
+	}
+	return nil
+}
+
+// editAll changes one file on every selected host, and reports whether it was more than a dry run. It writes only if
+// all hosts accept the new content and, unless the change revokes access, are reachable.
+func editAll(ctx context.Context, a *client.App, c consent, name string, edit func(*file) error) (done bool, err error) {
+	files, unreachable, err := openAll(ctx, a, name)
+	if err != nil {
+		return false, err
+	}
+	if len(unreachable) > 0 && !c.revokes {
+		return false, unchanged(unreachable...)
+	}
+	var changed []*file
+	for _, f := range files {
+		if err := edit(f); err != nil {
+			return false, unchanged(f.machine.failure("edit", err).Error())
+		}
+		if len(f.changes) == 0 {
+			a.Data("%s: unchanged", f.machine.destination)
+			continue
+		}
+		a.Data("%s:", f.machine.destination)
+		f.show()
+		if err := f.check(ctx); err != nil {
+			return false, unchanged(err.Error())
+		}
+		changed = append(changed, f)
+	}
+	if len(changed) == 0 {
+		return !c.dryRun, missed(unreachable)
+	}
+	if proceed, err := c.ask(a); !proceed {
+		return false, err
+	}
+	for _, f := range changed {
+		if err := f.write(ctx); err != nil {
+			return false, exit.Errorf(exit.Failed, "%w; repeat the command to change the remaining hosts", err)
+		}
+		f.machine.say("wrote %s", f.path())
+	}
+	return true, missed(unreachable)
+}
+
+// missed returns the failure of a command that has left out the unreachable hosts, if there are any.
+func missed(unreachable []string) error {
+	if len(unreachable) == 0 {
+		return nil
+	}
+	return &exit.Error{Code: exit.Failed, Lines: append(unreachable, "repeat the command when these hosts are back")}
+}
+
+// openAll reads one file from every selected host that is reachable, and returns a message for each of the others.
+func openAll(ctx context.Context, a *client.App, name string) (files []*file, unreachable []string, err error) {
+	target, err := selectedCluster(a)
+	if err != nil {
+		return nil, nil, err
+	}
+	machines, unreachable := inspectEach(ctx, a, target.Cells)
+	if ctx.Err() != nil {
+		return nil, nil, ctx.Err()
+	}
+	warnOfUnlisted(a, target)
+	for _, m := range machines {
+		f, err := m.open(ctx, name)
+		if err != nil {
+			return nil, nil, err
+		}
+		files = append(files, f)
+	}
+	return files, unreachable, nil
+}

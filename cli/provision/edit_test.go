@@ -1,0 +1,80 @@
+package provision
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/host/launcher"
+)
+
+func named(t testing.TB, text string) statement {
+	all, err := parseStatements("", text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return all[0]
+}
+
+func TestEditKeepsCommentsAndOtherStatements(t *testing.T) {
+	f := &file{name: "runnerd.policy", text: "# media\nbind media /srv\nbind  logs /var/log # why\n" +
+		"process /bin/a {\n  sha256 any # }\n}\n#port_min 80\nexec web"}
+	for _, text := range []string{"bind media", "process /bin/a", "port_min", "exec we"} {
+		if err := f.remove(func(s statement) bool { return s.matches(named(t, text)) }); err != nil {
+			t.Fatal(err)
+		}
+	}
+	f.add(named(t, "bind logs   /var/log"))
+	f.add(named(t, "port_min 25"))
+	if want := "# media\nbind  logs /var/log # why\n#port_min 80\nexec web\nport_min 25\n"; f.text != want {
+		t.Errorf("got %q, want %q", f.text, want)
+	}
+	if want := []string{"- bind media /srv", "- process /bin/a { sha256 any }", "+ port_min 25"}; !slices.Equal(f.changes, want) {
+		t.Errorf("got changes %q, want %q", f.changes, want)
+	}
+}
+
+func TestChangesHidePasswords(t *testing.T) {
+	f := &file{name: credentialsName}
+	f.add(named(t, "registry a.example { username u; password hunter2 }"))
+	f.remove(func(statement) bool { return true })
+	if shown := strings.Join(f.changes, "\n"); strings.Contains(shown, "hunter2") || len(f.changes) != 2 {
+		t.Errorf("got %q", shown)
+	}
+}
+
+// A removal either fails or removes exactly the selected statements, and adding them again restores their meaning.
+func FuzzEdit(f *testing.F) {
+	for _, text := range []string{"a 1\nb 2\n", "a; b", "b {\n}; a", "a {\n x \"any\"\n} # c\nb \"\\${x}\"", "\ufeffa\r\nb {}"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		before, err := parseStatements("", text)
+		if err != nil {
+			return
+		}
+		selected := func(s statement) bool { return s.startsWith("a") }
+		edited := &file{text: text}
+		if edited.remove(selected) != nil {
+			return
+		}
+		same := func(a, b statement) bool { return a.text == b.text && slices.Equal(a.words, b.words) }
+		if want := slices.DeleteFunc(slices.Clone(before), selected); !slices.EqualFunc(edited.statements(), want, same) {
+			t.Fatalf("%q became %q", text, edited.text)
+		}
+		for _, s := range before {
+			edited.add(s)
+			if !slices.ContainsFunc(edited.statements(), func(other statement) bool { return same(s, other) }) {
+				t.Fatalf("%q is missing from %q", s.text, edited.text)
+			}
+		}
+	})
+}
+
+func TestEveryHelperHasAPolicyName(t *testing.T) {
+	for _, helper := range launcher.Helpers {
+		if err := checkHelper(helper.Name); err != nil {
+			t.Error(err)
+		}
+	}
+}

@@ -1,0 +1,244 @@
+// Package provision installs, joins, configures and upgrades hosts through the operator's own SSH login.
+//
+// It is the only code that writes host policy from outside a host. Every command shows its changes first, checks what
+// is already done, and can be repeated after an interrupt. No host decides what is written to another.
+package provision
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/ssh"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+)
+
+// machine is a host that the operator can log in to as root, or as a user with sudo.
+type machine struct {
+	app         *client.App
+	destination ssh.Destination
+	login       *ssh.Login
+	facts       map[string]string // from inspectScript
+}
+
+// inspectScript prints one NAME=VALUE line for each fact. It changes nothing and needs no privileges.
+const inspectScript = `
+has() { command -v "$1" >/dev/null; }
+echo "system=$(uname -s)"
+echo "processor=$(uname -m)"
+echo "user=$(id -un)"
+echo "uid=$(id -u)"
+if [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null; then echo privileged=yes; fi
+if has apt-get; then echo format=deb; elif has rpm; then echo format=rpm; else echo format=tar.gz; fi
+if has systemctl; then
+	echo "systemd=$(systemctl --version | sed -n '1s/^systemd \([0-9]*\).*/\1/p')"
+	echo "systemd_state=$(systemctl is-system-running 2>/dev/null)"
+fi
+if has curl; then echo downloader=yes; fi
+if has mke2fs || [ -e /usr/sbin/mke2fs ]; then echo e2fsprogs=yes; fi
+# The package's last script creates the marker.
+if has colloid && [ -e /var/lib/colloid/.installed ]; then echo installed=yes; fi
+if [ -e /var/lib/colloid/.installed ] || [ -e /var/lib/colloid/meshd ]; then echo has_state=yes; fi
+if [ -e /usr/lib/systemd/system/colloid-controld.service ]; then echo controld=yes; fi
+if grep -qsE '^ *[0-9]+: [0-9A-F]+:(0050|01BB) [0-9A-F:]+ 0A ' /proc/net/tcp /proc/net/tcp6; then echo web_ports=taken; fi
+`
+
+// inspect logs in to each host and collects its facts. It fails if any host is unusable.
+func inspect(ctx context.Context, a *client.App, destinations []ssh.Destination) ([]*machine, error) {
+	machines, problems := inspectEach(ctx, a, destinations)
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if len(problems) > 0 {
+		return nil, unchanged(problems...)
+	}
+	return machines, nil
+}
+
+// inspectEach returns the usable hosts, and a message for each of the others.
+func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destination) (machines []*machine, problems []string) {
+	for _, destination := range destinations {
+		m := &machine{app: a, destination: destination, login: destination.Share()}
+		a.AtExit(m.login.Close)
+		m.say("checking the host")
+		text, err := m.login.Run(ctx, nil, "sh", "-c", inspectScript)
+		if ctx.Err() != nil {
+			return nil, nil
+		}
+		m.facts = parseFacts(string(text))
+		if err == nil && m.facts["privileged"] == "" {
+			err = errors.New("the user is not root and cannot use sudo without a password")
+		}
+		if err != nil {
+			problems = append(problems, m.failure("log in", err).Error())
+			continue
+		}
+		machines = append(machines, m)
+	}
+	return machines, problems
+}
+
+// unchanged returns the failure for problems that were found before any change.
+func unchanged(problems ...string) error {
+	return &exit.Error{Code: exit.Failed, Lines: append(problems, "no host was changed")}
+}
+
+func parseFacts(text string) map[string]string {
+	facts := map[string]string{}
+	for line := range strings.Lines(text) {
+		if name, value, found := strings.Cut(strings.TrimSpace(line), "="); found {
+			facts[name] = value
+		}
+	}
+	return facts
+}
+
+// systemdMin is the oldest version that understands the units.
+const systemdMin = 252
+
+// architecture returns the host's architecture as packages name it, or "" if there are none for it.
+func (m *machine) architecture() string {
+	return map[string]string{"x86_64": "amd64", "aarch64": "arm64"}[m.facts["processor"]]
+}
+
+// checkPlatform returns the reason why the package cannot run on the host.
+func (m *machine) checkPlatform() error {
+	systemd, _ := strconv.Atoi(m.facts["systemd"])
+	systemdRuns := !slices.Contains([]string{"", "offline", "unknown"}, m.facts["systemd_state"])
+	switch {
+	case m.facts["system"] != "Linux" || m.architecture() == "":
+		return fmt.Errorf("it runs %.20s on %.20s, and cells need Linux on amd64 or arm64", m.facts["system"], m.facts["processor"])
+	case !systemdRuns:
+		return errors.New("it does not run systemd: install Colloid by hand, and start `colloid` from its init system")
+	case systemd < systemdMin:
+		return fmt.Errorf("it has systemd %d, and the package needs %d or later, as in Debian 12 and Ubuntu 24.04", systemd, systemdMin)
+	case m.facts["e2fsprogs"] == "":
+		return errors.New("the package needs e2fsprogs: install it with the host's package manager")
+	}
+	return nil
+}
+
+// outputMarker separates a script's output from whatever the login scripts print.
+const outputMarker = "colloid-output\n"
+
+// run runs a shell script as root and returns its output. The script stops at the first error. input may be nil.
+func (m *machine) run(ctx context.Context, input io.Reader, script string, arguments ...string) (string, error) {
+	words := append([]string{"sh", "-euc", "echo " + outputMarker + script, "sh"}, arguments...)
+	if m.facts["uid"] != "0" {
+		words = append([]string{"sudo", "-n"}, words...)
+	}
+	text, err := m.login.Run(ctx, input, words...)
+	_, own, _ := strings.Cut(string(text), outputMarker)
+	return own, err
+}
+
+// say prints a line of progress.
+func (m *machine) say(format string, arguments ...any) {
+	m.app.Talk("%s: %s", m.destination, fmt.Sprintf(format, arguments...))
+}
+
+// failure returns the error for an operation that failed on this host.
+func (m *machine) failure(operation string, err error) error {
+	return exit.Errorf(exit.Failed, "%s: %s: %w", m.destination, operation, err)
+}
+
+// consent holds the flags that decide whether the changes that a command has shown are made.
+type consent struct {
+	yes    bool
+	dryRun bool
+	// revokes is set by a command that takes access away, which must not wait for a host that is down.
+	revokes bool
+}
+
+func (c *consent) register(command *cobra.Command) {
+	command.Flags().BoolVarP(&c.yes, "yes", "y", false, "do not ask on a terminal before changing the hosts")
+	command.Flags().BoolVar(&c.dryRun, "dry-run", false, "show the changes without making them")
+}
+
+// ask reports whether to go on. It asks only if standard input is a terminal.
+func (c *consent) ask(a *client.App) (bool, error) {
+	file, isFile := a.Input.(*os.File)
+	interactive := isFile && term.IsTerminal(int(file.Fd()))
+	if c.dryRun || c.yes || !interactive {
+		return !c.dryRun, nil
+	}
+	fmt.Fprint(a.Errors, "Continue? [y/N] ")
+	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // the end of input means no
+	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
+		return false, unchanged()
+	}
+	return true, nil
+}
+
+// selectedCluster returns the hosts that the context or --ssh selects.
+func selectedCluster(a *client.App) (*client.Context, error) {
+	target, err := a.Target()
+	if err == nil && target == nil {
+		err = exit.Errorf(exit.Usage, "this command reaches hosts over SSH: select them with `colloid context set`, or with --ssh")
+	}
+	return target, err
+}
+
+// updateContext saves a change to the selected context. The hosts of --ssh have none.
+func updateContext(a *client.App, target *client.Context, change func(*client.Context)) error {
+	if target.Name == "" {
+		return nil
+	}
+	return a.UpdateContexts(func(contexts *client.Contexts) error {
+		saved, err := contexts.Find(target.Name)
+		if err == nil {
+			change(saved)
+		}
+		return err
+	})
+}
+
+// warnOfUnlisted reports that a command for all hosts misses some, if the cluster can tell.
+func warnOfUnlisted(a *client.App, target *client.Context) {
+	if target.Name == "" { // the operator has chosen the hosts
+		return
+	}
+	_ = a.With(func(s *client.Session) error { // policy can be changed while the daemons are down
+		status, err := s.Status(false)
+		if count := len(members(status)); count > len(target.Cells) {
+			a.Talk("warning: the cluster has %d cells, but this command reaches only the %d in context %s: "+
+				"list the others with `colloid context set`", count, len(target.Cells), target.Name)
+		}
+		return err
+	})
+}
+
+// members returns the cells that have not left the cluster.
+func members(status *api.Status) []api.CellInfo {
+	return slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return c.State == "gone" || c.Revoked })
+}
+
+// pollInterval is how often a host is checked while a command waits for it.
+const pollInterval = time.Second
+
+// poll calls check until it succeeds or the timeout expires, and returns its last error.
+func poll(ctx context.Context, timeout time.Duration, check func() error) error {
+	deadline := time.Now().Add(timeout)
+	for {
+		err := check()
+		if err == nil || time.Now().After(deadline) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pollInterval):
+		}
+	}
+}

@@ -1,0 +1,130 @@
+package provision
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"strings"
+	"unicode/utf8"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+)
+
+// RegistryCommand returns `colloid registry`.
+func RegistryCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "registry",
+		Short: "Manage registry credentials on every host",
+		Long: `These commands edit /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The
+credentials stay out of the cluster's state and out of the context, so log in again after adding a host.`,
+		Example: "  colloid registry login ghcr.io --username anna",
+	}
+	command.AddCommand(registryLogin(a), registryLogout(a))
+	return command
+}
+
+func registryLogin(a *client.App) *cobra.Command {
+	var c consent
+	var user string
+	var tokenHosts []string
+	command := &cobra.Command{
+		Use:   "login REGISTRY --username NAME",
+		Short: "Store a registry's credentials on every host",
+		Long: `Asks for the password, or reads it from standard input. It does not contact the registry: try the credentials with
+"colloid image pull". Docker Hub is docker.io.`,
+		Example: "  colloid registry login ghcr.io --username anna",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			registry := registryName(arguments[0])
+			for _, name := range append([]string{registry}, tokenHosts...) {
+				if !workload.ValidRegistryHost(name) {
+					return exit.Errorf(exit.Usage, "invalid registry %.80q: expected HOST or HOST:PORT", name)
+				}
+			}
+			password, err := askPassword(command.Context(), a)
+			if err != nil {
+				return err
+			}
+			body := []string{"username " + syntax.Quote(user), "password " + syntax.Quote(password)}
+			for _, name := range tokenHosts {
+				body = append(body, "token_host "+syntax.Quote(name))
+			}
+			text := fmt.Sprintf("registry %s { %s }", syntax.Quote(registry), strings.Join(body, "; "))
+			entry, err := parseStatements("credentials", text)
+			if err != nil { // the message could quote the password
+				return exit.Errorf(exit.Usage, "the user name or the password is too long")
+			}
+			_, err = editAll(command.Context(), a, c, credentialsName, func(f *file) error {
+				err := f.remove(func(s statement) bool { return isEntryOf(s, registry) && s.text != entry[0].text })
+				f.add(entry[0])
+				return err
+			})
+			return err
+		},
+	}
+	command.Flags().StringVarP(&user, "username", "u", "", "user name at the registry")
+	command.Flags().StringArrayVar(&tokenHosts, "token-host", nil, "other `HOST` that issues the registry's tokens; may be repeated")
+	_ = command.MarkFlagRequired("username") // the flag exists
+	c.register(command)
+	return command
+}
+
+func registryLogout(a *client.App) *cobra.Command {
+	var c consent
+	command := &cobra.Command{
+		Use:     "logout REGISTRY",
+		Short:   "Remove a registry's credentials from every host",
+		Example: "  colloid registry logout ghcr.io",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			c.revokes = true
+			_, err := editAll(command.Context(), a, c, credentialsName, func(f *file) error {
+				return f.remove(func(s statement) bool { return isEntryOf(s, registryName(arguments[0])) })
+			})
+			return err
+		},
+	}
+	c.register(command)
+	return command
+}
+
+// registryName returns the name under which runnerd looks up a registry. It refuses a file with two names for one.
+func registryName(name string) string {
+	name = strings.TrimSuffix(strings.ToLower(name), ":443")
+	if name == "index.docker.io" {
+		return "docker.io"
+	}
+	return name
+}
+
+func isEntryOf(s statement, registry string) bool {
+	return len(s.words) == 2 && registryName(s.words[1]) == registry
+}
+
+func askPassword(ctx context.Context, a *client.App) (string, error) {
+	var text []byte
+	var err error
+	if file, ok := a.Input.(*os.File); ok && term.IsTerminal(int(file.Fd())) {
+		if state, err := term.GetState(int(file.Fd())); err == nil { // Ctrl-C must not leave the echo off
+			defer context.AfterFunc(ctx, func() { _ = term.Restore(int(file.Fd()), state) })()
+		}
+		fmt.Fprint(a.Errors, "Password: ")
+		text, err = term.ReadPassword(int(file.Fd()))
+		fmt.Fprintln(a.Errors)
+	} else {
+		text, err = a.ReadInput("-")
+	}
+	if err != nil {
+		return "", exit.Errorf(exit.Usage, "read the password: %w", err)
+	}
+	password := strings.TrimRight(string(text), "\r\n")
+	if password == "" || !utf8.ValidString(password) {
+		return "", exit.Errorf(exit.Usage, "the password is empty or is not UTF-8 text")
+	}
+	return password, nil
+}

@@ -1,0 +1,42 @@
+package cli
+
+import (
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"github.com/spf13/cobra"
+)
+
+// hostCommands act on the machine that they run on, whatever the current context is.
+var hostCommands = []string{
+	"colloid", "colloid service", "colloid relay", "colloid connect", "colloid doctor", "colloid metrics",
+	"colloid policy check", "colloid trust pin", "colloid audit tail", "colloid audit verify", "colloid audit seal",
+}
+
+// cellCommands change the cell that receives them, so they must not go to whichever cell of a context answers.
+var cellCommands = []string{"colloid leave", "colloid accept-loss", "colloid image rm", "colloid image prune"}
+
+// checkScope keeps a command from acting on a machine that the operator did not mean.
+func checkScope(a *client.App, command *cobra.Command) error {
+	name := command.CommandPath()
+	if slices.Contains(hostCommands, name) {
+		namesCluster := a.Context != "" && a.Context != client.LocalContext
+		if a.SSH != "" || namesCluster {
+			return exit.Errorf(exit.Usage, "`%s` acts on the machine that it runs on: use `ssh HOST %s`", name, name)
+		}
+		a.Local = true
+	}
+	if !slices.Contains(cellCommands, name) {
+		return nil
+	}
+	target, err := a.Target()
+	if err != nil || target == nil {
+		return err
+	}
+	if target.Name != "" || len(target.Cells) > 1 {
+		return exit.Errorf(exit.Usage, "`%s` acts on one cell: choose it with --ssh USER@HOST, or this machine's with "+
+			"--context local", name)
+	}
+	return nil
+}

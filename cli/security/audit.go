@@ -1,0 +1,186 @@
+package security
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/internal/audit"
+	"colloid.net/internal/canonjson"
+	"github.com/spf13/cobra"
+)
+
+// journals maps the names of helpers to the paths of their audit journals.
+type journals map[string]string
+
+// AuditCommand returns `colloid audit`.
+func AuditCommand(a *client.App) *cobra.Command {
+	var directory, save, against, reason, export, root string
+	var count uint16
+	on := func(run func(journals) error) func(*cobra.Command, []string) error {
+		return func(_ *cobra.Command, helpers []string) error {
+			found, err := findJournals(cmp.Or(directory, paths.DefaultDirectory(a.Root, a.Variable)), helpers)
+			if err != nil {
+				return err
+			}
+			return run(found)
+		}
+	}
+	command := &cobra.Command{
+		Use: "audit", Short: "Read and verify the cluster's ledger and this host's journals",
+		Long: `The optional control plane records who changed what in a ledger: see log, export and verify --ledger.
+
+On every host, each helper records its decisions in a journal: see tail, verify and seal. These commands read the files
+directly, so they need root and no running daemon.`,
+		Example: "  colloid audit log\n  colloid audit verify",
+	}
+	tail := &cobra.Command{
+		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid audit tail runnerd -n 50",
+		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
+	}
+	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
+	verify := &cobra.Command{
+		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
+		Long: `Root on this host can rewrite a journal and sign it again. To detect that, keep the file from --save on another
+machine and pass it to --against later.
+
+With --ledger, it checks a file from "colloid audit export" instead, and needs only the root's public key. --against then
+takes an earlier export.`,
+		Example: "  colloid audit verify --against monday.json --save tuesday.json\n" +
+			"  colloid audit verify --ledger ledger.jsonl --root 5b1f...",
+		RunE: func(command *cobra.Command, helpers []string) error {
+			if !command.Flags().Changed("ledger") && root == "" {
+				return on(func(j journals) error { return verifyJournals(a, j, against, save) })(command, helpers)
+			}
+			hasJournalOptions := len(helpers) > 0 || save+directory != ""
+			if export == "" || root == "" || hasJournalOptions {
+				return exit.Errorf(exit.Usage, "use --ledger FILE --root KEY, optionally with --against; `colloid trust show` prints the key")
+			}
+			return verifyLedger(a, export, root, against)
+		},
+	}
+	verify.Flags().StringVar(&export, "ledger", "", "verify this exported ledger")
+	verify.Flags().StringVar(&root, "root", "", "public key of the root, for --ledger")
+	verify.Flags().StringVar(&save, "save", "", "write the signed checkpoints to this file")
+	verify.Flags().StringVar(&against, "against", "", "require the entries to continue the checkpoints in this file")
+	seal := &cobra.Command{
+		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
+		Example: "  colloid audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
+		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
+	}
+	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
+	for _, c := range []*cobra.Command{tail, verify, seal} {
+		c.Flags().StringVar(&directory, "directory", "", "state directory of the cell")
+	}
+	command.AddCommand(auditLogCommand(a), auditExportCommand(a), tail, verify, seal)
+	return command
+}
+
+func tailJournals(a *client.App, all journals, count int) error {
+	type row struct {
+		helper string
+		audit.Entry
+	}
+	var rows []row
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		entries, err := audit.Tail(all[name], count)
+		if err != nil {
+			return exit.Errorf(exit.Failed, "read the journal of %s: %w", name, err)
+		}
+		if _, err := verifyJournal(all[name], nil); err != nil {
+			a.Talk("warning: the journal of %s is corrupt: %v", name, err)
+		}
+		for _, e := range entries {
+			rows = append(rows, row{name, e})
+		}
+	}
+	stamp := func(r row) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
+	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(stamp(a), stamp(b)) })
+	for _, r := range rows[max(0, len(rows)-count):] {
+		a.Data("%-7s %6d %s", r.helper, r.Number, output.Printable(r.Text))
+	}
+	return nil
+}
+
+// verifyJournal tries twice, because the helper may rotate the journal while it is being read.
+func verifyJournal(path string, saved *audit.Checkpoint) (audit.Report, error) {
+	if r, err := audit.Verify(path, saved); err == nil {
+		return r, nil
+	}
+	return audit.Verify(path, saved)
+}
+
+func verifyJournals(a *client.App, all journals, against, save string) (result error) {
+	checkpoints := map[string]*audit.Checkpoint{}
+	if against != "" {
+		if err := readDocument(against, &checkpoints); err != nil {
+			return err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		switch r, err := verifyJournal(all[name], checkpoints[name]); {
+		case errors.Is(err, os.ErrPermission):
+			return exit.Errorf(exit.Failed, "read the journal of %s: permission denied: run as root", name)
+		case err != nil:
+			a.Data("%s: CORRUPT: %v", name, err)
+			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `colloid audit seal %s`", all[name], name)
+		case r.Head.Entry == 0:
+			a.Data("%s: empty", name)
+		default:
+			a.Data("%s: intact up to entry %d, signed up to entry %d", name, r.Head.Entry, r.Checkpoint.Head.Entry)
+			if checkpoints[name] = &r.Checkpoint; r.Torn > 0 {
+				a.Data("%s: ignored %d bytes of an interrupted write", name, r.Torn)
+			}
+		}
+	}
+	if result != nil || save == "" {
+		return result
+	}
+	return writeDocument(save, checkpoints)
+}
+
+func sealJournals(a *client.App, all journals, reason string) error {
+	for name, path := range all {
+		done, err := audit.RequestSeal(path, fmt.Sprintf("by uid %d: %s", os.Getuid(), reason))
+		if err != nil {
+			return exit.Errorf(exit.Failed, "seal the journal of %s: %w", name, err)
+		}
+		for deadline := time.Now().Add(15 * time.Second); !done(); time.Sleep(50 * time.Millisecond) {
+			if time.Now().After(deadline) {
+				return exit.Errorf(exit.Failed, "%s has not responded; it will seal the journal when it next runs", name)
+			}
+		}
+		a.Data("%s: sealed; the old journal is kept as %s.sealed-*", name, path)
+	}
+	return nil
+}
+
+func readDocument(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err == nil {
+		err = canonjson.Unmarshal(text, v)
+	}
+	if err != nil {
+		return exit.Errorf(exit.Usage, "read %s: %w", path, err)
+	}
+	return nil
+}
+
+func writeDocument(path string, v any) error {
+	text, err := canonjson.Marshal(v)
+	if err == nil {
+		err = os.WriteFile(path, append(text, '\n'), 0o644)
+	}
+	if err != nil {
+		return exit.Errorf(exit.Failed, "write %s: %w", path, err)
+	}
+	return nil
+}

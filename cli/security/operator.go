@@ -1,0 +1,122 @@
+package security
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"github.com/spf13/cobra"
+)
+
+// OperatorCommand returns `colloid operator`.
+func OperatorCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "operator",
+		Short: "Manage your operator key for exec, cp and signed changes",
+		Long: `exec and cp require an operator key that the replica's host trusts. Your key is read from $COLLOID_OPERATOR_KEY,
+or from colloid/operator.key in your configuration directory. Host policy (/etc/colloid/runnerd.policy) lists the
+trusted public keys and the workloads they can access:
+
+  operator anna 5b1f...
+  exec web db-*`,
+		Example: "  colloid operator keygen",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
+	}
+	command.AddCommand(
+		&cobra.Command{
+			Use:   "keygen",
+			Short: "Generate an operator key",
+			Long: `Creates the key file, which must not exist, and prints the line to add to each host's policy. Keep the file
+private: anyone who can read it can act as you.`,
+			Example: "  colloid operator keygen",
+			Args:    cobra.NoArgs,
+			RunE:    func(*cobra.Command, []string) error { return makeOperatorKey(a) },
+		},
+		&cobra.Command{
+			Use:     "show",
+			Short:   "Print the host policy line for your key",
+			Example: "  colloid operator show",
+			Args:    cobra.NoArgs,
+			RunE: func(*cobra.Command, []string) error {
+				key, err := client.OperatorKey(a)
+				if err == nil {
+					a.Data("%s", OperatorLine(a, key))
+				}
+				return err
+			},
+		},
+	)
+	return command
+}
+
+// OperatorLine returns the host policy statement that trusts key.
+func OperatorLine(a *client.App, key ed25519.PrivateKey) string {
+	name := strings.Map(func(r rune) rune {
+		lower := 'a' <= r && r <= 'z'
+		upper := 'A' <= r && r <= 'Z'
+		digit := '0' <= r && r <= '9'
+		alphanumeric := lower || upper || digit
+		if alphanumeric || r == '-' || r == '_' {
+			return r
+		}
+		return '-'
+	}, a.Variable("USER"))
+	if name == "" || len(name) > 64 {
+		name = "operator"
+	}
+	return fmt.Sprintf("operator %s %x", name, key.Public())
+}
+
+func makeOperatorKey(a *client.App) error {
+	path, err := client.OperatorKeyFile(a)
+	if err != nil {
+		return err
+	}
+	if _, err := os.Lstat(path); err == nil {
+		return exit.Errorf(exit.Failed, "%s already exists: print its policy line with `colloid operator show`, or remove it first", path)
+	}
+	key, err := createKey(path)
+	if err != nil {
+		return err
+	}
+	a.Talk("colloid: key written to %s. To sign changes, have the public key added with `colloid trust add`.", path)
+	a.Talk("For exec and cp, add this line to /etc/colloid/runnerd.policy of each host, and one like \"exec WORKLOAD\":")
+	a.Data("%s", OperatorLine(a, key))
+	return nil
+}
+
+// createKey writes a new private key to a file that must not exist.
+func createKey(path string) (ed25519.PrivateKey, error) {
+	seed := make([]byte, ed25519.SeedSize)
+	_, _ = rand.Read(seed) // never fails
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
+	}
+	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL does not follow a symlink
+	if err == nil {
+		_, err = fmt.Fprintf(file, "%s%x\n", client.KeyFilePrefix, seed)
+		err = errors.Join(err, file.Sync(), file.Close())
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
+	}
+	return ed25519.NewKeyFromSeed(seed), nil
+}
+
+// EnsureOperatorKey returns the operator's key, and creates it if there is none.
+func EnsureOperatorKey(a *client.App) (ed25519.PrivateKey, error) {
+	path, err := client.OperatorKeyFile(a)
+	if _, absent := os.Lstat(path); err == nil && errors.Is(absent, fs.ErrNotExist) {
+		a.Talk("colloid: creating your operator key in %s", path)
+		return createKey(path)
+	}
+	return client.OperatorKey(a)
+}

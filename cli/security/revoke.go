@@ -1,0 +1,263 @@
+package security
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+func callRevoke(s *client.Session, request api.RevokeRequest) (reply api.RevokeReply, err error) {
+	payload, err := json.Marshal(request)
+	if err == nil {
+		err = s.Call(api.CodeRevoke, payload, &reply)
+	}
+	if err != nil {
+		return reply, s.Explain("revoke "+request.Cell, err)
+	}
+	return reply, nil
+}
+
+type revokeFlags struct {
+	format      client.OutputFormat
+	force       bool
+	keep, expel []string
+}
+
+// others stands for every listed cell that no other flag names.
+const others = "others"
+
+// RevokeCommand returns `colloid cells revoke`.
+func RevokeCommand(a *client.App) *cobra.Command {
+	var flags revokeFlags
+	command := &cobra.Command{
+		Use:               "revoke CELL",
+		ValidArgsFunction: a.CompleteFirst(client.CellNames),
+		Short:             "Expel a stolen or compromised cell",
+		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cell may be running. The other cells stop talking to it
+and take over its workloads as after a failure. All join tokens and windows become invalid. A revocation cannot be
+undone, and volumes with no other replica stay on the revoked machine.
+
+A compromised cell can make up identities, so the cells that joined through it, directly or indirectly, are expelled
+too. It also knows the join token. Unless operators sign admissions, the same therefore applies to every cell that may
+have joined after it. If there are such cells, the command lists them and changes nothing until --keep or --expel names
+each one. The word "others" names all remaining ones. The cell on which you run the command always stays.
+
+The command waits up to five seconds for the other cells to confirm the revocation, names those that have not, and
+fails if none has. It then lists the secrets that the cell could have read and the workloads that were last applied on
+it. Repeat it with the cell ID to see the lists again.`,
+		Example: `  colloid cells revoke node3
+  colloid cells revoke node2 --keep others
+  colloid cells revoke node1 --keep node2 --keep node3 --expel others`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error { return revokeCell(a, s, arguments[0], flags) })
+		},
+	}
+	flags.format.Register(command)
+	command.Flags().BoolVar(&flags.force, "force", false, "revoke the cell even if a volume cannot fail over without it")
+	command.Flags().StringSliceVar(&flags.keep, "keep", nil, "CELL that stays although it joined through or after the revoked cell; may be repeated")
+	command.Flags().StringSliceVar(&flags.expel, "expel", nil, "CELL that is expelled with the revoked cell; may be repeated")
+	return command
+}
+
+// findID is like client.FindCell, but also accepts the full ID of a cell that never finished joining.
+func findID(cells []api.CellInfo, name string) (cell api.CellInfo, listed bool, err error) {
+	cell, err = client.FindCell(cells, name)
+	if raw, _ := hex.DecodeString(name); len(name) == 16 && len(raw) == 8 {
+		cell.ID = strings.ToLower(name)
+		return cell, err == nil, nil
+	}
+	return cell, err == nil, err
+}
+
+// chooseKept returns the dependents that the flags keep. Every dependent needs a choice.
+func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags revokeFlags) (kept []string, err error) {
+	choices := map[string]bool{}
+	for i, name := range slices.Concat(flags.keep, flags.expel) {
+		id, keep := others, i < len(flags.keep)
+		if name != others {
+			cell, _, err := findID(cells, name)
+			if err != nil {
+				return nil, err
+			}
+			id = cell.ID
+			if listed := slices.Contains(dependents, id); !listed && keep {
+				kept = append(kept, id) // a flood of identities may have pushed it off the list
+			} else if !listed {
+				return nil, exit.Errorf(exit.Usage, "--expel %s: that cell does not depend on the revoked one: revoke it separately", name)
+			}
+		}
+		if earlier, chosen := choices[id]; chosen && earlier != keep {
+			return nil, exit.Errorf(exit.Usage, "both --keep and --expel name %s", name)
+		}
+		choices[id] = keep
+	}
+	var undecided []string
+	for _, id := range dependents {
+		keep, chosen := choices[id]
+		if !chosen {
+			keep, chosen = choices[others]
+		}
+		if !chosen {
+			undecided = append(undecided, id)
+		} else if keep {
+			kept = append(kept, id)
+		}
+	}
+	if len(undecided) > 0 {
+		a.Talk("These cells may have joined through or after that cell, so it could have made them up:")
+		for _, line := range describeCells(cells, undecided...) {
+			a.Talk("  %s", output.Printable(line))
+		}
+		return nil, exit.Errorf(exit.Usage, "nothing was revoked: name each of these cells with --keep or --expel; "+
+			"the word `others` covers the rest")
+	}
+	return kept, nil
+}
+
+func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags) error {
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	cell, listed, err := findID(status.Cells, name)
+	if err != nil {
+		return err
+	}
+	earlier := slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Revoked && c.Hostname == name })
+	if earlier >= 0 && !cell.Revoked && !strings.EqualFold(cell.ID, name) {
+		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID",
+			name, status.Cells[earlier].ID, cell.ID)
+	}
+	preview, err := callRevoke(s, api.RevokeRequest{Cell: cell.ID, Preview: true})
+	if err != nil {
+		return err
+	}
+	request := api.RevokeRequest{Cell: cell.ID}
+	if !cell.Revoked || len(preview.Dependents) > 0 {
+		if request.Keep, err = chooseKept(a, status.Cells, preview.Dependents, flags); err != nil {
+			return err
+		}
+	}
+	out := slices.DeleteFunc(append(preview.Dependents, cell.ID), func(id string) bool { return slices.Contains(request.Keep, id) })
+	if names := volumesNeeding(status.Volumes, out...); len(names) > 0 && !flags.force && !cell.Revoked {
+		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
+			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
+	}
+	reply, err := revokeSigned(s, request, cell.Revoked)
+	if err != nil {
+		return err
+	}
+	if !listed {
+		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", cell.ID)
+	}
+	reply.Unconfirmed = awaitConfirmations(s, status.Cells, cell.ID, reply.Unconfirmed)
+	if flags.format == client.FormatJSON {
+		if err := a.PrintJSON(reply); err != nil {
+			return err
+		}
+	} else {
+		printRevocation(a, status, cell.ID, reply)
+	}
+	return reportUnconfirmed(a, status, out, reply.Unconfirmed)
+}
+
+// confirmationTimeout is how long the command waits for the other cells.
+const confirmationTimeout = 5 * time.Second
+
+// awaitConfirmations waits for the cells that are not known to be dead, and returns all that have not confirmed.
+func awaitConfirmations(s *client.Session, cells []api.CellInfo, target string, unconfirmed []string) []string {
+	awaited := func(c api.CellInfo) bool { return c.State != "dead" && slices.Contains(unconfirmed, c.ID) }
+	for begin := time.Now(); slices.ContainsFunc(cells, awaited) && time.Since(begin) < confirmationTimeout; {
+		time.Sleep(100 * time.Millisecond)
+		reply, err := callRevoke(s, api.RevokeRequest{Cell: target, Preview: true})
+		if err != nil {
+			break // the revocation is stored, so its lists must still be printed
+		}
+		unconfirmed = reply.Unconfirmed
+	}
+	return unconfirmed
+}
+
+// reportUnconfirmed warns about the cells that still trust the expelled ones. It returns an error if all others do.
+func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed []string) error {
+	if len(unconfirmed) == 0 {
+		return nil
+	}
+	for _, line := range describeCells(status.Cells, unconfirmed...) {
+		a.Talk("warning: %s has not confirmed the revocation, and trusts the revoked cell until it does", output.Printable(line))
+	}
+	if names := volumesNeeding(status.Volumes, slices.Concat(expelled, unconfirmed)...); len(names) > 0 {
+		a.Talk("warning: until those cells return, too few replicas of %s are reachable", output.Printable(strings.Join(names, ", ")))
+	}
+	confirmed := func(c api.CellInfo) bool {
+		remains := c.State != "gone" && !slices.Contains(expelled, c.ID)
+		return !c.Self && remains && !slices.Contains(unconfirmed, c.ID)
+	}
+	if slices.ContainsFunc(status.Cells, confirmed) {
+		return nil
+	}
+	return exit.Errorf(exit.Failed, "the revocation is stored, but no other cell has confirmed it: keep this cell running, "+
+		"and repeat the command on a cell that reaches the others")
+}
+
+func printRevocation(a *client.App, status *api.Status, id string, reply api.RevokeReply) {
+	a.Data("%s revoked", output.Printable(describeCells(status.Cells, id)[0]))
+	a.Data("Earlier join tokens, token files and windows are invalid; `colloid token` prints the new token.")
+	section := func(title string, lines []string) {
+		if len(lines) > 0 {
+			a.Data("\n%s", title)
+		}
+		for _, line := range lines {
+			a.Data("  %s", output.Printable(line))
+		}
+	}
+	section("These cells were expelled with it:", describeCells(status.Cells, reply.Expelled...))
+	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
+	if status.Ingress != nil {
+		a.Data("\nIt could read the ingress TLS keys. Run `colloid ingress renew`, and again with --ca for the local CA.")
+	}
+	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)
+	section("These cells remain members. Revoke any that you do not recognize:", describeCells(status.Cells, reply.Remaining...))
+}
+
+// volumesNeeding lists the volumes that lose their majority or their last replica with the given cells.
+func volumesNeeding(volumes []api.VolumeStatus, cells ...string) (names []string) {
+	for _, v := range volumes {
+		members, left, holds := 0, 0, false
+		for _, r := range v.Replicas {
+			if !r.Member {
+				continue
+			}
+			if members++; slices.Contains(cells, r.Cell) {
+				holds = true
+			} else if r.Reachable {
+				left++
+			}
+		}
+		losesMajority := 2*left <= members && v.Failover != "ap"
+		if holds && (left == 0 || losesMajority) {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// describeCells adds the host name and address to each cell ID.
+func describeCells(cells []api.CellInfo, ids ...string) (lines []string) {
+	for _, id := range ids {
+		if c, err := client.FindCell(cells, id); err == nil {
+			id += " (" + strings.TrimSpace(c.Hostname+" "+c.Address) + ")"
+		}
+		lines = append(lines, id)
+	}
+	return lines
+}

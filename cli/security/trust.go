@@ -1,0 +1,355 @@
+package security
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/client/paths"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/trust/trustfile"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// TrustCommand returns `colloid trust`.
+func TrustCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use: "trust", Short: "Require operator signatures for changes",
+		Long: `After "colloid trust init", applies, deletes, admissions and revocations need the signature of an operator in a
+roster that the root key has signed. The usual commands sign with your operator key (see "colloid operator").`,
+		Example: "  colloid trust init\n  colloid trust show",
+	}
+	command.AddCommand(trustInitCommand(a), trustPinCommand(a), trustShowCommand(a), trustAdmitCommand(a))
+	command.AddCommand(rosterCommands(a)...)
+	command.AddCommand(rosterFileCommands(a)...)
+	return command
+}
+
+// online adapts a function that needs the daemon to cobra.
+func online(a *client.App, run func(*client.Session, []string) error) func(*cobra.Command, []string) error {
+	return func(_ *cobra.Command, arguments []string) error {
+		return a.With(func(s *client.Session) error { return run(s, arguments) })
+	}
+}
+
+func trustInitCommand(a *client.App) *cobra.Command {
+	var rootFile, name string
+	var replace bool
+	command := &cobra.Command{
+		Use: "init", Short: "Create a root key and sign the current cells and workloads",
+		Long: `Creates the root key, and your operator key if you have none. It makes you an admin and signs the current cells
+and workloads, so review them first. Nothing restarts. This cannot be undone.`,
+		Example: "  colloid trust init --root-key /media/usb/colloid-root.key", Args: cobra.NoArgs,
+		RunE: online(a, func(s *client.Session, _ []string) error { return initTrust(s, rootFile, name, replace) }),
+	}
+	command.Flags().StringVar(&rootFile, "root-key", rootKeyDefault, "file for the new root key")
+	command.Flags().StringVar(&name, "name", "admin", "your name in the roster")
+	command.Flags().BoolVar(&replace, "replace", false, "replace a lost or stolen root; takes effect as each host pins the new one")
+	return command
+}
+
+func initTrust(s *client.Session, rootFile, name string, replace bool) error {
+	view, err := s.TrustView("")
+	switch {
+	case err != nil:
+		return err
+	case !view.Root.IsZero() && !replace:
+		return exit.Errorf(exit.Failed, "this cell already has a root key: see `colloid trust show`, or use --replace if it is lost")
+	case !workload.ValidName(name):
+		return errOperatorName(name)
+	}
+	if view.Controlled() {
+		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid control init`")
+	}
+	g, current := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}, view.Statements()
+	if len(current) == 0 {
+		if current, err = unsignedState(g); err != nil {
+			return err
+		}
+	}
+	if g.Key, err = EnsureOperatorKey(s.App); err != nil {
+		return err
+	}
+	root, err := createRootKey(rootFile)
+	if err != nil {
+		return err
+	}
+	admin := trust.Operator{Name: name, Key: trust.PublicKey(g.Key), Role: trust.RoleAdmin}
+	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), []trust.Operator{admin}, trust.Control{})
+	if err != nil {
+		return err
+	}
+	view.Pin(trust.PublicKey(root))
+	if err := publishRoster(g, r, current); err != nil {
+		return err
+	}
+	for _, statement := range slices.DeleteFunc(current, (*trust.Statement).Governs) {
+		if len(statement.Value) > 0 {
+			s.App.Talk("signed %s", statement.Subject)
+		}
+	}
+	advisePin(s.App, rootFile, view.Root)
+	return nil
+}
+
+// createRootKey creates no directories, so that a mistyped path to removable media does not leave the key on a cell.
+func createRootKey(path string) (ed25519.PrivateKey, error) {
+	if _, err := os.Stat(filepath.Dir(path)); err != nil {
+		return nil, exit.Errorf(exit.Failed, "create the root key: %w: mount or create the directory first", err)
+	}
+	if _, err := os.Lstat(path); err == nil {
+		return nil, exit.Errorf(exit.Failed, "create the root key: %s already exists: move it away, or name a new file", path)
+	}
+	return createKey(path)
+}
+
+// admittedCells returns the sorted IDs that have an admission and no revocation, whether or not they have joined.
+func admittedCells(v *trust.View) []string {
+	ids := []string{}
+	for subject := range v.Heads {
+		if id, ok := strings.CutPrefix(subject, trust.PrefixAdmit); ok && v.Heads[trust.PrefixRevoke+id] == nil {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids)
+	return ids
+}
+
+func advisePin(a *client.App, file string, root trust.Key) {
+	a.Talk("colloid: root key written to %s; move it off the cluster. Now run this as root on every host:", file)
+	a.Data("colloid trust pin %v", root)
+}
+
+// unsignedState describes the members, workloads and removed volumes of a cluster before "trust init".
+func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
+	status, err := g.Session.Status(false)
+	if err != nil {
+		return nil, err
+	}
+	for _, cell := range status.Cells {
+		if cell.Revoked {
+			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
+		} else if cell.State != "gone" {
+			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
+		}
+	}
+	keys, err := g.Session.List("")
+	for _, key := range keys {
+		_, _, isWorkload := workload.SplitKey(key)
+		if !isWorkload && !(strings.HasPrefix(key, "volume.") && strings.Contains(key, ".rm.")) {
+			continue
+		}
+		entries, err := g.Session.Get(key)
+		if err != nil {
+			return nil, err
+		}
+		for _, entry := range entries.Entries {
+			s := g.Draft(key, entry.Value)
+			s.Cell, s.Stamp = trust.ID(volumes.VolumeCellID(entry.Actor)), trust.ID(entry.Sequence)
+			if s.Rollback, err = g.LastGood(key); err != nil {
+				return nil, err
+			}
+			all = append(all, s)
+		}
+	}
+	return all, err
+}
+
+func trustPinCommand(a *client.App) *cobra.Command {
+	var directory string
+	command := &cobra.Command{
+		Use: "pin KEY", Short: "Pin the root key in this host's policy",
+		Long: `Writes trust.policy, which the daemons apply within seconds. Take KEY from "colloid trust init" or from a host
+that you trust. Pin a new host before it joins.`,
+		Example: "  colloid trust pin 7c1e...", Args: cobra.ExactArgs(1),
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			root, err := parsePublicKey(arguments[0])
+			if err != nil {
+				return err
+			}
+			path := filepath.Join(directory, trustfile.PolicyName)
+			old, _ := os.ReadFile(path)
+			err = cmp.Or(os.MkdirAll(directory, 0o755), safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644))
+			if err != nil {
+				return exit.Errorf(exit.Failed, "write %s: %w: run as root, or set --config-dir", path, err)
+			}
+			a.Data("pinned in %s", path)
+			return nil
+		},
+	}
+	command.Flags().StringVar(&directory, "config-dir", paths.SystemConfigDirectory, "directory of the policy files")
+	return command
+}
+
+func parsePublicKey(text string) (key trust.Key, err error) {
+	if key.UnmarshalText([]byte(text)) != nil || key.IsZero() {
+		return key, exit.Errorf(exit.Usage, "invalid public key %.80q: expected 64 hexadecimal digits", text)
+	}
+	return key, nil
+}
+
+func trustShowCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use: "show", Short: "Show the root key and the roster", Example: "  colloid trust show", Args: cobra.NoArgs,
+		RunE: online(a, func(s *client.Session, _ []string) error {
+			v, err := s.TrustView("")
+			switch {
+			case err != nil:
+				return err
+			case v.Root.IsZero():
+				return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
+			case format == client.FormatJSON:
+				return a.PrintJSON(map[string]any{
+					"root": v.Root, "pinned": v.Pinned == v.Root, "epoch": v.Epoch, "frozen": v.Frozen(), "operators": v.Operators(),
+					"admitted": admittedCells(v),
+				})
+			}
+			a.Data("Root:    %v\nPinned:  %t\nEpoch:   %d\nFrozen:  %t\n", v.Root, v.Pinned == v.Root, v.Epoch, v.Frozen())
+			if err := printRoster(a, v.Operators()); err != nil {
+				return err
+			}
+			status, err := s.Status(false)
+			if err != nil {
+				return err
+			}
+			a.Data("\nAdmitted cells:")
+			for _, line := range describeCells(status.Cells, admittedCells(v)...) {
+				a.Data("  %s", output.Printable(line))
+			}
+			return nil
+		}),
+	}
+	format.Register(command)
+	return command
+}
+
+func printRoster(a *client.App, operators []trust.Operator) error {
+	t := output.NewTable(a.Output, "OPERATOR", "ROLE", "PREFIXES", "MAY CLAIM", "KEY")
+	for _, o := range operators {
+		t.Row(o.Name, o.Role, output.OrDash(strings.Join(o.Prefixes, ",")), output.OrDash(strings.Join(o.Grants(), ",")), o.Key.String())
+	}
+	return t.Flush()
+}
+
+func trustAdmitCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use: "admit CELL-ID", Short: "Sign the admission of a cell",
+		Long: `A cell gets no work, traffic or volumes until an admin admits it, before or after it joins, and any revocation
+expels it. Read the ID from "colloid status" on that machine; any member can claim a host name.`,
+		Example: "  colloid trust admit 3f9a6c01d2b47e58", Args: cobra.ExactArgs(1),
+		RunE: online(a, func(s *client.Session, arguments []string) error {
+			var id trust.ID
+			if id.UnmarshalText([]byte(arguments[0])) != nil || len(arguments[0]) != len(id.String()) {
+				return exit.Errorf(exit.Usage, "invalid cell ID %.80q: use all 16 digits from `colloid status` on that machine", arguments[0])
+			}
+			status, err := s.Status(false)
+			if err != nil {
+				return err
+			}
+			if err := client.Declare(s, trust.PrefixAdmit+id.String(), "admitted"); err != nil {
+				return err
+			}
+			if _, err := client.FindCell(status.Cells, id.String()); err != nil {
+				a.Talk("warning: no cell with this ID has joined; if it is mistyped, run `colloid cells revoke %v`", id)
+			}
+			a.Data("%v admitted", id)
+			return nil
+		}),
+	}
+}
+
+// FreezeCommand returns `colloid freeze`.
+func FreezeCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use: "freeze", Short: "Stop all hosts from admitting new revisions",
+		Long: `Refuses every apply, scale and delete until "colloid unfreeze". The current revisions keep restarting, failing
+over and rolling back. Needs "colloid trust init" and an admin's key.`,
+		Example: "  colloid freeze", Args: cobra.NoArgs,
+		RunE: online(a, func(s *client.Session, _ []string) error {
+			g, err := client.NewSigner(s, "")
+			if err == nil && !g.Frozen() && g.Controlled() {
+				err = freezeAtIndex(g)
+			} else if err == nil && !g.Frozen() {
+				// Marking the current revisions lets a host that has never seen them accept them during the freeze.
+				freeze := g.Draft(trust.SubjectFreeze, []byte("frozen"))
+				drafts := g.Redraft(slices.DeleteFunc(g.Statements(), func(s *trust.Statement) bool { return !s.IsWorkload() }))
+				for _, draft := range drafts {
+					draft.Freeze = freeze.Stamp
+				}
+				err = g.Store(append(drafts, freeze)...)
+			}
+			if err == nil {
+				a.Data("frozen")
+			}
+			return err
+		}),
+	}
+}
+
+// freezeAtIndex freezes a cluster with a control plane at the highest index that this cell or any member knows.
+func freezeAtIndex(g *client.Signer) error {
+	survey, err := surveyControl(g.Session, g.View)
+	if err != nil {
+		return err
+	}
+	bundle, _ := g.Bundle()
+	index := max(survey.Index, bundle.Index)
+	for _, revision := range g.Revisions() {
+		index = max(index, revision)
+	}
+	return g.Store(g.Draft(trust.SubjectFreeze, trust.FrozenAt(index)))
+}
+
+// UnfreezeCommand returns `colloid unfreeze`.
+func UnfreezeCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use: "unfreeze", Short: "Admit new revisions again", Example: "  colloid unfreeze", Args: cobra.NoArgs,
+		RunE: online(a, func(s *client.Session, _ []string) error {
+			err := client.Declare(s, trust.SubjectFreeze, "")
+			if err == nil {
+				a.Data("unfrozen")
+			}
+			return err
+		}),
+	}
+}
+
+// revokeSigned revokes a cell, with a signature if the cluster requires one. If the cell was revoked before, it also
+// replaces that signature, which other cells may have refused.
+func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (reply api.RevokeReply, err error) {
+	id := request.Cell
+	g, err := client.NewSigner(s, trust.PrefixRevoke+id)
+	if errors.Is(err, client.ErrNoTrust) {
+		return callRevoke(s, request)
+	} else if err != nil {
+		return reply, err
+	}
+	if again {
+		if err := client.Declare(s, trust.PrefixRevoke+id, "revoked"); err != nil {
+			return reply, err
+		}
+	}
+	statement := g.Draft(trust.PrefixRevoke+id, []byte("revoked"))
+	if err := g.Sign(statement); err != nil {
+		return reply, err
+	}
+	if slices.ContainsFunc(g.Members(), func(o trust.Operator) bool { return o.Cell().String() == id }) {
+		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run "+
+			"`colloid control remove %s` now, or `colloid control restore` without it if the host was compromised", id)
+	}
+	request.Authorization = statement.Encode()
+	return callRevoke(s, request)
+}

@@ -1,0 +1,313 @@
+package security
+
+import (
+	"cmp"
+	"crypto/ed25519"
+	"net/netip"
+	"slices"
+	"strconv"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/canonjson"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload"
+	"github.com/spf13/cobra"
+)
+
+const rootKeyDefault = "colloid-root.key"
+
+// roster is the document of "colloid trust export": the statements that root keys have signed.
+type roster []*trust.Statement
+
+func rosterOf(l *trust.Ledger) roster {
+	return slices.DeleteFunc(l.Statements(), func(s *trust.Statement) bool { return !s.NeedsRoot() })
+}
+
+// addTo verifies the roster and adds it to a ledger, which need not know the earlier root keys.
+func (r roster) addTo(l *trust.Ledger) error {
+	if len(r) == 0 || slices.Contains(r, nil) {
+		return exit.Errorf(exit.Failed, "the roster is empty: see `colloid trust show`")
+	}
+	for _, s := range slices.SortedFunc(slices.Values(r), trust.Compare) {
+		err := s.Verify()
+		if err == nil && (s.Subject != trust.SubjectRoot || s.Signer == l.Root) {
+			_, err = l.Add(s)
+		}
+		if err != nil {
+			return exit.Errorf(exit.Failed, "the roster is outdated, altered or from another root key: %.100q: %w", s.Subject, err)
+		}
+	}
+	return nil
+}
+
+// nextEpoch uses the clock so that the statements of an interrupted change never belong to a later one.
+func nextEpoch(epoch uint64) uint64 { return max(epoch+1, uint64(time.Now().UnixMilli())) }
+
+func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operators []trust.Operator,
+	control trust.Control) (roster, error) {
+	if !slices.ContainsFunc(operators, func(o trust.Operator) bool { return o.Role == trust.RoleAdmin }) {
+		return nil, exit.Errorf(exit.Usage, "the roster would have no admin: add another one first")
+	}
+	r := roster{{Subject: trust.SubjectRoster}}
+	if !control.Plane.IsZero() {
+		r[0].Value, _ = canonjson.Marshal(control) // has only a digest and a count
+	}
+	for _, o := range operators {
+		value, _ := canonjson.Marshal(o) // has only strings
+		r = append(r, &trust.Statement{Subject: trust.PrefixOperator + o.Name, Value: value})
+	}
+	for _, s := range r {
+		if s.Header = (trust.Header{Cluster: cluster, Epoch: epoch, Revision: 1}); s.Sign(root) != nil {
+			return nil, exit.Errorf(exit.Usage, "%s is too large: use fewer or shorter prefixes", s.Subject)
+		}
+	}
+	return r, nil
+}
+
+// publishRoster stores a roster. If it begins an epoch, the current statements are signed again first, and the
+// statement that puts everything into effect is stored last. An interruption therefore changes nothing.
+func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error {
+	before := g.Clone()
+	if err := r.addTo(&g.Ledger); err != nil {
+		return err
+	}
+	all := slices.DeleteFunc(rosterOf(&g.Ledger), before.Obsolete)
+	slices.Reverse(all)
+	if g.Epoch == before.Epoch {
+		return g.Store(all...)
+	}
+	if o, _ := g.Operator(trust.PublicKey(g.Key)); o.Role != trust.RoleAdmin {
+		return exit.Errorf(exit.Failed, "this change signs all workloads again: set $%s to the key of an admin in the new roster",
+			client.EnvironmentOperatorKey)
+	}
+	current = slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
+		// The control plane's leader signs the workloads again when it sees the roster.
+		signedByLeader := s.Subject == trust.SubjectBundle || (s.IsWorkload() && g.Controlled())
+		return s.NeedsRoot() || signedByLeader
+	})
+	for _, s := range current {
+		_, stays := g.Operator(s.Signer)
+		if o, was := before.Operator(s.Signer); was && !stays && o.Role != trust.RoleControl {
+			outcome := "signed it last, and it stays in effect"
+			if s.IsWorkload() && len(s.Value) == 0 {
+				outcome = "deleted it, and it stays deleted"
+			}
+			g.Session.App.Talk("review %s: the removed key of %s %s", s.Subject, o.Name, outcome)
+		}
+	}
+	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
+	drafts := g.Redraft(current)
+	for _, s := range drafts {
+		if s.IsWorkload() && before.Controlled() && before.Frozen() {
+			s.Freeze = before.Heads[trust.SubjectFreeze][0].Stamp // replaces the index in the freeze
+		}
+	}
+	return g.Store(append(drafts, all...)...)
+}
+
+// rosterEdit is a change of the roster in progress.
+type rosterEdit struct {
+	operators []trust.Operator
+	newEpoch  bool   // a key loses rights
+	nextRoot  string // file for a new root key
+}
+
+func (e *rosterEdit) remove(name string) (found bool) {
+	count := len(e.operators)
+	e.operators = slices.DeleteFunc(e.operators, func(o trust.Operator) bool { return o.Name == name })
+	e.newEpoch = len(e.operators) < count
+	return e.newEpoch
+}
+
+func errOperatorName(name string) error {
+	return exit.Errorf(exit.Usage, "invalid operator name %.80q: use a-z, 0-9 and -", name)
+}
+
+func (e *rosterEdit) add(o trust.Operator) error {
+	e.remove(o.Name)
+	validAdmin := o.Role == trust.RoleAdmin && len(o.Prefixes)+len(o.Grants()) == 0
+	validDeployer := o.Role == trust.RoleDeploy && len(o.Prefixes) > 0
+	switch {
+	case !workload.ValidName(o.Name):
+		return errOperatorName(o.Name)
+	case !validAdmin && !validDeployer:
+		return exit.Errorf(exit.Usage, "use either --role admin, or --role deploy with --prefix")
+	case slices.ContainsFunc(o.Prefixes, func(p string) bool { return !workload.ValidName(p + "x") }):
+		return exit.Errorf(exit.Usage, "invalid --prefix: use the beginning of a workload name, such as shop-")
+	case slices.ContainsFunc(e.operators, func(other trust.Operator) bool { return other.Key == o.Key }):
+		return exit.Errorf(exit.Usage, "another operator already has this key: see `colloid trust show`")
+	}
+	e.operators = append(e.operators, o)
+	return nil
+}
+
+func errWrongRoot() error {
+	return exit.Errorf(exit.Failed, "--root-key is not the cluster's current root key: see `colloid trust show`")
+}
+
+// editRoster applies a change to the roster in l and passes the signed result to save.
+func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change func(*rosterEdit) error,
+	save func(roster) error) (err error) {
+	if trust.PublicKey(root) != l.Root {
+		return errWrongRoot()
+	}
+	e, epoch, chain := rosterEdit{operators: l.Operators()}, l.Epoch, slices.Clone(l.Heads[trust.SubjectRoot])
+	if err := change(&e); err != nil {
+		return err
+	}
+	for _, member := range l.Members() {
+		if !slices.ContainsFunc(e.operators, func(o trust.Operator) bool { return o.Name == member.Name && o.Role == member.Role }) {
+			return exit.Errorf(exit.Usage, "%s is a member of the control plane: use `colloid control remove`", member.Name)
+		}
+	}
+	if e.newEpoch {
+		epoch = nextEpoch(epoch)
+	}
+	if previous := root; e.nextRoot != "" {
+		if root, err = createRootKey(e.nextRoot); err != nil {
+			return err
+		}
+		next := trust.PublicKey(root)
+		s := &trust.Statement{Subject: trust.SubjectRoot, Value: next[:], Header: trust.Header{Cluster: l.Cluster, Revision: epoch}}
+		chain, err = append(chain, s), s.Sign(previous)
+	}
+	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
+	if err = cmp.Or(err, invalid); err == nil {
+		err = save(append(chain, r...))
+	}
+	if err != nil {
+		return err
+	} else if e.nextRoot != "" {
+		advisePin(a, e.nextRoot, trust.PublicKey(root))
+		return nil
+	}
+	return printRoster(a, e.operators)
+}
+
+// withRoster completes a command that edits the roster, in the cluster or in a file.
+func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []string) error) *cobra.Command {
+	rootFile := command.Flags().String("root-key", rootKeyDefault, "file of the root key")
+	file := command.Flags().String("roster", "", "edit this exported roster instead of the cluster's; needs no daemon")
+	command.RunE = func(_ *cobra.Command, arguments []string) error {
+		root, err := client.ReadKey(*rootFile, "root key", "name its file with --root-key")
+		if err != nil {
+			return err
+		}
+		change := func(e *rosterEdit) error { return edit(e, arguments) }
+		if *file != "" {
+			var r roster
+			if err := readDocument(*file, &r); err != nil {
+				return err
+			}
+			l := &trust.Ledger{Root: trust.PublicKey(root)}
+			if err := r.addTo(l); err != nil {
+				return err
+			}
+			l.Heads[trust.SubjectRoot] = slices.DeleteFunc(r, func(s *trust.Statement) bool { return s.Subject != trust.SubjectRoot })
+			return editRoster(a, l, root, change, func(r roster) error { return writeDocument(*file, r) })
+		}
+		return a.With(func(s *client.Session) error {
+			g, err := client.NewSigner(s, "")
+			if err != nil {
+				return err
+			}
+			return editRoster(a, &g.Ledger, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
+		})
+	}
+	return command
+}
+
+func parseGrants(ports, vips []string) (numbers []uint16, addresses []netip.Addr, err error) {
+	for _, text := range ports {
+		number, err := strconv.ParseUint(text, 10, 16)
+		if err != nil || number == 0 {
+			return nil, nil, exit.Errorf(exit.Usage, "invalid --port %.20q: want a number from 1 to 65535", text)
+		}
+		numbers = append(numbers, uint16(number))
+	}
+	for _, text := range vips {
+		address, err := netip.ParseAddr(text)
+		if err != nil || address.Zone() != "" {
+			return nil, nil, exit.Errorf(exit.Usage, "invalid --vip %.60q: want an IP address", text)
+		}
+		addresses = append(addresses, address.Unmap())
+	}
+	return numbers, addresses, nil
+}
+
+func rosterCommands(a *client.App) []*cobra.Command {
+	var o trust.Operator
+	var ports, vips []string
+	add := withRoster(a, &cobra.Command{
+		Use: "add NAME KEY", Short: "Add an operator, or replace an operator's key or role",
+		Long:    `KEY is the public key that "colloid operator show" prints for that operator.`,
+		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop-",
+		Args:    cobra.ExactArgs(2),
+	}, func(e *rosterEdit, arguments []string) (err error) {
+		if o.Key, err = parsePublicKey(arguments[1]); err != nil {
+			return err
+		}
+		o.Name = arguments[0]
+		if o.Ports, o.VIPs, err = parseGrants(ports, vips); err != nil {
+			return err
+		}
+		return e.add(o)
+	})
+	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
+	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
+	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
+	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
+	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
+	remove := withRoster(a, &cobra.Command{
+		Use: "remove NAME", Short: "Remove an operator",
+		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed
+last. If the key was stolen, review them.`,
+		Example: "  colloid trust remove ci", Args: cobra.ExactArgs(1),
+	}, func(e *rosterEdit, arguments []string) error {
+		if !e.remove(arguments[0]) {
+			return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", arguments[0])
+		}
+		return nil
+	})
+	rotate := withRoster(a, &cobra.Command{
+		Use: "rotate-root NEW-FILE", Short: "Replace the root key with a new one",
+		Long:    `The old root signs its successor, so hosts follow at once. They warn until they pin the new key.`,
+		Example: "  colloid trust rotate-root new-root.key --root-key colloid-root.key", Args: cobra.ExactArgs(1),
+	}, func(e *rosterEdit, arguments []string) error {
+		e.nextRoot, e.newEpoch = arguments[0], true
+		return nil
+	})
+	return []*cobra.Command{add, remove, rotate}
+}
+
+func rosterFileCommands(a *client.App) []*cobra.Command {
+	return []*cobra.Command{{
+		Use: "export FILE", Short: "Save the roster, to edit it where the root key is kept",
+		Example: "  colloid trust export roster.json", Args: cobra.ExactArgs(1),
+		RunE: online(a, func(s *client.Session, arguments []string) error {
+			view, err := s.TrustView(trust.SubjectRoster)
+			if err != nil {
+				return err
+			} else if view.Root.IsZero() {
+				return exit.Errorf(exit.Failed, "%w", client.ErrNoTrust)
+			}
+			return writeDocument(arguments[0], rosterOf(&view.Ledger))
+		}),
+	}, {
+		Use: "import FILE", Short: "Publish a roster that was edited with --roster",
+		Example: "  colloid trust import roster.json", Args: cobra.ExactArgs(1),
+		RunE: online(a, func(s *client.Session, arguments []string) error {
+			var r roster
+			g, err := client.NewSigner(s, "")
+			if err := cmp.Or(err, readDocument(arguments[0], &r)); err != nil {
+				return err
+			}
+			if err := publishRoster(g, r, g.Statements()); err != nil {
+				return err
+			}
+			return printRoster(a, g.Operators())
+		}),
+	}}
+}

@@ -1,0 +1,238 @@
+package volumes
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+// Fill is a volume whose first content is a local directory.
+type Fill struct {
+	Group     string // as "colloid volumes" names it
+	Volume    string
+	Directory string
+	Workloads []string // the keys of those that mount it
+
+	IsNew     bool // no workload has mounted the volume so far
+	IsAwaited bool // its workloads do not start without its data
+	IsRestore bool // only an import may provide that data
+	IsUsed    bool // a workload is about to use it, so that its group will be opened
+
+	tree *localTree
+	err  error // from Scan
+}
+
+// Scan reads the directory, which need not exist.
+func (f *Fill) Scan() error {
+	if f.tree, f.err = scanTree(f.Directory); f.err != nil {
+		f.err = fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, f.err)
+	}
+	return f.err
+}
+
+// IsMissing reports whether Scan has found no directory. An empty one still has an owner and a mode to copy.
+func (f *Fill) IsMissing() bool { return f.err == nil && len(f.tree.entries) == 0 }
+
+// Filler copies local directories into the volumes that lack them. Only volumed knows whether a volume exists, and it
+// never replaces one, so a Filler can be interrupted, repeated and run concurrently.
+type Filler struct {
+	App     *client.App
+	Timeout time.Duration // for a volume to become available, and for its replication; 0 waits forever
+	Pending []*Fill
+}
+
+// FillExisting handles the volumes whose groups are in use already.
+func (f *Filler) FillExisting(ctx context.Context, s *client.Session) error {
+	if len(f.Pending) == 0 {
+		return nil
+	}
+	_, err := f.fillAvailable(ctx, s)
+	return err
+}
+
+// FillRemaining waits for the other groups, which their workloads must have requested, and fills their volumes.
+func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
+	f.Pending = slices.DeleteFunc(f.Pending, func(fill *Fill) bool {
+		if fill.IsMissing() && !fill.IsAwaited && fill.IsNew {
+			f.App.Talk("%s does not exist, so nothing is copied to volume %s", fill.Directory, fill.Volume)
+		}
+		if !fill.IsUsed && fill.IsAwaited && fill.IsNew {
+			f.App.Talk("warning: volume %s is not filled yet, because no workload uses it now; apply again when one "+
+				"does, or use `colloid run`", fill.Volume)
+		}
+		return !fill.IsUsed || !fill.IsAwaited
+	})
+	since, reported := time.Now(), ""
+	for ; len(f.Pending) > 0; time.Sleep(volumePollInterval) {
+		before := len(f.Pending)
+		obstacle, err := f.fillAvailable(ctx, s)
+		switch {
+		case err != nil:
+			return err
+		case len(f.Pending) < before:
+			since = time.Now()
+		case ctx.Err() != nil || (f.Timeout > 0 && time.Since(since) > f.Timeout):
+			return exit.Errorf(exit.Failed, "%s; its workloads do not start until you apply again", obstacle)
+		case obstacle != reported && time.Since(since) > 2*time.Second:
+			reported = obstacle
+			f.App.Talk("%s", obstacle)
+		}
+	}
+	return nil
+}
+
+// fillAvailable handles the pending volumes that it can reach now. obstacle says why another one has to wait.
+func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle string, err error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return "", err
+	}
+	var waiting []*Fill
+	for _, fill := range f.Pending {
+		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: cmp.Or(f.Timeout, math.MaxInt64)}
+		if fill.IsMissing() && !fill.IsAwaited {
+			if fill.IsNew {
+				waiting = append(waiting, fill) // FillRemaining reports it
+			}
+			continue
+		}
+		existing, err := c.listVolumes(fill.Group)
+		fingerprint, exists := existing[fill.Volume]
+		switch {
+		case err != nil && !fill.IsNew && fill.hasRunIn(status):
+			f.App.Talk("warning: cannot compare %s with volume %s: %v", fill.Directory, fill.Volume, err)
+		case err != nil:
+			waiting = append(waiting, fill)
+			obstacle = cmp.Or(obstacle, fmt.Sprintf("volume %s cannot be filled yet: %v%s", fill.Volume, err, fill.whyUnused(status)))
+		case exists:
+			fill.compare(f.App, fingerprint)
+		case fill.IsRestore:
+			f.App.Talk("warning: volume %s is not filled from %s, because it waits for `colloid volume import %s`",
+				fill.Volume, fill.Directory, fill.Group)
+		default:
+			if c.isSynchronous() && len(existing) > 0 {
+				f.App.Talk("the workloads of the synchronous volume %s are stopped while %s is added to it", c.Name, fill.Volume)
+			}
+			if err := c.fill(fill); err != nil {
+				return "", exit.Errorf(exit.Failed, "fill volume %s from %s: %w; apply again", fill.Volume, fill.Directory, err)
+			}
+		}
+	}
+	f.Pending = waiting
+	return obstacle, nil
+}
+
+// listVolumes selects a group, and returns the fingerprints of the volumes that exist in it.
+func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
+	matches := slices.DeleteFunc(slices.Clone(c.status.Volumes), func(v api.VolumeStatus) bool { return v.Name != group })
+	switch {
+	case len(matches) == 0:
+		return nil, fmt.Errorf("%s has not been created", group)
+	case len(matches) > 1:
+		return nil, fmt.Errorf("%s is being converted", group)
+	case !matches[0].Serving:
+		return nil, fmt.Errorf("%s is %s, and no cell serves it", group, matches[0].State)
+	}
+	c.VolumeStatus = matches[0]
+	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST})
+	return reply.GetVolumes(), err
+}
+
+// Members returns the names of the volumes that have data in a group, such as db-0.
+func Members(ctx context.Context, s *client.Session, status *api.Status, group string) ([]string, error) {
+	c := &volumeClient{ctx: ctx, app: s.App, session: s, status: status}
+	existing, err := c.listVolumes(group)
+	return slices.Sorted(maps.Keys(existing)), err
+}
+
+// compare warns if the directory differs from the one that has filled the volume.
+func (f *Fill) compare(a *client.App, fingerprint []byte) {
+	switch {
+	case f.err != nil:
+		a.Talk("warning: %v; the volume keeps its data", f.err)
+	case len(f.tree.entries) <= 1 || bytes.Equal(fingerprint, f.tree.fingerprint):
+	case len(fingerprint) == 0:
+		a.Talk("warning: %s is NOT copied, because volume %s has data of its own; to send files, use `colloid cp`", f.Directory, f.Volume)
+	default:
+		a.Talk("warning: %s has changed since it filled volume %s, and the changes are NOT copied; to send files, use "+
+			"`colloid cp`, or mount configuration read-only", f.Directory, f.Volume)
+	}
+}
+
+// fill copies a directory into a volume that does not exist, and waits until it is replicated.
+func (c *volumeClient) fill(f *Fill) error {
+	if f.err != nil {
+		return f.err
+	}
+	if f.IsMissing() {
+		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use "+
+			"`colloid volume import %s`, or go to a machine that has the files", c.Name)
+	}
+	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, len(f.tree.entries)-1, volumeSize(f.tree.bytes))
+	if name := f.tree.foreignOwner(); name != "" {
+		c.app.Talk("warning: containers have the IDs 0 to 65535, so files such as %s get their owner modulo 65536", name)
+	}
+	archive, feed := io.Pipe()
+	defer archive.Close()
+	go func() { feed.CloseWithError(f.tree.writeArchive(feed, f.Volume)) }()
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Data: f.tree.fingerprint}
+	reply, err := c.upload(request, "filling "+f.Volume, archive, f.tree.bytes)
+	if err != nil {
+		return err
+	}
+	for _, note := range reply.Notes {
+		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
+			c.app.Talk("warning: volume %s: %s", f.Volume, output.Printable(note.Text))
+		}
+	}
+	if !c.isSynchronous() {
+		_, err = c.awaitCommit(reply)
+	}
+	return err
+}
+
+// workloadsIn returns the workloads that use the volume's group.
+func (f *Fill) workloadsIn(status *api.Status) (workloads []*api.WorkloadStatus) {
+	for _, key := range f.Workloads {
+		if w := client.FindWorkload(status, key); w != nil {
+			workloads = append(workloads, w)
+		}
+	}
+	return workloads
+}
+
+// hasRunIn reports whether an instance that mounts the volume has got past waiting for data.
+func (f *Fill) hasRunIn(status *api.Status) bool {
+	for _, w := range f.workloadsIn(status) {
+		isPastStart := func(i api.InstanceInfo) bool {
+			return slices.Contains([]string{"ready", "unready", "draining", "ended"}, i.State)
+		}
+		if w.Good || slices.ContainsFunc(w.Instances, isPastStart) {
+			return true
+		}
+	}
+	return false
+}
+
+// whyUnused returns the reason why a workload does not open the group, with a separator, or "".
+func (f *Fill) whyUnused(status *api.Status) string {
+	for _, w := range f.workloadsIn(status) {
+		if w.Reason != "" {
+			return " (" + client.NameOf(w.Key) + ": " + client.WithHostNames(status, w.Reason) + ")"
+		}
+	}
+	return ""
+}

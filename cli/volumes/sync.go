@@ -1,0 +1,142 @@
+package volumes
+
+import (
+	"bytes"
+	"slices"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+// scrubGrace is how long a scrub waits for a replica that has not reported on it, once the others have finished.
+const scrubGrace = 10 * time.Second
+
+func (c *volumeClient) isSynchronous() bool { return c.Replication == api.ReplicationSync }
+
+// kindOf returns the name of a volume's kind.
+func kindOf(v *api.VolumeStatus) string {
+	if v.Replication == api.ReplicationSync {
+		return api.ReplicationSync
+	}
+	return api.ReplicationSnapshot
+}
+
+// awaitCopy waits until a second cell has a snapshot of a synchronous volume, if the volume has a second replica.
+func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
+	origin := c.Owner
+	return c.await("a second cell to copy snapshot "+shortSnapshot(s), func() (bool, error) {
+		isAlone := c.Serving && c.Owner == origin
+		for _, r := range c.Replicas {
+			if r.Cell == origin || !r.Member {
+				continue
+			}
+			isAlone = false
+			// A cell that does not answer may do so later.
+			reply, _ := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+			if slices.ContainsFunc(reply.GetSnapshots(), func(other *volumepb.Summary) bool { return bytes.Equal(other.Id, s.Id) }) {
+				return true, nil
+			}
+		}
+		return isAlone, nil
+	})
+}
+
+func (c *volumeClient) hasScrubResult(results ...string) bool {
+	return slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool {
+		return r.Member && r.Reachable && slices.Contains(results, r.Scrub)
+	})
+}
+
+// awaitScrub begins a scrub of a synchronous volume's device, and waits until the replicas have finished it.
+func (c *volumeClient) awaitScrub() error {
+	bar := newProgressBar(c.app, "comparing the replicas")
+	defer bar.clear()
+	least := c.Scrub + 1
+	var requested time.Time
+	for active := time.Now(); c.ctx.Err() == nil; time.Sleep(volumePollInterval) {
+		isRunning := c.Scrub >= least && c.hasScrubResult(api.ScrubRunning)
+		hasFinished := c.Scrub >= least && !isRunning
+		switch {
+		case isRunning && c.State != "unavailable":
+			active = time.Now()
+		case hasFinished && (!c.hasScrubResult("") || time.Since(active) > scrubGrace):
+			return nil
+		case time.Since(active) > promoteTimeout:
+			return exit.Errorf(exit.Failed, "volume %s has no working owner: see colloid volumes", c.Name)
+		}
+		// A new owner that has missed a part of the scrub begins again.
+		ownerTakesPart := slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == c.Owner && r.Scrub != "" })
+		if (c.Scrub < least || !ownerTakesPart) && time.Since(requested) > time.Second {
+			requested = time.Now()
+			if err := c.request(api.VolumeRequest{Scrub: least}); err != nil {
+				return err
+			}
+		}
+		if err := c.refresh(); err != nil {
+			return err
+		}
+		bar.show(c.ScrubBytes, c.Capacity)
+	}
+	return exit.Silent(exit.Interrupted)
+}
+
+// scrubDevice compares the replicas of a synchronous volume, and waits until a damaged one has been rebuilt.
+func (c *volumeClient) scrubDevice() error {
+	if err := c.awaitScrub(); err != nil {
+		return err
+	}
+	var result error
+	var damaged []string
+	for _, r := range c.Replicas {
+		name := client.CellName(c.status, r.Cell)
+		switch r.Scrub {
+		case api.ScrubVerified:
+			c.app.Data("%s: its replica matches the others", name)
+		case api.ScrubAlone:
+			c.app.Data("%s: its replica is readable, but there is no other to compare it with", name)
+		case api.ScrubDamaged, api.ScrubRebuilt:
+			c.app.Data("%s: its replica differs from the majority, and is set aside; check that host's disk", name)
+			damaged = append(damaged, r.Cell)
+		case api.ScrubDiffers:
+			c.app.Data("%s: its replica differs from another, and no majority shows which is right: see colloid volumes", name)
+			result = exit.Silent(exit.Failed)
+		default:
+			c.app.Data("%s: its replica was not compared, because it was down or catching up", name)
+		}
+	}
+	for _, cell := range damaged {
+		name := client.CellName(c.status, cell)
+		isPending := func(r api.VolumeReplica) bool { return r.Cell == cell && r.Scrub == api.ScrubDamaged }
+		err := c.await("the replica on "+name+" to be rebuilt", func() (bool, error) {
+			return !slices.ContainsFunc(c.Replicas, isPending), nil
+		})
+		if err != nil {
+			return err
+		}
+		c.app.Data("%s: its replica has been rebuilt", name)
+	}
+	return result
+}
+
+// syncRisk describes what the loss of its owner would cost a synchronous volume.
+func syncRisk(v *api.VolumeStatus) string {
+	var members, voters int
+	for _, r := range v.Replicas {
+		if r.Member {
+			members++
+		}
+		if r.Voter {
+			voters++
+		}
+	}
+	switch {
+	case voters > 1:
+		return "nothing"
+	case members > 1:
+		return "recent writes"
+	}
+	return "everything"
+}

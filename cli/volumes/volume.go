@@ -1,0 +1,547 @@
+package volumes
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+	"github.com/spf13/cobra"
+)
+
+// VolumeCommand returns `colloid volume`.
+func VolumeCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:     "volume",
+		Short:   "Snapshot, restore, export and repair volumes",
+		Long:    `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. Any cell can run these commands.`,
+		Example: "  colloid volume snapshot db\n  colloid volume history db",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
+	}
+	list := VolumesCommand(a)
+	list.Use, list.Example = "ls", "  colloid volume ls"
+	command.AddCommand(list, volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
+		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
+		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
+		volumeReleaseCommand(a))
+	return command
+}
+
+// onVolume completes a command whose first argument is a volume. run receives the other arguments.
+func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, arguments []string) error) *cobra.Command {
+	command.ValidArgsFunction = a.CompleteFirst(volumeNames)
+	command.RunE = func(command *cobra.Command, arguments []string) error {
+		return a.With(func(s *client.Session) error {
+			c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: arguments[0]}, ctx: command.Context(), app: a, session: s}
+			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
+			if err := c.refresh(); err != nil {
+				return err
+			}
+			return run(c, arguments[1:])
+		})
+	}
+	return command
+}
+
+func waitsForCommit(command *cobra.Command) *cobra.Command {
+	command.Flags().Duration("timeout", 10*time.Minute, "maximum time to wait for replication")
+	return command
+}
+
+func volumeSnapshotCommand(a *client.App) *cobra.Command {
+	var stop bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "snapshot VOLUME",
+		Short: "Take a snapshot and wait until it is committed",
+		Long: `Takes a crash-consistent snapshot and waits until a second cell has it. The workload pauses briefly, unless its
+volume is synchronous. Manual snapshots are retained separately from automatic ones: the newest 8, or keep= if that
+is larger.`,
+		Example: "  colloid volume snapshot db",
+		Args:    cobra.ExactArgs(1),
+	}), func(c *volumeClient, _ []string) error {
+		if err := c.checkHostDirectories(true); err != nil {
+			return err
+		}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: stop}
+		reply, err := c.call(c.Owner, "snapshotting", request)
+		if err != nil {
+			return err
+		}
+		id, err := c.awaitCommit(reply)
+		if err == nil {
+			a.Data("%s committed", id)
+		}
+		return err
+	})
+	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
+	return command
+}
+
+const stopUsage = "stop the workload for the snapshot instead of pausing it, so that no freeze limit applies"
+
+// checkHostDirectories keeps a snapshot from passing for a complete copy of a group that has host directories. With
+// partial, it only warns, unless nothing else is in the group.
+func (c *volumeClient) checkHostDirectories(partial bool) error {
+	if len(c.HostDirectories) == 0 {
+		return nil
+	}
+	names := strings.Join(c.HostDirectories, ", ")
+	switch {
+	case c.OnlyHostDirectories:
+		return exit.Errorf(exit.Failed, "volume %s is a host directory, which has no snapshots: copy its files on its host", c.Name)
+	case !partial:
+		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: copy its files "+
+			"on its host, and add --skip-host-directories", c.Name, names)
+	}
+	c.app.Talk("colloid: the host directory %s is not included", names)
+	return nil
+}
+
+func volumeHistoryCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := onVolume(a, &cobra.Command{
+		Use:     "history VOLUME",
+		Short:   "List snapshots, branches, losses, restores and repairs",
+		Example: "  colloid volume history db",
+		Args:    cobra.ExactArgs(1),
+	}, func(c *volumeClient, _ []string) error {
+		h, err := c.history()
+		if err != nil {
+			return err
+		}
+		if format == client.FormatJSON {
+			return a.PrintJSON(h)
+		}
+		if len(h.Snapshots) == 0 {
+			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `colloid volume snapshot %[1]s`", c.Name)
+		}
+		if err := c.printSnapshots(h.Snapshots); err != nil || len(h.Events) == 0 {
+			return err
+		}
+		a.Data("")
+		t := output.NewTable(a.Output, "TIME", "CELL", "EVENT")
+		for _, e := range h.Events {
+			t.Row(e.Time.Format(time.RFC3339), output.OrDash(client.CellName(c.status, e.Cell)), client.WithHostNames(c.status, e.Text))
+		}
+		return t.Flush()
+	})
+	format.Register(command)
+	return command
+}
+
+func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
+	t := output.NewTable(c.app.Output, "SNAPSHOT", "TIME", "SIZE", "FILES", "KIND", "CELLS")
+	for _, s := range snapshots {
+		var cells []string
+		for _, cell := range s.Cells {
+			cells = append(cells, client.CellName(c.status, cell))
+		}
+		kind := s.Reason
+		if s.Branch {
+			kind = "branch"
+		}
+		t.Row(s.ID, s.Time.Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
+			strings.Join(cells, ", "))
+	}
+	return t.Flush()
+}
+
+func volumeRestoreCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "restore VOLUME SNAPSHOT",
+		Short: "Replace a volume's data with a snapshot",
+		Long: `Unpacks the snapshot, stops the workload, swaps the data atomically and starts the workload again. The replaced
+data is saved as a snapshot first, so a restore can be undone.
+
+Device nodes, file capabilities and the setuid and setgid bits of files are not restored. If the snapshot has any, the
+command exits with status 1 after the restore.`,
+		Example: "  colloid volume restore db 3f9a1c",
+		Args:    cobra.ExactArgs(2),
+	}), func(c *volumeClient, arguments []string) error {
+		s, err := c.findSnapshot(arguments[0])
+		if err != nil {
+			return err
+		}
+		return c.restore(s)
+	})
+}
+
+func (c *volumeClient) restore(s *volumeSnapshot) error {
+	if err := c.checkHostDirectories(true); err != nil {
+		return err
+	}
+	if err := c.authorize(c.Owner); err != nil {
+		return err
+	}
+	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
+		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0])})
+	if err != nil {
+		return err
+	}
+	return c.replaced(reply, "restored from "+s.ID)
+}
+
+func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
+	// A synchronous volume has already committed its new data.
+	if !c.isSynchronous() {
+		if _, err := c.awaitCommit(reply); err != nil {
+			return err
+		}
+	}
+	c.app.Data("%s %s", c.Name, result)
+	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
+		if strings.HasPrefix(s.Reason, "before ") && !c.isNew {
+			c.app.Talk("colloid: to undo, run `colloid volume restore %s %s`", c.Name, shortSnapshot(s))
+			break
+		}
+	}
+	for _, note := range reply.Notes {
+		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
+			return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))}
+		}
+	}
+	return nil
+}
+
+func volumeExportCommand(a *client.App) *cobra.Command {
+	var id string
+	var stop, partial bool
+	command := onVolume(a, &cobra.Command{
+		Use:   "export VOLUME FILE",
+		Short: "Write a snapshot as a tar archive",
+		Long: `Takes a snapshot and writes it to FILE, or to standard output for "-". The archive has one top-level directory
+for each volume of the workload. With --snapshot, an existing snapshot or branch is exported, which also works while
+the owner is down. If the volume is too large or busy to snapshot within its freeze limit, use --stop.
+
+A synchronous volume is exported as it was at one instant, without pausing the workload or storing a snapshot.
+
+Device nodes and file capabilities are left out, because no volume can be restored with them. If there are any, the
+archive is still written, and the exit status is 1. Sockets are ignored, and holes in files are filled with zeros.`,
+		Example: "  colloid volume export db db.tar\n  colloid volume export db - --snapshot 3f9a1c",
+		Args:    cobra.ExactArgs(2),
+	}, func(c *volumeClient, arguments []string) error {
+		if err := c.checkHostDirectories(partial); err != nil {
+			return err
+		}
+		if arguments[0] == "-" {
+			return cmp.Or(c.export(id, stop, a.Output), c.omitted)
+		}
+		// A failed export must not replace the previous backup.
+		if info, err := os.Lstat(arguments[0]); err == nil && !info.Mode().IsRegular() {
+			return exit.Errorf(exit.Usage, `%s is not a regular file; use "-" and redirect the output`, arguments[0])
+		}
+		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
+		if err == nil {
+			defer os.Remove(file.Name())
+			if err = cmp.Or(c.export(id, stop, file), file.Sync(), file.Close()); err == nil {
+				err = os.Rename(file.Name(), arguments[0])
+			}
+		}
+		if err != nil {
+			return exit.Errorf(exit.Failed, "export to %s: %w", arguments[0], err)
+		}
+		return c.omitted
+	})
+	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
+	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
+	command.Flags().BoolVar(&partial, "skip-host-directories", false, "export the other volumes of a group with host directories")
+	command.MarkFlagsMutuallyExclusive("snapshot", "stop")
+	return command
+}
+
+func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
+	if c.isSynchronous() && id == "" {
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
+		return c.download(c.Owner, request, "exporting", c.Bytes, to)
+	}
+	s, err := c.snapshotToExport(id, stop)
+	if err != nil {
+		return err
+	}
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id,
+		Synchronous: c.isSynchronous()}
+	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
+}
+
+// snapshotToExport returns the snapshot with an ID, or a new one for "". The newest one that can be found would not
+// do: if the owner has just failed, that is a replica's, and may be days old.
+func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, error) {
+	if id != "" {
+		return c.findSnapshot(id)
+	}
+	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
+	reply, err := c.call(c.Owner, "snapshotting", request)
+	if err == nil && len(reply.Snapshots) == 0 {
+		err = errors.New("volumed reported no snapshot")
+	}
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
+	}
+	s := reply.Snapshots[0]
+	return &volumeSnapshot{ID: shortSnapshot(s), Bytes: s.Bytes, Cells: []string{c.Owner}, summary: s}, nil
+}
+
+func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
+	bar, written := newProgressBar(c.app, label), uint64(0)
+	defer bar.clear()
+	return c.withCell(cell, func(conn *volumepb.Conn) error {
+		reply, err := conn.Call(request, func(piece *volumepb.Reply) error {
+			n, err := to.Write(piece.Data)
+			written += uint64(n)
+			bar.show(written, size)
+			return err
+		})
+		for _, note := range reply.GetNotes() {
+			c.omitted = exit.Errorf(exit.Failed, "volume %s: the archive lacks %s", c.Name, output.Printable(note.Text))
+		}
+		return err
+	})
+}
+
+func volumeImportCommand(a *client.App) *cobra.Command {
+	var partial bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "import VOLUME FILE",
+		Short: "Replace a volume's data with a tar archive",
+		Long: `Reads an uncompressed tar archive from FILE, or from standard input for "-". It needs one top-level directory for
+each volume of the workload, which must have been applied. The rest works like "colloid volume restore".
+
+A volume cannot hold setuid or setgid files, or extended attributes other than ACLs and user.*. If the archive has
+any, or has ACLs but was not made with "tar --xattrs", the files are imported without them, and the exit status is 1.
+
+The workload of a synchronous volume is stopped while the archive is read.`,
+		Example: "  colloid volume import db db.tar",
+		Args:    cobra.ExactArgs(2),
+	}), func(c *volumeClient, arguments []string) error {
+		if err := c.checkHostDirectories(partial); err != nil {
+			return err
+		}
+		if arguments[0] == "-" {
+			return c.importArchive(a.Input, 0)
+		}
+		file, err := os.Open(arguments[0])
+		if err != nil {
+			return exit.Errorf(exit.Usage, "%w", err)
+		}
+		defer file.Close()
+		info, err := file.Stat()
+		if err != nil {
+			return exit.Errorf(exit.Failed, "%w", err)
+		}
+		return c.importArchive(file, uint64(info.Size()))
+	})
+	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
+	return command
+}
+
+// byteCounter counts the bytes written to it.
+type byteCounter struct{ atomic.Uint64 }
+
+func (c *byteCounter) Write(p []byte) (int, error) {
+	c.Add(uint64(len(p)))
+	return len(p), nil
+}
+
+// upload sends the owner a request that is followed by an archive of about size bytes.
+func (c *volumeClient) upload(request *volumepb.Request, label string, archive io.Reader, size uint64) (reply *volumepb.Reply, err error) {
+	if err := c.authorize(c.Owner); err != nil {
+		return nil, err
+	}
+	request.Group = c.Name
+	request.Synchronous = c.isSynchronous()
+	var sent byteCounter
+	bar := newProgressBar(c.app, label)
+	defer bar.clear()
+	err = c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
+		if err := conn.Send(request); err != nil {
+			return err
+		}
+		go func() {
+			last := &volumepb.Reply{Done: true}
+			if _, err := io.Copy(io.MultiWriter(conn, &sent), archive); err != nil {
+				last.Error = output.Printable(err.Error())
+			}
+			_ = conn.Send(last) // Wait reports a broken stream
+		}()
+		reply, err = conn.Wait(func(*volumepb.Reply) error { bar.show(sent.Load(), size); return nil })
+		return err
+	})
+	return reply, err
+}
+
+func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
+	if c.State == "starting" { // its workload was just applied
+		if err := c.await("the new volume", func() (bool, error) { return c.Serving, nil }); err != nil {
+			return err
+		}
+	}
+	reply, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT}, "importing", archive, size)
+	if err != nil {
+		return err
+	}
+	return c.replaced(reply, "imported")
+}
+
+func volumeRemoveCommand(a *client.App) *cobra.Command {
+	var kind string
+	command := onVolume(a, &cobra.Command{
+		Use:   "rm VOLUME",
+		Short: "Delete an unused volume from all cells",
+		Long: `Deletes the data, snapshots and branches of a volume whose workload has been deleted. This cannot be undone. A
+cell that is down deletes its copy when it returns. VOLUME is a group: it includes every volume that its workloads have
+mounted, and not only the one after which it is named.`,
+		Example: "  colloid volume rm db-0",
+		Args:    cobra.ExactArgs(1),
+	}, func(c *volumeClient, _ []string) error {
+		if err := c.selectKind(kind); err != nil {
+			return err
+		}
+		err := c.request(api.VolumeRequest{Remove: true})
+		if err == nil {
+			a.Data("%s removed", c.Name)
+		}
+		return err
+	})
+	command.Flags().StringVar(&kind, "kind", "", "sync or snapshot; needed if a volume of each kind has this name")
+	return command
+}
+
+// selectKind chooses among the volumes with the client's name. kind may be empty if there is only one.
+func (c *volumeClient) selectKind(kind string) error {
+	var matches []string
+	for _, v := range c.status.Volumes {
+		if v.Name == c.Name && (kind == "" || kind == kindOf(&v)) {
+			c.VolumeStatus = v
+			matches = append(matches, kindOf(&v)+" with "+volumeSize(v.Bytes))
+		}
+	}
+	switch len(matches) {
+	case 0:
+		return exit.Errorf(exit.Failed, "no volume of the kind %.40q is named %s: see colloid volumes", kind, c.Name)
+	case 1:
+		return nil
+	}
+	return exit.Errorf(exit.Usage, "two volumes are named %s (%s): choose one with --kind", c.Name, strings.Join(matches, ", "))
+}
+
+func volumeScrubCommand(a *client.App) *cobra.Command {
+	return onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "scrub VOLUME",
+		Short: "Verify all replicas and repair corruption",
+		Long: `Reads every chunk on every reachable replica and replaces corrupt ones from another cell. Files that cannot be
+repaired are listed, and the exit status is 1. Each cell also scrubs once a week.
+
+For a synchronous volume it first compares the checksums of the replicas, while the workload keeps running. A replica
+that differs from the majority is set aside and rebuilt.`,
+		Example: "  colloid volume scrub db",
+		Args:    cobra.ExactArgs(1),
+	}), func(c *volumeClient, _ []string) error {
+		var result error
+		verified := "verified"
+		if c.isSynchronous() {
+			result = c.scrubDevice()
+			verified = "of snapshots verified"
+		}
+		cells := c.reachable()
+		for _, cell := range cells {
+			name := client.CellName(c.status, cell)
+			reply, err := c.call(cell, "scrubbing "+name, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SCRUB})
+			if err != nil {
+				a.Talk("colloid: %v", err)
+				result = exit.Silent(exit.Failed)
+				continue
+			}
+			for _, note := range reply.Notes {
+				a.Data("%s: %s", name, note.Text)
+			}
+			a.Data("%s: %s %s", name, volumeSize(reply.Progress), verified)
+		}
+		if len(cells) == 0 {
+			return exit.Errorf(exit.Failed, "volume %s has no reachable replica", c.Name)
+		}
+		return result
+	})
+}
+
+func volumeResolveCommand(a *client.App) *cobra.Command {
+	var keep, discard string
+	var force, empty bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
+		Use:   "resolve VOLUME",
+		Short: "Choose between branches, or recover from lost cells",
+		Long: `A branch holds writes that a previous owner made and the current owner lacks. Without flags, the branches are
+listed. Inspect one with "colloid volume export --snapshot", then --keep or --discard it.
+
+--force is the same as "colloid volume promote --yes".`,
+		Example: "  colloid volume resolve db\n  colloid volume resolve db --discard 3f9a1c",
+		Args:    cobra.ExactArgs(1),
+	}), func(c *volumeClient, _ []string) error {
+		switch {
+		case force:
+			return c.promote(empty, true)
+		case empty:
+			return errors.New("--empty needs --force")
+		case keep == "" && discard == "":
+			return c.listBranches()
+		}
+		return c.resolveBranch(keep+discard, keep != "")
+	})
+	command.Flags().StringVar(&keep, "keep", "", "replace the current data with this `BRANCH`")
+	command.Flags().StringVar(&discard, "discard", "", "delete this `BRANCH`")
+	command.Flags().BoolVar(&force, "force", false, "take over without the missing cells")
+	command.Flags().BoolVar(&empty, "empty", false, "with --force, allow an empty volume")
+	command.MarkFlagsMutuallyExclusive("keep", "discard", "force")
+	return command
+}
+
+func (c *volumeClient) listBranches() error {
+	h, err := c.history()
+	if err != nil {
+		return err
+	}
+	branches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !s.Branch })
+	if len(branches) == 0 {
+		c.app.Data("%s has no branches", c.Name)
+		return nil
+	}
+	defer c.app.Talk("colloid: run again with --keep %s to switch to a branch, or --discard %[1]s to delete it", branches[0].ID)
+	return c.printSnapshots(branches)
+}
+
+func (c *volumeClient) resolveBranch(id string, keep bool) error {
+	s, err := c.findSnapshot(id)
+	if err == nil && !s.Branch {
+		err = exit.Errorf(exit.Failed, "%s is not a branch: see colloid volume resolve %s", s.ID, c.Name)
+	}
+	if err == nil && keep {
+		err = c.restore(s)
+	}
+	if err != nil {
+		return err
+	}
+	for _, cell := range s.Cells {
+		if err := c.authorize(cell); err != nil {
+			return err
+		}
+		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_DISCARD, Snapshot: s.summary.Id}
+		if _, err := c.call(cell, "deleting the branch", request); err != nil {
+			return err
+		}
+	}
+	if !keep {
+		c.app.Data("branch %s discarded", s.ID)
+	}
+	return nil
+}

@@ -1,0 +1,316 @@
+package volumes
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/volumepb"
+)
+
+const volumePollInterval = 100 * time.Millisecond
+
+// volumeClient operates on one volume group through the volumed of its replicas.
+type volumeClient struct {
+	api.VolumeStatus
+	ctx     context.Context
+	app     *client.App
+	session *client.Session
+	status  *api.Status
+	timeout time.Duration
+	kind    string // selects one of the two volumes that share a name during a conversion; may be empty
+	isNew   bool   // an import replaces nothing, so there is nothing to undo
+	omitted error  // set by an export whose archive is valid but incomplete
+}
+
+func (c *volumeClient) refresh() (err error) {
+	if c.status, err = c.session.Status(false); err != nil {
+		return err
+	}
+	if c.kind == "" {
+		c.VolumeStatus, err = findVolume(c.status, c.Name)
+		return err
+	}
+	c.VolumeStatus = api.VolumeStatus{Name: c.Name, Replication: c.kind} // it may not exist yet
+	for _, v := range c.status.Volumes {
+		if v.Name == c.Name && kindOf(&v) == c.kind {
+			c.VolumeStatus = v
+		}
+	}
+	return nil
+}
+
+// VolumeCellID parses a cell ID as status prints it.
+func VolumeCellID(cell string) uint64 {
+	id, _ := strconv.ParseUint(cell, 16, 64) // the daemon formatted it
+	return id
+}
+
+// withCell runs work with a stream to a cell's volumed.
+func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) error {
+	if !slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable }) {
+		return exit.Errorf(exit.Failed, "volume %s has no reachable owner: see colloid volumes", c.Name)
+	}
+	streams, err := client.DialStreams(c.session)
+	if err != nil {
+		return err
+	}
+	defer streams.Close()
+	defer context.AfterFunc(c.ctx, streams.Close)()
+	stream, err := streams.OpenRaw(api.StreamVolume, VolumeCellID(cell), "volume", nil, nil)
+	if err == nil {
+		err = work(volumepb.NewConn(stream))
+	}
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		err = errors.New("volumed closed the connection")
+	}
+	if err != nil {
+		return exit.Errorf(exit.Failed, "volume %s on %s: %w", c.Name, client.CellName(c.status, cell), err)
+	}
+	return nil
+}
+
+// call sends one request and shows its progress under label.
+func (c *volumeClient) call(cell, label string, request *volumepb.Request) (reply *volumepb.Reply, err error) {
+	bar := newProgressBar(c.app, label)
+	defer bar.clear()
+	request.Group = c.Name
+	request.Synchronous = c.isSynchronous()
+	err = c.withCell(cell, func(conn *volumepb.Conn) (err error) {
+		reply, err = conn.Call(request, func(r *volumepb.Reply) error { bar.show(r.Progress, r.Total); return nil })
+		return err
+	})
+	return reply, err
+}
+
+func (c *volumeClient) request(q api.VolumeRequest) error {
+	q.Name = c.Name
+	q.Replication = kindOf(&c.VolumeStatus)
+	payload, _ := json.Marshal(q) // these types always marshal
+	err := c.session.Call(api.CodeVolume, payload, nil)
+	for last := ""; client.NeedsSignature(err); { // once for each incarnation of the volume
+		subject, _, _ := strings.Cut(err.Error(), ":")
+		if subject == last || !q.Remove || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
+			break
+		}
+		if err := client.Declare(c.session, subject, "removed"); err != nil {
+			return err
+		}
+		last, err = subject, c.session.Call(api.CodeVolume, payload, nil)
+		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorNotFound {
+			return nil
+		}
+	}
+	return c.session.Explain("volume "+c.Name, err)
+}
+
+// restoreWindow is how long a signed permission to overwrite volumes lasts. It allows for clock skew.
+const restoreWindow = 5 * time.Minute
+
+// SignRestore signs a permission for the local cell to overwrite volumes and read backups, if the cluster requires one.
+func SignRestore(s *client.Session, status *api.Status) (isSigned bool, err error) {
+	until := fmt.Sprint(time.Now().Add(restoreWindow).Unix())
+	err = client.Declare(s, trust.PrefixRestore+status.Cell.ID, until)
+	if errors.Is(err, client.ErrNoTrust) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// authorize signs a permission for the local cell to overwrite data, if the cluster requires one, and waits until
+// the target cell honors it.
+func (c *volumeClient) authorize(cell string) error {
+	if isSigned, err := SignRestore(c.session, c.status); !isSigned {
+		return err
+	}
+	return c.await("your signature to reach "+client.CellName(c.status, cell), func() (bool, error) {
+		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		return !reply.GetRestricted(), err
+	})
+}
+
+// await polls the status until done reports true.
+func (c *volumeClient) await(what string, done func() (bool, error)) error {
+	bar := newProgressBar(c.app, "waiting for "+what)
+	defer bar.clear()
+	for began := time.Now(); ; time.Sleep(volumePollInterval) {
+		if err := c.refresh(); err != nil {
+			return err
+		}
+		if finished, err := done(); finished || err != nil {
+			return err
+		}
+		if bar.show(0, 0); c.ctx.Err() != nil || time.Since(began) > c.timeout {
+			return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s: see colloid volumes", c.Name, what)
+		}
+	}
+}
+
+// awaitCommit waits until the newest snapshot in the owner's reply is committed, and returns its short ID.
+func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
+	if len(reply.Snapshots) == 0 {
+		return "", exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
+	}
+	s, lost := reply.Snapshots[0], len(c.Losses)
+	id := shortSnapshot(s)
+	if c.isSynchronous() {
+		return id, c.awaitCopy(s)
+	}
+	return id, c.await("a second cell to copy snapshot "+id, func() (bool, error) {
+		if len(c.Losses) > lost {
+			return false, exit.Errorf(exit.Failed, "volume %s failed over; check colloid volume history for %s", c.Name, id)
+		}
+		return cmp.Or(cmp.Compare(c.Committed.Epoch, s.Epoch), cmp.Compare(c.Committed.Number, s.Number)) >= 0, nil
+	})
+}
+
+func shortSnapshot(s *volumepb.Summary) string { return hex.EncodeToString(s.Id[:min(6, len(s.Id))]) }
+
+// volumeHistory is the output of "colloid volume history -o json".
+type volumeHistory struct {
+	Snapshots []*volumeSnapshot `json:"snapshots"` // newest first
+	Events    []volumeEvent     `json:"events"`    // oldest first
+	Losses    []api.VolumeLoss  `json:"losses,omitempty"`
+}
+
+type volumeSnapshot struct {
+	ID     string    `json:"id"`
+	Time   time.Time `json:"time"`
+	Bytes  uint64    `json:"bytes"`
+	Files  uint64    `json:"files"`
+	Reason string    `json:"reason"`
+	Branch bool      `json:"branch,omitempty"`
+	Cells  []string  `json:"cells"` // the owner first
+
+	summary *volumepb.Summary
+}
+
+type volumeEvent struct {
+	Time time.Time `json:"time"`
+	Cell string    `json:"cell"`
+	Text string    `json:"text"`
+}
+
+// reachable returns the cells that hold a copy, the owner first, and warns about those that are down.
+func (c *volumeClient) reachable() (cells []string) {
+	for _, r := range c.Replicas {
+		switch {
+		case !r.Reachable:
+			c.app.Talk("colloid: skipping %s, which is down", client.CellName(c.status, r.Cell))
+		case r.Cell == c.Owner:
+			cells = slices.Insert(cells, 0, r.Cell)
+		default:
+			cells = append(cells, r.Cell)
+		}
+	}
+	return cells
+}
+
+// history merges the histories of all reachable replicas.
+func (c *volumeClient) history() (*volumeHistory, error) {
+	h := &volumeHistory{Snapshots: []*volumeSnapshot{}, Events: []volumeEvent{}, Losses: c.Losses}
+	byID := map[string]*volumeSnapshot{}
+	answered := false
+	for _, cell := range c.reachable() {
+		reply, err := c.call(cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
+		if err != nil {
+			c.app.Talk("colloid: %v", err)
+			continue
+		}
+		answered = true
+		for _, s := range reply.Snapshots {
+			id := shortSnapshot(s)
+			if byID[id] == nil {
+				byID[id] = &volumeSnapshot{ID: id, Time: time.Unix(0, s.Time).UTC(), Bytes: s.Bytes, Files: s.Files,
+					Reason: cmp.Or(s.Reason, "automatic"), summary: s}
+				h.Snapshots = append(h.Snapshots, byID[id])
+			}
+			byID[id].Cells, byID[id].Branch = append(byID[id].Cells, cell), byID[id].Branch || s.Branch
+		}
+		for _, n := range reply.Notes {
+			h.Events = append(h.Events, volumeEvent{time.Unix(0, n.Time).UTC(), cell, n.Text})
+		}
+	}
+	// A conversion fills a new volume with older snapshots. That volume's own first one shows no state of the data.
+	all := slices.Clone(h.Snapshots)
+	h.Snapshots = slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool {
+		hadDataBefore := func(other *volumeSnapshot) bool { return other.summary.Used && other.Time.Before(s.Time) }
+		return !s.summary.Used && slices.ContainsFunc(all, hadDataBefore)
+	})
+	isYoung := c.isSynchronous() && answered // a snapshot volume has a snapshot from the start
+	if len(h.Snapshots) == 0 && !isYoung {
+		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", c.Name)
+	}
+	slices.SortStableFunc(h.Snapshots, func(a, b *volumeSnapshot) int {
+		return cmp.Or(cmp.Compare(b.summary.Epoch, a.summary.Epoch), cmp.Compare(b.summary.Cell, a.summary.Cell),
+			cmp.Compare(b.summary.Number, a.summary.Number))
+	})
+	for _, loss := range c.Losses {
+		h.Events = append(h.Events, volumeEvent{Time: loss.To, Text: "lost any writes " + loss.String()})
+	}
+	slices.SortStableFunc(h.Events, func(a, b volumeEvent) int { return a.Time.Compare(b.Time) })
+	return h, nil
+}
+
+// findSnapshot returns the snapshot with a unique ID prefix.
+func (c *volumeClient) findSnapshot(prefix string) (*volumeSnapshot, error) {
+	h, err := c.history()
+	if err != nil {
+		return nil, err
+	}
+	matches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !strings.HasPrefix(s.ID, prefix) })
+	if prefix == "" || len(matches) != 1 {
+		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see colloid volume history %s", len(matches), prefix, c.Name)
+	}
+	return matches[0], nil
+}
+
+// progressBar redraws one line of standard error, if that is a terminal.
+type progressBar struct {
+	to    io.Writer
+	label string
+	drawn time.Time
+}
+
+func newProgressBar(a *client.App, label string) *progressBar {
+	if output.IsTerminal(a.Errors) {
+		return &progressBar{to: a.Errors, label: label}
+	}
+	return &progressBar{to: io.Discard}
+}
+
+// show draws a number of bytes. The total is an estimate, or 0 if there is none.
+func (b *progressBar) show(done, total uint64) {
+	if time.Since(b.drawn) < volumePollInterval {
+		return
+	}
+	const width = 30
+	line := b.label
+	if total > 0 {
+		line += fmt.Sprintf(" [%-*s]", width, strings.Repeat("=", int(min(done, total)*width/total)))
+	}
+	if done > 0 {
+		line += " " + volumeSize(done)
+	}
+	b.drawn = time.Now()
+	fmt.Fprint(b.to, "\r\x1b[K", output.Printable(line))
+}
+
+func (b *progressBar) clear() {
+	if !b.drawn.IsZero() {
+		fmt.Fprint(b.to, "\r\x1b[K")
+	}
+}

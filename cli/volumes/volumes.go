@@ -1,0 +1,163 @@
+package volumes
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// VolumesCommand returns `colloid volumes`.
+func VolumesCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "volumes",
+		Short: "List volumes and their replicas",
+		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
+seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
+cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas has
+nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.`,
+		Example: "  colloid volumes\n  colloid volumes -o json",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				status, err := s.Status(false)
+				if err != nil {
+					return err
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(append([]api.VolumeStatus{}, status.Volumes...))
+				}
+				return printVolumes(a, status)
+			})
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func printVolumes(a *client.App, status *api.Status) error {
+	t := output.NewTable(a.Output, "VOLUME", "KIND", "STATE", "OWNER", "SIZE", "FAILOVER", "AT RISK", "BACKUP", "REPLICAS")
+	for _, v := range status.Volumes {
+		var replicas []string
+		for _, r := range v.Replicas {
+			if name := client.CellName(status, r.Cell); r.Member && r.Reachable {
+				replicas = append(replicas, name)
+			} else if r.Member {
+				replicas = append(replicas, name+" (down)")
+			}
+		}
+		size, atRisk := volumeSize(v.Bytes), "everything"
+		if !v.AtRisk.From.IsZero() && len(v.Replicas) > 1 {
+			atRisk = output.Duration(int64(v.AtRisk.Duration().Seconds()))
+		}
+		if v.Replication == api.ReplicationSync {
+			atRisk = syncRisk(&v)
+		}
+		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
+			v.State = "converting" // one of the two volumes is not complete
+		}
+		kind := kindOf(&v)
+		if v.OnlyHostDirectories {
+			kind = "host"
+			size, replicas = "-", nil
+		}
+		if len(v.HostDirectories) > 0 {
+			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
+		}
+		t.Row(v.Name, kind, v.State, output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
+			backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
+	}
+	if err := t.Flush(); err != nil {
+		return err
+	}
+	for _, alarm := range status.Alarms {
+		if strings.HasPrefix(alarm.Text, "volume ") || strings.HasPrefix(alarm.Text, "backups ") {
+			if a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text)); alarm.Hint != "" {
+				a.Talk("  %s", client.AlarmHint(alarm))
+			}
+		}
+	}
+	return nil
+}
+
+func backupAge(status *api.Status, v *api.VolumeStatus) string {
+	switch {
+	case len(status.Backups) == 0 || v.OnlyHostDirectories:
+		return "-"
+	case v.LastBackup.IsZero():
+		return "never"
+	}
+	return output.Duration(int64(max(0, time.Since(v.LastBackup).Seconds())))
+}
+
+func volumeSize(bytes uint64) string {
+	if bytes < 1024 {
+		return strconv.FormatUint(bytes, 10) + "B"
+	}
+	size, unit := float64(bytes)/1024, 0
+	for ; size >= 1024; size /= 1024 {
+		unit++
+	}
+	return fmt.Sprintf("%.1f%ciB", size, "KMGTPE"[unit])
+}
+
+func volumeNames(status *api.Status) (names []string) {
+	for _, v := range status.Volumes {
+		names = append(names, v.Name)
+	}
+	return names
+}
+
+// findVolume accepts a name from "colloid volumes", or a group or workload that has only one.
+func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
+	var matches []api.VolumeStatus
+	for _, v := range status.Volumes {
+		if v.Name == strings.Replace(name, "/", "-", 1) {
+			return v, nil
+		}
+		if strings.TrimRight(v.Name, "0123456789") == name+"-" ||
+			slices.ContainsFunc(v.Workloads, func(key string) bool { return key == name || strings.HasSuffix(key, "."+name) }) {
+			matches = append(matches, v)
+		}
+	}
+	// Two volumes share a name during a conversion.
+	switch matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name }); len(matches) {
+	case 0:
+		return api.VolumeStatus{}, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", name)
+	case 1:
+		return matches[0], nil
+	}
+	return api.VolumeStatus{}, exit.Errorf(exit.Usage, "%s has %d volumes: name one, such as %s", name, len(matches), matches[0].Name)
+}
+
+// VolumesOn lists the volumes that are not yet safe from the loss of a cell that is being drained.
+func VolumesOn(status *api.Status, id string) (left []string) {
+	for _, v := range status.Volumes {
+		holder := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Cell == id && r.Member })
+		unsettled := v.State == "starting" || v.Committed.Epoch < v.Epoch
+		if v.Owner == id || (holder && unsettled) {
+			left = append(left, fmt.Sprintf("volume %s (%s)", v.Name, v.State))
+		}
+	}
+	return left
+}
+
+// NoteKeptVolumes tells the operator that deleting a workload has kept its volumes. status may be nil.
+func NoteKeptVolumes(a *client.App, status *api.Status, key string) {
+	if status == nil {
+		return
+	}
+	for _, v := range status.Volumes {
+		if v.Owner != "" && slices.Contains(v.Workloads, key) {
+			a.Talk("colloid: volume %s is kept; `colloid volume rm %[1]s` deletes the data of all mounts of %s", v.Name, client.NameOf(key))
+		}
+	}
+}

@@ -1,0 +1,333 @@
+package workloads
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/operator"
+	"github.com/spf13/cobra"
+)
+
+// ApplyCommand returns `colloid apply`.
+func ApplyCommand(a *client.App) *cobra.Command {
+	var files fileFlags
+	var flags applyFlags
+	var build bool
+	var builderName string
+	command := &cobra.Command{
+		Use:   "apply -f FILE",
+		Short: "Create or update workloads from a file",
+		Long: `Validates all files, compares them with the cluster and writes the workloads that differ. Nothing is written
+if any block is invalid. The result for each key is printed on standard output:
+
+  spread.web created|updated|unchanged|retried|conflict
+
+A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
+unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
+An update that unmounts or moves a volume, or points a VIP at an undeclared port, also needs --force.
+An image tag is resolved when it is first applied, when the image line changes, and when another image has been
+loaded or pushed under it within the last hour. To follow a tag that has moved in the registry, use --pull.
+Workloads that are not in the file are kept; remove them with "colloid delete".
+
+To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
+
+A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
+workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.`,
+		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
+		Args:       cobra.NoArgs,
+		SuggestFor: []string{"up", "deploy"},
+		RunE: func(command *cobra.Command, _ []string) error {
+			if build {
+				files.build = func(project *compose.Project, all []desired) error {
+					return buildImages(command.Context(), a, builderName, project, all)
+				}
+			} else if builderName != "" {
+				return exit.Errorf(exit.Usage, "--builder requires --build")
+			}
+			if flags.format == client.FormatJSON && !flags.dryRun {
+				return exit.Errorf(exit.Usage, "-o json requires --dry-run")
+			}
+			files.force = flags.force
+			all, orphans, err := loadFiles(a, files)
+			if err != nil {
+				return err
+			}
+			return flags.apply(command.Context(), a, all, orphans)
+		},
+	}
+	files.register(command)
+	files.registerPull(command)
+	files.registerSelfContained(command)
+	flags.format.Register(command)
+	command.Flags().StringVar(&flags.seen, "seen", "", "write nothing unless the changes are those of the dry run with this `DIGEST`")
+	command.Flags().BoolVar(&flags.dryRun, "dry-run", false, "print the changes without applying them")
+	command.Flags().BoolVar(&flags.force, "force", false, "apply despite a conflict, a changed volume mount or a suspicious VIP")
+	command.Flags().BoolVar(&flags.removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
+	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
+		`start no workload on a new volume until "colloid volume import" has provided its data`)
+	flags.wait.register(command)
+	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
+	registerBuilder(command, &builderName)
+	command.MarkFlagsMutuallyExclusive("self-contained", "build")
+	command.MarkFlagsMutuallyExclusive("seen", "force")
+	command.MarkFlagsMutuallyExclusive("seen", "remove-orphans")
+	command.MarkFlagsMutuallyExclusive("dry-run", "build")
+	command.MarkFlagsMutuallyExclusive("dry-run", "wait")
+	command.MarkFlagsMutuallyExclusive("await-import", "wait")
+	return command
+}
+
+// applyFlags are the flags of `colloid apply` that matter once the files are loaded.
+type applyFlags struct {
+	wait                         waitFlags
+	dryRun, force, removeOrphans bool
+	seen                         string              // see checkSeen
+	format                       client.OutputFormat // of a dry run
+}
+
+func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orphans []string) error {
+	var steps []step
+	filler := newFiller(a, all, f.wait.timeout)
+	write := func(s *client.Session) (err error) {
+		if steps, err = plan(s, all); err != nil {
+			return err
+		}
+		if err := f.checkPlan(s, steps, orphans); err != nil {
+			return err
+		}
+		warnOfDenials(ctx, a, steps)
+		if f.dryRun || !f.removeOrphans {
+			warnOfOrphans(a, orphans)
+			orphans = nil
+		}
+		if f.format == client.FormatJSON {
+			return printPlanJSON(a, steps, f.force)
+		}
+		if f.dryRun {
+			return printPlan(a, steps, f.force)
+		}
+		// A workload that gains a volume stays at its old revision until that volume is complete.
+		if err := filler.FillExisting(ctx, s); err != nil {
+			return err
+		}
+		if err := applySteps(a, s, steps, f.force); err != nil || len(orphans) == 0 {
+			return err
+		}
+		return deleteAll(a, s, orphans, false, f.force)
+	}
+	if f.dryRun {
+		return a.With(write)
+	}
+	return a.With(func(s *client.Session) error {
+		if err := s.Atomically(func() error { return write(s) }); err != nil {
+			return err
+		}
+		if err := filler.FillRemaining(ctx, s); err != nil {
+			return err
+		}
+		return f.wait.wait(ctx, a, s, keysOfSteps(steps))
+	})
+}
+
+// checkPlan returns the reason why the steps must not be written, if there is one.
+func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string) error {
+	if err := validate(s, steps); err != nil && !f.force {
+		return err
+	}
+	if f.dryRun || f.seen != "" {
+		if err := markRetries(s, steps); err != nil {
+			return err
+		}
+	}
+	if err := checkSeen(steps, f.seen); err != nil {
+		return err
+	}
+	var removed []string
+	if f.removeOrphans {
+		removed = orphans
+	}
+	return checkPorts(s, steps, removed)
+}
+
+func warnOfOrphans(a *client.App, keys []string) {
+	for _, key := range keys {
+		a.Talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", key)
+	}
+}
+
+// warnOfDenials reports the workloads that the local host's policy denies. That is not an error, because other hosts
+// may have another policy.
+func warnOfDenials(ctx context.Context, a *client.App, steps []step) {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for _, st := range steps {
+		request := operator.Request{Operation: operator.OperationCheck, Spec: st.encoded, Launch: st.launch}
+		_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
+			if r.Denial != "" {
+				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", st.key, r.Denial)
+			}
+		})
+	}
+}
+
+// applySteps writes and reports the steps in order. It stops at the first error.
+func applySteps(a *client.App, s *client.Session, steps []step, force bool) error {
+	if err := storeEnvironments(a, s, steps); err != nil {
+		return err
+	}
+	code := exit.OK
+	for _, st := range steps {
+		result, err := writeStep(a, s, st, force)
+		if err != nil {
+			return err
+		}
+		a.Data("%s %s", st.key, result)
+		if result == conflicted {
+			code = exit.Conflict
+		}
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}
+
+// writeStep applies one step and returns its outcome.
+func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResult, error) {
+	if st.applyResult == unchanged {
+		failed, err := hasFailed(s, st.key)
+		if err != nil || !failed {
+			return unchanged, err
+		}
+		st.applyResult = retried
+	}
+	if st.applyResult == conflicted && !force {
+		adviseConflict(a, st.held)
+		return conflicted, nil
+	}
+	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
+	if !force {
+		expect, err := client.Expectation(st.held)
+		if err != nil {
+			return "", err
+		}
+		request.Expect = expect
+	}
+	done := st.applyResult
+	if done == conflicted {
+		done = updated
+	}
+	var changed *api.ConflictError
+	err := s.Write(api.CodeSet, request)
+	switch {
+	case err == nil:
+		return done, nil
+	case errors.As(err, &changed):
+		return lostRace(a, st, &changed.Entries), nil
+	}
+	return "", s.Explain(st.key, err)
+}
+
+// lostRace handles a key that changed between the read and the write. An identical value is not a conflict.
+func lostRace(a *client.App, st step, now *api.Entries) applyResult {
+	if len(now.Entries) == 1 && !now.Entries[0].Deleted && bytes.Equal(now.Entries[0].Value, st.encoded) {
+		return unchanged
+	}
+	if client.InConflict(now) {
+		adviseConflict(a, now)
+		return conflicted
+	}
+	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", st.key)
+	return conflicted
+}
+
+func printPlan(a *client.App, steps []step, force bool) error {
+	code := exit.OK
+	for _, st := range steps {
+		a.Data("%s %s (dry run)", st.key, st.applyResult)
+		printChanges(a, st)
+		if st.applyResult == conflicted && !force {
+			adviseConflict(a, st.held)
+			code = exit.Conflict
+		}
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}
+
+func printChanges(a *client.App, st step) {
+	for _, change := range st.changes {
+		a.Data("  %s", output.Printable(change))
+	}
+}
+
+// DiffCommand returns `colloid diff`.
+func DiffCommand(a *client.App) *cobra.Command {
+	var files fileFlags
+	command := &cobra.Command{
+		Use:     "diff -f FILE",
+		Short:   "Compare a file with the workloads in the cluster",
+		Long:    `Prints the changes that "colloid apply" would make, without making them.`,
+		Example: "  colloid diff -f web.colloid",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			all, orphans, err := loadFiles(a, files)
+			if err != nil {
+				return err
+			}
+			return a.With(func(s *client.Session) error {
+				steps, err := plan(s, all)
+				if err != nil {
+					return err
+				}
+				warnOfOrphans(a, orphans)
+				return printDifferences(a, steps)
+			})
+		},
+	}
+	files.register(command)
+	files.registerPull(command)
+	return command
+}
+
+func printDifferences(a *client.App, steps []step) error {
+	code := exit.OK
+	for _, st := range steps {
+		switch st.applyResult {
+		case unchanged:
+			continue
+		case conflicted:
+			adviseConflict(a, st.held)
+			code = exit.Conflict
+		}
+		a.Data("%s %s", st.key, map[applyResult]string{
+			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.applyResult])
+		printChanges(a, st)
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}
+
+// hasFailed reports whether the workload's rollout has failed.
+func hasFailed(s *client.Session, key string) (bool, error) {
+	entries, err := s.Get(rolloutKey(key, "verdict"))
+	if err != nil || len(client.LiveValues(entries)) == 0 {
+		return false, err
+	}
+	w, err := workloadStatus(s, key)
+	if err != nil {
+		return false, err
+	}
+	return w.State == "held" || w.State == "stalled", nil
+}

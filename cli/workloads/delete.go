@@ -1,0 +1,120 @@
+package workloads
+
+import (
+	"errors"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// DeleteCommand returns `colloid delete`.
+func DeleteCommand(a *client.App) *cobra.Command {
+	var files fileFlags
+	var force bool
+	command := &cobra.Command{
+		Use:   "delete KEY... | -f FILE | -p PROJECT",
+		Short: "Delete workloads",
+		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
+command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
+whole project.`,
+		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
+		ValidArgsFunction: a.CompleteKeys,
+		SuggestFor:        []string{"down", "rm"},
+		RunE: func(_ *cobra.Command, keys []string) error {
+			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
+				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project, force) })
+			}
+			if (len(keys) > 0) == (len(files.files) > 0) {
+				return exit.Errorf(exit.Usage, "specify either keys or -f FILE")
+			}
+			if project, err := files.openProject(a); err != nil {
+				return err
+			} else if project != nil {
+				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project.Name, force) })
+			}
+			mustExist := len(keys) > 0
+			if !mustExist {
+				all, err := loadKeys(a, files, named)
+				if err != nil {
+					return err
+				}
+				for _, d := range all {
+					keys = append(keys, d.key)
+				}
+			}
+			return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, mustExist, force) })
+		},
+	}
+	files.register(command)
+	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict")
+	return command
+}
+
+// deleteAll checks every key before it deletes the first.
+func deleteAll(a *client.App, s *client.Session, names []string, mustExist, force bool) error {
+	var held []*api.Entries
+	for _, name := range names {
+		key, err := s.FullKey(name)
+		if err != nil {
+			return err
+		}
+		entries, err := s.Get(key)
+		if err != nil {
+			return err
+		}
+		if len(client.LiveValues(entries)) == 0 && mustExist {
+			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
+		}
+		held = append(held, entries)
+	}
+	code := exit.OK
+	before, _ := s.Status(false) // only needed for the note about volumes
+	for _, entries := range held {
+		result, err := deleteOne(a, s, entries, force)
+		if err != nil {
+			return err
+		}
+		a.Data("%s %s", entries.Key, result)
+		if result == conflicted {
+			code = exit.Conflict
+		} else {
+			volumes.NoteKeptVolumes(a, before, entries.Key)
+		}
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}
+
+const (
+	deleted applyResult = "deleted"
+	absent  applyResult = "absent"
+)
+
+func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force bool) (applyResult, error) {
+	if len(client.LiveValues(entries)) == 0 {
+		return absent, nil
+	}
+	if client.InConflict(entries) && !force {
+		adviseConflict(a, entries)
+		return conflicted, nil
+	}
+	expect, err := client.Expectation(entries)
+	if err != nil {
+		return "", err
+	}
+	if force {
+		expect = api.ExpectAny
+	}
+	var changed *api.ConflictError
+	err = s.Write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
+	if errors.As(err, &changed) {
+		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", entries.Key)
+		return conflicted, nil
+	}
+	return deleted, s.Explain(entries.Key, err)
+}

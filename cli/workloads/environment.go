@@ -1,0 +1,113 @@
+package workloads
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// fetchSources reads a block's secrets and files into the environment that the daemon will seal. Errors never include
+// their values.
+func fetchSources(a *client.App, d *desired, block workload.Block) error {
+	environment := new(workload.Environment)
+	for _, source := range block.Sources {
+		content, err := readSource(a, block.File, source)
+		if err != nil {
+			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
+		}
+		if source.Path != "" {
+			environment.Files = append(environment.Files,
+				workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
+			continue
+		}
+		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
+	}
+	d.spec, d.launch = workload.Split(d.spec)
+	environment.Launch, d.base = d.launch, d.spec.EnvironmentDigest
+	if environment.IsEmpty() && d.base == [32]byte{} {
+		return nil
+	}
+	plain, err := workload.EncodeEnvironment(environment)
+	if err != nil {
+		return fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
+	d.environment = plain
+	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; the daemon computes the digest
+	return nil
+}
+
+func readSource(a *client.App, configuration string, source workload.Source) ([]byte, error) {
+	switch source.Origin {
+	case workload.FromLiteral:
+		return []byte(source.From), nil
+	case workload.FromVariable:
+		value := a.Variable(source.From)
+		if value == "" {
+			return nil, fmt.Errorf("environment variable %s is not set or is empty", source.From)
+		}
+		return []byte(value), nil
+	}
+	name := besideFile(configuration, source.From)
+	info, err := os.Stat(name)
+	if err != nil {
+		return nil, err
+	}
+	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
+		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", name, workload.FileSizeMax)
+	}
+	content, err := os.ReadFile(name)
+	if err == nil && source.Path == "" {
+		content = bytes.TrimSuffix(content, []byte("\n")) // added by editors, not part of the secret
+	}
+	return content, err
+}
+
+// besideFile resolves a path that a configuration file names.
+func besideFile(configuration, path string) string {
+	if filepath.IsAbs(path) || configuration == "-" {
+		return path
+	}
+	return filepath.Join(filepath.Dir(configuration), path)
+}
+
+// seal asks the daemon for the environment's digest. If store is set, the daemon also stores the environment.
+func seal(s *client.Session, d *desired, store bool) error {
+	if d.environment == nil {
+		return nil
+	}
+	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
+	reply, err := s.Client.Do(api.CodeEnvironment, request.Append(nil))
+	if err != nil {
+		return s.Explain(d.key, err)
+	}
+	if len(reply) < len(d.spec.EnvironmentDigest) {
+		return exit.Errorf(exit.Failed, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version", d.key)
+	}
+	d.spec.EnvironmentDigest, d.warning = [32]byte(reply), string(reply[32:])
+	encoded, err := workload.Encode(d.spec)
+	if err != nil {
+		return exit.Errorf(exit.Usage, "%s: %s: %w", d.place, d.key, err)
+	}
+	d.encoded = encoded
+	return nil
+}
+
+// storeEnvironments runs before any spec is written, so that a full quota or disk leaves nothing half-applied. It
+// includes unchanged workloads, which restores a body that the cluster has lost.
+func storeEnvironments(a *client.App, s *client.Session, steps []step) error {
+	for _, st := range steps {
+		if err := seal(s, &st.desired, true); err != nil {
+			return err
+		}
+		if st.warning != "" {
+			a.Talk("warning: %s: %s", st.key, st.warning)
+		}
+	}
+	return nil
+}

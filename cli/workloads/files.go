@@ -1,0 +1,361 @@
+package workloads
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// fileFlags are the flags of every command that reads configuration.
+type fileFlags struct {
+	files     []string
+	variables []string
+	compose   compose.Options
+	pull      bool // resolve image tags again
+	force     bool // create volumes even if unused ones may have their data
+	// awaitImport keeps workloads from starting on new volumes, until those have been imported.
+	awaitImport bool
+	// selfContained keeps the configuration from reading this machine's files and variables.
+	selfContained bool
+	// build, if not nil, builds and pins the images of a Compose project once it is known to be valid.
+	build func(*compose.Project, []desired) error
+}
+
+func (f *fileFlags) register(command *cobra.Command) {
+	command.Flags().StringArrayVarP(&f.files, "file", "f", nil,
+		"configuration file, Compose file (.yaml) or - for standard input; may be repeated")
+	command.Flags().StringVarP(&f.compose.Name, "project-name", "p", "", "Compose project name (default: from the file or its directory)")
+	command.Flags().StringArrayVar(&f.compose.Profiles, "profile", nil, "Compose profile to enable; may be repeated")
+	command.Flags().StringArrayVar(&f.compose.EnvFiles, "env-file", nil, "Compose variables file (default .env); may be repeated")
+	registerVariables(command, &f.variables)
+}
+
+// registerPull adds the flag of the commands that resolve image tags.
+func (f *fileFlags) registerPull(command *cobra.Command) {
+	command.Flags().BoolVar(&f.pull, "pull", false, "move to the images that the tags name now")
+}
+
+// registerSelfContained adds the flag of the commands to which the web console passes text.
+func (f *fileFlags) registerSelfContained(command *cobra.Command) {
+	command.Flags().BoolVar(&f.selfContained, "self-contained", false,
+		"with -f -, refuse configuration that refers to files or variables of this machine")
+	command.MarkFlagsMutuallyExclusive("self-contained", "env-file")
+}
+
+func registerVariables(command *cobra.Command, variables *[]string) {
+	command.Flags().StringArrayVar(variables, "set", nil, "NAME=VALUE for ${NAME} in the file; may be repeated")
+}
+
+// desired is a workload as defined in a file.
+type desired struct {
+	key     string
+	spec    *workload.Spec
+	encoded []byte
+	place   string // file:line
+	note    string // printed once all files are valid
+	// environment holds plaintext secrets and files until the daemon seals them.
+	environment []byte
+	launch      []byte            // settings that workload.Split moved from spec into environment
+	base        [32]byte          // the file's env_digest
+	warning     string            // warning returned when environment was stored
+	basis       string            // for a one-off job, the key of the workload whose image it runs
+	pull        bool              // resolve the image's tag even if it is already pinned
+	sources     map[string]string // by volume, the local directory that fills it
+	fills       []*volumes.Fill   // those of the sources that no earlier workload shares
+	awaitImport bool              // see fileFlags
+}
+
+func (d *desired) addNote(format string, arguments ...any) {
+	d.note = strings.TrimPrefix(d.note+"\n"+fmt.Sprintf(format, arguments...), "\n")
+}
+
+// complete adds to the workloads what their files leave open: image digests, and the backing and kind of
+// volumes. Earlier choices, which the cluster's workloads record, are kept.
+func complete(a *client.App, all []desired, pull bool) error {
+	var status *api.Status
+	stored := map[string]*workload.Spec{}
+	err := a.With(func(s *client.Session) (err error) {
+		for i := range all {
+			d := &all[i]
+			d.pull = d.pull || pull
+			if len(d.spec.Volumes) > 0 && status == nil {
+				if status, err = s.Status(false); err != nil {
+					return err
+				}
+			}
+		}
+		for _, key := range relatedKeys(status, all) {
+			entries, err := s.Get(key)
+			if err != nil {
+				return err
+			}
+			for _, v := range client.LiveValues(entries) {
+				if spec, err := workload.Decode(v.Value); err == nil {
+					stored[key] = spec
+				}
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if err := resolveImages(a, stored, all); err != nil {
+		return err
+	}
+	if err := chooseBackings(status, stored, all); err != nil {
+		return err
+	}
+	if err := chooseAwaitedData(status, stored, all); err != nil {
+		return err
+	}
+	return chooseReplication(a, status, stored, all)
+}
+
+// relatedKeys returns the keys whose stored specs can affect complete. status is nil if no workload has volumes.
+func relatedKeys(status *api.Status, all []desired) (keys []string) {
+	for _, d := range all {
+		if d.needsDigest() {
+			keys = append(keys, cmp.Or(d.basis, d.key))
+		}
+		if len(d.spec.Volumes) == 0 {
+			continue
+		}
+		keys = append(keys, d.key)
+		for _, v := range status.Volumes {
+			if v.Name == d.spec.VolumeGroup(d.key, 0) {
+				keys = append(keys, v.Workloads...)
+			}
+		}
+	}
+	slices.Sort(keys)
+	return slices.Compact(keys)
+}
+
+// loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
+// orphans lists the workloads of a Compose project that its files no longer define.
+func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string, err error) {
+	project, err := flags.openProject(a)
+	if project != nil {
+		all, orphans, err = prepareProject(a, flags, project)
+		if err == nil && flags.build != nil {
+			err = flags.build(project, all)
+		}
+	} else if err == nil {
+		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return flags.prepareBlock(a, block) })
+	}
+	for i := range all {
+		all[i].awaitImport = flags.awaitImport
+	}
+	if err == nil {
+		err = complete(a, all, flags.pull)
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	if len(all) == 0 {
+		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
+	}
+	for _, d := range all {
+		for line := range strings.Lines(d.note) {
+			a.Talk("%s", strings.TrimSuffix(line, "\n"))
+		}
+	}
+	return all, orphans, nil
+}
+
+// named prepares a block for commands that need only its key.
+func named(block workload.Block) (desired, error) {
+	return desired{key: block.Key(), place: placeOf(block)}, nil
+}
+
+func placeOf(block workload.Block) string {
+	return strings.TrimSuffix(fmt.Sprintf("%s:%d", block.File, block.Line), ":0") // generated blocks have no line
+}
+
+func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
+	if len(flags.files) == 0 {
+		return nil, exit.Errorf(exit.Usage, "specify a configuration file with -f FILE, or -f - for standard input")
+	}
+	variables, err := parseVariables(flags.variables)
+	if err != nil {
+		return nil, err
+	}
+	var all []desired
+	var problems []string
+	places, used := map[string]string{}, map[string]bool{}
+	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
+	for _, name := range flags.files {
+		text, err := a.ReadInput(name)
+		if err != nil {
+			return nil, err
+		}
+		blocks, err := workload.Parse(output.Printable(name), text, options)
+		if err != nil {
+			problems = append(problems, err.Error())
+			continue
+		}
+		for _, block := range blocks {
+			d, err := prepare(block)
+			if err == nil && places[d.key] != "" {
+				err = fmt.Errorf("%s: %s is already defined at %s", d.place, d.key, places[d.key])
+			}
+			if err != nil {
+				problems = append(problems, err.Error())
+				continue
+			}
+			places[d.key] = d.place
+			all = append(all, d)
+		}
+	}
+	if len(problems) == 0 { // after an error, some uses may have been missed
+		problems = unusedVariables(variables, used, flags.files)
+	}
+	if len(problems) > 0 {
+		return nil, rejected(problems...)
+	}
+	return all, nil
+}
+
+// unusedVariables returns an error message for each --set variable that no file uses, which is usually a typo.
+func unusedVariables(variables map[string]string, used map[string]bool, files []string) (problems []string) {
+	for _, name := range slices.Sorted(maps.Keys(variables)) {
+		if !used[name] {
+			problems = append(problems, fmt.Sprintf("--set %s: ${%s} is not used in %s: remove the flag or correct the name",
+				output.Printable(name), output.Printable(name), output.Printable(strings.Join(files, ", "))))
+		}
+	}
+	return problems
+}
+
+func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, error) {
+	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
+	if err := d.spec.CheckSupported(); err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
+	if f.selfContained {
+		if err := checkSelfContained(block); err != nil {
+			return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+		}
+	}
+	d.sources = map[string]string{}
+	for _, fill := range block.Fills {
+		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
+	}
+	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
+		return d, fmt.Errorf("%s: %w", d.place, err)
+	}
+	if err := fetchSources(a, &d, block); err != nil {
+		return d, err
+	}
+	if err := workload.CheckKey(d.key, d.spec); err != nil {
+		return d, fmt.Errorf("%s: %w", d.place, err)
+	}
+	encoded, err := workload.Encode(d.spec)
+	if err != nil {
+		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+	}
+	d.encoded = encoded
+	return d, nil
+}
+
+// checkSelfContained rejects the statements that read a local file or variable.
+func checkSelfContained(block workload.Block) error {
+	for _, source := range block.Sources {
+		if source.Origin != workload.FromLiteral {
+			return fmt.Errorf("%s%s from %s: %w", source.Name, source.Path, source.Origin, compose.ErrNotSelfContained)
+		}
+	}
+	if len(block.Fills) > 0 {
+		return fmt.Errorf("volume %s with from=: %w", block.Fills[0].Volume, compose.ErrNotSelfContained)
+	}
+	return nil
+}
+
+// fillDigest pins a process or file:// module that has no digest to the local file, so that every cell runs the same
+// code or reports a mismatch. A process whose binary does not exist locally stays unpinned. useLocal is false if
+// this machine's files are off limits, or are unrelated to those of the cells.
+func fillDigest(a *client.App, d *desired, useLocal bool) error {
+	path, isModule := strings.CutPrefix(d.spec.Image, "file://")
+	runsLocalFile := d.spec.Runtime == workload.RuntimeProcess || isModule
+	pinned := d.spec.ImageDigest != [32]byte{}
+	if !runsLocalFile || pinned {
+		return nil
+	}
+	if !useLocal {
+		if isModule {
+			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", d.key)
+		}
+		return nil
+	}
+	digest, known := a.Digests[path] // many blocks may use one binary
+	if !known {
+		var err error
+		digest, err = digestOf(path)
+		if errors.Is(err, os.ErrNotExist) && !isModule {
+			return nil
+		}
+		if err != nil {
+			return fmt.Errorf("%s has no sha256 and %w", d.key, err)
+		}
+		if a.Digests == nil {
+			a.Digests = map[string][sha256.Size]byte{}
+		}
+		a.Digests[path] = digest
+	}
+	d.spec.ImageDigest = digest
+	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)
+	return nil
+}
+
+// digestOf hashes a local binary.
+func digestOf(path string) (digest [sha256.Size]byte, err error) {
+	// O_NONBLOCK avoids hanging if the path is a pipe or a device.
+	file, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	defer file.Close()
+	info, err := file.Stat()
+	if err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	if !info.Mode().IsRegular() || info.Size() == 0 {
+		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
+			path, info.Mode(), info.Size())
+	}
+	hash := sha256.New()
+	if _, err := io.Copy(hash, file); err != nil {
+		return digest, fmt.Errorf("its file cannot be read: %w", err)
+	}
+	copy(digest[:], hash.Sum(nil))
+	return digest, nil
+}
+
+func parseVariables(settings []string) (map[string]string, error) {
+	variables := map[string]string{}
+	for _, setting := range settings {
+		name, value, ok := strings.Cut(setting, "=")
+		if _, twice := variables[name]; !ok || name == "" || twice {
+			return nil, exit.Errorf(exit.Usage, "--set %q: expected NAME=VALUE with a unique name", setting)
+		}
+		variables[name] = value
+	}
+	return variables, nil
+}

@@ -1,0 +1,125 @@
+package workloads
+
+import (
+	"fmt"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// GetCommand returns `colloid get`.
+func GetCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "get KEY|PROJECT",
+		Short: "Print a workload or the value of another key",
+		Long: `Prints a workload as configuration text, and any other key as text or hexadecimal. If the key is in conflict,
+prints all its values and exits with status 5.`,
+		Example:           "  colloid get web",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error {
+				return s.Each(arguments[0], func(key string) error { return printKey(a, s, key, format) })
+			})
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func printKey(a *client.App, s *client.Session, name string, format client.OutputFormat) error {
+	key, err := s.FullKey(name)
+	if err != nil {
+		return err
+	}
+	entries, err := s.Get(key)
+	if err != nil {
+		return err
+	}
+	if len(client.LiveValues(entries)) == 0 {
+		return exit.Errorf(exit.Failed, "%s: not found", key)
+	}
+	if format == client.FormatJSON {
+		if err := a.PrintJSON(entries); err != nil {
+			return err
+		}
+	} else {
+		fmt.Fprint(a.Output, renderEntries(entries))
+	}
+	if client.InConflict(entries) {
+		adviseConflict(a, entries)
+		return exit.Silent(exit.Conflict)
+	}
+	return nil
+}
+
+// renderEntries formats a key's values. Conflicting values are commented out so that they cannot be applied by
+// accident.
+func renderEntries(entries *api.Entries) string {
+	var b strings.Builder
+	several := client.InConflict(entries)
+	for _, v := range entries.Entries {
+		text, err := client.FormatValue(entries.Key, v)
+		if err != nil {
+			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", entries.Key, len(v.Value))
+			continue
+		}
+		fmt.Fprintf(&b, "# %s: written by cell %s\n", entries.Key, v.Actor)
+		if several {
+			text = client.Commented(text)
+		}
+		for _, name := range v.Sealed {
+			fmt.Fprintf(&b, "# sealed: %s\n", output.Printable(name))
+		}
+		b.WriteString(text)
+	}
+	return b.String()
+}
+
+// ExportCommand returns `colloid export`.
+func ExportCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "export",
+		Short: "Print all workloads as configuration text",
+		Long: `Prints all workloads, sorted by key, in the format that "colloid apply -f -" reads. Conflicting values are
+printed as comments, and the command then exits with status 5.`,
+		Example: "  colloid export > backup.colloid",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error { return exportAll(a, s) })
+		},
+	}
+}
+
+func exportAll(a *client.App, s *client.Session) error {
+	code := exit.OK
+	for _, kind := range client.WorkloadKinds {
+		keys, err := s.List(string(kind) + ".")
+		if err != nil {
+			return err
+		}
+		for _, key := range keys {
+			entries, err := s.Get(key)
+			if err != nil {
+				return err
+			}
+			if len(client.LiveValues(entries)) == 0 {
+				continue
+			}
+			fmt.Fprintln(a.Output, renderEntries(entries))
+			if client.InConflict(entries) {
+				adviseConflict(a, entries)
+				code = exit.Conflict
+			}
+		}
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}

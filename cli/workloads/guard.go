@@ -1,0 +1,92 @@
+package workloads
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
+)
+
+// checkUpdate rejects changes that are valid but probably typos, and whose damage no health check would notice: the new
+// instances become ready without their data, or a VIP no longer reaches them. --force skips it.
+func checkUpdate(st step) error {
+	var previous []*workload.Spec
+	for _, v := range client.LiveValues(st.held) {
+		if old, err := workload.Decode(v.Value); err == nil {
+			previous = append(previous, old)
+		}
+		if err := checkFiles(v.Sealed, st); err != nil {
+			return err
+		}
+	}
+	for _, old := range previous {
+		if err := checkMounts(old, st.spec); err != nil {
+			return err
+		}
+	}
+	return checkTargets(previous, st.spec)
+}
+
+// checkFiles keeps a directory from taking the place of a file, which sealed describes. That happens if the source of a
+// bind mount is missing on this machine.
+func checkFiles(sealed []string, st step) error {
+	spec, _ := workload.Join(st.spec, st.launch) // validated before it was split
+	for _, v := range spec.Volumes {
+		isFile := func(name string) bool { return strings.HasPrefix(name, "file "+v.MountPath+" mode=") }
+		if source := st.sources[v.Name]; source != "" && slices.ContainsFunc(sealed, isFile) {
+			return fmt.Errorf("the file %s would become a directory, because %s is not a file on this machine: provide it, "+
+				"or use --force", v.MountPath, source)
+		}
+	}
+	return nil
+}
+
+// checkMounts requires each writable volume of a service to stay mounted at its path.
+func checkMounts(old, spec *workload.Spec) error {
+	for _, v := range old.Volumes {
+		kept := func(other workload.Volume) bool { return other.Name == v.Name && other.MountPath == v.MountPath }
+		if !old.Job && !v.ReadOnly && !slices.ContainsFunc(spec.Volumes, kept) {
+			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
+				"check the volume's name and path, or use --force", v.Name, v.MountPath)
+		}
+		switched := func(other workload.Volume) bool {
+			return other.Name == v.Name && (other.Backing == workload.BackingHost) != (v.Backing == workload.BackingHost)
+		}
+		if slices.ContainsFunc(spec.Volumes, switched) {
+			return fmt.Errorf("volume %s would change between a host directory and a replicated one, so the workload "+
+				"would start without its data: check host=, or use --force", v.Name)
+		}
+	}
+	return nil
+}
+
+// checkTargets requires a VIP to target a port that the workload declares or probes. A workload that declares no ports
+// may use any, but not switch to an unknown one.
+func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
+	for _, v := range spec.VIPs {
+		target := spec.TargetOf(v)
+		probed := v.Protocol == workload.TCP && spec.Health.Port == target
+		declared := probed ||
+			slices.ContainsFunc(spec.Ports, func(p workload.Port) bool { return p.Container == target && p.Protocol == v.Protocol })
+		existed, unchanged := false, false
+		for _, old := range previous {
+			for _, other := range old.VIPs {
+				sameListener := other.Address == v.Address && other.Port == v.Port && other.Protocol == v.Protocol
+				if sameListener && !other.Edges {
+					existed = true
+					unchanged = unchanged || old.TargetOf(other) == target
+				}
+			}
+		}
+		mustDeclare := !v.Edges && (existed || len(spec.Ports) > 0)
+		if mustDeclare && !declared && !unchanged {
+			return fmt.Errorf("vip %s targets port %d, which the workload does not declare: "+
+				"correct target=, or declare the port (`port` in a workload, `expose` in Compose)",
+				netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port), target)
+		}
+	}
+	return nil
+}

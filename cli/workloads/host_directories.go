@@ -1,0 +1,97 @@
+package workloads
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// chooseBackings decides which volumes without host= are host directories, and records that in the specs. The choice
+// is made once, so that a later change of host policy never separates a workload from its data. stored holds the
+// cluster's workloads by key.
+func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+	for i := range all {
+		d := &all[i]
+		for n := range d.spec.Volumes {
+			v := &d.spec.Volumes[n]
+			if v.Backing == workload.BackingUnset {
+				isHost, err := isHostDirectory(status, stored, d, v.Name)
+				if err != nil {
+					return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+				}
+				if isHost {
+					v.Backing = workload.BackingHost
+				}
+			}
+			if v.Backing == workload.BackingHost {
+				d.addNote("%s: volume %s is a host directory (offered by %s); it is neither replicated nor backed up",
+					d.key, v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
+			}
+		}
+		var err error
+		if d.encoded, err = workload.Encode(d.spec); err != nil {
+			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+		}
+	}
+	return nil
+}
+
+func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *desired, name string) (bool, error) {
+	if d.spec.Runtime != workload.RuntimeOCI || d.spec.Replication == workload.ReplicationSync {
+		return false, nil
+	}
+	mounted := false
+	for key, other := range stored {
+		if other.GroupName(key) != d.spec.GroupName(d.key) {
+			continue
+		}
+		if slices.Contains(other.HostDirectories(), name) {
+			return true, nil
+		}
+		mounted = mounted || slices.ContainsFunc(other.Volumes, func(v workload.Volume) bool { return v.Name == name })
+	}
+	if mounted {
+		return false, nil
+	}
+	offered := len(cellsOffering(status, name)) > 0
+	for _, v := range status.Volumes {
+		if v.Name != d.spec.VolumeGroup(d.key, 0) {
+			continue
+		}
+		// The group may hold data of a volume that no workload mounts now, and status does not list those.
+		hasReplicatedData := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.HasData })
+		if v.Tied && offered && !hasReplicatedData {
+			return true, nil
+		}
+		if v.Tied {
+			return false, fmt.Errorf("volume group %s has had host directories: say whether %s is one, with host=true "+
+				"or host=false", v.Name, name)
+		}
+		if offered {
+			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true", d.key, name, v.Name)
+		}
+		return false, nil
+	}
+	return offered, nil
+}
+
+// cellsOffering returns the names of the cells that have a host directory for a volume, even if they are down.
+func cellsOffering(status *api.Status, name string) (cells []string) {
+	for _, cell := range status.Cells {
+		if cell.State != "gone" && slices.Contains(cell.HostDirectories, name) {
+			cells = append(cells, client.HostOf(status, cell.ID))
+		}
+	}
+	return cells
+}
+
+func orNoCell(cells []string) []string {
+	if len(cells) == 0 {
+		return []string{"no cell yet"}
+	}
+	return cells
+}

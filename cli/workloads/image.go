@@ -1,0 +1,320 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/operator"
+	"github.com/spf13/cobra"
+)
+
+// ImageCommand returns `colloid image`.
+func ImageCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:   "image",
+		Short: "Manage container images and Wasm modules on a cell",
+		Long: `These commands affect only one cell: the local one, or the one that the context or --ssh selects. Cells pull the
+images they need automatically; use these commands to work without a registry, to prefetch images or to free disk
+space.`,
+		Example: "  colloid image ls\n  colloid image pull nginx:1.27",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
+	}
+	command.AddCommand(imagePull(a), imagePush(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
+	return command
+}
+
+func imagePull(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "pull REFERENCE",
+		Short: "Pull an image from its registry",
+		Long: `Pulls an image by tag or digest (docker.io/library/nginx@sha256:...) and prints its digest. An interrupted pull
+resumes where it stopped. Credentials are read from /etc/colloid/registries.credentials.`,
+		Example: "  colloid image pull nginx:1.27",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			request := operator.Request{Operation: operator.OperationPull, Reference: arguments[0]}
+			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
+				a.Data("%s@%s", output.Printable(cutDigest(arguments[0])), output.Printable(i.Digest))
+			})
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func imageLoad(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:   "load FILE",
+		Short: "Load images, a Wasm module or an executable from a file",
+		Long: `FILE is an OCI layout tarball, a "docker save" archive, a WebAssembly module or an ELF executable. Prints the
+digest of each. Other cells fetch them from this one. Workloads refer to an image as NAME@sha256:DIGEST, and to a
+module or executable by its sha256. An executable runs only on hosts whose policy lists that digest.
+FILE may be - for standard input.`,
+		Example: "  colloid image load web.tar\n  docker save web | colloid image load -",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			file, closeFile, err := openArchive(a, arguments[0])
+			if err != nil {
+				return err
+			}
+			defer closeFile()
+			request := operator.Request{Operation: operator.OperationLoad}
+			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
+				for _, name := range imageNames(i) {
+					a.Data("%s@%s", output.Printable(name), output.Printable(i.Digest))
+				}
+			})
+			var f *exit.Error
+			if errors.As(err, &f) && f.Code != exit.Unreachable {
+				return exit.Errorf(f.Code, "%s: %w", output.Printable(arguments[0]), err)
+			}
+			return err
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+// openArchive opens a regular file, or copies standard input to one if name is "-".
+func openArchive(a *client.App, name string) (file *os.File, closeFile func(), err error) {
+	if name == "-" {
+		if instances.HasTerminalInput(a) {
+			return nil, nil, exit.Errorf(exit.Usage, "standard input is a terminal: pipe an archive into the command")
+		}
+		return spool(func(to io.Writer) error {
+			_, err := io.Copy(to, a.Input)
+			return err
+		})
+	}
+	file, err = os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return nil, nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
+		file.Close()
+		return nil, nil, exit.Errorf(exit.Usage, "%s is not a regular file: use - to read from a pipe", name)
+	}
+	return file, func() { file.Close() }, nil
+}
+
+// spool returns a temporary file with the bytes that fill writes, and a function that removes it.
+func spool(fill func(io.Writer) error) (file *os.File, remove func(), err error) {
+	file, err = os.CreateTemp("", "colloid-image-")
+	if err != nil {
+		return nil, nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
+	}
+	// Unlinking the file now leaves nothing behind after an interrupt. Windows refuses that while it is open.
+	unlinked := os.Remove(file.Name()) == nil
+	remove = func() {
+		file.Close()
+		if !unlinked {
+			_ = os.Remove(file.Name())
+		}
+	}
+	if err = fill(file); err == nil {
+		_, err = file.Seek(0, io.SeekStart)
+	}
+	if err != nil {
+		remove()
+		return nil, nil, exit.Errorf(exit.Failed, "%w", err)
+	}
+	return file, remove, nil
+}
+
+func imageList(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "ls",
+		Aliases: []string{"list"},
+		Short:   "List local images",
+		Example: "  colloid image ls",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			images := []operator.Image{}
+			request := operator.Request{Operation: operator.OperationList}
+			err := askRunnerd(command.Context(), a, request, nil, func(r operator.Reply) {
+				if r.Image != nil {
+					images = append(images, *r.Image)
+				}
+			})
+			if err != nil {
+				return err
+			}
+			if format == client.FormatJSON {
+				return a.PrintJSON(images)
+			}
+			t := output.NewTable(a.Output, "IMAGE", "DIGEST", "SIZE", "CREATED", "ARCH", "INSTANCES")
+			for _, row := range imageRows(images) {
+				t.Row(row...)
+			}
+			return t.Flush()
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+func imageRemove(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "rm IMAGE",
+		Short: "Remove an image",
+		Long: `IMAGE is a name or digest prefix from "colloid image ls". Removing one of several names only untags the image;
+removing the last name, or the digest, deletes it. Images in use and layers shared with other images are kept.`,
+		Example: "  colloid image rm docker.io/library/nginx:1.27",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(command *cobra.Command, arguments []string) error {
+			request := operator.Request{Operation: operator.OperationRemove, Reference: arguments[0]}
+			return askRunnerd(command.Context(), a, request, nil, func(operator.Reply) {})
+		},
+	}
+}
+
+func imagePrune(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "prune",
+		Short:   "Remove all unused images",
+		Example: "  colloid image prune",
+		Args:    cobra.NoArgs,
+		RunE: func(command *cobra.Command, _ []string) error {
+			request := operator.Request{Operation: operator.OperationPrune}
+			return showImages(command.Context(), a, request, nil, format, func(i *operator.Image) {
+				a.Data("removed %s (%s)", output.Printable(strings.Join(imageNames(i), ", ")), shortDigest(output.Printable(i.Digest)))
+			})
+		},
+	}
+	format.Register(command)
+	return command
+}
+
+// showImages sends a request and prints the resulting images. On a terminal it also shows progress.
+func showImages(ctx context.Context, a *client.App, request operator.Request, file *os.File, format client.OutputFormat,
+	show func(*operator.Image),
+) error {
+	images := []operator.Image{}
+	line := newProgressLine(a)
+	err := askRunnerd(ctx, a, request, file, func(r operator.Reply) {
+		if r.Progress != nil {
+			line.show(output.Printable(r.Progress.Text))
+		}
+		if r.Image != nil {
+			images = append(images, *r.Image)
+		}
+	})
+	line.clear()
+	if err != nil && len(images) == 0 {
+		return err
+	}
+	if format == client.FormatJSON {
+		return errors.Join(a.PrintJSON(images), err)
+	}
+	for i := range images { // print partial results too
+		show(&images[i])
+	}
+	return err
+}
+
+// askRunnerd sends a request to the selected cell's runnerd and calls each for every reply.
+func askRunnerd(ctx context.Context, a *client.App, request operator.Request, file *os.File, each func(operator.Reply)) error {
+	err := a.Runnerd(ctx, request, file, each)
+	var refused *operator.RefusedError
+	var explained *exit.Error
+	switch {
+	case err == nil || errors.As(err, &explained):
+		return err
+	case errors.As(err, &refused) && refused.Usage:
+		return exit.Errorf(exit.Usage, "%s", output.Printable(refused.Text))
+	case errors.As(err, &refused):
+		return exit.Errorf(exit.Failed, "%s", output.Printable(refused.Text))
+	case errors.Is(err, os.ErrPermission):
+		return exit.Errorf(exit.Failed, "%w", err)
+	}
+	return exit.Errorf(exit.Unreachable, "%w", err)
+}
+
+// progressLine updates one terminal line in place. It prints nothing if the output is not a terminal.
+type progressLine struct {
+	a     *client.App
+	width int
+}
+
+func newProgressLine(a *client.App) *progressLine {
+	if !output.IsTerminal(a.Errors) {
+		return nil
+	}
+	return &progressLine{a: a}
+}
+
+func (l *progressLine) show(text string) {
+	if l != nil {
+		fmt.Fprintf(l.a.Errors, "\r%-*s", l.width, text)
+		l.width = len(text)
+	}
+}
+
+func (l *progressLine) clear() {
+	if l != nil && l.width > 0 {
+		fmt.Fprintf(l.a.Errors, "\r%*s\r", l.width, "")
+	}
+}
+
+func cutDigest(reference string) string {
+	name, _, _ := strings.Cut(reference, "@")
+	return name
+}
+
+// imageRows returns one row per image name, sorted, with unnamed images last.
+func imageRows(images []operator.Image) (rows [][]string) {
+	for i := range images {
+		m := &images[i]
+		for _, name := range imageNames(m) {
+			rows = append(rows, []string{name, shortDigest(m.Digest), mebibytes(m.Size), day(m.Created), m.Architecture,
+				fmt.Sprint(m.Instances)})
+		}
+	}
+	slices.SortStableFunc(rows, func(a, b []string) int {
+		if (a[0] == noName) != (b[0] == noName) {
+			return strings.Compare(b[0], a[0]) // reversed, because "(" sorts before letters
+		}
+		return strings.Compare(a[0], b[0])
+	})
+	return rows
+}
+
+const noName = "(no name)"
+
+// imageNames returns the display names of an image.
+func imageNames(i *operator.Image) []string {
+	if len(i.References) == 0 {
+		return []string{noName}
+	}
+	return i.References
+}
+
+// shortDigest abbreviates a digest to 12 hex digits.
+func shortDigest(digest string) string {
+	return digest[:min(len(digest), len("sha256:")+12)]
+}
+
+func mebibytes(bytes int64) string { return fmt.Sprintf("%.1fMiB", float64(bytes)/(1<<20)) }
+
+func day(t time.Time) string {
+	if t.Unix() <= 0 {
+		return "-"
+	}
+	return t.UTC().Format(time.DateOnly)
+}

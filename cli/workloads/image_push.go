@@ -1,0 +1,198 @@
+package workloads
+
+import (
+	"cmp"
+	"context"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/cli/workloads/builder"
+	"colloid.net/ipc/operator"
+	"github.com/spf13/cobra"
+)
+
+// environmentBuilder is the environment variable that holds the default of --builder.
+const environmentBuilder = "COLLOID_BUILDER"
+
+func registerBuilder(command *cobra.Command, name *string) {
+	command.Flags().StringVar(name, "builder", "", "docker, podman or buildah (default $COLLOID_BUILDER, or the first that works)")
+}
+
+func builders(a *client.App, name string) ([]builder.Builder, error) {
+	candidates, err := builder.Candidates(cmp.Or(name, a.Variable(environmentBuilder)))
+	if err != nil {
+		return nil, exit.Errorf(exit.Usage, "%w", err)
+	}
+	return candidates, nil
+}
+
+func imagePush(a *client.App) *cobra.Command {
+	var builderName string
+	command := &cobra.Command{
+		Use:   "push IMAGE...",
+		Short: "Send images from a local Docker, Podman or Buildah to the cluster",
+		Long: `Sends each image to one cell, without the layers that earlier pushes have left there, and prints its digest. No
+registry is involved: other cells fetch the image from that cell. For the next hour, "colloid apply" through that cell
+uses the image wherever a workload has the same name for it. The image must be built for the cell's architecture.`,
+		Example: "  colloid image push web:1.4",
+		Args:    cobra.MinimumNArgs(1),
+		RunE: func(command *cobra.Command, names []string) error {
+			candidates, err := builders(a, builderName)
+			if err != nil {
+				return err
+			}
+			for _, name := range names {
+				pushed, err := pushImage(command.Context(), a, candidates, name)
+				if err != nil {
+					return err
+				}
+				a.Data("%s@%s", name, pushed.Digest)
+			}
+			return nil
+		},
+	}
+	registerBuilder(command, &builderName)
+	return command
+}
+
+// pushImage sends an image from the first builder that has it to the selected cell.
+func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder, name string) (*operator.Resolved, error) {
+	if strings.Contains(name, "@") {
+		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
+	}
+	directory, err := os.MkdirTemp("", "colloid-push-")
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
+	}
+	defer os.RemoveAll(directory)
+	// The directory is large, so an interrupt must wait for its removal.
+	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
+	saved, err := saveImage(ctx, a, candidates, name, filepath.Join(directory, "image.tar"))
+	if err != nil {
+		return nil, err
+	}
+	defer saved.Close()
+	image, err := builder.ReadArchive(io.NewSectionReader(saved, 0, math.MaxInt64))
+	if err != nil {
+		return nil, exit.Errorf(exit.Failed, "read %s: %w", name, err)
+	}
+	if err := sendImage(ctx, a, name, image); err != nil {
+		return nil, err
+	}
+	loaded, err := resolveLoaded(ctx, a, name)
+	if err == nil && loaded.Digest != image.Manifest().Digest {
+		err = exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
+	}
+	return loaded, err
+}
+
+func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder, name, path string) (*os.File, error) {
+	var failures []string
+	for _, b := range candidates {
+		_ = os.Remove(path) // a failed attempt may have left a part
+		err := b.Save(ctx, name, path)
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+		if err == nil {
+			a.Talk("%s: read from %s", name, b)
+			return os.Open(path)
+		}
+		failures = append(failures, err.Error())
+	}
+	return nil, &exit.Error{Code: exit.Failed, Lines: failures}
+}
+
+// sendImage loads an image on the selected cell, without the layers that the cell has.
+func sendImage(ctx context.Context, a *client.App, name string, image *builder.Image) error {
+	question := operator.Request{Operation: operator.OperationMissing}
+	for _, layer := range image.Layers {
+		question.Blobs = append(question.Blobs, layer.Digest)
+	}
+	var missing []string
+	if err := askRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
+		return err
+	}
+	var size int64
+	for _, layer := range image.Layers {
+		if slices.Contains(missing, layer.Digest) {
+			size += layer.Size
+		}
+	}
+	a.Talk("%s: sending %d of %s, %s", name, len(missing), output.Counted(len(image.Layers), "layer"), mebibytes(size))
+	layout, remove, err := spool(func(to io.Writer) error { return image.WriteLayout(to, name, missing) })
+	if err != nil {
+		return err
+	}
+	defer remove()
+	return showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, layout, "", func(*operator.Image) {})
+}
+
+// buildImages builds and pushes the images of a project's services that have a build section, and pins their workloads.
+func buildImages(ctx context.Context, a *client.App, builderName string, project *compose.Project, all []desired) error {
+	architecture, err := cellArchitecture(a)
+	if err != nil {
+		return err
+	}
+	builds, err := project.Builds("linux/" + architecture)
+	if err != nil {
+		return rejected(err.Error())
+	}
+	if len(builds) == 0 {
+		a.Talk("no service has a build section")
+		return nil
+	}
+	candidates, err := builders(a, builderName)
+	if err != nil {
+		return err
+	}
+	b, err := builder.FirstWorking(ctx, candidates)
+	if err != nil {
+		return rejected(err.Error())
+	}
+	for _, build := range builds {
+		a.Talk("%s: building with %s", build.Image, b)
+		if err := b.Build(ctx, build.Arguments, a.Errors); err != nil {
+			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
+		}
+	}
+	for _, build := range builds {
+		pushed, err := pushImage(ctx, a, []builder.Builder{b}, build.Image)
+		if err != nil {
+			return err
+		}
+		for i := range all {
+			if d := &all[i]; d.spec.Image == build.Image {
+				if err := d.pin(pushed); err != nil {
+					return rejected(d.key + ": " + err.Error())
+				}
+			}
+		}
+	}
+	return nil
+}
+
+// cellArchitecture returns the architecture of the cell that receives images. It may differ from this machine's.
+func cellArchitecture(a *client.App) (architecture string, err error) {
+	err = a.With(func(s *client.Session) error {
+		status, err := s.Status(false)
+		for _, cell := range status.Cells {
+			if cell.Self {
+				architecture = cell.Arch
+			}
+		}
+		return err
+	})
+	if err == nil && !slices.Contains(architectures, architecture) { // the name becomes an argument of the builder
+		err = exit.Errorf(exit.Failed, "the cell reports the architecture %.20q: check runnerd in `colloid status`", architecture)
+	}
+	return architecture, err
+}

@@ -1,0 +1,258 @@
+package workloads
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// exitNotRun is the status of `colloid run` if the job has no exit code. docker run uses the same one.
+const exitNotRun = 125
+
+// jobFlags are the flags of `colloid run`.
+type jobFlags struct {
+	files               fileFlags
+	variables, networks []string
+	user, entrypoint    string
+	keep, input         bool
+
+	fromCompose bool // the template is a Compose service
+	ownProgram  bool // the job runs the template's program unchanged
+}
+
+// RunJobCommand returns `colloid run`.
+func RunJobCommand(a *client.App) *cobra.Command {
+	var flags jobFlags
+	command := &cobra.Command{
+		Use:   "run [flags] IMAGE|SERVICE [ARGUMENT...]",
+		Short: "Run a one-off job and print its output",
+		Long: `Runs an image once on some cell, connected to this command's standard output and standard error, and to its
+standard input unless that is a terminal. Every byte is delivered, and nothing is logged. The job is deleted afterwards.
+
+The exit status is the job's, or 125 if it could not run or the connection was lost. The job is then killed, and never
+runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
+
+With -f, the first argument is a service or workload in that file. The job gets its image, variables, files,
+networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
+entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
+is running, ARGUMENT is required, because a second copy of its program could corrupt the data.`,
+		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
+			"  colloid run -f compose.yaml app ./manage.py clearsessions\n" +
+			"  colloid run -f compose.yaml app pg_dump -h db > backup.sql",
+		Args:        cobra.MinimumNArgs(1),
+		Annotations: map[string]string{client.TakesWords: "true"},
+		RunE: func(command *cobra.Command, arguments []string) error {
+			block, err := flags.template(a, arguments[0])
+			if err != nil {
+				return err
+			}
+			if arguments = arguments[1:]; len(arguments) > 0 && arguments[0] == "--" {
+				arguments = arguments[1:]
+			}
+			basis := block.Key()
+			flags.makeJob(a, &block, arguments)
+			token := rand.Text()
+			block.Spec.Client = workload.ClientDigest(token)
+			if !command.Flags().Changed("interactive") {
+				flags.input = !instances.HasTerminalInput(a)
+			}
+			if err := block.Spec.Validate(); err != nil {
+				return rejected(err.Error())
+			}
+			d, err := flags.files.prepareBlock(a, block)
+			if err != nil {
+				return rejected(err.Error())
+			}
+			d.basis, d.pull = basis, flags.files.pull
+			return runJob(command.Context(), a, d, token, &flags)
+		},
+	}
+	flags.files.register(command)
+	flags.files.registerPull(command)
+	flags.files.registerSelfContained(command)
+	set := command.Flags()
+	set.SetInterspersed(false)
+	set.StringArrayVarP(&flags.variables, "env", "e", nil, "set NAME=VALUE, or pass on the local NAME; may be repeated")
+	set.StringArrayVar(&flags.networks, "network", nil, "network to join; may be repeated")
+	set.StringVarP(&flags.user, "user", "u", "", "run as USER[:GROUP]")
+	set.StringVar(&flags.entrypoint, "entrypoint", "", "replace the image's entrypoint")
+	set.BoolVarP(&flags.input, "interactive", "i", false, "forward standard input even if it is a terminal; -i=false never does")
+	set.BoolVar(&flags.keep, "keep", false, "do not delete the job afterwards, even on Ctrl-C")
+	return command
+}
+
+// template returns the workload on which the job is based.
+func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) {
+	project, err := f.files.openProject(a)
+	var blocks []workload.Block
+	switch {
+	case err != nil:
+	case project != nil:
+		f.fromCompose = true
+		blocks, _, err = projectBlocks(a, f.files, project)
+		if !project.Defines(name) {
+			name = project.WorkloadName(name)
+		}
+	case len(f.files.files) > 0:
+		_, err = loadKeys(a, f.files, func(block workload.Block) (desired, error) {
+			blocks = append(blocks, block)
+			return named(block)
+		})
+	default:
+		blocks, err = workload.Parse("run", []byte("job image {\nimage "+syntax.Quote(name)+"\n}"))
+		name = "image"
+	}
+	if err != nil {
+		return workload.Block{}, err
+	}
+	var names []string
+	for _, block := range blocks {
+		if names = append(names, block.Name); block.Name == name {
+			return block, nil
+		}
+	}
+	return workload.Block{}, exit.Errorf(exit.Usage, "the file does not define %s%s", name, client.Suggest(name, names))
+}
+
+// makeJob turns a workload into a uniquely named job that runs once and receives none of the workload's traffic.
+func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []string) {
+	s := block.Spec
+	if s.Stateful = len(s.Volumes) > 0; s.Stateful {
+		s.Group = s.GroupName(block.Key())
+	}
+	block.Kind, block.Line = workload.KindJob, 0
+	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
+	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
+	s.Job, s.Restart, s.Replicas, s.EveryCell, s.Schedule, s.Project = true, workload.RestartNever, 1, false, "", ""
+	s.TimeZone = ""
+	s.Ports, s.VIPs, s.Ingress, s.Aliases, s.DependsOn = nil, nil, nil, nil, nil
+	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
+	s.Networks = append(s.Networks, f.networks...)
+	// Without args, the command of a workload file is a whole command line and not an entrypoint.
+	commandIsWhole := !f.fromCompose && len(s.Command) > 0 && len(s.Arguments) == 0
+	switch {
+	case f.entrypoint != "":
+		s.Command, s.Arguments = []string{f.entrypoint}, arguments
+	case len(arguments) == 0:
+	case commandIsWhole:
+		s.Command = arguments
+	default:
+		s.Arguments = arguments
+	}
+	if f.user != "" {
+		s.User = f.user
+	}
+	for _, variable := range f.variables {
+		name, value, assigned := strings.Cut(variable, "=")
+		if !assigned {
+			value = a.Variable(name)
+		}
+		s.Environment = slices.DeleteFunc(s.Environment, func(v string) bool { return strings.HasPrefix(v, name+"=") })
+		block.Sources = append(slices.DeleteFunc(block.Sources, func(o workload.Source) bool { return o.Name == name }),
+			workload.Source{Name: name, Origin: workload.FromLiteral, From: value})
+	}
+}
+
+func runJob(ctx context.Context, a *client.App, d desired, token string, flags *jobFlags) error {
+	all := []desired{d}
+	if err := complete(a, all, false); err != nil {
+		return err
+	}
+	err := a.Change(func(s *client.Session) error {
+		if flags.ownProgram {
+			if err := refuseSecondWriter(s, d); err != nil {
+				return err
+			}
+		}
+		steps, err := plan(s, all)
+		if err == nil {
+			err = storeEnvironments(a, s, steps)
+		}
+		if err == nil {
+			a.HandlesInterrupt.Store(true)
+			_, err = writeStep(a, s, steps[0], false)
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var job *client.Replica
+	result := a.With(func(s *client.Session) error { return newFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
+	if result == nil {
+		job, result = awaitJob(ctx, a, d.key)
+	}
+	if result == nil {
+		result = instances.AttachJob(ctx, a, job, token, flags.input, exitNotRun)
+	}
+	if flags.keep || a.With(func(s *client.Session) error {
+		return s.Write(api.CodeDelete, api.WriteRequest{Expect: api.ExpectAny, Key: d.key})
+	}) != nil {
+		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
+	}
+	return result
+}
+
+// refuseSecondWriter returns an error if the workload on which a job is based is writing to the job's volumes. The lock
+// files of databases do not keep a second copy out, because both have the same process ID in their containers.
+func refuseSecondWriter(s *client.Session, job desired) error {
+	writable := slices.IndexFunc(job.spec.Volumes, func(v workload.Volume) bool { return !v.ReadOnly })
+	if writable < 0 {
+		return nil
+	}
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+	if w := client.FindWorkload(status, job.basis); w == nil || len(w.Instances) == 0 {
+		return nil
+	}
+	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt volume %s: give the command to run, "+
+		"or stop it with `colloid scale %[1]s=0 --wait`", client.NameOf(job.basis), job.spec.Volumes[writable].Name)
+}
+
+// jobPollInterval is how often "colloid run" checks whether its job has reached a cell.
+const jobPollInterval = 50 * time.Millisecond
+
+// awaitJob waits until a cell has accepted a job, and returns that instance.
+func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Replica, err error) {
+	var p progress
+	err = a.With(func(s *client.Session) error {
+		for ; ctx.Err() == nil; time.Sleep(jobPollInterval) {
+			status, err := s.Status(false)
+			if err != nil {
+				return err
+			}
+			w := client.FindWorkload(status, key)
+			if w == nil {
+				return exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
+			}
+			if p.failed(w) {
+				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
+			}
+			for i, instance := range w.Instances {
+				if instance.State == "starting" {
+					job = &client.Replica{Key: key, Index: i, Info: instance}
+					return nil
+				}
+			}
+			if w.State == "waiting" && w.Reason != p.line {
+				p.line = w.Reason
+				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
+			}
+		}
+		return exit.Silent(exit.Interrupted)
+	})
+	return job, err
+}

@@ -1,0 +1,182 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/instances"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// lifecycleCommand completes a command whose arguments name workloads and projects.
+func lifecycleCommand(a *client.App, wait *waitFlags, command *cobra.Command) *cobra.Command {
+	command.Args = cobra.MinimumNArgs(1)
+	command.ValidArgsFunction = a.CompleteKeys
+	wait.register(command)
+	return command
+}
+
+// expandProjects returns the distinct keys that names select. Of a project's workloads it returns those that include
+// accepts, or all if include is nil.
+func expandProjects(a *client.App, names []string, include func(*workload.Spec) bool) (all []string, err error) {
+	err = a.With(func(s *client.Session) error {
+		for _, name := range names {
+			keys, err := s.Keys(name)
+			if err != nil {
+				return err
+			}
+			for _, key := range keys {
+				isNamed := name == key || name == client.NameOf(key)
+				if !slices.Contains(all, key) && (isNamed || accepts(s, key, include)) {
+					all = append(all, key)
+				}
+			}
+		}
+		return nil
+	})
+	return all, err
+}
+
+// accepts applies include to a stored workload. It accepts one that cannot be read, so that the edit reports why.
+func accepts(s *client.Session, key string, include func(*workload.Spec) bool) bool {
+	if include == nil {
+		return true
+	}
+	held, err := s.Get(key)
+	if err != nil || len(client.LiveValues(held)) != 1 {
+		return true
+	}
+	spec, err := workload.Decode(client.LiveValues(held)[0].Value)
+	return err != nil || include(spec)
+}
+
+// StopCommand returns `colloid stop`.
+func StopCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	command := lifecycleCommand(a, &wait, &cobra.Command{
+		Use:   "stop NAME|PROJECT...",
+		Short: "Stop workloads and keep their configuration and volumes",
+		Long: `Scales the workloads to 0 and remembers their number of replicas for "colloid start". The next "colloid apply" of
+their file starts them too.`,
+		Example: "  colloid stop shop --wait",
+		RunE: func(command *cobra.Command, names []string) error {
+			keys, err := expandProjects(a, names, nil)
+			if err != nil {
+				return err
+			}
+			return editWorkloads(command.Context(), a, keys, wait, "stopping", func(_ int, spec *workload.Spec) error {
+				if spec.Replicas == 0 {
+					return errNoChange
+				}
+				spec.StoppedReplicas = spec.Replicas
+				spec.StoppedEveryCell = spec.EveryCell
+				spec.Replicas = 0
+				spec.EveryCell = false
+				return nil
+			})
+		},
+	})
+	command.Long = strings.Replace(command.Long, waitHelp, "--wait waits until their instances have exited.", 1)
+	return command
+}
+
+// StartCommand returns `colloid start`.
+func StartCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	return lifecycleCommand(a, &wait, &cobra.Command{
+		Use:     "start NAME|PROJECT...",
+		Short:   "Start workloads that were stopped",
+		Long:    `Restores the number of replicas that the workloads had before "colloid stop".`,
+		Example: "  colloid start shop --wait",
+		RunE: func(command *cobra.Command, names []string) error {
+			hasReplicas := func(spec *workload.Spec) bool { return spec.Replicas > 0 || spec.StoppedReplicas > 0 }
+			keys, err := expandProjects(a, names, hasReplicas)
+			if err != nil {
+				return err
+			}
+			return editWorkloads(command.Context(), a, keys, wait, "starting", func(_ int, spec *workload.Spec) error {
+				if !hasReplicas(spec) {
+					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
+				}
+				if spec.Replicas > 0 {
+					return errNoChange
+				}
+				spec.Replicas = spec.StoppedReplicas
+				spec.EveryCell = spec.StoppedEveryCell
+				spec.StoppedReplicas = 0
+				spec.StoppedEveryCell = false
+				return nil
+			})
+		},
+	})
+}
+
+// RestartCommand returns `colloid restart`.
+func RestartCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	return lifecycleCommand(a, &wait, &cobra.Command{
+		Use:   "restart NAME|PROJECT... | WORKLOAD/INDEX",
+		Short: "Replace the instances of workloads, or run a job again",
+		Long: `Starts a rolling update to a new version with the same image and settings. After an automatic rollback, those are the
+ones of the version that runs. A workload whose update has stalled is not restarted, nor are a project's scheduled jobs.
+
+WORKLOAD/INDEX instead stops one container or process gracefully and starts it again on the same cell, with no
+replacement in the meantime. Host policy must allow that, as for "colloid exec".`,
+		Example: "  colloid restart web --wait\n  colloid restart web/1",
+		RunE: func(command *cobra.Command, names []string) error {
+			if slices.ContainsFunc(names, func(name string) bool { return strings.ContainsAny(name, "/@") }) {
+				if len(names) > 1 {
+					return exit.Errorf(exit.Usage, "restart one replica at a time, or name only workloads and projects")
+				}
+				return restartReplica(command.Context(), a, names[0], wait)
+			}
+			keys, err := expandProjects(a, names, func(spec *workload.Spec) bool { return spec.Schedule == "" })
+			if err != nil {
+				return err
+			}
+			return editWorkloads(command.Context(), a, keys, wait, "restarting", func(_ int, spec *workload.Spec) error {
+				if spec.Schedule != "" {
+					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
+				}
+				spec.Generation++
+				return nil
+			})
+		},
+	})
+}
+
+func restartReplica(ctx context.Context, a *client.App, name string, wait waitFlags) error {
+	before, err := instances.Restart(ctx, a, name)
+	if err != nil {
+		return err
+	}
+	a.Data("%s restarting", before.Name())
+	if !wait.enabled {
+		return nil
+	}
+	isBack := func(i api.InstanceInfo) bool {
+		now := client.Replica{Key: before.Key, Info: i}
+		return now.Instance() == before.Instance() && i.Restarts > before.Info.Restarts && i.State == "ready"
+	}
+	return a.With(func(s *client.Session) error {
+		for start := time.Now(); wait.timeout == 0 || time.Since(start) < wait.timeout; {
+			w, err := workloadStatus(s, before.Key)
+			if err != nil || slices.ContainsFunc(w.Instances, isBack) {
+				return err
+			}
+			select {
+			case <-ctx.Done():
+				return ctx.Err()
+			case <-time.After(rolloutInterval):
+			}
+		}
+		return exit.Errorf(exit.Failed, "timed out waiting for %s: see `colloid ps`", before.Name())
+	})
+}

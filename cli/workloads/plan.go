@@ -1,0 +1,153 @@
+package workloads
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// applyResult is the effect that applying a workload has on its key.
+type applyResult string
+
+const (
+	created    applyResult = "created"
+	updated    applyResult = "updated"
+	unchanged  applyResult = "unchanged"
+	retried    applyResult = "retried" // unchanged, but its update had failed
+	conflicted applyResult = "conflict"
+)
+
+// step compares one workload in a file with its value in the cluster.
+type step struct {
+	desired
+	applyResult applyResult
+	held        *api.Entries
+	changes     []string // readable diff from current to desired
+}
+
+// plan compares the desired workloads with the cluster. It writes nothing.
+func plan(s *client.Session, all []desired) ([]step, error) {
+	steps := make([]step, 0, len(all))
+	existing, err := s.WorkloadKeys()
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range all {
+		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.key) })
+		if other >= 0 && !slices.Contains(existing, d.key) {
+			return nil, exit.Errorf(exit.Failed, "%s: %s has the same name, and a workload cannot change its kind: "+
+				"run `colloid delete %[2]s` first; nothing was written", d.key, existing[other])
+		}
+		if err := seal(s, &d, false); err != nil {
+			return nil, err
+		}
+		held, err := s.Get(d.key)
+		if err != nil {
+			return nil, err
+		}
+		if err := d.keepGeneration(held); err != nil {
+			return nil, rejected(d.key + ": " + err.Error())
+		}
+		if err := d.keepStopped(held); err != nil {
+			return nil, rejected(d.key + ": " + err.Error())
+		}
+		steps = append(steps, compare(d, held))
+	}
+	return steps, nil
+}
+
+// validate asks the daemon whether it would accept each change, so that a rejected one leaves nothing half-applied.
+// The daemon checks each against the current state, not against the other steps.
+func validate(s *client.Session, steps []step) error {
+	if err := checkRoutes(steps); err != nil {
+		return err
+	}
+	for _, st := range steps {
+		if st.applyResult == unchanged {
+			continue
+		}
+		if err := checkUpdate(st); err != nil {
+			return rejected(fmt.Sprintf("%s: %v; nothing was written", st.key, err))
+		}
+		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
+			return s.Explain(st.key, err)
+		}
+	}
+	return checkVIPs(s, steps)
+}
+
+// keepGeneration carries over the effect of `colloid restart`, so that applying the same file restarts nothing.
+// A deleted job gets a generation from its tombstone, because cells may still hold its previous result.
+func (d *desired) keepGeneration(held *api.Entries) (err error) {
+	if d.spec.Job && len(held.Entries) > 0 && len(client.LiveValues(held)) == 0 {
+		d.spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
+		d.encoded, err = workload.Encode(d.spec)
+	}
+	for _, v := range client.LiveValues(held) {
+		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
+			d.spec.Generation = old.Generation
+			d.encoded, err = workload.Encode(d.spec)
+		}
+	}
+	return err
+}
+
+// keepStopped carries over the effect of `colloid stop` to a workload that still has no replicas, so that `colloid start`
+// works after the text of a stopped workload was edited.
+func (d *desired) keepStopped(held *api.Entries) error {
+	live := client.LiveValues(held)
+	if d.spec.Replicas > 0 || len(live) != 1 {
+		return nil
+	}
+	old, invalid := workload.Decode(live[0].Value)
+	if invalid != nil || old.StoppedReplicas == 0 {
+		return nil
+	}
+	d.spec.StoppedReplicas = old.StoppedReplicas
+	d.spec.StoppedEveryCell = old.StoppedEveryCell
+	var err error
+	d.encoded, err = workload.Encode(d.spec)
+	return err
+}
+
+func compare(d desired, held *api.Entries) step {
+	st := step{desired: d, held: held}
+	live := client.LiveValues(held)
+	spec, _ := workload.Join(d.spec, d.launch) // validated before it was split
+	switch {
+	case client.InConflict(held):
+		st.applyResult = conflicted
+	case len(live) == 0:
+		st.applyResult = created
+		st.changes = workload.Diff(nil, spec)
+	case bytes.Equal(live[0].Value, d.encoded):
+		st.applyResult = unchanged
+	default:
+		st.applyResult = updated
+		if old, err := client.FullSpec(live[0]); err == nil {
+			st.changes = append(workload.Diff(old, spec), droppedSecrets(old, live[0].Sealed, d)...)
+		} else {
+			st.changes = []string{"replaces an invalid specification"}
+		}
+	}
+	return st
+}
+
+// adviseConflict prints a key's conflicting values, if any, and how to resolve them on standard error.
+func adviseConflict(a *client.App, entries *api.Entries) {
+	if !client.InConflict(entries) {
+		return
+	}
+	a.Talk("colloid: %s has %d concurrent values; running instances are unchanged:", entries.Key, len(entries.Entries))
+	texts := client.DescribeValues(entries.Key, entries.Entries)
+	for i, v := range entries.Entries {
+		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
+	}
+	a.Talk("colloid: choose one with `colloid resolve %s --seen %s --take N`, or write another with --from-file FILE",
+		entries.Key, entries.Digest)
+}

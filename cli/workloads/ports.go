@@ -1,0 +1,64 @@
+package workloads
+
+import (
+	"fmt"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// checkPorts rejects a published port that two workloads would claim once the steps are applied and the removed keys
+// deleted. The daemon cannot check that, because one apply may move a port from one workload to another.
+func checkPorts(s *client.Session, steps []step, removed []string) error {
+	if !slices.ContainsFunc(steps, step.addsPort) {
+		return nil
+	}
+	status, err := s.Status(false)
+	if err != nil || status.ClusterNetwork == nil {
+		return err // without the cluster network, placement keeps the claimants apart
+	}
+	var others []desired
+	for _, service := range status.ClusterNetwork.Services {
+		isNamed := func(key string) bool { return client.NameOf(key) == service.Name }
+		isReplaced := slices.ContainsFunc(steps, func(st step) bool { return isNamed(st.key) })
+		if len(service.Published) == 0 || isReplaced || slices.ContainsFunc(removed, isNamed) {
+			continue
+		}
+		at := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return isNamed(w.Key) })
+		if at < 0 {
+			continue
+		}
+		held, err := s.Get(status.Workloads[at].Key)
+		if err != nil {
+			return err
+		}
+		for _, v := range client.LiveValues(held) {
+			if spec, err := workload.Decode(v.Value); err == nil {
+				others = append(others, desired{key: held.Key, spec: spec})
+			}
+		}
+	}
+	for _, st := range steps {
+		for _, other := range others {
+			if port, clashes := st.spec.PortClash(other.spec); clashes {
+				return rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
+					"or give both mode=host", st.key, port, other.key))
+			}
+		}
+		others = append(others, st.desired)
+	}
+	return nil
+}
+
+// addsPort reports whether a step publishes a port that its workload does not have yet.
+func (st step) addsPort() bool {
+	var current []workload.Port
+	for _, v := range client.LiveValues(st.held) {
+		if old, err := workload.Decode(v.Value); err == nil {
+			current = append(current, old.Ports...)
+		}
+	}
+	return slices.ContainsFunc(st.spec.Ports, func(p workload.Port) bool { return p.Host != 0 && !slices.Contains(current, p) })
+}

@@ -1,0 +1,180 @@
+package workloads
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// instanceRow is one element of `colloid ps -o json`.
+type instanceRow struct {
+	Name     string `json:"name"` // accepted by logs, exec and cp
+	Workload string `json:"workload"`
+	Host     string `json:"host"`
+	Current  bool   `json:"current"` // runs the version that the workload should run
+	api.InstanceInfo
+}
+
+// PsCommand returns `colloid ps`.
+func PsCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	var cell string
+	command := &cobra.Command{
+		Use:               "ps [WORKLOAD|PROJECT...]",
+		Short:             "List instances",
+		Long:              "Lists the instances on all cells, by the names that logs, exec and cp accept.",
+		Example:           "  colloid ps\n  colloid ps shop --cell node2",
+		SuggestFor:        []string{"list"},
+		Args:              cobra.ArbitraryArgs,
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(_ *cobra.Command, names []string) error {
+			return a.With(func(s *client.Session) error {
+				status, err := StatusOf(s, names)
+				if err != nil {
+					return err
+				}
+				rows := InstanceRows(status, status.Workloads...)
+				if cell != "" {
+					only, err := client.FindCell(status.Cells, cell)
+					if err != nil {
+						return err
+					}
+					rows = slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID })
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(rows)
+				}
+				err = printInstances(a.Output, rows)
+				for _, w := range status.Workloads {
+					if len(w.Instances) == 0 && w.Replicas > 0 && cell == "" {
+						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, w.State+reason(w.Reason)))
+					}
+				}
+				return err
+			})
+		},
+	}
+	format.Register(command)
+	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this cell (host name or ID)")
+	return command
+}
+
+// StatusOf returns the status with only the named workloads and projects, or with all if names is empty.
+func StatusOf(s *client.Session, names []string) (*api.Status, error) {
+	status, err := s.Status(false)
+	if err != nil || len(names) == 0 {
+		return status, err
+	}
+	selected := map[string]bool{}
+	for _, name := range names {
+		found := false
+		for _, w := range status.Workloads {
+			if name == w.Key || name == client.NameOf(w.Key) || name == w.Project {
+				selected[w.Key], found = true, true
+			}
+		}
+		if !found {
+			return nil, s.UnknownWorkload(name)
+		}
+	}
+	status.Workloads = slices.DeleteFunc(status.Workloads, func(w api.WorkloadStatus) bool { return !selected[w.Key] })
+	return status, nil
+}
+
+// InstanceRows returns one row for each instance of the given workloads.
+func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanceRow {
+	rows := []instanceRow{}
+	for _, w := range workloads {
+		for index, i := range w.Instances {
+			r := client.Replica{Key: w.Key, Index: index}
+			rows = append(rows, instanceRow{r.Name(), w.Key, client.CellName(status, i.Cell), i.Digest == w.Digest, i})
+		}
+	}
+	return rows
+}
+
+func printInstances(w io.Writer, rows []instanceRow) error {
+	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "VERSION", "PORTS").Optional("VERSION")
+	for _, r := range rows {
+		state, version := r.State, output.ShortID(r.Digest)
+		if r.ExitCode != nil && *r.ExitCode > 0 {
+			state += fmt.Sprintf(" (%d)", *r.ExitCode)
+		}
+		if !r.Current {
+			version += " (old)"
+		}
+		t.Row(r.Name, r.Host, state, fmt.Sprint(r.Restarts), version, output.OrDash(publishedPorts(r.InstanceInfo)))
+		if r.State != "ready" && r.State != "ended" {
+			t.Note(r.Reason)
+		}
+	}
+	return t.Flush()
+}
+
+// publishedPorts returns, for example, "192.0.2.1:80,443", or "" if the instance publishes nothing.
+func publishedPorts(i api.InstanceInfo) string {
+	var ports []string
+	for _, port := range i.Ports {
+		if port != 0 {
+			ports = append(ports, fmt.Sprint(port))
+		}
+	}
+	if len(ports) == 0 {
+		return ""
+	}
+	if strings.Contains(i.Address, ":") {
+		i.Address = "[" + i.Address + "]"
+	}
+	return i.Address + ":" + strings.Join(ports, ",")
+}
+
+// recentEvents is the number of events that `colloid status NAME` shows.
+const recentEvents = 8
+
+// PrintDetails prints the text of `colloid status NAME`.
+func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.WorkloadStatus) error {
+	field := func(name, value string) {
+		if value != "" {
+			output.PrintWrapped(out, fmt.Sprintf("%-10s", name), client.WithHostNames(status, value))
+		}
+	}
+	field("workload", w.Key)
+	field("project", w.Project)
+	field("state", w.State)
+	field("reason", w.Reason)
+	field("ready", client.Readiness(w))
+	field("image", w.Image)
+	field("version", w.Digest)
+	field("note", strings.Join(w.Notes, "; "))
+	if status.ClusterNetwork != nil {
+		for _, service := range status.ClusterNetwork.Services {
+			if service.Name == client.NameOf(w.Key) {
+				field("address", strings.Join(service.Addresses, ", "))
+			}
+		}
+	}
+	for _, v := range status.Volumes {
+		if slices.Contains(v.Workloads, w.Key) {
+			field("volume", fmt.Sprintf("%s on %s: %s, %s", v.Name, output.OrDash(v.Owner), v.State, output.Counted(len(v.Replicas), "replica")))
+		}
+	}
+	fmt.Fprintln(out)
+	if err := printInstances(out, InstanceRows(status, *w)); err != nil {
+		return err
+	}
+	events, err := events(s, 0)
+	events = slices.DeleteFunc(events, func(e api.Event) bool { return e.Workload != client.NameOf(w.Key) })
+	if len(events) > 0 {
+		fmt.Fprintln(out, "\nEVENTS")
+	}
+	for _, e := range events[max(0, len(events)-recentEvents):] {
+		printEvent(out, status, e)
+	}
+	return err
+}

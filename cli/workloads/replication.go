@@ -1,0 +1,230 @@
+package workloads
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// measureTimeout is how long apply waits for the round trips of cells that have just joined or changed their policy.
+const measureTimeout = 5 * time.Second
+
+// volumeGroup is the workloads of one apply that share volumes.
+type volumeGroup struct {
+	name    string
+	members []*desired
+}
+
+func volumeGroupsOf(all []desired) (groups []volumeGroup) {
+	members := map[string][]*desired{}
+	for i := range all {
+		if d := &all[i]; len(d.spec.Volumes) > 0 {
+			name := d.spec.GroupName(d.key)
+			members[name] = append(members[name], d)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(members)) {
+		groups = append(groups, volumeGroup{name, members[name]})
+	}
+	return groups
+}
+
+// chooseReplication gives each group of volumes one kind, and records it in the specs. A group that exists keeps its
+// kind. stored holds the cluster's workloads by key.
+func chooseReplication(a *client.App, status *api.Status, stored map[string]*workload.Spec, all []desired) error {
+	deadline := time.Now().Add(measureTimeout)
+	for _, g := range volumeGroupsOf(all) {
+		kind, err := g.requestedKind()
+		if err != nil {
+			return err
+		}
+		if kind == workload.ReplicationDefault {
+			kind = g.existingKind(status, stored)
+		}
+		if kind == workload.ReplicationDefault {
+			if status, err = g.awaitMeasurements(a, status, deadline); err != nil {
+				return err
+			}
+			kind = g.chooseKind(status)
+		}
+		if kind == workload.ReplicationSync {
+			if err := g.makeSynchronous(); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// requestedKind returns the kind that the files name, if they do.
+func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
+	var first *desired
+	for _, d := range g.members {
+		switch {
+		case d.spec.Replication == workload.ReplicationDefault:
+		case first == nil:
+			first = d
+			kind = d.spec.Replication
+		case d.spec.Replication != kind:
+			return kind, rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, which says "+
+				"`replication %v`: a group has one kind", d.place, d.key, d.spec.Replication, first.key, kind))
+		}
+	}
+	return kind, nil
+}
+
+// existingKind returns the kind of the group's volumes or stored workloads, if it has any.
+func (g volumeGroup) existingKind(status *api.Status, stored map[string]*workload.Spec) workload.Replication {
+	kindOf := func(isSync bool) workload.Replication {
+		if isSync {
+			return workload.ReplicationSync
+		}
+		return workload.ReplicationSnapshot
+	}
+	existing := map[workload.Replication]bool{}
+	for _, v := range status.Volumes {
+		if strings.TrimRight(v.Name, "0123456789") == g.name+"-" && len(v.Replicas) > 0 {
+			existing[kindOf(v.Replication == api.ReplicationSync)] = true
+		}
+	}
+	// The data outranks a stored workload, which may have been applied by a cell that did not know of it.
+	if len(existing) == 1 {
+		return kindOf(existing[workload.ReplicationSync])
+	}
+	for _, key := range slices.Sorted(maps.Keys(stored)) {
+		if spec := stored[key]; len(spec.Volumes) > 0 && spec.GroupName(key) == g.name {
+			return kindOf(spec.IsSync())
+		}
+	}
+	return workload.ReplicationDefault
+}
+
+// awaitMeasurements returns a newer status if the choice would otherwise depend on a round trip that the cells have not
+// had the time to measure.
+func (g volumeGroup) awaitMeasurements(a *client.App, status *api.Status, deadline time.Time) (_ *api.Status, err error) {
+	for err == nil && time.Now().Before(deadline) {
+		cells := g.eligibleCells(status)
+		if g.snapshotSetting() != "" || len(cells) < 3 || hasNearTriple(status, cells) {
+			break
+		}
+		time.Sleep(250 * time.Millisecond)
+		err = a.With(func(s *client.Session) (err error) {
+			status, err = s.Status(false)
+			return err
+		})
+	}
+	return status, err
+}
+
+// chooseKind chooses the kind of a new group, and tells the operator.
+func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
+	d := g.members[0]
+	var reason string
+	switch cells := g.eligibleCells(status); {
+	case len(d.spec.HostDirectories()) == len(d.spec.Volumes) && len(g.members) == 1:
+		return workload.ReplicationSnapshot // nothing is replicated, as chooseBackings has noted
+	case g.snapshotSetting() != "":
+		reason = g.snapshotSetting()
+	case len(status.SyncCells) < 3:
+		reason = "fewer than three hosts accept that kind (see `sync_volumes` in /etc/colloid/mountd.policy, and `colloid doctor`)"
+	case len(cells) < 3:
+		reason = "fewer than three of the cells that allow synchronous volumes can run it"
+	case !hasNearTriple(status, cells):
+		reason = fmt.Sprintf("no three cells have measured a round trip of at most %v to each other", workload.SyncRoundTripMax)
+	default:
+		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", d.key, g.name)
+		return workload.ReplicationSync
+	}
+	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
+		"synchronous because %s", d.key, g.name, reason)
+	return workload.ReplicationSnapshot
+}
+
+// snapshotSetting describes a setting that rules out a synchronous volume, or returns "".
+func (g volumeGroup) snapshotSetting() string {
+	for _, d := range g.members {
+		if setting := d.spec.SnapshotSetting(); setting != "" {
+			return d.key + " has " + setting
+		}
+	}
+	if g.isPartlySized() {
+		return "only some of its volumes have size="
+	}
+	return ""
+}
+
+func (g volumeGroup) isPartlySized() bool {
+	sizes := map[string]uint32{}
+	for _, d := range g.members {
+		for _, v := range d.spec.Volumes {
+			sizes[v.Name] = max(sizes[v.Name], v.SizeMiB)
+		}
+	}
+	sorted := slices.Sorted(maps.Values(sizes))
+	return sorted[0] == 0 && sorted[len(sorted)-1] > 0
+}
+
+func (g volumeGroup) makeSynchronous() error {
+	for _, d := range g.members {
+		if g.isPartlySized() {
+			return rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none", d.place, d.key))
+		}
+		var err error
+		d.spec.Replication = workload.ReplicationSync
+		if d.encoded, err = workload.Encode(d.spec); err != nil {
+			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, d.key, g.name, err))
+		}
+	}
+	return nil
+}
+
+// eligibleCells returns the cells, even if they are down, that allow synchronous volumes and could run the group.
+func (g volumeGroup) eligibleCells(status *api.Status) (cells []string) {
+	for _, cell := range status.Cells {
+		isRetiring := cell.Drained || cell.Revoked || cell.State == "leaving"
+		cannotRun := func(d *desired) bool { return !couldRun(&cell, d.spec) }
+		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) && !slices.ContainsFunc(g.members, cannotRun) {
+			cells = append(cells, cell.ID)
+		}
+	}
+	return cells
+}
+
+// couldRun applies the conditions of placement that are properties of the host, and ignores its present state.
+func couldRun(cell *api.CellInfo, spec *workload.Spec) bool {
+	for _, constraint := range spec.Constraints {
+		value, isSet := cell.Labels[constraint.Label]
+		if !isSet && constraint.Label == "hostname" {
+			value = cell.Hostname
+			isSet = true
+		}
+		if matches := isSet && value == constraint.Value; matches == constraint.Negate {
+			return false
+		}
+	}
+	// A cell lists no runtime while its runnerd is down.
+	hasRuntime := len(cell.Runtimes) == 0 || slices.Contains(cell.Runtimes, spec.Runtime.String())
+	return hasRuntime && (spec.Architecture == "" || spec.Architecture == cell.Arch)
+}
+
+// hasNearTriple reports whether three of the cells are all near each other.
+func hasNearTriple(status *api.Status, cells []string) bool {
+	areNear := func(a, b string) bool {
+		return slices.Contains(status.SyncNear[a], b) || slices.Contains(status.SyncNear[b], a)
+	}
+	for i, a := range cells {
+		near := slices.DeleteFunc(slices.Clone(cells[i+1:]), func(b string) bool { return !areNear(a, b) })
+		for _, b := range near {
+			if slices.ContainsFunc(near, func(c string) bool { return areNear(b, c) }) {
+				return true
+			}
+		}
+	}
+	return false
+}

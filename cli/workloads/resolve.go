@@ -1,0 +1,134 @@
+package workloads
+
+import (
+	"errors"
+	"strconv"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+type resolveFlags struct {
+	file      string
+	variables []string
+	take      int
+	seen      string
+}
+
+// ResolveCommand returns `colloid resolve`.
+func ResolveCommand(a *client.App) *cobra.Command {
+	var flags resolveFlags
+	command := &cobra.Command{
+		Use:   "resolve KEY --take N | --from-file FILE",
+		Short: "Resolve a conflict by choosing a value",
+		Long: `Replaces the concurrent values of a key with one of them (--take, numbered as in "colloid status") or with the
+key's block in a file (--from-file). With --seen, the command fails if the values have changed since status printed
+that digest. Replaced values are printed in full on standard error.`,
+		Example:           "  colloid resolve web --take 2\n  colloid resolve web --from-file web.colloid",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			if (flags.file != "") == command.Flags().Changed("take") {
+				return exit.Errorf(exit.Usage, "specify either --take N or --from-file FILE")
+			}
+			return a.With(func(s *client.Session) error { return resolveConflict(a, s, arguments[0], flags) })
+		},
+	}
+	command.Flags().StringVar(&flags.file, "from-file", "",
+		"read the new value from a file, - for standard input")
+	registerVariables(command, &flags.variables)
+	command.Flags().IntVar(&flags.take, "take", 0, "keep value `N`, as numbered by colloid status")
+	command.Flags().StringVar(&flags.seen, "seen", "", "`DIGEST` of the values the choice is based on")
+	return command
+}
+
+func resolveConflict(a *client.App, s *client.Session, name string, flags resolveFlags) error {
+	key, err := s.FullKey(name)
+	if err != nil {
+		return err
+	}
+	entries, err := s.Get(key)
+	if err != nil {
+		return err
+	}
+	if flags.seen != "" && flags.seen != entries.Digest {
+		if !client.InConflict(entries) {
+			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see colloid get %s", key, key)
+		}
+		adviseConflict(a, entries)
+		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", key, entries.Digest)
+	}
+	if !client.InConflict(entries) {
+		return exit.Errorf(exit.Failed, "%s is not in conflict: change it with colloid apply", key)
+	}
+	chosen, err := chooseValue(a, s, entries, flags)
+	if err != nil {
+		return err
+	}
+	expect, err := client.Expectation(entries)
+	if err != nil {
+		return err
+	}
+	request := api.WriteRequest{Expect: expect, Key: key, Value: chosen}
+	code := api.CodeResolve
+	if len(chosen) == 0 { // a deletion was chosen
+		code = api.CodeDelete
+	}
+	var changed *api.ConflictError
+	err = s.Write(code, request)
+	if errors.As(err, &changed) {
+		adviseConflict(a, &changed.Entries)
+		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review its values and choose again", key)
+	}
+	if err != nil {
+		return s.Explain(key, err)
+	}
+	showReplaced(a, entries, string(chosen))
+	a.Data("%s resolved", key)
+	return nil
+}
+
+// chooseValue returns the bytes to write, none for a deletion.
+func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags resolveFlags) ([]byte, error) {
+	if flags.file == "" {
+		if flags.take < 1 || flags.take > len(entries.Entries) {
+			adviseConflict(a, entries)
+			return nil, exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, entries.Key,
+				len(entries.Entries))
+		}
+		v := entries.Entries[flags.take-1]
+		if v.Deleted {
+			return nil, nil
+		}
+		return v.Value, nil
+	}
+	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range all {
+		if d.key == entries.Key {
+			if err := seal(s, &d, true); err != nil {
+				return nil, err
+			}
+			return d.encoded, nil
+		}
+	}
+	return nil, exit.Errorf(exit.Usage, "%s has no block for %s", strconv.Quote(flags.file), entries.Key)
+}
+
+// showReplaced prints the discarded values so that the operator can recover them.
+func showReplaced(a *client.App, entries *api.Entries, chosen string) {
+	for _, v := range entries.Entries {
+		if string(v.Value) == chosen || v.Deleted {
+			continue
+		}
+		text, err := client.FormatValue(entries.Key, v)
+		if err != nil {
+			text = client.DescribeValue(entries.Key, v)
+		}
+		a.Talk("# replaced value, written by cell %s, sequence %d:\n%s", v.Actor, v.Sequence, client.Commented(text))
+	}
+}

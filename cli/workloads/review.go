@@ -1,0 +1,103 @@
+package workloads
+
+import (
+	"crypto/sha256"
+	"encoding/hex"
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// describePlan returns the output of `colloid apply --dry-run -o json`.
+func describePlan(steps []step) api.Plan {
+	p := api.Plan{Digest: planDigest(steps), Steps: []api.PlanStep{}}
+	for _, st := range steps {
+		p.Steps = append(p.Steps, api.PlanStep{
+			Key:     st.key,
+			Result:  string(st.applyResult),
+			Current: st.held.Digest,
+			Changes: st.changes,
+		})
+	}
+	return p
+}
+
+// markRetries anticipates writeStep, which writes an unchanged workload again if its rollout has failed.
+func markRetries(s *client.Session, steps []step) error {
+	for i := range steps {
+		if steps[i].applyResult != unchanged {
+			continue
+		}
+		failed, err := hasFailed(s, steps[i].key)
+		if err != nil {
+			return err
+		}
+		if failed {
+			steps[i].applyResult = retried
+		}
+	}
+	return nil
+}
+
+// planDigest identifies both the values that the steps replace and those that they write.
+func planDigest(steps []step) string {
+	hash := sha256.New()
+	for _, st := range steps {
+		fmt.Fprintf(hash, "%s %s %s %x\n", st.key, st.applyResult, st.held.Digest, st.encoded)
+	}
+	return hex.EncodeToString(hash.Sum(nil)[:16])
+}
+
+// checkSeen implements --seen. A change after this check fails the compare-and-swap of writeStep.
+func checkSeen(steps []step, seen string) error {
+	if seen == "" || seen == planDigest(steps) {
+		return nil
+	}
+	return exit.Errorf(exit.Conflict, "a workload, an image or the file has changed since the dry run: review the "+
+		"changes again; nothing was written")
+}
+
+// droppedSecrets returns a line of a diff for each of the sealed secrets and files of old that d no longer has.
+func droppedSecrets(old *workload.Spec, sealed []string, d desired) (changes []string) {
+	if d.base == old.EnvironmentDigest { // env_digest keeps them
+		return nil
+	}
+	suffix := ""
+	if d.base != [32]byte{} { // its content is unknown here
+		suffix = " (unless the new env_digest has it)"
+	}
+	var kept []string
+	if environment, err := workload.DecodeEnvironment(d.environment); err == nil {
+		kept = environment.Names()
+	}
+	withoutDetails := func(name string) string {
+		name, _, _ = strings.Cut(name, " mode=")
+		return name
+	}
+	for _, name := range sealed {
+		name = withoutDetails(name)
+		if !slices.ContainsFunc(kept, func(other string) bool { return withoutDetails(other) == name }) {
+			changes = append(changes, "- "+name+suffix)
+		}
+	}
+	return changes
+}
+
+// printPlanJSON is like printPlan for -o json.
+func printPlanJSON(a *client.App, steps []step, force bool) error {
+	if err := a.PrintJSON(describePlan(steps)); err != nil {
+		return err
+	}
+	for _, st := range steps {
+		if st.applyResult == conflicted && !force {
+			adviseConflict(a, st.held)
+			return exit.Silent(exit.Conflict)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,184 @@
+package workloads
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/cli/output"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// rolloutInterval is how often `rollout status --watch` polls.
+const rolloutInterval = 500 * time.Millisecond
+
+// RolloutCommand returns `colloid rollout`.
+func RolloutCommand(a *client.App) *cobra.Command {
+	command := &cobra.Command{
+		Use:     "rollout",
+		Short:   "Watch or undo the rollout of a workload",
+		Example: "  colloid rollout status web --watch\n  colloid rollout undo web",
+		Args:    cobra.NoArgs,
+		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
+	}
+	command.AddCommand(rolloutStatusCommand(a), rolloutUndoCommand(a), rolloutHistoryCommand(a))
+	return command
+}
+
+func rolloutStatusCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	var watch bool
+	var timeout time.Duration
+	command := &cobra.Command{
+		Use:   "status NAME|PROJECT",
+		Short: "Show the progress of a rollout",
+		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version
+or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --watch waits until
+the rollout fails or all replicas have completed or been ready for ten seconds.`,
+		Example:           "  colloid rollout status web --watch --timeout 5m",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			if timeout != 0 && !watch {
+				return exit.Errorf(exit.Usage, "--timeout requires --watch")
+			}
+			if timeout < 0 {
+				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (never) or more", timeout)
+			}
+			ctx, stop := a.Out.While(command.Context())
+			defer stop()
+			if timeout > 0 {
+				var cancel context.CancelFunc
+				ctx, cancel = context.WithTimeout(ctx, timeout)
+				defer cancel()
+			}
+			return a.With(func(s *client.Session) error {
+				return s.Each(arguments[0], func(key string) error { return rolloutStatus(ctx, a, s, key, format, watch) })
+			})
+		},
+	}
+	format.Register(command)
+	command.Flags().BoolVarP(&watch, "watch", "w", false, "wait until the update is complete or has failed")
+	command.Flags().DurationVar(&timeout, "timeout", 0, "with --watch, exit with status 1 after this long (0 waits forever)")
+	return command
+}
+
+func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name string, format client.OutputFormat, watch bool) error {
+	key, err := s.FullKey(name)
+	if err != nil {
+		return err
+	}
+	last := ""
+	for {
+		status, err := StatusOf(s, []string{key})
+		if err != nil {
+			return err
+		}
+		w := &status.Workloads[0]
+		if format != client.FormatJSON {
+			w.Reason = client.WithHostNames(status, w.Reason)
+			for i := range w.Instances {
+				w.Instances[i].Cell = client.WithHostNames(status, w.Instances[i].Cell)
+			}
+		}
+		code := rolloutExit(w, watch)
+		if line := rolloutLine(w); watch && line != last && format != client.FormatJSON {
+			a.Talk("%s", line)
+			last = line
+		}
+		if !watch || code != exit.Failed {
+			return printRollout(a, w, format, code)
+		}
+		select {
+		case <-ctx.Done():
+			return printRollout(a, w, format, exit.Failed)
+		case <-time.After(rolloutInterval):
+		}
+	}
+}
+
+// workloadStatus returns the status of one workload.
+func workloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) {
+	status, err := s.Status(false)
+	if err != nil {
+		return nil, err
+	}
+	for i := range status.Workloads {
+		if status.Workloads[i].Key == key {
+			return &status.Workloads[i], nil
+		}
+	}
+	return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
+}
+
+// rolloutExit returns the exit status for a workload's state: exit.Failed while the rollout is in progress.
+func rolloutExit(w *api.WorkloadStatus, settled bool) int {
+	switch w.State {
+	case "failed", "held", "stalled", "conflict", "invalid":
+		return exit.NeedsOperator
+	case "ended", "scheduled": // a job that has completed, or waits for its next run
+		return exit.OK
+	case "ok":
+		running := 0
+		for _, instance := range w.Instances {
+			if instance.State == "unreachable" {
+				continue
+			}
+			if instance.Digest != w.Digest {
+				return exit.Failed // an old instance is still running
+			}
+			if instance.ExitCode == nil {
+				running++
+			}
+		}
+		if running > w.Replicas {
+			return exit.Failed // an instance that was scaled away is still stopping
+		}
+		if !settled || w.Good || w.Replicas == 0 {
+			return exit.OK
+		}
+	}
+	return exit.Failed
+}
+
+func rolloutLine(w *api.WorkloadStatus) string {
+	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, output.Printable(w.State), reason(w.Reason), w.Ready,
+		w.Replicas, output.Printable(w.Digest))
+	if w.Ready < w.Replicas && w.Serving > w.Ready {
+		line += fmt.Sprintf(", %d serving in total", w.Serving)
+	}
+	return line
+}
+
+func printRollout(a *client.App, w *api.WorkloadStatus, format client.OutputFormat, code int) error {
+	if format == client.FormatJSON {
+		if err := a.PrintJSON(w); err != nil {
+			return err
+		}
+	} else if err := printReplicas(a, w); err != nil {
+		return err
+	}
+	if code != exit.OK {
+		return exit.Silent(code)
+	}
+	return nil
+}
+
+func printReplicas(a *client.App, w *api.WorkloadStatus) error {
+	output.PrintWrapped(a.Output, "", rolloutLine(w))
+	t := output.NewTable(a.Output, "CELL", "SLOT", "VERSION", "STATE", "RESTARTS")
+	for _, i := range w.Instances {
+		version := "old " + i.Digest
+		switch i.Digest {
+		case w.Digest:
+			version = "new " + i.Digest
+		case w.Desired:
+			version = "failed " + i.Digest
+		}
+		t.Row(i.Cell, fmt.Sprint(i.Slot), version, i.State+reason(i.Reason), fmt.Sprint(i.Restarts))
+	}
+	return t.Flush()
+}

@@ -1,0 +1,175 @@
+package workloads
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/exit"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// ScaleCommand returns `colloid scale`.
+func ScaleCommand(a *client.App) *cobra.Command {
+	var wait waitFlags
+	command := &cobra.Command{
+		Use:   "scale NAME=REPLICAS...",
+		Short: "Change the number of replicas of workloads",
+		Long: `Adds or removes replicas without restarting the others. 0 stops a workload and keeps its volumes. The next
+"colloid apply" restores the number in the file.
+
+After an automatic rollback, the version that runs is scaled, and replaces the one that failed. A workload whose update
+has stalled can only be scaled down.`,
+		Example:           "  colloid scale web=5 worker=0\n  colloid scale web 5 --wait",
+		Args:              cobra.MinimumNArgs(1),
+		ValidArgsFunction: a.CompleteKeys,
+		RunE: func(command *cobra.Command, arguments []string) error {
+			if len(arguments) == 2 && !strings.Contains(arguments[0], "=") {
+				arguments = []string{strings.Join(arguments, "=")}
+			}
+			var names []string
+			var counts []uint16
+			for _, argument := range arguments {
+				name, text, _ := strings.Cut(argument, "=")
+				count, err := strconv.ParseUint(text, 10, 16)
+				if err != nil {
+					return exit.Errorf(exit.Usage, "%.80q: expected NAME=REPLICAS with a number from 0 to 65535", argument)
+				}
+				names, counts = append(names, name), append(counts, uint16(count))
+			}
+			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec) error {
+				if spec.EveryCell || spec.StoppedEveryCell {
+					return errors.New("it runs on every cell; change `replicas all` in its file")
+				}
+				before := max(spec.Replicas, spec.StoppedReplicas)
+				hasComposeVolume := spec.Project != "" && len(spec.Volumes) > 0
+				// Under Docker, the new replicas would share the first one's data.
+				if hasComposeVolume && before <= 1 && counts[i] > 1 {
+					return errors.New("replicas cannot share a volume, so clients would reach one without the data; " +
+						"to give each its own volume, set replicas under x-colloid in the Compose file")
+				}
+				spec.Replicas = counts[i]
+				spec.StoppedReplicas = 0
+				return nil
+			})
+		},
+	}
+	wait.register(command)
+	return command
+}
+
+// errNoChange is returned by an edit to leave a workload as it is.
+var errNoChange = errors.New("no change")
+
+// editWorkloads changes stored specs. It writes nothing unless every edit succeeds.
+func editWorkloads(ctx context.Context, a *client.App, names []string, wait waitFlags, done applyResult,
+	edit func(index int, spec *workload.Spec) error) error {
+	var steps []step
+	var kept []string // keys that need no change
+	apply := func(s *client.Session) error {
+		status, err := s.Status(false)
+		if err != nil {
+			return err
+		}
+		for i, name := range names {
+			key, err := s.WorkloadKey(name)
+			if err != nil {
+				return err
+			}
+			held, err := s.Get(key)
+			if err != nil {
+				return err
+			}
+			if client.InConflict(held) || len(client.LiveValues(held)) == 0 {
+				adviseConflict(a, held)
+				return exit.Silent(exit.Conflict)
+			}
+			stored := client.LiveValues(held)[0].Value
+			s.EditedFrom(key, stored)
+			st := step{desired: desired{key: key}, held: held, applyResult: done}
+			st.spec, st.encoded, err = editStored(s, client.FindWorkload(status, key), stored, func(spec *workload.Spec) error {
+				return edit(i, spec)
+			})
+			if errors.Is(err, errNoChange) { // a write would start a rollout
+				a.Data("%s %s", key, unchanged)
+				kept = append(kept, key)
+				continue
+			}
+			if slices.Contains(keysOfSteps(steps), key) {
+				err = errors.New("it is named twice")
+			}
+			if err != nil {
+				return rejected(key + ": " + err.Error())
+			}
+			steps = append(steps, st)
+		}
+		return applySteps(a, s, steps, false)
+	}
+	return a.With(func(s *client.Session) error {
+		if err := s.Atomically(func() error { return apply(s) }); err != nil {
+			return err
+		}
+		return wait.wait(ctx, a, s, append(keysOfSteps(steps), kept...))
+	})
+}
+
+// editStored edits a spec in its stored form, and returns the result both decoded and encoded.
+func editStored(s *client.Session, w *api.WorkloadStatus, stored []byte, edit func(*workload.Spec) error) (*workload.Spec, []byte, error) {
+	applied, err := workload.Decode(stored)
+	if err != nil {
+		return nil, nil, err
+	}
+	spec, err := editRunning(s, w, applied, edit)
+	if err != nil {
+		return nil, nil, err
+	}
+	encoded, err := workload.Encode(spec)
+	return spec, encoded, err
+}
+
+// editRunning returns the edited spec of a workload, whose status may be nil. Any write starts a new rollout, so the
+// edit must not bring back a version that has failed.
+func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spec, edit func(*workload.Spec) error) (*workload.Spec, error) {
+	spec, replicas := applied, applied.Replicas
+	if w != nil && w.Desired != "" { // rolled back
+		good, err := version(s, rolloutKey(w.Key, "good"))
+		if err != nil {
+			return nil, err
+		}
+		if good == nil {
+			return nil, errors.New("its last good version is not known here; apply a version that works")
+		}
+		if err := client.CheckWasSigned(s, w.Key, good.encoded); err != nil {
+			return nil, err
+		}
+		if spec = good.spec; !spec.EveryCell && !applied.EveryCell {
+			spec.Replicas = replicas
+		}
+		if applied.StoppedReplicas > 0 {
+			spec.Replicas = 0
+			spec.EveryCell = false
+		}
+		spec.StoppedReplicas = applied.StoppedReplicas
+		spec.StoppedEveryCell = applied.StoppedEveryCell
+	}
+	if err := edit(spec); err != nil {
+		return nil, err
+	}
+	if w != nil && w.State == "stalled" && spec.Replicas >= replicas {
+		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
+			"first apply a version that works, or run `colloid rollout undo " + client.NameOf(w.Key) + "`")
+	}
+	return spec, nil
+}
+
+func keysOfSteps(steps []step) (keys []string) {
+	for _, st := range steps {
+		keys = append(keys, st.key)
+	}
+	return keys
+}

@@ -1,0 +1,140 @@
+package workloads
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// vipsDocument is the output of `vips -o json`.
+type vipsDocument struct {
+	VIPs []api.VIPInfo    `json:"vips"`
+	BGP  []api.BGPSession `json:"bgp,omitempty"`
+}
+
+// VipsCommand returns `colloid vips`.
+func VipsCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	var cells bool
+	command := &cobra.Command{
+		Use:   "vips",
+		Short: "List VIPs with their owners and backends",
+		Long: `Lists each VIP with the gateway that announces it, the number of usable gateways, and its ready backends.
+The counts are the owner's, since its bpfd started: packets and bytes from clients for each port, and dropped
+packets for each address.`,
+		Example: "  colloid vips\n  colloid vips --cells",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			return a.With(func(s *client.Session) error {
+				status, err := s.Status(false)
+				if err != nil {
+					return err
+				}
+				if len(status.VIPs) > 0 {
+					status.VIPs = nil
+					if err := s.Call(api.CodeVIPs, nil, &status.VIPs); err != nil {
+						return s.Explain("vips", err)
+					}
+				}
+				if format == client.FormatJSON {
+					return a.PrintJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...), BGP: status.BGP})
+				}
+				if cells {
+					return printVIPCells(a.Output, status)
+				}
+				return printVIPs(a.Output, status)
+			})
+		},
+	}
+	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each cell")
+	format.Register(command)
+	return command
+}
+
+// checkVIPs rejects a port that two of the steps claim, and an address that another machine answers for.
+func checkVIPs(s *client.Session, steps []step) error {
+	claims, edges := map[workload.VIP]string{}, map[workload.VIP]bool{}
+	var addresses []string
+	for _, st := range steps {
+		for _, v := range st.spec.VIPs {
+			address, port := netip.AddrFrom16(v.Address).Unmap(), workload.VIP{Address: v.Address, Port: v.Port, Protocol: v.Protocol}
+			if other := claims[port]; other != "" && !(v.Edges && edges[port]) { // workloads may share a port of the edges
+				return rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
+					st.key, netip.AddrPortFrom(address, v.Port), other))
+			}
+			claims[port], edges[port] = st.key, v.Edges
+			if st.applyResult != unchanged && !slices.Contains(addresses, address.String()) {
+				addresses = append(addresses, address.String())
+			}
+		}
+	}
+	if len(addresses) == 0 {
+		return nil
+	}
+	return s.Explain("apply", s.Call(api.CodeVIPs, []byte(strings.Join(addresses, " ")), nil))
+}
+
+func hostnamesByID(status *api.Status) map[string]string {
+	hosts := map[string]string{}
+	for _, cell := range status.Cells {
+		hosts[cell.ID] = cell.Hostname
+	}
+	return hosts
+}
+
+func printVIPCells(w io.Writer, status *api.Status) error {
+	hosts, t := hostnamesByID(status), output.NewTable(w, "VIP", "WORKLOAD", "CELL", "HOST", "PACKETS", "BYTES")
+	for _, v := range status.VIPs {
+		for _, p := range v.Ports {
+			for _, c := range p.Cells {
+				t.Row(p.Address, p.Workload, c.Cell, output.OrDash(hosts[c.Cell]), fmt.Sprint(c.Packets), fmt.Sprint(c.Bytes))
+			}
+		}
+	}
+	return t.Flush()
+}
+
+func printVIPs(w io.Writer, status *api.Status) error {
+	hosts := hostnamesByID(status)
+	var notes []string
+	t := output.NewTable(w, "VIP", "WORKLOAD", "MODE", "PATH", "OWNER", "GATEWAYS", "BACKENDS", "PACKETS", "BYTES", "DROPS")
+	for _, v := range status.VIPs {
+		var drops []string
+		for _, reason := range slices.Sorted(maps.Keys(v.Drops)) {
+			drops = append(drops, fmt.Sprint(reason, "=", v.Drops[reason]))
+		}
+		for _, p := range v.Ports {
+			packets, size := fmt.Sprint(p.Packets), fmt.Sprint(p.Bytes)
+			if v.CountedBy == "" {
+				packets, size = "-", "-"
+			}
+			if p.XDPPackets > 0 {
+				p.Path += "+xdp"
+			}
+			t.Row(p.Address, p.Workload, v.Mode, p.Path, output.OrDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
+				fmt.Sprint(p.Backends), packets, size, output.OrDash(strings.Join(drops, ",")))
+			drops = nil
+		}
+		for _, problem := range v.Problems {
+			notes = append(notes, v.Address+": "+problem)
+		}
+	}
+	for _, s := range status.BGP {
+		notes = append(notes, "BGP neighbor "+s.Peer+": "+cmp.Or(s.Problem, "established"))
+	}
+	err := t.Flush()
+	for _, note := range notes {
+		fmt.Fprintln(w, output.Printable(note))
+	}
+	return err
+}

@@ -1,7 +1,0 @@
-//go:build !linux
-
-package security
-
-import "colloid.net/internal/cli/exit"
-
-func findJournals(string, []string) (journals, error) { return nil, exit.ErrNotLinux }

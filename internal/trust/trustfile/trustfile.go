@@ -1,0 +1,127 @@
+// Package trustfile reads the root key that a host pins, and stores a daemon's ledger of verified statements.
+package trustfile
+
+import (
+	"encoding/json"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"time"
+
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/safepath"
+	"colloid.net/internal/trust"
+	"colloid.net/internal/workload/syntax"
+)
+
+// PolicyName is the name of the policy file in the configuration directory.
+const PolicyName = "trust.policy"
+
+const ledgerName = "trust.ledger"
+
+// Policy is the content of the policy file.
+type Policy struct {
+	Root trust.Key // zero if the host pins none
+	trust.Limits
+}
+
+// Parse parses the policy file. name is for error messages.
+func Parse(name string, text []byte) (p Policy, err error) {
+	statements, err := syntax.Parse(name, text)
+	seen := map[string]bool{}
+	for _, s := range statements {
+		if seen[s.Name] || s.Block || len(s.Arguments) != 1 {
+			return Policy{}, syntax.Errorf(s.Position, "expected each key once, with one value")
+		}
+		seen[s.Name] = true
+		if ok, expected := p.set(s.Name, s.Arguments[0].Text); !ok {
+			return Policy{}, syntax.Errorf(s.Position, "expected %s", expected)
+		}
+	}
+	return p, err
+}
+
+func (p *Policy) set(key, value string) (ok bool, expected string) {
+	duration, _ := time.ParseDuration(value) // 0 if invalid
+	switch key {
+	case "root":
+		return p.Root.UnmarshalText([]byte(value)) == nil && !p.Root.IsZero(), "root and 64 hexadecimal digits"
+	case "max-age":
+		p.MaxAge = duration
+		return duration >= 3*trust.BundleInterval && duration <= 8760*time.Hour, "a duration from 15s to 8760h"
+	case "max-skew":
+		p.MaxSkew = duration
+		return duration > 0, "a positive duration, such as 1m"
+	case "on-stale":
+		p.StopOnStale = value == "stop"
+	case "on-skew":
+		p.StopOnSkew = value == "stop"
+	default:
+		return false, "root, max-age, max-skew, on-stale or on-skew"
+	}
+	return value == "hold" || value == "stop", "hold or stop"
+}
+
+// WithRoot returns the text of a policy with another pin. It keeps the other settings, unless the policy is invalid.
+func WithRoot(text []byte, root trust.Key) []byte {
+	edited := fmt.Appendf(nil, "root %v\n", root)
+	if _, err := Parse(PolicyName, text); err == nil {
+		statements, _ := syntax.Parse(PolicyName, text)
+		for _, s := range statements {
+			if s.Name != "root" {
+				edited = fmt.Appendf(edited, "%s %s\n", s.Name, s.Arguments[0].Text)
+			}
+		}
+	}
+	return edited
+}
+
+// Files is one daemon's access to both files. It is not safe for concurrent use.
+type Files struct {
+	options policyfile.Options
+	policy  *policyfile.File[Policy] // nil on a host that never had the file
+}
+
+// Open returns the saved ledger, or an empty one. options locates the policy and the daemon's state directory.
+func Open(options policyfile.Options) (*Files, *trust.Ledger) {
+	options.SavedName, options.Audit = PolicyName+".last", nil
+	ledger := new(trust.Ledger)
+	if text, err := os.ReadFile(filepath.Join(options.Directory, ledgerName)); err == nil {
+		if err := json.Unmarshal(text, ledger); err != nil {
+			slog.Error("the trust ledger is corrupt; rebuilding it from the cluster", "error", err)
+			ledger = new(trust.Ledger)
+		}
+	}
+	return &Files{options: options}, ledger
+}
+
+// Pin reads the policy. While it is invalid or removed, Pin returns the last valid root and an error.
+func (f *Files) Pin() (trust.Key, error) {
+	if f.policy == nil {
+		_, absent := os.Lstat(f.options.Path)
+		if _, never := os.Lstat(filepath.Join(f.options.Directory, f.options.SavedName)); absent != nil && never != nil {
+			return trust.Key{}, nil
+		}
+		f.policy = policyfile.Open(f.options, Parse)
+	}
+	f.policy.Refresh()
+	return f.policy.Policy().Root, f.policy.Err()
+}
+
+// Limits returns the limits of the last valid policy that Pin has read.
+func (f *Files) Limits() trust.Limits {
+	if f.policy == nil {
+		return trust.Limits{}
+	}
+	return f.policy.Policy().Limits
+}
+
+// Save stores the ledger durably.
+func (f *Files) Save(ledger *trust.Ledger) error {
+	text, err := json.Marshal(ledger)
+	if err != nil {
+		return err
+	}
+	return safepath.WriteFile(filepath.Join(f.options.Directory, ledgerName), text, 0o600)
+}

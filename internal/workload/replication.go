@@ -1,0 +1,149 @@
+package workload
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"colloid.net/internal/workload/syntax"
+)
+
+// Replication is the way in which the volumes of a group reach other cells.
+type Replication uint8
+
+// Kinds of replication.
+const (
+	// ReplicationDefault means snapshots in a stored spec. In a file it leaves the choice to "colloid apply", which
+	// records ReplicationSync if it chooses that.
+	ReplicationDefault Replication = iota
+	// ReplicationSync completes an fsync only when a majority of the replicas has the data on disk.
+	ReplicationSync
+	// ReplicationSnapshot copies snapshots in the background, so a failover loses the writes since the last one.
+	ReplicationSnapshot
+)
+
+// Conversion is the phase of a change of kind. Except in ConversionNone, the group's workloads do not run, and a volume
+// of each kind may exist. In every phase, Spec.Replication names the kind that has the data.
+type Conversion uint8
+
+// Phases of a conversion.
+const (
+	ConversionNone Conversion = iota
+	// ConversionCopying asks for an empty volume of the other kind, into which the data is copied.
+	ConversionCopying
+	// ConversionSettled follows both success and failure. The volume of the other kind is unused, and is removed.
+	ConversionSettled
+)
+
+// Defaults and limits of synchronous volumes.
+const (
+	SyncEveryDefault = 3600 // seconds between snapshots
+	SyncReplicasMax  = 5
+	SyncSizeMinMiB   = 64
+	SyncSizeMaxMiB   = 4 << 20 // for all volumes of a group together
+)
+
+// SyncRoundTripMax is the longest round trip between cells at which a new volume is synchronous by default.
+const SyncRoundTripMax = 5 * time.Millisecond
+
+// String returns the keyword used in configuration files.
+func (r Replication) String() string { return nameOf(int(r), "default", "sync", "snapshot") }
+
+func readReplication(r *blockReader, s *syntax.Statement) {
+	kinds := [...]Replication{ReplicationSync, ReplicationSnapshot}
+	r.spec.Replication = kinds[r.choice(s.Arguments[0], "sync", "snapshot")]
+}
+
+func (s *Spec) checkReplication(l *problems) {
+	l.need(s.Replication <= ReplicationSnapshot, "replication", "kind %d is unknown, expected sync or snapshot", s.Replication)
+	l.need(s.Conversion <= ConversionSettled, "replication", "conversion phase %d is unknown", s.Conversion)
+	l.need(s.Replication == ReplicationDefault || len(s.Volumes) > 0, "replication",
+		"only volumes are replicated; add a volume or remove this setting")
+	if s.Replication != ReplicationSync {
+		return
+	}
+	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d with replication sync",
+		s.ReplicationFactor, SyncReplicasMax)
+	l.need(s.Failover != FailoverAP, "failover", "a synchronous volume never has two writers; remove failover ap")
+	l.need(s.FailoverAfterSeconds == 0, "failover_after", "a synchronous volume fails over at once; remove this setting")
+	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume loses nothing; remove this setting")
+	for i, v := range s.Volumes {
+		switch {
+		case v.Backing == BackingHost:
+			l.add("volume", i, "volume %s is a host directory, which cannot be replicated; add host=false, or remove "+
+				"replication sync", v.Name)
+		case v.FreezeMilliseconds != 0:
+			l.add("volume", i, "volume %s is synchronous, so a snapshot never pauses the workload; remove freeze=", v.Name)
+		case v.SizeMiB != 0 && (v.SizeMiB < SyncSizeMinMiB || v.SizeMiB > SyncSizeMaxMiB):
+			l.add("volume", i, "the size of volume %s is out of range, expected 64mb to 4096gb", v.Name)
+		}
+	}
+}
+
+// SnapshotSetting names a setting that a synchronous volume could not honor as it is meant, or returns "".
+func (s *Spec) SnapshotSetting() string {
+	switch {
+	case s.Failover == FailoverAP:
+		return "failover ap"
+	case s.FailoverAfterSeconds != 0:
+		return "failover_after"
+	case s.MaxLossSeconds != 0:
+		return "max_loss"
+	case s.ReplicationFactor != 0 && (s.ReplicationFactor < 3 || s.ReplicationFactor > SyncReplicasMax):
+		return "replication_factor " + strconv.Itoa(int(s.ReplicationFactor))
+	}
+	for _, v := range s.Volumes {
+		switch {
+		case v.Backing == BackingHost:
+			return "the host directory " + v.Name
+		case v.EverySeconds != 0:
+			return "every="
+		case v.FreezeMilliseconds != 0:
+			return "freeze="
+		case v.SizeMiB != 0 && (v.SizeMiB < SyncSizeMinMiB || v.SizeMiB > SyncSizeMaxMiB):
+			return "size=" + formatUnits(v.SizeMiB, memoryUnits)
+		}
+	}
+	return ""
+}
+
+// IsSync reports whether the workload's data is in synchronous volumes.
+func (s *Spec) IsSync() bool { return s.Replication == ReplicationSync }
+
+// NeedsVolumes reports whether the workload needs volumes of the synchronous kind, or else of the snapshot kind.
+func (s *Spec) NeedsVolumes(isSync bool) bool {
+	return len(s.Volumes) > 0 && (s.IsSync() == isSync || s.Conversion == ConversionCopying)
+}
+
+// WithKind returns a copy of the spec for volumes of the given kind. If that is a change, the copy lacks the settings
+// whose meaning depends on the kind. The caller validates it.
+func (s *Spec) WithKind(isSync bool) *Spec {
+	changed := *s
+	if s.IsSync() == isSync {
+		return &changed
+	}
+	changed.Volumes = slices.Clone(s.Volumes)
+	for i := range changed.Volumes {
+		changed.Volumes[i].EverySeconds = 0
+		changed.Volumes[i].FreezeMilliseconds = 0
+	}
+	changed.FailoverAfterSeconds = 0
+	changed.MaxLossSeconds = 0
+	if changed.Failover == FailoverAP {
+		changed.Failover = FailoverDefault
+	}
+	changed.Replication = ReplicationDefault
+	if isSync {
+		changed.Replication = ReplicationSync
+	}
+	return &changed
+}
+
+// ConversionStep names the phase of one run of a conversion, or returns "" outside a conversion.
+func (s *Spec) ConversionStep() string {
+	if s.Conversion == ConversionNone {
+		return ""
+	}
+	return fmt.Sprintf("%08x.%d.%d", s.ConversionID, s.Conversion, s.Replication)
+}

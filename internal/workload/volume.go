@@ -1,0 +1,292 @@
+package workload
+
+import (
+	"cmp"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"colloid.net/internal/workload/syntax"
+)
+
+// Volume is a named directory that outlives the workload's instances and is replicated to other cells.
+type Volume struct {
+	Name, MountPath string
+	VolumeOptions
+	ReadOnly bool
+	Backing  Backing
+	// AwaitData is the number of replicas, counting from the first, whose volume is never created empty. Their instances
+	// wait until "colloid apply" has filled it or "colloid volume import" has replaced it.
+	AwaitData uint16
+	// OnlyImport keeps "colloid apply" from filling a volume that awaits data, because it is being restored from a backup.
+	OnlyImport bool
+}
+
+// Fill names a local directory whose files become the first content of a volume. The caller must copy them, because
+// this package does no I/O.
+type Fill struct {
+	Volume    string
+	Directory string // may be relative to the workload file
+}
+
+// Backing says where the files of a volume are stored.
+type Backing uint8
+
+// Backings of a volume.
+const (
+	// BackingUnset is a replicated directory, unless "colloid apply" finds that the volume is new and that a cell
+	// offers a host directory with its name. It then records BackingHost.
+	BackingUnset Backing = iota
+	// BackingHost is the directory that a bind statement in host policy names. It is neither replicated nor backed up.
+	BackingHost
+	// BackingReplicated is a replicated directory, whatever the cells offer.
+	BackingReplicated
+)
+
+// HostDirectories returns the names of the volumes that are backed by a host directory.
+func (s *Spec) HostDirectories() (names []string) {
+	for _, v := range s.Volumes {
+		if v.Backing == BackingHost {
+			names = append(names, v.Name)
+		}
+	}
+	return names
+}
+
+// VolumeOptions control the snapshots of a volume. Zero selects the default.
+type VolumeOptions struct {
+	EverySeconds       uint16 // interval between snapshots
+	Keep               uint8  // newest snapshots retained
+	FreezeMilliseconds uint32 // longest pause of the workload for one snapshot
+	SizeMiB            uint32 // a quota if synchronous, otherwise the size above which an alarm is raised; 0 means none
+	HistoryHours       uint16 // how far back hourly and daily snapshots are retained
+}
+
+// Defaults and limits of volume options.
+const (
+	VolumeEveryDefault       = 60     // seconds
+	VolumeKeepDefault        = 4      // snapshots
+	VolumeFreezeDefault      = 5000   // milliseconds
+	VolumeHistoryDefault     = 7 * 24 // hours
+	ReplicationFactorDefault = 3
+
+	VolumeEveryMax   = 3600
+	VolumeFreezeMax  = 300_000
+	VolumeHistoryMax = 30 * 24
+)
+
+const volumeUsage = "NAME /PATH [every=60s] [keep=4] [history=168h] [size=10gb] [freeze=5s] [read_only=true] [host=true] " +
+	"[from=DIRECTORY] [await_data=REPLICAS|await_import=REPLICAS]"
+
+// GroupName returns the group of the workload stored under key: Group, or else the workload's own name.
+func (s *Spec) GroupName(key string) string {
+	_, name, _ := strings.Cut(key, ".")
+	return cmp.Or(s.Group, name)
+}
+
+// VolumeGroup names the volumes of one replica, for example "db-0". They have one owner and are snapshotted together.
+func (s *Spec) VolumeGroup(key string, slot uint16) string {
+	return s.GroupName(key) + "-" + strconv.Itoa(int(slot))
+}
+
+// IsVolumeGroup reports whether name is the VolumeGroup of any slot of the workload, however many replicas it has now.
+func (s *Spec) IsVolumeGroup(key, name string) bool {
+	group, _ := SplitVolumeGroup(name)
+	return len(s.Volumes) > 0 && group == s.GroupName(key)
+}
+
+// SplitVolumeGroup returns the group and the slot in a name that satisfies ValidVolumeGroup.
+func SplitVolumeGroup(name string) (group string, slot uint16) {
+	dash := strings.LastIndexByte(name, '-')
+	number, _ := strconv.ParseUint(name[dash+1:], 10, 16)
+	return name[:max(dash, 0)], uint16(number)
+}
+
+// RestoreDependency is a dependency that is never met. "colloid backup restore" gives it to workloads until their data is in
+// place. Unlike other dependencies, it lets a workload be placed and get its volumes.
+const RestoreDependency = "colloid-restore"
+
+// IsBeingRestored reports whether the workload depends on RestoreDependency.
+func (s *Spec) IsBeingRestored() bool {
+	return slices.ContainsFunc(s.DependsOn, func(d Dependency) bool { return d.Name == RestoreDependency })
+}
+
+// ValidVolumeGroup reports whether name could have come from VolumeGroup. Such a name is safe as a file name.
+func ValidVolumeGroup(name string) bool {
+	dash := strings.LastIndexByte(name, '-')
+	slot, err := strconv.ParseUint(name[dash+1:], 10, 16)
+	validSlot := err == nil && name[dash+1:] == strconv.Itoa(int(slot))
+	return dash > 0 && validSlot && ValidName(name[:dash])
+}
+
+func readVolume(r *blockReader, s *syntax.Statement) {
+	r.place(s)
+	v := Volume{Name: s.Arguments[0].Text, MountPath: s.Arguments[1].Text}
+	r.options(s.Arguments[2:], volumeUsage, func(name string, value syntax.Word) bool {
+		switch name {
+		case "every":
+			v.EverySeconds = uint16(r.seconds(value, 1, VolumeEveryMax))
+		case "keep":
+			v.Keep = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
+		case "history":
+			seconds := r.seconds(value, 3600, VolumeHistoryMax*3600)
+			if seconds%3600 != 0 {
+				r.expected(value, "whole hours, as in 48h")
+			}
+			v.HistoryHours = uint16(seconds / 3600)
+		case "freeze":
+			v.FreezeMilliseconds = r.milliseconds(value, 1, VolumeFreezeMax)
+		case "read_only":
+			v.ReadOnly = r.boolean(value)
+		case "host":
+			v.Backing = BackingReplicated
+			if r.boolean(value) {
+				v.Backing = BackingHost
+			}
+		case "from":
+			r.fills = append(r.fills, Fill{Volume: v.Name, Directory: value.Text})
+			return value.Text != ""
+		case "await_data", "await_import":
+			v.OnlyImport = name == "await_import"
+			v.AwaitData = uint16(r.number(value, 1, math.MaxUint16, "a number of replicas from 1 to 65535"))
+		case "size":
+			v.SizeMiB = r.mebibytes(value)
+		default:
+			return false
+		}
+		return true
+	})
+	r.spec.Volumes = append(r.spec.Volumes, v)
+}
+
+func readGroup(r *blockReader, s *syntax.Statement) {
+	if r.spec.Group = s.Arguments[0].Text; r.spec.Group == "" {
+		r.expected(s.Arguments[0], "the name of a group")
+	}
+}
+
+// words returns the arguments of the volume's statement.
+func (v Volume) words() []string {
+	words := []string{v.Name, syntax.Quote(v.MountPath)}
+	if v.EverySeconds != 0 {
+		words = append(words, "every="+formatUnits(uint32(v.EverySeconds)*1000, durationUnits))
+	}
+	if v.Keep != 0 {
+		words = append(words, "keep="+strconv.Itoa(int(v.Keep)))
+	}
+	if v.HistoryHours != 0 {
+		words = append(words, "history="+strconv.Itoa(int(v.HistoryHours))+"h")
+	}
+	if v.SizeMiB != 0 {
+		words = append(words, "size="+formatUnits(v.SizeMiB, memoryUnits))
+	}
+	if v.FreezeMilliseconds != 0 {
+		words = append(words, "freeze="+formatUnits(v.FreezeMilliseconds, durationUnits))
+	}
+	if v.ReadOnly {
+		words = append(words, "read_only=true")
+	}
+	if v.Backing != BackingUnset {
+		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
+	}
+	if v.OnlyImport {
+		words = append(words, "await_import="+strconv.Itoa(int(v.AwaitData)))
+	} else if v.AwaitData != 0 {
+		words = append(words, "await_data="+strconv.Itoa(int(v.AwaitData)))
+	}
+	return words
+}
+
+func (s *Spec) checkVolumeOptions(l *problems) {
+	s.checkReplication(l)
+	s.checkFailover(l)
+	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
+		s.Group, NameLengthMax)
+	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
+	for i, v := range s.Volumes {
+		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
+			"use image")
+		hostWithoutContainer := v.Backing == BackingHost && s.Runtime != RuntimeOCI
+		if v.Backing > BackingReplicated || hostWithoutContainer {
+			l.add("volume", i, "only a container can mount a host directory; remove host= from volume %s", v.Name)
+		}
+		if v.Backing == BackingHost && v.VolumeOptions != (VolumeOptions{}) {
+			l.add("volume", i, "volume %s is a host directory, which has no snapshots; remove its snapshot options, "+
+				"or add host=false", v.Name)
+		}
+		if v.AwaitData != 0 && (v.Backing == BackingHost || s.EveryCell) {
+			l.add("volume", i, "volume %s cannot wait for its data, expected a replicated volume and a fixed number of replicas",
+				v.Name)
+		}
+		if v.EverySeconds > VolumeEveryMax || v.FreezeMilliseconds > VolumeFreezeMax || v.HistoryHours > VolumeHistoryMax {
+			l.add("volume", i, "an option of volume %s is too large, expected at most every=1h, history=720h and freeze=5m",
+				v.Name)
+		}
+	}
+}
+
+// clearReplication removes the settings that can change without restarting an instance.
+func (s *Spec) clearReplication() {
+	s.Replication = ReplicationDefault // a conversion stops the instances by itself
+	s.Conversion = ConversionNone
+	s.ConversionID = 0
+	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
+	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
+	for i := range s.Volumes {
+		s.Volumes[i].VolumeOptions = VolumeOptions{}
+		if s.Volumes[i].Backing == BackingReplicated {
+			s.Volumes[i].Backing = BackingUnset
+		}
+	}
+}
+
+func encodeVolumeOptions(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		if v.VolumeOptions != (VolumeOptions{}) {
+			w.put(kind, numbers(uint32(i), uint32(v.EverySeconds), uint32(v.Keep), v.FreezeMilliseconds, v.SizeMiB,
+				uint32(v.HistoryHours)))
+		}
+	}
+}
+
+func decodeVolumeOptions(r *reader, s *Spec) {
+	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
+		s.Volumes[i].VolumeOptions = VolumeOptions{
+			uint16(r.uvarint()), uint8(r.uvarint()), uint32(r.uvarint()), uint32(r.uvarint()), uint16(r.uvarint()),
+		}
+	}
+}
+
+func encodeBackings(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.Backing != BackingUnset, kind, byte(i), byte(v.Backing))
+	}
+}
+
+func decodeBacking(r *reader, s *Spec) {
+	if i := int(r.byte()); i < len(s.Volumes) {
+		s.Volumes[i].Backing = Backing(r.byte())
+	}
+}
+
+func encodeAwaitedData(w *tlvWriter, kind byte, s *Spec) {
+	for i, v := range s.Volumes {
+		w.putIf(v.AwaitData != 0, kind, numbers(uint16(i), v.AwaitData, uint16(boolByte(v.OnlyImport)))...)
+	}
+}
+
+func decodeAwaitedData(r *reader, s *Spec) {
+	if i := r.uvarint(); i < uint64(len(s.Volumes)) {
+		s.Volumes[i].AwaitData = uint16(r.uvarint())
+		s.Volumes[i].OnlyImport = r.uvarint() != 0
+	}
+}
+
+// checkFills rejects from= where "colloid apply" could not copy the directory to exactly one volume.
+func (r *blockReader) checkFills() {
+	if len(r.fills) > 0 && (r.spec.Replicas > 1 || r.spec.EveryCell) {
+		r.fail(r.first["volume"], "a local directory can fill the volume of only one replica; run one, or use "+
+			"`colloid volume import` for each")
+	}
+}

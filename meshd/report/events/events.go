@@ -1,0 +1,230 @@
+// Package events keeps the recent changes that a cell has observed, for "colloid events".
+//
+// Events are derived from replicated keys, so they cost no traffic and every cell lists the whole cluster. A cell can
+// miss a state that was overwritten before gossip delivered it. The driver saves the log, and passes it to New after a restart.
+package events
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// Retained is the number of events in the log.
+const Retained = 1000
+
+// Entry is an event with the cluster in which it happened.
+type Entry struct {
+	api.Event
+	Cluster uint64 `json:"cluster"`
+}
+
+// Log is the controller that records events.
+type Log struct {
+	controller.Base
+	host     controller.Host
+	entries  []Entry // oldest first
+	sequence uint64
+	facts    map[string][]fact // by key
+	members  map[wire.CellID]membership
+	stale    bool // members may have changed
+}
+
+// fact is one observation derived from a key. It causes an event when it appears or its text changes.
+type fact struct {
+	subject string // distinguishes the facts of one key
+	text    string
+	gone    string // the event when the fact disappears, if any
+}
+
+type membership struct {
+	state   schema.MemberState
+	drained bool
+}
+
+// New returns a log that continues the saved entries, which are in order of sequence.
+func New(host controller.Host, saved []Entry) *Log {
+	l := &Log{host: host, entries: slices.Clone(saved[max(0, len(saved)-Retained):])}
+	if len(saved) > 0 {
+		l.sequence = saved[len(saved)-1].Sequence
+	}
+	return l
+}
+
+// Since returns a copy of the entries whose sequence is above after.
+func (l *Log) Since(after uint64) []Entry {
+	first := len(l.entries)
+	for first > 0 && l.entries[first-1].Sequence > after {
+		first--
+	}
+	return slices.Clone(l.entries[first:])
+}
+
+// Registration describes the controller to the cell.
+func (l *Log) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: l,
+		Families:   []schema.FamilyID{schema.FamilyWorkload, schema.FamilyEndpoint, schema.FamilyDeny, schema.FamilyRollout},
+		Commands:   map[api.Code]controller.Command{api.CodeEvents: l.list},
+	}
+}
+
+// Reset implements controller.Controller.
+func (l *Log) Reset() {
+	l.facts = map[string][]fact{}
+	l.members = map[wire.CellID]membership{}
+}
+
+// KeyChanged implements controller.Controller. It records an event for each fact of the key that has disappeared,
+// appeared or changed.
+func (l *Log) KeyChanged(family schema.FamilyID, raw []byte) {
+	key := string(raw)
+	value, _ := l.host.Value(key)
+	name, cell, facts := describe(family, key, value)
+	for _, old := range l.facts[key] {
+		if old.gone != "" && !slices.ContainsFunc(facts, func(f fact) bool { return f.subject == old.subject }) {
+			l.add(name, cell, old.subject+old.gone)
+		}
+	}
+	for _, f := range facts {
+		if !slices.Contains(l.facts[key], f) {
+			l.add(name, cell, f.subject+f.text)
+		}
+	}
+	if l.facts[key] = facts; len(facts) == 0 {
+		delete(l.facts, key)
+	}
+}
+
+// describe returns the workload and cell that a key is about, and what its value states.
+func describe(family schema.FamilyID, key string, value []byte) (name string, cell wire.CellID, facts []fact) {
+	switch family {
+	case schema.FamilyWorkload:
+		name = schema.WorkloadName(key)
+		if spec, err := workload.Decode(value); err == nil {
+			facts = []fact{{text: "applied " + version(spec.InstanceDigest()) + ": " + workload.Summary(spec), gone: "deleted"}}
+		}
+	case schema.FamilyEndpoint:
+		cell, name, _, _ = schema.SplitEndpoint(key)
+		name = schema.WorkloadName(name)
+		endpoint, _ := schema.ParseCellEndpoint(value)
+		for _, i := range endpoint.Instances {
+			if i.Exists() {
+				facts = append(facts, instanceFact(i))
+			}
+		}
+	case schema.FamilyDeny:
+		cell, name, _ = schema.SplitDeny(key)
+		if denial, err := schema.ParseCellDenial(value); err == nil && len(value) > 0 {
+			facts = []fact{{text: "cannot run " + version(denial.Digest) + ": " + denial.Reason}}
+		}
+	case schema.FamilyRollout:
+		var field string
+		switch name, field, _ = schema.SplitRollout(key); field {
+		case schema.RolloutFailed:
+			if failure, err := schema.ParseRolloutFailure(value); err == nil && len(value) > 0 {
+				cell, facts = failure.Cell, []fact{{text: "rollout of " + version(failure.Digest) + " failed: " + failure.Reason}}
+			}
+		case schema.RolloutGood:
+			if spec, err := workload.Decode(value); err == nil {
+				facts = []fact{{text: "rollout of " + version(spec.InstanceDigest()) + " completed"}}
+			}
+		}
+	}
+	return name, cell, facts
+}
+
+// instanceFact describes an instance, which its version and slot identify.
+func instanceFact(i schema.EndpointInstance) fact {
+	f := fact{subject: version(i.Digest) + " ", text: i.State.String(), gone: "removed"}
+	if i.Slot != 0 {
+		f.subject += fmt.Sprintf("(slot %d) ", i.Slot)
+	}
+	// A reason that begins with "exited" describes the exit itself, and replaces the name of the state below.
+	if i.State == schema.EndpointExited && !strings.HasPrefix(i.Reason, "exited") {
+		f.text += fmt.Sprintf(" with code %d", i.ExitCode)
+	} else if i.Restarts > 0 {
+		f.text += fmt.Sprintf(" after restart %d", i.Restarts)
+	}
+	f.text = strings.TrimPrefix(strings.TrimSuffix(f.text+": "+i.Reason, ": "), "exited: ")
+	return f
+}
+
+func version(digest uint64) string { return fmt.Sprintf("version %08x", digest>>32) }
+
+// ClusterChanged implements controller.Controller. The cell ticks often enough that no deadline is needed.
+func (l *Log) ClusterChanged() { l.stale = true }
+
+// Tick implements controller.Controller.
+func (l *Log) Tick() {
+	if l.stale {
+		l.stale = false
+		l.compareMembers()
+	}
+}
+
+// compareMembers records an event for each cell whose state or drain flag has changed. A state of 0 means that the cell
+// has no status yet.
+func (l *Log) compareMembers() {
+	for m := range l.host.Members() {
+		old := l.members[m.ID]
+		l.members[m.ID] = membership{m.State, m.Drained}
+		if old.state == 0 && m.State == schema.Alive {
+			l.add("", m.ID, "joined")
+		} else if old.state != m.State && m.State != 0 {
+			l.add("", m.ID, m.State.String())
+		}
+		if m.Drained && !old.drained {
+			l.add("", m.ID, "drained")
+		} else if old.drained && !m.Drained {
+			l.add("", m.ID, "uncordoned")
+		}
+	}
+}
+
+// Sweep implements controller.Controller.
+func (l *Log) Sweep() {
+	for id := range l.members {
+		if _, known := l.host.Member(id); !known {
+			delete(l.members, id)
+		}
+	}
+}
+
+// add records an event, except while the cell loads state whose age it does not know.
+func (l *Log) add(name string, cell wire.CellID, text string) {
+	if l.host.Self().Booting {
+		return
+	}
+	now := l.host.Wall().UTC()
+	// The clock keeps the numbers rising even if the saved log is lost.
+	l.sequence = max(l.sequence+1, uint64(max(0, now.UnixMicro())))
+	event := api.Event{Sequence: l.sequence, Time: now, Workload: name, Text: text}
+	if cell != 0 {
+		event.Cell = cell.String()
+	}
+	l.entries = append(l.entries[max(0, len(l.entries)+1-Retained):], Entry{Event: event, Cluster: l.host.Self().Cluster})
+}
+
+// list replies with the current cluster's events after the sequence number in the payload.
+func (l *Log) list(payload []byte, reply func(controller.Response)) {
+	if len(payload) != 8 {
+		reply(controller.Failure(api.ErrorInvalid, "events: malformed request"))
+		return
+	}
+	l.Tick()
+	events := []api.Event{}
+	for _, entry := range l.Since(binary.BigEndian.Uint64(payload)) {
+		if entry.Cluster == l.host.Self().Cluster {
+			events = append(events, entry.Event)
+		}
+	}
+	reply(controller.JSON(events))
+}

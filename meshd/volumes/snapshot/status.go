@@ -1,0 +1,317 @@
+package snapshot
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+func timeOf(nanoseconds int64) time.Time {
+	if nanoseconds == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, nanoseconds).UTC()
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(s *api.Status) {
+	if c.listed && c.policyError != "" {
+		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "volumed: " + c.policyError,
+			Hint: "repair or restore the file; existing volumes keep replicating"})
+	}
+	cells := 0
+	for m := range c.host.Members() {
+		if m.State != schema.Gone {
+			cells++
+		}
+	}
+	for _, g := range c.groups {
+		if g.demand != nil || len(g.reports) > 0 {
+			r := reporter{group: g, cfg: g.best(), status: s}
+			s.Volumes = append(s.Volumes, r.describe(cells))
+		}
+	}
+}
+
+// reporter describes one group.
+type reporter struct {
+	*group
+	cfg    config
+	status *api.Status
+}
+
+func (r reporter) alarm(severity, hint, format string, arguments ...any) {
+	r.status.Alarms = append(r.status.Alarms, controller.VolumeAlarm(r.name, severity, hint, format, arguments...))
+}
+
+func (r reporter) lastAlarm() *api.Alarm { return &r.status.Alarms[len(r.status.Alarms)-1] }
+
+// describe returns the group's status and adds its alarms. cells is the size of the cluster, which limits the number of
+// replicas.
+func (r reporter) describe(cells int) api.VolumeStatus {
+	c, owner := &r.cfg, r.reportOf(r.cfg.Owner)
+	committed, at := r.committed()
+	v := api.VolumeStatus{Name: r.name, Workloads: []string{}, Replicas: []api.VolumeReplica{}, Epoch: c.Epoch,
+		Bytes: owner.Head.Bytes, Factor: min(int(c.Factor), cells), Losses: r.lossesOf(c), Tied: c.Tied,
+		Committed: api.VolumeSnapshot{Epoch: committed.Epoch, Number: committed.Number, Time: timeOf(at)},
+		Serving:   owner.Serving && owner.Config.Ballot == c.Ballot && r.observed(c.Owner)}
+	if r.demand != nil {
+		v.Workloads, v.HostDirectories = r.demand.keys, r.demand.hostDirectories
+		v.OnlyHostDirectories = r.demand.onlyHostDirectories()
+	}
+	if c.Owner != 0 {
+		v.Owner = c.Owner.String()
+		r.describeFailover(&v)
+	}
+	if owner.MovingTo != 0 {
+		v.MovingTo = owner.MovingTo.String()
+	}
+	for _, e := range r.reports {
+		if r.departed(e.cell) && !c.has(e.cell) { // its report has outlived it
+			continue
+		}
+		v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: e.cell.String(), Member: c.has(e.cell),
+			Reachable: r.reachable(e.cell), Offline: e.Offline, HasData: e.Head.Used, Branches: int(e.Branches), Problem: e.problem,
+			Head: api.VolumeSnapshot{Epoch: e.Head.Epoch, Number: e.Head.Number, Time: timeOf(e.Head.Time)}})
+		if e.problem != "" && r.alive(e.cell) {
+			severity := "warning"
+			if e.cell == c.Owner {
+				severity = "critical"
+			}
+			r.alarm(severity, "", "cell %v: %s", e.cell, e.problem)
+		}
+		if e.Branches > 0 {
+			r.alarm("warning", "inspect and keep or discard them with `colloid volume resolve "+r.name+"`",
+				"conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell)
+		}
+	}
+	r.addWarnings(&v)
+	v.State = r.state(&v)
+	return v
+}
+
+// describeFailover fills in what a takeover would cost and who could perform it.
+func (r reporter) describeFailover(v *api.VolumeStatus) {
+	c := &r.cfg
+	v.Failover = workload.FailoverNone.String()
+	if !c.needsOwnerVote() {
+		v.Failover, v.FailoverAfterSeconds = c.Policy.String(), uint32(c.Delay)
+	}
+	if c.boundsLoss() {
+		v.MaxLossSeconds = uint32(r.acceptedLoss(c) / time.Second)
+	}
+	v.AtRisk = r.atRisk()
+	// An operator may have to choose a cell, for a release or a promotion.
+	if c.Tied || !v.Serving {
+		for _, id := range r.candidates() {
+			v.Candidates = append(v.Candidates, id.String())
+		}
+	}
+}
+
+// atRisk returns the period whose writes a takeover would lose now.
+func (r reporter) atRisk() api.Period {
+	c := &r.cfg
+	snapshot, taken := r.committed()
+	if !r.available(c.Owner) { // what counts is the best copy that is left
+		snapshot, taken = Position{}, 0
+		for _, id := range c.members() {
+			if head := r.reportOf(id).Head; r.available(id) && snapshot.before(head.Position) {
+				snapshot, taken = head.Position, head.Time
+			}
+		}
+	}
+	if snapshot.Number == 0 {
+		return api.Period{}
+	}
+	from := r.currentAt(snapshot, taken)
+	if r.reportOf(c.Owner).Resting && r.available(c.Owner) {
+		return periodOf(from, from) // nothing is being written
+	}
+	end, _ := r.writesUntil(c)
+	return periodOf(from, max(from, end))
+}
+
+// unacknowledged returns the losses that need an alarm. It joins those that overlap, because both sides of a partition
+// record the same one. The list is sorted by the end of the period.
+func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
+	for _, l := range losses {
+		if l.Acknowledged {
+			continue
+		}
+		for len(joined) > 0 && l.From.Before(joined[len(joined)-1].To) {
+			earlier := joined[len(joined)-1]
+			joined = joined[:len(joined)-1]
+			if earlier.From.Before(l.From) {
+				l.From = earlier.From
+			}
+			l.Unfenced = l.Unfenced || earlier.Unfenced
+		}
+		joined = append(joined, l)
+	}
+	return joined
+}
+
+// addWarnings adds the alarms that apply in any state of the volume: lost writes, snapshots that near the freeze limit,
+// and a host directory that keeps the volume on a cell that should be emptied.
+func (r reporter) addWarnings(v *api.VolumeStatus) {
+	c := &r.cfg
+	for _, l := range unacknowledged(v.Losses) {
+		r.alarm("critical", "if their cell returns, it may still have them; clear this alarm with "+
+			"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l)
+		r.lastAlarm().Key += " " + l.From.String() // a key of its own, so that each loss is a new alarm
+	}
+	if r.reportOf(c.Owner).Strained && v.Serving {
+		r.alarm("warning", "they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS",
+			"snapshots pause the workload for more than half of the freeze limit")
+	}
+	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
+		r.alarm("warning", "copy the directory to another host with the same bind, then run `colloid volume release "+
+			r.name+"`", "its host directory keeps it on cell %v", c.Owner)
+	}
+}
+
+// reachable reports whether a cell answers. An isolated cell declares no other dead, so an owner goes by its heartbeats.
+func (r reporter) reachable(id wire.CellID) bool {
+	hasAsked := r.lead != nil && r.cfg.has(id) && r.since(r.lead.began) > answerTimeout
+	if hasAsked && r.host.Self().Isolated {
+		return r.lead.responsive(id)
+	}
+	return r.alive(id)
+}
+
+// observed reports whether a replica's report can be taken as current.
+func (r reporter) observed(id wire.CellID) bool {
+	return r.available(id) && r.reachable(id) && !r.host.Self().Booting
+}
+
+// state returns the most urgent state that applies to the volume, and adds the alarm for it.
+func (r reporter) state(v *api.VolumeStatus) string {
+	c := &r.cfg
+	copies := c.count(func(id wire.CellID) bool {
+		e := r.reportOf(id)
+		intact := e.Head.Number != 0 && !e.Damaged && e.problem == ""
+		// The volume is not "ok" until the replicas have adopted a change of the policy or the replica set.
+		sameConfig := e.Config.Policy == c.Policy && e.Config.Replicas == c.Replicas
+		return r.observed(id) && intact && sameConfig
+	})
+	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
+	switch obstacle := r.obstacle(); {
+	case r.demand == nil:
+		return "unused"
+	case obstacle != "":
+		r.alarm("critical", "bring the missing cells back, or accept the loss with `colloid volume promote "+r.name+"`",
+			"unavailable: %s", obstacle)
+		r.lastAlarm().ClusterWide = obstacle != leaseLost
+		return "unavailable"
+	// Epoch 0 is only a claim, and a booting cell may have an outdated view of the owner.
+	case c.Epoch > 0 && !r.available(c.Owner) && !r.host.Self().Booting:
+		r.alarm("warning", "if it returns in time, nothing is lost",
+			"its owner is down; another cell takes over when that has lasted for %v", r.takeoverDelay(c))
+		return "failover"
+	case r.reportOf(c.Owner).Behind && r.available(c.Owner):
+		r.alarm("critical", "check the replicas in `colloid volumes`; a failover would lose all later writes",
+			"snapshots are behind: %s", r.describeAge(v))
+		return "behind"
+	case v.MovingTo != "":
+		return "moving"
+	case !v.Serving:
+		return "starting"
+	case slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.Branches > 0 }):
+		return "conflict"
+	case r.demand.onlyHostDirectories():
+		return "host"
+	case copies < wanted:
+		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
+			copies, wanted)
+		return "degraded"
+	}
+	return "ok"
+}
+
+func (r reporter) describeAge(v *api.VolumeStatus) string {
+	if v.AtRisk.From.IsZero() {
+		return "none has been committed"
+	}
+	return "no second cell has the writes since " + v.AtRisk.From.Format(time.RFC3339)
+}
+
+// leaseLost is the one obstacle that only the owner sees.
+const leaseLost = "its workloads are paused, because no majority of its replicas answers this cell"
+
+// obstacle returns the reason why the group cannot get a working owner by itself, or "".
+func (r reporter) obstacle() string {
+	c := &r.cfg
+	switch {
+	case r.host.Self().Booting:
+		// This cell does not know yet which others are up.
+	case c.Owner == 0 && len(r.reports) > 0:
+		return "its data comes from another cluster"
+	case c.Epoch == 0: // the volume has yet to be created
+		cells, needed := r.witnesses()
+		reachable := slices.DeleteFunc(cells, func(id wire.CellID) bool { return !r.alive(id) })
+		// A cell creates a volume by publishing a claim, a config of epoch 0, which must be the only report.
+		blocksClaim := func(e evidence) bool {
+			if !r.existsInCluster(&e.Config) {
+				return true // an invalid report, or one from another cluster, contests the claim
+			}
+			// Only the cell that made a claim can complete it.
+			return e.Config.Owner == e.cell && !r.available(e.cell)
+		}
+		if len(reachable) < needed || slices.ContainsFunc(r.reports, blocksClaim) {
+			return "it may already exist on a cell that is down"
+		}
+	case !r.available(c.Owner):
+		return r.takeoverObstacle()
+	case r.lead != nil && r.lead.lostLease():
+		return leaseLost
+	case c.Policy != workload.FailoverAP && !c.Sole && c.count(r.available) < c.majority():
+		return r.noMajority()
+	}
+	return ""
+}
+
+func (r reporter) noMajority() string {
+	return fmt.Sprintf("only %d of its %d replicas are reachable", r.cfg.count(r.available), len(r.cfg.members()))
+}
+
+// takeoverObstacle returns the reason why no replica will replace the owner, which is unavailable, or "".
+func (r reporter) takeoverObstacle() string {
+	c, candidates := &r.cfg, r.candidates()
+	committed, _ := r.committed()
+	holder := func(id wire.CellID) bool {
+		head := r.reportOf(id).Head
+		// A snapshot from before the first files counts only if the volume has never held any.
+		hasData := head.Number != 0 && (head.Used || !r.everUsed())
+		recentEnough := !head.before(committed) || c.Policy == workload.FailoverAP
+		return r.available(id) && hasData && recentEnough
+	}
+	canRun := func(id wire.CellID) bool { return r.available(id) && slices.Contains(candidates, id) }
+	hasSpace := func(id wire.CellID) bool { return canRun(id) && r.reportOf(id).problem == "" }
+	switch {
+	case c.Tied:
+		return "the cell with its host directory is down"
+	case r.forbidsTakeover(c):
+		return "its owner is down and failover is none"
+	case c.count(holder) == 0:
+		return "its owner is down and no reachable replica has its data"
+	case c.Policy == workload.FailoverQuorum && c.needsOwnerVote(): // a majority of two replicas includes the owner
+		return "its owner is down, and an automatic takeover needs three replicas"
+	case c.Policy == workload.FailoverQuorum && c.count(r.available) < c.majority():
+		return r.noMajority()
+	case c.count(canRun) == 0:
+		return "its owner is down and no replica can run its workloads"
+	case c.count(hasSpace) == 0:
+		return "its owner is down and every replica that can run its workloads reports a problem"
+	case c.Policy == workload.FailoverQuorum && r.atRisk().To.Sub(r.atRisk().From) > r.acceptedLoss(c):
+		return fmt.Sprintf("its owner is down, and a takeover would lose the writes %v, more than the max_loss of %v",
+			r.atRisk(), r.acceptedLoss(c))
+	}
+	return ""
+}

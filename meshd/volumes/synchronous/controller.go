@@ -1,0 +1,344 @@
+// Package synchronous decides which cells replicate each synchronous volume, and which of them should own it.
+//
+// The replicas themselves, in blockd, elect the owner and commit its writes with Raft. This controller only asks: it asks
+// a replica to campaign when the owner has failed, and asks the leader to mount, to change its members or to hand over.
+// A wrong or stale request can delay a workload, but cannot lose a write.
+//
+// The cells cooperate through self-owned keys. volume.host.sync.<cell> has the port and key of a cell's blockd, and
+// volume.<group>.sync.<cell> describes its replica. volume.<group>.held.<cell> confirms that a cell starts no instance
+// during a conversion. docs/design/sync-volumes.md describes the whole.
+package synchronous
+
+import (
+	"bytes"
+	"fmt"
+	"iter"
+	"maps"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+// HelperName is the name of the helper that stores synchronous volumes.
+const HelperName = "blockd"
+
+// hostName takes the place of the group in the key that describes a cell's blockd. It is not a valid name of a group.
+const hostName = "host"
+
+// Workloads is the controller's view of the orchestrator.
+type Workloads interface {
+	// Generation changes whenever the results of the other methods may have changed.
+	Generation() uint64
+	Workloads() iter.Seq2[string, *workload.Spec]
+	// Target returns the cell on which a replica should run, or 0.
+	Target(key string, slot uint16) wire.CellID
+	// Candidates returns the live cells that could run a replica, best first.
+	Candidates(key string, slot uint16) []wire.CellID
+	// VolumeChanged reports that the result of Owner or Gate has changed for the replicas that use a volume.
+	VolumeChanged(name string)
+}
+
+// Network is the cluster network, which carries the replicas' traffic where a firewall or NAT blocks the host's port.
+type Network interface {
+	// SetBlockPort opens a TCP port of this host to the other hosts.
+	SetBlockPort(port uint16)
+	// HostAddress returns another host's address, which is invalid if this cell cannot use it.
+	HostAddress(wire.CellID) netip.Addr
+}
+
+// Config holds the controller's dependencies. They are used only after HelperListed.
+type Config struct {
+	// Desire sends blockd a command, and reports whether it could.
+	Desire func(*blockpb.Desired) bool
+	// Random returns the ID of a new volume.
+	Random func() uint64
+	// History sends volumed a command, and reports whether it could. Without it, volumes have no snapshots.
+	History func(*volumepb.History) bool
+	// HasSnapshotVolume reports whether the cluster has a snapshot volume with a name. It is used from the start.
+	HasSnapshotVolume func(name string) bool
+	Network           Network
+}
+
+// Controller is the controller of synchronous volumes on one cell.
+type Controller struct {
+	host      controller.Host
+	workloads Workloads
+	config    Config
+
+	self       wire.CellID
+	groups     map[string]*group
+	hosts      map[wire.CellID]*blockpb.Host
+	specs      map[string]*workload.Spec // of all workloads with volumes, of either kind
+	converting map[string]bool           // by the name of the group without a slot
+	generation uint64
+	next       clock.Instant
+	deferred   []deferredCommand
+
+	blockd *blockpb.Host // nil until blockd has reported all its replicas
+	lost   clock.Instant // when blockd disconnected
+
+	volumedSince clock.Instant // identifies the connection to volumed that has received the commands about histories
+}
+
+// New returns a controller, which the caller registers with the cell.
+func New(host controller.Host, workloads Workloads, config Config) *Controller {
+	return &Controller{host: host, workloads: workloads, config: config, groups: map[string]*group{}, next: clock.Never}
+}
+
+// Registration describes the controller to the cell.
+func (c *Controller) Registration() controller.Registration {
+	return controller.Registration{
+		Controller: c,
+		Validate:   c.validate,
+		Families:   []schema.FamilyID{schema.FamilyVolume},
+		Datagrams:  map[wire.Type]func(wire.CellID, []byte){wire.TypeSyncVolume: c.receive},
+	}
+}
+
+func (c *Controller) group(name string) *group {
+	if c.groups[name] == nil {
+		c.groups[name] = newGroup(c, name)
+	}
+	return c.groups[name]
+}
+
+// sortedGroups returns the groups that have or need a synchronous volume, by name.
+func (c *Controller) sortedGroups() (groups []*group) {
+	for _, g := range c.groups {
+		if g.demand != nil || g.local != nil || len(g.reports) > 0 {
+			groups = append(groups, g)
+		}
+	}
+	slices.SortFunc(groups, func(a, b *group) int { return strings.Compare(a.name, b.name) })
+	return groups
+}
+
+// Reset implements controller.Controller. The replicas on disk outlive a change of cluster.
+func (c *Controller) Reset() {
+	c.self = c.host.Self().ID
+	c.hosts = map[wire.CellID]*blockpb.Host{}
+	c.specs = nil
+	c.lost = c.host.Now()
+	for name, old := range c.groups {
+		c.groups[name] = newGroup(c, name)
+		c.groups[name].local = old.local
+	}
+	c.ClusterChanged()
+}
+
+// ClusterChanged implements controller.Controller.
+func (c *Controller) ClusterChanged() {
+	if len(c.groups) > 0 || c.blockd != nil {
+		c.wake(0)
+	}
+}
+
+// Republish implements controller.Controller.
+func (c *Controller) Republish() { c.ClusterChanged() }
+
+func (c *Controller) wake(delay time.Duration) { c.next = min(c.next, c.host.Now().Add(delay)) }
+
+func (c *Controller) since(t clock.Instant) time.Duration { return c.host.Now().Sub(t) }
+
+func keyOf(group, kind string, id uint64) string {
+	return fmt.Sprintf("%s%s.%s.%016x", schema.PrefixVolume, group, kind, id)
+}
+
+// KeyChanged implements controller.Controller. A key has the form volume.GROUP.KIND.ID. The ID is a cell's for "sync"
+// and "held" (see the package comment), and for "rep", a report on a snapshot volume. For "rm" it is that of a removed
+// volume; a removal is permanent, so the deletion of that key does not undo it.
+func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
+	parts := strings.Split(string(key), ".")
+	id, err := strconv.ParseUint(parts[len(parts)-1], 16, 64)
+	if len(parts) != 4 || err != nil {
+		return
+	}
+	name, kind, cell := parts[1], parts[2], wire.CellID(id)
+	value, exists := c.host.Value(string(key))
+	switch {
+	case name == hostName && kind == "sync":
+		c.hosts[cell] = decodeHost(value)
+		if !exists {
+			delete(c.hosts, cell)
+		}
+	case !workload.ValidVolumeGroup(name):
+		return
+	case kind == "sync" && exists:
+		c.group(name).reports[cell] = decodeReport(value)
+	case kind == "sync":
+		delete(c.group(name).reports, cell)
+	case kind == "held" && exists:
+		c.group(name).held[cell] = string(value)
+	case kind == "held":
+		delete(c.group(name).held, cell)
+	case kind == "rm" && exists:
+		c.group(name).removed[id] = true
+	case kind == "rep" && c.groups[name] == nil:
+		return // a snapshot volume matters only to its namesake, and its reports change often
+	}
+	c.wake(0)
+}
+
+func decodeHost(value []byte) *blockpb.Host {
+	host := &blockpb.Host{}
+	if proto.Unmarshal(value, host) != nil {
+		return &blockpb.Host{}
+	}
+	return host
+}
+
+// decodeReport never returns a nil status. A report that cannot be read still shows that the volume exists.
+func decodeReport(value []byte) *blockpb.Report {
+	report := &blockpb.Report{}
+	if proto.Unmarshal(value, report) != nil || report.Status == nil {
+		return &blockpb.Report{Offline: true, Status: &blockpb.Status{Problem: "its report is unreadable"}}
+	}
+	return report
+}
+
+// publish writes a self-owned key, or deletes it if the value is empty.
+func (c *Controller) publish(group string, value []byte) {
+	key := keyOf(group, "sync", uint64(c.self))
+	if old, _ := c.host.Value(key); !bytes.Equal(old, value) {
+		c.host.Publish(key, value)
+	}
+}
+
+func encode(m proto.Message) []byte {
+	value, _ := proto.MarshalOptions{Deterministic: true}.Marshal(m) // all strings have been through Unmarshal
+	return value
+}
+
+// Deadline implements controller.Controller.
+func (c *Controller) Deadline() clock.Instant {
+	if c.generation != c.workloads.Generation() {
+		return c.host.Now()
+	}
+	return c.next
+}
+
+// Tick implements controller.Controller.
+func (c *Controller) Tick() {
+	c.readWorkloads()
+	if !c.next.Reached(c.host.Now()) {
+		return
+	}
+	c.next = clock.Never
+	c.executeDeferred()
+	if b := c.blockd; b != nil {
+		var value []byte
+		if b.Port != 0 { // otherwise blockd does not listen, and the key is deleted
+			value = encode(&blockpb.Host{Key: b.Key, Port: b.Port, Refusal: b.Refusal, Near: c.measureNear()})
+		}
+		c.publish(hostName, value)
+	}
+	for _, g := range c.sortedGroups() {
+		g.step()
+	}
+	c.confirmHolds()
+	c.commandHistories()
+}
+
+// Sweep implements controller.Controller.
+func (c *Controller) Sweep() {
+	maps.DeleteFunc(c.groups, func(_ string, g *group) bool {
+		isIdle := g.demand == nil && g.local == nil && !g.isCreating
+		return isIdle && len(g.reports)+len(g.removed)+len(g.held) == 0
+	})
+}
+
+// HelperDisconnected forgets blockd's state.
+func (c *Controller) HelperDisconnected() {
+	if c.blockd != nil {
+		c.lost = c.host.Now()
+	}
+	c.blockd = nil
+	for _, g := range c.groups {
+		g.local = nil
+		g.sent = nil
+		g.isCreating = false
+	}
+	c.ClusterChanged()
+}
+
+// HelperListed reports that blockd has sent all its replicas, or that its own state has changed since.
+func (c *Controller) HelperListed(host *blockpb.Host) {
+	c.blockd = host
+	c.config.Network.SetBlockPort(uint16(host.Port))
+	for _, g := range c.groups {
+		g.sent = nil // blockd may have refused it
+		if host.Refusal != "" {
+			g.isCreating = false // a refused command gets no answer
+		}
+	}
+	c.wake(0)
+}
+
+// HelperStatus handles blockd's report on one replica.
+func (c *Controller) HelperStatus(status *blockpb.Status) {
+	g := c.group(status.Group)
+	g.isCreating = false
+	// The time without a leader counts from the report that ends the last one, or from the replica's first report.
+	if status.HasLeader || g.local == nil || g.local.HasLeader {
+		g.hadLeader = c.host.Now()
+	}
+	if g.local = status; status.Absent {
+		g.local = nil
+		g.sent = nil
+	}
+	c.wake(0)
+}
+
+func (c *Controller) member(id wire.CellID) controller.Member {
+	m, _ := c.host.Member(id)
+	return m
+}
+
+// alive reports whether a cell is a member and has not been declared dead.
+func (c *Controller) alive(id wire.CellID) bool {
+	m := c.member(id)
+	// A cell that is out of service, such as a degraded one, counts only while it answers probes.
+	isFailing := !m.InService && m.Suspected
+	isUp := m.State != 0 && m.State < schema.Dead && !isFailing
+	return id == c.self || (isUp && c.host.Authority().Admitted(id))
+}
+
+// departed reports whether a cell has left, or was forgotten or revoked.
+func (c *Controller) departed(id wire.CellID) bool {
+	m, known := c.host.Member(id)
+	return m.State == schema.Gone || (!known && c.host.Self().Authoritative)
+}
+
+// allows reports whether a cell, which may be down, accepts new replicas.
+func (c *Controller) allows(id wire.CellID) bool {
+	host := c.hosts[id]
+	return host.GetPort() != 0 && host.Refusal == "" && !c.departed(id)
+}
+
+// usable reports whether a cell can receive a replica or a workload now.
+func (c *Controller) usable(id wire.CellID) bool {
+	m := c.member(id)
+	takesWork := m.InService && !m.Closed
+	return c.allows(id) && c.alive(id) && takesWork
+}
+
+func (c *Controller) countAllowing() (n int) {
+	for id := range c.hosts {
+		if c.allows(id) {
+			n++
+		}
+	}
+	return n
+}

@@ -1,0 +1,637 @@
+package synchronous
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	stepInterval = time.Second
+	// silenceMax is how long a volume may lack a leader while the owner's cell is alive. It lets blockd restart there.
+	silenceMax = 6 * time.Second
+	// stagger separates the campaigns of the replicas, so that the preferred one usually wins.
+	stagger = 500 * time.Millisecond
+	// retireDelay is how long a replica that was removed must have heard no leader before it is deleted.
+	retireDelay = 10 * time.Second
+	// offlineDelay is how long blockd may be away before the cell reports its replicas as offline.
+	offlineDelay = 5 * time.Second
+	// metricsInterval limits how often a report is published only because a measurement has changed.
+	metricsInterval = 10 * time.Second
+	peersMax        = 16
+)
+
+// identity names one line of a volume's history. Replicas talk to each other only within it.
+type identity struct{ volume, generation uint64 }
+
+// A generation, and an epoch as status shows it, has the number of forced recoveries in its high bits.
+const generationShift = 32
+
+func (id identity) recoveries() uint64 { return id.generation >> generationShift }
+
+func identityOf(s *blockpb.Status) identity { return identity{s.GetVolume(), s.GetGeneration()} }
+
+// group is this cell's knowledge of one volume group.
+type group struct {
+	*Controller
+	name    string
+	demand  *demand // nil if no workload uses it as a synchronous volume
+	reports map[wire.CellID]*blockpb.Report
+	removed map[uint64]bool        // IDs of volumes with this name that an operator has removed; see removalID
+	held    map[wire.CellID]string // the step of a conversion that each cell has confirmed; only for slot 0
+
+	local       *blockpb.Status // nil if blockd has no replica
+	hadLeader   clock.Instant   // when the local replica last had a leader, or was first seen
+	sent        *blockpb.Desired
+	removableAt clock.Instant // see removalDelay
+	published   clock.Instant
+	answered    answer
+	creating    uint64 // the ID of the volume that this cell is creating
+	isCreating  bool   // blockd has not answered the command to create it
+	recoverTo   uint64 // the generation that an operator has asked this cell to begin
+	promotedIn  uint64 // the epoch in which an operator has asked this cell to campaign
+	failedScrub uint64 // the last scrub that has found the local replica damaged
+	borrowers   int    // see Borrow
+	saved       role
+	lead        *leader
+	history     history
+}
+
+func newGroup(c *Controller, name string) *group {
+	return &group{Controller: c, name: name, reports: map[wire.CellID]*blockpb.Report{}, removed: map[uint64]bool{},
+		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
+}
+
+func (g *group) logf(level controller.Level, format string, arguments ...any) {
+	g.host.Log(level, "volume "+g.name+": "+fmt.Sprintf(format, arguments...))
+}
+
+// holders returns the cells that report a replica of a volume that has not been removed, in ascending order.
+func (g *group) holders() []wire.CellID {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(g.reports)), func(cell wire.CellID) bool {
+		return g.removed[g.removalID(cell)]
+	})
+}
+
+// removalID returns the ID in the marker that removes the volume which a cell reports. An unreadable report names no
+// volume, so a hash of that report stands in: markers are permanent, and must not hide a later volume with the name.
+func (g *group) removalID(cell wire.CellID) uint64 {
+	if volume := g.reports[cell].Status.Volume; volume != 0 {
+		return volume
+	}
+	key := keyOf(g.name, "sync", uint64(cell))
+	value, _ := g.host.Value(key)
+	return g.host.Store().Hash(append([]byte(key), value...))
+}
+
+// hasData reports whether any cell has seen a file system on the volume with the given ID.
+func (g *group) hasData(volume uint64) bool {
+	for _, report := range g.reports {
+		if report.Status.Volume == volume && report.Status.Formatted {
+			return true
+		}
+	}
+	return false
+}
+
+// current returns the identity that the cluster uses, or the zero value if no cell has the volume.
+//
+// Volumes share a name if two cells create one at the same moment, or if a cell brings one from another cluster. The choice
+// must not move a workload to other data, so a volume with data outranks an empty one, and a rival yields to the volume
+// that was there first.
+func (g *group) current() (best identity) {
+	bestStanding := 0
+	for _, cell := range g.holders() {
+		id := identityOf(g.reports[cell].Status)
+		if id.volume == 0 {
+			continue // the report names no volume
+		}
+		standing := g.standing(cell)
+		// The volume ID only breaks ties, in the same way on all cells. Within a volume, the later recovery wins.
+		order := cmp.Or(cmp.Compare(standing, bestStanding), cmp.Compare(id.volume, best.volume),
+			cmp.Compare(id.generation, best.generation))
+		if best.volume == 0 || order > 0 {
+			best = id
+			bestStanding = standing
+		}
+	}
+	return best
+}
+
+// Standings rank the volumes that share a name, from worst to best. A rival appeared when the cluster already had another
+// volume with the name.
+const (
+	emptyRival = iota
+	emptyOriginal
+	rivalWithData
+	originalWithData
+)
+
+// standing returns the standing of the volume that a cell reports.
+func (g *group) standing(cell wire.CellID) int {
+	report := g.reports[cell]
+	switch hasData := g.hasData(report.Status.Volume); {
+	case hasData && !report.Rival:
+		return originalWithData
+	case hasData:
+		return rivalWithData
+	case !report.Rival:
+		return emptyOriginal
+	}
+	return emptyRival
+}
+
+// isBehind reports whether a replica without a leader lacks entries that a leader has reported as committed. Raft would
+// never elect it, unless other replicas have lost entries too, for example because they were restored from a backup.
+func (g *group) isBehind(s *blockpb.Status) bool {
+	return !s.HasLeader && slices.ContainsFunc(g.replicas(), func(cell wire.CellID) bool {
+		return g.reports[cell].Status.Committed > s.LastIndex
+	})
+}
+
+// replicas returns the cells that report a replica with the current identity, in ascending order.
+func (g *group) replicas() []wire.CellID {
+	current := g.current()
+	return slices.DeleteFunc(g.holders(), func(cell wire.CellID) bool { return identityOf(g.reports[cell].Status) != current })
+}
+
+// owner returns the cell that led last, whether it is alive or not, and its report. Both are zero if there is none.
+func (g *group) owner() (owner wire.CellID, report *blockpb.Report) {
+	for _, cell := range g.replicas() {
+		if g.reports[cell].Led > report.GetLed() {
+			owner = cell
+			report = g.reports[cell]
+		}
+	}
+	return owner, report
+}
+
+// leaderReport returns the owner's report if, as far as this cell knows, the owner still leads.
+func (g *group) leaderReport() *blockpb.Report {
+	if owner, report := g.owner(); owner != 0 && report.Status.Leading && g.alive(owner) {
+		return report
+	}
+	return nil
+}
+
+// members returns the newest known Raft configuration. Of equally new ones it prefers the owner's, which also says
+// how far each member has got.
+func (g *group) members() []*blockpb.Member {
+	_, report := g.owner()
+	newest := report.GetStatus()
+	for _, cell := range g.replicas() {
+		if status := g.reports[cell].Status; status.MembersIndex > newest.GetMembersIndex() || len(newest.GetMembers()) == 0 {
+			newest = status
+		}
+	}
+	return newest.GetMembers()
+}
+
+// works reports whether a report, which may be nil, describes a replica that is running.
+func works(report *blockpb.Report) bool {
+	return report != nil && !report.Offline && !report.Status.Damaged
+}
+
+func hasCell(members []*blockpb.Member, cell wire.CellID) bool {
+	return slices.ContainsFunc(members, func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell })
+}
+
+// hasCurrent reports whether this cell has a replica with the current identity.
+func (g *group) hasCurrent() bool {
+	return g.local.GetVolume() != 0 && identityOf(g.local) == g.current()
+}
+
+// step makes the group's decisions, and passes the result to blockd, the other cells and the orchestrator.
+func (g *group) step() {
+	// With an incomplete store, a command could cut a working replica off from its peers.
+	if self := g.host.Self(); !self.Booting && self.Authoritative {
+		g.updateLeader()
+		g.checkScrub()
+		g.publishReport()
+		g.command()
+		g.saveRole()
+	}
+	a := answer{}
+	a.owner, _ = g.owner()
+	a.start, a.stop, a.why = g.gate()
+	if a != g.answered {
+		g.answered = a
+		g.workloads.VolumeChanged(g.name)
+	}
+	// Timeouts decide much of the above, so a cell that has a part in the volume, or may create it, polls.
+	holdsReplica := g.local != nil || g.reports[g.self] != nil
+	mayCreate := g.blockd != nil && a.owner == 0
+	switch {
+	case g.local != nil && !g.local.HasLeader:
+		g.wake(stagger / 5) // often enough to keep the campaigns of the replicas apart
+	case holdsReplica || mayCreate:
+		g.wake(stepInterval)
+	}
+}
+
+// role identifies the facts in the store that a cell needs to take a volume over.
+type role struct {
+	workloads    int
+	membersIndex uint64
+}
+
+// saveRole has the store saved when the volume's workloads or members change. A replica holds acknowledged writes from its
+// first second on. After a power cut of all cells, it could not serve them if its cell knew neither the workload nor the
+// other members, and the periodic snapshot of the store comes too late for that.
+func (g *group) saveRole() {
+	if g.local == nil {
+		return
+	}
+	current := role{membersIndex: g.local.MembersIndex}
+	if g.demand != nil {
+		current.workloads = len(g.demand.keys)
+	}
+	if current != g.saved {
+		g.saved = current
+		g.host.SaveStore()
+	}
+}
+
+// command sends blockd the desired state, if that has changed.
+func (g *group) command() {
+	if g.blockd == nil {
+		return
+	}
+	d := g.desired()
+	if d == nil || proto.Equal(d, g.sent) {
+		return
+	}
+	if d.Campaign && !g.sent.GetCampaign() {
+		if owner, _ := g.owner(); owner != 0 && owner != g.self {
+			g.logf(controller.LevelWarning, "cell %v no longer leads; asking the replicas to elect this cell", owner)
+		}
+	}
+	if g.config.Desire(d) {
+		g.sent = d
+		g.isCreating = d.Action == blockpb.Action_ACTION_CREATE && g.local == nil
+	} else {
+		g.wake(stagger)
+	}
+}
+
+// desired returns the command for blockd, or nil if this cell has nothing to do with the group.
+func (g *group) desired() *blockpb.Desired {
+	d := &blockpb.Desired{Group: g.name, Cell: uint64(g.self), Volume: g.local.GetVolume(), Generation: g.local.GetGeneration()}
+	current := g.current()
+	g.forgetFinishedRequests(current)
+	switch {
+	case g.local != nil && g.isObsolete():
+		d.Action = blockpb.Action_ACTION_DELETE
+	case g.shouldJoin():
+		d.Action = blockpb.Action_ACTION_JOIN
+		d.Volume = current.volume
+		d.Generation = current.generation
+	case g.local.GetVolume() == 0 && g.shouldCreate():
+		// A repeated command keeps its ID. The ID is odd, so that it is never 0.
+		g.creating = cmp.Or(g.creating, g.config.Random()|1)
+		d.Action = blockpb.Action_ACTION_CREATE
+		d.Volume = g.creating
+	case g.local == nil:
+		return nil
+	case !g.hasCurrent():
+		// The replica's identity is unknown or not the current one. It is kept, but gets no peers and is not mounted.
+	case g.recoverTo != 0:
+		d.Action = blockpb.Action_ACTION_RECOVER
+		d.Generation = g.recoverTo
+	default:
+		d.Peers = g.peers()
+		d.Campaign = g.shouldCampaign()
+		d.FailedScrub = g.failedScrub
+		if g.lead != nil {
+			g.lead.command(d)
+		}
+		d.Mount = g.shouldMount()
+		d.Quota = g.quota()
+	}
+	return d
+}
+
+// forgetFinishedRequests clears the pending creation and the pending recovery once they must no longer be repeated.
+func (g *group) forgetFinishedRequests(current identity) {
+	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
+		g.creating = 0 // this cell or another has created the volume
+	}
+	requested := identity{current.volume, g.recoverTo}
+	if requested.recoveries() <= current.recoveries() {
+		g.recoverTo = 0 // the recovery is done, here or on another cell
+	}
+	if g.isClosedByFailure() {
+		g.recoverTo = 0 // blockd does not repeat a recovery that has failed, so the operator must be able to ask again
+	}
+}
+
+// isClosedByFailure reports whether blockd has a replica that it cannot use, and has said why.
+func (g *group) isClosedByFailure() bool { return !g.local.GetComplete() && g.local.GetProblem() != "" }
+
+// shouldMount reports whether this cell should have the volume mounted. It does not ask whether the replica leads: an
+// owner that has lost its majority for the moment keeps its mount.
+func (g *group) shouldMount() bool {
+	owner, _ := g.owner()
+	if owner != g.self || g.isMoving() {
+		return false
+	}
+	if g.demand == nil {
+		return g.borrowers > 0 && g.local.Formatted
+	}
+	return g.local.Formatted || g.hasEnoughVoters()
+}
+
+// hasEnoughVoters reports whether a new volume may take its first write. Otherwise the writes of its first seconds would
+// be acknowledged by one cell alone.
+func (g *group) hasEnoughVoters() bool {
+	if g.demand.factor < 3 || g.countAllowing() < 3 {
+		return true
+	}
+	return countVoters(g.local.Members) >= 3
+}
+
+func countVoters(members []*blockpb.Member) (n int) {
+	for _, m := range members {
+		if m.Voter {
+			n++
+		}
+	}
+	return n
+}
+
+// localVolume returns the ID of the volume that the local replica belongs to, or 0. A damaged replica may not know it any
+// more, but this cell's last report does.
+func (g *group) localVolume() uint64 {
+	return cmp.Or(g.local.GetVolume(), g.reports[g.self].GetStatus().GetVolume())
+}
+
+// isObsolete reports whether the local replica can be deleted without any loss.
+func (g *group) isObsolete() bool {
+	volume := g.localVolume()
+	current := g.current()
+	if volume != 0 && g.removed[volume] {
+		return true
+	}
+	if volume == 0 || current.volume == 0 || g.local.Damaged { // its contents are unknown
+		return false
+	}
+	if volume != current.volume {
+		// Another volume has taken the name. This one is deleted only if it is known never to have held data.
+		// blockd reports a replica that it could not open as not formatted, whatever it holds.
+		isOpen := g.local.Volume != 0 && g.local.Problem == ""
+		return isOpen && !g.local.Formatted && !g.hasData(volume)
+	}
+	leader := g.leaderReport()
+	// A replica of the current volume is deleted once it hears no leader, and the leader reports that it is not wanted.
+	isAbandoned := !g.local.HasLeader && g.since(g.hadLeader) >= retireDelay
+	// hasCurrent also compares the generation. The leader's report says nothing about a replica of another one.
+	if leader == nil || !g.hasCurrent() || !isAbandoned {
+		return false
+	}
+	// Reports can be stale, so the leader's must be no older than what the replica itself has seen.
+	isRecent := leader.Status.Term >= g.local.Term && leader.Status.MembersIndex >= g.local.MembersIndex
+	isWanted := hasCell(leader.Status.Members, g.self) || slices.Contains(leader.Invited, uint64(g.self))
+	return isRecent && !isWanted
+}
+
+// shouldJoin reports whether a leader wants a replica on this cell, which has none that works.
+func (g *group) shouldJoin() bool {
+	owner, _ := g.owner()
+	isInvited := slices.Contains(g.leaderReport().GetInvited(), uint64(g.self))
+	if owner == g.self || !isInvited {
+		return false
+	}
+	current := g.current()
+	switch own := g.localVolume(); {
+	case g.local == nil:
+		return true
+	case own != 0 && own != current.volume: // joining must not replace another volume of the same name
+		return false
+	case g.local.Volume == 0:
+		// blockd has not opened the replica. A join creates a missing one, replaces a damaged one, and leaves any other.
+		return true
+	}
+	// blockd sets aside a replica that is damaged or predates a forced recovery, and joins with a new one.
+	predatesRecovery := identityOf(g.local).recoveries() < current.recoveries()
+	return g.local.Damaged || predatesRecovery
+}
+
+// shouldCreate reports whether this cell creates the volume. No cell may ever have had it, and a majority of the cells
+// must be alive, so that two sides of a partition do not both create it.
+func (g *group) shouldCreate() bool {
+	mayExist := g.exists() || g.isInSnapshotVolume() || g.local.GetDamaged()
+	if g.demand == nil || mayExist {
+		return false
+	}
+	choices := preferring(slices.Concat([]wire.CellID{g.target()}, g.candidates()), g.hasNearMajority)
+	return g.seesMajority() && g.firstUsable(choices) == g.self
+}
+
+// seesMajority reports whether more than half of the cells that have not left are alive.
+func (g *group) seesMajority() bool {
+	balance := 0
+	for m := range g.host.Members() {
+		if g.alive(m.ID) {
+			balance++
+		} else if m.State != schema.Gone {
+			balance--
+		}
+	}
+	return balance > 0
+}
+
+func (g *group) firstUsable(cells []wire.CellID) wire.CellID {
+	if i := slices.IndexFunc(cells, g.usable); i >= 0 {
+		return cells[i]
+	}
+	return 0
+}
+
+// shouldCampaign reports whether the local replica should try to become the leader. All voters try in the end, because
+// only one with all committed entries can win. If the winner cannot run the workload, it hands over.
+func (g *group) shouldCampaign() bool {
+	owner, _ := g.owner()
+	switch {
+	case g.local.HasLeader || g.isBehind(g.local):
+		return false
+	case owner == 0 || (owner == g.self && !g.isMoving()): // this cell displaces no owner
+		return true
+	case g.promotedIn == g.epoch(): // an operator has asked for it
+		return true
+	case !hasCell(g.members(), g.self):
+		return false
+	case g.waitsForOwner() && !g.departed(owner): // failover is none, and the owner may return
+		return false
+	}
+	// The replicas take turns. An owner that seems to work, or has announced a restart, first gets time to lead again.
+	delay := time.Duration(g.rank(owner)) * stagger
+	m := g.member(owner)
+	hasFailed := !g.alive(owner) || m.Suspected || !works(g.reports[owner])
+	if !hasFailed || m.Restarting {
+		delay += silenceMax
+	}
+	return g.since(g.hadLeader) >= delay
+}
+
+func (g *group) waitsForOwner() bool { return g.demand != nil && g.demand.noFailover }
+
+// rank returns the number of live voters that are better placed than this cell to succeed the owner.
+func (g *group) rank(owner wire.CellID) (better int) {
+	candidates := g.candidates()
+	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
+	for _, m := range g.local.Members {
+		id := wire.CellID(m.Cell)
+		isBetter := cmp.Or(cmp.Compare(place(id), place(g.self)), cmp.Compare(id, g.self)) < 0
+		isRival := m.Voter && id != owner && g.alive(id)
+		if isRival && isBetter {
+			better++
+		}
+	}
+	return better
+}
+
+// peers returns the other replicas of the current volume, which are the only ones that blockd talks to.
+func (g *group) peers() (peers []*blockpb.Peer) {
+	for _, cell := range g.replicas() {
+		host := g.hosts[cell]
+		address := netip.AddrPortFrom(g.member(cell).Address.Addr().Unmap(), uint16(host.GetPort()))
+		replica := g.reports[cell].Status.Replica
+		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
+		isKnown := host != nil && replica != 0
+		if cell != g.self && isTrusted && isKnown {
+			peer := &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()}
+			if inside := g.config.Network.HostAddress(cell); inside.IsValid() {
+				peer.Fallback = netip.AddrPortFrom(inside, address.Port()).String()
+			}
+			peers = append(peers, peer)
+		}
+	}
+	return peers[:min(len(peers), peersMax)]
+}
+
+// publishReport updates this cell's report. If the replica is gone, the report stays for as long as it may be the only
+// evidence that the volume exists.
+func (g *group) publishReport() {
+	old := g.reports[g.self]
+	var report *blockpb.Report
+	switch {
+	case g.blockd == nil && (old == nil || g.since(g.lost) < offlineDelay):
+		// There is no report to correct, or blockd may only be restarting.
+		return
+	case g.blockd == nil:
+		report = offline(old, "blockd is not running")
+	case g.local.GetVolume() != 0:
+		report = g.describeLocal(old)
+	case old == nil:
+		return
+	case g.local != nil:
+		// blockd has the replica, but cannot tell its volume. The old report still can.
+		report = offline(old, g.local.Problem)
+		report.Status.Damaged = g.local.Damaged
+	case !g.mayWithdraw(old):
+		report = offline(old, "its copy is missing")
+	default:
+		g.publish(g.name, nil)
+		return
+	}
+	if old != nil && g.since(g.published) < metricsInterval && proto.Equal(withoutMetrics(report), withoutMetrics(old)) {
+		return
+	}
+	g.published = g.host.Now()
+	g.reports[g.self] = report
+	// The problems are cut short so that the report fits in a value.
+	for _, text := range []*string{&report.HistoryProblem, &report.Status.Problem} {
+		if excess := proto.Size(report) - wire.ValueMax; excess > 0 {
+			*text = strings.ToValidUTF8((*text)[:max(0, len(*text)-excess)], "")
+		}
+	}
+	g.publish(g.name, encode(report))
+}
+
+// mayWithdraw reports whether the report of a replica that is gone is no longer needed.
+func (g *group) mayWithdraw(old *blockpb.Report) bool {
+	if g.removed[old.Status.Volume] || !g.hasData(old.Status.Volume) {
+		return true
+	}
+	leader := g.leaderReport()
+	// Another cell's report must show that the volume lives on without this one.
+	return leader != nil && leader != old && !hasCell(leader.Status.Members, g.self)
+}
+
+// offline returns the report for a replica that does not run. It keeps the facts of the old report that stay true.
+func offline(old *blockpb.Report, problem string) *blockpb.Report {
+	s := old.Status
+	status := &blockpb.Status{
+		Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Formatted: s.Formatted, Size: s.Size,
+		Members: s.Members, MembersIndex: s.MembersIndex, Committed: s.Committed, Problem: problem,
+	}
+	return &blockpb.Report{Status: status, Led: old.Led, Rival: old.Rival, Offline: true, Scrubbed: old.Scrubbed,
+		FailedScrub: old.FailedScrub, Unverified: old.Unverified}
+}
+
+// describeLocal returns the report for the local replica. It carries over from the old report, which may be nil, the
+// facts that blockd does not keep.
+func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
+	report := &blockpb.Report{Status: proto.CloneOf(g.local)}
+	s := report.Status
+	s.Group = ""
+	report.HistoryProblem = g.history.problem
+	g.describeScrub(report, old)
+	report.Unverified = g.unverifiedCopy(old)
+	if old.GetStatus().GetVolume() == s.Volume {
+		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
+		s.Formatted = s.Formatted || old.Status.Formatted
+		s.Used = cmp.Or(s.Used, old.Status.Used)
+	}
+	if identityOf(old.GetStatus()) == identityOf(s) {
+		// blockd reports it only while it leads, but isBehind needs it when there is no leader.
+		s.Committed = max(s.Committed, old.Status.Committed)
+	}
+	// Rival is not carried over, but sustains itself: in current, the mark in the old report ranks this replica below
+	// the original volume, for as long as that is reported with data.
+	current := g.current()
+	if s.Volume != current.volume && g.hasData(current.volume) {
+		report.Rival = true
+	}
+	if old.GetStatus().GetReplica() == s.Replica {
+		report.Led = old.Led
+	}
+	if s.Leading {
+		report.Led = s.Term
+	}
+	if g.lead != nil {
+		report.MovingTo = uint64(g.lead.destination)
+		for _, cell := range g.lead.invited {
+			report.Invited = append(report.Invited, uint64(cell))
+		}
+	}
+	return report
+}
+
+// withoutMetrics returns a copy of a report without the fields that change with every write. See metricsInterval.
+func withoutMetrics(report *blockpb.Report) *blockpb.Report {
+	report = proto.CloneOf(report)
+	report.Status.Used = 0
+	report.Status.Committed = 0
+	report.Status.FlushMicroseconds = 0
+	if scrub := report.Status.Scrub; scrub != nil {
+		scrub.Offset = 0
+	}
+	for _, m := range report.Status.Members {
+		m.Lag = 0
+	}
+	return report
+}

@@ -1,0 +1,121 @@
+package synchronous
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/volumepb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/wire"
+)
+
+const (
+	// historyHelper is the name of the helper that keeps the snapshots of synchronous volumes.
+	historyHelper = "volumed"
+	// historyRetry is how often a command is repeated while volumed reports a problem.
+	historyRetry = 30 * time.Second
+	// historyProblemMax leaves room for the rest of a report.
+	historyProblemMax = 120
+)
+
+// history is the state of the snapshots that the local volumed keeps of a group.
+type history struct {
+	sent    map[uint64]*volumepb.History // by the ID of the volume
+	sentAt  clock.Instant
+	problem string
+}
+
+// HistoryStatus handles volumed's report on the snapshots of a group.
+func (c *Controller) HistoryStatus(status *volumepb.HistoryStatus) {
+	if g := c.groups[status.Group]; g != nil {
+		g.history.problem = strings.ToValidUTF8(status.Problem[:min(len(status.Problem), historyProblemMax)], "")
+		c.wake(0)
+	}
+}
+
+// commandHistories tells volumed which snapshots to take, to copy and to delete.
+func (c *Controller) commandHistories() {
+	volumed := c.host.Helper(historyHelper)
+	self := c.host.Self()
+	caughtUp := !self.Booting && self.Authoritative
+	if c.config.History == nil || !volumed.Working() || !caughtUp {
+		return
+	}
+	isNewConnection := volumed.Since != c.volumedSince
+	c.volumedSince = volumed.Since
+	for _, name := range slices.Sorted(maps.Keys(c.groups)) {
+		g := c.groups[name]
+		isRetryDue := g.history.problem != "" && c.since(g.history.sentAt) > historyRetry
+		if isNewConnection || isRetryDue {
+			clear(g.history.sent)
+		}
+		for _, volume := range slices.Sorted(maps.Keys(g.removed)) {
+			g.sendHistory(&volumepb.History{Group: name, Volume: volume, Role: volumepb.Role_ROLE_DELETE})
+		}
+		if want := g.desiredHistory(); want != nil {
+			g.sendHistory(want)
+		} else {
+			g.history.problem = ""
+		}
+	}
+}
+
+func (g *group) sendHistory(want *volumepb.History) {
+	if proto.Equal(want, g.history.sent[want.Volume]) {
+		return
+	}
+	if !g.config.History(want) {
+		g.wake(stepInterval)
+		return
+	}
+	g.history.sent[want.Volume] = want
+	g.history.sentAt = g.host.Now()
+}
+
+// desiredHistory returns the command for the group's current volume, or nil if there is none.
+func (g *group) desiredHistory() *volumepb.History {
+	volume := g.current().volume
+	if volume == 0 {
+		return nil
+	}
+	want := &volumepb.History{Group: g.name, Volume: volume, Cell: uint64(g.self), Role: volumepb.Role_ROLE_RETIRE,
+		Protect: g.host.Authority().Active()}
+	// A cell that holds a replica follows, even if the replica is damaged or from before a forced recovery: its
+	// snapshots stay useful. Any other cell retires its snapshots.
+	for _, cell := range g.holders() {
+		switch {
+		case g.reports[cell].Status.Volume != volume:
+			// The cell holds another volume of the same name.
+		case cell == g.self:
+			want.Role = volumepb.Role_ROLE_FOLLOW
+		case g.isReachable(cell) && len(want.Peers) < peersMax:
+			want.Peers = append(want.Peers, uint64(cell))
+		}
+	}
+	// A retiring cell deletes its snapshots once its peers have them. While a member is down they may be the last, so
+	// volumed gets no peers to ask, and keeps them.
+	if want.Role == volumepb.Role_ROLE_RETIRE && len(want.Peers) < len(g.members()) {
+		want.Peers = nil
+	}
+	if g.hasCurrent() && g.local.Serving {
+		want.Role = volumepb.Role_ROLE_OWN
+	}
+	// quota also returns 0 for a group that no workload or borrower uses, and that does not mean "no limit".
+	want.Grows = (g.demand != nil || g.borrowers > 0) && g.quota() == 0
+	if d := g.demand; d != nil {
+		want.Keep = cmp.Or(d.keep, workload.VolumeKeepDefault)
+		want.HistoryHours = cmp.Or(d.historyHours, workload.VolumeHistoryDefault)
+		if !d.isConverting { // 0 suspends the schedule; the conversion takes its own snapshots
+			want.EverySeconds = cmp.Or(d.everySeconds, workload.SyncEveryDefault)
+		}
+	}
+	return want
+}
+
+func (g *group) isReachable(cell wire.CellID) bool { return g.alive(cell) && !g.departed(cell) }

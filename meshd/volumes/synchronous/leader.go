@@ -1,0 +1,299 @@
+package synchronous
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	// rebuildDelay is how long a replica may be silent before a spare cell replaces it.
+	rebuildDelay = time.Minute
+	// shunTime is how long a cell that failed counts as worse than others.
+	shunTime = 5 * time.Minute
+	// moveDelay is how long a destination must hold before the workload stops. Right after an election, the orchestrator
+	// still plans around the previous owner.
+	moveDelay = time.Second
+	// mountTimeout is how long an owner tries to mount before it lets another replica try.
+	mountTimeout = 20 * time.Second
+	// refusalTimeout replaces it on a host that refuses synchronous volumes. It lets mountd restart.
+	refusalTimeout = 3 * time.Second
+)
+
+// leader is the owner's state during one term.
+type leader struct {
+	*group
+	term     uint64
+	invited  []wire.CellID                 // the cells that should have a replica
+	answers  map[wire.CellID]clock.Instant // when each cell last responded, or was first invited
+	mountsOK clock.Instant                 // when the volume was last mounted, or had no problem
+	scrub    uint64                        // see blockpb.Desired
+
+	destination wire.CellID // the cell that should own the volume instead, or 0
+	chosen      clock.Instant
+	handingOver bool // the destination is ready, so the workload must stop
+}
+
+// updateLeader plans the replica set and the next owner. The plan outlasts the leadership until another cell is known to
+// own the volume, so that the workload does not start again in the middle of a handover.
+func (g *group) updateLeader() {
+	now := g.host.Now()
+	owner, _ := g.owner()
+	switch {
+	case !g.hasCurrent() || (!g.local.Leading && owner != g.self):
+		g.lead = nil
+		return
+	case !g.local.Leading:
+		return
+	case g.lead == nil || g.lead.term != g.local.Term:
+		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now}
+		g.logf(controller.LevelInfo, "this cell leads in term %d", g.local.Term)
+	}
+	// A member that is new to this leader counts as having just answered. A cell that is no longer wanted stays known
+	// as failing until shunTime has passed.
+	l := g.lead
+	for _, m := range g.local.Members {
+		if cell := wire.CellID(m.Cell); m.Responding || l.answers[cell] == 0 {
+			l.answers[cell] = now
+		}
+	}
+	maps.DeleteFunc(l.answers, func(cell wire.CellID, last clock.Instant) bool {
+		return g.since(last) > shunTime && !hasCell(g.local.Members, cell) && !slices.Contains(l.invited, cell)
+	})
+	// During a handover, an empty Problem proves nothing: blockd forgets the problem once it is no longer asked to
+	// mount. Advancing mountsOK would then cancel a handover that cannotMount has caused.
+	if g.local.Serving || (g.local.Problem == "" && !l.handingOver) {
+		l.mountsOK = now
+	}
+	l.planMove()
+	l.chooseReplicas()
+	l.planScrub()
+}
+
+func (g *group) isMoving() bool { return g.lead != nil && g.lead.handingOver }
+
+// failing reports whether a cell has been silent for long although it should have a replica.
+func (l *leader) failing(cell wire.CellID) bool {
+	last, known := l.answers[cell]
+	return known && l.since(last) > rebuildDelay
+}
+
+// memberOn returns the member that is the replica which a cell reports, or nil.
+func (l *leader) memberOn(cell wire.CellID) *blockpb.Member {
+	replica := l.reports[cell].GetStatus().GetReplica()
+	if i := slices.IndexFunc(l.local.Members, func(m *blockpb.Member) bool { return m.Replica == replica }); i >= 0 {
+		return l.local.Members[i]
+	}
+	return nil
+}
+
+// planMove chooses the destination, and begins the handover once that is a voter that has caught up. A handover
+// continues if the destination merely falls behind again.
+func (l *leader) planMove() {
+	if destination := l.chooseDestination(); destination != l.destination {
+		l.destination = destination
+		l.chosen = l.host.Now()
+		l.handingOver = false
+	}
+	m := l.memberOn(l.destination)
+	switch {
+	case l.destination == 0 || !m.GetVoter() || !m.Responding:
+		l.handingOver = false
+	case m.Current && l.since(l.chosen) >= moveDelay && !l.handingOver:
+		l.handingOver = true
+		l.logf(controller.LevelInfo, "handing over to cell %v", l.destination)
+	}
+}
+
+// chooseDestination returns the cell that should own the volume instead of this one, or 0.
+func (l *leader) chooseDestination() wire.CellID {
+	target := l.target()
+	isMisplaced := target != 0 && target != l.self
+	cannotMount := l.cannotMount()
+	mustLeave := l.member(l.self).Closed && l.demand == nil // with a workload, the orchestrator decides
+	if !isMisplaced && !cannotMount && !mustLeave {
+		return 0
+	}
+	runner := l.host.Helper("runnerd")
+	runnerIsDown := runner.Expected && !runner.Working()
+	if runnerIsDown && !l.handingOver && l.local.Attached {
+		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
+	}
+	choices := l.destinations(target, cannotMount)
+	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
+}
+
+// cannotMount reports whether this cell has failed to mount the volume for so long that another replica should try.
+func (l *leader) cannotMount() bool {
+	timeout := mountTimeout
+	if !l.allows(l.self) {
+		timeout = refusalTimeout
+	}
+	return l.local.Formatted && l.since(l.mountsOK) > timeout
+}
+
+// destinations returns the cells to which the volume could move, best first. target is the orchestrator's choice, or 0.
+func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellID {
+	couldStay := slices.Contains(l.candidates(), l.self) && !l.member(l.self).Closed && !cannotMount
+	if couldStay && l.demand != nil {
+		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
+	}
+	choices := []wire.CellID{l.destination, target} // a move that has begun keeps its destination
+	if l.demand == nil {
+		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
+		choices = slices.Concat(choices, l.invited, l.ranked())
+	}
+	return append(choices, l.candidates()...)
+}
+
+// ranked returns all cells, in an order that is specific to the group.
+func (l *leader) ranked() (cells []wire.CellID) {
+	scores := map[wire.CellID]uint64{}
+	for m := range l.host.Members() {
+		cells = append(cells, m.ID)
+		scores[m.ID] = l.host.Store().Hash([]byte(keyOf(l.name, "sync", uint64(m.ID))))
+	}
+	slices.SortStableFunc(cells, func(a, b wire.CellID) int { return cmp.Compare(scores[b], scores[a]) })
+	return cells
+}
+
+// factor returns the number of replicas that the volume should have. An unused volume keeps the number that it has.
+func (l *leader) factor() int {
+	if l.demand != nil {
+		return l.demand.factor
+	}
+	// During a move, invited may include an extra replica.
+	if len(l.invited) > 0 && l.destination == 0 {
+		return len(l.invited)
+	}
+	// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
+	return max(countVoters(l.local.Members), min(len(l.local.Members), 2))
+}
+
+// chooseReplicas keeps the replicas that work, adds spare cells, and fills up with replicas that are down or drained.
+// Those still count, so that a cell that is only rebooting never shrinks the majority.
+func (l *leader) chooseReplicas() {
+	present := l.presentReplicas()
+	sound := slices.DeleteFunc(slices.Clone(present), func(cell wire.CellID) bool { return l.failing(cell) || l.member(cell).Drained })
+	spares := l.spares()
+
+	invited := []wire.CellID{l.self}
+	factor := l.factor()
+	if l.destination != 0 {
+		invited = append(invited, l.destination)
+		// A destination without a replica gets an extra place, so that the move displaces no replica. Once invited, it
+		// counts as present, so isEnlarged keeps that place in later calls.
+		needsReplica := !slices.Contains(present, l.destination)
+		isEnlarged := len(l.invited) > factor
+		if needsReplica || isEnlarged {
+			factor++ // the next owner removes the extra replica
+		}
+	}
+	invited = l.fill(invited, sound, factor)
+	invited = l.fill(invited, spares, factor)
+	invited = l.fill(invited, present, factor)
+	for _, cell := range invited {
+		// A cell that never answers counts as silent since its invitation.
+		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
+	}
+	slices.Sort(invited)
+	if !slices.Equal(invited, l.invited) {
+		l.invited = invited
+		l.logf(controller.LevelInfo, "replicas should be on %v", invited)
+	}
+}
+
+// presentReplicas returns the members and the invited cells, except those that are leaving or have left. Voters come
+// first, so that a surplus costs a learner its place.
+func (l *leader) presentReplicas() []wire.CellID {
+	var voters, learners []wire.CellID
+	for _, m := range l.local.Members {
+		if m.Voter {
+			voters = append(voters, wire.CellID(m.Cell))
+		} else {
+			learners = append(learners, wire.CellID(m.Cell))
+		}
+	}
+	return slices.DeleteFunc(slices.Concat(voters, learners, l.invited), func(cell wire.CellID) bool {
+		return l.departed(cell) || l.member(cell).State == schema.Leaving
+	})
+}
+
+// spares returns the cells that could take a replica. Near cells come first, and then those that can run the workload.
+func (l *leader) spares() []wire.CellID {
+	spares := slices.DeleteFunc(slices.Concat(l.candidates(), l.ranked()), func(cell wire.CellID) bool {
+		return !l.usable(cell) || l.failing(cell)
+	})
+	return preferring(spares, func(cell wire.CellID) bool { return l.areNear(l.self, cell) })
+}
+
+// fill adds choices to cells until there are enough. It prefers the zone with the fewest replicas, then earlier choices.
+func (l *leader) fill(cells, choices []wire.CellID, enough int) []wire.CellID {
+	crowding := func(choice wire.CellID) (n int) {
+		for _, cell := range cells {
+			if l.zone(cell) == l.zone(choice) {
+				n++
+			}
+		}
+		return n
+	}
+	for len(cells) < enough {
+		left := slices.DeleteFunc(slices.Clone(choices), func(choice wire.CellID) bool { return slices.Contains(cells, choice) })
+		if len(left) == 0 {
+			break
+		}
+		cells = append(cells, slices.MinFunc(left, func(a, b wire.CellID) int { return cmp.Compare(crowding(a), crowding(b)) }))
+	}
+	return cells
+}
+
+func (l *leader) zone(cell wire.CellID) string {
+	if m, known := l.host.Member(cell); known {
+		for _, label := range m.Contact.Labels {
+			if label[0] == "zone" {
+				return label[1]
+			}
+		}
+	}
+	return ""
+}
+
+// command adds the leader's part to a command.
+func (l *leader) command(d *blockpb.Desired) {
+	// Two voters would stop when either fails, so a second replica only follows, except to take over.
+	allVote := len(l.invited) >= 3
+	replicas := l.replicas()
+	isComplete := true
+	for _, cell := range l.invited {
+		report := l.reports[cell]
+		if !slices.Contains(replicas, cell) || report.Status.Replica == 0 {
+			isComplete = false
+			continue
+		}
+		isVoter := allVote || cell == l.self || cell == l.destination
+		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: isVoter})
+	}
+	if !isComplete {
+		// Until every invited cell has a replica, no member gains or loses a vote. The list above is too short: it could
+		// promote a second voter before a third exists, or drop a voter before its replacement exists.
+		for _, wanted := range d.Members {
+			wanted.Voter = l.memberOn(wire.CellID(wanted.Cell)).GetVoter()
+		}
+		for _, m := range l.local.Members {
+			if m.Voter && !slices.ContainsFunc(d.Members, func(wanted *blockpb.Member) bool { return wanted.Replica == m.Replica }) {
+				d.Members = append(d.Members, &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: true})
+			}
+		}
+	}
+	d.Scrub = l.scrub
+	if l.handingOver {
+		d.Transfer = l.memberOn(l.destination).GetReplica()
+	}
+}

@@ -1,0 +1,240 @@
+package synchronous
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+)
+
+// epoch returns the last term in which a replica led, above the number of forced recoveries.
+func (g *group) epoch() (epoch uint64) {
+	volume := g.current().volume
+	for _, cell := range g.holders() {
+		if report := g.reports[cell]; report.Status.Volume == volume && report.Led != 0 {
+			epoch = max(epoch, identityOf(report.Status).recoveries()<<generationShift+report.Led)
+		}
+	}
+	return epoch
+}
+
+// Status implements controller.Controller.
+func (c *Controller) Status(s *api.Status) {
+	if text := c.blockd.GetPolicyError(); text != "" {
+		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "synchronous volumes: " + text,
+			Hint: "repair or restore the file; existing volumes keep replicating"})
+	}
+	s.SyncNear = map[string][]string{}
+	for _, cell := range c.allowing() {
+		name := cell.String()
+		s.SyncCells = append(s.SyncCells, name)
+		for _, other := range c.hosts[cell].Near {
+			s.SyncNear[name] = append(s.SyncNear[name], wire.CellID(other).String())
+		}
+	}
+	c.describeConversions(s)
+	before := len(s.Volumes)
+	for _, g := range c.sortedGroups() {
+		if g.demand != nil || g.exists() {
+			s.Volumes = append(s.Volumes, reporter{g, s}.describe())
+		}
+	}
+	if len(s.Volumes) > before {
+		slices.SortStableFunc(s.Volumes, func(a, b api.VolumeStatus) int { return cmp.Compare(a.Name, b.Name) })
+	}
+}
+
+// reporter describes one group.
+type reporter struct {
+	*group
+	status *api.Status
+}
+
+func (r reporter) alarm(severity, hint, format string, arguments ...any) {
+	r.status.Alarms = append(r.status.Alarms, controller.VolumeAlarm(r.name, severity, hint, format, arguments...))
+}
+
+// available reports whether a cell's report can be taken as current, and describes a replica that works.
+func (g *group) available(cell wire.CellID) bool {
+	return works(g.reports[cell]) && g.alive(cell) && !g.host.Self().Booting
+}
+
+// isUp reports whether a member's cell is available and still has that very replica.
+func (g *group) isUp(m *blockpb.Member) bool {
+	cell := wire.CellID(m.Cell)
+	return g.available(cell) && g.reports[cell].Status.Replica == m.Replica
+}
+
+func (g *group) countVotersUp() int {
+	return countVoters(slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool { return !g.isUp(m) }))
+}
+
+func (g *group) couldLead(m *blockpb.Member) bool {
+	return m.Voter && g.isUp(m) && !g.isBehind(g.reports[wire.CellID(m.Cell)].Status)
+}
+
+func (g *group) hasMajority() bool { return g.countVotersUp() > countVoters(g.members())/2 }
+
+// describe returns the group's status and adds its alarms.
+func (r reporter) describe() api.VolumeStatus {
+	owner, report := r.owner()
+	s := report.GetStatus()
+	v := api.VolumeStatus{Name: r.name, Replication: api.ReplicationSync, Workloads: []string{}, Replicas: []api.VolumeReplica{},
+		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(s.GetUsed()), Capacity: uint64(s.GetSize()),
+		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
+	v.Committed.Epoch = v.Epoch
+	if v.Serving {
+		v.FlushSeconds = float64(s.FlushMicroseconds) / 1e6
+	}
+	if r.demand != nil {
+		v.Workloads = r.demand.keys
+		// A cluster with too few cells for the factor does not make the volume degraded.
+		v.Factor = min(r.demand.factor, max(r.countAllowing(), len(r.members())))
+	}
+	if r.waitsForOwner() || countVoters(r.members()) < 3 {
+		v.Failover = "none"
+	}
+	if owner != 0 {
+		v.Owner = owner.String()
+	}
+	if cell := wire.CellID(report.GetMovingTo()); cell != 0 {
+		v.MovingTo = cell.String()
+	}
+	for _, cell := range r.holders() {
+		if !r.departed(cell) || hasCell(r.members(), cell) {
+			v.Replicas = append(v.Replicas, r.describeReplica(cell, owner))
+		}
+	}
+	r.describeScrubs(&v)
+	v.State = r.state(&v)
+	return v
+}
+
+// describeReplica returns the status of a cell's replica and adds its alarms.
+func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
+	s := r.reports[cell].Status
+	replica := api.VolumeReplica{Cell: cell.String(), Reachable: r.alive(cell), Problem: s.Problem}
+	if current := r.current(); identityOf(s) != current {
+		switch {
+		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
+			r.alarm("warning", "it is set aside when the cell becomes a replica again",
+				"cell %v has a copy from before the forced recovery, which is not used", cell)
+		case r.hasData(s.Volume):
+			r.alarm("critical", "its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm",
+				"conflict: cell %v has a volume with this name and a different history, which is not used", cell)
+		}
+		return replica
+	}
+	replica.Scrub = r.scrubResult(cell)
+	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
+		r.alarm("warning", "the volume itself is not affected, but `colloid volume history` has a gap", "cell %v: %s", cell, problem)
+	}
+	replica.HasData = s.Complete && s.Formatted
+	if replica.HasData {
+		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: s.LastIndex}
+	}
+	for _, m := range r.members() {
+		if m.Replica == s.Replica {
+			replica.Member = true
+			replica.Voter = m.Voter
+			replica.LagBytes = uint64(m.Lag)
+		}
+	}
+	// A host that is only at its limit of volumes still mounts those that it has.
+	refusal := r.hosts[cell].GetRefusal()
+	cannotMount := refusal != "" && !strings.HasPrefix(refusal, "the host policy allows")
+	if cannotMount && replica.Member && r.available(cell) {
+		r.alarm("warning", "fix that host, or drain it so that the replica moves",
+			"cell %v has a replica, but could not take over: %s", cell, refusal)
+	}
+	if s.Problem != "" && r.alive(cell) {
+		severity := "warning"
+		if cell == owner {
+			severity = "critical"
+		}
+		r.alarm(severity, "", "cell %v: %s", cell, s.Problem)
+	}
+	return replica
+}
+
+// state returns the most urgent state that applies to the volume, and adds the alarm for it.
+func (r reporter) state(v *api.VolumeStatus) string {
+	members := r.members()
+	voters := countVoters(members)
+	healthy := 0
+	for _, m := range members {
+		hasJoined := m.Voter || v.Factor < 3 // the second of two replicas only follows
+		if r.isUp(m) && m.Current && hasJoined {
+			healthy++
+		}
+	}
+	r.reportSilentReplicas()
+	switch obstacle, hint := r.obstacle(); {
+	case r.demand == nil:
+		return "unused"
+	case obstacle != "":
+		r.alarm("critical", hint, "unavailable: %s", obstacle)
+		return "unavailable"
+	case v.Owner != "" && r.leaderReport() == nil:
+		return "failover"
+	case v.MovingTo != "":
+		return "moving"
+	case !v.Serving:
+		return "starting"
+	case healthy < max(v.Factor, voters):
+		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
+			healthy, max(v.Factor, voters))
+		return "degraded"
+	case voters < 3 && r.demand.factor >= 3:
+		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
+		r.alarm("warning", allowHint+" on three hosts, or set replication_factor to accept this",
+			"writes are acknowledged by one cell alone, and there is no automatic failover")
+	}
+	return "ok"
+}
+
+// reportSilentReplicas names the working replicas that the leader cannot reach, which usually means a firewall.
+func (r reporter) reportSilentReplicas() {
+	leader := r.leaderReport()
+	if leader == nil {
+		return
+	}
+	for _, cell := range r.replicas() {
+		s := r.reports[cell].Status
+		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
+		if isSilent && r.available(cell) && !r.member(cell).Suspected {
+			r.alarm("warning", fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
+				clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort()),
+				"the replica on cell %v does not answer the owner", cell)
+		}
+	}
+}
+
+// obstacle returns the reason why the group cannot get a working owner by itself, or "".
+func (r reporter) obstacle() (obstacle, hint string) {
+	voters := countVoters(r.members())
+	const forceHint = "bring the missing cells back, or accept a possible loss with `colloid volume promote %s`"
+	owner, _ := r.owner()
+	switch {
+	case r.host.Self().Booting:
+		// This cell does not know yet which others are up.
+	case !r.exists():
+		return r.creationObstacle(), ""
+	case !r.hasMajority() && owner != 0 && !r.hasData(r.current().volume):
+		return "the cell that was creating it is down",
+			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
+	case voters > 0 && !r.hasMajority():
+		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
+	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
+		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", fmt.Sprintf(forceHint, r.name)
+	case owner != 0 && !r.available(owner) && r.waitsForOwner():
+		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
+	}
+	return "", ""
+}

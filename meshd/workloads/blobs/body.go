@@ -1,0 +1,304 @@
+// Package blobs replicates the parts of workloads that are too large or too sensitive for a register: secrets, files
+// and the launch settings of large specs.
+//
+// A body is encrypted and named by a keyed hash of its plaintext. Apply stores it durably here and on one peer before
+// it publishes a spec with that digest. Every cell then fetches the bodies that any current, conflicting or retained
+// revision names, and deletes the others after a grace period.
+package blobs
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/controller"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+)
+
+const (
+	// Quota bounds the referenced bodies of a cluster, in bytes. Only apply checks it, so that merged clusters converge.
+	Quota = 128 << 20
+	// SizeMax bounds one encrypted body, in bytes.
+	SizeMax = workload.EnvironmentSizeMax + 64
+
+	// grace protects a body that was stored before its spec.
+	grace = 10 * time.Minute
+	// alarmAfter is how long the body of a current revision may be missing before status reports it.
+	alarmAfter = 30 * time.Second
+)
+
+// Errors of Open and Put.
+var (
+	ErrMissing = errors.New("its secrets, files and settings have not arrived on this cell")
+	ErrQuota   = fmt.Errorf("secrets and files, including earlier revisions, exceed the cluster's quota of %d MiB; "+
+		"move large files into images or delete unused workloads", Quota>>20)
+)
+
+// ID names a body.
+type ID struct {
+	Workload string // workload name without the kind prefix
+	Digest   [32]byte
+}
+
+func compareIDs(a, b ID) int { return bytes.Compare(a.Digest[:], b.Digest[:]) }
+
+// Disk stores encrypted bodies. Calls do not block and take effect in order.
+type Disk interface {
+	// Save calls done inside cell.Do once the body is durable or the write has failed.
+	Save(id ID, sealed []byte, done func(error))
+	Remove(id ID)
+}
+
+// Config connects the store to its disk.
+type Config struct {
+	Disk   Disk
+	Loaded map[ID][]byte // the disk's content at startup, unverified
+}
+
+type entry struct {
+	sealed   []byte
+	verified bool // intact and encrypted under the current key
+	durable  bool
+	used     clock.Instant // last stored or seen referenced
+}
+
+// Store is the controller that holds the cell's bodies.
+type Store struct {
+	controller.Base
+	// Arrived is called when a missing body becomes available.
+	Arrived func()
+
+	host       controller.Host
+	disk       Disk
+	entries    map[ID]*entry
+	references map[string][]ID // by key
+	missing    map[ID]*fetch
+	fetching   int
+	serving    int
+	pushes     []*push
+	due        clock.Instant
+}
+
+// New returns a store. Pass its Registration to the cell, and streams of kind wire.StreamBody to Serve.
+func New(host controller.Host, config Config) *Store {
+	s := &Store{host: host, disk: config.Disk, entries: map[ID]*entry{}}
+	for id, sealed := range config.Loaded {
+		s.entries[id] = &entry{sealed: sealed, durable: true}
+	}
+	return s
+}
+
+// Registration describes the store to the cell.
+func (s *Store) Registration() controller.Registration {
+	return controller.Registration{Controller: s, Families: []schema.FamilyID{
+		schema.FamilyWorkload, schema.FamilyRollout, schema.FamilyEdge,
+	}}
+}
+
+// Reset implements controller.Controller. The bodies stay, but must be verified again, because another cluster has
+// other keys.
+func (s *Store) Reset() {
+	s.references, s.missing, s.due = map[string][]ID{}, map[ID]*fetch{}, s.host.Now()
+	for _, e := range s.entries {
+		e.verified, e.used = false, s.host.Now()
+	}
+}
+
+// Has reports whether an intact copy of a body is available.
+func (s *Store) Has(id ID) bool {
+	e := s.entries[id]
+	if e != nil && !e.verified {
+		_, err := s.Open(id)
+		e.verified = err == nil
+	}
+	return e != nil && e.verified
+}
+
+// Open returns the plaintext of a body, or ErrMissing if the body is absent or corrupt.
+func (s *Store) Open(id ID) ([]byte, error) {
+	if e := s.entries[id]; e != nil {
+		if plain, err := s.host.Open(id.Workload, id.Digest, e.sealed); err == nil {
+			return plain, nil
+		}
+	}
+	return nil, ErrMissing
+}
+
+// Put stores a result of Host.Seal durably on this cell and on one peer, then calls done. It sets soleCopy
+// if the cluster has other cells but none confirmed a copy.
+func (s *Store) Put(id ID, sealed []byte, done func(soleCopy bool, err error)) {
+	if !s.Has(id) && !s.fits(len(sealed)) {
+		done(false, ErrQuota)
+		return
+	}
+	s.Keep(id, sealed, func(err error) {
+		if err != nil {
+			done(false, err)
+			return
+		}
+		s.push(id, func(copied bool) { done(!copied, nil) })
+	})
+}
+
+// Keep makes a result of Host.Seal available at once, ignoring the quota, and calls done when it is durable. Sweep
+// retries a failed write.
+func (s *Store) Keep(id ID, sealed []byte, done func(error)) {
+	if !s.Has(id) {
+		s.entries[id] = &entry{sealed: sealed, verified: true}
+	}
+	if s.missing[id] != nil {
+		delete(s.missing, id)
+		s.Arrived()
+	}
+	e := s.entries[id]
+	e.used = s.host.Now()
+	if e.durable {
+		done(nil)
+		return
+	}
+	s.disk.Save(id, e.sealed, func(err error) {
+		e.durable = e.durable || err == nil
+		done(err)
+	})
+}
+
+// fits applies the quota to referenced bodies, and twice the quota to all, which bounds those in their grace period.
+func (s *Store) fits(size int) bool {
+	referenced, live, all := s.referenced(), size, size
+	for id, e := range s.entries {
+		all += max(len(e.sealed), 1024) // the minimum bounds the number of bodies too
+		if referenced[id] {
+			live += len(e.sealed)
+		}
+	}
+	return live <= Quota && all <= 2*Quota
+}
+
+func (s *Store) referenced() map[ID]bool {
+	set := map[ID]bool{}
+	for _, ids := range s.references {
+		for _, id := range ids {
+			set[id] = true
+		}
+	}
+	return set
+}
+
+// referenceOf returns the body that a key's value names, if any.
+func referenceOf(name, value []byte) (ID, bool) {
+	if schema.FamilyOf(name).ID == schema.FamilyEdge {
+		digest, ok := schema.EdgeSecret(name, value)
+		return ID{schema.EdgeSecretOwner, digest}, ok
+	}
+	// A rollout key has further parts after the workload's name.
+	owner, _, _ := strings.Cut(schema.WorkloadName(string(name)), ".")
+	spec, err := workload.Decode(value)
+	if err != nil {
+		return ID{}, false
+	}
+	return ID{owner, spec.EnvironmentDigest}, spec.EnvironmentDigest != [32]byte{} && schema.ValidWorkloadName(owner)
+}
+
+// KeyChanged implements controller.Controller. It records the bodies that the key's concurrent values name, and
+// schedules a fetch of those that are missing.
+func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
+	key := string(name)
+	delete(s.references, key)
+	register, found := s.host.Store().Get(name)
+	if !found {
+		return
+	}
+	for dot, value, rest, ok := wire.NextEntry(register.Entries()); ok; dot, value, rest, ok = wire.NextEntry(rest) {
+		id, named := referenceOf(name, value)
+		if !named {
+			continue
+		}
+		s.references[key] = append(s.references[key], id)
+		if s.missing[id] == nil && !s.Has(id) {
+			s.missing[id] = &fetch{since: s.host.Now(), next: dot.Actor} // ask the spec's writer first
+			s.due = s.host.Now()
+		}
+	}
+}
+
+// Secrets describes the secrets and files of all stored revisions, without their values.
+func (s *Store) Secrets() (list []string) {
+	for id := range s.missing {
+		list = append(list, id.Workload+": secrets and files that have not reached this cell")
+	}
+	for id := range s.entries {
+		plain, _ := s.Open(id)
+		if e, err := workload.DecodeEnvironment(plain); err == nil {
+			for _, v := range e.Variables {
+				list = append(list, id.Workload+": secret "+v.Name)
+			}
+			for _, f := range e.Files {
+				list = append(list, id.Workload+": file "+f.Path)
+			}
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
+
+// Rewrite stores every body again, because the state directory was replaced.
+func (s *Store) Rewrite() {
+	for _, e := range s.entries {
+		e.durable = false
+	}
+	s.Sweep()
+}
+
+// Sweep implements controller.Controller. It deletes the bodies that have been unreferenced or corrupt for the grace
+// period.
+func (s *Store) Sweep() {
+	referenced := s.referenced()
+	maps.DeleteFunc(s.missing, func(id ID, _ *fetch) bool { return !referenced[id] })
+	for _, id := range slices.SortedFunc(maps.Keys(s.entries), compareIDs) {
+		switch e := s.entries[id]; {
+		case referenced[id] && s.Has(id):
+			s.Keep(id, e.sealed, func(error) {}) // renews the grace period and retries a failed write
+		case !s.host.Self().Authoritative:
+			e.used = s.host.Now() // the spec that names it may be missing from the store
+		case s.host.Now().Sub(e.used) > grace:
+			delete(s.entries, id)
+			s.disk.Remove(id)
+		}
+	}
+}
+
+// Status implements controller.Controller. It raises one alarm if any transfer has stalled, and one for each workload
+// whose body is overdue.
+func (s *Store) Status(status *api.Status) {
+	overdue := func(id ID) bool { return s.missing[id] != nil && s.host.Now().Sub(s.missing[id].since) > alarmAfter }
+	if len(s.missing) == 0 {
+		return
+	}
+	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
+		if peer := s.missing[id].stalled; peer != 0 && overdue(id) {
+			status.Alarms = append(status.Alarms, api.Alarm{
+				Severity: "critical",
+				Text: fmt.Sprintf("cell %v accepts requests for secrets and files, but its data does not arrive: "+
+					"the path may have an MTU too small for datagrams of %d bytes", peer, wire.DatagramMax),
+				Hint: "check the MTU of the links and tunnels between the two cells",
+			})
+			break
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.references)) {
+		if schema.IsWorkload([]byte(key)) && slices.ContainsFunc(s.references[key], overdue) {
+			status.Alarms = append(status.Alarms, api.Alarm{
+				Severity: "critical", Text: key + ": " + ErrMissing.Error() + "; running instances keep their revision",
+				Hint: "apply the workload again, or bring back the cell where it was applied",
+			})
+		}
+	}
+}

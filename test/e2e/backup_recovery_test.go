@@ -1,0 +1,212 @@
+package e2e
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+const (
+	backupPassword = "correct horse"
+	s3KeyID        = "backup-key"
+	s3Secret       = "backup-secret"
+)
+
+// The example stack is backed up to S3 under load. Its three cells are destroyed, and three others restore it.
+func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
+	testenv.Full(t)
+	needRestic(t)
+	if !inPrivateMounts(t) {
+		return
+	}
+	s := newStack(t, 6, "backup")
+	old, fresh := s.Cells[:3], s.Cells[3:]
+	destination := s.offSiteDestination()
+	s.formCluster(old)
+	s.serve(stackImages(t))
+	s.colloid(0, s.withFile("apply", 1)...)
+	s.startClient()
+	s.awaitAnswers(20)
+
+	s.awaitDestination(destination)
+	destination += "/colloid"
+	s.setDestination(old, destination)
+	acknowledged := s.history()
+	id, _, _ := strings.Cut(s.colloid(0, "backup", "now"), " ")
+	s.eventually("the age of the backup", func() error {
+		if text := s.colloid(0, "volumes"); strings.Contains(text, "never") {
+			return fmt.Errorf("got %s", text)
+		}
+		return nil
+	})
+	for _, cell := range old {
+		s.check(cell.PowerOff())
+	}
+
+	s.formCluster(fresh)
+	s.setDestination(fresh, destination)
+	s.colloid(0, "backup", "restore", "--all")
+	s.awaitAnswers(1)
+	answer := s.colloid(0, s.withFile("run", 1, "app", "psql", "-qAt", "-v", "ON_ERROR_STOP=1", "-c", "CREATE EXTENSION amcheck",
+		"-c", "SELECT bt_index_parent_check('visits_pkey', true)",
+		"-c", "SELECT 'check:' || coalesce(max(msg), 'ok') FROM pg_class c, verify_heapam(c.oid) WHERE relkind = 'r'",
+		"-c", "SELECT string_agg(page, ' ') FROM visits")...)
+	stored := strings.Fields(answer)
+	if !slices.Contains(stored, "check:ok") {
+		t.Error("the database is corrupt")
+	}
+	for page, v := range acknowledged {
+		if v.ok && !slices.Contains(stored, strconv.Itoa(page)) {
+			t.Errorf("visit %d was acknowledged before the backup, but is lost", page)
+		}
+	}
+	s.restoreWithResticAlone(destination, id)
+}
+
+// awaitAnswers waits until a number of further requests have succeeded.
+func (s *stack) awaitAnswers(count int) {
+	s.t.Helper()
+	earlier := len(s.history())
+	s.check(cluster.WaitFor(s.t.Context(), 5*time.Minute, "answers from the stack", func(context.Context) error {
+		answered := slices.DeleteFunc(slices.Clone(s.history()[earlier:]), func(v visit) bool { return !v.ok })
+		if len(answered) < count {
+			return fmt.Errorf("%d requests have succeeded, want %d", len(answered), count)
+		}
+		return nil
+	}))
+}
+
+func needRestic(t *testing.T) {
+	t.Helper()
+	if _, err := exec.LookPath("restic"); err != nil {
+		t.Skip("needs the Debian package restic")
+	}
+}
+
+// formCluster joins cells, and runs later commands on the first.
+func (s *stack) formCluster(cells []*cluster.Cell) {
+	s.console = cells[0]
+	for _, cell := range cells[1:] {
+		s.run(cell, 0, "connect", s.console.Endpoint())
+	}
+	s.check(cluster.WaitSyncCells(s.t.Context(), cells))
+}
+
+func (s *stack) setDestination(cells []*cluster.Cell, destination string) {
+	policy := fmt.Sprintf("destination %s\npassword %q\n", destination, backupPassword)
+	if strings.HasPrefix(destination, "s3:") {
+		policy += "s3_key " + s3KeyID + " " + s3Secret + "\n"
+	}
+	for _, cell := range cells {
+		s.check(s.WriteHelperPolicy(slices.Index(s.Cells, cell), "backup", policy))
+	}
+	s.await(s.console, "the backup units", func(status *api.Status) bool { return len(status.Backups) == len(cells) })
+}
+
+// offSiteDestination starts SeaweedFS beside the cells. Debian has no S3 server, so outside the soak tier a directory
+// stands in if that program is missing.
+func (s *stack) offSiteDestination() string {
+	cache, _ := os.UserCacheDir()
+	weed, err := exec.LookPath("weed")
+	if err != nil {
+		weed, err = exec.LookPath(filepath.Join(cache, "colloid/conda/seaweedfs/bin/weed")) // see .ci/install
+	}
+	if err != nil && testenv.IsSoak() {
+		s.t.Skip("needs the conda-forge package seaweedfs")
+	}
+	if err != nil {
+		s.t.Log("SeaweedFS is not installed, so the destination is a directory")
+		directory := backupDirectory(s.t)
+		s.check(os.Rename(backupDirectory(s.t), filepath.Join(directory, "colloid")))
+		return directory
+	}
+	directory, address := s.t.TempDir(), s.Operator().String()
+	s.check(os.WriteFile(filepath.Join(directory, "s3.json"), fmt.Appendf(nil,
+		`{"identities": [{"name": "backup", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`,
+		s3KeyID, s3Secret), 0o600))
+	server := exec.CommandContext(s.t.Context(), weed, "server", "-dir=.", "-ip="+address, "-s3", "-s3.config=s3.json",
+		"-s3.port.iceberg=0", "-s3.localSocket=s3.sock", "-filer.localSocket=filer.sock", "-volume.max=100",
+		"-volume.minFreeSpace=0", "-master.volumeSizeLimitMB=1024", "-master.telemetry=false")
+	server.Dir = directory
+	server.Env = append(os.Environ(), "TMPDIR="+directory)
+	s.check(s.Outside(server.Start))
+	s.t.Cleanup(func() { _ = server.Wait() })
+	return "s3:http://" + net.JoinHostPort(address, "8333") + "/backups"
+}
+
+// awaitDestination waits until the server can store a file. Each attempt uses a new repository.
+func (s *stack) awaitDestination(destination string) {
+	attempt := 0
+	s.wait("the destination", func(context.Context) error {
+		attempt++
+		_, err := s.restic(fmt.Sprintf("%s/probe-%d", destination, attempt), "timeout 30 restic init")
+		return err
+	})
+}
+
+// backupDirectory returns a directory that the backup unit can write, whichever user it has.
+func backupDirectory(t *testing.T) string {
+	directory, err := os.MkdirTemp("", "colloid-backups-")
+	if err == nil {
+		t.Cleanup(func() { os.RemoveAll(directory) })
+		err = os.Chmod(directory, 0o777)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return directory
+}
+
+// restic runs a script with the variables that restic needs, in a new directory, and returns its output.
+func (f *fixture) restic(destination, script string) (string, error) {
+	var output strings.Builder
+	command := exec.CommandContext(f.t.Context(), "bash", "-ec", "set -o pipefail\n"+script)
+	command.Dir = f.t.TempDir()
+	command.Env = append(os.Environ(), "RESTIC_REPOSITORY="+destination, "RESTIC_PASSWORD="+backupPassword,
+		"RESTIC_CACHE_DIR="+f.t.TempDir(), "AWS_ACCESS_KEY_ID="+s3KeyID, "AWS_SECRET_ACCESS_KEY="+s3Secret)
+	command.Stdout = &output
+	command.Stderr = &output
+	err := f.Outside(command.Start)
+	if err == nil {
+		err = command.Wait()
+	}
+	if err != nil {
+		err = fmt.Errorf("%s: %w\n%s", script, err, output.String())
+	}
+	return output.String(), err
+}
+
+// restoreWithResticAlone runs the commands in the guide.
+func (s *stack) restoreWithResticAlone(destination, id string) {
+	guide, err := os.ReadFile("../../docs/guides/backups.md")
+	s.check(err)
+	commands := regexp.MustCompile("(?s)### With restic alone.*?```sh\n(.*?)```").FindSubmatch(guide)[1]
+	directory := s.t.TempDir()
+	_, err = s.restic(destination, fmt.Sprintf("cd %s; BACKUP=%s VOLUME=stack-db-0\n%s\nfind stack-db -name pg_control | grep .",
+		directory, id, commands))
+	s.check(err)
+	text, err := os.ReadFile(filepath.Join(directory, "definitions.json"))
+	s.check(err)
+	var definitions []api.BackupDefinition
+	s.check(json.Unmarshal(text, &definitions))
+	hasFile := func(d api.BackupDefinition) bool {
+		return strings.Contains(string(d.Files["/app/schema.sql"]), "CREATE TABLE")
+	}
+	if !slices.ContainsFunc(definitions, hasFile) || !strings.Contains(string(text), "POSTGRES_PASSWORD") {
+		s.t.Errorf("the definitions lack the application's files or the database's password:\n%s", text)
+	}
+}

@@ -1,0 +1,249 @@
+package e2e
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/pem"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/runnerd/image/imagetest"
+	"colloid.net/test/cluster"
+)
+
+// provisioning is a laptop with three hosts that run only sshd. Each has private overlays of /usr, /etc and /var.
+type provisioning struct {
+	*laptop
+	f      *fixture
+	source string // the module's root
+}
+
+func startProvisioning(t *testing.T) provisioning {
+	needSSH(t)
+	for _, program := range []string{"dpkg-deb", "sudo", "curl", "buildah", "busybox"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip("needs Debian with the packages sudo, curl, buildah and busybox-static")
+		}
+	}
+	source, err := cluster.ModuleRoot()
+	if err != nil {
+		t.Fatal(err)
+	}
+	p := provisioning{source: source}
+	p.f = startWith(t, cluster.Options{
+		Prepare: func(c *cluster.Cluster) error {
+			p.laptop = newLaptop(t, c)
+			return nil
+		},
+		Boot: func(_ *cluster.Cluster, cell *cluster.Cell) []string {
+			boot := []string{"unshare", "--mount", "--uts", source + "/test/e2e/testdata/host/boot.sh", cell.Name, cell.Directory}
+			return append(boot, p.sshd("CURL_CA_BUNDLE="+p.path("releases.pem"))...)
+		},
+	})
+	t.Cleanup(func() {
+		for _, cell := range p.f.Cells {
+			if text, _ := os.ReadFile(cell.Directory + "/var/log/colloid.log"); t.Failed() {
+				t.Logf("daemons of %s:\n%s", cell.Name, text[max(0, len(text)-4000):])
+			}
+		}
+	})
+	for _, cell := range p.f.Cells {
+		p.awaitSSHD(cell)
+	}
+	return p
+}
+
+// release builds a release in a directory of the laptop. The binaries in the directory replacements, if that is
+// not empty, replace the usual ones.
+func (p provisioning) release(directory, version, replacements string) {
+	binaries, err := programs()
+	p.check(err)
+	p.shell(strings.Join([]string{p.source + "/test/e2e/testdata/host/package.sh", p.source, binaries,
+		version, directory, replacements}, " "))
+}
+
+func TestProvisioning(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	p := startProvisioning(t)
+	p.release("v1", "0.0.1", "")
+	p.refusals()
+	p.setUp()
+	p.deploy()
+	p.editPolicy()
+	p.upgrade()
+	p.deployWithoutFirstHost()
+}
+
+// refusals checks the failures that must leave a host as it was.
+func (p provisioning) refusals() {
+	p.expect(1, "colloid init root@host1", "--packages", "no host was changed")
+	p.expect(1, "colloid init unknown@host1 --packages v1", "Permission denied")
+	p.shell("colloid init root@host1 --packages v1 --dry-run", "+ listen https :443", "+ exec *", "+ sync_volumes true")
+	p.expect(1, "echo n | script -qec 'colloid init root@host1 --packages v1' /dev/null", "[y/N]", "no host was changed")
+
+	var server net.Listener
+	p.check(p.f.Cells[0].Do(func() (err error) {
+		server, err = net.Listen("tcp", ":80")
+		return err
+	}))
+	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress")
+	server.Close()
+
+	p.expect(1, `mkdir cut; cp v1/SHA256SUMS* v1/install.sh cut; cd v1; for deb in *.deb; do head -c 9999 $deb >../cut/$deb; done
+		colloid init root@host1 --packages ../cut`, "checksum mismatch")
+	for _, pattern := range []string{"/usr/bin/colloid", "/etc/colloid", "/var/tmp/colloid-install.*"} {
+		if created, _ := filepath.Glob(p.f.Cells[0].Directory + pattern); len(created) > 0 {
+			p.t.Errorf("a refused init left %s", created)
+		}
+	}
+}
+
+func (p provisioning) setUp() {
+	p.shell("colloid init root@host1 --packages v1", "root@host1 is ready")
+	if again := p.shell("colloid init root@host1", "Colloid is installed"); strings.Contains(again, "+ ") {
+		p.t.Errorf("a repeated init changed the policy:\n%s", again)
+	}
+	p.expect(2, "colloid init root@host2", "cells add")
+
+	// The first attempt is interrupted while dpkg unpacks the package.
+	adding, _ := p.background("exec colloid cells add root@host2")
+	p.f.wait("dpkg runs", func(context.Context) error {
+		_, err := os.Stat(p.f.Cells[1].Directory + "/usr/lib/colloid")
+		return err
+	})
+	p.interrupt(adding)
+	p.shell("colloid cells add root@host2", "root@host2 is a member")
+	p.shell("colloid cells add admin@host3 --no-ingress --no-exec --no-sync-volumes", "add user admin to the groups")
+	p.shell("colloid cells add root@host2 root@host1 admin@host3; colloid context ls", "root@host1, root@host2, admin@host3\n")
+	p.shell("colloid policy show edged", "root@host2:\n  listen http :80\n  listen https :443\nadmin@host3:\n")
+	p.shell("ssh host3 '! grep -h ^[a-z] /etc/colloid/*.policy'; ssh host2 grep ^sync_volumes /etc/colloid/mountd.policy")
+	p.shell(`test "$(colloid --ssh admin@host3 cells | grep -c alive)" = 3; test "$(colloid token ls -o json)" = []`)
+}
+
+// deploy builds an application and serves it over HTTPS with nothing but the default policy.
+func (p provisioning) deploy() {
+	p.write("storage.conf", fmt.Sprintf("[storage]\ndriver = \"vfs\"\ngraphroot = %q\nrunroot = %q\n", p.path("graph"), p.path("run")))
+	p.environment = []string{"COLLOID_BUILDER=buildah", "CONTAINERS_STORAGE_CONF=" + p.path("storage.conf")}
+	p.write("app/Dockerfile", `FROM scratch
+COPY busybox /bin/
+COPY base /
+COPY www /www
+STOPSIGNAL SIGKILL
+CMD ["busybox", "httpd", "-f", "-h", "/www"]
+`)
+	p.write("compose.yaml", `name: site
+services:
+  web:
+    build: app
+    deploy: {placement: {constraints: ["node.hostname == cell-2"]}}
+    x-colloid: {ingress: app.example.com port=80 tls=local}
+`)
+	p.write("app/www/index.html", "first\n")
+	p.shell(`cp "$(command -v busybox)" app; head -c 5000000 /dev/urandom >app/base`)
+	p.expect(1, "colloid apply -f compose.yaml", "apply --build")
+	p.shell("colloid apply -f compose.yaml --build --wait; colloid exec site-web/0 -- busybox true", "sending 3 of 3 layers")
+	p.awaitPage(0, "first")
+	p.shell("colloid apply -f compose.yaml --build", "sending 0 of 3 layers", "site-web unchanged")
+
+	// The last layer is now 1 MB of incompressible data.
+	p.write("app/www/index.html", "hello\n")
+	p.shell("head -c 1000000 /dev/urandom >app/www/data; buildah build --layers --format=docker -t localhost/site-web app")
+	before := p.sentBytes()
+	p.shell("colloid image push localhost/site-web", "sending 1 of 3 layers")
+	sent := p.sentBytes() - before
+	p.t.Logf("pushing a layer of 1,000,000 bytes sent %d bytes", sent)
+	if sent > 2_000_000 {
+		p.t.Error("that is more than 2 MB")
+	}
+	p.shell("colloid apply -f compose.yaml --wait", "site-web updated")
+	p.awaitPage(0, "hello")
+}
+
+// sentBytes returns the number of bytes that the laptop has sent over IPv4, with all headers.
+func (p provisioning) sentBytes() int {
+	text := p.shell(`awk '/^IpExt:/ { for (i = 1; i <= NF; i++) { if (i == column) print $i; if ($i == "OutOctets") found = i }
+		column = found }' /proc/net/netstat`)
+	count, err := strconv.Atoi(strings.TrimSpace(text))
+	p.check(err)
+	return count
+}
+
+// deployWithoutFirstHost cuts the power of the host that the context lists first, and that has the pushed image.
+func (p provisioning) deployWithoutFirstHost() {
+	p.check(p.f.Cells[0].Kill())
+	p.write("app/www/index.html", "last\n")
+	p.shell("colloid apply -f compose.yaml --build --wait", "warning: root@host1: ", "site-web updated")
+	p.awaitPage(1, "last")
+	p.expect(1, "colloid policy add runnerd 'port_min 25'", "root@host1: log in", "no host was changed")
+	p.expect(1, "colloid policy rm runnerd operator", "root@host2: wrote", "root@host1: log in")
+	p.shell("! grep 'operator anna' .config/colloid/contexts.json")
+}
+
+func (p provisioning) awaitPage(cell int, want string) {
+	script := fmt.Sprintf("colloid ingress ca >ca.pem; curl -sS -m 5 --cacert ca.pem --resolve app.example.com:443:%s "+
+		"https://app.example.com/ | grep -x %s", p.f.Cells[cell].Address, want)
+	p.f.wait("the edge serves the page", func(ctx context.Context) error {
+		return p.cluster.AtOperator(p.command(ctx, script).Run)
+	})
+}
+
+func (p provisioning) editPolicy() {
+	p.expect(1, "colloid policy add runnerd 'port_min many'", "port_min", "no host was changed")
+	p.shell("colloid policy add runnerd 'port_min 25'; ssh host3 grep -x \"'port_min 25'\" /etc/colloid/runnerd.policy")
+	p.shell("grep 'port_min 25' .config/colloid/contexts.json")
+	p.shell("colloid policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
+
+	const login = " | colloid registry login a.example -u anna"
+	shown := p.shell(`echo old` + login + `; printf %s 'hunter2 "${x}" #'` + login)
+	if strings.Contains(shown, "hunter2") {
+		p.t.Errorf("the password was shown:\n%s", shown)
+	}
+	p.shell("ssh host3 'cd /etc/colloid; stat -c %a registries.credentials; cat registries.credentials'",
+		"600\nregistry a.example { username anna; password \"hunter2 \\\"\\${x}\\\" #\" }\n")
+	p.shell("colloid registry logout a.example; ssh host2 test ! -s /etc/colloid/registries.credentials")
+}
+
+func (p provisioning) upgrade() {
+	// The daemon of this release does not start, so the upgrade must stop at the first host.
+	p.write("failing/meshd", "#!/bin/false\n")
+	p.release("broken", "0.0.2", "failing")
+	p.expect(3, "colloid cells upgrade --packages broken --timeout 20s", "root@host1: not healthy after", "2 more hosts")
+	p.shell("ssh host2 dpkg-query -W colloid", "0.0.1")
+	p.shell("colloid cells", "warning: root@host1: ", "using root@host2")
+
+	build := exec.CommandContext(p.t.Context(), "go", "build", "-o", p.path("stamped")+"/",
+		"-ldflags=-s -X colloid.net/internal/version.Stamped=0.0.3",
+		"./cmd/meshd", "./cmd/runnerd", "./cmd/bpfd", "./cmd/gwd", "./cmd/volumed", "./cmd/blockd")
+	build.Dir = p.source
+	build.Env = append(os.Environ(), "CGO_ENABLED=0")
+	p.check(build.Run())
+	p.release("v3", "0.0.3", p.path("stamped"))
+	p.shell("colloid --ssh root@host1 cells upgrade --packages v3 --force", "not running -> 0.0.3")
+
+	// sudo drops the variable that names the test's CA, so only root can download.
+	p.shell("colloid context set default root@host1 root@host2 root@host3")
+	p.shell("colloid cells upgrade --packages "+p.serveReleases()+"/v3", "root@host1: 0.0.3, unchanged", "root@host3 runs 0.0.3")
+	p.shell("ssh host2 grep ^listen /etc/colloid/edged.policy")
+	p.awaitPage(1, "hello")
+}
+
+// serveReleases serves the laptop's directory over HTTPS and returns its URL.
+func (p provisioning) serveReleases() string {
+	listener, err := p.cluster.Listen()
+	p.check(err)
+	certificate := imagetest.Certificate(p.t, listener.Addr())
+	p.write("releases.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]})))
+	server := &http.Server{Handler: http.FileServer(http.Dir(p.home))}
+	go server.Serve(tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{certificate}}))
+	p.t.Cleanup(func() { server.Close() })
+	return "https://" + listener.Addr().String()
+}

@@ -1,0 +1,335 @@
+package sim
+
+import (
+	"encoding/binary"
+	"slices"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/volumes/synchronous"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
+)
+
+// The device of a synchronous volume holds one counter. The log is small, so that an absent replica soon needs a copy.
+const (
+	deviceSize  = 4096
+	deviceLog   = 512 << 10
+	diskLatency = 2 * time.Millisecond
+)
+
+// memoryFile implements store.File. It loses nothing in a power cut; package replica simulates that by itself.
+type memoryFile struct{ content []byte }
+
+func (f *memoryFile) Read(p []byte, offset int64) error {
+	clear(p)
+	copy(p, f.content[min(int(offset), len(f.content)):])
+	return nil
+}
+
+func (f *memoryFile) Write(p []byte, offset int64) error {
+	f.content = append(f.content, make([]byte, max(0, int(offset)+len(p)-len(f.content)))...)
+	copy(f.content[offset:], p)
+	return nil
+}
+
+func (f *memoryFile) Zero(offset, length int64) error { return f.Write(make([]byte, length), offset) }
+func (f *memoryFile) Sync() error                     { return nil }
+
+// blockd runs the real replicas of one machine's synchronous volumes, and models their mounts. Every instance on a
+// mount increments the volume's counter for as long as it has a lease.
+type blockd struct {
+	node     *Node
+	replicas []*blockReplica
+	down     bool
+	run      int // run number of the connected meshd, or 0
+}
+
+type blockReplica struct {
+	group    string
+	files    store.Files
+	identity store.Identity
+	process  *replica.Replica // nil while blockd is down
+	want     *blockpb.Desired
+	peers    []*blockpb.Peer
+	sent     *blockpb.Status
+	mount    *blockMount
+}
+
+type blockMount struct {
+	device  *replica.Device
+	users   []*instance
+	written uint64 // the counter that is being flushed, or 0
+	ticket  uint64
+}
+
+func newBlockd(n *Node) *blockd {
+	b := &blockd{node: n}
+	if n.world.options.Synchronous {
+		// Machines that ticked at the same instants could split the vote in every election.
+		n.world.After(time.Duration(n.world.random.Int64N(int64(replica.TickInterval))), b.step)
+	}
+	return b
+}
+
+func (b *blockd) config() synchronous.Config {
+	return synchronous.Config{Desire: b.desire, Random: b.node.world.random.Uint64}
+}
+
+func (b *blockd) powerOff() {
+	b.down = true
+	b.run = 0
+	for _, r := range b.replicas {
+		r.process = nil
+		r.want = nil
+		r.mount = nil
+	}
+}
+
+func (b *blockd) tell(f func(*synchronous.Controller)) {
+	if n := b.node; b.run == n.run {
+		n.input(func(now clock.Instant) { n.cell.Do(now, func() { f(n.assembly.SyncVolumes) }) })
+	}
+}
+
+func (b *blockd) desire(d *blockpb.Desired) bool {
+	if b.run != b.node.run {
+		return false
+	}
+	i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.group == d.Group })
+	switch {
+	case i >= 0:
+		b.replicas[i].want = d
+	case d.Action == blockpb.Action_ACTION_CREATE || d.Action == blockpb.Action_ACTION_JOIN:
+		b.replicas = append(b.replicas, b.create(d))
+	}
+	return true
+}
+
+func (b *blockd) create(d *blockpb.Desired) *blockReplica {
+	w := b.node.world
+	r := &blockReplica{group: d.Group, want: d}
+	r.files = store.Files{Log: &memoryFile{}, Image: &memoryFile{}, Extents: &memoryFile{}, Checkpoint: &memoryFile{}}
+	r.identity = store.Identity{Volume: d.Volume, Generation: d.Generation, Replica: w.random.Uint64()>>2 + 1,
+		LogSize: deviceLog, ExtentSize: deviceSize}
+	var state store.State
+	if d.Action == blockpb.Action_ACTION_CREATE {
+		state = store.State{Index: 1, Term: 1, Members: []store.Member{{Replica: r.identity.Replica, Cell: d.Cell, Voter: true}}}
+	}
+	if err := store.Create(r.files, r.identity, state); err != nil {
+		w.fail("VOLUME", "n%d cannot create %s: %w", b.node.Index, d.Group, err)
+	}
+	return r
+}
+
+func (b *blockd) open(r *blockReplica) {
+	w := b.node.world
+	var process *replica.Replica
+	background := func(run func() error, done func(error)) {
+		w.After(diskLatency, func() {
+			if r.process == process {
+				done(run())
+			}
+		})
+	}
+	send := func(m *replica.Message) bool { return b.send(r, m) }
+	process, err := replica.Open(replica.Config{Files: r.files, Now: w.Now, Send: send, Background: background})
+	if err != nil {
+		w.fail("VOLUME", "n%d cannot open %s: %w", b.node.Index, r.group, err)
+		return
+	}
+	r.process = process
+}
+
+func (r *blockReplica) hasPeer(id uint64) bool {
+	return slices.ContainsFunc(r.peers, func(p *blockpb.Peer) bool { return p.Replica == id })
+}
+
+// send models TCP, which hides lost packets but needs both directions.
+func (b *blockd) send(from *blockReplica, m *replica.Message) bool {
+	w := b.node.world
+	raw, err := m.Append(nil)
+	if err != nil || !from.hasPeer(m.To) {
+		return false
+	}
+	for _, n := range w.nodes {
+		for _, to := range n.blockd.replicas {
+			if to.identity.Replica != m.To || !w.Connected(b.node, n) {
+				continue
+			}
+			w.After(w.network.options.DelayMin, func() {
+				if received, err := replica.DecodeMessage(raw); err == nil && to.process != nil && to.hasPeer(m.From) {
+					received.From = m.From
+					received.To = m.To
+					to.process.Receive(received)
+				}
+			})
+		}
+	}
+	return true
+}
+
+func (b *blockd) step() {
+	n := b.node
+	n.world.After(replica.TickInterval, b.step)
+	if b.down {
+		return
+	}
+	isConnecting := n.cell != nil && !n.paused && b.run != n.run
+	if isConnecting {
+		b.run = n.run
+	}
+	for _, r := range slices.Clone(b.replicas) {
+		if r.process == nil {
+			b.open(r)
+		}
+		if n.world.Failure != nil {
+			return
+		}
+		if status := b.drive(r); isConnecting || !proto.Equal(status, r.sent) {
+			r.sent = status
+			b.tell(func(c *synchronous.Controller) { c.HelperStatus(status) })
+		}
+	}
+	if isConnecting {
+		b.tell(func(c *synchronous.Controller) { c.HelperListed(&blockpb.Host{Port: 1}) })
+	}
+}
+
+// drive obeys meshd as the real blockd does, and returns the replica's status.
+func (b *blockd) drive(r *blockReplica) *blockpb.Status {
+	want, process := r.want, r.process
+	if want.GetVolume() != r.identity.Volume {
+		want = nil
+	}
+	if want.GetAction() == blockpb.Action_ACTION_DELETE {
+		r.process = nil
+		b.replicas = slices.DeleteFunc(b.replicas, func(other *blockReplica) bool { return other == r })
+		return &blockpb.Status{Group: r.group, Absent: true}
+	}
+	if want != nil {
+		r.peers = want.Peers
+	}
+	var members []store.Member
+	for _, m := range want.GetMembers() {
+		members = append(members, store.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter})
+	}
+	process.SetMembers(members)
+	process.Tick()
+	if want.GetCampaign() {
+		process.Campaign()
+	}
+	if to := want.GetTransfer(); to != 0 {
+		process.Transfer(to)
+	}
+	process.Scrub(want.GetScrub())
+	isServing := b.driveMount(r, want)
+	if err := process.Err(); err != nil {
+		b.node.world.fail("VOLUME", "the replica of %s on n%d has stopped: %w", r.group, b.node.Index, err)
+	}
+	status := r.describe(process.Status())
+	status.Serving = isServing
+	return status
+}
+
+// driveMount mounts, uses and unmounts the volume, and reports whether it is being served.
+func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
+	n, w := b.node, b.node.world
+	status := r.process.Status()
+	m := r.mount
+	switch {
+	case m != nil:
+	case !status.Leading || !want.GetMount():
+		return false
+	case status.State.Size == 0:
+		r.process.Grow(deviceSize)
+		return false
+	default:
+		r.mount = &blockMount{device: r.process.Attach(w.random.Uint64()|1, make([]byte, replica.StageSize(deviceLog)))}
+		return false
+	}
+	m.users = slices.DeleteFunc(m.users, func(i *instance) bool { return n.host.instances[i.id] != i || !i.holds() })
+	isClosing := want != nil && !want.Mount
+	if m.device.Deposed() || (isClosing && len(m.users) == 0) {
+		r.process.Detach()
+		r.mount = nil
+		return false
+	}
+	if m.device.Ready() != nil || status.Lease <= w.now {
+		return false
+	}
+	if !status.State.Formatted {
+		r.process.MarkFormatted()
+		return false
+	}
+	for _, i := range n.host.sorted() {
+		isNew := i.holds() && !slices.Contains(m.users, i)
+		if isNew && !isClosing && i.runs.VolumeGroup(i.key, i.id.Slot) == r.group {
+			m.users = append(m.users, i)
+		}
+	}
+	if len(m.users) > 0 {
+		b.increment(r)
+	}
+	return !isClosing
+}
+
+// increment lets the instances write, and checks that they find every increment that any cell has acknowledged.
+func (b *blockd) increment(r *blockReplica) {
+	w, m := b.node.world, r.mount
+	history := w.volumes.group(r.group)
+	if m.written != 0 && m.device.Flushed(m.ticket) != nil {
+		return
+	}
+	if m.written != 0 {
+		history.acknowledged = max(history.acknowledged, m.written)
+		history.at = w.now
+		m.written = 0
+	}
+	var sector [8]byte
+	if m.device.Read(sector[:], 0) != nil {
+		return
+	}
+	w.examined("VOLUME")
+	counter := binary.LittleEndian.Uint64(sector[:])
+	if counter < history.acknowledged {
+		w.fail("VOLUME", "n%d reads %d from %s, but %d was acknowledged", b.node.Index, counter, r.group, history.acknowledged)
+	}
+	if m.device.Write(binary.LittleEndian.AppendUint64(nil, counter+1), 0) != nil {
+		return
+	}
+	if ticket, err := m.device.Flush(); err == nil {
+		m.written = counter + 1
+		m.ticket = ticket
+	}
+}
+
+func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
+	status := &blockpb.Status{
+		Group: r.group, Volume: s.Volume, Generation: s.Generation, Replica: s.Replica, Term: s.Term, Leading: s.Leading,
+		HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex, Formatted: s.State.Formatted, Complete: s.Complete,
+		Size: s.State.Size, Attached: r.mount != nil,
+	}
+	if s.Leading {
+		status.Committed = s.State.Index
+	}
+	if !s.HasLeader {
+		status.LastTerm = s.LastTerm
+		status.LastIndex = s.LastIndex
+	}
+	if s.Scrub.Index != 0 {
+		status.Scrub = &blockpb.Scrub{Index: s.Scrub.Index, Sum: s.Scrub.Sum}
+	}
+	for i, m := range s.State.Members {
+		member := &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter}
+		if s.Leading {
+			member.Responding = s.Progress[i].Responding
+			member.Current = s.Progress[i].Current
+		}
+		status.Members = append(status.Members, member)
+	}
+	return status
+}

@@ -1,0 +1,61 @@
+package sim
+
+import (
+	"fmt"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// checkCapacity verifies that a cell starts only what its machine is suited to and has room for.
+func checkCapacity() *Checker { return &Checker{Name: "CAPACITY", Action: overcommits} }
+
+// frozen reports whether the key is in conflict on n.
+func frozen(n *Node, key string) bool {
+	register, found := n.cell.Store().Get([]byte(key))
+	return found && register.Conflicted()
+}
+
+// overcommits checks a start against the host's running instances.
+func overcommits(w *World, n *Node, action reconcile.Action) error {
+	spec, err := workload.Decode(action.Spec)
+	if action.Kind != reconcile.Start || err != nil || n.host.instances[action.ID] != nil {
+		return nil
+	}
+	if spec.MemoryMiB > 0 || len(spec.Ports) > 0 {
+		w.examined("CAPACITY")
+	}
+	// A machine's labels and runtimes take effect once its cell has published them.
+	published := n.cell.Phase() == cell.Active && w.now-n.booted > 10*time.Second
+	if ok, why := n.offers(spec); !ok && why != "policy" && published {
+		return fmt.Errorf("n%d starts %s, although its %s does not match", n.Index, action.Key, why)
+	}
+	if err := n.room(spec, func(i *instance) bool { return i.state != reconcile.Exited }); err != nil {
+		return fmt.Errorf("starting %s: %w", action.Key, err)
+	}
+	return nil
+}
+
+// checkDrains verifies that a cell starts nothing new once it knows that it is drained.
+func checkDrains() *Checker {
+	return &Checker{Name: "DRAIN", Action: func(w *World, n *Node, action reconcile.Action) error {
+		register, found := n.cell.Store().Get([]byte(schema.DrainKey(n.cell.Self())))
+		if !found || register.Absent() {
+			return nil
+		}
+		w.examined("DRAIN")
+		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !n.isPinned(action) {
+			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
+		}
+		return nil
+	}}
+}
+
+// isPinned reports whether a start restores a replica that cannot move, because of its volumes or a conflict.
+func (n *Node) isPinned(action reconcile.Action) bool {
+	spec, err := workload.Decode(action.Spec)
+	return err == nil && (len(spec.Volumes) > 0 || frozen(n, action.Key))
+}

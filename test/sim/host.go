@@ -1,0 +1,275 @@
+package sim
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/clock"
+	clusternetwork "colloid.net/meshd/network"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// host models runnerd and its instances. It survives a meshd restart but not a power loss.
+type host struct {
+	node      *Node
+	instances map[reconcile.InstanceID]*instance
+	slots     map[slotName]*instance // the latest instance that was started in each slot
+	nextPID   uint32
+	run       int
+
+	StartDelay time.Duration // from the command to READY
+	Starts     int           // total instance starts
+	Stops      int
+	away       bool   // runnerd is down
+	Flags      uint32 // the runtimes it offers
+	// QueueSize, if not 0, limits the commands queued for runnerd.
+	QueueSize int
+	queued    int
+	// Deny refuses specifications, as the host's policy would.
+	Deny func(spec *workload.Spec) string
+	// Broken makes every program fail at startup on this host.
+	Broken bool
+	preparing
+	published  clusternetwork.Publication
+	connection int // counts connections between meshd and runnerd
+}
+
+type instance struct {
+	id       reconcile.InstanceID
+	key      string
+	spec     []byte
+	runs     *workload.Spec // spec, decoded
+	state    reconcile.State
+	pid      uint32
+	exitCode int32
+	started  time.Duration
+	restarts uint32
+	handed   bool // runnerd has the environment that the specification names
+}
+
+func newHost(n *Node) *host {
+	return &host{node: n, instances: make(map[reconcile.InstanceID]*instance), StartDelay: 100 * time.Millisecond,
+		slots: make(map[slotName]*instance),
+		Flags: defaultRuntimes, preparing: preparing{Fetch: prepareTime, here: make(map[string]bool)}}
+}
+
+func (h *host) crash() {
+	h.run++
+	h.dropPreparing()
+	h.instances = make(map[reconcile.InstanceID]*instance)
+}
+
+// connect simulates the launcher connecting meshd to runnerd.
+func (h *host) connect() {
+	n := h.node
+	n.world.After(5*time.Millisecond, func() {
+		if n.cell == nil || h.away {
+			return
+		}
+		h.dropPreparing()
+		h.greet()
+	})
+}
+
+// greet sends a full listing, as runnerd does on connect and after a policy change.
+func (h *host) greet() {
+	n := h.node
+	n.input(func(now clock.Instant) {
+		n.cell.Do(now, func() {
+			n.Orchestrator().HelperHello(workloads.HelperHello{
+				Software: "sim", Flags: h.Flags | h.portFlags(),
+				Capacity: n.machine.capacity(),
+			})
+		})
+		for _, i := range h.sorted() {
+			n.cell.Do(now, func() { n.Orchestrator().HelperInstance(h.actual(i)) })
+		}
+		n.cell.Do(now, func() { n.Orchestrator().HelperListing() })
+	})
+}
+
+func (h *host) sorted() []*instance {
+	list := make([]*instance, 0, len(h.instances))
+	for _, i := range h.instances {
+		list = append(list, i)
+	}
+	slices.SortFunc(list, func(a, b *instance) int { return a.id.Compare(b.id) })
+	return list
+}
+
+func (h *host) actual(i *instance) reconcile.Actual {
+	return reconcile.Actual{ID: i.id, Key: i.key, Spec: i.spec, State: i.state, PID: i.pid, StartTicks: uint64(i.started),
+		Address:  h.node.bpfd.address(i),
+		Restarts: i.restarts, ExitCode: i.exitCode, Ports: i.hostPorts(), NeedsEnvironment: i.lacksEnvironment()}
+}
+
+func (h *host) report(i *instance) {
+	if h.away {
+		return
+	}
+	actual := h.actual(i)
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
+}
+
+// Do implements orchestrator.Helper. Its effects are deferred because the cell must not be reentered.
+func (h *host) Do(action reconcile.Action) bool {
+	if h.QueueSize > 0 && h.queued >= h.QueueSize {
+		return false
+	}
+	h.queued++
+	h.node.world.hash.add(h.node.world.now, append([]byte(action.Kind.String()+action.Key), action.Spec...))
+	action.Spec = slices.Clone(action.Spec)
+	h.node.world.acting(h.node, action)
+	run := h.run
+	h.node.world.After(time.Millisecond, func() {
+		h.queued--
+		if h.run != run || h.away {
+			return
+		}
+		switch action.Kind {
+		case reconcile.Start:
+			h.start(action)
+		case reconcile.Prepare:
+			h.prepare(action)
+		case reconcile.Withdraw:
+			h.withdraw(action)
+		default:
+			h.stop(action)
+		}
+	})
+	return true
+}
+
+func (h *host) start(action reconcile.Action) {
+	if i := h.instances[action.ID]; i != nil && i.state != reconcile.Denied {
+		h.hand(i, action.Environment)
+		h.report(i)
+		return
+	}
+	spec, err := workload.Decode(action.Spec)
+	if err != nil {
+		panic("sim: " + action.Key + " is told to start with an invalid specification: " + err.Error())
+	}
+	h.nextPID++
+	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
+		pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil}
+	if reason := h.refusal(spec); reason != "" {
+		h.deny(i, reason)
+		return
+	}
+	h.instances[action.ID] = i
+	h.slots[slotName{i.key, i.id.Slot}] = i
+	h.Starts++
+	h.node.world.Tracef("n%d starts %s", h.node.Index, action.Key)
+	h.report(i)
+	h.attempt(i, time.Second)
+}
+
+func (h *host) deny(i *instance, reason string) {
+	i.state = reconcile.Denied
+	actual := h.actual(i)
+	actual.Reason = reason
+	h.node.world.Tracef("n%d refuses %s: %s", h.node.Index, i.key, reason)
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperInstance(actual) }) })
+}
+
+func (h *host) stop(action reconcile.Action) {
+	i := h.instances[action.ID]
+	if i == nil {
+		h.report(&instance{id: action.ID, state: reconcile.Gone}) // like runnerd, which cannot know the key
+		return
+	}
+	if i.state == reconcile.Stopping {
+		h.report(i)
+		return
+	}
+	h.Stops++
+	h.node.world.Tracef("n%d stops %s", h.node.Index, action.Key)
+	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.state != reconcile.Backoff {
+		i.state = reconcile.Stopping
+		h.report(i)
+		h.later(i, action.Grace, reconcile.Stopping, func() { h.gone(i) })
+		return
+	}
+	h.gone(i)
+}
+
+func (h *host) gone(i *instance) {
+	delete(h.instances, i.id)
+	i.state = reconcile.Gone
+	h.report(i)
+}
+
+// leave stops runnerd. Its instances keep running.
+func (h *host) leave() {
+	h.away = true
+	h.forget()
+	h.dropPreparing()
+	h.node.input(func(now clock.Instant) { h.node.cell.Do(now, func() { h.node.Orchestrator().HelperGone() }) })
+}
+
+// comeBack restarts runnerd.
+func (h *host) comeBack() {
+	h.away = false
+	h.connect()
+}
+
+// exit makes an instance exit. runnerd restarts it after a backoff, independently of meshd.
+func (h *host) exit(pick int) {
+	list := h.sorted()
+	if len(list) == 0 {
+		return
+	}
+	i := list[pick%len(list)]
+	if i.state != reconcile.Ready {
+		return
+	}
+	h.node.world.Tracef("n%d: %s exits", h.node.Index, i.key)
+	if i.runs.Restart != workload.RestartAlways {
+		i.state = reconcile.Exited
+		h.report(i)
+		return
+	}
+	i.state = reconcile.Backoff
+	i.restarts++
+	h.report(i)
+	h.later(i, time.Second, reconcile.Backoff, func() {
+		if i.lacksEnvironment() {
+			return // until meshd resends the environment
+		}
+		if h.Broken {
+			i.state = reconcile.Starting
+			h.attempt(i, time.Second)
+			return
+		}
+		i.state = reconcile.Ready
+		h.report(i)
+	})
+}
+
+// Running returns the keys of the instances that run on the node, sorted.
+func (n *Node) Running() []string {
+	keys := make([]string, 0, len(n.host.instances))
+	for _, i := range n.host.sorted() {
+		keys = append(keys, i.key)
+	}
+	slices.Sort(keys)
+	return keys
+}
+
+// EndpointKey returns the key of the node's first instance of a workload, or that of replica 0 if it has none.
+func (n *Node) EndpointKey(key string) string {
+	for _, i := range n.host.sorted() {
+		if i.key == key {
+			return schema.EndpointKey(n.ID(), key, i.id.Slot)
+		}
+	}
+	return schema.EndpointKey(n.ID(), key, 0)
+}
+
+// Host returns the node's model of runnerd.
+func (n *Node) Host() *host { return n.host }

@@ -1,0 +1,60 @@
+package sim
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
+)
+
+// asEdge sends one of edged's requests and decodes the reply into result, unless that is nil.
+func asEdge(t *testing.T, n *Node, code api.Code, request, result any) {
+	t.Helper()
+	payload, _ := json.Marshal(request)
+	response := cell.Response{Status: api.Error}
+	n.Command(cell.Request{Code: code, Payload: payload}, func(r cell.Response) { response = r })
+	run(t, n.world, 2*time.Second)
+	if response.Status != api.OK || result != nil && json.Unmarshal(response.Payload, result) != nil {
+		t.Fatalf("command %#x: %+v", code, response)
+	}
+}
+
+func TestIngressConvergesAfterAPartition(t *testing.T) {
+	w := form(t, Options{Seed: 1, Cells: 3})
+	run(t, w, 20*time.Second)
+	raw, _ := workload.Encode(&workload.Spec{
+		Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/a", Ports: []workload.Port{{Host: 8080, Container: 8080}},
+		Ingress: []workload.Ingress{{Host: "a.test", Port: 8080}},
+	})
+	w.Isolate(w.Node(2))
+	for i, name := range []string{"a", "b"} {
+		w.Node(2*i).Set("spread."+name, raw, api.ExpectAny, func(cell.Response) {})
+		asEdge(t, w.Node(2*i), api.CodeEdgeShare, [][]byte{[]byte(name)}, nil)
+	}
+	w.Unite()
+	run(t, w, 12*time.Minute) // longer than an unreferenced body is kept
+	w.Node(0).PowerOff()
+	var secrets [][]byte
+	if asEdge(t, w.Node(1), api.CodeEdgeFetch, nil, &secrets); len(secrets) != 2 {
+		t.Errorf("got the secrets %q", secrets)
+	}
+
+	asEdge(t, w.Node(1), api.CodeEdgeSync, api.EdgeReport{
+		Edge:   api.Edge{Up: true, HTTP: []string{"[::]:80"}},
+		Routes: map[string]api.RouteReport{"a.test": {Error: strings.Repeat("<", 2000)}},
+	}, nil)
+	for _, want := range [][]string{{"cannot get a certificate", "a.test of b is not served"}, {"is down", "no edge"}} {
+		var status api.Status
+		asEdge(t, w.Node(2), api.CodeStatus, 0, &status)
+		if slices.ContainsFunc(want, func(text string) bool { return !strings.Contains(fmt.Sprint(status.Alarms), text) }) {
+			t.Errorf("got the alarms %v, want %q", status.Alarms, want)
+		}
+		run(t, w, 10*time.Second)
+	}
+}

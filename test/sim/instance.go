@@ -1,0 +1,173 @@
+package sim
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"colloid.net/internal/workload"
+	clusternetwork "colloid.net/meshd/network"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// hostPorts returns the instance's published ports.
+func (i *instance) hostPorts() (ports []uint16) {
+	if i.runs == nil {
+		return nil
+	}
+	for _, port := range i.runs.Ports {
+		if port.Host != 0 {
+			ports = append(ports, port.Host)
+		}
+	}
+	return ports
+}
+
+// lacksEnvironment reports whether runnerd needs the environment again to restart the instance.
+func (i *instance) lacksEnvironment() bool {
+	return i.runs != nil && i.runs.EnvironmentDigest != [32]byte{} && !i.handed
+}
+
+// holds reports whether the program has its ports open.
+func (i *instance) holds() bool {
+	return i.state == reconcile.Ready || i.state == reconcile.Unready || i.state == reconcile.Stopping
+}
+
+// portHolder returns another instance that uses one of this instance's ports, or nil.
+func (h *host) portHolder(i *instance) *instance {
+	for _, other := range h.sorted() {
+		if other != i && other.holds() && h.portsCollide(i.runs, other.runs) {
+			return other
+		}
+	}
+	return nil
+}
+
+// publish takes the ports that every cell publishes. Like runnerd, it tells meshd when it begins to hold them.
+func (h *host) publish(p clusternetwork.Publication) {
+	isChanged := p.HasNetwork != h.published.HasNetwork
+	h.published = p
+	if isChanged {
+		h.node.world.After(time.Millisecond, func() {
+			if h.node.cell != nil && !h.away {
+				h.greet()
+			}
+		})
+	}
+}
+
+func (h *host) portFlags() uint32 {
+	if h.published.HasNetwork {
+		return schema.FlagClusterPorts
+	}
+	return 0
+}
+
+// portsCollide reports whether instances of two specs would both hold a port on this host.
+func (h *host) portsCollide(a, b *workload.Spec) bool {
+	isHeld := func(s *workload.Spec, p workload.Port) bool {
+		return p.Host != 0 && (!h.published.HasNetwork || !s.IsOnEveryCell(p))
+	}
+	for _, p := range a.Ports {
+		for _, q := range b.Ports {
+			isSame := p.Host == q.Host && p.Protocol == q.Protocol
+			if isSame && isHeld(a, p) && isHeld(b, q) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// refusal returns the reason host policy denies another instance, or "". Like runnerd, it counts stopping instances.
+func (h *host) refusal(spec *workload.Spec) string {
+	if h.Deny != nil {
+		if reason := h.Deny(spec); reason != "" {
+			return reason
+		}
+	}
+	count, cpuMillis, memory := uint32(1), spec.CPUMillicores, spec.MemoryMiB
+	for _, i := range h.instances {
+		count++
+		cpuMillis += i.runs.CPUMillicores
+		memory += i.runs.MemoryMiB
+	}
+	limit := h.node.machine.capacity()
+	switch {
+	case count > limit.InstancesMax:
+		return fmt.Sprintf("all %d instances are in use", limit.InstancesMax)
+	case spec.CPUMillicores > 0 && cpuMillis > limit.CPUMillicores:
+		return fmt.Sprintf("instances need %d millicores, but the limit is %d", cpuMillis, limit.CPUMillicores)
+	case spec.MemoryMiB > 0 && memory > limit.MemoryMiB:
+		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
+	}
+	return ""
+}
+
+// later calls a function after a delay, unless the instance has been removed or has changed state.
+func (h *host) later(i *instance, d time.Duration, state reconcile.State, do func()) {
+	run := h.run
+	h.node.world.After(d, func() {
+		if h.run == run && h.instances[i.id] == i && i.state == state {
+			do()
+		}
+	})
+}
+
+// backoffMax limits the restart backoff, which grows by a factor of 2.5.
+const backoffMax = 5 * time.Minute
+
+// attempt starts the process and retries a failure after a backoff.
+func (h *host) attempt(i *instance, pause time.Duration) {
+	if strings.HasPrefix(bare(i.runs.Image), imageHangs) {
+		return
+	}
+	h.later(i, h.StartDelay+h.fetchTime(i.runs), reconcile.Starting, func() {
+		holder := h.portHolder(i)
+		if holder == nil && !h.Broken && works(i.runs.Image) {
+			i.state = reconcile.Ready
+			h.report(i)
+			return
+		}
+		if holder != nil {
+			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
+		}
+		i.exitCode = 1
+		if i.runs.Restart == workload.RestartNever {
+			i.state = reconcile.Exited
+			h.report(i)
+			return
+		}
+		i.state = reconcile.Backoff
+		h.report(i)
+		h.later(i, pause, reconcile.Backoff, func() {
+			if i.lacksEnvironment() {
+				return
+			}
+			i.restarts++
+			i.state = reconcile.Starting
+			h.report(i)
+			h.attempt(i, min(pause*5/2, backoffMax))
+		})
+	})
+}
+
+// hand resends the environment of an existing instance.
+func (h *host) hand(i *instance, environment *workload.Environment) {
+	if environment == nil || !i.lacksEnvironment() {
+		return
+	}
+	i.handed = true
+	if i.state == reconcile.Backoff {
+		i.state = reconcile.Starting
+		h.attempt(i, time.Second)
+	}
+}
+
+// forget discards the environments, which runnerd keeps only in memory.
+func (h *host) forget() {
+	for _, i := range h.instances {
+		i.handed = false
+	}
+}

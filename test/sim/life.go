@@ -1,0 +1,218 @@
+package sim
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/meshd/cell"
+	"colloid.net/meshd/clock"
+	"colloid.net/meshd/mesh/seal"
+	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// Path prefixes of misbehaving programs.
+const (
+	imageCrashes = "/bin/crashes" // always exits immediately
+	imageHangs   = "/bin/hangs"   // runs and never becomes ready
+	imageLingers = "/bin/lingers" // works, but uses its whole stop grace period
+)
+
+// works reports whether a program becomes ready and stays so.
+func works(image string) bool {
+	return !strings.HasPrefix(bare(image), imageCrashes) && !strings.HasPrefix(bare(image), imageHangs)
+}
+
+// bare strips the module URL decoration added by Fault.spec.
+func bare(image string) string {
+	return strings.TrimSuffix(strings.TrimPrefix(image, "file://"), ".wasm")
+}
+
+// program returns the program path in a spec.
+func program(spec []byte) string {
+	decoded, err := workload.Decode(spec)
+	if err != nil {
+		return ""
+	}
+	return decoded.Image
+}
+
+// RolloutSpec encodes a process workload that is rolled back when an update fails.
+func RolloutSpec(replicas int, image string, update workload.Update) []byte {
+	raw, err := workload.Encode(&workload.Spec{
+		Runtime: workload.RuntimeProcess, Replicas: uint16(replicas), Image: image, Update: update,
+	})
+	if err != nil {
+		panic("sim: " + err.Error())
+	}
+	return raw
+}
+
+// Drain starts or cancels a drain of target through this node.
+func (n *Node) Drain(target *Node, wantDrained bool) { n.drain(target, wantDrained, false, nil) }
+
+func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Response)) {
+	flag := byte(0)
+	target.emptied = true
+	switch {
+	case wantDrained && abandon:
+		flag, target.abandoned = 2, true
+	case wantDrained:
+		flag = 1
+	}
+	n.Command(drainRequest(target.ID(), flag), func(r cell.Response) {
+		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wantDrained, r.Status, r.Text)
+		if done != nil {
+			done(r)
+		}
+	})
+}
+
+func drainRequest(id wire.CellID, flag byte) cell.Request {
+	return cell.Request{Code: api.CodeDrain, Payload: append(binary.BigEndian.AppendUint64(nil, uint64(id)), flag)}
+}
+
+// specify stores a fault's secrets and then builds its spec, as the CLI does.
+func (n *Node) specify(f *Fault, done func(value []byte)) {
+	spec := f.spec()
+	finish := func() {
+		value, err := workload.Encode(spec)
+		if err != nil {
+			panic(fmt.Sprintf("sim: %v: %v", f, err))
+		}
+		done(value)
+	}
+	if f.Shape.Secret == 0 {
+		finish()
+		return
+	}
+	run := n.run
+	n.Environment(f.Key, f.Shape.environment(), true, func(digest [32]byte) {
+		spec.EnvironmentDigest = digest
+		n.world.After(time.Millisecond, func() {
+			if n.run == run && n.cell != nil && !n.paused {
+				finish()
+			}
+		})
+	})
+}
+
+// Environment seals an environment at the node; done gets its digest.
+func (n *Node) Environment(key string, e *workload.Environment, store bool, done func(digest [32]byte)) {
+	plain, err := workload.EncodeEnvironment(e)
+	if err != nil {
+		panic("sim: " + err.Error())
+	}
+	request := api.EnvironmentRequest{Store: store, Key: key, Plain: plain}
+	n.Command(cell.Request{Code: api.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) {
+		n.world.Tracef("n%d seals the environment of %s: %d %s", n.Index, key, r.Status, r.Text)
+		if r.Status == api.OK && done != nil {
+			done([32]byte(r.Payload))
+		}
+	})
+}
+
+// Workload returns the node's status of a workload, or the zero value.
+func (n *Node) Workload(key string) (found api.WorkloadStatus) {
+	for _, w := range n.status().Workloads {
+		if w.Key == key {
+			found = w
+		}
+	}
+	return found
+}
+
+// status returns the cell's status, which is empty if the cell does not answer.
+func (n *Node) status() (status api.Status) {
+	n.Command(cell.Request{Code: api.CodeStatus}, func(r cell.Response) { _ = json.Unmarshal(r.Payload, &status) })
+	return status
+}
+
+func showWorkloads(n *Node) string {
+	var parts []string
+	n.input(func(now clock.Instant) {
+		n.cell.Command(now, cell.Request{Code: api.CodeStatus}, func(r cell.Response) {
+			var status api.Status
+			if json.Unmarshal(r.Payload, &status) != nil {
+				return
+			}
+			for _, w := range status.Workloads {
+				text := fmt.Sprintf("%s %s %d/%d %s", w.Key, w.State, w.Ready, w.Replicas, program(n.encoded(w)))
+				if w.Reason != "" {
+					text += " (" + w.Reason + ")"
+				}
+				parts = append(parts, text)
+			}
+		})
+	})
+	return strings.Join(parts, ", ")
+}
+
+// encoded returns the encoded spec that a workload status refers to.
+func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
+	for _, key := range []string{w.Key, schema.RolloutKey(schema.WorkloadName(w.Key), schema.RolloutGood)} {
+		register, found := n.cell.Store().Get([]byte(key))
+		if !found {
+			continue
+		}
+		_, value, _ := register.Latest()
+		if spec, err := workload.Decode(value); err == nil && fmt.Sprintf("%016x", spec.InstanceDigest()) == w.Digest {
+			return value
+		}
+	}
+	return nil
+}
+
+// faultFreeFor is the fault-free time after which a missing replica is blamed on the update.
+const faultFreeFor = time.Minute
+
+// undisturbed reports whether no fault has occurred recently. Operator writes do not count.
+func (w *World) undisturbed() bool {
+	if w.stormedWithin(faultFreeFor) || w.now < w.faultsEnd+faultFreeFor {
+		return false
+	}
+	for _, n := range w.nodes {
+		if n.QuietFor() < faultFreeFor || n.host.away || !n.activeInCluster() {
+			return false
+		}
+	}
+	return true
+}
+
+// checkEnvironments verifies that every instance starts with exactly its spec's environment.
+func checkEnvironments() *Checker {
+	return &Checker{Name: "ENVIRONMENT", Action: func(w *World, n *Node, action reconcile.Action) error {
+		if action.Kind != reconcile.Start {
+			return nil
+		}
+		spec, err := workload.Decode(action.Spec)
+		if action.Environment != nil {
+			w.examined("ENVIRONMENT")
+		}
+		if err != nil || !isNamed(n, spec.EnvironmentDigest, action) {
+			return fmt.Errorf("n%d starts %s with an environment that does not match its spec", n.Index, action.Key)
+		}
+		return nil
+	}}
+}
+
+// isNamed reports whether the action's environment matches digest. During a cluster change the key on disk differs, so
+// only its presence is checked.
+func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
+	if action.Environment == nil || digest == [32]byte{} {
+		return action.Environment == nil && digest == [32]byte{}
+	}
+	plain, err := workload.EncodeEnvironment(action.Environment)
+	if err != nil {
+		return false
+	}
+	key := n.disk.cluster.Key
+	return seal.ClusterID(key) != n.cell.ClusterID() ||
+		seal.EnvironmentDigest(key, schema.WorkloadName(action.Key), plain) == digest
+}

@@ -1,0 +1,359 @@
+package sim
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+	"colloid.net/ipc/bpfpb"
+	"colloid.net/ipc/clusternet"
+	"colloid.net/meshd/mesh/wire"
+	clusternetwork "colloid.net/meshd/network"
+	"colloid.net/meshd/store/schema"
+	"colloid.net/meshd/workloads/decide"
+	"colloid.net/meshd/workloads/reconcile"
+)
+
+// faultsEndWithin is how long after the last fault has begun all are over, except those that last for good.
+const faultsEndWithin = 5 * time.Minute
+
+// awaitProgress lets the faults run out and checks the cluster as it is then, before anything is repaired. It reports
+// whether the run may go on.
+func (w *World) awaitProgress() bool {
+	if w.Run(min(max(w.faultsEnd-w.now, 0), faultsEndWithin)) != nil {
+		return false
+	}
+	w.Tracef("* the faults have ended")
+	var agreed time.Duration // for how long the survivors have been one cluster
+	for begin := w.now; w.now-begin < 2*workloadsWithin; {
+		const poll = 2 * time.Second
+		if w.survivorsAgree() {
+			failing, err := w.unrepaired()
+			if agreed += poll; err != nil && agreed >= workloadsWithin {
+				w.fail(failing.Name, "no progress without a repair: %w; %s", err, w.describe())
+			}
+			if err == nil || w.Failure != nil {
+				return w.Failure == nil
+			}
+		} else if agreed == 0 && w.now-begin > stateWithin {
+			break
+		}
+		if w.Run(poll) != nil {
+			return false
+		}
+	}
+	// Only an operator can reunite cells that have forgotten each other, or that were reachable only through a dead one.
+	return w.exempt(true, "PROGRESS, the survivors are not one cluster")
+}
+
+func (w *World) unrepaired() (*Checker, error) {
+	for _, check := range w.checks {
+		if check.Unrepaired == nil {
+			continue
+		}
+		if err := check.Unrepaired(w); err != nil {
+			return check, err
+		}
+	}
+	return nil, nil
+}
+
+// survivorsAgree reports whether the machines that are up form one working cluster with equal state.
+func (w *World) survivorsAgree() bool {
+	survivors := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() && len(n.host.instances) == 0 })
+	return len(survivors) > 0 && !slices.ContainsFunc(survivors, func(n *Node) bool {
+		if !n.Up() || n.paused || n.host.away {
+			return true
+		}
+		seesAll := n.cell.ClusterID() == w.cluster && n.cell.AliveCount() == len(survivors)
+		return !seesAll || !n.cell.MayStart() || n.cell.Store().Root() != survivors[0].cell.Store().Root()
+	})
+}
+
+// progress remembers with which revision each replica has served.
+type progress struct {
+	served  map[slotName]*workload.Spec
+	written map[string][]*workload.Spec // by key
+}
+
+// checkProgress verifies that the cluster uses what is left of it. Every replica whose revision works and fits serves,
+// while machines stay dead and bad updates stay applied.
+func checkProgress() *Checker {
+	p := &progress{served: map[slotName]*workload.Spec{}, written: map[string][]*workload.Spec{}}
+	return &Checker{
+		Name: "PROGRESS", Every: 5 * time.Second, Periodic: p.observe, Action: p.act, Write: p.write, Unrepaired: p.check,
+		Decided: p.decided,
+		Begin:   func(*World) { clear(p.served) },
+		Lost: func(w *World, _ *Node) {
+			if w.exempt(len(p.served) > 0, "PROGRESS, a lost disk takes records with it") {
+				clear(p.served)
+			}
+		},
+	}
+}
+
+// observe notes the replicas that all cells know to be serving.
+func (p *progress) observe(w *World) error {
+	if w.exempt(w.forgot, "PROGRESS, the records of a forgotten cell are deleted") {
+		clear(p.served)
+		return nil
+	}
+	if !w.survivorsAgree() {
+		return nil
+	}
+	for _, one := range w.firstUp().wanted() {
+		all := w.instancesOf(one.hash)
+		for _, i := range all {
+			rival := func(other *instance) bool {
+				return other != i && other.id.Slot == i.id.Slot && !works(other.runs.Image)
+			}
+			desired := !one.frozen && !one.spec.EveryCell && i.id.Slot < one.spec.Replicas
+			knownReady := i.state == reconcile.Ready && w.now-i.started > noticeWithin
+			if desired && knownReady && !slices.ContainsFunc(all, rival) {
+				p.served[slotName{i.key, i.id.Slot}] = i.runs
+			}
+		}
+	}
+	return nil
+}
+
+// act forgets a replica's revision when another one may take over.
+func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
+	name := slotName{action.Key, action.ID.Slot}
+	served := p.served[name]
+	spec, err := workload.Decode(action.Spec)
+	if served == nil || err != nil || action.ID.Digest == served.InstanceDigest() {
+		return nil
+	}
+	inPlace := action.Kind == reconcile.Prepare && n.plans(action.Key, action.ID.Slot)
+	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
+	if inPlace || startsSuccessor {
+		delete(p.served, name)
+	}
+	return nil
+}
+
+// decided forgets the revision of an instance that has made way for its successor. act has done so when the successor
+// was prepared, but the instance has served since, and observe may have noted it again.
+func (p *progress) decided(_ *World, _ *Node, key string, _ schema.EndpointState, step decide.Step) error {
+	if startsInPlace(step) {
+		delete(p.served, slotName{key, step.Record.Slot})
+	}
+	return nil
+}
+
+// write forgets the replicas that an operator removes.
+func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
+	if !schema.IsWorkload(record.Name) {
+		return nil
+	}
+	key := string(record.Name)
+	_, value, _, _ := wire.NextEntry(record.Entries)
+	spec, err := workload.Decode(value)
+	if err == nil {
+		p.written[key] = append(p.written[key], spec)
+	}
+	for name := range p.served {
+		removed := err != nil || spec.EveryCell || name.slot >= spec.Replicas
+		if name.key == key && removed {
+			delete(p.served, name)
+		}
+	}
+	return nil
+}
+
+func (p *progress) check(w *World) error {
+	for _, one := range w.firstUp().wanted() {
+		if one.frozen || one.spec.Restart != workload.RestartAlways {
+			continue
+		}
+		for slot := range one.spec.Replicas {
+			if err := p.checkReplica(w, &one, slot); err != nil {
+				return err
+			}
+		}
+		// A replica that is tied to a dead machine may hold up the update of the others.
+		if !w.exempt(w.firstUp().awaitsCell(&one), "PROGRESS, tied to a cell that is down") {
+			if err := w.placedKey(&one); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// checkReplica verifies that a replica which has served still does, if a machine could run its revision.
+func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
+	spec := p.served[slotName{one.key, slot}]
+	if spec == nil || spec.Restart != workload.RestartAlways {
+		return nil
+	}
+	hasVolumes := len(spec.Volumes) > 0
+	if hasVolumes && len(one.spec.Volumes) == 0 {
+		return nil // a revision is not restored with a volume that the update removes
+	}
+	if !hasVolumes && one.spec.NoFailover {
+		return nil
+	}
+	w.examined("PROGRESS")
+	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
+		return nil
+	}
+	machines := w.nodes
+	if hasVolumes {
+		var err error
+		if machines, err = w.volumeHosts(one, slot); err != nil {
+			return err
+		}
+	}
+	for _, n := range machines {
+		// Constraints are not part of a revision, so any that were written with it may apply.
+		unsuited := slices.ContainsFunc(p.written[one.key], func(other *workload.Spec) bool {
+			ok, _ := n.offers(other)
+			return !ok && other.InstanceDigest() == spec.InstanceDigest()
+		})
+		occupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
+		fits := n.room(spec, func(*instance) bool { return true }) == nil
+		if !fits || unsuited || occupied {
+			continue
+		}
+		if n.takesWork() && !n.runsRival(one.key, one.spec) && !n.awaitsVolume(one.key) {
+			return fmt.Errorf("%s/%d does not serve, although n%d could run %s", one.key, slot, n.Index, spec.Image)
+		}
+	}
+	return nil
+}
+
+// volumeHosts returns the machine that has the volumes of a replica, if it is up. Replicated volumes must have an owner
+// that is up, unless status gives the operator a reason why they cannot.
+func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
+	owner, _ := w.firstUp().ownerOf(one, slot)
+	hosts := slices.DeleteFunc(slices.Clone(w.nodes), func(n *Node) bool { return !n.Up() || n.ID() != owner })
+	if !w.options.Volumes {
+		return hosts, nil
+	}
+	name := one.spec.VolumeGroup(one.key, slot)
+	for _, v := range w.firstUp().status().Volumes {
+		if v.Name == name && w.exempt(v.State == "unavailable", "PROGRESS, status reports the volume as unavailable") {
+			return nil, nil
+		}
+	}
+	if len(hosts) == 0 {
+		return nil, fmt.Errorf("no machine that is up owns the volume %s, and status does not say why", name)
+	}
+	return hosts, nil
+}
+
+// checkRouting verifies that every cell routes to each serving instance, at the port on which its revision listens.
+func checkRouting() *Checker {
+	look := func(w *World) error {
+		if w.options.NetworkRange == "" {
+			return nil
+		}
+		for _, one := range w.firstUp().wanted() {
+			if one.frozen || len(one.spec.Ingress) == 0 {
+				continue
+			}
+			for _, n := range w.nodes {
+				if err := n.routes(&one); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	}
+	return &Checker{Name: "ROUTING", Unrepaired: look, Settled: servicesAreCurrent}
+}
+
+// servicesAreCurrent verifies that the network controllers have missed no change: all machines use the same service
+// addresses and publish the same ports, every ready container is a backend, and no address belongs to a container that is gone.
+func servicesAreCurrent(w *World) error {
+	containers := map[uint32]bool{} // whether one with that address is ready
+	for _, host := range w.nodes {
+		for _, i := range host.host.sorted() {
+			if address := host.bpfd.address(i); address.IsValid() {
+				isReady := i.state == reconcile.Ready && i.runs.Runtime == workload.RuntimeOCI
+				containers[clusternet.Number(address)] = containers[clusternet.Number(address)] || isReady
+			}
+		}
+	}
+	sameAddress := func(a, b *bpfpb.Service) bool { return a.Address == b.Address }
+	for _, n := range w.nodes {
+		if !n.Up() || n.bpfd.applied == nil {
+			continue
+		}
+		w.examined("ROUTING")
+		services := n.bpfd.applied.Services
+		if first := w.firstUp(); !slices.EqualFunc(services, first.bpfd.applied.GetServices(), sameAddress) {
+			return fmt.Errorf("n%d and n%d have different service addresses", n.Index, first.Index)
+		}
+		sameKey := func(a, b clusternetwork.Publisher) bool { return a.Key == b.Key }
+		if first := w.firstUp(); !slices.EqualFunc(n.host.published.Workloads, first.host.published.Workloads, sameKey) {
+			return fmt.Errorf("n%d and n%d publish the ports of different workloads", n.Index, first.Index)
+		}
+		var backends []uint32
+		for _, s := range services {
+			backends = append(backends, s.Backends...)
+		}
+		for _, address := range slices.Sorted(maps.Keys(containers)) {
+			if containers[address] && !slices.Contains(backends, address) {
+				return fmt.Errorf("n%d sends no connections to the ready container %s", n.Index, clusternet.Addr(address))
+			}
+		}
+		for _, address := range backends {
+			if _, exists := containers[address]; !exists && address != clusternet.Gateway(clusternet.SubnetOf(address)) {
+				return fmt.Errorf("n%d sends connections to %s, which no container has", n.Index, clusternet.Addr(address))
+			}
+		}
+	}
+	return nil
+}
+
+func (n *Node) routes(one *wanted) error {
+	if !n.Up() {
+		return nil
+	}
+	endpoints := n.assembly.Network.RouteEndpoints(schema.WorkloadName(one.key), one.spec, one.spec.Ingress[0])
+	for _, host := range n.world.nodes {
+		for _, i := range host.host.sorted() {
+			if i.key != one.key || i.state != reconcile.Ready || len(i.runs.Ingress) == 0 {
+				continue
+			}
+			n.world.examined("ROUTING")
+			id := fmt.Sprintf("%s-%d-%x", host.ID(), i.id.Slot, i.id.Digest)
+			want := netip.AddrPortFrom(host.bpfd.address(i), i.runs.Ingress[0].Port).String()
+			if err := n.forwards(one, host, i); err != nil {
+				return err
+			}
+			if !slices.ContainsFunc(endpoints, func(e api.RouteEndpoint) bool { return e.ID == id && e.Address == want }) {
+				return fmt.Errorf("n%d does not route %s to %s on n%d: %+v", n.Index, one.key, want, host.Index, endpoints)
+			}
+		}
+	}
+	return nil
+}
+
+// forwards verifies that the machine, as a gateway, sends the workload's VIP to the port on which an instance listens.
+func (n *Node) forwards(one *wanted, host *Node, i *instance) error {
+	address := clusternet.Number(host.bpfd.address(i))
+	for _, v := range n.bpfd.applied.GetVips() {
+		if v.Port != uint32(one.spec.VIPs[0].Port) || i.runs.Runtime != workload.RuntimeOCI {
+			continue
+		}
+		isBackend := slices.ContainsFunc(n.bpfd.applied.Services, func(s *bpfpb.Service) bool {
+			return s.Address == v.Service && slices.Contains(s.Backends, address)
+		})
+		port := v.Target
+		if at := slices.IndexFunc(v.OtherTargets, func(t *bpfpb.Target) bool { return t.Instance == address }); at >= 0 {
+			port = v.OtherTargets[at].Port
+		}
+		if want := uint32(i.runs.TargetOf(i.runs.VIPs[0])); isBackend && port != want {
+			return fmt.Errorf("n%d forwards the VIP of %s to port %d on n%d, want %d", n.Index, one.key, port, host.Index, want)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,66 @@
+package sim
+
+import (
+	"testing"
+	"time"
+
+	"colloid.net/internal/workload"
+	"colloid.net/meshd/store/schema"
+)
+
+// siteWithOneReplica returns a cluster that runs spread.web, and the machine that has its only replica.
+func siteWithOneReplica(t *testing.T) (site, *Node) {
+	s := newSite(t, 3, Machine{})
+	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 1 })
+	s.pass(30 * time.Second)
+	return s, s.hosts("spread.web")[0]
+}
+
+// expectReadyOnlyOn fails unless every cell would send the requests for web to one machine, and to no other.
+func expectReadyOnlyOn(t *testing.T, s site, host *Node) {
+	t.Helper()
+	for _, n := range s.nodes {
+		found := false
+		for _, e := range n.Orchestrator().Endpoints("web") {
+			if e.State != schema.EndpointReady {
+				continue
+			}
+			if e.Cell != host.ID() {
+				t.Fatalf("n%d takes an instance on cell %s to be ready: %s", n.Index, e.Cell, s.describe())
+			}
+			found = true
+		}
+		if !found {
+			t.Fatalf("n%d knows no ready instance: %s", n.Index, s.describe())
+		}
+	}
+}
+
+func TestReboot_LostInstanceDoesNotDisplaceItsReplacement(t *testing.T) {
+	s, first := siteWithOneReplica(t)
+	first.PowerOff()
+	s.pass(time.Minute)
+	second := s.hosts("spread.web")[0]
+	first.host.away = true // runnerd starts later than meshd
+	first.Boot()
+	for range 10 {
+		s.pass(time.Second)
+		expectReadyOnlyOn(t, s, second)
+	}
+	first.host.comeBack()
+	s.pass(time.Minute)
+	expectReadyOnlyOn(t, s, second)
+}
+
+func TestReboot_ReplicaMovesIfRunnerdDoesNotStart(t *testing.T) {
+	s, first := siteWithOneReplica(t)
+	first.PowerOff()
+	first.host.away = true
+	first.Boot()
+	s.pass(time.Minute)
+	hosts := s.hosts("spread.web")
+	if len(hosts) != 1 {
+		t.Fatalf("the replica runs on %d machines: %s", len(hosts), s.describe())
+	}
+	expectReadyOnlyOn(t, s, hosts[0])
+}

@@ -1,0 +1,99 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+)
+
+// suite is a test binary and the tests to run from it.
+type suite struct {
+	name, packagePath, run string
+	leave                  string // tests to skip because they are slow under emulation and run elsewhere
+	counted                bool   // a benchmark; its guest's clock advances by instruction count
+	onRequest              bool   // it runs only if -only names it
+	// skips lists the tests that may skip, with the reason. Any other skip is a failure.
+	skips map[string]string
+}
+
+// suites are ordered from low-level to high-level.
+var suites = []suite{
+	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
+	{name: "reactor", packagePath: "./meshd/daemon/reactor", run: ".", skips: map[string]string{
+		"TestLoopLatencyUnderGarbageCollection": "its latency limit assumes a real CPU",
+	}},
+	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},
+	{name: "store", packagePath: "./runnerd/image/store", run: ".", leave: "ManyLayers|ScratchSpaceIsLimited|AFullDiskRefuses"},
+	{name: "shim", packagePath: "./runnerd/shim", run: "^TestSandbox", leave: "NothingIsLeftBehind|UsersAreThoseOfTheImage"},
+	{name: "datapath", packagePath: "./bpfd/datapath", run: "."},
+	{name: "guest", packagePath: "./runnerd/guest", run: "."},
+	{name: "bpfd", packagePath: "./bpfd", run: "^TestTunnelPaths"},
+	// These tests of the container network need no program but busybox.
+	{name: "podnet", packagePath: "./runnerd/podnet", run: "^TestPublishedPort|IPv6Clients|UDPFlow"},
+	{name: "wireguard", packagePath: "./bpfd", run: "^TestKernelThroughput", counted: true, onRequest: true},
+	{name: "netem", packagePath: "./test/bench/netem", run: "CUBIC/1pct", counted: true},
+}
+
+// programs are the binaries that the suites run.
+var programs = []string{"./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./runnerd/sandbox/escape"}
+
+// Directories on the guest's disk.
+const (
+	testsName    = "t"
+	programsName = "p"
+)
+
+// choose returns the suites selected by the flags.
+func choose() ([]suite, error) {
+	var chosen []suite
+	for _, s := range suites {
+		isNamed := slices.Contains(strings.Split(*only, ","), s.name)
+		if !isNamed && (*only != "" || s.onRequest) {
+			continue
+		}
+		if *pattern != "" {
+			s.run, s.leave = *pattern, ""
+		}
+		s.counted = s.counted || *counted
+		chosen = append(chosen, s)
+	}
+	if len(chosen) == 0 {
+		var names []string
+		for _, s := range suites {
+			names = append(names, s.name)
+		}
+		return nil, fmt.Errorf("unknown suite %q: choose from %s", *only, strings.Join(names, ", "))
+	}
+	return chosen, nil
+}
+
+// compile builds the test binaries of the suites and the programs that they start.
+func compile(ctx context.Context, root string, chosen []suite) error {
+	build := func(arguments ...string) error {
+		command := exec.CommandContext(ctx, "go", arguments...)
+		command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOOS=linux")
+		command.Stderr = os.Stderr
+		if err := command.Run(); err != nil {
+			return fmt.Errorf("go %s: %w", strings.Join(arguments, " "), err)
+		}
+		return nil
+	}
+	for _, name := range []string{testsName, programsName} {
+		if err := os.Mkdir(filepath.Join(root, name), 0o755); err != nil {
+			return err
+		}
+	}
+	const strip = "-ldflags=-s -w"
+	for _, s := range chosen {
+		path := filepath.Join(root, testsName, s.name+".test")
+		// The build runs in the package's directory because bench is a module of its own.
+		if err := build("test", "-C", s.packagePath, "-c", strip, "-o", path); err != nil {
+			return err
+		}
+	}
+	return build(append([]string{"build", strip, "-o", filepath.Join(root, programsName) + "/"}, programs...)...)
+}

@@ -1,0 +1,37 @@
+package blockd
+
+import (
+	"bytes"
+	"testing"
+
+	"colloid.net/volumed/blockd/fuse"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/holder"
+)
+
+func TestTheHoldersMemoryFitsTheRequestsAndTheStage(t *testing.T) {
+	if needed := fuse.MemorySize + replica.StageSize(logSize); needed > holder.MemorySize {
+		t.Fatalf("a mount needs %d bytes, but a holder provides %d", needed, holder.MemorySize)
+	}
+}
+
+func FuzzParsePolicy(f *testing.F) {
+	f.Add([]byte("port 2000\nvolumes 3\ndelete false"))
+	f.Add([]byte("port 22"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if policy, err := ParsePolicy("blockd.policy", text); err == nil && (policy.Port < 1024 || policy.Groups > groupsMax) {
+			t.Fatalf("accepted %+v", policy)
+		}
+	})
+}
+
+func FuzzReadMessage(f *testing.F) {
+	f.Add([]byte{1, 0, 0, 0, 1})
+	f.Add([]byte{0xff, 0xff, 0xff, 0xff})
+	f.Fuzz(func(t *testing.T, stream []byte) {
+		var buffer []byte
+		if readMessage(bytes.NewReader(stream), &buffer); len(buffer) > frameMax {
+			t.Fatalf("allocated %d bytes", len(buffer))
+		}
+	})
+}

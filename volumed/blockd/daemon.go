@@ -1,0 +1,371 @@
+// Package blockd stores and replicates the block devices of synchronous volumes. It has no privileges.
+//
+// meshd tells blockd which replicas to keep, who their peers are and where a volume should be mounted. The replicas
+// elect a leader and commit writes among themselves, so no write depends on meshd. mountd mounts the leader's device, and
+// keeps the mount alive while blockd restarts. docs/design/sync-volumes.md describes the whole.
+package blockd
+
+import (
+	"context"
+	"crypto/ed25519"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/internal/helper"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/version"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/unixsock"
+	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/holder"
+)
+
+// draftSuffix marks a file or replica that is not complete, and that the next start deletes.
+const draftSuffix = ".draft"
+
+// Daemon implements helper.Handler.
+type Daemon struct {
+	ctx     context.Context
+	cancel  context.CancelFunc
+	workers sync.WaitGroup
+	process *helper.Process
+	key     ed25519.PrivateKey
+	changed chan struct{}
+	policy  atomic.Pointer[Policy]
+	mountd  atomic.Pointer[mountdLink] // nil while mountd is not connected
+
+	mutex   sync.Mutex
+	volumes map[string]*volume
+
+	// The rest is guarded by process.Do.
+	file        *policyfile.File[Policy]
+	listener    net.Listener
+	listenError error
+	session     *helper.Session
+	sent        map[string]*blockpb.Status
+	sentHost    *blockpb.Host
+}
+
+// mountdLink is the connection from mountd, and its last report.
+type mountdLink struct {
+	conn   holder.Conn
+	report holder.Report
+}
+
+// Open loads the replicas in the helper's directory and starts to replicate them.
+func Open(p *helper.Process) (*Daemon, error) {
+	d := &Daemon{process: p, changed: make(chan struct{}, 1), file: policyfile.Open(p.Policy, ParsePolicy),
+		volumes: map[string]*volume{}}
+	d.ctx, d.cancel = context.WithCancel(context.Background())
+	d.policy.Store(new(d.file.Policy()))
+	if err := d.load(); err != nil {
+		d.Close()
+		return nil, err
+	}
+	p.Do(d.Tick)
+	d.workers.Go(func() {
+		for {
+			select {
+			case <-d.changed:
+				p.Do(d.flush)
+			case <-d.ctx.Done():
+				return
+			}
+		}
+	})
+	return d, nil
+}
+
+func (d *Daemon) directoryOf(group string) string {
+	return filepath.Join(d.process.Directory, "groups", group)
+}
+
+func (d *Daemon) load() (err error) {
+	if d.key, err = loadKey(filepath.Join(d.process.Directory, "key")); err != nil {
+		return err
+	}
+	if err := errors.Join(os.MkdirAll(d.directoryOf(""), 0o700), syncDirectory(d.process.Directory)); err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(d.directoryOf(""))
+	if err != nil {
+		return err
+	}
+	for _, entry := range entries {
+		if name := entry.Name(); workload.ValidVolumeGroup(name) {
+			d.add(name)
+		} else if strings.HasSuffix(name, draftSuffix) {
+			_ = os.RemoveAll(d.directoryOf(name)) // retried at the next start
+		}
+	}
+	holders, err := holder.Listen(d.process.Directory)
+	if err != nil {
+		return err
+	}
+	context.AfterFunc(d.ctx, func() { holders.Close() })
+	go accept(holders, func(conn net.Conn) {
+		if unixsock.FromRootOrSelf(conn.(*net.UnixConn)) {
+			go d.serveMountd(holder.Conn{UnixConn: conn.(*net.UnixConn)})
+		} else {
+			conn.Close()
+		}
+	})
+	return nil
+}
+
+// loadKey returns the key with which this blockd authenticates itself to its peers.
+func loadKey(path string) (ed25519.PrivateKey, error) {
+	seed, err := os.ReadFile(path)
+	if len(seed) != ed25519.SeedSize {
+		seed = make([]byte, ed25519.SeedSize)
+		rand.Read(seed)
+		err = replaceFile(path, seed)
+	}
+	return ed25519.NewKeyFromSeed(seed), err
+}
+
+// accept passes connections to serve until the listener is closed.
+func accept(listener net.Listener, serve func(net.Conn)) {
+	for {
+		conn, err := listener.Accept()
+		switch {
+		case err == nil:
+			serve(conn)
+		case errors.Is(err, net.ErrClosed):
+			return
+		default:
+			time.Sleep(100 * time.Millisecond) // out of descriptors
+		}
+	}
+}
+
+// Close stops replicating. Mounts wait for the next blockd.
+func (d *Daemon) Close() {
+	d.cancel()
+	d.workers.Wait()
+}
+
+func (d *Daemon) add(group string) *volume {
+	v := newVolume(d, group)
+	d.mutex.Lock()
+	d.volumes[group] = v
+	d.mutex.Unlock()
+	d.workers.Go(v.run)
+	return v
+}
+
+func (d *Daemon) volume(group string) *volume {
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
+	return d.volumes[group]
+}
+
+func (d *Daemon) allVolumes() []*volume {
+	d.mutex.Lock()
+	defer d.mutex.Unlock()
+	return slices.Collect(maps.Values(d.volumes))
+}
+
+// serveMountd handles a connection from mountd or one of its holders.
+func (d *Daemon) serveMountd(conn holder.Conn) {
+	defer conn.Close()
+	var report holder.Report
+	descriptors, err := conn.Receive(&report)
+	if err != nil {
+		return
+	}
+	if len(descriptors) == 2 {
+		d.serveHolder(conn, report, descriptors[0], descriptors[1])
+		return
+	}
+	var link *mountdLink
+	for err == nil && report.Group == "" {
+		unixsock.Close(descriptors)
+		link = &mountdLink{conn, report}
+		d.mountd.Store(link)
+		signal(d.changed)
+		descriptors, err = conn.Receive(&report)
+	}
+	d.mountd.CompareAndSwap(link, nil)
+	signal(d.changed)
+}
+
+func signal(c chan struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
+
+// Connected implements helper.Handler.
+func (d *Daemon) Connected(s *helper.Session) {
+	d.session = s
+	d.sent = map[string]*blockpb.Status{}
+	d.sentHost = nil
+	d.flush()
+}
+
+// Disconnected implements helper.Handler.
+func (d *Daemon) Disconnected(*helper.Session, error) { d.session = nil }
+
+// Tick implements helper.Handler.
+func (d *Daemon) Tick() {
+	d.file.Refresh()
+	policy := d.file.Policy()
+	policy.Delete = policy.Delete && d.file.Err() == nil
+	d.policy.Store(&policy)
+	d.flush()
+}
+
+// listen opens the TCP port, but only on a host that has or accepts replicas.
+func (d *Daemon) listen() {
+	needed := d.mountRefusal() == nil || len(d.allVolumes()) > 0
+	port := d.policy.Load().Port
+	if d.listener != nil && d.port() != port {
+		d.listener.Close()
+		d.listener = nil
+	}
+	if d.listener != nil || !needed {
+		return
+	}
+	listener, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
+	if d.listenError = err; err != nil {
+		return
+	}
+	d.listener = listener
+	context.AfterFunc(d.ctx, func() { listener.Close() })
+	go d.acceptPeers(listener)
+}
+
+func (d *Daemon) port() uint16 {
+	if d.listener == nil {
+		return 0
+	}
+	return uint16(d.listener.Addr().(*net.TCPAddr).Port)
+}
+
+// Handle implements helper.Handler.
+func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
+	want := command.GetDesired()
+	tooLarge := len(want.GetPeers()) > 2*store.MembersMax || len(want.GetMembers()) > store.MembersMax
+	badQuota := want.GetQuota() < 0 || want.GetQuota() > store.SizeMax
+	if !workload.ValidVolumeGroup(want.GetGroup()) || tooLarge || badQuota {
+		return errors.New("invalid command")
+	}
+	v := d.volume(want.Group)
+	if v == nil {
+		if want.Action != blockpb.Action_ACTION_CREATE && want.Action != blockpb.Action_ACTION_JOIN {
+			return nil
+		}
+		if err := d.refusal(); err != nil {
+			s.Audit("create volume "+want.Group, err)
+			return nil
+		}
+		v = d.add(want.Group)
+	}
+	if previous := v.want.Swap(want); want.Action != previous.GetAction() && want.Action != blockpb.Action_ACTION_KEEP {
+		var refusal error
+		if want.Action == blockpb.Action_ACTION_DELETE {
+			refusal = d.mayDelete()
+		}
+		s.Audit(fmt.Sprintf("volume %s: %v", want.Group, want.Action), refusal)
+	}
+	signal(v.wake)
+	return nil
+}
+
+func (d *Daemon) mountRefusal() error {
+	link := d.mountd.Load()
+	switch {
+	case link == nil:
+		return errors.New("mountd is not running; it needs `sync_volumes true` in /etc/colloid/mountd.policy")
+	case link.report.Problem != "":
+		return errors.New(link.report.Problem)
+	}
+	return nil
+}
+
+// refusal returns the reason why the host accepts no new replica.
+func (d *Daemon) refusal() error {
+	switch limit := d.policy.Load().Groups; {
+	case d.mountRefusal() != nil:
+		return d.mountRefusal()
+	case d.file.Err() != nil:
+		return errors.New("blockd's policy file or audit journal is unusable")
+	case d.listenError != nil:
+		return d.listenError
+	case len(d.allVolumes()) >= limit:
+		return fmt.Errorf("the host policy allows %d synchronous volumes", limit)
+	}
+	return nil
+}
+
+func (d *Daemon) mayDelete() error {
+	if !d.policy.Load().Delete {
+		return errors.New("the host policy does not allow deleting volumes")
+	}
+	return nil
+}
+
+// flush sends meshd everything that has changed.
+func (d *Daemon) flush() {
+	d.listen()
+	if d.session == nil {
+		return
+	}
+	for _, v := range d.allVolumes() {
+		status := v.status.Load()
+		if status == nil && d.sentHost == nil {
+			return // meshd must not take a replica that is still being opened for a missing one
+		}
+		if status == nil || proto.Equal(status, d.sent[v.group]) {
+			continue
+		}
+		if !d.session.Send(&blockpb.Event{Body: &blockpb.Event_Status{Status: status}}) {
+			return
+		}
+		d.sent[v.group] = status
+	}
+	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
+		Refusal: describe(d.refusal()), PolicyError: describe(d.file.Err())}
+	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
+		host.PolicyError = strings.ToValidUTF8(link.report.PolicyError, "?")
+	}
+	if !proto.Equal(host, d.sentHost) && d.session.Send(&blockpb.Event{Body: &blockpb.Event_Host{Host: host}}) {
+		d.sentHost = host
+	}
+}
+
+// forget drops a volume that has no replica any more, and tells meshd.
+func (d *Daemon) forget(v *volume) {
+	d.process.Do(func() {
+		d.mutex.Lock()
+		delete(d.volumes, v.group)
+		d.mutex.Unlock()
+		delete(d.sent, v.group)
+		absent := &blockpb.Event{Body: &blockpb.Event_Status{Status: &blockpb.Status{Group: v.group, Absent: true}}}
+		if d.session != nil && !d.session.Send(absent) {
+			d.session.Close() // the next session starts with a complete list
+		}
+	})
+	slog.Info("the replica is gone", "volume", v.group)
+}
+
+// describe returns an error as one bounded line of valid UTF-8, or "" for nil.
+func describe(err error) string {
+	return strings.ToValidUTF8(strings.ReplaceAll(holder.Describe(err), "\n", "; "), "?")
+}

@@ -1,0 +1,215 @@
+package blockd
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/volumed/blockd/fuse"
+	"colloid.net/volumed/blockd/store"
+)
+
+const (
+	logSize    = 256 * fuse.RequestMax // 64 MiB
+	extentSize = 256 << 10
+)
+
+// file implements store.File.
+type file struct{ *os.File }
+
+func (f file) Read(p []byte, offset int64) error {
+	n, err := f.ReadAt(p, offset)
+	if err == io.EOF {
+		clear(p[n:])
+		return nil
+	}
+	return err
+}
+
+func (f file) Write(p []byte, offset int64) error {
+	_, err := f.WriteAt(p, offset)
+	return err
+}
+
+// Zero keeps the range allocated, so that the replica's reservation stays complete.
+func (f file) Zero(offset, length int64) error {
+	if f.control(func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_ZERO_RANGE, offset, length) }) == nil {
+		return nil
+	}
+	return f.Write(make([]byte, length), offset)
+}
+
+// Evict lets a scrub see the disk instead of the page cache.
+func (f file) Evict(offset, length int64) {
+	// After a failure, the read merely comes from the cache.
+	_ = f.control(func(fd int) error { return unix.Fadvise(fd, offset, length, unix.FADV_DONTNEED) })
+}
+
+func (f file) Sync() error { return f.control(unix.Fdatasync) }
+
+// control calls use with the descriptor, which a concurrent Close cannot invalidate.
+func (f file) control(use func(fd int) error) error {
+	raw, err := f.SyscallConn()
+	if err != nil {
+		return err
+	}
+	var result error
+	if err := raw.Control(func(fd uintptr) { result = use(int(fd)) }); err != nil {
+		return err
+	}
+	return result
+}
+
+// reserve allocates the first size bytes of the file, if the file system can.
+func (f file) reserve(size int64) error {
+	return f.control(func(fd int) error {
+		var own unix.Stat_t
+		var disk unix.Statfs_t
+		if err := errors.Join(unix.Fstat(fd, &own), unix.Fstatfs(fd, &disk)); err != nil {
+			return err
+		}
+		// A failed fallocate would keep what it got, and leave the host's disk full.
+		if missing := size - own.Blocks*512; missing > 0 && missing+hostReserve > int64(disk.Bavail)*disk.Bsize {
+			return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
+		}
+		if err := unix.Fallocate(fd, 0, 0, size); err != unix.EOPNOTSUPP {
+			return err
+		}
+		return nil
+	})
+}
+
+// hostReserve is the disk space that reservations leave free.
+const hostReserve = 128 << 20
+
+// replicaFiles are the open files of a replica.
+type replicaFiles struct{ log, image, extents, checkpoint file }
+
+func (f *replicaFiles) store() store.Files {
+	return store.Files{Log: f.log, Image: f.image, Extents: f.extents, Checkpoint: f.checkpoint}
+}
+
+func (f *replicaFiles) byName() map[string]*file {
+	return map[string]*file{"log": &f.log, "image": &f.image, "extents": &f.extents, "checkpoint": &f.checkpoint}
+}
+
+// reserve allocates everything that a device of the given size needs, so that a full disk does not stop the replica.
+func (f *replicaFiles) reserve(size int64) error {
+	const tablePage = 4096
+	if err := f.image.reserve(size); err != nil {
+		return err
+	}
+	return f.extents.reserve(size/extentSize*8 + tablePage)
+}
+
+func (f *replicaFiles) close() {
+	for _, each := range f.byName() {
+		each.Close()
+	}
+}
+
+func openFiles(directory string, flags int) (*replicaFiles, error) {
+	f := &replicaFiles{}
+	for name, each := range f.byName() {
+		var err error
+		if each.File, err = os.OpenFile(filepath.Join(directory, name), os.O_RDWR|flags, 0o600); err != nil {
+			f.close()
+			if errors.Is(err, os.ErrNotExist) {
+				err = fmt.Errorf("%w: %w", store.ErrDamaged, err)
+			}
+			return nil, err
+		}
+	}
+	return f, nil
+}
+
+// createReplica creates a replica in one atomic step. With first set, it is the only member of a new volume.
+func createReplica(directory string, volume, generation, cell uint64, first bool) error {
+	draft := directory + draftSuffix
+	if err := errors.Join(os.RemoveAll(draft), os.Mkdir(draft, 0o700)); err != nil {
+		return err
+	}
+	defer os.RemoveAll(draft)
+	files, err := openFiles(draft, os.O_CREATE)
+	if err != nil {
+		return err
+	}
+	defer files.close()
+	if err := fillLog(files.log); err != nil {
+		return err
+	}
+	identity := store.Identity{Volume: volume, Generation: generation, Replica: newReplicaID(), LogSize: logSize,
+		ExtentSize: extentSize}
+	var state store.State
+	if first {
+		state = store.State{Index: 1, Term: 1, Members: []store.Member{{Replica: identity.Replica, Cell: cell, Voter: true}}}
+	}
+	if err := store.Create(files.store(), identity, state); err != nil {
+		return err
+	}
+	if err := syncDirectory(draft); err != nil {
+		return err
+	}
+	return rename(draft, directory)
+}
+
+// fillLog writes the whole log once, so that syncing a record later changes no metadata of the host's file system.
+func fillLog(log file) error {
+	if err := log.reserve(logSize); err != nil {
+		return err
+	}
+	zeros := make([]byte, 1<<20)
+	for offset := int64(0); offset < logSize; offset += int64(len(zeros)) {
+		if err := log.Write(zeros, offset); err != nil {
+			return err
+		}
+	}
+	if err := log.Sync(); err != nil {
+		return err
+	}
+	// The writes have left large folios in the page cache, which would make each small record a large write.
+	return log.control(func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
+}
+
+// newReplicaID avoids 0 and the highest numbers, which Raft reserves.
+func newReplicaID() uint64 {
+	var random [8]byte
+	rand.Read(random[:])
+	return binary.LittleEndian.Uint64(random[:])>>2 + 1
+}
+
+func syncDirectory(path string) error {
+	directory, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer directory.Close()
+	return directory.Sync()
+}
+
+// rename renames durably within one directory.
+func rename(from, to string) error {
+	if err := os.Rename(from, to); err != nil {
+		return err
+	}
+	return syncDirectory(filepath.Dir(to))
+}
+
+// replaceFile writes a small file atomically and durably.
+func replaceFile(path string, content []byte) error {
+	draft, err := os.OpenFile(path+draftSuffix, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	_, err = draft.Write(content)
+	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
+		return err
+	}
+	return rename(draft.Name(), path)
+}

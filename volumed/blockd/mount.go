@@ -1,0 +1,324 @@
+package blockd
+
+import (
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/volumed/blockd/fuse"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/holder"
+)
+
+const (
+	// A device without a quota starts with sizeFirst bytes, and grows by half, but by no less than sizeFirst, when less
+	// than a quarter of it or less than freeMin is available.
+	sizeFirst = 1 << 30
+	freeMin   = 512 << 20
+
+	// holderInterval is the time between requests for a holder. After a restart it lets an existing holder reconnect.
+	holderInterval = time.Second
+	// transferQuiet is how long a leader does not mount after it tried a transfer, which may still take effect.
+	transferQuiet = 4 * time.Second
+)
+
+// mountHistory is what a volume remembers between mounts.
+type mountHistory struct {
+	requested   time.Time // when mountd was last asked for a holder
+	transferred time.Time
+	problem     error
+}
+
+// mount serves the FUSE connection of one holder. It implements fuse.Device. The volume's mutex guards its fields.
+type mount struct {
+	volume *volume
+	orders chan holder.Order // holds the newest order
+	report holder.Report
+	stage  []byte
+	device *replica.Device // of the volume's current replica
+
+	closing   bool // the holder was told to unmount
+	aborted   bool // all requests fail
+	flushTime time.Duration
+}
+
+// serveHolder serves the holder of a volume or a view until its connection closes. It owns the two descriptors.
+func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, memoryFD int) {
+	_ = unix.SetNonblock(fuseFD, true) // cannot fail for an open descriptor
+	connection := os.NewFile(uintptr(fuseFD), "fuse")
+	defer connection.Close()
+	memory, err := unix.Mmap(memoryFD, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	unix.Close(memoryFD)
+	if err != nil {
+		slog.Error("cannot map the memory of a mount", "volume", report.Group, "error", err)
+		return
+	}
+	defer func() { _ = unix.Munmap(memory) }() // cannot fail for a whole mapping
+	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
+	_ = unix.Mlock(memory)
+
+	group, isView := strings.CutSuffix(report.Group, holder.ViewSuffix)
+	switch v := d.volume(group); {
+	case v == nil:
+		refuse(conn)
+	case isView:
+		v.serveView(conn, report, connection, memory)
+	default:
+		v.serveMount(conn, report, connection, memory)
+	}
+}
+
+// refuse tells a holder to abort, and waits until it has exited.
+func refuse(conn holder.Conn) {
+	for err := conn.Send(holder.Order{Goal: holder.Abort}); err == nil; {
+		err = conn.Skip()
+	}
+}
+
+func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
+	m := &mount{volume: v, orders: make(chan holder.Order, 1), report: report}
+	m.stage = memory[fuse.MemorySize:][:replica.StageSize(logSize)]
+	if !m.begin() {
+		return
+	}
+	served := make(chan struct{})
+	go func() {
+		fuse.Serve(connection, memory, m)
+		close(served)
+	}()
+	go func() {
+		for order := range m.orders {
+			// An order that a stopped holder does not take is replaced by the next.
+			_ = conn.Send(order)
+		}
+	}()
+	for err := error(nil); err == nil; {
+		v.do(func() { m.reported(report) })
+		_, err = conn.Receive(&report)
+	}
+	// The holder has exited. Closing the last descriptor aborts the connection.
+	connection.Close()
+	v.do(func() { m.aborted = true })
+	<-served
+	v.do(m.end)
+}
+
+// begin makes m the volume's mount. It fails while the previous holder is still connected.
+func (m *mount) begin() (ok bool) {
+	v := m.volume
+	v.do(func() {
+		if ok = v.mount == nil; ok {
+			v.mount = m
+			m.attach()
+		}
+	})
+	return ok
+}
+
+func (m *mount) attach() {
+	if r := m.volume.replica; r != nil && !m.aborted {
+		m.device = r.Attach(m.report.Mount, m.stage)
+	}
+}
+
+func (m *mount) end() {
+	v := m.volume
+	if v.replica != nil {
+		v.replica.Detach()
+	}
+	v.mount = nil
+	close(m.orders)
+	signal(v.wake)
+}
+
+func (m *mount) reported(report holder.Report) {
+	m.report = report
+	if report.Problem != "" {
+		m.volume.mounts.problem = errors.New(report.Problem)
+	} else if report.Mounted {
+		m.volume.mounts.problem = nil
+	}
+	signal(m.volume.wake)
+}
+
+func (m *mount) send(order holder.Order) {
+	select {
+	case <-m.orders:
+	default:
+	}
+	m.orders <- order
+}
+
+func (v *volume) abortMount() {
+	m := v.mount
+	if m == nil {
+		return
+	}
+	if !m.aborted {
+		slog.Warn("aborting the mount", "volume", v.group)
+	}
+	m.aborted = true
+	m.closing = true
+	m.send(holder.Order{Goal: holder.Abort})
+}
+
+// driveMount takes the next step towards mounting or unmounting. want is nil if meshd has sent no command.
+func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
+	m := v.mount
+	if m == nil {
+		if !status.Leading || !want.GetMount() {
+			v.mounts.problem = nil
+		} else if v.grow(max(want.Quota, defaultSize(want, status.State.Size)), status) {
+			v.requestHolder()
+		}
+		return
+	}
+	if m.aborted || m.device.Deposed() {
+		v.abortMount()
+		return
+	}
+	m.closing = want != nil && !want.Mount
+	order := holder.Order{Goal: holder.Wait, Size: status.State.Size}
+	if m.device.Ready() == nil {
+		order.Lease = int64(status.Lease)
+		order.Goal = v.goal(want, status)
+		order.Growing = mayGrow(want, status.State.Size) && v.reservation.err == nil
+	}
+	if m.closing {
+		order.Goal = holder.Unmount
+	}
+	m.send(order)
+}
+
+// goal returns the order for the holder of a device that is ready.
+func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal {
+	report := &v.mount.report
+	switch size := status.State.Size; {
+	case !status.State.Formatted && !report.Formatted:
+		return holder.Format
+	case !status.State.Formatted:
+		v.replica.MarkFormatted()
+		signalAfterCommit(v.wake)
+		return holder.Wait
+	case want == nil || !report.Mounted || report.Size != size:
+	case want.Quota > 0:
+		v.grow(want.Quota, status)
+	case v.needsSpace(want, size):
+		v.grow(min(size+max(sizeFirst, size/2), store.SizeMax), status)
+	}
+	return holder.Mount
+}
+
+// needsSpace reports whether a mounted device without a quota should be larger than size.
+func (v *volume) needsSpace(want *blockpb.Desired, size int64) bool {
+	report := &v.mount.report
+	return mayGrow(want, size) && report.Mounted && report.Available < max(freeMin, size/4)
+}
+
+// mayGrow reports whether a device of size bytes is to be enlarged whenever it needs space.
+func mayGrow(want *blockpb.Desired, size int64) bool {
+	// The command to unmount the volume of a stopped workload does not carry its quota.
+	return want.GetMount() && want.Quota == 0 && size < store.SizeMax
+}
+
+// signalAfterCommit spares a step the wait for the next tick, since a commit usually takes only a moment.
+func signalAfterCommit(wake chan struct{}) {
+	time.AfterFunc(50*time.Millisecond, func() { signal(wake) })
+}
+
+// defaultSize returns the least size of a device that has no quota.
+func defaultSize(want *blockpb.Desired, size int64) int64 {
+	if want.Quota == 0 && size == 0 {
+		return sizeFirst
+	}
+	return 0
+}
+
+// grow enlarges the device once this replica has the disk space. It reports whether the device can be mounted.
+func (v *volume) grow(size int64, status *replica.Status) bool {
+	size = size &^ (1<<20 - 1)
+	if size > status.State.Size && v.reserve(size) {
+		v.replica.Grow(size)
+	}
+	return status.State.Size > 0
+}
+
+func (v *volume) requestHolder() {
+	h := &v.mounts
+	if time.Since(h.requested) < holderInterval || time.Since(h.transferred) < transferQuiet {
+		return
+	}
+	h.requested = time.Now()
+	// A host with a broken policy file still mounts the volumes that it knows, which clears the problem.
+	if refusal := v.daemon.mountRefusal(); refusal != nil {
+		h.problem = fmt.Errorf("cannot mount: %w", refusal)
+	}
+	if link := v.daemon.mountd.Load(); link != nil {
+		go func() { _ = link.conn.Send(holder.Order{Group: v.group}) }() // repeated until a holder connects
+	}
+}
+
+var errAborted = errors.New("the mount was aborted")
+
+// await repeats a request to the device until it no longer has to wait. The caller holds the mutex.
+func (m *mount) await(request func(*replica.Device) error) error {
+	v := m.volume
+	for !m.aborted {
+		if v.replica != nil {
+			if err := request(m.device); err != replica.ErrWait {
+				return err
+			}
+		}
+		v.changed.Wait()
+	}
+	return errAborted
+}
+
+func (m *mount) do(request func(*replica.Device) error) error {
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+	return m.await(request)
+}
+
+func (m *mount) Read(p []byte, offset int64) error {
+	return m.do(func(d *replica.Device) error { return d.Read(p, offset) })
+}
+
+func (m *mount) Write(p []byte, offset int64) error {
+	return m.do(func(d *replica.Device) error { return d.Write(p, offset) })
+}
+
+func (m *mount) Zero(offset, length int64) error {
+	return m.do(func(d *replica.Device) error { return d.Zero(offset, length) })
+}
+
+func (m *mount) Size() (size int64, err error) {
+	err = m.do(func(d *replica.Device) (err error) {
+		size, err = d.Size()
+		return err
+	})
+	return size, err
+}
+
+func (m *mount) Flush() error {
+	start := time.Now()
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+	var ticket uint64
+	err := m.await(func(d *replica.Device) (err error) {
+		ticket, err = d.Flush()
+		return err
+	})
+	if err == nil {
+		err = m.await(func(d *replica.Device) error { return d.Flushed(ticket) })
+	}
+	m.flushTime += (time.Since(start) - m.flushTime) / 16
+	return err
+}

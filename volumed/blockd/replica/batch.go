@@ -1,0 +1,163 @@
+package replica
+
+import (
+	"encoding/binary"
+	"errors"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"colloid.net/volumed/blockd/store"
+)
+
+// An entry holds a batch: the writer and the sequence number, followed by operations. Each operation is a kind, an
+// offset and a length, followed by the data, if it has any. All numbers are 64 bits, little-endian. The writer is 0 in a
+// batch that comes from the leader itself.
+const (
+	batchHeaderSize     = 16
+	operationHeaderSize = 24
+)
+
+// Kinds of operation.
+const (
+	opWrite = iota + 1
+	opZero
+	opGrow // to length bytes
+	opMarkFormatted
+	opScrub // changes nothing; see Scrub
+)
+
+// opAcknowledge has a replica ID and an index as its data. See recordAcknowledged.
+const opAcknowledge = 16
+
+type operation struct {
+	kind           uint64
+	offset, length int64
+	data           []byte
+}
+
+var errMalformed = errors.New("malformed log entry")
+
+func newBatch(writer, sequence uint64, operations []byte) []byte {
+	batch := make([]byte, 0, batchHeaderSize+len(operations))
+	batch = binary.LittleEndian.AppendUint64(batch, writer)
+	batch = binary.LittleEndian.AppendUint64(batch, sequence)
+	return append(batch, operations...)
+}
+
+// writerOf returns the mount that wrote a batch, or 0 if the batch comes from the leader itself.
+func writerOf(batch []byte) uint64 { return binary.LittleEndian.Uint64(batch) }
+
+func sequenceOf(batch []byte) uint64 { return binary.LittleEndian.Uint64(batch[8:]) }
+
+func (o operation) appendTo(p []byte) []byte {
+	p = binary.LittleEndian.AppendUint64(p, o.kind)
+	p = binary.LittleEndian.AppendUint64(p, uint64(o.offset))
+	p = binary.LittleEndian.AppendUint64(p, uint64(o.length))
+	return append(p, o.data...)
+}
+
+func (o operation) within(size int64) bool {
+	return o.offset >= 0 && o.length >= 0 && o.offset <= size-o.length
+}
+
+// decodeOperations calls visit for each operation, and stops at the first error.
+func decodeOperations(p []byte, visit func(operation) error) error {
+	for len(p) > 0 {
+		if len(p) < operationHeaderSize {
+			return errMalformed
+		}
+		o := operation{
+			kind:   binary.LittleEndian.Uint64(p),
+			offset: int64(binary.LittleEndian.Uint64(p[8:])),
+			length: int64(binary.LittleEndian.Uint64(p[16:])),
+		}
+		p = p[operationHeaderSize:]
+		hasData := o.kind == opWrite || o.kind == opAcknowledge
+		if !o.within(store.SizeMax) || (hasData && o.length > int64(len(p))) {
+			return errMalformed
+		}
+		if hasData {
+			o.data = p[:o.length]
+			p = p[o.length:]
+		}
+		if err := visit(o); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// applyBatch executes the operations of a normal entry on the store's image and state.
+func applyBatch(s *store.Store, e *pb.Entry) error {
+	if len(e.Data) == 0 {
+		return nil // the first entry of a term
+	}
+	if len(e.Data) < batchHeaderSize {
+		return errMalformed
+	}
+	// Device.Ready needs the last batch of a mount, to tell whether another mount has written since.
+	if writer := writerOf(e.Data); writer != 0 {
+		s.State.Writer = writer
+		s.State.Sequence = sequenceOf(e.Data)
+	}
+	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
+		switch {
+		case o.kind == opGrow:
+			s.State.Size = max(s.State.Size, o.length)
+		case o.kind == opMarkFormatted:
+			s.State.Formatted = true
+		case o.kind == opAcknowledge:
+			return applyAcknowledgement(&s.State, o.data)
+		case o.kind == opScrub && o.within(s.State.Size):
+			// applyScrub reads the range.
+		case o.kind == opWrite && o.within(s.State.Size):
+			return s.WriteImage(o.data, o.offset, e.GetIndex())
+		case o.kind == opZero && o.within(s.State.Size):
+			return s.ZeroImage(o.offset, o.length, e.GetIndex())
+		default:
+			return errMalformed
+		}
+		return nil
+	})
+}
+
+// overlay applies those parts of operations to p that fall within it. p holds the device's bytes at offset.
+func overlay(p []byte, offset int64, operations []byte) error {
+	return decodeOperations(operations, func(o operation) error {
+		start := max(offset, o.offset)
+		end := min(offset+int64(len(p)), o.offset+o.length)
+		switch {
+		case start >= end:
+		case o.kind == opWrite:
+			copy(p[start-offset:end-offset], o.data[start-o.offset:])
+		case o.kind == opZero:
+			clear(p[start-offset : end-offset])
+		}
+		return nil
+	})
+}
+
+// hasRoom reports whether the leader may propose another entry.
+func (r *Replica) hasRoom() bool {
+	return r.store.BytesAfter(r.store.State.Index) < r.limits.window && r.store.Free() > 2*r.limits.margin
+}
+
+func (r *Replica) proposeOwn(o operation) {
+	r.run(func() error {
+		if r.leading() && r.hasRoom() && o.within(store.SizeMax) {
+			_ = r.raft.Propose(newBatch(0, 0, o.appendTo(nil))) // the caller repeats its request
+		}
+		return nil
+	})
+}
+
+// Grow asks a leader to enlarge the device to size bytes. The caller repeats the call until Status shows the size.
+func (r *Replica) Grow(size int64) { r.proposeOwn(operation{kind: opGrow, length: size}) }
+
+// MarkFormatted asks a leader to record that the device holds a file system. The caller has flushed that file system,
+// and repeats the call until Status shows the mark.
+func (r *Replica) MarkFormatted() { r.proposeOwn(operation{kind: opMarkFormatted}) }
+
+func isBatch(e *pb.Entry) bool {
+	return e.GetType() == pb.EntryNormal && len(e.Data) >= batchHeaderSize
+}

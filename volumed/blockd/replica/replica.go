@@ -1,0 +1,580 @@
+// Package replica replicates one block device with Raft (Ongaro, "Consensus: Bridging Theory and Practice", 2014).
+//
+// It guarantees that once [Device.Flushed] has reported a flush as complete, every later mount on any replica sees the
+// writes that preceded the flush. docs/design/sync-volumes.md has the argument.
+//
+// A Replica is a deterministic state machine. Its driver supplies the files, the clock, the network and a way to run
+// slow disk operations, and must serialize all calls.
+package replica
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"go.etcd.io/raft/v3"
+	pb "go.etcd.io/raft/v3/raftpb"
+	"go.etcd.io/raft/v3/tracker"
+
+	"colloid.net/volumed/blockd/store"
+)
+
+const (
+	// TickInterval is how often the driver calls Tick.
+	TickInterval = 250 * time.Millisecond
+	// leaseTime is how long an owner may serve after it sent a heartbeat that a majority answered.
+	leaseTime = 1500 * time.Millisecond
+	// promiseTime is how long a replica withholds its vote after hearing from a leader. It exceeds leaseTime by a
+	// margin for clock drift and for the time that it takes to pause a workload.
+	promiseTime = 2 * time.Second
+	// electionTime is how long a candidate waits for votes, each of which needs a disk write.
+	electionTime = time.Second
+	// A replica whose disk takes longer than these times counts as stalled.
+	syncTimeout       = 15 * time.Second
+	checkpointTimeout = 2 * time.Minute
+)
+
+// Config holds a replica's dependencies.
+type Config struct {
+	Files store.Files
+	// Now returns the time on a clock that keeps running while the host is suspended.
+	Now func() time.Duration
+	// Send queues a message, which may be lost, delayed or reordered. It returns false if it dropped the message.
+	Send func(*Message) bool
+	// Background calls run concurrently with the replica, and then calls done as it would call a method.
+	Background func(run func() error, done func(error))
+}
+
+// Replica is one member of a volume's Raft group.
+type Replica struct {
+	config Config
+	store  *store.Store
+	raft   *raft.RawNode
+	id     uint64
+	limits limits
+	err    error
+
+	firstTerm uint64 // the term when the replica was opened
+	// copiedUntil is the newest index of any sector that a copy has brought since the replica was opened.
+	copiedUntil uint64
+
+	syncing, checkpointing     bool
+	syncBegan, checkpointBegan time.Duration
+	unsynced                   bool          // the log has records that no sync in progress covers
+	responses                  []*pb.Message // wait for the next sync
+
+	// No replica but promisee gets this replica's vote before promiseEnd.
+	promisee   uint64
+	promiseEnd time.Duration
+	campaigned time.Duration
+	lease      time.Duration
+
+	members membership
+	copy    *imageCopy
+	device  *Device
+	scrub   scrubber
+}
+
+// limits bound the memory that a replica uses. They follow from the size of its log.
+type limits struct {
+	batch  int   // bytes at which a batch of writes becomes an entry, and the size of the largest write
+	window int64 // log space that the leader fills with entries that are not yet applied
+	margin int64 // log space that only votes, snapshots and other small records may use
+}
+
+func limitsFor(logSize int64) limits {
+	return limits{batch: int(logSize / 256), window: logSize / 16, margin: logSize / 8}
+}
+
+// Open loads a replica that store.Create has initialized.
+func Open(config Config) (r *Replica, err error) {
+	s, err := store.Open(config.Files)
+	if err != nil {
+		return nil, err
+	}
+	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
+	r.members.heard = map[uint64]time.Duration{}
+	_, r.scrub.replayed = s.Bounds()
+	r.run(func() error {
+		r.raft, err = raft.NewRawNode(&raft.Config{
+			ID: r.id, Storage: s, Applied: s.State.Index,
+			// Only a leader is ticked. It sends heartbeats to renew its lease, so it needs few of Raft's own.
+			HeartbeatTick: 4, ElectionTick: 12,
+			PreVote: true, CheckQuorum: true, StepDownOnRemoval: true, DisableProposalForwarding: true,
+			AsyncStorageWrites: true,
+			MaxSizePerMsg:      uint64(r.limits.window / 4), MaxInflightMsgs: 1024, MaxInflightBytes: uint64(r.limits.window),
+			Logger: quietLogger{&raft.DefaultLogger{Logger: log.New(io.Discard, "", 0)}},
+		})
+		if err == nil {
+			r.firstTerm = r.raft.BasicStatus().GetTerm()
+			r.promise(raft.None) // the previous process may have made a promise
+		}
+		return err
+	})
+	return r, r.err
+}
+
+// quietLogger does not even format the messages that Raft logs for each write. It still panics when asked to.
+type quietLogger struct{ raft.Logger }
+
+func (quietLogger) Infof(string, ...any) {}
+
+// Err returns the error that stopped the replica, or nil. A stopped replica does nothing. Unless the error is
+// store.ErrDamaged, the driver may open the files again once the background operations have finished.
+func (r *Replica) Err() error { return r.err }
+
+// run performs an action and all the work that follows from it.
+func (r *Replica) run(action func() error) {
+	if r.err != nil {
+		return
+	}
+	// Raft panics on errors of the storage and on impossible messages. Neither may stop the other volumes.
+	defer func() {
+		switch cause := recover().(type) {
+		case nil:
+		case error:
+			r.err = cause
+		default:
+			r.err = fmt.Errorf("raft: %v", cause)
+		}
+	}()
+	if r.err = action(); r.err == nil {
+		r.err = r.process()
+	}
+}
+
+// process does all the work that Raft has ready, and starts any sync or checkpoint that is due.
+func (r *Replica) process() error {
+	for r.raft.HasReady() {
+		ready := r.raft.Ready()
+		// The driver sends messages at once, so the log comes first. Otherwise a leader whose process is killed could
+		// lose an entry that its followers hold. They would not elect it again, although its mount has survived.
+		for _, m := range ready.Messages {
+			if m.GetTo() == raft.LocalAppendThread {
+				if err := r.append(m); err != nil {
+					return err
+				}
+			}
+		}
+		for _, m := range ready.Messages {
+			if err := r.dispatch(m); err != nil {
+				return err
+			}
+		}
+		// A majority has answered the heartbeat of a ReadIndex request. Its context is the time at which
+		// Tick sent it.
+		for _, read := range ready.ReadStates {
+			r.lease = max(r.lease, time.Duration(binary.LittleEndian.Uint64(read.RequestCtx))+leaseTime)
+		}
+		if !r.unsynced && !r.syncing { // the whole log is on disk, so the responses need no sync
+			r.respond(r.takeResponses())
+		}
+	}
+	r.startSync()
+	r.startCheckpoint()
+	return nil
+}
+
+func (r *Replica) append(m *pb.Message) error {
+	wrote, err := r.store.Append(m)
+	r.unsynced = r.unsynced || wrote
+	r.responses = append(r.responses, m.Responses...)
+	return err
+}
+
+// dispatch applies the committed entries in a message from Raft, or sends the message to another replica.
+func (r *Replica) dispatch(m *pb.Message) error {
+	switch m.GetTo() {
+	case raft.LocalAppendThread:
+		// process has appended it.
+	case raft.None:
+		// It answers the heartbeat that learnMembers has made up.
+	case raft.LocalApplyThread:
+		r.cancelCopy() // the entries may put older data into extents that are already copied
+		for _, e := range m.Entries {
+			if err := r.apply(e); err != nil {
+				return err
+			}
+		}
+		r.respond(m.Responses)
+	default:
+		r.send(m)
+	}
+	return nil
+}
+
+// apply executes a committed entry.
+func (r *Replica) apply(e *pb.Entry) (err error) {
+	if e.GetType() == pb.EntryNormal {
+		err = applyBatch(r.store, e)
+	} else {
+		err = r.applyMembership(e)
+	}
+	if err == nil {
+		err = r.applyScrub(e)
+	}
+	if err != nil {
+		return err
+	}
+	r.store.Applied(e)
+	if isBatch(e) && writerOf(e.Data) != 0 { // it comes from a mount
+		r.members.lastWrite = e.GetIndex()
+	}
+	// A restart forgets how new the data is that an interrupted copy has brought. An entry of a later term is newer than
+	// all of it, so only the copies since the restart still keep the image from being complete.
+	if r.store.MixedUntil == mixedUnknown && e.GetTerm() > r.firstTerm {
+		r.store.MixedUntil = r.copiedUntil
+	}
+	return nil
+}
+
+func (r *Replica) send(m *pb.Message) {
+	if !r.config.Send(&Message{From: r.id, To: m.GetTo(), Acknowledged: r.acknowledgedBy(m.GetTo()), Raft: m}) {
+		r.raft.ReportUnreachable(m.GetTo())
+	}
+}
+
+func (r *Replica) takeResponses() []*pb.Message {
+	responses := r.responses
+	r.responses = nil
+	return responses
+}
+
+// respond delivers the responses that Raft has attached to work that is now done.
+func (r *Replica) respond(responses []*pb.Message) {
+	for _, m := range responses {
+		if m.GetTo() == r.id {
+			_ = r.raft.Step(m) // fails only if this replica has been removed
+		} else {
+			r.send(m)
+		}
+	}
+}
+
+// startSync syncs the log, and then releases the acknowledgements and votes that depend on it.
+func (r *Replica) startSync() {
+	if r.syncing || !r.unsynced {
+		return
+	}
+	responses := r.takeResponses()
+	head := r.store.Head()
+	r.syncing = true
+	r.syncBegan = r.config.Now()
+	r.unsynced = false
+	r.config.Background(r.store.SyncLog, func(err error) {
+		r.run(func() error {
+			if err != nil {
+				return err
+			}
+			r.syncing = false
+			r.store.Synced(head)
+			r.respond(responses)
+			if !r.unsynced { // responses that were queued during the sync depend on no later record
+				r.respond(r.takeResponses())
+			}
+			return nil
+		})
+	})
+}
+
+// startCheckpoint begins a checkpoint if a copy is waiting for one, or if it would free a quarter of the log.
+func (r *Replica) startCheckpoint() {
+	waiting := r.copy
+	if waiting != nil && !waiting.needsCheckpoint() {
+		waiting = nil
+	}
+	due := r.store.Reclaimable() >= r.store.Identity().LogSize/4
+	if r.checkpointing || (waiting == nil && !due) {
+		return
+	}
+	r.checkpointing = true
+	r.checkpointBegan = r.config.Now()
+	checkpoint := r.store.BeginCheckpoint()
+	r.config.Background(checkpoint.Run, func(err error) {
+		r.run(func() error {
+			if err != nil {
+				return err
+			}
+			r.checkpointing = false
+			r.store.FinishCheckpoint(checkpoint)
+			if waiting != nil && waiting == r.copy { // the copy may have been cancelled or replaced meanwhile
+				return r.continueCopy()
+			}
+			return nil
+		})
+	})
+}
+
+// stalled reports whether the disk hangs. Heartbeats need no disk, so they would keep a lease alive under which no flush
+// can finish. A stalled replica therefore falls silent, and the others treat it as failed.
+func (r *Replica) stalled() bool {
+	now := r.config.Now()
+	if r.syncing && now-r.syncBegan > syncTimeout {
+		return true
+	}
+	return r.checkpointing && now-r.checkpointBegan > checkpointTimeout
+}
+
+// Receive handles a message whose sender the driver has authenticated.
+func (r *Replica) Receive(m *Message) {
+	// A message with another ID is meant for an earlier replica on this cell.
+	if m.To != r.id || r.stalled() {
+		return
+	}
+	r.run(func() error {
+		if err := r.checkAcknowledged(m.Acknowledged); err != nil {
+			return err
+		}
+		switch {
+		case m.Request != nil:
+			return r.serveCopy(m.From, m.Request)
+		case m.Reply != nil:
+			return r.receiveCopy(m.From, m.Reply)
+		case m.Reminder != nil:
+			return r.learnMembers(m.Reminder)
+		case m.Raft != nil && m.Raft.GetFrom() == m.From:
+			return r.step(m.Raft)
+		}
+		return nil
+	})
+}
+
+// step passes a peer's message to Raft, unless it is a request for a vote that would break this replica's promise.
+func (r *Replica) step(m *pb.Message) error {
+	switch m.GetType() {
+	case pb.MsgApp, pb.MsgHeartbeat, pb.MsgSnap:
+		if m.GetTerm() >= r.raft.BasicStatus().GetTerm() {
+			return r.follow(m)
+		}
+	case pb.MsgPreVote, pb.MsgVote:
+		// Raft marks the election that follows a transfer. The old leader has unmounted, so no lease needs the promise.
+		isTransfer := len(m.Context) > 0
+		if !isTransfer && !r.mayVoteFor(m.GetFrom()) {
+			return nil
+		}
+		// Raft ignores candidates for as long as it remembers a leader, and only ticks would make it forget.
+		_ = r.raft.ForgetLeader() // cannot fail
+	case pb.MsgAppResp, pb.MsgHeartbeatResp:
+		r.members.heard[m.GetFrom()] = r.config.Now()
+	case pb.MsgPreVoteResp, pb.MsgVoteResp, pb.MsgTimeoutNow:
+		// These go to Raft as they are. Peers have no reason to send any other type.
+	default:
+		return nil
+	}
+	_ = r.raft.Step(m) // fails only for a response from a replica that has been removed
+	return nil
+}
+
+// follow handles a message from the current leader.
+func (r *Replica) follow(m *pb.Message) error {
+	r.promise(m.GetFrom())
+	if r.device != nil {
+		r.device.deposed = true // that leader may change the volume
+	}
+	var space int64
+	for _, e := range m.Entries {
+		space += store.RecordSize(len(e.Data))
+	}
+	_, last := r.store.Bounds()
+	switch {
+	case m.GetType() == pb.MsgSnap:
+		// The snapshot has no blocks. Raft gets one from continueCopy, once the image is copied.
+		r.beginCopy(m.GetFrom(), m.GetTerm())
+		return nil
+	case m.GetType() == pb.MsgHeartbeat && m.GetCommit() > last:
+		return r.checkAcknowledged(m.GetCommit()) // a heartbeat commits only acknowledged entries
+	case r.contradictsImage(m):
+		return fmt.Errorf("%w: it has writes that the other replicas lost when they were restored from a backup", store.ErrDamaged)
+	case space > 0 && space > r.store.Free()-r.limits.margin:
+		return nil // the leader repeats the entries, and a checkpoint makes room in the meantime
+	}
+	return r.raft.Step(m)
+}
+
+// promise binds this replica to vote for no other candidate than leader during promiseTime. See mayVoteFor.
+func (r *Replica) promise(leader uint64) {
+	r.promisee = leader
+	r.promiseEnd = r.config.Now() + promiseTime
+}
+
+// mayVoteFor reports whether this replica's promise allows a vote for candidate. The promise protects a leader's lease:
+// for promiseTime after hearing from a leader, a replica votes for no other.
+func (r *Replica) mayVoteFor(candidate uint64) bool {
+	return candidate == r.promisee || r.config.Now() >= r.promiseEnd
+}
+
+func (r *Replica) isLeader() bool { return r.raft.BasicStatus().RaftState == raft.StateLeader }
+
+func (r *Replica) hearsLeader() bool {
+	return r.raft.BasicStatus().Lead != raft.None && r.config.Now() < r.promiseEnd
+}
+
+// leading reports whether this replica leads and has applied an entry of its own term. Its image then holds everything
+// that earlier leaders committed.
+func (r *Replica) leading() bool {
+	status := r.raft.BasicStatus()
+	return status.RaftState == raft.StateLeader && r.store.State.Term == status.GetTerm()
+}
+
+// Tick does the periodic work.
+func (r *Replica) Tick() {
+	if r.stalled() {
+		return
+	}
+	r.run(func() error {
+		r.retryCopy()
+		if !r.isLeader() {
+			if !r.hearsLeader() {
+				r.remindMembers()
+			}
+			// A mounted owner does not depend on anyone else to resume after a restart or an outage.
+			if r.device != nil && !r.device.deposed {
+				r.campaign()
+			}
+			return nil
+		}
+		r.promise(r.id) // like its followers, the leader votes for no rival while its lease may last
+		r.raft.Tick()
+		// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
+		// copy, or restarts one that was interrupted.
+		r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
+			if progress.State == tracker.StateSnapshot {
+				r.raft.ReportSnapshot(id, raft.SnapshotFailure)
+			}
+		})
+		if r.leading() {
+			// This sends a heartbeat, and process renews the lease when a majority has answered it.
+			r.raft.ReadIndex(binary.LittleEndian.AppendUint64(nil, uint64(r.config.Now())))
+			r.recordCommit()
+			r.reconfigure()
+			r.recordAcknowledged()
+		}
+		return nil
+	})
+	if r.device != nil {
+		// Writes that nobody flushes still reach the replicas. The next tick repeats a failed attempt.
+		_, _ = r.device.Flush()
+	}
+}
+
+// Campaign tries to make this replica the leader, unless another leader was heard recently. A replica that lacks
+// committed entries cannot win. The caller repeats the call for as long as it wants this replica to lead.
+func (r *Replica) Campaign() {
+	r.run(func() error {
+		if !r.stalled() {
+			r.campaign()
+		}
+		return nil
+	})
+}
+
+// campaign starts an election, unless this replica leads, is still waiting for votes, or is bound by a promise.
+func (r *Replica) campaign() {
+	status := r.raft.BasicStatus()
+	now := r.config.Now()
+	// The delay differs between replicas and terms, so that a split vote does not repeat.
+	ticks := rand.NewPCG(r.id, status.GetTerm()).Uint64() % 4
+	timeout := electionTime + time.Duration(ticks)*TickInterval
+	// A candidate's own vote counts only once it is on disk, so the election does not time out during a sync.
+	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
+	// A promise protects another leader's lease, and the only voter can have no other leader.
+	isFree := r.mayVoteFor(r.id) || slices.Equal(r.store.State.ConfState().Voters, []uint64{r.id})
+	if status.RaftState == raft.StateLeader || voting || !isFree {
+		return
+	}
+	r.campaigned = now
+	_ = r.raft.Campaign() // cannot fail
+}
+
+// Transfer hands the leadership to another voter. It does nothing while a device is attached.
+func (r *Replica) Transfer(to uint64) {
+	r.run(func() error {
+		if r.device == nil && r.leading() {
+			r.raft.TransferLeader(to)
+		}
+		return nil
+	})
+}
+
+// OpenView returns a view of the volume with every flush that has been acknowledged, or nil unless this replica leads.
+func (r *Replica) OpenView(scratch store.File) *store.View {
+	if r.err != nil || !r.leading() {
+		return nil
+	}
+	return r.store.OpenView(scratch)
+}
+
+// Status describes a replica.
+type Status struct {
+	store.Identity
+	State store.State
+	Term  uint64
+	// LastTerm and LastIndex identify the last entry of the log.
+	LastTerm, LastIndex uint64
+	// Leading is set once this replica leads and has applied all entries of earlier leaders.
+	Leading bool
+	// HasLeader is set while this replica leads or has recently heard from a leader.
+	HasLeader bool
+	// Complete is unset while the image lacks a part of a copy from another replica.
+	Complete bool
+	// Stalled is set while a write to the disk has been running for too long.
+	Stalled bool
+	// Lease is the time before which no other replica can be elected, except by a transfer.
+	Lease time.Duration
+	// Progress describes the members, in the order of State.Members. Only a leader sets it.
+	Progress []Progress
+	Scrub    Scrub
+}
+
+// Status returns the replica's status.
+func (r *Replica) Status() Status {
+	basic := r.raft.BasicStatus()
+	s := Status{Identity: r.store.Identity(), State: r.store.State.Clone(), Term: basic.GetTerm(), Lease: r.lease}
+	s.Scrub = r.scrub.Scrub
+	_, s.LastIndex = r.store.Bounds()
+	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
+	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
+	if s.Stalled = r.stalled(); r.err != nil || s.Stalled {
+		return s
+	}
+	s.Leading = r.leading()
+	s.HasLeader = r.isLeader() || r.hearsLeader()
+	if s.Leading {
+		s.Progress = r.progress()
+	}
+	return s
+}
+
+// ErrIncomplete is returned by Recover for a replica that was in the middle of a copy.
+var ErrIncomplete = errors.New("this replica was still copying the volume, so its data is unusable")
+
+// Recover makes a closed replica the only member of a new generation of its volume. It keeps all the entries that the
+// replica has, and loses those that only other replicas have.
+func Recover(files store.Files, self store.Member, generation uint64) error {
+	s, err := store.Open(files)
+	if err != nil {
+		return err
+	}
+	_, last := s.Bounds()
+	// An image that a copy has left mixed shows one instant again only once the entries up to MixedUntil are applied.
+	if s.State.Index == 0 || last < s.MixedUntil {
+		return ErrIncomplete
+	}
+	for s.State.Index < last {
+		e, err := s.Entry(s.State.Index + 1)
+		// Changes of the members are skipped, because Fork replaces all members.
+		if err == nil && e.GetType() == pb.EntryNormal {
+			err = applyBatch(s, e)
+		}
+		if err != nil {
+			return err
+		}
+		s.Applied(e)
+	}
+	return s.Fork(self, generation)
+}

@@ -1,0 +1,188 @@
+package replica
+
+import (
+	"errors"
+	"math"
+	"testing"
+	"time"
+
+	pb "go.etcd.io/raft/v3/raftpb"
+
+	"colloid.net/volumed/blockd/store"
+)
+
+func TestAReplicaThatLostAcknowledgedEntriesStops(t *testing.T) {
+	r, _ := openFollower(t, newFollowerDisk(t))
+	r.Receive(&Message{From: 1, To: 2, Raft: &pb.Message{Type: pb.MsgHeartbeat.Enum(), From: new(uint64(1)), To: new(uint64(2)),
+		Term: new(uint64(1)), Commit: new(uint64(5))}})
+	if !errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	}
+}
+
+func TestAReplicaStopsIfItsLeaderHasAnotherHistory(t *testing.T) {
+	r, settle := openFollower(t, newFollowerDisk(t))
+	r.Receive(appendMessage(pb.EntryNormal, nil))
+	settle()
+	m := appendMessage(pb.EntryNormal, nil)
+	m.Raft.Term = new(uint64(2))
+	m.Raft.Entries[0].Term = m.Raft.Term
+	r.Receive(m)
+	if !errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	}
+}
+
+func TestADamagedRecordIsNotTakenForTheEndOfTheLog(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	for index := uint64(2); index <= 3; index++ {
+		m := appendMessage(pb.EntryNormal, nil)
+		m.Raft.Index = new(index - 1)
+		m.Raft.Entries[0].Index = new(index)
+		r.Receive(m)
+		settle()
+	}
+	disk.files[0].Write([]byte{0xff}, 40)
+	if _, err := store.Open(disk.Files()); !errors.Is(err, store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", err)
+	}
+}
+
+func TestAHungDiskEndsTheLease(t *testing.T) {
+	disk := newFollowerDisk(t)
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+	r, settle := openFollower(t, disk)
+	now := time.Minute
+	r.config.Now = func() time.Duration { return now }
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	settle()
+	if _, err := device.Flush(); err != nil { // its sync never runs
+		t.Fatal(err)
+	}
+	for end := now + syncTimeout + 2*leaseTime; now < end; now += TickInterval {
+		r.Tick()
+	}
+	if status := r.Status(); status.Lease > now || !status.Stalled {
+		t.Fatalf("at %v, the status is %+v", now, status)
+	}
+}
+
+func TestACopyWithAnImpossibleSizeIsRefused(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.beginCopy(1, 1)
+	r.Tick()
+	settle()
+	state := r.Status().State
+	state.Index = 100
+	state.Size = -1 << 40
+	r.Receive(&Message{From: 1, To: 2, Reply: &CopyReply{CopyRequest: r.copy.request, State: state}})
+	settle()
+	if r, _ = openFollower(t, disk); r.Status().State.Index != 1 {
+		t.Fatalf("the replica has adopted %+v", r.Status().State)
+	}
+}
+
+func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.config.Send = func(m *Message) bool {
+		t.Errorf("sent %v", m.Raft)
+		return true
+	}
+	r.Receive(appendMessage(pb.EntryNormal, nil))
+	disk.blown = true
+	settle()
+	if !errors.Is(r.Err(), store.ErrDamaged) {
+		t.Fatalf("the error is %v, want the replica to be damaged", r.Err())
+	}
+}
+
+func TestRecoverKeepsEntriesThatWereNotKnownToBeCommitted(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	m := appendMessage(pb.EntryNormal, newBatch(1, 1, operation{kind: opWrite, length: 2, data: []byte("hi")}.appendTo(nil)))
+	m.Raft.Commit = new(uint64(1))
+	r.Receive(m)
+	settle()
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+
+	r, settle = openFollower(t, disk)
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	settle()
+	found := make([]byte, 2)
+	if err := device.Read(found, 0); err != nil || string(found) != "hi" || r.Status().Generation != 1 {
+		t.Fatalf("read %q, %v; status %+v", found, err, r.Status())
+	}
+}
+
+func TestAViewKeepsItsInstant(t *testing.T) {
+	disk := newFollowerDisk(t)
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
+		t.Fatal(err)
+	}
+	r, settle := openFollower(t, disk)
+	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
+	const offset = simExtentSize - 2 // the text spans two extents
+	write := func(text string) {
+		settle()
+		err := device.Write([]byte(text), offset)
+		if _, flushErr := device.Flush(); err != nil || flushErr != nil {
+			t.Fatal(err, flushErr)
+		}
+		settle()
+	}
+	write("old")
+	view := r.OpenView(newSimDisk(false).files[0])
+	write("newer")
+	view.Write([]byte("O"), offset)
+	inView, inVolume := make([]byte, 5), make([]byte, 5)
+	err := errors.Join(view.Read(inView, offset), device.Read(inVolume, offset))
+	if err != nil || string(inView) != "Old\x00\x00" || string(inVolume) != "newer" {
+		t.Fatalf("the view has %q and the volume %q: %v", inView, inVolume, err)
+	}
+}
+
+func TestACopyEndsAnUnfinishedScrub(t *testing.T) {
+	r, settle := openFollower(t, newFollowerDisk(t))
+	r.Receive(appendMessage(pb.EntryNormal, newBatch(0, 0, operation{kind: opScrub, length: simExtentSize}.appendTo(nil))))
+	settle()
+	before := r.Status().Scrub
+	r.beginCopy(1, 1)
+	if after := r.Status().Scrub; before.Index == 0 || after.Index != 0 {
+		t.Fatalf("the scrub is %+v before the copy and %+v after it", before, after)
+	}
+}
+
+func TestRecoverRefusesAPartialCopy(t *testing.T) {
+	disk := newFollowerDisk(t)
+	r, settle := openFollower(t, disk)
+	r.beginCopy(1, 1)
+	r.Tick()
+	settle()
+	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != ErrIncomplete {
+		t.Fatalf("got %v, want %v", err, ErrIncomplete)
+	}
+}
+
+func TestASecondInterruptedCopyKeepsTheImageIncomplete(t *testing.T) {
+	r, settle := openFollower(t, newFollowerDisk(t))
+	r.store.MixedUntil = math.MaxUint64 // a restart has interrupted the first copy
+	r.beginCopy(1, 1)
+	r.copy.newest = 9
+	r.cancelCopy()
+
+	m := appendMessage(pb.EntryNormal, nil)
+	m.Raft.Term = new(uint64(2))
+	m.Raft.Entries[0].Term = m.Raft.Term
+	r.Receive(m)
+	settle()
+	if s := r.Status(); s.State.Index != 2 || s.Complete {
+		t.Fatalf("complete: %v at index %d; want an incomplete image at index 2, with sectors of index 9", s.Complete, s.State.Index)
+	}
+}

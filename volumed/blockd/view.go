@@ -1,0 +1,110 @@
+package blockd
+
+import (
+	"errors"
+	"log/slog"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/volumed/blockd/fuse"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
+	"colloid.net/volumed/holder"
+)
+
+// viewLease is the lease of a view. It only tells the holder that blockd is still there.
+const viewLease = 5 * time.Second
+
+// viewMount serves a copy of a volume as it was at one instant, for an export. It implements fuse.Device.
+type viewMount struct {
+	volume  *volume
+	replica *replica.Replica
+	view    *store.View
+}
+
+// serveView serves the holder of a view until its connection closes.
+func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *os.File, memory []byte) {
+	m := &viewMount{volume: v}
+	scratch, err := os.OpenFile(v.directory, os.O_RDWR|unix.O_TMPFILE, 0o600)
+	if err == nil {
+		defer scratch.Close()
+		err = m.open(file{scratch}, report)
+	}
+	if err != nil {
+		slog.Warn("cannot open a view", "volume", v.group, "error", err)
+		refuse(conn)
+		return
+	}
+	defer v.do(m.view.Close)
+	served := make(chan struct{})
+	go func() {
+		fuse.Serve(connection, memory, m)
+		close(served)
+	}()
+	go m.renew(conn, served)
+	for conn.Skip() == nil {
+	}
+	connection.Close()
+	<-served
+}
+
+func (m *viewMount) open(scratch file, report holder.Report) error {
+	v := m.volume
+	v.do(func() {
+		if m.replica = v.replica; m.replica != nil && !report.Reconnected {
+			m.view = m.replica.OpenView(scratch)
+		}
+	})
+	if m.view == nil {
+		return errors.New("blockd has restarted, or no longer owns the volume")
+	}
+	return nil
+}
+
+func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
+	for ticks := time.Tick(time.Second); ; {
+		order := holder.Order{Goal: holder.Mount, Lease: int64(now() + viewLease)}
+		if err := m.Flush(); err != nil {
+			slog.Warn("a view has failed", "volume", m.volume.group, "error", err)
+			order.Goal = holder.Abort
+		}
+		_ = conn.Send(order) // serveView notices a broken connection
+		select {
+		case <-ticks:
+		case <-served:
+			return
+		}
+	}
+}
+
+// do runs a request for a range of the view.
+func (m *viewMount) do(offset, length int64, request func() error) error {
+	m.volume.mutex.Lock()
+	defer m.volume.mutex.Unlock()
+	if m.volume.replica != m.replica {
+		return errors.New("the replica was closed")
+	}
+	if offset < 0 || length < 0 || offset > m.view.Size-length {
+		return replica.ErrRange
+	}
+	return request()
+}
+
+func (m *viewMount) Read(p []byte, offset int64) error {
+	return m.do(offset, int64(len(p)), func() error { return m.view.Read(p, offset) })
+}
+
+func (m *viewMount) Write(p []byte, offset int64) error {
+	return m.do(offset, int64(len(p)), func() error { return m.view.Write(p, offset) })
+}
+
+func (m *viewMount) Zero(offset, length int64) error {
+	return m.do(offset, length, func() error { return m.view.Zero(offset, length) })
+}
+
+// Flush makes nothing durable. It fails once the view has, which lets a reader confirm that all its reads were good.
+func (m *viewMount) Flush() error { return m.do(0, 0, m.view.Err) }
+
+func (m *viewMount) Size() (int64, error) { return m.view.Size, nil }

@@ -1,0 +1,417 @@
+package blockd
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"colloid.net/ipc/blockpb"
+	"colloid.net/ipc/fence"
+	"colloid.net/volumed/blockd/replica"
+	"colloid.net/volumed/blockd/store"
+)
+
+// retryDelay is the time before a failed operation on a replica's files is tried again.
+const retryDelay = 2 * time.Second
+
+// retiredMax limits the old replicas that a host keeps of one volume.
+const retiredMax = 8
+
+// Files in a replica's directory, besides those of package store.
+const (
+	fileDamaged = "damaged" // the reason why the replica has stopped for good
+	filePeers   = "peers"   // a blockpb.Desired with only the peers
+)
+
+// volume is this cell's replica of one volume group.
+type volume struct {
+	daemon           *Daemon
+	group, directory string
+	wake             chan struct{}
+	want             atomic.Pointer[blockpb.Desired] // nil until meshd has sent a command
+	status           atomic.Pointer[blockpb.Status]  // nil until the first attempt to open the replica
+
+	// These belong to the goroutine in run.
+	files    *replicaFiles
+	identity store.Identity
+	saved    *blockpb.Desired // the content of filePeers
+	damage   error
+	failure  error // of the last operation on the files
+	retry    time.Time
+	scrubbed time.Time // when the last range of a scrub was proposed
+
+	background sync.WaitGroup // operations on the files that run without the mutex
+
+	mutex       sync.Mutex
+	changed     sync.Cond        // signalled after each event of the replica
+	replica     *replica.Replica // nil while the files are closed
+	links       map[uint64]*link // by replica ID
+	mount       *mount
+	mounts      mountHistory
+	reservation reservation
+	syncFailure error // of a background operation
+}
+
+func newVolume(d *Daemon, group string) *volume {
+	v := &volume{daemon: d, group: group, directory: d.directoryOf(group), wake: make(chan struct{}, 1), links: map[uint64]*link{}}
+	v.changed.L = &v.mutex
+	return v
+}
+
+// do runs f under the mutex, and then wakes the requests that wait for the replica.
+func (v *volume) do(f func()) {
+	v.mutex.Lock()
+	defer v.mutex.Unlock()
+	f()
+	v.changed.Broadcast()
+}
+
+func (v *volume) run() {
+	// Volumes tick at the same instants, so that an idle host wakes once for all of them.
+	untilTick := func() time.Duration { return replica.TickInterval - time.Duration(fence.Now())%replica.TickInterval }
+	timer := time.NewTimer(untilTick())
+	for tick := true; ; {
+		if gone := v.maintainFiles(); gone {
+			v.do(func() { v.setPeers(nil) })
+			v.daemon.forget(v)
+			return
+		}
+		v.do(func() { v.step(tick) })
+		select {
+		case <-timer.C:
+			tick = true
+			timer.Reset(untilTick())
+		case <-v.wake:
+			tick = false
+		case <-v.daemon.ctx.Done():
+			v.close()
+			v.do(func() { v.setPeers(nil) })
+			return
+		}
+	}
+}
+
+// maintainFiles creates, opens, closes and deletes the replica. It reports whether the volume is gone from this host.
+func (v *volume) maintainFiles() (gone bool) {
+	var stopped error
+	v.do(func() {
+		if v.replica != nil {
+			stopped = v.replica.Err()
+		}
+		if v.replica != nil && v.hasFailedScrub() {
+			stopped = errDiverged
+		}
+	})
+	if stopped != nil {
+		v.close()
+		v.fail(stopped)
+	}
+	if time.Now().Before(v.retry) {
+		return false
+	}
+	v.failure = nil
+	want := v.want.Load()
+	_, err := os.Stat(v.directory)
+	exists := !errors.Is(err, os.ErrNotExist)
+	switch action := want.GetAction(); {
+	case exists && v.files == nil && v.damage == nil:
+		err = v.open()
+	case exists:
+		err = v.obey(want)
+	case v.files != nil:
+		v.close()
+		return true
+	case action == blockpb.Action_ACTION_CREATE || action == blockpb.Action_ACTION_JOIN:
+		v.damage = nil
+		v.saved = nil
+		if err = createReplica(v.directory, want.Volume, want.Generation, want.Cell, action == blockpb.Action_ACTION_CREATE); err == nil {
+			err = v.open()
+		}
+	default:
+		return want != nil || v.status.Load() != nil
+	}
+	if err != nil {
+		v.fail(err)
+	}
+	return false
+}
+
+// fail retires a damaged replica, and schedules another attempt after any other error, such as a full disk.
+func (v *volume) fail(err error) {
+	if describe(err) != v.status.Load().GetProblem() {
+		slog.Error("volume operation failed", "volume", v.group, "error", err)
+	}
+	if !errors.Is(err, store.ErrDamaged) {
+		v.failure = err
+		v.retry = time.Now().Add(retryDelay)
+		return
+	}
+	v.damage = err
+	v.do(v.abortMount)
+	// Without the marker, the next process opens the replica again, and rewrites whatever had not been synced.
+	_ = replaceFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)))
+}
+
+func (v *volume) open() error {
+	if reason, err := os.ReadFile(filepath.Join(v.directory, fileDamaged)); err == nil {
+		v.damage = errors.New(string(reason))
+		return nil
+	}
+	files, err := openFiles(v.directory, 0)
+	if err != nil {
+		return err
+	}
+	v.files = files
+	if info, err := files.log.Stat(); err == nil && info.Size() != logSize {
+		v.close()
+		return fmt.Errorf("%w: its log has %d bytes instead of %d", store.ErrDamaged, info.Size(), logSize)
+	}
+	if v.saved == nil {
+		v.saved = &blockpb.Desired{}
+		raw, _ := os.ReadFile(filepath.Join(v.directory, filePeers))
+		_ = proto.Unmarshal(raw, v.saved) // without it, the replica waits for meshd
+	}
+	v.do(func() {
+		var r *replica.Replica
+		r, err = replica.Open(replica.Config{Files: files.store(), Now: now, Send: v.send, Background: v.inBackground})
+		if err != nil {
+			return
+		}
+		v.replica = r
+		v.identity = r.Status().Identity
+		v.reservation = reservation{}
+		v.setPeers(v.saved.Peers)
+		if v.mount != nil {
+			v.mount.attach()
+		}
+	})
+	if err != nil {
+		v.close()
+	}
+	return err
+}
+
+func now() time.Duration { return time.Duration(fence.Now()) }
+
+func (v *volume) inBackground(run func() error, done func(error)) {
+	v.background.Go(func() {
+		err := run()
+		v.do(func() {
+			if errors.Is(err, store.ErrDamaged) {
+				v.syncFailure = err
+			}
+			if v.replica != nil {
+				done(err)
+			}
+		})
+	})
+}
+
+func (v *volume) close() {
+	v.do(func() { v.replica = nil })
+	v.background.Wait()
+	if v.files != nil {
+		v.files.close()
+		v.files = nil
+	}
+	// A sync can fail after the replica has stopped for another reason, and the kernel reports that only once.
+	if err := v.syncFailure; err != nil {
+		v.syncFailure = nil
+		v.fail(err)
+	}
+}
+
+// obey executes the parts of a command that concern the files of an existing replica.
+func (v *volume) obey(want *blockpb.Desired) error {
+	sameVolume := want.GetVolume() == v.identity.Volume
+	superseded := sameVolume && want.GetGeneration() > v.identity.Generation
+	switch action := want.GetAction(); {
+	case want == nil:
+	case action == blockpb.Action_ACTION_DELETE && sameVolume:
+		if err := v.daemon.mayDelete(); err != nil {
+			return err
+		}
+		if err := errors.Join(os.RemoveAll(v.directory+draftSuffix), v.moveTo(v.directory+draftSuffix)); err != nil {
+			return err
+		}
+		return os.RemoveAll(v.directory + draftSuffix)
+	case action == blockpb.Action_ACTION_JOIN && (superseded || v.damage != nil):
+		return v.retire()
+	case action == blockpb.Action_ACTION_RECOVER && superseded && v.damage == nil:
+		return v.recover(want)
+	case v.isCurrent(want) && v.damage == nil:
+		return v.savePeers(want.Peers)
+	}
+	return nil
+}
+
+// isCurrent reports whether a command is about the replica that this host has.
+func (v *volume) isCurrent(want *blockpb.Desired) bool {
+	return want != nil && want.Volume == v.identity.Volume && want.Generation == v.identity.Generation
+}
+
+// retire sets the replica's files aside. Only an operator deletes them.
+func (v *volume) retire() error {
+	prefix := v.directory + ".retired-"
+	if kept, _ := filepath.Glob(prefix + "*"); len(kept) >= retiredMax {
+		return fmt.Errorf("cannot rebuild the replica: delete some of the old ones, %s*", prefix)
+	}
+	return v.moveTo(prefix + time.Now().UTC().Format("20060102T150405.000Z")) // fails if the name is taken
+}
+
+func (v *volume) moveTo(path string) error {
+	v.do(v.abortMount)
+	v.close()
+	slog.Info("removing the replica", "volume", v.group, "to", path)
+	signal(v.wake)
+	return rename(v.directory, path)
+}
+
+func (v *volume) recover(want *blockpb.Desired) error {
+	v.do(v.abortMount)
+	v.close()
+	files, err := openFiles(v.directory, 0)
+	if err != nil {
+		return err
+	}
+	defer files.close()
+	slog.Warn("recovering the volume from this replica alone", "volume", v.group)
+	v.want.CompareAndSwap(want, nil) // if this fails, the replica must open as it was
+	return replica.Recover(files.store(), store.Member{Replica: newReplicaID(), Cell: want.Cell, Voter: true}, want.Generation)
+}
+
+func (v *volume) savePeers(peers []*blockpb.Peer) error {
+	if slices.EqualFunc(peers, v.saved.Peers, func(a, b *blockpb.Peer) bool { return proto.Equal(a, b) }) {
+		return nil
+	}
+	v.do(func() { v.setPeers(peers) })
+	saved := &blockpb.Desired{Peers: peers}
+	raw, err := proto.Marshal(saved)
+	if err == nil {
+		err = replaceFile(filepath.Join(v.directory, filePeers), raw)
+	}
+	if err != nil {
+		return fmt.Errorf("save the peers: %w", err)
+	}
+	v.saved = saved
+	return nil
+}
+
+// step moves the open replica towards meshd's command, and publishes its status.
+func (v *volume) step(tick bool) {
+	var status replica.Status
+	if r := v.replica; r != nil {
+		want := v.want.Load()
+		if !v.isCurrent(want) {
+			want = nil
+		}
+		if tick {
+			v.tick(want)
+		}
+		v.driveScrub(want)
+		status = r.Status()
+		v.reserve(status.State.Size)
+		v.driveMount(want, &status)
+	}
+	v.publish(&status)
+}
+
+func (v *volume) tick(want *blockpb.Desired) {
+	var members []store.Member
+	for _, m := range want.GetMembers() {
+		members = append(members, store.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter})
+	}
+	v.replica.SetMembers(members)
+	v.replica.Tick()
+	if want.GetCampaign() {
+		v.replica.Campaign()
+	}
+	if to := want.GetTransfer(); to != 0 && v.mount == nil {
+		v.replica.Transfer(to)
+		v.mounts.transferred = time.Now()
+	}
+}
+
+func (v *volume) publish(s *replica.Status) {
+	status := &blockpb.Status{
+		Group: v.group, Volume: v.identity.Volume, Generation: v.identity.Generation, Replica: v.identity.Replica,
+		Term: s.Term, Leading: s.Leading, HasLeader: s.HasLeader, MembersIndex: s.State.MembersIndex,
+		Formatted: s.State.Formatted, Complete: s.Complete, Size: s.State.Size, Damaged: v.damage != nil,
+		Problem: describe(cmp.Or(v.damage, v.failure, v.mounts.problem, v.reservation.err)),
+	}
+	if v.replica == nil {
+		// The problems of a mount say nothing about closed files, and meshd would take them for the reason of the closing.
+		status.Problem = describe(cmp.Or(v.damage, v.failure))
+	}
+	if s.Leading {
+		status.Committed = s.State.Index
+	}
+	if scrub := s.Scrub; scrub.Index != 0 {
+		// Rounding keeps meshd from hearing of every range.
+		status.Scrub = &blockpb.Scrub{Index: scrub.Index, Offset: scrub.Offset &^ (64<<20 - 1), Sum: scrub.Sum}
+	}
+	if s.Stalled && status.Problem == "" {
+		status.Problem = "its disk does not finish writing"
+	}
+	if !s.HasLeader {
+		status.LastTerm = s.LastTerm
+		status.LastIndex = s.LastIndex
+	}
+	for i, m := range s.State.Members {
+		member := &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter}
+		if s.Leading {
+			member.Responding = s.Progress[i].Responding
+			member.Current = s.Progress[i].Current
+			member.Lag = s.Progress[i].Lag
+		}
+		status.Members = append(status.Members, member)
+	}
+	if m := v.mount; m != nil {
+		status.Attached = true
+		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
+		status.Reserved = m.report.Reserved
+		status.Used = m.report.Used
+		status.FlushMicroseconds = m.flushTime.Microseconds()
+	}
+	if !proto.Equal(status, v.status.Swap(status)) {
+		signal(v.daemon.changed)
+	}
+}
+
+// reservation is the disk space that has been allocated to the image.
+type reservation struct {
+	size    int64
+	running bool
+	err     error
+	retry   time.Time
+}
+
+// reserve starts to allocate the image, if necessary, and reports whether it has the given size. A replica without its
+// full reservation keeps working for as long as its disk has room.
+func (v *volume) reserve(size int64) bool {
+	r := &v.reservation
+	if size <= r.size || r.running || time.Now().Before(r.retry) {
+		return size <= r.size
+	}
+	r.running = true
+	files := v.files
+	v.inBackground(func() error { return files.reserve(size) }, func(err error) {
+		r.running = false
+		if r.err = err; err != nil {
+			r.retry = time.Now().Add(retryDelay)
+		} else {
+			r.size = size
+		}
+		signal(v.wake)
+	})
+	return false
+}

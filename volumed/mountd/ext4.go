@@ -1,0 +1,227 @@
+package mountd
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/volumed/holder"
+)
+
+// A step gets the FUSE mount as this descriptor. The steps that leave the volume mounted print the loop device and the
+// size in bytes that the file system has been fitted to.
+const stepMountFD = 3
+
+const blockSize = 4096
+
+// features lists the ext4 features of a volume. Naming them all keeps the file system mountable on every cell, whatever
+// the defaults of the e2fsprogs that created it.
+const features = "none,has_journal,ext_attr,resize_inode,dir_index,filetype,extent,64bit,flex_bg," +
+	"sparse_super,large_file,huge_file,dir_nlink,extra_isize,metadata_csum"
+
+// The same features as bits of the superblock, with needs_recovery, and meta_bg, which growth can add.
+const (
+	hasJournal        = 0x4
+	allowedCompatible = hasJournal | 0x8 | 0x10 | 0x20
+	allowedIncompat   = 0x2 | 0x4 | 0x10 | 0x40 | 0x80 | 0x200
+	allowedReadOnly   = 0x1 | 0x2 | 0x8 | 0x20 | 0x40 | 0x400
+)
+
+// The superblock's place on the device.
+const (
+	superblockOffset = 1024
+	superblockSize   = 1024
+)
+
+func findMkfs() (string, error) {
+	for _, path := range []string{"/usr/sbin/mkfs.ext4", "/sbin/mkfs.ext4"} {
+		if _, err := os.Stat(path); err == nil {
+			return path, nil
+		}
+	}
+	return "", errors.New("mkfs.ext4 is missing; install e2fsprogs")
+}
+
+// refreshSize makes the kernel ask blockd for the size of the device, and returns it.
+func refreshSize() (int64, error) {
+	var status unix.Statx_t
+	if err := unix.Statx(stepMountFD, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &status); err != nil {
+		return 0, fmt.Errorf("read the size of the device: %w", err)
+	}
+	return int64(status.Size), nil
+}
+
+// attachLoop returns a new loop device on the FUSE file. The kernel detaches it when its last user is gone.
+func attachLoop() (*os.File, error) {
+	if _, err := refreshSize(); err != nil {
+		return nil, err
+	}
+	backing, err := unix.Open(fmt.Sprint("/proc/self/fd/", stepMountFD), unix.O_RDWR|unix.O_DIRECT|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open the device: %w", err)
+	}
+	defer unix.Close(backing)
+	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer control.Close()
+	// Databases use O_DIRECT with 512-byte sectors.
+	config := unix.LoopConfig{Fd: uint32(backing), Size: 512}
+	config.Info.Flags = unix.LO_FLAGS_DIRECT_IO | unix.LO_FLAGS_AUTOCLEAR
+	for range 100 {
+		number, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
+		if err != nil {
+			return nil, fmt.Errorf("find a free loop device: %w", err)
+		}
+		loop, err := os.OpenFile(fmt.Sprint("/dev/loop", number), os.O_RDWR, 0)
+		if err != nil {
+			return nil, err
+		}
+		if err = unix.IoctlLoopConfigure(int(loop.Fd()), &config); err == nil {
+			return loop, nil
+		}
+		loop.Close()
+		if err != unix.EBUSY { // another process took it first
+			return nil, fmt.Errorf("attach %s: %w", loop.Name(), err)
+		}
+	}
+	return nil, errors.New("other processes keep taking the free loop devices")
+}
+
+func stepFormat(_, _ string) error {
+	mkfs, err := findMkfs()
+	if err != nil {
+		return err
+	}
+	loop, err := attachLoop()
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+	output, err := exec.Command(mkfs, "-q", "-F", "-T", "default", "-b", fmt.Sprint(blockSize), "-I", "256", "-m", "0",
+		"-e", "remount-ro", "-O", features, "-E", "nodiscard", loop.Name()).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.TrimSpace(output))
+	}
+	return loop.Sync()
+}
+
+// parseSuperblock returns the size of a file system in bytes. It refuses one that stepFormat cannot have created, to
+// limit the kernel code that another cell can reach. The offsets are those of struct ext4_super_block.
+func parseSuperblock(block []byte) (size int64, err error) {
+	if len(block) != superblockSize || binary.LittleEndian.Uint16(block[0x38:]) != unix.EXT4_SUPER_MAGIC {
+		return 0, errors.New("the device holds no ext4 file system")
+	}
+	field := func(offset int) uint32 { return binary.LittleEndian.Uint32(block[offset:]) }
+	const journalInode, errorsPanic = 8, 3
+	unexpected := field(0x5c)&^allowedCompatible | field(0x60)&^allowedIncompat | field(0x64)&^allowedReadOnly
+	switch {
+	case unexpected != 0 || field(0x18) != 2: // the second is the block size
+		return 0, errors.New("refused: its superblock has features that Colloid does not use")
+	case field(0x5c)&hasJournal == 0 || field(0xe0) != journalInode || field(0xe4) != 0:
+		return 0, errors.New("refused: it has no journal of its own")
+	case block[0x200] != 0:
+		return 0, errors.New("refused: its superblock has stored mount options")
+	case binary.LittleEndian.Uint16(block[0x3c:]) == errorsPanic:
+		return 0, errors.New("refused: its superblock asks the kernel to panic on errors")
+	case field(0x150) != 0:
+		return 0, errors.New("refused: it is larger than any volume")
+	}
+	return int64(field(0x4)) * blockSize, nil
+}
+
+func stepMount(directory, _ string) error {
+	loop, err := attachLoop()
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+	block := make([]byte, superblockSize)
+	if _, err := loop.ReadAt(block, superblockOffset); err != nil {
+		return err
+	}
+	size, err := parseSuperblock(block)
+	if err != nil {
+		return err
+	}
+	target := mountPoint(directory)
+	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
+	// The option overrides the superblock, which replaying the journal can still change.
+	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, "errors=remount-ro"); err != nil {
+		return err
+	}
+	// The cell that mounted it last may have opened the root to a group that means something else here.
+	if err := errors.Join(os.Chown(target, 0, 0), os.Chmod(target, 0o700)); err != nil {
+		return err
+	}
+	if err := stepFinish(directory, ""); err != nil {
+		return err
+	}
+	_, err = fmt.Println(loop.Name(), size)
+	return err
+}
+
+// stepFinish completes or discards a restore or an import that was interrupted.
+func stepFinish(directory, _ string) error {
+	if err := holder.FinishReplacement(mountPoint(directory)); err != nil {
+		return fmt.Errorf("finish an interrupted restore: %w", err)
+	}
+	return nil
+}
+
+func stepGrow(directory, device string) error {
+	if _, err := refreshSize(); err != nil {
+		return err
+	}
+	root, err := os.Open(mountPoint(directory))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	loop, err := os.Open(device)
+	if err != nil {
+		return err
+	}
+	defer loop.Close()
+	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
+		return fmt.Errorf("resize %s: %w", device, err)
+	}
+	size, err := loop.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	const resize = 0x40086610 // EXT4_IOC_RESIZE_FS
+	blocks := uint64(size / blockSize)
+	switch _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), resize, uintptr(unsafe.Pointer(&blocks))); errno {
+	case 0:
+	case unix.EPERM:
+		return errors.New("the kernel refuses; mountd needs CAP_SYS_RESOURCE, and the file system must have no errors")
+	default:
+		return errno
+	}
+	_, err = fmt.Println(device, size)
+	return err
+}
+
+func stepSync(directory, _ string) error {
+	root, err := os.Open(mountPoint(directory))
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return unix.Syncfs(int(root.Fd()))
+}
+
+func stepUnmount(directory, _ string) error {
+	// Another mount namespace may keep the file system alive, in which case unmounting writes nothing.
+	err := stepSync(directory, "")
+	return errors.Join(err, unix.Unmount(mountPoint(directory), unix.MNT_DETACH))
+}

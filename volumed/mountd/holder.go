@@ -1,0 +1,385 @@
+package mountd
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/ipc/fence"
+	"colloid.net/volumed/holder"
+)
+
+// A stalled mount blocks sync(2) for the whole host, and its writers cannot be killed. The holder therefore aborts a
+// mount whose lease has expired for longer than these times.
+const (
+	quorumTimeout  = 5 * time.Minute
+	blockdTimeout  = time.Minute      // while blockd is not connected
+	unmountTimeout = 10 * time.Second // while the volume should be unmounted anyway
+)
+
+const (
+	// releaseTimeout is how long a holder that was asked to exit waits for the workloads and for a clean unmount.
+	releaseTimeout = 30 * time.Second
+	growRetry      = 10 * time.Second
+)
+
+// The page cache accepts writes faster than a volume can grow. The holder therefore watches the free space of a growing
+// volume, and pauses the workloads before they would get ENOSPC.
+const (
+	burstInterval = 10 * time.Millisecond // the least time between two measurements
+	burstReserve  = 256 << 20             // free bytes below which the workloads are paused
+	burstRate     = 8 << 30               // bytes per second that the fastest writer is assumed to take
+)
+
+// measureInterval returns how long a volume with the given free bytes can go unmeasured: the time in which the fastest
+// writer would reach the reserve.
+func measureInterval(available int64) time.Duration {
+	seconds := float64(available-burstReserve) / burstRate
+	return max(burstInterval, time.Duration(seconds*float64(time.Second)))
+}
+
+// keeper is the state of a holder.
+type keeper struct {
+	directory string
+	fuse      *fuseConnection
+	users     *users
+	conn      holder.Conn // zero while blockd is not connected
+	order     holder.Order
+	report    holder.Report
+	loop      string // the device that is mounted
+
+	lease    time.Time // when the lease expires, or else when the holder started
+	closing  bool
+	deadline time.Time // for closing; zero if there is none
+	grown    time.Time
+
+	trimmer trimmer
+	running string // the step in progress
+	results chan stepResult
+}
+
+type stepResult struct {
+	output string
+	err    error
+}
+
+var errUnmounted = errors.New("unmounted")
+
+// hold mounts the volume of the group with the given directory, and returns once it is no longer mounted.
+func hold(directory, blockd string) error {
+	lock, err := os.OpenFile(filepath.Join(directory, fileLock), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	defer lock.Close()
+	if unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}) != nil {
+		return nil // blockd asked twice
+	}
+	k := &keeper{directory: directory, lease: time.Now(), results: make(chan stepResult, 1)}
+	k.trimmer = newTrimmer(directory)
+	var random [8]byte
+	rand.Read(random[:])
+	k.report = holder.Report{Group: filepath.Base(directory), Mount: binary.NativeEndian.Uint64(random[:]) | 1}
+	if k.fuse, err = openFUSE(); err != nil {
+		return err
+	}
+	k.users = newUsers(k.report.Mount)
+	terminate := make(chan os.Signal, 1)
+	signal.Notify(terminate, unix.SIGTERM)
+	if k.isView() {
+		go func() {
+			_, _ = io.Copy(io.Discard, os.Stdin)
+			terminate <- unix.SIGTERM
+		}()
+	} else if err := k.listen(blockd); err != nil {
+		return err
+	}
+
+	err = k.run(blockd, terminate)
+	k.users.kill()
+	k.fuse.abort()
+	if k.running != "" {
+		<-k.results // it could still mount the dead device
+	}
+	_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // not mounted after a clean unmount
+	if err == errUnmounted {
+		return nil
+	}
+	if k.order.Goal != holder.Abort {
+		k.report.Problem = holder.Describe(err)
+		k.report.Mounted = false
+		k.send()
+	}
+	return err
+}
+
+func (k *keeper) isView() bool { return strings.HasSuffix(k.directory, holder.ViewSuffix) }
+
+// listen serves runnerd, the shims and volumed until the process exits.
+func (k *keeper) listen(blockd string) error {
+	if _, err := fence.Listen(k.directory, k.users.serve); err != nil {
+		return err
+	}
+	listener, err := holder.Listen(k.directory)
+	if err == nil {
+		go (&access{directory: k.directory, blockd: blockd, users: k.users}).accept(listener)
+	}
+	return err
+}
+
+func (k *keeper) run(blockd string, terminate chan os.Signal) error {
+	connections := make(chan holder.Conn)
+	orders := make(chan holder.Order)
+	go follow(context.Background(), blockd, connections, orders)
+	for ticks := time.Tick(time.Second); ; {
+		before := k.report
+		var err error
+		var measureAgain <-chan time.Time
+		if k.isGrowing() {
+			measureAgain = time.After(measureInterval(k.report.Available))
+		}
+		select {
+		case <-measureAgain:
+		case k.conn = <-connections:
+			k.send(k.fuse.device, k.fuse.memory)
+			k.report.Reconnected = true
+		case k.order = <-orders:
+			k.obey()
+		case result := <-k.results:
+			err = k.finishStep(result)
+		case <-terminate:
+			k.closing = true
+			k.deadline = time.Now().Add(releaseTimeout)
+		case <-k.users.changed:
+		case <-ticks:
+		}
+		if err == nil {
+			err = k.checkAbort()
+		}
+		if err != nil {
+			return err
+		}
+		k.users.update(k.order.Lease, k.report.Mounted && !k.closing)
+		k.report.Reserved = k.users.isReserved()
+		k.measure()
+		k.users.pause(k.isGrowing() && k.report.Available < burstReserve)
+		k.startStep()
+		if k.report != before {
+			k.send()
+		}
+	}
+}
+
+func (k *keeper) send(descriptors ...int) {
+	if k.conn.UnixConn != nil && k.conn.Send(k.report, descriptors...) != nil && len(descriptors) > 0 {
+		k.conn.Close() // start again, because blockd cannot do without the descriptors
+	}
+}
+
+func (k *keeper) obey() {
+	// The bound keeps a compromised blockd from stalling the host for ever with one order.
+	if remaining := min(time.Duration(k.order.Lease-fence.Now()), unmountTimeout); remaining > 0 {
+		k.lease = time.Now().Add(remaining)
+	}
+	k.closing = k.order.Goal == holder.Unmount || !k.deadline.IsZero() || k.running == "unmount"
+}
+
+// checkAbort returns the reason to abort the mount now, or nil.
+func (k *keeper) checkAbort() error {
+	stalled := time.Since(k.lease)
+	switch {
+	case k.order.Goal == holder.Abort:
+		return errors.New("blockd has aborted the mount")
+	case k.closing && !k.report.Mounted && k.running == "":
+		return errUnmounted
+	case !k.deadline.IsZero() && time.Now().After(k.deadline):
+		return fmt.Errorf("aborted the mount, because it was still busy %v after a request to stop", releaseTimeout)
+	case k.conn.UnixConn == nil && stalled > blockdTimeout:
+		return fmt.Errorf("aborted the mount, because blockd was away for %v", blockdTimeout)
+	case stalled > quorumTimeout || (k.closing && stalled > unmountTimeout):
+		return errors.New("aborted the mount, because a majority of the replicas did not answer")
+	}
+	return nil
+}
+
+// isGrowing reports whether the volume gets more space when it needs some. After a failure, the workloads may use up the rest.
+func (k *keeper) isGrowing() bool {
+	working := k.conn.UnixConn != nil && k.report.Problem == "" && !k.closing
+	return k.order.Growing && k.report.Mounted && working
+}
+
+// measure updates the usage in the report. ext4 answers from memory.
+func (k *keeper) measure() {
+	var fs unix.Statfs_t
+	if k.report.Mounted && !k.closing && unix.Statfs(mountPoint(k.directory), &fs) == nil {
+		k.report.Used = int64(fs.Blocks-fs.Bfree) * fs.Bsize &^ (1<<20 - 1)
+		k.report.Available = int64(fs.Bavail) * fs.Bsize &^ (1<<20 - 1)
+		// A file system that runs out of inodes is as full as one without blocks, and growing adds both.
+		if fs.Ffree < fs.Files/4 {
+			k.report.Available = 0
+		}
+	}
+}
+
+func (k *keeper) startStep() {
+	argument := k.loop
+	switch {
+	case k.running != "":
+		return
+	case k.closing && k.users.unused():
+		k.running = "unmount"
+		k.report.Mounted = false
+	case k.closing:
+		return
+	case k.order.Goal == holder.Format && !k.report.Formatted && !k.report.Mounted:
+		k.running = "format"
+	case k.order.Goal != holder.Mount:
+		return
+	case !k.report.Mounted:
+		k.running = "mount"
+	case k.order.Size > k.report.Size && time.Since(k.grown) > growRetry:
+		k.running = "grow"
+	case !k.isView() && k.trimmer.isDue():
+		k.running = "trim"
+		argument = strconv.FormatInt(k.trimmer.offset, 10)
+	default:
+		return
+	}
+	command := self(k.running, k.directory, argument)
+	command.ExtraFiles = []*os.File{k.fuse.mount}
+	var complaint bytes.Buffer
+	command.Stderr = &complaint
+	go func() {
+		output, err := command.Output()
+		if text := strings.TrimSpace(complaint.String()); err != nil && text != "" {
+			err = errors.New(text)
+		}
+		k.results <- stepResult{string(output), err}
+	}()
+}
+
+// finishStep returns an error if the mount is over.
+func (k *keeper) finishStep(result stepResult) error {
+	step := k.running
+	k.running = ""
+	if result.err != nil {
+		result.err = fmt.Errorf("%s the file system: %w", step, result.err)
+	}
+	switch {
+	case step == "trim":
+		if k.trimmer.advance(k.report.Size); result.err != nil {
+			fmt.Fprintln(os.Stderr, result.err) // the volume works as well without it
+		}
+	case step == "grow" && result.err != nil:
+		k.grown = time.Now()
+		k.report.Problem = holder.Describe(result.err)
+	case result.err != nil:
+		return result.err
+	case step == "format":
+		k.report.Formatted = true
+	case step == "unmount":
+		return errUnmounted
+	default:
+		k.report.Mounted = true
+		k.report.Problem = ""
+		if k.isView() {
+			fmt.Println("mounted")
+		}
+		_, err := fmt.Sscan(result.output, &k.loop, &k.report.Size)
+		return err
+	}
+	return nil
+}
+
+// fuseConnection is a FUSE file system that consists of one file, and that is attached to no directory.
+type fuseConnection struct {
+	device  int // /dev/fuse
+	memory  int
+	mount   *os.File
+	control *os.File // the connection's abort file
+}
+
+func openFUSE() (_ *fuseConnection, err error) {
+	f := &fuseConnection{}
+	if f.device, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0); err != nil {
+		return nil, fmt.Errorf("open /dev/fuse: %w", err)
+	}
+	mount, err := mountDetached("fuse", "fd", fmt.Sprint(f.device), "rootmode", "100000", "user_id", "0", "group_id", "0")
+	if err != nil {
+		return nil, err
+	}
+	f.mount = os.NewFile(uintptr(mount), "fuse")
+	var status unix.Statx_t
+	if err := unix.Statx(mount, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &status); err != nil {
+		return nil, fmt.Errorf("identify the FUSE connection: %w", err)
+	}
+	connections, err := mountDetached("fusectl")
+	if err != nil {
+		return nil, err
+	}
+	defer unix.Close(connections)
+	if f.control, err = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d/%d/abort", connections, status.Dev_minor), os.O_WRONLY, 0); err != nil {
+		return nil, err
+	}
+	f.memory, err = sharedMemory()
+	return f, err
+}
+
+// abort fails all current and future requests.
+func (f *fuseConnection) abort() {
+	_, _ = f.control.WriteString("1") // fails only if the connection is gone
+}
+
+// mountDetached mounts a file system with the given keys and values, and returns the descriptor of the mount.
+func mountDetached(kind string, options ...string) (int, error) {
+	context, err := unix.Fsopen(kind, unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", kind, err)
+	}
+	defer unix.Close(context)
+	for i := 0; i < len(options) && err == nil; i += 2 {
+		err = unix.FsconfigSetString(context, options[i], options[i+1])
+	}
+	if err == nil {
+		err = unix.FsconfigCreate(context)
+	}
+	if err != nil {
+		return -1, fmt.Errorf("mount %s: %w", kind, err)
+	}
+	return unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+}
+
+// sharedMemory returns the memory for blockd. It stays locked for the life of this process, so that serving a request
+// never waits for swap.
+func sharedMemory() (int, error) {
+	fd, err := unix.MemfdCreate("volume", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+	if err != nil {
+		return -1, fmt.Errorf("create shared memory: %w", err)
+	}
+	if err := unix.Ftruncate(fd, holder.MemorySize); err != nil {
+		return -1, fmt.Errorf("create shared memory: %w", err)
+	}
+	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
+		return -1, fmt.Errorf("seal shared memory: %w", err)
+	}
+	memory, err := unix.Mmap(fd, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
+	if err == nil {
+		err = unix.Mlock(memory)
+	}
+	if err != nil {
+		return -1, fmt.Errorf("lock %d KiB of memory: %w; raise RLIMIT_MEMLOCK", holder.MemorySize>>10, err)
+	}
+	return fd, nil
+}

@@ -1,0 +1,263 @@
+// Package mountd mounts synchronous volumes. It is the only privileged part of them, and runs only on hosts whose policy
+// allows them, because mounting lets this host's kernel parse a file system that another cell wrote.
+//
+// The program runs in three roles:
+//
+//   - The daemon checks host policy, and starts a holder when blockd asks for one.
+//   - A holder owns one mount. It keeps the FUSE connection open while blockd restarts, passes blockd's lease on to the
+//     workloads' shims, and aborts a mount that has stalled. It outlives the daemon, so upgrades do not affect it.
+//   - A step is a short-lived child that does I/O on the volume. Such I/O can wait for as long as the FUSE connection is
+//     open, even in a process that was killed, so the process that keeps the connection open must never do any.
+package mountd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/audit"
+	"colloid.net/internal/helper"
+	"colloid.net/internal/policyfile"
+	"colloid.net/internal/workload"
+	"colloid.net/internal/workload/syntax"
+	"colloid.net/ipc/fence"
+	"colloid.net/volumed/holder"
+)
+
+const (
+	redialDelay = 20 * time.Millisecond
+	groupsMax   = 4096
+)
+
+// Policy is the host's policy for mounting synchronous volumes.
+type Policy struct{ Allow bool }
+
+// ParsePolicy parses a policy file. Empty text allows nothing.
+func ParsePolicy(name string, text []byte) (policy Policy, err error) {
+	statements, err := syntax.Parse(name, text)
+	if err != nil {
+		return policy, err
+	}
+	var problems syntax.Errors
+	for _, s := range statements {
+		value := ""
+		if s.Name == "sync_volumes" && len(s.Arguments) == 1 && !s.Block {
+			value = s.Arguments[0].Text
+		}
+		if value != "true" && value != "false" {
+			problems.Add(syntax.Errorf(s.Position, "invalid statement, expected sync_volumes true|false"))
+		}
+		policy.Allow = value == "true"
+	}
+	return policy, problems.Err()
+}
+
+type daemon struct {
+	process *helper.Process
+	file    *policyfile.File[Policy]
+}
+
+// Run serves the blockd whose state directory is the sibling of p.Directory. It returns when ctx is cancelled, or when
+// the policy allows no volumes and none is mounted. A value on release makes it unmount everything and return.
+func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error {
+	d := &daemon{process: p, file: policyfile.Open(p.Policy, ParsePolicy)}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	connections := make(chan holder.Conn)
+	orders := make(chan holder.Order)
+	go follow(ctx, d.blockd(), connections, orders)
+	var conn holder.Conn
+	for ticks := time.Tick(time.Second); ; {
+		if holders := d.sweep(); len(holders) == 0 && !d.file.Policy().Allow && d.file.Err() == nil {
+			return nil
+		}
+		select {
+		case conn = <-connections:
+		case order := <-orders:
+			d.start(order.Group)
+		case <-ticks:
+			p.Repair()
+			d.file.Refresh()
+		case <-release:
+			d.release()
+			return nil
+		case <-ctx.Done():
+			return nil
+		}
+		if conn.UnixConn != nil {
+			// follow notices a broken connection.
+			_ = conn.Send(holder.Report{Problem: holder.Describe(d.refusal()), PolicyError: holder.Describe(d.file.Err())})
+		}
+	}
+}
+
+func (d *daemon) blockd() string { return filepath.Join(d.process.Directory, "../blockd") }
+
+// follow keeps a connection to blockd, and delivers each new connection and each order. It delivers the zero Conn when
+// a connection is lost.
+func follow(ctx context.Context, blockd string, connections chan<- holder.Conn, orders chan<- holder.Order) {
+	for delay := redialDelay; ctx.Err() == nil; time.Sleep(delay) {
+		conn, err := holder.Dial(blockd)
+		if err != nil {
+			delay = min(delay+time.Millisecond, time.Second)
+			continue
+		}
+		delay = redialDelay
+		connections <- conn
+		for {
+			var order holder.Order
+			descriptors, err := conn.Receive(&order)
+			for _, fd := range descriptors {
+				unix.Close(fd)
+			}
+			if err != nil {
+				break
+			}
+			orders <- order
+		}
+		connections <- holder.Conn{}
+		conn.Close()
+	}
+}
+
+// refusal returns the reason why the host mounts no volume that it has not mounted before.
+func (d *daemon) refusal() error {
+	switch {
+	case d.file.Err() != nil:
+		return errors.New("mountd's policy file or audit journal is unusable")
+	case !d.file.Policy().Allow:
+		return fmt.Errorf("%s does not say `sync_volumes true`", d.process.Policy.Path)
+	}
+	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
+		if _, err := os.Stat(device); err != nil {
+			return fmt.Errorf("%s is missing; load the kernel modules fuse and loop", device)
+		}
+	}
+	_, err := findMkfs()
+	return err
+}
+
+// start starts a holder, unless the group has one.
+func (d *daemon) start(group string) {
+	directory := fence.GroupDirectory(d.process.Directory, group)
+	if !workload.ValidVolumeGroup(group) || holderOf(directory) != 0 {
+		return
+	}
+	time.Sleep(d.process.Audit.Delay())
+	refusal := d.refusal()
+	if _, err := os.Stat(directory); err == nil && d.file.Policy().Allow {
+		refusal = nil // admitted under the last valid policy
+	} else if known, _ := os.ReadDir(filepath.Dir(directory)); len(known) >= groupsMax {
+		refusal = fmt.Errorf("%s has too many entries", filepath.Dir(directory))
+	}
+	action := "mount volume " + group
+	if refusal != nil {
+		d.process.Audit.Denied(audit.Source{}, action, refusal.Error())
+		return
+	}
+	d.process.Audit.Record(audit.Source{}, action, "allowed")
+	if err := d.spawn(directory); err != nil {
+		slog.Error("cannot start a holder", "volume", group, "error", err)
+	}
+}
+
+func (d *daemon) spawn(directory string) error {
+	// Host processes reach their volumes through these directories.
+	if err := errors.Join(os.MkdirAll(directory, 0o711), os.Chmod(directory, 0o711), os.Chmod(filepath.Dir(directory), 0o711),
+		os.MkdirAll(mountPoint(directory), 0o700)); err != nil {
+		return err
+	}
+	output, err := os.OpenFile(filepath.Join(directory, "holder.log"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
+	if err != nil {
+		return err
+	}
+	defer output.Close()
+	command := self("hold", directory, d.blockd())
+	command.Stderr = output
+	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := command.Start(); err != nil {
+		return err
+	}
+	go func() {
+		if err := command.Wait(); err != nil {
+			slog.Warn("a holder has failed", "error", err, "log", output.Name())
+		}
+	}()
+	return nil
+}
+
+// self returns a command that runs this version of the program, even if an upgrade has replaced its file.
+func self(arguments ...string) *exec.Cmd {
+	return &exec.Cmd{Path: "/proc/self/exe", Args: append([]string{"mountd"}, arguments...), Env: []string{"GOMAXPROCS=2"}, Dir: "/"}
+}
+
+func mountPoint(directory string) string { return filepath.Join(directory, "live") }
+
+// sweep removes the mounts of holders that were killed, and returns the process IDs of the others.
+func (d *daemon) sweep() (holders []int) {
+	groups := fence.GroupDirectory(d.process.Directory, "")
+	entries, _ := os.ReadDir(groups) // absent before the first mount
+	for _, entry := range entries {
+		directory := filepath.Join(groups, entry.Name())
+		if pid := holderOf(directory); pid != 0 {
+			holders = append(holders, pid)
+		} else {
+			_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // usually not mounted
+		}
+	}
+	return holders
+}
+
+// release asks each holder to unmount, and waits until they have, or have given up and aborted.
+func (d *daemon) release() {
+	for _, pid := range d.sweep() {
+		_ = unix.Kill(pid, unix.SIGTERM) // it may have exited
+	}
+	for start := time.Now(); len(d.sweep()) > 0 && time.Since(start) < 2*releaseTimeout; {
+		time.Sleep(50 * time.Millisecond)
+	}
+}
+
+// A holder keeps a POSIX lock on this file in its group's directory. The lock tells the daemon its process ID.
+const fileLock = "lock"
+
+func holderOf(directory string) (pid int) {
+	file, err := os.Open(filepath.Join(directory, fileLock))
+	if err != nil {
+		return 0
+	}
+	defer file.Close()
+	lock := unix.Flock_t{Type: unix.F_WRLCK}
+	if unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) != nil || lock.Type == unix.F_UNLCK {
+		return 0
+	}
+	return int(lock.Pid)
+}
+
+// RunChild runs a holder or a step if the arguments name one, and then exits. Otherwise it returns.
+func RunChild(arguments []string) {
+	if len(arguments) != 3 {
+		return
+	}
+	roles := map[string]func(directory, argument string) error{
+		"hold": hold, "format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
+		"sync": stepSync, "trim": stepTrim, "finish": stepFinish,
+	}
+	role := roles[arguments[0]]
+	if role == nil {
+		return
+	}
+	if err := role(arguments[1], arguments[2]); err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		os.Exit(1)
+	}
+	os.Exit(0)
+}
