@@ -51,6 +51,7 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 	if desired == nil || a.Tunnel == clusternet.None {
 		return nil
 	}
+
 	a.taken, a.known = map[uint32]bool{}, map[string]bool{}
 	if p := a.previous; p != nil {
 		a.known[subnetAction(p)], a.known[portAction(p.Port)] = true, true
@@ -61,25 +62,30 @@ func (a *admission) admit(desired *bpfpb.Network) *bpfpb.Network {
 			a.known[serviceAction(s)] = true
 		}
 	}
+
 	if !a.port(desired.Port) || !a.subnet(subnetAction(desired), desired.Subnet) {
 		if desired == a.previous {
 			return nil
 		}
 		return a.admit(a.previous)
 	}
+
 	n := &bpfpb.Network{Subnet: desired.Subnet, Port: desired.Port, Relay: desired.Relay, Peers: a.peers(desired.Peers)}
 	if address, _ := netip.ParseAddr(desired.Address); a.underlay.MTU[address] != 0 && !address.IsLoopback() {
 		n.Address = address.String()
 	}
+
 	for _, s := range desired.Services {
 		address := clusternet.Addr(s.Address)
 		if a.claim(serviceAction(s), netip.PrefixFrom(address, 32), a.Range.Services().Contains(address)) {
 			n.Services = append(n.Services, a.service(s))
 		}
 	}
+
 	if desired.BlockPort <= math.MaxUint16 {
 		n.BlockPort = desired.BlockPort
 	}
+
 	n.Vips = a.vips(desired.Vips)
 	return n
 }
@@ -110,6 +116,7 @@ func (a *admission) claim(action string, prefix netip.Prefix, inRange bool) bool
 	default:
 		a.added = append(a.added, action)
 	}
+
 	a.taken[clusternet.Number(prefix.Addr())] = true
 	return true
 }
@@ -136,6 +143,7 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 		if !a.subnet(peerAction(p), p.Subnet) {
 			continue
 		}
+
 		peer := &bpfpb.Peer{
 			Subnet: p.Subnet, PublicKey: p.PublicKey, Via: p.Via, Relay: p.Relay, Ipv6: p.Ipv6,
 			Mtu: min(max(p.Mtu, clusternet.MTUMin), clusternet.MTUMax),
@@ -143,9 +151,11 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 		if endpoint, err := netip.ParseAddrPort(p.Endpoint); err == nil && endpoint.Addr().Zone() == "" {
 			peer.Endpoint = netip.AddrPortFrom(endpoint.Addr().Unmap(), endpoint.Port()).String()
 		}
+
 		keys[string(p.PublicKey)], relays[p.Subnet] = true, p.Relay && p.Via == 0
 		peers = append(peers, peer)
 	}
+
 	// A path that leads back into the tunnel would make packets loop.
 	for _, p := range peers {
 		if !relays[p.Via] {
@@ -156,6 +166,7 @@ func (a *admission) peers(desired []*bpfpb.Peer) (peers []*bpfpb.Peer) {
 			p.Endpoint = ""
 		}
 	}
+
 	return peers
 }
 
@@ -189,6 +200,7 @@ func validPublished(desired []*bpfpb.PublishedPort) (valid []*bpfpb.PublishedPor
 			})
 		}
 	}
+
 	return valid
 }
 
@@ -210,5 +222,6 @@ func ownsUDPPort(uid, port uint32) (owned bool) {
 			}
 		}
 	}
+
 	return owned
 }

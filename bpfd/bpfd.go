@@ -44,6 +44,7 @@ func New(p *helper.Process, tun *os.File) (*Daemon, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load the WireGuard key: %w", err)
 	}
+
 	d := &Daemon{policy: policyfile.Open(p.Policy, policy.Parse)}
 	d.network = &network{process: p, policy: d.policy, tunnel: t}
 	d.network.balancer.Directory = p.Directory
@@ -85,10 +86,12 @@ func (d *Daemon) Handle(s *helper.Session, command *bpfpb.Command) error {
 	if !chunk.Last {
 		return nil
 	}
+
 	desired := new(bpfpb.Network)
 	if err := proto.Unmarshal(d.chunks, desired); err != nil {
 		return err
 	}
+
 	d.chunks, d.network.desired, d.network.source = nil, desired, s.Source()
 	d.network.reconcile()
 	d.report()
@@ -118,11 +121,13 @@ func (d *Daemon) report() {
 	if d.network.desired == nil {
 		return // the previous bpfd's rules still forward, and an empty report would make meshd give up its VIPs
 	}
+
 	counters := d.network.balancer.Counters()
 	vips := d.network.describeVIPs(counters)
 	if !proto.Equal(vips, d.reportedVIPs) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Balancer{Balancer: vips}}) {
 		d.reportedVIPs = vips
 	}
+
 	reported := map[string]*bpfpb.PortTraffic{}
 	for port, cells := range counters.Traffic {
 		t := describeTraffic(port, cells)
@@ -130,6 +135,7 @@ func (d *Daemon) report() {
 			reported[t.Port] = t
 		}
 	}
+
 	d.reportedTraffic = reported
 }
 

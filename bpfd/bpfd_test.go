@@ -48,6 +48,7 @@ func newHost(t *testing.T, subnet string) *testHost {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+
 	h := &testHost{t: t, subnet: ip(subnet), calls: make(chan func())}
 	h.process = &helper.Process{Directory: t.TempDir(), Policy: policyfile.Options{Path: filepath.Join(t.TempDir(), "p")}}
 	go func() {
@@ -56,6 +57,7 @@ func newHost(t *testing.T, subnet string) *testHost {
 			call()
 		}
 	}()
+
 	h.must(func() error { h.thread = unix.Gettid(); return unix.Unshare(unix.CLONE_NEWNET) })
 	h.must(func() error {
 		mesh, err := net.ListenUDP("udp", &net.UDPAddr{Port: clusternet.MeshPort})
@@ -66,6 +68,7 @@ func newHost(t *testing.T, subnet string) *testHost {
 		})
 		return errors.Join(err, h.process.Open(), netlink.LinkSetUp(named("lo")))
 	})
+
 	h.restart()
 	return h
 }
@@ -98,6 +101,7 @@ func wire(a, b *testHost, name, prefix string, mtu int) {
 		attributes.Name, attributes.MTU = name, mtu
 		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: name, PeerNamespace: netlink.NsPid(b.thread)})
 	})
+
 	for i, h := range []*testHost{a, b} {
 		h.must(func() error {
 			defer h.network.scan()
@@ -158,6 +162,7 @@ func (h *testHost) downloads(others ...*testHost) {
 			for _, host := range append(others, h) {
 				host.must(func() error { host.Tick(); return nil })
 			}
+
 			err := h.do(func() error {
 				conn, err := net.DialTimeout("tcp", netip.AddrPortFrom(address, 7).String(), time.Second)
 				if err == nil {
@@ -208,17 +213,21 @@ func (h *testHost) kernelState() (tunnel, others []string) {
 			if a := link.Attrs(); a.Name != clusternet.Device {
 				list, others = &others, append(others, fmt.Sprint(a.Name, a.MTU, a.Flags&net.FlagUp))
 			}
+
 			routes, _ := netlink.RouteList(link, netlink.FAMILY_V4)
 			addresses, _ := netlink.AddrList(link, netlink.FAMILY_V4)
 			for _, route := range routes {
 				*list = append(*list, route.Dst.String())
 			}
+
 			for _, address := range addresses {
 				*list = append(*list, address.IPNet.String())
 			}
 		}
+
 		return err
 	})
+
 	slices.Sort(tunnel)
 	return tunnel, others
 }
@@ -239,6 +248,7 @@ func TestCompromisedMeshdStaysInTheRange(t *testing.T) {
 	wire(h, newHost(t, "10.64.9.0"), "lan", "10.70.0.", 1500)
 	_, before := h.kernelState()
 	outside := []uint32{ip("8.8.8.8"), ip("10.70.0.2"), ip("127.0.0.1")}
+
 	h.send(&bpfpb.Network{
 		Subnet: h.subnet, Port: clusternet.MeshPort, Address: "10.70.0.2",
 		Peers: []*bpfpb.Peer{
@@ -249,6 +259,7 @@ func TestCompromisedMeshdStaysInTheRange(t *testing.T) {
 			{Address: outside[0]}, {Address: outside[1]}, {Address: service, Backends: outside, Instances: outside},
 		},
 	})
+
 	for _, hostile := range []*bpfpb.Network{
 		{Subnet: ip("192.168.0.0"), Port: clusternet.MeshPort}, {Subnet: ip("10.70.0.0"), Port: clusternet.MeshPort},
 		{Subnet: h.subnet, Port: 51820}, {Subnet: h.subnet, Port: 1<<16 + clusternet.MeshPort}, {},
@@ -264,6 +275,7 @@ func TestCompromisedMeshdStaysInTheRange(t *testing.T) {
 			t.Errorf("no alarm for %v", hostile)
 		}
 	}
+
 	if _, after := h.kernelState(); !slices.Equal(before, after) {
 		t.Errorf("other interfaces changed from %v to %v", before, after)
 	}
@@ -298,12 +310,14 @@ func TestLargeCluster(t *testing.T) {
 			&bpfpb.Service{Address: service + i, Networks: []string{fmt.Sprint("n", i%50)}, Instances: backends,
 				Backends: backends})
 	}
+
 	h.send(n)
 	start := time.Now()
 	n.Services = n.Services[1:]
 	if h.send(n); len(h.network.enforced.Services) != len(n.Services) {
 		t.Errorf("refused %v", h.network.refusals)
 	}
+
 	t.Logf("an update took %v", time.Since(start))
 }
 
@@ -312,23 +326,28 @@ func FuzzAdmit(f *testing.F) {
 		Subnet: ip("10.64.1.0"), Port: 1, Peers: []*bpfpb.Peer{peerAt("10.64.2.0")},
 		Services: []*bpfpb.Service{{Address: service, Backends: []uint32{ip("10.64.2.2"), 1}}},
 	})
+
 	f.Add(seed)
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		desired := new(bpfpb.Network)
 		_ = proto.Unmarshal(raw, desired)
 		p, _ := policy.Parse("", nil)
 		a := admission{Policy: p, ownKey: make([]byte, 32), ownsPort: func(uint32) bool { return true }}
+
 		n := a.admit(desired)
 		if n == nil {
 			return
 		}
+
 		addresses := []uint32{n.Subnet}
 		for _, peer := range n.Peers {
 			addresses = append(addresses, peer.Subnet, cmp.Or(peer.Via, peer.Subnet))
 		}
+
 		for _, s := range n.Services {
 			addresses = slices.Concat(addresses, []uint32{s.Address}, s.Backends, s.Instances)
 		}
+
 		for _, address := range addresses {
 			if !p.Range.IPv4.Contains(clusternet.Addr(address)) {
 				t.Errorf("admitted %s", clusternet.Addr(address))

@@ -82,6 +82,7 @@ func (n *network) restore() {
 		}
 		n.desired, n.admitted.Network = saved, saved
 	}
+
 	n.scan()
 	n.reconcile()
 }
@@ -98,30 +99,36 @@ func (n *network) reconcile() {
 	if address, err := netip.ParseAddr(n.desired.GetAddress()); err == nil && n.underlay.MTU[address] == 0 {
 		n.scan()
 	}
+
 	a := admission{
 		Policy: p, frozen: n.policy.Err() != nil, previous: n.admitted.Network, underlay: n.underlay,
 		ownKey: n.tunnel.PublicKey(), ownsPort: func(port uint32) bool { return ownsUDPPort(n.process.MeshdUID(), port) },
 	}
+
 	next := tunnel.Config{Network: a.admit(n.desired), Kind: p.Tunnel, Range: p.Range, IPv6: sysctl.HasIPv6()}
 	for actions := range slices.Chunk(a.added, actionsPerRecord) {
 		n.process.Audit.Record(n.source, strings.Join(actions, ", "), "allowed")
 	}
+
 	if fmt.Sprint(a.refusals) != fmt.Sprint(n.refusals) {
 		for _, r := range a.refusals {
 			n.process.Audit.Denied(n.source, r.action, r.reason)
 		}
 	}
+
 	if !proto.Equal(next.Network, n.admitted.Network) {
 		if err := n.save(next.Network); err != nil {
 			slog.Warn("cannot save the network configuration", "error", err)
 		}
 	}
+
 	n.admitted, n.refusals = next, a.refusals
 	err := n.apply()
 	n.applyVIPs(a.refusedVIPs)
 	if err != nil && fmt.Sprint(err) != fmt.Sprint(n.failure) {
 		slog.Error("cannot configure the cluster network", "error", err)
 	}
+
 	n.failure = err
 }
 
@@ -142,6 +149,7 @@ func (n *network) apply() error {
 	if _, err := n.tunnel.Find(); err != nil {
 		return err
 	}
+
 	// Rules come first, so that no packet passes the tunnel without them.
 	changed := c.Kind != old.Kind || c.Range != old.Range || !proto.Equal(c.Network, old.Network)
 	if n.rules == nil || changed {
@@ -151,6 +159,7 @@ func (n *network) apply() error {
 		}
 		n.enforced = c
 	}
+
 	err := n.tunnel.Apply(c)
 	_, peersErr := n.tunnel.SyncPeers(c)
 	return errors.Join(err, peersErr, n.forgetInstances(firewall.RemovedInstances(old, c)), n.ensureHost())
@@ -178,6 +187,7 @@ func (n *network) ensureHost() error {
 			needed.IPv4 = true
 		}
 	}
+
 	return n.host.Ensure(needed, &n.notices)
 }
 
@@ -198,6 +208,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 		slog.Warn("restoring deleted firewall rules of the cluster network")
 		n.rules = nil
 	}
+
 	repairDue := n.failure != nil || time.Since(n.scanned) >= repairInterval
 	if policyChanged || lost || repairDue {
 		n.scan()
@@ -206,6 +217,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	if n.rules == nil {
 		return nil
 	}
+
 	n.balancer.ProbeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
@@ -213,6 +225,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 		n.failure = err
 		return nil
 	}
+
 	var reports []*bpfpb.PeerTraffic
 	traffic := map[uint32]peerTraffic{}
 	for subnet, now := range counters {
@@ -229,6 +242,7 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 				&bpfpb.PeerTraffic{Subnet: subnet, HandshakeAge: age, Active: active, Unanswered: next.unanswered})
 		}
 	}
+
 	n.traffic = traffic
 	return reports
 }
@@ -247,9 +261,11 @@ func (t peerTraffic) next(now tunnel.Counters) (next peerTraffic, active bool) {
 		active = true
 		t.unanswered++
 	}
+
 	if now.Received != t.Received {
 		t.unanswered = 0
 	}
+
 	return peerTraffic{now, t.unanswered}, active
 }
 
@@ -261,9 +277,11 @@ func (n *network) describe() *bpfpb.Host {
 		RangeIpv4: p.Range.IPv4.String(), RangeIpv6: p.Range.IPv6.String(), Ipv6: n.admitted.IPv6,
 		Mtu: uint32(cmp.Or(p.MTU, n.underlay.MTU[address], 1500)),
 	}
+
 	for _, route := range n.underlay.Routes[:min(len(n.underlay.Routes), routesMax)] {
 		host.Routes = append(host.Routes, route.String())
 	}
+
 	if errors.Is(n.failure, tunnel.ErrTaken) {
 		host.Alarms = append(host.Alarms, alarm(false, n.failure,
 			"if that cell no longer runs: ip link delete "+clusternet.Device))
@@ -272,19 +290,24 @@ func (n *network) describe() *bpfpb.Host {
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
 				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))
 	}
+
 	for _, r := range n.refusals {
 		host.Alarms = append(host.Alarms, alarm(true, fmt.Errorf("refused %s: %s", r.action, r.reason),
 			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
 	}
+
 	if err := n.balancer.XDPFailure(); err != nil {
 		host.Alarms = append(host.Alarms, alarm(false, err,
 			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
 	}
+
 	for _, posted := range n.notices.List() {
 		host.Alarms = append(host.Alarms, alarm(false, errors.New(posted.Text), posted.Hint))
 	}
+
 	if n.blocked != nil {
 		host.Alarms = append(host.Alarms, n.blocked)
 	}
+
 	return host
 }

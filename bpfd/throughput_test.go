@@ -27,6 +27,7 @@ func TestKernelThroughput(t *testing.T) {
 	if os.Getenv("COLLOID_VM") == "" {
 		testenv.SkipToVM(t, "the instruction clock of make bench-net")
 	}
+
 	const vip = "192.168.2.100"
 	client, gateway, server := newHost(t, "10.64.1.0"), newHost(t, "10.64.2.0"), newHost(t, "10.64.3.0")
 	wire(gateway, server, "cells", "192.168.1.", 1500)
@@ -42,6 +43,7 @@ func TestKernelThroughput(t *testing.T) {
 	if err := os.WriteFile(gateway.process.Policy.Path, []byte("interface clients; pool "+vip+"/32"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	gateway.restart()
 	server.configure(server, gateway.at("192.168.1.1", 0, clusternet.MTUMax))
 	gateway.configure(server, server.at("192.168.1.2", 0, clusternet.MTUMax))
@@ -79,16 +81,19 @@ func plainWireGuard(hosts ...*testHost) {
 				return err
 			}
 			defer control.Close()
+
 			peer := wgtypes.PeerConfig{
 				PublicKey: keys[1-i].PublicKey(), AllowedIPs: []net.IPNet{*everything},
 				Endpoint: &net.UDPAddr{IP: net.IP{192, 168, 1, byte(2 - i)}, Port: port},
 			}
+
 			address, _ := netlink.ParseAddr(fmt.Sprintf("172.16.0.%d/24", i+1))
 			return errors.Join(netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: "wg0", TxQLen: -1}}),
 				control.ConfigureDevice("wg0", wgtypes.Config{PrivateKey: &keys[i], ListenPort: &port, Peers: []wgtypes.PeerConfig{peer}}),
 				netlink.AddrAdd(named("wg0"), address), netlink.LinkSetUp(named("wg0")))
 		})
 	}
+
 	hosts[1].route("192.168.2.0/24", "wg0", nil)
 }
 
@@ -96,6 +101,7 @@ func (h *testHost) serveZeros() {
 	var listener net.Listener
 	h.must(func() (err error) { listener, err = net.Listen("tcp", ":7"); return err })
 	h.t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		zeros := make([]byte, 128<<10)
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
@@ -118,6 +124,7 @@ func (h *testHost) throughput(address string) float64 {
 				return err
 			}
 			defer conn.Close()
+
 			conn.SetDeadline(time.Now().Add(time.Minute))
 			buffer := make([]byte, measured)
 			_, err = io.ReadFull(conn, buffer[:warmUp])
@@ -128,6 +135,7 @@ func (h *testHost) throughput(address string) float64 {
 			return errors.Join(err, measuredErr)
 		})
 	}
+
 	slices.Sort(rates)
 	return rates[1]
 }

@@ -26,6 +26,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 	for _, v := range a.previous.GetVips() {
 		known[v.Address] = true
 	}
+
 	a.refusedVIPs = map[netip.Addr]string{}
 	for _, v := range desired[:min(len(desired), vippool.PortsMax)] {
 		address, err := netip.ParseAddr(v.Address)
@@ -52,6 +53,7 @@ func (a *admission) vips(desired []*bpfpb.VIP) (admitted []*bpfpb.VIP) {
 			})
 		}
 	}
+
 	return admitted
 }
 
@@ -77,6 +79,7 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 			n.process.Audit.Denied(n.source, "VIP "+address.String(), reason)
 		}
 	}
+
 	err := errors.New("the cluster network is down")
 	if n.rules != nil {
 		host := balancer.Host{Interfaces: scope.Interfaces, MTU: int(n.describe().Mtu), XDP: n.policy.Policy().XDP}
@@ -88,6 +91,7 @@ func (n *network) applyVIPs(refused map[netip.Addr]string) {
 			slog.Error("cannot forward VIPs", "error", err)
 		}
 	}
+
 	n.refusedVIPs, n.vipFailure = refused, err
 }
 
@@ -101,6 +105,7 @@ func (n *network) describeVIPs(counters balancer.Counters) *bpfpb.Balancer {
 		}
 		problems[netip.MustParseAddr(v.Address)] = problem
 	}
+
 	for _, a := range slices.SortedFunc(maps.Keys(problems), netip.Addr.Compare) {
 		state := &bpfpb.VIPState{Address: a.String(), Problem: problems[a], Drops: counters.Drops[a]}
 		if local, err := n.balancer.Tunnel(a); local.IsValid() {
@@ -110,6 +115,7 @@ func (n *network) describeVIPs(counters balancer.Counters) *bpfpb.Balancer {
 		}
 		report.Vips = append(report.Vips, state)
 	}
+
 	return report
 }
 
@@ -121,10 +127,12 @@ func describeTraffic(port balancer.Port, cells map[uint32]datapath.Count) *bpfpb
 	if port.Protocol == unix.IPPROTO_UDP {
 		t.Port += "/udp"
 	}
+
 	for subnet, c := range cells {
 		t.Packets, t.Bytes, t.XdpPackets = t.Packets+c.Packets, t.Bytes+c.Bytes, t.XdpPackets+c.XDP
 		t.Cells = append(t.Cells, &bpfpb.CellTraffic{Subnet: subnet, Packets: c.Packets, Bytes: c.Bytes})
 	}
+
 	slices.SortFunc(t.Cells, func(a, b *bpfpb.CellTraffic) int {
 		return cmp.Or(cmp.Compare(b.Packets, a.Packets), cmp.Compare(a.Subnet, b.Subnet))
 	})

@@ -26,10 +26,12 @@ func TestApplyIsIdempotent(t *testing.T) {
 	if d.writes != 2 {
 		t.Fatalf("%d writes, want 2", d.writes)
 	}
+
 	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\nspread.api unchanged\n")
 	if d.writes != 2 {
 		t.Fatal("an unchanged file was written again")
 	}
+
 	d.run(web5+api1, "apply", "-f", "-").expect(t, 0, "spread.web updated\nspread.api unchanged\n")
 	if d.writes != 3 || d.held("spread.web").Replicas != 5 {
 		t.Fatalf("%d writes, %d replicas", d.writes, d.held("spread.web").Replicas)
@@ -50,10 +52,12 @@ func TestInvalidBlockPreventsAllWrites(t *testing.T) {
 			t.Errorf("%s: output %q", name, r.output)
 		}
 	}
+
 	first := filepath.Join(t.TempDir(), "first")
 	if err := os.WriteFile(first, []byte(web2), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	d.run(web5, "apply", "-f", first, "-f", "-").expectError(t, exit.Usage, "already defined at")
 	d.run(web5, "apply", "-f", first, "-f", "/nonexistent").expectError(t, exit.Usage, "/nonexistent")
 	if d.writes != 0 {
@@ -69,14 +73,17 @@ func TestApplyDetectsConcurrentWrite(t *testing.T) {
 		d.keys["spread.web"] = nil
 		d.hold("spread web {\n image example.org/web:7\n}\n")
 	}
+
 	r := d.run(web5, "apply", "-f", "-")
 	r.expect(t, exit.Conflict, "spread.web conflict\n")
 	r.expectError(t, exit.Conflict, "modified concurrently", "apply again")
 	if image := d.held("spread.web").Image; image != "example.org/web:7" {
 		t.Fatalf("the other operator's write was lost: %s", image)
 	}
+
 	d.beforeWrite = func() { d.keys["spread.new"] = nil; d.hold("spread new {\n image x/other\n}\n") }
 	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, exit.Conflict, "spread.new conflict\n")
+
 	// Concurrent writes of the same value do not conflict.
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
@@ -93,6 +100,7 @@ func TestApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
 	if len(d.keys["spread.web"]) != 2 {
 		t.Fatal("the conflict was overwritten")
 	}
+
 	d.run(web2, "apply", "-f", "-", "--force").expect(t, 0, "spread.web updated\n")
 	if d.held("spread.web").Replicas != 2 {
 		t.Fatal("--force did not write")
@@ -116,6 +124,7 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 			t.Errorf("dry run %q does not contain %q", r.output, want)
 		}
 	}
+
 	d.run(web2, "diff", "-f", "-").expect(t, 0, "")
 	d.run(web5, "diff", "-f", "-").expect(t, 0, "spread.web differs\n  replicas 2 -> 5\n")
 	d.hold(web5)
@@ -134,6 +143,7 @@ func TestVariables(t *testing.T) {
 	if got := d.held("spread.web").Image; got != "example.org/web:9" {
 		t.Errorf("image %q", got)
 	}
+
 	d.run(text, "apply", "-f", "-").expectError(t, exit.Usage, "TAG", "--set")
 	d.run(text, "apply", "-f", "-", "--set", "TAG").expectError(t, exit.Usage, "NAME=VALUE")
 	d.run(text, "apply", "-f", "-", "--set", "A=1", "--set", "A=2").expectError(t, exit.Usage, "unique")
@@ -146,6 +156,7 @@ func TestApplyPinsLocalBinary(t *testing.T) {
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	text := fmt.Sprintf("spread web {\n process %s\n}\n", program)
 	r := d.run(text, "apply", "-f", "-")
 	r.expect(t, 0, "spread.web created\n")
@@ -154,7 +165,9 @@ func TestApplyPinsLocalBinary(t *testing.T) {
 	if d.held("spread.web").ImageDigest != digest {
 		t.Fatal("the digest is not that of the file")
 	}
+
 	d.run(text, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
+
 	// A binary that does not exist locally stays unpinned.
 	d.run("spread other {\n process /nonexistent/program\n}\n", "apply", "-f", "-").
 		expect(t, 0, "spread.other created\n")
@@ -174,6 +187,7 @@ func TestOnlyExecutablesArePinned(t *testing.T) {
 	if err := os.WriteFile(empty, nil, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, path := range []string{pipe, empty, directory, "/dev/zero"} {
 		d := newFake(t)
 		r := d.run(fmt.Sprintf("spread web {\n process %s\n}\n", path), "apply", "-f", "-")
@@ -189,6 +203,7 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 	if err := os.WriteFile(program, []byte("binary"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	text := fmt.Sprintf("spread web {\n process %s\n}\n", program)
 	d.run(text, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
 	for _, run := range []result{d.run(text+text, "apply", "-f", "-"), d.run(text, "delete", "-f", "-")} {
@@ -196,6 +211,7 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 			t.Errorf("exit %d, errors %q", run.exit, run.errors)
 		}
 	}
+
 	d.run("", "apply", "-f", "-").expectError(t, 0, "no workloads defined")
 }
 
@@ -217,6 +233,7 @@ func TestDelete(t *testing.T) {
 	if d.writes != 0 {
 		t.Fatal("a key was deleted although another does not exist")
 	}
+
 	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web deleted\nspread.api deleted\n")
 	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web absent\nspread.api absent\n")
 	d.run("", "delete").expectError(t, exit.Usage, "-f FILE")
@@ -232,6 +249,7 @@ func TestDeleteDetectsConcurrentWrite(t *testing.T) {
 	if d.held("spread.web").Replicas != 5 {
 		t.Fatal("the other operator's write was deleted")
 	}
+
 	d.hold(web2)
 	d.run("", "delete", "web").expect(t, exit.Conflict, "spread.web conflict\n")
 	d.run("", "delete", "web", "--force").expect(t, 0, "spread.web deleted\n")
@@ -243,16 +261,20 @@ func TestExportRoundTrip(t *testing.T) {
 	d.hold(web2)
 	d.hold(api1)
 	d.hold("stateful db {\n image example.org/db:1\n volume data /data\n}\n")
+
 	r := d.run("", "export")
 	if r.exit != 0 || strings.Index(r.output, "spread api") > strings.Index(r.output, "spread web") {
 		t.Fatalf("exit %d, output %q", r.exit, r.output)
 	}
+
 	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nspread.web unchanged\nstateful.db unchanged\n")
+
 	// A conflict is exported as comments: applying the export must not resolve it.
 	d.hold(web5)
 	r = d.run("", "export")
 	if r.exit != exit.Conflict {
 		t.Errorf("exit %d with a conflict", r.exit)
 	}
+
 	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nstateful.db unchanged\n")
 }

@@ -65,6 +65,7 @@ func TestNegativeTimeoutsAreRefused(t *testing.T) {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
+
 	if len(d.requests) != 0 {
 		t.Errorf("the daemon received unexpected requests: %q", d.requests)
 	}
@@ -98,6 +99,7 @@ func TestNotFoundExitsWithStatusOne(t *testing.T) {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
+
 	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "drain"} {
 		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Usage || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
@@ -124,8 +126,10 @@ func TestApplyErrorsIncludePosition(t *testing.T) {
 			t.Errorf("%s: exit %d, %q, want %q", c.arguments, r.exit, r.errors, c.want)
 		}
 	}
+
 	if d.writes != 0 {
 		t.Errorf("%d writes", d.writes)
 	}
+
 	d.run(file, "apply", "-f", "-", "--set", "A=1").expect(t, 0, "spread.web created\n")
 }

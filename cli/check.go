@@ -14,10 +14,12 @@ func CheckArguments(arguments []string) error {
 	root := rootCommand(a)
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
+
 	command, rest, err := root.Find(arguments)
 	if err != nil {
 		return err
 	}
+
 	command.InitDefaultHelpFlag()
 	command.InitDefaultVersionFlag()
 	if err := command.ParseFlags(rest); err != nil {
@@ -29,9 +31,11 @@ func CheckArguments(arguments []string) error {
 	if err := command.ValidateFlagGroups(); err != nil {
 		return err
 	}
+
 	if command.Args == nil {
 		return cobra.ArbitraryArgs(command, command.Flags().Args())
 	}
+
 	return command.ValidateArgs(command.Flags().Args())
 }
 
@@ -49,6 +53,7 @@ func Usage(name string) (text string, known bool) {
 		}
 		command = found
 	}
+
 	command.InitDefaultHelpFlag()
 	text = command.UsageString()
 	if name != "" {
@@ -56,6 +61,7 @@ func Usage(name string) (text string, known bool) {
 			text += sub.UsageString()
 		}
 	}
+
 	return text, true
 }
 

@@ -33,6 +33,7 @@ func Main(ctx context.Context, arguments []string, environment client.Environmen
 	if output.IsTerminal(environment.Errors) {
 		environment.Errors = output.NewWriter(environment.Errors)
 	}
+
 	a := &client.App{Environment: environment, Out: out}
 	root := rootCommand(a)
 	root.SetArgs(arguments)
@@ -61,6 +62,7 @@ Other machines join it with "colloid connect HOST".`,
 		Version: version.String(),
 		RunE:    func(command *cobra.Command, _ []string) error { return host.RunCell(command, a, nil) },
 	}
+
 	root.SetVersionTemplate("colloid {{.Version}}\n")
 	root.SetFlagErrorFunc(flagError)
 	root.PersistentFlags().StringVar(&a.Socket, "socket", "", "path of the local daemon's API socket")
@@ -79,6 +81,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 	cells.AddCommand(provision.AddCommand(a), provision.UpgradeCommand(a))
 	policy := host.PolicyCommand(a)
 	policy.AddCommand(provision.PolicyCommands(a)...)
+
 	addGroup(root, "Set up a cluster",
 		provision.InitCommand(a),
 		cells,
@@ -87,6 +90,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		provision.RegistryCommand(a),
 		host.DoctorCommand(a),
 	)
+
 	addGroup(root, "Deploy",
 		workloads.ApplyCommand(a),
 		workloads.DiffCommand(a),
@@ -100,6 +104,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.DeleteCommand(a),
 		workloads.ResolveCommand(a),
 	)
+
 	addGroup(root, "Inspect",
 		cluster.StatusCommand(a),
 		workloads.PsCommand(a),
@@ -112,6 +117,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		host.ConsoleCommand(a),
 		host.MetricsCommand(a),
 	)
+
 	addGroup(root, "Work inside workloads",
 		instances.ExecCommand(a),
 		instances.CopyCommand(a),
@@ -119,6 +125,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.RunJobCommand(a),
 		workloads.WasmCommand(a),
 	)
+
 	addGroup(root, "Storage and networking",
 		volumes.VolumesCommand(a),
 		volumes.VolumeCommand(a),
@@ -127,6 +134,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.VipsCommand(a),
 		cluster.NetcheckCommand(a),
 	)
+
 	addGroup(root, "Maintain cells",
 		cluster.ConnectCommand(a),
 		cluster.DrainCommand(a),
@@ -136,6 +144,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		cluster.ForgetCommand(a),
 		cluster.AcceptLossCommand(a),
 	)
+
 	addGroup(root, "Control access",
 		cluster.TokenCommand(a),
 		cluster.LockCommand(a),
@@ -147,6 +156,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		security.UnfreezeCommand(a),
 		security.AuditCommand(a),
 	)
+
 	root.AddCommand(
 		host.RelayCommand(a),
 		host.ServiceCommand(a),
@@ -170,16 +180,19 @@ func addUsageToArgErrors(command *cobra.Command) {
 	for _, sub := range command.Commands() {
 		addUsageToArgErrors(sub)
 	}
+
 	if command.HasSubCommands() && command.Use == command.Name() {
 		command.Args = noSubcommand
 		if !command.Runnable() { // otherwise cobra skips the check
 			command.RunE = func(command *cobra.Command, _ []string) error { return command.Help() }
 		}
 	}
+
 	count := command.Args
 	if count == nil || command.HasSubCommands() {
 		return
 	}
+
 	command.Args = func(command *cobra.Command, arguments []string) error {
 		if count(command, arguments) == nil {
 			return refuseEmptyArguments(command, arguments)
@@ -212,6 +225,7 @@ func refuseEmptyFlags(flags *pflag.FlagSet) (err error) {
 			err = exit.Errorf(exit.Usage, "--%s is empty: set a value or omit the flag", f.Name)
 		}
 	})
+
 	return err
 }
 

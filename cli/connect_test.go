@@ -24,12 +24,14 @@ func TestMalformedAddressesAreRejected(t *testing.T) {
 				expectError(t, exit.Usage, text)
 		}
 	}
+
 	for _, text := range malformedAddresses {
 		for _, flag := range []string{"--bind", "--advertise"} {
 			runCommand("", map[string]string{"COLLOID_DIR": t.TempDir(), "COLLOID_LIBEXEC": fakePrograms(t)}, flag, text).
 				expectError(t, exit.Usage, flag, text)
 		}
 	}
+
 	d := newFake(t)
 	d.run("", "connect", "[::1").expectError(t, exit.Usage, "the bracket is not closed")
 	d.run("", "connect", "[::1#SECRET").expectError(t, exit.Usage, "the bracket is not closed")
@@ -47,14 +49,17 @@ func TestConnectLeaveLock(t *testing.T) {
 	d.run("", "unlock").expect(t, 0, "")
 	d.run("", "leave", "--drain", "90s").expect(t, 0, "left the cluster\n")
 	d.requests = slices.DeleteFunc(d.requests, func(r string) bool { return strings.HasPrefix(r, "02 ") }) // status polls
+
 	want := []string{`08 "\x01host:99#KEY"`, `08 "\x00host"`, `0f "{\"action\":\"lock\"}"`,
 		`0f "{\"action\":\"unlock\"}"`, `09 "\x00Z"`}
 	if !slices.Equal(d.requests, want) {
 		t.Errorf("requests %q, want %q", d.requests, want)
 	}
+
 	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // including fractions of a second
 		d.run("", "leave", "--drain", wrong).expectError(t, exit.Usage, "--drain")
 	}
+
 	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "no response from host"}
 	r := d.run("", "connect", "host#SECRET")
 	if r.expectError(t, exit.Failed, "no response"); strings.Contains(r.errors, "SECRET") {
@@ -70,6 +75,7 @@ func TestForgetRejectsLiveCell(t *testing.T) {
 	if last := d.requests[len(d.requests)-1]; last != `0a "\x00\x00\x00\x00\x00\x00\x00\xb2"` {
 		t.Errorf("request %s", last)
 	}
+
 	d.run("", "forget", "one").expectError(t, exit.Failed, "colloid leave")
 	d.run("", "forget", "0000").expectError(t, exit.Usage, "2 cells")
 	d.run("", "forget", "nine").expectError(t, exit.Failed, "not found")
@@ -84,12 +90,14 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	for _, command := range []string{"drain", "uncordon"} {
 		d.run("", command, "two").expectError(t, exit.Failed, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
 	}
+
 	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
 	for _, request := range d.requests {
 		if !strings.HasPrefix(request, "02 ") {
 			t.Errorf("request %s", request)
 		}
 	}
+
 	d.status.Cells[1].Drained = true
 	d.run("", "uncordon", "two").expect(t, 0, "two uncordoned\n")
 }
@@ -113,10 +121,12 @@ func TestNoDaemonIsExplained(t *testing.T) {
 	runCommand("", map[string]string{"COLLOID_DIR": dir}, "status").
 		expectError(t, exit.Unreachable, filepath.Join(dir, "run", "colloid.sock"), "start it with `colloid`")
 	runCommand("", nil, "--socket", filepath.Join(dir, "x"), "status").expectError(t, exit.Unreachable, "/x")
+
 	dead := filepath.Join(dir, "dead")
 	if err := os.WriteFile(dead, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	runCommand("", nil, "--socket", dead, "status").expectError(t, exit.Unreachable, "/dead")
 }
 
@@ -134,21 +144,25 @@ func TestHelpExitCodesAndCompletion(t *testing.T) {
 	if r := runCommand("", nil, "help", "exit-codes"); r.exit != 0 || !strings.Contains(r.output, "the daemon is unreachable") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	for _, shell := range []string{"bash", "zsh", "fish"} {
 		if r := runCommand("", nil, "completion", shell); r.exit != 0 || !strings.Contains(r.output, "colloid") {
 			t.Errorf("%s: exit %d", shell, r.exit)
 		}
 	}
+
 	for _, arguments := range [][]string{{"help", "nope"}, {"help", "apply", "--nope"}, {"completion", "tcsh"}} {
 		if r := runCommand("", nil, arguments...); r.exit != exit.Usage || r.output != "" {
 			t.Errorf("%q: exit %d, output %.60q", arguments, r.exit, r.output)
 		}
 	}
+
 	for _, arguments := range [][]string{{"help"}, {"help", "apply"}, {"completion"}, {"completion", "bash", "--help"}} {
 		if r := runCommand("", nil, arguments...); r.exit != 0 || r.output == "" {
 			t.Errorf("%q: exit %d, errors %q", arguments, r.exit, r.errors)
 		}
 	}
+
 	d := newFake(t)
 	d.hold(web2)
 	if r := d.run("", "__complete", "get", "spr"); !strings.Contains(r.output, "spread.web") {
@@ -169,6 +183,7 @@ func TestVersion(t *testing.T) {
 		!strings.Contains(r.output, "meshd not running") {
 		t.Errorf("without a daemon: exit %d, output %q", r.exit, r.output)
 	}
+
 	// A daemon that returns an error is not reported as "not running".
 	d.refuse[api.CodeHello] = refusal{1, "too busy"}
 	if r := d.run("", "version"); r.exit != 0 || !strings.Contains(r.output, "meshd version unavailable: ") {
@@ -230,6 +245,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
 		t.Errorf("%q %q", r.output, r.errors)
 	}
+
 	d.left = nil
 	d.status.Cell.State = "active"
 	d.run("", "leave", "--force", "--abandon-volumes").expect(t, 0, "left the cluster\n")
@@ -245,6 +261,7 @@ func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	if r := d.run("", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
+
 	delete(d.refuse, api.CodeLeave)
 	d.run("", "leave", "--force", "--drain", "5s").expect(t, 0, "left the cluster\n")
 	if !slices.Contains(d.requests, `09 "\x00\x05\x01"`) {

@@ -22,6 +22,7 @@ func TestReferenceIsCurrent(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	got, err := os.ReadFile(referencePath)
 	if err != nil {
 		t.Fatal(err)
@@ -40,11 +41,13 @@ func renderReference(root *cobra.Command) string {
 			fmt.Fprintf(&page, "\n```%s\n%s\n```\n", language, strings.TrimRight(text, "\n"))
 		}
 	}
+
 	var render func(*cobra.Command)
 	render = func(command *cobra.Command) {
 		if command.Hidden {
 			return
 		}
+
 		path := command.CommandPath()
 		if command.IsAdditionalHelpTopicCommand() {
 			path = "colloid help " + command.Name()
@@ -52,6 +55,7 @@ func renderReference(root *cobra.Command) string {
 		if command.Parent() == root {
 			index = append(index, fmt.Sprintf("[%s](#%s)", command.Name(), strings.ReplaceAll(path, " ", "-")))
 		}
+
 		fmt.Fprintf(&page, "\n## %s\n\n%s.\n", path, command.Short)
 		var help []string
 		if command.Runnable() {
@@ -60,6 +64,7 @@ func renderReference(root *cobra.Command) string {
 		if command.Long != "" {
 			help = append(help, command.Long)
 		}
+
 		if command.HasAvailableLocalFlags() {
 			flags := host.FlagSections(command.LocalFlags())
 			if own, _, found := strings.Cut(flags, "Daemon Flags:"); found && command != root {
@@ -67,12 +72,14 @@ func renderReference(root *cobra.Command) string {
 			}
 			help = append(help, flags)
 		}
+
 		block("text", strings.Join(help, "\n\n"))
 		block("sh", strings.TrimPrefix(strings.ReplaceAll(command.Example, "\n  ", "\n"), "  "))
 		for _, sub := range command.Commands() {
 			render(sub)
 		}
 	}
+
 	render(root)
 	return "# Command line\n\nThis page is generated from the command help by `make docs`. Do not edit it.\n\n" +
 		strings.Join(index, " ·\n") + "\n" + page.String()

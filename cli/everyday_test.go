@@ -18,6 +18,7 @@ func TestComposeProjectLifecycle(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	services(`db: {image: a}, web: {image: "b:${SHOP_TAG:-1}"}`)
 	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db created\nspread.shop-web created\n")
 	d.run("", "apply", "-f", file, "-p", "blog", "--set", "SHOP_TAG=2").expect(t, 0, "spread.blog-db created\nspread.blog-web created\n")
@@ -37,6 +38,7 @@ func TestComposeProjectLifecycle(t *testing.T) {
 			t.Errorf("%s: %d writes, %+v", text, d.writes, r)
 		}
 	}
+
 	services("db: {image: a}")
 	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db unchanged\n")
 	d.run("", "apply", "-f", file, "--remove-orphans").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web deleted\n")
@@ -55,6 +57,7 @@ func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
 	if d.writes != 1 || d.held("spread.web").InstanceDigest() != first {
 		t.Error("scale wrote too much")
 	}
+
 	d.run("", "restart", "web").expect(t, 0, "spread.web restarting\n")
 	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
 	if d.held("spread.web").InstanceDigest() == first {
@@ -123,6 +126,7 @@ func TestListingsFitTheTerminalAndNameHosts(t *testing.T) {
 	d.status = sampleStatus(d)
 	long := "on cell 00000000000000b2: " + strings.Repeat("too long ", 30) + "END"
 	w := &d.status.Workloads[0]
+
 	d.status.Conflicts, w.Reason, w.Instances[1].Reason, d.status.Alarms[0].Text = nil, long, long, long
 	for command, want := range map[string]string{
 		"status": "\n  on cell two: too", "status api": "api@one: ready", "ps --cell two": "END", "cells": "two",

@@ -17,6 +17,7 @@ func TestNamesAreSanitized(t *testing.T) {
 	d.hold(web2)
 	d.status = sampleStatus(d)
 	const evil = "no\nsuch\x1b[31m\x07\u202e"
+
 	for _, arguments := range [][]string{{"apply", "-f", evil}, {"diff", "-f", evil}, {"get", evil}, {"cp", "./" + evil, "web/0:x"},
 		{"cp", "web/0:x", "/nowhere/" + evil + "/x"}, {"logs", evil}, {"logs", "web@" + evil}, {"drain", evil}, {"forget", evil}, {evil},
 		{"status", "--" + evil}, {"status", "-o", evil}, {"help", evil}, {"connect", evil}, {"--socket", "/" + evil, "status"},
@@ -26,12 +27,14 @@ func TestNamesAreSanitized(t *testing.T) {
 		if r.exit == 0 || strings.ContainsFunc(r.errors, func(c rune) bool { return c != '\n' && c != '\t' && output.Printable(string(c)) != string(c) }) {
 			t.Errorf("%q: exit %d, %q", arguments, r.exit, r.errors)
 		}
+
 		for line := range strings.Lines(r.errors) {
 			if strings.HasPrefix(strings.TrimPrefix(line, "colloid: "), "such") {
 				t.Errorf("%q makes a line: %q", arguments, r.errors)
 			}
 		}
 	}
+
 	var text bytes.Buffer
 	a := &client.App{Environment: client.Environment{Output: &text, Errors: &text}}
 	a.Talk("colloid: %s", evil)
@@ -48,6 +51,7 @@ func TestCopyRejectsSpecialFiles(t *testing.T) {
 	if err := unix.Mkfifo(directory+"/pipe", 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	os.Symlink("nowhere", directory+"/dangling")
 	os.Symlink("pipe", directory+"/link")
 	for name, want := range map[string]string{"pipe": "a pipe or a device", "link": "a pipe or a device", "dangling": "no such file",

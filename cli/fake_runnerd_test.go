@@ -40,6 +40,7 @@ func newFakeRunnerd(t *testing.T, directory string) *fakeRunnerd {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for {
 			socket, err := listener.Accept()
@@ -49,6 +50,7 @@ func newFakeRunnerd(t *testing.T, directory string) *fakeRunnerd {
 			go d.serve(socket)
 		}
 	}()
+
 	return d
 }
 
@@ -75,16 +77,20 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 		return
 	}
 	defer conn.Close()
+
 	var q operator.Request
 	file, err := conn.Receive(&q)
 	if err != nil {
 		return
 	}
+
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if q.Operation == operator.OperationCheck {
 		return
 	}
+
 	d.requests = append(d.requests, q.Operation+" "+q.Reference)
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	refused := operator.Reply{Error: d.refuse, Usage: d.usage}
@@ -92,6 +98,7 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 		send(refused)
 		return
 	}
+
 	image := operator.Image{Digest: fmt.Sprintf("sha256:%x", d.digest(q.Reference)), References: []string{q.Reference},
 		Size: 3 << 20, Created: time.Unix(1700000000, 0).UTC(), Architecture: "amd64"}
 	switch q.Operation {
@@ -114,10 +121,12 @@ func (d *fakeRunnerd) serve(socket net.Conn) {
 		}
 		send(operator.Reply{Image: &image})
 	}
+
 	if d.refuse != "" {
 		send(refused)
 		return
 	}
+
 	send(operator.Reply{Done: true})
 }
 
@@ -129,6 +138,7 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	if err := os.WriteFile(file, []byte("archive"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	d.runnerd.locked(func() { d.runnerd.references = []string{"localhost/app:4", "localhost/app:3"} })
 	digest := fmt.Sprintf("sha256:%x", d.runnerd.digest(""))
 	loaded := "localhost/app:4@" + digest + "\nlocalhost/app:3@" + digest + "\n"
@@ -140,12 +150,14 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 	if r := d.run("", "image", "prune"); !strings.Contains(r.output, "removed localhost/app:4, localhost/app:3 (") {
 		t.Errorf("%s", r.output)
 	}
+
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some = "image 2 of 2: no space", true })
 	r := d.run("", "image", "load", file)
 	r.expectError(t, exit.Failed, "colloid: "+file+": image 2 of 2: no space")
 	if r.output != loaded {
 		t.Errorf("output for the existing ones: %s", r.output)
 	}
+
 	d.runnerd.locked(func() { d.runnerd.refuse, d.runnerd.some, d.runnerd.usage = "it is no reference", false, true })
 	d.run("", "image", "pull", "UPPER").expectError(t, exit.Usage, "no reference")
 	d.run("", "image", "rm", "").expectError(t, exit.Usage, "argument 1 is empty")
@@ -163,6 +175,7 @@ func TestApplyPinsATag(t *testing.T) {
 	if held := d.held("spread.web"); held.ImageDigest != digest || held.Architecture != "" {
 		t.Errorf("stored %x, arch %q", held.ImageDigest, held.Architecture)
 	}
+
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.generation = "later" })
 	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
@@ -177,6 +190,7 @@ func TestApplyPinsATag(t *testing.T) {
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")
 	}
+
 	before := d.runnerd.asked()
 	pinned := fmt.Sprintf("spread web {\n image example.org/web:1@sha256:%x\n replicas 2\n}\n", digest)
 	d.run(pinned, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
@@ -197,6 +211,7 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	if err := os.Remove(filepath.Join(filepath.Dir(d.path), operator.SocketName)); err != nil {
 		t.Fatal(err)
 	}
+
 	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "runnerd is not running", "@sha256:")
 }
 
@@ -208,6 +223,7 @@ func TestApplyRecordsTheOnlyArchitecture(t *testing.T) {
 	if held := d.held("spread.web"); held.Architecture != "arm64" {
 		t.Errorf("arch %q", held.Architecture)
 	}
+
 	d.run("spread web {\n image a.org/b\n arch amd64\n}\n", "apply", "-f", "-").
 		expectError(t, exit.Failed, `available for ["arm64" "s390x"]`, "arch amd64")
 	d.runnerd.locked(func() { d.runnerd.architectures = []string{"riscv64"} })
@@ -222,12 +238,14 @@ func TestImageCommands(t *testing.T) {
 	if err := os.WriteFile(file, []byte("an archive"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	r := d.run("", "image", "load", file)
 	loaded := ""
 	d.runnerd.locked(func() { loaded = d.runnerd.loaded })
 	if r.exit != exit.OK || loaded != "an archive" || !strings.HasPrefix(r.output, "(no name)@sha256:") {
 		t.Errorf("%+v, runnerd read %q", r, loaded)
 	}
+
 	r = d.run("", "image", "ls")
 	if r.exit != exit.OK || !strings.Contains(r.output, "IMAGE") || !strings.Contains(r.output, "2023-11-14") {
 		t.Errorf("%+v", r)
@@ -235,10 +253,12 @@ func TestImageCommands(t *testing.T) {
 	if r = d.run("", "image", "ls", "-o", "json"); !strings.Contains(r.output, `"digest": "sha256:`) {
 		t.Errorf("%+v", r)
 	}
+
 	d.run("", "image", "rm", "example.org/web:1").expect(t, exit.OK, "")
 	if r = d.run("", "image", "prune"); !strings.Contains(r.output, "removed example.org/web:1") {
 		t.Errorf("%+v", r)
 	}
+
 	d.run("", "image", "load", filepath.Dir(file)).expectError(t, exit.Usage, "regular file")
 	d.runnerd.locked(func() { d.runnerd.refuse = "bad\x1b[2J" })
 	r = d.run("", "image", "pull", "x")

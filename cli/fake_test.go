@@ -61,6 +61,7 @@ func newFake(t *testing.T) *fakeDaemon {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d.accept(listener)
 	d.runnerd = newFakeRunnerd(t, filepath.Dir(d.path))
 	return d
@@ -89,33 +90,41 @@ func (d *fakeDaemon) restart() {
 
 func (d *fakeDaemon) serve(connection net.Conn) {
 	defer connection.Close()
+
 	for {
 		var header [api.FrameHeaderSize]byte
 		if _, err := io.ReadFull(connection, header[:]); err != nil {
 			return
 		}
+
 		payload := make([]byte, binary.BigEndian.Uint32(header[:])&0xffffff)
 		if _, err := io.ReadFull(connection, payload); err != nil {
 			return
 		}
+
 		d.mutex.Lock()
 		if d.dying && api.Code(header[0]) == api.CodeStatus && d.drained {
 			d.dying = false
 			d.mutex.Unlock()
 			d.listener.Close()
+
 			time.AfterFunc(700*time.Millisecond, func() {
 				d.mutex.Lock()
 				defer d.mutex.Unlock()
+
 				listener, err := net.Listen("unix", d.path)
 				if err != nil {
 					d.t.Error(err)
 					return
 				}
+
 				d.status.Workloads = nil
 				d.accept(listener)
 			})
+
 			return
 		}
+
 		status, reply := d.answer(api.Code(header[0]), payload)
 		d.mutex.Unlock()
 		writeFrame(connection, status, reply)
@@ -134,6 +143,7 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 	if r, ok := d.refuse[code]; ok {
 		return api.Error, append(binary.BigEndian.AppendUint16(nil, r.number), r.text...)
 	}
+
 	switch code {
 	case api.CodeEvents:
 		return document([]api.Event{{Sequence: 1, Time: time.Now(), Workload: "api", Cell: ownActor, Text: "ready"}})
@@ -158,9 +168,11 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 		if r.Store {
 			d.sealed = append(d.sealed, string(r.Plain))
 		}
+
 		digest := sha256.Sum256(r.Plain)
 		return api.OK, digest[:]
 	}
+
 	d.requests = append(d.requests, fmt.Sprintf("%02x %q", code, payload))
 	switch code {
 	case api.CodeStatus:
@@ -187,6 +199,7 @@ func (d *fakeDaemon) answer(code api.Code, payload []byte) (api.ReplyStatus, []b
 			return document(api.LeaveReply{Left: d.left})
 		}
 	}
+
 	return api.OK, nil
 }
 
@@ -205,6 +218,7 @@ func (d *fakeDaemon) list(prefix string) []string {
 			keys = append(keys, key)
 		}
 	}
+
 	slices.Sort(keys)
 	slices.Reverse(keys) // the real daemon does not sort keys
 	return keys
@@ -223,10 +237,12 @@ func (d *fakeDaemon) write(code api.Code, payload []byte) (api.ReplyStatus, []by
 		d.beforeWrite = nil
 		hook()
 	}
+
 	request, err := api.ParseWriteRequest(payload)
 	if err != nil {
 		d.t.Errorf("malformed write request %q", payload)
 	}
+
 	held := d.entries(request.Key)
 	seen, _ := client.Expectation(&held)
 	if len(held.Entries) == 0 {
@@ -236,6 +252,7 @@ func (d *fakeDaemon) write(code api.Code, payload []byte) (api.ReplyStatus, []by
 		_, text := document(held)
 		return api.Conflict, text
 	}
+
 	d.writes++
 	d.keys[request.Key] = []api.EntryValue{d.value(ownActor, request.Value)}
 	return api.OK, []byte("dot")
@@ -258,13 +275,16 @@ func (d *fakeDaemon) hold(texts ...string) string {
 		if spec := blocks[0].Spec; spec.Runtime == workload.RuntimeOCI && spec.ImageDigest == [32]byte{} {
 			spec.ImageDigest = d.runnerd.digest(spec.Image) // as apply would have pinned it
 		}
+
 		encoded, err := workload.Encode(blocks[0].Spec)
 		if err != nil {
 			d.t.Fatal(err)
 		}
+
 		key = blocks[0].Key()
 		d.keys[key] = append(d.keys[key], d.value(fmt.Sprintf("%016x", 0xa1+i), encoded))
 	}
+
 	return key
 }
 
@@ -274,10 +294,12 @@ func (d *fakeDaemon) held(key string) *workload.Spec {
 	if len(d.keys[key]) != 1 {
 		d.t.Fatalf("%s has %d values", key, len(d.keys[key]))
 	}
+
 	spec, err := workload.Decode(d.keys[key][0].Value)
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	return spec
 }
 
@@ -328,6 +350,7 @@ func (r result) expectError(t *testing.T, code int, words ...string) {
 	if r.exit != code {
 		t.Errorf("exit %d, want %d; errors %q", r.exit, code, r.errors)
 	}
+
 	for _, word := range words {
 		if !strings.Contains(r.errors, word) {
 			t.Errorf("errors %q do not say %q", r.errors, word)

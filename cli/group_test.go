@@ -24,10 +24,12 @@ func TestPermissionErrorListsGroups(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to switch users")
 	}
+
 	d := newFake(t)
 	if err := os.Chmod(d.path, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan result)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread exits with the goroutine
@@ -38,5 +40,6 @@ func TestPermissionErrorListsGroups(t *testing.T) {
 		}
 		done <- d.runWith("", map[string]string{}, "status")
 	}()
+
 	(<-done).expectError(t, exit.Failed, "permission denied", "group "+api.GroupRead, api.GroupWrite)
 }

@@ -33,6 +33,7 @@ func TestApplyRejectsLikelyTypos(t *testing.T) {
 			if apply(test.after).expectError(t, exit.Usage, test.refusal); d.writes != 1 {
 				t.Fatalf("%d writes, want 1", d.writes)
 			}
+
 			apply(test.after, "--force").expect(t, 0, "stateful.db updated\n")
 		})
 	}

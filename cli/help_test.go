@@ -20,6 +20,7 @@ func TestHelpShowsTheFlagsOfTheDaemon(t *testing.T) {
 		if !split || !strings.Contains(own, "\nFlags:\n") || !strings.Contains(own, "--help") {
 			t.Errorf("%q: %q", arguments, own)
 		}
+
 		flags.VisitAll(func(flag *pflag.Flag) {
 			name := "--" + flag.Name + " "
 			if !flag.Hidden && !strings.Contains(daemon, name) || strings.Contains(own, "  "+name) {
@@ -27,6 +28,7 @@ func TestHelpShowsTheFlagsOfTheDaemon(t *testing.T) {
 			}
 		})
 	}
+
 	if r := runCommand("", nil, "status", "--help"); strings.Contains(r.output, "Daemon Flags:") ||
 		!strings.Contains(r.output, "\nFlags:\n") || !strings.Contains(r.output, "--metrics") {
 		t.Errorf("%s", r.output)
@@ -44,15 +46,18 @@ func TestEveryCommandHasExample(t *testing.T) {
 		if !strings.Contains(command.Example, command.CommandPath()) {
 			t.Errorf("%s: no example in its help", command.CommandPath())
 		}
+
 		for _, match := range invocation.FindAllStringSubmatch(command.Example, -1) {
 			line, _, _ := strings.Cut(match[1], " #")
 			if err := CheckArguments(strings.Fields(line)); err != nil {
 				t.Errorf("%s: example %q: %v", command.CommandPath(), match[0], err)
 			}
 		}
+
 		for _, sub := range command.Commands() {
 			check(sub)
 		}
 	}
+
 	check(rootCommand(&client.App{Environment: client.Environment{Variable: func(string) string { return "" }}}))
 }

@@ -40,27 +40,32 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := net.Listen("unix", deaf) // connections stay in the backlog
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	for _, line := range []string{
 		"apply -f " + pipe, "apply -f -", "diff -f -", "delete -f " + pipe, "wasm invoke --stdin web", "status", "export",
 		"connect 192.0.2.1", "lock", "drain a1",
 	} {
 		typed, never := io.Pipe()
 		defer never.Close()
+
 		ctx, interrupt := context.WithCancel(context.Background())
 		time.AfterFunc(100*time.Millisecond, interrupt)
 		var said sharedBuffer
 		code := make(chan int, 1)
+
 		go func() {
 			Main(ctx, append(strings.Fields(line), "--socket", deaf), client.Environment{
 				Input: typed, Output: io.Discard, Errors: &said, Variable: func(string) string { return "" },
 				Abandon: func(status int) { code <- status },
 			})
 		}()
+
 		select {
 		case status := <-code:
 			if status != exit.Interrupted || !strings.HasPrefix(said.String(), "colloid: interrupted") {
@@ -79,6 +84,7 @@ func TestInterruptedWatchSucceeds(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	ctx, interrupt := context.WithCancel(context.Background())
 	time.AfterFunc(100*time.Millisecond, interrupt)
 	var said sharedBuffer

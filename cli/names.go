@@ -25,10 +25,12 @@ func flagError(command *cobra.Command, err error) error {
 	if unknown := noSubcommand(command, command.Flags().Args()); unknown != nil && command.HasSubCommands() {
 		return unknown
 	}
+
 	var names []string
 	typed, unknown := strings.CutPrefix(err.Error(), "unknown flag: ")
 	if unknown {
 		command.Flags().VisitAll(func(f *pflag.Flag) { names = append(names, "--"+f.Name) })
 	}
+
 	return exit.Errorf(exit.Usage, "%w%s; see %s --help", err, client.Suggest(typed, names), command.CommandPath())
 }

@@ -42,6 +42,7 @@ func TestNetcheckOutput(t *testing.T) {
 	d := newFake(t)
 	d.status = behindNAT()
 	r := d.run("", "netcheck")
+
 	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
 nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
 seen as   203.0.113.7:40001
@@ -113,6 +114,7 @@ func TestNetcheckDocument(t *testing.T) {
 		!reflect.DeepEqual(got.Peers[:4], d.status.Cells[1:5]) {
 		t.Errorf("%+v", got)
 	}
+
 	d.status.Cells = d.status.Cells[:1]
 	if r := d.run("", "netcheck", "-o", "json"); !strings.Contains(r.output, `"peers": []`) {
 		t.Errorf("alone: %s", r.output)

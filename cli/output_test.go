@@ -47,6 +47,7 @@ func TestOutputErrorFailsCommand(t *testing.T) {
 			d.hold(web2)
 			done := make(chan result, 1)
 			go func() { done <- d.into(full, strings.Fields(arguments)...) }()
+
 			select {
 			case r := <-done:
 				if r.exit != exit.Failed || strings.Count(r.errors, "colloid: standard output: no space left on device\n") != 1 ||
@@ -67,8 +68,10 @@ func TestBrokenPipeExitsQuietly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	read.Close()
 	defer write.Close()
+
 	if r := d.into(write, "export"); r.exit != exit.Failed || r.errors != "" {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
@@ -88,6 +91,7 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 			t.Errorf("%q: exit %d, %q", arguments, code, errors)
 		}
 	}
+
 	unexpected := func(request string) bool { return !strings.Contains(request, "roster") } // precedes any change
 	if slices.ContainsFunc(d.requests, unexpected) || d.writes != 0 {
 		t.Errorf("the daemon received unexpected requests: %q", d.requests)

@@ -17,10 +17,12 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 	if d.held("spread.web").Replicas != 5 {
 		t.Fatal("the wrong value was chosen")
 	}
+
 	r.expectError(t, 0, "#     replicas 2")
 	if strings.Contains(r.errors, "replicas 5") {
 		t.Errorf("the chosen value is reported as replaced: %q", r.errors)
 	}
+
 	d.run("", "resolve", "web", "--take", "1").expectError(t, exit.Failed, "not in conflict", "apply")
 }
 
@@ -77,16 +79,19 @@ func TestGetShowsAllValuesOfAConflict(t *testing.T) {
 	if r.exit != 0 || !strings.Contains(r.output, "written by cell") || !strings.Contains(r.output, "\n    replicas 2\n") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	d.hold(web5)
 	r = d.run("", "get", "web")
 	if r.exit != exit.Conflict || !strings.Contains(r.output, "#     replicas 2") ||
 		!strings.Contains(r.output, "#     replicas 5") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	r = d.run("", "get", "web", "-o", "json")
 	if r.exit != exit.Conflict || !strings.Contains(r.output, `"digest": "`+d.entries("spread.web").Digest) {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	d.run("", "get", "spread.none").expectError(t, exit.Failed, "not found")
 }
 
@@ -155,10 +160,12 @@ func TestRawValuesAreSanitized(t *testing.T) {
 	if r.exit != 0 || !strings.HasSuffix(r.output, "\n011b\n") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	d.keys["spread.bad"] = []api.EntryValue{{Actor: ownActor, Sequence: 2, Value: []byte("\xff garbage")}}
 	if r := d.run("", "get", "bad"); !strings.Contains(r.output, "invalid specification") {
 		t.Errorf("output %q", r.output)
 	}
+
 	d.run("spread bad {\n image a/b\n}\n", "diff", "-f", "-").
 		expect(t, 0, "spread.bad differs\n  replaces an invalid specification\n")
 }

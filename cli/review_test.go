@@ -19,6 +19,7 @@ func TestApplyWritesOnlyWhatWasSeen(t *testing.T) {
 		}
 		return "--seen=" + plan.Digest
 	}
+
 	seen := review(web5)
 	d.run(web2, "apply", "-f", "-", seen).expectError(t, exit.Conflict, "nothing was written")
 	d.hold(web2)
@@ -26,6 +27,7 @@ func TestApplyWritesOnlyWhatWasSeen(t *testing.T) {
 	if d.writes != 0 {
 		t.Fatalf("%d writes", d.writes)
 	}
+
 	d.run(web5, "apply", "-f", "-", review(web5)).expect(t, 0, "spread.web updated\n")
 }
 
@@ -39,12 +41,14 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	const service = "name: shop\nservices:\n  web:\n    image: example.org/web:1\n    "
 	d := newFake(t)
 	run := func(text string) result {
 		return d.runWith(strings.ReplaceAll(text, "DIR", directory), map[string]string{"PRIVATE": "hunter2"},
 			"apply", "--self-contained", "--dry-run", "-f", "-")
 	}
+
 	for _, text := range []string{
 		"spread web { image a; secret A from file DIR/.env }",
 		"spread web { image a; secret A from env PRIVATE }",
@@ -62,6 +66,7 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 	} {
 		t.Run("", func(t *testing.T) { run(text).expectError(t, exit.Usage, "not available") })
 	}
+
 	r := run(service + "environment: [PRIVATE, OTHER, 'A=${PRIVATE}${OTHER}-']")
 	if !strings.Contains(r.output, "+ env A -\n") || strings.Contains(r.output, "hunter2") {
 		t.Errorf("variables: %+v", r)
@@ -69,5 +74,6 @@ func TestSelfContainedApplyReadsNothingLocal(t *testing.T) {
 	if r := run("spread web { process DIR/.env }"); !strings.Contains(r.output, "created") || strings.Contains(r.output, "sha256") {
 		t.Errorf("a local file was hashed: %+v", r)
 	}
+
 	run(strings.TrimPrefix(service, "name: shop\n")).expectError(t, exit.Usage, "name: shop")
 }

@@ -25,9 +25,11 @@ func TestAdmissionsAreReported(t *testing.T) {
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: ownActor, State: "alive"}, {ID: unadmitted, State: "alive"}}
 	d.trust.Root, d.trust.Heads = trust.Key{1}, map[string][]*trust.Statement{}
+
 	for _, subject := range []string{"admit." + ownActor, "admit." + absent, "admit." + revoked, "revoke." + revoked} {
 		d.trust.Heads[subject] = []*trust.Statement{{Subject: subject}}
 	}
+
 	if r := d.run("", "trust", "show"); !strings.Contains(r.output, absent) || strings.Contains(r.output, revoked) {
 		t.Errorf("trust show: %+v", r)
 	}

@@ -25,6 +25,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 		}
 		return path
 	}
+
 	write("password", "geheim-1\n")
 	write("app.conf", "line\n")
 	file := write("web.colloid", `spread web {
@@ -34,6 +35,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
     secret FIXED from literal geheim-3
     file /etc/app.conf from file app.conf mode=0444
 }`)
+
 	run := func(arguments ...string) result {
 		return d.runWith("", map[string]string{"TOKEN_HERE": "geheim-2"}, arguments...)
 	}
@@ -42,10 +44,12 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	if len(d.sealed) != 1 {
 		t.Fatalf("%d environments stored", len(d.sealed))
 	}
+
 	e, err := workload.DecodeEnvironment([]byte(d.sealed[0]))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []workload.Variable{{Name: "FIXED", Value: "geheim-3"}, {Name: "PASSWORD", Value: "geheim-1"},
 		{Name: "TOKEN", Value: "geheim-2"}}
 	if fmt.Sprint(e.Variables) != fmt.Sprint(want) || string(e.Files[0].Content) != "line\n" || e.Files[0].Mode != 0o444 {
@@ -54,21 +58,25 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 	if d.held("spread.web").EnvironmentDigest == ([32]byte{1}) {
 		t.Error("the spec lacks the digest that the daemon returned")
 	}
+
 	run("apply", "-f", file).expect(t, 0, "spread.web unchanged\n")
 	run("diff", "-f", file).expect(t, 0, "")
 	if len(d.sealed) != 2 {
 		t.Error("apply must store an unchanged environment, to repair a lost body, and diff must not")
 	}
+
 	write("password", "geheim-4\n")
 	if r := run("diff", "-f", file); !strings.Contains(r.output, "env_digest") || strings.Contains(r.output, "geheim") {
 		t.Errorf("diff reports %q", r.output)
 	}
+
 	run("apply", "-f", file).expect(t, 0, "spread.web updated\n")
 	for _, value := range d.keys["spread.web"] {
 		if strings.Contains(string(value.Value), "geheim") {
 			t.Error("a secret is in the specification")
 		}
 	}
+
 	d.keys["spread.web"][0].Sealed = []string{"secret PASSWORD"}
 	if r := run("get", "web"); !strings.Contains(r.output, "# sealed: secret PASSWORD\n") {
 		t.Errorf("get reports %q", r.output)
@@ -101,6 +109,7 @@ func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 	for i := range 5 {
 		text += fmt.Sprintf(" env V%d %s\n", i, strings.Repeat("x", 150))
 	}
+
 	d.run(text+"}\n", "apply", "-f", "-").expect(t, 0, "spread.web created\n")
 	if len(d.sealed) != 1 || len(d.held("spread.web").Environment) != 0 {
 		t.Errorf("%d sealed, %d variables in the specification", len(d.sealed), len(d.held("spread.web").Environment))
@@ -123,6 +132,7 @@ func TestRolloutStatusExits(t *testing.T) {
 	old := func(w *api.WorkloadStatus) {
 		w.Instances = append(w.Instances, api.InstanceInfo{Cell: ownActor, State: "ready", Digest: "00000000000000d1"})
 	}
+
 	for _, test := range []struct {
 		state  string
 		change func(*api.WorkloadStatus)
@@ -142,16 +152,19 @@ func TestRolloutStatusExits(t *testing.T) {
 			t.Errorf("%s: exit %d, %q, want %d, %q", test.state, r.exit, r.output, test.exit, test.says)
 		}
 	}
+
 	d.workload("ok", nil) // ready for less than ten seconds
 	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != exit.Failed {
 		t.Errorf("watch: exit %d", r.exit)
 	}
+
 	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
 	r := d.run("", "rollout", "status", "web", "--watch", "-o", "json")
 	var w api.WorkloadStatus
 	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != exit.OK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
+
 	d.run("", "rollout", "status", "other").expectError(t, exit.Failed, "workload other not found")
 	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--watch")
 }
@@ -163,10 +176,12 @@ func (d *fakeDaemon) former(text string) string {
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	encoded, err := workload.Encode(blocks[0].Spec)
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	digest := fmt.Sprintf("%016x", blocks[0].Spec.Digest())
 	d.keys["rollout.web.past-"+digest] = []api.EntryValue{d.value(ownActor, encoded)}
 	list := d.value(ownActor, []byte{1})
@@ -174,6 +189,7 @@ func (d *fakeDaemon) former(text string) string {
 	if before := d.keys["rollout.web.past"]; len(before) > 0 {
 		list.Text += " " + before[0].Text
 	}
+
 	d.keys["rollout.web.past"] = []api.EntryValue{list}
 	return digest
 }
@@ -190,14 +206,17 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 	d.hold(strings.Replace(web2, "web:1", "web:3", 1))
 	five := d.former(web5)
 	two := d.former(web2)
+
 	name := d.instances("rollout.web.past-" + two)
 	if name == two || name != d.instances("rollout.web.past-"+five) {
 		t.Fatalf("%s, %s, %s", name, two, five)
 	}
+
 	d.run("", "rollout", "history", "web").expect(t, 0,
 		d.instances("spread.web")+"  current          replicas=2, image=example.org/web:3, sha256=f2d887004394\n"+
 			name+"  unproven         replicas=2, image=example.org/web:1\n"+
 			name+"  unproven         replicas=5, image=example.org/web:1 (differs only in replicas or placement: --to "+five+")\n")
+
 	for to, replicas := range map[string]int{name: 2, name[:8]: 2, five: 2, two: 2} {
 		d.run("", "rollout", "undo", "web", "--to", to).expect(t, 0,
 			fmt.Sprintf("spread.web rolled back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
@@ -221,17 +240,20 @@ func TestRolloutUndo(t *testing.T) {
 		d.instances("spread.web")+"  current          replicas=5, image=example.org/web:1, sha256=1b0bb9e04a8c\n"+
 			before+"  unproven         replicas=2, image=example.org/web:2\n"+
 			oldest+"  unproven         replicas=2, image=example.org/web:0\n")
+
 	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "--to")
 	d.marks(oldestStored+"=good", beforeStored+"=good")
 	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
 	if held := d.held("spread.web"); held.Replicas != 5 || held.Image != "example.org/web:2" {
 		t.Errorf("%d replicas of %s, want the old image at the present scale", held.Replicas, held.Image)
 	}
+
 	d.run("", "rollout", "undo", "web", "--to", oldest[:6]).expect(t, 0,
 		"spread.web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", oldestStored).expect(t, 0,
 		"spread.web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, exit.Failed, "rollout history")
+
 	// The last good version comes first.
 	delete(d.keys, "spread.web")
 	d.hold(web5)
@@ -282,6 +304,7 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 	if d.writes != writes {
 		t.Error("something was written")
 	}
+
 	d.marks(badStored + "=failed")
 	d.run("", "rollout", "history", "web").expect(t, 0,
 		good+"  current, good    replicas=2, image=example.org/web:1\n"+
@@ -316,6 +339,7 @@ func TestDrainSurvivesDaemonRestart(t *testing.T) {
 	if !strings.Contains(r.errors, "reconnected to the daemon") {
 		t.Errorf("%q", r.errors)
 	}
+
 	d.status.Cells[0].Drained = true
 	d.run("", "drain", "one", "--abandon-volumes").expect(t, 0, "one is empty and accepts no new workloads\n")
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x02")
@@ -335,6 +359,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
 		"spread.web (ready, no cell for 1 of 2 replicas)")
+
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
 	if joined := strings.Join(d.requests, "\n"); !strings.Contains(joined, want) {
 		t.Errorf("no request %s in\n%s", want, joined)
@@ -342,6 +367,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	if r := d.run("", "cells"); !strings.Contains(r.output, "alive (drained)") {
 		t.Errorf("cells: %q", r.output)
 	}
+
 	d.status.Conflicts = []api.ConflictInfo{{Key: "cell." + ownActor + ".drain", Digest: "1",
 		Values: []api.EntryValue{{Actor: ownActor}}}}
 	if r := d.run("", "status"); !strings.Contains(r.output, "colloid uncordon "+ownActor) ||

@@ -27,9 +27,11 @@ func checkScope(a *client.App, command *cobra.Command) error {
 		}
 		a.Local = true
 	}
+
 	if !slices.Contains(cellCommands, name) {
 		return nil
 	}
+
 	target, err := a.Target()
 	if err != nil || target == nil {
 		return err
@@ -38,5 +40,6 @@ func checkScope(a *client.App, command *cobra.Command) error {
 		return exit.Errorf(exit.Usage, "`%s` acts on one cell: choose it with --ssh USER@HOST, or this machine's with "+
 			"--context local", name)
 	}
+
 	return nil
 }

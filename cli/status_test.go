@@ -45,6 +45,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 	if r.exit != exit.NeedsOperator {
 		t.Errorf("exit %d, want %d", r.exit, exit.NeedsOperator)
 	}
+
 	for _, want := range []string{
 		"cell " + ownActor + "  active", "up 1h1m", "runnerd connected\n    note: no cgroups",
 		"CELLS  1 of 2 alive", "12.3s ago",
@@ -57,6 +58,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 			t.Errorf("status lacks %q:\n%s", want, r.output)
 		}
 	}
+
 	d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}}
 	if r := d.run("", "status"); r.exit != 0 || !strings.Contains(r.output, "none yet: colloid apply") {
 		t.Errorf("quiet cluster: exit %d, output %q", r.exit, r.output)
@@ -74,6 +76,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 	if r.exit != exit.NeedsOperator || !reflect.DeepEqual(got, d.status) {
 		t.Errorf("exit %d, document %+v", r.exit, got)
 	}
+
 	r = d.run("", "cells", "-o", "json")
 	var cells []api.CellInfo
 	if err := json.Unmarshal([]byte(r.output), &cells); err != nil || !reflect.DeepEqual(cells, d.status.Cells) {
@@ -82,6 +85,7 @@ func TestStatusJSONIsTheDocumentUnchanged(t *testing.T) {
 	if r := d.run("", "cells"); r.exit != 0 || !strings.Contains(r.output, "810µs") {
 		t.Errorf("exit %d, output %q", r.exit, r.output)
 	}
+
 	d.run("", "status", "-o", "yaml").expectError(t, exit.Usage, "yaml")
 }
 
@@ -92,6 +96,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 	if r.exit != 0 {
 		t.Errorf("exit %d: a scrape must not fail because of a conflict", r.exit)
 	}
+
 	for _, want := range []string{
 		"# HELP colloid_datagrams_received_total All.\\nReally.\n# TYPE colloid_datagrams_received_total counter\n" +
 			"colloid_datagrams_received_total 1e+07\n",
@@ -102,6 +107,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 			t.Errorf("metrics lack %q:\n%s", want, r.output)
 		}
 	}
+
 	names := map[string]bool{}
 	for line := range strings.Lines(r.output) {
 		fields := strings.Fields(line)
@@ -114,6 +120,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 			t.Errorf("broken line %q", line)
 		}
 	}
+
 	d.run("", "status", "--metrics", "-o", "json").expectError(t, exit.Usage, "--metrics")
 }
 
@@ -134,6 +141,7 @@ func TestReadyCountIncludesOldInstances(t *testing.T) {
 	instance := func(digest, state string) api.InstanceInfo {
 		return api.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
 	}
+
 	for _, c := range []struct {
 		state     string
 		ready     int
@@ -157,6 +165,7 @@ func TestReadyCountIncludesOldInstances(t *testing.T) {
 			t.Errorf("%q is not in\n%s", c.want, r.output)
 		}
 	}
+
 	d.workload("updating", func(w *api.WorkloadStatus) { w.Ready, w.Serving = 0, 2 })
 	if r := d.run("", "rollout", "status", "spread.web"); !strings.Contains(r.output, "0 of 2 ready in version 00000000000000d2, 2 serving in total") {
 		t.Errorf("%q", r.output)
@@ -174,6 +183,7 @@ func TestStatusOutputOfIsolatedCell(t *testing.T) {
 			{ID: "00000000000000b2", State: "alive", Unreached: true}},
 		NeedsHuman: true,
 	}
+
 	r := d.run("", "status")
 	if r.exit != exit.NeedsOperator || !strings.HasPrefix(r.output, "ATTENTION: this cell is cut off") ||
 		!strings.Contains(r.output, "CELLS  1 of 2 alive") || !strings.Contains(r.output, "no answer, last alive") {

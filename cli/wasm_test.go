@@ -24,6 +24,7 @@ func TestWasmInvokeSendsTheCallAndPrintsTheOutput(t *testing.T) {
 			t.Errorf("%s: exit %d, %q, %q", c.arguments, code, out, errors)
 		}
 	}
+
 	out, _, code := d.words("wasm", "invoke", "-o", "json", "thumbs", "x")
 	for _, want := range []string{`"status": 0`, `"output": "thumbs colloid_invoke 1000 0: x"`, `"milliseconds": 1.5`} {
 		if code != exit.OK || !strings.Contains(out, want) {
@@ -50,11 +51,13 @@ func TestWasmInvokeErrors(t *testing.T) {
 			t.Errorf("%s: exit %d, %q", c.arguments, code, errors)
 		}
 	}
+
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorDeadline, "thumbs: spin took longer than its deadline of 1000 ms"}
 	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != exit.Failed ||
 		!strings.Contains(errors, "took longer than its deadline of 1000 ms: increase --timeout") {
 		t.Errorf("exit %d, %q", code, errors)
 	}
+
 	d.refuse[api.CodeWasmInvoke] = refusal{api.ErrorNotFound, "thumbs has no instance that can be invoked"}
 	if _, errors, code := d.words("wasm", "invoke", "thumbs"); code != exit.Failed ||
 		!strings.Contains(errors, "has no instance that can be invoked") {
@@ -77,14 +80,17 @@ func (d *fakeDaemon) invoke(payload []byte) (api.ReplyStatus, []byte) {
 	if call.Function == "" {
 		call.Function = "colloid_invoke"
 	}
+
 	var arguments []string
 	for _, argument := range call.Arguments {
 		arguments = append(arguments, string(argument))
 	}
+
 	result := &invoke.Result{Nanos: 1_500_000, Output: []byte(strings.TrimSpace(name) + " " + call.Function + " " +
 		strconv.Itoa(int(call.Milliseconds)) + " " + strconv.FormatUint(call.Clock, 10) + ": " + strings.Join(arguments, ","))}
 	if name == "fail" {
 		result.Status = 3
 	}
+
 	return api.OK, invoke.AppendOutcome(nil, result)
 }

@@ -120,6 +120,7 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 	if lease == nil || len(lease.Vips) > vippool.PortsMax {
 		return fmt.Errorf("expected a lease of at most %d VIPs", vippool.PortsMax)
 	}
+
 	requests := map[netip.Addr]*gwpb.VIP{}
 	for _, request := range lease.Vips {
 		address, err := netip.ParseAddr(request.Address)
@@ -128,12 +129,14 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 		}
 		requests[address] = request
 	}
+
 	for address, v := range d.vips {
 		if r := requests[address]; r == nil || r.Check != v.request.Check {
 			v.dropClaim()
 			delete(d.vips, address)
 		}
 	}
+
 	d.scan()
 	var admitted []string
 	for address, request := range requests {
@@ -144,10 +147,12 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 			admitted = append(admitted, address.String())
 		}
 	}
+
 	// An unusable policy could not admit an address again, so none is forgotten meanwhile.
 	if slices.Sort(admitted); d.policy.Err() == nil && !slices.Equal(admitted, d.admitted) {
 		d.save(admitted)
 	}
+
 	d.renewed, d.reported = time.Now(), nil
 	d.update()
 	return nil
@@ -175,6 +180,7 @@ func (d *Daemon) admit(address netip.Addr) error {
 	case d.policy.Err() != nil && !slices.Contains(d.admitted, address.String()):
 		return errors.New("gwd.policy is unusable")
 	}
+
 	return nil
 }
 
@@ -188,6 +194,7 @@ func (d *Daemon) update() {
 			v.request.Weak, v.request.Check = true, false
 			v.request.Claim = v.request.Claim && v.state.GetHeld() && age < orphanTime
 		}
+
 		state := &gwpb.State{Address: address.String(), Term: v.request.Term}
 		err := d.admit(address)
 		d.audit(address, v, err)
@@ -197,9 +204,11 @@ func (d *Daemon) update() {
 		} else if admitted {
 			err = d.announce(now, address, v, state, routes)
 		}
+
 		if err != nil {
 			state.Problem = clip(err, 120)
 		}
+
 		claimsOnLink := state.L2 && v.request.Claim
 		needsClaim := v.request.Check || claimsOnLink
 		if !admitted || !needsClaim {
@@ -208,12 +217,14 @@ func (d *Daemon) update() {
 		if state.Held != v.state.GetHeld() {
 			slog.Info("VIP ownership changed", "address", address, "held", state.Held, "problem", state.Problem)
 		}
+
 		v.state = state
 		checking := v.request.Check && !state.Checked
 		if v.request.Claim || checking {
 			d.timer.Reset(neighbor.ProbeInterval)
 		}
 	}
+
 	d.releaseHooks(now)
 	d.updated = now
 	d.configureBGP(routes)
@@ -227,6 +238,7 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 	if verdict == v.verdict {
 		return
 	}
+
 	if v.verdict = verdict; refusal != nil {
 		d.process.Audit.Denied(d.source, "claim "+address.String(), refusal.Error())
 	} else if v.request.Claim {
@@ -242,9 +254,11 @@ func (d *Daemon) check(now time.Time, address netip.Addr, v *vip, state *gwpb.St
 	} else if err != nil || !admitted {
 		return nil
 	}
+
 	if v.socket != socket {
 		v.socket, v.claim = socket, &neighbor.Claim{Address: address, Source: source, Send: socket.Send, CheckOnly: true}
 	}
+
 	v.claim.Tick(now)
 	state.Checked = v.claim.Checked(now)
 	return v.conflict()
@@ -260,6 +274,7 @@ func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb
 	if v.request.Hook {
 		err = cmp.Or(err, d.announceHook(now, address, v, state))
 	}
+
 	return err
 }
 
@@ -268,6 +283,7 @@ func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gw
 	if state.L2 = err == nil; err != nil || !v.request.Claim {
 		return err
 	}
+
 	if v.socket != socket {
 		if v.dropClaim(); address.Is6() {
 			if v.group, err = socket.Join(address); err != nil {
@@ -277,11 +293,13 @@ func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gw
 		}
 		v.socket, v.claim = socket, &neighbor.Claim{Address: address, Send: socket.Send}
 	}
+
 	if d.stalled(now) {
 		v.claim.Restart()
 	} else if state.Term != v.state.GetTerm() {
 		v.claim.Announce()
 	}
+
 	v.claim.Source, v.claim.Weak = source, v.request.Weak
 	v.claim.Tick(now)
 	state.Held = v.claim.Held
@@ -320,12 +338,15 @@ func (d *Daemon) describe() *gwpb.Report {
 	for _, pool := range d.policy.Policy().Pools {
 		report.Pools = append(report.Pools, pool.String())
 	}
+
 	for _, address := range slices.SortedFunc(maps.Keys(d.vips), netip.Addr.Compare) {
 		report.Vips = append(report.Vips, d.vips[address].state)
 	}
+
 	if err := d.policy.Err(); err != nil {
 		report.PolicyError = clip(err, 400)
 	}
+
 	return report
 }
 

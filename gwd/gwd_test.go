@@ -20,22 +20,26 @@ func TestHostileMeshdClaimsOnlyAdmittedAddresses(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Skip("creating a network namespace needs root")
 	}
+
 	script := "ip link add eth0 up type veth peer name eth1; ip link set eth1 up; ip address add 10.0.0.241/24 dev eth0"
 	if output, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
 	p := &helper.Process{Directory: t.TempDir()}
 	p.Policy.Path = filepath.Join(p.Directory, "gwd.policy")
 	if err := p.Open(); err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
+
 	claimed := func(policy string, addresses ...string) (claimed []string) {
 		os.WriteFile(p.Policy.Path, []byte(policy), 0o644)
 		d, lease := New(p), new(gwpb.Lease)
 		for _, a := range addresses {
 			lease.Vips = append(lease.Vips, &gwpb.VIP{Address: a, L2: true, L3: true, Claim: true})
 		}
+
 		p.Do(func() {
 			d.renew(lease)
 			d.timer.Stop()
@@ -46,8 +50,10 @@ func TestHostileMeshdClaimsOnlyAdmittedAddresses(t *testing.T) {
 				}
 			}
 		})
+
 		return claimed
 	}
+
 	const policy = "interface eth0; pool 10.0.0.240/28; pool 10.9.0.0/28"
 	want := []string{"10.0.0.242"}
 	got := claimed(policy, "10.0.0.1", "10.0.0.241", "10.0.0.242", "10.0.0.255", "10.9.0.1", "::ffff:10.0.0.243", "::")

@@ -63,6 +63,7 @@ func (h *hookState) isDue(now time.Time, request *gwpb.VIP) bool {
 		// The other half has probably died, so this one does not wait. If it has not, it takes the address back.
 		return needsMove || idle >= weakRepeat
 	}
+
 	return needsMove || idle >= hookRepeat
 }
 
@@ -94,11 +95,13 @@ func (d *Daemon) announceHook(now time.Time, address netip.Addr, v *vip, state *
 	if d.hooks[address] == nil {
 		d.hooks[address] = new(hookState)
 	}
+
 	h, program := d.hooks[address], d.policy.Policy().Hook
 	if program == "" {
 		h.release()
 		return errors.New(`gwd.policy has no "hook" line`)
 	}
+
 	state.Hook = true
 	if !v.request.Claim {
 		h.release()
@@ -107,12 +110,14 @@ func (d *Daemon) announceHook(now time.Time, address netip.Addr, v *vip, state *
 		}
 		return h.err
 	}
+
 	if h.claimed.IsZero() {
 		h.claimed = now
 	}
 	if h.isDue(now, v.request) {
 		d.startHook(program, address, v)
 	}
+
 	state.Held = h.moved
 	return h.err
 }
@@ -123,8 +128,10 @@ func (d *Daemon) startHook(program string, address netip.Addr, v *vip) {
 	h.unconfirmed = isPreferred && h.needsMove(v.request)
 	claim, cancel := context.WithCancel(context.Background())
 	h.cancel = cancel
+
 	go func() {
 		defer cancel()
+
 		err := runHook(claim, program, address)
 		d.process.Do(func() {
 			h.cancel = nil
@@ -139,6 +146,7 @@ func (d *Daemon) startHook(program string, address netip.Addr, v *vip) {
 				h.moved = true
 				h.term = term
 			}
+
 			d.update()
 		})
 	}()
@@ -148,6 +156,7 @@ func (d *Daemon) startHook(program string, address netip.Addr, v *vip) {
 func runHook(ctx context.Context, program string, address netip.Addr) error {
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
+
 	var output tail
 	command := exec.CommandContext(ctx, program, address.String())
 	command.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
@@ -155,6 +164,7 @@ func runHook(ctx context.Context, program string, address netip.Addr) error {
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	command.Cancel = func() error { return syscall.Kill(-command.Process.Pid, syscall.SIGKILL) }
 	command.WaitDelay = time.Second
+
 	err := command.Run()
 	switch {
 	case err == nil:
@@ -162,6 +172,7 @@ func runHook(ctx context.Context, program string, address netip.Addr) error {
 	case errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return fmt.Errorf("the hook did not finish in %v", hookTimeout)
 	}
+
 	return fmt.Errorf("the hook failed (%w): %s", err, output.lastLine())
 }
 

@@ -19,6 +19,7 @@ func (d *Daemon) announceL3(address netip.Addr, v *vip, state *gwpb.State, route
 	if !state.L3 {
 		return errors.New("no BGP session of its address family is established on an interface in gwd.policy")
 	}
+
 	if v.request.Claim && (state.Held || !state.L2) {
 		// A later term has a lower MED, so a successor wins even while the router still has its predecessor's route.
 		const band = 1 << 30
@@ -27,6 +28,7 @@ func (d *Daemon) announceL3(address netip.Addr, v *vip, state *gwpb.State, route
 		}
 		state.Held = state.Held || d.speaker.Announced(address)
 	}
+
 	return nil
 }
 
@@ -39,6 +41,7 @@ func (d *Daemon) configureBGP(routes bgp.Routes) {
 			}
 		}
 	}
+
 	p.BGP.RouterID = cmp.Or(p.BGP.RouterID, d.routerID)
 	d.speaker.Set(p.BGP, routes)
 }
@@ -51,10 +54,13 @@ func (d *Daemon) describeSessions() (list []*gwpb.Session) {
 		} else if s.BFD != 0 {
 			session.Bfd = "down"
 		}
+
 		if s.Problem != nil {
 			session.Problem = clip(s.Problem, 200)
 		}
+
 		list = append(list, session)
 	}
+
 	return list
 }

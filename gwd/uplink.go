@@ -28,6 +28,7 @@ func (d *Daemon) scan() {
 			delete(d.uplinks, name)
 		}
 	}
+
 	for _, name := range names {
 		u := d.uplinks[name]
 		if err := u.refresh(name, d.receive); err != nil {
@@ -43,6 +44,7 @@ func (u *uplink) refresh(name string, receive func(*neighbor.Socket, neighbor.Me
 	if err != nil {
 		return err
 	}
+
 	if list, err := netlink.AddrList(link, netlink.FAMILY_ALL); err == nil { // a concurrent change interrupts the dump
 		u.addresses = nil
 		for _, a := range list {
@@ -51,6 +53,7 @@ func (u *uplink) refresh(name string, receive func(*neighbor.Socket, neighbor.Me
 			u.addresses = append(u.addresses, netip.PrefixFrom(address.Unmap(), bits))
 		}
 	}
+
 	switch a := link.Attrs(); {
 	case a.RawFlags&unix.IFF_LOWER_UP == 0:
 		return errors.New("no carrier")
@@ -60,6 +63,7 @@ func (u *uplink) refresh(name string, receive func(*neighbor.Socket, neighbor.Me
 		u.socket.Close()
 		u.socket, u.err = neighbor.Listen(a.Index, neighbor.MAC(a.HardwareAddr), receive)
 	}
+
 	return u.err
 }
 
@@ -74,6 +78,7 @@ func (d *Daemon) segment(vip netip.Addr) (*neighbor.Socket, netip.Addr, error) {
 			return u.socket, u.addresses[i].Addr(), nil
 		}
 	}
+
 	return nil, netip.Addr{}, err
 }
 
@@ -88,5 +93,6 @@ func (d *Daemon) reserved(a netip.Addr) bool {
 			}
 		}
 	}
+
 	return false
 }

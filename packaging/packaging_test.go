@@ -48,6 +48,7 @@ func runScript(t *testing.T, work, script string, environment ...string) (output
 			t.Skip("needs the packages openssh-client and curl")
 		}
 	}
+
 	command := exec.CommandContext(t.Context(), "sh", "-c", prelude+script)
 	command.Env = append(command.Environ(), "WORK="+work, "ARCH="+runtime.GOARCH, "no_proxy=*", "SSH_AUTH_SOCK=")
 	command.Env = append(command.Env, environment...)

@@ -19,6 +19,7 @@ func (s *Supervisor) adoptAll() {
 		slog.Error("cannot list instances", "error", err)
 		return
 	}
+
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
 		id, ok := backend.ParseInstanceID(entry.Name())
@@ -46,10 +47,12 @@ func (s *Supervisor) adopt(id InstanceID, directory string) {
 		s.discard(id, directory, i)
 		return
 	}
+
 	s.instances[id] = i
 	i.dirty = true
 	i.process = backend.LoadProcess(i.path(shim.FileRun))
 	i.shim = backend.LoadProcess(i.path(shim.FileShim))
+
 	switch {
 	case i.phase == phaseStopping:
 		// stop does not begin anew for an instance in this phase, so the phase is set back first.
@@ -75,6 +78,7 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 	i.stopTimers()
 	i.phase = phaseLaunching
 	id, epoch, r := i.id, i.epoch, s.runOf(i)
+
 	go func() {
 		if r.Await() {
 			s.report(id, epoch, func(i *instance) {
@@ -83,10 +87,12 @@ func (s *Supervisor) adoptUnsettled(i *instance) {
 			})
 			return
 		}
+
 		if r.Process.PID == 0 { // the launch was interrupted before there was a process
 			s.report(id, epoch, func(i *instance) { s.beginLaunch(i, "") })
 			return
 		}
+
 		settle(s, id, epoch, r, 0)
 	}()
 }
@@ -101,6 +107,7 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	if i != nil {
 		gone.Key, r.Group = i.key, i.group
 	}
+
 	if r.Process.Alive() { // the record is corrupt, but the workload still runs
 		gone.Reason = "stopped because its record on this host was corrupt"
 		r.Kill()
@@ -108,6 +115,7 @@ func (s *Supervisor) discard(id InstanceID, directory string, i *instance) {
 	} else {
 		r.Release(directory) // its mounts and network
 	}
+
 	s.dispose(id, directory)
 	s.announceGone(gone)
 }

@@ -44,6 +44,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		a.supervisor.attachResolver(from, m.Channel, wanted.Resolver)
 		return nil
 	}
+
 	if blob, ok := m.What.(*runnerpb.Attach_Blob); ok {
 		return a.attachBlob(from, m.Channel, blob.Blob)
 	}
@@ -51,10 +52,12 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		a.attachSink(from, m.Channel, sink.BlobSink)
 		return nil
 	}
+
 	id, err := instanceID(m.Id)
 	if err != nil {
 		return err
 	}
+
 	i := a.supervisor.instances[id]
 	refuse := func(format string, arguments ...any) error {
 		a.attached(from, m.Channel, fmt.Errorf(format, arguments...))
@@ -63,6 +66,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	if from.attaching >= attachesMax {
 		return refuse("%d attach requests are already in progress: try again", attachesMax)
 	}
+
 	if m.GetLogs().GetPreviousOf() != "" {
 		directory, err := logs.Previous(a.supervisor.options.Directory, m.GetLogs().PreviousOf)
 		if err != nil {
@@ -70,6 +74,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		}
 		i = &instance{directory: directory} // stands in for the removed instance whose log was retained
 	}
+
 	if i == nil {
 		return refuse("instance %s does not exist on this host", id)
 	}
@@ -77,6 +82,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 		a.attachLogs(from, m.Channel, i, what.Logs)
 		return nil
 	}
+
 	// A job of "colloid run" waits for this attachment before it runs; see jobClient.
 	starting := i.phase == phaseLaunching || i.phase == phaseWaiting
 	if x := m.GetExec(); x != nil && starting && i.spec.Client != "" {
@@ -86,6 +92,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 	if i.phase != phaseRunning {
 		return refuse("the instance is not running: it is %s%s", i.phase, because(i.reason))
 	}
+
 	switch what := m.What.(type) {
 	case *runnerpb.Attach_Exec:
 		x := what.Exec
@@ -105,6 +112,7 @@ func (a *attachments) attach(from *session, m *runnerpb.Attach) error {
 			return nil
 		}
 	}
+
 	return refuse("instance %s does not support this kind of attachment", id)
 }
 
@@ -124,6 +132,7 @@ func (a *attachments) pass(from *session, channel uint64, open func() (*os.File,
 			err = from.SendFD(channel, file)
 			file.Close()
 		}
+
 		a.supervisor.post(func() {
 			from.attaching--
 			a.attached(from, channel, err)
@@ -153,6 +162,7 @@ func (a *attachments) attachLogs(from *session, channel uint64, i *instance, m *
 		a.attached(from, channel, fmt.Errorf("%d logs are already being read on this host: close one", logsMax))
 		return
 	}
+
 	directory := i.directory
 	options := logs.Options{
 		TailLines: m.TailLines, SinceUnixMilliseconds: int64(min(m.SinceUnixMilliseconds, logs.Never)), Follow: m.Follow,
@@ -173,14 +183,17 @@ func (a *attachments) attachPipe(from *session, channel uint64, count *int, serv
 			over()
 			return nil, err
 		}
+
 		ctx, cancel := context.WithCancel(context.Background())
 		to := &pipeSink{context: ctx, file: write}
 		go func() {
 			defer over()
 			defer cancel()
 			defer write.Close()
+
 			stop := make(chan struct{})
 			defer close(stop)
+
 			go func() { // do not wait for readers at shutdown
 				select {
 				case <-a.supervisor.quit:
@@ -192,8 +205,10 @@ func (a *attachments) attachPipe(from *session, channel uint64, count *int, serv
 			if err := serve(to); err != nil && !errors.Is(err, errReaderGone) {
 				_ = to.fail(err)
 			}
+
 			_ = to.flush()
 		}()
+
 		return read, nil
 	})
 }
@@ -222,11 +237,13 @@ func (p *pipeSink) flush() error {
 	if len(p.buffer) == 0 {
 		return nil
 	}
+
 	_, err := p.file.Write(p.buffer)
 	p.buffer = p.buffer[:0]
 	if err != nil {
 		return errReaderGone
 	}
+
 	return nil
 }
 
@@ -262,6 +279,7 @@ func (p *pipeSink) alive() error {
 	if err != nil {
 		return errReaderGone
 	}
+
 	gone := true
 	_ = raw.Control(func(fd uintptr) {
 		poll := []unix.PollFd{{Fd: int32(fd)}}
@@ -273,6 +291,7 @@ func (p *pipeSink) alive() error {
 	if gone {
 		return errReaderGone
 	}
+
 	return nil
 }
 
@@ -288,5 +307,6 @@ func (p *pipeSink) pause(d time.Duration) error {
 		case <-time.After(min(time.Until(end), 500*time.Millisecond)):
 		}
 	}
+
 	return nil
 }

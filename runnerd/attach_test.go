@@ -57,10 +57,12 @@ func openSession(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, x *
 	x.Grant = oneGrant(t, grant.Command{
 		Arguments: x.Arguments, Environment: x.Environment, User: x.User, Terminal: x.Terminal, Input: x.Input,
 	})
+
 	file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Exec{Exec: x}})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return newSession(t, file)
 }
 
@@ -77,6 +79,7 @@ func (s *operatorSession) step() *attach.Exit {
 	if err != nil {
 		s.t.Fatalf("%v after %q %q", err, s.output.String(), s.errors.String())
 	}
+
 	switch kind {
 	case attach.KindAccepted:
 		if _, ok := attach.ParseLimit(payload); !ok {
@@ -95,6 +98,7 @@ func (s *operatorSession) step() *attach.Exit {
 	default:
 		s.t.Fatalf("frame %d", kind)
 	}
+
 	return nil
 }
 
@@ -129,6 +133,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := openSession(t, c, id, &runnerpb.Exec{Arguments: []string{"no-such-program"}}).exit(); exit.Code != 127 || exit.Reason == "" {
 		t.Fatalf("%+v", exit)
 	}
+
 	s = openSession(t, c, id, shell("cat /proc/self/status"))
 	if s.exit(); !strings.Contains(s.output.String(), "NoNewPrivs:\t1") {
 		t.Fatal(s.output.String())
@@ -158,6 +163,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := s.exit(); exit.Code != 5 || !strings.Contains(s.output.String(), "50 132") {
 		t.Fatalf("%+v %q", exit, s.output.String())
 	}
+
 	s = openSession(t, c, id, in)
 	s.until("24 81")
 	time.Sleep(100 * time.Millisecond)
@@ -165,6 +171,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := s.exit(); exit.Code != 9 && exit.Code != 130 {
 		t.Fatalf("interrupt: %+v %q", exit, s.output.String())
 	}
+
 	in = &runnerpb.Exec{Arguments: []string{"cat"}, Terminal: true, Input: true}
 	s = openSession(t, c, id, in)
 	s.frames.Write(attach.KindInput, []byte("typed\n"))
@@ -181,23 +188,28 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	if exit := s.exit(); exit.Code != 143 {
 		t.Fatalf("%+v", exit)
 	}
+
 	// The same holds while the input window is full.
 	in = shell("echo up; exec sleep 1000")
 	in.Input = true
 	s = openSession(t, c, id, in)
 	s.until("up")
+
 	_ = s.file.SetWriteDeadline(time.Now().Add(runnerdtest.Timeout))
 	if err := s.frames.Write(attach.KindInput, make([]byte, attach.InputAhead)); err != nil {
 		t.Fatalf("writing unread input: %v", err)
 	}
+
 	s.frames.Write(attach.KindSignal, []byte{byte(unix.SIGUSR1)})
 	if exit := s.exit(); exit.Code != 128+int32(unix.SIGUSR1) {
 		t.Fatalf("%+v", exit)
 	}
+
 	s = openSession(t, c, id, shell("sleep 1000 & echo left"))
 	if exit := s.exit(); exit.Code != 0 {
 		t.Fatalf("%+v", exit)
 	}
+
 	in = shell("echo up $$ end; exec sleep 1000")
 	in.Input = true
 	s = openSession(t, c, id, in)
@@ -215,6 +227,7 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 	from, to := t.TempDir(), t.TempDir()
 	os.MkdirAll(filepath.Join(from, "d", "e"), 0o755)
 	os.WriteFile(filepath.Join(from, "d", "e", "file"), []byte("content"), 0o640)
+
 	copyOf := func(path string, into bool) *operatorSession {
 		file, err := c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Copy{Copy: &runnerpb.Copy{
 			Path: path, Into: into, Grant: oneGrant(t, grant.Command{Path: path, Into: into}),
@@ -224,40 +237,48 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 		}
 		return newSession(t, file)
 	}
+
 	root, err := os.OpenRoot(from)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer root.Close()
+
 	s := copyOf(place+"x", true)
 	var archive bytes.Buffer
 	if _, err := tree.Send(&archive, root, "d", "d", tree.ReceiverOwns); err != nil {
 		t.Fatal(err)
 	}
+
 	s.frames.Write(attach.KindInput, archive.Bytes())
 	s.frames.Write(attach.KindInputEnd, nil)
 	if exit := s.exit(); exit.Code != 0 {
 		t.Fatalf("%+v %s", exit, s.errors.String())
 	}
+
 	s = copyOf(place+"x/e/file", false)
 	if exit := s.exit(); exit.Code != 0 {
 		t.Fatalf("%+v %s", exit, s.errors.String())
 	}
+
 	target, err := os.OpenRoot(to)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer target.Close()
+
 	if _, err := tree.Receive(&s.output, target, "file", tree.ReceiverOwns); err != nil {
 		t.Fatal(err)
 	}
 	if text, _ := os.ReadFile(filepath.Join(to, "file")); string(text) != "content" {
 		t.Fatalf("%q", text)
 	}
+
 	s = copyOf(place+"absent", false)
 	if exit := s.exit(); exit.Code != 1 || !strings.Contains(s.errors.String(), "no such file") {
 		t.Fatalf("%+v %q", exit, s.errors.String())
 	}
+
 	s = copyOf(place+"y", true)
 	s.frames.Write(attach.KindInput, []byte(strings.Repeat("no archive", 200)))
 	s.frames.Write(attach.KindInputEnd, nil)
@@ -272,11 +293,13 @@ func TestExecInAProcess(t *testing.T) {
 	h.writePolicy(operatorPolicy())
 	s := h.open()
 	defer s.Close()
+
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
 	checkPrograms(t, c, id)
 	checkCopies(t, c, id, "")
+
 	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	for _, line := range []string{`allowed: grant of operator anna`, `ended: exit 3`, `copy into "x"`} {
 		if !strings.Contains(string(audit), line) {
@@ -300,15 +323,18 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 	var pid int
 	fmt.Sscanf(s.output.String(), "pid %d", &pid)
 	d.Kill()
+
 	_ = s.file.SetReadDeadline(time.Now().Add(runnerdtest.Timeout))
 	if _, _, err := s.reader.Next(); err == nil {
 		t.Fatal("received a frame after runnerd was killed")
 	}
+
 	d.Run(t)
 	c = d.Connect()
 	if after := c.Await(id, ready).Pid; after != before {
 		t.Fatal("the workload was restarted")
 	}
+
 	eventually(t, "the process to exit", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
 }
 
@@ -319,10 +345,12 @@ func TestExecInAContainer(t *testing.T) {
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
 	client.Await(id, ready)
 	checkPrograms(t, client, id)
+
 	s := openSession(t, client, id, &runnerpb.Exec{Arguments: []string{"sh", "-c", "id -u; pwd; hostname; grep Seccomp: /proc/self/status"}})
 	if s.exit(); !strings.HasPrefix(s.output.String(), "1234\n/tmp\n") || !strings.Contains(s.output.String(), "\t2") {
 		t.Fatal(s.output.String())
 	}
+
 	checkCopies(t, client, id, "/tmp/")
 }
 
@@ -332,6 +360,7 @@ func TestExecIsOffByDefault(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
+
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
@@ -352,16 +381,19 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
+
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
 	logs := func(follow bool) (*os.File, error) {
 		return c.Attach(id, &runnerpb.Attach{What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{Follow: follow}}})
 	}
+
 	file, err := logs(false)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	reader := attach.NewReader(file)
 	kind, payload, err := reader.Next()
 	line, _ := attach.ParseLine(payload)
@@ -371,6 +403,7 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 	if _, _, err := reader.Next(); err != io.EOF {
 		t.Fatal(err)
 	}
+
 	file.Close()
 	var open []*os.File
 	refused := error(nil)
@@ -382,12 +415,15 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 		}
 		open = append(open, file)
 	}
+
 	if refused == nil || !strings.Contains(refused.Error(), "logs are already being read") || len(open) < 200 {
 		t.Fatalf("%d are open, %v", len(open), refused)
 	}
+
 	for _, file := range open {
 		file.Close()
 	}
+
 	eventually(t, "a free log reader slot", func() bool {
 		file, err := logs(true)
 		if err == nil {
@@ -404,6 +440,7 @@ func TestUsageIsMeasuredOnDemand(t *testing.T) {
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
+
 	c := runnerdtest.Attach(t, s)
 	id := c.Start("spread.box", 0, runnerdtest.Spec(h.binary, "sleep"))
 	c.Await(id, ready)
@@ -412,12 +449,14 @@ func TestUsageIsMeasuredOnDemand(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	reader := attach.NewReader(file)
 	for range 2 {
 		kind, payload, err := reader.Next()
 		if err != nil || kind != attach.KindUsage {
 			t.Fatal(kind, err)
 		}
+
 		u, err := attach.ParseUsage(payload)
 		if err != nil || len(u.Instances) != 1 || u.Instances[0].Key != "spread.box" || u.Instances[0].MemoryBytes == nil ||
 			*u.Instances[0].MemoryBytes < 1<<20 || u.Instances[0].CPUMicroseconds == nil {

@@ -33,6 +33,7 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 	if spec.Runtime != workload.RuntimeOCI || s.policy.AllowUnlimited {
 		return nil
 	}
+
 	missing := s.options.Groups.Missing()
 	for _, limit := range [...]struct {
 		controller string
@@ -43,6 +44,7 @@ func (s *Supervisor) checkLimits(spec *workload.Spec) error {
 				"delegate it to runnerd (Delegate=yes), or add allow_unlimited to its policy", limit.controller)
 		}
 	}
+
 	return nil
 }
 
@@ -61,6 +63,7 @@ func permitOf(p *policy.Policy, spec *workload.Spec) (policy.Permit, error) {
 	if err != nil || spec.Runtime != workload.RuntimeOCI {
 		return permit, err
 	}
+
 	_, repository, err := image.Normalize(spec.Image)
 	if err != nil {
 		return policy.Permit{}, fmt.Errorf("invalid image reference %.200q: %w", spec.Image, err)
@@ -68,6 +71,7 @@ func permitOf(p *policy.Policy, spec *workload.Spec) (policy.Permit, error) {
 	if err := p.CheckImage(repository); err != nil {
 		return policy.Permit{}, err
 	}
+
 	return permit, nil
 }
 
@@ -77,6 +81,7 @@ func openBackends(o *Options, images oci.Images, modules module.Modules) (map[wo
 	if replaced, ok := images.(module.Modules); ok { // the image source of a test may supply the modules too
 		modules = replaced
 	}
+
 	return map[workload.Runtime]backend.Backend{
 		workload.RuntimeProcess: process.New(o.Owners, modules),
 		workload.RuntimeWasm:    module.New(o.Directory, o.Owners, modules, o.Worker, o.Timing.PrefetchBoostAfter),

@@ -49,8 +49,10 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	if err != nil {
 		return nil, 0, err
 	}
+
 	timer := time.NewTimer(blobTimeout)
 	defer timer.Stop()
+
 	select {
 	case answer := <-request.answer:
 		return answer.file, answer.cell, answer.err
@@ -61,6 +63,7 @@ func (p peers) Blob(ctx context.Context, image, digest [32]byte, offset int64, a
 	case <-s.quit:
 		return nil, 0, os.ErrClosed
 	}
+
 	s.do(func() {
 		delete(s.blobs.waiting, number)
 	})
@@ -78,6 +81,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	if s.session == nil {
 		return 0, errNoMeshd
 	}
+
 	s.blobs.number++
 	request.session = s.session
 	wanted := &runnerpb.BlobRequest{
@@ -89,6 +93,7 @@ func (s *Supervisor) askForBlob(request *blobRequest, image, digest [32]byte, of
 	if s.blobs.waiting == nil {
 		s.blobs.waiting = map[uint64]*blobRequest{}
 	}
+
 	s.blobs.waiting[wanted.Number] = request
 	return wanted.Number, nil
 }
@@ -131,6 +136,7 @@ func (a *attachments) attachSink(from *session, channel uint64, m *runnerpb.Blob
 		a.attached(from, channel, errors.New("no pending request for this blob"))
 		return
 	}
+
 	a.pass(from, channel, func() (*os.File, error) {
 		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
@@ -151,12 +157,14 @@ func (a *attachments) attachBlob(from *session, channel uint64, m *runnerpb.Blob
 		a.attached(from, channel, fmt.Errorf("%d attach requests are already in progress: try again", attachesMax))
 		return nil
 	}
+
 	digest := image.Digest(m.Digest)
 	a.pass(from, channel, func() (*os.File, error) {
 		file, err := a.supervisor.images.Shared(digest, int64(m.Offset))
 		a.supervisor.post(func() { from.Audit("serve blob "+digest.String(), err) })
 		return file, err
 	})
+
 	return nil
 }
 

@@ -40,11 +40,14 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 			return nil, err
 		}
 		defer file.Close()
+
 		if flags, err := unix.FcntlInt(file.Fd(), unix.F_GETFL, 0); err != nil || flags&unix.O_ACCMODE != unix.O_RDONLY {
 			t.Errorf("the file has flags %#x, %v", flags, err)
 		}
+
 		return io.ReadAll(file)
 	}
+
 	text, err := blob(spec.ImageDigest[:], 0)
 	if err != nil || sha256.Sum256(text) != spec.ImageDigest {
 		t.Fatalf("%q, %v", text, err)
@@ -52,6 +55,7 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 	if rest, err := blob(spec.ImageDigest[:], 10); err != nil || !bytes.Equal(rest, text[10:]) {
 		t.Errorf("%q, %v", rest, err)
 	}
+
 	for name, attempt := range map[string]func() ([]byte, error){
 		"another digest": func() ([]byte, error) { return blob(make([]byte, 32), 0) },
 		"behind the end": func() ([]byte, error) { return blob(spec.ImageDigest[:], 1<<40) },
@@ -66,21 +70,25 @@ func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	text, err = os.ReadFile(filepath.Join(c.directory, "audit.log"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	audit := string(text)
 	for _, want := range []string{"serve blob sha256:", ": allowed", "denied: this cell does not have the blob"} {
 		if !strings.Contains(audit, want) {
 			t.Errorf("the audit log does not contain %q", want)
 		}
 	}
+
 	if _, err := client.Attach(runnerd.InstanceID{}, &runnerpb.Attach{What: &runnerpb.Attach_BlobSink{
 		BlobSink: &runnerpb.BlobSink{Request: 77, Cell: 5},
 	}}); err == nil || !strings.Contains(err.Error(), "no pending request") {
 		t.Errorf("unrequested sink: %v", err)
 	}
+
 	client.Send(&runnerpb.Command{Body: &runnerpb.Command_NoBlob{NoBlob: &runnerpb.NoBlob{Request: 77}}}) // ignored
 	client.Stop(id, 0)
 	client.AwaitGone(id)

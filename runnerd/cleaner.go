@@ -62,22 +62,27 @@ func (c *cleaner) check() {
 		c.diskFull = isFull
 		c.s.relist()
 	}
+
 	// Only meshd knows which images the cluster needs.
 	if c.collecting || c.s.session == nil {
 		return
 	}
+
 	count, changed := c.s.images.Count()
 	shortage, isNew, idle := c.s.images.TakeShortage(), !changed.Equal(c.changed), time.Since(c.collected)
 	forSpace := isTight(space) && (isNew || idle > tightInterval)
 	forCount := isNew && count > spareImages
 	isDue := shortage != nil || forSpace || forCount
+
 	retries := c.blocked && idle > tightInterval
 	if !isDue && !retries && idle < collectInterval {
 		return
 	}
+
 	c.collecting = true
 	c.collected = time.Now()
 	c.changed = changed
+
 	go func() {
 		c.s.images.RemoveOldBlobs()
 		removed, err := 0, error(nil)
@@ -87,6 +92,7 @@ func (c *cleaner) check() {
 		if err != nil {
 			slog.Warn("cannot remove unused images", "error", err)
 		}
+
 		c.s.post(func() {
 			c.collecting = false
 			isBlocked := errors.Is(err, errNoAnswer) && isTight(space)
@@ -109,10 +115,12 @@ func (c *cleaner) collect(shortage *image.Shortage) (removed int, err error) {
 	if err != nil {
 		return 0, err
 	}
+
 	uses, err := c.ask(images)
 	if err != nil {
 		return 0, err
 	}
+
 	candidates := removable(images, uses, time.Now())
 	wanted := spaceToFree(shortage, c.s.images.Space().Free, candidates)
 	for _, one := range candidates {
@@ -126,10 +134,12 @@ func (c *cleaner) collect(shortage *image.Shortage) (removed int, err error) {
 			slog.Warn("cannot remove an unused image", "image", one.Digest, "error", err)
 			continue
 		}
+
 		slog.Info("removed an unused image", "image", one.Digest, "names", one.References)
 		c.s.audit.Record(audit.Source{}, "remove image "+one.Digest.String(), "unused")
 		removed++
 	}
+
 	return removed, nil
 }
 
@@ -142,12 +152,15 @@ func spaceToFree(shortage *image.Shortage, free uint64, candidates []candidate) 
 	if shortage.Wanted == 0 { // each further failure frees more
 		return 2*free + 1
 	}
+
 	for i := range candidates {
 		free += uint64(candidates[i].Size)
 	}
+
 	if free < shortage.Wanted {
 		return 0
 	}
+
 	return shortage.Wanted
 }
 
@@ -164,6 +177,7 @@ func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error
 		for i := range part {
 			query.Digests = append(query.Digests, part[i].Digest[:])
 		}
+
 		c.s.do(func() {
 			c.queries++
 			query.Number = c.queries
@@ -171,10 +185,12 @@ func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error
 			case <-c.answers: // to a query that timed out
 			default:
 			}
+
 			if c.s.session != nil {
 				c.s.session.Send(&runnerpb.Event{Body: &runnerpb.Event_ImageQuery{ImageQuery: query}})
 			}
 		})
+
 		select {
 		case answer := <-c.answers:
 			if len(answer.Uses) != len(part) {
@@ -185,6 +201,7 @@ func (c *cleaner) ask(images []image.Image) (uses []runnerpb.ImageUse, err error
 			return nil, errNoAnswer
 		}
 	}
+
 	return uses, nil
 }
 
@@ -216,21 +233,26 @@ func removable(images []image.Image, uses []runnerpb.ImageUse, now time.Time) (l
 		if i.Users > 0 || isNeeded {
 			continue
 		}
+
 		// No registry may have a loaded image, so only a later version of it allows its removal.
 		if i.Loaded && !isSuperseded(i, images) {
 			continue
 		}
+
 		isFresh := i.Loaded && !i.Replaced && now.Sub(i.LoadedAt) < loadedFresh
 		if isFresh && isUnused { // another tag of its repository may be another program
 			continue
 		}
+
 		// An image for a rollback, or one that may be about to be applied, goes only if the space is needed.
 		isRecent := i.Loaded && now.Sub(i.LoadedAt) < loadedGrace
 		list = append(list, candidate{Image: *i, use: use, onlyForSpace: isHistory || isRecent})
 	}
+
 	slices.SortFunc(list, func(a, b candidate) int {
 		return cmp.Or(cmp.Compare(b.use, a.use), a.StoredAt.Compare(b.StoredAt))
 	})
+
 	// The newest unused images are the spare ones.
 	spare := spareImages
 	for at := len(list) - 1; at >= 0 && spare > 0; at-- {
@@ -239,6 +261,7 @@ func removable(images []image.Image, uses []runnerpb.ImageUse, now time.Time) (l
 			spare--
 		}
 	}
+
 	return list
 }
 
@@ -248,6 +271,7 @@ func isSuperseded(old *image.Image, images []image.Image) bool {
 	if len(old.References) == 0 {
 		return old.Replaced
 	}
+
 	for _, reference := range old.References {
 		inRepository := func(other string) bool { return repositoryOf(other) == repositoryOf(reference) }
 		isLater := func(i image.Image) bool {
@@ -257,6 +281,7 @@ func isSuperseded(old *image.Image, images []image.Image) bool {
 			return false
 		}
 	}
+
 	return true
 }
 

@@ -15,6 +15,7 @@ func TestRemovableImages(t *testing.T) {
 	now := time.Now()
 	var images []image.Image
 	var uses []runnerpb.ImageUse
+
 	// Architecture identifies an image in the result.
 	add := func(label string, hoursOld int, use runnerpb.ImageUse, i image.Image) {
 		i.Architecture = label
@@ -23,6 +24,7 @@ func TestRemovableImages(t *testing.T) {
 		images = append(images, i)
 		uses = append(uses, use)
 	}
+
 	loaded := func(names ...string) image.Image { return image.Image{Loaded: true, Layers: 1, References: names} }
 	add("needed", 99, needed, image.Image{})
 	add("unknown-use", 99, 7, image.Image{})
@@ -39,9 +41,11 @@ func TestRemovableImages(t *testing.T) {
 	add("pulled", 96, unused, image.Image{})
 	add("recent-tag", 20, unused, loaded("localhost/web:2"))
 	add("newest-tag", 19, unused, loaded("localhost/web:3"))
+
 	for i := range spareImages {
 		add(fmt.Sprint("spare", i), 10-i, unused, image.Image{})
 	}
+
 	var got []string
 	for _, one := range removable(images, uses, now) {
 		if one.onlyForSpace {
@@ -49,6 +53,7 @@ func TestRemovableImages(t *testing.T) {
 		}
 		got = append(got, one.Architecture)
 	}
+
 	const want = "lost-its-name old-tag pulled recent-tag? spare0? spare1? spare2? spare3? spare4? history?"
 	if strings.Join(got, " ") != want {
 		t.Errorf("got %v, want %s", got, want)
@@ -72,6 +77,7 @@ func TestOnlyAGrowingLayerIsBlamedForAFullDisk(t *testing.T) {
 		}
 		return m
 	}
+
 	for name, c := range map[string]struct {
 		before, now *layerSizes
 		want        int // the culprit's position, from 1

@@ -23,6 +23,7 @@ func FuzzCommand(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	id := &runnerpb.InstanceID{KeyHash: 1, Digest: spec.InstanceDigest()}
 	for _, command := range []*runnerpb.Command{
 		{Body: &runnerpb.Command_Start{Start: &runnerpb.Start{Id: id, Key: "spread.x", Spec: encoded, Address: []byte{127, 0, 0, 1}}}},
@@ -45,11 +46,13 @@ func FuzzCommand(f *testing.F) {
 		}
 		f.Add(raw)
 	}
+
 	s, err := Open(Options{Directory: filepath.Join(f.TempDir(), "state"), PolicyFile: "/nowhere/policy"})
 	if err != nil {
 		f.Fatal(err)
 	}
 	f.Cleanup(s.Close)
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		command := &runnerpb.Command{}
 		malformed := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, command) != nil
@@ -59,21 +62,26 @@ func FuzzCommand(f *testing.F) {
 				t.Fatal(err)
 			}
 		}
+
 		if len(raw) == 0 || len(raw) > ring.RecordMax {
 			return
 		}
+
 		first := sessionOf(t, s)
 		if !first.Send(raw) {
 			t.Fatal("cannot send on the ring")
 		}
+
 		list, err := proto.Marshal(&runnerpb.Command{Sequence: 2, Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		first.Send(list)
 		listed(t, first, 2)
 		first.Close()
 		listed(t, sessionOf(t, s), 0)
+
 		s.do(func() {
 			if n := s.prefetch.Len(); n > 1 {
 				t.Errorf("%d preparations", n)
@@ -81,6 +89,7 @@ func FuzzCommand(f *testing.F) {
 			if len(s.instances) > deniedMax+1 {
 				t.Errorf("%d instances", len(s.instances))
 			}
+
 			for id, i := range s.instances {
 				if i.phase != phaseDenied || i.process.PID != 0 {
 					t.Errorf("%v is %s, process %d", id, i.phase, i.process.PID)
@@ -97,6 +106,7 @@ func sessionOf(t *testing.T, s *Supervisor) *ring.Link {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var ends [2]*net.UnixConn
 	for i, fd := range pair {
 		file := os.NewFile(uintptr(fd), "session")
@@ -107,6 +117,7 @@ func sessionOf(t *testing.T, s *Supervisor) *ring.Link {
 		}
 		ends[i] = conn.(*net.UnixConn)
 	}
+
 	attached := make(chan error, 1)
 	go func() { attached <- s.Attach(ends[0]) }()
 	link, err := ring.Accept(ends[1])
@@ -134,6 +145,7 @@ func listed(t *testing.T, link *ring.Link, after uint64) {
 			link.Wait(10 * time.Millisecond)
 			continue
 		}
+
 		event := &runnerpb.Event{}
 		if err := proto.Unmarshal(buffer[:n], event); err != nil {
 			t.Fatalf("an event that does not parse: %v", err)
@@ -145,5 +157,6 @@ func listed(t *testing.T, link *ring.Link, after uint64) {
 			return
 		}
 	}
+
 	t.Fatal("runnerd does not list its instances")
 }

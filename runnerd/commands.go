@@ -47,6 +47,7 @@ func (s *Supervisor) command(from *session, c *runnerpb.Command) error {
 		s.blobs.refused(from, body.NoBlob)
 		return nil
 	}
+
 	// A newer meshd may send commands that this version lacks, which is no reason to disconnect it.
 	s.audit.Denied(from.Source(), "command", "unknown to this version")
 	return nil
@@ -60,15 +61,18 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 	if !ok {
 		return fmt.Errorf("host address has %d bytes, expected 4 or 16", len(m.Address))
 	}
+
 	address = address.Unmap()
 	s.meshPort = uint16(m.Port)
 	for _, i := range s.instances {
 		if i.address == address || i.phase == phaseDenied {
 			continue
 		}
+
 		i.address = address
 		container := i.spec.Runtime == workload.RuntimeOCI
 		started := i.phase == phaseRunning || i.phase == phaseLaunching
+
 		// A process that is not ready may be waiting for the old address, so it starts its next health check as failing.
 		i.moved = !container && started && i.ready != readinessReady
 		s.write(i)
@@ -76,6 +80,7 @@ func (s *Supervisor) host(from *session, m *runnerpb.Host) error {
 			s.running(i) // probe the new address
 		}
 	}
+
 	return nil
 }
 
@@ -101,6 +106,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 	if s.releasing {
 		return nil // the host is shutting down, and accepts the command again after its restart
 	}
+
 	s.checkPolicy()
 	if i := s.instances[id]; i != nil && i.phase != phaseDenied {
 		if m.PrepareOnly {
@@ -110,6 +116,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		i.dirty = true // reply to a repeated command by resending the state
 		return s.supplyAgain(from, i, m)
 	}
+
 	i := &instance{id: id, specBytes: m.Spec, cell: m.CellId}
 	permit, err := s.admit(i, m)
 	if err == nil {
@@ -119,11 +126,13 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 			err = s.room(i.spec)
 		}
 	}
+
 	if err != nil {
 		s.deny(i, err)
 		s.audit.Denied(from.Source(), "start "+id.String()+" "+quoteKey(i.key), i.reason)
 		return nil
 	}
+
 	if m.PrepareOnly {
 		// The host now allows the revision, so an earlier denial is void.
 		if denied := s.instances[id]; denied != nil {
@@ -133,6 +142,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		s.prefetch.Add(from.Source(), s.newJob(i, permit))
 		return nil
 	}
+
 	s.dropDenial(id)
 	i.directory = filepath.Join(s.options.Directory, instancesDirName, id.String())
 	i.phase = phaseLaunching
@@ -140,6 +150,7 @@ func (s *Supervisor) start(from *session, m *runnerpb.Start) error {
 		s.deny(i, fmt.Errorf("cannot create the instance directory: %w", err))
 		return nil
 	}
+
 	s.instances[id] = i
 	s.prefetch.Started(id)
 	s.audit.Record(from.Source(), "start "+id.String()+" "+quoteKey(i.key),
@@ -153,6 +164,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if _, _, ok := workload.SplitKey(m.Key); !ok {
 		return policy.Permit{}, fmt.Errorf("invalid workload key %s", quoteKey(m.Key))
 	}
+
 	i.key = m.Key
 	spec, err := workload.Decode(m.Spec)
 	if len(m.Spec) > workload.RegisterSizeMax { // events repeat it, and must fit a ring record
@@ -162,6 +174,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 		i.specBytes = nil // the denial must not repeat it
 		return policy.Permit{}, fmt.Errorf("the specification is invalid: %w", err)
 	}
+
 	i.spec = spec
 	if err := workload.CheckKey(m.Key, spec); err != nil {
 		return policy.Permit{}, fmt.Errorf("the specification does not match the workload kind in its key: %w", err)
@@ -173,27 +186,33 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if spec, err = workload.Join(spec, m.Launch); err != nil {
 		return policy.Permit{}, fmt.Errorf("invalid launch settings: %w", err)
 	}
+
 	i.spec, i.launchBytes = spec, m.Launch
 	address, ok := netip.AddrFromSlice(m.Address)
 	if !ok && len(m.Address) != 0 {
 		return policy.Permit{}, fmt.Errorf("address has %d bytes, expected 4 or 16", len(m.Address))
 	}
+
 	if ok {
 		i.address = address.Unmap()
 	} else {
 		i.address = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 	}
+
 	if err := s.verifier.admit(i, m); err != nil {
 		return policy.Permit{}, err
 	}
+
 	// An unusable policy file admits nothing new, but must not keep the host's services down after a reboot.
 	if err := s.policyFile.Err(); err != nil && !admittedBeforeReboot(s.options.Directory, i) {
 		return policy.Permit{}, err
 	}
+
 	permit, err := s.policy.Check(spec)
 	if err != nil {
 		return policy.Permit{}, err
 	}
+
 	// A prefetch needs no secrets. meshd sends them with the prefetch of an update, so that they are checked early.
 	if m.PrepareOnly && len(m.Environment)+len(m.Files) == 0 {
 		return permit, nil
@@ -201,6 +220,7 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 	if err := i.setSecrets(m, permit, &s.verifier); err != nil {
 		return policy.Permit{}, err
 	}
+
 	return permit, nil
 }
 
@@ -209,6 +229,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 	if !i.awaitsEnvironment() {
 		return nil
 	}
+
 	permit, err := s.check(i.spec)
 	if err == nil {
 		err = i.setSecrets(m, permit, &s.verifier)
@@ -217,6 +238,7 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 		s.audit.Denied(from.Source(), "start "+i.id.String()+" "+quoteKey(i.key), "environment refused: "+err.Error())
 		return nil
 	}
+
 	if i.phase == phaseRunning {
 		wasUnready := i.ready == readinessFailed
 		reason := i.reason
@@ -226,10 +248,12 @@ func (s *Supervisor) supplyAgain(from *session, i *instance, m *runnerpb.Start) 
 			s.healthChanged(i, false, reason)
 		}
 	}
+
 	isBackoffOver := i.next <= procfs.BootTime() // otherwise the timer of waitForNext launches it
 	if i.phase == phaseWaiting && isBackoffOver {
 		s.beginLaunch(i, i.reason)
 	}
+
 	return nil
 }
 
@@ -243,6 +267,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 			mebibytes += uint64(i.spec.MemoryMiB)
 		}
 	}
+
 	p := s.policy
 	switch {
 	case count >= p.Instances:
@@ -253,6 +278,7 @@ func (s *Supervisor) room(spec *workload.Spec) error {
 	case p.MemoryMiB > 0 && spec.MemoryMiB > 0 && mebibytes > uint64(p.MemoryMiB):
 		return fmt.Errorf("instances would need %d MiB, but the host's policy allows %d", mebibytes, p.MemoryMiB)
 	}
+
 	return nil
 }
 
@@ -264,6 +290,7 @@ func (s *Supervisor) deny(i *instance, reason error) {
 	s.dispose(i.id, i.directory)
 	i.directory = ""
 	s.enter(i, phaseDenied, reason.Error())
+
 	s.denials = append(s.denials, i.id)
 	if len(s.denials) > deniedMax {
 		if oldest := s.instances[s.denials[0]]; oldest != nil { // defensive: a removed instance loses its denial
@@ -281,6 +308,7 @@ func (s *Supervisor) dropDenial(id InstanceID) {
 			break
 		}
 	}
+
 	if i := s.instances[id]; i != nil && i.phase == phaseDenied {
 		delete(s.instances, id)
 	}
@@ -296,16 +324,19 @@ func (s *Supervisor) stopCommand(from *session, m *runnerpb.Stop) error {
 		s.prefetch.Withdraw(id)
 		return nil
 	}
+
 	i := s.instances[id]
 	if i == nil {
 		s.announceGone(&runnerpb.Instance{Id: id.Message(), State: runnerpb.InstanceState_INSTANCE_GONE})
 		return nil
 	}
+
 	grace := min(time.Duration(m.GraceMilliseconds)*time.Millisecond, graceMax)
 	if i.phase != phaseStopping { // meshd repeats its commands, and one entry is enough
 		s.audit.Record(from.Source(), "stop "+id.String()+" "+quoteKey(i.key),
 			fmt.Sprintf("allowed: grace %v", grace))
 	}
+
 	s.stop(i, grace, "stopped on request", "")
 	return nil
 }

@@ -49,6 +49,7 @@ func TestCompatibilityOfInstances(t *testing.T) {
 		if err := os.CopyFS(filepath.Join(h.directory, "instances"), os.DirFS(path)); err != nil {
 			t.Fatal(err)
 		}
+
 		running := runnerdtest.IDOf(runnerdtest.StartOf(t, releasedKey, 0, releasedSpec()).Id)
 		finished := runnerdtest.IDOf(runnerdtest.StartOf(t, releasedKey, 1, releasedSpec()).Id)
 		alive, _ := startSleep(t)
@@ -64,11 +65,13 @@ func TestCompatibilityOfInstances(t *testing.T) {
 		if i := client.Await(finished, exited); i.ExitCode != 7 {
 			t.Errorf("the finished instance is %v, want exit code 7", i)
 		}
+
 		var lines logLines
 		err := logs.Copy(t.Context(), h.instanceFile(running, ""), logs.Options{}, &lines)
 		if err != nil || len(lines) == 0 || lines[0].text != releasedOutput || !lines[0].hasTime {
 			t.Errorf("the log has %+v, %v", lines, err)
 		}
+
 		client.Stop(running, 0)
 		client.AwaitGone(running)
 	})
@@ -81,6 +84,7 @@ func recordInstances(t *testing.T, path string) {
 	client := d.Connect()
 	var ids []runnerd.InstanceID
 	var processes []procfs.Process
+
 	for slot := range uint32(2) {
 		id := client.Start(releasedKey, slot, releasedSpec())
 		process := processOf(client.Await(id, ready))
@@ -88,16 +92,19 @@ func recordInstances(t *testing.T, path string) {
 			_ = process.Signal(unix.SIGKILL)
 			eventually(t, "the shim to exit", func() bool { return !h.shimOf(id).Alive() })
 		})
+
 		eventually(t, "a timestamp", func() bool { return size(h.instanceFile(id, "log.times")) > shim.StampSize })
 		ids = append(ids, id)
 		processes = append(processes, process)
 	}
+
 	d.Kill()
 	_ = processes[1].Signal(unix.SIGTERM)
 	eventually(t, "the shim to exit", func() bool { return !h.shimOf(ids[1]).Alive() })
 	for _, id := range ids {
 		os.Remove(h.instanceFile(id, "pipe")) // git cannot store a FIFO
 	}
+
 	if err := os.CopyFS(path, os.DirFS(filepath.Join(h.directory, "instances"))); err != nil {
 		t.Fatal(err)
 	}
@@ -110,15 +117,18 @@ func startSleep(t *testing.T) (p procfs.Process, kill func()) {
 	if err := command.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	kill = func() {
 		_ = command.Process.Kill()
 		_ = command.Wait()
 	}
 	t.Cleanup(kill)
+
 	p, err := procfs.Find(command.Process.Pid)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p, kill
 }
 
@@ -130,6 +140,7 @@ func (h *host) moveToThisBoot(id runnerd.InstanceID, processes map[string]procfs
 		if err != nil {
 			h.t.Fatal(err)
 		}
+
 		r.Set("boot", procfs.BootID())
 		if p.PID != 0 {
 			r.SetInt("pid", int64(p.PID))
@@ -139,12 +150,14 @@ func (h *host) moveToThisBoot(id runnerd.InstanceID, processes map[string]procfs
 			h.t.Fatal(err)
 		}
 	}
+
 	// The timestamps name the inode of their log, after an 8-byte magic number.
 	var log unix.Stat_t
 	times, err := os.ReadFile(h.instanceFile(id, "log.times"))
 	if err := errors.Join(err, unix.Stat(h.instanceFile(id, "log"), &log)); err != nil {
 		h.t.Fatal(err)
 	}
+
 	binary.BigEndian.PutUint64(times[8:], log.Ino)
 	err = os.WriteFile(h.instanceFile(id, "log.times"), times, 0o600)
 	if err := errors.Join(err, unix.Mkfifo(h.instanceFile(id, "pipe"), 0o600)); err != nil {

@@ -35,6 +35,7 @@ func newContainers(t *testing.T, policy string) *containers {
 	if !imagetest.HasShell() {
 		t.Skip("needs a static busybox (Debian: busybox-static)")
 	}
+
 	c := &containers{host: newHost(t), registry: imagetest.NewPlainRegistry(t)}
 	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\npod_network none\n%s\n", c.registry.Host, policy))
 	runnerdtest.ServeVolumes(t, c.directory)
@@ -55,6 +56,7 @@ func (c *containers) endContainers() {
 			_ = unix.Kill(pid, unix.SIGKILL)
 		}
 	}
+
 	eventually(c.t, "no mounts", func() bool {
 		mounts := c.mounts()
 		for _, mount := range mounts {
@@ -92,6 +94,7 @@ func (c *containers) spec(config v1.Config, arguments ...string) *workload.Spec 
 	for n := range sum {
 		fmt.Sscanf(digest.Hex[2*n:2*n+2], "%02x", &sum[n])
 	}
+
 	return &workload.Spec{
 		Runtime: workload.RuntimeOCI, Replicas: 1, Image: c.registry.Host + "/test/box:1", ImageDigest: sum,
 		Arguments: arguments,
@@ -112,10 +115,12 @@ func TestContainerLifecycle(t *testing.T) {
 	if !client.Hello.RunsOci {
 		t.Fatalf("%v", client.Hello)
 	}
+
 	config := v1.Config{
 		Entrypoint: []string{"sh", "-c"}, Cmd: []string{"false"}, Env: []string{"FROM=image", "PATH=/bin", "BOTH=image"},
 		User: "app", WorkingDir: "/home/app/work", StopSignal: "SIGQUIT",
 	}
+
 	spec := c.spec(config, `trap 'echo quit; exit 7' QUIT; id; pwd; hostname; env; cat /etc/hosts; echo started;
 		while true; do sleep 0.05; done`)
 	spec.Environment = []string{"BOTH=spec", "MORE=spec"}
@@ -124,6 +129,7 @@ func TestContainerLifecycle(t *testing.T) {
 	id := client.Start("spread.web", 3, spec)
 	p := processOf(client.Await(id, ready))
 	eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
+
 	for _, want := range []string{
 		"uid=1000(app) gid=1000(app) groups=2000(extra)", "/home/app/work\n", "web-3-00000000\n", "FROM=image\n", "PATH=/bin\n",
 		"BOTH=spec\n", "MORE=spec\n", "HOME=/home/app\n", "COLLOID_SLOT=3\n", "127.0.1.1 web-3-00000000\n",
@@ -132,31 +138,37 @@ func TestContainerLifecycle(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, c.log(id))
 		}
 	}
+
 	if strings.Contains(c.log(id), "SECRET_OF_RUNNERD") {
 		t.Error("a variable of runnerd")
 	}
+
 	for round := range 2 {
 		d.Kill()
 		if !p.Alive() {
 			t.Fatalf("round %d: the container died with runnerd", round)
 		}
+
 		d.Run(t)
 		client = d.Connect()
 		if i := client.Await(id, ready); processOf(i) != p || i.Restarts != 0 {
 			t.Fatalf("round %d: %v became %v", round, p, i)
 		}
 	}
+
 	watcher := c.shimOf(id)
 	_ = watcher.Signal(unix.SIGKILL)
 	eventually(t, "a new shim", func() bool { now := c.shimOf(id); return now != watcher && now.Alive() })
 	if i := client.Instance(id); !p.Alive() || processOf(i) != p || i.State != ready {
 		t.Errorf("after the death of its shim: %v", i)
 	}
+
 	client.Stop(id, 5*time.Second)
 	client.AwaitGone(id)
 	if p.Alive() || len(c.mounts()) != 0 {
 		t.Errorf("left: alive %v, mounts %v", p.Alive(), c.mounts())
 	}
+
 	text, _ := os.ReadFile(filepath.Join(c.directory, "ids"))
 	if strings.Contains(string(text), "range") {
 		t.Errorf("the ID range was not released: %s", text)
@@ -189,8 +201,10 @@ func TestAContainerRestartsFresh(t *testing.T) {
 	if i := client.Instance(id); i.ExitCode != 5 || strings.Contains(c.log(id), "old root") {
 		t.Errorf("%v: %s", i, c.log(id))
 	}
+
 	client.Stop(id, 0)
 	client.AwaitGone(id)
+
 	// A start failure reports its cause.
 	spec.Arguments, spec.Command = nil, []string{"/bin/none"}
 	id = client.Start("spread.none", 0, spec)
@@ -219,6 +233,7 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 			spec.Command, spec.Arguments = []string{"sh", "-c", "chown 1000:1000 /data; touch /data/own; sleep 100"}, nil
 			spec.User = "0"
 		}
+
 		id := client.Start("stateful.store", 0, spec)
 		client.Await(id, ready)
 		if round == 1 {
@@ -229,6 +244,7 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 				}
 			}
 		}
+
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
@@ -243,12 +259,14 @@ func TestContainersThatMayNotRun(t *testing.T) {
 	elsewhere.Image = "docker.io/library/busybox"
 	lies := c.spec(v1.Config{}, "true")
 	lies.ImageDigest[0]++
+
 	for name, spec := range map[string]*workload.Spec{"port 80 is below": low, "image_deny": elsewhere} {
 		id := client.Start("spread.denied", 0, spec)
 		if i := client.Await(id, denied); !strings.Contains(i.Reason, name) {
 			t.Errorf("%s: %v", name, i)
 		}
 	}
+
 	if groups, err := cgroup.Detect(os.Getpid()); err != nil || !groups.Enforced() {
 		limited := c.spec(v1.Config{}, "true")
 		limited.MemoryMiB = 64
@@ -257,6 +275,7 @@ func TestContainersThatMayNotRun(t *testing.T) {
 			t.Errorf("%v", i)
 		}
 	}
+
 	c.replacePolicy("containers none")
 	id := client.Start("spread.none", 0, c.spec(v1.Config{}, "true"))
 	if i := client.Await(id, denied); !strings.Contains(i.Reason, "containers none") {
@@ -272,10 +291,12 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	if err != nil || !groups.Enforced() {
 		t.Skipf("no controllers: %v", err)
 	}
+
 	client := c.connect()
 	if !client.Hello.LimitsEnforced {
 		t.Errorf("%v", client.Hello.Degradations)
 	}
+
 	idle := c.spec(v1.Config{}, "sleep", "1000")
 	idle.MemoryMiB = 64
 	quiet := client.Start("spread.idle", 0, idle)
@@ -290,10 +311,12 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 	if !p.Alive() || client.Instance(quiet).OomKills != 0 {
 		t.Error("the idle container was affected")
 	}
+
 	for _, id := range []runnerd.InstanceID{id, quiet} {
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	for _, name := range groups.Names() {
 		if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {
 			t.Errorf("leaked cgroup %s", name)
@@ -307,6 +330,7 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 	if err != nil {
 		t.Skip("needs runc (Debian: runc)")
 	}
+
 	c := newContainers(t, "allow_unlimited\nruntime "+path)
 	d := c.daemon(0)
 	d.Run(t)
@@ -315,6 +339,7 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 		`trap 'echo quit; exit 7' QUIT; id; hostname; grep -E 'Seccomp:|NoNewPrivs|CapBnd' /proc/self/status;
 		mount -t tmpfs none /tmp; cat /proc/self/uid_map; echo "secret $PASSWORD" | tr 0-9 a-j; echo started
 		while true; do sleep 0.05; done`)
+
 	spec.Health = workload.Health{Kind: workload.HealthExec, Command: []string{"sh", "-c", "test -n \"$PASSWORD\""}}
 	spec.Restart, spec.EnvironmentDigest = workload.RestartNever, [32]byte{1}
 	command := supplied(t, spec, nil)
@@ -324,10 +349,12 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 		i := client.Locked(id)
 		return i.GetState() == ready || i.GetState() == exited || i.GetState() == denied
 	})
+
 	i := client.Instance(id)
 	if i.State != ready {
 		t.Fatalf("%v: %s", i, c.log(id))
 	}
+
 	p := processOf(i)
 	eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
 	for _, want := range []string{"uid=1000(app)", "secret-0-00000000\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2",
@@ -336,15 +363,18 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, c.log(id))
 		}
 	}
+
 	if path := c.onDisk("geheimnis-4711"); path != "" {
 		t.Errorf("%s holds the secret", path)
 	}
+
 	d.Kill()
 	d.Run(t)
 	client = d.Connect()
 	if i := client.Await(id, ready); processOf(i) != p {
 		t.Fatalf("%v became %v", p, i)
 	}
+
 	client.Stop(id, 5*time.Second)
 	client.Until("its end", func() bool { return client.Locked(id) == nil })
 	if p.Alive() || len(c.mounts()) != 0 {

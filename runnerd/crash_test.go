@@ -34,24 +34,30 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	d.Run(t)
 	client := d.Connect()
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
+
 	p := processOf(client.Await(id, ready))
 	for round := range 3 {
 		d.Kill()
 		if !p.Alive() {
 			t.Fatalf("round %d: the workload died with runnerd", round)
 		}
+
 		d.Run(t)
 		client = d.Connect()
 		if i := client.Await(id, ready); processOf(i) != p || i.Restarts != 0 {
 			t.Fatalf("round %d: %v became %v", round, p, i)
 		}
+
 		client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 	}
+
 	if n := len(h.processes()); n != 1 {
 		t.Fatalf("%d processes", n)
 	}
+
 	before := size(h.instanceFile(id, "log"))
 	eventually(t, "more output", func() bool { return size(h.instanceFile(id, "log")) > before })
+
 	// The workload exits while runnerd is down, and the shim records the exit code.
 	d.Kill()
 	_ = p.Signal(unix.SIGTERM)
@@ -63,6 +69,7 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	if i := client.Instance(id); i.ExitCode != 128+int32(unix.SIGTERM) {
 		t.Fatalf("%v", i)
 	}
+
 	p = processOf(client.Await(id, ready))
 	client.Stop(id, 0)
 	client.AwaitGone(id)
@@ -78,6 +85,7 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 	p := processOf(client.Await(id, ready))
+
 	for round := range 2 {
 		shim := h.shimOf(id)
 		_ = shim.Signal(unix.SIGKILL)
@@ -88,12 +96,15 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 			t.Fatalf("round %d: %v", round, i)
 		}
 	}
+
 	_ = p.Signal(unix.SIGKILL)
 	client.Until("restart", func() bool { return client.Locked(id).GetRestarts() == 1 })
 	if i := client.Instance(id); i.ExitCode != -1 {
 		t.Fatalf("exit code %d of a workload whose shim was replaced", i.ExitCode)
 	}
+
 	client.Await(id, ready)
+
 	// Kill the shim and the workload together.
 	i := client.Instance(id)
 	_ = h.shimOf(id).Signal(unix.SIGKILL)
@@ -124,11 +135,13 @@ func TestRandomKillsNeverStartTwice(t *testing.T) {
 	const instances = 4
 	random := rand.New(rand.NewPCG(1, 134))
 	var ids [instances]runnerd.InstanceID
+
 	deadline := time.Now().Add(6 * time.Second)
 	for time.Now().Before(deadline) {
 		for n := range ids {
 			ids[n] = client.Start("spread.web", uint32(n), runnerdtest.Spec(h.binary, "tick"))
 		}
+
 		time.Sleep(time.Duration(random.IntN(150)) * time.Millisecond)
 		switch random.IntN(3) {
 		case 0:
@@ -143,14 +156,17 @@ func TestRandomKillsNeverStartTwice(t *testing.T) {
 				_ = list[random.IntN(len(list))].Signal(unix.SIGKILL)
 			}
 		}
+
 		if n := len(h.processes()); n > instances {
 			t.Fatalf("%d processes of %d instances", n, instances)
 		}
 	}
+
 	for _, id := range ids {
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	eventually(t, "end", func() bool { return len(h.processes()) == 0 })
 }
 
@@ -181,14 +197,17 @@ func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 	p := processOf(client.Await(id, ready))
 	s.Close()
 	state := h.instanceFile(id, "state")
+
 	text, err := os.ReadFile(state)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other := strings.ReplaceAll(string(text), procfs.BootID(), "another-boot")
 	if err := os.WriteFile(state, []byte(other), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	// Make the record show that the PID now belongs to an unrelated process.
 	run := h.instanceFile(id, "run")
 	text, _ = os.ReadFile(run)
@@ -207,15 +226,18 @@ func TestWithoutRoot(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to switch users")
 	}
+
 	const uid = 65534
 	h := newHost(t)
 	home := filepath.Join(filepath.Dir(h.policy), "home")
 	if err := os.Mkdir(home, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	for path := home; path != "/tmp" && path != "/"; path = filepath.Dir(path) {
 		os.Chmod(path, 0o755)
 	}
+
 	h.directory, h.policy = filepath.Join(home, "state"), filepath.Join(home, "policy")
 	h.replacePolicy(fmt.Sprintf("process %s { sha256 %s; args any }\nprocess /bin/sleep { sha256 any; user root; args any }",
 		h.binary, h.digest))
@@ -223,26 +245,31 @@ func TestWithoutRoot(t *testing.T) {
 	os.Chown(h.policy, uid, uid)
 	d := h.daemon(uid)
 	d.Run(t)
+
 	client := d.Connect()
 	if !strings.Contains(strings.Join(client.Hello.Degradations, " "), "runs without root") {
 		t.Errorf("%v", client.Hello.Degradations)
 	}
+
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tree"))
 	p := processOf(client.Await(id, ready))
 	info, err := os.Stat(fmt.Sprintf("/proc/%d", p.PID))
 	if err != nil || info.Sys().(*syscall.Stat_t).Uid != uid {
 		t.Fatalf("%v, %v", info, err)
 	}
+
 	root := client.Start("spread.root", 0, runnerdtest.Spec("/bin/sleep", "1"))
 	if i := client.Await(root, denied); !strings.Contains(i.Reason, "cannot switch") {
 		t.Errorf("%v", i)
 	}
+
 	d.Kill()
 	d.Run(t)
 	client = d.Connect()
 	if i := client.Await(id, ready); processOf(i) != p {
 		t.Fatalf("%v", i)
 	}
+
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 	if p.Alive() {
@@ -263,6 +290,7 @@ func TestMemoryIsSmall(t *testing.T) {
 	if daemon > 24<<10 || shim > 10<<10 {
 		t.Errorf("runnerd has %d KiB, a shim %d KiB", daemon, shim)
 	}
+
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }

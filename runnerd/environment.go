@@ -33,9 +33,11 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 		}
 		return nil
 	}
+
 	if len(m.Environment)+len(m.Files)+len(m.Launch) == 0 {
 		return errNoEnvironment
 	}
+
 	supplied := new(workload.Environment)
 	for _, text := range m.Environment {
 		name, value, ok := strings.Cut(text, "=")
@@ -44,6 +46,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 		}
 		supplied.Variables = append(supplied.Variables, workload.Variable{Name: name, Value: value})
 	}
+
 	for _, f := range m.Files {
 		if f.Mode > 0o777 {
 			return fmt.Errorf("file %.80q has mode %o, expected permission bits", f.Path, f.Mode)
@@ -51,6 +54,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 		supplied.Files = append(supplied.Files, workload.File{Path: f.Path, Mode: uint16(f.Mode), Content: f.Content,
 			Owner: f.Owner})
 	}
+
 	if _, err := workload.EncodeEnvironment(supplied); err != nil { // encoding validates it
 		return err
 	}
@@ -60,6 +64,7 @@ func (i *instance) setSecrets(m *runnerpb.Start, permit policy.Permit, v *verifi
 	if err := permit.Variables(secretsOf(supplied)); err != nil {
 		return err
 	}
+
 	i.supplied = supplied
 	return nil
 }
@@ -85,10 +90,12 @@ func (s *session) reassemble(fragment *runnerpb.StartFragment) (*runnerpb.Start,
 	if !fragment.Last {
 		return nil, nil
 	}
+
 	start, encoded := new(runnerpb.Start), s.fragments
 	s.fragments = nil
 	if err := proto.Unmarshal(encoded, start); err != nil {
 		return nil, err
 	}
+
 	return start, nil
 }

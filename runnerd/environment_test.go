@@ -45,6 +45,7 @@ func (h *host) onDisk(text string) (found string) {
 		}
 		return nil
 	})
+
 	return found
 }
 
@@ -55,21 +56,25 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	command := supplied(t, secretSpec(h, "show"), nil)
 	client.Send(command)
+
 	id := runnerdtest.IDOf(command.GetStart().Id)
 	if i := client.Await(id, ready); i.NeedsEnvironment {
 		t.Error("runnerd requested secrets that it already has")
 	}
+
 	var shown []byte
 	for deadline := time.Now().Add(runnerdtest.Timeout); shown == nil && time.Now().Before(deadline); {
 		shown, _ = os.ReadFile(h.instanceFile(id, "scratch/shown"))
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	directory := h.instanceFile(id, "files")
 	for _, want := range []string{"env PASSWORD=geheimnis-4711\n", "env COLLOID_FILES=" + directory + "\n"} {
 		if !strings.Contains(string(shown), want) {
 			t.Errorf("%q is not in\n%s", want, shown)
 		}
 	}
+
 	path := filepath.Join(directory, "etc/app/key")
 	info, err := os.Stat(path)
 	if err != nil || info.Mode().Perm() != 0o440 {
@@ -81,6 +86,7 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 	if path := h.onDisk("geheimnis-4711"); path != "" {
 		t.Errorf("the secret is in %s", path)
 	}
+
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }
@@ -101,13 +107,16 @@ func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 	if !i.NeedsEnvironment {
 		t.Error("runnerd did not request the secrets")
 	}
+
 	for _, p := range h.processes() {
 		_ = p.Signal(unix.SIGKILL)
 	}
+
 	client.Until("the wait for the environment", func() bool {
 		i := client.Locked(id)
 		return i.GetState() == backoff && strings.Contains(i.GetReason(), "waiting for its secrets")
 	})
+
 	client.Send(supplied(t, secretSpec(h, "sleep"), nil))
 	if i = client.Await(id, ready); i.NeedsEnvironment || i.Restarts != 1 {
 		t.Errorf("%+v", i)
@@ -125,6 +134,7 @@ func TestHealthCheckRecoversWhenTheSecretsReturn(t *testing.T) {
 		Kind: workload.HealthExec, Command: []string{h.binary, "workload", "need", "PASSWORD"},
 		IntervalMillisecond: 100, TimeoutMillisecond: 15000, FailuresMax: 1,
 	}
+
 	command := supplied(t, spec, nil)
 	client.Send(command)
 	id := runnerdtest.IDOf(command.GetStart().Id)
@@ -163,17 +173,20 @@ func TestHostileEnvironmentsAreRefused(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for len(encoded) > 0 {
 			n := min(len(encoded), 32<<10)
 			fragment := &runnerpb.StartFragment{Data: encoded[:n], Last: n == len(encoded)}
 			client.Send(&runnerpb.Command{Body: &runnerpb.Command_StartFragment{StartFragment: fragment}})
 			encoded = encoded[n:]
 		}
+
 		i := client.Await(runnerdtest.IDOf(command.GetStart().Id), denied)
 		if strings.Contains(i.Reason, "geheimnis") {
 			t.Errorf("%s: the reason shows a value: %s", name, i.Reason)
 		}
 	}
+
 	if n := len(h.processes()); n != 0 {
 		t.Errorf("%d processes run", n)
 	}
@@ -194,22 +207,26 @@ func TestHangingInstanceIsRestarted(t *testing.T) {
 	id := client.Start("spread.http", 0, spec)
 	client.Await(id, ready)
 	sick := h.instanceFile(id, "scratch/sick")
+
 	write := func() {
 		if err := os.WriteFile(sick, nil, 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	write()
 	client.Await(id, unready)
 	os.Remove(sick)
 	if i := client.Await(id, ready); i.Restarts != 0 {
 		t.Fatalf("restarted although it recovered: %v", i)
 	}
+
 	write()
 	client.Until("a restart", func() bool {
 		i := client.Locked(id)
 		return i.GetRestarts() == 1 && strings.Contains(i.GetReason(), "health check failed for 600ms")
 	})
+
 	os.Remove(sick)
 	client.Await(id, ready)
 }
@@ -225,6 +242,7 @@ func TestJobFailsAtItsTimeout(t *testing.T) {
 	spec.Restart = workload.RestartOnFailure
 	spec.TimeoutSeconds = 1
 	id := client.Start("job.hangs", 0, spec)
+
 	i := client.Await(id, exited)
 	if i.ExitCode != workload.ExitTimedOut || !strings.Contains(i.Reason, "timeout of 1s") {
 		t.Errorf("the job ended as %v", i)

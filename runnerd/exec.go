@@ -39,10 +39,12 @@ func (r *execRequest) String() string {
 	case r.copy:
 		return fmt.Sprintf("copy from %.200q", r.path)
 	}
+
 	as := ""
 	if r.user != "" {
 		as = fmt.Sprintf(" as %.64q", r.user)
 	}
+
 	return fmt.Sprintf("exec %.200q%s", r.arguments, as)
 }
 
@@ -59,6 +61,7 @@ func (r *execRequest) validate() error {
 			return errors.New("an argument contains a zero byte")
 		}
 	}
+
 	validPath := r.path != "" && len(r.path) <= attach.PathMax && !strings.ContainsRune(r.path, 0)
 	switch {
 	case r.copy && !validPath:
@@ -69,6 +72,7 @@ func (r *execRequest) validate() error {
 		return fmt.Errorf("%d arguments totalling %d bytes, expected at most %d and %d", len(r.arguments), size,
 			attach.ArgumentsMax, attach.ArgumentsSizeMax)
 	}
+
 	return nil
 }
 
@@ -81,10 +85,12 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 		a.attached(from, channel, err)
 		return
 	}
+
 	a.supervisor.audit.Record(from.Source(), what, "allowed: grant of operator "+operator)
 	if r.is(attach.CommandRestart) { // execute then runs no command, and only sends the client an exit status
 		a.supervisor.forceRestart(i, "restarted by operator "+operator)
 	}
+
 	a.execs++
 	a.pass(from, channel, func() (*os.File, error) {
 		ours, theirs, err := socketPair()
@@ -92,6 +98,7 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 			a.supervisor.post(func() { a.execs-- })
 			return nil, err
 		}
+
 		go func() {
 			outcome := a.execute(job, r, ours)
 			a.supervisor.post(func() {
@@ -99,6 +106,7 @@ func (a *attachments) attachExec(from *session, channel uint64, i *instance, gra
 				a.supervisor.audit.Record(audit.Source{}, what, "ended: "+outcome)
 			})
 		}()
+
 		return theirs, nil
 	})
 }
@@ -116,9 +124,11 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	case a.execs >= execsMax:
 		return nil, "", fmt.Errorf("%d exec sessions are already open on this host: close one", execsMax)
 	}
+
 	if err := r.validate(); err != nil {
 		return nil, "", err
 	}
+
 	a.supervisor.checkPolicy()
 	if err := a.supervisor.policyFile.Err(); err != nil {
 		return nil, "", err
@@ -126,19 +136,23 @@ func (a *attachments) permitExec(i *instance, grant []byte, r *execRequest) (*ba
 	if i.phase != phaseRunning { // checkPolicy may have stopped it
 		return nil, "", errors.New("the instance is not running")
 	}
+
 	permit, err := a.supervisor.check(i.spec)
 	if err != nil {
 		return nil, "", err
 	}
+
 	operator, err := a.supervisor.grants.use(grant, i.key, r.digest(), a.supervisor.policy,
 		a.supervisor.options.PolicyFile, time.Now())
 	if err != nil {
 		return nil, "", err
 	}
+
 	job := a.supervisor.newJob(i, permit)
 	if job.Group != "" && job.Groups != nil {
 		job.Config.Cgroup = job.Groups.Path(job.Group)
 	}
+
 	job.Operator = true
 	return job, operator, nil
 }
@@ -158,22 +172,27 @@ func (r *execRequest) program(job *backend.Job) (*shim.Config, *os.File, error) 
 		if err != nil {
 			return nil, nil, err
 		}
+
 		var defaults []string
 		if r.terminal {
 			defaults = []string{"TERM=xterm-256color"}
 		}
+
 		config.Environment = sandbox.MergeVariables(defaults, config.Environment, r.environment)
 		if config.Sandbox != nil {
 			config.Sandbox.User = r.user
 		}
+
 		return config, binary, nil
 	}
+
 	// The shim binary implements copy and connect, so that they need no tool in the image.
 	if job.Spec.Runtime == workload.RuntimeOCI {
 		arguments := r.shimArguments("/")
 		arguments[0] = "/proc/self/exe" // resolved by the monitor, which runs the shim binary
 		return job.Backend.Exec(job, arguments)
 	}
+
 	binary, err := shim.OpenProgram()
 	job.Config.Identity, job.Config.UID, job.Config.GID = backend.CanSwitchUser(), job.Permit.User.UID, job.Permit.User.GID
 	job.Config.Arguments = r.shimArguments(".") // the process starts in the scratch directory
@@ -191,25 +210,30 @@ func (r *execRequest) shimArguments(root string) []string {
 // execute runs a command over connection and returns its outcome for the audit log.
 func (a *attachments) execute(job *backend.Job, r *execRequest, connection *os.File) string {
 	defer connection.Close()
+
 	if r.is(attach.CommandRestart) { // attachExec has begun the restart
 		(&execution{connection: connection, frames: attach.NewWriter(connection)}).sendExit(attach.Exit{})
 		return "restarting"
 	}
+
 	e := &execution{connection: connection, frames: attach.NewWriter(connection), gone: make(chan struct{}), quit: a.supervisor.quit,
 		tidies: r.copy && r.into}
 	if !r.copy { // see execution.queue
 		e.queue = newInputQueue()
 	}
+
 	var exit attach.Exit
 	if err := e.start(job, r); err != nil {
 		exit = attach.Exit{Code: codeNotFound, Reason: shorten(err.Error())}
 	} else {
 		exit = e.run()
 	}
+
 	e.sendExit(exit)
 	if exit.Reason != "" {
 		return fmt.Sprintf("exit %d (%s)", exit.Code, exit.Reason)
 	}
+
 	return fmt.Sprintf("exit %d", exit.Code)
 }
 

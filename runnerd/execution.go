@@ -59,24 +59,29 @@ func (e *execution) start(job *backend.Job, r *execRequest) error {
 	if binary != nil {
 		defer binary.Close()
 	}
+
 	var standard [3]*os.File
 	if r.terminal {
 		err = e.openTerminal(r, &standard)
 	} else {
 		err = e.openPipes(r, &standard)
 	}
+
 	if err == nil {
 		e.inside, err = shim.Start(config, binary, standard, r.terminal)
 	}
+
 	// The command has its own descriptors now. With a terminal, all three are the same file.
 	for i, file := range standard {
 		if file != nil && (i == 0 || file != standard[i-1]) {
 			file.Close()
 		}
 	}
+
 	if err != nil {
 		e.close()
 	}
+
 	return err
 }
 
@@ -89,11 +94,13 @@ func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error)
 	} else if standard[0], err = os.Open(os.DevNull); err != nil {
 		return err
 	}
+
 	if r.input && !r.copy {
 		if e.holder, err = shim.HoldInput(e.input); err != nil {
 			return err
 		}
 	}
+
 	for i, kind := range []attach.Kind{attach.KindOutput, attach.KindErrors} {
 		read, write, err := os.Pipe()
 		if err != nil {
@@ -102,6 +109,7 @@ func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error)
 		standard[1+i] = write
 		e.outputs = append(e.outputs, output{kind, read})
 	}
+
 	return nil
 }
 
@@ -111,16 +119,19 @@ func (e *execution) openTerminal(r *execRequest, standard *[3]*os.File) error {
 	if err != nil {
 		return os.NewSyscallError("open pty master", err)
 	}
+
 	e.terminal = os.NewFile(uintptr(master), "terminal")
 	e.input = e.terminal
 	e.outputs = []output{{attach.KindOutput, e.terminal}}
 	if err := unix.IoctlSetPointerInt(master, unix.TIOCSPTLCK, 0); err != nil {
 		return os.NewSyscallError("unlock pty", err)
 	}
+
 	peer, err := openPeer(master)
 	if err != nil {
 		return os.NewSyscallError("open pty slave", err)
 	}
+
 	slave := os.NewFile(uintptr(peer), "terminal")
 	*standard = [3]*os.File{slave, slave, slave}
 	e.resize(r.rows, r.columns)
@@ -157,6 +168,7 @@ func (e *execution) close() {
 	if e.holder != nil {
 		e.holder.Close()
 	}
+
 	for _, o := range e.outputs {
 		o.file.Close()
 	}
@@ -167,18 +179,21 @@ func (e *execution) run() attach.Exit {
 	if e.queue != nil && e.input != nil {
 		go e.queue.feed(e.input, e.frames, e.endInput)
 	}
+
 	go e.receive()
 	go e.watch()
 	var copies sync.WaitGroup
 	for _, o := range e.outputs {
 		copies.Go(func() { e.send(o) })
 	}
+
 	code, err := e.inside.Wait()
 	close(e.gone)
 	e.exited.Store(true)
 	for _, o := range e.outputs {
 		_ = o.file.SetReadDeadline(time.Now().Add(e.drainTime())) // a daemonized child may hold it open
 	}
+
 	copies.Wait()
 	e.close()
 	exit := attach.Exit{Code: int32(min(max(code, -1), 255))}
@@ -188,6 +203,7 @@ func (e *execution) run() attach.Exit {
 		exit = attach.Exit{Code: -1, Reason: "the command exited with code 0, but a process that it started still has " +
 			"its output open, which may be incomplete: wait for that process, or redirect its output"}
 	}
+
 	return exit
 }
 
@@ -205,11 +221,13 @@ func (e *execution) send(o output) {
 		if e.exited.Load() {
 			_ = o.file.SetReadDeadline(time.Now().Add(e.drainTime())) // a slow client must not use up the wait
 		}
+
 		n, err := o.file.Read(buffer)
 		if n > 0 && e.frames.Write(o.kind, buffer[:n]) != nil {
 			e.inside.Close() // the client is gone
 			return
 		}
+
 		// On a busy host, the deadline can pass before the read is even attempted.
 		timedOut := errors.Is(err, os.ErrDeadlineExceeded)
 		if timedOut && isReadable(o.file) {
@@ -244,12 +262,14 @@ func (e *execution) sendExit(exit attach.Exit) {
 // receive handles the client's frames. EOF or a malformed frame kills the command.
 func (e *execution) receive() {
 	defer e.abandon()
+
 	reader := attach.NewReader(e.connection)
 	for {
 		kind, payload, err := reader.Next()
 		if err != nil {
 			return
 		}
+
 		switch kind {
 		case attach.KindInput:
 			switch {
@@ -300,6 +320,7 @@ func (e *execution) endInput() {
 func (e *execution) watch() {
 	tick := time.NewTicker(execPollInterval)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-e.gone:
@@ -309,6 +330,7 @@ func (e *execution) watch() {
 			return
 		case <-tick.C:
 		}
+
 		raw, err := e.connection.SyscallConn()
 		gone := err != nil
 		if err == nil {
@@ -318,6 +340,7 @@ func (e *execution) watch() {
 				gone = err == nil && n > 0 && poll[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 			})
 		}
+
 		if gone || err != nil {
 			e.abandon()
 			return
@@ -335,5 +358,6 @@ func (e *execution) abandon() {
 		case <-time.After(tidyLimit):
 		}
 	}
+
 	e.inside.Close()
 }

@@ -19,6 +19,7 @@ func someInstance(t testing.TB) (record.Record, InstanceID) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	i := &instance{id: InstanceID{KeyHash: 5, Digest: spec.InstanceDigest()}, key: "spread.x", specBytes: encoded, phase: phaseRunning,
 		ready: readinessReady, restarts: 3}
 	return i.record(), i.id
@@ -30,21 +31,25 @@ func FuzzParseInstance(f *testing.F) {
 	f.Add(r.Encode())
 	r.Set("phase", "dancing")
 	f.Add(r.Encode())
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := record.Parse(text)
 		if err != nil {
 			return
 		}
+
 		i, err := parseInstance(r, "/d", id)
 		if i == nil || err == nil && i.spec == nil {
 			t.Fatalf("%+v, %v", i, err)
 		}
+
 		if err != nil {
 			if strings.Contains(err.Error(), "\n") {
 				t.Fatalf("%q", err)
 			}
 			return
 		}
+
 		if m := i.message(); len(m.Reason) > 1<<10 || m.Key != i.key {
 			t.Fatalf("%v", m)
 		}
@@ -74,6 +79,7 @@ func FuzzParseGrants(f *testing.F) {
 	f.Add(g.encode())
 	f.Add(make([]byte, 8+grantSize-1))
 	f.Add(bytes.Repeat([]byte{1}, 8+2*grantSize))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		g := &grants{used: map[[grant.NonceSize]byte]int64{}}
 		if !g.parse(text) {
@@ -82,9 +88,11 @@ func FuzzParseGrants(f *testing.F) {
 			}
 			return
 		}
+
 		if len(g.used) > grantsMax {
 			t.Fatalf("%d grants", len(g.used))
 		}
+
 		again := &grants{used: map[[grant.NonceSize]byte]int64{}}
 		if !again.parse(g.encode()) || !reflect.DeepEqual(again, g) {
 			t.Fatalf("%+v became %+v", g, again)

@@ -43,6 +43,7 @@ func openGrants(path string, now time.Time) (*grants, error) {
 		g.floor = now.Add(grantLifetime + grantSkew).Unix()
 		return g, fmt.Errorf("%s cannot be read: grants signed before now are refused", path)
 	}
+
 	return g, nil
 }
 
@@ -85,20 +86,24 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	if len(raw) == 0 {
 		return "", errors.New("the request has no grant: use `colloid exec` or `colloid cp`, which sign one")
 	}
+
 	claimed, err := grant.Parse(raw)
 	if err != nil {
 		return "", fmt.Errorf("cannot parse the grant: %w", err)
 	}
+
 	who := p.Operator(claimed.KeyID)
 	if who == nil {
 		return "", fmt.Errorf("no operator of this host has the key %x...: add the line that `colloid operator show` "+
 			"prints to its %s", claimed.KeyID, file)
 	}
+
 	signed, err := grant.Verify(raw, who.Key, now)
 	// The operator's clock may be behind, so a grant that expired within grantSkew is verified as if it had not.
 	if errors.Is(err, grant.ErrExpired) && now.Before(claimed.Expiry.Add(grantSkew)) && !now.Before(claimed.Expiry) {
 		signed, err = grant.Verify(raw, who.Key, claimed.Expiry.Add(-time.Second))
 	}
+
 	expiry := signed.Expiry.Unix()
 	switch {
 	case errors.Is(err, grant.ErrExpired):
@@ -113,6 +118,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	case signed.Workload != key:
 		return "", fmt.Errorf("the grant is for %.96q, not for %s", signed.Workload, key)
 	}
+
 	g.forget(now)
 	if _, twice := g.used[signed.Nonce]; twice || expiry <= g.floor {
 		return "", fmt.Errorf("this grant of operator %s was used before: grants are single-use", who.Name)
@@ -120,11 +126,13 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	if len(g.used) >= grantsMax {
 		return "", fmt.Errorf("%d grants were used within %v: try again in a minute", grantsMax, grantLifetime)
 	}
+
 	g.used[signed.Nonce] = expiry
 	if err := g.save(); err != nil {
 		delete(g.used, signed.Nonce)
 		return "", fmt.Errorf("cannot record the use of the grant: %w", err)
 	}
+
 	return who.Name, nil
 }
 

@@ -42,6 +42,7 @@ func TestGrantsAreRefused(t *testing.T) {
 	p, anna, bert := execPolicy(t), operatorKey(1), operatorKey(2)
 	in := func(d time.Duration) time.Time { return now.Add(d) }
 	changed := signed(t, anna, "spread.web", in(time.Minute), 9)
+
 	changed[30] ^= 1
 	for _, c := range []struct {
 		name, key string
@@ -80,15 +81,18 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 		g, _ := openGrants(path, now)
 		return g
 	}
+
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 1)
 	used := func(g *grants, raw []byte, at time.Time) bool {
 		_, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", at)
 		return err == nil
 	}
+
 	g := open()
 	if !used(g, raw, now) || used(g, raw, now) || used(open(), raw, now) {
 		t.Fatal("a grant must be accepted exactly once")
 	}
+
 	later := signed(t, operatorKey(1), "spread.web", now.Add(10*time.Minute), 2)
 	if !used(g, later, now.Add(9*time.Minute)) || len(g.used) != 1 {
 		t.Fatal("expired nonces were not forgotten", len(g.used))
@@ -99,6 +103,7 @@ func TestReplayedGrantsAreRefused(t *testing.T) {
 	if err := os.WriteFile(path, []byte("noise"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	if used(open(), later, now.Add(9*time.Minute)) {
 		// The floor is relative to the current time. This grant was signed before the clock was set back.
 		t.Log("a grant from after the loss")
@@ -116,10 +121,12 @@ func TestUsedGrantsAreBounded(t *testing.T) {
 	for i := range grantsMax {
 		g.used[[grant.NonceSize]byte{1, byte(i), byte(i >> 8)}] = now.Add(time.Minute).Unix()
 	}
+
 	raw := signed(t, operatorKey(1), "spread.web", now.Add(time.Minute), 9)
 	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now); err == nil || !strings.Contains(err.Error(), "try again") {
 		t.Fatal(err)
 	}
+
 	raw = signed(t, operatorKey(1), "spread.web", now.Add(3*time.Minute), 9)
 	if _, err := g.use(raw, "spread.web", [32]byte{}, p, "/etc/p", now.Add(2*time.Minute)); err != nil || len(g.used) != 1 {
 		t.Fatal(err, len(g.used))

@@ -17,6 +17,7 @@ import (
 // helloMessage describes this host to meshd.
 func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	cpu, memory := s.policy.CPUCapacity(uint32(runtime.NumCPU())*1000), s.total.MemoryMiB
+
 	// meshd reads an InstancesMax of 0 as unlimited, so a policy that allows no instances forbids every runtime instead.
 	forbids := s.forbids()
 	return &runnerpb.Hello{
@@ -46,6 +47,7 @@ func (s *Supervisor) forbids() (bits uint32) {
 	if len(s.policy.Processes) == 0 {
 		bits |= runnerpb.ForbidsProcess
 	}
+
 	return bits
 }
 
@@ -57,6 +59,7 @@ func (s *Supervisor) degradations() []string {
 		list = append(list, fmt.Sprintf("cgroup controllers %s are not available here: those limits are not enforced",
 			strings.Join(missing, ", ")))
 	}
+
 	list = append(list, s.options.Groups.Weaker()...)
 	if s.totalErr != nil {
 		list = append(list, shorten("the limits of all instances together are not enforced: "+s.totalErr.Error()))
@@ -68,11 +71,13 @@ func (s *Supervisor) degradations() []string {
 		list = append(list, runnerpb.AlarmPrefix+shorten("the disk of "+s.options.Directory+" is nearly out of space or inodes")+
 			runnerpb.HintMark+"free some space; unused images are removed automatically")
 	}
+
 	if err := s.policyFile.Err(); err != nil {
 		list = append(list, runnerpb.AlarmPrefix+shorten(err.Error())+runnerpb.HintMark+policyfile.Hint)
 	} else if s.policyFile.Default() {
 		list = append(list, shorten("no policy file at "+s.options.PolicyFile+": the defaults apply"))
 	}
+
 	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
 		list = append(list, runnerpb.WarningPrefix+"log_journal has no effect, because journald is not running"+
 			runnerpb.HintMark+"start systemd-journald, or remove that line from runnerd.policy")
@@ -84,6 +89,7 @@ func (s *Supervisor) degradations() []string {
 	if alarm := s.unwritten.alarm(s.options.Directory); alarm != "" {
 		list = append(list, alarm)
 	}
+
 	list = append(list, s.network.alarms...)
 	list = append(list, s.publisher.alarms()...)
 	return append(list, s.alarms...)

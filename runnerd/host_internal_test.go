@@ -37,11 +37,13 @@ func TestLaunchAfterAddressChangeUsesNewAddress(t *testing.T) {
 	if err := os.WriteFile(policyFile, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	s, err := Open(Options{Directory: filepath.Join(directory, "state"), PolicyFile: policyFile})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	fake := noBackend{asked: make(chan []string, 16)}
 	id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 	s.do(func() {
@@ -52,15 +54,18 @@ func TestLaunchAfterAddressChangeUsesNewAddress(t *testing.T) {
 		if err := i.makeDirectory(0, 0, false); err != nil {
 			t.Error(err)
 		}
+
 		s.instances[id] = i
 		if err := s.host(&session{}, &runnerpb.Host{Address: []byte{192, 0, 2, 7}}); err != nil || !i.moved {
 			t.Errorf("%v, moved %v", err, i.moved)
 		}
+
 		s.launchNow(i)
 		if i.moved {
 			t.Error("the instance is marked as using the old address")
 		}
 	})
+
 	want := "COLLOID_ADDRESS=192.0.2.7"
 	if environment := <-fake.asked; !slices.Contains(environment, want) {
 		t.Errorf("%q lacks %s", environment, want)
@@ -75,12 +80,14 @@ func TestContainersDoNotMoveWithTheirHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	s.do(func() {
 		id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 		i := &instance{id: id, key: "spread.a", phase: phaseRunning, epoch: 7, address: netip.MustParseAddr("192.0.2.1"),
 			directory: t.TempDir(), spec: &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1}}
 		s.instances[id] = i
 		defer delete(s.instances, id)
+
 		if err := s.host(&session{}, &runnerpb.Host{Address: []byte{192, 0, 2, 7}}); err != nil {
 			t.Error(err)
 		}

@@ -30,6 +30,7 @@ func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
 	if i := client.Instance(id); i.State != ready || i.Restarts != 0 {
 		t.Fatalf("a command that changes nothing: %v", i)
 	}
+
 	move(127, 0, 0, 9)
 	move(127, 0, 0, 9)
 	client.Until("it to be ready at the new address", func() bool {

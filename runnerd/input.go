@@ -32,17 +32,21 @@ const blockRoom = 4 << 10
 func (q *inputQueue) put(block []byte) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
+
 	for q.size >= attach.InputAhead && !q.closed {
 		q.change.Wait()
 	}
+
 	if q.closed || q.ended || len(block) == 0 {
 		return
 	}
+
 	if last := len(q.blocks) - 1; last >= 0 && len(q.blocks[last])+len(block) <= blockRoom {
 		q.blocks[last] = append(q.blocks[last], block...)
 	} else {
 		q.blocks = append(q.blocks, bytes.Clone(block))
 	}
+
 	q.size += len(block)
 	q.change.Broadcast()
 }
@@ -65,12 +69,15 @@ func (q *inputQueue) close() {
 func (q *inputQueue) take() (block []byte, ok bool) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
+
 	for len(q.blocks) == 0 && !q.ended && !q.closed {
 		q.change.Wait()
 	}
+
 	if len(q.blocks) == 0 {
 		return nil, !q.closed
 	}
+
 	block = q.blocks[0]
 	q.blocks = q.blocks[1:]
 	return block, true
@@ -97,9 +104,11 @@ func (q *inputQueue) feed(to io.Writer, frames *attach.Writer, end func()) {
 			end()
 			return
 		}
+
 		_, _ = to.Write(block) // the command may have closed its input
 		q.taken(len(block))
 		total += uint64(len(block))
+
 		// The window is announced in quarters, to save a frame for every small block.
 		if limit := total + attach.InputAhead; limit-announced >= attach.InputAhead/4 {
 			announced = limit

@@ -18,9 +18,11 @@ func TestInputInSmallPiecesIsBounded(t *testing.T) {
 		q.put([]byte{byte(n)})
 		want = append(want, byte(n))
 	}
+
 	if most := len(want)/blockRoom + 1; len(q.blocks) > most {
 		t.Errorf("%d blocks for %d bytes, want at most %d", len(q.blocks), len(want), most)
 	}
+
 	large := bytes.Repeat([]byte("large"), blockRoom)
 	q.put(large)
 	q.end()

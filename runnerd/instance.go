@@ -124,6 +124,7 @@ func (i *instance) record() record.Record {
 		r.Set("own_address", i.ownAddress.String())
 		r.Set("own_address_ipv6", i.ownAddressIPv6.String())
 	}
+
 	r.SetUint("oom_kills", uint64(i.oomKills))
 	return r
 }
@@ -149,10 +150,12 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 		ready: readiness(r.Int("ready")), denied: r.Get("denied"),
 		oomKills: uint32(r.Uint("oom_kills")),
 	}
+
 	i.ownAddress, _ = netip.ParseAddr(r.Get("own_address"))
 	i.ownAddressIPv6, _ = netip.ParseAddr(r.Get("own_address_ipv6"))
 	i.address, _ = netip.ParseAddr(r.Get("address"))
 	spec, err := workload.Decode(i.specBytes)
+
 	switch {
 	case err != nil:
 		return i, fmt.Errorf("state of %s: %w", id, err)
@@ -161,6 +164,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 	case !slices.Contains(phases, i.phase) || i.ready > readinessFailed || i.delay < 0:
 		return i, fmt.Errorf("invalid saved state of %s: phase %.20q, readiness %d, delay %v", id, i.phase, i.ready, i.delay)
 	}
+
 	// Encoding the instance again detects invalid or out-of-range numbers. A field that the file lacks is accepted. The
 	// boot ID is not compared, because record writes the current one; loadInstance checks it.
 	for name, values := range i.record() {
@@ -168,6 +172,7 @@ func parseInstance(r record.Record, directory string, id InstanceID) (*instance,
 			return i, fmt.Errorf("the saved state of %s has an invalid %s %.40q", id, name, r.Get(name))
 		}
 	}
+
 	i.spec, err = workload.Join(spec, i.launchBytes)
 	return i, err
 }
@@ -177,6 +182,7 @@ func (i *instance) makeDirectory(uid, gid uint32, canSwitchUser bool) error {
 	if err := os.MkdirAll(i.directory, backend.DirectoryMode); err != nil {
 		return err
 	}
+
 	scratch := i.path("scratch")
 	if err := os.Mkdir(scratch, scratchMode); err != nil && !os.IsExist(err) {
 		return err
@@ -184,6 +190,7 @@ func (i *instance) makeDirectory(uid, gid uint32, canSwitchUser bool) error {
 	if canSwitchUser {
 		return os.Lchown(scratch, int(uid), int(gid))
 	}
+
 	return nil
 }
 
@@ -209,6 +216,7 @@ func (i *instance) state() runnerpb.InstanceState {
 	case phaseDenied:
 		return runnerpb.InstanceState_INSTANCE_DENIED
 	}
+
 	panic("runnerd: unknown phase " + string(i.phase))
 }
 
@@ -222,20 +230,24 @@ func (i *instance) message() *runnerpb.Instance {
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
 		m.Reason = shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))
 	}
+
 	if i.ownAddress.IsValid() && (i.phase == phaseRunning || i.phase == phaseStopping) {
 		m.Address = i.ownAddress.AsSlice()
 		if i.ownAddressIPv6.IsValid() {
 			m.AddressIpv6 = i.ownAddressIPv6.AsSlice()
 		}
 	}
+
 	if i.phase == phaseRunning || i.phase == phaseStopping {
 		m.Pid, m.StartTicks = uint32(i.process.PID), i.process.StartTicks
 	}
+
 	if i.spec != nil {
 		for _, port := range i.spec.Ports {
 			m.Ports = append(m.Ports, uint32(port.Host))
 		}
 	}
+
 	return m
 }
 

@@ -48,6 +48,7 @@ func (c *jobClient) await(ctx context.Context) ([]*os.File, error) {
 	if c == nil {
 		return nil, nil
 	}
+
 	select {
 	case files := <-c.standard:
 		return files, nil
@@ -63,6 +64,7 @@ func (c *jobClient) phaseChanged() {
 	if c == nil {
 		return
 	}
+
 	switch i := c.instance; {
 	case i.phase == phaseRunning && (c.abandoned || !c.attached): // without a client, it was adopted after a crash
 		c.kill()
@@ -132,6 +134,7 @@ func (c *jobClient) Signal(number syscall.Signal) error {
 			c.finish(128+int(number), nil) // as a shell reports a death by signal
 		}
 	})
+
 	return nil
 }
 
@@ -152,6 +155,7 @@ func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, 
 		a.attached(from, channel, errors.New("too many exec sessions are open on this host: close one"))
 		return
 	}
+
 	e := &execution{gone: make(chan struct{}), quit: a.supervisor.quit, queue: newInputQueue(), inside: c}
 	var standard [3]*os.File
 	err := e.openPipes(&execRequest{input: input}, &standard)
@@ -159,6 +163,7 @@ func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, 
 	if err == nil {
 		e.connection, theirs, err = socketPair()
 	}
+
 	if err != nil {
 		e.close()
 		for _, file := range standard {
@@ -167,19 +172,23 @@ func (a *attachments) attachClient(from *session, channel uint64, c *jobClient, 
 		a.attached(from, channel, err)
 		return
 	}
+
 	for i, file := range standard {
 		if i > 0 || input {
 			_ = file.Chmod(0o666) // lets the job reopen /dev/stdout
 		}
 	}
+
 	e.frames = attach.NewWriter(e.connection)
 	c.attached = true
 	c.standard <- standard[:]
 	a.execs++
+
 	go func() {
 		defer e.connection.Close()
 		e.sendExit(e.run())
 		a.supervisor.post(func() { a.execs-- })
 	}()
+
 	a.pass(from, channel, func() (*os.File, error) { return theirs, nil })
 }

@@ -30,6 +30,7 @@ func (s *Supervisor) beginLaunch(i *instance, reason string) {
 	_ = os.Remove(i.path(shim.FileExit))
 	s.enter(i, phaseLaunching, reason)
 	now := procfs.BootTime()
+
 	// Each launch takes the next free slot in time. Up to launchBurst unused slots of the past allow a burst.
 	s.launchSlot = max(s.launchSlot, now-launchBurst*launchInterval) + launchInterval
 	id, epoch := i.id, i.epoch
@@ -50,12 +51,14 @@ func (s *Supervisor) launchNow(i *instance) {
 		s.enter(i, phaseWaiting, "waiting for its secrets and files") // supplyAgain resumes the launch
 		return
 	}
+
 	groups := s.options.Groups
 	if groups != nil && i.group == "" {
 		// The name is saved before the cgroup is created, so that a restarted runnerd can clean it up.
 		i.group = fmt.Sprintf("%016x-%d-%s", i.id.KeyHash, i.id.Slot, backend.Nonce())
 		s.write(i)
 	}
+
 	job := s.newJob(i, permit)
 	job.Config.Journal = journalFields(s.policy, i)
 	i.moved = false // it gets the current address
@@ -85,26 +88,32 @@ func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, 
 		job.Config.Standard, err = client.await(ctx)
 		defer job.Config.CloseStandard()
 	}
+
 	if err == nil {
 		var release func()
 		// The helpers' state directories are siblings.
 		release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), s.progressReporter(id, epoch))
 		defer release()
 	}
+
 	if err != nil {
 		s.report(id, epoch, func(i *instance) { s.launched(i, job, shim.Started{}, err) })
 		return
 	}
+
 	// Only the start itself counts against launchesAtOnce, so that a slow pull holds up no other instance.
 	select {
 	case s.launch <- struct{}{}:
 	case <-ctx.Done():
 		return
 	}
+
 	defer func() { <-s.launch }()
+
 	if ctx.Err() != nil {
 		return
 	}
+
 	started, err := job.Run(ctx)
 	s.report(id, epoch, func(i *instance) { s.launched(i, job, started, err) })
 }
@@ -133,9 +142,11 @@ func environment(i *instance) []string {
 		})
 		return sandbox.MergeVariables(i.spec.Environment, secretsOf(i.supplied), list)
 	}
+
 	if i.spec.Runtime == workload.RuntimeProcess {
 		list = slices.Insert(list, 0, "PATH="+backend.DefaultPath)
 	}
+
 	for n, port := range i.spec.Ports {
 		if i.spec.Runtime == workload.RuntimeOCI {
 			break // images often use PORT for something else
@@ -146,9 +157,11 @@ func environment(i *instance) []string {
 		}
 		list = append(list, "PORT_"+strconv.Itoa(n)+"="+value)
 	}
+
 	if i.supplied != nil && len(i.supplied.Files) > 0 && i.spec.Runtime == workload.RuntimeProcess {
 		list = append(list, variableFiles+"="+filepath.Join(i.directory, process.DirFiles))
 	}
+
 	return sandbox.MergeVariables(list, i.spec.Environment, secretsOf(i.supplied))
 }
 
@@ -158,6 +171,7 @@ func (s *Supervisor) newJob(i *instance, permit policy.Permit) *backend.Job {
 	if i.supplied != nil {
 		files = i.supplied.Files
 	}
+
 	return &backend.Job{
 		Files: files, Secrets: secretsOf(i.supplied), Backend: s.backends[i.spec.Runtime], Release: s.release,
 		ID: i.id, Key: i.key, Spec: i.spec, Permit: permit,
@@ -175,6 +189,7 @@ func journalFields(p *policy.Policy, i *instance) []string {
 	if !p.Journal || i == nil {
 		return nil
 	}
+
 	_, name, _ := strings.Cut(i.key, ".")
 	fields := []string{
 		// The prefix keeps a workload from posing as a service of the host, such as sshd.
@@ -185,6 +200,7 @@ func journalFields(p *policy.Policy, i *instance) []string {
 	if i.spec != nil && i.spec.Project != "" {
 		fields = append(fields, "COLLOID_PROJECT="+i.spec.Project)
 	}
+
 	return fields
 }
 
@@ -199,10 +215,12 @@ func (s *Supervisor) launched(i *instance, job *backend.Job, started shim.Starte
 			stopDenied(s, i, 0, err)
 			return
 		}
+
 		i.launchError = "cannot start: " + err.Error()
 		s.ended(i, shim.UnknownCode, i.launchError, 0)
 		return
 	}
+
 	i.process = started.Workload
 	i.shim = started.Shim
 	i.ownAddress = job.Address
@@ -216,6 +234,7 @@ func (s *Supervisor) newProbe(i *instance, permit policy.Permit, command []strin
 	if job.Group != "" && job.Groups != nil {
 		job.Config.Cgroup = job.Groups.Path(job.Group)
 	}
+
 	// An adopted instance lacks its secrets until meshd resends them. Until then, no output can be shown safely.
 	redactable := !i.awaitsEnvironment()
 	return func(timeout time.Duration) (int, error) {
@@ -227,16 +246,19 @@ func (s *Supervisor) newProbe(i *instance, permit policy.Permit, command []strin
 		if binary != nil {
 			defer binary.Close()
 		}
+
 		code, output, err := shim.Run(config, binary, timeout)
 		unhealthy := err == nil && code != 0
 		if !unhealthy || !redactable {
 			return code, err
 		}
+
 		output = redact(output, hiddenValues(&probe)) // the output appears in the status of every cell
 		output = strings.Join(strings.Fields(output), " ")
 		if output == "" {
 			return code, nil
 		}
+
 		return code, fmt.Errorf("exit code %d: %s", code, output)
 	}
 }

@@ -57,6 +57,7 @@ func (w *layerWatch) check() {
 	if !isNearlyFull(space) && isBaselineCurrent {
 		return
 	}
+
 	now := w.measure(space)
 	culprit, found, isSettled := findCulprit(&w.baseline, &now)
 	if isSettled {
@@ -65,6 +66,7 @@ func (w *layerWatch) check() {
 	if !found {
 		return
 	}
+
 	w.s.report(culprit.id, culprit.epoch, func(i *instance) {
 		w.s.forceRestart(i, "stopped because the disk was nearly full and it kept writing outside its volumes")
 		run := w.s.runOf(i)
@@ -84,9 +86,11 @@ func (w *layerWatch) measure(space image.Space) layerSizes {
 			}
 		}
 	})
+
 	for _, run := range runs {
 		now.sizes[run] = w.s.images.LayerSize(run.id.String(), space)
 	}
+
 	return now
 }
 
@@ -97,6 +101,7 @@ func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettle
 	if before.at.IsZero() || !isNearlyFull(now.space) {
 		return culprit, false, true
 	}
+
 	var most, total uint64
 	for run, size := range now.sizes {
 		growth := size - min(size, before.sizes[run])
@@ -105,9 +110,11 @@ func findCulprit(before, now *layerSizes) (culprit containerRun, found, isSettle
 			culprit, most = run, growth
 		}
 	}
+
 	lost := before.space.Free - min(before.space.Free, now.space.Free)
 	if max(lost, total) < now.space.Floor/4 {
 		return culprit, false, false
 	}
+
 	return culprit, total >= lost/2 && total > 0, true
 }

@@ -39,6 +39,7 @@ func limitTotal(s *Supervisor) {
 		MemoryMiB: s.policy.MemoryCapacity(min(procfs.MemoryMiB(), groups.OuterMemoryMiB())),
 		PIDs:      procfs.TasksMax() / 4 * 3,
 	}
+
 	s.totalErr = groups.SetTotal(s.total)
 	if s.total != before || wasEnforced != (s.totalErr == nil) {
 		s.relist()
@@ -56,6 +57,7 @@ func (s *Supervisor) findLimitHits() {
 		if i.phase != phaseRunning || i.group == "" || s.options.Groups == nil {
 			continue
 		}
+
 		hits := s.options.Groups.Path(i.group).Hits()
 		switch {
 		case hits.OOMKills > i.hits.OOMKills:
@@ -64,6 +66,7 @@ func (s *Supervisor) findLimitHits() {
 		case hits.Forks > i.hits.Forks:
 			i.noteLimit(i.processShortage(hits))
 		}
+
 		i.hits = hits
 	}
 }
@@ -79,6 +82,7 @@ func (i *instance) explainExit(hits cgroup.Hits, code int, reason string) string
 	case hits.Forks > 0 && code != 0: // a workload that succeeded has coped with the failed forks
 		return reason + ", and " + i.processShortage(hits)
 	}
+
 	return reason
 }
 
@@ -91,6 +95,7 @@ func (i *instance) memoryShortage(hits cgroup.Hits) string {
 	case i.spec.MemoryMiB == 0:
 		return "the host ran out of memory for workloads; set mem to reserve some"
 	}
+
 	return "the host ran out of memory for workloads"
 }
 

@@ -22,16 +22,19 @@ func TestStatusReportsUnenforcedLimits(t *testing.T) {
 			t.Errorf("enforced %v: %s", client.Hello.LimitsEnforced, said)
 		}
 	})
+
 	t.Run("those of this host", func(t *testing.T) {
 		h := newHost(t)
 		var err error
 		if h.groups, err = cgroup.Detect(os.Getpid()); err != nil {
 			t.Skipf("no writable cgroups: %v", err)
 		}
+
 		client := runnerdtest.Attach(t, h.open())
 		if client.Hello.LimitsEnforced != (len(h.groups.Missing()) == 0) {
 			t.Errorf("enforced %v, missing %v", client.Hello.LimitsEnforced, h.groups.Missing())
 		}
+
 		for _, weaker := range h.groups.Weaker() {
 			if !slices.Contains(client.Hello.Degradations, weaker) {
 				t.Errorf("missing %q in %q", weaker, client.Hello.Degradations)
@@ -48,6 +51,7 @@ func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 	h.replacePolicy(registry)
 	client := runnerdtest.Attach(t, h.open())
 	var slot uint32
+
 	reason := func(change func(*workload.Spec)) string {
 		spec := &workload.Spec{
 			Runtime: workload.RuntimeOCI, Replicas: 1, Image: "registry.invalid/box:1", ImageDigest: [32]byte{1},
@@ -60,22 +64,27 @@ func TestUnenforceableLimitsDenyContainer(t *testing.T) {
 		if i := client.Instance(runnerdtest.IDOf(m.Id)); i != nil && i.State == denied {
 			return i.Reason
 		}
+
 		return ""
 	}
+
 	limits := map[string]func(*workload.Spec){
 		"cpu":    func(s *workload.Spec) { s.CPUMillicores = 100; s.MemoryMiB = 64 },
 		"memory": func(s *workload.Spec) { s.MemoryMiB = 64 },
 		"pids":   func(s *workload.Spec) { s.PidsMax = 10 },
 	}
+
 	for controller, limit := range limits {
 		if got := reason(limit); !strings.Contains(got, "no cgroup controller "+controller+" ") ||
 			!strings.Contains(got, "allow_unlimited") {
 			t.Errorf("%s: %q", controller, got)
 		}
 	}
+
 	if got := reason(func(*workload.Spec) {}); got != "" {
 		t.Errorf("one without limits: %q", got)
 	}
+
 	h.replacePolicy(registry + "allow_unlimited\n")
 	for controller, limit := range limits {
 		if got := reason(limit); got != "" {

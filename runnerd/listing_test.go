@@ -15,6 +15,7 @@ func TestRemovalsReachStalledMeshd(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	m := runnerdtest.StartOf(t, "spread.many", 0, runnerdtest.Spec(h.binary, "sleep"))
 	next := uint32(0)
+
 	start := func(count int) (sequence uint64) {
 		for range count {
 			m.Id.Slot, m.Id.KeyHash = next, uint64(next)<<32
@@ -23,6 +24,7 @@ func TestRemovalsReachStalledMeshd(t *testing.T) {
 		}
 		return sequence
 	}
+
 	client.AwaitAcknowledged(start(257)) // one runs, 256 are refused
 	client.Reading.Lock()
 	sequence := start(6000) // each evicts a denial; only 1024 removals are queued

@@ -15,10 +15,12 @@ func (s *Supervisor) watchLiveness(i *instance) {
 		i.timer.Stop()
 		i.timer = nil
 	}
+
 	// With the restart policy never, a failing health check only takes the instance out of service.
 	if i.ready != readinessFailed || i.spec.Restart == workload.RestartNever {
 		return
 	}
+
 	id, epoch, limit := i.id, i.epoch, s.options.Timing.Liveness
 	i.timer = time.AfterFunc(limit, func() {
 		s.report(id, epoch, func(i *instance) {
@@ -48,10 +50,12 @@ func (s *Supervisor) forceRestart(i *instance, reason string) {
 	if i.phase != phaseRunning || i.forcedReason != "" {
 		return
 	}
+
 	i.forcedReason = reason
 	slog.Warn("stopping instance", "instance", i.id, "workload", i.key, "reason", reason)
 	r, grace := s.runOf(i), graceOf(i)
 	process := r.Process
+
 	go func() {
 		if process.Alive() {
 			_ = process.Signal(r.StopSignal)

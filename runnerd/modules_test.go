@@ -28,10 +28,12 @@ func moduleHost(t *testing.T, fixture string) (*host, *workload.Spec) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(filepath.Dir(h.directory), fixture+".wasm")
 	if err := os.WriteFile(path, binary, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	h.replacePolicy(fmt.Sprintf("wasm { module %s }\n", path))
 	return h, &workload.Spec{
 		Runtime: workload.RuntimeWasm, Replicas: 1, Image: "file://" + path, ImageDigest: sha256.Sum256(binary),
@@ -52,15 +54,18 @@ func attachWorker(t *testing.T, client *runnerdtest.Client, id runnerd.InstanceI
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	conn, err := invoke.Open(file)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
+
 	r := &remote{t: t, conn: conn}
 	if hello, ok := r.receive().(*invoke.Hello); !ok || hello.Style == 0 {
 		t.Fatalf("first frame: %v", hello)
 	}
+
 	return r
 }
 
@@ -89,10 +94,12 @@ func (r *remote) invoke(v *invoke.Invocation) *invoke.Result {
 	if err := r.conn.Send(v); err != nil {
 		r.t.Fatal(err)
 	}
+
 	result, ok := r.receive().(*invoke.Result)
 	if !ok || result.ID != r.next {
 		r.t.Fatalf("%+v", result)
 	}
+
 	return result
 }
 
@@ -103,16 +110,19 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 	if !client.Hello.RunsWasm || client.Hello.RunsProcess {
 		t.Fatalf("%v", client.Hello)
 	}
+
 	id := client.Start("wasm.test", 0, spec)
 	i := client.Await(id, ready)
 	worker := attachWorker(t, client, id)
 	if got := worker.call(0, "add", "2", "3"); string(got.Output) != "5" {
 		t.Fatalf("%+v", got)
 	}
+
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", i.Pid))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, line := range []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000"} {
 		if line[:6] == "CapBnd" && os.Geteuid() != 0 {
 			continue
@@ -121,11 +131,13 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 			t.Errorf("the worker's status lacks %q", line)
 		}
 	}
+
 	if os.Geteuid() == 0 {
 		uid := strings.Fields(string(status[strings.Index(string(status), "Uid:"):]))[1]
 		if uid < "1879048192" || len(uid) != 10 {
 			t.Errorf("the worker runs as %s", uid)
 		}
+
 		for _, namespace := range []string{"net", "mnt", "pid", "ipc", "uts", "user"} {
 			inside, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/%s", i.Pid, namespace))
 			own, _ := os.Readlink("/proc/self/ns/" + namespace)
@@ -134,6 +146,7 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 			}
 		}
 	}
+
 	client.Stop(id, time.Second)
 	client.AwaitGone(id)
 }
@@ -146,16 +159,19 @@ func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 	id := client.Start("wasm.test", 0, spec)
 	client.Await(id, ready)
 	mark := filepath.Join(h.directory, "wasm-cache", fmt.Sprintf("%016x-0", id.KeyHash), wasm.LoadedMark)
+
 	before, err := os.Lstat(mark)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client.Stop(id, time.Second)
 	client.AwaitGone(id)
 	stale := time.Now().Add(-time.Hour)
 	if err := os.Chtimes(mark, stale, stale); err != nil {
 		t.Fatal(err)
 	}
+
 	client.Start("wasm.test", 0, spec)
 	client.Await(id, ready)
 	if after, err := os.Lstat(mark); err != nil || after.ModTime().Before(before.ModTime()) {
@@ -171,6 +187,7 @@ func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	id := client.Start("wasm.test", 0, spec)
 	before := client.Await(id, ready).Pid
 	worker := attachWorker(t, client, id)
+
 	began := time.Now()
 	if got := worker.call(0, "spin"); got.Errno != invoke.ErrorTimeout || time.Since(began) > time.Minute {
 		t.Fatalf("after %v: %+v", time.Since(began), got)
@@ -181,6 +198,7 @@ func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
 	if got := worker.call(0, "grow_all"); string(got.Output) != "256" { // 16 MiB
 		t.Fatalf("%+v", got)
 	}
+
 	if now := client.Instance(id); now.Pid != before || now.Restarts != 0 {
 		t.Fatalf("%v", now)
 	}
@@ -193,16 +211,19 @@ func TestWorkersOutliveRunnerd(t *testing.T) {
 	first := h.open()
 	client := runnerdtest.Attach(t, first)
 	id := client.Start("wasm.test", 0, spec)
+
 	pid := client.Await(id, ready).Pid
 	if got := attachWorker(t, client, id).call(0, "calls"); string(got.Output) != "1" {
 		t.Fatalf("%+v", got)
 	}
+
 	client.Close()
 	first.Close()
 	client = runnerdtest.Attach(t, h.open())
 	if now := client.Await(id, ready).Pid; now != pid {
 		t.Fatalf("process %d became %d", pid, now)
 	}
+
 	old := attachWorker(t, client, id)
 	if got := old.call(0, "calls"); string(got.Output) != "2" {
 		t.Fatalf("%+v", got)
@@ -221,12 +242,14 @@ func TestDeterministicResultsSurviveWorkerRestart(t *testing.T) {
 	if testing.Short() {
 		t.Skip("20,000 invocations of a real worker: not with -short")
 	}
+
 	const count, lives = 10_000, 3
 	h, spec := moduleHost(t, "functions")
 	spec.Deterministic = true
 	spec.Capabilities &^= workload.CapabilityRandom | workload.CapabilityStreams | workload.CapabilityFSWrite |
 		workload.CapabilityKVRead
 	client := runnerdtest.Attach(t, h.open())
+
 	digest := func(slot uint32, kill bool) string {
 		id := client.Start("wasm.test", slot, spec)
 		i := client.Await(id, ready)
@@ -242,13 +265,16 @@ func TestDeterministicResultsSurviveWorkerRestart(t *testing.T) {
 				i = client.Instance(id)
 				worker = attachWorker(t, client, id)
 			}
+
 			v := &invoke.Invocation{Clock: uint64(n + 1), Function: []string{"random_word", "time", "nan_bits", "calls"}[n%4]}
 			if n%100 == 99 {
 				v.Function, v.Arguments = "fib", [][]byte{[]byte("15")}
 			}
+
 			result := worker.invoke(v)
 			fmt.Fprintf(hash, "%d %d %d %d %q\n", n, result.Errno, result.Status, result.Clock, result.Output)
 		}
+
 		return fmt.Sprintf("%x", hash.Sum(nil))
 	}
 	if quiet, killed := digest(0, false), digest(1, true); quiet != killed {
@@ -311,6 +337,7 @@ func TestModulesRunByTheirDigest(t *testing.T) {
 	if i := client.Await(id, denied); !strings.Contains(i.Reason, "the workload requires") {
 		t.Fatalf("%v", i)
 	}
+
 	spec.ImageDigest = [32]byte{}
 	id = client.Start("wasm.test", 1, spec)
 	if i := client.Await(id, denied); !strings.Contains(i.Reason, "pinned by digest") {
@@ -330,6 +357,7 @@ func TestPlantedCacheFilesAreIgnored(t *testing.T) {
 		if len(cached) != 2 {
 			t.Fatalf("the cache has %q", cached)
 		}
+
 		client.Stop(id, time.Second)
 		client.AwaitGone(id)
 		for _, path := range cached {
@@ -344,11 +372,13 @@ func TestPlantedCacheFilesAreIgnored(t *testing.T) {
 				_ = os.WriteFile(path+".planted", []byte("garbage"), 0o644)
 			}
 		}
+
 		id = client.Start("wasm.test", slot, spec)
 		client.Await(id, ready)
 		if got := attachWorker(t, client, id).call(0, "add", "2", "3"); string(got.Output) != "5" {
 			t.Fatalf("slot %d: %+v", slot, got)
 		}
+
 		again, _ := filepath.Glob(filepath.Join(h.directory, "wasm-cache", fmt.Sprintf("*-%d", slot), "*", "*"))
 		if len(again) != 2 {
 			t.Errorf("slot %d: the cache has %q", slot, again)

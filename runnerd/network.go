@@ -42,6 +42,7 @@ func (s *Supervisor) openNetwork() error {
 	if s.options.Network != nil || s.containerImages() == nil {
 		return nil
 	}
+
 	network, err := podnet.Open(podnet.Options{
 		Directory: s.options.Directory, Changed: func() { go s.post(s.networkChanged) },
 		Notices: &s.network.notices, WorkloadAt: s.network.workloadAt,
@@ -49,6 +50,7 @@ func (s *Supervisor) openNetwork() error {
 	if err != nil {
 		return fmt.Errorf("runnerd: %w", err)
 	}
+
 	s.options.Network = network
 	return nil
 }
@@ -65,6 +67,7 @@ func (s *Supervisor) retainNetworks() {
 	if s.options.Network == nil {
 		return
 	}
+
 	var names []string
 	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, instancesDirName))
 	for _, entry := range entries {
@@ -72,6 +75,7 @@ func (s *Supervisor) retainNetworks() {
 			names = append(names, entry.Name())
 		}
 	}
+
 	if err := s.options.Network.Retain(names); err != nil {
 		slog.Error("cannot restore the container network", "error", err)
 		s.alarms = append(s.alarms, "cannot restore the container network: "+shorten(err.Error()))
@@ -84,12 +88,14 @@ func (s *Supervisor) checkNetwork() {
 	if s.options.Network == nil || s.checking {
 		return
 	}
+
 	s.checking = true
 	s.network.readEdgePorts(s.options.Process.Policy)
 	workloads := map[netip.Addr]string{}
 	for _, i := range s.instances {
 		_, workloads[i.ownAddress], _ = strings.Cut(i.key, ".")
 	}
+
 	s.network.workloads.Store(&workloads)
 	go func() {
 		repaired, err := s.options.Network.Check()
@@ -97,14 +103,17 @@ func (s *Supervisor) checkNetwork() {
 			s.network.notices.Post("another program deleted the firewall rules of the container network, and they were restored",
 				`if /etc/nftables.conf has "flush ruleset", make it flush only its own tables`)
 		}
+
 		skipped := s.options.Network.SkippedPorts()
 		ipv4, ipv6 := s.options.Network.Subnets()
 		outside := func(p netip.Prefix, a netip.Addr) bool { return p.IsValid() && a.IsValid() && !p.Contains(a) }
+
 		s.post(func() {
 			s.checking = false
 			if s.network.updateAlarms(err, skipped) {
 				s.relist()
 			}
+
 			for _, i := range s.instances {
 				if outside(ipv4, i.ownAddress) || outside(ipv6, i.ownAddressIPv6) {
 					s.forceRestart(i, "stopped because the cell's container subnet changed")
@@ -121,19 +130,24 @@ func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort)
 		alarms = append(alarms, runnerpb.AlarmPrefix+shorten("cannot repair the container network: "+failure.Error())+
 			runnerpb.HintMark+"remove the cause; runnerd tries again every second")
 	}
+
 	for _, port := range skipped[:min(len(skipped), portWarningsMax)] {
 		alarms = append(alarms, portWarning(port))
 	}
+
 	for _, posted := range n.notices.List() {
 		alarms = append(alarms, runnerpb.WarningPrefix+shorten(posted.Text)+runnerpb.HintMark+posted.Hint)
 	}
+
 	if slices.Equal(alarms, n.alarms) {
 		return false
 	}
+
 	n.alarms = alarms
 	if failure != nil {
 		slog.Error("cannot repair the container network", "error", failure)
 	}
+
 	return true
 }
 
@@ -146,6 +160,7 @@ func (n *networkState) readEdgePorts(options policyfile.Options) {
 	if err != nil {
 		return // edged reports it, and keeps its listeners too
 	}
+
 	n.edgePorts = nil
 	for _, listener := range edge.Listeners {
 		port := workload.Port{Host: listener.Address.Port()}
@@ -162,10 +177,12 @@ func (s *Supervisor) networkMessage() *runnerpb.Network {
 	if s.options.Network == nil {
 		return m
 	}
+
 	ranges, generation := s.options.Network.Resolver()
 	for _, r := range ranges {
 		m.Ranges = append(m.Ranges, &runnerpb.Range{Address: r.Addr().AsSlice(), Bits: uint32(r.Bits())})
 	}
+
 	m.Generation = generation
 	return m
 }
@@ -188,30 +205,36 @@ func (s *Supervisor) allowPorts() {
 	if s.options.Network == nil {
 		return
 	}
+
 	var ports []workload.Port
 	for _, i := range s.instances {
 		if i.phase != phaseRunning {
 			continue
 		}
+
 		isContainer := i.ownAddress.IsValid() || i.spec.Runtime == workload.RuntimeOCI
 		if isContainer {
 			continue
 		}
+
 		for _, port := range i.spec.Ports {
 			ports = append(ports, workload.Port{Host: port.Host, Protocol: port.Protocol})
 		}
 	}
+
 	slices.SortFunc(ports, func(a, b workload.Port) int {
 		return cmp.Or(cmp.Compare(a.Host, b.Host), cmp.Compare(a.Protocol, b.Protocol))
 	})
 	ports = slices.Compact(ports)
 	access := podnet.Access{Ports: ports, Metadata: s.policy.Containers.Network.Metadata, MeshPort: s.meshPort}
 	access.Services = s.policy.Containers.Network.HostPorts
+
 	access.Edge = s.network.edgePorts
 	// Only one update runs at a time. The loop calls allowPorts again when it ends, which applies any later change.
 	if reflect.DeepEqual(access, s.allowed) || s.allowing {
 		return
 	}
+
 	s.allowed = access
 	s.allowing = true
 	go func() {

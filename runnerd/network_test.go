@@ -35,9 +35,11 @@ func inOwnNetwork(t *testing.T) bool {
 		}
 		return true
 	}
+
 	if os.Geteuid() != 0 {
 		t.Skip("needs root for a network namespace of its own")
 	}
+
 	command := exec.Command("/proc/self/exe", "-test.run", "^"+t.Name()+"$", "-test.v")
 	command.Env = append(os.Environ(), variable+"=1")
 	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
@@ -48,6 +50,7 @@ func inOwnNetwork(t *testing.T) bool {
 	if strings.Contains(string(output), "--- SKIP") {
 		t.Skip(string(output))
 	}
+
 	return false
 }
 
@@ -68,6 +71,7 @@ func answer(at netip.AddrPort) (string, error) {
 		return "", err
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(time.Second))
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
 	text, err := io.ReadAll(io.LimitReader(conn, 1000))
@@ -80,28 +84,33 @@ func TestContainersHaveANetwork(t *testing.T) {
 	if !inOwnNetwork(t) {
 		return
 	}
+
 	c := newContainers(t, "allow_unlimited")
 	c.replacePolicy(fmt.Sprintf("registry %s { http; private }\nallow_unlimited\npod_bridge pods0\n"+
 		"pod_network 10.99.0.0/28 fd00:99::/64\n", c.registry.Host))
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
+
 	// The container is not ready until it starts listening, after a delay.
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
 		"cat /etc/resolv.conf /etc/hosts; sleep 0.5; mkdir /www; echo hello > /www/index.html; httpd -f -p 80 -h /www")
 	spec.Ports = []workload.Port{{Host: 8080, Container: 80}}
 	id := client.Start("spread.web", 0, spec)
 	i := client.Await(id, ready)
+
 	ipv4, ipv6 := podAddresses(t, i)
 	if !netip.MustParsePrefix("10.99.0.0/28").Contains(ipv4) || !netip.MustParsePrefix("fd00:99::/64").Contains(ipv6) {
 		t.Errorf("%v and %v", ipv4, ipv6)
 	}
+
 	for _, want := range []string{"nameserver 10.99.0.1\nnameserver fd00:99::1\n", ipv4.String() + " web-0-00000000\n",
 		ipv6.String() + " web-0-00000000\n"} {
 		if !strings.Contains(c.log(id), want) {
 			t.Errorf("lacks %q: %s", want, c.log(id))
 		}
 	}
+
 	reachable := func() {
 		t.Helper()
 		for _, at := range []netip.AddrPort{netip.AddrPortFrom(ipv4, 80), netip.AddrPortFrom(ipv6, 80),
@@ -111,7 +120,9 @@ func TestContainersHaveANetwork(t *testing.T) {
 			}
 		}
 	}
+
 	reachable()
+
 	// A second container can reach the first. A third requests a port that is in use.
 	second := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
 		fmt.Sprintf("wget -q -O - http://%s/ http://[%s]/ && sleep 1000", ipv4, ipv6))
@@ -121,6 +132,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 			t.Log(c.log(other))
 		}
 	})
+
 	eventually(t, "an answer in the second container", func() bool {
 		return strings.Contains(c.log(other), "hello\nhello\n")
 	})
@@ -137,15 +149,18 @@ func TestContainersHaveANetwork(t *testing.T) {
 	reachable()
 	d.Run(t)
 	client = d.Connect()
+
 	again, _ := podAddresses(t, client.Await(id, ready))
 	if again != ipv4 {
 		t.Errorf("%v became %v", ipv4, again)
 	}
+
 	reachable()
 	for _, id := range []runnerd.InstanceID{id, other} {
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	eventually(t, "the container network to be removed", func() bool { // cleanup is asynchronous
 		links, _ := netlink.LinkList()
 		return len(links) == 1 && len(c.mounts()) == 0

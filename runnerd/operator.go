@@ -45,9 +45,11 @@ func (s *Supervisor) ServeOperators(path string) error {
 			o.group = int64(number)
 		}
 	}
+
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("runnerd: remove the old socket: %w", err)
 	}
+
 	listener, err := net.ListenUnix("unixpacket", &net.UnixAddr{Name: path, Net: "unixpacket"})
 	if err != nil {
 		return fmt.Errorf("runnerd: listen on the operator socket: %w", err)
@@ -56,6 +58,7 @@ func (s *Supervisor) ServeOperators(path string) error {
 		listener.Close()
 		return fmt.Errorf("runnerd: set permissions of the operator socket: %w", err)
 	}
+
 	o.listener = listener
 	go func() { <-s.quit; listener.Close() }()
 	go o.serve()
@@ -69,6 +72,7 @@ func (o *operators) protect(path string) error {
 		return &os.PathError{Op: "open", Path: path, Err: err}
 	}
 	defer unix.Close(fd)
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd, &stat); err != nil {
 		return err
@@ -76,12 +80,14 @@ func (o *operators) protect(path string) error {
 	if stat.Mode&unix.S_IFMT != unix.S_IFSOCK || int(stat.Uid) != os.Geteuid() {
 		return fmt.Errorf("%s was replaced after it was created", path)
 	}
+
 	name := fmt.Sprintf("/proc/self/fd/%d", fd)
 	if o.group >= 0 {
 		if err := os.Chown(name, -1, int(o.group)); err != nil {
 			slog.Warn("cannot give the group access to the operator socket", "group", api.GroupWrite, "error", err)
 		}
 	}
+
 	return os.Chmod(name, operatorMode)
 }
 
@@ -96,6 +102,7 @@ func (o *operators) serve() {
 			}
 			return
 		}
+
 		select {
 		case o.slots <- struct{}{}:
 			go func() { defer func() { <-o.slots }(); o.connection(socket) }()
@@ -112,6 +119,7 @@ func (o *operators) connection(socket net.Conn) {
 		return
 	}
 	defer conn.Close()
+
 	var request operator.Request
 	_ = socket.SetReadDeadline(time.Now().Add(operatorTimeout))
 	file, err := conn.Receive(&request)
@@ -121,15 +129,18 @@ func (o *operators) connection(socket net.Conn) {
 	if file != nil {
 		defer file.Close()
 	}
+
 	// Read the request even if it is rejected: closing a socket with unread data discards the reply.
 	who, err := o.admit(conn)
 	if err != nil {
 		_ = conn.Send(operator.Reply{Error: err.Error()}, nil)
 		return
 	}
+
 	_ = socket.SetReadDeadline(time.Time{})
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	go func() { // cancel if the client disconnects
 		var more operator.Request
 		surplus, _ := conn.Receive(&more)
@@ -138,6 +149,7 @@ func (o *operators) connection(socket net.Conn) {
 		}
 		cancel()
 	}()
+
 	send := func(r operator.Reply) { _ = conn.Send(r, nil) }
 	err = o.carryOut(ctx, &request, file, send)
 	o.note(who, &request, err)
@@ -145,6 +157,7 @@ func (o *operators) connection(socket net.Conn) {
 		send(operator.Reply{Error: limitText(err.Error(), operatorErrorMax), Usage: errors.As(err, new(usageError))})
 		return
 	}
+
 	send(operator.Reply{Done: true})
 }
 
@@ -166,10 +179,12 @@ func (o *operators) admit(conn *packet.Conn) (audit.Source, error) {
 	if err != nil {
 		return audit.Source{}, errors.New("cannot identify the client")
 	}
+
 	who := audit.Source{UID: c.UID, PID: c.PID}
 	if c.UID == 0 || int(c.UID) == os.Geteuid() || c.InGroup(int(o.group)) {
 		return who, nil
 	}
+
 	return who, fmt.Errorf("permission denied: run as root or join group %s", api.GroupWrite)
 }
 
@@ -179,10 +194,12 @@ func (o *operators) note(who audit.Source, request *operator.Request, err error)
 	case operator.OperationList, operator.OperationResolve, operator.OperationCheck, operator.OperationMissing:
 		return
 	}
+
 	decision := "done"
 	if err != nil {
 		decision = err.Error()
 	}
+
 	o.supervisor.audit.Record(who, "image "+request.Operation+" "+quoteKey(request.Reference), decision)
 }
 
@@ -192,16 +209,19 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		return fmt.Errorf("the CLI uses protocol version %d and runnerd uses %d: install both from the same release",
 			q.Version, operator.Version)
 	}
+
 	images := o.supervisor.images
 	progress := throttle(func(p image.Progress) {
 		send(operator.Reply{Progress: &operator.Progress{Text: p.String(), Bytes: p.Bytes, Total: p.Total}})
 	})
+
 	show := func(list []image.Image, err error) error {
 		for i := range list {
 			send(operator.Reply{Image: describeImage(&list[i])})
 		}
 		return err
 	}
+
 	switch q.Operation {
 	case operator.OperationPull:
 		return o.pull(ctx, q.Reference, progress, show)
@@ -209,11 +229,13 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 		if file == nil {
 			return errors.New("the request has no file descriptor")
 		}
+
 		if !image.IsModule(file) { // a module does not need containers to be allowed
 			if err := o.checkContainers(); err != nil {
 				return err
 			}
 		}
+
 		return show(images.Load(ctx, file, progress))
 	case operator.OperationMissing:
 		send(operator.Reply{Missing: slices.DeleteFunc(q.Blobs, images.HasLoadedBlob)})
@@ -235,20 +257,25 @@ func (o *operators) carryOut(ctx context.Context, q *operator.Request, file *os.
 			}
 			return err
 		}
+
 		if err := o.checkImage(q.Reference); err != nil {
 			return err
 		}
+
 		resolve := images.Resolve
 		if q.LoadedOnly {
 			resolve = images.ResolveLoaded
 		}
+
 		r, err := resolve(ctx, q.Reference)
 		if err == nil {
 			send(operator.Reply{Resolved: &operator.Resolved{Reference: r.Reference, Digest: r.Digest.String(),
 				Architectures: r.Architectures, Loaded: r.Loaded, LoadedAt: r.LoadedAt, Volumes: r.Volumes}})
 		}
+
 		return err
 	}
+
 	return fmt.Errorf("operation %.40q is unknown", q.Operation)
 }
 
@@ -264,6 +291,7 @@ func (o *operators) check(q *operator.Request, send func(operator.Reply)) error 
 	if o.supervisor.do(func() { _, err = o.supervisor.policy.Check(spec) }); err != nil {
 		send(operator.Reply{Denial: err.Error()})
 	}
+
 	return nil
 }
 

@@ -29,6 +29,7 @@ func (o *operators) pull(ctx context.Context, reference string, progress func(im
 	if err := o.checkContainers(); err != nil {
 		return err
 	}
+
 	var digest image.Digest
 	if _, text, pinned := strings.Cut(reference, "@"); pinned {
 		var err error
@@ -36,10 +37,12 @@ func (o *operators) pull(ctx context.Context, reference string, progress func(im
 			return usageError{fmt.Errorf("invalid image reference %.200q: %w", reference, err)}
 		}
 	}
+
 	pulled, err := o.supervisor.images.Pull(ctx, reference, digest, progress)
 	if err != nil {
 		return err
 	}
+
 	return show([]image.Image{pulled}, nil)
 }
 
@@ -51,6 +54,7 @@ func (o *operators) list(ctx context.Context) ([]image.Image, error) {
 			list[i].Users = max(list[i].Users, len(o.supervisor.instancesOf(list[i].Digest)))
 		}
 	})
+
 	slices.SortFunc(list, func(a, b image.Image) int { // by name, those without one last
 		byName := cmp.Compare(len(b.References), len(a.References))
 		if len(a.References) > 0 && len(b.References) > 0 {
@@ -58,6 +62,7 @@ func (o *operators) list(ctx context.Context) ([]image.Image, error) {
 		}
 		return cmp.Or(byName, bytes.Compare(a.Digest[:], b.Digest[:]))
 	})
+
 	return list, err
 }
 
@@ -83,6 +88,7 @@ func (o *operators) inUse(i *image.Image) error {
 	if who == "" {
 		return fmt.Errorf("image %s is in use here, by an instance that is stopping: try again", i.Digest)
 	}
+
 	return fmt.Errorf("image %s is in use here, by %s: delete the workload, or have it run elsewhere", i.Digest, who)
 }
 
@@ -99,6 +105,7 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 			removed = append(removed, i)
 		}
 	}
+
 	return removed, err
 }
 
@@ -107,10 +114,12 @@ func (o *operators) remove(ctx context.Context, what string) error {
 	if what == "" {
 		return usageError{errors.New("specify an image name or digest prefix: see `colloid image ls`")}
 	}
+
 	list, err := o.list(ctx)
 	if err != nil {
 		return err
 	}
+
 	digits := strings.TrimPrefix(what, "sha256:")
 	var found []image.Image
 	var names []string // names of the first match
@@ -124,6 +133,7 @@ func (o *operators) remove(ctx context.Context, what string) error {
 			found = append(found, i)
 		}
 	}
+
 	switch len(found) {
 	case 0:
 		if digest, err := manifest.ParseHex(digits); err == nil && backend.CanSwitchUser() { // an image with a corrupt record is not listed
@@ -139,12 +149,15 @@ func (o *operators) remove(ctx context.Context, what string) error {
 		if found[0].Users > 0 {
 			return o.inUse(&found[0])
 		}
+
 		err := o.supervisor.images.Remove(ctx, found[0].Digest)
 		if err == nil {
 			o.supervisor.do(func() { o.supervisor.prefetch.Removed(found[0].Digest) })
 		}
+
 		return err
 	}
+
 	return fmt.Errorf("%.200q matches %d images: specify a digest", what, len(found))
 }
 
@@ -158,6 +171,7 @@ func namesLike(references []string, what string) (names []string) {
 			names = append(names, reference)
 		}
 	}
+
 	return names
 }
 
@@ -206,17 +220,21 @@ func (s *Supervisor) registryHosts() []image.Host {
 			files = append(files, r.CA)
 		}
 	})
+
 	for i, path := range files {
 		if path == "" {
 			continue
 		}
+
 		text, err := readTrusted(s.options.Owners, path, certificatesMax)
 		if err != nil {
 			slog.Warn("cannot configure registry", "registry", hosts[i].Name, "error", err)
 			text = []byte("none") // fail closed rather than use the system's certificates
 		}
+
 		hosts[i].CA = text
 	}
+
 	return hosts
 }
 
@@ -227,6 +245,7 @@ func readTrusted(owners safepath.Users, path string, limit int) ([]byte, error) 
 		return nil, err
 	}
 	defer file.Close()
+
 	text := make([]byte, limit+1)
 	n, err := file.ReadAt(text, 0)
 	if n > limit {
@@ -235,5 +254,6 @@ func readTrusted(owners safepath.Users, path string, limit int) ([]byte, error) 
 	if n == 0 {
 		return nil, err
 	}
+
 	return text[:n], nil
 }

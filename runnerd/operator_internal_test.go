@@ -14,6 +14,7 @@ func TestAnImageIsUsedBetweenTwoStartsToo(t *testing.T) {
 	one := func(runtime workload.Runtime, digest [32]byte, p phase) *instance {
 		return &instance{spec: &workload.Spec{Runtime: runtime, ImageDigest: digest}, phase: p}
 	}
+
 	s := &Supervisor{instances: map[InstanceID]*instance{
 		{Slot: 0}: one(workload.RuntimeOCI, digest, phaseRunning),
 		{Slot: 1}: one(workload.RuntimeOCI, digest, phaseWaiting),

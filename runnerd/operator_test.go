@@ -39,12 +39,14 @@ func newOperatorHost(t *testing.T, more string) *operatorHost {
 	if err := os.WriteFile(certificates, h.registry.CA, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	h.writePolicy(fmt.Sprintf("registry %s { private; ca %s }\n", h.registry.Host, certificates) +
 		strings.ReplaceAll(more, "HOST", h.registry.Host))
 	h.socket = filepath.Join(filepath.Dir(h.policy), operator.SocketName)
 	if err := h.open().ServeOperators(h.socket); err != nil {
 		t.Fatal(err)
 	}
+
 	return h
 }
 
@@ -84,6 +86,7 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: images are unpacked")
 	}
+
 	h := newOperatorHost(t, "image_deny HOST/denied*\n")
 	digest := h.registry.Push(t, "team/web:1", oneFile(t, "first"))
 	reference := h.registry.Host + "/team/web:1"
@@ -91,22 +94,26 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r := replies[0].Resolved
 	if r.Digest != digest.String() || r.Reference != reference || r.Architectures[0] != runtime.GOARCH {
 		t.Errorf("%+v", r)
 	}
+
 	h.refused(operator.OperationResolve, h.registry.Host+"/denied:1", "the host's policy denies image")
 	h.refused(operator.OperationPull, h.registry.Host+"/denied:1", "the host's policy denies image")
 	h.refused(operator.OperationPull, h.registry.Host+"/nothing:1", "has no")
 	h.refused(operator.OperationPull, "UPPER CASE", "invalid image reference")
 	h.refused(operator.OperationRemove, reference, "there is no image")
 	h.refused("dance", "", `operation "dance" is unknown`)
+
 	for _, name := range []string{reference, h.registry.Host + "/team/web@" + digest.String()} {
 		replies, err := h.do(operator.OperationPull, name, nil)
 		if err != nil || len(images(replies)) != 1 || images(replies)[0].Digest != digest.String() {
 			t.Fatalf("%s: %+v, %v", name, replies, err)
 		}
 	}
+
 	replies, err = h.do(operator.OperationList, "", nil)
 	if err != nil || len(images(replies)) != 1 || images(replies)[0].References[0] != reference {
 		t.Fatalf("%+v, %v", replies, err)
@@ -114,6 +121,7 @@ func TestOperatorsResolveAndPull(t *testing.T) {
 	if _, err := h.do(operator.OperationRemove, digest.Hex[:12], nil); err != nil {
 		t.Error(err)
 	}
+
 	h.loadArchive(t)
 	audit, err := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	if err != nil || !strings.Contains(string(audit), fmt.Sprintf(`image pull "%s": done`, reference)) ||
@@ -133,15 +141,18 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	replies, err := h.do(operator.OperationLoad, "", file)
 	if err != nil || len(images(replies)) != 1 {
 		t.Fatalf("%+v, %v", replies, err)
 	}
+
 	loaded := images(replies)[0]
 	if replies, err = h.do(operator.OperationResolve, "localhost/tool:1", nil); err != nil {
 		t.Fatal(err)
@@ -149,13 +160,16 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	if r := replies[0].Resolved; r.Digest != loaded.Digest || !r.Loaded {
 		t.Errorf("%+v, loaded %+v", r, loaded)
 	}
+
 	h.refused(operator.OperationLoad, "", "has no file")
+
 	// An image with a corrupt record is not listed, but the command in the error message removes it.
 	record := filepath.Join(h.directory, "images", "images", strings.TrimPrefix(loaded.Digest, "sha256:"))
 	whole, err := os.ReadFile(record)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	os.WriteFile(record, []byte("{"), 0o600)
 	if replies, err = h.do(operator.OperationList, "", nil); err != nil || len(images(replies)) != 0 {
 		t.Errorf("%+v, %v", replies, err)
@@ -163,6 +177,7 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 	if _, err := h.do(operator.OperationRemove, loaded.Digest, nil); err != nil {
 		t.Error(err)
 	}
+
 	h.refused(operator.OperationRemove, loaded.Digest, "there is no image")
 	os.WriteFile(record, whole, 0o600)
 	if replies, err = h.do(operator.OperationPrune, "", nil); err != nil || len(images(replies)) != 1 {
@@ -176,6 +191,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: images are unpacked")
 	}
+
 	h := newOperatorHost(t, "")
 	load := func(want int, all map[string]v1.Image) []*operator.Image {
 		t.Helper()
@@ -185,6 +201,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 		}
 		return images(replies)
 	}
+
 	names := func() string {
 		t.Helper()
 		replies, err := h.do(operator.OperationList, "", nil)
@@ -193,11 +210,14 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 			slices.Sort(i.References)
 			list = append(list, strings.Join(i.References, "+"))
 		}
+
 		if err != nil {
 			t.Error(err)
 		}
+
 		return strings.Join(list, " ")
 	}
+
 	resolve := func(name string) string {
 		t.Helper()
 		replies, err := h.do(operator.OperationResolve, name, nil)
@@ -206,11 +226,13 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 		}
 		return replies[0].Resolved.Digest
 	}
+
 	first, second := oneFile(t, "first"), oneFile(t, "second")
 	loaded := load(1, map[string]v1.Image{"localhost/app:3": first, "localhost/app:4": first})
 	if resolve("localhost/app:4") != loaded[0].Digest || resolve("localhost/app:3") != loaded[0].Digest {
 		t.Error("the names refer to different images")
 	}
+
 	more := load(1, map[string]v1.Image{"localhost/app:5": first})
 	if more[0].Digest != loaded[0].Digest || strings.Join(more[0].References, "+") != "localhost/app:5" {
 		t.Errorf("%+v", more[0])
@@ -221,6 +243,7 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	if _, err := h.do(operator.OperationRemove, "localhost/app:4", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	h.refused(operator.OperationResolve, "localhost/app:4", "no image localhost/app:4 was loaded here")
 	other := load(1, map[string]v1.Image{"localhost/app:3": second})
 	if resolve("localhost/app:3") != other[0].Digest || resolve("localhost/app:5") != loaded[0].Digest {
@@ -229,19 +252,23 @@ func TestAnImageHasSeveralNames(t *testing.T) {
 	if got := names(); got != "localhost/app:3 localhost/app:5" {
 		t.Errorf("there are %s", got)
 	}
+
 	for _, name := range []string{"localhost/app:5", "localhost/app:3"} {
 		if _, err := h.do(operator.OperationRemove, name, nil); err != nil {
 			t.Error(err)
 		}
 	}
+
 	if got := names(); got != "" {
 		t.Errorf("there are still %s", got)
 	}
+
 	_, err := h.do(operator.OperationRemove, "", nil)
 	var refused *operator.RefusedError
 	if !errors.As(err, &refused) || !refused.Usage {
 		t.Errorf("nothing to remove: %v", err)
 	}
+
 	// One invalid image fails the whole archive.
 	foreign := imagetest.Image(t, "s390x", v1.Config{}, imagetest.TarWith(t, nil, tar.Header{Typeflag: tar.TypeDir, Name: "x/"}))
 	_, err = h.do(operator.OperationLoad, "", h.archive(t, map[string]v1.Image{"localhost/a:1": first, "localhost/b:1": foreign}))
@@ -267,10 +294,12 @@ func (h *operatorHost) archive(t *testing.T, all map[string]v1.Image) *os.File {
 		}
 		tagged[tag] = i
 	}
+
 	path := filepath.Join(t.TempDir(), "docker.tar")
 	if err := tarball.MultiWriteToFile(path, tagged); err != nil {
 		t.Fatal(err)
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
@@ -287,6 +316,7 @@ func TestWithoutContainersNoImages(t *testing.T) {
 	reference := h.registry.Host + "/team/web:1"
 	h.refused(operator.OperationPull, reference, "containers none")
 	h.refused(operator.OperationPull, h.registry.Host+"/team/web@"+digest.String(), "containers none")
+
 	_, err := h.do(operator.OperationLoad, "", h.archive(t, map[string]v1.Image{"localhost/x:1": oneFile(t, "x")}))
 	if err == nil || !strings.Contains(err.Error(), "containers none") {
 		t.Errorf("load: %v", err)
@@ -305,17 +335,21 @@ func TestModulesAreListedAndRemoved(t *testing.T) {
 		if err := os.WriteFile(path, []byte("\x00asm"+content), 0o600); err != nil {
 			t.Fatal(err)
 		}
+
 		file, err := os.Open(path)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer file.Close()
+
 		replies, err := h.do(operator.OperationLoad, "", file)
 		if err != nil || len(images(replies)) != 1 {
 			t.Fatalf("%+v, %v", replies, err)
 		}
+
 		return images(replies)[0]
 	}
+
 	first, second := load("one"), load("second")
 	replies, err := h.do(operator.OperationList, "", nil)
 	if list := images(replies); err != nil || len(list) != 2 || list[0].Architecture != "wasm" || list[0].Size+list[1].Size != 7+10 {
@@ -324,6 +358,7 @@ func TestModulesAreListedAndRemoved(t *testing.T) {
 	if _, err := h.do(operator.OperationRemove, strings.TrimPrefix(first.Digest, "sha256:")[:8], nil); err != nil {
 		t.Error(err)
 	}
+
 	replies, err = h.do(operator.OperationPrune, "", nil)
 	if list := images(replies); err != nil || len(list) != 1 || list[0].Digest != second.Digest {
 		t.Errorf("prune removed %+v, %v", replies, err)
@@ -339,20 +374,24 @@ func TestOperatorSocketChecksCredentials(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to switch users")
 	}
+
 	h := newOperatorHost(t, "")
 	if info, err := os.Stat(h.socket); err != nil || info.Mode().Perm() != 0o660 {
 		t.Errorf("mode %v, %v", info.Mode(), err)
 	}
+
 	os.Chmod(h.socket, 0o666)
 	for directory := filepath.Dir(h.socket); directory != "/tmp" && directory != "/"; directory = filepath.Dir(directory) {
 		os.Chmod(directory, 0o755)
 	}
+
 	err := asNobody(func() error {
 		conn, err := packet.Dial(h.socket)
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
+
 		// The server may close before reading, so ignore write errors.
 		_ = conn.Send(operator.Request{Version: operator.Version, Operation: operator.OperationList}, nil)
 		var reply operator.Reply
@@ -362,11 +401,13 @@ func TestOperatorSocketChecksCredentials(t *testing.T) {
 		if !strings.Contains(reply.Error, "permission denied") {
 			t.Errorf("unauthorized client received %+v", reply)
 		}
+
 		return nil
 	})
 	if err != nil {
 		t.Error(err)
 	}
+
 	fake := filepath.Join(filepath.Dir(h.socket), "fake.sock")
 	os.Chmod(filepath.Dir(fake), 0o777)
 	var listener net.Listener
@@ -374,6 +415,7 @@ func TestOperatorSocketChecksCredentials(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	err = operator.Do(context.Background(), fake, operator.Request{Operation: operator.OperationList}, nil, func(operator.Reply) {})
 	if err == nil || !strings.Contains(err.Error(), "served by user 65534") {
 		t.Errorf("another user's socket: %v", err)
@@ -391,5 +433,6 @@ func asNobody(f func() error) error {
 		}
 		result <- f()
 	}()
+
 	return <-result
 }

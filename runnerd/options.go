@@ -81,6 +81,7 @@ func (t *Timing) complete() {
 			*d = value
 		}
 	}
+
 	set(&t.BackoffFirst, backoffFirst)
 	set(&t.BackoffMax, backoffMax)
 	set(&t.BackoffReset, backoffReset)

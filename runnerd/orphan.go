@@ -32,6 +32,7 @@ func (s *Supervisor) reclaimOrphans() {
 		name := filepath.Base(found.Directory)
 		run := backend.LoadProcess(filepath.Join(found.Directory, shim.FileRun))
 		watcher := backend.LoadProcess(filepath.Join(found.Directory, shim.FileShim))
+
 		// The directory records this shim, and also its workload unless none is running.
 		if watcher == found.Shim && (run == found.Workload || found.Workload.PID == 0) {
 			continue // not an orphan
@@ -39,11 +40,13 @@ func (s *Supervisor) reclaimOrphans() {
 		if shim.Locked(found.Directory) && found.Shim.Age() < orphanAge {
 			continue // just started, and not recorded yet
 		}
+
 		if found.Workload.PID == 0 { // an idle shim would block its successor
 			slog.Info("stopping a shim without a workload", "instance", name, "pid", found.Shim.PID)
 			stops.Go(func() { backend.StopOrphan(found) })
 			continue
 		}
+
 		isDuplicate := watcher != found.Shim && watcher.Alive() && run.Alive() // another shim runs this instance
 		if !isDuplicate && hasValidRecord(found.Directory) {
 			err := shim.Restore(found.Directory, found.Workload, found.Shim)
@@ -54,10 +57,12 @@ func (s *Supervisor) reclaimOrphans() {
 			}
 			slog.Error("cannot adopt instance", "instance", name, "error", err)
 		}
+
 		s.tellOrphan(fmt.Sprintf("%s (process %d) is running but has no record in the state directory: stopped",
 			name, found.Workload.PID))
 		stops.Go(func() { backend.StopOrphan(found) })
 	}
+
 	stops.Wait()
 }
 
@@ -84,6 +89,7 @@ func (s *Supervisor) keepRecords() {
 	for _, name := range []string{instancesDirName, trashDirName} {
 		_ = os.MkdirAll(filepath.Join(s.options.Directory, name), backend.DirectoryMode)
 	}
+
 	s.options.Process.Repair()
 	lost := 0
 	for _, i := range s.instances {
@@ -97,11 +103,14 @@ func (s *Supervisor) keepRecords() {
 			slog.Error("cannot restore the instance record", "instance", i.id, "workload", i.key, "error", err)
 			continue
 		}
+
 		lost++
 	}
+
 	if lost == 0 {
 		return
 	}
+
 	text := fmt.Sprintf("instance records were deleted from %s while runnerd was running; restored %d",
 		s.options.Directory, lost)
 	slog.Warn(text)
@@ -109,6 +118,7 @@ func (s *Supervisor) keepRecords() {
 	if len(s.alarms) < alarmsMax {
 		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
 	}
+
 	s.relist()
 }
 
@@ -136,5 +146,6 @@ func (i *instance) recordAgain() error {
 	if i.phase == phaseRunning {
 		return shim.Restore(i.directory, i.process, i.shim)
 	}
+
 	return nil
 }

@@ -46,6 +46,7 @@ func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 	if err := os.Rename(h.directory, h.directory+".away"); err != nil {
 		t.Fatal(err)
 	}
+
 	d.Run(t)
 	client = d.Connect()
 	client.Start("spread.web", 0, spec)
@@ -53,6 +54,7 @@ func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 	if old.Alive() || fresh == old || len(h.processes()) != 1 {
 		t.Fatalf("old %v alive %v, fresh %v, %d processes", old, old.Alive(), fresh, len(h.processes()))
 	}
+
 	client.Until("the alarm", func() bool { return heardAlarm(client, id.String()) && heardAlarm(client, "stopped") })
 }
 
@@ -71,17 +73,20 @@ func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
 		i := client.Locked(id)
 		return i.GetState() == ready && i.Restarts == 1
 	})
+
 	second := processOf(client.Instance(id))
 	d.Kill()
 	if err := errors.Join(os.RemoveAll(h.directory), os.Rename(h.directory+".backup", h.directory)); err != nil {
 		t.Fatal(err)
 	}
+
 	d.Run(t)
 	client = d.Connect()
 	adopted := processOf(client.Await(id, ready))
 	if adopted != second || len(h.processes()) != 1 {
 		t.Fatalf("ran %v, adopted %v, %d processes", second, adopted, len(h.processes()))
 	}
+
 	client.Until("the alarm", func() bool { return heardAlarm(client, id.String()) && heardAlarm(client, "adopted") })
 	client.Stop(id, 0)
 	client.AwaitGone(id)
@@ -96,14 +101,17 @@ func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
 	d.Run(t)
 	client := d.Connect()
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
+
 	p := processOf(client.Await(id, ready))
 	if err := os.RemoveAll(filepath.Join(h.directory, "instances")); err != nil {
 		t.Log(err) // the shim may be writing its log concurrently
 	}
+
 	client.Until("the alarm", func() bool { return heardAlarm(client, "restored") })
 	time.Sleep(50 * time.Millisecond)
 	d.Kill()
 	d.Run(t)
+
 	client = d.Connect()
 	if again := processOf(client.Await(id, ready)); again != p || !p.Alive() || len(h.processes()) != 1 {
 		t.Fatalf("%v became %v, %d processes", p, again, len(h.processes()))

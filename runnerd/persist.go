@@ -32,6 +32,7 @@ func (s *Supervisor) write(i *instance) {
 	if s.unwritten.instances == nil {
 		s.unwritten.instances = make(map[InstanceID]struct{})
 	}
+
 	s.unwritten.instances[i.id], s.unwritten.reason = struct{}{}, err
 	s.tellUnwritten()
 }
@@ -44,14 +45,17 @@ func (s *Supervisor) writeAgain() {
 			delete(s.unwritten.instances, id)
 		}
 	}
+
 	// This entry both marks the gap in the audit log and tests whether the log is writable again.
 	if s.audit.Err() != nil {
 		s.audit.Record(audit.Source{}, "audit", "lines before this one may be missing: "+s.audit.Err().Error())
 	}
+
 	s.unwritten.audit = s.audit.Err() != nil
 	if s.unwritten.audit {
 		s.unwritten.reason = s.audit.Err()
 	}
+
 	s.tellUnwritten()
 }
 
@@ -61,6 +65,7 @@ func (s *Supervisor) tellUnwritten() {
 	if failing == s.unwritten.told {
 		return
 	}
+
 	s.unwritten.told = failing
 	if !failing {
 		slog.Info("the state directory is writable again")
@@ -76,6 +81,7 @@ func (u *unwritten) alarm(directory string) string {
 	if !u.told {
 		return ""
 	}
+
 	// A common cause is shown without the name of the file that happened to fail last.
 	reason := u.reason
 	for _, cause := range []error{unix.ENOSPC, unix.EDQUOT, unix.EROFS} {
@@ -83,6 +89,7 @@ func (u *unwritten) alarm(directory string) string {
 			reason = cause
 		}
 	}
+
 	return runnerpb.AlarmPrefix + shorten(fmt.Sprintf("cannot write to %s: %v", directory, reason)) +
 		runnerpb.HintMark + "instances keep running, but runnerd would lose track of them after a restart: free disk space"
 }

@@ -19,6 +19,7 @@ func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: mounts a small file system")
 	}
+
 	h := newHost(t)
 	if err := os.MkdirAll(h.directory, 0o711); err != nil {
 		t.Fatal(err)
@@ -32,10 +33,12 @@ func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	client := d.Connect()
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
 	first := processOf(client.Await(id, ready))
+
 	filler := filepath.Join(h.directory, "filler")
 	if err := fill(filler); err != nil {
 		t.Fatal(err)
 	}
+
 	_ = first.Signal(unix.SIGKILL)
 	client.Until("the alarm", func() bool { return heardAlarm(client, "no space left on device") })
 	once := runnerdtest.Spec(h.binary, "tick") // fails to start, and never gets a record
@@ -45,15 +48,18 @@ func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
+
 	client.Until("the alarm to clear", func() bool { return !heardAlarm(client, "no space left on device") })
 	if heardAlarm(client, "records were deleted") {
 		t.Error("a record that could not be written was reported as deleted")
 	}
+
 	client.Stop(late, 0)
 	client.AwaitGone(late)
 	client.Until("a second run", func() bool { return client.Locked(id).GetState() == ready })
 	d.Kill()
 	d.Run(t)
+
 	client = d.Connect()
 	if again := processOf(client.Await(id, ready)); again == first || len(h.processes()) != 1 {
 		t.Fatalf("%v became %v, %d processes", first, again, len(h.processes()))
@@ -67,10 +73,12 @@ func fill(path string) error {
 		return err
 	}
 	defer file.Close()
+
 	for chunk := 1 << 16; chunk > 0; {
 		if _, err := file.Write(make([]byte, chunk)); err != nil {
 			chunk /= 2
 		}
 	}
+
 	return nil
 }

@@ -16,6 +16,7 @@ func (s *Supervisor) checkPolicy() {
 	if !s.policyFile.Refresh() {
 		return
 	}
+
 	s.policy = s.policyFile.Policy()
 	limitTotal(s)
 	s.resources.check(&s.policy.Containers)
@@ -29,15 +30,18 @@ func (s *Supervisor) enforcePolicy(check func(*workload.Spec) (policy.Permit, er
 	if s.policyFile.Err() != nil {
 		return
 	}
+
 	// The list of instances that ran before a reboot lets them start while the policy file or the root key's pin file
 	// is unusable. Once both can be read, the list is dropped.
 	if s.verifier.err == nil {
 		_ = os.RemoveAll(filepath.Join(s.options.Directory, admittedDirName))
 	}
+
 	s.forgetDenials()
 	if s.policyFile.Default() {
 		return // there is no policy file, and the defaults stop nothing
 	}
+
 	for _, i := range s.instances {
 		if _, err := check(i.spec); err != nil && i.phase != phaseStopping {
 			s.audit.Record(audit.Source{}, "policy "+i.id.String()+" "+quoteKey(i.key), "denied: "+err.Error())

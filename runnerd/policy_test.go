@@ -22,16 +22,19 @@ func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 	h.writePolicy("cpu 700m")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep"))
+
 	pid := client.Await(id, ready).Pid
 	if err := os.Remove(h.policy); err != nil {
 		t.Fatal(err)
 	}
+
 	client.Until("degradation", func() bool {
 		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "was removed")
 	})
 	if !client.Hello.RunsProcess || client.Hello.CpuMillicores != 700 || client.Hello.InstancesMax == 0 {
 		t.Fatalf("%v", client.Hello)
 	}
+
 	other := client.Start("spread.other", 0, runnerdtest.Spec(h.binary, "sleep"))
 	client.Await(other, denied)
 	if i := client.Instance(id); i.State != ready || i.Pid != pid {
@@ -54,10 +57,12 @@ func TestPolicyWithTypoAdmitsNoContainer(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec("")
 	spec.Runtime, spec.Image = workload.RuntimeOCI, "registry.invalid/app:1"
+
 	spec.ImageDigest = [32]byte{1}
 	if reason := client.Await(client.Start("spread.box", 0, spec), denied).Reason; !strings.Contains(reason, "instnaces") {
 		t.Fatalf("denied for another reason: %s", reason)
 	}
+
 	awaitPolicyAlarm(client, true)
 }
 
@@ -82,6 +87,7 @@ func TestUnusablePolicyKeepsAdmittedInstancesAcrossRestartAndReboot(t *testing.T
 			if !client.Hello.RunsProcess {
 				t.Fatal("the host withdrew its capacity, so the cluster would move its instances")
 			}
+
 			client.Await(client.Start("spread.new", 0, spec), denied)
 			awaitPolicyAlarm(client, true)
 			unix.Kill(int(pid), unix.SIGKILL)
@@ -119,6 +125,7 @@ func TestFloodCannotHideAStartFromTheAuditLog(t *testing.T) {
 		client.Send(&runnerpb.Command{})
 		client.Start("spread.bad", 0, runnerdtest.Spec("/bin/false"))
 	}
+
 	client.Await(client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep")), ready)
 	text, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	if !strings.Contains(string(text), `"spread.web": allowed`) {

@@ -33,12 +33,14 @@ func largeModuleHost(t *testing.T) (*host, *workload.Spec) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	h := newHost(t)
 	h.worker = runnerdtest.Static(t)
 	own := filepath.Join(filepath.Dir(h.directory), "large.wasm")
 	if err := os.WriteFile(own, binary, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	h.replacePolicy(fmt.Sprintf("wasm { module %s }\n", own))
 	t.Cleanup(h.noPreparations)
 	return h, &workload.Spec{
@@ -58,9 +60,11 @@ func (h *host) compilers() (list []procfs.Process) {
 			}
 		}
 	}
+
 	if len(list) == 0 && len(directories) > 0 {
 		time.Sleep(time.Millisecond) // it is being created or removed
 	}
+
 	return list
 }
 
@@ -92,12 +96,14 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 	start := time.Now()
 	id := client.Start(key, slot, spec)
 	mark := filepath.Join(h.directory, "wasm-cache", fmt.Sprintf("%016x-%d", id.KeyHash, slot), wasm.LoadedMark)
+
 	for _, err := os.Lstat(mark); err != nil; _, err = os.Lstat(mark) {
 		if time.Since(start) > runnerdtest.Timeout {
 			h.t.Fatal("the module was not compiled")
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
+
 	took := time.Since(start)
 	client.Await(id, ready)
 	return took
@@ -110,6 +116,7 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 	other := *spec
 	other.Environment = []string{"A=b"} // another workload, so that nothing is shared
 	took := h.untilLoaded(client, "wasm.cold", 0, &other)
+
 	id := client.Prepare("wasm.test", 3, spec)
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Fatal(reason)
@@ -120,6 +127,7 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 	if left, _ := os.ReadDir(filepath.Join(h.directory, "preparations")); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
+
 	warm := h.untilLoaded(client, "wasm.test", 3, spec)
 	t.Logf("cold start took %v, prefetched start took %v", took, warm)
 	if 2*warm > took {
@@ -131,6 +139,7 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 	if id := client.Prepare("wasm.test", 3, spec); client.AwaitPrepared(id, 2) != "" || len(h.caches("*-standby-*")) != 0 {
 		t.Error("the module was recompiled although the replica has it cached")
 	}
+
 	audit, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	if !strings.Contains(string(audit), `prepare `+id.String()+` "wasm.test": allowed`) {
 		t.Errorf("%s", audit)
@@ -144,6 +153,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	id := client.Prepare("wasm.test", 0, spec)
 	var worker procfs.Process
 	var status string
+
 	eventually(t, "a worker", func() bool {
 		for _, p := range h.compilers() {
 			text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID))
@@ -156,6 +166,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	if got := niceOf(worker); got != "19" {
 		t.Errorf("its priority is %q", got)
 	}
+
 	wanted := []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t0000000000000000"}
 	if os.Geteuid() == 0 {
 		wanted = append(wanted, "CapBnd:\t0000000000000000", "Groups:\t \n")
@@ -167,17 +178,20 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 			}
 		}
 	}
+
 	var uid uint32
 	if _, after, _ := strings.Cut(status, "Uid:\t"); os.Geteuid() == 0 {
 		if _, err := fmt.Sscan(after, &uid); err != nil || uid < 0x70000000 || uid >= 0x74000000 { // depends on the module
 			t.Errorf("its user is %d, %v", uid, err)
 		}
 	}
+
 	for _, line := range wanted {
 		if !strings.Contains(status, line) {
 			t.Errorf("%s lacks %q", status, line)
 		}
 	}
+
 	names := func() (list []string) {
 		for _, name := range h.groups.Names() {
 			if strings.HasPrefix(name, "preparation-") && slices.Contains(h.groups.Path(name).Members(), worker.PID) {
@@ -189,6 +203,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	if h.groups != nil && len(names()) != 1 {
 		t.Errorf("cgroups: %q", names())
 	}
+
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Error(reason)
 	}
@@ -202,17 +217,20 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Prepare("wasm.test", 0, spec)
 	worker := h.awaitCompiler()[1]
+
 	// The priority drops before exec. Stopping the worker that early would block its launch, and so its promotion.
 	eventually(t, "the worker's own seccomp filter", func() bool {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", worker.PID))
 		return strings.Contains(string(status), workerFilters()) || !worker.Alive()
 	})
+
 	_ = worker.Signal(unix.SIGSTOP)
 	client.Prepare("wasm.test", 0, spec) // shares the running compilation
 	started := client.Start("wasm.test", 0, spec)
 	if os.Geteuid() == 0 { // without root, the worker is replaced instead
 		eventually(t, "the worker's priority to be raised", func() bool { got := niceOf(worker); return got == "0" || got == "" })
 	}
+
 	_ = worker.Signal(unix.SIGCONT)
 	waited := false
 	client.Until("an instance that is ready", func() bool {
@@ -223,9 +241,11 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	if !waited {
 		t.Error("the start did not wait for the running compilation")
 	}
+
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Error(reason)
 	}
+
 	client.Prepare("wasm.test", 0, spec)
 	if reason := client.AwaitPrepared(id, 2); reason != "" {
 		t.Error(reason)
@@ -248,6 +268,7 @@ func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 		r, _ := record.Load(records[0])
 		group = r.Get("group")
 	}
+
 	d.Kill()
 	d.Run(t)
 	client = d.Connect()
@@ -256,14 +277,17 @@ func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 			t.Errorf("process %d is left", p.PID)
 		}
 	}
+
 	if left, _ := os.ReadDir(filepath.Join(h.directory, "preparations")); len(left) != 0 {
 		t.Errorf("left %v", left)
 	}
+
 	if groups, err := cgroup.Detect(os.Getpid()); err == nil {
 		if group == "" || slices.Contains(groups.Names(), group) {
 			t.Errorf("leaked cgroup %q", group)
 		}
 	}
+
 	client.Prepare("wasm.other", 0, spec)
 	h.awaitCompiler()
 	if err := d.LeaveLauncher(); err != nil { // clean shutdown
@@ -272,6 +296,7 @@ func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 	if left := h.compilers(); len(left) > 0 {
 		t.Errorf("left %v", left)
 	}
+
 	d.Worker = ""
 	d.Run(t)
 	client = d.Connect()
@@ -296,6 +321,7 @@ func TestFailedPrefetchReportsReason(t *testing.T) {
 			if client.Instance(id) != nil || len(h.caches("*")) != 0 {
 				t.Error("something is left")
 			}
+
 			spec.ImageDigest[0]++
 			id = client.Prepare("wasm.test", 0, spec)
 			if got := client.AwaitPrepared(id, 1); !strings.Contains(got, "the workload requires") {
@@ -316,6 +342,7 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 	if n := client.Prepared(id); n != 0 {
 		t.Errorf("%d answers", n)
 	}
+
 	text, _ := os.ReadFile(h.policy)
 	h.replacePolicy(strings.Replace(string(text), "port 20000-60000", "port 19999-60000", 1))
 	spec.EnvironmentDigest = [32]byte{}
@@ -323,12 +350,14 @@ func TestPrefetchChecksPolicy(t *testing.T) {
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Error(reason)
 	}
+
 	client.AwaitGone(id)
 	secret := runnerdtest.Spec(h.binary, "sleep")
 	secret.EnvironmentDigest = [32]byte{1}
 	if id := client.Prepare("spread.secret", 0, secret); client.AwaitPrepared(id, 1) != "" || client.Instance(id) != nil {
 		t.Errorf("%v", client.Instance(id))
 	}
+
 	running := client.Start("spread.runs", 0, runnerdtest.Spec(h.binary, "sleep"))
 	client.Await(running, ready)
 	client.Prepare("spread.runs", 0, runnerdtest.Spec(h.binary, "sleep"))
@@ -346,21 +375,25 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 	if testing.Short() {
 		t.Skip("compiles a large module several times: not with -short")
 	}
+
 	h, large := largeModuleHost(t)
 	small, err := os.ReadFile(filepath.Join("wasm", "testdata", "functions.wasm"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	path := filepath.Join(filepath.Dir(h.directory), "small.wasm")
 	if err := os.WriteFile(path, small, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	h.replacePolicy(fmt.Sprintf("wasm { module %s %s }\n", strings.TrimPrefix(large.Image, "file://"), path))
 	h.groups, _ = cgroup.Detect(os.Getpid())
 	h.timing.PrefetchBoostAfter = time.Hour
 	client := runnerdtest.Attach(t, h.open())
 	spec := *large
 	spec.Image, spec.ImageDigest = "file://"+path, sha256.Sum256(small)
+
 	times := map[bool][]time.Duration{}
 	for n := 0; len(times[true]) < 5 && n < 12; n++ {
 		beside := n%2 == 1
@@ -372,6 +405,7 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 				return len(runs) == 1
 			})
 		}
+
 		start := time.Now()
 		id := client.Start("wasm.small", uint32(n), &spec)
 		client.Until("its process", func() bool { return client.Locked(id).GetPid() != 0 })
@@ -379,21 +413,26 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 		if !beside || client.Prepared(prepared) == 0 { // otherwise the compilation had already finished
 			times[beside] = append(times[beside], took)
 		}
+
 		if beside {
 			if reason := client.AwaitPrepared(prepared, 1); reason != "" {
 				t.Fatal(reason)
 			}
 		}
+
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	for _, list := range times {
 		slices.Sort(list)
 	}
+
 	if len(times[true]) == 0 {
 		t.Log("all compilations finished before the launch, so there is no ratio to compare")
 		return
 	}
+
 	alone, beside := times[false][len(times[false])/2], times[true][len(times[true])/2]
 	t.Logf("a launch takes %v, and %v during a compilation: %.2f times; %v, %v", alone, beside,
 		float64(beside)/float64(alone), times[false], times[true])
@@ -407,6 +446,7 @@ func TestPrecompileOnFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: it mounts a small disk")
 	}
+
 	h, spec := largeModuleHost(t)
 	disk := filepath.Join(filepath.Dir(h.directory), "disk")
 	if err := os.Mkdir(disk, 0o755); err != nil {
@@ -419,10 +459,12 @@ func TestPrecompileOnFullDisk(t *testing.T) {
 	t.Cleanup(h.killAll)
 	h.directory = filepath.Join(disk, "state")
 	supervisor := h.open()
+
 	client := runnerdtest.Attach(t, supervisor)
 	if err := os.WriteFile(filepath.Join(disk, "filler"), make([]byte, 6<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	id := client.Prepare("wasm.test", 0, spec)
 	if reason := client.AwaitPrepared(id, 1); !strings.Contains(reason, "compiled module: no space left") {
 		t.Errorf("%q", reason)
@@ -430,6 +472,7 @@ func TestPrecompileOnFullDisk(t *testing.T) {
 	if left := h.caches("*"); len(left) > 0 {
 		t.Errorf("left %q", left)
 	}
+
 	id = client.Start("wasm.test", 0, spec)
 	client.Await(id, ready)
 	client.Stop(id, 0)
@@ -450,6 +493,7 @@ func (h *host) awaitCompiler() (found [2]procfs.Process) {
 		}
 		return found[1].PID != 0
 	})
+
 	return found
 }
 

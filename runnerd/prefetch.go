@@ -43,6 +43,7 @@ func (h prefetchHost) LaunchResult(id InstanceID) error {
 	case i.phase == phaseWaiting && i.launchError != "":
 		return errors.New(i.launchError)
 	}
+
 	return nil
 }
 

@@ -28,6 +28,7 @@ func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	start := time.Now()
 	client.Await(cold, ready)
 	took := time.Since(start)
+
 	id := client.Prepare("spread.web", 0, spec)
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Fatal(reason)
@@ -35,6 +36,7 @@ func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	if client.Instance(id) != nil || strings.Contains(strings.Join(c.mounts(), " "), id.String()) {
 		t.Error("something was started")
 	}
+
 	c.registry.Wrap(func(http.Handler) http.Handler { return http.NotFoundHandler() })
 	asked := len(c.registry.Requests())
 	start = time.Now()
@@ -44,20 +46,24 @@ func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
 	if n := len(c.registry.Requests()) - asked; n > 0 {
 		t.Errorf("the registry was asked %d times", n)
 	}
+
 	client.Prepare("spread.web", 0, spec) // the instance is already running
 	if reason := client.AwaitPrepared(id, 2); reason != "" {
 		t.Error(reason)
 	}
+
 	c.registry.Wrap(nil)
 	absent := c.spec(v1.Config{}, "true")
 	absent.Image = c.registry.Host + "/test/absent:1"
 	absent.ImageDigest[0]++
 	id = client.Prepare("spread.absent", 0, absent)
+
 	reason := client.AwaitPrepared(id, 1)
 	if !strings.HasPrefix(reason, fmt.Sprintf("pull %s@sha256:%.6x", absent.Image, absent.ImageDigest)) ||
 		!strings.Contains(reason, "has no") || strings.Contains(reason, "\n") {
 		t.Errorf("%q", reason)
 	}
+
 	c.replacePolicy("containers none")
 	id = client.Prepare("spread.none", 0, spec)
 	if i := client.Await(id, denied); !strings.Contains(i.Reason, "containers none") || client.Prepared(id) != 0 {
@@ -91,18 +97,22 @@ func TestPrefetchOnFullDisk(t *testing.T) {
 	client := c.connect()
 	t.Cleanup(c.endContainers)
 	here := c.spec(v1.Config{Env: []string{"A=here"}}, "true")
+
 	id := client.Prepare("spread.here", 0, here)
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Fatal(reason)
 	}
+
 	var stat unix.Statfs_t
 	if err := unix.Statfs(disk, &stat); err != nil {
 		t.Fatal(err)
 	}
+
 	filler := filepath.Join(disk, "filler")
 	if err := os.WriteFile(filler, make([]byte, int64(stat.Bavail)*stat.Bsize-4<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	other := c.spec(v1.Config{Env: []string{"A=other"}}, "true")
 	for n := range 2 {
 		id = client.Prepare("spread.other", 0, other)
@@ -110,6 +120,7 @@ func TestPrefetchOnFullDisk(t *testing.T) {
 			t.Errorf("%q", reason)
 		}
 	}
+
 	id = client.Prepare("spread.here", 0, here)
 	if reason := client.AwaitPrepared(id, 2); reason != "" {
 		t.Error(reason)
@@ -117,6 +128,7 @@ func TestPrefetchOnFullDisk(t *testing.T) {
 	if err := os.Remove(filler); err != nil {
 		t.Fatal(err)
 	}
+
 	id = client.Prepare("spread.other", 0, other)
 	if reason := client.AwaitPrepared(id, 3); reason != "" {
 		t.Error(reason)
@@ -128,6 +140,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, release := make(chan struct{}, 10000), make(chan struct{})
+
 	c.registry.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			held <- struct{}{}
@@ -138,6 +151,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -145,19 +159,23 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 	ids := make([]runnerd.InstanceID, many)
 	ids[0] = client.Prepare("spread.w0", 0, spec)
 	<-held // the first pull has started
+
 	for n := 1; n < many; n++ {
 		ids[n] = client.Prepare(fmt.Sprintf("spread.w%d", n), 0, spec)
 	}
+
 	for n := 65; n < many; n++ {
 		if reason := client.AwaitPrepared(ids[n], 1); !strings.Contains(reason, "64 prefetches") {
 			t.Errorf("%d: %q", n, reason)
 		}
 	}
+
 	client.Close()
 	client = d.Connect()
 	if id := client.Prepare("spread.w0", 0, spec); client.Prepared(id) != 0 {
 		t.Error("received an answer meant for a previous session")
 	}
+
 	id := client.Prepare("spread.w69", 0, spec)
 	close(release)
 	for _, id := range []runnerd.InstanceID{ids[0], id} {
@@ -165,6 +183,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 			t.Error(reason)
 		}
 	}
+
 	for n := 1; n < many-1; n++ {
 		if client.Prepared(ids[n]) != 0 {
 			t.Errorf("%d was answered to another session", n)
@@ -179,6 +198,7 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 	later.Image = c.registry.Host + "/test/later:1"
 	later.ImageDigest[0]++
 	held, release := make(chan struct{}, 100), make(chan struct{})
+
 	c.registry.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			held <- struct{}{}
@@ -186,6 +206,7 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -200,9 +221,11 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 	if reason := client.AwaitPrepared(ids[0], 1); reason != "" {
 		t.Error(reason)
 	}
+
 	if reason := client.AwaitPrepared(ids[1], 1); !strings.Contains(reason, "image_deny") {
 		t.Errorf("%q", reason)
 	}
+
 	for _, line := range c.registry.Requests() {
 		if strings.Contains(line, "/test/later/") {
 			t.Errorf("it asked %s", line)
@@ -219,6 +242,7 @@ func TestPruneKeepsPrefetchedImage(t *testing.T) {
 	if err := supervisor.ServeOperators(h.socket); err != nil {
 		t.Fatal(err)
 	}
+
 	client := runnerdtest.Attach(t, supervisor)
 	spec := c.spec(v1.Config{}, "true")
 	id := client.Prepare("spread.web", 0, spec)
@@ -231,6 +255,7 @@ func TestPruneKeepsPrefetchedImage(t *testing.T) {
 	if _, err := h.do(operator.OperationRemove, spec.Image, nil); err != nil {
 		t.Error(err)
 	}
+
 	if reason := client.AwaitPrepared(id, 2); !strings.Contains(reason, "removed here by an operator") {
 		t.Errorf("meshd received %q", reason)
 	}
@@ -246,6 +271,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 	wrong.Image = c.registry.Host + "/test/wrong:1"
 	wrong.ImageDigest[0]++
 	held := make(chan struct{}, 100)
+
 	c.registry.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			if strings.Contains(q.URL.Path, "/test/wrong/") {
@@ -256,6 +282,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	d := c.daemon(0)
 	d.Run(t)
 	client := d.Connect()
@@ -266,6 +293,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 	if reason := client.AwaitPrepared(right, 1); reason != "" {
 		t.Error(reason)
 	}
+
 	if client.Prepared(id) != 0 {
 		t.Error("a withdrawn prefetch got a reply")
 	}
@@ -280,12 +308,14 @@ func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	if err := supervisor.ServeOperators(h.socket); err != nil {
 		t.Fatal(err)
 	}
+
 	client := runnerdtest.Attach(t, supervisor)
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "sleep 1000")
 	id := client.Prepare("spread.web", 0, spec)
 	if reason := client.AwaitPrepared(id, 1); reason != "" {
 		t.Fatal(reason)
 	}
+
 	runs := client.Start("spread.runs", 0, spec)
 	client.Await(runs, ready)
 	client.Withdraw(id)
@@ -295,6 +325,7 @@ func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 	if client.Instance(runs).GetState() != ready {
 		t.Error("an instance was stopped")
 	}
+
 	client.Withdraw(client.Prepare("spread.other", 0, spec))
 	client.Stop(runs, 0)
 	client.AwaitGone(runs)
@@ -308,6 +339,7 @@ func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, gone := make(chan struct{}, 100), make(chan struct{}, 100)
+
 	c.registry.Wrap(func(http.Handler) http.Handler {
 		return http.HandlerFunc(func(_ http.ResponseWriter, q *http.Request) {
 			held <- struct{}{}
@@ -315,6 +347,7 @@ func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 			gone <- struct{}{}
 		})
 	})
+
 	client := c.connect()
 	for _, starts := range []bool{false, true} {
 		id := client.Prepare("spread.web", 0, spec)
@@ -327,12 +360,14 @@ func TestWithdrawCancelsActivePrefetch(t *testing.T) {
 		} else {
 			client.Withdraw(id)
 		}
+
 		select {
 		case <-gone:
 		case <-time.After(10 * time.Second):
 			t.Fatalf("it is still being fetched (started: %v)", starts)
 		}
 	}
+
 	c.registry.Wrap(nil)
 	if reason := client.AwaitPrepared(client.Prepare("spread.next", 0, spec), 1); reason != "" {
 		t.Error(reason)

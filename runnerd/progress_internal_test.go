@@ -16,12 +16,14 @@ func TestPullProgressIsTheReason(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	id := InstanceID{KeyHash: 1, Slot: 2, Digest: 3}
 	s.do(func() { s.instances[id] = &instance{id: id, phase: phaseLaunching, epoch: 7} })
 	backend.ReportProgress(s.progressReporter(id, 6))(image.Progress{Bytes: 1, Total: 2, Layer: 1, Layers: 1})
 	say := backend.ReportProgress(s.progressReporter(id, 7))
 	say(image.Progress{Bytes: 34, Total: 100, Layer: 2, Layers: 5})
 	say(image.Progress{Bytes: 35, Total: 100, Layer: 2, Layers: 5}) // less than a second after the previous report
+
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(time.Millisecond) {
 		reason, dirty := "", false
 		s.do(func() { reason, dirty = s.instances[id].message().Reason, s.instances[id].dirty })

@@ -51,6 +51,7 @@ func (p *publisher) open(s *Supervisor) {
 	if s.options.Network == nil {
 		return
 	}
+
 	s.network.readEdgePorts(s.options.Process.Policy)
 	p.applied = s.options.Network.Publication()
 	p.hasNetwork = p.applied.IsEnabled
@@ -64,6 +65,7 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 	if m.First {
 		p.receiving = nil
 	}
+
 	p.receiving = append(p.receiving, m.Workloads...)
 	if len(p.receiving) > publishersMax {
 		p.receiving = nil
@@ -72,6 +74,7 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 	if !m.Last {
 		return nil
 	}
+
 	p.hasNetwork = m.ClusterNetwork
 	p.requests = nil
 	for _, w := range p.receiving {
@@ -80,6 +83,7 @@ func (p *publisher) receive(m *runnerpb.Publish) error {
 			p.requests = append(p.requests, portRequest{w.Key, w.Spec, spec.ClusterPorts()})
 		}
 	}
+
 	p.receiving = nil
 	p.update()
 	return nil
@@ -91,6 +95,7 @@ func (p *publisher) update() {
 	if s.options.Network == nil || p.isApplying {
 		return
 	}
+
 	next, refusals := p.admit()
 	if !slices.Equal(refusals, p.refusals) {
 		p.refusals = refusals
@@ -99,9 +104,11 @@ func (p *publisher) update() {
 	if p.failure == nil && reflect.DeepEqual(next, p.applied) {
 		return
 	}
+
 	p.audit(next)
 	p.isApplying = true
 	settings := s.policy.Containers.Network
+
 	go func() {
 		err := s.options.Network.Publish(next, settings)
 		s.post(func() {
@@ -109,11 +116,13 @@ func (p *publisher) update() {
 			if next.IsEnabled != p.applied.IsEnabled || fmt.Sprint(err) != fmt.Sprint(p.failure) {
 				s.relist()
 			}
+
 			p.applied, p.failure, p.isApplying = next, err, false
 			if err != nil {
 				slog.Error("cannot publish ports", "error", err)
 				return
 			}
+
 			p.update() // the requests may have changed meanwhile
 		})
 	}()
@@ -127,6 +136,7 @@ func (p *publisher) audit(next podnet.Publication) {
 			added[key]++
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(added)) {
 		p.s.audit.Record(audit.Source{}, fmt.Sprintf("publish %d ports of %s", added[key], quoteKey(key)), "allowed")
 	}
@@ -135,6 +145,7 @@ func (p *publisher) audit(next podnet.Publication) {
 // admit returns the ports that this host publishes, and warnings about the others.
 func (p *publisher) admit() (next podnet.Publication, refusals []string) {
 	policy := p.s.policy
+
 	// Containers in a subnet of the host's choice are not in the cluster network.
 	settings := policy.Containers.Network
 	isOutside := settings.None || settings.IPv4.IsValid() || settings.IPv6.IsValid()
@@ -142,6 +153,7 @@ func (p *publisher) admit() (next podnet.Publication, refusals []string) {
 	if !next.IsEnabled || p.isWithdrawn || p.s.forbids()&runnerpb.ForbidsOCI != 0 {
 		return next, nil
 	}
+
 	for _, r := range p.requests {
 		var refusal string
 		for _, port := range r.ports {
@@ -153,16 +165,19 @@ func (p *publisher) admit() (next podnet.Publication, refusals []string) {
 				refusal = portWarning(podnet.SkippedPort{Port: port, Workload: r.key, Cause: cause, Hint: hint})
 			}
 		}
+
 		if refusal != "" && len(refusals) < portWarningsMax {
 			refusals = append(refusals, refusal)
 		}
 	}
+
 	return next, refusals
 }
 
 // check returns the remedy and the cause if a port may not be published in addition to count others.
 func (p *publisher) check(r portRequest, port workload.Port, count int) (hint string, cause error) {
 	s := p.s
+
 	// Like a running instance, a port outlives the revision that it came with, and only a valid policy file closes it.
 	isPublished := p.applied.Ports[port] == r.key
 	isPolicyValid := s.policyFile.Err() == nil
@@ -178,6 +193,7 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	case s.verifier.pinned():
 		return "apply the workload with an operator's key", s.verifier.ledger.Permits(r.key, r.spec)
 	}
+
 	// No signature is needed, so the port is allowed unless the trust policy cannot be read.
 	return "repair the host's trust policy", s.verifier.err
 }

@@ -15,10 +15,12 @@ func hiddenValues(job *backend.Job) []string {
 		_, value, _ := strings.Cut(variable, "=")
 		secrets = append(secrets, value)
 	}
+
 	for _, file := range job.Files {
 		content := bytes.TrimSpace(file.Content)
 		secrets = append(secrets, string(content[:min(len(content), shim.OutputMax)])) // no output holds more
 	}
+
 	return secrets
 }
 
@@ -37,6 +39,7 @@ func redact(output string, secrets []string) string {
 				hiddenUntil = max(hiddenUntil, position+len(secret))
 			}
 		}
+
 		switch {
 		case position >= hiddenUntil:
 			redacted.WriteByte(output[position])
@@ -44,5 +47,6 @@ func redact(output string, secrets []string) string {
 			redacted.WriteString("***")
 		}
 	}
+
 	return redacted.String()
 }

@@ -15,6 +15,7 @@ func TestHealthCheckOutputShowsNoPartOfASecret(t *testing.T) {
 		Secrets: []string{"EMPTY=", "USER=admin", "PASSWORD=admin-S3cret"},
 		Files:   []workload.File{{Content: []byte("token\n")}, {Content: []byte(key)}},
 	})
+
 	for name, test := range map[string]struct{ output, want string }{
 		"no secret":          {"cannot add 2 + 2 to", "cannot add 2 + 2 to"},
 		"one within another": {"tried admin-S3cret as admin", "tried *** as ***"},

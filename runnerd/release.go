@@ -27,10 +27,12 @@ func release(s *Supervisor) {
 					s.audit.Record(audit.Source{}, "stop "+i.id.String()+" "+quoteKey(i.key), "the service is stopping")
 					s.stop(i, graceOf(i), "the host is shutting down", "")
 				}
+
 				remaining = true
 			}
 		})
 	}
+
 	// The published ports close last, when no instance is left.
 	for remaining := true; remaining; time.Sleep(10 * time.Millisecond) {
 		remaining = false

@@ -46,15 +46,18 @@ func (r *resources) check(c *policy.Containers) (changed bool) {
 			devices = append(devices, d.Path)
 		}
 	}
+
 	changed = r.devices.update(devices)
 
 	list, err := podnet.HostAddresses(cmp.Or(c.Network.Bridge, podnet.DefaultBridge))
 	if err != nil { // a change interrupts the listing, and the next check will see it
 		return changed
 	}
+
 	var addresses []string
 	for _, address := range list[:min(len(list), addressesMax)] {
 		addresses = append(addresses, address.String())
 	}
+
 	return r.addresses.update(addresses) || changed
 }

@@ -37,6 +37,7 @@ func TestRestartPolicies(t *testing.T) {
 		if i.ExitCode != c.code {
 			t.Errorf("policy %d: %v", c.policy, i)
 		}
+
 		if c.state == exited { // a repeated start does not start it again
 			client.Start("spread.once", 0, spec)
 			time.Sleep(50 * time.Millisecond)
@@ -44,6 +45,7 @@ func TestRestartPolicies(t *testing.T) {
 				t.Errorf("policy %d: %v", c.policy, again)
 			}
 		}
+
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
@@ -59,10 +61,12 @@ func TestCrashLoopBacksOff(t *testing.T) {
 	client := runnerdtest.Attach(t, s)
 	id := client.Start("spread.crash", 0, runnerdtest.Spec(h.binary, "exit", "x", "y"))
 	client.Until("six restarts", func() bool { return client.Locked(id).GetRestarts() >= 6 })
+
 	i := client.Await(id, backoff)
 	if i.Restarts > 7 || i.ExitCode != 1 {
 		t.Fatalf("%v", i)
 	}
+
 	// 10, 25, 62, 156, 390, 976, 2441 ms: after the sixth restart a new runnerd must not start at once.
 	s.Close()
 	client = runnerdtest.Attach(t, h.open())
@@ -79,9 +83,11 @@ func TestScheduleMakesAtMostEightStartsInFiveMinutes(t *testing.T) {
 		delay = runnerd.NextDelay(delay, runnerd.Timing{})
 		at += delay
 	}
+
 	if starts > 8 || delay > 5*time.Minute {
 		t.Fatalf("%d starts, last delay %v", starts, delay)
 	}
+
 	for range 100 {
 		if delay = runnerd.NextDelay(delay, runnerd.Timing{}); delay > 5*time.Minute {
 			t.Fatal(delay)
@@ -95,12 +101,14 @@ func TestLongRunForgetsTheBackoff(t *testing.T) {
 	h.timing.BackoffReset = 200 * time.Millisecond
 	h.timing.BackoffFirst = 20 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())
+
 	id := client.Start("spread.long", 0, runnerdtest.Spec(h.binary, "sleep"))
 	for n := range uint32(3) { // 20, 50, 125 ms without the reset
 		client.Until("next run", func() bool {
 			i := client.Locked(id)
 			return i.GetState() == ready && i.Restarts == n
 		})
+
 		i := client.Instance(id)
 		_ = procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}.Signal(unix.SIGKILL)
 		client.Until("restart", func() bool { return client.Locked(id).GetRestarts() == n+1 && client.Locked(id).Pid != 0 })
@@ -122,6 +130,7 @@ func TestLogIsBounded(t *testing.T) {
 	id := client.Start("spread.yes", 0, runnerdtest.Spec(h.binary, "yes"))
 	client.Await(id, ready)
 	eventually(t, "second log file", func() bool { return size(h.instanceFile(id, "log.1")) > 0 })
+
 	deadline := time.Now().Add(time.Second)
 	for time.Now().Before(deadline) {
 		if a, b := size(h.instanceFile(id, "log")), size(h.instanceFile(id, "log.1")); a > 10<<20 || b > 10<<20 {

@@ -72,6 +72,7 @@ func (s *Supervisor) flush() {
 		s.gone = nil // the next session's listing covers them
 		return
 	}
+
 	current := s.session
 	if current.hello {
 		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: s.helloMessage()}}) {
@@ -79,18 +80,21 @@ func (s *Supervisor) flush() {
 		}
 		current.hello = false
 	}
+
 	if current.network {
 		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Network{Network: s.networkMessage()}}) {
 			return
 		}
 		current.network = false
 	}
+
 	for len(s.gone) > 0 {
 		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: s.gone[0]}}) {
 			return
 		}
 		s.gone = s.gone[1:]
 	}
+
 	for _, i := range s.instances {
 		if !i.dirty {
 			continue
@@ -100,9 +104,11 @@ func (s *Supervisor) flush() {
 		}
 		i.dirty = false
 	}
+
 	if !s.prefetch.Flush(current.sendPrepared) {
 		return
 	}
+
 	if current.listing {
 		listing := &runnerpb.Listing{Count: uint32(len(s.instances))}
 		if !current.Send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: listing}}) {

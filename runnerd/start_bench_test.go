@@ -35,6 +35,7 @@ func BenchmarkContainerStart(b *testing.B) {
 	if b.N == 1 { // the testing package's calibration run
 		return
 	}
+
 	s := newStarts(b)
 	s.start(0) // keeps running throughout the benchmark
 	var times []time.Duration
@@ -42,6 +43,7 @@ func BenchmarkContainerStart(b *testing.B) {
 		time.Sleep(400 * time.Millisecond) // measure isolated starts
 		times = append(times, s.start(uint32(n+1)))
 	}
+
 	slices.Sort(times)
 	b.ReportMetric(float64(times[len(times)/2].Microseconds())/1000, "ms/start")
 	s.client.Stop(s.first, 0)
@@ -52,6 +54,7 @@ func runInOwnNetwork(b *testing.B, variable string) {
 	if b.N > 1 {
 		return
 	}
+
 	command := exec.Command("/proc/self/exe", "-test.run", "^$", "-test.bench", "^"+b.Name()+"$", "-test.benchtime", "60x")
 	command.Env = append(os.Environ(), variable+"=1")
 	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNET | unix.CLONE_NEWNS, Pdeathsig: syscall.SIGKILL}
@@ -78,6 +81,7 @@ func newStarts(b *testing.B) *starts {
 	if err != nil {
 		b.Fatal(err)
 	}
+
 	registry := imagetest.NewPlainRegistry(b)
 	base := b.TempDir()
 	policy := filepath.Join(base, "policy")
@@ -85,14 +89,17 @@ func newStarts(b *testing.B) *starts {
 	if err := os.WriteFile(policy, []byte(text), 0o644); err != nil {
 		b.Fatal(err)
 	}
+
 	config := v1.Config{Entrypoint: []string{"/bin/sleep", "1000"}}
 	digest := registry.Push(b, "test/box:1", imagetest.Busybox(b, runtime.GOARCH, config))
 	s := &starts{b: b, directory: filepath.Join(base, "state"), spec: workload.Spec{
 		Runtime: workload.RuntimeOCI, Replicas: 1, Image: registry.Host + "/test/box:1",
 	}}
+
 	for n := range s.spec.ImageDigest {
 		fmt.Sscanf(digest.Hex[2*n:2*n+2], "%02x", &s.spec.ImageDigest[n])
 	}
+
 	d := &runnerdtest.Daemon{Directory: s.directory, Policy: policy}
 	d.Run(b)
 	s.client = d.Connect()
@@ -107,11 +114,13 @@ func (s *starts) start(slot uint32) (took time.Duration) {
 	began := time.Now()
 	id := s.client.Start(key, slot, &spec)
 	s.client.Until("a process", func() bool { return s.client.Locked(id).GetPid() != 0 })
+
 	took = time.Since(began)
 	if slot == 0 {
 		s.first = id
 		return took
 	}
+
 	s.client.Stop(id, 0)
 	s.client.AwaitGone(id)
 	return took

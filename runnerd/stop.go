@@ -31,9 +31,11 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 		}
 		return
 	}
+
 	if denied != "" {
 		reason = denied
 	}
+
 	i.denied = denied
 	s.prefetch.Cancel(i.id)
 	launching := i.phase == phaseLaunching
@@ -41,6 +43,7 @@ func (s *Supervisor) stop(i *instance, grace time.Duration, reason, denied strin
 	forceStop := make(chan struct{})
 	i.forceStop = forceStop
 	id, epoch, r, over := i.id, i.epoch, s.runOf(i), i.launchOver
+
 	go func() {
 		// A launch in progress may still start a process, which would otherwise escape the stop.
 		if launching {
@@ -63,6 +66,7 @@ func (s *Supervisor) stopEnded(i *instance) {
 		s.forget(i)
 		return
 	}
+
 	reason := i.denied
 	i.denied, i.group, i.process = "", "", procfs.Process{}
 	s.deny(i, errors.New(reason))

@@ -78,6 +78,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 			return nil, err
 		}
 	}
+
 	directory := options.Process.Directory
 	options.Directory, options.PolicyFile = directory, options.Process.Policy.Path
 	s := &Supervisor{
@@ -85,11 +86,13 @@ func Open(options Options) (_ *Supervisor, err error) {
 		stopped: make(chan struct{}), launch: make(chan struct{}, launchesAtOnce),
 		instances: map[InstanceID]*instance{},
 	}
+
 	for _, name := range []string{"", instancesDirName, trashDirName} {
 		if err := os.MkdirAll(filepath.Join(directory, name), backend.DirectoryMode); err != nil {
 			return nil, fmt.Errorf("runnerd: create state directory: %w", err)
 		}
 	}
+
 	s.audit, options.Process.Loop = options.Process.Audit, s.do
 	options.Process.Release = func() { release(s) }
 	s.policyFile = policyfile.Open(options.Process.Policy, policy.Parse)
@@ -100,16 +103,19 @@ func Open(options Options) (_ *Supervisor, err error) {
 		s.options.Process.Close()
 		return nil, err
 	}
+
 	if err := s.openNetwork(); err != nil {
 		s.options.Process.Close()
 		return nil, err
 	}
+
 	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images)
 	s.attachments.supervisor = s
 	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
 	if s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now()); err != nil {
 		slog.Error("cannot load used grants", "error", err)
 	}
+
 	// Orphans get their records back before adoptAll reads them.
 	s.emptyTrash()
 	s.reclaimOrphans()
@@ -117,6 +123,7 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.publisher.open(s)
 	s.retainNetworks()
 	s.adoptAll()
+
 	// The policy may have changed while no runnerd was running. Unlike s.check, permitOf does not require that the host
 	// can enforce a spec's limits, so a missing cgroup controller stops no adopted instance.
 	s.enforcePolicy(func(spec *workload.Spec) (policy.Permit, error) { return permitOf(s.policy, spec) })
@@ -139,8 +146,10 @@ func (s *Supervisor) Close() {
 // prefetch queue and meshd.
 func (s *Supervisor) loop() {
 	defer close(s.stopped)
+
 	tick := time.NewTicker(s.options.Timing.PolicyCheck)
 	defer tick.Stop()
+
 	for {
 		select {
 		case call := <-s.calls:
@@ -152,6 +161,7 @@ func (s *Supervisor) loop() {
 				s.forgetDenials()
 				s.relist()
 			}
+
 			s.keepRecords()
 			s.writeAgain()
 			s.findLimitHits()
@@ -162,6 +172,7 @@ func (s *Supervisor) loop() {
 			s.end()
 			return
 		}
+
 		s.allowPorts()
 		s.prefetch.Poll()
 		s.flush()
@@ -173,14 +184,17 @@ func (s *Supervisor) end() {
 	if s.session != nil {
 		s.session.Close()
 	}
+
 	for _, i := range s.instances {
 		i.stopTimers()
 	}
+
 	s.verifier.refresh() // saves the ledger
 	s.prefetch.Close()
 	if s.options.Network != nil {
 		s.options.Network.Close()
 	}
+
 	s.images.Close()
 	s.options.Process.Close()
 }
@@ -201,6 +215,7 @@ func (s *Supervisor) do(call func()) bool {
 	if !s.post(func() { defer close(done); call() }) {
 		return false
 	}
+
 	select {
 	case <-done:
 		return true
@@ -229,6 +244,7 @@ func (s *Supervisor) enter(i *instance, next phase, reason string) {
 	if next == phaseDenied {
 		return // a denial has no directory
 	}
+
 	s.write(i)
 }
 
@@ -240,6 +256,7 @@ func (s *Supervisor) forget(i *instance) {
 	if i.directory != "" {
 		logs.Retain(s.options.Directory, i.key, i.directory)
 	}
+
 	s.dispose(i.id, i.directory)
 	s.announceGone(&runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: runnerpb.InstanceState_INSTANCE_GONE,
@@ -274,6 +291,7 @@ func (s *Supervisor) removeDirectory(directory string) {
 	if directory == "" {
 		return
 	}
+
 	name := fmt.Sprintf("%s-%d", filepath.Base(directory), procfs.BootTime())
 	trash := filepath.Join(s.options.Directory, trashDirName, name)
 	if err := os.Rename(directory, trash); err != nil {
@@ -282,6 +300,7 @@ func (s *Supervisor) removeDirectory(directory string) {
 		}
 		return
 	}
+
 	go os.RemoveAll(trash)
 }
 
@@ -291,6 +310,7 @@ func (s *Supervisor) emptyTrash() {
 	if err != nil || len(entries) == 0 {
 		return
 	}
+
 	go func() {
 		for _, entry := range entries {
 			_ = os.RemoveAll(filepath.Join(trash, entry.Name()))

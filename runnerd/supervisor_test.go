@@ -111,13 +111,16 @@ func (h *host) killAll() {
 				_ = p.Signal(unix.SIGKILL)
 			}
 		}
+
 		for _, p := range h.processes() {
 			found = true
 			_ = p.Signal(unix.SIGKILL)
 		}
+
 		if !found {
 			return
 		}
+
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -135,6 +138,7 @@ func (h *host) processes() []procfs.Process {
 			}
 		}
 	}
+
 	return list
 }
 
@@ -167,27 +171,32 @@ func TestStartRunsAndStopRemoves(t *testing.T) {
 	if !client.Hello.RunsProcess || client.Hello.CpuMillicores == 0 || client.Hello.MemoryMib == 0 {
 		t.Fatalf("%v", client.Hello)
 	}
+
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep"))
 	i := client.Await(id, ready)
 	p := procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}
 	if !p.Alive() || len(h.processes()) != 1 {
 		t.Fatalf("%v, %d processes", i, len(h.processes()))
 	}
+
 	client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep")) // repeated: harmless
 	client.Start("spread.web", 1, runnerdtest.Spec(h.binary, "sleep")) // another slot
 	eventually(t, "second process", func() bool { return len(h.processes()) == 2 })
 	if now := client.Instance(id); now.Pid != i.Pid {
 		t.Fatalf("process changed from %d to %d", i.Pid, now.Pid)
 	}
+
 	eventually(t, "log", func() bool {
 		text, _ := os.ReadFile(h.instanceFile(id, "log"))
 		return string(text) == "sleeping\n"
 	})
+
 	client.Stop(id, 5*time.Second)
 	client.AwaitGone(id)
 	if _, err := os.Stat(h.instanceFile(id, "")); !os.IsNotExist(err) || p.Alive() {
 		t.Fatalf("directory: %v, alive: %v", err, p.Alive())
 	}
+
 	sequence := client.Send(&runnerpb.Command{Body: &runnerpb.Command_List{List: &runnerpb.List{}}})
 	client.AwaitAcknowledged(sequence)
 	client.Stop(id, 0) // an unknown instance is reported as GONE
@@ -205,6 +214,7 @@ func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
 	if took := time.Since(began); took < 300*time.Millisecond || took > 5*time.Second {
 		t.Fatalf("took %v", took)
 	}
+
 	id = client.Start("spread.stubborn", 1, runnerdtest.Spec(h.binary, "stubborn"))
 	client.Await(id, ready)
 	client.Stop(id, time.Hour)
@@ -224,6 +234,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 					t.Skipf("no writable cgroups: %v", err)
 				}
 			}
+
 			client := runnerdtest.Attach(t, h.open())
 			id := client.Start("spread.tree", 0, runnerdtest.Spec(h.binary, "tree"))
 			i := client.Await(id, ready)
@@ -231,10 +242,12 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 			adopter := parentOf(t, root.PID)
 			tree := procfs.Tree{Session: root.PID, Root: root, Adopter: adopter, Keep: adopter.PID}
 			eventually(t, "tree", func() bool { return len(tree.Members()) >= 6 })
+
 			members := tree.Members()
 			if grouped && len(h.groups.Names()) == 0 {
 				t.Fatal("no cgroup was created")
 			}
+
 			client.Stop(id, 100*time.Millisecond)
 			client.AwaitGone(id)
 			for _, p := range members {
@@ -242,6 +255,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 					t.Errorf("%v lives on", p)
 				}
 			}
+
 			eventually(t, "the shim to exit", func() bool { return !adopter.Alive() }) // the shim exits asynchronously
 			if grouped {
 				for _, name := range h.groups.Names() {
@@ -260,6 +274,7 @@ func parentOf(t *testing.T, pid int) procfs.Process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var state string
 	var parent int
 	fmt.Sscanf(string(text[strings.LastIndexByte(string(text), ')')+1:]), "%s %d", &state, &parent)
@@ -267,6 +282,7 @@ func parentOf(t *testing.T, pid int) procfs.Process {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return p
 }
 
@@ -279,10 +295,12 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	spec.Ports = []workload.Port{{Host: port, Container: port}}
 	spec.Health = workload.Health{Kind: workload.HealthHTTP, Port: port, Path: "/", IntervalMillisecond: 100}
 	id := client.Start("spread.http", 0, spec)
+
 	i := client.Await(id, ready)
 	if len(i.Ports) != 1 || i.Ports[0] != uint32(port) {
 		t.Fatalf("ports %v", i.Ports)
 	}
+
 	sick := h.instanceFile(id, "scratch/sick")
 	if err := os.WriteFile(sick, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -290,6 +308,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	if i = client.Await(id, unready); !strings.Contains(i.Reason, "answers 503") {
 		t.Fatalf("reason %q", i.Reason)
 	}
+
 	os.Remove(sick)
 	client.Await(id, ready)
 
@@ -302,6 +321,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 	if i := client.Instance(id); i.State != starting || i.Reason != "" {
 		t.Fatalf("%v", i)
 	}
+
 	want := fmt.Sprintf("tcp %d: connection refused", port)
 	client.Until("the reason", func() bool {
 		i := client.Locked(id)
@@ -323,6 +343,7 @@ func TestExecHealthCheckRunsListedPrograms(t *testing.T) {
 	if i := client.Instance(id); i.GetState() != starting {
 		t.Fatalf("%v", i)
 	}
+
 	spec.Health.Command = []string{"/bin/true"}
 	if i := client.Await(client.Start("spread.other", 0, spec), denied); !strings.Contains(i.Reason, "does not list") {
 		t.Fatalf("%v", i)
@@ -345,6 +366,7 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer inherited.Close()
+
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "show", "a b", "")
 	spec.Environment = []string{"COLOUR=blue"}
@@ -352,11 +374,13 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 	id := client.Start("spread.show", 3, spec)
 	client.Await(id, ready)
 	var text string
+
 	eventually(t, "show", func() bool {
 		content, err := os.ReadFile(h.instanceFile(id, "scratch/shown"))
 		text = string(content)
 		return err == nil
 	})
+
 	var environment, descriptors []string
 	for _, line := range strings.Split(text, "\n") {
 		if value, ok := strings.CutPrefix(line, "env "); ok {
@@ -366,23 +390,27 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 			descriptors = append(descriptors, value)
 		}
 	}
+
 	want := []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 		"COLLOID_CELL=0000000000001234", "COLLOID_WORKLOAD=spread.show", "COLLOID_SLOT=3",
 		"COLLOID_ADDRESS=127.0.0.1", "PORT=20001", "PORT_0=20001", "PORT_1=20002", "COLOUR=blue"}
 	if strings.Join(environment, "|") != strings.Join(want, "|") {
 		t.Errorf("environment %q", environment)
 	}
+
 	for _, descriptor := range descriptors {
 		number, target, _ := strings.Cut(descriptor, " ")
 		if number <= "2" && len(number) == 1 {
 			continue
 		}
+
 		for _, ours := range []string{"pipe:", "socket:", "/dev/null", "memfd:", "runnerd", h.binary, "/lock"} {
 			if strings.Contains(target, ours) {
 				t.Errorf("descriptor %q leaked", descriptor)
 			}
 		}
 	}
+
 	for _, line := range []string{"NoNewPrivs:\t1", "arguments " + h.binary + " workload show a b ",
 		"directory " + h.instanceFile(id, "scratch")} {
 		if !strings.Contains(text, line+"\n") {
@@ -401,6 +429,7 @@ func TestAuditLogHasALinePerDecision(t *testing.T) {
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 	s.Close()
+
 	text, _ := os.ReadFile(filepath.Join(h.directory, "audit.log"))
 	for _, want := range []string{
 		`connect: allowed`, `"spread.web": allowed: ` + h.binary,
@@ -434,6 +463,7 @@ func TestPolicyChangesTakeEffect(t *testing.T) {
 	if client.Hello.RunsProcess {
 		t.Fatal("an empty policy runs processes")
 	}
+
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep"))
 	client.Await(id, denied)
 	h.writePolicy("cpu 700m")
@@ -452,6 +482,7 @@ func TestPolicyChangesTakeEffect(t *testing.T) {
 	if i := client.Instance(id); i.State != ready || i.Pid != pid {
 		t.Fatalf("%v", i)
 	}
+
 	h.replacePolicy("instances 4")
 	if i := client.Await(id, denied); !strings.Contains(i.Reason, "does not list") {
 		t.Fatalf("%v", i)

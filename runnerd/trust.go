@@ -41,12 +41,14 @@ func (v *verifier) refresh() {
 		if err != nil {
 			outcome = err.Error()
 		}
+
 		v.s.audit.Record(audit.Source{}, "policy "+v.s.options.TrustPolicy, outcome)
 		v.ledger.Pin(root)
 		v.err, v.dirty = err, true
 		v.s.forgetDenials()
 		v.s.relist() // meshd answers with all statements
 	}
+
 	v.dirty = v.dirty && v.files.Save(v.ledger) != nil
 }
 
@@ -55,11 +57,13 @@ func (v *verifier) add(from *session, raw []byte) {
 	if !v.pinned() || v.err != nil {
 		return
 	}
+
 	s, err := trust.Decode(raw)
 	if err != nil {
 		from.Audit("statement", err)
 		return
 	}
+
 	changed, err := v.ledger.Add(s)
 	refused := err != nil && s.Subject != trust.SubjectRoot
 	if changed || refused {
@@ -67,6 +71,7 @@ func (v *verifier) add(from *session, raw []byte) {
 		name := cmp.Or(operator.Name, "key")
 		from.Audit(fmt.Sprintf("statement %q revision %d by %s %.16s", s.Subject, s.Revision, name, s.Signer), err)
 	}
+
 	v.dirty = v.dirty || changed
 	// The statement may permit a revision that was denied, so meshd should ask again.
 	if changed && v.retry && s.IsWorkload() {
@@ -85,10 +90,12 @@ func (v *verifier) admit(i *instance, m *runnerpb.Start) error {
 		}
 		return nil
 	}
+
 	if err := v.ledger.Permits(m.Key, m.Spec); err != nil {
 		v.retry = true
 		return err
 	}
+
 	return nil
 }
 
@@ -98,11 +105,13 @@ func (v *verifier) checkEnvironment(i *instance, m *runnerpb.Start, supplied wor
 	if !v.pinned() {
 		return nil
 	}
+
 	supplied.Launch = m.Launch
 	plain, err := workload.EncodeEnvironment(&supplied)
 	_, name, _ := workload.SplitKey(i.key)
 	if err != nil || workload.EnvironmentDigest(m.DigestKey, name, plain) != i.spec.EnvironmentDigest {
 		return errors.New("the secrets, files or launch settings differ from those that the operator signed")
 	}
+
 	return nil
 }

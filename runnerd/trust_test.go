@@ -18,6 +18,7 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 	if err := os.WriteFile(h.policy+".trust", []byte("root "+l.Root.String()), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	s := h.open()
 	client, slot := runnerdtest.Attach(t, s), uint32(0)
 	send := func(all ...*trust.Statement) *trust.Statement {
@@ -27,6 +28,7 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 		}
 		return all[0]
 	}
+
 	plain, _ := workload.EncodeEnvironment(&workload.Environment{Variables: []workload.Variable{{Name: "A", Value: "signed"}}})
 	revision := func(n uint8) *runnerpb.Start {
 		spec := runnerdtest.Spec(h.binary, "sleep")
@@ -37,11 +39,13 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 		m.Environment = []string{"A=signed"}
 		return m
 	}
+
 	signed := func(signer string, n uint8) *trust.Statement {
 		return trusttest.Sign(l, signer, "spread.web", revision(n).Spec, func(s *trust.Statement) {
 			s.Rollback = sha256.Sum256(revision(n - 1).Spec)
 		})
 	}
+
 	expect := func(m *runnerpb.Start, refusal string) {
 		t.Helper()
 		client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
@@ -51,6 +55,7 @@ func TestCompromisedMeshdStartsOnlySignedRevisions(t *testing.T) {
 			t.Fatalf("denied with %q, want %q", got, refusal)
 		}
 	}
+
 	send(trusttest.Roster("evil", 7, 9, "web")...)
 	send(trusttest.Roster("root", 7, 1)...)
 	send(signed("web", 1))

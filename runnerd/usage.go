@@ -23,6 +23,7 @@ func (a *attachments) attachUsage(from *session, channel uint64, m *runnerpb.Usa
 		a.attached(from, channel, fmt.Errorf("%d usage streams are already open on this host: close one", usagesMax))
 		return
 	}
+
 	interval := time.Duration(m.GetIntervalMilliseconds()) * time.Millisecond
 	a.attachPipe(from, channel, &a.usages, func(to *pipeSink) error {
 		for {
@@ -62,16 +63,19 @@ func (a *attachments) usage() attach.Usage {
 			}})
 		}
 	})
+
 	slices.SortFunc(list, func(a, b measured) int { return bytes.Compare([]byte(a.order()), []byte(b.order())) })
 	picture := attach.Usage{UnixMilliseconds: time.Now().UnixMilli(), Instances: []attach.InstanceUsage{}}
 	if len(list) > attach.InstancesMax {
 		picture.Omitted = len(list) - attach.InstancesMax
 		list = list[:attach.InstancesMax]
 	}
+
 	for i := range list {
 		list[i].sample()
 		picture.Instances = append(picture.Instances, list[i].usage)
 	}
+
 	return picture
 }
 
@@ -97,14 +101,17 @@ func networkOf(pid int) (received, sent uint64, ok bool) {
 	if err != nil {
 		return 0, 0, false
 	}
+
 	process := "/proc/" + strconv.Itoa(pid)
 	if its, err := os.Readlink(process + "/ns/net"); err != nil || its == own {
 		return 0, 0, false
 	}
+
 	text, err := os.ReadFile(process + "/net/dev")
 	if err != nil {
 		return 0, 0, false
 	}
+
 	received, sent = parseTraffic(text)
 	return received, sent, true
 }
@@ -117,10 +124,12 @@ func parseTraffic(text []byte) (received, sent uint64) {
 		if !found || len(fields) < 9 || string(bytes.TrimSpace(name)) == "lo" {
 			continue
 		}
+
 		// In /proc/net/dev, eight receive counters precede the transmit counters. Each group begins with the bytes.
 		in, _ := strconv.ParseUint(string(fields[0]), 10, 64)
 		out, _ := strconv.ParseUint(string(fields[8]), 10, 64)
 		received, sent = received+in, sent+out
 	}
+
 	return received, sent
 }

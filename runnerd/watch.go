@@ -32,6 +32,7 @@ func (s *Supervisor) running(i *instance) {
 	if !wasReady {
 		i.ready = readinessUnknown
 	}
+
 	s.write(i)
 	ctx, cancel := context.WithCancel(context.Background())
 	i.cancel = cancel
@@ -41,6 +42,7 @@ func (s *Supervisor) running(i *instance) {
 		i.ready = readinessFailed
 		s.watchLiveness(i)
 	}
+
 	i.moved = false
 	s.watch(ctx, i)
 	s.watchHealth(ctx, i, wasReady)
@@ -52,10 +54,12 @@ func (s *Supervisor) runOf(i *instance) backend.Run {
 		Directory: i.directory, Process: i.process, Shim: i.shim, Groups: s.options.Groups, Group: i.group,
 		Release: s.release, StopSignal: stopSignal(i),
 	}
+
 	// Only a run that can finish for good needs its volume flushed; see settle.
 	if i.spec != nil && i.spec.IsSync() && i.spec.Restart != workload.RestartAlways {
 		r.SyncVolume = i.spec.VolumeGroup(i.key, i.id.Slot)
 	}
+
 	return r
 }
 
@@ -68,6 +72,7 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 		}
 		settle(s, id, epoch, r, r.Process.Age())
 	}()
+
 	go s.watchShim(ctx, id, epoch, r)
 	i.afterTimeout(ctx, func() {
 		s.report(id, epoch, func(i *instance) { s.forceRestart(i, timeoutReason(i.spec)) })
@@ -78,12 +83,14 @@ func (s *Supervisor) watch(ctx context.Context, i *instance) {
 func settle(s *Supervisor, id InstanceID, epoch int, r backend.Run, age time.Duration) {
 	code, reason := r.Settle()
 	isInterrupted := r.WasInterrupted()
+
 	// The cluster remembers for good that a run has finished, so its output must not be lost with this host.
 	if code == 0 && r.SyncVolume != "" {
 		if err := backend.FlushVolume(filepath.Join(s.options.Directory, "../mountd"), r.SyncVolume); err != nil {
 			code, reason = shim.UnknownCode, "exited, but its volume could not be flushed: "+err.Error()
 		}
 	}
+
 	s.report(id, epoch, func(i *instance) {
 		// A run that the host has interrupted has not finished, even if it exited with code 0; see isFinal.
 		if isInterrupted && i.forcedReason == "" {
@@ -99,14 +106,17 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 		if !r.Shim.Wait(-1, ctx.Done()) {
 			return
 		}
+
 		backend.ReapShim(r.Shim)
 		if !r.Process.Alive() {
 			return // the shim has exited after its workload, as it should
 		}
+
 		config := &shim.Config{
 			Directory: r.Directory, Watch: true, Root: r.Process, Session: r.Process.PID, Cgroup: r.GroupPath(),
 		}
 		s.configureLog(id, config)
+
 		started, err := shim.Launch(config, nil)
 		if err != nil {
 			slog.Error("cannot replace shim", "instance", id, "error", err)
@@ -118,6 +128,7 @@ func (s *Supervisor) watchShim(ctx context.Context, id InstanceID, epoch int, r 
 			}
 			continue
 		}
+
 		slog.Warn("replaced a killed shim", "instance", id)
 		r.Shim = started.Shim
 		s.report(id, epoch, func(i *instance) { i.shim = started.Shim })
@@ -140,6 +151,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	if i.ownAddress.IsValid() {
 		address = i.ownAddress
 	}
+
 	check := health.Check{
 		Spec:    oci.WithImageHealth(i.spec, i.directory),
 		Address: address, Own: i.ownAddress.IsValid(), Ready: wasReady,
@@ -153,6 +165,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 	if i.spec.Runtime == workload.RuntimeWasm {
 		check.Loaded = module.Ready(s.options.Directory, id, i.process)
 	}
+
 	if check.Spec.Health.Kind == workload.HealthExec {
 		permit, err := permitOf(s.policy, i.spec)
 		if err != nil {
@@ -160,6 +173,7 @@ func (s *Supervisor) watchHealth(ctx context.Context, i *instance, wasReady bool
 		}
 		check.Execute = s.newProbe(i, permit, check.Spec.Health.Command)
 	}
+
 	go check.Run(ctx)
 }
 
@@ -173,6 +187,7 @@ func (s *Supervisor) healthChanged(i *instance, ready bool, reason string) {
 	if i.ready == next && i.reason == reason {
 		return
 	}
+
 	changed := i.ready != next
 	switch {
 	case !ready:
@@ -180,10 +195,12 @@ func (s *Supervisor) healthChanged(i *instance, ready bool, reason string) {
 	case i.reason != "": // a failure was logged before
 		slog.Info("instance ready", "instance", i.id, "workload", i.key)
 	}
+
 	i.ready, i.reason, i.dirty = next, reason, true
 	if changed {
 		s.watchLiveness(i)
 	}
+
 	s.write(i)
 }
 
@@ -208,11 +225,13 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		reason = i.forcedReason
 		i.forcedReason = ""
 	}
+
 	// A job that has timed out is not retried, because that could hold up the next scheduled run for good.
 	hasTimedOut := isForced && reason == timeoutReason(i.spec)
 	if hasTimedOut {
 		i.exitCode = workload.ExitTimedOut
 	}
+
 	if hasTimedOut || isFinal(i.spec, code, isForced) {
 		if isForced && i.exitCode == 0 {
 			i.exitCode = 128 + int(unix.SIGTERM) // as if the signal had killed it, because 0 would mean that the job completed
@@ -220,10 +239,12 @@ func (s *Supervisor) ended(i *instance, code int, reason string, ran time.Durati
 		s.enter(i, phaseExited, reason)
 		return
 	}
+
 	timing := &s.options.Timing
 	if ran >= timing.BackoffReset {
 		i.delay = 0 // it ran for long, so this is no crash loop and the backoff starts over
 	}
+
 	i.delay = NextDelay(i.delay, *timing)
 	i.restarts++
 	i.next = procfs.BootTime() + i.delay

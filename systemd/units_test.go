@@ -54,19 +54,23 @@ func TestEveryHelperIsPackagedWithTheLaunchersPrivileges(t *testing.T) {
 				t.Errorf("docs/reference/privileges.md does not explain %s of %s", name, h.Name)
 			}
 		}
+
 		slices.Sort(want)
 		if !slices.Equal(values(t, unit, "CapabilityBoundingSet"), want) || strings.Join(values(t, unit, "User"), "") != h.User ||
 			h.User != "" && !slices.Equal(values(t, unit, "AmbientCapabilities"), want) {
 			t.Errorf("%s: want user %q with %v", unit, h.User, want)
 		}
+
 		trigger, watched := h.Name+".socket", paths.SystemHelperSockets
 		if h.OnDemand {
 			trigger, watched = h.Name+".path", h.PolicyPath(paths.SystemConfigDirectory)
 		}
+
 		directories := "tmpfiles.conf"
 		if len(values(t, unit, "StateDirectory")) > 0 {
 			directories = unit
 		}
+
 		for file, text := range map[string]string{
 			"colloid.target": trigger, "sysusers.conf": h.User, directories: "colloid/" + h.Name,
 			"colloid-" + trigger: watched, h.PolicyPath("../packaging/etc"): "#",
@@ -83,6 +87,7 @@ func TestUnitsAreHardened(t *testing.T) {
 	tenths["console"], tenths["metrics"], tenths["controld"] = 20, 20, 20
 	tenths["blockd"], tenths["mountd"] = 20, 50
 	tenths["backup"] = 20
+
 	units, _ := filepath.Glob("colloid-*.service")
 	for _, unit := range units {
 		limit := tenths[strings.TrimSuffix(strings.TrimPrefix(unit, "colloid-"), ".service")]

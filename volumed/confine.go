@@ -27,6 +27,7 @@ func handledAccess(version uintptr) uint64 {
 	case version >= 3:
 		last = unix.LANDLOCK_ACCESS_FS_TRUNCATE
 	}
+
 	return last<<1 - 1
 }
 
@@ -39,6 +40,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 	if errno != 0 || version < 2 {
 		return false, nil
 	}
+
 	all := handledAccess(version)
 	attributes := unix.LandlockRulesetAttr{Handled_access_fs: all}
 	ruleset, _, errno := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, uintptr(unsafe.Pointer(&attributes)),
@@ -47,6 +49,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 		return false, fmt.Errorf("create a Landlock ruleset: %w", errno)
 	}
 	defer unix.Close(int(ruleset))
+
 	// The policy's whole directory is needed, because editors replace the file.
 	rules := map[string]uint64{"/proc": readAccess, filepath.Dir(policy): readAccess}
 	if target, err := filepath.EvalSymlinks(policy); err == nil {
@@ -55,6 +58,7 @@ func Confine(directory, policy string) (confined bool, err error) {
 	if socket := os.Getenv("NOTIFY_SOCKET"); filepath.IsAbs(socket) {
 		rules[socket] = all & connectAccess
 	}
+
 	rules[directory] = all
 	rules[mountdDirectory(directory)] = all
 	for path, access := range rules {
@@ -62,14 +66,17 @@ func Confine(directory, policy string) (confined bool, err error) {
 			return false, fmt.Errorf("allow access to %s: %w", path, err)
 		}
 	}
+
 	if _, _, errno = syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno == 0 {
 		_, _, errno = syscall.AllThreadsSyscall(unix.SYS_LANDLOCK_RESTRICT_SELF, ruleset, 0, 0)
 	}
+
 	if errno == unix.ENOTSUP {
 		return false, nil // a build with cgo cannot reach all of its threads
 	} else if errno != 0 {
 		return false, fmt.Errorf("apply the Landlock ruleset: %w", errno)
 	}
+
 	return true, nil
 }
 
@@ -82,14 +89,17 @@ func allow(ruleset uintptr, path string, access uint64) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	if access == 0 {
 		return nil
 	}
+
 	rule := unix.LandlockPathBeneathAttr{Allowed_access: access, Parent_fd: int32(fd)}
 	_, _, errno := unix.Syscall6(unix.SYS_LANDLOCK_ADD_RULE, ruleset, unix.LANDLOCK_RULE_PATH_BENEATH,
 		uintptr(unsafe.Pointer(&rule)), 0, 0, 0)
 	if errno != 0 {
 		return errno
 	}
+
 	return nil
 }

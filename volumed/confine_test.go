@@ -21,8 +21,10 @@ func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
 		} else if strings.Contains(string(output), "--- SKIP") {
 			t.Skip("Landlock is not available")
 		}
+
 		return
 	}
+
 	write := func(name string) error { return os.WriteFile(root+name, nil, 0o666) }
 	read := func(name string) error { _, err := os.ReadFile(root + name); return err }
 	for _, name := range []string{"/volumed", "/meshd", "/etc"} {
@@ -30,21 +32,25 @@ func TestConfinedProcessReachesOnlyItsOwnDirectory(t *testing.T) {
 			t.Fatal("cannot create", name)
 		}
 	}
+
 	listener, err := net.Listen("unix", root+"/meshd/s")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if confined, err := Confine(root+"/volumed", root+"/etc/file"); err != nil {
 		t.Fatal(err)
 	} else if !confined {
 		t.Skip()
 	}
+
 	if write("/volumed/file") != nil || read("/etc/file") != nil {
 		t.Error("its own files are out of reach")
 	}
 	if read("/meshd/file") == nil || write("/meshd/new") == nil || write("/etc/file") == nil {
 		t.Error("it reaches other files")
 	}
+
 	version, _, _ := unix.Syscall(unix.SYS_LANDLOCK_CREATE_RULESET, 0, 0, unix.LANDLOCK_CREATE_RULESET_VERSION)
 	if _, err := net.Dial("unix", listener.Addr().String()); err == nil && version >= 9 {
 		t.Error("it reaches another daemon's socket")

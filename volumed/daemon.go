@@ -57,30 +57,36 @@ func Open(p *helper.Process) (*Daemon, error) {
 		groups: map[string]*group{}, histories: map[string]*history{}, dials: map[uint64]chan *os.File{}}
 	d.ctx, d.cancel = context.WithCancel(context.Background())
 	d.Tick()
+
 	p.Release = d.release
 	if err := d.load(); err != nil {
 		d.cancel()
 		return nil, err
 	}
+
 	d.workers.Go(func() {
 		for d.wait(d.changed, time.Hour) {
 			p.Do(d.flush)
 		}
 	})
+
 	return d, nil
 }
 
 func (d *Daemon) load() error {
 	root, groups := d.process.Directory, fence.GroupDirectory(d.process.Directory, "")
+
 	// Host processes reach their volumes through these directories.
 	err := errors.Join(os.MkdirAll(groups, 0o711), os.Chmod(root, 0o711), os.Chmod(groups, 0o711))
 	if err != nil {
 		return err
 	}
+
 	entries, err := os.ReadDir(groups)
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		if name := entry.Name(); workload.ValidVolumeGroup(name) {
 			if d.groups[name], err = openGroup(d, name); err != nil {
@@ -90,6 +96,7 @@ func (d *Daemon) load() error {
 			d.workers.Go(func() { _ = disk.RemoveAll(filepath.Join(groups, name)) }) // retried at the next start
 		}
 	}
+
 	d.tidyHistories()
 	d.listener, err = fence.Listen(root, d.serveUser)
 	return err
@@ -110,6 +117,7 @@ const releaseTimeout = 45 * time.Second
 func (d *Daemon) release() {
 	ctx, cancel := context.WithTimeout(d.ctx, releaseTimeout)
 	defer cancel()
+
 	var flushes sync.WaitGroup
 	d.process.Do(func() {
 		for _, g := range d.groups {
@@ -121,6 +129,7 @@ func (d *Daemon) release() {
 			})
 		}
 	})
+
 	flushes.Wait()
 }
 
@@ -142,10 +151,12 @@ func (d *Daemon) group(name string) (g *group) {
 func (d *Daemon) serveUser(conn fence.Conn) {
 	defer conn.Close()
 	defer context.AfterFunc(d.ctx, func() { conn.Close() })()
+
 	var attach fence.Attach
 	if conn.Receive(&attach, 5*time.Second) != nil {
 		return
 	}
+
 	if g := d.group(attach.Name()); g != nil {
 		g.users.serve(conn, &attach)
 	} else {
@@ -182,21 +193,25 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 	if want := command.GetHistory(); want != nil {
 		return d.desireHistory(s, want)
 	}
+
 	want := command.GetDesired()
 	if !workload.ValidVolumeGroup(want.GetGroup()) {
 		return errors.New("invalid command")
 	}
+
 	tooLarge := len(want.State) > stateMax || len(want.Peers) > 2*workload.ReplicationFactorMax
 	knownRole := volumepb.Role_name[int32(want.Role)] != ""
 	if tooLarge || !knownRole {
 		return errors.New("invalid command")
 	}
+
 	g := d.groups[want.Group]
 	if g == nil {
 		// Until meshd has heard that a group is gone, its commands still describe the old one.
 		if len(want.State) == 0 || want.Role != volumepb.Role_ROLE_HOLD {
 			return nil
 		}
+
 		err := d.refusal()
 		if err == nil {
 			g, err = openGroup(d, want.Group)
@@ -204,8 +219,10 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 		if s.Audit("create volume "+want.Group, err); err != nil {
 			return nil
 		}
+
 		d.groups[want.Group] = g
 	}
+
 	if g.desire(want) {
 		var refusal error
 		if want.Role == volumepb.Role_ROLE_DELETE || want.Role == volumepb.Role_ROLE_RETIRE {
@@ -213,6 +230,7 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 		}
 		s.Audit(fmt.Sprintf("volume %s: %v in epoch %d", want.Group, want.Role, want.Epoch), refusal)
 	}
+
 	return nil
 }
 
@@ -240,6 +258,7 @@ func (d *Daemon) flush() {
 	if d.session == nil {
 		return
 	}
+
 	d.flushHistories()
 	listed := true
 	for name, g := range d.groups {
@@ -257,6 +276,7 @@ func (d *Daemon) flush() {
 			delete(d.sent, name)
 		}
 	}
+
 	host := &volumepb.Host{Software: version.String(), Refusal: describe(d.refusal()),
 		PolicyError: describe(d.file.Err())}
 	if listed && !proto.Equal(host, d.sentHost) && d.session.Send(&volumepb.Event{Body: &volumepb.Event_Host{Host: host}}) {

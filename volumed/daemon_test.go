@@ -44,6 +44,7 @@ func start(t *testing.T, directory string) *fixture {
 	ours, theirs := os.NewFile(uintptr(pair[0]), ""), os.NewFile(uintptr(pair[1]), "")
 	conn, err := net.FileConn(ours)
 	f.must(err, ours.Close(), helper.Attach(p, d, conn.(*net.UnixConn)))
+
 	f.Daemon, f.stop = d, func() {
 		theirs.Close()
 		for connected := true; connected; time.Sleep(time.Millisecond) {
@@ -102,6 +103,7 @@ func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
 	if _, _, err := fence.Open(f.process.Directory, "db-0", writer.Process.Pid, order.Token+1); err == nil {
 		t.Error("admitted an instance of another live directory")
 	}
+
 	shim, _, err := fence.Open(f.process.Directory, "db-0", writer.Process.Pid, order.Token)
 	f.must(err, hold.Close(), shim.Close())
 	f.stop()
@@ -110,6 +112,7 @@ func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
 	f.must(f.handle(desire("db-0", volumepb.Role_ROLE_SEAL)))
 	ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
 	defer cancel()
+
 	_, _, err = f.group("db-0").users.freeze(ctx, time.Second)
 	if status, _ := f.group("db-0").report(); err == nil || status.Served != 0 {
 		t.Fatalf("froze or sealed a volume with a running writer: %v, %v", err, status)
@@ -117,6 +120,7 @@ func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
 	if _, _, err := fence.Open(f.process.Directory, "db-0", 0, 0); err == nil {
 		t.Error("admitted an instance while sealing")
 	}
+
 	writer.Process.Kill()
 	writer.Wait()
 	f.become(volumepb.Role_ROLE_SEAL, func(s *volumepb.Status) bool { return s.Served != 0 })
@@ -134,6 +138,7 @@ func TestPolicyKeepsExistingVolumesAndAdmitsNoNew(t *testing.T) {
 		if f.must(f.handle(desire("new-0", volumepb.Role_ROLE_HOLD))); f.group("new-0") != nil {
 			t.Errorf("policy %q admitted a new volume", text)
 		}
+
 		f.become(volumepb.Role_ROLE_DELETE, func(s *volumepb.Status) bool { return s.Problem != "" && !s.Absent })
 	}
 }
@@ -143,12 +148,14 @@ func FuzzCommand(f *testing.F) {
 		raw, _ := proto.Marshal(desire(name, volumepb.Role_ROLE_HOLD))
 		f.Add(raw)
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		volumepb.NewConn(bytes.NewBuffer(bytes.Clone(raw))).Wait(nil)
 		command, directory := &volumepb.Command{}, t.TempDir()
 		if proto.Unmarshal(raw, command) != nil {
 			return
 		}
+
 		start(t, directory).handle(command)
 		top, _ := filepath.Glob(directory + "/*")
 		groups, _ := filepath.Glob(directory + "/volumed/groups/*")
@@ -180,10 +187,12 @@ func TestRestartsDoNotPostponeSnapshots(t *testing.T) {
 	before := g.replica.Head()
 	command.GetDesired().Request, command.GetDesired().EverySeconds = 0, 3
 	f.must(f.handle(command))
+
 	// The worker runs a job between its steps, so two jobs enclose a step in the new role.
 	for range 2 {
 		f.must(g.do(t.Context(), func(context.Context, *worker) error { return nil }))
 	}
+
 	if g.replica.Head() == before {
 		t.Error("an overdue snapshot was not taken")
 	}
@@ -205,6 +214,7 @@ func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
 	f.own()
 	g := f.group("db-0")
 	f.must(os.MkdirAll(fence.LiveDirectory(f.process.Directory, "db-0")+"/data", 0o755))
+
 	for i, step := range []struct {
 		pause    time.Duration
 		strained bool
@@ -213,6 +223,7 @@ func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
 			return ctx, func() error { time.Sleep(step.pause); return nil }, nil
 		}
 		f.must(os.WriteFile(fence.LiveDirectory(f.process.Directory, "db-0")+"/data/file", []byte{byte(i)}, 0o644))
+
 		f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
 			defer func(want *volumepb.Desired) { w.want = want }(w.want)
 			w.want = &volumepb.Desired{FreezeMilliseconds: uint32(limit.Milliseconds())}
@@ -229,6 +240,7 @@ func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
 func (f *fixture) serveDials(source *replica.Replica, before func(*volumepb.Request)) {
 	serve := func(file *os.File) {
 		defer file.Close()
+
 		conn := volumepb.NewConn(file)
 		for q := (&volumepb.Request{}); conn.Receive(q) == nil; {
 			before(q)
@@ -240,6 +252,7 @@ func (f *fixture) serveDials(source *replica.Replica, before func(*volumepb.Requ
 			conn.Send(reply)
 		}
 	}
+
 	for ; f.t.Context().Err() == nil; time.Sleep(5 * time.Millisecond) {
 		f.process.Do(func() {
 			for number, dialed := range f.dials {
@@ -256,17 +269,20 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 	owner, follower := start(t, t.TempDir()), start(t, t.TempDir())
 	owner.own()
 	source := owner.group("db-0")
+
 	snapshot := func(content string) []byte {
 		owner.must(os.MkdirAll(fence.LiveDirectory(owner.process.Directory, "db-0")+"/data/"+content, 0o755))
 		owner.must(source.do(t.Context(), func(ctx context.Context, w *worker) error { return w.snapshot(ctx, nil, "manual") }))
 		return source.replica.Head().ID[:]
 	}
+
 	older, head := snapshot("older"), snapshot("head")
 
 	follower.become(volumepb.Role_ROLE_HOLD, func(s *volumepb.Status) bool { return string(s.State) == "vote" })
 	reported := make(chan []byte, 1)
 	var server sync.WaitGroup
 	t.Cleanup(server.Wait)
+
 	server.Go(func() {
 		follower.serveDials(source.replica, func(q *volumepb.Request) {
 			if bytes.Equal(q.Snapshot, older) {
@@ -275,6 +291,7 @@ func TestNewReplicaReportsItsHeadBeforeItCopiesHistory(t *testing.T) {
 			}
 		})
 	})
+
 	command := desire("db-0", volumepb.Role_ROLE_FOLLOW)
 	command.GetDesired().Target = head
 	follower.must(follower.handle(command))
@@ -297,10 +314,12 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 	if limit == nil {
 		t.Fatalf("the guide gives no limit: %v", err)
 	}
+
 	thousands, _ := strconv.Atoi(string(limit[1]))
 	f := start(t, t.TempDir())
 	f.own()
 	g, data := f.group("db-0"), fence.LiveDirectory(f.process.Directory, "db-0")+"/data"
+
 	f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
 		for n := range 1000 * thousands {
 			directory := fmt.Sprint(data, "/", n/1000)
@@ -311,6 +330,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 		time.Sleep(1200 * time.Millisecond) // until their timestamps can be trusted
 		return w.snapshot(ctx, nil, "")
 	}))
+
 	copies := 0
 	freeze := func(ctx context.Context) (context.Context, func() error, error) {
 		return ctx, func() error {
@@ -319,6 +339,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 			return nil
 		}, nil
 	}
+
 	for n := range 2 {
 		f.must(os.WriteFile(data+"/busy", []byte{byte(n)}, 0o644))
 		f.must(g.do(t.Context(), func(ctx context.Context, w *worker) error {
@@ -327,6 +348,7 @@ func TestVolumeAtTheDocumentedFileLimit(t *testing.T) {
 			return w.snapshot(ctx, freeze, "")
 		}))
 	}
+
 	if status, _ := g.report(); !status.Strained || copies > 10 {
 		t.Errorf("strained is %v, and %d files were copied during a pause", status.Strained, copies)
 	}
@@ -341,6 +363,7 @@ func TestVolumeIsAtRestOnlyAfterASnapshotWithoutUsers(t *testing.T) {
 	if status, _ := g.report(); status.AtRest {
 		t.Error("a volume with a user is at rest")
 	}
+
 	hold.Close()
 	f.become(volumepb.Role_ROLE_SEAL, func(s *volumepb.Status) bool { return s.AtRest })
 }

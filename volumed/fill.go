@@ -43,9 +43,11 @@ func (d *Daemon) listVolumes(g *group, q *volumepb.Request) (*volumepb.Reply, er
 			return errors.Join(list(root), confirmReads(root))
 		})
 	}
+
 	if status, _ := g.report(); status.Open == 0 {
 		return nil, errNotOwner
 	}
+
 	return reply, list(g.live())
 }
 
@@ -56,30 +58,37 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 	if err := checkFill(q, g.live()); err != nil {
 		return err
 	}
+
 	// On btrfs, nothing can be renamed into the live directory from outside. Snapshots skip names that begin with a dot.
 	prefix := filepath.Join(g.live(), ".fill."+q.Volume+".")
 	tree := fmt.Sprint(prefix, rand.Uint64())
 	defer func() { _ = disk.RemoveAll(tree) }()
+
 	if err := os.Mkdir(tree, 0o700); err != nil {
 		return err
 	}
+
 	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve, func() {})
 	if err != nil {
 		return err
 	}
+
 	return g.do(ctx, func(ctx context.Context, w *worker) error {
 		if !w.opened {
 			return errNotOwner
 		}
+
 		w.users.update(func() { w.users.pristine = false })
 		if err := installVolume(q, tree, g.live()); err != nil {
 			return err
 		}
+
 		// No other fill of this volume can succeed now, so what a crash has left of one may go.
 		leftovers, _ := filepath.Glob(prefix + "*")
 		for _, path := range leftovers {
 			_ = disk.RemoveAll(path) // it only takes space
 		}
+
 		noteFill(w.replica.Note, q, note)
 		return w.snapshot(ctx, w.freeze, "")
 	})
@@ -93,6 +102,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 			return err
 		}
 		defer func() { _ = disk.RemoveAll(tree) }() // the holder tries again
+
 		note, err := receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
 		if isFull(err) {
 			return errors.New("the volume has no room for the data; raise its size=")
@@ -103,6 +113,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 		if err := installVolume(q, tree, root); err != nil {
 			return err
 		}
+
 		noteFill(h.replica.Note, q, note)
 		return nil
 	})

@@ -20,6 +20,7 @@ func TestFillNeverReplacesAVolume(t *testing.T) {
 	if err := installVolume(&volumepb.Request{Volume: "data"}, tree, root); !errors.Is(err, fs.ErrExist) {
 		t.Errorf("got %v, want an error that the volume exists", err)
 	}
+
 	for _, name := range []string{"data", "../other", ""} {
 		if checkFill(&volumepb.Request{Volume: name}, root) == nil {
 			t.Errorf("a fill of %q is accepted", name)

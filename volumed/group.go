@@ -54,6 +54,7 @@ func openGroup(d *Daemon, name string) (_ *group, err error) {
 	if g.replica, err = replica.Open(g.directory); err != nil {
 		return nil, err
 	}
+
 	left := func() { g.exited.Store(true); signal(g.wake) }
 	if g.users, err = loadUsers(filepath.Join(g.directory, "users"), g.replica.Token(), left); err != nil {
 		return nil, err
@@ -61,6 +62,7 @@ func openGroup(d *Daemon, name string) (_ *group, err error) {
 	if g.status.State, err = disk.ReadRecord(filepath.Join(g.directory, "state")); err != nil {
 		g.replica.Note("%v", err)
 	}
+
 	g.role, g.cancel = context.WithCancel(d.ctx)
 	w := &worker{group: g, want: g.want}
 	w.publish()
@@ -74,12 +76,14 @@ func openGroup(d *Daemon, name string) (_ *group, err error) {
 func (g *group) desire(want *volumepb.Desired) (changed bool) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
+
 	if changed = want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner; changed {
 		g.cancel()
 		g.role, g.cancel = context.WithCancel(g.daemon.ctx)
 		g.status.Open, g.status.Served = 0, 0
 		signal(g.daemon.changed)
 	}
+
 	g.users.update(func() {
 		if want.Lease >= 0 {
 			g.users.order.Lease = want.Lease
@@ -90,11 +94,13 @@ func (g *group) desire(want *volumepb.Desired) (changed bool) {
 	if want.Lease = 0; len(want.State) == 0 {
 		want.State = g.want.State
 	}
+
 	if !proto.Equal(want, g.want) {
 		g.want = want
 		signal(g.wake)
 		signal(g.unsaved)
 	}
+
 	return changed
 }
 
@@ -142,12 +148,14 @@ func (g *group) saveStates() {
 			if first {
 				err = errors.Join(err, disk.Sync(filepath.Dir(g.directory)), disk.Sync(g.daemon.process.Directory))
 			}
+
 			g.update(func(status *volumepb.Status) {
 				if g.saveError = err; err == nil {
 					status.State = state
 				}
 			})
 		}
+
 		g.saving.Unlock()
 	}
 }
@@ -157,6 +165,7 @@ func (g *group) flush(ctx context.Context) error {
 	if status, _ := g.report(); status.Open == 0 {
 		return nil
 	}
+
 	err := g.do(ctx, func(ctx context.Context, w *worker) error {
 		return w.usingReserve(func() error { return w.snapshot(ctx, w.freeze, "") })
 	})
@@ -171,6 +180,7 @@ func (g *group) flush(ctx context.Context) error {
 			err = errors.New("the other replicas do not answer")
 		}
 	}
+
 	return err
 }
 
@@ -182,6 +192,7 @@ func (g *group) handOver(ctx context.Context) {
 		closing = status.Open != 0 && len(g.want.Peers) > 0 && g.users.unused()
 		status.Closing = closing
 	})
+
 	for active := time.Now(); closing && ctx.Err() == nil && time.Since(active) < handOverTimeout; {
 		time.Sleep(20 * time.Millisecond)
 		g.mutex.Lock()

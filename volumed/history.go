@@ -110,10 +110,12 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 	if !workload.ValidVolumeGroup(want.Group) || len(want.Peers) > knownPeersMax {
 		return errors.New("invalid command")
 	}
+
 	directory := d.historyDirectory(fmt.Sprintf("%s.%016x", want.Group, want.Volume))
 	_, err := os.Stat(directory)
 	exists := err == nil
 	h := d.histories[want.Group]
+
 	isOpen := h != nil && h.directory == directory
 	switch {
 	case !exists && want.Role >= volumepb.Role_ROLE_RETIRE:
@@ -123,11 +125,13 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 		if s.Audit("delete the snapshots of volume "+want.Group, err); err != nil {
 			return nil
 		}
+
 		if isOpen {
 			d.deleteHistory(h)
 		} else {
 			d.workers.Go(func() { removeHistory(directory) })
 		}
+
 		return nil
 	case !isOpen:
 		if h, err = d.openHistory(want.Group, directory, exists); err != nil {
@@ -138,6 +142,7 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 		}
 		defer d.workers.Go(h.run)
 	}
+
 	h.desire(want)
 	return nil
 }
@@ -147,6 +152,7 @@ func (d *Daemon) openHistory(name, directory string, exists bool) (*history, err
 	if limit := d.file.Policy().Groups; !exists && len(siblings) >= limit {
 		return nil, fmt.Errorf("the host policy allows %d volumes", limit)
 	}
+
 	r, err := replica.OpenHistory(directory)
 	if err == nil {
 		err = errors.Join(disk.Sync(directory), disk.Sync(filepath.Dir(directory)), disk.Sync(d.process.Directory))
@@ -157,6 +163,7 @@ func (d *Daemon) openHistory(name, directory string, exists bool) (*history, err
 	if previous := d.histories[name]; previous != nil {
 		previous.cancel() // another volume had this name
 	}
+
 	// No report is equal to this one, so the first clears any problem that meshd has from a failed attempt.
 	h := &history{daemon: d, name: name, directory: directory, replica: r, wake: make(chan struct{}, 1),
 		turn: make(chan struct{}, 1), reported: "unknown"}
@@ -172,6 +179,7 @@ func (d *Daemon) deleteHistory(h *history) {
 	if d.histories[h.name] == h {
 		delete(d.histories, h.name)
 	}
+
 	d.workers.Go(func() {
 		h.turn <- struct{}{}
 		removeHistory(h.directory)
@@ -202,9 +210,11 @@ func (d *Daemon) flushHistories() {
 func (h *history) desire(want *volumepb.History) {
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
+
 	if want.Role != h.want.GetRole() {
 		h.roleBegan = time.Now()
 	}
+
 	for _, cell := range want.Peers {
 		isNew := !slices.Contains(h.want.GetPeers(), cell)
 		if isNew || want.Role != h.want.GetRole() {
@@ -212,6 +222,7 @@ func (h *history) desire(want *volumepb.History) {
 			h.known = withCell(h.known, cell)
 		}
 	}
+
 	h.want = want
 	signal(h.wake)
 }
@@ -249,10 +260,13 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	case <-ctx.Done():
 		return ctx.Err()
 	}
+
 	defer func() { <-h.turn }()
+
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
+
 	want := h.desired()
 	h.replica.Store.Reserve = h.daemon.policy.Load().Reserve
 	h.replica.Protect = want.Protect || h.daemon.mayDelete() != nil // a short retention must not get around host policy
@@ -260,10 +274,12 @@ func (h *history) do(ctx context.Context, work func(context.Context, *volumepb.H
 	err := work(ctx, want)
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
+
 	if problem := describe(cmp.Or(h.damage, h.snapshots.problem(), h.copying.problem())); problem != h.problem {
 		h.problem = problem
 		signal(h.daemon.changed)
 	}
+
 	return err
 }
 
@@ -287,6 +303,7 @@ func (h *history) step(ctx context.Context, want *volumepb.History) error {
 		h.snapshots.finish(err, 0)
 		h.notBefore = time.Now().Add(restFactor * time.Since(began))
 	}
+
 	h.exchangeIfDue(ctx, want)
 	h.maintain(ctx, want)
 	return nil
@@ -297,11 +314,13 @@ func (h *history) isSnapshotDue(want *volumepb.History) bool {
 	if want.EverySeconds == 0 || now.Before(h.snapshots.due) || now.Before(h.notBefore) {
 		return false
 	}
+
 	// The schedule continues from the newest snapshot, so that neither restarts nor failovers postpone the next one.
 	last := h.replica.Changed()
 	if head := h.replica.Head(); head != nil {
 		last = time.Unix(0, head.Time)
 	}
+
 	every := time.Duration(want.EverySeconds) * time.Second
 	isRecent := now.Sub(last).Abs() < every // a time far in the future comes from a wrong clock
 	return !isRecent && now.Sub(h.checked) >= every
@@ -329,6 +348,7 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 	if time.Since(h.exchanged) < exchangeRest {
 		return
 	}
+
 	h.mutex.Lock()
 	cells := h.offers
 	h.offers = nil
@@ -337,13 +357,16 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 	if len(cells) == 0 && time.Now().Before(h.copying.due) {
 		return
 	}
+
 	for _, cell := range want.Peers {
 		cells = withCell(cells, cell)
 	}
+
 	var failure error
 	isSurplus := len(want.Peers) > 0 // every peer has everything
 	progress := h.replica.Progress.Load()
 	count := len(h.replica.History().Snapshots)
+
 	for _, cell := range cells {
 		peerLacks, err := h.exchange(ctx, cell, want)
 		if slices.Contains(want.Peers, cell) {
@@ -351,7 +374,9 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 			failure = cmp.Or(failure, err)
 		}
 	}
+
 	h.exchanged = time.Now()
+
 	// After most failures, the chunks that have arrived let the next attempt resume.
 	hasChanged := h.replica.Progress.Load() != progress || len(h.replica.History().Snapshots) != count
 	if (hasChanged && failure == nil) || isFull(failure) {
@@ -364,6 +389,7 @@ func (h *history) exchangeIfDue(ctx context.Context, want *volumepb.History) {
 		h.copying.finish(failure, exchangeInterval)
 		return
 	}
+
 	h.copying.finish(failure, time.Minute)
 	isProtected := want.Protect && time.Since(roleBegan) < replica.ProtectFor
 	if isSurplus && !isProtected && h.daemon.mayDelete() == nil {
@@ -382,13 +408,16 @@ func (h *history) exchange(ctx context.Context, cell uint64, want *volumepb.Hist
 		} else {
 			peerLacks, err = h.replica.CopyHistory(peer, int(want.Keep))
 		}
+
 		if !peerLacks {
 			return err
 		}
+
 		_, refusal := peer.Call(&volumepb.Request{Operation: volumepb.Operation_OPERATION_OFFER, Group: h.name,
 			Synchronous: true, Cell: want.Cell}, nil)
 		return cmp.Or(err, refusal)
 	})
+
 	return peerLacks, err
 }
 
@@ -404,6 +433,7 @@ func (h *history) repair(ctx context.Context, want *volumepb.History) {
 			}
 		}
 	})
+
 	h.faults = h.replica.Store.Faults.Load()
 	h.repaired = time.Now()
 }
@@ -414,6 +444,7 @@ func (h *history) maintain(ctx context.Context, want *volumepb.History) {
 	if h.repaired.IsZero() || isRetryDue || h.faults != h.replica.Store.Faults.Load() {
 		h.repair(ctx, want)
 	}
+
 	stamp := filepath.Join(h.directory, "scrubbed")
 	info, err := os.Stat(stamp)
 	if err == nil && time.Since(info.ModTime()) < scrubInterval {

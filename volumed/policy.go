@@ -22,12 +22,14 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 	if err != nil {
 		return policy, err
 	}
+
 	var problems syntax.Errors
 	for _, s := range statements {
 		value := ""
 		if len(s.Arguments) == 1 && !s.Block {
 			value = s.Arguments[0].Text
 		}
+
 		number, err := strconv.ParseUint(value, 10, 32)
 		switch {
 		case s.Name == "volumes" && err == nil && number <= groupsMax:
@@ -41,5 +43,6 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 				"invalid statement, expected volumes 0..%d, reserve_mb NUMBER or delete true|false", groupsMax))
 		}
 	}
+
 	return policy, problems.Err()
 }

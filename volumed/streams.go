@@ -53,8 +53,10 @@ func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 	if err != nil {
 		return nil // meshd's request times out
 	}
+
 	ours, theirs := os.NewFile(uintptr(pair[0]), "stream"), os.NewFile(uintptr(pair[1]), "stream")
 	defer theirs.Close()
+
 	switch dialer, source := d.dials[c.Dial], s.Source(); {
 	case dialer != nil:
 		delete(d.dials, c.Dial)
@@ -65,6 +67,7 @@ func (d *Daemon) connect(s *helper.Session, c *volumepb.Connect) error {
 	default:
 		ours.Close()
 	}
+
 	return s.SendFD(c.Tag, theirs)
 }
 
@@ -87,6 +90,7 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 			(<-dialed).Close()
 		}
 	})
+
 	select {
 	case file := <-dialed:
 		defer file.Close()
@@ -99,6 +103,7 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 	case <-time.After(dialTimeout):
 	case <-ctx.Done():
 	}
+
 	return fmt.Errorf("no connection to volumed on cell %016x", peer.Cell)
 }
 
@@ -112,8 +117,10 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 	defer d.streams.Add(-1)
 	defer file.Close()
 	defer context.AfterFunc(d.ctx, func() { file.Close() })()
+
 	unpin := func() {}
 	defer func() { unpin() }()
+
 	stream := &idleFile{file, clientTimeout}
 	conn := volumepb.NewConn(stream)
 	for q := (&volumepb.Request{}); conn.Receive(q) == nil; {
@@ -121,6 +128,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		var err error
 		g := d.group(q.Group)
 		byOperator := q.Operation >= volumepb.Operation_OPERATION_SNAPSHOT && q.Operation != volumepb.Operation_OPERATION_OFFER
+
 		hold := func(release func()) {
 			unpin()
 			unpin = release
@@ -132,6 +140,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 			d.process.Audit.Record(source, fmt.Sprintf("volume %.80s: %v", q.Group, q.Operation), "requested")
 			time.Sleep(d.process.Audit.Delay())
 		}
+
 		switch {
 		case g == nil && !q.Synchronous:
 			err = unknownVolume(q.Group)
@@ -147,6 +156,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		default:
 			reply, err = g.replica.Serve(conn, q, hold)
 		}
+
 		if reply == nil {
 			reply = &volumepb.Reply{}
 		}
@@ -154,6 +164,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 			reply.Notes = append(reply.Notes, &volumepb.Note{Text: omitted.Error()})
 			err = nil
 		}
+
 		reply.Restricted = restricted
 		if reply.Done, reply.Error = true, describe(err); conn.Send(reply) != nil || byOperator {
 			return
@@ -165,6 +176,7 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 func operate(ctx context.Context, conn *volumepb.Conn, r *replica.Replica, perform func(context.Context) error) (*volumepb.Reply, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	began, base := time.Now().UnixNano(), r.Progress.Load()
 	done := make(chan error, 1)
 	go func() { done <- perform(ctx) }()
@@ -194,6 +206,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 			if !w.opened {
 				return errNotOwner
 			}
+
 			reason := "manual"
 			if q.Automatic {
 				reason = ""
@@ -201,6 +214,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 			if q.Stop {
 				return w.whileStopped(ctx, func() error { return w.snapshot(ctx, nil, reason) })
 			}
+
 			return w.snapshot(ctx, w.freeze, reason)
 		})
 	case volumepb.Operation_OPERATION_RESTORE:
@@ -222,6 +236,7 @@ func (g *group) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.Re
 		}
 		return g.do(ctx, func(context.Context, *worker) error { return g.replica.Discard(id) })
 	}
+
 	return fmt.Errorf("unknown operation %d", q.Operation)
 }
 
@@ -249,23 +264,28 @@ func (w *worker) restore(ctx context.Context, id cas.Hash, holder uint64) error 
 	if w.want.Role != volumepb.Role_ROLE_OWN {
 		return errNotOwner
 	}
+
 	s, release, err := w.replica.Pin(id)
 	if err == nil {
 		defer release()
 	} else if holder != 0 && holder != w.want.Owner {
 		err = w.withPeer(ctx, holder, func(peer replica.Peer) (err error) { s, err = w.replica.Fetch(peer, id); return err })
 	}
+
 	if err == nil {
 		err = w.withRepair(ctx, func() error { return w.replica.Stage(ctx, s) })
 	}
 	if err != nil {
 		return err
 	}
+
 	tree := w.replica.TakeStaged()
 	defer func() { _ = disk.RemoveAll(tree) }()
+
 	if err := w.replace(ctx, tree, "restore"); err != nil {
 		return err
 	}
+
 	w.replica.Note("restored snapshot %.12s as %.12s", id, w.replica.Head().ID)
 	w.replica.NoteDropped(s)
 	return nil
@@ -276,6 +296,7 @@ func (w *worker) convert(ctx context.Context, id cas.Hash, holder uint64) error 
 	if !w.opened {
 		return errNotOwner
 	}
+
 	source := replica.Peer{Group: w.name, Cell: holder, Synchronous: true}
 	err := w.whileStopped(ctx, func() error {
 		w.users.update(func() { w.users.pristine = false })
@@ -288,6 +309,7 @@ func (w *worker) convert(ctx context.Context, id cas.Hash, holder uint64) error 
 	if err == nil {
 		w.replica.Note("converted from a synchronous volume")
 	}
+
 	return err
 }
 
@@ -296,12 +318,15 @@ func (w *worker) whileStopped(ctx context.Context, work func() error) error {
 	if w.want.Role != volumepb.Role_ROLE_OWN {
 		return errNotOwner
 	}
+
 	w.update(func(s *volumepb.Status) { s.Replacing = true })
 	defer w.update(func(s *volumepb.Status) { s.Replacing = false })
 	defer w.publish()
+
 	if err := w.users.await(ctx, func() bool { return len(w.users.list) == 0 }); err != nil {
 		return err
 	}
+
 	return work()
 }
 
@@ -317,15 +342,18 @@ func (w *worker) replace(ctx context.Context, tree, operation string) error {
 func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 	tree := g.replica.Temporary()
 	defer func() { _ = disk.RemoveAll(tree) }()
+
 	note, err := receiveArchive(conn, tree, g.daemon.policy.Load().Reserve, func() {})
 	if err != nil {
 		return err
 	}
+
 	return g.do(ctx, func(ctx context.Context, w *worker) error {
 		entries, err := os.ReadDir(tree)
 		if err != nil {
 			return err
 		}
+
 		// A volume that the archive lacks would start empty.
 		wanted := slices.Sorted(maps.Keys(w.want.Limits))
 		for _, name := range wanted {
@@ -333,13 +361,16 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 				return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(wanted, ", "))
 			}
 		}
+
 		if err := w.replace(ctx, tree, "import"); err != nil {
 			return err
 		}
+
 		w.replica.Note("imported an archive as snapshot %.12s", w.replica.Head().ID)
 		if note != "" {
 			w.replica.Note("%s", note)
 		}
+
 		return nil
 	})
 }

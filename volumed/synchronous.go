@@ -37,6 +37,7 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 			return snapshot.ExportTree(d.ctx, root, conn, func() error { return confirmReads(root) })
 		})
 	}
+
 	h := d.history(q.Group)
 	switch {
 	case h == nil:
@@ -46,6 +47,7 @@ func (d *Daemon) serveSynchronous(conn *volumepb.Conn, q *volumepb.Request, hold
 	case q.Operation < volumepb.Operation_OPERATION_SNAPSHOT || q.Operation == volumepb.Operation_OPERATION_EXPORT:
 		return h.replica.Serve(conn, q, hold)
 	}
+
 	return operate(h.ctx, conn, h.replica, func(ctx context.Context) error {
 		return h.do(ctx, func(ctx context.Context, want *volumepb.History) error { return h.perform(ctx, conn, q, want) })
 	})
@@ -57,11 +59,13 @@ func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work fu
 	if !workload.ValidVolumeGroup(group) {
 		return errors.New("invalid volume name")
 	}
+
 	mount, err := holder.Dial(fence.GroupDirectory(mountdDirectory(d.process.Directory), group))
 	if err != nil {
 		return errNotOwner
 	}
 	defer mount.Close()
+
 	// The workloads start again when the connection closes, so it must not close while work is running.
 	keep := context.AfterFunc(ctx, func() { mount.Close() })
 	_ = mount.SetReadDeadline(time.Now().Add(accessTimeout)) // Access reports a closed socket
@@ -71,9 +75,11 @@ func (d *Daemon) withMount(ctx context.Context, group string, stop bool, work fu
 		return err
 	}
 	defer root.Close()
+
 	if !isOpen {
 		return ctx.Err()
 	}
+
 	// After an abort, the mount point is an empty directory. This path keeps leading to the dead file system instead.
 	return work(fmt.Sprintf("/proc/self/fd/%d/", root.Fd()))
 }
@@ -104,6 +110,7 @@ func (h *history) perform(ctx context.Context, conn *volumepb.Conn, q *volumepb.
 		h.repair(ctx, want)
 		return h.damage
 	}
+
 	return fmt.Errorf("unknown operation %d", q.Operation)
 }
 
@@ -136,10 +143,12 @@ func (h *history) restore(ctx context.Context, id cas.Hash, holder uint64, want 
 			return err
 		})
 	}
+
 	if err != nil {
 		return err
 	}
 	defer h.changed()
+
 	err = h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		if err := h.capture(ctx, root, "before restore"); err != nil {
 			return fmt.Errorf("save the present data: %w", err)
@@ -151,6 +160,7 @@ func (h *history) restore(ctx context.Context, id cas.Hash, holder uint64, want 
 		h.replica.Note("restored snapshot %.12s", id)
 		h.replica.NoteDropped(s)
 	}
+
 	return err
 }
 
@@ -161,6 +171,7 @@ func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, root, tree s
 		h.replica.Progress.Add(uint64(bytes))
 		pace()
 	}
+
 	h.replica.Store.Reserve = 0 // the reserve is for the host's disk, and the next turn sets it again
 	_, err := s.Unpack(ctx, h.replica.Store, tree, nil, progress)
 	if !errors.Is(err, cas.ErrMissing) {
@@ -169,6 +180,7 @@ func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, root, tree s
 	if err := errors.Join(h.replica.Verify(ctx), disk.RemoveAll(tree)); err != nil {
 		return err
 	}
+
 	h.repair(ctx, want)
 	_, err = s.Unpack(ctx, h.replica.Store, tree, nil, progress)
 	return err
@@ -177,6 +189,7 @@ func (h *history) unpack(ctx context.Context, s *snapshot.Snapshot, root, tree s
 // convert fills the empty volume from the snapshot volume that it replaces.
 func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want *volumepb.History) error {
 	defer h.changed()
+
 	err := h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		if snapshot.HasData(root) {
 			return replica.ErrNotEmpty
@@ -190,22 +203,26 @@ func (h *history) convert(ctx context.Context, id cas.Hash, holder uint64, want 
 	if err == nil {
 		h.replica.Note("converted from a snapshot volume")
 	}
+
 	return err
 }
 
 func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *volumepb.History) error {
 	defer h.changed()
+
 	var note string
 	err := h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		return replaceVolumes(root, func(tree string) (err error) {
 			if note, err = receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows)); err != nil {
 				return err
 			}
+
 			current, currentErr := volumesIn(root)
 			imported, importedErr := volumesIn(tree)
 			if err := errors.Join(currentErr, importedErr); err != nil {
 				return err
 			}
+
 			// A volume that the archive lacks would start empty.
 			if slices.ContainsFunc(current, func(name string) bool { return !slices.Contains(imported, name) }) {
 				return fmt.Errorf("the archive needs a top-level directory for each volume: %s", strings.Join(current, ", "))
@@ -213,6 +230,7 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *
 			if err := h.capture(ctx, root, "before import"); err != nil {
 				return errors.New("save the present data: " + err.Error()) // a full disk here is the host's
 			}
+
 			h.awaitCopy(ctx, want)
 			return ctx.Err()
 		})
@@ -220,10 +238,12 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *
 	if err != nil {
 		return err
 	}
+
 	h.replica.Note("imported an archive")
 	if note != "" {
 		h.replica.Note("%s", note)
 	}
+
 	return nil
 }
 
@@ -234,6 +254,7 @@ func pacer(ctx context.Context, root string, grows bool) func() {
 		freeMin       = 256 << 20 // less than the free space at which blockd starts to grow a volume
 		growthTimeout = time.Minute
 	)
+
 	return func() {
 		for began := time.Now(); grows && ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
 			var fs unix.Statfs_t
@@ -251,6 +272,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 	if err := disk.RemoveAll(tree); err != nil {
 		return err
 	}
+
 	err := fill(tree)
 	if err == nil {
 		err = os.Mkdir(tree+"/"+holder.OldDirectory, 0o700)
@@ -259,6 +281,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 		// From here on, the holder finishes the work if this process or this host fails.
 		err = disk.Rename(tree, root+holder.ReadyDirectory, unix.RENAME_NOREPLACE)
 	}
+
 	if err != nil {
 		_ = disk.RemoveAll(tree) // the holder tries again
 		if isFull(err) {
@@ -266,9 +289,11 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 		}
 		return err
 	}
+
 	if err := holder.FinishReplacement(root); err != nil {
 		return fmt.Errorf("replace the data: %w", err)
 	}
+
 	_ = disk.RemoveAll(tree) // it can also delete what is read-only
 	return disk.SyncFS(root)
 }
@@ -277,6 +302,7 @@ func replaceVolumes(root string, fill func(tree string) error) error {
 func (h *history) awaitCopy(ctx context.Context, want *volumepb.History) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()
+
 	for ; len(want.Peers) > 0 && ctx.Err() == nil; time.Sleep(exchangeRest) {
 		for _, cell := range want.Peers {
 			if peerLacks, err := h.exchange(ctx, cell, want); !peerLacks && err == nil {
@@ -301,6 +327,7 @@ func volumesIn(path string) (names []string, err error) {
 func receiveArchive(conn *volumepb.Conn, tree string, reserve int64, pace func()) (note string, err error) {
 	archive, feed := io.Pipe()
 	defer archive.Close()
+
 	go func() {
 		_, err := conn.Wait(func(piece *volumepb.Reply) error {
 			pace()
@@ -309,6 +336,7 @@ func receiveArchive(conn *volumepb.Conn, tree string, reserve int64, pace func()
 		})
 		feed.CloseWithError(err)
 	}()
+
 	dropped := 0
 	err = snapshot.Import(archive, tree, reserve, func(path string) {
 		dropped++
@@ -318,6 +346,7 @@ func receiveArchive(conn *volumepb.Conn, tree string, reserve int64, pace func()
 	if err != nil {
 		return "", err
 	}
+
 	_, err = io.Copy(io.Discard, archive) // the sender confirms that it read all of its input
 	return note, err
 }

@@ -80,11 +80,13 @@ func loadUsers(directory string, token uint64, left func()) (*users, error) {
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return nil, err
 	}
+
 	u := &users{directory: directory, left: left, order: fence.Order{Token: token, Lease: fence.Unchanged}}
 	entries, err := os.ReadDir(directory)
 	for _, entry := range entries {
 		u.list = append(u.list, &user{process: entry.Name()})
 	}
+
 	return u, err
 }
 
@@ -98,6 +100,7 @@ func identify(pid int) string {
 	if pid <= 0 || unix.Kill(pid, 0) == unix.ESRCH {
 		return ""
 	}
+
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // unreadable with hidepid
 	started := ""
 	if fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])); len(fields) > 19 {
@@ -105,6 +108,7 @@ func identify(pid int) string {
 			return ""
 		}
 	}
+
 	return fmt.Sprintf("%d-%s-%s", pid, started, bootID())
 }
 
@@ -133,10 +137,12 @@ func (u *users) sweep() {
 		if each.conn.File != nil || each.process == "" {
 			return each.conn.File == nil
 		}
+
 		var pid int
 		if _, _ = fmt.Sscanf(each.process, "%d-", &pid); identify(pid) == each.process {
 			return false
 		}
+
 		go os.Remove(filepath.Join(u.directory, each.process))
 		return true
 	})
@@ -165,12 +171,14 @@ func (u *users) lease() (lease int64) {
 			}
 		}
 	})
+
 	return lease
 }
 
 func (u *users) attach(added *user, token uint64) bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	u.sweep()
 	open := u.admit && u.order.Freeze == 0 && u.order.Lease > fence.Now()
 	if added.process != "" {
@@ -180,6 +188,7 @@ func (u *users) attach(added *user, token uint64) bool {
 		})
 		open = token == u.order.Token && (open || expected)
 	}
+
 	if open {
 		u.state = written
 		u.pristine = u.pristine && added.process == ""
@@ -187,6 +196,7 @@ func (u *users) attach(added *user, token uint64) bool {
 			return added.process != "" && other.process == added.process
 		}), added)
 	}
+
 	return open
 }
 
@@ -204,9 +214,11 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 			u.left()
 		}
 	})
+
 	if self.process != "" && os.WriteFile(filepath.Join(u.directory, self.process), nil, 0o600) != nil {
 		return
 	}
+
 	signal(self.wake)
 	go func(wake chan struct{}) {
 		for range wake {
@@ -220,9 +232,11 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 				conn.Close()
 				return
 			}
+
 			u.update(func() { self.lease = order.Lease })
 		}
 	}(self.wake)
+
 	for frozen := (fence.Frozen{}); conn.Receive(&frozen, 0) == nil; {
 		u.update(func() { self.frozen = frozen.Until })
 	}
@@ -244,6 +258,7 @@ func (u *users) await(ctx context.Context, condition func() bool) error {
 func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Context, func() error, error) {
 	waiting, cancel := context.WithTimeoutCause(ctx, freezeTimeout, errBusy)
 	defer cancel()
+
 	var until int64
 	err := u.await(waiting, func() bool {
 		if !slices.ContainsFunc(u.list, func(each *user) bool { return each.process == "" || each.conn.File == nil }) {
@@ -255,9 +270,11 @@ func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Contex
 	if err != nil {
 		return nil, nil, err
 	}
+
 	frozen, release := context.WithTimeout(ctx, limit)
 	var confirmed []*user
 	running := func(each *user) bool { return each.frozen != until || each.conn.File == nil }
+
 	thaw := func() (err error) {
 		release()
 		u.update(func() {
@@ -267,8 +284,10 @@ func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Contex
 				err = errBusy
 			}
 		})
+
 		return err
 	}
+
 	err = u.await(frozen, func() bool {
 		confirmed = slices.Clone(u.list)
 		return !slices.ContainsFunc(confirmed, running)
@@ -277,5 +296,6 @@ func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Contex
 		_ = thaw()
 		return nil, nil, fmt.Errorf("the instances did not freeze within %v (raise freeze=, or add --stop to an export): %w", limit, err)
 	}
+
 	return frozen, thaw, nil
 }

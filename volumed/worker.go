@@ -74,6 +74,7 @@ func (w *worker) run() {
 		if !w.begin() {
 			return
 		}
+
 		w.publish()
 		w.maintain()
 		w.publish()
@@ -81,6 +82,7 @@ func (w *worker) run() {
 		if w.failure != nil {
 			delay = time.Until(w.retry)
 		}
+
 		select {
 		case <-w.wake:
 		case <-w.ctx.Done():
@@ -104,12 +106,14 @@ func (w *worker) skipsBackoff() bool {
 func (w *worker) begin() bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	if w.group.want.FreezeMilliseconds != w.want.FreezeMilliseconds { // the remedy for slow snapshots
 		w.retry, w.slowFailures, w.longPauses = time.Time{}, 0, 0
 	}
 	if w.want = w.group.want; w.ctx != w.role {
 		w.progress = progress{ctx: w.role, began: time.Now()}
 	}
+
 	w.replica.Store.Reserve = w.daemon.policy.Load().Reserve
 	w.replica.Protect = w.want.Protect
 	w.replica.HistoryHours = int(min(cmp.Or(w.want.HistoryHours, math.MaxUint32), workload.VolumeHistoryMax))
@@ -124,12 +128,14 @@ func (w *worker) record(err error) {
 	if describe(err) != describe(w.failure) {
 		slog.Warn("volume operation failed", "volume", w.name, "error", err)
 	}
+
 	delay := min(retryMin<<min(w.failures, 10), retryMax)
 	if errors.Is(err, snapshot.ErrSlow) { // every attempt pauses the workload
 		delay = min(max(interval(w.want), retryMax)<<min(w.slowFailures, 10), slowRetryMax)
 		w.failures = reportAfter
 		w.slowFailures++
 	}
+
 	w.failure, w.failures, w.retry = err, w.failures+1, time.Now().Add(delay)
 }
 
@@ -140,12 +146,14 @@ func (w *worker) publish() {
 			branches++
 		}
 	}
+
 	problem := cmp.Or(w.damage, w.oversized)
 	damage, _ := errors.AsType[*replica.DamageError](w.damage)
 	damaged := damage != nil && damage.Head
 	if w.failures >= reportAfter && !damaged {
 		problem = w.failure
 	}
+
 	w.used = w.used || head.Summary().GetUsed()
 	w.users.update(func() { w.users.order.Token = w.replica.Token() })
 	w.update(func(s *volumepb.Status) {
@@ -171,9 +179,11 @@ func (w *worker) step() error {
 	case volumepb.Role_ROLE_OWN:
 		return w.own()
 	}
+
 	if !w.users.unused() {
 		return nil
 	}
+
 	w.oversized = nil
 	if w.want.Role == volumepb.Role_ROLE_DELETE {
 		if err := w.daemon.mayDelete(); err != nil {
@@ -181,6 +191,7 @@ func (w *worker) step() error {
 		}
 		return w.remove()
 	}
+
 	if !w.sealed && w.replica.HasLive() && !w.replica.Sealed() {
 		// The reserve exists so that this snapshot can get the data off a nearly full disk.
 		if err := w.usingReserve(func() error { return w.snapshot(w.ctx, nil, "") }); err != nil {
@@ -190,6 +201,7 @@ func (w *worker) step() error {
 			return err
 		}
 	}
+
 	w.sealed, w.served = true, w.want.Request
 	switch w.want.Role {
 	case volumepb.Role_ROLE_FOLLOW:
@@ -197,6 +209,7 @@ func (w *worker) step() error {
 	case volumepb.Role_ROLE_RETIRE:
 		return w.retire()
 	}
+
 	return nil
 }
 
@@ -221,11 +234,13 @@ func (w *worker) open() error {
 		w.captured = time.Now()
 		w.users.update(func() { w.users.pristine = true })
 	}
+
 	// The schedule continues from the last snapshot, so that restarts cannot postpone the next one.
 	w.opened, w.taken = true, w.captured
 	if w.taken.IsZero() {
 		w.taken = time.Unix(0, min(w.replica.Head().Summary().GetTime(), time.Now().UnixNano()))
 	}
+
 	w.replica.Unstage()
 	return nil
 }
@@ -239,14 +254,17 @@ func (w *worker) own() error {
 			return err
 		}
 	}
+
 	if err := w.replica.Claim(); err != nil {
 		w.served = w.want.Request
 		return err
 	}
+
 	// A new volume gets its first snapshots in quick succession, because it cannot fail over without one.
 	if !w.used && !w.replica.Head().Used && snapshot.HasData(w.live()) {
 		w.used, w.ramp = true, time.Second/2
 	}
+
 	w.publish()
 	due := time.Since(w.taken) >= min(cmp.Or(w.ramp, time.Hour), interval(w.want))
 	reason := ""
@@ -256,6 +274,7 @@ func (w *worker) own() error {
 		}
 		reason = replica.ReasonExit
 	}
+
 	w.served = w.want.Request // also after a failure: the final snapshot of a move needs no freeze
 	return w.snapshot(w.ctx, w.freeze, reason)
 }
@@ -279,6 +298,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 		w.pruned = cas.Hash{} // gives the space of the unfinished snapshot back
 		return fmt.Errorf("snapshot: %w", err)
 	}
+
 	if reason != replica.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
 		w.taken = time.Now()
 	}
@@ -288,6 +308,7 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 	if w.longPauses++; capture.Pause <= w.freezeLimit()/2 {
 		w.longPauses = 0
 	}
+
 	w.captured = capture.Time
 	head := w.replica.Head()
 	w.used = head.Used
@@ -298,11 +319,13 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 	if w.oversized = nil; w.damage != nil {
 		w.repaired = time.Time{}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(w.want.Limits)) {
 		if limit := w.want.Limits[name]; freeze != nil && limit > 0 && capture.Sizes[name] > limit {
 			w.oversized = fmt.Errorf("%s is larger than its size= of %d MiB", name, limit>>20)
 		}
 	}
+
 	return nil
 }
 
@@ -321,6 +344,7 @@ func (w *worker) follow() error {
 		if isFull(err) { // parts of superseded snapshots may be what fills the disk
 			err = cmp.Or(w.prune(), disk.ErrFull)
 		}
+
 		if err != nil {
 			return fmt.Errorf("replicate: %w", err)
 		}
@@ -328,6 +352,7 @@ func (w *worker) follow() error {
 			w.repaired = time.Time{}
 		}
 	}
+
 	// A planned move waits for the unpacked snapshot, so its target gets the history first.
 	if w.copyHistory(); len(w.missed) > 0 {
 		signal(w.wake)
@@ -337,6 +362,7 @@ func (w *worker) follow() error {
 		w.replica.Unstage()
 		return nil
 	}
+
 	w.publish()
 	return w.withRepair(w.ctx, func() error { return w.replica.Stage(w.ctx, w.replica.Head()) })
 }
@@ -347,6 +373,7 @@ func (w *worker) copyHistory() {
 	if len(w.missed) == 0 {
 		return
 	}
+
 	id := w.missed[0]
 	w.missed = w.missed[1:]
 	err := w.withPeer(w.ctx, cmp.Or(w.want.Source, w.want.Owner), func(peer replica.Peer) error {
@@ -364,6 +391,7 @@ func (w *worker) retire() error {
 	if w.want.Protect && time.Since(w.began) < replica.ProtectFor {
 		return nil
 	}
+
 	if !w.retired {
 		err := w.withPeer(w.ctx, w.want.Owner, func(peer replica.Peer) error {
 			return w.replica.Retire(w.ctx, peer, cas.HashOf(w.want.Target))
@@ -374,9 +402,11 @@ func (w *worker) retire() error {
 		w.replica.Unstage()
 		w.retired = !slices.ContainsFunc(w.replica.History().Snapshots, func(s *volumepb.Summary) bool { return !s.Branch })
 	}
+
 	if w.replica.Head() == nil && w.ctx.Err() == nil {
 		return w.remove()
 	}
+
 	return nil
 }
 
@@ -401,6 +431,7 @@ func (w *worker) repair(ctx context.Context) {
 			}
 		}
 	})
+
 	w.faults, w.repaired = w.replica.Store.Faults.Load(), time.Now()
 }
 
@@ -420,6 +451,7 @@ func (w *worker) maintain() {
 	if !w.opened && (w.want.Role != volumepb.Role_ROLE_FOLLOW || w.want.Stage) {
 		return
 	}
+
 	// A follower that failed keeps the chunks it has received.
 	if w.pruned != head.ID && (w.opened || w.failure == nil) {
 		w.pruned = head.ID
@@ -427,6 +459,7 @@ func (w *worker) maintain() {
 			slog.Warn("cannot prune snapshots", "volume", w.name, "error", err)
 		}
 	}
+
 	newFaults := w.faults != w.replica.Store.Faults.Load()
 	retryDue := w.damage != nil && time.Since(w.repaired) > repairInterval
 	if w.repaired.IsZero() || newFaults || retryDue {
@@ -435,6 +468,7 @@ func (w *worker) maintain() {
 	if time.Since(w.scrubbed) < scrubInterval {
 		return
 	}
+
 	stamp := filepath.Join(w.directory, "scrubbed")
 	if info, err := os.Stat(stamp); err == nil && time.Since(info.ModTime()) < scrubInterval {
 		w.scrubbed = info.ModTime()
@@ -442,6 +476,7 @@ func (w *worker) maintain() {
 	} else if err == nil {
 		w.daemon.workers.Go(func() { _ = w.replica.Verify(w.daemon.ctx) }) // a fault triggers a repair
 	}
+
 	w.scrubbed = time.Now()
 	_ = os.WriteFile(stamp, []byte("\n"), 0o600) // at worst the next scrub comes early
 }

@@ -68,9 +68,11 @@ func snapshotsOf(b api.Backup) (list []snapshot) {
 		list = append(list, snapshot{ID: b.ID + "/" + file, Time: b.Finished, Paths: []string{"/" + file},
 			Hostname: hostPrefix + b.Cluster, Tags: append(tags, tagBackup+b.ID)})
 	}
+
 	for _, v := range b.Volumes {
 		add(volumeFile(v.Name))
 	}
+
 	add(api.BackupDefinitions, tagsOf(b)...)
 	return list
 }
@@ -93,6 +95,7 @@ func TestOnlyFinishedBackupsAreListed(t *testing.T) {
 	foreign := []snapshot{{ID: "x", Hostname: "laptop", Paths: []string{"/home"}}}
 	c := catalogOf(snapshotsOf(whole), snapshotsOf(pruned)[1:], snapshotsOf(killed)[:1], foreign)
 	pruned.Volumes = nil
+
 	pruned.Missing = []string{"db-0"}
 	if got, want := fmt.Sprint(c.backups()), fmt.Sprint([]api.Backup{pruned, whole}); got != want {
 		t.Errorf("got %s, want %s", got, want)
@@ -100,6 +103,7 @@ func TestOnlyFinishedBackupsAreListed(t *testing.T) {
 	if c.lastComplete().ID != whole.ID || !c.volumeTimes()["db-0"].Equal(epoch) {
 		t.Errorf("the last backup is %v, and that of the volume %v", c.lastComplete(), c.volumeTimes())
 	}
+
 	for _, request := range [][2]string{{killed.ID, "db-0"}, {whole.ID, "--repo=/x"}, {"x", api.BackupDefinitions}} {
 		if _, _, err := c.find(request[0], request[1]); err == nil {
 			t.Errorf("found %q", request)
@@ -123,7 +127,9 @@ func TestRetentionKeepsTheFirstOfEachPeriod(t *testing.T) {
 	for halfDay := range 2 * 70 {
 		all = append(all, snapshotsOf(backupAt(epoch.Add(time.Duration(halfDay)*12*time.Hour))))
 	}
+
 	c := catalogOf(all...)
+
 	// The clock has jumped, which must not expire the periods.
 	expired := Retention{All: time.Hour, Daily: 2, Weekly: 2, Monthly: 3}.expired(c, epoch.AddDate(5, 0, 0))
 	var kept []string
@@ -132,6 +138,7 @@ func TestRetentionKeepsTheFirstOfEachPeriod(t *testing.T) {
 			kept = append(kept, e.Time.Format("01-02T15"))
 		}
 	}
+
 	want := []string{"03-12T00", "03-11T00", "03-09T00", "03-02T00", "03-01T00", "02-01T00", "01-01T12"}
 	if !slices.Equal(kept, want) {
 		t.Errorf("kept %v, want %v", kept, want)
@@ -146,6 +153,7 @@ func TestRequestedBackupsDisplaceNone(t *testing.T) {
 		for _, hours := range rapid.SliceOfN(rapid.IntRange(1, 600), 1, 20).Draw(t, "ages") {
 			good = append(good, snapshotsOf(backupAt(epoch.Add(-time.Duration(hours)*time.Hour)))...)
 		}
+
 		scheduled := snapshotsOf(backupAt(epoch))
 		var flood []snapshot
 		for i := range rapid.IntRange(1, 20).Draw(t, "requests") {
@@ -153,6 +161,7 @@ func TestRequestedBackupsDisplaceNone(t *testing.T) {
 			empty.Volumes = nil
 			flood = append(flood, snapshotsOf(empty)...)
 		}
+
 		now := epoch.Add(time.Minute)
 		if got, want := keep.expired(catalogOf(good, flood), now), keep.expired(catalogOf(good, scheduled), now); !slices.Equal(got, want) {
 			t.Fatalf("expired %v, want %v", got, want)
@@ -168,6 +177,7 @@ func TestSchedule(t *testing.T) {
 			t.Errorf("%s: a backup is due: %v", why, !want)
 		}
 	}
+
 	s.observe(api.BackupTurn{Cluster: "c"}, epoch)
 	expectDue(time.Hour, false, "no workloads")
 	s.observe(api.BackupTurn{Cluster: "c", HasWorkloads: true}, epoch)
@@ -200,6 +210,7 @@ func TestAFailingVolumeCostsNoHistory(t *testing.T) {
 		b.Missing = []string{"busy-0"}
 		all = append(all, snapshotsOf(b))
 	}
+
 	expired := Retention{All: time.Hour, Daily: 2}.expired(catalogOf(all...), epoch.AddDate(0, 0, 9))
 	// The complete backup, the first of the last two days and the newest remain.
 	if want := 3 * 2; len(expired) != want || strings.Contains(fmt.Sprint(expired), "01-01T12") {
@@ -215,6 +226,7 @@ func TestMeshdCannotExpireAnotherClustersBackups(t *testing.T) {
 	s.saved(mine, nil, mine.Time)
 	disguised := backupAt(mine.Time.Add(time.Minute))
 	s.saved(disguised, nil, disguised.Time)
+
 	_ = s.listed(catalogOf(snapshotsOf(backupAt(epoch)), snapshotsOf(disguised)), nil, disguised.Time)
 	if expired := s.expired(disguised.Time); len(expired) > 0 {
 		t.Errorf("expired %v", expired)

@@ -65,15 +65,19 @@ func tagsOf(b api.Backup) []string {
 	if b.Requested {
 		tags = append(tags, tagRequested)
 	}
+
 	for _, project := range b.Projects {
 		tags = append(tags, tagProject+project)
 	}
+
 	for _, v := range b.Volumes {
 		tags = append(tags, fmt.Sprintf("%s%s:%d", tagVolume, v.Name, v.Bytes))
 	}
+
 	for _, name := range b.Missing {
 		tags = append(tags, tagMissing+name)
 	}
+
 	return tags
 }
 
@@ -83,6 +87,7 @@ func parseCatalog(listing []byte) (catalog, error) {
 	if err := json.Unmarshal(listing, &snapshots); err != nil {
 		return nil, fmt.Errorf("decode restic's list of snapshots: %w", err)
 	}
+
 	var c catalog
 	entries := map[string]*entry{}
 	for _, s := range snapshots {
@@ -91,21 +96,25 @@ func parseCatalog(listing []byte) (catalog, error) {
 		if !isOurs || len(ids) != 1 || len(s.Paths) != 1 {
 			continue
 		}
+
 		e := entries[ids[0]]
 		if e == nil {
 			e = &entry{Backup: api.Backup{ID: ids[0], Cluster: cluster, Time: s.Time}, snapshots: map[string]string{}, interrupted: true}
 			entries[e.ID] = e
 			c = append(c, e)
 		}
+
 		file := strings.TrimPrefix(s.Paths[0], "/")
 		e.snapshots[file] = s.ID
 		if file == api.BackupDefinitions {
 			e.describe(s)
 		}
 	}
+
 	for _, e := range c {
 		e.noteLostVolumes()
 	}
+
 	slices.SortFunc(c, func(a, b *entry) int { return cmp.Or(b.Time.Compare(a.Time), cmp.Compare(a.ID, b.ID)) })
 	return c, nil
 }
@@ -120,10 +129,12 @@ func (e *entry) describe(last snapshot) {
 			e.Time = started
 		}
 	}
+
 	e.Requested = slices.Contains(last.Tags, tagRequested)
 	e.Projects = last.values(tagProject)
 	e.Missing = last.values(tagMissing)
 	e.Volumes = nil
+
 	for _, text := range last.values(tagVolume) {
 		name, size, _ := strings.Cut(text, ":")
 		bytes, _ := strconv.ParseUint(size, 10, 64) // it is only shown
@@ -195,11 +206,13 @@ func (c catalog) find(id, name string) (snapshotID, file string, err error) {
 	if i < 0 {
 		return "", "", fmt.Errorf("there is no backup %.40q: see `colloid backup list`", id)
 	}
+
 	file = name
 	if _, isVolume := c[i].Volume(name); isVolume {
 		file = volumeFile(name)
 	} else if name != api.BackupDefinitions {
 		return "", "", fmt.Errorf("backup %s has no volume %.80q", id, name)
 	}
+
 	return c[i].snapshots[file], file, nil
 }

@@ -17,6 +17,7 @@ func TestCompatibilityOfTheCatalog(t *testing.T) {
 		ID: "b1", Cluster: "c1", Time: started, Finished: started.Add(time.Minute), Requested: true,
 		Projects: []string{"shop"}, Volumes: []api.BackupVolume{{Name: "db-0", Bytes: 7}}, Missing: []string{"cache-0"},
 	}
+
 	record := func(t *testing.T, path string) {
 		saved := func(id, file string, tags []string) snapshot {
 			return snapshot{ID: id, Time: want.Finished, Paths: []string{"/" + file}, Hostname: hostPrefix + want.Cluster,
@@ -24,6 +25,7 @@ func TestCompatibilityOfTheCatalog(t *testing.T) {
 		}
 		compat.WriteJSON(t, path, []snapshot{saved("s1", volumeFile("db-0"), nil), saved("s2", api.BackupDefinitions, tagsOf(want))})
 	}
+
 	compat.Each(t, "snapshots.json", record, func(t *testing.T, path string) {
 		var listing json.RawMessage
 		compat.ReadJSON(t, path, &listing)
@@ -31,6 +33,7 @@ func TestCompatibilityOfTheCatalog(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(c.backups(), []api.Backup{want}) {
 			t.Fatalf("got %+v, %v; want %+v", c.backups(), err, want)
 		}
+
 		for name, wantID := range map[string]string{"db-0": "s1", api.BackupDefinitions: "s2"} {
 			if id, _, err := c.find(want.ID, name); id != wantID {
 				t.Errorf("%s is in snapshot %q, %v; want %s", name, id, err, wantID)

@@ -91,6 +91,7 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 	} else if err != nil {
 		return Policy{}, err
 	}
+
 	p := defaultPolicy
 	seen := map[string]bool{}
 	for _, s := range statements {
@@ -99,19 +100,24 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 			return Policy{}, syntax.Errorf(s.Position, "unknown statement, expected destination, password, s3_key, s3_region, "+
 				"ssh_key, ssh_host_key, every, check_every, keep_all, keep_daily, keep_weekly or keep_monthly")
 		}
+
 		var arguments []string
 		for _, word := range s.Arguments {
 			arguments = append(arguments, word.Text)
 		}
+
 		isWellFormed := !s.Block && len(arguments) == len(strings.Fields(known.usage))
 		if seen[s.Name] || !isWellFormed || !known.set(&p, arguments) {
 			return Policy{}, syntax.Errorf(s.Position, "expected one line `%s %s`%s", s.Name, known.usage, usageNotes[known.usage])
 		}
+
 		seen[s.Name] = true
 	}
+
 	if err := p.validate(); err != nil {
 		return Policy{}, errors.New(name + ": " + err.Error())
 	}
+
 	return p, nil
 }
 
@@ -141,6 +147,7 @@ func (p Policy) validate() error {
 	case p.isSFTP() && (p.SSHKey == "" || p.SSHHostKey == ""):
 		return errors.New("an SFTP destination needs ssh_key and ssh_host_key")
 	}
+
 	return nil
 }
 
@@ -165,9 +172,11 @@ func CheckPolicy(name string, text []byte) (Policy, error) {
 	if err != nil || p.Destination == "" {
 		return p, err
 	}
+
 	_, err = findProgram("restic", "restic")
 	if err == nil && p.isSFTP() {
 		_, err = findProgram("ssh", "openssh-client")
 	}
+
 	return p, err
 }

@@ -64,6 +64,7 @@ func (r *repository) sftpOption(log string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	// ssh runs in the state directory, and gets the relative name, so that no path needs quoting.
 	const knownHosts = "known_hosts"
 	line := []byte("destination " + r.policy.SSHHostKey + "\n")
@@ -72,10 +73,12 @@ func (r *repository) sftpOption(log string) (string, error) {
 			return "", err
 		}
 	}
+
 	// ssh exits if it cannot open its log, but a restore must work on a disk that is full or read-only.
 	if os.WriteFile(filepath.Join(r.directory, log), nil, 0o600) == nil {
 		ssh += " -E " + log
 	}
+
 	user, host, port := r.policy.sshTarget()
 	return fmt.Sprintf("--option=sftp.command=%s -F none -i %s -o IdentitiesOnly=yes -o BatchMode=yes -o HostKeyAlias=destination "+
 		"-o StrictHostKeyChecking=yes -o UserKnownHostsFile=%s -o GlobalKnownHostsFile=none -o ConnectTimeout=30 "+
@@ -88,6 +91,7 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 	if err != nil {
 		return err
 	}
+
 	// restic relays the messages of ssh, but may exit before it has done so. A file keeps them.
 	sshLog := filepath.Join(temporaryName, fmt.Sprintf("ssh-%016x", rand.Uint64()))
 	if r.policy.isSFTP() {
@@ -98,6 +102,7 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		}
 		arguments = append([]string{option}, arguments...)
 	}
+
 	command := exec.CommandContext(ctx, program, arguments...)
 	command.Dir = r.directory
 	command.Env = []string{
@@ -105,14 +110,17 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		"AWS_ACCESS_KEY_ID=" + r.policy.S3KeyID, "AWS_SECRET_ACCESS_KEY=" + r.policy.S3Secret, "AWS_DEFAULT_REGION=" + r.policy.S3Region,
 		"RESTIC_CACHE_DIR=" + filepath.Join(r.directory, "cache"), "TMPDIR=" + r.temporaryDirectory(), "HOME=" + r.directory,
 	}
+
 	messages := &tail{}
 	if input != nil {
 		command.Stdin = input
 	}
+
 	command.Stdout = output
 	command.Stderr = messages
 	command.Cancel = func() error { return command.Process.Signal(os.Interrupt) }
 	command.WaitDelay = interruptTimeout
+
 	// If restic outlived this process, it would take the end of its input for the end of the volume.
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := command.Run(); err != nil {
@@ -123,6 +131,7 @@ func (r *repository) run(ctx context.Context, input *os.File, output io.Writer, 
 		_, _ = messages.Write(fromSSH)                                // a tail accepts everything
 		return explain(err, string(messages.text))
 	}
+
 	return nil
 }
 
@@ -164,6 +173,7 @@ func explain(err error, messages string) error {
 			lines = append(lines, strings.TrimPrefix(strings.TrimSpace(line), "Fatal: "))
 		}
 	}
+
 	const linesShown = 2
 	detail := strings.Join(lines[max(0, len(lines)-linesShown):], "; ")
 	switch {
@@ -184,9 +194,11 @@ func explain(err error, messages string) error {
 	case detail == "":
 		return fmt.Errorf("restic: %w", err)
 	}
+
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.Exited() {
 		return fmt.Errorf("restic: %.400s", detail)
 	}
+
 	return fmt.Errorf("restic: %w: %.400s", err, detail)
 }
 
@@ -224,20 +236,25 @@ func (r *repository) save(ctx context.Context, cluster, file string, tags []stri
 		return 0, err
 	}
 	defer feed.Close()
+
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	arguments := []string{"backup", "--quiet", "--force", "--stdin", "--stdin-filename=" + file, "--host=" + hostPrefix + cluster}
 	for _, tag := range tags {
 		arguments = append(arguments, "--tag="+tag)
 	}
+
 	finished := make(chan error, 1)
 	go func() {
 		finished <- r.run(ctx, input, nil, arguments...)
 		cancel(errResticExited)
 		input.Close()
 	}()
+
 	w := watchProgress(feed, cancel)
 	defer w.timer.Stop()
+
 	if err := produce(ctx, w); err != nil {
 		// The pipe stays open until restic has exited, because it would commit what it has at the end of its input.
 		isConsequence := ctx.Err() != nil
@@ -248,6 +265,7 @@ func (r *repository) save(ctx context.Context, cluster, file string, tags []stri
 		}
 		return 0, cmp.Or(resticErr, errResticExited)
 	}
+
 	feed.Close()
 	return w.bytes, <-finished
 }

@@ -22,10 +22,12 @@ func newRepository(t *testing.T, policy string) *repository {
 	if err != nil && strings.Contains(err.Error(), "not installed") {
 		t.Skip(err)
 	}
+
 	r := &repository{policy: p, directory: t.TempDir()}
 	if err := errors.Join(err, os.Mkdir(r.temporaryDirectory(), 0o700)); err != nil {
 		t.Fatal(err)
 	}
+
 	return r
 }
 
@@ -37,6 +39,7 @@ func roundTrip(t *testing.T, r *repository) {
 	if err := r.create(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	content := bytes.Repeat([]byte("x"), 1<<20) // more than a pipe holds, so restic has begun to read
 	for id, failure := range map[string]error{"cut": io.ErrUnexpectedEOF, "whole": nil} {
 		_, err := r.save(t.Context(), "c", api.BackupDefinitions, []string{tagBackup + id}, func(_ context.Context, w io.Writer) error {
@@ -47,10 +50,12 @@ func roundTrip(t *testing.T, r *repository) {
 			t.Fatalf("%s: %v", id, err)
 		}
 	}
+
 	c, err := r.list(t.Context())
 	if err != nil || len(c) != 1 || c[0].ID != "whole" {
 		t.Fatalf("got %+v, %v; want only the whole file", c.backups(), err)
 	}
+
 	var restored bytes.Buffer
 	err = r.dump(t.Context(), c[0].snapshots[api.BackupDefinitions], api.BackupDefinitions, &restored)
 	if err != nil || !bytes.Equal(restored.Bytes(), content) {
@@ -73,6 +78,7 @@ func TestSFTP(t *testing.T) {
 	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || os.Geteuid() != 0 {
 		t.Skip("needs root and the Debian package openssh-server")
 	}
+
 	directory := t.TempDir()
 	keys := exec.Command("sh", "-ec", "mkdir -p /run/sshd; for key in host client other; do ssh-keygen -q -t ed25519 -N '' -C '' -f $key; done")
 	keys.Dir = directory
@@ -81,12 +87,14 @@ func TestSFTP(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	go serveSSH(listener, directory)
 	withHostKey := func(name string) *repository {
 		key, _ := os.ReadFile(filepath.Join(directory, name+".pub"))
 		return newRepository(t, fmt.Sprintf("destination sftp://root@%s/%s/repository\nssh_key %[2]s/client\nssh_host_key %s",
 			listener.Addr(), directory, key))
 	}
+
 	roundTrip(t, withHostKey("host"))
 	if _, err := withHostKey("other").list(t.Context()); err == nil || !strings.Contains(err.Error(), "another host key") {
 		t.Errorf("with another host key: %v", err)
@@ -99,6 +107,7 @@ func serveSSH(listener *net.TCPListener, directory string) {
 		if err != nil {
 			return
 		}
+
 		socket, _ := connection.File()
 		connection.Close()
 		server := exec.Command("/usr/sbin/sshd", "-i", "-f", "/dev/null", "-h", directory+"/host", "-o", "StrictModes=no",

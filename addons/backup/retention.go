@@ -36,6 +36,7 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 	if len(finished) == 0 {
 		return nil
 	}
+
 	// While one volume keeps failing, the first rule keeps its last copies, and the second the history of the others.
 	kept := slices.Concat(r.representatives(complete), r.representatives(finished))
 	for _, e := range c {
@@ -47,6 +48,7 @@ func (r Retention) expired(c catalog, now time.Time) (ids []string) {
 			ids = append(ids, slices.Sorted(maps.Values(e.snapshots))...)
 		}
 	}
+
 	return ids
 }
 

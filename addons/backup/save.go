@@ -35,12 +35,14 @@ func save(ctx context.Context, from source, to *repository, isRequested bool) (a
 	if err := j.run(ctx); err != nil {
 		return api.Backup{}, err
 	}
+
 	switch len(j.failures) {
 	case 0:
 		return j.Backup, nil
 	case 1:
 		return j.Backup, fmt.Errorf("the backup is incomplete: %w", j.failures[0])
 	}
+
 	return j.Backup, fmt.Errorf("the backup is incomplete: %w; %d more are missing", j.failures[0], len(j.failures)-1)
 }
 
@@ -52,10 +54,12 @@ func (j *job) run(ctx context.Context) error {
 	if len(definitions) == 0 {
 		return errNothingToSave
 	}
+
 	status, err := j.source.status()
 	if err != nil {
 		return fmt.Errorf("list the volumes: %w", err)
 	}
+
 	j.Cluster = status.Cell.Cluster
 	for _, name := range volumeNames(status) {
 		isBeingRestored := func(d definition) bool { return d.spec.IsBeingRestored() && d.spec.IsVolumeGroup(d.Key, name) }
@@ -65,9 +69,11 @@ func (j *job) run(ctx context.Context) error {
 			return fmt.Errorf("save volume %s: %w", name, err)
 		}
 	}
+
 	if err := j.saveDefinitions(ctx, definitions); err != nil {
 		return fmt.Errorf("save the workloads: %w", err)
 	}
+
 	j.Finished = time.Now().UTC()
 	return nil
 }
@@ -87,12 +93,14 @@ func (j *job) saveVolume(ctx context.Context, name string, awaited []string) err
 		return ctx.Err()
 	}
 	defer v.close()
+
 	export := func(ctx context.Context, w io.Writer) error { return v.export(ctx, awaited, w) }
 	size, err := j.repository.save(ctx, j.Cluster, volumeFile(name), []string{tagBackup + j.ID}, export)
 	if failure, ok := errors.AsType[sourceError](err); ok {
 		j.noteMissing(name, failure)
 		return nil
 	}
+
 	j.Volumes = append(j.Volumes, api.BackupVolume{Name: name, Bytes: size})
 	return err
 }
@@ -109,12 +117,14 @@ func (j *job) saveDefinitions(ctx context.Context, definitions []definition) err
 			j.Projects = append(j.Projects, d.spec.Project)
 		}
 	}
+
 	slices.Sort(j.Projects)
 	encode := func(_ context.Context, w io.Writer) error {
 		encoder := json.NewEncoder(w)
 		encoder.SetIndent("", "  ")
 		return encoder.Encode(documents)
 	}
+
 	_, err := j.repository.save(ctx, j.Cluster, api.BackupDefinitions, append(tagsOf(j.Backup), tagBackup+j.ID), encode)
 	return err
 }

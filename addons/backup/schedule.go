@@ -120,15 +120,18 @@ func (s *schedule) listed(c catalog, err error, now time.Time) error {
 		s.listing.fail(err, now, min(s.policy.Every, firstDelay))
 		return err
 	}
+
 	s.catalog = c
 	s.memory.HasRepository = err == nil
 	if s.saving.failure != nil && s.last(now).Time.After(s.saving.failedAt) { // another host has succeeded
 		s.saving.succeed(time.Time{})
 	}
+
 	s.listing.succeed(now.Add(listInterval))
 	if s.saving.failure != nil {
 		s.listing.notBefore = now.Add(retryDelay)
 	}
+
 	return err
 }
 
@@ -147,11 +150,13 @@ func (s *schedule) saved(b api.Backup, err error, now time.Time) {
 		s.memory.Cluster = b.Cluster
 		s.memory.NeedsMaintenance = true
 	}
+
 	if err != nil {
 		s.saving.fail(err, now, s.policy.Every)
 		s.listing.notBefore = now // an incomplete backup still has some volumes
 		return
 	}
+
 	// The catalog alone would not do: meshd could name a new cluster after each backup.
 	s.saving.succeed(b.Time.Add(s.policy.Every))
 }
@@ -168,5 +173,6 @@ func (s *schedule) report(state string, now time.Time) api.BackupHost {
 	if err := cmp.Or(s.policyErr, s.listing.failure, s.saving.failure, s.maintenance.failure); err != nil {
 		report.Problem = err.Error()
 	}
+
 	return report
 }

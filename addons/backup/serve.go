@@ -27,6 +27,7 @@ const (
 func (u *unit) accept(ctx context.Context) {
 	var group sync.WaitGroup
 	defer group.Wait()
+
 	for range requestsMax {
 		group.Go(func() {
 			for ctx.Err() == nil {
@@ -41,27 +42,34 @@ func (u *unit) accept(ctx context.Context) {
 func (u *unit) acceptOne(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	stream, input, name, err := u.awaitRequest(ctx)
 	if err != nil {
 		return err
 	}
+
 	timeout := time.AfterFunc(clientTimeout, func() { cancel(nil) })
 	defer timeout.Stop()
+
 	_, argument, err := api.ReadFrame(input, argumentMax, nil)
 	if err != nil {
 		return err
 	}
+
 	timeout.Stop()
 	go func() {
 		_, _ = input.ReadByte() // the client sends nothing more, so this returns when it closes the stream
 		cancel(nil)
 	}()
+
 	reply := watchProgress(frameWriter{stream}, cancel)
 	defer reply.timer.Stop()
+
 	last := api.AppendReply(nil, nil)
 	if err := u.answer(ctx, name, string(argument), reply); err != nil {
 		last = api.AppendError(nil, api.ErrorIO, err.Error())
 	}
+
 	timeout.Reset(clientTimeout)
 	_, _ = stream.Write(last) // the client notices a reply without an end
 	<-ctx.Done()              // closing the stream earlier would discard the data in flight
@@ -72,9 +80,11 @@ func (u *unit) acceptOne(ctx context.Context) error {
 func (u *unit) awaitRequest(ctx context.Context) (stream *api.Stream, input *bufio.Reader, name string, err error) {
 	u.acceptMutex.Lock() // meshd allows one waiting stream
 	defer u.acceptMutex.Unlock()
+
 	if stream, err = u.source.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBackupAccept, Name: "backup"}); err != nil {
 		return nil, nil, "", err
 	}
+
 	context.AfterFunc(ctx, func() { stream.Close() })
 	input = bufio.NewReader(stream)
 	line, err := input.ReadSlice('\n')
@@ -111,6 +121,7 @@ func (u *unit) answer(ctx context.Context, name, argument string, reply *progres
 	case api.BackupRead:
 		return u.dump(ctx, argument, reply)
 	}
+
 	return fmt.Errorf("the request %.40q is unknown", name)
 }
 
@@ -122,6 +133,7 @@ func (u *unit) request(ctx context.Context) (api.Backup, error) {
 	case <-ctx.Done():
 		return api.Backup{}, ctx.Err()
 	}
+
 	select {
 	case r := <-done:
 		return r.backup, r.err
@@ -138,6 +150,7 @@ func (u *unit) dump(ctx context.Context, argument string, to io.Writer) error {
 		u.readers++
 	})
 	defer u.update(func(*schedule, time.Time) { u.readers-- })
+
 	id, name, _ := strings.Cut(argument, "/")
 	snapshotID, file, err := known.find(id, name)
 	if err != nil { // another host may have just made it
@@ -145,9 +158,11 @@ func (u *unit) dump(ctx context.Context, argument string, to io.Writer) error {
 			snapshotID, file, err = known.find(id, name)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	slog.Info("reading a backup", "id", id, "file", file)
 	return u.repository.dump(ctx, snapshotID, file, to)
 }

@@ -66,6 +66,7 @@ func (s source) definitions() (all []definition, err error) {
 			if err := client.DoJSON(api.CodeList, []byte(kind+"."), &list); err != nil {
 				return err
 			}
+
 			for _, key := range slices.Sorted(slices.Values(list.Keys)) {
 				d, err := fetchDefinition(client, key)
 				if err != nil {
@@ -76,8 +77,10 @@ func (s source) definitions() (all []definition, err error) {
 				}
 			}
 		}
+
 		return nil
 	})
+
 	return all, err
 }
 
@@ -87,11 +90,13 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	if err := client.DoJSON(api.CodeGet, []byte(key), &entries); err != nil && !errors.Is(err, api.ErrNotFound) {
 		return d, err
 	}
+
 	for _, v := range entries.Entries {
 		if spec, err := workload.Decode(v.Value); err == nil && !v.Deleted && workload.CheckKey(key, spec) == nil {
 			d = definition{api.BackupDefinition{Key: key, Spec: v.Value}, spec}
 		}
 	}
+
 	switch {
 	case d.spec == nil:
 		return d, nil
@@ -100,10 +105,12 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	case d.spec.IsBeingRestored():
 		d.Problem = "it is being restored"
 	}
+
 	if d.spec.EnvironmentDigest == [32]byte{} {
 		d.Text = workload.Format(key, d.spec)
 		return d, nil
 	}
+
 	d.Environment, err = client.Do(api.CodeBackupEnvironment, append(d.spec.EnvironmentDigest[:], key...))
 	if refusal, ok := errors.AsType[*api.ReplyError](err); ok {
 		d.Problem = refusal.Text
@@ -111,6 +118,7 @@ func fetchDefinition(client *api.Client, key string) (d definition, err error) {
 	} else if err != nil {
 		return d, err
 	}
+
 	return d, d.addReadableFields()
 }
 
@@ -119,19 +127,23 @@ func (d *definition) addReadableFields() error {
 	if err != nil {
 		return err
 	}
+
 	whole, err := workload.Join(d.spec, environment.Launch)
 	if err != nil {
 		return err
 	}
+
 	d.Text = workload.Format(d.Key, whole)
 	d.Secrets = map[string][]byte{}
 	d.Files = map[string][]byte{}
 	for _, v := range environment.Variables {
 		d.Secrets[v.Name] = []byte(v.Value)
 	}
+
 	for _, f := range environment.Files {
 		d.Files[f.Path] = f.Content
 	}
+
 	return nil
 }
 
@@ -157,6 +169,7 @@ func awaitedData(all []definition, name string) (awaited []string) {
 			}
 		}
 	}
+
 	return awaited
 }
 
@@ -175,6 +188,7 @@ func (s source) openVolume(ctx context.Context, name string) (*volume, error) {
 		if err == nil && v.Serving {
 			return v, nil
 		}
+
 		canRecover := v.State != "unavailable" && time.Since(began) < servingTimeout && ctx.Err() == nil
 		if err == nil && !canRecover {
 			err = fmt.Errorf("no cell serves it (%s): see `colloid volumes`", v.State)
@@ -194,6 +208,7 @@ func (v *volume) refresh(name string) error {
 	if err != nil {
 		return err
 	}
+
 	matches := slices.DeleteFunc(status.Volumes, func(other api.VolumeStatus) bool { return other.Name != name })
 	if len(matches) == 0 {
 		return errVolumeRemoved
@@ -201,12 +216,14 @@ func (v *volume) refresh(name string) error {
 	if group, _ := workload.SplitVolumeGroup(name); len(matches) > 1 || len(status.Conversions[group]) > 0 {
 		return errors.New("it is being converted, or a volume of each kind has its name")
 	}
+
 	previousOwner := v.Owner
 	v.VolumeStatus = matches[0]
 	if v.Owner != previousOwner && v.Owner != "" {
 		v.close()
 		v.loan, err = v.dial()
 	}
+
 	return err
 }
 
@@ -229,6 +246,7 @@ func (v *volume) call(ctx context.Context, request *volumepb.Request, to io.Writ
 	}
 	defer stream.Close()
 	defer context.AfterFunc(ctx, func() { stream.Close() })()
+
 	request.Group = v.Name
 	request.Synchronous = v.Replication == api.ReplicationSync
 	reply, err := volumepb.NewConn(stream).Call(request, func(piece *volumepb.Reply) error {
@@ -238,6 +256,7 @@ func (v *volume) call(ctx context.Context, request *volumepb.Request, to io.Writ
 	if errors.Is(err, io.ErrUnexpectedEOF) {
 		err = errors.New("volumed closed the connection")
 	}
+
 	return reply, err
 }
 
@@ -247,6 +266,7 @@ func (v *volume) export(ctx context.Context, awaited []string, to io.Writer) err
 	if err := v.checkFilled(ctx, awaited); err != nil {
 		return err
 	}
+
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT}
 	if v.Replication != api.ReplicationSync {
 		reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true}, to)
@@ -258,10 +278,12 @@ func (v *volume) export(ctx context.Context, awaited []string, to io.Writer) err
 		}
 		request.Snapshot = reply.Snapshots[0].Id
 	}
+
 	reply, err := v.call(ctx, request, to)
 	for _, note := range reply.GetNotes() {
 		slog.Warn("the backup lacks some attributes", "volume", v.Name, "omitted", note.Text)
 	}
+
 	return err
 }
 
@@ -270,14 +292,17 @@ func (v *volume) checkFilled(ctx context.Context, awaited []string) error {
 	if len(awaited) == 0 {
 		return nil
 	}
+
 	reply, err := v.call(ctx, &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST}, io.Discard)
 	if err != nil {
 		return err
 	}
+
 	for _, name := range awaited {
 		if _, exists := reply.Volumes[name]; !exists {
 			return fmt.Errorf("%s is still waiting for its data", name)
 		}
 	}
+
 	return nil
 }

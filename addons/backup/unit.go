@@ -97,10 +97,12 @@ func newUnit(cell source, policy Policy, directory string) *unit {
 		source: cell, repository: &repository{policy: policy, directory: directory}, requests: make(chan chan<- result),
 		schedule: schedule{policy: policy}, state: api.BackupIdle,
 	}
+
 	text, _ := os.ReadFile(filepath.Join(directory, memoryFile)) // absent at first
 	if json.Unmarshal(text, &u.remembered) == nil && u.remembered.Destination == policy.Destination {
 		u.schedule.memory = u.remembered
 	}
+
 	u.schedule.memory.Destination = policy.Destination
 	return u
 }
@@ -109,10 +111,12 @@ func newUnit(cell source, policy Policy, directory string) *unit {
 func (u *unit) update(f func(s *schedule, now time.Time)) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	f(&u.schedule, time.Now())
 	if u.schedule.memory == u.remembered {
 		return
 	}
+
 	u.remembered = u.schedule.memory
 	text, _ := json.Marshal(u.remembered) // these types always marshal
 	if err := safepath.WriteFile(filepath.Join(u.repository.directory, memoryFile), text, 0o600); err != nil {
@@ -132,10 +136,13 @@ func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 	if err := errors.Join(os.RemoveAll(temporary), os.Mkdir(temporary, 0o700)); err != nil {
 		slog.Warn("cannot clear the temporary directory", "error", err)
 	}
+
 	var group sync.WaitGroup
 	defer group.Wait()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	group.Go(func() { u.work(ctx) })
 	group.Go(func() { u.accept(ctx) })
 	for ctx.Err() == nil && file.Policy() == u.repository.policy {
@@ -154,10 +161,12 @@ func (u *unit) report(policyErr error) {
 			report.State = api.BackupRunning
 		}
 	})
+
 	turn, err := u.source.sync(report)
 	if err != nil {
 		return // meshd is restarting, or is catching up
 	}
+
 	u.update(func(s *schedule, now time.Time) {
 		s.observe(turn, now)
 		u.isGranted = turn.Granted && u.state == api.BackupWaiting
@@ -178,6 +187,7 @@ func (u *unit) work(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
+
 		switch {
 		case u.holds(isListingDue):
 			_, _ = u.list(ctx) // the schedule records a failure
@@ -194,14 +204,17 @@ func (u *unit) work(ctx context.Context) {
 func (u *unit) list(ctx context.Context) (catalog, error) {
 	u.listMutex.Lock()
 	defer u.listMutex.Unlock()
+
 	c, err := u.repository.list(ctx)
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
+
 	u.update(func(s *schedule, now time.Time) { err = s.listed(c, err, now) })
 	if err != nil && !errors.Is(err, errNoRepository) {
 		slog.Error("cannot read the repository", "error", err)
 	}
+
 	return c, err
 }
 
@@ -221,9 +234,11 @@ func (u *unit) takeTurn(ctx context.Context, isRequested bool) {
 	if isRequested {
 		deadline = time.Now().Add(turnTimeout)
 	}
+
 	for ctx.Err() == nil && !u.holds(func(_ *schedule, now time.Time) bool { return u.isGranted || now.After(deadline) }) {
 		sleep(ctx, reportInterval/5)
 	}
+
 	u.setState(api.BackupRunning)
 }
 
@@ -231,6 +246,7 @@ func (u *unit) takeTurn(ctx context.Context, isRequested bool) {
 func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error) {
 	u.takeTurn(ctx, isRequested)
 	defer u.setState(api.BackupIdle)
+
 	c, err := u.list(ctx)
 	isNew := errors.Is(err, errNoRepository)
 	switch {
@@ -241,6 +257,7 @@ func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error)
 	case !isRequested && !u.holds((*schedule).isBackupDue):
 		return api.Backup{}, nil
 	}
+
 	began := time.Now()
 	backup, err := u.save(ctx, isNew, isRequested)
 	if ctx.Err() != nil {
@@ -250,11 +267,13 @@ func (u *unit) backUp(ctx context.Context, isRequested bool) (api.Backup, error)
 		u.update(func(s *schedule, now time.Time) { s.saving.succeed(now.Add(retryDelay)) })
 		return backup, err
 	}
+
 	u.update(func(s *schedule, now time.Time) { s.saved(backup, err, now) })
 	if err != nil {
 		slog.Error("backup failed", "error", err)
 		return backup, err
 	}
+
 	slog.Info("backup complete", "id", backup.ID, "volumes", len(backup.Volumes), "duration", time.Since(began).Round(time.Second))
 	_, err = u.list(ctx)
 	return backup, err
@@ -282,6 +301,7 @@ func (u *unit) maintain(ctx context.Context) {
 		defer u.setState(api.BackupIdle)
 		err = u.checkAndExpire(ctx)
 	}
+
 	u.update(func(s *schedule, now time.Time) {
 		switch {
 		case ctx.Err() != nil:
@@ -302,14 +322,17 @@ func (u *unit) checkAndExpire(ctx context.Context) error {
 	if err := u.repository.unlock(ctx); err != nil {
 		return err
 	}
+
 	if u.holds((*schedule).isCheckDue) {
 		if err := u.check(ctx); err != nil {
 			return err
 		}
 	}
+
 	if _, err := u.list(ctx); err != nil {
 		return err
 	}
+
 	var expired []string
 	u.update(func(s *schedule, now time.Time) {
 		if u.readers == 0 { // otherwise the next backup catches up
@@ -319,10 +342,12 @@ func (u *unit) checkAndExpire(ctx context.Context) error {
 	if len(expired) == 0 {
 		return nil
 	}
+
 	slog.Info("removing expired backups", "snapshots", len(expired))
 	if err := u.repository.forget(ctx, expired); err != nil {
 		return fmt.Errorf("remove expired backups: %w", err)
 	}
+
 	return nil
 }
 
@@ -332,6 +357,7 @@ func (u *unit) check(ctx context.Context) error {
 	if err != nil && !errors.Is(err, errDamaged) {
 		return fmt.Errorf("check the repository: %w", err)
 	}
+
 	u.update(func(s *schedule, now time.Time) {
 		s.memory.Checked = now
 		s.memory.Damage = ""
@@ -339,5 +365,6 @@ func (u *unit) check(ctx context.Context) error {
 			s.memory.Damage = err.Error()
 		}
 	})
+
 	return err
 }

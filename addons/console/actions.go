@@ -44,6 +44,7 @@ func (a action) invocation() (invocation, error) {
 	slow := func(arguments ...string) (invocation, error) {
 		return invocation{arguments: arguments, timeout: dataTimeout}, nil
 	}
+
 	switch {
 	case a.Name == "scale" && a.Replicas != nil:
 		return quick("scale", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas))
@@ -73,6 +74,7 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "restore-backup":
 		return slow("backup", "restore", "--yes", "--volume", "--from="+a.Source, "--", a.Target)
 	}
+
 	return invocation{}, fmt.Errorf("action %.40q is unknown or incomplete", a.Name)
 }
 
@@ -86,11 +88,13 @@ func (s *server) act(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	// Slow commands have their own limit, so that hung jobs cannot block the action that deletes them.
 	slots := s.quickActions
 	if command.timeout > commandTimeout {
 		slots = s.slowActions
 	}
+
 	slots.serve(w, func() { s.perform(w, r, a, command) })
 }
 
@@ -103,7 +107,9 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 			return
 		}
 	}
+
 	allowSlowReply(w, command.timeout)
+
 	// Closing the page must not interrupt a change.
 	output, notes, err := s.run(context.WithoutCancel(r.Context()), command)
 	slog.Info("action", "command", strings.Join(command.arguments, " "), "client", r.RemoteAddr, "ok", err == nil)
@@ -111,6 +117,7 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 		refuse(w, withOutput(err, output))
 		return
 	}
+
 	writeJSON(w, r, map[string]string{"output": output, "notes": notes})
 }
 
@@ -120,6 +127,7 @@ func (s *server) jobDefinition(ctx context.Context, key string) (string, error) 
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", key, err)
 	}
+
 	spec, err := soleSpec(entries)
 	switch {
 	case err != nil:
@@ -129,6 +137,7 @@ func (s *server) jobDefinition(ctx context.Context, key string) (string, error) 
 	case len(entries.Entries[0].Sealed) > 0:
 		return "", errors.New("the job has secrets or files, which a copy cannot use: run `colloid run -f FILE NAME`")
 	}
+
 	spec.EnvironmentDigest = [32]byte{} // it covers only settings that the text includes
 	return workload.Format(key, spec), nil
 }

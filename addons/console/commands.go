@@ -62,10 +62,12 @@ func (s *server) logs(w http.ResponseWriter, r *http.Request) {
 	if r.FormValue("previous") == "true" {
 		mode = "--previous"
 	}
+
 	w.Header().Set("Content-Type", "text/plain; charset=utf-8")
 	out := flushingWriter{w}
 	_, _ = out.Write(nil) // send the header
 	command := s.command(r.Context(), "logs", mode, "--timestamps", "--tail=500", "--", r.PathValue("key"))
+
 	command.Stdout, command.Stderr = out, out
 	if err := command.Run(); command.ProcessState == nil {
 		fmt.Fprintln(out, err)
@@ -103,6 +105,7 @@ type invocation struct {
 func (s *server) run(ctx context.Context, i invocation) (output, notes string, err error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(i.timeout, commandTimeout))
 	defer cancel()
+
 	stdout := &tailBuffer{size: cmp.Or(i.outputMax, outputBytesMax)}
 	stderr := &tailBuffer{size: stdout.size}
 	command := s.command(ctx, i.arguments...)
@@ -111,12 +114,14 @@ func (s *server) run(ctx context.Context, i invocation) (output, notes string, e
 	command.Stderr = stderr
 	err = command.Run()
 	output = strings.TrimSpace(stdout.String())
+
 	notes = maskMessage(strings.TrimSpace(stderr.String()))
 	if err != nil && ctx.Err() != nil {
 		err = errors.New("the command timed out and may still take effect: check the state before repeating it")
 	} else if err != nil && notes != "" {
 		err = errors.New(notes)
 	}
+
 	return output, notes, err
 }
 

@@ -51,6 +51,7 @@ func (s *server) plan(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	output, notes, err := s.applyDraft(r.Context(), w, d, "--dry-run", "--output=json")
 	var plan api.Plan
 	if err == nil {
@@ -60,6 +61,7 @@ func (s *server) plan(w http.ResponseWriter, r *http.Request) {
 		refuse(w, err)
 		return
 	}
+
 	writeJSON(w, r, map[string]any{"plan": plan, "notes": notes})
 }
 
@@ -68,6 +70,7 @@ func parsePlan(output string, d draft) (plan api.Plan, err error) {
 	if err := json.Unmarshal([]byte(output), &plan); err != nil {
 		return plan, fmt.Errorf("decode the plan: %w", err)
 	}
+
 	if d.Key != "" {
 		if len(plan.Steps) != 1 || plan.Steps[0].Key != d.Key {
 			return plan, fmt.Errorf("an edit must define only %s: use Deploy to add or rename a workload", d.Key)
@@ -76,14 +79,17 @@ func parsePlan(output string, d draft) (plan api.Plan, err error) {
 			return plan, errEditConflict
 		}
 	}
+
 	if d.Reveal {
 		return plan, nil
 	}
+
 	for _, step := range plan.Steps {
 		for i, change := range step.Changes {
 			step.Changes[i] = maskDefinition(change)
 		}
 	}
+
 	return plan, nil
 }
 
@@ -97,6 +103,7 @@ func (s *server) apply(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
+
 	// Closing the page must not interrupt a change.
 	output, notes, err := s.applyDraft(context.WithoutCancel(r.Context()), w, d, "--seen="+d.Plan)
 	slog.Info("action", "command", "apply", "result", output, "client", r.RemoteAddr, "ok", err == nil)
@@ -104,6 +111,7 @@ func (s *server) apply(w http.ResponseWriter, r *http.Request) {
 		refuse(w, withOutput(err, output))
 		return
 	}
+
 	writeJSON(w, r, map[string]string{"output": output, "notes": notes})
 }
 
@@ -113,6 +121,7 @@ func (s *server) applyDraft(ctx context.Context, w http.ResponseWriter, d draft,
 	if err != nil {
 		return "", "", err
 	}
+
 	allowSlowReply(w, applyTimeout)
 	return s.run(ctx, invocation{
 		arguments: append([]string{"apply", "--self-contained", "--file=-"}, flags...),
@@ -126,6 +135,7 @@ func (s *server) completeDraft(ctx context.Context, d draft) (string, error) {
 	if d.Key == "" {
 		return unmask(d.Text, "")
 	}
+
 	entries, err := s.entries(ctx, d.Key)
 	if errors.Is(err, api.ErrNotFound) {
 		return "", errEditConflict
@@ -136,10 +146,12 @@ func (s *server) completeDraft(ctx context.Context, d draft) (string, error) {
 	if entries.Digest != d.Base {
 		return "", errEditConflict
 	}
+
 	spec, err := soleSpec(entries)
 	if err != nil {
 		return "", err
 	}
+
 	text, err := unmask(d.Text, workload.Format(d.Key, spec))
 	return unpinNewImage(text, d.Key, spec), err
 }
@@ -149,6 +161,7 @@ func soleSpec(entries *api.Entries) (*workload.Spec, error) {
 	if len(entries.Entries) != 1 || entries.Entries[0].Deleted {
 		return nil, fmt.Errorf("%s is deleted or in conflict: see the Conflicts page", entries.Key)
 	}
+
 	spec, err := specOf(entries.Entries[0])
 	if err != nil {
 		return nil, fmt.Errorf("decode %s: %w", entries.Key, err)
@@ -156,6 +169,7 @@ func soleSpec(entries *api.Entries) (*workload.Spec, error) {
 	if spec.Client != "" { // without its client, it would run a second time
 		return nil, fmt.Errorf("%s belongs to a `colloid run` command, and cannot be changed", entries.Key)
 	}
+
 	return spec, nil
 }
 
@@ -166,11 +180,13 @@ func unpinNewImage(text, key string, old *workload.Spec) string {
 	if err != nil || len(blocks) != 1 { // the CLI reports it
 		return text
 	}
+
 	spec := blocks[0].Spec
 	isResolvable := spec.Runtime != workload.RuntimeProcess && !strings.HasPrefix(spec.Image, "file://")
 	if !isResolvable || spec.Image == old.Image {
 		return text
 	}
+
 	pin := regexp.MustCompile(fmt.Sprintf(`(?m)(^|[;{])[ \t]*sha256[ \t]+"?%x"?`, old.ImageDigest))
 	return pin.ReplaceAllString(text, "$1")
 }

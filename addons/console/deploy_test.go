@@ -23,21 +23,25 @@ func FuzzMask(f *testing.F) {
 	for _, value := range []string{"", "plain", `a "b" \`, "line\nenv B x", mask, "a, env C d", "${X}", "\u00a0 \u2028", strings.Repeat("a ", 200)} {
 		f.Add(value)
 	}
+
 	f.Fuzz(func(t *testing.T, value string) {
 		const marker = "hunter2"
 		blocks, err := workload.Parse("test", []byte("spread web { image a; env db.a-b:c/d@e[0] "+syntax.Quote(marker+value+marker)+" }"))
 		if err != nil {
 			return
 		}
+
 		spec := blocks[0].Spec
 		stored := workload.Format("spread.web", spec)
 		masked := maskDefinition(stored)
 		summary := workload.Summaries([]*workload.Spec{spec, mustParse(t, "spread web { image a }")})[0]
+
 		for _, text := range []string{masked, maskDefinition(strings.Join(workload.Diff(nil, spec), "\n")), maskMessage(summary)} {
 			if strings.Contains(text, marker) {
 				t.Errorf("the value shows in %q", text)
 			}
 		}
+
 		for _, edited := range []string{masked, stored} {
 			if got, err := unmask(edited, stored); got != stored {
 				t.Errorf("unmask(%q) = %q, %v", edited, got, err)
@@ -56,6 +60,7 @@ func TestMaskIsNeverWritten(t *testing.T) {
 			t.Errorf("%s: got %q, %v", line, text, err)
 		}
 	}
+
 	if text, err := unmask(maskDefinition(stored), ""); err == nil {
 		t.Errorf("a masked definition was accepted as a new file: %q", text)
 	}

@@ -44,17 +44,20 @@ func unmask(edited, stored string) (string, error) {
 			originals[words(maskDefinition(line))] = line
 		}
 	}
+
 	lines := strings.Split(edited, "\n")
 	for i, line := range lines {
 		if original, ok := originals[words(line)]; ok {
 			lines[i] = original
 			continue
 		}
+
 		isStored := strings.Contains(stored, "\n"+line+"\n") // a revealed value may contain anything
 		if !isStored && strayMask.MatchString(line) {
 			return "", fmt.Errorf("line %d has a masked value that does not belong to a stored variable: type the value "+
 				`in full, and write a real %s as \u{2022} in quotes`, i+1, maskCharacter)
 		}
 	}
+
 	return strings.Join(lines, "\n"), nil
 }

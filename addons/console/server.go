@@ -84,14 +84,17 @@ func (s *server) requireOwnOrigin(next http.Handler) http.Handler {
 		if r.URL.Path == "/terminal.html" {
 			w.Header().Set("Content-Security-Policy", terminalPolicy)
 		}
+
 		w.Header().Set("X-Content-Type-Options", "nosniff")
 		w.Header().Set("Referrer-Policy", "same-origin")
 		w.Header().Set("Cross-Origin-Resource-Policy", "same-origin")
 		w.Header().Set("Cache-Control", "no-store")
+
 		own := url.URL{Scheme: "http", Host: r.Host}
 		if r.TLS != nil {
 			own.Scheme = "https"
 		}
+
 		switch origin := r.Header.Get("Origin"); {
 		case !s.servesHost(own.Hostname()):
 			http.Error(w, "unknown host: use a loopback address or a name in the TLS certificate", http.StatusForbidden)

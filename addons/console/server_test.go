@@ -76,6 +76,7 @@ func TestTerminalAccess(t *testing.T) {
 		if err == nil {
 			socket.CloseNow()
 		}
+
 		server.Close()
 	}
 }
@@ -110,18 +111,21 @@ func FuzzActionArguments(f *testing.F) {
 		f.Add([]byte(`{"name":"` + name + `","target":"--socket=x","digest":"--from-file=x","replicas":1,` +
 			`"targets":["--file=x"],"source":"--file=x","replica":"--socket=x","command":["--user=0"]}`))
 	}
+
 	allowed := strings.Fields(`scale restart rollout undo drain uncordon cells approve resolve stop start delete run volume
 		snapshot restore backup now exec --to --timeout --take --seen --self-contained --file --interactive --tty --yes --from --volume`)
 	f.Fuzz(func(t *testing.T, body []byte) {
 		a, _ := parseAction(strings.NewReader(string(body)))
 		command, _ := a.invocation()
 		start, _ := parseTerminalControl(body)
+
 		beforeDashes := func(arguments []string) []string {
 			if i := slices.Index(arguments, "--"); i >= 0 {
 				return arguments[:i]
 			}
 			return arguments
 		}
+
 		arguments := slices.Concat(beforeDashes(command.arguments), beforeDashes(start.arguments()))
 		for _, argument := range arguments {
 			if name, _, _ := strings.Cut(argument, "="); !slices.Contains(allowed, name) || name == "--file" && argument != "--file=-" {

@@ -61,22 +61,27 @@ func (s *server) terminal(w http.ResponseWriter, r *http.Request) {
 		return // Accept has answered
 	}
 	defer func() { _ = socket.CloseNow() }()
+
 	socket.SetReadLimit(terminalMessageMax)
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+
 	go func() {
 		keepAlive(ctx, socket)
 		cancel()
 	}()
+
 	_, message, err := socket.Read(ctx)
 	if err != nil {
 		return
 	}
+
 	start, err := parseTerminalControl(message)
 	if err != nil {
 		_ = socket.Close(websocket.StatusUnsupportedData, "malformed request")
 		return
 	}
+
 	commandLine := strings.Join(start.arguments(), " ")
 	slog.Info("terminal opened", "command", commandLine, "client", r.RemoteAddr)
 	result := s.runTerminal(ctx, socket, start)
@@ -92,6 +97,7 @@ func keepAlive(ctx context.Context, socket *websocket.Conn) {
 			return
 		case <-time.After(terminalPingInterval):
 		}
+
 		attempt, cancel := context.WithTimeout(ctx, terminalPingInterval)
 		err := socket.Ping(attempt)
 		cancel()
@@ -105,7 +111,9 @@ func keepAlive(ctx context.Context, socket *websocket.Conn) {
 func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start terminalControl) string {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	command := s.command(ctx, start.arguments()...)
+
 	// The CLI forwards other signals, which a shell may ignore. If it is killed, the host kills the command.
 	attributes := &syscall.SysProcAttr{Setsid: true, Setctty: true, Pdeathsig: syscall.SIGKILL}
 	device, err := pty.StartWithAttrs(command, start.size(), attributes)
@@ -114,6 +122,7 @@ func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start 
 		return "not started"
 	}
 	defer device.Close()
+
 	t := &terminalSession{socket: socket, device: device, unshown: make(chan struct{}, terminalWindow)}
 	go func() {
 		t.forwardInput(ctx)
@@ -122,10 +131,12 @@ func (s *server) runTerminal(ctx context.Context, socket *websocket.Conn, start 
 	if err := t.forwardOutput(ctx); err != nil {
 		cancel()
 	}
+
 	_ = command.Wait() // the state gives the result
 	if !command.ProcessState.Exited() {
 		return "disconnected"
 	}
+
 	return fmt.Sprint("exit status ", command.ProcessState.ExitCode())
 }
 
@@ -147,11 +158,13 @@ func (t *terminalSession) forwardOutput(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+
 		select {
 		case t.unshown <- struct{}{}:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
+
 		if err := t.socket.Write(ctx, websocket.MessageBinary, buffer[:n]); err != nil {
 			return err
 		}
@@ -163,11 +176,13 @@ func (t *terminalSession) forwardInput(ctx context.Context) {
 	// A command that echoes a long paste stops reading until its output is confirmed, so input must not hold up the rest.
 	input := make(chan []byte, terminalInputQueue)
 	defer close(input)
+
 	go func() {
 		for data := range input {
 			_, _ = t.device.Write(data) // fails only after the command has exited
 		}
 	}()
+
 	for {
 		// A cancelled Read would close the socket without a reason. The caller closes it.
 		kind, message, err := t.socket.Read(context.WithoutCancel(ctx))
@@ -178,6 +193,7 @@ func (t *terminalSession) forwardInput(ctx context.Context) {
 			t.control(message)
 			continue
 		}
+
 		select {
 		case input <- message:
 		case <-ctx.Done():

@@ -63,6 +63,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 	event, _ := strconv.ParseUint(r.FormValue("event"), 10, 64)
 	ctx, cancel := context.WithTimeout(r.Context(), pollTimeout)
 	defer cancel()
+
 	snapshot := s.Feed.Next(ctx, version)
 	first := sort.Search(len(snapshot.Events), func(i int) bool { return snapshot.Events[i].Sequence > event })
 	view := stateView{
@@ -78,6 +79,7 @@ func (s *server) state(w http.ResponseWriter, r *http.Request) {
 		view.Status = new(*snapshot.Status)
 		view.Status.Conflicts = nil
 	}
+
 	writeJSON(w, r, view)
 }
 
@@ -111,6 +113,7 @@ func (s *server) workload(w http.ResponseWriter, r *http.Request) {
 	if err == nil {
 		err = s.query(r.Context(), api.CodeExplain, key, &view.Explanation)
 	}
+
 	switch {
 	case errors.Is(err, api.ErrNotFound):
 		http.Error(w, "workload not found", http.StatusNotFound)
@@ -157,11 +160,14 @@ func valueViews(key string, values []api.EntryValue, reveal bool) (views []value
 		} else if isWorkload && !reveal {
 			view.Text = "# invalid specification\n" // its bytes may include variables
 		}
+
 		if !reveal {
 			view.Text = maskDefinition(view.Text)
 		}
+
 		views = append(views, view)
 	}
+
 	return views
 }
 
@@ -170,6 +176,7 @@ func (view *valueView) describe(key string, spec *workload.Spec, sealed []string
 	for _, name := range sealed {
 		view.Text += fmt.Sprintf("# sealed: %s\n", strings.ReplaceAll(name, "\n", " "))
 	}
+
 	view.Sealed = sealed
 	view.Variables = len(spec.Environment)
 	view.Schedule = spec.Schedule
@@ -191,5 +198,6 @@ func writeJSON(w http.ResponseWriter, r *http.Request, document any) {
 		defer compressed.Close()
 		body = compressed
 	}
+
 	_ = json.NewEncoder(body).Encode(document)
 }

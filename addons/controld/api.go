@@ -43,11 +43,13 @@ func (m *Member) serve(listener net.Listener) io.Closer {
 	m.leaderRoute(mux, protocol.PathEntries, m.entries)
 	m.leaderRoute(mux, protocol.PathExport, m.export)
 	m.leaderRoute(mux, protocol.PathObserve, m.observe)
+
 	server := &http.Server{
 		Handler: mux, ReadHeaderTimeout: 5 * time.Second, ReadTimeout: time.Minute, WriteTimeout: 2 * time.Minute,
 		TLSNextProto: map[string]func(*http.Server, *tls.Conn, http.Handler){raftProtocol: m.acceptRaft},
 		ErrorLog:     slog.NewLogLogger(m.log.Handler(), slog.LevelDebug),
 	}
+
 	server.SetKeepAlivesEnabled(false) // so that every request is authenticated against the current roster
 	listener = netutil.LimitListener(listener, connectionsMax)
 	go func() { _ = server.Serve(tls.NewListener(listener, keytls.Config(m.key, m.mayConnect, raftProtocol))) }()
@@ -81,6 +83,7 @@ func (m *Member) leaderRoute(mux *http.ServeMux, path string, handle func(n *nod
 		} else if n.raft.State() != raft.Leader {
 			return m.forward(n, r, body)
 		}
+
 		if err := n.barrier(); err != nil {
 			return nil, err
 		}
@@ -90,6 +93,7 @@ func (m *Member) leaderRoute(mux *http.ServeMux, path string, handle func(n *nod
 		if _, err := m.signingRoster(n); err != nil {
 			return nil, err
 		}
+
 		return handle(n, body)
 	})
 }
@@ -111,14 +115,17 @@ func (m *Member) forward(n *node, r *http.Request, body json.RawMessage) (reply 
 	if !found || m.isPeer(keytls.Peer(*r.TLS)) {
 		return nil, errNoLeader
 	}
+
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
+
 	go func() {
 		defer cancel()
 		for current := id; current == id && ctx.Err() == nil; _, current = n.raft.LeaderWithID() {
 			time.Sleep(electionTimeout / 10)
 		}
 	}()
+
 	err = m.post(ctx, leader, r.URL.Path, body, &reply)
 	return reply, err
 }
@@ -138,10 +145,12 @@ func (m *Member) status(*http.Request, []byte) (any, error) {
 	if err := n.store.failure(); err != nil {
 		return protocol.MemberStatus{Plane: n.plane, State: "failing", Voters: n.voters()}, nil
 	}
+
 	state := n.raft.State()
 	if state == raft.Leader && n.barrier() != nil {
 		state = raft.Candidate
 	}
+
 	return protocol.MemberStatus{Plane: n.plane, State: strings.ToLower(state.String()), Index: n.index(), Voters: n.voters()}, nil
 }
 
@@ -154,10 +163,12 @@ func open(roster *trust.Ledger, body []byte, kind string, document any) (*protoc
 	} else if signed.Seal.Epoch > roster.Epoch {
 		return nil, trust.Operator{}, errOldRoster
 	}
+
 	signer, err := signed.Open(roster, kind, document)
 	if _, listed := roster.Operator(signed.Seal.Signer); err != nil && (listed || signed.Seal.Epoch < roster.Epoch) {
 		err = protocol.Refuse("%v", err)
 	}
+
 	return signed, signer, err
 }
 
@@ -169,6 +180,7 @@ func (m *Member) prepare(_ *http.Request, body []byte) (any, error) {
 	} else if signer.Role != trust.RoleAdmin {
 		return nil, protocol.Refuse("operator %s is not an admin", signer.Name)
 	}
+
 	directory := m.planeDirectory(signed.Digest())
 	if err = os.MkdirAll(directory, 0o700); err == nil {
 		err = safepath.WriteFile(filepath.Join(directory, genesisFile), signed.Body, 0o600)
@@ -176,6 +188,7 @@ func (m *Member) prepare(_ *http.Request, body []byte) (any, error) {
 	if err != nil {
 		return nil, protocol.Refuse("%v", err)
 	}
+
 	return nil, nil
 }
 
@@ -190,6 +203,7 @@ func (m *Member) query(n *node, body []byte) (any, error) {
 	case query.Epoch > roster.Epoch:
 		return nil, errOldRoster
 	}
+
 	var update protocol.Update
 	n.read(func(s *fsm.State) {
 		from := uint64(0)
@@ -198,6 +212,7 @@ func (m *Member) query(n *node, body []byte) (any, error) {
 		}
 		update = protocol.Update{Index: s.Index, Statements: s.Drafts(roster, from)}
 	})
+
 	return update, m.sign(update.Statements)
 }
 
@@ -206,11 +221,13 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var request protocol.Request
 	signed, operator, err := open(roster, body, protocol.KindRequest, &request)
 	if err != nil {
 		return nil, err
 	}
+
 	var result fsm.Result
 	if n.read(func(s *fsm.State) { result.Index = s.Committed(signed.Digest()) }); result.Index == 0 {
 		if err := authorize(roster, operator, &request); err != nil {
@@ -222,8 +239,10 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 		if result, err = n.propose(fsm.Command{Request: signed, Operator: operator.Name, Details: details(&request)}); err != nil {
 			return nil, err
 		}
+
 		m.wake()
 	}
+
 	update := protocol.Update{Index: result.Index}
 	n.read(func(s *fsm.State) { update.Statements = s.Drafts(roster, result.Index) })
 	return update, m.sign(update.Statements)
@@ -233,6 +252,7 @@ func authorize(roster *trust.Ledger, operator trust.Operator, request *protocol.
 	if request.Plane != roster.Control().Plane {
 		return protocol.Refuse("the control plane was restored after the request was signed")
 	}
+
 	for _, change := range request.Changes {
 		if _, name, ok := workload.SplitKey(change.Key); !ok || !workload.ValidName(name) ||
 			len(change.Value) > workload.RegisterSizeMax {
@@ -242,5 +262,6 @@ func authorize(roster *trust.Ledger, operator trust.Operator, request *protocol.
 			return protocol.Refuse("%s: not authorized: %v", change.Key, err)
 		}
 	}
+
 	return nil
 }

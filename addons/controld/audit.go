@@ -34,6 +34,7 @@ func details(request *protocol.Request) map[string]string {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -51,6 +52,7 @@ func (m *Member) startMirror(ctx context.Context, url string) (stop func()) {
 	if url == "" {
 		return stop
 	}
+
 	go mirror.Run(ctx, url, m.chains, func(err error) {
 		text := ""
 		if err != nil {
@@ -60,6 +62,7 @@ func (m *Member) startMirror(ctx context.Context, url string) (stop func()) {
 			m.log.Warn("cannot update the mirror", "error", err)
 		}
 	})
+
 	return stop
 }
 
@@ -101,6 +104,7 @@ func (m *Member) observe(n *node, body []byte) (sequence any, err error) {
 	if err != nil {
 		return nil, protocol.Refuse("%v", err)
 	}
+
 	err = n.batch.add(n, report)()
 	n.read(func(s *fsm.State) { sequence = s.Ledger.Sequences[report.Cell()] })
 	return sequence, err
@@ -117,6 +121,7 @@ type reportBatch struct {
 func (b *reportBatch) add(n *node, report ledger.Report) (commit func() error) {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
+
 	if b.reports == nil {
 		b.reports = map[trust.ID]ledger.Report{}
 		b.commit = sync.OnceValue(func() error {
@@ -129,6 +134,7 @@ func (b *reportBatch) add(n *node, report ledger.Report) (commit func() error) {
 			return err
 		})
 	}
+
 	b.reports[report.Cell()] = report
 	return b.commit
 }

@@ -20,6 +20,7 @@ func (m *Member) backup(*http.Request, []byte) (any, error) {
 	if n == nil {
 		return nil, errNotMember
 	}
+
 	roster, unlisted := m.signingRoster(n)
 	state, err := n.copyState()
 	if err := cmp.Or(unlisted, err); err != nil {
@@ -27,10 +28,12 @@ func (m *Member) backup(*http.Request, []byte) (any, error) {
 	} else if state.Index == 0 {
 		return nil, fsm.ErrStarting
 	}
+
 	signed, err := protocol.Sign(m.key, roster, protocol.KindBackup, state)
 	if err != nil {
 		return nil, err
 	}
+
 	certificates := slices.DeleteFunc(roster.Statements(), func(s *trust.Statement) bool { return !s.NeedsRoot() })
 	return protocol.Backup{Roster: certificates, State: *signed}, nil
 }
@@ -44,14 +47,17 @@ func (n *node) copyState() (*fsm.State, error) {
 	if err == nil {
 		err = json.Unmarshal(text.(snapshot), &replica.state)
 	}
+
 	for index := applied + 1; leaderless && err == nil && index <= n.raft.LastIndex(); index++ {
 		var entry raft.Log
 		if err = n.store.GetLog(index, &entry); err == nil && entry.Type == raft.LogCommand {
 			replica.Apply(&entry)
 		}
 	}
+
 	if leaderless && (n.raft.CommitIndex() != 0 || n.raft.AppliedIndex() != applied) {
 		err = errors.New("a leader was elected during the backup: try again")
 	}
+
 	return &replica.state, err
 }

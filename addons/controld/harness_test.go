@@ -73,15 +73,18 @@ func newTestPlane(t *testing.T, names ...string) *testPlane {
 	p.mesh.Root = trusttest.Key("root")
 	p.must(p.put(trusttest.Roster("root", 1, 1)...))
 	p.admit()
+
 	genesis := fsm.Genesis{Index: 1}
 	for _, name := range names {
 		genesis.Members = append(genesis.Members, trusttest.Key(name))
 		p.start(name)
 	}
+
 	signed := p.sign("admin", protocol.KindGenesis, genesis)
 	for _, name := range names {
 		p.must(p.call(protocol.PathPrepare, signed, nil, name))
 	}
+
 	p.id = signed.Digest()
 	p.setMembers(names...)
 	return p
@@ -143,6 +146,7 @@ func (p *testPlane) start(name string) {
 	p.must(err)
 	p.addresses.Store(name, listener.Addr().String())
 	m := &testMember{plane: p}
+
 	m.Member, err = newMember(config{
 		directory: directory, cell: m, log: slog.New(slog.DiscardHandler),
 		dial: func(ctx context.Context, _ ed25519.PrivateKey, to trust.Operator, protocols ...string) (net.Conn, error) {
@@ -151,6 +155,7 @@ func (p *testPlane) start(name string) {
 			return cuttable{connection, func() bool { return p.isolated.Load() == name || p.isolated.Load() == peer }}, err
 		},
 	})
+
 	p.must(err)
 	ctx, cancel := context.WithCancel(context.Background())
 	var running sync.WaitGroup
@@ -223,5 +228,6 @@ func (p *testPlane) leader() (leader string) {
 		}
 		return leader != ""
 	})
+
 	return leader
 }

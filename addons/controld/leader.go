@@ -37,6 +37,7 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 		m.wake() // refresh the roster from the log before acting on it
 		return nil
 	}
+
 	if view != nil {
 		roster := m.roster()
 		if roster.Control().Plane != n.plane {
@@ -45,19 +46,23 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 		if err := recordStatements(n, roster); err != nil {
 			return err
 		}
+
 		// Cells need two bundles to judge a new leader's clock.
 		wrongClock := view.Skewed && time.Since(n.leading.began) > 2*trust.BundleInterval
 		if err = m.publish(n, roster, view); err == nil && !view.Isolated && !wrongClock {
 			n.leading.healthy = time.Now()
 			return m.adjustVoters(n, roster)
 		}
+
 		err = cmp.Or(err, m.adjustVoters(n, roster))
 	}
+
 	if time.Since(n.leading.healthy) > handOverAfter && len(n.voters()) > 1 {
 		m.log.Warn("transferring leadership because the local cell is down, isolated or full, or the local clock is wrong")
 		n.leading.healthy = time.Now()
 		return cmp.Or(err, n.raft.LeadershipTransfer().Error())
 	}
+
 	return err
 }
 
@@ -91,6 +96,7 @@ func (m *Member) publish(n *node, roster *trust.Ledger, view *trust.View) error 
 		}
 		n.leading.renewed = time.Now()
 	}
+
 	var drafts []*trust.Statement
 	n.read(func(s *fsm.State) { drafts = s.Drafts(roster, 0) })
 	drafts = slices.DeleteFunc(drafts, func(s *trust.Statement) bool {
@@ -103,12 +109,15 @@ func (m *Member) publish(n *node, roster *trust.Ledger, view *trust.View) error 
 	if err := m.sign(drafts); err != nil {
 		return err
 	}
+
 	if err := m.cell.publish(drafts); err != nil {
 		return fmt.Errorf("publish to the local cell: %w", err)
 	}
+
 	for _, s := range drafts {
 		n.leading.sent[s.Slot()] = s.Revision
 	}
+
 	return nil
 }
 
@@ -125,6 +134,7 @@ func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
 	if len(members) != roster.Control().Members {
 		return nil // the roster is still arriving
 	}
+
 	for _, id := range voters {
 		listed := slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Key.String() == id })
 		if !listed && id != n.streams.String() {
@@ -132,23 +142,27 @@ func (m *Member) adjustVoters(n *node, roster *trust.Ledger) error {
 			return n.raft.RemoveServer(raft.ServerID(id), 0, raftTimeout).Error()
 		}
 	}
+
 	for _, member := range members {
 		server := raftServer(member.Key, member.Address)
 		if slices.Contains(n.servers(), server) {
 			continue
 		}
+
 		// A new voter that is not running would count against the quorum.
 		if slices.Contains(voters, string(server.ID)) || m.isRunning(member, n.plane) {
 			m.log.Info("adding or updating a voter", "key", server.ID, "address", member.Address)
 			return n.raft.AddVoter(server.ID, server.Address, 0, raftTimeout).Error()
 		}
 	}
+
 	// A leader never removes itself. If one of two voters did so and lost its lease before the entry was replicated, it
 	// could no longer be elected, and would refuse its vote to the other's shorter log.
 	if len(voters) > 1 && !isMember(roster, trust.PublicKey(m.key)) {
 		m.log.Info("transferring leadership because this member was removed")
 		return n.raft.LeadershipTransfer().Error()
 	}
+
 	return nil
 }
 

@@ -64,6 +64,7 @@ func (h *history) edit(ctx context.Context, p *testPlane, client *protocol.Clien
 	if client.Call(ctx, protocol.PathRead, protocol.Query{}, &update) != nil {
 		return
 	}
+
 	write := writeOp{to: pair{rand.Text(), rand.Text()}, outcome: "committed"}
 	changes := []protocol.Change{{Key: "spread.a", Value: []byte(write.to[0])}, {Key: "spread.b", Value: []byte(write.to[1])}}
 	for _, s := range update.Statements {
@@ -73,10 +74,12 @@ func (h *history) edit(ctx context.Context, p *testPlane, client *protocol.Clien
 			}
 		}
 	}
+
 	h.add(readOp{write.from}, called, h.now())
 	called = h.now()
 	err := client.Call(ctx, protocol.PathCommit, p.request("admin", changes...), nil)
 	returned := h.now()
+
 	switch refusal, final := errors.AsType[*protocol.Refusal](err); {
 	case err == nil:
 		h.commits.Add(1)
@@ -87,6 +90,7 @@ func (h *history) edit(ctx context.Context, p *testPlane, client *protocol.Clien
 	default:
 		p.t.Error(err)
 	}
+
 	h.add(write, called, returned)
 }
 
@@ -96,11 +100,13 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 	if testenv.IsSoak() {
 		faults = 30
 	}
+
 	p, h := newTestPlane(t, names...), &history{start: time.Now()}
 	ctx, cancel := context.WithCancel(t.Context())
 	var clients sync.WaitGroup
 	stop := func() { cancel(); clients.Wait() }
 	defer stop()
+
 	// Clients stay connected to an isolated leader, so they would see its stale state.
 	for _, through := range [][]string{{"a"}, {"b"}, {"c"}, names} {
 		clients.Go(func() {
@@ -109,10 +115,12 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 			}
 		})
 	}
+
 	progress := func() {
 		goal := h.commits.Load() + 5
 		p.await("commits", func() bool { return h.commits.Load() >= goal })
 	}
+
 	for i := range faults {
 		progress()
 		leader := p.leader()
@@ -120,21 +128,25 @@ func TestHistoriesAreLinearizable(t *testing.T) {
 		if p.isolated.Store(leader); i%2 == 1 {
 			p.members[leader].stop()
 		}
+
 		p.create(fmt.Sprint("spread.probe-", i), append([]string{leader}, names...)...)
 		t.Logf("writes resumed %v after a %s", time.Since(failed).Round(time.Millisecond), []string{"partition", "kill"}[i%2])
 		progress()
 		if p.isolated.Store(""); i%2 == 1 {
 			p.start(leader)
 		}
+
 		index := p.members[p.leader()].node().index()
 		p.await("the old leader to catch up", func() bool {
 			n := p.members[leader].node()
 			return n != nil && n.index() >= index
 		})
 	}
+
 	stop()
 	if result := porcupine.CheckOperationsTimeout(compareAndSet, h.operations, testTimeout); result != porcupine.Ok {
 		t.Fatalf("%s: %v", result, h.operations)
 	}
+
 	t.Logf("%d operations, %d commits", len(h.operations), h.commits.Load())
 }

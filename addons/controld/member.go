@@ -88,6 +88,7 @@ func (m *Member) loadKey() error {
 	joined, _ := os.ReadFile(marker)
 	m.joined = string(joined)
 	info, missing := os.Stat(filepath.Join(m.directory, m.joined, logFile))
+
 	lost := m.joined != "" && (errors.Is(missing, os.ErrNotExist) || missing == nil && info.Size() == 0)
 	if lost || errors.Is(err, os.ErrNotExist) {
 		seed := make([]byte, ed25519.SeedSize)
@@ -97,13 +98,16 @@ func (m *Member) loadKey() error {
 			err = safepath.WriteFile(marker, nil, 0o600)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
+
 	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(seed) != ed25519.SeedSize {
 		return fmt.Errorf("%s is corrupt: delete it and run `colloid control add` for this cell", path)
 	}
+
 	m.key = ed25519.NewKeyFromSeed(seed)
 	return nil
 }
@@ -135,11 +139,13 @@ func (m *Member) wake() {
 func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (unchanged bool, err error)) {
 	defer m.serve(listener).Close()
 	defer m.stopNode()
+
 	for logged := ""; ctx.Err() == nil; {
 		unchanged, invalid := policy()
 		if !unchanged {
 			return
 		}
+
 		view, err := m.refresh("")
 		offer := api.ControlOffer{Key: trust.PublicKey(m.key).String(), Address: m.address}
 		offer.Mirror, _ = m.mirrorError.Load().(string)
@@ -150,6 +156,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		if err == nil {
 			err = m.cell.offer(offer)
 		}
+
 		var elected <-chan bool
 		if n := m.node(); n != nil {
 			if elected = n.raft.LeaderCh(); n.raft.State() == raft.Leader {
@@ -158,9 +165,11 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 				n.leading = leading{}
 			}
 		}
+
 		if err = cmp.Or(problem, err); err != nil && err.Error() != logged {
 			m.log.Warn("retrying", "error", err)
 		}
+
 		logged = fmt.Sprint(err)
 		select {
 		case <-ctx.Done():
@@ -178,24 +187,29 @@ func (m *Member) refresh(prefix string) (*trust.View, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read the local cell: %w", err)
 	}
+
 	statements := view.Statements()
 	if n := m.node(); n != nil {
 		statements = append(statements, n.statements()...)
 		slices.SortFunc(statements, trust.Compare)
 	}
+
 	m.updating.Lock()
 	defer m.updating.Unlock()
+
 	roster := m.roster().Clone()
 	pin, _ := m.files.Pin() // meshd reports an invalid file, and the last valid pin applies
 	if roster.Pin(pin); roster.Root.IsZero() || pin.IsZero() && roster.Cluster != view.Cluster {
 		roster = &trust.Ledger{Root: view.Root} // without a pin, follow the cell
 	}
+
 	for _, s := range statements {
 		if !s.IsWorkload() && s.Subject != trust.SubjectBundle && !roster.Obsolete(s) && roster.Authorize(s) == nil &&
 			s.Verify() == nil {
 			m.unsaved, _ = roster.Add(s) // authorized above
 		}
 	}
+
 	m.verified.Store(roster)
 	m.unsaved = m.unsaved && m.files.Save(roster) != nil
 	return view, nil
@@ -209,15 +223,18 @@ func (m *Member) followRoster() error {
 	if n := m.node(); n != nil && n.plane == plane {
 		return n.store.failure()
 	}
+
 	m.stopNode()
 	directory := m.planeDirectory(plane)
 	if plane.IsZero() || !isMember(roster, trust.PublicKey(m.key)) && m.joined != filepath.Base(directory) {
 		return nil
 	}
+
 	n, err := m.openNode(plane)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", directory, err)
 	}
+
 	m.log.Info("serving the control plane", "directory", directory)
 	m.current.Store(n)
 	return nil

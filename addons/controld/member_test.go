@@ -27,6 +27,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 	web, db := protocol.Change{Key: "spread.web", Value: spec}, protocol.Change{Key: "spread.db", Value: spec}
 	newer := protocol.Change{Key: web.Key, Value: append(slices.Clone(spec), 0xff, 0)} // has an unknown critical record
 	p.create(db.Key, "a")
+
 	refused := func(path string, request any, word string) {
 		t.Helper()
 		err := p.call(path, request, nil, "a")
@@ -34,6 +35,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 			t.Errorf("got %v, want a refusal with %q", err, word)
 		}
 	}
+
 	altered := p.request("admin", web)
 	altered.Body = append(altered.Body, ' ')
 	for word, request := range map[string]*protocol.Signed{
@@ -49,6 +51,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 	} {
 		refused(protocol.PathCommit, request, word)
 	}
+
 	refused(protocol.PathPrepare, p.sign("web", protocol.KindGenesis, nil), "not an admin")
 	once := func(cell, path string, request any) error {
 		return p.client(cell).Post(t.Context(), trust.Operator{Name: "a"}, path, request, new(any))
@@ -66,6 +69,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 		}
 		p.declare(trust.SubjectFreeze, trust.FrozenAt(3))
 	}
+
 	refused(protocol.PathCommit, p.request("admin", protocol.Change{Key: "spread.new"}), "frozen")
 
 	for peer, plane := range map[string]trust.Digest{"cell": p.id, "a": {1}} {
@@ -78,6 +82,7 @@ func TestOnlyAuthorizedRequestsCommit(t *testing.T) {
 		}
 		connection.Close()
 	}
+
 	p.declare(trust.PrefixRevoke+testCell, []byte("revoked"))
 	p.await("the revoked cell to be refused", func() bool { return once("cell", protocol.PathMember, nil) != nil })
 
@@ -98,6 +103,7 @@ func TestVotersFollowTheRoster(t *testing.T) {
 	settings.TrailingLogs = 0 // so that new members need the snapshot
 	p.must(errors.Join(first.ReloadConfig(settings), first.Snapshot().Error()))
 	names := []string{"a", "b", "c"}
+
 	settle := func(workloads int) {
 		t.Helper()
 		p.await("the voters, and the workloads of the new epoch", func() bool {
@@ -106,6 +112,7 @@ func TestVotersFollowTheRoster(t *testing.T) {
 			return len(voters) == len(names) && !slices.ContainsFunc(names, missing) && len(p.ledger().Revisions()) == workloads
 		})
 	}
+
 	p.setMembers(names...)
 	p.create("spread.two", "a") // members that are not running do not block commits
 	p.start("b")
@@ -117,12 +124,14 @@ func TestVotersFollowTheRoster(t *testing.T) {
 	p.create("spread.three", names...)
 	settle(3)
 	leader.cellDown.Store(false)
+
 	for len(names) > 1 {
 		leader := p.leader()
 		names = slices.DeleteFunc(names, func(name string) bool { return name == leader })
 		p.setMembers(names...)
 		settle(3)
 	}
+
 	p.create("spread.four", names...)
 }
 
@@ -145,11 +154,13 @@ func TestRemovalSurvivesLossOfLeadership(t *testing.T) {
 			} else if _, err := n.propose(fsm.Command{}); err == nil {
 				t.Fatal("committed without a quorum")
 			}
+
 			p.await("the leader to lose its lease", func() bool { return n.raft.State() != raft.Leader })
 			p.setMembers(remaining)
 			for _, m := range p.members {
 				p.await("the new roster", func() bool { return m.roster().Epoch == p.ledger().Epoch })
 			}
+
 			p.isolated.Store("")
 			p.await("the removal", func() bool { return len(p.members[remaining].node().voters()) == 1 })
 			p.create("spread.two", remaining)
@@ -178,6 +189,7 @@ func TestStorageFailuresAreReported(t *testing.T) {
 	if n.store.StoreLogs(nil) == nil || m.followRoster() == nil {
 		t.Fatal("the member reports no problem")
 	}
+
 	m.current.Store(nil)
 	p.must(os.Truncate(filepath.Join(m.planeDirectory(p.id), logFile), int64(2*os.Getpagesize())))
 	for range 2 {

@@ -73,21 +73,26 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 			m.corrupt, err = plane, errCorrupt
 		}
 	}()
+
 	if m.corrupt == plane {
 		return nil, errCorrupt
 	}
+
 	directory, logger := m.planeDirectory(plane), raftLogger(m.log)
 	if err := os.MkdirAll(directory, 0o700); err != nil {
 		return nil, err
 	}
+
 	snapshots, err := raft.NewFileSnapshotStoreWithLogger(directory, 2, logger)
 	if err != nil {
 		return nil, err
 	}
+
 	n := &node{plane: plane, streams: newStreamLayer(m, plane)}
 	if n.store.BoltStore, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile)); err != nil {
 		return nil, err
 	}
+
 	// One RPC in flight turns pipelining off. In raft v1.7.3, a pipeline can deadlock after a failed append, which stops
 	// replication to that follower and blocks the shutdown.
 	transport := raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
@@ -99,6 +104,7 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 			n.store.Close()
 		}
 	}()
+
 	c := raft.DefaultConfig()
 	c.LocalID, c.Logger, c.ShutdownOnRemove = raft.ServerID(n.streams.String()), logger, false
 	c.HeartbeatTimeout, c.ElectionTimeout, c.LeaderLeaseTimeout = electionTimeout, electionTimeout, electionTimeout
@@ -111,16 +117,20 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 				member, _ := m.roster().Operator(key) // if the roster lacks the address, the leader adds it later
 				first.Servers = append(first.Servers, raftServer(key, member.Address))
 			}
+
 			err := raft.BootstrapCluster(c, &n.store, &n.store, snapshots, transport, first)
 			if err != nil && !errors.Is(err, raft.ErrCantBootstrap) {
 				return nil, err
 			}
 		}
+
 		if err := safepath.WriteFile(filepath.Join(m.directory, joinedFile), []byte(name), 0o600); err != nil {
 			return nil, err
 		}
+
 		m.joined = name
 	}
+
 	n.raft, err = raft.NewRaft(c, n, &n.store, &n.store, snapshots, transport)
 	return n, err
 }
@@ -150,10 +160,12 @@ func (n *node) propose(c fsm.Command) (fsm.Result, error) {
 	if err != nil {
 		return fsm.Result{}, err
 	}
+
 	future := n.raft.Apply(entry, raftTimeout)
 	if err := future.Error(); err != nil {
 		return fsm.Result{}, err
 	}
+
 	result := future.Response().(fsm.Result)
 	return result, result.Err
 }
@@ -202,8 +214,10 @@ func (n *node) Apply(entry *raft.Log) any {
 		// Skipping the entry would make this member's state differ from the others'.
 		panic(fmt.Sprintf("Raft log entry %d is corrupt or from a newer version: %v", entry.Index, err))
 	}
+
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	return n.state.Apply(&c)
 }
 
@@ -222,8 +236,10 @@ func (n *node) Restore(r io.ReadCloser) error {
 	if err := decoder.Decode(&state); err != nil {
 		return fmt.Errorf("the Raft snapshot is corrupt or from a newer version: %w", err)
 	}
+
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	n.state = state
 	return nil
 }

@@ -27,10 +27,12 @@ func ParsePolicy(name string, text []byte) (p Policy, err error) {
 			}
 			continue
 		}
+
 		field := map[string]*netip.AddrPort{"listen": &p.Listen, "advertise": &p.Advertise}[s.Name]
 		if field == nil || field.IsValid() || s.Block || len(s.Arguments) != 1 {
 			return Policy{}, syntax.Errorf(s.Position, "expected listen, advertise or mirror, once each and with one address")
 		}
+
 		address := s.Arguments[0].Text
 		if strings.HasPrefix(address, ":") {
 			address = "0.0.0.0" + address // package net listens on IPv6 as well
@@ -39,5 +41,6 @@ func ParsePolicy(name string, text []byte) (p Policy, err error) {
 			return Policy{}, syntax.Errorf(s.Position, "expected :PORT or IP:PORT, such as :12422")
 		}
 	}
+
 	return p, err
 }

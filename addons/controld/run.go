@@ -24,6 +24,7 @@ func Run(ctx context.Context, socket, trustPolicy string, options policyfile.Opt
 		if err != nil {
 			return err
 		}
+
 		m, err := newMember(config{
 			directory: options.Directory, trustPolicy: trustPolicy, cell: localCell(socket), dial: keytls.Dial,
 			address: cmp.Or(policy.Advertise, policy.Listen), log: slog.Default(),
@@ -32,16 +33,20 @@ func Run(ctx context.Context, socket, trustPolicy string, options policyfile.Opt
 			listener.Close()
 			return err
 		}
+
 		stopMirror := m.startMirror(ctx, policy.Mirror)
 		m.run(ctx, listener, func() (bool, error) {
 			file.Refresh()
 			return file.Policy() == policy, file.Err()
 		})
+
 		stopMirror()
 	}
+
 	if err := file.Err(); err != nil {
 		slog.Error("invalid policy", "error", err)
 	}
+
 	return nil
 }
 

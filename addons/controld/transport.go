@@ -66,15 +66,18 @@ func (s *streamLayer) Dial(address raft.ServerAddress, _ time.Duration) (net.Con
 			return nil, errNotMember
 		}
 	}
+
 	connection, err := s.member.dial(s.ctx, s.member.key, to, raftProtocol)
 	if err != nil {
 		return nil, err
 	}
+
 	peer := s.track(connection, to.Key)
 	if _, err := peer.Write(s.plane[:]); err != nil {
 		peer.Close()
 		return nil, err
 	}
+
 	return peer, nil
 }
 
@@ -120,12 +123,15 @@ func (m *Member) acceptRaft(_ *http.Server, connection *tls.Conn, _ http.Handler
 	if n == nil || !m.isPeer(key) {
 		return
 	}
+
 	peer := n.streams.track(connection, key)
 	defer peer.Close()
+
 	var plane trust.Digest
 	if _, err := io.ReadFull(peer, plane[:]); err != nil || plane != n.plane {
 		return
 	}
+
 	select {
 	case n.streams.incoming <- peer:
 		<-peer.closed

@@ -84,6 +84,7 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		file: policyfile.Open(options, edge.Parse), servers: map[listening]*server.Server{},
 		access: make(chan proxy.Access, 4096), inherited: inheritSockets(), listeners: sockets{},
 	}
+
 	marker := filepath.Join(options.Directory, markerName)
 	if _, err := os.Stat(marker); err != nil && d.idle() {
 		return ""
@@ -91,12 +92,14 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 	if err := os.WriteFile(marker, nil, 0o600); err != nil {
 		slog.Warn("cannot write to the state directory", "error", err)
 	}
+
 	following, stop := context.WithCancel(context.Background())
 	defer stop()
 	defer context.AfterFunc(ctx, func() {
 		d.unhealthy.Store(true)
 		time.AfterFunc(handover, stop)
 	})()
+
 	var isRestarting atomic.Bool
 	go func() {
 		select {
@@ -106,6 +109,7 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		case <-following.Done():
 		}
 	}()
+
 	go d.logAccess(following)
 	api.Follower{Socket: socket, Interval: syncInterval, Lost: d.disconnected, Read: func(client *api.Client, _ bool) error {
 		d.applyPolicy()
@@ -121,17 +125,21 @@ func Run(ctx context.Context, socket string, options policyfile.Options, restart
 		maps.Copy(d.listeners, d.inherited)
 		variable = d.listeners.bequeath()
 	}
+
 	var stopped []<-chan struct{}
 	for _, s := range d.servers {
 		stopped = append(stopped, s.Stop(stopGrace))
 	}
+
 	for _, done := range stopped {
 		<-done
 	}
+
 	d.proxy.SetRoutes(nil)
 	if ctx.Err() != nil {
 		return "" // it was told to stop while the requests ended
 	}
+
 	return variable
 }
 
@@ -159,10 +167,12 @@ func (d *daemon) applyPolicy() {
 	} else {
 		d.proxy.AccessLog.Store(nil)
 	}
+
 	var desired []listening
 	for _, l := range p.Listeners {
 		desired = append(desired, listening{l, p.MaxConnections, p.ClientTimeout})
 	}
+
 	for l, s := range d.servers {
 		if !slices.Contains(desired, l) && !d.idle() { // Run waits for the last ones
 			s.Stop(reloadGrace)
@@ -170,10 +180,12 @@ func (d *daemon) applyPolicy() {
 			delete(d.listeners, l.Address)
 		}
 	}
+
 	edge := api.Edge{DNS: p.DNS.Provider != ""}
 	for _, address := range p.PublicAddresses {
 		edge.Addresses = append(edge.Addresses, address.String())
 	}
+
 	for _, l := range desired {
 		if err := d.listen(l); err != nil {
 			problem = errors.Join(problem, err)
@@ -184,11 +196,13 @@ func (d *daemon) applyPolicy() {
 			edge.HTTP = append(edge.HTTP, l.Address.String())
 		}
 	}
+
 	if edge.Up = len(d.servers)+len(d.inherited) > 0; problem != nil {
 		if edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; "); edge.Problem != d.edge.Problem {
 			slog.Error("cannot apply the policy", "error", edge.Problem)
 		}
 	}
+
 	d.edge = edge
 }
 
@@ -196,10 +210,12 @@ func (d *daemon) listen(l listening) error {
 	if d.servers[l] != nil || !d.started {
 		return nil
 	}
+
 	listener, err := d.open(l.Address)
 	if err != nil {
 		return err
 	}
+
 	d.listeners[l.Address] = listener
 	options := server.Options{MaxConnections: l.maxConnections, ClientTimeout: l.clientTimeout, Notices: &d.proxy.Notices}
 	options.ProxyProtocol = l.ProxyProtocol
@@ -207,6 +223,7 @@ func (d *daemon) listen(l listening) error {
 	if l.TLS {
 		options.Certificate = d.certs.Certificate
 	}
+
 	d.servers[l] = server.Start(listener, d, options)
 	slog.Info("listening", "address", l.Address, "tls", l.TLS)
 	return nil
@@ -217,14 +234,17 @@ func (d *daemon) open(address netip.AddrPort) (*net.TCPListener, error) {
 		delete(d.inherited, address)
 		return listener, nil
 	}
+
 	network := "tcp"
 	if address.Addr().Is4() {
 		network = "tcp4"
 	}
+
 	listener, err := net.Listen(network, strings.TrimPrefix(address.String(), "[::]")) // also works without IPv6
 	if err != nil {
 		return nil, err
 	}
+
 	return listener.(*net.TCPListener), nil
 }
 
@@ -234,12 +254,14 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	if err := client.DoJSON(api.CodeEdgeSync, d.report(), &config); err != nil || len(d.file.Policy().Listeners) == 0 {
 		return err
 	}
+
 	// A broken policy admits no new hosts. A new path of a known host is admitted, because it may restrict access.
 	if d.file.Err() != nil && d.started {
 		config.Routes = slices.DeleteFunc(config.Routes, func(r api.Route) bool {
 			return !slices.ContainsFunc(d.routes, func(served api.Route) bool { return served.Host == r.Host })
 		})
 	}
+
 	d.routes = config.Routes
 	d.proxy.SetRoutes(config.Routes)
 	d.followEdges(ctx, config)
@@ -252,15 +274,18 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 		held, _ := json.Marshal(d.certs.Merge(all))
 		_, err = client.Do(api.CodeEdgeShare, held)
 	}
+
 	if !d.started {
 		d.started = true
 		d.applyPolicy()
 		d.inherited.close()
 	}
+
 	d.certs.Maintain(ctx)
 	if d.shared = err == nil; d.shared {
 		d.lost = ""
 	}
+
 	return err
 }
 
@@ -275,6 +300,7 @@ func (d *daemon) followEdges(ctx context.Context, config api.EdgeConfig) {
 			d.zones = dnszone.New(dns, nil)
 		}
 	}
+
 	d.records.Configure(ctx, d.zones, d.dns, config)
 }
 
@@ -290,12 +316,15 @@ func (d *daemon) report() []byte {
 		}
 		report.Routes[route.Name()] = r
 	}
+
 	for _, n := range d.proxy.Notices.List() {
 		report.Warnings = append(report.Warnings, api.Alarm{Text: n.Text, Hint: n.Hint})
 	}
+
 	if problem := d.records.Problem(); problem != "" && report.Edge.Problem == "" {
 		report.Edge.Problem = "DNS: " + strings.ReplaceAll(problem, "\n", "; ")
 	}
+
 	encoded, _ := json.Marshal(report)
 	return encoded
 }
@@ -305,6 +334,7 @@ func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		d.serveHealth(w)
 		return
 	}
+
 	if token, ok := strings.CutPrefix(r.URL.Path, "/.well-known/acme-challenge/"); ok {
 		if answer := d.certs.Answer(r.Context(), proxy.Hostname(r.Host), token); answer != "" {
 			w.Header().Set("Content-Type", "text/plain")
@@ -313,6 +343,7 @@ func (d *daemon) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 	}
+
 	d.proxy.ServeHTTP(w, r)
 }
 
@@ -342,6 +373,7 @@ func (d *daemon) logAccess(ctx context.Context) {
 			if n := d.proxy.Unlogged.Swap(0); n > 0 {
 				fields = append(fields, "dropped_lines", n)
 			}
+
 			slog.Info("request", fields...)
 		}
 	}

@@ -28,6 +28,7 @@ func inheritSockets() sockets {
 		if addressErr != nil || descriptorErr != nil {
 			continue
 		}
+
 		file := os.NewFile(uintptr(descriptor), name)
 		listener, err := net.FileListener(file)
 		file.Close()
@@ -37,6 +38,7 @@ func inheritSockets() sockets {
 			slog.Warn("cannot take over a listening socket", "address", address, "error", err)
 		}
 	}
+
 	return inherited
 }
 
@@ -49,12 +51,14 @@ func (s sockets) bequeath() string {
 		if err != nil {
 			continue // the listener is closed
 		}
+
 		_ = raw.Control(func(descriptor uintptr) {
 			if duplicate, err := unix.Dup(int(descriptor)); err == nil {
 				pairs = append(pairs, fmt.Sprintf("%v=%d", address, duplicate))
 			}
 		})
 	}
+
 	return socketsVariable + "=" + strings.Join(pairs, " ")
 }
 

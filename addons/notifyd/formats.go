@@ -72,6 +72,7 @@ func ntfyMessage(n api.Notification, _ time.Time) message {
 	default:
 		header.Set("Tags", "warning")
 	}
+
 	return message{header: header, body: []byte(description(n))}
 }
 
@@ -99,6 +100,7 @@ func alertmanagerMessage(notifications []api.Notification, now time.Time) messag
 			alerts = append(alerts, alertOf(n, now))
 		}
 	}
+
 	return jsonMessage(alerts)
 }
 
@@ -114,5 +116,6 @@ func alertOf(n api.Notification, now time.Time) alert {
 	if !n.Cleared {
 		a.EndsAt = a.EndsAt.Add(alertLifetime)
 	}
+
 	return a
 }

@@ -40,6 +40,7 @@ func Run(ctx context.Context, socket string, options policyfile.Options) {
 			s := &sender{webhook: webhook}
 			senders.Go(func() { poll(current, socket, s.step) })
 		}
+
 		if err := policy.Err(); err != nil {
 			report := func(_ context.Context, client *api.Client) error {
 				_, err := ask(client, api.NotifyRequest{Problem: err.Error()})
@@ -47,8 +48,10 @@ func Run(ctx context.Context, socket string, options policyfile.Options) {
 			}
 			senders.Go(func() { poll(current, socket, report) })
 		}
+
 		for sleep(ctx, pollInterval) && !policy.Refresh() {
 		}
+
 		cancel()
 		senders.Wait()
 	}
@@ -74,6 +77,7 @@ func poll(ctx context.Context, socket string, step func(context.Context, *api.Cl
 			stop()
 			client.Close()
 		}
+
 		if !sleep(ctx, pollInterval) {
 			return
 		}
@@ -107,6 +111,7 @@ func (s *sender) step(ctx context.Context, client *api.Client) error {
 	if err != nil || now.Before(s.retryAt) {
 		return err
 	}
+
 	switch {
 	case reply.Next != nil:
 		err = s.post(ctx, formats[s.webhook.Format](*reply.Next, now))
@@ -116,6 +121,7 @@ func (s *sender) step(ctx context.Context, client *api.Client) error {
 	default:
 		return nil
 	}
+
 	if err != nil {
 		s.outcome.Problem = fmt.Sprintf("cannot deliver to %v: %v", s.webhook, err)
 		s.retryDelay = min(2*s.retryDelay+time.Second, retryDelayMax)
@@ -125,6 +131,7 @@ func (s *sender) step(ctx context.Context, client *api.Client) error {
 		s.outcome.Delivered = reply.Next
 		s.retryDelay = 0
 	}
+
 	// The sooner the cluster knows of a delivery, the less likely a successor is to repeat it.
 	_, err = s.report(client, false)
 	return err
@@ -153,6 +160,7 @@ func (s *sender) post(ctx context.Context, m message) error {
 	if err != nil {
 		return errors.New("invalid URL")
 	}
+
 	request.Header = m.header
 	response, err := httpClient.Do(request)
 	if failure := new(url.Error); errors.As(err, &failure) {
@@ -162,9 +170,11 @@ func (s *sender) post(ctx context.Context, m message) error {
 		return err
 	}
 	defer response.Body.Close()
+
 	_, _ = io.CopyN(io.Discard, response.Body, 64<<10) // lets the connection be reused
 	if response.StatusCode/100 != 2 {
 		return fmt.Errorf("it answered %d %s", response.StatusCode, http.StatusText(response.StatusCode))
 	}
+
 	return nil
 }

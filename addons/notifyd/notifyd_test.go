@@ -61,6 +61,7 @@ func TestOnlyASuccessCountsAsDelivered(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	withPassword := strings.Replace(server.URL, "//", "//:SECRET@", 1)
 	for url, want := range map[string]string{
 		withPassword:                   "<nil>",
@@ -94,15 +95,18 @@ func startServer(t *testing.T, path, program string, arguments ...string) string
 	if _, err := exec.LookPath(program); err != nil {
 		t.Skip("needs " + program)
 	}
+
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := listener.Addr().String()
 	listener.Close()
 	for i := range arguments {
 		arguments[i] = strings.ReplaceAll(arguments[i], "ADDRESS", address)
 	}
+
 	command := exec.CommandContext(t.Context(), program, arguments...)
 	if err := command.Start(); err != nil {
 		t.Fatal(err)
@@ -110,11 +114,13 @@ func startServer(t *testing.T, path, program string, arguments ...string) string
 	t.Cleanup(func() { _ = command.Wait() })
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	for sleep(ctx, 20*time.Millisecond) {
 		if _, ok := get("http://" + address + path); ok {
 			return "http://" + address
 		}
 	}
+
 	t.Fatalf("%s does not answer", program)
 	return ""
 }
@@ -134,6 +140,7 @@ func TestAlertmanagerFollowsAnAlarm(t *testing.T) {
 	if err := os.WriteFile(config, []byte("route: {receiver: none}\nreceivers: [{name: none}]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	url := startServer(t, alertmanagerPath, "prometheus-alertmanager", "--config.file="+config, "--storage.path="+t.TempDir(),
 		"--web.listen-address=ADDRESS", "--cluster.listen-address=") + alertmanagerPath
 	s := &sender{webhook: Webhook{Format: "alertmanager", URL: url}}
@@ -142,20 +149,24 @@ func TestAlertmanagerFollowsAnAlarm(t *testing.T) {
 	escalated.Escalated = true
 	cleared := diskFull
 	cleared.Severity = "critical"
+
 	cleared.Cleared = true
 	for i, n := range []api.Notification{diskFull, escalated, cleared} {
 		if err := s.post(t.Context(), alertmanagerMessage([]api.Notification{n}, time.Now())); err != nil {
 			t.Fatal(err)
 		}
+
 		body, _ := get(url)
 		var alerts []alert
 		if err := json.Unmarshal([]byte(body), &alerts); err != nil {
 			t.Fatal(body)
 		}
+
 		got := ""
 		for _, a := range alerts {
 			got += a.Labels["severity"] + " on " + a.Labels["instance"]
 		}
+
 		if want := []string{"warning on host2", "critical on host2", ""}[i]; got != want {
 			t.Errorf("after %+v: got the alerts %q, want %q", n, got, want)
 		}

@@ -46,6 +46,7 @@ func ParsePolicy(name string, text []byte) ([]Webhook, error) {
 		position := errorPosition.FindString(strings.TrimPrefix(err.Error(), name))
 		return nil, fmt.Errorf("%s%s: invalid syntax: put a URL that contains a space, ;, { or } in double quotes", name, position)
 	}
+
 	var webhooks []Webhook
 	var problems syntax.Errors
 	for _, s := range statements {
@@ -61,6 +62,7 @@ func ParsePolicy(name string, text []byte) ([]Webhook, error) {
 			webhooks = append(webhooks, webhook)
 		}
 	}
+
 	return webhooks, problems.Err()
 }
 
@@ -68,14 +70,17 @@ func webhookOf(s syntax.Statement) (Webhook, error) {
 	if s.Name != "webhook" || s.Block || len(s.Arguments) != 2 {
 		return Webhook{}, errors.New("expected webhook FORMAT URL")
 	}
+
 	webhook := Webhook{Format: s.Arguments[0].Text, URL: s.Arguments[1].Text}
 	if formats[webhook.Format] == nil {
 		return Webhook{}, fmt.Errorf("unknown format, expected one of %s", strings.Join(slices.Sorted(maps.Keys(formats)), ", "))
 	}
+
 	address, err := url.Parse(webhook.URL)
 	if err != nil || address.Hostname() == "" || !slices.Contains([]string{"http", "https"}, address.Scheme) {
 		return Webhook{}, errors.New("invalid URL, expected one that starts with https:// or http://")
 	}
+
 	hasPath := strings.Trim(address.Path, "/") != ""
 	if webhook.Format == "ntfy" && !hasPath {
 		return Webhook{}, errors.New("the URL lacks a topic, as in https://ntfy.sh/TOPIC")
@@ -83,5 +88,6 @@ func webhookOf(s syntax.Statement) (Webhook, error) {
 	if webhook.Format == "alertmanager" && !strings.HasSuffix(address.Path, alertmanagerPath) {
 		return Webhook{}, fmt.Errorf("expected a URL that ends in %s", alertmanagerPath)
 	}
+
 	return webhook, nil
 }

@@ -89,19 +89,23 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[net
 	if vip.Is6() {
 		addressOf = c.Range.Addr6
 	}
+
 	f := frontend{
 		AddrPort: netip.AddrPortFrom(vip, uint16(v.Port)), protocol: unix.IPPROTO_TCP,
 		active: v.Active, source: addressOf(gateway),
 	}
+
 	f.tunneled, f.gateway = v.Tunneled, tunnelAddress(c, v, v.Gateway)
 	if v.Udp {
 		f.protocol = unix.IPPROTO_UDP
 	}
+
 	service := find(c.Services, func(s *bpfpb.Service) bool { return s.Address == v.Service })
 	targets := map[uint32]uint32{}
 	for _, t := range v.OtherTargets {
 		targets[t.Instance] = t.Port
 	}
+
 	for _, instance := range slices.Compact(slices.Sorted(slices.Values(service.GetInstances()))) {
 		b := backend{address: addressOf(instance), local: clusternet.SubnetOf(instance) == c.Subnet}
 		b.port = uint16(cmp.Or(targets[instance], v.Target))
@@ -109,6 +113,7 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[net
 		b.Tunnel = tunnelAddress(c, v, clusternet.SubnetOf(instance))
 		peer := find(c.Peers, func(p *bpfpb.Peer) bool { return p.Subnet == clusternet.SubnetOf(instance) })
 		b.Route, b.Dead = routes[b.Tunnel], slices.Contains(v.DeadPeers, peer.GetSubnet())
+
 		// A process listens on the cell's address. For the other family, it must listen on all addresses.
 		i := slices.IndexFunc(own, func(a netip.Addr) bool { return a.BitLen() == vip.BitLen() })
 		if instance == gateway && i >= 0 {
@@ -118,6 +123,7 @@ func newFrontend(c tunnel.Config, v *bpfpb.VIP, own []netip.Addr, routes map[net
 			f.backends = append(f.backends, b)
 		}
 	}
+
 	return f
 }
 
@@ -144,6 +150,7 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 	if next.local, _ = netip.ParseAddr(c.Address); next.local.Is6() {
 		next.containers = c.Range.Prefix6(next.containers)
 	}
+
 	for _, v := range c.Vips {
 		for _, subnet := range v.TunnelPeers {
 			if a := tunnelAddress(c, v, subnet); a.IsValid() && !slices.Contains(next.members, a) {
@@ -151,19 +158,23 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 			}
 		}
 	}
+
 	var routes map[netip.Addr]datapath.Route
 	var xdp []string
 	if host.XDP {
 		routes, xdp = datapath.Routes(next.local, next.members), host.Interfaces
 	}
+
 	for _, v := range c.Vips {
 		next.frontends = append(next.frontends, newFrontend(c, v, append([]netip.Addr{next.local}, host.Addresses...), routes))
 	}
+
 	b.prepareTunnel(&next)
 	lost, _ := b.rules.Lost()
 	if lost {
 		b.rules = nil
 	}
+
 	changed := !b.applied || lost || !reflect.DeepEqual(next, b.plan)
 	if changed {
 		if err := b.install(next); err != nil {
@@ -173,6 +184,7 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 		defer forget(b.plan, next)
 		b.plan, b.applied = next, true
 	}
+
 	if b.xdpFailure = nil; next.device != 0 {
 		if b.degraded = b.applyTunnel(changed); b.degraded != nil {
 			b.failed = time.Now()
@@ -180,6 +192,7 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 		}
 		b.xdpFailure = b.datapath.AttachXDP(xdp)
 	}
+
 	return nil
 }
 
@@ -187,22 +200,27 @@ func (b *Balancer) install(p plan) error {
 	if len(p.frontends) == 0 {
 		return b.Remove()
 	}
+
 	if b.Counters(); p.device == 0 {
 		if err := b.removeTunnel(); err != nil {
 			return err
 		}
 	}
+
 	rules, err := installRules(p, b.rules)
 	if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName, err)
 	}
+
 	b.rules = rules
+
 	// A counter that the new rules have kept goes on from where it was collected. The others begin at zero.
 	current := rules.Counters()
 	maps.DeleteFunc(b.collected, func(name string, last expr.Counter) bool { return current[name].Packets < last.Packets })
 	if b.collected == nil {
 		b.collected = map[string]expr.Counter{}
 	}
+
 	return nil
 }
 
@@ -227,6 +245,7 @@ func (p plan) translations() dnat.Translations {
 			}
 		}
 	}
+
 	return all
 }
 

@@ -19,6 +19,7 @@ func TestNewHostAddressKeepsConnectionsToAProcess(t *testing.T) {
 		f := newFrontend(c, &bpfpb.VIP{Address: "192.0.2.1", Port: 80}, own, nil)
 		return plan{cell: subnet, frontends: []frontend{f}}.translations()
 	}
+
 	after := with(netip.MustParseAddr("192.0.2.100"))
 	for translation := range with() {
 		if !after[translation] {

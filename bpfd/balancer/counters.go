@@ -49,10 +49,12 @@ func (r rules) countTraffic(p plan) {
 		return slices.Concat(nft.Expr{&expr.Ct{Key: key, Register: 1}}, nft.Equal(value...))
 	}
 	var translated *nftables.Chain
+
 	for _, hook := range []*nftables.ChainHook{nftables.ChainHookPrerouting, nftables.ChainHookOutput} {
 		base := r.Chain(r.table, fmt.Sprint("count", *hook), nftables.ChainTypeFilter, hook, -80)
 		translated = r.Branch(base, "translated", nft.Translated, conntrack(expr.CtKeyDIRECTION, 0))
 	}
+
 	for i, f := range p.frontends {
 		port := r.Branch(translated, fmt.Sprint("port", i), nft.Family(f.Addr().Is6()), nft.Protocol(f.protocol),
 			conntrack(expr.CtKeyDST, f.Addr().AsSlice()...), conntrack(expr.CtKeyPROTODST, nft.Port(f.Port())...))
@@ -74,11 +76,13 @@ func (b *Balancer) Counters() Counters {
 		b.collected[name] = now
 		return datapath.Count{Packets: now.Packets - last.Packets, Bytes: now.Bytes - last.Bytes}
 	}
+
 	add := func(address netip.AddrPort, protocol uint8, cell uint32, c datapath.Count) {
 		if cells := total.Traffic[Port{address, protocol}]; cells != nil && c != (datapath.Count{}) {
 			cells[cell] = cells[cell].Plus(c)
 		}
 	}
+
 	for i, f := range b.plan.frontends {
 		vip, port := f.Addr(), Port{f.AddrPort, f.protocol}
 		if total.Drops[vip] == nil {
@@ -89,15 +93,18 @@ func (b *Balancer) Counters() Counters {
 				}
 			}
 		}
+
 		total.Traffic[port] = map[uint32]datapath.Count{}
 		maps.Copy(total.Traffic[port], b.total.Traffic[port])
 		for _, backend := range f.backends {
 			add(f.AddrPort, f.protocol, clusternet.SubnetOf(backend.ID), increase(trafficCounter(i, backend)))
 		}
 	}
+
 	if b.datapath != nil {
 		b.datapath.Collect(add)
 	}
+
 	b.total = total
 	return total
 }

@@ -38,21 +38,26 @@ func installRules(p plan, previous nft.Installed) (nft.Installed, error) {
 			vips = append(vips, f)
 		}
 	}
+
 	r.skipOtherTraffic(vips, append([]string{datapath.Device}, p.interfaces...))
 	if p.device != 0 {
 		r.guardTunnel(p)
 	}
+
 	for _, f := range vips {
 		r.Rule(r.untranslated, nft.ToAddr(f.Addr()), nft.Invalid, r.count(f, invalid), nft.Drop)
 	}
+
 	r.balance(p, false)
 	r.balance(p, true)
 	for _, f := range p.frontends {
 		r.refuse(slices.Concat(nft.ToAddr(f.Addr()), nft.Protocol(f.protocol), nft.ToPort(f.Port())), r.count(f, noBackend))
 	}
+
 	for _, f := range vips {
 		r.finish(f)
 	}
+
 	r.countTraffic(p)
 	return r.Commit(previous)
 }
@@ -71,6 +76,7 @@ func (r rules) skipOtherTraffic(vips []frontend, interfaces []string) {
 	for _, name := range interfaces {
 		inside = append(inside, nft.Not(nft.Input(name))...)
 	}
+
 	for i, ipv6 := range []bool{false, true} {
 		notIn := func(name string, all bool) nft.Expr {
 			var elements []nftables.SetElement
@@ -82,14 +88,17 @@ func (r rules) skipOtherTraffic(vips []frontend, interfaces []string) {
 			set := r.Set(r.table, fmt.Sprint(name, 4+2*i), elements, nil, addressType(ipv6))
 			return slices.Concat(nft.Destination(ipv6), nft.Not(nft.In(set)))
 		}
+
 		unknown, inactive := notIn("vips", true), notIn("active", false)
 		for _, chain := range []*nftables.Chain{r.arriving, r.translate, r.untranslated} {
 			r.Rule(chain, unknown, nft.Accept)
 			r.Rule(chain, inside, inactive, nft.Accept)
 		}
+
 		r.Rule(r.hostTranslate, inactive, nft.Accept)
 		r.Rule(r.hostUntranslated, inactive, nft.Accept)
 	}
+
 	const neighborSolicitation = 135 // gwd answers it from a packet socket
 	r.Rule(r.arriving, nft.ICMP(unix.IPPROTO_ICMPV6, neighborSolicitation), nft.Drop)
 }
@@ -106,15 +115,18 @@ func (r rules) balance(p plan, ipv6 bool) {
 				}
 			}
 		}
+
 		return dnat.Builder{Batch: r.Batch, Table: r.table, IPv6: ipv6}.Balance(name, table)
 	}
 	if p.device != 0 {
 		local := choose("local", func(f frontend, b backend) bool { return f.tunneled && b.local && b.Ready })
+
 		// The gateway may not know yet that the instance is draining.
 		draining := choose("draining", func(f frontend, b backend) bool { return f.tunneled && b.local })
 		for _, translate := range slices.Concat(local, draining) {
 			r.Rule(r.translate, decapsulated, translate)
 		}
+
 		// The BPF programs have already diverted the connections for tunneled backends.
 		rest := choose("untunneled", func(f frontend, b backend) bool { return f.tunneled && b.Ready && !b.Tunnel.IsValid() })
 		for _, translate := range rest {
@@ -123,6 +135,7 @@ func (r rules) balance(p plan, ipv6 bool) {
 			}
 		}
 	}
+
 	for _, translate := range choose("ready", func(_ frontend, b backend) bool { return b.Ready }) {
 		r.Rule(r.translate, translate)
 		r.Rule(r.hostTranslate, translate)
@@ -143,6 +156,7 @@ func (r rules) finish(f frontend) {
 	if vip.Is6() {
 		echo = nft.ICMP(unix.IPPROTO_ICMPV6, 128)
 	}
+
 	self := nft.Value(f.source.AsSlice()...)
 	r.Rule(r.translate, nft.ToAddr(vip), echo, self, nft.DNAT(vip.Is6(), 0))
 	r.Rule(r.hostTranslate, nft.ToAddr(vip), echo, self, nft.DNAT(vip.Is6(), 0))

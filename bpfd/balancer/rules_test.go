@@ -38,6 +38,7 @@ func newGateway(t *testing.T) *testGateway {
 		vip:     &bpfpb.VIP{Address: vipAddress, Port: 8080, Target: 80, Service: 1, Active: true},
 		service: &bpfpb.Service{Address: 1, Instances: numbers(first, second), Backends: numbers(first)},
 	}
+
 	host.Attach("other", vipAddress) // a machine that has the address by mistake
 	g.balancer.Directory = t.TempDir()
 	g.apply()
@@ -65,6 +66,7 @@ func TestReadyBackendsShareTheClientsAndSeeTheirAddresses(t *testing.T) {
 		_, answer := g.lan.Connect(client, vipPort)
 		answers[strings.TrimSuffix(answer, " from "+client)]++
 	}
+
 	if len(answers) != 2 || answers[first] == 0 || answers[second] == 0 {
 		t.Errorf("answers: %v, want some from each backend", answers)
 	}

@@ -43,6 +43,7 @@ func (b *Balancer) prepareTunnel(p *plan) {
 			saved, _ := os.ReadFile(filepath.Join(b.Directory, flowsFile))
 			b.datapath.AddFlows(saved)
 		}
+
 		if p.device, b.degraded = datapath.EnsureDevice(); b.degraded != nil {
 			p.device, b.failed = 0, time.Now()
 		}
@@ -57,20 +58,25 @@ func (b *Balancer) applyTunnel(changed bool) error {
 				Address: f.AddrPort, Protocol: f.protocol, Cell: b.plan.cell, Local: b.plan.local,
 				Gateway: f.gateway,
 			}
+
 			for _, backend := range f.backends {
 				s.Backends = append(s.Backends, backend.Backend)
 			}
+
 			if f.tunneled {
 				services = append(services, s)
 			}
 		}
+
 		if err := b.datapath.Update(b.plan.device, services); err != nil {
 			return err
 		}
 	}
+
 	if changed || time.Since(b.saved) > saveInterval {
 		b.SaveFlows()
 	}
+
 	return b.datapath.Attach(b.plan.interfaces)
 }
 
@@ -120,6 +126,7 @@ func (b *Balancer) ProbeDeadCells() {
 			}
 		}
 	}
+
 	const discardPort = 9 // a live host rejects it
 	for gateway := range dead {
 		conn, err := net.DialUDP("udp", nil, &net.UDPAddr{IP: clusternet.Addr(gateway).AsSlice(), Port: discardPort})
@@ -140,16 +147,20 @@ func (r rules) guardTunnel(p plan) {
 	outer, inner := chain("tunnel_outer", nftables.ChainHookInput, -10), chain("tunnel_inner", nftables.ChainHookPrerouting, -310)
 	replies := chain("tunnel_mss", nftables.ChainHookPostrouting, 110)
 	var members []nftables.SetElement
+
 	for _, a := range p.members {
 		members = append(members, nftables.SetElement{Key: a.AsSlice()})
 	}
+
 	vxlan := slices.Concat(nft.UDP, nft.ToPort(datapath.Port))
 	ipv6, mtu := p.local.Is6(), p.mtu-datapath.Overhead
 	if ipv6 {
 		mtu -= 20
 	}
+
 	r.Rule(outer, vxlan, nft.Source(ipv6), nft.In(r.Set(r.table, "members", members, nil, addressType(ipv6))), nft.Accept)
 	r.Rule(outer, vxlan, nft.Drop)
+
 	// After masquerading, a container would pass for a member.
 	r.Rule(chain("tunnel_forward", nftables.ChainHookForward, -10), vxlan, nft.From(p.containers), nft.New, nft.Drop)
 
@@ -157,6 +168,7 @@ func (r rules) guardTunnel(p plan) {
 	syn := slices.Concat(nft.TCP, nft.Load(nft.Transport, 1, 13, 1), nft.Mask(synFlag), nft.Equal(synFlag))
 	r.Rule(inner, nft.Not(decapsulated), nft.Accept)
 	r.Rule(inner, nft.ToHost, nft.Drop)
+
 	done := map[netip.Addr]bool{}
 	for _, f := range p.frontends {
 		vip, headers := f.Addr(), 40
@@ -166,14 +178,17 @@ func (r rules) guardTunnel(p plan) {
 		if done[vip] = true; vip.Is6() {
 			headers = 60
 		}
+
 		from := nft.From(netip.PrefixFrom(vip, vip.BitLen()))
 		r.Rule(inner, nft.ToAddr(vip), nft.Accept)
 		r.Rule(inner, from, nft.Expr{&expr.Notrack{}}, nft.Accept) // the gateway's conntrack never saw the request
+
 		// Local connections are clamped too, because they enter the tunnel if the VIP moves.
 		clamp := slices.Concat(nft.Value(nft.Port(uint16(mtu-headers))...),
 			nft.Expr{&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: optionMSS, Offset: 2, Len: 2}})
 		r.Rule(r.arriving, syn, nft.ToAddr(vip), clamp)
 		r.Rule(replies, syn, from, clamp)
 	}
+
 	r.Rule(inner, nft.Drop)
 }

@@ -36,12 +36,14 @@ func EnsureDevice() (int, error) {
 			return 0, fmt.Errorf("create VXLAN interface: %w", err)
 		}
 	}
+
 	// No route leads to this interface, so it needs loose reverse path filtering, which in turn needs an address.
 	// udev and "sysctl --system" may reset the filter at any time.
 	err = sysctl.Set("ipv4/conf/" + Device + "/rp_filter=2")
 	if link.Attrs().Flags&net.FlagUp != 0 {
 		return link.Attrs().Index, err
 	}
+
 	address := &netlink.Addr{IPNet: netlink.NewIPNet(net.IP{169, 254, 124, 24}), Scope: unix.RT_SCOPE_HOST}
 	return link.Attrs().Index, errors.Join(err, netlink.AddrReplace(link, address), sysctl.Set("ipv6/conf/"+Device+"/addr_gen_mode=1"))
 }
@@ -62,6 +64,7 @@ func (d *Datapath) Attach(interfaces []string) error {
 	if errors.Is(err, netlink.ErrDumpInterrupted) {
 		err = nil // the next call covers any link that was missed
 	}
+
 	for _, link := range links {
 		switch a := link.Attrs(); {
 		case a.Name == Device:
@@ -73,6 +76,7 @@ func (d *Datapath) Attach(interfaces []string) error {
 			err = errors.Join(err, detach(link))
 		}
 	}
+
 	return err
 }
 
@@ -83,10 +87,12 @@ func (d *Datapath) attach(link netlink.Link, programs map[uint32]string) error {
 		if err != nil {
 			return err
 		}
+
 		id, _ := info.ID()
 		if slices.ContainsFunc(filtersOf(link, hook), func(f *netlink.BpfFilter) bool { return f.Id == int(id) }) {
 			continue
 		}
+
 		// This keeps an existing clsact qdisc with its filters, and fails if the interface has an ingress qdisc.
 		err = netlink.QdiscAdd(&netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{
 			LinkIndex: index, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
@@ -100,10 +106,12 @@ func (d *Datapath) attach(link netlink.Link, programs map[uint32]string) error {
 				Fd: d.Programs[name].FD(), Name: Device, DirectAction: true,
 			})
 		}
+
 		if err != nil {
 			return fmt.Errorf("attach to %s: %w", link.Attrs().Name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -122,12 +130,15 @@ func Remove() error {
 	if err != nil {
 		return nil // it exists whenever programs are attached
 	}
+
 	links, err := netlink.LinkList()
 	for _, link := range links {
 		err = errors.Join(err, detach(link))
 	}
+
 	if err != nil {
 		return err
 	}
+
 	return netlink.LinkDel(device)
 }

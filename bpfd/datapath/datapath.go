@@ -96,10 +96,12 @@ func Load() (*Datapath, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	collection, err := ebpf.NewCollection(spec)
 	if err != nil {
 		return nil, fmt.Errorf("load BPF programs: %w", err)
 	}
+
 	return &Datapath{Collection: collection, xdp: map[int]link.Link{}}, nil
 }
 
@@ -116,21 +118,25 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 			}
 			err = cmp.Or(err, d.Maps["backends"].Put(backend, &backendValue{b.Tunnel.As16(), b.Route}))
 		}
+
 		services[key], err = true, cmp.Or(err, d.Maps["services"].Put(key, &serviceValue{
 			Device: uint32(device), Cell: s.Cell, Local: s.Local.As16(), Gateway: s.Gateway.As16(), Next: s.next().As16(),
 			Cells: maglev(s.Backends),
 		}))
 	}
+
 	for key := range d.services {
 		if !services[key] {
 			err = cmp.Or(err, d.Maps["services"].Delete(key))
 		}
 	}
+
 	for key := range d.backends {
 		if _, kept := backends[key]; !kept {
 			err = cmp.Or(err, d.Maps["backends"].Delete(key), d.Maps["counts"].Delete(key))
 		}
 	}
+
 	d.services, d.backends = services, backends
 	return err
 }
@@ -142,10 +148,12 @@ func (d *Datapath) Collect(add func(address netip.AddrPort, protocol uint8, cell
 		if d.Maps["counts"].Lookup(key, &perCPU) != nil {
 			continue
 		}
+
 		var now Count
 		for _, c := range perCPU {
 			now = now.Plus(c)
 		}
+
 		d.backends[key] = now
 		s := key.Service
 		add(netip.AddrPortFrom(netip.AddrFrom16(s.Address).Unmap(), binary.BigEndian.Uint16(s.Port[:])), uint8(s.Protocol),

@@ -30,6 +30,7 @@ func load(t testing.TB, backends ...Backend) harness {
 	if os.Geteuid() != 0 {
 		t.Skip("loading BPF programs needs root")
 	}
+
 	// The verifier is stricter with bpfd's capabilities than with root's. The thread ends with the test.
 	runtime.LockOSThread()
 	const low, high = 1 << unix.CAP_NET_ADMIN, 1 << (unix.CAP_BPF - 32)
@@ -37,6 +38,7 @@ func load(t testing.TB, backends ...Backend) harness {
 	if err := unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0]); err != nil {
 		t.Fatal(err)
 	}
+
 	d, err := Load()
 	if err != nil {
 		t.Fatalf("%+v", err)
@@ -55,6 +57,7 @@ func (h harness) set(backends ...Backend) {
 			Cell: local.ID &^ 0xff, Local: self,
 		})
 	}
+
 	if err := h.Update(99, list); err != nil {
 		h.Fatal(err)
 	}
@@ -130,6 +133,7 @@ func testPacketForms(t *testing.T, program string) {
 			t.Errorf("%s: tunneled %v, want %v", test.name, got, test.want)
 		}
 	}
+
 	for _, frame := range [][]byte{ethernet(ip(client4, vip4, 6, request)), ethernet(ip(client6, vip6, 6, request))} {
 		for size := 14; size < len(frame)-6; size++ {
 			if h.tunnels(program, frame[:size]) {
@@ -140,6 +144,7 @@ func testPacketForms(t *testing.T, program string) {
 			t.Error("tunneled an outgoing request or another VLAN's frame")
 		}
 	}
+
 	if !h.tunnels("to_client", ethernet(ip(vip4, client4, 6, reply))) {
 		t.Error("a reply bypassed the gateway")
 	}
@@ -152,14 +157,17 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 		return h.tunnels("from_client", ethernet(ip(client4, vip4, 6, tcp(port, 80, flags))))
 	}
 	send(1, syn)
+
 	draining := Backend{ID: remote.ID, Tunnel: remote.Tunnel}
 	if h.set(local, draining); !send(1, ack) || send(2, syn) {
 		t.Error("a draining backend must keep its handshake and get no new one")
 	}
+
 	saved := h.Flows()
 	if len(saved) != flowSize+cellSize {
 		t.Errorf("the flow table has %d bytes, want only the established flow", len(saved))
 	}
+
 	h = load(t, local, draining)
 	if h.AddFlows(saved); !send(1, ack) {
 		t.Error("a restart lost the flow")
@@ -167,6 +175,7 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 	if h.set(local); send(1, ack) {
 		t.Error("the flow outlived its backend")
 	}
+
 	h.set(local, remote)
 	share := 0
 	for port := range 1000 {
@@ -174,6 +183,7 @@ func TestFlowsStayUntilTheirBackendExits(t *testing.T) {
 			share++
 		}
 	}
+
 	if share < 430 || share > 570 {
 		t.Errorf("one of two backends got %d of 1000 flows", share)
 	}
@@ -201,16 +211,19 @@ func TestXDPEncapsulatesAndCounts(t *testing.T) {
 	if err != nil || len(out) != 1514 {
 		t.Fatalf("got %d bytes and %v, want a full frame", len(out), err)
 	}
+
 	sum := 0
 	for word := range slices.Chunk(out[14:34], 2) {
 		sum += int(word[0])<<8 | int(word[1])
 	}
+
 	want := slices.Concat(route.NextHopMAC[:], route.OwnMAC[:], []byte{8, 0, 0x45, 0, 1500 >> 8, 1500 & 0xff}, out[18:20],
 		[]byte{0, 0, 64, 17}, out[24:26], self.AsSlice(), remote.Tunnel.AsSlice(), out[34:36],
 		[]byte{Port >> 8, Port & 0xff, 1480 >> 8, 1480 & 0xff, 0, 0, 8, 14: 2, 0xc2, 19: 1}, frame[6:])
 	if !slices.Equal(out, want) || sum%0xffff != 0 {
 		t.Errorf("got % x\nwant % x with a valid checksum", out[:70], want[:70])
 	}
+
 	large := append(slices.Clone(frame), 0)
 	if h.tunnels("xdp_from_client", large) || !h.tunnels("from_client", large) {
 		t.Error("a packet that needs fragmentation must be left to TC")
@@ -218,11 +231,13 @@ func TestXDPEncapsulatesAndCounts(t *testing.T) {
 	if h.tunnels("xdp_from_client", with(frame, 5, 1)) {
 		t.Error("tunneled a frame for another host")
 	}
+
 	var total Count
 	for range 2 {
 		h.Collect(func(_ netip.AddrPort, _ uint8, _ uint32, c Count) { total = total.Plus(c) })
 		h.set(remote, local)
 	}
+
 	if want := (Count{Packets: 2, Bytes: 1450 + 1451, XDP: 1}); total != want {
 		t.Errorf("counted %+v, want %+v", total, want)
 	}
@@ -233,17 +248,20 @@ func TestMaglevIsEvenAndMovesFewSlots(t *testing.T) {
 	for i := range uint32(10) {
 		backends = append(backends, Backend{ID: remote.ID + i<<8, Ready: true})
 	}
+
 	before, after, shares, moved := maglev(backends), maglev(backends[1:]), map[uint32]int{}, 0
 	for slot, cell := range before {
 		if shares[cell]++; cell != remote.ID&^0xff && after[slot] != cell {
 			moved++
 		}
 	}
+
 	for cell, share := range shares {
 		if share != slots/10 && share != slots/10+1 {
 			t.Errorf("cell %x has %d slots", cell, share)
 		}
 	}
+
 	if moved > slots/50 {
 		t.Errorf("removing a backend moved %d slots of the others", moved)
 	}

@@ -25,6 +25,7 @@ func maglev(backends []Backend) (cells [slots]uint32) {
 			cursors = append(cursors, cursor{clusternet.SubnetOf(b.ID), uint32(hash) % slots, uint32(hash>>32)%(slots-1) + 1})
 		}
 	}
+
 	for turn := 0; turn < slots && len(cursors) > 0; turn++ {
 		c := &cursors[turn%len(cursors)]
 		for cells[c.slot] != 0 {
@@ -32,6 +33,7 @@ func maglev(backends []Backend) (cells [slots]uint32) {
 		}
 		cells[c.slot] = c.cell
 	}
+
 	return cells
 }
 

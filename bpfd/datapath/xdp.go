@@ -24,14 +24,17 @@ func Routes(local netip.Addr, cells []netip.Addr) map[netip.Addr]Route {
 		if len(routes) == 0 {
 			continue
 		}
+
 		hop := routes[0].Gw
 		if hop == nil {
 			hop = cell.AsSlice()
 		}
+
 		device, err := netlink.LinkByIndex(routes[0].LinkIndex)
 		if err != nil {
 			continue
 		}
+
 		a := device.Attrs()
 		for _, n := range neighbors {
 			isNextHop := n.LinkIndex == a.Index && n.IP.Equal(hop)
@@ -41,6 +44,7 @@ func Routes(local netip.Addr, cells []netip.Addr) map[netip.Addr]Route {
 			}
 		}
 	}
+
 	return found
 }
 
@@ -53,6 +57,7 @@ func (d *Datapath) AttachXDP(interfaces []string) (failures error) {
 		if err != nil {
 			continue
 		}
+
 		index := device.Attrs().Index
 		l := d.xdp[index]
 		if l == nil {
@@ -60,17 +65,20 @@ func (d *Datapath) AttachXDP(interfaces []string) (failures error) {
 				Program: d.Programs["xdp_from_client"], Interface: index, Flags: link.XDPDriverMode,
 			})
 		}
+
 		if err != nil {
 			failures = errors.Join(failures, fmt.Errorf("attach XDP to %s: %w", name, err))
 		} else {
 			attached[index] = l
 		}
 	}
+
 	for index, l := range d.xdp {
 		if attached[index] == nil {
 			l.Close()
 		}
 	}
+
 	d.xdp = attached
 	return failures
 }

@@ -14,12 +14,14 @@ func RemovedInstances(before, after tunnel.Config) dnat.Translations {
 	for _, s := range after.GetServices() {
 		remaining[s.Address] = s.Instances
 	}
+
 	gone, r := dnat.Translations{}, &rules{Config: before}
 	for _, s := range before.GetServices() {
 		for _, instance := range s.Instances {
 			if slices.Contains(remaining[s.Address], instance) {
 				continue
 			}
+
 			for _, f := range []family{{rules: r}, {rules: r, ipv6: true}} {
 				// A container's address is its own, so this covers its published ports too. Processes share the host's.
 				t := dnat.Translation{Backend: f.target(instance)}
@@ -30,5 +32,6 @@ func RemovedInstances(before, after tunnel.Config) dnat.Translations {
 			}
 		}
 	}
+
 	return gone
 }

@@ -40,6 +40,7 @@ func newCell(t *testing.T) *testCell {
 		host: host, app: host.Attach("app", localApp), blog: host.Attach("blog", localBlog), lan: host.Attach("lan", lanMachine),
 		peers: host.Attach(clusternet.Device, remoteApp, remoteBlog, appHost, blogHost, serviceIP(0), serviceIP(1)),
 	}
+
 	subnets := numbers("10.64.1.0", "10.64.2.0", "10.64.3.0")
 	c.config = tunnel.Config{Kind: clusternet.WireGuard, Range: clusternet.Default, Network: &bpfpb.Network{
 		Subnet: subnets[0], Port: clusternet.MeshPort, Peers: []*bpfpb.Peer{{Subnet: subnets[1]}, {Subnet: subnets[2]}},
@@ -49,9 +50,11 @@ func newCell(t *testing.T) *testCell {
 			{Networks: []string{"blog"}, Instances: numbers(localBlog, remoteBlog)},
 		},
 	}}
+
 	for i, s := range c.config.Services {
 		s.Address = numbers(serviceIP(i))[0]
 	}
+
 	c.update(func([]*bpfpb.Service) {})
 	return c
 }

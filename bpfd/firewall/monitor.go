@@ -48,10 +48,12 @@ func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
 		intact = p.check() && intact
 		alarm = cmp.Or(alarm, p.alarm)
 	}
+
 	if !intact {
 		*m = Monitor{subnet: c.Range.Prefix6(subnet)}
 		m.install(subnet)
 	}
+
 	return alarm
 }
 
@@ -63,14 +65,18 @@ func (m *Monitor) install(subnet netip.Prefix) {
 			before: b.Chain(table, name+"_entered", nftables.ChainTypeFilter, hook, beforeFirewalls+1),
 			after:  b.Chain(table, name+"_passed", nftables.ChainTypeFilter, hook, afterFirewalls),
 		}
+
 		for _, match := range matches {
 			b.Rule(p.before, nft.Opening, match, nft.Expr{&expr.Counter{}}, nft.Accept)
 			b.Rule(p.after, nft.Opening, match, nft.Expr{&expr.Counter{}}, nft.Accept)
 		}
+
 		m.probes = append(m.probes, p)
 	}
+
 	watch("forward", nftables.ChainHookForward, toTunnel, nft.To(subnet), nft.To(m.subnet), nft.From(subnet), nft.From(m.subnet))
 	watch("output", nftables.ChainHookOutput, nft.To(subnet))
+
 	// A container whose DNS queries are dropped never gets as far as connecting.
 	watch("dns", nftables.ChainHookInput, slices.Concat(nft.ToAddr(subnet.Addr().Next()), nft.UDP, nft.ToPort(53)))
 	_, _ = b.Commit(nil) // the next check tries again
@@ -84,6 +90,7 @@ func (p *probe) check() bool {
 		time.Sleep(10 * time.Millisecond) // a packet may be between the two chains
 		passed, complete = count(p.after)
 	}
+
 	switch since := time.Since(p.lastDrop); {
 	case !ok || !complete:
 		return false
@@ -94,6 +101,7 @@ func (p *probe) check() bool {
 	case since > quietTime, since > passingTime && passed > p.passed:
 		p.alarm, p.passed = nil, passed
 	}
+
 	return true
 }
 
@@ -106,6 +114,7 @@ func count(chain *nftables.Chain) (packets uint64, ok bool) {
 			}
 		}
 	}
+
 	return packets, len(rules) > 0
 }
 
@@ -115,10 +124,12 @@ func diagnose() *bpfpb.Alarm {
 	if len(loaded) == 0 {
 		loaded = []firewalls.Firewall{firewalls.Other}
 	}
+
 	var names, fixes []string
 	for _, f := range loaded {
 		names, fixes = append(names, f.Name), append(fixes, f.Allow)
 	}
+
 	return &bpfpb.Alarm{
 		Text: "another firewall on this host (" + strings.Join(names, ", ") + ") drops container traffic",
 		Hint: "run: " + strings.Join(fixes, "; "),

@@ -69,7 +69,9 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 	if c.Kind == clusternet.WireGuard {
 		r.sharePort()
 	}
+
 	r.Rule(r.forward, nft.Established, nft.Accept)
+
 	// A reply that conntrack does not translate back would make the client reset its connection.
 	r.Rule(r.forward, fromTunnel, nft.Invalid, nft.Drop)
 	if c.Relay {
@@ -77,6 +79,7 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 		r.Rule(r.forward, fromTunnel, toTunnel, nft.From(transit), nft.To(transit), nft.Accept)
 		r.Rule(r.output, toTunnel, nft.ICMP(unix.IPPROTO_ICMPV6, icmpv6Redirect), nft.Drop)
 	}
+
 	for _, f := range []family{{r, false, "4", nftables.TypeIPAddr}, {r, true, "6", nftables.TypeIP6Addr}} {
 		if c.Kind == clusternet.VXLAN {
 			f.restrictVXLAN()
@@ -84,10 +87,12 @@ func Apply(c tunnel.Config, previous nft.Installed) (nft.Installed, error) {
 		f.balance()
 		f.isolate()
 	}
+
 	installed, err := r.Commit(previous)
 	if err != nil {
 		return nil, fmt.Errorf("install nftables table %s: %w", tableName, err)
 	}
+
 	return installed, nil
 }
 
@@ -125,6 +130,7 @@ func (r *rules) protectHost() {
 			ports = append(ports, nftables.SetElement{Key: nft.ServiceKey(uint16(port.Number), port.Udp)})
 		}
 	}
+
 	set := r.Set(r.table, "host_ports", ports, nil, nftables.TypeInetProto, nftables.TypeInetService)
 	r.hostPorts = slices.Concat(nft.Service, nft.In(set))
 	for _, allowed := range []nft.Expr{
@@ -133,11 +139,13 @@ func (r *rules) protectHost() {
 	} {
 		r.Rule(r.input, fromTunnel, allowed, nft.Accept)
 	}
+
 	if r.BlockPort != 0 {
 		// A host has the first address of its subnet, and containers have the others.
 		fromHost := slices.Concat(nft.Source(false), nft.Mask(0, 0, 0, 0xff), nft.Equal(0, 0, 0, 1))
 		r.Rule(r.input, fromTunnel, fromHost, nft.TCP, nft.ToPort(uint16(r.BlockPort)), nft.Accept)
 	}
+
 	r.Rule(r.input, fromTunnel, nft.Invalid, nft.Drop)
 	r.refuse(r.input, fromTunnel)
 }
@@ -175,6 +183,7 @@ func (r *rules) sharePort() {
 
 	r.Rule(in, fromTunnel, isWireGuard, nft.ToPort(clusternet.MeshPort), deliver)
 	r.Rule(out, sent, toTunnel, setPort(source, clusternet.MeshPort))
+
 	// A distinct TTL keeps the receiver's GRO from merging mesh datagrams into WireGuard's.
 	const ttl = 100
 	r.Rule(out, sent, nft.IPv4, nft.Value(ttl, unix.IPPROTO_UDP), store(nft.Network, 8, 2, 10))
@@ -233,6 +242,7 @@ func (f family) restrictVXLAN() {
 			peers = append(peers, nftables.SetElement{Key: endpoint.Addr().AsSlice()})
 		}
 	}
+
 	isPeer := nft.In(f.Set(f.table, "peers_v"+f.suffix, peers, nil, f.dataType))
 	f.Rule(f.input, nft.UDP, nft.ToPort(clusternet.VXLANPort), nft.Source(f.ipv6), nft.Not(isPeer), nft.Drop)
 	f.Rule(f.forward, nft.UDP, nft.ToPort(clusternet.VXLANPort), nft.From(f.local()), nft.Not(toTunnel), nft.Drop)
@@ -246,15 +256,18 @@ func (f family) isolate() {
 	for _, p := range f.Peers {
 		subnets = append(subnets, p.Subnet)
 	}
+
 	remote := slices.Concat(nft.Mask(net.CIDRMask(local.Bits(), local.Addr().BitLen())...), f.in("peer_subnets", subnets))
 	f.Rule(f.prerouting, fromTunnel, nft.Not(nft.To(f.prefix(f.Range.IPv4))), nft.Drop)
 	f.Rule(f.prerouting, nft.Not(fromTunnel), nft.Not(nft.Input("lo")), source, remote, nft.Drop)
 	f.Rule(f.prerouting, nft.Not(nft.Input("lo")), nft.From(local), nft.Not(reversePath), nft.Drop)
+
 	// Without its route, a packet for a peer would leave in plaintext.
 	f.Rule(f.postrouting, nft.Not(toTunnel), nft.Not(nft.Output("lo")), destination, remote, nft.Drop)
 
 	f.Rule(f.forward, fromTunnel, nft.Not(nft.To(local)), nft.Drop)
 	f.Rule(f.forward, nft.Not(toTunnel), nft.Not(nft.To(local)), nft.Accept) // not cluster traffic
+
 	// Published ports and VIPs are open to every network.
 	f.acceptOpenPorts()
 	f.Rule(f.forward, f.fromEntryPoint(), nft.Accept)
@@ -266,6 +279,7 @@ func (f family) isolate() {
 			members[name], joined[name] = append(members[name], s.Instances...), joined[name] || here
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		if joined[name] {
 			member := f.in("network_"+name, members[name])
@@ -273,6 +287,7 @@ func (f family) isolate() {
 			f.Rule(f.forward, fromTunnel, source, f.in("hosts_"+name, f.hostsIn(name, members[name])), destination, member, nft.Accept)
 		}
 	}
+
 	// Dropping rather than rejecting lets TCP retry while a new container is not listed yet.
 	f.Rule(f.forward, nft.Family(f.ipv6), nft.Drop)
 }
@@ -284,10 +299,12 @@ func (f family) hostsIn(network string, instances []uint32) (hosts []uint32) {
 	for _, instance := range instances {
 		present[clusternet.SubnetOf(instance)] = true
 	}
+
 	for _, p := range f.Peers {
 		if present[p.Subnet] || network == workload.DefaultNetwork {
 			hosts = append(hosts, clusternet.Gateway(p.Subnet))
 		}
 	}
+
 	return hosts
 }

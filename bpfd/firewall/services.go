@@ -25,6 +25,7 @@ func (f family) balance() {
 	for _, p := range f.Peers {
 		reachable[p.Subnet] = p.Ipv6 || !f.ipv6
 	}
+
 	services, published := dnat.Table{}, dnat.Table{}
 	var unserved []dnat.Frontend
 	for _, s := range f.Services {
@@ -32,32 +33,39 @@ func (f family) balance() {
 		if len(backends) == 0 {
 			backends = s.Fallbacks
 		}
+
 		backends = slices.DeleteFunc(slices.Clone(backends), func(b uint32) bool { return !reachable[clusternet.SubnetOf(b)] })
 		frontend := dnat.Frontend{Address: f.addr(s.Address)}
 		for _, backend := range backends {
 			services[frontend] = append(services[frontend], netip.AddrPortFrom(f.target(backend), 0))
 		}
+
 		if len(backends) == 0 {
 			unserved = append(unserved, frontend)
 		}
 		if len(backends) == 0 || len(s.Backends) == 0 {
 			f.loopBack(s)
 		}
+
 		f.addPublished(published, s, backends)
 	}
+
 	for _, translate := range f.builder().Balance("services", services) {
 		f.Rule(f.containerNAT, nft.From(f.local()), translate)
 		f.Rule(f.hostNAT, translate)
 	}
+
 	for _, match := range f.builder().Match("unserved", unserved) {
 		f.refuse(f.forward, nft.From(f.local()), match)
 		f.refuse(f.output, match)
 	}
+
 	// runnerd marks a connection only if it holds the port and the host's firewall has accepted the client.
 	for _, translate := range f.builder().Balance("published", published) {
 		f.Rule(f.containerNAT, nft.HasMark(clusternet.PublishedMark), translate)
 		f.Rule(f.hostNAT, nft.HasMark(clusternet.PublishedMark), translate)
 	}
+
 	// Conntrack must not remember an untranslated packet to a service that is not configured yet.
 	f.Rule(f.postrouting, toTunnel, nft.To(f.prefix(f.Range.Services())), nft.Drop)
 	gateway := clusternet.Gateway(f.Subnet)
@@ -95,9 +103,11 @@ func (f family) publishedBackends(p *bpfpb.PublishedPort, backends []uint32) []u
 			remote = append(remote, backend)
 		}
 	}
+
 	if len(local) > 0 {
 		return local
 	}
+
 	return remote
 }
 
@@ -110,6 +120,7 @@ func (f family) addPublished(table dnat.Table, s *bpfpb.Service, backends []uint
 		for _, t := range p.OtherTargets {
 			targets[t.Instance] = t.Port
 		}
+
 		for _, backend := range f.publishedBackends(p, backends) {
 			port := uint16(cmp.Or(targets[backend], p.Target))
 			table[frontend] = append(table[frontend], netip.AddrPortFrom(f.addr(backend), port))
@@ -148,6 +159,7 @@ func (f family) acceptOpenPorts() {
 			}
 		}
 	}
+
 	for _, match := range f.builder().Match("open", open) {
 		f.Rule(f.forward, fromTunnel, match, nft.Accept)
 	}

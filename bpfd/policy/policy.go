@@ -28,6 +28,7 @@ func Parse(name string, text []byte) (Policy, error) {
 	if err != nil {
 		return p, err
 	}
+
 	var problems syntax.Errors
 	seen := map[string]bool{}
 	for _, s := range statements {
@@ -35,6 +36,7 @@ func Parse(name string, text []byte) (Policy, error) {
 		for _, word := range s.Arguments {
 			words = append(words, word.Text)
 		}
+
 		err := p.set(s.Name, strings.Join(words, " "))
 		if err == nil && (s.Block || seen[s.Name]) {
 			err = errors.New("expected once and without a block")
@@ -43,9 +45,11 @@ func Parse(name string, text []byte) (Policy, error) {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
 	}
+
 	if err := p.VIPs.Validate(); err != nil && problems.Err() == nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
+
 	return p, problems.Err()
 }
 
@@ -76,5 +80,6 @@ func (p *Policy) set(key, value string) (err error) {
 	default:
 		return errors.New("unknown key, expected range, tunnel, mtu, interface, pool or xdp")
 	}
+
 	return err
 }

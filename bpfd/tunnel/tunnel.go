@@ -80,12 +80,14 @@ func (t *Tunnel) Find() (bool, error) {
 	} else if err != nil {
 		return false, err
 	}
+
 	if owner := link.Attrs().Alias; owner != "" && owner != t.directory {
 		if _, err := os.Stat(owner); errors.Is(err, os.ErrNotExist) {
 			return false, netlink.LinkDel(link)
 		}
 		return false, fmt.Errorf("%w, and interface %s belongs to %s", ErrTaken, clusternet.Device, owner)
 	}
+
 	t.link = link
 	return true, nil
 }
@@ -104,11 +106,13 @@ func (t *Tunnel) Apply(c Config) error {
 	if err := t.ensureLink(c); err != nil {
 		return err
 	}
+
 	addresses, routes := c.layout()
 	err := errors.Join(t.syncAddresses(addresses), t.syncRoutes(routes))
 	if c.Kind == clusternet.VXLAN {
 		return errors.Join(err, t.syncNeighbors(c))
 	}
+
 	return err
 }
 
@@ -120,6 +124,7 @@ func (t *Tunnel) ensureLink(c Config) error {
 	if err != nil {
 		return err
 	}
+
 	if !found {
 		if err := t.create(c); err != nil {
 			return fmt.Errorf("create %s interface %s: %w", c.Kind, clusternet.Device, err)
@@ -128,6 +133,7 @@ func (t *Tunnel) ensureLink(c Config) error {
 			return err
 		}
 	}
+
 	// The host's clients of a published port on 127.0.0.1 may get a backend on another cell. Package firewall drops the
 	// packets that arrive for a loopback address.
 	if err := sysctl.Set("ipv4/conf/" + clusternet.Device + "/route_localnet=1"); err != nil {
@@ -136,6 +142,7 @@ func (t *Tunnel) ensureLink(c Config) error {
 	if a := t.link.Attrs(); a.Flags&net.FlagUp != 0 && a.MTU == clusternet.MTUMax && a.Alias != "" {
 		return nil
 	}
+
 	return errors.Join(netlink.LinkSetAlias(t.link, t.directory), netlink.LinkSetMTU(t.link, clusternet.MTUMax),
 		sysctl.Set("ipv6/conf/"+clusternet.Device+"/accept_ra=0"), netlink.LinkSetUp(t.link))
 }
@@ -163,6 +170,7 @@ func (c Config) layout() (map[netip.Addr]bool, map[netip.Prefix]route) {
 	own := clusternet.Gateway(c.Subnet)
 	own4, own6 := clusternet.Addr(own), c.Range.Addr6(own)
 	addresses := map[netip.Addr]bool{own4: true}
+
 	// Packets to services are translated before they reach the interface, but the host needs a route and a source.
 	routes := map[netip.Prefix]route{c.Range.Services(): {source: own4}}
 	if c.IPv6 {
@@ -170,25 +178,30 @@ func (c Config) layout() (map[netip.Addr]bool, map[netip.Prefix]route) {
 		routes[c.Range.Prefix6(c.Range.Services())] = route{source: own6}
 		routes[c.Range.TransitPrefix(c.Subnet)] = route{source: own6}
 	}
+
 	for _, p := range c.Peers {
 		four, six := route{source: own4, mtu: int(p.Mtu)}, route{source: own6, mtu: int(p.Mtu)}
 		if c.Kind == clusternet.VXLAN {
 			four.gateway, six.gateway = vxlanGateways(p.Subnet)
 		}
+
 		routes[clusternet.Prefix(p.Subnet)] = four
 		if !c.IPv6 {
 			continue
 		}
+
 		routes[c.Range.Prefix6(clusternet.Prefix(p.Subnet))] = six
 		if p.Relay {
 			transit := c.Range.Transit(p.Subnet, c.Subnet)
 			addresses[transit] = true
 			routes[c.Range.TransitPrefix(p.Subnet)] = route{source: transit, mtu: int(p.Mtu)}
 		}
+
 		if c.Relay {
 			routes[single(c.Range.Transit(c.Subnet, p.Subnet))] = six
 		}
 	}
+
 	return addresses, routes
 }
 
@@ -197,6 +210,7 @@ func (t *Tunnel) syncAddresses(missing map[netip.Addr]bool) error {
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return fmt.Errorf("list addresses: %w", err)
 	}
+
 	for _, entry := range present {
 		if a := toAddr(entry.IP); missing[a] {
 			delete(missing, a)
@@ -206,12 +220,14 @@ func (t *Tunnel) syncAddresses(missing map[netip.Addr]bool) error {
 			}
 		}
 	}
+
 	for a := range missing {
 		entry := &netlink.Addr{IPNet: toIPNet(single(a)), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		if err := netlink.AddrReplace(t.link, entry); err != nil {
 			return fmt.Errorf("add address %s: %w", a, err)
 		}
 	}
+
 	return nil
 }
 
@@ -223,6 +239,7 @@ func (t *Tunnel) syncRoutes(missing map[netip.Prefix]route) error {
 	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
 		return fmt.Errorf("list routes: %w", err)
 	}
+
 	var failure error
 	for _, r := range present {
 		switch desired, ok := missing[toPrefix(r.Dst)]; {
@@ -235,6 +252,7 @@ func (t *Tunnel) syncRoutes(missing map[netip.Prefix]route) error {
 			delete(missing, toPrefix(r.Dst))
 		}
 	}
+
 	for prefix, r := range missing {
 		entry := &netlink.Route{
 			LinkIndex: t.link.Attrs().Index, Dst: toIPNet(prefix), Src: r.source.AsSlice(), Gw: r.gateway.AsSlice(),
@@ -247,6 +265,7 @@ func (t *Tunnel) syncRoutes(missing map[netip.Prefix]route) error {
 			failure = fmt.Errorf("add route %s: %w", prefix, err)
 		}
 	}
+
 	return failure
 }
 

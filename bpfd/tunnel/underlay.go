@@ -29,6 +29,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	if err != nil {
 		return u, err
 	}
+
 	mtu := map[int]int{0: 0} // multipath and blackhole routes have no interface
 	names := map[int]string{}
 	for _, link := range links {
@@ -38,6 +39,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 			mtu[a.Index] = a.MTU
 		}
 	}
+
 	add := func(link int, p netip.Prefix) {
 		_, foreign := mtu[link]
 		insideRange := p.Bits() >= r.IPv4.Bits() && p.Overlaps(r.IPv4)
@@ -46,6 +48,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 			u.Routes = append(u.Routes, p)
 		}
 	}
+
 	err = netlink.RouteListFilteredIter(netlink.FAMILY_V4, &netlink.Route{}, 0, func(entry netlink.Route) bool {
 		add(entry.LinkIndex, toPrefix(entry.Dst))
 		return true
@@ -53,6 +56,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 	if err != nil {
 		return u, err
 	}
+
 	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	for _, entry := range addresses {
 		u.MTU[toAddr(entry.IP)] = mtu[entry.LinkIndex]
@@ -62,6 +66,7 @@ func ScanUnderlay(r clusternet.Range) (Underlay, error) {
 			slices.SortFunc(u.Stable[name], netip.Addr.Compare)
 		}
 	}
+
 	slices.SortFunc(u.Routes, netip.Prefix.Compare)
 	return u, err
 }

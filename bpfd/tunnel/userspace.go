@@ -36,14 +36,17 @@ func (t *Tunnel) attachTUN() error {
 		}
 		t.tun = os.NewFile(uintptr(fd), "/dev/net/tun")
 	}
+
 	request, err := unix.NewIfreq(clusternet.Device)
 	if err != nil {
 		return err
 	}
+
 	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
 	if err := unix.IoctlIfreq(int(t.tun.Fd()), unix.TUNSETIFF, request); err != nil && err != unix.EEXIST {
 		return fmt.Errorf("attach TUN device: %w", err)
 	}
+
 	return unix.IoctlSetInt(int(t.tun.Fd()), unix.TUNSETPERSIST, 1)
 }
 
@@ -53,11 +56,13 @@ func (t *Tunnel) connectWorker() (client, error) {
 	if err := os.MkdirAll(path, 0o700); err != nil {
 		return nil, err
 	}
+
 	directory, err := os.Open(path)
 	if err != nil {
 		return nil, err
 	}
 	defer directory.Close()
+
 	// The real path may be too long for a socket address.
 	address := &net.UnixAddr{Name: fmt.Sprintf("/proc/self/fd/%d/socket", directory.Fd())}
 	conn, err := net.DialUnix("unix", nil, address)
@@ -69,6 +74,7 @@ func (t *Tunnel) connectWorker() (client, error) {
 			return nil, err
 		}
 	}
+
 	return worker{conn}, conn.SetDeadline(time.Now().Add(workerTimeout))
 }
 
@@ -78,21 +84,26 @@ func (t *Tunnel) startWorker(address *net.UnixAddr) error {
 		return err
 	}
 	defer udp.Close()
+
 	if err := t.attachTUN(); err != nil {
 		return err
 	}
+
 	_ = os.Remove(address.Name)
 	listener, err := net.ListenUnix("unix", address)
 	if err != nil {
 		return err
 	}
+
 	listener.SetUnlinkOnClose(false)
 	defer listener.Close()
+
 	control, err := listener.File()
 	if err != nil {
 		return err
 	}
 	defer control.Close()
+
 	return wgworker.Start(t.tun, udp, control)
 }
 
@@ -114,6 +125,7 @@ func (w worker) ConfigureDevice(_ string, c wgtypes.Config) error {
 	if c.PrivateKey != nil {
 		fmt.Fprintf(&text, "private_key=%x\nlisten_port=%d\n", c.PrivateKey[:], *c.ListenPort)
 	}
+
 	for _, p := range c.Peers {
 		fmt.Fprintf(&text, "public_key=%x\n", p.PublicKey[:])
 		if p.Remove {
@@ -126,11 +138,14 @@ func (w worker) ConfigureDevice(_ string, c wgtypes.Config) error {
 		if p.ReplaceAllowedIPs {
 			text.WriteString("replace_allowed_ips=true\n")
 		}
+
 		for _, allowed := range p.AllowedIPs {
 			fmt.Fprintf(&text, "allowed_ip=%s\n", &allowed)
 		}
+
 		fmt.Fprintf(&text, "persistent_keepalive_interval=%.0f\n", p.PersistentKeepaliveInterval.Seconds())
 	}
+
 	_, err := w.request("set=1\n" + text.String())
 	return err
 }
@@ -175,5 +190,6 @@ func parseReply(r io.Reader) (*wgtypes.Device, error) {
 			peer.ReceiveBytes = number
 		}
 	}
+
 	return nil, errors.Join(io.ErrUnexpectedEOF, lines.Err())
 }

@@ -14,6 +14,7 @@ func FuzzWorkerReply(f *testing.F) {
 	c := Config{Range: clusternet.Default, Network: &bpfpb.Network{
 		Peers: []*bpfpb.Peer{{PublicKey: make([]byte, 32), Endpoint: "192.0.2.1:1"}},
 	}}
+
 	f.Fuzz(func(t *testing.T, reply string) {
 		if device, err := parseReply(strings.NewReader(reply)); err == nil {
 			if _, counters := c.diff(device.Peers, nil); len(counters) != len(c.Peers) {

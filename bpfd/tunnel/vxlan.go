@@ -49,12 +49,14 @@ func (t *Tunnel) syncNeighbors(c Config) (failure error) {
 		address netip.Addr
 		mac     string
 	}
+
 	missing := map[neighbor]bool{}
 	for _, p := range c.Peers {
 		endpoint, err := netip.ParseAddrPort(p.Endpoint)
 		if err != nil {
 			continue
 		}
+
 		mac := string(vxlanMAC(p.Subnet))
 		four, six := vxlanGateways(p.Subnet)
 		missing[neighbor{unix.AF_BRIDGE, endpoint.Addr(), mac}] = true
@@ -63,6 +65,7 @@ func (t *Tunnel) syncNeighbors(c Config) (failure error) {
 			missing[neighbor{unix.AF_INET6, six, mac}] = true
 		}
 	}
+
 	for _, family := range []int{unix.AF_BRIDGE, unix.AF_INET, unix.AF_INET6} {
 		present, _ := netlink.NeighList(t.link.Attrs().Index, family) // entries that were missed are set again
 		for _, entry := range present {
@@ -73,6 +76,7 @@ func (t *Tunnel) syncNeighbors(c Config) (failure error) {
 			}
 		}
 	}
+
 	for n := range missing {
 		entry := &netlink.Neigh{
 			LinkIndex: t.link.Attrs().Index, Family: n.family, State: netlink.NUD_PERMANENT,
@@ -85,5 +89,6 @@ func (t *Tunnel) syncNeighbors(c Config) (failure error) {
 			failure = fmt.Errorf("add VXLAN peer %s: %w", n.address, err)
 		}
 	}
+
 	return failure
 }

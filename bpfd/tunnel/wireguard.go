@@ -42,10 +42,12 @@ func loadKey(directory string) (wgtypes.Key, error) {
 	if key, err := wgtypes.ParseKey(string(text)); err == nil {
 		return key, nil
 	}
+
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
 		return key, err
 	}
+
 	return key, os.WriteFile(path, []byte(key.String()), 0o600)
 }
 
@@ -69,24 +71,29 @@ func (t *Tunnel) SyncPeers(c Config) (map[uint32]Counters, error) {
 	default:
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("connect to WireGuard: %w", err)
 	}
 	defer wg.Close()
+
 	device, err := wg.Device(clusternet.Device)
 	if err != nil {
 		return nil, fmt.Errorf("read WireGuard peers: %w", err)
 	}
+
 	changes, counters := c.diff(device.Peers, t.retries.due(device.Peers, time.Now()))
 	config := wgtypes.Config{Peers: changes}
 	if device.PrivateKey != t.key || device.ListenPort != clusternet.WireGuardPort {
 		config.PrivateKey, config.ListenPort = &t.key, new(clusternet.WireGuardPort)
 	}
+
 	if config.PrivateKey != nil || len(changes) > 0 {
 		if err := wg.ConfigureDevice(clusternet.Device, config); err != nil {
 			return nil, fmt.Errorf("configure WireGuard: %w", err)
 		}
 	}
+
 	t.retries.start(changes, time.Now())
 	return counters, nil
 }
@@ -119,6 +126,7 @@ func (r *retries) due(peers []wgtypes.Peer, now time.Time) map[wgtypes.Key]bool 
 		}
 		(*r)[p.PublicKey] = retry
 	}
+
 	return due
 }
 
@@ -130,6 +138,7 @@ func (c Config) diff(present []wgtypes.Peer, retry map[wgtypes.Key]bool) (
 	for _, p := range present {
 		stale[p.PublicKey] = p
 	}
+
 	var relayed []wgtypes.PeerConfig // last, because their handshakes need the relay's entry
 	for _, p := range c.Peers {
 		desired := c.peer(p)
@@ -138,6 +147,7 @@ func (c Config) diff(present []wgtypes.Peer, retry map[wgtypes.Key]bool) (
 		counters[p.Subnet] = Counters{current.LastHandshakeTime, current.TransmitBytes, current.ReceiveBytes}
 		moved := desired.Endpoint != nil && desired.Endpoint.String() != current.Endpoint.String()
 		desired.ReplaceAllowedIPs = !slices.Equal(sortedPrefixes(desired.AllowedIPs), sortedPrefixes(current.AllowedIPs))
+
 		// Only one side retries early, so that the retries cannot cross.
 		retriesEarly := retry[desired.PublicKey] && c.Subnet < p.Subnet
 		movedWithoutSession := exists && moved && time.Since(current.LastHandshakeTime) > SessionLifetime
@@ -146,6 +156,7 @@ func (c Config) diff(present []wgtypes.Peer, retry map[wgtypes.Key]bool) (
 			// A new entry starts its handshake at once, while the old one would wait up to 5 s to retry.
 			changes = append(changes, wgtypes.PeerConfig{PublicKey: desired.PublicKey, Remove: true})
 		}
+
 		switch {
 		case !restart && !moved && !desired.ReplaceAllowedIPs:
 		case p.Via != 0:
@@ -154,9 +165,11 @@ func (c Config) diff(present []wgtypes.Peer, retry map[wgtypes.Key]bool) (
 			changes = append(changes, desired)
 		}
 	}
+
 	for key := range stale {
 		changes = append(changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
 	}
+
 	return append(changes, relayed...), counters
 }
 
@@ -168,6 +181,7 @@ func (c Config) peer(p *bpfpb.Peer) wgtypes.PeerConfig {
 			*toIPNet(subnet), *toIPNet(c.Range.Prefix6(subnet)), *toIPNet(single(c.Range.Transit(c.Subnet, p.Subnet))),
 		},
 	}
+
 	endpoint, _ := netip.ParseAddrPort(p.Endpoint)
 	if p.Via != 0 {
 		endpoint = netip.AddrPortFrom(c.Range.Transit(p.Via, p.Subnet), clusternet.MeshPort)
@@ -175,6 +189,7 @@ func (c Config) peer(p *bpfpb.Peer) wgtypes.PeerConfig {
 	if endpoint.IsValid() {
 		config.Endpoint = net.UDPAddrFromAddrPort(endpoint)
 	}
+
 	return config
 }
 

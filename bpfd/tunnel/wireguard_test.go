@@ -27,11 +27,13 @@ func TestOneSideRetriesTheFirstHandshakeEarly(t *testing.T) {
 		r := retries{}
 		r.start(added, start)
 		var got []int
+
 		for second := range 30 {
 			if changes, _ := c.diff(present, r.due(present, start.Add(time.Duration(second)*time.Second))); len(changes) == 2 {
 				got = append(got, second)
 			}
 		}
+
 		if !slices.Equal(got, test.want) {
 			t.Errorf("%+v: retried at %v", test, got)
 		}

@@ -27,10 +27,12 @@ func Listen(port int) (*os.File, error) {
 		return nil, err
 	}
 	defer socket.Close()
+
 	file, err := socket.File()
 	if err != nil {
 		return nil, err
 	}
+
 	for _, option := range [][3]int{
 		{unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, socketBuffer},
 		{unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, socketBuffer},
@@ -39,6 +41,7 @@ func Listen(port int) (*os.File, error) {
 	} {
 		_ = unix.SetsockoptInt(int(file.Fd()), option[0], option[1], option[2]) // these options are only optimizations
 	}
+
 	return file, nil
 }
 
@@ -83,12 +86,14 @@ func (b *bind) receive(packets [][]byte, sizes []int, from []conn.Endpoint) (n i
 		}
 		b.unread = b.messages[:count]
 	}
+
 	for ; len(b.unread) > 0; b.unread, b.offset = b.unread[1:], 0 {
 		m := &b.unread[0]
 		segment := m.N
 		if m.NN >= unix.CmsgLen(4) { // UDP_GRO is the only control message enabled
 			segment = int(binary.NativeEndian.Uint32(m.OOB[unix.CmsgLen(0):]))
 		}
+
 		source := m.Addr.(*net.UDPAddr).AddrPort()
 		endpoint := &conn.StdNetEndpoint{AddrPort: netip.AddrPortFrom(source.Addr().Unmap(), source.Port())}
 		for ; b.offset < m.N; b.offset += segment {
@@ -99,6 +104,7 @@ func (b *bind) receive(packets [][]byte, sizes []int, from []conn.Endpoint) (n i
 			n++
 		}
 	}
+
 	return n, nil
 }
 
@@ -117,6 +123,7 @@ func (b *bind) Send(packets [][]byte, endpoint conn.Endpoint) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -127,6 +134,7 @@ func group(packets [][]byte, to net.Addr, limit int) (messages []ipv6.Message) {
 		for n < min(len(packets), limit, payloadMax/size) && len(packets[n-1]) == size && len(packets[n]) <= size {
 			n++
 		}
+
 		m := ipv6.Message{Buffers: packets[:n], Addr: to}
 		if n > 1 {
 			order := binary.NativeEndian // for encoding a 64-bit struct cmsghdr
@@ -134,7 +142,9 @@ func group(packets [][]byte, to net.Addr, limit int) (messages []ipv6.Message) {
 			m.OOB = order.AppendUint32(order.AppendUint32(m.OOB, unix.SOL_UDP), unix.UDP_SEGMENT)
 			m.OOB = order.AppendUint16(m.OOB, uint16(size))
 		}
+
 		messages, packets = append(messages, m), packets[n:]
 	}
+
 	return messages
 }

@@ -49,10 +49,12 @@ func Start(tun, udp, control *os.File) error {
 	if os.Geteuid() == 0 {
 		command.SysProcAttr.Credential = &syscall.Credential{Uid: nobody, Gid: nobody}
 	}
+
 	// bpfd's own standard error may be a pipe whose reader waits for all writers to exit.
 	var output strings.Builder
 	command.Stderr = &headWriter{&output}
 	started := make(chan error)
+
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the changed thread is not reused
 		err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
@@ -63,6 +65,7 @@ func Start(tun, udp, control *os.File) error {
 			slog.Warn("the WireGuard worker failed", "status", command.ProcessState, "output", output.String())
 		}
 	}()
+
 	return <-started
 }
 
@@ -91,16 +94,20 @@ func run() error {
 	_ = os.WriteFile("/proc/self/comm", []byte("bpfd-wireguard"), 0) // ps would show "exe"
 	link, _, tunErr := tun.CreateUnmonitoredTUNFromFD(tunFD)
 	udp, udpErr := net.FilePacketConn(os.NewFile(udpFD, "udp"))
+
 	control, controlErr := net.FileListener(os.NewFile(controlFD, "control"))
 	if err := errors.Join(tunErr, udpErr, controlErr); err != nil {
 		return err
 	}
+
 	wg := device.NewDevice(link, newBind(udp), device.NewLogger(device.LogLevelSilent, ""))
+
 	// meshd chooses the path. Roaming would let a late packet on the old path undo that choice.
 	wg.DisableSomeRoamingForBrokenMobileSemantics()
 	if err := errors.Join(confine(), wg.Up()); err != nil {
 		return err
 	}
+
 	failed := make(chan error)
 	go func() {
 		for {
@@ -109,6 +116,7 @@ func run() error {
 				failed <- err
 				return
 			}
+
 			if unixsock.FromRootOrSelf(conn.(*net.UnixConn)) {
 				go wg.IpcHandle(conn)
 			} else {
@@ -116,6 +124,7 @@ func run() error {
 			}
 		}
 	}()
+
 	select {
 	case <-wg.Wait():
 		return nil

@@ -39,6 +39,7 @@ secrets, on a schedule. These commands work through any cell.`,
 		Example: "  colloid backup list\n  colloid backup restore shop",
 		Args:    cobra.NoArgs,
 	}
+
 	command.AddCommand(listCommand(a), nowCommand(a), restoreCommand(a))
 	return command
 }
@@ -67,6 +68,7 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments [
 			return run(u, arguments)
 		})
 	}
+
 	return command
 }
 
@@ -74,12 +76,14 @@ func chooseHost(status *api.Status, cell string) (api.BackupHost, error) {
 	if cell == "" {
 		return api.BackupHostFor(status)
 	}
+
 	for _, h := range status.Backups {
 		matches := h.Cell == cell || client.CellName(status, h.Cell) == cell
 		if matches && h.State != api.BackupDown {
 			return h, nil
 		}
 	}
+
 	return api.BackupHost{}, errors.New("no cell of that name is up and has a backup destination: see `colloid status`")
 }
 
@@ -99,10 +103,12 @@ func (u *unit) call(request, argument string, document any) error {
 		return err
 	}
 	defer reply.Close()
+
 	text, err := io.ReadAll(io.LimitReader(reply, documentMax))
 	if err != nil {
 		return err
 	}
+
 	return json.Unmarshal(text, document)
 }
 
@@ -135,17 +141,21 @@ restic removes duplicates and compresses them. An incomplete backup names what i
 		if err != nil {
 			return err
 		}
+
 		for _, name := range arguments {
 			backups = slices.DeleteFunc(backups, func(b api.Backup) bool { return targetIn(b, name) == target{} })
 		}
+
 		if format == client.FormatJSON {
 			return a.PrintJSON(backups)
 		}
 		if len(backups) == 0 {
 			defer a.Talk("colloid: found no backup in %s", u.Destination)
 		}
+
 		return printBackups(a, u.status, backups)
 	})
+
 	format.Register(command)
 	return command
 }
@@ -160,6 +170,7 @@ func printBackups(a *client.App, status *api.Status, backups []api.Backup) error
 		t.Row(b.ID, b.Time.Format(time.RFC3339), cluster, strconv.Itoa(len(b.Volumes)), totalSize(b),
 			output.OrDash(strings.Join(b.Projects, ", ")), output.OrDash(strings.Join(b.Missing, ", ")))
 	}
+
 	return t.Flush()
 }
 

@@ -25,11 +25,13 @@ func targetIn(b api.Backup, name string) target {
 	if _, exists := b.Volume(name); exists {
 		return target{volume: name}
 	}
+
 	_, hasFirst := b.Volume(name + "-0")
 	_, hasSecond := b.Volume(name + "-1")
 	if hasFirst && !hasSecond {
 		return target{volume: name + "-0"}
 	}
+
 	return target{}
 }
 
@@ -46,12 +48,14 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 		}
 		return backups[i], nil
 	}
+
 	fitting := slices.DeleteFunc(slices.Clone(backups), func(b api.Backup) bool {
 		t := targetIn(b, name)
 		isAbsent := name != "" && t == target{}
 		isIncomplete := t.volume == "" && len(b.Missing) > 0 // a single volume does not need the others
 		return isAbsent || isIncomplete || b.IsFromTheFuture(now)
 	})
+
 	other := slices.IndexFunc(fitting, func(b api.Backup) bool { return b.Cluster != fitting[0].Cluster })
 	switch {
 	case other >= 0:
@@ -64,6 +68,7 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 	case name == "":
 		return api.Backup{}, errors.New("no backup is complete, so choose one with --from")
 	}
+
 	return api.Backup{}, fmt.Errorf("no complete backup has a volume or project %.80q", name)
 }
 
@@ -76,15 +81,18 @@ func decodeDefinition(saved api.BackupDefinition) (d workloads.Definition, err e
 	if err := workload.CheckKey(d.Key, d.Spec); err != nil {
 		return d, err
 	}
+
 	d.Spec.Conversion = workload.ConversionNone
 	d.Spec.ConversionID = 0
 	if len(saved.Environment) == 0 {
 		return d, nil
 	}
+
 	environment, err := workload.DecodeEnvironment(saved.Environment)
 	if err != nil {
 		return d, err
 	}
+
 	d.Environment = *environment
 	d.Spec, err = workload.Join(d.Spec, environment.Launch)
 	return d, err
@@ -124,6 +132,7 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 		if len(d.Spec.Volumes) > 0 {
 			groups[d.Spec.GroupName(d.Key)] = true
 		}
+
 		_, name, _ := workload.SplitKey(d.Key)
 		if key, exists := now.workloads[name]; exists {
 			p.kept = append(p.kept, key)
@@ -132,13 +141,16 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 		if err := checkRestorable(b, s, d, now); err != nil {
 			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", d.Key, b.ID, err)
 		}
+
 		p.create = append(p.create, d)
 	}
+
 	for _, v := range b.Volumes {
 		group, _ := workload.SplitVolumeGroup(v.Name)
 		isInProject := t.project != "" && groups[group]
 		isTarget := t == target{} || t.volume == v.Name || isInProject
 		isCreated := len(p.usersOf(v.Name)) > 0
+
 		exists := now.volumes[v.Name]
 		switch {
 		case !workload.ValidVolumeGroup(v.Name):
@@ -154,9 +166,11 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 			p.skipped = append(p.skipped, v.Name)
 		}
 	}
+
 	if t.volume != "" && len(p.skipped) > 0 {
 		return nil, fmt.Errorf("no workload uses volume %s: apply one with --await-import, and restore the volume then", t.volume)
 	}
+
 	return p, nil
 }
 
@@ -177,11 +191,13 @@ func checkRestorable(b api.Backup, saved api.BackupDefinition, d workloads.Defin
 	if d.Spec.EnvironmentDigest != [32]byte{} && len(saved.Environment) == 0 {
 		return errors.New("that lacks its secrets and files")
 	}
+
 	for _, name := range b.Missing {
 		if d.Spec.IsVolumeGroup(d.Key, name) && !now.volumes[name] {
 			return fmt.Errorf("that lacks volume %s; restore that volume from an older backup first", name)
 		}
 	}
+
 	return nil
 }
 
@@ -199,9 +215,11 @@ func (p *plan) held() (held []workloads.Definition) {
 				slots = max(slots, slot+1)
 			}
 		}
+
 		if slots == 0 {
 			continue
 		}
+
 		// Stopped workloads and scheduled jobs would not ask for their volumes.
 		spec := *d.Spec
 		spec.Replicas = slots
@@ -209,6 +227,7 @@ func (p *plan) held() (held []workloads.Definition) {
 		spec.Schedule = ""
 		spec.TimeZone = ""
 		spec.DependsOn = []workload.Dependency{{Name: workload.RestoreDependency}}
+
 		// This mark outlasts an apply that follows an interrupted restore.
 		spec.Volumes = slices.Clone(spec.Volumes)
 		for i := range spec.Volumes {
@@ -217,9 +236,11 @@ func (p *plan) held() (held []workloads.Definition) {
 				v.OnlyImport = true
 			}
 		}
+
 		d.Spec = &spec
 		held = append(held, d)
 	}
+
 	return held
 }
 
@@ -233,6 +254,7 @@ func (p *plan) directoriesOf(group string) []string {
 			}
 		}
 	}
+
 	return slices.Sorted(maps.Keys(names))
 }
 
@@ -245,6 +267,7 @@ func (p *plan) describe() (lines []string) {
 			lines = append(lines, "create volume "+v.Name)
 		}
 	}
+
 	for _, d := range p.create {
 		line := "create " + d.Key + ", " + workload.Summary(d.Spec)
 		if d.Spec.Job && d.Spec.Schedule == "" && d.Spec.Replicas > 0 {
@@ -255,11 +278,14 @@ func (p *plan) describe() (lines []string) {
 		}
 		lines = append(lines, line)
 	}
+
 	for _, key := range p.kept {
 		lines = append(lines, "keep the present definition of "+key)
 	}
+
 	for _, name := range p.skipped {
 		lines = append(lines, "SKIP volume "+name+", which no workload uses; apply one with --await-import, and restore the volume then")
 	}
+
 	return lines
 }

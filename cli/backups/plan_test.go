@@ -19,10 +19,12 @@ func definitionsOf(t testing.TB, text string) (saved []api.BackupDefinition) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, block := range blocks {
 		spec, _ := workload.Encode(block.Spec)
 		saved = append(saved, api.BackupDefinition{Key: block.Key(), Spec: spec})
 	}
+
 	return saved
 }
 
@@ -36,6 +38,7 @@ func TestPlan(t *testing.T) {
 	partial := api.Backup{ID: "b", Projects: whole.Projects, Volumes: whole.Volumes[1:], Missing: []string{"db-0"}}
 	running := cluster{volumes: map[string]bool{"db-0": true, "db-1": true, "wiki-0": true},
 		workloads: map[string]string{"db": "stateful.db", "wiki": "stateful.wiki"}}
+
 	for _, c := range []struct {
 		backup api.Backup
 		name   string
@@ -60,10 +63,12 @@ func TestPlan(t *testing.T) {
 			}
 			continue
 		}
+
 		var changes []string
 		for _, line := range p.describe() {
 			changes = append(changes, line[:strings.IndexAny(line+";", ";,")])
 		}
+
 		if got := strings.Join(changes, ", "); got != c.want {
 			t.Errorf("%q: got %s, want %s", c.name, got, c.want)
 		}
@@ -78,11 +83,13 @@ func TestChooseBackup(t *testing.T) {
 		{ID: "partial", Cluster: "new", Volumes: db, Missing: []string{"wiki-0"}},
 		{ID: "whole", Cluster: "old", Volumes: db, Projects: []string{"shop"}},
 	}
+
 	for name, want := range map[string]string{"": "whole", "shop": "whole", "db": "", "typo": ""} {
 		if got, _ := chooseBackup(backups, "", name, now); got.ID != want {
 			t.Errorf("%q: got %q, want %q", name, got.ID, want)
 		}
 	}
+
 	if _, err := chooseBackup(backups, "whole", "typo", now); err == nil {
 		t.Error("an unknown name selects everything")
 	}
@@ -104,10 +111,12 @@ func TestCopyArchive(t *testing.T) {
 	if err := errors.Join(w.WriteHeader(&tar.Header{Name: "data/", Typeflag: tar.TypeDir}), w.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	failing := io.MultiReader(bytes.NewReader(saved.Bytes()), iotest.ErrReader(io.ErrClosedPipe))
 	if copyArchive(io.Discard, failing, nil) == nil {
 		t.Error("a failure after the end of the archive is ignored")
 	}
+
 	err := copyArchive(&copied, &saved, []string{"data", "logs"})
 	if err != nil || strings.Count(copied.String(), "data/") != 1 || !strings.Contains(copied.String(), "logs/") {
 		t.Errorf("got %q, %v", strings.ReplaceAll(copied.String(), "\x00", ""), err)

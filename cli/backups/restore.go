@@ -59,6 +59,7 @@ The data passes through this machine, so run the command on a host if the volume
 		r.unit = u
 		return r.run(strings.Join(arguments, ""))
 	})
+
 	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP` of \"colloid backup list\"")
 	command.Flags().BoolVar(&r.all, "all", false, "restore all workloads and volumes")
 	command.Flags().BoolVar(&r.isVolume, "volume", false, "restore the volume with this name, even if a project has it too")
@@ -73,6 +74,7 @@ func (r *restore) run(name string) error {
 	if err := r.chooseBackup(name); err != nil {
 		return err
 	}
+
 	t := targetIn(r.backup, name)
 	if r.isVolume {
 		if _, exists := r.backup.Volume(name); !exists {
@@ -80,6 +82,7 @@ func (r *restore) run(name string) error {
 		}
 		t = target{volume: name}
 	}
+
 	p, err := r.plan(t)
 	if err != nil {
 		return err
@@ -87,23 +90,28 @@ func (r *restore) run(name string) error {
 	if err := r.checkAvailable(p.replaced); err != nil {
 		return err
 	}
+
 	for _, line := range p.describe() {
 		r.app.Talk("  %s", line)
 	}
+
 	for _, definitions := range [][]workloads.Definition{p.create, p.held()} {
 		if err := workloads.CheckDefinitions(r.session, definitions); err != nil {
 			return err
 		}
 	}
+
 	if r.dryRun {
 		return nil
 	}
+
 	// A signature vouches for definitions that a cell has supplied.
 	if (len(p.replaced) > 0 || r.isSigned) && !r.yes {
 		if err := volumes.Confirm(r.app); err != nil {
 			return err
 		}
 	}
+
 	return r.execute(p)
 }
 
@@ -126,16 +134,19 @@ func (r *restore) chooseBackup(name string) error {
 	if r.backup, err = chooseBackup(backups, r.from, name, time.Now()); err != nil {
 		return r.explain(fmt.Errorf("%w: see `colloid backup list`", err))
 	}
+
 	origin := "this cluster"
 	if r.backup.Cluster != r.status.Cell.Cluster {
 		origin = "cluster " + r.backup.Cluster
 	}
+
 	age := output.Duration(int64(max(0, time.Since(r.backup.Time).Seconds())))
 	r.app.Talk("backup %s of %s, from %s (%s ago), read by %s:", r.backup.ID, origin, r.backup.Time.Format(time.RFC3339), age,
 		client.CellName(r.status, r.Cell))
 	if newest := backups[0]; r.from == "" && newest.ID != r.backup.ID {
 		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backup list`")
 	}
+
 	return nil
 }
 
@@ -144,15 +155,18 @@ func (r *restore) plan(t target) (*plan, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var saved []api.BackupDefinition
 	err = r.withSignature(func() error { return r.call(api.BackupRead, r.backup.ID+"/"+api.BackupDefinitions, &saved) })
 	if err != nil {
 		return nil, r.explain(err)
 	}
+
 	p, err := makePlan(r.backup, saved, t, now)
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%s; nothing was changed", output.Printable(err.Error()))
 	}
+
 	return p, nil
 }
 
@@ -162,11 +176,13 @@ func (r *restore) readCluster() (cluster, error) {
 	if err != nil {
 		return now, err
 	}
+
 	for _, key := range keys {
 		entries, err := r.session.Get(key)
 		if err != nil {
 			return now, err
 		}
+
 		for _, v := range client.LiveValues(entries) {
 			if spec, err := workload.Decode(v.Value); err == nil && spec.IsBeingRestored() {
 				now.interrupted[spec.GroupName(key)] = true
@@ -175,13 +191,16 @@ func (r *restore) readCluster() (cluster, error) {
 			}
 		}
 	}
+
 	status, err := r.session.Status(false)
 	if err != nil {
 		return now, err
 	}
+
 	for _, v := range status.Volumes {
 		now.volumes[v.Name] = true
 	}
+
 	return now, nil
 }
 
@@ -193,6 +212,7 @@ func (r *restore) withSignature(read func() error) (err error) {
 	if r.isSigned && !r.isNamed && r.Cell != r.status.Cell.ID {
 		return errors.New("any member can claim to have backups, so name a host that has the destination with --cell")
 	}
+
 	for began := time.Now(); ; time.Sleep(pollInterval) {
 		err := read()
 		refusal, isRefused := errors.AsType[*api.ReplyError](err)
@@ -207,6 +227,7 @@ func (r *restore) execute(p *plan) error {
 	if err := workloads.ApplyDefinitions(r.session, p.held()); err != nil {
 		return err
 	}
+
 	var incomplete error
 	for _, v := range p.volumes {
 		err := volumes.Import{
@@ -221,15 +242,18 @@ func (r *restore) execute(p *plan) error {
 			return err
 		}
 	}
+
 	if err := r.withdraw(p.held()); err != nil {
 		return err
 	}
 	if err := workloads.ApplyDefinitions(r.session, p.create); err != nil {
 		return err
 	}
+
 	for _, d := range p.create {
 		r.app.Data("%s created", d.Key)
 	}
+
 	return incomplete
 }
 
@@ -239,9 +263,11 @@ func (r *restore) withdraw(held []workloads.Definition) error {
 	for _, d := range held {
 		d.Spec.Replicas = 0
 	}
+
 	if err := workloads.ApplyDefinitions(r.session, held); err != nil {
 		return err
 	}
+
 	for began := time.Now(); time.Since(began) < withdrawTimeout; time.Sleep(pollInterval) {
 		status, err := r.session.Status(false)
 		hasInstances := func(d workloads.Definition) bool {
@@ -252,6 +278,7 @@ func (r *restore) withdraw(held []workloads.Definition) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -272,11 +299,13 @@ func (r *restore) openVolume(name string, directories []string) (io.ReadCloser, 
 	if err != nil {
 		return nil, r.explain(err)
 	}
+
 	archive, feed := io.Pipe()
 	go func() {
 		defer saved.Close()
 		feed.CloseWithError(copyArchive(feed, io.MultiReader(bytes.NewReader(first[:]), saved), directories))
 	}()
+
 	return archive, nil
 }
 
@@ -292,6 +321,7 @@ func copyArchive(to io.Writer, from io.Reader, directories []string) error {
 		} else if err != nil {
 			return err
 		}
+
 		top, _, _ := strings.Cut(header.Name, "/")
 		directories = slices.DeleteFunc(directories, func(name string) bool { return name == top })
 		header.Format = tar.FormatPAX
@@ -302,14 +332,17 @@ func copyArchive(to io.Writer, from io.Reader, directories []string) error {
 			return err
 		}
 	}
+
 	// The unit confirms only at the very end that restic has succeeded.
 	if _, err := io.Copy(io.Discard, from); err != nil {
 		return err
 	}
+
 	for _, name := range directories {
 		if err := writer.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: name + "/", Mode: 0o755, ModTime: time.Now()}); err != nil {
 			return err
 		}
 	}
+
 	return errors.Join(writer.Close(), buffer.Flush())
 }

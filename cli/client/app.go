@@ -81,6 +81,7 @@ func (f *OutputFormat) Set(text string) error {
 	default:
 		return fmt.Errorf("%q is not an output format, use json or text", text)
 	}
+
 	return nil
 }
 
@@ -104,14 +105,17 @@ func (a *App) ReadInput(name string) ([]byte, error) {
 	if name == "-" {
 		return readBounded(a.Input, "standard input")
 	}
+
 	file, err := os.Open(name)
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
 	}
 	defer file.Close()
+
 	if info, err := file.Stat(); err == nil && info.IsDir() {
 		return nil, exit.Errorf(exit.Usage, "%s is a directory, expected a file", output.Printable(name))
 	}
+
 	return readBounded(file, name)
 }
 
@@ -129,6 +133,7 @@ func readBounded(r io.Reader, name string) ([]byte, error) {
 	if len(text) > inputSizeMax {
 		return nil, exit.Errorf(exit.Usage, "%s is larger than %d MiB; split it into several files", name, inputSizeMax>>20)
 	}
+
 	return text, nil
 }
 
@@ -137,10 +142,12 @@ func readBounded(r io.Reader, name string) ([]byte, error) {
 func CheckOutput(o *output.Writer, err error) error {
 	o.Mutex.Lock()
 	defer o.Mutex.Unlock()
+
 	o.Flush()
 	if o.Err == nil {
 		return err
 	}
+
 	var f *exit.Error
 	lines := []string(nil)
 	if errors.As(err, &f) && !errors.Is(err, o.Err) {
@@ -149,5 +156,6 @@ func CheckOutput(o *output.Writer, err error) error {
 	if !errors.Is(o.Err, syscall.EPIPE) {
 		lines = append(lines, "standard output: "+output.WithoutPath(o.Err))
 	}
+
 	return &exit.Error{Code: exit.Failed, Lines: lines, Cause: o.Err}
 }

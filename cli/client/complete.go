@@ -15,22 +15,26 @@ func (a *App) CompleteFirst(names func(*api.Status) []string) cobra.CompletionFu
 		if len(arguments) > 0 {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
+
 		var found []cobra.Completion
 		err := a.With(func(s *Session) error {
 			status, err := s.Status(false)
 			if err != nil {
 				return err
 			}
+
 			for _, name := range names(status) {
 				if completes(prefix, name) {
 					found = append(found, name)
 				}
 			}
+
 			return nil
 		})
 		if err != nil {
 			return nil, cobra.ShellCompDirectiveError
 		}
+
 		return found, cobra.ShellCompDirectiveNoFileComp
 	}
 }
@@ -83,16 +87,19 @@ func (a *App) CompleteKeys(_ *cobra.Command, _ []string, prefix string) ([]cobra
 			if err != nil {
 				return err
 			}
+
 			for _, key := range keys {
 				if completes(prefix, key) {
 					found = append(found, key)
 				}
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return nil, cobra.ShellCompDirectiveError
 	}
+
 	return found, cobra.ShellCompDirectiveNoFileComp
 }

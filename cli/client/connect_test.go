@@ -10,6 +10,7 @@ func TestSocketPathCandidates(t *testing.T) {
 		a := &App{Socket: flag, Environment: Environment{Variable: func(n string) string { return variables[n] }}}
 		return a.SocketPaths()
 	}
+
 	all := map[string]string{"COLLOID_SOCKET": "/s", "COLLOID_DIR": "/d", "HOME": "/h"}
 	for _, c := range []struct{ got, want []string }{
 		{places("/f", all), []string{"/f"}},

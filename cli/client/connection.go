@@ -35,10 +35,12 @@ func (a *App) SocketPaths() []string {
 		return []string{filepath.Join(paths.RunDirectory(dir), paths.SocketName),
 			filepath.Join(dir, paths.SocketName)}
 	}
+
 	places := []string{filepath.Join(paths.SystemRunDirectory, paths.SocketName)}
 	if dir := paths.UserDirectory(a.Variable); dir != "" {
 		places = append(places, filepath.Join(paths.RunDirectory(dir), paths.SocketName))
 	}
+
 	return places
 }
 
@@ -80,17 +82,20 @@ func (a *App) dialLocal() (*Session, error) {
 		return nil, exit.Errorf(exit.Unreachable, "no cluster is selected: create one with `colloid init USER@HOST`, "+
 			"or name an existing one with `colloid context set`")
 	}
+
 	var refused error
 	places := a.SocketPaths()
 	for _, path := range places {
 		if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 			continue
 		}
+
 		if accessDenied(path) {
 			refused = fmt.Errorf("%s: %w: run as root or join group %s (and %s to make changes)", path,
 				os.ErrPermission, api.GroupRead, api.GroupWrite)
 			continue
 		}
+
 		client, err := api.Dial(path)
 		if err == nil {
 			return &Session{Client: client, Dialer: api.SocketDialer(path), Path: path, App: a}, nil
@@ -99,6 +104,7 @@ func (a *App) dialLocal() (*Session, error) {
 			refused = err // includes the remedy
 		}
 	}
+
 	switch {
 	case errors.Is(refused, os.ErrPermission): // a daemon may be listening
 		return nil, exit.Errorf(exit.Failed, "%w", refused)
@@ -109,6 +115,7 @@ func (a *App) dialLocal() (*Session, error) {
 	case refused != nil:
 		return nil, exit.Errorf(exit.Unreachable, "%w", refused)
 	}
+
 	return nil, exit.Errorf(exit.Unreachable, "%w (no socket at %s): start it with `colloid`, "+
 		"or set --socket", ErrNoDaemon, strings.Join(places, " or "))
 }
@@ -166,9 +173,11 @@ func (s *Session) Explain(what string, err error) error {
 		text := strings.TrimPrefix(refused.Error(), what+": ") // avoid repeating the key
 		return exit.Errorf(exit.Failed, "%s: %s%s", what, output.Printable(text), hint(refused.Errno, text))
 	}
+
 	if s.Relay != nil { // the request is not repeated on another cell
 		return exit.Errorf(exit.Unreachable, "%s: the daemon at %s: %w; a change may still have taken effect", what, s.Path, err)
 	}
+
 	return exit.Errorf(exit.Unreachable, "%s: the daemon at %s: %w", what, s.Path, err)
 }
 
@@ -185,6 +194,7 @@ func hint(number uint16, text string) string {
 	case number == api.ErrorNoSpace && strings.Contains(text, "disk"):
 		return ": free disk space on this cell"
 	}
+
 	return ""
 }
 
@@ -241,9 +251,11 @@ func (s *Session) FullKey(name string) (string, error) {
 	if keys[0] == name || (len(keys) == 1 && NameOf(keys[0]) == name) {
 		return keys[0], nil
 	}
+
 	for i, key := range keys {
 		keys[i] = NameOf(key)
 	}
+
 	return "", exit.Errorf(exit.Usage, "%s is a project: choose from its workloads: %s", name, strings.Join(keys, ", "))
 }
 
@@ -265,6 +277,7 @@ func (s *Session) Keys(name string) ([]string, error) {
 		}
 		return []string{name}, nil // a full key, which the daemon validates
 	}
+
 	var found []string
 	for _, kind := range WorkloadKinds {
 		key := workload.Key(kind, name)
@@ -276,12 +289,14 @@ func (s *Session) Keys(name string) ([]string, error) {
 			found = append(found, key)
 		}
 	}
+
 	switch len(found) {
 	case 0:
 		return s.projectKeys(name)
 	case 1:
 		return found, nil
 	}
+
 	return nil, exit.Errorf(exit.Usage, "%s is ambiguous, use one of %q", name, found)
 }
 
@@ -290,6 +305,7 @@ func (s *Session) projectKeys(project string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var keys []string
 	for _, w := range status.Workloads {
 		// A workload with the project's own name would have been found by its key.
@@ -297,8 +313,10 @@ func (s *Session) projectKeys(project string) ([]string, error) {
 			keys = append(keys, w.Key)
 		}
 	}
+
 	if len(keys) == 0 {
 		return nil, s.UnknownWorkload(project)
 	}
+
 	return keys, nil
 }

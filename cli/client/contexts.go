@@ -61,8 +61,10 @@ func (a *App) Contexts() (*Contexts, error) {
 	if a.configDirectory() == "" {
 		return contexts, nil
 	}
+
 	path := filepath.Join(a.configDirectory(), contextsName)
 	text, err := os.ReadFile(path)
+
 	// A service's user may be unable to enter the home directory that it has inherited.
 	_, directoryErr := os.Stat(a.configDirectory())
 	if errors.Is(err, fs.ErrNotExist) || directoryErr != nil {
@@ -74,15 +76,18 @@ func (a *App) Contexts() (*Contexts, error) {
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "read %s: %w: correct or remove the file", path, err)
 	}
+
 	if contexts.All == nil {
 		contexts.All = map[string]*Context{}
 	}
+
 	for name, c := range contexts.All {
 		if c == nil || len(c.Cells) == 0 {
 			return nil, exit.Errorf(exit.Usage, "read %s: context %q has no cells: correct or remove the file", path, name)
 		}
 		c.Name = name
 	}
+
 	return contexts, nil
 }
 
@@ -101,6 +106,7 @@ func (a *App) UpdateContexts(change func(*Contexts) error) error {
 	if directory == "" {
 		return exit.Errorf(exit.Usage, "cannot locate your contexts: set HOME or XDG_CONFIG_HOME")
 	}
+
 	contexts, err := a.Contexts()
 	if err != nil {
 		return err
@@ -108,6 +114,7 @@ func (a *App) UpdateContexts(change func(*Contexts) error) error {
 	if err := change(contexts); err != nil {
 		return err
 	}
+
 	text, err := json.MarshalIndent(contexts, "", "  ")
 	if err == nil {
 		err = os.MkdirAll(directory, 0o700)
@@ -118,6 +125,7 @@ func (a *App) UpdateContexts(change func(*Contexts) error) error {
 	if err != nil {
 		return exit.Errorf(exit.Failed, "save the contexts: %w", err)
 	}
+
 	return nil
 }
 
@@ -142,5 +150,6 @@ func Destinations(texts []string) ([]ssh.Destination, error) {
 			all = append(all, d)
 		}
 	}
+
 	return all, nil
 }

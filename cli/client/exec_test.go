@@ -20,6 +20,7 @@ func TestRejectedConnectionReportsReason(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	closed := make(chan struct{})
 	go func() {
 		defer close(closed)
@@ -28,12 +29,14 @@ func TestRejectedConnectionReportsReason(t *testing.T) {
 			connection.Close()
 		}
 	}()
+
 	s := &Session{Dialer: api.SocketDialer(path)}
 	streams, err := DialStreams(s)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer streams.Close()
+
 	<-closed
 	_, err = streams.Open(api.StreamExec, 1, "spread.web", nil, &attach.Request{Key: "spread.web", Arguments: []string{"sh"}})
 	var text strings.Builder

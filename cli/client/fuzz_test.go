@@ -31,6 +31,7 @@ func FuzzUnderstand(f *testing.F) {
 	f.Add([]byte(`{"cells":[{"id":"00000000000000aa"}],"workloads":[{"key":"spread.web"}]}`))
 	f.Add([]byte(`{"cells":5}`))
 	f.Add([]byte("{}}"))
+
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		var status api.Status
 		if err := understand(reply, &status); err != nil {
@@ -39,10 +40,12 @@ func FuzzUnderstand(f *testing.F) {
 			}
 			return
 		}
+
 		again, err := json.Marshal(status)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var second api.Status
 		if err := understand(again, &second); err != nil || len(second.Cells) != len(status.Cells) ||
 			len(second.Workloads) != len(status.Workloads) {

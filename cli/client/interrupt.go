@@ -21,12 +21,14 @@ func (a *App) Execute(ctx context.Context, command func(context.Context) error) 
 	if a.Abandon != nil {
 		go a.abandonAfter(ctx, done)
 	}
+
 	err := CheckOutput(a.Out, command(ctx))
 	close(done)
 	a.disconnect()
 	if ctx.Err() != nil && errors.Is(err, context.Canceled) {
 		err = errInterrupted
 	}
+
 	return exit.Report(a.Errors, err)
 }
 
@@ -37,6 +39,7 @@ func (a *App) abandonAfter(ctx context.Context, done <-chan struct{}) {
 		return
 	case <-ctx.Done():
 	}
+
 	select {
 	case <-done:
 	case <-time.After(interruptGrace):
@@ -55,15 +58,18 @@ func (a *App) AbandonWith(err error) {
 	if a.Abandon == nil {
 		return
 	}
+
 	said := make(chan struct{})
 	go func() {
 		defer close(said)
 		exit.Report(a.Errors, err)
 	}()
+
 	select {
 	case <-said:
 	case <-time.After(interruptGrace):
 	}
+
 	a.disconnect()
 	a.Abandon(exit.Report(io.Discard, err))
 }

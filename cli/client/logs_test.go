@@ -14,6 +14,7 @@ func TestReplicaReferences(t *testing.T) {
 			{Cell: "00000000000000a1"}, {Cell: "00000000000000a1", Slot: 1}, {Cell: "00000000000000b2"},
 		}}},
 	}
+
 	for text, want := range map[string]string{
 		"web": "web/0 web/1 web/2", "web/1": "web/1", "web@two": "web/2", "web@00000000000000a1": "web/0 web/1",
 		"web/3": "!no replica 3, only 3 (web/0 to web/2)", "web@three": "!not found", "web/x": "!expected WORKLOAD/INDEX", "web/01": "!expected",
@@ -24,10 +25,12 @@ func TestReplicaReferences(t *testing.T) {
 		if err == nil {
 			found, err = r.Find(status, "spread.web")
 		}
+
 		var names []string
 		for i := range found {
 			names = append(names, found[i].Name())
 		}
+
 		if wantError, bad := strings.CutPrefix(want, "!"); bad {
 			if err == nil || !strings.Contains(err.Error(), wantError) {
 				t.Errorf("%s: %v", text, err)

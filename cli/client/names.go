@@ -22,6 +22,7 @@ func Suggest(typed string, candidates []string) string {
 		}
 		matcher.AddCommand(candidate)
 	}
+
 	return DidYouMean(matcher.SuggestionsFor(typed))
 }
 
@@ -39,10 +40,12 @@ func (s *Session) WorkloadKey(name string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	keys, err := s.WorkloadKeys()
 	if err == nil && !slices.Contains(keys, key) {
 		err = s.UnknownWorkload(name)
 	}
+
 	return key, err
 }
 
@@ -113,10 +116,12 @@ func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 			return api.CellInfo{}, exit.Errorf(exit.Usage, "%q matches %d cells: use a longer ID prefix", name, len(found))
 		}
 	}
+
 	var hosts []string
 	for _, c := range cells {
 		hosts = append(hosts, c.Hostname)
 	}
+
 	return api.CellInfo{}, exit.Errorf(exit.Failed, "cell %q not found%s: see colloid cells", name, Suggest(name, hosts))
 }
 

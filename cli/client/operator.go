@@ -58,6 +58,7 @@ func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
@@ -65,10 +66,12 @@ func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 	if !info.Mode().IsRegular() { // never suggest chmod for a device or directory
 		return nil, exit.Errorf(exit.Usage, "%s is not a regular file: %s", path, remedy)
 	}
+
 	// Windows has no permission bits. There, the ACL of the user's profile protects the file.
 	if runtime.GOOS != "windows" && info.Mode().Perm()&0o077 != 0 {
 		return nil, exit.Errorf(exit.Usage, "%s is accessible to other users: restrict it with chmod 600", path)
 	}
+
 	text := make([]byte, 256)
 	n, _ := file.Read(text)
 	digits, found := strings.CutPrefix(strings.TrimSpace(string(text[:n])), KeyFilePrefix)
@@ -76,6 +79,7 @@ func ReadKey(path, kind, remedy string) (ed25519.PrivateKey, error) {
 	if !found || err != nil || len(seed) != ed25519.SeedSize {
 		return nil, exit.Errorf(exit.Usage, "%s is not a valid %s: %s", path, kind, remedy)
 	}
+
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
@@ -85,15 +89,18 @@ func SignGrant(a *App, key string, r *attach.Request) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	g := grant.Grant{Workload: key, Expiry: time.Now().Add(grantLifetime)}
 	g.Command = grant.Command{
 		Arguments: r.Arguments, Environment: r.Environment, User: r.User, Terminal: r.Terminal, Input: r.Input,
 		Path: r.Path, Into: r.Into,
 	}.Digest()
+
 	_, _ = rand.Read(g.Nonce[:]) // never fails
 	raw, err := grant.Sign(g, private)
 	if err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
 	}
+
 	return raw, nil
 }

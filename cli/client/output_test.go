@@ -18,20 +18,24 @@ func TestBrokenPipeStopsIdleCommand(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer write.Close()
+
 	o := output.NewWriter(write)
 	ctx, stop := o.While(t.Context())
 	defer stop()
+
 	select {
 	case <-ctx.Done():
 		t.Fatal("cancelled while the pipe is open")
 	case <-time.After(output.ReaderPollInterval + 200*time.Millisecond):
 	}
+
 	read.Close()
 	select {
 	case <-ctx.Done():
 	case <-time.After(5 * time.Second):
 		t.Fatal("not cancelled after the pipe closed")
 	}
+
 	var text strings.Builder
 	if code := exit.Report(&text, CheckOutput(o, nil)); code != exit.Failed || text.String() != "" {
 		t.Errorf("exit %d, %q", code, text.String())
@@ -45,11 +49,13 @@ func TestOutputErrorsHideNoOtherError(t *testing.T) {
 	if !errors.Is(err, unix.EIO) {
 		t.Fatal(err)
 	}
+
 	var text strings.Builder
 	if code := exit.Report(&text, CheckOutput(o, exit.Errorf(exit.Conflict, "changed"))); code != exit.Failed ||
 		text.String() != "colloid: changed\ncolloid: standard output: input/output error\n" {
 		t.Errorf("exit %d, %q", code, text.String())
 	}
+
 	text.Reset()
 	if exit.Report(&text, CheckOutput(o, exit.Errorf(exit.Failed, "write: %w", err))); text.String() != "colloid: standard output: input/output error\n" {
 		t.Errorf("%q", text.String())

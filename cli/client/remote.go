@@ -60,6 +60,7 @@ func (a *App) selectTarget() (*Context, error) {
 	if a.Local || a.Socket != "" {
 		return nil, nil
 	}
+
 	cells, name := a.SSH, a.Context
 	if cells == "" && name == "" {
 		if a.Variable(environmentSocket) != "" || a.Variable(paths.EnvironmentDirectory) != "" {
@@ -67,6 +68,7 @@ func (a *App) selectTarget() (*Context, error) {
 		}
 		cells, name = a.Variable(environmentSSH), a.Variable(environmentContext)
 	}
+
 	if cells != "" {
 		destinations, err := Destinations(strings.Split(cells, ","))
 		if err != nil {
@@ -74,6 +76,7 @@ func (a *App) selectTarget() (*Context, error) {
 		}
 		return &Context{Cells: destinations}, nil
 	}
+
 	contexts, err := a.Contexts()
 	if err != nil {
 		return nil, err
@@ -81,6 +84,7 @@ func (a *App) selectTarget() (*Context, error) {
 	if name = cmp.Or(name, contexts.Current, LocalContext); name == LocalContext {
 		return nil, nil
 	}
+
 	return contexts.Find(name)
 }
 
@@ -99,18 +103,22 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 	r := &a.remote
 	r.dialMutex.Lock()
 	defer r.dialMutex.Unlock()
+
 	if r.current != nil {
 		if s, err := a.sessionOn(r.current); err == nil {
 			return s, nil
 		}
 	}
+
 	if time.Since(r.failedAt) < loginInterval {
 		return nil, r.failure
 	}
+
 	var failures []string
 	var failed []ssh.Destination
 	var impaired *link
 	r.current = nil
+
 	for _, destination := range target.Cells {
 		l, self, err := a.connect(destination, destination.Start, target.Cluster)
 		if err != nil {
@@ -118,32 +126,39 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 			failed = append(failed, destination)
 			continue
 		}
+
 		if self.State == "active" && self.Isolated == "" {
 			r.current = l
 			break
 		}
+
 		// A change through a cell that is cut off or starting would reach the others late.
 		impaired = cmp.Or(impaired, l)
 	}
+
 	if r.current = cmp.Or(r.current, impaired); r.current == nil {
 		r.failure = &exit.Error{Code: exit.Unreachable, Lines: failures}
 		r.failedAt = time.Now()
 		return nil, r.failure
 	}
+
 	if r.reported == nil {
 		r.reported = map[ssh.Destination]bool{}
 	}
+
 	for i, destination := range failed {
 		if !r.reported[destination] {
 			r.reported[destination] = true
 			a.Talk("warning: %s; using %s", failures[i], r.current.destination)
 		}
 	}
+
 	a.preferCell(target, r.current.destination)
 	s, err := a.sessionOn(r.current)
 	if err != nil {
 		return nil, exit.Errorf(exit.Unreachable, "%s: %w", r.current.destination, err)
 	}
+
 	return s, nil
 }
 
@@ -153,15 +168,18 @@ func (a *App) preferCell(target *Context, cell ssh.Destination) {
 	if target.Cells[0] == cell {
 		return
 	}
+
 	moveToFront := func(c *Context) {
 		if i := slices.Index(c.Cells, cell); i > 0 {
 			c.Cells = slices.Concat(c.Cells[i:], c.Cells[:i])
 		}
 	}
+
 	moveToFront(target)
 	if target.Name == "" {
 		return
 	}
+
 	// The order is only a preference, and the file may be read-only.
 	_ = a.UpdateContexts(func(contexts *Contexts) error {
 		saved, err := contexts.Find(target.Name)
@@ -182,6 +200,7 @@ func (a *App) DialCell(destination ssh.Destination) (*Session, error) {
 	if err != nil {
 		return nil, exit.Errorf(exit.Unreachable, "%s: %w", destination, err)
 	}
+
 	return s, nil
 }
 
@@ -192,6 +211,7 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 	if err != nil {
 		return nil, nil, err
 	}
+
 	a.AtExit(func() { process.Close() })
 	connection, err := relay.NewClient(process)
 	if errors.Is(err, relay.ErrNoGreeting) {
@@ -203,6 +223,7 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 	if err != nil {
 		return nil, nil, err
 	}
+
 	l := &link{destination, connection}
 	self, err := a.identify(l)
 	if err == nil && cluster != "" && self.Cluster != cluster {
@@ -212,6 +233,7 @@ func (a *App) connect(destination ssh.Destination, start func(...string) (*ssh.P
 		connection.Close()
 		return nil, nil, err
 	}
+
 	return l, self, nil
 }
 
@@ -260,6 +282,7 @@ func (a *App) Runnerd(ctx context.Context, q operator.Request, file *os.File, ea
 	if err != nil {
 		return err
 	}
+
 	if target == nil {
 		path, err := a.runnerdSocket()
 		if err != nil {
@@ -267,12 +290,14 @@ func (a *App) Runnerd(ctx context.Context, q operator.Request, file *os.File, ea
 		}
 		return operator.Do(ctx, path, q, file, each)
 	}
+
 	a.remote.dialMutex.Lock()
 	current := a.remote.current
 	a.remote.dialMutex.Unlock()
 	if current != nil {
 		return current.relay.Runnerd(ctx, q, file, each)
 	}
+
 	return a.With(func(s *Session) error { return s.Relay.Runnerd(ctx, q, file, each) })
 }
 
@@ -285,6 +310,7 @@ func (a *App) runnerdSocket() (string, error) {
 			return path, nil // on a permission error, dialing reports the required group
 		}
 	}
+
 	return "", exit.Errorf(exit.Unreachable, "runnerd is not running (no socket %s next to %q): start the cell with `colloid`",
 		operator.SocketName, places)
 }

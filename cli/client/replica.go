@@ -73,6 +73,7 @@ func ParseReference(text string) (Reference, error) {
 		}
 		r.Workload, r.Index = before, n
 	}
+
 	return r, nil
 }
 
@@ -102,18 +103,21 @@ func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
 			}
 		}
 	}
+
 	switch {
 	case r.Cell != "":
 		cell, err := FindCell(status.Cells, r.Cell)
 		if err != nil {
 			return nil, err
 		}
+
 		var there []Replica
 		for _, one := range all {
 			if one.Info.Cell == cell.ID {
 				there = append(there, one)
 			}
 		}
+
 		return there, nil
 	case r.Index >= len(all) && len(all) == 0:
 		return nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", output.Printable(key), output.Printable(key))
@@ -125,6 +129,7 @@ func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
 	case r.Index >= 0:
 		return all[r.Index : r.Index+1], nil
 	}
+
 	return all, nil
 }
 
@@ -134,10 +139,12 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	key, err := s.FullKey(r.Workload)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return nil, nil, err
@@ -145,12 +152,15 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	if err := Known(status, key); err != nil {
 		return nil, nil, err
 	}
+
 	found, err := r.Find(status, key)
+
 	// After a failover, the dead cell's instance is still listed.
 	unreachable := func(r Replica) bool { return r.Info.State == "unreachable" }
 	if live := slices.DeleteFunc(slices.Clone(found), unreachable); len(live) > 0 {
 		found = live
 	}
+
 	switch {
 	case err != nil:
 		return nil, nil, err
@@ -160,6 +170,7 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas: choose one from %s to %s", output.Printable(text), len(found),
 			found[0].Name(), found[len(found)-1].Name())
 	}
+
 	return &found[0], status, nil
 }
 
@@ -183,11 +194,13 @@ func (r *Reference) FindPrevious(status *api.Status, key string) (found []Replic
 		}
 		only = cell.ID
 	}
+
 	for _, cell := range status.Cells {
 		anyLiveCell := only == "" && cell.State == "alive"
 		if cell.ID == only || anyLiveCell {
 			found = append(found, Replica{Key: key, host: HostOf(status, cell.ID), Info: api.InstanceInfo{Cell: cell.ID}})
 		}
 	}
+
 	return found, nil
 }

@@ -31,6 +31,7 @@ func Readiness(w *api.WorkloadStatus) string {
 			misplaced++
 		}
 	}
+
 	missing := max(w.Replicas-w.Ready, 0)
 	misplaced = min(misplaced, missing)
 	old = min(old, missing-misplaced)
@@ -38,6 +39,7 @@ func Readiness(w *api.WorkloadStatus) string {
 	if misplaced > 0 {
 		text += fmt.Sprintf(" (%d to be moved)", misplaced)
 	}
+
 	finished := w.State == "ended" && w.Ready == 0
 	switch {
 	case finished || w.State == "scheduled":
@@ -49,6 +51,7 @@ func Readiness(w *api.WorkloadStatus) string {
 	case w.Ready+misplaced == 0:
 		return text + " (old version)"
 	}
+
 	return text + fmt.Sprintf(" (%d in the old version)", old)
 }
 

@@ -66,6 +66,7 @@ func (m *Multiplexer) receive() {
 		if err != nil {
 			m.mutex.Lock()
 			defer m.mutex.Unlock()
+
 			m.Broken = err
 			close(m.over)
 			for handle, r := range m.streams {
@@ -73,23 +74,28 @@ func (m *Multiplexer) receive() {
 				r.err = err
 				close(r.pieces)
 			}
+
 			return
 		}
+
 		m.mutex.Lock()
 		r := m.streams[event.Handle]
 		if event.Closed || event.Fin { // the stream's last event
 			delete(m.streams, event.Handle)
 		}
+
 		m.mutex.Unlock()
 		if r == nil {
 			continue
 		}
+
 		if len(event.Data) > 0 {
 			select {
 			case r.pieces <- append([]byte(nil), event.Data...):
 			case <-r.quit:
 			}
 		}
+
 		if event.Closed || event.Fin {
 			r.err = event.Err
 			close(r.pieces)
@@ -113,10 +119,12 @@ func (m *Multiplexer) OpenRaw(kind uint8, cell uint64, name string, grant, first
 		m.mutex.Unlock()
 		return nil, m.Broken
 	}
+
 	m.last++
 	r := &Remote{Of: m, handle: m.last, pieces: make(chan []byte, streamQueueSize), quit: make(chan struct{})}
 	m.streams[r.handle] = r
 	m.mutex.Unlock()
+
 	err := m.Connection.Open(api.StreamOpen{Handle: r.handle, Kind: kind, Cell: cell, Name: name, Grant: grant})
 	if err == nil {
 		_, err = r.Write(first)
@@ -124,6 +132,7 @@ func (m *Multiplexer) OpenRaw(kind uint8, cell uint64, name string, grant, first
 	if err != nil {
 		err = m.reason(err)
 	}
+
 	return r, err
 }
 
@@ -152,6 +161,7 @@ func (r *Remote) Read(p []byte) (int, error) {
 		}
 		r.rest = piece
 	}
+
 	n := copy(p, r.rest)
 	r.rest = r.rest[n:]
 	return n, nil
@@ -204,5 +214,6 @@ func DescribeStreamError(err error) string {
 	case err == nil:
 		return "ended"
 	}
+
 	return output.Printable(err.Error())
 }

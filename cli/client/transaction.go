@@ -54,6 +54,7 @@ func (s *Session) transact(f func() error) error {
 	if err := g.CatchUp(); err != nil {
 		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid control status`", err)
 	}
+
 	t, output, buffer := &transaction{Signer: g}, s.App.Output, new(bytes.Buffer)
 	s.transaction, s.App.Output = t, buffer
 	err = f()
@@ -64,6 +65,7 @@ func (s *Session) transact(f func() error) error {
 	if err == nil {
 		_, _ = buffer.WriteTo(output) // the writer records its error
 	}
+
 	return err
 }
 
@@ -89,6 +91,7 @@ func (g *Signer) deliver(update protocol.Update) error {
 			return g.Session.Explain(s.Subject, err)
 		}
 	}
+
 	view, err := g.Session.TrustView("")
 	if err != nil {
 		return err
@@ -96,10 +99,12 @@ func (g *Signer) deliver(update protocol.Update) error {
 	if err := g.Session.checkView(view); err != nil {
 		return err
 	}
+
 	g.View = view
 	if slices.ContainsFunc(missing, func(s *trust.Statement) bool { return !g.Reached(s) }) {
 		return errors.New("this cell holds new revisions, for a reason that `colloid status` shows")
 	}
+
 	return nil
 }
 
@@ -109,6 +114,7 @@ func (t *transaction) add(code api.Code, request api.WriteRequest) (err error) {
 	if heads := t.Heads[change.Key]; len(heads) > 0 {
 		change.Expect = heads[0].Stamp
 	}
+
 	if code != api.CodeDelete {
 		if err := t.checkOrigin(change.Key); err != nil {
 			return err
@@ -118,12 +124,14 @@ func (t *transaction) add(code api.Code, request api.WriteRequest) (err error) {
 			return err
 		}
 	}
+
 	if err := t.AuthorizeChange(trust.PublicKey(t.Key), change.Key, change.Value); err != nil {
 		return exit.Errorf(exit.Failed, "%s: not authorized: %w", change.Key, err)
 	}
 	if code != api.CodeValidate {
 		t.changes = append(slices.DeleteFunc(t.changes, func(c protocol.Change) bool { return c.Key == change.Key }), change)
 	}
+
 	return nil
 }
 
@@ -138,6 +146,7 @@ func (t *transaction) commit() error {
 	if err == nil {
 		err = t.callControl(protocol.PathCommit, request, &update)
 	}
+
 	switch refusal, final := errors.AsType[*protocol.Refusal](err); {
 	case final && refusal.Conflict:
 		return errCompareAndSet(refusal.Text)
@@ -146,8 +155,10 @@ func (t *transaction) commit() error {
 	case err != nil:
 		return exit.Errorf(exit.Failed, "the change may or may not be committed: %w: see `colloid control status`, then check it", err)
 	}
+
 	if err := t.deliver(update); err != nil {
 		t.Session.App.Talk("warning: the change is committed at index %d, but is not in effect here: %v", update.Index, err)
 	}
+
 	return nil
 }

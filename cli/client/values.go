@@ -31,11 +31,13 @@ func Expectation(entries *api.Entries) (uint64, error) {
 	if len(entries.Entries) == 0 && entries.Digest == "" {
 		return api.ExpectAbsent, nil
 	}
+
 	digest, err := strconv.ParseUint(entries.Digest, 16, 64)
 	if err != nil || digest == api.ExpectAny {
 		return 0, exit.Errorf(exit.Failed, "%s: invalid digest %q from the daemon: check that colloid and meshd are the same version",
 			entries.Key, output.Printable(entries.Digest))
 	}
+
 	return digest, nil
 }
 
@@ -44,15 +46,18 @@ func DescribeValue(key string, v api.EntryValue) string {
 	if v.Deleted {
 		return "deleted"
 	}
+
 	if _, _, ok := workload.SplitKey(key); ok {
 		if spec, err := FullSpec(v); err == nil {
 			return output.Printable(workload.Summary(spec))
 		}
 		return fmt.Sprintf("invalid specification (%d bytes)", len(v.Value))
 	}
+
 	if v.Text != "" {
 		return output.Printable(v.Text)
 	}
+
 	return hex.EncodeToString(v.Value)
 }
 
@@ -66,11 +71,13 @@ func DescribeValues(key string, values []api.EntryValue) []string {
 			specs[i], _ = FullSpec(v)
 		}
 	}
+
 	for i, text := range workload.Summaries(specs) {
 		if text != "" {
 			texts[i] = output.Printable(text)
 		}
 	}
+
 	return texts
 }
 

@@ -21,6 +21,7 @@ func (s *Session) checkView(view *trust.View) error {
 	if target.Cluster != "" && view.Cluster.String() != target.Cluster {
 		return exit.Errorf(exit.Failed, "%s asks for a signature for another cluster: nothing was signed", s.Path)
 	}
+
 	if target.Root.IsZero() {
 		target.Root = view.Root
 		return s.App.UpdateContexts(func(contexts *Contexts) error {
@@ -31,10 +32,12 @@ func (s *Session) checkView(view *trust.View) error {
 			return err
 		})
 	}
+
 	if view.Root != target.Root {
 		return exit.Errorf(exit.Failed, "%s reports another root key than context %s has recorded: if you have replaced "+
 			"the root, run `colloid context set` again", s.Path, target.Name)
 	}
+
 	return nil
 }
 
@@ -53,12 +56,14 @@ func (g *Signer) vouchedHeads(key string) []*trust.Statement {
 	if g.Session.Relay == nil {
 		return g.Heads[key]
 	}
+
 	isForged := func(s *trust.Statement) bool {
 		if s == nil || s.Cluster != g.Cluster || s.Verify() != nil {
 			return true
 		}
 		return s.NeedsRoot() && s.Signer != g.Root
 	}
+
 	genuine := g.Ledger.Clone()
 	for subject, heads := range genuine.Heads {
 		genuine.Heads[subject] = slices.DeleteFunc(slices.Clone(heads), func(s *trust.Statement) bool {
@@ -68,6 +73,7 @@ func (g *Signer) vouchedHeads(key string) []*trust.Statement {
 			delete(genuine.Heads, subject)
 		}
 	}
+
 	return slices.DeleteFunc(slices.Clone(genuine.Heads[key]), func(s *trust.Statement) bool { return genuine.Authorize(s) != nil })
 }
 
@@ -77,11 +83,13 @@ func (g *Signer) checkOrigin(key string) error {
 	if !edited || g.Session.Relay == nil {
 		return nil
 	}
+
 	for _, head := range g.vouchedHeads(key) {
 		if bytes.Equal(head.Value, value) || head.Rollback == sha256.Sum256(value) {
 			return nil
 		}
 	}
+
 	return exit.Errorf(exit.Failed, "%s: %s shows no valid signature for the version to change: apply it from its file",
 		key, g.Session.Path)
 }

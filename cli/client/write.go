@@ -27,6 +27,7 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 	case s.transaction != nil:
 		return s.transaction.add(code, request)
 	}
+
 	g, err := NewSigner(s, request.Key)
 	switch {
 	case err != nil:
@@ -36,6 +37,7 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 	case g.Controlled():
 		return s.transact(func() error { return s.Write(code, request) })
 	}
+
 	statement := g.Draft(request.Key, nil)
 	if code != api.CodeDelete {
 		if err := g.checkOrigin(request.Key); err != nil {
@@ -46,9 +48,11 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 			return err
 		}
 	}
+
 	if err := g.Sign(statement); err != nil || code == api.CodeValidate {
 		return err
 	}
+
 	request.Value = statement.Encode()
 	_, err = s.Client.Do(api.CodeSignedWrite, request.Append(nil))
 	return err
@@ -85,13 +89,16 @@ func NewSigner(s *Session, prefix string) (*Signer, error) {
 	} else if view.Root.IsZero() {
 		return nil, exit.Errorf(exit.Failed, "%w", ErrNoTrust)
 	}
+
 	if err := s.checkView(view); err != nil {
 		return nil, err
 	}
+
 	key, err := OperatorKey(s.App)
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "this cluster requires a signature from a key in `colloid trust show`: %v", err)
 	}
+
 	return &Signer{view, s, key, uint64(time.Now().UnixMilli())}, nil
 }
 
@@ -128,11 +135,13 @@ func (g *Signer) Store(statements ...*trust.Statement) error {
 			}
 		}
 	}
+
 	for _, s := range statements {
 		if err := g.Session.Call(api.CodeStatement, s.Encode(), nil); err != nil {
 			return g.Session.Explain(s.Subject, err)
 		}
 	}
+
 	return nil
 }
 
@@ -156,6 +165,7 @@ func (g *Signer) Redraft(old []*trust.Statement) (drafts []*trust.Statement) {
 		}
 		slots[s.Slot()], drafts = true, append(drafts, s)
 	}
+
 	return drafts
 }
 
@@ -182,6 +192,7 @@ func (g *Signer) rollback(key string) (digest trust.Digest, err error) {
 			return good, err
 		}
 	}
+
 	return digest, err
 }
 
@@ -192,9 +203,11 @@ func CheckWasSigned(s *Session, key string, spec []byte) error {
 	if _, err := s.Client.Do(api.CodeValidate, request.Append(nil)); !NeedsSignature(err) {
 		return nil // the write reports any other problem
 	}
+
 	view, err := s.TrustView(key)
 	if err == nil && !slices.Contains(view.History[key], sha256.Sum256(spec)) {
 		return exit.Errorf(exit.Failed, "%s: this cell has never seen that version signed: apply it from its file", key)
 	}
+
 	return err
 }

@@ -35,6 +35,7 @@ func CellsCommand(a *client.App) *cobra.Command {
 			})
 		},
 	}
+
 	format.Register(command)
 	command.AddCommand(approveCommand(a), labelCommand(a), security.RevokeCommand(a))
 	return command
@@ -51,6 +52,7 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 		case !c.InPlacement && c.State == "alive":
 			state += " (no new work)"
 		}
+
 		heard := "never"
 		switch {
 		case c.Self:
@@ -58,10 +60,12 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 		case c.HeardSeconds >= 0:
 			heard = fmt.Sprintf("%.1fs ago", c.HeardSeconds)
 		}
+
 		t.Row(c.ID, output.OrDash(c.Hostname), c.Address, state, describeReach(c), describePath(c), describeRTT(c), heard,
 			fmt.Sprintf("%dm", c.CPUMillicores), fmt.Sprintf("%dMiB", c.MemoryMiB),
 			output.OrDash(strings.Join(c.Runtimes, ",")), fmt.Sprint(c.Instances), output.OrDash(c.Version))
 	}
+
 	return t.Flush()
 }
 
@@ -87,6 +91,7 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 	if err != nil {
 		return err
 	}
+
 	cell, err := client.FindCell(status.Cells, name)
 	if err != nil {
 		return err
@@ -98,6 +103,7 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 		a.Data("%s has already left or been forgotten", cell.ID)
 		return nil
 	}
+
 	var id uint64
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
 		return exit.Errorf(exit.Failed, "invalid cell ID %q from the daemon: %w", output.Printable(cell.ID), err)
@@ -105,6 +111,7 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 	if err := s.Call(api.CodeForget, binary.BigEndian.AppendUint64(nil, id), nil); err != nil {
 		return s.Explain("forget "+cell.ID, err)
 	}
+
 	a.Data("%s forgotten", cell.ID)
 	return nil
 }

@@ -37,6 +37,7 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 			if drain < 0 || seconds > 1<<16-1 {
 				return exit.Errorf(exit.Usage, "--drain %v: use 0s to %ds", drain, 1<<16-1)
 			}
+
 			request := binary.BigEndian.AppendUint16(nil, uint16(seconds))
 			if force || abandon {
 				flags := byte(0)
@@ -48,9 +49,11 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 				}
 				request = append(request, flags)
 			}
+
 			return a.With(func(s *client.Session) error { return leaveCluster(command.Context(), a, s, request, drain) })
 		},
 	}
+
 	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other cells")
 	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this cell")
@@ -75,6 +78,7 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 	var left api.LeaveReply // valid after the reply
 	go func() { answer <- s.CallOptional(api.CodeLeave, request, &left) }()
 	limit := time.Now().Add(drain + leaveSlack)
+
 	said, accepted := false, false
 	for {
 		last.look()
@@ -88,10 +92,12 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 			return exit.Errorf(exit.Failed, "interrupted; the cell is still leaving")
 		case <-time.After(200 * time.Millisecond):
 		}
+
 		state, err := daemonState(a)
 		if accepted || state == "leaving" {
 			last.say()
 		}
+
 		if accepted && (err != nil || state == "gone") {
 			if len(left.Left) > 0 {
 				return leftRunning(left.Left)
@@ -99,6 +105,7 @@ func leaveCluster(ctx context.Context, a *client.App, s *client.Session, request
 			a.Data("left the cluster")
 			return nil
 		}
+
 		if !said && state == "leaving" {
 			a.Talk("leaving; waiting up to %v for workloads to move", drain)
 			said = true
@@ -120,20 +127,24 @@ func (l *lastCell) look() {
 	if l.text != "" {
 		return
 	}
+
 	s, err := l.app.Dial()
 	if err != nil {
 		return
 	}
 	defer s.Close()
+
 	status, err := s.Status(false)
 	if err != nil || len(status.Workloads) == 0 || status.Cell.State == "gone" {
 		return
 	}
+
 	for _, c := range status.Cells {
 		if !c.Self && c.State != "leaving" && c.State != "gone" {
 			return // even an unreachable cell has the configuration and may return
 		}
 	}
+
 	l.text = fmt.Sprintf("no other cell remains: the configuration of %s will be lost",
 		output.Counted(len(status.Workloads), "workload"))
 }
@@ -152,6 +163,7 @@ func leftRunning(left []api.LeftInstance) error {
 	if len(left) == 1 {
 		run = "runs"
 	}
+
 	f := &exit.Error{Code: exit.Failed, Lines: []string{
 		fmt.Sprintf("left the cluster, but %s still %s here:", output.Counted(len(left), "instance"), run),
 	}}
@@ -162,6 +174,7 @@ func leftRunning(left []api.LeftInstance) error {
 		}
 		f.Lines = append(f.Lines, line)
 	}
+
 	f.Lines = append(f.Lines, "starting `colloid` again with this state directory also stops them")
 	return f
 }
@@ -173,10 +186,12 @@ func daemonState(a *client.App) (string, error) {
 		return "", err
 	}
 	defer probe.Close()
+
 	reply, err := probe.Hello()
 	if err != nil {
 		return "", err
 	}
+
 	return reply.State, nil
 }
 

@@ -42,6 +42,7 @@ take its place.`,
 			})
 		},
 	}
+
 	command.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "maximum time to wait (0 returns immediately)")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "do not wait for volumes to reach other cells")
 	return command
@@ -81,6 +82,7 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 	if err != nil {
 		return "", "", err
 	}
+
 	cell, err := client.FindCell(status.Cells, name)
 	if err != nil {
 		return "", "", err
@@ -88,10 +90,12 @@ func setDrained(s *client.Session, name string, drainMode byte) (cellID, host st
 	if cell.State == "gone" && !cell.Drained && drainMode != drainAbandon { // a departed cell's drain flag can still be cleared
 		return "", "", exit.Errorf(exit.Failed, "cell %s is gone: it left the cluster or was forgotten", cell.ID)
 	}
+
 	var id uint64
 	if _, err := fmt.Sscanf(cell.ID, "%016x", &id); err != nil {
 		return "", "", exit.Errorf(exit.Failed, "invalid cell ID %q from the daemon: %w", output.Printable(cell.ID), err)
 	}
+
 	err = s.Call(api.CodeDrain, append(binary.BigEndian.AppendUint64(nil, id), drainMode), nil)
 	return cell.ID, client.WithHostNames(status, cell.ID), s.Explain("cell "+cell.ID, err)
 }
@@ -100,10 +104,12 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 	if timeout < 0 {
 		return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (do not wait) or more", timeout)
 	}
+
 	drainMode := byte(drainYes)
 	if abandon {
 		drainMode = drainAbandon
 	}
+
 	id, host, err := setDrained(s, name, drainMode)
 	if err != nil {
 		return err
@@ -112,8 +118,10 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 		a.Data("%s accepts no new workloads", host)
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
+
 	last := ""
 	var left []string
 	for {
@@ -129,6 +137,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 		if left = leftOn(status, id); !abandon {
 			left = append(left, volumes.VolumesOn(status, id)...)
 		}
+
 		if len(left) == 0 && ranPlan(status, id) {
 			a.Data("%s is empty and accepts no new workloads", client.WithHostNames(status, id))
 			return nil
@@ -137,6 +146,7 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 			a.Talk("colloid: still on %s: %s", client.CellName(status, id), output.OrDash(line))
 			last = line
 		}
+
 		select {
 		case <-ctx.Done():
 			if !errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -159,6 +169,7 @@ func statusAgain(ctx context.Context, a *client.App, s *client.Session) (*api.St
 		if s == nil {
 			s, err = a.Dial()
 		}
+
 		if err == nil {
 			if status, err = s.Status(false); err == nil {
 				if said {
@@ -166,15 +177,19 @@ func statusAgain(ctx context.Context, a *client.App, s *client.Session) (*api.St
 				}
 				return status, s, nil
 			}
+
 			if s != first {
 				s.Close()
 			}
+
 			s = nil
 		}
+
 		if !said {
 			a.Talk("colloid: lost the connection to the local daemon; reconnecting")
 			said = true
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil, first, err
@@ -208,6 +223,7 @@ func leftOn(status *api.Status, id string) []string {
 			left = append(left, text)
 		}
 	}
+
 	return left
 }
 

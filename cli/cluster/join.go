@@ -38,15 +38,18 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 			if err != nil {
 				return err
 			}
+
 			token, err := host.ReadTokenFile(a)
 			if err != nil {
 				return err
 			}
+
 			target.Key = cmp.Or(target.Key, token)
 			c := connection{a: a, target: target, wait: wait}
 			if merge {
 				c.mode = api.ConnectMerge
 			}
+
 			s, err := a.Dial()
 			var f *exit.Error
 			if errors.As(err, &f) && f.Code == exit.Unreachable && a.Socket == "" {
@@ -54,13 +57,16 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 				a.Cell.Connecting = true
 				return host.RunCell(command, a, func(s *client.Session) error { return c.startup(command.Context(), s) })
 			}
+
 			if err != nil {
 				return err
 			}
 			defer s.Close()
+
 			return c.connect(command.Context(), s)
 		},
 	}
+
 	command.Flags().BoolVar(&merge, "merge", false, "add this cell's workloads to the other cluster")
 	command.Flags().DurationVar(&wait, "wait", 15*time.Minute, "how long to wait for approval; 0 prints the code and fails")
 	host.RegisterCellFlags(&a.Cell, command.Flags())
@@ -84,6 +90,7 @@ func (c connection) startup(ctx context.Context, s *client.Session) error {
 	if hello, helloErr := s.Hello(); helloErr != nil || !hello.Member {
 		return err
 	}
+
 	c.a.Talk("colloid: %v; this cell stays a member of its cluster", err)
 	return nil
 }
@@ -98,10 +105,12 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 			c.a.Data("joined cluster %s, %s", output.Printable(reply.Cluster), output.Counted(reply.Members, "member"))
 			return nil
 		}
+
 		var refused *api.ReplyError
 		if !errors.As(err, &refused) {
 			return s.Explain("connect "+c.target.Address(), err)
 		}
+
 		text := output.Printable(refused.Error())
 		merging := refused.Errno == api.ErrorBusy && c.mode == api.ConnectStartup
 		waiting := refused.Errno == api.ErrorPending || merging
@@ -112,6 +121,7 @@ func (c connection) connect(ctx context.Context, s *client.Session) error {
 			shown = text
 			c.a.Talk("colloid: %s", text)
 		}
+
 		select {
 		case <-ctx.Done():
 			return exit.Errorf(exit.Failed, "connect %s: interrupted", c.target.Address())
@@ -126,6 +136,7 @@ func admissionCall(a *client.App, request api.AdmissionRequest, show func(api.Ad
 	if err != nil {
 		return err
 	}
+
 	return a.With(func(s *client.Session) error {
 		var reply api.AdmissionReply
 		if err := s.Call(api.CodeAdmission, payload, &reply); err != nil {
@@ -159,6 +170,7 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 			return nil
 		},
 	}
+
 	command.Flags().BoolVar(&generate, "generate", false, "print a new token for --join-token-file")
 	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a), tokenRotateCommand(a))
 	return command
@@ -196,6 +208,7 @@ reach a cell can join and read secrets until "colloid lock".`,
 			if command.Flags().Changed("for") && request.For < time.Second {
 				return exit.Errorf(exit.Usage, "--for %v: want at least 1s", request.For)
 			}
+
 			for _, text := range networks {
 				network, err := netip.ParsePrefix(text)
 				if err != nil || network.Addr().Is4In6() {
@@ -203,11 +216,13 @@ reach a cell can join and read secrets until "colloid lock".`,
 				}
 				request.From = append(request.From, network.Masked())
 			}
+
 			return admissionCall(a, request, func(r api.AdmissionReply) {
 				a.Talk("joining is open to %s; `colloid lock` closes the window", output.Printable(r.Window))
 			})
 		},
 	}
+
 	command.Flags().StringArrayVar(&networks, "from", nil, "admit only sources in this `CIDR`; may be repeated")
 	command.Flags().DurationVar(&request.For, "for", 0, "close the window after this time")
 	return command

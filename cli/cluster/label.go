@@ -30,11 +30,14 @@ across restarts, and takes effect at once, or when the cell is back. Instances w
 				} else if value == "" {
 					return exit.Errorf(exit.Usage, "invalid argument %q: expected NAME=VALUE, or NAME- to remove a label", argument)
 				}
+
 				if name == "hostname" && value != "" {
 					return exit.Errorf(exit.Usage, "the label hostname is reserved for the name of the host; choose another name")
 				}
+
 				changes[name] = value
 			}
+
 			return a.With(func(s *client.Session) error { return label(a, s, arguments[0], changes) })
 		},
 	}
@@ -45,16 +48,19 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 	if err != nil {
 		return err
 	}
+
 	cell, err := client.FindCell(status.Cells, name)
 	if err != nil {
 		return err
 	}
+
 	if len(changes) == 0 {
 		for _, name := range slices.Sorted(maps.Keys(cell.Labels)) {
 			a.Data("%s=%s", name, cell.Labels[name])
 		}
 		return nil
 	}
+
 	request, err := json.Marshal(api.LabelRequest{Cell: cell.ID, Labels: changes})
 	if err != nil {
 		return err
@@ -62,6 +68,7 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 	if err := s.Call(api.CodeLabel, request, nil); err != nil {
 		return s.Explain("cell "+cell.ID, err)
 	}
+
 	a.Data("%s labelled", client.WithHostNames(status, cell.ID))
 	return nil
 }

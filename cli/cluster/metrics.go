@@ -23,6 +23,7 @@ func writeMetrics(w io.Writer, status *api.Status) error {
 		writeHead(b, m.Name, m.Help, m.Kind)
 		fmt.Fprintf(b, "%s %s\n", m.Name, formatNumber(m.Value))
 	}
+
 	writeWorkloadMetrics(b, status.Workloads)
 	return b.Flush()
 }
@@ -34,13 +35,16 @@ func derivedMetrics(status *api.Status) []api.Metric {
 			alive++
 		}
 	}
+
 	needsHuman := 0.0
 	if status.NeedsHuman {
 		needsHuman = 1
 	}
+
 	gauge := func(name, help string, value float64) api.Metric {
 		return api.Metric{Name: name, Help: help, Kind: "gauge", Value: value}
 	}
+
 	return []api.Metric{
 		gauge("colloid_cells", "Members of the cluster, dead ones included.", float64(len(status.Cells))),
 		gauge("colloid_cells_alive", "Members that this cell believes alive.", float64(alive)),
@@ -54,10 +58,12 @@ func writeWorkloadMetrics(b *bufio.Writer, workloads []api.WorkloadStatus) {
 	if len(workloads) == 0 {
 		return
 	}
+
 	writeHead(b, "colloid_workload_replicas", "Desired number of replicas.", "gauge")
 	for _, l := range workloads {
 		fmt.Fprintf(b, "colloid_workload_replicas{workload=\"%s\"} %d\n", escapeLabel(l.Key), l.Replicas)
 	}
+
 	writeHead(b, "colloid_workload_ready", "Number of ready instances.", "gauge")
 	for _, l := range workloads {
 		fmt.Fprintf(b, "colloid_workload_ready{workload=\"%s\"} %d\n", escapeLabel(l.Key), l.Ready)
@@ -89,5 +95,6 @@ func validMetricName(name string) bool {
 			return false
 		}
 	}
+
 	return name != ""
 }

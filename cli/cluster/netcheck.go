@@ -41,19 +41,23 @@ service address.`,
 				if err != nil {
 					return err
 				}
+
 				document := NetcheckDocument{Network: status.Network, Peers: []api.CellInfo{}, ClusterNetwork: status.ClusterNetwork}
 				for _, cell := range status.Cells {
 					if !cell.Self && cell.State != "gone" {
 						document.Peers = append(document.Peers, cell)
 					}
 				}
+
 				if format == client.FormatJSON {
 					return a.PrintJSON(document)
 				}
+
 				return errors.Join(printNetcheck(a.Output, document), printClusterNetwork(a.Output, document))
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -65,17 +69,21 @@ func printNetcheck(w io.Writer, d NetcheckDocument) error {
 	if n.Observed != "" {
 		fmt.Fprintf(w, "seen as   %s\n", output.Printable(n.Observed))
 	}
+
 	for _, address := range n.Mapped {
 		fmt.Fprintf(w, "mapped    %s, by the NAT gateway\n", output.Printable(address))
 	}
+
 	for _, candidate := range n.Candidates {
 		if candidate.Address != n.Observed {
 			fmt.Fprintf(w, "address   %s\n", output.Printable(candidate.Address))
 		}
 	}
+
 	if len(n.HomeRelays) == 0 && n.Reach == "relayed" {
 		fmt.Fprintln(w, "relay     none: no public cell is available, so this cell is unreachable")
 	}
+
 	for _, home := range n.HomeRelays {
 		heard := "never seen"
 		if home.HeardSeconds >= 0 {
@@ -83,11 +91,13 @@ func printNetcheck(w io.Writer, d NetcheckDocument) error {
 		}
 		fmt.Fprintf(w, "relay     %s %s, %s\n", output.Printable(home.Cell), output.OrDash(home.Hostname), heard)
 	}
+
 	fmt.Fprintln(w)
 	if len(d.Peers) == 0 {
 		fmt.Fprintln(w, "no other cells yet; join one with `colloid connect HOST`")
 		return nil
 	}
+
 	t := output.NewTable(w, "CELL", "HOST", "REACH", "PATH", "AGE", "RTT", "ATTEMPTS", "ADDRESS").Optional("ATTEMPTS", "AGE")
 	for _, c := range d.Peers {
 		age := "-"
@@ -97,6 +107,7 @@ func printNetcheck(w io.Writer, d NetcheckDocument) error {
 		t.Row(c.ID, output.OrDash(c.Hostname), output.OrDash(c.Reach), describePath(c), age, describeRTT(c),
 			fmt.Sprint(c.PathAttempts), c.Address)
 	}
+
 	return t.Flush()
 }
 
@@ -106,12 +117,14 @@ func printClusterNetwork(w io.Writer, d NetcheckDocument) error {
 		fmt.Fprintln(w, "\ntunnel    none: this cell has no cluster network, which needs bpfd")
 		return nil
 	}
+
 	fmt.Fprintf(w, "\ntunnel    %s (%s)\nsubnet    %s\n", output.OrDash(n.Tunnel), output.OrDash(n.Driver),
 		output.Printable(strings.Join(n.Subnets, ", ")))
 	hosts := map[string]string{}
 	for _, cell := range d.Peers {
 		hosts[cell.ID] = cell.Hostname
 	}
+
 	if len(n.Peers) > 0 {
 		fmt.Fprintln(w)
 		t := output.NewTable(w, "CELL", "HOST", "SUBNET", "TUNNEL PATH", "HANDSHAKE", "MTU")
@@ -123,18 +136,22 @@ func printClusterNetwork(w io.Writer, d NetcheckDocument) error {
 			path := describePath(api.CellInfo{Path: p.Path, Relay: p.Relay})
 			t.Row(p.Cell, output.OrDash(hosts[p.Cell]), p.Subnet, path, handshake, fmt.Sprint(p.MTU))
 		}
+
 		if err := t.Flush(); err != nil {
 			return err
 		}
 	}
+
 	if len(n.Services) == 0 {
 		return nil
 	}
+
 	fmt.Fprintln(w)
 	t := output.NewTable(w, "SERVICE", "ADDRESSES", "BACKENDS", "NETWORKS")
 	for _, s := range n.Services {
 		t.Row(s.Name, strings.Join(s.Addresses, ", "), fmt.Sprint(len(s.Backends)), strings.Join(s.Networks, ", "))
 	}
+
 	return t.Flush()
 }
 
@@ -147,6 +164,7 @@ func reachMeaning(n api.NetworkInfo) string {
 	case "relayed":
 		return "peers use a relay unless their own NAT has endpoint-independent mapping"
 	}
+
 	return "not known yet: detection requires other cells"
 }
 
@@ -161,10 +179,12 @@ func routerMeaning(n api.NetworkInfo) string {
 	if mapping == "" {
 		mapping = "NAT mapping not known yet"
 	}
+
 	filter := map[string]string{"open": "allows unsolicited traffic", "closed": "blocks unsolicited traffic"}[n.Filter]
 	if filter == "" {
 		filter = "filtering not known yet"
 	}
+
 	return mapping + ", " + filter
 }
 

@@ -29,6 +29,7 @@ it. Jobs, and workloads that are unhealthy, set no_failover or share a group do 
 				if dryRun {
 					request[0] = 1
 				}
+
 				var result api.Rebalance
 				if err := s.Call(api.CodeRebalance, request, &result); err != nil {
 					return s.Explain("rebalance", err)
@@ -36,10 +37,12 @@ it. Jobs, and workloads that are unhealthy, set no_failover or share a group do 
 				if format == client.FormatJSON {
 					return a.PrintJSON(result)
 				}
+
 				return printMoves(a, s, result.Moves)
 			})
 		},
 	}
+
 	command.Flags().BoolVar(&dryRun, "dry-run", false, "list the moves without making them")
 	format.Register(command)
 	return command
@@ -50,17 +53,21 @@ func printMoves(a *client.App, s *client.Session, moves []api.Move) error {
 		a.Data("nothing to move")
 		return nil
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
 	}
+
 	hosts := make(map[string]string)
 	for _, c := range status.Cells {
 		hosts[c.ID] = fmt.Sprintf("%s (%s)", output.OrDash(c.Hostname), output.ShortID(c.ID))
 	}
+
 	t := output.NewTable(a.Output, "WORKLOAD", "SLOT", "FROM", "TO")
 	for _, m := range moves {
 		t.Row(m.Key, fmt.Sprint(m.Slot), hosts[m.From], hosts[m.To])
 	}
+
 	return t.Flush()
 }

@@ -45,6 +45,7 @@ it prints one document per line.`,
 			return a.With(func(s *client.Session) error { return showStatus(a, s, names, format, metrics) })
 		},
 	}
+
 	format.Register(command)
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
@@ -63,6 +64,7 @@ func showStatus(a *client.App, s *client.Session, names []string, format client.
 			})
 		})
 	}
+
 	switch {
 	case err != nil:
 	case metrics:
@@ -72,9 +74,11 @@ func showStatus(a *client.App, s *client.Session, names []string, format client.
 	default:
 		err = printSelection(a.Output, s, status, names)
 	}
+
 	if err == nil && status.NeedsHuman {
 		return exit.Silent(exit.NeedsOperator)
 	}
+
 	return err
 }
 
@@ -100,6 +104,7 @@ func printSelection(w io.Writer, s *client.Session, status *api.Status, names []
 func watchStatus(ctx context.Context, a *client.App, names []string, format client.OutputFormat) error {
 	ctx, stop := a.Out.While(ctx)
 	defer stop()
+
 	a.Watches.Store(true)
 	screen := output.IsTerminal(a.Output)
 	for {
@@ -122,6 +127,7 @@ func watchStatus(ctx context.Context, a *client.App, names []string, format clie
 			}
 			fmt.Fprint(a.Output, picture.String())
 		}
+
 		select {
 		case <-ctx.Done():
 			return nil
@@ -136,6 +142,7 @@ func printStatus(w io.Writer, status *api.Status) error {
 		output.PrintWrapped(w, "ATTENTION: ", status.Cell.Isolated)
 		fmt.Fprintln(w)
 	}
+
 	printSelf(w, status.Cell)
 	alive, members := 0, 0
 	for _, c := range status.Cells {
@@ -146,6 +153,7 @@ func printStatus(w io.Writer, status *api.Status) error {
 			alive++
 		}
 	}
+
 	fmt.Fprintf(w, "\nCELLS  %d of %d alive\n", alive, members)
 	t := output.NewTable(w, "CELL", "HOST", "ADDRESS", "STATE", "REACH", "HEARD", "INSTANCES").Optional("REACH", "HEARD")
 	for _, c := range status.Cells {
@@ -156,6 +164,7 @@ func printStatus(w io.Writer, status *api.Status) error {
 		case c.HeardSeconds >= 0:
 			heard = fmt.Sprintf("%.1fs ago", c.HeardSeconds)
 		}
+
 		state := client.MemberStateOf(&c)
 		if c.Drained {
 			state += " (drained)"
@@ -163,18 +172,23 @@ func printStatus(w io.Writer, status *api.Status) error {
 		if c.HeldSeconds > 0 {
 			state += fmt.Sprintf(", flap damping %ds", c.HeldSeconds)
 		}
+
 		t.Row(c.ID, output.OrDash(c.Hostname), c.Address, state, describeReach(c), heard, fmt.Sprint(c.Instances))
 	}
+
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	fmt.Fprintln(w, "\nWORKLOADS")
 	if err := printWorkloads(w, status); err != nil {
 		return err
 	}
+
 	for _, c := range status.Conflicts {
 		printConflict(w, c)
 	}
+
 	printAlarms(w, status)
 	return nil
 }
@@ -187,6 +201,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 	if !c.Authoritative {
 		fmt.Fprintln(w, "  syncing: this cell does not stop instances or accept configuration yet")
 	}
+
 	for _, h := range c.Helpers {
 		connected := "not connected"
 		if h.Connected {
@@ -195,6 +210,7 @@ func printSelf(w io.Writer, c api.CellSelf) {
 		if h.SilentSeconds > 0 {
 			connected = "not responding for " + output.Duration(h.SilentSeconds)
 		}
+
 		fmt.Fprintf(w, "  %s %s\n", output.Printable(strings.TrimSpace(h.Name+" "+h.Version)), connected)
 		for _, d := range h.Degradations {
 			output.PrintWrapped(w, "    note: ", d)
@@ -210,6 +226,7 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 		fmt.Fprintln(w, "none yet: colloid apply -f FILE")
 		return nil
 	}
+
 	t := output.NewTable(w, "KEY", "RUNTIME", "READY", "STATE", "HOSTS").Optional("RUNTIME")
 	for _, l := range status.Workloads {
 		var hosts, unusual []string
@@ -221,12 +238,14 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 				unusual = append(unusual, fmt.Sprintf("%s on %s (%s)", r.Name, r.Host, text))
 			}
 		}
+
 		slices.Sort(hosts)
 		t.Row(l.Key, l.Runtime, client.Readiness(&l), l.State, output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
 		for _, note := range slices.Concat([]string{client.WithHostNames(status, l.Reason)}, abridged(unusual), l.Notes) {
 			t.Note(note)
 		}
 	}
+
 	return t.Flush()
 }
 
@@ -248,6 +267,7 @@ func describeInstance(i api.InstanceInfo) string {
 	case i.State != "ready":
 		notes = append(notes, i.State)
 	}
+
 	if !i.Placed && i.State != "unreachable" {
 		notes = append(notes, "to be replaced or removed")
 	}
@@ -257,6 +277,7 @@ func describeInstance(i api.InstanceInfo) string {
 	if i.OOMKills > 0 {
 		notes = append(notes, fmt.Sprintf("%d OOM-killed", i.OOMKills))
 	}
+
 	return strings.Join(notes, ", ")
 }
 
@@ -266,11 +287,13 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 	for i, v := range c.Values {
 		fmt.Fprintf(w, "  %d  %s  by cell %s at {%s}\n", i+1, texts[i], v.Actor, client.DotOf(v))
 	}
+
 	if cell, drain := drainedCell(c.Key); drain {
 		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `colloid drain %s` "+
 			"or `colloid uncordon %s`\n", cell, cell)
 		return
 	}
+
 	fmt.Fprintf(w, "  running instances are unchanged; choose a value with\n"+
 		"    colloid resolve %s --seen %s --take N\n    colloid resolve %s --seen %s --from-file FILE\n",
 		output.Printable(c.Key), c.Digest, output.Printable(c.Key), c.Digest)

@@ -35,6 +35,7 @@ until it expires, it is revoked, or a cell is revoked.`,
 			})
 		},
 	}
+
 	command.Flags().DurationVar(&request.For, "ttl", 24*time.Hour, "how long the token is valid; 0 for no limit")
 	return command
 }
@@ -57,13 +58,16 @@ func tokenListCommand(a *client.App) *cobra.Command {
 			if format == client.FormatJSON {
 				return a.PrintJSON(tokens)
 			}
+
 			t := output.NewTable(a.Output, "ID", "EXPIRES")
 			for _, token := range tokens {
 				t.Row(output.Printable(token.ID), describeExpiry(token))
 			}
+
 			return t.Flush()
 		},
 	}
+
 	format.Register(command)
 	return command
 }

@@ -86,10 +86,12 @@ func (s *service) extend() {
 		if !workload.Repeats(key) {
 			s.lines = slices.DeleteFunc(s.lines, func(l line) bool { return l.key == key })
 		}
+
 		values, isList := settings[key].([]any)
 		if !isList {
 			values = []any{settings[key]}
 		}
+
 		for _, value := range values {
 			text := strings.TrimSpace(fmt.Sprint(value))
 			if _, nested := value.(map[string]any); nested || value == nil || strings.Contains(key+text, "\n") {
@@ -99,6 +101,7 @@ func (s *service) extend() {
 			if key == "avoid" {
 				text = s.workloadNames(text)
 			}
+
 			s.lines = append(s.lines, line{extension + "." + key, key, text})
 		}
 	}
@@ -122,11 +125,13 @@ func (s *service) text() string {
 	} else if s.has("volume") {
 		kind = workload.KindStateful
 	}
+
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s %s {\n", kind, s.project.WorkloadName(s.Name))
 	for _, l := range s.lines {
 		fmt.Fprintf(&b, "    %s %s\n", l.key, l.arguments)
 	}
+
 	return b.String() + "}\n"
 }
 
@@ -144,6 +149,7 @@ func (s *service) validate() []workload.Block {
 	} else if err != nil {
 		s.fail("definition", "%v", err)
 	}
+
 	for i := range blocks {
 		blocks[i].Line = 0 // the generated text is not in any file
 		if err := blocks[i].Spec.CheckSupported(); err != nil {
@@ -151,5 +157,6 @@ func (s *service) validate() []workload.Block {
 			s.fail(key, "%v", err)
 		}
 	}
+
 	return blocks
 }

@@ -35,11 +35,13 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 		if s.Build == nil {
 			continue
 		}
+
 		for _, key := range keysOf(s.Build) {
 			if !slices.Contains(buildKeys, key) {
 				p.fail("service "+name, "build."+key, "is not supported; build the image yourself and use `colloid image push`")
 			}
 		}
+
 		build := Build{Image: p.imageOf(s), Arguments: p.buildArguments(s, platform)}
 		earlier := slices.IndexFunc(builds, func(b Build) bool { return b.Image == build.Image })
 		switch {
@@ -49,9 +51,11 @@ func (p *Project) Builds(platform string) ([]Build, error) {
 			p.fail("service "+name, "build", "another service builds a different image with the name "+build.Image)
 		}
 	}
+
 	if len(p.problems) > 0 {
 		return nil, errors.New(strings.Join(p.problems, "\n"))
 	}
+
 	return builds, nil
 }
 
@@ -77,29 +81,35 @@ func (p *Project) buildArguments(s types.ServiceConfig, platform string) []strin
 			}
 		}
 	}
+
 	add("tag", p.imageOf(s))
 	add("tag", b.Tags...)
 	add("platform", cmp.Or(s.Platform, platform))
 	add("target", b.Target)
 	add("network", b.Network)
 	add("cache-from", b.CacheFrom...)
+
 	// Compose has made a local context absolute. A Dockerfile is relative to the context, but --file is not.
 	if filepath.IsAbs(b.Context) && !filepath.IsAbs(b.Dockerfile) {
 		add("file", filepath.Join(b.Context, b.Dockerfile))
 	} else {
 		add("file", b.Dockerfile)
 	}
+
 	for _, name := range sorted(b.Args) {
 		if value := b.Args[name]; value != nil {
 			add("build-arg", name+"="+*value)
 		}
 	}
+
 	for _, name := range sorted(b.Labels) {
 		add("label", name+"="+b.Labels[name])
 	}
+
 	for _, key := range b.SSH {
 		add("ssh", strings.TrimSuffix(key.ID+"="+key.Path, "="))
 	}
+
 	for _, secret := range b.Secrets {
 		source := p.model.Secrets[secret.Source]
 		from := "src=" + source.File
@@ -108,11 +118,13 @@ func (p *Project) buildArguments(s types.ServiceConfig, platform string) []strin
 		}
 		add("secret", "id="+cmp.Or(secret.Target, secret.Source)+","+from)
 	}
+
 	if b.NoCache {
 		arguments = append(arguments, "--no-cache")
 	}
 	if b.Pull {
 		arguments = append(arguments, "--pull")
 	}
+
 	return append(arguments, "--", b.Context)
 }

@@ -23,6 +23,7 @@ func TestBuildSectionsBecomeArguments(t *testing.T) {
   web: {build: {context: app, dockerfile: ci/Dockerfile, target: prod, args: {B: "2", A: "1"}, no_cache: true}}
   worker: {image: "jobs:1", platform: linux/amd64, build: .}
   worker2: {image: "jobs:1", platform: linux/amd64, build: .}`)
+
 	want := "[{localhost/shop-web [--tag=localhost/shop-web --platform=linux/arm64 --target=prod --file=./app/ci/Dockerfile " +
 		"--build-arg=A=1 --build-arg=B=2 --no-cache -- ./app]} " +
 		"{jobs:1 [--tag=jobs:1 --platform=linux/amd64 --file=./Dockerfile -- .]}]"

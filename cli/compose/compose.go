@@ -82,16 +82,19 @@ func Open(o Options) (*Project, error) {
 	loggerMutex.Lock()
 	defer loggerMutex.Unlock()
 	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
+
 	logrus.SetFormatter(warningCollector{p})
 
 	open := p.openFiles
 	if o.SelfContained {
 		open = p.openSelfContained
 	}
+
 	model, err := open(o)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", strings.Join(o.Files, ", "), err)
 	}
+
 	p.model = model.WithoutUnnecessaryResources()
 	p.Name = nativeName(p.model.Name)
 	return p, nil
@@ -106,12 +109,14 @@ func (p *Project) openFiles(o Options) (*types.Project, error) {
 		}
 		defer restore()
 	}
+
 	options, err := cli.NewProjectOptions(o.Files, cli.WithEnv(o.Variables), cli.WithOsEnv,
 		cli.WithEnvFiles(o.EnvFiles...), cli.WithDotEnv, cli.WithName(o.Name), cli.WithDefaultProfiles(o.Profiles...),
 		cli.WithLoadOptions(p.recordVariables))
 	if err != nil {
 		return nil, err
 	}
+
 	return options.LoadProject(context.Background())
 }
 
@@ -122,10 +127,12 @@ func replaceStdin(text []byte) (restore func(), err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	go func() {
 		_, _ = writer.Write(text) // fails only after restore
 		writer.Close()
 	}()
+
 	original := os.Stdin
 	os.Stdin = reader
 	return func() {
@@ -170,15 +177,18 @@ func (p *Project) Convert(groups map[string]string) (blocks []workload.Block, te
 		s.translate()
 		services = append(services, s)
 	}
+
 	assignGroups(services, groups)
 	var texts []string
 	for _, s := range services {
 		s.extend()
 		blocks, texts = append(blocks, s.validate()...), append(texts, s.text())
 	}
+
 	if len(p.problems) > 0 {
 		return nil, "", errors.New(strings.Join(p.problems, "\n"))
 	}
+
 	return blocks, strings.Join(texts, "\n"), nil
 }
 
@@ -206,6 +216,7 @@ func (p *Project) dependencyOrder() (order []string) {
 			}
 		}
 	}
+
 	visit(sorted(p.model.Services))
 	return order
 }
@@ -238,6 +249,7 @@ func nativeName(name string) string {
 		sum := sha256.Sum256([]byte(name))
 		return fmt.Sprintf("%s-%x", name[:workload.NameLengthMax-9], sum[:4])
 	}
+
 	return name
 }
 

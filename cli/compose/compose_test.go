@@ -25,6 +25,7 @@ func convert(t *testing.T, source string, groups map[string]string) (text, warni
 			t.Fatal(err)
 		}
 	}
+
 	p, err := Open(Options{Files: []string{filepath.Join(directory, "compose.yaml")}})
 	if err != nil {
 		t.Fatal(err)
@@ -32,6 +33,7 @@ func convert(t *testing.T, source string, groups map[string]string) (text, warni
 	if _, text, err = p.Convert(groups); err != nil {
 		problems = err.Error()
 	}
+
 	return strings.ReplaceAll(text, directory, "."), strings.Join(p.Warnings, "\n"), strings.ReplaceAll(problems, directory, ".")
 }
 
@@ -157,11 +159,13 @@ services:
   one: {image: a, volumes: ["aa:/a"]}
   both: {image: a, volumes: ["aa:/a", "bb:/b"]}
   two: {image: a, volumes: ["bb:/b"]}`
+
 	for want, existing := range map[string]map[string]string{"shop-aa": nil, "old": {"shop-bb": "old"}} {
 		if text, _, problems := convert(t, source, existing); strings.Count(text, "group "+want+"\n") != 3 {
 			t.Errorf("want group %s three times, got\n%s%s", want, text, problems)
 		}
 	}
+
 	if _, _, problems := convert(t, source, map[string]string{"shop-aa": "x", "shop-bb": "y"}); problems == "" {
 		t.Error("two groups with data were merged")
 	}

@@ -31,6 +31,7 @@ func (s *service) mounts() {
 			s.fail("volumes", "%s is read as a Windows path; use a volume name of at least two characters", m.Target)
 			continue
 		}
+
 		switch m.Target = absolute("/", m.Target); m.Type {
 		case types.VolumeTypeVolume:
 			s.volume(m)
@@ -46,14 +47,17 @@ func (s *service) mounts() {
 			s.fail("volumes", "type %s is not supported; use volume, bind or tmpfs", m.Type)
 		}
 	}
+
 	for _, t := range s.Tmpfs {
 		path, options, _ := strings.Cut(t, ":")
 		s.tmpfs("tmpfs", absolute("/", path), options)
 	}
+
 	model := s.project.model
 	for _, c := range s.Configs {
 		s.fileObject("configs", "/", types.FileReferenceConfig(c), types.FileObjectConfig(model.Configs[c.Source]))
 	}
+
 	for _, c := range s.Secrets {
 		s.fileObject("secrets", "/run/secrets", types.FileReferenceConfig(c), types.FileObjectConfig(model.Secrets[c.Source]))
 	}
@@ -71,6 +75,7 @@ func (s *service) tmpfs(key, path, options string) {
 			words = append(words, o)
 		}
 	}
+
 	s.put(key, "tmpfs", words...)
 }
 
@@ -81,11 +86,13 @@ func (s *service) volume(m types.ServiceVolumeConfig) {
 		s.fail("volumes", "replicas cannot share the volume %s; run one replica, or set replicas under %s to give each "+
 			"its own volume", m.Source, extension)
 	}
+
 	words := append([]string{name, m.Target}, option("read_only", m.ReadOnly)...)
 	settings := s.project.settings("volume "+m.Source, config.Extensions)
 	for _, key := range sorted(settings) {
 		words = append(words, fmt.Sprintf("%s=%v", key, settings[key]))
 	}
+
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", words...)
 }
@@ -100,6 +107,7 @@ func assignGroups(services []*service, existing map[string]string) {
 			if group := existing[volumes[i]]; group != "" {
 				groups[group] = true
 			}
+
 			for _, other := range services {
 				for _, v := range other.volumes {
 					if slices.Contains(other.volumes, volumes[i]) && !slices.Contains(volumes, v) {
@@ -108,6 +116,7 @@ func assignGroups(services []*service, existing map[string]string) {
 				}
 			}
 		}
+
 		switch {
 		case len(groups) > 1 && s.native()["group"] == nil:
 			s.fail("volumes", "the existing volume groups %s cannot be merged; mount a new volume in place of one, and "+
@@ -134,24 +143,28 @@ func (s *service) bind(m types.ServiceVolumeConfig) error {
 		return fmt.Errorf("%s is a file or system directory of the host; add :ro to send a copy of configuration files, or %s",
 			m.Source, useVolume)
 	}
+
 	directories := s.project.dataDirectories()
 	for _, directory := range directories {
 		if err := s.checkOverlap(m, directory); err != nil {
 			return err
 		}
 	}
+
 	if slices.Contains(directories, m.Source) {
 		return s.dataVolume(m)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s does not exist on this machine; create it, remove the mount, or %s", m.Source, useVolume)
 	}
+
 	if m.ReadOnly {
 		s.note("%s is sent to %s as a copy, which each apply updates", s.project.display(m.Source), m.Target)
 	} else {
 		s.warn("volumes", "%s is sent as a copy, which each apply updates, and %s IS READ-ONLY; add :ro to confirm, or "+
 			"mount a directory or a named volume for data", s.project.display(m.Source), m.Target)
 	}
+
 	return s.copyTree(m.Source, m.Target)
 }
 
@@ -162,10 +175,12 @@ func (p *Project) isHostDirectory(source string) bool {
 	isBelow := func(directory string) bool { return strings.HasPrefix(path+"/", directory+"/") }
 	isSystem := !workload.ValidFilePath(path) || isBelow("/run") || isBelow("/var/run")
 	info, err := os.Stat(source)
+
 	isFile := err == nil && !info.IsDir()
 	if filepath.IsLocal(p.relative(source)) || isSystem || isFile {
 		return false
 	}
+
 	for _, config := range p.model.AllServices() {
 		for _, m := range config.Volumes {
 			if m.Type == types.VolumeTypeBind && !m.ReadOnly && filepath.Clean(m.Source) == source {
@@ -173,6 +188,7 @@ func (p *Project) isHostDirectory(source string) bool {
 			}
 		}
 	}
+
 	// What is missing from /etc is more likely a file that this machine's system lacks, such as /etc/timezone.
 	return errors.Is(err, fs.ErrNotExist) && !isBelow("/etc")
 }
@@ -183,10 +199,12 @@ func (s *service) hostDirectory(m types.ServiceVolumeConfig) error {
 	if s.GetScale() > 1 {
 		return fmt.Errorf("replicas on different hosts cannot share the host directory %s; run one replica", path)
 	}
+
 	name := s.project.WorkloadName("host" + path)
 	if other := cmp.Or(s.project.hostDirectories[name], path); other != path {
 		return fmt.Errorf("both %s and %s become the host directory %s; rename one", path, other, name)
 	}
+
 	s.project.hostDirectories[name] = path
 	s.warn("volumes", "%s is a directory of the host: nothing is copied or replicated, and the service runs only on a host "+
 		"whose runnerd.policy has `bind %s %[1]s`; for a replicated volume, use a directory inside the project", path, name)
@@ -218,6 +236,7 @@ func (p *Project) dataDirectories() (directories []string) {
 			if m.Type != types.VolumeTypeBind || m.ReadOnly || !isInside {
 				continue
 			}
+
 			info, err := os.Stat(m.Source)
 			isNew := errors.Is(err, fs.ErrNotExist) && mayBeMissing(m)
 			if isNew || (err == nil && info.IsDir()) {
@@ -225,6 +244,7 @@ func (p *Project) dataDirectories() (directories []string) {
 			}
 		}
 	}
+
 	slices.Sort(directories)
 	return slices.Compact(directories)
 }
@@ -260,15 +280,18 @@ func (s *service) dataVolume(m types.ServiceVolumeConfig) error {
 			return fmt.Errorf("both %s and %s become the volume %s; rename one", source, p.display(other), name)
 		}
 	}
+
 	for _, other := range sorted(p.model.Volumes) {
 		if nativeName(p.model.Volumes[other].Name) == name {
 			return fmt.Errorf("both %s and the volume %s become %s; rename one", source, other, name)
 		}
 	}
+
 	if s.GetScale() > 1 || s.Deploy.Mode == "global" {
 		return fmt.Errorf("%s is writable, so it becomes a volume, which replicas cannot share; add :ro to every mount of it "+
 			"to send a copy, or run one replica", source)
 	}
+
 	s.note("%s is the volume %s at %s, which is filled from that directory only once", source, name, m.Target)
 	s.volumes = append(s.volumes, name)
 	s.put("volumes", "volume", append([]string{name, m.Target, "from=" + m.Source}, option("read_only", m.ReadOnly)...)...)
@@ -284,6 +307,7 @@ func (s *service) copyTree(source, target string) error {
 	if !info.IsDir() {
 		return s.file("volumes", source, target, fmt.Sprintf("mode=%04o", info.Mode().Perm()))
 	}
+
 	entries, err := os.ReadDir(source)
 	for _, entry := range entries {
 		path := filepath.Join(target, entry.Name())
@@ -292,6 +316,7 @@ func (s *service) copyTree(source, target string) error {
 			err = s.copyTree(filepath.Join(source, entry.Name()), path)
 		}
 	}
+
 	return err
 }
 
@@ -303,11 +328,13 @@ func (s *service) file(key, source, target string, options ...string) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file, so it cannot be sent to other cells; remove the mount", source)
 	}
+
 	s.files, s.bytes = s.files+1, s.bytes+info.Size()
 	if info.Size() > workload.FileSizeMax || s.files > workload.EnvironmentFilesMax || s.bytes > workload.EnvironmentSizeMax {
 		return fmt.Errorf("%s exceeds the limit of %d files, %d MiB each and %d MiB in total; put the files in the image, or %s",
 			source, workload.EnvironmentFilesMax, workload.FileSizeMax>>20, workload.EnvironmentSizeMax>>20, useVolume)
 	}
+
 	s.put(key, "file", append([]string{target, "from", "file", source}, options...)...)
 	return nil
 }
@@ -322,6 +349,7 @@ func (s *service) fileObject(key, directory string, use types.FileReferenceConfi
 	if use.UID+use.GID != "" {
 		options = append(options, "owner="+cmp.Or(use.UID, "0")+":"+cmp.Or(use.GID, "0"))
 	}
+
 	value, set := s.project.model.Environment[object.Environment]
 	s.project.Used[object.Environment] = true
 	switch {

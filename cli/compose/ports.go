@@ -20,6 +20,7 @@ func (s *service) ports() {
 		}
 		return
 	}
+
 	var ports []workload.Port
 	declared := map[string]bool{}
 	for _, config := range s.Ports {
@@ -31,13 +32,16 @@ func (s *service) ports() {
 		ports = append(ports, port)
 		declared[workload.Port{Container: port.Container, Protocol: port.Protocol}.String()] = true
 	}
+
 	// compose-go has taken the ranges apart. Placement knows single ports exactly, so they stay if they fit.
 	if len(ports)+len(s.Expose) > workload.PortsMax {
 		ports = joinRanges(ports)
 	}
+
 	for _, port := range ports {
 		s.put("ports", "port", port.Words()...)
 	}
+
 	for _, port := range s.Expose {
 		// All ports are open within a network, so a range needs no statement.
 		port = strings.TrimSuffix(port, "/tcp")
@@ -56,6 +60,7 @@ func (s *service) port(config types.ServicePortConfig) (workload.Port, error) {
 	case protocol != "tcp":
 		return port, fmt.Errorf("the protocol %s is not supported; use tcp or udp", protocol)
 	}
+
 	host, err := strconv.ParseUint(cmp.Or(config.Published, "0"), 10, 16)
 	switch {
 	case err != nil:
@@ -67,6 +72,7 @@ func (s *service) port(config types.ServicePortConfig) (workload.Port, error) {
 		s.warn("ports", "%v gets no random host port; write HOST:%[1]v to reach it from outside the cluster", port)
 		return port, nil
 	}
+
 	port.Host = uint16(host)
 	port.HostMode = config.Mode == "host"
 	if !port.HostMode && cmp.Or(config.Mode, "ingress") != "ingress" {
@@ -78,6 +84,7 @@ func (s *service) port(config types.ServicePortConfig) (workload.Port, error) {
 	if port.Address.IsUnspecified() {
 		port.Address = netip.Addr{}
 	}
+
 	return port, err
 }
 
@@ -97,5 +104,6 @@ func joinRanges(ports []workload.Port) (joined []workload.Port) {
 			joined[at].Following++
 		}
 	}
+
 	return joined
 }

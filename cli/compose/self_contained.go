@@ -33,6 +33,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 		ConfigFiles: []types.ConfigFile{{Filename: "-", Content: o.Input}},
 		Environment: types.NewMapping(o.Variables),
 	}
+
 	confine := func(options *loader.Options) {
 		options.SetProjectName(o.Name, o.Name != "")
 		options.Profiles = o.Profiles
@@ -41,6 +42,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 		options.SkipResolveEnvironment = true
 		options.SkipResolveLabels = true
 	}
+
 	// A project no longer shows that an include was skipped.
 	document, err := loader.LoadModelWithContext(context.Background(), details, confine)
 	if err != nil && err.Error() == "project name must not be empty" {
@@ -52,6 +54,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	if document["include"] != nil {
 		return nil, fmt.Errorf("include: %w", ErrNotSelfContained)
 	}
+
 	model, err := loader.LoadWithContext(context.Background(), details, confine, p.recordVariables)
 	if err != nil {
 		return nil, err
@@ -59,6 +62,7 @@ func (p *Project) openSelfContained(o Options) (*types.Project, error) {
 	if err := checkSelfContained(model); err != nil {
 		return nil, err
 	}
+
 	return model.WithServicesEnvironmentResolved(false)
 }
 
@@ -76,15 +80,18 @@ func checkSelfContained(model *types.Project) error {
 			return fmt.Errorf("service %s: volumes: bind mount: %w", name, ErrNotSelfContained)
 		}
 	}
+
 	for _, name := range sorted(model.Configs) {
 		if model.Configs[name].File != "" {
 			return fmt.Errorf("config %s: file: %w", name, ErrNotSelfContained)
 		}
 	}
+
 	for _, name := range sorted(model.Secrets) {
 		if model.Secrets[name].File != "" {
 			return fmt.Errorf("secret %s: file: %w", name, ErrNotSelfContained)
 		}
 	}
+
 	return nil
 }

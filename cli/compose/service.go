@@ -36,6 +36,7 @@ func (s *service) program() {
 	if s.Build != nil && !s.project.building {
 		s.warn("build", "only `colloid apply --build` builds the image %s", image)
 	}
+
 	s.put("image", "image", image)
 	entrypoint, command := s.Entrypoint, s.Command
 	if entrypoint != nil && strings.Join(entrypoint, "") == "" {
@@ -43,6 +44,7 @@ func (s *service) program() {
 			s.fail("entrypoint", "is empty, which leaves nothing to run; add a command")
 		}
 	}
+
 	s.putIf(len(entrypoint) > 0, "entrypoint", "command", entrypoint...)
 	s.putIf(len(command) > 0, "command", "args", command...)
 	for _, name := range sorted(s.Environment) {
@@ -67,20 +69,24 @@ func (s *service) networks() {
 	if s.isOutsideCluster() {
 		return
 	}
+
 	model := s.project.model
 	var networks []string
 	for _, name := range s.NetworksByPriority() {
 		networks = append(networks, nativeName(model.Networks[name].Name))
 	}
+
 	s.putIf(len(networks) > 0, "networks", "network", networks...)
 	s.put("name", "alias", strings.ToLower(s.Name))
 	s.putIf(s.ContainerName != "", "container_name", "alias", strings.ToLower(s.ContainerName))
 	s.putIf(s.Hostname != "", "hostname", "alias", strings.ToLower(s.Hostname))
+
 	for _, name := range sorted(s.Networks) {
 		for _, alias := range orZero(s.Networks[name]).Aliases {
 			s.put("networks.aliases", "alias", strings.ToLower(alias), "network="+nativeName(model.Networks[name].Name))
 		}
 	}
+
 	for _, other := range sorted(model.Services) {
 		for _, link := range model.Services[other].Links {
 			alias, found := strings.CutPrefix(link, s.Name+":")
@@ -99,22 +105,26 @@ func (s *service) lifecycle() {
 	if attempts != "" {
 		s.warn("restart", "the limit has no effect: %s", restartsBackOff)
 	}
+
 	policy = cmp.Or(map[string]string{"no": "never", "none": "never", "any": "always", "unless-stopped": "always"}[policy],
 		policy)
 	s.job = strings.HasSuffix(s.Deploy.Mode, "-job") || s.native()["schedule"] != nil
 	for _, other := range s.project.model.AllServices() {
 		s.job = s.job || other.DependsOn[s.Name].Condition == types.ServiceConditionCompletedSuccessfully
 	}
+
 	// As under Docker, a service that has finished stays stopped. Unlike there, one that fails is restarted.
 	if policy == "" && !s.job {
 		policy = "on-failure"
 	}
+
 	s.putIf(policy != "" && (policy != "always" || s.job), "restart", "restart", policy)
 	for _, name := range sorted(s.DependsOn) {
 		_, enabled := s.project.model.Services[name]
 		s.putIf(enabled, "depends_on", "depends_on", s.project.WorkloadName(name),
 			conditions[s.DependsOn[name].Condition].String())
 	}
+
 	s.putIf(s.StopSignal != "", "stop_signal", "stop_signal", s.StopSignal)
 	s.putIf(s.StopGracePeriod != nil, "stop_grace_period", "stop_grace", seconds(max(orZero(s.StopGracePeriod), 1)))
 }
@@ -124,9 +134,11 @@ func (s *service) placement() {
 	if mode != "" && mode != "global" && mode != "replicated" {
 		s.fail("deploy.mode", "unknown mode %q, expected replicated, global, replicated-job or global-job", s.Deploy.Mode)
 	}
+
 	everywhere := mode == "global" || s.native()["replicas"] == "all"
 	s.putIf(everywhere, "deploy.mode", "replicas", "all")
 	s.putIf(!everywhere && s.GetScale() != 1, "deploy.replicas", "replicas", fmt.Sprint(s.GetScale()))
+
 	// Compose runs any number of replicas on one machine.
 	published := slices.ContainsFunc(s.Ports, func(p types.ServicePortConfig) bool { return p.Published != "" })
 	onePerCell := everywhere || published || len(s.volumes) > 0
@@ -142,6 +154,7 @@ func (s *service) placement() {
 			s.fail(key, "%q is not a label; use node.hostname, or label the cells and use node.labels.NAME", constraint)
 		}
 	}
+
 	switch strings.TrimPrefix(s.Platform, "linux/") {
 	case "", "linux":
 	case "amd64", "x86_64":
@@ -157,12 +170,14 @@ func (s *service) health() {
 	if s.HealthCheck == nil {
 		return
 	}
+
 	h, words := *s.HealthCheck, []string{"default"}
 	testIsNone := len(h.Test) > 0 && h.Test[0] == "NONE"
 	if h.Disable || testIsNone {
 		s.put("healthcheck", "health", "none")
 		return
 	}
+
 	if len(h.Test) > 0 {
 		if words = []string{"exec"}; h.Test[0] == "CMD-SHELL" {
 			words = append(words, "/bin/sh", "-c")
@@ -170,6 +185,7 @@ func (s *service) health() {
 		words = append(words, h.Test[1:]...)
 		h.Interval, h.Timeout = cmp.Or(h.Interval, new(healthDefault)), cmp.Or(h.Timeout, new(healthDefault))
 	}
+
 	s.put("healthcheck", "health", slices.Concat(words, option("interval", orZero(h.Interval)),
 		option("timeout", orZero(h.Timeout)), option("failures", min(orZero(h.Retries), 255)),
 		option("start_period", orZero(h.StartPeriod)))...)
@@ -192,6 +208,7 @@ func (s *service) update() {
 	if wait := max(u.Delay, u.Monitor); wait > 0 {
 		words = append(words, "min_ready="+seconds(wait))
 	}
+
 	s.putIf(len(words) > 0, "deploy.update_config", "update", words...)
 }
 
@@ -205,10 +222,12 @@ func (s *service) resources() {
 	if memory > 0 && memory < 6<<20 { // Docker's minimum
 		s.fail("mem_limit", "%d bytes is below the minimum of 6m; check the unit, as in 512m", memory)
 	}
+
 	s.putIf(cpus > 0, "cpus", "cpu", fmt.Sprintf("%.0fm", cpus*1000))
 	s.putIf(memory > 0, "mem_limit", "mem", mebibytes(memory))
 	s.putIf(pids > 0, "pids_limit", "pids", fmt.Sprint(pids))
 	s.putIf(s.ShmSize > 0, "shm_size", "shm_size", mebibytes(s.ShmSize))
+
 	for _, name := range sorted(s.Ulimits) {
 		u := orZero(s.Ulimits[name])
 		s.put("ulimits", "ulimit", name, fmt.Sprintf("%d:%d", cmp.Or(u.Single, u.Soft), cmp.Or(u.Single, u.Hard)))
@@ -223,9 +242,11 @@ func (s *service) container() {
 	s.putIf(s.ReadOnly, "read_only", "read_only", "true")
 	s.putIf(len(s.CapAdd) > 0, "cap_add", "cap_add", s.CapAdd...)
 	s.putIf(len(s.CapDrop) > 0, "cap_drop", "cap_drop", s.CapDrop...)
+
 	for _, name := range sorted(s.Sysctls) {
 		s.put("sysctls", "sysctl", name, s.Sysctls[name])
 	}
+
 	s.putIf(len(s.DNS) > 0, "dns", "dns", s.DNS...)
 	s.putIf(len(s.DNSSearch) > 0, "dns_search", "dns_search", s.DNSSearch...)
 	for _, name := range sorted(s.ExtraHosts) {
@@ -233,9 +254,11 @@ func (s *service) container() {
 			s.put("extra_hosts", "extra_host", name, address)
 		}
 	}
+
 	for _, d := range s.Devices {
 		s.device(d)
 	}
+
 	for _, o := range s.SecurityOpt {
 		if !strings.HasPrefix(o, "no-new-privileges") || strings.HasSuffix(o, "false") {
 			s.fail("security_opt", "%s is not supported, because only the host configures the sandbox; remove it", o)

@@ -110,13 +110,16 @@ func (p *Project) checkProject() {
 		}
 		taken[[2]string{kind, native}] = name
 	}
+
 	for _, name := range sorted(p.model.Services) {
 		unique("service", name, p.WorkloadName(name))
 	}
+
 	for _, name := range sorted(p.model.Networks) {
 		unique("network", name, nativeName(p.model.Networks[name].Name))
 		p.checkKeys("network "+name, "", p.model.Networks[name], networkSupport)
 	}
+
 	for _, name := range sorted(p.model.Volumes) {
 		unique("volume", name, nativeName(p.model.Volumes[name].Name))
 		p.checkKeys("volume "+name, "", p.model.Volumes[name], volumeSupport)
@@ -124,15 +127,19 @@ func (p *Project) checkProject() {
 			p.warn("volume "+name, "external", "Docker's volumes are not visible; it starts empty unless the cluster has it")
 		}
 	}
+
 	for _, name := range sorted(p.model.Secrets) {
 		p.checkKeys("secret "+name, "", p.model.Secrets[name], fileSupport)
 	}
+
 	for _, name := range sorted(p.model.Configs) {
 		p.checkKeys("config "+name, "", p.model.Configs[name], fileSupport)
 	}
+
 	for _, name := range sorted(p.model.Jobs) {
 		p.fail("job "+name, "jobs", "not supported; define a service with schedule under "+extension)
 	}
+
 	if p.model.Extensions[extension] != nil {
 		p.fail("project "+p.Name, extension, "not supported at the top level; move it into a service or volume")
 	}
@@ -152,6 +159,7 @@ func (p *Project) checkKeys(subject, prefix string, object any, s support) {
 			key, value := prefix+name, v.FieldByIndex(field.Index)
 			isCollection := value.Kind() == reflect.Map || value.Kind() == reflect.Slice
 			empty := value.IsZero() || (isCollection && value.Len() == 0)
+
 			isKey := name != "" && name != "-" && field.Name != "Extensions"
 			switch {
 			case empty || !isKey:

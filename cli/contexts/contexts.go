@@ -32,6 +32,7 @@ A command uses the first of these that is set:
 The context "local" is this machine's cell. Contexts are stored in ~/.config/colloid/contexts.json.`,
 		Example: "  colloid context set prod root@host1 root@host2\n  colloid --context prod status",
 	}
+
 	command.AddCommand(setCommand(a), useCommand(a), listCommand(a), removeCommand(a))
 	return command
 }
@@ -49,19 +50,23 @@ to another cluster. HOST may be an alias from your ssh configuration.`,
 			if err := client.CheckContextName(name); err != nil {
 				return err
 			}
+
 			cells, err := client.Destinations(arguments[1:])
 			if err != nil {
 				return err
 			}
+
 			cluster, err := clusterOf(a, arguments[1:])
 			if err != nil {
 				return err
 			}
+
 			err = a.UpdateContexts(func(contexts *client.Contexts) error {
 				c := contexts.All[name]
 				if c == nil || c.Cluster != cluster {
 					c = &client.Context{Cluster: cluster}
 				}
+
 				c.Cells = cells
 				c.Root = trust.Key{} // the next signed change records it
 				contexts.All[name] = c
@@ -71,6 +76,7 @@ to another cluster. HOST may be an alias from your ssh configuration.`,
 			if err == nil {
 				a.Data("the current context is %s", name)
 			}
+
 			return err
 		},
 	}
@@ -81,12 +87,14 @@ func clusterOf(a *client.App, cells []string) (cluster string, err error) {
 	if a.Socket != "" || a.SSH != "" || a.Context != "" {
 		return "", exit.Errorf(exit.Usage, "the arguments name the cells: omit --socket, --ssh and --context")
 	}
+
 	a.SSH = strings.Join(cells, ",")
 	err = a.With(func(s *client.Session) error {
 		status, err := s.Status(false)
 		cluster = status.Cell.Cluster
 		return err
 	})
+
 	return cluster, err
 }
 
@@ -110,6 +118,7 @@ func useCommand(a *client.App) *cobra.Command {
 			if err == nil {
 				a.Data("the current context is %s", name)
 			}
+
 			return err
 		},
 	}
@@ -127,12 +136,14 @@ func listCommand(a *client.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			mark := func(name string) string {
 				if name == cmp.Or(contexts.Current, client.LocalContext) {
 					return name + " *"
 				}
 				return name
 			}
+
 			t := output.NewTable(a.Output, "NAME", "CELLS")
 			t.Row(mark(client.LocalContext), "this machine")
 			for _, name := range slices.Sorted(maps.Keys(contexts.All)) {
@@ -142,6 +153,7 @@ func listCommand(a *client.App) *cobra.Command {
 				}
 				t.Row(mark(name), strings.Join(cells, ", "))
 			}
+
 			return t.Flush()
 		},
 	}

@@ -64,16 +64,19 @@ func Report(w io.Writer, err error) int {
 	if err == nil {
 		return OK
 	}
+
 	var f *Error
 	if !errors.As(err, &f) {
 		// Other errors are usage errors from cobra or pflag.
 		f = &Error{Code: Usage, Lines: []string{err.Error() + "; see colloid help"}}
 	}
+
 	for _, line := range f.Lines {
 		for single := range strings.Lines(line) {
 			fmt.Fprintf(w, "colloid: %s\n", output.Printable(strings.TrimRight(single, "\n")))
 		}
 	}
+
 	return f.Code
 }
 

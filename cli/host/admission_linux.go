@@ -25,6 +25,7 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 	if token != "" {
 		p.Environment = append(p.Environment, environmentSharedToken+"="+token)
 	}
+
 	window := joinWindowDefault
 	if a.Cell.Window != "" {
 		if window, err = time.ParseDuration(a.Cell.Window); err != nil || window < 0 {
@@ -33,9 +34,11 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 	} else if joining || token != "" {
 		window = 0
 	}
+
 	if window > 0 {
 		p.Arguments = append(p.Arguments, "--join-window", window.String())
 	}
+
 	return nil
 }
 

@@ -25,6 +25,7 @@ func loadConfig(a *client.App, flags *pflag.FlagSet) error {
 	if _, err := os.Lstat(path); errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
+
 	text, err := a.ReadInput(path)
 	if err == nil {
 		err = parseConfig(path, text, flags)
@@ -32,6 +33,7 @@ func loadConfig(a *client.App, flags *pflag.FlagSet) error {
 	if err != nil {
 		return exit.Errorf(exit.Misconfigured, "%w", err)
 	}
+
 	return nil
 }
 
@@ -41,6 +43,7 @@ func parseConfig(path string, text []byte, flags *pflag.FlagSet) error {
 	if err != nil {
 		return err
 	}
+
 	var problems syntax.Errors
 	seen := map[string]bool{}
 	for _, s := range statements {
@@ -63,7 +66,9 @@ func parseConfig(path string, text []byte, flags *pflag.FlagSet) error {
 			seen[option.Name] = true
 			continue
 		}
+
 		problems.Add(syntax.Errorf(s.Position, "%s %s", syntax.Quote(s.Name), problem))
 	}
+
 	return problems.Err()
 }

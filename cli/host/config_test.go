@@ -39,6 +39,7 @@ func TestShippedConfigShowsEverySetting(t *testing.T) {
 	if _, err := configured(regexp.MustCompile(`(?m)^#(\w)`).ReplaceAllString(string(text), "$1")); err != nil {
 		t.Error(err)
 	}
+
 	flags := pflag.NewFlagSet("", pflag.ContinueOnError)
 	RegisterCellFlags(new(client.CellFlags), flags)
 	flags.VisitAll(func(f *pflag.Flag) {

@@ -18,6 +18,7 @@ the console with your access to the cluster. Addresses other than loopback need 
 With a remote cluster, the console runs on a cell and is served on this machine's loopback address through SSH.`,
 		Example: "  colloid console\n  colloid console --read-only --listen :8443 --tls-cert cert.pem --tls-key key.pem",
 	})
+
 	command.Flags().Bool("read-only", false, "refuse all changes")
 	command.Flags().String("url-file", "", "write the URL to `FILE` instead of standard output")
 	return command
@@ -41,12 +42,14 @@ func serverCommand(a *client.App, address string, command *cobra.Command) *cobra
 	command.Flags().String("tls-key", "", "PEM `FILE` with the TLS private key")
 	command.MarkFlagsRequiredTogether("tls-cert", "tls-key")
 	command.Args = cobra.NoArgs
+
 	command.RunE = func(*cobra.Command, []string) error {
 		if a.IsRemote() {
 			return forwardConsole(a, command)
 		}
 		return execServer(a, command)
 	}
+
 	return command
 }
 
@@ -56,10 +59,12 @@ func forwardConsole(a *client.App, command *cobra.Command) error {
 	if flags.Changed("tls-cert") {
 		return exit.Errorf(exit.Usage, "a remote console is served only on a loopback address: omit --tls-cert and --tls-key")
 	}
+
 	// The flags exist and have these types.
 	address, _ := flags.GetString("listen")
 	readOnly, _ := flags.GetBool("read-only")
 	urlFile, _ := flags.GetString("url-file")
+
 	announce := func(url string) error {
 		if urlFile != "" {
 			return safepath.WriteFile(urlFile, []byte(url+"\n"), 0o600)
@@ -67,6 +72,7 @@ func forwardConsole(a *client.App, command *cobra.Command) error {
 		a.Data("%s", url)
 		return nil
 	}
+
 	a.Watches.Store(true)
 	return a.With(func(s *client.Session) error {
 		s.Close() // the console has its own connections

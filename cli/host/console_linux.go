@@ -27,20 +27,24 @@ func execServer(a *client.App, command *cobra.Command) error {
 			return err
 		}
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	path, err := launcher.FindBinary("consoled", a.Variable)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	arguments := []string{path, "--mode", command.Name(), "--socket", socket, "--cli", self}
 	command.LocalFlags().VisitAll(func(f *pflag.Flag) {
 		if f.Name != "help" {
 			arguments = append(arguments, "--"+f.Name+"="+f.Value.String())
 		}
 	})
+
 	return exit.Errorf(exit.Failed, "start %s: %w", path, unix.Exec(path, arguments, os.Environ()))
 }
 
@@ -50,20 +54,24 @@ func startConsole(ctx context.Context, a *client.App, readOnly bool) (string, er
 	if err != nil {
 		return "", err
 	}
+
 	var socket string
 	if err := a.With(func(s *client.Session) error { socket = s.Path; return nil }); err != nil {
 		return "", err
 	}
+
 	// Starting it through "colloid console" could lose the parent-death signal, which belongs to one thread.
 	path, err := launcher.FindBinary("consoled", a.Variable)
 	if err != nil {
 		return "", err
 	}
+
 	command := exec.CommandContext(ctx, path, "--mode=console", "--socket", socket, "--cli", self, "--listen=127.0.0.1:0",
 		fmt.Sprint("--read-only=", readOnly))
 	command.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 	var messages bytes.Buffer
 	command.Stderr = &messages
+
 	output, err := command.StdoutPipe()
 	if err == nil {
 		err = command.Start()
@@ -71,10 +79,12 @@ func startConsole(ctx context.Context, a *client.App, readOnly bool) (string, er
 	if err != nil {
 		return "", err
 	}
+
 	url, err := bufio.NewReader(output).ReadString('\n')
 	if err != nil {
 		_ = command.Wait() // the messages give the cause
 		return "", fmt.Errorf("start the console: %s", strings.TrimSpace(messages.String()))
 	}
+
 	return strings.TrimSpace(url), nil
 }

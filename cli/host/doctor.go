@@ -28,9 +28,11 @@ installed policies. The start of the file name selects the helper, as in runnerd
 				}
 				files = installedPolicies(a)
 			}
+
 			if len(files) == 0 {
 				a.Data("no policy files in %s", a.Cell.Config)
 			}
+
 			invalid := 0
 			for _, file := range files {
 				if err := checkPolicy(command.Context(), a, name, file); err != nil {
@@ -42,12 +44,15 @@ installed policies. The start of the file name selects the helper, as in runnerd
 					a.Data("%s: ok", file)
 				}
 			}
+
 			if invalid > 0 {
 				return exit.Errorf(exit.Usage, "%d of %d policy files are invalid", invalid, len(files))
 			}
+
 			return nil
 		},
 	}
+
 	check.Flags().StringVar(&name, "helper", "", "helper that the files are for (default: from the file name)")
 	check.Flags().StringVar(&a.Cell.Config, "config-dir", paths.SystemConfigDirectory, "directory of the installed policies")
 	command := &cobra.Command{Use: "policy", Short: "Work with host policy files", Example: "  colloid policy check"}
@@ -75,6 +80,7 @@ the firewall. The exit status is 3 if a check fails; warnings do not affect it.`
 			return runDoctor(command.Context(), a, command.Root().Flags(), format)
 		},
 	}
+
 	command.Flags().StringVar(&a.Cell.Config, "config-dir", paths.SystemConfigDirectory, "configuration directory")
 	format.Register(command)
 	return command

@@ -27,6 +27,7 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 	if name == "" {
 		name, _, _ = strings.Cut(filepath.Base(file), ".")
 	}
+
 	if name+".policy" == trustfile.PolicyName {
 		text, err := policyfile.Read(file, nil)
 		if err == nil {
@@ -34,9 +35,11 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 		}
 		return err
 	}
+
 	if !launcher.IsHelper(name) {
 		return fmt.Errorf("%s: no helper is called %q; rename the file or use --helper", file, name)
 	}
+
 	binary, err := launcher.FindBinary(name, a.Variable)
 	if err != nil {
 		return err
@@ -44,6 +47,7 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 	if file, err = filepath.Abs(file); err != nil {
 		return err
 	}
+
 	for _, h := range launcher.Helpers {
 		installed := file == h.PolicyPath(paths.SystemConfigDirectory)
 		if installed && !slices.Contains(h.Capabilities, unix.CAP_DAC_OVERRIDE) {
@@ -52,10 +56,12 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 			}
 		}
 	}
+
 	output, err := exec.CommandContext(ctx, binary, "--check-policy", "--policy", file).CombinedOutput()
 	if err != nil && len(output) > 0 {
 		return errors.New(strings.TrimSpace(string(output)))
 	}
+
 	return err
 }
 
@@ -69,9 +75,11 @@ func runDoctor(ctx context.Context, a *client.App, flags *pflag.FlagSet, format 
 	} else {
 		doctor.Print(a.Output, findings)
 	}
+
 	if slices.ContainsFunc(findings, func(f doctor.Finding) bool { return f.Level == doctor.Fail }) {
 		return exit.Errorf(exit.NeedsOperator, "some checks failed")
 	}
+
 	return nil
 }
 
@@ -84,6 +92,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 			err = errors.Join(err, doctor.Readable(launcher.DefaultUser, a.Cell.TokenFile))
 		}
 	}
+
 	findings := []doctor.Finding{doctor.Result("config", "valid", err, "correct "+filepath.Join(a.Cell.Config, configName))}
 	for _, file := range installedPolicies(a) {
 		if errors.Is(unix.Access(file, unix.R_OK), unix.EACCES) { // some policies hold passwords
@@ -93,16 +102,20 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 		findings = append(findings, doctor.Result("policy", file, checkPolicy(ctx, a, "", file),
 			"correct "+file+"; until then the helper admits nothing new"))
 	}
+
 	if managed {
 		findings = append(findings, doctor.Units()...)
 	}
+
 	host := doctor.Host{Files: os.DirFS("/"), Port: PortDefault, Directory: paths.DefaultDirectory(a.Root, a.Variable)}
 	host.MountPolicy, _ = filepath.Abs(filepath.Join(a.Cell.Config, "mountd.policy")) // fails only without a working directory
 	if bind, err := ParseEndpoint("bind", a.Cell.Bind); err == nil {
 		host.Address, host.Port = bind.Addr(), bind.Port()
 	}
+
 	if s, err := a.Dial(); err == nil {
 		defer s.Close()
+
 		if status, err := s.Status(false); err == nil {
 			host.Running, host.Directory = true, status.Cell.StateDirectory
 			for _, alarm := range status.Alarms {
@@ -113,5 +126,6 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 			}
 		}
 	}
+
 	return append(findings, host.Check()...)
 }

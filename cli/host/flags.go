@@ -43,9 +43,11 @@ func ParseEndpoint(flag, text string) (netip.AddrPort, error) {
 	if strings.HasPrefix(text, ":") && !strings.HasPrefix(text, "::") {
 		given = "[::]" + text
 	}
+
 	pair, err := api.ParseEndpoint(given, PortDefault)
 	if err != nil {
 		return pair, exit.Errorf(exit.Usage, "%s: %w", flag, err)
 	}
+
 	return pair, nil
 }

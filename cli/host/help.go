@@ -39,9 +39,11 @@ func FlagSections(all *pflag.FlagSet) string {
 			own.AddFlag(f)
 		}
 	})
+
 	text := "Flags:\n" + own.FlagUsages()
 	if daemon.HasAvailableFlags() {
 		text += "\nDaemon Flags:\n" + daemon.FlagUsages()
 	}
+
 	return text
 }

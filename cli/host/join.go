@@ -17,14 +17,17 @@ func ReadTokenFile(a *client.App) (string, error) {
 	if a.Cell.TokenFile == "" || a.Cell.Token != "" {
 		return a.Cell.Token, nil
 	}
+
 	content, err := a.ReadInput(a.Cell.TokenFile)
 	if err != nil {
 		return "", err
 	}
+
 	token := strings.TrimSpace(string(content))
 	if _, err := api.ParseToken(token); err != nil {
 		return "", exit.Errorf(exit.Usage, "--join-token-file %s: %w", a.Cell.TokenFile, err)
 	}
+
 	a.Cell.Token = token
 	return token, nil
 }

@@ -35,6 +35,7 @@ func RelayCommand(a *client.App) *cobra.Command {
 			if err := server.Serve(command.Context(), a.Input, a.Out.To); err != nil {
 				return exit.Errorf(exit.Failed, "relay: %w", err)
 			}
+
 			return nil
 		},
 	}

@@ -34,13 +34,16 @@ func RunCell(command *cobra.Command, a *client.App, first func(*client.Session) 
 	if err := loadConfig(a, command.Flags()); err != nil {
 		return err
 	}
+
 	options, err := launcherOptions(a)
 	if err != nil {
 		return err
 	}
+
 	a.HandlesInterrupt.Store(true) // the daemons must be stopped first
 	ctx, cancel := context.WithCancelCause(command.Context())
 	defer cancel(nil)
+
 	announced := make(chan struct{})
 	go func() {
 		defer close(announced)
@@ -49,6 +52,7 @@ func RunCell(command *cobra.Command, a *client.App, first func(*client.Session) 
 			cancel(err)
 		}
 	}()
+
 	var unusable *launcher.DirectoryError
 	switch err := launcher.Run(ctx, options); {
 	case errors.Is(err, launcher.ErrMisconfigured), errors.As(err, &unusable):
@@ -56,10 +60,12 @@ func RunCell(command *cobra.Command, a *client.App, first func(*client.Session) 
 	case err != nil:
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	var f *exit.Error
 	if errors.As(context.Cause(ctx), &f) {
 		return f
 	}
+
 	cancel(nil)
 	<-announced
 	return nil
@@ -76,10 +82,12 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 	if o.Directory == "" {
 		return o, exit.Errorf(exit.Usage, "neither $HOME nor $COLLOID_DIR is set: choose a state directory with --directory")
 	}
+
 	absolute, err := filepath.Abs(o.Directory)
 	if err != nil {
 		return o, exit.Errorf(exit.Usage, "%w", err)
 	}
+
 	o.Directory = absolute
 	if absolute == paths.SystemDirectory && client.ServiceInstalled() {
 		return o, exit.Errorf(exit.Unreachable, "systemd manages this host's cell: start it with `systemctl start colloid.target`")
@@ -87,6 +95,7 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 	if o.ConfigDirectory, err = filepath.Abs(a.Cell.Config); err != nil {
 		return o, exit.Errorf(exit.Usage, "--config-dir: %w", err)
 	}
+
 	o.RunDirectory = paths.RunDirectory(absolute)
 	if socket := filepath.Join(o.RunDirectory, paths.SocketName); len(socket) > socketPathMax {
 		return o, exit.Errorf(exit.Usage, "socket path %s is %d bytes long, the limit is %d: choose a shorter --directory",
@@ -95,6 +104,7 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 		return o, exit.Errorf(exit.Usage, "--socket selects the cell for other commands, and this cell listens on %s: "+
 			"remove --socket, or choose another --directory", socket)
 	}
+
 	if a.Root {
 		identity, err := launcher.LookupIdentity(a.Cell.User)
 		if err != nil {
@@ -104,14 +114,17 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 	} else if a.Cell.User != "" {
 		return o, exit.Errorf(exit.Usage, "--user %s: only root can start meshd as another user", a.Cell.User)
 	}
+
 	if o.Meshd, err = meshdProgram(a, o); err != nil {
 		return o, err
 	}
+
 	if a.Root {
 		if err := launcher.RestrictClients(&o.Meshd); err != nil {
 			return o, exit.Errorf(exit.Failed, "%w", err)
 		}
 	}
+
 	o.Helpers, err = helperPrograms(a, o)
 	return o, err
 }
@@ -123,6 +136,7 @@ func meshdProgram(a *client.App, o launcher.Options) (launcher.Program, error) {
 	if err != nil {
 		return p, exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	p.Path = path
 	p.Arguments = []string{"--directory", launcher.ProgramDirectory(o.Directory, p.Name),
 		"--socket", filepath.Join(o.RunDirectory, paths.SocketName),
@@ -134,11 +148,13 @@ func meshdProgram(a *client.App, o launcher.Options) (launcher.Program, error) {
 		}
 		p.Arguments = append(p.Arguments, "--bind", bind.String())
 	}
+
 	for _, text := range a.Cell.Advertises {
 		advertise, err := ParseEndpoint("--advertise", text)
 		if err != nil {
 			return p, err
 		}
+
 		switch address := advertise.Addr(); {
 		case address.IsUnspecified():
 			return p, exit.Errorf(exit.Usage, "--advertise %q: cannot advertise a wildcard address; use a specific IP", text)
@@ -146,23 +162,29 @@ func meshdProgram(a *client.App, o launcher.Options) (launcher.Program, error) {
 			return p, exit.Errorf(exit.Usage, "--advertise %q: an IPv6 zone (%% suffix) is only valid on this machine; use an address "+
 				"without one", text)
 		}
+
 		p.Arguments = append(p.Arguments, "--advertise", advertise.String())
 	}
+
 	if count := len(a.Cell.Advertises); count > advertisesMax {
 		return p, exit.Errorf(exit.Usage, "--advertise is given %d times: a cell has at most %d addresses", count, advertisesMax)
 	}
+
 	labels := map[string]bool{}
 	for _, label := range a.Cell.Labels {
 		if err := workload.CheckLabel(label); err != nil {
 			return p, exit.Errorf(exit.Usage, "--label %w", err)
 		}
+
 		name, _, _ := strings.Cut(label, "=")
 		if labels[name] {
 			return p, exit.Errorf(exit.Usage, "--label %q: the label already has a different value", label)
 		}
+
 		labels[name] = true
 		p.Arguments = append(p.Arguments, "--label", label)
 	}
+
 	for _, option := range []struct {
 		flag, value string
 		choices     []string
@@ -179,9 +201,11 @@ func meshdProgram(a *client.App, o launcher.Options) (launcher.Program, error) {
 		}
 		p.Arguments = append(p.Arguments, option.flag, option.value)
 	}
+
 	if a.Cell.KeysMax != 0 {
 		p.Arguments = append(p.Arguments, "--keys-max", fmt.Sprint(a.Cell.KeysMax))
 	}
+
 	return p, addJoins(a, &p)
 }
 
@@ -200,11 +224,14 @@ func addJoins(a *client.App, p *launcher.Program) error {
 		if t.Key != "" {
 			key = t.Key
 		}
+
 		p.Arguments = append(p.Arguments, "--join", t.Address())
 	}
+
 	if key != "" {
 		p.Environment = append(p.Environment, environmentJoinToken+"="+key)
 	}
+
 	return addAdmission(a, p, len(a.Cell.Joins) > 0 || a.Cell.Connecting)
 }
 
@@ -226,10 +253,12 @@ func helperPrograms(a *client.App, o launcher.Options) (programs []launcher.Prog
 	if err != nil {
 		return nil, err
 	}
+
 	for _, h := range helpers {
 		if h.NeedsRoot && !a.Root {
 			continue
 		}
+
 		path, err := launcher.FindBinary(h.Name, a.Variable)
 		if err != nil {
 			if _, err := os.Stat(h.PolicyPath(o.ConfigDirectory)); err == nil || !h.OnDemand {
@@ -237,10 +266,12 @@ func helperPrograms(a *client.App, o launcher.Options) (programs []launcher.Prog
 			}
 			continue
 		}
+
 		p, err := h.Program(path, o)
 		if err != nil {
 			return nil, exit.Errorf(exit.Failed, "%w", err)
 		}
+
 		for _, file := range [][2]string{{"--policy", a.Cell.Policy}, {"--credentials", a.Cell.Accounts}} {
 			if h.Name != "runnerd" || file[1] == "" {
 				continue
@@ -249,8 +280,10 @@ func helperPrograms(a *client.App, o launcher.Options) (programs []launcher.Prog
 				return nil, exit.Errorf(exit.Usage, "%s: %w", file[0], err)
 			}
 		}
+
 		programs = append(programs, p)
 	}
+
 	return programs, nil
 }
 
@@ -268,6 +301,7 @@ func awaitRunnerd(ctx context.Context, options launcher.Options) {
 	if !slices.ContainsFunc(options.Helpers, func(p launcher.Program) bool { return p.Name == "runnerd" }) {
 		return
 	}
+
 	deadline := time.Now().Add(runnerdStartTimeout)
 	for ctx.Err() == nil && time.Now().Before(deadline) {
 		if connection, err := packet.Dial(filepath.Join(options.RunDirectory, operator.SocketName)); err == nil {
@@ -288,16 +322,19 @@ func announce(ctx context.Context, a *client.App, socket string, first func(*cli
 			return nil
 		case <-time.After(announceInterval):
 		}
+
 		connection, err := api.Dial(socket)
 		if err != nil {
 			continue
 		}
+
 		s := &client.Session{Client: connection, Dialer: api.SocketDialer(socket), Path: socket, App: a}
 		reply, err := s.Hello()
 		if err == nil && !warned {
 			warned = true
 			announceWindow(a, s)
 		}
+
 		if err == nil && first != nil {
 			if err := first(s); err != nil {
 				connection.Close()
@@ -306,6 +343,7 @@ func announce(ctx context.Context, a *client.App, socket string, first func(*cli
 			first = nil
 			reply, err = s.Hello()
 		}
+
 		connection.Close()
 		switch {
 		case err != nil || reply.State != "active":

@@ -41,7 +41,9 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 	if err := loadConfig(a, flags); err != nil {
 		return p, err
 	}
+
 	a.Cell.Window = cmp.Or(a.Cell.Window, "0")
+
 	// Only root may read the token, so systemd passes a copy. The unit substitutes one byte if there is none.
 	credential := filepath.Join(a.Variable("CREDENTIALS_DIRECTORY"), tokenName)
 	standard := a.Cell.TokenFile == "" || a.Cell.TokenFile == filepath.Join(a.Cell.Config, tokenName)
@@ -50,18 +52,22 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 	if hasCredential && standard {
 		a.Cell.TokenFile = credential
 	}
+
 	o := launcher.Options{Directory: paths.SystemDirectory, RunDirectory: paths.SystemRunDirectory}
 	if p, err = meshdProgram(a, o); err != nil {
 		return p, err
 	}
+
 	for _, h := range launcher.Helpers {
 		if h.OnDemand && slices.Contains(a.Cell.Disabled, h.Name) && !masked(h.Name) {
 			return p, errors.New("meshd does not start " + h.Name + "; disable it with `systemctl mask colloid-" + h.Name + ".service`")
 		}
 	}
+
 	if err := launcher.RestrictClients(&p); err != nil {
 		return p, err
 	}
+
 	helpers, err := enabledHelpers(a)
 	var names []string
 	for _, h := range helpers {
@@ -69,6 +75,7 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 			names = append(names, h.Name)
 		}
 	}
+
 	p.Arguments = append(p.Arguments, "--helper-sockets", paths.SystemHelperSockets)
 	p.Environment = append(p.Environment, launch.HelpersVariable+"="+strings.Join(names, ","))
 	return p, err

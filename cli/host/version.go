@@ -39,9 +39,11 @@ func VersionCommand(a *client.App) *cobra.Command {
 					document.Daemon = reply
 				}
 			}
+
 			if format == client.FormatJSON {
 				return a.PrintJSON(document)
 			}
+
 			a.Data("colloid %s (%s, %s)", document.Version, document.Go, document.Platform)
 			if document.Daemon == nil {
 				if errors.Is(silence, client.ErrNoDaemon) || errors.Is(silence, syscall.ECONNREFUSED) {
@@ -51,11 +53,13 @@ func VersionCommand(a *client.App) *cobra.Command {
 				}
 				return nil
 			}
+
 			a.Data("meshd %s, cell %s, %s", output.Printable(document.Daemon.Version), document.Daemon.Cell,
 				output.Printable(document.Daemon.State))
 			return nil
 		},
 	}
+
 	format.Register(command)
 	return command
 }

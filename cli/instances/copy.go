@@ -49,6 +49,7 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 			if archive {
 				owners = tree.KeepOwners
 			}
+
 			switch {
 			case fromInstance == intoInstance:
 				return exit.Errorf(exit.Usage, "one argument must be WORKLOAD/INDEX:PATH and the other a local path (use ./NAME if "+
@@ -56,9 +57,11 @@ SOURCE and TARGET may be symbolic links. Host policy must allow access, as for "
 			case fromInstance:
 				return copyFrom(command.Context(), a, name, inside, arguments[1], owners)
 			}
+
 			return copyInto(command.Context(), a, arguments[0], other, path, owners)
 		},
 	}
+
 	command.Flags().BoolVarP(&archive, "archive", "a", false, "keep the owner and group of each file")
 	return command
 }
@@ -81,6 +84,7 @@ func copyRun(ctx context.Context, a *client.App, name string, request *attach.Re
 			return err
 		}
 		defer streams.Close()
+
 		s.Close()
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
 		said := &remarks{}
@@ -91,9 +95,11 @@ func copyRun(ctx context.Context, a *client.App, name string, request *attach.Re
 		if errors.As(err, &f) && len(f.Lines) == 0 { // the remote process printed the cause
 			return exit.Errorf(exit.Failed, "%s: %s", target.Name(), said)
 		}
+
 		if err == nil && len(said.text) > 0 { // the list of what was skipped
 			return exit.Errorf(exit.Failed, "%s: the copy is incomplete: %s", target.Name(), said)
 		}
+
 		return err
 	})
 }
@@ -122,6 +128,7 @@ func rootOf(path string) (*os.Root, string, error) {
 		root, err := os.OpenRoot("/")
 		return root, ".", err
 	}
+
 	root, err := os.OpenRoot(filepath.Dir(path))
 	return root, filepath.Base(path), err
 }
@@ -164,11 +171,13 @@ func openTarget(local string) (*copyTarget, error) {
 		root, name, err := rootOf(local)
 		return &copyTarget{root: root, name: name}, err
 	}
+
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
 		if info, err = os.Stat(local); errors.Is(err, fs.ErrNotExist) {
 			return nil, errors.New("is a dangling symbolic link: remove the link or create its target")
 		}
 	}
+
 	if err != nil {
 		return nil, err
 	}
@@ -176,6 +185,7 @@ func openTarget(local string) (*copyTarget, error) {
 		file, err := duplicate(number, local)
 		return &copyTarget{file: file}, err
 	}
+
 	open := func(flags int) (*os.File, error) { return os.OpenFile(local, flags|syscall.O_NOCTTY, 0) }
 	switch mode := info.Mode(); {
 	case mode.IsDir():
@@ -190,10 +200,12 @@ func openTarget(local string) (*copyTarget, error) {
 	case !mode.IsRegular():
 		return nil, errors.New("is not a file, directory, pipe or device")
 	}
+
 	resolved, err := resolveLinks(local)
 	if err != nil {
 		return nil, err
 	}
+
 	root, name, err := rootOf(resolved)
 	return &copyTarget{root: root, name: name}, err
 }
@@ -206,12 +218,14 @@ func ownDescriptor(local string) (number int, own bool) {
 			return number, true
 		}
 	}
+
 	for _, directory := range []string{"/dev/fd/", "/proc/self/fd/"} {
 		if text, found := strings.CutPrefix(local, directory); found {
 			number, err := strconv.ParseUint(text, 10, 31)
 			return int(number), err == nil
 		}
 	}
+
 	return 0, false
 }
 
@@ -221,9 +235,11 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string, owne
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
 	}
 	defer to.close()
+
 	read, write := io.Pipe()
 	received := make(chan error, 1)
 	var result tree.Result
+
 	go func() {
 		var err error
 		result, err = to.receive(read, path, owners)
@@ -234,6 +250,7 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string, owne
 		}
 		received <- err
 	}()
+
 	err = copyRun(ctx, a, name, &attach.Request{Path: path}, func(x *execution) { x.output = write })
 	write.CloseWithError(cmpOr(err, io.EOF))
 	receiveErr := <-received
@@ -247,6 +264,7 @@ func copyFrom(ctx context.Context, a *client.App, name, path, local string, owne
 	case result.Lost() != "":
 		return exit.Errorf(exit.Failed, "the copy is incomplete: %s", result.Lost())
 	}
+
 	return nil
 }
 
@@ -268,18 +286,22 @@ func copyInto(ctx context.Context, a *client.App, local, name, path string, owne
 	if info, err := os.Stat(local); err == nil && !info.Mode().IsRegular() && !info.IsDir() {
 		return exit.Errorf(exit.Usage, "%s is a socket, a pipe or a device: only files and directories are copied", output.Printable(local))
 	}
+
 	resolved, err := filepath.EvalSymlinks(local) // copy the link's target
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
 	}
+
 	root, source, err := rootOf(resolved)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
 	}
 	defer root.Close()
+
 	if _, err := root.Stat(source); err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s", output.Printable(local), output.Printable(output.WithoutPath(err)))
 	}
+
 	var left tree.LeftOut
 	failed := make(chan error, 1)
 	err = copyRun(ctx, a, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
@@ -292,14 +314,17 @@ func copyInto(ctx context.Context, a *client.App, local, name, path string, owne
 			return err
 		}
 	})
+
 	select {
 	case sendErr := <-failed:
 		return sendErr
 	default:
 	}
+
 	if text := left.String(); err == nil && text != "" {
 		return exit.Errorf(exit.Failed, "the copy is incomplete: %s", text)
 	}
+
 	return err
 }
 

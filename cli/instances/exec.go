@@ -29,6 +29,7 @@ func ExecCommand(a *client.App) *cobra.Command {
 	var interactive, terminal bool
 	var user string
 	var variables []string
+
 	command := &cobra.Command{
 		Use:               "exec WORKLOAD/INDEX -- COMMAND [ARGUMENT...]",
 		ValidArgsFunction: a.CompleteFirst(client.ReplicaNames),
@@ -52,16 +53,19 @@ connection was lost.`,
 			if len(words) == 0 || words[0] == "" {
 				return exit.Errorf(exit.Usage, "missing command: use colloid exec REPLICA -- COMMAND")
 			}
+
 			for i, variable := range variables {
 				if !strings.Contains(variable, "=") {
 					variables[i] += "=" + a.Variable(variable)
 				}
 			}
+
 			return runExec(command.Context(), a, arguments[0], &attach.Request{
 				Arguments: words, Terminal: terminal, Input: interactive, User: user, Environment: variables,
 			})
 		},
 	}
+
 	command.Flags().SetInterspersed(false)
 	command.Flags().StringVarP(&user, "user", "u", "", "run as USER[:GROUP] of the container")
 	command.Flags().StringArrayVarP(&variables, "env", "e", nil, "set NAME=VALUE, or pass on your own NAME; may be repeated")
@@ -79,23 +83,28 @@ func openInside(a *client.App, s *client.Session, kind uint8, name string, reque
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
 	permission, err := client.SignGrant(a, target.Key, request)
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
 	whole := target.Request()
 	whole.User, whole.Environment = request.User, request.Environment
 	whole.Arguments, whole.Terminal, whole.Input = request.Arguments, request.Terminal, request.Input
 	whole.Rows, whole.Columns, whole.Path, whole.Into = request.Rows, request.Columns, request.Path, request.Into
+
 	streams, err := client.DialStreams(s)
 	if err != nil {
 		return nil, nil, nil, err
 	}
+
 	stream, err := streams.Open(kind, target.CellID(), target.Key, permission, whole)
 	if err != nil {
 		streams.Close()
 		return nil, nil, nil, s.Explain(target.Name(), err)
 	}
+
 	return streams, stream, target, nil
 }
 
@@ -106,17 +115,20 @@ func runExec(ctx context.Context, a *client.App, name string, request *attach.Re
 			request.Rows, request.Columns = uint16(rows), uint16(columns)
 		}
 	}
+
 	return a.With(func(s *client.Session) error {
 		streams, stream, target, err := openInside(a, s, api.StreamExec, name, request)
 		if err != nil {
 			return err
 		}
 		defer streams.Close()
+
 		s.Close() // long-running commands hold only one connection
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
 		if request.Terminal && local != nil && request.Input {
 			x.local = local
 		}
+
 		return x.run(ctx)
 	})
 }
@@ -130,18 +142,21 @@ func AttachJob(ctx context.Context, a *client.App, job *client.Replica, token st
 			return err
 		}
 		defer streams.Close()
+
 		request := job.Request()
 		request.Arguments, request.Input = []string{token}, input
 		stream, err := streams.Open(api.StreamExec, job.CellID(), job.Key, nil, request)
 		if err != nil {
 			return s.Explain(job.Name(), err)
 		}
+
 		s.Close()
 		x := &execution{app: a, stream: stream, frames: attach.NewWriter(stream), name: client.NameOf(job.Key), request: request}
 		err = x.run(ctx)
 		if failure, ok := errors.AsType[*exit.Error](err); ok && len(failure.Lines) > 0 {
 			failure.Code = notRun
 		}
+
 		return err
 	})
 }
@@ -205,12 +220,14 @@ func (x *execution) run(ctx context.Context) error {
 	x.app.HandlesInterrupt.Store(true)
 	stop := make(chan struct{})
 	defer close(stop)
+
 	go x.signals(ctx, stop)
 	defer func() {
 		if x.local != nil {
 			x.local.restore()
 		}
 	}()
+
 	return x.exchange(ctx)
 }
 
@@ -218,6 +235,7 @@ func (x *execution) run(ctx context.Context) error {
 func (x *execution) exchange(ctx context.Context) error {
 	x.inputWindow = newInputWindow()
 	defer x.inputWindow.raise(math.MaxUint64) // releases passInput
+
 	reader := attach.NewReader(x.stream)
 	accepted := false
 	for {
@@ -262,10 +280,12 @@ func lostOrRefused(err error, accepted bool) int {
 	if accepted || !errors.As(err, &reply) {
 		return exitLost
 	}
+
 	switch reply.Errno {
 	case api.ErrorBusy, api.ErrorPermission, api.ErrorInvalid:
 		return exit.Failed
 	}
+
 	return exitLost
 }
 
@@ -289,6 +309,7 @@ func (x *execution) exited(payload []byte) error {
 	case code.Code != 0:
 		return exit.Silent(int(code.Code))
 	}
+
 	return nil
 }
 
@@ -299,6 +320,7 @@ func (x *execution) started() {
 			x.app.Talk("colloid: %v", err)
 		}
 	}
+
 	if x.input != nil {
 		go func() {
 			if x.input(x.frames) == nil {
@@ -318,6 +340,7 @@ func (x *execution) passInput() {
 		if n > 0 {
 			last = buffer[n-1]
 		}
+
 		for rest := buffer[:n]; len(rest) > 0; {
 			size := x.inputWindow.take(len(rest))
 			if x.frames.Write(attach.KindInput, rest[:size]) != nil {
@@ -325,11 +348,13 @@ func (x *execution) passInput() {
 			}
 			rest = rest[size:]
 		}
+
 		if err != nil && err != io.EOF && x.local == nil { // the command must not take a part for the whole
 			x.inputError.Store(&err)
 			x.abandon()
 			return
 		}
+
 		if err != nil {
 			if x.request.Terminal && last != '\n' { // after a partial line, the host's Ctrl-D only flushes the line
 				_ = x.frames.Write(attach.KindInput, []byte{endOfTransmission})
@@ -366,6 +391,7 @@ func newInputWindow() *inputWindow {
 func (a *inputWindow) take(n int) int {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
+
 	if a.limit == 0 && a.sent >= attach.InputFirst && !a.free {
 		timer := time.AfterFunc(inputWindowTimeout, func() {
 			a.mutex.Lock()
@@ -375,6 +401,7 @@ func (a *inputWindow) take(n int) int {
 		})
 		defer timer.Stop()
 	}
+
 	for {
 		room := uint64(n)
 		switch {
@@ -383,11 +410,13 @@ func (a *inputWindow) take(n int) int {
 		case !a.free:
 			room = attach.InputFirst - min(a.sent, attach.InputFirst)
 		}
+
 		if room > 0 {
 			n = int(min(uint64(n), room))
 			a.sent += uint64(n)
 			return n
 		}
+
 		a.more.Wait()
 	}
 }
@@ -406,19 +435,23 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 	received := make(chan os.Signal, 16)
 	notifyForwarded(received, x.local, stop)
 	defer signal.Stop(received)
+
 	out := make(chan attachFrame, 16)
 	defer close(out)
+
 	go func() {
 		for frame := range out {
 			_ = x.frames.Write(frame.kind, frame.payload)
 		}
 	}()
+
 	send := func(kind attach.Kind, payload []byte) {
 		select {
 		case out <- attachFrame{kind, payload}:
 		default: // the stream is stalled and the queue is full: drop the signal
 		}
 	}
+
 	interrupts := 0
 	for {
 		select {
@@ -444,6 +477,7 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 				if ends {
 					interrupts++
 				}
+
 				isRepeated := ends && interrupts > 1
 				hasHungUp := number == syscall.SIGHUP && ctx.Err() != nil
 				if isRepeated || hasHungUp {
@@ -451,6 +485,7 @@ func (x *execution) signals(ctx context.Context, stop <-chan struct{}) {
 					x.forceExit(stop, exitLost)
 					return
 				}
+
 				send(attach.KindSignal, []byte{byte(number)})
 			}
 		}

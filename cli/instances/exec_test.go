@@ -28,6 +28,7 @@ func TestInputRespectsHostWindow(t *testing.T) {
 	if n := a.take(attach.InputFirst + 1000); n != attach.InputFirst {
 		t.Fatalf("%d bytes at first", n)
 	}
+
 	taken := make(chan int)
 	go func() { taken <- a.take(5000) }()
 	select {
@@ -35,20 +36,24 @@ func TestInputRespectsHostWindow(t *testing.T) {
 		t.Fatalf("%d bytes more", n)
 	case <-time.After(50 * time.Millisecond):
 	}
+
 	a.raise(attach.InputFirst + 300)
 	if n := <-taken; n != 300 {
 		t.Fatalf("%d bytes within the limit", n)
 	}
+
 	go func() { taken <- a.take(5000) }()
 	select {
 	case n := <-taken:
 		t.Fatalf("%d bytes beyond the limit", n)
 	case <-time.After(inputWindowTimeout + 200*time.Millisecond): // the timeout applies only to hosts that never advertise a window
 	}
+
 	a.raise(1 << 20)
 	if n := <-taken; n != 5000 {
 		t.Fatalf("%d bytes", n)
 	}
+
 	a = newInputWindow()
 	a.take(attach.InputFirst)
 	if n := a.take(5000); n != 5000 {
@@ -64,6 +69,7 @@ func TestForwardedSignals(t *testing.T) {
 			t.Errorf("%v is missing", signal)
 		}
 	}
+
 	for _, signal := range []os.Signal{unix.SIGKILL, unix.SIGSTOP, unix.SIGCHLD, unix.SIGPIPE, unix.SIGURG, unix.SIGSEGV, unix.SIGTSTP,
 		unix.SIGCONT, unix.SIGTTOU, syscall.Signal(32), syscall.Signal(33)} {
 		if slices.Contains(list, signal) {
@@ -108,6 +114,7 @@ func TestCopyIntoOwnDescriptors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	for _, directory := range []string{"/proc/self/fd/", "/dev/fd/"} {
 		io.WriteString(file, "before ")
 		var archive bytes.Buffer
@@ -115,6 +122,7 @@ func TestCopyIntoOwnDescriptors(t *testing.T) {
 		w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "f", Size: 8, Mode: 0o644})
 		io.WriteString(w, "content ")
 		w.Close()
+
 		to, err := openTarget(directory + strconv.Itoa(int(file.Fd())))
 		if err != nil {
 			t.Fatal(err)
@@ -122,12 +130,15 @@ func TestCopyIntoOwnDescriptors(t *testing.T) {
 		if _, err := to.receive(&archive, "f", tree.ReceiverOwns); err != nil {
 			t.Error(err)
 		}
+
 		to.close()
 	}
+
 	io.WriteString(file, "after")
 	if text, err := os.ReadFile(path); string(text) != "before content before content after" {
 		t.Errorf("%q, %v", text, err)
 	}
+
 	for name, want := range map[string]int{"/dev/stdin": 0, "/dev/stdout": 1, "/dev/stderr": 2, "/dev/fd/7": 7, "/dev/fd/x": -1,
 		"/dev/fd/7/x": -1, "/dev/fd": -1, "stdout": -1, "/proc/self/fd/99999999999": -1} {
 		if number, own := ownDescriptor(name); own != (want >= 0) || own && number != want {
@@ -149,6 +160,7 @@ func TestTheEndOfInputReachesATerminal(t *testing.T) {
 				}
 				x.passInput()
 			}()
+
 			var got []byte
 			for reader := attach.NewReader(local); ; {
 				kind, payload, err := reader.Next()
@@ -157,6 +169,7 @@ func TestTheEndOfInputReachesATerminal(t *testing.T) {
 				}
 				got = append(got, payload...)
 			}
+
 			if expected := want; terminal && string(got) != expected || !terminal && string(got) != input {
 				t.Errorf("%q, terminal %v: %q", input, terminal, got)
 			}
@@ -171,11 +184,13 @@ func TestCopyRefusesAnotherFileThanTheRequestedOne(t *testing.T) {
 	w := tar.NewWriter(&archive)
 	w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: ".bashrc", Mode: 0o644})
 	w.Close()
+
 	to, err := openTarget(home)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer to.close()
+
 	_, err = to.receive(&archive, "/var/log/app.log", tree.ReceiverOwns)
 	if entries, _ := os.ReadDir(home); err == nil || len(entries) > 0 {
 		t.Errorf("the copy created %v; error: %v", entries, err)

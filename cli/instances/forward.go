@@ -29,20 +29,25 @@ func runBuiltIn(ctx context.Context, a *client.App, name string, request *attach
 			return err
 		}
 		defer streams.Close()
+
 		s.Close()
 		replica = target
 		said := &remarks{}
 		own := &client.App{Environment: client.Environment{Input: connection, Output: io.Discard, Errors: said}}
+
 		x := &execution{app: own, stream: stream, frames: attach.NewWriter(stream), name: target.Name(), request: request}
 		if connection != nil {
 			x.output = connection
 		}
+
 		err = x.exchange(ctx)
 		if len(said.text) > 0 {
 			return exit.Errorf(exit.Failed, "%s: %s", target.Name(), said)
 		}
+
 		return err
 	})
+
 	return replica, err
 }
 
@@ -70,11 +75,13 @@ func parsePorts(text string) (local, remote uint16, err error) {
 	if !found {
 		remoteText = text
 	}
+
 	localNumber, localErr := strconv.ParseUint(localText, 10, 16)
 	remoteNumber, remoteErr := strconv.ParseUint(remoteText, 10, 16)
 	if localErr != nil || remoteErr != nil || remoteNumber == 0 {
 		return 0, 0, exit.Errorf(exit.Usage, "invalid port %.40q: expected PORT or LOCAL:PORT", text)
 	}
+
 	return uint16(localNumber), uint16(remoteNumber), nil
 }
 
@@ -90,17 +97,20 @@ func forwardPorts(ctx context.Context, a *client.App, name string, ports []strin
 	if err != nil {
 		return err
 	}
+
 	failed := make(chan error, len(ports))
 	for _, text := range ports {
 		local, remote, err := parsePorts(text)
 		if err != nil {
 			return err
 		}
+
 		listener, err := relay.ListenLoopback(fmt.Sprint("127.0.0.1:", local))
 		if err != nil {
 			return exit.Errorf(exit.Failed, "%w: choose another local port, as in 0:%d", err, remote)
 		}
 		defer listener.Close()
+
 		a.Data("%s -> %s:%d", listener.Addr(), name, remote)
 		go func() {
 			for {
@@ -113,6 +123,7 @@ func forwardPorts(ctx context.Context, a *client.App, name string, ports []strin
 			}
 		}()
 	}
+
 	a.Watches.Store(true)
 	select {
 	case <-ctx.Done():

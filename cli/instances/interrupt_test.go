@@ -18,6 +18,7 @@ func TestInterruptWithBlockedOutput(t *testing.T) {
 	if status := <-code; status != exitLost || time.Since(begin) < abandonGrace {
 		t.Errorf("status %d after %v", status, time.Since(begin))
 	}
+
 	ended := make(chan struct{})
 	close(ended)
 	x.forceExit(ended, exitLost)

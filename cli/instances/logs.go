@@ -50,20 +50,24 @@ the log of any replica is unavailable.`,
 			if f.Reference, err = client.ParseReference(arguments[0]); err != nil {
 				return err
 			}
+
 			if since != "" {
 				if f.since, err = ParseSince(since, time.Now()); err != nil {
 					return err
 				}
 			}
+
 			if f.previous && (f.Follow || f.Reference.Index >= 0) {
 				return exit.Errorf(exit.Usage, "--previous takes WORKLOAD or WORKLOAD@CELL and cannot be combined with --follow")
 			}
 			if f.Tail < -1 {
 				return exit.Errorf(exit.Usage, "--tail is %d, expected a number of lines or -1 for all", f.Tail)
 			}
+
 			return ShowLogs(command.Context(), a, &f)
 		},
 	}
+
 	flags := command.Flags()
 	flags.BoolVarP(&f.previous, "previous", "p", false, "show the last removed instance on each cell, such as a failed update")
 	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
@@ -78,11 +82,13 @@ func ParseSince(text string, now time.Time) (int64, error) {
 	if ago, err := time.ParseDuration(text); err == nil && ago >= 0 {
 		return max(1, now.Add(-ago).UnixMilli()), nil
 	}
+
 	at, err := time.Parse(time.RFC3339, text)
 	if err != nil || at.UnixMilli() <= 0 {
 		return 0, exit.Errorf(exit.Usage, "--since is %.60q, expected a duration as in 10m or a time as in %s", text,
 			now.UTC().Format(time.RFC3339))
 	}
+
 	return at.UnixMilli(), nil
 }
 
@@ -136,6 +142,7 @@ type logEvent struct {
 func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	ctx, stop := a.Out.While(ctx)
 	defer stop()
+
 	f.app, f.sources, f.events = a, map[client.Instance]*source{}, make(chan logEvent, 64)
 	f.printer = newLogPrinter(a, f.timestamps)
 	s, err := a.Dial()
@@ -143,9 +150,11 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 		return err
 	}
 	defer s.Close()
+
 	if err := f.selectWorkloads(s); err != nil {
 		return err
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
@@ -153,6 +162,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	if err := client.Known(status, f.keys[0]); err != nil {
 		return err
 	}
+
 	replicas, err := f.find(status)
 	if err != nil {
 		return err
@@ -160,17 +170,20 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	if len(replicas) == 0 && !f.Follow {
 		return exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", f.name, f.name)
 	}
+
 	aloneOnCell := f.Reference.Cell != "" && len(replicas) == 1
 	f.printer.single = f.Reference.Index >= 0 || aloneOnCell
 	f.printer.gathering = !f.printer.single // a single log needs no sorting
 	if f.Reference.Index >= 0 {
 		f.chain = newChain(&replicas[0], f.keys[0], status)
 	}
+
 	a.Watches.Store(f.Follow)
 	if f.streams, err = client.DialStreams(s); err != nil {
 		return err
 	}
 	defer f.disconnect()
+
 	s.Close() // long-running commands hold only one connection
 	f.look(status, replicas)
 	f.printer.started = f.printer.started || !f.printer.gathering
@@ -183,6 +196,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	if err == nil && f.failed && !f.Follow {
 		return exit.Silent(exit.Failed)
 	}
+
 	return err
 }
 
@@ -193,10 +207,12 @@ func (f *Follower) selectWorkloads(s *client.Session) (err error) {
 		f.keys = []string{f.name}
 		return err
 	}
+
 	f.name = f.Reference.Workload
 	if f.keys, err = s.Keys(f.name); len(f.keys) == 1 {
 		f.name = f.keys[0]
 	}
+
 	return err
 }
 
@@ -206,6 +222,7 @@ func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
 	if f.previous {
 		find = f.Reference.FindPrevious
 	}
+
 	var all []client.Replica
 	for _, key := range f.keys {
 		replicas, err := find(status, key)
@@ -214,6 +231,7 @@ func (f *Follower) find(status *api.Status) ([]client.Replica, error) {
 		}
 		all = append(all, replicas...)
 	}
+
 	return all, nil
 }
 
@@ -232,8 +250,10 @@ func (f *Follower) disconnect() {
 func (f *Follower) run(ctx context.Context) error {
 	gather := time.NewTimer(logsGather)
 	defer gather.Stop()
+
 	look := time.NewTicker(logsPollInterval)
 	defer look.Stop()
+
 	for {
 		if f.printer.gathering && f.allPresent() {
 			f.printer.flush()
@@ -241,6 +261,7 @@ func (f *Follower) run(ctx context.Context) error {
 		if !f.Follow && f.allEnded() {
 			return nil
 		}
+
 		select {
 		case <-ctx.Done():
 			if !f.Follow {
@@ -299,11 +320,13 @@ func (f *Follower) open(s *source) {
 	case f.Tail > 0:
 		request.TailLines = uint32(min(f.Tail, 1<<31))
 	}
+
 	opened, err := f.streams.Open(api.StreamLogs, s.replica.CellID(), s.replica.Key, nil, request)
 	if err != nil {
 		f.ended(s, err)
 		return
 	}
+
 	s.remote, s.open = opened, true
 	go f.read(s, opened)
 }
@@ -311,9 +334,11 @@ func (f *Follower) open(s *source) {
 // read converts a stream into events. It runs in its own goroutine.
 func (f *Follower) read(s *source, from *client.Remote) {
 	defer from.Close()
+
 	if !f.Follow {
 		_ = from.CloseWrite()
 	}
+
 	reader := attach.NewReader(from)
 	for {
 		event := logEvent{from: s, by: from}
@@ -333,6 +358,7 @@ func (f *Follower) read(s *source, from *client.Remote) {
 		default:
 			event.err = attach.ErrMalformed
 		}
+
 		f.events <- event
 		if event.err != nil {
 			return
@@ -359,20 +385,24 @@ func (f *Follower) line(s *source, line attach.Line) {
 		if line.UnixMilliseconds < s.last {
 			return
 		}
+
 		if line.UnixMilliseconds == s.last {
 			if !line.Partial { // count a split line once
 				s.skip--
 			}
 			return
 		}
+
 		s.skip = 0
 	}
+
 	if line.UnixMilliseconds != s.last {
 		s.last, s.seen = line.UnixMilliseconds, 0
 	}
 	if !line.Partial {
 		s.seen++
 	}
+
 	f.printer.line(s, line)
 }
 
@@ -388,6 +418,7 @@ func (f *Follower) ended(s *source, err error) {
 		s.present = true
 		return
 	}
+
 	s.retry = time.Now().Add(logsRetry)
 	reason := client.DescribeStreamError(err)
 	f.failed = true

@@ -48,13 +48,16 @@ func (c *chain) next(status *api.Status) (*client.Replica, string) {
 			current = &all[i]
 		}
 	}
+
 	if current != nil && current.Info.State != "unreachable" {
 		remark := ""
 		if c.away || current.Index != c.index {
 			before := client.Replica{Key: c.key, Index: c.index}
 			remark = before.Name() + " is now " + current.Name()
 		}
+
 		c.index, c.away = current.Index, false
+
 		// A replacement starts while the old cell is only suspected.
 		suspected := func(cell api.CellInfo) bool {
 			return cell.ID == current.Info.Cell && (cell.State == "suspect" || cell.Unreached)
@@ -62,8 +65,10 @@ func (c *chain) next(status *api.Status) (*client.Replica, string) {
 		if !slices.ContainsFunc(status.Cells, suspected) {
 			c.beside = instancesOf(all)
 		}
+
 		return current, remark
 	}
+
 	before := client.Replica{Key: c.key, Index: c.index}
 	if r := c.successor(all, current != nil); r != nil {
 		c.former = append(c.former[max(0, len(c.former)+1-chainMax):], c.current)
@@ -72,12 +77,14 @@ func (c *chain) next(status *api.Status) (*client.Replica, string) {
 		c.beside = c.others
 		return r, before.Name() + " was replaced by " + r.Name() + " on " + client.HostOf(status, r.Info.Cell)
 	}
+
 	if current != nil {
 		return current, ""
 	}
 	if c.away {
 		return nil, ""
 	}
+
 	c.away = true
 	return nil, before.Name() + " is gone; waiting for its replacement"
 }
@@ -91,6 +98,7 @@ func (c *chain) successor(all []client.Replica, silent bool) (best *client.Repli
 		id := r.Instance()
 		n := 1
 		ranAlongside := silent && c.beside[id]
+
 		switch {
 		case id == c.current || r.Info.State == "unreachable":
 			continue
@@ -103,13 +111,16 @@ func (c *chain) successor(all []client.Replica, silent bool) (best *client.Repli
 		case id.Cell == c.current.Cell:
 			n = 2
 		}
+
 		if n > score {
 			best, score = r, n
 		}
 	}
+
 	if best != nil {
 		return best
 	}
+
 	for i := len(c.former) - 1; i >= 0; i-- {
 		for j := range all {
 			if all[j].Instance() == c.former[i] && all[j].Info.State != "unreachable" {
@@ -117,6 +128,7 @@ func (c *chain) successor(all []client.Replica, silent bool) (best *client.Repli
 			}
 		}
 	}
+
 	return nil
 }
 

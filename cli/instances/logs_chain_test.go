@@ -18,6 +18,7 @@ func listOf(text string) *api.Status {
 		}
 		w.Instances = append(w.Instances, info)
 	}
+
 	return &api.Status{Workloads: []api.WorkloadStatus{w}}
 }
 
@@ -41,10 +42,12 @@ func TestLogsFollowReplacementReplica(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		found, err := r.Find(status, "spread.web")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		c := newChain(&found[0], "spread.web", status)
 		for _, step := range steps[2:] {
 			list, want, _ := strings.Cut(step, " = ")

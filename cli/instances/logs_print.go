@@ -47,10 +47,12 @@ func (p *logPrinter) line(s *source, line attach.Line) {
 		p.print(printedLine{s, line.UnixMilliseconds, line.Text}, !line.Partial)
 		return
 	}
+
 	s.held = append(s.held, line.Text...)
 	if line.Partial && len(s.held) < logsHeld {
 		return
 	}
+
 	p.add(printedLine{s, line.UnixMilliseconds, s.held})
 	s.held = nil
 }
@@ -102,16 +104,19 @@ func (p *logPrinter) print(line printedLine, whole bool) {
 		p.endLine()
 		p.front(&out, line)
 	}
+
 	if p.terminal {
 		out.Write(harmless(line.text))
 	} else {
 		out.Write(line.text)
 	}
+
 	p.open = line.source
 	if whole {
 		p.open = nil
 		out.WriteByte('\n')
 	}
+
 	_, _ = p.app.Output.Write(out.Bytes()) // output records the error
 }
 
@@ -129,6 +134,7 @@ func (p *logPrinter) front(out *bytes.Buffer, line printedLine) {
 			out.WriteString(name)
 		}
 	}
+
 	if p.timestamps {
 		at := "-"
 		if line.time > 0 {
@@ -144,6 +150,7 @@ func harmless(line []byte) []byte {
 	if !bytes.ContainsFunc(line, func(r rune) bool { return r < ' ' || r >= 0x7f }) {
 		return line
 	}
+
 	var out strings.Builder
 	coloured := false
 	for rest := string(line); rest != ""; {
@@ -152,21 +159,26 @@ func harmless(line []byte) []byte {
 			rest, coloured = rest[n:], true
 			continue
 		}
+
 		n := strings.IndexByte(rest[1:], 0x1b) + 1
 		if n == 0 {
 			n = len(rest)
 		}
+
 		for i, part := range strings.Split(rest[:n], "\t") {
 			if i > 0 {
 				out.WriteByte('\t')
 			}
 			out.WriteString(output.Printable(part))
 		}
+
 		rest = rest[n:]
 	}
+
 	if coloured {
 		out.WriteString("\x1b[0m")
 	}
+
 	return []byte(out.String())
 }
 
@@ -175,6 +187,7 @@ func colourSequence(text string) int {
 	if !strings.HasPrefix(text, "\x1b[") {
 		return 0
 	}
+
 	for i := 2; i < len(text) && i < 32; i++ {
 		switch c := text[i]; {
 		case c == 'm':
@@ -183,5 +196,6 @@ func colourSequence(text string) int {
 			return 0
 		}
 	}
+
 	return 0
 }

@@ -14,26 +14,31 @@ func (f *Follower) refresh() bool {
 		f.say("%s: waiting for the daemon", client.DescribeStreamError(f.streams.Broken))
 		f.disconnect()
 	}
+
 	s, err := f.app.Dial()
 	if err != nil {
 		return false // the stream connection will fail too
 	}
 	defer s.Close()
+
 	status, err := s.Status(false)
 	if err != nil {
 		return false
 	}
+
 	if f.streams == nil {
 		if f.streams, err = client.DialStreams(s); err != nil {
 			return false
 		}
 		f.say("reconnected to the daemon")
 	}
+
 	exists := slices.ContainsFunc(f.keys, func(key string) bool { return client.FindWorkload(status, key) != nil })
 	if !exists && status.Cell.Authoritative {
 		f.say("%s was deleted", f.name)
 		return true
 	}
+
 	f.look(status, f.wanted(status))
 	return false
 }
@@ -52,8 +57,10 @@ func (f *Follower) wanted(status *api.Status) []client.Replica {
 		if r == nil {
 			return nil
 		}
+
 		return []client.Replica{*r}
 	}
+
 	replicas, err := f.find(status)
 	if err != nil {
 		return nil // the cell is not currently a member
@@ -62,6 +69,7 @@ func (f *Follower) wanted(status *api.Status) []client.Replica {
 		f.say("%s has %d replicas now", f.Reference.Name(replicas[0].Key), len(replicas))
 		f.printer.single = false
 	}
+
 	return replicas
 }
 
@@ -86,6 +94,7 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 				f.say("%s: now on %s", r.Name(), s.host)
 			}
 		}
+
 		s.replica = r
 		switch {
 		case r.Info.State == "unreachable":
@@ -98,10 +107,12 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 			s.gone = false
 			f.say("%s: cell %s is reachable again", r.Name(), s.host)
 		}
+
 		if !s.open && !s.gone && !time.Now().Before(s.retry) {
 			f.open(s)
 		}
 	}
+
 	for id, s := range f.sources {
 		if !listed[id] && !s.open && f.chain == nil { // a chain keeps positions in case a replica returns
 			delete(f.sources, id)

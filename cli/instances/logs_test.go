@@ -34,6 +34,7 @@ func TestLogsCannotDriveTheTerminal(t *testing.T) {
 			}
 			continue
 		}
+
 		if got != want {
 			t.Errorf("%q gave %q, expected %q", in, got, want)
 		}
@@ -76,6 +77,7 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 	line(two, 40, "fourth", false)
 	line(two, 40, "fifth", false)
 	line(two, 40, "sixth", false)
+
 	want := "web/0 a | first\nweb/1 b | second\nweb/0 a | third\nweb/1 b | fourth\nweb/1 b | fifth\nweb/1 b | sixth\n"
 	if output.String() != want {
 		t.Fatalf("%s", output.String())
@@ -88,6 +90,7 @@ func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 	a := &client.App{Environment: client.Environment{Output: &output, Errors: &output, Variable: func(string) string { return "" }}}
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.single = true
+
 	s := &source{replica: client.Replica{Key: "spread.web"}}
 	for round := range 2 {
 		if round == 1 {
@@ -97,6 +100,7 @@ func TestPartsOfALineAreSkippedTogether(t *testing.T) {
 			f.line(s, attach.Line{UnixMilliseconds: 40, Text: []byte(strings.TrimSuffix(text, "+")), Partial: strings.HasSuffix(text, "+")})
 		}
 	}
+
 	f.line(s, attach.Line{UnixMilliseconds: 40, Text: []byte("third")})
 	if output.String() != "abc\nsecond\nthird\n" {
 		t.Fatalf("%q", output.String())
@@ -110,10 +114,12 @@ func TestSingleReplicaLogIsVerbatim(t *testing.T) {
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.single = true
 	one, two := &source{replica: client.Replica{Key: "spread.web"}}, &source{replica: client.Replica{Key: "spread.web"}}
+
 	long := strings.Repeat("x", 10*logsHeld)
 	for rest := long; rest != ""; rest = rest[attach.LineMax:] {
 		f.line(one, attach.Line{UnixMilliseconds: 1, Text: []byte(rest[:attach.LineMax]), Partial: len(rest) > attach.LineMax})
 	}
+
 	f.line(one, attach.Line{UnixMilliseconds: 2, Text: []byte("half"), Partial: true})
 	f.line(two, attach.Line{UnixMilliseconds: 3, Text: []byte("other"), Partial: true})
 	f.printer.finish(two)

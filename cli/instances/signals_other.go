@@ -32,11 +32,13 @@ func watchSize(received chan<- os.Signal, local *localTerminal, stop <-chan stru
 			return
 		case <-time.After(resizeInterval):
 		}
+
 		columns, rows, err := local.size()
 		isUnchanged := columns == lastColumns && rows == lastRows
 		if err != nil || isUnchanged {
 			continue
 		}
+
 		lastColumns, lastRows = columns, rows
 		select {
 		case received <- signalResize:

@@ -44,6 +44,7 @@ or -o json, the command samples for one second and prints the result.`,
 			live := output.IsTerminal(a.Output) && !once && format != client.FormatJSON
 			ctx, stop := a.Out.While(command.Context())
 			defer stop()
+
 			a.Watches.Store(live)
 			return a.With(func(s *client.Session) error {
 				t := &top{app: a, usage: map[uint64]*cellUsage{}}
@@ -57,6 +58,7 @@ or -o json, the command samples for one second and prints the result.`,
 			})
 		},
 	}
+
 	format.Register(command)
 	command.Flags().BoolVar(&once, "once", false, "print one sample and exit")
 	return command
@@ -113,10 +115,12 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 		return err
 	}
 	defer t.streams.Close()
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
 	}
+
 	s.Close() // long-running commands hold only one connection
 	t.ask(status)
 	for wait := topFirst + topFirst/2; ; wait = topInterval {
@@ -128,6 +132,7 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 			return nil
 		case <-time.After(wait):
 		}
+
 		err := t.app.With(func(s *client.Session) (err error) {
 			status, err = s.Status(false)
 			return err
@@ -135,11 +140,13 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 		if err != nil {
 			return err
 		}
+
 		t.ask(status)
 		picture := t.picture(status)
 		if format == client.FormatJSON {
 			return t.app.PrintJSON(picture)
 		}
+
 		var text strings.Builder
 		if err := picture.print(&text); err != nil {
 			return err
@@ -147,6 +154,7 @@ func (t *top) run(ctx context.Context, s *client.Session, live bool, format clie
 		if live {
 			fmt.Fprint(t.app.Output, "\x1b[H\x1b[2J") // clear the screen
 		}
+
 		fmt.Fprint(t.app.Output, text.String())
 		if !live {
 			return nil
@@ -161,21 +169,25 @@ func (t *top) ask(status *api.Status) {
 		if err != nil || n >= topCells {
 			continue
 		}
+
 		reachable := c.State == "alive" && !c.Unreached
 		if !reachable || c.Instances == 0 {
 			continue
 		}
+
 		t.mutex.Lock()
 		known := t.usage[id]
 		if known == nil {
 			known = &cellUsage{}
 			t.usage[id] = known
 		}
+
 		open := known.stream != nil
 		t.mutex.Unlock()
 		if open {
 			continue
 		}
+
 		request := &attach.Request{IntervalMilliseconds: uint32(topFirst.Milliseconds())}
 		stream, err := t.streams.Open(api.StreamMetrics, id, topName, nil, request)
 		t.mutex.Lock()
@@ -185,6 +197,7 @@ func (t *top) ask(status *api.Status) {
 			known.stream = stream
 			go t.read(known, stream)
 		}
+
 		t.mutex.Unlock()
 	}
 }
@@ -197,6 +210,7 @@ func (t *top) read(into *cellUsage, stream *client.Remote) {
 		if err == nil && kind == attach.KindUsage {
 			usage, err = attach.ParseUsage(payload)
 		}
+
 		t.mutex.Lock()
 		switch {
 		case err != nil:
@@ -204,6 +218,7 @@ func (t *top) read(into *cellUsage, stream *client.Remote) {
 		case usage != nil:
 			into.first, into.last, into.problem = into.last, usage, ""
 		}
+
 		t.mutex.Unlock()
 		if err != nil {
 			stream.Close()
@@ -216,6 +231,7 @@ func (t *top) read(into *cellUsage, stream *client.Remote) {
 func (t *top) picture(status *api.Status) *topSnapshot {
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
+
 	p := &topSnapshot{Cells: []topCell{}, Instances: []topInstance{}}
 	for _, c := range status.Cells {
 		id, _ := strconv.ParseUint(c.ID, 16, 64)
@@ -226,17 +242,21 @@ func (t *top) picture(status *api.Status) *topSnapshot {
 		if u := t.usage[id]; u != nil {
 			row.Problem = u.problem
 		}
+
 		p.Cells = append(p.Cells, row)
 	}
+
 	for _, w := range status.Workloads {
 		if t.only != nil && !slices.Contains(t.only, w.Key) {
 			continue
 		}
+
 		for index, info := range w.Instances {
 			r := client.Replica{Key: w.Key, Index: index, Info: info}
 			row := topInstance{
 				Replica: r.Name(), Key: w.Key, Cell: info.Cell, State: info.State, Restarts: info.Restarts,
 			}
+
 			old := true
 			for _, c := range status.Cells {
 				if c.ID == info.Cell {
@@ -245,12 +265,15 @@ func (t *top) picture(status *api.Status) *topSnapshot {
 					old = !running || c.Unreached
 				}
 			}
+
 			if u := t.usage[r.CellID()]; u != nil && !old {
 				row.setUsage(&r, u)
 			}
+
 			p.Instances = append(p.Instances, row)
 		}
 	}
+
 	slices.SortStableFunc(p.Instances, func(a, b topInstance) int { return int(b.millicores() - a.millicores()) })
 	return p
 }
@@ -266,12 +289,14 @@ func findUsage(u *attach.Usage, r *client.Replica) *attach.InstanceUsage {
 	if u == nil {
 		return nil
 	}
+
 	for i := range u.Instances {
 		one := &u.Instances[i]
 		if one.Key == r.Key && int(one.Slot) == r.Info.Slot && one.Digest == r.Info.Digest {
 			return one
 		}
 	}
+
 	return nil
 }
 
@@ -281,10 +306,12 @@ func (i *topInstance) setUsage(r *client.Replica, u *cellUsage) {
 	if now == nil {
 		return
 	}
+
 	i.MemoryBytes = now.MemoryBytes
 	if before == nil || before.PID != now.PID {
 		return
 	}
+
 	milliseconds := u.last.UnixMilliseconds - u.first.UnixMilliseconds
 	rate := func(a, b *uint64, per int64) *int64 {
 		increasing := a != nil && b != nil && *b >= *a
@@ -294,6 +321,7 @@ func (i *topInstance) setUsage(r *client.Replica, u *cellUsage) {
 		n := int64(*b-*a) * per / milliseconds
 		return &n
 	}
+
 	i.CPUMillicores = rate(before.CPUMicroseconds, now.CPUMicroseconds, 1)
 	i.ReceiveRate = rate(before.ReceivedBytes, now.ReceivedBytes, 1000)
 	i.SendRate = rate(before.SentBytes, now.SentBytes, 1000)
@@ -306,13 +334,16 @@ func (p *topSnapshot) print(w io.Writer) error {
 		}
 		return fmt.Sprintf("%d%%", *n)
 	}
+
 	t := output.NewTable(w, "CELL", "HOST", "STATE", "CPU", "MEMORY", "INSTANCES")
 	for _, c := range p.Cells {
 		t.Row(output.ShortID(c.Cell), output.OrDash(c.Hostname), c.State, percent(c.CPUPercent), percent(c.MemoryPercent), fmt.Sprint(c.Instances))
 	}
+
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	fmt.Fprintln(w)
 	t = output.NewTable(w, "REPLICA", "HOST", "STATE", "CPU", "MEMORY", "RECEIVED", "SENT", "RESTARTS")
 	for _, i := range p.Instances {
@@ -320,6 +351,7 @@ func (p *topSnapshot) print(w io.Writer) error {
 		if host == "" {
 			host = output.ShortID(i.Cell)
 		}
+
 		cpuText, memory := "-", "-"
 		if i.CPUMillicores != nil {
 			cpuText = fmt.Sprintf("%dm", *i.CPUMillicores)
@@ -327,16 +359,20 @@ func (p *topSnapshot) print(w io.Writer) error {
 		if i.MemoryBytes != nil {
 			memory = fmt.Sprintf("%.1f MiB", float64(*i.MemoryBytes)/(1<<20))
 		}
+
 		t.Row(i.Replica, host, i.State, cpuText, memory, perSecond(i.ReceiveRate), perSecond(i.SendRate), fmt.Sprint(i.Restarts))
 	}
+
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, c := range p.Cells {
 		if c.Problem != "" {
 			fmt.Fprintf(w, "no usage data from %s: %s\n", output.OrDash(output.Printable(c.Hostname)), output.Printable(c.Problem))
 		}
 	}
+
 	return nil
 }
 
@@ -349,5 +385,6 @@ func perSecond(rate *int64) string {
 	case *rate >= 10<<10:
 		return fmt.Sprintf("%.1f KiB/s", float64(*rate)/(1<<10))
 	}
+
 	return fmt.Sprintf("%d B/s", *rate)
 }

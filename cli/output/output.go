@@ -35,14 +35,17 @@ func NewWriter(to io.Writer) *Writer {
 func (o *Writer) Write(p []byte) (int, error) {
 	o.Mutex.Lock()
 	defer o.Mutex.Unlock()
+
 	if o.Err != nil {
 		return 0, o.Err
 	}
+
 	n, err := o.write(p)
 	if err != nil {
 		o.Err = err
 		close(o.failed)
 	}
+
 	return n, err
 }
 
@@ -62,6 +65,7 @@ func (o *Writer) While(ctx context.Context) (context.Context, context.CancelFunc
 	go func() {
 		tick := time.NewTicker(ReaderPollInterval)
 		defer tick.Stop()
+
 		for {
 			select {
 			case <-o.failed:
@@ -76,6 +80,7 @@ func (o *Writer) While(ctx context.Context) (context.Context, context.CancelFunc
 			}
 		}
 	}()
+
 	return ctx, cancel
 }
 

@@ -15,15 +15,18 @@ func (o *Writer) readerLeft() (left bool) {
 	if !ok {
 		return false
 	}
+
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return false
 	}
+
 	_ = raw.Control(func(fd uintptr) {
 		poll := []unix.PollFd{{Fd: int32(fd)}}
 		n, err := unix.Poll(poll, 0)
 		left = err == nil && n > 0 && poll[0].Revents&(unix.POLLERR|unix.POLLHUP) != 0
 	})
+
 	return left
 }
 
@@ -33,10 +36,12 @@ func (o *Writer) Flush() {
 	if !ok || o.Err != nil {
 		return
 	}
+
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return
 	}
+
 	_ = raw.Control(func(fd uintptr) {
 		if again, err := unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0); err == nil {
 			o.Err = unix.Close(again)

@@ -81,14 +81,17 @@ func (t *table) layout() []int {
 		}
 		excess += widths[i] + 2
 	}
+
 	for _, heading := range t.omit {
 		if i := slices.Index(t.rows[0], heading); excess > 0 {
 			excess, widths[i] = excess-widths[i]-2, 0
 		}
 	}
+
 	for ; excess > 0 && slices.Max(widths) > columnWidthMin; excess-- {
 		widths[slices.Index(widths, slices.Max(widths))]--
 	}
+
 	return widths
 }
 
@@ -104,14 +107,17 @@ func (t *table) Flush() error {
 					line, more = line+fmt.Sprintf("%-*s", width+2, part), more || row[i] != ""
 				}
 			}
+
 			if _, err := fmt.Fprintln(t.to, strings.TrimRight(line, " ")); err != nil {
 				return err
 			}
 		}
+
 		for _, note := range t.notes[r] {
 			PrintWrapped(t.to, "  ", note)
 		}
 	}
+
 	return nil
 }
 
@@ -122,11 +128,13 @@ func WidthOf(w io.Writer) int {
 			return o.Columns
 		}
 	}
+
 	if file, ok := w.(*os.File); ok {
 		if width, _, err := term.GetSize(int(file.Fd())); err == nil && width > 0 {
 			return width
 		}
 	}
+
 	return 1 << 16
 }
 
@@ -159,10 +167,12 @@ func Printable(text string) string {
 		separator := r == 0x2028 || r == 0x2029 // of lines and paragraphs
 		bidiOverride := 0x202a <= r && r <= 0x202e
 		bidiIsolate := 0x2066 <= r && r <= 0x2069
+
 		reorders := bidiOverride || bidiIsolate
 		if control || separator || reorders {
 			return '?'
 		}
+
 		return r
 	}, text)
 }
@@ -173,10 +183,12 @@ func SafeSprintf(format string, arguments ...any) string {
 	if !strings.Contains(format, "\n") {
 		return Printable(text)
 	}
+
 	lines := strings.Split(text, "\n")
 	for i, line := range lines {
 		lines[i] = Printable(line)
 	}
+
 	return strings.Join(lines, "\n")
 }
 
@@ -202,6 +214,7 @@ func Duration(seconds int64) string {
 	case d >= time.Minute:
 		return fmt.Sprintf("%dm%ds", d/time.Minute, d%time.Minute/time.Second)
 	}
+
 	return fmt.Sprintf("%ds", d/time.Second)
 }
 

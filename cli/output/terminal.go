@@ -54,6 +54,7 @@ func (f *terminalFilter) step(out []byte, b byte) []byte {
 		f.pending = append(f.pending[:0], b)
 		return out
 	}
+
 	switch f.state {
 	case inLeadByte:
 		f.state = inText
@@ -77,6 +78,7 @@ func (f *terminalFilter) step(out []byte, b byte) []byte {
 		}
 		f.state = inText
 	}
+
 	switch b {
 	case controlLead:
 		f.state = inLeadByte
@@ -84,6 +86,7 @@ func (f *terminalFilter) step(out []byte, b byte) []byte {
 	default:
 		out = append(out, b)
 	}
+
 	return out
 }
 
@@ -108,6 +111,7 @@ func (f *terminalFilter) continueSequence(out []byte, b byte) []byte {
 			out = append(out, f.pending...)
 		}
 	}
+
 	return out
 }
 

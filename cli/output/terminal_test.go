@@ -32,6 +32,7 @@ func FuzzTerminalFilter(f *testing.F) {
 	for _, text := range []string{"\x1b\x1b[21t]52;c;x\a", "\xc2\x05\x9d", "\xc2\xc2\x9d\x9d", "\x1b[2\x051t", "\x1b[1m\x1b]x\a"} {
 		f.Add([]byte(text))
 	}
+
 	forbidden := regexp.MustCompile(`\x1b[\]P_^Xk]|\x1b\[[0-9;]*t|[\x05\x{80}-\x{9f}]`)
 	f.Fuzz(func(t *testing.T, text []byte) {
 		var filter terminalFilter

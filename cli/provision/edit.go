@@ -30,6 +30,7 @@ func newStatement(s syntax.Statement) statement {
 		}
 		result.text += " " + word
 	}
+
 	if s.Block {
 		var body []string
 		for _, inner := range s.Body {
@@ -37,6 +38,7 @@ func newStatement(s syntax.Statement) statement {
 		}
 		result.text += " { " + strings.Join(body, "; ") + " }"
 	}
+
 	return result
 }
 
@@ -82,11 +84,13 @@ func (m *machine) open(ctx context.Context, name string) (*file, error) {
 	if err != nil {
 		return nil, m.failure("read "+f.path(), err)
 	}
+
 	f.old = text
 	f.text = text
 	if _, err := parseStatements(f.path(), text); err != nil {
 		return nil, m.failure("correct the file on the host", err)
 	}
+
 	return f, nil
 }
 
@@ -104,10 +108,12 @@ func (f *file) add(s statement) {
 	if f.text != "" && !strings.HasSuffix(f.text, "\n") {
 		f.text += "\n"
 	}
+
 	// A final backslash would continue the last statement on the new line.
 	if strings.HasSuffix(strings.TrimRight(f.text, "\r\n"), `\`) {
 		f.text += "\n"
 	}
+
 	f.text += s.text + "\n"
 	f.record("+", s)
 }
@@ -118,19 +124,23 @@ func (f *file) remove(selected func(statement) bool) error {
 	if err != nil {
 		return err
 	}
+
 	lines := strings.SplitAfter(f.text, "\n")
 	for _, parsed := range tree {
 		s := newStatement(parsed)
 		if !selected(s) {
 			continue
 		}
+
 		own := linesOf(s, lines[parsed.Line-1:])
 		if own == nil {
 			return fmt.Errorf("%s:%d: the statement shares a line with another: edit the file on the host", f.path(), parsed.Line)
 		}
+
 		clear(own)
 		f.record("-", s)
 	}
+
 	f.text = strings.Join(lines, "")
 	return nil
 }
@@ -147,6 +157,7 @@ func linesOf(s statement, lines []string) []string {
 		}
 		break
 	}
+
 	return nil
 }
 
@@ -172,6 +183,7 @@ func (f *file) withoutSecrets(s statement) string {
 	case "notifyd.policy":
 		return webhookSecrets.ReplaceAllString(s.text, "$1$2/...")
 	}
+
 	return s.text
 }
 
@@ -215,15 +227,18 @@ func (f *file) send(ctx context.Context, action string) error {
 	if len(f.changes) == 0 {
 		return nil
 	}
+
 	digest := func(text string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(text))) }
 	mode := "644"
 	if f.name == credentialsName {
 		mode = "600"
 	}
+
 	_, err := f.machine.run(ctx, strings.NewReader(f.text), writeScript, f.path(), digest(f.old), digest(f.text), mode, action)
 	if err != nil {
 		return f.machine.failure(action+" "+f.path(), err)
 	}
+
 	return nil
 }
 
@@ -237,6 +252,7 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 	if len(unreachable) > 0 && !c.revokes {
 		return false, unchanged(unreachable...)
 	}
+
 	var changed []*file
 	for _, f := range files {
 		if err := edit(f); err != nil {
@@ -246,25 +262,30 @@ func editAll(ctx context.Context, a *client.App, c consent, name string, edit fu
 			a.Data("%s: unchanged", f.machine.destination)
 			continue
 		}
+
 		a.Data("%s:", f.machine.destination)
 		f.show()
 		if err := f.check(ctx); err != nil {
 			return false, unchanged(err.Error())
 		}
+
 		changed = append(changed, f)
 	}
+
 	if len(changed) == 0 {
 		return !c.dryRun, missed(unreachable)
 	}
 	if proceed, err := c.ask(a); !proceed {
 		return false, err
 	}
+
 	for _, f := range changed {
 		if err := f.write(ctx); err != nil {
 			return false, exit.Errorf(exit.Failed, "%w; repeat the command to change the remaining hosts", err)
 		}
 		f.machine.say("wrote %s", f.path())
 	}
+
 	return true, missed(unreachable)
 }
 
@@ -282,10 +303,12 @@ func openAll(ctx context.Context, a *client.App, name string) (files []*file, un
 	if err != nil {
 		return nil, nil, err
 	}
+
 	machines, unreachable := inspectEach(ctx, a, target.Cells)
 	if ctx.Err() != nil {
 		return nil, nil, ctx.Err()
 	}
+
 	warnOfUnlisted(a, target)
 	for _, m := range machines {
 		f, err := m.open(ctx, name)
@@ -294,5 +317,6 @@ func openAll(ctx context.Context, a *client.App, name string) (files []*file, un
 		}
 		files = append(files, f)
 	}
+
 	return files, unreachable, nil
 }

@@ -24,6 +24,7 @@ func TestEditKeepsCommentsAndOtherStatements(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	f.add(named(t, "bind logs   /var/log"))
 	f.add(named(t, "port_min 25"))
 	if want := "# media\nbind  logs /var/log # why\n#port_min 80\nexec web\nport_min 25\n"; f.text != want {
@@ -48,20 +49,24 @@ func FuzzEdit(f *testing.F) {
 	for _, text := range []string{"a 1\nb 2\n", "a; b", "b {\n}; a", "a {\n x \"any\"\n} # c\nb \"\\${x}\"", "\ufeffa\r\nb {}"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		before, err := parseStatements("", text)
 		if err != nil {
 			return
 		}
+
 		selected := func(s statement) bool { return s.startsWith("a") }
 		edited := &file{text: text}
 		if edited.remove(selected) != nil {
 			return
 		}
+
 		same := func(a, b statement) bool { return a.text == b.text && slices.Equal(a.words, b.words) }
 		if want := slices.DeleteFunc(slices.Clone(before), selected); !slices.EqualFunc(edited.statements(), want, same) {
 			t.Fatalf("%q became %q", text, edited.text)
 		}
+
 		for _, s := range before {
 			edited.add(s)
 			if !slices.ContainsFunc(edited.statements(), func(other statement) bool { return same(s, other) }) {

@@ -30,14 +30,17 @@ func findSeed(a *client.App) (*seed, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	status, err := session.Status(false)
 	if err != nil {
 		return nil, err
 	}
+
 	view, err := session.TrustView(trust.SubjectRoster)
 	if err != nil {
 		return nil, err
 	}
+
 	return &seed{session: session, status: status, signed: !view.Root.IsZero()}, nil
 }
 
@@ -48,15 +51,18 @@ func (s *seed) checkJoin(ctx context.Context, h *plannedHost, policy map[string]
 			return err
 		}
 	}
+
 	pinsRoot := func(text string) bool { return strings.HasPrefix(text, "root ") }
 	if !s.signed || slices.ContainsFunc(policy["trust"], pinsRoot) {
 		return nil
 	}
+
 	pinned, err := h.open(ctx, "trust.policy")
 	if err == nil && len(pinned.statements()) == 0 {
 		// The key must come from the operator, because a cell could name its own.
 		err = errors.New("the cluster requires signatures, so first run `colloid policy add trust 'root KEY'` with its root key")
 	}
+
 	return err
 }
 
@@ -77,11 +83,13 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 	if err := s.checkCluster(status); err != nil {
 		return err
 	}
+
 	if status.Cell.Cluster != s.status.Cell.Cluster {
 		if err := s.connect(ctx, m, joiner); err != nil {
 			return err
 		}
 	}
+
 	hello, err := joiner.Hello()
 	if err != nil {
 		return err
@@ -90,6 +98,7 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 		m.say("this cell gets no work until you run `colloid trust admit %s`", hello.Cell)
 		return nil
 	}
+
 	return poll(ctx, startTimeout, func() error {
 		view, err := s.session.Status(false)
 		isAlive := func(c api.CellInfo) bool { return c.ID == hello.Cell && c.State == "alive" }
@@ -110,6 +119,7 @@ func (s *seed) connect(ctx context.Context, m *machine, joiner *client.Session) 
 			_, _ = s.admission(api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: token.ID}) // or it expires
 		}
 	}()
+
 	var failures []string
 	for _, target := range s.addresses(ctx) {
 		m.say("joining through %s", target.Address())
@@ -120,6 +130,7 @@ func (s *seed) connect(ctx context.Context, m *machine, joiner *client.Session) 
 		}
 		failures = append(failures, fmt.Sprintf("%s: %v", target.Address(), err))
 	}
+
 	return fmt.Errorf("%s; check that firewalls between the hosts allow UDP port %d", strings.Join(failures, "; "), host.PortDefault)
 }
 
@@ -140,9 +151,11 @@ func (s *seed) addresses(ctx context.Context) []api.Target {
 		port = cmp.Or(own.Port, port)
 		targets = append(targets, api.Target{Host: own.Host, Port: port})
 	}
+
 	destination, _ := ssh.ParseDestination(s.session.Path) // the session was opened with it
 	if public, err := api.ParseTarget(destination.HostName(ctx)); err == nil {
 		targets = append(targets, api.Target{Host: public.Host, Port: port})
 	}
+
 	return slices.Compact(targets)
 }

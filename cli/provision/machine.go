@@ -76,6 +76,7 @@ func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destinat
 		if ctx.Err() != nil {
 			return nil, nil
 		}
+
 		m.facts = parseFacts(string(text))
 		if err == nil && m.facts["privileged"] == "" {
 			err = errors.New("the user is not root and cannot use sudo without a password")
@@ -84,8 +85,10 @@ func inspectEach(ctx context.Context, a *client.App, destinations []ssh.Destinat
 			problems = append(problems, m.failure("log in", err).Error())
 			continue
 		}
+
 		machines = append(machines, m)
 	}
+
 	return machines, problems
 }
 
@@ -126,6 +129,7 @@ func (m *machine) checkPlatform() error {
 	case m.facts["e2fsprogs"] == "":
 		return errors.New("the package needs e2fsprogs: install it with the host's package manager")
 	}
+
 	return nil
 }
 
@@ -173,11 +177,13 @@ func (c *consent) ask(a *client.App) (bool, error) {
 	if c.dryRun || c.yes || !interactive {
 		return !c.dryRun, nil
 	}
+
 	fmt.Fprint(a.Errors, "Continue? [y/N] ")
 	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // the end of input means no
 	if !slices.Contains([]string{"y", "yes"}, strings.ToLower(strings.TrimSpace(answer))) {
 		return false, unchanged()
 	}
+
 	return true, nil
 }
 
@@ -195,6 +201,7 @@ func updateContext(a *client.App, target *client.Context, change func(*client.Co
 	if target.Name == "" {
 		return nil
 	}
+
 	return a.UpdateContexts(func(contexts *client.Contexts) error {
 		saved, err := contexts.Find(target.Name)
 		if err == nil {
@@ -209,6 +216,7 @@ func warnOfUnlisted(a *client.App, target *client.Context) {
 	if target.Name == "" { // the operator has chosen the hosts
 		return
 	}
+
 	_ = a.With(func(s *client.Session) error { // policy can be changed while the daemons are down
 		status, err := s.Status(false)
 		if count := len(members(status)); count > len(target.Cells) {
@@ -235,6 +243,7 @@ func poll(ctx context.Context, timeout time.Duration, check func() error) error 
 		if err == nil || time.Now().After(deadline) {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()

@@ -43,15 +43,18 @@ func findSource(a *client.App, flag, remembered string) (source, error) {
 		absolute, err := filepath.Abs(given)
 		return source(absolute), err
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		return "", nil
 	}
+
 	built := filepath.Join(filepath.Dir(self), "..", "dist")
 	isBuildTree := filepath.Base(filepath.Dir(self)) == "bin"
 	if _, err := os.Stat(filepath.Join(built, checksumsName)); err != nil || !isBuildTree {
 		return "", nil
 	}
+
 	return source(built), nil
 }
 
@@ -90,13 +93,16 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 		text, err = m.app.ReadInput(filepath.Join(string(from), checksumsName))
 		checksums = string(text)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("read the list of packages in %s: %w", from, err)
 	}
+
 	names := []string{"colloid"}
 	if m.facts["controld"] != "" {
 		names = append(names, "colloid-controld")
 	}
+
 	r := &release{source: from}
 	for _, name := range names {
 		suffix := "_" + m.architecture() + "." + m.facts["format"]
@@ -108,6 +114,7 @@ func (m *machine) findRelease(ctx context.Context, from source) (*release, error
 		r.files = append(r.files, match[1])
 		r.version = match[2]
 	}
+
 	return r, nil
 }
 
@@ -140,6 +147,7 @@ func (m *machine) install(ctx context.Context, r *release) error {
 		_, err := m.run(ctx, nil, installScript, string(r.source))
 		return err
 	}
+
 	reader, writer := io.Pipe()
 	packed := make(chan error, 1)
 	go func() {
@@ -147,12 +155,15 @@ func (m *machine) install(ctx context.Context, r *release) error {
 		writer.CloseWithError(err)
 		packed <- err
 	}()
+
 	_, err := m.run(ctx, reader, installScript, "")
 	reader.Close()
+
 	// A local failure is the cause of the host's, and a closed pipe its consequence.
 	if packErr := <-packed; packErr != nil && !errors.Is(packErr, io.ErrClosedPipe) {
 		return packErr
 	}
+
 	return err
 }
 
@@ -163,12 +174,14 @@ func (m *machine) pack(to io.Writer, r *release) error {
 	if _, err := os.Stat(filepath.Join(string(r.source), signatureName)); !errors.Is(err, os.ErrNotExist) {
 		names = append(names, signatureName)
 	}
+
 	archive := tar.NewWriter(to)
 	for _, name := range append(names, r.files...) {
 		if err := m.packFile(archive, filepath.Join(string(r.source), name)); err != nil {
 			return err
 		}
 	}
+
 	return archive.Close()
 }
 
@@ -183,6 +196,7 @@ func (m *machine) packFile(archive *tar.Writer, path string) error {
 		return err
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return err
@@ -190,6 +204,7 @@ func (m *machine) packFile(archive *tar.Writer, path string) error {
 	if err := archive.WriteHeader(&tar.Header{Name: info.Name(), Size: info.Size(), Mode: 0o644}); err != nil {
 		return err
 	}
+
 	reported := time.Now()
 	for sent := int64(0); sent < info.Size(); sent += uploadStep {
 		if time.Since(reported) >= progressInterval {
@@ -200,5 +215,6 @@ func (m *machine) packFile(archive *tar.Writer, path string) error {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -43,6 +43,7 @@ func policyShow(a *client.App) *cobra.Command {
 			if err := checkHelper(arguments[0]); err != nil {
 				return err
 			}
+
 			files, unreachable, err := openAll(command.Context(), a, arguments[0]+".policy")
 			for _, f := range files {
 				a.Data("%s:", f.machine.destination)
@@ -50,6 +51,7 @@ func policyShow(a *client.App) *cobra.Command {
 					a.Data("  %s", f.withoutSecrets(s))
 				}
 			}
+
 			return cmp.Or(err, missed(unreachable))
 		},
 	}
@@ -85,11 +87,13 @@ func policyEdit(a *client.App, command *cobra.Command, edit func(*file, statemen
 	var c consent
 	c.register(command)
 	command.Args = cobra.MinimumNArgs(2)
+
 	command.RunE = func(_ *cobra.Command, arguments []string) error {
 		helper := arguments[0]
 		if err := checkHelper(helper); err != nil {
 			return err
 		}
+
 		statements, err := parseStatements("argument", strings.Join(arguments[1:], "\n"))
 		if err != nil {
 			return exit.Errorf(exit.Usage, "%w", err)
@@ -97,6 +101,7 @@ func policyEdit(a *client.App, command *cobra.Command, edit func(*file, statemen
 		if len(statements) != len(arguments)-1 {
 			return exit.Errorf(exit.Usage, "each argument after %s must be exactly one statement", helper)
 		}
+
 		editEach := func(f *file) error {
 			for _, s := range statements {
 				if err := edit(f, s); err != nil {
@@ -105,13 +110,16 @@ func policyEdit(a *client.App, command *cobra.Command, edit func(*file, statemen
 			}
 			return nil
 		}
+
 		c.revokes = command.Name() == "rm"
 		done, err := editAll(command.Context(), a, c, helper+".policy", editEach)
 		if !done {
 			return err
 		}
+
 		return cmp.Or(rememberPolicy(a, helper, editEach), err)
 	}
+
 	return command
 }
 
@@ -121,18 +129,22 @@ func rememberPolicy(a *client.App, helper string, edit func(*file) error) error 
 	if err != nil || target.Name == "" {
 		return err
 	}
+
 	policy, err := policyOf(a, target)
 	if err != nil {
 		return err
 	}
+
 	f := &file{name: helper + ".policy", text: strings.Join(policy[helper], "\n")}
 	if err := edit(f); err != nil {
 		return exit.Errorf(exit.Failed, "update the policy of context %s: %w", target.Name, err)
 	}
+
 	policy[helper] = nil
 	for _, s := range f.statements() {
 		policy[helper] = append(policy[helper], s.text)
 	}
+
 	return updateContext(a, target, func(c *client.Context) { c.Policy = policy })
 }
 
@@ -141,10 +153,12 @@ func policyOf(a *client.App, c *client.Context) (map[string][]string, error) {
 	if c.Policy != nil {
 		return maps.Clone(c.Policy), nil
 	}
+
 	key, err := security.EnsureOperatorKey(a)
 	if err != nil {
 		return nil, err
 	}
+
 	// Two operators may have the same user name, and a policy cannot list a name twice.
 	words := strings.Fields(security.OperatorLine(a, key))
 	name, public := words[1], words[2]
@@ -182,6 +196,7 @@ func (g *grantFlags) withhold(policy map[string][]string) {
 		drop("runnerd", "operator")
 		drop("runnerd", "exec")
 	}
+
 	if g.noSyncVolumes {
 		drop("mountd", "sync_volumes")
 	}
@@ -203,14 +218,17 @@ func (m *machine) planPolicy(ctx context.Context, policy map[string][]string) ([
 		if err != nil {
 			return nil, exit.Errorf(exit.Usage, "%w", err)
 		}
+
 		// controld is a package of its own, which new hosts do not get.
 		if len(statements) == 0 || helper == "controld" {
 			continue
 		}
+
 		f, err := m.open(ctx, helper+".policy")
 		if err != nil {
 			return nil, err
 		}
+
 		own := f.statements()
 		for _, s := range statements {
 			decides := func(other statement) bool { return slices.Contains(hostChoices[s.words[0]], other.words[0]) }
@@ -218,7 +236,9 @@ func (m *machine) planPolicy(ctx context.Context, policy map[string][]string) ([
 				f.add(s)
 			}
 		}
+
 		files = append(files, f)
 	}
+
 	return files, nil
 }

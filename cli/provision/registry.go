@@ -24,6 +24,7 @@ func RegistryCommand(a *client.App) *cobra.Command {
 credentials stay out of the cluster's state and out of the context, so log in again after adding a host.`,
 		Example: "  colloid registry login ghcr.io --username anna",
 	}
+
 	command.AddCommand(registryLogin(a), registryLogout(a))
 	return command
 }
@@ -32,6 +33,7 @@ func registryLogin(a *client.App) *cobra.Command {
 	var c consent
 	var user string
 	var tokenHosts []string
+
 	command := &cobra.Command{
 		Use:   "login REGISTRY --username NAME",
 		Short: "Store a registry's credentials on every host",
@@ -46,27 +48,33 @@ func registryLogin(a *client.App) *cobra.Command {
 					return exit.Errorf(exit.Usage, "invalid registry %.80q: expected HOST or HOST:PORT", name)
 				}
 			}
+
 			password, err := askPassword(command.Context(), a)
 			if err != nil {
 				return err
 			}
+
 			body := []string{"username " + syntax.Quote(user), "password " + syntax.Quote(password)}
 			for _, name := range tokenHosts {
 				body = append(body, "token_host "+syntax.Quote(name))
 			}
+
 			text := fmt.Sprintf("registry %s { %s }", syntax.Quote(registry), strings.Join(body, "; "))
 			entry, err := parseStatements("credentials", text)
 			if err != nil { // the message could quote the password
 				return exit.Errorf(exit.Usage, "the user name or the password is too long")
 			}
+
 			_, err = editAll(command.Context(), a, c, credentialsName, func(f *file) error {
 				err := f.remove(func(s statement) bool { return isEntryOf(s, registry) && s.text != entry[0].text })
 				f.add(entry[0])
 				return err
 			})
+
 			return err
 		},
 	}
+
 	command.Flags().StringVarP(&user, "username", "u", "", "user name at the registry")
 	command.Flags().StringArrayVar(&tokenHosts, "token-host", nil, "other `HOST` that issues the registry's tokens; may be repeated")
 	_ = command.MarkFlagRequired("username") // the flag exists
@@ -89,6 +97,7 @@ func registryLogout(a *client.App) *cobra.Command {
 			return err
 		},
 	}
+
 	c.register(command)
 	return command
 }
@@ -119,12 +128,15 @@ func askPassword(ctx context.Context, a *client.App) (string, error) {
 	} else {
 		text, err = a.ReadInput("-")
 	}
+
 	if err != nil {
 		return "", exit.Errorf(exit.Usage, "read the password: %w", err)
 	}
+
 	password := strings.TrimRight(string(text), "\r\n")
 	if password == "" || !utf8.ValidString(password) {
 		return "", exit.Errorf(exit.Usage, "the password is empty or is not UTF-8 text")
 	}
+
 	return password, nil
 }

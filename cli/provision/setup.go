@@ -57,13 +57,16 @@ func InitCommand(a *client.App) *cobra.Command {
 			if err := client.CheckContextName(name); err != nil {
 				return err
 			}
+
 			destinations, err := client.Destinations(arguments)
 			if err != nil {
 				return err
 			}
+
 			return initCluster(command.Context(), a, flags, name, destinations[0])
 		},
 	}
+
 	command.Flags().StringVar(&name, "name", "default", "name of the new context")
 	flags.register(command)
 	return command
@@ -74,38 +77,46 @@ func initCluster(ctx context.Context, a *client.App, flags setupFlags, name stri
 	if err != nil {
 		return err
 	}
+
 	c := cmp.Or(contexts.All[name], &client.Context{Cells: []ssh.Destination{first}})
 	taken := exit.Errorf(exit.Usage, "context %s names another cluster: join that with `colloid cells add`, "+
 		"or choose another --name", name)
 	if !slices.Contains(c.Cells, first) {
 		return taken
 	}
+
 	s, err := newSetup(ctx, a, flags, c, []ssh.Destination{first})
 	if err != nil {
 		return err
 	}
+
 	// A reinstalled host must rejoin the others, and not replace them in the context.
 	if current := s.hosts[0].status; len(c.Cells) > 1 && (current == nil || current.Cell.Cluster != c.Cluster) {
 		return taken
 	}
+
 	checkCluster := func(status *api.Status) error {
 		if c.Cluster != "" && status.Cell.Cluster != c.Cluster {
 			return fmt.Errorf("its cell is not in the cluster of context %s: remove the context, or choose another --name", name)
 		}
 		return nil
 	}
+
 	s.show()
 	if proceed, err := flags.ask(a); !proceed {
 		return err
 	}
+
 	session, status, err := s.prepare(ctx, s.hosts[0], checkCluster)
 	if err != nil {
 		return err
 	}
+
 	session.Close()
 	c.Cluster = status.Cell.Cluster
 	c.Policy = s.policy
 	c.Packages = string(s.source)
+
 	err = a.UpdateContexts(func(contexts *client.Contexts) error {
 		contexts.All[name] = c
 		contexts.Current = name
@@ -114,6 +125,7 @@ func initCluster(ctx context.Context, a *client.App, flags setupFlags, name stri
 	if err == nil {
 		a.Data("%s is ready, and the current context is %s", first, name)
 	}
+
 	return err
 }
 
@@ -137,6 +149,7 @@ the policy that "colloid init" and "colloid policy add" have given the others.
 			return addCells(command.Context(), a, flags, destinations)
 		},
 	}
+
 	flags.register(command)
 	return command
 }
@@ -146,33 +159,40 @@ func addCells(ctx context.Context, a *client.App, flags setupFlags, destinations
 	if err != nil {
 		return err
 	}
+
 	seed, err := findSeed(a)
 	if err != nil {
 		return err
 	}
+
 	s, err := newSetup(ctx, a, flags, target, destinations)
 	if err != nil {
 		return err
 	}
+
 	for _, h := range s.hosts {
 		if err := seed.checkJoin(ctx, h, s.policy); err != nil {
 			return unchanged(h.failure("cannot join", err).Error())
 		}
 	}
+
 	s.show()
 	if proceed, err := flags.ask(a); !proceed {
 		return err
 	}
+
 	for _, h := range s.hosts {
 		session, status, err := s.prepare(ctx, h, seed.checkCluster)
 		if err != nil {
 			return err
 		}
+
 		err = seed.join(ctx, h.machine, session, status)
 		session.Close()
 		if err != nil {
 			return h.failure("join the cluster", err)
 		}
+
 		err = updateContext(a, target, func(c *client.Context) {
 			if !slices.Contains(c.Cells, h.destination) {
 				c.Cells = append(c.Cells, h.destination)
@@ -182,8 +202,10 @@ func addCells(ctx context.Context, a *client.App, flags setupFlags, destinations
 		if err != nil {
 			return err
 		}
+
 		a.Data("%s is a member of the cluster", h.destination)
 	}
+
 	return nil
 }
 
@@ -211,6 +233,7 @@ func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Co
 	if s.source, err = findSource(a, flags.packages, c.Packages); err != nil {
 		return nil, err
 	}
+
 	machines, err := inspect(ctx, a, destinations)
 	if err != nil {
 		return nil, err
@@ -218,6 +241,7 @@ func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Co
 	if s.policy, err = policyOf(a, c); err != nil {
 		return nil, err
 	}
+
 	flags.withhold(s.policy)
 	var problems []string
 	for _, m := range machines {
@@ -227,9 +251,11 @@ func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Co
 		}
 		s.hosts = append(s.hosts, h)
 	}
+
 	if len(problems) > 0 {
 		return nil, unchanged(problems...)
 	}
+
 	return s, nil
 }
 
@@ -237,6 +263,7 @@ func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
 	if err := h.checkPlatform(); err != nil {
 		return err
 	}
+
 	if h.facts["installed"] == "" {
 		if h.release, err = h.findRelease(ctx, s.source); err != nil {
 			return err
@@ -245,6 +272,7 @@ func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
 		session.Close()
 		h.status = status
 	}
+
 	// A member got its policy before it joined, possibly with grants withheld or revoked since.
 	if h.status != nil && h.status.Cell.Cluster == s.cluster {
 		return nil
@@ -252,17 +280,20 @@ func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
 	if h.files, err = h.planPolicy(ctx, s.policy); err != nil {
 		return err
 	}
+
 	for _, f := range h.files {
 		if h.release == nil {
 			if err := f.check(ctx); err != nil {
 				return err
 			}
 		}
+
 		opensWebPort := slices.Contains(f.changes, "+ listen http :80") || slices.Contains(f.changes, "+ listen https :443")
 		if opensWebPort && h.facts["web_ports"] == "taken" {
 			return errors.New("another server listens on port 80 or 443: stop it, or use --no-ingress")
 		}
 	}
+
 	return nil
 }
 
@@ -275,9 +306,11 @@ func (s *setup) show() {
 		} else {
 			s.app.Data("  Colloid is installed")
 		}
+
 		if h.facts["uid"] != "0" {
 			s.app.Data("  add user %s to the groups %s and %s", h.facts["user"], api.GroupRead, api.GroupWrite)
 		}
+
 		for _, f := range h.files {
 			f.show()
 		}
@@ -304,6 +337,7 @@ func (m *machine) statusAsRoot(ctx context.Context) (*api.Status, error) {
 		}
 		return nil
 	})
+
 	return status, err
 }
 
@@ -320,6 +354,7 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 			return nil, nil, h.failure("install the package", err)
 		}
 	}
+
 	if h.facts["has_state"] != "" {
 		status, err := h.statusAsRoot(ctx)
 		if err == nil {
@@ -329,20 +364,24 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 			return nil, nil, h.failure("its policy was not changed", err)
 		}
 	}
+
 	for _, f := range h.files {
 		if err := f.write(ctx); err != nil {
 			return nil, nil, err
 		}
 	}
+
 	if h.facts["uid"] != "0" {
 		if _, err := h.run(ctx, nil, `usermod -aG "$1" "$SUDO_USER"`, api.GroupRead+","+api.GroupWrite); err != nil {
 			return nil, nil, h.failure("give the user access to the cell", err)
 		}
 	}
+
 	h.say("starting the cell")
 	if _, err := h.run(ctx, nil, startScript); err != nil {
 		return nil, nil, h.failure("start the cell", err)
 	}
+
 	var session *client.Session
 	var status *api.Status
 	err := poll(ctx, startTimeout, func() (err error) {
@@ -355,10 +394,12 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 	if err != nil {
 		return nil, nil, h.failure("wait for the cell", fmt.Errorf("%w: see `journalctl -u 'colloid-*'` on the host", err))
 	}
+
 	if err := h.doctor(ctx); err != nil {
 		session.Close()
 		return nil, nil, err
 	}
+
 	return session, status, nil
 }
 
@@ -368,11 +409,13 @@ func (m *machine) connect() (*client.Session, *api.Status, error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	status, err := session.Status(false)
 	if err != nil {
 		session.Close()
 		return nil, nil, err
 	}
+
 	return session, status, nil
 }
 
@@ -383,6 +426,7 @@ func (m *machine) doctor(ctx context.Context) error {
 	if decodeErr := json.Unmarshal([]byte(text), &findings); decodeErr != nil {
 		return m.failure("run colloid doctor", cmp.Or(err, decodeErr))
 	}
+
 	failed := false
 	for _, f := range findings {
 		// The check "cell" repeats the cluster's alarms, which a new host may be meant to clear.
@@ -392,8 +436,10 @@ func (m *machine) doctor(ctx context.Context) error {
 		m.say("%s: %s; %s", f.Level, f.Text, strings.ReplaceAll(f.Fix, "\n", "; "))
 		failed = failed || f.Level == "fail"
 	}
+
 	if failed {
 		return m.failure("check the host", errors.New("correct the failures above, and repeat the command"))
 	}
+
 	return nil
 }

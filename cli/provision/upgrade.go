@@ -42,6 +42,7 @@ packages and --force to go back.`,
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return u.run(command.Context(), a) },
 	}
+
 	u.register(command)
 	registerPackages(command, &u.packages)
 	command.Flags().DurationVar(&u.timeout, "timeout", 3*time.Minute, "how long to wait for each host to become healthy")
@@ -54,14 +55,17 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 	if err != nil {
 		return err
 	}
+
 	from, err := findSource(a, u.packages, target.Packages)
 	if err != nil {
 		return err
 	}
+
 	machines, err := inspect(ctx, a, target.Cells)
 	if err != nil {
 		return err
 	}
+
 	warnOfUnlisted(a, target)
 	var hosts []*plannedHost
 	for _, m := range machines {
@@ -71,9 +75,11 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		}
 		hosts = append(hosts, h)
 	}
+
 	if proceed, err := u.ask(a); !proceed {
 		return err
 	}
+
 	for i, h := range hosts {
 		if err := u.upgradeHost(ctx, h); err != nil {
 			lines := []string{err.Error(), "the upgrade has stopped before " + output.Counted(len(hosts)-i-1, "more host")}
@@ -81,6 +87,7 @@ func (u *upgrade) run(ctx context.Context, a *client.App) error {
 		}
 		a.Data("%s runs %s and is healthy", h.destination, h.release.version)
 	}
+
 	return updateContext(a, target, func(c *client.Context) { c.Packages = string(from) })
 }
 
@@ -92,6 +99,7 @@ func planUpgrade(ctx context.Context, h *plannedHost, from source, cluster strin
 	if h.release, err = h.findRelease(ctx, from); err != nil {
 		return err
 	}
+
 	current := "not running"
 	if session, status, err := h.connect(); err == nil {
 		session.Close()
@@ -101,11 +109,13 @@ func planUpgrade(ctx context.Context, h *plannedHost, from source, cluster strin
 		h.status = status
 		current = status.Cell.Version
 	}
+
 	if h.status != nil && checkVersions(h.status, h.release.version) == nil {
 		h.app.Data("%s: %s, unchanged", h.destination, current)
 	} else {
 		h.app.Data("%s: %s -> %s", h.destination, current, h.release.version)
 	}
+
 	return nil
 }
 
@@ -122,6 +132,7 @@ func (u *upgrade) upgradeHost(ctx context.Context, h *plannedHost) error {
 		}
 		return nil
 	}
+
 	before := h.status
 	if !u.force {
 		var err error
@@ -130,6 +141,7 @@ func (u *upgrade) upgradeHost(ctx context.Context, h *plannedHost) error {
 			return h.failure("not healthy, so it was not upgraded", fmt.Errorf("%w: repair it, or use --force", err))
 		}
 	}
+
 	err := h.install(ctx, h.release)
 	if err == nil {
 		_, err = h.run(ctx, nil, startScript)
@@ -137,12 +149,14 @@ func (u *upgrade) upgradeHost(ctx context.Context, h *plannedHost) error {
 	if err != nil {
 		return h.failure("install the package", err)
 	}
+
 	_, err = observer.await(ctx, u.timeout, stablePeriod, func(s *api.Status) error {
 		return cmp.Or(checkVersions(s, h.release.version), u.checkHealth(s, before))
 	})
 	if err != nil {
 		return h.failure("not healthy after the upgrade", err)
 	}
+
 	return nil
 }
 
@@ -151,11 +165,13 @@ func checkVersions(status *api.Status, version string) error {
 	if status.Cell.Version != version {
 		return fmt.Errorf("meshd runs %s", status.Cell.Version)
 	}
+
 	for _, helper := range status.Cell.Helpers {
 		if helper.Version != "" && helper.Version != version {
 			return fmt.Errorf("%s runs %s", helper.Name, helper.Version)
 		}
 	}
+
 	return nil
 }
 
@@ -165,11 +181,13 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 	if now.Cell.State != "active" {
 		return fmt.Errorf("the cell is %s", now.Cell.State)
 	}
+
 	for _, helper := range now.Cell.Helpers {
 		if !helper.Connected || helper.SilentSeconds > 0 {
 			return fmt.Errorf("%s does not answer", helper.Name)
 		}
 	}
+
 	for _, alarm := range now.Alarms {
 		isRestart := strings.Contains(alarm.Text, api.AlarmRestarting)
 		stopsUpgrade := alarm.Severity == "critical" && !u.force
@@ -177,11 +195,13 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 			return errors.New(alarm.Text)
 		}
 	}
+
 	for _, cell := range members(now) {
 		if (cell.State != "alive" || cell.Unreached) && !u.force {
 			return fmt.Errorf("cell %s is %s", client.HostOf(now, cell.ID), client.MemberStateOf(&cell))
 		}
 	}
+
 	return u.checkRedundancy(now, before)
 }
 
@@ -191,6 +211,7 @@ func (u *upgrade) checkRedundancy(now, before *api.Status) error {
 	if before == nil {
 		before = new(api.Status)
 	}
+
 	for _, w := range now.Workloads {
 		wanted := w.Replicas
 		if u.force {
@@ -201,6 +222,7 @@ func (u *upgrade) checkRedundancy(now, before *api.Status) error {
 			return fmt.Errorf("%s has %d of %d replicas ready", client.NameOf(w.Key), w.Serving, wanted)
 		}
 	}
+
 	for _, v := range now.Volumes {
 		wasWhole := slices.ContainsFunc(before.Volumes, func(old api.VolumeStatus) bool {
 			return old.Name == v.Name && !isImpaired(old)
@@ -209,6 +231,7 @@ func (u *upgrade) checkRedundancy(now, before *api.Status) error {
 			return fmt.Errorf("volume %s is %s", v.Name, v.State)
 		}
 	}
+
 	return nil
 }
 
@@ -233,11 +256,13 @@ func (o *observer) status() (*api.Status, error) {
 			return api.ReadStatus(connection.DoJSON, 0)
 		}
 	}
+
 	session, status, err := o.connect()
 	if err == nil {
 		session.Close()
 		o.dialer = session.Dialer
 	}
+
 	return status, err
 }
 
@@ -246,10 +271,12 @@ func (o *observer) await(ctx context.Context, timeout, period time.Duration, che
 	var status *api.Status
 	var reported string
 	failedAt := time.Now()
+
 	err := poll(ctx, timeout+period, func() (err error) {
 		if status, err = o.status(); err == nil {
 			err = check(status)
 		}
+
 		if err != nil {
 			failedAt = time.Now()
 			// Digits are ignored, because some alarms count down.
@@ -259,12 +286,15 @@ func (o *observer) await(ctx context.Context, timeout, period time.Duration, che
 			}
 			return err
 		}
+
 		uptime := time.Duration(status.Cell.UptimeSeconds) * time.Second
 		if min(time.Since(failedAt), uptime) < period {
 			return errors.New("it does not stay healthy")
 		}
+
 		return nil
 	})
+
 	return status, err
 }
 

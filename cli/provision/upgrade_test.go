@@ -14,6 +14,7 @@ func TestUpgradeWaitsForRedundancy(t *testing.T) {
 			Volumes:   []api.VolumeStatus{{Name: "db-0", Workloads: []string{"stateful.db"}, State: volume}},
 		}
 	}
+
 	for name, c := range map[string]struct {
 		now, before *api.Status
 		force, pass bool

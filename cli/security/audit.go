@@ -34,6 +34,7 @@ func AuditCommand(a *client.App) *cobra.Command {
 			return run(found)
 		}
 	}
+
 	command := &cobra.Command{
 		Use: "audit", Short: "Read and verify the cluster's ledger and this host's journals",
 		Long: `The optional control plane records who changed what in a ledger: see log, export and verify --ledger.
@@ -42,10 +43,12 @@ On every host, each helper records its decisions in a journal: see tail, verify 
 directly, so they need root and no running daemon.`,
 		Example: "  colloid audit log\n  colloid audit verify",
 	}
+
 	tail := &cobra.Command{
 		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid audit tail runnerd -n 50",
 		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
 	}
+
 	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
 	verify := &cobra.Command{
 		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
@@ -67,19 +70,23 @@ takes an earlier export.`,
 			return verifyLedger(a, export, root, against)
 		},
 	}
+
 	verify.Flags().StringVar(&export, "ledger", "", "verify this exported ledger")
 	verify.Flags().StringVar(&root, "root", "", "public key of the root, for --ledger")
 	verify.Flags().StringVar(&save, "save", "", "write the signed checkpoints to this file")
 	verify.Flags().StringVar(&against, "against", "", "require the entries to continue the checkpoints in this file")
+
 	seal := &cobra.Command{
 		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
 		Example: "  colloid audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
 		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
 	}
+
 	seal.Flags().StringVar(&reason, "reason", "no reason given", "explanation to record in the new journal")
 	for _, c := range []*cobra.Command{tail, verify, seal} {
 		c.Flags().StringVar(&directory, "directory", "", "state directory of the cell")
 	}
+
 	command.AddCommand(auditLogCommand(a), auditExportCommand(a), tail, verify, seal)
 	return command
 }
@@ -89,6 +96,7 @@ func tailJournals(a *client.App, all journals, count int) error {
 		helper string
 		audit.Entry
 	}
+
 	var rows []row
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		entries, err := audit.Tail(all[name], count)
@@ -98,15 +106,18 @@ func tailJournals(a *client.App, all journals, count int) error {
 		if _, err := verifyJournal(all[name], nil); err != nil {
 			a.Talk("warning: the journal of %s is corrupt: %v", name, err)
 		}
+
 		for _, e := range entries {
 			rows = append(rows, row{name, e})
 		}
 	}
+
 	stamp := func(r row) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
 	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(stamp(a), stamp(b)) })
 	for _, r := range rows[max(0, len(rows)-count):] {
 		a.Data("%-7s %6d %s", r.helper, r.Number, output.Printable(r.Text))
 	}
+
 	return nil
 }
 
@@ -125,6 +136,7 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 			return err
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		switch r, err := verifyJournal(all[name], checkpoints[name]); {
 		case errors.Is(err, os.ErrPermission):
@@ -141,9 +153,11 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 			}
 		}
 	}
+
 	if result != nil || save == "" {
 		return result
 	}
+
 	return writeDocument(save, checkpoints)
 }
 
@@ -153,13 +167,16 @@ func sealJournals(a *client.App, all journals, reason string) error {
 		if err != nil {
 			return exit.Errorf(exit.Failed, "seal the journal of %s: %w", name, err)
 		}
+
 		for deadline := time.Now().Add(15 * time.Second); !done(); time.Sleep(50 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				return exit.Errorf(exit.Failed, "%s has not responded; it will seal the journal when it next runs", name)
 			}
 		}
+
 		a.Data("%s: sealed; the old journal is kept as %s.sealed-*", name, path)
 	}
+
 	return nil
 }
 

@@ -22,11 +22,14 @@ func readLedger(s *client.Session, timeout time.Duration, path string, in, out a
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	if err := client.Call(ctx, path, in, out); err != nil {
 		return exit.Errorf(exit.Failed, "read the ledger: %s: see `colloid control status`", output.Printable(err.Error()))
 	}
+
 	return nil
 }
 
@@ -46,6 +49,7 @@ func auditLogCommand(a *client.App) *cobra.Command {
 			return printLedger(s, entries, query.Observations)
 		}),
 	}
+
 	format.Register(command)
 	command.Flags().Uint16VarP(&query.Limit, "lines", "n", 50, "number of entries; 0 shows all")
 	command.Flags().BoolVar(&query.Observations, "observations", false, "show the hosts' observations instead of changes")
@@ -57,10 +61,12 @@ func printLedger(s *client.Session, entries []ledger.Entry, observations bool) e
 	if err != nil {
 		return err
 	}
+
 	t := output.NewTable(s.App.Output, "ENTRY", "TIME", "INDEX", "OPERATOR", "ACTION", "SUBJECT", "DETAIL")
 	if observations {
 		t = output.NewTable(s.App.Output, "ENTRY", "OBSERVED", "INDEX", "HOST", "KIND", "SUBJECT", "DETAIL")
 	}
+
 	for _, e := range entries {
 		if observations {
 			e.Time, e.Actor = e.Observed, client.CellName(status, e.Actor)
@@ -71,6 +77,7 @@ func printLedger(s *client.Session, entries []ledger.Entry, observations bool) e
 		t.Row(fmt.Sprint(e.Number), time.UnixMilli(e.Time).Format(time.DateTime), fmt.Sprint(e.Index), output.OrDash(e.Actor),
 			e.Action, output.OrDash(client.WithHostNames(status, e.Subject)), output.OrDash(e.Detail))
 	}
+
 	return t.Flush()
 }
 
@@ -84,6 +91,7 @@ func auditExportCommand(a *client.App) *cobra.Command {
 			if err := readLedger(s, protocol.CallTimeout, protocol.PathEntries, ledger.Query{Limit: 1}, nil); err != nil {
 				return err
 			}
+
 			var export []byte
 			if err := readLedger(s, exportTimeout, protocol.PathExport, nil, &export); err != nil {
 				return err
@@ -91,6 +99,7 @@ func auditExportCommand(a *client.App) *cobra.Command {
 				_, err = a.Output.Write(export)
 				return err
 			}
+
 			checkpoint, err := ledger.ParseCheckpoint(export)
 			if err == nil {
 				err = os.WriteFile(arguments[0], export, 0o644)
@@ -98,6 +107,7 @@ func auditExportCommand(a *client.App) *cobra.Command {
 			if err != nil {
 				return exit.Errorf(exit.Failed, "write %s: %w", arguments[0], err)
 			}
+
 			a.Data("%s: saved %s", arguments[0], describeCheckpoint(checkpoint))
 			return nil
 		}),
@@ -119,6 +129,7 @@ func verifyLedger(a *client.App, path, rootKey, against string) error {
 	if err != nil {
 		return err
 	}
+
 	var earlier *ledger.Checkpoint
 	if against != "" {
 		text, err := os.ReadFile(against)
@@ -129,14 +140,17 @@ func verifyLedger(a *client.App, path, rootKey, against string) error {
 			return exit.Errorf(exit.Usage, "read %s: %w", against, err)
 		}
 	}
+
 	export, err := os.ReadFile(path)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "read the ledger: %w", err)
 	}
+
 	c, err := ledger.Verify(export, root, earlier)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%s failed verification: %w", path, err)
 	}
+
 	a.Data("%s: intact, %s", path, describeCheckpoint(c))
 	a.Data("signed at %s by %s of cluster %v, epoch %d", time.UnixMilli(c.Time).UTC().Format(time.RFC3339), c.Member,
 		c.Cluster, c.Epoch)

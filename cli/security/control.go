@@ -28,6 +28,7 @@ func ControlCommand(a *client.App) *cobra.Command {
 fail instead of conflicting. Changes then need a majority of its members. Failover, VIPs and volumes never do.`,
 		Example: "  colloid control init node1 node2 node3\n  colloid control status",
 	}
+
 	command.AddCommand(controlEpochCommands(a)...)
 	command.AddCommand(controlStatusCommand(a), controlBackupCommand(a))
 	return command
@@ -45,8 +46,10 @@ func surveyControl(s *client.Session, view *trust.View) (*controlSurvey, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), 4*time.Second)
 	defer cancel()
+
 	members := view.Members()
 	replies, failures := make([]protocol.MemberStatus, len(members)), make([]error, len(members))
 	var group sync.WaitGroup
@@ -55,6 +58,7 @@ func surveyControl(s *client.Session, view *trust.View) (*controlSurvey, error) 
 			failures[i] = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathMember, nil, &replies[i])
 		})
 	}
+
 	group.Wait()
 	survey := &controlSurvey{local: local,
 		ControlStatus: api.ControlStatus{Enabled: view.Controlled(), Epoch: view.Epoch, Members: []api.ControlMember{}}}
@@ -69,14 +73,18 @@ func surveyControl(s *client.Session, view *trust.View) (*controlSurvey, error) 
 				survey.voters = reply.Voters
 			}
 		}
+
 		if m.State == "leader" {
 			survey.Quorum, survey.Leader = true, m.Cell
 		}
+
 		survey.Index, survey.Members = max(survey.Index, m.Index), append(survey.Members, m)
 	}
+
 	for i, member := range members {
 		survey.Members[i].Voter = slices.Contains(survey.voters, member.Key.String())
 	}
+
 	return survey, nil
 }
 
@@ -86,6 +94,7 @@ func (c *controlSurvey) print(a *client.App) error {
 		a.Data("This cell:  index %d, trusted %t, complete %t, fresh %t, clock offset %v", b.Index, b.Trusted, b.Complete, b.Fresh,
 			time.Duration(b.SkewMilliseconds)*time.Millisecond)
 	}
+
 	a.Data("")
 	t := output.NewTable(a.Output, "CELL", "HOST", "ADDRESS", "STATE", "VOTER", "INDEX")
 	for _, m := range c.Members {
@@ -98,12 +107,14 @@ func (c *controlSurvey) print(a *client.App) error {
 		}
 		t.Row(m.Cell, output.OrDash(m.Host), m.Address, m.State, voter, index)
 	}
+
 	err := t.Flush()
 	for _, m := range c.Members {
 		if m.Error != "" {
 			a.Talk("warning: %s: %s", client.CellName(c.local, m.Cell), m.Error)
 		}
 	}
+
 	return err
 }
 
@@ -118,6 +129,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			survey, err := surveyControl(s, view)
 			switch {
 			case err != nil:
@@ -128,13 +140,16 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 			default:
 				err = survey.print(a)
 			}
+
 			if err == nil && survey.Enabled && !survey.Quorum {
 				return exit.Errorf(exit.NeedsOperator, "no quorum is reachable from this cell: changes need %d of the %d members; check "+
 					"from another cell, and use `colloid control restore` only if they are lost for good", len(survey.Members)/2+1, len(survey.Members))
 			}
+
 			return err
 		}),
 	}
+
 	format.Register(command)
 	return command
 }
@@ -155,10 +170,12 @@ or volume data, and can restore only this cluster.`,
 			} else if !view.Controlled() {
 				return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 			}
+
 			survey, err := surveyControl(s, view)
 			if err != nil {
 				return err
 			}
+
 			text, state, err := survey.backup(s, view)
 			if state == nil {
 				return exit.Errorf(exit.Failed, "back up the control plane: %w: see `colloid control status`", err)
@@ -169,6 +186,7 @@ or volume data, and can restore only this cluster.`,
 			if !survey.Quorum {
 				a.Talk("warning: there is no quorum, so the backup may lack the last changes or include an unconfirmed one")
 			}
+
 			a.Data("saved index %d in %s", state.Index, arguments[0])
 			return nil
 		}),
@@ -179,6 +197,7 @@ or volume data, and can restore only this cluster.`,
 func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte, newest *fsm.State, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
 	defer cancel()
+
 	err = errors.New("no member answers")
 	for i, member := range view.Members() {
 		m := c.Members[i]
@@ -186,6 +205,7 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 		if m.Error != "" || follower {
 			continue
 		}
+
 		var text json.RawMessage
 		var state *fsm.State
 		if err = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathBackup, nil, &text); err == nil {
@@ -195,6 +215,7 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 			file, newest = text, state
 		}
 	}
+
 	return file, newest, err
 }
 
@@ -204,10 +225,12 @@ func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, err error
 	if err := json.Unmarshal(text, &backup); err != nil {
 		return nil, fmt.Errorf("not a complete control plane backup: %w", err)
 	}
+
 	roots := []trust.Key{cluster.Root}
 	for _, rotation := range cluster.Heads[trust.SubjectRoot] {
 		roots = append(roots, rotation.Signer)
 	}
+
 	for _, root := range roots {
 		then := &trust.Ledger{Root: root}
 		if roster(backup.Roster).addTo(then) != nil || then.Cluster != cluster.Cluster || then.Epoch > cluster.Epoch {
@@ -218,5 +241,6 @@ func openBackup(text []byte, cluster *trust.Ledger) (state *fsm.State, err error
 			return state, err
 		}
 	}
+
 	return nil, fmt.Errorf("the backup was not signed by a control plane that this cell knows under root %.16s", cluster.Root)
 }

@@ -47,6 +47,7 @@ func controlEpochCommands(a *client.App) []*cobra.Command {
 		})
 		return command
 	}
+
 	adopting := []*cobra.Command{define(e.enable, &cobra.Command{
 		Use: "init CELL...", Short: "Enable the control plane on 1, 3 or 5 cells",
 		Long: `Needs "colloid trust init", the root key and an admin's key. On each named host, install controld and add
@@ -64,9 +65,11 @@ Without a backup, use "colloid control disable" and "colloid control init".`,
 "colloid control backup" first.`,
 		Example: "  colloid control disable --root-key colloid-root.key", Args: cobra.NoArgs,
 	})}
+
 	for _, command := range adopting {
 		command.Flags().BoolVar(&e.force, "force", false, "continue even if other cells or members may have newer state")
 	}
+
 	return append(adopting, define(e.add, &cobra.Command{
 		Use: "add CELL...", Short: "Add members, or update a member's key or address",
 		Long:    `Prepare each host as for "colloid control init". Needs a quorum, except to update an address.`,
@@ -82,14 +85,17 @@ func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
 	if e.Signer, err = client.NewSigner(s, ""); err != nil {
 		return err
 	}
+
 	if e.root, err = client.ReadKey(rootFile, "root key", "name its file with --root-key"); err != nil {
 		return err
 	} else if trust.PublicKey(e.root) != e.Root {
 		return errWrongRoot()
 	}
+
 	if e.admin, _ = e.Operator(trust.PublicKey(e.Key)); e.admin.Role != trust.RoleAdmin {
 		return exit.Errorf(exit.Failed, "this command needs an admin's key: set $%s", client.EnvironmentOperatorKey)
 	}
+
 	e.status, err = s.Status(false)
 	return err
 }
@@ -107,6 +113,7 @@ func (e *epochChange) candidates(names []string) (members []trust.Operator, err 
 		case slices.ContainsFunc(members, func(o trust.Operator) bool { return o.Name == member.Name }):
 			return nil, exit.Errorf(exit.Usage, "cell %s is named twice", name)
 		}
+
 		for deadline := time.Now().Add(offerWait); ; time.Sleep(200 * time.Millisecond) {
 			if err := e.probe(name, &member); err == nil {
 				break
@@ -114,8 +121,10 @@ func (e *epochChange) candidates(names []string) (members []trust.Operator, err 
 				return nil, err
 			}
 		}
+
 		members = append(members, member)
 	}
+
 	return members, nil
 }
 
@@ -125,17 +134,20 @@ func (e *epochChange) probe(name string, member *trust.Operator) error {
 	if err != nil {
 		return err
 	}
+
 	var offer api.ControlOffer
 	if live := client.LiveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
 		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
 		return exit.Errorf(exit.Failed, `controld is not running on %s: install it and add "listen :12422" to `+
 			"/etc/colloid/controld.policy on that host, then run `colloid policy check` there", name)
 	}
+
 	member.Address = offer.Address.String()
 	if err := e.post(*member, protocol.PathMember, nil); err != nil {
 		return exit.Errorf(exit.Failed, "connect to controld on %s at %s: %w: every cell must reach that TCP address",
 			name, member.Address, err)
 	}
+
 	return nil
 }
 
@@ -158,15 +170,18 @@ func (e *epochChange) adopt() (err error) {
 	if e.View, err = e.Session.TrustView(""); err != nil {
 		return err
 	}
+
 	unreachable := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Error == "" })
 	if 2*len(unreachable) > len(e.Members()) {
 		e.Session.App.Talk("warning: make sure that the old members are stopped; behind a partition, they would keep " +
 			"accepting changes that are discarded when it heals")
 	}
+
 	bundle, epoch := e.Bundle()
 	incomplete := epoch == e.Epoch && bundle.Digest != trust.DigestRevisions(e.Revisions())
 	behind := survey.Index > bundle.Index || incomplete
 	alive, missing := 0, 0
+
 	for _, cell := range survey.local.Cells {
 		if cell.State == "alive" && !cell.Unreached {
 			alive++
@@ -176,10 +191,12 @@ func (e *epochChange) adopt() (err error) {
 				client.CellName(survey.local, cell.ID))
 		}
 	}
+
 	if (behind || missing >= alive) && !e.force {
 		return exit.Errorf(exit.Failed, "this cell lacks committed changes or cannot reach most cells, so this command could undo "+
 			"changes: run it on another cell, or review `colloid status` and use --force")
 	}
+
 	return nil
 }
 
@@ -195,10 +212,12 @@ func (e *epochChange) restore(arguments []string) error {
 	if err != nil {
 		return exit.Errorf(exit.Usage, "read the backup: %w", err)
 	}
+
 	backup, err := openBackup(text, &e.Ledger)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %w", arguments[0], err)
 	}
+
 	survey, err := surveyControl(e.Session, e.View)
 	if err != nil {
 		return err
@@ -207,6 +226,7 @@ func (e *epochChange) restore(arguments []string) error {
 		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks: run `colloid control backup` and restore that "+
 			"file, or discard them with --force", arguments[0])
 	}
+
 	return e.start(arguments[1:], backup)
 }
 
@@ -224,6 +244,7 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 	if len(names)%2 == 0 || len(names) > controlMembersMax {
 		return exit.Errorf(exit.Usage, "name 1, 3 or 5 cells, not %d", len(names))
 	}
+
 	members, err := e.candidates(names)
 	if err != nil {
 		return err
@@ -231,25 +252,31 @@ func (e *epochChange) start(names []string, backup *fsm.State) error {
 	if err := e.adopt(); err != nil {
 		return err
 	}
+
 	genesis, err := fsm.NewGenesis(&e.Ledger, backup)
 	if err != nil {
 		return exit.Errorf(exit.Conflict, "%w", err)
 	}
+
 	genesis.Nonce, genesis.Operator = rand.Text(), e.admin.Name
 	for _, member := range members {
 		genesis.Members = append(genesis.Members, member.Key)
 	}
+
 	signed, err := protocol.Sign(e.Key, &e.Ledger, protocol.KindGenesis, genesis)
 	if err != nil {
 		return exit.Errorf(exit.Failed, "sign the initial state: %w", err)
 	}
+
 	ctx, cancel := context.WithTimeout(context.Background(), transferTimeout)
 	defer cancel()
+
 	for i := range members {
 		if err := protocol.ViaCell(e.Session.Dialer, members[i:i+1]).Call(ctx, protocol.PathPrepare, signed, nil); err != nil {
 			return exit.Errorf(exit.Failed, "send the initial state to %s: %w; nothing was changed", names[i], err)
 		}
 	}
+
 	return e.publish(signed.Digest(), members)
 }
 
@@ -267,10 +294,12 @@ func (e *epochChange) add(names []string) error {
 	if !e.Controlled() {
 		return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 	}
+
 	added, err := e.candidates(names)
 	if err != nil {
 		return err
 	}
+
 	members, needsQuorum, changed := e.Members(), false, false
 	for _, member := range added {
 		old, listed := e.Operator(member.Key)
@@ -280,6 +309,7 @@ func (e *epochChange) add(names []string) error {
 			return o.Name == member.Name || o.Key == member.Key
 		}), member)
 	}
+
 	switch {
 	case !changed:
 		return e.await()
@@ -290,6 +320,7 @@ func (e *epochChange) add(names []string) error {
 			return exit.Errorf(exit.Failed, "add a member: %w: see `colloid control status`", err)
 		}
 	}
+
 	return e.publish(e.Control().Plane, members)
 }
 
@@ -300,18 +331,22 @@ func (e *epochChange) remove(names []string) error {
 	if err := e.CatchUp(); err != nil {
 		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid control status`", err)
 	}
+
 	survey, err := surveyControl(e.Session, e.View)
 	if err != nil {
 		return err
 	}
+
 	var cells []api.CellInfo // a member's cell may have been forgotten
 	for _, m := range survey.Members {
 		cells = append(cells, api.CellInfo{ID: m.Cell, Hostname: m.Host})
 	}
+
 	cell, err := client.FindCell(cells, names[0])
 	if err != nil {
 		return exit.Errorf(exit.Failed, "%.80q does not name one member: see `colloid control status`", names[0])
 	}
+
 	members := slices.DeleteFunc(e.Members(), func(o trust.Operator) bool { return o.Cell().String() == cell.ID })
 	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == cell.ID || m.Index == 0 })
 	switch {
@@ -320,6 +355,7 @@ func (e *epochChange) remove(names []string) error {
 	case 2*len(working) <= len(members):
 		return exit.Errorf(exit.Failed, "the other members would have no quorum: first remove or repair those that are down")
 	}
+
 	return e.publish(e.Control().Plane, members)
 }
 
@@ -331,6 +367,7 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 	if err == nil {
 		err = publishRoster(e.Signer, r, e.Statements())
 	}
+
 	switch {
 	case err != nil:
 		return err
@@ -341,6 +378,7 @@ func (e *epochChange) publish(plane trust.Digest, members []trust.Operator) erro
 	case len(members)%2 == 0:
 		e.Session.App.Talk("warning: %d members tolerate no more failures than %d: add or remove one", len(members), len(members)-1)
 	}
+
 	return e.await()
 }
 
@@ -351,10 +389,12 @@ func (e *epochChange) await() error {
 		if err != nil {
 			return err
 		}
+
 		pending := func(m api.ControlMember) bool {
 			hasNoState := m.Index == 0 && m.Error == ""
 			return !m.Voter || hasNoState
 		}
+
 		votersMatch := len(survey.voters) == len(survey.Members) && !slices.ContainsFunc(survey.Members, pending)
 		if survey.Quorum && votersMatch && e.CatchUp() == nil {
 			if survey.local, err = e.Session.Status(false); err != nil {
@@ -363,6 +403,7 @@ func (e *epochChange) await() error {
 			return survey.print(e.Session.App)
 		}
 	}
+
 	return exit.Errorf(exit.NeedsOperator, "the new roster is in effect, but the members have not all followed it: check that they "+
 		"reach each other, and see `colloid control status` and controld's logs")
 }

@@ -30,6 +30,7 @@ trusted public keys and the workloads they can access:
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
+
 	command.AddCommand(
 		&cobra.Command{
 			Use:   "keygen",
@@ -54,6 +55,7 @@ private: anyone who can read it can act as you.`,
 			},
 		},
 	)
+
 	return command
 }
 
@@ -72,6 +74,7 @@ func OperatorLine(a *client.App, key ed25519.PrivateKey) string {
 	if name == "" || len(name) > 64 {
 		name = "operator"
 	}
+
 	return fmt.Sprintf("operator %s %x", name, key.Public())
 }
 
@@ -83,10 +86,12 @@ func makeOperatorKey(a *client.App) error {
 	if _, err := os.Lstat(path); err == nil {
 		return exit.Errorf(exit.Failed, "%s already exists: print its policy line with `colloid operator show`, or remove it first", path)
 	}
+
 	key, err := createKey(path)
 	if err != nil {
 		return err
 	}
+
 	a.Talk("colloid: key written to %s. To sign changes, have the public key added with `colloid trust add`.", path)
 	a.Talk("For exec and cp, add this line to /etc/colloid/runnerd.policy of each host, and one like \"exec WORKLOAD\":")
 	a.Data("%s", OperatorLine(a, key))
@@ -100,6 +105,7 @@ func createKey(path string) (ed25519.PrivateKey, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
 	}
+
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600) // O_EXCL does not follow a symlink
 	if err == nil {
 		_, err = fmt.Fprintf(file, "%s%x\n", client.KeyFilePrefix, seed)
@@ -108,6 +114,7 @@ func createKey(path string) (ed25519.PrivateKey, error) {
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "create a key: %w", err)
 	}
+
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 

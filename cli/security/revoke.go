@@ -61,6 +61,7 @@ it. Repeat it with the cell ID to see the lists again.`,
 			return a.With(func(s *client.Session) error { return revokeCell(a, s, arguments[0], flags) })
 		},
 	}
+
 	flags.format.Register(command)
 	command.Flags().BoolVar(&flags.force, "force", false, "revoke the cell even if a volume cannot fail over without it")
 	command.Flags().StringSliceVar(&flags.keep, "keep", nil, "CELL that stays although it joined through or after the revoked cell; may be repeated")
@@ -88,6 +89,7 @@ func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags 
 			if err != nil {
 				return nil, err
 			}
+
 			id = cell.ID
 			if listed := slices.Contains(dependents, id); !listed && keep {
 				kept = append(kept, id) // a flood of identities may have pushed it off the list
@@ -95,23 +97,28 @@ func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags 
 				return nil, exit.Errorf(exit.Usage, "--expel %s: that cell does not depend on the revoked one: revoke it separately", name)
 			}
 		}
+
 		if earlier, chosen := choices[id]; chosen && earlier != keep {
 			return nil, exit.Errorf(exit.Usage, "both --keep and --expel name %s", name)
 		}
+
 		choices[id] = keep
 	}
+
 	var undecided []string
 	for _, id := range dependents {
 		keep, chosen := choices[id]
 		if !chosen {
 			keep, chosen = choices[others]
 		}
+
 		if !chosen {
 			undecided = append(undecided, id)
 		} else if keep {
 			kept = append(kept, id)
 		}
 	}
+
 	if len(undecided) > 0 {
 		a.Talk("These cells may have joined through or after that cell, so it could have made them up:")
 		for _, line := range describeCells(cells, undecided...) {
@@ -120,6 +127,7 @@ func chooseKept(a *client.App, cells []api.CellInfo, dependents []string, flags 
 		return nil, exit.Errorf(exit.Usage, "nothing was revoked: name each of these cells with --keep or --expel; "+
 			"the word `others` covers the rest")
 	}
+
 	return kept, nil
 }
 
@@ -128,30 +136,36 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 	if err != nil {
 		return err
 	}
+
 	cell, listed, err := findID(status.Cells, name)
 	if err != nil {
 		return err
 	}
+
 	earlier := slices.IndexFunc(status.Cells, func(c api.CellInfo) bool { return c.Revoked && c.Hostname == name })
 	if earlier >= 0 && !cell.Revoked && !strings.EqualFold(cell.ID, name) {
 		return exit.Errorf(exit.Usage, "%q names both the revoked cell %s and cell %s: use the cell ID",
 			name, status.Cells[earlier].ID, cell.ID)
 	}
+
 	preview, err := callRevoke(s, api.RevokeRequest{Cell: cell.ID, Preview: true})
 	if err != nil {
 		return err
 	}
+
 	request := api.RevokeRequest{Cell: cell.ID}
 	if !cell.Revoked || len(preview.Dependents) > 0 {
 		if request.Keep, err = chooseKept(a, status.Cells, preview.Dependents, flags); err != nil {
 			return err
 		}
 	}
+
 	out := slices.DeleteFunc(append(preview.Dependents, cell.ID), func(id string) bool { return slices.Contains(request.Keep, id) })
 	if names := volumesNeeding(status.Volumes, out...); len(names) > 0 && !flags.force && !cell.Revoked {
 		return exit.Errorf(exit.Failed, "without this cell, too few replicas of %s are reachable: bring the others back, "+
 			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
 	}
+
 	reply, err := revokeSigned(s, request, cell.Revoked)
 	if err != nil {
 		return err
@@ -159,6 +173,7 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 	if !listed {
 		a.Talk("warning: no member has the ID %s; if you meant to expel one, check `colloid cells`", cell.ID)
 	}
+
 	reply.Unconfirmed = awaitConfirmations(s, status.Cells, cell.ID, reply.Unconfirmed)
 	if flags.format == client.FormatJSON {
 		if err := a.PrintJSON(reply); err != nil {
@@ -167,6 +182,7 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 	} else {
 		printRevocation(a, status, cell.ID, reply)
 	}
+
 	return reportUnconfirmed(a, status, out, reply.Unconfirmed)
 }
 
@@ -184,6 +200,7 @@ func awaitConfirmations(s *client.Session, cells []api.CellInfo, target string, 
 		}
 		unconfirmed = reply.Unconfirmed
 	}
+
 	return unconfirmed
 }
 
@@ -192,12 +209,15 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 	if len(unconfirmed) == 0 {
 		return nil
 	}
+
 	for _, line := range describeCells(status.Cells, unconfirmed...) {
 		a.Talk("warning: %s has not confirmed the revocation, and trusts the revoked cell until it does", output.Printable(line))
 	}
+
 	if names := volumesNeeding(status.Volumes, slices.Concat(expelled, unconfirmed)...); len(names) > 0 {
 		a.Talk("warning: until those cells return, too few replicas of %s are reachable", output.Printable(strings.Join(names, ", ")))
 	}
+
 	confirmed := func(c api.CellInfo) bool {
 		remains := c.State != "gone" && !slices.Contains(expelled, c.ID)
 		return !c.Self && remains && !slices.Contains(unconfirmed, c.ID)
@@ -205,6 +225,7 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 	if slices.ContainsFunc(status.Cells, confirmed) {
 		return nil
 	}
+
 	return exit.Errorf(exit.Failed, "the revocation is stored, but no other cell has confirmed it: keep this cell running, "+
 		"and repeat the command on a cell that reaches the others")
 }
@@ -220,11 +241,13 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 			a.Data("  %s", output.Printable(line))
 		}
 	}
+
 	section("These cells were expelled with it:", describeCells(status.Cells, reply.Expelled...))
 	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
 	if status.Ingress != nil {
 		a.Data("\nIt could read the ingress TLS keys. Run `colloid ingress renew`, and again with --ca for the local CA.")
 	}
+
 	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)
 	section("These cells remain members. Revoke any that you do not recognize:", describeCells(status.Cells, reply.Remaining...))
 }
@@ -243,11 +266,13 @@ func volumesNeeding(volumes []api.VolumeStatus, cells ...string) (names []string
 				left++
 			}
 		}
+
 		losesMajority := 2*left <= members && v.Failover != "ap"
 		if holds && (left == 0 || losesMajority) {
 			names = append(names, v.Name)
 		}
 	}
+
 	return names
 }
 

@@ -31,6 +31,7 @@ func TrustCommand(a *client.App) *cobra.Command {
 roster that the root key has signed. The usual commands sign with your operator key (see "colloid operator").`,
 		Example: "  colloid trust init\n  colloid trust show",
 	}
+
 	command.AddCommand(trustInitCommand(a), trustPinCommand(a), trustShowCommand(a), trustAdmitCommand(a))
 	command.AddCommand(rosterCommands(a)...)
 	command.AddCommand(rosterFileCommands(a)...)
@@ -54,6 +55,7 @@ and workloads, so review them first. Nothing restarts. This cannot be undone.`,
 		Example: "  colloid trust init --root-key /media/usb/colloid-root.key", Args: cobra.NoArgs,
 		RunE: online(a, func(s *client.Session, _ []string) error { return initTrust(s, rootFile, name, replace) }),
 	}
+
 	command.Flags().StringVar(&rootFile, "root-key", rootKeyDefault, "file for the new root key")
 	command.Flags().StringVar(&name, "name", "admin", "your name in the roster")
 	command.Flags().BoolVar(&replace, "replace", false, "replace a lost or stolen root; takes effect as each host pins the new one")
@@ -70,36 +72,44 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 	case !workload.ValidName(name):
 		return errOperatorName(name)
 	}
+
 	if view.Controlled() {
 		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid control init`")
 	}
+
 	g, current := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}, view.Statements()
 	if len(current) == 0 {
 		if current, err = unsignedState(g); err != nil {
 			return err
 		}
 	}
+
 	if g.Key, err = EnsureOperatorKey(s.App); err != nil {
 		return err
 	}
+
 	root, err := createRootKey(rootFile)
 	if err != nil {
 		return err
 	}
+
 	admin := trust.Operator{Name: name, Key: trust.PublicKey(g.Key), Role: trust.RoleAdmin}
 	r, err := signRoster(root, view.Cluster, nextEpoch(view.Epoch), []trust.Operator{admin}, trust.Control{})
 	if err != nil {
 		return err
 	}
+
 	view.Pin(trust.PublicKey(root))
 	if err := publishRoster(g, r, current); err != nil {
 		return err
 	}
+
 	for _, statement := range slices.DeleteFunc(current, (*trust.Statement).Governs) {
 		if len(statement.Value) > 0 {
 			s.App.Talk("signed %s", statement.Subject)
 		}
 	}
+
 	advisePin(s.App, rootFile, view.Root)
 	return nil
 }
@@ -138,6 +148,7 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, cell := range status.Cells {
 		if cell.Revoked {
 			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
@@ -145,16 +156,19 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
 		}
 	}
+
 	keys, err := g.Session.List("")
 	for _, key := range keys {
 		_, _, isWorkload := workload.SplitKey(key)
 		if !isWorkload && !(strings.HasPrefix(key, "volume.") && strings.Contains(key, ".rm.")) {
 			continue
 		}
+
 		entries, err := g.Session.Get(key)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, entry := range entries.Entries {
 			s := g.Draft(key, entry.Value)
 			s.Cell, s.Stamp = trust.ID(volumes.VolumeCellID(entry.Actor)), trust.ID(entry.Sequence)
@@ -164,6 +178,7 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 			all = append(all, s)
 		}
 	}
+
 	return all, err
 }
 
@@ -179,16 +194,19 @@ that you trust. Pin a new host before it joins.`,
 			if err != nil {
 				return err
 			}
+
 			path := filepath.Join(directory, trustfile.PolicyName)
 			old, _ := os.ReadFile(path)
 			err = cmp.Or(os.MkdirAll(directory, 0o755), safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644))
 			if err != nil {
 				return exit.Errorf(exit.Failed, "write %s: %w: run as root, or set --config-dir", path, err)
 			}
+
 			a.Data("pinned in %s", path)
 			return nil
 		},
 	}
+
 	command.Flags().StringVar(&directory, "config-dir", paths.SystemConfigDirectory, "directory of the policy files")
 	return command
 }
@@ -217,21 +235,26 @@ func trustShowCommand(a *client.App) *cobra.Command {
 					"admitted": admittedCells(v),
 				})
 			}
+
 			a.Data("Root:    %v\nPinned:  %t\nEpoch:   %d\nFrozen:  %t\n", v.Root, v.Pinned == v.Root, v.Epoch, v.Frozen())
 			if err := printRoster(a, v.Operators()); err != nil {
 				return err
 			}
+
 			status, err := s.Status(false)
 			if err != nil {
 				return err
 			}
+
 			a.Data("\nAdmitted cells:")
 			for _, line := range describeCells(status.Cells, admittedCells(v)...) {
 				a.Data("  %s", output.Printable(line))
 			}
+
 			return nil
 		}),
 	}
+
 	format.Register(command)
 	return command
 }
@@ -255,6 +278,7 @@ expels it. Read the ID from "colloid status" on that machine; any member can cla
 			if id.UnmarshalText([]byte(arguments[0])) != nil || len(arguments[0]) != len(id.String()) {
 				return exit.Errorf(exit.Usage, "invalid cell ID %.80q: use all 16 digits from `colloid status` on that machine", arguments[0])
 			}
+
 			status, err := s.Status(false)
 			if err != nil {
 				return err
@@ -265,6 +289,7 @@ expels it. Read the ID from "colloid status" on that machine; any member can cla
 			if _, err := client.FindCell(status.Cells, id.String()); err != nil {
 				a.Talk("warning: no cell with this ID has joined; if it is mistyped, run `colloid cells revoke %v`", id)
 			}
+
 			a.Data("%v admitted", id)
 			return nil
 		}),
@@ -291,9 +316,11 @@ over and rolling back. Needs "colloid trust init" and an admin's key.`,
 				}
 				err = g.Store(append(drafts, freeze)...)
 			}
+
 			if err == nil {
 				a.Data("frozen")
 			}
+
 			return err
 		}),
 	}
@@ -305,11 +332,13 @@ func freezeAtIndex(g *client.Signer) error {
 	if err != nil {
 		return err
 	}
+
 	bundle, _ := g.Bundle()
 	index := max(survey.Index, bundle.Index)
 	for _, revision := range g.Revisions() {
 		index = max(index, revision)
 	}
+
 	return g.Store(g.Draft(trust.SubjectFreeze, trust.FrozenAt(index)))
 }
 
@@ -337,11 +366,13 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (rep
 	} else if err != nil {
 		return reply, err
 	}
+
 	if again {
 		if err := client.Declare(s, trust.PrefixRevoke+id, "revoked"); err != nil {
 			return reply, err
 		}
 	}
+
 	statement := g.Draft(trust.PrefixRevoke+id, []byte("revoked"))
 	if err := g.Sign(statement); err != nil {
 		return reply, err
@@ -350,6 +381,7 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (rep
 		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run "+
 			"`colloid control remove %s` now, or `colloid control restore` without it if the host was compromised", id)
 	}
+
 	request.Authorization = statement.Encode()
 	return callRevoke(s, request)
 }

@@ -30,6 +30,7 @@ func (r roster) addTo(l *trust.Ledger) error {
 	if len(r) == 0 || slices.Contains(r, nil) {
 		return exit.Errorf(exit.Failed, "the roster is empty: see `colloid trust show`")
 	}
+
 	for _, s := range slices.SortedFunc(slices.Values(r), trust.Compare) {
 		err := s.Verify()
 		if err == nil && (s.Subject != trust.SubjectRoot || s.Signer == l.Root) {
@@ -39,6 +40,7 @@ func (r roster) addTo(l *trust.Ledger) error {
 			return exit.Errorf(exit.Failed, "the roster is outdated, altered or from another root key: %.100q: %w", s.Subject, err)
 		}
 	}
+
 	return nil
 }
 
@@ -50,19 +52,23 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 	if !slices.ContainsFunc(operators, func(o trust.Operator) bool { return o.Role == trust.RoleAdmin }) {
 		return nil, exit.Errorf(exit.Usage, "the roster would have no admin: add another one first")
 	}
+
 	r := roster{{Subject: trust.SubjectRoster}}
 	if !control.Plane.IsZero() {
 		r[0].Value, _ = canonjson.Marshal(control) // has only a digest and a count
 	}
+
 	for _, o := range operators {
 		value, _ := canonjson.Marshal(o) // has only strings
 		r = append(r, &trust.Statement{Subject: trust.PrefixOperator + o.Name, Value: value})
 	}
+
 	for _, s := range r {
 		if s.Header = (trust.Header{Cluster: cluster, Epoch: epoch, Revision: 1}); s.Sign(root) != nil {
 			return nil, exit.Errorf(exit.Usage, "%s is too large: use fewer or shorter prefixes", s.Subject)
 		}
 	}
+
 	return r, nil
 }
 
@@ -73,6 +79,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 	if err := r.addTo(&g.Ledger); err != nil {
 		return err
 	}
+
 	all := slices.DeleteFunc(rosterOf(&g.Ledger), before.Obsolete)
 	slices.Reverse(all)
 	if g.Epoch == before.Epoch {
@@ -82,11 +89,13 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 		return exit.Errorf(exit.Failed, "this change signs all workloads again: set $%s to the key of an admin in the new roster",
 			client.EnvironmentOperatorKey)
 	}
+
 	current = slices.DeleteFunc(slices.Clone(current), func(s *trust.Statement) bool {
 		// The control plane's leader signs the workloads again when it sees the roster.
 		signedByLeader := s.Subject == trust.SubjectBundle || (s.IsWorkload() && g.Controlled())
 		return s.NeedsRoot() || signedByLeader
 	})
+
 	for _, s := range current {
 		_, stays := g.Operator(s.Signer)
 		if o, was := before.Operator(s.Signer); was && !stays && o.Role != trust.RoleControl {
@@ -97,6 +106,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 			g.Session.App.Talk("review %s: the removed key of %s %s", s.Subject, o.Name, outcome)
 		}
 	}
+
 	delete(g.Heads, trust.SubjectFreeze) // a freeze must never prevent removing a key
 	drafts := g.Redraft(current)
 	for _, s := range drafts {
@@ -104,6 +114,7 @@ func publishRoster(g *client.Signer, r roster, current []*trust.Statement) error
 			s.Freeze = before.Heads[trust.SubjectFreeze][0].Stamp // replaces the index in the freeze
 		}
 	}
+
 	return g.Store(append(drafts, all...)...)
 }
 
@@ -139,6 +150,7 @@ func (e *rosterEdit) add(o trust.Operator) error {
 	case slices.ContainsFunc(e.operators, func(other trust.Operator) bool { return other.Key == o.Key }):
 		return exit.Errorf(exit.Usage, "another operator already has this key: see `colloid trust show`")
 	}
+
 	e.operators = append(e.operators, o)
 	return nil
 }
@@ -153,18 +165,22 @@ func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change 
 	if trust.PublicKey(root) != l.Root {
 		return errWrongRoot()
 	}
+
 	e, epoch, chain := rosterEdit{operators: l.Operators()}, l.Epoch, slices.Clone(l.Heads[trust.SubjectRoot])
 	if err := change(&e); err != nil {
 		return err
 	}
+
 	for _, member := range l.Members() {
 		if !slices.ContainsFunc(e.operators, func(o trust.Operator) bool { return o.Name == member.Name && o.Role == member.Role }) {
 			return exit.Errorf(exit.Usage, "%s is a member of the control plane: use `colloid control remove`", member.Name)
 		}
 	}
+
 	if e.newEpoch {
 		epoch = nextEpoch(epoch)
 	}
+
 	if previous := root; e.nextRoot != "" {
 		if root, err = createRootKey(e.nextRoot); err != nil {
 			return err
@@ -173,16 +189,19 @@ func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change 
 		s := &trust.Statement{Subject: trust.SubjectRoot, Value: next[:], Header: trust.Header{Cluster: l.Cluster, Revision: epoch}}
 		chain, err = append(chain, s), s.Sign(previous)
 	}
+
 	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
 	if err = cmp.Or(err, invalid); err == nil {
 		err = save(append(chain, r...))
 	}
+
 	if err != nil {
 		return err
 	} else if e.nextRoot != "" {
 		advisePin(a, e.nextRoot, trust.PublicKey(root))
 		return nil
 	}
+
 	return printRoster(a, e.operators)
 }
 
@@ -195,19 +214,23 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 		if err != nil {
 			return err
 		}
+
 		change := func(e *rosterEdit) error { return edit(e, arguments) }
 		if *file != "" {
 			var r roster
 			if err := readDocument(*file, &r); err != nil {
 				return err
 			}
+
 			l := &trust.Ledger{Root: trust.PublicKey(root)}
 			if err := r.addTo(l); err != nil {
 				return err
 			}
+
 			l.Heads[trust.SubjectRoot] = slices.DeleteFunc(r, func(s *trust.Statement) bool { return s.Subject != trust.SubjectRoot })
 			return editRoster(a, l, root, change, func(r roster) error { return writeDocument(*file, r) })
 		}
+
 		return a.With(func(s *client.Session) error {
 			g, err := client.NewSigner(s, "")
 			if err != nil {
@@ -216,6 +239,7 @@ func withRoster(a *client.App, command *cobra.Command, edit func(*rosterEdit, []
 			return editRoster(a, &g.Ledger, root, change, func(r roster) error { return publishRoster(g, r, g.Statements()) })
 		})
 	}
+
 	return command
 }
 
@@ -227,6 +251,7 @@ func parseGrants(ports, vips []string) (numbers []uint16, addresses []netip.Addr
 		}
 		numbers = append(numbers, uint16(number))
 	}
+
 	for _, text := range vips {
 		address, err := netip.ParseAddr(text)
 		if err != nil || address.Zone() != "" {
@@ -234,6 +259,7 @@ func parseGrants(ports, vips []string) (numbers []uint16, addresses []netip.Addr
 		}
 		addresses = append(addresses, address.Unmap())
 	}
+
 	return numbers, addresses, nil
 }
 
@@ -255,11 +281,13 @@ func rosterCommands(a *client.App) []*cobra.Command {
 		}
 		return e.add(o)
 	})
+
 	add.Flags().StringVar(&o.Role, "role", trust.RoleDeploy, "admin or deploy")
 	add.Flags().StringSliceVar(&o.Prefixes, "prefix", nil, "beginning of the names that a deploy key may use")
 	add.Flags().StringSliceVar(&o.Hosts, "host", nil, "ingress host that a deploy key may route, as written in the workload")
 	add.Flags().StringSliceVar(&ports, "port", nil, "host port that a deploy key may publish")
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
+
 	remove := withRoster(a, &cobra.Command{
 		Use: "remove NAME", Short: "Remove an operator",
 		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed
@@ -271,6 +299,7 @@ last. If the key was stolen, review them.`,
 		}
 		return nil
 	})
+
 	rotate := withRoster(a, &cobra.Command{
 		Use: "rotate-root NEW-FILE", Short: "Replace the root key with a new one",
 		Long:    `The old root signs its successor, so hosts follow at once. They warn until they pin the new key.`,
@@ -279,6 +308,7 @@ last. If the key was stolen, review them.`,
 		e.nextRoot, e.newEpoch = arguments[0], true
 		return nil
 	})
+
 	return []*cobra.Command{add, remove, rotate}
 }
 
@@ -307,6 +337,7 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 			if err := publishRoster(g, r, g.Statements()); err != nil {
 				return err
 			}
+
 			return printRoster(a, g.Operators())
 		}),
 	}}

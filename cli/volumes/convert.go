@@ -83,6 +83,7 @@ func (v *conversion) run(kind string) error {
 	if err := v.readMembers(); err != nil {
 		return err
 	}
+
 	if v.isInProgress() {
 		v.app.Talk("colloid: cleaning up after an interrupted conversion")
 		v.takesOver = true
@@ -90,6 +91,7 @@ func (v *conversion) run(kind string) error {
 			return err
 		}
 	}
+
 	if v.kindWithData() == kind {
 		v.app.Data("%s has replication %s", v.group, kind)
 		return nil
@@ -100,25 +102,30 @@ func (v *conversion) run(kind string) error {
 	if err := v.check(kind); err != nil {
 		return exit.Errorf(exit.Failed, "cannot convert %s: %w; nothing was changed", v.group, err)
 	}
+
 	old := otherKind(kind)
 	err := v.write(old, workload.ConversionCopying)
 	if err == nil {
 		err = v.copyAll(kind)
 	}
+
 	isInCharge := func(m member) bool { return m.spec.ConversionID == v.id }
 	if err != nil && v.readMembers() == nil && !slices.ContainsFunc(v.members, isInCharge) {
 		return exit.Errorf(exit.Failed, "%w", err) // there is nothing to undo
 	}
+
 	if err != nil {
 		if failure := v.settle(old); failure != nil {
 			return exit.Errorf(exit.Failed, "%w; the workloads stay stopped until you run the command again: %w", err, failure)
 		}
 		return exit.Errorf(exit.Failed, "%w; %s still has replication %s", err, v.group, old)
 	}
+
 	v.noteRemovedSettings(kind)
 	if err := v.settle(kind); err != nil {
 		return exit.Errorf(exit.Failed, "%w; the workloads stay stopped until you run the command again", err)
 	}
+
 	v.app.Data("%s converted to replication %s", v.group, kind)
 	return nil
 }
@@ -129,12 +136,14 @@ func (v *conversion) readMembers() error {
 	if err != nil {
 		return err
 	}
+
 	v.members = nil
 	for _, key := range keys {
 		stored, err := v.session.Get(key)
 		if err != nil {
 			return err
 		}
+
 		for _, value := range client.LiveValues(stored) {
 			spec, err := workload.Decode(value.Value)
 			if err != nil || len(spec.Volumes) == 0 || spec.GroupName(key) != v.group {
@@ -146,9 +155,11 @@ func (v *conversion) readMembers() error {
 			v.members = append(v.members, member{key, spec, stored})
 		}
 	}
+
 	if len(v.members) == 0 {
 		return exit.Errorf(exit.Failed, "no workload uses volume %s: apply its workload first", v.Name)
 	}
+
 	return nil
 }
 
@@ -195,6 +206,7 @@ func (v *conversion) check(kind string) error {
 			sizes[volume.Name] = sizes[volume.Name] || volume.SizeMiB != 0
 		}
 	}
+
 	if all := slices.Collect(maps.Values(sizes)); kind == api.ReplicationSync && slices.Contains(all, true) && slices.Contains(all, false) {
 		return errors.New("its volumes would share one device: give size= to all of them or to none")
 	}
@@ -204,6 +216,7 @@ func (v *conversion) check(kind string) error {
 	if others := v.volumes(kind); len(others) > 0 {
 		return fmt.Errorf("an unused volume is in the way: remove it with `colloid volume rm %s`", others[0].Name)
 	}
+
 	for _, c := range v.volumes(otherKind(kind)) {
 		switch {
 		case len(c.Workloads) == 0:
@@ -217,6 +230,7 @@ func (v *conversion) check(kind string) error {
 			return fmt.Errorf("volume %s has a branch: run `colloid volume resolve %[1]s` first", c.Name)
 		}
 	}
+
 	return nil
 }
 
@@ -237,6 +251,7 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 		if !v.mayWrite(kind, phase) {
 			return errSuperseded
 		}
+
 		for _, m := range v.members {
 			spec := m.spec.WithKind(kind == api.ReplicationSync)
 			spec.Conversion = phase
@@ -244,14 +259,17 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 			if phase != workload.ConversionNone {
 				spec.ConversionID = v.id
 			}
+
 			// The run that copied the data began to switch, so its other workloads follow in its name.
 			if m.kind() != kind {
 				spec.ConversionID = m.spec.ConversionID
 			}
+
 			value, err := workload.Encode(spec)
 			if err != nil {
 				return fmt.Errorf("%s: %w", m.key, err)
 			}
+
 			expect, err := client.Expectation(m.stored)
 			if err != nil {
 				return err
@@ -260,17 +278,20 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 				return v.session.Explain(m.key, err)
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	if err := v.readMembers(); err != nil {
 		return err
 	}
 	if v.takesOver && slices.ContainsFunc(v.members, func(m member) bool { return m.spec.ConversionID != v.id }) {
 		return v.write(kind, phase)
 	}
+
 	v.takesOver = false
 	return nil
 }
@@ -285,6 +306,7 @@ func (v *conversion) mayWrite(kind string, phase workload.Conversion) bool {
 	case phase == workload.ConversionCopying:
 		return !v.isInProgress() && v.kindWithData() == kind
 	}
+
 	isForeign := func(m member) bool {
 		return m.spec.Conversion != workload.ConversionNone && m.spec.ConversionID != v.id
 	}
@@ -308,6 +330,7 @@ func (v *conversion) isMajority(condition func(api.CellInfo) bool) bool {
 			balance--
 		}
 	}
+
 	return balance > 0
 }
 
@@ -322,11 +345,13 @@ func (v *conversion) copyAll(kind string) error {
 	if err := v.refresh(); err != nil {
 		return err
 	}
+
 	for _, source := range v.volumes(otherKind(kind)) {
 		if err := v.copyVolume(source, v.open(api.VolumeStatus{Name: source.Name}, kind)); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -350,6 +375,7 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	if err := source.await("the workloads to be held", func() (bool, error) { return v.isHeld(source), nil }); err != nil {
 		return err
 	}
+
 	reply, err := source.call(source.Owner, "snapshotting", &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: true})
 	if err != nil {
 		return err
@@ -360,11 +386,13 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	if err := target.authorize(target.Owner); err != nil {
 		return err
 	}
+
 	reply, err = target.call(target.Owner, "copying", &volumepb.Request{Operation: volumepb.Operation_OPERATION_CONVERT,
 		Snapshot: reply.Snapshots[0].Id, Cell: VolumeCellID(source.Owner)})
 	if err != nil {
 		return err
 	}
+
 	// Until a new snapshot volume has found its replicas, it commits on one cell.
 	if err := target.await("the replicas of the new volume", func() (bool, error) { return target.State == "ok", nil }); err != nil {
 		return err
@@ -372,10 +400,12 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	if _, err := target.awaitCommit(reply); err != nil {
 		return err
 	}
+
 	err = target.await("the replicas to copy the snapshots", func() (bool, error) { return target.hasReplicatedHistory(), nil })
 	if err != nil || target.isSynchronous() {
 		return err
 	}
+
 	// A new owner may have started from the empty snapshot that preceded the copy.
 	s := reply.Snapshots[0]
 	return target.await("the replicas of the new volume", func() (bool, error) {
@@ -404,10 +434,12 @@ func (c *volumeClient) hasReplicatedHistory() bool {
 			required = reply.GetSnapshots()
 		}
 	}
+
 	isMissing := func(s *volumepb.Summary) bool {
 		isCopied := c.isSynchronous() || (s.Reason != "" && s.Reason != "exit")
 		return isCopied && copies[string(s.Id)] <= c.Factor/2
 	}
+
 	return len(required) > 0 && !slices.ContainsFunc(required, isMissing)
 }
 
@@ -430,6 +462,7 @@ func (v *conversion) settle(kind string) error {
 	if err := v.awaitConfirmations(); err != nil {
 		return err
 	}
+
 	// A cell's report of a volume can arrive a moment after its confirmation.
 	quiet := time.Now()
 	for time.Since(quiet) < settleTime {
@@ -439,14 +472,17 @@ func (v *conversion) settle(kind string) error {
 		if !v.hasConfirmed(v.status, v.status.Cell.ID) {
 			return errSuperseded
 		}
+
 		for _, c := range v.volumes(otherKind(kind)) {
 			if err := c.request(api.VolumeRequest{Remove: true}); err != nil {
 				return err
 			}
 			quiet = time.Now()
 		}
+
 		time.Sleep(volumePollInterval)
 	}
+
 	return v.write(kind, workload.ConversionNone)
 }
 
@@ -459,6 +495,7 @@ func (v *conversion) awaitConfirmations() error {
 		if err := v.refreshStatus(); err != nil {
 			return err
 		}
+
 		hasMajority := v.isMajority(hasConfirmed)
 		isOverdue := time.Since(began) > promoteTimeout
 		switch {

@@ -32,6 +32,7 @@ and are lost: there are no branches.`,
 		Example: "  colloid volume promote db",
 		Args:    cobra.ExactArgs(1),
 	}, func(c *volumeClient, _ []string) error { return c.promote(empty, yes) })
+
 	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	command.Flags().BoolVar(&empty, "empty", false, "allow an empty volume if no reachable cell has any data")
 	return command
@@ -49,10 +50,12 @@ func (c *volumeClient) successor() api.VolumeReplica {
 		}
 		return 0
 	}
+
 	best := api.VolumeReplica{Cell: c.status.Cell.ID}
 	if i := slices.IndexFunc(c.Candidates, func(cell string) bool { return cell != c.Owner }); i >= 0 {
 		best.Cell = c.Candidates[i]
 	}
+
 	for _, r := range c.Replicas {
 		order := cmp.Or(cmp.Compare(r.Head.Epoch, best.Head.Epoch), cmp.Compare(r.Head.Number, best.Head.Number),
 			cmp.Compare(preference(r), preference(best)))
@@ -60,6 +63,7 @@ func (c *volumeClient) successor() api.VolumeReplica {
 			best = r
 		}
 	}
+
 	return best
 }
 
@@ -75,6 +79,7 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	case !successor.HasData:
 		return "it will start with an empty volume"
 	}
+
 	loss := "this loses any writes " + c.AtRisk.String()
 	if c.AtRisk.To.IsZero() {
 		loss = "this loses any writes that only the missing cells have"
@@ -82,6 +87,7 @@ func (c *volumeClient) describeLoss(successor api.VolumeReplica) string {
 	if len(c.HostDirectories) > 0 {
 		loss += ", and host directories are not copied"
 	}
+
 	return loss
 }
 
@@ -90,17 +96,20 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 		return exit.Errorf(exit.Failed, "volume %s is being served by %s; to move it, drain that cell", c.Name,
 			client.CellName(c.status, c.Owner))
 	}
+
 	best := c.successor()
 	if c.OnlyHostDirectories && len(c.Candidates) == 0 {
 		return exit.Errorf(exit.Failed, "no reachable cell offers the host directory of volume %s: add a bind line to "+
 			"a host's runnerd.policy", c.Name)
 	}
+
 	empty = empty || c.OnlyHostDirectories
 	ownsSnapshot := best.Cell == c.Owner && best.Head.Number != 0
 	hasData := best.HasData || ownsSnapshot
 	if !hasData && !empty {
 		return exit.Errorf(exit.Failed, "no reachable cell has data of volume %s; add --empty to start without it", c.Name)
 	}
+
 	epoch, name := c.Epoch, client.CellName(c.status, best.Cell)
 	c.app.Talk("%s will own volume %s; %s", name, c.Name, c.describeLoss(best))
 	if !confirmed {
@@ -108,6 +117,7 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 			return err
 		}
 	}
+
 	c.timeout = promoteTimeout
 	requested := false
 	err := c.await(name+" to take over", func() (bool, error) {
@@ -123,6 +133,7 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 	if err == nil {
 		c.app.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
 	}
+
 	return err
 }
 
@@ -149,12 +160,14 @@ func volumeAcknowledgeCommand(a *client.App) *cobra.Command {
 		if len(open) == 0 {
 			a.Data("%s has no unacknowledged loss", c.Name)
 		}
+
 		for _, loss := range open {
 			if err := c.request(api.VolumeRequest{Acknowledge: []string{loss.ID}}); err != nil {
 				return err
 			}
 			a.Data("%s: acknowledged the loss of any writes %v", c.Name, loss)
 		}
+
 		return nil
 	})
 }
@@ -179,6 +192,7 @@ If the cell is down, use "colloid volume promote".`,
 			return exit.Errorf(exit.Failed, "no other cell can run the workloads of volume %s: add a bind line to "+
 				"another host's runnerd.policy", c.Name)
 		}
+
 		err := c.await("the volume to move", func() (bool, error) {
 			if c.Owner != owner {
 				return true, nil
@@ -188,6 +202,7 @@ If the cell is down, use "colloid volume promote".`,
 		if err == nil {
 			a.Data("%s is now owned by %s", c.Name, client.CellName(c.status, c.Owner))
 		}
+
 		return err
 	})
 }

@@ -75,6 +75,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 		}
 		return !fill.IsUsed || !fill.IsAwaited
 	})
+
 	since, reported := time.Now(), ""
 	for ; len(f.Pending) > 0; time.Sleep(volumePollInterval) {
 		before := len(f.Pending)
@@ -91,6 +92,7 @@ func (f *Filler) FillRemaining(ctx context.Context, s *client.Session) error {
 			f.App.Talk("%s", obstacle)
 		}
 	}
+
 	return nil
 }
 
@@ -100,6 +102,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 	if err != nil {
 		return "", err
 	}
+
 	var waiting []*Fill
 	for _, fill := range f.Pending {
 		c := &volumeClient{ctx: ctx, app: f.App, session: s, status: status, timeout: cmp.Or(f.Timeout, math.MaxInt64)}
@@ -109,6 +112,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 			}
 			continue
 		}
+
 		existing, err := c.listVolumes(fill.Group)
 		fingerprint, exists := existing[fill.Volume]
 		switch {
@@ -131,6 +135,7 @@ func (f *Filler) fillAvailable(ctx context.Context, s *client.Session) (obstacle
 			}
 		}
 	}
+
 	f.Pending = waiting
 	return obstacle, nil
 }
@@ -146,6 +151,7 @@ func (c *volumeClient) listVolumes(group string) (map[string][]byte, error) {
 	case !matches[0].Serving:
 		return nil, fmt.Errorf("%s is %s, and no cell serves it", group, matches[0].State)
 	}
+
 	c.VolumeStatus = matches[0]
 	reply, err := c.call(c.Owner, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_LIST})
 	return reply.GetVolumes(), err
@@ -181,26 +187,32 @@ func (c *volumeClient) fill(f *Fill) error {
 		return fmt.Errorf("the volume waits for data, but the directory does not exist here: create it, use "+
 			"`colloid volume import %s`, or go to a machine that has the files", c.Name)
 	}
+
 	c.app.Talk("filling volume %s from %s (%d files, %s)", f.Volume, f.Directory, len(f.tree.entries)-1, volumeSize(f.tree.bytes))
 	if name := f.tree.foreignOwner(); name != "" {
 		c.app.Talk("warning: containers have the IDs 0 to 65535, so files such as %s get their owner modulo 65536", name)
 	}
+
 	archive, feed := io.Pipe()
 	defer archive.Close()
+
 	go func() { feed.CloseWithError(f.tree.writeArchive(feed, f.Volume)) }()
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_FILL, Volume: f.Volume, Data: f.tree.fingerprint}
 	reply, err := c.upload(request, "filling "+f.Volume, archive, f.tree.bytes)
 	if err != nil {
 		return err
 	}
+
 	for _, note := range reply.Notes {
 		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
 			c.app.Talk("warning: volume %s: %s", f.Volume, output.Printable(note.Text))
 		}
 	}
+
 	if !c.isSynchronous() {
 		_, err = c.awaitCommit(reply)
 	}
+
 	return err
 }
 
@@ -224,6 +236,7 @@ func (f *Fill) hasRunIn(status *api.Status) bool {
 			return true
 		}
 	}
+
 	return false
 }
 

@@ -38,10 +38,12 @@ func scanTree(directory string) (*localTree, error) {
 	if _, err := os.Lstat(directory); errors.Is(err, fs.ErrNotExist) {
 		return &localTree{}, nil
 	}
+
 	root, err := filepath.EvalSymlinks(directory)
 	if err != nil {
 		return nil, err
 	}
+
 	t := &localTree{root: root}
 	if t.entries, err = t.list(); err != nil {
 		return nil, err
@@ -49,12 +51,14 @@ func scanTree(directory string) (*localTree, error) {
 	if !t.entries[0].info.IsDir() {
 		return nil, errors.New("it is not a directory")
 	}
+
 	hash := sha256.New()
 	for _, e := range t.entries {
 		fmt.Fprintf(hash, "%q %v %q\n", e.name, e.info.Mode().Type(), e.link)
 		if !e.info.Mode().IsRegular() {
 			continue
 		}
+
 		size := e.info.Size()
 		t.bytes += uint64(size)
 		fmt.Fprintln(hash, size)
@@ -66,6 +70,7 @@ func scanTree(directory string) (*localTree, error) {
 			return nil, err
 		}
 	}
+
 	t.fingerprint = hash.Sum(nil)
 	return t, nil
 }
@@ -79,14 +84,17 @@ func (t *localTree) list() (entries []localEntry, err error) {
 		if entry.Type()&fs.ModeDevice != 0 {
 			return fmt.Errorf("%s is a device node, which a volume cannot hold", file)
 		}
+
 		relative, _ := filepath.Rel(t.root, file) // the walk began at the root
 		e := localEntry{name: filepath.ToSlash(relative)}
 		if e.info, err = entry.Info(); err == nil && entry.Type() == fs.ModeSymlink {
 			e.link, err = os.Readlink(file)
 		}
+
 		entries = append(entries, e)
 		return err
 	})
+
 	return entries, err
 }
 
@@ -96,9 +104,11 @@ func (t *localTree) copyFile(to io.Writer, e localEntry, size int64) error {
 		return err
 	}
 	defer file.Close()
+
 	if _, err = io.CopyN(to, file, size); errors.Is(err, io.EOF) {
 		return errChanged
 	}
+
 	return err
 }
 
@@ -124,14 +134,17 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 		if err != nil {
 			return err
 		}
+
 		header.Name = path.Join(top, e.name)
 		header.Format = tar.FormatPAX // keeps fractions of a second
+
 		// On Linux, Docker shows a container the files' own owners. Elsewhere it lets every user of the container use them.
 		if runtime.GOOS != "linux" {
 			header.Uid = 0
 			header.Gid = 0
 			header.Mode |= 0o666 | (header.Mode&0o100)>>3 | (header.Mode&0o100)>>6
 		}
+
 		if err := archive.WriteHeader(header); err != nil {
 			return err
 		}
@@ -142,6 +155,7 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 			return err
 		}
 	}
+
 	isSame := func(a, b localEntry) bool {
 		isUnmodified := a.info.Size() == b.info.Size() && a.info.ModTime().Equal(b.info.ModTime())
 		return a.name == b.name && a.link == b.link && isUnmodified
@@ -149,5 +163,6 @@ func (t *localTree) writeArchive(to io.Writer, top string) error {
 	if now, err := t.list(); err != nil || !slices.EqualFunc(now, t.entries, isSame) {
 		return errChanged
 	}
+
 	return archive.Close()
 }

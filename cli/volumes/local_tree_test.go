@@ -17,10 +17,12 @@ func mustScan(t *testing.T, directory string, files map[string]string) *localTre
 			t.Fatal(err)
 		}
 	}
+
 	tree, err := scanTree(directory)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return tree
 }
 

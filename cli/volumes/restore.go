@@ -36,16 +36,19 @@ func (i Import) Run(ctx context.Context, s *client.Session) error {
 			break
 		}
 	}
+
 	release, err := c.borrow()
 	if err != nil {
 		return err
 	}
 	defer release()
+
 	archive, err := i.Open()
 	if err != nil {
 		return err
 	}
 	defer archive.Close()
+
 	return c.importArchive(archive, i.Bytes)
 }
 
@@ -54,11 +57,13 @@ func (c *volumeClient) borrow() (release func(), err error) {
 	var loan *api.Stream
 	var lender, reported string
 	began := time.Now()
+
 	release = func() {
 		if loan != nil {
 			loan.Close()
 		}
 	}
+
 	err = c.await("a cell to serve it", func() (isServed bool, err error) {
 		if c.Owner != lender && c.Owner != "" {
 			release()
@@ -66,17 +71,20 @@ func (c *volumeClient) borrow() (release func(), err error) {
 			open := api.StreamOpen{Kind: api.StreamVolume, Cell: VolumeCellID(lender), Name: api.VolumeStreamWrite + c.Name}
 			loan, err = c.session.Dialer.OpenStream(open)
 		}
+
 		// A new cluster may lack the labels or the host policy that the workload needs.
 		reason := (&Fill{Workloads: c.Workloads}).whyUnused(c.status)
 		if !c.Serving && reason != reported && time.Since(began) > quietWait {
 			reported = reason
 			c.app.Talk("waiting for a cell to serve volume %s%s", c.Name, reason)
 		}
+
 		return c.Serving, err
 	})
 	if err != nil {
 		release()
 	}
+
 	return release, err
 }
 

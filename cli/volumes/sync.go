@@ -33,13 +33,16 @@ func (c *volumeClient) awaitCopy(s *volumepb.Summary) error {
 			if r.Cell == origin || !r.Member {
 				continue
 			}
+
 			isAlone = false
+
 			// A cell that does not answer may do so later.
 			reply, _ := c.call(r.Cell, "", &volumepb.Request{Operation: volumepb.Operation_OPERATION_HISTORY})
 			if slices.ContainsFunc(reply.GetSnapshots(), func(other *volumepb.Summary) bool { return bytes.Equal(other.Id, s.Id) }) {
 				return true, nil
 			}
 		}
+
 		return isAlone, nil
 	})
 }
@@ -54,6 +57,7 @@ func (c *volumeClient) hasScrubResult(results ...string) bool {
 func (c *volumeClient) awaitScrub() error {
 	bar := newProgressBar(c.app, "comparing the replicas")
 	defer bar.clear()
+
 	least := c.Scrub + 1
 	var requested time.Time
 	for active := time.Now(); c.ctx.Err() == nil; time.Sleep(volumePollInterval) {
@@ -67,6 +71,7 @@ func (c *volumeClient) awaitScrub() error {
 		case time.Since(active) > promoteTimeout:
 			return exit.Errorf(exit.Failed, "volume %s has no working owner: see colloid volumes", c.Name)
 		}
+
 		// A new owner that has missed a part of the scrub begins again.
 		ownerTakesPart := slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == c.Owner && r.Scrub != "" })
 		if (c.Scrub < least || !ownerTakesPart) && time.Since(requested) > time.Second {
@@ -75,11 +80,14 @@ func (c *volumeClient) awaitScrub() error {
 				return err
 			}
 		}
+
 		if err := c.refresh(); err != nil {
 			return err
 		}
+
 		bar.show(c.ScrubBytes, c.Capacity)
 	}
+
 	return exit.Silent(exit.Interrupted)
 }
 
@@ -88,6 +96,7 @@ func (c *volumeClient) scrubDevice() error {
 	if err := c.awaitScrub(); err != nil {
 		return err
 	}
+
 	var result error
 	var damaged []string
 	for _, r := range c.Replicas {
@@ -107,6 +116,7 @@ func (c *volumeClient) scrubDevice() error {
 			c.app.Data("%s: its replica was not compared, because it was down or catching up", name)
 		}
 	}
+
 	for _, cell := range damaged {
 		name := client.CellName(c.status, cell)
 		isPending := func(r api.VolumeReplica) bool { return r.Cell == cell && r.Scrub == api.ScrubDamaged }
@@ -116,8 +126,10 @@ func (c *volumeClient) scrubDevice() error {
 		if err != nil {
 			return err
 		}
+
 		c.app.Data("%s: its replica has been rebuilt", name)
 	}
+
 	return result
 }
 
@@ -132,11 +144,13 @@ func syncRisk(v *api.VolumeStatus) string {
 			voters++
 		}
 	}
+
 	switch {
 	case voters > 1:
 		return "nothing"
 	case members > 1:
 		return "recent writes"
 	}
+
 	return "everything"
 }

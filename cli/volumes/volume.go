@@ -30,12 +30,14 @@ func VolumeCommand(a *client.App) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
+
 	list := VolumesCommand(a)
 	list.Use, list.Example = "ls", "  colloid volume ls"
 	command.AddCommand(list, volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
 		volumeReleaseCommand(a))
+
 	return command
 }
 
@@ -52,6 +54,7 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 			return run(c, arguments[1:])
 		})
 	}
+
 	return command
 }
 
@@ -74,17 +77,21 @@ is larger.`,
 		if err := c.checkHostDirectories(true); err != nil {
 			return err
 		}
+
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Stop: stop}
 		reply, err := c.call(c.Owner, "snapshotting", request)
 		if err != nil {
 			return err
 		}
+
 		id, err := c.awaitCommit(reply)
 		if err == nil {
 			a.Data("%s committed", id)
 		}
+
 		return err
 	})
+
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
 	return command
 }
@@ -97,6 +104,7 @@ func (c *volumeClient) checkHostDirectories(partial bool) error {
 	if len(c.HostDirectories) == 0 {
 		return nil
 	}
+
 	names := strings.Join(c.HostDirectories, ", ")
 	switch {
 	case c.OnlyHostDirectories:
@@ -105,6 +113,7 @@ func (c *volumeClient) checkHostDirectories(partial bool) error {
 		return exit.Errorf(exit.Failed, "volume %s includes the host directory %s, which is in no snapshot: copy its files "+
 			"on its host, and add --skip-host-directories", c.Name, names)
 	}
+
 	c.app.Talk("colloid: the host directory %s is not included", names)
 	return nil
 }
@@ -127,16 +136,20 @@ func volumeHistoryCommand(a *client.App) *cobra.Command {
 		if len(h.Snapshots) == 0 {
 			defer a.Talk("colloid: volume %s has no snapshot yet; take one with `colloid volume snapshot %[1]s`", c.Name)
 		}
+
 		if err := c.printSnapshots(h.Snapshots); err != nil || len(h.Events) == 0 {
 			return err
 		}
+
 		a.Data("")
 		t := output.NewTable(a.Output, "TIME", "CELL", "EVENT")
 		for _, e := range h.Events {
 			t.Row(e.Time.Format(time.RFC3339), output.OrDash(client.CellName(c.status, e.Cell)), client.WithHostNames(c.status, e.Text))
 		}
+
 		return t.Flush()
 	})
+
 	format.Register(command)
 	return command
 }
@@ -148,13 +161,16 @@ func (c *volumeClient) printSnapshots(snapshots []*volumeSnapshot) error {
 		for _, cell := range s.Cells {
 			cells = append(cells, client.CellName(c.status, cell))
 		}
+
 		kind := s.Reason
 		if s.Branch {
 			kind = "branch"
 		}
+
 		t.Row(s.ID, s.Time.Format(time.RFC3339), volumeSize(s.Bytes), strconv.FormatUint(s.Files, 10), kind,
 			strings.Join(cells, ", "))
 	}
+
 	return t.Flush()
 }
 
@@ -185,11 +201,13 @@ func (c *volumeClient) restore(s *volumeSnapshot) error {
 	if err := c.authorize(c.Owner); err != nil {
 		return err
 	}
+
 	reply, err := c.call(c.Owner, "restoring", &volumepb.Request{Operation: volumepb.Operation_OPERATION_RESTORE,
 		Snapshot: s.summary.Id, Cell: VolumeCellID(s.Cells[0])})
 	if err != nil {
 		return err
 	}
+
 	return c.replaced(reply, "restored from "+s.ID)
 }
 
@@ -200,6 +218,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 			return err
 		}
 	}
+
 	c.app.Data("%s %s", c.Name, result)
 	for _, s := range reply.Snapshots[:min(2, len(reply.Snapshots))] {
 		if strings.HasPrefix(s.Reason, "before ") && !c.isNew {
@@ -207,11 +226,13 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 			break
 		}
 	}
+
 	for _, note := range reply.Notes {
 		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
 			return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))}
 		}
 	}
+
 	return nil
 }
 
@@ -238,10 +259,12 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 		if arguments[0] == "-" {
 			return cmp.Or(c.export(id, stop, a.Output), c.omitted)
 		}
+
 		// A failed export must not replace the previous backup.
 		if info, err := os.Lstat(arguments[0]); err == nil && !info.Mode().IsRegular() {
 			return exit.Errorf(exit.Usage, `%s is not a regular file; use "-" and redirect the output`, arguments[0])
 		}
+
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
 		if err == nil {
 			defer os.Remove(file.Name())
@@ -249,11 +272,14 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 				err = os.Rename(file.Name(), arguments[0])
 			}
 		}
+
 		if err != nil {
 			return exit.Errorf(exit.Failed, "export to %s: %w", arguments[0], err)
 		}
+
 		return c.omitted
 	})
+
 	command.Flags().StringVar(&id, "snapshot", "", "export the existing snapshot with this `ID`")
 	command.Flags().BoolVar(&stop, "stop", false, stopUsage)
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "export the other volumes of a group with host directories")
@@ -266,10 +292,12 @@ func (c *volumeClient) export(id string, stop bool, to io.Writer) error {
 		request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Synchronous: true, Stop: stop}
 		return c.download(c.Owner, request, "exporting", c.Bytes, to)
 	}
+
 	s, err := c.snapshotToExport(id, stop)
 	if err != nil {
 		return err
 	}
+
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_EXPORT, Group: c.Name, Snapshot: s.summary.Id,
 		Synchronous: c.isSynchronous()}
 	return c.download(s.Cells[0], request, "exporting "+s.ID, s.Bytes, to)
@@ -281,6 +309,7 @@ func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, 
 	if id != "" {
 		return c.findSnapshot(id)
 	}
+
 	request := &volumepb.Request{Operation: volumepb.Operation_OPERATION_SNAPSHOT, Automatic: true, Stop: stop}
 	reply, err := c.call(c.Owner, "snapshotting", request)
 	if err == nil && len(reply.Snapshots) == 0 {
@@ -289,6 +318,7 @@ func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, 
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%w; export an existing snapshot with --snapshot", err)
 	}
+
 	s := reply.Snapshots[0]
 	return &volumeSnapshot{ID: shortSnapshot(s), Bytes: s.Bytes, Cells: []string{c.Owner}, summary: s}, nil
 }
@@ -296,6 +326,7 @@ func (c *volumeClient) snapshotToExport(id string, stop bool) (*volumeSnapshot, 
 func (c *volumeClient) download(cell string, request *volumepb.Request, label string, size uint64, to io.Writer) error {
 	bar, written := newProgressBar(c.app, label), uint64(0)
 	defer bar.clear()
+
 	return c.withCell(cell, func(conn *volumepb.Conn) error {
 		reply, err := conn.Call(request, func(piece *volumepb.Reply) error {
 			n, err := to.Write(piece.Data)
@@ -303,9 +334,11 @@ func (c *volumeClient) download(cell string, request *volumepb.Request, label st
 			bar.show(written, size)
 			return err
 		})
+
 		for _, note := range reply.GetNotes() {
 			c.omitted = exit.Errorf(exit.Failed, "volume %s: the archive lacks %s", c.Name, output.Printable(note.Text))
 		}
+
 		return err
 	})
 }
@@ -331,17 +364,21 @@ The workload of a synchronous volume is stopped while the archive is read.`,
 		if arguments[0] == "-" {
 			return c.importArchive(a.Input, 0)
 		}
+
 		file, err := os.Open(arguments[0])
 		if err != nil {
 			return exit.Errorf(exit.Usage, "%w", err)
 		}
 		defer file.Close()
+
 		info, err := file.Stat()
 		if err != nil {
 			return exit.Errorf(exit.Failed, "%w", err)
 		}
+
 		return c.importArchive(file, uint64(info.Size()))
 	})
+
 	command.Flags().BoolVar(&partial, "skip-host-directories", false, "import the other volumes of a group with host directories")
 	return command
 }
@@ -359,15 +396,18 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 	if err := c.authorize(c.Owner); err != nil {
 		return nil, err
 	}
+
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	var sent byteCounter
 	bar := newProgressBar(c.app, label)
 	defer bar.clear()
+
 	err = c.withCell(c.Owner, func(conn *volumepb.Conn) (err error) {
 		if err := conn.Send(request); err != nil {
 			return err
 		}
+
 		go func() {
 			last := &volumepb.Reply{Done: true}
 			if _, err := io.Copy(io.MultiWriter(conn, &sent), archive); err != nil {
@@ -375,9 +415,11 @@ func (c *volumeClient) upload(request *volumepb.Request, label string, archive i
 			}
 			_ = conn.Send(last) // Wait reports a broken stream
 		}()
+
 		reply, err = conn.Wait(func(*volumepb.Reply) error { bar.show(sent.Load(), size); return nil })
 		return err
 	})
+
 	return reply, err
 }
 
@@ -387,10 +429,12 @@ func (c *volumeClient) importArchive(archive io.Reader, size uint64) error {
 			return err
 		}
 	}
+
 	reply, err := c.upload(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT}, "importing", archive, size)
 	if err != nil {
 		return err
 	}
+
 	return c.replaced(reply, "imported")
 }
 
@@ -414,6 +458,7 @@ mounted, and not only the one after which it is named.`,
 		}
 		return err
 	})
+
 	command.Flags().StringVar(&kind, "kind", "", "sync or snapshot; needed if a volume of each kind has this name")
 	return command
 }
@@ -427,12 +472,14 @@ func (c *volumeClient) selectKind(kind string) error {
 			matches = append(matches, kindOf(&v)+" with "+volumeSize(v.Bytes))
 		}
 	}
+
 	switch len(matches) {
 	case 0:
 		return exit.Errorf(exit.Failed, "no volume of the kind %.40q is named %s: see colloid volumes", kind, c.Name)
 	case 1:
 		return nil
 	}
+
 	return exit.Errorf(exit.Usage, "two volumes are named %s (%s): choose one with --kind", c.Name, strings.Join(matches, ", "))
 }
 
@@ -454,6 +501,7 @@ that differs from the majority is set aside and rebuilt.`,
 			result = c.scrubDevice()
 			verified = "of snapshots verified"
 		}
+
 		cells := c.reachable()
 		for _, cell := range cells {
 			name := client.CellName(c.status, cell)
@@ -463,14 +511,18 @@ that differs from the majority is set aside and rebuilt.`,
 				result = exit.Silent(exit.Failed)
 				continue
 			}
+
 			for _, note := range reply.Notes {
 				a.Data("%s: %s", name, note.Text)
 			}
+
 			a.Data("%s: %s %s", name, volumeSize(reply.Progress), verified)
 		}
+
 		if len(cells) == 0 {
 			return exit.Errorf(exit.Failed, "volume %s has no reachable replica", c.Name)
 		}
+
 		return result
 	})
 }
@@ -496,8 +548,10 @@ listed. Inspect one with "colloid volume export --snapshot", then --keep or --di
 		case keep == "" && discard == "":
 			return c.listBranches()
 		}
+
 		return c.resolveBranch(keep+discard, keep != "")
 	})
+
 	command.Flags().StringVar(&keep, "keep", "", "replace the current data with this `BRANCH`")
 	command.Flags().StringVar(&discard, "discard", "", "delete this `BRANCH`")
 	command.Flags().BoolVar(&force, "force", false, "take over without the missing cells")
@@ -511,12 +565,14 @@ func (c *volumeClient) listBranches() error {
 	if err != nil {
 		return err
 	}
+
 	branches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !s.Branch })
 	if len(branches) == 0 {
 		c.app.Data("%s has no branches", c.Name)
 		return nil
 	}
 	defer c.app.Talk("colloid: run again with --keep %s to switch to a branch, or --discard %[1]s to delete it", branches[0].ID)
+
 	return c.printSnapshots(branches)
 }
 
@@ -531,6 +587,7 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 	if err != nil {
 		return err
 	}
+
 	for _, cell := range s.Cells {
 		if err := c.authorize(cell); err != nil {
 			return err
@@ -540,8 +597,10 @@ func (c *volumeClient) resolveBranch(id string, keep bool) error {
 			return err
 		}
 	}
+
 	if !keep {
 		c.app.Data("branch %s discarded", s.ID)
 	}
+
 	return nil
 }

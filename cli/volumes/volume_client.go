@@ -44,12 +44,14 @@ func (c *volumeClient) refresh() (err error) {
 		c.VolumeStatus, err = findVolume(c.status, c.Name)
 		return err
 	}
+
 	c.VolumeStatus = api.VolumeStatus{Name: c.Name, Replication: c.kind} // it may not exist yet
 	for _, v := range c.status.Volumes {
 		if v.Name == c.Name && kindOf(&v) == c.kind {
 			c.VolumeStatus = v
 		}
 	}
+
 	return nil
 }
 
@@ -64,12 +66,14 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 	if !slices.ContainsFunc(c.Replicas, func(r api.VolumeReplica) bool { return r.Cell == cell && r.Reachable }) {
 		return exit.Errorf(exit.Failed, "volume %s has no reachable owner: see colloid volumes", c.Name)
 	}
+
 	streams, err := client.DialStreams(c.session)
 	if err != nil {
 		return err
 	}
 	defer streams.Close()
 	defer context.AfterFunc(c.ctx, streams.Close)()
+
 	stream, err := streams.OpenRaw(api.StreamVolume, VolumeCellID(cell), "volume", nil, nil)
 	if err == nil {
 		err = work(volumepb.NewConn(stream))
@@ -80,6 +84,7 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 	if err != nil {
 		return exit.Errorf(exit.Failed, "volume %s on %s: %w", c.Name, client.CellName(c.status, cell), err)
 	}
+
 	return nil
 }
 
@@ -87,12 +92,14 @@ func (c *volumeClient) withCell(cell string, work func(*volumepb.Conn) error) er
 func (c *volumeClient) call(cell, label string, request *volumepb.Request) (reply *volumepb.Reply, err error) {
 	bar := newProgressBar(c.app, label)
 	defer bar.clear()
+
 	request.Group = c.Name
 	request.Synchronous = c.isSynchronous()
 	err = c.withCell(cell, func(conn *volumepb.Conn) (err error) {
 		reply, err = conn.Call(request, func(r *volumepb.Reply) error { bar.show(r.Progress, r.Total); return nil })
 		return err
 	})
+
 	return reply, err
 }
 
@@ -101,6 +108,7 @@ func (c *volumeClient) request(q api.VolumeRequest) error {
 	q.Replication = kindOf(&c.VolumeStatus)
 	payload, _ := json.Marshal(q) // these types always marshal
 	err := c.session.Call(api.CodeVolume, payload, nil)
+
 	for last := ""; client.NeedsSignature(err); { // once for each incarnation of the volume
 		subject, _, _ := strings.Cut(err.Error(), ":")
 		if subject == last || !q.Remove || !strings.HasPrefix(subject, "volume."+c.Name+".rm.") {
@@ -109,11 +117,13 @@ func (c *volumeClient) request(q api.VolumeRequest) error {
 		if err := client.Declare(c.session, subject, "removed"); err != nil {
 			return err
 		}
+
 		last, err = subject, c.session.Call(api.CodeVolume, payload, nil)
 		if refusal, ok := errors.AsType[*api.ReplyError](err); ok && refusal.Errno == api.ErrorNotFound {
 			return nil
 		}
 	}
+
 	return c.session.Explain("volume "+c.Name, err)
 }
 
@@ -146,6 +156,7 @@ func (c *volumeClient) authorize(cell string) error {
 func (c *volumeClient) await(what string, done func() (bool, error)) error {
 	bar := newProgressBar(c.app, "waiting for "+what)
 	defer bar.clear()
+
 	for began := time.Now(); ; time.Sleep(volumePollInterval) {
 		if err := c.refresh(); err != nil {
 			return err
@@ -164,11 +175,13 @@ func (c *volumeClient) awaitCommit(reply *volumepb.Reply) (string, error) {
 	if len(reply.Snapshots) == 0 {
 		return "", exit.Errorf(exit.Failed, "volume %s: volumed reported no snapshot", c.Name)
 	}
+
 	s, lost := reply.Snapshots[0], len(c.Losses)
 	id := shortSnapshot(s)
 	if c.isSynchronous() {
 		return id, c.awaitCopy(s)
 	}
+
 	return id, c.await("a second cell to copy snapshot "+id, func() (bool, error) {
 		if len(c.Losses) > lost {
 			return false, exit.Errorf(exit.Failed, "volume %s failed over; check colloid volume history for %s", c.Name, id)
@@ -216,6 +229,7 @@ func (c *volumeClient) reachable() (cells []string) {
 			cells = append(cells, r.Cell)
 		}
 	}
+
 	return cells
 }
 
@@ -230,6 +244,7 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 			c.app.Talk("colloid: %v", err)
 			continue
 		}
+
 		answered = true
 		for _, s := range reply.Snapshots {
 			id := shortSnapshot(s)
@@ -240,27 +255,33 @@ func (c *volumeClient) history() (*volumeHistory, error) {
 			}
 			byID[id].Cells, byID[id].Branch = append(byID[id].Cells, cell), byID[id].Branch || s.Branch
 		}
+
 		for _, n := range reply.Notes {
 			h.Events = append(h.Events, volumeEvent{time.Unix(0, n.Time).UTC(), cell, n.Text})
 		}
 	}
+
 	// A conversion fills a new volume with older snapshots. That volume's own first one shows no state of the data.
 	all := slices.Clone(h.Snapshots)
 	h.Snapshots = slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool {
 		hadDataBefore := func(other *volumeSnapshot) bool { return other.summary.Used && other.Time.Before(s.Time) }
 		return !s.summary.Used && slices.ContainsFunc(all, hadDataBefore)
 	})
+
 	isYoung := c.isSynchronous() && answered // a snapshot volume has a snapshot from the start
 	if len(h.Snapshots) == 0 && !isYoung {
 		return nil, exit.Errorf(exit.Failed, "volume %s: no reachable cell has a snapshot", c.Name)
 	}
+
 	slices.SortStableFunc(h.Snapshots, func(a, b *volumeSnapshot) int {
 		return cmp.Or(cmp.Compare(b.summary.Epoch, a.summary.Epoch), cmp.Compare(b.summary.Cell, a.summary.Cell),
 			cmp.Compare(b.summary.Number, a.summary.Number))
 	})
+
 	for _, loss := range c.Losses {
 		h.Events = append(h.Events, volumeEvent{Time: loss.To, Text: "lost any writes " + loss.String()})
 	}
+
 	slices.SortStableFunc(h.Events, func(a, b volumeEvent) int { return a.Time.Compare(b.Time) })
 	return h, nil
 }
@@ -271,10 +292,12 @@ func (c *volumeClient) findSnapshot(prefix string) (*volumeSnapshot, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	matches := slices.DeleteFunc(h.Snapshots, func(s *volumeSnapshot) bool { return !strings.HasPrefix(s.ID, prefix) })
 	if prefix == "" || len(matches) != 1 {
 		return nil, exit.Errorf(exit.Failed, "%d snapshots match %s: see colloid volume history %s", len(matches), prefix, c.Name)
 	}
+
 	return matches[0], nil
 }
 
@@ -297,6 +320,7 @@ func (b *progressBar) show(done, total uint64) {
 	if time.Since(b.drawn) < volumePollInterval {
 		return
 	}
+
 	const width = 30
 	line := b.label
 	if total > 0 {
@@ -305,6 +329,7 @@ func (b *progressBar) show(done, total uint64) {
 	if done > 0 {
 		line += " " + volumeSize(done)
 	}
+
 	b.drawn = time.Now()
 	fmt.Fprint(b.to, "\r\x1b[K", output.Printable(line))
 }

@@ -39,6 +39,7 @@ nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -54,6 +55,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 				replicas = append(replicas, name+" (down)")
 			}
 		}
+
 		size, atRisk := volumeSize(v.Bytes), "everything"
 		if !v.AtRisk.From.IsZero() && len(v.Replicas) > 1 {
 			atRisk = output.Duration(int64(v.AtRisk.Duration().Seconds()))
@@ -64,6 +66,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 		if len(status.Conversions[groupOf(v.Name)]) > 0 && v.State == "ok" {
 			v.State = "converting" // one of the two volumes is not complete
 		}
+
 		kind := kindOf(&v)
 		if v.OnlyHostDirectories {
 			kind = "host"
@@ -72,12 +75,15 @@ func printVolumes(a *client.App, status *api.Status) error {
 		if len(v.HostDirectories) > 0 {
 			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
 		}
+
 		t.Row(v.Name, kind, v.State, output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
 			backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
+
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	for _, alarm := range status.Alarms {
 		if strings.HasPrefix(alarm.Text, "volume ") || strings.HasPrefix(alarm.Text, "backups ") {
 			if a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text)); alarm.Hint != "" {
@@ -85,6 +91,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -128,6 +135,7 @@ func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
 			matches = append(matches, v)
 		}
 	}
+
 	// Two volumes share a name during a conversion.
 	switch matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name }); len(matches) {
 	case 0:
@@ -135,6 +143,7 @@ func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
 	case 1:
 		return matches[0], nil
 	}
+
 	return api.VolumeStatus{}, exit.Errorf(exit.Usage, "%s has %d volumes: name one, such as %s", name, len(matches), matches[0].Name)
 }
 

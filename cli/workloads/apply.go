@@ -21,6 +21,7 @@ func ApplyCommand(a *client.App) *cobra.Command {
 	var flags applyFlags
 	var build bool
 	var builderName string
+
 	command := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Create or update workloads from a file",
@@ -51,17 +52,21 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 			} else if builderName != "" {
 				return exit.Errorf(exit.Usage, "--builder requires --build")
 			}
+
 			if flags.format == client.FormatJSON && !flags.dryRun {
 				return exit.Errorf(exit.Usage, "-o json requires --dry-run")
 			}
+
 			files.force = flags.force
 			all, orphans, err := loadFiles(a, files)
 			if err != nil {
 				return err
 			}
+
 			return flags.apply(command.Context(), a, all, orphans)
 		},
 	}
+
 	files.register(command)
 	files.registerPull(command)
 	files.registerSelfContained(command)
@@ -102,6 +107,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if err := f.checkPlan(s, steps, orphans); err != nil {
 			return err
 		}
+
 		warnOfDenials(ctx, a, steps)
 		if f.dryRun || !f.removeOrphans {
 			warnOfOrphans(a, orphans)
@@ -113,6 +119,7 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if f.dryRun {
 			return printPlan(a, steps, f.force)
 		}
+
 		// A workload that gains a volume stays at its old revision until that volume is complete.
 		if err := filler.FillExisting(ctx, s); err != nil {
 			return err
@@ -120,11 +127,13 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 		if err := applySteps(a, s, steps, f.force); err != nil || len(orphans) == 0 {
 			return err
 		}
+
 		return deleteAll(a, s, orphans, false, f.force)
 	}
 	if f.dryRun {
 		return a.With(write)
 	}
+
 	return a.With(func(s *client.Session) error {
 		if err := s.Atomically(func() error { return write(s) }); err != nil {
 			return err
@@ -141,18 +150,22 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 	if err := validate(s, steps); err != nil && !f.force {
 		return err
 	}
+
 	if f.dryRun || f.seen != "" {
 		if err := markRetries(s, steps); err != nil {
 			return err
 		}
 	}
+
 	if err := checkSeen(steps, f.seen); err != nil {
 		return err
 	}
+
 	var removed []string
 	if f.removeOrphans {
 		removed = orphans
 	}
+
 	return checkPorts(s, steps, removed)
 }
 
@@ -167,6 +180,7 @@ func warnOfOrphans(a *client.App, keys []string) {
 func warnOfDenials(ctx context.Context, a *client.App, steps []step) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+
 	for _, st := range steps {
 		request := operator.Request{Operation: operator.OperationCheck, Spec: st.encoded, Launch: st.launch}
 		_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
@@ -182,6 +196,7 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 	if err := storeEnvironments(a, s, steps); err != nil {
 		return err
 	}
+
 	code := exit.OK
 	for _, st := range steps {
 		result, err := writeStep(a, s, st, force)
@@ -193,9 +208,11 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 			code = exit.Conflict
 		}
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }
 
@@ -208,10 +225,12 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 		}
 		st.applyResult = retried
 	}
+
 	if st.applyResult == conflicted && !force {
 		adviseConflict(a, st.held)
 		return conflicted, nil
 	}
+
 	request := api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}
 	if !force {
 		expect, err := client.Expectation(st.held)
@@ -220,10 +239,12 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 		}
 		request.Expect = expect
 	}
+
 	done := st.applyResult
 	if done == conflicted {
 		done = updated
 	}
+
 	var changed *api.ConflictError
 	err := s.Write(api.CodeSet, request)
 	switch {
@@ -232,6 +253,7 @@ func writeStep(a *client.App, s *client.Session, st step, force bool) (applyResu
 	case errors.As(err, &changed):
 		return lostRace(a, st, &changed.Entries), nil
 	}
+
 	return "", s.Explain(st.key, err)
 }
 
@@ -244,6 +266,7 @@ func lostRace(a *client.App, st step, now *api.Entries) applyResult {
 		adviseConflict(a, now)
 		return conflicted
 	}
+
 	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", st.key)
 	return conflicted
 }
@@ -258,9 +281,11 @@ func printPlan(a *client.App, steps []step, force bool) error {
 			code = exit.Conflict
 		}
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }
 
@@ -284,6 +309,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			return a.With(func(s *client.Session) error {
 				steps, err := plan(s, all)
 				if err != nil {
@@ -294,6 +320,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 			})
 		},
 	}
+
 	files.register(command)
 	files.registerPull(command)
 	return command
@@ -309,13 +336,16 @@ func printDifferences(a *client.App, steps []step) error {
 			adviseConflict(a, st.held)
 			code = exit.Conflict
 		}
+
 		a.Data("%s %s", st.key, map[applyResult]string{
 			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.applyResult])
 		printChanges(a, st)
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }
 
@@ -325,9 +355,11 @@ func hasFailed(s *client.Session, key string) (bool, error) {
 	if err != nil || len(client.LiveValues(entries)) == 0 {
 		return false, err
 	}
+
 	w, err := workloadStatus(s, key)
 	if err != nil {
 		return false, err
 	}
+
 	return w.State == "held" || w.State == "stalled", nil
 }

@@ -16,6 +16,7 @@ func TestBinaryIsHashedOnce(t *testing.T) {
 	if err := os.WriteFile(program, []byte("first"), 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	a, want := &client.App{Local: true}, sha256.Sum256([]byte("first"))
 	for range 2 {
 		d := desired{key: "spread.web", spec: &workload.Spec{Runtime: workload.RuntimeProcess, Image: program}}

@@ -36,12 +36,14 @@ contains the values of variables, including secrets that come from the environme
 			if project == nil {
 				return exit.Errorf(exit.Usage, "specify a Compose file with -f; its name must end in .yaml or .yml")
 			}
+
 			_, text, err := convertProject(a, files, project, nil)
 			printNotes(a, project, err)
 			fmt.Fprint(a.Output, text)
 			return err
 		},
 	}
+
 	files.register(command)
 	return command
 }
@@ -55,6 +57,7 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 	if f.selfContained && !slices.Equal(f.files, []string{"-"}) {
 		return nil, exit.Errorf(exit.Usage, "--self-contained needs -f - and no other file")
 	}
+
 	if slices.Contains(f.files, "-") { // standard input has no extension, so its content decides
 		text, err := a.ReadInput("-")
 		if err != nil {
@@ -63,6 +66,7 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 		options.Input = text
 		a.Input = bytes.NewReader(text) // for the native parser
 	}
+
 	isCompose := func(name string) bool { return compose.IsFile(name) || (name == "-" && compose.IsText(options.Input)) }
 	if !slices.ContainsFunc(f.files, isCompose) {
 		if options.Build {
@@ -73,13 +77,16 @@ func (f fileFlags) openProject(a *client.App) (*compose.Project, error) {
 		}
 		return nil, nil
 	}
+
 	if slices.ContainsFunc(f.files, func(name string) bool { return !isCompose(name) }) {
 		return nil, exit.Errorf(exit.Usage, "Compose files and native files cannot be combined; run the command once for each kind")
 	}
+
 	project, err := compose.Open(options)
 	if err != nil {
 		return nil, rejected(err.Error())
 	}
+
 	return project, nil
 }
 
@@ -93,16 +100,19 @@ func convertProject(a *client.App, f fileFlags, p *compose.Project, groups map[s
 	if err != nil {
 		return nil, "", err
 	}
+
 	blocks, text, err := p.Convert(groups)
 	for _, warning := range p.Warnings {
 		a.Talk("warning: %s", warning)
 	}
+
 	if err != nil {
 		return nil, "", rejected(err.Error())
 	}
 	if problems := unusedVariables(variables, p.Used, f.files); len(problems) > 0 {
 		return nil, "", rejected(problems...)
 	}
+
 	return blocks, text, nil
 }
 
@@ -121,14 +131,17 @@ func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.B
 	var specs map[string]*workload.Spec
 	var groups map[string]string
 	var unread []string
+
 	err := a.With(func(s *client.Session) (err error) {
 		if specs, err = storedSpecs(s); err != nil {
 			return err
 		}
+
 		status, err := s.Status(false)
 		if err != nil {
 			return err
 		}
+
 		groups = volumeGroups(status, specs)
 		unread = findUnmountedVolumes(s, status, p, groups)
 		return nil
@@ -136,10 +149,12 @@ func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.B
 	if err != nil {
 		return nil, nil, err
 	}
+
 	blocks, _, err := convertProject(a, f, p, groups)
 	if err == nil && !f.force {
 		err = checkNewGroups(blocks, specs, groups, unread)
 	}
+
 	return blocks, specs, err
 }
 
@@ -149,6 +164,7 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 	for key, spec := range specs {
 		unread = slices.DeleteFunc(unread, func(group string) bool { return len(spec.Volumes) > 0 && spec.GroupName(key) == group })
 	}
+
 	for _, block := range blocks {
 		isNew := len(block.Spec.Volumes) > 0 && !slices.Contains(known, block.Spec.Group)
 		if isNew && len(unread) > 0 {
@@ -157,6 +173,7 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 				block.Key(), strings.Join(unread, ", "), unread[0]))
 		}
 	}
+
 	return nil
 }
 
@@ -167,17 +184,21 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 	if err != nil {
 		return nil, nil, err
 	}
+
 	for _, block := range blocks {
 		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
 			return nil, nil, rejected(block.Key() + " exists outside this project; delete it, or use another --project-name")
 		}
+
 		d, err := f.prepareBlock(a, block)
 		if err != nil {
 			return nil, nil, rejected(err.Error())
 		}
+
 		d.pull = p.AlwaysPulls(block.Name)
 		all = append(all, d)
 	}
+
 	return all, slices.DeleteFunc(keysOfProject(specs, p.Name), func(key string) bool { return p.Defines(client.NameOf(key)) }), nil
 }
 
@@ -191,12 +212,14 @@ func storedSpecs(s *client.Session) (map[string]*workload.Spec, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for _, v := range client.LiveValues(entries) {
 			if spec, err := workload.Decode(v.Value); err == nil {
 				specs[key] = spec
 			}
 		}
 	}
+
 	return specs, err
 }
 
@@ -208,6 +231,7 @@ func volumeGroups(status *api.Status, specs map[string]*workload.Spec) map[strin
 			groups[group] = group
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		for _, v := range specs[key].Volumes {
 			if specs[key].Project != "" {
@@ -215,6 +239,7 @@ func volumeGroups(status *api.Status, specs map[string]*workload.Spec) map[strin
 			}
 		}
 	}
+
 	return groups
 }
 
@@ -225,27 +250,33 @@ func findUnmountedVolumes(s *client.Session, status *api.Status, p *compose.Proj
 	unknown := slices.DeleteFunc(p.Volumes(), func(name string) bool { return groups[name] != "" })
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
+
 	for _, v := range status.Volumes {
 		group, isFirst := strings.CutSuffix(v.Name, "-0")
 		if len(unknown) == 0 || !isFirst || len(v.Replicas) == 0 {
 			continue
 		}
+
 		// A volume with `name:` can give the group any name.
 		isOwn := strings.HasPrefix(group, p.Name+"-")
 		if !isOwn && len(v.Workloads) > 0 {
 			continue
 		}
+
 		members, err := volumes.Members(ctx, s, status, v.Name)
 		if err != nil && isOwn {
 			unread = append(unread, group)
 		}
+
 		for _, name := range members {
 			if slices.Contains(unknown, name) && (isOwn || strings.HasPrefix(name, p.Name+"-")) {
 				groups[name] = group
 			}
 		}
+
 		unknown = slices.DeleteFunc(unknown, func(name string) bool { return groups[name] != "" })
 	}
+
 	return unread
 }
 
@@ -259,9 +290,11 @@ func deleteProject(a *client.App, s *client.Session, project string, force bool)
 	if err != nil {
 		return err
 	}
+
 	keys := keysOfProject(specs, project)
 	if len(keys) == 0 {
 		a.Talk("project %s has no workloads", project)
 	}
+
 	return deleteAll(a, s, keys, false, force)
 }

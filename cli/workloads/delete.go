@@ -30,11 +30,13 @@ whole project.`,
 			if (len(keys) > 0) == (len(files.files) > 0) {
 				return exit.Errorf(exit.Usage, "specify either keys or -f FILE")
 			}
+
 			if project, err := files.openProject(a); err != nil {
 				return err
 			} else if project != nil {
 				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project.Name, force) })
 			}
+
 			mustExist := len(keys) > 0
 			if !mustExist {
 				all, err := loadKeys(a, files, named)
@@ -45,9 +47,11 @@ whole project.`,
 					keys = append(keys, d.key)
 				}
 			}
+
 			return a.Change(func(s *client.Session) error { return deleteAll(a, s, keys, mustExist, force) })
 		},
 	}
+
 	files.register(command)
 	command.Flags().BoolVar(&force, "force", false, "delete even if the key is in conflict")
 	return command
@@ -61,6 +65,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		if err != nil {
 			return err
 		}
+
 		entries, err := s.Get(key)
 		if err != nil {
 			return err
@@ -68,8 +73,10 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		if len(client.LiveValues(entries)) == 0 && mustExist {
 			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
 		}
+
 		held = append(held, entries)
 	}
+
 	code := exit.OK
 	before, _ := s.Status(false) // only needed for the note about volumes
 	for _, entries := range held {
@@ -77,6 +84,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 		if err != nil {
 			return err
 		}
+
 		a.Data("%s %s", entries.Key, result)
 		if result == conflicted {
 			code = exit.Conflict
@@ -84,9 +92,11 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 			volumes.NoteKeptVolumes(a, before, entries.Key)
 		}
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }
 
@@ -103,6 +113,7 @@ func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force boo
 		adviseConflict(a, entries)
 		return conflicted, nil
 	}
+
 	expect, err := client.Expectation(entries)
 	if err != nil {
 		return "", err
@@ -110,11 +121,13 @@ func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force boo
 	if force {
 		expect = api.ExpectAny
 	}
+
 	var changed *api.ConflictError
 	err = s.Write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
 	if errors.As(err, &changed) {
 		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", entries.Key)
 		return conflicted, nil
 	}
+
 	return deleted, s.Explain(entries.Key, err)
 }

@@ -21,22 +21,27 @@ func fetchSources(a *client.App, d *desired, block workload.Block) error {
 		if err != nil {
 			return fmt.Errorf("%s:%d: %s%s: %w", block.File, source.Line, source.Name, source.Path, err)
 		}
+
 		if source.Path != "" {
 			environment.Files = append(environment.Files,
 				workload.File{Path: source.Path, Mode: source.Mode, Owner: source.Owner, Content: content})
 			continue
 		}
+
 		environment.Variables = append(environment.Variables, workload.Variable{Name: source.Name, Value: string(content)})
 	}
+
 	d.spec, d.launch = workload.Split(d.spec)
 	environment.Launch, d.base = d.launch, d.spec.EnvironmentDigest
 	if environment.IsEmpty() && d.base == [32]byte{} {
 		return nil
 	}
+
 	plain, err := workload.EncodeEnvironment(environment)
 	if err != nil {
 		return fmt.Errorf("%s: %s: %w", d.place, d.key, err)
 	}
+
 	d.environment = plain
 	d.spec.EnvironmentDigest = [32]byte{1} // placeholder; the daemon computes the digest
 	return nil
@@ -53,6 +58,7 @@ func readSource(a *client.App, configuration string, source workload.Source) ([]
 		}
 		return []byte(value), nil
 	}
+
 	name := besideFile(configuration, source.From)
 	info, err := os.Stat(name)
 	if err != nil {
@@ -61,10 +67,12 @@ func readSource(a *client.App, configuration string, source workload.Source) ([]
 	if !info.Mode().IsRegular() || info.Size() > workload.FileSizeMax {
 		return nil, fmt.Errorf("%s must be a regular file of at most %d bytes", name, workload.FileSizeMax)
 	}
+
 	content, err := os.ReadFile(name)
 	if err == nil && source.Path == "" {
 		content = bytes.TrimSuffix(content, []byte("\n")) // added by editors, not part of the secret
 	}
+
 	return content, err
 }
 
@@ -81,6 +89,7 @@ func seal(s *client.Session, d *desired, store bool) error {
 	if d.environment == nil {
 		return nil
 	}
+
 	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
 	reply, err := s.Client.Do(api.CodeEnvironment, request.Append(nil))
 	if err != nil {
@@ -89,11 +98,13 @@ func seal(s *client.Session, d *desired, store bool) error {
 	if len(reply) < len(d.spec.EnvironmentDigest) {
 		return exit.Errorf(exit.Failed, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version", d.key)
 	}
+
 	d.spec.EnvironmentDigest, d.warning = [32]byte(reply), string(reply[32:])
 	encoded, err := workload.Encode(d.spec)
 	if err != nil {
 		return exit.Errorf(exit.Usage, "%s: %s: %w", d.place, d.key, err)
 	}
+
 	d.encoded = encoded
 	return nil
 }
@@ -109,5 +120,6 @@ func storeEnvironments(a *client.App, s *client.Session, steps []step) error {
 			a.Talk("warning: %s: %s", st.key, st.warning)
 		}
 	}
+
 	return nil
 }

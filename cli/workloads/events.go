@@ -42,14 +42,17 @@ object per line.`,
 			if len(arguments) > 0 {
 				p.name = arguments[0]
 			}
+
 			if since != "" {
 				if p.since, err = instances.ParseSince(since, time.Now()); err != nil {
 					return err
 				}
 			}
+
 			return p.run(command.Context(), a)
 		},
 	}
+
 	p.format.Register(command)
 	command.Flags().BoolVarP(&p.follow, "follow", "f", false, "stream new events")
 	command.Flags().StringVar(&since, "since", "", "show events since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
@@ -59,18 +62,21 @@ object per line.`,
 func (p *eventPrinter) run(ctx context.Context, a *client.App) error {
 	ctx, stop := a.Out.While(ctx)
 	defer stop()
+
 	a.Watches.Store(p.follow)
 	poll := func() error { return a.With(func(s *client.Session) error { return p.printNew(a, s) }) }
 	err := poll()
 	if err != nil || !p.follow {
 		return err
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(rolloutInterval):
 		}
+
 		connected := err == nil
 		if err = poll(); err != nil && connected {
 			a.Talk("colloid: %v; retrying", err)
@@ -83,15 +89,18 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 		p.after = 0
 		p.since = max(p.since, p.newest.UnixMilli()+1)
 	}
+
 	p.source = s.Path
 	events, err := events(s, p.after)
 	if err != nil || len(events) == 0 {
 		return err
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
 	}
+
 	cell, cellErr := client.FindCell(status.Cells, p.name)
 	names := []string{p.name} // may be a deleted workload
 	for _, w := range status.Workloads {
@@ -99,6 +108,7 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 			names = append(names, client.NameOf(w.Key))
 		}
 	}
+
 	isCell := cellErr == nil && len(names) == 1 // "db" may also be an ID prefix
 	p.after = events[len(events)-1].Sequence
 	p.newest = events[len(events)-1].Time
@@ -106,10 +116,12 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 		aboutCell := isCell && e.Cell == cell.ID
 		return p.name != "" && !slices.Contains(names, e.Workload) && !aboutCell
 	})
+
 	matchesNothing := len(events) == 0 && len(names) == 1 && !isCell
 	if matchesNothing && !p.follow {
 		return s.UnknownWorkload(p.name)
 	}
+
 	for _, e := range events {
 		switch {
 		case e.Time.UnixMilli() < p.since:
@@ -119,6 +131,7 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 			printEvent(a.Output, status, e)
 		}
 	}
+
 	return err
 }
 

@@ -26,6 +26,7 @@ func ExplainCommand(a *client.App) *cobra.Command {
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -35,6 +36,7 @@ func explainWorkload(a *client.App, s *client.Session, name string, format clien
 	if err != nil {
 		return err
 	}
+
 	var e api.Explanation
 	if err := s.Call(api.CodeExplain, []byte(key), &e); err != nil {
 		return s.Explain(key, err)
@@ -42,14 +44,17 @@ func explainWorkload(a *client.App, s *client.Session, name string, format clien
 	if format == client.FormatJSON {
 		return a.PrintJSON(&e)
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
 	}
+
 	a.Data("%s: %s%s", e.Key, output.Printable(e.State), reason(client.WithHostNames(status, e.Reason)))
 	for _, note := range e.Notes {
 		a.Data("%s", output.Printable(note))
 	}
+
 	for i, check := range e.Admission {
 		result := "ok"
 		if !check.Passed {
@@ -57,18 +62,22 @@ func explainWorkload(a *client.App, s *client.Session, name string, format clien
 		}
 		a.Data("%d. %-12s %-6s %s", i+1, check.Name, result, output.Printable(client.WithHostNames(status, check.Detail)))
 	}
+
 	t := output.NewTable(a.Output, "RANK", "CELL", "SCORE", "REASON", "INSTANCE").Optional("SCORE")
 	for i, c := range e.Ranking {
 		t.Row(fmt.Sprint(i+1), client.WithHostNames(status, c.Cell), c.Score, c.Reason, output.OrDash(c.Instance))
 	}
+
 	if err := t.Flush(); err != nil || len(e.Runs) == 0 {
 		return err
 	}
+
 	a.Data("")
 	t = output.NewTable(a.Output, "RUN", "RESULT")
 	for _, run := range e.Runs {
 		t.Row(run.Started, run.Result)
 	}
+
 	return t.Flush()
 }
 

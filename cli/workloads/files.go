@@ -100,22 +100,26 @@ func complete(a *client.App, all []desired, pull bool) error {
 				}
 			}
 		}
+
 		for _, key := range relatedKeys(status, all) {
 			entries, err := s.Get(key)
 			if err != nil {
 				return err
 			}
+
 			for _, v := range client.LiveValues(entries) {
 				if spec, err := workload.Decode(v.Value); err == nil {
 					stored[key] = spec
 				}
 			}
 		}
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	if err := resolveImages(a, stored, all); err != nil {
 		return err
 	}
@@ -125,6 +129,7 @@ func complete(a *client.App, all []desired, pull bool) error {
 	if err := chooseAwaitedData(status, stored, all); err != nil {
 		return err
 	}
+
 	return chooseReplication(a, status, stored, all)
 }
 
@@ -137,6 +142,7 @@ func relatedKeys(status *api.Status, all []desired) (keys []string) {
 		if len(d.spec.Volumes) == 0 {
 			continue
 		}
+
 		keys = append(keys, d.key)
 		for _, v := range status.Volumes {
 			if v.Name == d.spec.VolumeGroup(d.key, 0) {
@@ -144,6 +150,7 @@ func relatedKeys(status *api.Status, all []desired) (keys []string) {
 			}
 		}
 	}
+
 	slices.Sort(keys)
 	return slices.Compact(keys)
 }
@@ -160,9 +167,11 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 	} else if err == nil {
 		all, err = loadKeys(a, flags, func(block workload.Block) (desired, error) { return flags.prepareBlock(a, block) })
 	}
+
 	for i := range all {
 		all[i].awaitImport = flags.awaitImport
 	}
+
 	if err == nil {
 		err = complete(a, all, flags.pull)
 	}
@@ -172,11 +181,13 @@ func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string,
 	if len(all) == 0 {
 		a.Talk("%s: no workloads defined", strings.Join(flags.files, ", "))
 	}
+
 	for _, d := range all {
 		for line := range strings.Lines(d.note) {
 			a.Talk("%s", strings.TrimSuffix(line, "\n"))
 		}
 	}
+
 	return all, orphans, nil
 }
 
@@ -193,24 +204,29 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 	if len(flags.files) == 0 {
 		return nil, exit.Errorf(exit.Usage, "specify a configuration file with -f FILE, or -f - for standard input")
 	}
+
 	variables, err := parseVariables(flags.variables)
 	if err != nil {
 		return nil, err
 	}
+
 	var all []desired
 	var problems []string
 	places, used := map[string]string{}, map[string]bool{}
 	options := workload.ParseOptions{Variables: variables, Used: func(name string) { used[name] = true }}
+
 	for _, name := range flags.files {
 		text, err := a.ReadInput(name)
 		if err != nil {
 			return nil, err
 		}
+
 		blocks, err := workload.Parse(output.Printable(name), text, options)
 		if err != nil {
 			problems = append(problems, err.Error())
 			continue
 		}
+
 		for _, block := range blocks {
 			d, err := prepare(block)
 			if err == nil && places[d.key] != "" {
@@ -220,16 +236,19 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 				problems = append(problems, err.Error())
 				continue
 			}
+
 			places[d.key] = d.place
 			all = append(all, d)
 		}
 	}
+
 	if len(problems) == 0 { // after an error, some uses may have been missed
 		problems = unusedVariables(variables, used, flags.files)
 	}
 	if len(problems) > 0 {
 		return nil, rejected(problems...)
 	}
+
 	return all, nil
 }
 
@@ -249,15 +268,18 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, e
 	if err := d.spec.CheckSupported(); err != nil {
 		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
 	}
+
 	if f.selfContained {
 		if err := checkSelfContained(block); err != nil {
 			return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
 		}
 	}
+
 	d.sources = map[string]string{}
 	for _, fill := range block.Fills {
 		d.sources[fill.Volume] = besideFile(block.File, fill.Directory)
 	}
+
 	if err := fillDigest(a, &d, !a.IsRemote() && !f.selfContained); err != nil {
 		return d, fmt.Errorf("%s: %w", d.place, err)
 	}
@@ -267,10 +289,12 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, e
 	if err := workload.CheckKey(d.key, d.spec); err != nil {
 		return d, fmt.Errorf("%s: %w", d.place, err)
 	}
+
 	encoded, err := workload.Encode(d.spec)
 	if err != nil {
 		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
 	}
+
 	d.encoded = encoded
 	return d, nil
 }
@@ -282,9 +306,11 @@ func checkSelfContained(block workload.Block) error {
 			return fmt.Errorf("%s%s from %s: %w", source.Name, source.Path, source.Origin, compose.ErrNotSelfContained)
 		}
 	}
+
 	if len(block.Fills) > 0 {
 		return fmt.Errorf("volume %s with from=: %w", block.Fills[0].Volume, compose.ErrNotSelfContained)
 	}
+
 	return nil
 }
 
@@ -298,12 +324,14 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 	if !runsLocalFile || pinned {
 		return nil
 	}
+
 	if !useLocal {
 		if isModule {
 			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", d.key)
 		}
 		return nil
 	}
+
 	digest, known := a.Digests[path] // many blocks may use one binary
 	if !known {
 		var err error
@@ -317,8 +345,10 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 		if a.Digests == nil {
 			a.Digests = map[string][sha256.Size]byte{}
 		}
+
 		a.Digests[path] = digest
 	}
+
 	d.spec.ImageDigest = digest
 	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)
 	return nil
@@ -332,6 +362,7 @@ func digestOf(path string) (digest [sha256.Size]byte, err error) {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
@@ -340,10 +371,12 @@ func digestOf(path string) (digest [sha256.Size]byte, err error) {
 		return digest, fmt.Errorf("%s is not an executable file (mode %v, %d bytes)",
 			path, info.Mode(), info.Size())
 	}
+
 	hash := sha256.New()
 	if _, err := io.Copy(hash, file); err != nil {
 		return digest, fmt.Errorf("its file cannot be read: %w", err)
 	}
+
 	copy(digest[:], hash.Sum(nil))
 	return digest, nil
 }
@@ -357,5 +390,6 @@ func parseVariables(settings []string) (map[string]string, error) {
 		}
 		variables[name] = value
 	}
+
 	return variables, nil
 }

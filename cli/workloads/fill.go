@@ -26,6 +26,7 @@ func chooseAwaitedData(status *api.Status, stored map[string]*workload.Spec, all
 			}
 		}
 	}
+
 	return markSharers(all)
 }
 
@@ -44,6 +45,7 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 		}
 		return nil
 	}
+
 	group := d.spec.VolumeGroup(d.key, 0)
 	exists := slices.ContainsFunc(c.status.Volumes, func(s api.VolumeStatus) bool { return s.Name == group })
 	isMounted := inheritMark(v, c.stored, d.spec.GroupName(d.key))
@@ -53,9 +55,11 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 		v.OnlyImport = true
 		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", d.key, v.Name, group)
 	}
+
 	if !hasSource || d.awaitImport {
 		return nil
 	}
+
 	fill := c.fills[group+"/"+v.Name]
 	if fill == nil {
 		fill = &volumes.Fill{Group: group, Volume: v.Name, Directory: directory, IsNew: isNew}
@@ -66,12 +70,14 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 		c.fills[group+"/"+v.Name] = fill
 		d.fills = append(d.fills, fill)
 	}
+
 	if fill.Directory != directory {
 		return fmt.Errorf("volume %s cannot be filled from both %s and %s", v.Name, fill.Directory, directory)
 	}
 	if isNew && !fill.IsMissing() {
 		v.AwaitData = max(v.AwaitData, 1)
 	}
+
 	fill.Workloads = append(fill.Workloads, d.key)
 	fill.IsRestore = fill.IsRestore || v.OnlyImport
 	fill.IsAwaited = fill.IsAwaited || v.AwaitData > 0
@@ -91,6 +97,7 @@ func inheritMark(v *workload.Volume, workloads map[string]*workload.Spec, group 
 			}
 		}
 	}
+
 	return isMounted
 }
 
@@ -100,6 +107,7 @@ func markSharers(all []desired) error {
 	for _, d := range all {
 		applied[d.key] = d.spec
 	}
+
 	for i := range all {
 		d := &all[i]
 		for n := range d.spec.Volumes {
@@ -110,6 +118,7 @@ func markSharers(all []desired) error {
 			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}
+
 	return nil
 }
 

@@ -16,6 +16,7 @@ func FuzzWords(f *testing.F) {
 		"192.0.2.1", ":9", "a=b", "\n", "-1h", "[", "host:", "[::1", "::1%\n"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		if target, err := host.ParseTarget(text); err != nil && !oneLine(err) {
 			t.Fatalf("%q: %q", text, err)
@@ -24,15 +25,18 @@ func FuzzWords(f *testing.F) {
 				t.Fatalf("%q became %+v, and %q that %+v, %v", text, target, target, again, err)
 			}
 		}
+
 		now := time.Unix(1_800_000_000, 0)
 		if since, err := instances.ParseSince(text, now); err == nil && since <= 0 || err != nil && (since != 0 || !oneLine(err)) {
 			t.Fatalf("%q is %d, %v", text, since, err)
 		}
+
 		if r, err := client.ParseReference(text); err != nil && !oneLine(err) {
 			t.Fatalf("%q: %q", text, err)
 		} else if err == nil && (r.Index < -1 || r.Index >= 0 && r.Cell != "") {
 			t.Fatalf("%q became %+v", text, r)
 		}
+
 		if endpoint, err := host.ParseEndpoint("--bind", text); err != nil && !oneLine(err) {
 			t.Fatalf("%q: %q", text, err)
 		} else if err == nil {
@@ -40,6 +44,7 @@ func FuzzWords(f *testing.F) {
 				t.Fatalf("%q became %v, and that %v, %v", text, endpoint, again, err)
 			}
 		}
+
 		if variables, err := parseVariables([]string{text, "a=b"}); err != nil && (variables != nil || !oneLine(err)) ||
 			err == nil && len(variables) != 2 {
 			t.Fatalf("%q: %v, %v", text, variables, err)

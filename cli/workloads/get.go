@@ -28,6 +28,7 @@ prints all its values and exits with status 5.`,
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -37,6 +38,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	if err != nil {
 		return err
 	}
+
 	entries, err := s.Get(key)
 	if err != nil {
 		return err
@@ -44,6 +46,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	if len(client.LiveValues(entries)) == 0 {
 		return exit.Errorf(exit.Failed, "%s: not found", key)
 	}
+
 	if format == client.FormatJSON {
 		if err := a.PrintJSON(entries); err != nil {
 			return err
@@ -51,10 +54,12 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 	} else {
 		fmt.Fprint(a.Output, renderEntries(entries))
 	}
+
 	if client.InConflict(entries) {
 		adviseConflict(a, entries)
 		return exit.Silent(exit.Conflict)
 	}
+
 	return nil
 }
 
@@ -69,15 +74,19 @@ func renderEntries(entries *api.Entries) string {
 			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", entries.Key, len(v.Value))
 			continue
 		}
+
 		fmt.Fprintf(&b, "# %s: written by cell %s\n", entries.Key, v.Actor)
 		if several {
 			text = client.Commented(text)
 		}
+
 		for _, name := range v.Sealed {
 			fmt.Fprintf(&b, "# sealed: %s\n", output.Printable(name))
 		}
+
 		b.WriteString(text)
 	}
+
 	return b.String()
 }
 
@@ -103,6 +112,7 @@ func exportAll(a *client.App, s *client.Session) error {
 		if err != nil {
 			return err
 		}
+
 		for _, key := range keys {
 			entries, err := s.Get(key)
 			if err != nil {
@@ -111,6 +121,7 @@ func exportAll(a *client.App, s *client.Session) error {
 			if len(client.LiveValues(entries)) == 0 {
 				continue
 			}
+
 			fmt.Fprintln(a.Output, renderEntries(entries))
 			if client.InConflict(entries) {
 				adviseConflict(a, entries)
@@ -118,8 +129,10 @@ func exportAll(a *client.App, s *client.Session) error {
 			}
 		}
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }

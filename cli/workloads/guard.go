@@ -22,11 +22,13 @@ func checkUpdate(st step) error {
 			return err
 		}
 	}
+
 	for _, old := range previous {
 		if err := checkMounts(old, st.spec); err != nil {
 			return err
 		}
 	}
+
 	return checkTargets(previous, st.spec)
 }
 
@@ -41,6 +43,7 @@ func checkFiles(sealed []string, st step) error {
 				"or use --force", v.MountPath, source)
 		}
 	}
+
 	return nil
 }
 
@@ -52,6 +55,7 @@ func checkMounts(old, spec *workload.Spec) error {
 			return fmt.Errorf("volume %s would no longer be mounted at %s, so the workload would start without that data: "+
 				"check the volume's name and path, or use --force", v.Name, v.MountPath)
 		}
+
 		switched := func(other workload.Volume) bool {
 			return other.Name == v.Name && (other.Backing == workload.BackingHost) != (v.Backing == workload.BackingHost)
 		}
@@ -60,6 +64,7 @@ func checkMounts(old, spec *workload.Spec) error {
 				"would start without its data: check host=, or use --force", v.Name)
 		}
 	}
+
 	return nil
 }
 
@@ -71,6 +76,7 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 		probed := v.Protocol == workload.TCP && spec.Health.Port == target
 		declared := probed ||
 			slices.ContainsFunc(spec.Ports, func(p workload.Port) bool { return p.Container == target && p.Protocol == v.Protocol })
+
 		existed, unchanged := false, false
 		for _, old := range previous {
 			for _, other := range old.VIPs {
@@ -81,6 +87,7 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 				}
 			}
 		}
+
 		mustDeclare := !v.Edges && (existed || len(spec.Ports) > 0)
 		if mustDeclare && !declared && !unchanged {
 			return fmt.Errorf("vip %s targets port %d, which the workload does not declare: "+
@@ -88,5 +95,6 @@ func checkTargets(previous []*workload.Spec, spec *workload.Spec) error {
 				netip.AddrPortFrom(netip.AddrFrom16(v.Address).Unmap(), v.Port), target)
 		}
 	}
+
 	return nil
 }

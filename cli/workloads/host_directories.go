@@ -27,16 +27,19 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 					v.Backing = workload.BackingHost
 				}
 			}
+
 			if v.Backing == workload.BackingHost {
 				d.addNote("%s: volume %s is a host directory (offered by %s); it is neither replicated nor backed up",
 					d.key, v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
 			}
 		}
+
 		var err error
 		if d.encoded, err = workload.Encode(d.spec); err != nil {
 			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}
+
 	return nil
 }
 
@@ -44,6 +47,7 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 	if d.spec.Runtime != workload.RuntimeOCI || d.spec.Replication == workload.ReplicationSync {
 		return false, nil
 	}
+
 	mounted := false
 	for key, other := range stored {
 		if other.GroupName(key) != d.spec.GroupName(d.key) {
@@ -54,14 +58,17 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 		}
 		mounted = mounted || slices.ContainsFunc(other.Volumes, func(v workload.Volume) bool { return v.Name == name })
 	}
+
 	if mounted {
 		return false, nil
 	}
+
 	offered := len(cellsOffering(status, name)) > 0
 	for _, v := range status.Volumes {
 		if v.Name != d.spec.VolumeGroup(d.key, 0) {
 			continue
 		}
+
 		// The group may hold data of a volume that no workload mounts now, and status does not list those.
 		hasReplicatedData := slices.ContainsFunc(v.Replicas, func(r api.VolumeReplica) bool { return r.HasData })
 		if v.Tied && offered && !hasReplicatedData {
@@ -74,8 +81,10 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 		if offered {
 			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true", d.key, name, v.Name)
 		}
+
 		return false, nil
 	}
+
 	return offered, nil
 }
 

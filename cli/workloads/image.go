@@ -31,6 +31,7 @@ space.`,
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
+
 	command.AddCommand(imagePull(a), imagePush(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
 	return command
 }
@@ -51,6 +52,7 @@ resumes where it stopped. Credentials are read from /etc/colloid/registries.cred
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -72,19 +74,23 @@ FILE may be - for standard input.`,
 				return err
 			}
 			defer closeFile()
+
 			request := operator.Request{Operation: operator.OperationLoad}
 			err = showImages(command.Context(), a, request, file, format, func(i *operator.Image) {
 				for _, name := range imageNames(i) {
 					a.Data("%s@%s", output.Printable(name), output.Printable(i.Digest))
 				}
 			})
+
 			var f *exit.Error
 			if errors.As(err, &f) && f.Code != exit.Unreachable {
 				return exit.Errorf(f.Code, "%s: %w", output.Printable(arguments[0]), err)
 			}
+
 			return err
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -100,6 +106,7 @@ func openArchive(a *client.App, name string) (file *os.File, closeFile func(), e
 			return err
 		})
 	}
+
 	file, err = os.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return nil, nil, exit.Errorf(exit.Usage, "%w", err)
@@ -108,6 +115,7 @@ func openArchive(a *client.App, name string) (file *os.File, closeFile func(), e
 		file.Close()
 		return nil, nil, exit.Errorf(exit.Usage, "%s is not a regular file: use - to read from a pipe", name)
 	}
+
 	return file, func() { file.Close() }, nil
 }
 
@@ -117,6 +125,7 @@ func spool(fill func(io.Writer) error) (file *os.File, remove func(), err error)
 	if err != nil {
 		return nil, nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
 	}
+
 	// Unlinking the file now leaves nothing behind after an interrupt. Windows refuses that while it is open.
 	unlinked := os.Remove(file.Name()) == nil
 	remove = func() {
@@ -128,10 +137,12 @@ func spool(fill func(io.Writer) error) (file *os.File, remove func(), err error)
 	if err = fill(file); err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}
+
 	if err != nil {
 		remove()
 		return nil, nil, exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	return file, remove, nil
 }
 
@@ -154,16 +165,20 @@ func imageList(a *client.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			if format == client.FormatJSON {
 				return a.PrintJSON(images)
 			}
+
 			t := output.NewTable(a.Output, "IMAGE", "DIGEST", "SIZE", "CREATED", "ARCH", "INSTANCES")
 			for _, row := range imageRows(images) {
 				t.Row(row...)
 			}
+
 			return t.Flush()
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -197,6 +212,7 @@ func imagePrune(a *client.App) *cobra.Command {
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -215,6 +231,7 @@ func showImages(ctx context.Context, a *client.App, request operator.Request, fi
 			images = append(images, *r.Image)
 		}
 	})
+
 	line.clear()
 	if err != nil && len(images) == 0 {
 		return err
@@ -222,9 +239,11 @@ func showImages(ctx context.Context, a *client.App, request operator.Request, fi
 	if format == client.FormatJSON {
 		return errors.Join(a.PrintJSON(images), err)
 	}
+
 	for i := range images { // print partial results too
 		show(&images[i])
 	}
+
 	return err
 }
 
@@ -243,6 +262,7 @@ func askRunnerd(ctx context.Context, a *client.App, request operator.Request, fi
 	case errors.Is(err, os.ErrPermission):
 		return exit.Errorf(exit.Failed, "%w", err)
 	}
+
 	return exit.Errorf(exit.Unreachable, "%w", err)
 }
 
@@ -286,12 +306,14 @@ func imageRows(images []operator.Image) (rows [][]string) {
 				fmt.Sprint(m.Instances)})
 		}
 	}
+
 	slices.SortStableFunc(rows, func(a, b []string) int {
 		if (a[0] == noName) != (b[0] == noName) {
 			return strings.Compare(b[0], a[0]) // reversed, because "(" sorts before letters
 		}
 		return strings.Compare(a[0], b[0])
 	})
+
 	return rows
 }
 

@@ -49,6 +49,7 @@ uses the image wherever a workload has the same name for it. The image must be b
 			if err != nil {
 				return err
 			}
+
 			for _, name := range names {
 				pushed, err := pushImage(command.Context(), a, candidates, name)
 				if err != nil {
@@ -56,9 +57,11 @@ uses the image wherever a workload has the same name for it. The image must be b
 				}
 				a.Data("%s@%s", name, pushed.Digest)
 			}
+
 			return nil
 		},
 	}
+
 	registerBuilder(command, &builderName)
 	return command
 }
@@ -68,6 +71,7 @@ func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 	if strings.Contains(name, "@") {
 		return nil, exit.Errorf(exit.Usage, "%s: name the image by a tag, because its digest in the cluster will differ", name)
 	}
+
 	directory, err := os.MkdirTemp("", "colloid-push-")
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "%w: set TMPDIR to a writable directory", err)
@@ -75,11 +79,13 @@ func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 	defer os.RemoveAll(directory)
 	// The directory is large, so an interrupt must wait for its removal.
 	defer a.HandlesInterrupt.Store(a.HandlesInterrupt.Swap(true))
+
 	saved, err := saveImage(ctx, a, candidates, name, filepath.Join(directory, "image.tar"))
 	if err != nil {
 		return nil, err
 	}
 	defer saved.Close()
+
 	image, err := builder.ReadArchive(io.NewSectionReader(saved, 0, math.MaxInt64))
 	if err != nil {
 		return nil, exit.Errorf(exit.Failed, "read %s: %w", name, err)
@@ -87,10 +93,12 @@ func pushImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 	if err := sendImage(ctx, a, name, image); err != nil {
 		return nil, err
 	}
+
 	loaded, err := resolveLoaded(ctx, a, name)
 	if err == nil && loaded.Digest != image.Manifest().Digest {
 		err = exit.Errorf(exit.Conflict, "another image was pushed as %s at the same time: repeat the command", name)
 	}
+
 	return loaded, err
 }
 
@@ -106,8 +114,10 @@ func saveImage(ctx context.Context, a *client.App, candidates []builder.Builder,
 			a.Talk("%s: read from %s", name, b)
 			return os.Open(path)
 		}
+
 		failures = append(failures, err.Error())
 	}
+
 	return nil, &exit.Error{Code: exit.Failed, Lines: failures}
 }
 
@@ -117,22 +127,26 @@ func sendImage(ctx context.Context, a *client.App, name string, image *builder.I
 	for _, layer := range image.Layers {
 		question.Blobs = append(question.Blobs, layer.Digest)
 	}
+
 	var missing []string
 	if err := askRunnerd(ctx, a, question, nil, func(r operator.Reply) { missing = r.Missing }); err != nil {
 		return err
 	}
+
 	var size int64
 	for _, layer := range image.Layers {
 		if slices.Contains(missing, layer.Digest) {
 			size += layer.Size
 		}
 	}
+
 	a.Talk("%s: sending %d of %s, %s", name, len(missing), output.Counted(len(image.Layers), "layer"), mebibytes(size))
 	layout, remove, err := spool(func(to io.Writer) error { return image.WriteLayout(to, name, missing) })
 	if err != nil {
 		return err
 	}
 	defer remove()
+
 	return showImages(ctx, a, operator.Request{Operation: operator.OperationLoad}, layout, "", func(*operator.Image) {})
 }
 
@@ -142,6 +156,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 	if err != nil {
 		return err
 	}
+
 	builds, err := project.Builds("linux/" + architecture)
 	if err != nil {
 		return rejected(err.Error())
@@ -150,25 +165,30 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 		a.Talk("no service has a build section")
 		return nil
 	}
+
 	candidates, err := builders(a, builderName)
 	if err != nil {
 		return err
 	}
+
 	b, err := builder.FirstWorking(ctx, candidates)
 	if err != nil {
 		return rejected(err.Error())
 	}
+
 	for _, build := range builds {
 		a.Talk("%s: building with %s", build.Image, b)
 		if err := b.Build(ctx, build.Arguments, a.Errors); err != nil {
 			return &exit.Error{Code: exit.Failed, Lines: []string{build.Image + ": " + err.Error(), "nothing was written"}, Cause: ctx.Err()}
 		}
 	}
+
 	for _, build := range builds {
 		pushed, err := pushImage(ctx, a, []builder.Builder{b}, build.Image)
 		if err != nil {
 			return err
 		}
+
 		for i := range all {
 			if d := &all[i]; d.spec.Image == build.Image {
 				if err := d.pin(pushed); err != nil {
@@ -177,6 +197,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -194,5 +215,6 @@ func cellArchitecture(a *client.App) (architecture string, err error) {
 	if err == nil && !slices.Contains(architectures, architecture) { // the name becomes an argument of the builder
 		err = exit.Errorf(exit.Failed, "the cell reports the architecture %.20q: check runnerd in `colloid status`", architecture)
 	}
+
 	return architecture, err
 }

@@ -35,6 +35,7 @@ func (d *desired) needsDigest() bool {
 func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desired) error {
 	ctx, cancel := context.WithTimeout(context.Background(), resolveTimeout)
 	defer cancel()
+
 	known := map[string]*operator.Resolved{}
 	var problems []string
 	code := exit.Usage // unless the error is transient
@@ -43,6 +44,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 		if !d.needsDigest() {
 			continue
 		}
+
 		var err error
 		if previous := stored[cmp.Or(d.basis, d.key)]; d.keepsImageOf(previous) {
 			err = d.keepImage(ctx, a, previous)
@@ -57,6 +59,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 				err = d.pin(known[d.spec.Image])
 			}
 		}
+
 		if err != nil {
 			var f *exit.Error
 			if !errors.As(err, &f) || f.Code != exit.Usage {
@@ -65,9 +68,11 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}
+
 	if len(problems) > 0 {
 		return &exit.Error{Code: code, Lines: append(problems, "nothing was written")}
 	}
+
 	return nil
 }
 
@@ -95,6 +100,7 @@ func (d *desired) keepImage(ctx context.Context, a *client.App, previous *worklo
 			d.addNote("%s: keeping its image; to use the one that was loaded here as %s, load it again", d.key, d.spec.Image)
 		}
 	}
+
 	d.spec.ImageDigest, d.spec.Architecture = previous.ImageDigest, previous.Architecture
 	d.encoded, err = workload.Encode(d.spec)
 	return err
@@ -136,6 +142,7 @@ func resolveImage(ctx context.Context, a *client.App, reference string) (*operat
 	if err == nil && resolved == nil {
 		err = fmt.Errorf("no reply from runnerd")
 	}
+
 	if err != nil && strings.Contains(reference, "://") {
 		return nil, fmt.Errorf("cannot resolve module %s: %w; or add its sha256 to the workload", reference, err)
 	}
@@ -143,6 +150,7 @@ func resolveImage(ctx context.Context, a *client.App, reference string) (*operat
 		return nil, fmt.Errorf("cannot resolve image %s: %w; or specify its digest: image %s@sha256:DIGEST",
 			reference, err, reference)
 	}
+
 	return resolved, nil
 }
 
@@ -154,6 +162,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 		return fmt.Errorf("resolve %s: invalid digest %.80q from runnerd: check that colloid and runnerd are the same version",
 			d.spec.Image, output.Printable(r.Digest))
 	}
+
 	copy(d.spec.ImageDigest[:], raw)
 	d.note = fmt.Sprintf("%s: %s is sha256:%x", d.key, d.spec.Image, raw)
 	if r.Loaded {
@@ -162,12 +171,14 @@ func (d *desired) pin(r *operator.Resolved) error {
 	if err := d.chooseArchitecture(r.Architectures); err != nil {
 		return err
 	}
+
 	for _, volume := range r.Volumes {
 		if !d.spec.Mounts(path.Clean(volume)) {
 			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
 				"add a volume there in a stateful block, or a tmpfs if that is intended", d.key, volume)
 		}
 	}
+
 	d.encoded, err = workload.Encode(d.spec)
 	return err
 }
@@ -177,12 +188,14 @@ func (d *desired) chooseArchitecture(offered []string) error {
 	if len(offered) == 0 {
 		return nil
 	}
+
 	var usable []string
 	for _, architecture := range architectures {
 		if slices.Contains(offered, architecture) {
 			usable = append(usable, architecture)
 		}
 	}
+
 	switch wanted := d.spec.Architecture; {
 	case wanted != "" && !slices.Contains(offered, wanted):
 		return fmt.Errorf("image %s is available for %q, but the workload requires arch %s", d.spec.Image, offered, wanted)
@@ -192,5 +205,6 @@ func (d *desired) chooseArchitecture(offered []string) error {
 		d.spec.Architecture = usable[0]
 		d.note += fmt.Sprintf(", for %s only", usable[0])
 	}
+
 	return nil
 }

@@ -33,6 +33,7 @@ and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
 			return printIngress(a.Output, status)
 		}),
 	}
+
 	format.Register(command)
 	command.AddCommand(ingressRenewCommand(a), &cobra.Command{
 		Use:     "ca",
@@ -47,6 +48,7 @@ and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
 			return pem.Encode(a.Output, &pem.Block{Type: "CERTIFICATE", Bytes: status.Ingress.CA})
 		}),
 	})
+
 	return command
 }
 
@@ -67,10 +69,12 @@ The old certificates are served until the new ones arrive, and are not revoked. 
 			if err := s.Call(api.CodeRenew, request, nil); err != nil {
 				return err
 			}
+
 			a.Talk("renewal requested; follow it with `colloid ingress`")
 			return nil
 		}),
 	}
+
 	command.Flags().BoolVar(&ca, "ca", false, "replace the local CA instead; clients must then trust the new one")
 	return command
 }
@@ -98,10 +102,12 @@ func printIngress(w io.Writer, status *api.Status) error {
 		}
 		return id
 	}
+
 	var notes []string
 	if len(status.Ingress.Edges) == 0 {
 		notes = append(notes, `No cell is an edge. Add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy.`)
 	}
+
 	t := output.NewTable(w, "EDGE", "STATE", "HTTP", "HTTPS")
 	for _, edge := range status.Ingress.Edges {
 		state := "up"
@@ -110,14 +116,17 @@ func printIngress(w io.Writer, status *api.Status) error {
 		} else if edge.Stopping {
 			state = "stopping"
 		}
+
 		t.Row(host(edge.Cell), state, output.OrDash(strings.Join(edge.HTTP, ",")), output.OrDash(strings.Join(edge.HTTPS, ",")))
 		if edge.Problem != "" {
 			notes = append(notes, host(edge.Cell)+": "+edge.Problem)
 		}
 	}
+
 	if err := t.Flush(); err != nil {
 		return err
 	}
+
 	fmt.Fprintln(w)
 	t = output.NewTable(w, "ROUTE", "WORKLOAD", "TLS", "EDGE", "EXPIRES", "ENDPOINTS")
 	for _, route := range status.Ingress.Routes {
@@ -125,11 +134,13 @@ func printIngress(w io.Writer, status *api.Status) error {
 		if len(route.Edges) == 0 {
 			t.Row(route.Name(), target, route.TLS, "-", "-", "-")
 		}
+
 		for _, edge := range status.Ingress.Edges {
 			report, ok := route.Edges[edge.Cell]
 			if !ok {
 				continue
 			}
+
 			t.Row(route.Name(), target, route.TLS, host(edge.Cell), expiryOf(route, report), endpointSummary(route, report, host))
 			note := route.Host + " on " + host(edge.Cell) + ": " + report.Error
 			if report.Error != "" && !slices.Contains(notes, note) {
@@ -137,10 +148,12 @@ func printIngress(w io.Writer, status *api.Status) error {
 			}
 		}
 	}
+
 	err := t.Flush()
 	for _, note := range notes {
 		fmt.Fprintln(w, "\n"+output.Printable(note))
 	}
+
 	return err
 }
 
@@ -153,6 +166,7 @@ func expiryOf(route api.Route, report api.RouteReport) string {
 	case time.Now().After(report.Expires):
 		return "expired"
 	}
+
 	return report.Expires.Local().Format("2006-01-02 15:04")
 }
 
@@ -162,15 +176,18 @@ func endpointSummary(route api.Route, report api.RouteReport, host func(string) 
 	for _, e := range route.Endpoints {
 		cells[report.States[e.ID]] = append(cells[report.States[e.ID]], host(e.Cell))
 	}
+
 	text := fmt.Sprint(len(cells[api.EndpointRouting]), " routing")
 	for _, state := range []string{api.EndpointPending, api.EndpointDraining, api.EndpointUnknown, api.EndpointEjected} {
 		if n := len(cells[state]); n > 0 {
 			text += fmt.Sprint(", ", n, " ", state)
 		}
 	}
+
 	if ejected := cells[api.EndpointEjected]; ejected != nil {
 		text += " (on " + strings.Join(slices.Compact(ejected), ", ") + ")"
 	}
+
 	return text
 }
 
@@ -189,5 +206,6 @@ func checkRoutes(steps []step) error {
 			}
 		}
 	}
+
 	return nil
 }

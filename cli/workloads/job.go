@@ -60,6 +60,7 @@ is running, ARGUMENT is required, because a second copy of its program could cor
 			if arguments = arguments[1:]; len(arguments) > 0 && arguments[0] == "--" {
 				arguments = arguments[1:]
 			}
+
 			basis := block.Key()
 			flags.makeJob(a, &block, arguments)
 			token := rand.Text()
@@ -70,14 +71,17 @@ is running, ARGUMENT is required, because a second copy of its program could cor
 			if err := block.Spec.Validate(); err != nil {
 				return rejected(err.Error())
 			}
+
 			d, err := flags.files.prepareBlock(a, block)
 			if err != nil {
 				return rejected(err.Error())
 			}
+
 			d.basis, d.pull = basis, flags.files.pull
 			return runJob(command.Context(), a, d, token, &flags)
 		},
 	}
+
 	flags.files.register(command)
 	flags.files.registerPull(command)
 	flags.files.registerSelfContained(command)
@@ -113,15 +117,18 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 		blocks, err = workload.Parse("run", []byte("job image {\nimage "+syntax.Quote(name)+"\n}"))
 		name = "image"
 	}
+
 	if err != nil {
 		return workload.Block{}, err
 	}
+
 	var names []string
 	for _, block := range blocks {
 		if names = append(names, block.Name); block.Name == name {
 			return block, nil
 		}
 	}
+
 	return workload.Block{}, exit.Errorf(exit.Usage, "the file does not define %s%s", name, client.Suggest(name, names))
 }
 
@@ -131,6 +138,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	if s.Stateful = len(s.Volumes) > 0; s.Stateful {
 		s.Group = s.GroupName(block.Key())
 	}
+
 	block.Kind, block.Line = workload.KindJob, 0
 	block.Name = fmt.Sprintf("run-%.40s-%.6s", block.Name, strings.ToLower(rand.Text()))
 	f.ownProgram = len(arguments) == 0 && f.entrypoint == "" && !s.Job
@@ -139,6 +147,7 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	s.Ports, s.VIPs, s.Ingress, s.Aliases, s.DependsOn = nil, nil, nil, nil, nil
 	s.Health, s.Update = workload.Health{Kind: workload.HealthNone}, workload.Update{}
 	s.Networks = append(s.Networks, f.networks...)
+
 	// Without args, the command of a workload file is a whole command line and not an entrypoint.
 	commandIsWhole := !f.fromCompose && len(s.Command) > 0 && len(s.Arguments) == 0
 	switch {
@@ -150,9 +159,11 @@ func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []str
 	default:
 		s.Arguments = arguments
 	}
+
 	if f.user != "" {
 		s.User = f.user
 	}
+
 	for _, variable := range f.variables {
 		name, value, assigned := strings.Cut(variable, "=")
 		if !assigned {
@@ -169,12 +180,14 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 	if err := complete(a, all, false); err != nil {
 		return err
 	}
+
 	err := a.Change(func(s *client.Session) error {
 		if flags.ownProgram {
 			if err := refuseSecondWriter(s, d); err != nil {
 				return err
 			}
 		}
+
 		steps, err := plan(s, all)
 		if err == nil {
 			err = storeEnvironments(a, s, steps)
@@ -183,11 +196,13 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 			a.HandlesInterrupt.Store(true)
 			_, err = writeStep(a, s, steps[0], false)
 		}
+
 		return err
 	})
 	if err != nil {
 		return err
 	}
+
 	var job *client.Replica
 	result := a.With(func(s *client.Session) error { return newFiller(a, all, fillTimeout).FillRemaining(ctx, s) })
 	if result == nil {
@@ -196,11 +211,13 @@ func runJob(ctx context.Context, a *client.App, d desired, token string, flags *
 	if result == nil {
 		result = instances.AttachJob(ctx, a, job, token, flags.input, exitNotRun)
 	}
+
 	if flags.keep || a.With(func(s *client.Session) error {
 		return s.Write(api.CodeDelete, api.WriteRequest{Expect: api.ExpectAny, Key: d.key})
 	}) != nil {
 		a.Talk("colloid: the job was not deleted; use `colloid delete %s`", client.NameOf(d.key))
 	}
+
 	return result
 }
 
@@ -211,6 +228,7 @@ func refuseSecondWriter(s *client.Session, job desired) error {
 	if writable < 0 {
 		return nil
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return err
@@ -218,6 +236,7 @@ func refuseSecondWriter(s *client.Session, job desired) error {
 	if w := client.FindWorkload(status, job.basis); w == nil || len(w.Instances) == 0 {
 		return nil
 	}
+
 	return exit.Errorf(exitNotRun, "%s is running, and a second copy of it could corrupt volume %s: give the command to run, "+
 		"or stop it with `colloid scale %[1]s=0 --wait`", client.NameOf(job.basis), job.spec.Volumes[writable].Name)
 }
@@ -234,6 +253,7 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 			if err != nil {
 				return err
 			}
+
 			w := client.FindWorkload(status, key)
 			if w == nil {
 				return exit.Errorf(exitNotRun, "%s was deleted", client.NameOf(key))
@@ -241,18 +261,22 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 			if p.failed(w) {
 				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
 			}
+
 			for i, instance := range w.Instances {
 				if instance.State == "starting" {
 					job = &client.Replica{Key: key, Index: i, Info: instance}
 					return nil
 				}
 			}
+
 			if w.State == "waiting" && w.Reason != p.line {
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}
 		}
+
 		return exit.Silent(exit.Interrupted)
 	})
+
 	return job, err
 }

@@ -32,6 +32,7 @@ func expandProjects(a *client.App, names []string, include func(*workload.Spec) 
 			if err != nil {
 				return err
 			}
+
 			for _, key := range keys {
 				isNamed := name == key || name == client.NameOf(key)
 				if !slices.Contains(all, key) && (isNamed || accepts(s, key, include)) {
@@ -39,8 +40,10 @@ func expandProjects(a *client.App, names []string, include func(*workload.Spec) 
 				}
 			}
 		}
+
 		return nil
 	})
+
 	return all, err
 }
 
@@ -49,10 +52,12 @@ func accepts(s *client.Session, key string, include func(*workload.Spec) bool) b
 	if include == nil {
 		return true
 	}
+
 	held, err := s.Get(key)
 	if err != nil || len(client.LiveValues(held)) != 1 {
 		return true
 	}
+
 	spec, err := workload.Decode(client.LiveValues(held)[0].Value)
 	return err != nil || include(spec)
 }
@@ -71,6 +76,7 @@ their file starts them too.`,
 			if err != nil {
 				return err
 			}
+
 			return editWorkloads(command.Context(), a, keys, wait, "stopping", func(_ int, spec *workload.Spec) error {
 				if spec.Replicas == 0 {
 					return errNoChange
@@ -83,6 +89,7 @@ their file starts them too.`,
 			})
 		},
 	})
+
 	command.Long = strings.Replace(command.Long, waitHelp, "--wait waits until their instances have exited.", 1)
 	return command
 }
@@ -101,6 +108,7 @@ func StartCommand(a *client.App) *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			return editWorkloads(command.Context(), a, keys, wait, "starting", func(_ int, spec *workload.Spec) error {
 				if !hasReplicas(spec) {
 					return errors.New("it has 0 replicas and was not stopped; use `colloid scale`")
@@ -108,6 +116,7 @@ func StartCommand(a *client.App) *cobra.Command {
 				if spec.Replicas > 0 {
 					return errNoChange
 				}
+
 				spec.Replicas = spec.StoppedReplicas
 				spec.EveryCell = spec.StoppedEveryCell
 				spec.StoppedReplicas = 0
@@ -137,10 +146,12 @@ replacement in the meantime. Host policy must allow that, as for "colloid exec".
 				}
 				return restartReplica(command.Context(), a, names[0], wait)
 			}
+
 			keys, err := expandProjects(a, names, func(spec *workload.Spec) bool { return spec.Schedule == "" })
 			if err != nil {
 				return err
 			}
+
 			return editWorkloads(command.Context(), a, keys, wait, "restarting", func(_ int, spec *workload.Spec) error {
 				if spec.Schedule != "" {
 					return errors.New("it runs on a schedule; run it now with `colloid run -f FILE NAME`")
@@ -157,26 +168,31 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait waitFl
 	if err != nil {
 		return err
 	}
+
 	a.Data("%s restarting", before.Name())
 	if !wait.enabled {
 		return nil
 	}
+
 	isBack := func(i api.InstanceInfo) bool {
 		now := client.Replica{Key: before.Key, Info: i}
 		return now.Instance() == before.Instance() && i.Restarts > before.Info.Restarts && i.State == "ready"
 	}
+
 	return a.With(func(s *client.Session) error {
 		for start := time.Now(); wait.timeout == 0 || time.Since(start) < wait.timeout; {
 			w, err := workloadStatus(s, before.Key)
 			if err != nil || slices.ContainsFunc(w.Instances, isBack) {
 				return err
 			}
+
 			select {
 			case <-ctx.Done():
 				return ctx.Err()
 			case <-time.After(rolloutInterval):
 			}
 		}
+
 		return exit.Errorf(exit.Failed, "timed out waiting for %s: see `colloid ps`", before.Name())
 	})
 }

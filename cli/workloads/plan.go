@@ -37,6 +37,7 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, d := range all {
 		other := slices.IndexFunc(existing, func(key string) bool { return client.NameOf(key) == client.NameOf(d.key) })
 		if other >= 0 && !slices.Contains(existing, d.key) {
@@ -46,6 +47,7 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 		if err := seal(s, &d, false); err != nil {
 			return nil, err
 		}
+
 		held, err := s.Get(d.key)
 		if err != nil {
 			return nil, err
@@ -56,8 +58,10 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 		if err := d.keepStopped(held); err != nil {
 			return nil, rejected(d.key + ": " + err.Error())
 		}
+
 		steps = append(steps, compare(d, held))
 	}
+
 	return steps, nil
 }
 
@@ -67,6 +71,7 @@ func validate(s *client.Session, steps []step) error {
 	if err := checkRoutes(steps); err != nil {
 		return err
 	}
+
 	for _, st := range steps {
 		if st.applyResult == unchanged {
 			continue
@@ -78,6 +83,7 @@ func validate(s *client.Session, steps []step) error {
 			return s.Explain(st.key, err)
 		}
 	}
+
 	return checkVIPs(s, steps)
 }
 
@@ -88,12 +94,14 @@ func (d *desired) keepGeneration(held *api.Entries) (err error) {
 		d.spec.Generation = uint8(1 + held.Entries[0].Sequence%255)
 		d.encoded, err = workload.Encode(d.spec)
 	}
+
 	for _, v := range client.LiveValues(held) {
 		if old, invalid := workload.Decode(v.Value); invalid == nil && old.Generation != 0 {
 			d.spec.Generation = old.Generation
 			d.encoded, err = workload.Encode(d.spec)
 		}
 	}
+
 	return err
 }
 
@@ -104,10 +112,12 @@ func (d *desired) keepStopped(held *api.Entries) error {
 	if d.spec.Replicas > 0 || len(live) != 1 {
 		return nil
 	}
+
 	old, invalid := workload.Decode(live[0].Value)
 	if invalid != nil || old.StoppedReplicas == 0 {
 		return nil
 	}
+
 	d.spec.StoppedReplicas = old.StoppedReplicas
 	d.spec.StoppedEveryCell = old.StoppedEveryCell
 	var err error
@@ -135,6 +145,7 @@ func compare(d desired, held *api.Entries) step {
 			st.changes = []string{"replaces an invalid specification"}
 		}
 	}
+
 	return st
 }
 
@@ -143,11 +154,13 @@ func adviseConflict(a *client.App, entries *api.Entries) {
 	if !client.InConflict(entries) {
 		return
 	}
+
 	a.Talk("colloid: %s has %d concurrent values; running instances are unchanged:", entries.Key, len(entries.Entries))
 	texts := client.DescribeValues(entries.Key, entries.Entries)
 	for i, v := range entries.Entries {
 		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
 	}
+
 	a.Talk("colloid: choose one with `colloid resolve %s --seen %s --take N`, or write another with --from-file FILE",
 		entries.Key, entries.Digest)
 }

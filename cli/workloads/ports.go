@@ -15,10 +15,12 @@ func checkPorts(s *client.Session, steps []step, removed []string) error {
 	if !slices.ContainsFunc(steps, step.addsPort) {
 		return nil
 	}
+
 	status, err := s.Status(false)
 	if err != nil || status.ClusterNetwork == nil {
 		return err // without the cluster network, placement keeps the claimants apart
 	}
+
 	var others []desired
 	for _, service := range status.ClusterNetwork.Services {
 		isNamed := func(key string) bool { return client.NameOf(key) == service.Name }
@@ -26,20 +28,24 @@ func checkPorts(s *client.Session, steps []step, removed []string) error {
 		if len(service.Published) == 0 || isReplaced || slices.ContainsFunc(removed, isNamed) {
 			continue
 		}
+
 		at := slices.IndexFunc(status.Workloads, func(w api.WorkloadStatus) bool { return isNamed(w.Key) })
 		if at < 0 {
 			continue
 		}
+
 		held, err := s.Get(status.Workloads[at].Key)
 		if err != nil {
 			return err
 		}
+
 		for _, v := range client.LiveValues(held) {
 			if spec, err := workload.Decode(v.Value); err == nil {
 				others = append(others, desired{key: held.Key, spec: spec})
 			}
 		}
 	}
+
 	for _, st := range steps {
 		for _, other := range others {
 			if port, clashes := st.spec.PortClash(other.spec); clashes {
@@ -49,6 +55,7 @@ func checkPorts(s *client.Session, steps []step, removed []string) error {
 		}
 		others = append(others, st.desired)
 	}
+
 	return nil
 }
 

@@ -39,6 +39,7 @@ func PsCommand(a *client.App) *cobra.Command {
 				if err != nil {
 					return err
 				}
+
 				rows := InstanceRows(status, status.Workloads...)
 				if cell != "" {
 					only, err := client.FindCell(status.Cells, cell)
@@ -47,19 +48,23 @@ func PsCommand(a *client.App) *cobra.Command {
 					}
 					rows = slices.DeleteFunc(rows, func(r instanceRow) bool { return r.Cell != only.ID })
 				}
+
 				if format == client.FormatJSON {
 					return a.PrintJSON(rows)
 				}
+
 				err = printInstances(a.Output, rows)
 				for _, w := range status.Workloads {
 					if len(w.Instances) == 0 && w.Replicas > 0 && cell == "" {
 						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, w.State+reason(w.Reason)))
 					}
 				}
+
 				return err
 			})
 		},
 	}
+
 	format.Register(command)
 	command.Flags().StringVar(&cell, "cell", "", "list only the instances on this cell (host name or ID)")
 	return command
@@ -71,6 +76,7 @@ func StatusOf(s *client.Session, names []string) (*api.Status, error) {
 	if err != nil || len(names) == 0 {
 		return status, err
 	}
+
 	selected := map[string]bool{}
 	for _, name := range names {
 		found := false
@@ -79,10 +85,12 @@ func StatusOf(s *client.Session, names []string) (*api.Status, error) {
 				selected[w.Key], found = true, true
 			}
 		}
+
 		if !found {
 			return nil, s.UnknownWorkload(name)
 		}
 	}
+
 	status.Workloads = slices.DeleteFunc(status.Workloads, func(w api.WorkloadStatus) bool { return !selected[w.Key] })
 	return status, nil
 }
@@ -109,11 +117,13 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 		if !r.Current {
 			version += " (old)"
 		}
+
 		t.Row(r.Name, r.Host, state, fmt.Sprint(r.Restarts), version, output.OrDash(publishedPorts(r.InstanceInfo)))
 		if r.State != "ready" && r.State != "ended" {
 			t.Note(r.Reason)
 		}
 	}
+
 	return t.Flush()
 }
 
@@ -125,12 +135,14 @@ func publishedPorts(i api.InstanceInfo) string {
 			ports = append(ports, fmt.Sprint(port))
 		}
 	}
+
 	if len(ports) == 0 {
 		return ""
 	}
 	if strings.Contains(i.Address, ":") {
 		i.Address = "[" + i.Address + "]"
 	}
+
 	return i.Address + ":" + strings.Join(ports, ",")
 }
 
@@ -144,6 +156,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 			output.PrintWrapped(out, fmt.Sprintf("%-10s", name), client.WithHostNames(status, value))
 		}
 	}
+
 	field("workload", w.Key)
 	field("project", w.Project)
 	field("state", w.State)
@@ -159,22 +172,27 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 			}
 		}
 	}
+
 	for _, v := range status.Volumes {
 		if slices.Contains(v.Workloads, w.Key) {
 			field("volume", fmt.Sprintf("%s on %s: %s, %s", v.Name, output.OrDash(v.Owner), v.State, output.Counted(len(v.Replicas), "replica")))
 		}
 	}
+
 	fmt.Fprintln(out)
 	if err := printInstances(out, InstanceRows(status, *w)); err != nil {
 		return err
 	}
+
 	events, err := events(s, 0)
 	events = slices.DeleteFunc(events, func(e api.Event) bool { return e.Workload != client.NameOf(w.Key) })
 	if len(events) > 0 {
 		fmt.Fprintln(out, "\nEVENTS")
 	}
+
 	for _, e := range events[max(0, len(events)-recentEvents):] {
 		printEvent(out, status, e)
 	}
+
 	return err
 }

@@ -29,9 +29,11 @@ func volumeGroupsOf(all []desired) (groups []volumeGroup) {
 			members[name] = append(members[name], d)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		groups = append(groups, volumeGroup{name, members[name]})
 	}
+
 	return groups
 }
 
@@ -47,18 +49,21 @@ func chooseReplication(a *client.App, status *api.Status, stored map[string]*wor
 		if kind == workload.ReplicationDefault {
 			kind = g.existingKind(status, stored)
 		}
+
 		if kind == workload.ReplicationDefault {
 			if status, err = g.awaitMeasurements(a, status, deadline); err != nil {
 				return err
 			}
 			kind = g.chooseKind(status)
 		}
+
 		if kind == workload.ReplicationSync {
 			if err := g.makeSynchronous(); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -76,6 +81,7 @@ func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
 				"`replication %v`: a group has one kind", d.place, d.key, d.spec.Replication, first.key, kind))
 		}
 	}
+
 	return kind, nil
 }
 
@@ -87,21 +93,25 @@ func (g volumeGroup) existingKind(status *api.Status, stored map[string]*workloa
 		}
 		return workload.ReplicationSnapshot
 	}
+
 	existing := map[workload.Replication]bool{}
 	for _, v := range status.Volumes {
 		if strings.TrimRight(v.Name, "0123456789") == g.name+"-" && len(v.Replicas) > 0 {
 			existing[kindOf(v.Replication == api.ReplicationSync)] = true
 		}
 	}
+
 	// The data outranks a stored workload, which may have been applied by a cell that did not know of it.
 	if len(existing) == 1 {
 		return kindOf(existing[workload.ReplicationSync])
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(stored)) {
 		if spec := stored[key]; len(spec.Volumes) > 0 && spec.GroupName(key) == g.name {
 			return kindOf(spec.IsSync())
 		}
 	}
+
 	return workload.ReplicationDefault
 }
 
@@ -113,12 +123,14 @@ func (g volumeGroup) awaitMeasurements(a *client.App, status *api.Status, deadli
 		if g.snapshotSetting() != "" || len(cells) < 3 || hasNearTriple(status, cells) {
 			break
 		}
+
 		time.Sleep(250 * time.Millisecond)
 		err = a.With(func(s *client.Session) (err error) {
 			status, err = s.Status(false)
 			return err
 		})
 	}
+
 	return status, err
 }
 
@@ -141,6 +153,7 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", d.key, g.name)
 		return workload.ReplicationSync
 	}
+
 	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
 		"synchronous because %s", d.key, g.name, reason)
 	return workload.ReplicationSnapshot
@@ -153,9 +166,11 @@ func (g volumeGroup) snapshotSetting() string {
 			return d.key + " has " + setting
 		}
 	}
+
 	if g.isPartlySized() {
 		return "only some of its volumes have size="
 	}
+
 	return ""
 }
 
@@ -181,6 +196,7 @@ func (g volumeGroup) makeSynchronous() error {
 			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, d.key, g.name, err))
 		}
 	}
+
 	return nil
 }
 
@@ -208,6 +224,7 @@ func couldRun(cell *api.CellInfo, spec *workload.Spec) bool {
 			return false
 		}
 	}
+
 	// A cell lists no runtime while its runnerd is down.
 	hasRuntime := len(cell.Runtimes) == 0 || slices.Contains(cell.Runtimes, spec.Runtime.String())
 	return hasRuntime && (spec.Architecture == "" || spec.Architecture == cell.Arch)
@@ -226,5 +243,6 @@ func hasNearTriple(status *api.Status, cells []string) bool {
 			}
 		}
 	}
+
 	return false
 }

@@ -22,9 +22,11 @@ func desiredOf(t *testing.T, text string) (all []desired) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, block := range blocks {
 		all = append(all, desired{key: block.Key(), spec: block.Spec})
 	}
+
 	return all
 }
 
@@ -62,11 +64,13 @@ func TestAGroupKeepsItsKind(t *testing.T) {
 		d := desiredOf(t, text)[0]
 		return map[string]*workload.Spec{d.key: d.spec}
 	}
+
 	withVolume := func(replication string) *api.Status {
 		status := threeNearCells()
 		status.Volumes = []api.VolumeStatus{{Name: "db-1", Replication: replication, Replicas: []api.VolumeReplica{{}}}}
 		return status
 	}
+
 	for name, test := range map[string]struct {
 		status *api.Status
 		stored map[string]*workload.Spec
@@ -91,6 +95,7 @@ func TestAGroupHasOneKind(t *testing.T) {
 	if err := chooseReplication(nil, &api.Status{}, nil, all); err != nil || all[1].spec.Replication != workload.ReplicationSync {
 		t.Errorf("a member without the setting got %v, %v", all[1].spec.Replication, err)
 	}
+
 	for _, settings := range []string{"replication snapshot", "failover_after 10s"} {
 		all := desiredOf(t, first+"stateful backup { group db; volume data /data; "+settings+" }")
 		if chooseReplication(nil, &api.Status{}, nil, all) == nil {

@@ -36,6 +36,7 @@ that digest. Replaced values are printed in full on standard error.`,
 			return a.With(func(s *client.Session) error { return resolveConflict(a, s, arguments[0], flags) })
 		},
 	}
+
 	command.Flags().StringVar(&flags.file, "from-file", "",
 		"read the new value from a file, - for standard input")
 	registerVariables(command, &flags.variables)
@@ -49,10 +50,12 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	if err != nil {
 		return err
 	}
+
 	entries, err := s.Get(key)
 	if err != nil {
 		return err
 	}
+
 	if flags.seen != "" && flags.seen != entries.Digest {
 		if !client.InConflict(entries) {
 			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see colloid get %s", key, key)
@@ -60,22 +63,27 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 		adviseConflict(a, entries)
 		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", key, entries.Digest)
 	}
+
 	if !client.InConflict(entries) {
 		return exit.Errorf(exit.Failed, "%s is not in conflict: change it with colloid apply", key)
 	}
+
 	chosen, err := chooseValue(a, s, entries, flags)
 	if err != nil {
 		return err
 	}
+
 	expect, err := client.Expectation(entries)
 	if err != nil {
 		return err
 	}
+
 	request := api.WriteRequest{Expect: expect, Key: key, Value: chosen}
 	code := api.CodeResolve
 	if len(chosen) == 0 { // a deletion was chosen
 		code = api.CodeDelete
 	}
+
 	var changed *api.ConflictError
 	err = s.Write(code, request)
 	if errors.As(err, &changed) {
@@ -85,6 +93,7 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	if err != nil {
 		return s.Explain(key, err)
 	}
+
 	showReplaced(a, entries, string(chosen))
 	a.Data("%s resolved", key)
 	return nil
@@ -98,16 +107,20 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 			return nil, exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, entries.Key,
 				len(entries.Entries))
 		}
+
 		v := entries.Entries[flags.take-1]
 		if v.Deleted {
 			return nil, nil
 		}
+
 		return v.Value, nil
 	}
+
 	all, _, err := loadFiles(a, fileFlags{files: []string{flags.file}, variables: flags.variables})
 	if err != nil {
 		return nil, err
 	}
+
 	for _, d := range all {
 		if d.key == entries.Key {
 			if err := seal(s, &d, true); err != nil {
@@ -116,6 +129,7 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 			return d.encoded, nil
 		}
 	}
+
 	return nil, exit.Errorf(exit.Usage, "%s has no block for %s", strconv.Quote(flags.file), entries.Key)
 }
 

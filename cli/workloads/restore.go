@@ -27,6 +27,7 @@ func (d Definition) desired() (desired, error) {
 			return result, err
 		}
 	}
+
 	result.encoded, err = workload.Encode(result.spec)
 	return result, err
 }
@@ -40,6 +41,7 @@ func planDefinitions(s *client.Session, definitions []Definition) ([]step, error
 		}
 		all = append(all, d)
 	}
+
 	steps, err := plan(s, all)
 	if err != nil {
 		return nil, err
@@ -47,6 +49,7 @@ func planDefinitions(s *client.Session, definitions []Definition) ([]step, error
 	if err := checkPorts(s, steps, nil); err != nil {
 		return nil, err
 	}
+
 	return steps, validate(s, steps)
 }
 
@@ -68,6 +71,7 @@ func ApplyDefinitions(s *client.Session, definitions []Definition) error {
 		if err := storeEnvironments(s.App, s, steps); err != nil {
 			return err
 		}
+
 		for _, st := range steps {
 			result, err := writeStep(s.App, s, st, false)
 			if err != nil {
@@ -77,6 +81,7 @@ func ApplyDefinitions(s *client.Session, definitions []Definition) error {
 				return exit.Silent(exit.Conflict)
 			}
 		}
+
 		return nil
 	})
 }

@@ -24,6 +24,7 @@ func describePlan(steps []step) api.Plan {
 			Changes: st.changes,
 		})
 	}
+
 	return p
 }
 
@@ -33,6 +34,7 @@ func markRetries(s *client.Session, steps []step) error {
 		if steps[i].applyResult != unchanged {
 			continue
 		}
+
 		failed, err := hasFailed(s, steps[i].key)
 		if err != nil {
 			return err
@@ -41,6 +43,7 @@ func markRetries(s *client.Session, steps []step) error {
 			steps[i].applyResult = retried
 		}
 	}
+
 	return nil
 }
 
@@ -67,24 +70,29 @@ func droppedSecrets(old *workload.Spec, sealed []string, d desired) (changes []s
 	if d.base == old.EnvironmentDigest { // env_digest keeps them
 		return nil
 	}
+
 	suffix := ""
 	if d.base != [32]byte{} { // its content is unknown here
 		suffix = " (unless the new env_digest has it)"
 	}
+
 	var kept []string
 	if environment, err := workload.DecodeEnvironment(d.environment); err == nil {
 		kept = environment.Names()
 	}
+
 	withoutDetails := func(name string) string {
 		name, _, _ = strings.Cut(name, " mode=")
 		return name
 	}
+
 	for _, name := range sealed {
 		name = withoutDetails(name)
 		if !slices.ContainsFunc(kept, func(other string) bool { return withoutDetails(other) == name }) {
 			changes = append(changes, "- "+name+suffix)
 		}
 	}
+
 	return changes
 }
 
@@ -93,11 +101,13 @@ func printPlanJSON(a *client.App, steps []step, force bool) error {
 	if err := a.PrintJSON(describePlan(steps)); err != nil {
 		return err
 	}
+
 	for _, st := range steps {
 		if st.applyResult == conflicted && !force {
 			adviseConflict(a, st.held)
 			return exit.Silent(exit.Conflict)
 		}
 	}
+
 	return nil
 }

@@ -24,6 +24,7 @@ func RolloutCommand(a *client.App) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
+
 	command.AddCommand(rolloutStatusCommand(a), rolloutUndoCommand(a), rolloutHistoryCommand(a))
 	return command
 }
@@ -32,6 +33,7 @@ func rolloutStatusCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	var watch bool
 	var timeout time.Duration
+
 	command := &cobra.Command{
 		Use:   "status NAME|PROJECT",
 		Short: "Show the progress of a rollout",
@@ -48,18 +50,22 @@ the rollout fails or all replicas have completed or been ready for ten seconds.`
 			if timeout < 0 {
 				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (never) or more", timeout)
 			}
+
 			ctx, stop := a.Out.While(command.Context())
 			defer stop()
+
 			if timeout > 0 {
 				var cancel context.CancelFunc
 				ctx, cancel = context.WithTimeout(ctx, timeout)
 				defer cancel()
 			}
+
 			return a.With(func(s *client.Session) error {
 				return s.Each(arguments[0], func(key string) error { return rolloutStatus(ctx, a, s, key, format, watch) })
 			})
 		},
 	}
+
 	format.Register(command)
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "wait until the update is complete or has failed")
 	command.Flags().DurationVar(&timeout, "timeout", 0, "with --watch, exit with status 1 after this long (0 waits forever)")
@@ -71,12 +77,14 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 	if err != nil {
 		return err
 	}
+
 	last := ""
 	for {
 		status, err := StatusOf(s, []string{key})
 		if err != nil {
 			return err
 		}
+
 		w := &status.Workloads[0]
 		if format != client.FormatJSON {
 			w.Reason = client.WithHostNames(status, w.Reason)
@@ -84,6 +92,7 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 				w.Instances[i].Cell = client.WithHostNames(status, w.Instances[i].Cell)
 			}
 		}
+
 		code := rolloutExit(w, watch)
 		if line := rolloutLine(w); watch && line != last && format != client.FormatJSON {
 			a.Talk("%s", line)
@@ -92,6 +101,7 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 		if !watch || code != exit.Failed {
 			return printRollout(a, w, format, code)
 		}
+
 		select {
 		case <-ctx.Done():
 			return printRollout(a, w, format, exit.Failed)
@@ -106,11 +116,13 @@ func workloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	for i := range status.Workloads {
 		if status.Workloads[i].Key == key {
 			return &status.Workloads[i], nil
 		}
 	}
+
 	return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
 }
 
@@ -134,6 +146,7 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 				running++
 			}
 		}
+
 		if running > w.Replicas {
 			return exit.Failed // an instance that was scaled away is still stopping
 		}
@@ -141,6 +154,7 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 			return exit.OK
 		}
 	}
+
 	return exit.Failed
 }
 
@@ -161,9 +175,11 @@ func printRollout(a *client.App, w *api.WorkloadStatus, format client.OutputForm
 	} else if err := printReplicas(a, w); err != nil {
 		return err
 	}
+
 	if code != exit.OK {
 		return exit.Silent(code)
 	}
+
 	return nil
 }
 
@@ -180,5 +196,6 @@ func printReplicas(a *client.App, w *api.WorkloadStatus) error {
 		}
 		t.Row(i.Cell, fmt.Sprint(i.Slot), version, i.State+reason(i.Reason), fmt.Sprint(i.Restarts))
 	}
+
 	return t.Flush()
 }

@@ -28,10 +28,12 @@ func rolloutHistoryCommand(a *client.App) *cobra.Command {
 				if err != nil {
 					return err
 				}
+
 				present, err := currentRevision(s, key)
 				if err != nil {
 					return err
 				}
+
 				versions, err := previousRevisions(s, key)
 				if err != nil {
 					return err
@@ -39,14 +41,17 @@ func rolloutHistoryCommand(a *client.App) *cobra.Command {
 				if format == client.FormatJSON {
 					return a.PrintJSON(historyRows(present, versions))
 				}
+
 				printHistory(a, present, versions)
 				if len(versions) == 0 {
 					a.Talk("%s has no previous versions", key)
 				}
+
 				return nil
 			})
 		},
 	}
+
 	format.Register(command)
 	return command
 }
@@ -68,11 +73,13 @@ func historyRows(present *specRevision, versions []specRevision) []historyRow {
 	if present != nil {
 		add(present)
 	}
+
 	for _, v := range versions {
 		if present == nil || v.digest != present.digest {
 			add(&v)
 		}
 	}
+
 	return rows
 }
 
@@ -91,6 +98,7 @@ func printHistory(a *client.App, present *specRevision, versions []specRevision)
 	if present != nil {
 		line(present, strings.TrimSuffix("current, "+present.outcome, ", "))
 	}
+
 	for i := range versions {
 		if v := &versions[i]; present == nil || v.digest != present.digest {
 			line(v, cmp.Or(v.outcome, outcomeOpen))
@@ -133,22 +141,27 @@ func currentRevision(s *client.Session, key string) (*specRevision, error) {
 	if err != nil || present == nil {
 		return nil, err
 	}
+
 	good, err := version(s, rolloutKey(key, "good"))
 	if err != nil {
 		return nil, err
 	}
+
 	status, err := s.Status(false)
 	if err != nil {
 		return nil, err
 	}
+
 	for i := range status.Workloads {
 		if w := &status.Workloads[i]; w.Key == key && (w.State == "held" || w.State == "stalled") {
 			present.outcome = outcomeFailed
 		}
 	}
+
 	if good != nil && good.digest == present.digest {
 		present.outcome = outcomeGood
 	}
+
 	return present, nil
 }
 
@@ -158,6 +171,7 @@ func outcomes(s *client.Session, key string) (map[string]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	outcomes := map[string]string{}
 	for _, value := range client.LiveValues(entries) {
 		for mark := range strings.FieldsSeq(value.Text) {
@@ -166,10 +180,12 @@ func outcomes(s *client.Session, key string) (map[string]string, error) {
 			}
 		}
 	}
+
 	good, err := version(s, rolloutKey(key, "good"))
 	if good != nil {
 		outcomes[good.digest] = outcomeGood
 	}
+
 	return outcomes, err
 }
 
@@ -179,10 +195,12 @@ func previousRevisions(s *client.Session, key string) ([]specRevision, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	entries, err := s.Get(rolloutKey(key, "past"))
 	if err != nil {
 		return nil, err
 	}
+
 	var versions []specRevision
 	seen := map[string]bool{}
 	for _, value := range client.LiveValues(entries) {
@@ -190,6 +208,7 @@ func previousRevisions(s *client.Session, key string) ([]specRevision, error) {
 			if seen[digest] {
 				continue
 			}
+
 			seen[digest] = true
 			v, err := version(s, rolloutKey(key, "past-"+digest))
 			if err != nil {
@@ -201,6 +220,7 @@ func previousRevisions(s *client.Session, key string) ([]specRevision, error) {
 			}
 		}
 	}
+
 	return versions, nil
 }
 
@@ -210,11 +230,13 @@ func version(s *client.Session, name string) (*specRevision, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for _, value := range client.LiveValues(entries) {
 		if spec, err := workload.Decode(value.Value); err == nil {
 			return &specRevision{digest: fmt.Sprintf("%016x", spec.Digest()), spec: spec, encoded: value.Value}, nil
 		}
 	}
+
 	return nil, nil
 }
 
@@ -234,6 +256,7 @@ as it is. A version that would unmount or move a volume needs --force.`,
 			return a.Change(func(s *client.Session) error { return rolloutUndo(a, s, arguments[0], to, force) })
 		},
 	}
+
 	command.Flags().StringVar(&to, "to", "", "digest or digest prefix of the version to roll back to")
 	command.Flags().BoolVar(&force, "force", false, "roll back despite a changed volume mount")
 	return command
@@ -244,10 +267,12 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 	if err != nil {
 		return err
 	}
+
 	held, err := s.Get(key)
 	if err != nil {
 		return err
 	}
+
 	live := client.LiveValues(held)
 	if client.InConflict(held) {
 		adviseConflict(a, held)
@@ -256,6 +281,7 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 	if len(live) == 0 {
 		return exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
 	}
+
 	current, _ := workload.Decode(live[0].Value) // nil if it is unreadable, which an undo can repair
 	chosen, err := chooseVersion(s, key, current, to)
 	if err == nil {
@@ -268,18 +294,22 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 	if err != nil {
 		return err
 	}
+
 	if current != nil && !force {
 		if err := checkMounts(current, chosen.spec); err != nil {
 			return exit.Errorf(exit.Failed, "%s: %w", key, err)
 		}
 	}
+
 	if err := checkPorts(s, []step{{desired: desired{key: key, spec: chosen.spec}, held: held}}, nil); err != nil {
 		return err
 	}
+
 	expect, err := client.Expectation(held)
 	if err != nil {
 		return err
 	}
+
 	var changed *api.ConflictError
 	err = s.Write(api.CodeSet, api.WriteRequest{Expect: expect, Key: key, Value: chosen.encoded})
 	if errors.As(err, &changed) {
@@ -288,6 +318,7 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 	if err != nil {
 		return s.Explain(key, err)
 	}
+
 	a.Data("%s rolled back to %s: %s", key, chosen.name(), output.Printable(workload.Summary(chosen.spec)))
 	return nil
 }
@@ -301,6 +332,7 @@ func restored(old, current *workload.Spec) *workload.Spec {
 		spec.Conversion = workload.ConversionNone
 		spec.ConversionID = 0
 	}
+
 	spec.Replicas = current.Replicas
 	spec.EveryCell = current.EveryCell
 	spec.StoppedReplicas = current.StoppedReplicas
@@ -314,6 +346,7 @@ func chooseVersion(s *client.Session, key string, current *workload.Spec, to str
 	if err != nil {
 		return nil, err
 	}
+
 	good, err := version(s, rolloutKey(key, "good"))
 	if err != nil {
 		return nil, err
@@ -325,6 +358,7 @@ func chooseVersion(s *client.Session, key string, current *workload.Spec, to str
 	if to == "" {
 		return lastGood(key, current, versions)
 	}
+
 	var found *specRevision
 	for i := range versions {
 		v := &versions[i]
@@ -336,9 +370,11 @@ func chooseVersion(s *client.Session, key string, current *workload.Spec, to str
 			return nil, exit.Errorf(exit.Usage, "%q matches several versions of %s: use a longer digest prefix", to, key)
 		}
 	}
+
 	if found == nil {
 		return nil, exit.Errorf(exit.Failed, "%s has no previous version %q: see `colloid rollout history %s`", key, to, key)
 	}
+
 	return found, nil
 }
 
@@ -356,9 +392,11 @@ func lastGood(key string, current *workload.Spec, versions []specRevision) (*spe
 		}
 		others++
 	}
+
 	if others == 0 {
 		return nil, exit.Errorf(exit.Failed, "%s has no previous version", key)
 	}
+
 	return nil, exit.Errorf(exit.Failed, "%s has no other version that is known to be good: choose one of "+
 		"`colloid rollout history %s` with --to", key, key)
 }

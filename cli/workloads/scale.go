@@ -32,6 +32,7 @@ has stalled can only be scaled down.`,
 			if len(arguments) == 2 && !strings.Contains(arguments[0], "=") {
 				arguments = []string{strings.Join(arguments, "=")}
 			}
+
 			var names []string
 			var counts []uint16
 			for _, argument := range arguments {
@@ -42,23 +43,28 @@ has stalled can only be scaled down.`,
 				}
 				names, counts = append(names, name), append(counts, uint16(count))
 			}
+
 			return editWorkloads(command.Context(), a, names, wait, "scaled", func(i int, spec *workload.Spec) error {
 				if spec.EveryCell || spec.StoppedEveryCell {
 					return errors.New("it runs on every cell; change `replicas all` in its file")
 				}
+
 				before := max(spec.Replicas, spec.StoppedReplicas)
 				hasComposeVolume := spec.Project != "" && len(spec.Volumes) > 0
+
 				// Under Docker, the new replicas would share the first one's data.
 				if hasComposeVolume && before <= 1 && counts[i] > 1 {
 					return errors.New("replicas cannot share a volume, so clients would reach one without the data; " +
 						"to give each its own volume, set replicas under x-colloid in the Compose file")
 				}
+
 				spec.Replicas = counts[i]
 				spec.StoppedReplicas = 0
 				return nil
 			})
 		},
 	}
+
 	wait.register(command)
 	return command
 }
@@ -76,11 +82,13 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 		if err != nil {
 			return err
 		}
+
 		for i, name := range names {
 			key, err := s.WorkloadKey(name)
 			if err != nil {
 				return err
 			}
+
 			held, err := s.Get(key)
 			if err != nil {
 				return err
@@ -89,6 +97,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 				adviseConflict(a, held)
 				return exit.Silent(exit.Conflict)
 			}
+
 			stored := client.LiveValues(held)[0].Value
 			s.EditedFrom(key, stored)
 			st := step{desired: desired{key: key}, held: held, applyResult: done}
@@ -100,16 +109,20 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 				kept = append(kept, key)
 				continue
 			}
+
 			if slices.Contains(keysOfSteps(steps), key) {
 				err = errors.New("it is named twice")
 			}
 			if err != nil {
 				return rejected(key + ": " + err.Error())
 			}
+
 			steps = append(steps, st)
 		}
+
 		return applySteps(a, s, steps, false)
 	}
+
 	return a.With(func(s *client.Session) error {
 		if err := s.Atomically(func() error { return apply(s) }); err != nil {
 			return err
@@ -124,10 +137,12 @@ func editStored(s *client.Session, w *api.WorkloadStatus, stored []byte, edit fu
 	if err != nil {
 		return nil, nil, err
 	}
+
 	spec, err := editRunning(s, w, applied, edit)
 	if err != nil {
 		return nil, nil, err
 	}
+
 	encoded, err := workload.Encode(spec)
 	return spec, encoded, err
 }
@@ -147,6 +162,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 		if err := client.CheckWasSigned(s, w.Key, good.encoded); err != nil {
 			return nil, err
 		}
+
 		if spec = good.spec; !spec.EveryCell && !applied.EveryCell {
 			spec.Replicas = replicas
 		}
@@ -154,9 +170,11 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 			spec.Replicas = 0
 			spec.EveryCell = false
 		}
+
 		spec.StoppedReplicas = applied.StoppedReplicas
 		spec.StoppedEveryCell = applied.StoppedEveryCell
 	}
+
 	if err := edit(spec); err != nil {
 		return nil, err
 	}
@@ -164,6 +182,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
 			"first apply a version that works, or run `colloid rollout undo " + client.NameOf(w.Key) + "`")
 	}
+
 	return spec, nil
 }
 

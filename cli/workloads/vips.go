@@ -40,22 +40,26 @@ packets for each address.`,
 				if err != nil {
 					return err
 				}
+
 				if len(status.VIPs) > 0 {
 					status.VIPs = nil
 					if err := s.Call(api.CodeVIPs, nil, &status.VIPs); err != nil {
 						return s.Explain("vips", err)
 					}
 				}
+
 				if format == client.FormatJSON {
 					return a.PrintJSON(vipsDocument{VIPs: append([]api.VIPInfo{}, status.VIPs...), BGP: status.BGP})
 				}
 				if cells {
 					return printVIPCells(a.Output, status)
 				}
+
 				return printVIPs(a.Output, status)
 			})
 		},
 	}
+
 	command.Flags().BoolVar(&cells, "cells", false, "show the traffic to the backends on each cell")
 	format.Register(command)
 	return command
@@ -72,15 +76,18 @@ func checkVIPs(s *client.Session, steps []step) error {
 				return rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
 					st.key, netip.AddrPortFrom(address, v.Port), other))
 			}
+
 			claims[port], edges[port] = st.key, v.Edges
 			if st.applyResult != unchanged && !slices.Contains(addresses, address.String()) {
 				addresses = append(addresses, address.String())
 			}
 		}
 	}
+
 	if len(addresses) == 0 {
 		return nil
 	}
+
 	return s.Explain("apply", s.Call(api.CodeVIPs, []byte(strings.Join(addresses, " ")), nil))
 }
 
@@ -101,6 +108,7 @@ func printVIPCells(w io.Writer, status *api.Status) error {
 			}
 		}
 	}
+
 	return t.Flush()
 }
 
@@ -113,6 +121,7 @@ func printVIPs(w io.Writer, status *api.Status) error {
 		for _, reason := range slices.Sorted(maps.Keys(v.Drops)) {
 			drops = append(drops, fmt.Sprint(reason, "=", v.Drops[reason]))
 		}
+
 		for _, p := range v.Ports {
 			packets, size := fmt.Sprint(p.Packets), fmt.Sprint(p.Bytes)
 			if v.CountedBy == "" {
@@ -121,20 +130,25 @@ func printVIPs(w io.Writer, status *api.Status) error {
 			if p.XDPPackets > 0 {
 				p.Path += "+xdp"
 			}
+
 			t.Row(p.Address, p.Workload, v.Mode, p.Path, output.OrDash(cmp.Or(hosts[v.Owner], v.Owner)), fmt.Sprint(len(v.Gateways)),
 				fmt.Sprint(p.Backends), packets, size, output.OrDash(strings.Join(drops, ",")))
 			drops = nil
 		}
+
 		for _, problem := range v.Problems {
 			notes = append(notes, v.Address+": "+problem)
 		}
 	}
+
 	for _, s := range status.BGP {
 		notes = append(notes, "BGP neighbor "+s.Peer+": "+cmp.Or(s.Problem, "established"))
 	}
+
 	err := t.Flush()
 	for _, note := range notes {
 		fmt.Fprintln(w, output.Printable(note))
 	}
+
 	return err
 }

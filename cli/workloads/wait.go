@@ -26,6 +26,7 @@ func (f *waitFlags) register(command *cobra.Command) {
 	command.Long += "\n\n" + waitHelp
 	command.Flags().BoolVar(&f.enabled, "wait", false, "wait until the workloads are ready or have failed")
 	command.Flags().DurationVar(&f.timeout, "timeout", 10*time.Minute, "longest time for --wait (0 waits forever)")
+
 	command.PreRunE = func(command *cobra.Command, _ []string) error {
 		withoutWait := command.Flags().Changed("timeout") && !f.enabled
 		if f.timeout < 0 || withoutWait {
@@ -73,16 +74,19 @@ func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, k
 		if err != nil {
 			return err
 		}
+
 		var pending []string
 		for i, key := range keys {
 			w, name := client.FindWorkload(status, key), client.NameOf(key)
 			if w == nil {
 				return exit.Errorf(exit.Failed, "%s was deleted", name)
 			}
+
 			line := name + ": " + w.State
 			if ready := client.Readiness(w); ready != "-" {
 				line += ", ready " + ready
 			}
+
 			line += reason(client.WithHostNames(status, w.Reason))
 			if all[i].failed(w) {
 				logs := "colloid logs " + name
@@ -91,6 +95,7 @@ func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, k
 				}
 				return &exit.Error{Code: exit.NeedsOperator, Lines: []string{line, "see `colloid status " + name + "` and `" + logs + "`"}}
 			}
+
 			if line != all[i].line {
 				all[i].line = line
 				a.Talk("%5s  %s", output.Duration(int64(time.Since(start).Seconds())), line)
@@ -99,17 +104,20 @@ func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, k
 				pending = append(pending, name)
 			}
 		}
+
 		if len(pending) == 0 {
 			break
 		}
 		if f.timeout > 0 && time.Since(start) >= f.timeout {
 			return exit.Errorf(exit.Failed, "timed out waiting for %s; the rollout continues", strings.Join(pending, ", "))
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(rolloutInterval):
 		}
 	}
+
 	return nil
 }

@@ -25,6 +25,7 @@ func WasmCommand(a *client.App) *cobra.Command {
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
+
 	command.AddCommand(wasmInvokeCommand(a))
 	return command
 }
@@ -68,6 +69,7 @@ numbers. The function is stopped after --timeout.`,
 			return wasmInvoke(a, arguments[0], arguments[1:], &c)
 		},
 	}
+
 	flags := command.Flags()
 	flags.StringVar(&c.function, "function", "", "exported function to call")
 	flags.DurationVar(&c.timeout, "timeout", invoke.DeadlineDefaultMilliseconds*time.Millisecond,
@@ -76,11 +78,13 @@ numbers. The function is stopped after --timeout.`,
 	flags.StringVarP(&c.format, "output", "o", wasmRaw, "output format: raw, hex or json")
 	flags.BoolVar(&c.standard, "stdin", false, "pass standard input as the last argument")
 	flags.SetInterspersed(false) // everything after NAME is passed to the function
+
 	_ = command.RegisterFlagCompletionFunc("output", cobra.FixedCompletions(
 		[]cobra.Completion{wasmRaw, wasmHex, wasmJSON}, cobra.ShellCompDirectiveNoFileComp))
 	for _, name := range []string{"function", "timeout", "clock"} {
 		_ = command.RegisterFlagCompletionFunc(name, cobra.NoFileCompletions)
 	}
+
 	return command
 }
 
@@ -102,6 +106,7 @@ func wasmInvoke(a *client.App, name string, arguments []string, c *wasmCall) err
 	if len(name) > client.KeyLengthMax || output.Printable(name) != name {
 		return exit.Errorf(exit.Usage, "invalid workload name %.80q", name)
 	}
+
 	return a.With(func(s *client.Session) error {
 		s.Client.Timeout = 2*api.DefaultTimeout + 12*c.timeout // the daemon times out first
 		reply, err := s.Client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
@@ -112,6 +117,7 @@ func wasmInvoke(a *client.App, name string, arguments []string, c *wasmCall) err
 		if err != nil {
 			return s.Explain(name, err)
 		}
+
 		result, err := invoke.ParseOutcome(reply)
 		if err != nil {
 			return exit.Errorf(exit.Failed, "cannot decode the daemon's reply (%w): check that colloid and meshd are the same version", err)
@@ -122,6 +128,7 @@ func wasmInvoke(a *client.App, name string, arguments []string, c *wasmCall) err
 		if result.Status != 0 {
 			return exit.Errorf(exit.Failed, "%s: the function returned status %d", name, result.Status)
 		}
+
 		return nil
 	})
 }
@@ -130,16 +137,19 @@ func wasmInvocation(a *client.App, arguments []string, c *wasmCall) (*invoke.Inv
 	if c.format != wasmRaw && c.format != wasmHex && c.format != wasmJSON {
 		return nil, exit.Errorf(exit.Usage, "%.80q is not an output format, use raw, hex or json", c.format)
 	}
+
 	const most = invoke.DeadlineMaxMilliseconds * time.Millisecond
 	if c.timeout < time.Millisecond || c.timeout > most {
 		return nil, exit.Errorf(exit.Usage, "--timeout is %v, expected 1ms to %v", c.timeout, most)
 	}
+
 	call := &invoke.Invocation{
 		Function: c.function, Clock: c.clock, Milliseconds: uint32(c.timeout.Milliseconds()),
 	}
 	for _, argument := range arguments {
 		call.Arguments = append(call.Arguments, []byte(argument))
 	}
+
 	if c.standard {
 		input, err := io.ReadAll(io.LimitReader(a.Input, invoke.ArgumentSum+1))
 		if err != nil {
@@ -147,9 +157,11 @@ func wasmInvocation(a *client.App, arguments []string, c *wasmCall) (*invoke.Inv
 		}
 		call.Arguments = append(call.Arguments, input)
 	}
+
 	if err := call.Check(); err != nil {
 		return nil, exit.Errorf(exit.Usage, "%w", err)
 	}
+
 	return call, nil
 }
 
@@ -170,13 +182,16 @@ func printOutcome(a *client.App, result *invoke.Result, format string) error {
 		if result.Snapshot != [32]byte{} {
 			outcome.Snapshot = fmt.Sprintf("%x", result.Snapshot)
 		}
+
 		return a.PrintJSON(outcome)
 	}
+
 	if _, err := a.Output.Write(result.Output); err != nil {
 		return err
 	}
 	if n := len(result.Output); n > 0 && result.Output[n-1] != '\n' && utf8.Valid(result.Output) {
 		a.Data("")
 	}
+
 	return nil
 }

@@ -18,6 +18,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "blockd:", err)
 		os.Exit(1)
 	}
+
 	// A thread that blocks in fdatasync must not hold up the others until the runtime notices.
 	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), 4))
 	helper.Main("blockd", nil, blockd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
@@ -36,6 +37,7 @@ func main() {
 func becomeFlusher() error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	if isSet, err := unix.PrctlRetInt(unix.PR_GET_IO_FLUSHER, 0, 0, 0, 0); err != nil || isSet == 1 {
 		return nil
 	}
@@ -45,9 +47,11 @@ func becomeFlusher() error {
 	if err := unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0); err != nil {
 		return fmt.Errorf("drop capabilities: %w", err)
 	}
+
 	path, err := os.Executable() // the process keeps its name, which it would lose with /proc/self/exe
 	if err != nil {
 		return err
 	}
+
 	return fmt.Errorf("start %s again: %w", path, unix.Exec(path, os.Args, os.Environ()))
 }

@@ -27,6 +27,7 @@ func main() {
 		if err != nil {
 			return err
 		}
+
 		released := false
 		p.Release = func() { released = true } // clean up once meshd can no longer undo it
 		err = helper.Serve(ctx, p, d)

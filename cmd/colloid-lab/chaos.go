@@ -26,6 +26,7 @@ func (l *lab) chaos() *cobra.Command {
 			}
 		},
 	}, l.chaosRun(), chaosVerify())
+
 	return command
 }
 
@@ -37,6 +38,7 @@ func (l *lab) chaosRun() *cobra.Command {
 		Use: "run [SCENARIO...]", Short: "Run all scenarios, or the named ones, each on a new cluster",
 		Example: "  colloid-lab chaos run host-crash partition --report /tmp/report.json",
 	}
+
 	config, _ := os.UserConfigDir()
 	flags := command.Flags()
 	flags.StringVar(&path, "report", "chaos-report.json", "file to write the report to")
@@ -44,6 +46,7 @@ func (l *lab) chaosRun() *cobra.Command {
 	flags.DurationVar(&options.Timeout, "timeout", 2*time.Minute, "longest wait for each recovery")
 	flags.Uint64Var(&options.Seed, "seed", 0, "seed of the randomized scenarios, as in an earlier report (default: from the clock)")
 	flags.BoolVarP(&verbose, "verbose", "v", false, "print each step, and the cells' logs after a failure")
+
 	command.RunE = func(command *cobra.Command, names []string) error {
 		if options.Timeout <= 0 {
 			return errors.New("--timeout must be positive")
@@ -51,35 +54,43 @@ func (l *lab) chaosRun() *cobra.Command {
 		if options.Seed == 0 {
 			options.Seed = uint64(time.Now().Unix())
 		}
+
 		scenarios, err := chaos.Select(names...)
 		if err != nil {
 			return err
 		}
+
 		key, err := chaos.LoadKey(keyPath)
 		if err != nil {
 			return err
 		}
+
 		report, err := chaos.NewReport(l.binaries, scenarios)
 		if err != nil {
 			return err
 		}
+
 		options.Binaries, options.Log = l.binaries, func(format string, arguments ...any) {
 			if verbose {
 				fmt.Fprintln(os.Stderr, time.Now().Format("15:04:05.000"), fmt.Sprintf(format, arguments...))
 			}
 		}
+
 		err = report.Write(path, key) // find a bad path before the first scenario
 		for i := 0; i < len(scenarios) && err == nil && command.Context().Err() == nil; i++ {
 			report.Results[i] = scenarios[i].Run(command.Context(), options)
 			printResult(report.Results[i])
 			err = report.Write(path, key)
 		}
+
 		if err != nil {
 			return fmt.Errorf("write the report: %w", err)
 		}
+
 		fmt.Printf("\nTo verify the report: colloid-lab chaos verify %s --signer %s\n", path, report.Signer)
 		return summarize(report)
 	}
+
 	return command
 }
 
@@ -92,17 +103,21 @@ func chaosVerify() *cobra.Command {
 			if err != nil {
 				return err
 			}
+
 			report, err := chaos.Verify(text, signer)
 			if err != nil {
 				return fmt.Errorf("verify %s: %w", arguments[0], err)
 			}
+
 			fmt.Printf("The signature is valid. Started %s on %s.\n", report.Started, report.Machine)
 			for _, result := range report.Results {
 				printResult(result)
 			}
+
 			return summarize(report)
 		},
 	}
+
 	command.Flags().StringVar(&signer, "signer", "", `public key that "chaos run" printed`)
 	cobra.CheckErr(command.MarkFlagRequired("signer"))
 	return command
@@ -115,6 +130,7 @@ func printResult(r chaos.Result) {
 			fmt.Printf("      violated: %s: %s\n", check.Name, check.Detail)
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(r.Measurements)) {
 		fmt.Printf("      %-24s %d\n", name, r.Measurements[name])
 	}
@@ -128,6 +144,7 @@ func summarize(report *chaos.Report) error {
 	for _, result := range report.Results {
 		count[result.Verdict]++
 	}
+
 	fmt.Printf("%d passed, %d failed, %d skipped\n", count[chaos.Pass], count[chaos.Fail], count[chaos.Skip])
 	switch {
 	case count[chaos.Fail] > 0:
@@ -135,5 +152,6 @@ func summarize(report *chaos.Report) error {
 	case count[chaos.Skip] > 0:
 		return errSkipped
 	}
+
 	return nil
 }

@@ -51,6 +51,7 @@ func (l *lab) up() *cobra.Command {
 			if len(cluster.Find(labName)) > 0 {
 				return errExists
 			}
+
 			options := l.options()
 			options.Cells = cells
 			c, err := cluster.Start(command.Context(), options)
@@ -59,18 +60,22 @@ func (l *lab) up() *cobra.Command {
 			} else if err != nil {
 				return err
 			}
+
 			for i := 0; i < cells && c.Namespaced(); i++ {
 				err = errors.Join(err, c.MakeGateway(i, "", ""))
 			}
+
 			if err == nil && members > 0 {
 				err = c.EnableControl(command.Context(), c.Cells[:members]...)
 			}
 			if err != nil {
 				return errors.Join(err, c.Close())
 			}
+
 			return status(command.Context(), c, nil)
 		},
 	}
+
 	command.Flags().IntVar(&cells, "cells", 3, "number of cells")
 	command.Flags().IntVar(&members, "control", 0, "enable the control plane with this many members")
 	return command
@@ -88,13 +93,16 @@ func down() *cobra.Command {
 			if len(found) == 0 {
 				fmt.Println("no lab is running")
 			}
+
 			for _, directory := range found {
 				fmt.Println("removing", directory)
 				err = errors.Join(err, cluster.Stop(directory))
 			}
+
 			return err
 		},
 	}
+
 	command.Flags().BoolVar(&all, "all", false, "also remove the clusters of demos and chaos runs")
 	return command
 }
@@ -124,16 +132,20 @@ func onLab(use, short string, do action) *cobra.Command {
 		if n := strings.Count(use, " "); len(arguments) < n || n == 0 && len(arguments) > 0 {
 			return errors.New("usage: colloid-lab " + use)
 		}
+
 		found := cluster.Find(labName)
 		if len(found) == 0 {
 			return errors.New(`this user has no lab; start one with "colloid-lab up"`)
 		}
+
 		c, err := cluster.Open(found[0])
 		if err != nil {
 			return err
 		}
+
 		return do(command.Context(), c, arguments)
 	}}
+
 	command.Flags().SetInterspersed(false)
 	return command
 }
@@ -184,10 +196,12 @@ func status(_ context.Context, c *cluster.Cluster, _ []string) error {
 	for _, cell := range c.Cells {
 		fmt.Fprintf(table, "%s\t%s\t%s\n", cell.Name, cell.Address, cell.State())
 	}
+
 	fmt.Fprintf(table, "\nLogs, state and policies:\t%s\nAllowed binary:\t%s\n", c.Directory, c.Program("hello"))
 	if c.Namespaced() {
 		fmt.Fprintf(table, "VIP pool:\t%s to %s\n", c.VIP(0), c.VIP(15))
 	}
+
 	return table.Flush()
 }
 

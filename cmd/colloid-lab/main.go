@@ -26,6 +26,7 @@ func main() {
 	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // a closed pager must not leave a cluster behind
 	self, _ := os.Executable()
 	l := new(lab)
+
 	root := &cobra.Command{
 		Use: "colloid-lab", Short: "Run a disposable Colloid cluster on this machine and inject faults",
 		Example: `  colloid-lab up
@@ -35,15 +36,18 @@ func main() {
   colloid-lab chaos run host-crash`,
 		SilenceErrors: true, SilenceUsage: true, CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}
+
 	root.PersistentFlags().StringVar(&l.binaries, "bin", filepath.Dir(self), "directory with the binaries to run")
 	cobra.EnableCommandSorting = false
 	root.AddCommand(l.up(), down())
 	root.AddCommand(clusterCommands()...)
 	root.AddCommand(l.demo(), l.chaos())
+
 	err := root.ExecuteContext(ctx)
 	if errors.Is(err, errSkipped) && ctx.Err() == nil {
 		os.Exit(77)
 	}
+
 	if err != nil {
 		if ctx.Err() != nil {
 			err = errors.New("interrupted")
@@ -67,6 +71,7 @@ func (l *lab) demo() *cobra.Command {
 			return demo.Run(command.Context(), options, keep)
 		},
 	}
+
 	command.Flags().BoolVar(&keep, "keep", false, "leave the cluster running as the lab")
 	return command
 }

@@ -76,6 +76,7 @@ func parse() *arguments {
 	flag.IntVar(&a.jobs, "jobs", runtime.GOMAXPROCS(0), "number of parallel scenarios with -set")
 	flag.BoolVar(&a.shrink, "shrink", true, "shrink the first failure of a set, which takes hundreds of runs")
 	flag.Parse()
+
 	switch {
 	case flag.NArg() > 0:
 		refuse("unexpected argument %q", flag.Arg(0))
@@ -92,6 +93,7 @@ func parse() *arguments {
 	case a.set != "" && a.set != "ci" && a.set != "long":
 		refuse("unknown set %q: want ci or long", a.set)
 	}
+
 	flag.Visit(func(f *flag.Flag) { // never ignore a flag silently
 		if a.set != "" && slices.Contains(ofOne, f.Name) {
 			refuse("-%s has no effect with -set, which generates its own scenarios: remove one of the flags", f.Name)
@@ -100,6 +102,7 @@ func parse() *arguments {
 			refuse("-%s has no effect on a single scenario: add -set ci or -set long, or leave it out", f.Name)
 		}
 	})
+
 	return a
 }
 
@@ -119,6 +122,7 @@ func main() {
 	case "long":
 		os.Exit(a.many(ctx, a.count))
 	}
+
 	os.Exit(a.single(ctx))
 }
 
@@ -138,18 +142,21 @@ func (a *arguments) single(ctx context.Context) int {
 	if err != nil {
 		refuse("-faults: %v", err)
 	}
+
 	scenario := sim.Generate(a.seed, a.cells, time.Duration(a.hours*float64(time.Hour)), verbs)
 	scenario.Prepare = prepare
 	var show func(string)
 	if a.trace {
 		show = func(line string) { fmt.Println(line) }
 	}
+
 	begin := time.Now()
 	result := scenario.RunUntil(ctx, show)
 	took := time.Since(begin)
 	fmt.Printf("seed %d: %v\n", a.seed, result)
 	fmt.Printf("%.1f s, %.0f x real time, %d faults\n", took.Seconds(), result.Virtual.Seconds()/took.Seconds(),
 		len(scenario.Faults))
+
 	switch {
 	case sim.RuleOf(result.Failure) == sim.RuleInterrupted:
 		fmt.Printf("interrupted after %v of virtual time\n", result.Virtual.Round(time.Second))
@@ -157,6 +164,7 @@ func (a *arguments) single(ctx context.Context) int {
 	case result.Failure == nil:
 		return exitOK
 	}
+
 	a.report(ctx, scenario, result.Failure)
 	return exitFailed
 }

@@ -26,6 +26,7 @@ func TestMain(m *testing.M) {
 	case "endless":
 		prepare = func(w *sim.World) { w.AddChecker(&sim.Checker{Name: "slow", Step: patient(time.Millisecond)}) }
 	}
+
 	main()
 }
 
@@ -83,6 +84,7 @@ func TestFailurePrintsReplayCommand(t *testing.T) {
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}
+
 	for line, want := range map[string]string{
 		"-cells 3 -hours 0.05 -seed 7 -faults crash,netem": "-cells 3 -hours 0.05 -seed 7 -faults crash,netem",
 		"-hours 0.05":                "-cells 5 -hours 0.05 -seed 1 -faults all",
@@ -94,10 +96,12 @@ func TestFailurePrintsReplayCommand(t *testing.T) {
 		if command.ProcessState.ExitCode() != exitFailed {
 			t.Fatalf("%s: %v\n%s", line, command.ProcessState, output)
 		}
+
 		replay := again(t, string(output))
 		if replay != want {
 			t.Errorf("the replay command for %s is %q, want %q", line, replay, want)
 		}
+
 		second := program("broken", replay)
 		repeated, _ := second.CombinedOutput()
 		if failure(string(repeated)) != failure(string(output)) || failure(string(output)) == "" {
@@ -120,6 +124,7 @@ func TestInterruptStopsSimulation(t *testing.T) {
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}
+
 	for _, c := range []struct {
 		mode, line, after string // interrupt after this output, or after a delay if empty
 		status            int
@@ -137,25 +142,30 @@ func TestInterruptStopsSimulation(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		command.Stdout, command.Stderr = file, file
 		if err := command.Start(); err != nil {
 			t.Fatal(err)
 		}
+
 		kill := time.AfterFunc(2*time.Minute, func() { _ = command.Process.Kill() })
 		if c.after == "" {
 			time.Sleep(time.Second)
 		}
+
 		for deadline := time.Now().Add(time.Minute); c.after != "" && !contains(path, c.after); {
 			if time.Now().After(deadline) {
 				break // reported below
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
+
 		sent := time.Now()
 		_ = command.Process.Signal(syscall.SIGINT)
 		_ = command.Wait()
 		kill.Stop()
 		file.Close()
+
 		output, _ := os.ReadFile(path)
 		if command.ProcessState.ExitCode() != c.status || !strings.Contains(string(output), c.want) || time.Since(sent) > 30*time.Second {
 			t.Errorf("%s %s: %v after %v\n%s", c.mode, c.line, command.ProcessState, time.Since(sent), output)
@@ -170,10 +180,12 @@ func contains(path, begin string) bool {
 		return false
 	}
 	defer file.Close()
+
 	for lines := bufio.NewScanner(file); lines.Scan(); {
 		if strings.HasPrefix(lines.Text(), begin) {
 			return true
 		}
 	}
+
 	return false
 }

@@ -30,13 +30,16 @@ func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure e
 	if ctx.Err() != nil {
 		how = "reproduce the failure (shrinking was interrupted)"
 	}
+
 	fmt.Printf("%d of %d faults %s (%d runs):\n", len(shrunk.Faults), len(scenario.Faults), how, runs)
 	for _, f := range shrunk.Faults {
 		fmt.Printf("  at %v %v\n", f.At, f)
 	}
+
 	if ctx.Err() != nil { // one more run may take long
 		return
 	}
+
 	var lines []string
 	result := shrunk.RunUntil(ctx, func(line string) { lines = append(lines, line) })
 	fmt.Printf("timeline of the shrunk run, which ends with %v:\n", result.Failure)
@@ -44,6 +47,7 @@ func (a *arguments) report(ctx context.Context, scenario sim.Scenario, failure e
 		fmt.Printf("  (%d lines omitted)\n", len(lines)-linesShown)
 		lines = lines[len(lines)-linesShown:]
 	}
+
 	fmt.Println("  " + strings.Join(lines, "\n  "))
 }
 
@@ -73,20 +77,24 @@ func (a *arguments) many(ctx context.Context, count int) int {
 				if !more {
 					return
 				}
+
 				scenario := sim.ForSeed(seed)
 				scenario.Prepare = prepare
 				result := scenario.RunUntil(ctx, nil)
 				if sim.RuleOf(result.Failure) == sim.RuleInterrupted {
 					return
 				}
+
 				t.add(ctx, a, scenario, result)
 			}
 		})
 	}
+
 	workers.Wait()
 	t.show()
 	fmt.Printf("hash %016x\n", t.hash)
 	t.showCounts()
+
 	whole := a.set == "ci" && a.count == 0
 	switch {
 	case len(t.failed) > 0:
@@ -102,6 +110,7 @@ func (a *arguments) many(ctx context.Context, count int) int {
 			sim.Unexamined(t.examined))
 		return exitFailed
 	}
+
 	return exitOK
 }
 
@@ -116,13 +125,16 @@ func (t *tally) take(first uint64, count int) (seed uint64, more bool) {
 func (t *tally) add(ctx context.Context, a *arguments, scenario sim.Scenario, result sim.Result) {
 	t.Lock()
 	defer t.Unlock()
+
 	t.seeds++
 	t.virtual += result.Virtual
 	t.steps += result.Steps
 	t.hash += result.Hash
+
 	for rule, n := range result.Examined {
 		t.examined[rule] += n
 	}
+
 	if result.Failure != nil {
 		t.failed = append(t.failed, scenario.Seed)
 		if len(t.failed) == 1 && a.shrink {
@@ -131,6 +143,7 @@ func (t *tally) add(ctx context.Context, a *arguments, scenario sim.Scenario, re
 			a.fail(scenario, result.Failure)
 		}
 	}
+
 	if time.Since(t.reported) > 10*time.Second {
 		t.reported = time.Now()
 		t.show()

@@ -22,5 +22,6 @@ func takeArguments() []string {
 			}
 		}
 	}
+
 	return arguments
 }

@@ -26,6 +26,7 @@ func TestJoinTokenIsErasedFromCmdline(t *testing.T) {
 	c := exec.Command(os.Args[0], given...)
 	c.Env = append(os.Environ(), showVariable+"=1")
 	out, err := c.CombinedOutput()
+
 	lines := strings.Split(string(out), "\n")
 	if err != nil || len(lines) < 3 || lines[2] != "<nil>" {
 		t.Fatalf("%v: %s", err, out)

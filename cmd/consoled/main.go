@@ -45,8 +45,10 @@ func main() {
 		fmt.Fprintln(os.Stderr, "consoled is an internal command: run `colloid console` or `colloid metrics`")
 		os.Exit(2)
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	if err := run(ctx); err != nil {
 		fmt.Fprintf(os.Stderr, "colloid %s: %v\n", *mode, err)
 		os.Exit(1)
@@ -59,10 +61,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer listener.Close()
+
 	server := &http.Server{
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: time.Minute,
 		IdleTimeout: time.Minute, MaxHeaderBytes: 64 << 10,
 	}
+
 	url := baseURL(listener.Addr().(*net.TCPAddr), certificate)
 	var source *feed.Feed
 	if *mode == "metrics" {
@@ -76,15 +80,18 @@ func run(ctx context.Context) error {
 		// Browsers never send the fragment, so the token stays out of logs and Referer headers.
 		server.Handler, url = console.New(options), url+"/#token="+options.Token
 	}
+
 	go source.Run(ctx)
 	if err := announce(url); err != nil {
 		return fmt.Errorf("write the URL: %w", err)
 	}
+
 	go service.Notify(ctx, func() { source.Latest() })
 	context.AfterFunc(ctx, func() { server.Close() })
 	if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
+
 	return nil
 }
 
@@ -94,6 +101,7 @@ func listen() (net.Listener, *x509.Certificate, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("--listen: %w", err)
 	}
+
 	var pair tls.Certificate
 	if *certFile != "" {
 		if pair, err = tls.LoadX509KeyPair(*certFile, *keyFile); err != nil {
@@ -103,6 +111,7 @@ func listen() (net.Listener, *x509.Certificate, error) {
 		return nil, nil, fmt.Errorf("--listen %s is not a loopback address: add --tls-cert and --tls-key, "+
 			"or use an SSH tunnel", *address)
 	}
+
 	listener, err := net.Listen("tcp", resolved.String())
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: choose another address with --listen", err)
@@ -110,6 +119,7 @@ func listen() (net.Listener, *x509.Certificate, error) {
 	if listener = netutil.LimitListener(listener, connectionsMax); *certFile != "" {
 		listener = tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}})
 	}
+
 	return listener, pair.Leaf, nil
 }
 
@@ -118,6 +128,7 @@ func baseURL(address *net.TCPAddr, certificate *x509.Certificate) string {
 	if certificate == nil {
 		return "http://" + address.String()
 	}
+
 	host := address.IP.String()
 	switch {
 	case certificate.VerifyHostname(host) == nil:
@@ -128,6 +139,7 @@ func baseURL(address *net.TCPAddr, certificate *x509.Certificate) string {
 	case len(certificate.IPAddresses) > 0:
 		host = certificate.IPAddresses[0].String()
 	}
+
 	return "https://" + net.JoinHostPort(host, fmt.Sprint(address.Port))
 }
 
@@ -140,14 +152,17 @@ func announce(url string) error {
 	if info, err := os.Lstat(*urlFile); err == nil && !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is not a regular file", *urlFile)
 	}
+
 	file, err := os.CreateTemp(filepath.Dir(*urlFile), ".url")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(file.Name())
+
 	_, err = fmt.Fprintln(file, url)
 	if err = errors.Join(err, file.Close()); err != nil {
 		return err
 	}
+
 	return os.Rename(file.Name(), *urlFile)
 }

@@ -21,6 +21,7 @@ func TestServesTLSAndKeepsTheURLPrivate(t *testing.T) {
 
 	donor := httptest.NewTLSServer(nil) // provides a certificate and a client that trusts it
 	defer donor.Close()
+
 	key, _ := x509.MarshalPKCS8PrivateKey(donor.TLS.Certificates[0].PrivateKey)
 	*address, *certFile, *keyFile = "127.0.0.1:0", "cert", "key"
 	os.WriteFile("cert", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: donor.Certificate().Raw}), 0o600)
@@ -36,9 +37,11 @@ func TestServesTLSAndKeepsTheURLPrivate(t *testing.T) {
 			t.Fatal(context.Cause(exited))
 		}
 	}
+
 	if info, _ := os.Stat("url"); info.Mode() != 0o600 {
 		t.Errorf("the URL file has mode %v", info.Mode())
 	}
+
 	origin, token, _ := strings.Cut(strings.TrimSpace(string(url)), "/#token=")
 	request, _ := http.NewRequest("GET", origin+"/api/state", nil)
 	request.Header = http.Header{"Authorization": {"Bearer " + token}, "Origin": {origin}}
@@ -46,5 +49,6 @@ func TestServesTLSAndKeepsTheURLPrivate(t *testing.T) {
 	if err != nil || response.StatusCode != http.StatusOK || response.TLS == nil {
 		t.Fatalf("%s: %v, %v", url, response, err)
 	}
+
 	response.Body.Close()
 }

@@ -32,6 +32,7 @@ func main() {
 	if sockets == "" {
 		return
 	}
+
 	name, _, _ := strings.Cut(sockets, "=")
 	_ = os.Unsetenv(name) // it may be left from the previous restart
 	err := unix.Exec(binary, os.Args, slices.Concat(os.Environ(), launch.KeepCrashOutput(), []string{sockets}))

@@ -35,17 +35,20 @@ func main() {
 	if errors.Is(err, flag.ErrHelp) {
 		return
 	}
+
 	if err != nil {
 		slog.Error("exiting", "error", err)
 		say(err)
 		os.Exit(launch.ExitMisconfigured)
 	}
+
 	tune(options.KeysMax)
 	restart := make(chan os.Signal, 1)
 	signal.Notify(restart, service.RestartSignal)
 	options.Restart = restart
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
+
 	var misconfigured *daemon.ConfigurationError
 	switch err := daemon.Run(ctx, options); {
 	case errors.Is(err, daemon.ErrLeft):
@@ -78,6 +81,7 @@ func tune(keys uint32) {
 	if os.Getenv("GOMAXPROCS") == "" && runtime.GOMAXPROCS(0) < cpusMin {
 		runtime.GOMAXPROCS(cpusMin)
 	}
+
 	if os.Getenv("GOMEMLIMIT") == "" {
 		if keys == 0 {
 			keys = keysDefault
@@ -116,6 +120,7 @@ func parse(arguments []string) (daemon.Options, error) {
 		options.Bind, err = api.ParseEndpoint(s, 0)
 		return err
 	})
+
 	flags.Func("advertise", "`address`[:port] where other cells reach this one; may be repeated", func(s string) error {
 		address, err := api.ParseEndpoint(s, 0)
 		if err != nil {
@@ -124,12 +129,15 @@ func parse(arguments []string) (daemon.Options, error) {
 		if len(options.Advertise) == schema.CandidatesMax {
 			return fmt.Errorf("a cell has at most %d addresses", schema.CandidatesMax)
 		}
+
 		options.Advertise = append(options.Advertise, address)
 		if reachable := (schema.Candidate{Address: withPort(address)}); reachable.Check() != nil {
 			return fmt.Errorf("cannot advertise %s: want a unicast address", address.Addr())
 		}
+
 		return nil
 	})
+
 	flags.Func("label", "`name=value` for constraints; may be repeated", func(s string) error {
 		name, value, ok := strings.Cut(s, "=")
 		if !ok || name == "" || len(s) > 120 {
@@ -141,6 +149,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	if err := joinFlags(flags, &options); err != nil {
 		return options, err
 	}
+
 	var keysMax uint
 	flags.UintVar(&keysMax, "keys-max", 0, "maximum number of stored `keys` (default 65536)")
 	if err := flags.Parse(arguments); err != nil {
@@ -149,6 +158,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	if *mapping != "on" && *mapping != "off" {
 		return options, fmt.Errorf("port-mapping %q: want on or off", *mapping)
 	}
+
 	options.PortMapping = *mapping == "on"
 	if flags.NArg() > 0 {
 		return options, fmt.Errorf("unexpected argument %q", flags.Arg(0))
@@ -159,6 +169,7 @@ func parse(arguments []string) (daemon.Options, error) {
 	if options.Socket == "" {
 		options.Socket = filepath.Join(options.Directory, "colloid.sock")
 	}
+
 	options.KeysMax = uint32(keysMax)
 	options.Helpers = strings.FieldsFunc(os.Getenv(launch.HelpersVariable), func(r rune) bool { return r == ',' })
 	return options, nil
@@ -173,9 +184,11 @@ func joinFlags(flags *flag.FlagSet, options *daemon.Options) error {
 		if err == nil && target.Key != "" {
 			_, err = api.ParseToken(target.Key)
 		}
+
 		options.Join = append(options.Join, target)
 		return err
 	})
+
 	flags.DurationVar(&options.JoinWindow, "join-window", 0, "`duration` for which a new cluster admits local networks without a token")
 	if text := os.Getenv(sharedTokenVariable); text != "" {
 		token, err := api.ParseToken(text)
@@ -184,5 +197,6 @@ func joinFlags(flags *flag.FlagSet, options *daemon.Options) error {
 		}
 		options.JoinToken = (*seal.Key)(&token)
 	}
+
 	return nil
 }

@@ -20,6 +20,7 @@ func TestAdvertisedAddressesAreChecked(t *testing.T) {
 			t.Errorf("%q was accepted", flags)
 		}
 	}
+
 	if _, err := parse([]string{one, "--advertise=[2001:db8::1]:9", "--advertise=127.0.0.1", "--directory", "/x"}); err != nil {
 		t.Error(err)
 	}

@@ -39,13 +39,16 @@ func main() {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(launch.ExitMisconfigured)
 		}
+
 		return
 	}
+
 	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGPIPE) // children would inherit signal.Ignore
 	release := make(chan os.Signal, 1)
 	signal.Notify(release, helper.ReleaseSignal)
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT, service.RestartSignal)
 	defer stop()
+
 	if *launcher >= 0 {
 		unix.CloseOnExec(*launcher)
 		go func() {
@@ -53,11 +56,13 @@ func main() {
 			stop()
 		}()
 	}
+
 	err := p.Open()
 	if err == nil {
 		err = mountd.Run(ctx, &p, release)
 		p.Close()
 	}
+
 	if err != nil {
 		slog.Error("exiting", "error", err)
 		report(err)

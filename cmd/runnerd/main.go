@@ -35,6 +35,7 @@ func main() {
 	if len(os.Args) == 2 && os.Args[1] == wasm.Argument {
 		os.Exit(wasm.Main(shim.ExtraFirst))
 	}
+
 	var options runnerd.Options
 	var operators, parent string
 	helper.Main("runnerd", func(flags *flag.FlagSet) {
@@ -54,17 +55,20 @@ func run(ctx context.Context, p *helper.Process, options runnerd.Options, operat
 		groups = nil
 	}
 	defer groups.Close()
+
 	options.Process, options.Groups, options.Worker, options.Software = p, groups, worker(), version.String()
 	supervisor, err := runnerd.Open(options)
 	if err != nil {
 		return err
 	}
 	defer supervisor.Close()
+
 	if operators != "" {
 		if err := supervisor.ServeOperators(operators); err != nil {
 			slog.Error("colloid image is unavailable", "error", err)
 		}
 	}
+
 	return supervisor.Serve(ctx)
 }
 
@@ -83,9 +87,11 @@ func worker() string {
 	if err != nil {
 		return ""
 	}
+
 	fd, err := unix.Open(filepath.Join(filepath.Dir(self), wasm.Program), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return ""
 	}
+
 	return fmt.Sprintf("/proc/self/fd/%d", fd)
 }

@@ -18,11 +18,13 @@ func main() {
 		} else if !confined {
 			slog.Warn("Landlock is not available, so only the service manager confines volumed")
 		}
+
 		d, err := volumed.Open(p)
 		if err != nil {
 			return err
 		}
 		defer d.Close()
+
 		return helper.Serve(ctx, p, d)
 	})
 }

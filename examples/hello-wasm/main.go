@@ -40,10 +40,12 @@ func invoke() int32 {
 	if n := hostArgument(0, unsafe.Pointer(&buffer[0]), uint32(len(buffer))); n >= 0 {
 		name = string(buffer[:min(int(n), len(buffer))])
 	}
+
 	count := 0
 	if n := hostGet(unsafe.Pointer(&key[0]), uint32(len(key)), unsafe.Pointer(&buffer[0]), 20); n > 0 {
 		count, _ = strconv.Atoi(string(buffer[:min(n, 20)]))
 	}
+
 	count++
 	cell, _ := syscall.Getenv("COLLOID_CELL")
 	value := strconv.AppendInt(nil, int64(count), 10)
@@ -62,9 +64,11 @@ func sign() int32 {
 		return 1
 	}
 	defer syscall.Close(fd)
+
 	if _, err := syscall.Write(fd, append(buffer[:min(max(int(n), 0), len(buffer))], '\n')); err != nil {
 		return 1
 	}
+
 	size, _ := syscall.Pread(fd, buffer[:], 0)
 	return hostOutput(unsafe.Pointer(&buffer[0]), uint32(size))
 }

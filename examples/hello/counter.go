@@ -17,14 +17,17 @@ func count(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer file.Close()
+
 	if r.Method == http.MethodPost {
 		_, err = file.WriteString(".")
 	}
+
 	total, _ := file.Seek(0, io.SeekEnd)
 	if err = errors.Join(err, file.Sync()); err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}
+
 	fmt.Fprintln(w, total)
 }
 
@@ -38,6 +41,7 @@ func appendToJournal(w http.ResponseWriter, r *http.Request) {
 		_, err = file.WriteString("\n" + r.PathValue("entry"))
 		err = errors.Join(err, file.Sync(), file.Close())
 	}
+
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 	}

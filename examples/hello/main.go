@@ -28,8 +28,10 @@ func main() {
 	if *all {
 		address = ""
 	}
+
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
+
 	if err := serve(ctx, net.JoinHostPort(address, port())); err != nil {
 		fmt.Fprintf(os.Stderr, "hello: %v\n", err)
 		os.Exit(1)
@@ -48,23 +50,28 @@ func serve(ctx context.Context, address string) error {
 	if err != nil {
 		return err
 	}
+
 	fmt.Printf("hello: listening on %s\n", listener.Addr())
 	server := &http.Server{Handler: handler(os.Getenv("COLLOID_CELL")), ReadHeaderTimeout: 5 * time.Second}
 	failed := make(chan error, 1)
 	go func() { failed <- server.Serve(listener) }()
+
 	select {
 	case err := <-failed:
 		return err
 	case <-ctx.Done():
 	}
+
 	limit, cancel := context.WithTimeout(context.Background(), drainTimeout)
 	defer cancel()
+
 	if err := server.Shutdown(limit); err != nil {
 		return fmt.Errorf("requests still open after %v: %w", drainTimeout, err)
 	}
 	if err := <-failed; !errors.Is(err, http.ErrServerClosed) {
 		return err
 	}
+
 	return nil
 }
 

@@ -19,16 +19,19 @@ func get(t *testing.T, url string) (int, string) {
 		t.Fatal(err)
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(response.Body)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return response.StatusCode, string(body)
 }
 
 func TestAnswersNameTheCell(t *testing.T) {
 	server := httptest.NewServer(handler("00000000000000a1"))
 	defer server.Close()
+
 	want := fmt.Sprintf("hello from cell 00000000000000a1 pid %d\n", os.Getpid())
 	if code, body := get(t, server.URL+"/"); code != 200 || body != want {
 		t.Errorf("GET / = %d %q, want 200 %q", code, body, want)
@@ -43,10 +46,12 @@ func TestStopClosesTheListenerAndEndsCleanly(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := listener.Addr().String()
 	listener.Close()
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
+
 	done := make(chan error, 1)
 	go func() { done <- serve(ctx, address) }()
 	for deadline := time.Now().Add(5 * time.Second); ; {
@@ -59,6 +64,7 @@ func TestStopClosesTheListenerAndEndsCleanly(t *testing.T) {
 		}
 		time.Sleep(time.Millisecond)
 	}
+
 	stop()
 	if err := <-done; err != nil {
 		t.Fatal(err)

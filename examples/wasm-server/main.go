@@ -19,10 +19,12 @@ func main() {
 	if err := syscall.SetNonblock(fd, true); err != nil {
 		log.Fatal(err)
 	}
+
 	listener, err := net.FileListener(os.NewFile(uintptr(fd), "listener"))
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	log.Fatal(http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		fmt.Fprintln(w, "hello", os.Getenv("NAME"))
 	})))

@@ -32,10 +32,12 @@ func (s *Server) Watch(ctx context.Context, peer netip.Addr, interval time.Durat
 	if err := s.listen(); err != nil {
 		return fmt.Errorf("open the BFD port: %w", err)
 	}
+
 	sender, err := openSender()
 	if err != nil {
 		return fmt.Errorf("open a BFD socket: %w", err)
 	}
+
 	packets := make(chan packet, 8)
 	s.sessions.Store(peer, packets)
 	send := func(b []byte) {
@@ -43,15 +45,18 @@ func (s *Server) Watch(ctx context.Context, peer netip.Addr, interval time.Durat
 			_, _ = sender.WriteToUDPAddrPort(b, netip.AddrPortFrom(peer, port))
 		}
 	}
+
 	go func() {
 		defer sender.Close()
 		defer s.sessions.CompareAndDelete(peer, packets)
+
 		for m, wasUp := newMachine(interval), false; ctx.Err() == nil; {
 			b, wait := m.tick(time.Now())
 			if send(b); wasUp != (m.local.state == up) {
 				changed(!wasUp, m.failed)
 				wasUp, m.failed = !wasUp, false
 			}
+
 			select {
 			case p := <-packets:
 				send(m.receive(time.Now(), p))
@@ -60,6 +65,7 @@ func (s *Server) Watch(ctx context.Context, peer netip.Addr, interval time.Durat
 			}
 		}
 	}()
+
 	return nil
 }
 
@@ -80,6 +86,7 @@ func (s *Server) listen() (err error) {
 	if s.listener, err = net.ListenUDP("udp", &net.UDPAddr{Port: port}); err != nil {
 		return err
 	}
+
 	_ = ipv4.NewPacketConn(s.listener).SetControlMessage(ipv4.FlagTTL, true)
 	_ = ipv6.NewPacketConn(s.listener).SetControlMessage(ipv6.FlagHopLimit, true)
 	go func() {
@@ -91,6 +98,7 @@ func (s *Server) listen() (err error) {
 			if err != nil || errors.Join(four.Parse(control[:controlSize]), six.Parse(control[:controlSize])) != nil {
 				continue
 			}
+
 			session, known := s.sessions.Load(from.Addr().Unmap())
 			if p, ok := parsePacket(buffer[:n]); ok && known && max(four.TTL, six.HopLimit) == ttl {
 				select {
@@ -100,5 +108,6 @@ func (s *Server) listen() (err error) {
 			}
 		}
 	}()
+
 	return nil
 }

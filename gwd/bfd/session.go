@@ -41,15 +41,18 @@ func parsePacket(b []byte) (p packet, ok bool) {
 	if len(b) < packetSize {
 		return p, false
 	}
+
 	version, length := b[0]>>5, int(b[3])
 	if version != 1 || length < packetSize || length > len(b) {
 		return p, false
 	}
+
 	word := func(i int) uint32 { return binary.BigEndian.Uint32(b[4*i:]) }
 	p = packet{
 		state: state(b[1] >> 6), diagnostic: b[0] & 0x1f, flags: b[1] & 0x3f, multiplier: b[2], mine: word(1), yours: word(2),
 		transmit: time.Duration(word(3)) * time.Microsecond, receive: time.Duration(word(4)) * time.Microsecond,
 	}
+
 	// A peer may omit our discriminator only while its session is down.
 	identified := p.mine != 0 && (p.yours != 0 || p.state <= down)
 	return p, identified && p.multiplier != 0 && p.flags&flagsUnsupported == 0
@@ -94,11 +97,13 @@ func (m *machine) receive(now time.Time, p packet) []byte {
 	if p.yours != 0 && p.yours != m.local.mine {
 		return nil
 	}
+
 	m.remote, m.local.yours = p, p.mine
 	m.expires = now.Add(time.Duration(p.multiplier) * max(m.local.receive, p.transmit))
 	if p.flags&flagFinal != 0 {
 		m.local.flags = 0
 	}
+
 	switch own := m.local.state; {
 	case own != down && p.state == adminDown, own == up && p.state == down:
 		m.enter(down, diagnosticNeighborDown)
@@ -107,9 +112,11 @@ func (m *machine) receive(now time.Time, p packet) []byte {
 	case own != up && p.state == initializing, own == initializing && p.state == up:
 		m.enter(up, 0)
 	}
+
 	if p.flags&flagPoll == 0 {
 		return nil
 	}
+
 	reply := m.local
 	reply.flags = flagFinal
 	return reply.bytes()
@@ -121,14 +128,17 @@ func (m *machine) tick(now time.Time) (send []byte, wait time.Duration) {
 		m.local.yours, m.remote.receive = 0, time.Microsecond
 		m.enter(down, diagnosticExpired)
 	}
+
 	interval := max(m.local.transmit, m.remote.receive)
 	if now.Sub(m.sent) >= interval*m.percent/100 {
 		if m.sent, m.percent = now, 75+rand.N[time.Duration](25); m.remote.receive != 0 {
 			send = m.local.bytes()
 		}
 	}
+
 	if wait = interval*m.percent/100 - now.Sub(m.sent); m.local.yours != 0 {
 		wait = min(wait, m.expires.Sub(now))
 	}
+
 	return send, wait
 }

@@ -27,12 +27,14 @@ func start(ctx context.Context, c policy.BGP, changed func(*apiutil.WatchEventMe
 	if !c.RouterID.IsValid() {
 		return nil, errors.New("the interface has no IPv4 address; set router_id in gwd.policy")
 	}
+
 	s := server.NewBgpServer(server.LoggerOption(slog.With("protocol", "BGP"), new(slog.LevelVar)))
 	go s.Serve()
 	own := &api.Policy{Name: "own", Statements: []*api.Statement{{
 		Name: "own", Conditions: &api.Conditions{RouteType: api.Conditions_ROUTE_TYPE_LOCAL},
 		Actions: &api.Actions{RouteAction: api.RouteAction_ROUTE_ACTION_ACCEPT},
 	}}}
+
 	filter := func(direction api.PolicyDirection) error {
 		return s.AddPolicyAssignment(ctx, &api.AddPolicyAssignmentRequest{Assignment: &api.PolicyAssignment{
 			Name: "global", Direction: direction, Policies: []*api.Policy{own}, DefaultAction: api.RouteAction_ROUTE_ACTION_REJECT,
@@ -47,6 +49,7 @@ func start(ctx context.Context, c policy.BGP, changed func(*apiutil.WatchEventMe
 		s.Stop()
 		return nil, fmt.Errorf("start BGP: %w", err)
 	}
+
 	return s, nil
 }
 
@@ -84,6 +87,7 @@ func pathOf(a netip.Addr, med uint32) []*apiutil.Path {
 	} else {
 		nextHop, _ = packet.NewPathAttributeNextHop(netip.IPv4Unspecified())
 	}
+
 	path.Attrs = []packet.PathAttributeInterface{
 		packet.NewPathAttributeOrigin(packet.BGP_ORIGIN_ATTR_TYPE_IGP), nextHop, packet.NewPathAttributeMultiExitDisc(med),
 	}

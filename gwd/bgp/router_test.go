@@ -51,6 +51,7 @@ func learnRoute(t *testing.T, listener *net.TCPListener, address netip.Addr) net
 		conn.SetDeadline(deadline)
 		send(t, conn, typeOpen, 4, 0xfd, 0xe9, 0, 90, 192, 0, 2, 1, 0) // without capabilities
 		send(t, conn, typeKeepalive)
+
 		for body, err := read(conn); err == nil; body, err = read(conn) {
 			if bytes.HasSuffix(body, append([]byte{32}, address.AsSlice()...)) {
 				return conn
@@ -65,6 +66,7 @@ func TestMalformedUpdateOnlyResetsTheSession(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	vip := netip.MustParseAddr("203.0.113.7")
 	speaker := &Speaker{port: uint32(listener.Addr().(*net.TCPAddr).Port)}
 	speaker.Set(policy.BGP{
@@ -79,5 +81,6 @@ func TestMalformedUpdateOnlyResetsTheSession(t *testing.T) {
 	if _, err := io.Copy(io.Discard, conn); err != nil {
 		t.Fatalf("the session was not closed: %v", err)
 	}
+
 	learnRoute(t, listener, vip)
 }

@@ -74,6 +74,7 @@ func (s *Speaker) locked(f func()) {
 func (s *Speaker) Set(config policy.BGP, routes Routes) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	if reflect.DeepEqual(config, s.config) && maps.Equal(routes, s.desired) {
 		return
 	}
@@ -81,6 +82,7 @@ func (s *Speaker) Set(config policy.BGP, routes Routes) {
 		s.wake, s.sessions, s.announced = make(chan struct{}, 1), map[netip.Addr]*Session{}, Routes{}
 		go s.run()
 	}
+
 	select {
 	case s.wake <- struct{}{}:
 	default:
@@ -97,6 +99,7 @@ func (s *Speaker) Announced(a netip.Addr) (ok bool) {
 func (s *Speaker) Sessions() (list []Session) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	for _, n := range s.config.Neighbors {
 		session := *cmp.Or(s.sessions[n.Address], &Session{Neighbor: n, Problem: cmp.Or(s.failure, errNoConnection)})
 		if session.Problem == nil && n.BFD != 0 && !session.BFDUp {
@@ -104,6 +107,7 @@ func (s *Speaker) Sessions() (list []Session) {
 		}
 		list = append(list, session)
 	}
+
 	return list
 }
 
@@ -114,6 +118,7 @@ func (s *Speaker) run() {
 		case <-s.wake:
 		case <-retry:
 		}
+
 		var config policy.BGP
 		var routes Routes
 		s.locked(func() { config, routes = s.config, s.desired })
@@ -137,12 +142,14 @@ func (s *Speaker) configure(c policy.BGP) (err error) {
 			s.locked(func() { delete(s.sessions, address) })
 		}
 	}
+
 	if restart && s.server != nil {
 		s.stop()
 		s.server.Stop()
 		s.server = nil
 		s.locked(func() { clear(s.announced) })
 	}
+
 	if s.server == nil && len(c.Neighbors) > 0 {
 		var ctx context.Context
 		ctx, s.stop = context.WithCancel(context.Background())
@@ -151,11 +158,13 @@ func (s *Speaker) configure(c policy.BGP) (err error) {
 		}
 		s.running = c
 	}
+
 	for _, n := range c.Neighbors {
 		if s.sessions[n.Address] == nil {
 			err = errors.Join(err, s.connect(n))
 		}
 	}
+
 	return err
 }
 
@@ -170,6 +179,7 @@ func (s *Speaker) connect(n policy.Neighbor) (err error) {
 			}
 		})
 	}
+
 	if err == nil {
 		err = running.AddPeer(ctx, &api.AddPeerRequest{Peer: peerOf(n, s.port)})
 	}
@@ -177,6 +187,7 @@ func (s *Speaker) connect(n policy.Neighbor) (err error) {
 		cancel()
 		s.locked(func() { delete(s.sessions, n.Address) })
 	}
+
 	return err
 }
 
@@ -184,10 +195,12 @@ func (s *Speaker) peerChanged(event *apiutil.WatchEventMessage_PeerEvent, _ time
 	state := event.Peer.State
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	session := s.sessions[state.NeighborAddress]
 	if session == nil {
 		return
 	}
+
 	established, opened := state.SessionState == packet.BGP_FSM_ESTABLISHED, state.SessionState >= packet.BGP_FSM_OPENSENT
 	switch {
 	case established:
@@ -199,6 +212,7 @@ func (s *Speaker) peerChanged(event *apiutil.WatchEventMessage_PeerEvent, _ time
 	case session.opened && !opened:
 		session.Problem = errRejected
 	}
+
 	session.Established, session.opened = established, opened
 }
 
@@ -211,6 +225,7 @@ func (s *Speaker) announce(routes Routes) error {
 			s.locked(func() { delete(s.announced, address) })
 		}
 	}
+
 	for address, med := range routes {
 		if old, ok := s.announced[address]; !ok || old != med {
 			if _, err := s.server.AddPath(apiutil.AddPathRequest{Paths: pathOf(address, med)}); err != nil {
@@ -219,5 +234,6 @@ func (s *Speaker) announce(routes Routes) error {
 			s.locked(func() { s.announced[address] = med })
 		}
 	}
+
 	return nil
 }

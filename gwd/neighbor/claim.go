@@ -62,6 +62,7 @@ func (c *Claim) Tick(now time.Time) {
 	if finished || now.Before(c.due) {
 		return
 	}
+
 	if c.probed < probes {
 		sender := c.Source
 		if !c.Weak {
@@ -71,9 +72,11 @@ func (c *Claim) Tick(now time.Time) {
 		c.probed, c.pause, c.due = c.probed+1, 0, now.Add(ProbeInterval)
 		return
 	}
+
 	if c.Address.Is4() { // some neighbors only accept the request form
 		c.Send(Message{Sender: c.Address, Target: c.Address})
 	}
+
 	c.Send(Message{Reply: true, Sender: c.Address, Target: c.Address})
 	c.pause = min(2*c.pause+ProbeInterval, refreshInterval)
 	c.Held, c.Rival, c.due = true, MAC{}, now.Add(c.pause)

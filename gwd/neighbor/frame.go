@@ -36,26 +36,31 @@ func parseFrame(frame []byte) (m Message, ok bool) {
 	if len(frame) < ethernetSize+28 {
 		return m, false
 	}
+
 	p := frame[ethernetSize:]
 	if string(frame[12:21]) == arpPrefix {
 		m = Message{From: MAC(p[8:]), Reply: p[7] == 2}
 		m.Sender, m.Target = netip.AddrFrom4([4]byte(p[14:])), netip.AddrFrom4([4]byte(p[24:]))
 		return m, p[7] == 1 || p[7] == 2
 	}
+
 	end := ipv6Size + int(binary.BigEndian.Uint16(p[4:]))
 	isICMPv6 := string(frame[12:14]) == "\x86\xdd" && p[6] == icmpv6
 	validLength := end >= ipv6Size+24 && end <= len(p) && end%8 == 0
 	if !isICMPv6 || !validLength {
 		return m, false
 	}
+
 	// RFC 4861 section 7.1 requires these checks.
 	if code := p[ipv6Size+1]; p[7] != hopLimit || code != 0 || checksum(p[:end]) != 0 {
 		return m, false
 	}
+
 	address := func(offset int) netip.Addr { return netip.AddrFrom16([16]byte(p[offset:])) }
 	if p[ipv6Size] == advertisement {
 		return Message{From: MAC(frame[6:]), Reply: true, Sender: address(48), Target: address(24)}, true
 	}
+
 	return Message{From: MAC(frame[6:]), Sender: address(8), Target: address(48)}, p[ipv6Size] == solicitation
 }
 
@@ -78,10 +83,12 @@ func (m Message) frame() []byte {
 	if m.Target.Is6() {
 		return m.ndpFrame()
 	}
+
 	to, operation := cmp.Or(m.To, MAC{0xff, 0xff, 0xff, 0xff, 0xff, 0xff}), byte(1)
 	if m.Reply {
 		operation, m.To = 2, cmp.Or(m.To, m.From) // Linux recognizes a gratuitous reply by its equal MACs
 	}
+
 	return slices.Concat(to[:], m.From[:], []byte(arpPrefix), []byte{operation},
 		m.From[:], m.Sender.AsSlice(), m.To[:], m.Target.AsSlice())
 }
@@ -98,9 +105,11 @@ func (m Message) ndpFrame() []byte {
 	} else if !m.Sender.IsUnspecified() {
 		body = slices.Concat(body, []byte{sourceOption, 1}, m.From[:])
 	}
+
 	if raw := to.As16(); to.IsMulticast() {
 		m.To = MAC{0x33, 0x33, raw[12], raw[13], raw[14], raw[15]}
 	}
+
 	packet := slices.Concat([]byte{0x60, 5: byte(len(body)), icmpv6, hopLimit}, m.Sender.AsSlice(), to.AsSlice(), body)
 	binary.BigEndian.PutUint16(packet[ipv6Size+2:], checksum(packet))
 	return slices.Concat(m.To[:], m.From[:], []byte{0x86, 0xdd}, packet)

@@ -17,6 +17,7 @@ func FuzzFrame(f *testing.F) {
 			f.Add(m.frame())
 		}
 	}
+
 	f.Fuzz(func(t *testing.T, frame []byte) {
 		if m, ok := parseFrame(frame); ok {
 			c := Claim{Address: m.Target, Held: true, Send: func(reply Message) {
@@ -41,14 +42,17 @@ func TestOnlyAStrongClaimDisplacesAWeakOne(t *testing.T) {
 				queue = append(queue, m)
 			}}
 		}
+
 		for step := range 1000 {
 			now = now.Add(ProbeInterval)
 			if claims[0].Tick(now); step > 20 {
 				claims[1].Tick(now)
 			}
+
 			for ; len(queue) > 0; queue = queue[1:] {
 				claims[1-queue[0].From[1]].Receive(now, queue[0])
 			}
+
 			if moves := weak[0] && !weak[1]; step > 60 && (claims[0].Held == moves || claims[1].Held != moves) {
 				t.Fatalf("weak %v, step %d: held %v and %v", weak, step, claims[0].Held, claims[1].Held)
 			}

@@ -25,6 +25,7 @@ var filter = func() []unix.SockFilter {
 		equal      = unix.BPF_JMP | unix.BPF_JEQ
 		packetType = 0xfffff004 // SKF_AD_OFF + SKF_AD_PKTTYPE
 	)
+
 	return []unix.SockFilter{
 		{Code: load, K: packetType}, {Code: equal, K: unix.PACKET_OTHERHOST, Jt: 8},
 		{Code: load | unix.BPF_H, K: 12}, {Code: equal, K: unix.ETH_P_ARP, Jt: 5},
@@ -49,12 +50,15 @@ func Listen(index int, mac MAC, receive func(*Socket, Message)) (*Socket, error)
 			err = errors.Join(unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program),
 				unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index}))
 		}
+
 		if err != nil {
 			s.Close()
 			return nil, fmt.Errorf("open a packet socket: %w", err)
 		}
+
 		go s.read(s.files[i], receive)
 	}
+
 	return s, nil
 }
 
@@ -94,6 +98,7 @@ func (s *Socket) Join(address netip.Addr) (*os.File, error) {
 		}
 		unix.Close(fd)
 	}
+
 	return nil, fmt.Errorf("join the solicited-node group: %w", err)
 }
 

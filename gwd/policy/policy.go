@@ -46,19 +46,23 @@ func Parse(name string, text []byte) (p Policy, err error) {
 	if err != nil {
 		return p, err
 	}
+
 	var problems syntax.Errors
 	for _, s := range statements {
 		if err := p.set(s); err != nil {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
 	}
+
 	if err := p.Validate(); err != nil && problems.Err() == nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
+
 	canAnnounce := p.BGP.ASN != 0 && len(p.Pools) > 0
 	if len(p.BGP.Neighbors) > 0 && !canAnnounce && problems.Err() == nil {
 		return p, fmt.Errorf("%s: a neighbor needs asn, interface and pool lines for this host", name)
 	}
+
 	return p, problems.Err()
 }
 
@@ -67,6 +71,7 @@ func (p *Policy) set(s syntax.Statement) (err error) {
 	if len(s.Arguments) != 1 || unexpectedBlock {
 		return errors.New("expected one value")
 	}
+
 	switch value := s.Arguments[0].Text; s.Name {
 	case "interface":
 		return p.AddInterface(value)
@@ -88,6 +93,7 @@ func (p *Policy) set(s syntax.Statement) (err error) {
 	case "neighbor":
 		return p.BGP.addNeighbor(value, s.Body)
 	}
+
 	return errors.New("unknown key, expected interface, pool, hook, asn, router_id or neighbor")
 }
 
@@ -108,14 +114,17 @@ func (b *BGP) addNeighbor(address string, body []syntax.Statement) error {
 	if len(b.Neighbors) == neighborsMax || slices.ContainsFunc(b.Neighbors, func(o Neighbor) bool { return o.Address == n.Address }) {
 		return fmt.Errorf("expected at most %d neighbors, each once", neighborsMax)
 	}
+
 	for _, s := range body {
 		if err := n.set(s); err != nil {
 			return fmt.Errorf("line %d: %w", s.Line, err) // without the text, which may be a password
 		}
 	}
+
 	if n.ASN == 0 {
 		return errors.New("expected a block with the router's asn")
 	}
+
 	b.Neighbors = append(b.Neighbors, n)
 	return nil
 }
@@ -124,6 +133,7 @@ func (n *Neighbor) set(s syntax.Statement) error {
 	if len(s.Arguments) != 1 || s.Block {
 		return errors.New("expected one value")
 	}
+
 	switch value := s.Arguments[0].Text; s.Name {
 	case "asn":
 		return setASN(&n.ASN, value)
@@ -142,5 +152,6 @@ func (n *Neighbor) set(s syntax.Statement) error {
 	default:
 		return errors.New("unknown key, expected asn, password, ttl_security or bfd")
 	}
+
 	return nil
 }

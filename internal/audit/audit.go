@@ -82,12 +82,15 @@ func (l *Log) Denied(who Source, action, reason string) {
 	if l == nil {
 		return
 	}
+
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+
 	if l.denied.delay(time.Now()) > 0 {
 		l.suppressed++
 		return
 	}
+
 	l.denied.add(time.Now())
 	l.write(who, action, "denied: "+reason)
 }
@@ -117,10 +120,12 @@ func (l *Log) write(who Source, action, outcome string) {
 		l.line(fmt.Sprintf("%d refusals exceeded the rate limit and were not logged", l.suppressed))
 		l.suppressed = 0
 	}
+
 	source := "self"
 	if who != (Source{}) {
 		source = fmt.Sprintf("uid=%d pid=%d sequence=%d", who.UID, who.PID, who.Sequence)
 	}
+
 	l.line(fmt.Sprintf("%s %.*s: %.*s", source, lineMax/2, action, lineMax/2, outcome))
 }
 

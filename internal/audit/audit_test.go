@@ -15,16 +15,20 @@ func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
+
 	const count = 10 * burst
 	for range count {
 		l.Denied(Source{UID: 1}, "start", "no")
 	}
+
 	if l.Delay() != 0 {
 		t.Error("refusals slow the sender")
 	}
+
 	for range count {
 		l.Record(Source{UID: 1}, "start\nforged", "allowed")
 	}
+
 	raw, _ := os.ReadFile(path)
 	text := string(raw)
 	if n := strings.Count(text, "start?forged: allowed\t"); n != count || l.Delay() == 0 {
@@ -33,6 +37,7 @@ func TestAllowedActionsAreKeptAndSlowTheSender(t *testing.T) {
 	if strings.Count(text, "denied") == count || !strings.Contains(text, "refusals exceeded") {
 		t.Error("refusals are not summarized")
 	}
+
 	l.size = fileMax + 1
 	l.Record(Source{}, "stop", "allowed")
 	if raw, _ := os.ReadFile(path); bytes.Count(raw, []byte("\n")) != 1 {

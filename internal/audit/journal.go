@@ -26,10 +26,12 @@ func Open(path string) (*Log, error) {
 		seed = make([]byte, ed25519.SeedSize)
 		_, _ = rand.Read(seed) // never fails
 	}
+
 	l := &Log{path: path, key: ed25519.NewKeyFromSeed(seed)}
 	if err := l.load(); err != nil {
 		return nil, fmt.Errorf("open audit log: %w", err)
 	}
+
 	return l, nil
 }
 
@@ -57,12 +59,14 @@ func (l *Log) load() error {
 	if err := l.open(); err != nil {
 		return err
 	}
+
 	r, err := Verify(l.path, nil)
 	l.start, l.fileStart, l.head = r.Checkpoint.Start, r.fileStart, r.Head
 	l.begun, l.corrupt, l.modified = r.Checkpoint.Signature != nil, nil, false
 	if err == nil && l.begun && r.Checkpoint.Signer != l.signer() {
 		err = errors.New("the checkpoint was signed with another key")
 	}
+
 	if err != nil {
 		slog.Error("the audit journal is corrupt", "error", err)
 		l.head, l.corrupt = r.Checkpoint.Head, err
@@ -70,6 +74,7 @@ func (l *Log) load() error {
 		l.size, l.torn = l.size-int64(r.Torn), true
 		l.write(Source{}, "audit", fmt.Sprintf("discarded %d bytes of an interrupted write", r.Torn))
 	}
+
 	return nil
 }
 
@@ -87,16 +92,19 @@ func (l *Log) append(text string) error {
 	if err := l.prepare(); err != nil {
 		return err
 	}
+
 	next, line := l.head.next([]byte(text))
 	if _, err := l.file.Write(line); err != nil {
 		l.torn = true
 		return err
 	}
+
 	l.head = next
 	l.noteFile()
 	if l.timer == nil {
 		l.timer = time.AfterFunc(checkpointDelay, l.flush)
 	}
+
 	return nil
 }
 
@@ -109,6 +117,7 @@ func (l *Log) prepare() error {
 		l.torn = false
 		l.noteFile()
 	}
+
 	switch {
 	case l.corrupt != nil && l.size > fileMax:
 		return errors.New("a corrupt journal is not rotated")
@@ -125,8 +134,10 @@ func (l *Log) prepare() error {
 		if err := l.open(); err != nil {
 			return err
 		}
+
 		l.fileStart = l.head
 	}
+
 	return nil
 }
 
@@ -146,6 +157,7 @@ func (l *Log) changed() bool {
 func (l *Log) begin(start Link) error {
 	l.saving.Lock()
 	defer l.saving.Unlock()
+
 	err := safepath.WriteFile(l.path+suffixKey, l.key.Seed(), 0o600)
 	if err == nil {
 		err = l.save(l.file, Checkpoint{Start: start, Head: l.head})
@@ -153,6 +165,7 @@ func (l *Log) begin(start Link) error {
 	if err == nil {
 		l.start, l.begun = start, true
 	}
+
 	return err
 }
 
@@ -178,6 +191,7 @@ func (l *Log) flush() {
 	if due {
 		err = l.save(file, c)
 	}
+
 	l.saving.Unlock()
 	if err != nil {
 		slog.Warn("cannot save an audit checkpoint", "error", err)
@@ -189,6 +203,7 @@ func (l *Log) flush() {
 func (l *Log) Repair() {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+
 	if reason, _ := readFile(l.path + suffixSeal); len(reason) > 0 {
 		l.err = l.seal(string(reason))
 	} else if _, err := os.Lstat(l.path); os.IsNotExist(err) {
@@ -210,6 +225,7 @@ func (l *Log) restore() error {
 	if err := l.open(); err != nil || l.corrupt != nil {
 		return err
 	}
+
 	l.write(Source{}, "audit", "the journal was deleted and has been restored")
 	return l.begin(l.fileStart)
 }
@@ -220,15 +236,18 @@ func (l *Log) seal(reason string) error {
 	if _, err := Verify(l.path, nil); err != nil {
 		state = err.Error()
 	}
+
 	archive := l.path + time.Now().UTC().Format(".sealed-20060102T150405.000")
 	for _, suffix := range []string{suffixRotated, "", suffixCheckpoint} {
 		if err := os.Rename(l.path+suffix, archive+suffix); err != nil && !os.IsNotExist(err) {
 			return err
 		}
 	}
+
 	if err := l.open(); err != nil {
 		return err
 	}
+
 	l.start, l.fileStart, l.begun, l.corrupt, l.modified = l.head, l.head, false, nil, false
 	l.write(Source{}, fmt.Sprintf("seal %s (%s)", filepath.Base(archive), state), reason)
 	return errors.Join(l.err, os.Remove(l.path+suffixSeal))

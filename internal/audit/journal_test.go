@@ -41,10 +41,12 @@ func intact(t *testing.T, l *Log) Report {
 	must(t, l.Err())
 	must(t, l.Corrupt())
 	l.Close()
+
 	r, err := Verify(l.path, nil)
 	if err != nil || r.Torn != 0 || r.Head != l.head || r.Checkpoint.Head != l.head {
 		t.Fatalf("%+v, %v", r, err)
 	}
+
 	return r
 }
 
@@ -73,6 +75,7 @@ func TestTamperingIsReportedUntilSealed(t *testing.T) {
 			l.Close()
 			l = reopen(t, l.path)
 		}
+
 		done, err := RequestSeal(l.path, "test")
 		must(t, err)
 		l.Repair()
@@ -101,6 +104,7 @@ func TestJournalRecoversFromAFullDisk(t *testing.T) {
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
 	must(t, err)
 	defer full.Close()
+
 	file := l.file
 	l.file = full
 	l.Record(Source{}, "start", "allowed")
@@ -109,6 +113,7 @@ func TestJournalRecoversFromAFullDisk(t *testing.T) {
 	if l.Repair(); l.Err() == nil || l.Corrupt() != nil {
 		t.Fatal(l.Err(), l.Corrupt())
 	}
+
 	l.file = file
 	intact(t, l)
 }
@@ -120,6 +125,7 @@ func TestChainSurvivesRotationAndDeletion(t *testing.T) {
 		intact(t, l)
 		l = reopen(t, l.path)
 	}
+
 	must(t, l.begin(l.fileStart)) // a rotation that crashes before the rename
 	intact(t, l)
 	l = reopen(t, l.path)

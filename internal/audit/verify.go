@@ -73,10 +73,12 @@ func Verify(path string, saved *Checkpoint) (r Report, err error) {
 	if len(signed)+len(old)+len(current) == 0 && saved == nil {
 		return r, nil // the journal has not begun
 	}
+
 	c := &r.Checkpoint
 	if canonjson.Unmarshal(signed, c) != nil || !c.valid() {
 		return Report{}, errors.New("the checkpoint is missing or its signature is invalid")
 	}
+
 	if saved == nil {
 		saved = c
 	} else if !saved.valid() || saved.Signer != c.Signer {
@@ -84,9 +86,11 @@ func Verify(path string, saved *Checkpoint) (r Report, err error) {
 	} else if saved.Head.Entry <= c.Start.Entry && saved.Head != c.Start {
 		return r, fmt.Errorf("entry %d of the saved checkpoint has been rotated out or sealed", saved.Head.Entry)
 	}
+
 	if bytes.HasSuffix(old, fmt.Appendf(nil, "%v\n", c.Start.Hash)) {
 		old = nil // an interrupted rotation was about to replace it
 	}
+
 	r.Head = c.Start
 	for _, file := range [][]byte{old, current} {
 		r.fileStart, r.Torn = r.Head, len(file)
@@ -96,18 +100,22 @@ func Verify(path string, saved *Checkpoint) (r Report, err error) {
 			if !bytes.Equal(line, expected) {
 				break
 			}
+
 			contradicts := func(checkpoint *Checkpoint) bool {
 				return next.Entry == checkpoint.Head.Entry && next != checkpoint.Head
 			}
 			if contradicts(c) || contradicts(saved) {
 				return r, fmt.Errorf("entry %d or an earlier one was rewritten", next.Entry)
 			}
+
 			r.Head, r.Torn = next, r.Torn-len(line)
 		}
 	}
+
 	if r.Head.Entry < max(c.Head.Entry, saved.Head.Entry) {
 		return r, fmt.Errorf("entry %d is altered or missing", r.Head.Entry+1)
 	}
+
 	return r, nil
 }
 
@@ -124,6 +132,7 @@ func Tail(path string, n int) (entries []Entry, err error) {
 		if err != nil {
 			return nil, err
 		}
+
 		for line := range bytes.Lines(text) {
 			if fields := bytes.Split(line, []byte{'\t'}); len(fields) == 3 {
 				number, _ := strconv.ParseUint(string(fields[1]), 10, 64)
@@ -131,6 +140,7 @@ func Tail(path string, n int) (entries []Entry, err error) {
 			}
 		}
 	}
+
 	return entries[max(0, len(entries)-n):], nil
 }
 

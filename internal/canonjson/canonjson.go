@@ -42,6 +42,7 @@ func Unmarshal(text []byte, v any) error {
 	if again, err := Marshal(v); err != nil || !bytes.Equal(again, text) {
 		return errors.New("the document has unknown, missing or malformed fields")
 	}
+
 	return nil
 }
 
@@ -65,17 +66,21 @@ func hasLoneSurrogate(text []byte) bool {
 		r, _ := strconv.ParseUint(string(text[i+2:i+6]), 16, 16)
 		return rune(r)
 	}
+
 	for i := 0; i < len(text); i++ {
 		if text[i] != '\\' {
 			continue
 		}
+
 		if r := escape(i); utf16.IsSurrogate(r) {
 			if i += 6; utf16.DecodeRune(r, escape(i)) == utf8.RuneError {
 				return true
 			}
 		}
+
 		i++
 	}
+
 	return false
 }
 
@@ -84,6 +89,7 @@ func value(d *json.Decoder, depth int) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	switch token := token.(type) {
 	case string:
 		return quote(token), nil
@@ -99,6 +105,7 @@ func value(d *json.Decoder, depth int) ([]byte, error) {
 		}
 		return container(d, token, depth+1)
 	}
+
 	return json.Marshal(token)
 }
 
@@ -110,6 +117,7 @@ func container(d *json.Decoder, open json.Delim, depth int) ([]byte, error) {
 		if open == '{' {
 			key, _ = d.Token() // the text is valid
 		}
+
 		item, err := value(d, depth)
 		switch name, named := key.(string); {
 		case err != nil:
@@ -122,9 +130,11 @@ func container(d *json.Decoder, open json.Delim, depth int) ([]byte, error) {
 			members[name] = item
 		}
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(members)) {
 		items = append(items, slices.Concat(quote(name), []byte{':'}, members[name]))
 	}
+
 	end, err := d.Token()
 	return fmt.Appendf(nil, "%v%s%v", open, bytes.Join(items, []byte{','}), end), err
 }
@@ -140,6 +150,7 @@ func quote(text string) []byte {
 			out = append(out, c)
 		}
 	}
+
 	return append(out, '"')
 }
 

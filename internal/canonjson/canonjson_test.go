@@ -12,10 +12,12 @@ func TestPublishedVectors(t *testing.T) {
 		Input, Canonical string
 		Raw              []byte `json:"input_base64"`
 	}
+
 	text, _ := os.ReadFile("testdata/vectors.json")
 	if err := json.Unmarshal(text, &vectors); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, v := range vectors {
 		if got, err := Canonicalize(append(v.Raw, v.Input...)); string(got) != v.Canonical || (err != nil) != (v.Canonical == "") {
 			t.Errorf("%s: got %s, %v", v.Input, got, err)

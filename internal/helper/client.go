@@ -41,8 +41,10 @@ func ClientMain[P any](name string, parse policyfile.Parser[P],
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(launch.ExitMisconfigured)
 		}
+
 		return
 	}
+
 	fail := func(err error) {
 		slog.Error("exiting", "error", err)
 		report(err)
@@ -55,9 +57,11 @@ func ClientMain[P any](name string, parse policyfile.Parser[P],
 		fail(err)
 	}
 	defer p.Close()
+
 	signal.Ignore(unix.SIGHUP, unix.SIGPIPE)
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
+
 	if *launcher >= 0 {
 		// Programs that the helper runs must not inherit the descriptor, but one that replaces it afterwards needs it.
 		unix.CloseOnExec(*launcher)
@@ -67,6 +71,7 @@ func ClientMain[P any](name string, parse policyfile.Parser[P],
 			stop()
 		}()
 	}
+
 	if err := run(ctx, *socket, p.Policy); err != nil {
 		p.Close()
 		fail(err)

@@ -27,6 +27,7 @@ func checkFormat(directory string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	var text []byte
 	if err == nil {
 		defer file.Close()
@@ -39,5 +40,6 @@ func checkFormat(directory string) error {
 		return fmt.Errorf("%w: %s has format %q, but this release supports only %s: install the newer release again",
 			ErrMisconfigured, directory, format, formatSupported)
 	}
+
 	return nil
 }

@@ -17,6 +17,7 @@ func TestNewerStateDirectoryIsRefusedUntouched(t *testing.T) {
 	if entries, _ := os.ReadDir(p.Directory); len(entries) != 1 {
 		t.Errorf("the directory now has %v", entries)
 	}
+
 	check(t, os.WriteFile(format, []byte("1\n"), 0o644))
 	check(t, p.Open())
 	p.Close()

@@ -43,6 +43,7 @@ func (h *testHelper) Handle(s *Session, command *gwpb.Command) error {
 	case "forbidden":
 		s.Audit("announce", errors.New("outside the pools"))
 	}
+
 	h.calls <- "handled " + address
 	return nil
 }
@@ -60,9 +61,11 @@ func startHelper(t *testing.T) *testHelper {
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: h.socket})
 	check(t, err)
 	defer listener.Close()
+
 	file, err := listener.File()
 	check(t, err)
 	defer file.Close()
+
 	descriptor, err := unix.FcntlInt(file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	check(t, err)
 
@@ -71,6 +74,7 @@ func startHelper(t *testing.T) *testHelper {
 		release: make(chan os.Signal, 1), restart: make(chan os.Signal, 1),
 		Release: func() { h.calls <- "released" },
 	}
+
 	check(t, h.process.Open())
 	ctx, cancel := context.WithCancel(context.Background())
 	h.cancel = cancel
@@ -84,6 +88,7 @@ func startHelper(t *testing.T) *testHelper {
 		<-stopped
 		h.process.Close()
 	})
+
 	return h
 }
 
@@ -124,12 +129,14 @@ func (h *testHelper) awaitAcknowledgement(link *ring.Link, sequence uint64) {
 			link.Wait(time.Second)
 			continue
 		}
+
 		event, _, err := ring.Unmarshal[*gwpb.Event](buffer[:n])
 		check(h.t, err)
 		if event.Acknowledged == sequence {
 			return
 		}
 	}
+
 	h.t.Fatalf("command %d was not acknowledged", sequence)
 }
 
@@ -193,6 +200,7 @@ func TestOnlyTheReleaseSignalUndoesTheHelpersWork(t *testing.T) {
 		h.cancel()
 		h.expect("disconnected", "returned: <nil>")
 	})
+
 	t.Run("release", func(t *testing.T) {
 		h := startHelper(t)
 		h.connect()

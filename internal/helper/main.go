@@ -86,11 +86,13 @@ func Main[P any](name string, flags func(*flag.FlagSet), parse policyfile.Parser
 	if err == nil || errors.Is(err, flag.ErrHelp) {
 		os.Exit(0)
 	}
+
 	slog.Error("exiting", "error", err)
 	report(err)
 	if permanent(err) {
 		os.Exit(launch.ExitMisconfigured)
 	}
+
 	os.Exit(1)
 }
 
@@ -117,6 +119,7 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 	flags.StringVar(&p.Directory, "directory", "/var/lib/colloid/"+name, "state `directory`")
 	flags.StringVar(&p.Policy.Path, "policy", "/etc/colloid/"+name+".policy", "policy `file`")
 	flags.Func("meshd-user", "`user` who may connect, besides root and the helper's own", p.setMeshdUser)
+
 	check := flags.Bool("check-policy", false, "validate the policy file and exit")
 	if extra != nil {
 		extra(flags)
@@ -124,6 +127,7 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 	if err := flags.Parse(os.Args[1:]); err != nil {
 		return fmt.Errorf("%w: %w", ErrMisconfigured, err)
 	}
+
 	if *check {
 		text, err := policyfile.Read(p.Policy.Path, nil)
 		if err == nil {
@@ -133,18 +137,23 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(launch.ExitMisconfigured)
 		}
+
 		return nil
 	}
+
 	if flags.NArg() > 0 || (p.launcherFD < 0) == (p.listenFD < 0) {
 		return fmt.Errorf("%w: need exactly one of --launcher-fd and --listen-fd, and no arguments", ErrMisconfigured)
 	}
+
 	unix.CloseOnExec(max(p.launcherFD, p.listenFD))
 	if err := p.Open(); err != nil {
 		return err
 	}
 	defer p.Close()
+
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
+
 	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGPIPE) // children would inherit signal.Ignore
 	return run(ctx, p)
 }
@@ -156,10 +165,12 @@ func (p *Process) setMeshdUser(text string) error {
 	if account, err := user.Lookup(text); err == nil {
 		text = account.Uid
 	}
+
 	uid, err := strconv.ParseUint(text, 10, 32)
 	if err != nil {
 		return errors.New("no such user")
 	}
+
 	p.meshdUID = uint32(uid)
 	return nil
 }
@@ -182,6 +193,7 @@ func (p *Process) Open() (err error) {
 	if p.lock, err = lock(p.Directory); err != nil {
 		return err
 	}
+
 	// A newer predecessor may have converted the directory while this process waited for the lock.
 	if err := checkFormat(p.Directory); err != nil {
 		p.lock.Close()
@@ -191,6 +203,7 @@ func (p *Process) Open() (err error) {
 		p.lock.Close()
 		return err
 	}
+
 	p.Policy.Directory, p.Policy.Audit = p.Directory, p.Audit
 	return nil
 }
@@ -217,6 +230,7 @@ func lock(directory string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("lock state directory: %w", err)
 	}
+
 	deadline := time.Now().Add(lockTimeout)
 	for unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil {
 		if time.Now().After(deadline) {
@@ -225,5 +239,6 @@ func lock(directory string) (*os.File, error) {
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
+
 	return file, nil
 }

@@ -46,11 +46,14 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 		return err
 	}
 	defer source.Close()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	go service.Notify(ctx, func() { p.Do(func() {}) })
 	defer context.AfterFunc(ctx, func() { source.Close() })()
 	defer p.Do(func() { p.session.end(errors.New("the helper is stopping")) })
+
 	done := make(chan error, 1)
 	go func() {
 		for {
@@ -61,14 +64,18 @@ func Serve[C Command](ctx context.Context, p *Process, h Handler[C]) error {
 				done <- err
 				return
 			}
+
 			if err != nil {
 				slog.Warn("connection refused", "error", err)
 			}
+
 			time.Sleep(p.Audit.Delay())
 		}
 	}()
+
 	ticker := time.NewTicker(tickInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-ticker.C:
@@ -99,12 +106,15 @@ func (p *Process) listen() (next func() (*net.UnixConn, error), source io.Closer
 			return conn, err
 		}, receiver, err
 	}
+
 	file := os.NewFile(uintptr(p.listenFD), "listener")
 	defer file.Close()
+
 	listener, _ := net.FileListener(file)
 	socket, ok := listener.(*net.UnixListener)
 	if !ok {
 		return nil, nil, fmt.Errorf("%w: descriptor %d is not a listening Unix socket", ErrMisconfigured, p.listenFD)
 	}
+
 	return socket.AcceptUnix, socket, nil
 }

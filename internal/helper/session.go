@@ -41,18 +41,21 @@ func Attach[C Command](p *Process, h Handler[C], conn *net.UnixConn) error {
 		conn.Close()
 		return err
 	}
+
 	p.Do(func() {
 		p.session.end(errors.New("replaced by a new connection"))
 		p.session = s
 		s.Audit("connect", nil)
 		h.Connected(s)
 	})
+
 	go func() { s.link.WaitHangup(); s.link.Close() }()
 	go func() {
 		err := receive(s, h)
 		s.link.Close()
 		p.Do(func() { s.end(err) })
 	}()
+
 	return nil
 }
 
@@ -60,16 +63,19 @@ func (s *Session) open(conn *net.UnixConn) error {
 	if kind := conn.LocalAddr().Network(); kind != "unix" {
 		return fmt.Errorf("got a %s socket, want a Unix stream", kind)
 	}
+
 	peer, err := unixsock.PeerCredentials(conn)
 	if err != nil {
 		return err
 	}
+
 	s.source = audit.Source{UID: peer.UID, PID: peer.PID}
 	// A socket pair carries the launcher's UID, which is root or the helper's own.
 	if peer.UID != 0 && peer.UID != s.process.meshdUID && int(peer.UID) != os.Geteuid() {
 		s.process.Audit.Denied(s.source, "connect", "wrong uid")
 		return fmt.Errorf("uid %d is not meshd's user", peer.UID)
 	}
+
 	s.link, err = ring.Create(conn)
 	return err
 }
@@ -80,6 +86,7 @@ func (s *Session) end(cause error) {
 	if !s.current() {
 		return
 	}
+
 	s.process.session = nil
 	s.link.Close()
 	s.process.Audit.Record(s.source, "disconnect", cause.Error())
@@ -106,6 +113,7 @@ func receive[C Command](s *Session, h Handler[C]) error {
 		if err != nil {
 			return err
 		}
+
 		drained := !ok && unacknowledged > 0
 		if drained || unacknowledged == acknowledgeEvery {
 			s.process.Do(s.acknowledge)
@@ -115,10 +123,12 @@ func receive[C Command](s *Session, h Handler[C]) error {
 			s.link.Wait(-1)
 			continue
 		}
+
 		command, empty, err := ring.Unmarshal[C](buffer[:n])
 		if err != nil {
 			return err
 		}
+
 		err = ring.ErrClosed
 		s.process.Do(func() {
 			if command.GetSequence() == ring.Restart && s.exit != nil {
@@ -131,6 +141,7 @@ func receive[C Command](s *Session, h Handler[C]) error {
 		if err != nil {
 			return err
 		}
+
 		unacknowledged++
 		time.Sleep(s.process.Audit.Delay())
 	}
@@ -167,6 +178,7 @@ func (s *Session) Send(event proto.Message) bool {
 		s.retrying = true
 		time.AfterFunc(sendRetry, func() { s.process.Do(s.retry) })
 	}
+
 	return false
 }
 

@@ -61,6 +61,7 @@ func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 			desired[i] = onByUs
 		}
 	}
+
 	lost, err := k.installed.Lost()
 	if err != nil {
 		return err
@@ -68,19 +69,23 @@ func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 	if lost {
 		k.installed = nil
 	}
+
 	isUnchanged := current == desired && current == k.switches
 	if isUnchanged && !lost && time.Since(k.scanned) < scanInterval {
 		return nil
 	}
+
 	k.Rescan() // in case of failure
 	h, err := scanHost()
 	if err != nil {
 		return err
 	}
+
 	// The rules come first, so that no packet is forwarded without them.
 	if k.installed, err = h.rules(desired).Commit(k.installed); err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName, err)
 	}
+
 	for i, f := range families {
 		if current[i] == desired[i] {
 			continue
@@ -93,10 +98,12 @@ func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 				"remove net.ipv4.ip_forward=0 and net.ipv6.conf.all.forwarding=0 from /etc/sysctl.conf and /etc/sysctl.d")
 		}
 	}
+
 	k.switches = desired
 	if err := errors.Join(h.enableOwnInterfaces(), h.syncRoutingRules()); err != nil {
 		return err
 	}
+
 	k.scanned = time.Now()
 	return nil
 }
@@ -108,6 +115,7 @@ func (k *Keeper) Release() error {
 	if err != nil || len(h.own) > 0 {
 		return err
 	}
+
 	for _, f := range families {
 		if sysctl.Get(f.forwarding) == onByUs {
 			if err := h.setForwarding(f, off); err != nil {
@@ -115,6 +123,7 @@ func (k *Keeper) Release() error {
 			}
 		}
 	}
+
 	return errors.Join(h.syncRoutingRules(), nft.RemoveTable(nftables.TableFamilyINet, tableName))
 }
 
@@ -144,11 +153,13 @@ func scanHost() (*host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("list the host's interfaces: %w", err)
 	}
+
 	h := new(host)
 	bridges := map[int]bool{}
 	for _, link := range links {
 		bridges[link.Attrs().Index] = link.Type() == "bridge"
 	}
+
 	for _, link := range links {
 		a := link.Attrs()
 		isOwnBridge := bridges[a.Index] && bytes.HasPrefix(a.HardwareAddr, []byte(clusternet.BridgeMAC))
@@ -159,6 +170,7 @@ func scanHost() (*host, error) {
 			h.others = append(h.others, link)
 		}
 	}
+
 	return h, errors.Join(h.findGuestBridges(links), h.scanRouting())
 }
 
@@ -203,6 +215,7 @@ func (h *host) enable(f family) error {
 			}
 		}
 	}
+
 	return h.setForwarding(f, onByUs)
 }
 
@@ -216,6 +229,7 @@ func (h *host) enableOwnInterfaces() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -249,22 +263,27 @@ func (h *host) findGuestBridges(links []netlink.Link) error {
 			isUplink[link.Attrs().MasterIndex] = true
 		}
 	}
+
 	isGuests := func(link netlink.Link) bool { return link.Type() == "bridge" && !isUplink[link.Attrs().Index] }
 	if !slices.ContainsFunc(h.others, isGuests) {
 		return nil
 	}
+
 	routes, err := consistent(func() ([]netlink.Route, error) { return netlink.RouteList(nil, netlink.FAMILY_ALL) })
 	if err != nil {
 		return fmt.Errorf("list the host's routes: %w", err)
 	}
+
 	for _, route := range routes {
 		isUplink[route.LinkIndex] = isUplink[route.LinkIndex] || route.Gw != nil
 	}
+
 	for _, link := range h.others {
 		if isGuests(link) {
 			h.guests = append(h.guests, link.Attrs().Name)
 		}
 	}
+
 	return nil
 }
 
@@ -277,6 +296,7 @@ func (h *host) protectGuests(b *nft.Batch, forward *nftables.Chain, fromOwn nft.
 			b.Rule(forward, fromOwn, nft.Output(name), nft.Accept)
 		}
 	}
+
 	for _, name := range append([]string{dockerPrefix + "*"}, h.guests...) {
 		b.Rule(forward, fromOwn, nft.Output(name), nft.New, nft.Not(nft.Translated), nft.Drop)
 	}
@@ -286,21 +306,25 @@ func (h *host) protectGuests(b *nft.Batch, forward *nftables.Chain, fromOwn nft.
 func (h *host) rules(switches [2]string) *nft.Batch {
 	b := nft.NewBatch()
 	table := b.Table(nftables.TableFamilyINet, tableName)
+
 	// Like Colloid's other chains, this one precedes other firewalls, so that bpfd can tell their drops from these.
 	forward := b.Chain(table, "forward", nftables.ChainTypeFilter, nftables.ChainHookForward, -10)
 	for _, fromOwn := range h.matchOwn(nft.Input) {
 		h.protectGuests(b, forward, fromOwn)
 		b.Rule(forward, fromOwn, nft.Accept)
 	}
+
 	for _, toOwn := range h.matchOwn(nft.Output) {
 		b.Rule(forward, toOwn, nft.Accept)
 	}
+
 	for _, link := range h.others {
 		// With br_netfilter, the frames that a bridge switches pass this hook too.
 		if name := link.Attrs().Name; link.Type() == "bridge" {
 			b.Rule(forward, nft.Input(name), nft.Output(name), nft.Accept)
 		}
 	}
+
 	for i, f := range families {
 		if switches[i] != onByUs {
 			continue
@@ -310,6 +334,7 @@ func (h *host) rules(switches [2]string) *nft.Batch {
 		}
 		b.Rule(forward, nft.Family(f.ipv6), nft.Drop)
 	}
+
 	h.routing.markConnections(b, table)
 	return b
 }

@@ -58,11 +58,13 @@ func (h *host) scanRouting() error {
 		} else if err != nil {
 			return fmt.Errorf("list routing rules: %w", err)
 		}
+
 		var bySource []netlink.Rule
 		for _, rule := range all {
 			if rule.Family != f.netlink {
 				continue
 			}
+
 			isForHost := rule.IifName == "" || rule.IifName == "lo"
 			isPlain := !rule.Invert && rule.Mark == 0 && rule.Table > 0
 			if rule.Protocol == ruleProtocol {
@@ -71,12 +73,14 @@ func (h *host) scanRouting() error {
 				bySource = append(bySource, rule)
 			}
 		}
+
 		if len(bySource) > 0 && len(h.own) > 0 {
 			if err := h.planRouting(f, bySource); err != nil {
 				return err
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -89,6 +93,7 @@ func (h *host) planRouting(f family, bySource []netlink.Rule) error {
 		if err != nil {
 			return err
 		}
+
 		if cover.IsValid() {
 			rule := netlink.NewRule()
 			rule.Family, rule.Priority, rule.Protocol = f.netlink, max(bySource[0].Priority-1, 0), ruleProtocol
@@ -97,6 +102,7 @@ func (h *host) planRouting(f family, bySource []netlink.Rule) error {
 			r.needed = append(r.needed, *rule)
 		}
 	}
+
 	matched := classify(bySource)
 	mask := uint32(markMask)
 	for _, c := range matched {
@@ -108,6 +114,7 @@ func (h *host) planRouting(f family, bySource []netlink.Rule) error {
 			}
 		}
 	}
+
 	return h.classifyAddresses(f, matched)
 }
 
@@ -117,11 +124,13 @@ func classify(rules []netlink.Rule) (classes []class) {
 	for _, rule := range rules {
 		sources = append(sources, toPrefix(rule.Src).Masked())
 	}
+
 	slices.SortFunc(sources, func(a, b netip.Prefix) int { return cmp.Or(b.Bits()-a.Bits(), a.Compare(b)) })
 	sources = slices.Compact(sources)
 	for i, source := range sources[:min(len(sources), markMask>>markShift)] {
 		classes = append(classes, class{source, uint32(i+1) << markShift})
 	}
+
 	return classes
 }
 
@@ -131,6 +140,7 @@ func (h *host) classifyAddresses(f family, matched []class) error {
 	if err != nil {
 		return fmt.Errorf("list the host's addresses: %w", err)
 	}
+
 	var unmatched, subnets []class
 	for _, link := range h.others {
 		for _, entry := range addresses {
@@ -138,15 +148,18 @@ func (h *host) classifyAddresses(f family, matched []class) error {
 			if entry.LinkIndex != link.Attrs().Index || !own.Addr().IsGlobalUnicast() {
 				continue
 			}
+
 			i := slices.IndexFunc(matched, func(c class) bool { return c.prefix.Contains(own.Addr()) })
 			if i < 0 {
 				unmatched = append(unmatched, class{prefix: netip.PrefixFrom(own.Addr(), own.Addr().BitLen())})
 				continue
 			}
+
 			subnets = append(subnets, class{own.Masked(), matched[i].mark})
 			h.routing.interfaces = append(h.routing.interfaces, link.Attrs().Name)
 		}
 	}
+
 	h.routing.classes = slices.Concat(h.routing.classes, matched, unmatched, subnets)
 	return nil
 }
@@ -157,6 +170,7 @@ func coverRoutes(link netlink.Link, f family) (cover netip.Prefix, err error) {
 	if err != nil {
 		return cover, fmt.Errorf("list the routes of %s: %w", link.Attrs().Name, err)
 	}
+
 	for _, route := range routes {
 		destination := toPrefix(route.Dst)
 		if !destination.Addr().IsGlobalUnicast() {
@@ -167,6 +181,7 @@ func coverRoutes(link netlink.Link, f family) (cover netip.Prefix, err error) {
 			cover, _ = cover.Addr().Prefix(cover.Bits() - 1)
 		}
 	}
+
 	return cover, nil
 }
 
@@ -182,10 +197,12 @@ func (r sourceRouting) markConnections(b *nft.Batch, table *nftables.Table) {
 	if len(r.classes) == 0 {
 		return
 	}
+
 	const afterDNAT = -80
 	arriving := b.Chain(table, "mark_arriving", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, afterDNAT)
 	sent := b.Chain(table, "mark_sent", nftables.ChainTypeRoute, nftables.ChainHookOutput, afterDNAT)
 	isReply := slices.Concat(nft.Expr{&expr.Ct{Key: expr.CtKeyDIRECTION, Register: 1}}, nft.Equal(1))
+
 	for _, c := range r.classes {
 		usedByClient := slices.Concat(nft.Translated, nft.Family(c.prefix.Addr().Is6()),
 			nft.Expr{&expr.Ct{Key: expr.CtKeyDST, Register: 1}}, nft.Within(c.prefix))
@@ -194,6 +211,7 @@ func (r sourceRouting) markConnections(b *nft.Batch, table *nftables.Table) {
 		// A gateway does not track the replies of a VIP that come back through the tunnel.
 		b.Rule(arriving, nft.Input(clusternet.VIPDevice), nft.From(c.prefix), setMark(c.mark), nft.Accept)
 	}
+
 	// VXLAN would route its outer packet by the mark.
 	leaving := b.Chain(table, "unmark", nftables.ChainTypeFilter, nftables.ChainHookPostrouting, 0)
 	b.Rule(leaving, nft.Output(ownPrefix+"*"), setMark(0))
@@ -208,7 +226,9 @@ func (h *host) syncRoutingRules() error {
 			return isSameMatch && other.Priority == rule.Priority && other.Table == rule.Table
 		})
 	}
+
 	var failures []error
+
 	// The other daemon may have made the same change meanwhile.
 	for _, rule := range r.needed {
 		if lacks(r.present, rule) {
@@ -217,6 +237,7 @@ func (h *host) syncRoutingRules() error {
 			}
 		}
 	}
+
 	for _, rule := range r.present {
 		if lacks(r.needed, rule) {
 			if err := netlink.RuleDel(&rule); err != nil && !errors.Is(err, unix.ENOENT) {
@@ -224,6 +245,7 @@ func (h *host) syncRoutingRules() error {
 			}
 		}
 	}
+
 	for _, name := range names(h.others) {
 		path := "ipv4/conf/" + name + "/src_valid_mark" // makes the reverse path filter see the mark
 		switch value, isNeeded := sysctl.Get(path), slices.Contains(r.interfaces, name); {
@@ -233,5 +255,6 @@ func (h *host) syncRoutingRules() error {
 			failures = append(failures, sysctl.Set(path+"="+off))
 		}
 	}
+
 	return errors.Join(failures...)
 }

@@ -39,12 +39,14 @@ type Board struct {
 func (b *Board) Post(text, hint string) {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
+
 	b.expire()
 	posted := entry{Notice{text, hint}, time.Now()}
 	if i := slices.IndexFunc(b.entries, func(e entry) bool { return e.Notice == posted.Notice }); i >= 0 {
 		b.entries[i] = posted
 		return
 	}
+
 	if len(b.entries) < noticesMax {
 		b.entries = append(b.entries, posted)
 		go slog.Warn(text, "hint", hint) // a full log pipe must not block the caller

@@ -13,10 +13,12 @@ func TestNoticesAreBoundedAndExpire(t *testing.T) {
 		for i := range 2 * noticesMax {
 			b.Post(strconv.Itoa(i), "")
 		}
+
 		time.Sleep(Shown - time.Second)
 		if b.Post("3", ""); len(b.List()) != noticesMax {
 			t.Errorf("got %v", b.List())
 		}
+
 		time.Sleep(time.Minute)
 		if list := b.List(); len(list) != 1 || list[0].Text != "3" {
 			t.Errorf("got %v, want only the repeated notice", list)

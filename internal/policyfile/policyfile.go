@@ -62,11 +62,13 @@ func Open[P any](options Options, parse Parser[P]) *File[P] {
 	f := &File[P]{options: options, parse: parse, corrupt: options.Audit.Corrupt()}
 	text, err := os.ReadFile(filepath.Join(options.Directory, options.SavedName))
 	f.seen = !errors.Is(err, fs.ErrNotExist)
+
 	f.text, f.saved = text, f.seen
 	if f.policy, err = parse(options.Path, text); err != nil {
 		f.policy, _ = parse(options.Path, nil)
 		f.text = nil
 	}
+
 	f.update(Read(options.Path, options.Owners))
 	return f
 }
@@ -97,6 +99,7 @@ func (f *File[P]) Refresh() (changed bool) {
 			return changed
 		}
 	}
+
 	return f.update(text, err) || changed
 }
 
@@ -114,10 +117,12 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 			f.policy, f.text, f.saved, changed = policy, text, false, true
 		}
 	}
+
 	if err != nil {
 		err = errors.New("the policy file is unusable, so this host admits nothing new: " +
 			strings.ReplaceAll(err.Error(), "\n", "; "))
 	}
+
 	changed = changed || !f.seen || fmt.Sprint(err) != fmt.Sprint(f.err)
 	f.seen, f.err = true, err
 	if _, lost := os.Lstat(filepath.Join(f.options.Directory, f.options.SavedName)); !f.saved || lost != nil {
@@ -126,12 +131,14 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 			slog.Warn("cannot save a copy of the policy", "error", failure)
 		}
 	}
+
 	if changed && err != nil {
 		slog.Error("policy rejected", "error", err)
 		f.options.Audit.Record(audit.Source{}, "policy "+f.options.Path, err.Error())
 	} else if changed {
 		f.options.Audit.Record(audit.Source{}, "policy "+f.options.Path, "loaded")
 	}
+
 	return changed
 }
 
@@ -141,14 +148,17 @@ func Read(path string, owners safepath.Users) ([]byte, error) {
 	if owners == nil {
 		owners = safepath.Own()
 	}
+
 	file, _, err := owners.OpenFile(path)
 	if err != nil {
 		return nil, err
 	}
 	defer file.Close()
+
 	text, err := io.ReadAll(io.LimitReader(file, SizeMax+1))
 	if len(text) > SizeMax {
 		return nil, fmt.Errorf("%s is larger than %d bytes", path, SizeMax)
 	}
+
 	return text, err
 }

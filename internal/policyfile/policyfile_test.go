@@ -18,11 +18,13 @@ func TestFailsClosedAndKeepsLastValidPolicy(t *testing.T) {
 			return errors.Join(os.WriteFile(options.Path, []byte(text), 0o644), os.Chtimes(options.Path, time.Time{}, time.Unix(1, 0)))
 		}
 	}
+
 	remove := func() error { return os.Remove(options.Path) }
 	f := Open(options, parse)
 	if f.Refresh() || !f.Default() || f.Err() != nil {
 		t.Fatalf("without a file: default %v, %v", f.Default(), f.Err())
 	}
+
 	for _, step := range []struct {
 		name   string
 		change func() error
@@ -44,6 +46,7 @@ func TestFailsClosedAndKeepsLastValidPolicy(t *testing.T) {
 		if !f.Refresh() || f.Refresh() {
 			t.Errorf("%s: the change was not reported exactly once", step.name)
 		}
+
 		for when, f := range map[string]*File[int]{"running": f, "restarted": Open(options, parse)} {
 			if f.Policy() != step.want || (f.Err() != nil) != step.closed {
 				t.Errorf("%s, %s: policy %d, error %v", step.name, when, f.Policy(), f.Err())

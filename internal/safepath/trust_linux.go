@@ -20,10 +20,12 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 	if err != nil {
 		return nil, "", err
 	}
+
 	how := unix.OpenHow{
 		Flags:   unix.O_RDONLY | unix.O_CLOEXEC | unix.O_NOFOLLOW | unix.O_NONBLOCK | unix.O_NOCTTY,
 		Resolve: unix.RESOLVE_NO_SYMLINKS,
 	}
+
 	fd, err := unix.Openat2(unix.AT_FDCWD, real, &how)
 	if err == unix.ENOSYS || err == unix.EPERM { // before Linux 5.6, or under an old seccomp filter
 		fd, err = unix.Open(real, int(how.Flags), 0)
@@ -31,6 +33,7 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 	if err != nil {
 		return nil, "", &os.PathError{Op: "open", Path: real, Err: err}
 	}
+
 	var stat unix.Stat_t
 	if err = unix.Fstat(fd, &stat); err == nil {
 		err = u.checkFile(real, &stat)
@@ -39,6 +42,7 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 		unix.Close(fd)
 		return nil, "", err
 	}
+
 	return os.NewFile(uintptr(fd), real), real, nil
 }
 
@@ -53,6 +57,7 @@ func (u Users) checkFile(path string, stat *unix.Stat_t) error {
 		return fmt.Errorf("%s is writable by group or others (mode %04o): run chmod go-w on it",
 			path, stat.Mode&0o7777)
 	}
+
 	return nil
 }
 
@@ -61,11 +66,13 @@ func (u Users) resolve(path string) (string, error) {
 	if !filepath.IsAbs(path) || filepath.Clean(path) != path || strings.ContainsRune(path, 0) {
 		return "", fmt.Errorf("%q is not a clean absolute path", path)
 	}
+
 	current, links := "/", 0
 	rest := strings.Split(path[1:], "/")
 	if err := u.checkDirectory("/"); err != nil {
 		return "", err
 	}
+
 	for len(rest) > 0 {
 		name := rest[0]
 		rest = rest[1:]
@@ -76,11 +83,13 @@ func (u Users) resolve(path string) (string, error) {
 			current = filepath.Dir(current)
 			continue
 		}
+
 		next := filepath.Join(current, name)
 		var stat unix.Stat_t
 		if err := unix.Lstat(next, &stat); err != nil {
 			return "", &os.PathError{Op: "open", Path: next, Err: err}
 		}
+
 		switch {
 		case stat.Mode&unix.S_IFMT == unix.S_IFLNK:
 			if !slices.Contains(u, stat.Uid) {
@@ -89,6 +98,7 @@ func (u Users) resolve(path string) (string, error) {
 			if links++; links > linksMax {
 				return "", fmt.Errorf("%s has more than %d symbolic links", path, linksMax)
 			}
+
 			target, err := os.Readlink(next)
 			if err != nil {
 				return "", err
@@ -96,6 +106,7 @@ func (u Users) resolve(path string) (string, error) {
 			if filepath.IsAbs(target) {
 				current = "/"
 			}
+
 			rest = append(strings.Split(target, "/"), rest...)
 		case len(rest) == 0:
 			return next, nil
@@ -106,6 +117,7 @@ func (u Users) resolve(path string) (string, error) {
 			current = next
 		}
 	}
+
 	return "", fmt.Errorf("%s is a directory", path)
 }
 
@@ -114,6 +126,7 @@ func (u Users) checkDirectory(path string) error {
 	if err := unix.Lstat(path, &stat); err != nil {
 		return &os.PathError{Op: "open", Path: path, Err: err}
 	}
+
 	switch {
 	case stat.Mode&unix.S_IFMT != unix.S_IFDIR:
 		return fmt.Errorf("%s is not a directory", path)
@@ -123,6 +136,7 @@ func (u Users) checkDirectory(path string) error {
 		return fmt.Errorf("directory %s is writable by group or others (mode %04o): run chmod go-w on it",
 			path, stat.Mode&0o7777)
 	}
+
 	return nil
 }
 

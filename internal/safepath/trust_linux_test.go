@@ -34,6 +34,7 @@ func TestPathTrust(t *testing.T) {
 	write(t, at("sticky/file"), 0o644)
 	os.Chmod(at("open"), 0o777)
 	os.Chmod(at("sticky"), 0o777|os.ModeSticky)
+
 	for link, target := range map[string]string{
 		"good/relative": "file", "good/absolute": at("good/file"), "good/up": "../good/./file",
 		"good/toopen": "../open/file", "good/dir": "../open", "good/self": "self", "good/dangling": "none",
@@ -42,9 +43,11 @@ func TestPathTrust(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := syscall.Mkfifo(at("good/fifo"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, c := range []struct {
 		path, want string // want is a substring of the error, or "" if the path is trusted
 	}{
@@ -92,17 +95,20 @@ func TestForeignOwnersAreNotTrusted(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to change file owners")
 	}
+
 	root := t.TempDir()
 	write(t, root+"/a/file", 0o644)
 	write(t, root+"/b/file", 0o644)
 	os.Symlink("b/file", root+"/link")
 	os.Chown(root+"/a", 65534, 65534)
 	os.Chown(root+"/b/file", 65534, 65534)
+
 	for _, path := range []string{"/a/file", "/b/file"} {
 		if _, _, err := Own().OpenFile(root + path); err == nil || !strings.Contains(err.Error(), "belongs to uid 65534") {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
+
 	os.Chown(root+"/b/file", 0, 0)
 	os.Lchown(root+"/link", 65534, 65534)
 	if _, _, err := Own().OpenFile(root + "/link"); err == nil || !strings.Contains(err.Error(), "symbolic link") {

@@ -14,6 +14,7 @@ func WriteFile(path string, content []byte, mode os.FileMode) error {
 		return err
 	}
 	defer os.Remove(file.Name())
+
 	_, err = file.Write(content)
 	if err := errors.Join(err, file.Chmod(mode), file.Sync(), file.Close()); err != nil {
 		return err
@@ -24,9 +25,11 @@ func WriteFile(path string, content []byte, mode os.FileMode) error {
 	if runtime.GOOS == "windows" { // which cannot sync a directory
 		return nil
 	}
+
 	directory, err := os.Open(filepath.Dir(path))
 	if err != nil {
 		return err
 	}
+
 	return errors.Join(directory.Sync(), directory.Close())
 }

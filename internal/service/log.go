@@ -19,6 +19,7 @@ func NewLogger(name string, out io.Writer) *slog.Logger {
 	if os.Getenv(DebugVariable) != "" {
 		options.Level = slog.LevelDebug
 	}
+
 	if isJournal(out) {
 		options.ReplaceAttr = func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.TimeKey {
@@ -28,6 +29,7 @@ func NewLogger(name string, out io.Writer) *slog.Logger {
 		}
 		return slog.New(slog.NewTextHandler(journalWriter{out}, options))
 	}
+
 	return slog.New(slog.NewTextHandler(out, options)).With("daemon", name)
 }
 

@@ -22,6 +22,7 @@ func Notify(ctx context.Context, probe func()) {
 		if timeout == 0 {
 			return
 		}
+
 		select {
 		case <-ctx.Done():
 			return

@@ -14,6 +14,7 @@ func TestDeployKeyClaimsNothingOutsideItsPrefix(t *testing.T) {
 	vip := func(a netip.Addr) workload.Spec {
 		return workload.Spec{VIPs: []workload.VIP{{Address: a.As16(), Port: 80, Target: 80}}}
 	}
+
 	directory := []workload.Volume{{Name: "media", MountPath: "/m", Backing: workload.BackingHost}}
 	for name, test := range map[string]struct {
 		spec    workload.Spec

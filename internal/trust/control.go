@@ -108,6 +108,7 @@ func (l *Ledger) AuthorizeChange(operator Key, key string, spec []byte) error {
 	if err := firstFailure(l.checks(s, false)); err != nil {
 		return err
 	}
+
 	// Cells do not check the limits of a deploy key once the control plane has signed. A newer cell could run a spec
 	// whose names and ports this version cannot read.
 	if o, _ := l.Operator(operator); o.Role == RoleDeploy && len(spec) > 0 {
@@ -115,6 +116,7 @@ func (l *Ledger) AuthorizeChange(operator Key, key string, spec []byte) error {
 			return fmt.Errorf("cannot check the limits of operator %s: %w", o.Name, err)
 		}
 	}
+
 	return nil
 }
 

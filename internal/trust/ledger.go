@@ -51,10 +51,12 @@ func (o Operator) maySign(s *Statement, ordered bool) error {
 	case !o.covers(name):
 		return fmt.Errorf("operator %s may only deploy names that begin with %s", o.Name, strings.Join(o.Prefixes, " or "))
 	}
+
 	spec, err := workload.Decode(s.Value)
 	if err != nil {
 		return nil // a deletion, or a spec that no cell runs
 	}
+
 	return cmp.Or(o.mayName(spec), o.mayExpose(spec))
 }
 
@@ -69,39 +71,46 @@ func (o Operator) mayName(spec *workload.Spec) error {
 		return fmt.Errorf("operator %s may not use the %s %s: its names must begin with %s", o.Name, what, name,
 			strings.Join(o.Prefixes, " or "))
 	}
+
 	for _, network := range spec.Networks {
 		if network != workload.DefaultNetwork && !o.owns(network) {
 			return refuse("network", network)
 		}
 	}
+
 	for _, alias := range spec.Aliases {
 		networks := spec.JoinedNetworks()
 		if alias.Network != "" {
 			networks = []string{alias.Network}
 		}
+
 		// In the operator's own networks, any alias is harmless. Elsewhere, one with a dot could be an Internet name.
 		shared := slices.ContainsFunc(networks, func(network string) bool { return !o.owns(network) })
 		if shared && (!o.covers(alias.Name) || strings.Contains(alias.Name, ".")) {
 			return refuse("alias", alias.Name)
 		}
 	}
+
 	for _, directory := range spec.HostDirectories() {
 		if !o.covers(directory) {
 			return refuse("host directory", directory)
 		}
 	}
+
 	// Placement keeps the two workloads apart in both directions, so this could leave another's workload no cell.
 	for _, name := range spec.Avoid {
 		if !o.covers(name) {
 			return refuse("avoided workload", name)
 		}
 	}
+
 	if spec.Group != "" && !o.covers(spec.Group) {
 		return refuse("volumes of group", spec.Group)
 	}
 	if spec.Project != "" && !o.owns(spec.Project) {
 		return refuse("project", spec.Project)
 	}
+
 	return nil
 }
 
@@ -112,22 +121,27 @@ func (o Operator) mayExpose(spec *workload.Spec) error {
 			return fmt.Errorf("operator %s may not route the host %s: allow it with `colloid trust add --host`", o.Name, route.Host)
 		}
 	}
+
 	if spec.NetworkMode == workload.NetworkHost {
 		return fmt.Errorf("operator %s may not use the host's network: an admin must apply this workload", o.Name)
 	}
+
 	for _, port := range spec.EachPort() {
 		if port.Host != 0 && !slices.Contains(o.Ports, port.Host) {
 			return fmt.Errorf("operator %s may not publish port %d: allow it with `colloid trust add --port`", o.Name, port.Host)
 		}
 	}
+
 	if devices := spec.Container.Devices; len(devices) > 0 {
 		return fmt.Errorf("operator %s may not use the device %s: an admin must apply this workload", o.Name, devices[0].Path)
 	}
+
 	for _, vip := range spec.VIPs {
 		if address := netip.AddrFrom16(vip.Address).Unmap(); !slices.Contains(o.VIPs, address) {
 			return fmt.Errorf("operator %s may not use the address %v: allow it with `colloid trust add --vip`", o.Name, address)
 		}
 	}
+
 	return nil
 }
 
@@ -213,6 +227,7 @@ func (l *Ledger) Operators() (roster []Operator) {
 			roster = append(roster, o)
 		}
 	}
+
 	slices.SortFunc(roster, func(a, b Operator) int { return strings.Compare(a.Name, b.Name) })
 	return roster
 }
@@ -261,6 +276,7 @@ func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 		checks = append(checks, Check{name, passed, yes})
 		return passed
 	}
+
 	o, listed := l.Operator(s.Signer)
 	refusal, unfrozen := o.maySign(s, ordered), "not frozen"
 	exempt := slices.ContainsFunc(l.Heads[SubjectFreeze], func(f *Statement) bool {
@@ -272,10 +288,12 @@ func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 	if l.Frozen() {
 		unfrozen = "frozen at this revision"
 	}
+
 	if !check("root", l.Epoch != 0, fmt.Sprintf("%.16s", l.Root),
 		fmt.Sprintf("no roster signed by root %.16s has arrived", l.Root)) {
 		return checks
 	}
+
 	currentRoster := s.Cluster == l.Cluster && s.Epoch == l.Epoch
 	if !check("roster", currentRoster, fmt.Sprint("epoch ", l.Epoch), "it was not signed under the current roster") {
 		return checks
@@ -286,6 +304,7 @@ func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 	if !check("role", refusal == nil, o.Role, fmt.Sprint(refusal)) {
 		return checks
 	}
+
 	blocked := l.Frozen() && s.IsWorkload() && !exempt
 	check("freeze", !blocked, unfrozen, "the cluster is frozen until `colloid unfreeze`")
 	return checks
@@ -300,9 +319,11 @@ func (l *Ledger) Authorize(s *Statement) error {
 			return errors.New("its index is lower than that of an earlier bundle")
 		}
 	}
+
 	if !s.NeedsRoot() {
 		return firstFailure(l.Checks(s))
 	}
+
 	retired := func(old *Statement) bool { return bytes.Equal(old.Signer[:], s.Value) }
 	switch {
 	case s.Signer != l.Root || l.Root.IsZero():
@@ -317,6 +338,7 @@ func (l *Ledger) Authorize(s *Statement) error {
 	case s.Epoch < max(l.Epoch, 1), s.level() == levelOperator && s.Epoch != l.Epoch:
 		return errors.New("it does not belong to the current roster")
 	}
+
 	return nil
 }
 
@@ -342,6 +364,7 @@ func (l *Ledger) Add(s *Statement) (changed bool, err error) {
 	if l.Heads == nil {
 		l.Heads = map[string][]*Statement{}
 	}
+
 	switch {
 	case s.level() == levelRoot:
 		l.begin(Key(s.Value), 0)
@@ -351,6 +374,7 @@ func (l *Ledger) Add(s *Statement) (changed bool, err error) {
 	case s.IsWorkload():
 		l.remember(s)
 	}
+
 	heads := append(slices.DeleteFunc(slices.Clone(l.Heads[s.Subject]), func(old *Statement) bool {
 		return old.Epoch != s.Epoch || s.supersedes(old)
 	}), s)
@@ -363,12 +387,14 @@ func (l *Ledger) remember(s *Statement) {
 	if l.History == nil {
 		l.History = map[string][]Digest{}
 	}
+
 	history := []Digest{sha256.Sum256(s.Value)}
 	for _, digest := range append([]Digest{s.Rollback}, l.History[s.Subject]...) {
 		if len(history) < historyMax && !digest.IsZero() && !slices.Contains(history, digest) {
 			history = append(history, digest)
 		}
 	}
+
 	if l.History[s.Subject] = history; len(s.Value) == 0 {
 		delete(l.History, s.Subject)
 	}
@@ -385,10 +411,12 @@ func (l *Ledger) Permits(key string, raw []byte) error {
 			return nil
 		}
 	}
+
 	historyUnknown := len(heads) > 0 && len(l.History[key]) == 0
 	if slices.Contains(l.History[key], digest) || historyUnknown {
 		return errors.New("a newer signed revision has retired this one")
 	}
+
 	return errors.New("this revision has no signature that chains to the pinned root")
 }
 

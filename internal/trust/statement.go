@@ -111,6 +111,7 @@ func (s *Statement) Message() ([]byte, error) {
 	if !validSubject || !validHistory || len(s.Value) > workload.RegisterSizeMax {
 		return nil, errMalformed
 	}
+
 	unsigned := *s
 	unsigned.Signature = nil
 	text, err := canonjson.Marshal(&unsigned)
@@ -152,6 +153,7 @@ func Decode(raw []byte) (*Statement, error) {
 	if _, err := binary.Decode(raw, binary.BigEndian, &p); err != nil {
 		return nil, errMalformed
 	}
+
 	s := &Statement{
 		Header: p.Header, Subject: string(bytes.TrimRight(p.Subject[:], "\x00")), Value: slices.Clone(raw[ProofSize:]),
 		Seen: slices.DeleteFunc(p.Seen[:], func(s Seen) bool { return s == Seen{} }), Signature: p.Signature[:],
@@ -162,6 +164,7 @@ func Decode(raw []byte) (*Statement, error) {
 	if err := s.Verify(); err != nil {
 		return nil, err
 	}
+
 	return s, nil
 }
 
@@ -185,6 +188,7 @@ func (s *Statement) supersedes(old *Statement) bool {
 	if old.Revision <= s.Floor || writer == s.writer() {
 		return true
 	}
+
 	return slices.ContainsFunc(s.Seen, func(seen Seen) bool {
 		return seen.Writer == writer && old.Revision <= seen.Revision
 	})
@@ -200,6 +204,7 @@ func (s *Statement) Supersede(heads []*Statement) {
 			all = append(append(all, Seen{head.writer(), head.Revision}), head.Seen...)
 		}
 	}
+
 	slices.SortStableFunc(all, func(a, b Seen) int { return cmp.Compare(b.Revision, a.Revision) })
 	for _, seen := range all {
 		switch {
@@ -238,6 +243,7 @@ func (s *Statement) level() int {
 	case s.Subject == SubjectFreeze:
 		return levelFreeze
 	}
+
 	return levelOther
 }
 

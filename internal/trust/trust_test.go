@@ -45,10 +45,12 @@ func TestPublishedVectors(t *testing.T) {
 		Message   string
 		Statement json.RawMessage
 	}
+
 	text, _ := os.ReadFile("testdata/vectors.json")
 	if err := json.Unmarshal(text, &vectors); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, v := range vectors {
 		var s trust.Statement
 		err := canonjson.Unmarshal(v.Statement, &s)
@@ -57,6 +59,7 @@ func TestPublishedVectors(t *testing.T) {
 		if _, invalid := trust.Decode(raw); err != nil || invalid != nil || string(message) != v.Message {
 			t.Fatalf("%s: %v, %v", message, err, invalid)
 		}
+
 		for i := range raw {
 			raw[i] ^= 1
 			if _, err := trust.Decode(raw); err == nil {
@@ -72,6 +75,7 @@ func TestLedgerRefusesUnauthorizedStatements(t *testing.T) {
 	add(t, l, sign(l, "shop", "spread.shop-web", v))
 	next := trusttest.Key("evil")
 	theft := encode(t, workload.Spec{Stateful: true, Group: "db", Volumes: []workload.Volume{{Name: "d", MountPath: "/d"}}})
+
 	for name, s := range map[string]*trust.Statement{
 		"unknown key":      sign(l, "evil", "spread.web", v),
 		"other prefix":     sign(l, "shop", "spread.web", nil),
@@ -103,6 +107,7 @@ func TestLedgersConvergeInAnyOrder(t *testing.T) {
 			}
 			all = append(all, sign(l, "admin", "spread.web", nil, func(s *trust.Statement) { s.Cell = trust.ID(len(all)) }))
 		}
+
 		want := add(t, newLedger(t), all...).Heads
 		random.Shuffle(len(all), reflect.Swapper(all))
 		if got := add(t, newLedger(t), all...).Heads; !reflect.DeepEqual(got, want) {

@@ -33,6 +33,7 @@ func describe(settings []debug.BuildSetting) string {
 			modified = s.Value == "true"
 		}
 	}
+
 	var text strings.Builder
 	text.WriteString("devel")
 	if revision != "" {
@@ -41,5 +42,6 @@ func describe(settings []debug.BuildSetting) string {
 	if modified {
 		text.WriteString("-dirty")
 	}
+
 	return text.String()
 }

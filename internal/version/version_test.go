@@ -7,10 +7,12 @@ import (
 
 func TestStampedVersionWins(t *testing.T) {
 	defer func(old string) { Stamped = old }(Stamped)
+
 	Stamped = "1.2.3"
 	if got := String(); got != "1.2.3" {
 		t.Fatalf("String() = %q, want the stamped version", got)
 	}
+
 	Stamped = ""
 	if got := String(); got == "" {
 		t.Fatal("an unstamped build has no version at all")

@@ -42,6 +42,7 @@ func CapabilityNames(mask uint32) string {
 			names = append(names, fmt.Sprintf("bit%d", bit))
 		}
 	}
+
 	return strings.Join(names, ",")
 }
 

@@ -36,6 +36,7 @@ func TestEncodeDecodeRoundTrip(t *testing.T) {
 		if len(encoded) != EncodedSize(s) || len(encoded) > SpecSizeMax {
 			t.Fatalf("%d bytes, EncodedSize reports %d", len(encoded), EncodedSize(s))
 		}
+
 		decoded, err := Decode(encoded)
 		if err != nil || !reflect.DeepEqual(decoded, s) {
 			t.Fatalf("got  %+v, %v\nwant %+v", decoded, err, s)
@@ -57,18 +58,21 @@ func TestGoldenEncodings(t *testing.T) {
 		{"wasm", &Spec{Runtime: RuntimeWasm, Replicas: 5, Image: "https://a/b.wasm", Deterministic: true,
 			Capabilities: CapabilityKVRead | CapabilityMetrics}},
 	}
+
 	var got strings.Builder
 	for _, test := range specs {
 		encoded := mustEncode(t, test.spec)
 		fmt.Fprintf(&got, "%s %s digest=%016x instance=%016x\n", test.name, hex.EncodeToString(encoded),
 			test.spec.Digest(), test.spec.InstanceDigest())
 	}
+
 	const file = "testdata/encodings.golden"
 	if *rewrite {
 		if err := os.WriteFile(file, []byte(got.String()), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -76,6 +80,7 @@ func TestGoldenEncodings(t *testing.T) {
 	if got.String() != string(want) {
 		t.Errorf("got\n%swant\n%s", got.String(), want)
 	}
+
 	byHand := "0102" + "0003" + "0000" + "0100" + "016e" + "01" + "00501f90" +
 		"01" + "00000000000000000000ffff0a000064" + "0050" + "00000000" + "00" + "030103"
 	s := &Spec{Runtime: RuntimeOCI, Replicas: 3, MemoryMiB: 256, Image: "n", Ports: []Port{{Host: 80, Container: 8080}},
@@ -98,6 +103,7 @@ func TestFullSpecCoversEveryField(t *testing.T) {
 			t.Errorf("full() leaves %s at its default", name)
 		}
 	}
+
 	decoded, err := Decode(mustEncode(t, full()))
 	if err != nil || !reflect.DeepEqual(decoded, full()) {
 		t.Errorf("got %+v, %v", decoded, err)
@@ -111,6 +117,7 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 		change(s)
 		return s
 	}
+
 	for _, test := range []struct {
 		name  string
 		spec  *Spec
@@ -143,6 +150,7 @@ func TestLimitsOfTheFixedFields(t *testing.T) {
 			}
 			continue
 		}
+
 		decoded, err := Decode(encoded)
 		if err != nil || !reflect.DeepEqual(decoded, test.spec) {
 			t.Errorf("%s: got %+v, %v", test.name, decoded, err)
@@ -170,11 +178,13 @@ func TestUnknownRecords(t *testing.T) {
 			t.Errorf("%x: re-emitted as %x", encoded, again)
 		}
 	}
+
 	for _, kind := range []byte{0x80, 0xfe, 0xff} {
 		if _, err := Decode(patched(t, kind, 0)); !errors.Is(err, ErrCritical) {
 			t.Errorf("critical record %#x: got %v", kind, err)
 		}
 	}
+
 	s := full()
 	s.UnknownInformative[0][3]++
 	if s.InstanceDigest() == full().InstanceDigest() {
@@ -190,11 +200,13 @@ func TestDecodeRejectsNonCanonicalSpec(t *testing.T) {
 			t.Errorf("accepted the first %d of %d bytes", i, len(good))
 		}
 	}
+
 	with := func(index int, value byte) []byte {
 		changed := bytes.Clone(good)
 		changed[index] = value
 		return changed
 	}
+
 	cpu := func(millicores uint32, record ...byte) []byte {
 		return append(mustEncode(t, &Spec{Runtime: RuntimeOCI, Image: "a", CPUMillicores: millicores}), record...)
 	}
@@ -267,16 +279,19 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 			t.Errorf("changing %s does not change the digest", name)
 		}
 	}
+
 	before := *base
 	base.InstanceDigest()
 	if !reflect.DeepEqual(before, *base) {
 		t.Error("computing the digest changed the specification")
 	}
+
 	placementOnly := map[string]bool{"Replicas": true, "Priority": true, "Networks": true, "Aliases": true, "Constraints": true, "Update": true,
 		"SignatureKeyID": true, "Signature": true, "EveryCell": true, "Schedule": true, "TimeZone": true, "DependsOn": true, "Avoid": true,
 		"Project": true, "ReplicationFactor": true, "Ingress": true, "Failover": true,
 		"FailoverAfterSeconds": true, "MaxLossSeconds": true, "Replication": true, "Conversion": true, "ConversionID": true,
 		"StoppedReplicas": true, "StoppedEveryCell": true}
+
 	for i := range reflect.TypeFor[Spec]().NumField() {
 		name := reflect.TypeFor[Spec]().Field(i).Name
 		s := full()
@@ -306,6 +321,7 @@ func TestChangedEncodingsAreRefusedOrCanonical(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for i := range encoded {
 			for _, flip := range []byte{1, byte(0x80 >> (i % 8))} {
 				encoded[i] ^= flip
@@ -333,22 +349,26 @@ func FuzzDecode(f *testing.F) {
 	f.Add(mustEncode(f, fullJob()))
 	f.Add(mustEncode(f, &Spec{Runtime: RuntimeProcess, Image: "/b", Ports: []Port{{Host: 7, Container: 7, Protocol: UDP}},
 		Health: Health{Kind: HealthHTTP, Port: 7, Path: "/"}}))
+
 	f.Fuzz(func(t *testing.T, encoded []byte) {
 		before := bytes.Clone(encoded)
 		s, err := Decode(encoded)
 		if !bytes.Equal(before, encoded) {
 			t.Fatal("input was changed")
 		}
+
 		if err != nil {
 			if s != nil || strings.ContainsAny(err.Error(), "\n\x1b") {
 				t.Fatalf("got a result with an error, or a multi-line error: %+v, %q", s, err)
 			}
 			return
 		}
+
 		again, err := Encode(s)
 		if err != nil || !bytes.Equal(again, encoded) {
 			t.Fatalf("%x written again as %x, %v", encoded, again, err)
 		}
+
 		key := Key(KindSpread, "x")
 		switch {
 		case s.Job:
@@ -358,9 +378,11 @@ func FuzzDecode(f *testing.F) {
 		case s.Runtime == RuntimeWasm:
 			key = Key(KindWasm, "x")
 		}
+
 		if err := CheckKey(key, s); err != nil {
 			t.Fatal(err)
 		}
+
 		// Commands and meshd set these fields, so a file has no keys for them.
 		s.Run = 0
 		s.Generation = 0
@@ -369,6 +391,7 @@ func FuzzDecode(f *testing.F) {
 		s.StoppedEveryCell = false
 		s.Conversion = ConversionNone
 		s.ConversionID = 0
+
 		blocks, err := Parse("f", []byte(Format(key, s)))
 		if err != nil || !reflect.DeepEqual(blocks[0].Spec, s) {
 			t.Fatalf("text form\n%s\nreads as %+v, %v\nwant %+v", Format(key, s), blocks, err, s)

@@ -38,9 +38,11 @@ func TestCompatibilityOfSpecs(t *testing.T) {
 			if got := fmt.Sprintf("%016x", spec.InstanceDigest()); got != released.InstanceDigest {
 				t.Errorf("the instance digest is %s, but was %s:\n%s", got, released.InstanceDigest, released.Text)
 			}
+
 			if released.Text == "" {
 				continue
 			}
+
 			blocks, err := Parse("released", []byte(released.Text))
 			if err != nil {
 				t.Errorf("the text is refused: %v\n%s", err, released.Text)
@@ -60,17 +62,21 @@ func recordSpecs(t *testing.T, path string) {
 			missing[kind] = true
 		}
 	}
+
 	add := func(key string, spec *Spec) *releasedSpec {
 		encoded := mustEncode(t, spec)
 		specs = append(specs, releasedSpec{key, Format(key, spec), encoded, fmt.Sprintf("%016x", spec.InstanceDigest())})
 		r := reader{rest: encoded}
 		new(Spec).decodeFixed(&r)
+
 		for len(r.rest) > 0 {
 			delete(missing, r.byte())
 			r.text()
 		}
+
 		return &specs[len(specs)-1]
 	}
+
 	add("stateful.redis", full())
 	add("job.report", fullJob())
 	for _, text := range rareSpecs {
@@ -80,24 +86,29 @@ func recordSpecs(t *testing.T, path string) {
 		}
 		add(blocks[0].Key(), blocks[0].Spec)
 	}
+
 	add("job.once", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Job: true, Restart: RestartNever, Run: 3,
 		Client: ClientDigest("token")}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedReplicas: 2, Generation: 4}).Text = ""
 	add("spread.stopped", &Spec{Runtime: RuntimeOCI, Image: "a", StoppedEveryCell: true}).Text = ""
 	add("stateful.converted", &Spec{Runtime: RuntimeOCI, Image: "a", Replicas: 1, Stateful: true, Replication: ReplicationSync,
 		Volumes: []Volume{{Name: "data", MountPath: "/data"}}, Conversion: ConversionCopying, ConversionID: 5}).Text = ""
+
 	random := rapid.Custom(func(t *rapid.T) Block {
 		key, spec := drawSpec(t)
 		kind, name, _ := SplitKey(key)
 		return Block{Kind: kind, Name: name, Spec: spec}
 	})
+
 	for seed := range 30 {
 		block := random.Example(seed)
 		add(block.Key(), block.Spec)
 	}
+
 	if len(missing) > 0 {
 		t.Fatalf("no spec has the records %x: add one to rareSpecs", slices.Sorted(maps.Keys(missing)))
 	}
+
 	compat.WriteJSON(t, path, specs)
 }
 

@@ -75,15 +75,18 @@ func SignalNumber(text string) uint8 {
 	if n, ok := number(text, signalMax); ok {
 		return uint8(n)
 	}
+
 	name := strings.TrimPrefix(strings.ToUpper(text), "SIG")
 	if name == "RTMIN" {
 		return signalRealTime
 	}
+
 	if offset, found := strings.CutPrefix(name, "RTMIN+"); found {
 		if n, ok := number(offset, signalMax-signalRealTime); ok {
 			return signalRealTime + uint8(n)
 		}
 	}
+
 	return uint8(slices.Index(signalNames, name) + 1)
 }
 
@@ -101,11 +104,13 @@ func NamespacedSysctl(name string) bool {
 			return false
 		}
 	}
+
 	switch name {
 	case "kernel.msgmax", "kernel.msgmnb", "kernel.msgmni", "kernel.sem", "kernel.shmall", "kernel.shmmax",
 		"kernel.shmmni", "kernel.shm_rmid_forced":
 		return true
 	}
+
 	return strings.HasPrefix(name, "net.") || strings.HasPrefix(name, "fs.mqueue.")
 }
 
@@ -152,6 +157,7 @@ func readTmpfs(r *blockReader, s *syntax.Statement) {
 		t.Mode = uint16(mode)
 		return name == "mode" && err == nil && mode != 0
 	})
+
 	r.place(s)
 	r.spec.Container.Tmpfs = append(r.spec.Container.Tmpfs, t)
 }
@@ -161,17 +167,20 @@ func readUlimit(r *blockReader, s *syntax.Statement) {
 	if !ok {
 		return
 	}
+
 	limit := func(text string) uint64 {
 		if text == "unlimited" || text == "-1" {
 			return Unlimited
 		}
 		return r.number(syntax.Word{Position: s.Position, Text: text}, 0, Unlimited, "a number or unlimited")
 	}
+
 	soft, hard, both := strings.Cut(values, ":")
 	u := Ulimit{Name: name.Text, Soft: limit(soft)}
 	if u.Hard = u.Soft; both {
 		u.Hard = limit(hard)
 	}
+
 	r.place(s)
 	r.spec.Container.Ulimits = append(r.spec.Container.Ulimits, u)
 }
@@ -188,6 +197,7 @@ func (c *Container) lines(w *lineWriter) {
 	w.putIf(c.Hostname != "", "hostname", c.Hostname)
 	w.putIf(c.Init, "init", "true")
 	w.putIf(c.ShmMiB != 0, "shm_size", formatUnits(c.ShmMiB, memoryUnits))
+
 	for _, t := range c.Tmpfs {
 		words := []string{syntax.Quote(t.Path)}
 		if t.SizeMiB != 0 {
@@ -198,24 +208,29 @@ func (c *Container) lines(w *lineWriter) {
 		}
 		w.put("tmpfs", words...)
 	}
+
 	limit := func(n uint64) string {
 		if n == Unlimited {
 			return "unlimited"
 		}
 		return strconv.FormatUint(n, 10)
 	}
+
 	for _, u := range c.Ulimits {
 		w.put("ulimit", u.Name, limit(u.Soft)+":"+limit(u.Hard))
 	}
+
 	for _, setting := range c.Sysctls {
 		name, value, _ := strings.Cut(setting, "=")
 		w.put("sysctl", name, syntax.Quote(value))
 	}
+
 	w.putIf(len(c.CapAdd) > 0, "cap_add", c.CapAdd...)
 	w.putIf(len(c.CapDrop) > 0, "cap_drop", c.CapDrop...)
 	for _, d := range c.Devices {
 		w.put("device", d.words()...)
 	}
+
 	c.nameLines(w)
 }
 
@@ -231,11 +246,13 @@ func (s *Spec) checkContainer(l *problems) {
 		}
 		return
 	}
+
 	l.need(c.WorkDir == "" || validPath(c.WorkDir), "workdir", "invalid path %q, expected a clean absolute path",
 		c.WorkDir)
 	validHostname := len(c.Hostname) <= 64 && validToken(c.Hostname, ".-")
 	l.need(c.Hostname == "" || validHostname, "hostname",
 		"invalid host name %q, expected at most 64 letters, digits, dots and hyphens", c.Hostname)
+
 	for i, t := range c.Tmpfs[:min(len(c.Tmpfs), TmpfsMax+1)] {
 		switch {
 		case i == TmpfsMax:
@@ -248,6 +265,7 @@ func (s *Spec) checkContainer(l *problems) {
 			l.add("tmpfs", i, "%s is mounted twice; remove one", t.Path)
 		}
 	}
+
 	c.checkKernelSettings(l)
 	c.checkDevices(l)
 	c.checkNames(l)
@@ -268,8 +286,10 @@ func (c *Container) checkKernelSettings(l *problems) {
 		case seen[u.Name]:
 			l.add("ulimit", i, "%s is given twice; remove one", u.Name)
 		}
+
 		seen[u.Name] = true
 	}
+
 	l.need(len(c.Sysctls) <= SysctlsMax, "sysctl", "%d parameters, expected at most %d", len(c.Sysctls), SysctlsMax)
 	for i, setting := range c.Sysctls {
 		name, value, _ := strings.Cut(setting, "=")
@@ -282,6 +302,7 @@ func (c *Container) checkKernelSettings(l *problems) {
 		case seen[name]:
 			l.add("sysctl", i, "%s is given twice; remove one", name)
 		}
+
 		seen[name] = true
 	}
 }

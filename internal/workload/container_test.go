@@ -26,6 +26,7 @@ func TestDockerStyleStatementsRoundTrip(t *testing.T) {
 			t.Errorf("%s: %v", c[0], err)
 			continue
 		}
+
 		s, err := Decode(mustEncode(t, blocks[0].Spec))
 		if err != nil {
 			t.Fatalf("%s: %v", c[0], err)

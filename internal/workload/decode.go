@@ -28,10 +28,12 @@ func Decode(encoded []byte) (*Spec, error) {
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
+
 	// Re-encoding detects explicit defaults, inconsistent flags and reserved bits.
 	if !bytes.Equal(appendSpec(make([]byte, 0, RegisterSizeMax), s), encoded) {
 		return nil, ErrNotCanonical
 	}
+
 	return s, nil
 }
 
@@ -40,27 +42,32 @@ func decodeUnchecked(encoded []byte) (*Spec, error) {
 		return nil, fmt.Errorf("workload: specification has %d bytes, expected at most %d", len(encoded),
 			SpecSizeMax)
 	}
+
 	var s Spec
 	r := reader{rest: encoded}
 	s.decodeFixed(&r)
 	if r.short {
 		return nil, ErrTruncated
 	}
+
 	last := -1
 	for len(r.rest) > 0 {
 		kind, value := r.byte(), r.text()
 		if r.short {
 			return nil, ErrTruncated
 		}
+
 		duplicate := int(kind) == last && tlvKnown(kind) && !tlvRepeats(kind)
 		if int(kind) < last || duplicate {
 			return nil, ErrNotCanonical
 		}
+
 		last = int(kind)
 		if err := s.decodeTLV(kind, value); err != nil {
 			return nil, err
 		}
 	}
+
 	return &s, nil
 }
 
@@ -74,19 +81,23 @@ func (s *Spec) decodeFixed(r *reader) {
 	s.Oversubscribe = flags&flagOversubscribe != 0
 	s.Replicas = r.uint16()
 	s.CPUMillicores = uint32(r.uint16())
+
 	s.MemoryMiB = uint32(r.uint16())
 	if flags&flagMemoryUnits != 0 {
 		s.MemoryMiB *= memoryUnitMiB
 	}
+
 	s.Image = string(r.text())
 	for range r.count(4) {
 		s.Ports = append(s.Ports, Port{Host: r.uint16(), Container: r.uint16()})
 	}
+
 	for range r.count(18) {
 		vip := VIP{Address: [16]byte(r.take(16))}
 		vip.Port = r.uint16()
 		s.VIPs = append(s.VIPs, vip)
 	}
+
 	s.Capabilities = r.uint32()
 	for range r.count(2) {
 		volume := Volume{Name: string(r.text())}
@@ -100,6 +111,7 @@ func (s *Spec) decodeTLV(kind byte, value []byte) error {
 	if !tlvKnown(kind) {
 		return s.keepUnknown(kind, value)
 	}
+
 	r := reader{rest: value}
 	switch kind {
 	case tlvReplicationFactor:
@@ -138,10 +150,12 @@ func (s *Spec) decodeTLV(kind byte, value []byte) error {
 	default:
 		s.decodeExtension(kind, &r)
 	}
+
 	if r.short || len(r.rest) > 0 {
 		return fmt.Errorf("workload: specification record %d has invalid length %d",
 			kind, len(value))
 	}
+
 	return nil
 }
 
@@ -199,11 +213,13 @@ func (h *Health) decode(r *reader) {
 	h.Port = r.uint16()
 	h.IntervalMillisecond = r.uint32()
 	h.TimeoutMillisecond = r.uint32()
+
 	h.FailuresMax = r.byte()
 	if h.Kind != HealthExec {
 		h.Path = r.remainder()
 		return
 	}
+
 	for len(r.rest) > 0 {
 		h.Command = append(h.Command, string(r.text()))
 	}

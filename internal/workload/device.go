@@ -46,12 +46,14 @@ func readDevice(r *blockReader, s *syntax.Statement) {
 		}
 		options = options[1:]
 	}
+
 	r.options(options, deviceUsage, func(name string, value syntax.Word) bool {
 		if name == "read_only" {
 			d.ReadOnly = r.boolean(value)
 		}
 		return name == "read_only"
 	})
+
 	r.place(s)
 	r.spec.Container.Devices = append(r.spec.Container.Devices, d)
 }

@@ -17,6 +17,7 @@ func Diff(old, new *Spec) []string {
 	if new != nil {
 		after = new.lines()
 	}
+
 	var changes []string
 	for _, l := range before {
 		switch i := slices.IndexFunc(after, func(other line) bool { return other.key == l.key }); {
@@ -27,6 +28,7 @@ func Diff(old, new *Spec) []string {
 			changes = append(changes, fmt.Sprintf("- %s %s", l.key, l.text))
 		}
 	}
+
 	for _, l := range after {
 		same := func(other line) bool {
 			if keys[l.key].repeats {
@@ -38,10 +40,12 @@ func Diff(old, new *Spec) []string {
 			changes = append(changes, fmt.Sprintf("+ %s %s", l.key, l.text))
 		}
 	}
+
 	bothExist := old != nil && new != nil
 	if len(changes) == 0 && bothExist && old.Digest() != new.Digest() {
 		changes = append(changes, "order of ports, vips, volumes or constraints")
 	}
+
 	return changes
 }
 
@@ -57,9 +61,11 @@ func Summary(s *Spec) string {
 	if s.CPUMillicores != 0 {
 		parts = append(parts, "cpu="+formatCPU(s.CPUMillicores))
 	}
+
 	if s.MemoryMiB != 0 {
 		parts = append(parts, "mem="+formatUnits(s.MemoryMiB, memoryUnits))
 	}
+
 	return strings.Join(parts, ", ")
 }
 
@@ -75,11 +81,13 @@ func Summaries(versions []*Spec) []string {
 			all[i] = s.lines()
 		}
 	}
+
 	texts := make([]string, len(versions))
 	for i, s := range versions {
 		if s == nil {
 			continue
 		}
+
 		var own []string
 		for _, l := range all[i] {
 			missing := func(other []line) bool { return other != nil && !slices.Contains(other, l) }
@@ -87,6 +95,7 @@ func Summaries(versions []*Spec) []string {
 				own = append(own, l.key+" "+l.text)
 			}
 		}
+
 		texts[i] = Summary(s)
 		if more := strings.Join(own, ", "); len(more) > differenceMax {
 			texts[i] += ", " + strings.ToValidUTF8(more[:differenceMax], "") + "..."
@@ -94,6 +103,7 @@ func Summaries(versions []*Spec) []string {
 			texts[i] += ", " + more
 		}
 	}
+
 	return texts
 }
 

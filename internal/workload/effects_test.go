@@ -54,10 +54,12 @@ func TestEveryKeyHasAnObservedEffect(t *testing.T) {
 			sources = append(sources, source...)
 		}
 	}
+
 	covered := map[string]bool{"extension": true} // opaque data of newer versions, which has no effect by definition
 	for _, u := range unsupported {
 		covered[u.key] = covered[u.key] || u.reason == notImplemented
 	}
+
 	for test, names := range effects {
 		if !bytes.Contains(sources, []byte("\nfunc "+test+"(")) {
 			t.Errorf("%s does not exist", test)
@@ -68,6 +70,7 @@ func TestEveryKeyHasAnObservedEffect(t *testing.T) {
 			}
 		}
 	}
+
 	for key := range keys {
 		if !covered[key] {
 			t.Errorf("no test observes the effect of %s: write one and add it to effects", key)

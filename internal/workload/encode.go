@@ -33,32 +33,38 @@ func appendSpec(dst []byte, s *Spec) []byte {
 	if flags&flagMemoryUnits != 0 {
 		memory /= memoryUnitMiB
 	}
+
 	dst = append(dst, byte(s.Runtime), flags)
 	dst = binary.BigEndian.AppendUint16(dst, s.Replicas)
 	dst = binary.BigEndian.AppendUint16(dst, uint16(min(s.CPUMillicores, math.MaxUint16)))
 	dst = binary.BigEndian.AppendUint16(dst, uint16(min(memory, math.MaxUint16)))
 	dst = appendText(dst, s.Image)
+
 	dst = append(dst, byte(len(s.Ports)))
 	for _, port := range s.Ports {
 		dst = binary.BigEndian.AppendUint16(dst, port.Host)
 		dst = binary.BigEndian.AppendUint16(dst, port.Container)
 	}
+
 	dst = append(dst, byte(len(s.VIPs)))
 	for _, vip := range s.VIPs {
 		dst = append(dst, vip.Address[:]...)
 		dst = binary.BigEndian.AppendUint16(dst, vip.Port)
 	}
+
 	dst = binary.BigEndian.AppendUint32(dst, s.Capabilities)
 	dst = append(dst, byte(len(s.Volumes)))
 	for _, volume := range s.Volumes {
 		dst = appendText(dst, volume.Name)
 		dst = appendText(dst, volume.MountPath)
 	}
+
 	w := tlvWriter{dst: dst}
 	w.informative(s)
 	for _, record := range s.UnknownInformative { // these sort between the known informative and critical types
 		w.dst = append(w.dst, record...)
 	}
+
 	w.critical(s)
 	return w.dst
 }
@@ -80,6 +86,7 @@ func (s *Spec) flags() byte {
 			flags |= f.bit
 		}
 	}
+
 	return flags
 }
 
@@ -127,11 +134,13 @@ func (w *tlvWriter) informative(s *Spec) {
 	if bitmap, any := portProtocols(s.Ports); any {
 		w.put(tlvPortProtocols, bitmap)
 	}
+
 	w.putEach(tlvArgument, s.Arguments)
 	w.putIf(s.EnvironmentDigest != [32]byte{}, tlvEnvironmentDigest, s.EnvironmentDigest[:]...)
 	if !s.Health.isZero() {
 		w.put(tlvHealth, appendHealth(nil, &s.Health))
 	}
+
 	if s.Update != (Update{}) {
 		value := u16([]byte{s.Update.UnavailableMax}, s.Update.MinReadySeconds)
 		value = append(value, boolByte(s.Update.AutoRollback))
@@ -140,11 +149,13 @@ func (w *tlvWriter) informative(s *Spec) {
 		}
 		w.put(tlvUpdate, value)
 	}
+
 	w.putIf(s.Failover != FailoverDefault, tlvFailover, byte(s.Failover))
 	w.putIf(s.Architecture != "", tlvArchitecture, []byte(s.Architecture)...)
 	if s.signed() {
 		w.put(tlvSignature, slices.Concat(s.SignatureKeyID[:], s.Signature[:]))
 	}
+
 	w.putIf(s.StopGraceSeconds != 0, tlvStopGrace, u16(nil, s.StopGraceSeconds)...)
 	w.putIf(s.User != "", tlvUser, []byte(s.User)...)
 	w.putIf(s.PidsMax != 0 || s.DiskMiB != 0, tlvLimits, u32(u32(nil, s.PidsMax), s.DiskMiB)...)
@@ -159,20 +170,24 @@ func (w *tlvWriter) critical(s *Spec) {
 		value := appendText([]byte{boolByte(c.Negate)}, c.Label)
 		w.put(tlvConstraint, append(value, c.Value...))
 	}
+
 	w.putIf(s.ReadOnlyRoot, tlvReadOnlyRoot)
 	w.putEach(tlvEnvironment, s.Environment)
 	w.putIf(s.Restart != RestartAlways, tlvRestart, byte(s.Restart))
 	var targets []byte
+
 	any := false
 	for _, vip := range s.VIPs {
 		targets = binary.BigEndian.AppendUint16(targets, vip.Target)
 		any = any || vip.Target != 0
 	}
+
 	w.putIf(any, tlvVIPTargets, targets...)
 	w.putEach(tlvNetwork, s.Networks)
 	for _, alias := range s.Aliases {
 		w.put(tlvAlias, append(appendText(nil, alias.Name), alias.Network...))
 	}
+
 	for _, codec := range recordCodecs {
 		codec.encode(w, codec.kind, s)
 	}
@@ -198,13 +213,16 @@ func appendHealth(dst []byte, h *Health) []byte {
 	dst = binary.BigEndian.AppendUint16(dst, h.Port)
 	dst = binary.BigEndian.AppendUint32(dst, h.IntervalMillisecond)
 	dst = binary.BigEndian.AppendUint32(dst, h.TimeoutMillisecond)
+
 	dst = append(dst, h.FailuresMax)
 	if h.Kind != HealthExec {
 		return append(dst, h.Path...)
 	}
+
 	for _, word := range h.Command {
 		dst = appendText(dst, word)
 	}
+
 	return dst
 }
 

@@ -67,16 +67,19 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 	if err := e.check(); err != nil {
 		return nil, err
 	}
+
 	encoded := []byte{environmentVersion}
 	for _, v := range e.Variables {
 		encoded = appendText(append(encoded, environmentVariable), v.Name)
 		encoded = appendText(encoded, v.Value)
 	}
+
 	for _, f := range e.Files {
 		encoded = appendText(append(encoded, environmentFile), f.Path)
 		encoded = binary.BigEndian.AppendUint16(encoded, f.Mode)
 		encoded = appendText(appendText(encoded, string(f.Content)), f.Owner)
 	}
+
 	if len(e.Launch) > 0 {
 		encoded = appendText(append(encoded, environmentLaunch), string(e.Launch))
 	}
@@ -84,6 +87,7 @@ func EncodeEnvironment(e *Environment) ([]byte, error) {
 		return nil, fmt.Errorf("secrets and files take %d bytes with their names, expected at most %d: shorten them, or put large "+
 			"files into the image", len(encoded), EnvironmentSizeMax)
 	}
+
 	return encoded, nil
 }
 
@@ -92,6 +96,7 @@ func (e *Environment) check() error {
 		return fmt.Errorf("%d variables and %d files, expected at most %d and %d", len(e.Variables), len(e.Files),
 			EnvironmentVariablesMax, EnvironmentFilesMax)
 	}
+
 	size := 0
 	for i, v := range e.Variables {
 		size += len(v.Name) + len(v.Value)
@@ -106,6 +111,7 @@ func (e *Environment) check() error {
 			return fmt.Errorf("variable %s is given twice or out of order, expected each once", v.Name)
 		}
 	}
+
 	for i, f := range e.Files {
 		switch {
 		case !ValidFilePath(f.Path):
@@ -123,6 +129,7 @@ func (e *Environment) check() error {
 			return fmt.Errorf("a parent of file %s is also a file, expected a directory", f.Path)
 		}
 	}
+
 	return nil
 }
 
@@ -141,11 +148,13 @@ func ValidFilePath(path string) bool {
 	if !validPath(path) || path == "/" {
 		return false
 	}
+
 	for _, kernel := range []string{"/proc", "/sys", "/dev"} {
 		if path == kernel || strings.HasPrefix(path, kernel+"/") {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -157,6 +166,7 @@ func DecodeEnvironment(encoded []byte) (*Environment, error) {
 	if len(encoded) > EnvironmentSizeMax || len(encoded) == 0 || encoded[0] != environmentVersion {
 		return nil, ErrEnvironment
 	}
+
 	e := new(Environment)
 	for r := (reader{rest: encoded[1:]}); len(r.rest) > 0; {
 		switch r.byte() {
@@ -167,12 +177,15 @@ func DecodeEnvironment(encoded []byte) (*Environment, error) {
 		default:
 			e.Files = append(e.Files, File{string(r.text()), r.uint16(), slices.Clone(r.text()), string(r.text())})
 		}
+
 		if len(e.Variables) > EnvironmentVariablesMax || len(e.Files) > EnvironmentFilesMax {
 			return nil, ErrEnvironment
 		}
 	}
+
 	if again, err := EncodeEnvironment(e); err != nil || !slices.Equal(again, encoded) {
 		return nil, ErrEnvironment
 	}
+
 	return e, nil
 }

@@ -24,19 +24,23 @@ func TestEnvironmentRoundTrip(t *testing.T) {
 			Draw(t, "names") {
 			e.Variables = append(e.Variables, Variable{name, rapid.StringMatching(`[ -~]{0,100}`).Draw(t, "value")})
 		}
+
 		for _, path := range rapid.SliceOfNDistinct(rapid.StringMatching(`/etc/[a-z]{1,20}`), 0, 4, rapid.ID[string]).
 			Draw(t, "paths") {
 			e.Files = append(e.Files, File{path, rapid.Uint16Range(0, 0o777).Draw(t, "mode"),
 				rapid.SliceOfN(rapid.Byte(), 0, 200).Draw(t, "content"), ""})
 		}
+
 		encoded, err := EncodeEnvironment(e)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := DecodeEnvironment(encoded)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		again, err := EncodeEnvironment(got)
 		if err != nil || !bytes.Equal(again, encoded) {
 			t.Fatalf("%v: re-encoding changed the bytes", err)
@@ -52,6 +56,7 @@ func TestEnvironmentRefuses(t *testing.T) {
 			t.Errorf("values of %d bytes: %v", size, err)
 		}
 	}
+
 	for name, change := range map[string]func(*Environment){
 		"zero byte":      func(e *Environment) { e.Variables[0].Value = "a\x00b" },
 		"name":           func(e *Environment) { e.Variables[0].Name = "A B" },
@@ -74,6 +79,7 @@ func TestEnvironmentRefuses(t *testing.T) {
 			t.Errorf("%s: accepted", name)
 		}
 	}
+
 	if names := strings.Join(someEnvironment().Names(), "; "); strings.Contains(names, "geheim") ||
 		!strings.Contains(names, "secret PASSWORD") || !strings.Contains(names, "/etc/app.conf mode=0444") {
 		t.Errorf("names: %s", names)
@@ -85,9 +91,11 @@ func FuzzDecodeEnvironment(f *testing.F) {
 	if err != nil {
 		f.Fatal(err)
 	}
+
 	f.Add(encoded)
 	f.Add([]byte{1})
 	f.Add([]byte{1, 2, 1, '/', 0, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		e, err := DecodeEnvironment(raw)
 		if err != nil {
@@ -113,6 +121,7 @@ func TestSourcesOfABlock(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []Source{
 		{Name: "PASSWORD", Origin: FromFile, From: "./password", Line: 4},
 		{Name: "TOKEN", Origin: FromVariable, From: "TOKEN", Line: 5},
@@ -123,6 +132,7 @@ func TestSourcesOfABlock(t *testing.T) {
 	if !reflect.DeepEqual(blocks[0].Sources, want) {
 		t.Errorf("got %+v", blocks[0].Sources)
 	}
+
 	for statement, wantError := range map[string]string{
 		"secret A%B from env X":                         "unexpected A%B",
 		"secret A of env X":                             "unexpected of",

@@ -58,6 +58,7 @@ func (s *Spec) whyNoTakeover() string {
 	case s.ReplicationFactor == 2 && s.Failover != FailoverAP:
 		return "two replicas cannot elect an owner"
 	}
+
 	return ""
 }
 
@@ -73,16 +74,19 @@ func (s *Spec) checkFailover(l *problems) {
 	if s.MaxLossSeconds == 0 {
 		return
 	}
+
 	l.need(why == "", "max_loss", "has no effect because %s, expected no such line", why)
 	l.need(s.Failover != FailoverAP, "max_loss", "cannot be kept with failover ap, where both sides of a partition may write, "+
 		"expected quorum")
 	l.need(s.MaxLossSeconds <= MaxLossMax, "max_loss", "%d seconds, expected at most 720h", s.MaxLossSeconds)
 	var every uint32
+
 	for _, v := range s.Volumes {
 		if own := uint32(v.EverySeconds); own != 0 {
 			every = min(own, cmp.Or(every, own))
 		}
 	}
+
 	least := MaxLossMin(cmp.Or(every, VolumeEveryDefault), cmp.Or(s.FailoverAfterSeconds, FailoverAfterDefault))
 	l.need(s.MaxLossSeconds >= least, "max_loss", "cannot be met, expected at least %s: two snapshot intervals plus "+
 		"the lease, which is a quarter of failover_after", formatSeconds(least))

@@ -56,28 +56,34 @@ func (s *Spec) lines() []line {
 	w.putIf(s.ImageDigest != [32]byte{}, "sha256", hex.EncodeToString(s.ImageDigest[:]))
 	w.putIf(len(s.Command) > 0, "command", quoteAll(s.Command)...)
 	w.putIf(len(s.Arguments) > 0, "args", quoteAll(s.Arguments)...)
+
 	for _, variable := range s.Environment {
 		name, value, _ := strings.Cut(variable, "=")
 		w.put("env", name, quote(value))
 	}
+
 	w.putIf(s.EnvironmentDigest != [32]byte{}, "env_digest", hex.EncodeToString(s.EnvironmentDigest[:]))
 	w.putIf(!s.EveryCell, "replicas", decimal(uint32(s.Replicas)))
 	w.putIf(s.EveryCell, "replicas", "all")
 	w.putIf(s.Schedule != "", "schedule", quote(s.Schedule))
 	w.putIf(s.TimeZone != "", "time_zone", quote(s.TimeZone))
 	w.putIf(s.TimeoutSeconds != 0, "timeout", decimal(s.TimeoutSeconds)+"s")
+
 	for _, d := range s.DependsOn {
 		w.put("depends_on", d.Name, d.Condition.String())
 	}
+
 	w.putIf(len(s.Avoid) > 0, "avoid", s.Avoid...)
 	s.networkLines(&w)
 	w.putIf(s.CPUMillicores != 0, "cpu", formatCPU(s.CPUMillicores))
 	w.putIf(s.MemoryMiB != 0, "mem", formatUnits(s.MemoryMiB, memoryUnits))
 	w.putIf(s.DiskMiB != 0, "disk", formatUnits(s.DiskMiB, memoryUnits))
 	w.putIf(s.PidsMax != 0, "pids", decimal(s.PidsMax))
+
 	for _, volume := range s.Volumes {
 		w.put("volume", volume.words()...)
 	}
+
 	w.putIf(s.Group != "", "group", s.Group)
 	w.putIf(s.Replication != ReplicationDefault, "replication", s.Replication.String())
 	w.putIf(s.ReplicationFactor != 0, "replication_factor", decimal(uint32(s.ReplicationFactor)))
@@ -88,9 +94,11 @@ func (s *Spec) lines() []line {
 	w.putIf(s.ReadOnlyRoot, "read_only", "true")
 	s.Container.lines(&w)
 	w.putIf(s.signed(), "signature", hex.EncodeToString(s.SignatureKeyID[:]), hex.EncodeToString(s.Signature[:]))
+
 	for _, record := range s.UnknownInformative {
 		w.put("extension", hex.EncodeToString(record))
 	}
+
 	return w
 }
 
@@ -101,14 +109,17 @@ func (s *Spec) networkLines(w *lineWriter) {
 		}
 		w.put("port", port.Words()...)
 	}
+
 	for _, vip := range s.VIPs {
 		w.put("vip", vip.words()...)
 	}
+
 	w.putIf(len(s.Networks) > 0, "network", s.Networks...)
 	w.putIf(s.NetworkMode != NetworkCluster, "network_mode", strings.TrimSpace(s.NetworkMode.String()+" "+s.HostNetwork))
 	for _, route := range s.Ingress {
 		w.put("ingress", route.words()...)
 	}
+
 	for _, alias := range s.Aliases {
 		w.put("alias", alias.words()...)
 	}
@@ -127,9 +138,11 @@ func (v VIP) words() []string {
 	if v.Edges {
 		words = append(words, "to=edges")
 	}
+
 	if v.Target != 0 {
 		words = append(words, "target="+strconv.Itoa(int(v.Target)))
 	}
+
 	return words
 }
 
@@ -146,6 +159,7 @@ func (s *Spec) policyLines(w *lineWriter) {
 	w.putIf(s.StopSignal != 0, "stop_signal", signalName(s.StopSignal))
 	w.putIf(s.Priority != 0, "priority", strconv.Itoa(int(s.Priority)))
 	w.putIf(s.Architecture != "", "arch", syntax.Quote(s.Architecture))
+
 	for _, c := range s.Constraints {
 		operator := "="
 		if c.Negate {
@@ -164,6 +178,7 @@ func (h *Health) words() []string {
 	if h.Path != "" {
 		words = append(words, syntax.Quote(h.Path))
 	}
+
 	for _, word := range h.Command {
 		quoted := syntax.Quote(word)
 		if healthOption(word) && !strings.HasPrefix(quoted, `"`) {
@@ -171,6 +186,7 @@ func (h *Health) words() []string {
 		}
 		words = append(words, quoted)
 	}
+
 	if h.IntervalMillisecond != 0 {
 		words = append(words, "interval="+formatUnits(h.IntervalMillisecond, durationUnits))
 	}
@@ -183,6 +199,7 @@ func (h *Health) words() []string {
 	if h.StartPeriodMillisecond != 0 {
 		words = append(words, "start_period="+formatUnits(h.StartPeriodMillisecond, durationUnits))
 	}
+
 	return words
 }
 
@@ -198,9 +215,11 @@ func (u Update) words() []string {
 	if u.AutoRollback {
 		words = append(words, "rollback=true")
 	}
+
 	if u.DeadlineSeconds != 0 {
 		words = append(words, "deadline="+strconv.Itoa(int(u.DeadlineSeconds))+"s")
 	}
+
 	return words
 }
 

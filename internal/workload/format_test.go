@@ -17,6 +17,7 @@ func checkFormatRoundTrip(t *rapid.T) {
 	if err := CheckKey(key, s); err != nil {
 		t.Fatal(err)
 	}
+
 	text := Format(key, s)
 	blocks, err := Parse("f", []byte(text))
 	if err != nil || len(blocks) != 1 {
@@ -28,6 +29,7 @@ func checkFormatRoundTrip(t *rapid.T) {
 	if again := Format(key, blocks[0].Spec); again != text {
 		t.Fatalf("second export differs:\n%s\n%s", text, again)
 	}
+
 	if changes := Diff(s, blocks[0].Spec); len(changes) != 0 {
 		t.Fatalf("%q", changes)
 	}
@@ -59,6 +61,7 @@ func FuzzFormatRoundTrip(f *testing.F) {
 		}
 		f.Add(raw)
 	}
+
 	f.Fuzz(rapid.MakeFuzz(checkFormatRoundTrip))
 }
 
@@ -71,6 +74,7 @@ func TestFormatGolden(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	want, err := os.ReadFile(file)
 	if err != nil {
 		t.Fatal(err)
@@ -91,6 +95,7 @@ func TestEveryKeyIsFormatted(t *testing.T) {
 		Format("stateful.x", full()) + Format("wasm.x", &Spec{Runtime: RuntimeWasm, Image: "https://a/b",
 		Capabilities: 1, Deterministic: true, NoFailover: true}) +
 		Format("spread.x", &Spec{Runtime: RuntimeProcess, Image: "/b", Replication: ReplicationSync})
+
 	for key := range keys {
 		if key == "secret" || key == "file" {
 			continue // the spec stores only their digest
@@ -114,14 +119,17 @@ func TestDiff(t *testing.T) {
 	if got := Diff(nil, new); len(got) != 6 || got[0] != "+ image a:2" {
 		t.Errorf("new workload: got %q", got)
 	}
+
 	if got := Diff(old, nil); len(got) != 6 || got[0] != "- image a:1" {
 		t.Errorf("removed workload: got %q", got)
 	}
+
 	swapped := *old
 	swapped.Ports = []Port{old.Ports[1], old.Ports[0]}
 	if got := Diff(old, &swapped); len(got) != 1 || !strings.HasPrefix(got[0], "order of") {
 		t.Errorf("swapped ports: got %q", got)
 	}
+
 	process := parseOne(t, "spread x { process /b; replicas 3 }").Spec
 	if got := Diff(parseOne(t, "spread x { image a; replicas 3 }").Spec, process); len(got) != 2 {
 		t.Errorf("other runtime: got %q", got)
@@ -160,16 +168,19 @@ func TestSummariesShowDifferences(t *testing.T) {
 	} {
 		versions = append(versions, parseOne(t, source).Spec)
 	}
+
 	got := Summaries(append(versions, nil))
 	want := []string{"replicas=1, process=/b, args 711", "replicas=1, process=/b, args 723",
 		"replicas=1, process=/b, port 80", ""}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
+
 	versions[0].Arguments = []string{strings.Repeat("\u00e9", 120)}
 	if long := Summaries(versions)[0]; len(long) > 300 || !utf8.ValidString(long) || !strings.HasSuffix(long, "...") {
 		t.Errorf("%d bytes: %q", len(long), long)
 	}
+
 	rapid.Check(t, func(t *rapid.T) {
 		_, a := drawSpec(t)
 		_, b := drawSpec(t)

@@ -76,11 +76,13 @@ func drawSpec(t *rapid.T) (string, *Spec) {
 		Stateful: kind == KindStateful,
 		Replicas: rapid.Uint16().Draw(t, "replicas"),
 	}
+
 	drawRuntime(t, kind, s)
 	drawNetwork(t, s)
 	s.NoFailover = rapid.Bool().Draw(t, "no failover")
 	s.Oversubscribe = rapid.Bool().Draw(t, "oversubscribe")
 	s.CPUMillicores = sometimes(t, "cpu", rapid.Uint32Range(0, CPUMillicoresMax))
+
 	s.MemoryMiB = sometimes(t, "memory", rapid.Uint32Range(0, MemoryMiBMax))
 	if s.MemoryMiB > math.MaxUint16 {
 		s.MemoryMiB &^= memoryUnitMiB - 1
@@ -88,21 +90,25 @@ func drawSpec(t *rapid.T) (string, *Spec) {
 	if sometimes(t, "pinned", rapid.Just(true)) {
 		drawBytes(t, "digest", s.ImageDigest[:])
 	}
+
 	if sometimes(t, "signed", rapid.Just(true)) {
 		drawBytes(t, "key", s.SignatureKeyID[:])
 		drawBytes(t, "signature", s.Signature[:])
 		drawBytes(t, "environment", s.EnvironmentDigest[:])
 	}
+
 	drawWords(t, s)
 	drawPolicies(t, s)
 	for _, kind := range slices.Sorted(slices.Values(listOf(t, "unknown", 2, rapid.ByteRange(17, 0x7f)))) {
 		value := rapid.SliceOfN(rapid.Byte(), 0, 5).Draw(t, "value")
 		s.UnknownInformative = append(s.UnknownInformative, append([]byte{kind, byte(len(value))}, value...))
 	}
+
 	key := Key(kind, anyName.Draw(t, "name"))
 	if err := s.Validate(); err != nil {
 		t.Skip(err)
 	}
+
 	return key, s
 }
 
@@ -118,6 +124,7 @@ func drawRuntime(t *rapid.T, kind Kind, s *Spec) {
 	case KindWasm:
 		runtimes = runtimes[2:]
 	}
+
 	s.Runtime = rapid.SampledFrom(runtimes).Draw(t, "runtime")
 	switch s.Runtime {
 	case RuntimeOCI:
@@ -147,8 +154,10 @@ func drawNetwork(t *rapid.T, s *Spec) {
 		if s.Runtime == RuntimeProcess || s.Runtime == RuntimeWasm && p.Host == 0 {
 			p.Host = p.Container
 		}
+
 		return p
 	}))
+
 	s.VIPs = listOf(t, "vips", 2, rapid.Custom(func(t *rapid.T) VIP {
 		address := rapid.SampledFrom([]string{"10.0.0.1", "192.0.2.7", "fd00::1", "2001:db8::7"}).Draw(t,
 			"address")
@@ -166,6 +175,7 @@ func drawWords(t *rapid.T, s *Spec) {
 		rapid.StringMatching(`[A-Z_][A-Z0-9_]{0,3}`), 0, 3, rapid.ID[string]).Draw(t, "variables"))) {
 		s.Environment = append(s.Environment, name+"="+anyText.Draw(t, "value"))
 	}
+
 	s.User = sometimes(t, "user", anyToken)
 	s.Architecture = sometimes(t, "arch", rapid.SampledFrom([]string{"amd64", "arm64", "riscv64"}))
 	s.Constraints = listOf(t, "constraints", 2, rapid.Custom(func(t *rapid.T) Constraint {
@@ -174,6 +184,7 @@ func drawWords(t *rapid.T, s *Spec) {
 	if !s.Stateful {
 		return
 	}
+
 	s.Failover = Failover(rapid.Uint8Range(0, 3).Draw(t, "failover"))
 	s.ReplicationFactor = rapid.Uint8Range(0, ReplicationFactorMax).Draw(t, "factor")
 	s.Volumes = listOf(t, "volumes", 2, rapid.Custom(func(t *rapid.T) Volume {
@@ -201,11 +212,13 @@ func drawPolicies(t *rapid.T, s *Spec) {
 		words := rapid.OneOf(anyText, rapid.SampledFrom([]string{"interval=1s", "failures=", "timeout=x y"}))
 		h.Command = append([]string{"c"}, listOf(t, "command", 2, words)...)
 	}
+
 	if h.Kind != HealthNone {
 		h.IntervalMillisecond = sometimes(t, "interval", rapid.Uint32Range(healthIntervalMin, healthIntervalMax))
 		h.TimeoutMillisecond = sometimes(t, "timeout", rapid.Uint32Range(healthTimeoutMin, healthTimeoutMax))
 		h.FailuresMax = sometimes(t, "failures", rapid.Uint8())
 	}
+
 	s.Restart = RestartPolicy(rapid.Uint8Range(0, 2).Draw(t, "restart"))
 	s.Update.UnavailableMax = sometimes(t, "unavailable", rapid.Uint8())
 	s.Update.MinReadySeconds = sometimes(t, "ready", rapid.Uint16())

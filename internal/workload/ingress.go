@@ -57,6 +57,7 @@ func readIngress(r *blockReader, s *syntax.Statement) {
 	r.place(s)
 	host, rest, _ := strings.Cut(s.Arguments[0].Text, "/")
 	route := Ingress{Host: strings.ToLower(host), Path: strings.TrimSuffix("/"+rest, "/")}
+
 	r.options(s.Arguments[1:], ingressUsage, func(name string, value syntax.Word) bool {
 		switch name {
 		case "port":
@@ -69,8 +70,10 @@ func readIngress(r *blockReader, s *syntax.Statement) {
 			route.Rules = append(route.Rules, RouteRule{Name: name, Value: value.Text})
 			return isRuleName(name)
 		}
+
 		return true
 	})
+
 	r.spec.Ingress = append(r.spec.Ingress, route)
 }
 
@@ -135,6 +138,7 @@ func (s *Spec) checkIngress(l *problems) {
 		l.add("ingress", IngressMax, "%d routes, expected at most %d", len(s.Ingress), IngressMax)
 		return
 	}
+
 	for i, route := range s.Ingress {
 		route.checkRules(l, i)
 		switch {

@@ -22,6 +22,7 @@ func TestIngress(t *testing.T) {
 	if want := []Ingress{{"a.test", "/api", 80, TLSACME, 120, nil}, {"*.a.test", "", 80, TLSNone, 0, nil}}; !reflect.DeepEqual(s.Ingress, want) {
 		t.Errorf("got %+v", s.Ingress)
 	}
+
 	encoded, _ := Encode(s)
 	if decoded, err := Decode(encoded); err != nil || !reflect.DeepEqual(decoded, s) {
 		t.Errorf("decoded %+v, %v", decoded, err)
@@ -29,6 +30,7 @@ func TestIngress(t *testing.T) {
 	if plain, _ := parseIngress("port 80" + vip); plain.InstanceDigest() != s.InstanceDigest() {
 		t.Error("adding routes restarts the instances")
 	}
+
 	for _, route := range []string{
 		"https://a.test", "a.test:80", "10.0.0.1", "a.*.test", "*", "-a.test", "a.test/x/*", "a.test/../x", "intranet",
 		"a.test tls=yes", "a.test tls=local; ingress a.test/x", "a.test; ingress a.test/",

@@ -58,21 +58,25 @@ func (s *Spec) NextRun(after int64) int64 {
 	if strings.Contains(s.Schedule, "=") || strings.HasPrefix(s.Schedule, "@every") {
 		return 0
 	}
+
 	schedule, err := cron.ParseStandard(s.Schedule)
 	zone := s.location()
 	if err != nil || zone == nil {
 		return 0
 	}
+
 	local := time.Unix(after, 0).In(zone)
 	if fields, ok := schedule.(*cron.SpecSchedule); ok && fields.Hour&everyHour == everyHour {
 		return max(0, schedule.Next(local).Unix())
 	}
+
 	// UTC stands for a clock face on which every time occurs once.
 	for face := schedule.Next(sameFace(local, time.UTC)); !face.IsZero(); face = schedule.Next(face) {
 		if next := sameFace(face, zone).Unix(); next > after {
 			return next
 		}
 	}
+
 	return 0
 }
 
@@ -92,10 +96,12 @@ func (s *Spec) location() *time.Location {
 	if !zoneName.MatchString(s.TimeZone) || s.TimeZone == "Local" {
 		return nil
 	}
+
 	zone, err := time.LoadLocation(s.TimeZone)
 	if err != nil {
 		return nil
 	}
+
 	locations.Store(s.TimeZone, zone)
 	return zone
 }
@@ -159,6 +165,7 @@ func (s *Spec) checkScheduling(l *problems) {
 		runsOnce := s.Job && s.Restart == RestartNever && s.Schedule == ""
 		l.need(runsOnce && len(s.Client) == len(ClientDigest("")), "", "invalid client, expected a digest in a job that runs once")
 	}
+
 	l.need(s.TimeoutSeconds == 0 || s.Job, "timeout", "only jobs have a time limit, expected a job block")
 	l.need(s.TimeoutSeconds <= TimeoutSecondsMax, "timeout", "%d s, expected at most 30 days", s.TimeoutSeconds)
 	l.need(s.TimeZone == "" || s.Schedule != "", "time_zone", "it applies only to a schedule; add one, or remove the key")
@@ -169,10 +176,12 @@ func (s *Spec) checkScheduling(l *problems) {
 			"%q is invalid or never fires, expected five cron fields such as \"30 2 * * *\", or @hourly, "+
 				"@daily, @weekly, @monthly or @yearly", s.Schedule)
 	}
+
 	hasPlacementOption := s.Stateful || s.Oversubscribe || s.NoFailover
 	fitsEveryCell := s.Replicas == 1 && !hasPlacementOption
 	l.need(!s.EveryCell || fitsEveryCell, "replicas",
 		"replicas all runs one stateless instance per cell; it cannot be combined with stateful, oversubscribe or no_failover")
+
 	for i, d := range s.DependsOn[:min(len(s.DependsOn), DependenciesMax+1)] {
 		switch {
 		case i == DependenciesMax:

@@ -50,6 +50,7 @@ func CheckKey(key string, s *Spec) error {
 	if p := checkKind(kind, s); p != nil {
 		return fmt.Errorf("workload: %s: %s", key, p.text)
 	}
+
 	return nil
 }
 
@@ -67,6 +68,7 @@ func checkKind(kind Kind, s *Spec) *problem {
 		return &problem{"module", 0, "a spread workload does not run modules, expected image or process " +
 			"(or a wasm or stateful block)"}
 	}
+
 	return nil
 }
 
@@ -80,5 +82,6 @@ func runtimeKey(r Runtime) string {
 	case RuntimeProcess:
 		return "process"
 	}
+
 	return ""
 }

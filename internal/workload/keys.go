@@ -161,12 +161,14 @@ func readImage(r *blockReader, s *syntax.Statement) {
 		r.fail(word.Position, "digest is given twice (first on line %d); remove one", first.Line)
 		return
 	}
+
 	r.first["sha256"] = s.Position
 	hexDigits, ok := strings.CutPrefix(digest, "sha256:")
 	if !ok {
 		r.expected(word, "REFERENCE@sha256:64-HEX-DIGITS")
 		return
 	}
+
 	word.Text = hexDigits
 	r.hex(word, r.spec.ImageDigest[:], "64 hexadecimal digits after @sha256:")
 }
@@ -199,6 +201,7 @@ func readEnvironment(r *blockReader, s *syntax.Statement) {
 		r.expected(name, "the name of a variable: letters, digits and _")
 		return
 	}
+
 	r.env = append(r.env, variable{name.Text, name.Text + "=" + value, s.Position})
 	if slices.ContainsFunc(r.env[:len(r.env)-1], func(v variable) bool { return v.name == name.Text }) {
 		r.fail(name.Position, "variable %s is given twice; remove one", name.Text)
@@ -230,6 +233,7 @@ func readVIP(r *blockReader, s *syntax.Statement) {
 		r.expected(word, "ADDRESS:PORT[/udp] with an IPv6 address in brackets, for instance 10.0.0.100:80")
 		return
 	}
+
 	vip := VIP{Address: address.Addr().As16(), Port: address.Port(), Protocol: protocol}
 	r.options(s.Arguments[1:], vipUsage, func(name string, value syntax.Word) bool {
 		switch name {
@@ -244,8 +248,10 @@ func readVIP(r *blockReader, s *syntax.Statement) {
 		default:
 			return false
 		}
+
 		return true
 	})
+
 	r.place(s)
 	r.spec.VIPs = append(r.spec.VIPs, vip)
 }
@@ -259,6 +265,7 @@ func (r *blockReader) options(words []syntax.Word, usage string, set func(string
 			r.fail(word.Position, "option %s is given twice; remove one", name)
 			continue
 		}
+
 		seen[name] = true
 		valueWord := word
 		valueWord.Text = value
@@ -338,5 +345,6 @@ func (r *blockReader) assignment(s *syntax.Statement) (name syntax.Word, value s
 	case !ok:
 		r.fail(s.End, "%s has no value, expected %s %s", s.Name, s.Name, keys[s.Name].usage)
 	}
+
 	return name, value, ok
 }

@@ -16,10 +16,12 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 	if pinnedSize(s) <= RegisterSizeMax {
 		return head, nil
 	}
+
 	var moved Spec
 	if s.Health.Kind == HealthExec {
 		moved.Health = Health{Kind: HealthExec, Command: []string{"..."}} // keeps head valid
 	}
+
 	swapLaunch(head, &moved)
 	if pinnedSize(head) > RegisterSizeMax {
 		// Placement needs the names of the volumes, but not where they are mounted.
@@ -29,6 +31,7 @@ func Split(s *Spec) (head *Spec, launch []byte) {
 			head.Volumes[i].MountPath = "/" + strconv.Itoa(i)
 		}
 	}
+
 	return head, appendSpec(nil, &moved)
 }
 
@@ -37,19 +40,23 @@ func Join(head *Spec, launch []byte) (*Spec, error) {
 	if len(launch) == 0 {
 		return head, nil
 	}
+
 	moved, err := decodeUnchecked(launch)
 	if err != nil {
 		return nil, err
 	}
+
 	s := new(*head)
 	swapLaunch(s, moved)
 	s.Volumes = slices.Clone(s.Volumes)
 	for i := range min(len(s.Volumes), len(moved.Volumes)) {
 		s.Volumes[i].MountPath = moved.Volumes[i].MountPath
 	}
+
 	if err := s.Validate(); err != nil {
 		return nil, err
 	}
+
 	return s, nil
 }
 

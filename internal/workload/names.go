@@ -60,11 +60,13 @@ func (c *Container) checkNames(l *problems) {
 		address, _ := netip.ParseAddr(text)
 		l.need(validAddress(text) && !address.Unmap().IsUnspecified(), "dns", "invalid server %q, expected an IP address", text)
 	}
+
 	l.need(len(c.DNSSearch) <= SearchDomainsMax, "dns_search", "%d domains, expected at most %d", len(c.DNSSearch),
 		SearchDomainsMax)
 	for _, domain := range c.DNSSearch {
 		l.need(domain == "." || validDomain(domain), "dns_search", "invalid domain %q, expected a name such as example.com", domain)
 	}
+
 	l.need(len(c.ExtraHosts) <= ExtraHostsMax, "extra_host", "%d names, expected at most %d", len(c.ExtraHosts), ExtraHostsMax)
 	for i, host := range c.ExtraHosts {
 		name, address, _ := strings.Cut(host, "=")

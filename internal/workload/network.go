@@ -57,6 +57,7 @@ func (s *Spec) checkNetworkMode(l *problems) {
 	} else {
 		l.need(s.HostNetwork == "", key, "only host takes a name, expected %s", networkModeUsage)
 	}
+
 	if s.NetworkMode == NetworkHost || s.NetworkMode == NetworkNone {
 		settings := len(s.Ports) + len(s.VIPs) + len(s.Ingress) + len(s.Networks) + len(s.Aliases)
 		l.need(settings == 0, key, "%v leaves the container outside the cluster network; remove port, vip, ingress, "+
@@ -117,10 +118,12 @@ func (s *Spec) checkNetworks(l *problems) {
 	if len(s.Networks) > NetworksMax || len(s.Aliases) > AliasesMax {
 		return
 	}
+
 	for i, name := range s.Networks {
 		l.need(ValidName(name), "network", "invalid name %q, expected 1 to %d of a-z, 0-9 and -", name, NameLengthMax)
 		l.need(!slices.Contains(s.Networks[:i], name), "network", "%q is given twice; remove one", name)
 	}
+
 	for i, alias := range s.Aliases {
 		switch {
 		case !ValidAlias(alias.Name):

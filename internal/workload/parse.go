@@ -39,6 +39,7 @@ func Parse(file string, source []byte, options ...ParseOptions) ([]Block, error)
 	for _, o := range options {
 		chosen = o
 	}
+
 	tree, err := syntax.ParseWith(file, source, syntax.Options{
 		Variables: chosen.Variables,
 		Used:      chosen.Used,
@@ -47,11 +48,13 @@ func Parse(file string, source []byte, options ...ParseOptions) ([]Block, error)
 	if err != nil {
 		return nil, err
 	}
+
 	var (
 		blocks []Block
 		errors syntax.Errors
 		names  = make(map[string]syntax.Statement)
 	)
+
 	for i := range tree {
 		if errors.Full() {
 			break
@@ -60,12 +63,14 @@ func Parse(file string, source []byte, options ...ParseOptions) ([]Block, error)
 			blocks = append(blocks, block)
 		}
 	}
+
 	if len(errors) > 0 {
 		slices.SortStableFunc(errors, func(a, b *syntax.Error) int {
 			return cmp.Or(cmp.Compare(a.Line, b.Line), cmp.Compare(a.Column, b.Column))
 		})
 		return nil, errors
 	}
+
 	return blocks, nil
 }
 
@@ -88,6 +93,7 @@ func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *
 		errors.Add(syntax.Errorf(s.End, "%s has no body, expected %s", s.Name, usage))
 		return block, false
 	}
+
 	name := s.Arguments[0]
 	block.Name = name.Text
 	if !ValidName(block.Name) {
@@ -103,11 +109,13 @@ func parseBlock(s *syntax.Statement, names map[string]syntax.Statement, errors *
 	} else {
 		names[block.Name] = *s
 	}
+
 	r := blockReader{kind: block.Kind, spec: block.Spec, errors: errors}
 	r.spec.Stateful = block.Kind == KindStateful
 	if block.Kind == KindJob {
 		r.spec.Job, r.spec.Restart = true, RestartNever
 	}
+
 	r.read(s)
 	block.Sources = r.sources
 	block.Fills = r.fills
@@ -148,11 +156,13 @@ func (r *blockReader) read(block *syntax.Statement) {
 		}
 		r.statement(&block.Body[i])
 	}
+
 	slices.SortFunc(r.env, func(a, b variable) int { return cmp.Compare(a.name, b.name) })
 	for _, v := range r.env {
 		r.spec.Environment = append(r.spec.Environment, v.text)
 		r.places["env"] = append(r.places["env"], v.at)
 	}
+
 	r.checkSources()
 	r.checkFills()
 	if r.failed {
@@ -161,6 +171,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 	if r.spec.Job {
 		r.spec.Stateful = len(r.spec.Volumes) > 0
 	}
+
 	r.spec.completeIngress()
 	if r.spec.Runtime != RuntimeOCI {
 		for i := range r.spec.Ports {
@@ -169,6 +180,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 			}
 		}
 	}
+
 	if r.spec.Runtime == 0 {
 		r.fail(block.Position, "%s block has nothing to run, expected %s", r.kind, runnable(r.kind))
 		return
@@ -177,6 +189,7 @@ func (r *blockReader) read(block *syntax.Statement) {
 		r.problem(block, *p)
 		return
 	}
+
 	for _, p := range r.spec.check() {
 		r.problem(block, p)
 	}
@@ -201,9 +214,11 @@ func (r *blockReader) problem(block *syntax.Statement, p problem) {
 	} else if first, ok := r.first[p.key]; ok {
 		at = first
 	}
+
 	if p.key != "" {
 		text = p.key + ": " + text
 	}
+
 	r.fail(at, "%s", text)
 }
 
@@ -217,21 +232,25 @@ func (r *blockReader) statement(s *syntax.Statement) {
 		r.fail(s.Position, "%s has a block, expected %s %s", s.Name, s.Name, key.usage)
 		return
 	}
+
 	if first, given := r.first[s.Name]; given && !key.repeats {
 		r.fail(s.Position, "%s is given twice (first on line %d); remove one", s.Name, first.Line)
 		return
 	} else if !given {
 		r.first[s.Name] = s.Position
 	}
+
 	if len(s.Arguments) < key.least {
 		r.fail(s.End, "%s lacks an argument, expected %s %s", s.Name, s.Name, key.usage)
 		return
 	}
+
 	if len(s.Arguments) > key.most {
 		extra := s.Arguments[key.most]
 		r.fail(extra.Position, "unexpected %s, expected %s %s", syntax.Quote(extra.Text), s.Name, key.usage)
 		return
 	}
+
 	key.read(r, s)
 }
 
@@ -241,12 +260,14 @@ func suggestion(name string) string {
 	for known := range keys {
 		names = append(names, known)
 	}
+
 	slices.Sort(names)
 	for _, known := range names {
 		if distanceAtMostOne(name, known) {
 			return known
 		}
 	}
+
 	return "one of " + strings.Join(names, ", ")
 }
 
@@ -256,11 +277,14 @@ func distanceAtMostOne(a, b string) bool {
 	for len(a) > 0 && len(b) > 0 && a[0] == b[0] {
 		a, b = a[1:], b[1:]
 	}
+
 	for len(a) > 0 && len(b) > 0 && a[len(a)-1] == b[len(b)-1] {
 		a, b = a[:len(a)-1], b[:len(b)-1]
 	}
+
 	if len(a) == 2 && len(b) == 2 {
 		return a[0] == b[1] && a[1] == b[0] // swapped
 	}
+
 	return len(a) <= 1 && len(b) <= 1
 }

@@ -51,6 +51,7 @@ wasm transformer {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []Block{
 		{KindSpread, "nginx", &Spec{Runtime: RuntimeOCI, Replicas: 3, Image: "docker.io/nginx:latest",
 			Ports: []Port{{Host: 80, Container: 8080}, {Host: 443, Container: 8443}}, VIPs: []VIP{vip("10.0.0.100:80", 0, VIPModeBoth, 0,
@@ -67,11 +68,13 @@ wasm transformer {
 	if !reflect.DeepEqual(blocks, want) {
 		t.Errorf("got  %+v\nwant %+v", blocks, want)
 	}
+
 	for _, b := range blocks {
 		if err := CheckKey(b.Key(), b.Spec); err != nil {
 			t.Error(err)
 		}
 	}
+
 	if target := blocks[0].Spec.TargetOf(blocks[0].Spec.VIPs[0]); target != 8080 {
 		t.Errorf("VIP port 80 leads to %d, want the container port behind `port 80:8080`", target)
 	}
@@ -155,6 +158,7 @@ func TestKeys(t *testing.T) {
 			t.Errorf("%s\ngot  %+v\nwant %+v", test.block, got, want)
 		}
 	}
+
 	s := parseOne(t, "stateful x { image a; replication_factor 3; failover quorum; volume d /d }").Spec
 	if s.Failover != FailoverQuorum || s.ReplicationFactor != 3 || s.Volumes[0] != (Volume{Name: "d", MountPath: "/d"}) {
 		t.Errorf("got %+v", s)
@@ -265,6 +269,7 @@ func TestOversizedSpecErrorHasPosition(t *testing.T) {
 	for range 6 {
 		source += " " + strings.Repeat("v", 11000)
 	}
+
 	_, err := Parse("big.colloid", []byte(source+"\n}\n"))
 	want := "big.colloid:2:3: specification takes 66035 bytes, expected at most 65536: "
 	if err == nil || !strings.HasPrefix(err.Error(), want) || strings.Contains(err.Error(), "\n") {
@@ -279,10 +284,12 @@ func TestAllBlocksAreCheckedAndErrorsBounded(t *testing.T) {
 	if !errors.As(err, &list) || len(list) != 3 || list[0].Line != 1 || list[1].Line != 3 || list[2].Line != 4 {
 		t.Errorf("got %v, want errors of lines 1, 3 and 4", err)
 	}
+
 	_, err = Parse("f", []byte("spread a {\n volume b /c\n image -x\n}"))
 	if !errors.As(err, &list) || len(list) != 2 || list[0].Line != 2 || list[1].Line != 3 {
 		t.Errorf("got %v, want errors in the order of the file", err)
 	}
+
 	_, err = Parse("f", []byte(strings.Repeat("foo\n", 100)))
 	if !errors.As(err, &list) || len(list) != syntax.ErrorsMax {
 		t.Errorf("got %d errors, want %d", len(list), syntax.ErrorsMax)
@@ -297,6 +304,7 @@ func TestVariables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := &Spec{Runtime: RuntimeProcess, Replicas: 1, Image: "/opt/a b/c", Arguments: []string{"-x=} # \"\n",
 		"} # \"\n"}}
 	if blocks[0].Key() != "spread.n" || !reflect.DeepEqual(blocks[0].Spec, want) {
@@ -321,19 +329,23 @@ func FuzzParse(f *testing.F) {
 	f.Add("wasm x { module https://a/b; capabilities kv_read; deterministic true; extension 2000 }")
 	f.Add("spread ${X} { process \"/b c\"; args ${X} \"\\u{41}\"; env A b; constraint a!=b }")
 	f.Add("spread x {\n image a\n update max_unavailable=1 min_ready=1m rollback=true; restart never; mem 9gb }")
+
 	f.Fuzz(func(t *testing.T, source string) {
 		blocks, err := Parse("f", []byte(source), ParseOptions{Variables: map[string]string{"X": "x"}})
 		if err != nil {
 			if blocks != nil {
 				t.Fatal("got blocks together with an error")
 			}
+
 			for line := range strings.SplitSeq(err.Error(), "\n") {
 				if !strings.HasPrefix(line, "f:") || !hasRemedy(line) {
 					t.Fatalf("error without position or expectation: %q", line)
 				}
 			}
+
 			return
 		}
+
 		for _, b := range blocks {
 			if err := CheckKey(b.Key(), b.Spec); err != nil {
 				t.Fatal(err)
@@ -355,6 +367,7 @@ func TestParseValidatesImageReferences(t *testing.T) {
 			t.Errorf("%s: %v", bad, err)
 		}
 	}
+
 	for _, good := range []string{"a", "a:1", "a/b_c.d-e:V1.2-x", "localhost/x", "localhost:5000/x:y", "localhost:5000",
 		"Registry.Example.com/a/b", "[::1]:5000/x:1", "[fd00::1]/x", "a:_x", "10.0.0.1:5000/x"} {
 		if _, err := Parse("f", []byte("spread x { image "+good+" }")); err != nil {

@@ -37,6 +37,7 @@ func readUpdate(r *blockReader, s *syntax.Statement) {
 		default:
 			return false
 		}
+
 		return true
 	})
 }
@@ -75,6 +76,7 @@ func readHealth(r *blockReader, s *syntax.Statement) {
 	for first > 1 && !words[first-1].Quoted && healthOption(words[first-1].Text) {
 		first--
 	}
+
 	r.options(words[first:], healthUsage, func(name string, value syntax.Word) bool {
 		switch name {
 		case "interval":
@@ -86,16 +88,20 @@ func readHealth(r *blockReader, s *syntax.Statement) {
 		case "failures":
 			h.FailuresMax = uint8(r.number(value, 1, math.MaxUint8, "a number from 1 to 255"))
 		}
+
 		return true
 	})
+
 	kinds := []string{"default", "tcp", "http", "exec", "none"}
 	if h.Kind = HealthKind(r.choice(words[0], kinds...)); h.Kind.String() != words[0].Text {
 		return
 	}
+
 	words = words[1:first]
 	count := [...][2]int{
 		HealthDefault: {0, 0}, HealthTCP: {1, 1}, HealthHTTP: {2, 2}, HealthExec: {1, many}, HealthNone: {0, 0},
 	}[h.Kind]
+
 	switch {
 	case len(words) < count[0]:
 		r.fail(s.End, "health %s lacks an argument, expected health %s", h.Kind, healthUsage)

@@ -26,6 +26,7 @@ func (s *Spec) EachPort() []Port {
 			ports = append(ports, single)
 		}
 	}
+
 	return ports
 }
 
@@ -60,10 +61,12 @@ func readPort(r *blockReader, s *syntax.Statement) {
 		r.expected(word, "[HOST:]CONTAINER[/udp] with ports from 1 to 65535, or two ranges of equal length as in 7000-7010:7000-7010")
 		return
 	}
+
 	r.options(s.Arguments[1:], "mode=host", func(name string, value syntax.Word) bool {
 		port.HostMode = name == "mode" && value.Text == "host"
 		return port.HostMode
 	})
+
 	r.place(s)
 	r.spec.Ports = append(r.spec.Ports, port)
 }
@@ -76,6 +79,7 @@ func parsePort(text string) (port Port, ok bool) {
 	if !ok || colon < 0 {
 		return port, ok
 	}
+
 	host := text[:colon]
 	if colon = strings.LastIndexByte(host, ':'); colon >= 0 {
 		bound, err := netip.ParseAddrPort(host[:colon] + ":1") // this parser knows the brackets of IPv6
@@ -86,6 +90,7 @@ func parsePort(text string) (port Port, ok bool) {
 			port.Address = bound.Addr().Unmap()
 		}
 	}
+
 	first, following, ok := parsePortRange(host[colon+1:])
 	port.Host = first
 	return port, ok && following == port.Following
@@ -109,6 +114,7 @@ func (s *Spec) checkPortRanges(l *problems) {
 		if port.Following == 0 {
 			continue
 		}
+
 		ends++ // an instance's record lists both ends of a range
 		total += int(port.Following)
 		switch {
@@ -118,6 +124,7 @@ func (s *Spec) checkPortRanges(l *problems) {
 			l.add("port", i, "the range is too long, expected ports up to 65535")
 		}
 	}
+
 	l.need(ends <= PortsMax, "port", "%d ports, expected at most %d, with each range counting as two", ends, PortsMax)
 	l.need(total <= PublishedPortsMax, "port", "the ranges have %d ports, expected at most %d; use fewer, or network_mode host",
 		total, PublishedPortsMax)
@@ -158,12 +165,14 @@ func (p Port) String() string {
 	if p.Host != 0 || p.Address.IsValid() {
 		text = p.rangeFrom(p.Host) + ":" + text
 	}
+
 	switch {
 	case p.Address.Is6():
 		return "[" + p.Address.String() + "]:" + text
 	case p.Address.Is4():
 		return p.Address.String() + ":" + text
 	}
+
 	return text
 }
 

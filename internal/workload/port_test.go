@@ -56,6 +56,7 @@ func FuzzPort(f *testing.F) {
 	for _, text := range []string{"80", "80:8080/udp", "[::1]:10-20:30-40", "0.0.0.0:1:1"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		port, ok := parsePort(text)
 		if again, _ := parsePort(port.String()); ok && again != port {

@@ -23,11 +23,13 @@ func validReference(reference string) bool {
 		}
 		reference = reference[:i]
 	}
+
 	host, name, split := strings.Cut(reference, "/")
 	namesRegistry := split && (strings.ContainsAny(host, ".:") || host == "localhost")
 	if !namesRegistry {
 		return referenceName.MatchString(reference)
 	}
+
 	return ValidRegistryHost(host) && referenceName.MatchString(name)
 }
 
@@ -42,10 +44,12 @@ func ValidRegistryHost(text string) bool {
 		}
 		host = text[:i]
 	}
+
 	if inside, bracketed := strings.CutPrefix(host, "["); bracketed {
 		address, err := netip.ParseAddr(strings.TrimSuffix(inside, "]"))
 		validIPv6 := err == nil && address.Is6() && address.Zone() == ""
 		return validIPv6 && strings.HasSuffix(host, "]")
 	}
+
 	return registryName.MatchString(host)
 }

@@ -63,11 +63,13 @@ func (s *Spec) checkReplication(l *problems) {
 	if s.Replication != ReplicationSync {
 		return
 	}
+
 	l.need(s.ReplicationFactor <= SyncReplicasMax, "replication_factor", "%d copies, expected 1 to %d with replication sync",
 		s.ReplicationFactor, SyncReplicasMax)
 	l.need(s.Failover != FailoverAP, "failover", "a synchronous volume never has two writers; remove failover ap")
 	l.need(s.FailoverAfterSeconds == 0, "failover_after", "a synchronous volume fails over at once; remove this setting")
 	l.need(s.MaxLossSeconds == 0, "max_loss", "a synchronous volume loses nothing; remove this setting")
+
 	for i, v := range s.Volumes {
 		switch {
 		case v.Backing == BackingHost:
@@ -93,6 +95,7 @@ func (s *Spec) SnapshotSetting() string {
 	case s.ReplicationFactor != 0 && (s.ReplicationFactor < 3 || s.ReplicationFactor > SyncReplicasMax):
 		return "replication_factor " + strconv.Itoa(int(s.ReplicationFactor))
 	}
+
 	for _, v := range s.Volumes {
 		switch {
 		case v.Backing == BackingHost:
@@ -105,6 +108,7 @@ func (s *Spec) SnapshotSetting() string {
 			return "size=" + formatUnits(v.SizeMiB, memoryUnits)
 		}
 	}
+
 	return ""
 }
 
@@ -123,20 +127,24 @@ func (s *Spec) WithKind(isSync bool) *Spec {
 	if s.IsSync() == isSync {
 		return &changed
 	}
+
 	changed.Volumes = slices.Clone(s.Volumes)
 	for i := range changed.Volumes {
 		changed.Volumes[i].EverySeconds = 0
 		changed.Volumes[i].FreezeMilliseconds = 0
 	}
+
 	changed.FailoverAfterSeconds = 0
 	changed.MaxLossSeconds = 0
 	if changed.Failover == FailoverAP {
 		changed.Failover = FailoverDefault
 	}
+
 	changed.Replication = ReplicationDefault
 	if isSync {
 		changed.Replication = ReplicationSync
 	}
+
 	return &changed
 }
 

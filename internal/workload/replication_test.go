@@ -16,6 +16,7 @@ func TestSyncVolumesRefuseSettingsThatWouldBeIgnored(t *testing.T) {
 	if decoded, err := Decode(mustEncode(t, blocks[0].Spec)); err != nil || decoded.Replication != ReplicationSync {
 		t.Fatalf("decoded %+v, %v", decoded, err)
 	}
+
 	for settings, want := range map[string]string{
 		"":                                        "add a volume",
 		"volume data /data freeze=5s":             "never pauses",

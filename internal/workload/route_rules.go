@@ -51,6 +51,7 @@ func (r RouteRule) Check() error {
 		isValid := headerName.MatchString(name) && !slices.Contains(framingHeaders, strings.ToLower(name))
 		return expectRule(isValid, "the name of a response header that does not describe the connection or the body's encoding")
 	}
+
 	switch r.Name {
 	case RuleRedirect:
 		return expectRule(isRedirectTarget(r.Value), "a URL without a query, such as https://example.com")
@@ -68,6 +69,7 @@ func (r RouteRule) Check() error {
 	case RuleMaintenance:
 		return expectRule(r.Value != "", "a message for visitors")
 	}
+
 	return errors.New("unknown option")
 }
 
@@ -98,6 +100,7 @@ func ParseAllowList(text string) (list []netip.Prefix, err error) {
 		}
 		list = append(list, prefix)
 	}
+
 	return list, nil
 }
 
@@ -106,6 +109,7 @@ func (i Ingress) checkRules(l *problems, index int) {
 		l.add("ingress", index, "%d options, expected at most %d", len(i.Rules), routeRulesMax)
 		return
 	}
+
 	for n, rule := range i.Rules {
 		isRepeated := slices.ContainsFunc(i.Rules[:n], func(other RouteRule) bool { return strings.EqualFold(other.Name, rule.Name) })
 		if err := rule.Check(); err != nil {

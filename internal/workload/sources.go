@@ -35,16 +35,19 @@ func readSecret(r *blockReader, s *syntax.Statement) {
 		r.expected(name, "the name of a variable: letters, digits and _")
 		return
 	}
+
 	source := Source{Name: name.Text, Line: s.Position.Line}
 	if !r.origin(s, &source, secretUsage, FromFile, FromVariable, FromLiteral) {
 		return
 	}
+
 	for _, other := range r.sources {
 		if other.Name == source.Name {
 			r.fail(name.Position, "secret %s is given twice (first on line %d); remove one", name.Text, other.Line)
 			return
 		}
 	}
+
 	r.sources = append(r.sources, source)
 }
 
@@ -59,6 +62,7 @@ func readFile(r *blockReader, s *syntax.Statement) {
 		r.expected(place, "a clean absolute path outside /proc, /sys and /dev")
 		return
 	}
+
 	source := Source{Path: place.Text, Mode: modeUnset, Line: s.Position.Line}
 	r.options(s.Arguments[4:], "mode= with octal permission bits, as in mode=0440, or owner=USER[:GROUP]",
 		func(name string, value syntax.Word) bool {
@@ -73,12 +77,14 @@ func readFile(r *blockReader, s *syntax.Statement) {
 	if !r.origin(s, &source, fileUsage, FromFile, FromLiteral) {
 		return
 	}
+
 	for _, other := range r.sources {
 		if other.Path == source.Path {
 			r.fail(place.Position, "file %s is given twice (first on line %d); remove one", place.Text, other.Line)
 			return
 		}
 	}
+
 	r.sources = append(r.sources, source)
 }
 
@@ -88,6 +94,7 @@ func (r *blockReader) origin(s *syntax.Statement, source *Source, usage string, 
 		r.expected(from, usage)
 		return false
 	}
+
 	for _, kind := range kinds {
 		if s.Arguments[2].Text == string(kind) {
 			source.Origin, source.From = kind, s.Arguments[3].Text
@@ -98,6 +105,7 @@ func (r *blockReader) origin(s *syntax.Statement, source *Source, usage string, 
 			return true
 		}
 	}
+
 	r.expected(s.Arguments[2], usage)
 	return false
 }
@@ -110,6 +118,7 @@ func (r *blockReader) checkSources() {
 	if at, given := r.first["env_digest"]; given {
 		r.fail(at, "env_digest conflicts with secret and file, expected only one: the digest is computed from them")
 	}
+
 	for i, source := range r.sources {
 		if source.Mode == modeUnset {
 			r.sources[i].Mode = FileModeDefault
@@ -117,11 +126,13 @@ func (r *blockReader) checkSources() {
 				r.sources[i].Mode = 0o400 // other users of the host can reach a process's files
 			}
 		}
+
 		if source.Path != "" && r.spec.Runtime == RuntimeWasm {
 			r.fail(r.first["file"], "modules cannot be given files, expected secret or volume")
 		} else if source.Owner != "" && r.spec.Runtime == RuntimeProcess {
 			r.fail(r.first["file"], "owner= applies only to containers; a process always owns its files")
 		}
+
 		for _, v := range r.env {
 			if source.Name != "" && v.name == source.Name {
 				r.fail(v.at, "variable %s is also defined as a secret (line %d); remove one of them", v.name, source.Line)

@@ -42,11 +42,13 @@ func parseSize(text string) (uint32, bool) {
 	if match == nil {
 		return 0, false
 	}
+
 	value, err := strconv.ParseFloat(match[1], 64)
 	value = math.Ceil(math.Ldexp(value, 10*(strings.Index("kmgt", match[2])-1)))
 	if err != nil || value > math.MaxUint32 {
 		return 0, false
 	}
+
 	return uint32(value), true
 }
 
@@ -66,10 +68,12 @@ func parseCPU(text string) (uint32, bool) {
 		value, ok := number(digits, CPUMillicoresMax)
 		return uint32(value), ok
 	}
+
 	whole, fraction, point := strings.Cut(text, ".")
 	if point && (fraction == "" || len(fraction) > 3) {
 		return 0, false
 	}
+
 	fraction += "000"[len(fraction):]
 	cores, ok := number(whole, CPUMillicoresMax/1000)
 	part, partOK := number(fraction, 999)

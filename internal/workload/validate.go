@@ -93,6 +93,7 @@ func (s *Spec) check() problems {
 				"expected at most %d: use fewer or shorter names and paths", pinnedSize(head), RegisterSizeMax)
 		}
 	}
+
 	return l
 }
 
@@ -106,6 +107,7 @@ func (s *Spec) checkImage(l *problems) {
 		l.add(key, 0, "reference has %d bytes, expected at most %d", len(s.Image), ImageLengthMax)
 		return
 	}
+
 	switch s.Runtime {
 	case RuntimeOCI:
 		l.need(validReference(s.Image), key, "invalid image reference %q, expected [HOST[:PORT]/]NAME[:TAG] with the name "+
@@ -132,16 +134,19 @@ func validModule(module string) bool {
 	if strings.ContainsFunc(module, func(r rune) bool { return r <= ' ' || r >= 0x7f }) {
 		return false
 	}
+
 	u, err := url.Parse(module)
 	if err != nil || u.User != nil || u.Fragment != "" {
 		return false
 	}
+
 	switch u.Scheme {
 	case "http", "https", "oci":
 		return u.Host != ""
 	case "file":
 		return u.Host == "" && validPath(u.Path)
 	}
+
 	return false
 }
 
@@ -163,6 +168,7 @@ func (s *Spec) checkPorts(l *problems) {
 		l.add("port", PortsMax, "%d ports, expected at most %d", len(s.Ports), PortsMax)
 		return
 	}
+
 	s.checkPortRanges(l)
 	for i, port := range s.Ports {
 		if port.Protocol > UDP || port.Container == 0 {
@@ -176,6 +182,7 @@ func (s *Spec) checkPorts(l *problems) {
 		if s.Runtime == RuntimeWasm && port.Host == 0 {
 			l.add("port", i, "port %s of a module is not published, expected a host port", port)
 		}
+
 		mayBind := port.Host != 0 && s.Runtime != RuntimeProcess
 		if port.Address.IsValid() && (!mayBind || !validBindAddress(port.Address)) {
 			l.add("port", i, "cannot bind port %s, expected ADDRESS:HOST:CONTAINER with a unicast address, "+
@@ -209,6 +216,7 @@ func (s *Spec) checkVIPs(l *problems) {
 		l.add("vip", VIPsMax, "%d service addresses, expected at most %d", len(s.VIPs), VIPsMax)
 		return
 	}
+
 	for i, vip := range s.VIPs {
 		address := netip.AddrFrom16(vip.Address).Unmap()
 		if !validVIP(address) || vip.Port == 0 {
@@ -219,6 +227,7 @@ func (s *Spec) checkVIPs(l *problems) {
 			l.add("vip", i, "mode %d, path %d or protocol %d is unknown, expected mode=l2|l3|both|hook and "+
 				"path=tunnel|dsr|nat", vip.Mode, vip.Path, vip.Protocol)
 		}
+
 		same := func(other VIP) bool {
 			return other.Address == vip.Address && other.Port == vip.Port && other.Protocol == vip.Protocol
 		}
@@ -240,11 +249,13 @@ func (s *Spec) TargetOf(vip VIP) uint16 {
 	if vip.Target != 0 {
 		return vip.Target
 	}
+
 	for _, port := range s.Ports {
 		if port.Host == vip.Port && port.Protocol == vip.Protocol && !vip.Edges {
 			return port.Container
 		}
 	}
+
 	return vip.Port
 }
 
@@ -255,6 +266,7 @@ func (s *Spec) checkSandbox(l *problems) {
 		l.need(!s.Deterministic, "deterministic", "only a module can be deterministic; remove this setting")
 		return
 	}
+
 	l.need(s.Capabilities&^CapabilitiesKnown == 0, "capabilities", "bits %#x are reserved, expected only %s",
 		s.Capabilities&^CapabilitiesKnown, CapabilityNames(CapabilitiesKnown))
 	if denied := s.Capabilities & CapabilitiesNondeterministic; s.Deterministic && denied != 0 {
@@ -273,16 +285,19 @@ func (s *Spec) checkVolumes(l *problems) {
 		l.add("volume", VolumesMax, "%d volumes, expected at most %d", len(s.Volumes), VolumesMax)
 		return
 	}
+
 	for i, volume := range s.Volumes {
 		if !ValidName(volume.Name) {
 			l.add("volume", i, "invalid volume name %q, expected 1 to %d of a-z, 0-9 and -", volume.Name,
 				NameLengthMax)
 		}
+
 		coversRoot := volume.MountPath == "/" && s.Runtime != RuntimeWasm
 		if !validPath(volume.MountPath) || coversRoot {
 			l.add("volume", i, "invalid mount path %q, expected a clean absolute path other than /",
 				volume.MountPath)
 		}
+
 		same := func(other Volume) bool {
 			return other.Name == volume.Name || other.MountPath == volume.MountPath
 		}
@@ -303,6 +318,7 @@ func (s *Spec) checkWords(l *problems) {
 	l.need(!slices.ContainsFunc(s.Arguments, invalidText), "args",
 		"invalid argument, expected text of at most %d bytes",
 		TextLengthMax)
+
 	last := ""
 	for i, variable := range s.Environment {
 		name, _, assigned := strings.Cut(variable, "=")
@@ -317,8 +333,10 @@ func (s *Spec) checkWords(l *problems) {
 		case i > 0 && name < last:
 			l.add("env", i, "variable %s comes after %s, expected them sorted by name", name, last)
 		}
+
 		last = name
 	}
+
 	l.need(s.User == "" || validUser(s.User), "user",
 		"invalid user %q, expected NAME, UID, NAME:GROUP or UID:GID", s.User)
 }

@@ -65,6 +65,7 @@ func (s *Spec) checkConstraints(l *problems) {
 			ConstraintsMax)
 		return
 	}
+
 	for i, c := range s.Constraints {
 		if !validLabel(c.Label) || !validLabel(c.Value) {
 			l.add("constraint", i, "invalid label %q or value %q, expected 1 to %d letters, digits, _ . - / each",

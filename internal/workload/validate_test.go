@@ -11,6 +11,7 @@ func TestCheckKey(t *testing.T) {
 	process := &Spec{Runtime: RuntimeProcess, Image: "/a"}
 	module := &Spec{Runtime: RuntimeWasm, Image: "oci://a/b"}
 	stateful := func(s Spec) *Spec { s.Stateful = true; return &s }
+
 	for _, test := range []struct {
 		key string
 		s   *Spec
@@ -38,6 +39,7 @@ func TestValidateRefuses(t *testing.T) {
 	if err := full().Validate(); err != nil {
 		t.Fatal(err)
 	}
+
 	module := func(s *Spec) {
 		*s = Spec{Runtime: RuntimeWasm, Image: "https://a/b"}
 	}
@@ -145,9 +147,11 @@ func TestValidateRefuses(t *testing.T) {
 		if !strings.HasPrefix(err.Error(), "workload: ") || !hasRemedy(err.Error()) {
 			t.Errorf("%s: error lacks the expected form: %v", name, err)
 		}
+
 		if _, encodeErr := Encode(s); encodeErr == nil || encodeErr.Error() != err.Error() {
 			t.Errorf("%s: Encode reports %v, Validate %v", name, encodeErr, err)
 		}
+
 		EncodedSize(s) // must not panic on an invalid spec
 		s.InstanceDigest()
 		Format("spread.x", s)
@@ -162,6 +166,7 @@ func TestCapabilityNames(t *testing.T) {
 			t.Errorf("bit %d is named %q, which is bit mask %#x", bit, name, CapabilityOf(name))
 		}
 	}
+
 	if got := CapabilityNames(CapabilityKVRead | CapabilityMetrics | 1<<20); got != "kv_read,metrics,bit20" {
 		t.Errorf("got %s", got)
 	}
@@ -196,12 +201,14 @@ func TestUnits(t *testing.T) {
 			t.Errorf("%d mb is written %s, which reads as %d", value, formatUnits(value, memoryUnits), got)
 		}
 	}
+
 	for _, bad := range []string{"", "s", "1", "-1s", "+1s", "1 s", "1.5ms", "4294967296ms",
 		"99999999999999999999h", "0x1s"} {
 		if got, ok := parseDuration(bad); ok {
 			t.Errorf("%q reads as %d", bad, got)
 		}
 	}
+
 	for _, bad := range []string{"", "m", ".5", "1.", "1.0000", "-1", "4097", "4096001m", "1.+5", "1.5m"} {
 		if got, ok := parseCPU(bad); ok {
 			t.Errorf("%q reads as %d", bad, got)

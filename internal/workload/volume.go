@@ -155,8 +155,10 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 		default:
 			return false
 		}
+
 		return true
 	})
+
 	r.spec.Volumes = append(r.spec.Volumes, v)
 }
 
@@ -178,6 +180,7 @@ func (v Volume) words() []string {
 	if v.HistoryHours != 0 {
 		words = append(words, "history="+strconv.Itoa(int(v.HistoryHours))+"h")
 	}
+
 	if v.SizeMiB != 0 {
 		words = append(words, "size="+formatUnits(v.SizeMiB, memoryUnits))
 	}
@@ -190,11 +193,13 @@ func (v Volume) words() []string {
 	if v.Backing != BackingUnset {
 		words = append(words, "host="+strconv.FormatBool(v.Backing == BackingHost))
 	}
+
 	if v.OnlyImport {
 		words = append(words, "await_import="+strconv.Itoa(int(v.AwaitData)))
 	} else if v.AwaitData != 0 {
 		words = append(words, "await_data="+strconv.Itoa(int(v.AwaitData)))
 	}
+
 	return words
 }
 
@@ -204,6 +209,7 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 	l.need(s.Group == "" || ValidName(s.Group), "group", "invalid name %q, expected 1 to %d of a-z, 0-9 and -",
 		s.Group, NameLengthMax)
 	l.need(s.Group == "" || len(s.Volumes) > 0, "group", "a group shares volumes, expected at least one volume")
+
 	for i, v := range s.Volumes {
 		l.need(!v.ReadOnly || s.Runtime == RuntimeOCI, "volume", "read_only applies only to containers; remove it or "+
 			"use image")
@@ -215,6 +221,7 @@ func (s *Spec) checkVolumeOptions(l *problems) {
 			l.add("volume", i, "volume %s is a host directory, which has no snapshots; remove its snapshot options, "+
 				"or add host=false", v.Name)
 		}
+
 		if v.AwaitData != 0 && (v.Backing == BackingHost || s.EveryCell) {
 			l.add("volume", i, "volume %s cannot wait for its data, expected a replicated volume and a fixed number of replicas",
 				v.Name)
@@ -232,6 +239,7 @@ func (s *Spec) clearReplication() {
 	s.Conversion = ConversionNone
 	s.ConversionID = 0
 	s.ReplicationFactor, s.Failover, s.Volumes = 0, FailoverDefault, slices.Clone(s.Volumes)
+
 	s.FailoverAfterSeconds, s.MaxLossSeconds = 0, 0
 	for i := range s.Volumes {
 		s.Volumes[i].VolumeOptions = VolumeOptions{}

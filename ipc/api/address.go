@@ -54,14 +54,17 @@ func ParseTarget(text string) (Target, error) {
 	if len(text) > targetMax {
 		return fail("it is too long")
 	}
+
 	validToken := key != "" && len(key) <= keyMax && strings.IndexFunc(key, notPrinted) < 0
 	if hasKey && !validToken {
 		return fail("the join token after # is empty or invalid")
 	}
+
 	host, port, reason := splitPort(address)
 	if reason != "" {
 		return fail(reason)
 	}
+
 	if ip, err := netip.ParseAddr(host); err == nil {
 		if ip.IsUnspecified() || ip.Unmap().IsUnspecified() {
 			return fail("cannot connect to a wildcard address")
@@ -73,6 +76,7 @@ func ParseTarget(text string) (Target, error) {
 	} else if reason := checkHostName(host); reason != "" {
 		return fail(reason)
 	}
+
 	return Target{host, port, key}, nil
 }
 
@@ -86,10 +90,12 @@ func ParseEndpoint(text string, portDefault uint16) (netip.AddrPort, error) {
 	if len(text) > targetMax {
 		return fail("it is too long")
 	}
+
 	host, port, reason := splitPort(text)
 	if reason != "" {
 		return fail(reason)
 	}
+
 	ip, err := netip.ParseAddr(host)
 	if err != nil {
 		return fail("the host is not an IP address")
@@ -100,6 +106,7 @@ func ParseEndpoint(text string, portDefault uint16) (netip.AddrPort, error) {
 	if port == 0 {
 		port = portDefault
 	}
+
 	return netip.AddrPortFrom(ip.Unmap(), port), nil
 }
 
@@ -112,10 +119,12 @@ func splitPort(text string) (host string, port uint16, reason string) {
 		if end < 0 {
 			return "", 0, "the bracket is not closed"
 		}
+
 		host = inside[:end]
 		if ip, err := netip.ParseAddr(host); err != nil || !ip.Is6() {
 			return "", 0, "brackets are for IPv6 addresses"
 		}
+
 		if rest := inside[end+1:]; rest != "" {
 			if rest[0] != ':' {
 				return "", 0, "only :PORT may follow the bracket"
@@ -126,6 +135,7 @@ func splitPort(text string) (host string, port uint16, reason string) {
 		colon = strings.IndexByte(text, ':')
 		host = text[:colon]
 	}
+
 	if colon >= 0 {
 		digits := text[colon+1:]
 		number, err := strconv.ParseUint(digits, 10, 16)
@@ -134,6 +144,7 @@ func splitPort(text string) (host string, port uint16, reason string) {
 		}
 		port = uint16(number)
 	}
+
 	return host, port, ""
 }
 
@@ -148,6 +159,7 @@ func checkUnicast(address netip.Addr) string {
 	case strings.IndexFunc(address.Zone(), notInNames) >= 0:
 		return "the zone after % is not a valid interface name"
 	}
+
 	return ""
 }
 
@@ -157,6 +169,7 @@ func checkHostName(host string) string {
 	if host == "" || len(host) > hostMax {
 		return neither
 	}
+
 	labels := strings.Split(strings.TrimSuffix(host, "."), ".")
 	for _, label := range labels {
 		validLength := label != "" && len(label) <= labelMax
@@ -164,11 +177,13 @@ func checkHostName(host string) string {
 			return neither
 		}
 	}
+
 	// A numeric last label, as in 10.0.0.256 or 0x7f.1, indicates a malformed address.
 	last := labels[len(labels)-1]
 	if strings.Trim(last, "0123456789") == "" || strings.HasPrefix(last, "0x") || strings.HasPrefix(last, "0X") {
 		return neither
 	}
+
 	return ""
 }
 

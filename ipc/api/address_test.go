@@ -29,6 +29,7 @@ func TestParseTarget(t *testing.T) {
 			t.Errorf("%q became %q, and that %+v, %v", text, got, again, err)
 		}
 	}
+
 	for _, text := range []string{
 		"", ":7", "#key", "host:", "host:0", "host:65536", "host:-1", "host:+7", "host:07", "host:7:8", "host#", "host#a b",
 		"[host]:7", "[192.0.2.1]:7", "[192.0.2.1]", "[]", "[]:7", "[", "]",
@@ -45,6 +46,7 @@ func TestParseTarget(t *testing.T) {
 			t.Errorf("%q: %v", text, err)
 		}
 	}
+
 	if _, err := ParseTarget("[::1#SECRET"); err == nil || strings.Contains(err.Error(), "SECRET") {
 		t.Errorf("a message contains the join token: %v", err)
 	}
@@ -59,6 +61,7 @@ func TestParseEndpoint(t *testing.T) {
 			t.Errorf("%q: %v, %v, want %s", text, got, err, want)
 		}
 	}
+
 	for _, text := range []string{"", ":", ":9", "host", "192.0.2.1:0", "192.0.2.1:70000", "[::1", "::1]", "[192.0.2.1]:9", "[::1]9",
 		"[fe80::1%a]b]:9", "fe80::1%\n", "224.0.0.1", "::ffff:255.255.255.255", "192.0.2.1#k", strings.Repeat("1", 600)} {
 		if got, err := ParseEndpoint(text, 5); err == nil || got.IsValid() || strings.Contains(err.Error(), "\n") {
@@ -72,6 +75,7 @@ func FuzzParseAddresses(f *testing.F) {
 	for _, text := range []string{"host:1#k", "[::1]:1", "1.2.3.4", "[fe80::1%x]", "#", ":", "[", "::1#k", "[::1", "]", "::ffff:192.0.2.1"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		target, err := ParseTarget(text)
 		if err == nil {
@@ -85,6 +89,7 @@ func FuzzParseAddresses(f *testing.F) {
 		} else if strings.Contains(err.Error(), "\n") {
 			t.Fatalf("%q: %q", text, err)
 		}
+
 		endpoint, err := ParseEndpoint(text, 5)
 		if err != nil {
 			if endpoint.IsValid() || strings.Contains(err.Error(), "\n") {
@@ -92,6 +97,7 @@ func FuzzParseAddresses(f *testing.F) {
 			}
 			return
 		}
+
 		if again, err := ParseEndpoint(endpoint.String(), 7); err != nil || again != endpoint || endpoint.Addr().Is4In6() {
 			t.Fatalf("%q became %v, and that %v, %v", text, endpoint, again, err)
 		}

@@ -131,6 +131,7 @@ func BackupHostFor(status *Status) (BackupHost, error) {
 		}
 		return 2
 	}
+
 	up := slices.DeleteFunc(slices.Clone(status.Backups), func(h BackupHost) bool { return h.State == BackupDown })
 	if len(up) > 0 {
 		return slices.MaxFunc(up, func(a, b BackupHost) int { return cmp.Or(rank(a)-rank(b), a.Last.Compare(b.Last)) }), nil
@@ -138,6 +139,7 @@ func BackupHostFor(status *Status) (BackupHost, error) {
 	if len(status.Backups) > 0 {
 		return BackupHost{}, errors.New("every host that has a backup destination is down: see `colloid status`")
 	}
+
 	return BackupHost{}, errors.New("no host has a backup destination: set one in /etc/colloid/backup.policy")
 }
 
@@ -148,11 +150,13 @@ func (d Dialer) OpenBackup(cell uint64, request, argument string) (io.ReadCloser
 	if err != nil {
 		return nil, err
 	}
+
 	// The unit waits for this frame even if it is empty, because the opening of a stream may be a replay.
 	if err := WriteFrame(stream, byte(OK), []byte(argument)); err != nil {
 		stream.Close()
 		return nil, err
 	}
+
 	return &replyReader{stream: stream}, nil
 }
 
@@ -184,6 +188,7 @@ func (r *replyReader) next() ([]byte, error) {
 	case len(payload) == 0:
 		return nil, io.EOF
 	}
+
 	return payload, nil
 }
 

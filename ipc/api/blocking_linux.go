@@ -30,10 +30,12 @@ type blocking struct {
 // newBlocking takes over a connection.
 func newBlocking(connection *net.UnixConn) (*blocking, error) {
 	defer connection.Close() // removes it from the poller
+
 	raw, err := connection.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
+
 	b := &blocking{fd: -1}
 	failed := raw.Control(func(fd uintptr) { b.fd, err = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
 	if failed != nil {
@@ -46,6 +48,7 @@ func newBlocking(connection *net.UnixConn) (*blocking, error) {
 		unix.Close(b.fd)
 		return nil, os.NewSyscallError("fcntl", err)
 	}
+
 	return b, nil
 }
 
@@ -78,14 +81,17 @@ func (b *blocking) leave() {
 func (b *blocking) Close() error {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
+
 	if b.closed {
 		return net.ErrClosed
 	}
+
 	b.closed = true
 	_ = unix.Shutdown(b.fd, unix.SHUT_RDWR) // fails only if the peer has closed
 	if b.users == 0 {
 		unix.Close(b.fd)
 	}
+
 	return nil
 }
 
@@ -101,13 +107,16 @@ func (b *blocking) setTimeout(fd, option int, known *time.Duration) error {
 		}
 		left = (left + timeoutStep - 1) / timeoutStep * timeoutStep
 	}
+
 	if left == *known {
 		return nil
 	}
+
 	value := unix.NsecToTimeval(left.Nanoseconds())
 	if err := unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, option, &value); err != nil {
 		return os.NewSyscallError("setsockopt", err)
 	}
+
 	*known = left
 	return nil
 }
@@ -120,19 +129,23 @@ func (b *blocking) Read(p []byte) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
+
 	fd, err := b.enter()
 	if err != nil {
 		return 0, err
 	}
 	defer b.leave()
+
 	if now := time.Now(); now.Sub(b.yielded) >= yieldInterval {
 		b.yielded = now
 		runtime.Gosched()
 	}
+
 	for {
 		if err := b.setTimeout(fd, unix.SO_RCVTIMEO, &b.readTimeout); err != nil {
 			return 0, err
 		}
+
 		n, err := unix.Read(fd, p)
 		switch {
 		case err == unix.EINTR:
@@ -144,6 +157,7 @@ func (b *blocking) Read(p []byte) (int, error) {
 		case n == 0:
 			return 0, io.EOF
 		}
+
 		return n, nil
 	}
 }
@@ -155,10 +169,12 @@ func (b *blocking) Write(p []byte) (written int, err error) {
 		return 0, err
 	}
 	defer b.leave()
+
 	for written < len(p) {
 		if err := b.setTimeout(fd, unix.SO_SNDTIMEO, &b.writeTimeout); err != nil {
 			return written, err
 		}
+
 		n, err := unix.SendmsgN(fd, p[written:], nil, nil, unix.MSG_NOSIGNAL)
 		switch {
 		case err == unix.EINTR:
@@ -168,7 +184,9 @@ func (b *blocking) Write(p []byte) (written int, err error) {
 		case err != nil:
 			return written, os.NewSyscallError("sendmsg", err)
 		}
+
 		written += n
 	}
+
 	return written, nil
 }

@@ -21,11 +21,13 @@ func listening(t *testing.T, serve func(connection *net.UnixConn)) (path string)
 	}
 	t.Cleanup(func() { os.RemoveAll(directory) })
 	path = filepath.Join(directory, "socket")
+
 	listener, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for {
 			connection, err := listener.Accept()
@@ -38,6 +40,7 @@ func listening(t *testing.T, serve func(connection *net.UnixConn)) (path string)
 			}()
 		}
 	}()
+
 	return path
 }
 
@@ -75,12 +78,14 @@ func TestClientTimeout(t *testing.T) {
 		if err := unix.SetsockoptInt(c.connection.(*blocking).fd, unix.SOL_SOCKET, unix.SO_SNDBUF, 4096); err != nil {
 			t.Fatal(err) // the send buffer must be smaller than a request
 		}
+
 		began := time.Now()
 		_, err := c.Do(CodeSet, make([]byte, RequestMax))
 		took := time.Since(began)
 		if err == nil || !strings.Contains(err.Error(), "does not answer") || took < 100*time.Millisecond || took > 5*time.Second {
 			t.Errorf("%s: %v after %v", name, err, took)
 		}
+
 		broken := c.broken
 		if _, err := c.Do(CodeGet, nil); err == nil || err != broken {
 			t.Errorf("%s: the second request returned %v, want the saved error %v", name, err, broken)
@@ -96,6 +101,7 @@ func TestClientCloseInterruptsCommand(t *testing.T) {
 			}
 		}
 	})
+
 	for range 20 {
 		c := dialed(t, path, -1)
 		failed := make(chan error, 1)
@@ -103,10 +109,12 @@ func TestClientCloseInterruptsCommand(t *testing.T) {
 			_, err := c.Do(CodeGet, nil)
 			failed <- err
 		}()
+
 		time.Sleep(time.Millisecond)
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
+
 		select {
 		case err := <-failed:
 			if err == nil {
@@ -115,6 +123,7 @@ func TestClientCloseInterruptsCommand(t *testing.T) {
 		case <-time.After(10 * time.Second):
 			t.Fatal("the command is still running")
 		}
+
 		if _, err := c.Do(CodeGet, nil); err == nil {
 			t.Error("a command succeeded on a closed client")
 		}
@@ -136,6 +145,7 @@ func TestClientLongRepliesAndManyCommands(t *testing.T) {
 			}
 		}
 	})
+
 	c := dialed(t, path, 0)
 	for _, request := range []string{"one", "two"} {
 		reply, err := c.Do(CodeGet, []byte(request))

@@ -71,10 +71,12 @@ func Dial(path string) (*Client, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	blocks, err := newBlocking(polled)
 	if err != nil {
 		return nil, fmt.Errorf("cannot use the connection to %s: %w", path, err)
 	}
+
 	return newClient(blocks), nil
 }
 
@@ -105,6 +107,7 @@ func dial(path string) (*net.UnixConn, error) {
 	if err := CheckPath(path); err != nil {
 		return nil, err
 	}
+
 	connection, err := net.DialTimeout("unix", path, 5*time.Second)
 	switch {
 	case err == nil:
@@ -119,6 +122,7 @@ func dial(path string) (*net.UnixConn, error) {
 	case errors.Is(err, syscall.EPROTOTYPE), errors.Is(err, syscall.ENOTSOCK):
 		return nil, fmt.Errorf("%s is not a Colloid daemon's socket", path)
 	}
+
 	return nil, fmt.Errorf("cannot connect to %s: %w", path, err)
 }
 
@@ -148,6 +152,7 @@ func (c *Client) do(code Code, payload []byte) ([]byte, error) {
 	if err := c.connection.SetDeadline(c.deadline(code)); err != nil {
 		return nil, c.fail(err)
 	}
+
 	// Read even if the write fails: the daemon may have sent an error before closing.
 	writeErr := WriteFrame(c.connection, byte(code), payload)
 	reply, err := c.read()
@@ -157,6 +162,7 @@ func (c *Client) do(code Code, payload []byte) ([]byte, error) {
 		}
 		return nil, c.fail(err)
 	}
+
 	return reply, err
 }
 
@@ -191,6 +197,7 @@ func (c *Client) fail(err error) error {
 		errors.Is(err, syscall.ECONNRESET):
 		err = errors.New("the daemon has closed the connection")
 	}
+
 	c.broken = err
 	return err
 }
@@ -209,6 +216,7 @@ func (c *Client) read() ([]byte, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		switch ReplyStatus(status) {
 		case OK:
 			if len(payload) == 0 {

@@ -16,12 +16,14 @@ func answering(t testing.TB, reply []byte) *Client {
 	t.Helper()
 	near, far := net.Pipe()
 	t.Cleanup(func() { near.Close(); far.Close() })
+
 	go func() {
 		if _, _, err := ReadFrame(far, RequestMax, nil); err == nil {
 			far.Write(reply)
 		}
 		far.Close()
 	}()
+
 	return withTimeout(near, 5*time.Second)
 }
 
@@ -63,6 +65,7 @@ func TestDoDecodesReplies(t *testing.T) {
 func TestDoTimesOut(t *testing.T) {
 	near, far := net.Pipe()
 	defer far.Close()
+
 	go ReadFrame(far, RequestMax, nil)
 	c := withTimeout(near, 20*time.Millisecond)
 	for range 2 { // the second call must fail immediately
@@ -96,6 +99,7 @@ func TestDialErrorsIncludeRemedy(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(directory)
+
 	path := filepath.Join(directory, "socket")
 	expect := func(path string, parts ...string) {
 		t.Helper()
@@ -104,12 +108,14 @@ func TestDialErrorsIncludeRemedy(t *testing.T) {
 			c.Close()
 			t.Fatal("connected")
 		}
+
 		for _, part := range parts {
 			if !strings.Contains(err.Error(), part) {
 				t.Errorf("%q is not in %q", part, err)
 			}
 		}
 	}
+
 	expect(path, "no daemon is running at "+path+": start it with `colloid`")
 	expect("relative", "absolute path")
 
@@ -117,6 +123,7 @@ func TestDialErrorsIncludeRemedy(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	dead.SetUnlinkOnClose(false)
 	dead.Close()
 	expect(path, "no daemon is running")
@@ -132,6 +139,7 @@ func FuzzReply(f *testing.F) {
 	f.Add(AppendError(nil, 1, "text"))
 	f.Add(AppendFrame(nil, byte(Conflict), []byte(`{"entries":null}`)))
 	f.Add(AppendFrame(nil, byte(NotFound), nil))
+
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		payload, err := answering(t, reply).Do(CodeGet, nil)
 		if err != nil && payload != nil {

@@ -71,11 +71,13 @@ func (d Dialer) Control(ctx context.Context, key [32]byte) (net.Conn, error) {
 		return nil, err
 	}
 	defer context.AfterFunc(ctx, func() { connection.Close() })()
+
 	client := newClient(connection)
 	client.Timeout = -1
 	if _, err := client.Do(CodeControlDial, key[:]); err != nil {
 		connection.Close()
 		return nil, err
 	}
+
 	return connection, nil
 }

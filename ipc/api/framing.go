@@ -33,6 +33,7 @@ func ParseFrame(data []byte, payloadMax int) (code byte, payload, rest []byte, e
 	if len(data) < FrameHeaderSize {
 		return 0, nil, data, io.ErrUnexpectedEOF
 	}
+
 	code, length := parseHeader(data)
 	if length > payloadMax {
 		return code, nil, data, ErrFrameTooLarge
@@ -40,6 +41,7 @@ func ParseFrame(data []byte, payloadMax int) (code byte, payload, rest []byte, e
 	if len(data) < FrameHeaderSize+length {
 		return code, nil, data, io.ErrUnexpectedEOF
 	}
+
 	end := FrameHeaderSize + length
 	return code, data[FrameHeaderSize:end:end], data[end:], nil
 }
@@ -66,6 +68,7 @@ func readPayload(r io.Reader, header [FrameHeaderSize]byte, payloadMax int, buff
 	if length > payloadMax {
 		return code, nil, ErrFrameTooLarge
 	}
+
 	payload := buffer[:0]
 	for len(payload) < length {
 		const step = 16 << 10
@@ -73,6 +76,7 @@ func readPayload(r io.Reader, header [FrameHeaderSize]byte, payloadMax int, buff
 		if spare := cap(payload) - len(payload); spare < want {
 			payload = append(payload, make([]byte, want)...)[:len(payload)]
 		}
+
 		n, err := io.ReadFull(r, payload[len(payload):len(payload)+want])
 		payload = payload[:len(payload)+n]
 		if err == io.EOF {
@@ -82,6 +86,7 @@ func readPayload(r io.Reader, header [FrameHeaderSize]byte, payloadMax int, buff
 			return code, nil, err
 		}
 	}
+
 	return code, payload, nil
 }
 
@@ -126,10 +131,12 @@ func CheckPath(path string) error {
 	case path[0] != '/' && path[0] != '.':
 		return fmt.Errorf("%w %s: write it as an absolute path, or begin with ./", ErrPath, path)
 	}
+
 	for i := range len(path) {
 		if path[i] == 0 {
 			return fmt.Errorf("%w %q: it contains a zero byte", ErrPath, path)
 		}
 	}
+
 	return nil
 }

@@ -18,6 +18,7 @@ func TestFramesRoundTrip(t *testing.T) {
 			code    byte
 			payload []byte
 		}
+
 		var frames []frame
 		for range rapid.IntRange(0, 5).Draw(t, "frames") {
 			sizes := []int{0, 1, 3, 255, 256, 16<<10 - 1, 16 << 10, 16<<10 + 1, RequestMax}
@@ -26,6 +27,7 @@ func TestFramesRoundTrip(t *testing.T) {
 			frames = append(frames, f)
 			stream = AppendFrame(stream, f.code, f.payload)
 		}
+
 		for _, r := range []io.Reader{bytes.NewReader(stream), iotest.HalfReader(bytes.NewReader(stream))} {
 			rest := stream
 			for _, f := range frames {
@@ -38,6 +40,7 @@ func TestFramesRoundTrip(t *testing.T) {
 					t.Fatalf("parsed %d, %d bytes, %v", code, len(payload), err)
 				}
 			}
+
 			if _, _, err := ReadFrame(r, RequestMax, nil); err != io.EOF || len(rest) != 0 {
 				t.Fatalf("at the end: %v, %d bytes left", err, len(rest))
 			}
@@ -76,6 +79,7 @@ func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
 	if allocated > 64<<10 {
 		t.Errorf("%d bytes allocated for a frame that never arrived", allocated)
 	}
+
 	if _, _, err := ReadFrame(bytes.NewReader([]byte{1, 1, 0, 1}), RequestMax, nil); err != ErrFrameTooLarge {
 		t.Errorf("65537 bytes announced: %v", err)
 	}
@@ -93,6 +97,7 @@ func TestReplyIsChunked(t *testing.T) {
 			total += len(payload)
 			stream = rest
 		}
+
 		if want := (size+ReplyChunkMax-1)/ReplyChunkMax + 1; frames != want || total != size {
 			t.Errorf("size %d: %d frames with %d bytes, want %d", size, frames, total, want)
 		}
@@ -105,6 +110,7 @@ func TestCheckPath(t *testing.T) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
+
 	for _, path := range []string{"", "@x", "\x00x", "s", "/a\x00b", "/" + strings.Repeat("x", PathMax)} {
 		if err := CheckPath(path); !errors.Is(err, ErrPath) {
 			t.Errorf("%q: %v", path, err)
@@ -118,6 +124,7 @@ func FuzzReadFrame(f *testing.F) {
 	f.Add(AppendFrame(nil, 0xff, []byte("payload")))
 	f.Add([]byte{1, 0xff, 0xff, 0xff})
 	f.Add(AppendReply(nil, []byte("reply")))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		r := bytes.NewReader(data)
 		for rest := data; ; {
@@ -132,9 +139,11 @@ func FuzzReadFrame(f *testing.F) {
 			if code != parsedCode || !bytes.Equal(payload, parsed) {
 				t.Fatalf("read %d %x, parsed %d %x", code, payload, parsedCode, parsed)
 			}
+
 			if again := AppendFrame(nil, code, payload); !bytes.Equal(again, rest[:len(again)]) {
 				t.Fatalf("%x became %x", rest[:len(again)], again)
 			}
+
 			rest = after
 		}
 	})
@@ -144,6 +153,7 @@ func FuzzParseWriteRequest(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(WriteRequest{Expect: 1, Key: "spread.web", Value: []byte("v")}.Append(nil))
 	f.Add(WriteRequest{Key: strings.Repeat("k", 255)}.Append(nil))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		w, err := ParseWriteRequest(data)
 		if err == nil && !bytes.Equal(w.Append(nil), data) {

@@ -16,14 +16,17 @@ func ReadStatus(call func(code Code, payload []byte, document any) error, flags 
 	if err := call(CodeStatus, []byte{flags}, status); err != nil {
 		return status, err
 	}
+
 	for pages := 1; status.Next != ""; pages++ {
 		if pages == statusPagesMax {
 			return status, errors.New("the daemon's status does not end")
 		}
+
 		var page Status
 		if err := call(CodeStatus, append([]byte{flags}, status.Next...), &page); err != nil {
 			return status, err
 		}
+
 		status.Next = page.Next
 		status.Workloads = append(status.Workloads, page.Workloads...)
 		status.Alarms = append(status.Alarms, page.Alarms...)
@@ -32,8 +35,10 @@ func ReadStatus(call func(code Code, payload []byte, document any) error, flags 
 			status.ClusterNetwork.Services = append(status.ClusterNetwork.Services, page.ClusterNetwork.Services...)
 		}
 	}
+
 	if status.ClusterNetwork != nil {
 		slices.SortStableFunc(status.ClusterNetwork.Services, func(a, b ServiceInfo) int { return strings.Compare(a.Name, b.Name) })
 	}
+
 	return status, nil
 }

@@ -77,19 +77,23 @@ func ParseStreamOpen(payload []byte) (StreamOpen, error) {
 	if len(payload) < 15 {
 		return StreamOpen{}, ErrMalformedStream
 	}
+
 	s := StreamOpen{
 		Handle: binary.BigEndian.Uint32(payload), Kind: payload[4], Cell: binary.BigEndian.Uint64(payload[5:]),
 	}
 	rest := payload[13:]
+
 	name := int(rest[0])
 	if len(rest) < 2+name {
 		return StreamOpen{}, ErrMalformedStream
 	}
+
 	s.Name = string(rest[1 : 1+name])
 	rest = rest[1+name:]
 	if len(rest) != 1+int(rest[0]) || s.Kind == 0 || name == 0 {
 		return StreamOpen{}, ErrMalformedStream
 	}
+
 	s.Grant = rest[1:]
 	return s, nil
 }
@@ -126,6 +130,7 @@ func ParseStreamClose(payload []byte) (StreamClose, error) {
 	if flag := payload[4]; flag != StreamFin && flag != StreamReset {
 		return StreamClose{}, ErrMalformedStream
 	}
+
 	return StreamClose{
 		Handle: binary.BigEndian.Uint32(payload), Flag: payload[4],
 		Errno: binary.BigEndian.Uint16(payload[5:]), Text: string(payload[7:]),
@@ -188,8 +193,10 @@ func (c *StreamConnection) Write(handle uint32, p []byte) error {
 		if err != nil {
 			return err
 		}
+
 		p = p[n:]
 	}
+
 	return nil
 }
 
@@ -224,6 +231,7 @@ func (c *StreamConnection) Next() (StreamEvent, error) {
 	if err != nil {
 		return StreamEvent{}, err
 	}
+
 	c.buffer = payload[:0]
 	if code == byte(Error) {
 		return StreamEvent{}, parseError(payload)
@@ -231,6 +239,7 @@ func (c *StreamConnection) Next() (StreamEvent, error) {
 	if len(payload) < 4 {
 		return StreamEvent{}, ErrMalformedStream
 	}
+
 	event := StreamEvent{Handle: binary.BigEndian.Uint32(payload)}
 	switch Code(code) {
 	case CodeStreamOpen:
@@ -249,6 +258,7 @@ func (c *StreamConnection) Next() (StreamEvent, error) {
 	default:
 		return StreamEvent{}, fmt.Errorf("frame %#x is unknown: the daemon may be a newer version", code)
 	}
+
 	return event, nil
 }
 
@@ -265,11 +275,13 @@ func (d Dialer) OpenStream(open StreamOpen) (*Stream, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	open.Handle = 0
 	if err := connection.Open(open); err != nil {
 		connection.Close()
 		return nil, err
 	}
+
 	return &Stream{connection: connection}, nil
 }
 
@@ -279,6 +291,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 		if s.err != nil {
 			return 0, s.err
 		}
+
 		event, err := s.connection.Next()
 		s.rest = event.Data
 		s.err = cmp.Or(err, event.Err)
@@ -286,6 +299,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 			s.err = io.EOF
 		}
 	}
+
 	n := copy(p, s.rest)
 	s.rest = s.rest[n:]
 	return n, nil

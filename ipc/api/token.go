@@ -21,11 +21,13 @@ func ParseToken(text string) ([32]byte, error) {
 		return [32]byte{}, fmt.Errorf("join token has %d characters, want %d: copy it from `colloid token`",
 			len(text), tokenLength)
 	}
+
 	var token [32]byte
 	raw, err := tokenEncoding.DecodeString(text)
 	if err != nil || copy(token[:], raw) != len(token) || FormatToken(token) != text {
 		return [32]byte{}, fmt.Errorf("join token is mistyped: copy it from `colloid token`")
 	}
+
 	return token, nil
 }
 

@@ -65,9 +65,11 @@ func (f Follower) follow(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	client := newClient(connection)
 	defer client.Close()
 	defer context.AfterFunc(ctx, func() { client.Close() })()
+
 	for index := uint64(0); ; {
 		next, err := client.Watch(index)
 		if err != nil {
@@ -76,6 +78,7 @@ func (f Follower) follow(ctx context.Context) error {
 		if err := f.Read(client, next != index); err != nil {
 			return err
 		}
+
 		index = next
 		sleep(ctx, f.Interval)
 	}

@@ -21,6 +21,7 @@ func TestFramesDecodeFromShortReads(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	whole := wire.Bytes()
 	for _, step := range []int{1, 3, 1000, len(whole)} {
 		reader := NewReader(iotest(whole, step))
@@ -37,19 +38,23 @@ func TestFramesDecodeFromShortReads(t *testing.T) {
 			if len(kinds) == 0 || kinds[len(kinds)-1] != kind {
 				kinds = append(kinds, kind)
 			}
+
 			if kind == KindOutput {
 				output = append(output, payload...)
 			}
+
 			if kind == KindExit {
 				if e, err := ParseExit(payload); err != nil || e != (Exit{137, "killed"}) {
 					t.Fatal(e, err)
 				}
 			}
 		}
+
 		if !slices.Equal(kinds, []Kind{KindAccepted, KindOutput, KindExit}) || !bytes.Equal(output, big) {
 			t.Fatalf("step %d: %v, %d bytes", step, kinds, len(output))
 		}
 	}
+
 	if _, _, err := readAll(whole[:len(whole)-1]); err != io.ErrUnexpectedEOF {
 		t.Fatal(err)
 	}
@@ -103,6 +108,7 @@ func TestRequestsAreBounded(t *testing.T) {
 	if back, err := ParseRequest(payload); err != nil || !slices.Equal(back.Arguments, good.Arguments) {
 		t.Fatal(back, err)
 	}
+
 	for name, r := range map[string]Request{
 		"many words": {Arguments: make([]string, ArgumentsMax+1)},
 		"long words": {Arguments: []string{strings.Repeat("x", ArgumentsSizeMax+1)}},
@@ -118,6 +124,7 @@ func TestRequestsAreBounded(t *testing.T) {
 			t.Errorf("%s was accepted", name)
 		}
 	}
+
 	for _, text := range []string{`{"key":"a","privileged":true}`, `{} {}`, `[]`, `{"slot":-1}`, ``} {
 		if _, err := ParseRequest([]byte(text)); err == nil {
 			t.Errorf("%s was accepted", text)
@@ -143,6 +150,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add(Append(nil, KindExit, (&Exit{Code: 1, Reason: "r"}).Append(nil)))
 	f.Add(Append(nil, KindResize, AppendSize(nil, 24, 80)))
 	f.Add(Append(nil, KindUsage, Usage{Instances: []InstanceUsage{{Key: "a"}}}.Encode()))
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		reader, rest := NewReader(bytes.NewReader(raw)), raw
 		for {
@@ -157,9 +165,11 @@ func FuzzFrames(f *testing.F) {
 			if kind != readKind || !bytes.Equal(payload, read) {
 				t.Fatal("the two decoders returned different frames")
 			}
+
 			if again := Append(nil, kind, payload); !bytes.Equal(again, rest[:size]) {
 				t.Fatal("another encoding")
 			}
+
 			rest = rest[size:]
 			switch kind {
 			case KindRequest:
@@ -191,6 +201,7 @@ func TestRequestParsingIsStrict(t *testing.T) {
 			t.Errorf("%s was parsed as %+v", payload, r)
 		}
 	}
+
 	for _, r := range []Request{{Path: "/tmp/\xff"}, {Key: "spread.\xff"}} {
 		if payload, err := r.Encode(); err == nil {
 			t.Errorf("%+v is sent as %s", r, payload)

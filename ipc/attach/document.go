@@ -91,6 +91,7 @@ func ParseRequest(payload []byte) (*Request, error) {
 	if _, err := decoder.Token(); err != io.EOF { // More would miss a stray closing bracket
 		return nil, fmt.Errorf("trailing data after request: %w", ErrMalformed)
 	}
+
 	return r, r.validate()
 }
 
@@ -102,6 +103,7 @@ func (r *Request) validate() error {
 			return fmt.Errorf("argument %.80q must be UTF-8 without NUL bytes", word)
 		}
 	}
+
 	validBlob := len(r.Blob) == 0 || isHexadecimal(r.Blob, 64)
 	switch {
 	case len(r.Arguments) > ArgumentsMax || size > ArgumentsSizeMax:
@@ -116,6 +118,7 @@ func (r *Request) validate() error {
 	case !validBlob || r.Offset < 0:
 		return fmt.Errorf("blob %.80q at offset %d, expected 64 hexadecimal digits and a non-negative offset", r.Blob, r.Offset)
 	}
+
 	return nil
 }
 
@@ -240,6 +243,7 @@ func (u Usage) Encode() []byte {
 		if len(payload) <= PayloadMax {
 			return payload
 		}
+
 		drop := len(u.Instances)/4 + 1
 		u.Instances = u.Instances[:len(u.Instances)-drop]
 		u.Omitted += drop

@@ -64,6 +64,7 @@ func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 	if len(buffer) < HeaderSize {
 		return 0, nil, 0, nil
 	}
+
 	head := binary.BigEndian.Uint32(buffer)
 	kind, length := Kind(head>>24), int(head&0xffffff)
 	if kind == 0 || kind > KindUsage || length > PayloadMax {
@@ -72,6 +73,7 @@ func Decode(buffer []byte) (kind Kind, payload []byte, size int, err error) {
 	if len(buffer) < HeaderSize+length {
 		return 0, nil, 0, nil
 	}
+
 	return kind, buffer[HeaderSize : HeaderSize+length], HeaderSize + length, nil
 }
 
@@ -92,10 +94,12 @@ func (r *Reader) Next() (Kind, []byte, error) {
 		}
 		return 0, nil, err
 	}
+
 	length := int(binary.BigEndian.Uint32(head) & 0xffffff)
 	if length > PayloadMax {
 		return 0, nil, ErrMalformed
 	}
+
 	whole, err := r.from.Peek(HeaderSize + length)
 	if err == io.EOF {
 		err = io.ErrUnexpectedEOF
@@ -103,10 +107,12 @@ func (r *Reader) Next() (Kind, []byte, error) {
 	if err != nil {
 		return 0, nil, err
 	}
+
 	kind, payload, size, err := Decode(whole)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	_, _ = r.from.Discard(size) // cannot fail after Peek
 	return kind, payload, nil
 }
@@ -125,6 +131,7 @@ func NewWriter(w io.Writer) *Writer { return &Writer{to: w} }
 func (w *Writer) Write(kind Kind, payload []byte) error {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	for {
 		n := min(len(payload), PayloadMax)
 		w.buffer = Append(w.buffer[:0], kind, payload[:n])

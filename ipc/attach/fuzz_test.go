@@ -15,24 +15,29 @@ func FuzzDocuments(f *testing.F) {
 	f.Add([]byte(`{"blob":"` + strings.Repeat("0a", 32) + `","offset":5}`))
 	f.Add(AppendLimit(nil, InputAhead))
 	f.Add(Usage{Instances: []InstanceUsage{{Key: "a"}}}.Encode())
+
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		if limit, ok := ParseLimit(payload); ok && string(AppendLimit(nil, limit)) != string(payload) {
 			t.Fatalf("limit %d out of %x", limit, payload)
 		}
+
 		if r, err := ParseRequest(payload); err == nil {
 			if !json.Valid(payload) {
 				t.Fatalf("%q was parsed as %+v", payload, r)
 			}
+
 			again, err := r.Encode()
 			if len(again) > PayloadMax || err != nil && len(payload) <= PayloadMax/8 {
 				t.Fatalf("%q: %d bytes, %v", payload, len(again), err)
 			}
+
 			if err == nil {
 				if second, err := ParseRequest(again); err != nil || !equalRequests(r, second) {
 					t.Fatalf("%+v became %+v, %v", r, second, err)
 				}
 			}
 		}
+
 		if u, err := ParseUsage(payload); err == nil {
 			again, err := ParseUsage(u.Encode())
 			if err != nil || len(again.Instances)+again.Omitted != len(u.Instances)+u.Omitted {
@@ -65,6 +70,7 @@ func FuzzRequest(f *testing.F) {
 			}
 			return
 		}
+
 		if again, err := ParseRequest(payload); err != nil || !reflect.DeepEqual(again, r) {
 			t.Fatalf("%+v became %+v, %v", r, again, err)
 		}

@@ -72,6 +72,7 @@ func NewRange(ipv4, ipv6 string) (Range, error) {
 	if !usable(six) || six.Bits() != 48 {
 		return Range{}, fmt.Errorf("invalid range %q, expected an IPv6 /48 such as %s", ipv6, Default.IPv6)
 	}
+
 	return Range{four, six}, nil
 }
 

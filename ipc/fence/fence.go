@@ -97,6 +97,7 @@ func socket(directory string, use func(fd int, address *unix.SockaddrUnix) error
 		return nil, err
 	}
 	defer unix.Close(parent)
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
@@ -105,6 +106,7 @@ func socket(directory string, use func(fd int, address *unix.SockaddrUnix) error
 		unix.Close(fd)
 		return nil, err
 	}
+
 	return os.NewFile(uintptr(fd), "fence"), nil
 }
 
@@ -118,6 +120,7 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	raw, _ := listener.SyscallConn() // fails only for a nil file
 	accept := func(fd uintptr) bool {
 		for {
@@ -125,6 +128,7 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 			if err != nil {
 				return false
 			}
+
 			if file := os.NewFile(uintptr(conn), "fence"); unixsock.FromRootOrSelf(file) {
 				go serve(Conn{file})
 			} else {
@@ -132,6 +136,7 @@ func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 			}
 		}
 	}
+
 	go func() { _ = raw.Read(accept) }() // Read returns when the listener is closed
 	return listener, nil
 }
@@ -142,12 +147,14 @@ func Dial(directory, group string, pid int, token uint64) (Conn, error) {
 	if err != nil {
 		return Conn{}, err
 	}
+
 	attach := Attach{PID: int64(pid), Token: token}
 	copy(attach.Group[:], group)
 	if err := (Conn{file}).Send(&attach); err != nil {
 		file.Close()
 		return Conn{}, err
 	}
+
 	return Conn{file}, nil
 }
 
@@ -162,5 +169,6 @@ func Open(directory, group string, pid int, token uint64) (Conn, Order, error) {
 		conn.Close()
 		return Conn{}, order, errors.New("volume " + group + " is not open on this cell")
 	}
+
 	return conn, order, nil
 }

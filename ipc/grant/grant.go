@@ -91,14 +91,17 @@ func Parse(raw []byte) (Grant, error) {
 	if len(raw) < fixedSize || raw[0] != version {
 		return Grant{}, ErrMalformed
 	}
+
 	name := int(raw[fixedSize-1])
 	if name == 0 || name > NameMax || len(raw) != fixedSize+name+ed25519.SignatureSize {
 		return Grant{}, ErrMalformed
 	}
+
 	seconds := binary.BigEndian.Uint64(raw[1+KeyIDSize:])
 	if seconds > 1<<40 {
 		return Grant{}, ErrMalformed
 	}
+
 	g := Grant{Workload: string(raw[fixedSize : fixedSize+name]), Expiry: time.Unix(int64(seconds), 0).UTC()}
 	copy(g.KeyID[:], raw[1:])
 	copy(g.Command[:], raw[1+KeyIDSize+8+NonceSize:])
@@ -113,6 +116,7 @@ func Verify(raw []byte, key ed25519.PublicKey, now time.Time) (Grant, error) {
 	if err != nil {
 		return Grant{}, err
 	}
+
 	body := raw[:len(raw)-ed25519.SignatureSize]
 	if g.KeyID != KeyID(key) || !ed25519.Verify(key, append([]byte(signedPrefix), body...), raw[len(body):]) {
 		return Grant{}, ErrSignature
@@ -120,5 +124,6 @@ func Verify(raw []byte, key ed25519.PublicKey, now time.Time) (Grant, error) {
 	if !now.Before(g.Expiry) || g.Expiry.Sub(now) > LifetimeMax {
 		return Grant{}, ErrExpired
 	}
+
 	return g, nil
 }

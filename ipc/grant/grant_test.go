@@ -20,12 +20,14 @@ func TestGrantSignatureAndExpiry(t *testing.T) {
 	if err != nil || len(raw) > Size || len(raw) > 255 {
 		t.Fatal(len(raw), err)
 	}
+
 	public := key(1).Public().(ed25519.PublicKey)
 	got, err := Verify(raw, public, now)
 	g.KeyID = KeyID(public)
 	if err != nil || got != g {
 		t.Fatalf("%+v %v", got, err)
 	}
+
 	for i := range raw {
 		changed := bytes.Clone(raw)
 		changed[i] ^= 1
@@ -33,19 +35,23 @@ func TestGrantSignatureAndExpiry(t *testing.T) {
 			t.Fatalf("a change to byte %d was not detected", i)
 		}
 	}
+
 	if _, err := Verify(raw, key(2).Public().(ed25519.PublicKey), now); !errors.Is(err, ErrSignature) {
 		t.Error(err)
 	}
+
 	for _, at := range []time.Time{g.Expiry, g.Expiry.Add(time.Hour), g.Expiry.Add(-2 * time.Hour)} {
 		if _, err := Verify(raw, public, at); !errors.Is(err, ErrExpired) {
 			t.Errorf("at %v: %v", at, err)
 		}
 	}
+
 	for n := range len(raw) {
 		if _, err := Parse(raw[:n]); !errors.Is(err, ErrMalformed) {
 			t.Errorf("%d bytes: %v", n, err)
 		}
 	}
+
 	if _, err := Sign(Grant{Expiry: now}, key(1)); !errors.Is(err, ErrMalformed) {
 		t.Error(err)
 	}

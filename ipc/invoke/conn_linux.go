@@ -37,30 +37,36 @@ func Pair() (one, other *os.File, err error) {
 // Open wraps a SOCK_SEQPACKET socket. It takes ownership of file, even on error.
 func Open(file *os.File) (*Conn, error) {
 	defer file.Close() // FileConn duplicates the descriptor
+
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return nil, err
 	}
+
 	kind, option := 0, error(nil)
 	if err := raw.Control(func(fd uintptr) {
 		kind, option = unix.GetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TYPE)
 	}); err != nil || option != nil || kind != unix.SOCK_SEQPACKET {
 		return nil, errors.New("invoke: the descriptor is not a SOCK_SEQPACKET socket")
 	}
+
 	conn, err := net.FileConn(file)
 	if err != nil {
 		return nil, fmt.Errorf("invoke: %w", err)
 	}
+
 	socket, ok := conn.(*net.UnixConn)
 	if !ok {
 		conn.Close()
 		return nil, errors.New("invoke: the descriptor is not a unix socket")
 	}
+
 	c := &Conn{socket: socket}
 	if c.raw, err = socket.SyscallConn(); err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("invoke: %w", err)
 	}
+
 	return c, nil
 }
 
@@ -71,10 +77,12 @@ type appender interface{ Append(dst []byte) []byte }
 func (c *Conn) Send(frame appender) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.frame = frame.Append(c.frame[:0])
 	if len(c.frame) > FrameMax {
 		panic(fmt.Sprintf("invoke: invalid frame size of %d bytes", len(c.frame))) // prevented by the field limits
 	}
+
 	n, err := c.sendNow()
 	if err == unix.EAGAIN || err == unix.EINTR {
 		_ = c.socket.SetWriteDeadline(time.Now().Add(writeTimeout))
@@ -86,6 +94,7 @@ func (c *Conn) Send(frame appender) error {
 	if err != nil {
 		c.socket.Close()
 	}
+
 	return err
 }
 
@@ -107,6 +116,7 @@ func (c *Conn) Receive(buffer []byte) (any, error) {
 	if err == nil && n == 0 {
 		err = io.EOF
 	}
+
 	var body any
 	if err == nil {
 		body, err = Parse(buffer[:n])
@@ -115,6 +125,7 @@ func (c *Conn) Receive(buffer []byte) (any, error) {
 		c.socket.Close()
 		return nil, err
 	}
+
 	return body, nil
 }
 

@@ -78,6 +78,7 @@ func Parse(frame []byte) (any, error) {
 	if len(frame) < headerSize || len(frame) > FrameMax {
 		return nil, ErrFrame
 	}
+
 	r := reader{rest: frame[headerSize:]}
 	id := binary.BigEndian.Uint64(frame[1:])
 	var body any
@@ -97,9 +98,11 @@ func Parse(frame []byte) (any, error) {
 	default:
 		return nil, ErrFrame
 	}
+
 	if r.bad || len(r.rest) > 0 {
 		return nil, ErrFrame
 	}
+
 	return body, nil
 }
 
@@ -203,6 +206,7 @@ func (v *Invocation) Check() error {
 	for _, argument := range v.Arguments {
 		sum += len(argument)
 	}
+
 	switch {
 	case len(v.Function) > FunctionMax:
 		return fmt.Errorf("function name of %d bytes, expected at most %d", len(v.Function), FunctionMax)
@@ -213,6 +217,7 @@ func (v *Invocation) Check() error {
 	case v.Milliseconds > DeadlineMaxMilliseconds:
 		return fmt.Errorf("deadline of %d ms, expected at most %d", v.Milliseconds, DeadlineMaxMilliseconds)
 	}
+
 	return nil
 }
 
@@ -238,12 +243,14 @@ func (r *reader) invocation(id uint64) *Invocation {
 	v.Function = string(r.take(int(r.u8())))
 	count := int(r.u8())
 	r.need(count <= ArgumentsMax)
+
 	for range count {
 		if r.bad {
 			break
 		}
 		v.Arguments = append(v.Arguments, r.take(int(r.u16())))
 	}
+
 	r.need(v.Check() == nil)
 	return v
 }
@@ -281,6 +288,7 @@ func (r *reader) request(id uint64) *Request {
 	q.Key = string(r.take(int(r.u8())))
 	q.Value = r.remaining(StreamChunkMax)
 	r.need(len(q.Key) <= KeyMax && (len(q.Value) <= ValueMax || q.Operation == OperationStreamWrite))
+
 	switch q.Operation {
 	case OperationGet:
 		r.need(len(q.Key) > 0 && len(q.Value) == 0)
@@ -301,6 +309,7 @@ func (r *reader) request(id uint64) *Request {
 	default:
 		r.need(false)
 	}
+
 	return q
 }
 
@@ -379,8 +388,10 @@ func Pairs(raw []byte, yield func(key string, value []byte)) error {
 			yield(key, value)
 		}
 	}
+
 	if r.bad {
 		return ErrFrame
 	}
+
 	return nil
 }

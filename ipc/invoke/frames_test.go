@@ -43,6 +43,7 @@ func TestInvokeFramesRoundTrip(t *testing.T) {
 		if err != nil || !reflect.DeepEqual(got, frame) {
 			t.Errorf("%T: %v, %v", frame, got, err)
 		}
+
 		for n := range raw { // no prefix may decode to the same frame
 			if short, err := Parse(raw[:n]); err == nil && reflect.DeepEqual(short, frame) {
 				t.Errorf("%T cut to %d of %d bytes was accepted", frame, n, len(raw))
@@ -97,15 +98,18 @@ func TestCallAndOutcomeRoundTrip(t *testing.T) {
 			Function:     rapid.StringN(0, 20, FunctionMax).Draw(t, "function"),
 			Arguments:    rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 50), 0, ArgumentsMax).Draw(t, "arguments"),
 		}
+
 		name, got, err := ParseCall(AppendCall(nil, "thumbs", call))
 		if err != nil || name != "thumbs" || got.Function != call.Function || len(got.Arguments) != len(call.Arguments) {
 			t.Fatal(name, got, err)
 		}
+
 		for i := range got.Arguments {
 			if !bytes.Equal(got.Arguments[i], call.Arguments[i]) {
 				t.Fatal("another argument arrived")
 			}
 		}
+
 		result := &Result{Status: rapid.Int32().Draw(t, "status"), Clock: 1, Nanos: 2, Output: []byte("out")}
 		if back, err := ParseOutcome(AppendOutcome(nil, result)); err != nil || !reflect.DeepEqual(back, result) {
 			t.Fatal(back, err)
@@ -122,6 +126,7 @@ func TestPairsOfASnapshot(t *testing.T) {
 	if !reflect.DeepEqual(got, map[string]string{"a": "1", "b": ""}) {
 		t.Fatal(got)
 	}
+
 	for n := 1; n < len(raw); n++ {
 		if n == 5 {
 			continue // one whole record
@@ -137,10 +142,12 @@ func ends(t testing.TB) (*Conn, *Conn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a, err := Open(one)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := Open(other)
 	if err != nil {
 		t.Fatal(err)
@@ -161,6 +168,7 @@ func TestConnCarriesFramesOfEverySize(t *testing.T) {
 			t.Fatalf("%T: %v, %v", frame, got, err)
 		}
 	}
+
 	a.Close()
 	if _, err := b.Receive(buffer); err != io.EOF {
 		t.Fatal(err)
@@ -179,6 +187,7 @@ func TestSendTimesOutOnStalledPeer(t *testing.T) {
 			return
 		}
 	}
+
 	t.Fatal("sent without end")
 }
 
@@ -200,6 +209,7 @@ func FuzzParse(f *testing.F) {
 	for _, frame := range frames() {
 		f.Add(frame.Append(nil))
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		_, _, _ = ParseCall(raw)
 		_, _ = ParseOutcome(raw)

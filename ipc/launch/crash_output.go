@@ -26,6 +26,7 @@ func NewCrashOutput(descriptor int) (file *os.File, variable string, err error) 
 	if err != nil {
 		return nil, "", fmt.Errorf("launch: create crash output file: %w", err)
 	}
+
 	file = os.NewFile(uintptr(fd), "last-words")
 	if err = file.Truncate(crashOutputSize); err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL)
@@ -34,6 +35,7 @@ func NewCrashOutput(descriptor int) (file *os.File, variable string, err error) 
 		file.Close()
 		return nil, "", fmt.Errorf("launch: create crash output file: %w", err)
 	}
+
 	return file, crashOutputVariable + "=" + strconv.Itoa(descriptor), nil
 }
 
@@ -47,6 +49,7 @@ func ReadCrashOutput(file io.ReaderAt) string {
 			return Printable(string(line))
 		}
 	}
+
 	return ""
 }
 
@@ -59,11 +62,13 @@ func CaptureCrashOutput() (say func(error)) {
 	if !given || err != nil || descriptor < 3 {
 		return func(error) {}
 	}
+
 	unix.CloseOnExec(descriptor)
 	file := os.NewFile(uintptr(descriptor), "last-words")
 	if file == nil || debug.SetCrashOutput(file, debug.CrashOptions{}) != nil {
 		return func(error) {}
 	}
+
 	captured = descriptor
 	return func(err error) { _, _ = fmt.Fprintln(file, err) }
 }

@@ -11,6 +11,7 @@ func FuzzParseNotice(f *testing.F) {
 	f.Add([]byte(`{"program":"runnerd","ends":3,"window_seconds":600,"ago_seconds":1,"reason":"exit status 2"}`))
 	f.Add([]byte(`{"program":"runnerd","reason":"ä\nb"}`))
 	f.Add([]byte("runnerd"))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		n, ok := parseNotice(text)
 		if !ok {
@@ -22,6 +23,7 @@ func FuzzParseNotice(f *testing.F) {
 		if !validName([]byte(n.Program)) || !presentable(n.Reason) || min(n.Exits, n.WindowSeconds, n.AgoSeconds) < 0 {
 			t.Fatalf("%q became %+v", text, n)
 		}
+
 		again, err := json.Marshal(n)
 		if err != nil || len(again) > noticeMax {
 			t.Fatalf("%d bytes, %v", len(again), err)
@@ -36,6 +38,7 @@ func FuzzReadWords(f *testing.F) {
 	f.Add([]byte("panic: no\n\ngoroutine 1"))
 	f.Add([]byte("\x00\x00\n \n\x1b[31mred\x00"))
 	f.Add(bytes.Repeat([]byte{0xff}, crashOutputSize+5))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		line := ReadCrashOutput(bytes.NewReader(text))
 		if !presentable(line) {

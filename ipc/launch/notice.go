@@ -36,6 +36,7 @@ func SendNotice(ours *os.File, n Notice) error {
 	if err != nil || !validName([]byte(n.Program)) || len(text) > noticeMax {
 		return fmt.Errorf("launch: invalid notice about %q of %d bytes: %w", n.Program, len(text), err)
 	}
+
 	err = unix.Sendmsg(int(ours.Fd()), text, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 	if errors.Is(err, unix.EAGAIN) {
 		return ErrFull
@@ -43,6 +44,7 @@ func SendNotice(ours *os.File, n Notice) error {
 	if err != nil {
 		return fmt.Errorf("launch: send a notice about %s: %w", n.Program, err)
 	}
+
 	return nil
 }
 

@@ -17,23 +17,28 @@ func TestANoticeArrivesBetweenConnections(t *testing.T) {
 	if err := SendNotice(ours, want); err != nil {
 		t.Fatal(err)
 	}
+
 	long := Notice{Program: "meshd", Reason: strings.Repeat("<\x1b\n", 1000)}
 	if err := SendNotice(ours, long); err != nil {
 		t.Fatal(err)
 	}
+
 	a, b, err := Connection()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer a.Close()
 	defer b.Close()
+
 	if err := Send(ours, "runnerd", a); err != nil {
 		t.Fatal(err)
 	}
+
 	name, connection, err := receiver.Next()
 	if err != nil || name != "runnerd" {
 		t.Fatalf("Next() = %q, %v", name, err)
 	}
+
 	connection.Close()
 	if len(heard) != 2 || heard[0] != want {
 		t.Fatalf("heard %+v", heard)
@@ -55,6 +60,7 @@ func TestHostileNoticesAreMalformed(t *testing.T) {
 			t.Errorf("%.40q: %v", text, err)
 		}
 	}
+
 	if err := SendNotice(ours, Notice{Program: "no name"}); err == nil {
 		t.Error("sent a notice with an empty program name")
 	}
@@ -66,6 +72,7 @@ func TestCrashOutputIsBounded(t *testing.T) {
 		t.Fatal(variable, err)
 	}
 	defer file.Close()
+
 	if words := ReadCrashOutput(file); words != "" {
 		t.Errorf("nothing was written, but read %q", words)
 	}
@@ -78,6 +85,7 @@ func TestCrashOutputIsBounded(t *testing.T) {
 	if words := ReadCrashOutput(file); words != "panic: ?[2J?" {
 		t.Errorf("read %q", words)
 	}
+
 	_ = os.Unsetenv(crashOutputVariable)
 	CaptureCrashOutput()(errors.New("discarded")) // without a launcher
 }

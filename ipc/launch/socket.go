@@ -69,6 +69,7 @@ func Send(ours *os.File, name string, connection *os.File) error {
 	if !validName([]byte(name)) {
 		return fmt.Errorf("launch: invalid name %q", name)
 	}
+
 	rights := unix.UnixRights(int(connection.Fd()))
 	err := unix.Sendmsg(int(ours.Fd()), []byte(name), rights, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 	if errors.Is(err, unix.EAGAIN) {
@@ -77,6 +78,7 @@ func Send(ours *os.File, name string, connection *os.File) error {
 	if err != nil {
 		return fmt.Errorf("launch: send %s: %w", name, err)
 	}
+
 	return nil
 }
 
@@ -95,15 +97,18 @@ func NewReceiver(descriptor int) (*Receiver, error) {
 		return nil, fmt.Errorf("launch: %d is not a descriptor", descriptor)
 	}
 	defer file.Close() // net.FileConn works on a copy
+
 	connection, err := net.FileConn(file)
 	if err != nil {
 		return nil, fmt.Errorf("launch: descriptor %d: %w", descriptor, err)
 	}
+
 	socket, ok := connection.(*net.UnixConn)
 	if !ok {
 		connection.Close()
 		return nil, fmt.Errorf("launch: descriptor %d is not a unix socket", descriptor)
 	}
+
 	return &Receiver{connection: socket}, nil
 }
 
@@ -131,6 +136,7 @@ func (r *Receiver) next() (name string, connection *net.UnixConn, notice *Notice
 	if err != nil {
 		return "", nil, nil, err
 	}
+
 	descriptors, _ := unixsock.Descriptors(control[:controlSize]) // received close-on-exec
 	if parsed, ok := parseNotice(text[:n]); ok && len(descriptors) == 0 && flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) == 0 {
 		return "", nil, &parsed, nil
@@ -139,17 +145,21 @@ func (r *Receiver) next() (name string, connection *net.UnixConn, notice *Notice
 		unixsock.Close(descriptors)
 		return "", nil, nil, ErrMalformed
 	}
+
 	file := os.NewFile(uintptr(descriptors[0]), "connection")
 	defer file.Close()
+
 	stream, err := net.FileConn(file)
 	if err != nil {
 		return "", nil, nil, fmt.Errorf("%w: %w", ErrMalformed, err)
 	}
+
 	socket, ok := stream.(*net.UnixConn)
 	if !ok {
 		stream.Close()
 		return "", nil, nil, ErrMalformed
 	}
+
 	return string(text[:n]), socket, nil, nil
 }
 
@@ -160,6 +170,7 @@ func validName(name []byte) bool {
 	if len(name) == 0 || len(name) > NameMax {
 		return false
 	}
+
 	for _, c := range name {
 		letter := 'a' <= c && c <= 'z'
 		digit := '0' <= c && c <= '9'
@@ -167,5 +178,6 @@ func validName(name []byte) bool {
 			return false
 		}
 	}
+
 	return true
 }

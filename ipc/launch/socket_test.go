@@ -16,10 +16,12 @@ func newPair(t *testing.T) (*os.File, *Receiver) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	descriptor, err := unix.Dup(int(theirs.Fd()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	theirs.Close()
 	receiver, err := NewReceiver(descriptor)
 	if err != nil {
@@ -37,18 +39,22 @@ func TestConnectionArrivesWithItsName(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer b.Close()
+
 	if err := Send(ours, "runnerd", a); err != nil {
 		t.Fatal(err)
 	}
+
 	a.Close()
 	name, connection, err := receiver.Next()
 	if err != nil || name != "runnerd" {
 		t.Fatalf("Next() = %q, %v", name, err)
 	}
 	defer connection.Close()
+
 	if _, err := b.Write([]byte("x")); err != nil {
 		t.Fatal(err)
 	}
+
 	var got [1]byte
 	connection.SetReadDeadline(time.Now().Add(5 * time.Second))
 	if _, err := connection.Read(got[:]); err != nil || got[0] != 'x' {
@@ -79,6 +85,7 @@ func TestSurplusDescriptorsAreClosed(t *testing.T) {
 			descriptors = append(descriptors, int(a.Fd()))
 			keep = append(keep, a, b)
 		}
+
 		before := openDescriptors(t)
 		var rights []byte
 		if count > 0 {
@@ -90,9 +97,11 @@ func TestSurplusDescriptorsAreClosed(t *testing.T) {
 		if _, _, err := receiver.Next(); !errors.Is(err, ErrMalformed) {
 			t.Errorf("%d descriptors: %v, want ErrMalformed", count, err)
 		}
+
 		if after := openDescriptors(t); after != before {
 			t.Errorf("%d descriptors: %d descriptors leaked", count, after-before)
 		}
+
 		for _, f := range keep {
 			f.Close()
 		}
@@ -107,6 +116,7 @@ func TestMalformedNamesAreRefusedOnBothSides(t *testing.T) {
 	}
 	defer a.Close()
 	defer b.Close()
+
 	for _, name := range []string{"", "Runnerd", "../x", "a b", "abcdefghijklmnopqrstuvwxyz0123456"} {
 		if err := Send(ours, name, a); err == nil {
 			t.Errorf("Send accepted the name %q", name)
@@ -131,11 +141,13 @@ func TestSendNeverBlocksOnAChildThatDoesNotRead(t *testing.T) {
 	}
 	defer a.Close()
 	defer b.Close()
+
 	for range 100_000 {
 		if err = Send(ours, "runnerd", a); err != nil {
 			break
 		}
 	}
+
 	if err == nil {
 		t.Fatal("the launcher socket never reported that it is full")
 	}

@@ -22,7 +22,9 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 	case err != nil:
 		return fmt.Errorf("cannot connect to %s: %w", path, err)
 	}
+
 	defer conn.Close()
+
 	peer, err := conn.Credentials()
 	if err != nil {
 		return err
@@ -31,7 +33,9 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		return fmt.Errorf("refusing to use %s: it is served by user %d, not by root or you", path, uid)
 	}
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	request.Version = Version
+
 	// Read even if the write fails: runnerd may have sent an error before closing.
 	sendErr := conn.Send(request, file)
 	for {
@@ -40,6 +44,7 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		if surplus != nil {
 			surplus.Close()
 		}
+
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -54,6 +59,7 @@ func Do(ctx context.Context, path string, request Request, file *os.File, each f
 		case reply.Done:
 			return nil
 		}
+
 		each(reply)
 	}
 }

@@ -42,25 +42,30 @@ func Pair() (*Conn, *os.File, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("packet: socketpair: %w", err)
 	}
+
 	conn, err := Open(os.NewFile(uintptr(ends[0]), "packet"))
 	if err != nil {
 		unix.Close(ends[1])
 		return nil, nil, err
 	}
+
 	return conn, os.NewFile(uintptr(ends[1]), "packet"), nil
 }
 
 // Open takes over a connected socket, as a child inherits it.
 func Open(file *os.File) (*Conn, error) {
 	defer file.Close() // FileConn works on a copy
+
 	kind, err := unix.GetsockoptInt(int(file.Fd()), unix.SOL_SOCKET, unix.SO_TYPE)
 	if err != nil || kind != unix.SOCK_SEQPACKET {
 		return nil, errors.New("packet: the descriptor is not a SOCK_SEQPACKET socket")
 	}
+
 	conn, err := net.FileConn(file)
 	if err != nil {
 		return nil, fmt.Errorf("packet: %w", err)
 	}
+
 	return Over(conn)
 }
 
@@ -98,12 +103,15 @@ func (c *Conn) Send(document any, file *os.File) error {
 	if len(text) > MessageMax {
 		return fmt.Errorf("packet: message of %d bytes exceeds the limit of %d", len(text), MessageMax)
 	}
+
 	var rights []byte
 	if file != nil {
 		rights = unix.UnixRights(int(file.Fd()))
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	_, _, err = c.socket.WriteMsgUnix(text, rights, nil)
 	return err
 }
@@ -114,6 +122,7 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	if c.buffer == nil {
 		c.buffer = make([]byte, MessageMax+1)
 	}
+
 	control := make([]byte, unix.CmsgSpace(descriptorsMax*4))
 	n, controlLength, flags, _, err := c.socket.ReadMsgUnix(c.buffer, control)
 	if err == nil && n == 0 && controlLength == 0 {
@@ -122,17 +131,20 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	descriptors, _ := unixsock.Descriptors(control[:controlLength])
 	refuse := func(why string) (*os.File, error) {
 		unixsock.Close(descriptors)
 		return nil, fmt.Errorf("%w: %s", ErrMalformed, why)
 	}
+
 	switch {
 	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 || n > MessageMax:
 		return refuse("the message is too long")
 	case len(descriptors) > 1:
 		return refuse("the message carries more than one file descriptor")
 	}
+
 	if err := json.Unmarshal(c.buffer[:n], document); err != nil {
 		return refuse(err.Error())
 	}
@@ -140,6 +152,7 @@ func (c *Conn) Receive(document any) (file *os.File, err error) {
 		unix.CloseOnExec(descriptors[0])
 		file = os.NewFile(uintptr(descriptors[0]), "received")
 	}
+
 	return file, nil
 }
 

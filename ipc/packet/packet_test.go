@@ -20,10 +20,12 @@ func ends(t testing.TB) (*Conn, *Conn, int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	raw, err := unix.Dup(int(file.Fd()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b, err := Open(file)
 	if err != nil {
 		t.Fatal(err)
@@ -43,22 +45,26 @@ func TestDocumentsAndDescriptorsArrive(t *testing.T) {
 	if err := os.WriteFile(path, []byte("content"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	file, err := os.Open(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	if err := b.Send(document{"first"}, file); err != nil {
 		t.Fatal(err)
 	}
 	if err := b.Send(document{"second"}, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	var d document
 	got, err := a.Receive(&d)
 	if err != nil || d.Text != "first" || got == nil {
 		t.Fatalf("%+v, %v, %v", d, got, err)
 	}
+
 	text, _ := io.ReadAll(got)
 	got.Close()
 	if string(text) != "content" {
@@ -67,6 +73,7 @@ func TestDocumentsAndDescriptorsArrive(t *testing.T) {
 	if got, err = a.Receive(&d); err != nil || d.Text != "second" || got != nil {
 		t.Errorf("%+v, %v, %v", d, got, err)
 	}
+
 	b.Close()
 }
 
@@ -105,6 +112,7 @@ func TestHostilePackets(t *testing.T) {
 			t.Errorf("%s: %v, %v", name, file, err)
 		}
 	}
+
 	if after := descriptors(t); after != before {
 		t.Errorf("%d descriptors before, %d after", before, after)
 	}
@@ -114,6 +122,7 @@ func TestHostilePackets(t *testing.T) {
 	if err := b.Send(document{"still works"}, nil); err != nil {
 		t.Error(err)
 	}
+
 	var d document
 	if _, err := a.Receive(&d); err != nil || d.Text != "still works" {
 		t.Errorf("%+v, %v", d, err)
@@ -147,20 +156,24 @@ func TestCredentialsOfTheDialler(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	c, err := Dial(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	socket, err := listener.Accept()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	other, err := Over(socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer other.Close()
+
 	peer, err := other.Credentials()
 	if err != nil || int(peer.UID) != os.Geteuid() || peer.PID != os.Getpid() || !peer.InGroup(os.Getegid()) {
 		t.Errorf("credentials %+v, %v", peer, err)
@@ -174,10 +187,12 @@ func FuzzReceive(f *testing.F) {
 		if len(packet) == 0 || len(packet) > 2*MessageMax {
 			return
 		}
+
 		a, _, raw := ends(t)
 		if err := unix.Sendmsg(raw, packet, nil, nil, unix.MSG_DONTWAIT); err != nil {
 			return
 		}
+
 		var d document
 		if file, err := a.Receive(&d); file != nil || err != nil && !errors.Is(err, ErrMalformed) {
 			t.Errorf("%v, %v", file, err)

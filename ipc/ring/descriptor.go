@@ -35,15 +35,18 @@ var (
 func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	l.descriptorMutex.Lock()
 	defer l.descriptorMutex.Unlock()
+
 	if err := l.Err(); err != nil {
 		return err
 	}
+
 	var frame [descriptorFrameSize]byte
 	binary.BigEndian.PutUint64(frame[:], tag)
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return fmt.Errorf("ring: prepare descriptor for passing: %w", err)
 	}
+
 	var sendErr error
 	err = raw.Control(func(fd uintptr) { // Fd would make the file blocking
 		rights := unix.UnixRights(int(fd))
@@ -57,11 +60,13 @@ func (l *Link) SendDescriptor(tag uint64, file *os.File) error {
 	if err != nil {
 		return fmt.Errorf("ring: prepare descriptor for passing: %w", err) // nothing was sent, so the link is intact
 	}
+
 	if sendErr != nil {
 		sendErr = fmt.Errorf("ring: pass descriptor: %w", sendErr)
 		l.fail(sendErr)
 		l.Interrupt()
 	}
+
 	return sendErr
 }
 
@@ -79,6 +84,7 @@ func (l *Link) ReceiveDescriptor() (tag uint64, file *os.File, err error) {
 		l.fail(ErrClosed)
 		return 0, nil, err
 	}
+
 	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	oneDescriptor := err == nil && len(descriptors) == 1 && flags&unix.MSG_CTRUNC == 0
 	if !oneDescriptor || n != descriptorFrameSize {
@@ -86,6 +92,7 @@ func (l *Link) ReceiveDescriptor() (tag uint64, file *os.File, err error) {
 		l.fail(ErrDescriptorFrame)
 		return 0, nil, ErrDescriptorFrame
 	}
+
 	return binary.BigEndian.Uint64(frame[:]), os.NewFile(uintptr(descriptors[0]), "passed"), nil
 }
 
@@ -112,12 +119,14 @@ func (d *Descriptors) Put(tag uint64, file *os.File) error {
 	if claim != nil {
 		claim(file)
 	}
+
 	return nil
 }
 
 func (d *Descriptors) put(tag uint64, file *os.File) (func(*os.File), error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if d.closed {
 		return nil, ErrClosed
 	}
@@ -129,6 +138,7 @@ func (d *Descriptors) put(tag uint64, file *os.File) (func(*os.File), error) {
 		d.abandoned = slices.Delete(d.abandoned, i, i+1)
 		return func(file *os.File) { file.Close() }, nil
 	}
+
 	if _, twice := d.came[tag]; twice {
 		return nil, ErrDescriptorTag
 	}
@@ -138,6 +148,7 @@ func (d *Descriptors) put(tag uint64, file *os.File) (func(*os.File), error) {
 	if d.came == nil {
 		d.came = map[uint64]*os.File{}
 	}
+
 	d.came[tag] = file
 	return nil, nil
 }
@@ -154,6 +165,7 @@ func (d *Descriptors) Claim(tag uint64, take func(*os.File)) {
 		}
 		d.wanted[tag] = take
 	}
+
 	d.mutex.Unlock()
 	if file != nil {
 		take(file)
@@ -164,6 +176,7 @@ func (d *Descriptors) Claim(tag uint64, take func(*os.File)) {
 func (d *Descriptors) Abandon(tag uint64) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if _, waits := d.wanted[tag]; waits {
 		delete(d.wanted, tag)
 		if len(d.abandoned) >= abandonedMax {
@@ -171,6 +184,7 @@ func (d *Descriptors) Abandon(tag uint64) {
 		}
 		d.abandoned = append(d.abandoned, tag)
 	}
+
 	if file := d.came[tag]; file != nil {
 		delete(d.came, tag)
 		file.Close()

@@ -28,19 +28,23 @@ func TestDescriptorsArriveWithTheirTags(t *testing.T) {
 		if err := helper.SendDescriptor(tag, read); err != nil {
 			t.Fatal(err)
 		}
+
 		read.Close()
 		got, file, err := meshd.ReceiveDescriptor()
 		if err != nil || got != tag {
 			t.Fatalf("tag %d, %v, expected %d", got, err, tag)
 		}
+
 		write.WriteString("x")
 		var one [1]byte
 		if _, err := file.Read(one[:]); err != nil || one[0] != 'x' {
 			t.Fatal("another descriptor arrived")
 		}
+
 		file.Close()
 		write.Close()
 	}
+
 	helper.Close()
 	if _, _, err := meshd.ReceiveDescriptor(); err != io.EOF {
 		t.Fatalf("after the hang-up: %v", err)
@@ -62,9 +66,11 @@ func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 		before := openDescriptors(t)
 		read, _ := pipeToPass(t)
 		rights := make([]int, c.descriptors)
+
 		for i := range rights {
 			rights[i] = int(read.Fd())
 		}
+
 		var control []byte
 		if c.descriptors > 0 {
 			control = unix.UnixRights(rights...)
@@ -72,6 +78,7 @@ func TestHostileDescriptorFramesFailTheLink(t *testing.T) {
 		if _, _, err := helper.conn.WriteMsgUnix(make([]byte, c.length), control, nil); err != nil {
 			t.Fatal(c.name, err)
 		}
+
 		_, file, err := meshd.ReceiveDescriptor()
 		if c.length > 8 && err == nil { // a valid frame with trailing garbage
 			file.Close()
@@ -94,6 +101,7 @@ func TestHelperRejectsDescriptors(t *testing.T) {
 	if err := meshd.SendDescriptor(1, read); err != nil {
 		t.Fatal(err)
 	}
+
 	read.Close()
 	helper.WaitHangup()
 	helper.Close()
@@ -108,6 +116,7 @@ func TestDescriptorFloodFailsTheLink(t *testing.T) {
 	helper, meshd := links(t)
 	read, _ := pipeToPass(t)
 	before := openDescriptors(t)
+
 	go func() {
 		for tag := range uint64(UnclaimedMax + 1) {
 			if helper.SendDescriptor(tag, read) != nil {
@@ -115,18 +124,21 @@ func TestDescriptorFloodFailsTheLink(t *testing.T) {
 			}
 		}
 	}()
+
 	var table Descriptors
 	for n := 0; ; n++ {
 		tag, file, err := meshd.ReceiveDescriptor()
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if err = table.Put(tag, file); err == ErrDescriptorFlood && n == UnclaimedMax {
 			break
 		} else if err != nil || n > UnclaimedMax {
 			t.Fatalf("descriptor %d: %v", n, err)
 		}
 	}
+
 	table.Close()
 	if after := openDescriptors(t); after != before {
 		t.Fatalf("%d descriptors were open, now %d", before, after)
@@ -142,6 +154,7 @@ func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
 			break
 		}
 	}
+
 	if took := time.Since(began); took > 5*descriptorTimeout || helper.Err() == nil {
 		t.Fatalf("%v, link %v", took, helper.Err())
 	}
@@ -163,13 +176,16 @@ func TestClaimsMeetDescriptorsInEitherOrder(t *testing.T) {
 	if err := table.Put(2, second); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := table.Put(2, third); err != ErrDescriptorTag {
 		t.Fatalf("the same tag twice: %v", err)
 	}
+
 	table.Claim(2, take)
 	if len(got) != 2 || got[0] != first || got[1] != second {
 		t.Fatalf("%d were handed out", len(got))
 	}
+
 	table.Claim(3, take)
 	table.Abandon(3)
 	late := file()
@@ -179,21 +195,26 @@ func TestClaimsMeetDescriptorsInEitherOrder(t *testing.T) {
 	if _, err := late.Stat(); err == nil {
 		t.Fatal("a descriptor that arrived too late is still open")
 	}
+
 	here := file()
 	if err := table.Put(3, here); err != nil {
 		t.Fatal(err)
 	}
+
 	table.Abandon(3)
 	if _, err := here.Stat(); err == nil {
 		t.Fatal("an abandoned descriptor is still open")
 	}
+
 	for tag := range uint64(2 * abandonedMax) {
 		table.Claim(100+tag, take)
 		table.Abandon(100 + tag)
 	}
+
 	if n := len(table.abandoned); n != abandonedMax || len(table.wanted) != 0 {
 		t.Fatalf("%d abandoned claims are remembered", n)
 	}
+
 	table.Close()
 	if err := table.Put(4, file()); err != ErrClosed {
 		t.Fatal(err)
@@ -207,6 +228,7 @@ func TestDescriptorTagIsBigEndian(t *testing.T) {
 	if err := helper.SendDescriptor(tag, read); err != nil {
 		t.Fatal(err)
 	}
+
 	var frame [8]byte
 	if _, err := io.ReadFull(meshd.conn, frame[:]); err != nil || binary.BigEndian.Uint64(frame[:]) != tag {
 		t.Fatalf("%x, %v", frame, err)

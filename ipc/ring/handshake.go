@@ -49,14 +49,17 @@ func Create(conn *net.UnixConn) (*Link, error) {
 	if err := admit(); err != nil {
 		return nil, err
 	}
+
 	descriptors, err := createDescriptors()
 	if err != nil {
 		return nil, err
 	}
+
 	hello := appendHello(nil)
 	rights := unix.UnixRights(descriptors[:]...)
 	_ = conn.SetWriteDeadline(time.Now().Add(handshakeTimeout))
 	n, control, err := conn.WriteMsgUnix(hello, rights, nil)
+
 	_ = conn.SetWriteDeadline(time.Time{})
 	if err == nil && (n != len(hello) || control != len(rights)) {
 		err = errors.New("ring: short write of hello")
@@ -65,10 +68,12 @@ func Create(conn *net.UnixConn) (*Link, error) {
 		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: pass descriptors: %w", err)
 	}
+
 	link, err := newLink(conn, descriptors, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	link.notifier = newNotifier(link.notifyPeer)
 	return link, nil
 }
@@ -78,23 +83,28 @@ func Create(conn *net.UnixConn) (*Link, error) {
 func Accept(conn *net.UnixConn) (*Link, error) {
 	_ = conn.SetReadDeadline(time.Now().Add(helloTimeout))
 	defer func() { _ = conn.SetReadDeadline(time.Time{}) }()
+
 	var hello [helloSize]byte
 	control := make([]byte, unix.CmsgSpace(4*helloFDs))
+
 	// The net package passes MSG_CMSG_CLOEXEC.
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(hello[:], control)
 	if err != nil {
 		return nil, fmt.Errorf("ring: wait for hello: %w", err)
 	}
+
 	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	if err != nil {
 		err = ErrDescriptors
 	} else {
 		err = checkHello(hello[:n], descriptors, flags)
 	}
+
 	if err != nil {
 		unixsock.Close(descriptors)
 		return nil, err
 	}
+
 	return newLink(conn, [helloFDs]int(descriptors), 1)
 }
 
@@ -114,20 +124,24 @@ func checkHello(hello []byte, descriptors []int, flags int) error {
 	if string(hello) != string(appendHello(nil)) {
 		return ErrHello
 	}
+
 	seals, err := unix.FcntlInt(uintptr(descriptors[0]), unix.F_GET_SEALS, 0)
 	if err != nil || seals&requiredSeals != requiredSeals {
 		return ErrSeals
 	}
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(descriptors[0], &stat); err != nil || stat.Size != memorySize {
 		return ErrSeals
 	}
+
 	for _, fd := range descriptors[1:] {
 		name, err := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", fd))
 		if err == nil && name != "anon_inode:[eventfd]" {
 			return ErrEventfd
 		}
 	}
+
 	return nil
 }
 
@@ -144,10 +158,12 @@ func createDescriptors() ([helloFDs]int, error) {
 		unix.Close(memory)
 		return descriptors, fmt.Errorf("ring: size shared memory: %w", err)
 	}
+
 	if _, err := unix.FcntlInt(uintptr(memory), unix.F_ADD_SEALS, requiredSeals); err != nil {
 		unix.Close(memory)
 		return descriptors, fmt.Errorf("ring: seal shared memory: %w", err)
 	}
+
 	descriptors[0] = memory
 	for i := 1; i < helloFDs; i++ {
 		if descriptors[i], err = unix.Eventfd(0, eventfdFlags); err != nil {
@@ -155,6 +171,7 @@ func createDescriptors() ([helloFDs]int, error) {
 			return descriptors, fmt.Errorf("ring: eventfd: %w", err)
 		}
 	}
+
 	return descriptors, nil
 }
 
@@ -166,12 +183,14 @@ func newLink(conn *net.UnixConn, descriptors [helloFDs]int, side int) (*Link, er
 		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: map shared memory: %w", err)
 	}
+
 	interrupt, err := unix.Eventfd(0, eventfdFlags)
 	if err != nil {
 		_ = unix.Munmap(memory)
 		unixsock.Close(descriptors[:])
 		return nil, fmt.Errorf("ring: eventfd: %w", err)
 	}
+
 	unix.Close(descriptors[0])
 	link := &Link{
 		conn:       conn,
@@ -180,6 +199,7 @@ func newLink(conn *net.UnixConn, descriptors [helloFDs]int, side int) (*Link, er
 		notifyPeer: descriptors[2-side],
 		interrupt:  interrupt,
 	}
+
 	region := func(i int) []byte { return memory[i*regionSize : (i+1)*regionSize : (i+1)*regionSize] }
 	link.outgoing.memory = region(side)
 	link.incoming.memory = region(1 - side)
@@ -187,5 +207,6 @@ func newLink(conn *net.UnixConn, descriptors [helloFDs]int, side int) (*Link, er
 		*link.outgoing.word(waitingOffset) = 1
 		*link.incoming.word(waitingOffset) = 1
 	}
+
 	return link, nil
 }

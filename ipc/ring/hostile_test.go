@@ -20,8 +20,10 @@ func TestMutatingPeerNeverCrashes(t *testing.T) {
 		helper, meshd := links(t)
 		var stop atomic.Bool
 		done := make(chan struct{})
+
 		go func() {
 			defer close(done)
+
 			random := rand.New(rand.NewPCG(uint64(round), 5))
 			hot := []int{tailOffset, headOffset, waitingOffset, headerSize, headerSize + 2}
 			for !stop.Load() {
@@ -29,6 +31,7 @@ func TestMutatingPeerNeverCrashes(t *testing.T) {
 				if random.IntN(4) > 0 {
 					at = hot[random.IntN(len(hot))] + regionSize*random.IntN(2) + random.IntN(2)
 				}
+
 				if random.IntN(2) == 0 {
 					meshd.memory[at] = byte(random.IntN(8))
 				} else {
@@ -36,6 +39,7 @@ func TestMutatingPeerNeverCrashes(t *testing.T) {
 				}
 			}
 		}()
+
 		dst := make([]byte, RecordMax)
 		for range 2000 {
 			helper.Send(dst[:rand.IntN(3*SlotSize)])
@@ -47,6 +51,7 @@ func TestMutatingPeerNeverCrashes(t *testing.T) {
 				t.Fatalf("error %v did not break the link", err)
 			}
 		}
+
 		stop.Store(true)
 		<-done
 		helper.Close()
@@ -68,6 +73,7 @@ func TestImpossibleIndicesDisconnect(t *testing.T) {
 			t.Errorf("tail %s: %v", c.name, err)
 		}
 	}
+
 	for _, head := range []uint32{2, ^uint32(0), 1 << 31} {
 		helper, meshd := links(t)
 		helper.Send([]byte("x"))
@@ -76,10 +82,12 @@ func TestImpossibleIndicesDisconnect(t *testing.T) {
 			t.Errorf("head %d: %v", head, helper.Err())
 		}
 	}
+
 	helper, meshd := links(t) // forwards, then backwards
 	for range 3 {
 		meshd.Send([]byte("x"))
 	}
+
 	helper.Receive(dst)
 	atomic.StoreUint32(meshd.outgoing.word(tailOffset), 2)
 	if _, _, err := helper.Receive(dst); err != ErrIndex {
@@ -110,6 +118,7 @@ func TestMalformedSlotsDisconnect(t *testing.T) {
 			t.Errorf("%s: %v", c.name, err)
 		}
 	}
+
 	helper, meshd := links(t)
 	meshd.Send(make([]byte, 100))
 	if _, _, err := helper.Receive(make([]byte, 99)); err != ErrTooShort {
@@ -128,22 +137,26 @@ func TestTruncatedMemoryIsAnErrorNotACrash(t *testing.T) {
 	if err := unix.Ftruncate(memory, memorySize); err != nil {
 		t.Fatal(err)
 	}
+
 	again, err := unix.Dup(memory)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer unix.Close(again)
+
 	var events [2]int
 	for i := range events {
 		if events[i], err = unix.Eventfd(0, eventfdFlags); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	link, err := newLink(a, [3]int{memory, events[0], events[1]}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer link.Close()
+
 	if err := unix.Ftruncate(again, 0); err != nil {
 		t.Fatal(err)
 	}
@@ -165,11 +178,13 @@ func TestSealsHold(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unixsock.Close(descriptors[:])
+
 	for _, size := range []int64{0, memorySize - 1, memorySize + 1} {
 		if err := unix.Ftruncate(descriptors[0], size); err != unix.EPERM {
 			t.Errorf("resize to %d: %v", size, err)
 		}
 	}
+
 	if _, err := unix.FcntlInt(uintptr(descriptors[0]), unix.F_ADD_SEALS, unix.F_SEAL_WRITE); err != unix.EPERM {
 		t.Errorf("more seals: %v", err)
 	}
@@ -193,27 +208,35 @@ func TestHostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 		}
 		return fd
 	}
+
 	good, err := createDescriptors()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer unixsock.Close(good[:])
+
 	bare := unsealed()
 	defer unix.Close(bare)
+
 	sized := unsealed()
 	defer unix.Close(sized)
+
 	if err := unix.Ftruncate(sized, memorySize); err != nil {
 		t.Fatal(err)
 	}
+
 	small := unsealed()
 	defer unix.Close(small)
+
 	if _, err := unix.FcntlInt(uintptr(small), unix.F_ADD_SEALS, requiredSeals); err != nil {
 		t.Fatal(err)
 	}
+
 	flood := make([]int, 200)
 	for i := range flood {
 		flood[i] = good[1]
 	}
+
 	hello := appendHello(nil)
 	wrong := append([]byte(nil), hello...)
 	wrong[8]++
@@ -247,6 +270,7 @@ func TestHostileHellosAreRefusedAndLeakNothing(t *testing.T) {
 		if link, err := Accept(b); err != c.want {
 			t.Errorf("%s: link %v, %v", c.name, link != nil, err)
 		}
+
 		if after := openDescriptors(t); after != before {
 			t.Errorf("%s: %d descriptors open, %d before", c.name, after, before)
 		}
@@ -262,11 +286,13 @@ func TestDescriptorFloodAfterTheHandshakeHangsUp(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer helper.Close()
+
 	meshd, err := Accept(b)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer meshd.Close()
+
 	before := openDescriptors(t)
 	hangup := make(chan struct{})
 	go func() { helper.WaitHangup(); close(hangup) }()
@@ -274,11 +300,13 @@ func TestDescriptorFloodAfterTheHandshakeHangsUp(t *testing.T) {
 	if _, _, err := b.WriteMsgUnix([]byte("x"), unix.UnixRights(flood...), nil); err != nil {
 		t.Fatal(err)
 	}
+
 	select {
 	case <-hangup:
 	case <-time.After(5 * time.Second):
 		t.Fatal("a stray byte did not hang up")
 	}
+
 	if after := openDescriptors(t); after != before {
 		t.Errorf("%d descriptors open, %d before", after, before)
 	}
@@ -291,27 +319,33 @@ func TestHostileEventfdNeverBlocksTheHelper(t *testing.T) {
 		if err := unix.SetNonblock(meshd.notifySelf, false); err != nil {
 			t.Fatal(err)
 		}
+
 		full := []byte{0xFE, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF, 0xFF}
 		if _, err := unix.Write(meshd.notifySelf, full); err != nil {
 			t.Fatal(err)
 		}
+
 		began := time.Now()
 		for range 10 {
 			helper.Send([]byte("x"))
 			atomic.StoreUint32(meshd.incoming.word(waitingOffset), 1)
 		}
+
 		helper.Close()
 		if took := time.Since(began); took > time.Second {
 			t.Fatalf("took %v", took)
 		}
+
 		meshd.Close()
 	}
+
 	for range 100 {
 		if admit() == nil && len(stuck.list) == 0 {
 			return
 		}
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	t.Fatalf("%d notifiers stay stuck", len(stuck.list))
 }
 
@@ -323,6 +357,7 @@ func FuzzReceive(f *testing.F) {
 		for at := 0; at < len(slots); at += SlotSize {
 			copy(d.slot(position+uint32(at/SlotSize)), slots[at:])
 		}
+
 		atomic.StoreUint32(d.word(tailOffset), tail)
 		var private [SlotSize]byte
 		dst := make([]byte, RecordMax)
@@ -335,6 +370,7 @@ func FuzzReceive(f *testing.F) {
 				return
 			}
 		}
+
 		t.Fatal("more records than slots")
 	})
 }

@@ -89,11 +89,14 @@ func (l *Link) Send(record []byte) bool {
 	if len(record) > RecordMax {
 		panic(fmt.Sprintf("ring: record of %d bytes exceeds the limit of %d", len(record), RecordMax))
 	}
+
 	l.sendMutex.Lock()
 	defer l.sendMutex.Unlock()
+
 	if l.closed.Load() || l.broken.Load() != nil {
 		return false
 	}
+
 	sent, wake, err := l.outgoing.send(record)
 	if err != nil {
 		l.fail(err)
@@ -102,22 +105,26 @@ func (l *Link) Send(record []byte) bool {
 	if wake {
 		l.wakePeer()
 	}
+
 	return sent
 }
 
 func (d *direction) send(record []byte) (sent, wake bool, err error) {
 	defer catchFault(debug.SetPanicOnFault(true), &err)
+
 	head := atomic.LoadUint32(d.word(headOffset))
 	used := d.position - d.peer
 	if head-d.peer > used { // head moved backwards or past the tail
 		return false, false, ErrIndex
 	}
+
 	d.peer = head
 	used = d.position - head
 	need := max(1, (len(record)+chunkMax-1)/chunkMax)
 	if int(SlotCount-used) < need {
 		return false, false, nil
 	}
+
 	for i := range need {
 		chunk := record[:min(len(record), chunkMax)]
 		record = record[len(chunk):]
@@ -126,10 +133,12 @@ func (d *direction) send(record []byte) (sent, wake bool, err error) {
 		if i < need-1 {
 			flags = flagMore
 		}
+
 		binary.LittleEndian.PutUint16(slot[0:], uint16(len(chunk)))
 		binary.LittleEndian.PutUint16(slot[2:], flags)
 		copy(slot[slotHeader:], chunk)
 	}
+
 	d.position += uint32(need)
 	atomic.StoreUint32(d.word(tailOffset), d.position)
 	wake = atomic.LoadUint32(d.word(waitingOffset)) != 0 && atomic.SwapUint32(d.word(waitingOffset), 0) != 0
@@ -142,21 +151,25 @@ func (d *direction) send(record []byte) (sent, wake bool, err error) {
 func (l *Link) Receive(dst []byte) (n int, ok bool, err error) {
 	l.receiveMutex.Lock()
 	defer l.receiveMutex.Unlock()
+
 	if l.closed.Load() {
 		return 0, false, ErrClosed
 	}
 	if broken := l.broken.Load(); broken != nil {
 		return 0, false, *broken
 	}
+
 	n, ok, err = l.incoming.receive(dst, &l.private)
 	if err != nil {
 		l.fail(err)
 	}
+
 	return n, ok, err
 }
 
 func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool, err error) {
 	defer catchFault(debug.SetPanicOnFault(true), &err)
+
 	available, err := d.available()
 	if available == 0 && err == nil {
 		// Set the waiting flag, then check again. Either this check sees a concurrent record or the producer sees the
@@ -164,13 +177,16 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 		atomic.StoreUint32(d.word(waitingOffset), 1)
 		available, err = d.available()
 	}
+
 	if err != nil || available == 0 {
 		return 0, false, err
 	}
+
 	for i := uint32(0); ; i++ {
 		if i == available || i == slotsMax {
 			return 0, false, ErrSlot
 		}
+
 		copy(private[:], d.slot(d.position+i)) // the only read of the slot
 		length := int(binary.LittleEndian.Uint16(private[0:]))
 		flags := binary.LittleEndian.Uint16(private[2:])
@@ -178,6 +194,7 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 		if length > chunkMax || flags&^flagMore != 0 {
 			return 0, false, ErrSlot
 		}
+
 		// A record has one encoding: it fills each slot before it uses the next.
 		continuesEarly := more && length != chunkMax
 		emptyContinuation := i > 0 && length == 0
@@ -190,6 +207,7 @@ func (d *direction) receive(dst []byte, private *[SlotSize]byte) (n int, ok bool
 		if n+length > len(dst) {
 			return 0, false, ErrTooShort
 		}
+
 		n += copy(dst[n:], private[slotHeader:slotHeader+length])
 		if !more {
 			d.position += i + 1
@@ -246,11 +264,14 @@ func (l *Link) Wait(timeout time.Duration) {
 	if timeout >= 0 {
 		milliseconds = int((timeout + time.Millisecond - 1) / time.Millisecond)
 	}
+
 	l.waitMutex.Lock()
 	defer l.waitMutex.Unlock()
+
 	if l.closed.Load() {
 		return
 	}
+
 	fds := [2]unix.PollFd{
 		{Fd: int32(l.notifySelf), Events: unix.POLLIN},
 		{Fd: int32(l.interrupt), Events: unix.POLLIN},
@@ -261,6 +282,7 @@ func (l *Link) Wait(timeout time.Duration) {
 	if fds[0].Revents != 0 {
 		drainEventfd(l.notifySelf)
 	}
+
 	if fds[1].Revents != 0 {
 		drainEventfd(l.interrupt)
 	}
@@ -287,22 +309,28 @@ func (l *Link) Close() error {
 	if !l.closed.CompareAndSwap(false, true) {
 		return nil
 	}
+
 	err := l.conn.Close()
 	writeEventfd(l.interrupt) // cannot block: the peer has no access to this eventfd
 	l.waitMutex.Lock()
 	defer l.waitMutex.Unlock()
+
 	l.sendMutex.Lock()
 	defer l.sendMutex.Unlock()
+
 	l.receiveMutex.Lock()
 	defer l.receiveMutex.Unlock()
+
 	if unmap := unix.Munmap(l.memory); err == nil {
 		err = unmap
 	}
+
 	if l.notifier != nil {
 		l.notifier.stop() // closes notifyPeer when its last write has ended
 	} else {
 		unix.Close(l.notifyPeer)
 	}
+
 	unix.Close(l.notifySelf)
 	unix.Close(l.interrupt)
 	return err

@@ -22,6 +22,7 @@ func sockets(t testing.TB) (*net.UnixConn, *net.UnixConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var conns [2]*net.UnixConn
 	for i, fd := range pair {
 		file := os.NewFile(uintptr(fd), "pair")
@@ -33,6 +34,7 @@ func sockets(t testing.TB) (*net.UnixConn, *net.UnixConn) {
 		conns[i] = conn.(*net.UnixConn)
 		t.Cleanup(func() { conn.Close() })
 	}
+
 	return conns[0], conns[1]
 }
 
@@ -63,6 +65,7 @@ func receiveOne(t testing.TB, l *Link, dst []byte) []byte {
 		}
 		l.Wait(time.Second)
 	}
+
 	t.Fatal("nothing arrived")
 	return nil
 }
@@ -72,11 +75,13 @@ func TestRecordsOfEveryLengthArriveInBothDirections(t *testing.T) {
 	dst := make([]byte, RecordMax)
 	random := rand.New(rand.NewPCG(1, 2))
 	lengths := []int{0, 1, chunkMax - 1, chunkMax, chunkMax + 1, 2 * chunkMax, RecordMax - 1, RecordMax}
+
 	for i := range 5000 {
 		length := random.IntN(3 * chunkMax)
 		if i < len(lengths) {
 			length = lengths[i]
 		}
+
 		record := bytes.Repeat([]byte{byte(i)}, length)
 		from, to := helper, meshd
 		if i%2 == 1 {
@@ -97,10 +102,12 @@ func TestFullRingReportsFalseAndLosesNothing(t *testing.T) {
 		helper, meshd := links(t)
 		defer helper.Close()
 		defer meshd.Close()
+
 		dst := make([]byte, RecordMax)
 		var queue [][]byte
 		slots := func(length int) int { return max(1, (length+chunkMax-1)/chunkMax) }
 		used := 0
+
 		for step := range rapid.IntRange(1, 200).Draw(rt, "steps") {
 			if rapid.Bool().Draw(rt, "send") {
 				record := bytes.Repeat([]byte{byte(step)}, rapid.IntRange(0, RecordMax).Draw(rt, "length"))
@@ -112,12 +119,15 @@ func TestFullRingReportsFalseAndLosesNothing(t *testing.T) {
 					queue = append(queue, record)
 					used += slots(len(record))
 				}
+
 				continue
 			}
+
 			n, ok, err := meshd.Receive(dst)
 			if err != nil || ok != (len(queue) > 0) {
 				rt.Fatalf("receive: ok %v, err %v, queue of %d", ok, err, len(queue))
 			}
+
 			if ok {
 				if !bytes.Equal(dst[:n], queue[0]) {
 					rt.Fatal("the received record differs from the one sent")
@@ -145,6 +155,7 @@ func TestSendAndReceiveDoNotAllocate(t *testing.T) {
 		if !helper.Send(record) {
 			t.Fatal("full")
 		}
+
 		if _, ok, err := meshd.Receive(dst); !ok || err != nil {
 			t.Fatal(ok, err)
 		}
@@ -171,6 +182,7 @@ func TestNoWakeUpIsLost(t *testing.T) {
 			}
 		}
 	}()
+
 	dst := make([]byte, RecordMax)
 	for want := range uint64(records) {
 		began := time.Now()
@@ -188,12 +200,14 @@ func TestHangupAndCloseEndEverything(t *testing.T) {
 	helper, meshd := links(t)
 	hangup, wait := make(chan struct{}), make(chan struct{})
 	go func() { helper.WaitHangup(); close(hangup) }()
+
 	go func() {
 		for meshd.Err() == nil {
 			meshd.Wait(-1)
 		}
 		close(wait)
 	}()
+
 	time.Sleep(10 * time.Millisecond)
 	meshd.Close()
 	for name, c := range map[string]chan struct{}{"hangup": hangup, "wait": wait} {
@@ -203,12 +217,14 @@ func TestHangupAndCloseEndEverything(t *testing.T) {
 			t.Fatalf("%s did not end", name)
 		}
 	}
+
 	if meshd.Send(nil) {
 		t.Fatal("sent on a closed link")
 	}
 	if _, _, err := meshd.Receive(nil); err != ErrClosed {
 		t.Fatalf("receive on a closed link: %v", err)
 	}
+
 	helper.Interrupt()
 	helper.Close()
 	helper.Close()
@@ -219,6 +235,7 @@ func BenchmarkOneWay200Bytes(b *testing.B) {
 	helper, meshd := links(b)
 	record, dst := make([]byte, 200), make([]byte, RecordMax)
 	var done atomic.Bool
+
 	go func() {
 		for range b.N {
 			for !helper.Send(record) {
@@ -227,12 +244,14 @@ func BenchmarkOneWay200Bytes(b *testing.B) {
 		}
 		done.Store(true)
 	}()
+
 	b.ResetTimer()
 	for i := 0; i < b.N; {
 		_, ok, err := meshd.Receive(dst)
 		if err != nil {
 			b.Fatal(err)
 		}
+
 		if ok {
 			i++
 		} else {

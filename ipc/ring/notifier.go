@@ -68,6 +68,7 @@ func sweepStuck() {
 			kept = append(kept, n)
 		}
 	}
+
 	clear(stuck.list[len(kept):])
 	stuck.list = kept
 }

@@ -29,6 +29,7 @@ func PeerCredentials(conn syscall.Conn) (c Credentials, err error) {
 	if err != nil {
 		return c, err
 	}
+
 	failure := raw.Control(func(fd uintptr) {
 		var peer *unix.Ucred
 		if peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
@@ -39,6 +40,7 @@ func PeerCredentials(conn syscall.Conn) (c Credentials, err error) {
 	if err = cmp.Or(failure, err); err != nil {
 		return c, fmt.Errorf("read peer credentials: %w", err)
 	}
+
 	return c, nil
 }
 
@@ -63,5 +65,6 @@ func peerGroups(fd int) ([]uint32, error) {
 			return nil, fmt.Errorf("SO_PEERGROUPS: %w", errno)
 		}
 	}
+
 	return nil, fmt.Errorf("SO_PEERGROUPS: %w", unix.ERANGE)
 }

@@ -33,10 +33,12 @@ func ProvePrivilege(socket, directory int, name string) error {
 	if err := unix.Fstatat(directory, name, &file, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return fmt.Errorf("find the owner of the socket: %w", err)
 	}
+
 	credentials := unix.UnixCredentials(&unix.Ucred{Pid: int32(os.Getpid()), Uid: file.Uid, Gid: uint32(os.Getegid())})
 	if err := unix.Sendmsg(socket, []byte{0}, credentials, nil, unix.MSG_NOSIGNAL); err != nil {
 		return fmt.Errorf("send credentials as user %d: %w", file.Uid, err)
 	}
+
 	return nil
 }
 
@@ -48,12 +50,14 @@ func CheckPrivilege(conn *net.UnixConn) error {
 	if err := passCredentials(conn, 1); err != nil {
 		return err
 	}
+
 	_ = conn.SetReadDeadline(time.Now().Add(proofTimeout))    // the read reports a closed socket
 	control := make([]byte, unix.CmsgSpace(unix.SizeofUcred)) // leaves no room for descriptors
 	_, length, _, _, err := conn.ReadMsgUnix(make([]byte, 1), control)
 	if err != nil {
 		return err
 	}
+
 	messages, err := unix.ParseSocketControlMessage(control[:length])
 	if err != nil || len(messages) != 1 {
 		return ErrUnprivileged
@@ -61,6 +65,7 @@ func CheckPrivilege(conn *net.UnixConn) error {
 	if sender, err := unix.ParseUnixCredentials(&messages[0]); err != nil || int(sender.Uid) != os.Geteuid() {
 		return ErrUnprivileged
 	}
+
 	return errors.Join(conn.SetReadDeadline(time.Time{}), passCredentials(conn, 0))
 }
 

@@ -21,6 +21,7 @@ func Descriptors(control []byte) (list []int, err error) {
 	if parseErr != nil {
 		return nil, ErrControl
 	}
+
 	for _, m := range messages {
 		// unix.ParseUnixRights panics if the length is not a multiple of four.
 		if m.Header.Level != unix.SOL_SOCKET || m.Header.Type != unix.SCM_RIGHTS || len(m.Data)%4 != 0 {
@@ -31,6 +32,7 @@ func Descriptors(control []byte) (list []int, err error) {
 			list = append(list, int(int32(binary.NativeEndian.Uint32(data))))
 		}
 	}
+
 	return list, err
 }
 

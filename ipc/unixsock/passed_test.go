@@ -45,10 +45,12 @@ func TestCloseClosesAll(t *testing.T) {
 	}
 	defer read.Close()
 	defer write.Close()
+
 	copied, err := unix.Dup(int(read.Fd()))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	Close([]int{copied, -1})
 	if _, err := unix.FcntlInt(uintptr(copied), unix.F_GETFD, 0); err == nil {
 		t.Fatal("still open")
@@ -60,17 +62,20 @@ func FuzzDescriptors(f *testing.F) {
 	f.Add(unix.UnixRights(3))
 	f.Add(append(unix.UnixRights(1, 2, 3), rights(unix.SOL_SOCKET, unix.SCM_RIGHTS, make([]byte, 5))...))
 	f.Add(rights(unix.SOL_SOCKET, unix.SCM_CREDENTIALS, make([]byte, 12)))
+
 	f.Fuzz(func(t *testing.T, control []byte) {
 		list, err := Descriptors(control)
 		if len(list)*4 > len(control) {
 			t.Fatalf("%d descriptors in %d bytes", len(list), len(control))
 		}
+
 		if err != nil {
 			if !errors.Is(err, ErrControl) {
 				t.Fatal(err)
 			}
 			return
 		}
+
 		if len(list) == 0 {
 			return
 		}

@@ -41,6 +41,7 @@ func (s *Scope) AddPool(text string) error {
 	if len(s.Pools) == PoolsMax {
 		return fmt.Errorf("expected at most %d pools", PoolsMax)
 	}
+
 	s.Pools = append(s.Pools, pool)
 	return nil
 }

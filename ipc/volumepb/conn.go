@@ -62,12 +62,14 @@ func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
 	if size > limit {
 		return fmt.Errorf("a message has %d bytes, want at most %d", size, limit)
 	}
+
 	raw, err := r.Peek(int(size))
 	if err == nil {
 		defer func() { _, _ = r.Discard(len(raw)) }() // cannot fail after Peek
 	} else if err == bufio.ErrBufferFull {
 		raw, err = io.ReadAll(io.LimitReader(r, int64(size)))
 	}
+
 	if err != nil && err != io.EOF {
 		return err
 	}
@@ -77,6 +79,7 @@ func ReadDelimited(r *bufio.Reader, limit uint64, m proto.Message) error {
 	if CountFields(raw) > fieldsMax {
 		return errors.New("a message has too many fields")
 	}
+
 	return proto.Unmarshal(raw, m)
 }
 

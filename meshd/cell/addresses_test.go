@@ -38,6 +38,7 @@ func TestAddressChangeIsPublished(t *testing.T) {
 			n.Move(moved)
 			tell(n, moved)
 			w.Run(8 * time.Second)
+
 			for i := range 3 {
 				from := w.Node(i)
 				s := statusOf(t, w, from)
@@ -46,16 +47,19 @@ func TestAddressChangeIsPublished(t *testing.T) {
 						t.Errorf("n%d: cell is %s at %s", i, c.State, c.Address)
 					}
 				}
+
 				for _, instance := range s.Workloads[0].Instances {
 					if instance.Cell == n.ID().String() && instance.Address != moved.Addr().String() {
 						t.Errorf("n%d: its instance is at %s", i, instance.Address)
 					}
 				}
 			}
+
 			s := statusOf(t, w, n)
 			if s.Cell.Address != moved.String() || s.Network.Translated || s.Network.Reach == "punched" {
 				t.Errorf("the cell reports %s, %+v", s.Cell.Address, s.Network)
 			}
+
 			for _, c := range s.Network.Candidates {
 				if c.Address != moved.String() {
 					t.Errorf("it still lists %s", c.Address)
@@ -74,12 +78,14 @@ func TestAddressFlapsAreRateLimited(t *testing.T) {
 	home, other := n.Address, netip.AddrPortFrom(netip.MustParseAddr("20.99.0.7"), wire.Port)
 	key := []byte(schema.ContactKey(n.ID()))
 	last, writes := "", -1 // do not count the initial value
+
 	look := func() {
 		register, _ := n.Cell().Store().Get(key)
 		if dot, _, _ := register.Latest(); fmt.Sprint(dot) != last {
 			last, writes = fmt.Sprint(dot), writes+1
 		}
 	}
+
 	look()
 	for range 100 { // over 60 s
 		tell(n, other, home)
@@ -89,6 +95,7 @@ func TestAddressFlapsAreRateLimited(t *testing.T) {
 		w.Run(300 * time.Millisecond)
 		look()
 	}
+
 	w.Run(15 * time.Second)
 	look()
 	if t.Logf("%d contacts", writes); writes > 2*6+2 {

@@ -45,6 +45,7 @@ func (c *Cell) HostAlarm(name, severity, text, hint string) {
 		c.alarms.clear(name)
 		return
 	}
+
 	c.alarms.raise(name, severity, text, hint)
 	if name == AlarmDirectory && c.storageError != "" && strings.Contains(c.storageError, text) {
 		c.alarms.clear(alarmStorage) // avoid two alarms for one cause

@@ -20,11 +20,13 @@ func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 		if !directoryFirst {
 			say[0], say[1] = say[1], say[0]
 		}
+
 		say[0]()
 		say[1]()
 		if alarms := c.alarms.list(); len(alarms) != 1 {
 			t.Errorf("directory first %t: %v", directoryFirst, alarms)
 		}
+
 		c.noteStorage(syscall.ENOSPC)
 		if !c.alarms.has(alarmStorage) {
 			t.Error("the alarm for a different cause is missing")

@@ -56,6 +56,7 @@ func (v *voice) delta(now clock.Instant, name, value []byte) {
 	if proof == nil {
 		proof = v.sign(name, dot, value)
 	}
+
 	v.entry = wire.AppendSignedEntry(v.entry[:0], dot, value, proof)
 	v.context = wire.AppendDot(v.context[:0], dot)
 	record := wire.Record{
@@ -89,9 +90,11 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 		v.introduce(now)
 		voices = append(voices, v)
 	}
+
 	if c.members.Len() != len(voices) {
 		t.Fatalf("%d members", c.members.Len())
 	}
+
 	name := []byte(schema.LoadKey(20, schema.LoadCPU))
 	value := schema.AppendLoad(nil, 0)
 	voices[0].proofs = map[uint64][]byte{}
@@ -100,6 +103,7 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 		value[1] = byte(i % 100)
 		voices[0].proofs[dot.Sequence] = voices[0].sign(name, dot, value)
 	}
+
 	value[1] = 0
 	before := c.gossip.Stats().Sent
 	round := func() {
@@ -108,9 +112,11 @@ func TestReceiveMergeForwardAllocatesNothing(t *testing.T) {
 		voices[0].delta(now, name, value)
 		c.gossip.Tick(now)
 	}
+
 	for range 400 {
 		round()
 	}
+
 	if sent := c.gossip.Stats().Sent - before; sent < 400 {
 		t.Fatalf("only %d forwarded", sent)
 	}
@@ -128,6 +134,7 @@ func BenchmarkReceiveMergeForward(b *testing.B) {
 		v.introduce(now)
 		voices = append(voices, v)
 	}
+
 	name := []byte(schema.LoadKey(20, schema.LoadCPU))
 	value := schema.AppendLoad(nil, 0)
 	b.ReportAllocs()
@@ -147,6 +154,7 @@ func BenchmarkIdleCellAmong1000(b *testing.B) {
 		runtime.ReadMemStats(&stats)
 		return float64(stats.HeapAlloc) / (1 << 20)
 	}
+
 	for b.Loop() {
 		before, c := heap(), lonely(b)
 		for id := wire.CellID(20); id < 20+999; id++ {

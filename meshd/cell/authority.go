@@ -70,10 +70,12 @@ func openSignedWrite(c *Cell, code *api.Code, write *api.WriteRequest) (store fu
 	if *code != api.CodeSignedWrite {
 		return func(done func(error)) { c.operatorWrite(write.Key, slices.Clone(write.Value), done) }, nil
 	}
+
 	write.Value, store, err = c.authority.Open(write.Key, write.Value)
 	*code = api.CodeSet
 	if len(write.Value) == 0 {
 		*code = api.CodeDelete
 	}
+
 	return store, err
 }

@@ -25,18 +25,22 @@ func TestImageHolders(t *testing.T) {
 		}
 		return raw
 	}
+
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", container(4, image), api.ExpectAny)))
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.other", container(6, [32]byte{9}), api.ExpectAny)))
 	w.Run(30 * time.Second)
 	var runs []wire.CellID
+
 	for _, n := range w.Nodes() {
 		if slices.Contains(n.Running(), "spread.web") {
 			runs = append(runs, n.ID())
 		}
 	}
+
 	if len(runs) != 4 {
 		t.Fatalf("%d cells run it", len(runs))
 	}
+
 	all := func(wire.CellID) bool { return false }
 	firsts := map[wire.CellID]bool{}
 	for _, n := range w.Nodes() {
@@ -51,13 +55,16 @@ func TestImageHolders(t *testing.T) {
 		if got := n.Orchestrator().Holders(image, all, 2); len(got) != 2 {
 			t.Errorf("n%d: %d cells, want 2", n.Index, len(got))
 		}
+
 		if got := n.Orchestrator().Holders([32]byte{8}, all, 10); len(got) != 0 {
 			t.Errorf("n%d: %v hold an image that no workload uses", n.Index, got)
 		}
 	}
+
 	if len(firsts) == 1 {
 		t.Error("all ask the same cell first")
 	}
+
 	asker, victim := w.Nodes()[0], w.Nodes()[0]
 	for _, n := range w.Nodes() {
 		if n.ID() == runs[0] {
@@ -66,10 +73,12 @@ func TestImageHolders(t *testing.T) {
 			asker = n
 		}
 	}
+
 	avoid := func(id wire.CellID) bool { return id == runs[1] }
 	if got := asker.Orchestrator().Holders(image, avoid, 10); slices.Contains(got, runs[1]) {
 		t.Errorf("holders %v include the cell to avoid", got)
 	}
+
 	victim.PowerOff()
 	w.Run(30 * time.Second)
 	if got := asker.Orchestrator().Holders(image, all, 10); slices.Contains(got, runs[0]) {

@@ -27,6 +27,7 @@ func (c *Cell) restore() (found bool) {
 		}
 		found = err == nil
 	}
+
 	for _, raw := range c.config.Writes {
 		for len(raw) > 0 {
 			rest, err := wire.NextStateRecord(raw, &c.record)
@@ -34,6 +35,7 @@ func (c *Cell) restore() (found bool) {
 				c.log(LevelWarning, "write log: skipping a malformed record")
 				break
 			}
+
 			raw = rest
 			// Merge rejects the records of a previous cluster, because their key hashes derive from another cluster key.
 			if outcome := c.store.Merge(&c.record); !outcome.Rejected {
@@ -41,6 +43,7 @@ func (c *Cell) restore() (found bool) {
 			}
 		}
 	}
+
 	c.config.Snapshot, c.config.Writes = nil, nil
 	c.viewAll()
 	c.admitByPredecessor() // if this start has replaced the cell's identity
@@ -58,6 +61,7 @@ func (c *Cell) sessionCompleted(_ clock.Instant, session antientropy.Result) {
 	if c.changes.ownAhead != 0 {
 		c.ownDotAhead() // before anything is written
 	}
+
 	// A cell that has just joined need not sync with every member to recover its writes. A new member has made none, and
 	// a returning one accepts them back for a limited time instead.
 	firstSession := !c.recovery.done && len(c.recovery.synced) == 0
@@ -68,6 +72,7 @@ func (c *Cell) sessionCompleted(_ clock.Instant, session antientropy.Result) {
 		c.recovery.done = true
 		c.ownStable()
 	}
+
 	c.recovery.add(session.Peer)
 	c.resync.startWanted()
 	c.lifecycle.Synced(session.Peer, session.Authoritative)
@@ -81,17 +86,20 @@ func (c *Cell) republish() {
 		c.schedule.republish = true
 		return
 	}
+
 	c.schedule.republish = false
 	self := c.config.Self
 	c.publishContact()
 	if capacity := c.controllers.advertisement().Capacity; capacity != nil {
 		c.publish(schema.CapacityKey(self), schema.AppendCellCapacity(nil, *capacity))
 	}
+
 	c.controllers.each(controller.Controller.Republish)
 	c.announceSelf()
 	if c.lifecycle.Boot().Joined && !c.republished {
 		c.withdrawDrain() // once after a join, so that a later drain stays
 	}
+
 	c.republished = true
 }
 
@@ -102,11 +110,13 @@ func (c *Cell) publishContact() {
 	if arch == "" {
 		arch = runtime.GOARCH
 	}
+
 	advertised := c.controllers.advertisement()
 	flags := advertised.Flags
 	if c.store.Degraded() || c.authority.Stopped() {
 		flags |= schema.FlagDegraded // peers then leave this cell out of placement
 	}
+
 	contact := schema.CellContact{
 		SecretHash: c.config.SecretHash,
 		ClusterID:  c.lifecycle.ClusterID(),
@@ -125,5 +135,6 @@ func (c *Cell) publishContact() {
 
 		Revocations: c.signatures.revocationsOutranked(),
 	}
+
 	c.publish(schema.ContactKey(c.config.Self), append(schema.AppendCellContact(nil, contact), c.config.ContactExtension...))
 }

@@ -98,9 +98,11 @@ func New(config Config) *Cell {
 	if config.Versions == (wire.Versions{}) {
 		config.Versions = wire.Supported
 	}
+
 	if !config.Versions.Valid() {
 		panic("cell: minimum protocol version exceeds the maximum")
 	}
+
 	c := &Cell{
 		config:      config,
 		helpers:     helpers{},
@@ -109,11 +111,13 @@ func New(config Config) *Cell {
 		payload:     make([]byte, 0, wire.PayloadMax),
 		valueBuf:    make([]byte, 0, wire.ValueMax),
 	}
+
 	c.statusIncarnation = config.Incarnation << schema.StatusIncarnationShift
 	c.writes.raiseBase = config.Incarnation
 	if config.Wall == nil {
 		c.config.Wall = func() time.Time { return time.Unix(0, int64(c.now)) }
 	}
+
 	c.authority = authority.New(host{c}, config.Authority)
 	c.Register(c.authority.Registration())
 	c.transport = newTransport(c)
@@ -145,6 +149,7 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Reserved:    c.membership.Reserved,
 		OwnSequence: c.issued(), // a rejoined cluster may hold writes from this run
 	})
+
 	c.signatures = newSignatures(c)
 	c.members = overlay.NewMembers(self)
 	c.detector = swim.New(swim.Options{
@@ -159,21 +164,25 @@ func (c *Cell) enter(cluster Cluster, contacted []netip.Addr) {
 		Detour:     func(now clock.Instant, m *member) { c.transport.Detour(m) },
 		Silent:     c.transport.TryOtherAddresses,
 	})
+
 	c.gossip = gossip.New(gossip.Options{
 		Self: self, Random: c.config.Random, Members: c.members, Store: c.store,
 		Send: c.transport.Send, Suspected: c.detector.Suspected, Missed: func(id wire.CellID) { c.resync.missedNews(id) },
 	})
+
 	c.sessions = antientropy.New(antientropy.Options{
 		Self: self, Random: c.config.Random, Store: c.store,
 		Send: c.transport.Send, Merge: c.mergeSession, Completed: c.sessionCompleted,
 		// A leaving cell may have given up its boot without a sync, so a booting peer must not rely on its state.
 		Authoritative: func() bool { return c.lifecycle.Boot().Authoritative && c.lifecycle.Phase() != Leaving },
 	})
+
 	c.resync = &resync{
 		self: self, now: transportHost{c}.Now, booting: transportHost{c}.Booting,
 		members: c.members, detector: c.detector, sessions: c.sessions,
 		returns: map[wire.CellID]clock.Instant{}, missed: map[wire.CellID]struct{}{},
 	}
+
 	c.transport.Enter(transport.Cluster{
 		Key: cluster.Key, Members: c.members, Detector: c.detector, Resync: c.resync, Contacted: contacted,
 	})
@@ -199,6 +208,7 @@ func (c *Cell) dispatch(from netip.AddrPort, header wire.Header, payload []byte)
 	if c.transport.Consume(from, header, payload) {
 		return
 	}
+
 	switch header.Type {
 	case wire.TypePong:
 		c.detector.Receive(c.now, sender, from, header, payload)
@@ -275,6 +285,7 @@ func (c *Cell) AliveCount() int {
 			}
 		}
 	}
+
 	return v.alive
 }
 

@@ -31,11 +31,13 @@ func TestOwnIDWithAnotherSecretIsADuplicate(t *testing.T) {
 	if c.duplicateIDSeen != 0 {
 		t.Fatal("the cell reported itself as a duplicate ID")
 	}
+
 	mine.SecretHash = 10
 	c.viewIdentity(&cellView{id: 8, hasContact: true, contact: mine})
 	if c.duplicateIDSeen != 0 {
 		t.Fatal("another cell was reported as a duplicate ID")
 	}
+
 	c.viewIdentity(&cellView{id: 7, hasContact: true, contact: mine})
 	if c.duplicateIDSeen == 0 {
 		t.Error("the duplicate ID was not detected")

@@ -37,15 +37,18 @@ func (s *signatures) revocationsOutranked() uint32 {
 	c := s.c
 	revoked := uint32(c.membership.RevokedCount())
 	entry, found := s.Contact(c.config.Self)
+
 	// No claim limit applies before the first contact, so no raise is needed.
 	if !found {
 		return revoked
 	}
+
 	contact, _ := schema.ParseCellContact(entry.Value)
 	// The incarnation is beyond every claim that peers accept under the stored contact.
 	if c.incarnation > entry.Dot.Incarnation()+claimSlack {
 		return max(revoked, contact.Revocations)
 	}
+
 	return contact.Revocations
 }
 
@@ -54,16 +57,19 @@ func (s *signatures) revocationsOutranked() uint32 {
 func (s *signatures) outrankClaims() {
 	c := s.c
 	revoked := c.membership.RevokedCount()
+
 	// This runs after every input, so each count is examined only once.
 	if revoked == c.writes.revocationsChecked {
 		return
 	}
+
 	c.writes.revocationsChecked = revoked
 	alreadyOutranked := revoked <= int(s.revocationsOutranked())
 	expelled := c.membership.Standing(c.config.Self) == membership.Expelled // it has no writes left to protect
 	if alreadyOutranked || expelled {
 		return
 	}
+
 	s.dropExcessiveClaims()
 	limit, _ := s.claimLimit(c.config.Self)
 	target := limit + 1
@@ -71,6 +77,7 @@ func (s *signatures) outrankClaims() {
 	if alreadyRaising || target >= incarnationMax {
 		return
 	}
+
 	c.writes.raiseBase = target // renews the allowance of raiseSpanMax, which the revoked cell may have used up
 	c.raise(target)
 }

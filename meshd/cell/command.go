@@ -71,6 +71,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+
 	store, err := openSignedWrite(c, &request.Code, &write)
 	if err != nil {
 		reply(failure(api.ErrorInvalid, write.Key+": "+err.Error()))
@@ -83,6 +84,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(response)
 		return
 	}
+
 	if err := c.controllers.validate(write.Key, write.Value); err != nil {
 		errno := api.ErrorInvalid
 		if errors.Is(err, controller.ErrNoRoom) {
@@ -91,6 +93,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(failure(errno, write.Key+": "+err.Error()))
 		return
 	}
+
 	// Once operators sign, an unsigned write is refused, and its validation must report the same error.
 	if request.Code == api.CodeValidate && c.authority.Active() {
 		reply(writeFailure(write.Key, errUnsigned))
@@ -100,6 +103,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 		reply(Response{Status: api.OK})
 		return
 	}
+
 	name, value := strings.Clone(write.Key), slices.Clone(write.Value)
 	committed := c.controllers.writes(name).Replace(name, value) // maintains the key's secrets and history
 	store(func(err error) {
@@ -107,6 +111,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 			reply(writeFailure(name, err))
 			return
 		}
+
 		committed()
 		register, found := (reader{c}).Get([]byte(name))
 		if !found {
@@ -115,6 +120,7 @@ func (c *Cell) writeCommand(request Request, reply func(Response)) {
 			reply(failure(api.ErrorBusy, name+": the roster changed while the write was being stored: try again"))
 			return
 		}
+
 		reply(Response{Status: api.OK, Payload: binary.BigEndian.AppendUint64(nil, register.DotDigest())})
 	})
 }
@@ -129,9 +135,11 @@ func writeFailure(key string, err error) Response {
 	case errLeft:
 		return failure(api.ErrorInvalid, key+": "+err.Error())
 	}
+
 	if isNoSpace(err) {
 		return failure(api.ErrorNoSpace, key+": not stored: the disk of this cell is full")
 	}
+
 	return failure(api.ErrorIO, key+": not stored: "+err.Error())
 }
 
@@ -146,15 +154,18 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	if c.lifecycle.Phase() == Booting {
 		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
 	}
+
 	register, found := (reader{c}).Get([]byte(write.Key))
 	live := found && !register.Absent()
 	if code == api.CodeDelete && !live {
 		return Response{Status: api.NotFound}, false
 	}
+
 	expectsDigest := write.Expect != api.ExpectAny && write.Expect != api.ExpectAbsent
 	if code == api.CodeResolve && !expectsDigest {
 		return failure(api.ErrorInvalid, write.Key+": resolve must list the values it supersedes"), false
 	}
+
 	// Compare-and-set: the key must be as the client expects. A conflict carries the present values.
 	switch {
 	case write.Expect == api.ExpectAny:
@@ -163,10 +174,12 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 	default:
 		return Response{Status: api.Conflict, Payload: c.getReply(write.Key).Payload}, false
 	}
+
 	if !found && c.store.Len() >= c.keyLimit() {
 		return failure(api.ErrorNoSpace, fmt.Sprintf("%s: the cluster holds %d keys, 90 %% of its smallest cell's limit",
 			write.Key, c.store.Len())), false
 	}
+
 	return Response{}, true
 }
 
@@ -183,6 +196,7 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 		return failure(api.ErrorInvalid, fmt.Sprintf("%q is not a workload key: want spread.NAME, stateful.NAME or "+
 			"wasm.NAME, where NAME is 1 to 63 characters from a-z, 0-9 and -", write.Key)), false
 	}
+
 	if len(write.Value) > wire.ValueMax {
 		return failure(api.ErrorInvalid, fmt.Sprintf("%s: specification of %d bytes exceeds the limit of %d",
 			write.Key, len(write.Value), wire.ValueMax)), false
@@ -193,6 +207,7 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 	if len(write.Value) == 0 {
 		return failure(api.ErrorInvalid, write.Key+": empty specification: use delete"), false
 	}
+
 	spec, err := workload.Decode(write.Value)
 	if err == nil {
 		err = workload.CheckKey(write.Key, spec)
@@ -200,11 +215,13 @@ func (c *Cell) checkKeyAndSpec(code api.Code, write api.WriteRequest) (Response,
 	if err != nil {
 		return failure(api.ErrorInvalid, write.Key+": "+err.Error()), false
 	}
+
 	// Only a new key is refused. Concurrent writes can create both kinds, and each must remain editable.
 	if other := c.namesake(write.Key); other != "" && !c.holds(write.Key) {
 		return failure(api.ErrorExists, write.Key+": "+other+
 			" has this name, and names must be unique across workload kinds: delete it or choose another name"), false
 	}
+
 	return Response{}, true
 }
 
@@ -245,12 +262,14 @@ func (c *Cell) getReply(key string) Response {
 	if !found {
 		return Response{Status: api.NotFound}
 	}
+
 	entries := api.Entries{Key: key, Digest: hex64(register.DotDigest())}
 	entries.Entries = c.entryValues(key, register)
 	for raw := register.Context(); len(raw) >= wire.DotSize; raw = raw[wire.DotSize:] {
 		dot := wire.DotAt(raw)
 		entries.Context = append(entries.Context, api.ContextEntry{Actor: dot.Actor.String(), Sequence: dot.Sequence})
 	}
+
 	return document(entries)
 }
 
@@ -262,6 +281,7 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 		if !ok {
 			break
 		}
+
 		raw = rest
 		names, launch := c.controllers.writes(key).Reveal(key, value)
 		values = append(values, api.EntryValue{
@@ -270,9 +290,11 @@ func (c *Cell) entryValues(key string, r register) []api.EntryValue {
 			Sealed: names, Launch: launch,
 		})
 	}
+
 	if len(values) > 1 && schema.IsWorkload([]byte(key)) {
 		annotateDifferences(values)
 	}
+
 	return values
 }
 
@@ -284,6 +306,7 @@ func annotateDifferences(values []api.EntryValue) {
 			versions[i] = spec
 		}
 	}
+
 	for i, text := range workload.Summaries(versions) {
 		if text != "" {
 			values[i].Text = text
@@ -303,6 +326,7 @@ func (c *Cell) listReply(prefix string) Response {
 		}
 		return len(list.Keys) < listMax
 	})
+
 	slices.Sort(list.Keys)
 	return document(list)
 }
@@ -313,6 +337,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, "forget: malformed request"))
 		return
 	}
+
 	id := wire.CellID(binary.BigEndian.Uint64(payload))
 	view := c.views.cells[id]
 	switch {
@@ -330,6 +355,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
 		return
 	}
+
 	c.declareGone(id)
 	reply(Response{Status: api.OK})
 }
@@ -340,12 +366,14 @@ func (c *Cell) declareGone(id wire.CellID) {
 		MemberState: schema.Gone, Incarnation: c.views.cells[id].status.Incarnation, Claimants: []wire.CellID{c.config.Self},
 	}
 	c.publish(schema.StatusKey(id), schema.AppendCellStatus(nil, status))
+
 	for _, name := range c.keysOf(id) {
 		// Only an operator's key, such as the drain flag, goes through the durable write path.
 		if schema.CategoryOf([]byte(name)) != schema.Operator {
 			c.publish(name, nil)
 			continue
 		}
+
 		c.operatorWrite(name, nil, func(err error) {
 			if err != nil {
 				c.log(LevelWarning, "cannot delete "+name+": "+err.Error())
@@ -363,6 +391,7 @@ func (c *Cell) keysOf(id wire.CellID) []string {
 		}
 		return true
 	})
+
 	slices.SortFunc(names, func(a, b string) int {
 		return cmp.Or(cmp.Compare(schema.FamilyOf([]byte(a)).ID, schema.FamilyOf([]byte(b)).ID), cmp.Compare(a, b))
 	})

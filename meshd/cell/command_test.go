@@ -30,6 +30,7 @@ func ask(t *testing.T, w *sim.World, n *sim.Node, request cell.Request) cell.Res
 	if _, ok := w.Until(2*time.Minute, func() bool { return got != nil }); !ok {
 		t.Fatalf("command 0x%02x was not answered", request.Code)
 	}
+
 	return *got
 }
 
@@ -84,6 +85,7 @@ func TestStaleWriteReturnsConflict(t *testing.T) {
 	w.Run(time.Second)
 	second := digest(t, ask(t, w, b, write(api.CodeSet, "spread.web", spec(t, 2), first)))
 	w.Run(time.Second)
+
 	for _, code := range []api.Code{api.CodeSet, api.CodeResolve, api.CodeDelete} {
 		r := ask(t, w, a, write(code, "spread.web", spec(t, 3), first))
 		if r.Status != api.Conflict {
@@ -93,16 +95,19 @@ func TestStaleWriteReturnsConflict(t *testing.T) {
 			t.Fatalf("the reply lacks the current values: %+v", e)
 		}
 	}
+
 	if r := ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 3), api.ExpectAbsent)); r.Status != api.Conflict {
 		t.Fatalf("expected absent: status %d", r.Status)
 	}
 	if r := ask(t, w, a, write(api.CodeResolve, "spread.web", spec(t, 3), api.ExpectAny)); r.Errno != api.ErrorInvalid {
 		t.Fatalf("resolve without expect: %d %s", r.Status, r.Text)
 	}
+
 	digest(t, ask(t, w, a, write(api.CodeDelete, "spread.web", nil, second)))
 	if r := ask(t, w, a, write(api.CodeDelete, "spread.web", nil, api.ExpectAny)); r.Status != api.NotFound {
 		t.Fatalf("second delete: status %d", r.Status)
 	}
+
 	digest(t, ask(t, w, a, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
@@ -130,10 +135,12 @@ func TestNoWriteBeforeTheFirstSync(t *testing.T) {
 	w.Run(time.Second)
 	n.Boot()
 	w.Run(time.Second)
+
 	r := ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent))
 	if r.Errno != api.ErrorBusy || !strings.Contains(r.Text, "syncing") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
 	}
+
 	w.Heal()
 	w.Run(70 * time.Second)
 	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
@@ -145,6 +152,7 @@ func TestWritesAreChecked(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 4, Cells: 1})
 	n := w.Node(0)
 	before := n.Cell().Store().Root()
+
 	cases := []struct {
 		key    string
 		value  []byte
@@ -165,17 +173,20 @@ func TestWritesAreChecked(t *testing.T) {
 		{"spread.web", []byte{9, 9, 9}, "spread.web"},
 		{"spread.web", nil, "delete"},
 	}
+
 	for _, c := range cases {
 		r := ask(t, w, n, write(api.CodeSet, c.key, c.value, api.ExpectAny))
 		if r.Status != api.Error || r.Errno != api.ErrorInvalid || !strings.Contains(r.Text, c.reason) {
 			t.Errorf("%q, %d bytes: status %d, %q: want %q", c.key, len(c.value), r.Status, r.Text, c.reason)
 		}
 	}
+
 	for _, payload := range [][]byte{nil, {1, 2, 3}, append(make([]byte, 8), 200)} {
 		if r := ask(t, w, n, cell.Request{Code: api.CodeSet, Payload: payload}); r.Errno != api.ErrorInvalid {
 			t.Errorf("payload %x: %+v", payload, r)
 		}
 	}
+
 	if n.Cell().Store().Root() != before {
 		t.Fatal("a refused write changed the store")
 	}
@@ -207,6 +218,7 @@ func TestForeignClusterIsRefused(t *testing.T) {
 	digest(t, ask(t, w, b, write(api.CodeSet, "spread.web", spec(t, 2), api.ExpectAbsent)))
 	digest(t, ask(t, w, b, write(api.CodeSet, "spread.own", spec(t, 3), api.ExpectAbsent)))
 	connect := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{a.Address}}
+
 	r := ask(t, w, b, connect)
 	if r.Errno != api.ErrorExists || !strings.Contains(r.Text, "--merge") {
 		t.Fatalf("%d %s", r.Errno, r.Text)
@@ -214,10 +226,12 @@ func TestForeignClusterIsRefused(t *testing.T) {
 	if a.Cell().ClusterID() == b.Cell().ClusterID() {
 		t.Fatal("the cell joined although the request was refused")
 	}
+
 	connect.Merge = true
 	if r := ask(t, w, b, connect); r.Status != api.OK {
 		t.Fatalf("merge: %s", r.Text)
 	}
+
 	w.Run(5 * time.Second)
 	for _, n := range w.Nodes() {
 		if n.Cell().ClusterID() != a.Cell().ClusterID() {
@@ -226,11 +240,13 @@ func TestForeignClusterIsRefused(t *testing.T) {
 		if r := ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.own")}); r.Status != api.OK {
 			t.Fatalf("the imported key is missing: %d", r.Status)
 		}
+
 		e := entries(t, ask(t, w, n, cell.Request{Code: api.CodeGet, Payload: []byte("spread.web")}).Payload)
 		if len(e.Entries) != 2 {
 			t.Fatalf("want both values of spread.web, have %+v", e.Entries)
 		}
 	}
+
 	connect.Merge = false
 	if r := ask(t, w, b, connect); r.Status != api.OK {
 		t.Fatalf("connecting to the cell's own cluster: %s", r.Text)
@@ -251,6 +267,7 @@ func TestConnectToUnresponsiveAddress(t *testing.T) {
 	if w.Node(0).Cell().ClusterID() != id {
 		t.Fatal("the cluster changed")
 	}
+
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 }
 
@@ -262,6 +279,7 @@ func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 			Code: api.CodeForget, Payload: binary.BigEndian.AppendUint64(nil, uint64(id)),
 		})
 	}
+
 	victim := w.Node(2)
 	if r := forget(victim.ID()); r.Errno != api.ErrorInvalid || !strings.Contains(r.Text, "alive") {
 		t.Fatalf("forgot a living cell: %+v", r)
@@ -272,11 +290,13 @@ func TestForgetRequiresDeadOrLeavingCell(t *testing.T) {
 	if r := forget(12345); r.Status != api.NotFound {
 		t.Fatalf("forgot a unknownPeer: %+v", r)
 	}
+
 	victim.PowerOff()
 	w.Run(15 * time.Second)
 	if r := forget(victim.ID()); r.Status != api.OK {
 		t.Fatalf("forget: %+v", r)
 	}
+
 	w.Run(2 * time.Second)
 	for _, n := range w.Nodes()[:2] {
 		if n.Cell().AliveCount() != 2 {
@@ -299,22 +319,27 @@ func TestStatusReportsMissingReplicas(t *testing.T) {
 		if len(status.Workloads) != 1 || len(status.Metrics) == 0 {
 			t.Fatalf("%+v", status)
 		}
+
 		return status.Workloads[0]
 	}
+
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 5), api.ExpectAny)))
 	w.Run(5 * time.Second)
 	if s := state(); s.State != "unsatisfied" || s.Ready != 2 || s.Serving != 2 || s.Replicas != 5 || s.Reason == "" {
 		t.Fatalf("%+v", s)
 	}
+
 	// The old instances count as ready while the new revision starts.
 	next, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/next"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", next, api.ExpectAny)))
 	if s := state(); s.Ready != 0 || s.Serving != 2 {
 		t.Fatalf("%+v", s)
 	}
+
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 0), api.ExpectAny)))
 	w.Run(5 * time.Second)
 	if s := state(); s.State != "ok" || s.Ready != 0 || len(s.Instances) != 0 {

@@ -94,6 +94,7 @@ func (list controllers) validate(key string, value []byte) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -116,10 +117,12 @@ func (all helpers) status(now clock.Instant, status *api.Status) {
 		if h.Unresponsive {
 			info.SilentSeconds = max(1, int64(down/time.Second))
 		}
+
 		status.Cell.Helpers = append(status.Cell.Helpers, info)
 		if h.Working() || !h.Expected {
 			continue
 		}
+
 		alarm := api.Alarm{
 			Severity: "warning", Hint: "check the log of " + name,
 			Text: fmt.Sprintf("%s has been unavailable for %v: this cell cannot manage %s", name, down, h.Feature),
@@ -127,6 +130,7 @@ func (all helpers) status(now clock.Instant, status *api.Status) {
 		if down >= helperGrace {
 			alarm.Severity = "critical"
 		}
+
 		status.Alarms = append(status.Alarms, alarm)
 	}
 }

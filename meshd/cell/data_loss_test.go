@@ -26,16 +26,20 @@ func TestLossMarkerClearedAfterSnapshot(t *testing.T) {
 	if len(r.snapshots) != 1 || r.recovered != 0 {
 		t.Fatalf("before anything is stored: %d snapshots, recovered %d times", len(r.snapshots), r.recovered)
 	}
+
 	c.Stored(c.now, r.snapshots[0], errors.New("input/output error"))
 	if r.recovered != 0 {
 		t.Fatal("the loss marker was cleared although the snapshot failed")
 	}
+
 	for limit := c.now.Add(10 * time.Minute); len(r.snapshots) == 1 && c.now < limit; {
 		c.Tick(max(c.Deadline(), c.now.Add(time.Millisecond)))
 	}
+
 	if len(r.snapshots) != 2 {
 		t.Fatal("the failed snapshot was not retried")
 	}
+
 	c.Stored(c.now, r.snapshots[1], nil)
 	c.Stored(c.now, r.snapshots[1], nil)
 	if r.recovered != 1 {

@@ -14,16 +14,19 @@ func (c *Cell) viewDrain(key string) {
 	if !ok {
 		return
 	}
+
 	register, found := c.store.Get([]byte(key))
 	drained := found && !register.Absent()
 	if _, was := c.views.drained[id]; was == drained {
 		return
 	}
+
 	if drained {
 		c.views.drained[id] = struct{}{}
 	} else {
 		delete(c.views.drained, id)
 	}
+
 	c.controllers.clusterChanged()
 }
 
@@ -58,6 +61,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorInvalid, "drain: malformed request"))
 		return
 	}
+
 	id, mode := wire.CellID(binary.BigEndian.Uint64(payload)), payload[8]
 	wantDrained := mode != drainCancel
 	view := c.views.cells[id]
@@ -70,23 +74,28 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 		reply(Response{Status: api.NotFound})
 		return
 	}
+
 	if wantDrained {
 		if err := c.controllers.evacuator().BeforeDrain(id, mode == drainAbandon); err != nil {
 			reply(failure(api.ErrorInvalid, err.Error()))
 			return
 		}
 	}
+
 	key := schema.DrainKey(id)
 	register, found := c.store.Get([]byte(key))
+
 	// No write is needed, unless it has to resolve a conflict.
 	if c.isDrained(id) == wantDrained && !(found && register.Conflicted()) {
 		reply(Response{Status: api.OK})
 		return
 	}
+
 	var value []byte
 	if wantDrained {
 		value = []byte("drain")
 	}
+
 	c.operatorWrite(key, value, func(err error) {
 		if err != nil {
 			reply(writeFailure(key, err))

@@ -33,6 +33,7 @@ func (t *duplicateIDWatch) saw(now clock.Instant, address netip.AddrPort, incarn
 		t.incarnation = max(t.incarnation, incarnation)
 		return
 	}
+
 	// Only a return under a higher incarnation is evidence: a roaming machine keeps its incarnation.
 	if address == t.earlier && incarnation > t.incarnation {
 		if t.returns == 0 || now.Sub(t.since) > duplicateIDWindow {
@@ -41,6 +42,7 @@ func (t *duplicateIDWatch) saw(now clock.Instant, address netip.AddrPort, incarn
 		t.returns++
 		t.last = now
 	}
+
 	t.earlier, t.address, t.incarnation = t.address, address, incarnation
 }
 
@@ -55,10 +57,12 @@ func (c *Cell) watchDuplicateID(view *cellView, key string) {
 	if !found || !view.hasContact || len(view.contact.Candidates) == 0 {
 		return
 	}
+
 	dot, _, ok := register.Latest()
 	if !ok || dot.Actor != view.id {
 		return
 	}
+
 	view.duplicated.saw(c.now, view.contact.Candidates[0].Address, dot.Incarnation())
 }
 

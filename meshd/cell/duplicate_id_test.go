@@ -21,10 +21,12 @@ func TestDuplicateIDIsDistinguishedFromRoaming(t *testing.T) {
 		}
 		return w, end
 	}
+
 	turns := []netip.AddrPort{a, b, a, b, a}
 	if w, end := run(time.Second, 1, turns...); !w.duplicated(end) || w.duplicated(end.Add(duplicateIDWindow+1)) {
 		t.Errorf("twins: %+v", w)
 	}
+
 	for name, w := range map[string]func() (duplicateIDWatch, clock.Instant){
 		"roams":           func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 0, turns...) },
 		"moves":           func() (duplicateIDWatch, clock.Instant) { return run(time.Second, 1, a, b, c, b, c) },

@@ -18,6 +18,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 		w.Run(15 * time.Second)
 		digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 10), api.ExpectAny)))
 		w.Run(5 * time.Second)
+
 		for round := range 8 {
 			n := w.Node(1 + round%9)
 			n.PowerOff()
@@ -27,6 +28,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 7+round%4), api.ExpectAny)))
 			w.Run(4 * time.Second)
 		}
+
 		digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 2), api.ExpectAny)))
 		w.Run(3 * time.Minute)
 		var first string
@@ -40,6 +42,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 				if register.EntryCount() > 1 {
 					conflicts++
 				}
+
 				if _, value, ok := register.Latest(); ok && len(value) > 0 {
 					endpoint, err := schema.ParseCellEndpoint(value)
 					if err != nil {
@@ -50,6 +53,7 @@ func TestEndpointsNeverConflict(t *testing.T) {
 					}
 				}
 			}
+
 			if conflicts > 0 {
 				t.Errorf("seed %d: n%d holds %d endpoint keys in conflict", seed, n.Index, conflicts)
 			}
@@ -60,10 +64,12 @@ func TestEndpointsNeverConflict(t *testing.T) {
 				t.Errorf("seed %d: n%d reads %q, another cell %q", seed, n.Index, ready, first)
 			}
 		}
+
 		running := 0
 		for _, n := range w.Nodes() {
 			running += len(n.Running())
 		}
+
 		if running != 2 {
 			t.Errorf("seed %d: %d replicas run, 2 wanted; endpoints %q", seed, running, first)
 		}

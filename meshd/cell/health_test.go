@@ -37,9 +37,11 @@ func lonely(t testing.TB, options ...func(*Config)) *Cell {
 			}
 		},
 	}
+
 	for _, option := range options {
 		option(&config)
 	}
+
 	c := New(config)
 	c.Start(clock.Instant(time.Hour))
 	return c
@@ -56,6 +58,7 @@ func TestPlacementEligibility(t *testing.T) {
 			status: schema.CellStatus{MemberState: schema.Alive, Incarnation: 1},
 		}
 	}
+
 	cases := []struct {
 		name   string
 		change func(v *cellView)
@@ -74,6 +77,7 @@ func TestPlacementEligibility(t *testing.T) {
 		{"on hold", func(v *cellView) { v.dampedUntil = c.now + 1 }, healthDamped},
 		{"after the hold", func(v *cellView) { v.dampedUntil = c.now }, healthFull},
 	}
+
 	for _, test := range cases {
 		view := base()
 		test.change(view)
@@ -81,11 +85,13 @@ func TestPlacementEligibility(t *testing.T) {
 			t.Errorf("%s: %d, want %d", test.name, got, test.want)
 		}
 	}
+
 	self := base()
 	self.id, self.status.MemberState = 7, schema.Dead
 	if c.healthOf(self) != healthFull {
 		t.Error("a cell must stay eligible to itself regardless of its status")
 	}
+
 	c.lifecycle.Leave([]byte{0, 1}, func(Response) {})
 	if c.healthOf(self) != healthKeep {
 		t.Error("a leaving cell must not accept new instances")
@@ -98,6 +104,7 @@ func TestFlapDampingDoubles(t *testing.T) {
 	c := lonely(t)
 	view := &cellView{id: 8, hasContact: true, hasStatus: true}
 	c.views.cells[8], c.views.ids = view, append(c.views.ids, 8)
+
 	absence := func(length time.Duration) time.Duration {
 		view.status.MemberState = schema.Dead
 		c.updateDamping()
@@ -107,22 +114,26 @@ func TestFlapDampingDoubles(t *testing.T) {
 		if view.dampedUntil <= c.now {
 			return 0
 		}
+
 		hold := view.dampedUntil.Sub(c.now)
 		c.now = view.dampedUntil
 		if next := c.updateDamping(); next != clock.Never || view.dampedUntil != 0 {
 			t.Fatalf("flap damping did not expire: %v", next)
 		}
+
 		return hold
 	}
 	if hold := absence(time.Second); hold != 0 {
 		t.Errorf("a second's absence costs %v", hold)
 	}
+
 	want := []time.Duration{10, 20, 40, 80, 160, 300, 300}
 	for i, seconds := range want {
 		if hold := absence(time.Minute); hold != seconds*time.Second {
 			t.Errorf("absence %d: hold %v, want %v", i+1, hold, seconds*time.Second)
 		}
 	}
+
 	c.now = c.now.Add(flapMemory + time.Second)
 	if hold := absence(time.Minute); hold != 10*time.Second {
 		t.Errorf("after ten quiet minutes: hold %v", hold)

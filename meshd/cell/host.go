@@ -41,6 +41,7 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 	if view == nil {
 		return controller.Member{}, false
 	}
+
 	health := c.healthOf(view)
 	m := controller.Member{
 		ID: id, Contact: &view.contact, Capacity: &view.capacity, Address: c.AddressOf(id),
@@ -51,9 +52,11 @@ func (h host) Member(id wire.CellID) (controller.Member, bool) {
 	if view.hasStatus {
 		m.State = view.status.MemberState
 	}
+
 	if peer := c.members.Get(id); peer != nil {
 		m.RoundTrip = peer.RTTMin
 	}
+
 	return m, true
 }
 

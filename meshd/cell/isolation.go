@@ -49,6 +49,7 @@ func (c *Cell) minority() bool {
 	if since == 0 {
 		return c.detector.Isolated(c.now)
 	}
+
 	suspected, silent, undecided := 0, 0, 0
 	answered := 1 // this cell
 	for i := range c.members.Len() {
@@ -67,6 +68,7 @@ func (c *Cell) minority() bool {
 			undecided++
 		}
 	}
+
 	// A peer that is merely overdue counts as failed only in the second test, which needs at least silentMin failures.
 	mostMembersLost := suspected > silent+answered+undecided
 	failed := suspected + silent
@@ -79,11 +81,13 @@ func (c *Cell) unreached(m *member) bool {
 	if c.detector.Suspected(m.ID) || !m.InService() {
 		return true
 	}
+
 	// An isolated cell has not had time to suspect every peer, so an overdue response counts too.
 	since := c.detector.Doubted()
 	if c.isolation.since == 0 || since == 0 {
 		return false
 	}
+
 	return m.Answered < since && swim.Silent(c.now, since, m)
 }
 
@@ -92,12 +96,14 @@ func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
 	if c.isolation.since == 0 || c.membership.Revoked(c.config.Self) {
 		return
 	}
+
 	reached, all := 0, c.members.Len()
 	for i := range all {
 		if !c.unreached(c.members.At(i)) {
 			reached++
 		}
 	}
+
 	add("critical", fmt.Sprintf("this cell is isolated: it has reached only %d of the %d other cells for %v; "+
 		"information about the rest may be stale", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
 		"check its network; running instances continue, but new starts are delayed")
@@ -130,6 +136,7 @@ func (c *Cell) tickIsolation() {
 	if c.lifecycle.Phase() == Booting || !due {
 		return
 	}
+
 	s.checked = c.now
 	c.probeDeparted()
 	lost := c.minority()
@@ -157,7 +164,9 @@ func (c *Cell) probeDeparted() {
 	if isolated := s.since != 0 || c.allPeersUnreachable(); !isolated {
 		return
 	}
+
 	s.probedAt = c.now
+
 	// The departed cells take turns in the order of their IDs.
 	next, first := wire.CellID(0), wire.CellID(0)
 	for id, view := range c.views.cells {
@@ -172,13 +181,16 @@ func (c *Cell) probeDeparted() {
 			first = id
 		}
 	}
+
 	if next == 0 {
 		next = first
 	}
+
 	s.lastProbed = next
 	if next == 0 {
 		return
 	}
+
 	candidates := c.views.cells[next].contact.Candidates
 	if address := nat.Choose(c.transport.NAT().Candidates(nil), candidates, c.transport.Admissible); address.IsValid() {
 		c.transport.Probe(next, address) // an address from the store needs no amplification limit
@@ -217,6 +229,7 @@ func (c *Cell) healthOf(view *cellView) health {
 	if !view.hasContact || !view.hasStatus || view.contact.Flags&(schema.FlagDegraded|schema.FlagEphemeral) != 0 {
 		return healthOut
 	}
+
 	switch view.status.MemberState {
 	case schema.Alive, schema.Suspect: // a suspect may yet refute
 	case schema.Leaving:
@@ -224,10 +237,12 @@ func (c *Cell) healthOf(view *cellView) health {
 	default:
 		return healthOut
 	}
+
 	// An isolated cell publishes no suspicions, so the status of an unreachable peer still reads alive.
 	if c.isolation.alone && c.detector.Suspected(view.id) && !view.restarting(c.now) {
 		return healthOut
 	}
+
 	cordoned := view.hasCapacity && view.capacity.Cordoned
 	if cordoned || c.isDrained(view.id) || c.authority.FollowsOtherRoot(view.id) {
 		return healthKeep
@@ -235,6 +250,7 @@ func (c *Cell) healthOf(view *cellView) health {
 	if view.dampedUntil > c.now {
 		return healthDamped
 	}
+
 	return healthFull
 }
 
@@ -268,6 +284,7 @@ func (c *Cell) updateDamping() clock.Instant {
 		if id == c.config.Self || !view.hasStatus {
 			continue
 		}
+
 		out := view.status.MemberState == schema.Dead || view.status.MemberState == schema.Gone
 		switch {
 		case out && view.outSince == 0:
@@ -275,6 +292,7 @@ func (c *Cell) updateDamping() clock.Instant {
 		case !out && view.outSince != 0:
 			c.readmit(view)
 		}
+
 		if view.dampedUntil > c.now {
 			next = clock.Earliest(next, view.dampedUntil)
 		} else if view.dampedUntil != 0 {
@@ -282,6 +300,7 @@ func (c *Cell) updateDamping() clock.Instant {
 			c.controllers.clusterChanged()
 		}
 	}
+
 	return next
 }
 
@@ -296,6 +315,7 @@ func (c *Cell) readmit(view *cellView) {
 	if view.returnedAt == 0 || c.now.Sub(view.returnedAt) > flapMemory {
 		view.flaps = 0
 	}
+
 	delayMax := max(readmissionHoldMax, c.timing.ReadmissionHold) // a longer configured delay is not shortened
 	delay := min(c.timing.ReadmissionHold<<min(view.flaps, dampingDoublingsMax), delayMax)
 	view.flaps++

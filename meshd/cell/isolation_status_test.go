@@ -22,6 +22,7 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 		}
 		w.Run(5 * time.Second)
 	}
+
 	n := w.Node(5)
 	cellsWithLoad := func() (known int) {
 		for _, c := range statusOf(t, w, n).Cells {
@@ -34,6 +35,7 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 	if s := statusOf(t, w, n); cellsWithLoad() != 6 || s.NeedsHuman || s.Cell.Isolated != "" {
 		t.Fatalf("%d cells with load metrics before the partition, %+v", cellsWithLoad(), s.Alarms)
 	}
+
 	w.Isolate(n)
 	w.Run(16 * time.Second)
 	s := statusOf(t, w, n)
@@ -41,14 +43,17 @@ func TestIsolationAlarmComesFirst(t *testing.T) {
 		len(s.Alarms) == 0 || s.Alarms[0].Text != s.Cell.Isolated || s.Alarms[0].Severity != "critical" || !s.NeedsHuman {
 		t.Errorf("%q, %+v", s.Cell.Isolated, s.Alarms)
 	}
+
 	for _, c := range s.Cells {
 		if c.Unreached == c.Self {
 			t.Errorf("cell %s: unreached %v", c.ID, c.Unreached)
 		}
 	}
+
 	if cellsWithLoad() != 1 {
 		t.Errorf("%d cells have load metrics", cellsWithLoad())
 	}
+
 	w.Unite()
 	w.Run(30 * time.Second)
 	if s := statusOf(t, w, n); s.Cell.Isolated != "" || s.NeedsHuman || cellsWithLoad() != 6 {

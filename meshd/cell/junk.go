@@ -43,6 +43,7 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 	dot, value, _, _ := wire.NextEntry(record.Entries)
 	quota := int(c.config.KeysMax)
 	exhausted := c.store.Written(dot.Actor) >= quota && schema.NamesWriter(record.Name)
+
 	// Anyone can make up writers that are not members, so they share one quota. It ends halfway between KeysMax and the
 	// store's hard limit, which is twice that.
 	crowded := c.store.Len() >= quota+quota/2 && !j.byMember(record.Name, record.Entries)
@@ -53,19 +54,23 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 	if _, found := c.store.Get(record.Name); found {
 		return false // the record adds no key
 	}
+
 	culprit := dot.Actor
 	if !exhausted {
 		culprit = from // the writer is not a member, so the operator can only revoke the sender
 	}
+
 	// A quota must never prevent a revocation.
 	if schema.FamilyOf(record.Name).ID == schema.FamilyMember && c.membership.Reserved(value) {
 		return false
 	}
+
 	if !c.alarms.has(alarmQuota) {
 		c.alarms.raise(alarmQuota, "critical", "cell "+culprit.String()+" has written more keys than its quota, or passes on keys of "+
 			"unknown cells; further ones are refused",
 			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell")
 	}
+
 	return true
 }
 
@@ -76,12 +81,14 @@ func (j *junk) byMember(name, entries []byte) bool {
 		id, _, _ := schema.HealthKey(string(name))
 		return c.membership.Standing(id) == membership.Member
 	}
+
 	for len(entries) > 0 {
 		var dot wire.Dot
 		if dot, _, entries, _ = wire.NextEntry(entries); c.membership.Standing(dot.Actor) == membership.Member {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -99,12 +106,14 @@ func (j *junk) bloated(r register) bool {
 	if len(r.Entries())+len(r.Context()) <= foreignBytesMax {
 		return false
 	}
+
 	size := 0
 	r.Dots(func(dot wire.Dot, entrySize int) {
 		if j.c.membership.Standing(dot.Actor) != membership.Member {
 			size += wire.DotSize + entrySize
 		}
 	})
+
 	return size > foreignBytesMax
 }
 
@@ -116,13 +125,16 @@ func (j *junk) trim(name string) {
 		if c.membership.Standing(dot.Actor) == membership.Member {
 			return true
 		}
+
 		// Drop dots without a value, and the values of writers that no revocation names.
 		if entrySize == 0 || !c.membership.Named(dot.Actor) {
 			return false
 		}
+
 		room -= wire.DotSize + entrySize
 		return room >= 0
 	})
+
 	c.changed([]byte(name), change{})
 }
 
@@ -132,8 +144,10 @@ func (j *junk) tick() {
 	if !j.ready() {
 		return
 	}
+
 	j.due = false
 	names, bloated := j.find()
+
 	// A bloated register is a flood by itself. Without a flood, the junk stays.
 	if len(names) > junkTolerated || len(bloated) > 0 {
 		j.floodUntil = c.now.Add(floodDuration)
@@ -141,14 +155,17 @@ func (j *junk) tick() {
 	if len(names)+len(bloated) == 0 || !j.flooded(c.now) {
 		return
 	}
+
 	degraded := c.store.Degraded()
 	for _, name := range bloated {
 		j.trim(name)
 	}
+
 	for _, name := range names {
 		c.store.Remove([]byte(name))
 		c.changed([]byte(name), change{})
 	}
+
 	c.alarms.clear(alarmQuota)
 	c.schedule.republish = c.schedule.republish || degraded // the contact says whether the store is full
 }
@@ -166,10 +183,12 @@ func (j *junk) find() (names, bloated []string) {
 	var foreign []register       // written by no member
 	volumes := map[string]bool{} // that members have written about
 	full := c.store.Len() >= c.keyLimit()
+
 	c.store.Walk("", func(r register) bool {
 		if j.bloated(r) {
 			bloated = append(bloated, string(r.Name()))
 		}
+
 		switch family := schema.FamilyOf(r.Name()).ID; {
 		case family == schema.FamilyTrust:
 			// A statement does not show which cell wrote it, and some refused ones are history that other hosts need.
@@ -182,11 +201,13 @@ func (j *junk) find() (names, bloated []string) {
 		case family == schema.FamilyVolume:
 			volumes[subjectOf(r.Name())] = true
 		}
+
 		return true
 	})
 	if len(foreign) == 0 {
 		return names, bloated
 	}
+
 	needed := c.membership.Needed()
 	var used []register
 	for _, r := range foreign {
@@ -198,6 +219,7 @@ func (j *junk) find() (names, bloated []string) {
 			names = append(names, string(r.Name()))
 		}
 	}
+
 	return append(names, j.excess(used)...), bloated
 }
 
@@ -209,6 +231,7 @@ func (j *junk) find() (names, bloated []string) {
 func (j *junk) excess(used []register) (names []string) {
 	c := j.c
 	keptMax := c.keyLimit() / 4
+
 	// As with other floods, the cell goes on dropping for a while, because its peers offer the records again.
 	if len(used) >= c.keyLimit() {
 		j.excessUntil = c.now.Add(floodDuration)
@@ -216,11 +239,13 @@ func (j *junk) excess(used []register) (names []string) {
 	if c.now >= j.excessUntil {
 		return nil
 	}
+
 	type group struct {
 		label   string
 		revoked bool
 		names   []string
 	}
+
 	byLabel := map[string]*group{}
 	for _, r := range used {
 		dot, _, _ := r.Latest()
@@ -232,8 +257,10 @@ func (j *junk) excess(used []register) (names []string) {
 		if byLabel[label] == nil {
 			byLabel[label] = &group{label: label, revoked: c.membership.Named(dot.Actor)}
 		}
+
 		byLabel[label].names = append(byLabel[label].names, string(r.Name()))
 	}
+
 	groups := slices.SortedFunc(maps.Values(byLabel), func(a, b *group) int {
 		return cmp.Or(cmp.Compare(len(b.names), len(a.names)), cmp.Compare(a.label, b.label))
 	})
@@ -244,6 +271,7 @@ func (j *junk) excess(used []register) (names []string) {
 			}
 		}
 	}
+
 	return names
 }
 
@@ -278,6 +306,7 @@ func (j *junk) inUse(r register, volumes map[string]bool) bool {
 		// The record belongs to a workload. A key without a kind makes namesake match every kind.
 		return c.namesake("."+subject) != ""
 	}
+
 	return false
 }
 

@@ -51,6 +51,7 @@ func (c *Cell) viewValue(name string) {
 	if !ok {
 		return
 	}
+
 	register, found := c.store.Get([]byte(name))
 	keys := c.views.values[workload]
 	if !found || register.Absent() {
@@ -59,10 +60,12 @@ func (c *Cell) viewValue(name string) {
 		}
 		return
 	}
+
 	if keys == nil {
 		keys = make(map[string]struct{})
 		c.views.values[workload] = keys
 	}
+
 	keys[key] = struct{}{}
 }
 
@@ -73,14 +76,17 @@ func (c *Cell) ReadValue(workload, key string, index int) (Value, error) {
 	if err != nil {
 		return Value{}, err
 	}
+
 	register, found := c.store.Get([]byte(name))
 	if !found {
 		return Value{}, ErrValueAbsent
 	}
+
 	type sibling struct {
 		dot   wire.Dot
 		value []byte
 	}
+
 	var siblings []sibling
 	for raw := register.Entries(); len(raw) > 0; {
 		dot, value, rest, ok := wire.NextEntry(raw)
@@ -91,17 +97,20 @@ func (c *Cell) ReadValue(workload, key string, index int) (Value, error) {
 			siblings = append(siblings, sibling{dot, value})
 		}
 	}
+
 	slices.SortFunc(siblings, func(a, b sibling) int {
 		if a.dot.Sequence != b.dot.Sequence {
 			return -compare(a.dot.Sequence, b.dot.Sequence)
 		}
 		return -compare(uint64(a.dot.Actor), uint64(b.dot.Actor))
 	})
+
 	// An absent value still has a context, with which a write supersedes the deletions.
 	seen := slices.Clone(register.Context())
 	if index < 0 || index >= len(siblings) {
 		return Value{Siblings: len(siblings), Seen: seen}, ErrValueAbsent
 	}
+
 	return Value{Data: slices.Clone(siblings[index].value), Siblings: len(siblings), Seen: seen}, nil
 }
 
@@ -121,6 +130,7 @@ func (c *Cell) ReadValues(workload string, yield func(key string, value Value)) 
 	for key := range c.views.values[workload] {
 		keys = append(keys, key)
 	}
+
 	slices.Sort(keys)
 	for _, key := range keys {
 		if value, err := c.ReadValue(workload, key, 0); err == nil {
@@ -152,11 +162,13 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 		done(ErrValueLater)
 		return
 	}
+
 	_, present := c.views.values[workload][key]
 	if len(value) == 0 && !present {
 		done(ErrValueAbsent)
 		return
 	}
+
 	// A deleted key no longer counts for its workload, but its tombstone keeps its place in the store.
 	_, found := c.store.Get([]byte(name))
 	workloadFull := !present && len(c.views.values[workload]) >= keysMax
@@ -164,6 +176,7 @@ func (c *Cell) writeValue(workload, key string, value, seen []byte, keysMax int,
 		done(ErrValueQuota)
 		return
 	}
+
 	value, seen = slices.Clone(value), slices.Clone(seen)
 	compose := func(dot wire.Dot) []byte { return c.composeOver([]byte(name), value, dot, seen) }
 	c.durableWrite(name, compose, func(err error) {

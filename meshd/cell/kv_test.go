@@ -22,6 +22,7 @@ func put(t *testing.T, w *sim.World, n *sim.Node, workload, key, value string, s
 	t.Helper()
 	var result error
 	done := false
+
 	n.Input(func(now clock.Instant) {
 		n.Cell().WriteValue(now, workload, key, []byte(value), seen, 1000, func(err error) {
 			if done {
@@ -33,6 +34,7 @@ func put(t *testing.T, w *sim.World, n *sim.Node, workload, key, value string, s
 	if _, ok := w.Until(time.Minute, func() bool { return done }); !ok {
 		t.Fatal("not answered")
 	}
+
 	return result
 }
 
@@ -61,17 +63,20 @@ func TestKVIsConfinedToWorkload(t *testing.T) {
 			t.Errorf("%.20q: %v", key, err)
 		}
 	}
+
 	for _, workload := range []string{"", "a.b", "A", "../x", "a b", strings.Repeat("w", 64)} {
 		if err := put(t, w, n, workload, "k", "v", nil); !errors.Is(err, cell.ErrValueKey) {
 			t.Errorf("workload %.20q: %v", workload, err)
 		}
 	}
+
 	after := keys(t, w, n)
 	for _, key := range after {
 		if strings.HasPrefix(key, "kv.") && !strings.HasPrefix(key, "kv.mine.") {
 			t.Errorf("key %q was written", key)
 		}
 	}
+
 	if len(after) != before+7 {
 		t.Errorf("%d keys became %d: %q", before, len(after), after)
 	}
@@ -95,15 +100,18 @@ func TestTwoWriters(t *testing.T) {
 	if err := put(t, w, a, "w", "k", "one", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Run(2 * time.Second)
 	atA, atB := get(t, a, "w", "k", 0), get(t, b, "w", "k", 0)
 	if string(atB.Data) != "one" || atB.Siblings != 1 || !bytes.Equal(atA.Seen, atB.Seen) {
 		t.Fatalf("%+v and %+v", atA, atB)
 	}
+
 	// Both write over "one" without having seen each other.
 	if err := errors.Join(put(t, w, a, "w", "k", "from a", atA.Seen), put(t, w, b, "w", "k", "from b", atB.Seen)); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Run(2 * time.Second)
 	first := map[string]bool{}
 	for _, n := range []*sim.Node{a, b} {
@@ -112,14 +120,17 @@ func TestTwoWriters(t *testing.T) {
 		if v.Siblings != 2 || bytes.Equal(v.Data, second.Data) || string(v.Data) == "one" {
 			t.Fatalf("%+v, then %+v", v, second)
 		}
+
 		first[string(v.Data)] = true
 		if _, err := n.Cell().ReadValue("w", "k", 2); !errors.Is(err, cell.ErrValueAbsent) {
 			t.Fatalf("a third value: %v", err)
 		}
 	}
+
 	if len(first) != 1 {
 		t.Fatalf("the cells give different values first: %v", first)
 	}
+
 	// B writes without rereading, which supersedes its own value but not A's.
 	if err := put(t, w, b, "w", "k", "b again", atB.Seen); err != nil {
 		t.Fatal(err)
@@ -127,10 +138,12 @@ func TestTwoWriters(t *testing.T) {
 	if v := get(t, b, "w", "k", 0); v.Siblings != 2 || string(v.Data) != "b again" {
 		t.Fatalf("%+v", v)
 	}
+
 	// After a fresh read, its write supersedes both.
 	if err := put(t, w, b, "w", "k", "merged", get(t, b, "w", "k", 0).Seen); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Run(2 * time.Second)
 	if v := get(t, a, "w", "k", 0); v.Siblings != 1 || string(v.Data) != "merged" {
 		t.Fatalf("%+v", v)
@@ -138,12 +151,14 @@ func TestTwoWriters(t *testing.T) {
 	if err := put(t, w, a, "w", "k", "", get(t, a, "w", "k", 0).Seen); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Run(2 * time.Second)
 	for _, n := range []*sim.Node{a, b} {
 		if _, err := n.Cell().ReadValue("w", "k", 0); !errors.Is(err, cell.ErrValueAbsent) {
 			t.Fatalf("deleted: %v", err)
 		}
 	}
+
 	if err := put(t, w, a, "w", "k", "", nil); !errors.Is(err, cell.ErrValueAbsent) {
 		t.Fatalf("deleted twice: %v", err)
 	}
@@ -162,17 +177,20 @@ func TestKVKeyLimit(t *testing.T) {
 		w.Until(time.Minute, func() bool { return done })
 		return result
 	}
+
 	for i := range 5 {
 		if err := limited(fmt.Sprint(i), "v"); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := limited("5", "v"); !errors.Is(err, cell.ErrValueQuota) {
 		t.Fatalf("a sixth key: %v", err)
 	}
 	if err := errors.Join(limited("4", "changed"), limited("3", ""), limited("5", "v")); err != nil {
 		t.Fatal(err)
 	}
+
 	var seen []string
 	n.Cell().ReadValues("w", func(key string, value cell.Value) { seen = append(seen, key+"="+string(value.Data)) })
 	if got := strings.Join(seen, " "); got != "0=v 1=v 2=v 4=changed 5=v" {
@@ -188,6 +206,7 @@ func TestValuesSurviveARestart(t *testing.T) {
 	if err := put(t, w, n, "w", "k", "v", nil); err != nil {
 		t.Fatal(err)
 	}
+
 	n.PowerOff()
 	w.Run(time.Second)
 	n.Boot()
@@ -206,10 +225,12 @@ func TestInvokeErrorMessages(t *testing.T) {
 	n := w.Node(0)
 	digest(t, ask(t, w, n, write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	wanted := &workload.Spec{Runtime: workload.RuntimeWasm, Replicas: 1, Image: "https://modules.example/a.wasm"}
+
 	module, err := workload.Encode(wanted)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	digest(t, ask(t, w, n, write(api.CodeSet, "wasm.thumbs", module, api.ExpectAbsent)))
 	for name, want := range map[string]string{
 		"web":     "spread.web is not a Wasm module: only modules can be invoked",
@@ -219,7 +240,9 @@ func TestInvokeErrorMessages(t *testing.T) {
 			t.Errorf("%s: %q, %v, want %q", name, got, again, want)
 		}
 	}
+
 	w.Run(10 * time.Second)
+
 	// Use the simulated host's instance ID; otherwise that instance would still count as ready.
 	id := reconcile.InstanceID{Digest: wanted.InstanceDigest(), KeyHash: n.Cell().Store().Hash([]byte("wasm.thumbs"))}
 	on := fmt.Sprintf("the instance of wasm.thumbs on cell %s ", n.ID())

@@ -20,6 +20,7 @@ func sealed(t *testing.T, key, value string, store bool) cell.Request {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return cell.Request{Code: api.CodeEnvironment,
 		Payload: api.EnvironmentRequest{Store: store, Key: key, Plain: plain}.Append(nil)}
 }
@@ -39,15 +40,18 @@ func TestEnvironmentDigestIsKeyed(t *testing.T) {
 	if w.Node(0).Bodies() != 0 {
 		t.Error("asking for a digest stored something")
 	}
+
 	other := cluster(t, sim.Options{Seed: 2, Cells: 1})
 	if foreign := ask(t, other, other.Node(0), sealed(t, "spread.web", "geheim", false)); string(foreign.Payload) == string(first.Payload) {
 		t.Error("two clusters produce the same digest, which allows guessing attacks")
 	}
+
 	ask(t, w, w.Node(0), sealed(t, "spread.web", strings.Repeat("geheim", 300), true))
 	w.Run(time.Second)
 	if got := w.Node(1).Bodies(); got != 1 {
 		t.Errorf("the peer stores %d bodies, want 1", got)
 	}
+
 	for name, request := range map[string]cell.Request{
 		"no workload": sealed(t, "join.window", "geheim", true),
 		"empty":       {Code: api.CodeEnvironment},
@@ -73,21 +77,25 @@ func TestDrainCommandIsChecked(t *testing.T) {
 	if r := ask(t, w, w.Node(0), request("\x00\x00\x00\x00\x00\x00\x00\x01\x01")); r.Status != api.NotFound {
 		t.Errorf("unknown cell: %d", r.Status)
 	}
+
 	w.Node(0).Drain(w.Node(1), true)
 	w.Run(3 * time.Second)
 	var status api.Status
 	if err := json.Unmarshal(ask(t, w, w.Node(1), cell.Request{Code: api.CodeStatus}).Payload, &status); err != nil {
 		t.Fatal(err)
 	}
+
 	drained := 0
 	for _, c := range status.Cells {
 		if c.Drained && !c.InPlacement && c.Self {
 			drained++
 		}
 	}
+
 	if drained != 1 {
 		t.Errorf("%+v", status.Cells)
 	}
+
 	// Operators cannot write keys that the cells manage.
 	if r := ask(t, w, w.Node(0), write(api.CodeSet, "cell.0000000000000001.drain", []byte("x"), api.ExpectAny)); r.Status != api.Error {
 		t.Error("a plain write of a drain key was accepted")

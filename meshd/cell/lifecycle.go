@@ -22,6 +22,7 @@ func newLifecycle(c *Cell) *lifecycle.Lifecycle {
 		Member:  func(id wire.CellID) bool { return c.membership.Standing(id) == membership.Member },
 		Entropy: k.Entropy, Wall: k.Wall, Token: k.JoinToken,
 	})
+
 	c.Register(rules.Registration())
 	c.membership.Revoking = func(done func()) {
 		// A revocation invalidates the join keys, so admission needs a new salt. It is written in a new incarnation,
@@ -32,6 +33,7 @@ func newLifecycle(c *Cell) *lifecycle.Lifecycle {
 			done()
 		})
 	}
+
 	return lifecycle.New(lifecycleHost{transportHost{c}}, c.transport, rules, lifecycle.Config{
 		Self: k.Self, Public: k.Identity.Public(), SecretHash: k.SecretHash, Hostname: k.Hostname, Versions: k.Versions, Loopback: k.Loopback,
 		Cluster: k.Cluster, Peers: k.Peers, Joining: k.Joining, Lost: k.Lost, Renewed: k.Renewed,
@@ -127,6 +129,7 @@ func (h lifecycleHost) Import(name string, value, environment []byte, since uint
 			return true // both clusters have the same value
 		}
 	}
+
 	value = c.controllers.writes(name).Import(name, value, environment)
 	dot := c.nextDot()
 	record := wire.Record{
@@ -137,6 +140,7 @@ func (h lifecycleHost) Import(name string, value, environment []byte, since uint
 		c.counters.rejected++
 		return false
 	}
+
 	c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
 	c.ownStable()
 	c.changed(record.Name, change{spread: true})

@@ -47,11 +47,13 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 	elapsed := now.Sub(c.load.sampled)
 	c.load.sampled = now
 	c.noteDisk(sample.Disk)
+
 	for i, value := range [3]int{sample.CPU, sample.Memory, sample.Disk} {
 		m := &c.load.metrics[i]
 		if !m.known {
 			m.publishedAt = now // wait a full interval for a meaningful average
 		}
+
 		m.add(min(max(value, 0), 100*hundredth), elapsed)
 		if c.lifecycle.Phase() == Active && m.shouldPublish(now) {
 			m.percent = (m.average + hundredth/2) / hundredth // rounded
@@ -60,6 +62,7 @@ func (c *Cell) Load(now clock.Instant, sample HostLoad) {
 			c.publish(schema.LoadKey(c.config.Self, loadFields[i]), schema.AppendLoad(nil, uint8(m.percent)))
 		}
 	}
+
 	c.processChanges()
 }
 
@@ -101,9 +104,11 @@ func (m *loadMetric) shouldPublish(now clock.Instant) bool {
 	if !m.published {
 		return true
 	}
+
 	moved := m.average - m.percent*hundredth
 	if moved < 0 {
 		moved = -moved
 	}
+
 	return moved >= loadPoints*hundredth && moved*100 >= m.percent*hundredth*loadRelativePercent
 }

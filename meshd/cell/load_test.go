@@ -23,6 +23,7 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 	w.Run(time.Second)
 	key := []byte(schema.LoadKey(n.ID(), schema.LoadCPU))
 	var seen uint64
+
 	for i := range minutes * 12 {
 		w.Run(5 * time.Second)
 		n.Input(func(now clock.Instant) { n.Cell().Load(now, cell.HostLoad{CPU: cpu(i), Memory: 4000}) })
@@ -35,6 +36,7 @@ func sample(t *testing.T, minutes int, cpu func(i int) int) (writes int, last ui
 			last, _ = schema.ParseLoad(value)
 		}
 	}
+
 	return writes, last
 }
 
@@ -61,6 +63,7 @@ func TestLoadChangesAreRateLimited(t *testing.T) {
 	if writes < 2 || writes > 5 || last < 70 {
 		t.Errorf("%d writes, last %d %%", writes, last)
 	}
+
 	writes, _ = sample(t, 10, func(i int) int { return i % 2 * 10000 })
 	if writes > 20 {
 		t.Errorf("%d writes in 10 minutes of a load that jumps all the time", writes)
@@ -74,6 +77,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 	n := w.Node(0)
 	n.Boot()
 	w.Run(time.Second)
+
 	for _, c := range []struct {
 		disk     int
 		severity string
@@ -91,6 +95,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 		if err := json.Unmarshal(ask(t, w, n, cell.Request{Code: api.CodeStatus}).Payload, &status); err != nil {
 			t.Fatal(err)
 		}
+
 		i := slices.IndexFunc(status.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "file system") })
 		switch {
 		case i < 0 && c.severity != "", i >= 0 && c.severity == "":

@@ -41,12 +41,14 @@ func (h membershipHost) StandingChanged(id wire.CellID) {
 		c.schedule.checkRevoked = true
 		return
 	}
+
 	// A cell that a revocation names gets a view even if it has no records. Status lists the views, and "colloid trust
 	// init" takes the revocations to sign from that list.
 	if c.views.cells[id] != nil || c.membership.Named(id) {
 		c.view([]byte(schema.ContactKey(id)))
 		c.view([]byte(schema.StatusKey(id)))
 	}
+
 	if c.membership.Standing(id) != membership.Member {
 		c.junk.due = true // its records may have become junk
 		c.transport.Pending.Remove(id)
@@ -85,11 +87,13 @@ func (h transportHost) unappliedRevocations(records []byte) (unapplied []wire.Ce
 		if schema.FamilyOf(record.Name).ID != schema.FamilyMember {
 			continue
 		}
+
 		_, value, _, _ := wire.NextEntry(record.Entries)
 		if target := h.c.membership.Unapplied(record.Name, value); target != 0 {
 			unapplied = append(unapplied, target)
 		}
 	}
+
 	return unapplied
 }
 
@@ -111,16 +115,19 @@ func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 			c.transport.Counters.Malformed++
 			return
 		}
+
 		dot, value, _, _ := wire.NextEntry(record.Entries)
 		entry := crdt.Entry{Dot: dot, Value: value, Proof: wire.ProofAt(record.Entries)}
 		family := schema.FamilyOf(record.Name).ID
 		wanted := false
+
 		switch family {
 		case schema.FamilyTrust:
 			wanted = c.authority.Authorizes(entry)
 		case schema.FamilyMember:
 			wanted = trusted || c.membership.Allowed(identity.Signer(entry))
 		}
+
 		if !wanted {
 			continue
 		}
@@ -130,6 +137,7 @@ func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 		if !c.merge(from, &record).Changed {
 			continue
 		}
+
 		// Do not wait for a snapshot: a crash must not undo a revocation.
 		c.config.Storage.AppendWrite(c.nextTicket(), wire.AppendStateRecord(nil, &record))
 		// The next record may depend on this one, so the allow list cannot wait for processChanges.
@@ -139,6 +147,7 @@ func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 		} else {
 			c.membership.KeyChanged(family, record.Name)
 		}
+
 		c.membership.Update()
 	}
 }
@@ -150,6 +159,7 @@ func (c *Cell) admitByPredecessor() {
 	if predecessor == nil {
 		return
 	}
+
 	id := predecessor.Public().ID()
 	value := c.membership.Admission(c.config.Identity.Public())
 	name := []byte(schema.MemberKey(id, value))

@@ -17,6 +17,7 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 		c.transport.Counters.Malformed++
 		return
 	}
+
 	outcome := c.merge(from, record)
 	if outcome.Rejected {
 		return
@@ -24,11 +25,13 @@ func (c *Cell) receiveDelta(from wire.CellID, header wire.Header, payload []byte
 	if outcome.Stale {
 		c.answerStale(from)
 	}
+
 	// Cells free a tombstone at different times. A write by a cell that has freed it does not supersede it here, and
 	// looks like a conflict with a concurrent deletion. Only an anti-entropy session can tell the two cases apart.
 	if outcome.Changed && hasTombstoneBesideValue(c.store, record.Name) {
 		c.resync.Want(from)
 	}
+
 	c.transport.Send(from, wire.TypeDeltaAck, header.Nonce, wire.AppendDeltaAck(c.payload[:0], record.KeyHash))
 }
 
@@ -38,12 +41,14 @@ func hasTombstoneBesideValue(store *crdt.Store, name []byte) bool {
 	if !found || r.EntryCount() < 2 || r.Deleted() {
 		return false
 	}
+
 	for entries := r.Entries(); len(entries) > 0; {
 		var value []byte
 		if _, value, entries, _ = wire.NextEntry(entries); len(value) == 0 {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -59,6 +64,7 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 		c.counters.rejected++
 		return crdt.Outcome{Rejected: true}
 	}
+
 	outcome := c.store.MergeVerified(record, c.signatures.verify)
 	if outcome.Forged {
 		c.signatures.forged("rejected a forged record of " + string(record.Name) + ", sent as cell " + from.String())
@@ -70,19 +76,23 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	if outcome.OwnDotAhead {
 		c.noteOwnDotAhead(record)
 	}
+
 	if outcome.DuplicateDot {
 		c.alarms.raise(alarmDuplicateDot, "critical", "one cell ID and sequence number wrote two different values to "+
 			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
 	}
+
 	// The change has no effect, because this key's value comes from signed statements. Status reports the attempt.
 	if outcome.Changed && (reader{c}).signed(record.Name) {
 		c.authority.Unsigned(record.Name)
 	}
+
 	if outcome.Changed {
 		spread := c.lifecycle.Phase() != Booting
 		rateLimited := spread && !c.mayForward(record)
 		c.changed(record.Name, change{from: from, spread: spread, late: rateLimited})
 	}
+
 	return outcome
 }
 
@@ -97,6 +107,7 @@ func (c *Cell) mayForward(record *wire.Record) bool {
 	if schema.CategoryOf(record.Name) == schema.Status {
 		return true
 	}
+
 	dot, _, _, ok := wire.NextEntry(record.Entries)
 	return !ok || c.gossip.Allow(c.now, dot.Actor)
 }
@@ -145,6 +156,7 @@ func (c *Cell) processChanges() {
 	if c.changes.draining {
 		return // the running loop also handles the changes that were queued since it began
 	}
+
 	c.changes.draining = true
 	begin := 0
 	for i := 0; c.changesLeft(i); i++ {
@@ -155,21 +167,25 @@ func (c *Cell) processChanges() {
 		if c.config.Observe != nil {
 			c.config.Observe(c, name)
 		}
+
 		// A peer has changed a self-owned key, for example with a value from an earlier run.
 		if note.from != 0 && schema.ReclaimedBy(name, c.config.Self) && c.schedule.reclaim == 0 {
 			c.schedule.reclaim = c.now.Add(reclaimAfter)
 		}
+
 		if note.late {
 			c.gossip.QueueLate(c.now, name, note.from)
 		} else if note.spread {
 			c.gossip.Queue(c.now, name, note.from)
 		}
 	}
+
 	c.changes.text, c.changes.list = c.changes.text[:0], c.changes.list[:0]
 	c.changes.draining = false
 	if c.changes.ownAhead != 0 {
 		c.ownDotAhead()
 	}
+
 	c.resync.watchSuccessor()
 }
 
@@ -183,9 +199,11 @@ func (c *Cell) changesLeft(done int) bool {
 			c.store.Remove([]byte(name))
 			c.changed([]byte(name), change{})
 		}
+
 		if c.signatures.pruneDue {
 			c.signatures.prune()
 		}
 	}
+
 	return done < len(c.changes.list)
 }

@@ -16,6 +16,7 @@ func (c *Cell) metrics() []api.Metric {
 	gauge := func(name, help string, value float64) api.Metric {
 		return api.Metric{Name: "colloid_" + name, Help: help, Kind: "gauge", Value: value}
 	}
+
 	metrics := []api.Metric{
 		counter("datagrams_received_total", "datagrams read from the socket", t.Received),
 		counter("datagrams_sent_total", "datagrams written to the socket", t.Sent),
@@ -48,14 +49,17 @@ func (c *Cell) metrics() []api.Metric {
 		gauge("members", "number of other known cells", float64(c.members.Len())),
 		gauge("conflicts", "configuration keys with conflicting values", float64(len(c.views.conflicts))),
 	}
+
 	for kind, dropped := range t.UnknownTypes {
 		if dropped > 0 {
 			metrics = append(metrics, counter(fmt.Sprintf("messages_unknown_type_%02x_total", kind),
 				"datagrams of a message type that this version does not know", dropped))
 		}
 	}
+
 	if c.config.Metrics != nil {
 		metrics = append(metrics, c.config.Metrics()...)
 	}
+
 	return metrics
 }

@@ -40,6 +40,7 @@ func (c *Cell) LinkMTUTooSmall(now clock.Instant, name string, mtu, need int) {
 	} else {
 		c.alarms.clear(alarmLink)
 	}
+
 	if c.lowMTUFlag() != before {
 		c.schedule.republish = true
 	}

@@ -21,6 +21,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 	digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "spread.web", spec(t, 1), api.ExpectAbsent)))
 	w.Run(10 * time.Second)
 	var host, other *sim.Node
+
 	for _, n := range w.Nodes() {
 		if len(n.Running()) > 0 {
 			host = n
@@ -28,28 +29,34 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 			other = n
 		}
 	}
+
 	if host == nil || other == nil {
 		t.Fatal("no cell runs the workload")
 	}
+
 	const reason = "http 80 /nope answers 404"
 	says := func(n *sim.Node) (state, text string) {
 		status := statusOf(t, w, n)
 		if len(status.Workloads) != 1 || len(status.Workloads[0].Instances) != 1 {
 			t.Fatalf("%+v", status.Workloads)
 		}
+
 		one := status.Workloads[0]
 		explained := ask(t, w, n, cell.Request{Code: api.CodeExplain, Payload: []byte("spread.web")})
 		if strings.Contains(string(explained.Payload), reason) != strings.Contains(one.Reason, reason) {
 			t.Errorf("status reports %q, explain %s", one.Reason, explained.Payload)
 		}
+
 		return one.Instances[0].State, one.Instances[0].Reason + " | " + one.Reason
 	}
+
 	report := func(change func(*reconcile.Actual)) {
 		actual := host.Orchestrator().Instances("spread.web")[0]
 		change(&actual)
 		host.Input(func(now clock.Instant) { host.Cell().Do(now, func() { host.Orchestrator().HelperInstance(actual) }) })
 		w.Run(time.Second)
 	}
+
 	for _, s := range []reconcile.State{reconcile.Starting, reconcile.Unready} {
 		report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = s, reason, 7 })
 		for _, n := range []*sim.Node{host, other} {
@@ -57,18 +64,22 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 				t.Errorf("%v: %s, %s", s, state, text)
 			}
 		}
+
 		value := func() []byte {
 			register, _ := other.Cell().Store().Get([]byte(host.EndpointKey("spread.web")))
 			return slices.Clone(register.Entries())
 		}
+
 		before := value()
 		for range 5 {
 			report(func(*reconcile.Actual) {})
 		}
+
 		if string(before) != string(value()) {
 			t.Errorf("%v: the same reason was written again", s)
 		}
 	}
+
 	report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = reconcile.Starting, "pulls: 7 of 90 MiB", 0 })
 	if _, text := says(host); !strings.Contains(text, "7 of 90 MiB") {
 		t.Error(text)
@@ -76,6 +87,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 	if _, text := says(other); strings.Contains(text, "MiB") {
 		t.Error(text)
 	}
+
 	report(func(a *reconcile.Actual) { a.State, a.Reason, a.PID = reconcile.Ready, "", 7 })
 	if state, text := says(other); state != "ready" || text != " | " {
 		t.Errorf("%s, %s", state, text)

@@ -26,6 +26,7 @@ func TestRevisionOutcomesAreKept(t *testing.T) {
 		}
 		return spec.Digest()
 	}
+
 	good := set("/bin/a")
 	w.Run(30 * time.Second)
 	bad := set("/bin/hangs")
@@ -34,22 +35,26 @@ func TestRevisionOutcomesAreKept(t *testing.T) {
 	w.Run(2 * time.Second)
 	set("/bin/c")
 	w.Run(5 * time.Second)
+
 	marks := func(n *sim.Node) []schema.Mark {
 		register, _ := n.Cell().Store().Get([]byte(schema.RolloutKey("web", schema.RolloutMarks)))
 		raw, _ := register.Live()
 		marks, _ := schema.ParseMarks(raw)
 		return marks
 	}
+
 	want := []schema.Mark{{Digest: bad, Outcome: schema.OutcomeFailed}, {Digest: good, Outcome: schema.OutcomeGood}}
 	for _, n := range w.Nodes() {
 		if got := marks(n); !reflect.DeepEqual(got, want) {
 			t.Errorf("%v, expected %v and nothing of %016x", got, want, quick)
 		}
 	}
+
 	for i := range schema.RevisionsMax {
 		set("/bin/d" + string(rune('0'+i)))
 		w.Run(time.Second)
 	}
+
 	w.Run(5 * time.Second)
 	if got := marks(w.Node(0)); len(got) != 0 {
 		t.Errorf("outcomes of pruned revisions remain: %v", got)

@@ -52,6 +52,7 @@ func (p *manualStorage) logged(key string) (sequence uint64) {
 			}
 		}
 	}
+
 	return sequence
 }
 
@@ -60,6 +61,7 @@ func newManualCell(t *testing.T) (*Cell, *manualStorage) {
 	t.Helper()
 	p := &manualStorage{}
 	random := rand.New(rand.NewPCG(1, 2))
+
 	c := New(Config{
 		Identity: identitytest.Identity(7),
 		Self:     7, Incarnation: 3, SecretHash: 9, Random: random, Network: nowhere{}, Storage: p,
@@ -69,6 +71,7 @@ func newManualCell(t *testing.T) (*Cell, *manualStorage) {
 			}
 		},
 	})
+
 	c.Start(clock.Instant(time.Hour))
 	return c, p
 }
@@ -80,6 +83,7 @@ func set(t *testing.T, c *Cell, key string) *Response {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	answer := &Response{Status: 255}
 	write := api.WriteRequest{Expect: api.ExpectAny, Key: key, Value: raw}
 	c.Command(c.now, Request{Code: api.CodeSet, Payload: write.Append(nil)}, func(r Response) { *answer = r })
@@ -100,10 +104,12 @@ func TestWriteIsInvisibleUntilDurable(t *testing.T) {
 	if held(c, "spread.a") || answer.Status != 255 || p.logged("spread.a") == 0 {
 		t.Fatalf("before the disk has it: held %t, answer %d, logged %d", held(c, "spread.a"), answer.Status, p.logged("spread.a"))
 	}
+
 	c.Stored(c.now, ticket, nil)
 	if !held(c, "spread.a") || answer.Status != api.OK {
 		t.Fatalf("after the disk has it: held %t, answer %+v", held(c, "spread.a"), *answer)
 	}
+
 	answer = set(t, c, "spread.b")
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], errors.New("no space left"))
 	if held(c, "spread.b") || answer.Status == api.OK || answer.Status == 255 {
@@ -120,15 +126,18 @@ func TestSelfOwnedKeysAreLogged(t *testing.T) {
 	}})
 	c.Do(c.now, c.Host().Readvertise)
 	facts := 0
+
 	c.store.Walk("", func(r crdt.Register) bool {
 		own := wire.ContextLookup(r.Context(), 7)
 		if own == 0 {
 			return true
 		}
+
 		facts++
 		if logged := p.logged(string(r.Name())); logged < own {
 			t.Errorf("%s: %d published but %d logged", r.Name(), own, logged)
 		}
+
 		return true
 	})
 	if facts < 3 {
@@ -148,24 +157,29 @@ func TestOwnStableConditions(t *testing.T) {
 	if got := vouches(); got != c.issued() || got == 0 {
 		t.Fatalf("the first cell reports %d of %d writes as stable", got, c.issued())
 	}
+
 	set(t, c, "spread.a")
 	if got, pending := vouches(), c.issued(); got != pending-1 {
 		t.Errorf("with write %d not yet synced, it reports %d as stable", pending, got)
 	}
+
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 	c.recovery.done = false
 	if got := vouches(); got != 0 {
 		t.Errorf("before it has synced with its peers, the cell reports %d as stable", got)
 	}
+
 	c.recovery.done = true
 	c.ownWritesLost()
 	if got := vouches(); got != 0 {
 		t.Errorf("after losing writes, the cell reports %d as stable", got)
 	}
+
 	c.now = c.now.Add(tombstoneGrace - time.Second)
 	if got := vouches(); got != 0 {
 		t.Errorf("within a day of the loss, the cell reports %d as stable", got)
 	}
+
 	c.now = c.now.Add(time.Second)
 	if got := vouches(); got != c.issued() {
 		t.Errorf("a day after the loss, the cell reports %d of %d as stable", got, c.issued())
@@ -186,18 +200,22 @@ func TestOwnDotAheadRaisesIncarnation(t *testing.T) {
 	if c.incarnation != 3 {
 		t.Errorf("incarnation %d is in use before it is on the disk", c.incarnation)
 	}
+
 	if c.ownLost == 0 {
 		t.Error("the stability vector covers lost writes")
 	}
+
 	answer := set(t, c, "spread.a")
 	c.publish(schema.LoadKey(7, schema.LoadCPU), []byte("x"))
 	if len(p.records) != before || answer.Status == api.OK {
 		t.Errorf("%d records written meanwhile, answer %d", len(p.records)-before, answer.Status)
 	}
+
 	c.Stored(c.now, p.ticket, nil)
 	if c.incarnation != 10 || len(p.records) == before {
 		t.Errorf("incarnation %d, %d records after it was stored", c.incarnation, len(p.records)-before)
 	}
+
 	c.noteOwnDotAhead(&wire.Record{Context: wire.AppendDot(nil, ahead)}) // already handled
 	c.ownDotAhead()
 	if len(p.incarnations) != 1 {
@@ -215,6 +233,7 @@ func TestASnapshotWaitsForWrites(t *testing.T) {
 	if p.snapshots != 0 {
 		t.Fatal("a snapshot was taken while a write was pending")
 	}
+
 	c.Stored(c.now, p.tickets[len(p.tickets)-1], nil)
 	if p.snapshots != 1 {
 		t.Errorf("%d snapshots after the write", p.snapshots)
@@ -234,12 +253,14 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 		if !held(c, name) {
 			t.Fatalf("%s left no tombstone", name)
 		}
+
 		c.collectGarbage()
 		return !held(c, name)
 	}
 	if !gone("spread.a") {
 		t.Error("a one-cell cluster did not free its tombstone")
 	}
+
 	newVoice(t, c, 20).introduce(c.now)
 	view := c.views.cells[20]
 	if view == nil || !view.hasContact {
@@ -248,22 +269,27 @@ func TestMembersBlockingTombstoneCollection(t *testing.T) {
 	if gone("spread.b") {
 		t.Error("a member without a known vector must block tombstone collection")
 	}
+
 	view.status.MemberState = schema.Suspect
 	if gone("spread.s") {
 		t.Error("a suspected member must block tombstone collection")
 	}
+
 	view.status.MemberState = schema.Leaving
 	if gone("spread.l") {
 		t.Error("a leaving member must block tombstone collection")
 	}
+
 	view.status.MemberState, view.outSince = schema.Dead, c.now.Add(-tombstoneGrace+time.Minute)
 	if gone("spread.c") {
 		t.Error("a member that died less than a day ago must block tombstone collection")
 	}
+
 	view.outSince = c.now.Add(-tombstoneGrace - time.Second)
 	if !gone("spread.d") {
 		t.Error("a member that died more than a day ago must not block tombstone collection")
 	}
+
 	view.outSince, view.status.MemberState = 0, schema.Gone
 	if !gone("spread.e") {
 		t.Error("a departed member must not block tombstone collection")
@@ -287,6 +313,7 @@ func TestAWriteSupersedesEverySibling(t *testing.T) {
 			}
 			context, want[other.Actor] = wire.AppendDot(context, other), other.Sequence
 		}
+
 		covered, entries := map[wire.CellID]uint64{}, 0
 		for raw := c.composeOver([]byte("spread.a"), []byte("x"), dot, context); len(raw) > 0; {
 			var record wire.Record
@@ -294,12 +321,14 @@ func TestAWriteSupersedesEverySibling(t *testing.T) {
 			if err != nil {
 				t.Fatalf("%d siblings: %v", siblings, err)
 			}
+
 			raw = rest
 			entries += record.EntryCount
 			for dots := record.Context; len(dots) > 0; dots = dots[wire.DotSize:] {
 				covered[wire.DotAt(dots).Actor] = wire.DotAt(dots).Sequence
 			}
 		}
+
 		if entries != 1 || !maps.Equal(covered, want) {
 			t.Errorf("%d siblings: %d entries, which supersede %d of %d writes", siblings, entries, len(covered), len(want))
 		}

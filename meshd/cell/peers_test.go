@@ -30,19 +30,23 @@ func TestRecentPeersAreSaved(t *testing.T) {
 		m.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, byte(id >> 8), byte(id)}), 12421)
 		m.Heard, m.MemberState = clock.Instant(time.Hour+heard), life
 	}
+
 	for id := wire.CellID(100); id < 200; id++ {
 		add(id, time.Duration(id)*time.Second, schema.Alive)
 	}
+
 	add(50, time.Hour, schema.Dead)
 	c.lifecycle.SavePeers()
 	if len(kept.peers) != lifecycle.PeersMax {
 		t.Fatalf("%d peers", len(kept.peers))
 	}
+
 	for i, peer := range kept.peers {
 		if want := wire.CellID(200 - lifecycle.PeersMax + i); peer.ID != want {
 			t.Fatalf("peer %d is %v, expected %v", i, peer.ID, want)
 		}
 	}
+
 	c = lonely(t)
 	c.config.Storage = kept
 	add(60, 0, schema.Alive)

@@ -18,6 +18,7 @@ func TestFailoverPrefetchOmitsSecrets(t *testing.T) {
 	w := cluster(t, sim.Options{Seed: 3, Cells: 3})
 	w.Run(15 * time.Second)
 	seen := map[bool]int{}
+
 	w.AddChecker(&sim.Checker{Name: "secrets", Action: func(_ *sim.World, n *sim.Node, a reconcile.Action) error {
 		if a.Kind == reconcile.Prepare {
 			update := len(n.Running()) > 0
@@ -27,6 +28,7 @@ func TestFailoverPrefetchOmitsSecrets(t *testing.T) {
 		}
 		return nil
 	}})
+
 	e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: "secret"}}}
 	for _, image := range []string{"registry.example/a", "registry.example/b"} {
 		w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
@@ -37,8 +39,10 @@ func TestFailoverPrefetchOmitsSecrets(t *testing.T) {
 			}
 			w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 		})
+
 		w.Run(time.Minute)
 	}
+
 	if seen[true] == 0 || seen[false] < 2 {
 		t.Errorf("%v", seen)
 	}
@@ -55,10 +59,12 @@ func TestUnsolicitedPrefetchResultIsIgnored(t *testing.T) {
 			}
 		})
 	}
+
 	w.Run(time.Second)
 	if got := n.Workload("spread.web"); got.State != "ok" || got.Reason != "" {
 		t.Errorf("%+v", got)
 	}
+
 	for _, o := range n.Orchestrator().Occupancies() {
 		if o.Name == "preparations" && o.Used != 0 {
 			t.Errorf("%+v", o)

@@ -40,6 +40,7 @@ func FuzzReceive(f *testing.F) {
 	f.Add(append(message(wire.TypeBriefing, make([]byte, 90)), message(wire.TypeBriefingAck, append(make([]byte, 9), 1, 0, 0, 0, 0, 0, 0, 0, 20))...))
 	f.Add(message(wire.RelayFirst, wire.AppendHeader(nil, wire.Header{Type: wire.TypeIdentify, Sender: 21})))
 	f.Add(append(message(wire.TypeInitiation, make([]byte, 176)), message(wire.TypeNoSession, nil)...))
+
 	f.Fuzz(func(t *testing.T, script []byte) {
 		network := &counted{}
 		c := lonely(t, func(config *Config) { config.Network = network })
@@ -47,6 +48,7 @@ func FuzzReceive(f *testing.F) {
 		liar, honest := newVoice(t, c, 20), newVoice(t, c, 21)
 		liar.introduce(now)
 		honest.introduce(now)
+
 		for messages := 0; len(script) >= 4 && messages < 50; messages++ {
 			kind, flags, size := script[0], script[1], int(binary.BigEndian.Uint16(script[2:]))
 			script = script[4:]
@@ -56,6 +58,7 @@ func FuzzReceive(f *testing.F) {
 				now = now.Add(time.Duration(flags) * 10 * time.Millisecond)
 				c.Tick(now)
 			}
+
 			before := network.sent
 			header := wire.Header{
 				Sender: liar.id, Nonce: uint32(flags >> 1),
@@ -66,18 +69,22 @@ func FuzzReceive(f *testing.F) {
 				t.Fatalf("%d datagrams follow one of type %d, %v", answers, kind, header)
 			}
 		}
+
 		for range 20 {
 			now = now.Add(100 * time.Millisecond)
 			c.Tick(now)
 		}
+
 		if network.largest > wire.DatagramMax {
 			t.Fatalf("a datagram of %d bytes", network.largest)
 		}
+
 		load := schema.LoadKey(honest.id, schema.LoadCPU)
 		honest.delta(now, []byte(load), schema.AppendLoad(nil, 7))
 		if value, found := c.newest([]byte(load)); !found || string(value) != string(schema.AppendLoad(nil, 7)) {
 			t.Fatalf("an honest peer's write is no longer accepted: %x, %t", value, found)
 		}
+
 		answered := false
 		c.Command(now, Request{Code: api.CodeStatus}, func(r Response) { answered = r.Status == api.OK })
 		if !answered {
@@ -102,5 +109,6 @@ func (v *voice) datagram(header wire.Header, payload []byte) []byte {
 		header.PayloadLength = uint16(len(payload))
 		return append(wire.AppendHeader(nil, header), payload...)
 	}
+
 	return v.sealer.Seal(header, payload)
 }

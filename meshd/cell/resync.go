@@ -50,6 +50,7 @@ func (r *resync) startWanted() {
 	if r.booting() {
 		return
 	}
+
 	for i, peer := range r.sessionsWanted {
 		if r.sessions.Start(r.now(), peer, false) {
 			r.sessionsWanted = slices.Delete(r.sessionsWanted, i, i+1)
@@ -75,9 +76,11 @@ func (r *resync) Returned(m *member) bool {
 	if last, ok := r.returns[m.ID]; ok && r.now().Sub(last) < returnInterval {
 		return false
 	}
+
 	if len(r.returns) >= sessionsWantedMax {
 		clear(r.returns) // forgetting costs at most an extra session
 	}
+
 	r.returns[m.ID] = r.now()
 	delete(r.missed, m.ID)
 	return true
@@ -107,6 +110,7 @@ func (r *resync) tickUnknownPeer() {
 	if r.unknownPeer.id == 0 || !r.unknownPeer.due.Reached(r.now()) {
 		return
 	}
+
 	if r.members.Get(r.unknownPeer.id) == nil {
 		// Either the peer or its relay has the missing contact.
 		peer := r.unknownPeer.id
@@ -115,6 +119,7 @@ func (r *resync) tickUnknownPeer() {
 		}
 		r.Want(peer)
 	}
+
 	r.unknownPeer = unknownPeer{}
 }
 
@@ -127,11 +132,13 @@ func (r *resync) watchSuccessor() {
 	if r.booting() || !r.membersChanged {
 		return
 	}
+
 	r.membersChanged = false
 	successor := r.members.Successor(r.self, func(m *member) bool { return !m.InService() })
 	if successor == nil || successor.ID == r.successor {
 		return
 	}
+
 	r.successor, r.edgeDue = successor.ID, r.now().Add(edgeDelay)
 }
 

@@ -41,6 +41,7 @@ func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
 		}
 		return s.Verify(name, e)
 	}
+
 	family := schema.FamilyOf(name)
 	switch {
 	case family.Signed:
@@ -57,6 +58,7 @@ func (s *signatures) verify(name []byte, e crdt.Entry) crdt.Verdict {
 	case family.ID == schema.FamilyUnknown && len(e.Proof) != 0 && len(e.Proof) != wire.WriterProofSize:
 		return crdt.Ignored // a later version may know how to verify it
 	}
+
 	return s.VerifyWriter(name, e)
 }
 
@@ -128,6 +130,7 @@ func (s *signatures) sweep() {
 	s.prune()
 	s.dropExcessiveClaims()
 	c.writes.revocationsChecked = 0 // tries again if the incarnation could not be saved
+
 	// Compact signs this cell's keys again, which needs the complete state and new dots.
 	if c.lifecycle.Phase() == Active && c.writes.raising == 0 {
 		s.Compact(c.writeNow)

@@ -24,19 +24,23 @@ func (c *Cell) status(payload []byte) api.Status {
 	if len(payload) > 0 {
 		flags, after = payload[0], string(payload[1:])
 	}
+
 	var status api.Status
 	if after == "" {
 		status = overview(c, flags)
 	}
+
 	for _, r := range c.controllers {
 		if r.StatusPage != nil {
 			r.StatusPage(&status, after)
 		}
 	}
+
 	status.NeedsHuman = len(status.Conflicts) > 0
 	for _, alarm := range status.Alarms {
 		status.NeedsHuman = status.NeedsHuman || alarm.Severity == "critical"
 	}
+
 	return status
 }
 
@@ -54,14 +58,17 @@ func overview(c *Cell, flags byte) api.Status {
 		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
 	}
+
 	c.isolationAlarm(func(severity, text, hint string) { // first, since the rest may be stale
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 		status.Cell.Isolated = text
 	})
+
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
 	if flags&statusFlagMetrics != 0 {
 		status.Metrics = c.metrics()
 	}
+
 	// The derived alarms need the list of helpers, but are shown before the alarms of helpers and controllers.
 	own := len(status.Alarms)
 	c.helpers.status(c.now, &status)
@@ -75,6 +82,7 @@ func (c *Cell) selfStatus() api.CellSelf {
 	if len(c.transport.Addresses()) > 0 {
 		address = c.transport.Addresses()[0].Address.String()
 	}
+
 	return api.CellSelf{
 		ID: c.config.Self.String(), State: c.lifecycle.Phase().String(), Version: c.config.Software,
 		Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
@@ -91,6 +99,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 		if !view.hasContact && !view.hasStatus {
 			continue
 		}
+
 		info := api.CellInfo{
 			Labels: labelMap(view.contact.Labels),
 			ID:     id.String(), Hostname: view.contact.Hostname, State: "unknown", Self: id == c.config.Self,
@@ -103,9 +112,11 @@ func (c *Cell) cellInfos() []api.CellInfo {
 		if view.hasStatus {
 			info.State = view.status.MemberState.String()
 		}
+
 		if view.dampedUntil > c.now {
 			info.HeldSeconds = int((view.dampedUntil.Sub(c.now) + time.Second - 1) / time.Second)
 		}
+
 		c.describeContact(&info, view)
 		m := c.members.Get(id)
 		reachable := info.Self || (m != nil && !c.unreached(m))
@@ -114,8 +125,10 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			info.MemoryPercent = c.loadOf(id, schema.LoadMemory)
 			info.DiskPercent = c.loadOf(id, schema.LoadDisk)
 		}
+
 		infos = append(infos, info)
 	}
+
 	return infos
 }
 
@@ -128,6 +141,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 		info.HeardSeconds = 0
 		return
 	}
+
 	m := c.members.Get(view.id)
 	if m == nil {
 		return
@@ -135,6 +149,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	if m.Address.IsValid() {
 		info.Address = m.Address.String()
 	}
+
 	c.transport.DescribePath(info, m)
 	info.Unreached = info.State != schema.Dead.String() && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
@@ -149,10 +164,12 @@ func (c *Cell) loadOf(id wire.CellID, field string) *int {
 	if !ok {
 		return nil
 	}
+
 	percent, err := schema.ParseLoad(value)
 	if err != nil {
 		return nil
 	}
+
 	metric := int(percent)
 	return &metric
 }
@@ -168,6 +185,7 @@ func runtimesOf(flags uint32) []string {
 	if flags&schema.FlagWasm != 0 {
 		names = append(names, "wasm")
 	}
+
 	return names
 }
 
@@ -180,6 +198,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 	for key := range c.views.conflicts {
 		keys = append(keys, key)
 	}
+
 	slices.Sort(keys)
 	infos := []api.ConflictInfo{}
 	for _, key := range keys[:min(len(keys), conflictsShownMax)] {
@@ -189,6 +208,7 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 		}
 		infos = append(infos, api.ConflictInfo{Key: key, Digest: hex64(r.DotDigest()), Values: c.entryValues(key, r)})
 	}
+
 	return infos
 }
 
@@ -198,6 +218,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	add := func(severity, text, hint string) {
 		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
 	}
+
 	addClusterWide := func(severity, text, hint string) {
 		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint, ClusterWide: true})
 	}
@@ -207,18 +228,21 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	if c.store.Degraded() {
 		add("critical", "this cell's store is full: it runs nothing until keys are deleted", "raise --keys-max")
 	}
+
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
 		add("warning", "this cell is behind a NAT or firewall and no relay is available",
 			"make one cell of the cluster reachable: see `colloid netcheck`")
 	}
+
 	c.versionAlarms(add)
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			addClusterWide("warning", "cell "+id.String()+" is dead", "repair it, or `colloid forget "+id.String()+"`")
 		}
 	}
+
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.restarting(c.now) {
 			addClusterWide("warning", fmt.Sprintf("cell %v %s: failover is delayed for up to %v", id, api.AlarmRestarting,
@@ -233,6 +257,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
 		}
 	}
+
 	return alarms
 }
 
@@ -243,22 +268,27 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 		if id == c.config.Self || view.gone() {
 			continue
 		}
+
 		if view.contactNewer {
 			add("critical", "cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
 				"upgrade this cell")
 			continue
 		}
+
 		if !view.hasContact {
 			continue
 		}
+
 		theirs := transport.VersionsOf(&view.contact)
 		if _, ok := c.config.Versions.Common(theirs); ok {
 			continue
 		}
+
 		older := "upgrade this cell"
 		if theirs.Max < c.config.Versions.Min {
 			older = "upgrade that cell"
 		}
+
 		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
 			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
 	}

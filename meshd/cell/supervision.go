@@ -36,6 +36,7 @@ func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 		c.supervision.notices = make(map[string]ProgramNotice)
 		c.supervision.until = make(map[string]clock.Instant)
 	}
+
 	c.supervision.notices[notice.Program] = notice
 	c.supervision.until[notice.Program] = now.Add(max(0, notice.Window-notice.Ago))
 	c.processChanges()

@@ -59,6 +59,7 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 	if s := statusOf(t, w, lost); s.NeedsHuman || alarmOf(s, "runnerd is not connected").Severity != "warning" {
 		t.Errorf("after 15 s: %+v", s.Alarms)
 	}
+
 	w.Run(10 * time.Second)
 	for _, n := range []*sim.Node{lost, other} {
 		s := statusOf(t, w, n)
@@ -69,16 +70,19 @@ func TestALostRunnerdIsCritical(t *testing.T) {
 		if a := alarmOf(s, part); a.Severity != "critical" || !strings.Contains(a.Text, "1 instance") || !s.NeedsHuman {
 			t.Errorf("n%d: %+v", n.Index, s.Alarms)
 		}
+
 		web := n.Workload("spread.web")
 		if web.State != "unsupervised" || web.Ready != 1 || len(web.Instances) != 2 || !strings.Contains(web.Reason, lost.ID().String()) {
 			t.Errorf("n%d: %+v", n.Index, web)
 		}
+
 		for _, c := range s.Cells {
 			if c.Instances != 1 || len(c.Runtimes) == 0 {
 				t.Errorf("n%d: cell %s has %d instances and %v", n.Index, c.ID, c.Instances, c.Runtimes)
 			}
 		}
 	}
+
 	lost.Input(func(now clock.Instant) {
 		lost.Cell().Do(now, func() { lost.Orchestrator().HelperHello(workloads.HelperHello{Flags: schema.FlagProcess}) })
 	})
@@ -99,22 +103,26 @@ func TestCrashLoopIsCritical(t *testing.T) {
 	if s := statusOf(t, w, n); s.NeedsHuman {
 		t.Errorf("two ends: %+v", s.Alarms)
 	}
+
 	notice.Exits, notice.Ago = 7, time.Minute
 	tell()
 	a := alarmOf(statusOf(t, w, n), "runnerd exited 7 times within 10m0s")
 	if a.Severity != "critical" || !strings.HasSuffix(a.Text, "exit status 2: panic: nil") {
 		t.Errorf("%+v", a)
 	}
+
 	w.Run(9*time.Minute + time.Second)
 	if s := statusOf(t, w, n); s.NeedsHuman {
 		t.Errorf("after the window: %+v", s.Alarms)
 	}
+
 	notice = cell.ProgramNotice{Program: "runnerd", Down: true, Reason: "no such policy"}
 	tell()
 	loseRunnerd(n)
 	if a := alarmOf(statusOf(t, w, n), "will not be restarted: no such policy"); a.Severity != "critical" {
 		t.Errorf("%+v", statusOf(t, w, n).Alarms)
 	}
+
 	n.Input(func(now clock.Instant) { n.Cell().ProgramEnded(now, cell.ProgramNotice{Program: "x", Down: true}) })
 	if s := statusOf(t, w, n); alarmOf(s, "x cannot run").Text != "" {
 		t.Error("an unknown program was accepted")
@@ -130,6 +138,7 @@ func TestLeaveWithoutRunnerd(t *testing.T) {
 	leave := func(flags ...byte) cell.Response {
 		return ask(t, w, n, cell.Request{Code: api.CodeLeave, Payload: append([]byte{0, 5}, flags...)})
 	}
+
 	r := leave()
 	if r.Status != api.Error || !strings.Contains(r.Text, "spread.web/0 (process ") || !strings.Contains(r.Text, "--force") {
 		t.Errorf("%d %s", r.Status, r.Text)
@@ -137,6 +146,7 @@ func TestLeaveWithoutRunnerd(t *testing.T) {
 	if n.Cell().Phase() != cell.Active {
 		t.Errorf("phase %v after a refusal", n.Cell().Phase())
 	}
+
 	r = leave(1)
 	var reply api.LeaveReply
 	if err := json.Unmarshal(r.Payload, &reply); r.Status != api.OK || err != nil || len(reply.Left) != 1 ||
@@ -154,6 +164,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				!strings.Contains(r.Text, "`colloid leave --abandon-volumes`") {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
 			}
+
 			request.Payload = []byte{0, 60, 2}
 			if r := ask(t, w, n, request); r.Status != api.OK || len(r.Payload) > 0 {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
@@ -166,6 +177,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 				!strings.Contains(r.Text, "`colloid drain "+n.ID().String()+" --abandon-volumes`") {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
 			}
+
 			payload[8] = 2
 			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.OK {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
@@ -180,6 +192,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			if got := other.Workload("stateful.st"); got.State != "waiting" {
 				t.Errorf("forget gave up the data: %+v", got)
 			}
+
 			ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: append(id, 2)})
 		},
 	} {
@@ -191,6 +204,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			digest(t, ask(t, w, w.Node(0), write(api.CodeSet, "stateful.st", raw, api.ExpectAny)))
 			var holder *sim.Node
 			held := func() bool {
@@ -205,14 +219,17 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			if _, ok := w.Until(time.Minute, held); !ok {
 				t.Fatal("the replica does not start")
 			}
+
 			first := holder
 			if s := statusOf(t, w, first); alarmOf(s, "without its volume data").Text != "" {
 				t.Errorf("a first start: %+v", s.Alarms)
 			}
+
 			take(w, first)
 			if _, ok := w.Until(2*time.Minute, held); !ok {
 				t.Fatal("the replica does not start elsewhere")
 			}
+
 			w.Run(5 * time.Second)
 			want := "stateful.st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
@@ -225,6 +242,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 						t.Errorf("n%d: %+v", n.Index, s.Alarms)
 					}
 				}
+
 				holder.Kill() // the warning must survive a meshd restart
 				w.Run(time.Second)
 				holder.Boot()
@@ -250,10 +268,12 @@ func TestRestartKeepsAdvertisedRuntimes(t *testing.T) {
 	n.Kill()
 	w.Run(time.Second)
 	n.Boot() // runnerd connects only once the simulation continues
+
 	register, found := n.Cell().Store().Get([]byte(schema.ContactKey(n.ID())))
 	if !found {
 		t.Fatal("no contact")
 	}
+
 	_, value, _ := register.Latest()
 	contact, err := schema.ParseCellContact(value)
 	if err != nil || contact.Flags&schema.FlagProcess == 0 {
@@ -276,6 +296,7 @@ func TestASilentRunnerdIsCritical(t *testing.T) {
 	if s := statusOf(t, w, hung); s.NeedsHuman || alarmOf(s, "runnerd has not answered for 13s").Severity != "warning" {
 		t.Errorf("after 13 s: %+v", s.Alarms)
 	}
+
 	w.Run(10 * time.Second)
 	s := statusOf(t, w, hung)
 	if a := alarmOf(s, "runnerd has not answered for 23s"); a.Severity != "critical" || !s.NeedsHuman ||
@@ -285,6 +306,7 @@ func TestASilentRunnerdIsCritical(t *testing.T) {
 	if a := alarmOf(statusOf(t, w, other), "cell "+hung.ID().String()+" has lost its runnerd"); a.Severity != "critical" {
 		t.Errorf("the other cell: %+v", statusOf(t, w, other).Alarms)
 	}
+
 	hung.Input(func(now clock.Instant) { hung.Cell().Do(now, func() { hung.Orchestrator().HelperAnswers() }) })
 	w.Run(5 * time.Second)
 	for _, n := range []*sim.Node{hung, other} {

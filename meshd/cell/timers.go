@@ -33,6 +33,7 @@ func (t Timing) withDefaults() Timing {
 			*d = value
 		}
 	}
+
 	set(&t.AntiEntropyInterval, antiEntropyInterval)
 	set(&t.SnapshotInterval, snapshotInterval)
 	set(&t.GarbageInterval, garbageInterval)
@@ -76,6 +77,7 @@ func (c *Cell) due(deadline *clock.Instant, period time.Duration) bool {
 	if !deadline.Reached(c.now) {
 		return false
 	}
+
 	*deadline = c.now.Add(period)
 	return true
 }
@@ -90,6 +92,7 @@ func (c *Cell) tickSchedule() {
 			c.lifecycle.Revoked()
 		}
 	}
+
 	// A peer has changed a self-owned key, so write it again.
 	if s.reclaim != 0 && s.reclaim.Reached(c.now) {
 		s.republish, s.reclaim = true, 0
@@ -97,6 +100,7 @@ func (c *Cell) tickSchedule() {
 	if s.republishDue(c) {
 		c.republish()
 	}
+
 	c.resync.tickUnknownPeer()
 	if c.lifecycle.Phase() != Booting && c.members.Len() > 0 {
 		if c.due(&s.wanted, wantedInterval) {
@@ -108,6 +112,7 @@ func (c *Cell) tickSchedule() {
 			c.antiEntropyRound()
 		}
 	}
+
 	if c.persist.isUrgent() {
 		c.persist.snapshotUrgent = false
 		c.saveSnapshot()
@@ -118,9 +123,11 @@ func (c *Cell) tickSchedule() {
 	if c.due(&s.garbage, c.timing.GarbageInterval) {
 		sweep(c)
 	}
+
 	if !c.persist.peersDirty {
 		return
 	}
+
 	// Save the first peer immediately, so that after a crash the cell knows it is no longer alone.
 	hasFirstPeer := !c.lifecycle.Cluster().Joined && c.members.Len() > 0
 	if c.due(&s.peers, peersInterval) || hasFirstPeer {
@@ -164,6 +171,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 			next = clock.Earliest(next, deadline)
 		}
 	}
+
 	consider(c.resync.unknownPeer.id != 0, c.resync.unknownPeer.due)
 	consider(c.resync.edgeDue != 0, c.resync.edgeDue)
 	alone := c.members.Len() == 0 || c.lifecycle.Phase() == Booting
@@ -173,6 +181,7 @@ func (c *Cell) scheduleDeadline() clock.Instant {
 	consider(c.persist.isUrgent(), c.now)
 	consider(true, s.garbage)
 	consider(c.persist.peersDirty, s.peers)
+
 	// The first peer is saved at once, so that after a crash the cell knows that it is no longer alone.
 	hasFirstPeer := !c.lifecycle.Cluster().Joined && c.members.Len() > 0
 	consider(c.persist.peersDirty && hasFirstPeer, c.now)
@@ -194,6 +203,7 @@ func (c *Cell) antiEntropyRound() {
 		if len(picked) == 0 {
 			return false
 		}
+
 		c.sessions.Start(c.now, picked[0].ID, false)
 		return true
 	}
@@ -207,15 +217,18 @@ func (c *Cell) saveSnapshot() {
 	if c.persist.snapshotTicket != 0 || c.lifecycle.Boot().Lost {
 		return // a snapshot of partial state would mask a file restored from backup
 	}
+
 	if len(c.writes.pending) > 0 {
 		// The snapshot truncates the log, so wait for logged writes to reach the store. New writes are held meanwhile,
 		// which limits the wait to one sync.
 		c.persist.snapshotWanted = true
 		return
 	}
+
 	c.persist.stateDirty, c.persist.snapshotWanted = false, false
 	c.persist.snapshotTicket = c.nextTicket()
 	c.lifecycle.SnapshotStarted(c.persist.snapshotTicket)
+
 	// Prefix the cluster ID, so that a crash just after a join cannot load the old cluster's state into the new one.
 	data := binary.BigEndian.AppendUint64(nil, c.lifecycle.ClusterID())
 	c.config.Storage.SaveSnapshot(c.persist.snapshotTicket, c.store.AppendSnapshot(data))
@@ -237,12 +250,15 @@ func (c *Cell) collectGarbage() {
 		if id == c.config.Self || !view.hasContact || view.gone() {
 			continue
 		}
+
 		dead := view.hasStatus && view.status.MemberState == schema.Dead
 		if dead && view.outSince != 0 && c.now.Sub(view.outSince) > tombstoneGrace {
 			continue
 		}
+
 		ids = append(ids, id)
 	}
+
 	// The members that must see a tombstone are also those that may hold this cell's earlier writes.
 	c.recovery.check(ids, c.now.Sub(c.lifecycle.Boot().Since))
 	c.ownStable() // its waiting periods can end without a write

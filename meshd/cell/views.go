@@ -111,6 +111,7 @@ func (c *Cell) view(name []byte) {
 	if family.Quiet != nil && family.Quiet(name) {
 		return
 	}
+
 	key := string(name)
 	switch {
 	case strings.HasPrefix(key, schema.PrefixHealth):
@@ -120,9 +121,11 @@ func (c *Cell) view(name []byte) {
 	case strings.HasPrefix(key, schema.PrefixCell):
 		c.viewDrain(key)
 	}
+
 	if schema.CategoryOf(name) == schema.Operator {
 		c.viewConflict(key)
 	}
+
 	c.controllers.keyChanged(family.ID, name)
 }
 
@@ -133,12 +136,14 @@ func (c *Cell) viewAll() {
 		names = append(names, string(register.Name()))
 		return true
 	})
+
 	slices.Sort(names)
 	for _, name := range names { // the other views depend on the allow list
 		if strings.HasPrefix(name, schema.PrefixMember) {
 			c.membership.KeyChanged(schema.FamilyMember, []byte(name))
 		}
 	}
+
 	c.membership.Update()
 	for _, name := range names {
 		c.view([]byte(name))
@@ -152,6 +157,7 @@ func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 	if !found {
 		return nil, false
 	}
+
 	var best wire.Dot
 	for raw := register.Entries(); len(raw) > 0; {
 		var dot wire.Dot
@@ -163,6 +169,7 @@ func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 			best, value = dot, candidate
 		}
 	}
+
 	return value, len(value) > 0
 }
 
@@ -182,6 +189,7 @@ func (c *Cell) viewHealth(key string) {
 	if !ok {
 		return
 	}
+
 	view := c.views.cells[id]
 	// A removed key creates no view. A revoked cell gets one anyway, in which viewStatus shows it as gone.
 	if _, stored := c.store.Get([]byte(key)); view == nil && !stored && !c.membership.Named(id) {
@@ -190,6 +198,7 @@ func (c *Cell) viewHealth(key string) {
 	if view == nil {
 		view = c.views.addCell(id)
 	}
+
 	c.views.counted = false // the number of alive cells may change
 	value, live := c.newest([]byte(key))
 	switch field {
@@ -197,6 +206,7 @@ func (c *Cell) viewHealth(key string) {
 		c.viewStatus(view, value, live)
 	case "contact":
 		contact, err := schema.ParseCellContact(value)
+
 		// The contact of a cell without an admission is stored, but must not make it a member.
 		live = live && (id == c.config.Self || c.membership.Standing(id) != membership.Unknown)
 		view.hasContact = live && err == nil
@@ -204,6 +214,7 @@ func (c *Cell) viewHealth(key string) {
 		if view.hasContact {
 			view.setContact(c.now, contact)
 		}
+
 		c.viewIdentity(view)
 		c.watchDuplicateID(view, key)
 	case "capacity":
@@ -215,11 +226,13 @@ func (c *Cell) viewHealth(key string) {
 	default:
 		return
 	}
+
 	c.viewMember(view)
 	hasRecords := view.hasContact || view.hasStatus || view.hasCapacity
 	if id != c.config.Self && !hasRecords && !c.hasStoredContact(id) {
 		c.views.removeCell(id) // its keys were junk
 	}
+
 	c.controllers.clusterChanged()
 }
 
@@ -237,15 +250,18 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 	if view.id != c.config.Self && c.membership.Standing(view.id) == membership.Expelled {
 		status.MemberState, live, err = schema.Gone, true, nil
 	}
+
 	view.hasStatus = live && err == nil
 	if !view.hasStatus {
 		return
 	}
+
 	wasGone := view.gone()
 	// The high bits of a status incarnation count the cell's runs, and the low bits its refutations.
 	if run := status.Incarnation >> schema.StatusIncarnationShift; run > view.status.Incarnation>>schema.StatusIncarnationShift {
 		c.transport.PeerRestarted(view.id, run)
 	}
+
 	view.status = status
 	if view.gone() && !wasGone {
 		c.signatures.pruneDue = true
@@ -253,8 +269,10 @@ func (c *Cell) viewStatus(view *cellView, value []byte, live bool) {
 		// Its records were ignored while it was gone. The session starts after viewMember has made it a member again.
 		defer c.resync.Want(view.id)
 	}
+
 	c.viewMember(view) // the detector knows only members
 	c.detector.StatusChanged(c.now, view.id, status)
+
 	// Another cell has forgotten this one, and no longer waited for it before freeing tombstones.
 	if view.id == c.config.Self && status.MemberState == schema.Gone && c.lifecycle.Phase() == Active {
 		c.recovery, c.republished = recovery{}, false
@@ -281,6 +299,7 @@ func (c *Cell) viewMember(view *cellView) {
 	if view.id == c.config.Self {
 		return
 	}
+
 	c.resync.membersChanged = true
 	if !view.hasContact || view.gone() {
 		if c.members.Get(view.id) != nil {
@@ -291,8 +310,10 @@ func (c *Cell) viewMember(view *cellView) {
 			c.transport.Forget(view.id)
 			c.persist.peersDirty = true
 		}
+
 		return
 	}
+
 	member := c.members.Get(view.id)
 	fresh := member == nil
 	if fresh {
@@ -301,6 +322,7 @@ func (c *Cell) viewMember(view *cellView) {
 				"this cell ignores the rest: remove cells, or forget dead ones")
 			return
 		}
+
 		c.persist.peersDirty = true
 		// Keep the address at which the peer was known before its contact arrived.
 		if address, _, ok := c.transport.Pending.Address(view.id); ok {
@@ -309,11 +331,13 @@ func (c *Cell) viewMember(view *cellView) {
 			c.transport.Pending.Remove(view.id)
 		}
 	}
+
 	// Gossip could not reach the ring successor while it had no home relay, so it needs a session.
 	gainedRelay := len(member.HomeRelays) == 0 && len(view.contact.HomeRelays) > 0
 	if member.ID == c.resync.successor && gainedRelay {
 		c.resync.edgeDue = c.now.Add(edgeDelay)
 	}
+
 	previous := member.Candidates
 	view.copyTo(member)
 	c.members.Revised()

@@ -83,6 +83,7 @@ func (c *Cell) publish(name string, value []byte) {
 		c.schedule.republish = true // no dots until the new incarnation is durable
 		return
 	}
+
 	key := []byte(name)
 	if register, found := c.store.Get(key); found {
 		if present, live := register.Live(); live && bytes.Equal(present, value) && !c.signatures.aged(register) {
@@ -94,6 +95,7 @@ func (c *Cell) publish(name string, value []byte) {
 	} else if len(value) == 0 {
 		return // a key that never existed needs no tombstone
 	}
+
 	c.writeNow(key, value)
 }
 
@@ -104,10 +106,12 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStat
 		c.republishStatus(status)
 		return
 	}
+
 	// The cell has stale state, cannot issue a dot, or is probably the one whose network has failed.
 	if c.lifecycle.Phase() == Booting || c.writes.raising != 0 || c.isolation.muted(c) {
 		return
 	}
+
 	name := []byte(schema.StatusKey(target))
 	status.Claimants = []wire.CellID{c.config.Self} // the store adds those that have signed the same
 	value := schema.AppendCellStatus(c.valueBuf[:0], status)
@@ -123,6 +127,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStat
 			}
 		}
 	}
+
 	switch status.MemberState {
 	case schema.Suspect:
 		c.counters.suspects++
@@ -130,6 +135,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStat
 		c.counters.deaths++
 		c.log(LevelWarning, "cell "+target.String()+" does not answer: declared dead")
 	}
+
 	c.writeNow(name, value)
 }
 
@@ -161,6 +167,7 @@ func (c *Cell) announceSelf() {
 	if c.lifecycle.Phase() == Leaving {
 		state = schema.Leaving
 	}
+
 	if view := c.views.cells[c.config.Self]; view != nil && view.hasStatus {
 		mine := schema.CellStatus{MemberState: state, Incarnation: c.statusIncarnation}
 		// Only a higher incarnation replaces a suspicion, or a status that an earlier run has left.
@@ -169,9 +176,11 @@ func (c *Cell) announceSelf() {
 			c.counters.refutations++
 		}
 	}
+
 	status := schema.CellStatus{
 		MemberState: state, Incarnation: c.statusIncarnation, Claimants: []wire.CellID{c.config.Self},
 	}
+
 	// The high bits of the status incarnation start as c.incarnation, and refutations overflow into them. Peers ignore
 	// a status that is too far ahead (see horizon), so c.incarnation must follow. Any member can provoke refutations,
 	// so raiseSpanMax limits how far it follows.
@@ -181,6 +190,7 @@ func (c *Cell) announceSelf() {
 	if nearHorizon && mayRaise {
 		c.raise(run + 1) // moves the horizon, so that peers accept the status
 	}
+
 	c.detector.SetSelf(status)
 	c.publish(schema.StatusKey(c.config.Self), schema.AppendCellStatus(nil, status))
 }
@@ -195,9 +205,11 @@ func (c *Cell) writeNow(name, value []byte) {
 	} else if owner == c.config.Self {
 		outcome = c.store.Merge(c.signatures.record(name, value, nil, c.nextDot()))
 	}
+
 	if !outcome.Changed {
 		return
 	}
+
 	c.ownStable()
 	c.config.Storage.AppendWrite(c.nextTicket(), c.renderOwn(name))
 	c.changed(name, change{spread: true})
@@ -224,10 +236,12 @@ func (c *Cell) ownStable() {
 	if !c.recovery.done || recentlyLost {
 		return
 	}
+
 	sequence := c.issued()
 	for i := range c.writes.pending {
 		sequence = min(sequence, c.writes.pending[i].sequence-1)
 	}
+
 	c.store.OwnStable(sequence)
 }
 
@@ -289,12 +303,14 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		done(errMoving) // the set of keys to import is already fixed
 		return
 	}
+
 	// A snapshot is waiting for the pending writes, and further ones would keep it waiting. If too many writes are held
 	// already, this one goes ahead of the snapshot, subject to the limits below.
 	if c.persist.snapshotWanted && len(c.writes.held) < writesPendingMax {
 		c.writes.held = append(c.writes.held, func() { c.durableWrite(name, compose, done) })
 		return
 	}
+
 	// A write waits for the new incarnation, and is refused if too many are waiting or pending. Membership records are
 	// exempt, or a hostile member could delay its revocation by making this cell raise its incarnation repeatedly.
 	// Their names are unique, so a dot that was used before does no harm.
@@ -308,13 +324,16 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		done(errWritesFull)
 		return
 	}
+
 	for i := range c.writes.pending {
 		if c.writes.pending[i].key == name {
 			done(errPending)
 			return
 		}
 	}
+
 	dot := c.nextDot()
+
 	// A peer's context can claim to supersede a dot that this cell had yet to issue. That does not matter for a signed
 	// register, whose entries are ordered by rank.
 	present, found := c.store.Get([]byte(name))
@@ -323,6 +342,7 @@ func (c *Cell) durableWrite(name string, compose func(wire.Dot) []byte, done fun
 		done(errSuperseded) // the write would remove the present values without adding its own
 		return
 	}
+
 	record := compose(dot)
 	ticket := c.nextTicket()
 	c.writes.pending = append(c.writes.pending, pendingWrite{ticket, dot.Sequence, name, record, done})
@@ -351,12 +371,14 @@ func (c *Cell) composeOver(name, value []byte, dot wire.Dot, context []byte) []b
 			others = append(others, seen)
 		}
 	}
+
 	// The first record has the entry, its dot and as much of the context as fits. The rest follows without entries.
 	first := append([]wire.Dot{dot}, others[:min(len(others), wire.FrameContextMax-1)]...)
 	others = others[len(first)-1:]
 	slices.SortFunc(first, func(a, b wire.Dot) int { return cmp.Compare(a.Actor, b.Actor) })
 	record := wire.Record{KeyHash: c.store.Hash(name), Name: name, EntryCount: 1,
 		Entries: c.signatures.entry(name, value, dot), Context: appendDots(nil, first)}
+
 	rendered := wire.AppendStateRecord(nil, &record)
 	for len(others) > 0 {
 		n := min(len(others), wire.FrameContextMax)
@@ -365,6 +387,7 @@ func (c *Cell) composeOver(name, value []byte, dot wire.Dot, context []byte) []b
 		rendered = wire.AppendStateRecord(rendered, &record)
 		others = others[n:]
 	}
+
 	return rendered
 }
 
@@ -395,6 +418,7 @@ func (c *Cell) stored(ticket uint64, err error) {
 	case c.lifecycle.Stored(ticket, err):
 		return // a join reports its own errors
 	}
+
 	c.noteStorage(err)
 	for i := range c.writes.pending {
 		if c.writes.pending[i].ticket == ticket {
@@ -410,15 +434,18 @@ func (c *Cell) stored(ticket uint64, err error) {
 // dropPending fails all pending writes when the cell changes cluster.
 func (c *Cell) dropPending() {
 	c.persist.snapshotWanted = false
+
 	// Resumed writes become pending, and so fail below with the others.
 	for _, write := range c.writes.held {
 		write()
 	}
+
 	c.writes.held = nil
 	c.writes.releaseAwaitingRaise()
 	for i := range c.writes.pending {
 		c.writes.pending[i].done(errLeft)
 	}
+
 	c.writes.pending = nil
 }
 
@@ -427,6 +454,7 @@ func (c *Cell) releaseHeld() {
 	if !c.persist.snapshotWanted || len(c.writes.pending) > 0 {
 		return
 	}
+
 	c.saveSnapshot()
 	held := c.writes.held
 	c.writes.held = nil
@@ -442,20 +470,24 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 		write.done(err)
 		return
 	}
+
 	changed := false
 	for rest := write.record; len(rest) > 0; {
 		var record wire.Record
 		if rest, err = wire.NextStateRecord(rest, &record); err != nil {
 			panic("cell: cannot parse a locally written record: " + err.Error())
 		}
+
 		outcome := c.store.Merge(&record)
 		if outcome.Rejected {
 			c.counters.rejected++
 			write.done(errStoreFull)
 			return
 		}
+
 		changed = changed || outcome.Changed
 	}
+
 	c.ownStable()
 	if changed {
 		c.changed([]byte(write.key), change{spread: true})
@@ -463,6 +495,7 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 		// A peer's context covers the new dot. For a signed key, losing to an entry of higher rank is not an error.
 		err = errSuperseded
 	}
+
 	write.done(err)
 }
 
@@ -473,11 +506,13 @@ func (c *Cell) noteStorage(err error) {
 		c.alarms.clear(alarmStorage)
 		return
 	}
+
 	c.storageError = err.Error()
 	if shown := c.alarms.raised[AlarmDirectory]; shown.Text != "" && strings.Contains(c.storageError, shown.Text) {
 		c.alarms.clear(alarmStorage)
 		return // avoid two alarms for one cause
 	}
+
 	c.alarms.raise(alarmStorage, "critical", "cannot write to the state directory: "+err.Error(),
 		"free space or repair the disk; gossip continues, new configuration is refused")
 }
@@ -496,11 +531,13 @@ func (c *Cell) ownDotAhead() {
 	if target <= c.incarnation || alreadyRaising {
 		return
 	}
+
 	// Following such a claim would let a member use up this cell's incarnations.
 	if target > c.writes.raiseBase+raiseSpanMax {
 		c.signatures.forged("a peer claims to have writes of this cell that it cannot have made")
 		return
 	}
+
 	if target >= incarnationMax {
 		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
 			"restart colloid to give the cell a new ID")
@@ -510,9 +547,11 @@ func (c *Cell) ownDotAhead() {
 		}
 		return
 	}
+
 	if c.writes.raises++; c.writes.raises > raisesMax {
 		c.sawOwnIdentity() // a restore from backup would cause this only once
 	}
+
 	c.ownWritesLost()
 	c.alarms.raise(alarmOwnDot, "warning", "the cluster has writes from this cell that are missing from its disk",
 		"the state directory was restored from a backup; the cell continues with a new incarnation")
@@ -531,10 +570,12 @@ func (c *Cell) raise(target uint32) {
 func (c *Cell) incarnationStored(err error) {
 	c.writes.raising = 0
 	defer c.writes.releaseAwaitingRaise()
+
 	c.noteStorage(err)
 	if err != nil {
 		return
 	}
+
 	c.incarnation, c.counter = c.writes.raiseTo, 0
 	c.store.RaiseOwnSequence(uint64(c.incarnation) << wire.CounterBits)
 	c.statusIncarnation = max(c.statusIncarnation, c.incarnation<<schema.StatusIncarnationShift)

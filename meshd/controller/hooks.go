@@ -23,12 +23,14 @@ func OverrideLabels(labels [][2]string, overrides map[string]string) (result [][
 	for _, label := range labels {
 		merged[label[0]] = label[1]
 	}
+
 	maps.Copy(merged, overrides)
 	for _, name := range slices.Sorted(maps.Keys(merged)) {
 		if value, overridden := overrides[name]; !overridden || value != "" {
 			result = append(result, [2]string{name, merged[name]})
 		}
 	}
+
 	return result
 }
 

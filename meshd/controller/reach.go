@@ -21,6 +21,7 @@ func ReachOf(host Host) (r Reach) {
 			r.HasLowestID = r.HasLowestID || r.Total == 1 // members come in the order of their IDs
 		}
 	}
+
 	return r
 }
 

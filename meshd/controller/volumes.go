@@ -17,11 +17,13 @@ func VolumeAlarm(volume, severity, hint, format string, arguments ...any) api.Al
 		Severity: severity, Text: "volume " + volume + ": " + fmt.Sprintf(format, arguments...), Hint: hint,
 		Key: "volume " + volume + " " + format, ClusterWide: true,
 	}
+
 	for _, argument := range arguments {
 		if cell, isCell := argument.(wire.CellID); isCell {
 			alarm.Key += " " + cell.String()
 		}
 	}
+
 	return alarm
 }
 

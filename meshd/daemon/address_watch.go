@@ -23,6 +23,7 @@ const addressRetryMax = time.Minute
 func (d *Daemon) watchAddresses() {
 	ticker := time.NewTicker(addressInterval)
 	defer ticker.Stop()
+
 	var watch addressWatch
 	for {
 		if list, err := kernelAddresses(); err == nil {
@@ -31,6 +32,7 @@ func (d *Daemon) watchAddresses() {
 				d.log.Warn("cannot advertise the changed host addresses; retrying", "error", err)
 			}
 		}
+
 		select {
 		case <-d.stopped:
 			return
@@ -54,6 +56,7 @@ func (w *addressWatch) look(now time.Time, list []netip.Addr, follow func([]neti
 	if !steady || slices.Equal(list, w.counted) {
 		return false, nil
 	}
+
 	first = w.pause == 0 || !slices.Equal(list, w.failed)
 	if !first && now.Before(w.retry) {
 		return false, nil
@@ -65,6 +68,7 @@ func (w *addressWatch) look(now time.Time, list []netip.Addr, follow func([]neti
 	if first {
 		w.pause = 0
 	}
+
 	w.failed, w.pause = list, min(max(2*w.pause, addressInterval), addressRetryMax)
 	w.retry = now.Add(w.pause)
 	return first, err
@@ -81,29 +85,35 @@ func (d *Daemon) addressesChanged(now []netip.Addr) error {
 		d.showAddress(text, "restore the address, or restart colloid with a different --bind")
 		return nil
 	}
+
 	if len(d.options.Advertise) > 0 {
 		return nil // an explicitly advertised address cannot be verified locally
 	}
+
 	found, err := hostAddresses()
 	if err != nil {
 		return err
 	}
+
 	if before := *d.addresses.Load(); len(found) == 0 && !before[0].IsLoopback() {
 		d.showAddress("this host has lost its last address, "+before[0].String()+": this cell is unreachable",
 			"check the host's network; the cell will use the next address assigned")
 		return nil
 	}
+
 	d.showAddress("", "")
 	candidates, err := advertised(nil, bound)
 	if err != nil {
 		return err
 	}
+
 	d.setAddresses(candidates)
 	d.inbox.post(func() {
 		if d.started {
 			d.cell.SetAddresses(d.reactor.Now(), candidates)
 		}
 	})
+
 	return nil
 }
 
@@ -134,19 +144,23 @@ func kernelAddresses() ([]netip.Addr, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	messages, err := syscall.ParseNetlinkMessage(dump)
 	if err != nil {
 		return nil, err
 	}
+
 	list := []netip.Addr{}
 	for i := range messages {
 		if messages[i].Header.Type != unix.RTM_NEWADDR {
 			continue
 		}
+
 		attributes, err := syscall.ParseNetlinkRouteAttr(&messages[i])
 		if err != nil {
 			return nil, err
 		}
+
 		address := netip.Addr{}
 		for _, attribute := range attributes {
 			// On a point-to-point link, IFA_ADDRESS is the peer's address.
@@ -156,10 +170,12 @@ func kernelAddresses() ([]netip.Addr, error) {
 				address, _ = netip.AddrFromSlice(attribute.Value)
 			}
 		}
+
 		if address.IsValid() {
 			list = append(list, address.Unmap())
 		}
 	}
+
 	slices.SortFunc(list, netip.Addr.Compare)
 	return list, nil
 }

@@ -18,6 +18,7 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]schema.Candida
 	if len(addresses) == 0 && !bound.Addr().IsUnspecified() {
 		addresses = []netip.AddrPort{bound}
 	}
+
 	if len(addresses) == 0 {
 		found, err := hostAddresses()
 		if err != nil {
@@ -27,10 +28,12 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]schema.Candida
 			addresses = append(addresses, netip.AddrPortFrom(address, bound.Port()))
 		}
 	}
+
 	if len(addresses) == 0 {
 		// A host without network is still a cluster of one (BOOT-1).
 		addresses = []netip.AddrPort{netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), bound.Port())}
 	}
+
 	var candidates []schema.Candidate
 	for _, address := range addresses[:min(len(addresses), schema.CandidatesMax)] {
 		if address.Port() == 0 {
@@ -38,6 +41,7 @@ func advertised(chosen []netip.AddrPort, bound netip.AddrPort) ([]schema.Candida
 		}
 		candidates = append(candidates, schema.Candidate{Address: address, Reach: wire.ReachUnknown})
 	}
+
 	return candidates, nil
 }
 
@@ -51,6 +55,7 @@ func hostAddresses() ([]netip.Addr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("cannot list the interfaces of this host: %w", err)
 	}
+
 	var list []net.Addr
 	for _, one := range interfaces {
 		if !isContainerBridge(one.Name) {
@@ -58,23 +63,27 @@ func hostAddresses() ([]netip.Addr, error) {
 			list = append(list, addresses...)
 		}
 	}
+
 	var v4, v6 []netip.Addr
 	for _, entry := range list {
 		network, ok := entry.(*net.IPNet)
 		if !ok {
 			continue
 		}
+
 		address, ok := netip.AddrFromSlice(network.IP)
 		address = address.Unmap()
 		if !ok || !address.IsGlobalUnicast() {
 			continue
 		}
+
 		if address.Is4() {
 			v4 = append(v4, address)
 		} else {
 			v6 = append(v6, address)
 		}
 	}
+
 	return append(v4, v6...), nil
 }
 
@@ -92,6 +101,7 @@ func localNetworks() []netip.Prefix {
 			}
 		}
 	}
+
 	return networks
 }
 

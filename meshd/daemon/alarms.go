@@ -29,6 +29,7 @@ func (d *Daemon) showFault(name, text, hint string, repaired bool) {
 			timer.Stop()
 			d.alarmTimers[name] = nil
 		}
+
 		d.cell.HostAlarm(name, "critical", text, hint)
 		if repaired {
 			d.alarmTimers[name] = time.AfterFunc(faultAlarmDuration, func() {

@@ -24,11 +24,13 @@ func (n network) SendAlternate(to netip.AddrPort, datagram []byte) {
 	if n.LocalAddress().Addr().IsUnspecified() {
 		local = nil
 	}
+
 	socket, err := net.ListenUDP(kind, local)
 	if err != nil {
 		return // the peer will retry
 	}
 	defer socket.Close()
+
 	_, _ = socket.WriteToUDPAddrPort(datagram, to)
 }
 

@@ -76,10 +76,12 @@ func (a *attachments) accept(s *stream.Stream) {
 		s.Reject(stream.ReasonBusy)
 		return
 	}
+
 	a.count++
 	if blob {
 		a.blobs++
 	}
+
 	t := &attachment{owner: a, stream: s, taken: make(chan struct{}, 1), finished: make(chan struct{})}
 	t.timer = time.AfterFunc(requestTimeout, func() {
 		a.daemon.inbox.post(func() {
@@ -89,6 +91,7 @@ func (a *attachments) accept(s *stream.Stream) {
 			}
 		})
 	})
+
 	s.Accept(t)
 	t.Readable(s)
 }
@@ -127,6 +130,7 @@ func (t *attachment) readRequest() {
 			t.stream.Discard(len(piece))
 			continue
 		}
+
 		request, err := attach.ParseRequest(payload)
 		t.stream.Discard(size - had)
 		t.head = nil
@@ -134,9 +138,11 @@ func (t *attachment) readRequest() {
 			t.fail("malformed request (" + err.Error() + "): do both cells run the same version?")
 			return
 		}
+
 		t.request(request)
 		return
 	}
+
 	if t.stream.End() {
 		t.stream.CloseWrite()
 	}
@@ -150,6 +156,7 @@ func (t *attachment) request(r *attach.Request) {
 		t.fail(err.Error())
 		return
 	}
+
 	t.timer.Stop()
 	t.cancel = d.runner.Attach(command, func(file *os.File, err error) {
 		t.cancel = nil
@@ -169,6 +176,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 			Usage: &runnerpb.Usage{IntervalMilliseconds: r.IntervalMilliseconds},
 		}}, nil
 	}
+
 	if kind == wire.StreamBlob {
 		digest, err := hex.DecodeString(r.Blob)
 		if err != nil || len(digest) != 32 {
@@ -178,18 +186,22 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 			Blob: &runnerpb.Blob{Digest: digest, Offset: uint64(r.Offset)},
 		}}, nil
 	}
+
 	if r.Key != t.stream.Name() {
 		return nil, fmt.Errorf("the request is for %.96q but the stream is for %.96q", r.Key, t.stream.Name())
 	}
+
 	if kind == wire.StreamLogs && r.Previous {
 		return &runnerpb.Attach{Id: &runnerpb.InstanceID{}, What: &runnerpb.Attach_Logs{Logs: &runnerpb.Logs{
 			PreviousOf: r.Key, TailLines: r.TailLines, SinceUnixMilliseconds: r.SinceUnixMilliseconds,
 		}}}, nil
 	}
+
 	id, err := t.owner.instance(r)
 	if err != nil {
 		return nil, err
 	}
+
 	command := &runnerpb.Attach{Id: &runnerpb.InstanceID{
 		KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest,
 	}}
@@ -210,6 +222,7 @@ func (t *attachment) command(r *attach.Request) (*runnerpb.Attach, error) {
 	default:
 		return nil, errors.New("this stream type cannot be attached to an instance")
 	}
+
 	return command, nil
 }
 
@@ -226,10 +239,12 @@ func (a *attachments) instance(r *attach.Request) (reconcile.InstanceID, error) 
 			found = &actual
 		}
 	}
+
 	if found == nil {
 		return reconcile.InstanceID{}, fmt.Errorf("cell %v runs no such instance of %.96s: see `colloid status`",
 			a.daemon.cell.Self(), r.Key)
 	}
+
 	return found.ID, nil
 }
 
@@ -238,12 +253,14 @@ func (t *attachment) fail(reason string) {
 	if t.over || t.failed {
 		return
 	}
+
 	t.failed, t.head = true, nil
 	_, err := t.stream.Write(attach.Append(nil, attach.KindFailed, []byte(reason[:min(len(reason), 1<<10)])))
 	if err != nil {
 		t.stream.Reset(stream.ReasonFailed)
 		return
 	}
+
 	t.stream.CloseWrite()
 	t.linger()
 }
@@ -265,18 +282,22 @@ func (t *attachment) Closed(*stream.Stream, stream.Reason) {
 	if t.over {
 		return
 	}
+
 	t.over = true
 	t.owner.count--
 	if t.stream.Kind() == wire.StreamBlob {
 		t.owner.blobs--
 	}
+
 	t.timer.Stop()
 	if t.cancel != nil {
 		t.cancel()
 	}
+
 	close(t.finished)
 	if t.up != nil && !t.upEnded {
 		close(t.up)
 	}
+
 	t.closeFile()
 }

@@ -28,6 +28,7 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	connection := func(fd int) *net.UnixConn {
 		file := os.NewFile(uintptr(fd), "pair")
 		defer file.Close()
@@ -37,16 +38,19 @@ func helperPair(t *testing.T, r *running) *ring.Link {
 		}
 		return conn.(*net.UnixConn)
 	}
+
 	go r.daemon.connect("runnerd", connection(pair[1]))
 	link, err := ring.Create(connection(pair[0]))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { link.Close() })
+
 	hello, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol}}})
 	if err != nil || !link.Send(hello) {
 		t.Fatal(err)
 	}
+
 	return link
 }
 
@@ -63,6 +67,7 @@ func nextAttach(t *testing.T, link *ring.Link) *runnerpb.Attach {
 			link.Wait(100 * time.Millisecond)
 			continue
 		}
+
 		var command runnerpb.Command
 		if err := proto.Unmarshal(buffer[:n], &command); err != nil {
 			t.Fatal(err)
@@ -71,6 +76,7 @@ func nextAttach(t *testing.T, link *ring.Link) *runnerpb.Attach {
 			return a
 		}
 	}
+
 	t.Fatal("no attach arrived")
 	return nil
 }
@@ -107,6 +113,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	r := startDaemon(t, reactor.DriverAuto)
 	c, self := dialStreams(t, r), selfOf(r)
 	handle := uint32(0)
+
 	refusal := func(kind uint8, first []byte) string {
 		handle++
 		openRequest(t, c, handle, kind, self, first)
@@ -116,6 +123,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 			if event.Handle != handle {
 				continue // close of an earlier stream
 			}
+
 			if got = append(got, event.Data...); event.Fin || event.Closed {
 				c.Cancel(handle)
 				kind, payload, size, err := attach.Decode(got)
@@ -126,6 +134,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 			}
 		}
 	}
+
 	for _, c := range []struct {
 		kind  uint8
 		first []byte
@@ -143,11 +152,13 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 			t.Errorf("%q: %q", c.first, got)
 		}
 	}
+
 	link := helperPair(t, r)
 	eventually(t, "a runnerd", func() (there bool) {
 		r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
 		return there
 	})
+
 	go func() {
 		a := nextAttach(t, link)
 		answer, _ := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_Attached{
@@ -158,6 +169,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); got != "the host does not like it" {
 		t.Errorf("%q", got)
 	}
+
 	go func() {
 		nextAttach(t, link)
 		link.Close()
@@ -165,6 +177,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	if got := refusal(api.StreamMetrics, requestFrame(t, &attach.Request{})); !strings.Contains(got, "disconnected") {
 		t.Errorf("%q", got)
 	}
+
 	noAttachments(t, r)
 }
 
@@ -187,6 +200,7 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 		b.inspect(func(*cell.Cell) { there = b.daemon.links["runnerd"].Connected() })
 		return there
 	})
+
 	attached := func(handle uint32, c *api.StreamConnection) *os.File {
 		openRequest(t, c, handle, api.StreamMetrics, target, requestFrame(t, &attach.Request{}))
 		command := nextAttach(t, link)
@@ -194,18 +208,22 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		ours, theirs := os.NewFile(uintptr(pair[0]), "ours"), os.NewFile(uintptr(pair[1]), "theirs")
 		if err := link.SendDescriptor(command.Channel, theirs); err != nil {
 			t.Fatal(err)
 		}
+
 		theirs.Close()
 		t.Cleanup(func() { ours.Close() })
 		return ours
 	}
+
 	c := dialStreams(t, a)
 	file := attached(1, c)
 	data := make([]byte, 5<<20)
 	rand.Read(data)
+
 	go func() { // echo, slowly at first
 		buffer := make([]byte, 64<<10)
 		for began := time.Now(); ; {
@@ -219,10 +237,12 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 			}
 		}
 	}()
+
 	go func() {
 		c.Write(1, data)
 		c.CloseWrite(1)
 	}()
+
 	var got []byte
 	for {
 		event := next(t, c)
@@ -233,6 +253,7 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 			break
 		}
 	}
+
 	if kind, _, size, _ := attach.Decode(got); kind != attach.KindAccepted || !bytes.Equal(got[size:], data) {
 		t.Fatalf("%d bytes came back", len(got))
 	}
@@ -247,12 +268,14 @@ func TestAttachmentCopiesBothWays(t *testing.T) {
 			}
 		}
 	}()
+
 	next(t, other)
 	other.Close()
 	_ = file.SetReadDeadline(time.Now().Add(20 * time.Second))
 	if _, err := file.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
 		t.Fatalf("the client has gone: %v", err)
 	}
+
 	noAttachments(t, b)
 }
 
@@ -267,5 +290,6 @@ func TestAttachmentsAreBounded(t *testing.T) {
 	if event := next(t, c); !event.Closed || event.Err == nil || !strings.Contains(event.Err.Error(), "busy") {
 		t.Fatalf("%+v", event)
 	}
+
 	r.inspect(func(*cell.Cell) { r.daemon.attachments.count = 0 })
 }

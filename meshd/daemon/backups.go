@@ -59,6 +59,7 @@ func (b *backupStreams) connect() {
 	if acceptor == nil || acceptor.over || len(b.requests) == 0 {
 		return
 	}
+
 	b.acceptor = nil
 	acceptor.stream = b.requests[0]
 	b.requests = slices.Delete(b.requests, 0, 1)

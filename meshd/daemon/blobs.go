@@ -77,15 +77,18 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 	if w.Number == 0 || !validDigests || !withinLimits {
 		return errBadBlobRequest
 	}
+
 	p := &blobPull{owner: b, number: w.Number}
 	if len(b.pulls) >= blobPullsMax {
 		p.none(fmt.Sprintf("%d blobs are already being fetched from other cells", blobPullsMax))
 		return nil
 	}
+
 	payload, err := (&attach.Request{Blob: hex.EncodeToString(w.Digest), Offset: int64(w.Offset)}).Encode()
 	if err != nil {
 		return err
 	}
+
 	p.request = attach.Append(nil, attach.KindRequest, payload)
 	now := b.daemon.reactor.Now()
 	p.image = [32]byte(w.Image)
@@ -93,11 +96,13 @@ func (b *blobPulls) wanted(w *runnerpb.BlobRequest) error {
 		return slices.Contains(w.Avoid, uint64(id)) || b.silent[id] > now || slices.Contains(p.holders, id)
 	}
 	p.holders = b.holders(p.image, skip, holdersMax)
+
 	p.why, p.alone = "no cell is known to have the blob", len(p.holders) == 0
 	// Search further only for the first blob of an image, unless a peer turned out to have that one.
 	if b.found[p.image] || bytes.Equal(w.Image, w.Digest) {
 		p.holders = append(p.holders, b.daemon.assembly.Orchestrator.Loaders(p.image, skip, loadersMax)...)
 	}
+
 	b.pulls[p] = struct{}{}
 	p.next()
 	return nil
@@ -128,6 +133,7 @@ func (p *blobPull) next() {
 		p.finish(stream.ReasonCanceled)
 		return
 	}
+
 	holder := p.holders[0]
 	p.holders = p.holders[1:]
 	d := p.owner.daemon
@@ -138,11 +144,13 @@ func (p *blobPull) next() {
 		p.finish(stream.ReasonCanceled)
 		return
 	}
+
 	p.stream = opened
 	if n, err := opened.Write(p.request); err != nil || n != len(p.request) {
 		p.giveUp("cell " + holder.String() + " is currently unavailable")
 		return
 	}
+
 	opened.CloseWrite()
 	p.timer = time.AfterFunc(holderTimeout, func() {
 		d.inbox.post(func() {
@@ -207,11 +215,13 @@ func (p *blobPull) readAnswer() {
 			p.giveUp(fmt.Sprintf("cell %v sent unexpected frame type %d", p.stream.Peer(), kind))
 			return
 		}
+
 		p.stream.Discard(size - had)
 		p.head = nil
 		p.connect()
 		return
 	}
+
 	if p.stream.End() {
 		p.giveUp(fmt.Sprintf("cell %v closed the stream without a response", p.stream.Peer()))
 	}
@@ -223,6 +233,7 @@ func (p *blobPull) connect() {
 	if p.owner.found == nil || len(p.owner.found) >= silentMax {
 		p.owner.found = map[[32]byte]bool{}
 	}
+
 	p.owner.found[p.image] = true
 	p.stopTimer()
 	d := p.owner.daemon
@@ -236,6 +247,7 @@ func (p *blobPull) carry(file *os.File, err error) {
 		p.finish(stream.ReasonCanceled)
 		return
 	}
+
 	p.file = pollable(file)
 	p.up = make(chan []byte, 1)
 	go p.write(p.file, p.up)
@@ -249,11 +261,13 @@ func (p *blobPull) pump() {
 	if p.file == nil || p.writing || finished {
 		return
 	}
+
 	var block []byte
 	for piece := p.stream.Peek(); piece != nil && len(block)+len(piece) <= attachBlock; piece = p.stream.Peek() {
 		block = append(block, piece...)
 		p.stream.Discard(len(piece))
 	}
+
 	switch {
 	case len(block) > 0:
 		p.writing = true
@@ -277,6 +291,7 @@ func (p *blobPull) write(file *os.File, up <-chan []byte) {
 			p.pump()
 		})
 	}
+
 	shutdownWrite(file)
 }
 
@@ -313,6 +328,7 @@ func (p *blobPull) finish(reason stream.Reason) {
 	if p.over {
 		return
 	}
+
 	p.over = true
 	delete(p.owner.pulls, p)
 	p.stopTimer()
@@ -326,6 +342,7 @@ func (p *blobPull) finish(reason stream.Reason) {
 		p.ended = true
 		close(p.up)
 	}
+
 	if p.file != nil {
 		_ = p.file.SetDeadline(time.Unix(1, 0))
 		p.file.Close()

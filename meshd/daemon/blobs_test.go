@@ -33,6 +33,7 @@ func newBlobCells(t *testing.T) *blobCells {
 	p := &blobCells{t: t, a: startDaemon(t, reactor.DriverAuto), b: startDaemon(t, reactor.DriverAuto)}
 	p.b.join(p.a)
 	eventually(t, "two cells see each other", allSee([]*running{p.a, p.b}, 2))
+
 	p.linkA, p.linkB = helperPair(t, p.a), helperPair(t, p.b)
 	for _, r := range []*running{p.a, p.b} {
 		eventually(t, "a runnerd", func() (there bool) {
@@ -40,6 +41,7 @@ func newBlobCells(t *testing.T) *blobCells {
 			return there
 		})
 	}
+
 	p.holders(wire.CellID(selfOf(p.b)))
 	return p
 }
@@ -68,6 +70,7 @@ func (p *blobCells) want(change func(*runnerpb.BlobRequest)) {
 	if change != nil {
 		change(w)
 	}
+
 	event, err := proto.Marshal(&runnerpb.Event{Body: &runnerpb.Event_BlobRequest{BlobRequest: w}})
 	if err != nil || !p.linkA.Send(event) {
 		p.t.Fatal(err)
@@ -87,10 +90,12 @@ func (p *blobCells) none() *runnerpb.NoBlob {
 			p.linkA.Wait(100 * time.Millisecond)
 			continue
 		}
+
 		var command runnerpb.Command
 		if err := proto.Unmarshal(buffer[:n], &command); err != nil {
 			p.t.Fatal(err)
 		}
+
 		if m := command.GetNoBlob(); m != nil {
 			if m.Request != p.number {
 				p.t.Fatalf("an answer to %d, want %d", m.Request, p.number)
@@ -98,6 +103,7 @@ func (p *blobCells) none() *runnerpb.NoBlob {
 			return m
 		}
 	}
+
 	p.t.Fatal("no answer arrived")
 	return nil
 }
@@ -109,10 +115,12 @@ func (p *blobCells) give(content []byte, offset int64) {
 	if blob := asked.GetBlob(); blob == nil || !bytes.Equal(blob.Digest, blobDigest) || blob.Offset != uint64(offset) {
 		p.t.Fatalf("runnerd is asked for %v", asked)
 	}
+
 	path := filepath.Join(p.t.TempDir(), "blob")
 	if err := os.WriteFile(path, content, 0o600); err != nil {
 		p.t.Fatal(err)
 	}
+
 	file, err := os.Open(path)
 	if err == nil {
 		_, err = file.Seek(offset, io.SeekStart)
@@ -123,6 +131,7 @@ func (p *blobCells) give(content []byte, offset int64) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	file.Close()
 }
 
@@ -134,14 +143,17 @@ func (p *blobCells) sink() *os.File {
 	if sink == nil || sink.Request != p.number || sink.Cell != selfOf(p.b) {
 		p.t.Fatalf("runnerd is asked for %v", asked)
 	}
+
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	ours, theirs := os.NewFile(uintptr(pair[0]), "ours"), os.NewFile(uintptr(pair[1]), "theirs")
 	if err := p.linkA.SendDescriptor(asked.Channel, theirs); err != nil {
 		p.t.Fatal(err)
 	}
+
 	theirs.Close()
 	p.t.Cleanup(func() { ours.Close() })
 	_ = ours.SetReadDeadline(time.Now().Add(20 * time.Second))
@@ -173,15 +185,18 @@ func TestBlobsPassFromCellToCell(t *testing.T) {
 		if err != nil || !bytes.Equal(got, content[offset:]) {
 			t.Fatalf("%d bytes arrived, %v", len(got), err)
 		}
+
 		file.Close()
 		p.nothingLeft()
 	}
+
 	p.want(nil)
 	p.give(content, 0)
 	file := p.sink()
 	if _, err := io.ReadFull(file, make([]byte, 1000)); err != nil {
 		t.Fatal(err)
 	}
+
 	file.Close()
 	p.nothingLeft()
 }
@@ -198,29 +213,35 @@ func TestUnavailableBlob(t *testing.T) {
 		}})
 		p.linkB.Send(answer)
 	}
+
 	p.want(nil)
 	refuse()
 	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "it is not shared") {
 		t.Errorf("%v", m)
 	}
+
 	p.want(func(w *runnerpb.BlobRequest) { w.Avoid = []uint64{selfOf(p.b)} })
 	if m := p.none(); !m.Alone {
 		t.Errorf("%v", m)
 	}
+
 	p.b.inspect(func(*cell.Cell) { p.b.daemon.attachments.blobs = blobsServedMax })
 	p.want(nil)
 	if m := p.none(); m.Alone || !strings.Contains(m.Reason, "busy") {
 		t.Errorf("%v", m)
 	}
+
 	p.b.inspect(func(*cell.Cell) { p.b.daemon.attachments.blobs = 0 })
 	p.want(nil) // b's runnerd does not respond
 	if m := p.none(); !strings.Contains(m.Reason, "does not answer") {
 		t.Errorf("%v", m)
 	}
+
 	p.want(nil)
 	if m := p.none(); !m.Alone {
 		t.Errorf("%v", m)
 	}
+
 	p.a.inspect(func(*cell.Cell) { clear(p.a.daemon.blobs.silent) })
 	nextAttach(t, p.linkB) // left over from the previous request
 	p.holders(wire.CellID(0x7777), wire.CellID(selfOf(p.b)))
@@ -229,6 +250,7 @@ func TestUnavailableBlob(t *testing.T) {
 	if m := p.none(); !strings.Contains(m.Reason, "it is not shared") {
 		t.Errorf("%v", m)
 	}
+
 	p.linkA.Close()
 	p.nothingLeft()
 }
@@ -242,14 +264,17 @@ func TestBlobRequestsAreBounded(t *testing.T) {
 			p.a.daemon.blobs.pulls[&blobPull{owner: &p.a.daemon.blobs}] = struct{}{}
 		}
 	})
+
 	p.want(nil)
 	if m := p.none(); !strings.Contains(m.Reason, "already") {
 		t.Errorf("%v", m)
 	}
+
 	p.want(func(w *runnerpb.BlobRequest) { w.Digest = nil })
 	eventually(t, "the connection to close", func() (gone bool) {
 		p.a.inspect(func(*cell.Cell) { gone = !p.a.daemon.links["runnerd"].Connected() })
 		return gone
 	})
+
 	p.nothingLeft()
 }

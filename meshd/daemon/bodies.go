@@ -33,11 +33,13 @@ func (f *bodyFiles) config() blobs.Config {
 		if len(digest) != 32 || !file.Type().IsRegular() {
 			continue
 		}
+
 		id := blobs.ID{Workload: name, Digest: [32]byte(digest)}
 		if sealed, err := os.ReadFile(f.path(id)); err == nil {
 			loaded[id] = sealed
 		}
 	}
+
 	return blobs.Config{Disk: f, Loaded: loaded}
 }
 
@@ -68,11 +70,14 @@ func (f *bodyFiles) write(id blobs.ID, sealed []byte) error {
 	if err := os.Mkdir(f.directory, 0o700); err != nil && !os.IsExist(err) {
 		return err
 	}
+
 	temporary := filepath.Join(f.directory, "new")
 	defer os.Remove(temporary)
+
 	if err := cmp.Or(os.WriteFile(temporary, sealed, 0o600), syncPath(temporary)); err != nil {
 		return err
 	}
+
 	return cmp.Or(os.Rename(temporary, f.path(id)), syncPath(f.directory), syncPath(filepath.Dir(f.directory)))
 }
 

@@ -26,6 +26,7 @@ func TestContainerBridgesAreNotAdvertised(t *testing.T) {
 				t.Error(err)
 			}
 		}
+
 		found, err := hostAddresses()
 		if err != nil || len(found) != 1 || found[0] != netip.MustParseAddr("192.168.5.1") {
 			t.Errorf("%v, %v", found, err)
@@ -39,6 +40,7 @@ func inFreshNetwork(t *testing.T, f func()) {
 	if os.Geteuid() != 0 {
 		t.Skip("makes a network namespace: needs root")
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // the thread ends with the goroutine, and the namespace with the thread
@@ -50,9 +52,11 @@ func inFreshNetwork(t *testing.T, f func()) {
 				err = netlink.LinkSetUp(link)
 			}
 		}
+
 		if err == nil {
 			f()
 		}
+
 		done <- err
 	}()
 	if err := <-done; err != nil {

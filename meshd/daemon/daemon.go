@@ -154,13 +154,17 @@ func Open(options Options) (*Daemon, error) {
 func (d *Daemon) Run(ctx context.Context) error {
 	defer close(d.stopped)
 	defer d.close()
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	stop := context.AfterFunc(ctx, d.shutDown)
 	defer stop()
+
 	if d.supply != nil {
 		go d.serveSupply()
 	}
+
 	go d.awaitRestart()
 	go d.sampleLoad()
 	go d.watchAddresses()
@@ -169,17 +173,20 @@ func (d *Daemon) Run(ctx context.Context) error {
 	go d.outbox.run(ctx)
 	go d.events.run(ctx, d)
 	go service.Notify(ctx, func() { d.Inspect(func(*cell.Cell) {}) })
+
 	for _, name := range d.options.Helpers {
 		if link := d.links[name]; link != nil && d.options.HelperSockets != "" {
 			go link.Dial(ctx, filepath.Join(d.options.HelperSockets, name+".sock"))
 		}
 	}
+
 	if d.options.PortMapping {
 		go portmap.Keep(ctx, d.log, d.reactor.LocalAddress(), hostAddresses, d.setMapped)
 	}
 	if len(d.options.Join) > 0 {
 		go d.joinSeeds(ctx, d.options.Join)
 	}
+
 	serving := make(chan struct{})
 	go func() {
 		defer close(serving)
@@ -187,6 +194,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 			d.stop(fmt.Errorf("command socket: %w", err))
 		}
 	}()
+
 	err := d.reactor.Run((*handler)(d))
 	d.control.Close()
 	<-serving
@@ -198,6 +206,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	if errors.Is(err, reactor.ErrClosed) {
 		return nil // stopped before the reactor started
 	}
+
 	return err
 }
 
@@ -208,6 +217,7 @@ func (d *Daemon) Inspect(f func(c *cell.Cell)) bool {
 		f(d.cell)
 		close(done)
 	})
+
 	select {
 	case <-done:
 		return true
@@ -222,6 +232,7 @@ func (d *Daemon) Command(request cell.Request) cell.Response {
 	d.inbox.post(func() {
 		d.cell.Command(d.reactor.Now(), request, func(r cell.Response) { answer <- r })
 	})
+
 	select {
 	case r := <-answer:
 		return r
@@ -244,6 +255,7 @@ func (d *Daemon) open() (err error) {
 			d.close()
 		}
 	}()
+
 	var loaded storage.Loaded
 	d.storage, loaded, err = storage.Open(d.options.Directory, storage.Options{
 		Completed: d.stored, OnFault: d.directoryFault, Rewrite: d.saveState,
@@ -255,27 +267,33 @@ func (d *Daemon) open() (err error) {
 		}
 		return err
 	}
+
 	if err := d.openReactor(); err != nil {
 		return err
 	}
+
 	if d.options.LauncherFD >= 0 {
 		if d.supply, err = launch.NewReceiver(d.options.LauncherFD); err != nil {
 			return err
 		}
 		d.supply.Notices = d.programEnded
 	}
+
 	for _, note := range loaded.Notes {
 		d.log.Warn(note)
 	}
+
 	if loaded.Lost != "" {
 		d.log.Error("configuration may be lost; see `colloid status`", "reason", loaded.Lost)
 	}
+
 	serve := apiserver.DefaultOptions(d.options.Socket, d.handle)
 	serve.OpenStream, serve.EdgeUID = d.openStream, d.options.EdgeUID
 	serve.DialControl, serve.ControlUID = controlDialer(d, loaded.Seed), d.options.ControlUID
 	serve.NotifyUID = d.options.NotifyUID
 	serve.BackupUID = d.options.BackupUID
 	serve.OnFault, serve.Log = d.socketFault, func(line string) { d.log.Info(line) }
+
 	d.control, err = apiserver.Listen(serve)
 	if errors.Is(err, apiserver.ErrObstructed) {
 		return &ConfigurationError{err}
@@ -283,15 +301,18 @@ func (d *Daemon) open() (err error) {
 	if err != nil {
 		return err
 	}
+
 	config, err := d.configuration(loaded)
 	if err != nil {
 		return err
 	}
+
 	d.assemble(config, loaded)
 	if len(loaded.Damaged) > 0 {
 		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
 			"no configuration was lost; check the disk", true)
 	}
+
 	d.bindRunner()
 	d.bindHelpers()
 	d.serveAttachments()
@@ -318,6 +339,7 @@ func (d *Daemon) assemble(config cell.Config, loaded storage.Loaded) {
 			Runner: d.runner, RunnerExpected: slices.Contains(d.options.Helpers, "runnerd"), Rebooted: loaded.Rebooted,
 		},
 	})
+
 	d.cell = d.assembly.Cell
 }
 
@@ -330,6 +352,7 @@ func (d *Daemon) openReactor() (err error) {
 	if d.reactor, err = reactor.Open(sizes); err != nil {
 		return err
 	}
+
 	d.inbox.attach(d.reactor.Wake)
 	return nil
 }
@@ -339,14 +362,17 @@ func (d *Daemon) configuration(loaded storage.Loaded) (cell.Config, error) {
 	if err != nil {
 		return cell.Config{}, err
 	}
+
 	var seed [32]byte
 	if _, err := crand.Read(seed[:]); err != nil {
 		return cell.Config{}, err
 	}
+
 	hostname := d.options.Hostname
 	if hostname == "" {
 		hostname, _ = os.Hostname()
 	}
+
 	return cell.Config{
 		Authority: d.trust.open(d),
 		Identity:  identity.New(loaded.Seed),
@@ -370,6 +396,7 @@ func (d *Daemon) close() {
 	for _, link := range d.links {
 		link.Close()
 	}
+
 	d.wasm.Close()
 	d.names.close()
 	if d.control != nil {
@@ -381,6 +408,7 @@ func (d *Daemon) close() {
 	if d.reactor != nil {
 		d.reactor.Close()
 	}
+
 	if d.storage != nil {
 		d.storage.Close()
 	}
@@ -401,6 +429,7 @@ func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserve
 	case api.CodeWasmInvoke:
 		return d.wasm.Invoke(ctx, request.Payload)
 	}
+
 	answer := make(chan cell.Response, 1)
 	translated := cell.Request{
 		Code: request.Code, Payload: request.Payload, Addresses: request.Addresses, Merge: request.Merge,
@@ -413,12 +442,14 @@ func (d *Daemon) handle(ctx context.Context, request apiserver.Request) apiserve
 		}
 		translated.JoinToken = (*seal.Key)(&key)
 	}
+
 	d.inbox.post(func() {
 		d.cell.Command(d.reactor.Now(), translated, func(r cell.Response) {
 			d.greet()
 			answer <- r
 		})
 	})
+
 	select {
 	case r := <-answer:
 		if request.Code == api.CodeConnect && !request.Startup && r.Status == api.OK {

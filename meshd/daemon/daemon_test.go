@@ -44,14 +44,17 @@ func launchWith(t testing.TB, driver string, sizes reactor.Options) *running {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	address := free.LocalAddr().(*net.UDPAddr).AddrPort()
 	free.Close()
 	directory := t.TempDir()
+
 	r := &running{t: t, options: Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "colloid.sock"),
 		Bind: address, Driver: driver, Software: "test", JoinToken: &seal.Key{1}, LauncherFD: -1, Quiet: true,
 		Reactor: sizes,
 	}}
+
 	r.start()
 	t.Cleanup(r.stop)
 	return r
@@ -86,6 +89,7 @@ func (r *running) join(seed *running) {
 		r.t.Fatal(err)
 	}
 	defer client.Close()
+
 	if _, err := client.Do(api.CodeConnect, append([]byte{0}, seed.options.Bind.String()...)); err != nil {
 		r.t.Fatal(err)
 	}
@@ -137,6 +141,7 @@ func TestCellsOfOneProcess(t *testing.T) {
 			cells[1].stop()
 			cells[1].start()
 			eventually(t, "the restarted cell is back", allSee(cells, 3))
+
 			cells[1].inspect(func(c *cell.Cell) {
 				if c.ClusterID() != id {
 					t.Errorf("cluster %x before, %x after", id, c.ClusterID())
@@ -145,6 +150,7 @@ func TestCellsOfOneProcess(t *testing.T) {
 					t.Error("the restarted cell lost its state")
 				}
 			})
+
 			writeEverywhere(t, cells, "spread.second")
 		})
 	}
@@ -156,15 +162,18 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	client, err := api.Dial(cells[1].options.Socket)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	write := api.WriteRequest{Expect: api.ExpectAbsent, Key: key, Value: value}
 	if _, err := client.Do(api.CodeSet, write.Append(nil)); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, key+" is everywhere", func() bool {
 		all := true
 		for _, r := range cells {
@@ -178,6 +187,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 				all = all && bytes.Equal(got, value)
 			})
 		}
+
 		return all
 	})
 }
@@ -192,6 +202,7 @@ func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	joiner.options.Join = []apiserver.Target{target}
 	joiner.start()
 	time.Sleep(300 * time.Millisecond)
@@ -206,11 +217,13 @@ func TestStopDuringStartup(t *testing.T) {
 		r.stop() // fails the test on an error
 		r.start()
 	}
+
 	r.stop()
 	d, err := Open(r.options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := d.Run(ctx); err != nil {
@@ -237,10 +250,12 @@ func TestStatusNamesDriverAndDirectory(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	raw, err := client.Do(api.CodeStatus, []byte{0})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var status api.Status
 	if err := json.Unmarshal(raw, &status); err != nil {
 		t.Fatal(err)
@@ -259,6 +274,7 @@ func TestLoadOfThisHost(t *testing.T) {
 	before := readCPUTime()
 	for end := time.Now().Add(60 * time.Millisecond); time.Now().Before(end); {
 	}
+
 	now := readCPUTime()
 	if now.total <= before.total || now.since(before) <= 0 || now.since(before) > 10000 {
 		t.Errorf("processor: %+v, %+v: %d", before, now, now.since(before))
@@ -282,17 +298,20 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		request := api.WriteRequest{Key: key, Value: encoded}
 		response := r.daemon.Command(cell.Request{Code: api.CodeSet, Payload: request.Append(nil)})
 		if response.Status != api.OK {
 			t.Fatalf("%s: %+v", key, response)
 		}
 	}
+
 	eventually(t, "active", func() bool {
 		phase := cell.Booting
 		r.inspect(func(c *cell.Cell) { phase = c.Phase() })
 		return phase == cell.Active
 	})
+
 	var id string
 	r.inspect(func(c *cell.Cell) { id = c.Self().String() })
 	set("spread.before")
@@ -302,31 +321,38 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 	if err := os.RemoveAll(filepath.Dir(r.options.Socket)); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, "both alarms over the socket", func() bool {
 		client, err := api.Dial(r.options.Socket)
 		if err != nil {
 			return false
 		}
 		defer client.Close()
+
 		raw, err := client.Do(api.CodeStatus, []byte{0})
 		if err != nil {
 			return false
 		}
+
 		var status api.Status
 		if err := json.Unmarshal(raw, &status); err != nil {
 			t.Fatal(err)
 		}
+
 		found := 0
 		for _, alarm := range status.Alarms {
 			if alarm.Severity == "critical" && (strings.Contains(alarm.Text, "restored") || strings.Contains(alarm.Text, "recreated")) {
 				found++
 			}
 		}
+
 		return found == 2 && status.NeedsHuman
 	})
+
 	set("spread.after")
 	r.stop()
 	r.start()
+
 	r.inspect(func(c *cell.Cell) {
 		if c.Self().String() != id {
 			t.Errorf("%s has become %v", id, c.Self())

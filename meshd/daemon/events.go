@@ -38,6 +38,7 @@ func (f *eventFile) open(path string) (entries []events.Entry) {
 			f.last = entry.Sequence
 		}
 	}
+
 	return entries
 }
 
@@ -62,15 +63,18 @@ func (f *eventFile) run(ctx context.Context, d *Daemon) {
 func (f *eventFile) save(since func(after uint64) []events.Entry) {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
+
 	entries := since(f.last)
 	if len(entries) == 0 {
 		return
 	}
+
 	if len(entries) <= f.room && f.append(entries) == nil {
 		f.room -= len(entries)
 		f.last = entries[len(entries)-1].Sequence
 		return
 	}
+
 	f.room = 0
 	entries = since(0)
 	if len(entries) > 0 && safepath.WriteFile(f.path, eventLines(entries), 0o600) == nil {

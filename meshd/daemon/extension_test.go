@@ -37,6 +37,7 @@ func TestMain(m *testing.M) {
 		if err != nil {
 			panic(err)
 		}
+
 		c := &exampleController{host: d.cell.Host()}
 		d.cell.Register(controller.Registration{Controller: c})
 		helperlink.Bind(d.link("exampled"), "examples", exampleClient{d.link("exampled"), c})
@@ -101,6 +102,7 @@ func launchExample(t *testing.T) (socket string) {
 			t.Fatal(err)
 		}
 	}
+
 	root, err := os.MkdirTemp("", "colloid-example-")
 	check(err, os.Chmod(root, 0o755))
 	t.Cleanup(func() { os.RemoveAll(root) })
@@ -114,6 +116,7 @@ func launchExample(t *testing.T) (socket string) {
 		check(err)
 		o.Identity = &id
 	}
+
 	socket = root + "/run/socket"
 	o.Meshd = launcher.Program{Name: "meshd", Path: root + "/meshd", Confinement: launcher.Confinement{Identity: o.Identity},
 		Arguments: []string{root + "/state/meshd", socket, free.LocalAddr().String()}}
@@ -137,13 +140,16 @@ func TestNewFeaturePublishesAndSurvivesHelperKill(t *testing.T) {
 				return false
 			}
 			defer client.Close()
+
 			var status api.Status
 			if err := client.DoJSON(api.CodeStatus, []byte{0}, &status); err != nil {
 				t.Fatal(err)
 			}
+
 			for _, alarm := range status.Alarms {
 				_, _ = fmt.Sscanf(alarm.Text, "example %d %d %d", &pid, &uid, &capabilities)
 			}
+
 			return pid != killed && slices.ContainsFunc(status.Cell.Helpers, func(h api.HelperInfo) bool {
 				return h.Name == "exampled" && h.Connected
 			})
@@ -151,6 +157,7 @@ func TestNewFeaturePublishesAndSurvivesHelperKill(t *testing.T) {
 		if uid == 0 || os.Geteuid() == 0 && capabilities != 1<<unix.CAP_NET_RAW {
 			t.Errorf("the helper runs as uid %d with capabilities %#x", uid, capabilities)
 		}
+
 		killed = pid
 		if err := unix.Kill(pid, unix.SIGKILL); err != nil {
 			t.Fatal(err)

@@ -34,10 +34,12 @@ func (d *Daemon) greet() {
 	if g.reply.Load() != nil && unchanged {
 		return
 	}
+
 	raw, err := json.Marshal(d.cell.Hello())
 	if err != nil {
 		return // HELLO falls back to the cell, which reports the error
 	}
+
 	g.phase, g.joining, g.member = phase, joining, d.cell.Joined()
 	g.reply.Store(&raw)
 }

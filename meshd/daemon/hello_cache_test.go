@@ -15,6 +15,7 @@ func TestHelloCache(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
+
 	hello := func() (reply api.HelloReply, err error) {
 		err = c.DoJSON(api.CodeHello, []byte{0, api.ProtocolVersion}, &reply)
 		return reply, err
@@ -22,6 +23,7 @@ func TestHelloCache(t *testing.T) {
 	if reply, err := hello(); err != nil || reply.State != "active" || reply.Cell == "" {
 		t.Fatalf("%+v, %v", reply, err)
 	}
+
 	for _, text := range []string{"no answer from seed", ""} {
 		set := make(chan struct{})
 		r.daemon.inbox.post(func() { r.daemon.cell.SetJoining(text, ""); close(set) })
@@ -36,6 +38,7 @@ func TestHelloCache(t *testing.T) {
 			}
 		}
 	}
+
 	release, entered := make(chan struct{}), make(chan struct{})
 	r.daemon.inbox.post(func() { close(entered); <-release })
 	<-entered
@@ -43,6 +46,7 @@ func TestHelloCache(t *testing.T) {
 	if _, err := hello(); err != nil {
 		t.Fatal(err)
 	}
+
 	r.daemon.helloCache.due.Store(int64(r.daemon.reactor.Now().Add(-2 * helloCacheGrace)))
 	answered := make(chan error, 1)
 	go func() { _, err := hello(); answered <- err }()
@@ -51,6 +55,7 @@ func TestHelloCache(t *testing.T) {
 		t.Errorf("HELLO was answered while the reactor was hung: %v", err)
 	case <-time.After(50 * time.Millisecond):
 	}
+
 	close(release)
 	if err := <-answered; err != nil {
 		t.Error(err)

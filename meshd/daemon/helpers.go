@@ -68,6 +68,7 @@ func (d *Daemon) serveSupply() {
 		case err != nil:
 			return // closed by us
 		}
+
 		d.connect(name, connection)
 	}
 }
@@ -92,6 +93,7 @@ func (d *Daemon) connect(name string, connection *net.UnixConn) {
 func (d *Daemon) watchHelpers() {
 	ticker := time.NewTicker(helperlink.HeartbeatInterval)
 	defer ticker.Stop()
+
 	for {
 		select {
 		case <-d.stopped:
@@ -110,6 +112,7 @@ func (d *Daemon) bindRunner() {
 		Cell: d.cell, Workloads: d.assembly.Orchestrator, Runner: d.runner,
 		Post: d.inbox.post, Now: d.reactor.Now, Stopped: d.stopped, Log: d.log,
 	})
+
 	d.runner.Bind(d.assembly.Orchestrator, runnerclient.Observers{
 		BeginListing: d.wasm.BeginListing, Instance: d.wasm.Observe, EndListing: d.wasm.EndListing,
 		BlobRequest: d.blobs.wanted, Network: d.names.network,

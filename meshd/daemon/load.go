@@ -18,16 +18,19 @@ const loadInterval = 5 * time.Second
 func (d *Daemon) sampleLoad() {
 	ticker := time.NewTicker(loadInterval)
 	defer ticker.Stop()
+
 	var before cpuTime
 	for round := 0; ; round++ {
 		if round%linkRounds == 1 {
 			d.checkLinks()
 		}
+
 		now := readCPUTime()
 		sample := cell.HostLoad{CPU: now.since(before), Memory: memoryInUse(), Disk: diskInUse(d.options.Directory)}
 		if before.total != 0 {
 			d.inbox.post(func() { d.cell.Load(d.reactor.Now(), sample) })
 		}
+
 		before = now
 		select {
 		case <-d.stopped:
@@ -60,6 +63,7 @@ func parseCPUTime(raw []byte) (t cpuTime) {
 			t.idle += ticks
 		}
 	}
+
 	return t
 }
 

@@ -29,25 +29,30 @@ func lowMTULink(addresses []netip.Addr) (name string, mtu, need int) {
 	if err != nil {
 		return "", 0, 0
 	}
+
 	for _, link := range links {
 		if link.MTU >= wire.DatagramMax+headersVersion6 || link.Flags&net.FlagUp == 0 {
 			continue
 		}
+
 		own, err := link.Addrs()
 		if err != nil {
 			continue
 		}
+
 		for _, entry := range own {
 			network, ok := entry.(*net.IPNet)
 			if !ok {
 				continue
 			}
+
 			address, _ := netip.AddrFromSlice(network.IP)
 			address = address.Unmap()
 			need := wire.DatagramMax + headersVersion6
 			if address.Is4() {
 				need = wire.DatagramMax + headersVersion4
 			}
+
 			for _, used := range addresses {
 				if used == address && link.MTU < need {
 					return link.Name, link.MTU, need
@@ -55,5 +60,6 @@ func lowMTULink(addresses []netip.Addr) (name string, mtu, need int) {
 			}
 		}
 	}
+
 	return "", 0, 0
 }

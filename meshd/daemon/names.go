@@ -55,10 +55,12 @@ func (n *nameService) network(m *runnerpb.Network) error {
 	if err != nil {
 		return err
 	}
+
 	upToDate := n.server != nil && n.linked && n.generation == m.Generation
 	if upToDate && len(ranges) > 0 {
 		return nil
 	}
+
 	old := n.server
 	n.server, n.generation, n.linked = nil, m.Generation, true
 	if old != nil {
@@ -67,10 +69,12 @@ func (n *nameService) network(m *runnerpb.Network) error {
 	if len(ranges) == 0 {
 		return nil
 	}
+
 	var gateways []netip.Addr
 	for _, r := range ranges {
 		gateways = append(gateways, r.Addr().Next())
 	}
+
 	n.table.Store(nil)
 	n.server = resolver.New(resolver.Options{
 		Ranges: ranges, Notices: &n.notices,
@@ -80,11 +84,13 @@ func (n *nameService) network(m *runnerpb.Network) error {
 			return client, known
 		},
 	})
+
 	for _, r := range ranges {
 		for _, stream := range []bool{false, true} {
 			n.ask(n.server, &runnerpb.Resolver{Ipv6: r.Addr().Is6(), Stream: stream})
 		}
 	}
+
 	return nil
 }
 
@@ -101,6 +107,7 @@ func rangesOf(m *runnerpb.Network) ([]netip.Prefix, error) {
 		}
 		list = append(list, p)
 	}
+
 	return list, nil
 }
 
@@ -109,6 +116,7 @@ func (n *nameService) ask(server *resolver.Server, wanted *runnerpb.Resolver) {
 	if n.server != server || !n.linked {
 		return // retried when the next runnerd reports its network
 	}
+
 	request := &runnerpb.Attach{What: &runnerpb.Attach_Resolver{Resolver: wanted}}
 	n.daemon.runner.Attach(request, func(file *os.File, err error) {
 		if err != nil {
@@ -126,6 +134,7 @@ func (n *nameService) showNotices() {
 		for _, posted := range n.notices.List() {
 			texts, hints = append(texts, posted.Text), append(hints, posted.Hint)
 		}
+
 		n.daemon.cell.HostAlarm(cell.AlarmResolver, "warning", strings.Join(texts, "; "), strings.Join(slices.Compact(hints), "; "))
 		if n.expiry != nil {
 			n.expiry.Stop()
@@ -150,26 +159,32 @@ func (n *nameService) current(gateways []netip.Addr) *datedTable {
 	if t := n.table.Load(); t != nil && time.Since(t.made) < namesKept {
 		return t
 	}
+
 	n.refresh.Lock()
 	defer n.refresh.Unlock()
+
 	before := n.table.Load()
 	if before != nil && time.Since(before.made) < namesKept {
 		return before
 	}
+
 	fresh := make(chan datedTable, 1)
 	n.daemon.inbox.post(func() {
 		fresh <- datedTable{Table: n.daemon.assembly.Names(gateways), clients: n.daemon.assembly.Orchestrator.Forwarding()}
 	})
+
 	// If the event loop is stuck, the old table is renewed, so that not every query has to wait.
 	next := datedTable{Table: dns.NewTable(nil)}
 	if before != nil {
 		next = *before
 	}
+
 	select {
 	case next = <-fresh:
 	case <-time.After(namesTimeout):
 	case <-n.daemon.stopped:
 	}
+
 	next.made = time.Now()
 	n.table.Store(&next)
 	return &next

@@ -30,15 +30,18 @@ func (r *running) connectRunnerd(t *testing.T, generation uint64) *fakeRunnerd {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	accepted := make(chan struct{})
 	go func() {
 		defer close(accepted)
 		r.daemon.connect("runnerd", fileConn(t, pair[1]))
 	}()
+
 	link, err := ring.Create(fileConn(t, pair[0]))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	<-accepted
 	f := &fakeRunnerd{t: t, link: link}
 	t.Cleanup(func() { link.Close() })
@@ -64,12 +67,14 @@ func (f *fakeRunnerd) serve() {
 		f.t.Fatal(err)
 	}
 	defer conn.Close()
+
 	f.at = conn.LocalAddr().(*net.UDPAddr).AddrPort()
 	file, err := conn.File()
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	defer file.Close()
+
 	buffer := make([]byte, ring.RecordMax)
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); {
 		n, ok, err := f.link.Receive(buffer)
@@ -80,10 +85,12 @@ func (f *fakeRunnerd) serve() {
 			f.link.Wait(10 * time.Millisecond)
 			continue
 		}
+
 		command := new(runnerpb.Command)
 		if err := proto.Unmarshal(buffer[:n], command); err != nil {
 			f.t.Fatal(err)
 		}
+
 		attach := command.GetAttach()
 		if wanted := attach.GetResolver(); wanted != nil && !wanted.Stream {
 			if err := f.link.SendDescriptor(attach.Channel, file); err != nil {
@@ -92,6 +99,7 @@ func (f *fakeRunnerd) serve() {
 			return
 		}
 	}
+
 	f.t.Fatal("meshd did not request a socket")
 }
 
@@ -114,6 +122,7 @@ func (f *fakeRunnerd) lookup(name, want string) {
 	}}
 	var got []netip.Addr
 	var err error
+
 	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(50 * time.Millisecond) {
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		got, err = resolver.LookupNetIP(ctx, "ip4", name)
@@ -122,6 +131,7 @@ func (f *fakeRunnerd) lookup(name, want string) {
 			return
 		}
 	}
+
 	f.t.Fatalf("%s is %v (%v), want %q", name, got, err, want)
 }
 
@@ -133,10 +143,12 @@ func TestReadyContainersHaveNames(t *testing.T) {
 	f.serve()
 	spec := &workload.Spec{Runtime: workload.RuntimeOCI, Replicas: 1, Image: "example.com/x", ImageDigest: [32]byte{1},
 		Ports: []workload.Port{{Host: 8080, Container: 80}}}
+
 	encoded, err := workload.Encode(spec)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.set("spread.web", spec)
 	var hash uint64
 	r.inspect(func(c *cell.Cell) { hash = c.Store().Hash([]byte("spread.web")) })
@@ -146,6 +158,7 @@ func TestReadyContainersHaveNames(t *testing.T) {
 		f.send(&runnerpb.Event{Body: &runnerpb.Event_Instance{Instance: instance}})
 		f.send(&runnerpb.Event{Body: &runnerpb.Event_Listing{Listing: &runnerpb.Listing{Count: 1}}})
 	}
+
 	report()
 	f.lookup("web.colloid", "")
 	instance.State = runnerpb.InstanceState_INSTANCE_READY

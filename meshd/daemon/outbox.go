@@ -54,6 +54,7 @@ func (o *outboxDriver) run(ctx context.Context) {
 		}) || len(members) == 0 {
 			continue
 		}
+
 		if version := [2]uint64{outbox.Sequence, uint64(len(outbox.Waiting))}; version != saved {
 			text, _ := json.Marshal(outbox) // has only strings and integers
 			// A full disk has its own alarm, and must not stop the delivery.
@@ -61,6 +62,7 @@ func (o *outboxDriver) run(ctx context.Context) {
 				saved = version
 			}
 		}
+
 		if len(outbox.Waiting) > 0 && len(delivering) == 0 {
 			delivering <- struct{}{}
 			go func() {
@@ -75,6 +77,7 @@ func (o *outboxDriver) run(ctx context.Context) {
 func (o *outboxDriver) deliver(ctx context.Context, members []trust.Operator, report ledger.Report) {
 	ctx, cancel := context.WithTimeout(ctx, deliveryTimeout)
 	defer cancel()
+
 	dial := controlDialer(o.daemon, o.seed)
 	client := protocol.Client{Members: members,
 		Dial: func(ctx context.Context, to trust.Operator) (net.Conn, error) { return dial(ctx, to.Key) }}

@@ -28,6 +28,7 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 			c.SetJoining(text, severity)
 		})
 	}
+
 	report("joining "+seeds[0].Host, "", false)
 	logged := map[apiserver.Target]string{}
 	for backoff := seedRetryMin; len(seeds) > 0; backoff = min(2*backoff, seedRetryMax) {
@@ -38,6 +39,7 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 			if d.seedsOverridden.Load() {
 				return
 			}
+
 			r := d.joinSeed(ctx, seed)
 			if r.Status == api.OK {
 				d.log.Info("joined the cluster", "seed", seed.Host)
@@ -45,6 +47,7 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 				logged[seed] = r.Text
 				d.log.Warn("join failed", "seed", seed.Host, "reason", r.Text)
 			}
+
 			if r.Status != api.OK && r.Errno != api.ErrorInvalid {
 				remaining = append(remaining, seed)
 				if !answered {
@@ -52,16 +55,19 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 					answered = r.Errno != api.ErrorTimeout && r.Errno != api.ErrorUnreachable
 				}
 			}
+
 			switch r.Errno {
 			case api.ErrorPermission, api.ErrorExists:
 				severity = "critical"
 			case api.ErrorPending, api.ErrorBusy:
 				backoff = min(backoff, 2*seedRetryMin)
 			}
+
 			if r.Errno != api.ErrorInvalid {
 				report(text, severity, answered)
 			}
 		}
+
 		report(text, severity, answered)
 		seeds = remaining
 		select {

@@ -17,16 +17,19 @@ func (t *attachment) connect(file *os.File) {
 	if err == nil {
 		err = raw.Control(func(fd uintptr) { nonblocking = unix.SetNonblock(int(fd), true) == nil })
 	}
+
 	if err != nil || !nonblocking {
 		file.Close()
 		t.fail("runnerd passed an unreadable descriptor")
 		return
 	}
+
 	t.file = pollable(file)
 	if _, err := t.stream.Write(attach.Append(nil, attach.KindAccepted, nil)); err != nil {
 		t.stream.Reset(stream.ReasonFailed)
 		return
 	}
+
 	t.up = make(chan []byte, 1)
 	go t.readFile(t.file)
 	go t.writeFile(t.file)
@@ -57,6 +60,7 @@ func (t *attachment) readFile(file *os.File) {
 		if end {
 			return
 		}
+
 		select {
 		case <-t.taken:
 		case <-t.finished:
@@ -72,6 +76,7 @@ func (t *attachment) drain() {
 	if t.over {
 		return
 	}
+
 	if len(t.down) > 0 {
 		n, err := t.stream.Write(t.down)
 		t.down = t.down[n:]
@@ -79,11 +84,13 @@ func (t *attachment) drain() {
 			return // continued by Writable or Closed
 		}
 	}
+
 	if t.ended {
 		t.stream.CloseWrite()
 		t.linger()
 		return
 	}
+
 	select {
 	case t.taken <- struct{}{}:
 	default:
@@ -102,16 +109,19 @@ func (t *attachment) pump() {
 	if t.writing || t.upEnded || t.over {
 		return
 	}
+
 	var block []byte
 	for piece := t.stream.Peek(); piece != nil && len(block)+len(piece) <= attachBlock; piece = t.stream.Peek() {
 		block = append(block, piece...)
 		t.stream.Discard(len(piece))
 	}
+
 	if len(block) > 0 {
 		t.writing = true
 		t.up <- block // cannot block: only one block is outstanding
 		return
 	}
+
 	if t.stream.End() {
 		t.upEnded = true
 		close(t.up)

@@ -27,11 +27,13 @@ func (e *blast) Writable(s *stream.Stream) {
 		if err != nil {
 			return
 		}
+
 		e.left -= n
 		if n < len(piece) {
 			return
 		}
 	}
+
 	s.CloseWrite()
 }
 func (e *blast) Readable(s *stream.Stream)                     {}
@@ -50,6 +52,7 @@ func (e *echo) Readable(s *stream.Stream) {
 		}
 		s.Discard(n)
 	}
+
 	if s.End() {
 		s.CloseWrite()
 	}
@@ -61,6 +64,7 @@ func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
 	a, b = startDaemon(t, driver), startDaemon(t, driver)
 	b.join(a)
 	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
+
 	b.inspect(func(c *cell.Cell) {
 		target = c.Self()
 		c.Serve(wire.StreamExec, func(s *stream.Stream) { s.Accept(&echo{}) })
@@ -71,6 +75,7 @@ func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
 			source.Writable(s)
 		})
 	})
+
 	return a, b, target
 }
 
@@ -107,14 +112,17 @@ func TestClientsStreamBothWays(t *testing.T) {
 		if err := c.Open(open); err != nil {
 			t.Fatal(err)
 		}
+
 		sent := make([]byte, size)
 		for i := range sent {
 			sent[i] = byte(i>>8 ^ i)
 		}
+
 		go func() {
 			c.Write(7, sent)
 			c.CloseWrite(7)
 		}()
+
 		var got []byte
 		opened, fin := false, false
 		for {
@@ -122,6 +130,7 @@ func TestClientsStreamBothWays(t *testing.T) {
 			if event.Handle != 7 || event.Err != nil {
 				t.Fatalf("%+v", event)
 			}
+
 			opened = opened || event.Opened
 			fin = fin || event.Fin
 			got = append(got, event.Data...)
@@ -129,6 +138,7 @@ func TestClientsStreamBothWays(t *testing.T) {
 				break
 			}
 		}
+
 		if !opened || !fin || !bytes.Equal(got, sent) {
 			t.Fatalf("opened %v, end %v, %d of %d bytes, equal %v", opened, fin, len(got), size, bytes.Equal(got, sent))
 		}
@@ -150,12 +160,15 @@ func TestRefusalsHaveReasons(t *testing.T) {
 		if err := c.Open(open); err != nil {
 			t.Fatal(err)
 		}
+
 		event := next(t, c)
 		if !event.Closed || event.Err == nil || event.Handle != open.Handle {
 			t.Fatalf("%+v: %+v", open, event)
 		}
+
 		t.Log(event.Err)
 	}
+
 	if err := c.Open(api.StreamOpen{Handle: 9, Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
 		t.Fatal(err)
 	}
@@ -178,11 +191,13 @@ func TestStreamLimitMessage(t *testing.T) {
 	for range stream.PeerStreamsMax/48 + 1 { // use several clients, because each is limited to 64 streams
 		clients = append(clients, dialStreams(t, a))
 	}
+
 	for i := range uint32(stream.PeerStreamsMax + 1) {
 		c := clients[i/48]
 		if err := c.Open(api.StreamOpen{Handle: i, Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
 			t.Fatal(err)
 		}
+
 		event := next(t, c)
 		if i < stream.PeerStreamsMax && !event.Opened {
 			t.Fatalf("%d: %+v", i, event)
@@ -201,6 +216,7 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 	if err := c.Open(api.StreamOpen{Kind: api.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {
 		t.Fatal(err)
 	}
+
 	var before, after uint64
 	memory, still := 0, 0
 	for limit := time.Now().Add(30 * time.Second); still < 5 && time.Now().Before(limit); {
@@ -210,14 +226,17 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 			after = c.Streams().Stats().ReceivedBytes
 			memory = max(memory, c.Streams().MemoryUsed())
 		})
+
 		b.inspect(func(c *cell.Cell) { memory = max(memory, c.Streams().MemoryUsed()) })
 		if still++; after != before || after == 0 {
 			still = 0
 		}
 	}
+
 	if still < 5 || after > 4<<20 || memory > 4<<20 {
 		t.Fatalf("%d bytes arrived, %d of them in the last 50 ms; buffers of %d bytes", after, after-before, memory)
 	}
+
 	writeEverywhere(t, []*running{a, b}, "spread.meanwhile")
 	got := 0
 	for {
@@ -227,9 +246,11 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 			break
 		}
 	}
+
 	if got != sourceSize {
 		t.Fatalf("%d of %d bytes", got, sourceSize)
 	}
+
 	c.Close()
 	eventually(t, "the streams are gone", func() bool {
 		left := 0

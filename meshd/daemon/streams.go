@@ -37,6 +37,7 @@ func (s *clientStream) open(open api.StreamOpen) {
 		s.daemon.backups.accept(s)
 		return
 	}
+
 	c := s.daemon.cell
 	target := wire.CellID(open.Cell)
 	if target == 0 {
@@ -45,6 +46,7 @@ func (s *clientStream) open(open api.StreamOpen) {
 			s.close(api.ErrorInvalid, fmt.Sprintf("%s: no cell runs it: see `colloid explain`", open.Name))
 			return
 		}
+
 		target = hosts[0]
 		for _, host := range hosts {
 			if host == c.Self() {
@@ -52,11 +54,13 @@ func (s *clientStream) open(open api.StreamOpen) {
 			}
 		}
 	}
+
 	opened, err := c.Streams().Open(target, wire.StreamType(open.Kind), []byte(open.Name), open.Grant, s)
 	if err != nil {
 		s.close(api.ErrorBusy, fmt.Sprintf("%s on cell %v: %v", open.Name, target, err))
 		return
 	}
+
 	s.stream = opened
 }
 
@@ -86,10 +90,12 @@ func (s *clientStream) Write(p []byte) <-chan struct{} {
 	case <-s.taken:
 	default:
 	}
+
 	s.daemon.inbox.post(func() {
 		s.up = p
 		s.flush()
 	})
+
 	return s.taken
 }
 
@@ -99,12 +105,14 @@ func (s *clientStream) flush() {
 		s.release()
 		return
 	}
+
 	if len(s.up) > 0 {
 		n, err := s.stream.Write(s.up)
 		if s.up = s.up[n:]; err != nil {
 			s.up = s.up[:0] // Closed reports the error
 		}
 	}
+
 	if len(s.up) == 0 {
 		s.release()
 		if s.fin {
@@ -137,6 +145,7 @@ func (s *clientStream) Resume() {
 	if s.resuming.Swap(true) {
 		return
 	}
+
 	s.daemon.inbox.post(func() {
 		s.resuming.Store(false)
 		if s.stream != nil && !s.over {
@@ -159,6 +168,7 @@ func (s *clientStream) Readable(from *stream.Stream) {
 		}
 		from.Discard(len(piece))
 	}
+
 	if from.End() && !s.ended && !s.over {
 		s.ended = true
 		s.sink.Fin()
@@ -171,6 +181,7 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 		s.close(0, "")
 		return
 	}
+
 	errno := api.ErrorIO
 	switch reason {
 	case stream.ReasonRefused:
@@ -184,6 +195,7 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 	case stream.ReasonNoRoute, stream.ReasonHops, stream.ReasonLoop, stream.ReasonForgotten:
 		errno = api.ErrorUnreachable
 	}
+
 	why := reason.String()
 	if reason == stream.ReasonBusy {
 		// A cell that is still syncing sends the same reason as one that has reached a limit.
@@ -191,6 +203,7 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 			"A cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) if this lasts",
 			stream.StreamsMax, stream.PeerStreamsMax)
 	}
+
 	s.close(errno, fmt.Sprintf("stream to %s on cell %v: %s", from.Name(), from.Peer(), why))
 }
 

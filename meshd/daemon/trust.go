@@ -49,6 +49,7 @@ func (t *trustFiles) watch() {
 		}) {
 			return
 		}
+
 		if changed != nil && t.files.Save(changed) == nil {
 			t.saved = version
 		}

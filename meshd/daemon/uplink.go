@@ -36,6 +36,7 @@ func (u *uplink) works() bool {
 			time.Sleep(uplinkInterval)
 		}()
 	}
+
 	worked := u.workedAt.Load()
 	return worked != nil && time.Since(*worked) < uplinkMemory
 }
@@ -50,6 +51,7 @@ func checkUplink() bool {
 	if len(gateways) == 0 {
 		return hasCarrier()
 	}
+
 	for _, gateway := range gateways {
 		// The kernel verifies a neighbor only while there is traffic for it. Port 9 discards the datagram.
 		address := net.UDPAddrFromAddrPort(netip.AddrPortFrom(gateway, 9))
@@ -58,6 +60,7 @@ func checkUplink() bool {
 			conn.Close()
 		}
 	}
+
 	neighbors, err := answeringNeighbors()
 	return err == nil && slices.ContainsFunc(gateways, func(gateway netip.Addr) bool {
 		return slices.Contains(neighbors, gateway.WithZone(""))
@@ -70,11 +73,13 @@ func netlinkDump(request, size int, visit func(header []byte, attributes map[uin
 	if err != nil {
 		return err
 	}
+
 	messages, err := syscall.ParseNetlinkMessage(dump)
 	for _, m := range messages {
 		if m.Header.Type < unix.NLMSG_MIN_TYPE || len(m.Data) < size {
 			continue
 		}
+
 		attributes := map[uint16][]byte{}
 		for rest := m.Data[size:]; len(rest) >= unix.SizeofRtAttr; {
 			length := int(binary.NativeEndian.Uint16(rest))
@@ -84,8 +89,10 @@ func netlinkDump(request, size int, visit func(header []byte, attributes map[uin
 			attributes[binary.NativeEndian.Uint16(rest[2:])] = rest[unix.SizeofRtAttr:length]
 			rest = rest[min(len(rest), (length+3)&^3):]
 		}
+
 		visit(m.Data[:size], attributes)
 	}
+
 	return err
 }
 
@@ -124,5 +131,6 @@ func hasCarrier() (found bool) {
 			found = true
 		}
 	})
+
 	return found
 }

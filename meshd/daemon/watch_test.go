@@ -15,6 +15,7 @@ func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
 	cells[1].join(cells[0])
 	eventually(t, "the cells have joined", allSee(cells, 2))
 	var workloads, heartbeats, losses atomic.Int64
+
 	follower := api.Follower{
 		Socket: cells[0].options.Socket,
 		Lost:   func(error) { losses.Add(1) },
@@ -29,10 +30,13 @@ func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
 			return err
 		},
 	}
+
 	var group sync.WaitGroup
 	defer group.Wait()
+
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
+
 	group.Go(func() { follower.Run(ctx) })
 
 	eventually(t, "a heartbeat arrives while nothing changes", func() bool { return heartbeats.Load() > 0 })

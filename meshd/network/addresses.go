@@ -23,10 +23,12 @@ func (c *Controller) viewRecord(name string, value []byte) {
 		put(c.claimants, old, rest, len(rest) > 0)
 		delete(c.recorded, name)
 	}
+
 	parsed, ok := netip.AddrFromSlice(value)
 	if !ok {
 		return
 	}
+
 	address := clusternet.Number(parsed)
 	c.recorded[name] = address
 	c.claimants[address] = append(c.claimants[address], name)
@@ -52,9 +54,11 @@ func (c *Controller) updateAddressing(self wire.CellID) {
 			break
 		}
 	}
+
 	if c.own.Subnet == 0 {
 		return
 	}
+
 	// A route that covers the whole block cannot be avoided. Its host raises an alarm.
 	block := c.own.Range.Services()
 	c.avoided = slices.DeleteFunc(c.reserved(), func(p netip.Prefix) bool {
@@ -68,6 +72,7 @@ func (c *Controller) holder(address uint32) (holder *service) {
 	if !c.own.Range.Services().Contains(clusternet.Addr(address)) {
 		return nil // the record does not fit this cell's range
 	}
+
 	for _, name := range c.claimants[address] {
 		s := c.service(name)
 		if s != nil && len(c.endpoints[name]) > 0 {
@@ -75,6 +80,7 @@ func (c *Controller) holder(address uint32) (holder *service) {
 		}
 		holder = cmp.Or(holder, s)
 	}
+
 	return holder
 }
 
@@ -115,6 +121,7 @@ func (c *Controller) freeAddress(name string, assigned map[uint32]bool) uint32 {
 	first, size := clusternet.Number(block.Addr()), uint32(1)<<(32-block.Bits())
 	hash := fnv.New32a()
 	hash.Write([]byte(name))
+
 	for try := range size {
 		address := first + (hash.Sum32()+try)%size
 		// Some clients reject addresses that look like a network or broadcast address.
@@ -124,6 +131,7 @@ func (c *Controller) freeAddress(name string, assigned map[uint32]bool) uint32 {
 			return address
 		}
 	}
+
 	return 0
 }
 
@@ -141,15 +149,18 @@ type record struct {
 func (c *Controller) recordServices(self controller.Self) {
 	waiting, now := c.pending, c.host.Now()
 	c.pending = map[record]clock.Instant{}
+
 	// In an incomplete store, a workload that has not arrived yet would look deleted.
 	if !self.Authoritative || !c.isRecorder {
 		return
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.unsettled)) {
 		change := record{name: name}
 		if s := c.service(name); s != nil {
 			change.address = s.address
 		}
+
 		due := cmp.Or(waiting[change], now.Add(recordDelay))
 		switch {
 		case c.recorded[name] == change.address: // nothing to write

@@ -57,6 +57,7 @@ func (c *Controller) edgeService(self wire.CellID, v VIP) *service {
 			})
 		}
 	}
+
 	return s
 }
 
@@ -73,17 +74,21 @@ func (c *Controller) RouteEndpoints(name string, spec *workload.Spec, route work
 		if m, known := c.host.Member(i.Cell); !known || m.State == schema.Gone || i.State == schema.EndpointExited {
 			continue
 		}
+
 		health := min(c.observe(i.Cell).health, suspected) // a dead cell counts only as suspected
 		e := api.RouteEndpoint{
 			ID: fmt.Sprintf("%s-%d-%x", i.Cell, i.Slot, i.Digest), Cell: i.Cell.String(),
 			State: endpointStates[rankOf(i.State, health)],
 		}
+
 		running := cmp.Or(i.Spec, spec)
 		if address := c.addressOf(i.Cell, i.EndpointInstance, running, routePort(running, spec, route)); address.IsValid() {
 			e.Address = address.String()
 		}
+
 		list = append(list, e)
 	}
+
 	return list
 }
 
@@ -106,17 +111,20 @@ func (c *Controller) addressOf(cell wire.CellID, i schema.EndpointInstance, spec
 	isContainer := spec.Runtime == workload.RuntimeOCI
 	hasTunnel := p != nil && c.up() // p is nil for this cell itself
 	inPeerSubnet := hasTunnel && i.Pod.IsValid() && clusternet.Prefix(p.claim.Subnet).Contains(i.Pod)
+
 	switch {
 	case i.Pod.IsValid() && (cell == self.ID || inPeerSubnet):
 		return netip.AddrPortFrom(i.Pod, port)
 	case hasTunnel && !isContainer: // a process or module listens on its cell's gateway address
 		return netip.AddrPortFrom(clusternet.Addr(clusternet.Gateway(p.claim.Subnet)), port)
 	}
+
 	// The cluster network does not lead to the instance, so use a port on its host's own address.
 	host := self.Address
 	if m, _ := c.host.Member(cell); cell != self.ID {
 		host = m.Address.Addr().Unmap()
 	}
+
 	for _, declared := range spec.Ports {
 		publishes := declared.Container == port && declared.Protocol == workload.TCP && declared.Host != 0
 		// The instance's record shows that host policy admitted the port.
@@ -124,5 +132,6 @@ func (c *Controller) addressOf(cell wire.CellID, i schema.EndpointInstance, spec
 			return netip.AddrPortFrom(host, declared.Host)
 		}
 	}
+
 	return netip.AddrPort{}
 }

@@ -137,6 +137,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 	if c.config.Configure == nil {
 		return
 	}
+
 	value, _ := c.host.Value(string(key))
 	switch family {
 	case schema.FamilyNetwork:
@@ -231,6 +232,7 @@ func (c *Controller) Tick() {
 			}
 		}
 	}
+
 	if c.due.Reached(now) {
 		c.due, c.pollDue = clock.Never, clock.Never
 		c.update()
@@ -250,13 +252,16 @@ func (c *Controller) update() {
 		c.due = c.host.Now() // continue at the next tick
 		return
 	}
+
 	c.assignAddresses()
 	c.table = nil // Names builds the DNS table again
+
 	// A booting cell publishes no endpoint keys, so KeyChanged does not see its own instances change. The next update
 	// must therefore read the instances of every service again.
 	if self.Booting {
 		c.outdateAll()
 	}
+
 	// Either suffices: a cell with a complete store may be barred from starting instances, as in the isolation hold, and
 	// one with an incomplete store may start them from its saved state.
 	caughtUp := self.Authoritative || self.MayStart
@@ -266,18 +271,21 @@ func (c *Controller) update() {
 		if c.own.Subnet != 0 {
 			c.due = c.host.Now().Add(pollInterval)
 		}
+
 		// A restarted cell leaves the kernel alone meanwhile: a stale store would cut connections. But if no peer answers,
 		// it starts workloads from its saved state, and they need the network: only such a cell, still booting, goes on.
 		if !self.MayStart {
 			return
 		}
 	}
+
 	if c.up() {
 		c.host.Publish(schema.NetworkKey(self.ID), schema.AppendCellNetwork(nil, c.own))
 		c.recordServices(self)
 	} else if _, published := c.claims[self.ID]; published {
 		c.host.Publish(schema.NetworkKey(self.ID), nil) // without a working tunnel, peers must not route here
 	}
+
 	c.publishPorts()
 	if c.own.Subnet != 0 {
 		c.config.Configure(c.networkMessage(self))
@@ -291,6 +299,7 @@ func (c *Controller) networkMessage(self controller.Self) *bpfpb.Network {
 	n.BlockPort = uint32(c.blockPort)
 	n.Relay = c.routing.Relay
 	n.Peers = c.routing.Peers
+
 	n.Services = make([]*bpfpb.Service, 0, len(c.services))
 	for s := range c.addressed() {
 		if s.sent == nil {
@@ -299,6 +308,7 @@ func (c *Controller) networkMessage(self controller.Self) *bpfpb.Network {
 		}
 		n.Services = append(n.Services, s.sent)
 	}
+
 	n.Vips = c.vipMessages()
 	return n
 }
@@ -317,9 +327,11 @@ func (c *Controller) processChanges(self wire.CellID) bool {
 			c.updateEndpoints(self, name)
 			c.updateService(self, name)
 		}
+
 		if !c.cellsChanged {
 			return true
 		}
+
 		c.cellsChanged = false
 		c.updateCells(self)
 	}
@@ -340,18 +352,22 @@ func (c *Controller) updateCells(self wire.CellID) {
 	c.routing = new(bpfpb.Network)
 	c.route(self, c.routing)
 	c.updateAddressing(self)
+
 	// Every service's addresses depend on these.
 	if c.own.Subnet != before.Subnet || c.own.Range != before.Range || c.own.IPv6 != before.IPv6 {
 		c.outdateAll()
 	}
+
 	changedPeers := c.updateReaches(self)
 	c.outdateOn(changedPeers)
+
 	// No spec announces a change of the edges' services, so mark both those that exist and those that VIPs need.
 	for _, s := range c.services {
 		if s.isForEdges() {
 			c.outdated[s.name] = struct{}{}
 		}
 	}
+
 	for _, v := range c.vips {
 		if v.Edges {
 			c.outdated[v.serviceName()] = struct{}{}
@@ -373,6 +389,7 @@ func (c *Controller) outdateOn(cells map[wire.CellID]bool) {
 	if len(cells) == 0 {
 		return
 	}
+
 	for name, endpoints := range c.endpoints {
 		for i := range endpoints {
 			if cells[endpoints[i].Cell] {

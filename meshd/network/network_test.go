@@ -66,6 +66,7 @@ func newCell() *testCell {
 		Host:  controllertest.New(local, lowPeer, highPeer),
 		specs: map[string]*workload.Spec{}, endpoints: map[string][]controller.Endpoint{},
 	}
+
 	c.network = New(c, c, c, Config{Configure: func(n *bpfpb.Network) { c.sent = n }})
 	c.Register(c.network.Registration())
 	c.reportHost()
@@ -132,6 +133,7 @@ func TestSubnetClashMovesTheCellThatHasLessToLose(t *testing.T) {
 		if test.inUse {
 			c.deploy("web", states{local: schema.EndpointReady})
 		}
+
 		c.claim(test.rival, subnetOf(local), test.rivalInUse)
 		if keeps := c.sent.Subnet == subnetOf(local); keeps != test.keeps {
 			t.Errorf("%+v: the cell has the subnet %v", test, clusternet.Prefix(c.sent.Subnet))
@@ -220,6 +222,7 @@ func TestRestartedCellLeavesTheKernelAloneUntilItHasSynced(t *testing.T) {
 	if c.sent != nil {
 		t.Fatal("bpfd was configured from a store that may be stale")
 	}
+
 	c.Local.MayStart = true
 	c.Run(time.Second)
 	if c.sent == nil {

@@ -71,10 +71,12 @@ func (c *Controller) updatePeers(self wire.CellID) {
 		if c.own.Subnet == 0 || !c.compatible(claim) || claim.Subnet == c.own.Subnet {
 			continue
 		}
+
 		// Of two peers that claim one subnet, only the winner gets a route.
 		if holder := c.bySubnet[claim.Subnet]; holder != nil && beats(holder.id, holder.claim.InUse, m.ID, claim.InUse) {
 			continue
 		}
+
 		p := previous[claim.Subnet]
 		if p == nil || p.id != m.ID {
 			p = &peer{id: m.ID, since: c.host.Now()}
@@ -82,9 +84,11 @@ func (c *Controller) updatePeers(self wire.CellID) {
 		if p.observed.health == dead {
 			p.since = c.host.Now() // a peer that returns gets a new handshakeGrace
 		}
+
 		p.claim, p.homes, p.observed = claim, slices.Clone(m.Contact.HomeRelays), c.observe(m.ID)
 		c.peers, c.bySubnet[claim.Subnet] = append(c.peers, p), p
 	}
+
 	// Remove the peers that lost their subnet to a later one in the loop.
 	c.peers = slices.DeleteFunc(c.peers, func(p *peer) bool { return c.bySubnet[p.claim.Subnet] != p })
 }
@@ -106,6 +110,7 @@ func (c *Controller) updateReaches(self wire.CellID) (changed map[wire.CellID]bo
 			c.reaches[p.id] = reach{p.claim.Subnet, p.claim.IPv6, p.observed.health}
 		}
 	}
+
 	changed = map[wire.CellID]bool{}
 	for _, reaches := range []map[wire.CellID]reach{before, c.reaches} {
 		for id := range reaches {
@@ -114,6 +119,7 @@ func (c *Controller) updateReaches(self wire.CellID) (changed map[wire.CellID]bo
 			}
 		}
 	}
+
 	return changed
 }
 
@@ -136,12 +142,14 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 			relays[home] = !c.own.VXLAN // only WireGuard can relay
 		}
 	}
+
 	n.Relay = relays[self]
 	for _, p := range c.peers {
 		m := &bpfpb.Peer{
 			Subnet: p.claim.Subnet, PublicKey: slices.Clone(p.claim.PublicKey[:]), Ipv6: p.claim.IPv6, Relay: relays[p.id],
 		}
 		underlay := int(min(c.own.MTU, p.claim.MTU))
+
 		p.mtu = innerMTU(underlay)
 		if p.via = c.chooseRelay(p, ownHomes); p.via != nil {
 			// A relayed path is WireGuard inside WireGuard, so it has the headers twice.
@@ -149,6 +157,7 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		} else if p.observed.Address.IsValid() {
 			m.Endpoint = p.observed.Address.String()
 		}
+
 		m.Mtu = uint32(p.mtu)
 		n.Peers = append(n.Peers, m)
 	}
@@ -171,6 +180,7 @@ func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
 	if p.observed.Direct || !canRelay {
 		return nil
 	}
+
 	shared := slices.DeleteFunc(slices.Sorted(slices.Values(p.homes)), func(id wire.CellID) bool {
 		return !slices.Contains(ownHomes, id)
 	})
@@ -181,6 +191,7 @@ func (c *Controller) chooseRelay(p *peer, ownHomes []wire.CellID) (best *peer) {
 			best = relay
 		}
 	}
+
 	return best
 }
 
@@ -192,6 +203,7 @@ func (c *Controller) TrafficChanged(traffic *bpfpb.Traffic) {
 		if p == nil {
 			continue
 		}
+
 		p.hasHandshake = report.HandshakeAge >= 0
 		p.handshake = c.host.Now().Add(-time.Duration(report.HandshakeAge) * time.Second)
 		if report.Active {

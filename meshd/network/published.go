@@ -49,14 +49,17 @@ func (c *Controller) publishPorts() {
 	if p.sent != nil && !p.isStale && p.sent.HasNetwork == c.up() {
 		return
 	}
+
 	p.isStale = false
 	p.rivals = map[string]string{}
 	p.sent = &Publication{HasNetwork: c.up()}
 	claimants := map[uint16][]*service{} // by port number, to avoid comparing all pairs of services
+
 	for _, s := range c.services {
 		if !c.up() || !s.hasClusterPorts() {
 			continue
 		}
+
 		ports := s.spec.ClusterPorts()
 		if rival := findRival(claimants, ports); rival != nil {
 			p.rivals[s.name] = rival.name
@@ -66,8 +69,10 @@ func (c *Controller) publishPorts() {
 			}
 			p.sent.Workloads = append(p.sent.Workloads, Publisher{s.key, s.spec})
 		}
+
 		s.sent = nil // its message for bpfd depends on whether it has won
 	}
+
 	if c.config.Publish != nil {
 		c.config.Publish(*p.sent)
 	}
@@ -91,6 +96,7 @@ func (c *Controller) publishedPorts(s *service) (list []*bpfpb.PublishedPort) {
 	if !s.hasClusterPorts() || c.ports.rivals[s.name] != "" {
 		return nil
 	}
+
 	for _, port := range s.spec.ClusterPorts() {
 		m := &bpfpb.PublishedPort{
 			Address: port.Address.AsSlice(), Port: uint32(port.Host), Udp: port.Protocol == workload.UDP, Target: uint32(port.Container),
@@ -102,8 +108,10 @@ func (c *Controller) publishedPorts(s *service) (list []*bpfpb.PublishedPort) {
 				m.OtherTargets = append(m.OtherTargets, &bpfpb.Target{Instance: i.address, Port: uint32(target)})
 			}
 		}
+
 		list = append(list, m)
 	}
+
 	return list
 }
 
@@ -113,6 +121,7 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 	if running == desired {
 		return port.Container
 	}
+
 	// Find the container port: the one that the running revision maps the same host port to, or else its counterpart of
 	// the desired container port.
 	target := portIn(running, desired, port.Container, port.Protocol)
@@ -121,6 +130,7 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 		offsetInRange := port.Host - old.Host
 		target = old.Container + offsetInRange
 	}
+
 	// Check that the running revision has published that container port too.
 	for _, old := range running.Ports {
 		isPublished := old.Host != 0
@@ -131,6 +141,7 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 			return target
 		}
 	}
+
 	return 0
 }
 

@@ -69,6 +69,7 @@ func rankOf(s schema.EndpointState, h health) rank {
 	case s == schema.EndpointDraining || s == schema.EndpointStopping:
 		return draining
 	}
+
 	return unready
 }
 
@@ -88,6 +89,7 @@ func (c *Controller) updateService(self wire.CellID, name string) {
 	if existed {
 		previous = c.services[at]
 	}
+
 	s := c.desiredService(self, name, previous)
 	c.ports.specChanged(previous, s)
 	switch {
@@ -98,6 +100,7 @@ func (c *Controller) updateService(self wire.CellID, name string) {
 	case existed:
 		c.services = slices.Delete(c.services, at, at+1)
 	}
+
 	c.unsettle(name)
 }
 
@@ -106,26 +109,32 @@ func (c *Controller) desiredService(self wire.CellID, name string, previous *ser
 	if c.own.Subnet == 0 {
 		return nil
 	}
+
 	if key, spec := c.workloads.Named(name); spec != nil {
 		s := &service{name: name, key: key, spec: spec}
 		s.instances = c.instances(self, s)
 		return s
 	}
+
 	for _, v := range c.vips {
 		if v.Edges && v.serviceName() == name {
 			return c.edgeService(self, v)
 		}
 	}
+
 	if previous == nil {
 		return nil
 	}
+
 	// The instances of a deleted workload keep their connections until they exit.
 	s := &service{name: name, key: previous.key, spec: previous.spec, isDeleted: true}
 	s.instances = c.instances(self, s)
+
 	// A dead cell cannot report the exit, so its instances do not keep the service.
 	if !slices.ContainsFunc(s.instances, func(i instance) bool { return i.rank != onDeadCell }) {
 		return nil
 	}
+
 	return s
 }
 
@@ -157,14 +166,17 @@ func (c *Controller) reachable(self, cell wire.CellID) *peer {
 	if cell == self {
 		return &peer{claim: c.own}
 	}
+
 	p := c.peer(cell)
 	if p == nil {
 		return nil
 	}
+
 	// Connections to a dead cell are cut only once its tunnel is silent too. VXLAN has no counters to tell.
 	if p.observed.health == dead && (p.silent || c.own.VXLAN) {
 		return nil
 	}
+
 	return p
 }
 
@@ -178,22 +190,27 @@ func (c *Controller) instances(self wire.CellID, s *service) (list []instance) {
 		if p == nil {
 			continue
 		}
+
 		i := instance{
 			cell: e.Cell, slot: e.Slot, spec: cmp.Or(e.Spec, s.spec), address: clusternet.Number(e.Pod), ipv6: p.claim.IPv6,
 			rank: rankOf(e.State, p.observed.health),
 		}
+
 		isRunning := e.State == schema.EndpointStarting || e.State == schema.EndpointUnready
 		i.isFallback = isRunning && !e.Ousted && p.observed.health == healthy
+
 		// Only containers have addresses of their own. Other instances listen on their cell's gateway address.
 		if !e.Pod.IsValid() && i.spec.Runtime != workload.RuntimeOCI {
 			i.address, i.ipv6 = clusternet.Gateway(p.claim.Subnet), false
 		}
+
 		// Only the subnet that a cell claims is routed to it. This leaves out a container without an address, and one
 		// whose address is from an earlier claim.
 		if clusternet.SubnetOf(i.address) == p.claim.Subnet {
 			list = append(list, i)
 		}
 	}
+
 	return list
 }
 
@@ -216,15 +233,18 @@ func (s *service) message(ownSubnet uint32) *bpfpb.Service {
 	for _, i := range s.instances {
 		m.Instances = append(m.Instances, i.address)
 	}
+
 	for _, i := range s.backends() {
 		m.Backends = append(m.Backends, i.address)
 	}
+
 	// Peers that need each other to become healthy, such as the members of a quorum, must be able to connect first.
 	for _, i := range s.instances {
 		if i.isFallback && len(m.Backends) == 0 {
 			m.Fallbacks = append(m.Fallbacks, i.address)
 		}
 	}
+
 	m.HostPorts = s.localHostPorts(ownSubnet)
 	m.OpenPorts = s.localOpenPorts(ownSubnet)
 	return m
@@ -242,6 +262,7 @@ func (s *service) localHostPorts(ownSubnet uint32) (ports []*bpfpb.Port) {
 			}
 		}
 	}
+
 	return ports
 }
 
@@ -254,9 +275,11 @@ func (s *service) localOpenPorts(ownSubnet uint32) (ports []*bpfpb.Port) {
 			ports = append(ports, openPorts(i.spec)...)
 		}
 	}
+
 	if len(revisions) > 0 && !slices.Contains(revisions, s.spec) {
 		ports = append(ports, openPorts(s.spec)...) // a new route or VIP applies to every revision
 	}
+
 	return ports
 }
 
@@ -268,12 +291,15 @@ func openPorts(spec *workload.Spec) (ports []*bpfpb.Port) {
 	for _, port := range spec.EachPort() {
 		add(port.Container, port.Protocol)
 	}
+
 	for _, route := range spec.Ingress {
 		add(route.Port, workload.TCP)
 	}
+
 	for _, vip := range spec.VIPs {
 		add(spec.TargetOf(vip), vip.Protocol)
 	}
+
 	return ports
 }
 
@@ -290,6 +316,7 @@ func (c *Controller) Names() *dns.Table {
 	if c.table != nil || !c.up() {
 		return c.table
 	}
+
 	self := c.host.Self().ID
 	var list []*dns.Service
 	for s := range c.addressed() {
@@ -298,6 +325,7 @@ func (c *Controller) Names() *dns.Table {
 		}
 		list = append(list, s.entry)
 	}
+
 	c.table = dns.NewServiceTable(list)
 	return c.table
 }
@@ -310,6 +338,7 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 		Name: s.name, Networks: s.spec.JoinedNetworks(), Aliases: s.spec.Aliases,
 		Addresses: c.addresses(s.address, hasIPv6), Replicas: map[string][]netip.Addr{},
 	}
+
 	// Worst first, so that a successor replaces the instance that it took the slot from.
 	for _, i := range slices.SortedStableFunc(slices.Values(s.instances), func(a, b instance) int {
 		return int(b.rank) - int(a.rank)
@@ -318,6 +347,7 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 		if s.spec.Stateful && i.rank != onDeadCell {
 			entry.Replicas[fmt.Sprint(i.slot)] = c.addresses(i.address, i.ipv6)
 		}
+
 		if i.cell == self {
 			// A query's source address, IPv4 or IPv6, identifies the client and thus the names that it may see.
 			// IsOnlyReplica is for containers, because other instances share their cell's gateway address.
@@ -327,6 +357,7 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 			})
 		}
 	}
+
 	for _, i := range s.backends() {
 		var ports []dns.Port
 		for _, p := range i.spec.Ports {
@@ -337,5 +368,6 @@ func (c *Controller) entryOf(self wire.CellID, s *service) *dns.Service {
 			Near: i.cell == self,
 		})
 	}
+
 	return entry
 }

@@ -28,6 +28,7 @@ func (c *Controller) Status(status *api.Status) {
 	for _, alarm := range c.bpfd.GetAlarms() {
 		raise(alarm.Critical, alarm.Text, alarm.Hint)
 	}
+
 	self := c.host.Self().ID
 	// claim sets the range only if bpfd has a tunnel, so this means that chooseSubnet found none.
 	if c.own.Subnet == 0 && c.own.Range.IPv4.IsValid() {
@@ -37,6 +38,7 @@ func (c *Controller) Status(status *api.Status) {
 	if !c.up() {
 		return
 	}
+
 	c.peerAlarms(self, raise)
 	if c.movedFrom != 0 && c.host.Now().Sub(c.movedAt) < moveShown {
 		raise(false, c.describeMove(), "no action is needed")
@@ -45,6 +47,7 @@ func (c *Controller) Status(status *api.Status) {
 		raise(false, "IPv6 is disabled on this host: its containers have only IPv4, and its tunnels cannot use or "+
 			"serve as a relay", "set net.ipv6.conf.all.disable_ipv6=0; the host needs no IPv6 connectivity")
 	}
+
 	status.ClusterNetwork = c.describe()
 }
 
@@ -63,6 +66,7 @@ func alarmsOf(status *api.Status) func(critical bool, text, hint string) {
 // including status.Next. An empty bound is open. The edges' services have an empty key, so they are on the first page.
 func (c *Controller) statusPage(status *api.Status, after string) {
 	c.workloadAlarms(c.host.Self().ID, status.Workloads, alarmsOf(status))
+
 	// A clash of published ports concerns the whole cluster, unlike the alarms above.
 	first := len(status.Alarms)
 	c.ports.alarms(status.Workloads, alarmsOf(status))
@@ -73,6 +77,7 @@ func (c *Controller) statusPage(status *api.Status, after string) {
 	if status.ClusterNetwork == nil {
 		status.ClusterNetwork = new(api.ClusterNetwork)
 	}
+
 	for s := range c.addressed() {
 		earlier := after != "" && s.key <= after
 		later := status.Next != "" && s.key > status.Next
@@ -99,6 +104,7 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 		if key != page[i].Key {
 			continue // it has no spec in effect, or another kind of workload has the name
 		}
+
 		here := slices.DeleteFunc(slices.Clone(c.endpoints[name]), func(e controller.Endpoint) bool { return e.Cell != self })
 		s := c.service(name)
 		served := s != nil && s.address != 0
@@ -115,6 +121,7 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 			outside = append(outside, name)
 		}
 	}
+
 	if unisolated != nil {
 		raise(true, "this cell has no cluster network, so the networks and aliases of "+list(unisolated)+" have no effect here",
 			"run bpfd on this host, with a tunnel other than none")
@@ -146,6 +153,7 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(critical bool, text
 			down = append(down, name)
 		}
 	}
+
 	if clones != nil {
 		raise(true, "this host has the same WireGuard key as "+list(clones),
 			"delete wireguard.key in bpfd's state directory on the cloned host and restart bpfd")
@@ -170,11 +178,13 @@ func (c *Controller) describe() *api.ClusterNetwork {
 	if c.own.IPv6 {
 		n.Subnets = append(n.Subnets, c.own.Range.Prefix6(subnet).String())
 	}
+
 	for _, p := range c.peers {
 		info := api.TunnelInfo{
 			Cell: p.id.String(), Subnet: clusternet.Prefix(p.claim.Subnet).String(), Path: "direct", MTU: p.mtu,
 			HandshakeSeconds: -1,
 		}
+
 		switch {
 		case p.observed.health == dead, p.via == nil && !p.observed.Direct:
 			info.Path = "none"
@@ -183,11 +193,14 @@ func (c *Controller) describe() *api.ClusterNetwork {
 		case p.observed.Punched:
 			info.Path = "punched"
 		}
+
 		if p.hasHandshake {
 			info.HandshakeSeconds = int64(c.host.Now().Sub(p.handshake) / time.Second)
 		}
+
 		n.Peers = append(n.Peers, info)
 	}
+
 	return n
 }
 
@@ -197,14 +210,17 @@ func (c *Controller) describeService(s *service) api.ServiceInfo {
 	for _, address := range c.addresses(s.address, s.spec.Runtime == workload.RuntimeOCI) {
 		info.Addresses = append(info.Addresses, address.String())
 	}
+
 	for _, port := range s.spec.Ports {
 		// edged listens on the port of an edge service itself, and a deleted workload no longer publishes any.
 		if port.Host != 0 && !s.isForEdges() && !s.isDeleted {
 			info.Published = append(info.Published, strings.Join(port.Words(), " "))
 		}
 	}
+
 	for _, i := range s.backends() {
 		info.Backends = append(info.Backends, clusternet.Addr(i.address).String())
 	}
+
 	return info
 }

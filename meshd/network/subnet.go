@@ -32,12 +32,14 @@ func (c *Controller) rivals(self wire.CellID) iter.Seq2[controller.Member, schem
 				live[claim.PublicKey] = true
 			}
 		}
+
 		for m := range c.host.Members() {
 			claim, ok := c.claims[m.ID]
 			ok = ok && c.host.Authority().Admitted(m.ID)
 			if !ok || m.ID == self || m.State == schema.Gone {
 				continue
 			}
+
 			hasNewID := !m.InService && live[claim.PublicKey]
 			if !hasNewID && !yield(m, claim) {
 				return
@@ -65,6 +67,7 @@ func (c *Controller) countContainers(self wire.CellID, endpoints []controller.En
 		if e.Cell != self || !e.Pod.IsValid() {
 			continue
 		}
+
 		subnet := clusternet.SubnetOf(clusternet.Number(e.Pod))
 		before := c.subnets[subnet]
 		after := before + delta
@@ -86,24 +89,30 @@ func (c *Controller) claim(self wire.CellID) {
 		}
 		return
 	}
+
 	r, err := clusternet.NewRange(c.bpfd.RangeIpv4, c.bpfd.RangeIpv6)
 	if err != nil || c.bpfd.Tunnel == clusternet.None {
 		return
 	}
+
 	c.own = schema.CellNetwork{
 		Range: r, MTU: uint16(min(c.bpfd.Mtu, math.MaxUint16)), IPv6: c.bpfd.Ipv6, VXLAN: c.bpfd.Tunnel == clusternet.VXLAN,
 	}
 	copy(c.own.PublicKey[:], c.bpfd.PublicKey)
+
 	for _, text := range c.bpfd.Routes {
 		if route, _ := netip.ParsePrefix(text); route.Addr().Is4() {
 			c.own.Routes = append(c.own.Routes, route)
 		}
 	}
+
 	used := slices.Sorted(maps.Keys(c.subnets))
+
 	// After a restart, only the kernel's configuration or the running containers remember the subnet.
 	previous := append([]uint32{before.Subnet, c.bpfd.Subnet}, used...)
 	c.own.Subnet = c.chooseSubnet(self, previous, used)
 	c.own.InUse = slices.Contains(used, c.own.Subnet)
+
 	// Within one range, a subnet that is in use changes only when its claim loses a clash.
 	if before.InUse && before.Subnet != c.own.Subnet && before.Range == r {
 		c.movedFrom, c.movedAt = before.Subnet, c.host.Now()
@@ -122,6 +131,7 @@ func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uin
 	if i := slices.IndexFunc(previous, r.IsSubnet); i >= 0 {
 		current = previous[i]
 	}
+
 	inUse, taken := slices.Contains(used, current), map[uint32]bool{}
 	for m, claim := range c.rivals(self) {
 		taken[claim.Subnet] = true
@@ -129,6 +139,7 @@ func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uin
 			current = 0 // this cell has lost a clash and must move
 		}
 	}
+
 	// First avoid the routes of all hosts, and failing that only this host's own: one host whose routes cover the whole
 	// range must not leave the others without a subnet.
 	for _, avoid := range [][]netip.Prefix{routesOfAllHosts, c.own.Routes} {
@@ -143,6 +154,7 @@ func (c *Controller) chooseSubnet(self wire.CellID, previous, used []uint32) uin
 			}
 		}
 	}
+
 	return 0
 }
 

@@ -52,6 +52,7 @@ func (c *Controller) Backends(v VIP) (count, translated int) {
 			}
 		}
 	}
+
 	return count, translated
 }
 
@@ -79,6 +80,7 @@ func (v VIP) otherTargets(s *service) (list []*bpfpb.Target) {
 		}
 		seen[i.address] = true
 	}
+
 	return list
 }
 
@@ -87,10 +89,12 @@ func (v VIP) targetIn(running, desired *workload.Spec) uint16 {
 	if running == desired {
 		return v.Target
 	}
+
 	protocol := workload.TCP
 	if v.UDP {
 		protocol = workload.UDP
 	}
+
 	// portIn can translate only a port that the spec declares. For any other, the running revision's own vip line
 	// tells.
 	declared := slices.ContainsFunc(desired.Ports, func(p workload.Port) bool { return p.Container == v.Target })
@@ -99,6 +103,7 @@ func (v VIP) targetIn(running, desired *workload.Spec) uint16 {
 			return running.TargetOf(old)
 		}
 	}
+
 	return portIn(running, desired, v.Target, protocol)
 }
 
@@ -110,6 +115,7 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 			Service: c.serviceOf(v).address, Active: v.Active, Tunneled: v.Tunneled, Gateway: c.claims[v.Gateway].Subnet,
 			OtherTargets: v.otherTargets(c.serviceOf(v)),
 		}
+
 		for _, p := range c.peers {
 			if v.Tunneled && c.tunnels(v, p) {
 				m.TunnelPeers = append(m.TunnelPeers, p.claim.Subnet)
@@ -118,8 +124,10 @@ func (c *Controller) vipMessages() (list []*bpfpb.VIP) {
 				}
 			}
 		}
+
 		list = append(list, m)
 	}
+
 	return list
 }
 

@@ -28,6 +28,7 @@ func outranksArchived(i *schema.EndpointInstance, other *schema.CellEndpoint) bo
 	if other == nil {
 		return true
 	}
+
 	// Within a generation, the record that has come furthest wins. A removal mark has the generation with which the
 	// next replica begins, so it yields to any record of that replica.
 	progress := func(i *schema.EndpointInstance) int {
@@ -41,8 +42,10 @@ func outranksArchived(i *schema.EndpointInstance, other *schema.CellEndpoint) bo
 		case i.Proven:
 			return 1
 		}
+
 		return 0
 	}
+
 	known := &other.Instances[0]
 	return cmp.Or(cmp.Compare(i.Generation, known.Generation), cmp.Compare(progress(i), progress(known))) > 0
 }
@@ -54,18 +57,22 @@ func (a *archive) entry(view *workloadView, instance *schema.EndpointInstance) (
 		// With "replicas all", the cell identifies the replica.
 		id = uint64(a.o.self)
 	}
+
 	known := a.o.views.rollout(view).done[id]
 	if known != nil && !a.isStale(view, inArchive, &known.Instances[0]) && !outranksArchived(instance, known) {
 		return "", nil
 	}
+
 	// An archived record means that its revision has taken over the replica. writeAhead archives an instance before it
 	// starts, so the flags may not show that yet.
 	copied := *instance
 	copied.Current = true
 	copied.Replaces = false
+
 	// It stands for no process, so it holds nothing.
 	copied.State = schema.EndpointStopped
 	copied.Pod, copied.Ports, copied.Holds = netip.Addr{}, nil, schema.Resources{}
+
 	// If the instance was adopted from a deleted workload of this name, the copy must not count as stale.
 	copied.Since = max(copied.Since, a.o.views.rollout(view).born)
 	return schema.RolloutKey(view.name, schema.RolloutDone+hex64(id)),
@@ -103,6 +110,7 @@ func (a *archive) writeAhead(view *workloadView, instance *schema.EndpointInstan
 	if value == nil {
 		return
 	}
+
 	l.unrecorded = true
 	a.o.host.Write(key, value, func(err error) {
 		if err != nil {
@@ -110,6 +118,7 @@ func (a *archive) writeAhead(view *workloadView, instance *schema.EndpointInstan
 			a.o.host.Log(controller.LevelWarning, "cannot store the new revision of "+view.key+" before it starts: "+err.Error())
 			a.o.host.Publish(key, value)
 		}
+
 		l.unrecorded = false
 		// A peer needs the record too, because it restores the replica if this cell dies.
 		if len(a.o.cells.cluster.Live) > 1 {
@@ -128,6 +137,7 @@ func (a *archive) archived(view *workloadView) iter.Seq2[wire.CellID, *schema.En
 		if view.spec == nil || len(done) == 0 {
 			return
 		}
+
 		for _, id := range slices.Sorted(maps.Keys(done)) {
 			if !a.isStale(view, inArchive, &done[id].Instances[0]) && !yield(done[id].Cell, &done[id].Instances[0]) {
 				return
@@ -143,11 +153,13 @@ func (a *archive) names(view *workloadView, digest uint64) bool {
 			return true
 		}
 	}
+
 	for _, instance := range a.archived(view) {
 		if instance.Digest == digest {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -170,10 +182,12 @@ func (a *archive) discardStale(view *workloadView) {
 	if !wasRecreated || !a.o.cells.mode.authoritative {
 		return
 	}
+
 	for _, r := range view.records {
 		if r.cell != a.o.self {
 			continue
 		}
+
 		r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool {
 			l := view.localOf(i.Slot, i.Digest)
 			if !a.isStale(view, r.cell, &i) {
@@ -183,8 +197,10 @@ func (a *archive) discardStale(view *workloadView) {
 				l.stopping = true
 				return false
 			}
+
 			return true
 		})
+
 		a.o.account(r)
 	}
 }

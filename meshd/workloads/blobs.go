@@ -28,12 +28,14 @@ func (o *Orchestrator) Holders(image [32]byte, avoid func(wire.CellID) bool, mos
 			}
 		}
 	}
+
 	var holders []wire.CellID
 	for id := range ranks {
 		if isReachable(o.member(id)) && !avoid(id) {
 			holders = append(holders, id)
 		}
 	}
+
 	slices.SortFunc(holders, func(a, b wire.CellID) int {
 		return cmp.Or(cmp.Compare(ranks[a], ranks[b]), cmp.Compare(a^o.self, b^o.self))
 	})
@@ -49,6 +51,7 @@ func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, view *workloadView
 		if cell == o.self || instance.State == schema.EndpointStopped {
 			continue
 		}
+
 		rank := holderRan
 		switch {
 		case instance.Digest != digest:
@@ -57,6 +60,7 @@ func (o *Orchestrator) rankHolders(ranks map[wire.CellID]int, view *workloadView
 			instance.State == schema.EndpointDraining:
 			rank = holderRuns
 		}
+
 		if before, known := ranks[cell]; !known || rank < before {
 			ranks[cell] = rank
 		}
@@ -75,6 +79,7 @@ func (o *Orchestrator) Loaders(image [32]byte, avoid func(wire.CellID) bool, mos
 			}
 		}
 	}
+
 	var first, others []wire.CellID
 	for m := range o.host.Members() {
 		switch {
@@ -85,6 +90,7 @@ func (o *Orchestrator) Loaders(image [32]byte, avoid func(wire.CellID) bool, mos
 			others = append(others, m.ID)
 		}
 	}
+
 	first = append(first, others...)
 	return first[:min(len(first), most)]
 }

@@ -90,10 +90,12 @@ func (cs *cells) refreshCells() {
 		// Like freed room, a changed member, signature or freeze can let any seeking workload go on.
 		cs.freed = true
 	}
+
 	// Freed room can change the candidates for volumes; see Generation.
 	if cs.freed && len(cs.o.views.groups) > 0 {
 		cs.o.generation++
 	}
+
 	if cs.freed || cs.filled {
 		for view := range cs.o.views.seeking {
 			if view.isQueued() {
@@ -105,6 +107,7 @@ func (cs *cells) refreshCells() {
 			}
 		}
 	}
+
 	cs.freed, cs.filled = false, false
 }
 
@@ -127,6 +130,7 @@ func (cs *cells) refreshMembers() {
 		// An isolated cell does not publish its suspicions, so no event reports them and it has to poll.
 		cs.due = min(cs.due, now.Add(time.Second))
 	}
+
 	cs.updateMode()
 	cs.updateOffers(self)
 }
@@ -151,6 +155,7 @@ func (cs *cells) updateMode() {
 	if current == cs.mode {
 		return
 	}
+
 	cs.mode = current
 	cs.cluster.Authoritative = current.authoritative
 	cs.cluster.MayStart = current.mayStart && !current.stopsAll
@@ -170,6 +175,7 @@ func (cs *cells) updateOffers(self controller.Self) {
 			cs.cluster.Live = append(cs.cluster.Live, &cell.Cell)
 		}
 	}
+
 	// A cell that is no longer a member is down.
 	for _, cell := range before {
 		if _, known := cs.o.host.Member(cell.ID); !known {
@@ -187,6 +193,7 @@ func (cs *cells) updateCell(c *cellView, offer placement.Offer, labels [][2]stri
 	if offer.Presence == placement.Up && c.Presence == placement.Down {
 		cs.o.prefetches.retryFailed()
 	}
+
 	c.Offer, c.Labels = offer, slices.Clone(labels)
 	for view := range c.workloads {
 		cs.o.queue.enqueue(view)
@@ -203,6 +210,7 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	if !remote && cs.o.runner.known {
 		offer.Capacity = cs.o.runner.hello.Capacity // a booting cell has not published it yet
 	}
+
 	switch {
 	case !m.InService:
 		offer.Presence = placement.Down
@@ -214,11 +222,14 @@ func (cs *cells) offerOf(m controller.Member, self controller.Self) placement.Of
 	default:
 		offer.Presence = placement.Up
 	}
+
 	up := offer.Presence == placement.Up
+
 	// An isolated cell does not publish its suspicions, so the state of a peer that it cannot reach stays alive.
 	outOfReach := m.Suspected && self.Isolated
 	doubted := remote && (outOfReach || cs.distrustUntil != 0)
 	offer.Trusted = up && !doubted && !cs.o.unsupervisedAt(m.ID)
+
 	// A cell that is open, but flapping or not known to be up, is the last resort. A closed cell is never Eligible, so
 	// that tells nothing about its reliability.
 	offer.Damped = !m.Closed && (!m.Eligible || !up)

@@ -36,9 +36,11 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 			ok = true
 		}
 	}
+
 	if ok {
 		return found, true
 	}
+
 	// The fields are sorted so that all cells find the same spec, the last good one if it matches.
 	for _, field := range slices.Sorted(maps.Keys(rollout.revisions)) {
 		// Any member can write the rollout keys, so the spec needs the operator's signature, if those are required.
@@ -46,6 +48,7 @@ func (v *workloadView) revision(rollout *rolloutView, digest uint64) (found revi
 			return r, true
 		}
 	}
+
 	return revision{}, false
 }
 
@@ -54,11 +57,13 @@ func (o *Orchestrator) specOf(view *workloadView, digest uint64) *workload.Spec 
 	if digest == view.digest {
 		return view.spec
 	}
+
 	r, known := view.revision(o.views.rollout(view), digest)
 	// After a rollback, instances of the spec that the operator applied may still run. No rollout key holds that spec.
 	if !known && digest == view.wantedDigest {
 		return view.wanted
 	}
+
 	return r.spec
 }
 
@@ -71,19 +76,23 @@ func (o *Orchestrator) resolveConflict(view *workloadView) (replicas int) {
 		r, known := view.revision(o.views.rollout(view), instance.Digest)
 		present := o.cell(cell).Live() && instance.State != schema.EndpointStopped
 		desired := known && instance.Slot < r.spec.Replicas
+
 		// A replica is kept if it has an instance, or if the revision that it last ran still includes it.
 		if present || desired {
 			replicas = max(replicas, int(instance.Slot)+1)
 		}
+
 		// A revision with records is preferred, and of those the one with the most volumes, so that they keep an owner.
 		if known && (!chosenHasRecord || len(r.spec.Volumes) > len(chosen.spec.Volumes)) {
 			chosen = r
 			chosenHasRecord = true
 		}
 	}
+
 	if chosen.digest != view.digest || view.spec == nil {
 		o.setSpec(view, chosen)
 	}
+
 	return replicas
 }
 
@@ -95,6 +104,7 @@ func (h *history) sweep(view *workloadView) {
 			h.o.host.Publish(schema.RolloutKey(view.name, field), nil)
 		}
 	}
+
 	if len(rollout.moves) > 0 && !h.o.rebalancer.isMoving(view) {
 		h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), nil)
 	}
@@ -108,6 +118,7 @@ func (o *Orchestrator) sweepOrphans() {
 		if o.views.anyNamed(name) {
 			continue
 		}
+
 		for field := range rollout.fields {
 			isResult := strings.HasPrefix(field, schema.RolloutDone) || field == schema.RolloutBorn
 			// An incomplete store may only lack the spec so far, and a job whose result was deleted would run again.
@@ -119,11 +130,13 @@ func (o *Orchestrator) sweepOrphans() {
 			}
 		}
 	}
+
 	for name := range o.views.denials {
 		if !o.views.anyNamed(name) && o.denials.ownDenial(name) != nil {
 			orphans = append(orphans, schema.DenyKey(o.self, name))
 		}
 	}
+
 	slices.Sort(orphans)
 	for _, key := range orphans {
 		o.host.Publish(key, nil)
@@ -137,6 +150,7 @@ func (h *history) retain(view *workloadView, actual *reconcile.Actual) {
 	if view.spec == nil || view.spec.Job {
 		return
 	}
+
 	isStored := digest == view.digest || digest == view.wantedDigest
 	if isStored || len(actual.Spec) > wire.ValueMax || !view.signed.Permits(view.key, actual.Spec) {
 		return

@@ -37,10 +37,12 @@ func (a *denialAge) countSweep(digest uint64) (expired bool) {
 	if a.digest != digest {
 		*a = denialAge{digest: digest, left: 1, backoff: 1}
 	}
+
 	a.left--
 	if a.left > 0 {
 		return false
 	}
+
 	a.backoff = min(2*a.backoff, denialBackoffMax)
 	a.left = a.backoff
 	return true
@@ -55,16 +57,19 @@ func (ds *denials) viewDenial(key string) {
 	if !ok {
 		return
 	}
+
 	list := slices.DeleteFunc(ds.o.views.denials[name], func(d denial) bool { return d.cell == cell })
 	value, _ := ds.o.host.Value(key)
 	if parsed, err := schema.ParseCellDenial(value); err == nil {
 		list = append(list, denial{cell, &parsed})
 		slices.SortFunc(list, func(a, b denial) int { return cmp.Compare(a.cell, b.cell) })
 	}
+
 	ds.o.views.denials[name] = list
 	if len(list) == 0 {
 		delete(ds.o.views.denials, name)
 	}
+
 	for _, kind := range workloadKinds {
 		if view := ds.o.views.all[kind+name]; view != nil {
 			ds.o.queue.enqueue(view)
@@ -126,6 +131,7 @@ func (ds *denials) publishDenial(view *workloadView, d schema.CellDenial) {
 		}
 		d.Earlier = slices.DeleteFunc(d.Earlier, func(digest uint64) bool { return digest == d.Digest })
 	}
+
 	d.KeyHash = view.hash
 	ds.o.host.Publish(key, schema.AppendCellDenial(nil, d))
 }
@@ -137,11 +143,13 @@ func (ds *denials) reviewDenial(view *workloadView) {
 	if d == nil || d.KeyHash != view.hash || !ds.o.runner.listed {
 		return
 	}
+
 	// A denial is a refusal by the host or the report of a failure. Both also carry the refusals of earlier revisions.
 	reportsFailure := d.Failure != 0
 	hasRefusal := !reportsFailure || len(d.Earlier) > 0
 	replicaLacksCell := plan.Unplaced+plan.Blocked+plan.Stranded > 0
 	withdraw := false
+
 	switch {
 	case replicaLacksCell && hasRefusal:
 		withdraw = view.retry.countSweep(view.digest)
@@ -150,6 +158,7 @@ func (ds *denials) reviewDenial(view *workloadView) {
 		obsolete := d.Digest != view.digest && !ds.o.archive.names(view, d.Digest)
 		withdraw = obsolete || view.outage.healthyFor(ds.o.host.Now()) >= failureMemory
 	}
+
 	if withdraw {
 		ds.o.host.Publish(schema.DenyKey(ds.o.self, view.name), nil)
 	}
@@ -162,6 +171,7 @@ func (ds *denials) withdrawDenials() {
 			ds.o.host.Publish(schema.DenyKey(ds.o.self, name), nil)
 		}
 	}
+
 	ds.o.runner.retry = false
 	for _, actual := range ds.o.actualSorted() {
 		if view := ds.o.views.all[actual.Key]; view != nil && actual.State == reconcile.Denied && ds.o.runner.listed {

@@ -23,6 +23,7 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 			table[name] = append(table[name], target)
 		}
 	}
+
 	for _, key := range o.views.workloadKeys() {
 		view := o.views.workloads[key]
 		for _, record := range view.records {
@@ -30,6 +31,7 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 			if record.cell == o.self || !o.member(record.cell).InService || !routable {
 				continue
 			}
+
 			for i := range record.Instances {
 				instance := &record.Instances[i]
 				target := dns.Target{Label: targetLabel(instance.Slot, record.cell.String()), Addresses: []netip.Addr{record.Address}}
@@ -39,6 +41,7 @@ func (o *Orchestrator) Names(gateways []netip.Addr) map[string][]dns.Target {
 			}
 		}
 	}
+
 	return table
 }
 
@@ -49,14 +52,17 @@ func (o *Orchestrator) Forwarding() map[netip.Addr]dns.Forwarding {
 		if !actual.Address.IsValid() {
 			continue
 		}
+
 		client := dns.Forwarding{Workload: schema.WorkloadName(actual.Key)}
 		if spec, err := workload.Decode(actual.Spec); err == nil {
 			client.Servers = spec.Container.NameServers()
 			client.IsInternal = spec.NetworkMode == workload.NetworkInternal
 		}
+
 		clients[actual.Address] = client
 		clients[actual.AddressIPv6] = client // without IPv6, the key is the zero address, which no client has
 	}
+
 	return clients
 }
 
@@ -78,10 +84,12 @@ func (o *Orchestrator) nearTarget(actual *reconcile.Actual, gateways []netip.Add
 		// In a container, a loopback address would be the container itself.
 		target.Addresses = append(target.Addresses, gateways...)
 	}
+
 	spec, err := workload.Decode(actual.Spec)
 	if err != nil {
 		return target
 	}
+
 	for _, port := range spec.Ports {
 		number := port.Host
 		// An instance without its own address is reached at the host port. A process or module always has one. Only a
@@ -91,6 +99,7 @@ func (o *Orchestrator) nearTarget(actual *reconcile.Actual, gateways []netip.Add
 		}
 		target.Ports = append(target.Ports, dns.Port{Service: port.Container, Number: number, UDP: port.Protocol == workload.UDP})
 	}
+
 	return target
 }
 
@@ -100,12 +109,15 @@ func farPorts(target *dns.Target, spec *workload.Spec, published []uint16) bool 
 		if number == 0 {
 			continue
 		}
+
 		port := dns.Port{Service: number, Number: number}
 		// Without a matching spec, the published number is all that is known about the port.
 		if spec != nil && len(spec.Ports) == len(published) {
 			port.Service, port.UDP = spec.Ports[i].Container, spec.Ports[i].Protocol == workload.UDP
 		}
+
 		target.Ports = append(target.Ports, port)
 	}
+
 	return len(target.Ports) > 0
 }

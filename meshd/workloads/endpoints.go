@@ -94,6 +94,7 @@ func (o *Orchestrator) account(r *record) {
 	if !r.footprint.Covers(&footprint) {
 		o.cells.filled = true
 	}
+
 	c.Ledger.Remove(&r.footprint)
 	c.Ledger.Add(&footprint)
 	r.footprint = footprint
@@ -105,6 +106,7 @@ func (o *Orchestrator) account(r *record) {
 			r.counted++
 		}
 	}
+
 	c.instances += r.counted
 }
 
@@ -114,24 +116,29 @@ func (o *Orchestrator) viewEndpoint(key string) {
 	if !ok {
 		return
 	}
+
 	value, stored := o.host.Value(key)
 	if !stored && o.views.all[workloadKey] == nil {
 		return
 	}
+
 	view := o.view(workloadKey)
 	r := o.record(view, cell, slot)
 	o.queue.enqueue(view)
 	o.queue.enqueueNeighbours(view)
 	self := o.host.Self()
+
 	// While a booting cell is still syncing, it takes in its own records like any others.
 	followsRunner := o.runner.adopted && (!self.Booting || self.MayStart)
 	if cell == o.self && followsRunner {
 		return // only runnerd knows what runs here; if a peer has returned an outdated record, it is published again
 	}
+
 	r.CellEndpoint, _ = schema.ParseCellEndpoint(value)
 	r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Slot != slot })
 	o.account(r)
 	loadedFromDisk := o.host.Now() == o.started
+
 	// Instances from before the restart show that this host has a runnerd; see runnerExpected.
 	if cell == o.self && r.counted > 0 && loadedFromDisk {
 		o.runner.ranBefore = true
@@ -147,16 +154,19 @@ func (o *Orchestrator) publishRecords(view *workloadView) {
 	if !o.runner.adopted && !o.runner.hostIsEmpty() {
 		return
 	}
+
 	for _, r := range slices.Backward(view.records) { // dropRecord deletes from the slice
 		if r.cell != o.self {
 			continue
 		}
+
 		key := schema.EndpointKey(o.self, view.key, r.slot)
 		if len(r.Instances) > 0 {
 			r.Address = o.host.Self().Address
 			o.host.Publish(key, schema.AppendCellEndpoint(nil, r.CellEndpoint))
 			continue
 		}
+
 		o.host.Publish(key, nil)
 		// A booting cell drops the write. The empty record then stays, so that the deletion is tried again.
 		if _, stored := o.host.Value(key); !stored {
@@ -184,20 +194,25 @@ func (o *Orchestrator) Endpoints(name string) (list []controller.Endpoint) {
 		if view == nil {
 			continue
 		}
+
 		for cell, instance := range view.instances() {
 			if !instance.Exists() {
 				continue
 			}
+
 			e := controller.Endpoint{EndpointInstance: *instance, Cell: cell, Spec: o.specOf(view, instance.Digest)}
 			e.Ousted = e.Spec != nil && len(e.Spec.Volumes) > 0 && o.isOusted(view, cell, instance)
+
 			// Clients must not be sent to an instance that has lost its volume. One that drains or stops would get them
 			// until its successor is ready.
 			isLeaving := e.State == schema.EndpointDraining || e.State == schema.EndpointStopping
 			if e.Ousted && (e.State == schema.EndpointReady || isLeaving) {
 				e.State = schema.EndpointUnready
 			}
+
 			list = append(list, e)
 		}
 	}
+
 	return list
 }

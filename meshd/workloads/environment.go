@@ -30,6 +30,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf("%.80q is not a workload key", request.Key)))
 		return
 	}
+
 	plain, err := s.complete(request)
 	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, request.Key+": "+err.Error()))
@@ -39,18 +40,21 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
+
 	name := schema.WorkloadName(request.Key)
 	// An empty environment has the zero digest, and nothing to store.
 	if plain == nil {
 		reply(controller.Response{Status: api.OK, Payload: make([]byte, len(request.Base))})
 		return
 	}
+
 	digest, sealed := s.host.Seal(name, plain)
 	done := controller.Response{Status: api.OK, Payload: digest[:]}
 	if !request.Store {
 		reply(done)
 		return
 	}
+
 	s.bodies.Put(blobs.ID{Workload: name, Digest: digest}, sealed, func(soleCopy bool, err error) {
 		if err != nil {
 			done = s.host.WriteFailure(request.Key, err)
@@ -69,6 +73,7 @@ func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	if request.Base != [32]byte{} {
 		base, err := s.openEnvironment(schema.WorkloadName(request.Key), request.Base)
 		if err != nil {
@@ -77,9 +82,11 @@ func (s *secrets) complete(request api.EnvironmentRequest) ([]byte, error) {
 		}
 		e.Variables, e.Files = append(e.Variables, base.Variables...), append(e.Files, base.Files...)
 	}
+
 	if e.IsEmpty() {
 		return nil, nil
 	}
+
 	return workload.EncodeEnvironment(e)
 }
 
@@ -113,10 +120,12 @@ func (s *secrets) Reveal(key string, value []byte) (secretNames []string, launch
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil, nil
 	}
+
 	environment, err := s.openEnvironment(schema.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return []string{err.Error()}, nil
 	}
+
 	return environment.Names(), environment.Launch
 }
 
@@ -133,18 +142,22 @@ func (s *secrets) Export(key string, value []byte) []byte {
 	if !schema.IsWorkload([]byte(key)) {
 		return nil
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil || spec.EnvironmentDigest == ([32]byte{}) {
 		return nil
 	}
+
 	environment, err := s.openEnvironment(schema.WorkloadName(key), spec.EnvironmentDigest)
 	if err != nil {
 		return nil
 	}
+
 	plain, err := workload.EncodeEnvironment(environment)
 	if err != nil {
 		return nil
 	}
+
 	return plain
 }
 
@@ -154,6 +167,7 @@ func (s *secrets) Import(key string, original, plain []byte) []byte {
 	if plain == nil || err != nil {
 		return original
 	}
+
 	name := schema.WorkloadName(key)
 	digest, sealed := s.host.Seal(name, plain)
 	spec.EnvironmentDigest = digest
@@ -161,6 +175,7 @@ func (s *secrets) Import(key string, original, plain []byte) []byte {
 	if err != nil {
 		return original
 	}
+
 	s.bodies.Keep(blobs.ID{Workload: name, Digest: digest}, sealed, func(error) {})
 	return value
 }

@@ -41,6 +41,7 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 	if e.o.host.Self().Booting {
 		limit = 0 // no peer is known that could take over
 	}
+
 	e.cancelsOnTimeout = limit > 0 && !force // a limit of 0 asks for no handover
 	e.force = force
 	e.stop = false
@@ -73,10 +74,12 @@ func (e *evacuation) advance() (done bool, err error) {
 	if runnerIsAway && len(e.Remaining()) > 0 {
 		return e.advanceWithoutRunner()
 	}
+
 	// With runnerd disconnected, Remaining was empty above, so actual lists only exited and denied instances.
 	if len(runner.actual) == 0 || !runner.connected {
 		return true, nil // nothing is left to stop
 	}
+
 	// The handover ends at its deadline, or at once if no cell could take over.
 	handoverEnds := !e.stop && (e.until.Reached(now) || !e.hasPeers())
 	if handoverEnds {
@@ -85,6 +88,7 @@ func (e *evacuation) advance() (done bool, err error) {
 		}
 		e.stopRest()
 	}
+
 	return e.until.Reached(now), nil // after stopRest, this is the timeout of the stop phase
 }
 
@@ -169,10 +173,12 @@ func leftText(left []api.LeftInstance) string {
 		}
 		names = append(names, name)
 	}
+
 	text := strings.Join(names, ", ")
 	if more := len(left) - replicasNamed; more > 0 {
 		text += fmt.Sprintf(" and %d more", more)
 	}
+
 	return text
 }
 
@@ -185,9 +191,11 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 			list = append(list, api.LeftInstance{Key: actual.Key, Slot: int(actual.ID.Slot), PID: int(actual.PID)})
 		}
 	}
+
 	if e.o.runner.listed || len(list) > 0 || !e.o.runnerExpected() {
 		return list
 	}
+
 	for _, view := range e.o.cell(e.o.self).sortedWorkloads() {
 		for cell, instance := range view.instances() {
 			if cell == e.o.self && instance.Exists() && instance.State != schema.EndpointExited {
@@ -195,6 +203,7 @@ func (e *evacuation) Remaining() []api.LeftInstance {
 			}
 		}
 	}
+
 	return list
 }
 

@@ -23,6 +23,7 @@ func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 		if !instance.Placed || instance.Digest != status.Digest {
 			continue
 		}
+
 		switch instance.State {
 		case stateFailed:
 			return stateFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
@@ -31,12 +32,14 @@ func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 			ended++
 		}
 	}
+
 	switch {
 	case ended > 0 && ended >= status.Replicas:
 		return stateEnded, "", true
 	case ended > 0 && ended+status.Ready >= status.Replicas:
 		return "ok", "", true // the others still run
 	}
+
 	return "", "", false
 }
 

@@ -17,6 +17,7 @@ func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	ended, failed, ready := instance(stateEnded, code(0)), instance(stateFailed, code(7)), instance("ready", nil)
 	starting := instance("starting", nil)
 	surplus, old := failed, failed
+
 	surplus.Placed, old.Digest = false, "e"
 	for _, c := range []struct {
 		name      string
@@ -50,6 +51,7 @@ func TestUnenforcedDiskLimitIsReported(t *testing.T) {
 	if len(notes) != 1 || !strings.Contains(notes[0], "disk limit of 512 MiB not enforced") {
 		t.Errorf("%q", notes)
 	}
+
 	for _, spec := range []*workload.Spec{nil, {Runtime: workload.RuntimeProcess}, {Runtime: workload.RuntimeOCI, DiskMiB: 5}} {
 		if notes := workloadNotes(spec); notes != nil {
 			t.Errorf("%+v: %q", spec, notes)

@@ -46,15 +46,18 @@ func (fs *failures) watchFailures(view *workloadView) {
 	if view.spec == nil || view.plan.Desired == 0 {
 		return
 	}
+
 	for _, l := range view.local {
 		if !l.exists() || l.stopping {
 			continue
 		}
+
 		s := &l.streak
 		// A restart ends the period of readiness, even if no report has shown the instance as down.
 		if l.actual.State != reconcile.Ready || l.actual.Restarts != s.restarts {
 			s.ready, s.restarts = 0, l.actual.Restarts
 		}
+
 		if l.actual.State == reconcile.Ready {
 			fs.watchRecovery(view, l)
 		} else if !fs.o.ownInstance(view, l.slot, l.digest).Finished {
@@ -70,10 +73,12 @@ func (fs *failures) watchRecovery(view *workloadView, l *localInstance) {
 	if l.actual.Restarts == 0 {
 		s.failing = 0
 	}
+
 	s.ready = cmp.Or(s.ready, fs.o.host.Now())
 	if !fs.o.elapsed(view, s.ready, goodAfter) {
 		return
 	}
+
 	s.failing = 0
 	if fs.failedOn(view, fs.o.self, l.digest) && !fs.hasUnready(view, l.digest) {
 		fs.o.host.Publish(schema.DenyKey(fs.o.self, view.name), nil)
@@ -99,20 +104,24 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	for _, other := range fs.o.denials.failuresOf(view, l.digest) {
 		lastReport = other.Failure
 	}
+
 	limit, reason, isFailing := failureLimit(view, &l.actual, int(lastReport))
 	if !isFailing {
 		return
 	}
+
 	s := &l.streak
 	s.failing = cmp.Or(s.failing, fs.o.host.Now())
 	if !fs.o.elapsed(view, s.failing, limit) {
 		return
 	}
+
 	// A new revision is judged as a rollout instead, and a refusal says more than a failure.
 	judged := l.digest == view.digest && fs.o.rollouts.onTrial(view)
 	if judged || fs.o.denials.hasRefused(view, fs.o.self, l.digest) {
 		return
 	}
+
 	// If the instance stays and keeps failing, it is reported again, which makes this cell the one that failed last.
 	s.failing = fs.o.host.Now()
 	fs.o.wakeAt(view, s.failing.Add(limit))
@@ -134,6 +143,7 @@ func failureLimit(view *workloadView, actual *reconcile.Actual, reports int) (li
 		timeToStart := rolloutDeadline(view.spec) + startPeriod(view.spec)
 		return timeToStart + failAfter<<doublings, cmp.Or(actual.Reason, "did not become ready"), true
 	}
+
 	return 0, "", false // it is stopping, or its process has not been launched yet
 }
 
@@ -167,6 +177,7 @@ func (fs *failures) observeOutage(view *workloadView) {
 		outage.peak = seen.updated
 		progress = true
 	}
+
 	// After a lasting recovery, a shortfall is a new outage. After a brief one, the earlier outage goes on.
 	recovered := outage.healthyFor(now) >= recoveryAfter
 	if isFirstVisit || progress || recovered {
@@ -196,6 +207,7 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 		if !fs.o.cell(cell).Trusted {
 			continue
 		}
+
 		// An instance that keeps failing does not count while it is briefly ready.
 		if instance.State == schema.EndpointReady && !fs.failedOn(view, cell, instance.Digest) {
 			seen.serving++
@@ -203,6 +215,7 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 				seen.updated++
 			}
 		}
+
 		// Only a first attempt is excused for fetching or starting, or a crash loop would never raise the alarm.
 		isFirstStart := instance.State == schema.EndpointStarting && instance.Restarts == 0
 		if isFirstStart && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
@@ -210,6 +223,7 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 			seen.fetching = seen.fetching || instance.Fetching
 		}
 	}
+
 	return seen
 }
 

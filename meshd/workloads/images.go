@@ -14,32 +14,39 @@ func ImagesInUse(o *Orchestrator) (needed map[[32]byte]bool, known bool) {
 	if self := o.host.Self(); self.Booting || !self.Authoritative || self.Isolated {
 		return nil, false
 	}
+
 	needed = map[[32]byte]bool{}
 	for _, rollout := range o.views.rollouts {
 		for _, r := range rollout.revisions {
 			needed[r.spec.ImageDigest] = false
 		}
 	}
+
 	need := func(spec *workload.Spec) {
 		if spec != nil {
 			needed[spec.ImageDigest] = true
 		}
 	}
+
 	for _, view := range o.views.all {
 		if view.invalid != "" {
 			return nil, false // a newer version may be able to read it
 		}
+
 		need(view.wanted)
 		need(view.spec)
 		need(o.views.rollout(view).revisions[schema.RolloutGood].spec)
 		need(o.history.undoTarget(view))
+
 		for _, sibling := range view.siblings {
 			need(sibling.spec)
 		}
+
 		for _, instance := range view.instances() {
 			need(o.specOf(view, instance.Digest))
 		}
 	}
+
 	return needed, true
 }
 
@@ -50,6 +57,7 @@ func (h *history) undoTarget(view *workloadView) (target *workload.Spec) {
 	if view.wanted == nil || len(rollout.revisions) == 0 {
 		return nil
 	}
+
 	value, _ := h.o.host.Value(schema.RolloutKey(view.name, schema.RolloutMarks))
 	marks, _ := schema.ParseMarks(value)
 	for _, digest := range h.revisionsOf(view.name) {
@@ -64,5 +72,6 @@ func (h *history) undoTarget(view *workloadView) (target *workload.Spec) {
 			target = spec
 		}
 	}
+
 	return target
 }

@@ -31,10 +31,12 @@ func (o *Orchestrator) PlanIsShared() bool {
 	settling := func(key string) bool { return o.views.workloads[key].settling(o.host.Now()) }
 	upToDate := o.Idle() && o.cells.due == clock.Never
 	inService := m.State == schema.Alive && m.InService && !self.Leaving
+
 	caughtUp := !self.Booting && self.Authoritative && self.MayStart
 	if !upToDate || !inService || !caughtUp {
 		return false
 	}
+
 	return !slices.ContainsFunc(o.views.workloadKeys(), settling)
 }
 
@@ -44,6 +46,7 @@ func (o *Orchestrator) Audit() error {
 	if !o.cells.mode.acts {
 		return nil
 	}
+
 	for _, view := range o.views.all {
 		plan := decide.Decide(&o.cells.cluster, o.reconciler.describe(view))
 		for _, step := range plan.Steps {
@@ -52,6 +55,7 @@ func (o *Orchestrator) Audit() error {
 			}
 		}
 	}
+
 	return nil
 }
 

@@ -17,11 +17,13 @@ func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
 	if view == nil {
 		return 1
 	}
+
 	exited, starting := false, false
 	for cell, instance := range view.instances() {
 		if cell != on {
 			continue
 		}
+
 		switch instance.State {
 		case schema.EndpointReady, schema.EndpointDraining, schema.EndpointStopping:
 			return 2 // a draining instance still serves, and a stopping one may not have received its stop yet
@@ -31,9 +33,11 @@ func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
 			exited = true
 		}
 	}
+
 	if exited && !starting {
 		return 0
 	}
+
 	return 1
 }
 
@@ -41,20 +45,24 @@ func (o *Orchestrator) Serves(workloadName string, on wire.CellID) int {
 // succeed.
 func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bool) {
 	var view *workloadView
+
 	// If workloads of several kinds have the name, the module is the one that was meant.
 	for _, kind := range workloadKinds {
 		if other := o.views.workloads[kind+workloadName]; other != nil && (view == nil || isModule(other)) {
 			view = other
 		}
 	}
+
 	switch {
 	case view == nil:
 		return fmt.Sprintf("no workload is named %.80q: see `colloid status`", workloadName), false
 	case !isModule(view):
 		return view.key + " is not a Wasm module: only modules can be invoked", false
 	}
+
 	o.queue.refresh(view)
 	status := o.reporter.workloadStatus(view)
+
 	// An instance that may yet serve makes a retry worthwhile, so it takes precedence over those that cannot.
 	ended := ""
 	for _, instance := range status.Instances {
@@ -78,12 +86,14 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 			ended = cmp.Or(ended, of+" has exited: "+cmp.Or(instance.Reason, "see `colloid explain "+view.key+"`"))
 		}
 	}
+
 	if ended != "" {
 		return ended, false
 	}
 	if status.Reason != "" {
 		return fmt.Sprintf("%s has no instance: %s, %s", view.key, status.State, status.Reason), false
 	}
+
 	return fmt.Sprintf("%s has no instance yet (%s): try again", view.key, status.State), true
 }
 

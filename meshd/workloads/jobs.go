@@ -21,6 +21,7 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	if view.spec == nil || len(view.spec.DependsOn) == 0 {
 		return nil
 	}
+
 	// The revision has been started before: it is the target of a rollback, or it has a record.
 	if view.held || j.o.archive.names(view, view.digest) {
 		return nil
@@ -28,11 +29,13 @@ func (j *jobs) blocker(view *workloadView) *workload.Dependency {
 	if view.hasVolumes() && view.spec.IsBeingRestored() {
 		return nil // its volumes are created only once it is placed, so ownership.gate holds it instead
 	}
+
 	for i, d := range view.spec.DependsOn {
 		if other := j.o.views.named(d.Name); other == nil || !other.reached.has(d.Condition) {
 			return &view.spec.DependsOn[i]
 		}
 	}
+
 	return nil
 }
 
@@ -60,16 +63,19 @@ func (j *jobs) updateConditions(view *workloadView) {
 	for cell, instance := range view.instances() {
 		c := j.o.cell(cell)
 		isRunning := c.Live() && instance.Exists() && !instance.Fetching
+
 		// After a failed rollout, the instances of other revisions stand in for the desired one.
 		counts := instance.Digest == view.digest || view.rolloutFailure != nil
 		if !isRunning || !counts {
 			continue
 		}
+
 		reached |= started
 		if c.Trusted && instance.State == schema.EndpointReady {
 			reached |= healthy
 		}
 	}
+
 	failed := func(r decide.Replica) bool { return r.ExitCode != 0 }
 	if n := view.plan.Desired; n > 0 && view.finished() >= n && !slices.ContainsFunc(view.plan.Replicas, failed) {
 		// A workload that has completed no longer runs, but still meets the weaker conditions.
@@ -94,5 +100,6 @@ func (j *jobs) validateDependencies(key string, spec *workload.Spec) error {
 			seen[name], queue = true, append(queue, other.wanted.DependsOn...)
 		}
 	}
+
 	return nil
 }

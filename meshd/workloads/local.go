@@ -92,10 +92,12 @@ func (sv *supervisor) takesTraffic(actual *reconcile.Actual) bool {
 	if view == nil || actual.State != reconcile.Ready {
 		return false
 	}
+
 	instance := sv.o.ownInstance(view, actual.ID.Slot, actual.ID.Digest)
 	if instance == nil {
 		return true // it has no record yet, and so has announced nothing
 	}
+
 	return instance.State != schema.EndpointDraining && instance.State != schema.EndpointStopping
 }
 
@@ -105,6 +107,7 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	if !schema.IsWorkload([]byte(actual.Key)) {
 		return nil
 	}
+
 	view := sv.o.view(actual.Key)
 	view.localOf(actual.ID.Slot, actual.ID.Digest).setReport(actual)
 
@@ -117,6 +120,7 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 		delete(sv.o.runner.exited, actual.ID)
 		sv.o.queue.enqueueAll(sv.o.views.crowded)
 	}
+
 	sv.o.queue.enqueue(view)
 	return view
 }
@@ -128,12 +132,14 @@ func (l *localInstance) setReport(actual reconcile.Actual) {
 			l.spec = spec
 		}
 	}
+
 	// Any report answers a start, but only Gone answers a stop.
 	if l.starting || actual.State == reconcile.Gone {
 		l.starting = false
 		l.raw = nil
 		l.asked = 0
 	}
+
 	l.actual = actual
 	l.reported = actual.State != reconcile.Gone
 	if !l.exists() {
@@ -150,6 +156,7 @@ func (sv *supervisor) followHost(view *workloadView) {
 	if !sv.o.runner.listed && !sv.o.runner.hostIsEmpty() {
 		return
 	}
+
 	for _, l := range view.local {
 		if l.exists() && sv.o.ownInstance(view, l.slot, l.digest) == nil {
 			// The record was lost with the state directory, or belongs to the cluster that this cell has left.
@@ -157,15 +164,18 @@ func (sv *supervisor) followHost(view *workloadView) {
 			r.Instances = append(r.Instances, schema.EndpointInstance{Slot: l.slot, Digest: l.digest, Since: sv.o.wallSeconds()})
 		}
 	}
+
 	for _, r := range view.records {
 		if r.cell != sv.o.self {
 			continue
 		}
+
 		for i := range r.Instances {
 			instance := &r.Instances[i]
 			sv.follow(view, instance, view.localOf(r.slot, instance.Digest))
 			instance.Lapsed = sv.hasLapsed(view, instance)
 		}
+
 		// Only the first schema.EndpointInstancesMax are published, so stopped instances, which hold nothing, go last.
 		slices.SortStableFunc(r.Instances, func(a, b schema.EndpointInstance) int {
 			return cmp.Compare(publishOrder(&a), publishOrder(&b))
@@ -181,6 +191,7 @@ func (sv *supervisor) hasLapsed(view *workloadView, record *schema.EndpointInsta
 	if record.State != schema.EndpointReserved || !record.Overdue {
 		return false
 	}
+
 	spec := sv.o.specOf(view, record.Digest)
 	if spec == nil || len(spec.Volumes) == 0 {
 		return false
@@ -188,12 +199,14 @@ func (sv *supervisor) hasLapsed(view *workloadView, record *schema.EndpointInsta
 	if start, _, _ := sv.o.ownership.gate(view, record.Slot); start {
 		return false
 	}
+
 	for m := range sv.o.host.Members() {
 		other := sv.o.cell(m.ID)
 		if m.ID != sv.o.self && !other.Emptying() && placement.Refusal(&other.Cell, spec) == placement.Nothing {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -225,6 +238,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 			record.Reason = ""
 		}
 	}
+
 	if record.State != l.state {
 		// An instance that becomes ready begins its min_ready (Warming). One that meshd finds ready after its own
 		// restart, or that resumes from draining, has been ready before, and waits only if it was waiting then.
@@ -234,6 +248,7 @@ func (sv *supervisor) follow(view *workloadView, record *schema.EndpointInstance
 		l.state = record.State
 		l.since = sv.o.host.Now()
 	}
+
 	sv.runTimers(view, record, l)
 }
 
@@ -244,11 +259,13 @@ func (sv *supervisor) runTimers(view *workloadView, record *schema.EndpointInsta
 	if record.Warming {
 		record.Warming = !sv.o.elapsed(view, l.since, time.Duration(policy.Update.MinReadySeconds)*time.Second)
 	}
+
 	hasStarted := record.Exists() && record.State != schema.EndpointStarting
 	if record.State == schema.EndpointStopped || hasStarted || l.awaitsData() {
 		l.unready = 0 // no deadline runs
 		return
 	}
+
 	l.unready = cmp.Or(l.unready, sv.o.host.Now())
 	record.Overdue = record.Overdue || sv.o.elapsed(view, l.unready, rolloutDeadline(policy)+startPeriod(policy))
 }
@@ -260,6 +277,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	if l.stopping { // runnerd may not have received the stop yet
 		state = schema.EndpointStopping
 	}
+
 	decide.Observe(record, state)
 	record.Holds = schema.ResourcesOf(l.spec).On(flags)
 	record.Restarts = uint16(min(actual.Restarts, math.MaxUint16))
@@ -267,6 +285,7 @@ func copyReport(record *schema.EndpointInstance, l *localInstance, flags uint32)
 	if len(actual.Ports) > 0 && slices.Max(actual.Ports) == 0 { // none is published
 		record.Ports = nil
 	}
+
 	// Before there is a process, runnerd reports its progress as the reason.
 	record.Fetching = actual.State == reconcile.Starting && actual.PID == 0 && actual.Reason != ""
 	switch {
@@ -315,6 +334,7 @@ func (sv *supervisor) command(view *workloadView) {
 		if !isDue {
 			continue
 		}
+
 		sentRecently := l.asked != 0 && !sv.o.elapsed(view, l.asked, reconcile.RepeatInterval)
 		if sentRecently {
 			continue
@@ -336,6 +356,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 	if l.reported {
 		action.ID = l.actual.ID // the key hash differs if the instance is from before a join
 	}
+
 	// runnerd lists a denied instance until a stop dismisses it. That is safe once the cell can publish the denial.
 	denied := l.reported && l.actual.State == reconcile.Denied
 	dismiss := denied && sv.o.cells.mode.authoritative && !sv.o.cells.mode.booting
@@ -355,6 +376,7 @@ func (sv *supervisor) actionFor(view *workloadView, l *localInstance) (action re
 	default:
 		return action, false
 	}
+
 	return action, true
 }
 
@@ -365,10 +387,12 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 		sv.o.wakeAt(view, sv.o.host.Now().Add(busyRetry))
 		return false
 	}
+
 	sv.o.actions++
 	if action.Kind != reconcile.Withdraw {
 		sv.o.host.Log(controller.LevelInfo, action.Kind.String()+" "+action.Key+" ("+hex64(action.ID.Digest)+")")
 	}
+
 	return true
 }
 
@@ -378,9 +402,11 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	if len(sv.o.runner.exited) == 0 || starting.asked != 0 {
 		return true // nothing can be in the way, or the start has been sent before
 	}
+
 	self, needs := sv.o.cell(sv.o.self), &sv.o.ownInstance(view, starting.slot, starting.digest).Holds
 	total := self.Ledger.Amount // includes the reservation of the starting instance
 	free := true
+
 	// Finished instances are kept for their logs as long as they fit beside the new one. The others are evicted.
 	for _, id := range slices.SortedFunc(maps.Keys(sv.o.runner.exited), reconcile.InstanceID.Compare) {
 		other := sv.o.view(sv.o.runner.actual[id].Key)
@@ -388,6 +414,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 		if l.spec.Restart == workload.RestartAlways {
 			continue // such an exit counts as a failure, so the ledger still has the instance; see copyReport
 		}
+
 		holds := schema.ResourcesOf(l.spec).On(self.Flags)
 		with := total.Plus(placement.AmountOf(&holds))
 		clashes := slices.ContainsFunc(holds.Ports, func(port uint32) bool { return slices.Contains(needs.Ports, port) })
@@ -395,6 +422,7 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 			total = with
 			continue
 		}
+
 		free = false
 		if !l.evicted {
 			l.evicted = true
@@ -403,8 +431,10 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 			sv.o.wakeAt(view, sv.o.host.Now().Add(batchDelay))
 		}
 	}
+
 	if !free {
 		sv.o.views.crowded.set(view, true)
 	}
+
 	return free
 }

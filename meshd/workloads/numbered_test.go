@@ -15,6 +15,7 @@ func TestInstanceNumbersAfterAFailover(t *testing.T) {
 		}, byNumber) {
 			got += info.Cell
 		}
+
 		if got != want {
 			t.Errorf("byNumber %v: the order of cells is %s, want %s", byNumber, got, want)
 		}

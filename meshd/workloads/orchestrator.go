@@ -103,9 +103,11 @@ func (o *Orchestrator) Reset() {
 	if o.self == 0 { // the first call; later ones follow a change of cluster
 		o.self, o.started, o.runner.away = o.host.Self().ID, o.host.Now(), o.host.Now()
 	}
+
 	for _, r := range o.rebalancer.requests {
 		r.reply(controller.Failure(api.ErrorBusy, "rebalance: this cell has entered another cluster; try again"))
 	}
+
 	o.rebalancer.requests = nil
 	o.views = newViews()
 	o.queue = queue{o: o, due: clock.Never}
@@ -113,7 +115,9 @@ func (o *Orchestrator) Reset() {
 	o.evacuation = evacuation{o: o, until: clock.Never, due: clock.Never}
 	o.resetCells()
 	o.generation++
+
 	o.runner.exited = make(map[reconcile.InstanceID]struct{})
+
 	// The instances keep running, so the new views must know them.
 	for _, actual := range o.actualSorted() {
 		o.supervisor.noteActual(actual)
@@ -149,6 +153,7 @@ func (o *Orchestrator) Tick() {
 		o.cells.due = clock.Never
 		o.ClusterChanged()
 	}
+
 	o.tickSupervision()
 	o.evacuation.tick()
 	o.queue.expireTimers()
@@ -165,10 +170,12 @@ func (o *Orchestrator) Sweep() {
 	if o.host.Self().Booting {
 		return
 	}
+
 	for _, view := range o.views.all {
 		view.sweepDue = true
 		o.queue.enqueueAt(view, background)
 	}
+
 	o.sweepOrphans()
 	o.cells.sweepCells()
 }

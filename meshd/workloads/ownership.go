@@ -58,11 +58,13 @@ func (p *ownership) dataCell(view *workloadView, slot uint16) wire.CellID {
 	if owner := p.record(view, slot).To; owner != 0 {
 		return owner
 	}
+
 	for _, member := range p.o.views.groups[view.group] {
 		if owner := p.record(member, slot).To; owner != 0 {
 			return owner
 		}
 	}
+
 	return 0
 }
 
@@ -78,6 +80,7 @@ func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellI
 			if !stays || !hasVolumes {
 				continue
 			}
+
 			winsTie := instance.Since == since && cell < first
 			if instance.Since < since || winsTie {
 				first = cell
@@ -85,6 +88,7 @@ func (p *ownership) firstCell(view *workloadView, slot uint16) (first wire.CellI
 			}
 		}
 	}
+
 	return first
 }
 
@@ -94,11 +98,13 @@ func (p *ownership) owner(view *workloadView, slot uint16) (owner wire.CellID, l
 	if leased {
 		return owner, true
 	}
+
 	owner = p.dataCell(view, slot)
 	// The members of a group must agree on a cell before any of them has created the volumes.
 	if owner == 0 && len(p.o.views.groups[view.group]) > 1 {
 		return p.firstCell(view, slot), false
 	}
+
 	return owner, false
 }
 
@@ -110,15 +116,18 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since ui
 	if !view.hasVolumes() && !view.frozen {
 		return
 	}
+
 	o, slot, name := p.o, actual.ID.Slot, schema.WorkloadName(view.key)
 	if _, ok := p.managed(view, slot); ok {
 		o.host.Publish(ownerKey(name, slot), nil) // the volume controller has taken over
 		return
 	}
+
 	record := p.record(view, slot)
 	hasOwner := record.To != 0
 	abandonedHere := record.From == o.self
 	staysAbandoned := abandonedHere && !reclaim
+
 	notLaunched := actual.State == reconcile.Starting && actual.PID == 0
 	if hasOwner || staysAbandoned || notLaunched {
 		return
@@ -126,10 +135,12 @@ func (p *ownership) claim(view *workloadView, actual *reconcile.Actual, since ui
 	if spec, err := workload.Decode(actual.Spec); err != nil || !spec.Stateful || len(spec.Volumes) == 0 {
 		return // the instance's own revision has no volumes
 	}
+
 	// The data here is no longer abandoned. A copy on another cell stays on record, for otherCopy.
 	if abandonedHere {
 		record.From = 0
 	}
+
 	record.Slot, record.To, record.Since = slot, o.self, since
 	o.host.Publish(ownerKey(name, slot), schema.AppendAssignments(nil, []schema.Assignment{record}))
 }
@@ -143,6 +154,7 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 		if !view.hasVolumes() {
 			continue
 		}
+
 		for _, slot := range slices.Sorted(maps.Keys(p.o.views.rollout(view).owners)) {
 			// A volume controller answers for its own slots, and a replica that scaling down has removed starts
 			// nowhere.
@@ -156,9 +168,11 @@ func (p *ownership) release(cell wire.CellID, abandon bool, command string) erro
 			}
 		}
 	}
+
 	if len(list) > 0 && !abandon {
 		return volumesRefusal(list, command)
 	}
+
 	return nil
 }
 

@@ -83,11 +83,13 @@ func (ps *prefetches) prefetch(view *workloadView) {
 		cannotAct := !ps.o.cells.cluster.MayStart && view.spec != nil
 		p.needed = reserved || cannotAct
 	}
+
 	for _, step := range view.plan.Steps {
 		if step.Action == decide.Prepare && ps.o.cells.mode.authoritative {
 			ps.request(view, ps.need(view, step.Record.Slot, step.Record.Digest, true))
 		}
 	}
+
 	// If a prefetch keeps failing, this cell denies the revision, so that another cell is tried.
 	for _, p := range view.prefetches {
 		// An update is judged as a rollout instead, so that a missing image does not send its replica round the cluster.
@@ -100,9 +102,11 @@ func (ps *prefetches) prefetch(view *workloadView) {
 			ps.o.denials.deny(view, p.id.Digest, p.failure)
 		}
 	}
+
 	if view.plan.Prefetch {
 		ps.prefetchForFailover(view)
 	}
+
 	view.prefetches = slices.DeleteFunc(view.prefetches, func(p *prefetch) bool { return !p.needed && ps.withdraw(view, p) })
 }
 
@@ -114,9 +118,11 @@ func (ps *prefetches) need(view *workloadView, slot uint16, digest uint64, forUp
 		view.prefetches = append(view.prefetches, p)
 		ps.count++
 	}
+
 	if forUpdate && !p.forUpdate {
 		p.done, p.again = 0, 0 // host policy has yet to see the secrets
 	}
+
 	p.needed, p.forUpdate = true, forUpdate
 	return p
 }
@@ -135,6 +141,7 @@ func (ps *prefetches) prefetchForFailover(view *workloadView) {
 	if ps.count >= failoverImagesMax && view.findPrefetch(slot, view.digest) == nil {
 		return
 	}
+
 	p := ps.need(view, slot, view.digest, false)
 	starting := slices.ContainsFunc(view.plan.Replicas, func(r decide.Replica) bool { return !r.Updated && !r.Finished })
 	switch {
@@ -156,21 +163,25 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 		ps.prefetchAnswered(view, p.id)
 		p.fail(ps.o.host.Now(), fmt.Sprintf("runnerd has not answered for %v", prepareTimeout))
 	}
+
 	prepared := p.forUpdate && p.done != 0 // only a failover candidate repeats a prefetch that has succeeded
 	if prepared || !ps.o.elapsed(view, p.again, 0) {
 		return
 	}
+
 	forFailover := 0
 	for other := range ps.outstanding {
 		if !other.forUpdate {
 			forFailover++
 		}
 	}
+
 	overFailoverLimit := !p.forUpdate && forFailover >= failoverPrefetchesMax
 	if len(ps.outstanding) >= reconcile.PreparesMax || overFailoverLimit {
 		ps.waiting.set(view, true)
 		return
 	}
+
 	action := reconcile.Action{Kind: reconcile.Prepare, ID: p.id, Key: view.key, Spec: ps.o.reconciler.rawOf(view, p.id.Digest)}
 	// A failover candidate gets no secrets. An update does, so that host policy can check them.
 	if p.forUpdate && !ps.o.fillEnvironment(&action) {
@@ -179,6 +190,7 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 	if !ps.o.supervisor.send(view, action) {
 		return
 	}
+
 	p.asked, p.tried = ps.o.host.Now(), true
 	ps.outstanding[p] = view
 	ps.o.wakeAt(view, p.asked.Add(prepareTimeout))
@@ -187,11 +199,13 @@ func (ps *prefetches) request(view *workloadView, p *prefetch) {
 // withdraw ends a prefetch, so that runnerd stops fetching and unpins the image. It reports whether that is done.
 func (ps *prefetches) withdraw(view *workloadView, p *prefetch) bool {
 	instance := ps.o.ownInstance(view, p.id.Slot, p.id.Digest)
+
 	// An instance that has started has taken over the request, so runnerd has nothing to withdraw.
 	used := instance != nil && instance.Exists()
 	if p.tried && !used && !ps.o.supervisor.send(view, reconcile.Action{Kind: reconcile.Withdraw, ID: p.id}) {
 		return false
 	}
+
 	ps.endRequest(p)
 	ps.count--
 	return true
@@ -232,6 +246,7 @@ func (ps *prefetches) invalidatePrefetches(isNewConnection bool) {
 			if p.interrupted < interruptionsMax {
 				p.again = 0 // it may be retried at once
 			}
+
 			ps.endRequest(p)
 			p.done = 0
 			p.clearFailure()
@@ -248,6 +263,7 @@ func (p *prefetch) noteReconnect(now clock.Instant) {
 		p.interrupted = 0
 		return
 	}
+
 	p.interrupted++
 	if p.interrupted >= interruptionsMax {
 		p.again = now.Add(backoff(p.interrupted - interruptionsMax + 1))
@@ -281,11 +297,13 @@ func (ps *prefetches) lookupPrefetch(id reconcile.InstanceID) (*workloadView, *p
 			return view, p
 		}
 	}
+
 	for _, view := range ps.o.views.all {
 		if view.hash == id.KeyHash {
 			return view, view.findPrefetch(id.Slot, id.Digest)
 		}
 	}
+
 	return nil, nil
 }
 
@@ -296,6 +314,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 	if p == nil {
 		return
 	}
+
 	if p.asked == 0 { // no request is outstanding
 		imageRemoved := p.done != 0 && failure != ""
 		if !imageRemoved {
@@ -306,6 +325,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 			p.failures = lostFailures
 		}
 	}
+
 	o.prefetches.endRequest(p)
 	o.queue.enqueue(view)
 	p.interrupted = 0
@@ -315,6 +335,7 @@ func (o *Orchestrator) HelperPrepared(id reconcile.InstanceID, failure string) {
 		p.clearFailure()
 		return
 	}
+
 	p.fail(o.host.Now(), string(schema.Printable(failure, prepareFailureMax)))
 	o.host.Log(controller.LevelWarning, "cannot prepare "+view.key+" ("+hex64(id.Digest)+"): "+p.failure)
 }
@@ -331,6 +352,7 @@ func (r *reporter) waitsForPreparation(view *workloadView) string {
 			return text + "its image or module is being fetched"
 		}
 	}
+
 	return ""
 }
 
@@ -340,6 +362,7 @@ func (r *reporter) failoverReason(view *workloadView, ranked *decide.Ranked) str
 	if ranked.Cell != r.o.self {
 		return text
 	}
+
 	switch p := cmp.Or(view.findPrefetch(view.plan.PrefetchSlot, view.digest), &prefetch{}); {
 	case p.failure != "":
 		return text + ", prefetch failed: " + p.failure
@@ -348,5 +371,6 @@ func (r *reporter) failoverReason(view *workloadView, ranked *decide.Ranked) str
 	case p.asked != 0:
 		return text + ", prefetching"
 	}
+
 	return text + ", not prepared yet"
 }

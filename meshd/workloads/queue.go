@@ -115,6 +115,7 @@ func (q *queue) enqueueAt(view *workloadView, priority int) {
 		view.place.priority = priority
 		heap.Fix(&q.changed, view.place.index-1)
 	}
+
 	q.wakeSoon()
 }
 
@@ -179,6 +180,7 @@ func (q *queue) work() {
 			q.o.cells.refreshCells()
 		}
 	}
+
 	// Leftover work continues with the next tick. A changed ledger needs one more round, for refreshCells to see it.
 	q.due = clock.Never
 	if len(q.changed) > 0 {
@@ -200,6 +202,7 @@ func (q *queue) refresh(view *workloadView) {
 func (q *queue) process(view *workloadView) (work int) {
 	view.due = clock.Never // wakeAt lowers it to the time at which the decision wants to be repeated
 	work, stable := q.o.reconciler.reconcile(view)
+
 	// The workload leaves the queue only now, because its own steps may have queued it again.
 	if view.isQueued() {
 		heap.Remove(&q.changed, view.place.index-1)
@@ -207,10 +210,12 @@ func (q *queue) process(view *workloadView) (work int) {
 	if !stable {
 		q.o.wakeAt(view, q.o.host.Now().Add(batchDelay))
 	}
+
 	// A timer that fires early does no harm, so the one that is armed is replaced only by an earlier one.
 	if view.due < view.armed {
 		view.armed = view.due
 		heap.Push(&q.timers, timer{view.due, view})
 	}
+
 	return work
 }

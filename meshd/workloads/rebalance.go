@@ -43,15 +43,18 @@ func (rb *rebalancer) isMoving(view *workloadView) bool {
 		if !instance.Exists() || !rb.o.cell(cell).Live() || rb.requestedMove(view, cell, instance) == 0 {
 			continue
 		}
+
 		// The plan has given the replica its destination, and the instance has yet to stop.
 		if !view.placed(cell, instance.Slot) {
 			return true
 		}
+
 		// The volumes move first, and the plan follows them.
 		if view.hasVolumes() && rb.o.Target(view.key, instance.Slot) != cell {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -81,6 +84,7 @@ func (rb *rebalancer) continueRebalance() {
 			left -= workPerWorkload + rb.rebalanceWorkload(view, r)
 		}
 	}
+
 	if len(r.keys) == 0 {
 		rb.requests = rb.requests[1:]
 		r.reply(controller.JSON(r.result))
@@ -96,10 +100,12 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 	if view.spec.Job || view.spec.Restart == workload.RestartNever { // a move would run it again
 		return 0
 	}
+
 	// Only replicated volumes can move, and moving shared ones would stop the other workloads of the group too.
 	if _, replicated := rb.o.ownership.managed(view, 0); view.hasVolumes() && (!replicated || len(rb.o.views.groups[view.group]) > 1) {
 		return 0
 	}
+
 	relocations, work := decide.Rebalance(&rb.o.cells.cluster, rb.o.reconciler.describe(view))
 	var moves []schema.Assignment
 	for _, m := range relocations[:min(len(relocations), schema.AssignmentsMax)] {
@@ -107,8 +113,10 @@ func (rb *rebalancer) rebalanceWorkload(view *workloadView, r *rebalance) int {
 		moves = append(moves, schema.Assignment{Slot: x.Slot, From: x.Cell, To: m.To, Since: x.Since})
 		r.result.Moves = append(r.result.Moves, api.Move{Key: view.key, Slot: int(x.Slot), From: x.Cell.String(), To: m.To.String()})
 	}
+
 	if len(moves) > 0 && !r.dryRun {
 		rb.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutMoves), schema.AppendAssignments(nil, moves))
 	}
+
 	return work
 }

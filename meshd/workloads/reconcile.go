@@ -38,6 +38,7 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		rc.o.archive.discardStale(view)
 		rc.recordLasting(view)
 	}
+
 	// One step can allow the next, such as a start after a reservation, so the decision is repeated until none is left.
 	var input *decide.Workload
 	for round := 0; round < roundsMax && !stable; round++ {
@@ -46,12 +47,14 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		work += view.plan.Work
 		stable = !rc.o.cells.mode.acts || !rc.takeSteps(view)
 	}
+
 	if rc.o.cells.mode.acts {
 		rc.o.supervisor.command(view)
 		rc.o.prefetches.prefetch(view)
 		rc.o.rollouts.watchRollout(view)
 		rc.o.failures.watchFailures(view)
 	}
+
 	view.plan.Steps = nil
 	rc.o.archive.keepRemovals(view)
 	rc.o.publishRecords(view)
@@ -63,12 +66,14 @@ func (rc *reconciler) reconcile(view *workloadView) (work int, stable bool) {
 		rc.o.denials.reviewDenial(view)
 		rc.o.history.sweep(view)
 	}
+
 	if view.settling(rc.o.host.Now()) {
 		rc.o.wakeAt(view, view.settled)
 	}
 	if view.group != "" {
 		rc.o.generation++ // the volume controller depends on the plan
 	}
+
 	// No key of the workload changes when a cell gets room, a cell joins, or a signature arrives. If the workload may
 	// be waiting for one of these, refreshCells has to queue it.
 	barred := input.Desired != nil && input.Desired.Barred
@@ -86,11 +91,13 @@ func (rc *reconciler) tidy(view *workloadView) {
 	if rc.o.views.workloads[view.key] != nil || len(view.local) > 0 {
 		return
 	}
+
 	// The workload is deleted. This cell withdraws its denial, so that applying the workload again is a fresh attempt.
 	// Denials are stored by name. One with a different hash is for another key of that name, and stays.
 	if denial := rc.o.denials.ownDenial(view.name); denial != nil && denial.KeyHash == view.hash {
 		rc.o.host.Publish(schema.DenyKey(rc.o.self, view.name), nil)
 	}
+
 	if len(view.records)+len(view.prefetches) == 0 {
 		delete(rc.o.views.all, view.key)
 		delete(rc.o.views.seeking, view)
@@ -104,11 +111,14 @@ func (rc *reconciler) recordLasting(view *workloadView) {
 	if view.spec == nil {
 		return
 	}
+
 	for _, l := range view.local {
 		if !l.exists() {
 			continue
 		}
+
 		instance := rc.o.ownInstance(view, l.slot, l.digest)
+
 		// A replica whose data was abandoned is pinned again if it has stayed, because the drain or leave was cancelled.
 		// The data is abandoned before the drain is written, so a check at every visit could pin it again in between.
 		// Only the sweep checks, about once a minute.
@@ -136,6 +146,7 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 		w.Desired.Barred = w.Desired.Barred || rc.o.jobs.blocker(view) != nil
 		w.Replicas = int(view.spec.Replicas)
 	}
+
 	w.Hash, w.Policy = rc.o.tenancy.rankingHash(view), view.spec
 	if w.Desired != nil && view.spec.Schedule != "" {
 		// The spec in effect has a schedule only until its first run; see scheduledRun. Until then the job has no
@@ -148,6 +159,7 @@ func (rc *reconciler) describe(view *workloadView) *decide.Workload {
 		// replica of its own, so that a frozen workload keeps both.
 		w.Policy = &workload.Spec{EveryCell: w.Frozen}
 	}
+
 	rc.describeNeighbours(view, w)
 	rc.describeInstances(view, w)
 	return w
@@ -159,17 +171,21 @@ func (rc *reconciler) describeRevision(view *workloadView, r revision) *decide.R
 	described := &decide.Revision{
 		Digest: r.digest, Spec: r.spec, Needs: schema.ResourcesOf(r.spec), Barred: !view.signed.Permits(view.key, r.raw),
 	}
+
 	// Volume ownership follows the spec in effect, so a revision with other volumes could start without its data.
 	for _, volume := range r.spec.Volumes {
 		shared := slices.ContainsFunc(view.spec.Volumes, func(v workload.Volume) bool { return v.Name == volume.Name })
 		described.Barred = described.Barred || !shared || r.spec.GroupName(view.key) != view.group
 	}
+
 	for _, d := range rc.o.denials.refusals(view, r.digest) {
 		described.Denied = append(described.Denied, d.cell)
 	}
+
 	for _, d := range rc.o.denials.failuresOf(view, r.digest) {
 		described.Failed = append(described.Failed, d.cell)
 	}
+
 	return described
 }
 
@@ -178,12 +194,14 @@ func (rc *reconciler) describeNeighbours(view *workloadView, w *decide.Workload)
 	if view.group != "" {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return rc.o.ownership.owner(view, slot) }
 	}
+
 	// A workload without volumes has the group "", which has no members.
 	for _, other := range rc.o.views.groups[view.group] {
 		if other != view {
 			w.Companions = append(w.Companions, rc.describeRevision(other, revision{other.spec, other.raw, other.digest}))
 		}
 	}
+
 	for _, rival := range rc.o.views.rivals(view) {
 		for cell, instance := range rival.instances() {
 			if instance.State == schema.EndpointStopped || instance.Finished {
@@ -202,31 +220,38 @@ func (rc *reconciler) describeInstances(view *workloadView, w *decide.Workload) 
 	rollout := rc.o.views.rollout(view)
 	w.Instances = make([]decide.Instance, 0, len(view.records)+len(rollout.done))
 	var seen []uint64
+
 	add := func(x decide.Instance, record *schema.EndpointInstance) {
 		x.EndpointInstance = *record
 		w.Instances = append(w.Instances, x)
+
 		// Without w.Desired, the spec in effect is listed like any other revision. Without a spec in effect, none is
 		// listed: describeRevision compares a revision's volumes with that spec.
 		isDesired := w.Desired != nil && record.Digest == view.digest
 		if isDesired || view.spec == nil || slices.Contains(seen, record.Digest) {
 			return
 		}
+
 		seen = append(seen, record.Digest)
 		if r, known := view.revision(rollout, record.Digest); known {
 			w.Revisions = append(w.Revisions, rc.describeRevision(view, r))
 		}
 	}
+
 	for cell, record := range view.instances() {
 		if rc.o.archive.isStale(view, cell, record) {
 			continue
 		}
+
 		x := decide.Instance{Cell: cell, MoveTo: rc.o.rebalancer.requestedMove(view, cell, record)}
 		x.Displaced = w.Rivals[cell] && rc.o.views.hasRival(view, cell, record)
 		if cell == rc.o.self && rc.o.cells.mode.acts {
 			rc.describeLocal(view, record, &x)
 		}
+
 		add(x, record)
 	}
+
 	for cell, record := range rc.o.archive.archived(view) {
 		add(decide.Instance{Cell: cell, Archived: true}, record)
 	}
@@ -242,14 +267,17 @@ func (rc *reconciler) describeLocal(view *workloadView, record *schema.EndpointI
 	if record.State == schema.EndpointDraining {
 		x.Announced = rc.o.elapsed(view, l.since, linger)
 	}
+
 	// The volume controller stops an instance that must no longer use its volumes.
 	if spec := cmp.Or(rc.o.specOf(view, record.Digest), l.spec); len(spec.Volumes) > 0 {
 		_, x.Fenced, _ = rc.o.ownership.gate(view, record.Slot)
 	}
+
 	// Key hashes differ between clusters. An instance from before a join has data of its own, so it must not be stopped
 	// as the duplicate of another cell's instance.
 	fromBeforeJoin := l.exists() && l.actual.ID.KeyHash != view.hash
 	x.Protected = fromBeforeJoin
+
 	// Once the desired state is known, such an instance is stopped so that it can restart under its new identity. An
 	// evicted one has finished, and is in the way of a start; see makeRoom.
 	removable := mode.authoritative && !mode.booting && !rc.o.isFrozen(view.key)
@@ -266,6 +294,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 	if spec == nil {
 		return
 	}
+
 	leased := false
 	if len(spec.Volumes) > 0 {
 		start, _, _ := rc.o.ownership.gate(view, record.Slot)
@@ -276,6 +305,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 			x.Gated = rc.o.ownership.dataCell(view, record.Slot) == 0
 		}
 	}
+
 	if !rc.o.secrets.available(view.key, spec) {
 		x.Gated = true
 		rc.o.views.bodiless.set(view, true)
@@ -284,12 +314,15 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 			rc.o.denials.deny(view, record.Digest, blobs.ErrMissing.Error())
 		}
 	}
+
 	exclusive := strings.HasPrefix(view.key, schema.PrefixStateful) || spec.Job
+
 	// The lease of a replicated volume excludes a second instance better than waiting does.
 	unopposed := !exclusive || leased || len(rc.o.cells.cluster.Live) == 1
 	x.Announced = unopposed || rc.o.elapsed(view, l.since, reserveWait)
 	p := view.findPrefetch(record.Slot, record.Digest)
 	fetched := p != nil && p.forUpdate && p.done != 0
+
 	// Prepared lets the predecessor stop, so nothing else may still hold up the start.
 	record.Prepared = fetched && !x.Gated
 }
@@ -300,15 +333,18 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 		if step.Action == decide.Prepare {
 			continue // see prefetch
 		}
+
 		next := step.Record
 		r, l := rc.o.record(view, rc.o.self, next.Slot), view.localOf(next.Slot, next.Digest)
 		if step.Action == decide.Reserve && l.exists() {
 			continue // an instance of an earlier life has the same identity; its removal will queue the workload
 		}
+
 		changed = true
 		if rc.o.config.Trace != nil {
 			rc.o.config.Trace(view.key, cmp.Or(r.find(next.Digest), &schema.EndpointInstance{}).State, step)
 		}
+
 		switch step.Action {
 		case decide.Reserve:
 			// The plan has only made Since later than the replica's other records. A time before born would make the
@@ -324,6 +360,7 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			l.starting, l.stopping, l.asked = false, true, 0
 			rc.o.host.Log(controller.LevelDebug, "stopping "+view.key+" ("+hex64(next.Digest)+"): "+string(step.Reason))
 		}
+
 		if record := r.find(next.Digest); step.Action == decide.Forget {
 			r.Instances = slices.DeleteFunc(r.Instances, func(i schema.EndpointInstance) bool { return i.Digest == next.Digest })
 		} else if record != nil {
@@ -332,10 +369,12 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			r.Instances = append(r.Instances, next)
 		}
 	}
+
 	if changed {
 		rc.o.supervisor.followHost(view)
 		rc.o.queue.enqueueNeighbours(view)
 	}
+
 	return changed
 }
 
@@ -351,6 +390,7 @@ func (rc *reconciler) rawOf(view *workloadView, digest uint64) []byte {
 // bodyArrived lets the workloads go on that were waiting for secrets and files.
 func (rc *reconciler) bodyArrived() {
 	rc.o.queue.enqueueAll(rc.o.views.bodiless)
+
 	// Withdraw the denials for missing secrets and files that this cell now has, or no longer needs.
 	var names []string
 	for name := range rc.o.views.denials {
@@ -358,6 +398,7 @@ func (rc *reconciler) bodyArrived() {
 			names = append(names, name)
 		}
 	}
+
 	slices.Sort(names)
 	for _, name := range names {
 		view := rc.o.views.named(name)

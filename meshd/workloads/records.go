@@ -43,6 +43,7 @@ func (o *Orchestrator) viewRollout(key string) {
 	if !ok || field == schema.RolloutRevisions || field == schema.RolloutMarks {
 		return
 	}
+
 	view := o.views.rollouts[name]
 	if view == nil {
 		view = &rolloutView{
@@ -51,6 +52,7 @@ func (o *Orchestrator) viewRollout(key string) {
 		}
 		o.views.rollouts[name] = view
 	}
+
 	newest, _ := o.host.Value(key)
 	values := siblingsOf(o.host.Store().Get([]byte(key)))
 	view.set(field, newest, values)
@@ -61,6 +63,7 @@ func (o *Orchestrator) viewRollout(key string) {
 	if len(view.fields) == 0 {
 		delete(o.views.rollouts, name)
 	}
+
 	// A deleted workload is included, because its remaining records are read against these keys too; see isStale.
 	for _, kind := range workloadKinds {
 		if w := o.views.all[kind+name]; w != nil {

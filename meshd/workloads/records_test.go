@@ -11,15 +11,18 @@ func FuzzRolloutRecords(f *testing.F) {
 	f.Add([]byte("7 00000000000000ab"))
 	f.Add(schema.AppendAssignments(nil, []schema.Assignment{{To: 1}}))
 	f.Add(schema.AppendCellEndpoint(nil, schema.CellEndpoint{Instances: []schema.EndpointInstance{{}}}))
+
 	f.Fuzz(func(t *testing.T, value []byte) {
 		v := &rolloutView{
 			revisions: map[string]revision{}, owners: map[uint16][]schema.Assignment{},
 			done: map[uint64]*schema.CellEndpoint{},
 		}
+
 		for _, field := range []string{"verdict", "good", "run", "moves", "owner-1", "done-1", "live-1"} {
 			v.set(field, value, [][]byte{value})
 			v.set(field, nil, nil)
 		}
+
 		if len(v.rolloutFailures)+len(v.good)+len(v.revisions)+len(v.owners[1])+len(v.done)+len(v.moves) > 0 || v.runs.latest != 0 {
 			t.Fatalf("%+v", v)
 		}

@@ -49,6 +49,7 @@ func (h *history) revisionsOf(name string) []uint64 {
 		if !ok {
 			break
 		}
+
 		raw = rest
 		others, _ := schema.ParseRevisions(value)
 		for _, digest := range others {
@@ -57,6 +58,7 @@ func (h *history) revisionsOf(name string) []uint64 {
 			}
 		}
 	}
+
 	return digests
 }
 
@@ -72,9 +74,11 @@ func (h *history) outcomeOf(key string) schema.Outcome {
 	if view.wanted.Job {
 		return jobOutcome(view)
 	}
+
 	if rollout := h.o.views.rollouts[schema.WorkloadName(key)]; rollout != nil && bytes.Equal(rollout.good, view.wantedRaw) {
 		return schema.OutcomeGood
 	}
+
 	return 0
 }
 
@@ -85,9 +89,11 @@ func jobOutcome(view *workloadView) schema.Outcome {
 			return schema.OutcomeFailed
 		}
 	}
+
 	if finished := view.finished(); finished > 0 && finished >= view.plan.Desired {
 		return schema.OutcomeGood
 	}
+
 	return 0
 }
 
@@ -98,6 +104,7 @@ func (h *history) mark(name string, digest uint64, outcome schema.Outcome, kept 
 	_, value, _ := latestOf(r, found)
 	before, _ := schema.ParseMarks(value)
 	var marks []schema.Mark
+
 	for _, former := range kept {
 		at := slices.IndexFunc(before, func(m schema.Mark) bool { return m.Digest == former })
 		switch {
@@ -107,6 +114,7 @@ func (h *history) mark(name string, digest uint64, outcome schema.Outcome, kept 
 			marks = append(marks, before[at])
 		}
 	}
+
 	if !slices.Equal(before, marks) {
 		h.o.host.Publish(schema.RolloutKey(name, schema.RolloutMarks), schema.AppendMarks(nil, marks))
 	}
@@ -126,10 +134,12 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	case bytes.Equal(before, after):
 		return
 	}
+
 	spec, err := workload.Decode(before)
 	if err != nil {
 		return
 	}
+
 	digest := spec.Digest()
 	past := h.revisionsOf(name)
 	past = slices.DeleteFunc(past, func(other uint64) bool { return other == digest })
@@ -138,6 +148,7 @@ func (h *history) remember(key string, before, after []byte, outcome schema.Outc
 	h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(digest)), before)
 	h.o.host.Publish(schema.RolloutKey(name, schema.RolloutRevisions), schema.AppendRevisions(nil, kept))
 	h.mark(name, digest, outcome, kept)
+
 	for _, old := range past[len(kept):] {
 		h.o.host.Publish(schema.RolloutKey(name, schema.RevisionField(old)), nil)
 	}
@@ -149,10 +160,12 @@ func (h *history) beginLife(key string) {
 	if view == nil || len(view.records) == 0 {
 		return
 	}
+
 	born := uint64(0)
 	for _, instance := range view.instances() {
 		born = max(born, instance.Since+1)
 	}
+
 	h.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutBorn), strconv.AppendUint(nil, born, 10))
 }
 
@@ -162,6 +175,7 @@ func (h *history) withdrawAll(name string) {
 	if rollout := h.o.views.rollouts[name]; rollout != nil {
 		fields = slices.Sorted(maps.Keys(rollout.fields))
 	}
+
 	for _, field := range append(fields, schema.RolloutRevisions, schema.RolloutMarks) {
 		if !strings.HasPrefix(field, schema.RolloutOwner) {
 			h.o.host.Publish(schema.RolloutKey(name, field), nil)

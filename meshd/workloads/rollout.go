@@ -62,6 +62,7 @@ func (rs *rollouts) applyRollout(view *workloadView) {
 		rs.o.setSpec(view, r)
 		return
 	}
+
 	view.rolloutFailure = view.findFailure(rollout)
 	if view.rolloutFailure != nil && view.wanted.Update.AutoRollback {
 		good, ok := decodeRevision(view.rollbackSpec(rollout))
@@ -73,6 +74,7 @@ func (rs *rollouts) applyRollout(view *workloadView) {
 			}
 		}
 	}
+
 	rs.o.setSpec(view, scheduledRun(r, rollout))
 }
 
@@ -88,6 +90,7 @@ func (v *workloadView) findFailure(rollout *rolloutView) *schema.RolloutFailure 
 			return f
 		}
 	}
+
 	return nil
 }
 
@@ -97,11 +100,13 @@ func (v *workloadView) rollbackSpec(rollout *rolloutView) []byte {
 	if len(rollout.good) == 0 || v.signed.Permits(v.key, rollout.good) {
 		return rollout.good
 	}
+
 	for _, r := range rollout.revisions {
 		if r.digest != v.wantedDigest && v.signed.Permits(v.key, r.raw) {
 			return r.raw
 		}
 	}
+
 	return nil
 }
 
@@ -127,11 +132,13 @@ func (rs *rollouts) watchRollout(view *workloadView) {
 	if self := rs.o.host.Self(); self.Booting || self.Leaving {
 		return
 	}
+
 	// A job is judged by its exit code instead; see jobOutcome.
 	hasRollout := view.spec != nil && !view.spec.Job
 	if !hasRollout || view.frozen || view.held {
 		return
 	}
+
 	view.trial.detectSuspension(rs.o.host.Now())
 	// A first revision is exempt, because there is nothing to roll back to.
 	if rs.onTrial(view) {
@@ -142,6 +149,7 @@ func (rs *rollouts) watchRollout(view *workloadView) {
 		}
 		rs.judgePreparation(view)
 	}
+
 	rs.judgePlacement(view)
 	rs.prove(view)
 }
@@ -173,6 +181,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, l *localInstance) {
 	if a.dots != view.dots || l.awaitsData() {
 		*a = attempt{dots: view.dots, restarts: actual.Restarts, since: rs.o.host.Now()}
 	}
+
 	stable := l.streak.ready != 0 && l.streak.restarts == actual.Restarts
 	if actual.State == reconcile.Ready && stable && rs.o.elapsed(view, l.streak.ready, goodAfter) {
 		a.restarts = actual.Restarts // earlier restarts no longer count
@@ -181,6 +190,7 @@ func (rs *rollouts) judgeInstance(view *workloadView, l *localInstance) {
 		}
 		return
 	}
+
 	limit := rolloutDeadline(view.spec) + startPeriod(view.spec)
 	var reason string
 	switch {
@@ -193,11 +203,13 @@ func (rs *rollouts) judgeInstance(view *workloadView, l *localInstance) {
 	default:
 		return
 	}
+
 	if actual.Reason != "" {
 		reason += ": " + actual.Reason
 	} else if actual.ExitCode != 0 {
 		reason += fmt.Sprintf(": exit code %d", actual.ExitCode)
 	}
+
 	rs.publishFailure(view, schema.FailedToRun, reason)
 }
 
@@ -222,6 +234,7 @@ func (rs *rollouts) judgePreparation(view *workloadView) {
 // that is over.
 func (rs *rollouts) judgePlacement(view *workloadView) {
 	replicas := view.plan.Replicas
+
 	// Only the cell of the first blocked replica judges. While it is isolated, the partition may be the cause.
 	first := slices.IndexFunc(replicas, func(r decide.Replica) bool { return r.Blocked })
 	isJudge := first >= 0 && replicas[first].Cell == rs.o.self && !rs.o.host.Self().Isolated
@@ -232,6 +245,7 @@ func (rs *rollouts) judgePlacement(view *workloadView) {
 		}
 		return
 	}
+
 	view.trial.blocked = cmp.Or(view.trial.blocked, rs.o.host.Now())
 	// The wait is as long as that for the alarm about any other shortfall, unless the spec has a shorter deadline.
 	if rs.missesDeadline(view, view.trial.blocked, min(outageAfter, rolloutDeadline(view.spec))) {
@@ -245,6 +259,7 @@ func (rs *rollouts) hasOvercomeFailure(view *workloadView) bool {
 	if f := view.rolloutFailure; f == nil || f.Kind == schema.FailedToRun || view.plan.Blocked > 0 {
 		return false
 	}
+
 	runsHere := false
 	for cell, instance := range view.instances() {
 		if instance.Digest != view.digest || !rs.o.cell(cell).Live() {
@@ -257,6 +272,7 @@ func (rs *rollouts) hasOvercomeFailure(view *workloadView) bool {
 			runsHere = true
 		}
 	}
+
 	return runsHere
 }
 
@@ -283,6 +299,7 @@ func (rs *rollouts) prove(view *workloadView) {
 	if bytes.Equal(rollout.good, view.raw) {
 		return
 	}
+
 	since := view.trial.ready
 	view.trial.ready = 0 // each early return below stops the timer
 	var writer wire.CellID
@@ -294,9 +311,11 @@ func (rs *rollouts) prove(view *workloadView) {
 			writer = cmp.Or(writer, replica.Cell)
 		}
 	}
+
 	if writer != rs.o.self {
 		return
 	}
+
 	// Any restart begins the wait anew, because an instance can crash and be ready again between two visits.
 	restarts := 0
 	for _, instance := range view.instances() {
@@ -304,13 +323,16 @@ func (rs *rollouts) prove(view *workloadView) {
 			restarts += int(instance.Restarts)
 		}
 	}
+
 	if since == 0 || restarts != view.trial.restarts {
 		since = rs.o.host.Now()
 	}
+
 	view.trial.ready, view.trial.restarts = since, restarts
 	if !rs.o.elapsed(view, since, goodAfter+time.Duration(view.spec.Update.MinReadySeconds)*time.Second) {
 		return
 	}
+
 	// A good spec also ends the recorded failures, whether they concern this write or an earlier one.
 	failed := len(rollout.rolloutFailures) > 0
 	rs.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutGood), view.raw)

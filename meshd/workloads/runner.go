@@ -40,10 +40,12 @@ func (o *Orchestrator) HelperHello(hello HelperHello) {
 	o.runner.connected, o.runner.known, o.runner.listed, o.runner.marked = true, true, false, false
 	o.runner.silent = false
 	o.runner.hello = hello
+
 	o.runner.unlisted = make(map[reconcile.InstanceID]struct{}, len(o.runner.actual))
 	for id := range o.runner.actual {
 		o.runner.unlisted[id] = struct{}{}
 	}
+
 	o.runner.retry = true
 	o.host.Readvertise()
 	o.ClusterChanged()
@@ -65,15 +67,18 @@ func (o *Orchestrator) HelperInstance(actual reconcile.Actual) {
 	} else {
 		return // the limit bounds the memory that a faulty runnerd can take
 	}
+
 	view := o.supervisor.noteActual(actual)
 	if view == nil {
 		return
 	}
+
 	if actual.State == reconcile.Denied {
 		// A denial is also how runnerd refuses a prefetch.
 		o.denials.deny(view, actual.ID.Digest, actual.Reason)
 		o.prefetches.prefetchAnswered(view, actual.ID)
 	}
+
 	o.supervisor.followHost(view)
 }
 
@@ -82,6 +87,7 @@ func (o *Orchestrator) HelperListing() {
 	for _, id := range slices.SortedFunc(maps.Keys(o.runner.unlisted), reconcile.InstanceID.Compare) {
 		o.HelperInstance(reconcile.Actual{ID: id, State: reconcile.Gone})
 	}
+
 	o.runner.unlisted = nil
 	o.runner.listed, o.runner.adopted = true, true
 	for _, view := range o.views.all {
@@ -90,6 +96,7 @@ func (o *Orchestrator) HelperListing() {
 		}
 		o.supervisor.followHost(view)
 	}
+
 	o.ClusterChanged()
 }
 

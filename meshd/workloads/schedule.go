@@ -56,12 +56,14 @@ func parseRuns(value []byte) runs {
 	if len(words) < 3 {
 		return runs{}
 	}
+
 	latest, errLatest := strconv.ParseUint(words[0], 10, 32)
 	digest, errDigest := strconv.ParseUint(words[1], 16, 64)
 	dots, errDots := strconv.ParseUint(words[2], 16, 64)
 	if errors.Join(errLatest, errDigest, errDots) != nil {
 		return runs{}
 	}
+
 	r := runs{latest: uint32(latest), digest: digest, dots: dots}
 	for _, word := range words[3:min(len(words), 3+pastRunsMax)] {
 		var past pastRun
@@ -69,6 +71,7 @@ func parseRuns(value []byte) runs {
 			r.past = append(r.past, past)
 		}
 	}
+
 	return r
 }
 
@@ -86,14 +89,17 @@ func scheduledRun(r revision, rollout *rolloutView) revision {
 	if r.spec.Schedule == "" || rollout.runs.digest != r.digest {
 		return r
 	}
+
 	run := *r.spec
 	run.Schedule = ""
 	run.TimeZone = ""
 	run.Run = rollout.runs.latest
+
 	raw, err := workload.Encode(&run)
 	if err != nil {
 		return r
 	}
+
 	return revision{&run, raw, run.InstanceDigest()}
 }
 
@@ -106,11 +112,13 @@ func (j *jobs) triggerRun(view *workloadView) {
 	if !view.isScheduled() || j.o.cells.mode.booting {
 		return
 	}
+
 	now := j.o.host.Wall()
 	previous := j.o.views.rollout(view).runs
 	last := previous.startedAt(now)
 	upcoming := view.wanted.NextRun(max(last, now.Unix()))
 	hasStarted := view.nextRun <= last
+
 	clockWasSetBack := view.nextRun > upcoming
 	if hasStarted || clockWasSetBack {
 		view.nextRun = upcoming
@@ -118,6 +126,7 @@ func (j *jobs) triggerRun(view *workloadView) {
 	if view.nextRun == 0 {
 		return // the schedule has no further run
 	}
+
 	// Any cell may start the run. They try in the order of their IDs; see triggerStagger.
 	turn := slices.IndexFunc(j.o.cells.cluster.Live, func(c *placement.Cell) bool { return c.ID == j.o.self })
 	if wait := time.Unix(view.nextRun, 0).Sub(now) + time.Duration(max(turn, 0))*triggerStagger; wait > 0 {
@@ -127,11 +136,13 @@ func (j *jobs) triggerRun(view *workloadView) {
 	if view.finished() < view.plan.Desired {
 		return
 	}
+
 	next := runs{latest: uint32(now.Unix() / 60), digest: view.wantedDigest, dots: view.dots}
 	if previous.latest != 0 {
 		next.past = append([]pastRun{{previous.latest, exitCodeOf(view, previous)}}, previous.past...)
 		next.past = next.past[:min(len(next.past), pastRunsMax)]
 	}
+
 	j.o.host.Publish(schema.RolloutKey(view.name, schema.RolloutRun), next.encode())
 }
 
@@ -141,11 +152,13 @@ func exitCodeOf(view *workloadView, r runs) int {
 	if r.digest != view.wantedDigest || view.plan.Desired == 0 {
 		return exitUnknown
 	}
+
 	for _, replica := range view.plan.Replicas {
 		if replica.ExitCode != 0 {
 			return int(replica.ExitCode)
 		}
 	}
+
 	return 0
 }
 
@@ -155,14 +168,17 @@ func (j *jobs) history(view *workloadView) (list []api.JobRun) {
 	if !view.isScheduled() || r.latest == 0 {
 		return nil
 	}
+
 	for _, run := range append([]pastRun{{r.latest, exitCodeOf(view, r)}}, r.past...) {
 		list = append(list, api.JobRun{
 			Started: formatUnix(int64(run.minute) * 60), Result: exitText(api.InstanceInfo{ExitCode: &run.exitCode}),
 		})
 	}
+
 	if view.finished() < view.plan.Desired {
 		list[0].Result = "active"
 	}
+
 	return list
 }
 
@@ -173,6 +189,7 @@ func (j *jobs) missedRun(view *workloadView) string {
 	if !view.isScheduled() || view.wanted.Replicas == 0 {
 		return ""
 	}
+
 	due := view.nextRun
 	// nextRun skips the times that passed while this cell was down. The latest run tells them, unless the job has been
 	// edited since: it may have been stopped, or have had another schedule.
@@ -182,10 +199,12 @@ func (j *jobs) missedRun(view *workloadView) string {
 	if due == 0 || now.Sub(time.Unix(due, 0)) < missedAfter {
 		return ""
 	}
+
 	text := view.key + " has missed its run of " + formatUnix(due)
 	if view.finished() < view.plan.Desired {
 		text += ", because the previous run has not finished"
 	}
+
 	return text
 }
 

@@ -22,6 +22,7 @@ func (r *reporter) unsignedAlarms() (alarms []api.Alarm) {
 			})
 		}
 	}
+
 	return alarms
 }
 
@@ -30,13 +31,16 @@ func (r *reporter) admission(view *workloadView) []api.AdmissionCheck {
 	if !view.signed.Active() {
 		return nil
 	}
+
 	revision := api.AdmissionCheck{Name: "revision", Passed: view.signed.Permits(view.key, view.raw), Detail: "current"}
 	if view.held {
 		revision.Detail = "the signed rollback revision"
 	}
+
 	host := api.AdmissionCheck{Name: "host policy", Passed: true, Detail: "no cell has refused it"}
 	if refusals := r.o.denials.refusals(view, view.digest); len(refusals) > 0 {
 		host.Passed, host.Detail = false, fmt.Sprintf("%v: %s", refusals[0].cell, refusals[0].Reason)
 	}
+
 	return append(view.signed.Explain(view.key), revision, host)
 }

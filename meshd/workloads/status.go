@@ -26,21 +26,25 @@ func (o *Orchestrator) Status(status *api.Status) {
 	if o.queue.due != clock.Never {
 		o.queue.work()
 	}
+
 	status.Alarms = append(status.Alarms, o.reporter.unsignedAlarms()...)
 	status.Cell.Helpers = slices.Insert(status.Cell.Helpers, 0, api.HelperInfo{
 		Name: "runnerd", Connected: o.runner.connected, Version: o.runner.hello.Software,
 		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
 	})
+
 	instances := make(map[string]int, len(o.cells.byID))
 	for id, cell := range o.cells.byID {
 		instances[id.String()] = cell.instances
 	}
+
 	for i := range status.Cells {
 		status.Cells[i].Instances = instances[status.Cells[i].ID]
 		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == schema.Alive.String() {
 			c.State, c.InPlacement = "unknown", false // known only from the snapshot
 		}
 	}
+
 	o.reporter.hostAlarms(alarmsOf(status))
 	if status.Metrics != nil {
 		status.Metrics = append(status.Metrics, []api.Metric{
@@ -71,6 +75,7 @@ func (r *reporter) hostAlarms(add func(severity, text, hint string)) {
 		}
 		add(severity, "runnerd: "+alarm.Text, alarm.Hint)
 	}
+
 	r.absenceAlarms(add)
 }
 
@@ -80,6 +85,7 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(sever
 		volumeAlarms(&workloads[i], add)
 		limitAlarm(&workloads[i], add)
 	}
+
 	for _, w := range workloads {
 		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
 			add("critical", fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
@@ -87,6 +93,7 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(sever
 		} else if w.State == "unsatisfied" || w.State == "invalid" {
 			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
 		}
+
 		if w.State == stateFailed { // will not be restarted, so it needs an operator
 			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
 		}
@@ -96,6 +103,7 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(sever
 		if w.State == "held" || w.State == "stalled" {
 			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
 		}
+
 		for _, kind := range workloadKinds {
 			if other := kind + schema.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
 				add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
@@ -124,14 +132,17 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 	if found {
 		at++
 	}
+
 	for rows := 0; rows < rowsPerPage && at < len(keys); at++ {
 		w := r.workloadStatus(r.o.views.workloads[keys[at]])
 		status.Workloads = append(status.Workloads, w)
 		rows += 1 + len(w.Instances)
 	}
+
 	if at < len(keys) {
 		status.Next = keys[at-1]
 	}
+
 	first := len(status.Alarms)
 	r.workloadAlarms(status.Workloads, alarmsOf(status))
 	api.MarkClusterWide(status.Alarms[first:])
@@ -144,22 +155,26 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image, status.Project = view.spec.Image, view.spec.Project
+
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
 		status.Replicas = view.plan.Desired
 		if view.frozen {
 			status.Replicas = int(view.spec.Replicas)
 		}
+
 		status.Notes = workloadNotes(view.spec)
 		if len(view.spec.Volumes) > 0 {
 			status.VolumeGroup = view.spec.GroupName(view.key)
 		}
 	}
+
 	status.Stopped = view.wanted != nil && view.wanted.StoppedReplicas > 0
 	old := 0
 	for _, instance := range status.Instances {
 		if instance.State != schema.EndpointReady.String() {
 			continue
 		}
+
 		status.Serving++
 		if instance.Placed && instance.Digest == status.Digest {
 			status.Ready++
@@ -167,6 +182,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 			old++
 		}
 	}
+
 	r.describeRollout(&status, view)
 	r.summarize(&status, view, old)
 	return status
@@ -212,6 +228,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 	default:
 		status.State, status.Reason = "starting", cmp.Or(endedReason(status.Instances), notReadyReason(status.Instances))
 	}
+
 	if reason := r.waitsForPreparation(view); reason != "" && (status.State == "updating" || status.State == "starting") {
 		status.Reason = reason
 	}
@@ -225,11 +242,13 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 	if view.spec == nil {
 		return ""
 	}
+
 	for _, name := range view.spec.Avoid {
 		rival := r.o.views.named(name)
 		if rival == nil || !slices.Contains(r.o.views.rivals(view), rival) {
 			continue
 		}
+
 		for _, theirs := range rival.plan.Replicas {
 			isThere := func(ours decide.Replica) bool { return ours.Cell == theirs.Cell && !ours.Finished }
 			if theirs.Stranded && slices.ContainsFunc(view.plan.Replicas, isThere) {
@@ -237,6 +256,7 @@ func (r *reporter) unmetAvoid(view *workloadView) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -271,6 +291,7 @@ func endedReason(instances []api.InstanceInfo) string {
 			return "an instance has exited: run `colloid explain` on " + instance.Cell + " for details"
 		}
 	}
+
 	return ""
 }
 
@@ -310,6 +331,7 @@ func (r *reporter) crashLoops(view *workloadView) bool {
 	if view.outage.healthy != 0 || len(r.o.denials.failuresOf(view, view.digest)) == 0 {
 		return false
 	}
+
 	for cell, instance := range view.instances() {
 		desired := instance.Digest == view.digest && instance.Exists() && view.placed(cell, instance.Slot)
 		if !desired || !r.o.cell(cell).Live() {
@@ -318,11 +340,13 @@ func (r *reporter) crashLoops(view *workloadView) bool {
 		if r.o.failures.failedOn(view, cell, view.digest) {
 			return true
 		}
+
 		// Its cell has reported no failure yet, but another has, and the outage goes on.
 		if instance.State != schema.EndpointReady && r.inOutage(view) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -341,6 +365,7 @@ func (r *reporter) waitReason(view *workloadView) string {
 			}
 		}
 	}
+
 	return r.o.jobs.waitsFor(view)
 }
 
@@ -353,6 +378,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if instance.State == schema.EndpointStopped {
 				continue
 			}
+
 			// A reservation is listed only while nothing else stands for its replica.
 			if !instance.Exists() && r.runsReplica(view, instance.Slot) {
 				continue
@@ -360,10 +386,12 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if r.o.archive.isStale(view, record.cell, instance) {
 				continue
 			}
+
 			info := r.instanceInfo(view, record.cell, instance)
 			if record.Address.IsValid() {
 				info.Address = record.Address.String()
 			}
+
 			// The result of the desired revision stays true whatever happens to its cell.
 			if !instance.Finished || instance.Digest != view.digest {
 				info.State = cmp.Or(r.doubt(record.cell), info.State)
@@ -371,9 +399,11 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if record.cell == r.o.self {
 				describeLocal(&info, view, instance)
 			}
+
 			infos = append(infos, info)
 		}
 	}
+
 	for _, replica := range view.plan.Replicas {
 		if replica.Finished && !view.hasInstance(replica.Cell, replica.Slot, replica.Digest) {
 			infos = append(infos, r.instanceInfo(view, replica.Cell, &schema.EndpointInstance{
@@ -381,6 +411,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			}))
 		}
 	}
+
 	return numbered(infos, view.spec != nil && !view.spec.EveryCell)
 }
 
@@ -415,6 +446,7 @@ func (r *reporter) doubt(id wire.CellID) string {
 	case r.o.unsupervisedAt(id):
 		return stateUnsupervised
 	}
+
 	return "unknown"
 }
 
@@ -430,10 +462,12 @@ func numbered(infos []api.InstanceInfo, byNumber bool) []api.InstanceInfo {
 		}
 		return 0
 	}
+
 	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return rank(a) - rank(b) })
 	if !byNumber {
 		return infos
 	}
+
 	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
 	first, others := []api.InstanceInfo{}, []api.InstanceInfo{}
 	for i, info := range infos {
@@ -443,6 +477,7 @@ func numbered(infos []api.InstanceInfo, byNumber bool) []api.InstanceInfo {
 			first = append(first, info)
 		}
 	}
+
 	return append(first, others...)
 }
 
@@ -458,6 +493,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 			info.DataOn = other.String()
 		}
 	}
+
 	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
 		info.ExitCode = &code
@@ -466,6 +502,7 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 			info.State = stateFailed
 		}
 	}
+
 	return info
 }
 
@@ -475,6 +512,7 @@ func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.
 	if !found || !view.local[at].exists() {
 		return
 	}
+
 	actual := &view.local[at].actual
 	info.PID, info.Reason, info.OOMKills = int(actual.PID), actual.Reason, int(actual.OOMKills)
 	if info.Reason == "" && (actual.State == reconcile.Backoff || actual.State == reconcile.Exited) {
@@ -494,6 +532,7 @@ func runtimeName(r workload.Runtime) string {
 	case workload.RuntimeProcess:
 		return "process"
 	}
+
 	return "unknown"
 }
 
@@ -503,13 +542,16 @@ func (r *reporter) explainReply(key string) controller.Response {
 	if view == nil {
 		return controller.Response{Status: api.NotFound}
 	}
+
 	r.o.queue.refresh(view)
 	status := r.workloadStatus(view)
 	explanation := api.Explanation{Key: key, State: status.State, Reason: status.Reason, Notes: status.Notes, Ranking: []api.RankedCell{}}
 	explanation.Denials = map[string]string{}
+
 	for _, d := range r.o.denials.refusals(view, view.digest) {
 		explanation.Denials[d.cell.String()] = d.Reason
 	}
+
 	explanation.Admission = r.admission(view)
 	explanation.Runs = r.o.jobs.history(view)
 	for _, ranked := range r.rank(view) {
@@ -525,6 +567,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 		if other := r.o.member(ranked.Cell); other.DampedUntil > r.o.host.Now() {
 			line.Reason = dampedReason(ranked.Placed, ranked.Reason, other.DampedUntil.Sub(r.o.host.Now()))
 		}
+
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
 				line.Instance = instance.State
@@ -536,8 +579,10 @@ func (r *reporter) explainReply(key string) controller.Response {
 				}
 			}
 		}
+
 		explanation.Ranking = append(explanation.Ranking, line)
 	}
+
 	// The ranking has only live cells. Those that are down follow it, unless they have left for good.
 	for m := range r.o.host.Members() {
 		id := m.ID
@@ -547,6 +592,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 			explanation.Ranking = append(explanation.Ranking, api.RankedCell{Cell: id.String(), Reason: reason})
 		}
 	}
+
 	return controller.JSON(explanation)
 }
 

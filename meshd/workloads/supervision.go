@@ -66,6 +66,7 @@ func (o *Orchestrator) advertise(a *controller.Advertisement) {
 	} else if m, ok := o.host.Member(o.self); ok && o.runnerExpected() {
 		a.Flags |= m.Contact.Flags & runnerFlagsMask
 	}
+
 	if o.runner.marked {
 		a.Flags |= schema.FlagUnsupervised
 	}
@@ -96,6 +97,7 @@ func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
 	case !r.o.runner.connected:
 		add("warning", "runnerd is not connected: instances keep running but cannot be started or stopped", "")
 	}
+
 	for m := range r.o.host.Members() {
 		id, alive := m.ID, m.State == schema.Alive || m.State == schema.Suspect
 		if id != r.o.self && alive && r.o.unsupervisedAt(id) {

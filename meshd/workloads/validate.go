@@ -25,6 +25,7 @@ func (o *Orchestrator) validate(key string, value []byte) error {
 	if err := o.validateAvoid(key, spec); err != nil {
 		return err
 	}
+
 	return o.validateKeys(key, spec)
 }
 
@@ -37,6 +38,7 @@ func (o *Orchestrator) validateAvoid(key string, spec *workload.Spec) error {
 	if len(spec.Volumes) == 0 {
 		return nil
 	}
+
 	for _, other := range o.views.groups[spec.GroupName(key)] {
 		apart := slices.Contains(spec.Avoid, other.name) || slices.Contains(other.spec.Avoid, name)
 		if other.key != key && apart {
@@ -44,6 +46,7 @@ func (o *Orchestrator) validateAvoid(key string, spec *workload.Spec) error {
 				other.group, other.name)
 		}
 	}
+
 	return nil
 }
 
@@ -55,11 +58,13 @@ func (o *Orchestrator) validateKeys(key string, spec *workload.Spec) error {
 	if view := o.views.workloads[key]; view != nil {
 		added -= keysOf(view.spec).total(cells)
 	}
+
 	needed := o.views.keysNeeded.total(cells) + added
 	if _, limit := o.host.KeyQuota(); added > 0 && needed > limit {
 		return fmt.Errorf("%w: the workloads and their replicas would need %d keys, but the smallest cell's limit allows %d; "+
 			"run fewer replicas, or raise --keys-max on every cell", controller.ErrNoRoom, needed, limit)
 	}
+
 	return nil
 }
 
@@ -80,6 +85,7 @@ func keysOf(spec *workload.Spec) keyCount {
 	if spec == nil {
 		return keyCount{}
 	}
+
 	perReplica := 1
 	if len(spec.Volumes) > 0 || spec.Restart != workload.RestartAlways {
 		perReplica++ // see archive
@@ -87,5 +93,6 @@ func keysOf(spec *workload.Spec) keyCount {
 	if spec.EveryCell {
 		return keyCount{fixed: keysPerWorkload, perCell: perReplica}
 	}
+
 	return keyCount{fixed: keysPerWorkload + perReplica*int(spec.Replicas)}
 }

@@ -123,6 +123,7 @@ func (o *Orchestrator) view(key string) *workloadView {
 		}
 		o.views.all[key] = view
 	}
+
 	return view
 }
 
@@ -133,12 +134,14 @@ func (o *Orchestrator) viewWorkload(key string) {
 	if !exists && o.views.all[key] == nil {
 		return
 	}
+
 	view := o.view(key)
 	existed := o.views.workloads[key] != nil
 	dots := uint64(0) // identifies the operator's write
 	if exists {
 		dots = register.DotDigest()
 	}
+
 	// An edit is left to settle before it takes effect, so that a concurrent one can surface first. A new workload waits
 	// only if it is stateful, because the record of its volume's owner may arrive just after it.
 	mustSettle := existed || strings.HasPrefix(key, schema.PrefixStateful)
@@ -148,6 +151,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 	if exists != existed {
 		o.views.keys = nil // workloadKeys rebuilds the list
 	}
+
 	view.dots = dots
 	view.forgetWanted()
 	if exists {
@@ -156,6 +160,7 @@ func (o *Orchestrator) viewWorkload(key string) {
 	} else {
 		delete(o.views.workloads, key)
 	}
+
 	o.rollouts.applyRollout(view)
 }
 
@@ -179,10 +184,12 @@ func (v *workloadView) decodeWanted(register crdt.Register) {
 			}
 		}
 	}
+
 	spec, err := workload.Decode(value)
 	if err == nil {
 		err = workload.CheckKey(v.key, spec)
 	}
+
 	if err == nil {
 		v.wanted, v.wantedRaw, v.wantedDigest = spec, slices.Clone(value), spec.InstanceDigest()
 	} else if single { // a conflict is reported as such, even if its latest spec is unusable
@@ -205,17 +212,21 @@ func (o *Orchestrator) setSpec(view *workloadView, r revision) {
 	if view.spec == r.spec {
 		return
 	}
+
 	o.queue.enqueueNeighbours(view)
 	o.index(view, false)
+
 	// The new revision has met no condition yet, and the plans of dependent workloads assumed that it had.
 	if r.digest != view.digest && view.reached != 0 {
 		view.reached = 0
 		o.queue.enqueueAll(o.views.referrers[view.name])
 	}
+
 	o.views.keysNeeded.replace(view.spec, r.spec)
 	view.spec, view.raw, view.digest, view.demand = r.spec, r.raw, r.digest, nil
 	o.index(view, true)
 	o.queue.enqueueNeighbours(view)
+
 	for _, changed := range o.specWatchers {
 		changed(view.name)
 	}
@@ -226,11 +237,13 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 	if view.spec == nil {
 		return
 	}
+
 	o.views.exposed.set(view, present && len(view.spec.VIPs)+len(view.spec.Ingress) > 0)
 	names := slices.Clone(view.spec.Avoid)
 	for _, d := range view.spec.DependsOn {
 		names = append(names, d.Name)
 	}
+
 	for _, name := range names {
 		if o.views.referrers[name] == nil {
 			o.views.referrers[name] = viewSet{}
@@ -240,9 +253,11 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 			delete(o.views.referrers, name)
 		}
 	}
+
 	if !view.hasVolumes() {
 		return
 	}
+
 	o.generation++ // the result of Workloads changes, and it lists only workloads with volumes
 	group := view.spec.GroupName(view.key)
 	members := slices.DeleteFunc(o.views.groups[group], func(other *workloadView) bool { return other == view })
@@ -251,6 +266,7 @@ func (o *Orchestrator) index(view *workloadView, present bool) {
 		view.group, members = group, append(members, view)
 		slices.SortFunc(members, compareKeys)
 	}
+
 	o.views.groups[group] = members
 	if len(members) == 0 {
 		delete(o.views.groups, group)
@@ -269,11 +285,13 @@ func (v *views) rivals(view *workloadView) (list []*workloadView) {
 			}
 		}
 	}
+
 	for other := range v.referrers[view.name] {
 		if other != view && slices.Contains(other.spec.Avoid, view.name) {
 			list = append(list, other)
 		}
 	}
+
 	return slices.DeleteFunc(list, func(other *workloadView) bool { return view.group != "" && other.group == view.group })
 }
 
@@ -289,6 +307,7 @@ func (v *views) hasRival(view *workloadView, on wire.CellID, instance *schema.En
 			}
 		}
 	}
+
 	return false
 }
 
@@ -394,6 +413,7 @@ func (v *workloadView) finished() (count int) {
 // placed reports whether a replica runs, or is about to run, on a cell where it may stay.
 func (v *workloadView) placed(cell wire.CellID, slot uint16) bool {
 	everyCell := v.spec != nil && v.spec.EveryCell
+
 	// With "replicas all", the cell identifies the replica, and the plan is sorted by it.
 	at, found := slices.BinarySearchFunc(v.plan.Replicas, 0, func(r decide.Replica, _ int) int {
 		if everyCell {
@@ -401,5 +421,6 @@ func (v *workloadView) placed(cell wire.CellID, slot uint16) bool {
 		}
 		return cmp.Compare(r.Slot, slot)
 	})
+
 	return found && v.plan.Replicas[at].Cell == cell && !v.plan.Replicas[at].Stranded
 }

@@ -66,12 +66,14 @@ func (v *workloadView) replicasNeedingVolumes() int {
 	case v.spec.Schedule != "":
 		replicas = 0 // the spec has not run yet; that of a run has no schedule, see scheduledRun
 	}
+
 	// The count stops at the next multiple of demandStep above the replicas that have records, so that the cost follows
 	// the placed replicas rather than the desired count.
 	recorded := 0
 	if len(v.records) > 0 {
 		recorded = int(v.records[len(v.records)-1].slot) + 1
 	}
+
 	return min(replicas, (recorded/demandStep+1)*demandStep)
 }
 
@@ -79,11 +81,13 @@ func (v *workloadView) replicasNeedingVolumes() int {
 // replicas and the kind of volume corrected. The pointer stays the same while the content does.
 func (v *workloadView) volumeDemand() *workload.Spec {
 	replicas := v.replicasNeedingVolumes()
+
 	// A rollback changes the revision, but the data stays in the kind of volume that the operator's spec names.
 	applied := v.spec
 	if v.held && len(v.wanted.Volumes) > 0 {
 		applied = v.wanted
 	}
+
 	fits := func(spec *workload.Spec) bool {
 		hasKind := spec.IsSync() == applied.IsSync() && spec.ConversionStep() == applied.ConversionStep()
 		return hasKind && int(spec.Replicas) == replicas
@@ -91,6 +95,7 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 	if fits(v.spec) {
 		return v.spec
 	}
+
 	// A change of v.spec clears v.demand, so only the corrected fields can be out of date.
 	if v.demand == nil || !fits(v.demand) {
 		v.demand = new(*v.spec)
@@ -99,6 +104,7 @@ func (v *workloadView) volumeDemand() *workload.Spec {
 		v.demand.Conversion = applied.Conversion
 		v.demand.ConversionID = applied.ConversionID
 	}
+
 	return v.demand
 }
 
@@ -112,6 +118,7 @@ func (o *Orchestrator) Candidates(key string, slot uint16) []wire.CellID {
 	if cells := o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, false)); len(cells) > 0 {
 		return cells
 	}
+
 	// A current revision that fits nowhere counts as failing, so the replica would be updated.
 	return o.tenancy.candidates(view, slot, o.tenancy.tenants(view, slot, true))
 }
@@ -134,6 +141,7 @@ func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list 
 		if slot >= member.volumeDemand().Replicas {
 			continue
 		}
+
 		t, generation := tenant{view: member, digest: member.digest, spec: member.spec}, uint32(0)
 		for _, instance := range member.instancesOf(slot) {
 			spec := ty.o.specOf(member, instance.Digest)
@@ -145,9 +153,11 @@ func (ty *tenancy) tenants(view *workloadView, slot uint16, desired bool) (list 
 				generation = instance.Generation
 			}
 		}
+
 		t.needs = schema.ResourcesOf(t.spec)
 		list = append(list, t)
 	}
+
 	return list
 }
 
@@ -158,6 +168,7 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 		if placement.Refusal(c, t.spec) != placement.Nothing {
 			return false
 		}
+
 		// The ledger includes whatever the tenant holds here already, and a new instance would take its place.
 		var held placement.Footprint
 		var resident *schema.EndpointInstance // the tenant's last record here, or nil
@@ -171,6 +182,7 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 				resident = instance
 			}
 		}
+
 		// Any rival keeps a newcomer out, but only an older one displaces a resident.
 		if ty.o.views.hasRival(t.view, c.ID, resident) {
 			return false
@@ -178,15 +190,18 @@ func (ty *tenancy) canHost(c *placement.Cell, slot uint16, tenants []tenant) boo
 		if running {
 			continue // the host has admitted it, and it has its resources
 		}
+
 		total = total.Minus(held.Amount()).Plus(placement.AmountOf(&t.needs))
 		portTaken := slices.ContainsFunc(t.needs.On(c.Flags).Ports, func(port uint32) bool {
 			return c.Ledger.PortHolders(port) > 0 && !held.HasPort(port)
 		})
+
 		lacksRoom := total.Exceeds(&c.Capacity, &t.needs) != placement.Nothing
 		if portTaken || lacksRoom || ty.o.denials.hasRefused(t.view, c.ID, t.digest) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -202,10 +217,12 @@ func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant)
 			onCell[replica.Cell]++
 		}
 	}
+
 	cells := slices.DeleteFunc(slices.Clone(ty.o.cells.cluster.Live), func(c *placement.Cell) bool {
 		return c.Closed || !ty.canHost(c, slot, tenants)
 	})
 	ranking := placement.NewRanking(ty.o.cells.cluster.K0, ty.o.cells.cluster.K1, ty.rankingHash(view))
+
 	// A damped cell ranks as if it had one more replica.
 	lastResort := func(c *placement.Cell) int {
 		if c.Damped {
@@ -213,16 +230,19 @@ func (ty *tenancy) candidates(view *workloadView, slot uint16, tenants []tenant)
 		}
 		return onCell[c.ID]
 	}
+
 	slices.SortFunc(cells, func(a, b *placement.Cell) int {
 		if order := cmp.Or(lastResort(a)-lastResort(b), inZone[a.Zone]-inZone[b.Zone]); order != 0 {
 			return order
 		}
 		return cmp.Compare(ranking.Score(b.ID, slot), ranking.Score(a.ID, slot))
 	})
+
 	ids := make([]wire.CellID, len(cells))
 	for i, c := range cells {
 		ids[i] = c.ID
 	}
+
 	return ids
 }
 
@@ -241,16 +261,20 @@ func (o *Orchestrator) Target(key string, slot uint16) wire.CellID {
 	if view == nil || view.group == "" {
 		return 0
 	}
+
 	owner := o.ownership.dataCell(view, slot)
 	if owner == 0 {
 		return o.ownership.firstCell(view, slot)
 	}
+
 	destination := o.tenancy.destination(view, slot, owner)
 	overBudget := func(member *workloadView) bool { return !o.tenancy.mayStop(member, slot, owner) }
+
 	// A move stops every member of the group. The budget does not delay a failover, because they are down already.
 	if destination != owner && o.cell(owner).Live() && slices.ContainsFunc(o.views.groups[view.group], overBudget) {
 		return owner
 	}
+
 	return destination
 }
 
@@ -261,6 +285,7 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 	takesDesired := ty.canHost(c, slot, desired)
 	var cells []wire.CellID
 	takesNeither := func() bool { return !takesDesired && !ty.canHost(c, slot, current) }
+
 	switch {
 	case !c.Live() || c.Emptying() || takesNeither():
 		// The replica cannot stay.
@@ -274,9 +299,11 @@ func (ty *tenancy) destination(view *workloadView, slot uint16, owner wire.CellI
 			return requested
 		}
 	}
+
 	if len(cells) == 0 {
 		return owner
 	}
+
 	return cells[0]
 }
 
@@ -291,11 +318,13 @@ func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) b
 	if view.spec.Job || !ty.serves(view, slot, owner) {
 		return true // the move takes no serving replica away
 	}
+
 	down := 0
 	for _, other := range view.plan.Replicas {
 		if other.Slot == slot || other.Finished {
 			continue
 		}
+
 		home := cmp.Or(ty.o.ownership.dataCell(view, other.Slot), other.Cell)
 		if !ty.serves(view, other.Slot, home) {
 			down++
@@ -303,6 +332,7 @@ func (ty *tenancy) mayStop(view *workloadView, slot uint16, owner wire.CellID) b
 			down++
 		}
 	}
+
 	return down < max(1, int(view.spec.Update.UnavailableMax))
 }
 

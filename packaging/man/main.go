@@ -17,6 +17,7 @@ func main() {
 	if len(os.Args) != 2 {
 		log.Fatal("usage: man DIRECTORY")
 	}
+
 	in := func(directory string) string {
 		directory = filepath.Join(os.Args[1], directory)
 		if err := os.MkdirAll(directory, 0o755); err != nil {
@@ -24,6 +25,7 @@ func main() {
 		}
 		return directory
 	}
+
 	root := cli.Commands()
 	root.DisableAutoGenTag = true
 	err := errors.Join(

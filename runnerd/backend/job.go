@@ -56,16 +56,19 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 	if binary != nil {
 		defer binary.Close()
 	}
+
 	if j.Groups != nil {
 		if j.Config.Cgroup, err = j.Groups.Create(j.Group, j.Limits); err != nil {
 			return shim.Started{}, j.giveUp(err)
 		}
 	}
+
 	started, err := shim.Launch(&j.Config, binary)
 	j.closeExtra()
 	if err != nil {
 		j.abandon(started.Shim)
 	}
+
 	return started, err
 }
 
@@ -137,6 +140,7 @@ func ParseInstanceID(name string) (InstanceID, bool) {
 	if len(parts) != 3 {
 		return InstanceID{}, false
 	}
+
 	keyHash, err1 := strconv.ParseUint(parts[0], 16, 64)
 	slot, err2 := strconv.ParseUint(parts[1], 10, 16)
 	digest, err3 := strconv.ParseUint(parts[2], 16, 64)

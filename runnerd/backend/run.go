@@ -51,6 +51,7 @@ func (r *Run) Settle() (code int, reason string) {
 			break
 		}
 	}
+
 	ReapShim(r.Shim)
 	r.clean()
 	return ReadExit(r.Directory, r.Process)
@@ -65,12 +66,14 @@ func (r *Run) clean() {
 		tree := procfs.Tree{Session: r.Process.PID, Root: r.Process, Adopter: r.Shim, Keep: r.Shim.PID}
 		tree.Kill()
 	}
+
 	if r.Groups != nil && r.Group != "" {
 		if hits := r.GroupPath().Hits(); hits != (cgroup.Hits{}) { // an earlier call may have removed the cgroup
 			r.Hits = hits
 		}
 		_ = r.Groups.Remove(r.Group)
 	}
+
 	r.Release(r.Directory)
 }
 
@@ -79,9 +82,11 @@ func KillGroup(group cgroup.Group) {
 	if group.Kill() {
 		return
 	}
+
 	// Without cgroup.kill, freeze first so that processes cannot fork while being killed.
 	_ = group.Freeze()
 	defer func() { _ = group.Thaw() }()
+
 	for _, pid := range group.Members() {
 		if p, err := procfs.Find(pid); err == nil {
 			_ = p.Signal(unix.SIGKILL)
@@ -171,6 +176,7 @@ func (r *Run) End(grace time.Duration, forceStop <-chan struct{}) {
 		r.Settle()
 		return
 	}
+
 	r.clean()
 }
 
@@ -206,14 +212,17 @@ func wasmReason(directory, otherwise string) string {
 		return otherwise
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return otherwise
 	}
+
 	tail, err := io.ReadAll(io.NewSectionReader(file, max(0, info.Size()-reasonTailBytes), reasonTailBytes))
 	if err != nil {
 		return otherwise
 	}
+
 	return cmp.Or(parseReason(string(tail)), otherwise)
 }
 

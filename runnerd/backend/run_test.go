@@ -28,12 +28,14 @@ func FuzzParseExit(f *testing.F) {
 	for _, code := range []string{"0", "137", "-1", "256", "4294967296", "x"} {
 		f.Add([]byte("boot \"b\"\ncode \"" + code + "\"\npid \"5\"\nreason \"r\"\nticks \"6\"\n"))
 	}
+
 	p := procfs.Process{PID: 5, StartTicks: 6}
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := record.Parse(text)
 		if err != nil {
 			return
 		}
+
 		code, reason := parseExit(r, "b", p)
 		if code < shim.UnknownCode || code > exitCodeMax || code == shim.UnknownCode && reason == "" && r.Get("code") != "-1" {
 			t.Fatalf("%q became %d %q", text, code, reason)

@@ -31,7 +31,9 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 	if len(j.Spec.Volumes) == 0 {
 		return func() {}, nil
 	}
+
 	group := j.Spec.VolumeGroup(j.Key, j.ID.Slot)
+
 	// The holder of a synchronous volume's mount takes volumed's place. It listens in the group's own directory.
 	mountd := filepath.Join(volumed, "../mountd")
 	providers := []volumeProvider{
@@ -41,8 +43,10 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 	if j.Spec.IsSync() {
 		slices.Reverse(providers)
 	}
+
 	for reported := ""; ctx.Err() == nil; time.Sleep(volumeRetry) {
 		var err error
+
 		// A revision from before a conversion names the wrong kind. meshd starts nothing while both kinds exist.
 		for _, provider := range providers {
 			conn, order, failure := fence.Open(provider.socket, group, 0, 0)
@@ -54,14 +58,17 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 				conn.Close() // lets volumed add the data
 				break
 			}
+
 			j.VolumeRoot = provider.root
 			return func() { conn.Close() }, shim.UseVolume(j.Config.Directory, provider.socket, group, order.Token)
 		}
+
 		if reported != err.Error() {
 			reported = err.Error()
 			progress(reported)
 		}
 	}
+
 	return func() {}, ctx.Err()
 }
 
@@ -73,11 +80,13 @@ func FlushVolume(mountd, group string) error {
 		return nil // its holder admits no one while it unmounts or hands out the volume, which flushes it
 	}
 	defer conn.Close()
+
 	root, err := os.Open(fence.LiveDirectory(mountd, group))
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	return unix.Syncfs(int(root.Fd()))
 }
 
@@ -92,6 +101,7 @@ func (j *Job) checkAwaitedData(root string) error {
 			return fmt.Errorf("%s%s: apply again, or run `colloid volume import`", runnerpb.AwaitsData, v.Name)
 		}
 	}
+
 	return nil
 }
 
@@ -105,24 +115,29 @@ func (j *Job) MakeVolume(name string, owners Owners) (string, error) {
 		return "", err
 	}
 	defer root.Close()
+
 	if err := root.Mkdir(name, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", err
 	}
+
 	info, err := root.Lstat(name)
 	if err != nil || !info.IsDir() {
 		return "", fmt.Errorf("volume %s is not a directory", name)
 	}
+
 	// shift changes the top directory last, so its owner shows whether the work is done.
 	if uid := info.Sys().(*syscall.Stat_t).Uid; CanSwitchUser() && uid != owners.UID+uid%owners.Count {
 		if err := owners.shift(root, name); err != nil {
 			return "", fmt.Errorf("change the owner of volume %s: %w", name, err)
 		}
 	}
+
 	parent, err := root.Open(".")
 	if err != nil {
 		return "", err
 	}
 	defer parent.Close()
+
 	return filepath.Join(j.VolumeRoot, name), parent.Sync() // the workload cannot sync its own mount point
 }
 
@@ -138,6 +153,7 @@ func (o Owners) shift(parent *os.Root, name string) error {
 	if errors.Is(err, fs.ErrNotExist) { // another instance of the group is already running
 		return nil
 	}
+
 	return err
 }
 
@@ -147,18 +163,22 @@ func (o Owners) shiftContent(parent *os.Root, name string, isDirectory bool) err
 		return err
 	}
 	defer file.Close()
+
 	if err := o.shiftACL(file, "system.posix_acl_access"); err != nil || !isDirectory {
 		return err
 	}
+
 	directory, err := parent.OpenRoot(name)
 	if err != nil {
 		return err
 	}
 	defer directory.Close()
+
 	names, err := file.Readdirnames(0)
 	for i := 0; i < len(names) && err == nil; i++ {
 		err = o.shift(directory, names[i])
 	}
+
 	return errors.Join(err, o.shiftACL(file, "system.posix_acl_default"))
 }
 
@@ -170,10 +190,12 @@ func (o Owners) shiftACL(file *os.File, attribute string) error {
 	if err != nil || size < header || o.Count == 1 {
 		return nil
 	}
+
 	for entry := acl[header:size]; len(entry) >= entrySize; entry = entry[entrySize:] {
 		if first, named := map[uint16]uint32{tagUser: o.UID, tagGroup: o.GID}[binary.LittleEndian.Uint16(entry)]; named {
 			binary.LittleEndian.PutUint32(entry[4:], first+binary.LittleEndian.Uint32(entry[4:])%o.Count)
 		}
 	}
+
 	return unix.Fsetxattr(int(file.Fd()), attribute, acl[:size], 0)
 }

@@ -64,10 +64,12 @@ func Mount() (root, own string, err error) {
 	if err != nil {
 		return "", "", err
 	}
+
 	groups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return "", "", err
 	}
+
 	return find(string(mounts), string(groups))
 }
 
@@ -82,14 +84,17 @@ func find(mounts, groups string) (root, own string, err error) {
 			break
 		}
 	}
+
 	if root == "" || strings.Contains(root, `\`) { // escaped mount points are not supported
 		return "", "", errAbsent
 	}
+
 	for line := range strings.SplitSeq(groups, "\n") {
 		if path, found := strings.CutPrefix(line, "0::"); found && filepath.IsAbs(path) {
 			return root, filepath.Clean(path), nil
 		}
 	}
+
 	return "", "", errAbsent
 }
 
@@ -104,16 +109,19 @@ func open(root, own string, pid int, mkdir, rmdir func(string) error) (*Manager,
 	if filepath.Base(own) == daemonName { // restarted from inside its own leaf cgroup
 		own = filepath.Dir(own)
 	}
+
 	base := filepath.Join(root, own)
 	m := &Manager{parent: filepath.Join(base, instancesName), mkdir: mkdir, rmdir: rmdir}
 	if err := m.ensure(m.parent); err != nil {
 		return nil, fmt.Errorf("cgroup: create %s: %w", m.parent, err)
 	}
+
 	// The directory may exist but belong to another user.
 	probe := filepath.Join(m.parent, fmt.Sprintf("probe-%d", pid))
 	if err := m.ensureBelow(probe); err != nil {
 		return nil, fmt.Errorf("cgroup: create %s: %w", probe, err)
 	}
+
 	_ = m.rmdir(probe)
 	m.delegate(base, own, pid)
 	return m, nil
@@ -132,16 +140,19 @@ func (m *Manager) ensureBelow(path string) (err error) {
 		if err = m.ensure(path); !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+
 		parent := filepath.Dir(path)
 		if err := m.ensure(parent); err != nil {
 			return err
 		}
+
 		if parent == m.parent {
 			for _, name := range m.controllers {
 				_ = write(filepath.Join(parent, "cgroup.subtree_control"), "+"+name) // a missing controller is reported when limits are set
 			}
 		}
 	}
+
 	return err
 }
 
@@ -165,15 +176,18 @@ func (m *Manager) delegate(base, own string, pid int) {
 			wanted = append(wanted, name)
 		}
 	}
+
 	if len(wanted) == 0 {
 		return
 	}
+
 	if own != "/" {
 		leaf := filepath.Join(base, daemonName)
 		if m.ensure(leaf) != nil || write(filepath.Join(leaf, "cgroup.procs"), strconv.Itoa(pid)) != nil {
 			return
 		}
 	}
+
 	for _, name := range wanted {
 		if write(filepath.Join(base, "cgroup.subtree_control"), "+"+name) == nil &&
 			write(filepath.Join(m.parent, "cgroup.subtree_control"), "+"+name) == nil {
@@ -196,10 +210,12 @@ func write(path, value string) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = file.WriteString(value)
 	if closeErr := file.Close(); err == nil {
 		err = closeErr
 	}
+
 	return err
 }
 
@@ -223,6 +239,7 @@ func (m *Manager) Weaker() []string {
 	if m == nil {
 		return nil
 	}
+
 	var list []string
 	for _, l := range m.legacy {
 		if l.controller != "memory" {
@@ -233,9 +250,11 @@ func (m *Manager) Weaker() []string {
 			list = append(list, "swap is not limited: cgroup v1 has no swap accounting on this kernel")
 		}
 	}
+
 	if !slices.Contains(m.controllers, "io") {
 		list = append(list, "disk I/O is not shared fairly: the cgroup v2 controller io is unavailable")
 	}
+
 	return list
 }
 
@@ -250,9 +269,11 @@ func (m *Manager) Create(name string, limits Limits) (Group, error) {
 	if m.parent != "" {
 		controls = append(controls, m.controls(limits))
 	}
+
 	for _, l := range m.legacy {
 		controls = append(controls, l.controls(limits))
 	}
+
 	for n, path := range group {
 		if err := m.ensureBelow(path); err != nil {
 			return nil, fmt.Errorf("cgroup: create %s: %w", path, err)
@@ -263,6 +284,7 @@ func (m *Manager) Create(name string, limits Limits) (Group, error) {
 			}
 		}
 	}
+
 	_ = m.applyTotal() // the parents may just have been created again; SetTotal reports errors
 	return group, nil
 }
@@ -284,6 +306,7 @@ func (m *Manager) controls(limits Limits) []control {
 			list = append(list, control{"cpu.weight", weightOf(limits.WeightPercent, cpuWeight), true})
 		}
 	}
+
 	if slices.Contains(m.controllers, "memory") {
 		value := "max"
 		if limits.MemoryMiB > 0 {
@@ -294,14 +317,17 @@ func (m *Manager) controls(limits Limits) []control {
 			// The limit is also a reservation: the page cache of instances without one is reclaimed first.
 			list = append(list, control{"memory.low", value, true})
 		}
+
 		list = append(list, control{"memory.max", value, false}, control{"memory.oom.group", "1", true})
 	}
+
 	if slices.Contains(m.controllers, "pids") {
 		list = append(list, control{"pids.max", pidsOf(limits), false})
 	}
 	if slices.Contains(m.controllers, "io") {
 		list = append(list, control{"io.weight", weightOf(limits.WeightPercent, ioWeight), true})
 	}
+
 	return list
 }
 
@@ -331,6 +357,7 @@ func (m *Manager) Remove(name string) error {
 	if special || filepath.Base(name) != name {
 		return fmt.Errorf("cgroup: invalid group name %q", name)
 	}
+
 	for _, path := range m.Path(name) {
 		var err error
 		for range removeTries {
@@ -340,10 +367,12 @@ func (m *Manager) Remove(name string) error {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		if err != nil {
 			return fmt.Errorf("cgroup: remove %s: %w", path, err)
 		}
 	}
+
 	return nil
 }
 
@@ -366,12 +395,14 @@ func (m *Manager) Names() []string {
 		if err != nil {
 			continue
 		}
+
 		for _, entry := range entries {
 			if entry.IsDir() && !slices.Contains(names, entry.Name()) {
 				names = append(names, entry.Name())
 			}
 		}
 	}
+
 	return names
 }
 

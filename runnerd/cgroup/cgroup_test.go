@@ -76,14 +76,17 @@ func TestLimitsAreSetInChildCgroup(t *testing.T) {
 	if !m.Enforced() || len(m.Missing()) != 0 {
 		t.Fatalf("missing %v", m.Missing())
 	}
+
 	base := "/colloid.slice/runnerd.service"
 	if got := f.read(base + "/daemon/cgroup.procs"); got != "4711" {
 		t.Errorf("runnerd moved to its leaf: %q", got)
 	}
+
 	group, err := m.Create("0123-0-abcd", Limits{CPUMillicores: 250, MemoryMiB: 64, PIDs: 7})
 	if err != nil || len(group) != 1 || group[0] != filepath.Join(f.root, base, "colloid/0123-0-abcd") {
 		t.Fatal(group, err)
 	}
+
 	for file, want := range map[string]string{
 		"cpu.max": "25000 100000", "memory.max": "67108864", "memory.swap.max": "0", "memory.oom.group": "1",
 		"pids.max": "7", "memory.high": "66060288", "memory.low": "67108864", "io.weight": "100",
@@ -92,6 +95,7 @@ func TestLimitsAreSetInChildCgroup(t *testing.T) {
 			t.Errorf("%s is %q, expected %q", file, got, want)
 		}
 	}
+
 	if err := group.Add(99); err != nil || !slices.Equal(group.Members(), []int{99}) {
 		t.Errorf("%v, %v", err, group.Members())
 	}
@@ -104,14 +108,17 @@ func TestLimitsAreSetInChildCgroup(t *testing.T) {
 	if err := m.Remove("0123-0-abcd"); err != nil || len(m.Names()) != 0 {
 		t.Errorf("%v, left %v", err, m.Names())
 	}
+
 	if err := m.Remove("0123-0-abcd"); err != nil {
 		t.Errorf("removing twice: %v", err)
 	}
+
 	for _, name := range []string{"", "..", "../x", "a/b"} {
 		if err := m.Remove(name); err == nil {
 			t.Errorf("removed %q", name)
 		}
 	}
+
 	again := f.open(base + "/daemon") // after a restart inside the leaf
 	if again.parent != m.parent {
 		t.Errorf("%s, expected %s", again.parent, m.parent)
@@ -128,11 +135,13 @@ func TestDefaultsWithoutARequest(t *testing.T) {
 	if _, err := m.Create("a", Limits{}); err != nil {
 		t.Fatal(err)
 	}
+
 	for file, want := range map[string]string{"cpu.max": "max 100000", "memory.max": "max", "pids.max": "4096"} {
 		if got := f.read("/colloid/a/" + file); got != want {
 			t.Errorf("%s is %q, expected %q", file, got, want)
 		}
 	}
+
 	if _, err := m.Create("tiny", Limits{CPUMillicores: 1}); err != nil || f.read("/colloid/tiny/cpu.max") != "1000 100000" {
 		t.Error(err, f.read("/colloid/tiny/cpu.max"))
 	}
@@ -151,10 +160,12 @@ func TestMissingControllersAreNamed(t *testing.T) {
 	if f.read("/own/colloid/a/memory.max") != "" || f.read("/own/colloid/a/cpu.max") != "100000 100000" {
 		t.Error("wrong limits")
 	}
+
 	var none *Manager
 	if none.Enforced() || len(none.Missing()) != 3 {
 		t.Error("a host without cgroups must not report enforced limits")
 	}
+
 	refuse := func(string) error { return os.ErrPermission }
 	if _, err := open(f.root, "/other", 1, refuse, f.rmdir); err == nil {
 		t.Error("Open succeeded on a read-only hierarchy")
@@ -166,6 +177,7 @@ func TestFindReadsMountsAndGroups(t *testing.T) {
 25 24 0:23 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu
 26 24 0:24 / /sys/fs/cgroup/unified rw,nosuid shared:9 - cgroup2 cgroup2 rw
 `
+
 	for _, c := range []struct{ mounts, groups, root, own string }{
 		{hybrid, "4:memory:/x\n0::/a/b\n", "/sys/fs/cgroup/unified", "/a/b"},
 		{hybrid, "0::/\n", "/sys/fs/cgroup/unified", "/"},
@@ -178,6 +190,7 @@ func TestFindReadsMountsAndGroups(t *testing.T) {
 			t.Errorf("%q, %q, %v", root, own, err)
 		}
 	}
+
 	_, _, _ = Mount()
 }
 
@@ -189,6 +202,7 @@ func TestCloseRemovesEmptyParent(t *testing.T) {
 	if _, err := m.Create("one", Limits{}); err != nil {
 		t.Fatal(err)
 	}
+
 	m.Close()
 	if _, err := os.Stat(filepath.Join(parent, "one")); err != nil {
 		t.Fatalf("the group of an instance is gone: %v", err)
@@ -196,6 +210,7 @@ func TestCloseRemovesEmptyParent(t *testing.T) {
 	if err := m.Remove("one"); err != nil {
 		t.Fatal(err)
 	}
+
 	m.Close()
 	if _, err := os.Stat(parent); !os.IsNotExist(err) {
 		t.Errorf("%s is left: %v", parent, err)
@@ -206,6 +221,7 @@ func TestCloseRemovesEmptyParent(t *testing.T) {
 	if enabled := f.read("own/colloid/cgroup.subtree_control"); enabled == "" {
 		t.Error("the recreated cgroup does not delegate its controllers")
 	}
+
 	(*Manager)(nil).Close()
 }
 
@@ -223,10 +239,12 @@ func TestLowCgroupWeightCanBeRaised(t *testing.T) {
 		if c.percent > 0 && f.read("/r/colloid/x/cpu.weight") != c.cpu || f.read("/r/colloid/x/io.weight") != c.io {
 			t.Errorf("%d: %s, %s", c.percent, f.read("/r/colloid/x/cpu.weight"), f.read("/r/colloid/x/io.weight"))
 		}
+
 		found := slices.Contains(legacy{controller: "cpu"}.controls(Limits{WeightPercent: c.percent}), control{"cpu.shares", c.v1s, true})
 		if found != (c.v1s != "") {
 			t.Errorf("%d: version 1 gets %v", c.percent, legacy{controller: "cpu"}.controls(Limits{WeightPercent: c.percent}))
 		}
+
 		group.Weigh(100)
 		if f.read("/r/colloid/x/cpu.weight") != "100" || f.read("/r/colloid/x/io.weight") != "100" {
 			t.Error("the default weight was not restored")
@@ -248,6 +266,7 @@ func TestTotalLimitsTheParent(t *testing.T) {
 	if _, err := m.Create("a", Limits{}); err != nil {
 		t.Fatal(err)
 	}
+
 	if memory, pids := f.read("/colloid/memory.max"), f.read("/colloid/pids.max"); memory != "67108864" || pids != "9" {
 		t.Errorf("memory.max %q, pids.max %q", memory, pids)
 	}

@@ -13,6 +13,7 @@ func FuzzFind(f *testing.F) {
 	f.Add("30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/user.slice\n")
 	f.Add("31 23 0:27 /a /sys/fs/cgroup/pids rw - cgroup cgroup rw,pids\n", "5:pids:/a/b\n0::/../x\n")
 	f.Add("30 23 0:26 / /a\\040b rw - cgroup2 cgroup2 rw\n", "0::/\n")
+
 	f.Fuzz(func(t *testing.T, mounts, groups string) {
 		if root, own, err := find(mounts, groups); err == nil {
 			if root == "" || !filepath.IsAbs(own) || filepath.Clean(own) != own || !strings.Contains(mounts, root) {
@@ -21,6 +22,7 @@ func FuzzFind(f *testing.F) {
 		} else if root != "" || own != "" {
 			t.Fatalf("got %q, %q together with error %v", root, own, err)
 		}
+
 		for _, controller := range legacyWanted {
 			path, found := findLegacy(mounts, groups, controller)
 			if found != (path != "") {
@@ -37,11 +39,13 @@ func FuzzParseCounter(f *testing.F) {
 	f.Add("anon 5\noom_kill 7\n", "oom_kill")
 	f.Add("oom_kill -1\n", "oom_kill")
 	f.Add(strings.Repeat("x", 70_000)+"\noom_kill 1\n", "oom_kill")
+
 	f.Fuzz(func(t *testing.T, text, name string) {
 		n, found := parseCounter(strings.NewReader(text), name)
 		if found && !strings.Contains(text, name) || !found && n != 0 && n != 1<<64-1 {
 			t.Fatalf("%q of %q is %d, %t", name, text, n, found)
 		}
+
 		if len(strings.Fields(name)) == 1 && strings.TrimSpace(name) == name && len(name) < 1<<10 {
 			line := fmt.Sprintf("%s 42\n", name)
 			if n, found := parseCounter(strings.NewReader(line+text), name); !found || n != 42 {

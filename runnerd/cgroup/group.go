@@ -48,12 +48,14 @@ func parseMembers(pids []int, words []string) []int {
 	for _, pid := range pids {
 		seen[pid] = true
 	}
+
 	for _, word := range words {
 		if pid, err := strconv.ParseUint(word, 10, 31); err == nil && pid > 0 && !seen[int(pid)] {
 			seen[int(pid)] = true
 			pids = append(pids, int(pid))
 		}
 	}
+
 	return pids
 }
 
@@ -81,6 +83,7 @@ func (g Group) Freeze() error {
 			}
 		}
 	}
+
 	_ = g.Thaw()
 	return err
 }
@@ -103,6 +106,7 @@ func (g Group) freeze(state, legacy string) error {
 			return nil
 		}
 	}
+
 	return fmt.Errorf("cgroup: this host cannot freeze the group %v", []string(g))
 }
 
@@ -115,6 +119,7 @@ func (g Group) frozen() bool {
 			return strings.TrimSpace(string(text)) == "FROZEN"
 		}
 	}
+
 	return false
 }
 
@@ -149,5 +154,6 @@ func parseCounter(file io.Reader, name string) (uint64, bool) {
 			return n, err == nil
 		}
 	}
+
 	return 0, false
 }

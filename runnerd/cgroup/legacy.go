@@ -31,9 +31,11 @@ func findLegacy(mounts, groups, controller string) (path string, found bool) {
 			break
 		}
 	}
+
 	if root == "" || strings.Contains(root, `\`) {
 		return "", false
 	}
+
 	for line := range strings.SplitSeq(groups, "\n") {
 		fields := strings.SplitN(line, ":", 3)
 		if len(fields) == 3 && slices.Contains(strings.Split(fields[1], ","), controller) && filepath.IsAbs(fields[2]) {
@@ -41,6 +43,7 @@ func findLegacy(mounts, groups, controller string) (path string, found bool) {
 			return filepath.Join(root, strings.TrimPrefix(filepath.Clean(fields[2]), strings.TrimSuffix(inside, "/"))), true
 		}
 	}
+
 	return "", false
 }
 
@@ -54,6 +57,7 @@ func DetectIn(parent string, pid int) (*Manager, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	groups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return nil, err
@@ -61,6 +65,7 @@ func DetectIn(parent string, pid int) (*Manager, error) {
 	if parent != "" {
 		groups = append([]byte("0::"+parent+"\n"), groups...)
 	}
+
 	return detect(string(mounts), string(groups), pid, mkdir, os.Remove)
 }
 
@@ -73,6 +78,7 @@ func detect(mounts, groups string, pid int, mkdir, rmdir func(string) error) (*M
 			m = opened
 		}
 	}
+
 	for _, controller := range legacyWanted {
 		if slices.Contains(m.controllers, controller) {
 			continue
@@ -84,9 +90,11 @@ func detect(mounts, groups string, pid int, mkdir, rmdir func(string) error) (*M
 			m.addLegacy(controller, path, pid)
 		}
 	}
+
 	if m.parent == "" && len(m.legacy) == 0 {
 		return nil, err
 	}
+
 	return m, nil
 }
 
@@ -119,12 +127,14 @@ func (l legacy) controls(limits Limits) []control {
 		if limits.CPUMillicores > 0 {
 			quota = strconv.FormatUint(quotaOf(limits.CPUMillicores), 10)
 		}
+
 		list := []control{
 			{"cpu.cfs_period_us", strconv.Itoa(periodMicroseconds), false}, {"cpu.cfs_quota_us", quota, false},
 		}
 		if limits.WeightPercent > 0 { // even 1% is above the kernel's minimum
 			list = append(list, control{"cpu.shares", weightOf(limits.WeightPercent, cpuShares), true})
 		}
+
 		return list
 	case "memory":
 		if limits.MemoryMiB == 0 {
@@ -138,5 +148,6 @@ func (l legacy) controls(limits Limits) []control {
 	case "pids":
 		return []control{{"pids.max", pidsOf(limits), false}}
 	}
+
 	return nil
 }

@@ -15,11 +15,13 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	mounts := strings.ReplaceAll(`1 0 0:1 / ROOT/unified rw - cgroup2 cgroup2 rw
 2 0 0:2 / ROOT/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct
 3 0 0:3 /docker/x ROOT/memory rw - cgroup cgroup rw,memory
 4 0 0:4 / ROOT/pids rw shared:1 - cgroup cgroup rw,pids
 `, "ROOT", f.root)
+
 	groups := "4:pids:/\n3:memory:/docker/x/own\n2:cpu,cpuacct:/\n0::/\n"
 	mkdir := func(path string) error {
 		if err := f.mkdir(path); err != nil {
@@ -30,19 +32,23 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 		}
 		return nil
 	}
+
 	m, err := detect(mounts, groups, 4711, mkdir, f.rmdir)
 	if err != nil || !m.Enforced() {
 		t.Fatal(err, m.Missing())
 	}
+
 	// All limits are enforced, and the missing v2 features are reported.
 	if weaker := strings.Join(m.Weaker(), "\n"); strings.Count(weaker, "\n") != 2 || !strings.Contains(weaker, "OOM-kills") ||
 		!strings.Contains(weaker, "swap") || !strings.Contains(weaker, "controller io") {
 		t.Errorf("weaker: %s", weaker)
 	}
+
 	group, err := m.Create("a", Limits{CPUMillicores: 500, MemoryMiB: 3})
 	if err != nil || len(group) != 4 {
 		t.Fatal(group, err)
 	}
+
 	for file, want := range map[string]string{
 		"cpu,cpuacct/colloid/a/cpu.cfs_quota_us": "50000", "pids/colloid/a/pids.max": "4096",
 		"memory/own/colloid/a/memory.limit_in_bytes": "3145728",
@@ -51,12 +57,14 @@ func TestHybridHostFallsBackToV1(t *testing.T) {
 			t.Errorf("%s is %q, expected %q", file, got, want)
 		}
 	}
+
 	if err := group.Add(7); err != nil || f.read("pids/colloid/a/cgroup.procs") != "7" {
 		t.Error(err)
 	}
 	if err := m.Remove("a"); err != nil || len(m.Names()) != 0 {
 		t.Error(err, m.Names())
 	}
+
 	// A missing memory hierarchy is reported.
 	m, err = detect(strings.ReplaceAll(mounts, "rw,memory", "rw,net_cls"), groups, 4711, mkdir, f.rmdir)
 	if err != nil || m.Enforced() || strings.Join(m.Missing(), ",") != "memory" {
@@ -79,6 +87,7 @@ func TestMemoryKillsAreCounted(t *testing.T) {
 			t.Errorf("%s: %d", file, n)
 		}
 	}
+
 	if n := (Group{t.TempDir()}).OOMKills(); n != 0 {
 		t.Error(n)
 	}
@@ -92,14 +101,17 @@ func TestWeakerDetectsSwapAccounting(t *testing.T) {
 	if weaker := m.Weaker(); len(weaker) != 2 {
 		t.Errorf("%q", weaker)
 	}
+
 	os.WriteFile(filepath.Join(parent, legacySwapFile), nil, 0o644)
 	if weaker := m.Weaker(); len(weaker) != 1 {
 		t.Errorf("%q", weaker)
 	}
+
 	f := newFake(t, "/", "cpu io memory pids")
 	if weaker := f.open("/").Weaker(); len(weaker) > 0 {
 		t.Errorf("%q", weaker)
 	}
+
 	var none *Manager // Missing covers this case
 	if weaker := none.Weaker(); len(weaker) > 0 {
 		t.Errorf("%q", weaker)
@@ -113,6 +125,7 @@ func TestRealGroups(t *testing.T) {
 	if err != nil {
 		t.Skipf("no writable cgroups: %v", err)
 	}
+
 	name := "test-" + filepath.Base(t.TempDir()) + "-" + strings.ReplaceAll(filepath.Base(filepath.Dir(t.TempDir())), "/", "")
 	group, err := m.Create(name, Limits{CPUMillicores: 500, MemoryMiB: 64, PIDs: 20})
 	if err != nil {
@@ -123,6 +136,7 @@ func TestRealGroups(t *testing.T) {
 			t.Error(err)
 		}
 	}()
+
 	child := startSleep(t)
 	if err := group.Add(child.Pid); err != nil {
 		t.Fatal(err)
@@ -130,11 +144,13 @@ func TestRealGroups(t *testing.T) {
 	if members := group.Members(); len(members) != 1 || members[0] != child.Pid {
 		t.Errorf("members %v, expected %d", members, child.Pid)
 	}
+
 	if err := group.Freeze(); err != nil {
 		t.Error(err)
 	} else if !group.frozen() {
 		t.Error("not frozen")
 	}
+
 	if err := group.Thaw(); err != nil || group.frozen() {
 		t.Error("not thawed", err)
 	}

@@ -32,6 +32,7 @@ func (m *Manager) applyTotal() error {
 	if total == nil {
 		return nil
 	}
+
 	set := func(controller, file, legacyFile string, value uint64) error {
 		parent, isLegacy := m.parentFor(controller)
 		if parent == "" {
@@ -40,13 +41,16 @@ func (m *Manager) applyTotal() error {
 		if isLegacy {
 			file = legacyFile
 		}
+
 		err := write(filepath.Join(parent, file), strconv.FormatUint(value, 10))
 		// Another runnerd that shares an empty parent removes it when it exits. Create makes it again, and limits it.
 		if err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENODEV) {
 			return fmt.Errorf("cgroup: set %s of all instances to %d: %w", file, value, err)
 		}
+
 		return nil
 	}
+
 	return errors.Join(
 		set("memory", "memory.max", "memory.limit_in_bytes", uint64(total.MemoryMiB)<<20),
 		set("pids", "pids.max", "pids.max", uint64(total.PIDs)),
@@ -58,11 +62,13 @@ func (m *Manager) parentFor(controller string) (parent string, isLegacy bool) {
 	if slices.Contains(m.controllers, controller) {
 		return m.parent, false
 	}
+
 	for _, l := range m.legacy {
 		if l.controller == controller {
 			return l.parent, true
 		}
 	}
+
 	return "", false
 }
 
@@ -73,6 +79,7 @@ func (m *Manager) OuterMemoryMiB() uint32 {
 	if m == nil {
 		return uint32(lowest)
 	}
+
 	directory, _ := m.parentFor("memory")
 	for directory != filepath.Dir(directory) {
 		directory = filepath.Dir(directory)
@@ -82,6 +89,7 @@ func (m *Manager) OuterMemoryMiB() uint32 {
 			}
 		}
 	}
+
 	return uint32(lowest)
 }
 
@@ -116,10 +124,12 @@ func (g Group) Hits() Hits {
 			hits.Forks = n
 			hits.OwnPIDs = !hasPeak || peak >= limit
 		}
+
 		if hits.OOMKills > 0 && reachedOwnMemory(path) {
 			hits.OwnMemory = true
 		}
 	}
+
 	return hits
 }
 

@@ -16,9 +16,11 @@ func (g Group) Usage() (cpuMicroseconds, memoryBytes uint64, ok bool) {
 			break
 		}
 	}
+
 	if !ok {
 		return 0, 0, false
 	}
+
 	for _, path := range g {
 		for current, inactive := range map[string]string{
 			"memory.current": "inactive_file", "memory.usage_in_bytes": "total_inactive_file",
@@ -27,13 +29,16 @@ func (g Group) Usage() (cpuMicroseconds, memoryBytes uint64, ok bool) {
 			if len(numbers) != 1 {
 				continue
 			}
+
 			memoryBytes, _ = strconv.ParseUint(numbers[0], 10, 64)
 			if n, found := counter(filepath.Join(path, "memory.stat"), inactive); found {
 				memoryBytes -= min(n, memoryBytes)
 			}
+
 			return cpuMicroseconds, memoryBytes, true
 		}
 	}
+
 	_, memoryBytes = procfs.Usage(g.Members())
 	return cpuMicroseconds, memoryBytes, true
 }

@@ -36,11 +36,13 @@ func (p *pods) memory(t *testing.T) {
 	idle := p.run(t, "idle", "while true; do sleep 1; done", change)
 	before := p.Await(idle, ready)
 	greedy := p.run(t, "greedy", "dd if=/dev/zero of=/dev/null bs=100M count=1; echo survived", change)
+
 	ended := p.Await(greedy, exited)
 	if ended.OomKills == 0 || ended.ExitCode != 137 ||
 		!strings.Contains(ended.Reason, fmt.Sprintf("memory limit of %d MiB", limit)) {
 		t.Errorf("%v: %s", ended, p.output(greedy))
 	}
+
 	now := p.Instance(idle)
 	if now.GetState() != ready || now.Pid != before.Pid || now.OomKills != 0 || now.Restarts != 0 {
 		t.Errorf("the other container is %v", now)
@@ -72,6 +74,7 @@ func (p *pods) processes(t *testing.T) {
 	if most := counterOf(t, group, "pids.current", ""); most > limit {
 		t.Errorf("%d processes, allowed %d", most, limit)
 	}
+
 	other := p.run(t, "other", "while true; do sleep 1; done", nil)
 	p.Await(other, ready)
 }
@@ -83,10 +86,12 @@ func (p *pods) freezer(t *testing.T) {
 	})
 	p.Await(web, ready)
 	at := netip.MustParseAddrPort("127.0.0.1:8081")
+
 	group := groupOf(t, p.groups, web)
 	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
+
 	used := counterOf(t, group, "cpu.stat", "usage_usec")
 	if text, err := get(at, 2*time.Second); err == nil {
 		t.Errorf("frozen it answers %q", text)
@@ -97,6 +102,7 @@ func (p *pods) freezer(t *testing.T) {
 	if err := group.Thaw(); err != nil {
 		t.Fatal(err)
 	}
+
 	eventually(t, "an answer", func() bool {
 		text, _ := get(at, 5*time.Second)
 		return strings.Contains(text, boxText)
@@ -110,6 +116,7 @@ func get(at netip.AddrPort, maxWait time.Duration) (string, error) {
 		return "", err
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(maxWait))
 	fmt.Fprint(conn, "GET / HTTP/1.0\r\n\r\n")
 	text, err := io.ReadAll(io.LimitReader(conn, 1000))
@@ -124,10 +131,12 @@ func (p *pods) traffic(t *testing.T) {
 	p.Await(writer, ready)
 	p.awaitOutput(t, writer, "written")
 	group := groupOf(t, p.groups, writer)
+
 	weight, err := os.ReadFile(filepath.Join(group[0], "io.weight"))
 	if err != nil || string(weight) != "default 100\n" {
 		t.Errorf("io.weight is %q, %v", weight, err)
 	}
+
 	// Writes are counted only after writeback.
 	eventually(t, "the container's writing in io.stat", func() bool {
 		unix.Sync()
@@ -139,6 +148,7 @@ func (p *pods) traffic(t *testing.T) {
 				written += n
 			}
 		}
+
 		return written >= mebibytes<<20
 	})
 }
@@ -150,6 +160,7 @@ func (p *pods) space(t *testing.T) {
 		"dd if=/dev/zero of=/more bs=1M count=16 || echo full; while true; do sleep 1; done", func(spec *workload.Spec) {
 		spec.DiskMiB, spec.MemoryMiB = disk, memory
 	})
+
 	p.awaitOutput(t, filler, "fits")
 	p.awaitOutput(t, filler, "full")
 	i := p.Await(filler, ready)
@@ -164,6 +175,7 @@ func (p *pods) leavesNothing() {
 	if names := p.groups.Names(); len(names) > 0 {
 		p.t.Errorf("leaked cgroups: %v", names)
 	}
+
 	text, _ := os.ReadFile("/proc/self/mountinfo")
 	for line := range strings.Lines(string(text)) {
 		if fields := strings.Fields(line); strings.HasPrefix(fields[4], p.directory+"/") {
@@ -188,16 +200,19 @@ func TestLimitsSurviveTheDaemon(t *testing.T) {
 		p.Stop(id, 0)
 		p.AwaitGone(id)
 	}()
+
 	after := p.Await(id, ready)
 	if after.Pid != before.Pid || after.Restarts != 0 || !p.Hello.LimitsEnforced {
 		t.Errorf("%v became %v", before, after)
 	}
+
 	group := groupOf(t, p.groups, id)
 	for file, want := range map[string]string{"memory.max": "33554432\n", "cpu.max": "30000 100000\n"} {
 		if got, err := os.ReadFile(filepath.Join(group[0], file)); string(got) != want {
 			t.Errorf("%s is %q, %v", file, got, err)
 		}
 	}
+
 	other := p.run(t, "new", "while true; do sleep 1; done", func(spec *workload.Spec) { spec.MemoryMiB = 32 })
 	p.Await(other, ready)
 }
@@ -211,17 +226,20 @@ func TestContainersReachEachOther(t *testing.T) {
 	})
 	i := p.Await(web, ready)
 	ipv4, ok4 := netip.AddrFromSlice(i.Address)
+
 	ipv6, ok6 := netip.AddrFromSlice(i.AddressIpv6)
 	if !ok4 || !ok6 || !netip.MustParsePrefix("10.99.0.0/24").Contains(ipv4) ||
 		!netip.MustParsePrefix("fd00:99::/64").Contains(ipv6) {
 		t.Fatalf("addresses %v and %v", ipv4, ipv6)
 	}
+
 	for _, at := range []netip.AddrPort{netip.AddrPortFrom(ipv4, 80), netip.AddrPortFrom(ipv6, 80),
 		netip.MustParseAddrPort("127.0.0.1:8082")} {
 		if text, err := get(at, 10*time.Second); !strings.Contains(text, boxText) {
 			t.Errorf("%v reports %q, %v", at, text, err)
 		}
 	}
+
 	client := p.run(t, "client", fmt.Sprintf("wget -q -O - http://%s/ && wget -q -O - http://[%s]/ && echo both; "+
 		"while true; do sleep 1; done", ipv4, ipv6), nil)
 	p.Await(client, ready)

@@ -38,10 +38,12 @@ func newHost(t *testing.T) *host {
 	if os.Getenv("COLLOID_VM") == "" {
 		testenv.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
+
 	root, own, err := cgroup.Mount()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	groups, err := cgroup.Open(root, own, os.Getpid())
 	if err != nil {
 		t.Fatal(err)
@@ -49,12 +51,14 @@ func newHost(t *testing.T) *host {
 	if !groups.Enforced() {
 		t.Fatalf("controllers are missing here: %v", groups.Missing())
 	}
+
 	base := t.TempDir()
 	policy := filepath.Join(base, "policy")
 	text := "process " + shell + " { sha256 any; user root; args any; env any }\n"
 	if err := os.WriteFile(policy, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	supervisor, err := runnerd.Open(runnerd.Options{
 		Directory: filepath.Join(base, "state"), PolicyFile: policy, Groups: groups,
 		Timing: runnerd.Timing{BackoffFirst: time.Minute},
@@ -75,11 +79,13 @@ func (h *host) run(name, script string, change func(*workload.Spec)) runnerd.Ins
 	if change != nil {
 		change(spec)
 	}
+
 	id := h.Start("spread."+name, 0, spec)
 	h.t.Cleanup(func() {
 		h.Stop(id, 0)
 		h.AwaitGone(id)
 	})
+
 	return id
 }
 
@@ -106,6 +112,7 @@ func groupOf(t *testing.T, groups *cgroup.Manager, id runnerd.InstanceID) cgroup
 			}
 		}
 	}
+
 	t.Fatalf("%v has no cgroup", id)
 	return nil
 }
@@ -117,12 +124,14 @@ func counterOf(t *testing.T, group cgroup.Group, file, field string) int64 {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.SplitSeq(string(text), "\n") {
 		value, found := strings.CutPrefix(line, field)
 		if n, err := strconv.ParseInt(strings.TrimSpace(value), 10, 64); found && err == nil {
 			return n
 		}
 	}
+
 	t.Fatalf("%s of %v has no %q: %q", file, group, field, text)
 	return 0
 }
@@ -137,11 +146,13 @@ func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 	figures := func() (used, periods float64) {
 		return float64(counterOf(t, group, "cpu.stat", "usage_usec")), float64(counterOf(t, group, "cpu.stat", "nr_periods"))
 	}
+
 	holds := func(used, periods float64) bool {
 		now := used / (periods * 100_000) * 1000
 		t.Logf("%.0f periods, %.0f of %.0f millicores", periods, now, millicores)
 		return now >= millicores*(1-tolerance) && now <= millicores*(1+tolerance)
 	}
+
 	usedFirst, periodsFirst := figures()
 	usedLast, periodsLast := usedFirst, periodsFirst
 	for range 10 {
@@ -152,6 +163,7 @@ func holdsShare(t *testing.T, group cgroup.Group, millicores float64) {
 		}
 		usedLast, periodsLast = used, periods
 	}
+
 	t.Errorf("the limit of %.0f millicores was not enforced within %.0f %%", millicores, tolerance*100)
 }
 
@@ -168,6 +180,7 @@ func TestMemoryLimitKillsTheRightInstance(t *testing.T) {
 	limit := func(spec *workload.Spec) { spec.MemoryMiB = 32 }
 	idle := h.run("idle", "sleep 1000", limit)
 	h.Await(idle, ready)
+
 	// A shell variable that doubles until the limit is met.
 	greedy := h.run("greedy", "sleep 1; x=0123456789abcdef; while true; do x=$x$x; done", limit)
 	ended := h.Await(greedy, backoff)
@@ -199,15 +212,18 @@ func TestProcessLimitStopsAForkBomb(t *testing.T) {
 	const limit = 32
 	bomb := h.run("bomb", "bomb() { bomb | bomb & }; bomb; sleep 1000", func(spec *workload.Spec) { spec.PidsMax = limit })
 	deadline := time.Now().Add(20 * time.Second)
+
 	for h.counter(bomb, "pids.events", "max") == 0 {
 		if time.Now().After(deadline) {
 			t.Fatal("the limit was never reached")
 		}
 		time.Sleep(50 * time.Millisecond)
 	}
+
 	if most := h.counter(bomb, "pids.current", ""); most > limit {
 		t.Errorf("%d processes, allowed %d", most, limit)
 	}
+
 	other := h.run("other", "sleep 1000", nil)
 	h.Await(other, ready)
 }
@@ -221,6 +237,7 @@ func TestFrozenCgroupUsesNoCPU(t *testing.T) {
 	if err := group.Freeze(); err != nil {
 		t.Fatal(err)
 	}
+
 	used := h.counter(busy, "cpu.stat", "usage_usec")
 	time.Sleep(time.Second)
 	if more := h.counter(busy, "cpu.stat", "usage_usec") - used; more > 0 {
@@ -229,6 +246,7 @@ func TestFrozenCgroupUsesNoCPU(t *testing.T) {
 	if err := group.Thaw(); err != nil {
 		t.Fatal(err)
 	}
+
 	time.Sleep(time.Second)
 	if more := h.counter(busy, "cpu.stat", "usage_usec") - used; more == 0 {
 		t.Error("did not resume")
@@ -242,14 +260,17 @@ func TestStopKillsWholeCgroup(t *testing.T) {
 		Runtime: workload.RuntimeProcess, Replicas: 1, Image: shell,
 		Arguments: []string{"sh", "-c", "for i in 1 2 3; do (setsid sleep 3210 &) ; sleep 3210 & done; sleep 3210"},
 	})
+
 	h.Await(id, ready)
 	group := h.group(id)
 	for n := 0; len(group.Members()) < 7 && n < 100; n++ {
 		time.Sleep(50 * time.Millisecond)
 	}
+
 	if members := group.Members(); len(members) < 7 {
 		t.Fatalf("only %d processes started", len(members))
 	}
+
 	h.Stop(id, 0)
 	h.AwaitGone(id)
 	if _, err := os.Stat(group[0]); !os.IsNotExist(err) {

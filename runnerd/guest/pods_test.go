@@ -51,6 +51,7 @@ func newPods(t *testing.T) *pods {
 	if os.Getenv("COLLOID_VM") == "" {
 		testenv.SkipToVM(t, "a disposable Linux 6.1 host")
 	}
+
 	base := t.TempDir()
 	p := &pods{t: t, directory: filepath.Join(base, "state")}
 	policy := filepath.Join(base, "policy")
@@ -58,6 +59,7 @@ func newPods(t *testing.T) *pods {
 	if err := os.WriteFile(policy, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	p.makeUnit()
 	p.socket = filepath.Join(base, "runnerd.sock")
 	p.daemon = &runnerdtest.Daemon{Directory: p.directory, Policy: policy, ControlGroup: groupsRoot + p.unit,
@@ -67,18 +69,22 @@ func newPods(t *testing.T) *pods {
 			t.Logf("runnerd: %s", text)
 		}
 	})
+
 	p.start()
 	if !p.Hello.RunsOci || !p.Hello.LimitsEnforced || len(p.Hello.Degradations) > 0 {
 		t.Fatalf("runnerd reports missing features: %v", p.Hello)
 	}
+
 	var err error
 	if p.groups, err = cgroup.Open(groupsRoot, p.leaf(), p.daemon.PID()); err != nil {
 		t.Fatal(err)
 	}
+
 	// Under systemd, instances have another cpuset than runnerd, and moving a process there takes a privilege.
 	if err := os.WriteFile(groupsRoot+p.unit+"/cgroup.subtree_control", []byte("+cpuset"), 0); err != nil {
 		t.Fatal(err)
 	}
+
 	p.load(base)
 	return p
 }
@@ -102,6 +108,7 @@ func (p *pods) makeUnit() {
 	if err := os.Mkdir(groupsRoot+p.unit, 0o755); err != nil {
 		p.t.Fatal(err)
 	}
+
 	for _, controller := range []string{"cpu", "cpuset", "memory", "pids", "io"} {
 		if err := os.WriteFile(groupsRoot+"/cgroup.subtree_control", []byte("+"+controller), 0); err != nil {
 			p.t.Fatalf("controller %s: %v", controller, err)
@@ -122,19 +129,23 @@ func (p *pods) load(base string) {
 			imagetest.File{Name: "www/index.html", Content: boxText})
 		err = tarball.WriteToFile(path, tag, image)
 	}
+
 	if err != nil {
 		p.t.Fatal(err)
 	}
+
 	program := filepath.Join(os.Getenv(runnerdtest.EnvironmentPrograms), "colloid")
 	output, err := exec.Command(program, "--socket", filepath.Join(base, "colloid.sock"), "image", "load", path).CombinedOutput()
 	if err != nil {
 		p.t.Fatalf("colloid image load: %v: %s", err, output)
 	}
+
 	_, digest, _ := strings.Cut(strings.TrimSpace(string(output)), boxName+"@sha256:")
 	bytes, err := hex.DecodeString(digest)
 	if err != nil || len(bytes) != len(p.digest) {
 		p.t.Fatalf("colloid image load reports %q", output)
 	}
+
 	copy(p.digest[:], bytes)
 }
 
@@ -146,11 +157,13 @@ func (p *pods) run(t *testing.T, name, script string, change func(*workload.Spec
 	if change != nil {
 		change(spec)
 	}
+
 	id := p.Start("spread."+name, 0, spec)
 	t.Cleanup(func() {
 		p.Stop(id, 0)
 		p.AwaitGone(id)
 	})
+
 	return id
 }
 

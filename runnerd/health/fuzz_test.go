@@ -12,6 +12,7 @@ func FuzzParseStatus(f *testing.F) {
 	for _, line := range []string{"HTTP/1.1 200 OK\r\n", "HTTP/1.0 503 x", "HTTP/1.1 +20", "HTTP/2 200", "HTTP/1.1 2000", ""} {
 		f.Add(line)
 	}
+
 	f.Fuzz(func(t *testing.T, line string) {
 		err := parseStatus(line)
 		var answer answerError

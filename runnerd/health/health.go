@@ -86,25 +86,30 @@ func (c *Check) Run(ctx context.Context) {
 	if probe == nil && !c.Ready && !sleep(ctx, RunningIsReady) {
 		return
 	}
+
 	for !c.Ready && c.Loaded != nil && !c.Loaded() {
 		if !sleep(ctx, FirstInterval) {
 			return
 		}
 	}
+
 	if probe == nil {
 		c.Changed(true, "")
 		return
 	}
+
 	timeout := duration(c.Spec.Health.TimeoutMillisecond, DefaultTimeout)
 	interval := duration(c.Spec.Health.IntervalMillisecond, DefaultInterval)
 	failuresMax := int(c.Spec.Health.FailuresMax)
 	if failuresMax == 0 {
 		failuresMax = DefaultFailures
 	}
+
 	ready, failures := c.Ready, 0
 	if ready {
 		c.Changed(true, "")
 	}
+
 	var tell reasonLimiter
 	began := time.Now()
 	tell.begin(began.Add(duration(c.Spec.Health.StartPeriodMillisecond, 0)), "")
@@ -113,6 +118,7 @@ func (c *Check) Run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
+
 		switch {
 		case err == nil:
 			failures = 0
@@ -132,6 +138,7 @@ func (c *Check) Run(ctx context.Context) {
 				c.Failing(reason)
 			}
 		}
+
 		pause := interval
 		if !ready {
 			pause = min(interval, c.pauseUntilReady(time.Since(began)))
@@ -182,9 +189,11 @@ func (c *Check) probe() probe {
 	case workload.HealthHTTP:
 		return func(ctx context.Context, timeout time.Duration) error { return c.http(ctx, timeout, port) }
 	}
+
 	if port == 0 {
 		return nil
 	}
+
 	return func(ctx context.Context, timeout time.Duration) error {
 		conn, err := c.dial(ctx, timeout, port)
 		if err == nil {
@@ -220,11 +229,13 @@ func (c *Check) target() netip.Addr {
 	if c.Own {
 		return c.Address
 	}
+
 	for _, port := range c.Spec.Ports {
 		if port.Address.IsValid() && port.Host == c.port() {
 			return Local(port.Address)
 		}
 	}
+
 	return Local(c.Address)
 }
 
@@ -235,6 +246,7 @@ func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) er
 		return err
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(timeout))
 	host := netip.AddrPortFrom(c.target(), port).String()
 	request := "GET " + c.Spec.Health.Path + " HTTP/1.1\r\nHost: " + host +
@@ -242,6 +254,7 @@ func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) er
 	if _, err := conn.Write([]byte(request)); err != nil {
 		return err
 	}
+
 	line, err := bufio.NewReaderSize(conn, responseLineMax).ReadSlice('\n')
 	switch {
 	case errors.Is(err, io.EOF) && len(line) == 0:
@@ -251,6 +264,7 @@ func (c *Check) http(ctx context.Context, timeout time.Duration, port uint16) er
 	case err != nil:
 		return err
 	}
+
 	return parseStatus(string(line))
 }
 
@@ -280,6 +294,7 @@ func parseStatus(line string) error {
 	if code < 200 || code > 399 {
 		return answerError(code)
 	}
+
 	return nil
 }
 
@@ -300,6 +315,7 @@ func Local(address netip.Addr) netip.Addr {
 	if address.IsLoopback() {
 		return address
 	}
+
 	if interfaces, err := net.InterfaceAddrs(); err == nil && address.IsValid() {
 		for _, one := range interfaces {
 			if prefix, ok := one.(*net.IPNet); ok {
@@ -309,8 +325,10 @@ func Local(address netip.Addr) netip.Addr {
 			}
 		}
 	}
+
 	if address.Is6() {
 		return netip.IPv6Loopback()
 	}
+
 	return netip.AddrFrom4([4]byte{127, 0, 0, 1})
 }

@@ -27,6 +27,7 @@ func run(t *testing.T, c Check) <-chan result {
 	if !c.Address.IsValid() {
 		c.Address = netip.MustParseAddr("127.0.0.1")
 	}
+
 	done := make(chan struct{})
 	go func() { defer close(done); c.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
@@ -53,12 +54,14 @@ func server(t *testing.T, text *atomic.Pointer[string]) (port uint16, count *ato
 	}
 	t.Cleanup(func() { listener.Close() })
 	count = new(atomic.Int64)
+
 	go func() {
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
+
 			count.Add(1)
 			buffer := make([]byte, 1024)
 			conn.SetDeadline(time.Now().Add(time.Second))
@@ -66,9 +69,11 @@ func server(t *testing.T, text *atomic.Pointer[string]) (port uint16, count *ato
 			if answer := text.Load(); answer != nil {
 				conn.Write([]byte(*answer))
 			}
+
 			conn.Close()
 		}
 	}()
+
 	return uint16(listener.Addr().(*net.TCPAddr).Port), count
 }
 
@@ -80,6 +85,7 @@ func TestDefaultIsATCPConnectionToTheFirstTCPPort(t *testing.T) {
 	if r := next(t, run(t, Check{Spec: spec})); !r.ready {
 		t.Fatalf("%+v", r)
 	}
+
 	// The kernel completes a connection before the server has accepted it.
 	for deadline := time.Now().Add(5 * time.Second); count.Load() == 0; time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
@@ -94,6 +100,7 @@ func TestWithoutPortsRunningIsReady(t *testing.T) {
 	if r := next(t, run(t, Check{Spec: &workload.Spec{}})); !r.ready || time.Since(began) < RunningIsReady {
 		t.Fatalf("%+v after %v", r, time.Since(began))
 	}
+
 	spec := &workload.Spec{Health: workload.Health{Kind: workload.HealthNone},
 		Ports: []workload.Port{{Host: 1, Container: 1}}}
 	if r := next(t, run(t, Check{Spec: spec})); !r.ready {
@@ -109,6 +116,7 @@ func TestInstanceIsReadyOnceLoaded(t *testing.T) {
 	if !r.ready || asked.Load() != 4 || time.Since(began) < RunningIsReady+3*FirstInterval {
 		t.Fatalf("%+v after %v, asked %d times", r, time.Since(began), asked.Load())
 	}
+
 	adopted := Check{Spec: &workload.Spec{}, Ready: true, Loaded: func() bool { return false }}
 	if r := next(t, run(t, adopted)); !r.ready {
 		t.Fatalf("adopted: %+v", r)
@@ -123,10 +131,12 @@ func TestThreeFailuresMakeUnready(t *testing.T) {
 	port, count := server(t, &text)
 	spec := &workload.Spec{Health: workload.Health{
 		Kind: workload.HealthHTTP, Port: port, Path: "/healthz", IntervalMillisecond: 100}}
+
 	results := run(t, Check{Spec: spec})
 	if r := next(t, results); !r.ready {
 		t.Fatalf("%+v", r)
 	}
+
 	text.Store(&bad)
 	before := count.Load()
 	if r := next(t, results); r.ready || r.reason != fmt.Sprintf("http %d /healthz answers 500", port) {
@@ -135,6 +145,7 @@ func TestThreeFailuresMakeUnready(t *testing.T) {
 	if n := count.Load() - before; n < 3 || n > 5 {
 		t.Fatalf("%d probes until unready", n)
 	}
+
 	text.Store(&good)
 	if r := next(t, results); !r.ready {
 		t.Fatalf("%+v", r)
@@ -146,12 +157,14 @@ func TestAdoptedReadinessHoldsUntilItFails(t *testing.T) {
 	var healthy atomic.Bool
 	check := Check{Spec: &workload.Spec{Health: workload.Health{
 		Kind: workload.HealthExec, Command: []string{"/x"}, IntervalMillisecond: 100}}, Ready: true}
+
 	check.Execute = func(time.Duration) (int, error) {
 		if healthy.Load() {
 			return 0, nil
 		}
 		return 0, errors.New("broken")
 	}
+
 	results := run(t, check)
 	if r := next(t, results); !r.ready {
 		t.Fatalf("%+v", r)
@@ -159,6 +172,7 @@ func TestAdoptedReadinessHoldsUntilItFails(t *testing.T) {
 	if r := next(t, results); r.ready || r.reason != "exec /x: broken" {
 		t.Fatalf("%+v", r)
 	}
+
 	healthy.Store(true)
 	if r := next(t, results); !r.ready {
 		t.Fatalf("%+v", r)
@@ -185,6 +199,7 @@ func TestProbesStayOnTheHost(t *testing.T) {
 			t.Errorf("%s is probed at %s, expected %s", address, got, want)
 		}
 	}
+
 	if got := Local(netip.Addr{}); !got.IsLoopback() {
 		t.Error(got)
 	}

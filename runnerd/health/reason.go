@@ -36,6 +36,7 @@ func (c *Check) name() string {
 		}
 		return "exec"
 	}
+
 	return fmt.Sprintf("tcp %d", c.port())
 }
 
@@ -47,6 +48,7 @@ func (c *Check) failure(err error, timeout time.Duration) string {
 	if connecting && operation.Timeout() {
 		late = true
 	}
+
 	switch {
 	case late && c.Spec.Health.Kind == workload.HealthExec:
 		return fmt.Sprintf("did not exit within %s", seconds(timeout))
@@ -57,6 +59,7 @@ func (c *Check) failure(err error, timeout time.Duration) string {
 	case errors.As(err, &errno) && c.Spec.Health.Kind != workload.HealthExec:
 		return errno.Error()
 	}
+
 	return err.Error()
 }
 
@@ -80,5 +83,6 @@ func printable(text string, limit int) string {
 	if cut {
 		text = text[:limit-3] + "..."
 	}
+
 	return text
 }

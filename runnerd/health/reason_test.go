@@ -26,6 +26,7 @@ func fails(t *testing.T, c Check) (reason func() string) {
 	began := time.Now()
 	go func() { defer close(done); c.Run(ctx) }()
 	t.Cleanup(func() { cancel(); <-done })
+
 	return func() string {
 		select {
 		case reason := <-reasons:
@@ -49,16 +50,19 @@ func TestFailingCheckReason(t *testing.T) {
 	web, _ := server(t, &text)
 	mail, _ := server(t, &other)
 	closing, _ := server(t, new(atomic.Pointer[string]))
+
 	silent, err := net.Listen("tcp", "127.0.0.1:0") // connections stay in the backlog
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { silent.Close() })
 	silentPort := uint16(silent.Addr().(*net.TCPAddr).Port)
+
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	closedPort := uint16(closed.Addr().(*net.TCPAddr).Port)
 	closed.Close()
 	http := func(port uint16, path string) workload.Health {
@@ -69,6 +73,7 @@ func TestFailingCheckReason(t *testing.T) {
 	}
 	long := "/" + strings.Repeat("p", 200)
 	waiting := map[string]func() string{}
+
 	tests := map[string]struct {
 		health  workload.Health
 		execute func(time.Duration) (int, error)
@@ -88,9 +93,11 @@ func TestFailingCheckReason(t *testing.T) {
 		"hostile": {workload.Health{Kind: workload.HealthExec, Command: []string{"/x\x1b[2J"}},
 			program(-1, errors.New("no\nsuch "+strings.Repeat("f", 300))), "exec /x?[2J: no?such ffff"},
 	}
+
 	for name, test := range tests {
 		waiting[name] = fails(t, Check{Spec: &workload.Spec{Health: test.health}, Execute: test.execute})
 	}
+
 	for name, test := range tests {
 		got := waiting[name]()
 		if name == "hostile" && strings.HasPrefix(got, test.want) && len(got) == reasonMax {
@@ -108,6 +115,7 @@ func TestFlappingReasonsAreRateLimited(t *testing.T) {
 	now := time.Unix(1000, 0)
 	end := now.Add(time.Hour)
 	tell.begin(now, "")
+
 	told := []time.Duration{}
 	for i := 0; now.Before(end); i++ {
 		if tell.news(now, fmt.Sprint("reason ", i%2)) {
@@ -115,9 +123,11 @@ func TestFlappingReasonsAreRateLimited(t *testing.T) {
 		}
 		now = now.Add(100 * time.Millisecond)
 	}
+
 	if len(told) < 5 || len(told) > 14 || told[0] != ReportAfter || told[1] < ReportAfter+ReportAgain {
 		t.Errorf("reported %d times in an hour: %v", len(told), told)
 	}
+
 	tell.begin(now, "a") // reported with the change to unready
 	if tell.news(now.Add(time.Hour), "a") || tell.news(now.Add(ReportAgain-1), "b") || !tell.news(now.Add(ReportAgain), "b") {
 		t.Error("after a change")

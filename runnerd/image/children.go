@@ -16,11 +16,13 @@ func Children() (exit int, is bool) {
 	if len(os.Args) < 2 {
 		return 0, false
 	}
+
 	switch os.Args[1] {
 	case store.Argument:
 		return store.Main(os.Args[2:]), true
 	case registry.Argument:
 		return registry.Main(), true
 	}
+
 	return 0, false
 }

@@ -64,6 +64,7 @@ func (p Progress) String() string {
 	case p.Total > 0:
 		return fmt.Sprintf("pulling %d %%, layer %d of %d%s", p.Bytes*100/p.Total, p.Layer, p.Layers, p.from())
 	}
+
 	return "pulling" + p.from()
 }
 
@@ -131,6 +132,7 @@ func Open(options Options) (*Client, error) {
 	if options.SlowAfter == 0 {
 		options.SlowAfter = slowAfter
 	}
+
 	if options.Command == nil {
 		options.Command = []string{"/proc/self/exe"}
 	}
@@ -143,14 +145,17 @@ func Open(options Options) (*Client, error) {
 	if err := store.Prepare(options.Directory); err != nil {
 		return nil, fmt.Errorf("image directory: %w", err)
 	}
+
 	if err := os.MkdirAll(filepath.Join(options.Directory, modulesName), 0o700); err != nil {
 		return nil, fmt.Errorf("image directory: %w", err)
 	}
+
 	c := &Client{
 		options: options, floor: store.Floor(options.Directory), pulls: map[Digest]*pull{},
 		blobs: map[Digest]*blobUse{}, slots: make(chan struct{}, pullsAtOnce), avoid: map[uint64]time.Time{},
 		awaiting: map[*pull]struct{}{},
 	}
+
 	c.RemoveOldBlobs()
 	c.removeUnfinishedModules()
 	c.trimKept(0)
@@ -164,11 +169,13 @@ func (c *Client) Close() {
 	for _, p := range c.pulls {
 		p.cancel()
 	}
+
 	c.mutex.Unlock()
 	c.storeMutex.Lock()
 	if c.process != nil {
 		c.process.conn.Close()
 	}
+
 	c.storeMutex.Unlock()
 }
 
@@ -187,12 +194,14 @@ func (c *Client) ensure(ctx context.Context, reference string, digest [32]byte, 
 	if _, config, err := c.find(ctx, digest); !errors.Is(err, store.ErrAbsent) {
 		return config, err
 	}
+
 	err := c.share(ctx, digest, ahead, progress, c.jitter, func(ctx context.Context, p *pull) error {
 		return c.pullImage(ctx, reference, digest, p)
 	})
 	if err != nil {
 		return Config{}, err
 	}
+
 	_, config, err := c.find(ctx, digest)
 	return config, err
 }
@@ -202,6 +211,7 @@ func (c *Client) jitter(ctx context.Context) error {
 	if c.options.JitterMax <= 0 {
 		return nil
 	}
+
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -268,6 +278,7 @@ func (c *Client) images(ctx context.Context, q store.Request, file *os.File, pro
 			progress(Progress{Bytes: r.Bytes, Layer: r.Layer, Layers: r.Layers, Unpacking: true})
 		}
 	})
+
 	return list, c.noteSpace(err)
 }
 

@@ -27,10 +27,12 @@ func TestMain(m *testing.M) {
 	if exit, is := Children(); is {
 		os.Exit(exit)
 	}
+
 	directory, err := os.MkdirTemp("", "runnerd-image-")
 	if err != nil {
 		panic(err)
 	}
+
 	// The children drop privileges on all threads, which a cgo test binary cannot do.
 	program = filepath.Join(directory, "runnerd")
 	build := exec.Command("go", "build", "-ldflags=-s", "-o", program, "colloid.net/cmd/runnerd")
@@ -39,6 +41,7 @@ func TestMain(m *testing.M) {
 	if build.Run() == nil && os.Chmod(directory, 0o755) == nil {
 		code = m.Run()
 	}
+
 	os.RemoveAll(directory)
 	os.Exit(code)
 }
@@ -62,6 +65,7 @@ func newClient(t testing.TB, change func(*Options)) *Client {
 	if change != nil {
 		change(&o)
 	}
+
 	c, err := Open(o)
 	if err != nil {
 		t.Fatal(err)
@@ -75,6 +79,7 @@ func newClient(t testing.TB, change func(*Options)) *Client {
 		}
 		c.Close()
 	})
+
 	return c
 }
 
@@ -104,42 +109,51 @@ func TestPullAndMount(t *testing.T) {
 	upper := imagetest.TarWith(t, map[string]string{"etc/motd": "two layers\n"}, tar.Header{Name: "etc/motd"},
 		tar.Header{Name: "tmp/.wh.nothing"})
 	base := imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"/bin/sh"}, Env: []string{"A=b"}, User: "app"})
+
 	layers, err := base.Layers()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	bottom, err := layers[0].Uncompressed()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var text bytes.Buffer
 	if _, err := text.ReadFrom(bottom); err != nil {
 		t.Fatal(err)
 	}
+
 	image := imagetest.Image(t, runtime.GOARCH, v1.Config{Cmd: []string{"/bin/sh"}, User: "app"}, text.Bytes(), upper)
 	digest := digestOf(t, r.Push(t, "team/web:1", image))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	var last Progress
 	start := time.Now()
+
 	config, err := c.Ensure(testContext(t), r.Host+"/team/web:1", digest, func(p Progress) { last = p })
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("pulled in %v, last progress %v, config %+v", time.Since(start), last, config)
 	if config.User != "app" || len(config.Command) != 1 {
 		t.Errorf("config %+v", config)
 	}
+
 	for range 2 { // Mount is idempotent
 		start = time.Now()
 		rootfs, err := c.Mount(testContext(t), "web-0", digest, IDRange{Base: 1 << 20, Count: 65536}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		t.Logf("mounted in %v", time.Since(start))
 		motd, err := os.ReadFile(filepath.Join(rootfs, "etc/motd"))
 		if err != nil || string(motd) != "two layers\n" {
 			t.Errorf("%q, %v", motd, err)
 		}
+
 		info, err := os.Stat(filepath.Join(rootfs, "home/app/own"))
 		if err != nil {
 			t.Fatal(err)
@@ -148,6 +162,7 @@ func TestPullAndMount(t *testing.T) {
 			t.Errorf("a file of user 1000 belongs to %d outside", uid)
 		}
 	}
+
 	if err := c.Unmount(testContext(t), "web-0"); err != nil {
 		t.Fatal(err)
 	}
@@ -159,21 +174,25 @@ func TestStateDirectoryOnOverlayIsReported(t *testing.T) {
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "text")))
 	place := t.TempDir()
+
 	for _, name := range []string{"lower", "upper", "work", "merged"} {
 		if err := os.Mkdir(filepath.Join(place, name), 0o755); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	merged := filepath.Join(place, "merged")
 	options := fmt.Sprintf("lowerdir=%[1]s/lower,upperdir=%[1]s/upper,workdir=%[1]s/work", place)
 	if err := unix.Mount("colloid-test", merged, "overlay", 0, options); err != nil {
 		t.Skipf("no overlay can be mounted here: %v", err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(merged, unix.MNT_DETACH) })
+
 	c := newClient(t, func(o *Options) { o.Hosts, o.Directory = hosts(r), filepath.Join(merged, "images") })
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	_, err := c.Mount(testContext(t), "x-0", digest, IDRange{Base: 1 << 20, Count: 65536}, 0)
 	if err == nil || !strings.Contains(err.Error(), "file system of type overlay") ||
 		!strings.Contains(err.Error(), "another --directory") {

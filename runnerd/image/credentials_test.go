@@ -33,11 +33,13 @@ func (s *tokenServer) wrap(realm string) func(http.Handler) http.Handler {
 				fmt.Fprint(w, `{"token":"the-token"}`)
 				return
 			}
+
 			if q.Header.Get("Authorization") != "Bearer the-token" {
 				w.Header().Set("WWW-Authenticate", `Bearer realm="`+realm+`",service="test"`)
 				w.WriteHeader(http.StatusUnauthorized)
 				return
 			}
+
 			inner.ServeHTTP(w, q)
 		})
 	}
@@ -77,6 +79,7 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Errorf("with credentials: %v", err)
 	}
+
 	c = newClient(t, func(o *Options) { o.Hosts = both })
 	c.expectRefusal(t, r, digest, "needs credentials that this host does not have")
 	c = newClient(t, func(o *Options) {
@@ -90,21 +93,25 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 	if len(stolen.seen) != 0 {
 		t.Errorf("the foreign token server received %q", stolen.seen)
 	}
+
 	c = newClient(t, func(o *Options) {
 		o.Hosts, o.Credentials = both, writeCredentials(t, entry+" token_host "+thief.Name+"\n}\n")
 	})
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Errorf("with a token server that the file names: %v", err)
 	}
+
 	// Neither tokens nor credentials are sent to a redirect target.
 	r.Wrap(func(inner http.Handler) http.Handler {
 		return tokens.wrap("https://" + r.Host + "/token")(onBlob(func(w http.ResponseWriter, q *http.Request) {
 			http.Redirect(w, q, "https://"+thief.Host+q.URL.Path, http.StatusTemporaryRedirect)
 		})(inner))
 	})
+
 	var leaked atomic.Value
 	thief.Wrap(nil)
 	thief.Push(t, "x:1", image)
+
 	thief.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			if authorization := q.Header.Get("Authorization"); authorization != "" {
@@ -113,6 +120,7 @@ func TestCredentialsGoToTheirHostOnly(t *testing.T) {
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	c = newClient(t, func(o *Options) { o.Hosts, o.Credentials = both, writeCredentials(t, entry+"}\n") })
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Errorf("a redirect to blob storage: %v", err)

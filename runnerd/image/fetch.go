@@ -32,6 +32,7 @@ var fetcherUser = sync.OnceValues(func() (uint32, error) {
 			return uint32(number), nil
 		}
 	}
+
 	return 0, fmt.Errorf("no unused user ID at or above %d for fetching images", fetcherFirst)
 })
 
@@ -56,16 +57,19 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	if err := c.completeJob(job); err != nil {
 		return registry.Message{}, err
 	}
+
 	conn, theirs, err := packet.Pair()
 	if err != nil {
 		return registry.Message{}, err
 	}
 	defer conn.Close()
+
 	command, err := c.fetcherCommand(theirs)
 	ahead := p.wanted != nil && !p.isWanted()
 	if err == nil {
 		err = start(command, ahead)
 	}
+
 	theirs.Close()
 	if err != nil {
 		return registry.Message{}, fmt.Errorf("cannot start a fetcher: %w", err)
@@ -73,21 +77,25 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	if ahead {
 		defer p.managePriority(func(nice int) { raise(command.Process.Pid, nice) })()
 	}
+
 	stop := context.AfterFunc(ctx, func() { _ = command.Process.Kill() })
 	w := &watcher{process: command.Process, pace: pace{after: c.options.SlowAfter, mark: time.Now()}}
 	if job.Kind != registry.JobResolve { // resolving uses no slot, so it is never preempted
 		w.pace.awaited = c.awaited
 	}
+
 	quit := make(chan struct{})
 	go w.watch(quit)
 	var last registry.Message
 	if err = conn.Send(job, nil); err == nil {
 		last, err = c.converse(ctx, conn, g, w)
 	}
+
 	conn.Close()
 	if err != nil {
 		_ = command.Process.Kill() // ignore any further messages
 	}
+
 	_ = command.Wait()
 	stop()
 	close(quit)
@@ -97,6 +105,7 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	case w.overrun() != nil:
 		return last, w.overrun()
 	}
+
 	return last, err
 }
 
@@ -106,6 +115,7 @@ func (c *Client) completeJob(job *registry.Job) error {
 	if c.options.Hosts != nil {
 		job.Hosts = c.options.Hosts()
 	}
+
 	all, err := registry.LoadCredentials(c.options.Credentials, c.options.Owners)
 	if err != nil {
 		return err
@@ -113,6 +123,7 @@ func (c *Client) completeJob(job *registry.Job) error {
 	if credentials, ok := all[registry.HostOf(job.Reference)]; ok {
 		job.Credentials = &credentials
 	}
+
 	job.Timing = c.options.Timing
 	return nil
 }
@@ -123,12 +134,14 @@ func (c *Client) fetcherCommand(theirs *os.File) (*exec.Cmd, error) {
 	command.Args[0] = "runnerd"
 	command.Stderr = os.Stderr
 	command.Dir = "/"
+
 	command.Env = []string{"GOMEMLIMIT=64MiB", "GOTRACEBACK=single"}
 	for _, variable := range []string{"SSL_CERT_FILE", "SSL_CERT_DIR"} { // where this host keeps its certificates
 		if value, set := os.LookupEnv(variable); set {
 			command.Env = append(command.Env, variable+"="+value)
 		}
 	}
+
 	command.ExtraFiles = []*os.File{theirs}
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if os.Geteuid() == 0 {
@@ -138,6 +151,7 @@ func (c *Client) fetcherCommand(theirs *os.File) (*exec.Cmd, error) {
 		}
 		command.SysProcAttr.Credential = &syscall.Credential{Uid: id, Gid: id}
 	}
+
 	return command, nil
 }
 
@@ -152,16 +166,19 @@ func (c *Client) converse(ctx context.Context, conn *packet.Conn, g granter, w *
 		if err != nil {
 			return m, errors.New("the fetcher exited unexpectedly")
 		}
+
 		switch m.Kind {
 		case registry.MessageBlob:
 			file, offset, err := g.blob(ctx, m.Digest, m.Size)
 			if err != nil {
 				return m, err
 			}
+
 			err = w.add(file, m.Size)
 			if err == nil {
 				err = conn.Send(registry.Grant{Offset: offset}, file)
 			}
+
 			file.Close()
 			if err != nil {
 				return m, err
@@ -223,9 +240,11 @@ func (w *watcher) add(file *os.File, size int64) error {
 	if err != nil {
 		return err
 	}
+
 	syscall.CloseOnExec(fd)
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	w.files = append(w.files, watchedFile{os.NewFile(uintptr(fd), file.Name()), size})
 	if info, err := file.Stat(); err == nil {
 		w.pace.bytes += info.Size() // exclude resumed bytes from the rate
@@ -233,12 +252,14 @@ func (w *watcher) add(file *os.File, size int64) error {
 	if len(w.files) > grantsMax {
 		return fmt.Errorf("the image fetcher requested more than %d blobs", grantsMax)
 	}
+
 	return nil
 }
 
 func (w *watcher) watch(quit chan struct{}) {
 	tick := time.NewTicker(watchEvery)
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-tick.C:
@@ -258,18 +279,21 @@ func (w *watcher) watch(quit chan struct{}) {
 func (w *watcher) look() {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	bytes := int64(0)
 	for _, f := range w.files {
 		info, err := f.file.Stat()
 		if err != nil {
 			continue
 		}
+
 		bytes += info.Size()
 		if info.Size() > f.size && w.err == nil {
 			w.err = &Refusal{fmt.Sprintf("the fetcher wrote %d bytes for a blob of %d bytes", info.Size(), f.size)}
 			_ = w.process.Kill()
 		}
 	}
+
 	if w.pace.slow(time.Now(), bytes) && w.err == nil {
 		w.err = errSlow
 		_ = w.process.Kill()

@@ -32,12 +32,14 @@ func (c *Client) Loaded(ctx context.Context, digest [32]byte) (*os.File, error) 
 	if file, err := c.openModule(digest); !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
+
 	err := c.share(ctx, digest, false, nil, nil, func(_ context.Context, p *pull) error {
 		return c.fetchLoaded(p.turn, digest)
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	return c.openModule(digest)
 }
 
@@ -54,6 +56,7 @@ func (c *Client) fetchLoaded(ctx context.Context, digest Digest) error {
 		}
 		avoid = append(avoid, cell)
 	}
+
 	return failure
 }
 
@@ -65,21 +68,25 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(stage.Name())
 	defer stage.Close()
+
 	for size := 0; size <= executableSizeMax && err == nil; size += peerChunk {
 		_ = conn.SetReadDeadline(time.Now().Add(peerChunkTimeout))
 		if err = store.CheckSpace(c.options.Directory, c.floor, peerChunk); err == nil {
 			_, err = io.CopyN(stage, conn, peerChunk)
 		}
 	}
+
 	if err == nil || err == io.EOF {
 		_, err = c.keepLoaded(stage, digest)
 	}
+
 	return err
 }
 
@@ -109,6 +116,7 @@ func (c *Client) sharedPaths(digest Digest, sharing Sharing) []string {
 	if info, err := os.Lstat(c.modulePath(digest)); err == nil && info.Mode() == loadedMode {
 		paths = append(paths, c.modulePath(digest))
 	}
+
 	return paths
 }
 

@@ -38,11 +38,13 @@ func (c *Client) module(ctx context.Context, reference string, digest [32]byte, 
 	if file, err := c.openModule(digest); !errors.Is(err, fs.ErrNotExist) {
 		return file, err
 	}
+
 	path, local := strings.CutPrefix(reference, "file://")
 	pause := c.jitter
 	if local {
 		pause = nil
 	}
+
 	err := c.share(ctx, digest, ahead, progress, pause, func(_ context.Context, p *pull) error {
 		if local {
 			return c.copyModule(path, digest)
@@ -55,6 +57,7 @@ func (c *Client) module(ctx context.Context, reference string, digest [32]byte, 
 	if err != nil {
 		return nil, err
 	}
+
 	return c.openModule(digest)
 }
 
@@ -93,14 +96,17 @@ func (c *Client) modules() (list []Image, err error) {
 		if parseErr != nil || infoErr != nil || len(list) == store.ImagesMax {
 			continue // a partial download
 		}
+
 		image := Image{Digest: digest, Size: info.Size(), Created: info.ModTime(), Loaded: info.Mode() == loadedMode}
 		image.StoredAt = info.ModTime()
 		if file, err := c.openModule(digest); err == nil {
 			image.Architecture = kindOf(file)
 			file.Close()
 		}
+
 		list = append(list, image)
 	}
+
 	return list, err
 }
 
@@ -111,10 +117,12 @@ func (c *Client) copyModule(path string, digest Digest) error {
 		return &Refusal{fmt.Sprintf("module %s: %v", path, err)}
 	}
 	defer file.Close()
+
 	_, err = c.keepModule(file, digest)
 	if err != nil {
 		err = fmt.Errorf("module %s: %w", path, err)
 	}
+
 	return err
 }
 
@@ -124,6 +132,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	if kindOf(file) == "executable" {
 		limit = executableSizeMax
 	}
+
 	info, err := file.Stat()
 	if err != nil {
 		return wanted, err
@@ -131,20 +140,24 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 		return wanted, &Refusal{fmt.Sprintf("not a regular file of at most %d bytes (mode %v, %d bytes)", limit,
 			info.Mode(), info.Size())}
 	}
+
 	if err := store.CheckSpace(c.options.Directory, c.floor, uint64(info.Size())); err != nil {
 		return wanted, err
 	}
+
 	stage, err := os.CreateTemp(filepath.Join(c.options.Directory, modulesName), "new-")
 	if err != nil {
 		return wanted, err
 	}
 	defer os.Remove(stage.Name()) // fails once it is renamed
 	defer stage.Close()
+
 	hash := sha256.New()
 	in := io.NewSectionReader(file, 0, limit+1)
 	if _, err := io.Copy(io.MultiWriter(stage, hash), in); err != nil {
 		return wanted, err
 	}
+
 	got := Digest(hash.Sum(nil))
 	if wanted == (Digest{}) {
 		wanted = got
@@ -152,6 +165,7 @@ func (c *Client) keepModule(file *os.File, wanted Digest) (Digest, error) {
 	if got != wanted {
 		return wanted, &Refusal{fmt.Sprintf("it has the digest %s, expected %s", got, wanted)}
 	}
+
 	return wanted, c.adoptModule(stage, wanted)
 }
 
@@ -179,18 +193,22 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 			_ = os.Remove(path)
 		}
 	}()
+
 	if err = store.CheckSpace(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
 		return err
 	}
+
 	_, err = c.fetch(&registry.Job{Kind: registry.JobModule, Reference: reference, Digest: digest,
 		SizeMax: ModuleSizeMax}, &moduleBlob{stage: stage, report: p.report}, p)
 	if err != nil {
 		return err
 	}
+
 	_, err = c.keepModule(stage, digest)
 	if err != nil {
 		err = fmt.Errorf("module %s: %w", reference, err)
 	}
+
 	return err
 }
 
@@ -205,14 +223,17 @@ func (m *moduleBlob) blob(_ context.Context, _ Digest, size int64) (*os.File, in
 	if size < 0 || size > ModuleSizeMax {
 		return nil, 0, errBlobSize
 	}
+
 	info, err := m.stage.Stat()
 	if err != nil {
 		return nil, 0, err
 	}
+
 	fd, err := unix.FcntlInt(m.stage.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	return os.NewFile(uintptr(fd), m.stage.Name()), info.Size(), nil
 }
 

@@ -22,6 +22,7 @@ func TestModulesFromRegistries(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.Push(t, "f:1", artifact)
 	r.Push(t, "image:1", small(t, runtime.GOARCH, "x"))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
@@ -34,15 +35,18 @@ func TestModulesFromRegistries(t *testing.T) {
 			t.Errorf("%s: %v, want %q", reference, err, want)
 		}
 	}
+
 	if _, err := c.Module(testContext(t), "oci://"+r.Host+"/f:1", sha("another"), nil); err == nil || !strings.Contains(err.Error(), "a module with the digest") {
 		t.Errorf("another module: %v", err)
 	}
 	if left := c.remains(t); len(left) > 0 {
 		t.Errorf("left %q", left)
 	}
+
 	file, err := c.Module(testContext(t), "oci://"+r.Host+"/f:1", sha(module), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file.Close()
 }

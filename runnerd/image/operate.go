@@ -30,14 +30,17 @@ func (c *Client) Resolve(ctx context.Context, reference string) (Resolved, error
 	if err != nil {
 		return Resolved{}, &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
 	}
+
 	r := Resolved{Reference: full}
 	if host == localHost {
 		return c.resolveLoaded(ctx, r, &Refusal{fmt.Sprintf("no image %s was loaded here: see `colloid image ls`", full)})
 	}
+
 	outcome, err := c.fetch(&registry.Job{Kind: registry.JobResolve, Reference: full, Architecture: architecture}, noBlobs{}, &pull{turn: ctx})
 	if err != nil {
 		return c.resolveLoaded(ctx, r, err)
 	}
+
 	r.Digest, r.Architectures = outcome.Digest, outcome.Architectures
 	r.Volumes = outcome.Volumes
 	return r, nil
@@ -64,10 +67,12 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 	if os.Geteuid() != 0 {
 		return r, otherwise
 	}
+
 	images, err := c.List(ctx)
 	if err != nil {
 		return r, otherwise
 	}
+
 	for _, image := range images {
 		for _, known := range image.References {
 			if name, _, _, err := registry.Normalize(known); err == nil && name == r.Reference && image.Loaded {
@@ -80,6 +85,7 @@ func (c *Client) resolveLoaded(ctx context.Context, r Resolved, otherwise error)
 			}
 		}
 	}
+
 	return r, otherwise
 }
 
@@ -105,15 +111,18 @@ func (c *Client) Pull(ctx context.Context, reference string, digest Digest, prog
 		}
 		digest = resolved.Digest
 	}
+
 	if image, _, err := c.find(ctx, digest); err == nil {
 		return image, nil
 	}
+
 	err := c.share(ctx, digest, false, progress, nil, func(ctx context.Context, p *pull) error {
 		return c.pullImage(ctx, reference, digest, p)
 	})
 	if err != nil {
 		return Image{}, err
 	}
+
 	image, _, err := c.find(ctx, digest)
 	return image, err
 }
@@ -131,12 +140,15 @@ func (c *Client) Load(ctx context.Context, file *os.File, progress func(Progress
 		if err != nil {
 			return nil, err
 		}
+
 		info, err := file.Stat()
 		if err != nil {
 			return nil, err
 		}
+
 		return []Image{{Digest: digest, Size: info.Size(), Architecture: kindOf(file), Loaded: true}}, nil
 	}
+
 	return c.images(ctx, store.Request{Operation: store.OperationLoad, Architecture: architecture}, file, progress)
 }
 

@@ -62,10 +62,12 @@ func (b *imageBlobs) peer(ctx context.Context, digest Digest, _, offset int64) (
 	if c.options.Peers == nil {
 		return nil, registry.Grant{Alone: true}
 	}
+
 	file, cell, err := c.options.Peers.Blob(ctx, b.image, digest, max(offset, 0), c.avoided())
 	if err != nil {
 		return nil, registry.Grant{Alone: errors.Is(err, ErrAlone)}
 	}
+
 	b.asked = cell
 	grant := registry.Grant{Cell: cellName(cell)}
 	b.pull.report(Progress{From: "cell " + grant.Cell})
@@ -86,13 +88,16 @@ func (b *imageBlobs) lied(why string) {
 	if b.asked == 0 {
 		return
 	}
+
 	c := b.client
 	slog.Warn("blob refused", "reason", fmt.Sprintf("%.300s", why))
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if len(c.avoid) >= avoidMax {
 		clear(c.avoid)
 	}
+
 	c.avoid[b.asked] = time.Now().Add(avoidFor)
 	b.asked = 0
 }
@@ -101,6 +106,7 @@ func (b *imageBlobs) lied(why string) {
 func (c *Client) avoided() (list []uint64) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	now := time.Now()
 	for cell, until := range c.avoid {
 		if until.Before(now) {
@@ -109,6 +115,7 @@ func (c *Client) avoided() (list []uint64) {
 		}
 		list = append(list, cell)
 	}
+
 	return list
 }
 
@@ -118,6 +125,7 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 	if sharing == policy.ShareNone {
 		return nil, ErrUnshared
 	}
+
 	for _, path := range c.sharedPaths(digest, sharing) {
 		file, err := os.OpenFile(path, os.O_RDONLY|unix.O_NOFOLLOW, 0)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -126,6 +134,7 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 		if err != nil {
 			return nil, err
 		}
+
 		info, err := file.Stat()
 		if err == nil {
 			validOffset := 0 <= offset && offset <= info.Size()
@@ -133,6 +142,7 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 				err = ErrUnshared
 			}
 		}
+
 		if err == nil {
 			_, err = file.Seek(offset, 0)
 		}
@@ -140,10 +150,12 @@ func (c *Client) Shared(digest [32]byte, offset int64) (*os.File, error) {
 			file.Close()
 			return nil, err
 		}
+
 		now := time.Now()
 		_ = os.Chtimes(path, now, now) // for LRU eviction
 		return file, nil
 	}
+
 	return nil, ErrUnshared
 }
 
@@ -163,6 +175,7 @@ func (c *Client) keep(digest Digest, private bool, sharing Sharing) bool {
 	if _, err := os.Lstat(c.keptPath(digest, false)); err == nil {
 		return false // already cached as public
 	}
+
 	path := c.keptPath(digest, private)
 	if err := os.Rename(c.blobPath(digest), path); err != nil {
 		return false
@@ -170,6 +183,7 @@ func (c *Client) keep(digest Digest, private bool, sharing Sharing) bool {
 	if !private {
 		_ = os.Remove(c.keptPath(digest, true))
 	}
+
 	now := time.Now()
 	_ = os.Chtimes(path, now, now)
 	return true
@@ -190,18 +204,21 @@ func (c *Client) trimKept(wanted uint64) {
 	entries, _ := os.ReadDir(directory)
 	var infos []os.FileInfo
 	total := int64(0)
+
 	for _, entry := range entries {
 		if info, err := entry.Info(); err == nil && !strings.HasPrefix(entry.Name(), store.KeptLoaded) {
 			infos = append(infos, info)
 			total += info.Size()
 		}
 	}
+
 	slices.SortFunc(infos, func(a, b os.FileInfo) int {
 		if order := a.ModTime().Compare(b.ModTime()); order != 0 {
 			return order
 		}
 		return strings.Compare(a.Name(), b.Name())
 	})
+
 	for _, info := range infos {
 		if total <= c.options.KeptMax && store.CheckSpace(c.options.Directory, c.floor, wanted) == nil {
 			return

@@ -43,6 +43,7 @@ func (p *cells) Blob(_ context.Context, _, digest [32]byte, offset int64, avoid 
 		if containsNumber(avoid, number) {
 			continue
 		}
+
 		p.mutex.Lock()
 		p.asked = append(p.asked, fmt.Sprintf("%d %s %d", number, Digest(digest), offset))
 		p.mutex.Unlock()
@@ -50,12 +51,14 @@ func (p *cells) Blob(_ context.Context, _, digest [32]byte, offset int64, avoid 
 		if err != nil {
 			return nil, 0, err
 		}
+
 		ours, theirs := os.NewFile(uintptr(pair[0]), "blob"), os.NewFile(uintptr(pair[1]), "blob")
 		conn, err := net.FileConn(theirs)
 		theirs.Close()
 		if err != nil {
 			return nil, 0, err
 		}
+
 		answer := make(chan error, 1)
 		go func() {
 			defer conn.Close()
@@ -66,8 +69,10 @@ func (p *cells) Blob(_ context.Context, _, digest [32]byte, offset int64, avoid 
 			ours.Close()
 			continue
 		}
+
 		return ours, number, nil
 	}
+
 	return nil, 0, errors.New("no cell gives it")
 }
 
@@ -124,9 +129,11 @@ func kept(t *testing.T, c *Client) (list []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, entry := range entries {
 		list = append(list, entry.Name())
 	}
+
 	return list
 }
 
@@ -149,6 +156,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 	if n := len(kept(t, from)); n != 3 { // manifest, configuration, layer
 		t.Fatalf("%q is kept", kept(t, from))
 	}
+
 	r.Wrap(hangUp)
 	asked := len(r.Requests())
 	for range 2 {
@@ -162,11 +170,14 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 		if !strings.Contains(strings.Join(said, "\n"), "from cell 0000000000000001") {
 			t.Errorf("progress reports %q", said)
 		}
+
 		if len(c.avoid) != 0 {
 			t.Errorf("it avoids %v", c.avoid)
 		}
+
 		from = c
 	}
+
 	if n := len(r.Requests()); n != asked {
 		t.Errorf("the registry was asked %d times", n-asked)
 	}
@@ -180,6 +191,7 @@ func TestPeersThatLie(t *testing.T) {
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
 	digest := digestOf(t, r.Push(t, "x:1", image))
 	from := holder(t, r, "x:1", digest)
+
 	read := func(digest Digest, offset int64) []byte {
 		file, err := from.Shared(digest, offset)
 		if err != nil {
@@ -190,6 +202,7 @@ func TestPeersThatLie(t *testing.T) {
 		text, _ := io.ReadAll(file)
 		return text
 	}
+
 	for name, test := range map[string]struct {
 		send   cell
 		ranges bool // the download resumes
@@ -246,10 +259,12 @@ func TestPeersThatLie(t *testing.T) {
 					}
 					return test.send(digest, offset, out)
 				}}}
+
 				c := newClient(t, func(o *Options) {
 					o.Hosts, o.Peers, o.Share = hosts(r), peers, sharing(policy.SharePublic)
 					o.Timing.PeerStall, o.Timing.PeerWhole = 300*time.Millisecond, 700*time.Millisecond
 				})
+
 				asked := len(r.Requests())
 				if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 					t.Fatal(err)
@@ -257,10 +272,12 @@ func TestPeersThatLie(t *testing.T) {
 				if len(c.avoid) != 1 {
 					t.Errorf("it avoids %v", c.avoid)
 				}
+
 				ranged := strings.Contains(strings.Join(r.Requests()[asked:], "\n"), "bytes=")
 				if layersOnly && ranged != test.ranges {
 					t.Errorf("the registry was asked for %q", r.Requests()[asked:])
 				}
+
 				for _, name := range kept(t, c) { // only verified blobs are shared
 					text, err := os.ReadFile(filepath.Join(c.options.Directory, store.KeptName, name))
 					if err != nil || store.KeptBlobName(sha256.Sum256(text), false) != name {
@@ -280,18 +297,22 @@ func TestResumingPeerIsNotBlamed(t *testing.T) {
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
 	from := holder(t, r, "x:1", digest)
 	r.Wrap(hangUp)
+
 	peers := &cells{list: []cell{func(digest Digest, offset int64, out io.Writer) error {
 		file, err := from.Shared(digest, 0)
 		if err != nil {
 			return err
 		}
 		defer file.Close()
+
 		if info, err := file.Stat(); err != nil || info.Size() < 100<<10 {
 			return errHasNot
 		}
+
 		_, err = out.Write(bytes.Repeat([]byte("no"), 10<<10))
 		return err
 	}, honest(from)}}
+
 	c := newClient(t, func(o *Options) { o.Hosts, o.Peers = hosts(r), peers })
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Fatalf("%v; asked %q", err, peers.asked)
@@ -299,6 +320,7 @@ func TestResumingPeerIsNotBlamed(t *testing.T) {
 	if _, liar := c.avoid[1]; !liar || len(c.avoid) != 1 {
 		t.Errorf("it avoids %v", c.avoid)
 	}
+
 	all := strings.Join(peers.asked, "\n")
 	if !strings.Contains(all, " 20480") {
 		t.Errorf("the download was not resumed: %q", peers.asked)
@@ -310,6 +332,7 @@ func TestBlobSharingFollowsPolicy(t *testing.T) {
 	needRoot(t)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "content")))
+
 	r.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			if user, word, _ := q.BasicAuth(); user != "builder" || word != "secret" {
@@ -320,6 +343,7 @@ func TestBlobSharingFollowsPolicy(t *testing.T) {
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	credentials := writeCredentials(t, fmt.Sprintf("registry %s {\n username builder\n password secret\n}\n", r.Host))
 	for _, test := range []struct {
 		mode Sharing
@@ -335,13 +359,16 @@ func TestBlobSharingFollowsPolicy(t *testing.T) {
 		if list := kept(t, c); len(list) != test.kept {
 			t.Errorf("sharing %d, got with credentials: %q is kept", test.mode, list)
 		}
+
 		if test.mode != policy.ShareAll {
 			continue
 		}
+
 		file, err := c.Shared(digest, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		file.Close()
 		for _, mode = range []Sharing{policy.SharePublic, policy.ShareNone} {
 			if file, err := c.Shared(digest, 0); err == nil {
@@ -350,6 +377,7 @@ func TestBlobSharingFollowsPolicy(t *testing.T) {
 			}
 		}
 	}
+
 	r.Wrap(nil)
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
 	blob := c.blobPath(digest)
@@ -374,16 +402,19 @@ func TestBlobCacheIsBounded(t *testing.T) {
 	c := newClient(t, func(o *Options) {
 		o.Hosts, o.Share, o.KeptMax = hosts(r), sharing(policy.SharePublic), 400<<10
 	})
+
 	ensure := func(reference string, digest [32]byte) {
 		t.Helper()
 		if _, err := c.Ensure(testContext(t), r.Host+"/"+reference, digest, nil); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	ensure("x:1", first)
 	time.Sleep(10 * time.Millisecond)
 	ensure("y:1", second)
 	total := int64(0)
+
 	for _, name := range kept(t, c) {
 		info, err := os.Stat(filepath.Join(c.options.Directory, store.KeptName, name))
 		if err != nil {
@@ -391,6 +422,7 @@ func TestBlobCacheIsBounded(t *testing.T) {
 		}
 		total += info.Size()
 	}
+
 	if total > 400<<10 || total < 300<<10 {
 		t.Errorf("%d bytes are kept: %q", total, kept(t, c))
 	}
@@ -401,14 +433,17 @@ func TestBlobCacheIsBounded(t *testing.T) {
 	if _, err := c.Shared(second, -1); err == nil {
 		t.Error("accepted a negative offset")
 	}
+
 	if err := c.Remove(testContext(t), second); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range kept(t, c) {
 		if strings.Contains(name, Digest(second).Hex()) {
 			t.Errorf("%s is kept without its image", name)
 		}
 	}
+
 	c.trimKept(1 << 60) // more than any disk has
 	if list := kept(t, c); len(list) != 0 {
 		t.Errorf("%q is kept on a full disk", list)

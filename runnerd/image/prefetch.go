@@ -41,6 +41,7 @@ func (c *Client) want(p *pull) {
 	if len(c.awaiting) == 0 {
 		c.pullsIdle = make(chan struct{})
 	}
+
 	c.awaiting[p] = struct{}{}
 	for _, other := range c.pulls {
 		if !other.isWanted() && other != p {
@@ -52,8 +53,10 @@ func (c *Client) want(p *pull) {
 			}
 		}
 	}
+
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	close(p.wanted)
 	for _, promote := range p.promoteHooks {
 		if promote != nil {
@@ -87,10 +90,12 @@ func (p *pull) isWanted() bool {
 func (p *pull) onPromote(promote func()) (done func()) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	if p.isWanted() {
 		go promote()
 		return func() {}
 	}
+
 	n := len(p.promoteHooks)
 	p.promoteHooks = append(p.promoteHooks, promote)
 	return func() {
@@ -104,6 +109,7 @@ func (p *pull) onPromote(promote func()) (done func()) {
 func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Context, *pull) error) error {
 	turn, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
+
 	for {
 		c.mutex.Lock()
 		pullsIdle := c.pullsIdle
@@ -112,10 +118,12 @@ func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Con
 			p.yield, p.promoteHooks = cancel, nil
 			p.mutex.Unlock()
 		}
+
 		c.mutex.Unlock()
 		if pullsIdle == nil {
 			break
 		}
+
 		select {
 		case <-pullsIdle:
 		case <-p.wanted:
@@ -124,11 +132,13 @@ func (c *Client) runPrefetch(ctx context.Context, p *pull, work func(context.Con
 			return ctx.Err()
 		}
 	}
+
 	defer func() {
 		p.mutex.Lock()
 		p.yield = nil
 		p.mutex.Unlock()
 	}()
+
 	p.turn = turn
 	return work(ctx, p)
 }
@@ -141,6 +151,7 @@ func start(command *exec.Cmd, ahead bool) error {
 	if !ahead {
 		return command.Start()
 	}
+
 	started := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -148,6 +159,7 @@ func start(command *exec.Cmd, ahead bool) error {
 			started <- fmt.Errorf("lower the priority: %w", err)
 			return
 		}
+
 		err := command.Start()
 		if err == nil {
 			weighAutogroup(command.Process.Pid, niceLeast)
@@ -155,8 +167,10 @@ func start(command *exec.Cmd, ahead bool) error {
 		if unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), 0) == nil {
 			runtime.UnlockOSThread() // otherwise the lowered thread is discarded
 		}
+
 		started <- err
 	}()
+
 	return <-started
 }
 
@@ -211,6 +225,7 @@ func raiseLowered(session, nice int) {
 		if group, err := unix.Getpgid(pid); err != nil || group != session {
 			continue
 		}
+
 		threads, _ := os.ReadDir(filepath.Join("/proc", entry.Name(), "task"))
 		for _, thread := range threads {
 			// getpriority returns 20 minus the nice value.

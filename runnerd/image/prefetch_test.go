@@ -38,6 +38,7 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
 	done := make(chan error, 1)
 	go func() { done <- c.Prefetch(testContext(t), r.Host+"/slow:1", image) }()
+
 	within(t, "the first bytes of the layer", func() bool { // without them there is nothing to resume
 		blobs, _ := os.ReadDir(filepath.Join(c.options.Directory, "blobs"))
 		return len(blobs) > 2 && !slices.ContainsFunc(blobs, func(e os.DirEntry) bool {
@@ -48,10 +49,12 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 	if n := len(c.slots); n != 0 {
 		t.Errorf("it takes %d places", n)
 	}
+
 	start := time.Now()
 	if _, err := c.Ensure(testContext(t), r.Host+"/needed:1", needed, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("the foreground pull took %v", time.Since(start))
 	within(t, "going on", func() bool { return resumed(r, "/slow/blobs/") })
 	slow.Store(false)
@@ -61,8 +64,10 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 	if list := kept(t, c); len(list) != 6 { // resumed blobs are shared too
 		t.Errorf("the peer cache holds %q", list)
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if len(c.blobs)+len(c.awaiting)+len(c.pulls) > 0 || c.pullsIdle != nil {
 		t.Errorf("left: %d blobs, %d awaited of %d pulls", len(c.blobs), len(c.awaiting), len(c.pulls))
 	}
@@ -78,6 +83,7 @@ func TestPrefetchWaitsForActivePulls(t *testing.T) {
 		_, err := c.Ensure(testContext(t), r.Host+"/slow:1", image, nil)
 		done <- err
 	}()
+
 	within(t, "the beginning of the pull", func() bool { return len(c.slots) == 1 })
 	go func() { done <- c.Prefetch(testContext(t), r.Host+"/later:1", later) }()
 	time.Sleep(500 * time.Millisecond)
@@ -86,6 +92,7 @@ func TestPrefetchWaitsForActivePulls(t *testing.T) {
 			t.Errorf("it asked %s", line)
 		}
 	}
+
 	slow.Store(false)
 	for range 2 {
 		if err := <-done; err != nil {
@@ -108,22 +115,26 @@ func TestStartPromotesImagePrefetch(t *testing.T) {
 		_, err := c.Ensure(testContext(t), r.Host+"/slow:1", image, nil)
 		started <- err
 	}()
+
 	within(t, "the fetcher to run at normal priority", func() bool { return fetcher() == 0 })
 	expectAutogroup(t, "fetch", 0)
 	cancel() // the prefetch's caller cancels
 	if err := <-ahead; !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
+
 	slow.Store(false)
 	if err := <-started; err != nil {
 		t.Error(err)
 	}
+
 	manifests := 0
 	for _, line := range r.Requests() {
 		if strings.HasPrefix(line, "GET /v2/slow/manifests/") {
 			manifests++
 		}
 	}
+
 	if manifests != 1 {
 		t.Errorf("the manifest was fetched %d times: %q", manifests, r.Requests())
 	}
@@ -135,6 +146,7 @@ func expectAutogroup(t *testing.T, argument string, nice int) {
 	if on, err := os.ReadFile("/proc/sys/kernel/sched_autogroup_enabled"); err != nil || strings.TrimSpace(string(on)) != "1" {
 		return
 	}
+
 	within(t, "an autogroup with nice value "+strconv.Itoa(nice), func() bool {
 		children, _ := filepath.Glob("/proc/[0-9]*/autogroup")
 		for _, path := range children {
@@ -146,6 +158,7 @@ func expectAutogroup(t *testing.T, argument string, nice int) {
 				return strings.HasSuffix(strings.TrimSpace(string(text)), " nice "+strconv.Itoa(nice))
 			}
 		}
+
 		return false
 	})
 }
@@ -161,16 +174,20 @@ func niceOf(t *testing.T, argument string) int {
 		if err != nil || errStat != nil || !strings.HasPrefix(string(line), "runnerd\x00"+argument+"\x00") {
 			continue
 		}
+
 		fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+2:]))
 		if fields[1] != strconv.Itoa(os.Getpid()) {
 			continue
 		}
+
 		nice, _ := strconv.Atoi(fields[16])
 		if found >= 0 && found != nice {
 			return -1
 		}
+
 		found = nice
 	}
+
 	return found
 }
 
@@ -182,11 +199,13 @@ func TestModulePrefetch(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file.Close()
 	r.Wrap(func(http.Handler) http.Handler { return http.NotFoundHandler() })
 	if file, err = c.Module(testContext(t), "https://"+r.Host+"/slow.wasm", module, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	file.Close()
 	module[0]++
 	if _, err := c.PrefetchModule(testContext(t), "https://"+r.Host+"/none.wasm", module); err == nil {
@@ -203,6 +222,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	done := make(chan error, 1)
 	go func() { done <- c.Prefetch(testContext(t), r.Host+"/large:1", large) }()
+
 	unpacking := func() bool {
 		stages, _ := filepath.Glob(filepath.Join(c.options.Directory, "layers", "stage-*", "diff", "file"))
 		for _, path := range stages {
@@ -212,11 +232,13 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 		}
 		return false
 	}
+
 	within(t, "unpacking", unpacking)
 	start := time.Now()
 	if _, err := c.Ensure(testContext(t), r.Host+"/needed:1", needed, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	took := time.Since(start)
 	select {
 	case <-done:
@@ -224,6 +246,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 	default:
 		t.Logf("the foreground pull took %v", took)
 	}
+
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
@@ -242,6 +265,7 @@ func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
 		}
 		_ = command.Wait()
 	}
+
 	within(t, "the threads to exit", func() bool {
 		tasks, _ := os.ReadDir("/proc/self/task")
 		for _, task := range tasks {

@@ -39,15 +39,18 @@ func (c *Client) request(ctx context.Context, q store.Request, file *os.File, ea
 	if os.Geteuid() != 0 {
 		return store.Reply{}, &Refusal{ErrNoRoot.Error()}
 	}
+
 	for try := 0; ; try++ {
 		p, err := c.connect()
 		if err != nil {
 			return store.Reply{}, err
 		}
+
 		reply, err := p.request(ctx, q, file, each)
 		if errors.Is(err, errEnded) && try < 1 {
 			continue
 		}
+
 		return reply, err
 	}
 }
@@ -56,6 +59,7 @@ func (c *Client) request(ctx context.Context, q store.Request, file *os.File, ea
 func (c *Client) connect() (*process, error) {
 	c.storeMutex.Lock()
 	defer c.storeMutex.Unlock()
+
 	if c.process != nil {
 		select {
 		case <-c.process.ended:
@@ -63,16 +67,19 @@ func (c *Client) connect() (*process, error) {
 			return c.process, nil
 		}
 	}
+
 	c.mutex.Lock()
 	closed := c.closed
 	c.mutex.Unlock()
 	if closed {
 		return nil, os.ErrClosed
 	}
+
 	p, err := c.start()
 	if err != nil {
 		return nil, fmt.Errorf("cannot start the image store: %w", err)
 	}
+
 	c.process = p
 	return p, nil
 }
@@ -83,6 +90,7 @@ func (c *Client) start() (*process, error) {
 		return nil, err
 	}
 	defer theirs.Close()
+
 	arguments := append(c.options.Command[1:len(c.options.Command):len(c.options.Command)], store.Argument,
 		c.options.Directory, c.options.Idle.String())
 	command := exec.Command(c.options.Command[0], arguments...)
@@ -91,12 +99,14 @@ func (c *Client) start() (*process, error) {
 	command.Dir = "/"
 	command.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "GOTRACEBACK=single"}
 	command.ExtraFiles = []*os.File{theirs}
+
 	// The store gets an empty network namespace, and its own session so that Ctrl-C does not reach it.
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Cloneflags: unix.CLONE_NEWNET}
 	if err := command.Start(); err != nil {
 		conn.Close()
 		return nil, err
 	}
+
 	p := &process{conn: conn, pid: command.Process.Pid, waiting: map[uint64]chan store.Reply{}, ended: make(chan struct{})}
 	go func() {
 		p.over = p.read()
@@ -104,6 +114,7 @@ func (c *Client) start() (*process, error) {
 		conn.Close()
 		_ = command.Wait() // it logs its own errors
 	}()
+
 	return p, nil
 }
 
@@ -118,11 +129,13 @@ func (p *process) read() error {
 		if err != nil {
 			return errEnded
 		}
+
 		p.mutex.Lock()
 		waiting := p.waiting[reply.ID]
 		if reply.Done {
 			delete(p.waiting, reply.ID)
 		}
+
 		p.mutex.Unlock()
 		if waiting != nil {
 			waiting <- reply
@@ -146,8 +159,10 @@ func (p *process) request(ctx context.Context, q store.Request, file *os.File, e
 			case <-ctx.Done():
 			}
 		}
+
 		return store.Reply{}, fmt.Errorf("%w: %w", errEnded, err)
 	}
+
 	for {
 		select {
 		case reply := <-replies:
@@ -196,5 +211,6 @@ func replyError(r *store.Reply) error {
 	case r.Refused:
 		return &Refusal{r.Error}
 	}
+
 	return errors.New(r.Error)
 }

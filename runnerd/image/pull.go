@@ -53,14 +53,17 @@ func (p *pull) report(progress Progress) {
 func (p *pull) join(progress func(Progress)) (id int, ok bool) {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	if p.waiters == nil {
 		return 0, false
 	}
+
 	p.next++
 	p.waiters[p.next] = progress
 	if progress != nil && p.last != (Progress{}) {
 		progress(p.last)
 	}
+
 	return p.next, true
 }
 
@@ -83,6 +86,7 @@ func (c *Client) share(ctx context.Context, digest Digest, ahead bool, progress 
 	if pause == nil {
 		pause = func(context.Context) error { return nil }
 	}
+
 	for {
 		p, id, err := c.joinPull(digest, ahead, progress, pause, work)
 		if err != nil {
@@ -91,6 +95,7 @@ func (c *Client) share(ctx context.Context, digest Digest, ahead bool, progress 
 		if p == nil {
 			continue // that pull was just cancelled
 		}
+
 		select {
 		case <-p.over:
 			p.leave(id)
@@ -107,9 +112,11 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 ) (*pull, int, error) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.closed {
 		return nil, 0, os.ErrClosed
 	}
+
 	if p := c.pulls[digest]; p != nil {
 		if id, ok := p.join(progress); ok {
 			if !ahead {
@@ -117,36 +124,44 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 			}
 			return p, id, nil
 		}
+
 		c.mutex.Unlock()
 		<-p.over
 		c.mutex.Lock()
 		return nil, 0, nil
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	p := &pull{cancel: cancel, over: make(chan struct{}), waiters: map[int]func(Progress){}, turn: ctx,
 		wanted: make(chan struct{})}
 	id, _ := p.join(progress)
+
 	c.pulls[digest] = p
 	if !ahead {
 		c.want(p)
 	}
+
 	go func() {
 		defer cancel()
+
 		if !ahead {
 			_ = pause(ctx) // fails only if ctx is done
 		}
 		if p.err = c.turns(ctx, p, work); p.err != nil {
 			_ = os.Remove(c.unfinishedPath(digest)) // a preempted module's partial download
 		}
+
 		c.mutex.Lock()
 		for blob := range p.held { // cancelled between turns
 			c.letGo(blob)
 		}
+
 		delete(c.pulls, digest)
 		c.unwant(p)
 		c.mutex.Unlock()
 		close(p.over)
 	}()
+
 	return p, id, nil
 }
 
@@ -155,15 +170,18 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	if os.Geteuid() != 0 {
 		return &Refusal{ErrNoRoot.Error()}
 	}
+
 	full, _, _, err := registry.Normalize(reference)
 	if err != nil {
 		return &Refusal{fmt.Sprintf("invalid image reference %.200q: %v", reference, err)}
 	}
+
 	job := &registry.Job{Kind: registry.JobImage, Reference: full, Digest: digest, Architecture: architecture,
 		Peers: c.options.Peers != nil}
 	b := &imageBlobs{client: c, image: digest, job: job, pull: p, used: p.held}
 	p.held = nil
 	defer func() { b.end(err) }()
+
 	last, err := c.fetch(job, b, p)
 	if err != nil {
 		return err
@@ -175,6 +193,7 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 	if err = c.importImage(ctx, full, digest, p); err != nil {
 		err = fmt.Errorf("image %s: %w", full, err)
 	}
+
 	return err
 }
 
@@ -185,12 +204,14 @@ func (c *Client) importImage(ctx context.Context, full string, digest Digest, p 
 	if q.Prefetch {
 		defer p.managePriority(c.raiseStore)()
 	}
+
 	reply, err := c.request(ctx, q, nil, func(r store.Reply) {
 		p.report(Progress{Layer: r.Layer, Layers: r.Layers, Bytes: r.Bytes, Unpacking: true})
 	})
 	if err != nil && reply.Preempted {
 		return errYield
 	}
+
 	return err
 }
 
@@ -220,6 +241,7 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	if size < 0 || size > manifest.LayerSizeMax {
 		return nil, 0, errBlobSize
 	}
+
 	b.passOn()
 	use := b.use(digest)
 	select {
@@ -228,11 +250,13 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	case <-ctx.Done():
 		return nil, 0, ctx.Err()
 	}
+
 	path := b.client.blobPath(digest)
 	file, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, 0, err
 	}
+
 	info, err := file.Stat()
 	if err == nil && info.Size() > size {
 		err = file.Truncate(0)
@@ -241,8 +265,10 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 		file.Close()
 		return nil, 0, err
 	}
+
 	offset := info.Size()
 	b.client.mutex.Lock()
+
 	// Data left by an earlier run has an unknown origin, so treat it as private.
 	leftOver := offset > 0 && !use.opened
 	use.private = use.private || b.job.Credentials != nil || leftOver
@@ -251,6 +277,7 @@ func (b *imageBlobs) blob(ctx context.Context, digest Digest, size int64) (*os.F
 	if offset > size {
 		offset = 0
 	}
+
 	return file, offset, nil
 }
 
@@ -259,12 +286,14 @@ func (b *imageBlobs) use(digest Digest) *blobUse {
 	c := b.client
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	use := c.blobs[digest]
 	if use == nil {
 		use = &blobUse{turn: make(chan struct{}, 1)}
 		use.turn <- struct{}{}
 		c.blobs[digest] = use
 	}
+
 	if b.used == nil {
 		b.used = map[Digest]bool{}
 	}
@@ -272,6 +301,7 @@ func (b *imageBlobs) use(digest Digest) *blobUse {
 		b.used[digest] = true
 		use.users++
 	}
+
 	return use
 }
 
@@ -288,6 +318,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 	for i, l := range layers {
 		diffs[i] = l.Diff
 	}
+
 	reply, err := b.client.request(ctx, store.Request{Operation: store.OperationMissing, Diffs: diffs}, nil, nil)
 	if err != nil {
 		return nil, err
@@ -295,6 +326,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 	if len(reply.Missing) != len(layers) {
 		return nil, fmt.Errorf("the image store returned the status of %d layers, expected %d", len(reply.Missing), len(layers))
 	}
+
 	wanted := uint64(0)
 	for i, l := range layers {
 		if l.Size < 0 || l.Size > manifest.LayerSizeMax {
@@ -304,6 +336,7 @@ func (b *imageBlobs) layers(ctx context.Context, layers []registry.Layer) ([]boo
 			wanted += uint64(l.Size)
 		}
 	}
+
 	return reply.Missing, b.reserve(wanted)
 }
 
@@ -312,11 +345,13 @@ func (b *imageBlobs) reserve(wanted uint64) error {
 	c := b.client
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.trimKept(c.reserved + unpackedEstimate*wanted) // evict the peer cache first
 	if err := store.CheckSpace(c.options.Directory, c.floor, c.reserved+wanted); err != nil {
 		c.missed.Store(&Shortage{Wanted: c.floor + c.reserved + wanted})
 		return err
 	}
+
 	c.reserved += wanted
 	b.reserved += wanted
 	return nil
@@ -332,11 +367,13 @@ func (b *imageBlobs) end(err error) {
 	sharing := c.options.Share() // call without the lock, which the callback may need
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.reserved -= b.reserved
 	if preempted(err) {
 		b.pull.held = b.used
 		return
 	}
+
 	var refused *Refusal
 	for digest := range b.used {
 		use, last := c.letGo(digest)
@@ -350,6 +387,7 @@ func (b *imageBlobs) end(err error) {
 			_ = os.Remove(c.blobPath(digest))
 		}
 	}
+
 	c.trimKept(0)
 }
 

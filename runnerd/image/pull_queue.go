@@ -34,9 +34,11 @@ func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, 
 			}
 			continue
 		}
+
 		if err := c.takeTurn(ctx, p, slow); err != nil {
 			return err
 		}
+
 		start := time.Now()
 		p.turn = ctx
 		err := work(ctx, p)
@@ -57,8 +59,10 @@ func (c *Client) takeTurn(ctx context.Context, p *pull, slow bool) error {
 		return nil
 	default:
 	}
+
 	c.count(1)
 	defer c.count(-1)
+
 	p.report(Progress{Queued: true, Slow: slow})
 	select {
 	case c.slots <- struct{}{}:
@@ -96,10 +100,12 @@ func (p *pace) slow(now time.Time, bytes int64) bool {
 		p.mark, p.bytes = now, bytes
 		return false
 	}
+
 	since := now.Sub(p.mark)
 	if since < p.after {
 		return false
 	}
+
 	slow := bytes-p.bytes < int64(since.Seconds()*slowRate)
 	p.mark, p.bytes = now, bytes
 	return slow && p.awaited()

@@ -40,12 +40,15 @@ func (d *drip) Write(p []byte) (int, error) {
 				}
 			}
 		}
+
 		if _, err := d.ResponseWriter.Write(p[n : n+size]); err != nil {
 			return n, err
 		}
+
 		d.sent, n = d.sent+size, n+size
 		_ = http.NewResponseController(d.ResponseWriter).Flush()
 	}
+
 	return len(p), nil
 }
 
@@ -56,6 +59,7 @@ func slowRegistry(t *testing.T) (r *imagetest.Registry, slow *atomic.Bool, image
 	image = digestOf(t, r.Push(t, "slow:1", small(t, runtime.GOARCH, incompressible(400<<10))))
 	content := moduleMagic + "\x01\x00\x00\x00" + incompressible(400<<10)
 	module = sha(content)
+
 	r.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 			if strings.Contains(q.URL.Path, "/slow/blobs/") || q.URL.Path == "/slow.wasm" {
@@ -68,6 +72,7 @@ func slowRegistry(t *testing.T) (r *imagetest.Registry, slow *atomic.Bool, image
 			inner.ServeHTTP(w, q)
 		})
 	})
+
 	slow.Store(true)
 	return r, slow, image, module
 }
@@ -107,6 +112,7 @@ func TestSlowPullsArePreempted(t *testing.T) {
 		_, err := c.Ensure(testContext(t), r.Host+"/slow:1", image, ofImage.add)
 		done <- err
 	}()
+
 	go func() {
 		file, err := c.Module(testContext(t), "https://"+r.Host+"/slow.wasm", module, ofModule.add)
 		if err == nil {
@@ -114,11 +120,13 @@ func TestSlowPullsArePreempted(t *testing.T) {
 		}
 		done <- err
 	}()
+
 	for end := time.Now().Add(10 * time.Second); len(c.slots) < pullsAtOnce; time.Sleep(10 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatal("the slow pulls did not start")
 		}
 	}
+
 	start := time.Now()
 	if _, err := c.Ensure(testContext(t), r.Host+"/fast:1", fast, ofFast.add); err != nil {
 		t.Fatal(err)
@@ -129,12 +137,15 @@ func TestSlowPullsArePreempted(t *testing.T) {
 	if !strings.HasPrefix(ofFast.String(), "waiting for two other pulls; ") {
 		t.Errorf("progress of the fast pull: %s", ofFast.String())
 	}
+
 	if text := ofImage.String() + ofModule.String(); !strings.Contains(text, "waiting for two other pulls: preempted for being slower than 32 KiB/s") {
 		t.Errorf("progress of the slow pulls: %s", text)
 	}
+
 	// The slow pulls now preempt each other and keep their data.
 	c.count(1) // simulate a permanently queued pull
 	defer c.count(-1)
+
 	for _, path := range []string{"/blobs/", "/slow.wasm"} {
 		for end := time.Now().Add(40 * time.Second); !resumed(r, path); time.Sleep(20 * time.Millisecond) {
 			if time.Now().After(end) {
@@ -142,22 +153,27 @@ func TestSlowPullsArePreempted(t *testing.T) {
 			}
 		}
 	}
+
 	slow.Store(false)
 	for range 2 {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	}
+
 	for _, left := range c.remains(t) {
 		if strings.Contains(left, unfinishedPrefix) {
 			t.Errorf("left %s", left)
 		}
 	}
+
 	if list := kept(t, c); len(list) != 6 { // manifest, configuration, layer of two images
 		t.Errorf("the peer cache holds %q", list)
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if len(c.blobs) > 0 {
 		t.Errorf("%d blobs are still in use", len(c.blobs))
 	}
@@ -168,6 +184,7 @@ func TestCancelledSlowPullReleasesBlobs(t *testing.T) {
 	c := newClient(t, func(*Options) {})
 	digest := Digest{1}
 	ctx, cancel := context.WithCancel(testContext(t))
+
 	err := c.share(ctx, digest, false, func(p Progress) {
 		if p.Slow {
 			cancel()
@@ -184,6 +201,7 @@ func TestCancelledSlowPullReleasesBlobs(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
+
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		c.mutex.Lock()
 		left, pulls := len(c.blobs), len(c.pulls)
@@ -205,9 +223,11 @@ func TestCancelledSlowModuleIsRemoved(t *testing.T) {
 	c.count(1)
 	ctx, cancel := context.WithCancel(testContext(t))
 	defer cancel()
+
 	preempted := make(chan struct{})
 	var once sync.Once
 	done := make(chan error, 1)
+
 	go func() {
 		_, err := c.Module(ctx, "https://"+r.Host+"/slow.wasm", module, func(p Progress) {
 			switch {
@@ -217,20 +237,25 @@ func TestCancelledSlowModuleIsRemoved(t *testing.T) {
 				once.Do(func() { close(preempted) })
 			}
 		})
+
 		done <- err
 	}()
+
 	select {
 	case <-preempted:
 	case err := <-done:
 		t.Fatal(err)
 	}
+
 	if _, err := os.Stat(c.unfinishedPath(module)); err != nil {
 		t.Fatal("nothing was kept: ", err)
 	}
+
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Error(err)
 	}
+
 	for end := time.Now().Add(10 * time.Second); ; time.Sleep(time.Millisecond) {
 		if _, err := os.Stat(c.unfinishedPath(module)); errors.Is(err, fs.ErrNotExist) {
 			return
@@ -261,10 +286,12 @@ func TestLoneSlowPullIsNotPreempted(t *testing.T) {
 		_, err := c.Ensure(testContext(t), r.Host+"/slow:1", image, nil)
 		done <- err
 	}()
+
 	time.Sleep(1500 * time.Millisecond)
 	if resumed(r, "/blobs/") {
 		t.Errorf("it was interrupted: %q", r.Requests())
 	}
+
 	slow.Store(false)
 	if err := <-done; err != nil {
 		t.Error(err)
@@ -276,6 +303,7 @@ func TestPaceIsAnAverage(t *testing.T) {
 	at := func(seconds float64) time.Time { return start.Add(time.Duration(seconds * float64(time.Second))) }
 	waits := true
 	p := pace{after: 10 * time.Second, awaited: func() bool { return waits }, mark: start, bytes: 1 << 20}
+
 	for _, c := range []struct {
 		seconds float64
 		bytes   int64
@@ -300,6 +328,7 @@ func TestPaceIsAnAverage(t *testing.T) {
 			t.Errorf("after %v s, %d bytes: %v", c.seconds, c.bytes, got)
 		}
 	}
+
 	p.awaited = nil
 	if p.slow(at(1000), 0) {
 		t.Error("preempted with preemption disabled")

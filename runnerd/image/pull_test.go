@@ -52,6 +52,7 @@ func (c *Client) remains(t testing.TB) (list []string) {
 			list = append(list, name+"/"+entry.Name())
 		}
 	}
+
 	return list
 }
 
@@ -61,11 +62,13 @@ func (c *Client) expectRefusal(t testing.TB, r *imagetest.Registry, digest [32]b
 	if err == nil {
 		t.Fatal("it was pulled")
 	}
+
 	for _, word := range words {
 		if !strings.Contains(err.Error(), word) {
 			t.Errorf("%q does not contain %q", err, word)
 		}
 	}
+
 	if left := c.remains(t); len(left) > 0 {
 		t.Errorf("left %q", left)
 	}
@@ -93,10 +96,12 @@ func TestHostileRegistry(t *testing.T) {
 	digest := digestOf(t, r.Push(t, "x:1", image))
 	other := small(t, runtime.GOARCH, "something else")
 	r.Push(t, "other:1", other)
+
 	raw, err := other.RawManifest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	private := imagetest.NewPlainRegistry(t)
 	for name, c := range map[string]struct {
 		wrap func(http.Handler) http.Handler
@@ -169,12 +174,14 @@ func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 	if err != nil {
 		t.Error(err)
 	}
+
 	for _, layer := range layers {
 		if digest, _ := layer.Digest(); strings.HasSuffix(path, digest.String()) {
 			size, _ := layer.Size()
 			return size
 		}
 	}
+
 	config, _ := image.RawConfigFile()
 	return int64(len(config))
 }
@@ -186,6 +193,7 @@ func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 	image := small(t, runtime.GOARCH, "x")
 	digest := digestOf(t, secure.Push(t, "x:1", image))
 	plain.Push(t, "x:1", image)
+
 	for name, c := range map[string]struct {
 		registry *imagetest.Registry
 		host     Host
@@ -203,6 +211,7 @@ func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 			client.expectRefusal(t, c.registry, digest, c.want)
 		})
 	}
+
 	client := newClient(t, func(o *Options) { o.Hosts = hosts(plain) })
 	if _, err := client.Ensure(testContext(t), plain.Host+"/x:1", digest, nil); err != nil {
 		t.Errorf("listed with http and private: %v", err)
@@ -216,14 +225,17 @@ func TestTheTagMayMove(t *testing.T) {
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "first")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
+
 	resolved, err := c.Resolve(testContext(t), r.Host+"/x:1")
 	if err != nil || resolved.Digest != first || len(resolved.Architectures) != 1 || resolved.Architectures[0] != runtime.GOARCH {
 		t.Fatalf("%+v, %v", resolved, err)
 	}
+
 	second := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "second")))
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", first, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	rootfs, err := c.Mount(testContext(t), "x-0", first, IDRange{}, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -231,12 +243,14 @@ func TestTheTagMayMove(t *testing.T) {
 	if text, err := os.ReadFile(filepath.Join(rootfs, "file")); err != nil || string(text) != "first" {
 		t.Errorf("%q, %v", text, err)
 	}
+
 	asked := 0
 	for _, request := range r.Requests() {
 		if strings.HasPrefix(request, "GET /v2/x/manifests/1 ") {
 			asked++
 		}
 	}
+
 	if asked != 1 {
 		t.Errorf("the tag was asked for %d times, want once, by Resolve", asked)
 	}
@@ -257,14 +271,17 @@ func TestPullSelectsHostArchitecture(t *testing.T) {
 		mutate.IndexAddendum{Add: small(t, runtime.GOARCH, "right"), Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: runtime.GOARCH}}})
 	digest := digestOf(t, r.PushIndex(t, "x:1", index))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
+
 	resolved, err := c.Resolve(testContext(t), r.Host+"/x:1")
 	if err != nil || resolved.Digest != digest || fmt.Sprint(resolved.Architectures) != fmt.Sprint([]string{runtime.GOARCH, "s390x"}) {
 		t.Errorf("%+v, %v", resolved, err)
 	}
+
 	config, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
 	if err != nil || config.Architecture != runtime.GOARCH {
 		t.Errorf("%+v, %v", config, err)
 	}
+
 	lonely := mutate.AppendManifests(empty.Index, mutate.IndexAddendum{Add: small(t, "s390x", "wrong"),
 		Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}}})
 	other := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
@@ -313,18 +330,21 @@ func TestInterruptedPullResumes(t *testing.T) {
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Fatal(err)
 	}
+
 	resumed := 0
 	for _, request := range r.Requests() {
 		if strings.Contains(request, "bytes=") {
 			resumed++
 		}
 	}
+
 	if resumed < 3 {
 		t.Errorf("%d requests for a range: %q", resumed, r.Requests())
 	}
 	if left := c.remains(t); len(left) != 2 { // a layer and an image
 		t.Errorf("left %q", left)
 	}
+
 	// Without range support, a registry that always disconnects cannot be pulled from. The partial blob is kept.
 	second := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	r.Wrap(cut(300<<10, false))
@@ -332,18 +352,21 @@ func TestInterruptedPullResumes(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "disconnected") {
 		t.Fatalf("%v", err)
 	}
+
 	var blob string
 	for _, name := range second.remains(t) {
 		if info, err := os.Stat(filepath.Join(second.options.Directory, name)); err == nil && info.Size() > 100<<10 {
 			blob = filepath.Join(second.options.Directory, name)
 		}
 	}
+
 	if blob == "" {
 		t.Fatalf("nothing was kept: %q", second.remains(t))
 	}
 	if err := os.WriteFile(blob, make([]byte, 200<<10), 0o600); err != nil { // corrupt it
 		t.Fatal(err)
 	}
+
 	r.Wrap(nil)
 	if _, err := second.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Error(err)
@@ -357,6 +380,7 @@ func TestStalledRegistryTimesOut(t *testing.T) {
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(100<<10))))
 	over := make(chan struct{})
 	defer close(over)
+
 	r.Wrap(onBlob(func(w http.ResponseWriter, q *http.Request) {
 		w.Write([]byte("{"))
 		w.(http.Flusher).Flush()
@@ -365,16 +389,19 @@ func TestStalledRegistryTimesOut(t *testing.T) {
 		case <-q.Context().Done():
 		}
 	}))
+
 	c := newClient(t, func(o *Options) {
 		o.Hosts = hosts(r)
 		o.Timing.Stall = 300 * time.Millisecond
 		o.Timing.Whole = 10 * time.Second
 	})
+
 	start := time.Now()
 	_, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
 	if err == nil || !strings.Contains(err.Error(), "sent no data for") || time.Since(start) > 12*time.Second {
 		t.Errorf("%v after %v", err, time.Since(start))
 	}
+
 	c.options.Timing.Whole, c.options.Timing.Stall = 500*time.Millisecond, time.Minute
 	_, err = c.Ensure(testContext(t), r.Host+"/x:1", digest, nil)
 	if err == nil || !strings.Contains(err.Error(), "took more than 500ms") {
@@ -391,6 +418,7 @@ func TestConcurrentCallersSharePull(t *testing.T) {
 	for i := range 4 {
 		digests = append(digests, digestOf(t, r.Push(t, fmt.Sprintf("x%d:1", i), small(t, runtime.GOARCH, fmt.Sprint("image ", i)))))
 	}
+
 	var now, most atomic.Int32
 	r.Wrap(func(inner http.Handler) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
@@ -400,10 +428,12 @@ func TestConcurrentCallersSharePull(t *testing.T) {
 			now.Add(-1)
 		})
 	})
+
 	before := len(r.Requests())
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	var group sync.WaitGroup
 	var reports atomic.Int32
+
 	for i, digest := range digests {
 		for range 3 {
 			group.Go(func() {
@@ -414,6 +444,7 @@ func TestConcurrentCallersSharePull(t *testing.T) {
 			})
 		}
 	}
+
 	group.Wait()
 	// Each pull: ping, manifest, configuration, layer.
 	if n := len(r.Requests()) - before; n != 4*len(digests) {
@@ -436,12 +467,14 @@ func TestPullIsCancelledWithLastWaiter(t *testing.T) {
 		reached <- struct{}{}
 		<-q.Context().Done()
 	}))
+
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r); o.Timing.Stall = time.Minute })
 	ctx, cancel := context.WithCancel(testContext(t))
 	go func() { <-reached; cancel() }()
 	if _, err := c.Ensure(ctx, r.Host+"/x:1", digest, nil); !errors.Is(err, context.Canceled) {
 		t.Errorf("%v", err)
 	}
+
 	for deadline := time.Now().Add(5 * time.Second); ; time.Sleep(5 * time.Millisecond) {
 		c.mutex.Lock()
 		n := len(c.pulls)
@@ -453,6 +486,7 @@ func TestPullIsCancelledWithLastWaiter(t *testing.T) {
 			t.Fatal("the pull is still running")
 		}
 	}
+
 	r.Wrap(nil)
 	if _, err := c.Ensure(testContext(t), r.Host+"/x:1", digest, nil); err != nil {
 		t.Error(err)
@@ -466,6 +500,7 @@ func TestMissingLocalImageSuggestsLoad(t *testing.T) {
 	c := newClient(t, nil)
 	_, pulled := c.Pull(testContext(t), "localhost/x", Digest{1}, nil)
 	_, ensured := c.Ensure(testContext(t), "localhost/x", Digest{1}, nil)
+
 	for _, err := range []error{pulled, ensured} {
 		var refused *Refusal
 		if !errors.As(err, &refused) || !strings.Contains(err.Error(), "is not loaded on any reachable cell: run colloid image load") {

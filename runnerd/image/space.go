@@ -24,11 +24,13 @@ func (c *Client) Space() Space {
 	if unix.Statfs(c.options.Directory, &stat) != nil || stat.Blocks == 0 {
 		return Space{}
 	}
+
 	space := Space{Free: stat.Bavail * uint64(stat.Bsize), Total: stat.Blocks * uint64(stat.Bsize), Floor: c.floor}
 	if stat.Files > 0 {
 		space.InodeBytes = (space.Total + stat.Files - 1) / stat.Files
 		space.Free = min(space.Free, stat.Ffree*space.InodeBytes)
 	}
+
 	return space
 }
 

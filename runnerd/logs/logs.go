@@ -54,9 +54,11 @@ var ErrGone = errors.New("the instance no longer exists")
 func Copy(ctx context.Context, directory string, options Options, to Sink) error {
 	r := &reader{directory: directory, to: to}
 	defer r.closeAll()
+
 	if err := r.openKept(options); err != nil {
 		return err
 	}
+
 	for _, f := range r.kept {
 		r.file = f
 		for {
@@ -69,15 +71,18 @@ func Copy(ctx context.Context, directory string, options Options, to Sink) error
 			}
 		}
 	}
+
 	if !options.Follow {
 		if len(r.line) == 0 {
 			return nil
 		}
 		return r.flush(false)
 	}
+
 	if err := to.Present(); err != nil {
 		return err
 	}
+
 	return r.follow(ctx)
 }
 
@@ -136,10 +141,12 @@ func (r *reader) open(name string) (*logFile, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	f := &logFile{file: file, times: shim.OpenTimes(r.directory, file)}
 	if info, err := file.Stat(); err == nil {
 		f.end = info.Size()
 	}
+
 	return f, nil
 }
 
@@ -152,6 +159,7 @@ func (r *reader) openKept(options Options) error {
 	if err != nil {
 		return err
 	}
+
 	r.kept = []*logFile{current}
 	// During a concurrent rotation, this may be the file that is already open.
 	if old, err := r.open(shim.FileLogOld); err == nil {
@@ -161,6 +169,7 @@ func (r *reader) openKept(options Options) error {
 			r.kept = []*logFile{old, current}
 		}
 	}
+
 	if since := options.SinceUnixMilliseconds; since > 0 {
 		for _, f := range r.kept {
 			if since >= Never {
@@ -170,9 +179,11 @@ func (r *reader) openKept(options Options) error {
 			f.position = f.lineStart(f.times.Since(since, f.end))
 		}
 	}
+
 	if options.TailLines > 0 {
 		return r.tail(int(options.TailLines))
 	}
+
 	return nil
 }
 
@@ -181,6 +192,7 @@ func (f *logFile) lineStart(position int64) int64 {
 	if position == 0 || position >= f.end {
 		return position
 	}
+
 	var block [4096]byte
 	for position--; position < f.end; {
 		n, err := f.file.ReadAt(block[:], position)
@@ -192,6 +204,7 @@ func (f *logFile) lineStart(position int64) int64 {
 			break
 		}
 	}
+
 	return min(position, f.end)
 }
 
@@ -203,12 +216,15 @@ func (r *reader) tail(count int) error {
 			f.position = f.end
 			continue
 		}
+
 		position, left, err := f.back(count, r.buffer[:])
 		if err != nil {
 			return err
 		}
+
 		f.position, count = max(f.position, position), left
 	}
+
 	return nil
 }
 
@@ -222,6 +238,7 @@ func (f *logFile) back(count int, block []byte) (position int64, missing int, er
 		if failed || n == 0 {
 			return 0, 0, err
 		}
+
 		for i := n - 1; i >= 0; i-- {
 			at := start + int64(i)
 			if block[i] != '\n' || at == f.end-1 {
@@ -231,11 +248,14 @@ func (f *logFile) back(count int, block []byte) (position int64, missing int, er
 				return at + 1, 0, nil
 			}
 		}
+
 		end = start
 	}
+
 	if f.end > f.position {
 		count-- // the first line has no newline before it
 	}
+
 	return f.position, max(0, count), nil
 }
 
@@ -246,11 +266,13 @@ func (r *reader) read() (int, error) {
 	if err != nil && err != io.EOF {
 		return 0, err
 	}
+
 	rest := r.buffer[:n]
 	for len(rest) > 0 {
 		if len(r.line) == 0 && !r.begun {
 			r.lineTime = r.timeOf(f.position)
 		}
+
 		i := bytes.IndexByte(rest, '\n')
 		piece := rest[:min(len(rest), attach.LineMax-len(r.line))]
 		if i >= 0 && i <= len(piece) {
@@ -258,6 +280,7 @@ func (r *reader) read() (int, error) {
 		} else {
 			i = -1
 		}
+
 		r.line = append(r.line, piece...)
 		taken := len(piece)
 		switch {
@@ -269,13 +292,16 @@ func (r *reader) read() (int, error) {
 		default:
 			err = nil
 		}
+
 		if err != nil {
 			return n, err
 		}
+
 		rest = rest[taken:]
 		f.position += int64(taken)
 		r.lineSince = time.Now()
 	}
+
 	return n, nil
 }
 
@@ -285,12 +311,14 @@ func (r *reader) timeOf(position int64) int64 {
 		// The shim creates and renames the timestamp file after the log, so it may exist by now.
 		f.looked, f.times = time.Now(), shim.OpenTimes(r.directory, f.file)
 	}
+
 	if position >= f.until || f.milliseconds == 0 {
 		f.milliseconds, f.until = f.times.At(position)
 		if f.until == 1<<63-1 { // past the newest timestamp, so look it up again
 			f.until = position + 1
 		}
 	}
+
 	return f.milliseconds
 }
 
@@ -309,6 +337,7 @@ func (r *reader) flush(partial bool) error {
 func (r *reader) follow(ctx context.Context) error {
 	tick := time.NewTicker(Interval)
 	defer tick.Stop()
+
 	for {
 		n, err := r.advance()
 		if err != nil {
@@ -317,14 +346,17 @@ func (r *reader) follow(ctx context.Context) error {
 		if n > 0 {
 			continue
 		}
+
 		if len(r.line) > 0 && time.Since(r.lineSince) >= partialAfter {
 			if err := r.flush(true); err != nil {
 				return err
 			}
 		}
+
 		if err := r.to.Idle(); err != nil {
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -343,6 +375,7 @@ func (r *reader) advance() (int, error) {
 			return n, err
 		}
 	}
+
 	info, err := os.Lstat(filepath.Join(r.directory, shim.FileLog))
 	if err != nil {
 		if _, err := os.Lstat(r.directory); errors.Is(err, fs.ErrNotExist) {
@@ -350,18 +383,22 @@ func (r *reader) advance() (int, error) {
 		}
 		return 0, nil // mid-rotation, or not created yet
 	}
+
 	if r.file != nil && inodeOf(info) == r.file.inode() {
 		return 0, nil
 	}
+
 	if r.file != nil { // finish the rotated file
 		if n, err := r.read(); n > 0 || err != nil {
 			return n, err
 		}
 	}
+
 	next, err := r.open(shim.FileLog)
 	if err != nil {
 		return 0, nil
 	}
+
 	if old, err := r.open(shim.FileLogOld); err == nil { // after two rotations, this file is still unread
 		if r.file == nil || r.skipped(old, next) {
 			next.close()
@@ -370,9 +407,11 @@ func (r *reader) advance() (int, error) {
 			old.close()
 		}
 	}
+
 	if r.file != nil {
 		r.file.close()
 	}
+
 	r.kept, r.file = []*logFile{next}, next
 	return 1, nil
 }

@@ -30,11 +30,13 @@ type collector struct {
 func (c *collector) Line(l attach.Line) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.open {
 		c.lines[len(c.lines)-1] += string(l.Text)
 	} else {
 		c.lines, c.times = append(c.lines, string(l.Text)), append(c.times, l.UnixMilliseconds)
 	}
+
 	c.open = l.Partial
 	return nil
 }
@@ -97,6 +99,7 @@ func TestTailCrossesFiles(t *testing.T) {
 			fmt.Fprintln(&current, line)
 		}
 	}
+
 	write(t, directory, shim.FileLogOld, old.String())
 	write(t, directory, shim.FileLog, current.String()+"no end")
 	all = append(all, "no end")
@@ -130,14 +133,17 @@ func TestStampsThatComeLaterAreFound(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(directory, shim.FileLog), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	c := &collector{}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	go func() { _ = Copy(ctx, directory, Options{Follow: true}, c) }()
 	time.Sleep(2 * Interval) // wait for the reader to open the log
 	pipe, feed := io.Pipe()
 	go func() { _ = shim.Drain(directory, 0, pipe) }()
 	defer feed.Close()
+
 	began := time.Now().UnixMilli()
 	fmt.Fprintln(feed, "first")
 	c.wait(t, "the line", func() bool { return len(c.lines) == 1 })
@@ -164,6 +170,7 @@ func TestFollowCrossesRotations(t *testing.T) {
 	fmt.Fprint(feed, "pass")
 	c.wait(t, "part of a line", func() bool { return len(c.lines) == 2 && c.lines[1] == "pass" })
 	fmt.Fprintln(feed, "word")
+
 	for i := range lines / 100 {
 		var block strings.Builder
 		for j := range 100 {
@@ -174,12 +181,14 @@ func TestFollowCrossesRotations(t *testing.T) {
 			time.Sleep(time.Millisecond)
 		}
 	}
+
 	c.wait(t, "the last line", func() bool { return len(c.lines) == lines+2 })
 	for i, line := range c.lines[2:] {
 		if line != fmt.Sprintf("line %d with its text", i) {
 			t.Fatalf("line %d is %q", i, line)
 		}
 	}
+
 	if c.lines[1] != "password" {
 		t.Fatalf("%q", c.lines[1])
 	}
@@ -189,10 +198,12 @@ func TestFollowCrossesRotations(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(directory, shim.FileLogOld)); err != nil {
 		t.Fatal("the log was never rotated")
 	}
+
 	feed.Close()
 	if err := <-done; err != nil {
 		t.Fatal(err)
 	}
+
 	cancel()
 	if err := <-result; !errors.Is(err, context.Canceled) {
 		t.Fatal(err)
@@ -211,11 +222,13 @@ func TestSinceFindsTheLine(t *testing.T) {
 	done := make(chan error, 1)
 	go func() { done <- shim.Drain(directory, 0, pipe) }()
 	var moments []int64
+
 	for i := range 5 {
 		moments = append(moments, time.Now().UnixMilli())
 		fmt.Fprintf(feed, "line %d\nand more\n", i)
 		time.Sleep(3 * shim.StampInterval)
 	}
+
 	feed.Close()
 	<-done
 	for i, moment := range moments {
@@ -224,6 +237,7 @@ func TestSinceFindsTheLine(t *testing.T) {
 			t.Fatalf("since line %d: %q", i, got.lines)
 		}
 	}
+
 	if got := kept(t, directory, Options{SinceUnixMilliseconds: time.Now().UnixMilli() + 1}); len(got.lines) != 0 {
 		t.Fatalf("since the future: %q", got.lines)
 	}
@@ -251,6 +265,7 @@ func TestFollowEndsWithTheInstance(t *testing.T) {
 	if err := os.Mkdir(directory, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	write(t, directory, shim.FileLog, "last words")
 	c := &collector{}
 	result := make(chan error, 1)
@@ -272,9 +287,11 @@ func TestSinceNeverSkipsStoredOutput(t *testing.T) {
 	if got := kept(t, directory, Options{SinceUnixMilliseconds: Never}); len(got.lines) != 0 {
 		t.Fatalf("%q", got.lines)
 	}
+
 	c := &collector{}
 	ctx, stop := context.WithCancel(context.Background())
 	defer stop()
+
 	go Copy(ctx, directory, Options{SinceUnixMilliseconds: Never, Follow: true}, c)
 	time.Sleep(2 * Interval)
 	file, err := os.OpenFile(filepath.Join(directory, shim.FileLog), os.O_APPEND|os.O_WRONLY, 0)
@@ -282,6 +299,7 @@ func TestSinceNeverSkipsStoredOutput(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	fmt.Fprintln(file, "new")
 	c.wait(t, "the new line", func() bool { return slices.Equal(c.lines, []string{"new"}) })
 }
@@ -313,6 +331,7 @@ func TestPartsOfALineHaveOneTime(t *testing.T) {
 	if err := shim.Drain(directory, 0, read); err != nil {
 		t.Fatal(err)
 	}
+
 	p := &pieces{}
 	if err := Copy(context.Background(), directory, Options{}, p); err != nil {
 		t.Fatal(err)

@@ -38,18 +38,22 @@ func Retain(state, key, instance string) {
 	if _, _, ok := workload.SplitKey(key); !ok || err != nil || info.Size() == 0 {
 		return
 	}
+
 	root := filepath.Join(state, previousName)
 	directory := filepath.Join(root, key)
 	if os.RemoveAll(directory) != nil || os.MkdirAll(directory, 0o700) != nil {
 		return
 	}
+
 	names := []string{shim.FileLog, shim.FileTimes}
 	if info.Size() < olderUnneeded {
 		names = append(names, shim.FileLogOld, shim.FileTimesOld)
 	}
+
 	for _, name := range names {
 		_ = os.Link(filepath.Join(instance, name), filepath.Join(directory, name))
 	}
+
 	entries, _ := os.ReadDir(root)
 	var kept []os.FileInfo
 	for _, entry := range entries {
@@ -57,6 +61,7 @@ func Retain(state, key, instance string) {
 			kept = append(kept, info)
 		}
 	}
+
 	slices.SortFunc(kept, func(a, b os.FileInfo) int { return b.ModTime().Compare(a.ModTime()) })
 	for _, old := range kept[min(len(kept), previousMax):] {
 		_ = os.RemoveAll(filepath.Join(root, old.Name()))

@@ -32,6 +32,7 @@ func (w *portWatch) addRules(r *rules) {
 	for _, l := range r.leases {
 		ports = append(ports, r.ownPorts(l.ports)...)
 	}
+
 	since := map[string]time.Time{}
 	var keys []nftables.SetElement
 	for _, port := range ports {
@@ -44,6 +45,7 @@ func (w *portWatch) addRules(r *rules) {
 			since[string(key)] = time.Now()
 		}
 	}
+
 	w.since = since
 	watched := r.Set(r.inet, "watched", keys, nil, nftables.TypeInetProto, nftables.TypeInetService)
 	note := func(name string, priority nftables.ChainPriority, timeout time.Duration) *nftables.Set {
@@ -54,6 +56,7 @@ func (w *portWatch) addRules(r *rules) {
 			nft.Expr{&expr.Dynset{SrcRegKey: 1, SetName: name, Operation: unix.NFT_DYNSET_OP_ADD}})
 		return set
 	}
+
 	w.tried, w.passed = note("tried", -9, 5*time.Second), note("passed", afterFirewalls-1, 0)
 }
 
@@ -64,18 +67,22 @@ func (w *portWatch) blocked() (ports []string) {
 	if len(tried) == 0 {
 		return nil
 	}
+
 	passed, err := conn.GetSetElements(w.passed)
 	for _, e := range tried {
 		hasPassed := slices.ContainsFunc(passed, func(other nftables.SetElement) bool { return slices.Equal(other.Key, e.Key) })
 		if err != nil || hasPassed || time.Since(w.since[string(e.Key)]) > blockedReported {
 			continue
 		}
+
 		protocol := "tcp"
 		if e.Key[0] == unix.IPPROTO_UDP {
 			protocol = "udp"
 		}
+
 		ports = append(ports, fmt.Sprintf("%d/%s", binary.BigEndian.Uint16(e.Key[4:]), protocol))
 	}
+
 	return ports
 }
 

@@ -18,6 +18,7 @@ func clusterSubnets() (ipv4, ipv6 netip.Prefix) {
 	if err != nil {
 		return ipv4, ipv6
 	}
+
 	addresses, _ := netlink.AddrList(link, netlink.FAMILY_ALL)
 	for _, entry := range addresses {
 		a, _ := netip.AddrFromSlice(entry.IP)
@@ -27,6 +28,7 @@ func clusterSubnets() (ipv4, ipv6 netip.Prefix) {
 			ipv6 = subnet
 		}
 	}
+
 	return ipv4, ipv6
 }
 
@@ -43,10 +45,12 @@ func (n *Network) renumber() error {
 	if n.inUse(ipv4, n.pool.bridge) != "" {
 		return nil // the interface belongs to another cell on this host
 	}
+
 	slog.Warn("moving containers to another subnet", "from", n.pool.ipv4, "to", ipv4)
 	if err := removeLink(n.pool.bridge); err != nil {
 		return err
 	}
+
 	n.pool.ipv4, n.pool.ipv6, n.ready = ipv4, ipv6, false
 	return errors.Join(n.pool.save(), n.up())
 }

@@ -64,12 +64,14 @@ func (n *Network) Publication() Publication {
 func (n *Network) Publish(p Publication, settings policy.Network) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	n.pool.publication = p
 	if len(p.Ports) > 0 {
 		if err := n.choose(Request{Settings: settings}); err != nil {
 			return err
 		}
 	}
+
 	// A full disk must not keep ports from working.
 	saveErr := n.pool.save()
 	changed := n.syncPorts()
@@ -82,6 +84,7 @@ func (n *Network) Publish(p Publication, settings policy.Network) error {
 	default:
 		err = n.up()
 	}
+
 	return errors.Join(err, forgetFlows(changed), saveErr)
 }
 
@@ -89,12 +92,14 @@ func (n *Network) Publish(p Publication, settings policy.Network) error {
 func (n *Network) SkippedPorts() (skipped []SkippedPort) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	for _, port := range n.pool.publication.SortedPorts() {
 		if c := n.clusterPorts[port]; c != nil && c.failure != nil {
 			hint := fmt.Sprintf("use another cell's address or another port; the port is published once it has been free for %v", vacancy)
 			skipped = append(skipped, SkippedPort{port, n.pool.publication.Ports[port], c.failure, hint})
 		}
 	}
+
 	return skipped
 }
 
@@ -107,10 +112,12 @@ func (n *Network) syncPorts() (changed []workload.Port) {
 			changed = append(changed, port)
 		}
 	}
+
 	for name := range n.pool.leases {
 		added, _ := n.holdPorts(name) // Check reports a failure
 		changed = append(changed, added...)
 	}
+
 	return append(changed, n.holdClusterPorts()...)
 }
 
@@ -127,13 +134,16 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 				c.busyAt = time.Now() // the program may not have started yet
 			}
 		}
+
 		if c.socket != nil {
 			continue
 		}
+
 		// The container may be a revision with mode=host that is being replaced, so the port does not wait for vacancy.
 		if c.failure = n.pool.checkPorts("", []workload.Port{port}); c.failure != nil {
 			continue
 		}
+
 		socket, err := n.clusterRelay(port).hold(port, port.Host)
 		var lacksAddress *Refusal
 		switch {
@@ -150,11 +160,13 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 			delete(n.pool.contested, number)
 		}
 	}
+
 	if !maps.Equal(before, n.pool.contested) {
 		if err := n.pool.save(); err != nil {
 			slog.Warn("cannot record the ports that other programs use", "error", err)
 		}
 	}
+
 	return added
 }
 

@@ -29,6 +29,7 @@ func (n *Network) startFallback(name string, ports []workload.Port) {
 	if !n.ipv6 || len(ports) == 0 || isTaken {
 		return
 	}
+
 	s, own := n.socketsOf(name), addressOf(n.pool.ipv6, n.pool.leases[name].number)
 	n.reportFallback(inNamespace(n.namespacePath(name), func() error {
 		if err := s.openFallback(own); err != nil {
@@ -44,6 +45,7 @@ func (n *Network) resumeFallback(name string) {
 	s, own := n.socketsOf(name), addressOf(n.pool.ipv6, n.pool.leases[name].number)
 	s.closeFallback()
 	var err error
+
 	// The namespace is missing after a reboot, and then the container is started again.
 	_ = inNamespace(n.namespacePath(name), func() error {
 		if tables, _ := new(nftables.Conn).ListTablesOfFamily(nftables.TableFamilyIPv6); len(tables) > 0 {
@@ -51,6 +53,7 @@ func (n *Network) resumeFallback(name string) {
 		}
 		return nil
 	})
+
 	n.reportFallback(err)
 }
 
@@ -68,11 +71,13 @@ func (s *sockets) openFallback(own netip.Addr) error {
 	if err != nil {
 		return err
 	}
+
 	s.fallback = append(s.fallback, streams)
 	datagrams, err := s.listen(net.ListenConfig{Control: setOption(unix.SO_RCVMARK)}, "udp", address, originalPort)
 	if err == nil {
 		s.fallback = append(s.fallback, datagrams)
 	}
+
 	return err
 }
 
@@ -90,6 +95,7 @@ func fallbackRules(own netip.Addr, ports []workload.Port) *nft.Batch {
 	for _, port := range ports {
 		keys = append(keys, nftables.SetElement{Key: nft.ServiceKey(port.Container, port.Protocol == workload.UDP)})
 	}
+
 	offered := nft.In(b.Set(table, "offered", keys, nil, nftables.TypeInetProto, nftables.TypeInetService))
 	hasSocket := nft.Expr{&expr.Socket{Key: expr.SocketKeyTransparent, Register: 1}} // the load fails without one
 	divert := b.Chain(table, "divert", nftables.ChainTypeNAT, nftables.ChainHookPrerouting, -100)
@@ -97,6 +103,7 @@ func fallbackRules(own netip.Addr, ports []workload.Port) *nft.Batch {
 	b.Rule(divert, nft.Service, offered, nft.Value(own.AsSlice()...),
 		nft.Expr{&expr.Immediate{Register: nft.AfterAddress(true), Data: nft.Port(fallbackPort)}},
 		nft.DNAT(true, nft.AfterAddress(true)))
+
 	// UDP has no SO_ORIGINAL_DST, so the mark carries the port.
 	note := b.Chain(table, "note_port", nftables.ChainTypeFilter, nftables.ChainHookInput, 0)
 	b.Rule(note, nft.UDP, nft.ToPort(fallbackPort), nft.Expr{&expr.Ct{Key: expr.CtKeyPROTODST, Register: 1}}, nft.SetMark)
@@ -113,10 +120,12 @@ func originalPort(conn *net.TCPConn, control []byte) uint16 {
 		}
 		return binary.BigEndian.Uint16(messages[0].Data)
 	}
+
 	raw, err := conn.SyscallConn()
 	if err != nil {
 		return 0
 	}
+
 	var original *unix.IPv6MTUInfo // it begins with the sockaddr_in6 that the option returns
 	controlErr := raw.Control(func(fd uintptr) {
 		original, err = unix.GetsockoptIPv6MTUInfo(int(fd), unix.IPPROTO_IPV6, unix.SO_ORIGINAL_DST)
@@ -124,5 +133,6 @@ func originalPort(conn *net.TCPConn, control []byte) uint16 {
 	if errors.Join(controlErr, err) != nil {
 		return 0
 	}
+
 	return binary.BigEndian.Uint16(binary.NativeEndian.AppendUint16(nil, original.Addr.Port))
 }

@@ -15,11 +15,13 @@ func FuzzPool(f *testing.F) {
 		"lease \"3 b =c\"\nnext \"4\"\n"))
 	f.Add([]byte("next \"9223372036854775807\"\n"))
 	f.Add([]byte("bridge \"colloid0\"\nipv4 \"10.88.0.0/29\"\nipv6 \"fd00:1::/120\"\nlease \"7 a\"\n"))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := record.Parse(text)
 		if err != nil {
 			return
 		}
+
 		p := &pool{leases: map[string]lease{}}
 		if err := p.parse(r); err != nil {
 			if strings.Contains(err.Error(), "\n") {
@@ -27,6 +29,7 @@ func FuzzPool(f *testing.F) {
 			}
 			return
 		}
+
 		used := map[int]bool{}
 		for name, l := range p.leases {
 			if used[l.number] || l.number < 2 || l.number > p.capacity()+1 || len(l.ports) > PortsMax || name == "" {
@@ -34,11 +37,13 @@ func FuzzPool(f *testing.F) {
 			}
 			used[l.number] = true
 		}
+
 		if p.bridge != "" && len(p.leases) < p.capacity() {
 			if n, err := p.free(); err != nil || used[n] || n < 2 || n > p.capacity()+1 {
 				t.Fatalf("allocated %d with %v in use, error %v", n, used, err)
 			}
 		}
+
 		again := &pool{leases: map[string]lease{}}
 		if err := again.parse(p.record()); err != nil || !reflect.DeepEqual(again, p) {
 			t.Fatalf("%+v became %+v, %v", p, again, err)
@@ -51,6 +56,7 @@ func FuzzParseLease(f *testing.F) {
 	f.Add("2 a 80:8080/6x")
 	f.Add("02 a")
 	f.Add("2 a =")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		name, l, err := parseLease(text)
 		if err == nil && l.text(name) != text {
@@ -69,6 +75,7 @@ func TestLeaseParsingIsStrict(t *testing.T) {
 			t.Errorf("%q was parsed as %s %+v", text, name, l)
 		}
 	}
+
 	want := lease{number: 5, ports: []workload.Port{{Host: 80, Container: 8080, Protocol: workload.TCP}}, owner: "b"}
 	if name, l, err := parseLease(want.text("a")); err != nil || name != "a" || !reflect.DeepEqual(l, want) {
 		t.Errorf("%q became %s %+v, %v", want.text("a"), name, l, err)

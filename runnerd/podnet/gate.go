@@ -37,6 +37,7 @@ func (r *rules) gate() *nftables.Chain {
 	} {
 		r.Rule(c, skipped, nft.Accept)
 	}
+
 	// The inet family cannot copy packets.
 	for _, local := range []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback()} {
 		family := nftables.TableFamilyIPv4
@@ -46,9 +47,11 @@ func (r *rules) gate() *nftables.Chain {
 		if local.Is6() && !r.hasIPv6 {
 			continue
 		}
+
 		resend := r.Chain(r.Table(family, r.inet.Name), "resend", nftables.ChainTypeFilter, nftables.ChainHookInput, afterFirewalls+1)
 		r.Rule(resend, isAdmitted, nft.Value(local.AsSlice()...), nft.Expr{&expr.Dup{RegAddr: 1}}, nft.Drop)
 	}
+
 	// The kernel exempts a copy from conntrack. Assigning it to the default zone undoes that.
 	track := r.Chain(r.inet, "track_admitted", nftables.ChainTypeFilter, nftables.ChainHookOutput, -310)
 	r.Rule(track, isAdmitted, nft.Mark(0),

@@ -41,6 +41,7 @@ func (r *relay) hold(port workload.Port, target uint16) (*heldPort, error) {
 	case err != nil:
 		return nil, fmt.Errorf("bind port %d/%s: %w", port.Host, protocolName(port.Protocol), err)
 	}
+
 	return held, nil
 }
 
@@ -55,14 +56,17 @@ func (r *relay) bind(port workload.Port, portOf func(*net.TCPConn, []byte) uint1
 		serve := func(listener *net.TCPListener) { r.serveStreams(listener, portOf) }
 		return &heldPort{socket: file, file: file, fd: fd, serve: serve}, nil
 	}
+
 	var config net.ListenConfig
 	if isShared {
 		config.Control = setOption(unix.SO_REUSEPORT)
 	}
+
 	address := fmt.Sprintf(":%d", port.Host)
 	if port.Address.IsValid() {
 		address = netip.AddrPortFrom(port.Address, port.Host).String()
 	}
+
 	socket, err := r.listen(config, "udp", address, portOf)
 	return &heldPort{socket: socket}, err
 }
@@ -80,6 +84,7 @@ func bindTCP(address netip.Addr, port int, isShared bool) (fd int, err error) {
 	case address.Is4():
 		return bindSocket(unix.AF_INET, &unix.SockaddrInet4{Addr: address.As4(), Port: port}, isShared)
 	}
+
 	return bindSocket(unix.AF_INET6, &unix.SockaddrInet6{Addr: address.As16(), Port: port}, isShared)
 }
 
@@ -88,6 +93,7 @@ func bindSocket(family int, address unix.Sockaddr, isShared bool) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+
 	err = setReuse(fd, true)
 	if err == nil && family == unix.AF_INET6 {
 		err = unix.SetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, 0)
@@ -98,6 +104,7 @@ func bindSocket(family int, address unix.Sockaddr, isShared bool) (int, error) {
 	if err == nil {
 		err = unix.Bind(fd, address)
 	}
+
 	if err == nil {
 		err = setReuse(fd, false)
 	}
@@ -105,6 +112,7 @@ func bindSocket(family int, address unix.Sockaddr, isShared bool) (int, error) {
 		unix.Close(fd)
 		return -1, err
 	}
+
 	return fd, nil
 }
 
@@ -126,14 +134,17 @@ func (h *heldPort) listen() error {
 	if err := setReuse(h.fd, true); err != nil {
 		return err
 	}
+
 	const backlog = math.MaxUint16 // the kernel lowers it to net.core.somaxconn
 	if err := unix.Listen(h.fd, backlog); err != nil {
 		return err
 	}
+
 	listener, err := net.FileListener(h.file)
 	if err != nil {
 		return err
 	}
+
 	h.listener = listener
 	go h.serve(listener.(*net.TCPListener))
 	return nil
@@ -165,13 +176,16 @@ func (n *Network) listenOnPorts() error {
 			failures = append(failures, fmt.Errorf("listen on port %d: %w", port.Host, err))
 		}
 	}
+
 	for _, s := range n.sockets {
 		for port, held := range s.published {
 			listen(port, held)
 		}
 	}
+
 	for _, port := range n.heldClusterPorts() {
 		listen(port, n.clusterPorts[port].socket)
 	}
+
 	return errors.Join(failures...)
 }

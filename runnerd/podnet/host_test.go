@@ -33,6 +33,7 @@ func (s *stage) shell(space, script string) string {
 	if err != nil {
 		s.t.Fatalf("%s: %v\n%s", script, err, output)
 	}
+
 	return string(output)
 }
 
@@ -51,10 +52,12 @@ func (s *stage) secondNetwork(name, kind string) string {
 		s.must(removeLink("port0"))
 		s.must(unix.Unmount(space, unix.MNT_DETACH))
 	})
+
 	create := "ip link add $name up type veth peer eth0 netns $space"
 	if kind == "bridge" {
 		create = "ip link add $name up type bridge; ip link add port0 up master $name type veth peer eth0 netns $space"
 	}
+
 	s.shell("", fmt.Sprintf(`name=%s space=%s; %s
 		ip address add 198.51.100.1/24 dev $name; ip address add fd98::1/64 dev $name nodad`, name, space, create))
 	s.shell(space, `ip link set lo up; ip link set eth0 up
@@ -81,6 +84,7 @@ func TestHostForwardsOnlyForContainers(t *testing.T) {
 	a := s.prepare("a", workload.Port{Host: 8080, Container: 80})
 	s.serve(a.Namespace, "tcp", at(netip.IPv6Unspecified(), 80))
 	s.serve(neighbor, "tcp", at(netip.IPv6Unspecified(), 80))
+
 	for _, damage := range []string{"true", "echo 0 | tee " + forwardingFiles, "nft flush ruleset"} {
 		s.shell("", damage)
 		s.check()
@@ -90,6 +94,7 @@ func TestHostForwardsOnlyForContainers(t *testing.T) {
 			s.refused(s.outside, "tcp", at(address, 80))
 		}
 	}
+
 	s.must(s.n.Release("a"))
 	if got := s.shell("", "cat "+forwardingFiles); got != "0\n0\n" {
 		t.Errorf("without containers, forwarding is %q", got)
@@ -99,10 +104,12 @@ func TestHostForwardsOnlyForContainers(t *testing.T) {
 	s.prepare("a")
 	s.setForwarding("1")
 	defer s.setForwarding("0")
+
 	s.check()
 	for _, address := range second {
 		s.want(s.outside, "tcp", at(address, 80), outsideOf(address))
 	}
+
 	s.must(s.n.Release("a"))
 	s.want(s.outside, "tcp", at(second[0], 80), outside4)
 }
@@ -125,6 +132,7 @@ func TestInputRulesApplyToPublishedPorts(t *testing.T) {
 	s := newStage(t)
 	s.shell("", `nft 'table inet host { chain input { type filter hook input priority 0; th dport 5432 drop; }; }'`)
 	defer s.shell("", "nft delete table inet host")
+
 	a := s.prepare("a", workload.Port{Host: 5432, Container: 80}, workload.Port{Host: 8080, Container: 80},
 		workload.Port{Host: 5432, Container: 80, Protocol: workload.UDP},
 		workload.Port{Host: 8080, Container: 80, Protocol: workload.UDP})
@@ -135,6 +143,7 @@ func TestInputRulesApplyToPublishedPorts(t *testing.T) {
 			s.refused(s.outside, protocol, at(hostOf(own), 5432))
 		}
 	}
+
 	s.refused(s.outside, "tcp", at(hostOutside4, 5432))
 	s.check()
 	if notices := fmt.Sprint(s.n.options.Notices.List()); !strings.Contains(notices, "5432/tcp") || strings.Contains(notices, "8080") {
@@ -152,6 +161,7 @@ func TestPublishedPortCannotBeBound(t *testing.T) {
 			if tcpErr == nil {
 				listener.Close()
 			}
+
 			conn, udpErr := net.ListenPacket("udp", address)
 			if udpErr == nil {
 				conn.Close()
@@ -161,6 +171,7 @@ func TestPublishedPortCannotBeBound(t *testing.T) {
 			}
 		}
 	}
+
 	expectBinds("while it is published", false)
 	s.n.Close()
 	s.open()
@@ -184,6 +195,7 @@ func TestIPv6ClientsReachAnIPv4Server(t *testing.T) {
 	a := s.prepare("a", workload.Port{Host: 8080, Container: 80}, workload.Port{Host: 8080, Container: 80, Protocol: workload.UDP})
 	s.serve(a.Namespace, "tcp", at(a.IPv4, 80))
 	s.serve(a.Namespace, "udp", at(a.IPv4, 80))
+
 	for range 2 {
 		for _, protocol := range []string{"tcp", "udp"} {
 			// The server must not take the client for a local one.
@@ -206,6 +218,7 @@ func TestRepliesFollowSourceRouting(t *testing.T) {
 		ip route add default via fd98::2 table 100; ip -6 rule add from fd98::1 table 100
 		echo 1 >/proc/sys/net/ipv4/conf/up1/rp_filter`)
 	defer s.shell("", "ip rule delete table 100; ip -6 rule delete table 100")
+
 	before := s.shell("", "ip rule; ip -6 rule")
 	a, b := s.prepare("a", workload.Port{Host: 8080, Container: 80}), s.prepare("b")
 	s.serve(a.Namespace, "tcp", at(netip.IPv6Unspecified(), 80))
@@ -218,6 +231,7 @@ func TestRepliesFollowSourceRouting(t *testing.T) {
 		s.want(b.Namespace, "tcp", at(address, 8080), netip.Addr{})
 		s.want("", "tcp", at(address, 8080), netip.Addr{})
 	}
+
 	s.must(s.n.Retain(nil))
 	if after := s.shell("", "ip rule; ip -6 rule"); after != before {
 		t.Errorf("the rules were\n%s\nand are\n%s", before, after)
@@ -247,6 +261,7 @@ func TestUDPFlowMovesToTheNextContainer(t *testing.T) {
 		return err
 	}))
 	defer conn.Close()
+
 	ask := func(timeout time.Duration) (string, error) {
 		_ = conn.SetDeadline(time.Now().Add(timeout))
 		_, _ = conn.Write([]byte("?"))
@@ -254,6 +269,7 @@ func TestUDPFlowMovesToTheNextContainer(t *testing.T) {
 		n, err := conn.Read(buffer)
 		return string(buffer[:n]), err
 	}
+
 	for _, name := range []string{"a", "b"} {
 		_, _ = ask(100 * time.Millisecond) // while the port is closed
 		l := s.prepare(name, workload.Port{Host: 8080, Container: 80, Protocol: workload.UDP})
@@ -277,6 +293,7 @@ func TestPortTakenDuringARestartIsLeftAlone(t *testing.T) {
 	if _, err := s.n.Check(); !strings.Contains(fmt.Sprint(err), "8200/tcp is in use") {
 		t.Errorf("got %v", err)
 	}
+
 	s.refused("", "tcp", netip.MustParseAddrPort("127.0.0.1:8200")) // the listener does not answer
 	listener.Close()
 	s.check()
@@ -289,6 +306,7 @@ func TestOneContainerCannotUseUpConntrack(t *testing.T) {
 	s.n.conntrackSize = func() int { return 2 * share }
 	greedy, modest := s.prepare("greedy"), s.prepare("modest")
 	s.serve(s.outside, "tcp", at(netip.IPv6Unspecified(), 80))
+
 	flood := func(l Lease) (tracked int) {
 		s.must(inNamespace(l.Namespace, func() error {
 			conn, err := net.ListenUDP("udp", nil)
@@ -300,18 +318,22 @@ func TestOneContainerCannotUseUpConntrack(t *testing.T) {
 			}
 			return conn.Close()
 		}))
+
 		tracked, _ = strconv.Atoi(strings.TrimSpace(s.shell("", "grep -c 'dport=2[0-3][0-9][0-9][0-9] .*src=' /proc/net/nf_conntrack")))
 		return tracked
 	}
+
 	s.must(netlink.ConntrackTableFlush(netlink.ConntrackTable))
 	if count := flood(greedy); count > share+10 {
 		t.Errorf("the container has %d entries, and a share of %d", count, share)
 	}
+
 	s.want(modest.Namespace, "tcp", at(outside4, 80), hostOutside4)
 	s.refused(greedy.Namespace, "tcp", at(outside4, 80))
 	if count := flood(modest); count > share*3/2+10 {
 		t.Errorf("two containers have %d of %d entries", count, 2*share)
 	}
+
 	s.check()
 	if notices := fmt.Sprint(s.n.options.Notices.List()); !strings.Contains(notices, greedy.IPv4.String()+" reached its limit") {
 		t.Errorf("got the notices %s", notices)
@@ -334,13 +356,16 @@ func TestRelayHasAShareForEachClientAndContainer(t *testing.T) {
 				releases = append(releases, release)
 			}
 		}
+
 		if got := len(releases) - before; got != c.want {
 			t.Errorf("%v got %d connections", c, got)
 		}
 	}
+
 	for _, release := range releases {
 		release()
 	}
+
 	if len(q.used) > 0 {
 		t.Errorf("%v is left", q.used)
 	}
@@ -365,11 +390,13 @@ func TestClusterPortWaitsForTheProgramThatHadIt(t *testing.T) {
 	if len(s.n.heldClusterPorts()) != 0 || len(s.n.SkippedPorts()) != 1 {
 		t.Errorf("held %v, skipped %v", s.n.heldClusterPorts(), s.n.SkippedPorts())
 	}
+
 	s.n.vacancy = 0
 	s.check()
 	if len(s.n.heldClusterPorts()) != 1 || len(s.n.pool.contested) != 0 {
 		t.Errorf("the port is not taken once it has been free: %v", s.n.SkippedPorts())
 	}
+
 	publish(nil)
 }
 
@@ -380,6 +407,7 @@ func TestPortAcceptsNoClientBeforeItCanServeIt(t *testing.T) {
 	var accepted, refused int
 	var done atomic.Bool
 	var client sync.WaitGroup
+
 	client.Go(func() {
 		_ = s.within(s.outside, func() error {
 			for !done.Load() {
@@ -391,13 +419,16 @@ func TestPortAcceptsNoClientBeforeItCanServeIt(t *testing.T) {
 					refused++
 				}
 			}
+
 			return nil
 		})
 	})
+
 	// Nothing serves the ports: the cluster's has no backend, and the container has no server.
 	func() {
 		defer client.Wait()
 		defer done.Store(true)
+
 		for range rounds {
 			ports := map[workload.Port]string{{Host: 8200}: "spread.web"}
 			s.must(s.n.Publish(Publication{IsEnabled: true, Ports: ports}, policy.Network{}))
@@ -416,6 +447,7 @@ func TestHeldPortCannotBeTakenWhileItRefusesClients(t *testing.T) {
 	held, err := new(relay).hold(workload.Port{Host: 8200}, 80)
 	s.must(err)
 	defer held.close()
+
 	expectHeld := func(when string) {
 		for _, address := range []string{"127.0.0.1:8200", "[::1]:8200", ":8200"} {
 			if listener, err := net.Listen("tcp", address); err == nil {
@@ -424,6 +456,7 @@ func TestHeldPortCannotBeTakenWhileItRefusesClients(t *testing.T) {
 			}
 		}
 	}
+
 	expectHeld("before it listens")
 	s.must(held.listen())
 	expectHeld("while it listens")

@@ -76,12 +76,14 @@ func openPool(directory string) (*pool, error) {
 	if err != nil && beforeBoot(p.path) { // the file is not synced, and a reboot cleared the kernel state
 		return &pool{path: p.path, leases: map[string]lease{}, contested: map[workload.Port]bool{}}, nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("read the addresses in %s: %w: stop all containers and remove the file", p.path, err)
 	}
 	if beforeBoot(p.path) {
 		clear(p.publication.Ports) // they have no backends until meshd is up, and the host's own services come first
 	}
+
 	return p, nil
 }
 
@@ -105,12 +107,14 @@ func (p *pool) parse(r record.Record) (err error) {
 		}
 		p.contested[port] = true
 	}
+
 	if p.bridge = r.Get("bridge"); p.bridge == "" {
 		if len(r["lease"]) > 0 {
 			return errors.New("the file has leases but no bridge name")
 		}
 		return nil
 	}
+
 	if err := policy.CheckBridge(p.bridge); err != nil {
 		return err
 	}
@@ -123,15 +127,18 @@ func (p *pool) parse(r record.Record) (err error) {
 	if !p.ipv4.Addr().Is4() || !p.ipv6.Addr().Is6() {
 		return errors.New("an address range has the wrong IP family")
 	}
+
 	if err := cmp.Or(policy.CheckPrefix(p.ipv4), policy.CheckPrefix(p.ipv6)); err != nil {
 		return err
 	}
+
 	p.next, p.fixed = int(r.Int("next")), r.Get("fixed") == "true"
 	for _, text := range r["published"] {
 		if err := p.publication.parsePublished(text); err != nil {
 			return err
 		}
 	}
+
 	used := map[int]bool{}
 	for _, text := range r["lease"] {
 		name, l, err := parseLease(text)
@@ -141,9 +148,11 @@ func (p *pool) parse(r record.Record) (err error) {
 		used[l.number] = true
 		p.leases[name] = l
 	}
+
 	if len(p.leases) != len(r["lease"]) {
 		return errors.New("an instance has two leases")
 	}
+
 	return nil
 }
 
@@ -159,23 +168,29 @@ func parseLease(text string) (name string, l lease, err error) {
 	if owner, named := strings.CutPrefix(words[len(words)-1], "="); named {
 		l.owner, words = owner, words[:len(words)-1]
 	}
+
 	if len(words) < 2 {
 		return "", l, errors.New("missing name")
 	}
+
 	for _, word := range words[2:] {
 		if word == "internal" {
 			l.internal = true
 			continue
 		}
+
 		port, err := parsePort(word)
 		if err != nil {
 			return "", l, err
 		}
+
 		l.ports = append(l.ports, port)
 	}
+
 	if l.text(words[1]) != text {
 		return "", l, errors.New("not in canonical form")
 	}
+
 	return words[1], l, nil
 }
 
@@ -206,12 +221,14 @@ func (l *lease) text(name string) string {
 	for _, port := range l.ports {
 		text += " " + portText(port)
 	}
+
 	if l.internal {
 		text += " internal"
 	}
 	if l.owner != "" {
 		text += " =" + l.owner
 	}
+
 	return text
 }
 
@@ -223,20 +240,25 @@ func (p *pool) record() record.Record {
 		r.Set("ipv6", p.ipv6.String())
 		r.Set("fixed", strconv.FormatBool(p.fixed))
 	}
+
 	if p.publication.IsEnabled {
 		r.Set("cluster_ports", "true")
 	}
+
 	for _, port := range p.publication.SortedPorts() {
 		r.Add("published", p.publication.Ports[port]+" "+portText(port))
 	}
+
 	for _, port := range slices.SortedFunc(maps.Keys(p.contested), comparePorts) {
 		r.Add("contested", portText(port))
 	}
+
 	r.SetInt("next", int64(p.next))
 	for _, name := range p.names() {
 		l := p.leases[name]
 		r.Add("lease", l.text(name))
 	}
+
 	return r
 }
 
@@ -270,6 +292,7 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 	if err := p.checkPorts(name, p.ownPorts(ports)); err != nil {
 		return lease{}, err
 	}
+
 	before := p.next
 	if !known {
 		var err error
@@ -278,10 +301,12 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 		}
 		p.next = l.number + 1
 	}
+
 	old := l
 	l.ports = slices.Clone(ports)
 	l.owner = desired.owner
 	l.internal = desired.internal
+
 	p.leases[name] = l
 	if err := p.save(); err != nil {
 		p.next = before
@@ -290,6 +315,7 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 		}
 		return lease{}, err
 	}
+
 	return l, nil
 }
 
@@ -299,10 +325,12 @@ func (p *pool) free() (int, error) {
 		return 0, fmt.Errorf("all %d addresses of %s and %s %w: give containers a larger range with pod_network",
 			room, p.ipv4, p.ipv6, ErrFull)
 	}
+
 	used := make(map[int]bool, len(p.leases))
 	for _, l := range p.leases {
 		used[l.number] = true
 	}
+
 	n := p.next
 	for range room + 1 {
 		if n < 2 || n > room+1 {
@@ -313,6 +341,7 @@ func (p *pool) free() (int, error) {
 		}
 		n++
 	}
+
 	panic(fmt.Sprintf("podnet: none of the %d addresses is free, but there are only %d leases", room, len(p.leases)))
 }
 
@@ -322,6 +351,7 @@ func (p *pool) checkPorts(name string, ports []workload.Port) error {
 		if other == name {
 			continue
 		}
+
 		for _, taken := range p.ownPorts(p.leases[other].ports) {
 			for _, port := range ports {
 				if port.Collides(taken) {
@@ -331,6 +361,7 @@ func (p *pool) checkPorts(name string, ports []workload.Port) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -340,11 +371,13 @@ func (p *pool) drop(name string) error {
 	if !known {
 		return nil
 	}
+
 	delete(p.leases, name)
 	if err := p.save(); err != nil {
 		p.leases[name] = l
 		return err
 	}
+
 	return nil
 }
 

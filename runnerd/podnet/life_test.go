@@ -36,16 +36,19 @@ func TestStartsAndStopsLeaveNothing(t *testing.T) {
 			s.prepare("other" + strconv.Itoa(round))
 			s.must(s.n.Release("other" + strconv.Itoa(round)))
 		}
+
 		s.must(s.n.Release(name))
 		s.must(s.n.Release(name)) // Release is idempotent
 		if round%25 == 0 {
 			s.empty()
 		}
 	}
+
 	s.empty()
 	if ranges, _ := s.n.Resolver(); ranges != nil {
 		t.Error("the DNS sockets were not closed")
 	}
+
 	text, _ := os.ReadFile(filepath.Join(s.options.Directory, fileName))
 	if strings.Contains(string(text), "lease") || strings.Contains(string(text), "colloid0") {
 		t.Errorf("the file is not empty: %s", text)
@@ -60,6 +63,7 @@ func child() {
 	if err == nil {
 		err = n.Retain(n.pool.names())
 	}
+
 	for round := 0; err == nil; round++ {
 		name := "c" + strconv.Itoa(rand.IntN(4))
 		if rand.IntN(2) == 0 {
@@ -69,6 +73,7 @@ func child() {
 			err = n.Release(name)
 		}
 	}
+
 	fmt.Fprintln(os.Stderr, err)
 	os.Exit(1)
 }
@@ -84,10 +89,12 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		s.must(command.Start())
 		time.Sleep(time.Duration(10+rand.IntN(80)) * time.Millisecond)
 		_ = command.Process.Kill()
+
 		_ = command.Wait()
 		if output.Len() > 0 {
 			t.Fatalf("round %d: %s", round, output)
 		}
+
 		s.open()
 		keep := map[string]bool{}
 		for _, name := range s.n.pool.names() {
@@ -95,27 +102,33 @@ func TestKilledAtAnyMoment(t *testing.T) {
 				keep[name] = true
 			}
 		}
+
 		var names []string
 		for name := range keep {
 			names = append(names, name)
 		}
+
 		s.must(s.n.Retain(names))
 		if len(s.n.pool.leases) != len(keep) {
 			t.Fatalf("round %d: %v kept, want %v", round, s.n.pool.names(), names)
 		}
+
 		s.consistent(round)
 		for name := range keep { // Prepare completes a partial setup
 			l := s.prepare(name, s.n.pool.leases[name].ports...)
 			s.serve(l.Namespace, "tcp", at(l.IPv4, 80))
 			s.want("", "tcp", at(l.IPv4, 80), netip.Addr{})
 		}
+
 		for name := range keep {
 			s.must(s.n.Release(name))
 		}
+
 		s.empty()
 		if t.Failed() {
 			t.Fatalf("in round %d", round)
 		}
+
 		s.n.Close()
 	}
 }
@@ -126,16 +139,19 @@ func (s *stage) consistent(round int) {
 	if stray := s.n.strayPorts(); len(stray) > 0 {
 		s.t.Errorf("round %d: stray ports %v", round, stray)
 	}
+
 	entries, _ := os.ReadDir(filepath.Join(s.options.Directory, directoryNamespaces))
 	for _, entry := range entries {
 		if _, leased := s.n.pool.leases[entry.Name()]; !leased {
 			s.t.Errorf("round %d: stray namespace %s", round, entry.Name())
 		}
 	}
+
 	if len(s.n.pool.leases) == 0 {
 		s.empty()
 		return
 	}
+
 	conn, err := nftables.New()
 	s.must(err)
 	table := &nftables.Table{Name: "colloid", Family: nftables.TableFamilyBridge}
@@ -153,15 +169,18 @@ func TestRulesAreRestoredAfterFlush(t *testing.T) {
 	l := s.prepare("a", workload.Port{Host: 8080, Container: 80})
 	s.serve(l.Namespace, "tcp", at(l.IPv4, 80))
 	s.serve("", "tcp", netip.MustParseAddrPort("0.0.0.0:90"))
+
 	inForce := func() {
 		t.Helper()
 		s.want(s.outside, "tcp", at(hostOutside4, 8080), netip.Addr{})
 		s.refused(l.Namespace, "tcp", at(hostOutside4, 90))
 	}
+
 	inForce()
 	if repaired, err := s.n.Check(); repaired || err != nil {
 		t.Fatalf("%v, %v although the rules were unchanged", repaired, err)
 	}
+
 	conn, err := nftables.New()
 	s.must(err)
 	for name, harm := range map[string]func(){
@@ -181,10 +200,12 @@ func TestRulesAreRestoredAfterFlush(t *testing.T) {
 		}
 		inForce()
 	}
+
 	s.must(s.n.Release("a"))
 	if repaired, err := s.n.Check(); repaired || err != nil {
 		t.Fatalf("%v, %v although there is no network", repaired, err)
 	}
+
 	s.empty()
 }
 
@@ -208,6 +229,7 @@ func TestOtherTablesAndInterfacesAreLeftAlone(t *testing.T) {
 	if rules, err := conn.GetRules(table, chain); err != nil || len(rules) != 1 {
 		t.Errorf("%d rules (%v), want the one of the host", len(rules), err)
 	}
+
 	s.must(removeLink("other0"))
 	s.empty()
 }
@@ -225,6 +247,7 @@ func TestForeignBridgeIsRejected(t *testing.T) {
 	if _, err := netlink.LinkByName(DefaultBridge); err != nil {
 		t.Error("it was removed")
 	}
+
 	l, err := s.n.Prepare(context.Background(), "a", Request{Cell: 7, Settings: policy.Network{Bridge: "pods1"}})
 	s.must(err)
 	s.serve(l.Namespace, "tcp", at(l.IPv4, 80))
@@ -243,6 +266,7 @@ func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	var second *Network
 	var lease Lease
 	options := Options{Directory: t.TempDir()}
+
 	s.must(inNamespace(s.outside, func() (err error) {
 		if second, err = Open(options); err != nil {
 			return err
@@ -253,6 +277,7 @@ func TestTwoCellsMayHaveTheSameAddresses(t *testing.T) {
 	if lease.IPv4 != first.IPv4 || lease.IPv6 != first.IPv6 {
 		t.Errorf("%v and %v", lease, first)
 	}
+
 	s.want(lease.Namespace, "tcp", at(hostOutside4, 8080), outside4)
 	s.must(inNamespace(s.outside, func() error { return second.Release("b") }))
 	second.Close()
@@ -265,21 +290,26 @@ func TestPoolExhaustion(t *testing.T) {
 		_, err := s.n.Prepare(context.Background(), strconv.Itoa(i), request)
 		s.must(err)
 	}
+
 	_, err := s.n.Prepare(context.Background(), "more", request)
 	if err == nil || !strings.Contains(err.Error(), "all 5 addresses of 198.51.100.0/29") {
 		t.Errorf("%v", err)
 	}
+
 	s.must(s.n.Release("3"))
 	_, err = s.n.Prepare(context.Background(), "more", request)
 	s.must(err)
 	overlapping := policy.Network{IPv4: netip.MustParsePrefix("203.0.0.0/16")}
+
 	for _, name := range s.n.pool.names() {
 		s.must(s.n.Release(name))
 	}
+
 	_, err = s.n.Prepare(context.Background(), "a", Request{Settings: overlapping})
 	if err == nil || !strings.Contains(err.Error(), "overlaps the route 203.0.113.0/24") {
 		t.Errorf("%v", err)
 	}
+
 	s.empty()
 }
 
@@ -295,6 +325,7 @@ func TestAPortIsPublishedOnce(t *testing.T) {
 	if err := prepare(port); err == nil || err.Error() != "port 8080/tcp is published by container a of this host" {
 		t.Errorf("%v", err)
 	}
+
 	s.must(prepare(workload.Port{Host: 8080, Container: 80, Protocol: workload.UDP}))
 	s.must(s.n.Release("b"))
 	s.serve("", "tcp", netip.MustParseAddrPort("0.0.0.0:8081"))
@@ -329,6 +360,7 @@ func TestPoolAgainstASet(t *testing.T) {
 		if err != nil {
 			rt.Fatal(err)
 		}
+
 		p.bridge, p.ipv4, p.ipv6 = "colloid0", netip.MustParsePrefix("10.64.0.0/28"), netip.MustParsePrefix("fd00::/64")
 		for range rapid.IntRange(1, 40).Draw(rt, "steps") {
 			name := "n" + strconv.Itoa(rapid.IntRange(0, 19).Draw(rt, "name"))
@@ -339,6 +371,7 @@ func TestPoolAgainstASet(t *testing.T) {
 			} else if _, err := p.take(name, lease{}); (err != nil) && len(p.leases) != p.capacity() {
 				rt.Fatalf("%d of %d: %v", len(p.leases), p.capacity(), err)
 			}
+
 			used := map[int]bool{}
 			for name, l := range p.leases {
 				a := addressOf(p.ipv4, l.number)
@@ -348,9 +381,11 @@ func TestPoolAgainstASet(t *testing.T) {
 				used[l.number] = true
 			}
 		}
+
 		if len(p.leases) == 0 {
 			return
 		}
+
 		read, err := openPool(directory)
 		if err != nil || fmt.Sprint(read.leases) != fmt.Sprint(p.leases) || read.next != p.next {
 			rt.Fatalf("%v: %v became %v", err, p.leases, read)

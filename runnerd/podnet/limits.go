@@ -54,13 +54,16 @@ func (n *Network) checkLimits() {
 			return
 		}
 	}
+
 	const hint = "further ones are refused; unless a workload leaks connections, raise net.netfilter.nf_conntrack_max"
 	for _, container := range addressesIn(l.overConnections) {
 		n.postLimit(container, fmt.Sprintf("%d tracked connections", l.share()), hint)
 	}
+
 	if len(addressesIn(l.overTotal)) > 0 {
 		n.options.Notices.Post(fmt.Sprintf("this host's containers reached their limit of %d tracked connections", l.total()), hint)
 	}
+
 	for _, container := range addressesIn(l.overQueries) {
 		n.postLimit(container, fmt.Sprintf("%d DNS queries per second", queriesPerSecond),
 			"further ones are dropped; check the workload for a loop")
@@ -83,6 +86,7 @@ func (n *Network) postLimit(container netip.Addr, limit, hint string) {
 func (l *limits) rules(p *pool) *nft.Batch {
 	b := nft.NewBatch()
 	table := b.Table(nftables.TableFamilyINet, limitsTableName(p.bridge))
+
 	// A container's MAC address ends with its IPv4 address, and so identifies it in both families.
 	container := nft.Load(nft.Link, 1, 8, 4)
 	dynamicSet := func(name string, timeout time.Duration, key ...nftables.SetDatatype) *nftables.Set {
@@ -90,6 +94,7 @@ func (l *limits) rules(p *pool) *nft.Batch {
 		set.Dynamic, set.HasTimeout, set.Timeout, set.Size = true, timeout != 0, timeout, 1<<18
 		return set
 	}
+
 	update := func(set *nftables.Set, operation uint32, state ...expr.Any) nft.Expr {
 		return nft.Expr{&expr.Dynset{SrcRegKey: 1, SetName: set.Name, Operation: operation, Exprs: state}}
 	}
@@ -109,6 +114,7 @@ func (l *limits) rules(p *pool) *nft.Batch {
 	if l.size == 0 {
 		return b
 	}
+
 	// limit counts new connections by the address that owner loads, and refuses those beyond count.
 	limit := func(name string, owner nft.Expr, count int, over *nftables.Set) {
 		lists := min(max(count/listLength, 1), 1024)
@@ -116,6 +122,7 @@ func (l *limits) rules(p *pool) *nft.Batch {
 			nft.Expr{&expr.Hash{Type: expr.HashTypeSym, DestRegister: nft.AfterAddress(false), Modulus: uint32(lists)}},
 			update(dynamicSet(name, 0, nftables.TypeIPAddr, nftables.TypeMark), unix.NFT_DYNSET_OP_ADD,
 				&expr.Connlimit{Count: uint32(count / lists), Flags: expr.NFT_CONNLIMIT_F_INV}))
+
 		for _, chain := range []*nftables.Chain{input, forward} {
 			refuse := b.Branch(chain, "refuse_"+name+"_"+chain.Name, nft.Input(p.bridge), nft.New, isOver)
 			b.Rule(refuse, container, update(over, unix.NFT_DYNSET_OP_UPDATE))
@@ -123,6 +130,7 @@ func (l *limits) rules(p *pool) *nft.Batch {
 			b.Rule(refuse, nft.Reject)
 		}
 	}
+
 	limit("connections", container, l.share(), l.overConnections)
 	limit("total", nft.Value(0, 0, 0, 0), l.total(), l.overTotal)
 	return b

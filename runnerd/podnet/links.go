@@ -67,12 +67,14 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 		return nil, &Refusal{fmt.Sprintf("interface %s already exists and does not belong to this cell: choose "+
 			"another name with pod_bridge NAME", n.pool.bridge)}
 	}
+
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, 1), Flags: unix.IFA_F_NODAD}
 		if err := netlink.AddrReplace(bridge, address); err != nil {
 			return nil, fmt.Errorf("bridge %s: add address %s: %w", n.pool.bridge, address.IPNet, err)
 		}
 	}
+
 	if err := sysctl.Set(ofBridge(n.pool.bridge)...); err != nil {
 		return nil, err
 	}
@@ -82,6 +84,7 @@ func (n *Network) ensureBridge() (netlink.Link, error) {
 	if err := netlink.LinkSetUp(bridge); err != nil {
 		return nil, fmt.Errorf("bring bridge %s up: %w", n.pool.bridge, err)
 	}
+
 	return bridge, nil
 }
 
@@ -89,11 +92,13 @@ func (n *Network) makeBridge() (netlink.Link, error) {
 	no := false // disable multicast snooping, so that neighbour discovery needs no MLD querier
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = n.pool.bridge, uplinkMTU()
+
 	// Set an explicit MAC address. Otherwise the bridge borrows a port's, and it changes when that port is removed.
 	attributes.HardwareAddr = markOf(n.options.Directory)
 	if err := netlink.LinkAdd(&netlink.Bridge{LinkAttrs: attributes, MulticastSnooping: &no}); err != nil {
 		return nil, fmt.Errorf("create: %w", err)
 	}
+
 	return netlink.LinkByName(n.pool.bridge)
 }
 
@@ -111,6 +116,7 @@ func uplinkMTU() int {
 		if err != nil {
 			continue
 		}
+
 		for _, route := range routes {
 			if !isDefault(route) {
 				continue
@@ -120,6 +126,7 @@ func uplinkMTU() int {
 			}
 		}
 	}
+
 	return ethernet
 }
 
@@ -140,10 +147,12 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 	if link, err := netlink.LinkByName(bridge); err == nil {
 		own = link.Attrs().Index
 	}
+
 	routes, err := netlink.RouteList(nil, family)
 	if err != nil {
 		return ""
 	}
+
 	for _, route := range routes {
 		if isDefault(route) || route.LinkIndex == own {
 			continue
@@ -154,6 +163,7 @@ func (n *Network) inUse(p netip.Prefix, bridge string) string {
 			return other.String()
 		}
 	}
+
 	return ""
 }
 
@@ -177,6 +187,7 @@ func inNamespace(path string, call func() error) error {
 			result <- call()
 			return
 		}
+
 		fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err == nil {
 			err = unix.Setns(fd, unix.CLONE_NEWNET)
@@ -186,8 +197,10 @@ func inNamespace(path string, call func() error) error {
 			result <- fmt.Errorf("enter network namespace %s: %w", path, err)
 			return
 		}
+
 		result <- call()
 	}()
+
 	return <-result
 }
 
@@ -197,10 +210,12 @@ func (n *Network) makeNamespace(name string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("create %s: %w", filepath.Dir(path), err)
 	}
+
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDONLY, 0o400)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", path, err)
 	}
+
 	file.Close()
 	return inNamespace("", func() error {
 		if err := unix.Mount("/proc/thread-self/ns/net", path, "", unix.MS_BIND, ""); err != nil {
@@ -230,8 +245,10 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 		return fmt.Errorf("open network namespace %s: %w", path, err)
 	}
 	defer unix.Close(fd)
+
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = portName(n.pool.bridge, name), bridge.Attrs().MTU
+
 	// One netlink message creates the pair, moves one end and attaches the other, so a crash leaves no partial state.
 	attributes.MasterIndex = bridge.Attrs().Index
 	err = netlink.LinkAdd(&netlink.Veth{
@@ -241,10 +258,12 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	if err != nil {
 		return fmt.Errorf("create container interface %s: %w", attributes.Name, err)
 	}
+
 	port, err := netlink.LinkByName(attributes.Name)
 	if err != nil {
 		return err
 	}
+
 	// The host end of the veth pair needs no IPv6 address.
 	_ = sysctl.Set("ipv6/conf/" + attributes.Name + "/disable_ipv6=1")
 	// With br_netfilter, a container's connection to its own published port is translated inside the bridge and must
@@ -255,6 +274,7 @@ func (n *Network) plug(bridge netlink.Link, name string, l lease) error {
 	if err := netlink.LinkSetUp(port); err != nil {
 		return fmt.Errorf("bring %s up: %w", attributes.Name, err)
 	}
+
 	return inNamespace(path, func() error { return n.configure(l) })
 }
 
@@ -268,6 +288,7 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 			if err != nil {
 				return
 			}
+
 			if link.Attrs().OperState == netlink.OperUp {
 				// The kernel reports the state just before the interface can send, under the RTNL lock. Taking that
 				// lock waits for it to finish.
@@ -276,6 +297,7 @@ func awaitCarriers(bridge, port, namespace string, deadline time.Time) {
 			}
 		}
 	}
+
 	_ = inNamespace(namespace, func() error { await(interfaceInside); return nil })
 	await(port)
 	await(bridge) // the bridge gains carrier with its first port
@@ -307,30 +329,36 @@ func (n *Network) configure(l lease) error {
 	if err != nil {
 		return fmt.Errorf("bring lo up: %w", err)
 	}
+
 	inside, err := netlink.LinkByName(interfaceInside)
 	if err != nil {
 		return err
 	}
+
 	for _, prefix := range n.prefixes() {
 		address := &netlink.Addr{IPNet: network(prefix, l.number), Flags: unix.IFA_F_NODAD | unix.IFA_F_NOPREFIXROUTE}
 		if err := netlink.AddrReplace(inside, address); err != nil {
 			return fmt.Errorf("add container address %s: %w", address.IPNet, err)
 		}
 	}
+
 	if err := netlink.LinkSetUp(inside); err != nil {
 		return fmt.Errorf("bring container interface %s up: %w", interfaceInside, err)
 	}
+
 	for _, prefix := range n.prefixes() {
 		everything := net.IPNet{IP: make(net.IP, prefix.Addr().BitLen()/8), Mask: net.CIDRMask(0, prefix.Addr().BitLen())}
 		route := &netlink.Route{
 			LinkIndex: inside.Attrs().Index, Gw: addressOf(prefix, 1).AsSlice(), Dst: &everything,
 		}
+
 		// Only the gateway is on-link: other containers are reached through it.
 		gateway := &netlink.Route{LinkIndex: route.LinkIndex, Dst: netlink.NewIPNet(route.Gw), Scope: netlink.SCOPE_LINK}
 		if err := errors.Join(netlink.RouteReplace(gateway), netlink.RouteReplace(route)); err != nil {
 			return fmt.Errorf("add the container's default route via %s: %w", route.Gw, err)
 		}
 	}
+
 	return nil
 }
 
@@ -348,9 +376,11 @@ func removeLink(name string) error {
 	if errors.Is(err, unix.ENODEV) { // already deleted with its namespace
 		return nil
 	}
+
 	if err != nil {
 		return fmt.Errorf("remove interface %s: %w", name, err)
 	}
+
 	return nil
 }
 
@@ -360,19 +390,23 @@ func (n *Network) strayPorts() []string {
 	if err != nil || !n.isOurs(bridge) {
 		return nil
 	}
+
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil
 	}
+
 	known := map[string]bool{}
 	for name := range n.pool.leases {
 		known[portName(n.pool.bridge, name)] = true
 	}
+
 	var list []string
 	for _, link := range links {
 		if a := link.Attrs(); a.MasterIndex == bridge.Attrs().Index && !known[a.Name] && link.Type() == "veth" {
 			list = append(list, a.Name)
 		}
 	}
+
 	return list
 }

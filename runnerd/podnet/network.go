@@ -90,9 +90,11 @@ func Open(options Options) (*Network, error) {
 	if options.Notices == nil {
 		options.Notices = new(notice.Board)
 	}
+
 	if options.WorkloadAt == nil {
 		options.WorkloadAt = netip.Addr.String
 	}
+
 	return &Network{
 		options: options, pool: p, ipv6: sysctl.HasIPv6(), sockets: map[string]*sockets{}, conntrackSize: conntrackSize,
 		relayed: newRelayQuotas(), clusterPorts: map[workload.Port]*clusterPort{}, vacancy: vacancy,
@@ -103,24 +105,29 @@ func Open(options Options) (*Network, error) {
 func (n *Network) Retain(names []string) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	known := map[string]bool{}
 	for _, name := range names {
 		known[name] = true
 	}
+
 	var failures []error
 	for _, name := range n.pool.names() {
 		if !known[name] {
 			failures = append(failures, n.release(name))
 		}
 	}
+
 	failures = append(failures, n.sweep(known))
 	n.syncPorts()
 	for name := range n.pool.leases {
 		n.resumeFallback(name)
 	}
+
 	if !n.pool.isIdle() {
 		failures = append(failures, n.up())
 	}
+
 	return errors.Join(failures...)
 }
 
@@ -131,20 +138,25 @@ func (n *Network) sweep(known map[string]bool) error {
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		failures = append(failures, err)
 	}
+
 	for _, entry := range entries {
 		if _, leased := n.pool.leases[entry.Name()]; !leased {
 			failures = append(failures, n.removeNamespace(entry.Name()))
 		}
 	}
+
 	if n.pool.bridge == "" {
 		return errors.Join(failures...)
 	}
+
 	for _, port := range n.strayPorts() {
 		failures = append(failures, removeLink(port))
 	}
+
 	if n.pool.isIdle() {
 		failures = append(failures, n.down())
 	}
+
 	return errors.Join(failures...)
 }
 
@@ -161,15 +173,18 @@ func (n *Network) Prepare(ctx context.Context, name string, request Request) (Le
 			awaitAddresses(lease, gateway, deadline)
 		}
 	}
+
 	return lease, err
 }
 
 func (n *Network) prepare(ctx context.Context, name string, request Request) (result Lease, bridge string, err error) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	if err := ctx.Err(); err != nil {
 		return result, "", err
 	}
+
 	ports := published(request.Ports)
 	if len(ports) > PortsMax {
 		return result, "", &Refusal{fmt.Sprintf("a container publishes %d ports, expected at most %d", len(ports), PortsMax)}
@@ -177,10 +192,12 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 	if err := n.choose(request); err != nil {
 		return result, "", err
 	}
+
 	l, err := n.pool.take(name, lease{ports: ports, internal: request.Internal})
 	if err != nil {
 		return result, "", errors.Join(err, n.downIfIdle())
 	}
+
 	added, err := n.holdPorts(name)
 	if err == nil {
 		err = n.realize(name, l)
@@ -192,11 +209,13 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 	if err != nil {
 		return result, "", errors.Join(err, n.release(name))
 	}
+
 	result = Lease{Namespace: n.namespacePath(name), IPv4: addressOf(n.pool.ipv4, l.number), Resolvers: n.resolvers()}
 	result.Gateway = addressOf(n.pool.ipv4, 1)
 	if n.ipv6 {
 		result.IPv6 = addressOf(n.pool.ipv6, l.number)
 	}
+
 	return result, n.pool.bridge, nil
 }
 
@@ -206,10 +225,12 @@ func (n *Network) choose(request Request) error {
 	if n.pool.fixed = request.Settings.IPv4.IsValid() || request.Settings.IPv6.IsValid(); n.pool.bridge != "" {
 		return n.renumber()
 	}
+
 	bridge := request.Settings.Bridge
 	if bridge == "" {
 		bridge = DefaultBridge
 	}
+
 	ipv4, ipv6 := request.Settings.IPv4, request.Settings.IPv6
 	for _, p := range []netip.Prefix{ipv4, ipv6} {
 		if !p.IsValid() {
@@ -219,13 +240,16 @@ func (n *Network) choose(request Request) error {
 			return &Refusal{fmt.Sprintf("pod_network %s overlaps the route %s of this host: choose another range", p, other)}
 		}
 	}
+
 	if four, six := clusterSubnets(); !n.pool.fixed && n.inUse(four, bridge) == "" {
 		ipv4, ipv6 = four, six
 	}
+
 	for try := 0; !ipv4.IsValid() || !ipv6.IsValid(); try++ {
 		if try == deriveTries {
 			return &Refusal{"no free address range found for containers: set one with pod_network"}
 		}
+
 		four, six := derived(request.Cell, try)
 		if !ipv4.IsValid() && n.inUse(four, bridge) == "" {
 			ipv4 = four
@@ -234,6 +258,7 @@ func (n *Network) choose(request Request) error {
 			ipv6 = six
 		}
 	}
+
 	n.pool.bridge, n.pool.ipv4, n.pool.ipv6, n.ready = bridge, ipv4, ipv6, false
 	n.ipv6 = sysctl.HasIPv6()
 	return nil
@@ -245,24 +270,29 @@ func (n *Network) realize(name string, l lease) error {
 	if err := n.up(); err != nil {
 		return err
 	}
+
 	bridge, err := netlink.LinkByName(n.pool.bridge)
 	if err != nil {
 		return fmt.Errorf("bridge %s: %w", n.pool.bridge, err)
 	}
+
 	// Remove any partial setup from an earlier start.
 	n.socketsOf(name).closeFallback()
 	if err := errors.Join(unplug(n.pool.bridge, name), n.removeNamespace(name)); err != nil {
 		return err
 	}
+
 	// Install the rules first, so that no packet bypasses them.
 	if wasReady {
 		if err := n.applyRules(); err != nil {
 			return err
 		}
 	}
+
 	if err := n.makeNamespace(name); err != nil {
 		return err
 	}
+
 	return n.plug(bridge, name, l)
 }
 
@@ -273,6 +303,7 @@ func (n *Network) up() error {
 			return nil
 		}
 	}
+
 	n.ready, n.installed = false, nil
 	if _, err := n.ensureBridge(); err != nil {
 		return err
@@ -280,10 +311,12 @@ func (n *Network) up() error {
 	if err := n.applyRules(); err != nil {
 		return err
 	}
+
 	n.host.Rescan()
 	if err := n.ensureHost(); err != nil {
 		return err
 	}
+
 	n.checkLimits()
 	n.openResolver()
 	n.ready = true
@@ -318,14 +351,17 @@ func (n *Network) release(name string) error {
 	if err := n.pool.drop(name); err != nil {
 		return err
 	}
+
 	n.stopListening(name)
 	defer n.closeSockets(name) // after the rules, so that no other program gets a port that is still translated
+
 	var err error
 	if n.pool.isIdle() {
 		err = n.down()
 	} else if n.ready { // otherwise Retain calls up next
 		err = n.applyRules()
 	}
+
 	return errors.Join(err, forgetFlows(n.pool.ownPorts(l.ports)))
 }
 
@@ -343,14 +379,17 @@ func (n *Network) down() error {
 	if err := removeRules(n.pool.bridge); err != nil {
 		return err
 	}
+
 	if bridge, err := netlink.LinkByName(n.pool.bridge); err == nil && n.isOurs(bridge) {
 		if err := netlink.LinkDel(bridge); err != nil && !errors.Is(err, unix.ENODEV) {
 			return fmt.Errorf("remove bridge %s: %w", n.pool.bridge, err)
 		}
 	}
+
 	if err := n.host.Release(); err != nil {
 		return err
 	}
+
 	_ = os.Remove(filepath.Join(n.options.Directory, directoryNamespaces))
 	before := *n.pool
 	n.pool.bridge = ""
@@ -358,6 +397,7 @@ func (n *Network) down() error {
 		n.pool.bridge = before.bridge
 		return err
 	}
+
 	n.options.Changed()
 	return nil
 }
@@ -384,12 +424,14 @@ func (n *Network) Subnets() (ipv4, ipv6 netip.Prefix) {
 func (n *Network) Check() (repaired bool, err error) {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	if !n.ready {
 		return false, nil
 	}
 	if err := n.renumber(); err != nil {
 		return false, err
 	}
+
 	lost, err := n.installed.Lost()
 	if lost {
 		n.installed = nil
@@ -397,6 +439,7 @@ func (n *Network) Check() (repaired bool, err error) {
 	if n.installed == nil { // the rules were removed, or their last update failed
 		err = n.applyRules()
 	}
+
 	n.checkLimits()
 	n.reportBlockedPorts()
 	return lost, errors.Join(err, sysctl.Set(ofBridge(n.pool.bridge)...), n.ensureHost(), n.holdMissingPorts())
@@ -406,13 +449,16 @@ func (n *Network) Check() (repaired bool, err error) {
 func (n *Network) Close() {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	n.setResolver(resolver{})
 	for name := range n.sockets {
 		n.closeSockets(name)
 	}
+
 	for _, c := range n.clusterPorts {
 		c.close()
 	}
+
 	n.ready = false
 }
 

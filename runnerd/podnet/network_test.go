@@ -34,6 +34,7 @@ func TestMain(m *testing.M) {
 	if os.Geteuid() != 0 || os.Getenv(environmentInside) != "" {
 		os.Exit(m.Run())
 	}
+
 	command := exec.Command("/proc/self/exe", os.Args[1:]...)
 	command.Stdin, command.Stdout, command.Stderr = os.Stdin, os.Stdout, os.Stderr
 	command.Env = append(os.Environ(), environmentInside+"=1")
@@ -69,6 +70,7 @@ func newStage(t testing.TB) *stage {
 	if os.Getenv(environmentInside) == "" {
 		t.Skip("needs root for a network namespace of its own")
 	}
+
 	s := &stage{t: t, options: Options{Directory: t.TempDir()}}
 	s.uplink()
 	s.open()
@@ -80,6 +82,7 @@ func newStage(t testing.TB) *stage {
 		}
 		s.n.Close()
 	})
+
 	return s
 }
 
@@ -101,6 +104,7 @@ func (s *stage) uplink() {
 	fd, err := unix.Open(s.outside, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	s.must(err)
 	defer unix.Close(fd)
+
 	attributes := netlink.NewLinkAttrs()
 	attributes.Name, attributes.MTU = "up0", uplinkSize
 	s.must(netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: "out0", PeerNamespace: netlink.NsFd(fd),
@@ -109,6 +113,7 @@ func (s *stage) uplink() {
 		s.must(removeLink("up0"))
 		s.must(unix.Unmount(s.outside, unix.MNT_DETACH))
 	})
+
 	configure := func(name string, own, other []netip.Addr) {
 		for _, name := range []string{"lo", name} {
 			link, err := netlink.LinkByName(name)
@@ -117,19 +122,23 @@ func (s *stage) uplink() {
 			if name == "lo" {
 				continue
 			}
+
 			for i, a := range own {
 				bits := 24
 				if a.Is6() {
 					bits = 64
 				}
+
 				s.must(netlink.AddrReplace(link, &netlink.Addr{Flags: unix.IFA_F_NODAD,
 					IPNet: &net.IPNet{IP: a.AsSlice(), Mask: net.CIDRMask(bits, a.BitLen())}}))
+
 				// Add routes in both directions, so that only the firewall can block traffic.
 				s.must(netlink.RouteReplace(&netlink.Route{LinkIndex: link.Attrs().Index, Gw: other[i].AsSlice(),
 					Dst: &net.IPNet{IP: make(net.IP, a.BitLen()/8), Mask: net.CIDRMask(0, a.BitLen())}}))
 			}
 		}
 	}
+
 	host, outside := []netip.Addr{hostOutside4, hostOutside6}, []netip.Addr{outside4, outside6}
 	s.must(inNamespace(s.outside, func() error { configure("out0", outside, host); return nil }))
 	configure("up0", host, outside)
@@ -159,6 +168,7 @@ func (s *stage) serve(space, protocol string, at netip.AddrPort) {
 				return err
 			}
 			s.t.Cleanup(func() { conn.Close() })
+
 			go func() {
 				buffer := make([]byte, 2048)
 				for {
@@ -169,13 +179,16 @@ func (s *stage) serve(space, protocol string, at netip.AddrPort) {
 					_, _ = conn.WriteTo([]byte(from.String()), from)
 				}
 			}()
+
 			return nil
 		}
+
 		listener, err := net.Listen("tcp", at.String())
 		if err != nil {
 			return err
 		}
 		s.t.Cleanup(func() { listener.Close() })
+
 		go func() {
 			for {
 				conn, err := listener.Accept()
@@ -186,6 +199,7 @@ func (s *stage) serve(space, protocol string, at netip.AddrPort) {
 				conn.Close()
 			}
 		}()
+
 		return nil
 	}))
 }
@@ -212,11 +226,13 @@ func (s *stage) askFor(maxWait time.Duration, space, protocol string, to netip.A
 				dialer.LocalAddr = &net.UDPAddr{IP: from[0].AsSlice()}
 			}
 		}
+
 		conn, err := dialer.Dial(protocol, to.String())
 		if err != nil {
 			return err
 		}
 		defer conn.Close()
+
 		_ = conn.SetDeadline(time.Now().Add(maxWait))
 		_, _ = conn.Write([]byte("?"))
 		buffer := make([]byte, 200)
@@ -224,10 +240,12 @@ func (s *stage) askFor(maxWait time.Duration, space, protocol string, to netip.A
 		if err != nil {
 			return err
 		}
+
 		other, err := netip.ParseAddrPort(string(buffer[:n]))
 		seen = other.Addr().Unmap()
 		return err
 	})
+
 	return seen, err
 }
 
@@ -259,15 +277,18 @@ func (s *stage) empty() {
 			s.t.Errorf("interface %s is left", name)
 		}
 	}
+
 	conn, err := nftables.New()
 	s.must(err)
 	tables, err := conn.ListTables()
 	s.must(err)
+
 	for _, table := range tables {
 		if strings.HasPrefix(table.Name, "colloid") {
 			s.t.Errorf("table %s is left", table.Name)
 		}
 	}
+
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
 	s.must(err)
 	if strings.Contains(string(mounts), s.options.Directory+"/") {
@@ -310,6 +331,7 @@ func TestAddressesOfAContainerAreInUseAtOnce(t *testing.T) {
 				return nil
 			})
 		}
+
 		s.must(s.n.Release(name))
 	}
 }
@@ -328,6 +350,7 @@ func TestContainersReachEachOtherAndTheOutside(t *testing.T) {
 			s.refused(s.outside, protocol, at(other, 80))                      // not published
 		}
 	}
+
 	s.must(inNamespace(a.Namespace, func() error {
 		link, err := netlink.LinkByName(interfaceInside)
 		if err == nil && link.Attrs().MTU != uplinkSize {
@@ -353,6 +376,7 @@ func TestPublishedPorts(t *testing.T) {
 			s.refused(s.outside, protocol, at(own, port))
 		}
 	}
+
 	s.want("", "tcp", netip.MustParseAddrPort("127.0.0.1:8080"), netip.Addr{})
 	s.want("", "tcp", netip.MustParseAddrPort("[::1]:8080"), netip.Addr{})
 	s.must(s.n.Release("a"))
@@ -372,6 +396,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 		s.refused(a.Namespace, "tcp", at(bridge, 22))
 		s.refused(s.outside, "tcp", at(bridge, 22))
 		s.refused(s.outside, "tcp", at(bridge, resolverPort))
+
 		// The DNS sockets accept connections, although no server runs in this test.
 		s.must(inNamespace(a.Namespace, func() error {
 			conn, err := net.DialTimeout("tcp", at(bridge, resolverPort).String(), time.Second)
@@ -381,6 +406,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 			return err
 		}))
 	}
+
 	// The bridge routes 127.0.0.0/8 for the host's own connections only.
 	s.serve("", "tcp", netip.MustParseAddrPort("127.0.0.1:22"))
 	s.must(inNamespace(a.Namespace, func() error {
@@ -394,6 +420,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 			Gw: addressOf(s.n.pool.ipv4, 1).AsSlice()}))
 		return nil
 	}))
+
 	s.refused(a.Namespace, "tcp", netip.MustParseAddrPort("127.0.0.1:22"), a.IPv4)
 }
 
@@ -405,6 +432,7 @@ func TestSpoofedSourcesAreDropped(t *testing.T) {
 		s.serve(b.Namespace, "udp", at(other, 80))
 		s.serve(s.outside, "udp", at(outsideOf(own), 81))
 		s.want(a.Namespace, "udp", at(other, 80), own)
+
 		// Spoof an unused address in the same subnet, and one outside it.
 		for _, lie := range []netip.Addr{addressOf(s.n.prefixes()[i], 77), outsideOf(own).Next().Next()} {
 			s.must(inNamespace(a.Namespace, func() error {
@@ -415,14 +443,17 @@ func TestSpoofedSourcesAreDropped(t *testing.T) {
 			s.refused(a.Namespace, "udp", at(other, 80), lie)
 			s.refused(a.Namespace, "udp", at(outsideOf(own), 81), lie)
 		}
+
 		if _, err := s.ask(a.Namespace, "udp", at(other, 80), own); err != nil {
 			t.Error(err)
 		}
 	}
+
 	s.must(inNamespace(a.Namespace, func() error {
 		inside, _ := netlink.LinkByName(interfaceInside)
 		return netlink.LinkSetHardwareAddr(inside, net.HardwareAddr{2, 1, 1, 1, 1, 1})
 	}))
+
 	s.refused(a.Namespace, "udp", at(b.IPv4, 80))
 }
 
@@ -431,12 +462,14 @@ func TestRouterAdvertisementsAreDropped(t *testing.T) {
 	s := newStage(t)
 	a, b := s.prepare("a"), s.prepare("b")
 	heard := make(chan []byte, 16)
+
 	s.must(inNamespace(b.Namespace, func() error {
 		conn, err := net.ListenPacket("ip6:ipv6-icmp", b.IPv6.String())
 		if err != nil {
 			return err
 		}
 		t.Cleanup(func() { conn.Close() })
+
 		go func() {
 			for {
 				buffer := make([]byte, 1500)
@@ -447,14 +480,17 @@ func TestRouterAdvertisementsAreDropped(t *testing.T) {
 				heard <- buffer[:n]
 			}
 		}()
+
 		return nil
 	}))
+
 	advertisement := func(kind byte, target netip.Addr) []byte {
 		text := make([]byte, 24)
 		text[0] = kind
 		copy(text[8:], target.AsSlice())
 		return text
 	}
+
 	send := func(text []byte) {
 		s.must(inNamespace(a.Namespace, func() error {
 			conn, err := net.Dial("ip6:ipv6-icmp", b.IPv6.String())
@@ -466,10 +502,12 @@ func TestRouterAdvertisementsAreDropped(t *testing.T) {
 			return err
 		}))
 	}
+
 	send(advertisement(routerAdvertisement, b.IPv6))
 	send(advertisement(redirect, b.IPv6))
 	send(advertisement(neighbourAdvertisement, addressOf(s.n.pool.ipv6, 1)))
 	send(advertisement(200, b.IPv6)) // a harmless control packet
+
 	deadline := time.After(2 * time.Second)
 	for {
 		select {

@@ -13,6 +13,7 @@ import (
 // echo echoes each byte until an 'x', then counts the rest.
 func echo(conn net.Conn) {
 	defer conn.Close()
+
 	buffer := make([]byte, 1<<18)
 	for {
 		n, err := conn.Read(buffer)
@@ -23,6 +24,7 @@ func echo(conn net.Conn) {
 			_, _ = conn.Write(buffer[:1])
 			continue
 		}
+
 		_, _ = io.CopyBuffer(struct{ io.Writer }{io.Discard}, conn, buffer)
 		return
 	}
@@ -44,6 +46,7 @@ func BenchmarkPaths(b *testing.B) {
 				return err
 			}
 			b.Cleanup(func() { listener.Close() })
+
 			go func() {
 				for {
 					conn, err := listener.Accept()
@@ -53,9 +56,11 @@ func BenchmarkPaths(b *testing.B) {
 					go echo(conn)
 				}
 			}()
+
 			return nil
 		}))
 	}
+
 	for _, path := range []struct {
 		name, from string
 		to         netip.AddrPort
@@ -74,9 +79,11 @@ func BenchmarkPaths(b *testing.B) {
 			}))
 			return conn
 		}
+
 		b.Run(path.name+"/round_trip", func(b *testing.B) {
 			conn := dial()
 			defer conn.Close()
+
 			one := []byte{1}
 			for b.Loop() {
 				_, _ = conn.Write(one)
@@ -85,9 +92,11 @@ func BenchmarkPaths(b *testing.B) {
 				}
 			}
 		})
+
 		b.Run(path.name+"/bulk", func(b *testing.B) {
 			conn := dial()
 			defer conn.Close()
+
 			block := make([]byte, 1<<18)
 			b.SetBytes(int64(len(block)))
 			for b.Loop() {

@@ -34,6 +34,7 @@ func (n *Network) socketsOf(name string) *sockets {
 		}
 		n.sockets[name] = s
 	}
+
 	address := addressOf(n.pool.ipv4, n.pool.leases[name].number)
 	s.address.Store(&address)
 	return s
@@ -67,10 +68,12 @@ func (n *Network) holdPorts(name string) (added []workload.Port, failure error) 
 			delete(s.published, port)
 		}
 	}
+
 	for _, port := range ports {
 		if s.published[port] != nil {
 			continue
 		}
+
 		socket, err := s.hold(port, port.Container)
 		if err == nil {
 			s.published[port] = socket
@@ -79,6 +82,7 @@ func (n *Network) holdPorts(name string) (added []workload.Port, failure error) 
 			failure = err
 		}
 	}
+
 	return added, failure
 }
 
@@ -95,9 +99,11 @@ func (n *Network) holdMissingPorts() error {
 		}
 		failures = append(failures, err)
 	}
+
 	if added := n.holdClusterPorts(); len(added) > 0 {
 		failures = append(failures, n.applyRules(), forgetFlows(added))
 	}
+
 	return errors.Join(failures...)
 }
 
@@ -133,19 +139,23 @@ func forgetFlows(ports []workload.Port) error {
 			flows.ports[port.Host] = true
 		}
 	}
+
 	if len(flows.ports) == 0 {
 		return nil
 	}
+
 	entries, _ := netlink.AddrList(nil, netlink.FAMILY_ALL) // an interrupted dump still has the stable addresses
 	for _, entry := range entries {
 		address, _ := netip.AddrFromSlice(entry.IP)
 		flows.addresses = append(flows.addresses, address.Unmap())
 	}
+
 	for _, family := range []netlink.InetFamily{netlink.FAMILY_V4, netlink.FAMILY_V6} {
 		_, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, flows)
 		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) && !errors.Is(err, unix.ENOENT) {
 			return fmt.Errorf("delete the conntrack entries of published ports: %w", err)
 		}
 	}
+
 	return nil
 }

@@ -55,21 +55,26 @@ func (q *quota) acquire(container, client netip.Addr) (release func(), reached s
 		count int
 		scope string
 	}
+
 	limits := []limit{{user{}, q.size, " on this host"}, {user{container: container}, q.size / 2, ""}}
 	if client = client.Unmap(); client.IsGlobalUnicast() && !client.IsPrivate() {
 		network, _ := client.Prefix(min(client.BitLen(), 64))
 		limits = append(limits, limit{user{container, network}, q.size / 8, " from one client"})
 	}
+
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
+
 	for _, l := range limits {
 		if q.used[l.user] >= l.count {
 			return nil, fmt.Sprintf("%d relayed IPv6 connections%s", l.count, l.scope)
 		}
 	}
+
 	for _, l := range limits {
 		q.used[l.user]++
 	}
+
 	return func() {
 		q.mutex.Lock()
 		defer q.mutex.Unlock()
@@ -99,16 +104,19 @@ func (r *relay) dial(network string, client netip.Addr, port uint16) (conn net.C
 	if client.Unmap() == address {
 		return nil, nil // the relay of a cluster port would connect to itself for ever while the rules are missing
 	}
+
 	release, reached := q.acquire(address, client)
 	if release == nil {
 		r.onLimit(address, reached)
 		return nil, nil
 	}
+
 	conn, err := net.DialTimeout(network, netip.AddrPortFrom(address, port).String(), relayDialTimeout)
 	if err != nil {
 		release()
 		return nil, nil
 	}
+
 	return conn, func() {
 		conn.Close()
 		release()
@@ -125,11 +133,13 @@ func (r *relay) listen(config net.ListenConfig, network, address string, portOf 
 		}
 		return conn, err
 	}
+
 	config.SetMultipathTCP(false) // its sockets lack the option that portOf may read
 	listener, err := config.Listen(context.Background(), network, address)
 	if err == nil {
 		go r.serveStreams(listener.(*net.TCPListener), portOf)
 	}
+
 	return listener, err
 }
 
@@ -142,8 +152,10 @@ func (r *relay) serveStreams(listener *net.TCPListener, portOf func(*net.TCPConn
 			time.Sleep(100 * time.Millisecond) // out of descriptors
 			continue
 		}
+
 		go func() {
 			defer client.Close()
+
 			from, _ := netip.ParseAddrPort(fmt.Sprint(client.RemoteAddr()))
 			server, done := r.dial("tcp", from.Addr(), portOf(client, nil))
 			if server == nil {
@@ -151,9 +163,11 @@ func (r *relay) serveStreams(listener *net.TCPListener, portOf func(*net.TCPConn
 				return
 			}
 			defer done()
+
 			for conn, size := range map[*net.TCPConn]int{client: clientBuffer, server.(*net.TCPConn): serverBuffer} {
 				_ = errors.Join(conn.SetReadBuffer(size), conn.SetWriteBuffer(size)) // a failure shows in the copy
 			}
+
 			var requests sync.WaitGroup
 			requests.Go(func() { copyStream(server.(*net.TCPConn), client) })
 			copyStream(client, server.(*net.TCPConn))
@@ -172,10 +186,12 @@ func copyStream(to, from *net.TCPConn) {
 			_, err = to.Write(buffer[:n])
 		}
 	}
+
 	if err == io.EOF {
 		_ = to.CloseWrite()
 		return
 	}
+
 	for _, conn := range []*net.TCPConn{to, from} {
 		_ = conn.SetLinger(0)
 		conn.Close()
@@ -187,6 +203,7 @@ func (r *relay) serveDatagrams(conn *net.UDPConn, portOf func(*net.TCPConn, []by
 		client netip.AddrPort
 		port   uint16
 	}
+
 	var flows sync.Map // of *net.UDPConn
 	toServer := func(data, control []byte, client netip.AddrPort) {
 		key := flow{client, portOf(nil, control)}
@@ -197,6 +214,7 @@ func (r *relay) serveDatagrams(conn *net.UDPConn, portOf func(*net.TCPConn, []by
 			if dialed == nil {
 				return
 			}
+
 			server = dialed.(*net.UDPConn)
 			flows.Store(key, server)
 			go func() {
@@ -210,11 +228,14 @@ func (r *relay) serveDatagrams(conn *net.UDPConn, portOf func(*net.TCPConn, []by
 				}
 			}()
 		}
+
 		_ = server.SetReadDeadline(time.Now().Add(relayIdleTimeout))
 		_, _ = server.Write(data)
 	}
+
 	for !errors.Is(receive(conn, toServer), net.ErrClosed) {
 	}
+
 	for _, server := range flows.Range {
 		server.(*net.UDPConn).Close()
 	}
@@ -233,6 +254,7 @@ func receive(conn *net.UDPConn, handle func(data, control []byte, from netip.Add
 	if err != nil {
 		return err
 	}
+
 	var peekErr error
 	err = raw.Read(func(fd uintptr) bool {
 		_, _, peekErr = unix.Recvfrom(int(fd), nil, unix.MSG_PEEK)
@@ -241,11 +263,14 @@ func receive(conn *net.UDPConn, handle func(data, control []byte, from netip.Add
 	if err := errors.Join(err, peekErr); err != nil {
 		return err
 	}
+
 	buffer := datagramBuffers.Get().(*datagramBuffer)
 	defer datagramBuffers.Put(buffer)
+
 	size, controlSize, _, from, err := conn.ReadMsgUDPAddrPort(buffer.data[:], buffer.control[:])
 	if err == nil {
 		handle(buffer.data[:size], buffer.control[:controlSize], from)
 	}
+
 	return err
 }

@@ -44,6 +44,7 @@ func (n *Network) Resolver() (ranges []netip.Prefix, generation uint64) {
 func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 	n.resolverMutex.Lock()
 	defer n.resolverMutex.Unlock()
+
 	for _, s := range n.resolver.sockets {
 		if s.ipv6 == ipv6 && s.stream == stream {
 			fd, err := unix.FcntlInt(s.file.Fd(), unix.F_DUPFD_CLOEXEC, 0)
@@ -53,6 +54,7 @@ func (n *Network) ResolverSocket(ipv6, stream bool) (*os.File, error) {
 			return os.NewFile(uintptr(fd), s.file.Name()), nil
 		}
 	}
+
 	return nil, errors.New("the DNS socket is not available")
 }
 
@@ -63,6 +65,7 @@ func (n *Network) openResolver() {
 	if err != nil {
 		return
 	}
+
 	fresh := resolver{ranges: n.prefixes(), generation: uint64(bridge.Attrs().Index)}
 	for _, prefix := range fresh.ranges {
 		for _, stream := range []bool{false, true} {
@@ -76,6 +79,7 @@ func (n *Network) openResolver() {
 			fresh.sockets = append(fresh.sockets, socket{address.Is6(), stream, file})
 		}
 	}
+
 	n.setResolver(fresh)
 }
 
@@ -102,10 +106,12 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 	if stream {
 		kind = unix.SOCK_STREAM
 	}
+
 	fd, err := unix.Socket(family, kind|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	steps := []error{
 		// meshd still holds the previous runnerd's sockets.
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEPORT, 1),
@@ -118,15 +124,18 @@ func bindResolver(bridge string, address netip.Addr, stream bool) (*os.File, err
 	} else {
 		steps = append(steps, unix.Bind(fd, &unix.SockaddrInet4{Port: resolverPort, Addr: address.As4()}))
 	}
+
 	if stream {
 		steps = append(steps, unix.Listen(fd, resolverBacklog))
 	} else {
 		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, resolverBuffer) // refused in a user namespace
 	}
+
 	if err := errors.Join(steps...); err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("bind %s on %s: %w", netip.AddrPortFrom(address, resolverPort), bridge, err)
 	}
+
 	return os.NewFile(uintptr(fd), "resolver"), nil
 }
 
@@ -139,6 +148,7 @@ func (n *Network) resolvers() []netip.Addr {
 		}
 		return list
 	}
+
 	// Without the sockets, a container asks those of the host's name servers that it can reach.
 	return slices.DeleteFunc(resolvconf.Load(resolvconf.Path).Servers, func(a netip.Addr) bool {
 		return a.IsLoopback() || a.Zone() != ""

@@ -91,6 +91,7 @@ func (n *Network) applyRules() error {
 	r.hostAccess()
 	n.watch.addRules(r)
 	var err error
+
 	n.installed, err = r.Commit(n.installed) // nil after a failure, so that Check tries again
 	if nft.Missing(err) {
 		return &Refusal{fmt.Sprintf("the kernel lacks nftables features that containers need (inet and bridge "+
@@ -98,6 +99,7 @@ func (n *Network) applyRules() error {
 	} else if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName(bridge), err)
 	}
+
 	return n.listenOnPorts()
 }
 
@@ -121,6 +123,7 @@ func (r *rules) sources(gateway net.HardwareAddr) {
 			pods6, targets = append(pods6, key(port, mac, a.AsSlice())), append(targets, key(port, a.AsSlice()))
 		}
 	}
+
 	table := r.Table(nftables.TableFamilyBridge, tableName(r.bridge))
 	in := func(name string, elements []nftables.SetElement, types ...nftables.SetDatatype) nft.Expr {
 		return nft.In(r.Set(table, name, elements, nil, slices.Insert(types, 0, nftables.TypeIFName)...))
@@ -161,6 +164,7 @@ func (r *rules) translation() {
 	r.Rule(cluster, nft.Not(r.from), nft.Not(fromTunnel), nft.Accept) // other clients pass the gate
 	r.Rule(cluster, nft.To(loopback), nft.Accept)                     // a port that is published there is for the host alone
 	r.Rule(host, nft.ToAddr(netip.IPv6Loopback()), nft.Accept)        // cannot be routed to another interface
+
 	for _, subnet := range r.subnets() {
 		for _, c := range []*nftables.Chain{cluster, host} {
 			// DNS works even if port 53 is published.
@@ -170,6 +174,7 @@ func (r *rules) translation() {
 		// Masquerade hairpin connections, or the container would reply to itself and bypass the host's NAT.
 		r.Rule(outwards, r.to, nft.From(subnet), nft.Translated, masquerade)
 	}
+
 	r.Rule(outwards, r.to, nft.From(loopback), masquerade)
 	r.publish(cluster, host)
 }
@@ -183,6 +188,7 @@ func (r *rules) publish(chains ...*nftables.Chain) {
 			Address: clusternet.TranslatedAt(port.Address), Port: port.Host, UDP: port.Protocol == workload.UDP,
 		})
 	}
+
 	for _, subnet := range r.subnets() {
 		b := dnat.Builder{Batch: r.Batch, Table: r.inet, IPv6: subnet.Addr().Is6()}
 		own := r.containerPorts(subnet)
@@ -192,16 +198,19 @@ func (r *rules) publish(chains ...*nftables.Chain) {
 			}
 			r.Rule(gate, match, nft.ToHost, admit)
 		}
+
 		statements := b.Balance("containers", own)
 		for _, match := range b.Match("cluster", cluster) {
 			statements = append(statements, slices.Concat(match, nft.Mark(clusternet.PublishedMark), nft.Accept))
 		}
+
 		for _, statement := range statements {
 			for _, c := range chains {
 				r.Rule(c, nft.ToHost, statement)
 			}
 		}
 	}
+
 	if len(cluster) > 0 {
 		r.refuseUnserved("unserved_from_cluster", nftables.ChainHookPrerouting)
 		r.refuseUnserved("unserved_from_host", nftables.ChainHookOutput)
@@ -221,6 +230,7 @@ func (r *rules) containerPorts(subnet netip.Prefix) dnat.Table {
 			table[frontend] = []netip.AddrPort{netip.AddrPortFrom(addressOf(subnet, l.number), port.Container)}
 		}
 	}
+
 	return table
 }
 
@@ -241,9 +251,11 @@ func (r *rules) forwarding() {
 	for _, subnet := range r.subnets() {
 		r.Rule(c, r.from, nft.Not(nft.From(subnet)), nft.Drop)
 	}
+
 	r.Rule(c, r.from, r.to, nft.Accept)
 	r.Rule(c, r.from, nft.Output(clusternet.Device), nft.Accept)
 	r.confineInternal(c)
+
 	// After masquerading, a container's join request would look like one from a LAN neighbour.
 	r.Rule(c, r.from, nft.UDP, nft.ToPort(clusternet.MeshPort), nft.Drop)
 	r.Rule(c, r.from, nft.UDP, nft.ToPort(r.MeshPort), nft.Drop)
@@ -255,6 +267,7 @@ func (r *rules) forwarding() {
 			r.Rule(c, r.from, nft.To(prefix), nft.Reject)
 		}
 	}
+
 	r.Rule(c, r.to, nft.Not(fromTunnel), nft.Not(nft.Translated), nft.Drop)
 }
 
@@ -264,6 +277,7 @@ func (r *rules) confineInternal(c *nftables.Chain) {
 		if !r.leases[name].internal {
 			continue
 		}
+
 		for _, subnet := range r.subnets() {
 			address := addressOf(subnet, r.leases[name].number)
 			from := nft.From(netip.PrefixFrom(address, address.BitLen()))
@@ -281,9 +295,11 @@ func (r *rules) hostAccess() {
 	r.Rule(early, r.from, nft.To(loopback), nft.Drop) // route_localnet is for the host only
 	r.Rule(input, nft.Not(r.from), nft.Accept)
 	r.Rule(input, nft.Established, nft.Accept)
+
 	for _, subnet := range r.subnets() {
 		toGateway := nft.ToAddr(addressOf(subnet, 1))
 		r.Rule(early, nft.Not(r.from), nft.Not(nft.Input("lo")), nft.Not(fromTunnel), toGateway, nft.Drop)
+
 		// Each query has another source port, and would occupy a conntrack entry for 30 s.
 		untrack := nft.Expr{&expr.Notrack{}}
 		r.Rule(early, r.from, toGateway, nft.UDP, nft.ToPort(resolverPort), untrack)
@@ -292,16 +308,19 @@ func (r *rules) hostAccess() {
 		r.Rule(input, toGateway, nft.UDP, nft.ToPort(resolverPort), nft.Accept)
 		r.Rule(input, toGateway, nft.TCP, nft.ToPort(resolverPort), nft.Accept)
 	}
+
 	var open []nftables.SetElement
 	for _, port := range r.Ports {
 		open = append(open, nftables.SetElement{Key: nft.ServiceKey(port.Host, port.Protocol == workload.UDP)})
 	}
+
 	r.Rule(input, nft.Service, nft.In(r.Set(r.inet, "open", open, nil, nftables.TypeInetProto, nftables.TypeInetService)),
 		nft.Accept)
 	r.Rule(input, nft.ICMP(unix.IPPROTO_ICMP, 8), nft.Accept) // echo request
 	for _, kind := range []byte{echoRequest, neighbourSolicitation, neighbourAdvertisement} {
 		r.Rule(input, nft.ICMP(unix.IPPROTO_ICMPV6, kind), nft.Accept)
 	}
+
 	r.confineInternal(input)
 	for _, port := range slices.Concat(r.Services, r.Edge) {
 		match := slices.Concat(nft.TCP, nft.ToPort(port.Host))
@@ -313,5 +332,6 @@ func (r *rules) hostAccess() {
 		}
 		r.Rule(input, match, nft.Accept)
 	}
+
 	r.Rule(input, nft.Reject)
 }

@@ -19,16 +19,19 @@ func (s *stage) ownTable(name string) *netlink.Conn {
 		{Type: unix.NFTA_TABLE_NAME, Data: []byte(name + "\x00")},
 		{Type: unix.NFTA_TABLE_FLAGS, Data: binary.BigEndian.AppendUint32(nil, flagOwner)},
 	})
+
 	s.must(err)
 	batch := []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, unix.NFNL_SUBSYS_NFTABLES}
 	create := netlink.Header{
 		Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWTABLE, Flags: netlink.Request | netlink.Create | netlink.Acknowledge,
 	}
+
 	_, err = conn.SendMessages([]netlink.Message{
 		{Header: netlink.Header{Type: unix.NFNL_MSG_BATCH_BEGIN, Flags: netlink.Request}, Data: batch},
 		{Header: create, Data: append([]byte{unix.NFPROTO_INET, unix.NFNETLINK_V0, 0, 0}, attributes...)},
 		{Header: netlink.Header{Type: unix.NFNL_MSG_BATCH_END, Flags: netlink.Request}, Data: batch},
 	})
+
 	s.must(err)
 	_, err = conn.Receive()
 	s.must(err)
@@ -43,10 +46,12 @@ func TestRulesAreRestoredAfterAFailedAttempt(t *testing.T) {
 	s.must(err)
 	conn.FlushRuleset()
 	s.must(conn.Flush())
+
 	obstacle := s.ownTable("colloid")
 	if _, err := s.n.Check(); err == nil {
 		t.Fatal("the rules were installed although another program owns the table")
 	}
+
 	s.must(obstacle.Close())
 
 	_, err = s.n.Check()

@@ -49,6 +49,7 @@ func (p *Policy) Check(spec *workload.Spec) (Permit, error) {
 	case workload.RuntimeWasm:
 		return p.checkWasm(spec)
 	}
+
 	return Permit{}, fmt.Errorf("runtime class %d is unknown to this runnerd", spec.Runtime)
 }
 
@@ -69,11 +70,13 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 		return Permit{}, fmt.Errorf("the host's policy does not list process %s: add `process %[1]s { sha256 any }`",
 			syntax.Quote(spec.Image))
 	}
+
 	permit := Permit{Process: process}
 	account, err := process.account(spec.User)
 	if err != nil {
 		return Permit{}, err
 	}
+
 	permit.User = account
 	switch {
 	case len(spec.Arguments) > 0 && !process.Arguments:
@@ -84,6 +87,7 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 		return Permit{}, errors.New("command does not apply to a host process: use process for its path and args for " +
 			"its arguments")
 	}
+
 	if err := p.checkHealth(&permit, spec); err != nil {
 		return Permit{}, err
 	}
@@ -93,6 +97,7 @@ func (p *Policy) checkProcess(spec *workload.Spec) (Permit, error) {
 	if err := checkWords(spec.Arguments); err != nil {
 		return Permit{}, err
 	}
+
 	return permit, p.checkPorts(process, spec)
 }
 
@@ -108,10 +113,12 @@ func (process *Process) account(name string) (User, error) {
 		}
 		account = process.Users[i]
 	}
+
 	if euid := os.Geteuid(); euid != 0 && account.UID != uint32(euid) {
 		return User{}, fmt.Errorf("%s must run as user %s, but runnerd itself runs as uid %d and cannot switch",
 			process.Path, account.Name, euid)
 	}
+
 	return account, nil
 }
 
@@ -122,6 +129,7 @@ func (p *Policy) checkHealth(permit *Permit, spec *workload.Spec) error {
 	if len(spec.Health.Command) == 0 {
 		return errors.New("the exec health check has no command")
 	}
+
 	path := spec.Health.Command[0]
 	process := p.process(path)
 	if process == nil {
@@ -134,6 +142,7 @@ func (p *Policy) checkHealth(permit *Permit, spec *workload.Spec) error {
 		return fmt.Errorf("the host's policy does not let %s, which the health check runs, run as user %s",
 			path, permit.User.Name)
 	}
+
 	permit.Health = process
 	return checkWords(spec.Health.Command)
 }
@@ -147,11 +156,13 @@ func (p *Policy) checkPorts(process *Process, spec *workload.Spec) error {
 		if number < p.PortMin {
 			return fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", number, p.PortMin)
 		}
+
 		listed := func(r Range) bool { return r.First <= number && number <= r.Last }
 		if !slices.ContainsFunc(process.Ports, listed) {
 			return fmt.Errorf("the host's policy does not let %s publish port %d: add `port %[2]d` to its block", process.Path, number)
 		}
 	}
+
 	return nil
 }
 
@@ -167,17 +178,20 @@ func checkVariables(environment []string) error {
 		if !found || !syntax.ValidVariable(name) || strings.ContainsRune(variable, 0) {
 			return fmt.Errorf("environment variable %s is not NAME=value", syntax.Quote(name)) // the value may be secret
 		}
+
 		for _, prefix := range loaders {
 			if strings.HasPrefix(name, prefix) {
 				return fmt.Errorf("environment variable %s is never allowed: it can inject code into the process", name)
 			}
 		}
+
 		for _, prefix := range reserved {
 			if strings.HasPrefix(name, prefix) {
 				return fmt.Errorf("environment variable %s is set by runnerd itself", name)
 			}
 		}
 	}
+
 	return nil
 }
 

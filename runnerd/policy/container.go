@@ -57,6 +57,7 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 			return fmt.Errorf("host policy does not allow cap_add %s: add `capability %s`", name, name)
 		}
 	}
+
 	for _, setting := range settings.Sysctls {
 		name, _, _ := strings.Cut(setting, "=")
 		matches := func(pattern string) bool { ok, _ := filepath.Match(pattern, name); return ok }
@@ -64,9 +65,11 @@ func (c *Containers) checkSettings(settings *workload.Container) error {
 			return fmt.Errorf("host policy does not allow this kernel parameter: add `sysctl %s`", name)
 		}
 	}
+
 	if settings.Init && c.Runtime != "" {
 		return errors.New("init is not available with an external runtime: put an init in the image")
 	}
+
 	return nil
 }
 
@@ -81,11 +84,13 @@ func (p *parser) mayOffer(name syntax.Word) bool {
 	for _, d := range c.Devices {
 		names = append(names, d.Path)
 	}
+
 	if len(strings.Join(names, ""))+2*len(names) > offeredNamesMax {
 		p.errorf(name.Position, "the names of the bind and device statements exceed %d bytes: use fewer or shorter ones",
 			offeredNamesMax)
 		return false
 	}
+
 	return true
 }
 
@@ -140,17 +145,20 @@ func (p *parser) bind(s *syntax.Statement) {
 	has := func(name string) bool {
 		return slices.ContainsFunc(options, func(w syntax.Word) bool { return w.Text == name })
 	}
+
 	unknown := func(w syntax.Word) bool { return w.Text != "read_only" && w.Text != "root" }
 	if s.Block || len(words) < 2 || slices.ContainsFunc(options, unknown) {
 		p.errorf(s.Position, "expected bind VOLUME /PATH [read_only] [root], as in bind media /srv/media")
 		return
 	}
+
 	b := Bind{Name: words[0].Text, Path: words[1].Text, ReadOnly: has("read_only"), Root: has("root")}
 	if !filepath.IsAbs(b.Path) || filepath.Clean(b.Path) != b.Path || slices.Contains(bindNever, b.Path) {
 		p.errorf(words[1].Position, "path %s cannot be given to containers, expected a clean absolute path that is not a "+
 			"system directory", syntax.Quote(b.Path))
 		return
 	}
+
 	if _, twice := p.policy.Containers.Bind(b.Name); twice {
 		p.errorf(words[0].Position, "bind %s is given twice", syntax.Quote(b.Name))
 		return
@@ -201,11 +209,13 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 	if err := p.CheckContainers(); err != nil {
 		return Permit{}, err
 	}
+
 	for _, port := range spec.Ports {
 		if port.Host != 0 && port.Host < p.PortMin {
 			return Permit{}, fmt.Errorf("port %d is below port_min %d of the host's policy: add `port_min %[1]d`", port.Host, p.PortMin)
 		}
 	}
+
 	if spec.NetworkMode == workload.NetworkHost && !slices.Contains(p.Containers.HostNetworks, spec.HostNetwork) {
 		return Permit{}, fmt.Errorf("host policy does not allow the host's network: add `host_network %s`", spec.HostNetwork)
 	}
@@ -218,13 +228,16 @@ func (p *Policy) checkContainer(spec *workload.Spec) (Permit, error) {
 	if err := p.Containers.checkSettings(&spec.Container); err != nil {
 		return Permit{}, err
 	}
+
 	for _, words := range [][]string{spec.Command, spec.Arguments, spec.Health.Command} {
 		if err := checkWords(words); err != nil {
 			return Permit{}, err
 		}
 	}
+
 	if spec.Health.Kind == workload.HealthExec && len(spec.Health.Command) == 0 {
 		return Permit{}, errors.New("the exec health check has no command")
 	}
+
 	return Permit{Image: spec.Image, Containers: p.Containers}, nil
 }

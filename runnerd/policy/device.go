@@ -26,12 +26,14 @@ func (p *parser) device(s *syntax.Statement) {
 		p.errorf(s.Position, "expected device /dev/NAME [read_only], as in device /dev/ttyUSB0")
 		return
 	}
+
 	path := words[0].Text
 	if !workload.ValidDevicePath(path) || slices.Contains(deviceNever, path) {
 		p.errorf(words[0].Position, "device %s cannot be given to containers, expected a clean path below /dev such as "+
 			"/dev/ttyUSB0", syntax.Quote(path))
 		return
 	}
+
 	if _, twice := p.policy.Containers.device(path); twice {
 		p.errorf(words[0].Position, "device %s is given twice", syntax.Quote(path))
 		return
@@ -61,5 +63,6 @@ func (c *Containers) checkDevices(devices []workload.Device) error {
 			return errors.New("devices are not available with an external runtime: remove `runtime` from host policy")
 		}
 	}
+
 	return nil
 }

@@ -47,6 +47,7 @@ func (p *parser) exec(s *syntax.Statement) {
 		p.errorf(s.Position, "exec needs names of workloads, as in exec web db-*, and no block")
 		return
 	}
+
 	for _, word := range s.Arguments {
 		_, err := path.Match(word.Text, "")
 		validPattern := err == nil && word.Text != "" && len(word.Text) <= grant.NameMax
@@ -64,6 +65,7 @@ func (p *parser) operator(s *syntax.Statement) {
 		p.errorf(s.Position, "operator needs a name and a key, as `colloid operator show` prints them")
 		return
 	}
+
 	name, text := s.Arguments[0].Text, s.Arguments[1].Text
 	key, err := hex.DecodeString(text)
 	switch {

@@ -43,10 +43,12 @@ func (p *parser) sharing(s *syntax.Statement) {
 	if word == nil {
 		return
 	}
+
 	value, known := sharings[word.Text]
 	if !known {
 		p.errorf(word.Position, "share_images is %s, expected public, all or none", syntax.Quote(word.Text))
 	}
+
 	p.policy.ImagesShared = value
 }
 
@@ -63,9 +65,11 @@ func (p *Policy) CheckImage(repository string) error {
 	if i := slices.IndexFunc(p.ImagesDenied, matches); i >= 0 {
 		return fmt.Errorf("the host's policy denies image %s (image_deny %s)", syntax.Quote(repository), p.ImagesDenied[i])
 	}
+
 	if len(p.ImagesAllowed) > 0 && !slices.ContainsFunc(p.ImagesAllowed, matches) {
 		return fmt.Errorf("the host's policy does not list image %s: add `image_allow %[1]s`", syntax.Quote(repository))
 	}
+
 	return nil
 }
 
@@ -75,6 +79,7 @@ func (p *parser) images(s *syntax.Statement, list *[]string) {
 		p.errorf(s.Position, "%s needs patterns as in docker.io/library/* and no block", s.Name)
 		return
 	}
+
 	for _, word := range s.Arguments {
 		if !validImagePattern(word.Text) || len(*list) >= patternsMax {
 			p.errorf(word.Position, "%s is %s, expected a complete repository as in docker.io/library/nginx, or a "+
@@ -93,6 +98,7 @@ func validImagePattern(pattern string) bool {
 	if star := strings.IndexByte(pattern, '*'); star >= 0 && star != len(pattern)-1 {
 		return false
 	}
+
 	host, rest, _ := strings.Cut(pattern, "/")
 	namesRegistry := strings.ContainsAny(host, ".:") || host == "localhost"
 	return namesRegistry && rest != "" && !strings.ContainsAny(pattern, "@ ")
@@ -103,6 +109,7 @@ func (p *parser) registry(s *syntax.Statement) {
 		p.errorf(s.Position, "registry needs a host and a block, as in registry images.example:5000 { private }")
 		return
 	}
+
 	host := strings.ToLower(s.Arguments[0].Text)
 	known := slices.ContainsFunc(p.policy.Registries, func(r Registry) bool { return r.Host == host })
 	switch {
@@ -113,10 +120,12 @@ func (p *parser) registry(s *syntax.Statement) {
 	case len(p.policy.Registries) >= RegistriesMax:
 		p.errorf(s.Position, "more than %d registries", RegistriesMax)
 	}
+
 	registry := Registry{Host: host}
 	for i := range s.Body {
 		p.registryStatement(&registry, &s.Body[i])
 	}
+
 	p.policy.Registries = append(p.policy.Registries, registry)
 }
 
@@ -138,5 +147,6 @@ func (p *parser) registryStatement(r *Registry, s *syntax.Statement) {
 		r.CA = path
 		return
 	}
+
 	p.errorf(s.Position, "unexpected %s, expected http, private or ca /PATH", s.Name)
 }

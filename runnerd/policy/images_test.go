@@ -17,12 +17,14 @@ image_deny docker.io/library/bad* docker.io/library/nginx
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if r := p.Registries[0]; r.Host != "images.example:5000" || !r.HTTP || !r.Private || r.CA != "" {
 		t.Errorf("%+v", r)
 	}
 	if r := p.Registries[1]; r.HTTP || r.Private || r.CA != "/etc/colloid/other.pem" {
 		t.Errorf("%+v", r)
 	}
+
 	for repository, want := range map[string]string{
 		"docker.io/library/redis": "", "docker.io/library/nginx": "image_deny docker.io/library/nginx",
 		"docker.io/library/badger": "image_deny docker.io/library/bad*", "ghcr.io/team/web": "",
@@ -34,13 +36,16 @@ image_deny docker.io/library/bad* docker.io/library/nginx
 			t.Errorf("%s: %v, want %q", repository, err, want)
 		}
 	}
+
 	if err := Empty().CheckImage("docker.io/library/nginx"); err != nil {
 		t.Errorf("with an empty policy: %v", err)
 	}
+
 	denied, err := Parse("policy", []byte("image_deny *"))
 	if err != nil || denied.CheckImage("docker.io/library/nginx") == nil {
 		t.Errorf("image_deny *: %v", err)
 	}
+
 	for text, want := range map[string]Sharing{
 		"": SharePublic, "share_images public": SharePublic, "share_images all": ShareAll, "share_images none": ShareNone,
 	} {
@@ -48,6 +53,7 @@ image_deny docker.io/library/bad* docker.io/library/nginx
 			t.Errorf("%q: %v", text, err)
 		}
 	}
+
 	for text, want := range map[string]string{
 		"share_images":                       "expected public, all or none",
 		"share_images yes":                   "expected public, all or none",

@@ -26,6 +26,7 @@ func CheckPrefix(p netip.Prefix) error {
 	if p != p.Masked() {
 		return fmt.Errorf("%s has host bits set, expected %s", p, p.Masked())
 	}
+
 	least, most := 16, 29
 	if p.Addr().Is6() {
 		least, most = 48, 120
@@ -33,12 +34,14 @@ func CheckPrefix(p netip.Prefix) error {
 	if p.Bits() < least || p.Bits() > most {
 		return fmt.Errorf("%s is too large or too small, expected a length from %d to %d", p, least, most)
 	}
+
 	a := p.Addr()
 	unicast := !a.IsMulticast() && !a.IsUnspecified()
 	local := a.IsLoopback() || a.IsLinkLocalUnicast()
 	if !unicast || local || a.Is4In6() {
 		return fmt.Errorf("%s is not a usable unicast range", p)
 	}
+
 	return nil
 }
 
@@ -47,6 +50,7 @@ func CheckBridge(name string) error {
 	if len(name) == 0 || len(name) > 15 {
 		return fmt.Errorf("bridge name %q has %d bytes, expected 1 to 15", name, len(name))
 	}
+
 	for _, c := range []byte(name) {
 		letter := 'a' <= c && c <= 'z'
 		digit := '0' <= c && c <= '9'
@@ -55,6 +59,7 @@ func CheckBridge(name string) error {
 			return fmt.Errorf("bridge name %q has a character other than a-z, 0-9, - and _", name)
 		}
 	}
+
 	return nil
 }
 
@@ -64,16 +69,19 @@ func (p *parser) hostPort(s *syntax.Statement) {
 	if word == nil {
 		return
 	}
+
 	var port workload.Port
 	text, isUDP := strings.CutSuffix(word.Text, "/udp")
 	if isUDP {
 		port.Protocol = workload.UDP
 	}
+
 	number, err := strconv.ParseUint(strings.TrimSuffix(text, "/tcp"), 10, 16)
 	if port.Host = uint16(number); err != nil || number == 0 {
 		p.errorf(word.Position, "invalid port %s, expected a number from 1 to 65535 and optionally /udp", syntax.Quote(word.Text))
 		return
 	}
+
 	p.policy.Containers.Network.HostPorts = append(p.policy.Containers.Network.HostPorts, port)
 }
 
@@ -86,6 +94,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 		}
 		return
 	}
+
 	if s.Name == "pod_bridge" {
 		if word := p.word(s, "the name of a bridge"); word != nil {
 			if err := CheckBridge(word.Text); err != nil {
@@ -95,6 +104,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 		}
 		return
 	}
+
 	if s.Block || len(s.Arguments) == 0 || len(s.Arguments) > 2 {
 		p.errorf(s.Position, "pod_network needs a range for IPv4, one for IPv6, or both, or none")
 		return
@@ -103,12 +113,14 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 		n.None = true
 		return
 	}
+
 	for i := range s.Arguments {
 		word := &s.Arguments[i]
 		prefix, err := netip.ParsePrefix(word.Text)
 		if err == nil {
 			err = CheckPrefix(prefix)
 		}
+
 		place := &n.IPv4
 		if prefix.Addr().Is6() {
 			place = &n.IPv6
@@ -120,6 +132,7 @@ func (p *parser) networkStatement(s *syntax.Statement) {
 			p.errorf(word.Position, "pod_network %s: %v", syntax.Quote(word.Text), err)
 			continue
 		}
+
 		*place = prefix
 	}
 }

@@ -16,6 +16,7 @@ func TestNetworkStatements(t *testing.T) {
 	if p, err := Parse("p", []byte("pod_network none")); err != nil || !p.Containers.Network.None {
 		t.Errorf("%v: %v", err, p)
 	}
+
 	for text, words := range map[string]string{
 		"pod_network":                          "needs a range",
 		"pod_network 10.0.0.0/8":               "too large or too small",

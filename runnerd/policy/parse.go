@@ -17,6 +17,7 @@ func Parse(file string, source []byte) (*Policy, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	p := &parser{policy: Empty(), seen: map[string]bool{}}
 	p.policy.paths = map[string]int{}
 	for i := range tree {
@@ -25,9 +26,11 @@ func Parse(file string, source []byte) (*Policy, error) {
 		}
 		p.statement(&tree[i])
 	}
+
 	if err := p.errors.Err(); err != nil {
 		return nil, err
 	}
+
 	return p.policy, nil
 }
 
@@ -68,10 +71,12 @@ func (p *parser) statement(s *syntax.Statement) {
 		p.operator(s)
 		return
 	}
+
 	if p.seen[s.Name] {
 		p.errorf(s.Position, "%s is given twice, expected once", s.Name)
 		return
 	}
+
 	p.seen[s.Name] = true
 	switch s.Name {
 	case "wasm":
@@ -128,11 +133,13 @@ func (p *parser) number(s *syntax.Statement, expected string, least, most uint64
 	if word == nil {
 		return least
 	}
+
 	digits := strings.TrimRight(word.Text, "abcdefghijklmnopqrstuvwxyz")
 	worth, known := u[word.Text[len(digits):]]
 	if len(u) == 0 && digits == word.Text {
 		worth, known = 1, true
 	}
+
 	n, err := strconv.ParseUint(digits, 10, 32)
 	inRange := least <= n*worth && n*worth <= most
 	if err != nil || !known || !inRange {
@@ -140,6 +147,7 @@ func (p *parser) number(s *syntax.Statement, expected string, least, most uint64
 			expected, least, most)
 		return least
 	}
+
 	return n * worth
 }
 
@@ -148,6 +156,7 @@ func (p *parser) process(s *syntax.Statement) {
 		p.errorf(s.Position, "process needs a path and a block, as in process /usr/bin/hello { sha256 any }")
 		return
 	}
+
 	path := s.Arguments[0].Text
 	if !filepath.IsAbs(path) || filepath.Clean(path) != path {
 		p.errorf(s.Arguments[0].Position, "path %s is not a clean absolute path", syntax.Quote(path))
@@ -159,6 +168,7 @@ func (p *parser) process(s *syntax.Statement) {
 		p.errorf(s.Position, "more than %d processes", ProcessesMax)
 		return
 	}
+
 	process := Process{Path: path}
 	seen := map[string]bool{}
 	for i := range s.Body {
@@ -169,12 +179,14 @@ func (p *parser) process(s *syntax.Statement) {
 		seen[body.Name] = true
 		p.processStatement(&process, body)
 	}
+
 	if len(process.Digests) == 0 && !process.AnyDigest {
 		p.errorf(s.End, "process %s has no sha256, expected the digest of the file or the word any", path)
 	}
 	if len(process.Users) == 0 {
 		process.Users = []User{defaultUser()}
 	}
+
 	p.policy.paths[path] = len(p.policy.Processes)
 	p.policy.Processes = append(p.policy.Processes, process)
 }
@@ -184,6 +196,7 @@ func (p *parser) processStatement(process *Process, s *syntax.Statement) {
 		p.errorf(s.Position, "%s needs an argument and no block", s.Name)
 		return
 	}
+
 	switch s.Name {
 	case "sha256":
 		p.digests(process, s)
@@ -215,14 +228,17 @@ func (p *parser) digests(process *Process, s *syntax.Statement) {
 			process.AnyDigest = true
 			continue
 		}
+
 		digest, err := hex.DecodeString(word.Text)
 		if err != nil || len(digest) != 32 || len(process.Digests) >= digestsMax {
 			p.errorf(word.Position, "sha256 is %s, expected 64 hexadecimal digits or any, at most %d of them",
 				syntax.Quote(word.Text), digestsMax)
 			continue
 		}
+
 		process.Digests = append(process.Digests, [32]byte(digest))
 	}
+
 	if process.AnyDigest && len(process.Digests) > 0 {
 		p.errorf(s.Position, "sha256 has both a digest and any, expected only one")
 	}
@@ -238,6 +254,7 @@ func (p *parser) anyOrNone(s *syntax.Statement) bool {
 			p.errorf(word.Position, "%s is %s, expected any or none", s.Name, syntax.Quote(word.Text))
 		}
 	}
+
 	return false
 }
 
@@ -246,6 +263,7 @@ func (p *parser) ports(word *syntax.Word) (Range, bool) {
 	if !isRange {
 		last = first
 	}
+
 	from, err := strconv.ParseUint(first, 10, 16)
 	to, err2 := strconv.ParseUint(last, 10, 16)
 	parsed := err == nil && err2 == nil
@@ -253,6 +271,7 @@ func (p *parser) ports(word *syntax.Word) (Range, bool) {
 		p.errorf(word.Position, "port is %s, expected a port or a range as in 8000-8999", syntax.Quote(word.Text))
 		return Range{}, false
 	}
+
 	return Range{uint16(from), uint16(to)}, true
 }
 
@@ -269,12 +288,14 @@ func (p *parser) account(word *syntax.Word) (User, bool) {
 			return User{Name: word.Text, UID: uint32(uid), GID: uint32(uid)}, true
 		}
 	}
+
 	uid, uidErr := strconv.ParseUint(entry.Uid, 10, 32)
 	gid, gidErr := strconv.ParseUint(entry.Gid, 10, 32)
 	if uidErr != nil || gidErr != nil {
 		p.errorf(word.Position, "user %s has no numeric id", syntax.Quote(word.Text))
 		return User{}, false
 	}
+
 	return User{Name: word.Text, UID: uint32(uid), GID: uint32(gid)}, true
 }
 

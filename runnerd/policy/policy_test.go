@@ -43,12 +43,14 @@ process "/opt/with space" { sha256 any }
 		len(p.Processes) != 2 {
 		t.Fatalf("%+v", p)
 	}
+
 	hello := p.process("/usr/bin/hello")
 	if len(hello.Digests) != 2 || hello.Digests[0][31] != 1 || hello.AnyDigest || len(hello.Users) != 2 ||
 		hello.Users[0] != (User{"1000", 1000, 1000}) || !hello.Arguments || !hello.Variables || len(hello.Ports) != 2 ||
 		hello.Ports[0] != (Range{8000, 8999}) || hello.Ports[1] != (Range{53, 53}) {
 		t.Fatalf("%+v", hello)
 	}
+
 	other := p.process("/opt/with space")
 	if !other.AnyDigest || other.Arguments || other.Variables || len(other.Ports) != 0 {
 		t.Fatalf("%+v", other)
@@ -59,6 +61,7 @@ process "/opt/with space" { sha256 any }
 	if cpu, memory := p.CPUCapacity(1000), p.MemoryCapacity(4096); cpu != 1000 || memory != 2048 {
 		t.Fatal(cpu, memory)
 	}
+
 	if cpu, memory := Empty().CPUCapacity(1000), Empty().MemoryCapacity(4096); cpu != 1000 || memory != 4096-409 {
 		t.Fatal(cpu, memory)
 	}
@@ -110,10 +113,12 @@ func TestDefaultIsDeny(t *testing.T) {
 			t.Error("allowed by default")
 		}
 	}
+
 	p := parse(t, "process /bin/true { sha256 any; user "+self()+" }")
 	if _, err := p.Check(spec); err != nil {
 		t.Error(err)
 	}
+
 	for name, change := range map[string]func(*workload.Spec){
 		"arguments":   func(s *workload.Spec) { s.Arguments = []string{"x"} },
 		"environment": func(s *workload.Spec) { s.Environment = []string{"A=b"} },
@@ -136,6 +141,7 @@ func TestContainerPolicy(t *testing.T) {
 	if err != nil || permit.String() != "container registry.example/web" || len(permit.Containers.Capabilities) > 0 {
 		t.Fatalf("%v, %v", permit, err)
 	}
+
 	for name, change := range map[string]func(*workload.Spec){
 		"low port":   func(s *workload.Spec) { s.Ports = []workload.Port{{Host: 80, Container: 80}} },
 		"capability": func(s *workload.Spec) { s.Container.CapAdd = []string{"IPC_OWNER"} },
@@ -149,9 +155,11 @@ func TestContainerPolicy(t *testing.T) {
 			t.Errorf("%s allowed by default", name)
 		}
 	}
+
 	if _, err := parse(t, "containers none").Check(spec); err == nil {
 		t.Error("allowed against the policy")
 	}
+
 	p := parse(t, "containers any\nruntime /usr/bin/runc\nbind media /srv/media read_only\nbind data /srv/data\n"+
 		"capability NET_RAW CAP_SYS_NICE\nallow_unlimited\n")
 	permit, err = p.Check(spec)
@@ -162,6 +170,7 @@ func TestContainerPolicy(t *testing.T) {
 	if b, found := permit.Containers.Bind("media"); !found || b.Path != "/srv/media" || !b.ReadOnly {
 		t.Errorf("%+v", b)
 	}
+
 	for _, text := range []string{
 		"containers some", "runtime runc", "bind media", "bind media /etc", "bind media /", "bind media srv",
 		"bind media /srv rw", "bind media /srv/../etc", "capability SYS_ADMIN", "capability ALL", "allow_unlimited yes",
@@ -180,6 +189,7 @@ func TestRootOnlyWhereListed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can run processes as others")
 	}
+
 	p := parse(t, "process /a { sha256 any }\nprocess /b { sha256 any; user 1000 root }")
 	for _, c := range []struct {
 		path, user string
@@ -200,6 +210,7 @@ func TestLoaderVariablesAreRejected(t *testing.T) {
 			t.Errorf("%q passes", name)
 		}
 	}
+
 	if err := checkVariables([]string{"LDX=1", "PATH=/x", "PORTAL=1", "_=2"}); err != nil {
 		t.Error(err)
 	}
@@ -229,6 +240,7 @@ func FuzzParse(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		for _, process := range p.Processes {
 			if len(process.Users) == 0 || len(process.Digests) == 0 && !process.AnyDigest {
 				t.Fatalf("%+v", process)

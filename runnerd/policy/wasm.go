@@ -32,10 +32,12 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	if w == nil {
 		return Permit{}, errors.New("the host's policy allows no modules (wasm none)")
 	}
+
 	module, err := url.Parse(spec.Image)
 	if err != nil {
 		return Permit{}, fmt.Errorf("module %s is not a valid URL", syntax.Quote(spec.Image))
 	}
+
 	denied := spec.Capabilities &^ w.Capabilities
 	listed := slices.Contains(w.Files, module.Path)
 	memory := WasmMemoryMiB(spec)
@@ -60,6 +62,7 @@ func (p *Policy) checkWasm(spec *workload.Spec) (Permit, error) {
 	case spec.User != "":
 		return Permit{}, errors.New("user does not apply to a module: each instance gets its own UID")
 	}
+
 	permit := Permit{Module: spec.Image, ModuleFile: listed, ModuleByDigest: w.Addresses, User: defaultUser()}
 	return permit, checkWords(spec.Arguments)
 }
@@ -74,6 +77,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 		p.errorf(s.Position, "wasm needs a block, as in wasm { module /usr/lib/colloid/hello.wasm }, or the word none")
 		return
 	}
+
 	w := &Wasm{Capabilities: workload.CapabilitiesKnown, MemoryMiB: wasmMemoryMost}
 	seen := map[string]bool{}
 	for i := range s.Body {
@@ -81,6 +85,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 		if seen[body.Name] && body.Name != "module" {
 			p.errorf(body.Position, "%s is given twice, expected once", body.Name)
 		}
+
 		seen[body.Name] = true
 		switch body.Name {
 		case "module":
@@ -95,6 +100,7 @@ func (p *parser) wasm(s *syntax.Statement) {
 			p.errorf(body.Position, "unknown statement %s, expected module, url, capabilities or memory", body.Name)
 		}
 	}
+
 	p.policy.Wasm = w
 }
 
@@ -103,6 +109,7 @@ func (p *parser) moduleFiles(w *Wasm, s *syntax.Statement) {
 		p.errorf(s.Position, "module takes file paths (at most %d in total) and no block", modulesMax)
 		return
 	}
+
 	for _, word := range s.Arguments {
 		if !filepath.IsAbs(word.Text) || filepath.Clean(word.Text) != word.Text {
 			p.errorf(word.Position, "path %s is not a clean absolute path", syntax.Quote(word.Text))
@@ -116,6 +123,7 @@ func (p *parser) capabilities(s *syntax.Statement) (mask uint32) {
 		p.errorf(s.Position, "capabilities needs a list of names, or none")
 		return 0
 	}
+
 	for _, word := range s.Arguments {
 		for name := range strings.SplitSeq(word.Text, ",") {
 			bit := workload.CapabilityOf(name)
@@ -126,5 +134,6 @@ func (p *parser) capabilities(s *syntax.Statement) (mask uint32) {
 			mask |= bit
 		}
 	}
+
 	return mask
 }

@@ -98,6 +98,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 		r.awaited = true
 		return
 	}
+
 	r := &request{job: job, awaited: true}
 	if len(q.queued[class]) >= queuedMax {
 		err := fmt.Errorf("%d prefetches are already queued on this host: try again later", queuedMax)
@@ -105,6 +106,7 @@ func (q *Queue) Add(from audit.Source, job *backend.Job) {
 		q.answer(job.ID, err)
 		return
 	}
+
 	q.audit.Record(from, r.String(), "allowed: "+job.Permit.String())
 	q.requests[job.ID] = r
 	q.queued[class] = append(q.queued[class], r)
@@ -122,18 +124,23 @@ func (q *Queue) advance(class workload.Runtime) {
 			q.answer(r.job.ID, err)
 			continue
 		}
+
 		ctx, cancel := context.WithCancel(context.Background())
 		q.running[class], r.cancel = r, cancel
 		here := q.host.Instances()
+
 		q.work.Go(func() {
 			defer cancel()
+
 			for end := time.Now().Add(yieldTimeout); q.host.Busy() && ctx.Err() == nil && time.Now().Before(end); {
 				time.Sleep(yieldInterval)
 			}
+
 			err := ctx.Err()
 			if err == nil {
 				err = r.job.Backend.Prefetch(ctx, r.job, here)
 			}
+
 			q.host.Post(func() { q.finished(r, err) })
 		})
 	}
@@ -148,11 +155,13 @@ func (q *Queue) finished(r *request, err error) {
 			outcome = "failed: " + err.Error()
 			slog.Warn("cannot prefetch", "instance", r.job.ID, "workload", r.job.Key, "error", err)
 		}
+
 		q.audit.Record(audit.Source{}, r.String(), outcome)
 		if r.awaited {
 			q.answer(r.job.ID, err)
 		}
 	}
+
 	q.advance(r.job.Spec.Runtime)
 }
 
@@ -163,6 +172,7 @@ func (q *Queue) remove(id backend.InstanceID) bool {
 	if r == nil {
 		return false
 	}
+
 	delete(q.requests, id)
 	class := r.job.Spec.Runtime
 	q.queued[class] = slices.DeleteFunc(q.queued[class], func(o *request) bool { return o == r })
@@ -237,6 +247,7 @@ func (q *Queue) Disconnected() {
 			delete(q.requests, id)
 		}
 	}
+
 	end := time.Now().Add(pinGrace)
 	for id, p := range q.pins {
 		if p.until.After(end) {

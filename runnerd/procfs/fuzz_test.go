@@ -12,16 +12,19 @@ func FuzzStat(f *testing.F) {
 	whole := "1 (x) S 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22"
 	f.Add([]byte(whole), []byte("x"))
 	f.Add([]byte("1 (x) S -1 2 3"), []byte(") Z 0 0"))
+
 	f.Fuzz(func(t *testing.T, text, name []byte) {
 		s, err := parseStat(5, text)
 		ticks, pages := parseUsage(text)
 		if err != nil && (!errors.Is(err, errStat) || s != (stat{})) || err == nil && s.PID != 5 {
 			t.Fatalf("%+v, %v", s, err)
 		}
+
 		at, end := bytes.IndexByte(text, '('), bytes.LastIndexByte(text, ')')
 		if bytes.ContainsAny(name, ")") || end < 0 || at > end {
 			return
 		}
+
 		renamed := append(append(append(bytes.Clone(text[:at+1]), name...), ") ("...), name...)
 		renamed = append(renamed, text[end:]...)
 		other, otherErr := parseStat(5, renamed)

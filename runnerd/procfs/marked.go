@@ -25,10 +25,12 @@ func FindMarked(argument, variable string) []Marked {
 		if s.exited() || s.PID == os.Getpid() || !ours(s.PID) {
 			continue
 		}
+
 		arguments := procFields(s.PID, "cmdline")
 		if len(arguments) < 2 || arguments[1] != argument {
 			continue
 		}
+
 		for _, field := range procFields(s.PID, "environ") {
 			if value, ok := strings.CutPrefix(field, variable+"="); ok {
 				found = append(found, Marked{Process: s.Process, Value: value, Leader: leaderOf(s, all)})
@@ -36,6 +38,7 @@ func FindMarked(argument, variable string) []Marked {
 			}
 		}
 	}
+
 	return found
 }
 
@@ -48,6 +51,7 @@ func leaderOf(parent *stat, all []stat) Process {
 			leader = s.Process
 		}
 	}
+
 	return leader
 }
 

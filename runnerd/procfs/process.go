@@ -46,18 +46,22 @@ func parseStat(pid int, text []byte) (stat, error) {
 	if end < 0 {
 		return stat{}, errStat
 	}
+
 	fields := strings.Fields(string(text[end+1:])) // field 3 (state) is index 0
 	if len(fields) < 20 || len(fields[0]) != 1 {
 		return stat{}, errStat
 	}
+
 	s := stat{Process: Process{PID: pid}, state: fields[0][0]}
 	var err1, err2, err3 error
 	s.parent, err1 = strconv.Atoi(fields[1])
 	s.session, err2 = strconv.Atoi(fields[3])
+
 	s.StartTicks, err3 = strconv.ParseUint(fields[19], 10, 64)
 	if err1 != nil || err2 != nil || err3 != nil {
 		return stat{}, errStat
 	}
+
 	return s, nil
 }
 
@@ -87,6 +91,7 @@ func (p Process) Open() (int, error) {
 	if p.PID <= 0 {
 		return -1, errGone
 	}
+
 	fd, err := unix.PidfdOpen(p.PID, unix.PIDFD_NONBLOCK)
 	if err != nil {
 		return -1, errGone
@@ -95,6 +100,7 @@ func (p Process) Open() (int, error) {
 		unix.Close(fd)
 		return -1, errGone
 	}
+
 	return fd, nil
 }
 
@@ -105,9 +111,11 @@ func (p Process) Signal(signal unix.Signal) error {
 		return nil
 	}
 	defer unix.Close(fd)
+
 	if err := unix.PidfdSendSignal(fd, signal, nil, 0); err != nil && err != unix.ESRCH {
 		return fmt.Errorf("procfs: signal %d to process %d: %w", signal, p.PID, err)
 	}
+
 	return nil
 }
 
@@ -118,13 +126,16 @@ func (p Process) Wait(timeout time.Duration, cancel <-chan struct{}) bool {
 	if err != nil {
 		return true
 	}
+
 	file := os.NewFile(uintptr(fd), "pidfd")
 	defer file.Close()
+
 	ended := make(chan struct{})
 	raw, err := file.SyscallConn()
 	if err != nil {
 		return !p.Alive()
 	}
+
 	go func() {
 		defer close(ended)
 		_ = raw.Read(func(fd uintptr) bool {
@@ -134,17 +145,20 @@ func (p Process) Wait(timeout time.Duration, cancel <-chan struct{}) bool {
 			return n > 0 || failed
 		})
 	}()
+
 	var over <-chan time.Time
 	if timeout >= 0 {
 		timer := time.NewTimer(timeout)
 		defer timer.Stop()
 		over = timer.C
 	}
+
 	select {
 	case <-ended:
 	case <-over:
 	case <-cancel:
 	}
+
 	return !p.Alive()
 }
 

@@ -30,6 +30,7 @@ func TestIdentityIsPIDAndStartTime(t *testing.T) {
 	if err != nil || !p.Alive() {
 		t.Fatal(p, err)
 	}
+
 	other := Process{p.PID, p.StartTicks + 1}
 	if other.Alive() {
 		t.Fatal("a different process with the same PID was treated as this one")
@@ -40,11 +41,13 @@ func TestIdentityIsPIDAndStartTime(t *testing.T) {
 	if p.Wait(20*time.Millisecond, nil) {
 		t.Fatal("has not ended")
 	}
+
 	cancel := make(chan struct{})
 	close(cancel)
 	if p.Wait(-1, cancel) {
 		t.Fatal("has not ended")
 	}
+
 	go func() { time.Sleep(50 * time.Millisecond); p.Signal(unix.SIGKILL) }()
 	if !p.Wait(5*time.Second, nil) {
 		t.Fatal("has ended")
@@ -63,11 +66,13 @@ func TestTreeKillReachesGrandchildrenThatLeftTheSession(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tree := Tree{Session: root.PID, Root: root, Keep: os.Getpid()}
 	deadline := time.Now().Add(5 * time.Second)
 	for len(tree.Members()) < 5 && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	members := tree.Members()
 	if len(members) < 5 {
 		t.Fatalf("%d members", len(members))
@@ -75,6 +80,7 @@ func TestTreeKillReachesGrandchildrenThatLeftTheSession(t *testing.T) {
 	if !tree.Kill() {
 		t.Fatal("something is left")
 	}
+
 	for _, p := range members {
 		if p.Alive() {
 			t.Fatalf("%v lives", p)
@@ -89,6 +95,7 @@ func TestParseStatSurvivesHostileNames(t *testing.T) {
 	if err != nil || s.state != 'S' || s.parent != 34 || s.session != 78 || s.StartTicks != 999 {
 		t.Fatalf("%+v, %v", s, err)
 	}
+
 	for _, bad := range []string{"", "12 (x", "12 (x) S 1", "12 (x) S a b c" + strings.Repeat(" 0", 20)} {
 		if _, err := parseStat(1, []byte(bad)); err == nil {
 			t.Errorf("%q was read", bad)

@@ -30,5 +30,6 @@ func (t Tree) Stop() bool {
 			}
 		}
 	}
+
 	return stopped && slices.Equal(members, t.Members()) // one may have forked just before it stopped
 }

@@ -32,6 +32,7 @@ func (t Tree) Members() []Process {
 	for i := range all {
 		byPID[all[i].PID] = &all[i]
 	}
+
 	root, adopter := byPID[t.Root.PID], byPID[t.Adopter.PID]
 	if root != nil && root.Process != t.Root {
 		root = nil
@@ -39,6 +40,7 @@ func (t Tree) Members() []Process {
 	if adopter != nil && adopter.Process != t.Adopter {
 		adopter = nil
 	}
+
 	var members []Process
 	for i := range all {
 		s := &all[i]
@@ -46,11 +48,13 @@ func (t Tree) Members() []Process {
 		if exempt || s.exited() {
 			continue
 		}
+
 		inSession := t.Session > 0 && s.session == t.Session
 		if inSession || descends(s, root, byPID) || descends(byPID[s.parent], adopter, byPID) {
 			members = append(members, s.Process)
 		}
 	}
+
 	return members
 }
 
@@ -59,6 +63,7 @@ func descends(s, ancestor *stat, byPID map[int]*stat) bool {
 	if ancestor == nil {
 		return false
 	}
+
 	for range 1 << 12 { // the scan is not atomic, so it may contain a cycle
 		if s == nil {
 			return false
@@ -68,6 +73,7 @@ func descends(s, ancestor *stat, byPID map[int]*stat) bool {
 		}
 		s = byPID[s.parent]
 	}
+
 	return false
 }
 
@@ -80,14 +86,18 @@ func (t Tree) Kill() bool {
 		for _, p := range t.Members() {
 			members[p] = true
 		}
+
 		if len(members) == 0 {
 			return true
 		}
+
 		for p := range members {
 			_ = p.Signal(unix.SIGKILL)
 		}
+
 		time.Sleep(min(time.Millisecond<<min(round, 5), 20*time.Millisecond))
 	}
+
 	return false
 }
 
@@ -97,6 +107,7 @@ func scan() []stat {
 		return nil
 	}
 	defer directory.Close()
+
 	var all []stat
 	for len(all) < processesMax {
 		names, err := directory.Readdirnames(256)
@@ -109,9 +120,11 @@ func scan() []stat {
 				all = append(all, s)
 			}
 		}
+
 		if err != nil {
 			break
 		}
 	}
+
 	return all
 }

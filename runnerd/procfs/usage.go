@@ -18,6 +18,7 @@ func Usage(pids []int) (cpuMicroseconds, memoryBytes uint64) {
 		cpuMicroseconds += ticks * (1_000_000 / ticksPerSecond)
 		memoryBytes += pages * page
 	}
+
 	return cpuMicroseconds, memoryBytes
 }
 
@@ -27,10 +28,12 @@ func parseUsage(text []byte) (ticks, pages uint64) {
 	if len(fields) < 22 {
 		return 0, 0
 	}
+
 	number := func(index int) uint64 {
 		n, _ := strconv.ParseUint(string(fields[index]), 10, 63)
 		return n
 	}
+
 	return number(11) + number(12), number(21)
 }
 

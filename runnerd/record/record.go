@@ -58,6 +58,7 @@ func (r Record) Encode() []byte {
 	for name := range r {
 		names = append(names, name)
 	}
+
 	sortStrings(names)
 	var text []byte
 	for _, name := range names {
@@ -68,6 +69,7 @@ func (r Record) Encode() []byte {
 			text = append(text, '\n')
 		}
 	}
+
 	return text
 }
 
@@ -77,19 +79,23 @@ func appendQuoted(text []byte, value string) []byte {
 		printable := ' ' <= c && c <= '~'
 		return printable && c != '"' && c != '\\'
 	}
+
 	text = append(text, '"')
 	for value != "" {
 		n, verbatim := 1, plain(value[0])
 		for n < len(value) && plain(value[n]) == verbatim {
 			n++
 		}
+
 		run := value[:n]
 		if !verbatim {
 			run = strconv.Quote(run)
 			run = run[1 : len(run)-1]
 		}
+
 		text, value = append(text, run...), value[n:]
 	}
+
 	return append(text, '"')
 }
 
@@ -113,19 +119,23 @@ func Parse(text []byte) (Record, error) {
 	if len(text) > SizeMax {
 		return nil, ErrSize
 	}
+
 	r := Record{}
 	for rest := string(text); rest != ""; {
 		line, next, whole := strings.Cut(rest, "\n")
 		name, quoted, found := strings.Cut(line, " ")
 		value, err := strconv.Unquote(quoted)
 		hasName := found && name != ""
+
 		hasValue := err == nil && quoted[0] == '"' // Unquote also accepts other quotes
 		if !whole || !hasName || !hasValue {
 			return nil, ErrForm
 		}
+
 		r.Add(name, value)
 		rest = next
 	}
+
 	return r, nil
 }
 
@@ -164,6 +174,7 @@ func replace(path string, content []byte, durable bool) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = file.Write(content)
 	if err == nil && durable {
 		err = file.Sync()
@@ -174,12 +185,14 @@ func replace(path string, content []byte, durable bool) error {
 	if err == nil {
 		err = os.Rename(temporary, path)
 	}
+
 	if err != nil {
 		return fmt.Errorf("record: replace %s: %w", path, err)
 	}
 	if !durable {
 		return nil
 	}
+
 	return SyncDirectory(filepath.Dir(path))
 }
 

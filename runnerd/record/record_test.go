@@ -32,11 +32,13 @@ func TestSaveIsAtomic(t *testing.T) {
 		if err := Save(path, r); err != nil {
 			t.Fatal(err)
 		}
+
 		got, err := Load(path)
 		if err != nil || got.Int("n") != i-1 || got.Uint("u") != 1<<63 || got.Int("absent") != 0 {
 			t.Fatalf("%v, %v", got, err)
 		}
 	}
+
 	entries, _ := os.ReadDir(filepath.Dir(path))
 	if len(entries) != 1 {
 		t.Fatalf("%d files left", len(entries))
@@ -54,6 +56,7 @@ func TestLoadFollowsNoLink(t *testing.T) {
 	if err := os.Symlink("elsewhere", path+".new"); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := WriteFile(path, nil); err == nil {
 		t.Fatal("link was followed for writing")
 	}
@@ -63,6 +66,7 @@ func FuzzParse(f *testing.F) {
 	f.Add([]byte("pid \"12\"\nenv \"A=b\\n\"\nenv \"C=\"\n"))
 	f.Add([]byte("pid `12`\n"))
 	f.Add([]byte(strings.Repeat("a \"\"\n", 100)))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := Parse(text)
 		if err != nil {

@@ -93,6 +93,7 @@ func Accept(t testing.TB, conn *net.UnixConn) *Client {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := &Client{t: t, Link: link, instances: map[runnerd.InstanceID]*runnerpb.Instance{},
 		attached: map[uint64]string{}, prepared: map[runnerd.InstanceID][]string{}}
 	c.changed = sync.NewCond(&c.mutex)
@@ -142,6 +143,7 @@ func (c *Client) Attach(id runnerd.InstanceID, attach *runnerpb.Attach) (*os.Fil
 	if reason != "" {
 		return nil, errors.New(reason)
 	}
+
 	return <-came, nil
 }
 
@@ -156,14 +158,17 @@ func (c *Client) receive() {
 			c.mutex.Unlock()
 			return
 		}
+
 		if !ok {
 			c.Link.Wait(-1)
 			continue
 		}
+
 		event := new(runnerpb.Event)
 		if err := proto.Unmarshal(buffer[:n], event); err != nil {
 			panic(err)
 		}
+
 		c.take(event)
 		c.Reading.Lock()
 		c.Reading.Unlock() //nolint:staticcheck // A test holds the lock to pause this reader.
@@ -174,6 +179,7 @@ func (c *Client) take(event *runnerpb.Event) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 	defer c.changed.Broadcast()
+
 	c.acknowledged = max(c.acknowledged, event.Acknowledged)
 	switch body := event.Body.(type) {
 	case *runnerpb.Event_Hello:
@@ -215,17 +221,20 @@ func IDOf(m *runnerpb.InstanceID) runnerd.InstanceID {
 func (c *Client) Send(command *runnerpb.Command) uint64 {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.sequence++
 	command.Sequence = c.sequence
 	record, err := proto.Marshal(command)
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	for deadline := time.Now().Add(Timeout); !c.Link.Send(record); time.Sleep(time.Millisecond) {
 		if c.Link.Err() != nil || time.Now().After(deadline) {
 			break // the test will time out
 		}
 	}
+
 	return c.sequence
 }
 
@@ -254,8 +263,10 @@ func (c *Client) AwaitPrepared(id runnerd.InstanceID, n int) string {
 			c.t.Fatalf("prefetch %d of %s did not finish", n, id)
 		}
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	return c.prepared[id][n-1]
 }
 
@@ -276,10 +287,12 @@ func StartOf(t testing.TB, key string, slot uint32, spec *workload.Spec) *runner
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	hash := uint64(14695981039346656037)
 	for _, b := range []byte(key) {
 		hash = (hash ^ uint64(b)) * 1099511628211
 	}
+
 	return &runnerpb.Start{
 		Id:  &runnerpb.InstanceID{KeyHash: hash, Slot: slot, Digest: spec.InstanceDigest()},
 		Key: key, Spec: encoded, Address: []byte{127, 0, 0, 1}, CellId: 0x1234,
@@ -306,6 +319,7 @@ func (c *Client) Until(what string, condition func() bool) {
 	c.t.Helper()
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	late := false
 	timer := time.AfterFunc(Timeout, func() {
 		c.mutex.Lock()
@@ -314,6 +328,7 @@ func (c *Client) Until(what string, condition func() bool) {
 		c.mutex.Unlock()
 	})
 	defer timer.Stop()
+
 	for !condition() {
 		if late || c.err != nil {
 			c.t.Fatalf("timed out waiting for %s (link: %v); seen: %v; now: %v", what, c.err, last(c.states), c.instances)
@@ -374,6 +389,7 @@ func (c *Client) AwaitEnd() {
 	c.t.Helper()
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	for deadline := time.Now().Add(Timeout); c.err == nil; {
 		if time.Now().After(deadline) {
 			c.t.Fatal("the connection was not closed")

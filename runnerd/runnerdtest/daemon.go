@@ -25,18 +25,22 @@ var build = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv(EnvironmentPrograms); directory != "" {
 		return filepath.Join(directory, "runnerd"), nil
 	}
+
 	directory, err := os.MkdirTemp("", "runnerd-build-")
 	if err != nil {
 		return "", err
 	}
+
 	path := filepath.Join(directory, "runnerd")
 	command := exec.Command("go", "build", "-ldflags=-s", "-o", directory,
 		"colloid.net/cmd/runnerd", "colloid.net/cmd/runnerd-shim")
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")
+
 	command.Stderr = os.Stderr
 	if err := command.Run(); err != nil {
 		return "", err
 	}
+
 	built = directory
 	return path, os.Chmod(directory, 0o755)
 })
@@ -89,27 +93,33 @@ func (d *Daemon) Run(t testing.TB) {
 	if d.Worker != "" {
 		path = withWorker(t, path, d.Worker)
 	}
+
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	child := os.NewFile(uintptr(pair[1]), "supply")
 	defer child.Close()
+
 	d.supply = pair[0]
 	d.command = exec.Command(path, "--launcher-fd", "3", "--directory", d.Directory, "--policy", d.Policy)
 	d.command.Args = append(d.command.Args, d.Arguments...)
 	d.command.ExtraFiles = []*os.File{child}
 	d.Log = d.Directory + ".log"
+
 	log, err := os.OpenFile(d.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer log.Close()
+
 	d.command.Stderr = log
 	d.command.SysProcAttr = &syscall.SysProcAttr{}
 	if d.UID != 0 {
 		d.command.SysProcAttr.Credential = &syscall.Credential{Uid: uint32(d.UID), Gid: uint32(d.UID)}
 	}
+
 	if d.ControlGroup != "" {
 		group, err := os.Open(d.ControlGroup)
 		if err != nil {
@@ -118,6 +128,7 @@ func (d *Daemon) Run(t testing.TB) {
 		defer group.Close()
 		d.command.SysProcAttr.UseCgroupFD, d.command.SysProcAttr.CgroupFD = true, int(group.Fd())
 	}
+
 	if err := d.startBounded(); err != nil {
 		t.Fatal(err)
 	}
@@ -129,6 +140,7 @@ func (d *Daemon) startBounded() error {
 	if d.Capabilities == nil {
 		return d.command.Start()
 	}
+
 	started := make(chan error)
 	go func() {
 		runtime.LockOSThread() // the thread ends with this goroutine
@@ -139,6 +151,7 @@ func (d *Daemon) startBounded() error {
 		}
 		started <- d.command.Start()
 	}()
+
 	return <-started
 }
 
@@ -160,6 +173,7 @@ func (d *Daemon) Kill() {
 func (d *Daemon) LeaveLauncher() error {
 	unix.Close(d.supply)
 	defer func() { d.command = nil }()
+
 	done := make(chan error, 1)
 	go func() { done <- d.command.Wait() }()
 	select {
@@ -183,11 +197,13 @@ func (d *Daemon) Connect() *Client {
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	err = d.Supply(pair[1])
 	unix.Close(pair[1])
 	if err != nil {
 		d.t.Fatal(err)
 	}
+
 	return Accept(d.t, FileConn(d.t, pair[0]))
 }
 
@@ -197,12 +213,14 @@ func ResidentKiB(pid int) int {
 	if err != nil {
 		return 0
 	}
+
 	for line := range strings.SplitSeq(string(text), "\n") {
 		if value, found := strings.CutPrefix(line, "VmRSS:"); found {
 			kib, _ := strconv.Atoi(strings.TrimSuffix(strings.TrimSpace(value), " kB"))
 			return kib
 		}
 	}
+
 	return 0
 }
 
@@ -215,6 +233,7 @@ var module = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv(EnvironmentPrograms); directory != "" {
 		return filepath.Join(directory, "hello.wasm"), nil
 	}
+
 	path := filepath.Join(filepath.Dir(program), "hello.wasm")
 	command := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-buildmode=c-shared", "-o", path,
 		"colloid.net/examples/hello-wasm")
@@ -236,6 +255,7 @@ func LargeModule(t testing.TB) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return path
 }
 
@@ -252,5 +272,6 @@ func withWorker(t testing.TB, runnerd, worker string) string {
 			t.Fatalf("%v: %v: %s", command, err, output)
 		}
 	}
+
 	return filepath.Join(directory, "runnerd")
 }

@@ -14,6 +14,7 @@ func ServeVolumes(t testing.TB, runnerd string) {
 	if err := os.MkdirAll(directory, 0o711); err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := fence.Listen(directory, func(conn fence.Conn) {
 		defer conn.Close()
 		var attach fence.Attach

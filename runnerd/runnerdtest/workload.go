@@ -82,6 +82,7 @@ func workloadMain(words []string) int {
 		show()
 		time.Sleep(time.Hour)
 	}
+
 	return 3
 }
 
@@ -93,11 +94,13 @@ func listenMain() int {
 		fmt.Println(err)
 		return 1
 	}
+
 	_ = http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		if _, err := os.Stat("sick"); err == nil {
 			w.WriteHeader(http.StatusServiceUnavailable)
 		}
 	}))
+
 	return 1
 }
 
@@ -110,13 +113,16 @@ func show() {
 		fmt.Println(err)
 		return
 	}
+
 	for _, variable := range os.Environ() {
 		fmt.Fprintln(file, "env", variable)
 	}
+
 	for _, descriptor := range descriptors {
 		target, _ := os.Readlink("/proc/self/fd/" + descriptor.Name())
 		fmt.Fprintln(file, "fd", descriptor.Name(), target)
 	}
+
 	directory, _ := os.Getwd()
 	fmt.Fprintln(file, "arguments", strings.Join(os.Args, " "))
 	fmt.Fprintln(file, "directory", directory)
@@ -133,11 +139,13 @@ func Binary(t testing.TB, directory string) (path, digest string) {
 		t.Fatal(err)
 	}
 	defer self.Close()
+
 	path = filepath.Join(directory, "workload")
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_WRONLY|os.O_EXCL, 0o755)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	hash := sha256.New()
 	if _, err := io.Copy(io.MultiWriter(file, hash), self); err != nil {
 		t.Fatal(err)
@@ -145,6 +153,7 @@ func Binary(t testing.TB, directory string) (path, digest string) {
 	if err := file.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return path, fmt.Sprintf("%x", hash.Sum(nil))
 }
 

@@ -21,31 +21,38 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
 	}
+
 	root, err := unix.Open(c.Rootfs, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, nil, fmt.Errorf("open %s: %w", c.Rootfs, err)
 	}
 	defer unix.Close(root)
+
 	identity, err := resolveUser(c, openIn(root))
 	if err != nil {
 		return nil, nil, err
 	}
+
 	mounts := bundleMounts(c)
 	for n, f := range c.Files {
 		source := filepath.Join(files, fmt.Sprint(n))
 		if err := writeBundleFile(c, &f, openIn(root), source); err != nil {
 			return nil, nil, fmt.Errorf("write %s: %w", f.Path, err)
 		}
+
 		options := []string{"bind", "nosuid", "nodev"}
 		if f.ReadOnly {
 			options = append(options, "ro")
 		}
+
 		mounts = append(mounts, bundleMount{f.Path, "bind", source, options})
 	}
+
 	first := bundleProcess(c, identity)
 	if process, err = json.Marshal(first); err != nil {
 		return nil, nil, err
 	}
+
 	first["args"], first["env"] = program.Arguments, withHome(program.Environment, identity.Home)
 	config, err = json.Marshal(map[string]any{
 		"ociVersion": "1.0.2",
@@ -62,6 +69,7 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 			"seccomp":       bundleSeccomp(),
 		},
 	})
+
 	return config, process, err
 }
 
@@ -71,10 +79,12 @@ func writeBundleFile(c *Config, f *File, open openFile, path string) error {
 	if err != nil {
 		return err
 	}
+
 	file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = file.Write(f.Content)
 	return errors.Join(err, file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)),
 		file.Chmod(os.FileMode(f.Mode&0o777)), file.Close())
@@ -86,10 +96,12 @@ func bundleProcess(c *Config, identity Identity) map[string]any {
 	for _, name := range c.capabilities() {
 		capabilities = append(capabilities, "CAP_"+name)
 	}
+
 	var limits []map[string]any
 	for _, l := range c.limits() {
 		limits = append(limits, map[string]any{"type": "RLIMIT_" + strings.ToUpper(l.Name), "hard": l.Hard, "soft": l.Soft})
 	}
+
 	return map[string]any{
 		"cwd":             workingDirectory(c),
 		"user":            map[string]any{"uid": identity.UID, "gid": identity.GID, "additionalGids": identity.Groups},
@@ -130,18 +142,22 @@ func bundleMounts(c *Config) []bundleMount {
 		{"/dev/mqueue", "mqueue", "mqueue", data},
 		{"/sys", "tmpfs", "tmpfs", with("ro", "mode=755", "size=4k")},
 	}
+
 	for _, m := range c.Mounts {
 		if m.Tmpfs {
 			list = append(list, bundleMount{m.Target, "tmpfs", "tmpfs",
 				append(m.tmpfsOptions(), "nosuid", "nodev")})
 			continue
 		}
+
 		options := []string{"bind", "nosuid", "nodev"}
 		if m.ReadOnly {
 			options = append(options, "ro")
 		}
+
 		list = append(list, bundleMount{m.Target, "bind", m.Source, options})
 	}
+
 	return list
 }
 
@@ -150,10 +166,12 @@ func bundleNamespaces(c *Config) []map[string]string {
 	for _, kind := range []string{"user", "pid", "mount", "uts", "ipc", "cgroup"} {
 		list = append(list, map[string]string{"type": kind})
 	}
+
 	network := map[string]string{"type": "network"}
 	if c.NetworkNamespace != "" {
 		network["path"] = c.NetworkNamespace
 	}
+
 	return append(list, network)
 }
 
@@ -163,20 +181,25 @@ func bundleSeccomp() map[string]any {
 		return map[string]any{"names": []string{name}, "action": "SCMP_ACT_ALLOW", "args": []map[string]any{
 			{"index": 0, "value": value, "valueTwo": valueTwo, "op": op}}}
 	}
+
 	calls := []map[string]any{
 		{"names": seccomp.Allowed, "action": "SCMP_ACT_ALLOW"},
 		{"names": seccomp.Unavailable, "action": "SCMP_ACT_ERRNO", "errnoRet": uint(unix.ENOSYS)},
 		allow("clone", seccomp.NamespaceFlags, 0, "SCMP_CMP_MASKED_EQ"),
 	}
+
 	for _, family := range seccomp.SocketFamilies {
 		calls = append(calls, allow("socket", family, 0, "SCMP_CMP_EQ"))
 	}
+
 	for _, persona := range seccomp.Personalities {
 		calls = append(calls, allow("personality", persona, 0, "SCMP_CMP_EQ"))
 	}
+
 	architecture := "SCMP_ARCH_X86_64"
 	if runtime.GOARCH == "arm64" {
 		architecture = "SCMP_ARCH_AARCH64"
 	}
+
 	return map[string]any{"defaultAction": "SCMP_ACT_ERRNO", "architectures": []string{architecture}, "syscalls": calls}
 }

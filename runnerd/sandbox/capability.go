@@ -62,6 +62,7 @@ func boundCapabilities(list []string) error {
 	if err != nil {
 		return err
 	}
+
 	for number := uintptr(0); number < 64; number++ {
 		if slices.Contains(keep, number) {
 			continue
@@ -72,6 +73,7 @@ func boundCapabilities(list []string) error {
 			return fmt.Errorf("drop capability %d: %w", number, err)
 		}
 	}
+
 	return nil
 }
 

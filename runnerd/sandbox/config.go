@@ -103,9 +103,11 @@ func (c *Config) Record() record.Record {
 	r.Set("user", c.User)
 	r.SetUint("uid", uint64(c.UID))
 	r.SetUint("gid", uint64(c.GID))
+
 	for _, gid := range c.AdditionalGIDs {
 		r.Add("group", strconv.FormatUint(uint64(gid), 10))
 	}
+
 	r.Set("hostname", c.Hostname)
 	r.Set("directory", c.WorkingDirectory)
 	r.Set("network", c.NetworkNamespace)
@@ -116,6 +118,7 @@ func (c *Config) Record() record.Record {
 			r.Add("mount", value)
 		}
 	}
+
 	for _, f := range c.Files {
 		// Quoting binary content would triple its size and cost seconds of CPU time per start.
 		content := base64.StdEncoding.EncodeToString(f.Content)
@@ -124,13 +127,16 @@ func (c *Config) Record() record.Record {
 			r.Add("file", value)
 		}
 	}
+
 	for _, d := range c.Devices {
 		r.Add("device", fmt.Sprintf("%t %d %t %q", d.Block, d.Number, d.ReadOnly, d.Target))
 	}
+
 	r["capability"] = c.capabilities()
 	for _, l := range c.Limits {
 		r.Add("limit", fmt.Sprintf("%s %d %d %d", l.Name, l.Resource, l.Soft, l.Hard))
 	}
+
 	r.SetUint("shm", uint64(c.ShmMiB))
 	r["sysctl"] = c.Sysctls
 	r.Set("monitor", strconv.FormatBool(c.Monitor))
@@ -150,6 +156,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		Sysctls: r["sysctl"], Monitor: r.Get("monitor") == "true",
 		Init: r.Get("init") == "true", StopSignal: int(r.Int("stop")),
 	}
+
 	for _, text := range r["group"] {
 		gid, err := strconv.ParseUint(text, 10, 32)
 		if err != nil {
@@ -157,6 +164,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		}
 		c.AdditionalGIDs = append(c.AdditionalGIDs, uint32(gid))
 	}
+
 	for _, text := range r["limit"] {
 		var l Limit
 		if _, err := fmt.Sscan(text, &l.Name, &l.Resource, &l.Soft, &l.Hard); err != nil {
@@ -164,6 +172,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		}
 		c.Limits = append(c.Limits, l)
 	}
+
 	for _, text := range r["device"] {
 		var d Device
 		if _, err := fmt.Sscanf(text, "%t %d %t %q", &d.Block, &d.Number, &d.ReadOnly, &d.Target); err != nil {
@@ -171,10 +180,12 @@ func ParseRecord(r record.Record) (*Config, error) {
 		}
 		c.Devices = append(c.Devices, d)
 	}
+
 	mounts, files := r["mount"], r["file"]
 	if len(mounts)%7 != 0 || len(files)%6 != 0 {
 		return nil, errors.New("sandbox: the configuration has an incomplete mount or file")
 	}
+
 	for ; len(mounts) > 0; mounts = mounts[7:] {
 		size, _ := strconv.ParseUint(mounts[4], 10, 32)
 		mode, _ := strconv.ParseUint(mounts[5], 10, 12)
@@ -182,6 +193,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		c.Mounts = append(c.Mounts, Mount{Source: mounts[0], Target: mounts[1], ReadOnly: mounts[2] == "true",
 			Tmpfs: mounts[3] == "true", SizeMiB: uint32(size), Mode: uint32(mode), Owners: Owners(owners)})
 	}
+
 	for ; len(files) > 0; files = files[6:] {
 		mode, _ := strconv.ParseUint(files[1], 10, 32)
 		content, err := base64.StdEncoding.DecodeString(files[2])
@@ -191,6 +203,7 @@ func ParseRecord(r record.Record) (*Config, error) {
 		c.Files = append(c.Files, File{Path: files[0], Mode: uint32(mode), Content: content,
 			ReadOnly: files[3] == "true", Owned: files[4] == "true", Owner: files[5]})
 	}
+
 	return c, c.Validate()
 }
 
@@ -204,6 +217,7 @@ func (c *Config) Validate() error {
 			return fmt.Errorf("sandbox: ids %d to %d overlap the host's user IDs", base, uint64(base)+uint64(c.Count))
 		}
 	}
+
 	validCount := c.Count > 0 && c.Count <= IDCount
 	if !validCount || c.UID >= c.Count || c.GID >= c.Count {
 		return fmt.Errorf("sandbox: user %d or group %d is outside the %d mapped ids", c.UID, c.GID, c.Count)
@@ -212,6 +226,7 @@ func (c *Config) Validate() error {
 		return fmt.Errorf("sandbox: %d mounts and %d files, expected at most %d and %d",
 			len(c.Mounts), len(c.Files), MountsMax, FilesMax)
 	}
+
 	for _, m := range c.Mounts {
 		if err := checkTarget(m.Target); err != nil {
 			return err
@@ -220,14 +235,17 @@ func (c *Config) Validate() error {
 			return fmt.Errorf("sandbox: mount at %q needs a source or tmpfs, not both", m.Target)
 		}
 	}
+
 	if len(c.Devices) > DevicesMax {
 		return fmt.Errorf("sandbox: %d device nodes, expected at most %d", len(c.Devices), DevicesMax)
 	}
+
 	for _, d := range c.Devices {
 		if err := checkTarget(d.Target); err != nil {
 			return err
 		}
 	}
+
 	total := 0
 	for _, f := range c.Files {
 		if err := checkTarget(f.Path); err != nil {
@@ -235,12 +253,14 @@ func (c *Config) Validate() error {
 		}
 		total += len(f.Content)
 	}
+
 	if total > FileSizeMax {
 		return fmt.Errorf("sandbox: files have %d bytes, expected at most %d", total, FileSizeMax)
 	}
 	if c.StopSignal < 0 || c.StopSignal > 64 {
 		return fmt.Errorf("sandbox: stop signal %d does not exist", c.StopSignal)
 	}
+
 	_, err := capabilityNumbers(c.capabilities())
 	return err
 }
@@ -251,11 +271,13 @@ func checkTarget(target string) error {
 	if !clean || target == "/" || strings.ContainsRune(target, 0) {
 		return fmt.Errorf("sandbox: %q must be a clean absolute path other than /", target)
 	}
+
 	for _, kept := range []string{"/proc", "/sys"} {
 		if target == kept || strings.HasPrefix(target, kept+"/") {
 			return fmt.Errorf("sandbox: nothing may be mounted at %s", target)
 		}
 	}
+
 	return nil
 }
 

@@ -28,6 +28,7 @@ func makeNodes(list []Device) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for n, d := range list {
 		kind, mode := uint32(unix.S_IFCHR), uint32(0o666)
 		if d.Block {
@@ -36,6 +37,7 @@ func makeNodes(list []Device) (*os.File, error) {
 		if d.ReadOnly {
 			mode = 0o444
 		}
+
 		err := unix.Mknodat(int(store.Fd()), strconv.Itoa(n), kind, int(d.Number))
 		if err == nil {
 			err = unix.Fchmodat(int(store.Fd()), strconv.Itoa(n), mode, 0) // regardless of the umask
@@ -45,6 +47,7 @@ func makeNodes(list []Device) (*os.File, error) {
 			return nil, fmt.Errorf("create device %s: %w", d.Target, err)
 		}
 	}
+
 	return store, nil
 }
 
@@ -53,20 +56,24 @@ func (e *entry) mountDevices() error {
 	if e.granted == nil {
 		return nil
 	}
+
 	// Before Linux 6.15, part of a detached mount cannot be cloned.
 	if err := e.attachDirectory(e.granted, "/dev/shm"); err != nil {
 		return err
 	}
+
 	for n, d := range e.config.Devices {
 		node, err := copyMount(int(e.granted.Fd()), strconv.Itoa(n), unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 		if err != nil {
 			return err
 		}
+
 		err = e.attachFile(node, d.Target)
 		node.Close()
 		if err != nil {
 			return err
 		}
 	}
+
 	return detach(e.granted)
 }

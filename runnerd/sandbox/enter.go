@@ -58,6 +58,7 @@ func Separate() error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return fmt.Errorf("make mounts private: %w", err)
 	}
+
 	return nil
 }
 
@@ -66,11 +67,13 @@ func (e *entry) fill() error {
 	if err := run(e.mountDevices, e.mountExtra, e.writeFiles, e.workingDirectory, e.finishRoot); err != nil {
 		return err
 	}
+
 	if e.config.Hostname != "" {
 		if err := unix.Sethostname([]byte(e.config.Hostname)); err != nil {
 			return fmt.Errorf("set the host name: %w", err)
 		}
 	}
+
 	return e.network()
 }
 
@@ -82,18 +85,22 @@ func (e *entry) inherit() {
 		next++
 		return file
 	}
+
 	for _, name := range devices {
 		e.nodes = append(e.nodes, take("/dev/"+name))
 	}
+
 	e.null = e.nodes[0]
 	if e.config.Rootfs != "" {
 		e.root = take(e.config.Rootfs)
 	}
+
 	for _, m := range e.config.Mounts {
 		if !m.Tmpfs {
 			e.mounts = append(e.mounts, take(m.Source))
 		}
 	}
+
 	if len(e.config.Devices) > 0 {
 		e.granted = take("devices")
 	}
@@ -126,6 +133,7 @@ func (e *entry) mountProc() error {
 		return fmt.Errorf("%w: does the host hide parts of its own /proc?", err)
 	}
 	defer proc.Close()
+
 	if e.config.NetworkNamespace == "" { // the network namespace is the instance's own
 		for name, value := range map[string]string{
 			"sys/net/ipv4/ip_unprivileged_port_start": "0", "sys/net/ipv4/ping_group_range": "0 65535",
@@ -133,6 +141,7 @@ func (e *entry) mountProc() error {
 			writeAt(proc, name, value)
 		}
 	}
+
 	return e.attachDirectory(proc, "/proc")
 }
 
@@ -154,14 +163,17 @@ func (e *entry) mountSys() error {
 		return err
 	}
 	defer sys.Close()
+
 	for _, name := range []string{"fs", "fs/cgroup"} {
 		if err := unix.Mkdirat(int(sys.Fd()), name, 0o755); err != nil {
 			return fmt.Errorf("make /sys/%s: %w", name, err)
 		}
 	}
+
 	if err := e.attachDirectory(sys, "/sys"); err != nil {
 		return err
 	}
+
 	if groups, err := newMount("cgroup2", attributesData|unix.MOUNT_ATTR_RDONLY); err == nil { // fails if the host has no cgroup v2
 		err = e.attachDirectory(groups, "/sys/fs/cgroup")
 		groups.Close()
@@ -169,9 +181,11 @@ func (e *entry) mountSys() error {
 			return err
 		}
 	}
+
 	if err := e.mountTopology(); err != nil {
 		return err
 	}
+
 	return setAttributes(sys, unix.MOUNT_ATTR_RDONLY)
 }
 
@@ -184,14 +198,17 @@ func (e *entry) mountDev() error {
 		return err
 	}
 	defer dev.Close()
+
 	if err := e.attachDirectory(dev, "/dev"); err != nil {
 		return err
 	}
+
 	for n, name := range devices {
 		if err := e.attachFile(e.nodes[n], "/dev/"+name); err != nil {
 			return err
 		}
 	}
+
 	for link, target := range map[string]string{
 		"fd": "/proc/self/fd", "stdin": "/proc/self/fd/0", "stdout": "/proc/self/fd/1", "stderr": "/proc/self/fd/2",
 		"ptmx": "pts/ptmx",
@@ -200,6 +217,7 @@ func (e *entry) mountDev() error {
 			return fmt.Errorf("make /dev/%s: %w", link, err)
 		}
 	}
+
 	for _, m := range []struct {
 		kind, at   string
 		attributes int
@@ -214,15 +232,18 @@ func (e *entry) mountDev() error {
 		if err != nil {
 			return err
 		}
+
 		err = e.attachDirectory(mount, m.at)
 		mount.Close()
 		if err != nil {
 			return err
 		}
 	}
+
 	if e.config.Rootfs != "" {
 		return nil // syslog daemons create /dev/log
 	}
+
 	return setAttributes(dev, unix.MOUNT_ATTR_RDONLY)
 }
 
@@ -235,19 +256,23 @@ func (e *entry) mountExtra() error {
 			if err != nil {
 				return err
 			}
+
 			err = e.attachDirectory(mount, m.Target)
 			mount.Close()
 			if err != nil {
 				return err
 			}
+
 			continue
 		}
+
 		mount := inherited[0]
 		inherited = inherited[1:]
 		var stat unix.Stat_t
 		if err := unix.Fstat(int(mount.Fd()), &stat); err != nil {
 			return fmt.Errorf("stat %s: %w", m.Source, err)
 		}
+
 		put := e.attachFile
 		if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			put = e.attachDirectory
@@ -256,6 +281,7 @@ func (e *entry) mountExtra() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -264,20 +290,24 @@ func (e *entry) writeFiles() error {
 	if len(e.config.Files) == 0 {
 		return nil
 	}
+
 	store, err := newMount("tmpfs", attributesBasic, "mode=0700", "size=32m", fmt.Sprint("nr_inodes=", 2*FilesMax))
 	if err != nil {
 		return err
 	}
 	defer store.Close()
+
 	// Before Linux 6.15, part of a detached mount cannot be cloned.
 	if err := e.attachDirectory(store, "/dev/shm"); err != nil {
 		return err
 	}
+
 	for n, f := range e.config.Files {
 		if err := e.writeFile(store, strconv.Itoa(n), f); err != nil {
 			return fmt.Errorf("write %s: %w", f.Path, err)
 		}
 	}
+
 	return detach(store)
 }
 
@@ -286,10 +316,12 @@ func (e *entry) writeFile(store *os.File, name string, f File) error {
 	if err != nil {
 		return err
 	}
+
 	fd, err := unix.Openat(int(store.Fd()), name, unix.O_CREAT|unix.O_EXCL|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return err
 	}
+
 	file := os.NewFile(uintptr(fd), name)
 	_, err = file.Write(f.Content)
 	if err == nil {
@@ -301,18 +333,22 @@ func (e *entry) writeFile(store *os.File, name string, f File) error {
 	if closeErr := file.Close(); err == nil {
 		err = closeErr
 	}
+
 	if err != nil {
 		return err
 	}
+
 	attributes := uint64(attributesBasic)
 	if f.ReadOnly {
 		attributes |= unix.MOUNT_ATTR_RDONLY
 	}
+
 	mount, err := copyMount(int(store.Fd()), name, attributes)
 	if err != nil {
 		return err
 	}
 	defer mount.Close()
+
 	return e.attachFile(mount, f.Path)
 }
 
@@ -334,27 +370,32 @@ func (e *entry) mask() error {
 		if err != nil {
 			continue // this kernel does not have it
 		}
+
 		err = e.maskOne(place)
 		place.Close()
 		if err != nil {
 			return err
 		}
 	}
+
 	for _, at := range readOnly {
 		place, err := e.open(at, 0)
 		if err != nil {
 			continue
 		}
+
 		mount, err := copyMount(int(place.Fd()), "", attributesData|unix.MOUNT_ATTR_RDONLY)
 		if err == nil {
 			err = attach(mount, place)
 			mount.Close()
 		}
+
 		place.Close()
 		if err != nil {
 			return fmt.Errorf("make %s read-only: %w", at, err)
 		}
 	}
+
 	return nil
 }
 
@@ -363,6 +404,7 @@ func (e *entry) maskOne(place *os.File) error {
 	if err := unix.Fstat(int(place.Fd()), &stat); err != nil {
 		return err
 	}
+
 	var mount *os.File
 	var err error
 	if stat.Mode&unix.S_IFMT == unix.S_IFDIR {
@@ -370,10 +412,12 @@ func (e *entry) maskOne(place *os.File) error {
 	} else {
 		mount, err = e.copyNull()
 	}
+
 	if err != nil {
 		return err
 	}
 	defer mount.Close()
+
 	return attach(mount, place)
 }
 
@@ -389,12 +433,15 @@ func (e *entry) finishRoot() error {
 			return err
 		}
 	}
+
 	if err := e.leaveOldRoot(); err != nil {
 		return err
 	}
+
 	for _, file := range append(e.nodes, e.mounts...) {
 		file.Close()
 	}
+
 	return nil
 }
 
@@ -412,6 +459,7 @@ func (e *entry) leaveOldRoot() error {
 	if err := unix.Chdir("/"); err != nil {
 		return fmt.Errorf("enter the new root: %w", err)
 	}
+
 	return e.root.Close()
 }
 
@@ -420,19 +468,23 @@ func (e *entry) network() error {
 	if e.config.NetworkNamespace != "" {
 		return nil
 	}
+
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("bring lo up: %w", err)
 	}
 	defer unix.Close(fd)
+
 	request, err := unix.NewIfreq("lo")
 	if err != nil {
 		return err
 	}
+
 	request.SetUint16(unix.IFF_UP)
 	if err := unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, request); err != nil {
 		return fmt.Errorf("bring lo up: %w", err)
 	}
+
 	return nil
 }
 
@@ -441,16 +493,19 @@ func (e *entry) mountTopology() error {
 	if e.config.Rootfs == "" {
 		return nil
 	}
+
 	for _, at := range []string{"/sys/devices/system/cpu", "/sys/devices/system/node", "/sys/kernel/mm"} {
 		mount, err := copyMount(unix.AT_FDCWD, at, attributesData|unix.MOUNT_ATTR_RDONLY)
 		if err != nil {
 			continue // not provided by this host
 		}
+
 		err = e.attachDirectory(mount, at)
 		mount.Close()
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

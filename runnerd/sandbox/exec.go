@@ -57,6 +57,7 @@ func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	rights := unix.UnixRights(int(standard[0].Fd()), int(standard[1].Fd()), int(standard[2].Fd()))
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	if _, _, err = conn.WriteMsgUnix(x.record().Encode(), rights, nil); err == nil {
@@ -66,6 +67,7 @@ func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 		conn.Close()
 		return nil, err
 	}
+
 	_ = conn.SetDeadline(time.Time{})
 	return &Process{conn}, nil
 }
@@ -79,6 +81,7 @@ func readAnswer(conn *net.UnixConn) error {
 	if text := string(answer[:n]); text != "ok" {
 		return errors.New(strings.TrimPrefix(text, "error "))
 	}
+
 	return nil
 }
 
@@ -89,12 +92,15 @@ func dial(directory string) (*net.UnixConn, error) {
 		return nil, fmt.Errorf("open %s: %w", directory, err)
 	}
 	defer unix.Close(parent)
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
+
 	file := os.NewFile(uintptr(fd), FileControl)
 	defer file.Close()
+
 	name := filepath.Join("/proc/self/fd", strconv.Itoa(parent), FileControl)
 	if err := unix.Connect(fd, &unix.SockaddrUnix{Name: name}); err != nil {
 		return nil, fmt.Errorf("cannot connect to the container's monitor process: %w", err)
@@ -102,15 +108,18 @@ func dial(directory string) (*net.UnixConn, error) {
 	if err := unixsock.ProvePrivilege(fd, parent, FileControl); err != nil {
 		return nil, err
 	}
+
 	conn, err := net.FileConn(file)
 	if err != nil {
 		return nil, err
 	}
+
 	unixConn, ok := conn.(*net.UnixConn)
 	if !ok {
 		conn.Close()
 		return nil, errors.New("the control socket is not a unix socket")
 	}
+
 	return unixConn, nil
 }
 
@@ -119,6 +128,7 @@ func (p *Process) Wait(timeout time.Duration) (int, error) {
 	if timeout > 0 {
 		_ = p.conn.SetReadDeadline(time.Now().Add(timeout))
 	}
+
 	buffer := make([]byte, 64)
 	n, err := p.conn.Read(buffer)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -127,6 +137,7 @@ func (p *Process) Wait(timeout time.Duration) (int, error) {
 	if err != nil || n == 0 {
 		return -1, errors.New("the instance exited before the command finished")
 	}
+
 	return parseExit(string(buffer[:n]))
 }
 
@@ -189,16 +200,19 @@ func (p *monitor) accept(requests chan<- *request) {
 	if err != nil {
 		return
 	}
+
 	for {
 		conn, err := listener.Accept()
 		if err != nil {
 			return
 		}
+
 		stream, ok := conn.(*net.UnixConn)
 		if !ok {
 			conn.Close()
 			continue
 		}
+
 		go func() {
 			if r, err := receive(stream); err != nil {
 				_, _ = fmt.Fprintf(stream, "error %.900s", err)
@@ -214,17 +228,20 @@ func receive(conn *net.UnixConn) (*request, error) {
 	if err := unixsock.CheckPrivilege(conn); err != nil {
 		return nil, err
 	}
+
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
 	buffer, control := make([]byte, requestMax), make([]byte, unix.CmsgSpace(4*4))
 	n, controlLength, flags, _, err := conn.ReadMsgUnix(buffer, control)
 	if err != nil {
 		return nil, err
 	}
+
 	_ = conn.SetDeadline(time.Time{})
 	descriptors, err := unixsock.Descriptors(control[:controlLength])
 	for _, fd := range descriptors {
 		unix.CloseOnExec(fd)
 	}
+
 	fields, parseErr := record.Parse(buffer[:n])
 	parsed := err == nil && parseErr == nil
 	truncated := flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0
@@ -232,6 +249,7 @@ func receive(conn *net.UnixConn) (*request, error) {
 		unixsock.Close(descriptors)
 		return nil, errors.New("malformed exec request: expected one record and three file descriptors")
 	}
+
 	return &request{
 		exec: Exec{Arguments: fields["argument"], Environment: fields["variable"], User: fields.Get("user"),
 			Directory: fields.Get("directory"), Terminal: fields.Get("terminal") == "true"},
@@ -248,6 +266,7 @@ func (p *monitor) exec(r *request) {
 		r.refuse(fmt.Errorf("%d exec processes are already running in the container; the limit is %d", running, ExecsMax))
 		return
 	}
+
 	config := *p.config
 	config.User = cmp.Or(r.exec.User, config.User)
 	id, err := resolveUser(&config, openInside)
@@ -258,6 +277,7 @@ func (p *monitor) exec(r *request) {
 	if r.exec.Directory != "" {
 		config.WorkingDirectory = r.exec.Directory
 	}
+
 	environment := withHome(MergeVariables(p.environment, r.exec.Environment), id.Home)
 	program := Program{Arguments: r.exec.Arguments, Environment: environment}
 	path, err := program.find(config.WorkingDirectory)
@@ -265,6 +285,7 @@ func (p *monitor) exec(r *request) {
 		r.refuse(err)
 		return
 	}
+
 	ended := make(chan syscall.WaitStatus, 1)
 	p.mutex.Lock()
 	pid, err := p.fork(path, program, id, workingDirectory(&config), r.standard, r.exec.Terminal)
@@ -272,11 +293,13 @@ func (p *monitor) exec(r *request) {
 		p.children[pid] = ended
 		p.execs++
 	}
+
 	p.mutex.Unlock()
 	if err != nil {
 		r.refuse(err)
 		return
 	}
+
 	r.close()
 	_, _ = r.conn.Write([]byte("ok"))
 	go p.attend(r.conn, pid, ended)
@@ -305,15 +328,18 @@ func (p *monitor) converse(conn *net.UnixConn, pid int) {
 			p.mutex.Unlock()
 			return
 		}
+
 		if err != nil || n == 0 {
 			_ = syscall.Kill(-pid, syscall.SIGKILL)
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 			p.mutex.Unlock()
 			return
 		}
+
 		if signal := parseSignal(string(buffer[:n])); signal != 0 {
 			_ = syscall.Kill(pid, signal)
 		}
+
 		p.mutex.Unlock()
 	}
 }

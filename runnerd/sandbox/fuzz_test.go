@@ -14,11 +14,13 @@ func FuzzAllocator(f *testing.F) {
 	f.Add([]byte("next \"3\"\nrange \"1 a\"\nrange \"2 b\"\n"))
 	f.Add([]byte("next \"x\"\nrange \"01 a\"\n"))
 	f.Add([]byte("range \"1 a\"\nrange \"1 b\"\n"))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := record.Parse(text)
 		if err != nil {
 			return
 		}
+
 		a := &Allocator{path: "/state/ids", taken: map[string]int{}}
 		if err := a.parse(r); err != nil {
 			if !strings.Contains(err.Error(), a.path) || strings.Contains(err.Error(), "\n") {
@@ -26,6 +28,7 @@ func FuzzAllocator(f *testing.F) {
 			}
 			return
 		}
+
 		seen := map[int]bool{}
 		for name, n := range a.taken {
 			if seen[n] || n < 0 || n >= rangesMax || name == "" {
@@ -33,6 +36,7 @@ func FuzzAllocator(f *testing.F) {
 			}
 			seen[n] = true
 		}
+
 		again := &Allocator{path: a.path, taken: map[string]int{}}
 		if err := again.parse(a.record()); err != nil || again.next != a.next || !reflect.DeepEqual(again.taken, a.taken) {
 			t.Fatalf("%v became %v, %v", a.taken, again.taken, err)
@@ -44,6 +48,7 @@ func FuzzWords(f *testing.F) {
 	for _, word := range []string{"exit 0", "exit 137", "exit -1", "signal 15", "signal 65", "signal 9x", "", "exit 1exit 2"} {
 		f.Add(word)
 	}
+
 	f.Fuzz(func(t *testing.T, word string) {
 		if code, err := parseExit(word); err == nil && (code < 0 || code > 255) || err != nil && code != -1 {
 			t.Fatalf("%q is %d, %v", word, code, err)
@@ -51,6 +56,7 @@ func FuzzWords(f *testing.F) {
 		if signal := parseSignal(word); signal < 0 || signal > signalMax || signal != 0 && !strings.HasPrefix(word, "signal ") {
 			t.Fatalf("%q is %d", word, signal)
 		}
+
 		number := signalNumber(word)
 		if number < 0 || number > signalMax {
 			t.Fatalf("%q is %d", word, number)
@@ -76,6 +82,7 @@ func FuzzAccounts(f *testing.F) {
 	f.Add("root:x:0:0:root:/root:/bin/sh\nbuild:x:1000:100::/home:/bin/sh\n", "app:x:7:build,root\n", "build:app")
 	f.Add("x:x:4294967296:0:::\n", "", "x")
 	f.Add("#x:x:1:1:::\n:x:1:1:::\n", "a:b:c:\n", "5:a")
+
 	f.Fuzz(func(t *testing.T, passwd, group, user string) {
 		entry := scanEntries(strings.NewReader(passwd), 7, func(fields []string) bool { return fields[0] == user })
 		if entry != nil && (len(entry) < 7 || entry[0] != user || strings.Contains(strings.Join(entry, ""), "\n")) {
@@ -84,11 +91,13 @@ func FuzzAccounts(f *testing.F) {
 		if entry != nil && !strings.HasPrefix(homeOf(entry), "/") {
 			t.Fatalf("home of %q", entry)
 		}
+
 		var groups []uint32
 		scanEntries(strings.NewReader(group), 4, collectGroups(&groups, user))
 		if len(groups) > groupsMax {
 			t.Fatalf("%d groups", len(groups))
 		}
+
 		for _, gid := range groups {
 			if gid >= IDCount || !strings.Contains(group, user) {
 				t.Fatalf("group %d of %q in %q", gid, user, group)

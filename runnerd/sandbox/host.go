@@ -37,27 +37,32 @@ func OpenHost(c *Config, directory string, idle Idler) (host *Host, status *os.F
 	if err := c.Validate(); err != nil {
 		return nil, nil, err
 	}
+
 	h := &Host{config: c}
 	defer func() {
 		if err != nil {
 			h.Close()
 		}
 	}()
+
 	status, statusWrite, err := os.Pipe()
 	if err != nil {
 		return nil, nil, err
 	}
+
 	h.files = append(h.files, statusWrite)
 	control, err := listen(directory, c.UIDBase)
 	if err != nil {
 		status.Close()
 		return nil, nil, err
 	}
+
 	h.files = append(h.files, control)
 	if err := h.openMounts(idle); err != nil {
 		status.Close()
 		return nil, nil, err
 	}
+
 	return h, status, nil
 }
 
@@ -65,15 +70,18 @@ func (h *Host) openMounts(idle Idler) error {
 	if err := h.openDevices(); err != nil {
 		return err
 	}
+
 	own, err := openOwn(h.config, idle)
 	h.files = append(h.files, own...)
 	if err != nil || len(h.config.Devices) == 0 {
 		return err
 	}
+
 	nodes, err := makeNodes(h.config.Devices)
 	if err == nil {
 		h.files = append(h.files, nodes)
 	}
+
 	return err
 }
 
@@ -102,10 +110,12 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 			return list, err
 		}
 	}
+
 	for _, m := range c.Mounts {
 		if m.Tmpfs {
 			continue
 		}
+
 		attributes := uint64(attributesBasic)
 		if m.ReadOnly {
 			attributes |= unix.MOUNT_ATTR_RDONLY
@@ -117,6 +127,7 @@ func openOwn(c *Config, idle Idler) (list []*os.File, err error) {
 			return list, fmt.Errorf("create an ID-mapped mount of %s: %w", m.Source, err)
 		}
 	}
+
 	return list, nil
 }
 
@@ -128,10 +139,12 @@ func listen(directory string, owner uint32) (*os.File, error) {
 		return nil, fmt.Errorf("open %s: %w", directory, err)
 	}
 	defer unix.Close(parent)
+
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	if err != nil {
 		return nil, fmt.Errorf("create the control socket: %w", err)
 	}
+
 	_ = unix.Unlinkat(parent, FileControl, 0)
 	name := filepath.Join("/proc/self/fd", fmt.Sprint(parent), FileControl)
 	if err = unix.Bind(fd, &unix.SockaddrUnix{Name: name}); err == nil {
@@ -143,10 +156,12 @@ func listen(directory string, owner uint32) (*os.File, error) {
 	if err == nil {
 		err = unix.Listen(fd, 16)
 	}
+
 	if err != nil {
 		unix.Close(fd)
 		return nil, fmt.Errorf("bind the control socket: %w", err)
 	}
+
 	return os.NewFile(uintptr(fd), FileControl), nil
 }
 
@@ -165,12 +180,14 @@ func (h *Host) Attributes() *syscall.SysProcAttr {
 	if h.nested {
 		return &syscall.SysProcAttr{Setsid: true}
 	}
+
 	c := h.config
 	flags := uintptr(unix.CLONE_NEWUSER | unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWUTS |
 		unix.CLONE_NEWIPC)
 	if c.NetworkNamespace == "" {
 		flags |= unix.CLONE_NEWNET
 	}
+
 	return &syscall.SysProcAttr{
 		Setsid:      true,
 		Cloneflags:  flags,
@@ -187,15 +204,18 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 	if h.nested {
 		return fork()
 	}
+
 	forkAsOwner := func() (int, error) { return forkAs(h.config.UIDBase, fork) }
 	if h.config.NetworkNamespace == "" {
 		return forkAsOwner()
 	}
+
 	target, err := unix.Open(h.config.NetworkNamespace, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return 0, fmt.Errorf("open network namespace %s: %w", h.config.NetworkNamespace, err)
 	}
 	defer unix.Close(target)
+
 	runtime.LockOSThread()
 	own, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -203,14 +223,17 @@ func (h *Host) Fork(fork func() (int, error)) (int, error) {
 		return 0, fmt.Errorf("open the current network namespace: %w", err)
 	}
 	defer unix.Close(own)
+
 	if err := unix.Setns(target, unix.CLONE_NEWNET); err != nil {
 		runtime.UnlockOSThread()
 		return 0, fmt.Errorf("enter network namespace %s: %w", h.config.NetworkNamespace, err)
 	}
+
 	pid, err := forkAsOwner()
 	if unix.Setns(own, unix.CLONE_NEWNET) == nil {
 		runtime.UnlockOSThread() // otherwise the thread is discarded with its goroutine
 	}
+
 	return pid, err
 }
 
@@ -225,6 +248,7 @@ func forkAs(owner uint32, fork func() (int, error)) (int, error) {
 		runtime.UnlockOSThread()
 		return 0, fmt.Errorf("read capabilities: %w", err)
 	}
+
 	become := func(uid uint32) error {
 		const unchanged = ^uintptr(0)
 		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(uid), unchanged); errno != 0 { // this thread only
@@ -233,15 +257,18 @@ func forkAs(owner uint32, fork func() (int, error)) (int, error) {
 		_ = unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0) // runnerd identifies shims through /proc
 		return unix.Capset(&header, &capabilities[0])
 	}
+
 	before := uint32(unix.Geteuid())
 	defer func() {
 		if become(before) == nil {
 			runtime.UnlockOSThread() // otherwise the thread is discarded with its goroutine
 		}
 	}()
+
 	if err := become(owner); err != nil {
 		return 0, fmt.Errorf("become the container's user %d: %w", owner, err)
 	}
+
 	return fork()
 }
 
@@ -261,10 +288,12 @@ func inheritHost(c *Config) *Host {
 	if e.root != nil {
 		files = append(files, e.root)
 	}
+
 	files = append(files, e.mounts...)
 	if e.granted != nil {
 		files = append(files, e.granted)
 	}
+
 	return &Host{config: c, files: files, nested: true}
 }
 
@@ -276,17 +305,20 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 	if owners == OwnersShifted {
 		return nil
 	}
+
 	mapping := func(base int) []syscall.SysProcIDMap { // ContainerID is the ID on disk
 		const nobody = 65534
 		if owners == OwnersHost {
 			return []syscall.SysProcIDMap{{HostID: base, Size: IDCount}}
 		}
+
 		return []syscall.SysProcIDMap{
 			{ContainerID: 1, HostID: base + 1, Size: nobody - 1},
 			{ContainerID: nobody, HostID: base, Size: 1},
 			{ContainerID: nobody + 1, HostID: base + nobody, Size: 1},
 		}
 	}
+
 	pid, stop, err := idle(&syscall.SysProcAttr{
 		Cloneflags: unix.CLONE_NEWUSER, UidMappings: mapping(int(c.UIDBase)), GidMappings: mapping(int(c.GIDBase)),
 	})
@@ -294,15 +326,18 @@ func mapOwners(mount *os.File, c *Config, owners Owners, idle Idler) error {
 		return err
 	}
 	defer stop()
+
 	namespace, err := os.Open(fmt.Sprintf("/proc/%d/ns/user", pid))
 	if err != nil {
 		return err
 	}
 	defer namespace.Close()
+
 	change := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(namespace.Fd())}
 	if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &change); err != unix.EINVAL {
 		return err
 	}
+
 	return nil
 }
 
@@ -312,11 +347,13 @@ func SetSysctls(c *Config, pid int) error {
 	if c == nil || len(c.Sysctls) == 0 {
 		return nil
 	}
+
 	result := make(chan error)
 	go func() {
 		runtime.LockOSThread() // never unlocked, so the thread is not reused
 		result <- setSysctls(c, pid)
 	}()
+
 	return <-result
 }
 
@@ -329,6 +366,7 @@ func setSysctls(c *Config, pid int) error {
 	if err != nil {
 		return fmt.Errorf("enter the container to set sysctls: %w", err)
 	}
+
 	for _, setting := range c.Sysctls {
 		name, value, _ := strings.Cut(setting, "=")
 		path := "/proc/sys/" + strings.ReplaceAll(name, ".", "/")
@@ -340,9 +378,11 @@ func setSysctls(c *Config, pid int) error {
 			_, _, _ = unix.RawSyscall(unix.SYS_SETRESUID, unchanged, 0, unchanged)
 			_ = unix.Prctl(unix.PR_SET_DUMPABLE, 1, 0, 0, 0) // runnerd identifies shims through /proc
 		}
+
 		if err != nil {
 			return fmt.Errorf("set sysctl %s: %w", name, err)
 		}
 	}
+
 	return nil
 }

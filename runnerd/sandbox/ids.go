@@ -44,6 +44,7 @@ func OpenAllocator(path string) (*Allocator, error) {
 	if err := a.parse(r); err != nil {
 		return nil, err
 	}
+
 	return a, nil
 }
 
@@ -59,12 +60,15 @@ func (a *Allocator) parse(r record.Record) error {
 		if !hasName || !inRange || used[n] {
 			return fmt.Errorf("the id ranges in %s are damaged at %.80q: stop all containers and remove the file", a.path, text)
 		}
+
 		used[n] = true
 		a.taken[name] = n
 	}
+
 	if a.next < 0 || a.next >= rangesMax || len(a.taken) != len(r["range"]) {
 		return fmt.Errorf("the id ranges in %s are damaged: stop all containers and remove the file", a.path)
 	}
+
 	return nil
 }
 
@@ -72,20 +76,24 @@ func (a *Allocator) parse(r record.Record) error {
 func (a *Allocator) Take(name string) (uint32, error) {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
+
 	if n, taken := a.taken[name]; taken {
 		return baseOf(n), nil
 	}
 	if len(a.taken) >= rangesMax {
 		return 0, fmt.Errorf("all %d id ranges of this host are in use", rangesMax)
 	}
+
 	used := make(map[int]bool, len(a.taken))
 	for _, n := range a.taken {
 		used[n] = true
 	}
+
 	n := a.next
 	for used[n] {
 		n = (n + 1) % rangesMax
 	}
+
 	before := a.next
 	a.taken[name], a.next = n, (n+1)%rangesMax
 	if err := a.save(); err != nil {
@@ -93,6 +101,7 @@ func (a *Allocator) Take(name string) (uint32, error) {
 		a.next = before
 		return 0, err
 	}
+
 	return baseOf(n), nil
 }
 
@@ -102,15 +111,18 @@ func baseOf(n int) uint32 { return idFirst + uint32(n)*IDCount }
 func (a *Allocator) Return(name string) error {
 	a.mutex.Lock()
 	defer a.mutex.Unlock()
+
 	n, taken := a.taken[name]
 	if !taken {
 		return nil
 	}
+
 	delete(a.taken, name)
 	if err := a.save(); err != nil {
 		a.taken[name] = n
 		return err
 	}
+
 	return nil
 }
 

@@ -24,6 +24,7 @@ func TestRangesAreNeverShared(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		owners := map[string]uint32{}
 		for range rapid.IntRange(1, 12).Draw(t, "steps") {
 			name := fmt.Sprintf("i%d", rapid.IntRange(0, 5).Draw(t, "name"))
@@ -36,14 +37,17 @@ func TestRangesAreNeverShared(t *testing.T) {
 				if had, again := owners[name]; again && had != base {
 					t.Fatalf("%s has %d, had %d", name, base, had)
 				}
+
 				for other, theirs := range owners {
 					if other != name && theirs == base {
 						t.Fatalf("%s and %s have %d", name, other, base)
 					}
 				}
+
 				if base < idFirst || base%IDCount != 0 || uint64(base)+IDCount > 1<<31 {
 					t.Fatalf("range from %d", base)
 				}
+
 				owners[name] = base
 			case 2:
 				if err := a.Return(name); err != nil {
@@ -55,6 +59,7 @@ func TestRangesAreNeverShared(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			if len(a.Names()) != len(owners) {
 				t.Fatalf("%v, expected %v", a.Names(), owners)
 			}
@@ -68,6 +73,7 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 	for n := range rangesMax - 1 {
 		a.taken[fmt.Sprint("x", n)] = n
 	}
+
 	a.next = rangesMax - 1
 	last, err := a.Take("last")
 	if err != nil || last != baseOf(rangesMax-1) {
@@ -79,9 +85,11 @@ func TestRangeExhaustionAndReuse(t *testing.T) {
 	if err := a.Return("x7"); err != nil {
 		t.Fatal(err)
 	}
+
 	if base, err := a.Take("more"); err != nil || base != baseOf(7) {
 		t.Fatal(base, err)
 	}
+
 	b := &Allocator{path: filepath.Join(t.TempDir(), "ids"), taken: map[string]int{}}
 	first, _ := b.Take("a")
 	_ = b.Return("a")
@@ -103,6 +111,7 @@ func TestCorruptRangeFileIsRejected(t *testing.T) {
 			t.Errorf("%q gave %v", text, a.taken)
 		}
 	}
+
 	_ = os.Remove(path)
 	if a, err := OpenAllocator(path); err != nil || len(a.Names()) != 0 {
 		t.Error(err)
@@ -118,6 +127,7 @@ func FuzzParseRecord(f *testing.F) {
 		Mounts: []Mount{{Target: "/tmp", Tmpfs: true}}, Files: []File{{Path: "/etc/hosts", Mode: 0o644, Content: []byte("x\x00")}},
 		AdditionalGIDs: []uint32{5}, StopSignal: 3,
 	}
+
 	f.Add(c.Record().Encode())
 	f.Add([]byte("uid_base \"1\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
@@ -125,6 +135,7 @@ func FuzzParseRecord(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		parsed, err := ParseRecord(r)
 		if err != nil {
 			return
@@ -132,6 +143,7 @@ func FuzzParseRecord(f *testing.F) {
 		if parsed.UIDBase < idLowest || parsed.Count == 0 || len(parsed.Mounts) > MountsMax {
 			t.Fatalf("%+v", parsed)
 		}
+
 		again, err := ParseRecord(parsed.Record())
 		if err != nil || again.User != parsed.User || len(again.Files) != len(parsed.Files) {
 			t.Fatalf("%v: %+v became %+v", err, parsed, again)
@@ -145,6 +157,7 @@ func TestUnsafeSandboxConfigIsRejected(t *testing.T) {
 	if err := good.Validate(); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, change := range map[string]func(*Config){
 		"ids of the host":    func(c *Config) { c.UIDBase = 0 },
 		"groups of the host": func(c *Config) { c.GIDBase = 1000 },

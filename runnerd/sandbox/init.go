@@ -51,14 +51,17 @@ func Become(c *Config, program Program) error {
 	if err != nil {
 		return err
 	}
+
 	program.Environment = withHome(program.Environment, identity.Home)
 	path, err := program.find(c.WorkingDirectory)
 	if err != nil {
 		return err
 	}
+
 	for fd := range 3 { // lets the program reopen /dev/stdout
 		_ = unix.Fchown(fd, int(identity.UID), int(identity.GID))
 	}
+
 	if c.Init {
 		program.Arguments = append([]string{"colloid-init", ArgumentInit, path}, program.Arguments...)
 		path = "/proc/self/exe"
@@ -66,6 +69,7 @@ func Become(c *Config, program Program) error {
 	if err := confine(c, c.limits()); err != nil {
 		return err
 	}
+
 	return become(c, identity, path, program)
 }
 
@@ -112,6 +116,7 @@ func (p *Program) find(directory string) (string, error) {
 	if len(p.Arguments) == 0 || p.Arguments[0] == "" {
 		return "", errors.New("neither the image nor the workload specifies a command")
 	}
+
 	name := p.Arguments[0]
 	if strings.Contains(name, "/") {
 		if !filepath.IsAbs(name) {
@@ -119,12 +124,14 @@ func (p *Program) find(directory string) (string, error) {
 		}
 		return name, nil
 	}
+
 	path := searchPath
 	for _, variable := range p.Environment {
 		if value, found := strings.CutPrefix(variable, "PATH="); found {
 			path = value
 		}
 	}
+
 	for _, directory := range filepath.SplitList(path) {
 		if !filepath.IsAbs(directory) {
 			continue
@@ -134,6 +141,7 @@ func (p *Program) find(directory string) (string, error) {
 			return candidate, nil
 		}
 	}
+
 	return "", fmt.Errorf("the image has no program %.100q in PATH %.100q", name, path)
 }
 
@@ -143,15 +151,18 @@ func confine(c *Config, limits []Limit) error {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("clear the dumpable flag: %w", err)
 	}
+
 	unix.Umask(0o022)
 	for _, l := range limits {
 		if err := unix.Setrlimit(l.Resource, &unix.Rlimit{Cur: l.Soft, Max: l.Hard}); err != nil {
 			return fmt.Errorf("set ulimit %s: %w", l.Name, err)
 		}
 	}
+
 	if err := boundCapabilities(c.capabilities()); err != nil {
 		return err
 	}
+
 	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
 	return seccomp.Load()
 }
@@ -171,6 +182,7 @@ func become(c *Config, id Identity, path string, program Program) error {
 	if _, _, errno := unix.RawSyscall(unix.SYS_SETGROUPS, count, uintptr(unsafe.Pointer(&groups[0])), 0); errno != 0 {
 		return fmt.Errorf("set groups: %w", errno)
 	}
+
 	gid, uid := uintptr(id.GID), uintptr(id.UID)
 	if _, _, errno := unix.RawSyscall(unix.SYS_SETRESGID, gid, gid, gid); errno != 0 {
 		return fmt.Errorf("change to gid %d: %w", gid, errno)
@@ -181,6 +193,7 @@ func become(c *Config, id Identity, path string, program Program) error {
 	if err := unix.Chdir(workingDirectory(c)); err != nil {
 		return fmt.Errorf("enter directory %s: %w", workingDirectory(c), err)
 	}
+
 	err := unix.Exec(path, program.Arguments, program.Environment)
 	return fmt.Errorf("execute %s in %s: %w", path, workingDirectory(c), err)
 }
@@ -193,22 +206,26 @@ func Monitor(c *Config, environment []string, start func(*Host) (int, error), st
 	if err := unix.Unshare(unix.CLONE_NEWPID); err != nil {
 		return 0, fmt.Errorf("create a PID namespace: %w", err)
 	}
+
 	host := inheritHost(c)
 	main, err := start(host) // its pivot_root changes this process's root as well
 	host.Close()
 	if err != nil {
 		return 0, err
 	}
+
 	limits := slices.DeleteFunc(c.limits(), func(l Limit) bool { // these could crash the monitor
 		return slices.Contains([]int{unix.RLIMIT_AS, unix.RLIMIT_DATA, unix.RLIMIT_CPU, unix.RLIMIT_NPROC}, l.Resource)
 	})
 	if err := confine(c, limits); err != nil {
 		return 0, err
 	}
+
 	p := &monitor{
 		config: c, environment: environment, main: main, children: map[int]chan syscall.WaitStatus{},
 		ended: make(chan syscall.WaitStatus, 1),
 	}
+
 	requests := make(chan *request)
 	go p.accept(requests)
 	started()
@@ -247,6 +264,7 @@ func (p *monitor) fork(path string, program Program, id Identity, directory stri
 	if err != nil {
 		return 0, fmt.Errorf("execute %s in %s: %w", path, directory, err)
 	}
+
 	return pid, nil
 }
 
@@ -261,6 +279,7 @@ func (p *monitor) reap() {
 		if err != nil { // ECHILD occurs only after the main process has exited
 			return
 		}
+
 		p.mutex.Lock()
 		if pid == p.main {
 			p.ended <- status
@@ -268,6 +287,7 @@ func (p *monitor) reap() {
 			delete(p.children, pid)
 			waiting <- status
 		}
+
 		p.mutex.Unlock()
 	}
 }
@@ -282,6 +302,7 @@ func (p *monitor) forward(received syscall.Signal) {
 			received = syscall.Signal(p.config.StopSignal)
 		}
 	}
+
 	_ = syscall.Kill(p.main, received)
 }
 
@@ -306,9 +327,11 @@ func MergeVariables(lists ...[]string) []string {
 				merged[n] = variable
 				continue
 			}
+
 			place[name] = len(merged)
 			merged = append(merged, variable)
 		}
 	}
+
 	return merged
 }

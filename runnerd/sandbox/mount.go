@@ -25,6 +25,7 @@ func newMount(kind string, attributes int, options ...string) (*os.File, error) 
 		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
 	defer unix.Close(context)
+
 	for _, option := range options {
 		name, value, found := strings.Cut(option, "=")
 		if found {
@@ -32,17 +33,21 @@ func newMount(kind string, attributes int, options ...string) (*os.File, error) 
 		} else {
 			err = unix.FsconfigSetFlag(context, name)
 		}
+
 		if err != nil {
 			return nil, fmt.Errorf("set option %s of a %s file system: %w", option, kind, err)
 		}
 	}
+
 	if err := unix.FsconfigCreate(context); err != nil {
 		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
+
 	fd, err := unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, attributes)
 	if err != nil {
 		return nil, fmt.Errorf("create a %s file system: %w", kind, err)
 	}
+
 	return os.NewFile(uintptr(fd), kind), nil
 }
 
@@ -52,15 +57,18 @@ func copyMount(directory int, at string, attributes uint64) (*os.File, error) {
 	if at == "" {
 		flags |= unix.AT_EMPTY_PATH
 	}
+
 	fd, err := unix.OpenTree(directory, at, flags)
 	if err != nil {
 		return nil, fmt.Errorf("clone the mount of %s: %w", at, err)
 	}
+
 	file := os.NewFile(uintptr(fd), at)
 	if err := setAttributes(file, attributes); err != nil {
 		file.Close()
 		return nil, err
 	}
+
 	return file, nil
 }
 
@@ -84,10 +92,12 @@ func (v view) open(at string, flags uint64) (*os.File, error) {
 	if at == "" {
 		at = "."
 	}
+
 	fd, err := unix.Openat2(int(v.root.Fd()), at, &how)
 	if err != nil {
 		return nil, fmt.Errorf("open %s in the container: %w", at, err)
 	}
+
 	return os.NewFile(uintptr(fd), "/"+at), nil
 }
 
@@ -100,14 +110,17 @@ func (v view) directory(at string) (*os.File, error) {
 	if at == "/" || at == "." {
 		return nil, err
 	}
+
 	parent, err := v.directory(path.Dir(at))
 	if err != nil {
 		return nil, err
 	}
 	defer parent.Close()
+
 	if err := unix.Mkdirat(int(parent.Fd()), path.Base(at), 0o755); err != nil && err != unix.EEXIST {
 		return nil, fmt.Errorf("create directory %s in the container: %w", at, err)
 	}
+
 	found, err = v.open(at, unix.O_DIRECTORY)
 	switch {
 	case errors.Is(err, unix.ENOTDIR):
@@ -115,6 +128,7 @@ func (v view) directory(at string) (*os.File, error) {
 	case errors.Is(err, unix.ENOENT):
 		return nil, fmt.Errorf("%s is a dangling link in the image, but must be a directory: use another path or image", at)
 	}
+
 	return found, err
 }
 
@@ -124,11 +138,13 @@ func (v view) file(at string) (*os.File, error) {
 	if err == nil {
 		return found, nil
 	}
+
 	parent, err := v.directory(path.Dir(at))
 	if err != nil {
 		return nil, err
 	}
 	defer parent.Close()
+
 	fd, err := unix.Openat(int(parent.Fd()), path.Base(at),
 		unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
 	if err == unix.EEXIST { // replace the image's dangling symlink
@@ -136,9 +152,11 @@ func (v view) file(at string) (*os.File, error) {
 		fd, err = unix.Openat(int(parent.Fd()), path.Base(at),
 			unix.O_CREAT|unix.O_EXCL|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("create %s in the container: %w", at, err)
 	}
+
 	unix.Close(fd)
 	return v.open(at, 0)
 }
@@ -165,6 +183,7 @@ func detach(mount *os.File) error {
 	if err != nil {
 		return fmt.Errorf("unmount %s: %w", mount.Name(), err)
 	}
+
 	return nil
 }
 
@@ -184,9 +203,11 @@ func (v view) attachFile(mount *os.File, at string) error {
 		return err
 	}
 	defer place.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(int(place.Fd()), &stat); err == nil && stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 		return fmt.Errorf("%s is a directory in the image, but must be a file: use another path or image", at)
 	}
+
 	return attach(mount, place)
 }

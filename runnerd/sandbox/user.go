@@ -35,12 +35,14 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 		}
 		return id, nil
 	}
+
 	name, group, hasGroup := strings.Cut(c.User, ":")
 	number, isNumber := idNumber(name)
 	entry := findEntry(open, "/etc/passwd", 7, func(f []string) bool {
 		matchesID := isNumber && f[2] == name
 		return f[0] == name || matchesID
 	})
+
 	id := Identity{Home: "/"}
 	switch {
 	case entry != nil:
@@ -57,6 +59,7 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 	default:
 		return Identity{}, fmt.Errorf("the image has no user %.50q in /etc/passwd", name)
 	}
+
 	if hasGroup {
 		gid, isNumber := idNumber(group)
 		entry := findEntry(open, "/etc/group", 4, func(f []string) bool { return f[0] == group })
@@ -69,11 +72,14 @@ func resolveUser(c *Config, open openFile) (Identity, error) {
 		if !isNumber {
 			return Identity{}, fmt.Errorf("the image has no group %.50q in /etc/group", group)
 		}
+
 		id.GID, id.Groups = gid, nil
 	}
+
 	if len(c.AdditionalGIDs) > 0 {
 		id.Groups = append(id.Groups, c.AdditionalGIDs...)
 	}
+
 	return id, id.check(c)
 }
 
@@ -132,9 +138,11 @@ func findEntry(open openFile, name string, fields int, fits func([]string) bool)
 		return nil
 	}
 	defer file.Close()
+
 	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
 		return nil
 	}
+
 	return scanEntries(file, fields, fits)
 }
 
@@ -147,5 +155,6 @@ func scanEntries(file io.Reader, fields int, fits func([]string) bool) []string 
 			return entry
 		}
 	}
+
 	return nil
 }

@@ -21,6 +21,7 @@ func Children() (exit int, is bool) {
 	if len(os.Args) != 2 {
 		return 0, false
 	}
+
 	switch os.Args[1] {
 	case ArgumentShim:
 		return Main(), true
@@ -29,5 +30,6 @@ func Children() (exit int, is bool) {
 	case ArgumentStage:
 		return StageMain(), true
 	}
+
 	return 0, false
 }

@@ -82,12 +82,14 @@ func (c *Config) record() record.Record {
 	if len(c.Journal) > 0 {
 		r["journal"] = c.Journal
 	}
+
 	if c.OOMScore != 0 {
 		r.SetInt("oom_score", int64(c.OOMScore))
 	}
 	if c.Sandbox != nil {
 		r.Set("sandbox", string(c.Sandbox.Record().Encode()))
 	}
+
 	return r
 }
 
@@ -107,6 +109,7 @@ func parseConfig(r record.Record) (*Config, error) {
 			"the same release",
 			version, configVersion)
 	}
+
 	c := &Config{
 		Directory:   r.Get("directory"),
 		Watch:       r.Get("watch") == "true",
@@ -138,10 +141,12 @@ func parseConfig(r record.Record) (*Config, error) {
 			return nil, err
 		}
 	}
+
 	// Re-encoding detects out-of-range numbers, garbage and unknown fields.
 	if !bytes.Equal(c.record().Encode(), r.Encode()) {
 		return nil, errForm
 	}
+
 	validExtra := 0 <= c.extra && c.extra <= extraMax
 	lacksStreams := c.attached && c.extra < standardCount
 	validNice := 0 <= c.Nice && c.Nice <= NiceMax
@@ -151,9 +156,11 @@ func parseConfig(r record.Record) (*Config, error) {
 	if c.OOMScore < 0 || c.OOMScore > OOMScoreMax {
 		return nil, errForm
 	}
+
 	lacksCommand := !c.Watch && len(c.Arguments) == 0
 	if c.Directory == "" || lacksCommand {
 		return nil, errConfig
 	}
+
 	return c, nil
 }

@@ -27,10 +27,12 @@ func connectMain(port string) int {
 		}()
 		_, err = io.Copy(os.Stdout, socket)
 	}
+
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "port %s: %v\n", port, err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -40,6 +42,7 @@ func connectLoopback(text string) (*os.File, error) {
 	if err != nil {
 		return nil, errors.New("not a port number")
 	}
+
 	socket, err := connectTo(unix.AF_INET, &unix.SockaddrInet4{Port: int(port), Addr: [4]byte{127, 0, 0, 1}})
 	if err == nil {
 		return socket, nil
@@ -47,6 +50,7 @@ func connectLoopback(text string) (*os.File, error) {
 	if socket, err6 := connectTo(unix.AF_INET6, &unix.SockaddrInet6{Port: int(port), Addr: [16]byte{15: 1}}); err6 == nil {
 		return socket, nil
 	}
+
 	return nil, err
 }
 
@@ -59,6 +63,7 @@ func connectTo(family int, address unix.Sockaddr) (*os.File, error) {
 		unix.Close(fd)
 		return nil, err
 	}
+
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // affects only latency
 	return os.NewFile(uintptr(fd), "socket"), nil
 }

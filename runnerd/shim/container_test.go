@@ -39,10 +39,12 @@ var escape = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv("COLLOID_TEST_PROGRAMS"); directory != "" {
 		return filepath.Join(directory, "escape"), nil
 	}
+
 	var err error
 	if built, err = os.MkdirTemp("", "colloid-escape-"); err != nil {
 		return "", err
 	}
+
 	command := exec.Command("go", "build", "-ldflags=-s", "-o", filepath.Join(built, "escape"),
 		"colloid.net/runnerd/sandbox/escape")
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")
@@ -50,6 +52,7 @@ var escape = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, output)
 	}
+
 	return filepath.Join(built, "escape"), err
 })
 
@@ -69,24 +72,29 @@ func newBox(t testing.TB) *box {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to make user namespaces with ids of their own")
 	}
+
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		t.Skip("needs busybox (Debian: busybox-static)")
 	}
+
 	directory, err := os.MkdirTemp("", "colloid-box-")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	b := &box{t: t}
 	t.Cleanup(func() { b.kill(); os.RemoveAll(directory) })
 	base := 0x7f000000 + bases.Add(1)<<16
 	rootfs := filepath.Join(directory, "root")
 	makeRootfs(t, rootfs, busybox, int(base))
+
 	b.config = &Config{
 		Directory: directory, Arguments: []string{"sleep", "1000"}, Environment: []string{"PATH=/bin"},
 		Sandbox: &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
 			Hostname: "box", Monitor: true},
 	}
+
 	return b
 }
 
@@ -98,11 +106,13 @@ func makeRootfs(t testing.TB, rootfs, busybox string, base int) {
 			t.Fatal(err)
 		}
 	}
+
 	os.Chmod(filepath.Join(rootfs, "tmp"), 0o1777)
 	program, err := escape()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for from, to := range map[string]string{busybox: "bin/busybox", program: "escape"} {
 		content, err := os.ReadFile(from)
 		if err == nil {
@@ -111,26 +121,32 @@ func makeRootfs(t testing.TB, rootfs, busybox string, base int) {
 			err = os.WriteFile(filepath.Join(rootfs, to), content, 0o755)
 			syscall.ForkLock.RUnlock()
 		}
+
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	applets, err := exec.Command(busybox, "--list").Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name := range strings.FieldsSeq(string(applets)) {
 		_ = os.Symlink("busybox", filepath.Join(rootfs, "bin", name))
 	}
+
 	files := map[string]string{
 		"etc/passwd": "root:x:0:0:root:/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n",
 		"etc/group":  "root:x:0:\napp:x:1000:\nextra:x:2000:app\n",
 	}
+
 	for name, text := range files {
 		if err := os.WriteFile(filepath.Join(rootfs, name), []byte(text), 0o644); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	own := func(path string, id int) { _ = os.Lchown(path, base+id, base+id) }
 	_ = filepath.Walk(rootfs, func(path string, _ os.FileInfo, _ error) error { own(path, 0); return nil })
 	own(filepath.Join(rootfs, "home/app"), 1000)
@@ -161,12 +177,14 @@ func (b *box) wait() (code int, reason, output string) {
 	if !b.started.Shim.Wait(time.Minute, nil) {
 		b.t.Fatalf("the container is still running; output: %s", b.output())
 	}
+
 	_, _ = unix.Wait4(b.started.Shim.PID, nil, 0, nil)
 	b.started = Started{}
 	r, err := record.Load(filepath.Join(b.config.Directory, FileExit))
 	if err != nil {
 		b.t.Fatal(err)
 	}
+
 	return int(r.Int("code")), r.Get("reason"), b.output()
 }
 
@@ -182,10 +200,12 @@ func (b *box) run(arguments ...string) string {
 	if err := b.start(); err != nil {
 		b.t.Fatal(err)
 	}
+
 	code, reason, output := b.wait()
 	if code != 0 {
 		b.t.Fatalf("%s: %s", reason, output)
 	}
+
 	return output
 }
 

@@ -34,21 +34,25 @@ func tryEscapes(t *testing.T, user string) {
 	if err := os.Mkdir(volume, 0o755); err != nil {
 		t.Fatal(err)
 	}
+
 	b.config.Sandbox.Mounts = []sandbox.Mount{{Source: volume, Target: "/volume"}}
 	root := b.config.Sandbox.Rootfs
 	for path, device := range map[string]uint64{root + "/node": unix.Mkdev(1, 5), volume + "/node": unix.Mkdev(1, 5)} {
 		b.makeNode(path, unix.S_IFCHR, device)
 	}
+
 	b.makeNode(root+"/disk", unix.S_IFBLK, unix.Mkdev(254, 0))
 	if file, err := os.Open(root + "/node"); err != nil {
 		t.Skipf("needs a directory for temporary files on which devices can be opened: %v", err)
 	} else {
 		file.Close()
 	}
+
 	output := b.run("/escape", "try")
 	if strings.Contains(output, "ESCAPED") || strings.Count(output, "refused: ") < 60 {
 		t.Errorf("as %s:\n%s", user, output)
 	}
+
 	// These must fail because of seccomp or a missing capability, not invalid arguments.
 	for _, name := range []string{"mount", "ptrace init", "bpf", "keyctl", "io_uring", "setns",
 		"module", "reboot", "unshare user", "clone user", "raw socket", "userfaultfd", "perf", "mknod block"} {
@@ -56,11 +60,13 @@ func tryEscapes(t *testing.T, user string) {
 			t.Errorf("as %s: %s did not fail with EPERM:\n%s", user, name, output)
 		}
 	}
+
 	for _, name := range []string{"clone3", "new number"} {
 		if !strings.Contains(output, "refused: "+name+": function not implemented\n") {
 			t.Errorf("as %s: %s did not fail with ENOSYS", user, name)
 		}
 	}
+
 	// All mounts except /dev are nodev, and a user namespace cannot create usable device nodes.
 	for _, name := range []string{"device open", "device write", "device mount", "device disk"} {
 		if !strings.Contains(output, "refused: "+name+": permission denied\n") {
@@ -93,6 +99,7 @@ func TestSandboxEnvironment(t *testing.T) {
 		echo sys $(ls /sys /sys/fs | tr '\n' ' '); touch /sys/x; grep -c ' /sys/fs/cgroup ' /proc/self/mountinfo;
 		echo fds $(ls /proc/self/fd | tr '\n' ' '); grep -E 'Cap|NoNewPrivs|Seccomp:' /proc/self/status;
 		echo processes $(ls -d /proc/[0-9]* | wc -l); ip -o link; cat /proc/self/mountinfo; echo map $(cat /proc/self/uid_map)`)
+
 	for _, want := range []string{
 		"host box\n", "written by runnerd\n", "pwd /\n", "fd full mqueue null ptmx pts random shm stderr stdin stdout tty urandom zero \n",
 		"sys /sys: devices fs kernel /sys/fs: cgroup\n", "touch: /sys/x: Read-only file system\n",
@@ -105,14 +112,17 @@ func TestSandboxEnvironment(t *testing.T) {
 			t.Errorf("lacks %q", want)
 		}
 	}
+
 	if strings.Contains(output, "2: ") && strings.Contains(output, "eth") {
 		t.Error("a host interface is visible in the container")
 	}
+
 	for line := range strings.Lines(output) {
 		if strings.Contains(line, "shared:") || strings.Contains(line, "master:") {
 			t.Errorf("a mount that propagates: %s", line)
 		}
 	}
+
 	if t.Failed() {
 		t.Log(output)
 	}
@@ -125,6 +135,7 @@ func TestSandboxNamespacesAreItsOwn(t *testing.T) {
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, name := range []string{"user", "pid", "uts", "ipc", "mnt", "net", "cgroup"} {
 		inside, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/%s", b.child(), name))
 		outside, _ := os.Readlink("/proc/self/ns/" + name)
@@ -147,6 +158,7 @@ func (b *box) child() int {
 		}
 		return pid > 0
 	})
+
 	return pid
 }
 
@@ -160,6 +172,7 @@ func TestSandboxADescriptorLeftOpenDoesNotLeak(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer secret.Close()
+
 	_, _ = unix.FcntlInt(secret.Fd(), unix.F_SETFD, 0) // not close-on-exec
 	output := b.run("sh", "-c", "ls -l /proc/self/fd")
 	if strings.Count(output, " -> ") != 3 || strings.Contains(output, "4 ->") {
@@ -176,11 +189,13 @@ func TestSandboxAForkBombEndsAtItsLimit(t *testing.T) {
 	if err != nil || slices.Contains(groups.Missing(), "pids") {
 		t.Skipf("no pids controller: %v", err)
 	}
+
 	name := fmt.Sprintf("bomb-%d", time.Now().UnixNano())
 	if b.config.Cgroup, err = groups.Create(name, cgroup.Limits{PIDs: 40}); err != nil {
 		t.Fatal(err)
 	}
 	defer groups.Remove(name)
+
 	output := b.run("/escape", "fork")
 	var forked int
 	fmt.Sscanf(output[strings.Index(output, "forked"):], "forked %d", &forked)
@@ -197,14 +212,17 @@ func TestSandboxCannotTakeTheInotifyInstancesOfOthers(t *testing.T) {
 		if err := b.start(); err != nil {
 			t.Fatal(err)
 		}
+
 		eventually(t, "its count", func() bool { return strings.Contains(b.output(), "took") })
 		if strings.Contains(b.output(), "took 0") {
 			t.Errorf("the %s container got none", name)
 		}
+
 		fd, err := unix.InotifyInit()
 		if err != nil {
 			t.Fatalf("the host's root gets none: %v", err)
 		}
+
 		unix.Close(fd)
 	}
 }
@@ -214,6 +232,7 @@ func TestSandboxReadOnlyRoot(t *testing.T) {
 	b := newBox(t)
 	b.config.Sandbox.ReadOnlyRoot = true
 	b.config.Sandbox.Mounts = []sandbox.Mount{{Target: "/tmp", Tmpfs: true, SizeMiB: 1}}
+
 	output := b.run("sh", "-c", `touch /x 2>&1; touch /dev/x 2>&1; touch /tmp/x && echo tmp; touch /dev/shm/x && echo shm;
 		dd if=/dev/zero of=/tmp/big bs=1M count=3 2>&1 | tail -1`)
 	if strings.Count(output, "Read-only file system") != 1 || !strings.Contains(output, "tmp\nshm\n") {
@@ -232,20 +251,24 @@ func TestSandboxLinksOfAnImageLeadNowhere(t *testing.T) {
 	rootfs := b.config.Sandbox.Rootfs
 	outside := filepath.Join(b.config.Directory, "outside")
 	os.Mkdir(outside, 0o777)
+
 	for _, name := range []string{"proc", "sys", "dev"} {
 		if err := os.Symlink(outside, filepath.Join(rootfs, name)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	os.Symlink("../../../../../../../../"+outside, filepath.Join(rootfs, "data"))
 	b.config.Sandbox.Mounts = []sandbox.Mount{{Target: "/data/x", Tmpfs: true}}
 	b.config.Sandbox.Files = []sandbox.File{{Path: "/data/secret", Mode: 0o600, Content: []byte("secret")}}
 	os.Chmod(outside, 0o777)
 	b.config.Arguments = []string{"cat", "/data/secret"}
+
 	err := b.start()
 	if err == nil {
 		b.wait()
 	}
+
 	entries, _ := os.ReadDir(outside)
 	if len(entries) != 0 {
 		t.Errorf("%v, outside has %v", err, entries)
@@ -261,6 +284,7 @@ func TestSandboxNothingIsLeftBehind(t *testing.T) {
 	mounts, namespaces, descriptors := countMounts(t), countNamespaces(), countDescriptors(t)
 	boxes := []*box{b, newBox(t), newBox(t), newBox(t)}
 	var all sync.WaitGroup
+
 	for _, each := range boxes {
 		all.Go(func() {
 			for range 50 {
@@ -275,6 +299,7 @@ func TestSandboxNothingIsLeftBehind(t *testing.T) {
 			}
 		})
 	}
+
 	all.Wait()
 	eventually(t, "the mounts to be released", func() bool { return countMounts(t) <= mounts })
 	eventually(t, "the namespaces to be released", func() bool { return countNamespaces() <= namespaces })
@@ -304,6 +329,7 @@ func countNamespaces() int {
 			count++
 		}
 	}
+
 	return count
 }
 

@@ -34,6 +34,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 	if c.Runtime != "" {
 		return nil, errors.New("exec and cp are not supported with an external runtime")
 	}
+
 	if c.Sandbox != nil {
 		exec := sandbox.Exec{Arguments: c.Arguments, Environment: c.Environment, User: c.Sandbox.User, Terminal: terminal}
 		process, err := exec.Start(c.Directory, standard)
@@ -42,6 +43,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 		}
 		return &Inside{sandbox: process}, nil
 	}
+
 	c.binary, c.Terminal = true, terminal
 	descriptors := [3]uintptr{standard[0].Fd(), standard[1].Fd(), standard[2].Fd()}
 	stage, err := forkStage(c, descriptors, binary.Fd(), nil)
@@ -49,6 +51,7 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 		return nil, err
 	}
 	defer stage.close()
+
 	p := &Inside{directory: c.Directory}
 	p.process, err = procfs.Find(stage.pid)
 	if err == nil && len(c.Cgroup) > 0 {
@@ -60,12 +63,14 @@ func Start(c *Config, binary *os.File, standard [3]*os.File, terminal bool) (*In
 	if err == nil {
 		err = stage.release()
 	}
+
 	if err != nil {
 		p.process = procfs.Process{PID: stage.pid, StartTicks: p.process.StartTicks}
 		p.Close()
 		_, _ = p.Wait()
 		return nil, err
 	}
+
 	return p, nil
 }
 
@@ -78,6 +83,7 @@ func (p *Inside) Wait() (code int, err error) {
 	if p.sandbox != nil {
 		return p.sandbox.Wait(0)
 	}
+
 	p.process.Wait(-1, nil)
 	p.end() // before the PID can be reused
 	var status unix.WaitStatus
@@ -86,10 +92,12 @@ func (p *Inside) Wait() (code int, err error) {
 			break
 		}
 	}
+
 	_ = os.Remove(p.file())
 	if err != nil {
 		return UnknownCode, fmt.Errorf("its exit code could not be read: %w", err)
 	}
+
 	code, _ = exitCode(status)
 	return code, nil
 }
@@ -130,6 +138,7 @@ func EndInside(directory string) {
 			}
 			procfs.Tree{Session: session, Root: p, Keep: os.Getpid()}.Kill()
 		}
+
 		_ = os.Remove(name)
 	}
 }
@@ -165,6 +174,7 @@ func CopyMain(arguments []string) int {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -182,15 +192,18 @@ func copyFiles(direction, rootPath, path string) error {
 	} else if filepath.IsAbs(path) {
 		return fmt.Errorf("%s: use a path relative to the instance's scratch directory", path)
 	}
+
 	name := filepath.Clean(path)
 	if name = trimRoot(name); !filepath.IsLocal(name) {
 		return fmt.Errorf("%s is outside the instance's file system", path)
 	}
+
 	root, err := os.OpenRoot(rootPath)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	if direction == copyInto {
 		if info, err := root.Stat(name); strings.HasSuffix(asked, "/") && (err != nil || !info.IsDir()) {
 			return fmt.Errorf("%s is not a directory in the instance: omit the trailing slash to copy to a file", asked)
@@ -201,13 +214,16 @@ func copyFiles(direction, rootPath, path string) error {
 		}
 		return err
 	}
+
 	if base == "." || base == "/" {
 		base = "root"
 	}
+
 	left, err := tree.Send(os.Stdout, root, name, base, tree.ReceiverOwns) // the operator decides when receiving
 	if text := left.String(); text != "" && err == nil {
 		fmt.Fprintln(os.Stderr, text) // shown to the operator
 	}
+
 	return err
 }
 

@@ -51,15 +51,18 @@ func (s *shim) startExternal() error {
 	if err != nil {
 		return err
 	}
+
 	DeleteExternal(s.config.Runtime, s.config.Directory, s.config.Name) // clean up an interrupted run
 	state := s.path(dirState)
 	if err := os.Mkdir(state, 0o700); err != nil {
 		return err
 	}
+
 	const flags = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
 	if err := unix.Mount("tmpfs", state, "tmpfs", flags, "mode=0700,size="+stateSize); err != nil {
 		return fmt.Errorf("mount a tmpfs for the runtime's state: %w", err)
 	}
+
 	pidFile := s.path("runtime.pid")
 	_ = os.Remove(pidFile)
 	err = besideHost(s.config.Sandbox.Rootfs, place, func() error {
@@ -72,10 +75,12 @@ func (s *shim) startExternal() error {
 	if err != nil {
 		return err
 	}
+
 	text, err := os.ReadFile(pidFile)
 	if err != nil {
 		return err
 	}
+
 	pid, err := strconv.Atoi(strings.TrimSpace(string(text)))
 	if err != nil {
 		return fmt.Errorf("the runtime wrote the invalid PID %.20q", text)
@@ -86,12 +91,14 @@ func (s *shim) startExternal() error {
 	if err := s.config.Cgroup.Add(pid); err != nil {
 		return err
 	}
+
 	if err := s.config.setOOMScore(strconv.Itoa(pid)); err != nil {
 		return err
 	}
 	if err := record.Keep(s.path(FileRun), processRecord(s.workload)); err != nil {
 		return err
 	}
+
 	s.config.Session = pid
 	if err := sandbox.SetSysctls(s.config.Sandbox, pid); err != nil {
 		return err
@@ -99,6 +106,7 @@ func (s *shim) startExternal() error {
 	if err := s.attachVolume(); err != nil {
 		return err
 	}
+
 	return s.callExternal("start", s.config.Name)
 }
 
@@ -113,6 +121,7 @@ func (s *shim) writeBundle(bundle, rootfs string) error {
 			return err
 		}
 	}
+
 	program := sandbox.Program{Arguments: s.config.Arguments, Environment: s.config.Environment}
 	config, process, err := sandbox.Bundle(s.config.Sandbox, program, rootfs, files)
 	if err != nil {
@@ -121,6 +130,7 @@ func (s *shim) writeBundle(bundle, rootfs string) error {
 	if err := os.WriteFile(filepath.Join(bundle, "config.json"), config, 0o600); err != nil {
 		return err
 	}
+
 	return record.WriteFile(s.path(fileProcess), process)
 }
 
@@ -150,16 +160,20 @@ func besideHost(rootfs, place string, create func() error) error {
 		if err == nil {
 			err = unix.Mkdir(filepath.Join(place, "rootfs"), 0o711)
 		}
+
 		if err == nil && rootfs != "" {
 			err = unix.Mount(rootfs, filepath.Join(place, "rootfs"), "", unix.MS_BIND, "")
 		}
+
 		if err != nil {
 			err = fmt.Errorf("mount the root file system for the external runtime: %w", err)
 		} else {
 			err = create()
 		}
+
 		result <- err
 	}()
+
 	return <-result
 }
 
@@ -167,6 +181,7 @@ func besideHost(rootfs, place string, create func() error) error {
 func (s *shim) callExternal(arguments ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), externalTimeout)
 	defer cancel()
+
 	log := s.path("runtime.log")
 	_ = os.Remove(log)
 	command := external(ctx, s.config.Runtime, s.config.Directory, append([]string{"--log", log}, arguments...)...)
@@ -178,6 +193,7 @@ func (s *shim) callExternal(arguments ...string) error {
 		text, _ := os.ReadFile(log)
 		return fmt.Errorf("%s %s: %w: %s", s.config.Runtime, arguments[0], err, lastLine(text))
 	}
+
 	return nil
 }
 
@@ -204,11 +220,13 @@ func DeleteExternal(runtime, directory, name string) {
 func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
+
 	process, err := writeProcess(c)
 	if err != nil {
 		return UnknownCode, err
 	}
 	defer os.Remove(process)
+
 	command := external(ctx, c.Runtime, c.Directory, "exec", "--process", process, c.Name)
 	command.Stderr = &head{said}
 	command.Stdout = command.Stderr
@@ -219,6 +237,7 @@ func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, err
 	if ctx.Err() != nil {
 		return UnknownCode, fmt.Errorf("took longer than %v: %w", timeout, os.ErrDeadlineExceeded)
 	}
+
 	var ended *exec.ExitError
 	if errors.As(err, &ended) && ended.ExitCode() >= 0 {
 		if text := said.Bytes(); bytes.Contains(text, []byte("exec failed")) {
@@ -226,9 +245,11 @@ func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, err
 		}
 		return ended.ExitCode(), nil
 	}
+
 	if err != nil {
 		return UnknownCode, err
 	}
+
 	return 0, nil
 }
 
@@ -241,6 +262,7 @@ func describeProcess(text []byte, arguments, environment []string) ([]byte, erro
 	if process == nil { // the JSON value was null
 		return nil, fmt.Errorf("%s is corrupt: it has no process section", fileProcess)
 	}
+
 	process["args"], process["env"] = arguments, environment
 	return json.Marshal(process)
 }
@@ -254,10 +276,12 @@ func writeProcess(c *Config) (path string, err error) {
 	if text, err = describeProcess(text, c.Arguments, c.Environment); err != nil {
 		return "", err
 	}
+
 	file, err := os.CreateTemp(filepath.Join(c.Directory, dirState), "exec-") // mode 0600
 	if err != nil {
 		return "", err
 	}
+
 	_, err = file.Write(text)
 	return file.Name(), errors.Join(err, file.Close())
 }

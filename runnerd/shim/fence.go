@@ -47,6 +47,7 @@ func (s *shim) attachVolume() error {
 	} else if err != nil {
 		return err
 	}
+
 	f := &fencer{shim: s, volume: r}
 	for !s.config.Watch && f.order.Lease <= fence.Now() {
 		if f.conn.File == nil {
@@ -58,6 +59,7 @@ func (s *shim) attachVolume() error {
 			return err
 		}
 	}
+
 	go f.run()
 	return nil
 }
@@ -67,6 +69,7 @@ func (f *fencer) run() {
 	var thaw func()
 	var confirmed int64
 	diedFrozen := func() bool { return thaw != nil && !f.workload.Alive() }
+
 	for {
 		now, wait := fence.Now(), fenceInterval
 		switch {
@@ -84,6 +87,7 @@ func (f *fencer) run() {
 			if err != nil {
 				stopped, thaw = tree.Stop(), func() { tree.Signal(unix.SIGCONT) }
 			}
+
 			if !stopped {
 				wait = time.Millisecond
 			} else if now < f.order.Freeze && confirmed != f.order.Freeze {
@@ -96,6 +100,7 @@ func (f *fencer) run() {
 			}
 			thaw, wait = nil, min(wait, time.Duration(f.order.Lease-now))
 		}
+
 		f.receive(wait)
 	}
 }
@@ -110,6 +115,7 @@ func (f *fencer) receive(timeout time.Duration) {
 			return
 		}
 	}
+
 	var order fence.Order
 	switch err := f.conn.Receive(&order, timeout); {
 	case err == nil:

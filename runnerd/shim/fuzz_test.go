@@ -31,12 +31,14 @@ func FuzzParseConfig(f *testing.F) {
 	for _, c := range configs() {
 		f.Add(c.record().Encode())
 	}
+
 	f.Add([]byte("directory \"/d\"\nversion \"" + configVersion + "\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := record.Parse(text)
 		if err != nil {
 			return
 		}
+
 		c, err := parseConfig(r)
 		if err != nil {
 			if strings.Contains(err.Error(), "\n") {
@@ -44,6 +46,7 @@ func FuzzParseConfig(f *testing.F) {
 			}
 			return
 		}
+
 		if !reflect.DeepEqual(c.record().Encode(), r.Encode()) {
 			t.Fatalf("%q became %q", r.Encode(), c.record().Encode())
 		}
@@ -57,6 +60,7 @@ func TestConfigParsingIsStrict(t *testing.T) {
 		if err != nil || !bytes.Equal(parsed.record().Encode(), c.record().Encode()) {
 			t.Errorf("%+v became %+v, %v", c, parsed, err)
 		}
+
 		for name, value := range map[string]string{"uid": "4294967296", "gid": "x", "identity": "True", "session": "07",
 			"extra": "-1", "new_field": "1"} {
 			r := c.record()
@@ -75,6 +79,7 @@ func FuzzParseWord(f *testing.F) {
 	f.Add([]byte("ok 0 1\n"))
 	f.Add([]byte("\n"))
 	f.Add(bytes.Repeat([]byte("x"), 5000))
+
 	f.Fuzz(func(t *testing.T, said []byte) {
 		p, err := readWord(bufio.NewReaderSize(bytes.NewReader(said), 4096))
 		if err != nil {
@@ -83,6 +88,7 @@ func FuzzParseWord(f *testing.F) {
 			}
 			return
 		}
+
 		line, _, _ := strings.Cut(string(said), "\n")
 		if word := fmt.Sprintf("ok %d %d", p.PID, p.StartTicks); p.PID <= 0 || len(word) > len(line) {
 			t.Fatalf("%q became %q", line, word)
@@ -94,6 +100,7 @@ func FuzzParseMark(f *testing.F) {
 	f.Add("12:345:/var/lib/x/instances/a")
 	f.Add("-1:x:/a")
 	f.Add("1:2")
+
 	f.Fuzz(func(t *testing.T, value string) {
 		p, directory, ok := parseMark(value)
 		if !ok {
@@ -110,6 +117,7 @@ func FuzzDescribeProcess(f *testing.F) {
 	f.Add([]byte(`{"args":["a"],"noNewPrivileges":true,"capabilities":{"bounding":["CAP_KILL"]}}`), "sh")
 	f.Add([]byte("null"), "sh")
 	f.Add([]byte("[]"), "sh")
+
 	f.Fuzz(func(t *testing.T, text []byte, argument string) {
 		described, err := describeProcess(text, []string{argument}, []string{"A=b"})
 		if err != nil {
@@ -118,14 +126,17 @@ func FuzzDescribeProcess(f *testing.F) {
 			}
 			return
 		}
+
 		var before, after map[string]any
 		if err := errors.Join(json.Unmarshal(text, &before), json.Unmarshal(described, &after)); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, name := range []string{"args", "env"} {
 			delete(before, name)
 			delete(after, name)
 		}
+
 		if !reflect.DeepEqual(before, after) {
 			t.Fatalf("%q became %q", text, described)
 		}

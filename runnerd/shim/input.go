@@ -29,11 +29,13 @@ func HoldInput(pipe *os.File) (*InputHolder, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	theirs, ours, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer theirs.Close()
+
 	var pid int
 	controlErr := raw.Control(func(held uintptr) {
 		pid, err = forkSelf(ArgumentHold, []uintptr{theirs.Fd(), held}, &syscall.SysProcAttr{Setsid: true})
@@ -42,11 +44,13 @@ func HoldInput(pipe *os.File) (*InputHolder, error) {
 		ours.Close()
 		return nil, fmt.Errorf("start the process that holds the input open: %w", err)
 	}
+
 	go func() {
 		if process, err := os.FindProcess(pid); err == nil {
 			_, _ = process.Wait() // reaps it
 		}
 	}()
+
 	return &InputHolder{release: ours}, nil
 }
 
@@ -64,6 +68,7 @@ func holdMain() int {
 	if n, _ := os.NewFile(descriptorRelease, "release").Read(make([]byte, 1)); n == 1 {
 		return 0
 	}
+
 	// The write end of a pipe reports an error once the last reader has closed it.
 	for {
 		if _, err := unix.Poll([]unix.PollFd{{Fd: descriptorHeld}}, -1); err != unix.EINTR {

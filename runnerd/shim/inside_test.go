@@ -28,6 +28,7 @@ func TestSandboxOwnersInsideAndOutside(t *testing.T) {
 		{Path: "/etc/secret", Mode: 0o400, Content: []byte("hidden"), Owned: true, ReadOnly: true},
 		{Path: "/etc/hosts", Mode: 0o644, Content: []byte("127.0.0.1 localhost\n")},
 	}
+
 	output := b.run("sh", "-c", `id; pwd; stat -c '%n %u %g' / /bin/busybox /home/app /etc/secret; cat /etc/secret; echo;
 		touch made; echo home $HOME; cat /etc/hosts; echo x > /etc/secret; echo again > /dev/stdout`)
 	for _, want := range []string{
@@ -39,6 +40,7 @@ func TestSandboxOwnersInsideAndOutside(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, output)
 		}
 	}
+
 	info, err := os.Stat(filepath.Join(b.config.Sandbox.Rootfs, "home/app/made"))
 	if err != nil {
 		t.Fatal(err)
@@ -64,6 +66,7 @@ func TestSandboxUsersAreThoseOfTheImage(t *testing.T) {
 			t.Errorf("%q: %s", user, output)
 		}
 	}
+
 	for user, want := range map[string]string{
 		"nobody": `the image has no user "nobody"`, "app:none": `the image has no group "none"`, "70000": "65536 mapped IDs",
 		"4000000000":           "user 4000000000 is outside the container's 65536 mapped IDs: choose one from 0 to 65535",
@@ -89,6 +92,7 @@ func TestSandboxZombiesAreReaped(t *testing.T) {
 			return
 		}
 	}
+
 	b.config.Sandbox.Init = true
 	output := b.run("/escape", "zombies")
 	if !strings.Contains(output, " 0 zombies") {
@@ -107,14 +111,17 @@ func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 	if code, reason, _ := b.wait(); code != 42 || reason != "exited with code 42" {
 		t.Errorf("%d %s", code, reason)
 	}
+
 	b.config.Arguments = []string{"sleep", "1000"}
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	_ = unix.Kill(b.child(), unix.SIGKILL)
 	if code, reason, _ := b.wait(); code != 137 || reason != "killed by signal 9 (killed)" {
 		t.Errorf("%d %s", code, reason)
 	}
+
 	for stop, want := range map[int]int{0: int(unix.SIGTERM), int(unix.SIGQUIT): int(unix.SIGQUIT)} {
 		b := newBox(t)
 		b.config.Sandbox.StopSignal = stop
@@ -122,6 +129,7 @@ func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 		if err := b.start(); err != nil {
 			t.Fatal(err)
 		}
+
 		eventually(t, "the program", func() bool { return strings.Contains(b.output(), "waiting") })
 		_ = b.started.Workload.Signal(unix.SIGTERM)
 		if code, _, output := b.wait(); code != want {
@@ -142,6 +150,7 @@ func TestAProgramThatDoesNotExist(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	b := newBox(t)
 	b.config.Sandbox.WorkingDirectory = "/made/for/it"
 	if output := b.run("pwd"); output != "/made/for/it\n" {
@@ -156,12 +165,14 @@ func TestAProbeRunsInside(t *testing.T) {
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	probe := func(timeout time.Duration, arguments ...string) (int, error) {
 		config := *b.config
 		config.Arguments = arguments
 		code, _, err := Run(&config, nil, timeout)
 		return code, err
 	}
+
 	for _, c := range []struct {
 		arguments []string
 		code      int
@@ -174,6 +185,7 @@ func TestAProbeRunsInside(t *testing.T) {
 			t.Errorf("%v: %d, %v", c.arguments, code, err)
 		}
 	}
+
 	if _, err := probe(time.Second, "nothing"); err == nil || !strings.Contains(err.Error(), "no program") {
 		t.Error(err)
 	}
@@ -181,11 +193,13 @@ func TestAProbeRunsInside(t *testing.T) {
 		!strings.Contains(err.Error(), "took longer") {
 		t.Error(err)
 	}
+
 	eventually(t, "the probe's processes to exit", func() bool {
 		code, err := probe(5*time.Second, "sh", "-c", "! pidof -o $(pidof -s sleep) sleep | grep -q .")
 		_ = err
 		return code == 0 || onlyTheProgram(b)
 	})
+
 	// Probes go to the init, so they work without a shim.
 	shim := b.started.Shim
 	_ = shim.Signal(unix.SIGKILL)
@@ -193,6 +207,7 @@ func TestAProbeRunsInside(t *testing.T) {
 	if code, err := probe(5*time.Second, "true"); err != nil || code != 0 {
 		t.Errorf("without the shim: %d, %v", code, err)
 	}
+
 	_ = b.started.Workload.Signal(unix.SIGKILL)
 	eventually(t, "the container to exit", func() bool { return !b.started.Workload.Alive() })
 	if _, err := probe(time.Second, "true"); err == nil {
@@ -219,6 +234,7 @@ func TestMountTypeMismatchIsReported(t *testing.T) {
 	if err := os.WriteFile(source, []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, c := range map[string]struct {
 		change func(*sandbox.Config)
 		want   string
@@ -249,28 +265,33 @@ func TestAPreparedNetworkNamespaceIsJoined(t *testing.T) {
 	if err := other.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	path := fmt.Sprintf("/proc/%d/ns/net", other.started.Workload.PID)
 	want, err := os.Readlink(path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	own, _ := os.Readlink("/proc/self/ns/net")
 	b.config.Sandbox.NetworkNamespace = path
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, of := range []*box{b, other} { // /sys must look the same in both sandboxes
 		entries, err := os.ReadDir(fmt.Sprintf("/proc/%d/root/sys", of.started.Workload.PID))
 		if err != nil || len(entries) != 3 {
 			t.Errorf("/sys holds %v, %v", entries, err)
 		}
 	}
+
 	if got, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", b.started.Workload.PID)); got != want {
 		t.Errorf("is in %s, expected %s", got, want)
 	}
 	if got, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", b.started.Shim.PID)); got != own {
 		t.Errorf("the shim stayed in %s, expected %s", got, own)
 	}
+
 	b.config.Sandbox.NetworkNamespace = "/nowhere"
 	failing := newBox(t)
 	failing.config.Sandbox.NetworkNamespace = "/nowhere"
@@ -288,6 +309,7 @@ func TestASandboxWithoutAnImage(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer program.Close()
+
 	b.config.Sandbox.Rootfs, b.config.Sandbox.Monitor = "", false
 	b.config.Sandbox.UID, b.config.Sandbox.GID = 5, 6
 	b.config.Arguments = []string{"sh", "-c", "echo pid $$; cd /; echo *; read line < /proc/self/uid_map; echo $line; : > /x"}
@@ -295,6 +317,7 @@ func TestASandboxWithoutAnImage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	code, _, output := b.wait()
 	if code != 1 || !strings.Contains(output, "pid 1\ndev proc sys\n") || !strings.Contains(output, "Read-only file system") {
 		t.Errorf("%d: %s", code, output)
@@ -309,6 +332,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 	if err != nil {
 		t.Skip("needs runc (Debian: runc)")
 	}
+
 	b := newBox(t)
 	b.config.Runtime, b.config.Name = path, "box"
 	b.config.Sandbox.User = "app"
@@ -317,24 +341,29 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 		{Path: "/etc/hosts", Mode: 0o644, Content: []byte("127.0.0.1 localhost\n")},
 		{Path: "/run/secret", Mode: 0o440, Content: []byte("geheime-datei\n"), ReadOnly: true, Owned: true},
 	}
+
 	b.config.Arguments = []string{"sh", "-c", "echo $PASSWORD | tr a-z A-Z; cat /run/secret | tr a-z A-Z; " +
 		"stat -c '%u %g %a' /run/secret; true > /run/secret; cat /etc/hosts; exec sleep 1000"}
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	for deadline := time.Now().Add(10 * time.Second); !strings.Contains(b.output(), "localhost") && time.Now().Before(deadline); {
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	for _, want := range []string{"GEHEIM-IM-KASTEN\n", "GEHEIME-DATEI\n", "1000 1000 440\n", "Read-only file system"} {
 		if !strings.Contains(b.output(), want) {
 			t.Errorf("lacks %q: %s", want, b.output())
 		}
 	}
+
 	for _, secret := range []string{"geheim-im-kasten", "geheime-datei"} { // secrets must not be in any stored file
 		if path := holds(b.config.Directory, secret); path != "" {
 			t.Errorf("%s holds %s", path, secret)
 		}
 	}
+
 	for program, want := range map[string]int{"true": 0, "false": 1} {
 		config := *b.config
 		config.Arguments = []string{program}
@@ -342,6 +371,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 			t.Errorf("%s: %d, %v", program, code, err)
 		}
 	}
+
 	_ = b.started.Workload.Signal(unix.SIGKILL)
 	if code, reason, output := b.wait(); code != 137 {
 		t.Errorf("%d, %s, %s", code, reason, output)
@@ -349,6 +379,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(b.config.Directory, dirState)); !os.IsNotExist(err) {
 		t.Errorf("the runtime's state is left: %v", err)
 	}
+
 	b.config.Environment, b.config.Sandbox.Files = b.config.Environment[:1], nil
 	output := b.run("sh", "-c", "id; hostname; grep -E 'Seccomp:|NoNewPrivs|CapBnd' /proc/self/status; stat -c '%u' /bin/busybox")
 	for _, want := range []string{"uid=1000(app)", "box\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2", "\n0\n"} {
@@ -356,6 +387,7 @@ func TestAnExternalRuntimeKeepsSecretsInMemory(t *testing.T) {
 			t.Errorf("lacks %q: %s", want, output)
 		}
 	}
+
 	for line := range strings.Lines(b.run("/escape", "try")) { // here the workload itself is PID 1
 		if strings.HasPrefix(line, "ESCAPED: ") {
 			t.Error(line)
@@ -373,6 +405,7 @@ func holds(directory, text string) (found string) {
 		}
 		return nil
 	})
+
 	return found
 }
 
@@ -383,15 +416,18 @@ func TestOutputOfAContainerIsBounded(t *testing.T) {
 	b := newBox(t)
 	b.config.LogRate = 256 << 10
 	b.config.Arguments = []string{"yes"}
+
 	b.config.Sandbox.StopSignal = int(unix.SIGKILL)
 	if err := b.start(); err != nil {
 		t.Fatal(err)
 	}
+
 	time.Sleep(time.Second)
 	_ = b.started.Workload.Signal(unix.SIGTERM)
 	if code, reason, _ := b.wait(); code != 128+int(unix.SIGKILL) {
 		t.Errorf("%d, %s", code, reason)
 	}
+
 	info, err := os.Stat(filepath.Join(b.config.Directory, FileLog))
 	dropped, _ := os.ReadFile(filepath.Join(b.config.Directory, FileDropped))
 	if err != nil || info.Size() > 3<<20 || len(dropped) < 2 {

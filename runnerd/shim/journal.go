@@ -39,15 +39,18 @@ func openJournal(path string, fields []string) (*journal, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open a socket for the journal: %w", err)
 	}
+
 	patience := unix.NsecToTimeval(int64(journalPatience))
 	if err := unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &patience); err != nil {
 		unix.Close(socket)
 		return nil, fmt.Errorf("set the time limit for the journal: %w", err)
 	}
+
 	j := &journal{socket: socket, address: unix.SockaddrUnix{Name: path}, fields: "PRIORITY=6\n"}
 	for _, field := range fields {
 		j.fields += strings.ReplaceAll(field, "\n", " ") + "\n"
 	}
+
 	return j, nil
 }
 
@@ -67,9 +70,11 @@ func (j *journal) write(data []byte) {
 		} else if !complete {
 			break
 		}
+
 		j.log(bytes.TrimSuffix(line, []byte("\r")))
 		rest = after
 	}
+
 	j.partial = append(j.partial[:0], rest...)
 }
 
@@ -92,10 +97,12 @@ func (j *journal) send(message []byte) bool {
 	if j.stalled {
 		flags = unix.MSG_DONTWAIT
 	}
+
 	err := error(unix.EINTR)
 	for err == unix.EINTR {
 		err = unix.Sendto(j.socket, entry, flags, &j.address)
 	}
+
 	j.stalled = err != nil
 	return err == nil
 }

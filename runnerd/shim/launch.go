@@ -41,12 +41,14 @@ func Launch(c *Config, binary *os.File) (Started, error) {
 	if c.extra > extraMax {
 		return Started{}, fmt.Errorf("cannot start a shim: %d extra descriptors, expected at most %d", c.extra, extraMax)
 	}
+
 	launched, ready, err := fork(c, binary)
 	started := Started{Shim: launched}
 	if err != nil {
 		return started, err
 	}
 	defer ready.Close()
+
 	_ = ready.SetReadDeadline(time.Now().Add(launchTimeout))
 	started.Workload, err = readWord(bufio.NewReaderSize(ready, 4096))
 	return started, err
@@ -59,11 +61,13 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 			err = fmt.Errorf("cannot start a shim: %w", err)
 		}
 	}()
+
 	configRead, configWrite, err := os.Pipe()
 	if err != nil {
 		return launched, nil, err
 	}
 	defer configWrite.Close()
+
 	readyRead, readyWrite, err := os.Pipe()
 	if err != nil {
 		configRead.Close()
@@ -76,24 +80,29 @@ func fork(c *Config, binary *os.File) (launched procfs.Process, ready *os.File, 
 			ready = nil
 		}
 	}()
+
 	if binary == nil {
 		binary = configRead // placeholder for a fixed descriptor number
 	}
+
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		configRead.Close()
 		return launched, nil, err
 	}
+
 	files := []uintptr{null.Fd(), null.Fd(), null.Fd(), configRead.Fd(), binary.Fd(), readyWrite.Fd()}
 	for i, extra := range slices.Concat(c.Extra, c.Standard) {
 		files = placeExtra(files, i, extra.Fd())
 	}
+
 	pid, err := forkSelf(ArgumentShim, files, &syscall.SysProcAttr{Setsid: true}, c.mark())
 	null.Close()
 	configRead.Close()
 	if err != nil {
 		return launched, nil, err
 	}
+
 	launched, err = procfs.Find(pid)
 	_ = configWrite.SetWriteDeadline(time.Now().Add(launchTimeout))
 	_, writeErr := configWrite.Write(c.record().Encode())
@@ -121,10 +130,12 @@ func parseWord(word string) (procfs.Process, error) {
 	p.PID = int(n)
 	var err2 error
 	p.StartTicks, err2 = strconv.ParseUint(ticks, 10, 64)
+
 	parsed := err1 == nil && err2 == nil && p.PID != 0
 	if !found || !both || !parsed {
 		return procfs.Process{}, fmt.Errorf("%s", cmp.Or(strings.TrimPrefix(word, "error "), "empty reply from the shim"))
 	}
+
 	return p, nil
 }
 
@@ -142,11 +153,13 @@ func UseProgram(path string) error {
 		return fmt.Errorf("open %s: %w", path, err)
 	}
 	defer unix.Close(low)
+
 	// Use a high number, so that a child's inherited descriptors cannot overwrite it before exec.
 	fd, err := unix.FcntlInt(uintptr(low), unix.F_DUPFD_CLOEXEC, programDescriptor)
 	if err != nil {
 		return fmt.Errorf("keep %s open: %w", path, err)
 	}
+
 	program = fmt.Sprintf("/proc/self/fd/%d", fd)
 	return nil
 }
@@ -186,11 +199,13 @@ func Run(c *Config, binary *os.File, timeout time.Duration) (code int, output st
 		code, err = runExternal(c, &text, timeout)
 		return code, text.String(), err
 	}
+
 	read, write, err := os.Pipe()
 	if err != nil {
 		return UnknownCode, "", err
 	}
 	defer read.Close()
+
 	_ = write.Chmod(0o666) // lets the probe reopen /dev/stdout
 	var reader sync.WaitGroup
 	reader.Go(func() { _, _ = io.Copy(&head{&text}, read) })
@@ -207,15 +222,18 @@ func runProbe(c *Config, binary, output *os.File, timeout time.Duration) (int, e
 		return UnknownCode, err
 	}
 	defer null.Close()
+
 	if c.Sandbox != nil {
 		return runInside(c, null, output, timeout)
 	}
+
 	c.binary = true
 	stage, err := forkStage(c, [3]uintptr{null.Fd(), output.Fd(), output.Fd()}, binary.Fd(), nil)
 	if err != nil {
 		return UnknownCode, err
 	}
 	defer stage.close()
+
 	process, err := procfs.Find(stage.pid)
 	if err == nil && len(c.Cgroup) > 0 {
 		err = c.Cgroup.Add(stage.pid)
@@ -226,6 +244,7 @@ func runProbe(c *Config, binary, output *os.File, timeout time.Duration) (int, e
 	if err == nil && !process.Wait(timeout, nil) {
 		err = fmt.Errorf("took longer than %v: %w", timeout, os.ErrDeadlineExceeded)
 	}
+
 	procfs.Tree{Session: stage.pid, Root: process, Keep: os.Getpid()}.Kill()
 	var status unix.WaitStatus
 	for {
@@ -233,9 +252,11 @@ func runProbe(c *Config, binary, output *os.File, timeout time.Duration) (int, e
 			break
 		}
 	}
+
 	if err != nil {
 		return UnknownCode, err
 	}
+
 	code, _ := exitCode(status)
 	return code, nil
 }

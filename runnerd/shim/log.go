@@ -60,10 +60,12 @@ func (l *boundedLog) open() error {
 	if err != nil {
 		return err
 	}
+
 	l.file = file
 	if info, err := file.Stat(); err == nil {
 		l.size = info.Size()
 	}
+
 	l.times.open(l.path(FileTimes), file)
 	return nil
 }
@@ -81,6 +83,7 @@ func (l *boundedLog) write(now time.Time, data []byte) (over bool) {
 			return true
 		}
 	}
+
 	l.mark(now)
 	l.append(now, data)
 	return false
@@ -112,6 +115,7 @@ func (l *boundedLog) append(now time.Time, data []byte) {
 		l.dropped += int64(len(data))
 		return
 	}
+
 	l.times.stamp(now, l.size)
 	n, err := l.file.Write(data)
 	l.size += int64(n)
@@ -128,6 +132,7 @@ func (l *boundedLog) rotate() {
 	if err := os.Rename(l.path(FileLog), l.path(FileLogOld)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		_ = os.Truncate(l.path(FileLog), 0) // enforce the size limit even if rotation fails
 	}
+
 	l.times.close()
 	_ = os.Rename(l.path(FileTimes), l.path(FileTimesOld)) // readers ignore a mismatched timestamp file
 	l.size = 0
@@ -153,6 +158,7 @@ func (l *boundedLog) drain(pipe io.Reader) {
 			}
 			_ = file.SetReadDeadline(deadline)
 		}
+
 		n, err := pipe.Read(buffer)
 		now := time.Now()
 		if l.write(now, buffer[:n]) {
@@ -166,11 +172,13 @@ func (l *boundedLog) drain(pipe io.Reader) {
 			break
 		}
 	}
+
 	l.mark(time.Now())
 	l.saveDropped()
 	if l.file != nil {
 		l.file.Close()
 	}
+
 	l.times.close()
 	if l.journal != nil {
 		l.journal.close()

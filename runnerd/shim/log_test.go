@@ -21,6 +21,7 @@ func TestTwoFilesBoundTheLog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.fileMax = 1000
 	var all []byte
 	for n := range 100 {
@@ -33,11 +34,13 @@ func TestTwoFilesBoundTheLog(t *testing.T) {
 			}
 		}
 	}
+
 	old, _ := os.ReadFile(l.path(FileLogOld))
 	now, _ := os.ReadFile(l.path(FileLog))
 	if kept := append(old, now...); len(kept) < 1000 || !bytes.HasSuffix(all, kept) {
 		t.Fatalf("kept %d bytes, not the last ones", len(kept))
 	}
+
 	l.file.Close()
 	l, err = openLog(l.directory, 0) // appends to the existing log
 	if err != nil || l.size != int64(len(now)) {
@@ -51,24 +54,29 @@ func TestRateDropsCountsAndMarks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	now := l.opened
 	if l.write(now, make([]byte, 400)) { // the burst
 		t.Fatal("the burst was dropped")
 	}
+
 	for range 3 {
 		if !l.write(now, make([]byte, 50)) {
 			t.Fatal("output above the rate limit was kept")
 		}
 	}
+
 	now = now.Add(2 * time.Second)
 	if l.write(now, []byte("after")) {
 		t.Fatal("dropped after a second")
 	}
+
 	text, _ := os.ReadFile(l.path(FileLog))
 	if !strings.HasSuffix(string(text), "\n[runnerd: 50 bytes of output dropped, over 100 bytes per second]\n"+
 		string(make([]byte, 100))+"after") {
 		t.Fatalf("%q", text[400:])
 	}
+
 	l.saveDropped()
 	l, err = openLog(l.directory, 100)
 	if err != nil || l.dropped != 50 {
@@ -82,10 +90,12 @@ func TestDrainContinuesOnFullDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.file.Close()
 	if l.file, err = os.OpenFile("/dev/full", os.O_WRONLY, 0); err != nil {
 		t.Skip(err)
 	}
+
 	l.drain(io.LimitReader(zeros{}, 1<<20))
 	if l.dropped != 1<<20 {
 		t.Fatalf("%d bytes counted as dropped", l.dropped)
@@ -102,6 +112,7 @@ func TestShimConfigRoundTrip(t *testing.T) {
 		Cgroup: cgroup.Group{"/sys/x"}, Identity: true, UID: 1<<32 - 2, GID: 5, Arguments: []string{"", "a\x00b", "c"},
 		Environment: []string{"A=\xff"}, LogRate: 3,
 	}
+
 	r, err := record.Parse(c.record().Encode())
 	if err != nil {
 		t.Fatal(err)
@@ -127,6 +138,7 @@ func TestTrailingDroppedOutputIsMarked(t *testing.T) {
 	if err := Drain(directory, 1000, read); err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := os.ReadFile(filepath.Join(directory, FileLog))
 	if err != nil || !strings.Contains(string(text), "bytes of output dropped") || !bytes.HasSuffix(text, []byte("the reason\n")) {
 		t.Fatalf("%d bytes, %v", len(text), err)

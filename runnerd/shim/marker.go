@@ -40,12 +40,15 @@ func FindAll(root string) []Found {
 		if elsewhere(marked.Process.PID, filepath.Dir(filepath.Clean(root))) {
 			continue
 		}
+
 		found := Found{Shim: marked.Process, Workload: marked.Leader, Directory: directory}
 		if watched.Alive() {
 			found.Workload = watched
 		}
+
 		list = append(list, found)
 	}
+
 	return list
 }
 
@@ -55,11 +58,13 @@ func parseMark(value string) (watched procfs.Process, directory string, ok bool)
 	if len(parts) != 3 {
 		return procfs.Process{}, "", false
 	}
+
 	pid, err1 := strconv.ParseUint(parts[0], 10, 31)
 	ticks, err2 := strconv.ParseUint(parts[1], 10, 64)
 	if err1 == nil && err2 == nil && pid > 0 {
 		watched = procfs.Process{PID: int(pid), StartTicks: ticks}
 	}
+
 	return watched, parts[2], true
 }
 

@@ -32,6 +32,7 @@ const (
 // Main implements "runnerd shim". It returns the exit status of the shim itself.
 func Main() int {
 	closeOnExec()
+
 	// Caught, not ignored: an ignored signal would stay ignored in the workload.
 	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGPIPE, unix.SIGTERM, unix.SIGINT)
 	ready := os.NewFile(descriptorReady, "ready")
@@ -42,10 +43,12 @@ func Main() int {
 			err = s.start()
 		}
 	}
+
 	if err != nil {
 		fmt.Fprintf(ready, "error %s\n", strings.ReplaceAll(err.Error(), "\n", " "))
 		return 1
 	}
+
 	stopWatching := s.watchShutdown()
 	s.tell(ready)
 	ready.Close()
@@ -67,6 +70,7 @@ func (s *shim) watchShutdown() (stop func()) {
 			s.interrupt()
 		}
 	}()
+
 	return func() {
 		signal.Stop(signals)
 		close(signals)
@@ -115,6 +119,7 @@ func (s *shim) takeDirectory() (err error) {
 	if err := s.openPipe(); err != nil {
 		return fmt.Errorf("shim: open log pipe: %w", err)
 	}
+
 	return record.Keep(s.path(FileShim), processRecord(s.self))
 }
 
@@ -124,6 +129,7 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
 		if err = unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 			return file, nil
@@ -152,6 +158,7 @@ func (s *shim) openPipe() error {
 	if err := unix.Mkfifo(path, 0o600); err != nil && err != unix.EEXIST {
 		return err
 	}
+
 	if world := s.config.Sandbox; world != nil { // its init gives the pipe to the workload's user
 		if err := os.Lchown(path, int(world.UIDBase), int(world.GIDBase)); err != nil {
 			return err
@@ -161,10 +168,12 @@ func (s *shim) openPipe() error {
 			return err
 		}
 	}
+
 	var stat unix.Stat_t
 	if err := unix.Lstat(path, &stat); err != nil || stat.Mode&unix.S_IFMT != unix.S_IFIFO {
 		return errors.New("not a pipe")
 	}
+
 	var err error
 	if s.keep, err = os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
 		return err
@@ -172,19 +181,23 @@ func (s *shim) openPipe() error {
 	if s.reader, err = os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0); err != nil {
 		return err
 	}
+
 	log, err := openLog(s.config.Directory, s.config.LogRate)
 	if err != nil {
 		return err
 	}
+
 	if len(s.config.Journal) > 0 {
 		if log.journal, err = openJournal(JournalSocket, s.config.Journal); err != nil {
 			return err
 		}
 	}
+
 	go func() {
 		defer close(s.drained)
 		log.drain(s.reader)
 	}()
+
 	return nil
 }
 
@@ -204,31 +217,39 @@ func (s *shim) start() error {
 		}
 		return s.attachVolume()
 	}
+
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("shim: become subreaper: %w", err)
 	}
+
 	s.config.takeStandard()
 	defer s.config.CloseStandard()
+
 	if s.config.Runtime != "" {
 		unix.Close(descriptorBinary)
 		return s.startExternal()
 	}
+
 	stage, err := s.startStage()
 	if err != nil {
 		return err
 	}
 	defer stage.close()
+
 	if s.workload, err = procfs.Find(stage.pid); err != nil {
 		return fmt.Errorf("shim: the setup process exited immediately: %w", err)
 	}
+
 	if len(s.config.Cgroup) > 0 {
 		if err := s.config.Cgroup.Add(stage.pid); err != nil {
 			return err
 		}
 	}
+
 	if err := record.Keep(s.path(FileRun), processRecord(s.workload)); err != nil {
 		return err
 	}
+
 	s.config.Session = stage.pid
 	if err := sandbox.SetSysctls(s.config.Sandbox, stage.pid); err != nil {
 		return err
@@ -236,6 +257,7 @@ func (s *shim) start() error {
 	if err := s.attachVolume(); err != nil {
 		return err
 	}
+
 	return stage.release()
 }
 
@@ -257,10 +279,12 @@ func (s *shim) startStage() (*stageProcess, error) {
 		return nil, err
 	}
 	defer null.Close()
+
 	standard := [3]uintptr{null.Fd(), s.keep.Fd(), s.keep.Fd()}
 	for i, file := range s.config.Standard {
 		standard[i] = file.Fd()
 	}
+
 	var host *sandbox.Host
 	if s.config.Sandbox != nil {
 		if host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage); err != nil {
@@ -268,6 +292,7 @@ func (s *shim) startStage() (*stageProcess, error) {
 		}
 		defer host.Close()
 	}
+
 	stage, err := forkStage(s.config, standard, descriptorBinary, host)
 	unix.Close(descriptorBinary)
 	s.config.dropExtra()
@@ -285,6 +310,7 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 			}
 		}
 	}
+
 	for i := range pipes {
 		read, write, err := os.Pipe()
 		if err != nil {
@@ -294,6 +320,7 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 		}
 		pipes[i] = [2]*os.File{read, write}
 	}
+
 	config, word, failures := pipes[0], pipes[1], pipes[2]
 	files := append(standard[:], config[0].Fd(), binary, word[0].Fd(), failures[1].Fd())
 	var pid int
@@ -301,24 +328,28 @@ func forkStage(c *Config, standard [3]uintptr, binary uintptr, host *sandbox.Hos
 	if host != nil {
 		files = append(files, host.Descriptors()...)
 	}
+
 	files = c.forwardExtra(files)
 	if host == nil {
 		pid, err = forkSelf(ArgumentStage, files, &syscall.SysProcAttr{Setsid: true, Setctty: c.Terminal})
 	} else {
 		pid, err = host.Fork(func() (int, error) { return forkSelf(ArgumentStage, files, host.Attributes()) })
 	}
+
 	config[0].Close()
 	word[0].Close()
 	failures[1].Close()
 	if err == nil {
 		_, err = config[1].Write(c.record().Encode())
 	}
+
 	config[1].Close()
 	stage := &stageProcess{pid: pid, goWrite: word[1], failures: failures[0]}
 	if err != nil {
 		stage.close()
 		return nil, fmt.Errorf("shim: start the setup process: %w", err)
 	}
+
 	return stage, nil
 }
 
@@ -345,6 +376,7 @@ func (s *shim) wait() (code int, reason string) {
 		s.workload.Wait(-1, nil)
 		return UnknownCode, "its shim was killed, so its exit code is unknown"
 	}
+
 	for {
 		var status unix.WaitStatus
 		pid, err := unix.Wait4(-1, &status, 0, nil)
@@ -394,16 +426,19 @@ func (s *shim) finish() {
 	if s.config.Watch {
 		tree.Adopter = procfs.Process{}
 	}
+
 	tree.Kill()
 	if s.config.Runtime != "" {
 		DeleteExternal(s.config.Runtime, s.config.Directory, s.config.Name)
 	}
+
 	for {
 		pid, err := syscall.Wait4(-1, nil, syscall.WNOHANG, nil)
 		if pid <= 0 || err != nil {
 			break
 		}
 	}
+
 	s.keep.Close()
 	select {
 	case <-s.drained:

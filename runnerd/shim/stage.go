@@ -41,6 +41,7 @@ func stage() (int, error) {
 	if config.Sandbox != nil && config.Sandbox.Monitor && !config.nested {
 		sandbox.HearSignals()
 	}
+
 	// Credentials and no_new_privs are per thread, so exec must run on the thread that sets them.
 	runtime.LockOSThread()
 	if err := awaitWord(); err != nil {
@@ -49,19 +50,23 @@ func stage() (int, error) {
 	if err := config.keepExtra(); err != nil {
 		return 0, err
 	}
+
 	if config.Nice > 0 { // set on this thread; the workload inherits it through exec
 		if err := unix.Setpriority(unix.PRIO_PROCESS, 0, config.Nice); err != nil {
 			return 0, fmt.Errorf("stage: lower the priority: %w", err)
 		}
 	}
+
 	if !config.nested { // a nested stage has inherited it
 		if err := config.setOOMScore("self"); err != nil {
 			return 0, err
 		}
 	}
+
 	if config.Sandbox != nil {
 		return enterSandbox(config)
 	}
+
 	return 0, becomeProcess(config)
 }
 
@@ -70,11 +75,13 @@ func (c *Config) setOOMScore(process string) error {
 	if c.OOMScore == 0 {
 		return nil
 	}
+
 	err := os.WriteFile("/proc/"+process+"/oom_score_adj", []byte(strconv.Itoa(c.OOMScore)), 0)
 	// The kernel refuses a score below the least that runnerd was given, as inside another container.
 	if err != nil && !errors.Is(err, os.ErrPermission) {
 		return fmt.Errorf("set the OOM score: %w", err)
 	}
+
 	return nil
 }
 
@@ -108,15 +115,18 @@ func enterSandbox(config *Config) (int, error) {
 				func() { unix.Close(descriptorError) })
 		}
 	}
+
 	program := sandbox.Program{Arguments: config.Arguments, Environment: config.Environment}
 	if config.binary {
 		program.Descriptor = descriptorBinary
 	} else {
 		unix.Close(descriptorBinary)
 	}
+
 	if err := sandbox.Enter(config.Sandbox); err != nil {
 		return 0, fmt.Errorf("create the sandbox: %w", err)
 	}
+
 	return 0, sandbox.Become(config.Sandbox, program)
 }
 
@@ -126,6 +136,7 @@ func becomeProcess(config *Config) error {
 	if err != nil {
 		return fmt.Errorf("stage: arguments: %w", err)
 	}
+
 	environment, err := syscall.SlicePtrFromStrings(config.Environment)
 	if err != nil {
 		return fmt.Errorf("stage: environment: %w", err)
@@ -136,6 +147,7 @@ func becomeProcess(config *Config) error {
 	if err := drop(config); err != nil {
 		return err
 	}
+
 	empty := [1]byte{}
 	_, _, errno := unix.RawSyscall6(unix.SYS_EXECVEAT, descriptorBinary, uintptr(unsafe.Pointer(&empty[0])),
 		uintptr(unsafe.Pointer(&arguments[0])), uintptr(unsafe.Pointer(&environment[0])), unix.AT_EMPTY_PATH, 0)
@@ -154,6 +166,7 @@ func drop(c *Config) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("set no_new_privs: %w", err)
 	}
+
 	_ = unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_CLEAR_ALL, 0, 0, 0)
 	if !c.Identity {
 		return nil
@@ -161,6 +174,7 @@ func drop(c *Config) error {
 	if _, _, errno := unix.RawSyscall(sysSetgroups, 0, 0, 0); errno != 0 {
 		return fmt.Errorf("drop supplementary groups: %w", errno)
 	}
+
 	gid, uid := uintptr(c.GID), uintptr(c.UID)
 	if _, _, errno := unix.RawSyscall(sysSetresgid, gid, gid, gid); errno != 0 {
 		return fmt.Errorf("change to gid %d: %w", c.GID, errno)
@@ -168,6 +182,7 @@ func drop(c *Config) error {
 	if _, _, errno := unix.RawSyscall(sysSetresuid, uid, uid, uid); errno != 0 {
 		return fmt.Errorf("change to uid %d: %w", c.UID, errno)
 	}
+
 	return nil
 }
 
@@ -183,10 +198,12 @@ func limit(resource int, value uint64) error {
 	if err := unix.Getrlimit(resource, &now); err != nil {
 		return fmt.Errorf("read resource limit %d: %w", resource, err)
 	}
+
 	value = min(value, now.Max)
 	if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: value, Max: value}); err != nil {
 		return fmt.Errorf("set resource limit %d to %d: %w", resource, value, err)
 	}
+
 	return nil
 }
 
@@ -209,10 +226,12 @@ func idleStage(attributes *syscall.SysProcAttr) (pid int, stop func(), err error
 		return 0, nil, err
 	}
 	defer read.Close()
+
 	if pid, err = forkSelf(ArgumentStage, []uintptr{0, 1, 2, read.Fd()}, attributes); err != nil {
 		write.Close()
 		return 0, nil, err
 	}
+
 	return pid, func() {
 		_ = unix.Kill(pid, unix.SIGKILL)
 		_, _ = unix.Wait4(pid, nil, 0, nil)

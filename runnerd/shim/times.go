@@ -47,6 +47,7 @@ func (t *timesFile) open(path string, log *os.File) {
 	if err != nil {
 		return
 	}
+
 	times, size, err := openTimes(file, log)
 	if err == nil {
 		t.file, t.size = file, size
@@ -55,6 +56,7 @@ func (t *timesFile) open(path string, log *os.File) {
 		}
 		return
 	}
+
 	head := binary.BigEndian.AppendUint64([]byte(timesMagic), inodeOf(log))
 	if file.Truncate(0) == nil {
 		if _, err := file.WriteAt(head, 0); err == nil {
@@ -62,6 +64,7 @@ func (t *timesFile) open(path string, log *os.File) {
 			return
 		}
 	}
+
 	file.Close()
 }
 
@@ -73,16 +76,19 @@ func (t *timesFile) stamp(now time.Time, offset int64) {
 	if t.file == nil || t.full() {
 		return
 	}
+
 	tooSoon := t.size > StampSize && milliseconds < t.last+StampInterval.Milliseconds()
 	if tooSoon {
 		return
 	}
+
 	stamp := binary.BigEndian.AppendUint64(nil, uint64(offset))
 	stamp = binary.BigEndian.AppendUint64(stamp, uint64(milliseconds))
 	if _, err := t.file.WriteAt(stamp, t.size); err != nil {
 		t.close()
 		return
 	}
+
 	t.size += StampSize
 	t.last = milliseconds
 }
@@ -112,6 +118,7 @@ func OpenTimes(directory string, log *os.File) *Times {
 		}
 		file.Close()
 	}
+
 	return nil
 }
 
@@ -123,6 +130,7 @@ func openTimes(file, log *os.File) (times *Times, size int64, err error) {
 	if string(head[:8]) != timesMagic || binary.BigEndian.Uint64(head[8:]) != inodeOf(log) {
 		return nil, 0, io.ErrUnexpectedEOF
 	}
+
 	t := &Times{file: file}
 	t.grow()
 	return t, (t.count + 1) * StampSize, nil
@@ -155,6 +163,7 @@ func (t *Times) search(found func(offset, milliseconds int64) bool) int64 {
 			low = middle + 1
 		}
 	}
+
 	return low
 }
 
@@ -165,6 +174,7 @@ func (t *Times) At(offset int64) (milliseconds, until int64) {
 	if t == nil {
 		return 0, farthest
 	}
+
 	next := t.search(func(at, _ int64) bool { return at > offset })
 	until = farthest
 	if at, _, ok := t.stamp(next); ok && next < t.count {
@@ -173,6 +183,7 @@ func (t *Times) At(offset int64) (milliseconds, until int64) {
 	if next > 0 {
 		_, milliseconds, _ = t.stamp(next - 1)
 	}
+
 	return max(0, milliseconds), until
 }
 

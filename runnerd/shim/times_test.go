@@ -14,6 +14,7 @@ func TestTimesAreBounded(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	now := time.UnixMilli(1_800_000_000_000)
 	began := now
 	const writes = 300_000 // each write gets a timestamp, 4.8 MB in total
@@ -28,16 +29,19 @@ func TestTimesAreBounded(t *testing.T) {
 			}
 		}
 	}
+
 	for _, name := range []string{FileTimes, FileTimesOld} {
 		info, err := os.Stat(directory + "/" + name)
 		if err != nil || info.Size() > TimesFileMax || info.Size()%StampSize != 0 {
 			t.Fatalf("%s: %v, %d bytes", name, err, info.Size())
 		}
 	}
+
 	times := OpenTimes(directory, log.file)
 	if times == nil {
 		t.Fatal("the open log has no timestamps")
 	}
+
 	last, _ := times.At(log.size - 1)
 	first, _ := times.At(0)
 	if last != now.UnixMilli() || first <= began.UnixMilli() || first >= last {

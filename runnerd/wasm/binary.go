@@ -156,10 +156,12 @@ func (c *cursor) limits() limits {
 	flags := c.byte()
 	l.hasMaximum, l.shared = flags&1 != 0, flags&2 != 0
 	c.bad = c.bad || flags > 3
+
 	l.minimum = c.u32()
 	if l.hasMaximum {
 		l.maximum = c.u32()
 	}
+
 	return l
 }
 
@@ -169,6 +171,7 @@ func parseBinary(module []byte) (*binaryModule, error) {
 	if string(c.take(8)) != "\x00asm\x01\x00\x00\x00" {
 		return nil, errors.New("the module is not a version 1 WebAssembly binary")
 	}
+
 	m := &binaryModule{}
 	last := 0
 	for len(c.rest) > 0 && !c.bad {
@@ -177,20 +180,24 @@ func parseBinary(module []byte) (*binaryModule, error) {
 		if c.bad || id > sectionDataCount {
 			return nil, errBinary
 		}
+
 		if order := sectionOrder(id); order != 0 {
 			if order <= last {
 				return nil, errBinary
 			}
 			last = order
 		}
+
 		m.sections = append(m.sections, section{id, content})
 		if err := m.parseSection(id, content); err != nil {
 			return nil, err
 		}
 	}
+
 	if c.bad || len(m.code) != len(m.functions) {
 		return nil, errBinary
 	}
+
 	return m, nil
 }
 
@@ -239,9 +246,11 @@ func (m *binaryModule) parseSection(id byte, content []byte) error {
 	default:
 		return nil
 	}
+
 	if c.bad || len(c.rest) > 0 {
 		return fmt.Errorf("%w: section %d", errBinary, id)
 	}
+
 	return nil
 }
 
@@ -269,6 +278,7 @@ func (m *binaryModule) parseImports(c *cursor) {
 		default:
 			c.bad = true
 		}
+
 		m.imports = append(m.imports, i)
 	}
 }
@@ -280,6 +290,7 @@ func appendS64(dst []byte, value int64) []byte {
 	for {
 		b := byte(value & 0x7f)
 		value >>= 7
+
 		// The encoding ends when the remaining bits only repeat the sign bit of this byte.
 		negative := b&0x40 != 0
 		endsPositive := value == 0 && !negative
@@ -287,6 +298,7 @@ func appendS64(dst []byte, value int64) []byte {
 		if endsPositive || endsNegative {
 			return append(dst, b)
 		}
+
 		dst = append(dst, b|0x80)
 	}
 }
@@ -308,10 +320,12 @@ func (m *binaryModule) encode() []byte {
 	for _, s := range m.sections {
 		size += len(s.content) + 6
 	}
+
 	dst := append(make([]byte, 0, size), "\x00asm\x01\x00\x00\x00"...)
 	for _, s := range m.sections {
 		dst = appendBytes(append(dst, s.id), s.content)
 	}
+
 	return dst
 }
 
@@ -328,6 +342,7 @@ func (m *binaryModule) replace(id byte, content []byte) {
 			break
 		}
 	}
+
 	m.sections = append(m.sections[:at:at], append([]section{{id, content}}, m.sections[at:]...)...)
 }
 

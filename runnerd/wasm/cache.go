@@ -41,6 +41,7 @@ func (c *cache) files() ([]string, error) {
 		list = append(list, name)
 		return err
 	})
+
 	return list, err
 }
 
@@ -51,6 +52,7 @@ func (c *cache) code(root *os.Root, name string) ([]byte, error) {
 		return nil, err
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return nil, err
@@ -58,11 +60,13 @@ func (c *cache) code(root *os.Root, name string) ([]byte, error) {
 	if !info.Mode().IsRegular() || info.Size() > CacheFileMax {
 		return nil, errNoCacheFile
 	}
+
 	code := hmac.New(sha256.New, c.key)
 	_, _ = io.WriteString(code, name+"\x00")
 	if _, err := io.Copy(code, io.LimitReader(file, CacheFileMax+1)); err != nil {
 		return nil, err
 	}
+
 	return code.Sum(nil), nil
 }
 
@@ -74,10 +78,12 @@ func (c *cache) verify() error {
 		return err
 	}
 	defer root.Close()
+
 	names, err := c.files()
 	if err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		base, isCode := strings.CutSuffix(name, CodeSuffix)
 		wanted, codeErr := c.code(root, base)
@@ -89,10 +95,12 @@ func (c *cache) verify() error {
 		if err := root.Remove(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
+
 		if isCode {
 			_ = root.Remove(base)
 		}
 	}
+
 	return nil
 }
 
@@ -103,10 +111,12 @@ func (c *cache) seal() (failed error) {
 		return err
 	}
 	defer root.Close()
+
 	names, err := c.files()
 	if err != nil {
 		return err
 	}
+
 	for _, name := range names {
 		if strings.HasSuffix(name, CodeSuffix) {
 			continue
@@ -114,10 +124,12 @@ func (c *cache) seal() (failed error) {
 		if _, err := root.Lstat(name + CodeSuffix); err == nil {
 			continue
 		}
+
 		code, err := c.code(root, name)
 		if err == nil {
 			err = root.WriteFile(name+CodeSuffix, code, 0o600)
 		}
+
 		if err != nil {
 			_ = root.Remove(name)
 			_ = root.Remove(name + CodeSuffix) // it may be half written
@@ -126,5 +138,6 @@ func (c *cache) seal() (failed error) {
 			}
 		}
 	}
+
 	return failed
 }

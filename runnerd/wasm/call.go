@@ -43,10 +43,12 @@ func (w *worker) execute(call *invoke.Invocation) *invoke.Result {
 	if call.Milliseconds == 0 {
 		call.Milliseconds = invoke.DeadlineDefaultMilliseconds
 	}
+
 	w.invocations++
 	if call.Clock == 0 {
 		call.Clock = w.invocations
 	}
+
 	w.call, w.output, w.metrics, w.view = call, w.output[:0], w.metrics[:0], view{}
 	began := time.Now()
 	status, err := w.run(call)
@@ -56,6 +58,7 @@ func (w *worker) execute(call *invoke.Invocation) *invoke.Result {
 	if w.settings.Deterministic {
 		result.Clock = call.Clock
 	}
+
 	w.call = nil
 	if err != nil {
 		var known failure
@@ -65,6 +68,7 @@ func (w *worker) execute(call *invoke.Invocation) *invoke.Result {
 		result.Errno, result.Status = known.errno, 0
 		result.Output = []byte(strings.ToValidUTF8(known.text[:min(len(known.text), invoke.TextMax)], "?"))
 	}
+
 	return result
 }
 
@@ -73,16 +77,20 @@ func (w *worker) run(call *invoke.Invocation) (int32, error) {
 		return 0, refuse(invoke.ErrorUnsupported, "the module is a service (it exports %s) and cannot be invoked",
 			startExport)
 	}
+
 	maxWait := time.Duration(call.Milliseconds) * time.Millisecond
 	if w.settings.Deterministic {
 		maxWait = deterministicTimeoutFactor*maxWait + deterministicSlack
 	}
+
 	ctx := w.watchdog.begin(maxWait)
 	defer w.watchdog.end()
+
 	w.callContext = ctx
 	if !w.settings.Deterministic {
 		return w.runWarm(ctx, call)
 	}
+
 	return w.runFresh(ctx, call)
 }
 
@@ -95,12 +103,14 @@ func (w *worker) runWarm(ctx context.Context, call *invoke.Invocation) (int32, e
 		}
 		w.instance = instance
 	}
+
 	status, closed, err := w.callFunction(ctx, w.instance, call)
 	if closed {
 		_ = w.instance.Close(context.Background())
 		w.instance, w.function = nil, nil
 		w.closeStreams()
 	}
+
 	return status, err
 }
 
@@ -115,26 +125,32 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 	} else {
 		w.view.values = map[string][]byte{}
 	}
+
 	instance, err := w.instantiate(ctx, w.seedOf(call))
 	if err != nil {
 		return 0, err
 	}
 	defer instance.Close(context.Background())
+
 	fuel, ok := instance.ExportedGlobal(fuelExport).(api.MutableGlobal)
 	if !ok {
 		return 0, errors.New("the module's fuel counter is missing")
 	}
+
 	fuel.Set(uint64(call.Milliseconds) * FuelPerMillisecond)
 	status, _, err := w.callFunction(ctx, instance, call)
 	if err != nil {
 		return 0, w.explainTrap(instance, fuel, call, err)
 	}
+
 	for _, metric := range w.metrics {
 		w.sendMetric(metric)
 	}
+
 	if errno := w.commit(&w.view); errno != 0 {
 		return 0, refuse(errno, "the function returned, but its writes could not be committed (errno %d)", errno)
 	}
+
 	return status, nil
 }
 
@@ -162,11 +178,13 @@ func (w *worker) callFunction(ctx context.Context, instance api.Module, call *in
 		return 0, false, refuse(invoke.ErrorNotFound, "the module has no function %q; it exports %s",
 			cut(call.Function), exportList(instance))
 	}
+
 	definition := function.Definition()
 	parameters, err := parameters(definition, call)
 	if err != nil {
 		return 0, false, err
 	}
+
 	results, err := function.Call(ctx, parameters...)
 	if err == nil && ctx.Err() != nil { // the deadline interrupted a sleep in the host
 		err = sys.NewExitError(sys.ExitCodeDeadlineExceeded)
@@ -175,12 +193,14 @@ func (w *worker) callFunction(ctx context.Context, instance api.Module, call *in
 		w.engine.stack.clear()
 		return w.ended(call, err)
 	}
+
 	if call.Function == invokeExport {
 		if len(results) > 0 && definition.ResultTypes()[0] == api.ValueTypeI32 {
 			status = int32(uint32(results[0]))
 		}
 		return status, false, nil
 	}
+
 	w.appendResults(definition.ResultTypes(), results)
 	return 0, false, nil
 }
@@ -190,6 +210,7 @@ func (w *worker) lookUp(instance api.Module, name string) (api.Function, error) 
 	if instance != w.instance {
 		return w.exported(instance, name)
 	}
+
 	if w.function == nil || w.functionName != name {
 		function, err := w.exported(instance, name)
 		if err != nil {
@@ -197,6 +218,7 @@ func (w *worker) lookUp(instance api.Module, name string) (api.Function, error) 
 		}
 		w.function, w.functionName = function, name
 	}
+
 	return w.function, nil
 }
 
@@ -212,6 +234,7 @@ func (w *worker) ended(call *invoke.Invocation, err error) (int32, bool, error) 
 	case errors.As(err, &exit):
 		return int32(exit.ExitCode()), true, nil // proc_exit: its code is the status
 	}
+
 	return 0, true, refuse(invoke.ErrorIO, "%s trapped: %s", cut(call.Function), firstLine(err))
 }
 
@@ -228,13 +251,16 @@ func exportList(instance api.Module) string {
 			names = append(names, cut(name))
 		}
 	}
+
 	if len(names) == 0 {
 		return "none"
 	}
+
 	slices.Sort(names)
 	if more := len(names) - 8; more > 0 {
 		names = append(names[:8], fmt.Sprintf("%d more", more))
 	}
+
 	return strings.Join(names, ", ")
 }
 
@@ -249,6 +275,7 @@ func parameters(definition api.FunctionDefinition, call *invoke.Invocation) ([]u
 		return nil, refuse(invoke.ErrorInvalid, "arguments of %s: expected %d, got %d",
 			cut(call.Function), len(types), len(call.Arguments))
 	}
+
 	values := make([]uint64, len(types))
 	for i, kind := range types {
 		value, err := number(kind, string(bytes.TrimSpace(call.Arguments[i])))
@@ -258,6 +285,7 @@ func parameters(definition api.FunctionDefinition, call *invoke.Invocation) ([]u
 		}
 		values[i] = value
 	}
+
 	return values, nil
 }
 
@@ -281,6 +309,7 @@ func number(kind api.ValueType, text string) (uint64, error) {
 		value, err := strconv.ParseFloat(text, 64)
 		return api.EncodeF64(value), err
 	}
+
 	return 0, errors.New("not a number")
 }
 
@@ -290,6 +319,7 @@ func (w *worker) appendResults(types []api.ValueType, results []uint64) {
 		if len(w.output) > 0 {
 			w.output = append(w.output, ' ')
 		}
+
 		switch kind {
 		case api.ValueTypeI32:
 			w.output = strconv.AppendInt(w.output, int64(int32(uint32(results[i]))), 10)
@@ -303,6 +333,7 @@ func (w *worker) appendResults(types []api.ValueType, results []uint64) {
 			w.output = append(w.output, '?')
 		}
 	}
+
 	if len(w.output) > invoke.OutputMax {
 		w.output = w.output[:invoke.OutputMax]
 	}

@@ -28,6 +28,7 @@ func TestFixturesMatchWATSources(t *testing.T) {
 	if err != nil {
 		t.Skip("wat2wasm (package wabt) is not installed")
 	}
+
 	texts, _ := filepath.Glob("testdata/*.wat")
 	for _, text := range texts {
 		made := filepath.Join(t.TempDir(), "made.wasm")
@@ -35,6 +36,7 @@ func TestFixturesMatchWATSources(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %s", text, out)
 		}
+
 		binary, _ := os.ReadFile(made)
 		kept, _ := os.ReadFile(strings.TrimSuffix(text, "t") + "sm")
 		if !bytes.Equal(binary, kept) {
@@ -60,12 +62,14 @@ func tryWorker(t testing.TB, binary []byte, change func(*Settings)) (*worker, er
 	if change != nil {
 		change(settings)
 	}
+
 	w := newWorker(settings, &bytes.Buffer{})
 	interpreter := settings.Digest == "interpreter"
 	err := w.open(context.Background(), binary, interpreter)
 	if w.engine != nil {
 		t.Cleanup(func() { w.engine.runtime.Close(context.Background()) })
 	}
+
 	return w, err
 }
 
@@ -98,6 +102,7 @@ func TestFunctionsAreInvokedByName(t *testing.T) {
 			t.Errorf("%s %q: errno %d, %q, expected %q", c.function, c.arguments, got.Errno, got.Output, c.output)
 		}
 	}
+
 	for i := range 3 {
 		if got := call(w, "calls"); string(got.Output) != string(rune('1'+i)) {
 			t.Errorf("call %d did not reuse the previous instance: %q", i, got.Output)
@@ -126,6 +131,7 @@ func TestWrongInvocationsAreRefusedWithAReason(t *testing.T) {
 			t.Errorf("%s: errno %d, %q", c.function, got.Errno, got.Output)
 		}
 	}
+
 	if got := call(w, "exit", "3"); got.Errno != 0 || got.Status != 3 {
 		t.Errorf("proc_exit: %+v", got)
 	}
@@ -144,6 +150,7 @@ func TestRunawaysStopAtTheirDeadline(t *testing.T) {
 			if function == "sleep" && w.settings.Deterministic {
 				continue // sleeping takes no real time on the logical clock
 			}
+
 			began := time.Now()
 			got := w.execute(&invoke.Invocation{Function: function, Milliseconds: 100})
 			if took := time.Since(began); got.Errno != invoke.ErrorTimeout || took > time.Minute {
@@ -188,15 +195,18 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
+
 	for _, name := range []string{"vector", "service"} {
 		if _, err := tryWorker(t, fixture(t, name), deterministic); err == nil {
 			t.Errorf("%s was accepted as deterministic", name)
 		}
 	}
+
 	w := testWorker(t, fixture(t, "grow_table"), nil)
 	if got := call(w, "grow", "2000000"); string(got.Output) != "-1" {
 		t.Errorf("table.grow: %+v", got)
 	}
+
 	for _, binary := range [][]byte{nil, []byte("\x7fELF"), []byte("\x00asm\x01\x00\x00\x00\x01\xff"), make([]byte, 100)} {
 		if _, err := tryWorker(t, binary, nil); err == nil {
 			t.Errorf("%q was accepted", binary)

@@ -55,6 +55,7 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 	if len(module) > ModuleSizeMax {
 		return nil, fmt.Errorf("the module has %d bytes, expected at most %d", len(module), ModuleSizeMax)
 	}
+
 	m, err := parseBinary(module)
 	if err != nil {
 		return nil, err
@@ -62,15 +63,18 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 	if err := m.check(pages); err != nil {
 		return nil, err
 	}
+
 	m.clampTables()
 	if err := m.exportStart(); err != nil {
 		return nil, err
 	}
+
 	if deterministic {
 		if err := m.makeDeterministic(); err != nil {
 			return nil, err
 		}
 	}
+
 	prepared := &Module{Binary: m.encode(), Style: StyleFunctions, hasMemory: len(m.memories) > 0}
 	for _, i := range m.imports {
 		prepared.Imports = append(prepared.Imports, i.module+"."+i.name)
@@ -78,6 +82,7 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 			prepared.hasKV = true
 		}
 	}
+
 	if m.exports != nil && m.export(startExport) && !m.export(initializeExport) {
 		prepared.Style = StyleService
 	}
@@ -85,6 +90,7 @@ func Prepare(module []byte, deterministic bool, pages uint32) (*Module, error) {
 		return nil, fmt.Errorf("a deterministic module must not export %s: build it as a WASI reactor",
 			startExport)
 	}
+
 	return prepared, nil
 }
 
@@ -106,9 +112,11 @@ func (m *binaryModule) check(pages uint32) error {
 			return errBinary
 		}
 	}
+
 	if len(m.memories) > 1 {
 		return fmt.Errorf("the module has %d memories, expected one", len(m.memories))
 	}
+
 	for _, memory := range m.memories {
 		if memory.shared {
 			return fmt.Errorf("the module has shared memory: threads are not supported, build it without them")
@@ -118,6 +126,7 @@ func (m *binaryModule) check(pages uint32) error {
 				uint64(memory.minimum)*pageSize>>10, uint64(pages)*pageSize>>10)
 		}
 	}
+
 	sum := uint64(0)
 	for _, t := range m.tables {
 		sum += uint64(t.limits.minimum)
@@ -125,19 +134,23 @@ func (m *binaryModule) check(pages uint32) error {
 			return errBinary
 		}
 	}
+
 	if sum > tableMinimumOf {
 		return fmt.Errorf("the module's tables begin with %d elements, expected at most %d", sum, tableMinimumOf)
 	}
+
 	for _, e := range m.exports {
 		if strings.HasPrefix(e.name, reservedPrefix) {
 			return fmt.Errorf("the module exports the reserved name %q", e.name)
 		}
 	}
+
 	for _, typeIndex := range m.functions {
 		if int(typeIndex) >= len(m.types) {
 			return errBinary
 		}
 	}
+
 	return nil
 }
 
@@ -146,6 +159,7 @@ func (m *binaryModule) exportStart() error {
 	if !m.hasStart {
 		return nil
 	}
+
 	function, kind := m.start, uint32(0)
 	switch imports := uint32(len(m.imports)); {
 	case function < imports:
@@ -155,15 +169,18 @@ func (m *binaryModule) exportStart() error {
 	default:
 		return errBinary
 	}
+
 	if len(m.types[kind].parameters)+len(m.types[kind].results) > 0 {
 		return fmt.Errorf("%w: its start function has parameters or results", errBinary)
 	}
+
 	exports := appendU32(nil, uint32(len(m.exports)+1))
 	if old := m.content(sectionExport); old != nil {
 		c := cursor{rest: old}
 		c.u32()
 		exports = append(exports, c.rest...)
 	}
+
 	exports = appendU32(append(appendBytes(exports, []byte(startSectionExport)), kindFunction), function)
 	m.replace(sectionExport, exports)
 	m.exports = append(m.exports, exported{startSectionExport, kindFunction, function})
@@ -184,6 +201,7 @@ func (m *binaryModule) clampTables() {
 	if len(m.tables) == 0 {
 		return
 	}
+
 	content := appendU32(nil, uint32(len(m.tables)))
 	for _, t := range m.tables {
 		if !t.limits.hasMaximum || t.limits.maximum > tableSizeMax {
@@ -191,5 +209,6 @@ func (m *binaryModule) clampTables() {
 		}
 		content = appendLimits(append(content, t.element), t.limits)
 	}
+
 	m.replace(sectionTable, content)
 }

@@ -12,6 +12,7 @@ func BenchmarkColdStart(b *testing.B) {
 		Workload: "test", Capabilities: allCapabilities, MemoryPages: 256,
 		CacheDirectory: b.TempDir(), CacheKey: []byte("key"),
 	}
+
 	binary := fixture(b, "grow_table")
 	load := func() {
 		w := newWorker(settings, b.Output())
@@ -23,6 +24,7 @@ func BenchmarkColdStart(b *testing.B) {
 		}
 		w.engine.runtime.Close(context.Background())
 	}
+
 	load() // the first load compiles the module
 	for b.Loop() {
 		load()

@@ -37,6 +37,7 @@ func (c *connection) accept(file *os.File, hello invoke.Hello) {
 	if err != nil {
 		return // the module keeps running without new connections
 	}
+
 	go func() {
 		for {
 			socket, err := listener.Accept()
@@ -47,15 +48,18 @@ func (c *connection) accept(file *os.File, hello invoke.Hello) {
 				socket.Close()
 				continue
 			}
+
 			passed, err := socket.(*net.UnixConn).File()
 			socket.Close()
 			if err != nil {
 				continue
 			}
+
 			conn, err := invoke.Open(passed)
 			if err != nil {
 				continue
 			}
+
 			c.take(conn)
 			go func() {
 				if conn.Send(&hello) == nil {
@@ -91,11 +95,13 @@ func (c *connection) receive(conn *invoke.Conn) {
 		if err != nil {
 			break
 		}
+
 		switch frame := body.(type) {
 		case *invoke.Invocation:
 			for i := range frame.Arguments {
 				frame.Arguments[i] = bytes.Clone(frame.Arguments[i])
 			}
+
 			c.undone.Add(1)
 			select {
 			case c.queue <- task{conn, frame}:
@@ -111,8 +117,10 @@ func (c *connection) receive(conn *invoke.Conn) {
 			conn.Close()
 		}
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.current == conn {
 		c.current = nil
 		c.dropPending()
@@ -122,10 +130,12 @@ func (c *connection) receive(conn *invoke.Conn) {
 func (c *connection) deliver(answer *invoke.Answer) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	answers := c.pending[answer.ID]
 	if answers == nil {
 		return // the request was cancelled
 	}
+
 	select {
 	case answers <- answer:
 	default: // more frames than a snapshot can have
@@ -133,6 +143,7 @@ func (c *connection) deliver(answer *invoke.Answer) {
 		close(answers)
 		return
 	}
+
 	if !answer.More {
 		delete(c.pending, answer.ID)
 	}
@@ -161,11 +172,13 @@ func (c *connection) requestOn(conn *invoke.Conn, request *invoke.Request) (chan
 		c.mutex.Unlock()
 		return nil, false
 	}
+
 	c.nextID++
 	request.ID = c.nextID
 	if c.pending == nil {
 		c.pending = map[uint64]chan *invoke.Answer{}
 	}
+
 	c.pending[request.ID] = answers
 	c.mutex.Unlock()
 	return answers, conn.Send(request) == nil
@@ -196,8 +209,10 @@ func (w *worker) askAll(ctx context.Context, request *invoke.Request, take func(
 		return invoke.ErrorTryAgain
 	}
 	defer w.forget(request.ID)
+
 	timer := time.NewTimer(requestTimeout)
 	defer timer.Stop()
+
 	for {
 		select {
 		case answer, open := <-answers:

@@ -21,13 +21,16 @@ func (d *watchdog) begin(maxWait time.Duration) context.Context {
 	deadline := time.Now().Add(maxWait)
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if d.context == nil || d.context.over {
 		d.context = &deadlineContext{watchdog: d, done: make(chan struct{})}
 	}
+
 	d.deadline = deadline
 	if d.fires.IsZero() || deadline.Before(d.fires) {
 		d.arm(deadline, maxWait)
 	}
+
 	return d.context
 }
 
@@ -53,6 +56,7 @@ func (d *watchdog) look() {
 	now := time.Now()
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	switch {
 	case now.Before(d.fires): // rearmed in the meantime
 		return

@@ -27,31 +27,37 @@ func TestOneTimerServesAllDeadlines(t *testing.T) {
 				return false
 			}
 		}
+
 		first := d.begin(time.Second)
 		time.Sleep(900 * time.Millisecond)
 		d.end()
 		if second := d.begin(time.Second); second != first { // the first invocation's timer fires during the second
 			t.Fatal("a live context was replaced")
 		}
+
 		time.Sleep(999 * time.Millisecond)
 		if ended(first) {
 			t.Fatal("ended before the deadline")
 		}
+
 		time.Sleep(2 * time.Millisecond)
 		if !ended(first) {
 			t.Fatal("did not end at the deadline")
 		}
+
 		d.end()
 		long := d.begin(time.Minute)
 		if long == first || ended(long) {
 			t.Fatal("an expired context was reused for the next invocation")
 		}
+
 		d.end()
 		short := d.begin(10 * time.Millisecond) // earlier than the armed timer
 		time.Sleep(11 * time.Millisecond)
 		if !ended(short) {
 			t.Fatal("the timer kept the previous, longer deadline")
 		}
+
 		d.end()
 		idle := d.begin(time.Second)
 		d.end()

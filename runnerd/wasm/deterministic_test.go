@@ -20,6 +20,7 @@ func digestOf(t testing.TB, n int, interpreter bool) string {
 			s.Digest = "interpreter"
 		}
 	})
+
 	w.settings.Digest = "00" // part of the seed
 	hash := sha256.New()
 	for i := range n {
@@ -42,12 +43,15 @@ func digestOf(t testing.TB, n int, interpreter bool) string {
 		case 7:
 			v.Function, v.Arguments = "", [][]byte{[]byte(fmt.Sprint(i))}
 		}
+
 		if i%1000 == 999 {
 			v.Function, v.Arguments, v.Milliseconds = "fib", [][]byte{[]byte("30")}, 1 // runs out of fuel
 		}
+
 		r := w.execute(v)
 		fmt.Fprintf(hash, "%d %d %d %d %q\n", i, r.Errno, r.Status, r.Clock, r.Output)
 	}
+
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
@@ -89,6 +93,7 @@ func TestFuelAndDepthEndAtFixedPlaces(t *testing.T) {
 			t.Fatalf("%d %q after %v", got.Errno, got.Output, time.Since(began))
 		}
 	}
+
 	if got := call(w, "deep", fmt.Sprint(DepthMax-1)); string(got.Output) != fmt.Sprint(DepthMax-1) {
 		t.Errorf("%+v", got)
 	}
@@ -110,6 +115,7 @@ func TestTheClockCountsInvocations(t *testing.T) {
 			t.Errorf("%q at %d, expected %d", got.Output, got.Clock, want)
 		}
 	}
+
 	again := w.execute(&invoke.Invocation{Function: "time", Clock: 2})
 	if want := 2*logicalSecond + logicalStep; string(again.Output) != fmt.Sprint(want) {
 		t.Errorf("the clock that was given: %q", again.Output)
@@ -138,11 +144,13 @@ func TestInterpreterAndCompilerAgree(t *testing.T) {
 			results[engine] = w.execute(&invoke.Invocation{Function: "run", Milliseconds: 5, Arguments: [][]byte{
 				[]byte(fmt.Sprint(seed % 1000)), []byte("1.5")}})
 		}
+
 		a, b := results[0], results[1]
 		if a.Errno != b.Errno || string(a.Output) != string(b.Output) {
 			t.Fatalf("seed %d: compiler %d %q, interpreter %d %q", seed, a.Errno, a.Output, b.Errno, b.Output)
 		}
 	}
+
 	t.Logf("%d modules", count)
 }
 
@@ -162,6 +170,7 @@ func generate(seed uint64) []byte {
 	section(sectionFunction, 3, 0, 0, 0)
 	section(sectionMemory, 1, 0, 1)
 	section(sectionExport, append([]byte{1, 3}, append([]byte("run"), 0, 2)...)...)
+
 	code := []byte{3}
 	for f := range uint32(3) {
 		g.calls, g.out = f, []byte{4, 1, valueI32, 1, valueI64, 1, valueF32, 1, valueF64}
@@ -172,6 +181,7 @@ func generate(seed uint64) []byte {
 		g.emit(opEnd)
 		code = appendBytes(code, g.out)
 	}
+
 	section(sectionCode, code...)
 	return m
 }
@@ -188,6 +198,7 @@ func (g *generator) localOf(kind byte) byte {
 	case valueF32:
 		return 4
 	}
+
 	return []byte{1, 5}[g.IntN(2)]
 }
 
@@ -277,6 +288,7 @@ func (g *generator) expression(kind byte, depth int) {
 		} else {
 			g.expression(kind, depth-1)
 		}
+
 		g.emit(opEnd)
 	default:
 		s := spans[kind][g.IntN(len(spans[kind]))]
@@ -292,6 +304,7 @@ func FuzzPrepare(f *testing.F) {
 	for _, name := range []string{"functions", "grow_table", "start_loop", "vector"} {
 		f.Add(fixture(f, name))
 	}
+
 	f.Add(generate(1))
 	f.Fuzz(func(t *testing.T, module []byte) {
 		_, plainErr := tryWorker(t, module, nil)

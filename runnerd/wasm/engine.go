@@ -49,6 +49,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	if err != nil {
 		return err
 	}
+
 	store := cache{w.settings.CacheDirectory, w.settings.CacheKey}
 	var files wazero.CompilationCache
 	if store.directory != "" && len(store.key) > 0 {
@@ -63,6 +64,7 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 			files = nil
 		}
 	}
+
 	err = w.compile(ctx, module, files, interpreter)
 	var disk *fs.PathError
 	if files != nil && errors.As(err, &disk) { // usually a full disk
@@ -74,15 +76,18 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 		files = nil
 		err = w.compile(ctx, module, nil, interpreter)
 	}
+
 	if err != nil {
 		return err
 	}
+
 	module.Binary = nil
 	if files != nil {
 		if err := store.seal(); err != nil && w.settings.CompileOnly {
 			return fmt.Errorf("cannot save the compiled module: %w", err)
 		}
 	}
+
 	return nil
 }
 
@@ -92,14 +97,17 @@ func (w *worker) compile(ctx context.Context, module *Module, files wazero.Compi
 	if files != nil {
 		config = config.WithCompilationCache(files)
 	}
+
 	size := StackMax
 	if w.settings.Deterministic {
 		size = stackDeterministicMax
 	}
+
 	stack, err := newCallStack(size)
 	if err != nil {
 		return err
 	}
+
 	w.engine = &engine{module: module, stack: stack, runtime: wazero.NewRuntimeWithConfig(ctx, config)}
 	if err := w.exportHost(ctx, w.engine.runtime); err != nil {
 		return err
@@ -110,6 +118,7 @@ func (w *worker) compile(ctx context.Context, module *Module, files wazero.Compi
 	if w.engine.compiled, err = w.engine.runtime.CompileModule(ctx, module.Binary); err != nil {
 		return invalidModule{err}
 	}
+
 	return nil
 }
 
@@ -126,22 +135,27 @@ func (w *worker) instantiate(ctx context.Context, seed [32]byte) (api.Module, er
 	if err != nil {
 		return nil, err
 	}
+
 	ctx, cancel := context.WithTimeout(experimental.WithMemoryAllocator(ctx, &w.engine.pool), startTimeout)
 	defer cancel()
+
 	previous := w.callContext
 	w.callContext = ctx
 	defer func() { w.callContext = previous }()
+
 	instance, err := w.engine.runtime.InstantiateModule(ctx, w.engine.compiled, config.WithStartFunctions())
 	if err == nil {
 		if err = w.begin(ctx, instance); err != nil {
 			_ = instance.Close(ctx)
 		}
 	}
+
 	if err != nil {
 		if errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
 			return nil, fmt.Errorf("the module's start function took longer than %v", startTimeout)
 		}
 		return nil, fmt.Errorf("the module cannot be instantiated: %s", firstLine(err))
 	}
+
 	return instance, nil
 }

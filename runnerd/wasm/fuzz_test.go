@@ -13,6 +13,7 @@ func FuzzReadSettings(f *testing.F) {
 	f.Add([]byte(`{"Workload":"f","MemoryPages":16,"Arguments":["a"],"Volumes":[{"Directory":"/v","Mount":"/m"}]}`))
 	f.Add([]byte(`{"MemoryPages":16,"Deterministic":true,"Volumes":[{"Directory":"/v","Mount":"/m"}]}`))
 	f.Add([]byte(`{"MemoryPages":16}{}`))
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		s, err := readSettings(bytes.NewReader(raw))
 		if err != nil {
@@ -21,9 +22,11 @@ func FuzzReadSettings(f *testing.F) {
 			}
 			return
 		}
+
 		if s.MemoryPages == 0 || s.MemoryPages > pagesMax || s.Deterministic && len(s.Volumes) > 0 {
 			t.Fatalf("%q is taken for %+v", raw, s)
 		}
+
 		again, err := json.Marshal(s)
 		if err != nil {
 			t.Fatal(err)

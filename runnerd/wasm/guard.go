@@ -25,10 +25,12 @@ func openGuarded(directory string, writable bool) (sys.FS, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	inner := sysfs.DirFS(directory)
 	if !writable {
 		inner = &sysfs.ReadFS{FS: inner}
 	}
+
 	return &guardedFS{inner, root}, nil
 }
 
@@ -45,6 +47,7 @@ func errnoOf(err error) sys.Errno {
 		errors.Is(err, syscall.EINVAL):
 		return sys.UnwrapOSError(err)
 	}
+
 	return sys.EPERM
 }
 
@@ -54,10 +57,12 @@ func (g *guardedFS) follow(name string) sys.Errno {
 	if _, err := g.root.Stat(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return errnoOf(err)
 	}
+
 	// A missing file may be a dangling symlink that points outside.
 	if target, err := g.root.Readlink(name); err == nil && escapes(name, target) {
 		return sys.EPERM
 	}
+
 	return g.parent(name)
 }
 

@@ -72,13 +72,16 @@ func (w *worker) exportHost(ctx context.Context, runtime wazero.Runtime) error {
 	if !w.engine.module.importsFrom(hostModule) {
 		return nil
 	}
+
 	const i32, i64, f64 = api.ValueTypeI32, api.ValueTypeI64, api.ValueTypeF64
 	types := func(t ...api.ValueType) []api.ValueType { return t }
 	builder := runtime.NewHostModuleBuilder(hostModule)
+
 	add := func(name string, parameters []api.ValueType, result api.ValueType, call hostCall) {
 		if !w.engine.module.importsFunction(hostModule, name) {
 			return
 		}
+
 		builder.NewFunctionBuilder().WithGoModuleFunction(
 			api.GoModuleFunc(func(_ context.Context, module api.Module, stack []uint64) {
 				if !w.engine.module.hasMemory { // module.Memory() would be a non-nil interface holding nil
@@ -88,6 +91,7 @@ func (w *worker) exportHost(ctx context.Context, runtime wazero.Runtime) error {
 				stack[0] = call(w, module.Memory(), stack)
 			}), parameters, []api.ValueType{result}).Export(name)
 	}
+
 	add("colloid_argument_count", types(i32)[:0], i32, hostArgumentCount)
 	add("colloid_argument", types(i32, i32, i32), i32, hostArgument)
 	add("colloid_output", types(i32, i32), i32, hostOutput)
@@ -148,6 +152,7 @@ func hostOutput(w *worker, memory api.Memory, stack []uint64) uint64 {
 	case len(w.output)+len(view) > invoke.OutputMax:
 		return failed(invoke.ErrorNoSpace)
 	}
+
 	w.output = append(w.output, view...)
 	return 0
 }
@@ -170,6 +175,7 @@ func hostMetric(w *worker, memory api.Memory, stack []uint64) uint64 {
 	if !ok || !invoke.ValidMetricName(string(name)) || !finite {
 		return failed(invoke.ErrorInvalid)
 	}
+
 	metric := &invoke.Metric{Name: string(name), Value: value}
 	if w.settings.Deterministic {
 		if len(w.metrics) >= invoke.MetricNamesMax {
@@ -178,9 +184,11 @@ func hostMetric(w *worker, memory api.Memory, stack []uint64) uint64 {
 		w.metrics = append(w.metrics, metric) // sent on return, so the rate limit cannot affect the result
 		return 0
 	}
+
 	if !w.rates.metrics.take(time.Now()) {
 		return failed(invoke.ErrorTryAgain)
 	}
+
 	w.sendMetric(metric)
 	return 0
 }

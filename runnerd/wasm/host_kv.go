@@ -36,6 +36,7 @@ func hostSibling(w *worker, memory api.Memory, stack []uint64) uint64 {
 	if index > 1<<16-1 {
 		return failed(invoke.ErrorNotFound)
 	}
+
 	value, siblings, errno := w.read(memory, stack, uint16(index))
 	if errno != 0 {
 		return failed(errno)
@@ -43,6 +44,7 @@ func hostSibling(w *worker, memory api.Memory, stack []uint64) uint64 {
 	if pointer := uint32(stack[5]); pointer != 0 && !memory.Write(pointer, littleEndian32(uint32(siblings))) {
 		return failed(invoke.ErrorInvalid)
 	}
+
 	return give(memory, value, stack[3], stack[4])
 }
 
@@ -57,6 +59,7 @@ func (w *worker) read(memory api.Memory, stack []uint64, index uint16) (value []
 	if !w.rates.reads.take(time.Now()) {
 		return nil, 0, invoke.ErrorTryAgain
 	}
+
 	answer := w.ask(&invoke.Request{Operation: invoke.OperationGet, Key: key, Index: index})
 	return answer.Value, answer.Siblings, answer.Errno
 }
@@ -114,11 +117,13 @@ func (v *view) put(request *invoke.Request) uint16 {
 	default:
 		v.writes = append(v.writes, request)
 	}
+
 	if request.Operation == invoke.OperationDelete {
 		delete(v.values, request.Key)
 	} else {
 		v.values[request.Key] = request.Value
 	}
+
 	return 0
 }
 
@@ -133,15 +138,18 @@ func (w *worker) snapshot(ctx context.Context) (view, uint16) {
 	if errno != 0 {
 		return v, errno
 	}
+
 	keys := make([]string, 0, len(v.values))
 	for key := range v.values {
 		keys = append(keys, key)
 	}
+
 	slices.SortFunc(keys, cmp.Compare[string])
 	hash := sha256.New()
 	for _, key := range keys {
 		hash.Write(invoke.AppendPair(nil, key, v.values[key]))
 	}
+
 	hash.Sum(v.digest[:0])
 	return v, 0
 }

@@ -26,24 +26,29 @@ func hostStreamOpen(w *worker, memory api.Memory, stack []uint64) uint64 {
 	case len(w.streams) >= invoke.StreamsMax:
 		return failed(invoke.ErrorBusy)
 	}
+
 	conn := w.present()
 	answer := w.askStream(conn, &invoke.Request{
 		Operation: invoke.OperationStreamOpen, Index: invoke.StreamInvoke, Key: string(name),
 	})
+
 	switch {
 	case answer.Errno != 0:
 		return failed(answer.Errno)
 	case len(answer.Value) != 2:
 		return failed(invoke.ErrorIO)
 	}
+
 	if w.streams == nil {
 		w.streams = map[uint32]moduleStream{}
 	}
+
 	// Avoid reusing numbers soon, so that using a closed stream fails.
 	for used := true; used; {
 		w.lastStream = w.lastStream%(1<<30) + 1
 		_, used = w.streams[w.lastStream]
 	}
+
 	w.streams[w.lastStream] = moduleStream{conn, binary.BigEndian.Uint16(answer.Value)}
 	return api.EncodeI32(int32(w.lastStream))
 }
@@ -59,6 +64,7 @@ func hostStreamRead(w *worker, memory api.Memory, stack []uint64) uint64 {
 	case !ok || size == 0:
 		return failed(invoke.ErrorInvalid)
 	}
+
 	answer := w.askStream(s.conn, invoke.ReadStream(s.number, int(size)))
 	switch {
 	case answer.Errno != 0:
@@ -66,6 +72,7 @@ func hostStreamRead(w *worker, memory api.Memory, stack []uint64) uint64 {
 	case len(answer.Value) > len(view):
 		return failed(invoke.ErrorIO)
 	}
+
 	return api.EncodeI32(int32(copy(view, answer.Value)))
 }
 
@@ -79,6 +86,7 @@ func hostStreamWrite(w *worker, memory api.Memory, stack []uint64) uint64 {
 	case !ok || len(view) > 1<<30:
 		return failed(invoke.ErrorInvalid)
 	}
+
 	for rest := view; len(rest) > 0; {
 		piece := rest[:min(len(rest), invoke.StreamChunkMax)]
 		answer := w.askStream(s.conn, &invoke.Request{
@@ -89,6 +97,7 @@ func hostStreamWrite(w *worker, memory api.Memory, stack []uint64) uint64 {
 		}
 		rest = rest[len(piece):]
 	}
+
 	return api.EncodeI32(int32(len(view)))
 }
 
@@ -133,6 +142,7 @@ func (w *worker) askStream(conn *invoke.Conn, request *invoke.Request) *invoke.A
 		return &invoke.Answer{Errno: invoke.ErrorGone}
 	}
 	defer w.forget(request.ID)
+
 	select {
 	case answer, open := <-answers:
 		if !open {
@@ -142,5 +152,6 @@ func (w *worker) askStream(conn *invoke.Conn, request *invoke.Request) *invoke.A
 	case <-w.callContext.Done():
 		return &invoke.Answer{Errno: invoke.ErrorTimeout}
 	}
+
 	return &invoke.Answer{Errno: invoke.ErrorGone}
 }

@@ -29,10 +29,12 @@ func connect(t testing.TB, w *worker) *fakeMeshd {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := &fakeMeshd{open: map[uint16]*bytes.Buffer{}, asked: map[invoke.Operation]int{}}
 	if f.conn, err = invoke.Open(one); err != nil {
 		t.Fatal(err)
 	}
+
 	conn, err := invoke.Open(other)
 	if err != nil {
 		t.Fatal(err)
@@ -51,6 +53,7 @@ func (f *fakeMeshd) serve() {
 		if err != nil {
 			return
 		}
+
 		switch frame := body.(type) {
 		case *invoke.Request:
 			if answer := f.answer(frame); answer != nil {
@@ -63,6 +66,7 @@ func (f *fakeMeshd) serve() {
 func (f *fakeMeshd) answer(q *invoke.Request) *invoke.Answer {
 	f.mutex.Lock()
 	defer f.mutex.Unlock()
+
 	f.asked[q.Operation]++
 	answer := &invoke.Answer{ID: q.ID}
 	data := f.open[q.Index]
@@ -85,6 +89,7 @@ func (f *fakeMeshd) answer(q *invoke.Request) *invoke.Answer {
 	case invoke.OperationStreamClose:
 		delete(f.open, q.Index)
 	}
+
 	return answer
 }
 
@@ -105,6 +110,7 @@ func TestModulesTalkThroughStreams(t *testing.T) {
 			t.Fatalf("%d bytes: errno %d, status %d, %d bytes", size, got.Errno, got.Status, len(got.Output))
 		}
 	}
+
 	if n := f.count(invoke.OperationStreamClose); n != 3 || len(w.streams) != 0 {
 		t.Errorf("%d closed, %d left", n, len(w.streams))
 	}
@@ -118,12 +124,14 @@ func TestModuleStreamsAreBounded(t *testing.T) {
 	if got := call(w, "open", "5"); string(got.Output) != "-104" {
 		t.Errorf("without meshd: %q", got.Output)
 	}
+
 	connect(t, w)
 	for n := range invoke.StreamsMax {
 		if got := call(w, "open", "5"); string(got.Output) < "1" {
 			t.Fatalf("stream %d: %q", n, got.Output)
 		}
 	}
+
 	for _, c := range [][3]string{
 		{"open", "5", "-16"}, {"close", "1", "0"}, {"close", "1", "-2"}, {"open", "5", "17"},
 		{"read", "1", "-2"}, {"write", "1", "-2"}, {"finish", "1", "-2"}, {"read_outside", "2", "-22"},
@@ -133,12 +141,14 @@ func TestModuleStreamsAreBounded(t *testing.T) {
 			t.Errorf("%s %s: %q, expected %s", c[0], c[1], got.Output, c[2])
 		}
 	}
+
 	call(w, "close", "2")
 	for kind, want := range map[string]string{"0": "-95", "1": "-95", "2": "-95", "6": "-95", "300": "-22"} {
 		if got := call(w, "open", kind); string(got.Output) != want {
 			t.Errorf("kind %s: %q", kind, got.Output)
 		}
 	}
+
 	if got := call(w, "open_outside"); string(got.Output) != "-22" {
 		t.Errorf("a name outside the memory: %q", got.Output)
 	}
@@ -153,14 +163,17 @@ func TestModuleStreamsEndWithTheirInstanceAndConnection(t *testing.T) {
 	if n := f.count(invoke.OperationStreamClose); n != 1 || len(w.streams) != 0 {
 		t.Fatalf("after a trap %d closed, %d left", n, len(w.streams))
 	}
+
 	number := string(call(w, "open", "5").Output)
 	f.mutex.Lock()
 	f.silent = true
 	f.mutex.Unlock()
+
 	got := w.execute(&invoke.Invocation{Function: "read", Milliseconds: 50, Arguments: [][]byte{[]byte(number)}})
 	if got.Errno != invoke.ErrorTimeout || f.count(invoke.OperationStreamClose) != 2 || len(w.streams) != 0 {
 		t.Fatalf("after a deadline: %+v, %d left", got, len(w.streams))
 	}
+
 	number = string(call(w, "open", "5").Output)
 	f = connect(t, w)
 	if got := call(w, "write", number); string(got.Output) != "-104" || f.count(invoke.OperationStreamWrite) != 0 {
@@ -174,6 +187,7 @@ func TestStoppingWorkerFinishesQueuedCalls(t *testing.T) {
 	if err := connect(t, w).conn.Send(call); err != nil {
 		t.Fatal(err)
 	}
+
 	queued := <-w.queue
 	finished := make(chan struct{})
 	go func() { w.finish(); close(finished) }()
@@ -182,6 +196,7 @@ func TestStoppingWorkerFinishesQueuedCalls(t *testing.T) {
 		t.Fatal("the worker finished with a call pending")
 	case <-time.After(3 * finishDelay):
 	}
+
 	w.perform(queued)
 	<-finished
 	w.executor.Unlock()

@@ -17,16 +17,19 @@ type memoryPool struct {
 func (p *memoryPool) Allocate(_, maximum uint64) experimental.LinearMemory {
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	if n := len(p.free); n > 0 && uint64(len(p.free[n-1])) >= maximum {
 		region := p.free[n-1]
 		p.free = p.free[:n-1]
 		return &linearMemory{pool: p, region: region, maximum: maximum}
 	}
+
 	region, err := unix.Mmap(-1, 0, int(max(maximum, 1)), unix.PROT_READ|unix.PROT_WRITE,
 		unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
 	if err != nil {
 		return &linearMemory{} // the engine then reports an error
 	}
+
 	return &linearMemory{pool: p, region: region, maximum: maximum}
 }
 
@@ -52,12 +55,15 @@ func (m *linearMemory) Free() {
 	if region == nil {
 		return
 	}
+
 	m.region = nil
 	m.pool.mutex.Lock()
 	defer m.pool.mutex.Unlock()
+
 	if len(m.pool.free) > 0 || unix.Madvise(region, unix.MADV_DONTNEED) != nil {
 		_ = unix.Munmap(region)
 		return
 	}
+
 	m.pool.free = append(m.pool.free, region)
 }

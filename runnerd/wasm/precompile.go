@@ -40,10 +40,12 @@ func engineName() string {
 	if !ok {
 		return "unknown"
 	}
+
 	for _, dependency := range build.Deps {
 		if dependency.Path == engineModule {
 			return dependency.Version
 		}
 	}
+
 	return "unknown"
 }

@@ -17,10 +17,12 @@ func compileOnly(t *testing.T, settings *Settings, name string) (code int, said 
 	if err := os.WriteFile(path, fixture(t, name), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	descriptor, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var log bytes.Buffer
 	w := newWorker(settings, &log)
 	err = w.load(descriptor)
@@ -30,6 +32,7 @@ func compileOnly(t *testing.T, settings *Settings, name string) (code int, said 
 	if w.engine != nil && w.instance != nil {
 		t.Error("the compile-only worker instantiated the module")
 	}
+
 	return code, log.String(), err
 }
 
@@ -41,19 +44,23 @@ func TestPrecompiledModuleIsReused(t *testing.T) {
 		if code, said, err := compileOnly(t, settings, "functions"); code != 0 {
 			t.Fatal(said, err)
 		}
+
 		before, _ := filepath.Glob(directory + "/*/*")
 		if len(before) != 2 {
 			t.Fatalf("the cache has %q", before)
 		}
+
 		info, err := os.Stat(before[0])
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		runs := *settings
 		runs.CompileOnly, runs.MemoryPages, runs.Capabilities = false, 512, allCapabilities
 		if code, said, err := compileOnly(t, &runs, "functions"); code != 0 || said != "" {
 			t.Fatal(said, err)
 		}
+
 		after, err := os.Stat(before[0])
 		if err != nil || !os.SameFile(info, after) || !after.ModTime().Equal(info.ModTime()) {
 			t.Errorf("compiled again: %v", err)
@@ -69,10 +76,12 @@ func TestPrecompileFailsOnUnwritableCache(t *testing.T) {
 	if code, _, err := compileOnly(t, settings, "functions"); code == 0 || !strings.Contains(err.Error(), "cache cannot be used") {
 		t.Errorf("%v", err)
 	}
+
 	settings.CompileOnly = false
 	if code, said, err := compileOnly(t, settings, "functions"); code != 0 || !strings.Contains(said, "cache cannot be used") {
 		t.Errorf("%q, %v", said, err)
 	}
+
 	for _, wrong := range []Settings{
 		{CompileOnly: true, MemoryPages: 1}, {CompileOnly: true, MemoryPages: 1, CacheDirectory: "/x"},
 		{CompileOnly: true, MemoryPages: 1, CacheDirectory: "/x", CacheKey: []byte("k"), Volumes: []Volume{{"/a", "/b"}}},

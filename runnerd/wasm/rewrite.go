@@ -69,6 +69,7 @@ func (m *binaryModule) makeDeterministic() error {
 	if len(m.code) == 0 {
 		return errors.New("the module has no code")
 	}
+
 	fuel := uint32(m.globals)
 	types := m.types
 	bodies := appendU32(nil, uint32(len(m.code)))
@@ -81,6 +82,7 @@ func (m *binaryModule) makeDeterministic() error {
 		}
 		bodies = appendBytes(bodies, rewritten)
 	}
+
 	m.replace(sectionCode, bodies)
 	m.replaceTypes(types)
 	m.addGlobals()
@@ -95,11 +97,13 @@ func blockTypeOf(results []byte, types []functionType) ([]byte, []functionType) 
 	case 1:
 		return []byte{results[0]}, types
 	}
+
 	for i, t := range types {
 		if len(t.parameters) == 0 && string(t.results) == string(results) {
 			return appendS64(nil, int64(i)), types
 		}
 	}
+
 	types = append(types[:len(types):len(types)], functionType{nil, results})
 	return appendS64(nil, int64(len(types)-1)), types
 }
@@ -121,6 +125,7 @@ func (m *binaryModule) addGlobals() {
 		c.u32()
 		content = append(content, c.rest...)
 	}
+
 	content = appendS64(append(content, valueI64, 1, opI64Const), fuelAtStart)
 	content = append(content, opEnd, valueI32, 1, opI32Const, 0, opEnd)
 	m.replace(sectionGlobal, content)
@@ -131,9 +136,11 @@ func (m *binaryModule) addGlobals() {
 		c.u32()
 		exports = append(exports, c.rest...)
 	}
+
 	for i, name := range []string{fuelExport, depthExport} {
 		exports = appendU32(append(appendBytes(exports, []byte(name)), 3), uint32(m.globals+i))
 	}
+
 	m.replace(sectionExport, exports)
 }
 
@@ -155,25 +162,30 @@ func (r *rewriter) rewrite(body []byte) ([]byte, error) {
 		locals += uint64(c.u32())
 		c.byte()
 	}
+
 	if c.bad {
 		return nil, errBinary
 	}
 	if locals > deterministicLocalsMax {
 		return nil, fmt.Errorf("%d locals, expected at most %d", locals, deterministicLocalsMax)
 	}
+
 	groupBytes := start[:len(start)-len(c.rest)]
 	if err := r.count(c.rest); err != nil {
 		return nil, err
 	}
+
 	r.scratch = uint32(len(r.signature.parameters)) + uint32(locals)
 	r.out = appendU32(make([]byte, 0, 2*len(body)+64), uint32(groups+3))
 	r.out = append(r.out, groupBytes...)
 	r.out = append(r.out, 1, valueI32, 1, valueF32, 1, valueF64)
 	r.enter()
+
 	r.out = append(append(r.out, opBlock), r.block...)
 	if err := r.copy(c.rest); err != nil {
 		return nil, err
 	}
+
 	r.leave()
 	return r.out, nil
 }
@@ -230,12 +242,14 @@ func (r *rewriter) canonical(wide bool) {
 	if wide {
 		local++
 	}
+
 	r.out = appendU32(append(r.out, opLocalTee), local)
 	if wide {
 		r.out = binary.LittleEndian.AppendUint64(append(r.out, opF64Const), canonicalNaN64)
 	} else {
 		r.out = binary.LittleEndian.AppendUint32(append(r.out, opF32Const), canonicalNaN32)
 	}
+
 	r.out = appendU32(append(r.out, opLocalGet), local)
 	r.out = appendU32(append(r.out, opLocalGet), local)
 	if wide {
@@ -256,6 +270,7 @@ func (r *rewriter) count(code []byte) error {
 		if err != nil {
 			return err
 		}
+
 		here := open[len(open)-1]
 		r.costs[here]++
 		switch op {
@@ -267,13 +282,16 @@ func (r *rewriter) count(code []byte) error {
 		case opEnd:
 			open = open[:len(open)-1]
 		}
+
 		if len(open) > nestingMax {
 			return fmt.Errorf("blocks nest deeper than %d", nestingMax)
 		}
 	}
+
 	if len(c.rest) > 0 {
 		return errBinary
 	}
+
 	return nil
 }
 
@@ -287,6 +305,7 @@ func (r *rewriter) copy(code []byte) error {
 		if err != nil {
 			return err
 		}
+
 		raw := before[:len(before)-len(c.rest)]
 		switch {
 		case op == opReturn:
@@ -295,6 +314,7 @@ func (r *rewriter) copy(code []byte) error {
 		case op == opMisc && bulk(raw[1]):
 			r.payBulk()
 		}
+
 		r.out = append(r.out, raw...)
 		switch op {
 		case opLoop:
@@ -311,6 +331,7 @@ func (r *rewriter) copy(code []byte) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -348,9 +369,11 @@ func instruction(c *cursor) (byte, error) {
 	default:
 		operands(c, op)
 	}
+
 	if c.bad {
 		return op, fmt.Errorf("%w: instruction 0x%02x is unknown or truncated", errBinary, op)
 	}
+
 	return op, nil
 }
 
@@ -397,6 +420,7 @@ func miscellaneous(c *cursor) {
 		c.bad = true
 		return
 	}
+
 	switch operation := c.byte(); operation {
 	case 0, 1, 2, 3, 4, 5, 6, 7:
 	case 8, 10, 12, 14:

@@ -51,6 +51,7 @@ func filterOf(calls []uint32) []unix.SockFilter {
 	answer := func(value uint32) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: value}
 	}
+
 	filter := []unix.SockFilter{
 		load(seccompArchitecture), equal(auditArchitecture, 1, 0), answer(unix.SECCOMP_RET_KILL_PROCESS),
 		load(seccompNumber),
@@ -58,9 +59,11 @@ func filterOf(calls []uint32) []unix.SockFilter {
 	if len(calls) > 250 {
 		panic("wasm: too many system calls for a seccomp BPF jump")
 	}
+
 	for i, call := range calls {
 		filter = append(filter, equal(call, uint8(len(calls)-i), 0))
 	}
+
 	return append(filter, answer(refuse), answer(unix.SECCOMP_RET_ALLOW))
 }
 
@@ -70,16 +73,20 @@ func confine(files bool) error {
 	if files {
 		calls = append(calls[:len(calls):len(calls)], callsFiles...)
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil && err != unix.EPERM {
 		return fmt.Errorf("set no_new_privs: %w", err) // EPERM: the first filter is already installed
 	}
+
 	filter := filterOf(calls)
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program))); errno != 0 {
 		return fmt.Errorf("install the seccomp filter: %w", errno)
 	}
+
 	return nil
 }

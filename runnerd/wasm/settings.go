@@ -87,6 +87,7 @@ func (s *Settings) check() error {
 	if s.MemoryPages == 0 || s.MemoryPages > pagesMax {
 		return fmt.Errorf("settings: invalid memory size of %d pages", s.MemoryPages)
 	}
+
 	hasCache := s.CacheDirectory != "" && len(s.CacheKey) > 0
 	if s.CompileOnly && (!hasCache || len(s.Volumes) > 0) {
 		return errors.New("settings: compile-only mode needs a cache directory and key")
@@ -94,11 +95,13 @@ func (s *Settings) check() error {
 	if s.Deterministic && len(s.Volumes) > 0 {
 		return errors.New("a deterministic module cannot have volumes: their contents are not part of an invocation's input")
 	}
+
 	for _, v := range s.Volumes {
 		if !path.IsAbs(v.Mount) || !path.IsAbs(v.Directory) {
 			return fmt.Errorf("settings: invalid volume %q at %q", v.Directory, v.Mount)
 		}
 	}
+
 	return nil
 }
 
@@ -108,10 +111,12 @@ func (s *Settings) File() (*os.File, error) {
 	if err != nil || len(raw) > settingsSizeMax {
 		return nil, fmt.Errorf("settings take %d bytes, expected at most %d", len(raw), settingsSizeMax)
 	}
+
 	fd, err := unix.MemfdCreate("colloid-wasm", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
 		return nil, fmt.Errorf("create memfd: %w", err)
 	}
+
 	file := os.NewFile(uintptr(fd), "settings")
 	if _, err = file.WriteAt(raw, 0); err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS,
@@ -121,6 +126,7 @@ func (s *Settings) File() (*os.File, error) {
 		file.Close()
 		return nil, fmt.Errorf("create memfd: %w", err)
 	}
+
 	return file, nil
 }
 
@@ -129,6 +135,7 @@ func readSettings(file io.ReaderAt) (*Settings, error) {
 	if err != nil {
 		return nil, fmt.Errorf("settings: %w", err)
 	}
+
 	s := &Settings{}
 	if err := json.Unmarshal(raw, s); err != nil {
 		return nil, fmt.Errorf("settings: %w", err)
@@ -136,6 +143,7 @@ func readSettings(file io.ReaderAt) (*Settings, error) {
 	if err := s.check(); err != nil {
 		return nil, err
 	}
+
 	return s, nil
 }
 

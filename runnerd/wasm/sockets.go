@@ -80,6 +80,7 @@ func (s sockets) export(ctx context.Context, runtime wazero.Runtime, builder waz
 	if err != nil {
 		return err
 	}
+
 	const poll = "poll_oneoff"
 	calls := s.calls()
 	calls[poll] = s.poll
@@ -91,19 +92,23 @@ func (s sockets) export(ctx context.Context, runtime wazero.Runtime, builder waz
 			for i := range definition.ParamTypes() {
 				p[i] = uint32(stack[i])
 			}
+
 			fd, isSocket := s[p[0]]
 			if !isSocket && name != poll {
 				fallback.Call(ctx, module, stack)
 				return
 			}
+
 			errno, known := wasiErrors[call(module.Memory(), fd, p[:])]
 			if stack[0] = errno; !known {
 				stack[0] = wasiIO
 			}
 		}
+
 		builder.NewFunctionBuilder().
 			WithGoModuleFunction(api.GoModuleFunc(handler), definition.ParamTypes(), definition.ResultTypes()).Export(name)
 	}
+
 	return nil
 }
 
@@ -134,13 +139,16 @@ func transfer(m api.Memory, fd int, p []uint32, result uint32, do func(int, [][]
 		buffer, ok = m.Read(binary.LittleEndian.Uint32(vectors), binary.LittleEndian.Uint32(vectors[4:]))
 		buffers = append(buffers, buffer)
 	}
+
 	if !ok {
 		return unix.EFAULT
 	}
+
 	n, err := do(fd, buffers)
 	if err != nil {
 		return err
 	}
+
 	return inBounds(m.WriteUint32Le(result, uint32(n)))
 }
 
@@ -167,8 +175,10 @@ func (s sockets) parseSubscriptions(raw []byte) (list []subscription, polls []un
 				entry.Events = unix.POLLOUT
 			}
 		}
+
 		list, polls = append(list, sub), append(polls, entry)
 	}
+
 	return list, polls
 }
 
@@ -176,10 +186,12 @@ func (s sockets) poll(m api.Memory, _ int, p []uint32) error {
 	if p[2] == 0 || p[2] > subscriptionsMax {
 		return unix.EINVAL
 	}
+
 	raw, ok := m.Read(p[0], p[2]*subscriptionSize)
 	if !ok {
 		return unix.EFAULT
 	}
+
 	list, polls := s.parseSubscriptions(raw)
 	first := slices.MinFunc(list, func(a, b subscription) int { return cmp.Compare(a.timeout, b.timeout) })
 	var events []byte
@@ -188,6 +200,7 @@ func (s sockets) poll(m api.Memory, _ int, p []uint32) error {
 		if _, err := unix.Ppoll(polls, &timeout, nil); err != nil && err != unix.EINTR {
 			return err
 		}
+
 		waited := time.Since(began)
 		for i, sub := range list {
 			if polls[i].Revents != 0 || sub.timeout <= waited {
@@ -195,5 +208,6 @@ func (s sockets) poll(m api.Memory, _ int, p []uint32) error {
 			}
 		}
 	}
+
 	return inBounds(m.Write(p[1], events) && m.WriteUint32Le(p[3], uint32(len(events)/eventSize)))
 }

@@ -42,6 +42,7 @@ func newCallStack(size int) (*callStack, error) {
 	if err != nil {
 		return nil, fmt.Errorf("set up the module's call stack: %w", err)
 	}
+
 	return &callStack{region, size}, nil
 }
 
@@ -56,18 +57,22 @@ func (s *callStack) give(function api.Function) error {
 		!strings.HasSuffix(value.Elem().Type().PkgPath(), "/wazevo") {
 		return nil
 	}
+
 	engine := value.Elem()
 	stack, top := engine.FieldByName("stack"), engine.FieldByName("stackTop")
 	context := engine.FieldByName("execCtx")
 	hasStack := stack.IsValid() && stack.Type() == reflect.TypeFor[[]byte]()
+
 	hasTop := top.IsValid() && top.Kind() == reflect.Uintptr
 	if !hasStack || !hasTop || context.Kind() != reflect.Struct {
 		return errEngine
 	}
+
 	bottom := context.FieldByName("stackBottomPtr")
 	if !bottom.IsValid() || bottom.Type() != reflect.TypeFor[*byte]() {
 		return errEngine
 	}
+
 	last := uintptr(unsafe.Pointer(&s.region[len(s.region)-1]))
 	*(*[]byte)(unsafe.Pointer(stack.UnsafeAddr())) = s.region
 	*(*uintptr)(unsafe.Pointer(top.UnsafeAddr())) = last &^ 15
@@ -95,11 +100,13 @@ func (w *worker) begin(ctx context.Context, instance api.Module) error {
 	if w.engine.module.Style == StyleFunctions {
 		names = append(names, initializeExport)
 	}
+
 	for _, name := range names {
 		function, err := w.exported(instance, name)
 		if err == nil && function != nil {
 			_, err = function.Call(ctx)
 		}
+
 		var exit *sys.ExitError
 		if errors.As(err, &exit) && exit.ExitCode() == 0 {
 			return nil // a clean proc_exit
@@ -109,5 +116,6 @@ func (w *worker) begin(ctx context.Context, instance api.Module) error {
 			return err
 		}
 	}
+
 	return nil
 }

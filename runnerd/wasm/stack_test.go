@@ -17,6 +17,7 @@ func residentKiB(t *testing.T) (now, most int) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for line := range strings.Lines(string(status)) {
 		name, rest, _ := strings.Cut(line, ":")
 		value, _ := strconv.Atoi(strings.TrimSuffix(strings.TrimSpace(rest), " kB"))
@@ -27,6 +28,7 @@ func residentKiB(t *testing.T) (now, most int) {
 			most = value
 		}
 	}
+
 	return now, most
 }
 
@@ -38,6 +40,7 @@ func TestEndlessRecursionIsATrap(t *testing.T) {
 		limit := (w.engine.stack.size + 8<<20) >> 10
 		_ = os.WriteFile("/proc/self/clear_refs", []byte("5"), 0) // reset VmHWM
 		before, _ := residentKiB(t)
+
 		for range 3 {
 			for function, argument := range map[string][]string{"rec": nil, "around": nil, "large": {"1"}} {
 				r := call(w, function, argument...)
@@ -50,6 +53,7 @@ func TestEndlessRecursionIsATrap(t *testing.T) {
 				}
 			}
 		}
+
 		after, most := residentKiB(t)
 		if most-before > limit || after-before > 4<<10 {
 			t.Errorf("%d KiB more, at most %d KiB more, expected at most 4096 and %d", after-before, most-before, limit)
@@ -73,6 +77,7 @@ func TestEndlessRecursionAtTheStart(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "cannot be instantiated: stack overflow") {
 		t.Fatal(err)
 	}
+
 	for _, change := range []func(*Settings){nil, deterministic} {
 		w := testWorker(t, fixture(t, "start_counts"), change)
 		for range 2 {
@@ -80,6 +85,7 @@ func TestEndlessRecursionAtTheStart(t *testing.T) {
 				t.Fatalf("errno %d, %q", r.Errno, r.Output)
 			}
 		}
+
 		if r := call(w, startSectionExport); r.Errno != invoke.ErrorNotFound || strings.Contains(string(r.Output), "start") &&
 			strings.Contains(string(r.Output), "it has colloid:") {
 			t.Errorf("errno %d, %q", r.Errno, r.Output)

@@ -35,9 +35,11 @@ func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 	if !w.engine.module.importsFrom(wasiModule) {
 		return nil
 	}
+
 	builder := runtime.NewHostModuleBuilder(wasiModule)
 	wasi_snapshot_preview1.NewFunctionExporter().ExportFunctions(builder)
 	const i32, i64 = api.ValueTypeI32, api.ValueTypeI64
+
 	refuse := func(name string, parameters ...api.ValueType) {
 		builder.NewFunctionBuilder().WithGoFunction(
 			api.GoFunc(func(_ context.Context, stack []uint64) { stack[0] = wasiPermission }),
@@ -48,19 +50,23 @@ func (w *worker) exportWASI(ctx context.Context, runtime wazero.Runtime) error {
 			refuse(name, i32, i32)
 		}
 	}
+
 	if !w.settings.may(capabilityClock) {
 		refuse("clock_time_get", i32, i64, i32)
 		refuse("clock_res_get", i32, i32)
 	}
+
 	// In deterministic mode, random_get is seeded from the inputs and needs no capability.
 	if !w.settings.may(capabilityRandom) && !w.settings.Deterministic {
 		refuse("random_get", i32, i32)
 	}
+
 	if len(w.sockets) > 0 {
 		if err := w.sockets.export(ctx, runtime, builder); err != nil {
 			return err
 		}
 	}
+
 	_, err := builder.Instantiate(ctx)
 	return err
 }
@@ -73,6 +79,7 @@ func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 	} else {
 		config = config.WithStdout(forbidden{}).WithStderr(forbidden{})
 	}
+
 	if w.settings.may(capabilityEnv) {
 		config = config.WithArgs(append([]string{w.settings.Workload}, w.settings.Arguments...)...)
 		for _, variable := range w.settings.Environment {
@@ -80,6 +87,7 @@ func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 			config = config.WithEnv(name, value)
 		}
 	}
+
 	config = w.clocks(config, seed)
 	files := wazero.NewFSConfig()
 	for _, volume := range w.settings.Volumes {
@@ -92,13 +100,16 @@ func (w *worker) instanceConfig(seed [32]byte) (wazero.ModuleConfig, error) {
 		}
 		files = files.(sysfs.FSConfig).WithSysFSMount(guarded, path.Clean(volume.Mount))
 	}
+
 	for i := range w.settings.Listeners { // reserves the descriptor in wazero's table
 		files = files.WithFSMount(embed.FS{}, fmt.Sprint("/.listener", i))
 	}
+
 	if w.settings.Listeners > 0 {
 		config = config.WithEnv("LISTEN_FDS", fmt.Sprint(w.settings.Listeners)).
 			WithEnv("LISTEN_FDS_FIRST_FD", fmt.Sprint(w.settings.firstListener()))
 	}
+
 	return config.WithFSConfig(files), nil
 }
 
@@ -113,6 +124,7 @@ func (w *worker) clocks(config wazero.ModuleConfig, seed [32]byte) wazero.Module
 			WithNanosleep(func(nanoseconds int64) { w.logical += max(0, nanoseconds) }).
 			WithRandSource(rand.NewChaCha8(seed))
 	}
+
 	return config.WithSysWalltime().WithSysNanotime().WithNanosleep(w.sleep).WithRandSource(systemRandom{})
 }
 
@@ -149,10 +161,12 @@ func (w *worker) seedOf(call *invoke.Invocation) (seed [32]byte) {
 		hash.Write(binary.BigEndian.AppendUint32(nil, uint32(len(part))))
 		hash.Write(part)
 	}
+
 	write([]byte(call.Function))
 	for _, argument := range call.Arguments {
 		write(argument)
 	}
+
 	write(binary.BigEndian.AppendUint64(nil, call.Clock))
 	hash.Sum(seed[:0])
 	return seed

@@ -19,6 +19,7 @@ var wasiProgram = sync.OnceValues(func() ([]byte, error) {
 		return nil, err
 	}
 	defer os.RemoveAll(directory)
+
 	path := filepath.Join(directory, "wasi.wasm")
 	command := exec.Command("go", "build", "-o", path, "./testdata/wasi")
 	command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=wasip1", "GOARCH=wasm")
@@ -26,6 +27,7 @@ var wasiProgram = sync.OnceValues(func() ([]byte, error) {
 	if err := command.Run(); err != nil {
 		return nil, err
 	}
+
 	return os.ReadFile(path)
 })
 
@@ -36,6 +38,7 @@ func wasiRun(t *testing.T, change func(*Settings), words ...string) (int, string
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := testWorker(t, binary, func(s *Settings) {
 		s.Arguments, s.MemoryPages = words, 1024
 		s.CacheDirectory, s.CacheKey = wasiCache, []byte("key")
@@ -43,12 +46,14 @@ func wasiRun(t *testing.T, change func(*Settings), words ...string) (int, string
 			change(s)
 		}
 	})
+
 	var output bytes.Buffer
 	w.stdout, w.stderr = &output, &output
 	code, err := w.runService(context.Background())
 	if err != nil {
 		output.WriteString(err.Error())
 	}
+
 	return code, output.String()
 }
 
@@ -85,6 +90,7 @@ func TestWASIFiles(t *testing.T) {
 	directory := t.TempDir()
 	volume := func(s *Settings) { s.Volumes = []Volume{{directory, "/data"}} }
 	code, output := wasiRun(t, volume, "files")
+
 	want := `seek 7
 read "789"
 pread 4 2345
@@ -98,6 +104,7 @@ exclusive true
 rmdir true
 gone true
 `
+
 	want = strings.NewReplacer("b true", "btrue", "link false", "linkfalse", "two false", "twofalse").Replace(want)
 	if code != 0 || output != want {
 		t.Errorf("exit %d\n%s\nexpected\n%s", code, output, want)
@@ -112,6 +119,7 @@ func TestWASIReadOnlyVolumes(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(directory, "file"), []byte("kept"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	code, output := wasiRun(t, func(s *Settings) {
 		s.Volumes = []Volume{{directory, "/data"}}
 		s.Capabilities &^= capabilityFSWrite
@@ -119,6 +127,7 @@ func TestWASIReadOnlyVolumes(t *testing.T) {
 	if code != 0 || output != "read \"kept\"\ntrue true true true true\n" {
 		t.Errorf("exit %d, %q", code, output)
 	}
+
 	code, output = wasiRun(t, func(s *Settings) {
 		s.Volumes = []Volume{{directory, "/data"}}
 		s.Capabilities &^= capabilityFSWrite | capabilityFSRead
@@ -138,16 +147,19 @@ func TestWASICannotEscapeVolume(t *testing.T) {
 	if err := os.WriteFile(secret, []byte("secret"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	for link, target := range map[string]string{"absolute": secret, "up": "../secret", "directory": "..", "loop": "loop"} {
 		if err := os.Symlink(target, filepath.Join(directory, link)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	_ = os.WriteFile(filepath.Join(directory, "own"), nil, 0o644)
 	code, output := wasiRun(t, func(s *Settings) { s.Volumes = []Volume{{directory, "/data"}} }, "escape")
 	if code != 0 {
 		t.Errorf("exit %d", code)
 	}
+
 	for line := range strings.Lines(output) {
 		if name, rest, _ := strings.Cut(line, " "); strings.HasPrefix(name, "/") || strings.HasPrefix(name, "..") {
 			if rest != "true true true\n" {
@@ -155,11 +167,13 @@ func TestWASICannotEscapeVolume(t *testing.T) {
 			}
 		}
 	}
+
 	for _, want := range []string{"absolute link true", "link up true", "hard link false", "rename out true"} {
 		if !strings.Contains(output, want) {
 			t.Errorf("output lacks %q:\n%s", want, output)
 		}
 	}
+
 	if content, _ := os.ReadFile(secret); string(content) != "secret" || strings.Contains(output, "walked to") {
 		t.Errorf("the secret holds %q now\n%s", content, output)
 	}
@@ -171,10 +185,12 @@ func TestWASIPreview1(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w := testWorker(t, binary, func(s *Settings) {
 		s.MemoryPages, s.CacheDirectory, s.CacheKey = 1024, wasiCache, []byte("key")
 		s.Environment = []string{"A=1", "B=two words", "C="}
 	})
+
 	run := func(name string) (int, string) {
 		var output bytes.Buffer
 		w.stdout, w.stderr = &output, &output
@@ -185,11 +201,13 @@ func TestWASIPreview1(t *testing.T) {
 		}
 		return code, output.String()
 	}
+
 	_, all := run("list")
 	names := strings.Fields(all)
 	if len(names) < 60 {
 		t.Fatalf("%d cases", len(names))
 	}
+
 	for _, name := range names {
 		t.Run(name, func(t *testing.T) {
 			directory := t.TempDir()

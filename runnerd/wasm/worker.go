@@ -73,10 +73,12 @@ func Main(first int) int {
 		}
 		os.Exit(0)
 	}()
+
 	code, err := serve(first)
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "%s%s\n", ReasonPrefix, strings.ReplaceAll(err.Error(), "\n", " "))
 	}
+
 	return code
 }
 
@@ -108,18 +110,22 @@ func serve(first int) (int, error) {
 	if err := confine(true); err != nil {
 		return ExitModule, err
 	}
+
 	w := newWorker(settings, os.Stderr)
 	w.sockets = sockets{}
 	for i := range settings.Listeners {
 		w.sockets[uint32(settings.firstListener()+i)] = first + ExtraCount + i
 	}
+
 	if settings.CompileOnly {
 		return w.compileOnly(first + ExtraModule)
 	}
+
 	guard := time.AfterFunc(compileTimeout, endSlowCompilation)
 	if err := w.load(first + ExtraModule); err != nil {
 		return ExitModule, err
 	}
+
 	guard.Stop()
 	if settings.Listeners > 0 && w.engine.module.Style != StyleService {
 		return ExitModule, errors.New("only a service (a module that exports _start) can serve a port: remove port")
@@ -130,6 +136,7 @@ func serve(first int) (int, error) {
 	if err := confine(len(settings.Volumes) > 0); err != nil {
 		return ExitModule, err
 	}
+
 	w.executor.Lock() // block invocations until the module is instantiated
 	listener := os.NewFile(uintptr(first+ExtraListener), "listener")
 	w.accept(listener, invoke.Hello{
@@ -139,22 +146,27 @@ func serve(first int) (int, error) {
 		w.refuseInvocations()
 		return w.runService(context.Background())
 	}
+
 	instance, err := w.instantiate(context.Background(), [32]byte{})
 	if err != nil {
 		return ExitModule, err
 	}
+
 	if settings.Deterministic {
 		_ = instance.Close(context.Background()) // created only to check that instantiation works
 	} else {
 		w.instance = instance
 	}
+
 	runtime.GC()
 	debug.FreeOSMemory()
 	w.executor.Unlock()
 	stoppable.Store(w)
+
 	for t := range w.queue {
 		w.perform(t)
 	}
+
 	return 0, nil
 }
 
@@ -181,9 +193,11 @@ func (w *worker) load(descriptor int) error {
 	if err != nil {
 		return fmt.Errorf("read the module: %w", err)
 	}
+
 	// The module's own memory is still unused, and a large compilation would otherwise spend its time in the GC.
 	limit := debug.SetMemoryLimit(-1)
 	defer debug.SetMemoryLimit(debug.SetMemoryLimit(max(limit, limit+int64(w.settings.MemoryPages)<<16*3/4)))
+
 	return w.open(context.Background(), binary, false)
 }
 
@@ -208,10 +222,12 @@ func (w *worker) runService(ctx context.Context) (int, error) {
 		return ExitModule, err
 	}
 	defer instance.Close(ctx)
+
 	function, err := w.exported(instance, startExport)
 	if err != nil {
 		return ExitModule, err
 	}
+
 	_, err = function.Call(ctx)
 	var exit *sys.ExitError
 	switch {
@@ -220,5 +236,6 @@ func (w *worker) runService(ctx context.Context) (int, error) {
 	case errors.As(err, &exit):
 		return int(exit.ExitCode() & 0xff), nil
 	}
+
 	return ExitTrap, fmt.Errorf("trapped: %s", firstLine(err))
 }

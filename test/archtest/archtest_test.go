@@ -29,15 +29,18 @@ func loadTree(t *testing.T) []file {
 	if parsedTree != nil {
 		return slices.Clone(parsedTree)
 	}
+
 	root, err := filepath.Abs("../..")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var files []file
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil {
 			return err
 		}
+
 		name := entry.Name()
 		if entry.IsDir() && path != root && (strings.HasPrefix(name, ".") || name == "testdata" || name == "bin") {
 			return fs.SkipDir
@@ -45,6 +48,7 @@ func loadTree(t *testing.T) []file {
 		if entry.IsDir() || !strings.HasSuffix(name, ".go") {
 			return nil
 		}
+
 		f, err := loadFile(root, path)
 		files = append(files, f)
 		return err
@@ -52,9 +56,11 @@ func loadTree(t *testing.T) []file {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	if len(files) < 10 {
 		t.Fatalf("only %d files found under %s", len(files), root)
 	}
+
 	parsedTree = slices.Clone(files)
 	return files
 }
@@ -67,15 +73,18 @@ func loadFile(root, path string) (file, error) {
 	if err != nil {
 		return file{}, err
 	}
+
 	relative, err := filepath.Rel(root, path)
 	if err != nil {
 		return file{}, err
 	}
+
 	positions := token.NewFileSet()
 	syntax, err := parser.ParseFile(positions, relative, text, parser.ParseComments)
 	if err != nil {
 		return file{}, err
 	}
+
 	return file{path: relative, pkg: filepath.ToSlash(filepath.Dir(relative)), syntax: syntax, positions: positions,
 		generated: ast.IsGenerated(syntax),
 		test:      strings.HasSuffix(relative, "_test.go")}, nil
@@ -88,6 +97,7 @@ func (f file) imports() map[string]string { // maps local names to import paths
 		if err != nil {
 			panic(fmt.Sprintf("%s: import %s: %v", f.path, spec.Path.Value, err))
 		}
+
 		name := path[strings.LastIndex(path, "/")+1:]
 		if name == "v2" {
 			name = filepath.Base(filepath.Dir(path))
@@ -95,8 +105,10 @@ func (f file) imports() map[string]string { // maps local names to import paths
 		if spec.Name != nil {
 			name = spec.Name.Name
 		}
+
 		found[name+" "+path] = path
 	}
+
 	return found
 }
 
@@ -107,6 +119,7 @@ func TestImportsPointDown(t *testing.T) {
 			t.Errorf("%s: package %s is in no layer: add it to layers in test/archtest/rules_test.go", f.path, f.pkg)
 			continue
 		}
+
 		for _, imported := range f.imports() {
 			target, ours := strings.CutPrefix(imported, module)
 			if !ours {
@@ -130,10 +143,12 @@ func checkImport(f file, layer int, path, target string) string {
 			}
 		}
 	}
+
 	targetLayer, targetPath := layerOf(target)
 	if targetLayer < layer || targetPath == path || f.test {
 		return ""
 	}
+
 	return fmt.Sprintf("imports point down, but layer %q is not below %q", targetPath, path)
 }
 
@@ -153,6 +168,7 @@ func TestPurePackagesDoNoIO(t *testing.T) {
 		if f.test || !slices.ContainsFunc(pure, func(p string) bool { return below(f.pkg, p) }) {
 			continue
 		}
+
 		names := map[string]string{}
 		for key, path := range f.imports() {
 			name, _, _ := strings.Cut(key, " ")
@@ -161,6 +177,7 @@ func TestPurePackagesDoNoIO(t *testing.T) {
 				t.Errorf("%s imports %s: pure packages do no I/O; pass the input as an argument", f.path, path)
 			}
 		}
+
 		ast.Inspect(f.syntax, func(node ast.Node) bool {
 			if problem := impureNode(node, names); problem != "" {
 				t.Errorf("%s: %s", f.positions.Position(node.Pos()), problem)
@@ -197,6 +214,7 @@ func impureNode(node ast.Node, names map[string]string) string {
 			return fmt.Sprintf("%s.%s: time and randomness come in as arguments", pkg.Name, n.Sel.Name)
 		}
 	}
+
 	return ""
 }
 
@@ -245,6 +263,7 @@ func TestRulesRejectViolations(t *testing.T) {
 			t.Errorf("%s imports %s: %q, want allowed=%v", c.from, c.to, problem, c.allowed)
 		}
 	}
+
 	for path, want := range map[string]bool{"os": true, "os/exec": true, "net": true, "net/http": true,
 		"net/netip": false, "golang.org/x/sys/unix": true, "math/rand": true, "math/rand/v2": false, "time": false} {
 		if impure(path) != want {
@@ -262,6 +281,7 @@ func TestTypesStaySmall(t *testing.T) {
 			methods[f.pkg+" "+owner]++
 		}
 	}
+
 	for owner, n := range methods {
 		if limit := max(limits[owner], 80); n > limit {
 			t.Errorf("%s has %d methods, want at most %d", owner, n, limit)

@@ -25,11 +25,13 @@ func TestExportedNamesHaveComments(t *testing.T) {
 			}
 		}
 	}
+
 	for _, name := range found {
 		if !slices.Contains(undocumented, name) {
 			t.Errorf("%s is exported and has no doc comment", name)
 		}
 	}
+
 	for _, name := range undocumented {
 		if !slices.Contains(found, name) {
 			t.Errorf("undocumented: %s is not needed any more", name)
@@ -50,6 +52,7 @@ func uncommented(declaration ast.Decl) []string {
 		}
 		return uncommentedGroup(d)
 	}
+
 	return nil
 }
 
@@ -71,6 +74,7 @@ func uncommentedGroup(d *ast.GenDecl) (names []string) {
 			}
 		}
 	}
+
 	return names
 }
 
@@ -87,6 +91,7 @@ func receiver(d *ast.FuncDecl) string {
 	if d.Recv == nil {
 		return ""
 	}
+
 	kind := d.Recv.List[0].Type
 	for {
 		switch k := kind.(type) {
@@ -116,14 +121,17 @@ const ( C = 1; D = 2 // units
 var ( E = 1; F = 2 )
 func Free[T any]() {}
 `
+
 	syntax, err := parser.ParseFile(token.NewFileSet(), "p.go", source, parser.ParseComments)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var found []string
 	for _, declaration := range syntax.Decls {
 		found = append(found, uncommented(declaration)...)
 	}
+
 	if want := []string{"A", "A.Do", "C", "Free"}; !slices.Equal(found, want) {
 		t.Errorf("found %v, want %v", found, want)
 	}

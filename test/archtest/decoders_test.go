@@ -41,11 +41,13 @@ func functionsOf(files []file) (all []*function) {
 		if f.generated {
 			continue
 		}
+
 		imports := map[string]string{}
 		for key, path := range f.imports() {
 			name, _, _ := strings.Cut(key, " ")
 			imports[name] = path
 		}
+
 		for _, declaration := range f.syntax.Decls {
 			if d, ok := declaration.(*ast.FuncDecl); ok && d.Body != nil {
 				all = append(all, &function{pkg: f.pkg, name: receiver(d) + d.Name.Name, path: f.path, syntax: d, imports: imports,
@@ -53,6 +55,7 @@ func functionsOf(files []file) (all []*function) {
 			}
 		}
 	}
+
 	return all
 }
 
@@ -61,6 +64,7 @@ func (f *function) isDecoder() bool {
 	if isReader(f.syntax) {
 		return false
 	}
+
 	if decoderName.MatchString(f.syntax.Name.Name) {
 		for _, parameter := range f.syntax.Type.Params.List {
 			if decoderInput.MatchString(types.ExprString(parameter.Type)) {
@@ -68,6 +72,7 @@ func (f *function) isDecoder() bool {
 			}
 		}
 	}
+
 	found := false
 	ast.Inspect(f.syntax.Body, func(node ast.Node) bool {
 		if call, ok := node.(*ast.CallExpr); ok && slices.Contains(decoderCalls, types.ExprString(call.Fun)) {
@@ -75,6 +80,7 @@ func (f *function) isDecoder() bool {
 		}
 		return !found
 	})
+
 	return found
 }
 
@@ -100,6 +106,7 @@ func reach(from *function, all map[string][]*function) map[*function]bool {
 			}
 		}
 	}
+
 	return reached
 }
 
@@ -108,6 +115,7 @@ func (f *function) names() []string {
 	if f.uses != nil {
 		return f.uses
 	}
+
 	f.uses = []string{}
 	ast.Inspect(f.syntax.Body, func(node ast.Node) bool {
 		switch n := node.(type) {
@@ -121,8 +129,10 @@ func (f *function) names() []string {
 				}
 			}
 		}
+
 		return true
 	})
+
 	slices.Sort(f.uses)
 	f.uses = slices.Compact(f.uses)
 	return f.uses
@@ -143,7 +153,7 @@ func isTarget(f *function) bool {
 }
 
 // notShipped are packages whose input comes from tests and developers.
-var notShipped = []string{"test/bench", "test/e2e", "examples", "test/archtest", "test/invariants", "test/testreport", 
+var notShipped = []string{"test/bench", "test/e2e", "examples", "test/archtest", "test/invariants", "test/testreport",
 	"test/chaos", "test/cluster", "test/demo", "test/vm", "internal/testenv",
 	"runnerd/image/imagetest", "runnerd/runnerdtest", "runnerd/sandbox/escape", "cmd/colloid-sim", "cmd/colloid-lab"}
 
@@ -163,6 +173,7 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 	named := byName(functions)
 	decoders := decodersOf(functions)
 	listed := map[string]bool{}
+
 	for _, target := range functions {
 		if isTarget(target) {
 			for f := range reach(target, named) {
@@ -170,6 +181,7 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 			}
 		}
 	}
+
 	for name, reason := range unfuzzed {
 		f := decoders[name]
 		switch {
@@ -178,11 +190,14 @@ func TestEveryDecoderHasAFuzzTarget(t *testing.T) {
 		case reason == "":
 			t.Errorf("unfuzzed: %s: why?", name)
 		}
+
 		if to, hands := strings.CutPrefix(reason, delegatesTo); f != nil && hands && !mentions(f, to) {
 			t.Errorf("unfuzzed: %s does not delegate to %s", name, to)
 		}
+
 		listed[name] = true
 	}
+
 	for name, f := range decoders {
 		if !listed[name] {
 			t.Errorf("%s: %s parses external input: write a fuzz target that reaches it, "+
@@ -220,6 +235,7 @@ func TestEveryFuzzTargetChecksSomething(t *testing.T) {
 			t.Errorf("%s: %s has no assertions: check a property of the result, such as a round trip", f.path, f.name)
 		}
 	}
+
 	if targets < 50 {
 		t.Errorf("only %d targets found", targets)
 	}
@@ -236,6 +252,7 @@ func checksSomething(f *function, helpers map[string][]*function) bool {
 		if selector, ok := call.Fun.(*ast.SelectorExpr); !ok || selector.Sel.Name != "Fuzz" {
 			return !found
 		}
+
 		ast.Inspect(call, func(node ast.Node) bool {
 			switch n := node.(type) {
 			case *ast.SelectorExpr:
@@ -245,10 +262,13 @@ func checksSomething(f *function, helpers map[string][]*function) bool {
 					found = found || slices.ContainsFunc(failures, func(name string) bool { return mentions(helper, name) })
 				}
 			}
+
 			return !found
 		})
+
 		return false
 	})
+
 	return found
 }
 
@@ -262,23 +282,28 @@ func (r *R) Read(p []byte) (int, error) { return 0, nil }
 func (r *R) receive(p []byte) { r.count++ }
 func other(raw []byte) {}
 `, false)
+
 	target := source(t, `package p
 	func FuzzA(f *testing.F) { f.Fuzz(func(t *testing.T, raw []byte) { if parseA(raw) > 0 { t.Fatal(raw) } }) }
 	func FuzzNothing(f *testing.F) { f.Fatal(); f.Fuzz(func(t *testing.T, raw []byte) { parseA(raw) }) }
 `, true)
+
 	functions := functionsOf([]file{f, target})
 	var found []string
 	for name := range decodersOf(functions) {
 		found = append(found, name)
 	}
+
 	slices.Sort(found)
 	if want := []string{"p R.receive", "p look", "p parseA", "p parseB"}; !slices.Equal(found, want) {
 		t.Errorf("found %v, want %v", found, want)
 	}
+
 	targets := slices.DeleteFunc(slices.Clone(functions), func(f *function) bool { return !isTarget(f) })
 	if len(targets) != 2 || !checksSomething(targets[0], nil) || checksSomething(targets[1], nil) {
 		t.Errorf("targets %v", targets)
 	}
+
 	reached := reach(targets[0], byName(functions))
 	for _, f := range functions {
 		if want := f.name == "parseA" || f.name == "parseB" || f.name == "FuzzA"; reached[f] != want {

@@ -16,6 +16,7 @@ func direct(t *testing.T, path string) (modules []string) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	block := false
 	for line := range strings.SplitSeq(string(text), "\n") {
 		one, single := strings.CutPrefix(line, "require ")
@@ -28,6 +29,7 @@ func direct(t *testing.T, path string) (modules []string) {
 			modules = append(modules, strings.Fields(one)[0])
 		}
 	}
+
 	return modules
 }
 
@@ -36,11 +38,13 @@ func TestEveryDependencyIsExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, path := range []string{root + "go.mod", root + "test/bench/go.mod"} {
 		modules := direct(t, path)
 		if len(modules) == 0 {
 			t.Errorf("no requirements found in %s", path)
 		}
+
 		for _, module := range modules {
 			if !strings.Contains(string(text), "\n| `"+module+"` |") {
 				t.Errorf("docs/dependencies.md does not explain %s, required by %s", module, path)
@@ -57,15 +61,18 @@ func TestBinariesLinkDocumentedModules(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	lines := programLine.FindAllStringSubmatch(string(text), -1)
 	if len(lines) != 3 {
 		t.Fatalf("docs/dependencies.md lists %d programs, want 3", len(lines))
 	}
+
 	for _, line := range lines {
 		var listed []string
 		for _, match := range codeSpan.FindAllStringSubmatch(line[2], -1) {
 			listed = append(listed, match[1])
 		}
+
 		command := exec.Command("go", "list", "-deps", "-f", "{{with .Module}}{{.Path}}{{end}}", "./cmd/"+line[1])
 		command.Dir = root
 		command.Stderr = os.Stderr
@@ -73,6 +80,7 @@ func TestBinariesLinkDocumentedModules(t *testing.T) {
 		if err != nil {
 			t.Fatalf("go list: %v", err)
 		}
+
 		linked := strings.Fields(string(output))
 		slices.Sort(linked)
 		linked = slices.DeleteFunc(slices.Compact(linked), func(m string) bool { return m+"/" == module })

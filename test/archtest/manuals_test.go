@@ -35,6 +35,7 @@ func loadManuals(t *testing.T) []manual {
 		}
 		paths = append(paths, found...)
 	}
+
 	var manuals []manual
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
@@ -43,6 +44,7 @@ func loadManuals(t *testing.T) []manual {
 		}
 		manuals = append(manuals, parseManual(strings.TrimPrefix(path, root), string(text)))
 	}
+
 	return manuals
 }
 
@@ -50,12 +52,14 @@ func parseManual(path, text string) manual {
 	m := manual{path: path, text: text}
 	var block, prose []string
 	fenced, plain := false, false
+
 	end := func() {
 		if len(block) > 0 {
 			m.blocks = append(m.blocks, strings.Join(block, "\n"))
 		}
 		block = nil
 	}
+
 	for line := range strings.SplitSeq(text, "\n") {
 		fence := strings.HasPrefix(line, "```")
 		switch {
@@ -74,10 +78,12 @@ func parseManual(path, text string) manual {
 			prose = append(prose, line)
 		}
 	}
+
 	end()
 	for _, match := range codeSpan.FindAllStringSubmatch(strings.Join(prose, "\n"), -1) {
 		m.spans = append(m.spans, match[1])
 	}
+
 	return m
 }
 
@@ -106,6 +112,7 @@ func TestManualsShowCommandsThatParse(t *testing.T) {
 				}
 			}
 		}
+
 		for _, span := range strings.Split(strings.Join(m.spans, " | "), " | ") {
 			if words := strings.Fields(span); len(words) > 1 && words[0] == "colloid" {
 				checked++
@@ -115,6 +122,7 @@ func TestManualsShowCommandsThatParse(t *testing.T) {
 			}
 		}
 	}
+
 	if checked < 30 {
 		t.Errorf("only %d commands found", checked)
 	}
@@ -145,6 +153,7 @@ func TestEveryPackageIsDescribed(t *testing.T) {
 	for _, f := range loadTree(t) {
 		commented[f.pkg] = commented[f.pkg] || f.syntax.Doc != nil
 	}
+
 	for pkg, ok := range commented {
 		if !ok {
 			t.Errorf("%s has no package comment", pkg)
@@ -170,16 +179,19 @@ func checkSynopsis(words []string) error {
 	if strings.HasPrefix(words[0], "-") || strings.HasPrefix(words[0], "[") {
 		words = slices.Insert(slices.Clone(words), 0, "")
 	}
+
 	name, _, _ := strings.Cut(words[0], "|")
 	usage, known := cli.Usage(name)
 	if !known {
 		return fmt.Errorf("no command %q", name)
 	}
+
 	if len(words) > 1 {
 		if below, is := cli.Usage(name + " " + words[1]); is && name != "" {
 			usage = below
 		}
 	}
+
 	for _, word := range words[1:] {
 		flag := strings.TrimRight(strings.TrimLeft(word, "["), "].,")
 		flag, _, _ = strings.Cut(flag, "=")
@@ -187,6 +199,7 @@ func checkSynopsis(words []string) error {
 			return fmt.Errorf("no flag %s", flag)
 		}
 	}
+
 	return nil
 }
 
@@ -197,6 +210,7 @@ func TestManualsNameTargetsThatExist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, m := range loadManuals(t) {
 		for _, code := range append(m.blocks, m.spans...) {
 			for _, line := range shellLines(code) {
@@ -227,12 +241,14 @@ func TestManualsNamePathsThatExist(t *testing.T) {
 				paths = append(paths, span)
 			}
 		}
+
 		for _, path := range paths {
 			found, err := filepath.Glob(root + path)
 			if (err != nil || len(found) == 0) && !slices.Contains(notPaths, path) {
 				t.Errorf("%s names %s, which does not exist", m.path, path)
 			}
 		}
+
 		for _, match := range markedLink.FindAllStringSubmatch(m.text, -1) {
 			if problem := checkLink(m, match[1]); problem != "" {
 				t.Errorf("%s links to %s: %s", m.path, match[1], problem)
@@ -245,6 +261,7 @@ func checkLink(m manual, link string) string {
 	if strings.Contains(link, "://") {
 		return ""
 	}
+
 	path, anchor, _ := strings.Cut(link, "#")
 	text := m.text
 	if path != "" {
@@ -256,17 +273,21 @@ func checkLink(m manual, link string) string {
 		if anchor == "" || info.IsDir() {
 			return ""
 		}
+
 		raw, err := os.ReadFile(target)
 		if err != nil {
 			return err.Error()
 		}
+
 		text = string(raw)
 	}
+
 	for _, match := range heading.FindAllStringSubmatch(text, -1) {
 		if anchorOf(match[1]) == anchor {
 			return ""
 		}
 	}
+
 	return "there is no such heading"
 }
 
@@ -303,6 +324,7 @@ func TestManualsCiteExistingTests(t *testing.T) {
 			}
 		}
 	}
+
 	for _, m := range loadManuals(t) {
 		for _, name := range testName.FindAllString(m.text, -1) {
 			if !functions[name] {
@@ -318,6 +340,7 @@ func TestManualChecksRejectErrors(t *testing.T) {
 		append(shellLines(m.blocks[0]), shellLines(m.blocks[1])...), want) {
 		t.Errorf("commands %q", append(shellLines(m.blocks[0]), shellLines(m.blocks[1])...))
 	}
+
 	for line, good := range map[string]bool{"get a -o json": true, "get": false, "get a -o xml": false, "fly a": false,
 		"get a --what": false, "apply a": false, "": true, "lock": true, "lock a": false, "connect a --merge": true,
 		"completion bash": true, "help exit-codes": true} {
@@ -325,12 +348,14 @@ func TestManualChecksRejectErrors(t *testing.T) {
 			t.Errorf("colloid %s: %v, want good=%v", line, err, good)
 		}
 	}
+
 	for line, good := range map[string]bool{"get KEY [-o json]": true, "get KEY [-x]": false, "fly KEY": false,
 		"completion bash|zsh": true, "apply -f FILE [--set NAME=VALUE]": true, "--bind ADDR": true, "--bend ADDR": false} {
 		if err := checkSynopsis(strings.Fields(line)); (err == nil) != good {
 			t.Errorf("synopsis %s: %v, want good=%v", line, err, good)
 		}
 	}
+
 	for link, good := range map[string]bool{"#a-b": true, "#b": false, "../README.md": true, "none.md": false} {
 		if problem := checkLink(m, link); (problem == "") != good {
 			t.Errorf("link %s: %q", link, problem)

@@ -34,10 +34,12 @@ func typeCheck(t *testing.T, system, architecture, pattern string) {
 	list.Dir = "../.."
 	list.Env = append(os.Environ(), "GOOS="+system, "GOARCH="+architecture, "CGO_ENABLED=0")
 	list.Stderr = os.Stderr
+
 	output, err := list.Output()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	positions, checked := token.NewFileSet(), map[string]*types.Package{"unsafe": types.Unsafe}
 	for packages := json.NewDecoder(bytes.NewReader(output)); packages.More(); { // dependencies come first
 		var p struct {
@@ -51,6 +53,7 @@ func typeCheck(t *testing.T, system, architecture, pattern string) {
 		if checked[p.ImportPath] != nil {
 			continue
 		}
+
 		var files []*ast.File
 		for _, name := range p.GoFiles {
 			file, err := parser.ParseFile(positions, filepath.Join(p.Dir, name), nil, parser.SkipObjectResolution)
@@ -59,6 +62,7 @@ func typeCheck(t *testing.T, system, architecture, pattern string) {
 			}
 			files = append(files, file)
 		}
+
 		config := types.Config{
 			IgnoreFuncBodies: !strings.HasPrefix(p.ImportPath, module),
 			Sizes:            types.SizesFor("gc", architecture),

@@ -178,5 +178,6 @@ func layerOf(pkg string) (layer int, path string) {
 			}
 		}
 	}
+
 	return layer, path
 }

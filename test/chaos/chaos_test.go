@@ -40,23 +40,28 @@ func TestVerifyRejectsChanges(t *testing.T) {
 	directory := t.TempDir()
 	report := Report{Results: []Result{{Scenario: Scenarios[0], Verdict: Fail, Reason: "<\xff>",
 		Measurements: map[string]int64{"requests": 70}}}}
+
 	sign := func(name string) (text, signer string) {
 		key, err := LoadKey(filepath.Join(directory, name))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		path := filepath.Join(directory, "report")
 		if err := report.Write(path, key); err != nil {
 			t.Fatal(err)
 		}
+
 		raw, _ := os.ReadFile(path)
 		return string(raw), report.Signer.String()
 	}
+
 	_, signer := sign("key")
 	text, _ := sign("key")
 	if _, err := Verify([]byte(text), signer); err != nil {
 		t.Fatal(err)
 	}
+
 	resigned, other := sign("other")
 	for name, changed := range map[string]string{
 		"verdict":       strings.Replace(text, `"fail"`, `"pass"`, 1),
@@ -77,6 +82,7 @@ func TestGuideListsEveryScenario(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, s := range Scenarios {
 		if row := "| `" + s.Name + "` | " + s.Fault + " | " + s.Invariant + " |"; !strings.Contains(string(guide), row) {
 			t.Errorf("the guide lacks the row\n%s", row)

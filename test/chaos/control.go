@@ -56,6 +56,7 @@ func (r *run) writeContinuously(cell *cluster.Cell, count *atomic.Int32) (stop f
 	var names []string
 	var gap time.Duration
 	arguments := append(r.writing("${NAME}"), "--set")
+
 	writer.Go(func() {
 		for n, last := 0, time.Now(); !stopped.Load(); n++ {
 			name := fmt.Sprint("write-", n)
@@ -65,6 +66,7 @@ func (r *run) writeContinuously(cell *cluster.Cell, count *atomic.Int32) (stop f
 			}
 		}
 	})
+
 	r.cleanup = append(r.cleanup, func() { stop() })
 	return func() ([]string, time.Duration) {
 		stopped.Store(true)
@@ -86,6 +88,7 @@ func leaderCrash(r *run) {
 		want := count.Load() + 5
 		return func() error { return expect(count.Load() >= want, "only %d writes succeeded", count.Load()) }
 	}
+
 	r.await(fiveMore())
 	r.inject("power off the leader, "+leader.Name, leader.PowerOff)
 	r.eventually("writes resume", fiveMore())
@@ -98,6 +101,7 @@ func leaderCrash(r *run) {
 		missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return hasWorkload(s, name) })
 		return expect(len(missing) == 0, "lacks %v", missing)
 	}, r.Cells...))
+
 	r.eventually("the ledger lists them once and in order", func() error {
 		entries, err := r.ledger()
 		var got []string
@@ -108,6 +112,7 @@ func leaderCrash(r *run) {
 		}
 		return errors.Join(err, expect(slices.Equal(got, names), "it lists %v, want %v", got, names))
 	})
+
 	export := filepath.Join(r.Directory, "ledger")
 	r.await(r.prints(client, 0, "", "audit", "export", export))
 	r.check("the ledger verifies offline", r.prints(client, 0, "", "audit", "verify", "--ledger", export, "--root", root)())
@@ -126,6 +131,7 @@ func controlPlaneOutage(r *run) {
 	for i := range r.Cells {
 		r.must(r.WriteHelperPolicy(i, "trust", "root "+root+"\nmax-age 15s\n"))
 	}
+
 	victim, count := r.deploySite()
 	others := r.Except(victim)
 	check := r.undisturbed(others...)
@@ -133,12 +139,14 @@ func controlPlaneOutage(r *run) {
 	r.check("a write fails clearly", r.prints(others[0], 1, "no quorum", r.writing("refused")...)())
 	r.eventually("hosts report a stale bundle", r.judges(func(b *api.BundleStatus) bool { return !b.Fresh }, r.Cells...))
 	r.failsOver(victim, count, "power off", victim.PowerOff)
+
 	r.eventually("observations wait in the outbox", func() error {
 		return expect(slices.ContainsFunc(others, func(cell *cluster.Cell) bool {
 			outbox := r.status(cell).Outbox
 			return outbox != nil && outbox.Buffered > 0
 		}), "no cell has a buffered observation")
 	})
+
 	for _, cell := range r.Cells {
 		r.must(expect(len(cell.Running("controld")) == 0, "controld is running on %s", cell.Name))
 	}
@@ -148,12 +156,14 @@ func controlPlaneOutage(r *run) {
 		r.reports(func(s *api.Status) error {
 			return expect(hasWorkload(s, "accepted") && !hasWorkload(s, "refused"), "the workloads are %+v", s.Workloads)
 		}, others...))
+
 	r.elapsed("recovery")
 	r.eventually("observations reach the ledger marked as buffered", func() error {
 		entries, err := r.ledger("--observations")
 		return errors.Join(err, expect(slices.ContainsFunc(entries, func(e entry) bool { return e.Buffered }),
 			"none of %d observations is marked", len(entries)))
 	})
+
 	check()
 }
 
@@ -180,6 +190,7 @@ func clockSkew(r *run) {
 		r.skew(others[0], offset)
 		r.skew(others[1], -offset)
 	}
+
 	skewed := r.judges(func(b *api.BundleStatus) bool { return b.Skewed && b.Trusted && b.Fresh }, others...)
 	skewBoth(time.Hour)
 	r.eventually("hosts report skew, not staleness", skewed, r.prints(owner, 3, "clock skew", "status"))

@@ -49,6 +49,7 @@ func daemonRestart(r *run) {
 			r.await(r.healthy)
 		}
 	}
+
 	r.recovers(r.prints(r.Cells[0], 0, "spread.web unchanged", r.applying(r.web(3, 1))...))
 	r.sleep(3 * time.Second) // a booting cell stops nothing before it has settled
 	check()
@@ -64,6 +65,7 @@ func (r *run) signal(cell *cluster.Cell, program string, signal unix.Signal) con
 		}
 		return errors.Join(err, expect(n > 0, "%s is not running on %s", program, cell.Name))
 	})
+
 	return func() error {
 		for pid := range cell.Running(program) {
 			if old[pid] == nil {
@@ -140,11 +142,13 @@ func outOfMemory(r *run) {
 	check := r.undisturbed(r.Cells...)
 	leak := fmt.Sprintf("spread leak { process %s; args leak; mem 32mb; constraint number=0 }", r.Program("misbehave"))
 	r.inject("start a memory leak", r.prints(cell, 0, "", r.applying(leak)...))
+
 	r.eventually("the workload is killed at its limit and restarted", r.reports(func(s *api.Status) error {
 		return expect(slices.ContainsFunc(s.Workloads, func(w api.WorkloadStatus) bool {
 			return w.Key == "spread.leak" && len(w.Instances) == 1 && w.Instances[0].OOMKills >= 2
 		}), "the workloads are %+v", s.Workloads)
 	}, cell))
+
 	r.elapsed("second_kill")
 	r.eventually("other cells name the cause", r.prints(r.Cells[1], anyExit, "memory limit of 32 MiB", "status"))
 	check()
@@ -157,6 +161,7 @@ func interruptedDeployment(r *run) {
 	stop := r.load(r.Cells...)
 	r.apply(r.Cells[0], r.web(4, 2, pace))
 	var updated *cluster.Cell
+
 	r.await(func() (err error) {
 		for _, updated = range r.Cells {
 			if err = r.serving(1, 2, updated)(); err == nil {
@@ -165,6 +170,7 @@ func interruptedDeployment(r *run) {
 		}
 		return err
 	})
+
 	r.inject("power off the applying cell and the first updated one", func() error {
 		return errors.Join(updated.PowerOff(), r.Cells[0].PowerOff())
 	})
@@ -173,9 +179,11 @@ func interruptedDeployment(r *run) {
 	r.check("replicas are not all replaced at once", expect(finished() != nil, "the update is already complete"))
 	r.eventually("the update completes", finished)
 	r.elapsed("update")
+
 	for _, cell := range slices.Compact([]*cluster.Cell{r.Cells[0], updated}) {
 		r.powerOn(cell)
 	}
+
 	r.recovers(r.serving(4, 2, r.Cells...))
 	r.check("some replica always answers", stop())
 }

@@ -52,6 +52,7 @@ func (p postgres) current() error {
 	for _, e := range entries {
 		fmt.Fprintln(&want, e.Hash)
 	}
+
 	got, failure := p.output("psql", "-XAt", "-d", p.url(),
 		"-c", "SELECT hash FROM colloid_ledger WHERE chain = 'change' ORDER BY number")
 	p.result.Measurements["ledger_changes"] = int64(len(entries))
@@ -64,21 +65,25 @@ func mirrorOutage(r *run) {
 	if path, err := exec.LookPath("initdb"); err == nil {
 		found = append(found, path)
 	}
+
 	r.need(len(found) > 0, "PostgreSQL")
 	r.startControlled()
 	p := postgres{r, filepath.Dir(found[0]), filepath.Join(r.Directory, "postgres")}
 	r.must(os.Mkdir(p.data, 0o700), os.Chown(p.data, nobody, nobody))
 	_, err := p.output("initdb", "--username=lab", "--no-sync")
 	r.must(err, os.WriteFile(filepath.Join(p.data, "pg_hba.conf"), []byte("host all lab samenet trust\n"), 0o600))
+
 	crash := p.serve()
 	for i, cell := range r.Cells {
 		r.must(r.WriteHelperPolicy(i, "controld", fmt.Sprintf("%smirror %q\n", cell.ControlPolicy(), p.url())))
 	}
+
 	alarm := func(want bool) condition {
 		return r.reports(func(s *api.Status) error {
 			return expect(strings.Contains(fmt.Sprint(s.Alarms), "mirror") == want, "the alarms are %v", s.Alarms)
 		}, r.Cells...)
 	}
+
 	r.deploy(3)
 	r.await(p.current, alarm(false))
 	check := r.undisturbed(r.Cells...)
@@ -89,6 +94,7 @@ func mirrorOutage(r *run) {
 	for _, cell := range r.Cells {
 		err = errors.Join(err, r.prints(cell, 0, "", r.writing(cell.Name)...)())
 	}
+
 	r.check("writes do not need the mirror", err)
 	p.serve()
 	r.eventually("the mirror catches up", p.current, alarm(false))

@@ -109,6 +109,7 @@ func (r *run) staysAlive(duration time.Duration) {
 			}), "the cells are %+v", s.Cells)
 		}, r.Cells...)()
 	}
+
 	r.check("no live cell is declared dead", err)
 }
 
@@ -118,12 +119,14 @@ func packetLoss(r *run) {
 	owner := r.deployDB()
 	check := r.undisturbed(r.Cells...)
 	var total, dropped, delayed atomic.Int64
+
 	for _, cell := range r.Cells {
 		r.intercept(cell, func(frame []byte, forward func([]byte)) {
 			if !datagramTo(cell, frame) {
 				forward(frame)
 				return
 			}
+
 			total.Add(1)
 			switch percent := rand.N(100); {
 			case percent < 10:
@@ -136,6 +139,7 @@ func packetLoss(r *run) {
 			}
 		})
 	}
+
 	data := r.writeData(owner, 512<<10)
 	count := r.commit(owner)
 	r.elapsed("snapshot")
@@ -157,6 +161,7 @@ func replayAndForgery(r *run) {
 		frame []byte
 		send  func([]byte)
 	}
+
 	captured := make(chan capture, 2*attacks)
 	r.intercept(target, func(frame []byte, forward func([]byte)) {
 		forward(frame)
@@ -168,10 +173,12 @@ func replayAndForgery(r *run) {
 			}
 		}
 	})
+
 	r.await(func() error {
 		r.apply(r.Cells[0], r.web(3, 1, fmt.Sprint("priority ", len(captured))))
 		return expect(len(captured) == cap(captured), "captured only %d datagrams", len(captured))
 	})
+
 	attack := func(kind string, alter func(frame []byte)) {
 		before := r.metric(target, "datagrams_unsealed_total")
 		for range attacks {
@@ -179,12 +186,14 @@ func replayAndForgery(r *run) {
 			alter(c.frame)
 			c.send(c.frame)
 		}
+
 		r.eventually("every "+kind+" datagram is rejected", func() error {
 			rejected := r.metric(target, "datagrams_unsealed_total") - before
 			r.result.Measurements[kind+"_sent"], r.result.Measurements[kind+"_rejected"] = attacks, rejected
 			return expect(rejected == attacks, "%d were sent and %d rejected", attacks, rejected)
 		})
 	}
+
 	attack("replayed", func([]byte) {})
 	attack("forged", func(frame []byte) {
 		// An unused counter passes the replay window, so only authentication can reject the datagram.
@@ -192,6 +201,7 @@ func replayAndForgery(r *run) {
 		binary.BigEndian.PutUint64(counter, binary.BigEndian.Uint64(counter)+2000)
 		clear(frame[offsetChecksum:offsetPayload])
 	})
+
 	r.staysAlive(5 * time.Second)
 	check()
 }

@@ -53,6 +53,7 @@ func (r *run) startWriters() *journal {
 	ctx, cancel := context.WithCancel(r.ctx)
 	var writers sync.WaitGroup
 	r.cleanup = append(r.cleanup, func() { cancel(); writers.Wait() })
+
 	for _, cell := range r.Cells {
 		writers.Go(func() {
 			client := r.HTTP(2 * time.Second)
@@ -66,10 +67,12 @@ func (r *run) startWriters() *journal {
 						j.mutex.Unlock()
 					}
 				}
+
 				time.Sleep(50 * time.Millisecond)
 			}
 		})
 	}
+
 	return j
 }
 
@@ -100,6 +103,7 @@ func (r *run) randomOverlap(random *rand.Rand, cell *cluster.Cell) *overlap {
 		{name: "reboot", disconnects: true, cause: cell.PowerOff, repair: func() error { return r.boot(cell) }},
 		{name: "full disk", cause: func() error { return fillDisk(cell) }, repair: func() error { return freeDisk(cell) }},
 	}
+
 	o := choices[random.IntN(len(choices))]
 	o.name += " of " + cell.Name
 	o.start = random.Float64()
@@ -118,6 +122,7 @@ func (r *run) endOverlap(after, outage time.Duration, roundBegan time.Time, poli
 	case policy == "ap": // a single replica decides, and it cannot tell the two faults apart
 		return time.Since(roundBegan)
 	}
+
 	return max(outage, time.Since(o.began))
 }
 
@@ -138,6 +143,7 @@ func (r *run) lasting(length time.Duration, cause, repair func() error) time.Dur
 		_, err := cluster.WaitVolume(r.ctx, r.Except(r.replaced), volume, "ok", "degraded", "conflict")
 		r.check("another cell takes over", err)
 	}
+
 	r.must(repair())
 	return time.Since(began)
 }
@@ -189,6 +195,7 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 	reboot := func(_, victim *cluster.Cell, length time.Duration) time.Duration {
 		return r.lasting(length, victim.PowerOff, func() error { return r.boot(victim) })
 	}
+
 	oneWay := func(_, victim *cluster.Cell, length time.Duration) time.Duration {
 		return r.lasting(length, func() (err error) {
 			if random.IntN(2) == 0 {
@@ -200,10 +207,12 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 			return err
 		}, r.Heal)
 	}
+
 	fullDisk := func(_, victim *cluster.Cell, length time.Duration) time.Duration {
 		r.withFullDisks([]*cluster.Cell{victim}, func() { r.hold(length) })
 		return 0
 	}
+
 	// The replicas fall behind by more than max_loss before the owner is cut off.
 	staleReplicas := func(owner, _ *cluster.Cell, length time.Duration) (outage time.Duration) {
 		r.withFullDisks(r.Except(owner), func() {
@@ -212,11 +221,13 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 		})
 		return r.lasting(length, func() error { return nil }, owner.Heal)
 	}
+
 	drain := func(_, victim *cluster.Cell, _ time.Duration) time.Duration {
 		r.await(r.prints(victim, 0, "", "drain", victim.Name))
 		r.colloid(victim, "uncordon", victim.Name)
 		return 0
 	}
+
 	return []faultRound{
 		{name: "blip", fences: true, single: true, play: blip},
 		{name: "reboot", fences: true, single: true, play: reboot},
@@ -237,11 +248,13 @@ func (r *run) settledVolume() (owner *cluster.Cell, v api.VolumeStatus) {
 		if v = r.status(owner).Volumes[0]; v.AtRisk.From.Before(r.faulted) {
 			return fmt.Errorf("nothing has been committed since the fault: %+v", v)
 		}
+
 		return r.reports(func(s *api.Status) error {
 			agrees := len(s.Volumes) == 1 && s.Volumes[0].Epoch == v.Epoch && len(s.Volumes[0].Losses) == len(v.Losses)
 			return expect(agrees && s.Volumes[0].Serving, "the volume is %+v, but %+v on its owner", s.Volumes, v)
 		}, r.Cells...)()
 	})
+
 	return owner, v
 }
 
@@ -270,6 +283,7 @@ func (r *run) checkLoss(fault string, outage time.Duration, lost []acknowledged,
 			unreported = fmt.Errorf("%s of %v is lost, but status reports only %v", w.entry, w.began.UTC(), v.Losses)
 		}
 	}
+
 	r.check(fault+": the loss is within the volume's settings and is reported", unreported,
 		expect(len(lost) == 0 || outage+heartbeats >= failoverAfter, "an outage of %v lost %d writes", outage, len(lost)),
 		expect(span <= maxLoss || v.Failover == "ap", "writes of %v are lost", span))
@@ -289,10 +303,12 @@ func randomFaults(cells int, policy string) func(*run) {
 			}
 			return err
 		}})
+
 		settings := fmt.Sprintf("failover %s; failover_after %v", policy, failoverAfter)
 		if policy != "ap" {
 			settings += fmt.Sprintf("; max_loss %v", maxLoss)
 		}
+
 		r.apply(r.Cells[0], fmt.Sprintf("stateful db { process %s; port %d; volume data /data every=%v; %s }",
 			r.Program("hello"), dbPort, snapshotInterval, settings))
 		r.playFaults(rand.New(rand.NewPCG(r.Seed, uint64(cells+len(policy)))), policy)
@@ -309,12 +325,14 @@ func (r *run) playFaults(random *rand.Rand, policy string) {
 	rounds := r.faultRounds(random)
 	rounds = append(rounds, rounds[0], rounds[1]) // blips and reboots are the most common faults
 	random.Shuffle(len(rounds), func(a, b int) { rounds[a], rounds[b] = rounds[b], rounds[a] })
+
 	known := map[string]bool{}
 	for n, round := range rounds {
 		victim, other := owner, r.Cells[random.IntN(len(r.Cells))]
 		if random.IntN(3) == 0 {
 			victim = other
 		}
+
 		length := time.Duration((0.1 + 0.5*random.Float64()) * float64(failoverAfter))
 		r.replaced = nil
 		if random.IntN(2) == 0 {
@@ -323,6 +341,7 @@ func (r *run) playFaults(random *rand.Rand, policy string) {
 				r.replaced = owner
 			}
 		}
+
 		fault := fmt.Sprintf("%d. %s of %s for %.0f s while %s is the owner", n+1, round.name, victim.Name, length.Seconds(),
 			owner.Name)
 		r.overlap = nil
@@ -333,6 +352,7 @@ func (r *run) playFaults(random *rand.Rand, policy string) {
 			fault += ", overlapping with a " + r.overlap.name
 			r.result.Measurements["overlapping_faults"]++
 		}
+
 		r.sleep(time.Duration(random.Int64N(int64(snapshotInterval)))) // otherwise it would always follow a commit
 		r.Log("%s", fault)
 		began := time.Now()
@@ -343,16 +363,20 @@ func (r *run) playFaults(random *rand.Rand, policy string) {
 		if !failsOver {
 			outage = 0 // no length of time justifies a loss
 		}
+
 		r.faulted = time.Now()
 		var v api.VolumeStatus
 		owner, v = r.settledVolume()
 		lost := slices.DeleteFunc(r.missingWrites(owner, j), func(w acknowledged) bool { return known[w.entry] })
+
 		for _, w := range lost {
 			known[w.entry] = true
 		}
+
 		r.Log("%s is the owner, and %d writes were lost", owner.Name, len(lost))
 		r.checkLoss(fault, outage, lost, v)
 	}
+
 	r.result.Measurements["acknowledged_writes"] = int64(len(j.all()))
 	r.result.Measurements["lost_writes"] = int64(len(known))
 }

@@ -68,9 +68,11 @@ func NewReport(binaries string, scenarios []Scenario) (*Report, error) {
 		}
 		r.Binaries[filepath.Base(path)] = sha256.Sum256(binary)
 	}
+
 	for _, s := range scenarios {
 		r.Results = append(r.Results, Result{Scenario: s, Verdict: Skip, Reason: "not run"})
 	}
+
 	return r, nil
 }
 
@@ -88,11 +90,13 @@ func (r *Report) Write(path string, key ed25519.PrivateKey) error {
 	if err != nil {
 		return err
 	}
+
 	r.Signature = ed25519.Sign(key, message)
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return err
 	}
+
 	return os.WriteFile(path, append(text, '\n'), 0o644)
 }
 
@@ -108,6 +112,7 @@ func Verify(text []byte, signer string) (*Report, error) {
 	if message, err := r.message(); err != nil || !ed25519.Verify(r.Signer[:], message, r.Signature) {
 		return nil, errors.New("invalid signature: the report was altered")
 	}
+
 	return r, nil
 }
 
@@ -120,14 +125,17 @@ func LoadKey(path string) (ed25519.PrivateKey, error) {
 		return key, errors.Join(err, os.MkdirAll(filepath.Dir(path), 0o700),
 			os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}), 0o600))
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	if block, _ := pem.Decode(text); block != nil {
 		parsed, _ := x509.ParsePKCS8PrivateKey(block.Bytes)
 		if key, ok := parsed.(ed25519.PrivateKey); ok {
 			return key, nil
 		}
 	}
+
 	return nil, fmt.Errorf("%s is not an Ed25519 private key in PEM format", path)
 }

@@ -33,6 +33,7 @@ func Select(names ...string) (selected []Scenario, err error) {
 	if len(names) == 0 {
 		return Scenarios, nil
 	}
+
 	for _, name := range names {
 		i := slices.IndexFunc(Scenarios, func(s Scenario) bool { return s.Name == name })
 		if i < 0 {
@@ -40,6 +41,7 @@ func Select(names ...string) (selected []Scenario, err error) {
 		}
 		selected = append(selected, Scenarios[i])
 	}
+
 	return selected, nil
 }
 
@@ -68,15 +70,18 @@ func (s Scenario) Run(ctx context.Context, options Options) Result {
 	r := &run{Options: options, ctx: ctx, result: Result{Scenario: s, Verdict: Pass, Measurements: map[string]int64{}}}
 	began := time.Now()
 	var player sync.WaitGroup
+
 	player.Go(func() {
 		s.play(r)
 		r.must(expect(len(r.result.Checks) > 0, "the scenario checked nothing"))
 		r.result.Measurements["duration_ms"] = time.Since(began).Milliseconds()
 	})
+
 	player.Wait()
 	for _, undo := range slices.Backward(r.cleanup) {
 		undo()
 	}
+
 	return r.result
 }
 
@@ -180,6 +185,7 @@ func (r *run) start(options cluster.Options) {
 	if err == nil {
 		r.Cluster, r.cleanup = c, append(r.cleanup, r.stop)
 	}
+
 	r.must(err)
 }
 
@@ -190,6 +196,7 @@ func (r *run) stop() {
 			r.Log("status and log of %s:\n%s\n%s", cell.Name, status.Output, cell.LogTail(6000))
 		}
 	}
+
 	if err, left := r.Close(), cluster.Leftovers(r.Directory); err != nil || len(left) > 0 {
 		r.result.Verdict = Fail
 		r.result.Reason = strings.TrimSpace(fmt.Sprintf("%s\ncleanup left %v: %v", r.result.Reason, left, err))

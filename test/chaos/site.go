@@ -82,6 +82,7 @@ func (r *run) reports(test func(*api.Status) error, cells ...*cluster.Cell) cond
 				return fmt.Errorf("%s: %w", cell.Name, err)
 			}
 		}
+
 		return nil
 	}
 }
@@ -122,6 +123,7 @@ func (r *run) serving(replicas, version int, cells ...*cluster.Cell) condition {
 				count++
 			}
 		}
+
 		return expect(count == replicas, "%d instances answer, want %d", count, replicas)
 	}
 }
@@ -140,6 +142,7 @@ func (r *run) load(cells ...*cluster.Cell) condition {
 	for _, cell := range cells {
 		urls = append(urls, url(cell))
 	}
+
 	load := r.StartLoad(r.ctx, 20*time.Millisecond, func() []string { return urls })
 	r.cleanup = append(r.cleanup, func() { load.Stop() })
 	return func() error {
@@ -160,6 +163,7 @@ func (r *run) undisturbed(cells ...*cluster.Cell) (check func()) {
 			loads[cell], pids[cell] = r.load(cell), pid
 		}
 	}
+
 	r.must(expect(len(loads) > 0, "no instance to send requests to"))
 	return func() {
 		var failed, restarted []error
@@ -169,6 +173,7 @@ func (r *run) undisturbed(cells ...*cluster.Cell) (check func()) {
 			restarted = append(restarted,
 				expect(slices.Equal(now, []int{pids[cell]}), "process %d on %s became %v", pids[cell], cell.Name, now))
 		}
+
 		r.check("no request fails", failed...)
 		r.check("no healthy instance restarts", restarted...)
 	}
@@ -218,6 +223,7 @@ func (r *run) deploySite() (victim *cluster.Cell, count int) {
 	r.deploy(2, r.vip(), fmt.Sprint("constraint number!=", (number+1)%3))
 	r.deploy(2, r.vip())
 	count = r.commit(victim)
+
 	r.await(func() error { // the VIP stays with its first gateway, unless the machine stalls
 		for _, other := range []int{(number + 1) % 3, (number + 2) % 3} {
 			r.must(r.WriteHelperPolicy(other, "gwd", "# not a gateway"))
@@ -227,6 +233,7 @@ func (r *run) deploySite() (victim *cluster.Cell, count int) {
 		owner, err := r.WaitVIP(r.ctx, r.VIP(0), 3)
 		return errors.Join(err, expect(owner == victim, "the VIP moved before the fault"))
 	})
+
 	r.sleep(time.Second) // a new gateway listens before it may take over
 	return victim, count
 }
@@ -241,6 +248,7 @@ func (r *run) failsOver(victim *cluster.Cell, count int, what string, fault func
 	others, vip := r.Except(victim), "http://"+r.VIP(0).String()
 	ctx, cancel := context.WithCancel(r.ctx)
 	defer cancel()
+
 	stop := r.MeasureGap(ctx, vip)
 	r.inject(what+" "+victim.Name, fault)
 	r.eventually("the replica is replaced", r.serving(2, 1, others...))
@@ -250,6 +258,7 @@ func (r *run) failsOver(victim *cluster.Cell, count int, what string, fault func
 	r.eventually("status reports the possible loss", r.prints(others[0], 3, "lost any writes", "status"))
 	r.colloid(others[0], "volume", "acknowledge", "db")
 	ids := []string{r.status(others[0]).Cell.ID, r.status(others[1]).Cell.ID}
+
 	err := r.poll(r.reports(func(s *api.Status) error {
 		return expect(len(s.VIPs) == 1 && slices.Contains(ids, s.VIPs[0].Owner), "the VIP is %+v", s.VIPs)
 	}, others...), func() (err error) {

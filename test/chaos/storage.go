@@ -39,6 +39,7 @@ func (r *run) stores(count int, data []byte) condition {
 			got, err := os.ReadFile(dataPath(cell))
 			return errors.Join(err, expect(bytes.Equal(got, data), "the file on %s differs", cell.Name))
 		}
+
 		return problems
 	}
 }
@@ -57,12 +58,15 @@ func lostReplica(r *run) {
 	owner := r.deployDB()
 	data := r.writeData(owner, size)
 	count := r.commit(owner)
+
 	check := r.undisturbed(owner)
+
 	// Both replicas lose their disks in turn, so that the final failover must use a rebuilt one.
 	for _, cell := range r.Except(owner) {
 		r.inject("erase the volume store of "+cell.Name, func() error {
 			return errors.Join(cell.PowerOff(), os.RemoveAll(filepath.Join(cell.Directory, "volumed")), cell.PowerOn(r.ctx))
 		})
+
 		r.eventually("the replica is rebuilt", func() error {
 			chunks, _ := filepath.Glob(cell.VolumePath(volume, "chunks/*/*"))
 			stored := int64(0)
@@ -75,8 +79,10 @@ func lostReplica(r *run) {
 		}, r.reports(func(s *api.Status) error {
 			return expect(len(s.Volumes) == 1 && s.Volumes[0].State == "ok", "the volume is %+v", s.Volumes)
 		}, r.Cells...))
+
 		r.elapsed("rebuild")
 	}
+
 	check()
 	r.losesOwner(owner, count, data)
 }
@@ -91,6 +97,7 @@ func interruptedVolumeWrite(r *run) {
 	check := r.undisturbed(r.Except(owner)...)
 	_, err := cluster.WaitVolume(r.ctx, r.Cells, volume, "ok")
 	r.must(err)
+
 	// The link fails before either replica can have all of the next snapshot.
 	var sent atomic.Int64
 	r.intercept(owner, func(frame []byte, forward func([]byte)) {
@@ -98,6 +105,7 @@ func interruptedVolumeWrite(r *run) {
 			forward(frame)
 		}
 	})
+
 	written := r.writeData(owner, size)
 	newer, err := owner.Count(r.ctx, http.MethodPost, dbPort)
 	r.must(err)
@@ -110,6 +118,7 @@ func interruptedVolumeWrite(r *run) {
 	sent.Store(math.MinInt64) // repair the link
 	r.powerOn(owner)
 	var branch string
+
 	err = r.poll(func() error {
 		output, err := owner.Command(r.ctx, "volume", "resolve", "db")
 		branch = regexp.MustCompile(`(?m)^[0-9a-f]{12}`).FindString(output)
@@ -119,6 +128,7 @@ func interruptedVolumeWrite(r *run) {
 		r.await(r.prints(owner, 0, "", "volume", "resolve", "db", "--keep", branch))
 		err = r.poll(r.stores(newer, written))
 	}
+
 	r.check("the interrupted write can be recovered from a branch", err)
 	check()
 }
@@ -132,9 +142,11 @@ func fullDisk(r *run) {
 		}
 		return err
 	}})
+
 	r.deploy(2)
 	full, other := r.Cells[0], r.Cells[1]
 	check := r.undisturbed(r.Cells...)
+
 	fill := func(daemon string) (free func() error) {
 		path := filepath.Join(full.Directory, daemon, "filler")
 		r.inject("fill the disk of "+daemon, func() error {
@@ -143,6 +155,7 @@ func fullDisk(r *run) {
 		})
 		return func() error { return os.Remove(path) }
 	}
+
 	priority := func(n int) []string { return r.applying(r.web(2, 1, fmt.Sprint("priority ", n))) }
 
 	free := fill("meshd")
@@ -151,6 +164,7 @@ func fullDisk(r *run) {
 	for n := 10; n < 120 && err != nil; n++ {
 		last, err = r.colloid(full, "get", "web"), r.prints(full, 1, "full", priority(n)...)()
 	}
+
 	r.check("a write that cannot be stored is refused", err, r.prints(full, 0, last, "get", "web")())
 	r.eventually("meshd raises an alarm", r.prints(full, 3, alarm, "status"))
 	r.await(r.prints(other, 0, last, "get", "web")) // or the next write would be a conflict

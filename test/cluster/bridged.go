@@ -49,17 +49,20 @@ func (b *bridged) build(cells int) error {
 		return err
 	}
 	defer hub.close()
+
 	for i := range cells {
 		cell, err := b.create(b.cellName(i))
 		if err != nil {
 			return err
 		}
+
 		err = attach(hub, bridge, cell, cellLink, port(i), b.prefix(b.address(i)))
 		cell.close()
 		if err != nil {
 			return fmt.Errorf("connect %s: %w", b.cellName(i), err)
 		}
 	}
+
 	return nil
 }
 

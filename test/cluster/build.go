@@ -37,6 +37,7 @@ func Build(ctx context.Context, directory string, packages ...string) error {
 	if err != nil {
 		return err
 	}
+
 	command := exec.CommandContext(ctx, "go", append([]string{"build", "-ldflags=-s", "-o", directory + "/"},
 		packages...)...)
 	command.Dir = root
@@ -44,6 +45,7 @@ func Build(ctx context.Context, directory string, packages ...string) error {
 	if output, err := command.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build %s: %w\n%s", strings.Join(packages, " "), err, output)
 	}
+
 	return nil
 }
 
@@ -53,12 +55,14 @@ func BuildModule(ctx context.Context, target, pkg string) error {
 	if err != nil {
 		return err
 	}
+
 	command := exec.CommandContext(ctx, "go", "build", "-buildmode=c-shared", "-o", target, pkg)
 	command.Dir = root
 	command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=wasip1", "GOARCH=wasm")
 	if output, err := command.CombinedOutput(); err != nil {
 		return fmt.Errorf("go build %s: %w\n%s", pkg, err, output)
 	}
+
 	return nil
 }
 
@@ -68,6 +72,7 @@ func ModuleRoot() (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	for dir := start; ; dir = filepath.Dir(dir) {
 		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
 			return dir, nil
@@ -85,15 +90,18 @@ func copyProgram(from, to string) error {
 		int(info.Sys().(*syscall.Stat_t).Uid) == os.Geteuid() && os.Link(from, to) == nil {
 		return nil
 	}
+
 	source, err := os.Open(from)
 	if err != nil {
 		return err
 	}
 	defer source.Close()
+
 	target, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o755)
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(target, source)
 	return errors.Join(err, target.Chmod(0o755), target.Close())
 }

@@ -53,15 +53,18 @@ func (c *Cell) Start(context.Context) error {
 	if c.running {
 		return fmt.Errorf("%s is already running", c.Name)
 	}
+
 	log, err := os.OpenFile(c.logPath(), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
 		return err
 	}
 	defer log.Close()
+
 	self, err := os.Executable()
 	if err != nil {
 		return err
 	}
+
 	keeper := exec.Command(self, c.arguments()...)
 	keeper.Env = append(os.Environ(), keeperVariable+"=1",
 		keeperCPUVariable+"="+legacyCPUGroup(c.cluster.Directory, c.Name))
@@ -69,6 +72,7 @@ func (c *Cell) Start(context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	keeper.Env = append(keeper.Env, keeperMemoryVariable+"="+memoryGroup)
 	if c.cluster.options.GroupFile != "" {
 		keeper.Env = append(keeper.Env, keeperGroupVariable+"="+c.cluster.options.GroupFile)
@@ -79,14 +83,17 @@ func (c *Cell) Start(context.Context) error {
 	if c.cluster.options.DenyRing {
 		keeper.Env = append(keeper.Env, keeperDenyVariable+"=1")
 	}
+
 	keeper.Stdout, keeper.Stderr = log, log
 	keeper.Dir = "/"
 	keeper.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // keep Ctrl-C from reaching the cell
 	c.group = controlGroup(c.cluster.Directory, c.Name)
+
 	err = startInGroup(c.group, keeper, func() error { return c.Do(keeper.Start) })
 	if err != nil {
 		return fmt.Errorf("start %s: %w", c.Name, err)
 	}
+
 	c.keeper = keeper.Process.Pid
 	go func() { _ = keeper.Wait() }() // only to reap it
 	c.running = true
@@ -103,6 +110,7 @@ func (c *Cell) arguments() []string {
 	if boot := c.cluster.options.Boot; boot != nil {
 		return boot(c.cluster, c)
 	}
+
 	bind := c.Endpoint()
 	if c.cluster.options.BindAny {
 		bind = netip.AddrPortFrom(netip.IPv6Unspecified(), uint16(c.cluster.port)).String()
@@ -110,6 +118,7 @@ func (c *Cell) arguments() []string {
 			bind = netip.AddrPortFrom(netip.IPv4Unspecified(), uint16(c.cluster.port)).String()
 		}
 	}
+
 	arguments := []string{c.cluster.Program("colloid"), "--directory", c.Directory, "--bind", bind,
 		"--config-dir", c.cluster.ConfigDirectory(c.number)}
 	if c.cluster.options.Named {
@@ -121,11 +130,13 @@ func (c *Cell) arguments() []string {
 	if !c.cluster.options.NoToken && !c.cluster.options.Resume {
 		arguments = append(arguments, "--join-token-file", c.cluster.tokenPath())
 	}
+
 	if c.Join != nil {
 		arguments = append(arguments, c.Join...)
 	} else if c.number > 0 && !c.cluster.options.Apart && !c.cluster.options.Resume {
 		arguments = append(arguments, "--join", c.cluster.Cells[0].Endpoint())
 	}
+
 	return append(arguments, c.cluster.options.CellArguments...)
 }
 
@@ -148,6 +159,7 @@ func (c *Cell) Kill() error {
 		err = removeGroups(groupTree(c.group))
 		c.group = ""
 	}
+
 	return err
 }
 
@@ -168,8 +180,10 @@ func (c *Cell) SignalProgram(name string, signal unix.Signal) (int, error) {
 		if err := unix.Kill(id, signal); err != nil && !errors.Is(err, unix.ESRCH) {
 			return killed, err
 		}
+
 		killed++
 	}
+
 	return killed, nil
 }
 
@@ -200,6 +214,7 @@ func (c *Cell) Relaunch(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	c.running = false
 	return c.Start(ctx)
 }
@@ -216,6 +231,7 @@ func (c *Cell) Running(program string) map[int][]string {
 			found[id] = strings.Split(strings.TrimRight(string(environment), "\x00"), "\x00")
 		}
 	}
+
 	return found
 }
 
@@ -239,10 +255,12 @@ func (c *Cell) SetAddress(to netip.Addr) error {
 		if err != nil {
 			return err
 		}
+
 		bits := 24
 		if c.Address.Is6() {
 			bits = 64
 		}
+
 		if !c.bare {
 			old, err := netlink.ParseAddr(netip.PrefixFrom(c.Address, bits).String())
 			if err != nil {
@@ -253,9 +271,11 @@ func (c *Cell) SetAddress(to netip.Addr) error {
 			}
 			c.bare = true
 		}
+
 		if !to.IsValid() {
 			return nil
 		}
+
 		address, err := netlink.ParseAddr(netip.PrefixFrom(to, bits).String())
 		if err != nil {
 			return err
@@ -263,6 +283,7 @@ func (c *Cell) SetAddress(to netip.Addr) error {
 		if to.Is6() {
 			address.Flags = unix.IFA_F_NODAD // skip duplicate address detection
 		}
+
 		c.Address, c.bare = to, false
 		return netlink.AddrAdd(link, address)
 	})
@@ -313,6 +334,7 @@ func (c *Cell) CLI(ctx context.Context, arguments ...string) *exec.Cmd {
 func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...string) (Result, error) {
 	ctx, cancel := context.WithTimeout(ctx, cliTimeout)
 	defer cancel()
+
 	command := c.CLI(ctx, arguments...)
 	command.SysProcAttr = &syscall.SysProcAttr{Credential: user}
 	var output, messages bytes.Buffer
@@ -323,6 +345,7 @@ func (c *Cell) run(ctx context.Context, user *syscall.Credential, arguments ...s
 	if errors.As(err, &failed) && ctx.Err() == nil {
 		return result, nil
 	}
+
 	return result, err
 }
 
@@ -349,11 +372,13 @@ func (c *Cell) Status(ctx context.Context) (*api.Status, error) {
 	}
 	defer client.Close()
 	defer context.AfterFunc(ctx, func() { client.Close() })()
+
 	const withMetrics = 1
 	status, err := api.ReadStatus(client.DoJSON, withMetrics)
 	if err != nil {
 		return nil, fmt.Errorf("status of %s: %w", c.Name, err)
 	}
+
 	return status, nil
 }
 
@@ -363,6 +388,7 @@ func (c *Cell) WaitActive(ctx context.Context, limit time.Duration) error {
 		if len(c.Processes()) == 0 {
 			return errors.New("the cell's processes have exited")
 		}
+
 		status, err := c.Status(ctx)
 		if err != nil {
 			return err
@@ -370,11 +396,13 @@ func (c *Cell) WaitActive(ctx context.Context, limit time.Duration) error {
 		if status.Cell.State != "active" {
 			return fmt.Errorf("the cell is %s", status.Cell.State)
 		}
+
 		// meshd can be active before runnerd listens, and apply needs both.
 		isStarting := func(h api.HelperInfo) bool { return h.Name == "runnerd" && !h.Connected }
 		if slices.ContainsFunc(status.Cell.Helpers, isStarting) {
 			return errors.New("runnerd is not connected")
 		}
+
 		return nil
 	})
 }
@@ -386,14 +414,17 @@ func (c *Cell) LogTail(size int64) string {
 		return ""
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return ""
 	}
+
 	tail := make([]byte, min(size, info.Size()))
 	n, err := file.ReadAt(tail, info.Size()-int64(len(tail)))
 	if err != nil && n == 0 {
 		return ""
 	}
+
 	return string(tail[:n])
 }

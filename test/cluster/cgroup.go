@@ -24,10 +24,12 @@ func controlGroupBase() string {
 	if err != nil {
 		return ""
 	}
+
 	groups, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
 		return ""
 	}
+
 	root, own := "", ""
 	for line := range strings.Lines(string(mounts)) {
 		before, after, found := strings.Cut(line, " - ")
@@ -35,14 +37,17 @@ func controlGroupBase() string {
 			root = fields[4]
 		}
 	}
+
 	for line := range strings.Lines(string(groups)) {
 		if path, found := strings.CutPrefix(line, "0::"); found {
 			own = strings.TrimSpace(path)
 		}
 	}
+
 	if root == "" || own == "" {
 		return ""
 	}
+
 	return filepath.Join(root, own)
 }
 
@@ -52,10 +57,12 @@ func controlGroup(clusterDirectory, cell string) string {
 	if base == "" {
 		return ""
 	}
+
 	path := filepath.Join(base, filepath.Base(clusterDirectory), cell)
 	if err := os.MkdirAll(path, 0o755); err != nil {
 		return ""
 	}
+
 	return path
 }
 
@@ -64,11 +71,13 @@ func startInGroup(group string, command *exec.Cmd, start func() error) error {
 	if group == "" {
 		return start()
 	}
+
 	directory, err := os.Open(group)
 	if err != nil {
 		return fmt.Errorf("cgroup: %w", err)
 	}
 	defer directory.Close()
+
 	command.SysProcAttr.UseCgroupFD = true
 	command.SysProcAttr.CgroupFD = int(directory.Fd())
 	return start()
@@ -80,21 +89,26 @@ func groupProcesses(group string) map[int]bool {
 	if group == "" {
 		return found
 	}
+
 	_ = filepath.WalkDir(group, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || !entry.IsDir() {
 			return nil
 		}
+
 		text, err := os.ReadFile(filepath.Join(path, "cgroup.procs"))
 		if err != nil {
 			return nil // removed meanwhile
 		}
+
 		for _, word := range strings.Fields(string(text)) {
 			if id, err := strconv.Atoi(word); err == nil {
 				found[id] = true
 			}
 		}
+
 		return nil
 	})
+
 	return found
 }
 
@@ -103,11 +117,13 @@ func killGroup(group string) {
 	if group == "" {
 		return
 	}
+
 	file, err := os.OpenFile(filepath.Join(group, "cgroup.kill"), os.O_WRONLY, 0)
 	if err != nil {
 		return
 	}
 	defer file.Close()
+
 	_, _ = file.WriteString("1")
 }
 
@@ -133,6 +149,7 @@ func legacyBase(controller string) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -162,9 +179,11 @@ func legacyMemoryGroup(clusterDirectory, cell string, limitMiB int) (string, err
 		}
 		return "", nil
 	}
+
 	if limitMiB == 0 {
 		return path, nil
 	}
+
 	_ = os.WriteFile(filepath.Join(path, "memory.swappiness"), []byte("0"), 0) // matters only on a machine with swap
 	return path, os.WriteFile(filepath.Join(path, "memory.limit_in_bytes"), fmt.Appendf(nil, "%dM", limitMiB), 0)
 }
@@ -187,12 +206,14 @@ func legacyGroups(processes []int) []string {
 	if err != nil {
 		return nil
 	}
+
 	found := map[string]bool{}
 	for _, id := range processes {
 		groups, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", id))
 		if err != nil {
 			continue // the process has exited
 		}
+
 		for line := range strings.Lines(string(groups)) {
 			fields := strings.SplitN(strings.TrimSpace(line), ":", 3)
 			if len(fields) != 3 || filepath.Base(filepath.Dir(fields[2])) != "colloid" {
@@ -203,6 +224,7 @@ func legacyGroups(processes []int) []string {
 			}
 		}
 	}
+
 	return slices.Sorted(maps.Keys(found))
 }
 
@@ -216,6 +238,7 @@ func legacyRoot(mounts, controllers string) string {
 			return fields[4]
 		}
 	}
+
 	return ""
 }
 
@@ -236,9 +259,11 @@ func removeGroups(groups []string) error {
 			}
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		if err != nil && !errors.Is(err, unix.ENOENT) {
 			problems = append(problems, fmt.Errorf("remove cgroup %s: %w", groups[i], err))
 		}
 	}
+
 	return errors.Join(problems...)
 }

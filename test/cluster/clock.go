@@ -26,6 +26,7 @@ func (c *Cell) SkewClock(offset time.Duration) error {
 	if runtime.GOARCH != "amd64" {
 		return fmt.Errorf("skew a clock on %s: %w", runtime.GOARCH, errors.ErrUnsupported)
 	}
+
 	for _, pid := range c.Processes() {
 		installed := func() bool { return within(readLink(fmt.Sprintf("/proc/%d/exe", pid)), c.cluster.programs()) }
 		if !installed() {
@@ -35,6 +36,7 @@ func (c *Cell) SkewClock(offset time.Duration) error {
 			return fmt.Errorf("skew the clock of process %d: %w", pid, err)
 		}
 	}
+
 	return nil
 }
 
@@ -44,10 +46,12 @@ func skewProcess(pid int, offset time.Duration) error {
 		return err
 	}
 	defer memory.Close()
+
 	original, end, err := findClockGettime(pid, memory)
 	if err != nil {
 		return err
 	}
+
 	pointer := func(address int64) []byte { return binary.LittleEndian.AppendUint64(nil, uint64(address)) }
 	code := slices.Concat(
 		[]byte{0x48, 0xb8}, pointer(original), // mov rax, original
@@ -56,21 +60,25 @@ func skewProcess(pid int, offset time.Duration) error {
 		[]byte{0x48, 0x81, 0x06}, pointer(int64(offset / time.Second))[:4], // add qword [rsi], seconds
 		[]byte{0xc3}, // ret
 	)
+
 	wrapper := end - int64(len(code)) // in the padding of the last page, which the write makes private
 	if _, err := memory.WriteAt(code, wrapper); err != nil {
 		return fmt.Errorf("%w: %w", err, errors.ErrUnsupported)
 	}
+
 	// The binaries are stripped, so search for the value of runtime.vdsoClockgettimeSym.
 	program, err := elf.Open(fmt.Sprintf("/proc/%d/exe", pid))
 	if err != nil {
 		return err
 	}
 	defer program.Close()
+
 	if section := program.Section(".noptrbss"); section != nil {
 		data := make([]byte, min(section.Size, 1<<18)) // the linker puts small variables first
 		if _, err := memory.ReadAt(data, int64(section.Addr)); err != nil {
 			return err
 		}
+
 		if at := max(bytes.Index(data, pointer(original)), bytes.Index(data, pointer(wrapper))); at >= 0 {
 			_ = unix.Kill(pid, unix.SIGSTOP) // the write is not atomic
 			defer func() { _ = unix.Kill(pid, unix.SIGCONT) }()
@@ -79,6 +87,7 @@ func skewProcess(pid int, offset time.Duration) error {
 			return err
 		}
 	}
+
 	return errors.New("the Go runtime's pointer to clock_gettime was not found")
 }
 
@@ -91,14 +100,17 @@ func findClockGettime(pid int, memory io.ReaderAt) (function, end int64, err err
 			_, err = fmt.Sscanf(line, "%x-%x", &start, &end)
 		}
 	}
+
 	if err != nil {
 		return 0, 0, err
 	}
+
 	if vdso, err := elf.NewFile(io.NewSectionReader(memory, start, end-start)); err == nil {
 		symbols, _ := vdso.DynamicSymbols()
 		if i := slices.IndexFunc(symbols, func(s elf.Symbol) bool { return s.Name == "__vdso_clock_gettime" }); i >= 0 {
 			return start + int64(symbols[i].Value), end, nil
 		}
 	}
+
 	return 0, 0, fmt.Errorf("no vDSO with clock_gettime: %w", errors.ErrUnsupported)
 }

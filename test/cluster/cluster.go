@@ -122,29 +122,35 @@ func prepare(options Options) (*Cluster, error) {
 	if options.Log == nil {
 		options.Log = func(string, ...any) {}
 	}
+
 	directory := filepath.Join(os.TempDir(), fmt.Sprintf("%s-%d-%d", options.Name, os.Getpid(), made.Add(1)))
 	if err := os.Mkdir(directory, 0o755); err != nil {
 		return nil, err
 	}
+
 	c := &Cluster{options: options, Directory: directory, port: Port, network: loopback{}}
 	err := errors.Join(os.Chmod(directory, 0o755), c.installPrograms())
 	if err == nil {
 		err = c.openNetwork()
 	}
+
 	for _, cell := range c.options.Firewalled {
 		if err == nil {
 			err = c.network.do(cell, raiseFirewall)
 		}
 	}
+
 	if err == nil {
 		err = errors.Join(c.writePolicies(), c.writeToken())
 	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
+
 	for i := range options.Cells {
 		c.Cells = append(c.Cells, newCell(c, i))
 	}
+
 	return c, c.describe()
 }
 
@@ -156,6 +162,7 @@ func (c *Cluster) openNetwork() (err error) {
 		}
 		return err
 	}
+
 	if os.Geteuid() == 0 && !c.options.Loopback {
 		bridge, err := newBridged(filepath.Join(c.Directory, "network"), c.options.Cells, c.options.Subnet, c.options.Version6)
 		if err == nil {
@@ -167,8 +174,10 @@ func (c *Cluster) openNetwork() (err error) {
 		if err == nil && c.options.Public {
 			err = bridge.addPublicSegment(c.options.Cells)
 		}
+
 		return err
 	}
+
 	c.port, err = freePort(Port, c.options.Cells)
 	return err
 }
@@ -177,15 +186,18 @@ func (c *Cluster) installPrograms() error {
 	if err := os.Mkdir(c.programs(), 0o755); err != nil {
 		return err
 	}
+
 	names := slices.Concat(c.options.Programs, c.options.Helpers)
 	for _, pkg := range core {
 		names = append(names, filepath.Base(pkg))
 	}
+
 	for _, name := range append(names, c.options.Modules...) {
 		if err := copyProgram(filepath.Join(c.options.Binaries, name), c.Program(name)); err != nil {
 			return fmt.Errorf("install %s: %w", name, err)
 		}
 	}
+
 	return os.Chmod(c.programs(), 0o755)
 }
 
@@ -233,6 +245,7 @@ func (c *Cluster) startCells(ctx context.Context) error {
 			return err
 		}
 	}
+
 	for _, cell := range c.Cells {
 		if err := cell.Start(ctx); err != nil {
 			return err
@@ -240,14 +253,17 @@ func (c *Cluster) startCells(ctx context.Context) error {
 		if c.options.Boot != nil || c.options.Resume {
 			continue
 		}
+
 		// The first cell bootstraps the cluster and the others join it.
 		if err := cell.WaitActive(ctx, time.Minute); err != nil {
 			return err
 		}
 	}
+
 	if c.options.Apart || c.options.Boot != nil {
 		return nil
 	}
+
 	return c.WaitConverged(ctx, 45*time.Second)
 }
 
@@ -271,16 +287,19 @@ func (c *Cluster) WaitConverged(ctx context.Context, limit time.Duration) error 
 			if err != nil {
 				return err
 			}
+
 			alive := 0
 			for _, other := range status.Cells {
 				if other.State == "alive" {
 					alive++
 				}
 			}
+
 			if alive != want {
 				return fmt.Errorf("%s sees %d cells alive", cell.Name, alive)
 			}
 		}
+
 		return nil
 	})
 }
@@ -297,11 +316,13 @@ func (c *Cluster) Close() error {
 	if c.closed {
 		return nil
 	}
+
 	c.closed = true
 	var problems []error
 	for _, cell := range c.Cells {
 		problems = append(problems, cell.Kill())
 	}
+
 	problems = append(problems, c.network.close(), removeControlGroups(c.Directory), os.RemoveAll(c.Directory))
 	return errors.Join(problems...)
 }
@@ -325,6 +346,7 @@ const pollMin, pollMax = 50 * time.Millisecond, time.Second
 func WaitFor(ctx context.Context, limit time.Duration, what string, check func(context.Context) error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+
 	last := errors.New("not checked yet")
 	for start := time.Now(); ; {
 		began := time.Now()
@@ -335,6 +357,7 @@ func WaitFor(ctx context.Context, limit time.Duration, what string, check func(c
 		if ctx.Err() == nil {
 			last = err
 		}
+
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("waited %v for %s: %w", limit, what, last)

@@ -34,14 +34,17 @@ func startKeeper(t *testing.T, group, script string) membership {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	directory := t.TempDir()
 	command := exec.Command(self, "/bin/sh", "-c", script)
 	command.Env = append(os.Environ(), keeperVariable+"=1")
 	command.Dir = "/"
+
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := startInGroup(group, command, command.Start); err != nil {
 		t.Fatal(err)
 	}
+
 	go command.Wait()
 	m := membership{keeper: command.Process.Pid, directory: directory, group: group}
 	t.Cleanup(func() { m.killAll() })
@@ -107,12 +110,15 @@ func waitState(t *testing.T, id int, want string) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		_, rest, _ := strings.Cut(string(stat), ") ")
 		if got, _, _ = strings.Cut(rest, " "); got == want {
 			return
 		}
+
 		time.Sleep(time.Millisecond)
 	}
+
 	t.Fatalf("process %d is in state %s, want %s", id, got, want)
 }
 
@@ -129,6 +135,7 @@ func TestCellCgroupLifecycle(t *testing.T) {
 	if err := m.killAll(); err != nil {
 		t.Fatal(err)
 	}
+
 	if len(controlGroups(directory)) != 2 {
 		t.Fatalf("groups %v", controlGroups(directory))
 	}
@@ -144,6 +151,7 @@ func TestBridgedCellsReachEachOtherUntilCut(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: makes network namespaces")
 	}
+
 	b, err := newBridged(filepath.Join(t.TempDir(), "network"), 2, 0, false)
 	if err != nil {
 		t.Fatal(err)
@@ -158,6 +166,7 @@ func TestBridgedCellsReachEachOtherUntilCut(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "ok") }))
 
 	c := &Cluster{network: b}
@@ -171,15 +180,18 @@ func TestBridgedCellsReachEachOtherUntilCut(t *testing.T) {
 	if _, err := fetch(c.HTTP(200*time.Millisecond), "http://"+address); err == nil {
 		t.Fatal("a cut cell answers")
 	}
+
 	if err := b.setLink(1, true); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := WaitFor(context.Background(), time.Minute, "the healed link", func(context.Context) error {
 		_, err := fetch(client, "http://"+address)
 		return err
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	if m := (membership{namespace: b.namespaceLink(1)}); !strings.HasPrefix(m.namespace, "net:[") {
 		t.Errorf("namespace link %q", m.namespace)
 	}
@@ -209,11 +221,13 @@ func TestLoopbackAddressesAndPorts(t *testing.T) {
 	if got := n.address(2); got != netip.MustParseAddr("127.0.0.3") {
 		t.Errorf("address %v", got)
 	}
+
 	taken, err := net.ListenPacket("udp", "127.0.0.2:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	port := taken.LocalAddr().(*net.UDPAddr).Port
 	if got, err := freePort(port, 3); err != nil || got == port {
 		t.Errorf("port %d is taken on the second cell, got %d, %v", port, got, err)
@@ -238,6 +252,7 @@ func TestStopRefusesOthersDirectories(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: makes a directory of another user")
 	}
+
 	directory := t.TempDir()
 	if err := os.Chown(directory, 12345, 12345); err != nil {
 		t.Fatal(err)

@@ -39,6 +39,7 @@ func (c *Cluster) setControld(ctx context.Context, cells []*Cell, run bool) erro
 			_, _ = cell.KillProgram("controld") // it may have exited already
 		}
 	}
+
 	return WaitFor(ctx, time.Minute, "controld to follow its policy", func(context.Context) error {
 		for _, cell := range cells {
 			if running := len(cell.Running("controld")) > 0; running != run {
@@ -57,9 +58,11 @@ func (c *Cluster) EnableControl(ctx context.Context, cells ...*Cell) error {
 			return err
 		}
 	}
+
 	if err := c.StartControld(ctx, cells...); err != nil {
 		return err
 	}
+
 	arguments := []string{"control", "init", "--root-key", c.RootKey(), "--force"} // busy cells may suspect each other
 	for _, cell := range cells {
 		status, err := cell.Status(ctx)
@@ -68,9 +71,11 @@ func (c *Cluster) EnableControl(ctx context.Context, cells ...*Cell) error {
 		}
 		arguments = append(arguments, status.Cell.ID)
 	}
+
 	if _, err := cells[0].Command(ctx, arguments...); err != nil {
 		return err
 	}
+
 	return c.WaitBundle(ctx)
 }
 
@@ -85,10 +90,12 @@ func (c *Cluster) WaitBundle(ctx context.Context) error {
 			} else if b := status.Control; b == nil || !b.Trusted || !b.Complete {
 				return fmt.Errorf("%s: %+v", cell.Name, b)
 			}
+
 			if seen[[2]uint64{status.Control.Epoch, status.Control.Index}] = true; len(seen) > 1 {
 				return fmt.Errorf("epochs and indexes differ: %v", seen)
 			}
 		}
+
 		return nil
 	})
 }
@@ -115,7 +122,9 @@ func (c *Cluster) ControlLeader(ctx context.Context) (leader *Cell, err error) {
 				}
 			}
 		}
+
 		return errors.Join(err, fmt.Errorf("%+v", status))
 	})
+
 	return leader, err
 }

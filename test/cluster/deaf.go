@@ -35,10 +35,12 @@ func (n *namespaces) deafen(i int, deaf []netip.Prefix) error {
 		return err
 	}
 	defer ns.close()
+
 	c, err := nftables.New(nftables.WithNetNSFd(int(ns.handle)))
 	if err != nil {
 		return err
 	}
+
 	// Do not flush the whole rule set, which also contains runnerd's table.
 	table := &nftables.Table{Family: nftables.TableFamilyINet, Name: "deaf"}
 	c.AddTable(table)
@@ -46,16 +48,19 @@ func (n *namespaces) deafen(i int, deaf []netip.Prefix) error {
 	if len(deaf) > 0 {
 		c.AddTable(table)
 	}
+
 	accept := nftables.ChainPolicyAccept
 	chain := &nftables.Chain{Name: "in", Table: table, Type: nftables.ChainTypeFilter,
 		Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityRaw, Policy: &accept}
 	if len(deaf) > 0 {
 		c.AddChain(chain)
 	}
+
 	for _, from := range deaf {
 		c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: slices.Concat(iif(cellLink), source(from),
 			[]expr.Any{&expr.Verdict{Kind: expr.VerdictDrop}})})
 	}
+
 	return c.Flush()
 }
 
@@ -65,6 +70,7 @@ func source(from netip.Prefix) []expr.Any {
 	if from.Addr().Is6() {
 		family, offset, size = unix.NFPROTO_IPV6, 8, 16
 	}
+
 	match := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{family}},
@@ -76,6 +82,7 @@ func source(from netip.Prefix) []expr.Any {
 	if from.Bits() == 0 {
 		return match
 	}
+
 	return append(match,
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: size},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: from.Addr().AsSlice()})

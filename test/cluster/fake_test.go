@@ -37,17 +37,20 @@ func playMeshd() int {
 	if err := flags.Parse(os.Args[1:]); err != nil {
 		return launch.ExitMisconfigured
 	}
+
 	receiver, err := launch.NewReceiver(*descriptor)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+
 	os.Remove(*socket)
 	listener, err := net.Listen("unix", *socket)
 	if err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
+
 	go serveStatus(listener, *socket, *bind)
 	for {
 		name, connection, err := receiver.Next()
@@ -65,16 +68,20 @@ func serveStatus(listener net.Listener, socket, bind string) {
 		if err != nil {
 			return
 		}
+
 		go func() {
 			defer connection.Close()
+
 			buffer := make([]byte, 4096)
 			if n, err := connection.Read(buffer); err != nil || n == 0 {
 				return
 			}
+
 			text, err := json.Marshal(fakeStatus(socket, bind, api.Code(buffer[0]) == api.CodeStatus))
 			if err != nil {
 				return
 			}
+
 			frame := []byte{0, byte(len(text) >> 16), byte(len(text) >> 8), byte(len(text))}
 			connection.Write(append(append(frame, text...), 0, 0, 0, 0))
 		}()
@@ -88,17 +95,21 @@ func fakeStatus(socket, bind string, neighbours bool) api.Status {
 	if err != nil || !neighbours {
 		return status
 	}
+
 	for _, entry := range entries {
 		if !entry.IsDir() || !strings.HasPrefix(entry.Name(), "cell-") {
 			continue
 		}
+
 		info := api.CellInfo{ID: entry.Name(), State: "dead"}
 		if connection, err := net.Dial("unix", filepath.Join(base, entry.Name(), "run", "colloid.sock")); err == nil {
 			connection.Close()
 			info.State = "alive"
 		}
+
 		status.Cells = append(status.Cells, info)
 	}
+
 	return status
 }
 
@@ -110,6 +121,7 @@ func fakeBinaries(t *testing.T) string {
 		"./cmd/volumed", "./examples/hello"); err != nil {
 		t.Fatal(err)
 	}
+
 	self, err := os.Executable()
 	if err != nil {
 		t.Fatal(err)
@@ -117,6 +129,7 @@ func fakeBinaries(t *testing.T) string {
 	if err := copyProgram(self, filepath.Join(directory, "meshd")); err != nil {
 		t.Fatal(err)
 	}
+
 	return directory
 }
 
@@ -125,6 +138,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 	if testing.Short() {
 		t.Skip("builds programs and starts processes: not with -short")
 	}
+
 	binaries := fakeBinaries(t)
 	networks := map[string]bool{"loopback": true}
 	if os.Geteuid() == 0 {
@@ -132,6 +146,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 	} else {
 		t.Log("network namespaces need root: only loopback is tested")
 	}
+
 	for name, loopback := range networks {
 		t.Run(name, func(t *testing.T) {
 			c, err := Start(t.Context(), Options{Name: "colloid-test-" + name, Binaries: binaries,
@@ -144,6 +159,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 			if err := c.Close(); err != nil {
 				t.Fatal(err)
 			}
+
 			if left := Leftovers(c.Directory); len(left) != 0 {
 				t.Fatalf("left behind: %v", left)
 			}
@@ -154,6 +170,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 func checkLife(t *testing.T, c *Cluster) {
 	t.Helper()
 	victim := c.Cells[1]
+
 	// Expect the keeper, launcher, meshd, runnerd and volumed, with each helper connected to meshd.
 	await(t, victim, 5)
 	if err := WaitFor(t.Context(), time.Minute, "runnerd to be connected", func(context.Context) error {
@@ -164,6 +181,7 @@ func checkLife(t *testing.T, c *Cluster) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+
 	checkIdentities(t, c, victim)
 	if n, err := victim.KillProgram("meshd"); err != nil || n != 1 {
 		t.Fatalf("killed %d meshd, %v", n, err)
@@ -174,6 +192,7 @@ func checkLife(t *testing.T, c *Cluster) {
 	if err := victim.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	await(t, victim, 0)
 	if err := c.WaitConverged(t.Context(), time.Minute); err != nil {
 		t.Fatal(err)
@@ -184,10 +203,12 @@ func checkLife(t *testing.T, c *Cluster) {
 	if err := c.WaitConverged(t.Context(), time.Minute); err != nil {
 		t.Fatalf("%v%s", err, c.logTails())
 	}
+
 	// Children exit when the launcher is killed.
 	if n, err := victim.KillProgram("colloid"); err != nil || n != 1 {
 		t.Fatalf("killed %d launchers, %v", n, err)
 	}
+
 	await(t, victim, 0)
 }
 
@@ -209,28 +230,33 @@ func checkIdentities(t *testing.T, c *Cluster, cell *Cell) {
 	if os.Geteuid() != 0 {
 		return
 	}
+
 	var seen []string
 	for _, id := range cell.Processes() {
 		text, err := os.ReadFile("/proc/" + strconv.Itoa(id) + "/status")
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		fields := map[string]string{}
 		for line := range strings.Lines(string(text)) {
 			name, value, _ := strings.Cut(line, ":")
 			fields[name] = strings.TrimSpace(value)
 		}
+
 		uid, _, _ := strings.Cut(fields["Uid"], "\t")
 		seen = append(seen, fmt.Sprintf("%s uid %s effective %s", fields["Name"], uid, fields["CapEff"]))
 		rights, err := strconv.ParseUint(fields["CapEff"], 16, 64)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		// Check only that there are fewer than root's 41 capabilities. The launcher's tests check the exact list.
 		if n := bits.OnesCount64(rights); fields["Name"] == "runnerd" && (n == 0 || n > 16) {
 			t.Errorf("runnerd has %d capabilities: %x", n, rights)
 		}
 	}
+
 	for _, want := range []string{"runnerd uid 0 effective", "effective 0000000000000000"} {
 		if !slices.ContainsFunc(seen, func(s string) bool { return strings.Contains(s, want) }) {
 			t.Errorf("no process has %q: %q", want, seen)

@@ -39,12 +39,15 @@ func (c *Cluster) Partition(side ...*Cell) (err error) {
 	if !c.Namespaced() {
 		return ErrNoLink
 	}
+
 	for _, cell := range side {
 		cell.isolated, err = true, errors.Join(err, cell.Deafen(others...))
 	}
+
 	for _, cell := range others {
 		cell.isolated, err = false, errors.Join(err, cell.Deafen(side...))
 	}
+
 	return errors.Join(err, c.describe())
 }
 
@@ -65,8 +68,10 @@ func (c *Cell) State() string {
 	} else if strings.Contains(string(stat), ") T ") {
 		state = "paused"
 	}
+
 	if c.isolated {
 		state += ", partitioned"
 	}
+
 	return state
 }

@@ -15,6 +15,7 @@ func raiseFirewall() error {
 	if err != nil {
 		return err
 	}
+
 	drop := nftables.ChainPolicyDrop
 	w := rules{Conn: c, table: c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "firewall"})}
 	inwards := w.AddChain(&nftables.Chain{Name: "inwards", Table: w.table, Type: nftables.ChainTypeFilter,
@@ -29,5 +30,6 @@ func raiseFirewall() error {
 	if err := c.Flush(); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
+
 	return nil
 }

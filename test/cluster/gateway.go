@@ -50,8 +50,10 @@ func (c *Cluster) WaitVIP(ctx context.Context, vip netip.Addr, gateways int) (ow
 				return nil
 			}
 		}
+
 		return fmt.Errorf("got %+v", status.VIPs)
 	})
+
 	return owner, err
 }
 
@@ -62,6 +64,7 @@ func (c *Cluster) MeasureGap(ctx context.Context, url string) (stop func() (time
 	var mutex sync.Mutex
 	var requests sync.WaitGroup
 	last, gap := time.Now(), time.Duration(0)
+
 	request := func(ctx context.Context) error {
 		_, err := c.Get(ctx, url)
 		mutex.Lock()
@@ -71,11 +74,13 @@ func (c *Cluster) MeasureGap(ctx context.Context, url string) (stop func() (time
 		}
 		return err
 	}
+
 	requests.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
 			requests.Go(func() { _ = request(ctx) })
 		}
 	})
+
 	return func() (time.Duration, error) {
 		err := WaitFor(ctx, time.Minute, "an answer from "+url, request)
 		cancel()

@@ -37,12 +37,14 @@ func (c *Cell) Shell(ctx context.Context, script string) (string, error) {
 	if !c.cluster.Namespaced() {
 		return "", ErrNoLink // the script would change the machine itself
 	}
+
 	root := filepath.Join(c.cluster.Directory, c.Name+".host")
 	for _, name := range []string{"etc", "run"} {
 		if err := os.MkdirAll(filepath.Join(root, name), 0o755); err != nil {
 			return "", err
 		}
 	}
+
 	command := exec.CommandContext(ctx, "unshare", "--mount", "sh", "-ec", hostMounts, "sh", root, script)
 	command.Env = append(os.Environ(), "DBUS_SYSTEM_BUS_ADDRESS=unix:path=/run/bus")
 	var output []byte
@@ -53,6 +55,7 @@ func (c *Cell) Shell(ctx context.Context, script string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("run %q on %s: %w: %s", script, c.Name, err, output)
 	}
+
 	return string(output), nil
 }
 
@@ -69,16 +72,19 @@ func (c *Cell) StartFirewall(ctx context.Context, kind HostFirewall, ports ...st
 		_, err := c.Shell(ctx, script+"ufw --force enable")
 		return err
 	}
+
 	_, err := c.Shell(ctx, "echo '"+privateBus+`' >/run/bus.conf
 		dbus-daemon --config-file=/run/bus.conf --fork >/run/bus.log 2>&1
 		firewalld --nofork --nopid --log-file /run/firewalld.log >/run/firewalld.out 2>&1 &`)
 	if err != nil {
 		return err
 	}
+
 	open := "firewall-cmd --permanent"
 	for _, port := range ports {
 		open += " --add-port=" + port
 	}
+
 	return WaitFor(ctx, 3*time.Minute, "firewalld on "+c.Name, func(ctx context.Context) error {
 		_, err := c.Shell(ctx, open+"; firewall-cmd --reload")
 		return err

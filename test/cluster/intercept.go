@@ -24,17 +24,21 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 		return &netlink.Tuntap{LinkAttrs: netlink.LinkAttrs{Name: name + suffix, TxQLen: -1}, Queues: 1,
 			Mode: netlink.TUNTAP_MODE_TAP, Flags: netlink.TUNTAP_NO_PI, NonPersist: true}
 	}
+
 	inner, outer := tap("in"), tap("out")
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: name + "bridge"}}
 	cable := &netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}}
 	var hub netlink.Link
+
 	err = c.cluster.Outside(func() error {
 		if hub, err = netlink.LinkByName(bridgeName); err != nil {
 			return err
 		}
+
 		for _, link := range []netlink.Link{inner, outer, bridge} {
 			err = errors.Join(err, netlink.LinkAdd(link), netlink.LinkSetUp(link))
 		}
+
 		// The new bridge must not answer ARP for the operator's address.
 		return errors.Join(err, netlink.LinkSetARPOff(bridge), netlink.LinkSetMaster(outer, hub),
 			netlink.LinkSetMaster(inner, bridge), netlink.LinkSetMaster(cable, bridge))
@@ -42,6 +46,7 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("intercept the link of %s: %w", c.Name, err)
 	}
+
 	pump := func(from, to *os.File) {
 		buffer := make([]byte, 1<<16)
 		for {
@@ -52,9 +57,11 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 			filter(slices.Clone(buffer[:n]), func(frame []byte) { _, _ = to.Write(frame) }) // a link may drop frames
 		}
 	}
+
 	var pumps sync.WaitGroup
 	pumps.Go(func() { pump(inner.Fds[0], outer.Fds[0]) })
 	pumps.Go(func() { pump(outer.Fds[0], inner.Fds[0]) })
+
 	return sync.OnceValue(func() error {
 		defer pumps.Wait()
 		err := c.cluster.Outside(func() error {

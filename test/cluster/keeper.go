@@ -41,6 +41,7 @@ func keep(arguments []string) error {
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("become subreaper: %w", err)
 	}
+
 	for _, name := range []string{keeperCPUVariable, keeperMemoryVariable} {
 		if group := os.Getenv(name); group != "" {
 			if err := os.WriteFile(group+"/cgroup.procs", []byte("0"), 0); err != nil {
@@ -48,19 +49,23 @@ func keep(arguments []string) error {
 			}
 		}
 	}
+
 	os.Unsetenv(keeperMemoryVariable)
 	runtime.LockOSThread() // the settings below are per thread
 	if err := prepareKeeper(); err != nil {
 		return err
 	}
+
 	for _, name := range []string{keeperVariable, keeperGroupVariable, keeperResolvVariable, keeperDenyVariable, keeperCPUVariable} {
 		os.Unsetenv(name)
 	}
+
 	command := exec.Command(arguments[0], arguments[1:]...)
 	command.Stdout, command.Stderr = os.Stdout, os.Stderr
 	if err := command.Start(); err != nil {
 		return err
 	}
+
 	for {
 		_, err := unix.Wait4(-1, nil, 0, nil)
 		switch {
@@ -80,6 +85,7 @@ func prepareKeeper() error {
 		if file == "" {
 			continue
 		}
+
 		err := unix.Unshare(unix.CLONE_NEWNS)
 		if err == nil {
 			err = unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
@@ -91,9 +97,11 @@ func prepareKeeper() error {
 			return fmt.Errorf("replace %s: %w", target, err)
 		}
 	}
+
 	if os.Getenv(keeperDenyVariable) != "" {
 		return denyRing()
 	}
+
 	return nil
 }
 
@@ -110,11 +118,13 @@ func denyRing() error {
 			return err
 		}
 	}
+
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program)))
 	runtime.KeepAlive(filter)
 	if errno != 0 {
 		return fmt.Errorf("install seccomp filter: %w", errno)
 	}
+
 	return nil
 }

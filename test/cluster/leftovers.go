@@ -17,15 +17,19 @@ func Leftovers(directory string) []string {
 	for _, id := range (membership{directory: directory}).find() {
 		left = append(left, fmt.Sprintf("process %d", id))
 	}
+
 	if _, err := os.Lstat(directory); err == nil {
 		left = append(left, directory)
 	}
+
 	for _, mount := range MountsBelow(directory) {
 		left = append(left, "mount "+mount)
 	}
+
 	for _, group := range controlGroups(directory) {
 		left = append(left, "cgroup "+group)
 	}
+
 	return left
 }
 
@@ -35,11 +39,13 @@ func MountsBelow(directory string) (found []string) {
 	if err != nil {
 		return nil
 	}
+
 	for line := range strings.Lines(string(mounts)) {
 		if fields := strings.Fields(line); len(fields) > 4 && strings.HasPrefix(fields[4], directory+"/") {
 			found = append(found, fields[4])
 		}
 	}
+
 	return found
 }
 

@@ -28,15 +28,18 @@ func get(ctx context.Context, client *http.Client, url string) (string, error) {
 	if err != nil {
 		return "", err
 	}
+
 	response, err := client.Do(request)
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(response.Body, answerSizeMax))
 	if err == nil && response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s returned %s", url, response.Status)
 	}
+
 	return string(body), err
 }
 
@@ -60,6 +63,7 @@ func (c *Cluster) StartLoad(ctx context.Context, pause time.Duration, urls func(
 	ctx, cancel := context.WithCancel(ctx)
 	l := &Load{cancel: cancel}
 	client := c.HTTP(loadTimeout)
+
 	l.done.Go(func() {
 		for turn := 0; ctx.Err() == nil; turn++ {
 			l.request(ctx, client, urls(), turn)
@@ -69,6 +73,7 @@ func (c *Cluster) StartLoad(ctx context.Context, pause time.Duration, urls func(
 			}
 		}
 	})
+
 	return l
 }
 
@@ -80,15 +85,18 @@ func (l *Load) request(ctx context.Context, client *http.Client, urls []string, 
 			break
 		}
 	}
+
 	if ctx.Err() != nil {
 		return // cancelled by Stop
 	}
+
 	l.result.Requests++
 	if err != nil {
 		l.result.Errors++
 		l.result.LastError = err
 		return
 	}
+
 	l.result.Longest = max(l.result.Longest, time.Since(began))
 }
 

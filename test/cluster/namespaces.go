@@ -64,6 +64,7 @@ func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Li
 	if err != nil {
 		return nil, nil, err
 	}
+
 	// By default a bridge uses the MAC of one of its ports, which Intercept may move to another bridge.
 	mac := net.HardwareAddr{2, 0, 0, 0, 0, switchHost}
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: bridgeName, HardwareAddr: mac}}
@@ -75,6 +76,7 @@ func (n *namespaces) createSwitch(operator netip.Prefix) (*namespace, netlink.Li
 		hub.close()
 		return nil, nil, err
 	}
+
 	return hub, bridge, nil
 }
 
@@ -91,6 +93,7 @@ func switchLink(namespace, name string, up bool) error {
 		return err
 	}
 	defer n.close()
+
 	link, err := n.LinkByName(name)
 	if err != nil {
 		return err
@@ -98,6 +101,7 @@ func switchLink(namespace, name string, up bool) error {
 	if up {
 		return n.LinkSetUp(link)
 	}
+
 	return n.LinkSetDown(link)
 }
 
@@ -147,10 +151,12 @@ func attach(hub *namespace, bridge netlink.Link, other *namespace, name, port st
 	if err := errors.Join(hub.LinkSetMaster(pair, bridge), hub.LinkSetUp(pair)); err != nil {
 		return err
 	}
+
 	link, err := other.LinkByName(name)
 	if err != nil {
 		return err
 	}
+
 	return other.configure(link, prefix)
 }
 
@@ -165,10 +171,12 @@ func openNamespace(name string) (*namespace, error) {
 	if err != nil {
 		return nil, fmt.Errorf("network namespace %s: %w", name, err)
 	}
+
 	requests, err := netlink.NewHandleAt(handle)
 	if err != nil {
 		return nil, errors.Join(err, handle.Close())
 	}
+
 	return &namespace{Handle: requests, handle: handle}, nil
 }
 
@@ -189,13 +197,16 @@ func (n *namespace) configure(link netlink.Link, prefix netip.Prefix) error {
 	if err := n.AddrAdd(link, address); err != nil {
 		return err
 	}
+
 	if err := n.LinkSetUp(link); err != nil {
 		return err
 	}
+
 	local, err := n.LinkByName("lo")
 	if err != nil {
 		return err
 	}
+
 	return n.LinkSetUp(local)
 }
 
@@ -210,12 +221,15 @@ func InNamespace(name string, f func() error) error {
 			return
 		}
 		defer handle.Close()
+
 		if err := netns.Set(handle); err != nil {
 			result <- fmt.Errorf("enter network namespace %s: %w", name, err)
 			return
 		}
+
 		result <- f()
 	}()
+
 	return <-result
 }
 
@@ -235,6 +249,7 @@ func bindNewNamespace(path string) error {
 		return err
 	}
 	defer handle.Close()
+
 	file, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL, 0o444)
 	if err != nil {
 		return err
@@ -242,6 +257,7 @@ func bindNewNamespace(path string) error {
 	if err := file.Close(); err != nil {
 		return err
 	}
+
 	own := fmt.Sprintf("/proc/self/task/%d/ns/net", unix.Gettid())
 	return unix.Mount(own, path, "bind", unix.MS_BIND, "")
 }

@@ -72,13 +72,16 @@ func portFree(port, cells int) bool {
 		if err != nil {
 			return false
 		}
+
 		datagrams.Close()
 		stream, err := net.Listen("tcp", address)
 		if err != nil {
 			return false
 		}
+
 		stream.Close()
 	}
+
 	return true
 }
 

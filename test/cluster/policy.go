@@ -21,6 +21,7 @@ func (c *Cluster) writePolicies() error {
 		fmt.Fprintf(&text, "process %s {\n    sha256 any\n    port 1024-65535\n    args any\n    env any\n}\n",
 			c.Program(name))
 	}
+
 	if len(c.options.Modules) > 0 {
 		text.WriteString("wasm {\n")
 		for _, name := range c.options.Modules {
@@ -28,6 +29,7 @@ func (c *Cluster) writePolicies() error {
 		}
 		text.WriteString("}\n")
 	}
+
 	var problems []error
 	for cell := range c.options.Cells {
 		policy, err := text.String()+c.options.PolicyLines, error(nil)
@@ -37,11 +39,13 @@ func (c *Cluster) writePolicies() error {
 		case slices.Contains(c.options.Denied, cell):
 			policy = "process /bin/true {\n    sha256 any\n}\n" // allow only an unrelated binary
 		}
+
 		problems = append(problems, err, c.WritePolicy(cell, policy))
 		for name, text := range c.options.HelperPolicies {
 			problems = append(problems, c.WriteHelperPolicy(cell, name, text))
 		}
 	}
+
 	return errors.Join(problems...)
 }
 

@@ -21,12 +21,14 @@ func scanProcesses() []process {
 	if err != nil {
 		return nil
 	}
+
 	var all []process
 	for _, entry := range entries {
 		id, err := strconv.Atoi(entry.Name())
 		if err != nil {
 			continue
 		}
+
 		stat, err := os.ReadFile("/proc/" + entry.Name() + "/stat")
 		if err != nil {
 			continue // the process has exited
@@ -35,6 +37,7 @@ func scanProcesses() []process {
 			all = append(all, p)
 		}
 	}
+
 	return all
 }
 
@@ -45,10 +48,12 @@ func parseStat(id int, stat []byte) (process, bool) {
 	if end < 0 {
 		return process{}, false
 	}
+
 	fields := strings.Fields(string(stat[end+1:]))
 	if len(fields) < 2 || fields[0] == "Z" || fields[0] == "X" {
 		return process{}, false
 	}
+
 	parent, err := strconv.Atoi(fields[1])
 	return process{id: id, parent: parent}, err == nil
 }
@@ -71,6 +76,7 @@ func (m membership) find() []int {
 			found[p.id] = true
 		}
 	}
+
 	for grown := true; grown; { // at most as many rounds as the tree is deep
 		grown = false
 		for _, p := range all {
@@ -79,10 +85,12 @@ func (m membership) find() []int {
 			}
 		}
 	}
+
 	ids := make([]int, 0, len(found))
 	for id := range found {
 		ids = append(ids, id)
 	}
+
 	slices.Sort(ids)
 	return ids
 }
@@ -94,18 +102,22 @@ func (m membership) owns(id int) bool {
 			return true
 		}
 	}
+
 	if within(readLink(base+"/cwd"), m.directory) {
 		return true
 	}
+
 	line, err := os.ReadFile(base + "/cmdline")
 	if err != nil {
 		return false
 	}
+
 	for _, argument := range strings.Split(string(line), "\x00") {
 		if within(argument, m.directory) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -128,21 +140,26 @@ const killRounds = 500
 func (m membership) killAll() error {
 	var left []int
 	killGroup(m.group)
+
 	// The keeper dies last. Without it, a process that was forked during a round would lose its link to the cell.
 	if m.keeper != 0 {
 		_ = unix.Kill(m.keeper, unix.SIGSTOP) // so that it forks nothing itself
 	}
+
 	for range killRounds {
 		if left = m.find(); len(left) == 0 {
 			return nil
 		}
+
 		for _, id := range left {
 			if id != m.keeper || len(left) == 1 {
 				_ = unix.Kill(id, unix.SIGKILL) // it may have exited already
 			}
 		}
+
 		time.Sleep(10 * time.Millisecond)
 	}
+
 	return fmt.Errorf("processes %v of %s survived SIGKILL", left, m.directory)
 }
 

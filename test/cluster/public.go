@@ -62,16 +62,19 @@ func (b *bridged) addPublicSegment(cells int) error {
 		return err
 	}
 	defer hub.close()
+
 	mac := []byte{2, 0, 0, 0, 1, switchHost}
 	bridge := &netlink.Bridge{LinkAttrs: netlink.LinkAttrs{Name: publicBridge, HardwareAddr: mac}}
 	if err := hub.LinkAdd(bridge); err != nil {
 		return fmt.Errorf("create the public bridge: %w", err)
 	}
+
 	ipv4, ipv6 := publicAddresses(switchHost)
 	err = errors.Join(hub.configure(bridge, netip.PrefixFrom(ipv4, 24)), hub.configure(bridge, netip.PrefixFrom(ipv6, 64)))
 	for i := 0; i < cells && err == nil; i++ {
 		err = b.attachPublic(hub, bridge, i)
 	}
+
 	b.public = true
 	return err
 }
@@ -82,14 +85,17 @@ func (b *bridged) attachPublic(hub *namespace, bridge netlink.Link, i int) error
 		return err
 	}
 	defer cell.close()
+
 	ipv4, ipv6 := publicAddresses(byte(i + 1))
 	if err := attach(hub, bridge, cell, PublicLink, publicPort(i), netip.PrefixFrom(ipv4, 24)); err != nil {
 		return err
 	}
+
 	link, err := cell.LinkByName(PublicLink)
 	if err != nil {
 		return err
 	}
+
 	gateway4, gateway6 := publicAddresses(switchHost)
 	return errors.Join(cell.configure(link, netip.PrefixFrom(ipv6, 64)), defaultRoute(cell, gateway4),
 		cell.RouteAdd(&netlink.Route{Family: unix.AF_INET6, LinkIndex: link.Attrs().Index, Gw: gateway6.AsSlice()}))

@@ -37,14 +37,17 @@ func (c *Cluster) describe() error {
 	for _, cell := range c.Cells {
 		r.Cells = append(r.Cells, cellRecord{cell.Name, cell.Directory, cell.keeper, cell.group, cell.isolated})
 	}
+
 	text, err := json.MarshalIndent(r, "", "  ")
 	if err != nil {
 		return err
 	}
+
 	path := filepath.Join(c.Directory, recordName)
 	if err := os.WriteFile(path+".new", append(text, '\n'), 0o644); err != nil {
 		return err
 	}
+
 	return os.Rename(path+".new", path)
 }
 
@@ -64,6 +67,7 @@ func readRecord(directory string) (r record, err error) {
 	if err := ownedByUs(directory); err != nil {
 		return r, err
 	}
+
 	text, err := os.ReadFile(filepath.Join(directory, recordName))
 	if err == nil {
 		err = json.Unmarshal(text, &r)
@@ -71,6 +75,7 @@ func readRecord(directory string) (r record, err error) {
 	if err != nil {
 		return r, fmt.Errorf("read cluster %s: %w", directory, err)
 	}
+
 	return r, nil
 }
 
@@ -83,11 +88,13 @@ func Open(directory string) (*Cluster, error) {
 	if len(r.Options.Routers) > 0 || !r.Operator.Is4() {
 		return nil, fmt.Errorf("open the network of %s: %w", directory, errors.ErrUnsupported)
 	}
+
 	r.Options.Log = func(string, ...any) {}
 	c := &Cluster{options: r.Options, Directory: directory, port: r.Port, network: loopback{}}
 	if len(r.Namespaces) > 0 {
 		c.network = &bridged{namespaces: namespaces{filepath.Dir(r.Namespaces[0]), r.Namespaces}, subnet: r.Operator.As4()[2]}
 	}
+
 	for i, saved := range r.Cells {
 		cell := newCell(c, i)
 		cell.group, cell.isolated = saved.Group, saved.Isolated
@@ -96,6 +103,7 @@ func Open(directory string) (*Cluster, error) {
 		}
 		c.Cells = append(c.Cells, cell)
 	}
+
 	return c, nil
 }
 
@@ -105,31 +113,37 @@ func Stop(directory string) error {
 	if err != nil {
 		return err
 	}
+
 	var problems []error
 	for _, cell := range r.Cells {
 		m := membership{directory: cell.Directory}
 		if keeperOf(cell.Keeper, cell.Directory) {
 			m.keeper = cell.Keeper
 		}
+
 		for _, name := range r.Namespaces {
 			if inode, err := namespaceInode(name); err == nil {
 				m.namespace = fmt.Sprintf("net:[%d]", inode)
 				problems = append(problems, m.killAll())
 			}
 		}
+
 		legacy := legacyGroups(m.find())
 		problems = append(problems, m.killAll(), unmountBelow(cell.Directory), removeGroups(legacy))
 	}
+
 	for _, cell := range r.Cells { // the caller may be in another cgroup than the process that started the cell
 		if parent := filepath.Dir(cell.Group); filepath.Base(parent) == filepath.Base(directory) {
 			problems = append(problems, removeGroups(groupTree(parent)))
 		}
 	}
+
 	for _, name := range r.Namespaces {
 		if within(name, directory) {
 			problems = append(problems, deleteNamespace(name))
 		}
 	}
+
 	problems = append(problems, removeControlGroups(directory), os.RemoveAll(directory))
 	return errors.Join(append(problems, leftoverError(Leftovers(directory)))...)
 }

@@ -20,11 +20,13 @@ func (b *bridged) separate(cells int) error {
 	if err != nil {
 		return err
 	}
+
 	hub, err := openNamespace(b.switchName())
 	if err != nil {
 		return err
 	}
 	defer hub.close()
+
 	for i := range cells {
 		link, err := hub.LinkByName(port(i))
 		if err == nil {
@@ -34,6 +36,7 @@ func (b *bridged) separate(cells int) error {
 			return fmt.Errorf("separate %s: %w", b.cellName(i), err)
 		}
 	}
+
 	return nil
 }
 
@@ -43,14 +46,17 @@ func (b *bridged) routeThroughOperator(i int) error {
 		return err
 	}
 	defer cell.close()
+
 	link, err := cell.LinkByName(cellLink)
 	if err != nil {
 		return err
 	}
+
 	shared, err := netlink.ParseAddr(b.prefix(b.address(i)).String())
 	if err != nil {
 		return err
 	}
+
 	route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: b.operator().AsSlice(), Flags: int(netlink.FLAG_ONLINK)}
 	return errors.Join(cell.AddrDel(link, shared), cell.configure(link, netip.PrefixFrom(b.address(i), 32)), cell.RouteAdd(route))
 }

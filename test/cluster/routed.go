@@ -69,11 +69,13 @@ func (r *routed) build() error {
 		return err
 	}
 	defer hub.close()
+
 	for i := range r.routers {
 		if err := r.place(hub, bridge, i); err != nil {
 			return fmt.Errorf("place cell %d behind a %s router: %w", i+1, r.routers[i], err)
 		}
 	}
+
 	return nil
 }
 
@@ -90,6 +92,7 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 		return err
 	}
 	defer cell.close()
+
 	wan := host(internet.Addr(), byte(i+1))
 	if r.routers[i] == NoRouter || r.routers[i] == Firewalled {
 		r.addresses, r.wan, r.gateways = append(r.addresses, wan), append(r.wan, wan), append(r.gateways, nil)
@@ -99,6 +102,7 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 		}
 		return err
 	}
+
 	lan := netip.MustParseAddr("192.168.0.0")
 	if r.routers[i] == NoHairpin && r.shared >= 0 {
 		router, err := openNamespace(r.gateways[r.shared][0])
@@ -110,11 +114,13 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 		r.gateways = append(r.gateways, r.gateways[r.shared])
 		return r.behind(router, cell, i, host(lan, byte(2+i)))
 	}
+
 	inner, err := r.create(r.path("router-" + strconv.Itoa(i+1)))
 	if err != nil {
 		return err
 	}
 	defer inner.close()
+
 	chain, err := r.outwards(hub, bridge, inner, i, wan)
 	if err != nil {
 		return err
@@ -125,11 +131,13 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 	if r.routers[i] == NoHairpin {
 		r.shared = i
 	}
+
 	address := host(lan, byte(2+i))
 	r.addresses, r.wan, r.gateways = append(r.addresses, address), append(r.wan, wan), append(r.gateways, chain)
 	if err := r.behind(inner, cell, i, address); err != nil {
 		return err
 	}
+
 	for level, name := range chain {
 		kind := r.routers[i]
 		if kind == NoHairpin || kind == DoubleNAT {
@@ -139,6 +147,7 @@ func (r *routed) place(hub *namespace, bridge netlink.Link, i int) error {
 			return fmt.Errorf("install firewall rules of %s: %w", name, err)
 		}
 	}
+
 	return nil
 }
 
@@ -149,12 +158,14 @@ func (r *routed) outwards(hub *namespace, bridge netlink.Link, inner *namespace,
 	if r.routers[i] != DoubleNAT {
 		return chain, attach(hub, bridge, inner, outside, port(i), netip.PrefixFrom(wan, 24))
 	}
+
 	name := r.path("outer-" + strconv.Itoa(i+1))
 	outer, err := r.create(name)
 	if err != nil {
 		return nil, err
 	}
 	defer outer.close()
+
 	chain = append(chain, name)
 	middle := netip.MustParseAddr("192.168.1.0")
 	if err := attach(hub, bridge, outer, outside, port(i), netip.PrefixFrom(wan, 24)); err != nil {
@@ -163,6 +174,7 @@ func (r *routed) outwards(hub *namespace, bridge netlink.Link, inner *namespace,
 	if err := openLAN(outer, host(middle, 1)); err != nil {
 		return nil, err
 	}
+
 	lan, err := outer.LinkByName(inside)
 	if err != nil {
 		return nil, err
@@ -170,6 +182,7 @@ func (r *routed) outwards(hub *namespace, bridge netlink.Link, inner *namespace,
 	if err := attach(outer, lan, inner, outside, port(i), netip.PrefixFrom(host(middle, 2), 24)); err != nil {
 		return nil, err
 	}
+
 	return chain, defaultRoute(inner, host(middle, 1))
 }
 
@@ -207,21 +220,25 @@ func (r *routed) translate(name string, kind Router, wan, cell netip.Addr, level
 	if err != nil {
 		return err
 	}
+
 	ns, err := openNamespace(name)
 	if err != nil {
 		return err
 	}
 	defer ns.close()
+
 	c, err := nftables.New(nftables.WithNetNSFd(int(ns.handle)))
 	if err != nil {
 		return err
 	}
+
 	c.FlushRuleset()
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "router"})
 	w := rules{Conn: c, table: table, cell: cell, first: r.addresses[0], remapped: r.remapped[name]}
 	if err := w.write(kind); err != nil {
 		return err
 	}
+
 	return c.Flush()
 }
 
@@ -236,16 +253,19 @@ func (r *routed) rebind(i int) error {
 		if err := r.translate(name, kind, r.wan[i], r.addresses[i], level); err != nil {
 			return err
 		}
+
 		ns, err := openNamespace(name)
 		if err != nil {
 			return err
 		}
+
 		err = ns.ConntrackTableFlush(netlink.ConntrackTable)
 		ns.close()
 		if err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 

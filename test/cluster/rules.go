@@ -29,6 +29,7 @@ func (w *rules) write(kind Router) error {
 		Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource, Policy: &accept})
 	through := w.AddChain(&nftables.Chain{Name: "through", Table: w.table, Type: nftables.ChainTypeFilter,
 		Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityFilter, Policy: &drop})
+
 	// An unsolicited datagram must not create a conntrack entry, which would take the port that the cell's mapping
 	// needs.
 	w.AddChain(&nftables.Chain{Name: "own", Table: w.table, Type: nftables.ChainTypeFilter,
@@ -39,11 +40,13 @@ func (w *rules) write(kind Router) error {
 		if err := w.AddSet(w.set, nil); err != nil {
 			return err
 		}
+
 		w.add(through, iif(inside), []expr.Any{
 			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4},
 			&expr.Dynset{SrcRegKey: 1, SetName: w.set.Name, SetID: w.set.ID, Operation: uint32(unix.NFT_DYNSET_OP_UPDATE)},
 		})
 	}
+
 	if kind == Blocked {
 		w.add(through, iif(inside), []expr.Any{
 			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: 16, Len: 4},
@@ -51,6 +54,7 @@ func (w *rules) write(kind Router) error {
 			&expr.Verdict{Kind: expr.VerdictDrop},
 		})
 	}
+
 	w.add(through, iif(inside), []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}})
 	w.add(through, state(expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED), []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}})
 	w.add(through, translated(), []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}})
@@ -67,12 +71,14 @@ func (w *rules) inwards(chain *nftables.Chain, kind Router) {
 		&expr.Immediate{Register: 2, Data: binaryutil.BigEndian.PutUint16(Port)},
 		&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1, RegProtoMin: 2},
 	}
+
 	toPort := []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: outsidePort},
 	}
+
 	switch kind {
 	case FullCone:
 		w.add(chain, iif(outside), toPort, dnat)
@@ -112,10 +118,12 @@ func (w *rules) outwards(chain *nftables.Chain, kind Router) {
 			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.BigEndian.PutUint16(Port)},
 			&expr.Immediate{Register: 1, Data: binaryutil.BigEndian.PutUint16(w.outsidePort())},
 		})
+
 		masquerade = &expr.Masq{ToPorts: true, RegProtoMin: 1, RegProtoMax: 1}
 		w.add(chain, append(match, []expr.Any{masquerade})...)
 		match, masquerade = [][]expr.Any{oif(outside)}, &expr.Masq{}
 	}
+
 	w.add(chain, append(match, []expr.Any{masquerade})...)
 }
 

@@ -17,8 +17,10 @@ func (c *Cell) Serve(arguments ...string) (url string, err error) {
 		return "", err
 	}
 	defer log.Close()
+
 	command := exec.Command(c.cluster.Program("colloid"),
 		append(arguments, "--socket", c.Socket(), "--listen", "127.0.0.1:0")...)
+
 	// The working directory marks the process as one of the cell's.
 	command.Dir, command.Stderr, command.SysProcAttr = c.Directory, log, &syscall.SysProcAttr{Setsid: true}
 	output, err := command.StdoutPipe()
@@ -28,11 +30,13 @@ func (c *Cell) Serve(arguments ...string) (url string, err error) {
 	if err := command.Start(); err != nil {
 		return "", err
 	}
+
 	url, err = bufio.NewReader(output).ReadString('\n')
 	go func() { _ = command.Wait() }()
 	if err != nil {
 		text, _ := os.ReadFile(log.Name())
 		return "", fmt.Errorf("colloid %s exited: %s", arguments[0], text)
 	}
+
 	return strings.TrimSpace(url), nil
 }

@@ -17,12 +17,14 @@ func (c *Cluster) InitTrust(ctx context.Context) (root string, err error) {
 	if err != nil {
 		return "", err
 	}
+
 	root = strings.TrimSpace(output[strings.LastIndexByte(output, ' ')+1:])
 	for i, cell := range c.Cells {
 		if _, err := cell.Command(ctx, "trust", "pin", root, "--config-dir", c.ConfigDirectory(i)); err != nil {
 			return "", err
 		}
 	}
+
 	return root, WaitFor(ctx, time.Minute, "every cell to pin the root", func(ctx context.Context) error {
 		for _, cell := range c.Cells {
 			if output, err := cell.Command(ctx, "trust", "show"); !strings.Contains(output, root+"\nPinned:  true") {

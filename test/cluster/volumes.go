@@ -25,15 +25,19 @@ func WaitVolume(ctx context.Context, cells []*Cell, group string, states ...stri
 			if err = failure; err != nil {
 				continue
 			}
+
 			for _, v := range status.Volumes {
 				if v.Name == group && v.Owner == status.Cell.ID && v.Serving && slices.Contains(states, v.State) {
 					return nil
 				}
 			}
+
 			err = fmt.Errorf("%+v; %+v; %+v", status.Volumes, status.Alarms, status.Workloads)
 		}
+
 		return err
 	})
+
 	return owner, err
 }
 
@@ -44,11 +48,13 @@ func (c *Cell) Count(ctx context.Context, method string, port int) (count int, e
 	if err != nil {
 		return 0, err
 	}
+
 	response, err := c.cluster.HTTP(2 * time.Second).Do(request)
 	if err != nil {
 		return 0, err
 	}
 	defer response.Body.Close()
+
 	_, err = fmt.Fscan(response.Body, &count)
 	return count, err
 }
@@ -63,10 +69,12 @@ func (o *Options) AllowSyncVolumes() {
 			return
 		}
 	}
+
 	o.Helpers = append(o.Helpers, "blockd", "mountd")
 	if o.HelperPolicies == nil {
 		o.HelperPolicies = map[string]string{}
 	}
+
 	o.HelperPolicies["mountd"] = SyncPolicy
 }
 
@@ -82,6 +90,7 @@ func WaitSyncCells(ctx context.Context, cells []*Cell) error {
 				return fmt.Errorf("%s knows of %v", cell.Name, status.SyncCells)
 			}
 		}
+
 		return nil
 	})
 }

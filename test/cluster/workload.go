@@ -17,6 +17,7 @@ func ReadyInstances(status *api.Status, key string) []api.InstanceInfo {
 	for _, c := range status.Cells {
 		alive[c.ID] = c.State == "alive"
 	}
+
 	var found []api.InstanceInfo
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {
@@ -25,6 +26,7 @@ func ReadyInstances(status *api.Status, key string) []api.InstanceInfo {
 			}
 		}
 	}
+
 	return found
 }
 
@@ -40,6 +42,7 @@ func (c *Cluster) Ask(ctx context.Context, from *Cell, key string) ([]string, er
 	if err != nil {
 		return nil, err
 	}
+
 	var answers []string
 	for _, instance := range ReadyInstances(status, key) {
 		body, err := c.Get(ctx, InstanceURL(instance))
@@ -48,5 +51,6 @@ func (c *Cluster) Ask(ctx context.Context, from *Cell, key string) ([]string, er
 		}
 		answers = append(answers, strings.TrimSpace(body))
 	}
+
 	return answers, nil
 }

@@ -29,10 +29,12 @@ func Each(t *testing.T, name string, record, check func(t *testing.T, path strin
 	if release := os.Getenv(recordVariable); release != "" {
 		recordOnce(t, release, name, record)
 	}
+
 	paths, _ := filepath.Glob(filepath.Join("testdata", "[0-9]*", name)) // the pattern is valid
 	if len(paths) == 0 {
 		t.Fatalf("no release has the fixture %s", name)
 	}
+
 	for _, path := range paths {
 		t.Run(filepath.Base(filepath.Dir(path)), func(t *testing.T) { check(t, path) })
 	}
@@ -43,6 +45,7 @@ func recordOnce(t *testing.T, release, name string, record func(*testing.T, stri
 	if !releasePattern.MatchString(release) {
 		t.Fatalf("%s is %q, want a version such as 0.2.0", recordVariable, release)
 	}
+
 	path := filepath.Join("testdata", release, name)
 	if _, err := os.Lstat(path); err == nil {
 		t.Fatalf("%s exists, and the fixtures of a release never change", path)

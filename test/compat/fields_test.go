@@ -51,6 +51,7 @@ func addDeclarations(rows map[string]string, s scope) {
 			rows[string(values.Get(j).FullName())] = fmt.Sprint(values.Get(j).Number())
 		}
 	}
+
 	for i := range s.Messages().Len() {
 		message := s.Messages().Get(i)
 		for j := range message.Fields().Len() {
@@ -109,6 +110,7 @@ func TestCompatibilityOfNamedFields(t *testing.T) {
 	} {
 		addFields(rows, name+": ", reflect.TypeOf(document))
 	}
+
 	compat.Table(t, "fields", rows)
 }
 

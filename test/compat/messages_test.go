@@ -30,6 +30,7 @@ func TestCompatibilityOfMessages(t *testing.T) {
 		}
 		return raw
 	}
+
 	// The fence protocol uses the host's byte order, which is the same on amd64 and arm64.
 	fenced := func(message any) []byte { return must(binary.Append(nil, binary.LittleEndian, message)) }
 	command := grant.Command{Arguments: []string{"sh", "-c"}, Environment: []string{"A=b"}, User: "app", Terminal: true}
@@ -68,6 +69,7 @@ func TestCompatibilityOfMessages(t *testing.T) {
 	for i := range uint64(100) {
 		store.Write(fmt.Append(nil, "kv.app.", i), []byte("value"), wire.Dot{Actor: 1, Sequence: i + 1})
 	}
+
 	rows["merkle root"] = fmt.Sprintf("%016x", store.Root())
 	compat.Table(t, "messages", rows)
 }

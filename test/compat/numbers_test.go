@@ -106,5 +106,6 @@ func TestCompatibilityOfNumbers(t *testing.T) {
 	} {
 		rows[name] = strconv.Itoa(number)
 	}
+
 	compat.Table(t, "numbers", rows)
 }

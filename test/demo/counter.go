@@ -33,6 +33,7 @@ func (d *demo) startCounter(ctx context.Context, from *cluster.Cell) (c *counter
 	if c.port, err = d.cluster.FreePort(counterPort); err != nil {
 		return nil, err
 	}
+
 	file := "counter.colloid"
 	if d.synchronous {
 		file = "counter-sync.colloid"
@@ -40,18 +41,22 @@ func (d *demo) startCounter(ctx context.Context, from *cluster.Cell) (c *counter
 			return nil, err
 		}
 	}
+
 	settings := []string{"BINARY=" + d.cluster.Program(program), "PORT=" + strconv.Itoa(c.port)}
 	err = d.apply(ctx, from, &part{file: file, settings: settings})
 	for err == nil && c.value < 3 {
 		c.value, err = c.ask(ctx, http.MethodPost, "ok")
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	d.say("counter: counted to %d on %s", c.value, c.owner.Name)
 	if !d.synchronous {
 		return c, c.command(ctx, "volume", "snapshot", "counter")
 	}
+
 	d.say("counter: its volume is synchronous, and a client keeps incrementing it")
 	c.acknowledged = make(chan int, 1)
 	go c.keepCounting(ctx, c.owner, c.value)
@@ -95,15 +100,18 @@ func (c *counter) verify(ctx context.Context, died time.Time) error {
 	if err != nil {
 		return err
 	}
+
 	allowed := []int{c.value}
 	if c.acknowledged != nil {
 		c.value = <-c.acknowledged
 		allowed = []int{c.value, c.value + 1} // the last increment may have been stored without being answered
 		c.say("counter: %d of %d acknowledged writes were lost", max(0, c.value-value), c.value)
 	}
+
 	if !slices.Contains(allowed, value) {
 		return fmt.Errorf("the counter is %d after the failover, expected %d", value, c.value)
 	}
+
 	c.say("counter: still %d, now on %s, %.1fs after the kill", value, c.owner.Name, time.Since(died).Seconds())
 	return c.command(ctx, "volumes")
 }

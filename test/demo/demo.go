@@ -35,6 +35,7 @@ func Run(ctx context.Context, options cluster.Options, keep bool) (err error) {
 	if _, err := cluster.ModuleRoot(); err != nil {
 		return fmt.Errorf("find the examples: %w; run the demo in Colloid's source tree", err)
 	}
+
 	d := &demo{start: time.Now(), ids: map[*cluster.Cell]string{}}
 	options.Log = d.say
 	d.synchronous = options.HelperPolicies["mountd"] == cluster.SyncPolicy
@@ -48,6 +49,7 @@ func Run(ctx context.Context, options cluster.Options, keep bool) (err error) {
 		}
 		err = errors.Join(err, d.cleanUp())
 	}()
+
 	return d.story(ctx)
 }
 
@@ -58,44 +60,53 @@ func (d *demo) story(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	for _, p := range parts {
 		if err := d.apply(ctx, first, p); err != nil {
 			return err
 		}
 	}
+
 	took, err := d.waitAnswers(ctx, first, parts, began)
 	if err != nil {
 		d.sayStatus(ctx, first)
 		return err
 	}
+
 	d.say("two replicas of each answer, after apply: %s", took)
 	if err := d.show(ctx, first, parts); err != nil {
 		return err
 	}
+
 	counter, err := d.startCounter(ctx, first)
 	if err != nil {
 		return err
 	}
+
 	victim := counter.owner
 	reportVIP, err := d.startVIP(ctx, victim)
 	if err != nil {
 		return err
 	}
+
 	d.say("killing all %d processes of %s with SIGKILL", len(victim.Processes()), victim.Name)
 	died := time.Now()
 	if err := victim.PowerOff(); err != nil {
 		return err
 	}
+
 	witness := d.cluster.Running()[0]
 	if took, err = d.waitAnswers(ctx, witness, parts, died); err != nil {
 		d.sayStatus(ctx, witness)
 		return err
 	}
+
 	d.say("two replicas of each answer again, after the failure: %s", took)
 	if err := errors.Join(counter.verify(ctx, died), reportVIP()); err != nil {
 		return err
 	}
+
 	return d.show(ctx, witness, parts)
 }
 
@@ -111,6 +122,7 @@ func (d *demo) show(ctx context.Context, cell *cluster.Cell, parts []*part) erro
 			d.say("%s: %s", p.name, answer)
 		}
 	}
+
 	return nil
 }
 
@@ -133,6 +145,7 @@ func (d *demo) cleanUp() error {
 	if left := cluster.Leftovers(d.cluster.Directory); len(left) > 0 {
 		return fmt.Errorf("leaked resources: %s", strings.Join(left, "; "))
 	}
+
 	d.say("cleanup complete: no processes, namespaces, mounts, cgroups or files remain")
 	return nil
 }
@@ -147,6 +160,7 @@ func (d *demo) explainKept() {
 	} else {
 		fmt.Printf("  web console: %s\n", url)
 	}
+
 	fmt.Printf("  logs and state: %s\n  stop and remove it: bin/colloid-lab down\n", d.cluster.Directory)
 }
 

@@ -24,6 +24,7 @@ func writeImage(program, path string) error {
 	if err != nil {
 		return err
 	}
+
 	var files bytes.Buffer
 	w := tar.NewWriter(&files)
 	err = w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "hello", Mode: 0o755, Size: int64(len(binary))})
@@ -36,29 +37,35 @@ func writeImage(program, path string) error {
 	if err != nil {
 		return fmt.Errorf("build the image layer: %w", err)
 	}
+
 	layer, err := tarball.LayerFromOpener(func() (io.ReadCloser, error) {
 		return io.NopCloser(bytes.NewReader(files.Bytes())), nil
 	})
 	if err != nil {
 		return fmt.Errorf("build the image layer: %w", err)
 	}
+
 	image, err := mutate.AppendLayers(empty.Image, layer)
 	if err != nil {
 		return fmt.Errorf("build the image: %w", err)
 	}
+
 	file, err := image.ConfigFile()
 	if err != nil {
 		return fmt.Errorf("build the image: %w", err)
 	}
+
 	file = file.DeepCopy()
 	file.OS, file.Architecture = "linux", runtime.GOARCH
 	file.Config = v1.Config{Entrypoint: []string{"/hello", "-all"}, User: "65534"}
 	if image, err = mutate.ConfigFile(image, file); err != nil {
 		return fmt.Errorf("build the image: %w", err)
 	}
+
 	tag, err := name.NewTag(imageName)
 	if err != nil {
 		return err
 	}
+
 	return tarball.WriteToFile(path, tag, image)
 }

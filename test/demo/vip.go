@@ -17,10 +17,12 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 		d.say("skipping the VIP, which needs root")
 		return func() error { return nil }, nil
 	}
+
 	vip := c.VIP(0)
 	if err := c.MakeGateway(slices.Index(c.Cells, victim), "", ""); err != nil {
 		return nil, err
 	}
+
 	err = cluster.WaitFor(ctx, failoverLimit, "the pool", func(ctx context.Context) error {
 		time.Sleep(1500 * time.Millisecond) // policy files are read every second
 		return d.apply(ctx, victim, &part{file: "vip.colloid", settings: []string{"BINARY=" + c.Program(program), "VIP=" + vip.String()}})
@@ -28,19 +30,24 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 	if err == nil {
 		_, err = c.WaitVIP(ctx, vip, 1)
 	}
+
 	for i := range c.Cells {
 		err = errors.Join(err, c.MakeGateway(i, "", ""))
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	owner, err := c.WaitVIP(ctx, vip, len(c.Cells))
 	if err != nil {
 		return nil, err
 	}
+
 	time.Sleep(time.Second) // a new gateway listens before it may take over
 	d.say("vip: %s owns %s; sending it 100 requests per second", owner.Name, vip)
 	stop := c.MeasureGap(ctx, "http://"+vip.String())
+
 	return func() error {
 		gap, err := stop()
 		if err == nil {
@@ -49,6 +56,7 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 		if err != nil {
 			return err
 		}
+
 		d.say("vip: now on %s; the longest gap between answers was %.2fs", owner.Name, gap.Seconds())
 		d.say("$ colloid vips")
 		output, err := owner.Command(ctx, "vips")

@@ -49,33 +49,40 @@ func (d *demo) parts(ctx context.Context) ([]*part, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	d.port = port
 	process := &part{
 		key: "spread.hello", name: "hello", file: "hello.colloid",
 		settings: []string{"BINARY=" + d.cluster.Program(program), "PORT=" + strconv.Itoa(port)},
 	}
+
 	binary, err := os.ReadFile(d.cluster.Program(module))
 	if err != nil {
 		return nil, err
 	}
+
 	wasm := &part{
 		key: "wasm.hello-wasm", name: "hello-wasm", file: "hello-wasm.colloid",
 		settings: []string{"FILE=" + d.cluster.Program(module), fmt.Sprintf("SHA256=%x", sha256.Sum256(binary))},
 	}
+
 	d.overHTTP(process)
 	d.overInvocations(wasm)
 	if !d.cluster.Namespaced() {
 		d.say("skipping the container: it needs root and network namespaces")
 		return []*part{process, wasm}, nil
 	}
+
 	reference, err := d.loadImage(ctx)
 	if err != nil {
 		return nil, err
 	}
+
 	container := &part{
 		key: "spread.hello-container", name: "hello-container", file: "hello-container.colloid",
 		settings: []string{"IMAGE=" + reference, "PORT=" + strconv.Itoa(containerPort)},
 	}
+
 	d.overHTTP(container)
 	return []*part{process, wasm, container}, nil
 }
@@ -86,16 +93,19 @@ func (d *demo) loadImage(ctx context.Context) (reference string, err error) {
 	if err := writeImage(d.cluster.Program(program), archive); err != nil {
 		return "", err
 	}
+
 	d.say("$ colloid image load %s    # on each cell", archive)
 	outputs, problems := make([]string, len(d.cluster.Cells)), make([]error, len(d.cluster.Cells))
 	var group sync.WaitGroup
 	for n, cell := range d.cluster.Cells {
 		group.Go(func() { outputs[n], problems[n] = cell.Command(ctx, "image", "load", archive) })
 	}
+
 	group.Wait()
 	if err := errors.Join(problems...); err != nil {
 		return "", err
 	}
+
 	fmt.Print(indent(outputs[0]))
 	return strings.TrimSpace(outputs[0]), nil
 }
@@ -105,19 +115,23 @@ func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
 	if err != nil {
 		return err
 	}
+
 	arguments := []string{"apply", "-f", filepath.Join(root, "examples", p.file)}
 	for _, setting := range p.settings {
 		arguments = append(arguments, "--set", setting)
 	}
+
 	d.say("$ colloid %s", strings.Join(arguments, " "))
 	result, err := cell.Run(ctx, arguments...)
 	if err != nil {
 		return err
 	}
+
 	fmt.Print(indent(result.Output + result.Errors))
 	if result.Exit != 0 {
 		return fmt.Errorf("apply exited with status %d", result.Exit)
 	}
+
 	return nil
 }
 
@@ -143,6 +157,7 @@ func (d *demo) overInvocations(p *part) {
 		})
 		return answers, err
 	}
+
 	p.ready = func(ctx context.Context, from *cluster.Cell) (count int, err error) {
 		err = d.eachHolder(ctx, from, p, func(cell *cluster.Cell) error {
 			result, err := cell.Run(ctx, "wasm", "invoke", "--function", "none", p.name)
@@ -161,6 +176,7 @@ func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do f
 	if err != nil {
 		return err
 	}
+
 	holders := holdersOf(status, p.key)
 	for _, cell := range d.cluster.Running() {
 		id, err := d.idOf(ctx, cell)
@@ -171,6 +187,7 @@ func (d *demo) eachHolder(ctx context.Context, from *cluster.Cell, p *part, do f
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -179,10 +196,12 @@ func (d *demo) idOf(ctx context.Context, cell *cluster.Cell) (string, error) {
 	if id, known := d.ids[cell]; known {
 		return id, nil
 	}
+
 	status, err := cell.Status(ctx)
 	if err != nil {
 		return "", err
 	}
+
 	d.ids[cell] = status.Cell.ID
 	return status.Cell.ID, nil
 }
@@ -193,6 +212,7 @@ func holdersOf(status *api.Status, key string) map[string]bool {
 	for _, c := range status.Cells {
 		alive[c.ID] = c.State == "alive"
 	}
+
 	for _, w := range status.Workloads {
 		for _, i := range w.Instances {
 			if w.Key == key && i.State == "ready" && alive[i.Cell] {
@@ -200,6 +220,7 @@ func holdersOf(status *api.Status, key string) map[string]bool {
 			}
 		}
 	}
+
 	return holders
 }
 
@@ -215,6 +236,7 @@ func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*par
 			if took[n] != "" {
 				continue
 			}
+
 			count, err := p.ready(ctx, from)
 			switch {
 			case err == nil && count >= replicas:
@@ -222,11 +244,14 @@ func (d *demo) waitAnswers(ctx context.Context, from *cluster.Cell, parts []*par
 			case err == nil:
 				err = fmt.Errorf("%d replicas respond", count)
 			}
+
 			if err != nil && first == nil {
 				first = fmt.Errorf("%s: %w", p.name, err)
 			}
 		}
+
 		return first
 	})
+
 	return strings.Join(took, ", "), err
 }

@@ -31,11 +31,13 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 	if long() {
 		rounds = 60 // more than a hundred restarts
 	}
+
 	watched := f.watchCounters()
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
 	members := f.members()
 	random := rand.New(rand.NewPCG(3, 4))
+
 	restarts, writer := 0, f.Cells[0]
 	for round := range rounds {
 		var chosen []*cluster.Cell
@@ -44,12 +46,14 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 				chosen = append(chosen, cell)
 			}
 		}
+
 		random.Shuffle(len(chosen), func(i, j int) { chosen[i], chosen[j] = chosen[j], chosen[i] })
 		for _, cell := range chosen {
 			if err := cell.Kill(); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		// Snapshots of remote writes are up to ten seconds old, so only the previous writer and surviving cells are
 		// sure to have the last write. The next writer must sync with one of them first.
 		file := f.config(2, "priority "+strconv.Itoa(round+1))
@@ -57,6 +61,7 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 			i := slices.Index(chosen, writer)
 			chosen[0], chosen[i] = chosen[i], chosen[0]
 		}
+
 		writer = chosen[0]
 		for i, cell := range chosen {
 			if err := cell.Start(t.Context()); err != nil {
@@ -66,13 +71,16 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 				f.writeEarly(writer, file)
 			}
 		}
+
 		if len(chosen) == len(f.Cells) {
 			f.writeEarly(writer, file)
 		}
+
 		restarts += len(chosen)
 		if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 			t.Fatal(err)
 		}
+
 		same(t, fmt.Sprintf("members after round %d", round+1), members, f.members())
 		for _, cell := range f.Cells {
 			f.wait("the last write on "+cell.Name, func(ctx context.Context) error {
@@ -84,6 +92,7 @@ func TestAnyCellsRestartInAnyOrder(t *testing.T) {
 			})
 		}
 	}
+
 	f.answers(f.Cells[1], 2)
 	sealed, again := watched()
 	t.Logf("%d restarts of cells, %d sealed datagrams", restarts, sealed)
@@ -106,6 +115,7 @@ func (f *fixture) writeEarly(cell *cluster.Cell, file string) {
 			strings.Contains(result.Errors, "modified concurrently"): // the cell received a newer value in between
 			return fmt.Errorf("exit %d: %s", result.Exit, result.Errors)
 		}
+
 		f.t.Fatalf("exit %d: %s%s", result.Exit, result.Output, result.Errors)
 		return nil
 	})
@@ -122,16 +132,20 @@ func (f *fixture) members() (all []string) {
 		if len(status.Conflicts) != 0 {
 			f.t.Fatalf("%s has conflicts: %+v", cell.Name, status.Conflicts)
 		}
+
 		seen := []string{status.Cell.Cluster}
 		for _, c := range status.Cells {
 			seen = append(seen, c.ID)
 		}
+
 		slices.Sort(seen[1:])
 		if i > 0 {
 			same(f.t, "members on "+cell.Name, all, seen)
 		}
+
 		all = seen
 	}
+
 	return all
 }
 
@@ -141,10 +155,12 @@ func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 	if !f.Namespaced() {
 		return func() (int, string) { return 0, "" }
 	}
+
 	type counter struct{ sender, number uint64 }
 	seen, seed := make(map[counter]uint64), maphash.MakeSeed()
 	again := ""
 	socket := -1
+
 	err := cluster.InNamespace(filepath.Join(f.Directory, "network", "switch"), func() (err error) {
 		socket, err = unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_CLOEXEC, 0x0300) // ETH_P_ALL
 		return err
@@ -152,12 +168,15 @@ func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	_ = unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100000})
 	var end atomic.Bool
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
 		defer unix.Close(socket)
+
 		frame := make([]byte, 1<<16)
 		for !end.Load() {
 			n, _, err := unix.Recvfrom(socket, frame, 0)
@@ -165,20 +184,24 @@ func (f *fixture) watchCounters() (stop func() (sealed int, again string)) {
 				binary.BigEndian.Uint16(frame[36:]) != cluster.Port {
 				continue
 			}
+
 			datagram := frame[14+20+8 : n]
 			header, _, trailer, err := wire.ParseHeader(datagram)
 			if err != nil || header.Type.Plain() || len(trailer) != wire.TrailerSize {
 				continue
 			}
+
 			// The capture sees each frame on both the bridge and its ports, so ignore identical copies.
 			of := counter{uint64(header.Sender), binary.BigEndian.Uint64(trailer[16:])} // session index and counter
 			content := maphash.Bytes(seed, datagram)
 			if before, known := seen[of]; known && before != content {
 				again = fmt.Sprintf("cell %v used counter %016x twice", header.Sender, of.number)
 			}
+
 			seen[of] = content
 		}
 	}()
+
 	return func() (int, string) {
 		end.Store(true)
 		<-done

@@ -55,6 +55,7 @@ func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arg
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	c.Stderr = c.Stdout
 	c.SysProcAttr = &syscall.SysProcAttr{Credential: user}
 	if c.input, err = c.StdinPipe(); err != nil {
@@ -63,6 +64,7 @@ func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arg
 	if err := c.Start(); err != nil {
 		f.t.Fatal(err)
 	}
+
 	go func() {
 		lines := bufio.NewReader(output)
 		for {
@@ -74,6 +76,7 @@ func (f *fixture) backgroundAs(user *syscall.Credential, cell *cluster.Cell, arg
 				break
 			}
 		}
+
 		c.done <- c.Wait()
 	}()
 	f.t.Cleanup(func() { c.Process.Kill() })
@@ -104,26 +107,31 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	a := f.Cells[0]
 	f.run(a, 0, "apply", "-f", f.config(2, ""))
 	f.answers(a, 2)
+
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
 		t.Fatalf("%d cells run the workload, %d do not", len(holders), len(others))
 	}
+
 	from := others[0]
 	text := f.run(from, 0, "logs", "hello")
 	if strings.Count(text, "hello: listening on ") != 2 || !strings.Contains(text, "hello/0 ") || !strings.Contains(text, "hello/1 ") {
 		t.Fatalf("logs of both:\n%s", text)
 	}
+
 	for _, cell := range f.Cells {
 		if one := f.run(cell, 0, "logs", "hello/1"); strings.Count(one, "\n") != 1 || strings.Contains(one, "|") {
 			t.Fatalf("one replica from %s:\n%s", cell.Name, one)
 		}
 	}
+
 	if since := f.run(from, 0, "logs", "--since", "1ms", "hello"); since != "" {
 		t.Fatalf("since now: %q", since)
 	}
 	if out := f.run(from, 0, "logs", "-t", "--tail", "1", "hello/0"); !strings.HasPrefix(out, time.Now().UTC().Format("2006-")) {
 		t.Fatalf("with times: %q", out)
 	}
+
 	f.run(from, 1, "logs", "hello/7")
 	f.run(from, 1, "logs", "nothing")
 
@@ -138,15 +146,18 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	if err := holders[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.waitSeen(follow, "listening on", 3)
 	f.waitSeen(follow, "now on", 1)
 	f.waitSeen(follow, "is unreachable", 1) // the replacement may start before the cell is declared dead
+
 	// Following a single replica reports its replacement and excludes the other's output.
 	f.waitSeen(one, "was replaced by hello/", 1)
 	f.waitSeen(one, "listening on", 2)
 	if text := other.seen(); strings.Count(text, "listening on") != 1 {
 		t.Errorf("the log includes another replica's output:\n%s", text)
 	}
+
 	f.run(from, 0, "delete", "hello")
 	f.waitSeen(follow, "was deleted", 1)
 	if err := <-follow.done; err != nil {
@@ -162,6 +173,7 @@ func (f *fixture) index(from, on *cluster.Cell) int {
 	if err != nil || err2 != nil {
 		f.t.Fatal(err, err2)
 	}
+
 	for _, w := range status.Workloads {
 		for i, instance := range w.Instances {
 			if w.Key == key && instance.Cell == there.Cell.ID {
@@ -169,6 +181,7 @@ func (f *fixture) index(from, on *cluster.Cell) int {
 			}
 		}
 	}
+
 	f.t.Fatalf("%s runs nothing", on.Name)
 	return -1
 }
@@ -193,6 +206,7 @@ func newOperator(t *testing.T, name string) (line string, environment []string) 
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(t.TempDir(), name), "USER=" + name}
 	operator := func(verb string) string {
 		command := exec.Command(filepath.Join(directory, "colloid"), "operator", verb)
@@ -203,10 +217,12 @@ func newOperator(t *testing.T, name string) (line string, environment []string) 
 		}
 		return string(output)
 	}
+
 	line = operator("keygen")
 	if shown := operator("show"); shown != line {
 		t.Fatalf("keygen printed %q, but show prints %q", line, shown)
 	}
+
 	return line, environment
 }
 
@@ -232,12 +248,14 @@ func TestExecNeedsAGrant(t *testing.T) {
 	f.run(a, 0, "apply", "-f", f.config(1, ""))
 	f.answers(a, 1)
 	holders, others := f.holders()
+
 	from, host := others[0], holders[0]
 
 	// Check exit statuses, stdout and stderr.
 	if out := f.run(from, 0, "exec", "hello/0", "--", "/bin/sh", "-c", "echo out; echo err >&2; pwd; cat"); !strings.HasPrefix(out, "out\n/") {
 		t.Fatal(out)
 	}
+
 	f.run(from, 1, "exec", "hello/0", "--", "false")
 	f.run(host, 42, "exec", "hello/0", "--", "sh", "-c", "exit 42")
 	f.run(from, 137, "exec", "hello/0", "--", "sh", "-c", "kill -9 $$")
@@ -248,6 +266,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	if out := f.run(from, 0, "exec", "hello/0", "--", "grep", "NoNewPrivs", "/proc/self/status"); !strings.Contains(out, "1") {
 		t.Fatal(out)
 	}
+
 	if out := f.run(from, 0, "exec", "-t", "hello/0", "--", "stty", "size"); strings.TrimSpace(out) == "" {
 		t.Log("no size without a terminal:", out)
 	}
@@ -261,6 +280,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	if strings.Contains(outsider, strings.Fields(line)[2]) {
 		t.Fatal("two generated keys are identical")
 	}
+
 	f.replay(from, host)
 
 	// 10 MB round-trip unchanged.
@@ -272,6 +292,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 	f.waitSeen(sleep, "up", 1)
 	sleep.Process.Signal(os.Interrupt)
 	f.ends(sleep, 130, "")
+
 	for _, victim := range []struct {
 		cell    *cluster.Cell
 		program string
@@ -282,6 +303,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 		if _, err := victim.cell.KillProgram(victim.program); err != nil {
 			t.Fatal(err)
 		}
+
 		f.ends(sleep, 255, "hello/0: ")
 		t.Logf("%s of %s killed: ended after %v: %s", victim.program, victim.cell.Name, time.Since(began).Round(time.Millisecond), sleep.seen())
 		f.wait("the program to be gone", func(context.Context) error {
@@ -290,6 +312,7 @@ func TestExecNeedsAGrant(t *testing.T) {
 			}
 			return nil
 		})
+
 		f.awaitActive(victim.cell)
 		f.answers(a, 1)
 	}
@@ -303,6 +326,7 @@ func (f *fixture) ends(c *command, exit int, message string) {
 	case <-time.After(waitTimeout):
 		f.t.Fatalf("the command did not exit:\n%s", c.seen())
 	}
+
 	if got := c.ProcessState.ExitCode(); got != exit || !strings.Contains(c.seen(), message) {
 		f.t.Fatalf("exit %d, want %d and %q:\n%s", got, exit, message, c.seen())
 	}
@@ -315,14 +339,17 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	seed, err := hex.DecodeString(strings.Fields(string(text))[1])
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	status, err := host.Status(f.t.Context())
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	cell, _ := strconv.ParseUint(status.Cell.ID, 16, 64)
 	sign := func(workload string, life time.Duration, arguments ...string) []byte {
 		g := grant.Grant{Workload: workload, Expiry: time.Now().Add(life)}
@@ -334,11 +361,13 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		}
 		return raw
 	}
+
 	streams, err := api.DialStreams(from.Socket())
 	if err != nil {
 		f.t.Fatal(err)
 	}
 	defer streams.Close()
+
 	handle := uint32(0)
 	try := func(permission []byte) string {
 		handle++
@@ -347,6 +376,7 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 		if err := streams.Open(api.StreamOpen{Handle: handle, Kind: api.StreamExec, Cell: cell, Name: key, Grant: permission}); err != nil {
 			f.t.Fatal(err)
 		}
+
 		streams.Write(handle, attach.Append(nil, attach.KindRequest, request))
 		var got []byte
 		for {
@@ -357,16 +387,19 @@ func (f *fixture) replay(from, host *cluster.Cell) {
 			if event.Handle != handle {
 				continue
 			}
+
 			got = append(got, event.Data...)
 			if event.Fin || event.Closed {
 				return string(got)
 			}
 		}
 	}
+
 	once := sign(key, time.Minute)
 	if got := try(once); strings.Contains(got, "grant") {
 		f.t.Fatalf("a good one: %q", got)
 	}
+
 	for name, c := range map[string]struct {
 		grant []byte
 		want  string
@@ -389,10 +422,12 @@ func (f *fixture) throughput(from *cluster.Cell) string {
 	c := exec.CommandContext(f.t.Context(), f.Program("colloid"), "--socket", from.Socket(), "exec", "-i", "hello/0", "--", "cat")
 	c.Stdin = bytes.NewReader(data)
 	began := time.Now()
+
 	output, err := c.Output()
 	if err != nil || sha256.Sum256(output) != sha256.Sum256(data) {
 		f.t.Fatalf("%d of %d bytes, %v", len(output), len(data), err)
 	}
+
 	return time.Since(began).Round(time.Millisecond).String()
 }
 
@@ -405,6 +440,7 @@ func terminalPair(t *testing.T) (master, slave *os.File) {
 	}
 	t.Cleanup(func() { master.Close() })
 	raw, _ := master.SyscallConn()
+
 	raw.Control(func(fd uintptr) {
 		unix.IoctlSetPointerInt(int(fd), unix.TIOCSPTLCK, 0)
 		number, numberErr := unix.IoctlGetInt(int(fd), unix.TIOCGPTN)
@@ -428,16 +464,19 @@ func TestExecOnATerminal(t *testing.T) {
 	f.answers(f.Cells[0], 1)
 	_, others := f.holders()
 	master, slave := terminalPair(t)
+
 	before, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c := exec.CommandContext(t.Context(), f.Program("colloid"), "--socket", others[0].Socket(), "exec", "-it", "hello/0", "--", "sh")
 	c.Stdin, c.Stdout, c.Stderr = slave, slave, slave
 	c.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Setctty: true}
 	if err := c.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	screen := &command{done: make(chan error, 1), Cmd: c}
 	go func() {
 		buffer := make([]byte, 4096)
@@ -451,17 +490,20 @@ func TestExecOnATerminal(t *testing.T) {
 			}
 		}
 	}()
+
 	go func() { screen.done <- c.Wait() }()
 	send := func(text string) {
 		if _, err := master.WriteString(text); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	f.waitSeen(screen, "$ ", 1)
 	send("stty size\r")
 	f.waitSeen(screen, "33 99", 1)
 	raw, _ := master.SyscallConn()
 	raw.Control(func(fd uintptr) { unix.IoctlSetWinsize(int(fd), unix.TIOCSWINSZ, &unix.Winsize{Row: 40, Col: 120}) })
+
 	f.wait("the new size", func(context.Context) error {
 		send("stty size\r")
 		time.Sleep(100 * time.Millisecond)
@@ -470,6 +512,7 @@ func TestExecOnATerminal(t *testing.T) {
 		}
 		return nil
 	})
+
 	send("sleep 1000; echo cut=$?\r")
 	time.Sleep(300 * time.Millisecond)
 	send("\x03")
@@ -477,6 +520,7 @@ func TestExecOnATerminal(t *testing.T) {
 	f.waitSeen(screen, "still 42", 1)
 	send("exit 7\r")
 	f.ends(screen, 7, "")
+
 	after, err := unix.IoctlGetTermios(int(slave.Fd()), unix.TCGETS)
 	if err != nil || *after != *before {
 		t.Fatalf("terminal settings were not restored: got %+v, want %+v, %v", after, before, err)
@@ -488,6 +532,7 @@ func TestTopShowsEveryReplica(t *testing.T) {
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
+
 	for _, cell := range f.Cells {
 		var picture struct {
 			Instances []struct {
@@ -496,16 +541,19 @@ func TestTopShowsEveryReplica(t *testing.T) {
 				CPU     *int64  `json:"cpu_millicores"`
 			}
 		}
+
 		text := f.run(cell, 0, "top", "-o", "json")
 		if err := json.Unmarshal([]byte(text), &picture); err != nil || len(picture.Instances) != 2 {
 			t.Fatalf("%v\n%s", err, text)
 		}
+
 		for _, i := range picture.Instances {
 			if i.Memory == nil || *i.Memory < 1<<20 || i.CPU == nil {
 				t.Errorf("%s:\n%s", i.Replica, text)
 			}
 		}
 	}
+
 	if text := f.run(f.Cells[0], 0, "top", "hello"); strings.Count(text, "MiB") != 2 || strings.Contains(text, "\x1b") {
 		t.Fatal(text)
 	}

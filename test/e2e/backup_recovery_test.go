@@ -33,6 +33,7 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	s := newStack(t, 6, "backup")
 	old, fresh := s.Cells[:3], s.Cells[3:]
 	destination := s.offSiteDestination()
@@ -47,12 +48,14 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 	s.setDestination(old, destination)
 	acknowledged := s.history()
 	id, _, _ := strings.Cut(s.colloid(0, "backup", "now"), " ")
+
 	s.eventually("the age of the backup", func() error {
 		if text := s.colloid(0, "volumes"); strings.Contains(text, "never") {
 			return fmt.Errorf("got %s", text)
 		}
 		return nil
 	})
+
 	for _, cell := range old {
 		s.check(cell.PowerOff())
 	}
@@ -65,15 +68,18 @@ func TestBackupSurvivesTheLossOfAllCells(t *testing.T) {
 		"-c", "SELECT bt_index_parent_check('visits_pkey', true)",
 		"-c", "SELECT 'check:' || coalesce(max(msg), 'ok') FROM pg_class c, verify_heapam(c.oid) WHERE relkind = 'r'",
 		"-c", "SELECT string_agg(page, ' ') FROM visits")...)
+
 	stored := strings.Fields(answer)
 	if !slices.Contains(stored, "check:ok") {
 		t.Error("the database is corrupt")
 	}
+
 	for page, v := range acknowledged {
 		if v.ok && !slices.Contains(stored, strconv.Itoa(page)) {
 			t.Errorf("visit %d was acknowledged before the backup, but is lost", page)
 		}
 	}
+
 	s.restoreWithResticAlone(destination, id)
 }
 
@@ -128,12 +134,14 @@ func (s *stack) offSiteDestination() string {
 	if err != nil && testenv.IsSoak() {
 		s.t.Skip("needs the conda-forge package seaweedfs")
 	}
+
 	if err != nil {
 		s.t.Log("SeaweedFS is not installed, so the destination is a directory")
 		directory := backupDirectory(s.t)
 		s.check(os.Rename(backupDirectory(s.t), filepath.Join(directory, "colloid")))
 		return directory
 	}
+
 	directory, address := s.t.TempDir(), s.Operator().String()
 	s.check(os.WriteFile(filepath.Join(directory, "s3.json"), fmt.Appendf(nil,
 		`{"identities": [{"name": "backup", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`,
@@ -168,6 +176,7 @@ func backupDirectory(t *testing.T) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return directory
 }
 
@@ -180,6 +189,7 @@ func (f *fixture) restic(destination, script string) (string, error) {
 		"RESTIC_CACHE_DIR="+f.t.TempDir(), "AWS_ACCESS_KEY_ID="+s3KeyID, "AWS_SECRET_ACCESS_KEY="+s3Secret)
 	command.Stdout = &output
 	command.Stderr = &output
+
 	err := f.Outside(command.Start)
 	if err == nil {
 		err = command.Wait()
@@ -187,6 +197,7 @@ func (f *fixture) restic(destination, script string) (string, error) {
 	if err != nil {
 		err = fmt.Errorf("%s: %w\n%s", script, err, output.String())
 	}
+
 	return output.String(), err
 }
 
@@ -203,6 +214,7 @@ func (s *stack) restoreWithResticAlone(destination, id string) {
 	s.check(err)
 	var definitions []api.BackupDefinition
 	s.check(json.Unmarshal(text, &definitions))
+
 	hasFile := func(d api.BackupDefinition) bool {
 		return strings.Contains(string(d.Files["/app/schema.sql"]), "CREATE TABLE")
 	}

@@ -36,11 +36,13 @@ func startBackups(t *testing.T, cells int, helpers ...string) *backupFixture {
 	if len(helpers) > 0 {
 		options.HelperPolicies = map[string]string{"mountd": cluster.SyncPolicy}
 	}
+
 	f := &backupFixture{volumeFixture{fixture: startWith(t, options)}, backupDirectory(t)}
 	if len(helpers) > 0 {
 		watch(t, f.Cluster).Reset(3 * syncWatchdogPeriod)
 		f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
 	}
+
 	return f
 }
 
@@ -56,6 +58,7 @@ func (f *backupFixture) configure(destination, password string, lines ...string)
 	for cell := range f.Cells {
 		f.must(f.WriteHelperPolicy(cell, "backup", policy))
 	}
+
 	f.awaitStatus("the destination", func(status *api.Status) bool {
 		others := slices.ContainsFunc(status.Backups, func(h api.BackupHost) bool { return h.Destination != destination })
 		return len(status.Backups) == len(f.Cells) && !others
@@ -85,12 +88,14 @@ func (f *backupFixture) backup(exit int, arguments ...string) string {
 	f.t.Helper()
 	ctx, cancel := context.WithTimeout(f.t.Context(), 5*time.Minute)
 	defer cancel()
+
 	command := f.Running()[0].CLI(ctx, append([]string{"backup"}, arguments...)...)
 	output, err := command.CombinedOutput()
 	f.t.Logf("colloid backup %s\n%s", strings.Join(arguments, " "), output)
 	if command.ProcessState.ExitCode() != exit {
 		f.t.Fatalf("%v, want exit status %d", err, exit)
 	}
+
 	return string(output)
 }
 
@@ -166,6 +171,7 @@ func TestBackupOfStoppedWorkloads(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	for _, kind := range []string{"sync", "snapshot"} {
 		t.Run(kind, func(t *testing.T) {
 			f := startBackups(t, 3, syncHelpers...)
@@ -218,6 +224,7 @@ func (f *backupFixture) awaitRestic(argument string) (host *cluster.Cell, pid in
 			}
 		}
 	}
+
 	f.t.Fatalf("no restic ran with %s", argument)
 	return nil, 0
 }
@@ -227,6 +234,7 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startBackups(t, 1)
 	f.must(unix.Mount("tmpfs", f.destination, "tmpfs", 0, "size=32m,mode=777"))
 	t.Cleanup(func() { _ = unix.Unmount(f.destination, unix.MNT_DETACH) })
@@ -264,16 +272,20 @@ func TestFailedBackupsDamageNothing(t *testing.T) {
 			f.must(err)
 			_ = unix.Kill(restic, unix.SIGCONT) // it dies with the unit
 		}
+
 		if err := <-now.done; err == nil || !regexp.MustCompile(want+"|no connection").MatchString(now.seen()) {
 			t.Fatalf("killing %s: %v: %s", victim, err, now.seen())
 		}
+
 		t.Logf("killing %s: %s", victim, now.seen())
 		f.served(f.Running(), "ok")
 		f.awaitOutput(f.Cells[0], first, "backup", "list")
 	}
+
 	if count := strings.Count(f.inRepository("restic snapshots --no-lock --json"), `"/db-0.tar"`); count != 1 {
 		t.Errorf("the repository has %d snapshots of the volume, want only the first", count)
 	}
+
 	f.backup(0, "restore", "--all", "--yes")
 	f.expectServed(2)
 	f.now()
@@ -296,6 +308,7 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 	f.deploy("volume data /data; failover_after 5s")
 	const every = 15 * time.Second
 	f.configure(f.destination, backupPassword, "every "+every.String())
+
 	awaitBackups := func(count int) (backups []api.Backup) {
 		f.wait(fmt.Sprintf("%d complete backups", count), func(context.Context) error {
 			time.Sleep(time.Second)
@@ -305,8 +318,10 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 			}
 			return nil
 		})
+
 		return backups
 	}
+
 	backups := awaitBackups(3)
 	for i := range backups[1:] {
 		if gap := backups[i].Time.Sub(backups[i+1].Time); gap < every {
@@ -332,6 +347,7 @@ func TestAnotherHostTakesOverBackups(t *testing.T) {
 	for cell := range f.Cells {
 		f.must(f.WriteHelperPolicy(cell, "backup", "# off\n"))
 	}
+
 	f.awaitStatus("no backup host", func(s *api.Status) bool { return len(s.Backups) == 0 })
 }
 
@@ -341,6 +357,7 @@ func TestBackupsExpireOnlyByAge(t *testing.T) {
 	f.deploy("volume data /data")
 	f.configure(f.destination, backupPassword, "keep_all 1h", "keep_daily 2", "keep_weekly 0", "keep_monthly 0")
 	wanted := []string{f.now()}
+
 	own := f.list()[0].Cluster
 	for id, b := range map[string]struct{ cluster, started string }{
 		"old": {own, "2020-01-01T10:00:00Z"}, "first": {own, "2020-01-02T10:00:00Z"}, "second": {own, "2020-01-02T11:00:00Z"},
@@ -349,6 +366,7 @@ func TestBackupsExpireOnlyByAge(t *testing.T) {
 		f.inRepository(fmt.Sprintf("echo [] | restic backup --stdin --stdin-filename definitions.json --host colloid-%s "+
 			"--tag backup=%s --tag started=%s", b.cluster, id, b.started))
 	}
+
 	wanted = append(wanted, "first", "foreign", f.now(), f.now())
 	slices.Sort(wanted)
 	f.wait("the expired backups to go", func(context.Context) error {
@@ -369,6 +387,7 @@ func TestBackupOfALargeVolume(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startBackups(t, 3, syncHelpers...)
 	f.deploy("replication sync; volume data /data size=2gb")
 	f.configure(f.destination, backupPassword)
@@ -383,11 +402,13 @@ func TestBackupOfALargeVolume(t *testing.T) {
 		bytes, _ := strconv.Atoi(strings.Fields(string(output))[0])
 		return bytes
 	}
+
 	f.now()
 	before := size()
 	began := time.Now()
 	f.now()
 	duration := time.Since(began)
+
 	added := size() - before
 	if t.Logf("the second backup took %v, and added %d bytes to %d", duration, added, before); added >= 1e6 {
 		t.Error("want less than 1 MB")
@@ -400,6 +421,7 @@ func TestBackupOfALargeVolume(t *testing.T) {
 	var slowest time.Duration
 	var failure error
 	writes := 0
+
 	writer.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(20 * time.Millisecond) {
 			began := time.Now()
@@ -409,6 +431,7 @@ func TestBackupOfALargeVolume(t *testing.T) {
 			writes++
 		}
 	})
+
 	began = time.Now()
 	f.now()
 	stop()
@@ -424,6 +447,7 @@ func TestBackupOfALargeVolume(t *testing.T) {
 	if count := f.count(); count > writes {
 		t.Errorf("the counter is %d after %d writes", count, writes)
 	}
+
 	f.must(shellIn(f.owner.Directory, "test $(stat -c %s mountd/groups/db-0/live/data/large) = 1073741824"))
 }
 
@@ -443,11 +467,13 @@ func TestInterruptedRestoreStartsNothing(t *testing.T) {
 	if err := <-restore.done; err == nil {
 		t.Fatalf("the restore succeeded: %s", restore.seen())
 	}
+
 	f.awaitOutput(f.Cells[0], "waiting for its data", "status", "db")
 	f.backupFails("incomplete", "now")
 	if len(f.Cells[0].Running("hello")) > 0 {
 		t.Error("the workload runs without its data")
 	}
+
 	f.backup(0, "restore", "--all", "--yes")
 	f.expectServed(2)
 }
@@ -471,6 +497,7 @@ func TestRestoreNeedsASignature(t *testing.T) {
 	reply, err := api.SocketDialer(f.Cells[0].Socket()).OpenBackup(cell, api.BackupRead, id+"/"+api.BackupDefinitions)
 	f.must(err)
 	defer reply.Close()
+
 	if n, err := reply.Read(make([]byte, 1)); n > 0 || err == nil {
 		t.Error("the secrets can be read without a signature")
 	}

@@ -54,6 +54,7 @@ func startBrowser(t *testing.T) *browser {
 	if err != nil {
 		t.Skip("needs the Debian package chromium")
 	}
+
 	options := append(chromedp.DefaultExecAllocatorOptions[:], chromedp.ExecPath(path), chromedp.DisableGPU,
 		chromedp.Flag("no-sandbox", os.Geteuid() == 0), chromedp.Flag("disable-component-update", true),
 		chromedp.Flag("force-prefers-reduced-motion", true), chromedp.WSURLReadTimeout(2*time.Minute))
@@ -67,6 +68,7 @@ func startBrowser(t *testing.T) *browser {
 		cdppage.AddScriptToEvaluateOnNewDocumentParams{Source: pageHelpers}); err != nil {
 		t.Fatal(err)
 	}
+
 	return b
 }
 
@@ -165,6 +167,7 @@ func (b *browser) capture(name string) {
 	if b.pictures++; screenshots == "" {
 		return
 	}
+
 	b.until(`document.querySelectorAll('.toast').forEach(toast => toast.remove()), true`)
 	name = fmt.Sprintf("%02d-%s", b.pictures, strings.ReplaceAll(name, "/", "-"))
 	b.do(chromedp.EmulateViewport(phoneWidth, phoneHeight))

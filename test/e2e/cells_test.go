@@ -37,10 +37,12 @@ func TestMain(m *testing.M) {
 			panic(err)
 		}
 	}
+
 	code := m.Run()
 	if built != "" {
 		os.RemoveAll(built)
 	}
+
 	os.Exit(code)
 }
 
@@ -58,10 +60,12 @@ var programs = sync.OnceValues(func() (string, error) {
 	if directory := os.Getenv("COLLOID_E2E_PROGRAMS"); directory != "" {
 		return directory, nil
 	}
+
 	directory, err := os.MkdirTemp("", "colloid-e2e-build-")
 	if err != nil {
 		return "", err
 	}
+
 	built = directory
 	if err := touchSources(); err != nil {
 		return directory, err
@@ -70,6 +74,7 @@ var programs = sync.OnceValues(func() (string, error) {
 		"./examples/hello-wasm"); err != nil {
 		return directory, err
 	}
+
 	streams, err := os.ReadFile(filepath.Join("..", "..", "runnerd", "wasm", "testdata", "streams.wasm"))
 	if err == nil {
 		err = os.WriteFile(filepath.Join(directory, "streams.wasm"), streams, 0o644)
@@ -77,6 +82,7 @@ var programs = sync.OnceValues(func() (string, error) {
 	if err != nil {
 		return directory, err
 	}
+
 	return directory, cluster.Build(context.Background(), directory, append(cluster.Appliance, "./examples/hello",
 		"./test/e2e/misbehave")...)
 })
@@ -87,6 +93,7 @@ func touchSources() error {
 	if err != nil {
 		return err
 	}
+
 	return filepath.WalkDir(root, func(path string, entry os.DirEntry, err error) error {
 		if err == nil && strings.HasSuffix(path, ".go") {
 			_, err = os.Stat(path)
@@ -124,16 +131,19 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
 	}
+
 	directory, err := programs()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	options.Name, options.Binaries, options.Log = "colloid-e2e", directory, t.Logf
 	options.Programs, options.Modules = []string{"hello", "misbehave"}, []string{"hello.wasm", "streams.wasm"}
 	c, err := cluster.Start(t.Context(), options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := &fixture{Cluster: c, t: t}
 	t.Cleanup(func() {
 		if t.Failed() {
@@ -141,6 +151,7 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 				t.Logf("log of %s:\n%s", cell.Name, withoutRepeats(cell.LogTail(1<<20), 6000))
 			}
 		}
+
 		if err := c.Close(); err != nil {
 			t.Error(err)
 		}
@@ -151,6 +162,7 @@ func startWith(t *testing.T, options cluster.Options) *fixture {
 	if f.port, err = c.FreePort(portWish); err != nil {
 		t.Fatal(err)
 	}
+
 	return f
 }
 
@@ -165,10 +177,12 @@ func (f *fixture) config(replicas int, line string) string {
 	%s
 }
 `, f.Program("hello"), replicas, f.port, f.port, line)
+
 	path := filepath.Join(f.t.TempDir(), "hello.colloid")
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
 		f.t.Fatal(err)
 	}
+
 	return path
 }
 
@@ -194,6 +208,7 @@ func (f *fixture) answers(from *cluster.Cell, replicas int) []string {
 		}
 		return err
 	})
+
 	slices.Sort(answers)
 	return answers
 }
@@ -224,16 +239,19 @@ func (f *fixture) holders() (holders, others []*cluster.Cell) {
 		if err != nil {
 			f.t.Fatal(err)
 		}
+
 		holds := false
 		for _, i := range cluster.ReadyInstances(status, key) {
 			holds = holds || i.Cell == status.Cell.ID
 		}
+
 		if holds {
 			holders = append(holders, cell)
 		} else {
 			others = append(others, cell)
 		}
 	}
+
 	return holders, others
 }
 
@@ -250,23 +268,28 @@ func TestTotalPowerLossKeepsClusterAndWorkloads(t *testing.T) {
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
 	f.answers(f.Cells[0], 3)
+
 	status, err := f.Cells[0].Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, cell := range f.Cells {
 		if err := cell.Kill(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	for _, cell := range []*cluster.Cell{f.Cells[2], f.Cells[0], f.Cells[1]} {
 		if err := cell.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	f.answers(f.Cells[1], 3)
 	for _, cell := range f.Cells {
 		now, err := cell.Status(t.Context())
@@ -288,10 +311,12 @@ func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
+
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
 		t.Fatalf("%d cells hold replicas, %d do not", len(holders), len(others))
 	}
+
 	leaver, stays, spare := holders[0], holders[1], others[0]
 	load := f.StartLoad(t.Context(), 5*time.Millisecond, func() []string {
 		return []string{f.url(leaver), f.url(stays), f.url(spare)}
@@ -299,10 +324,12 @@ func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 	time.Sleep(300 * time.Millisecond)
 	f.run(leaver, 0, "leave", "--drain", "20s")
 	f.answers(stays, 2)
+
 	result := load.Stop()
 	if result.Errors > 0 || result.Requests < 50 {
 		t.Errorf("%d of %d requests failed, last with %v", result.Errors, result.Requests, result.LastError)
 	}
+
 	t.Logf("%d requests, longest %v", result.Requests, result.Longest)
 	f.wait("the cell to stop", func(context.Context) error {
 		if ids := leaver.Processes(); len(ids) > 0 {
@@ -310,6 +337,7 @@ func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 		}
 		return nil
 	})
+
 	f.leftNothing(leaver, stays)
 	f.joinUnderLoad(leaver, stays)
 }
@@ -321,6 +349,7 @@ func (f *fixture) leftNothing(leaver, member *cluster.Cell) {
 	if err != nil || len(stored) < 48 {
 		f.t.Fatalf("%d bytes, %v", len(stored), err)
 	}
+
 	for _, secret := range []string{string(stored[16:48]), key} {
 		for _, path := range f.filesWith(secret) {
 			if strings.HasPrefix(path, filepath.Join(leaver.Directory, "meshd")) {
@@ -344,6 +373,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	if err := joiner.WaitActive(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	f.wait("the cell to join", func(ctx context.Context) error {
 		// This may race with the cell's own --join.
 		result, err := joiner.Run(ctx, "connect", witness.Endpoint())
@@ -358,6 +388,7 @@ func (f *fixture) joinUnderLoad(joiner, witness *cluster.Cell) {
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	f.run(witness, 0, "apply", "-f", f.config(3, "")) // a third replica now fits
 	f.answers(witness, 3)
 	f.wait("the workload to settle", func(ctx context.Context) error { return f.settled(ctx, witness, "hello", 3) })
@@ -378,6 +409,7 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 	if running := f.Cells[0].Running("hello"); len(running) > 0 {
 		t.Errorf("the workload runs on a host that denies it: %v", running)
 	}
+
 	// Three replicas cannot be placed on two cells; every cell reports why.
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
 	for _, cell := range f.Cells {
@@ -389,6 +421,7 @@ func TestDeniedProcessMovesElsewhere(t *testing.T) {
 			return err
 		})
 	}
+
 	t.Log(f.run(f.Cells[1], 0, "explain", "hello"))
 	f.answers(f.Cells[1], 2)
 }
@@ -400,15 +433,18 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	first, lost := f.Cells[0], f.Cells[2]
+
 	status, err := lost.Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	result, err := first.Run(t.Context(), "forget", status.Cell.ID)
 	refused(t, "forget the living", result, err, 1, status.Cell.ID)
 	if err := lost.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.wait("the cell to be dead", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "forget", status.Cell.ID)
 		if err == nil && result.Exit != 0 {
@@ -416,6 +452,7 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 		}
 		return err
 	})
+
 	for _, cell := range f.Cells[:2] {
 		f.wait("the cell to be gone on "+cell.Name, func(ctx context.Context) error {
 			now, err := cell.Status(ctx)
@@ -427,6 +464,7 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 			return err
 		})
 	}
+
 	if err := lost.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -441,20 +479,25 @@ func (f *fixture) settled(ctx context.Context, cell *cluster.Cell, name string, 
 	if err != nil {
 		return err
 	}
+
 	for _, w := range status.Workloads {
 		if w.Key != "spread."+name {
 			continue
 		}
+
 		for _, i := range w.Instances {
 			if i.State != "ready" || !i.Placed {
 				return fmt.Errorf("%s on %s is %s, placed %v", name, i.Cell, i.State, i.Placed)
 			}
 		}
+
 		if len(w.Instances) != wanted {
 			return fmt.Errorf("%s has %d instances, want %d", name, len(w.Instances), wanted)
 		}
+
 		return nil
 	}
+
 	return fmt.Errorf("%s is not known", name)
 }
 

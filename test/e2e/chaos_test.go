@@ -21,11 +21,13 @@ func TestChaos(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
 	}
+
 	needRoot(t, "creates network namespaces")
 	binaries, err := programs()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for name, full := range map[string]bool{
 		"daemon-restart": false, "full-disk": false, "update-during-partition": false,
 		"journal-corruption": true, "control-plane-outage": true,
@@ -34,11 +36,13 @@ func TestChaos(t *testing.T) {
 			if full {
 				testenv.Full(t)
 			}
+
 			t.Parallel()
 			scenarios, err := chaos.Select(name)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			result := scenarios[0].Run(t.Context(), chaos.Options{Binaries: binaries, Timeout: 2 * waitTimeout, Log: t.Logf})
 			if result.Verdict != chaos.Pass {
 				t.Errorf("%+v", result)
@@ -55,16 +59,19 @@ func TestLabCommands(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	// t.TempDir is not accessible to the daemons' users.
 	directory, err := os.MkdirTemp("", "lab")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer os.RemoveAll(directory)
+
 	err = errors.Join(os.Chmod(directory, 0o755), cluster.Build(t.Context(), directory, "./cmd/colloid-lab"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, step := range []struct {
 		command string
 		exit    int

@@ -37,6 +37,7 @@ func startCloud(t *testing.T, cells int, programs map[string]string) cloud {
 			t.Skip("needs the Debian package " + name)
 		}
 	}
+
 	options := cluster.Options{Cells: cells, Rented: true, Helpers: []string{"edged", "gwd"}}
 	c := cloud{gateways{networked: startNetworked(t, options, nil)}}
 	hello, err := os.ReadFile(c.Program("hello"))
@@ -88,6 +89,7 @@ func (c cloud) upgrade(cell *cluster.Cell) {
 			return after != "" && after != before && !slices.ContainsFunc(status.Cell.Helpers, isAway)
 		})
 	}
+
 	c.await(cell, "the end of the restart", func(status *api.Status) bool { return !alarmMentions(status, api.AlarmRestarting) })
 }
 
@@ -109,6 +111,7 @@ func (c cloud) during(what string, check func() error, action func()) {
 	var running sync.WaitGroup
 	defer running.Wait()
 	defer cancel()
+
 	for range 2 {
 		running.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(50 * time.Millisecond) {
@@ -119,6 +122,7 @@ func (c cloud) during(what string, check func() error, action func()) {
 			}
 		})
 	}
+
 	action()
 }
 
@@ -170,15 +174,18 @@ func (c cloud) lookup(host string) (addresses []string, ttl time.Duration, err e
 		return nil, 0, err
 	}
 	defer conn.Close()
+
 	client := dns.Client{Net: "tcp", Timeout: 30 * time.Second}
 	reply, _, err := client.ExchangeWithConn(new(dns.Msg).SetQuestion(host+".", dns.TypeA), &dns.Conn{Conn: conn})
 	if err != nil {
 		return nil, 0, err
 	}
+
 	for _, record := range reply.Answer {
 		addresses = append(addresses, record.(*dns.A).A.String())
 		ttl = time.Duration(record.Header().Ttl) * time.Second
 	}
+
 	slices.Sort(addresses)
 	return addresses, ttl, nil
 }
@@ -211,9 +218,11 @@ func (c cloud) visitor(host string) func() error {
 	var mutex sync.Mutex
 	var cached []string
 	var expires time.Time
+
 	resolve := func() (string, error) {
 		mutex.Lock()
 		defer mutex.Unlock()
+
 		if time.Now().After(expires) {
 			addresses, ttl, err := c.lookup(host)
 			if len(addresses) == 0 {
@@ -221,8 +230,10 @@ func (c cloud) visitor(host string) func() error {
 			}
 			cached, expires = addresses, time.Now().Add(ttl)
 		}
+
 		return cached[rand.N(len(cached))], nil
 	}
+
 	return func() error {
 		address, err := resolve()
 		if err == nil {
@@ -251,6 +262,7 @@ func (c cloud) startProvider() provider {
 			p.outage, cell.Address, p.requests), 0o755))
 		c.check(errors.Join(c.MakeGateway(i, vipPools, "hook "+hook), c.WriteHelperPolicy(i, "edged", "listen http :80")))
 	}
+
 	return p
 }
 
@@ -275,11 +287,14 @@ func (p provider) serving(cells ...*cluster.Cell) (owner *cluster.Cell) {
 		if at < 0 {
 			return fmt.Errorf("the route is %q", route)
 		}
+
 		owner = cells[at]
 		if err := p.visit(); err != nil {
 			return fmt.Errorf("%w; %s has %+v", err, owner.Name, p.status(owner).VIPs)
 		}
+
 		return nil
 	})
+
 	return owner
 }

@@ -38,6 +38,7 @@ func TestDNSRecordsFollowTheHealthyEdges(t *testing.T) {
 	c.resolvesTo("a.apps.test", c.Cells...)
 	c.alarm(first, "which Colloid did not add")
 	c.publishEdges(dnsTTL)
+
 	c.eventually("the new lifetime", func() error {
 		_, ttl, err := c.lookup("shop.test")
 		if ttl != dnsTTL {
@@ -49,6 +50,7 @@ func TestDNSRecordsFollowTheHealthyEdges(t *testing.T) {
 	visit := c.visitor("shop.test")
 	c.during("an update", visit, func() { c.release(2, dnsRoutes) })
 	c.during("an upgrade", visit, func() { c.upgradeAll(second) })
+
 	c.during("a drain", visit, func() {
 		id := c.id(third)
 		c.run(first, 0, "drain", id)
@@ -62,9 +64,11 @@ func TestDNSRecordsFollowTheHealthyEdges(t *testing.T) {
 	c.resolvesTo("shop.test", second, third)
 	t.Logf("BENCH dns_failover_s %.1f", time.Since(died).Seconds())
 	time.Sleep(dnsTTL)
+
 	for range 5 {
 		c.eventually("the site", visit)
 	}
+
 	if addresses, _, err := c.lookup("mixed.test"); !slices.Contains(addresses, "192.0.2.9") {
 		t.Errorf("the operator's record is gone: %v, %v", addresses, err)
 	}
@@ -77,10 +81,12 @@ func TestPartitionsKeepDNSRecordsSteady(t *testing.T) {
 	c.publishEdges(dnsTTL)
 	c.release(1, "ingress shop.test tls=none")
 	c.resolvesTo("shop.test", c.Cells...)
+
 	victims, observed := c.Cells[:1], 5*time.Second
 	if testenv.IsSoak() {
 		victims, observed = c.Cells, 40*time.Second // longer than an isolated cell waits before it acts alone
 	}
+
 	for _, victim := range victims {
 		others := c.Except(victim)
 		keepsOthers := func() error {
@@ -90,6 +96,7 @@ func TestPartitionsKeepDNSRecordsSteady(t *testing.T) {
 			}
 			return err
 		}
+
 		c.during("a partition", keepsOthers, func() {
 			c.check(c.Partition(victim))
 			c.resolvesTo("shop.test", others...)
@@ -117,6 +124,7 @@ func TestOneOfTwoCellsWithdrawsOnlyADeadOne(t *testing.T) {
 		c.check(c.Partition(c.Cells[0]))
 		time.Sleep(45 * time.Second)
 	})
+
 	c.check(c.Cells[0].PowerOff())
 	died := time.Now()
 	c.resolvesTo("shop.test", c.Cells[1])
@@ -144,6 +152,7 @@ func TestEdgesBehindHAProxy(t *testing.T) {
 	const httpFront, tcpFront = "192.0.2.1", "192.0.2.2" // a local client has the address that it calls
 	certificate := filepath.Join(g.Directory, "shop.pem")
 	config := &tls.Config{RootCAs: g.writeCertificate(certificate, "shop.test")}
+
 	g.startRouter(fmt.Sprintf(`ip link set lo up; ip address add %[1]s dev lo; ip address add %[2]s dev lo
 cat >haproxy.cfg <<END
 defaults
@@ -170,22 +179,26 @@ listen tcp
   server c $5:443 send-proxy-v2 port 80
 END
 haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
+
 	for i := range g.Cells {
 		g.check(g.WriteHelperPolicy(i, "edged", fmt.Sprintf("listen http :80; listen https :443 proxy_protocol\n"+
 			"trusted_proxies %s; certificate %s %[2]s\n", g.Operator(), certificate)))
 	}
+
 	g.release(1, "ingress shop.test tls=custom allow=192.0.2.0/24; ingress shop.test/admin tls=custom allow=198.51.100.1")
 	visit := func() error {
 		_, viaHTTP := fetchPage(g.edgeClient(httpFront, config), "https://shop.test/")
 		_, viaTCP := fetchPage(g.edgeClient(tcpFront, config), "https://shop.test/")
 		return errors.Join(viaHTTP, viaTCP)
 	}
+
 	for _, cell := range g.Cells {
 		g.eventually("the edge of "+cell.Name, func() error {
 			_, err := fetchPage(g.edgeClient(cell.Address.String(), nil), "http://any/.colloid/health")
 			return err
 		})
 	}
+
 	g.eventually("the site through both addresses", visit)
 	for _, front := range []string{httpFront, tcpFront} {
 		request, _ := http.NewRequest(http.MethodGet, "https://shop.test/admin", nil)
@@ -195,11 +208,13 @@ haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
 			if err != nil {
 				return err
 			}
+
 			if response.Body.Close(); response.StatusCode == http.StatusOK {
 				t.Fatalf("%s believes the client's own header", front)
 			} else if response.StatusCode != http.StatusForbidden {
 				return errors.New(response.Status)
 			}
+
 			return nil
 		})
 	}
@@ -207,12 +222,14 @@ haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
 	drained := g.Cells[2]
 	id := g.id(drained)
 	g.run(drained, 0, "drain", id)
+
 	g.eventually("the health URL to fail", func() error {
 		if _, err := fetchPage(g.edgeClient(drained.Address.String(), nil), "http://any/.colloid/health"); !strings.Contains(fmt.Sprint(err), "503") {
 			return fmt.Errorf("got %w", err)
 		}
 		return nil
 	})
+
 	g.run(drained, 0, "uncordon", id)
 
 	// The victim is an edge and runs a replica. No request is in flight when it dies, so none may fail.
@@ -220,6 +237,7 @@ haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
 	for _, cell := range g.Cells {
 		g.service(cell, "web", 2)
 	}
+
 	g.check(victim.PowerOff())
 	g.during("a host's death", visit, func() { g.sees(g.Running()[0], 1) })
 }
@@ -264,12 +282,14 @@ func TestFloatingAddressLeavesAHostThatDiesUnnoticed(t *testing.T) {
 	p.release(1, floatingRoute)
 	victim := p.Except(p.serving(p.Cells...))[0]
 	p.check(p.Partition(victim))
+
 	p.eventually("the isolated gateway to take the address", func() error {
 		if moves := p.moves(); moves[len(moves)-1] != victim.Address.String() {
 			return fmt.Errorf("it went to %v", moves)
 		}
 		return nil
 	})
+
 	p.check(victim.PowerOff())
 	p.serving(p.Running()...)
 }
@@ -282,10 +302,12 @@ func TestEvenSplitDoesNotAlternateAFloatingAddress(t *testing.T) {
 	before := len(p.moves())
 	p.check(p.Partition(p.Cells[0]))
 	time.Sleep(70 * time.Second)
+
 	// The half that defers cannot know that the other one is alive, so it may take the address once.
 	if moves := p.moves()[before:]; len(moves) > 2 {
 		t.Errorf("the address moved to %v", moves)
 	}
+
 	owner := p.serving(p.Cells...)
 	p.check(p.Heal())
 	p.settled(floating, 2, someBackends)

@@ -29,6 +29,7 @@ func (n networked) logs(name, text string) (log string) {
 		}
 		return nil
 	})
+
 	return log
 }
 
@@ -42,6 +43,7 @@ func TestClusterNetworkPostgreSQL(t *testing.T) {
 		health exec pg_isready -h db interval=500ms timeout=10s }`,
 		n.idle("spread other", 0, "network other"))
 	service := n.service(n.Cells[0], "db", 1)
+
 	// The client does not retry: a container's very first lookup and connection must work.
 	n.deploy(`spread app { image ` + image + `; constraint number=0; restart never
 		command psql -h db -p 5432 -tc "select 'answer ' || 6 * 7" }`)
@@ -66,11 +68,13 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 	n := startNetworked(t, cluster.Options{}, nil)
 	n.registry.Push(t, "proxy:1",
 		debimage.Nginx(t, "server { listen 80; location / { proxy_pass http://app:8000; proxy_next_upstream off; } }"))
+
 	app := func(version string, replicas int) string {
 		n.registry.Push(t, "app:"+version, debimage.Nginx(t, "server { listen 8000; return 200 "+version+"; }"))
 		return fmt.Sprintf("spread app { image %s; replicas %d; health tcp 8000 interval=200ms }",
 			n.in("app:"+version), replicas)
 	}
+
 	// nginx resolves the name once, at a time when app has no instance.
 	n.deploy(app("one", 0), "spread proxy { image "+n.in("proxy:1")+"; constraint number=0; port 8080:80; restart never }")
 	n.service(n.Cells[0], "proxy", 1)
@@ -84,6 +88,7 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 	var load sync.WaitGroup
 	defer load.Wait()
 	defer stop()
+
 	load.Go(func() {
 		for client := n.HTTP(time.Minute); ctx.Err() == nil; time.Sleep(5 * time.Millisecond) {
 			response, err := client.Get(url)
@@ -96,11 +101,13 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 			answers[string(body)]++
 		}
 	})
+
 	for i, version := range []string{"two", "three", "four"} {
 		replicas := max(2-i, 1)
 		before, err := n.copiesOf(ctx, "spread.app")
 		n.check(err)
 		n.deploy(app(version, replicas))
+
 		n.eventually("the update to "+version, func() error {
 			now, err := n.copiesOf(ctx, "spread.app")
 			if len(now) != replicas ||
@@ -110,6 +117,7 @@ func TestClusterNetworkRollingUpdateBehindNginx(t *testing.T) {
 			return nil
 		})
 	}
+
 	stop()
 	if load.Wait(); !slices.Equal(slices.Sorted(maps.Keys(answers)), []string{"four", "one", "three", "two"}) {
 		t.Errorf("requests failed: %v", answers)
@@ -120,6 +128,7 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{}, nil)
+
 	// As PID 1, sleep ignores SIGTERM.
 	server := func(cell int) string { return n.idle("spread server", cell, "stop_signal SIGTERM", "stop_grace 600s") }
 	n.deploy(n.idle("spread client", 0), server(1))
@@ -130,6 +139,7 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	udp, err := dialFrom(client.do, "udp", address, echoPort, time.Second)
 	n.check(err)
 	defer udp.Close()
+
 	n.check(echoOn(udp, 8, time.Minute))
 
 	n.deploy(server(2))
@@ -141,6 +151,7 @@ func TestClusterNetworkConnectionsFollowInstances(t *testing.T) {
 	if err := echoOn(tcp, 8, time.Minute); err != nil {
 		t.Errorf("a stopping instance lost its connection: %v", err)
 	}
+
 	n.check(errors.Join(old.cell.Cut(), old.cell.Kill()))
 	n.eventually("the UDP flow to move", func() error { return echoOn(udp, 8, 200*time.Millisecond) })
 	if err := echoOn(tcp, 8, time.Minute); !errors.Is(err, unix.ECONNRESET) {

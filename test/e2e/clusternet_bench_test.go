@@ -60,6 +60,7 @@ func TestBenchmarkClusterNetwork(t *testing.T) {
 	iperf := exec.CommandContext(t.Context(), "iperf3", "--server")
 	n.check(server.do(iperf.Start))
 	t.Cleanup(func() { iperf.Wait() })
+
 	gigabits := func(report []byte, err error) float64 {
 		var result struct {
 			End struct {
@@ -71,14 +72,17 @@ func TestBenchmarkClusterNetwork(t *testing.T) {
 		if err = errors.Join(err, json.Unmarshal(report, &result)); err != nil || result.End.Sum.Rate == 0 {
 			t.Fatalf("iperf3: %v\n%s", err, report)
 		}
+
 		return result.End.Sum.Rate / 1e9
 	}
+
 	var plain, ours []float64
 	for range 5 {
 		plain = append(plain, gigabits(exec.Command("unshare", "--mount", "--net", "--pid", "--fork", "--mount-proc",
 			"sh", "-ec", plainWireGuard, "sh", filepath.Join(tools, "wireguard")).CombinedOutput()))
 		ours = append(ours, gigabits([]byte(n.shell(client.do, iperfClient+address)), nil))
 	}
+
 	slices.Sort(plain)
 	slices.Sort(ours)
 	peak := 0
@@ -88,6 +92,7 @@ func TestBenchmarkClusterNetwork(t *testing.T) {
 			peak = max(peak, kilobytes)
 		}
 	}
+
 	t.Logf("Gbit/s: cluster network %.2f, wireguard-go %.2f", ours, plain)
 	fmt.Printf("BENCH net_gbit_s %.2f\nBENCH wireguard_go_gbit_s %.2f\nBENCH net_vs_wireguard_ratio %.2f\n"+
 		"BENCH net_worker_peak_mb %d\n", ours[2], plain[2], ours[2]/plain[2], peak*1024/1e6)
@@ -99,11 +104,13 @@ func (n networked) deadBackendTime(client box) (last time.Duration) {
 	for cell := range n.Cells {
 		n.enter("spread.pool", cell)
 	}
+
 	address := n.service(client.cell, "pool", 3)[0]
 	var attempts sync.WaitGroup
 	var mutex sync.Mutex
 	death := time.Now().Add(2*time.Second + rand.N(2*time.Second))
 	time.AfterFunc(time.Until(death), func() { n.Cells[2].Cut() })
+
 	for ; time.Since(death) < 8*time.Second; time.Sleep(20 * time.Millisecond) {
 		attempts.Go(func() {
 			if started := time.Since(death); echoFrom(client.do, "tcp", address, 8) != nil {
@@ -113,6 +120,7 @@ func (n networked) deadBackendTime(client box) (last time.Duration) {
 			}
 		})
 	}
+
 	attempts.Wait()
 	return last
 }
@@ -127,11 +135,13 @@ func TestBenchmarkResolver(t *testing.T) {
 	b := n.enter("spread.db", 0)
 	n.resolve(b, "db")
 	var queries [][]byte
+
 	for _, kind := range []dnsmessage.Type{dnsmessage.TypeA, dnsmessage.TypeAAAA} {
 		question := dnsmessage.Question{Name: dnsmessage.MustNewName("db."), Type: kind, Class: dnsmessage.ClassINET}
 		query, _ := (&dnsmessage.Message{Questions: []dnsmessage.Question{question}}).Pack()
 		queries = append(queries, query)
 	}
+
 	var answered, dropped atomic.Int64
 	var running sync.WaitGroup
 	start := time.Now()
@@ -149,6 +159,7 @@ func TestBenchmarkResolver(t *testing.T) {
 			})
 		})
 	}
+
 	running.Wait()
 	fmt.Printf("BENCH dns_lookups_per_s %.0f\nBENCH dns_lookups_dropped %d\n",
 		float64(answered.Load())/time.Since(start).Seconds(), dropped.Load())
@@ -161,17 +172,20 @@ func lookUp(server netip.Addr, queries [][]byte) error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	err = errors.Join(unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 2}),
 		unix.Connect(fd, &unix.SockaddrInet4{Addr: server.As4(), Port: 53}))
 	for _, query := range queries {
 		_, sendErr := unix.Write(fd, query)
 		err = errors.Join(err, sendErr)
 	}
+
 	var response [512]byte
 	for missing := len(queries); missing > 0 && (err == nil || errors.Is(err, unix.EINTR)); {
 		if _, err = unix.Read(fd, response[:]); err == nil {
 			missing--
 		}
 	}
+
 	return err
 }

@@ -34,6 +34,7 @@ func startNetworked(t *testing.T, options cluster.Options, prepare func(cell int
 	needRoot(t, "the cluster network needs root")
 	n := networked{&containers{}}
 	options.Helpers, options.Labeled = append(options.Helpers, "bpfd"), true
+
 	options.Policy = func(c *cluster.Cluster, cell int) (string, error) {
 		if n.registry == nil {
 			listener, err := c.Listen()
@@ -42,13 +43,16 @@ func startNetworked(t *testing.T, options cluster.Options, prepare func(cell int
 			}
 			n.registry = imagetest.NewRegistryOn(t, listener, c.Dial)
 		}
+
 		err := os.WriteFile(n.authority(c), n.registry.CA, 0o644)
 		if err == nil && prepare != nil {
 			err = c.InCell(cell, func() error { return prepare(cell) })
 		}
+
 		return n.basicPolicy(c) + options.PolicyLines +
 			"\nprocess " + c.Program("hello") + " { sha256 any; port 1024-65535; args any; env any }\n", err
 	}
+
 	n.fixture = startWith(t, options)
 	t.Cleanup(func() {
 		for _, cell := range n.Running() {
@@ -58,6 +62,7 @@ func startNetworked(t *testing.T, options cluster.Options, prepare func(cell int
 			}
 		}
 	})
+
 	n.registry.Push(t, "idle:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "100000"}}))
 	return n
 }
@@ -136,6 +141,7 @@ func (n networked) enter(key string, cell int) box {
 	if err := b.do(func() error { return serveEcho(n.t) }); err != nil {
 		n.t.Fatal(err)
 	}
+
 	return b
 }
 
@@ -148,18 +154,21 @@ func serveEchoAt(t *testing.T, address string) error {
 		return err
 	}
 	t.Cleanup(func() { tcp.Close(); udp.Close() })
+
 	go func() {
 		for conn, err := tcp.Accept(); err == nil; conn, err = tcp.Accept() {
 			context.AfterFunc(t.Context(), func() { conn.Close() })
 			go func() { io.Copy(conn, conn); conn.Close() }()
 		}
 	}()
+
 	go func() {
 		buffer := make([]byte, 1<<16)
 		for size, from, err := udp.ReadFrom(buffer); err == nil; size, from, err = udp.ReadFrom(buffer) {
 			udp.WriteTo(buffer[:size], from)
 		}
 	}()
+
 	return nil
 }
 
@@ -223,6 +232,7 @@ func (n networked) cannotReach(from netns, addresses ...string) {
 			})
 		}
 	}
+
 	attempts.Wait()
 }
 
@@ -232,6 +242,7 @@ func (n networked) resolve(b box, name string) (addresses []string) {
 	conn, err := dialFrom(b.do, "udp", b.gateway, "53", time.Second)
 	n.check(err)
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
 	for _, kind := range []dnsmessage.Type{dnsmessage.TypeA, dnsmessage.TypeAAAA} {
 		m := dnsmessage.Message{Questions: []dnsmessage.Question{
@@ -242,6 +253,7 @@ func (n networked) resolve(b box, name string) (addresses []string) {
 		reply := make([]byte, 1500)
 		size, err := conn.Read(reply)
 		n.check(errors.Join(err, m.Unpack(reply[:size])))
+
 		for _, answer := range m.Answers {
 			switch body := answer.Body.(type) {
 			case *dnsmessage.AResource:
@@ -251,6 +263,7 @@ func (n networked) resolve(b box, name string) (addresses []string) {
 			}
 		}
 	}
+
 	return addresses
 }
 
@@ -271,5 +284,6 @@ func (n networked) shell(in netns, script string) string {
 	}); err != nil {
 		n.t.Fatalf("%s: %v\n%s", script, err, output)
 	}
+
 	return string(output)
 }

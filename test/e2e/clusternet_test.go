@@ -28,6 +28,7 @@ func TestClusterNetworkServices(t *testing.T) {
 		n.idle("spread cache", 0, "network shop"), n.idle("spread blog-db", 1, "network blog", "alias db"),
 		n.idle("spread blog", 0, "network blog"), n.idle("spread later", 0, "replicas 0"),
 		"spread hello { process "+n.Program("hello")+"; replicas 2; port 8080 }")
+
 	db, app := n.enter("stateful.shop-db", 1), n.enter("spread.app", 0)
 	blog, blogDB := n.enter("spread.blog", 0), n.enter("spread.blog-db", 1)
 	n.enter("spread.cache", 0)
@@ -38,6 +39,7 @@ func TestClusterNetworkServices(t *testing.T) {
 	if packets := captured(); len(packets) < 256<<10 || bytes.Contains(packets, []byte(echoPattern)) {
 		t.Errorf("the underlay carried %d bytes, or plaintext", len(packets))
 	}
+
 	for name, want := range map[string][]string{
 		"db": service[:1], "shop-db": service[:1], "db.colloid": service, "blog.colloid": nil,
 		"later": n.service(app.cell, "later", 0)[:1],
@@ -46,21 +48,26 @@ func TestClusterNetworkServices(t *testing.T) {
 			t.Errorf("%s resolves to %v, want %v", name, got, want)
 		}
 	}
+
 	if got, want := n.resolve(blog, "db.colloid"), n.service(blog.cell, "blog-db", 1); !slices.Equal(got, want) {
 		t.Errorf("db resolves to %v in the other network, want %v", got, want)
 	}
+
 	replica := n.resolve(app, "0.db.colloid")
 	if len(replica) != 2 {
 		t.Fatalf("the replica has the addresses %v", replica)
 	}
+
 	all := slices.Concat(service, replica)
 	for _, from := range []netns{app.do, db.do, app.cell.Do, db.cell.Do} {
 		n.reaches(from, all...)
 	}
+
 	n.reaches(app.do, n.service(app.cell, "cache", 1)...)
 	if err := echoFrom(app.do, "tcp", n.service(app.cell, "later", 0)[0], 8); !errors.Is(err, unix.ECONNREFUSED) {
 		t.Errorf("a service without backends: got %v, want a refused connection", err)
 	}
+
 	n.reachesBothProcesses(app)
 
 	n.cannotReach(blog.do, all...)
@@ -69,16 +76,19 @@ func TestClusterNetworkServices(t *testing.T) {
 		n.cannotReach(blogDB.do, all...)
 		n.reaches(db.do, service...)
 	}
+
 	n.check(db.cell.Do(func() error { return serveEcho(t) }))
 	n.cannotReach(app.do, db.gateway)
 	for _, cell := range n.Cells {
 		n.shell(n.Outside, "ip route replace 10.64.0.0/10 via "+cell.Address.String())
 		n.cannotReach(n.Outside, service[0], replica[0])
 	}
+
 	n.await(app.cell, "no alarm", func(s *api.Status) bool { return !s.NeedsHuman })
 	if text := n.run(app.cell, 0, "netcheck"); !regexp.MustCompile(`/24 +direct +\w+ ago +1420`).MatchString(text) {
 		t.Errorf("netcheck lacks the tunnel:\n%s", text)
 	}
+
 	n.shell(app.cell.Do, "nft list ruleset")
 
 	n.stopBpfd(db.cell)
@@ -95,6 +105,7 @@ func (n networked) stopBpfd(cell *cluster.Cell) {
 	if count, err := cell.SignalProgram("bpfd", helper.ReleaseSignal); count == 0 || err != nil {
 		n.t.Fatalf("stop bpfd: %d processes, %v", count, err)
 	}
+
 	n.eventually("bpfd to exit", func() error {
 		count, err := cell.SignalProgram("bpfd", 0)
 		if count > 0 {
@@ -127,9 +138,11 @@ func (n networked) capture(cell *cluster.Cell) func() []byte {
 		if err != nil {
 			return err
 		}
+
 		return errors.Join(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, 64<<20),
 			unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: allProtocols, Ifindex: uplink.Index}))
 	}))
+
 	return func() (packets []byte) {
 		defer unix.Close(fd)
 		buffer := make([]byte, 1<<17)
@@ -175,31 +188,37 @@ func TestClusterNetworkSurvivesItsDaemons(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 2}, nil)
 	client, service := n.pair(0, 1)
 	conn := n.connect(client, service[0])
+
 	worker, status := wireGuardWorker(client.cell)
 	for _, line := range []string{"CapPrm:\t0000000000000000", "CapAmb:\t0000000000000000", "Seccomp:\t2"} {
 		if worker != 0 && (!strings.Contains(status, line) || strings.Contains(status, "Uid:\t0")) {
 			t.Errorf("the worker is root or lacks %q:\n%s", line, status)
 		}
 	}
+
 	for _, daemon := range []string{"meshd", "runnerd", "bpfd"} {
 		for _, cell := range n.Cells {
 			if killed, err := cell.KillProgram(daemon); killed == 0 || err != nil {
 				t.Fatalf("kill %s: %d processes, %v", daemon, killed, err)
 			}
 		}
+
 		for range 100 {
 			if err := echoOn(conn, 8, time.Minute); err != nil {
 				t.Fatalf("after killing %s: %v", daemon, err)
 			}
 			time.Sleep(20 * time.Millisecond)
 		}
+
 		n.service(client.cell, "server", 1)
 	}
+
 	if now, _ := wireGuardWorker(client.cell); now != worker {
 		t.Errorf("the worker changed from process %d to %d", worker, now)
 	} else if worker != 0 {
 		n.check(unix.Kill(worker, unix.SIGKILL))
 	}
+
 	n.check(echoOn(conn, 8, time.Minute))
 	for _, damage := range []string{"nft flush ruleset", "ip link delete colloid-net"} {
 		n.shell(client.cell.Do, damage)
@@ -218,6 +237,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 		return exec.Command("nft", `table inet host { chain input { type filter hook input priority 0; policy drop;
 			ct state established,related accept; udp dport 12421 accept; meta l4proto icmpv6 accept; }; }`).Run()
 	})
+
 	client, service := n.pair(0, 1)
 	n.shell(client.cell.Do, `nft 'table ip filter { chain DOCKER-USER {}
 		chain FORWARD { type filter hook forward priority 0; policy drop; jump DOCKER-USER; }; }'`)
@@ -242,6 +262,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	query, err := dialFrom(client.do, "udp", client.gateway, "53", time.Second)
 	n.check(err)
 	defer query.Close()
+
 	query.Write([]byte{0})
 	n.await(client.cell, "the alarm about DNS", func(s *api.Status) bool { return alarmMentions(s, "-I INPUT") })
 
@@ -249,6 +270,7 @@ func TestClusterNetworkHostFirewalls(t *testing.T) {
 	conn, err := dialFrom(client.do, "udp", n.Cells[1].Address.String(), "12421", time.Second)
 	n.check(err)
 	defer conn.Close()
+
 	if echoOn(conn, 8, 300*time.Millisecond); bytes.Contains(captured(), []byte(echoPattern)) {
 		t.Error("a container reached another cell's mesh port")
 	}
@@ -264,16 +286,19 @@ func TestClusterNetworkPolicyChanges(t *testing.T) {
 		return alarmMentions(s, "another range or tunnel")
 	})
 	n.check(n.WriteHelperPolicy(1, "bpfd", "tunnel vxlan\n"))
+
 	captured := n.capture(client.cell)
 	if n.reaches(client.do, service...); !bytes.Contains(captured(), []byte(echoPattern)) {
 		t.Error("the capture shows no VXLAN traffic")
 	}
+
 	for number, cell := range n.Cells {
 		n.check(n.WriteHelperPolicy(number, "bpfd", "range 172.30.0.0/16 fd12:3456:789a::/48\n"))
 		n.await(cell, "the new range", func(s *api.Status) bool {
 			return strings.HasPrefix(s.ClusterNetwork.Subnets[0], "172.30.")
 		})
 	}
+
 	client, service = n.pair(0, 1)
 	if got := n.resolve(client, "server.colloid"); !slices.Equal(got, service) || !strings.HasPrefix(got[1], "fd12:") {
 		t.Errorf("server resolves to %v, want %v", got, service)
@@ -321,17 +346,20 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 		cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted, cluster.PortRestricted, cluster.Symmetric,
 		cluster.Symmetric,
 	}
+
 	n := startNetworked(t, cluster.Options{Routers: routers}, nil)
 	var blocks, ids []string
 	for i := range routers {
 		blocks = append(blocks, n.idle(fmt.Sprint("spread on", i), i))
 	}
+
 	n.deploy(blocks...)
 	var boxes []box
 	for i, cell := range n.Cells {
 		boxes = append(boxes, n.enter(fmt.Sprint("spread.on", i), i))
 		n.await(cell, "its ID", func(s *api.Status) bool { ids = append(ids, s.Cell.ID); return true })
 	}
+
 	// use sends traffic until the tunnel takes the expected path.
 	use := func(from, to int, path string, mtu int) (service []string, tunnel api.TunnelInfo) {
 		service = n.service(n.Cells[from], fmt.Sprint("on", to), 1)
@@ -342,16 +370,20 @@ func TestClusterNetworkThroughNAT(t *testing.T) {
 					return p.Cell == ids[to] && p.Path == path && p.MTU == mtu
 				})
 		})
+
 		n.reaches(boxes[from].do, service...)
 		return service, tunnel
 	}
+
 	use(0, 1, "direct", 1420)
 	use(2, 3, "punched", 1420)
 	use(4, 2, "relayed", 1328)
 	use(4, 5, "relayed", 1328)
+
 	for _, cell := range n.Cells {
 		n.shell(cell.Do, "ip link set mesh0 mtu 1400")
 	}
+
 	use(1, 0, "direct", 1312)
 	service, _ := use(3, 2, "punched", 1312)
 	n.check(n.Cells[2].Rebind())
@@ -377,6 +409,7 @@ func TestReceiverEnforcesNetworks(t *testing.T) {
 	_, err := blog.cell.SignalProgram("bpfd", unix.SIGSTOP)
 	n.check(err)
 	defer blog.cell.SignalProgram("bpfd", unix.SIGCONT)
+
 	n.shell(blog.cell.Do, "nft flush chain inet colloid-cluster isolation")
 	for _, from := range []netns{blog.do, blog.cell.Do} {
 		n.reaches(from, shared...)

@@ -88,10 +88,12 @@ func TestCompatibilityOfACluster(t *testing.T) {
 	if runtime.GOARCH != "amd64" {
 		t.Skip("the recorded image is for amd64")
 	}
+
 	t.Parallel()
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	compat.Each(t, "cluster", recordCluster, func(t *testing.T, path string) {
 		var facts releasedFacts
 		compat.ReadJSON(t, filepath.Join(path, "facts.json"), &facts)
@@ -100,6 +102,7 @@ func TestCompatibilityOfACluster(t *testing.T) {
 			f.expectCounter(name, counter.count)
 			f.request(http.MethodPost, name) // fails if the workload no longer owns its files
 		}
+
 		same(t, "the identities", facts.Identities, f.identities())
 		f.expectContainer()
 		same(t, "the audit log", facts.AuditLog, f.auditLog(len(facts.AuditLog))[:len(facts.AuditLog)])
@@ -113,6 +116,7 @@ func TestCompatibilityOfACluster(t *testing.T) {
 		if output := f.apply(); strings.Count(output, "unchanged") != len(releasedCounters) {
 			t.Errorf("the same file changes the workloads:\n%s", output)
 		}
+
 		f.run(f.Cells[1], 0, "stop", "notes") // a new commit, signed with the recorded operator key
 	})
 }
@@ -129,9 +133,11 @@ func recordCluster(t *testing.T, path string) {
 	facts.Files = f.inNotes(describeFiles)
 	facts.Snapshot = strings.Fields(f.run(f.owner, 0, "volume", "snapshot", "notes"))[0]
 	f.inNotes("rm -r tree")
+
 	for name, counter := range releasedCounters {
 		f.countUp(name, counter.count)
 	}
+
 	facts.Identities = f.identities()
 	facts.AuditLog = f.auditLog(1)
 
@@ -142,9 +148,11 @@ func recordCluster(t *testing.T, path string) {
 		_, err := os.Stat(filepath.Join(f.Cells[2].Directory, "meshd", "state.snapshot"))
 		return err
 	})
+
 	for _, cell := range f.Cells {
 		f.must(cell.PowerOff(), bindToMachine(cell, strings.Repeat("0", 32)), forgetBoot(cell))
 	}
+
 	f.must(os.Mkdir(path, 0o755))
 	compat.WriteJSON(t, filepath.Join(path, "facts.json"), facts)
 	archive, err := filepath.Abs(filepath.Join(path, "disks.tar.gz"))
@@ -161,11 +169,13 @@ func startReleased(t *testing.T, prepare func(*cluster.Cluster) error) *released
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f := startWith(t, cluster.Options{
 		Named: true, Subnet: releasedSubnet, Prepare: prepare, Resume: prepare != nil,
 		Helpers: append([]string{"controld"}, syncHelpers...), HelperPolicies: map[string]string{"mountd": cluster.SyncPolicy},
 		Policy: func(*cluster.Cluster, int) (string, error) { return releasedPolicy, nil },
 	})
+
 	watch(t, f.Cluster)
 	return &releasedCluster{volumeFixture{fixture: f}}
 }
@@ -174,12 +184,14 @@ func unpackDisks(c *cluster.Cluster, path string) error {
 	if err := shellIn(path, `tar -C '`+c.Directory+`' --xattrs --xattrs-include='*' --numeric-owner -xpzf disks.tar.gz`); err != nil {
 		return err
 	}
+
 	machine, _ := os.ReadFile("/etc/machine-id") // a host may have none
 	for _, cell := range c.Cells {
 		if err := bindToMachine(cell, strings.TrimSpace(string(machine))); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -201,6 +213,7 @@ func forgetBoot(c *cluster.Cell) error {
 	if err != nil {
 		return err
 	}
+
 	boot = bytes.TrimSpace(boot)
 	err = editStateFile(c, "inventory", func(payload []byte) []byte { return bytes.ReplaceAll(payload, boot, []byte(other)) })
 	return errors.Join(err, shellIn(c.Directory, fmt.Sprintf(`boot=%s other=%s
@@ -215,6 +228,7 @@ func editStateFile(c *cluster.Cell, name string, edit func(payload []byte) []byt
 	if err != nil {
 		return err
 	}
+
 	payload := edit(old[16:])
 	header := binary.BigEndian.AppendUint32(slices.Clone(old[:8]), uint32(len(payload)))
 	sum := crc32.Checksum(slices.Concat(header, payload), crc32.MakeTable(crc32.Castagnoli))
@@ -239,10 +253,12 @@ func (f *releasedCluster) apply() string {
 	command.Path = "/bin/sh"
 	command.Args = append([]string{"sh", "-c", script, "sh"}, command.Args...)
 	command.SysProcAttr = &unix.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
+
 	output, err := command.CombinedOutput()
 	if err != nil {
 		f.t.Fatalf("apply: %v\n%s", err, output)
 	}
+
 	return string(output)
 }
 
@@ -296,6 +312,7 @@ func (f *releasedCluster) identities() (list []string) {
 		}
 		list = append(list, line)
 	}
+
 	return list
 }
 
@@ -312,9 +329,11 @@ func (f *releasedCluster) auditLog(atLeast int) (list []string) {
 		}
 		return nil
 	})
+
 	for _, e := range entries {
 		list = append(list, e.Hash+" "+e.Action+" "+e.Subject)
 	}
+
 	return list
 }
 

@@ -54,9 +54,11 @@ func TestComposeEtcd(t *testing.T) {
 	f.n.registry.Push(t, "etcd:3", debimage.Etcd(t))
 	f.write("quorum/compose.yaml", fmt.Sprintf(etcdProject, f.n.in("etcd:3")))
 	f.shell("colloid apply -f quorum/compose.yaml")
+
 	for member := 1; member <= 3; member++ {
 		f.n.awaitState(fmt.Sprint("stateful.quorum-etcd", member), "ok")
 	}
+
 	f.until("colloid exec quorum-etcd1 -- etcdctl put greeting hello", "OK")
 	f.until("colloid exec quorum-etcd2 -- etcdctl --endpoints etcd3:2379 get greeting", "hello")
 }
@@ -107,6 +109,7 @@ func TestComposeWordPress(t *testing.T) {
 		"weblog_title": {"Pull any plug"}, "user_name": {"anna"}, "admin_email": {"anna@example.com"},
 		"admin_password": {"secret"}, "admin_password2": {"secret"},
 	}
+
 	f.n.awaitPage("/wp-admin/install.php?step=2", form.Encode(), "Success!")
 
 	owner, err := cluster.WaitVolume(t.Context(), f.n.Cells, "blog-db-0", "ok")
@@ -133,6 +136,7 @@ func (n networked) awaitPage(path, form, text string) {
 	if form != "" {
 		method = http.MethodPost
 	}
+
 	n.eventually(text+" at "+path, func() error {
 		var answers []string
 		for _, cell := range n.Running() {
@@ -140,18 +144,22 @@ func (n networked) awaitPage(path, form, text string) {
 			n.check(err)
 			request.Host = "localhost"
 			request.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+
 			response, err := n.HTTP(time.Minute).Do(request)
 			if err != nil {
 				answers = append(answers, err.Error())
 				continue
 			}
+
 			body, _ := io.ReadAll(response.Body)
 			response.Body.Close()
 			if response.StatusCode == http.StatusOK && strings.Contains(string(body), text) {
 				return nil
 			}
+
 			answers = append(answers, fmt.Sprintf("%s %.2000s", response.Status, body))
 		}
+
 		return fmt.Errorf("got %q", answers)
 	})
 }

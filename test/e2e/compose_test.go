@@ -31,11 +31,13 @@ func startThreeHosts(t *testing.T) remoteFixture {
 	n := startNetworked(t, options, nil)
 	watch(t, n.Cluster).Reset(3 * syncWatchdogPeriod)
 	l := newLaptop(t, n.Cluster)
+
 	operator := l.shell("colloid operator keygen 2>/dev/null")
 	for i, cell := range n.Cells {
 		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
 		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(n.Program("colloid")), cell.Socket()))
 	}
+
 	l.check(cluster.WaitSyncCells(t.Context(), n.Cells))
 	l.shell("colloid context set prod host1 host2 host3")
 	return remoteFixture{l, n}
@@ -60,6 +62,7 @@ func (f remoteFixture) until(script string, texts ...string) (output string) {
 		}
 		return nil
 	})
+
 	return output
 }
 
@@ -77,6 +80,7 @@ func TestComposeDataDirectory(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	hosts := startThreeHosts(t)
+
 	// This ssh loses its connection after the laptop has sent 2 MB.
 	hosts.write("lossy/ssh", "#!/bin/sh\nstdbuf -o0 head -c 2000000 | "+hosts.path("bin/ssh")+` "$@"`+"\n")
 	for _, kind := range []string{"sync", "snapshot"} {
@@ -99,6 +103,7 @@ func TestComposeDataDirectory(t *testing.T) {
 			if log := f.until("colloid logs "+app, started); strings.Count(log, "started") != 1 {
 				t.Errorf("the service has started more than once:\n%s", log)
 			}
+
 			f.shell("colloid exec "+app+" -- sh -c 'stat -L -c %u:%g:%a /data/link; echo -n written >/data/link'", "1234:5678:640")
 
 			// Neither a changed directory nor a machine without it affects the volume or the revision.
@@ -130,6 +135,7 @@ func TestComposeDataDirectory(t *testing.T) {
 				f.expect(2, apply, "x-colloid: {group: sync-data}")
 				f.shell("sed -i 's/replication: sync/group: sync-data/' sync/compose.yaml")
 			}
+
 			f.until(apply, app+" created")
 			f.until("colloid exec "+app+" -- sh -c 'test -e /data || cat /more/note'", "and added")
 		})
@@ -176,19 +182,23 @@ func TestComposeBehavesLikeDocker(t *testing.T) {
 	n.registry.Push(t, "tools:1", debimage.Image(t, v1.Config{Cmd: []string{"sleep", "100000"}}))
 	n.registry.Push(t, "own:1", debimage.Nginx(t, "server { listen own:8000; root /site; }"))
 	directory := t.TempDir()
+
 	pages, size := 300, 2<<20
 	if long() { // near the limits of a copied mount
 		pages, size = 2000, 8<<20
 	}
+
 	files := map[string]string{"compose.yaml": fmt.Sprintf(fidelityProject, n.in("tools:1"), n.in("own:1"))}
 	files["site/large"] = strings.Repeat("\x00", size)
 	for i := range pages {
 		files["site/"+strconv.Itoa(i)] = "page " + strconv.Itoa(i)
 	}
+
 	n.check(os.Mkdir(filepath.Join(directory, "site"), 0o755))
 	for name, content := range files {
 		n.check(os.WriteFile(filepath.Join(directory, name), []byte(content), 0o644))
 	}
+
 	n.run(n.Cells[0], 0, "apply", "-f", filepath.Join(directory, "compose.yaml"))
 	n.reportOnFailure("shop")
 
@@ -196,6 +206,7 @@ func TestComposeBehavesLikeDocker(t *testing.T) {
 	n.awaitState("spread.shop-once", "ended")
 	n.logs("shop-server", "serving")
 	n.terminateWithShim(n.enter("spread.shop-server", 0))
+
 	n.eventually("the server to start again", func() error {
 		if log := n.logs("shop-server", "serving"); strings.Count(log, "serving") != 2 {
 			return fmt.Errorf("got %q", log)
@@ -252,11 +263,13 @@ func getFrom(from netns, host, port, path, text string) error {
 		return err
 	}
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(30 * time.Second))
 	fmt.Fprintf(conn, "GET %s HTTP/1.0\r\n\r\n", path)
 	if reply, err := io.ReadAll(conn); !strings.Contains(string(reply), text) {
 		return fmt.Errorf("got %q, %v", reply, err)
 	}
+
 	return nil
 }
 

@@ -39,6 +39,7 @@ func (c consoleFixture) inShop(script string) (output string) {
 		}
 		return err
 	})
+
 	return output
 }
 
@@ -78,6 +79,7 @@ services:
 volumes: {data: }
 configs: {key: {content: sealed-key}}
 `, c.in("idle:1"), strings.ReplaceAll(shopPassword, "$", "$$")))
+
 	c.tab.capture("deploy-text")
 	c.tab.click("[data-action=review]")
 	c.tab.shows("main", "shop-db new", "shop-web new", "+ env PASSWORD ••••", "the new volume")
@@ -126,6 +128,7 @@ func (c consoleFixture) editWorkload() {
 	if got := c.inShop(`test $MODE = new && echo "$PASSWORD" && cat /key`); got != shopPassword+"\nsealed-key" {
 		c.t.Fatalf("after the edit, the password and the key are %q", got)
 	}
+
 	c.tab.visit("workloads/shop-db/edit")
 	c.tab.click("[data-action=reveal]")
 	c.tab.until(`$('.editor').value.includes('env db.password hunter2')`)
@@ -162,10 +165,12 @@ func (c consoleFixture) useTerminal() {
 		c.tab.until(`$('select').value === %q`, workload+"/0")
 		c.tab.click(".controls [type=submit]")
 	}
+
 	prints := func(text string) {
 		c.t.Helper()
 		c.tab.until(`$('iframe').contentDocument.querySelector('.xterm-rows').innerText.includes(%q)`, text)
 	}
+
 	connect("shop-web") // host policy allows only shop-db
 	prints("policy")
 	c.tab.shows("main", "Ended: exit status 1")
@@ -208,6 +213,7 @@ func (c consoleFixture) restoreSnapshot() {
 	if got := c.inShop("cat /data/row"); got != "saved\n" {
 		c.t.Fatalf("after the restore, the volume holds %q", got)
 	}
+
 	c.tab.shows("[aria-label=snapshots]", "before restore")
 	c.tab.capture("volume")
 }
@@ -227,6 +233,7 @@ func (c consoleFixture) restoreBackup() {
 	if got := c.inShop("cat /data/row"); got != "backed-up\n" {
 		c.t.Fatalf("after the restore, the volume holds %q", got)
 	}
+
 	c.tab.shows("[aria-label=snapshots]", "before import")
 	c.tab.capture("backups")
 }
@@ -238,9 +245,11 @@ func (c consoleFixture) stopAndStart() {
 	c.tab.shows("dialog", "Lost Service at http://store.test", "Volume shop-data-0")
 	c.tab.capture("stop")
 	c.tab.confirm("")
+
 	for _, key := range []string{"spread.shop-web", "stateful.shop-db"} {
 		c.awaitWorkload(c.local, key, func(w api.WorkloadStatus) bool { return w.Stopped && w.Serving == 0 })
 	}
+
 	c.tab.shows("[data-project=shop]", "stopped 0/0 – shop-data-0")
 	c.tab.visit("volumes/shop-data-0", "Used by shop-db")
 	c.tab.visit("workloads/shop-web/edit")

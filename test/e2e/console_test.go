@@ -108,6 +108,7 @@ func (c consoleFixture) fullPages() {
 		c.idle("job report", 0, `schedule "* * * * *"; command echo reported`),
 		c.idle("stateful db", 0, "volume data /data"),
 		fmt.Sprintf("spread forbidden { process %s; env TOKEN swordfish }", c.Program("misbehave")))
+
 	c.tab.visit("workloads/noisy/logs", hostileMarkup)
 	c.tab.visit("workloads/noisy/definition", hostileMarkup)
 	c.tab.visit("workloads/forbidden", "1 replica", "0 of 1 accepted", "denied by", "0 ready")
@@ -134,6 +135,7 @@ func (c consoleFixture) scrape(url string, texts ...string) (body string) {
 			return err
 		}
 		defer response.Body.Close()
+
 		raw, err := io.ReadAll(response.Body)
 		body = string(raw)
 		for _, text := range texts {
@@ -141,8 +143,10 @@ func (c consoleFixture) scrape(url string, texts ...string) (body string) {
 				err = errors.Join(err, fmt.Errorf("%s is missing", text))
 			}
 		}
+
 		return err
 	})
+
 	return body
 }
 
@@ -220,15 +224,18 @@ func (c consoleFixture) manyWorkloads() {
 	if screenshots != "" {
 		replicas = "replicas 1"
 	}
+
 	var blocks []string
 	for i := range 195 {
 		blocks = append(blocks, c.idle(fmt.Sprint("spread worker-", i), i%3, replicas))
 	}
+
 	c.deploy(blocks...)
 	c.tab.visit("workloads", "of 200", "Changing 0")
 	for _, page := range []string{"overview", "cells", "cells/" + c.id(c.local), "network", "events"} {
 		c.tab.visit(page)
 	}
+
 	c.tab.do(chromedp.KeyEvent("gw"))
 	c.tab.shows("h1", "Workloads")
 	c.tab.click("main footer button:last-child")

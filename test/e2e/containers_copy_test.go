@@ -29,10 +29,12 @@ func TestCopyIntoContainersThatAreFull(t *testing.T) {
 		strings.Contains(out, ".colloid") {
 		t.Errorf("there is now: %s", out)
 	}
+
 	c.run(from, 0, "cp", "web/0:/www/file", filepath.Join(directory, "back"))
 	if info, err := os.Stat(filepath.Join(directory, "back")); err != nil || info.Size() != 1<<20 {
 		t.Error(info, err)
 	}
+
 	c.specialTargets(small, sum)
 	c.run(from, 0, "apply", "-f", c.webFile(c.in("web:1"), 1, "read_only true"))
 	c.run(from, 0, "rollout", "status", "web", "--watch", "--timeout", "110s")
@@ -48,6 +50,7 @@ func (c *containers) specialTargets(small, sum string) {
 	if err := unix.Mknod(null, unix.S_IFCHR|0o666, int(unix.Mkdev(1, 3))); err != nil {
 		c.t.Fatal(err)
 	}
+
 	os.WriteFile(file, []byte("before"), 0o600)
 	os.Symlink("file", link)
 	c.run(from, 0, "cp", small, "web/0:/www/file")
@@ -56,6 +59,7 @@ func (c *containers) specialTargets(small, sum string) {
 	if info, err := os.Lstat(null); err != nil || info.Mode()&os.ModeCharDevice == 0 {
 		c.t.Errorf("the device is now %v, %v", info.Mode(), err)
 	}
+
 	c.run(from, 0, "cp", "web/0:/www/file", link)
 	if info, err := os.Stat(file); err != nil || info.Size() != 1<<20 {
 		c.t.Errorf("behind the link: %v, %v", info, err)
@@ -63,6 +67,7 @@ func (c *containers) specialTargets(small, sum string) {
 	if to, err := os.Readlink(link); to != "file" {
 		c.t.Errorf("the link is now %q, %v", to, err)
 	}
+
 	os.Remove(file)
 	c.fails(from, 2, "dangling", "cp", "web/0:/www/file", link)
 
@@ -76,6 +81,7 @@ func (c *containers) specialTargets(small, sum string) {
 			c.t.Errorf("received via %s: %s", target, out)
 		}
 	}
+
 	c.fails(from, 1, "no reader", "cp", small, "web/0:/www/pipe")
 	inside("test -p /www/pipe && rm /www/pipe /www/link /www/far /www/real")
 }

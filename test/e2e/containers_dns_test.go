@@ -27,6 +27,7 @@ func (c *containers) ask(ctx context.Context, from *cluster.Cell, index int, nam
 	if err != nil {
 		return "", heard, err
 	}
+
 	cell, text, _ = strings.Cut(text, "\n")
 	named := false
 	for line := range strings.Lines(text) {
@@ -43,6 +44,7 @@ func (c *containers) ask(ctx context.Context, from *cluster.Cell, index int, nam
 			heard.v6 = append(heard.v6, address)
 		}
 	}
+
 	return cell, heard, nil
 }
 
@@ -55,11 +57,13 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 		if err != nil || len(all) != 1 || all[0].instance.State != "ready" || all[0].cell == except {
 			return fmt.Errorf("%s, %v", describeCopies(all), err)
 		}
+
 		holder = all[0].cell
 		status, err := holder.Status(ctx)
 		if err != nil {
 			return err
 		}
+
 		cells := map[string]bool{}
 		for index := range c.Cells {
 			cell, heard, err := c.ask(ctx, holder, index, "web.colloid")
@@ -69,6 +73,7 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 			if err != nil {
 				return err
 			}
+
 			cells[cell] = true
 			near := cell == status.Cell.ID
 			switch {
@@ -77,11 +82,14 @@ func (c *containers) expects(except *cluster.Cell) (holder *cluster.Cell) {
 				return fmt.Errorf("DNS on cell %s, with web on %s at %v: %v", cell, status.Cell.ID, holder.Address, heard)
 			}
 		}
+
 		if len(cells) != len(c.Running()) {
 			return fmt.Errorf("probes on %v", cells)
 		}
+
 		return nil
 	})
+
 	return holder
 }
 
@@ -96,9 +104,11 @@ func TestContainersResolveNames(t *testing.T) {
 	c.published = true
 	c.push("web:1", "one", nil)
 	c.push("probe:1", "probe", func(config *v1.Config) { config.Cmd = []string{"sleep", "100000"} })
+
 	for _, cell := range c.Cells {
 		c.answerNames(cell, upstream)
 	}
+
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(fmt.Sprintf("spread probe {\n\timage %s\n\treplicas 3\n}\n", c.in("probe:1"))))
 	first := c.expects(nil)
@@ -113,6 +123,7 @@ func TestContainersResolveNames(t *testing.T) {
 	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	if next := c.expects(first); next == first {
 		t.Error("web did not move to another cell")
 	}
@@ -125,6 +136,7 @@ func resolverOfHost(t *testing.T) netip.Addr {
 	if err != nil {
 		t.Skipf("cannot find a resolver address to fake: %v", err)
 	}
+
 	for line := range strings.Lines(string(text)) {
 		if fields := strings.Fields(line); len(fields) == 2 && fields[0] == "nameserver" {
 			if address, err := netip.ParseAddr(fields[1]); err == nil {
@@ -132,6 +144,7 @@ func resolverOfHost(t *testing.T) netip.Addr {
 			}
 		}
 	}
+
 	t.Skip("needs a nameserver in /etc/resolv.conf")
 	return netip.Addr{}
 }
@@ -146,14 +159,17 @@ func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 			return err
 		}
 		defer handle.Close()
+
 		lo, err := handle.LinkByName("lo")
 		if err != nil {
 			return err
 		}
+
 		own := &netlink.Addr{IPNet: &net.IPNet{IP: address.AsSlice(), Mask: net.CIDRMask(address.BitLen(), address.BitLen())}}
 		if err := handle.AddrAdd(lo, own); err != nil && !address.IsLoopback() {
 			return err
 		}
+
 		conn, err = net.ListenPacket("udp", netip.AddrPortFrom(address, 53).String())
 		return err
 	})
@@ -161,6 +177,7 @@ func (c *containers) answerNames(cell *cluster.Cell, address netip.Addr) {
 		c.t.Fatalf("start the fake resolver on %s: %v", cell.Name, err)
 	}
 	c.t.Cleanup(func() { conn.Close() })
+
 	go func() {
 		query := make([]byte, 1500)
 		for {
@@ -181,6 +198,7 @@ func answerOther(query []byte) []byte {
 	if m.Unpack(query) != nil || len(m.Questions) != 1 {
 		return nil
 	}
+
 	m.Response, m.Additionals = true, nil
 	q := m.Questions[0]
 	head := dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class, TTL: 5}
@@ -194,9 +212,11 @@ func answerOther(query []byte) []byte {
 		address := netip.MustParseAddr("2001:db8::7").As16()
 		m.Answers = []dnsmessage.Resource{{Header: head, Body: &dnsmessage.AAAAResource{AAAA: address}}}
 	}
+
 	answer, err := m.Pack()
 	if err != nil {
 		return nil
 	}
+
 	return answer
 }

@@ -23,6 +23,7 @@ func hostileLayers(t *testing.T) map[string]struct {
 	entry := func(kind byte, name, target string) tar.Header {
 		return tar.Header{Typeflag: kind, Name: name, Linkname: target, Mode: 0o777}
 	}
+
 	layers := map[string]struct {
 		words string
 		layer []byte
@@ -35,23 +36,28 @@ func hostileLayers(t *testing.T) map[string]struct {
 	if !long() {
 		return layers
 	}
+
 	// 256 KiB that decompress to more than 256 MiB of zeros.
 	var bomb bytes.Buffer
 	packed := gzip.NewWriter(&bomb)
 	w := tar.NewWriter(packed)
 	err := w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "zeros", Mode: 0o644, Size: 300 << 20})
+
 	for range 300 {
 		if err == nil {
 			_, err = w.Write(make([]byte, 1<<20))
 		}
 	}
+
 	if err := errors.Join(err, w.Close(), packed.Close()); err != nil {
 		t.Fatal(err)
 	}
+
 	layers["a bomb"] = struct {
 		words string
 		layer []byte
 	}{"expands by more than 250 to 1", bomb.Bytes()}
+
 	return layers
 }
 
@@ -73,14 +79,17 @@ func TestHostileImagesAreRefused(t *testing.T) {
 			t.Errorf("%s left %v", name, left)
 		}
 	}
+
 	if _, err := os.Lstat("/etc/colloid-e2e"); err == nil {
 		os.Remove("/etc/colloid-e2e")
 		t.Error("an image wrote a file to the host's /etc")
 	}
+
 	device := imagetest.Tar(t, tar.Header{Typeflag: tar.TypeBlock, Name: "disk", Mode: 0o666, Devmajor: 254, Devminor: 0},
 		tar.Header{Name: "file"})
 	c.registry.Push(t, "device:1", imagetest.Image(t, runtime.GOARCH, v1.Config{Cmd: []string{"true"}}, device))
 	c.run(cell, 0, "image", "pull", c.in("device:1"))
+
 	layers := filepath.Join(cell.Directory, "runnerd", "images", "layers")
 	for name, want := range map[string]int{"disk": 0, "file": 1} {
 		if found, err := filepath.Glob(filepath.Join(layers, "*", "diff", name)); err != nil || len(found) != want {

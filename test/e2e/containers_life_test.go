@@ -26,6 +26,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	c.published = true
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3))
+
 	before := pids(c.serve(3, "one"))
 	for _, programs := range [][]string{{"runnerd"}, {"meshd"}, {"runnerd", "meshd", "colloid"}} {
 		for _, cell := range c.Cells {
@@ -44,6 +45,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	began := time.Now()
 	t.Log(c.run(stays.cell, 0, "drain", status.Cell.ID, "--timeout", "50s"))
 	t.Logf("drained in %v", time.Since(began).Round(10*time.Millisecond))
@@ -55,6 +57,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 			t.Errorf("the instance on %s was restarted", stays.cell.Name)
 		}
 	}
+
 	c.run(stays.cell, 0, "uncordon", status.Cell.ID)
 	c.run(c.Cells[1], 0, "apply", "-f", c.webFile(c.in("web:1"), 3))
 	c.serve(3, "one")
@@ -76,15 +79,18 @@ func (c *containers) nothingRuns(cell *cluster.Cell) error {
 			return fmt.Errorf("%s holds %v", name, entries)
 		}
 	}
+
 	if mounts := cluster.MountsBelow(cell.Directory + "/runnerd/images"); len(mounts) > 0 {
 		return fmt.Errorf("mounted: %v", mounts)
 	}
+
 	for _, id := range cell.Processes() {
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", id))
 		if err == nil && strings.Contains(string(line), "httpd") {
 			return fmt.Errorf("process %d still runs", id)
 		}
 	}
+
 	return nil
 }
 
@@ -95,6 +101,7 @@ func TestMemoryAndCrashLoopsAreShown(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("web:1", "one", nil)
+
 	eater := `spread eater {
 	image %[1]s
 	mem 32mb
@@ -107,11 +114,13 @@ spread crash {
 	args sh -c "exit 7"
 }
 `
+
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 1))
 	quiet := pids(c.serve(1, "one"))
 	began := time.Now()
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(fmt.Sprintf(eater, c.in("web:1"))))
 	watcher := c.Cells[1] // not necessarily the cell that runs the containers
+
 	c.waitLong("status to say why", func(ctx context.Context) error {
 		text, err := statusText(ctx, watcher)
 		for _, words := range []string{"memory limit of 32 MiB", "exited with code 7"} {
@@ -121,6 +130,7 @@ spread crash {
 		}
 		return err
 	})
+
 	t.Log(statusText(t.Context(), watcher))
 	await := func(key, what string, match func(api.InstanceInfo) bool) {
 		c.waitLong(what, func(ctx context.Context) error {
@@ -131,10 +141,12 @@ spread crash {
 			return err
 		})
 	}
+
 	await("spread.eater", "the OOM kills to be counted", func(i api.InstanceInfo) bool { return i.OOMKills > 0 })
 	if long() {
 		time.Sleep(5 * time.Minute)
 	}
+
 	await("spread.crash", "three restarts", func(i api.InstanceInfo) bool {
 		// The delay at least doubles from 1 s, and a restart is counted when it is scheduled.
 		if elapsed := time.Since(began); int(i.Restarts) > 1+bits.Len(uint(elapsed/time.Second)) {
@@ -142,6 +154,7 @@ spread crash {
 		}
 		return i.Restarts >= 3
 	})
+
 	same(t, "the copy beside them", quiet, pids(c.serve(1, "one")))
 }
 
@@ -158,6 +171,7 @@ func TestDeniedImageMovesElsewhere(t *testing.T) {
 	if only := c.serve(1, "one"); only[0].cell != c.Cells[2] {
 		t.Errorf("it runs on %s", only[0].cell.Name)
 	}
+
 	c.run(c.Cells[2], 0, "apply", "-f", c.webFile(c.in("web:1"), 3))
 	for _, cell := range c.Cells {
 		c.waitLong("the reasons on "+cell.Name, func(ctx context.Context) error {
@@ -170,11 +184,13 @@ func TestDeniedImageMovesElsewhere(t *testing.T) {
 			return err
 		})
 	}
+
 	t.Log(c.run(c.Cells[0], 0, "explain", "web"))
 	for cell := range 2 {
 		if err := c.WritePolicy(cell, c.basicPolicy(c.Cluster)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c.serve(3, "one")
 }

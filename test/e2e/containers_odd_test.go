@@ -33,6 +33,7 @@ func oddImages() []oddImage {
 	for n := range 1000 {
 		many = append(many, fmt.Sprintf("VARIABLE_%d=%s", n, strings.Repeat("x", 20)))
 	}
+
 	return []oddImage{
 		{"empty", v1.Config{}, []string{"specifies a command"}, ""},
 		{"relative", v1.Config{Entrypoint: []string{"./bin/sleep", "1000"}}, nil, ""},
@@ -62,11 +63,13 @@ func TestOddImages(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	var text strings.Builder
+
 	odd := oddImages()
 	for _, o := range odd {
 		c.registry.Push(t, o.name+":1", imagetest.Busybox(t, runtime.GOARCH, o.config))
 		fmt.Fprintf(&text, "spread %s {\n\timage %s\n\t%s\n}\n", o.name, c.in(o.name+":1"), o.lines)
 	}
+
 	// The same image twice, as two workloads.
 	fmt.Fprintf(&text, "spread twin {\n\timage %s\n\treplicas 3\n}\n", c.in("numbers:1"))
 	odd = append(odd, oddImage{name: "twin"})
@@ -74,6 +77,7 @@ func TestOddImages(t *testing.T) {
 	for _, o := range odd {
 		c.waitLong("the outcome of "+o.name, func(ctx context.Context) error { return c.became(ctx, o) })
 	}
+
 	for _, o := range odd {
 		if len(o.words) > 0 { // it crash-loops and shows the reason only after each failure
 			c.waitLong("the outcome of "+o.name+" later", func(ctx context.Context) error { return c.became(ctx, o) })
@@ -81,6 +85,7 @@ func TestOddImages(t *testing.T) {
 			t.Errorf("later: %v", err)
 		}
 	}
+
 	t.Log(statusText(t.Context(), c.Cells[1]))
 }
 
@@ -89,25 +94,30 @@ func (c *containers) became(ctx context.Context, o oddImage) error {
 	if err != nil {
 		return err
 	}
+
 	w, err := workloadOf(status, "spread."+o.name)
 	if err != nil {
 		return err
 	}
+
 	if len(o.words) == 0 {
 		if w.State != "ok" {
 			return fmt.Errorf("%s is %s: %s; %+v", o.name, w.State, w.Reason, w.Instances)
 		}
 		return nil
 	}
+
 	text := w.Reason
 	if explained, err := c.Cells[1].Command(ctx, "explain", o.name); err == nil {
 		text += explained
 	}
+
 	for _, word := range o.words {
 		if w.State == "ok" || !strings.Contains(text, word) {
 			return fmt.Errorf("%s is %s, and the reason does not contain %q:\n%s", o.name, w.State, word, text)
 		}
 	}
+
 	return nil
 }
 
@@ -117,6 +127,7 @@ func TestFullDiskIsAReason(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	var small string
+
 	c := startContainersOn(t, nil, func(cl *cluster.Cluster) error {
 		small = filepath.Join(cl.Directory, "cell-1", "runnerd")
 		if err := os.MkdirAll(small, 0o711); err != nil {
@@ -124,6 +135,7 @@ func TestFullDiskIsAReason(t *testing.T) {
 		}
 		return unix.Mount("colloid-e2e", small, "tmpfs", unix.MS_NODEV, "size=24m,mode=0711")
 	})
+
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3))
 	before := pids(c.serve(3, "one"))
@@ -133,16 +145,19 @@ func TestFullDiskIsAReason(t *testing.T) {
 	c.registry.Push(t, "large:1", imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sleep", "1000"}},
 		imagetest.File{Name: "noise", Content: string(noise)}))
 	c.run(c.Cells[1], 0, "apply", "-f", c.file(fmt.Sprintf("spread large {\n\timage %s\n\treplicas 3\n}\n", c.in("large:1"))))
+
 	for _, cell := range c.Cells {
 		c.waitLong("the reason on "+cell.Name, func(ctx context.Context) error {
 			status, err := cell.Status(ctx)
 			if err != nil {
 				return err
 			}
+
 			w, err := workloadOf(status, "spread.large")
 			if err != nil {
 				return err
 			}
+
 			text := w.Reason
 			if explained, err := cell.Command(ctx, "explain", "large"); err == nil {
 				text += explained
@@ -150,20 +165,25 @@ func TestFullDiskIsAReason(t *testing.T) {
 			if w.Ready != 2 || !strings.Contains(text, "disk") {
 				return fmt.Errorf("%d ready: %s", w.Ready, text)
 			}
+
 			return nil
 		})
 	}
+
 	t.Log(statusText(t.Context(), c.Cells[0]))
+
 	// An interrupted pull keeps its manifests. The layer download never started.
 	blobs, err := filepath.Glob(filepath.Join(small, "images", "blobs", "*"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for _, path := range blobs {
 		if info, err := os.Stat(path); err == nil && info.Size() > 1<<16 {
 			t.Errorf("%s of %d bytes is left", path, info.Size())
 		}
 	}
+
 	same(t, "copies beside it", before, pids(c.serve(3, "one")))
 	c.startsOnAFullDisk(small)
 }
@@ -176,10 +196,12 @@ func (c *containers) startsOnAFullDisk(directory string) {
 	if err := unix.Statfs(directory, &stat); err != nil {
 		c.t.Fatal(err)
 	}
+
 	filler := filepath.Join(directory, "filler")
 	if err := os.WriteFile(filler, make([]byte, int64(stat.Bfree)*stat.Bsize-int64(stat.Blocks)*stat.Bsize*3/100), 0o600); err != nil {
 		c.t.Fatal(err)
 	}
+
 	all := c.serve(3, "one")
 	for _, i := range all {
 		if i.cell == c.Cells[0] {
@@ -188,6 +210,7 @@ func (c *containers) startsOnAFullDisk(directory string) {
 			}
 		}
 	}
+
 	c.waitLong("the copy that was killed to be back", func(context.Context) error {
 		if now := pids(c.serve(3, "one")); slices.Equal(now, pids(all)) {
 			return fmt.Errorf("still %q", now)

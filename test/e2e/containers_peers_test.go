@@ -70,9 +70,11 @@ func (c *containers) alone(version string) *cluster.Cell {
 	holder := c.serve(1, version)[0].cell
 	standby := c.failoverCandidate("web", "prepared") // prune skips its prefetched image, which would be fetched again
 	c.run(standby, 0, "image", "rm", c.in("web:1"))
+
 	for _, other := range c.elsewhere(holder) {
 		c.pruned(other)
 	}
+
 	return holder
 }
 
@@ -120,6 +122,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	if n := c.logs("from cell "); n != 2 {
 		t.Errorf("%d logs say that an image came from a cell, want 2", n)
 	}
+
 	c.registry.Wrap(nil)
 
 	holder := c.alone("one")
@@ -128,12 +131,15 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 	if err != nil || len(entries) == 0 {
 		t.Fatalf("%s caches no blobs for peers: %v", holder.Name, err)
 	}
+
 	for _, entry := range entries {
 		spoil(t, filepath.Join(kept, entry.Name()))
 	}
+
 	before = c.asked()
 	c.registry.Wrap(slowly)
 	c.run(c.Cells[0], 0, "apply", "-f", c.pinnedTo(2, c.Cells[0]))
+
 	c.waitLong("the progress of a pull in the status of the cell that pulls", func(ctx context.Context) error {
 		for _, other := range c.elsewhere(holder) {
 			text, err := statusText(ctx, other)
@@ -143,6 +149,7 @@ func TestBlobsComeFromPeersBeforeTheRegistry(t *testing.T) {
 		}
 		return errors.New("no cell says that it pulls")
 	})
+
 	c.serve(2, "one")
 	if c.asked() == before {
 		t.Error("no fallback to the registry after the only peer sent corrupt data")
@@ -160,10 +167,12 @@ func spoil(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	noise := make([]byte, 16)
 	rand.Read(noise)
 	if _, err := file.WriteAt(noise, info.Size()-16); err != nil {

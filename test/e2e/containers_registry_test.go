@@ -38,6 +38,7 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	c.run(c.Cells[0], 0, "apply", "-f", strings.TrimSuffix(c.pinnedTo(3, c.Cells[0]), "\n"))
 	c.serve(3, "one") // two cells pulled after the tag had moved
 	file = c.webFile(c.in("web:stable"), 3)
+
 	requests := len(c.registry.Requests())
 	if out := c.run(c.Cells[1], 0, "apply", "-f", file); !strings.Contains(out, "unchanged") {
 		t.Errorf("apply without --pull reports %q", out)
@@ -48,6 +49,7 @@ func TestMovedTagDoesNotChangeWorkload(t *testing.T) {
 	if out := c.run(c.Cells[1], 0, "apply", "--pull", "-f", file); !strings.Contains(out, "updated") {
 		t.Errorf("apply reports %q", out)
 	}
+
 	c.serve(3, "two")
 }
 
@@ -60,6 +62,7 @@ func (c *containers) pinnedTo(replicas int, cell *cluster.Cell) string {
 			lines = append(lines, line)
 		}
 	}
+
 	text := strings.Replace(strings.Join(lines, ""), "{\n", fmt.Sprintf("{\n\treplicas %d\n", replicas), 1)
 	return c.file(text)
 }
@@ -94,6 +97,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	image := c.in("web@" + c.push("web:1", "one", nil).String())
+
 	cases := []hostile{
 		{"lies", onPath("/blobs/", func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = w.Write([]byte("something else"))
@@ -114,10 +118,12 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 			}
 		}), []string{"sent no data for"}, 6 * time.Minute, true})
 	}
+
 	for _, test := range cases {
 		t.Run(test.name, func(t *testing.T) {
 			c.registry.Wrap(test.wrap)
 			defer c.registry.Wrap(nil)
+
 			// Each case is a revision of its own, to which the denials of the previous one do not apply.
 			c.run(c.Cells[0], 0, "apply", "-f", c.webFile(image, 1, "hostname "+strings.Fields(test.name)[0]))
 			for _, cell := range c.Cells {
@@ -126,17 +132,20 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					if explained, errExplain := cell.Command(ctx, "explain", "web"); errExplain == nil {
 						text += explained
 					}
+
 					for _, words := range test.words {
 						if err == nil && !strings.Contains(text, words) {
 							err = fmt.Errorf("the output does not contain %q:\n%s", words, text)
 						}
 					}
+
 					return err
 				})
 				if err != nil {
 					t.Fatal(err)
 				}
 			}
+
 			if !test.interrupted {
 				c.waitLong("every cell to give up", func(ctx context.Context) error {
 					text, err := c.Cells[0].Command(ctx, "explain", "web")
@@ -146,6 +155,7 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					return nil
 				})
 			}
+
 			for _, cell := range c.Cells {
 				left := slices.DeleteFunc(c.imageRemains(cell), func(name string) bool {
 					return test.interrupted && strings.HasPrefix(name, "blobs/")
@@ -154,9 +164,11 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 					t.Errorf("%s keeps %v", cell.Name, left)
 				}
 			}
+
 			if test.interrupted {
 				return // the last case: the pull must recover by itself
 			}
+
 			c.run(c.Cells[0], 0, "delete", "web")
 			for _, cell := range c.Cells {
 				c.waitLong("the deletion", func(ctx context.Context) error {
@@ -169,9 +181,11 @@ func TestRegistryFailuresAreReported(t *testing.T) {
 			}
 		})
 	}
+
 	if !long() {
 		c.run(c.Cells[0], 0, "apply", "-f", c.webFile(image, 1))
 	}
+
 	c.serve(1, "one")
 }
 
@@ -187,6 +201,7 @@ func (c *containers) imageRemains(cell *cluster.Cell) (list []string) {
 			list = append(list, name+"/"+entry.Name())
 		}
 	}
+
 	return list
 }
 
@@ -196,16 +211,19 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	t.Parallel()
 	c := startContainers(t, nil)
 	digest := c.push("web:1", "one", nil)
+
 	first := c.Cells[0]
 	if out := c.run(first, 0, "image", "pull", c.in("web:1")); out != c.in("web:1")+"@"+digest.String()+"\n" {
 		t.Errorf("pull printed %q", out)
 	}
+
 	out := c.run(first, 0, "image", "ls")
 	for _, words := range []string{c.in("web:1"), digest.String()[:19], runtime.GOARCH} {
 		if !strings.Contains(out, words) {
 			t.Errorf("ls does not contain %q:\n%s", words, out)
 		}
 	}
+
 	c.run(first, 0, "image", "rm", digest.Hex[:12])
 	if left := c.imageRemains(first); len(left) > 0 {
 		t.Errorf("rm left %v", left)
@@ -218,6 +236,7 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	if err := os.WriteFile(c.credentials, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	c.run(first, 0, "image", "pull", c.in("web:1"))
 	c.run(first, 0, "image", "prune")
 
@@ -226,10 +245,12 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	image := imagetest.Busybox(t, runtime.GOARCH, v1.Config{
 		Cmd: []string{"httpd", "-f", "-p", fmt.Sprint(webPort), "-h", "/www"}}, page("loaded"))
 	writeLayout(t, archive, "localhost/web:7", image)
+
 	printed := strings.TrimSpace(c.run(first, 0, "image", "load", archive)) // the others fetch it from there
 	if !strings.HasPrefix(printed, "localhost/web:7@sha256:") {
 		t.Fatalf("load printed %q", printed)
 	}
+
 	c.run(first, 0, "apply", "-f", c.webFile("localhost/web:7", 3))
 	c.serve(3, "loaded")
 	result, err = first.Run(t.Context(), "image", "rm", "localhost/web:7")
@@ -237,6 +258,7 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	if out := c.run(first, 0, "image", "prune"); out != "" {
 		t.Errorf("prune removed %q", out)
 	}
+
 	c.serve(3, "loaded")
 	c.run(first, 0, "delete", "web")
 	c.waitLong("no copies", func(context.Context) error { return c.nothingRuns(first) })
@@ -246,6 +268,7 @@ func TestImageCommandsEndToEnd(t *testing.T) {
 	if left := c.imageRemains(first); len(left) > 0 {
 		t.Errorf("prune left %v", left)
 	}
+
 	result, err = first.Run(t.Context(), "image", "pull", c.in("web:1"))
 	refused(t, "pull of nothing", result, err, 1, c.registry.Host)
 	result, err = first.Run(t.Context(), "image", "load", "/etc/hosts")
@@ -279,11 +302,13 @@ func writeLayout(t *testing.T, path, reference string, image v1.Image) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file, err := os.Create(path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	w := tar.NewWriter(file)
 	if err := errors.Join(w.AddFS(os.DirFS(directory)), w.Close()); err != nil {
 		t.Fatal(err)

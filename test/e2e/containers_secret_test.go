@@ -26,6 +26,7 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 	c.push("web:1", "one", nil)
 	secrets := []string{"s3cret-variable-of-the-test", "c0ntent-of-the-file-of-the-test"}
 	wire := c.capture(secrets)
+
 	apply := func(variable string) {
 		t.Helper()
 		// The server must not write them to disk either.
@@ -34,25 +35,30 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 			`args sh -c "(echo $PLAIN $PASSWORD; cat /etc/app/key) > /dev/shm/index.html; `+
 				`exec httpd -f -p 8080 -h /dev/shm"`))
 	}
+
 	apply(secrets[0])
 	c.serve(3, "visible "+secrets[0]+"\n"+secrets[1])
 	if out := c.run(c.Cells[1], 0, "get", "web"); strings.Contains(out, secrets[0]) || !strings.Contains(out, "PASSWORD") {
 		t.Errorf("get prints %s", out)
 	}
+
 	for _, cell := range c.Cells {
 		endProgram(t, cell, "runnerd", unix.SIGKILL)
 		endProgram(t, cell, "meshd", unix.SIGKILL)
 	}
+
 	c.awaitActive(c.Cells...)
 	c.serve(3, "visible "+secrets[0]+"\n"+secrets[1])
 	secrets = append(secrets, "an0ther-variable-of-the-test")
 	apply(secrets[2])
 	c.serve(3, "visible "+secrets[2]+"\n"+secrets[1])
+
 	for _, secret := range secrets {
 		if places := c.find(secret); len(places) > 0 {
 			t.Errorf("found %q in %v", secret, places)
 		}
 	}
+
 	if datagrams := wire(); datagrams < 100 {
 		t.Errorf("captured %d frames", datagrams)
 	}
@@ -74,16 +80,19 @@ func (c *containers) find(text string) (places []string) {
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	lines, err := filepath.Glob("/proc/[0-9]*/cmdline")
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	for _, path := range lines {
 		line, err := os.ReadFile(path)
 		if err == nil && bytes.Contains(line, []byte(text)) {
 			places = append(places, path)
 		}
 	}
+
 	return places
 }
 
@@ -100,9 +109,11 @@ func (c *containers) capture(texts []string) func() int {
 	if err == nil {
 		err = unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100_000})
 	}
+
 	if err != nil {
 		c.t.Fatal(err)
 	}
+
 	var frames atomic.Int64
 	quit, over := make(chan struct{}), make(chan error, 1)
 	go func() {
@@ -114,10 +125,12 @@ func (c *containers) capture(texts []string) func() int {
 				return
 			default:
 			}
+
 			n, _, err := unix.Recvfrom(socket, frame, 0)
 			if err != nil {
 				continue
 			}
+
 			frames.Add(1)
 			for _, text := range texts {
 				if bytes.Contains(frame[:n], []byte(text)) {
@@ -127,6 +140,7 @@ func (c *containers) capture(texts []string) func() int {
 			}
 		}
 	}()
+
 	return func() int {
 		close(quit)
 		if err := <-over; err != nil {

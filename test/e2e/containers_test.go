@@ -58,6 +58,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 	if !imagetest.HasShell() {
 		t.Skip("needs a static busybox for the images: Debian package busybox-static")
 	}
+
 	c := &containers{credentials: filepath.Join(t.TempDir(), "credentials")}
 	c.fixture = startWith(t, cluster.Options{Helpers: helpers, CellArguments: []string{"--credentials", c.credentials}, Policy: func(cl *cluster.Cluster, cell int) (string, error) {
 		if c.registry == nil && before != nil {
@@ -65,6 +66,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 				return "", err
 			}
 		}
+
 		if c.registry == nil {
 			listener, err := cl.Listen()
 			if err != nil {
@@ -75,12 +77,15 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 				return "", err
 			}
 		}
+
 		text := c.basicPolicy(cl)
 		if more != nil {
 			text += more(c.registry.Host, cell)
 		}
+
 		return text, nil
 	}})
+
 	return c
 }
 
@@ -115,6 +120,7 @@ func (c *containers) webFile(reference string, replicas int, lines ...string) st
 	if c.published {
 		port = fmt.Sprintf("%d:%d", c.port, webPort)
 	}
+
 	text := fmt.Sprintf("spread web {\n\timage %s\n\treplicas %d\n\tport %s\n\thealth exec wget -q -O /dev/null "+
 		"http://127.0.0.1:%d/ interval=500ms timeout=5s\n\t%s\n}\n", reference, replicas, port, webPort,
 		strings.Join(lines, "\n\t"))
@@ -163,16 +169,19 @@ func (c *containers) copiesOf(ctx context.Context, key string) (all []copyOf, er
 		if err != nil {
 			return nil, err
 		}
+
 		w, err := workloadOf(status, key)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, i := range w.Instances {
 			if i.Cell == status.Cell.ID {
 				all = append(all, copyOf{cell, i})
 			}
 		}
 	}
+
 	return all, nil
 }
 
@@ -188,19 +197,23 @@ func (i copyOf) get(ctx context.Context) (string, error) {
 			return conn, errIn
 		},
 	}}
+
 	request, err := http.NewRequestWithContext(ctx, http.MethodGet, fmt.Sprintf("http://127.0.0.1:%d/", webPort), nil)
 	if err != nil {
 		return "", err
 	}
+
 	response, err := client.Do(request)
 	if err != nil {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(io.LimitReader(response.Body, 1<<16))
 	if err == nil && response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("status %s", response.Status)
 	}
+
 	return strings.TrimSpace(string(body)), err
 }
 
@@ -215,6 +228,7 @@ func (c *containers) serve(replicas int, version string) []copyOf {
 		if len(all) != replicas {
 			return fmt.Errorf("%d instances: %s", len(all), describeCopies(all))
 		}
+
 		for _, i := range all {
 			if i.instance.State != "ready" {
 				return fmt.Errorf("%s", describeCopies(all))
@@ -229,8 +243,10 @@ func (c *containers) serve(replicas int, version string) []copyOf {
 				return fmt.Errorf("%s answers %q at its published port, %v", i.cell.Name, answer, err)
 			}
 		}
+
 		return nil
 	})
+
 	return all
 }
 

@@ -55,6 +55,7 @@ func (l *client) watch(ctx context.Context, n int) {
 			connection.Close()
 		}
 	}()
+
 	for ctx.Err() == nil {
 		began := time.Now()
 		status, err := new(api.Status), error(nil)
@@ -64,12 +65,14 @@ func (l *client) watch(ctx context.Context, n int) {
 		if err == nil {
 			err = connection.DoJSON(api.CodeStatus, []byte{0}, status)
 		}
+
 		if err == nil {
 			l.take(n, status, began)
 		} else if connection != nil {
 			connection.Close()
 			connection = nil
 		}
+
 		time.Sleep(listInterval)
 	}
 }
@@ -77,10 +80,12 @@ func (l *client) watch(ctx context.Context, n int) {
 func (l *client) take(n int, status *api.Status, began time.Time) {
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+
 	w, err := workloadOf(status, web)
 	if err != nil {
 		return
 	}
+
 	if n == 0 {
 		l.ready, l.read = nil, began
 		for _, i := range w.Instances {
@@ -89,6 +94,7 @@ func (l *client) take(n int, status *api.Status, began time.Time) {
 			}
 		}
 	}
+
 	for _, i := range w.Instances {
 		if i.PID > 0 && i.Cell == status.Cell.ID {
 			l.pids[nameOf(i)] = copyOf{l.c.Cells[n], i}
@@ -116,6 +122,7 @@ func (l *client) send(ctx context.Context) {
 			if ctx.Err() != nil {
 				return
 			}
+
 			l.mutex.Lock()
 			l.result.Requests++
 			l.result.Longest = max(l.result.Longest, time.Since(began))
@@ -125,8 +132,10 @@ func (l *client) send(ctx context.Context) {
 			} else {
 				l.answers[answer]++
 			}
+
 			l.mutex.Unlock()
 		}
+
 		time.Sleep(10 * time.Millisecond)
 	}
 }
@@ -167,6 +176,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 	if load.answers["one"] == 0 || load.answers["two"] == 0 {
 		t.Errorf("answers %v, want some of each version", load.answers)
 	}
+
 	c.waitLong("the version to be good", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "rollout", "status", "web")
 		if err == nil && result.Exit != 0 {
@@ -175,6 +185,7 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 		if err != nil {
 			return err
 		}
+
 		status, err := first.Status(ctx)
 		if err != nil {
 			return err
@@ -182,12 +193,14 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 		if w, err := workloadOf(status, web); err != nil || !w.Good {
 			return fmt.Errorf("not good yet: %+v, %v", w, err)
 		}
+
 		return nil
 	})
 
 	load = c.startClient()
 	began = time.Now()
 	c.run(first, 0, "apply", "-f", c.webFile(c.in("web:3"), 3, update, `args sh -c "exit 1"`))
+
 	c.waitLong("the update to be taken back", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
 		if err == nil && (result.Exit != 3 || !strings.Contains(result.Output, "held")) {
@@ -195,10 +208,12 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 		}
 		return err
 	})
+
 	t.Logf("taken back after %v", time.Since(began).Round(10*time.Millisecond))
 	after := pids(c.serve(3, "two"))
 	load.stop(t, "rollback")
 	kept := 0
+
 	for _, i := range after {
 		for _, j := range two {
 			if i == j {
@@ -206,14 +221,17 @@ func TestUpdateAndRollbackFailNoRequest(t *testing.T) {
 			}
 		}
 	}
+
 	if kept < 2 {
 		t.Errorf("instances %v became %v: a version that never served replaced more than one", two, after)
 	}
+
 	t.Log(c.run(first, 3, "status"))
 	result, err := first.Run(t.Context(), "rollout", "status", "web")
 	if err != nil || result.Exit != 3 {
 		t.Errorf("rollout status: exit %d, %v: %s", result.Exit, err, result.Output)
 	}
+
 	t.Log(result.Output)
 	c.run(first, 0, "rollout", "undo", "web")
 	c.waitLong("the alarm to clear", func(ctx context.Context) error {

@@ -36,12 +36,14 @@ func (f controlFixture) deploy(secret string) {
 	f.must(os.WriteFile(f.path("secret"), []byte(secret), 0o600))
 	common := fmt.Sprintf("process %s; stop_grace 1s; secret A from file %s", f.Program("hello"), f.path("secret"))
 	f.applyText("spread hello { %s; port %d; replicas 1 }\nspread idle { %[1]s; replicas 0 }", common, f.port)
+
 	f.wait("the new instance to replace the previous one", func(context.Context) error {
 		if all := fmt.Sprint(f.processes()); strings.Count(all, "COLLOID_WORKLOAD=") != 1 || !strings.Contains(all, "A="+secret) {
 			return fmt.Errorf("running: %s", all)
 		}
 		return nil
 	})
+
 	f.answers(f.Cells[0], 1)
 }
 
@@ -72,6 +74,7 @@ func (f controlFixture) write() {
 	if f.deploy("two"); f.stateIndex() != before+1 {
 		f.t.Fatalf("one apply moved the index from %d to %d", before, f.stateIndex())
 	}
+
 	results := make(chan cluster.Result)
 	for _, cell := range f.Cells {
 		go func() {
@@ -79,6 +82,7 @@ func (f controlFixture) write() {
 			results <- result
 		}()
 	}
+
 	won := uint64(0)
 	for range f.Cells {
 		if r := <-results; r.Exit == 0 {
@@ -87,6 +91,7 @@ func (f controlFixture) write() {
 			f.t.Errorf("concurrent edit: %+v", r)
 		}
 	}
+
 	versions := strings.Split(strings.TrimSpace(f.run(f.Cells[0], 0, "rollout", "history", "idle")), "\n")
 	f.ok("rollout", "undo", "idle", "--to", strings.Fields(versions[len(versions)-1])[0])
 	f.ok("delete", "idle")
@@ -116,6 +121,7 @@ func (f controlFixture) loseAndRestore() {
 	if f.stateIndex() <= before {
 		f.t.Errorf("the index went from %d to %d", before, f.stateIndex())
 	}
+
 	f.fails(first, 1, "not found", "get", "idle") // deleted after the backup
 	f.fails(first, 1, "frozen", "restart", "hello")
 	f.ok("unfreeze")
@@ -135,6 +141,7 @@ func (f controlFixture) changeMembersAndDisable() {
 	if f.must(err); !slices.Contains(f.Cells[1:3], leader) {
 		f.t.Fatalf("%s leads", leader.Name)
 	}
+
 	f.ok("restart", "idle")
 	f.ok("freeze")
 	f.asRoot("control", "disable")

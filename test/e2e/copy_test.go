@@ -36,11 +36,13 @@ func TestCopyStaysInTheInstance(t *testing.T) {
 	if got, err := os.ReadFile(filepath.Join(directory, "back", "sub", "data")); err != nil || !bytes.Equal(got, data) {
 		t.Fatal(len(got), err)
 	}
+
 	for _, name := range []string{"link", "root", "pipe"} {
 		if _, err := os.Lstat(filepath.Join(directory, "back", name)); err == nil {
 			t.Error(name, "came out")
 		}
 	}
+
 	f.fails(from, 1, "path", "cp", "hello/0:/etc/passwd", directory)
 	f.fails(from, 1, "outside the", "cp", "hello/0:../state", directory)
 	f.fails(from, 1, "escapes", "cp", "hello/0:copy/root/etc/hostname", directory)
@@ -62,12 +64,14 @@ func (f *fixture) interruptedCopies(from *cluster.Cell, directory string) {
 	inside := func(script string) string { return f.run(from, 0, "exec", "hello/0", "--", "sh", "-c", script) }
 	inside("echo before > large; mkdir -p below")
 	into := f.background(from, "cp", large, "hello/0:large")
+
 	f.wait("something to arrive", func(context.Context) error {
 		if inside("find . -name '.colloid-cp-*' -size +64k") == "" {
 			return errors.New("not yet")
 		}
 		return nil
 	})
+
 	into.Process.Signal(os.Interrupt)
 	f.ends(into, 130, "hello/0: interrupted")
 	f.wait("partial files to be removed", func(context.Context) error {
@@ -76,19 +80,23 @@ func (f *fixture) interruptedCopies(from *cluster.Cell, directory string) {
 		}
 		return nil
 	})
+
 	f.run(from, 0, "cp", large, "hello/0:large")
 	if out := inside("sha256sum large"); !strings.HasPrefix(out, sum) {
 		f.t.Fatalf("%s arrived, %s was sent", out, sum)
 	}
+
 	back := filepath.Join(directory, "there")
 	os.Mkdir(back, 0o755)
 	out := f.background(from, "cp", "hello/0:large", back)
+
 	f.wait("something to come back", func(context.Context) error {
 		if list, _ := os.ReadDir(back); len(list) == 0 {
 			return errors.New("not yet")
 		}
 		return nil
 	})
+
 	out.Process.Signal(os.Interrupt)
 	f.ends(out, 130, "hello/0: interrupted")
 	if list, err := os.ReadDir(back); len(list) != 0 || err != nil {

@@ -42,11 +42,13 @@ func stateOf(ctx context.Context, from *cluster.Cell, id string) (string, error)
 	if err != nil {
 		return "", err
 	}
+
 	for _, c := range status.Cells {
 		if c.ID == id {
 			return c.State, nil
 		}
 	}
+
 	return "", fmt.Errorf("%s does not know %s", from.Name, id)
 }
 
@@ -67,23 +69,28 @@ func TestDeafCellIsDeadOnce(t *testing.T) {
 	needRoot(t, "filters a cell's incoming packets")
 	t.Parallel()
 	f := start(t, 5)
+
 	oneWay, silent := 8*time.Second, 10*time.Second
 	if long() {
 		oneWay, silent = time.Minute, 5*time.Minute
 	}
+
 	before := f.allDetectorCounts()
 	if err := f.Cells[0].Deafen(f.Cells[1]); err != nil {
 		t.Fatal(err)
 	}
+
 	time.Sleep(oneWay)
 	for i, now := range f.allDetectorCounts() {
 		if now != before[i] {
 			t.Errorf("one direction of a link was cut: %s wrote %+v, before that %+v", f.Cells[i].Name, now, before[i])
 		}
 	}
+
 	if err := f.Cells[0].Hear(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.deafCell(f.Cells[4], silent)
 }
 
@@ -96,6 +103,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	if err := deaf.Deafen(); err != nil {
 		t.Fatal(err)
 	}
+
 	others := f.Cells[:len(f.Cells)-1]
 	for _, cell := range others {
 		f.wait("the deaf cell to be dead on "+cell.Name, func(ctx context.Context) error {
@@ -106,6 +114,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 			return err
 		})
 	}
+
 	t.Logf("declared dead on all cells after %v", time.Since(began).Round(10*time.Millisecond))
 	for began := time.Now(); time.Since(began) < silent; time.Sleep(300 * time.Millisecond) {
 		for _, cell := range others {
@@ -114,6 +123,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 			}
 		}
 	}
+
 	after := f.allDetectorCounts()
 	deaths := 0.0
 	for i := range others {
@@ -122,6 +132,7 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 			t.Errorf("%s wrote %+v, before that %+v", others[i].Name, after[i], before[i])
 		}
 	}
+
 	// Two cells may declare it dead concurrently.
 	if deaths < 1 || deaths > 2 {
 		t.Errorf("%v deaths were declared, want one", deaths)
@@ -132,10 +143,12 @@ func (f *fixture) deafCell(deaf *cluster.Cell, silent time.Duration) {
 	if err := deaf.Hear(); err != nil {
 		t.Fatal(err)
 	}
+
 	began = time.Now()
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("alive on all cells %v after it could receive again", time.Since(began).Round(10*time.Millisecond))
 	if n := f.detectorCounts(deaf).refutations - before[len(before)-1].refutations; n < 1 || n > 2 {
 		t.Errorf("the cell refuted its death %v times, want once", n)
@@ -163,6 +176,7 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	if long() {
 		pause = 20 * time.Second
 	}
+
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
 	f.answers(f.Cells[0], 3)
 	workloads := f.instances()
@@ -175,6 +189,7 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 	if life, err := stateOf(t.Context(), f.Cells[0], f.id(f.Cells[0])); err != nil || life != "alive" {
 		t.Errorf("%s calls itself %q; %v", f.Cells[0].Name, life, err)
 	}
+
 	f.signalDaemons(sleeper, unix.SIGCONT)
 	time.Sleep(3 * time.Second) // two rounds of probes
 	f.assertNoSuspicions(sleeper, before)
@@ -192,14 +207,17 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 		}
 		return errors.New("none")
 	})
+
 	for _, cell := range f.Cells[:2] {
 		f.signalDaemons(cell, unix.SIGSTOP)
 	}
+
 	declared := []int{deathsLogged(f.Cells[0]), deathsLogged(f.Cells[1]), deathsLogged(sleeper)}
 	time.Sleep(pause)
 	for _, cell := range f.Cells {
 		f.signalDaemons(cell, unix.SIGCONT)
 	}
+
 	time.Sleep(3 * time.Second)
 	f.rejoined("all cells woke", workloads)
 	for i, cell := range f.Cells {
@@ -207,6 +225,7 @@ func TestSuspendedCellsSuspectNoPeers(t *testing.T) {
 			t.Errorf("%s declared %d cells dead after it woke", cell.Name, now-declared[i])
 		}
 	}
+
 	stop("while daemons stood still")
 }
 

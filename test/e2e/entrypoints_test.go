@@ -71,6 +71,7 @@ func (c origin) dial(e entryPoint) (conn net.Conn, err error) {
 			dialer.LocalAddr = &net.UDPAddr{IP: source.AsSlice()}
 		}
 	}
+
 	err = c.in(func() (err error) {
 		conn, err = dialer.Dial(strings.Replace(e.protocol, "http", "tcp", 1), e.address.String())
 		return err
@@ -78,6 +79,7 @@ func (c origin) dial(e entryPoint) (conn net.Conn, err error) {
 	if err != nil || e.protocol != "http" {
 		return conn, err
 	}
+
 	conn.SetDeadline(time.Now().Add(max(c.timeout, 5*time.Second)))
 	io.WriteString(conn, "GET / HTTP/1.1\r\nHost: echo.test\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
 	response, err := http.ReadResponse(bufio.NewReader(conn), nil)
@@ -87,6 +89,7 @@ func (c origin) dial(e entryPoint) (conn net.Conn, err error) {
 	if err != nil {
 		conn.Close()
 	}
+
 	return conn, err
 }
 
@@ -118,6 +121,7 @@ func (n networked) allPass(after string, checks map[string]func() error) {
 			}
 		})
 	}
+
 	running.Wait()
 	if n.t.Failed() {
 		n.t.FailNow()
@@ -165,11 +169,13 @@ func startEchoService(t *testing.T) echoService {
 	s := echoService{gateways: gateways{networked: startNetworked(t, options, nil)}}
 	s.vips = []netip.Addr{netip.MustParseAddr("203.0.113.224"), netip.MustParseAddr("2001:db8:1::100")}
 	const pools = "interface public0; pool 203.0.113.224/28; pool 2001:db8:1::100/120"
+
 	for i, cell := range s.Cells {
 		ipv4, ipv6 := cell.Public()
 		s.shell(cell.Do, fmt.Sprintf(sourceRouting, ipv4, ipv6, s.VIP(0)))
 		s.check(s.WriteHelperPolicy(i, "bpfd", pools))
 	}
+
 	s.check(errors.Join(s.WriteHelperPolicy(0, "gwd", pools), s.WriteHelperPolicy(0, "edged", "listen http :80")))
 	program, err := os.ReadFile(s.Program("misbehave"))
 	s.check(err)
@@ -198,6 +204,7 @@ func (s echoService) server(before box) (b box) {
 		b = box{cell: all[0].cell, pid: int(all[0].instance.PID)}
 		return nil
 	})
+
 	return b
 }
 
@@ -208,9 +215,11 @@ func (s echoService) points() []entryPoint {
 		ipv4, ipv6 := cell.Public()
 		hosts = append(hosts, ipv4, ipv6)
 	}
+
 	for _, address := range s.service(s.Cells[0], "echo", 1) {
 		service = append(service, netip.MustParseAddr(address))
 	}
+
 	return slices.Concat(bothProtocols("published port", 7007)(hosts...),
 		bothProtocols("service", 7)(service...), bothProtocols("VIP", 7)(s.vips...),
 		entryPoints("edge", 80, "http")(s.Cells[0].Public()), entryPoints("edge's VIP", 80, "http")(s.vips...))
@@ -230,6 +239,7 @@ func TestEntryPointsBehaveAlike(t *testing.T) {
 		{name: "outside", in: s.Outside}, {name: "outside, routed", in: s.Outside, sources: far},
 		{name: "the edge's host", in: s.Cells[0].Do}, {name: "a container", in: s.enter("spread.client", 0).do},
 	}
+
 	beside := func(b box) []origin {
 		return append([]origin{{name: "the server's host", in: b.cell.Do}, {name: "the server", in: b.do}}, clients...)
 	}
@@ -246,11 +256,13 @@ func TestEntryPointsBehaveAlike(t *testing.T) {
 			streams[name] = func() error { return echoSlowly(conn) }
 			return
 		}
+
 		flows[name] = func() error { return echoOn(conn, 8, time.Second) }
 		if to := e.address.Addr(); e.kind != "published port" || to == ipv4 || to == ipv6 { // any other host may die
 			lasting[name] = flows[name]
 		}
 	})
+
 	s.allPass("connecting", flows)
 	s.surviveKill(s.Cells[0], "bpfd")
 	s.allPass("a restart of bpfd", streams)
@@ -277,6 +289,7 @@ func (n networked) keepUsing(client origin, points []entryPoint) (stop func()) {
 	ctx, cancel := context.WithCancel(n.t.Context())
 	var running sync.WaitGroup
 	client.timeout = 30 * time.Second
+
 	combinations([]origin{client}, points, func(name string, c origin, e entryPoint) {
 		running.Go(func() {
 			for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
@@ -291,6 +304,7 @@ func (n networked) keepUsing(client origin, points []entryPoint) (stop func()) {
 			}
 		})
 	})
+
 	stop = func() {
 		cancel()
 		running.Wait()
@@ -306,9 +320,11 @@ func echoSlowly(conn net.Conn) error {
 		time.Sleep(100 * time.Millisecond)
 		conn.Write([]byte{c})
 	}
+
 	conn.(*net.TCPConn).CloseWrite()
 	if reply, err := io.ReadAll(conn); string(reply) != echoPattern {
 		return fmt.Errorf("got %q, %v", reply, err)
 	}
+
 	return nil
 }

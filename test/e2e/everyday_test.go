@@ -27,6 +27,7 @@ func TestComposeProjectsAndEverydayCommands(t *testing.T) {
 	t.Parallel()
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true}, nil)
 	cell, image, file := n.Cells[0], n.in("idle:1"), filepath.Join(t.TempDir(), "compose.yaml")
+
 	n.check(os.WriteFile(file, fmt.Appendf(nil, `volumes: {data: {}}
 services:
   seed: {image: %[1]q, volumes: ["data:/data"], command: [sh, -c, "echo $COMPOSE_PROJECT_NAME >> /data/index.html"]}
@@ -44,12 +45,14 @@ services:
 	n.prints(0, "add `port_min 80`", "apply", "-f", low)
 	n.run(cell, 0, "apply", "-f", file, "-p", "red")
 	n.run(cell, 0, "apply", "-f", file, "-p", "blue")
+
 	for _, project := range []string{"red", "blue"} {
 		for _, cell := range n.Cells {
 			n.service(cell, project+"-db", 1)
 		}
 		n.prints(0, project+"\n", "run", "-f", file, "-p", project, "client", "busybox", "wget", "-qO-", "http://db")
 	}
+
 	n.prints(3, "port_min 80", "status", "low")
 	n.prints(1, "Read-only", "run", "-f", file, "-p", "red", "db", "busybox", "touch", "/data/new")
 	if got := n.run(cell, 7, "run", "-e", "A=a", image, "sh", "-c", "echo $A; printf b; sleep 2; printf c; exit 7"); got != "a\nbc" {
@@ -86,12 +89,14 @@ func TestSpecificationExamplesRun(t *testing.T) {
 	n.check(n.MakeGateway(0, "", ""))
 	n.registry.Push(t, "nginx:latest", debimage.Nginx(t, "server { listen 8080; listen 8443; return 200 ok; }"))
 	n.registry.Push(t, "redis:7", debimage.Redis(t))
+
 	n.registry.Wrap(func(registry http.Handler) http.Handler {
 		mux := http.NewServeMux()
 		mux.Handle("/", registry)
 		mux.HandleFunc("/transform.wasm", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, okModule) })
 		return mux
 	})
+
 	gateways{networked: n}.deploy(fmt.Sprintf(`
 spread nginx {
 	image %[1]s/nginx:latest; replicas 3; port 80:8080; port 443:8443; vip %[2]s:80 mode=both; cpu 500m; mem 256mb
@@ -101,12 +106,14 @@ stateful redis {
 }
 wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities kv_read,metrics; deterministic true }
 `, n.registry.Host, n.VIP(0)))
+
 	var nginx []api.InstanceInfo
 	n.await(n.Cells[0], "all replicas", func(status *api.Status) bool {
 		nginx = cluster.ReadyInstances(status, "spread.nginx")
 		module, _ := workloadOf(status, "wasm.transformer")
 		return len(nginx) == 3 && len(cluster.ReadyInstances(status, "stateful.redis")) == 1 && module.Ready == 5
 	})
+
 	for _, instance := range nginx {
 		for _, port := range []string{":80", ":443"} {
 			n.eventually("the published port", func() error {
@@ -115,15 +122,18 @@ wasm transformer { module https://%[1]s/transform.wasm; replicas 5; capabilities
 			})
 		}
 	}
+
 	n.eventually("the VIP", func() error {
 		_, err := n.Get(t.Context(), "http://"+n.VIP(0).String())
 		return err
 	})
+
 	owner, err := cluster.WaitVolume(t.Context(), n.Cells, "redis-0", "ok")
 	n.check(err)
 	conn, err := n.Dial(t.Context(), "tcp", owner.Address.String()+":6379")
 	n.check(err)
 	defer conn.Close()
+
 	_, err = askRedis(conn, "SET a 1")
 	n.check(err)
 	n.prints(0, "ok", "wasm", "invoke", "transformer")

@@ -29,6 +29,7 @@ func TestDeploysAndFailoversLeaveNothingBehind(t *testing.T) {
 	d.round()
 	d.failOver()
 	d.round()
+
 	// Disk, memory and keys grow until the history of eight revisions is full.
 	d.assertNoGrowth(before, "descriptors", "mounts", "rules", "links")
 }
@@ -38,11 +39,13 @@ func TestSoakOfAThousandDeploys(t *testing.T) {
 	const workloads, rounds = 10, 100
 	d := startDeploying(t, workloads)
 	var before map[string]int64
+
 	for round := 2; round <= rounds; round++ {
 		d.round()
 		if round%20 == 5 {
 			d.failOver()
 		}
+
 		if round%30 == 10 {
 			now := d.footprint()
 			t.Logf("after %d deploys: %v", round*workloads, now)
@@ -51,6 +54,7 @@ func TestSoakOfAThousandDeploys(t *testing.T) {
 			}
 		}
 	}
+
 	d.assertNoGrowth(before, slices.Sorted(maps.Keys(before))...)
 }
 
@@ -91,6 +95,7 @@ func (d *deploying) round() {
 		}
 		blocks = append(blocks, fmt.Sprintf("spread w%d { image %s }", i, d.in(fmt.Sprint("web:", d.version))))
 	}
+
 	d.run(d.survivors[0], 0, "apply", "-f", d.file(strings.Join(blocks, "\n")))
 	d.awaitReady()
 }
@@ -109,11 +114,13 @@ func (d *deploying) awaitRest() {
 		if err != nil {
 			return err
 		}
+
 		isOut := func(c api.CellInfo) bool { return !c.InPlacement }
 		isChanging := func(w api.WorkloadStatus) bool { return w.Ready != 1 || len(w.Instances) != 1 }
 		if len(status.Cells) < len(d.Cells) || slices.ContainsFunc(status.Cells, isOut) || slices.ContainsFunc(status.Workloads, isChanging) {
 			return fmt.Errorf("%+v, %+v", status.Cells, status.Workloads)
 		}
+
 		return nil
 	})
 }
@@ -136,6 +143,7 @@ func (d *deploying) failOver() {
 	if err = errors.Join(err, d.victim.Kill()); err != nil {
 		d.t.Fatal(err)
 	}
+
 	d.await(d.survivors[0], "the failover", func(s *api.Status) bool {
 		servesElsewhere := func(i api.InstanceInfo) bool { return i.State == "ready" && i.Cell != status.Cell.ID }
 		return !slices.ContainsFunc(s.Workloads, func(w api.WorkloadStatus) bool { return !slices.ContainsFunc(w.Instances, servesElsewhere) })
@@ -154,6 +162,7 @@ func (d *deploying) footprint() map[string]int64 {
 		if err != nil {
 			d.t.Fatal(err)
 		}
+
 		sum["keys"] += int64(status.Cell.Keys)
 		sum["disk"] += diskUse(cell.Directory)
 		mounts, _ := os.ReadFile("/proc/self/mountinfo")
@@ -161,6 +170,7 @@ func (d *deploying) footprint() map[string]int64 {
 		sum["rules"] += d.words(cell, "nft", "--stateless", "list", "ruleset")
 		sum["links"] += d.words(cell, "ip", "-brief", "link")
 	}
+
 	for _, cell := range d.survivors {
 		for _, pid := range cell.Processes() {
 			command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
@@ -169,11 +179,13 @@ func (d *deploying) footprint() map[string]int64 {
 			if !isDaemon {
 				continue
 			}
+
 			descriptors, _ := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
 			sum["descriptors"] += int64(len(descriptors))
 			sum["memory"] += residentBytes(pid)
 		}
 	}
+
 	return sum
 }
 
@@ -193,6 +205,7 @@ func residentBytes(pid int) int64 {
 			kibibytes += size / 2
 		}
 	}
+
 	return kibibytes << 10
 }
 
@@ -206,6 +219,7 @@ func (d *deploying) words(cell *cluster.Cell, command ...string) int64 {
 	if err != nil {
 		d.t.Fatalf("%v: %v", command, err)
 	}
+
 	return int64(len(strings.Fields(string(output))))
 }
 
@@ -222,6 +236,7 @@ func diskUse(directory string) (bytes int64) {
 		}
 		return nil
 	})
+
 	return bytes
 }
 
@@ -239,6 +254,7 @@ func (d *deploying) assertNoGrowth(before map[string]int64, names ...string) {
 		}
 		return nil
 	})
+
 	d.t.Logf("before: %v\nafter:  %v", before, now)
 	if err != nil {
 		d.t.Error(err)

@@ -32,6 +32,7 @@ func TestDevicesAddressesAndSlotsDecidePlacement(t *testing.T) {
 		t.Skip("needs a writable /dev:", err)
 	}
 	t.Cleanup(func() { os.RemoveAll(devices) })
+
 	c := startContainers(t, func(_ string, cell int) string {
 		return []string{
 			"instances 0\n",
@@ -39,6 +40,7 @@ func TestDevicesAddressesAndSlotsDecidePlacement(t *testing.T) {
 			fmt.Sprintf("device %s/serial\n", devices),
 		}[cell]
 	})
+
 	f := &volumeFixture{fixture: c.fixture}
 	c.push("box:1", "one", nil)
 
@@ -59,6 +61,7 @@ services:
         chmod 666 /dev/bus/1/disk; echo >/dev/bus/1/disk || echo the bus has only $$(ls /dev/bus) and is read-only
         sleep 1000
 `, c.in("box:1"), devices), 0o600))
+
 	f.run(f.Cells[0], 0, "apply", "-f", compose)
 	f.awaitOutput(f.Cells[0], "2 without the device", "status")
 	f.must(shellIn(devices, "mkdir -p bus/1; mknod -m 600 zero c 1 5; ln -s zero serial; mknod -m 600 bus/1/disk c 1 5; "+
@@ -77,6 +80,7 @@ services:
 			return operation(link, floating)
 		}))
 	}
+
 	change(f.Cells[2], netlink.AddrAdd)
 	f.applyText("spread web { image %s; command sleep 1000; port 192.0.2.7:8080:80; health none; stop_grace 1s }", c.in("box:1"))
 	c.awaitOnly("spread.web", f.Cells[2])

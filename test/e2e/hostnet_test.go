@@ -28,6 +28,7 @@ func startFirewalls(t *testing.T, c *cluster.Cluster, kinds []cluster.HostFirewa
 			}
 		})
 	}
+
 	started.Wait()
 	if t.Failed() {
 		t.FailNow()
@@ -62,6 +63,7 @@ func (n networked) followFirewallAdvice(b box) {
 			return strings.Contains(a.Text, "another firewall")
 		})
 	})
+
 	n.administer(b.cell, commands)
 }
 
@@ -76,14 +78,17 @@ func TestHostFirewallsDecideAboutPublishedPorts(t *testing.T) {
 	n.deploy(n.idle("spread one", 0, fmt.Sprintf(ports, 5432, "", 8080)), n.idle("spread two", 1, fmt.Sprintf(ports, 5433, "mode=host", 8081)))
 	startFirewalls(t, n.Cluster, []cluster.HostFirewall{cluster.UFW, cluster.Firewalld}, "8080/tcp", "8080/udp", "8081/tcp", "8081/udp")
 	n.administer(n.Cells[0], "ufw deny 5432")
+
 	boxes := []box{n.enter("spread.one", 0), n.enter("spread.two", 1)}
 	for _, b := range boxes {
 		n.followFirewallAdvice(b)
 	}
+
 	n.reaches(boxes[0].do, n.service(n.Cells[0], "two", 1)...)
 	n.reaches(boxes[1].do, n.service(n.Cells[1], "one", 1)...)
 	open := bothProtocols("open port with mode=host", 8081)(n.Cells[1].Public())
 	closed := bothProtocols("closed port with mode=host", 5433)(n.Cells[1].Public())
+
 	for _, b := range boxes {
 		if addresses := n.resolve(b, "one"); len(addresses) != 1 {
 			t.Errorf("the name resolves to %v on %s", addresses, b.cell.Name)
@@ -91,6 +96,7 @@ func TestHostFirewallsDecideAboutPublishedPorts(t *testing.T) {
 		open = append(open, bothProtocols("open port", 8080)(b.cell.Public())...)
 		closed = append(closed, bothProtocols("closed port", 5432)(b.cell.Public())...)
 	}
+
 	outside := origin{name: "outside", in: n.Outside}
 	n.allWork("the alarm's commands", []origin{outside}, open)
 	var attempts sync.WaitGroup
@@ -101,6 +107,7 @@ func TestHostFirewallsDecideAboutPublishedPorts(t *testing.T) {
 			}
 		})
 	}
+
 	attempts.Wait()
 
 	n.administer(n.Cells[0], "echo 0 >/proc/sys/net/ipv4/ip_forward; echo 0 >/proc/sys/net/ipv6/conf/all/forwarding")
@@ -116,6 +123,7 @@ func (n networked) answerNamed(in netns, server, name string, address [4]byte) {
 		return err
 	}))
 	n.t.Cleanup(func() { conn.Close() })
+
 	go func() {
 		buffer := make([]byte, 1500)
 		for size, from, err := conn.ReadFrom(buffer); err == nil; size, from, err = conn.ReadFrom(buffer) {
@@ -123,7 +131,9 @@ func (n networked) answerNamed(in netns, server, name string, address [4]byte) {
 			if m.Unpack(buffer[:size]) != nil {
 				continue
 			}
+
 			m.Response, m.RecursionAvailable = true, true
+
 			// The server also has a host named like the workload, which must not hide it.
 			_, domain, _ := strings.Cut(name, ".")
 			switch q := m.Questions[0]; {
@@ -133,6 +143,7 @@ func (n networked) answerNamed(in netns, server, name string, address [4]byte) {
 				header := dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class, TTL: 300}
 				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: address}}}
 			}
+
 			response, _ := m.Pack()
 			conn.WriteTo(response, from)
 		}
@@ -156,11 +167,13 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 	if err := os.WriteFile(file, []byte("search corp.test\nnameserver 127.0.0.9\nnameserver 127.0.0.53\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	n := startNetworked(t, cluster.Options{Cells: 1, ResolvConf: file}, nil)
 	cell := n.Cells[0]
 	n.answerNamed(cell.Do, "127.0.0.53", "wiki.corp.test.", [4]byte{192, 0, 2, 1})
 	n.answerNamed(n.Outside, n.Operator().String(), "wiki.lab.test.", [4]byte{192, 0, 2, 2})
 	n.deploy(n.idle("spread db", 0))
+
 	expect := func(b box, addresses map[string]string) {
 		t.Helper()
 		addresses["db"] = n.resolve(b, "db")[0]
@@ -170,6 +183,7 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 			}
 		}
 	}
+
 	expect(n.enter("spread.db", 0), map[string]string{"wiki": "192.0.2.1", "other": ""})
 
 	compose := fmt.Sprintf(`{name: shop, services: {db: {image: %q, dns: %s, dns_search: lab.test,
@@ -177,6 +191,7 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 	n.check(os.WriteFile(directory+"/compose.yaml", []byte(compose), 0o600))
 	n.run(cell, 0, "apply", "--wait", "-f", directory+"/compose.yaml")
 	var b box
+
 	n.await(cell, "the workload", func(s *api.Status) bool {
 		for _, w := range s.Workloads {
 			if strings.HasSuffix(w.Key, ".shop-db") {
@@ -185,6 +200,7 @@ func TestContainersResolveAsTheHostDoes(t *testing.T) {
 		}
 		return b.pid != 0
 	})
+
 	expect(b, map[string]string{
 		"wiki": "192.0.2.2", "wiki.corp.test": "", "mail": "192.0.2.3", "host.docker.internal": b.gateway,
 	})

@@ -37,6 +37,7 @@ func (n networked) startPebble() (policy string) {
 	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)
 	n.check(err)
 	key, _ := x509.MarshalPKCS8PrivateKey(private)
+
 	expand := strings.NewReplacer("$DIR", directory, "$IP", address.String(), "$SECRET", tsigSecret).Replace
 	for name, text := range map[string]string{
 		"cert": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate})),
@@ -52,6 +53,7 @@ func (n networked) startPebble() (policy string) {
 	} {
 		n.check(os.WriteFile(filepath.Join(directory, name), []byte(expand(text)), 0o644))
 	}
+
 	for port, line := range map[string]string{
 		"53": "knotd -c knot.conf", "14000": "$DIR/pebble -config pebble.json -dnsserver $IP:53",
 	} {
@@ -65,6 +67,7 @@ func (n networked) startPebble() (policy string) {
 				n.t.Logf("%s: %.4000s", line, output)
 			}
 		})
+
 		n.eventually(line, func() error {
 			conn, err := dialFrom(n.Outside, "tcp", address.String(), port, time.Second)
 			if err == nil {
@@ -73,6 +76,7 @@ func (n networked) startPebble() (policy string) {
 			return err
 		})
 	}
+
 	return expand("acme_directory https://$IP:14000/dir\nacme_roots $DIR/cert\n" +
 		"dns_provider rfc2136 $IP acme hmac-sha256 $SECRET\ndns_zone apps.test\ndns_delay 0s\n")
 }
@@ -93,11 +97,14 @@ func (n networked) sharedSerial(host, previous string) (serial string) {
 				return err
 			}
 		}
+
 		if len(serials) > 1 || !serials[serial] || serial == previous {
 			return fmt.Errorf("got the serials %v", serials)
 		}
+
 		return nil
 	})
+
 	return serial
 }
 
@@ -107,6 +114,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	if _, err := exec.LookPath("knotd"); err != nil {
 		t.Skip("needs the Debian package knot")
 	}
+
 	n := startNetworked(t, cluster.Options{Cells: 2, Helpers: []string{"edged"}}, nil)
 	policy := edgePolicy + n.startPebble()
 
@@ -118,6 +126,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 			return err
 		}
 		t.Cleanup(func() { listener.Close() })
+
 		go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			a, _ := fetchPage(n.edgeClient(n.Cells[0].Address.String(), nil), "http://shop.test"+r.URL.Path)
 			b, _ := fetchPage(n.edgeClient(n.Cells[1].Address.String(), nil), "http://shop.test"+r.URL.Path)
@@ -126,12 +135,15 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 			}
 			io.WriteString(w, a)
 		}))
+
 		return nil
 	}))
+
 	n.check(errors.Join(n.WriteHelperPolicy(0, "edged", policy), n.WriteHelperPolicy(1, "edged", policy)))
 	for _, cell := range n.Cells {
 		n.shows(cell, "ingress", " up ", 2)
 	}
+
 	n.deploy(gateways{networked: n}.hello("ingress shop.test; ingress *.apps.test; ingress blocked.test"))
 	plain, wildcard := n.sharedSerial("shop.test", ""), n.sharedSerial("a.apps.test", "")
 	n.reportsError("blocked.test", "rejectedIdentifier")

@@ -53,10 +53,12 @@ func fetchPage(client *http.Client, url string) (string, error) {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	body, err := io.ReadAll(response.Body)
 	if response.StatusCode != http.StatusOK {
 		err = fmt.Errorf("%s: %s", url, response.Status)
 	}
+
 	return string(body), err
 }
 
@@ -85,6 +87,7 @@ func (n networked) servesLocally(url string, addresses ...string) (ca string) {
 		}
 		return err
 	})
+
 	return ca
 }
 
@@ -101,6 +104,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	if running := first.Running("edged"); len(running) > 0 {
 		t.Errorf("edged runs on a cell that is not an edge: %v", running)
 	}
+
 	for route, want := range map[string]string{"*.shop.test": "already claimed", "*.shop.test/new": "needs tls=local"} {
 		_, err := first.Command(t.Context(), "apply", "-f", g.file(g.idle("spread bad", 0, "ingress "+route+" port=80")))
 		if !strings.Contains(fmt.Sprint(err), want) {
@@ -114,6 +118,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	g.check(g.WriteHelperPolicy(1, "edged", edgePolicy))
 	g.servesLocally(url, second.Address.String())
 	g.shows(second, "ingress", "2 routing\n", 2)
+
 	g.eventually("the client's address in the access log", func() error {
 		_, err := fetchPage(g.edgeClient(vip, &tls.Config{InsecureSkipVerify: true}), url+"logged")
 		if !slices.ContainsFunc(strings.Split(first.LogTail(1<<20), "\n"), func(line string) bool {
@@ -123,6 +128,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 		}
 		return nil
 	})
+
 	g.edgeCannotRead(first)
 
 	g.check(g.WriteHelperPolicy(0, "edged", "# no longer an edge"))
@@ -132,6 +138,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	if g.servesLocally(url, vip, vip6) != ca {
 		t.Error("the CA changed with the edges")
 	}
+
 	g.run(first, 0, "ingress", "renew", "--ca")
 	g.shows(first, "ingress ca", ca, 0)
 	g.servesLocally(url, vip)
@@ -158,6 +165,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 	n.check(err)
 	n.registry.Push(t, "hello:1", imagetest.Image(t, runtime.GOARCH, v1.Config{Cmd: []string{"/hello", "-all"}},
 		imagetest.TarWith(t, map[string]string{"hello": string(hello)}, tar.Header{Name: "hello", Mode: 0o755})))
+
 	apply := func(version int) {
 		file := t.TempDir() + "/compose.yaml"
 		n.check(os.WriteFile(file, fmt.Appendf(nil, `{name: shop, services: {web: {image: %q, environment: {V: "%d"},
@@ -166,6 +174,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		n.run(edge, 0, "apply", "--wait", "-f", file)
 		n.shows(edge, "ingress", "3 routing\n", 2)
 	}
+
 	apply(1)
 	ca := n.servesLocally("https://shop.test/", edge.Address.String())
 	during := func(fault, path string, inject func()) {
@@ -174,6 +183,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		var clients sync.WaitGroup
 		defer clients.Wait()
 		defer done.Store(true)
+
 		for range 3 {
 			clients.Go(func() {
 				client := n.edgeClient(edge.Address.String(), &tls.Config{InsecureSkipVerify: true})
@@ -188,8 +198,10 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 				}
 			})
 		}
+
 		inject()
 	}
+
 	during("rolling update", "/", func() { apply(2) })
 	during("meshd restart", "/", func() {
 		_, err := edge.KillProgram("meshd")
@@ -197,6 +209,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
+
 	victim, pid := n.remoteInstance()
 	during("hung replica", "/impatient", func() {
 		n.check(unix.Kill(pid, unix.SIGSTOP))
@@ -205,10 +218,12 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		n.check(unix.Kill(pid, unix.SIGCONT))
 		n.shows(edge, "ingress", "3 routing\n", 2)
 	})
+
 	during("killed host", "/", func() {
 		n.check(errors.Join(victim.Cut(), victim.Kill()))
 		n.shows(edge, "ingress", "3 routing, ", 2)
 	})
+
 	n.check(errors.Join(edge.Kill(), edge.Start(t.Context())))
 	if n.servesLocally("https://shop.test/", edge.Address.String()) != ca {
 		t.Error("the CA changed when the only edge rebooted")
@@ -226,6 +241,7 @@ func (n networked) remoteInstance() (cell *cluster.Cell, pid int) {
 			}
 		}
 	}
+
 	n.t.Fatal("all instances are on the first cell")
 	return nil, 0
 }

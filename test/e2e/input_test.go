@@ -23,16 +23,19 @@ func refused(t *testing.T, what string, result cluster.Result, err error, exit i
 			reasons = append(reasons, strings.TrimSuffix(line, "\n"))
 		}
 	}
+
 	text := strings.Join(reasons, "\n")
 	if err != nil || result.Exit != exit || result.Output != "" || text == "" || strings.Contains(text, "\n") {
 		t.Errorf("%s: exit %d, want %d; %v\n%s%s", what, result.Exit, exit, err, result.Output, result.Errors)
 		return
 	}
+
 	for _, word := range words {
 		if !strings.Contains(text, word) {
 			t.Errorf("%s: %q does not contain %q", what, text, word)
 		}
 	}
+
 	t.Logf("%-24s %s", what, text)
 }
 
@@ -43,6 +46,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 	f := start(t, 1)
 	cell := f.Cells[0]
 	good := fmt.Sprintf("spread good {\n\tprocess %s\n\tport %d\n}\n", f.Program("hello"), f.port)
+
 	block := func(line string) string {
 		return fmt.Sprintf("%sspread bad {\n\tprocess %s\n\t%s\n}\n", good, f.Program("hello"), line)
 	}
@@ -64,6 +68,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 		result, err := cell.Run(t.Context(), "apply", "-f", path)
 		refused(t, test.name, result, err, test.exit, test.words...)
 	}
+
 	result, err := cell.Run(t.Context(), "apply", "-f", "/nonexistent/file.colloid")
 	refused(t, "missing file", result, err, 2, "/nonexistent/file.colloid")
 	result, err = cell.Run(t.Context(), "apply", "-f", t.TempDir())
@@ -74,6 +79,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 	if err := cell.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	result, err = cell.Run(t.Context(), "apply", "-f", f.config(1, ""))
 	refused(t, "daemon down", result, err, 4, "daemon")
 	result, err = cell.Run(t.Context(), "status")
@@ -88,6 +94,7 @@ func TestEveryKindIsPlannedAndExplained(t *testing.T) {
 	f := start(t, 1)
 	cell := f.Cells[0]
 	const digest = "sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef"
+
 	f.run(cell, 0, "apply", "-f", f.file(`spread nginx {
     image docker.io/nginx@`+digest+`
     replicas 3
@@ -116,6 +123,7 @@ spread huge {
     mem 900gb
 }
 `))
+
 	for name, words := range map[string][]string{
 		"spread.nginx":     {"port 80 is below port_min"},
 		"stateful.redis":   {"docker.io"},
@@ -127,13 +135,16 @@ spread huge {
 			if err != nil {
 				return err
 			}
+
 			for _, word := range words {
 				if !strings.Contains(text, word) {
 					return fmt.Errorf("explain does not contain %q:\n%s", word, text)
 				}
 			}
+
 			return nil
 		})
+
 		t.Log(f.run(cell, 0, "explain", name))
 	}
 }
@@ -148,10 +159,12 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	if err := os.WriteFile(groups, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	f := startWith(t, cluster.Options{Cells: 1, GroupFile: groups})
 	cell := f.Cells[0]
 	file := f.config(1, "")
 	shared := filepath.Join(f.Directory, "hello.colloid") // world-readable
+
 	content, err := os.ReadFile(file)
 	if err == nil {
 		err = os.WriteFile(shared, content, 0o644)
@@ -159,11 +172,13 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	as := func(group ...uint32) func(arguments ...string) (cluster.Result, error) {
 		return func(arguments ...string) (cluster.Result, error) {
 			return cell.RunAs(t.Context(), syscall.Credential{Uid: user, Gid: user, Groups: group}, arguments...)
 		}
 	}
+
 	nobody, reader, writer := as(), as(readers), as(readers, writers)
 	result, err := nobody("status")
 	refused(t, "unauthorized read", result, err, 1, "permission denied", "group colloid")
@@ -172,16 +187,19 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 	if result, err = reader("status"); err != nil || result.Exit != 0 {
 		t.Errorf("a reader reads: exit %d, %v %s", result.Exit, err, result.Errors)
 	}
+
 	for _, arguments := range [][]string{{"apply", "-f", shared}, {"lock"}, {"connect", "10.0.0.1"}, {"leave"}} {
 		result, err = reader(arguments...)
 		refused(t, "a reader: "+arguments[0], result, err, 1, "colloid-admin")
 	}
+
 	if out := f.run(cell, 0, "export"); strings.Contains(out, "spread") {
 		t.Errorf("a reader wrote: %s", out)
 	}
 	if result, err = writer("apply", "-f", shared); err != nil || result.Exit != 0 {
 		t.Errorf("a writer writes: exit %d, %v %s", result.Exit, err, result.Errors)
 	}
+
 	f.run(cell, 0, "delete", "hello") // root
 }
 
@@ -196,12 +214,14 @@ func TestOtherClustersAddressIsRefused(t *testing.T) {
 	address := left.Endpoint()
 	result, err := right.Run(t.Context(), "connect", address)
 	refused(t, "another cluster", result, err, 1, "--merge", key)
+
 	for _, cell := range f.Cells {
 		status, err := cell.Status(t.Context())
 		if err != nil || len(status.Cells) != 1 || len(status.Conflicts) != 0 {
 			t.Fatalf("%s after the refusal: %d cells, %d conflicts, %v", cell.Name, len(status.Cells), len(status.Conflicts), err)
 		}
 	}
+
 	f.run(right, 0, "connect", address, "--merge")
 	for _, cell := range f.Cells {
 		f.wait("CONFLICT on "+cell.Name, func(ctx context.Context) error {

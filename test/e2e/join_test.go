@@ -25,10 +25,12 @@ func TestHostInAnotherNetworkNeedsApproval(t *testing.T) {
 	})
 	seed, joiner := f.Cells[0], f.Cells[1]
 	f.restartWith(joiner, "connect", seed.Endpoint())
+
 	code := f.awaitLog(joiner, `cells approve ([a-z2-7-]+)`)[1]
 	if status, err := joiner.Status(t.Context()); err != nil || len(status.Cells) != 1 {
 		t.Fatalf("a pending joiner sees %+v, %v", status, err)
 	}
+
 	f.run(seed, 0, "cells", "approve", code)
 	f.awaitOneCluster()
 }
@@ -43,6 +45,7 @@ func TestLockTokenAndUnlock(t *testing.T) {
 	if status := f.run(merged, 0, "status"); strings.Contains(status, "locked") {
 		t.Fatalf("merging a locked cell locked the cluster:\n%s", status)
 	}
+
 	f.awaitLog(seed, "LAN neighbours")
 
 	f.run(seed, 0, "lock")
@@ -77,6 +80,7 @@ func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
 	if err := errors.Join(joiner.Kill(), os.RemoveAll(filepath.Join(joiner.Directory, "meshd"))); err != nil {
 		t.Fatal(err)
 	}
+
 	f.restartWith(joiner, "connect", seed.Endpoint())
 	f.awaitLog(joiner, `cells approve`)
 	result, err := stranger.Run(t.Context(), "connect", joiner.Endpoint(), "--wait", "0")
@@ -94,9 +98,11 @@ func TestJoinFlagReplacesRememberedAddresses(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, cell := range f.Cells {
 		f.restartWith(cell, "--join", f.Cells[0].Endpoint())
 	}
+
 	f.awaitOneCluster()
 }
 
@@ -119,6 +125,7 @@ func TestMemberKeepsRunningWhenItsSeedIsDown(t *testing.T) {
 	if err := first.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.restartWith(member, "connect", first.Endpoint())
 	f.awaitLog(member, `colloid: connect `)
 	f.restartWith(first)
@@ -158,6 +165,7 @@ func (f *fixture) awaitOneCluster() {
 				return fmt.Errorf("%s is %s and sees %+v", cell.Name, status.Cell.State, status.Cells)
 			}
 		}
+
 		return nil
 	})
 }

@@ -34,15 +34,18 @@ func newLaptop(t *testing.T, c *cluster.Cluster) *laptop {
 	ssh, err := exec.LookPath("ssh")
 	l.check(err)
 	l.check(os.MkdirAll("/run/sshd", 0o755))
+
 	// ssh ignores $HOME, so a wrapper names the configuration.
 	l.write("bin/ssh", fmt.Sprintf("#!/bin/sh\nexec %s -F %s \"$@\"\n", ssh, l.path("ssh_config")))
 	l.shell("for key in id id_deploy host_key; do ssh-keygen -q -t ed25519 -N '' -f $key; done\n" +
 		`echo "* $(cat host_key.pub)" >known_hosts; cp id.pub authorized_keys
 		echo "restrict,command=\"colloid relay\" $(cat id_deploy.pub)" >>authorized_keys`)
 	var config strings.Builder
+
 	for i, cell := range c.Cells {
 		fmt.Fprintf(&config, "Host host%d ci%[1]d\nHostName %s\n", i+1, cell.Address)
 	}
+
 	fmt.Fprintf(&config, "Host ci*\nIdentityFile %s\nHost host*\nIdentityFile %s\n", l.path("id_deploy"), l.path("id"))
 	fmt.Fprintf(&config, "Host *\nBatchMode yes\nIdentitiesOnly yes\nKexAlgorithms curve25519-sha256\nUserKnownHostsFile %s\n",
 		l.path("known_hosts"))
@@ -75,6 +78,7 @@ func (l *laptop) startSSHD(cell *cluster.Cell, variables string) {
 		sshd.Process.Kill()
 		sshd.Wait()
 	})
+
 	l.awaitSSHD(cell)
 }
 
@@ -119,6 +123,7 @@ func (l *laptop) expect(exit int, script string, texts ...string) string {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(l.t.Context(), 2*waitTimeout)
 	defer cancel()
+
 	command := l.command(ctx, script)
 	var output bytes.Buffer
 	command.Stdout = &output
@@ -128,11 +133,13 @@ func (l *laptop) expect(exit int, script string, texts ...string) string {
 	if got := command.ProcessState.ExitCode(); got != exit {
 		l.t.Fatalf("%s: exit %d, want %d\n%s", script, got, exit, &output)
 	}
+
 	for _, text := range texts {
 		if !strings.Contains(output.String(), text) {
 			l.t.Fatalf("%s: want %q in:\n%s", script, text, &output)
 		}
 	}
+
 	return output.String()
 }
 

@@ -33,10 +33,12 @@ func startRemote(t *testing.T) remoteFixture {
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true, Helpers: []string{"consoled"}}, nil)
 	l := newLaptop(t, n.Cluster)
 	operator := l.shell("colloid operator keygen 2>/dev/null")
+
 	for i, cell := range n.Cells {
 		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
 		l.startSSHD(cell, fmt.Sprintf("PATH=%s:/usr/bin:/bin COLLOID_SOCKET=%s", filepath.Dir(n.Program("colloid")), cell.Socket()))
 	}
+
 	return remoteFixture{l, n}
 }
 
@@ -67,6 +69,7 @@ services:
     volumes: ["data:/data"]
     x-colloid: {constraint: number=1}
 `, f.n.in("idle:1")))
+
 	f.write("password", "sesame")
 	f.shell("colloid apply -f - --wait <compose.yaml", "is sha256:", "shop-db created")
 	f.shell("colloid logs shop-db", "started with sesame")
@@ -114,9 +117,11 @@ func (f remoteFixture) console() {
 	if response.StatusCode != http.StatusOK {
 		f.t.Errorf("the console answered %s", response.Status)
 	}
+
 	if status := f.interrupt(console); status != 0 {
 		f.t.Errorf("the console exited with status %d", status)
 	}
+
 	f.n.eventually("consoled exits", func() error {
 		if len(f.n.Cells[0].Running("consoled")) > 0 {
 			return errors.New("it still runs")
@@ -142,6 +147,7 @@ func (f remoteFixture) failOver() {
 	if status := running.ProcessState.ExitCode(); status != 255 {
 		f.t.Errorf("exec exited with status %d after its cell died", status)
 	}
+
 	f.shell("colloid cells", "warning: host1: ", "using host2")
 	f.shell("colloid context ls", "host2, host1")
 	if output := f.shell("colloid exec shop-db/0 -- cat /tmp/runs"); output != "run\n" {
@@ -165,6 +171,7 @@ services:
     command: [sh, -c, "echo agent is up; exec sleep 1000"]
     deploy: {mode: global}
 `, f.n.in("idle:1")))
+
 	f.shell("colloid apply -f blog.yaml --wait; colloid logs blog", "web is up", "agent is up")
 	f.expect(2, "colloid exec blog -- true", "blog-agent, blog-web")
 	f.forwardPort()
@@ -176,6 +183,7 @@ services:
 	if left := f.shell("colloid stop blog; colloid stop blog --wait; colloid ps"); strings.Contains(left, "blog-web/") {
 		f.t.Errorf("after stop:\n%s", left)
 	}
+
 	f.shell("colloid start blog --wait; colloid ps blog; colloid get blog", "blog-web/1", "blog-agent/1", "replicas all")
 	f.shell("colloid apply -f blog.yaml", "blog-web unchanged", "blog-agent unchanged")
 	f.expect(2, "colloid delete blog", "is a project")
@@ -186,10 +194,12 @@ services:
 func (f remoteFixture) forwardPort() {
 	forwarding, line := f.background("exec colloid port-forward blog-web/1 0:7000")
 	defer f.interrupt(forwarding)
+
 	for range 2 {
 		conn, err := f.cluster.Dial(f.t.Context(), "tcp", strings.Fields(line)[0])
 		f.check(err)
 		defer conn.Close()
+
 		conn.SetDeadline(time.Now().Add(waitTimeout))
 		sent := make([]byte, 8<<20)
 		rand.Read(sent)

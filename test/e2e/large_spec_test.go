@@ -23,11 +23,13 @@ func TestLargeSpecsAndFilesReachEveryCell(t *testing.T) {
 	if err := os.WriteFile(path, content, 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	variable := strings.Repeat("v", 60000)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 3, "env LARGE "+variable, "stop_grace 1s",
 		"file /a from file "+path, "file /b from file "+path,
 		`args sh -c "(echo $LARGE | cat - /a /b | md5sum | cut -c1-32) > /dev/shm/index.html; `+
 			`exec httpd -f -p 8080 -h /dev/shm"`))
+
 	sum := func(variable string) string {
 		return fmt.Sprintf("%x", md5.Sum(slices.Concat([]byte(variable+"\n"), content, content)))
 	}
@@ -38,6 +40,7 @@ func TestLargeSpecsAndFilesReachEveryCell(t *testing.T) {
 	if err := os.WriteFile(path, []byte(exported), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	c.run(c.Cells[1], 0, "apply", "-f", path)
 	c.serve(3, sum("short"))
 }

@@ -13,6 +13,7 @@ func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
 	f.answers(f.Cells[0], 1)
+
 	results := make(chan cluster.Result, 2)
 	for _, cell := range f.Cells {
 		go func() {
@@ -23,6 +24,7 @@ func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 			results <- result
 		}()
 	}
+
 	warned := 0
 	for range f.Cells {
 		result := <-results
@@ -32,6 +34,7 @@ func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 		warned += strings.Count(result.Errors, "the configuration of 1 workload will be lost")
 		t.Log(strings.TrimSpace(result.Errors))
 	}
+
 	if warned == 0 {
 		t.Error("neither cell warned that the configuration will be lost")
 	}

@@ -21,6 +21,7 @@ func TestAuditLedger(t *testing.T) {
 	testenv.Full(t)
 	cells := startWith(t, cluster.Options{Cells: 1, Named: true, Helpers: []string{"controld", "consoled"}})
 	f, cell := &trustFixture{&volumeFixture{fixture: cells}, t.TempDir()}, cells.Cells[0]
+
 	await := func(what string, done func(*api.Status) bool) {
 		f.wait(what, func(ctx context.Context) error {
 			status, err := cell.Status(ctx)
@@ -30,6 +31,7 @@ func TestAuditLedger(t *testing.T) {
 			return err
 		})
 	}
+
 	f.as("admin")
 	f.fails(cell, 1, "control init", "audit", "log")
 	root, err := f.InitTrust(t.Context())
@@ -44,10 +46,12 @@ func TestAuditLedger(t *testing.T) {
 	for pid := range cell.Running("hello") {
 		f.must(syscall.Kill(pid, syscall.SIGKILL))
 	}
+
 	await("the restart in the saved outbox", func(*api.Status) bool {
 		text, _ := os.ReadFile(cell.Directory + "/meshd/outbox.json")
 		return strings.Contains(string(text), "after restart 1")
 	})
+
 	_, err = cell.KillProgram("meshd")
 	f.must(err, f.WriteHelperPolicy(0, "controld", cell.ControlPolicy()+`mirror "postgres://u:hunter2@/db?host=/nonexistent"`))
 	await("an empty outbox and the mirror's alarm", func(s *api.Status) bool {
@@ -58,10 +62,12 @@ func TestAuditLedger(t *testing.T) {
 	f.ok("audit", "export", f.path("tuesday"))
 	export, err := os.ReadFile(f.path("tuesday"))
 	f.must(err)
+
 	shown := f.run(cell, 0, "audit", "log") + f.run(cell, 0, "audit", "log", "--observations")
 	if t.Log(shown); !regexp.MustCompile(`(?s)init.*apply.*delete.*freeze.*restart 1 \(buffered\)`).MatchString(shown) {
 		t.Error("entries are missing")
 	}
+
 	status, err := cell.Status(t.Context())
 	if f.must(err); strings.Contains(fmt.Sprint(string(export), status.Alarms, cell.LogTail(1<<20)), "hunter2") {
 		t.Error("a secret is in the export, an alarm or the log")

@@ -31,21 +31,26 @@ func (f *fixture) strictLoad(from *cluster.Cell) *cluster.Load {
 		if err != nil {
 			return
 		}
+
 		var urls []string
 		for _, i := range cluster.ReadyInstances(status, key) {
 			urls = append(urls, cluster.InstanceURL(i))
 		}
+
 		ready.Store(&urls)
 	}
+
 	look()
 	ctx, cancel := context.WithCancel(f.t.Context())
 	f.t.Cleanup(cancel)
+
 	go func() {
 		for ctx.Err() == nil {
 			time.Sleep(200 * time.Millisecond)
 			look()
 		}
 	}()
+
 	turn := 0
 	return f.StartLoad(f.t.Context(), 5*time.Millisecond, func() []string {
 		urls := *ready.Load()
@@ -82,11 +87,13 @@ func (f *fixture) workload(from *cluster.Cell) api.WorkloadStatus {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	for _, w := range status.Workloads {
 		if w.Key == key {
 			return w
 		}
 	}
+
 	f.t.Fatalf("%s is unknown on %s", key, from.Name)
 	return api.WorkloadStatus{}
 }
@@ -107,6 +114,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2"))
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
 	f.noneFailed(load)
+
 	after := f.answers(first, 3)
 	for i := range before {
 		for j := range after {
@@ -115,6 +123,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 			}
 		}
 	}
+
 	load = f.strictLoad(f.Cells[2])
 	f.run(f.Cells[1], 0, "rollout", "undo", "hello")
 	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
@@ -141,11 +150,13 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
 	f.noneFailed(load)
+
 	for _, answer := range f.answers(first, 3) {
 		if !strings.HasPrefix(answer, "slow pid ") {
 			t.Errorf("still answers %q", answer)
 		}
 	}
+
 	// Both commands report the failing health check on every cell.
 	f.run(first, 0, "apply", "-f", f.file(strings.Replace(slow, "replicas 3", "replicas 3\n health tcp 9", 1)))
 	for _, cell := range f.Cells {
@@ -175,6 +186,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	bad := f.file(fmt.Sprintf("spread hello {\n process %s\n args crash\n replicas 3\n port %d\n update rollback=true\n}\n",
 		f.Program("misbehave"), f.port))
 	f.run(first, 0, "apply", "-f", bad)
+
 	f.wait("the change to reach the other cell", func(ctx context.Context) error {
 		text, err := f.Cells[1].Command(ctx, "get", "hello")
 		if err == nil && !strings.Contains(text, "args crash") {
@@ -182,6 +194,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 		}
 		return err
 	})
+
 	f.run(f.Cells[1], 3, "rollout", "status", "hello", "--watch", "--timeout", "55s")
 	f.answers(first, 3)
 	f.noneFailed(load)
@@ -198,9 +211,11 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 			t.Errorf("the operator's key was changed: %s", text)
 		}
 	}
+
 	if now := f.workload(first); now.Digest != good || now.Ready != 3 {
 		t.Errorf("%+v", now)
 	}
+
 	// Undo restores the good version. A second undo does not return to the failed one.
 	f.run(f.Cells[2], 0, "rollout", "undo", "hello")
 	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
@@ -208,6 +223,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	if err != nil || result.Exit != 1 || !strings.Contains(result.Errors, "no other version that is known to be good") {
 		t.Errorf("%+v, %v", result, err)
 	}
+
 	history := strings.Split(f.run(first, 0, "rollout", "history", "hello"), "\n")
 	if len(history) != 3 || !strings.HasPrefix(history[0], good+"  current, good") || !strings.Contains(history[1], "  failed  ") {
 		t.Errorf("history: %q", history)
@@ -221,15 +237,18 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	f := start(t, 3)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
+
 	holders, others := f.holders()
 	if len(holders) != 2 || len(others) != 1 {
 		t.Fatalf("%d cells hold replicas", len(holders))
 	}
+
 	target, operator := holders[0], others[0]
 	status, err := target.Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	id := status.Cell.ID
 	load := f.strictLoad(operator)
 	f.run(operator, 0, "drain", id, "--timeout", "50s")
@@ -237,6 +256,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	if running := target.Running("hello"); len(running) > 0 {
 		t.Errorf("still there: %v", running)
 	}
+
 	f.answers(operator, 2)
 	if n, err := target.KillProgram("meshd"); n != 1 || err != nil {
 		t.Fatal(n, err)
@@ -244,19 +264,23 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 	if err := target.WaitActive(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	// No cell can take a third replica, so the second drained cell keeps its instance.
 	f.run(operator, 0, "apply", "-f", f.config(3, ""))
 	if text := f.run(target, 0, "cells"); !strings.Contains(text, "drained") {
 		t.Errorf("cells: %s", text)
 	}
+
 	second, err := holders[1].Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text := f.run(operator, 1, "drain", second.Cell.ID, "--timeout", "6s")
 	if text != "" {
 		t.Errorf("output %q", text)
 	}
+
 	f.answers(operator, 2)
 	f.run(target, 0, "uncordon", id)
 	f.run(target, 0, "uncordon", second.Cell.ID)
@@ -272,6 +296,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	f := start(t, 3)
 	first := f.Cells[0]
 	directory := t.TempDir()
+
 	secret := func(value, content string) string {
 		text := fmt.Sprintf("spread hello {\n process %s\n args secret\n replicas 3\n port %d\n secret PASSWORD from file %s\n"+
 			" file /etc/key from file %s mode=0440\n}\n", f.Program("misbehave"), f.port, filepath.Join(directory, "password"),
@@ -281,59 +306,72 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		return f.file(text)
 	}
+
 	answer := func(value, content string) string {
 		return fmt.Sprintf("%x %x", sha256.Sum256([]byte(value)), sha256.Sum256([]byte(content)))
 	}
 	const one, two, content = "geheimnis-nummer-eins", "geheimnis-nummer-zwei", "inhalt-der-datei"
 	leaked := f.capture(f.Cells[1], []byte("geheimnis-nummer"), []byte(content))
+
 	text := f.run(first, 0, "apply", "-f", secret(one, content))
 	for _, got := range f.answers(first, 3) {
 		if got != answer(one, content) {
 			t.Errorf("answers %q", got)
 		}
 	}
+
 	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "50s")
 	f.run(f.Cells[2], 0, "diff", "-f", secret(one, content))
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(one, content))
 	if !strings.Contains(text, "spread.hello unchanged") {
 		t.Errorf("equal values: %s", text)
 	}
+
 	load := f.strictLoad(f.Cells[2])
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(two, content))
 	text += f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
 	f.noneFailed(load)
+
 	for _, got := range f.answers(first, 3) {
 		if got != answer(two, content) {
 			t.Errorf("answers %q", got)
 		}
 	}
+
 	// A restarted runnerd needs the secrets resent before it can start an instance.
 	if n, err := first.KillProgram("runnerd"); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
+
 	for id := range first.Running("misbehave") {
 		_ = unix.Kill(id, unix.SIGKILL)
 	}
+
 	f.wait("the instance to be back", func(ctx context.Context) error {
 		if len(first.Running("misbehave")) == 0 {
 			return errors.New("it is not")
 		}
 		return nil
 	})
+
 	for _, got := range f.answers(first, 3) {
 		if got != answer(two, content) {
 			t.Errorf("answers %q", got)
 		}
 	}
+
 	for _, arguments := range [][]string{{"get", "hello"}, {"get", "hello", "-o", "json"}, {"export"}, {"status", "-o", "json"},
 		{"explain", "hello"}} {
 		text += f.run(f.Cells[2], 0, arguments...)
 	}
+
 	if !strings.Contains(text, "sealed: secret PASSWORD") || !strings.Contains(text, "/etc/key") {
 		t.Errorf("get names nothing: %s", text)
 	}
+
 	for _, value := range []string{"geheimnis-nummer", content} {
 		if strings.Contains(text, value) {
 			t.Errorf("%s is in the output of a command", value)
@@ -342,6 +380,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 			t.Errorf("%s is in %s", value, path)
 		}
 	}
+
 	if where := leaked(); where != "" {
 		t.Errorf("on the wire: %s", where)
 	}
@@ -357,6 +396,7 @@ func (f *fixture) filesWith(text string) (found []string) {
 		}
 		return nil
 	})
+
 	return found
 }
 
@@ -371,15 +411,18 @@ func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	_ = unix.SetsockoptTimeval(socket, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Usec: 100000})
 	var end atomic.Bool
 	type result struct {
 		frames int
 		seen   string
 	}
+
 	done := make(chan result)
 	go func() {
 		defer unix.Close(socket)
+
 		var r result
 		frame := make([]byte, 1<<16)
 		for !end.Load() {
@@ -387,6 +430,7 @@ func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 			if err != nil || n <= 0 {
 				continue
 			}
+
 			r.frames++
 			for _, text := range texts {
 				if bytes.Contains(frame[:n], text) {
@@ -394,8 +438,10 @@ func (f *fixture) capture(cell *cluster.Cell, texts ...[]byte) func() string {
 				}
 			}
 		}
+
 		done <- r
 	}()
+
 	return func() string {
 		end.Store(true)
 		r := <-done

@@ -74,11 +74,13 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 			return matrix{}, err
 		}
 	}
+
 	var text strings.Builder
 	fmt.Fprintf(&text, "%-16s", "from \\ to")
 	for _, cell := range f.Cells {
 		fmt.Fprintf(&text, " %-4.4s", cell.Router())
 	}
+
 	text.WriteString("\n")
 	for i, cell := range f.Cells {
 		fmt.Fprintf(&text, "%-16s", cell.Router())
@@ -86,20 +88,24 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 		for _, peer := range answers[i].Peers {
 			peers[ids[peer.ID]] = peer
 		}
+
 		for _, other := range f.Cells {
 			if other == cell {
 				text.WriteString("  -  ")
 				continue
 			}
+
 			want := "r"
 			if canBeDirect(f.Cells[0], cell, other) {
 				want = "d"
 			}
+
 			peer, known := peers[other]
 			path := "?"
 			if known && peer.Path != "" {
 				path = peer.Path[:1]
 			}
+
 			mark := " "
 			direct := path == "d" || path == "p"
 			if direct != (want == "d") || path != "r" && !direct {
@@ -108,15 +114,19 @@ func (f *fixture) matrix(ctx context.Context) (seen matrix, problem error) {
 				problem = fmt.Errorf("%s (%s) to %s (%s): %q, want %s", cell.Name, cell.Router(), other.Name,
 					other.Router(), peer.Path, want)
 			}
+
 			if want == "d" && peer.PathAttempts > 1 {
 				seen.again = append(seen.again, fmt.Sprintf("%s (%s) to %s (%s) took %d attempts", cell.Name, cell.Router(),
 					other.Name, other.Router(), peer.PathAttempts))
 				seen.odd = append(seen.odd, [2]*cluster.Cell{cell, other})
 			}
+
 			fmt.Fprintf(&text, " %s/%s%s", want, path, mark)
 		}
+
 		text.WriteString("\n")
 	}
+
 	seen.table = text.String()
 	return seen, problem
 }
@@ -135,6 +145,7 @@ func (f *fixture) history(seen matrix) {
 				}
 			}
 		}
+
 		slices.Sort(lines)
 		f.t.Logf("%s (%s) and %s (%s):\n%s", pair[0].Name, pair[0].Router(), pair[1].Name, pair[1].Router(), strings.Join(lines, ""))
 	}
@@ -157,6 +168,7 @@ func TestEveryPairOfNATs(t *testing.T) {
 	f := startWith(t, cluster.Options{Routers: natRouters})
 	var seen matrix
 	begin := time.Now()
+
 	err := cluster.WaitFor(t.Context(), 120*time.Second, "every pair to be as theory has it", func(ctx context.Context) error {
 		now, err := f.matrix(ctx)
 		if now.table != "" { // otherwise a daemon timed out; keep the previous result
@@ -165,6 +177,7 @@ func TestEveryPairOfNATs(t *testing.T) {
 		time.Sleep(2 * time.Second)
 		return err
 	})
+
 	t.Logf("want/seen: d direct, p punched, r relayed; %v after all cells joined\n%s",
 		time.Since(begin).Round(time.Millisecond), seen.table)
 	f.history(seen)
@@ -174,6 +187,7 @@ func TestEveryPairOfNATs(t *testing.T) {
 	if len(seen.again) > 0 {
 		t.Errorf("pairs that needed more than one attempt: %v", seen.again)
 	}
+
 	f.classes()
 	f.rebinding()
 }
@@ -187,6 +201,7 @@ func (f *fixture) classes() {
 		cluster.PortRestricted: {"punched"}, cluster.NoHairpin: {"punched"}, cluster.DoubleNAT: {"punched"},
 		cluster.RestrictedCone: {"punched"}, cluster.Firewalled: {"punched"}, cluster.Symmetric: {"relayed"}, cluster.Blocked: {"unknown"},
 	}
+
 	for _, cell := range f.Cells {
 		answer, err := f.netcheck(f.t.Context(), cell)
 		if err != nil {
@@ -221,6 +236,7 @@ func (f *fixture) reaches(from, to *cluster.Cell, name string, limit time.Durati
 	if _, err := from.Command(f.t.Context(), "apply", "-f", path); err != nil {
 		f.t.Error(err)
 	}
+
 	begin := time.Now()
 	err := cluster.WaitFor(f.t.Context(), limit, name+" on "+to.Name, func(ctx context.Context) error {
 		_, err := to.Command(ctx, "get", "spread."+name)
@@ -229,6 +245,7 @@ func (f *fixture) reaches(from, to *cluster.Cell, name string, limit time.Durati
 	if err != nil {
 		f.t.Errorf("%s (%s) to %s (%s): %v", from.Name, from.Router(), to.Name, to.Router(), err)
 	}
+
 	return time.Since(begin)
 }
 
@@ -239,6 +256,7 @@ func (f *fixture) rebinding() {
 	if long() {
 		rounds = 20
 	}
+
 	kinds := []cluster.Router{cluster.FullCone, cluster.PortRestricted, cluster.Symmetric, cluster.DoubleNAT}
 	var rebinds, reboots []time.Duration
 	for round := range rounds {
@@ -247,6 +265,7 @@ func (f *fixture) rebinding() {
 				f.t.Fatal(err)
 			}
 		}
+
 		rebinds = append(rebinds, f.recovered(kinds, fmt.Sprintf("rebind%d", round))...)
 		time.Sleep(5 * time.Second)
 		for _, kind := range kinds {
@@ -254,15 +273,18 @@ func (f *fixture) rebinding() {
 				f.t.Fatal(err)
 			}
 		}
+
 		time.Sleep(2 * time.Second)
 		for _, kind := range kinds {
 			if err := f.of(kind).Heal(); err != nil {
 				f.t.Fatal(err)
 			}
 		}
+
 		reboots = append(reboots, f.recovered(kinds, fmt.Sprintf("reboot%d", round))...)
 		time.Sleep(time.Duration(rounds/20*5) * time.Second)
 	}
+
 	for what, all := range map[string][]time.Duration{"rebind": rebinds, "reboot": reboots} {
 		slices.Sort(all)
 		f.t.Logf("%s, %d times: median %v, p90 %v, slowest %v", what, len(all),
@@ -285,6 +307,7 @@ func (f *fixture) recovered(kinds []cluster.Router, what string) []time.Duration
 			f.t.Logf("%s of a %s router: there after %v, back after %v", what, kind, took.Round(time.Millisecond), back.Round(time.Millisecond))
 		})
 	}
+
 	all.Wait()
 	return longest
 }

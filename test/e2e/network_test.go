@@ -63,6 +63,7 @@ func TestTheDriverIsShown(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	driver := status.Cell.Driver
 	if !strings.HasPrefix(driver, "io_uring (") && !strings.HasPrefix(driver, "epoll (io_uring refused: ") {
 		t.Errorf("driver %q", driver)
@@ -70,6 +71,7 @@ func TestTheDriverIsShown(t *testing.T) {
 	if text := f.run(f.Cells[0], 0, "status"); !strings.Contains(text, driver) {
 		t.Errorf("status does not contain %q:\n%s", driver, text)
 	}
+
 	t.Log(driver)
 }
 
@@ -81,12 +83,14 @@ func TestLowMTUIsReported(t *testing.T) {
 	needRoot(t, "changes the MTU of a link")
 	f := start(t, 3)
 	lowMTU := f.Cells[2]
+
 	setMTU := func(mtu int) {
 		t.Helper()
 		if err := lowMTU.Do(func() error { return setOnlyMTU(mtu) }); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	setMTU(1100)
 	for _, cell := range f.Cells {
 		f.wait(cell.Name+" says that the path is unusable", func(ctx context.Context) error {
@@ -97,6 +101,7 @@ func TestLowMTUIsReported(t *testing.T) {
 			return nil
 		})
 	}
+
 	setMTU(1500)
 	for _, cell := range f.Cells {
 		f.wait(cell.Name+" to clear the alarm", func(ctx context.Context) error {
@@ -115,11 +120,13 @@ func setOnlyMTU(mtu int) error {
 	if err != nil {
 		return err
 	}
+
 	for _, link := range links {
 		if link.Attrs().Flags&net.FlagLoopback == 0 && link.Type() == "veth" {
 			return netlink.LinkSetMTU(link, mtu)
 		}
 	}
+
 	return errors.New("no link")
 }
 
@@ -134,16 +141,19 @@ func TestBurstOfDatagramsIsNotLost(t *testing.T) {
 	f := start(t, 1)
 	cell := f.Cells[0]
 	before := f.metric(cell, "colloid_datagrams_received_total")
+
 	connection, err := dialDatagrams(cell)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer connection.Close()
+
 	for range burst {
 		if _, err := connection.Write(make([]byte, 1200)); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	var received float64
 	err = cluster.WaitFor(t.Context(), waitTimeout, "the burst", func(context.Context) error {
 		if received = f.metric(cell, "colloid_datagrams_received_total") - before; received < burst {
@@ -184,5 +194,6 @@ func (f *fixture) metrics(cell *cluster.Cell) map[string]float64 {
 			}
 		}
 	}
+
 	return all
 }

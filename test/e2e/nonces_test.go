@@ -44,16 +44,20 @@ func udpPayload(frame []byte) (from netip.Addr, payload []byte, ok bool) {
 
 func (e *eavesdropper) filter(frame []byte, forward func([]byte)) {
 	defer forward(frame)
+
 	from, datagram, ok := udpPayload(frame)
 	if !ok {
 		return
 	}
+
 	header, payload, trailer, err := wire.ParseHeader(datagram)
 	if err != nil || header.Type.Plain() || len(trailer) != wire.TrailerSize {
 		return
 	}
+
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
+
 	e.note(fmt.Sprintf("cell %v, session and counter %x", header.Sender, trailer[16:]), datagram)
 	// A probe and its answer start with the zeros of an IPv4-mapped address, so their ciphertext shows the key stream.
 	if header.Type == wire.TypePing || header.Type == wire.TypePong {
@@ -75,6 +79,7 @@ func (e *eavesdropper) awaitProbes(f *fixture, id wire.CellID, cells ...*cluster
 	e.mutex.Lock()
 	clear(e.sendings)
 	e.mutex.Unlock()
+
 	f.wait("captured probes", func(context.Context) error {
 		e.mutex.Lock()
 		defer e.mutex.Unlock()
@@ -93,12 +98,14 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 	t.Parallel()
 	f := start(t, 3)
 	witness, original, spare := f.Cells[0], f.Cells[1], f.Cells[2]
+
 	must := func(err error) {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	state := func(cell *cluster.Cell) string { return filepath.Join(cell.Directory, "meshd") }
 	duplicate := func(from, to string) {
 		t.Helper()
@@ -107,12 +114,14 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 			t.Fatalf("cp: %v: %s", err, output)
 		}
 	}
+
 	bootFrom := func(image string, cell *cluster.Cell) {
 		t.Helper()
 		must(cell.Kill())
 		duplicate(image, state(cell))
 		must(cell.Start(t.Context()))
 	}
+
 	status, err := original.Status(t.Context())
 	must(err)
 	id, _ := wire.DecodeCellID(status.Cell.ID)
@@ -120,6 +129,7 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 	stop, err := witness.Intercept(listener.filter)
 	must(err)
 	defer stop()
+
 	listener.awaitProbes(f, id, original)
 
 	backup, snapshot := filepath.Join(t.TempDir(), "backup"), filepath.Join(t.TempDir(), "snapshot")

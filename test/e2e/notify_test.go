@@ -25,6 +25,7 @@ func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
 	t.Parallel()
 	var mutex sync.Mutex
 	var received []api.Notification
+
 	server := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		var n api.Notification
 		if json.NewDecoder(r.Body).Decode(&n) == nil {
@@ -34,26 +35,32 @@ func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	f := startWith(t, cluster.Options{
 		Loopback: true, Named: true, Helpers: []string{"notifyd"},
 		HelperPolicies: map[string]string{"notifyd": "webhook json " + server.URL + "\n"},
 	})
+
 	victim := f.Cells[0] // the first to start, and so the sender
 	await := func(cleared bool) {
 		begin := time.Now()
 		f.wait("a notification about "+victim.Name, func(context.Context) error {
 			mutex.Lock()
 			defer mutex.Unlock()
+
 			isWanted := func(n api.Notification) bool {
 				return n.Cleared == cleared && strings.Contains(n.Text, victim.Name) && strings.HasSuffix(n.Text, "is dead")
 			}
 			if !slices.ContainsFunc(received, isWanted) {
 				return fmt.Errorf("got %+v", received)
 			}
+
 			return nil
 		})
+
 		t.Logf("cleared=%v after %v", cleared, time.Since(begin))
 	}
+
 	f.run(victim, 0, "apply", "-f", f.config(1, ""))
 	f.wait("the event to be saved", func(context.Context) error {
 		saved, err := os.ReadFile(filepath.Join(victim.Directory, "meshd", "events.jsonl"))
@@ -66,10 +73,12 @@ func TestWebhookHearsOfADeadCellAndEventsSurviveIt(t *testing.T) {
 	if err := victim.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	await(false)
 	if err := victim.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	await(true)
 	if events := f.run(victim, 0, "events"); !strings.Contains(events, "applied version") {
 		t.Errorf("the events from before the restart are lost:\n%s", events)

@@ -28,6 +28,7 @@ func TestSlowPlannedRestartKeepsAStatefulWorkloadServing(t *testing.T) {
 	_, err := owner.SignalProgram("colloid", unix.SIGSTOP)
 	f.must(err)
 	defer owner.Resume()
+
 	for _, name := range []string{"volumed", "meshd"} {
 		_, err := owner.SignalProgram(name, service.RestartSignal)
 		f.must(err)
@@ -38,10 +39,12 @@ func TestSlowPlannedRestartKeepsAStatefulWorkloadServing(t *testing.T) {
 			return nil
 		})
 	}
+
 	time.Sleep(2 * workload.LeaseFor(workload.FailoverAfterMin))
 	if len(owner.Running("meshd")) > 0 {
 		t.Fatal("meshd was started too early")
 	}
+
 	f.expectCount(1)
 	f.awaitOutput(f.others()[0], "is restarting", "status")
 

@@ -28,8 +28,10 @@ func (f *fixture) failoverCandidate(name, state string) (cell *cluster.Cell) {
 			}
 			said.WriteString(text)
 		}
+
 		return fmt.Errorf("none does:\n%s", said.String())
 	})
+
 	return cell
 }
 
@@ -41,17 +43,20 @@ func TestFailoverWithoutRegistry(t *testing.T) {
 	c.push("web:1", "one", nil)
 	c.run(c.Cells[0], 0, "apply", "-f", c.webFile(c.in("web:1"), 2))
 	before := c.serve(2, "one")
+
 	third := c.failoverCandidate("web", "prepared")
 	for _, i := range before {
 		if i.cell == third {
 			t.Errorf("%s is the failover candidate but runs an instance", third.Name)
 		}
 	}
+
 	c.registry.Wrap(unreachable)
 	asked, began := len(c.registry.Requests()), time.Now()
 	if err := before[0].cell.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	after := c.serve(2, "one")
 	if !slices.ContainsFunc(after, func(i copyOf) bool { return i.cell == third }) {
 		t.Errorf("%s was the failover candidate, but the instances are %s", third.Name, describeCopies(after))
@@ -59,6 +64,7 @@ func TestFailoverWithoutRegistry(t *testing.T) {
 	if got := c.registry.Requests()[asked:]; len(got) > 0 {
 		t.Errorf("the registry was asked: %v", got)
 	}
+
 	t.Logf("both answer %v after the death", time.Since(began).Round(10*time.Millisecond))
 }
 
@@ -75,15 +81,19 @@ func (c *containers) updateWaits(words ...string) {
 			if err != nil {
 				return err
 			}
+
 			found := strings.Contains(text, "the update is waiting, prefetch failed: ")
 			for _, word := range words {
 				found = found && strings.Contains(text, word)
 			}
+
 			if found {
 				return nil
 			}
+
 			said.WriteString(text)
 		}
+
 		return fmt.Errorf("no cell's status has the expected reason:\n%s", said.String())
 	})
 }
@@ -129,19 +139,23 @@ func (f *fixture) startCost(cell *cluster.Cell, key string) time.Duration {
 		if err != nil {
 			return err
 		}
+
 		w, _ := workloadOf(status, key)
 		for _, i := range w.Instances {
 			if i.Cell == status.Cell.ID && i.State == "ready" && i.PID != 0 {
 				return unix.ClockGettime(^int32(i.PID)<<3|2, &spent) // the clock of clock_getcpuclockid(3)
 			}
 		}
+
 		return fmt.Errorf("%+v", w)
 	})
+
 	return time.Duration(spent.Nano())
 }
 
 func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	testenv.Full(t)
+
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := start(t, 3)
 	holders, others := f.modules()
@@ -151,11 +165,13 @@ func TestModuleFailoverUsesPrecompiledCode(t *testing.T) {
 	if err := holders[0].Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	warm := f.startCost(others[0], "wasm.hello-wasm")
 	binary, err := os.ReadFile(f.Program("hello.wasm"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.run(others[0], 0, "apply", "-f", f.file(fmt.Sprintf("wasm cold {\n\tmodule file://%s\n\tsha256 %x\n\treplicas 2\n"+
 		"\tcapabilities kv_read,kv_write,clock,random,env,stdio\n\tmem 64mb\n}\n",
 		f.Program("hello.wasm"), sha256.Sum256(binary))))

@@ -38,6 +38,7 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	f.t.Logf("%s after %v", what, time.Since(begun).Round(100*time.Millisecond))
 }
 
@@ -53,16 +54,19 @@ func TestHostAddressChange(t *testing.T) {
 			f.run(f.Cells[0], 0, "apply", "-f", f.config(3, ""))
 			f.answers(f.Cells[0], 3)
 			moved := f.Cells[2]
+
 			id, to := f.id(moved), beside(moved.Address)
 			if err := moved.SetAddress(to); err != nil {
 				t.Fatal(err)
 			}
+
 			f.present(moved, "the cell says where it is", 15*time.Second, func(s *api.Status) error {
 				if s.Cell.Address != moved.Endpoint() || s.Network.Translated || s.Network.Reach == "punched" {
 					return fmt.Errorf("at %s, %+v", s.Cell.Address, s.Network)
 				}
 				return nil
 			})
+
 			for _, cell := range f.Cells {
 				f.present(cell, cell.Name+" lists its instance there", 15*time.Second, func(s *api.Status) error {
 					for _, i := range s.Workloads[0].Instances {
@@ -73,6 +77,7 @@ func TestHostAddressChange(t *testing.T) {
 					return nil
 				})
 			}
+
 			f.run(f.Cells[0], 0, "apply", "-f", f.config(3, "env GENERATION 2"))
 			f.present(f.Cells[0], "the new version answers", waitTimeout, func(s *api.Status) error {
 				if w := s.Workloads[0]; w.State != "ok" || w.Ready != 3 {
@@ -80,6 +85,7 @@ func TestHostAddressChange(t *testing.T) {
 				}
 				return nil
 			})
+
 			f.answers(f.Cells[1], 3)
 		})
 	}
@@ -91,10 +97,12 @@ func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "changes the address of a host")
 	f := start(t, 2)
+
 	cell := f.Cells[1]
 	if err := cell.SetAddress(netip.Addr{}); err != nil {
 		t.Fatal(err)
 	}
+
 	text := "no longer has the address " + cell.Address.String()
 	f.wait("the alarm", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
@@ -106,6 +114,7 @@ func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	if err := cell.SetAddress(cell.Address); err != nil {
 		t.Fatal(err)
 	}
+
 	f.present(cell, "the alarm ends", 15*time.Second, func(s *api.Status) error {
 		for _, alarm := range s.Alarms {
 			if strings.Contains(alarm.Text, text) {
@@ -124,10 +133,12 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	f.answers(f.Cells[0], 2)
+
 	cell := f.Cells[1]
 	if n, err := cell.SignalProgram("runnerd", unix.SIGSTOP); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
+
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, "env GENERATION 2"))
 	id := f.id(cell)
 	f.present(cell, "the alarm", 40*time.Second, func(s *api.Status) error {
@@ -138,6 +149,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 		}
 		return nil
 	})
+
 	f.present(f.Cells[0], "the reason on the other cell", 5*time.Second, func(s *api.Status) error {
 		if w := s.Workloads[0]; w.State != "unsupervised" || !strings.Contains(w.Reason, id) {
 			return fmt.Errorf("%s: %s", w.State, w.Reason)
@@ -147,6 +159,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 	if n, err := cell.SignalProgram("runnerd", unix.SIGCONT); n != 1 || err != nil {
 		t.Fatal(n, err)
 	}
+
 	f.present(cell, "the update goes on", waitTimeout, func(s *api.Status) error {
 		if w := s.Workloads[0]; w.State != "ok" || s.NeedsHuman || s.Cell.Helpers[0].SilentSeconds != 0 {
 			return fmt.Errorf("%s: %s, %+v", w.State, w.Reason, s.Alarms)
@@ -162,10 +175,12 @@ func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 	t.Parallel()
 	needRoot(t, "takes a link away")
 	f := start(t, 3)
+
 	cell := f.Cells[2]
 	if err := cell.Cut(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.wait("the cell to say so", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
 		if err != nil || result.Exit != 3 || !strings.HasPrefix(result.Output, "ATTENTION: this cell is isolated: it has reached only 0 of") ||
@@ -174,6 +189,7 @@ func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 		}
 		return nil
 	})
+
 	f.present(cell, "peer usage to disappear", 5*time.Second, func(s *api.Status) error {
 		for _, c := range s.Cells {
 			if !c.Self && (c.CPUPercent != nil || c.MemoryPercent != nil) {
@@ -185,6 +201,7 @@ func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 	if err := cell.Heal(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.wait("it to be over", func(ctx context.Context) error {
 		result, err := cell.Run(ctx, "status")
 		if err != nil || result.Exit != 0 || strings.Contains(result.Output, "is isolated") {

@@ -45,17 +45,21 @@ func (n networked) awaitInstance(name, what string, check func(api.InstanceInfo)
 		if err != nil {
 			return err
 		}
+
 		w, err := workloadOf(status, "spread."+name)
 		if err != nil {
 			w, _ = workloadOf(status, "job."+name)
 		}
+
 		at := slices.IndexFunc(w.Instances, check)
 		if at < 0 {
 			return fmt.Errorf("%+v", w)
 		}
+
 		found = w.Instances[at]
 		return nil
 	})
+
 	return found
 }
 
@@ -69,6 +73,7 @@ func (n networked) awaitScript(name string) api.InstanceInfo {
 		}
 		return err
 	})
+
 	return n.awaitInstance(name, "be ready", func(i api.InstanceInfo) bool { return i.State == "ready" })
 }
 
@@ -92,6 +97,7 @@ func TestMemoryPressureKillsTheWorkloadWithoutAReservation(t *testing.T) {
 	n.deploy(n.scripted("spread db", holdMemory(270), "mem 300mb"))
 	db := n.awaitScript("db")
 	n.deploy(n.scripted("spread greedy", "for i in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do ("+holdMemory(20)+") & done; wait"))
+
 	n.eventually("a kill", func() error {
 		n.assertUndisturbed("db", db)
 		events, err := n.Cells[0].Command(t.Context(), "events")
@@ -100,10 +106,12 @@ func TestMemoryPressureKillsTheWorkloadWithoutAReservation(t *testing.T) {
 		}
 		return err
 	})
+
 	greedy := n.awaitInstance("greedy", "count its kills", func(i api.InstanceInfo) bool { return i.OOMKills > 0 || t.Failed() })
 	if strings.Contains(greedy.Reason, "its memory limit") {
 		t.Errorf("it has no limit, but the reason is %q", greedy.Reason)
 	}
+
 	n.assertUndisturbed("db", db)
 	if log := n.Cells[0].LogTail(1 << 20); strings.Contains(log, "signal: killed") {
 		t.Errorf("a daemon was killed:\n%s", log)
@@ -125,6 +133,7 @@ func TestProcessLimitFitsAServerAndIsReported(t *testing.T) {
 	n.deploy(n.scripted("spread server", forks+"; echo done; wait"), n.scripted("spread small", "("+forks+"); exec sleep 1000", "pids 20"),
 		n.scripted("spread exits", forks, "pids 21", "restart never"))
 	n.awaitScript("server")
+
 	n.eventually("events", func() error {
 		events, err := n.Cells[0].Command(t.Context(), "events")
 		for _, want := range []string{"limit of 20 processes", "limit of 21 processes"} {
@@ -134,6 +143,7 @@ func TestProcessLimitFitsAServerAndIsReported(t *testing.T) {
 		}
 		return err
 	})
+
 	n.await(n.Cells[0], "a warning", func(s *api.Status) bool {
 		return slices.ContainsFunc(s.Alarms, func(a api.Alarm) bool { return strings.Contains(a.Text, "limit of 20 processes") })
 	})
@@ -144,6 +154,7 @@ func startSmallDisk(t *testing.T, mebibytes int) (n networked, directory string)
 	t.Helper()
 	testenv.Full(t)
 	t.Parallel()
+
 	n = startNetworked(t, cluster.Options{Cells: 1, Prepare: func(c *cluster.Cluster) error {
 		directory = filepath.Join(c.Cells[0].Directory, "runnerd")
 		if err := os.MkdirAll(directory, 0o711); err != nil {
@@ -151,6 +162,7 @@ func startSmallDisk(t *testing.T, mebibytes int) (n networked, directory string)
 		}
 		return unix.Mount("colloid-e2e", directory, "tmpfs", unix.MS_NODEV, "mode=0711,size="+strconv.Itoa(mebibytes)+"m")
 	}}, nil)
+
 	return n, directory
 }
 
@@ -170,6 +182,7 @@ func TestOneContainerCannotKeepTheDiskFull(t *testing.T) {
 			return a.Severity == "critical" && strings.Contains(a.Text, "is nearly out of space")
 		})
 	})
+
 	n.assertUndisturbed("modest", modest)
 }
 
@@ -188,6 +201,7 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 	stopped := n.pushRelease(100, 1<<10)
 	n.run(n.Cells[0], 0, "image", "pull", n.in("web:100"))
 	n.deploy(fmt.Sprintf("spread stopped { image %s; replicas 0 }", n.in("web:100")))
+
 	for version := range 6 {
 		n.pushRelease(version, 8<<20)
 		n.deploy(fmt.Sprintf("spread web { image %s }", n.in(fmt.Sprint("web:", version))))
@@ -196,9 +210,11 @@ func TestUnusedImagesMakeRoomForReleases(t *testing.T) {
 			return w.Ready == 1 && (w.Good || version > 0)
 		})
 	}
+
 	if _, err := os.Stat(filepath.Join(directory, "images", "images", stopped)); err != nil {
 		t.Errorf("the image of a stopped workload is gone: %v", err)
 	}
+
 	requests := len(n.registry.Requests())
 	n.run(n.Cells[0], 0, "rollout", "undo", "web")
 	n.await(n.Cells[0], "the rollback", func(s *api.Status) bool {

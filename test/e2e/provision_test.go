@@ -33,10 +33,12 @@ func startProvisioning(t *testing.T) provisioning {
 			t.Skip("needs Debian with the packages sudo, curl, buildah and busybox-static")
 		}
 	}
+
 	source, err := cluster.ModuleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	p := provisioning{source: source}
 	p.f = startWith(t, cluster.Options{
 		Prepare: func(c *cluster.Cluster) error {
@@ -55,9 +57,11 @@ func startProvisioning(t *testing.T) provisioning {
 			}
 		}
 	})
+
 	for _, cell := range p.f.Cells {
 		p.awaitSSHD(cell)
 	}
+
 	return p
 }
 
@@ -95,6 +99,7 @@ func (p provisioning) refusals() {
 		server, err = net.Listen("tcp", ":80")
 		return err
 	}))
+
 	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress")
 	server.Close()
 
@@ -112,6 +117,7 @@ func (p provisioning) setUp() {
 	if again := p.shell("colloid init root@host1", "Colloid is installed"); strings.Contains(again, "+ ") {
 		p.t.Errorf("a repeated init changed the policy:\n%s", again)
 	}
+
 	p.expect(2, "colloid init root@host2", "cells add")
 
 	// The first attempt is interrupted while dpkg unpacks the package.
@@ -120,6 +126,7 @@ func (p provisioning) setUp() {
 		_, err := os.Stat(p.f.Cells[1].Directory + "/usr/lib/colloid")
 		return err
 	})
+
 	p.interrupt(adding)
 	p.shell("colloid cells add root@host2", "root@host2 is a member")
 	p.shell("colloid cells add admin@host3 --no-ingress --no-exec --no-sync-volumes", "add user admin to the groups")
@@ -140,6 +147,7 @@ COPY www /www
 STOPSIGNAL SIGKILL
 CMD ["busybox", "httpd", "-f", "-h", "/www"]
 `)
+
 	p.write("compose.yaml", `name: site
 services:
   web:
@@ -147,6 +155,7 @@ services:
     deploy: {placement: {constraints: ["node.hostname == cell-2"]}}
     x-colloid: {ingress: app.example.com port=80 tls=local}
 `)
+
 	p.write("app/www/index.html", "first\n")
 	p.shell(`cp "$(command -v busybox)" app; head -c 5000000 /dev/urandom >app/base`)
 	p.expect(1, "colloid apply -f compose.yaml", "apply --build")
@@ -164,6 +173,7 @@ services:
 	if sent > 2_000_000 {
 		p.t.Error("that is more than 2 MB")
 	}
+
 	p.shell("colloid apply -f compose.yaml --wait", "site-web updated")
 	p.awaitPage(0, "hello")
 }
@@ -207,6 +217,7 @@ func (p provisioning) editPolicy() {
 	if strings.Contains(shown, "hunter2") {
 		p.t.Errorf("the password was shown:\n%s", shown)
 	}
+
 	p.shell("ssh host3 'cd /etc/colloid; stat -c %a registries.credentials; cat registries.credentials'",
 		"600\nregistry a.example { username anna; password \"hunter2 \\\"\\${x}\\\" #\" }\n")
 	p.shell("colloid registry logout a.example; ssh host2 test ! -s /etc/colloid/registries.credentials")

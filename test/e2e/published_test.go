@@ -25,6 +25,7 @@ func (n networked) serveIdentity(b box, port string) {
 		return err
 	}))
 	n.t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
 			client, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
@@ -47,12 +48,15 @@ func (n networked) allRefuse(after string, client origin, points []entryPoint) {
 				conn.Write([]byte{0})
 				_, err = conn.Read(make([]byte, 1))
 			}
+
 			if errors.Is(err, syscall.ECONNREFUSED) {
 				return nil
 			}
+
 			return fmt.Errorf("got %v, want a refusal", err)
 		}
 	})
+
 	n.allPass(after, checks)
 }
 
@@ -69,6 +73,7 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 		return err
 	}))
 	defer occupant.Close()
+
 	n.check(n.WritePolicy(0, n.basicPolicy(n.Cluster)+"port_min 80\n"))
 	bound, _ := first.Public()
 	n.deploy(
@@ -77,21 +82,25 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 			fmt.Sprintf("port %s:7004:7; port 7100:7 mode=host; port 7100:7/udp mode=host", bound)),
 		fmt.Sprintf("spread pair { image %s; replicas 2; constraint number!=2; health none; port 7200:9 }", n.in("idle:1")),
 		n.idle("spread nowhere", 9, "port 7300:7; port 7300:7/udp"))
+
 	n.enter("spread.one", 0)
 
 	everywhere := append(bothProtocols("port", 7000)(empty.Public()), entryPoints("range", 7007, "tcp")(empty.Public())...)
 	loopback4, loopback6 := netip.MustParseAddr("127.0.0.1"), netip.IPv6Loopback()
 	onHost := origin{name: "a host without containers", in: empty.Do}
 	n.allWork("apply", []origin{outside, onHost}, everywhere)
+
 	for _, client := range []origin{onHost, {name: "the server's host", in: first.Do}} {
 		n.allWork("apply", []origin{client}, bothProtocols("port", 7000)(loopback4, loopback6))
 		n.allWork("apply", []origin{client}, append(bothProtocols("bound", 7002)(loopback4), bothProtocols("bound", 7003)(loopback6)...))
 	}
+
 	n.allWork("apply", []origin{outside}, bothProtocols("mode=host", 7100)(first.Public()))
 	n.allWork("apply", []origin{outside}, append(entryPoints("bound", 7004, "tcp")(bound), entryPoints("low", 80, "tcp")(bound)...))
 	for kind, port := range map[string]uint16{"mode=host": 7100, "loopback": 7002, "bound": 7004, "low": 80, "unserved": 7300} {
 		n.allRefuse("apply", outside, bothProtocols(kind, port)(empty.Public()))
 	}
+
 	n.allRefuse("apply", onHost, bothProtocols("unserved", 7300)(loopback4))
 	n.await(empty, "warnings about two ports", func(s *api.Status) bool {
 		return alarmMentions(s, "port 7001/tcp of one: port 7001/tcp is in use") && alarmMentions(s, "port 80/tcp of one: it is below port_min")
@@ -104,6 +113,7 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 		n.serveIdentity(n.enter("spread.pair", i), "9")
 		n.service(cell, "pair", 2)
 	}
+
 	n.eventually("ten connections to the local instance", func() error {
 		for i := range 10 {
 			address, _ := n.Cells[i%2].Public()
@@ -111,11 +121,13 @@ func TestPublishedPortsBelongToTheWorkload(t *testing.T) {
 			if err != nil {
 				return err
 			}
+
 			got, _ := io.ReadAll(conn)
 			if conn.Close(); string(got) != fmt.Sprint(n.Cells[i%2].Name, " ", client) {
 				return fmt.Errorf("%v answers %q", address, got)
 			}
 		}
+
 		return nil
 	})
 

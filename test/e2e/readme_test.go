@@ -21,11 +21,13 @@ func documentedBlock(t *testing.T, path, prefix string) string {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for i, part := range strings.Split(string(text), "```") {
 		if _, block, _ := strings.Cut(part, "\n"); i%2 == 1 && strings.HasPrefix(block, prefix) {
 			return block
 		}
 	}
+
 	t.Fatalf("%s has no code block that starts with %q", path, prefix)
 	return ""
 }
@@ -45,6 +47,7 @@ func runSession(f *fixture, session string, applied func()) {
 				f.t.Errorf("colloid %s does not print the documented header %q", command, header)
 			}
 		}
+
 		if i == 0 {
 			applied()
 		}
@@ -70,6 +73,7 @@ func TestReadmeExampleWorks(t *testing.T) {
 	n.registry.Push(t, "redis:7", debimage.Redis(t))
 	file := n.file(strings.ReplaceAll(documentedBlock(t, "../../README.md", "spread web"), "docker.io/library/", n.in("")))
 	session := strings.ReplaceAll(documentedBlock(t, "../../README.md", "$ colloid apply"), "site.colloid", file)
+
 	runSession(n.fixture, session, func() {
 		n.answersOf(web, 2)
 		n.run(n.Cells[0], 0, "rollout", "status", "db", "--watch")

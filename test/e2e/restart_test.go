@@ -33,6 +33,7 @@ func (f *fixture) hammer(cells []*cluster.Cell) (stop func(what string)) {
 		url := f.url(cell)
 		loads = append(loads, f.StartLoad(f.t.Context(), 5*time.Millisecond, func() []string { return []string{url} }))
 	}
+
 	return func(what string) {
 		f.t.Helper()
 		for i, load := range loads {
@@ -52,6 +53,7 @@ func endProgram(t *testing.T, cell *cluster.Cell, program string, signal unix.Si
 	if n, err := cell.SignalProgram(program, signal); err != nil || n != 1 {
 		t.Fatalf("signalled %d processes %s of %s, %v", n, program, cell.Name, err)
 	}
+
 	if program == "colloid" {
 		if err := cell.Relaunch(t.Context()); err != nil {
 			t.Fatal(err)
@@ -68,12 +70,14 @@ func active(ctx context.Context, cells []*cluster.Cell) error {
 		if status.Cell.State != "active" {
 			return fmt.Errorf("%s is %s", cell.Name, status.Cell.State)
 		}
+
 		for _, helper := range status.Cell.Helpers {
 			if !helper.Connected && (helper.Name == "runnerd" || helper.Name == "volumed") { // the others are not installed
 				return fmt.Errorf("%s of %s is not connected", helper.Name, cell.Name)
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -87,11 +91,13 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 	if long() {
 		duration = 10 * time.Minute
 	}
+
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(3, "restart always"))
 	f.answers(f.Cells[0], 3)
 	before := f.instances()
 	stop := f.hammer(f.Cells)
 	random := rand.New(rand.NewPCG(1, 2))
+
 	deaths := map[string]int{}
 	for began := time.Now(); time.Since(began) < duration; {
 		cell := f.Cells[random.IntN(len(f.Cells))]
@@ -108,14 +114,17 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 				}
 			}
 		}
+
 		time.Sleep(time.Duration(random.IntN(700)) * time.Millisecond)
 		same(t, fmt.Sprintf("processes after the death of %s on %s", program, cell.Name), before, f.instances())
 	}
+
 	t.Logf("deaths: %v", deaths)
 	f.wait("the cells to be active", func(ctx context.Context) error { return active(ctx, f.Cells) })
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	f.answers(f.Cells[0], 3)
 	stop("random deaths")
 	same(t, "processes at the end", before, f.instances())
@@ -129,12 +138,14 @@ func TestPanicsAreCrashes(t *testing.T) {
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(2, "restart always"))
 	f.answers(first, 2)
+
 	before := f.instances()
 	for n, program := range []string{"runnerd", "meshd", "runnerd", "runnerd"} {
 		signal := unix.SIGABRT
 		if program == "meshd" {
 			signal = unix.SIGQUIT
 		}
+
 		endProgram(t, first, program, signal)
 		f.wait("its end", func(context.Context) error {
 			if ends := strings.Count(first.LogTail(1<<20), `status="exit status 2" restart_in`); ends != n+1 {
@@ -142,11 +153,13 @@ func TestPanicsAreCrashes(t *testing.T) {
 			}
 			return nil
 		})
+
 		f.wait("the cell to be active", func(ctx context.Context) error { return active(ctx, f.Cells) })
 		if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	same(t, "processes after panics", before, f.instances())
 	f.wait("the alarm", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "status")
@@ -167,12 +180,14 @@ func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 	if err := firstCell.Kill(); err != nil {
 		t.Fatal(err)
 	}
+
 	f.run(f.Cells[1], 0, "apply", "-f", f.config(2, ""))
 	for _, cell := range f.Cells[1:] {
 		if err := cell.Kill(); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	// Started alone, the first cell must look for its peers rather than bootstrap again.
 	for _, cell := range f.Cells {
 		if err := cell.Start(t.Context()); err != nil {
@@ -180,9 +195,11 @@ func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 		}
 		time.Sleep(500 * time.Millisecond)
 	}
+
 	if err := f.WaitConverged(t.Context(), waitTimeout); err != nil {
 		t.Fatal(err)
 	}
+
 	f.answers(firstCell, 2)
 	var clusters []string
 	for _, cell := range f.Cells {
@@ -192,6 +209,7 @@ func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 		}
 		clusters = append(clusters, status.Cell.Cluster)
 	}
+
 	if len(slices.Compact(clusters)) != 1 {
 		t.Errorf("clusters %v", clusters)
 	}

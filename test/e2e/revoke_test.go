@@ -30,12 +30,14 @@ func TestRevokeUnderLoad(t *testing.T) {
 	n.check(err)
 
 	stop := requestContinuously(app.do, service)
+
 	// A stolen machine does not cooperate: its containers and tunnel stay up.
 	_, err = stolen.SignalProgram("meshd", unix.SIGSTOP)
 	n.check(err)
 	if text := n.run(app.cell, 0, "cells", "revoke", status.Cell.ID, "--keep", "others"); !strings.Contains(text, "db: secret PASSWORD") {
 		t.Errorf("the secret is not listed:\n%s", text)
 	}
+
 	n.service(db.cell, "cache", 0)
 	n.eventually("the tunnel to close", func() error {
 		if echoFrom(cache.do, "tcp", service, 8) == nil {
@@ -54,12 +56,14 @@ func TestRevokeUnderLoad(t *testing.T) {
 	})
 	n.run(stolen, 1, "delete", "db")
 	n.run(stolen, 0, "leave")
+
 	n.eventually("meshd and the WireGuard worker to exit", func() error {
 		if len(stolen.Running("meshd"))+len(stolen.Running("bpfd")) > 0 {
 			return errors.New("one is still running")
 		}
 		return nil
 	})
+
 	token := strings.TrimSpace(n.run(db.cell, 0, "token", "create", "--ttl", "1h"))
 	n.restartWith(stolen, "connect", db.cell.Endpoint()+"#"+token)
 	n.service(app.cell, "cache", 1)
@@ -75,6 +79,7 @@ func requestContinuously(from netns, address string) (stop func() error) {
 				err = echoOn(conn, 64, waitTimeout)
 				conn.Close()
 			}
+
 			select {
 			case <-done:
 			case <-time.After(10 * time.Millisecond):
@@ -82,9 +87,11 @@ func requestContinuously(from netns, address string) (stop func() error) {
 					continue
 				}
 			}
+
 			result <- err
 			return
 		}
 	}()
+
 	return func() error { close(done); return <-result }
 }

@@ -19,6 +19,7 @@ func TestPriorityDecidesWhoIsKilledFirst(t *testing.T) {
 	n := startNetworked(t, cluster.Options{Cells: 1}, nil)
 	n.deploy(n.idle("spread a", 0, "priority 1"), n.idle("spread b", 0), n.idle("spread c", 0, "priority -1"))
 	var scores []string
+
 	n.await(n.Cells[0], "three containers", func(s *api.Status) bool {
 		scores = nil
 		for _, w := range s.Workloads {
@@ -40,11 +41,13 @@ func TestBenchmarkManyContainers(t *testing.T) {
 	testenv.Soak(t)
 	const workloads, replicas = 100, 3
 	n := startNetworked(t, cluster.Options{}, nil)
+
 	deploy := func(prefix string, count int) time.Duration {
 		var blocks []string
 		for i := range count {
 			blocks = append(blocks, fmt.Sprintf("spread %s%d { image %s; replicas %d }", prefix, i, n.in("idle:1"), replicas))
 		}
+
 		begin := time.Now()
 		n.deploy(blocks...)
 		n.check(cluster.WaitFor(t.Context(), 5*time.Minute, "the containers", func(ctx context.Context) error {
@@ -53,19 +56,24 @@ func TestBenchmarkManyContainers(t *testing.T) {
 			if err != nil {
 				return err
 			}
+
 			ready := 0
 			for _, w := range status.Workloads {
 				if strings.HasPrefix(w.Key, "spread."+prefix) {
 					ready += w.Ready
 				}
 			}
+
 			if ready < count*replicas {
 				return fmt.Errorf("%d are ready", ready)
 			}
+
 			return nil
 		}))
+
 		return time.Since(begin)
 	}
+
 	deploy("warm", 1)
 	fmt.Printf("BENCH ready_300_containers_s %.1f\n", deploy("idle", workloads).Seconds())
 }

@@ -47,11 +47,13 @@ func TestJobsAndCrashLoops(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.run(cell, 0, "drain", status.Cell.ID, "--timeout", "50s")
 	f.run(cell, 0, "uncordon", status.Cell.ID)
 	if plan := f.run(cell, 0, "rebalance", "--dry-run"); !strings.Contains(plan, key) {
 		t.Fatalf("rebalance --dry-run: %s", plan)
 	}
+
 	f.run(cell, 0, "rebalance")
 	f.wait("the service to move back", func(context.Context) error {
 		if len(holders[0].Running("hello")) == 0 {

@@ -40,6 +40,7 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 	needRoot(t, "--user")
 	f := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--user", "54321"}})
 	cell, files := f.Cells[0], containers{fixture: f}
+
 	restart := func(config string) {
 		t.Helper()
 		err := os.WriteFile(filepath.Join(f.ConfigDirectory(0), "colloid.conf"), []byte(config), 0o644)
@@ -47,6 +48,7 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	f.run(cell, 0, "apply", "-f", f.config(1, "constraint zone=a"))
 	f.prints("zone=a", "explain", "hello")
 	restart("label zone=a\nhostname renamed\ndriver epoll")
@@ -78,17 +80,20 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	if err != nil || !imagetest.HasShell() {
 		t.Skip("needs the Debian packages runc and busybox-static")
 	}
+
 	c := containers{fixture: start(t, 1)}
 	cell := c.Cells[0]
 	listener, err := c.Listen()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.registry = imagetest.NewRegistryOn(t, listener, c.Dial)
 	image := imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"sh", "-c", "grep CapBnd /proc/self/status; cat /host/file; sleep 999"}})
 	digest := c.registry.Push(t, "good:1", image).String()
 	expand := strings.NewReplacer("HELLO", c.Program("hello"), "REGISTRY", c.registry.Host, "DIR", c.Directory,
 		"DIGEST", digest, "HEX", strings.Repeat("a", 64)).Replace
+
 	err = errors.Join(os.WriteFile(c.authority(c.Cluster), c.registry.CA, 0o644),
 		os.Mkdir(expand("DIR/shared"), 0o755), os.WriteFile(expand("DIR/shared/file"), []byte("from the host\n"), 0o644),
 		os.WriteFile(expand("DIR/runtime"), []byte(expand("#!/bin/sh\n: >DIR/used\nexec ")+runc+` "$@"`), 0o755),
@@ -102,6 +107,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	c.prints(`"cpu_millicores": 1500,\s*"memory_mib": 3072`, "status", "-o", "json")
 	cases := []struct{ kind, body, command, want string }{
 		{"spread", "process HELLO; args -all", "explain", "policy.*arg"},
@@ -116,16 +122,20 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 128mb", "explain", "64 MiB"},
 		{"wasm", "module file://HELLO.wasm; sha256 HEX; mem 32mb; capabilities random", "explain", "policy.*random"},
 	}
+
 	var text string
 	for n, w := range cases {
 		text += fmt.Sprintf("%s w%d { %s }\n", w.kind, n, expand(w.body))
 	}
+
 	if result, err := cell.Run(t.Context(), "apply", "-f", c.file(text)); !strings.Contains(result.Output, "created") {
 		t.Fatalf("%+v, %v", result, err)
 	}
+
 	for n, w := range cases {
 		c.prints(w.want, w.command, fmt.Sprint("w", n))
 	}
+
 	if _, err := os.Stat(expand("DIR/used")); err != nil {
 		t.Errorf("%s did not use the configured runtime: %v", cell.Name, err)
 	}
@@ -147,6 +157,7 @@ func TestPortMappingFlagTakesEffect(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer gateway.Close()
+
 			_ = gateway.SetDeadline(time.Now().Add(wait))
 			if _, _, err := gateway.ReadFrom(make([]byte, 100)); (err == nil) != (value == "on") {
 				t.Errorf("waiting for a PCP request: %v", err)

@@ -37,15 +37,18 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 				}
 			}
 		}()
+
 		time.Sleep(time.Second)
 		return c
 	}
+
 	c := stuffed("sh", "-c", "echo up; exec sleep 777")
 	c.Process.Signal(os.Interrupt)
 	f.ends(c, 130, "")
 	c = stuffed("sh", "-c", "trap '' TERM; echo up; exec sleep 778")
 	go insist(c.Process, syscall.SIGTERM)
 	f.ends(c, 255, "interrupted")
+
 	for _, signal := range []syscall.Signal{syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGALRM, syscall.SIGWINCH, 35} {
 		c := f.background(from, "exec", "hello/0", "--", "sh", "-c",
 			fmt.Sprintf("trap 'exit 77' %d; echo up; while sleep 0.05; do :; done", signal))
@@ -53,6 +56,7 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 		c.Process.Signal(signal)
 		f.ends(c, 77, "")
 	}
+
 	f.run(from, 0, "exec", "hello/0", "--", "sh", "-c", "head -c 1000000 /dev/zero > zeros")
 	f.endsUnread(from, syscall.SIGINT, 255, "exec", "hello/0", "--", "yes")
 	f.endsUnread(from, syscall.SIGTERM, 130, "cp", "hello/0:zeros", "/dev/stdout")
@@ -68,16 +72,19 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 		if _, err := host.KillProgram("meshd"); err != nil {
 			t.Fatal(err)
 		}
+
 		c.Process.Signal(syscall.SIGCONT)
 		f.ends(c, 255, "hello/0: ")
 		f.awaitActive(host)
 		f.answers(from, 1)
 	}
+
 	c = f.background(from, "exec", "hello/0", "--", "sh", "-c", "echo up; exec sleep 779")
 	f.waitSeen(c, "up", 1)
 	if _, err := host.KillProgram("meshd"); err != nil {
 		t.Fatal(err)
 	}
+
 	f.ends(c, 255, "its daemon was restarted")
 	f.answers(from, 1)
 }
@@ -97,6 +104,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 		f.t.Fatal(err)
 	}
 	defer read.Close()
+
 	c := exec.Command(f.Program("colloid"), append([]string{"--socket", from.Socket()}, arguments...)...)
 	c.Stdout, c.Stderr = write, write
 	err = c.Start()
@@ -104,11 +112,13 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 	if err != nil {
 		f.t.Fatal(err)
 	}
+
 	done := make(chan error, 1)
 	go func() { done <- c.Wait() }()
 	if _, err := read.Read(make([]byte, 1)); err != nil { // by now it has installed its signal handlers
 		f.t.Fatal(err)
 	}
+
 	time.Sleep(time.Second) // let the pipe fill
 	go insist(c.Process, signal)
 	select {
@@ -129,19 +139,23 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 	needRoot(t, "runs commands as another user")
 	line := operatorKey(t, "anna")
 	const readers, user = 61001, 61003
+
 	groups := filepath.Join(t.TempDir(), "group")
 	if err := os.WriteFile(groups, []byte(fmt.Sprintf("root:x:0:\ncolloid:x:%d:\n", readers)), 0o644); err != nil {
 		t.Fatal(err)
 	}
+
 	f := startWith(t, cluster.Options{Cells: 1, PolicyLines: "exec hello\n" + line, GroupFile: groups})
 	cell := f.Cells[0]
 	f.run(cell, 0, "apply", "-f", f.config(1, ""))
 	f.answers(cell, 1)
 	var followers []*command
+
 	for range 40 {
 		reader := &syscall.Credential{Uid: user, Gid: user, Groups: []uint32{readers}}
 		followers = append(followers, f.backgroundAs(reader, cell, "logs", "-f", "hello"))
 	}
+
 	f.wait("some to be refused, and the others to follow", func(context.Context) error {
 		ended := 0
 		for _, c := range followers {
@@ -149,11 +163,14 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 				ended++
 			}
 		}
+
 		if ended != 40-32 {
 			return fmt.Errorf("%d were refused", ended)
 		}
+
 		return nil
 	})
+
 	f.run(cell, 0, "status")
 	f.run(cell, 0, "exec", "hello/0", "--", "true")
 	for _, c := range followers {
@@ -170,5 +187,6 @@ func TestFollowersLeaveRoomForCommands(t *testing.T) {
 			return
 		}
 	}
+
 	t.Error("100 sessions were accepted")
 }

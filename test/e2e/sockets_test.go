@@ -29,12 +29,15 @@ func TestOnlyRootCanExec(t *testing.T) {
 		}
 		return nil
 	})
+
 	parent, err := os.Open(directory)
 	n.check(err)
 	defer parent.Close()
+
 	socket, err := unix.Socket(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	n.check(err)
 	defer unix.Close(socket)
+
 	n.check(unix.Connect(socket, &unix.SockaddrUnix{Name: fmt.Sprintf("/proc/self/fd/%d/control", parent.Fd())}))
 
 	// Without CAP_SETUID, a process can send only its own credentials.
@@ -42,6 +45,7 @@ func TestOnlyRootCanExec(t *testing.T) {
 	credentials := unix.UnixCredentials(&unix.Ucred{Pid: int32(os.Getpid()), Uid: volumed, Gid: volumed})
 	n.check(unix.Sendmsg(socket, []byte{0}, credentials, nil, 0))
 	answer := make([]byte, 1024)
+
 	size, err := unix.Read(socket, answer)
 	if err != nil || !strings.Contains(string(answer[:size]), "permission denied") {
 		t.Errorf("got %q, %v", answer[:max(size, 0)], err)

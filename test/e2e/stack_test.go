@@ -32,10 +32,12 @@ func TestStack(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	s := startStack(t)
 	if output := s.colloid(0, s.withFile("apply", 1, "--wait")...); !strings.Contains(output, "stack-db is synchronous") {
 		t.Fatal("apply did not choose a synchronous volume")
 	}
+
 	s.colloid(0, "ps")
 	s.startClient()
 	s.recovered("deployment", 1, false)
@@ -51,6 +53,7 @@ func TestStack(t *testing.T) {
 		}
 		return nil
 	})
+
 	s.colloid(3, "status", "stack-app")
 	s.colloid(0, s.withFile("apply", 2, "--wait")...)
 	s.recovered("bad update", 2, false)
@@ -68,6 +71,7 @@ func TestStack(t *testing.T) {
 	if s.console = drained; victim == drained {
 		t.Fatal("the database is still on the drained cell")
 	}
+
 	s.check(victim.Cut())
 	s.check(victim.Kill())
 	s.recovered("death of the database's host", 2, true)
@@ -76,6 +80,7 @@ func TestStack(t *testing.T) {
 	if events := s.colloid(0, "events"); !strings.Contains(events, "cell "+drained.Name+": drained") {
 		t.Error("the drain is not among the events")
 	}
+
 	s.await(s.console, "no critical alarm", func(status *api.Status) bool { return !status.NeedsHuman })
 	s.colloid(0, s.withFile("delete", 2)...)
 }
@@ -102,11 +107,13 @@ func stackImages(t *testing.T) map[string]v1.Image {
 		"nginx:1.27": debimage.Nginx(t, ""), "postgres:17": debimage.PostgreSQL(t), "redis:7": debimage.Redis(t),
 	}
 	psql, _ := filepath.Glob("/usr/lib/postgresql/*/bin/psql")
+
 	modules, _ := filepath.Glob("/usr/lib/*/perl-base")
 	for _, tag := range []string{"app:1", "app:2"} {
 		config := v1.Config{Env: []string{"PATH=/usr/bin:/bin:" + filepath.Dir(psql[0]), "TAG=" + tag}}
 		images[tag] = debimage.Image(t, config, debimage.Layer(t, append(modules, "/usr/bin/perl", psql[0])...))
 	}
+
 	return images
 }
 
@@ -116,6 +123,7 @@ func newStack(t *testing.T, cells int, helpers ...string) *stack {
 	if _, err := exec.LookPath("docker-registry"); err != nil {
 		t.Skip("needs the Debian package docker-registry")
 	}
+
 	s := &stack{networked: networked{&containers{}}}
 	s.fixture = startWith(t, cluster.Options{
 		Cells: cells, Public: true, Apart: true, Named: true, Helpers: append(helpers, "bpfd", "blockd", "mountd"),
@@ -125,6 +133,7 @@ func newStack(t *testing.T, cells int, helpers ...string) *stack {
 			return "registry " + s.host + " { private; http }\n", nil
 		},
 	})
+
 	watch(t, s.Cluster).Reset(3 * syncWatchdogPeriod)
 	s.console = s.Cells[0]
 	t.Cleanup(func() {
@@ -135,6 +144,7 @@ func newStack(t *testing.T, cells int, helpers ...string) *stack {
 			}
 		}
 	})
+
 	return s
 }
 
@@ -142,6 +152,7 @@ func startStack(t *testing.T) *stack {
 	needFirewalls(t)
 	images := stackImages(t)
 	s := newStack(t, 4)
+
 	// The hosts have the firewall rules of docs/guides/networking.md.
 	firewalls := []cluster.HostFirewall{cluster.UFW, cluster.Firewalld, cluster.UFW, cluster.UFW}
 	startFirewalls(t, s.Cluster, firewalls, "8080/tcp", "12423/tcp")
@@ -151,9 +162,11 @@ func startStack(t *testing.T) *stack {
 			cluster.Firewalld: "firewall-cmd --zone=trusted --add-interface=colloid+",
 		}[kind])
 	}
+
 	for _, cell := range s.Cells[1:3] {
 		s.run(cell, 0, "connect", s.console.Endpoint())
 	}
+
 	s.serve(images)
 	s.check(cluster.WaitSyncCells(t.Context(), s.Cells[:3]))
 	return s
@@ -171,6 +184,7 @@ func (s *stack) serve(images map[string]v1.Image) {
 		_, err := s.Get(s.t.Context(), "http://"+s.host+"/v2/")
 		return err
 	})
+
 	for tag, image := range images {
 		reference, err := name.ParseReference(s.host+"/"+tag, name.Insecure)
 		s.check(err)
@@ -188,6 +202,7 @@ func (s *stack) colloid(exit int, arguments ...string) string {
 	s.t.Helper()
 	ctx, cancel := context.WithTimeout(s.t.Context(), 3*time.Minute)
 	defer cancel()
+
 	command := exec.CommandContext(ctx, s.Program("colloid"), arguments...)
 	command.Env = []string{"COLLOID_SOCKET=" + s.console.Socket()}
 	output, err := command.CombinedOutput()
@@ -195,6 +210,7 @@ func (s *stack) colloid(exit int, arguments ...string) string {
 	if command.ProcessState.ExitCode() != exit {
 		s.t.Fatalf("%v, want exit status %d", err, exit)
 	}
+
 	return string(output)
 }
 
@@ -213,6 +229,7 @@ func (s *stack) startClient() {
 				if cancel(); err != nil {
 					continue
 				}
+
 				conn.SetDeadline(time.Now().Add(10 * time.Second))
 				fmt.Fprintf(conn, "GET /%d HTTP/1.0\r\n\r\n", page)
 				reply, err := io.ReadAll(conn)
@@ -220,6 +237,7 @@ func (s *stack) startClient() {
 				v.ok, v.answer = strings.HasPrefix(string(reply), "HTTP/1.1 200"), fmt.Sprintf("%q, %v", reply, err)
 				break
 			}
+
 			v.ended = time.Now()
 			s.mutex.Lock()
 			s.visits = append(s.visits, v)
@@ -241,17 +259,21 @@ func (s *stack) recovered(step string, release int, mayFail bool) {
 	const streak = 16
 	visits := s.history()
 	needed := len(visits) + streak
+
 	s.eventually("answers after the "+step, func() error {
 		if visits = s.history(); len(visits) < needed {
 			return fmt.Errorf("only %d of %d requests have finished", len(visits), needed)
 		}
+
 		for _, v := range visits[len(visits)-streak:] {
 			if !strings.Contains(v.answer, fmt.Sprintf("release %d:", release)) {
 				return fmt.Errorf("got %s", v.answer)
 			}
 		}
+
 		return nil
 	})
+
 	visits, s.reviewed = visits[s.reviewed:], len(visits)
 	failed := slices.DeleteFunc(slices.Clone(visits), func(v visit) bool { return v.ok })
 	var outage time.Duration
@@ -260,6 +282,7 @@ func (s *stack) recovered(step string, release int, mayFail bool) {
 			s.t.Errorf("%s: a request failed at %v: %s", step, failed[0].began, failed[0].answer)
 		}
 	}
+
 	s.t.Logf("%s: %d of %d requests failed, over %.1f s", step, len(failed), len(visits), outage.Seconds())
 }
 

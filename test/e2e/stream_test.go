@@ -30,18 +30,22 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
 	first, last := f.Cells[0], f.Cells[2]
+
 	raw, err := os.ReadFile(filepath.Join(first.Directory, "meshd", "cluster"))
 	if err != nil || len(raw) < 16+32 {
 		t.Fatalf("the cluster's key in %d bytes: %v", len(raw), err)
 	}
+
 	texts := [][]byte{raw[16:32], raw[32:48]}
 	for _, kind := range []string{"argument", "input", "output", "file", "name", "log", "variable", "secret"} {
 		texts = append(texts, []byte("planted-"+kind))
 	}
+
 	var leaks []func() string
 	for _, cell := range f.Cells {
 		leaks = append(leaks, f.capture(cell, texts...))
 	}
+
 	plain := f.capture(first, []byte("hello from cell"))
 
 	if err := last.Kill(); err != nil {
@@ -53,12 +57,14 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 	if err := last.Start(t.Context()); err != nil {
 		t.Fatal(err)
 	}
+
 	f.wait("the new cell", func(ctx context.Context) error {
 		if raw, err := os.ReadFile(filepath.Join(last.Directory, "meshd", "cluster")); err != nil || len(raw) < 33 {
 			return fmt.Errorf("%d bytes: %w", len(raw), err)
 		}
 		return last.WaitActive(ctx, waitTimeout)
 	})
+
 	directory := t.TempDir()
 	secret := filepath.Join(directory, "secret")
 	for path, content := range map[string]string{secret: "planted-secret", filepath.Join(directory, "planted-name"): "planted-file"} {
@@ -66,11 +72,13 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	f.run(first, 0, "apply", "-f", f.config(3, "env PLAIN planted-variable\n secret PASSWORD from file "+secret+
 		"\n file /etc/key from file "+secret+" mode=0440"))
 	f.run(first, 0, "apply", "-f", f.file(fmt.Sprintf("spread talk {\n process %s\n args say planted-log\n replicas 3\n}\n",
 		f.Program("misbehave"))))
 	f.answers(first, 3)
+
 	f.wait("all three logs", func(ctx context.Context) error {
 		result, err := first.Run(ctx, "logs", "talk")
 		if err == nil && strings.Count(result.Output, "planted-log") != 3 {
@@ -78,27 +86,32 @@ func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
 		}
 		return err
 	})
+
 	for _, replica := range []string{"hello/0", "hello/1", "hello/2"} { // at least two replicas are on other cells
 		run := f.background(first, "exec", "-i", replica, "--", "sh", "-c", "echo planted-$1put; cat; env", "planted-argument", "out")
 		run.input.Write([]byte("planted-input\n"))
 		run.input.Close()
 		f.ends(run, 0, "planted-input")
+
 		for _, want := range []string{"planted-output", "PLAIN=planted-variable", "PASSWORD=planted-secret"} {
 			if !strings.Contains(run.seen(), want) {
 				t.Fatalf("%s: no %s in:\n%s", replica, want, run.seen())
 			}
 		}
+
 		f.run(first, 0, "cp", filepath.Join(directory, "planted-name"), replica+":planted-name")
 		f.run(first, 0, "cp", replica+":planted-name", filepath.Join(directory, "back"))
 		if back, err := os.ReadFile(filepath.Join(directory, "back")); string(back) != "planted-file" {
 			t.Fatalf("%q %v", back, err)
 		}
 	}
+
 	for i, leaked := range leaks {
 		if seen := leaked(); seen != "" {
 			t.Errorf("%s: on the wire: %q", f.Cells[i].Name, seen)
 		}
 	}
+
 	if plain() != "hello from cell" {
 		t.Error("the packet capture is empty")
 	}
@@ -126,14 +139,17 @@ func received(cell *cluster.Cell) (bytes int) {
 			return err
 		}
 		defer file.Close()
+
 		for lines := bufio.NewScanner(file); lines.Scan(); {
 			if name, rest, ok := strings.Cut(strings.TrimSpace(lines.Text()), ":"); ok && name != "lo" {
 				count, _ := strconv.Atoi(strings.Fields(rest)[0])
 				bytes += count
 			}
 		}
+
 		return nil
 	})
+
 	return bytes
 }
 
@@ -152,28 +168,35 @@ func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 	apart(t, source, relays[2], relays[3])
 	apart(t, target, relays[0], relays[1])
 	f.run(relays[0], 0, "apply", "-f", f.config(1, ""))
+
 	f.wait("the copy on the last cell, through two relays", func(ctx context.Context) error {
 		before := [4]int{}
 		for i, relay := range relays {
 			before[i] = received(relay)
 		}
+
 		result, err := source.Run(ctx, "exec", "hello/0", "--", "head", "-c", "300000", "/dev/zero")
 		if err == nil && len(result.Output) != 300000 {
 			err = fmt.Errorf("exit %d: %.300s", result.Exit, result.Errors)
 		}
+
 		passed := [2]bool{}
 		for i, relay := range relays {
 			passed[i/2] = passed[i/2] || received(relay)-before[i] > 250000
 		}
+
 		if err == nil && passed != [2]bool{true, true} {
 			err = errors.New("the stream took another path")
 		}
+
 		return err
 	})
+
 	path := filepath.Join(t.TempDir(), "data")
 	sum := randomFile(t, path, size)
 	begin, base := time.Now(), received(target)
 	transfer := f.background(source, "cp", path, "hello/0:copy")
+
 	for i := range deaths {
 		f.waitReceived(transfer, target, base+(i+1)*size/(deaths+1))
 		victim := busiest(relays[2*(i%2) : 2*(i%2)+2])
@@ -181,20 +204,24 @@ func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
 		if err := victim.Kill(); err != nil {
 			t.Fatal(err)
 		}
+
 		f.waitReceived(transfer, target, base+(i+1)*size/(deaths+1)+size/50) // the transfer continues without that relay
 		if err := victim.Start(t.Context()); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	select {
 	case <-transfer.done:
 	case <-time.After(10 * time.Minute):
 		t.Fatalf("the copy did not finish:\n%s", transfer.seen())
 	}
+
 	took := time.Since(begin)
 	if exit := transfer.ProcessState.ExitCode(); exit != 0 {
 		t.Fatalf("exit %d:\n%s", exit, transfer.seen())
 	}
+
 	t.Logf("%d MB in %v with %d deaths: %.1f MB/s", size/1000000, took.Round(time.Second), deaths, size/took.Seconds()/1e6)
 	if out := f.run(source, 0, "exec", "hello/0", "--", "sha256sum", "copy"); !strings.HasPrefix(out, sum) {
 		t.Fatalf("%s arrived, %s was sent", out, sum)
@@ -209,6 +236,7 @@ func randomFile(t *testing.T, path string, size int) string {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	hash, piece := sha256.New(), make([]byte, 1<<20)
 	for range size / len(piece) {
 		rand.Read(piece)
@@ -217,6 +245,7 @@ func randomFile(t *testing.T, path string, size int) string {
 			t.Fatal(err)
 		}
 	}
+
 	return fmt.Sprintf("%x", hash.Sum(nil))
 }
 
@@ -234,6 +263,7 @@ func (f *fixture) waitReceived(transfer *command, cell *cluster.Cell, bytes int)
 		case time.Since(since) > 90*time.Second:
 			f.t.Fatalf("%d of %d bytes, and nothing more for 90 s:\n%s", now, bytes, transfer.seen())
 		}
+
 		time.Sleep(50 * time.Millisecond)
 	}
 }
@@ -244,6 +274,7 @@ func busiest(cells []*cluster.Cell) *cluster.Cell {
 	for i, cell := range cells {
 		before[i] = received(cell)
 	}
+
 	time.Sleep(300 * time.Millisecond)
 	best, most := cells[0], -1
 	for i, cell := range cells {
@@ -251,5 +282,6 @@ func busiest(cells []*cluster.Cell) *cluster.Cell {
 			best, most = cell, got
 		}
 	}
+
 	return best
 }

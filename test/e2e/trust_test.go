@@ -66,11 +66,13 @@ func TestSignedOperation(t *testing.T) {
 	testenv.Full(t)
 	f := startTrust(t, 2)
 	first, root := f.Cells[0], "--root-key="+f.path("root")
+
 	apply := func(secret string) {
 		f.must(os.WriteFile(f.path("secret"), []byte(secret), 0o600))
 		f.applyText("spread hello { process %s; port %d; replicas 2; secret A from file %s }", f.Program("hello"), f.port, f.path("secret"))
 		f.ok("rollout", "status", "hello", "--watch")
 	}
+
 	apply("one")
 	before := fmt.Sprint(f.processes())
 	f.pin(f.ok("trust", "init", root))
@@ -88,6 +90,7 @@ func TestSignedOperation(t *testing.T) {
 	f.fails(first, 1, "frozen", "restart", "hello")
 	f.ok("unfreeze")
 	f.pin(f.ok("trust", "init", "--replace", "--root-key", f.path("root3")))
+
 	root = "--root-key=" + f.path("root3")
 	if after := fmt.Sprint(f.processes()); after != before {
 		t.Fatalf("signing restarted instances: %s became %s", before, after)
@@ -123,6 +126,7 @@ func TestSignedVolumeOperations(t *testing.T) {
 	f.ok("delete", "db")
 	f.awaitOutput(f.Cells[0], "unused", "volumes")
 	f.ok("volume", "rm", "db-0")
+
 	for _, cell := range f.Cells {
 		f.wait("the data to be deleted", func(context.Context) error {
 			if _, err := os.Stat(cell.VolumePath("db-0", "")); err == nil {
@@ -131,6 +135,7 @@ func TestSignedVolumeOperations(t *testing.T) {
 			return nil
 		})
 	}
+
 	id := f.id(f.Cells[1])
 	f.ok("trust", "admit", id)
 	f.as("nobody")
@@ -145,10 +150,12 @@ func (f *trustFixture) unsignedImport() {
 	f.must(err)
 	defer streams.Close()
 	defer time.AfterFunc(waitTimeout, func() { streams.Close() }).Stop()
+
 	var request, reply bytes.Buffer
 	owner, err := strconv.ParseUint(f.id(f.owner), 16, 64)
 	f.must(err, volumepb.NewConn(&request).Send(&volumepb.Request{Operation: volumepb.Operation_OPERATION_IMPORT, Group: "db-0"}))
 	f.must(streams.Open(api.StreamOpen{Handle: 1, Kind: api.StreamVolume, Cell: owner, Name: "volume"}), streams.Write(1, request.Bytes()))
+
 	for !strings.Contains(reply.String(), "signature") {
 		event, err := streams.Next()
 		f.must(err)

@@ -47,6 +47,7 @@ func (g gateways) startRouter(script string) {
 	for i, cell := range g.Cells {
 		command.Args = append(command.Args, cell.Address.String(), fmt.Sprint("fd00:99::", i+1))
 	}
+
 	var output strings.Builder
 	command.Dir, command.Stdout, command.Stderr = g.t.TempDir(), &output, &output
 	command.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Unshareflags: syscall.CLONE_NEWNS}
@@ -81,11 +82,13 @@ func TestVIPOverBGP(t *testing.T) {
 			t.Parallel()
 			g := startGateways(t, cluster.Options{Cells: 2})
 			g.startRouter(script)
+
 			peer := func(cell int, asn, password string) {
 				block := "{ asn 65000; password " + password + "; bfd 1s; ttl_security " + map[string]string{"BIRD": "on", "FRR": "off"}[name] + " }"
 				g.check(g.MakeGateway(cell, vipPools,
 					fmt.Sprintf("asn %s\nneighbor %s %s\nneighbor %s %[3]s\n", asn, g.Operator(), block, outside6)))
 			}
+
 			peer(0, "64999", "secret")
 			peer(1, "4200000001", "wrong")
 			routed := []string{"192.0.2.1", "2001:db8::1"}
@@ -93,6 +96,7 @@ func TestVIPOverBGP(t *testing.T) {
 			g.enter("spread.echo", 0)
 			g.alarm(g.Cells[0], "ASN")
 			g.alarm(g.Cells[1], "password")
+
 			for _, cell := range []int{1, 0} {
 				peer(cell, "4200000001", "secret")
 				g.await(g.Cells[cell], "BGP and BFD", func(s *api.Status) bool {
@@ -104,6 +108,7 @@ func TestVIPOverBGP(t *testing.T) {
 					}
 				}
 			}
+
 			g.reaches(g.Outside, routed...)
 
 			// Established BGP sessions and heartbeats still work, so only BFD can detect this fault.
@@ -112,6 +117,7 @@ nft add rule inet fault o tcp dport 179 tcp flags syn drop; nft add rule inet fa
 			for _, address := range routed {
 				g.routedTo(address, g.Cells[0])
 			}
+
 			g.await(g.Cells[1], "the failure", func(s *api.Status) bool { return s.BGP[0].BFD == "down" && !s.BGP[0].Established })
 			g.reaches(g.Outside, routed...)
 			g.shell(g.Cells[1].Do, "nft delete table inet fault")
@@ -120,6 +126,7 @@ nft add rule inet fault o tcp dport 179 tcp flags syn drop; nft add rule inet fa
 			for _, address := range routed {
 				g.routedTo(address, g.Cells[1])
 			}
+
 			g.Cells[0].Resume()
 			g.reaches(g.Outside, append(routed, g.vip)...)
 			g.deploy(g.idle("spread echo", 0))

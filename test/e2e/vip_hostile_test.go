@@ -31,15 +31,18 @@ func (g gateways) commandHelper(name string, command func(sequence uint64) proto
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: fmt.Sprint("@colloid-hostile-", name, os.Getpid())})
 	g.check(err)
 	defer listener.Close()
+
 	file, err := listener.File()
 	g.check(err)
 	defer file.Close()
+
 	process := exec.Command(filepath.Join(binaries, name), "--listen-fd", "3", "--directory", directory,
 		"--policy", filepath.Join(g.ConfigDirectory(0), name+".policy"))
 	process.ExtraFiles = []*os.File{file}
 	g.check(g.Cells[0].Do(process.Start))
 	g.t.Cleanup(func() { process.Process.Signal(helper.ReleaseSignal); process.Wait() })
 	var link *ring.Link
+
 	g.eventually(name, func() error {
 		conn, err := net.DialUnix("unix", nil, listener.Addr().(*net.UnixAddr))
 		if err == nil {
@@ -47,6 +50,7 @@ func (g gateways) commandHelper(name string, command func(sequence uint64) proto
 		}
 		return err
 	})
+
 	go func(ctx context.Context) {
 		defer link.Close()
 		for sequence := uint64(1); ctx.Err() == nil; time.Sleep(200 * time.Millisecond) {
@@ -55,6 +59,7 @@ func (g gateways) commandHelper(name string, command func(sequence uint64) proto
 			}
 		}
 	}(g.t.Context())
+
 	return filepath.Join(directory, audit.FileName)
 }
 
@@ -70,10 +75,12 @@ func TestVIPHelpersConfineAHostileMeshd(t *testing.T) {
 	process := []uint32{clusternet.Gateway(subnet)}
 	lease, network := new(gwpb.Lease), &bpfpb.Network{Subnet: subnet, Port: 7007, Address: cell.Address.String(),
 		Services: []*bpfpb.Service{{Address: service, Instances: process, Backends: process}}}
+
 	for _, address := range []string{stolen, "::ffff:" + stolen, g.Operator().String(), cell.Address.String(), "::", allowed} {
 		lease.Vips = append(lease.Vips, &gwpb.VIP{Address: address, L2: true, L3: true, Claim: true})
 		network.Vips = append(network.Vips, &bpfpb.VIP{Address: address, Port: 7, Target: 7007, Service: service, Active: true})
 	}
+
 	raw, _ := proto.Marshal(network)
 	logs := []string{
 		g.commandHelper("gwd", func(n uint64) proto.Message { return &gwpb.Command{Sequence: n, Lease: lease} }),
@@ -81,11 +88,13 @@ func TestVIPHelpersConfineAHostileMeshd(t *testing.T) {
 			return &bpfpb.Command{Sequence: n, Body: &bpfpb.Command_Network{Network: &bpfpb.Chunk{Data: raw, Last: true}}}
 		}),
 	}
+
 	g.eventually("the allowed address", func() error { return echoFrom(g.Outside, "tcp", allowed, 8) })
 
 	if output := g.shell(g.Outside, "busybox arping -w 1 -I switch "+stolen+" || true"); macPattern.MatchString(output) {
 		t.Errorf("gwd answers for an address outside its pools: %s", output)
 	}
+
 	g.shell(g.Outside, "ip route add "+stolen+" via "+cell.Address.String())
 	g.cannotReach(g.Outside, stolen, cell.Address.String())
 	g.cannotReach(cell.Do, stolen, g.Operator().String())

@@ -68,10 +68,12 @@ func (g gateways) seenIn(backend netns) func(net.Conn) error {
 // useXDP turns XDP on for a gateway, and waits until it forwards a connection.
 func (g gateways) useXDP(cell int, conn net.Conn) {
 	g.t.Helper()
+
 	// To act like a cable, the other end of the veth must complete checksums and have an XDP program of its own.
 	pass, err := ebpf.NewProgram(&ebpf.ProgramSpec{Type: ebpf.XDP, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, 2), asm.Return()}})
 	g.check(err)
 	defer pass.Close()
+
 	var link netlink.Link
 	g.check(g.Cells[cell].Do(func() (err error) { link, err = netlink.LinkByName("mesh0"); return err }))
 	g.check(g.Outside(func() (err error) { link, err = netlink.LinkByIndex(link.Attrs().ParentIndex); return err }))
@@ -90,10 +92,12 @@ func TestVIPPaths(t *testing.T) {
 	t.Parallel()
 	g := startGateways(t, cluster.Options{Cells: 2}, 1)
 	backend, paths := g.Cells[0], []string{"tunnel", "dsr", "nat"}
+
 	for _, cell := range g.Cells {
 		g.shell(cell.Do, `echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; nft add table inet strict
 nft add chain inet strict f '{ type filter hook forward priority 0; }'; nft add rule inet strict f ct state invalid drop`)
 	}
+
 	var container, process string
 	addresses := map[string][]string{} // two of the container and two of the process
 	for i, path := range paths {
@@ -102,6 +106,7 @@ nft add chain inet strict f '{ type filter hook forward priority 0; }'; nft add 
 		container += echoVIPs("path="+path, a[:2]...)
 		process += echoVIPs("target=7007 path="+path, a[2]) + echoVIPs("target=7008 path="+path, a[3])
 	}
+
 	// The test serves the process's other ports, as it does the container's.
 	g.check(backend.Do(func() error {
 		return errors.Join(serveEchoAt(t, backend.Address.String()+":7007"), serveEchoAt(t, ":7008"))
@@ -115,6 +120,7 @@ port 8080; port 7007; port 7007/udp; port 7008; port 7008/udp
 		n, _ := strconv.Atoi(g.shell(backend.Do, `awk '/colloid-vip/ { printf "%s", $10 }' /proc/net/dev`))
 		return n
 	}
+
 	var conns []net.Conn
 	for _, path := range paths {
 		g.reaches(g.Outside, addresses[path]...)
@@ -128,12 +134,15 @@ port 8080; port 7007; port 7007/udp; port 7008; port 7008/udp
 				}
 				return err
 			})
+
 			for range []int{100, 5}[i%2] {
 				g.check(echoOn(conn, 1<<20, time.Minute))
 			}
+
 			conns = append(conns, conn)
 		}
 	}
+
 	g.useXDP(1, conns[0])
 	g.reaches(g.Outside, addresses["tunnel"]...)
 	for _, cell := range g.Cells {
@@ -147,10 +156,12 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 	t.Parallel()
 	g := startGateways(t, cluster.Options{Cells: 4, Version6: true}, 3)
 	g.shell(g.Outside, "ip address add 192.0.2.254/24 dev switch")
+
 	for i, cell := range g.Cells {
 		g.shell(cell.Do, fmt.Sprintf("ip address add 192.0.2.10%d/24 dev mesh0", i))
 		g.check(cell.Do(func() error { return serveEchoAt(t, ":7007") }))
 	}
+
 	addresses := []string{g.vip, "192.0.2.1"}
 	scale := func(replicas int) {
 		g.deploy(fmt.Sprintf("spread hello { process %s; replicas %d; constraint number!=3; port 8080; port 7007\n"+
@@ -158,15 +169,18 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 			g.Program("hello"), replicas, addresses[0], addresses[1]), g.idle("spread echo", 0, echoVIPs("path=tunnel", vip6)))
 		g.settled(g.vip, 1, replicas)
 	}
+
 	scale(1)
 	g.enter("spread.echo", 0)
 	g.tunneled(g.Cells...)
 	g.reaches(g.Outside, vip6)
 	first := slices.IndexFunc(g.Cells, func(c *cluster.Cell) bool { return len(c.Running("hello")) > 0 })
 	var conns []net.Conn
+
 	for i := range 12 {
 		conns = append(conns, g.connect(addresses[i%2], g.seenIn(g.Cells[first].Do)))
 	}
+
 	g.useXDP(3, conns[0])
 	scale(3) // two thirds of the connections now hash to another cell
 	second, third := (first+1)%3, (first+2)%3
@@ -177,10 +191,12 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 		g.check(g.MakeGateway(cell, vipPools, ""))
 		g.settled(g.vip, gateways, someBackends)
 	}
+
 	owns := func(cell int) bool {
 		s := g.status(g.Cells[cell])
 		return slices.ContainsFunc(s.VIPs, func(v api.VIPInfo) bool { return v.Owner == s.Cell.ID || v.Owner == "" })
 	}
+
 	add(second, 2)
 	g.run(g.Cells[3], 0, "drain", g.status(g.Cells[3]).Cell.ID)
 	g.echoUntil(conns, "the handover of a drained cell", func() bool { return !owns(3) })
@@ -198,10 +214,12 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 
 	g.check(errors.Join(g.Cells[third].Cut(), g.Cells[third].Kill()))
 	g.echoUntil(conns, "a failover", func() bool { return true })
+
 	// The write or the read reports the reset, and the other sees the end of the stream.
 	if err := echoOn(doomed, 8, 2*time.Minute); !errors.Is(err, unix.ECONNRESET) && err != io.EOF {
 		t.Errorf("a connection to the dead cell: got %v, want a reset", err)
 	}
+
 	g.echoUntil(conns, "the removal of its backend", func() bool { return true })
 }
 

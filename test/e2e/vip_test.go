@@ -39,6 +39,7 @@ func startGateways(t *testing.T, options cluster.Options, only ...int) gateways 
 	g := gateways{networked: startNetworked(t, options, nil)}
 	g.vip = g.VIP(0).String()
 	g.shell(g.Outside, "ip address add "+outside6+"/64 dev switch nodad")
+
 	for i, cell := range g.Cells {
 		g.shell(cell.Do, fmt.Sprintf("ip address add fd00:99::%d/64 dev mesh0 nodad", i+1))
 		if only == nil || slices.Contains(only, i) {
@@ -47,6 +48,7 @@ func startGateways(t *testing.T, options cluster.Options, only ...int) gateways 
 			g.check(g.ForwardVIPs(i, vipPools))
 		}
 	}
+
 	return g
 }
 
@@ -86,21 +88,26 @@ func (g gateways) settled(address string, gateways, backends int) (owner *cluste
 			if err != nil {
 				return err
 			}
+
 			i := slices.IndexFunc(status.VIPs, func(v api.VIPInfo) bool { return v.Address == address })
 			if i < 0 || len(status.VIPs[i].Gateways) != gateways || slices.ContainsFunc(status.VIPs[i].Ports[:1], func(p api.VIPPort) bool {
 				return p.Backends != backends && (backends != someBackends || p.Backends == 0)
 			}) {
 				return fmt.Errorf("%s has %+v and the alarms %v", cell.Name, status.VIPs, status.Alarms)
 			}
+
 			if owners = append(owners, status.VIPs[i].Owner); status.VIPs[i].Owner == status.Cell.ID {
 				owner = cell
 			}
 		}
+
 		if owner == nil || len(slices.Compact(owners)) > 1 {
 			return fmt.Errorf("the owners are %q", owners)
 		}
+
 		return nil
 	})
+
 	return owner
 }
 
@@ -144,12 +151,15 @@ func (g gateways) echoUntil(conns []net.Conn, what string, done func() bool) {
 		if done() {
 			rounds++
 		}
+
 		for _, conn := range conns {
 			g.check(echoOn(conn, 8000, time.Minute))
 		}
+
 		if rounds < 3 {
 			return errors.New("not yet")
 		}
+
 		return nil
 	})
 }
@@ -160,6 +170,7 @@ func (g gateways) surviveKill(cell *cluster.Cell, program string, conns ...net.C
 	old := cell.Running(program)
 	_, err := cell.KillProgram(program)
 	g.check(err)
+
 	g.echoUntil(conns, "a new "+program, func() bool {
 		started := slices.ContainsFunc(slices.Collect(maps.Keys(cell.Running(program))), func(pid int) bool { return old[pid] == nil })
 		status, err := cell.Status(g.t.Context())
@@ -182,13 +193,16 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 		g.idle("spread none", 0, "replicas 0", echoVIPs("", empty)), g.hello("vip "+g.vip+":80 target=8080"))
 	echo, client := g.enter("spread.echo", 0), g.enter("spread.client", 1)
 	g.settled(g.vip, 2, 1)
+
 	for _, from := range []netns{g.Outside, echo.do, client.do, echo.cell.Do, client.cell.Do} {
 		g.reaches(from, g.vip, vip6)
 	}
+
 	g.oneAnswer(nil)
 	for _, address := range []string{g.vip, vip6} {
 		g.eventually("ping", func() error { return g.Outside(exec.Command("busybox", "ping", "-c1", "-W1", address).Run) })
 	}
+
 	if rules := g.shell(echo.cell.Do, "nft list table inet colloid-vip"); strings.Contains(rules, "Error") {
 		t.Errorf("nft cannot list the rules:\n%s", rules)
 	}
@@ -203,6 +217,7 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 	} {
 		g.prints(echo.cell, want, "apply", "--dry-run", "-f", g.file(text))
 	}
+
 	g.run(echo.cell, 0, "apply", "--force", "-f", g.file(bad("forced", taken)))
 	g.alarm(echo.cell, "already in use")
 	g.eventually("the address's real owner", func() error { return echoFrom(client.cell.Do, "tcp", taken, 8) })
@@ -219,6 +234,7 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 			return nil
 		})
 	}
+
 	g.oneAnswer(echo.cell)
 	g.reaches(echo.do, g.vip, vip6)
 	g.reaches(g.Outside, g.vip, vip6)
@@ -227,9 +243,11 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 	conn, err := dialFrom(g.Outside, "tcp", g.vip, echoPort, time.Minute)
 	g.check(err)
 	defer conn.Close()
+
 	for _, program := range []string{"bpfd", "gwd", "meshd"} {
 		g.surviveKill(client.cell, program, conn)
 	}
+
 	g.oneAnswer(echo.cell)
 }
 
@@ -239,6 +257,7 @@ func TestVIPFailover(t *testing.T) {
 	t.Parallel()
 	g := startGateways(t, cluster.Options{})
 	g.deploy(g.hello("vip " + g.vip + ":80 target=8080"))
+
 	for _, fault := range []struct {
 		name           string
 		inject, repair func(*cluster.Cell) error
@@ -263,6 +282,7 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 	g := startGateways(t, cluster.Options{}, 0)
 	line := fmt.Sprintf("vip %s:80 target=8080; vip %[1]s:81 target=8080 path=tunnel", g.vip)
 	g.deploy(g.hello(line))
+
 	for _, port := range []string{":80", ":81"} { // every tunnel must be up before requests count
 		answers := map[string]bool{}
 		g.eventually("an answer from each backend", func() error {
@@ -276,17 +296,21 @@ func TestVIPRollingUpdateFailsNoRequest(t *testing.T) {
 			return nil
 		})
 	}
+
 	g.tunneled(g.Cells...)
 	load := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip} })
 	tunneled := g.StartLoad(t.Context(), 5*time.Millisecond, func() []string { return []string{"http://" + g.vip + ":81"} })
 	old := map[int][]string{}
+
 	for _, cell := range g.Cells {
 		maps.Copy(old, cell.Running("hello"))
 	}
+
 	g.deploy(g.hello(line + "; env VERSION 2"))
 	for pid := range old {
 		g.await(g.Cells[0], "an old instance to exit", func(*api.Status) bool { return unix.Kill(pid, 0) != nil })
 	}
+
 	g.settled(g.vip, 1, 3)
 	for _, result := range []cluster.LoadResult{load.Stop(), tunneled.Stop()} {
 		if result.Errors > 0 || result.Requests == 0 || len(old) != 3 {
@@ -304,6 +328,7 @@ func TestVIPReachesEachRevisionOnItsOwnPort(t *testing.T) {
 		g.deploy(fmt.Sprintf("spread hello { process %s; replicas 3; port %s; env PORT %[2]s; %s\n"+
 			"vip %s:80 target=%[2]s; vip %[4]s:81 target=%[2]s path=tunnel }", g.Program("hello"), port, update, g.vip))
 	}
+
 	deploy("8080", "")
 	g.settled(g.vip, 1, 3)
 	deploy("8090", "update min_ready=1h")
@@ -311,6 +336,7 @@ func TestVIPReachesEachRevisionOnItsOwnPort(t *testing.T) {
 		w := s.Workloads[0]
 		return w.Ready == 1 && w.Serving == 3 && len(w.Instances) == 3
 	})
+
 	for _, port := range []string{":80", ":81"} {
 		answers := map[string]bool{}
 		g.eventually("an answer from each backend", func() error {

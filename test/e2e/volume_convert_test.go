@@ -34,6 +34,7 @@ func (f *syncCounter) suspendConversion(from, to string, whenCopied bool) *inter
 	} else {
 		f.awaitOutput(cell, "db-0    "+to, "volumes")
 	}
+
 	f.must(command.Process.Signal(unix.SIGSTOP))
 	return &interruptedConversion{f, command, from, to}
 }
@@ -73,11 +74,13 @@ func TestInterruptedConversionLosesNothing(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	type interruption struct {
 		name       string
 		whenCopied bool
 		run        func(*interruptedConversion) string
 	}
+
 	interruptions := []interruption{
 		{"kill", true, (*interruptedConversion).kill},
 		{"overtake", true, (*interruptedConversion).overtake},
@@ -98,6 +101,7 @@ func TestInterruptedConversionLosesNothing(t *testing.T) {
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")
 	kind := "sync"
+
 	other := map[string]string{"sync": "snapshot", "snapshot": "sync"}
 	for i, next := range interruptions {
 		f.watchdog.Reset(syncWatchdogPeriod)

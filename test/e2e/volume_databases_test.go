@@ -61,12 +61,14 @@ func askMariaDB(conn net.Conn, query string) (result string, err error) {
 	send := func(sequence int, body string) {
 		conn.Write(append(binary.LittleEndian.AppendUint32(nil, uint32(sequence<<24|len(body))), body...))
 	}
+
 	// receive returns an endOfRows packet after any error, so that the loops below end.
 	receive := func() []byte {
 		var header uint32
 		if err == nil {
 			err = binary.Read(reader, binary.LittleEndian, &header)
 		}
+
 		packet := make([]byte, header&0xffffff)
 		if err == nil {
 			_, err = io.ReadFull(reader, packet)
@@ -77,9 +79,12 @@ func askMariaDB(conn net.Conn, query string) (result string, err error) {
 		if err != nil {
 			return []byte{endOfRows}
 		}
+
 		return packet
 	}
+
 	receive() // the greeting
+
 	// The flags ask for protocol 4.1, and the password is empty.
 	send(1, "\x01\x82\x00\x00\x00\x00\x00\x01\x21"+strings.Repeat("\x00", 23)+"root\x00\x00")
 	receive()
@@ -88,8 +93,10 @@ func askMariaDB(conn net.Conn, query string) (result string, err error) {
 		if receive()[0] == ok {
 			continue
 		}
+
 		for receive()[0] != endOfRows { // the definitions of the columns
 		}
+
 		for row := receive(); row[0] != endOfRows; row = receive() {
 			for len(row) > 1+int(row[0]) {
 				row = row[1+int(row[0]):]
@@ -97,6 +104,7 @@ func askMariaDB(conn net.Conn, query string) (result string, err error) {
 			result += " " + strings.ToLower(string(row[1:]))
 		}
 	}
+
 	send(0, "\x01") // quit
 	return result, err
 }
@@ -107,6 +115,7 @@ func askPostgres(conn net.Conn, query string) (result string, err error) {
 		return string(binary.BigEndian.AppendUint32(nil, uint32(4+len(body)))) + body
 	}
 	io.WriteString(conn, sized("\x00\x03\x00\x00user\x00postgres\x00\x00")+"Q"+sized(query+"\x00")+"X"+sized(""))
+
 	reply, _ := io.ReadAll(conn)
 	for ready := 0; len(reply) >= 5 && int(binary.BigEndian.Uint32(reply[1:])) < len(reply); {
 		message := reply[:1+binary.BigEndian.Uint32(reply[1:])]
@@ -121,6 +130,7 @@ func askPostgres(conn net.Conn, query string) (result string, err error) {
 			}
 		}
 	}
+
 	return "", io.ErrUnexpectedEOF
 }
 
@@ -136,6 +146,7 @@ func askRedis(conn net.Conn, query string) (result string, err error) {
 			result += " " + strings.ToLower(strings.TrimPrefix(line, "+"))
 		}
 	}
+
 	return "", io.ErrUnexpectedEOF
 }
 
@@ -171,11 +182,13 @@ type databaseFixture struct {
 func (f *databaseFixture) ask(cell *cluster.Cell, db *testDatabase, query string, timeout time.Duration) (string, error) {
 	ctx, cancel := context.WithTimeout(f.t.Context(), timeout)
 	defer cancel()
+
 	conn, err := f.Dial(ctx, "tcp", netip.AddrPortFrom(cell.Address, db.port).String())
 	if err != nil {
 		return "", err
 	}
 	defer conn.Close()
+
 	conn.SetDeadline(time.Now().Add(timeout))
 	return db.exchange(conn, query)
 }
@@ -203,6 +216,7 @@ func (f *databaseFixture) underLoad(fault func()) (committed map[*testDatabase][
 	var clients sync.WaitGroup
 	defer clients.Wait()
 	defer cancel()
+
 	f.next += 1_000_000
 	for _, db := range testDatabases {
 		clients.Go(func() {
@@ -216,6 +230,7 @@ func (f *databaseFixture) underLoad(fault func()) (committed map[*testDatabase][
 			}
 		})
 	}
+
 	f.wait("acknowledged writes", func(context.Context) error {
 		committed = f.written()
 		for _, db := range testDatabases {
@@ -225,6 +240,7 @@ func (f *databaseFixture) underLoad(fault func()) (committed map[*testDatabase][
 		}
 		return nil
 	})
+
 	f.awaitOutput(owner, "committed", "volume", "snapshot", "db")
 	fault()
 	return committed
@@ -237,17 +253,21 @@ func (f *databaseFixture) verify(fault string, cells []*cluster.Cell, required m
 		if result := f.query(db, db.check); result != "ok" {
 			f.t.Fatalf("%s: %s is corrupt: %s", fault, db.name, result)
 		}
+
 		present := map[string]bool{}
 		for n := range strings.FieldsSeq(f.query(db, db.list)) {
 			present[n] = true
 		}
+
 		for _, n := range required[db] {
 			if !present[strconv.Itoa(n)] {
 				f.t.Fatalf("%s: %s lost write %d", fault, db.name, n)
 			}
 		}
+
 		f.t.Logf("%s: %s has %d rows, including all %d required", fault, db.name, len(present), len(required[db]))
 	}
+
 	f.acknowledged = required
 }
 
@@ -266,6 +286,7 @@ func (f *databaseFixture) cutPower() {
 	for _, cell := range f.Cells {
 		cell.Pause()
 	}
+
 	for _, cell := range f.Cells {
 		mount, err := os.Open(filepath.Join(cell.Directory, "volumed"))
 		f.must(err, unix.IoctlSetPointerInt(int(mount.Fd()), ext4Shutdown, noLogFlush), mount.Close(), cell.Kill(),
@@ -280,28 +301,34 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 		return shellIn(cl.Directory, `for c in cell-1 cell-2 cell-3; do
 			mkdir -p $c/volumed; mkfs.ext4 -q -m 0 -b 4096 $c/disk 600M; mount -o loop $c/disk $c/volumed; done`)
 	})
+
 	f := &databaseFixture{volumeFixture: volumeFixture{fixture: c.fixture}, acknowledged: map[*testDatabase][]int{}}
 	c.registry.Push(t, "pg:1", debimage.PostgreSQL(t))
 	c.registry.Push(t, "redis:1", debimage.Redis(t))
 	c.registry.Push(t, "sqlite:1", sqliteImage(t))
+
 	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; volume pg /var/lib/postgresql every=5s freeze=30s
 			failover_after 5s; max_loss 10m }
 		stateful redis { image %s; port 16379:6379 mode=host; group db; volume redis /data
 			command redis-server --protected-mode no --appendonly yes --appendfsync always --enable-debug-command yes }
 		stateful sqlite { image %s; port 17000:7000 mode=host; group db; volume sqlite /data }`,
 		c.in("pg:1"), c.in("redis:1"), c.in("sqlite:1"))
+
 	f.served(f.Running(), "ok")
 	for _, db := range testDatabases {
 		f.query(db, db.create)
 	}
+
 	restart := func(cell *cluster.Cell) error { // Kill has unmounted the disk
 		return errors.Join(shellIn(cell.Directory, "mount -o loop disk volumed; rm -f volumed/filler"), cell.Start(t.Context()))
 	}
+
 	fill := func(cell *cluster.Cell) error {
 		f.must(shellIn(cell.Directory, "fallocate -l 600M volumed/filler || cat /dev/zero >>volumed/filler || :"))
 		f.awaitOutput(cell, "snapshot: the disk is full", "volumes")
 		return cell.Kill()
 	}
+
 	for _, fault := range []struct {
 		name        string
 		cause, mend func(*cluster.Cell) error
@@ -319,6 +346,7 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 		f.verify(fault.name, f.others(), committed)
 		f.must(fault.mend(victim), f.WaitConverged(t.Context(), waitTimeout))
 	}
+
 	// The owner stays off at first, so the data must come from what the replicas had made durable.
 	committed := f.underLoad(f.cutPower)
 	victim := f.owner
@@ -327,6 +355,7 @@ func TestDatabasesSurviveFaults(t *testing.T) {
 			f.must(restart(cell))
 		}
 	}
+
 	f.verify("power cut", f.Running(), committed)
 	f.must(restart(victim), f.WaitConverged(t.Context(), waitTimeout))
 	f.underLoad(f.drain)

@@ -56,6 +56,7 @@ func (f *volumeFixture) shutDown() {
 			return nil
 		})
 	}
+
 	f.must(f.owner.PowerOff())
 }
 
@@ -122,6 +123,7 @@ func (f *rowsFixture) staleReplicas() {
 			f.must(f.WriteHelperPolicy(slices.Index(f.Cells, cell), "volumed", text))
 		}
 	}
+
 	f.applyBounds(10, "failover_after 5s")
 	reserve("reserve_mb 4000000000")
 	f.wait("the replicas to fall behind", func(context.Context) error {
@@ -130,6 +132,7 @@ func (f *rowsFixture) staleReplicas() {
 		}
 		return nil
 	})
+
 	f.awaitOutput(f.owner, "snapshots are behind", "volumes")
 	f.cutOwner(func() {
 		reserve("# the default reserve")
@@ -142,6 +145,7 @@ func (f *rowsFixture) staleReplicas() {
 			return nil
 		})
 	})
+
 	f.applyBounds(120, "")
 	f.expectAllRows("ok")
 }
@@ -154,6 +158,7 @@ func (f *rowsFixture) pinned() {
 	if report := f.cutOwner(paused); !strings.Contains(report, "no replica can run") {
 		f.t.Errorf("the other cells report:\n%s", report)
 	}
+
 	f.applyBounds(120, "")
 	f.expectAllRows("ok")
 }
@@ -163,6 +168,7 @@ func (f *rowsFixture) slowReplication() {
 	f.applyBounds(40, "")
 	var frames atomic.Int64
 	began := time.Now()
+
 	stop, err := f.owner.Intercept(func(frame []byte, forward func([]byte)) {
 		const large, perSecond = 1000, 100
 		if len(frame) < large {
@@ -172,6 +178,7 @@ func (f *rowsFixture) slowReplication() {
 			forward(frame)
 		}
 	})
+
 	f.must(err)
 	f.query(testDatabases[0], "create table bulk as select md5(n::text) from generate_series(1, 300000) n")
 	f.awaitOutput(f.others()[0], "snapshots are behind", "volumes")
@@ -206,6 +213,7 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 	f.served(f.Running(), "ok")
 	f.query(testDatabases[0], testDatabases[0].create)
 	f.volume(0, "snapshot")
+
 	for _, fault := range []struct {
 		name string
 		play func()
@@ -231,6 +239,7 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	for _, cell := range c.Cells {
 		cell.ClientEnvironment = append(cell.ClientEnvironment, environment...)
 	}
+
 	f := &volumeFixture{fixture: c.fixture}
 	c.push("box:1", "one", nil)
 	spec := func(lines string) string {
@@ -248,6 +257,7 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	if output := f.run(cell, 0, "run", "-f", file, "db", "echo", "client"); output != "client\n" {
 		t.Errorf("the job printed %q", output)
 	}
+
 	f.fails(cell, 125, "a second copy", "run", "-f", file, "db")
 	f.fails(cell, 1, "would no longer be mounted", "rollout", "undo", "db", "--to", before)
 
@@ -262,6 +272,7 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 	if owner := f.run(cell, 0, "exec", "db/0", "--", "busybox", "stat", "-c", "%u:%g", "/data/back/file"); owner != "70:71\n" {
 		t.Errorf("the copy belongs to %q", owner)
 	}
+
 	f.must(os.Chown(local+"/d/file", 100_000, 0)) // outside the container's range
 	f.fails(cell, 1, "lost their owner", "cp", "-a", local+"/d", "db/0:/data/back")
 
@@ -297,6 +308,7 @@ func TestRunDeliversEveryByte(t *testing.T) {
 	c.push("box:1", "one", nil)
 	data := make([]byte, 24<<20) // more than the log keeps, and much more than its rate allows
 	rand.NewChaCha8([32]byte{}).Read(data)
+
 	output, diagnostics, exit := c.stream(bytes.NewReader(data), "run", c.in("box:1"), "sh", "-c",
 		"echo before >&2; cat; echo after >/dev/stderr; exit 3")
 	if !bytes.Equal(output, data) || !strings.HasSuffix(diagnostics, "before\nafter\n") || exit != 3 {
@@ -309,6 +321,7 @@ func TestRunDeliversEveryByte(t *testing.T) {
 	// A job whose connection breaks must fail, and must not go on running.
 	ctx, cancel := context.WithTimeout(t.Context(), containerTimeout)
 	defer cancel()
+
 	command := c.Cells[0].CLI(ctx, "run", "--keep", c.in("box:1"), "sh", "-c", "echo started; sleep 1000")
 	pipe, err := command.StdoutPipe()
 	if err := errors.Join(err, command.Start()); err != nil {
@@ -317,6 +330,7 @@ func TestRunDeliversEveryByte(t *testing.T) {
 	if _, err := io.ReadFull(pipe, make([]byte, len("started"))); err != nil {
 		t.Fatal(err)
 	}
+
 	command.Process.Kill()
 	command.Wait()
 	c.awaitOutput("status", "exit 137")
@@ -330,6 +344,7 @@ func TestCrashOfRunnerdDoesNotEndTheInputOfAJob(t *testing.T) {
 	c.push("box:1", "one", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), containerTimeout)
 	defer cancel()
+
 	command := c.Cells[0].CLI(ctx, "run", "--keep", c.in("box:1"), "sh", "-c", "cat; exit 42")
 	input, inputErr := command.StdinPipe()
 	output, outputErr := command.StdoutPipe()
@@ -337,10 +352,12 @@ func TestCrashOfRunnerdDoesNotEndTheInputOfAJob(t *testing.T) {
 	_, writeErr := io.WriteString(input, "half")
 	_, readErr := io.ReadFull(output, make([]byte, len("half")))
 	f.must(writeErr, readErr)
+
 	for _, cell := range c.Cells {
 		_, err := cell.KillProgram("runnerd")
 		f.must(err)
 	}
+
 	if command.Wait() == nil {
 		t.Error("colloid run succeeded")
 	}
@@ -357,6 +374,7 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 	c.registry.Push(t, "mariadb:1", debimage.MariaDB(t))
 	file := c.file(fmt.Sprintf("stateful db { image %s; volume data /data freeze=30s; health exec mariadb -e status }", c.in("mariadb:1")))
 	f.run(f.Cells[0], 0, "apply", "-f", file)
+
 	sql := func(script string) string {
 		t.Helper()
 		f.run(f.Cells[0], 0, "rollout", "status", "db", "--watch")
@@ -366,12 +384,14 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 		}
 		return string(output)
 	}
+
 	const rows = "100000"
 	sql("create database d; use d; create table t as select seq, md5(seq) from seq_1_to_" + rows)
 	dump, diagnostics, exit := f.stream(nil, "run", "-f", file, "db", "mariadb-dump", "--verbose", "--databases", "d")
 	if exit != 0 || !strings.Contains(diagnostics, "-- Connecting") || bytes.Contains(dump, []byte("-- Connecting")) {
 		t.Fatalf("exit status %d: %s", exit, diagnostics)
 	}
+
 	sql("drop database d;\n" + string(dump))
 
 	f.served(f.Running(), "ok")
@@ -379,6 +399,7 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 	f.drain()
 	f.served(f.others(), "ok")
 	f.volume(0, "snapshot")
+
 	f.wait("the old owner to follow", func(context.Context) error {
 		if _, err := os.Stat(drained.VolumePath("db-0", "live")); err == nil {
 			return errors.New("it still has its live directory")
@@ -397,12 +418,14 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
 	directory := t.TempDir()
+
 	c := startContainers(t, func(_ string, cell int) string {
 		if cell == 0 {
 			return ""
 		}
 		return fmt.Sprintf("bind media %s/%d\n", directory, cell)
 	})
+
 	f := &volumeFixture{fixture: c.fixture}
 	f.must(shellIn(directory, "mkdir 1 2; echo film-on-cell-2 >1/file; echo film-on-cell-3 >2/file"))
 	c.push("box:1", "one", nil)
@@ -411,6 +434,7 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 		f.applyText(`stateful db { image %s; volume media /media; stop_grace 1s
 			command sh -c "echo $(hostname) has $(cat /media/file); sleep 1000" }`, c.in("box:1"))
 	}
+
 	apply()
 	f.served(f.Running(), "host")
 	first := f.owner
@@ -433,6 +457,7 @@ func TestHostDirectoriesAndHostNames(t *testing.T) {
 	if v := f.volumeStatus(first); v.Serving {
 		t.Fatalf("the workload started without its directory: %+v", v)
 	}
+
 	f.run(f.Cells[0], 0, "volume", "promote", "db", "--yes")
 	f.served([]*cluster.Cell{first}, "host")
 }
@@ -442,11 +467,13 @@ func TestRabbitMQKeepsItsDataWhenItMoves(t *testing.T) {
 	c := startContainers(t, nil)
 	f := &volumeFixture{fixture: c.fixture}
 	c.registry.Push(t, "rabbitmq:1", debimage.RabbitMQ(t))
+
 	// Each start adds a virtual host, and prints how many there are. rabbitmqctl is too expensive to poll with.
 	f.applyText(`stateful db { image %s; volume data /data freeze=30s; stop_grace 1m
 		command sh -c "rabbitmq-server >/tmp/log & trap 'rabbitmqctl stop; exit' TERM; `+
 		`until grep -q 'completed with' /tmp/log; do sleep 1; done; rabbitmqctl -q add_vhost start-$(date +%%s); `+
 		`echo starts=$(rabbitmqctl -q list_vhosts | grep -c start-) on $(hostname); wait" }`, c.in("rabbitmq:1"))
+
 	first := f.awaitOutput(f.Cells[0], "starts=1", "logs", "db")
 	f.served(f.Running(), "ok")
 	f.drain()

@@ -42,6 +42,7 @@ func (f *syncCounter) awaitSnapshot(reason string, cells int) (id string) {
 		id = snapshots[i].ID
 		return nil
 	})
+
 	return id
 }
 
@@ -79,10 +80,12 @@ func (f *syncCounter) rot(cell *cluster.Cell, content string) {
 		if err != nil || offset < 0 {
 			return errors.Join(err, errors.New("it is missing"))
 		}
+
 		file, err := os.OpenFile(path, os.O_WRONLY, 0)
 		if err == nil {
 			_, err = file.WriteAt([]byte{'!'}, int64(offset))
 		}
+
 		return errors.Join(err, file.Close())
 	})
 }
@@ -92,6 +95,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	const marker = "written but never synced"
 	f := startSyncCounter(t, 3)
 	f.allow()
@@ -101,6 +105,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	if snapshots := f.snapshots(); len(snapshots) > 0 {
 		t.Fatalf("a new volume has the snapshots %+v", snapshots)
 	}
+
 	f.countTo(2)
 	f.writeMarker(marker)
 	shims := f.owner.Running("runnerd-shim")
@@ -131,6 +136,7 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	f.writeMarker(deleted)
 	f.must(shellIn(f.owner.Directory, `cd mountd/groups/db-0; sync -f live; rm live/data/marker; sync -f live
 		touch -d "8 days ago" trimmed`))
+
 	for _, cell := range f.Cells {
 		f.wait("a trim on "+cell.Name, func(context.Context) error {
 			image, err := os.ReadFile(replicaPath(cell, "db-0/image"))
@@ -148,16 +154,19 @@ func TestSyncVolumeSnapshotsAndScrub(t *testing.T) {
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != 3 {
 		t.Fatalf("a scrub of intact replicas printed %q", output)
 	}
+
 	damaged := f.owner
 	f.rot(damaged, precious)
 	chunks, _ := filepath.Glob(filepath.Join(f.others()[0].Directory, "volumed/history/db-0.*/chunks/??/*"))
 	f.must(os.WriteFile(chunks[0], []byte("rotten"), 0o600))
+
 	output := f.run(f.others()[0], 0, "volume", "scrub", "db")
 	for _, want := range []string{damaged.Name + ": its replica differs", damaged.Name + ": its replica has been rebuilt", "repaired 1 corrupt"} {
 		if !strings.Contains(output, want) {
 			t.Fatalf("the scrub printed %q, want %q", output, want)
 		}
 	}
+
 	f.served(f.Running(), "ok")
 	f.expectRetired(damaged)
 	f.expectCount(3)
@@ -177,6 +186,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	const precious = "content that only one block has"
 	f := startSyncCounter(t, 3)
 	f.allow()
@@ -196,6 +206,7 @@ func TestCopiedDamageDoesNotOutvoteTheIntactReplica(t *testing.T) {
 	if output := f.volume(1, "scrub"); strings.Contains(output, "set aside") {
 		t.Fatalf("the scrub printed %q", output)
 	}
+
 	f.awaitOutput(f.owner, "no majority shows which of them is right", "volumes")
 }
 
@@ -204,6 +215,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startSyncCounter(t, 3)
 	plain := f.file("volume data /data size=64mb")
 	f.run(f.Cells[0], 0, "apply", "-f", f.file("volume data /data size=64mb every=5s; failover_after 10s"))
@@ -231,10 +243,12 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.awaitOutput(f.owner, "db-0    sync", "volumes")
 	f.must(command.Process.Kill())
 	_ = command.Wait()
+
 	result, _ := f.owner.Run(t.Context(), "delete", "stateful.db")
 	if !strings.Contains(result.Errors, "is being converted") {
 		t.Fatalf("deleting the workload during a conversion: %+v", result)
 	}
+
 	f.volume(0, "convert", "sync")
 	f.served(f.Running(), "ok")
 	f.expectKind("sync")
@@ -247,6 +261,7 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.expectKind("snapshot")
 	f.expectCount(3)
 	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
+
 	for _, cell := range f.Cells {
 		f.awaitNoReplica(cell)
 		if left, _ := filepath.Glob(filepath.Join(cell.Directory, "volumed/history/*")); len(left) > 0 {
@@ -266,6 +281,7 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startSyncCounter(t, 2)
 	f.allow()
 	module, err := os.ReadFile(f.Program("hello.wasm"))
@@ -300,6 +316,7 @@ func TestSyncVolumeBehindNAT(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	routers := []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.PortRestricted}
 	f := &syncCounter{volumeFixture: volumeFixture{fixture: startWith(t, cluster.Options{Routers: routers, Helpers: append(syncHelpers, "bpfd")})}}
 	watch(t, f.Cluster)

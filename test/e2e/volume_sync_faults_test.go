@@ -91,6 +91,7 @@ func (f *syncFixture) cutSome() {
 		victims = append(victims, f.pick(f.Running()))
 		f.powerOff(victims[1])
 	}
+
 	f.sleepUpTo(2 * time.Second)
 	f.powerOn(victims...)
 }
@@ -99,6 +100,7 @@ func (f *syncFixture) cutSome() {
 func (f *syncFixture) cutAll() {
 	victim := f.owner
 	others := f.others()
+
 	// The directory exists only while the volume is mounted. The write fails if the last fault has just moved the volume.
 	marker := rand.Text()
 	err := shellIn(victim.Directory, "echo "+marker+" | dd of=mountd/groups/db-0/live/lost+found/"+marker[:8]+" conv=fsync")
@@ -107,11 +109,13 @@ func (f *syncFixture) cutAll() {
 	if err == nil {
 		f.expectInLog(marker, others)
 	}
+
 	f.awaitOwnerOrLoss()
 	f.awaitWrites()
 	if f.t.Failed() {
 		f.verify()
 	}
+
 	f.powerOn(victim)
 }
 
@@ -128,6 +132,7 @@ func (f *syncFixture) expectInLog(text string, followers []*cluster.Cell) {
 			return
 		}
 	}
+
 	f.t.Error(lostFlush)
 }
 
@@ -144,6 +149,7 @@ func (f *syncFixture) awaitOwnerOrLoss() {
 		case !strings.Contains(output, " degraded "):
 			return errors.Join(errors.New(output), err)
 		}
+
 		return nil
 	})
 }
@@ -171,6 +177,7 @@ func (f *syncFixture) cutDuringCatchUp() {
 	if victim != behind {
 		f.awaitWrites()
 	}
+
 	f.powerOn(victim)
 }
 
@@ -184,6 +191,7 @@ func (f *syncFixture) awaitCopy(cell *cluster.Cell) {
 		}
 		return os.ErrNotExist
 	})
+
 	goal := (2 + f.random.IntN(ballastMiB/2)) << 20
 	for read, written := 0, 0; written < goal; time.Sleep(5 * time.Millisecond) {
 		counters, err := os.ReadFile(path) // fails once the watchdog has killed the cell
@@ -231,6 +239,7 @@ func (f *syncFixture) isolateOwner(isolate isolation) {
 	mend := isolate(victim)
 	f.served(others, "degraded")
 	mend()
+
 	f.wait("the former owner to unmount", func(context.Context) error {
 		if mounts := cluster.MountsBelow(filepath.Join(victim.Directory, "mountd")); len(mounts) > 0 {
 			return fmt.Errorf("mounted: %v", mounts)
@@ -261,6 +270,7 @@ func (f *syncFixture) restartDaemon(name string, signal unix.Signal) {
 		}
 		return nil
 	})
+
 	f.awaitWrites()
 	f.served(f.Running(), "ok")
 	f.awaitWrites()
@@ -300,6 +310,7 @@ func (f *syncFixture) revertDisk() {
 	f.powerOff(owner, reverted)
 	f.must(shellIn(reverted.Directory, "mv backup disk"))
 	f.powerOn(followers...)
+
 	// The alarm lasts only until the replica is set aside, which can happen before the owner is declared dead.
 	f.wait("the reverted replica to stop", func(context.Context) error {
 		return shellIn(reverted.Directory, "grep -q 'restored from a backup' blockd/groups/db-0*/damaged")
@@ -316,6 +327,7 @@ func (f *syncFixture) fillDisks() {
 	for _, cell := range f.Cells {
 		f.must(shellIn(cell.Directory, "fallocate -l 3G blockd/filler || cat /dev/zero >>blockd/filler || :"))
 	}
+
 	f.writeBallast()
 	f.awaitWrites()
 	for _, cell := range f.Cells {

@@ -74,6 +74,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startSyncCounter(t, 3)
 	f.expectRefusal("no cell allows synchronous volumes", "apply", "-f", f.file(syncSettings))
 	f.allow()
@@ -111,14 +112,17 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 			f.must(cell.Kill())
 		}
 	}
+
 	f.awaitOutput(damaged, "only 1 of its 3 voting replicas", "volumes")
 	f.run(damaged, 0, "volume", "promote", "db", "--yes")
 	f.served(f.Running(), "ok", "degraded")
 	f.expectCount(5)
 	f.countTo(6)
+
 	for _, cell := range lost {
 		f.must(cell.Start(t.Context()))
 	}
+
 	f.served(f.Running(), "ok")
 	f.expectRetired(lost[0])
 	f.expectCount(6)
@@ -130,6 +134,7 @@ func TestSyncVolumeLifeCycle(t *testing.T) {
 	f.expectRefusal("only stopped", "volume", "rm", "db-0")
 	f.run(f.owner, 0, "delete", "stateful.db")
 	f.awaitOutput(f.owner, "removed", "volume", "rm", "db-0")
+
 	for _, cell := range f.Cells {
 		f.awaitNoReplica(cell)
 	}
@@ -148,10 +153,12 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	f := startSyncCounter(t, 4)
 	f.allow()
 	f.run(f.Cells[0], 0, "apply", "-f", f.file(syncSettings))
 	f.served(f.Running(), "ok")
+
 	for count := 1; count <= 3; count++ {
 		f.countTo(count)
 		old := f.owner
@@ -160,5 +167,6 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 		f.served(f.Running(), "ok")
 		f.expectCount(count)
 	}
+
 	f.awaitOutput(f.owner, "acknowledged by one cell alone", "volumes")
 }

@@ -41,12 +41,14 @@ func inPrivateMounts(t *testing.T) bool {
 	if os.Getenv(privateMountsFlag) != "" {
 		return true
 	}
+
 	command := testInPrivateMounts(t, t.Name())
 	command.Stdout = t.Output()
 	command.Stderr = command.Stdout
 	if err := command.Run(); err != nil {
 		t.Fatal(err)
 	}
+
 	return false
 }
 
@@ -59,10 +61,12 @@ func testInPrivateMounts(t *testing.T, name string) *exec.Cmd {
 			t.Skip("needs " + path + ", and does not run with -short")
 		}
 	}
+
 	directory, err := programs()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	command := exec.Command("/proc/self/exe", "-test.run=^"+name+"$", "-test.v")
 	command.Env = append(os.Environ(), privateMountsFlag+"=1", "COLLOID_E2E_PROGRAMS="+directory)
 	command.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
@@ -101,14 +105,17 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 				return err
 			}
 		}
+
 		if os.Getenv(withoutSyncFlag) != "" {
 			if err := removeSync(cl); err != nil {
 				return err
 			}
 		}
+
 		return shellIn(cl.Directory, `for c in cell-1 cell-2 cell-3; do
 			mkdir -p $c/blockd; mkfs.ext4 -q -m 0 -b 4096 $c/disk 3G; mount -o loop $c/disk $c/blockd; done`)
 	}, syncHelpers...)
+
 	f := &syncFixture{databases: append(slices.Clone(testDatabases), mariaDB), watchdog: watch(t, c.Cluster)}
 	f.fixture = c.fixture
 	t.Cleanup(f.diagnose)
@@ -118,6 +125,7 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 	c.registry.Push(t, "sqlite:1", sqliteImage(t))
 	c.registry.Push(t, "mariadb:1", debimage.MariaDB(t))
 	f.must(cluster.WaitSyncCells(t.Context(), f.Cells))
+
 	// MariaDB first runs as in mariadb-install-db, because it cannot recover from a crash before its first checkpoint.
 	f.applyText(`stateful db { image %s; port 15432:5432 mode=host; replication sync; volume pg /var/lib/postgresql }
 		stateful redis { image %s; port 16379:6379 mode=host; replication sync; group db; volume redis /data
@@ -126,10 +134,12 @@ func startSyncDatabases(t *testing.T) *syncFixture {
 		stateful mariadb { image %s; port 13306:3306 mode=host; replication sync; group db; volume mariadb /data
 			command sh -ec "test -e /data/ibdata1 || mariadbd --bootstrap </dev/null; exec mariadbd --skip-name-resolve" }`,
 		c.in("pg:1"), c.in("redis:1"), c.in("sqlite:1"), c.in("mariadb:1"))
+
 	f.served(f.Running(), "ok")
 	for _, db := range f.databases {
 		f.query(db, db.create)
 	}
+
 	// The image runs initdb with --no-sync. The other calls give the control a sound state to fall back to.
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live; sync -f ../cell-?/blockd"))
 	f.startClients()
@@ -149,6 +159,7 @@ func (f *syncFixture) diagnose() {
 	if !f.t.Failed() || os.Getenv(withoutSyncFlag) != "" {
 		return
 	}
+
 	for _, cell := range f.Running() {
 		for _, command := range []string{"volumes", "status", "logs db", "logs mariadb", "logs redis", "logs sqlite"} {
 			result, err := cell.Run(context.Background(), strings.Fields(command)...)
@@ -165,6 +176,7 @@ func (f *syncFixture) startClients() {
 	var clients sync.WaitGroup
 	f.next += 10_000_000
 	first := f.next
+
 	for _, db := range f.databases {
 		clients.Go(func() {
 			for n, cell := first, 0; ctx.Err() == nil; n++ {
@@ -174,6 +186,7 @@ func (f *syncFixture) startClients() {
 					time.Sleep(50 * time.Millisecond)
 					continue
 				}
+
 				f.mutex.Lock()
 				f.acknowledged[db] = append(f.acknowledged[db], n)
 				f.mutex.Unlock()
@@ -181,6 +194,7 @@ func (f *syncFixture) startClients() {
 			}
 		})
 	}
+
 	f.stopClients = func() {
 		cancel()
 		clients.Wait()
@@ -201,6 +215,7 @@ func (f *syncFixture) awaitWrites() {
 		}
 		return nil
 	}))
+
 	f.served(f.Running(), "ok", "degraded")
 }
 
@@ -210,25 +225,31 @@ func (f *syncFixture) verify() {
 	required := f.written()
 	var summary []string
 	isIntact := true
+
 	for _, db := range f.databases {
 		if result := f.query(db, db.check); result != "ok" {
 			f.t.Errorf("%s is corrupt: %s", db.name, result)
 			isIntact = false
 		}
+
 		present := map[string]bool{}
 		for n := range strings.FieldsSeq(f.query(db, db.list)) {
 			present[n] = true
 		}
+
 		lost := slices.DeleteFunc(slices.Clone(required[db]), func(n int) bool { return present[strconv.Itoa(n)] })
 		if len(lost) > 0 {
 			f.t.Errorf("%s %s: %d of %d, starting with %d", db.name, lostWrites, len(lost), len(required[db]), lost[0])
 			isIntact = false
 		}
+
 		summary = append(summary, fmt.Sprint(db.name, " ", len(required[db])))
 	}
+
 	if !isIntact {
 		f.t.FailNow()
 	}
+
 	f.t.Logf("%s: %s", noLoss, strings.Join(summary, ", "))
 }
 
@@ -246,10 +267,12 @@ func (f *syncFixture) checkImages() {
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != len(f.Cells) {
 		f.t.Fatalf("the replicas differ:\n%s", output)
 	}
+
 	f.stopClients()
 	for _, name := range []string{"db", "redis", "sqlite", "mariadb"} {
 		f.run(f.owner, 0, "delete", "stateful."+name)
 	}
+
 	for _, cell := range f.Cells {
 		f.wait("a clean file system on "+cell.Name, func(context.Context) error {
 			if mounts := cluster.MountsBelow(filepath.Join(f.owner.Directory, "mountd")); len(mounts) > 0 {
@@ -280,14 +303,17 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 	if !inPrivateMounts(t) {
 		return
 	}
+
 	seed, err := strconv.ParseUint(cmp.Or(os.Getenv("COLLOID_SYNC_SEED"), fmt.Sprint(time.Now().Unix())), 10, 64)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	t.Logf("COLLOID_SYNC_SEED=%d", seed)
 	f := startSyncDatabases(t)
 	f.random = rand.New(rand.NewPCG(seed, 0))
 	count := 0
+
 	for fault := range f.chooseFaults(os.Getenv("COLLOID_SYNC_FAULTS")) {
 		count++
 		f.survive(count, fault)
@@ -295,6 +321,7 @@ func TestSyncVolumeLosesNoAcknowledgedWrite(t *testing.T) {
 			f.verify()
 		}
 	}
+
 	f.verify()
 	f.checkImages()
 	t.Logf("survived %d faults", count)
@@ -309,6 +336,7 @@ func (f *syncFixture) chooseFaults(choice string) iter.Seq[syncFault] {
 	case choice == "" && testenv.IsSoak():
 		return f.randomFaults(func(done int) bool { return done < 200 })
 	}
+
 	var chosen []syncFault
 	for name := range strings.FieldsSeq(cmp.Or(choice, fullTierFaults)) {
 		i := slices.IndexFunc(syncFaults, func(fault syncFault) bool { return fault.name == name })
@@ -317,6 +345,7 @@ func (f *syncFixture) chooseFaults(choice string) iter.Seq[syncFault] {
 		}
 		chosen = append(chosen, syncFaults[i])
 	}
+
 	return slices.Values(chosen)
 }
 
@@ -326,6 +355,7 @@ func (f *syncFixture) randomFaults(more func(done int) bool) iter.Seq[syncFault]
 	for _, fault := range syncFaults {
 		deck = append(deck, slices.Repeat([]syncFault{fault}, fault.weight)...)
 	}
+
 	return func(yield func(syncFault) bool) {
 		for done := 0; more(done); done++ {
 			if done%len(deck) == 0 {
@@ -350,6 +380,7 @@ func TestSyncVolumeLosesWritesWithoutFdatasync(t *testing.T) {
 	if bytes.Contains(output, []byte("--- SKIP")) {
 		t.Skipf("%s", output)
 	}
+
 	losses := regexp.MustCompile(`\w+ `+lostWrites+`.*`).FindAll(output, -1)
 	lastLostFlush := bytes.LastIndex(output, []byte(lostFlush))
 	switch {

@@ -100,6 +100,7 @@ func (f *volumeFixture) awaitOutput(cell *cluster.Cell, want string, arguments .
 		}
 		return nil
 	})
+
 	return output
 }
 
@@ -117,11 +118,13 @@ func TestVolumeFailover(t *testing.T) {
 		_, err := old.SignalProgram(name, unix.SIGSTOP)
 		f.must(err)
 	}
+
 	f.must(os.WriteFile(old.VolumePath("db-0", "live/data/count"), []byte("....."), 0))
 	f.served(f.others(), "degraded")
 	if _, err := old.Count(t.Context(), http.MethodGet, f.port); err == nil {
 		t.Fatal("the old owner still serves")
 	}
+
 	f.expectCount(3)
 	f.awaitOutput(f.owner, "lost any writes between", "volumes")
 	f.run(f.owner, 3, "status")
@@ -188,12 +191,14 @@ func TestVolumeCommands(t *testing.T) {
 		_, err := os.Stat(chunkPath(f.others()[0], "....."))
 		return err
 	})
+
 	f.wait("volumed to restart", func(context.Context) error {
 		if fmt.Sprint(f.owner.Running("volumed")) == stopped {
 			return errors.New("it is still running")
 		}
 		return nil
 	})
+
 	f.awaitOutput(f.owner, "committed", "volume", "snapshot", "db")
 
 	flip := func(cell *cluster.Cell) {
@@ -227,6 +232,7 @@ func TestVolumeCommands(t *testing.T) {
 
 func TestVolumeOfModule(t *testing.T) {
 	testenv.Full(t)
+
 	// Not parallel: compiling the module needs the CPUs, and has a timeout.
 	f := &volumeFixture{fixture: start(t, 2)}
 	module, err := os.ReadFile(f.Program("hello.wasm"))
@@ -248,11 +254,13 @@ func TestVolumesWithoutRoot(t *testing.T) {
 	needRoot(t, "without it, the other tests cover this")
 	t.Parallel()
 	directory, err := programs()
+
 	self, failure := os.Open(os.Args[0])
 	if err := errors.Join(err, failure, os.Chmod(directory, 0o755)); err != nil {
 		t.Fatal(err)
 	}
 	defer self.Close()
+
 	command := exec.CommandContext(t.Context(), "unshare", "--net", "sh", "-ec", `ip link set lo up
 		copy=$(mktemp); trap 'rm "$copy"' EXIT; cat >"$copy"; chmod 755 "$copy"
 		setpriv --reuid 65534 --regid 65534 --clear-groups "$copy" -test.run '^TestVolume(Failover|OfModule)$'`)

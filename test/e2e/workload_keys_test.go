@@ -45,13 +45,16 @@ func (f *fixture) awaitReadyCount(key string, n int) (ready []api.InstanceInfo) 
 		if err != nil {
 			return err
 		}
+
 		w, err := workloadOf(status, key)
 		ready = slices.DeleteFunc(slices.Clone(w.Instances), func(i api.InstanceInfo) bool { return i.State != "ready" })
 		if err == nil && len(ready) != n {
 			err = fmt.Errorf("%+v", w)
 		}
+
 		return err
 	})
+
 	return ready
 }
 
@@ -88,16 +91,19 @@ func TestContainerKeysTakeEffect(t *testing.T) {
 	if err := errors.Join(os.Chown(bound, 1000, 1000), os.WriteFile(bound+"/secret", []byte("of root\n"), 0o600)); err != nil {
 		t.Fatal(err)
 	}
+
 	c.push("web:1", "one", nil)
 	text := ""
 	for n, test := range containerKeyCases {
 		text += fmt.Sprintf("stateful k%d { image %s; command sh -c; args '%s; sleep 999'; %s }\n", n, c.in("web:1"),
 			test[1], test[0])
 	}
+
 	c.run(c.Cells[0], 0, "apply", "-f", c.file(text))
 	for n, test := range containerKeyCases {
 		c.awaitOutput(fmt.Sprint("logs --tail 9 k", n), test[2]+"\n")
 	}
+
 	for name, want := range map[string]uint32{"app": 1000, "squashed": 65534, "root": 0} {
 		var stat syscall.Stat_t
 		if err := syscall.Stat(filepath.Join(bound, name), &stat); err != nil || stat.Uid != want {
@@ -114,27 +120,32 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 		config.Volumes = map[string]struct{}{"/data": {}}
 		config.Healthcheck = &v1.HealthConfig{Test: []string{"CMD-SHELL", `echo tried $WORD; test -e /tmp/$WORD.ok`}}
 	})
+
 	first := c.Cells[0]
 	file := func(script, deadline string) string {
 		return c.file(fmt.Sprintf(`spread slow { image %s; health exec false start_period=1h }
 			spread web { image %[1]s; secret WORD from literal sesame; command sh -c '%s'
 			stop_signal SIGUSR1; stop_grace 1h; update rollback=true deadline=%s }`, c.in("web:1"), script, deadline))
 	}
+
 	const serve = `trap "echo signalled; exit" USR1; while sleep 0.1; do :; done`
 	result, err := first.Run(t.Context(), "apply", "-f", file(serve, "2m"))
 	if err != nil || !strings.Contains(result.Errors, `keeps data in "/data"`) {
 		t.Fatalf("no warning about the image's volume: %+v, %v", result, err)
 	}
+
 	c.awaitOutput("status -o json", "exit code 1: tried ***")
 	got := c.run(first, 0, "exec", "-u", "app", "-e", "A=b", "web/0", "--", "sh", "-c",
 		"touch /tmp/sesame.ok; echo $(id -u) $A $WORD $HOME")
 	if got != "1000 b sesame /home/app\n" {
 		t.Errorf("exec printed %q", got)
 	}
+
 	c.awaitReadyCount(web, 1)
 	c.fails(first, 1, "no previous log", "logs", "--previous", "web")
 	c.run(first, 0, "apply", "-f", file("touch /tmp/sesame.ok; "+serve, "2m"))
 	c.awaitOutput("logs --previous web", "signalled")
+
 	c.wait("a revision to roll back to", func(ctx context.Context) error {
 		status, err := first.Status(ctx)
 		if err == nil && !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return w.Good }) {
@@ -142,6 +153,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 		}
 		return err
 	})
+
 	c.run(first, 0, "apply", "-f", file("echo bad update; exit 1", "5s"))
 	c.awaitOutput("logs --previous web", "bad update")
 	if result, _ := first.Run(t.Context(), "status", "-o", "json"); strings.Contains(result.Output, "exec false") {
@@ -155,6 +167,7 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 		Policy: func(*cluster.Cluster, int) (string, error) {
 			return "cpu 1000m\nprocess /bin/sleep { sha256 any; args any }\n", nil
 		}})
+
 	apply := func(name, keys string) {
 		f.run(f.Cells[0], 0, "apply", "-f", f.file("spread "+name+" { process /bin/sleep; args 999; "+keys+" }"))
 	}
@@ -164,9 +177,11 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 	apply("double", "replicas 2; oversubscribe true; constraint zone=a; arch "+runtime.GOARCH)
 	apply("low", "cpu 600m; stop_signal CONT; stop_grace 1s")
 	f.awaitReadyCount("spread.low", 1)
+
 	for _, name := range []string{"a", "b", "c"} {
 		apply(name, "cpu 600m")
 	}
+
 	apply("high", "cpu 600m; priority 1")
 	f.awaitReadyCount("spread.high", 0)
 	apply("low", "cpu 600m; stop_signal CONT; stop_grace 1s; replicas 0") // the highest priority gets the room
@@ -174,18 +189,22 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 	if log, _ := os.ReadFile(filepath.Join(f.Cells[0].Directory, "runnerd", "audit.log")); !bytes.Contains(log, []byte("grace 1s")) {
 		t.Errorf("the stopped instance did not get its grace period:\n%s", log)
 	}
+
 	for name, n := range map[string]int{"elsewhere": 0, "foreign": 0, "single": 1, "double": 2, "low": 0} {
 		f.awaitReadyCount("spread."+name, n)
 	}
+
 	status, err := f.Cells[0].Status(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	f.run(f.Cells[0], 0, "cells", "label", status.Cell.ID, "zone=b", "disk=ssd")
 	f.awaitReadyCount("spread.elsewhere", 1)
 	if got := f.run(f.Cells[0], 0, "cells", "label", status.Cell.ID); got != "disk=ssd\nzone=b\n" {
 		t.Errorf("the labels are %q", got)
 	}
+
 	f.fails(f.Cells[0], 2, "only to containers", "apply", "-f", f.file("spread x { process /bin/sleep; disk 1gb }"))
 }
 
@@ -195,10 +214,12 @@ func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
 	needRoot(t, "each cell needs its own network")
 	module := filepath.Join(t.TempDir(), "server.wasm")
 	build := exec.Command("go", "build", "-o", module, "../../examples/wasm-server")
+
 	build.Env = append(os.Environ(), "GOOS=wasip1", "GOARCH=wasm")
 	if output, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
 	digest := func(path string) [32]byte {
 		content, err := os.ReadFile(path)
 		if err != nil {
@@ -206,33 +227,39 @@ func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
 		}
 		return sha256.Sum256(content)
 	}
+
 	f := startWith(t, cluster.Options{Cells: 2, Policy: func(_ *cluster.Cluster, cell int) (string, error) {
 		if cell == 0 { // only loads the files
 			return "wasm { url none }\nprocess /absent/sleep { sha256 any; args any }\n", nil
 		}
 		return fmt.Sprintf("wasm { url any }\nprocess /absent/sleep { sha256 %x; args any }\n", digest("/bin/sleep")), nil
 	}})
+
 	f.run(f.Cells[0], 0, "image", "load", module)
 	f.run(f.Cells[0], 0, "image", "load", "/bin/sleep")
 	f.run(f.Cells[1], 0, "apply", "-f", f.file(fmt.Sprintf(`
 		spread sleeper { process /absent/sleep; sha256 %x; args 999; replicas 2 }
 		wasm server { module file:///absent.wasm; sha256 %x; port 8080; health http 8080 /; mem 512mb
 			secret NAME from literal you; capabilities env,clock,random,stdio }`, digest("/bin/sleep"), digest(module))))
+
 	f.awaitReadyCount("wasm.server", 1)
 	if ready := f.awaitReadyCount("spread.sleeper", 1); ready[0].Cell != f.id(f.Cells[1]) {
 		t.Error("the executable runs on the host whose policy does not list its digest")
 	}
+
 	address := netip.AddrPortFrom(f.Cells[1].Address, 8080).String()
 	idle, err := f.Dial(t.Context(), "tcp", address) // must not block other connections
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer idle.Close()
+
 	for range 20 {
 		response, err := f.HTTP(time.Minute).Get("http://" + address)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		body, _ := io.ReadAll(response.Body)
 		response.Body.Close()
 		if string(body) != "hello you\n" {

@@ -25,6 +25,7 @@ func main() {
 			err = report(os.Stdout, entries, found)
 		}
 	}
+
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "invariants:", err)
 		os.Exit(1)
@@ -49,6 +50,7 @@ func parse(text string) ([]entry, error) {
 		if len(fields) == 0 {
 			continue
 		}
+
 		e := entry{id: fields[0]}
 		switch {
 		case !idForm.MatchString(e.id):
@@ -62,9 +64,11 @@ func parse(text string) ([]entry, error) {
 		default:
 			return nil, fmt.Errorf("list.txt:%d: want: ID landed, or: ID later: REASON", number+1)
 		}
+
 		seen[e.id] = true
 		entries = append(entries, e)
 	}
+
 	return entries, nil
 }
 
@@ -78,6 +82,7 @@ func ids(form *regexp.Regexp, text string) []string {
 			list = append(list, m[1]+"-"+m[2])
 		}
 	}
+
 	return list
 }
 
@@ -107,14 +112,17 @@ func report(out io.Writer, entries []entry, found map[string][]string) error {
 			fmt.Fprintf(out, "%-9s later: %s\n", e.id, e.reason)
 		}
 	}
+
 	for id := range found {
 		if !listed[id] {
 			missing = append(missing, id+" (not in list.txt)")
 		}
 	}
+
 	slices.Sort(missing)
 	if len(missing) > 0 {
 		return fmt.Errorf("no test covers %s", strings.Join(missing, ", "))
 	}
+
 	return nil
 }

@@ -14,6 +14,7 @@ func TestLandedInvariantsHaveTests(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	found, err := scan(os.DirFS("../.."))
 	if err != nil {
 		t.Fatal(err)
@@ -28,6 +29,7 @@ func TestScanFindsTestsAndScenarios(t *testing.T) {
 	test := func(ids, body string) string {
 		return "// Covers: " + ids + ".\nfunc TestCase(t *testing.T) {" + body + "}\n"
 	}
+
 	found, err := scan(fstest.MapFS{
 		"a/x_test.go": {Data: []byte("package a\n" + test("F57, F58", " check(t) ") +
 			test("SAFE-1", "\n\tt.Run(\"a\", f)\n") + "// Covers: F59.\nfunc FuzzCase(f *testing.F) { f.Fuzz(g) }\n" +
@@ -49,6 +51,7 @@ func TestScanFindsTestsAndScenarios(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	want := []string{"AVAIL-2", "F46", "F57", "F58", "F59", "F60", "F61", "F62", "SAFE-1"}
 	if got := slices.Sorted(maps.Keys(found)); !slices.Equal(got, want) {
 		t.Errorf("%v are held, want %v", got, want)
@@ -63,6 +66,7 @@ func TestReportListsUncoveredIDs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	err = report(&strings.Builder{}, entries, map[string][]string{"F1": {"a"}, "F3": {"b"}})
 	if err == nil || !strings.Contains(err.Error(), "SAFE-1") || !strings.Contains(err.Error(), "F3") ||
 		strings.Contains(err.Error(), "F2") {

@@ -42,8 +42,10 @@ func scan(tree fs.FS) (map[string][]string, error) {
 				}
 			})
 		}
+
 		return nil
 	})
+
 	return found, err
 }
 
@@ -56,6 +58,7 @@ func tests(tree fs.FS, path string, each func(name, doc string)) error {
 	if err != nil {
 		return err
 	}
+
 	file, err := parser.ParseFile(token.NewFileSet(), path, raw, parser.SkipObjectResolution|parser.ParseComments)
 	if err != nil {
 		return err
@@ -63,6 +66,7 @@ func tests(tree fs.FS, path string, each func(name, doc string)) error {
 	if !built(file) {
 		return nil
 	}
+
 	for _, declaration := range file.Decls {
 		f, ok := declaration.(*ast.FuncDecl)
 		isTest := ok && f.Recv == nil && testName.MatchString(f.Name.Name)
@@ -70,6 +74,7 @@ func tests(tree fs.FS, path string, each func(name, doc string)) error {
 			each(f.Name.Name, f.Doc.Text())
 		}
 	}
+
 	return nil
 }
 
@@ -79,6 +84,7 @@ func built(file *ast.File) bool {
 		if group.Pos() > file.Package {
 			break
 		}
+
 		for _, comment := range group.List {
 			if !constraint.IsGoBuild(comment.Text) {
 				continue
@@ -87,6 +93,7 @@ func built(file *ast.File) bool {
 			return err == nil && (expression.Eval(tagsOf("amd64")) || expression.Eval(tagsOf("arm64")))
 		}
 	}
+
 	return true
 }
 
@@ -105,11 +112,13 @@ func runs(f *ast.FuncDecl) bool {
 	if f.Body == nil || len(f.Body.List) == 0 || f.Type.Params.NumFields() != 1 {
 		return false
 	}
+
 	calls := false
 	for i, statement := range f.Body.List {
 		if leaves(statement) {
 			return calls && i > 0
 		}
+
 		ast.Inspect(statement, func(node ast.Node) bool {
 			call, ok := node.(*ast.CallExpr)
 			if ok && !isAbout(call, "Helper", "Parallel", "Log", "Logf") {
@@ -118,6 +127,7 @@ func runs(f *ast.FuncDecl) bool {
 			return true
 		})
 	}
+
 	return calls
 }
 
@@ -149,10 +159,12 @@ func lines(tree fs.FS, path string, each func(line string)) error {
 		return err
 	}
 	defer file.Close()
+
 	scanner := bufio.NewScanner(file)
 	scanner.Buffer(nil, 1<<20)
 	for scanner.Scan() {
 		each(scanner.Text())
 	}
+
 	return scanner.Err()
 }

@@ -51,6 +51,7 @@ func (w *World) Apply(f Fault) {
 	if lacksNode || lacksOther {
 		return // the machine does not exist in the shrunk scenario
 	}
+
 	w.Tracef("* %s", f)
 	switch f.Verb {
 	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
@@ -59,6 +60,7 @@ func (w *World) Apply(f Fault) {
 			w.faultsEnd = max(w.faultsEnd, w.now+f.For)
 		}
 	}
+
 	switch f.Verb {
 	case NetworkFaults, Partition, Cut, Deaf:
 		w.applyNetwork(f, n, other)
@@ -100,12 +102,14 @@ func (w *World) reboot(n *Node, d time.Duration) {
 	if n.router == nil {
 		return
 	}
+
 	set := func(down bool) {
 		n.setRouters(down)
 		for _, other := range w.nodes {
 			w.disturb(other)
 		}
 	}
+
 	set(true)
 	w.After(d, func() { set(false) })
 }
@@ -129,6 +133,7 @@ func (w *World) applyNetwork(f Fault, n, other *Node) {
 			}
 			return 0
 		})
+
 		w.network.parted = epoch
 		w.After(f.For, func() {
 			if w.network.parted == epoch {
@@ -146,6 +151,7 @@ func (w *World) applyNetwork(f Fault, n, other *Node) {
 				others = append(others, from)
 			}
 		}
+
 		w.After(f.For, func() {
 			for _, from := range others {
 				w.Mend(from, n)
@@ -160,15 +166,18 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 	if f.Verb == Clone {
 		victim = other
 	}
+
 	nothingToRestore := f.Verb == Restore && n.backup == nil
 	if victim.reserved || nothingToRestore {
 		return
 	}
+
 	victim.reserved = true
 	boot := func() {
 		victim.reserved = false
 		victim.Boot()
 	}
+
 	switch f.Verb {
 	case Crash:
 		n.PowerOff()
@@ -179,6 +188,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 		n.outside = true
 		n.PowerOff()
 		n.Wipe()
+
 		boot = func() {
 			n.reserved = false
 			n.Boot()
@@ -204,6 +214,7 @@ func (w *World) applyDown(f Fault, n, other *Node) {
 		w.starve(n, w.now+f.For)
 		return
 	}
+
 	w.After(f.For, boot)
 }
 
@@ -215,6 +226,7 @@ func (w *World) starve(n *Node, until time.Duration) {
 		w.disturb(n)
 		return
 	}
+
 	n.starved = true
 	n.Pause()
 	w.After(100*time.Millisecond+time.Duration(w.random.Int64N(int64(1400*time.Millisecond))), func() {
@@ -230,9 +242,11 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		w.rejoin(fresh)
 		return
 	}
+
 	if n.cell == nil || n.paused {
 		return
 	}
+
 	switch f.Verb {
 	case Write:
 		n.specify(&f, func(value []byte) { n.Set(f.Key, value, api.ExpectAny, nil) })
@@ -261,6 +275,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		if n.reserved {
 			return
 		}
+
 		n.reserved = true
 		w.disturb(n)
 		w.losing(n, 0)
@@ -268,6 +283,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 		if f.Abandon {
 			payload, n.abandoned = append(payload, 2), true
 		}
+
 		n.Command(cell.Request{Code: api.CodeLeave, Payload: payload}, func(r cell.Response) {
 			w.Tracef("n%d leave: %d %s", n.Index, r.Status, r.Text)
 			n.outside = n.outside || r.Status == api.OK
@@ -275,6 +291,7 @@ func (w *World) applyOperator(f Fault, n, other *Node) {
 				w.After(time.Second, func() { w.rejoin(n) })
 			}
 		})
+
 		w.After(f.For+25*time.Second, func() {
 			n.reserved = false
 			w.rejoin(n)
@@ -303,6 +320,7 @@ func (w *World) rejoin(n *Node) {
 	if n.cell == nil || n.cell.ClusterID() == w.cluster || n.joining {
 		return
 	}
+
 	var seeds []*Node
 	for _, m := range w.nodes {
 		if n.NAT == Blocked && m != w.nodes[0] {
@@ -312,16 +330,19 @@ func (w *World) rejoin(n *Node) {
 			seeds = append(seeds, m)
 		}
 	}
+
 	again := func() {
 		n.joining = false
 		w.rejoin(n)
 	}
+
 	n.joining = true
 	run := n.run
 	if len(seeds) == 0 || n.paused {
 		w.After(time.Second, again)
 		return
 	}
+
 	n.connect(seeds[w.random.IntN(len(seeds))], true, func(cell.Response) {
 		if n.run == run {
 			w.After(time.Second, again)
@@ -343,6 +364,7 @@ func (w *World) spoof(n *Node, d time.Duration) {
 	seen := make(map[byte][]byte)
 	order := []byte{}
 	previous := w.network.tap
+
 	w.network.tap = func(from, to *Node, datagram []byte) {
 		if previous != nil {
 			previous(from, to, datagram)
@@ -350,24 +372,30 @@ func (w *World) spoof(n *Node, d time.Duration) {
 		if to != n || w.now >= until {
 			return
 		}
+
 		kind := datagram[1]
 		if seen[kind] == nil {
 			order = append(order, kind)
 		}
+
 		seen[kind] = append(seen[kind][:0], datagram...)
 	}
+
 	var shoot func()
 	number := 0
 	shoot = func() {
 		if w.now >= until || w.faultFree {
 			return
 		}
+
 		for _, kind := range order {
 			number++
 			source := netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 0, 2, byte(number % 8)}), uint16(1024+number%3))
 			w.Inject(source, n, seen[kind])
 		}
+
 		w.After(50*time.Millisecond, shoot)
 	}
+
 	w.After(time.Second, shoot)
 }

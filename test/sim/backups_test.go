@@ -18,6 +18,7 @@ func TestOneBackupUnitWorksAtATime(t *testing.T) {
 	raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/a"})
 	w.Node(0).Set("spread.a", raw, api.ExpectAny, func(cell.Response) {})
 	states := map[int]string{0: api.BackupWaiting, 1: api.BackupWaiting, 2: api.BackupWaiting}
+
 	// step lets the units report for a while. One that gets its turn begins, and never finishes.
 	step := func(d time.Duration) (running []int) {
 		for range d / time.Second {
@@ -25,6 +26,7 @@ func TestOneBackupUnitWorksAtATime(t *testing.T) {
 				if states[i] == "" {
 					continue
 				}
+
 				payload, _ := json.Marshal(api.BackupHost{Destination: "/b", State: states[i], Overdue: time.Unix(1, 0)})
 				w.Node(i).Command(cell.Request{Code: api.CodeBackupSync, Payload: payload}, func(r cell.Response) {
 					var turn api.BackupTurn
@@ -33,18 +35,23 @@ func TestOneBackupUnitWorksAtATime(t *testing.T) {
 					}
 				})
 			}
+
 			run(t, w, time.Second)
 		}
+
 		for i, state := range states {
 			if state == api.BackupRunning {
 				running = append(running, i)
 			}
 		}
+
 		if len(running) != 1 {
 			t.Fatalf("the units are %v, want one running", states)
 		}
+
 		return running
 	}
+
 	silent := step(10 * time.Second)[0]
 	delete(states, silent)
 	dead := step(30 * time.Second)[0]

@@ -39,6 +39,7 @@ func TestAnyCellMayFail(t *testing.T) {
 			stored := false
 			key := fmt.Sprintf("spread.w%d", i)
 			other.Set(key, Spec(2, "/bin/a"), api.ExpectAbsent, func(r cell.Response) { stored = r.Status == api.OK })
+
 			until(t, w, 20*time.Second, key+" runs twice", func() bool {
 				count := 0
 				for _, n := range w.Nodes() {
@@ -48,8 +49,10 @@ func TestAnyCellMayFail(t *testing.T) {
 						}
 					}
 				}
+
 				return stored && count == 2
 			})
+
 			dead.Boot()
 			run(t, w, 30*time.Second)
 		}
@@ -100,6 +103,7 @@ func TestEveryCellAnswersAlone(t *testing.T) {
 		w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(1, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 50*time.Millisecond)
 	}
+
 	run(t, w, 5*time.Second)
 	for _, n := range w.Nodes() {
 		w.Isolate(n)
@@ -123,6 +127,7 @@ func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 	if long() {
 		virtual = 24 * time.Hour
 	}
+
 	w := form(t, Options{Seed: 1, Cells: 100, Network: NetworkOptions{Loss: 0.05}})
 	deaths := countDeaths(w)
 	begin := time.Now()
@@ -141,6 +146,7 @@ func TestCrashIsKnownEverywhere(t *testing.T) {
 	if long() {
 		crashes = 300
 	}
+
 	w := form(t, Options{Seed: 2, Cells: 30, Network: NetworkOptions{Loss: 0.05}})
 	run(t, w, 30*time.Second)
 	var times []time.Duration
@@ -155,9 +161,11 @@ func TestCrashIsKnownEverywhere(t *testing.T) {
 			}
 			return true
 		}))
+
 		victim.Boot()
 		run(t, w, 11*time.Minute) // avoid flap damping
 	}
+
 	slices.Sort(times)
 	p99 := times[(len(times)*99+99)/100-1]
 	t.Logf("%d crashes: median %v, 99 %% within %v, all within %v", crashes, times[len(times)/2], p99, times[len(times)-1])
@@ -183,12 +191,14 @@ func TestStarvedCellsCauseNoFalseDeaths(t *testing.T) {
 	if long() {
 		virtual = 6 * time.Hour
 	}
+
 	w := form(t, Options{Seed: 3, Cells: 30, Network: NetworkOptions{Loss: 0.01}})
 	deaths := countDeaths(w)
 	run(t, w, 15*time.Second)
 	for i := range 3 {
 		w.starve(w.Node(i*10), w.now+virtual)
 	}
+
 	run(t, w, virtual)
 	if len(*deaths) != 0 {
 		t.Fatalf("declared dead: %v", *deaths)

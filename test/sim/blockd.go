@@ -99,6 +99,7 @@ func (b *blockd) desire(d *blockpb.Desired) bool {
 	if b.run != b.node.run {
 		return false
 	}
+
 	i := slices.IndexFunc(b.replicas, func(r *blockReplica) bool { return r.group == d.Group })
 	switch {
 	case i >= 0:
@@ -106,6 +107,7 @@ func (b *blockd) desire(d *blockpb.Desired) bool {
 	case d.Action == blockpb.Action_ACTION_CREATE || d.Action == blockpb.Action_ACTION_JOIN:
 		b.replicas = append(b.replicas, b.create(d))
 	}
+
 	return true
 }
 
@@ -122,6 +124,7 @@ func (b *blockd) create(d *blockpb.Desired) *blockReplica {
 	if err := store.Create(r.files, r.identity, state); err != nil {
 		w.fail("VOLUME", "n%d cannot create %s: %w", b.node.Index, d.Group, err)
 	}
+
 	return r
 }
 
@@ -135,12 +138,14 @@ func (b *blockd) open(r *blockReplica) {
 			}
 		})
 	}
+
 	send := func(m *replica.Message) bool { return b.send(r, m) }
 	process, err := replica.Open(replica.Config{Files: r.files, Now: w.Now, Send: send, Background: background})
 	if err != nil {
 		w.fail("VOLUME", "n%d cannot open %s: %w", b.node.Index, r.group, err)
 		return
 	}
+
 	r.process = process
 }
 
@@ -155,11 +160,13 @@ func (b *blockd) send(from *blockReplica, m *replica.Message) bool {
 	if err != nil || !from.hasPeer(m.To) {
 		return false
 	}
+
 	for _, n := range w.nodes {
 		for _, to := range n.blockd.replicas {
 			if to.identity.Replica != m.To || !w.Connected(b.node, n) {
 				continue
 			}
+
 			w.After(w.network.options.DelayMin, func() {
 				if received, err := replica.DecodeMessage(raw); err == nil && to.process != nil && to.hasPeer(m.From) {
 					received.From = m.From
@@ -169,6 +176,7 @@ func (b *blockd) send(from *blockReplica, m *replica.Message) bool {
 			})
 		}
 	}
+
 	return true
 }
 
@@ -178,10 +186,12 @@ func (b *blockd) step() {
 	if b.down {
 		return
 	}
+
 	isConnecting := n.cell != nil && !n.paused && b.run != n.run
 	if isConnecting {
 		b.run = n.run
 	}
+
 	for _, r := range slices.Clone(b.replicas) {
 		if r.process == nil {
 			b.open(r)
@@ -194,6 +204,7 @@ func (b *blockd) step() {
 			b.tell(func(c *synchronous.Controller) { c.HelperStatus(status) })
 		}
 	}
+
 	if isConnecting {
 		b.tell(func(c *synchronous.Controller) { c.HelperListed(&blockpb.Host{Port: 1}) })
 	}
@@ -205,18 +216,22 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 	if want.GetVolume() != r.identity.Volume {
 		want = nil
 	}
+
 	if want.GetAction() == blockpb.Action_ACTION_DELETE {
 		r.process = nil
 		b.replicas = slices.DeleteFunc(b.replicas, func(other *blockReplica) bool { return other == r })
 		return &blockpb.Status{Group: r.group, Absent: true}
 	}
+
 	if want != nil {
 		r.peers = want.Peers
 	}
+
 	var members []store.Member
 	for _, m := range want.GetMembers() {
 		members = append(members, store.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter})
 	}
+
 	process.SetMembers(members)
 	process.Tick()
 	if want.GetCampaign() {
@@ -225,11 +240,13 @@ func (b *blockd) drive(r *blockReplica) *blockpb.Status {
 	if to := want.GetTransfer(); to != 0 {
 		process.Transfer(to)
 	}
+
 	process.Scrub(want.GetScrub())
 	isServing := b.driveMount(r, want)
 	if err := process.Err(); err != nil {
 		b.node.world.fail("VOLUME", "the replica of %s on n%d has stopped: %w", r.group, b.node.Index, err)
 	}
+
 	status := r.describe(process.Status())
 	status.Serving = isServing
 	return status
@@ -251,6 +268,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 		r.mount = &blockMount{device: r.process.Attach(w.random.Uint64()|1, make([]byte, replica.StageSize(deviceLog)))}
 		return false
 	}
+
 	m.users = slices.DeleteFunc(m.users, func(i *instance) bool { return n.host.instances[i.id] != i || !i.holds() })
 	isClosing := want != nil && !want.Mount
 	if m.device.Deposed() || (isClosing && len(m.users) == 0) {
@@ -258,6 +276,7 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 		r.mount = nil
 		return false
 	}
+
 	if m.device.Ready() != nil || status.Lease <= w.now {
 		return false
 	}
@@ -265,15 +284,18 @@ func (b *blockd) driveMount(r *blockReplica, want *blockpb.Desired) bool {
 		r.process.MarkFormatted()
 		return false
 	}
+
 	for _, i := range n.host.sorted() {
 		isNew := i.holds() && !slices.Contains(m.users, i)
 		if isNew && !isClosing && i.runs.VolumeGroup(i.key, i.id.Slot) == r.group {
 			m.users = append(m.users, i)
 		}
 	}
+
 	if len(m.users) > 0 {
 		b.increment(r)
 	}
+
 	return !isClosing
 }
 
@@ -284,15 +306,18 @@ func (b *blockd) increment(r *blockReplica) {
 	if m.written != 0 && m.device.Flushed(m.ticket) != nil {
 		return
 	}
+
 	if m.written != 0 {
 		history.acknowledged = max(history.acknowledged, m.written)
 		history.at = w.now
 		m.written = 0
 	}
+
 	var sector [8]byte
 	if m.device.Read(sector[:], 0) != nil {
 		return
 	}
+
 	w.examined("VOLUME")
 	counter := binary.LittleEndian.Uint64(sector[:])
 	if counter < history.acknowledged {
@@ -320,9 +345,11 @@ func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
 		status.LastTerm = s.LastTerm
 		status.LastIndex = s.LastIndex
 	}
+
 	if s.Scrub.Index != 0 {
 		status.Scrub = &blockpb.Scrub{Index: s.Scrub.Index, Sum: s.Scrub.Sum}
 	}
+
 	for i, m := range s.State.Members {
 		member := &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter}
 		if s.Leading {
@@ -331,5 +358,6 @@ func (r *blockReplica) describe(s replica.Status) *blockpb.Status {
 		}
 		status.Members = append(status.Members, member)
 	}
+
 	return status
 }

@@ -15,6 +15,7 @@ func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 	if long() {
 		count = 40
 	}
+
 	for name, networkFault := range map[string]NetworkOptions{
 		"near":  {},
 		"far":   {DelayMin: 40 * time.Millisecond, DelayMax: 150 * time.Millisecond},
@@ -39,10 +40,12 @@ func TestBlockedCellJoinsALargeCluster(t *testing.T) {
 				back = append(back, until(t, w, time.Minute, "the blocked cell to be active again",
 					func() bool { return n.cell.Phase() == cell.Active }))
 			}
+
 			slices.Sort(joined)
 			slices.Sort(back)
 			t.Logf("joined after %v, at most %v; back after %v, at most %v", joined[len(joined)/2], joined[len(joined)-1],
 				back[len(back)/2], back[len(back)-1])
+
 			// A booting cell probes its only reachable peer about every 4 s, so each lost probe adds that much.
 			if joined[len(joined)-1] > 10*time.Second || back[len(back)/2] > 10*time.Second || back[len(back)-1] > 20*time.Second ||
 				networkFault.Loss == 0 && back[len(back)-1] > 10*time.Second {

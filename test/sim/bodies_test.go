@@ -20,16 +20,19 @@ func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id blobs.ID)
 	e := &workload.Environment{Files: []workload.File{{Path: "/f", Content: make([]byte, size)}}}
 	w.Node(0).Environment("spread.web", e, store, func(digest [32]byte) { id = blobs.ID{Workload: "web", Digest: digest} })
 	until(t, w, time.Minute, "the digest", func() bool { return id != blobs.ID{} })
+
 	holds := func(n *Node) bool { return n.disk.bodies[id] != nil }
 	if store && (!holds(w.Node(0)) || !slices.ContainsFunc(w.Nodes()[1:], holds)) {
 		t.Fatal("the body was acknowledged before two disks held it")
 	}
+
 	raw, err := workload.Encode(&workload.Spec{
 		Runtime: workload.RuntimeProcess, Replicas: 3, Image: "/bin/a", EnvironmentDigest: id.Digest,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 	run(t, w, time.Second)
 	return id
@@ -40,9 +43,11 @@ func TestBodySurvivesItsWriterAndCorruption(t *testing.T) {
 	run(t, w, 15*time.Second)
 	id := applyWithFile(t, w, true)
 	run(t, w, 30*time.Minute)
+
 	for _, n := range w.Nodes() {
 		n.PowerOff()
 	}
+
 	w.Node(1).disk.bodies[id] = []byte("corrupt")
 	w.Node(1).Boot()
 	w.Node(2).Boot()

@@ -19,6 +19,7 @@ func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 			w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 30*time.Second) // let the cells save snapshots
 			w.Node(2).Set("spread.web", spec(t, 1, "/bin/b"), api.ExpectAny, nil)
+
 			until(t, w, 5*time.Second, "all know of the second write", func() bool {
 				for _, n := range w.Nodes() {
 					if _, seen := value(n, "spread.web"); seen != string(spec(t, 1, "/bin/b")) {
@@ -27,27 +28,33 @@ func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 				}
 				return true
 			})
+
 			for _, n := range w.Nodes() {
 				n.PowerOff()
 			}
+
 			for _, n := range w.Nodes()[:2] {
 				n.Boot()
 			}
+
 			w.After(3*time.Second, func() {
 				if comes {
 					w.Node(2).Boot()
 				}
 			})
+
 			author := w.Node(0)
 			took := until(t, w, 15*time.Second, "active again", func() bool { return author.cell.Phase() == cell.Active })
 			if _, seen := value(author, "spread.web"); comes && seen != string(spec(t, 1, "/bin/b")) {
 				t.Errorf("seed %d: n0 is active %v after its start and knows nothing of the last write", seed, took)
 			}
+
 			author.Set("spread.web", spec(t, 1, "/bin/c"), api.ExpectAny, func(r cell.Response) {
 				if r.Status != api.OK {
 					t.Errorf("seed %d: write refused: %s", seed, r.Text)
 				}
 			})
+
 			run(t, w, 30*time.Second)
 			if found := w.conflicts(); comes && len(found) > 0 {
 				t.Errorf("seed %d: %v in CONFLICT", seed, found)
@@ -64,15 +71,18 @@ func TestCellThatLeavesWhileBootingVouchesForNothing(t *testing.T) {
 		for _, n := range w.Nodes() {
 			n.PowerOff()
 		}
+
 		staying := w.Node(0)
 		leaving := w.Node(1)
 		staying.Boot()
 		leaving.Boot()
+
 		leaving.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
 			if r.Status != api.OK {
 				t.Errorf("seed %d: leave refused: %s", seed, r.Text)
 			}
 		})
+
 		run(t, w, 3*time.Second)
 		if staying.cell.Phase() != cell.Booting {
 			t.Errorf("seed %d: n0 did not wait for n2", seed)

@@ -36,6 +36,7 @@ func (b *bpfd) configure(n *bpfpb.Network) {
 			}
 		})
 	}
+
 	b.applied = n
 }
 

@@ -28,6 +28,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 	if spec.MemoryMiB > 0 || len(spec.Ports) > 0 {
 		w.examined("CAPACITY")
 	}
+
 	// A machine's labels and runtimes take effect once its cell has published them.
 	published := n.cell.Phase() == cell.Active && w.now-n.booted > 10*time.Second
 	if ok, why := n.offers(spec); !ok && why != "policy" && published {
@@ -36,6 +37,7 @@ func overcommits(w *World, n *Node, action reconcile.Action) error {
 	if err := n.room(spec, func(i *instance) bool { return i.state != reconcile.Exited }); err != nil {
 		return fmt.Errorf("starting %s: %w", action.Key, err)
 	}
+
 	return nil
 }
 
@@ -46,10 +48,12 @@ func checkDrains() *Checker {
 		if !found || register.Absent() {
 			return nil
 		}
+
 		w.examined("DRAIN")
 		if action.Kind == reconcile.Start && n.host.instances[action.ID] == nil && !n.isPinned(action) {
 			return fmt.Errorf("n%d starts %s although it is drained", n.Index, action.Key)
 		}
+
 		return nil
 	}}
 }

@@ -51,6 +51,7 @@ func (w *World) AddChecker(c *Checker) {
 	if c.Datagram != nil {
 		w.sendChecks = append(w.sendChecks, c)
 	}
+
 	if c.Lost != nil {
 		w.lost = append(w.lost, func(n *Node, _ time.Duration) { c.Lost(w, n) })
 	}
@@ -108,6 +109,7 @@ func (n *Node) stepped(key string, before schema.EndpointState, step decide.Step
 		w.Tracef("n%d decides: %v %s/%d (%04x, generation %d): %s", n.Index, step.Action, key, step.Record.Slot,
 			step.Record.Digest>>48, step.Record.Generation, step.Reason)
 	}
+
 	for _, check := range w.checks {
 		if check.Decided != nil {
 			w.note(check, check.Decided(w, n, key, before, step))
@@ -123,6 +125,7 @@ func (w *World) written(n *Node, raw []byte) {
 			w.fail("storage", "n%d logged a malformed record: %w", n.Index, err)
 			return
 		}
+
 		raw = rest
 		w.examined("storage")
 		for _, check := range w.checks {
@@ -149,6 +152,7 @@ func (w *World) syncedWrite(n *Node, raw []byte) {
 		if err != nil {
 			return
 		}
+
 		raw = rest
 		for _, synced := range w.synced {
 			synced(n, &record)
@@ -176,10 +180,12 @@ func (n *Node) QuietFor() time.Duration {
 	if !working || n.outside || n.world.network.touches(n.Index) {
 		return 0
 	}
+
 	quiet := n.world.now - n.disturbed
 	if n.router != nil && n.router.off() {
 		return 0
 	}
+
 	if n.router != nil { // it depends on public machines as relays
 		for _, other := range n.world.nodes {
 			if other.router == nil && other != n {
@@ -187,6 +193,7 @@ func (n *Node) QuietFor() time.Duration {
 			}
 		}
 	}
+
 	return quiet
 }
 
@@ -197,10 +204,12 @@ func (n *network) touches(i int) bool {
 			return true
 		}
 	}
+
 	for j := range n.group {
 		if n.groupOf(j) != n.groupOf(i) {
 			return true
 		}
 	}
+
 	return false
 }

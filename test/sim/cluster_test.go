@@ -34,6 +34,7 @@ func TestSimIsDeterministic(t *testing.T) {
 		if err := w.Form(time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		w.Node(1).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		w.Run(20 * time.Second)
 		w.Node(2).PowerOff()
@@ -56,10 +57,12 @@ func TestWorkloadRunsOnce(t *testing.T) {
 		w.Node(3).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAbsent, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, time.Minute)
+
 		starts := 0
 		for _, n := range w.Nodes() {
 			starts += n.Host().Starts
 		}
+
 		if running(w) != 3 || starts != 3 {
 			t.Fatalf("seed %d: %d running after %d starts", seed, running(w), starts)
 		}
@@ -76,11 +79,13 @@ func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		var victim *Node
+
 		for _, n := range w.Nodes() {
 			if len(n.Running()) == 1 {
 				victim = n
 			}
 		}
+
 		victim.PowerOff()
 		took := until(t, w, 10*time.Second, "2 replicas again", func() bool { return running(w) == 2 })
 		t.Logf("seed %d: failover after %v", seed, took)
@@ -88,6 +93,7 @@ func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 		if running(w) != 2 {
 			t.Fatalf("seed %d: %d running", seed, running(w))
 		}
+
 		for _, n := range w.Nodes() {
 			if n != victim && n.Host().Stops > 0 {
 				t.Fatalf("seed %d: n%d stopped something", seed, n.Index)
@@ -119,6 +125,7 @@ func TestRestartTouchesNothing(t *testing.T) {
 		w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 12*time.Second)
+
 		for round := range 6 {
 			n := w.Node(round % 3)
 			n.Kill()
@@ -127,6 +134,7 @@ func TestRestartTouchesNothing(t *testing.T) {
 			until(t, w, 20*time.Second, "active again", func() bool { return phases(w) == 3 })
 			run(t, w, 10*time.Second)
 		}
+
 		for _, n := range w.Nodes() {
 			if n.Host().Starts != 1 || n.Host().Stops != 0 {
 				t.Fatalf("seed %d: n%d: %d starts, %d stops", seed, n.Index, n.Host().Starts, n.Host().Stops)
@@ -147,6 +155,7 @@ func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 				w.Node(0).Set(fmt.Sprintf("spread.w%d", i), spec(t, i+1, "/bin/a"), api.ExpectAny, nil)
 				run(t, w, 100*time.Millisecond)
 			}
+
 			until(t, w, 10*time.Second, "6 replicas", func() bool { return running(w) == 6 })
 			run(t, w, 20*time.Second)
 			before := make([][]string, 3)
@@ -154,10 +163,12 @@ func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 				before[i] = n.Running()
 				n.Host().Starts, n.Host().Stops = 0, 0
 			}
+
 			w.Isolate(w.Node(1))
 			run(t, w, cut)
 			w.Heal()
 			run(t, w, 3*time.Minute)
+
 			for i, n := range w.Nodes() {
 				if after := n.Running(); fmt.Sprint(after) != fmt.Sprint(before[i]) {
 					t.Errorf("seed %d cut %v: n%d ran %v, now %v", seed, cut, i, before[i], after)
@@ -168,6 +179,7 @@ func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 					t.Errorf("seed %d cut %v: n%d: %d starts, %d stops", seed, cut, i, n.Host().Starts, n.Host().Stops)
 				}
 			}
+
 			if !settled(w) {
 				t.Errorf("seed %d cut %v: states differ", seed, cut)
 			}
@@ -184,20 +196,24 @@ func TestTotalOutage(t *testing.T) {
 		w.Node(2).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, time.Duration(w.Random().Int64N(int64(15*time.Second))))
+
 		cluster := w.Node(0).cell.ClusterID()
 		for _, n := range w.Nodes() {
 			n.PowerOff()
 		}
+
 		run(t, w, 10*time.Second)
 		for _, i := range w.Random().Perm(3) {
 			w.Node(i).Boot()
 			run(t, w, time.Duration(w.Random().Int64N(int64(8*time.Second))))
 		}
+
 		until(t, w, time.Minute, "2 replicas again", func() bool { return running(w) == 2 && w.Formed() })
 		run(t, w, time.Minute)
 		if running(w) != 2 {
 			t.Fatalf("seed %d: %d running", seed, running(w))
 		}
+
 		for _, n := range w.Nodes() {
 			if n.cell.ClusterID() != cluster {
 				t.Fatalf("seed %d: n%d bootstrapped another cluster", seed, n.Index)
@@ -222,6 +238,7 @@ func TestConflictFreezesAndResolves(t *testing.T) {
 		w.Node(1).Set("spread.web", spec(t, 4, "/bin/a"), api.ExpectAny, nil)
 		run(t, w, 500*time.Millisecond)
 		w.Heal()
+
 		until(t, w, 40*time.Second, "conflict everywhere", func() bool {
 			for _, n := range w.Nodes() {
 				if entries, _ := value(n, "spread.web"); entries != 2 {
@@ -230,11 +247,13 @@ func TestConflictFreezesAndResolves(t *testing.T) {
 			}
 			return true
 		})
+
 		kept := running(w)
 		run(t, w, 2*time.Minute)
 		if running(w) != kept {
 			t.Fatalf("seed %d: %d instances ran at the conflict, now %d", seed, kept, running(w))
 		}
+
 		w.Node(2).Resolve("spread.web", spec(t, 3, "/bin/a"))
 		until(t, w, 10*time.Second, "resolved", func() bool { return settled(w) && running(w) == 3 })
 	}
@@ -250,25 +269,30 @@ func TestLeaveHandsOver(t *testing.T) {
 		until(t, w, 10*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 		run(t, w, 5*time.Second)
 		var leaver *Node
+
 		for _, n := range w.Nodes() {
 			if len(n.Running()) > 0 {
 				leaver = n
 			}
 		}
+
 		left := false
 		leaver.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
 			left = r.Status == api.OK
 		})
+
 		until(t, w, 20*time.Second, "left", func() bool {
 			if running(w) < 2 {
 				t.Fatalf("seed %d: only %d replicas while leaving", seed, running(w))
 			}
 			return left
 		})
+
 		run(t, w, 10*time.Second)
 		if len(leaver.Running()) != 0 || leaver.cell.AliveCount() != 1 {
 			t.Fatalf("seed %d: leaver runs %v among %d", seed, leaver.Running(), leaver.cell.AliveCount())
 		}
+
 		for _, n := range w.Nodes() {
 			if n == leaver {
 				continue

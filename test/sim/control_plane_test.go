@@ -44,10 +44,12 @@ func (w *planeWorld) signed(c fsm.Command) []*trust.Statement {
 	if result := w.state.Apply(&c); result.Err != nil {
 		w.t.Fatal(result.Err)
 	}
+
 	all := w.state.Drafts(ledgerOf(w.nodes[0]), 0)
 	for _, s := range all {
 		s.Sign(trusttest.Private(w.leader))
 	}
+
 	return all
 }
 
@@ -107,6 +109,7 @@ func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
 	if w.runs(v2, w.nodes...); ledgerOf(w.hostile).Frozen() {
 		t.Error("a member froze the cluster")
 	}
+
 	w.alarms("ignored a signed change")
 	w.pass(time.Hour) // the alarm expires
 
@@ -163,11 +166,13 @@ func TestClockSkewHoldsNewRevisionsButNotRestarts(t *testing.T) {
 		v2 := w.commit(Spec(4, "/bin/v2"))
 		w.judges(w.nodes[1], true, true, "hold")
 		w.alarms("clock skew")
+
 		w.nodes[0].Command(cell.Request{Code: api.CodeTrust}, func(r cell.Response) {
 			if view := new(trust.View); json.Unmarshal(r.Payload, view) != nil || !view.Skewed {
 				t.Error("the leader is not told that most cells disagree with its clock")
 			}
 		})
+
 		w.runs(v1, w.nodes...)
 		w.skew = 0
 		w.serve(1)
@@ -182,6 +187,7 @@ func TestPolicyStopsAHostAndItsWorkMoves(t *testing.T) {
 	w.serve(4)
 	var strict *Node
 	var others []*Node
+
 	for _, n := range w.nodes {
 		if strict == nil && len(n.Running()) > 0 {
 			strict = n
@@ -189,17 +195,20 @@ func TestPolicyStopsAHostAndItsWorkMoves(t *testing.T) {
 			others = append(others, n)
 		}
 	}
+
 	strict.Input(func(now clock.Instant) {
 		strict.cell.Do(now, func() { strict.cell.Authority().SetLimits(trust.Limits{StopOnStale: true, StopOnSkew: true}) })
 	})
 	if w.runs(spec, others...); len(strict.Running()) > 0 {
 		t.Fatal("the strict host still runs its instance")
 	}
+
 	w.alarms("has stopped its workloads")
 	w.commit(Spec(4, "/bin/v1"))
 	if w.serve(24); len(strict.Running()) != 1 {
 		t.Fatal("the strict host did not resume")
 	}
+
 	w.skew = time.Hour
 	w.serve(1)
 	w.judges(strict, true, true, "stop")

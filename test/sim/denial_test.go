@@ -27,16 +27,19 @@ func TestDenialsAreRetried(t *testing.T) {
 				return "the registry has no such image"
 			}
 		}
+
 		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
 		w.Node(0).Set("spread.other", spec(t, 2, "/bin/never"), api.ExpectAny, nil)
 		run(t, w, time.Minute/2)
 		if asked != 3 || running(w) != 2 {
 			t.Fatalf("seed %d: refused %d times, %d run", seed, asked, running(w))
 		}
+
 		run(t, w, 30*time.Minute)
 		if asked < 9 || asked > 24 {
 			t.Errorf("seed %d: refused %d times in half an hour", seed, asked)
 		}
+
 		refuse = false
 		until(t, w, 17*time.Minute, "the workload to run", func() bool { return running(w) == 3 })
 	}

@@ -37,6 +37,7 @@ func (n *Node) wanted() (list []wanted) {
 		if !schema.IsWorkload(r.Name()) || r.Absent() {
 			return true
 		}
+
 		one := wanted{key: string(r.Name()), hash: r.KeyHash()}
 		value, single := r.Live()
 		spec, err := workload.Decode(value)
@@ -44,9 +45,11 @@ func (n *Node) wanted() (list []wanted) {
 			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
 			one.readRollout(store)
 		}
+
 		list = append(list, one)
 		return true
 	})
+
 	slices.SortFunc(list, func(a, b wanted) int { return a.compare(&b) })
 	return list
 }
@@ -79,11 +82,13 @@ func goodOf(store *crdt.Store, key string, spec *workload.Spec) *workload.Spec {
 	if !found || !spec.Update.AutoRollback {
 		return nil
 	}
+
 	_, value, _ := register.Latest()
 	good, err := workload.Decode(value)
 	if err != nil || workload.CheckKey(key, good) != nil || good.InstanceDigest() == spec.InstanceDigest() {
 		return nil
 	}
+
 	return good
 }
 
@@ -95,6 +100,7 @@ func (w *World) placed() error {
 	for i := range list {
 		known[list[i].key] = &list[i]
 	}
+
 	for _, n := range w.nodes {
 		for _, i := range n.host.sorted() {
 			one := known[i.key]
@@ -104,6 +110,7 @@ func (w *World) placed() error {
 			}
 		}
 	}
+
 	for i := range list {
 		if one := &list[i]; !one.frozen {
 			if err := w.placedKey(one); err != nil {
@@ -111,6 +118,7 @@ func (w *World) placed() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -128,15 +136,18 @@ func (a *wanted) readRollout(store *crdt.Store) {
 			}
 		}
 	}
+
 	if good := goodOf(store, a.key, a.spec); a.stalled && good != nil {
 		if !good.EveryCell && !a.spec.EveryCell {
 			good.Replicas = a.spec.Replicas
 		}
 		a.spec, a.stalled, a.held = good, false, true
 	}
+
 	if a.spec.Restart == workload.RestartAlways {
 		return
 	}
+
 	prefix := schema.RolloutKey(name, schema.RolloutDone)
 	store.Walk(prefix, func(r crdt.Register) bool {
 		_, value, _ := r.Latest()
@@ -144,12 +155,14 @@ func (a *wanted) readRollout(store *crdt.Store) {
 		if len(done.Instances) == 0 {
 			return true
 		}
+
 		run := done.Instances[0]
 		desiredSlot := run.Slot < a.spec.Replicas || a.spec.EveryCell
 		if run.Finished && run.Digest == a.spec.InstanceDigest() && desiredSlot {
 			a.completed++
 			a.finished = append(a.finished, done.Cell.String())
 		}
+
 		return true
 	})
 }
@@ -165,6 +178,7 @@ func (w *World) placedKey(one *wanted) error {
 	case spec.EveryCell:
 		return w.placedEverywhere(one)
 	}
+
 	digest, right, other := spec.InstanceDigest(), 0, 0
 	for _, n := range w.nodes {
 		ok, why := n.offers(spec)
@@ -179,6 +193,7 @@ func (w *World) placedKey(one *wanted) error {
 			}
 		}
 	}
+
 	replicas := int(spec.Replicas)
 	hasLeftovers := right == replicas && len(w.instancesOf(one.hash)) > replicas+one.completed
 	if right+other > replicas || hasLeftovers {
@@ -187,11 +202,13 @@ func (w *World) placedKey(one *wanted) error {
 	if right+one.completed >= replicas {
 		return nil
 	}
+
 	for _, n := range w.nodes {
 		if n.couldRun(one) {
 			return fmt.Errorf("%s: %d of %d instances ready, and n%d could run one", one.key, right, replicas, n.Index)
 		}
 	}
+
 	return nil
 }
 
@@ -206,6 +223,7 @@ func (w *World) hasStarted(one *wanted) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -220,6 +238,7 @@ func (w *World) placedEverywhere(one *wanted) error {
 			return fmt.Errorf("%s: n%d could run an instance", one.key, n.Index)
 		}
 	}
+
 	return nil
 }
 
@@ -260,6 +279,7 @@ func (n *Node) couldRun(one *wanted) bool {
 	if !spec.Oversubscribe && !spec.Job && slices.Contains(one.finished, n.ID().String()) {
 		return false // the completed run is this machine's replica
 	}
+
 	var outdated *instance
 	for _, i := range n.host.sorted() {
 		switch {
@@ -271,9 +291,11 @@ func (n *Node) couldRun(one *wanted) bool {
 			return i.state != reconcile.Ready
 		}
 	}
+
 	if len(spec.Volumes) > 0 && !n.volumesAllow(one, outdated) {
 		return false
 	}
+
 	return n.room(spec, func(i *instance) bool {
 		return i != outdated && i.state != reconcile.Exited
 	}) == nil && !n.awaitsVolume(one.key)
@@ -294,15 +316,18 @@ func (n *Node) awaitsVolume(except string) bool {
 	if !n.world.options.Volumes {
 		return false
 	}
+
 	for _, other := range n.wanted() {
 		if other.key == except || other.frozen || len(other.spec.Volumes) == 0 {
 			continue
 		}
+
 		suitsAnother := slices.ContainsFunc(n.world.nodes, func(m *Node) bool {
 			ok, _ := m.offers(other.spec)
 			available := m.takesWork() && !m.disk.full
 			return ok && m != n && available
 		})
+
 		for _, r := range n.Orchestrator().Plan(other.key).Replicas {
 			open, _, _ := n.assembly.Volumes.Gate(other.key, r.Slot)
 			mayMove := suitsAnother && r.Digest == other.spec.InstanceDigest()
@@ -311,6 +336,7 @@ func (n *Node) awaitsVolume(except string) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -354,6 +380,7 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 		if slices.ContainsFunc(instances, func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
 			continue
 		}
+
 		key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutDone, slot))
 		archived, found := n.cell.Store().Get([]byte(key))
 		hasRun := found && !archived.Absent()
@@ -362,6 +389,7 @@ func (n *Node) hasReplicaDown(one *wanted) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -370,6 +398,7 @@ func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool)
 	if n.world.options.Volumes {
 		return n.assembly.Volumes.Owner(one.key, slot)
 	}
+
 	key := schema.RolloutKey(schema.WorkloadName(one.key), fmt.Sprintf("%s%016x", schema.RolloutOwner, slot))
 	register, found := n.cell.Store().Get([]byte(key))
 	if found {
@@ -378,6 +407,7 @@ func (n *Node) ownerOf(one *wanted, slot uint16) (owner wire.CellID, found bool)
 			owner = owners[0].To
 		}
 	}
+
 	return owner, found
 }
 
@@ -394,10 +424,12 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 		if n.host.portsCollide(i.runs, spec) {
 			return fmt.Errorf("n%d: %s is using the port", n.Index, i.key)
 		}
+
 		for at, amount := range requests(i.runs) {
 			used[at] += amount
 		}
 	}
+
 	limit := n.machine.capacity()
 	for at, most := range [4]uint32{limit.CPUMillicores, limit.MemoryMiB, limit.DiskMiB, limit.InstancesMax} {
 		if most != 0 && asked[at] != 0 && used[at] > most {
@@ -405,6 +437,7 @@ func (n *Node) room(spec *workload.Spec, counts func(*instance) bool) error {
 				[4]string{"millicores", "MiB of memory", "MiB of disk", "instances"}[at], most)
 		}
 	}
+
 	return nil
 }
 
@@ -422,10 +455,12 @@ func (w *World) uncordonAll() {
 			}
 			break
 		}
+
 		if left > 0 {
 			w.After(often, func() { look(left - 1) })
 		}
 	}
+
 	look(calls)
 }
 
@@ -448,6 +483,7 @@ func (w *World) uncordon(n *Node, id wire.CellID) {
 			delete(w.drained, other.Index)
 		}
 	}
+
 	n.Command(drainRequest(id, 0), func(r cell.Response) {
 		if r.Status != api.OK {
 			w.Tracef("n%d uncordon %v: %d %s", n.Index, id, r.Status, r.Text)

@@ -25,6 +25,7 @@ func TestTheAddressThatAnsweredIsRemembered(t *testing.T) {
 	if address := joiner.disk.peers[0].Address; address != seed.Address {
 		t.Errorf("the seed is remembered at %v, it answered at %v", address, seed.Address)
 	}
+
 	until(t, w, 20*time.Second, "the join ends", func() bool { return reply != nil })
 	if reply.Status != api.OK {
 		t.Errorf("%+v", reply)

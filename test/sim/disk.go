@@ -93,6 +93,7 @@ func (d *disk) identify() {
 		d.identity = identity.New(sha256.Sum256([]byte(d.self.String())))
 		d.self = d.identity.Public().ID()
 	}
+
 	d.incarnation = 0
 	d.identities++
 }
@@ -108,6 +109,7 @@ func (d *disk) load() cell.Config {
 	if !d.keepsIncarnation {
 		d.incarnation++
 	}
+
 	renewed, predecessor := d.renewed, d.predecessor
 	d.renewed, d.predecessor = false, nil
 	return cell.Config{
@@ -133,16 +135,19 @@ func (d *disk) sync(apply func(), done func(clock.Instant, error)) {
 	run := d.run
 	delay := d.latency/2 + time.Duration(d.world.random.Int64N(int64(d.latency)))
 	d.idle = max(d.idle, d.world.now) + delay
+
 	d.world.After(d.idle-d.world.now, func() {
 		if d.run != run {
 			return
 		}
+
 		var err error
 		if d.full {
 			err = errFull
 		} else {
 			apply()
 		}
+
 		d.node.input(func(now clock.Instant) { done(now, err) })
 	})
 }
@@ -158,6 +163,7 @@ func (d *disk) AppendWrite(ticket uint64, record []byte) {
 		d.later(ticket, func() { d.world.syncedWrite(d.node, copied) })
 		return
 	}
+
 	d.later(ticket, func() {
 		d.writes = append(d.writes, logged{number, copied})
 		d.world.syncedWrite(d.node, copied)

@@ -50,10 +50,12 @@ func (e *events) push(at time.Duration, what event) {
 	} else {
 		e.slots = append(e.slots, what)
 	}
+
 	e.order++
 	key := eventKey{at, e.order, slot}
 	e.heap = append(e.heap, key)
 	i := len(e.heap) - 1
+
 	for i > 0 {
 		parent := (i - 1) / 2
 		if !key.before(e.heap[parent]) {
@@ -62,6 +64,7 @@ func (e *events) push(at time.Duration, what event) {
 		e.heap[i] = e.heap[parent]
 		i = parent
 	}
+
 	e.heap[i] = key
 }
 
@@ -70,6 +73,7 @@ func (e *events) pop() (time.Duration, event) {
 	last := e.heap[len(e.heap)-1]
 	e.heap = e.heap[:len(e.heap)-1]
 	n, i := len(e.heap), 0
+
 	for n > 0 {
 		child := 2*i + 1
 		if child >= n {
@@ -81,12 +85,15 @@ func (e *events) pop() (time.Duration, event) {
 		if !e.heap[child].before(last) {
 			break
 		}
+
 		e.heap[i] = e.heap[child]
 		i = child
 	}
+
 	if n > 0 {
 		e.heap[i] = last
 	}
+
 	what := e.slots[top.slot]
 	e.slots[top.slot] = event{}
 	e.free = append(e.free, top.slot)

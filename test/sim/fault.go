@@ -104,6 +104,7 @@ func (f Fault) String() string {
 	case form.node:
 		fmt.Fprintf(&b, " %d", f.Node)
 	}
+
 	if form.key {
 		b.WriteString(" " + f.Key)
 	}
@@ -116,12 +117,14 @@ func (f Fault) String() string {
 	if f.Rollback {
 		b.WriteString(" rollback=true")
 	}
+
 	if f.Abandon {
 		b.WriteString(" abandon=true")
 	}
 	if form.end && f.For > 0 {
 		fmt.Fprintf(&b, " for %v", f.For)
 	}
+
 	return b.String()
 }
 
@@ -130,10 +133,12 @@ func formatGroups(groups []int) string {
 	for node, group := range groups {
 		parts[group] = append(parts[group], strconv.Itoa(node))
 	}
+
 	texts := make([]string, len(parts))
 	for group, part := range parts {
 		texts[group] = strings.Join(part, ",")
 	}
+
 	return strings.Join(texts, "|")
 }
 
@@ -143,11 +148,13 @@ func ParseFault(text string) (Fault, error) {
 	if len(fields) == 0 {
 		return Fault{}, fmt.Errorf("empty line where a verb was expected")
 	}
+
 	f := Fault{Verb: Verb(fields[0])}
 	form, known := verbForms[f.Verb]
 	if !known {
 		return f, fmt.Errorf("unknown verb %q: want one of %v", fields[0], Verbs())
 	}
+
 	rest := fields[1:]
 	if n := len(rest); n >= 2 && rest[n-2] == "for" && form.end {
 		var err error
@@ -156,10 +163,12 @@ func ParseFault(text string) (Fault, error) {
 		}
 		rest = rest[:n-2]
 	}
+
 	rest, err := f.parsePlace(form, rest)
 	for i := 0; err == nil && i < len(rest); i++ {
 		err = f.parseOption(form, rest[i])
 	}
+
 	inRange := min(f.Node, f.Other) >= 0 && max(f.Node, f.Other) <= faultNodesMax && f.For >= 0
 	if err == nil && !inRange {
 		err = fmt.Errorf("want machine numbers from 0 to %d and non-negative durations", faultNodesMax)
@@ -167,6 +176,7 @@ func ParseFault(text string) (Fault, error) {
 	if err != nil {
 		return f, fmt.Errorf("%s: %w", text, err)
 	}
+
 	return f, nil
 }
 
@@ -179,6 +189,7 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 		rest = rest[1:]
 		return first
 	}
+
 	var err error
 	switch {
 	case f.Verb == Partition:
@@ -191,11 +202,13 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 	case form.node:
 		f.Node, err = strconv.Atoi(take())
 	}
+
 	if form.key && err == nil {
 		if f.Key = take(); f.Key == "" {
 			err = fmt.Errorf("missing key argument")
 		}
 	}
+
 	return rest, err
 }
 
@@ -216,6 +229,7 @@ func parseGroups(text string) ([]int, error) {
 			groups[node] = group
 		}
 	}
+
 	return groups, nil
 }
 
@@ -226,6 +240,7 @@ func (f *Fault) parseOption(form verbForm, field string) error {
 		*p = number / 100
 		return err
 	}
+
 	var err error
 	switch {
 	case f.Verb == NetworkFaults && name == "loss":
@@ -258,5 +273,6 @@ func (f *Fault) parseOption(form verbForm, field string) error {
 			err = fmt.Errorf("unknown option %q", field)
 		}
 	}
+
 	return err
 }

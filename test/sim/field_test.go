@@ -25,6 +25,7 @@ func (s site) expectImages(key string, want ...string) {
 			}
 		}
 	}
+
 	if slices.Sort(got); !slices.Equal(got, want) {
 		s.t.Fatalf("%s serves with %v, want %v", key, got, want)
 	}
@@ -53,10 +54,12 @@ func TestUpdate_HostDiesDuringABadUpdate(t *testing.T) {
 	s.apply("spread.web", func(w *workload.Spec) { w.Image = imageHangs })
 	s.pass(10 * time.Second)
 	s.hosts("spread.web")[0].PowerOff()
+
 	for _, d := range []time.Duration{6 * time.Second, 10 * time.Minute} {
 		s.pass(d)
 		s.expectImages("spread.web", "/bin/a")
 	}
+
 	s.expectStatus("spread.web", "stalled", "not ready", true)
 }
 
@@ -105,11 +108,13 @@ func TestUpdate_InstancesAreReachedOnTheirOwnPort(t *testing.T) {
 			*w = *(&Fault{Key: "spread.web", Replicas: 2, Image: image, Shape: shape}).spec()
 			w.Runtime, w.Image = workload.RuntimeOCI, strings.TrimPrefix(image, "/")
 		})
+
 		s.pass(3 * time.Minute)
 		for _, n := range s.nodes {
 			n.host.StartDelay = time.Hour
 		}
 	}
+
 	s.expectStatus("spread.web", "stalled", "not ready", true)
 	for _, n := range s.nodes {
 		if err := n.routes(&n.wanted()[0]); err != nil {
@@ -132,14 +137,17 @@ func TestUpdate_RolledBackInstanceIsReachedOnItsOwnPort(t *testing.T) {
 			w.MemoryMiB = memory
 		})
 	}
+
 	s.apply("spread.other", func(w *workload.Spec) { w.MemoryMiB = 512 })
 	applyWeb("registry.example/a", 8000, 128)
 	s.pass(time.Minute)
 	applyWeb("registry.example/b", 8001, 768) // fits on only one of the cells
 	s.pass(15 * time.Second)
+
 	for _, n := range s.nodes {
 		n.host.StartDelay = time.Hour
 	}
+
 	s.pass(time.Minute)
 	s.expectStatus("spread.web", "held", "could not be placed", true)
 	s.expectImages("spread.web", "registry.example/a", "registry.example/b")
@@ -157,16 +165,20 @@ func TestPlacement_ReplicasAreSpreadOverZones(t *testing.T) {
 	for i, n := range s.nodes {
 		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
 	}
+
 	if err := s.Form(time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	var keys []string
 	for i := range 8 {
 		keys = append(keys, fmt.Sprint("stateful.db", i), fmt.Sprint("spread.web", i))
 	}
+
 	for _, key := range keys {
 		s.apply(key, func(w *workload.Spec) { w.Replicas = 3 })
 	}
+
 	expectSpread := func() {
 		t.Helper()
 		s.pass(30 * time.Second)
@@ -177,6 +189,7 @@ func TestPlacement_ReplicasAreSpreadOverZones(t *testing.T) {
 			}
 		}
 	}
+
 	expectSpread()
 	s.nodes[2].PowerOff() // its replicas stay in their zone
 	expectSpread()
@@ -190,6 +203,7 @@ func TestPlacement_CostFollowsWhatIsPlaced(t *testing.T) {
 		withVolume(w)
 		w.Replicas, w.Constraints = 25000, []workload.Constraint{{Label: "zone", Value: "none"}}
 	})
+
 	s.pass(10 * time.Second)
 	s.expectStatus("stateful.db", "unsatisfied", "no cell for 25000 of 25000 replicas", false)
 	if runtime.ReadMemStats(&after); after.TotalAlloc-before.TotalAlloc > 8<<20 {
@@ -205,6 +219,7 @@ func TestApplyRejectsWhatCouldNeverRun(t *testing.T) {
 			w.Group, w.Avoid = "g", avoid
 		}
 	}
+
 	replicas := func(n uint16) func(*workload.Spec) { return func(w *workload.Spec) { w.Replicas = n } }
 	for _, step := range []struct {
 		key    string
@@ -227,6 +242,7 @@ func TestApplyRejectsWhatCouldNeverRun(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		var got response
 		s.first().Set(step.key, raw, api.ExpectAny, func(r response) { got = r })
 		s.pass(time.Second)
@@ -241,6 +257,7 @@ func TestPlacement_ManyReplicasStartOnce(t *testing.T) {
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.Oversubscribe = 300, true })
 	s.pass(5 * time.Second)
 	s.expectTotals(300, 0)
+
 	for _, n := range s.nodes {
 		if got := n.Workload("spread.web"); got.State != "ok" || len(n.Running()) != 100 {
 			t.Errorf("n%d runs %d instances, and reports %s with %d ready", n.Index, len(n.Running()), got.State, got.Ready)
@@ -253,6 +270,7 @@ func TestPlacement_LargeApplyHasNoCliff(t *testing.T) {
 		w := form(t, Options{Seed: 1, Cells: 20})
 		run(t, w, 15*time.Second)
 		var apply func(i int)
+
 		apply = func(i int) {
 			w.Node(0).Set(fmt.Sprint("spread.w", i), Spec(1, "/bin/a"), api.ExpectAny, func(r response) {
 				if r.Status != api.OK {
@@ -262,6 +280,7 @@ func TestPlacement_LargeApplyHasNoCliff(t *testing.T) {
 				}
 			})
 		}
+
 		apply(0)
 		begin := w.now
 		for running(w) != workloads || !settled(w) {
@@ -269,8 +288,10 @@ func TestPlacement_LargeApplyHasNoCliff(t *testing.T) {
 				t.Fatalf("%d of %d workloads run", running(w), workloads)
 			}
 		}
+
 		return w.now - begin
 	}
+
 	small, large := took(150), took(900)
 	if t.Logf("150 workloads: %v, 900: %v", small, large); large > 12*small {
 		t.Error("six times as many workloads take more than twelve times as long")
@@ -284,10 +305,12 @@ func TestPlacement_CellThatCannotFetchSecretsIsPassedOver(t *testing.T) {
 	s.network.drop = func(from, to *Node, datagram []byte) bool {
 		return (from == narrow || to == narrow) && len(datagram) > 1000
 	}
+
 	for i := range 20 {
 		s.Apply(Fault{Verb: Write, Key: fmt.Sprint("spread.w", i), Replicas: 1, Image: "/bin/a", Shape: Shape{Secret: 10}})
 		s.pass(20 * time.Millisecond)
 	}
+
 	s.pass(time.Minute)
 	if ready := readyNow(s.World, ""); ready != 20 {
 		t.Errorf("%d of 20 workloads run: %s", ready, showWorkloads(s.nodes[0]))
@@ -319,10 +342,12 @@ func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
 	s.apply("stateful.db", asDatabase(3, "/bin/a"))
 	s.pass(time.Minute)
 	s.expectAtLeast("stateful.db", 2)
+
 	before := s.hosts("stateful.db")
 	for _, n := range before {
 		s.first().Drain(n, true)
 	}
+
 	s.pass(3 * time.Minute)
 	if s.await("stateful.db", 3, 0); slices.ContainsFunc(before, func(n *Node) bool { return len(n.Running()) > 0 }) {
 		t.Fatal(s.describe())
@@ -334,12 +359,15 @@ func TestUpdate_DatabasesSurviveTheLossOfAZone(t *testing.T) {
 	for i, n := range s.nodes {
 		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
 	}
+
 	if err := s.Form(time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	for i := range 8 {
 		s.apply(fmt.Sprint("stateful.db", i), asDatabase(1, "/bin/a"))
 	}
+
 	s.pass(2 * time.Minute)
 	s.nodes[2].PowerOff()
 	s.nodes[3].PowerOff()
@@ -357,6 +385,7 @@ func TestUpdate_ScalingDownKeepsWhatWorks(t *testing.T) {
 		})
 		s.pass(time.Minute)
 	}
+
 	web(3, "/bin/a")
 	s.expectAtLeast("spread.web", 1)
 	web(3, imageHangs)
@@ -444,6 +473,7 @@ func TestJobs_RecreatedJobRunsAgain(t *testing.T) {
 				host.PowerOff()
 				s.pass(time.Minute)
 			}
+
 			s.first().Delete("job.migrate")
 			s.pass(100 * time.Millisecond)
 			s.apply("job.migrate", asJob)
@@ -478,6 +508,7 @@ func TestPlacement_LabelsChangeWithoutARestart(t *testing.T) {
 		s.pass(10 * time.Second)
 		return reply
 	}
+
 	s.apply("spread.web", func(w *workload.Spec) {
 		w.Constraints = []workload.Constraint{{Label: "tier", Value: "web"}, {Label: "disk", Value: "ssd"}}
 	})
@@ -490,6 +521,7 @@ func TestPlacement_LabelsChangeWithoutARestart(t *testing.T) {
 	if hosts := s.hosts("spread.web"); !slices.Equal(hosts, s.nodes[2:]) {
 		t.Errorf("the replica has not followed the labels: %s", s.describe())
 	}
+
 	long := strings.Repeat("x", 60)
 	for _, labels := range []string{`"a b": "c"`, fmt.Sprintf(`"a%s": "%[1]s", "b%[1]s": "%[1]s"`, long)} {
 		if reply := label(s.nodes[1], labels); reply.Status != api.Error {

@@ -15,6 +15,7 @@ func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
 		victim := w.Node(2)
 		said := map[wire.Type][]byte{} // the latest of each kind
 		var kinds []wire.Type
+
 		w.network.tap = func(from, _ *Node, datagram []byte) {
 			kind := wire.Type(datagram[1])
 			if from != victim {
@@ -25,12 +26,14 @@ func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
 			}
 			said[kind] = append(said[kind][:0], datagram...)
 		}
+
 		run(t, w, 20*time.Second)
 		victim.PowerOff()
 		w.network.tap = nil
 		if len(kinds) < 2 {
 			t.Fatalf("seed %d: only %d kinds of datagrams were seen", seed, len(kinds))
 		}
+
 		var forge func()
 		forge = func() {
 			for _, kind := range kinds {
@@ -43,8 +46,10 @@ func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
 					}
 				}
 			}
+
 			w.After(100*time.Millisecond, forge)
 		}
+
 		forge()
 		took := until(t, w, 12*time.Second, "dead everywhere", func() bool {
 			for _, n := range w.Nodes() {
@@ -54,6 +59,7 @@ func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
 			}
 			return true
 		})
+
 		t.Logf("seed %d: known everywhere after %v", seed, took)
 	}
 }

@@ -16,6 +16,7 @@ func FuzzParseFault(f *testing.F) {
 		"drain 0>1 abandon=true"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		fault, err := ParseFault(text)
 		if err != nil {
@@ -24,6 +25,7 @@ func FuzzParseFault(f *testing.F) {
 		if len(fault.Groups) > faultNodesMax+1 || fault.For < 0 || fault.Node < 0 || fault.Other < 0 {
 			t.Fatalf("%q became %+v", text, fault)
 		}
+
 		again, err := ParseFault(fault.String())
 		if err != nil || again.String() != fault.String() || again.Verb != fault.Verb || !reflect.DeepEqual(again.Groups, fault.Groups) {
 			t.Fatalf("%q became %q, and that %+v, %v", text, fault, again, err)
@@ -36,6 +38,7 @@ func FuzzParseVerbs(f *testing.F) {
 	for _, text := range []string{"all", "none", "crash,netem", "crash,crash", "", ",", "symmetric", "no-hairpin"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		if verbs, err := ParseVerbs(text); err == nil {
 			for i, verb := range verbs {
@@ -46,6 +49,7 @@ func FuzzParseVerbs(f *testing.F) {
 		} else if verbs != nil || !strings.Contains(err.Error(), "want") {
 			t.Fatalf("%v beside %q", verbs, err)
 		}
+
 		if kind, err := ParseNATKind(text); err == nil && kind.String() != text {
 			t.Fatalf("%q became %v", text, kind)
 		}

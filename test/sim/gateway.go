@@ -21,6 +21,7 @@ func (g *gateway) start(n *Node) vip.Config {
 	if pools == nil {
 		return vip.Config{}
 	}
+
 	answer := func(lease *gwpb.Lease) {
 		report, balancer := &gwpb.Report{Pools: pools}, new(bpfpb.Balancer)
 		g.held = false
@@ -32,10 +33,12 @@ func (g *gateway) start(n *Node) vip.Config {
 			g.held, report.Vips = g.held || state.Held, append(report.Vips, state)
 			balancer.Vips = append(balancer.Vips, &bpfpb.VIPState{Address: v.Address})
 		}
+
 		n.world.After(time.Millisecond, func() {
 			if n.run != run {
 				return
 			}
+
 			n.input(func(now clock.Instant) {
 				n.cell.Do(now, func() {
 					n.assembly.VIPs.GatewayChanged(report)
@@ -44,6 +47,7 @@ func (g *gateway) start(n *Node) vip.Config {
 			})
 		})
 	}
+
 	answer(nil)
 	return vip.Config{Lease: answer}
 }

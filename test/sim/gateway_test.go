@@ -20,6 +20,7 @@ func applyVIP(t *testing.T, n *Node, key, address string, target uint16) (respon
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	n.Set(key, raw, api.ExpectAny, func(r cell.Response) { response = r })
 	run(t, n.world, 5*time.Second)
 	return response
@@ -41,6 +42,7 @@ func soleOwner(w *World) (owner *Node) {
 			owner = n
 		}
 	}
+
 	return owner
 }
 
@@ -61,9 +63,11 @@ func TestVIPHasOneOwnerAfterEveryFault(t *testing.T) {
 				run(t, w, 30*time.Second)
 				continue
 			}
+
 			if old.gateway.noCarrier = round%3 == 1; !old.gateway.noCarrier {
 				old.PowerOff()
 			}
+
 			until(t, w, time.Second, "a takeover", func() bool { return soleOwner(w) != nil && soleOwner(w) != old })
 			run(t, w, 20*time.Second)
 			successor := soleOwner(w)
@@ -83,11 +87,13 @@ func TestFirstClaimOfAVIPWins(t *testing.T) {
 	w.Node(2).gateway.noCarrier = true
 	w.Isolate(w.Node(2))
 	applyVIP(t, w.Node(0), "spread.web", "192.0.2.1", 8080)
+
 	for _, address := range []string{"192.0.2.1", "192.0.2.99"} {
 		if r := applyVIP(t, w.Node(1), "spread.other", address, 8081); r.Status != api.Error {
 			t.Errorf("a workload with the VIP %s was accepted", address)
 		}
 	}
+
 	applyVIP(t, w.Node(2), "spread.app", "192.0.2.1", 8082)
 	w.Unite()
 	run(t, w, time.Minute)
@@ -112,12 +118,14 @@ func TestAddressCheckAsksEveryGateway(t *testing.T) {
 			t.Errorf("got %+v, want status %d", response, want)
 		}
 	}
+
 	for from := range 3 {
 		w.Node(2).gateway.taken = "192.0.2.2"
 		check(from, api.Error)
 		w.Node(2).gateway.taken = ""
 		check(from, api.OK)
 	}
+
 	w.Node(2).PowerOff()
 	check(0, api.OK)
 }
@@ -128,16 +136,19 @@ func TestLoneSurvivorOfPowerLossServesItsVIP(t *testing.T) {
 	applyVIP(t, w.Node(0), "spread.web", "192.0.2.1", 8080)
 	run(t, w, time.Minute)
 	var survivor *Node
+
 	for _, n := range w.Nodes() {
 		if !n.gateway.held && len(n.host.instances) == 0 {
 			survivor = n
 		}
 		n.PowerOff()
 	}
+
 	survivor.Boot()
 	run(t, w, 20*time.Second)
 	status := statusOf(t, survivor)
 	network := status.ClusterNetwork
+
 	backends := network.Services[0].Backends
 	if soleOwner(w) != survivor || len(backends) != 1 ||
 		!netip.MustParsePrefix(network.Subnets[0]).Contains(netip.MustParseAddr(backends[0])) {

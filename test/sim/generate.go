@@ -18,12 +18,14 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 	if g.has(NetworkFaults) && g.random.IntN(2) == 0 {
 		s.Network = NetworkOptions{Loss: g.random.Float64() * 0.05, DelayMax: g.milliseconds(1, 40)}
 	}
+
 	// Only a minority may lose state, so that there is always data to preserve.
 	g.fragile = g.random.Perm(cells)[:(cells-1)/2]
 	g.keys = g.someKeys()
 	if g.has(Equip) {
 		s.Faults = g.machines()
 	}
+
 	// One fault a minute on average, some seeds with many more.
 	gap := time.Minute / time.Duration(1+g.random.IntN(6))
 	for at := time.Duration(0); at < duration; at += time.Duration(g.random.ExpFloat64() * float64(gap)) {
@@ -31,15 +33,18 @@ func Generate(seed uint64, cells int, duration time.Duration, verbs []Verb) Scen
 		f.At = at.Round(time.Millisecond)
 		s.Faults = append(s.Faults, f)
 	}
+
 	s.Volumes, s.Routing = g.oneIn(3), g.oneIn(3)
 	if g.has(Crash) && cells > 2 && g.oneIn(2) { // a machine that stays down until progress has been checked
 		at := time.Duration(g.random.Int64N(int64(duration))).Round(time.Millisecond)
 		s.Faults = append(s.Faults, Fault{At: at, For: forGood, Verb: Crash, Node: g.random.IntN(cells)})
 		slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 	}
+
 	if g.has(Rebind) || g.has(Reboot) {
 		s.addRouters(verbs)
 	}
+
 	return s
 }
 
@@ -59,10 +64,12 @@ func (s *Scenario) addRouters(verbs []Verb) {
 	if !chosen || s.Cells <= public {
 		return
 	}
+
 	s.NAT = make([]NATKind, s.Cells)
 	for i := public; i < s.Cells; i++ {
 		s.NAT[i] = NATKind(random.IntN(int(NATKinds)))
 	}
+
 	s.keepReachable(public)
 	for at := time.Duration(0); at < s.Duration; at += time.Duration(random.ExpFloat64() * float64(2*time.Minute)) {
 		f := Fault{At: at.Round(time.Millisecond), Verb: Rebind, Node: random.IntN(s.Cells)}
@@ -72,6 +79,7 @@ func (s *Scenario) addRouters(verbs []Verb) {
 		}
 		s.Faults = append(s.Faults, f)
 	}
+
 	slices.SortStableFunc(s.Faults, func(a, b Fault) int { return cmp.Compare(a.At, b.At) })
 }
 
@@ -87,6 +95,7 @@ func (s *Scenario) keepReachable(public int) {
 		}
 		return -1
 	}
+
 	keeper := 0
 	if !slices.Contains(s.NAT, Blocked) {
 		for i := range s.Faults {
@@ -96,6 +105,7 @@ func (s *Scenario) keepReachable(public int) {
 			}
 		}
 	}
+
 	for i := range s.Faults {
 		if f := &s.Faults[i]; loses(f) == keeper {
 			*f = Fault{At: f.At, Verb: Backup, Node: f.Node}
@@ -114,6 +124,7 @@ func ParseVerbs(text string) ([]Verb, error) {
 	case "none":
 		return []Verb{Write, Delete, Resolve}, nil
 	}
+
 	verbs := []Verb{Write, Delete, Resolve}
 	for _, name := range strings.Split(text, ",") {
 		if _, known := verbForms[Verb(name)]; !known {
@@ -125,6 +136,7 @@ func ParseVerbs(text string) ([]Verb, error) {
 			}
 		}
 	}
+
 	return verbs, nil
 }
 
@@ -173,6 +185,7 @@ func (g *generator) verb() Verb {
 			total += w.weight
 		}
 	}
+
 	pick := g.random.IntN(total)
 	for _, w := range weights {
 		if g.has(w.verb) {
@@ -181,6 +194,7 @@ func (g *generator) verb() Verb {
 			}
 		}
 	}
+
 	panic("sim: weights do not add up")
 }
 
@@ -197,6 +211,7 @@ func (g *generator) fault() Fault {
 	if form.value {
 		g.specify(&f)
 	}
+
 	switch f.Verb {
 	case NetworkFaults:
 		f.NetworkFaults = NetworkOptions{Loss: g.random.Float64() * 0.25, Duplicate: g.random.Float64() * 0.1,
@@ -234,6 +249,7 @@ func (g *generator) fault() Fault {
 			return Fault{Verb: Backup, Node: f.Node}
 		}
 	}
+
 	return f
 }
 

@@ -16,6 +16,7 @@ func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
 		if s.NAT == nil {
 			continue
 		}
+
 		behind++
 		lost := map[int]bool{}
 		for _, f := range s.Faults {
@@ -26,10 +27,12 @@ func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
 				lost[f.Other] = true
 			}
 		}
+
 		if lost[0] && (lost[1] || slices.Contains(s.NAT, Blocked)) {
 			t.Errorf("seed %d: the machines %v lose their memory, before them %v", seed, lost, s.NAT)
 		}
 	}
+
 	if behind < 300 {
 		t.Errorf("only %d of 4000 scenarios have routers", behind)
 	}
@@ -44,6 +47,7 @@ func TestGeneratedFaultsRoundTrip(t *testing.T) {
 			if err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
 			}
+
 			form := verbForms[f.Verb]
 			if !form.other {
 				f.Other = 0
@@ -54,6 +58,7 @@ func TestGeneratedFaultsRoundTrip(t *testing.T) {
 			if f.Verb == NetworkFaults { // percents are not exact
 				f.NetworkFaults, again.NetworkFaults = NetworkOptions{}, NetworkOptions{}
 			}
+
 			if !reflect.DeepEqual(f, again) {
 				t.Fatalf("seed %d: %v\n was %+v\n now %+v", seed, f, f, again)
 			}
@@ -95,11 +100,13 @@ func TestCIScenariosCoverAllOptions(t *testing.T) {
 			}
 		}
 	}
+
 	for _, verb := range Verbs() {
 		if verbs[verb] < 10 {
 			t.Errorf("%s occurs %d times", verb, verbs[verb])
 		}
 	}
+
 	for _, value := range []any{Shape{}, Machine{}} {
 		fields := reflect.TypeOf(value)
 		for i := range fields.NumField() {
@@ -108,6 +115,7 @@ func TestCIScenariosCoverAllOptions(t *testing.T) {
 			}
 		}
 	}
+
 	for _, what := range []string{"write spread", "write stateful", "write wasm", "resolve stateful", "delete wasm"} {
 		if said[what] < 100 {
 			t.Errorf("%s occurs %d times", what, said[what])

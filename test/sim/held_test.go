@@ -48,18 +48,22 @@ func TestDampedCellIsLastResort(t *testing.T) {
 		until(t, w, 30*time.Second, "back", func() bool { return w.Node(0).cell.AliveCount() == 3 })
 		run(t, w, time.Second)
 		status := statusOf(t, w.Node(0))
+
 		held := 0
 		for _, c := range status.Cells {
 			held += c.HeldSeconds
 		}
+
 		if held < 1 || held > 10 {
 			t.Fatalf("seed %d: held for %d s: %+v", seed, held, status.Cells)
 		}
+
 		for _, l := range status.Workloads {
 			if l.State == "unsatisfied" {
 				t.Errorf("seed %d: %s is unsatisfied while a cell is held: %s", seed, l.Key, l.Reason)
 			}
 		}
+
 		verdicts := func(key string) string {
 			var all strings.Builder
 			for _, line := range explainOf(t, w.Node(0), key).Ranking {
@@ -72,9 +76,11 @@ func TestDampedCellIsLastResort(t *testing.T) {
 		if v := verdicts("spread.web"); !strings.Contains(v, "placed as last resort: recently recovered, fully eligible in") {
 			t.Errorf("seed %d: %q", seed, v)
 		}
+
 		if v := verdicts("spread.one"); !strings.HasPrefix(v, "recently recovered, fully eligible in") {
 			t.Errorf("seed %d: %q", seed, v)
 		}
+
 		until(t, w, time.Minute, "all run", func() bool { return settled(w) && running(w) == 4 })
 	}
 }

@@ -24,6 +24,7 @@ func seeds(n int) []uint64 {
 	if *seedFlag != 0 {
 		return []uint64{*seedFlag}
 	}
+
 	if text := os.Getenv("COLLOID_SIM_SEEDS"); text != "" {
 		var list []uint64
 		for part := range strings.SplitSeq(text, ",") {
@@ -31,21 +32,26 @@ func seeds(n int) []uint64 {
 			if !isRange {
 				last = first
 			}
+
 			from, err := strconv.ParseUint(first, 10, 64)
 			to, err2 := strconv.ParseUint(last, 10, 64)
 			if err != nil || err2 != nil || to-from >= 1e6 {
 				panic("COLLOID_SIM_SEEDS: " + strconv.Quote(part) + " is neither a number nor a range")
 			}
+
 			for seed := from; seed <= to; seed++ {
 				list = append(list, seed)
 			}
 		}
+
 		return list
 	}
+
 	list := make([]uint64, n)
 	for i := range list {
 		list[i] = uint64(i + 1)
 	}
+
 	return list
 }
 
@@ -69,6 +75,7 @@ func world(t *testing.T, options Options) *World {
 			}
 		}
 	})
+
 	return New(options)
 }
 
@@ -133,6 +140,7 @@ func settled(w *World) bool {
 			return false
 		}
 	}
+
 	return true
 }
 

@@ -85,9 +85,11 @@ func (h *host) greet() {
 				Capacity: n.machine.capacity(),
 			})
 		})
+
 		for _, i := range h.sorted() {
 			n.cell.Do(now, func() { n.Orchestrator().HelperInstance(h.actual(i)) })
 		}
+
 		n.cell.Do(now, func() { n.Orchestrator().HelperListing() })
 	})
 }
@@ -120,16 +122,19 @@ func (h *host) Do(action reconcile.Action) bool {
 	if h.QueueSize > 0 && h.queued >= h.QueueSize {
 		return false
 	}
+
 	h.queued++
 	h.node.world.hash.add(h.node.world.now, append([]byte(action.Kind.String()+action.Key), action.Spec...))
 	action.Spec = slices.Clone(action.Spec)
 	h.node.world.acting(h.node, action)
 	run := h.run
+
 	h.node.world.After(time.Millisecond, func() {
 		h.queued--
 		if h.run != run || h.away {
 			return
 		}
+
 		switch action.Kind {
 		case reconcile.Start:
 			h.start(action)
@@ -141,6 +146,7 @@ func (h *host) Do(action reconcile.Action) bool {
 			h.stop(action)
 		}
 	})
+
 	return true
 }
 
@@ -150,10 +156,12 @@ func (h *host) start(action reconcile.Action) {
 		h.report(i)
 		return
 	}
+
 	spec, err := workload.Decode(action.Spec)
 	if err != nil {
 		panic("sim: " + action.Key + " is told to start with an invalid specification: " + err.Error())
 	}
+
 	h.nextPID++
 	i := &instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec, state: reconcile.Starting,
 		pid: h.nextPID, started: h.node.world.now, handed: action.Environment != nil}
@@ -161,6 +169,7 @@ func (h *host) start(action reconcile.Action) {
 		h.deny(i, reason)
 		return
 	}
+
 	h.instances[action.ID] = i
 	h.slots[slotName{i.key, i.id.Slot}] = i
 	h.Starts++
@@ -187,6 +196,7 @@ func (h *host) stop(action reconcile.Action) {
 		h.report(i)
 		return
 	}
+
 	h.Stops++
 	h.node.world.Tracef("n%d stops %s", h.node.Index, action.Key)
 	if i.runs != nil && strings.HasPrefix(bare(i.runs.Image), imageLingers) && i.state != reconcile.Backoff {
@@ -195,6 +205,7 @@ func (h *host) stop(action reconcile.Action) {
 		h.later(i, action.Grace, reconcile.Stopping, func() { h.gone(i) })
 		return
 	}
+
 	h.gone(i)
 }
 
@@ -224,28 +235,34 @@ func (h *host) exit(pick int) {
 	if len(list) == 0 {
 		return
 	}
+
 	i := list[pick%len(list)]
 	if i.state != reconcile.Ready {
 		return
 	}
+
 	h.node.world.Tracef("n%d: %s exits", h.node.Index, i.key)
 	if i.runs.Restart != workload.RestartAlways {
 		i.state = reconcile.Exited
 		h.report(i)
 		return
 	}
+
 	i.state = reconcile.Backoff
 	i.restarts++
 	h.report(i)
+
 	h.later(i, time.Second, reconcile.Backoff, func() {
 		if i.lacksEnvironment() {
 			return // until meshd resends the environment
 		}
+
 		if h.Broken {
 			i.state = reconcile.Starting
 			h.attempt(i, time.Second)
 			return
 		}
+
 		i.state = reconcile.Ready
 		h.report(i)
 	})

@@ -30,6 +30,7 @@ func sendClaims(from *Node, key string, claims []wire.Dot, to ...*Node) {
 	for _, claim := range claims {
 		record.Context = wire.AppendDot(record.Context, claim)
 	}
+
 	on(from, func() {
 		for _, n := range to {
 			from.cell.Host().Send(n.ID(), wire.TypeAEState, wire.AppendStateRecord(nil, &record))
@@ -57,9 +58,11 @@ func TestForgedClaimsBlockNoWriteAfterTheRevocation(t *testing.T) {
 		}
 		w.Run(200 * time.Millisecond)
 	}
+
 	for _, n := range honest {
 		stolen.cell.Store().RaiseStable(wire.AppendDot(nil, lastDot(stolen, n.ID(), 512)))
 	}
+
 	until(t, w, 5*time.Minute, "the vector to spread", func() bool {
 		return honest[0].cell.Store().Stable(honest[1].ID()) > honest[1].cell.Store().OwnSequence()
 	})
@@ -79,6 +82,7 @@ func TestForgedClaimsBlockNoWriteAfterTheRevocation(t *testing.T) {
 			}
 		}
 	}
+
 	until(t, w, 2*time.Minute, "agreement", func() bool { return agree(honest...) })
 	if !joinWith(t, bootedNode(w), honest[1], token) {
 		t.Error("the token that was printed after the revocation does not work")
@@ -99,10 +103,12 @@ func TestValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
 	stolen, honest := w.Node(2), w.Nodes()[:2]
 	spec, junk := Spec(0, "/bin/a"), make([]byte, wire.ValueMax)
 	const keys = 200
+
 	for i := range keys {
 		honest[0].Set(fmt.Sprint("spread.w", i), spec, api.ExpectAny, nil)
 		w.Run(20 * time.Millisecond)
 	}
+
 	stolen.PowerOff()
 	for i := range keys {
 		key := fmt.Sprint("spread.w", i)
@@ -114,13 +120,16 @@ func TestValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
 			record.Context = wire.AppendDot(record.Context, dot)
 			record.EntryCount++
 		}
+
 		for _, n := range honest {
 			n.cell.Store().Merge(&record) // gossiping 16 MB would make the test slow
 		}
 	}
+
 	if !honest[0].cell.Store().Degraded() {
 		t.Fatal("the store is not full")
 	}
+
 	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen))
 	until(t, w, 3*time.Minute, "the junk to go", func() bool { return agree(honest...) && !honest[0].cell.Store().Degraded() })
 	if entries, got := value(honest[1], "spread.w0"); entries != 1 || got != string(spec) {
@@ -137,6 +146,7 @@ func TestKeepsCannotExhaustMemory(t *testing.T) {
 	w.Node(0).PowerOff()
 	kept.PowerOff()
 	run(t, w, time.Minute)
+
 	self, generation := n.disk.identity.Public(), uint32(0)
 	for range 5 {
 		on(n, func() {
@@ -147,6 +157,7 @@ func TestKeepsCannotExhaustMemory(t *testing.T) {
 			}
 		})
 	}
+
 	if stored := n.cell.Store().Len(); stored > membership.RecordsReserved {
 		t.Errorf("the store holds %d keys", stored)
 	}
@@ -166,6 +177,7 @@ func TestRevocationExpelsIdentitiesThatJoinedWithTheStolenToken(t *testing.T) {
 		run(t, w, 5*time.Second)
 		return n
 	}
+
 	earlier := join(founder, defaultToken(t, founder))
 	stolen := join(founder, defaultToken(t, founder))
 	madeUp := []*Node{join(founder, defaultToken(t, stolen)), join(earlier, defaultToken(t, stolen))}
@@ -177,12 +189,14 @@ func TestRevocationExpelsIdentitiesThatJoinedWithTheStolenToken(t *testing.T) {
 	if len(listed) != 4 || slices.Contains(listed, earlier.ID().String()) {
 		t.Errorf("the operator must choose among %v", listed)
 	}
+
 	callJSON[api.RevokeReply](t, founder, revokeRequest(stolen, later))
 	founder.Set("spread.later", Spec(0, "/bin/a"), api.ExpectAny, nil)
 	w.Run(time.Minute)
 	if !agree(founder, earlier, later) {
 		t.Errorf("the honest cells disagree: %s", w.describe())
 	}
+
 	for _, n := range madeUp {
 		if entries, _ := value(n, "spread.later"); entries > 0 {
 			t.Errorf("n%d has obtained the later workload", n.Index)
@@ -208,6 +222,7 @@ func TestMisledCellIsSentNothing(t *testing.T) {
 	if w.Run(time.Second); !restored.cell.Membership().Revoked(revoker.ID()) {
 		t.Fatal("the restored cell was not misled")
 	}
+
 	w.Unite()
 	writer.Set("spread.later", Spec(0, "/bin/a"), api.ExpectAny, nil)
 	w.Run(10 * time.Minute)
@@ -245,10 +260,12 @@ func TestOppositeRevocationsLeaveNoBridge(t *testing.T) {
 	run(t, w, 15*time.Second)
 	honest, revoker, stolen, misled := w.Nodes()[:3], w.Node(1), w.Node(3), w.Node(4)
 	w.Partition(func(i int) int { return i / 3 })
+
 	reply := callJSON[api.RevokeReply](t, revoker, revokeRequest(stolen))
 	if !slices.Contains(reply.Unconfirmed, misled.ID().String()) {
 		t.Errorf("unconfirmed: %v", reply.Unconfirmed)
 	}
+
 	callJSON[api.RevokeReply](t, stolen, revokeRequest(revoker))
 	w.Run(time.Second)
 	w.Unite()
@@ -258,6 +275,7 @@ func TestOppositeRevocationsLeaveNoBridge(t *testing.T) {
 	if !strings.Contains(fmt.Sprint(warnings(honest[0], "critical")), misled.ID().String()+" refuses") {
 		t.Errorf("alarms: %q", warnings(honest[0], "critical"))
 	}
+
 	w.Run(10 * time.Minute)
 	if entries, _ := value(stolen, "spread.later"); entries > 0 {
 		t.Error("the revoked cell has a later workload")
@@ -287,12 +305,14 @@ func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
 		payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
 		callJSON[api.RevokeReply](t, n, cell.Request{Code: api.CodeRevoke, Payload: payload})
 	}
+
 	w.Partition(func(i int) int { return i / 2 })
 	revoke(revoker, "admin")
 	w.put(apart, trusttest.Roster("root", trust.ID(w.cluster), 2, "web")...)
 	for _, n := range w.nodes {
 		w.put(apart, trusttest.Sign(ledgerOf(apart), "admin", trust.PrefixAdmit+n.ID().String(), []byte("admitted")))
 	}
+
 	w.Unite()
 	w.Run(time.Minute)
 	on(revoker, func() { revoker.cell.Host().Publish("kv.web.later", []byte("secret")) })
@@ -300,6 +320,7 @@ func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
 	if entries, _ := value(w.hostile, "kv.web.later"); entries > 0 {
 		t.Error("the revoked cell has a later write")
 	}
+
 	for _, n := range []*Node{revoker, apart} {
 		if texts := warnings(n, "critical"); !strings.Contains(fmt.Sprint(texts), "colloid cells revoke "+w.hostile.ID().String()) {
 			t.Errorf("n%d does not show the remedy: %q", n.Index, texts)

@@ -51,16 +51,19 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 		sender          wire.CellID
 		indexAndCounter [8]byte
 	}
+
 	nonces, keyStreams := map[nonce]bool{}, map[[8]byte]bool{}
 	w.network.tap = func(_, _ *Node, datagram []byte) {
 		header, payload, trailer, err := wire.ParseHeader(datagram)
 		if err != nil || header.Type.Plain() {
 			return
 		}
+
 		used := nonce{header.Sender, [8]byte(trailer[16:])}
 		if nonces[used] {
 			t.Fatalf("cell %v used %x twice", used.sender, used.indexAndCounter)
 		}
+
 		nonces[used] = true
 		// A PONG starts with the zeros of an IPv4-mapped address, so its ciphertext shows the key stream.
 		if header.Type == wire.TypePong {
@@ -73,6 +76,7 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 	if err := w.Form(time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	run(t, w, 15*time.Second)
 	n := w.Node(1)
 	backup := n.disk.clone()
@@ -83,12 +87,14 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 		until(t, w, 20*time.Second, "the restored cell to be active", func() bool { return phases(w) == 3 })
 		run(t, w, 20*time.Second)
 	}
+
 	n.PowerOff()
 	for range 2 {
 		clone := w.AddNode()
 		clone.disk.restore(backup)
 		clone.Boot()
 	}
+
 	w.Run(30 * time.Second)
 	if len(keyStreams) < 100 {
 		t.Fatalf("only %d PONGs were captured", len(keyStreams))
@@ -102,11 +108,13 @@ func TestMemberCannotSpeakForAnother(t *testing.T) {
 	run(t, w, 15*time.Second)
 	stolen, honest, deaths := w.Node(3), w.Nodes()[:3], countDeaths(w)
 	indexes := map[[2]*Node][]byte{}
+
 	w.network.tap = func(from, to *Node, datagram []byte) {
 		if !wire.Type(datagram[1]).Plain() {
 			indexes[[2]*Node{from, to}] = slices.Clone(datagram[len(datagram)-8:][:4])
 		}
 	}
+
 	run(t, w, 15*time.Second)
 	kinds := []wire.Type{wire.TypePing, wire.TypeVolume, wire.TypeGatewayClaim, wire.TypeDelta, wire.TypeLeave}
 	for _, to := range honest {
@@ -119,11 +127,13 @@ func TestMemberCannotSpeakForAnother(t *testing.T) {
 				w.network.schedule(victim.Index, victim.Address, to, datagram)
 			}
 		}
+
 		run(t, w, 100*time.Millisecond)
 		if dropped := metricOf(t, to, "colloid_datagrams_unsealed_total") - before; int(dropped) < 4*len(kinds) {
 			t.Errorf("n%d dropped only %v datagrams", to.Index, dropped)
 		}
 	}
+
 	// A new handshake would repair a session whose replay window has moved, so look at the datagrams that are dropped.
 	before := metricOf(t, honest[0], "colloid_datagrams_unsealed_total")
 	run(t, w, time.Minute)
@@ -167,10 +177,12 @@ func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
 		if founder {
 			stolen, honest = w.Node(0), w.Nodes()[1:]
 		}
+
 		madeUp := []wire.CellID{101, 102, 103, 104}
 		for _, id := range madeUp[:3] {
 			makeUp(stolen, id, honest[1])
 		}
+
 		grandchild := stolen.cell.Membership().Admission(identitytest.Identity(104).Public())
 		sendAs(101, stolen, honest[1], schema.MemberKey(101, grandchild), grandchild)
 		if !honest[0].cell.Membership().Allowed(identitytest.Identity(104).Public()) {
@@ -188,6 +200,7 @@ func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
 				}
 			}
 		}
+
 		until(t, w, time.Minute, "agreement", func() bool { return agree(honest...) })
 		if late := bootedNode(w); !joinWith(t, late, honest[2], defaultToken(t, honest[2])) {
 			t.Errorf("founder %t: cannot join after the revocation", founder)
@@ -221,15 +234,18 @@ func TestRevokedCellObtainsNothingThroughAnUnawareCell(t *testing.T) {
 		stolen, unaware := w.Node(3), w.Node(2)
 		w.Partition(func(i int) int { return i / 2 })
 		callJSON[api.RevokeReply](t, w.Node(0), revokeRequest(stolen))
+
 		for i := range 100 {
 			w.Node(0).Set(fmt.Sprint("spread.later", i), Spec(0, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 20*time.Millisecond)
 		}
+
 		w.Unite()
 		later := func(n *Node) (found bool) {
 			n.cell.Store().Walk("spread.later", func(crdt.Register) bool { found = true; return false })
 			return found
 		}
+
 		until(t, w, 10*time.Minute, "the later writes", func() bool { return later(unaware) })
 		if !unaware.cell.Membership().Revoked(stolen.ID()) {
 			t.Errorf("seed %d: a write overtook the revocation", seed)
@@ -237,6 +253,7 @@ func TestRevokedCellObtainsNothingThroughAnUnawareCell(t *testing.T) {
 		if run(t, w, time.Minute); later(stolen) {
 			t.Errorf("seed %d: the revoked cell has a later write", seed)
 		}
+
 		write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
 		if r := respond(t, stolen, request(api.CodeSet, string(write.Append(nil)))); !strings.Contains(r.Text, "revoked") {
 			t.Errorf("seed %d: apply on the revoked cell: %+v", seed, r)
@@ -250,6 +267,7 @@ func deliver(from *Node, key string, dot wire.Dot, value, proof []byte, to ...*N
 		KeyHash: from.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
 		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
 	}
+
 	on(from, func() {
 		for _, n := range to {
 			from.cell.Host().Send(n.ID(), wire.TypeAEState, wire.AppendStateRecord(nil, &record))
@@ -264,6 +282,7 @@ func TestWritesAndFailureReportsNeedTheirAuthorsSignature(t *testing.T) {
 	status := func(state schema.MemberState, claimants ...wire.CellID) []byte {
 		return schema.AppendCellStatus(nil, schema.CellStatus{MemberState: state, Incarnation: 1 << 9 << 8, Claimants: claimants})
 	}
+
 	before, statusKey := target.cell.Store().Root(), schema.StatusKey(victim.ID())
 	for name, forged := range map[string]struct {
 		key   string
@@ -284,6 +303,7 @@ func TestWritesAndFailureReportsNeedTheirAuthorsSignature(t *testing.T) {
 			t.Fatalf("%s was accepted", name)
 		}
 	}
+
 	if texts := warnings(target, "critical"); len(texts) != 1 || !strings.Contains(texts[0], stolen.ID().String()) {
 		t.Errorf("the alarm does not name the sender: %q", texts)
 	}
@@ -305,6 +325,7 @@ func floodUnder(prefixes []string, from *Node, writer identity.Identity, count i
 			w.Run(time.Millisecond)
 		}
 	}
+
 	w.Run(time.Second)
 }
 
@@ -324,19 +345,23 @@ func TestRevocationWorksInAFullStoreAndTheJunkGoes(t *testing.T) {
 	if texts := warnings(honest[0], "critical"); !strings.Contains(fmt.Sprint(texts), stolen.ID().String()+" has written more") {
 		t.Errorf("no alarm names the writer: %q", texts)
 	}
+
 	for id := wire.CellID(101); id < 104; id++ {
 		on(stolen, func() { stolen.cell.Membership().Admit(identitytest.Identity(id).Public()) })
 		flood(stolen, identitytest.Identity(id), keysMax, honest...)
 	}
+
 	if !honest[0].cell.Store().Degraded() {
 		t.Fatal("the made-up identities did not fill the store")
 	}
+
 	run(t, w, 15*time.Second)
 	honest[2].Kill() // it must be able to boot from the full store
 	reply := callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
 	if !slices.Equal(reply.Workloads[:min(1, len(reply.Workloads))], []string{"spread.web"}) {
 		t.Errorf("the reply lists the workloads %q", reply.Workloads)
 	}
+
 	run(t, w, time.Second)
 	honest[2].Boot()
 	until(t, w, 3*time.Minute, "the junk to go", func() bool { return agree(honest...) && honest[0].cell.Store().Len() < before+20 })
@@ -353,12 +378,14 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 	if !joinWith(t, guest, w.honest[1], defaultToken(t, w.hostile)) {
 		t.Fatal("the stolen token does not work")
 	}
+
 	flood(w.hostile, w.hostile.disk.identity, 70000, w.honest[0])
 	on(w.hostile, func() { w.hostile.cell.Membership().Admit(identitytest.Identity(101).Public()) })
 	flood(w.hostile, identitytest.Identity(101), 66000, w.honest[0])
 	if !w.honest[0].cell.Store().Degraded() {
 		t.Fatal("the store is not full")
 	}
+
 	s := trusttest.Sign(ledgerOf(w.honest[0]), "admin", trust.PrefixRevoke+w.hostile.ID().String(), []byte("revoked"))
 	payload, _ := json.Marshal(api.RevokeRequest{Cell: w.hostile.ID().String(), Authorization: s.Encode()})
 	callJSON[api.RevokeReply](t, w.honest[0], cell.Request{Code: api.CodeRevoke, Payload: payload})
@@ -370,6 +397,7 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 	if !joinWith(t, late, w.honest[1], defaultToken(t, w.honest[1])) {
 		t.Fatal("cannot join after the revocation")
 	}
+
 	w.pass(2 * time.Minute)
 	for n, want := range map[*Node]bool{w.hostile: false, guest: false, late: true} {
 		if _, got := n.cell.Host().Value("spread.later"); got != want {
@@ -394,6 +422,7 @@ func TestHarassedCellCanStillRevoke(t *testing.T) {
 		KeyHash: stolen.cell.Store().Hash(name), Name: name,
 		Context: wire.AppendDot(nil, wire.Dot{Actor: victim.ID(), Sequence: 50 << wire.CounterBits}),
 	}
+
 	datagram := speaker(stolen.disk.identity, victim).Seal(wire.Header{Type: wire.TypeAEState, Sender: stolen.ID()}, wire.AppendStateRecord(nil, &claim))
 	w.network.schedule(stolen.Index, stolen.Address, victim, datagram)
 	w.Run(100 * time.Millisecond)
@@ -402,6 +431,7 @@ func TestHarassedCellCanStillRevoke(t *testing.T) {
 	if r := respond(t, victim, request(api.CodeTrust, "")); r.Status != api.OK { // the CLI asks this first
 		t.Errorf("while %v: %s", victim.cell.Phase(), r.Text)
 	}
+
 	callJSON[api.RevokeReply](t, victim, revokeRequest(stolen))
 	until(t, w, 2*time.Minute, "agreement", func() bool { return agree(victim, w.Node(1)) })
 }
@@ -412,12 +442,15 @@ func TestJunkUnderTheNameOfAWorkloadGoes(t *testing.T) {
 	run(t, w, 15*time.Second)
 	stolen, honest := w.Node(2), w.Nodes()[:2]
 	stolen.Set("spread.web", Spec(1, "/bin/a"), api.ExpectAny, nil)
+
 	for _, writer := range []identity.Identity{stolen.disk.identity, identitytest.Identity(101), identitytest.Identity(102)} {
 		floodUnder([]string{"kv.web.", "volume.web."}, stolen, writer, keysMax, honest...)
 	}
+
 	if honest[0].cell.Store().Degraded() {
 		t.Error("keys that nobody admitted have filled the store")
 	}
+
 	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen))
 	until(t, w, 5*time.Minute, "the junk to go", func() bool { return agree(honest...) && honest[0].cell.Store().Len() < keysMax/2 })
 	if entries, _ := value(honest[1], "spread.web"); entries != 1 {
@@ -438,6 +471,7 @@ func TestKeepsFitIntoAFullStore(t *testing.T) {
 			w.Run(time.Millisecond)
 		}
 	}
+
 	w.Run(time.Second)
 	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
 	until(t, w, 5*time.Minute, "the junk to go", func() bool {
@@ -456,6 +490,7 @@ func brief(from, to *Node, value []byte) {
 		KeyHash: to.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
 		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
 	}
+
 	page := wire.AppendStateRecord(make([]byte, 10), &record)
 	datagram := speaker(from.disk.identity, to).Seal(wire.Header{Type: wire.TypeBriefing, Sender: from.ID()}, page)
 	w.network.schedule(from.Index, from.Address, to, datagram)
@@ -472,6 +507,7 @@ func TestRevokedCellCannotRevokeThroughAJoinerOrARestoredCell(t *testing.T) {
 		brief(stolen, n, revocationOf(w.Node(1).ID()))
 		brief(stolen, n, revocationOf(w.Node(2).ID()))
 	}
+
 	joiner := bootedNode(w)
 	w.network.tap = func(from, _ *Node, datagram []byte) {
 		if from == joiner && wire.Type(datagram[1]) == wire.TypeIdentify {
@@ -481,12 +517,14 @@ func TestRevokedCellCannotRevokeThroughAJoinerOrARestoredCell(t *testing.T) {
 	if !joinWith(t, joiner, w.Node(2), defaultToken(t, w.Node(2))) {
 		t.Fatal("cannot join")
 	}
+
 	until(t, w, time.Minute, "agreement", func() bool { return agree(w.Nodes()[1:]...) })
 	restored.Kill()
 	restored.disk.restore(backup)
 	restored.Boot()
 	attack(restored)
 	w.Run(3 * time.Minute)
+
 	for _, n := range []*Node{w.Node(1), w.Node(2), joiner} {
 		if m := n.cell.Membership(); m.Revoked(w.Node(1).ID()) || m.Revoked(w.Node(2).ID()) {
 			t.Errorf("n%d has accepted a revocation by the revoked cell", n.Index)
@@ -500,6 +538,7 @@ func TestHeirsThatARevokedCellMadeUpAreExpelled(t *testing.T) {
 	run(t, w, 15*time.Second)
 	founder, stolen, honest := w.Node(0), w.Node(3), w.Nodes()[1:3]
 	founder.PowerOff()
+
 	madeUp := []wire.CellID{101, 102}
 	for i, id := range madeUp {
 		makeUp(stolen, id, honest[0])
@@ -511,9 +550,11 @@ func TestHeirsThatARevokedCellMadeUpAreExpelled(t *testing.T) {
 			sendAs(id, stolen, honest[0], schema.MemberKey(id, admission), admission)
 		}
 	}
+
 	for _, id := range madeUp {
 		sendAs(id, stolen, honest[0], schema.MemberKey(id, revocationOf(founder.ID())), revocationOf(founder.ID()))
 	}
+
 	run(t, w, time.Minute)
 	callJSON[api.RevokeReply](t, honest[0], revokeRequest(stolen, honest...))
 	until(t, w, time.Minute, "agreement", func() bool { return agree(honest...) })
@@ -532,6 +573,7 @@ func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
 	if !joinWith(t, fresh, w.honest[0], defaultToken(t, w.honest[0])) {
 		t.Fatal("cannot join")
 	}
+
 	w.declare(trust.PrefixAdmit+fresh.ID().String(), []byte("admitted"))
 	operator, _ := json.Marshal(trust.Operator{Name: "anna", Key: trusttest.Key("anna"), Role: trust.RoleAdmin})
 	w.put(w.honest[0], trusttest.Sign(ledgerOf(w.honest[0]), "root", trust.PrefixOperator+"anna", operator))
@@ -541,6 +583,7 @@ func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
 	w.pass(10 * time.Second)
 	w.honest[0].PowerOff()
 	w.honest[2].PowerOff()
+
 	w.network.tap = func(from, to *Node, datagram []byte) {
 		kind := wire.Type(datagram[1])
 		data := kind == wire.TypeAEState || kind == wire.TypeDelta
@@ -548,6 +591,7 @@ func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
 			t.Errorf("%v overtook the revocation", kind)
 		}
 	}
+
 	offline.Boot()
 	until(t, w.World, 15*time.Minute, "the two to sync", func() bool { return offline.cell.Store().Root() == fresh.cell.Store().Root() })
 }
@@ -564,10 +608,12 @@ func TestForgedBriefingsOfAStrangerRaiseNoAlarm(t *testing.T) {
 		KeyHash: target.cell.Store().Hash([]byte(key)), Name: []byte(key), EntryCount: 1,
 		Entries: wire.AppendSignedEntry(nil, dot, value, proof), Context: wire.AppendDot(nil, dot),
 	})
+
 	liar, before := speaker(stolen.disk.identity, target), metricOf(t, target, "colloid_records_verified_total")
 	for range 5000 {
 		w.network.schedule(stolen.Index, stolen.Address, target, liar.Seal(wire.Header{Type: wire.TypeBriefing, Sender: stolen.ID()}, page))
 	}
+
 	w.Run(time.Second)
 	if checked := metricOf(t, target, "colloid_records_verified_total") - before; checked > 400 || len(warnings(target, "critical")) > 0 {
 		t.Errorf("%v signatures checked, alarms %q", checked, warnings(target, "critical"))

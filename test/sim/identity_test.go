@@ -22,15 +22,18 @@ func TestWriteAfterRestartWins(t *testing.T) {
 			if cut {
 				w.Isolate(n)
 			}
+
 			for i := range 57 {
 				n.Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 				run(t, w, 20*time.Millisecond)
 			}
+
 			n.Kill()
 			n.Boot()
 			w.Heal()
 			until(t, w, 30*time.Second, "active again", func() bool { return phases(w) == 3 })
 			n.Set("spread.a", Spec(0, "/bin/last"), api.ExpectAny, nil)
+
 			until(t, w, time.Minute, "the last value everywhere", func() bool {
 				for _, m := range w.Nodes() {
 					if entries, single := value(m, "spread.a"); entries != 1 || single != string(Spec(0, "/bin/last")) {
@@ -55,6 +58,7 @@ func TestClonedCell(t *testing.T) {
 		duplicate := w.AddNode()
 		duplicate.disk.restore(&w.Node(1).disk.image)
 		duplicate.Boot()
+
 		// The contact must alternate three times, which takes 14 to 60 s because each clone is intermittently isolated.
 		took := until(t, w, 90*time.Second, "all cells report the duplicate ID", func() bool {
 			for _, n := range w.Nodes() {
@@ -64,16 +68,19 @@ func TestClonedCell(t *testing.T) {
 			}
 			return true
 		})
+
 		t.Logf("seed %d: all cells report the duplicate ID after %v", seed, took)
 		duplicate.PowerOff()
 		w.Node(1).Kill() // the remedy that the alarm suggests
 		w.Node(1).Boot()
 		run(t, w, 3*time.Minute)
+
 		for _, n := range w.Nodes()[:3] {
 			if entries, single := value(n, "spread.a"); entries != 1 || single != string(Spec(0, "/bin/a")) {
 				t.Fatalf("seed %d: n%d lost the value of another cell", seed, n.Index)
 			}
 		}
+
 		if !w.Formed() || !settled(w) {
 			t.Fatalf("seed %d: the cluster did not recover: %s", seed, w.describe())
 		}
@@ -89,24 +96,29 @@ func TestForgedLastDot(t *testing.T) {
 	id := victim.ID()
 	store, liar := w.Node(0).cell.Store(), w.Node(0)
 	dot, forged := wire.Dot{Actor: liar.ID(), Sequence: store.OwnSequence() + 1}, Spec(0, "/bin/forged")
+
 	store.Merge(&wire.Record{
 		KeyHash: store.Hash([]byte("spread.a")), Name: []byte("spread.a"), EntryCount: 1,
 		Entries: wire.AppendSignedEntry(nil, dot, forged, proofBy(liar.disk.identity, w.cluster, "spread.a", dot, forged)),
 		Context: withDot(wire.AppendDot(nil, dot), wire.Dot{Actor: id, Sequence: ^uint64(0)}),
 	})
+
 	w.Node(0).Set("spread.b", Spec(0, "/bin/b"), api.ExpectAny, nil)
 	run(t, w, 2*time.Minute)
 	if victim.ID() != id {
 		t.Fatal("a forgery made the cell discard its identity")
 	}
+
 	write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.a", Value: Spec(0, "/bin/a")}
 	if r := respond(t, victim, request(api.CodeSet, string(write.Append(nil)))); r.Status != api.OK {
 		t.Errorf("the forgery blocks a write: %s", r.Text)
 	}
+
 	until(t, w, time.Minute, "the write to the forged key", func() bool {
 		_, got := value(w.Node(2), "spread.a")
 		return got == string(write.Value)
 	})
+
 	victim.Kill()
 	victim.Boot()
 	until(t, w, 30*time.Second, "active", func() bool { return phases(w) == 3 })
@@ -129,11 +141,13 @@ func TestSuspendCausesNoFalseDeaths(t *testing.T) {
 		run(t, w, time.Hour)
 		sleeper.Resume()
 		run(t, w, 2*time.Minute)
+
 		for id, by := range *deaths {
 			if id != sleeper.ID() {
 				t.Fatalf("seed %d: %v was declared dead by %v", seed, id, by)
 			}
 		}
+
 		if !w.Formed() {
 			t.Fatalf("seed %d: %s", seed, w.describe())
 		}
@@ -162,12 +176,14 @@ func TestForgedLeaveChangesNothing(t *testing.T) {
 	run(t, w, 15*time.Second)
 	victim, target := w.Node(1), w.Node(0)
 	sealer := speaker(victim.disk.identity, target)
+
 	before := target.cell.Store().Root()
 	for i := range 20 {
 		header := wire.Header{Type: wire.TypeLeave, Sender: victim.ID(), Nonce: uint32(i)}
 		datagram := sealer.Seal(header, nil)
 		w.network.schedule(victim.Index, victim.Address, target, datagram)
 	}
+
 	run(t, w, 2*time.Second)
 	if target.cell.Store().Root() != before || target.cell.AliveCount() != 3 {
 		t.Fatal("a forged leave changed the state")
@@ -182,11 +198,14 @@ func countDeaths(w *World) *map[wire.CellID]wire.CellID {
 		if !ok || field != "status" || id == n.cell.Self() {
 			return nil
 		}
+
 		_, raw, _, _ := wire.NextEntry(record.Entries)
 		if status, err := schema.ParseCellStatus(raw); err == nil && status.MemberState == schema.Dead {
 			deaths[id] = n.cell.Self()
 		}
+
 		return nil
 	}})
+
 	return &deaths
 }

@@ -32,11 +32,13 @@ func TestIngressConvergesAfterAPartition(t *testing.T) {
 		Runtime: workload.RuntimeProcess, Replicas: 1, Image: "/bin/a", Ports: []workload.Port{{Host: 8080, Container: 8080}},
 		Ingress: []workload.Ingress{{Host: "a.test", Port: 8080}},
 	})
+
 	w.Isolate(w.Node(2))
 	for i, name := range []string{"a", "b"} {
 		w.Node(2*i).Set("spread."+name, raw, api.ExpectAny, func(cell.Response) {})
 		asEdge(t, w.Node(2*i), api.CodeEdgeShare, [][]byte{[]byte(name)}, nil)
 	}
+
 	w.Unite()
 	run(t, w, 12*time.Minute) // longer than an unreferenced body is kept
 	w.Node(0).PowerOff()
@@ -49,6 +51,7 @@ func TestIngressConvergesAfterAPartition(t *testing.T) {
 		Edge:   api.Edge{Up: true, HTTP: []string{"[::]:80"}},
 		Routes: map[string]api.RouteReport{"a.test": {Error: strings.Repeat("<", 2000)}},
 	}, nil)
+
 	for _, want := range [][]string{{"cannot get a certificate", "a.test of b is not served"}, {"is down", "no edge"}} {
 		var status api.Status
 		asEdge(t, w.Node(2), api.CodeStatus, 0, &status)

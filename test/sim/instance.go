@@ -16,11 +16,13 @@ func (i *instance) hostPorts() (ports []uint16) {
 	if i.runs == nil {
 		return nil
 	}
+
 	for _, port := range i.runs.Ports {
 		if port.Host != 0 {
 			ports = append(ports, port.Host)
 		}
 	}
+
 	return ports
 }
 
@@ -77,6 +79,7 @@ func (h *host) portsCollide(a, b *workload.Spec) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -87,12 +90,14 @@ func (h *host) refusal(spec *workload.Spec) string {
 			return reason
 		}
 	}
+
 	count, cpuMillis, memory := uint32(1), spec.CPUMillicores, spec.MemoryMiB
 	for _, i := range h.instances {
 		count++
 		cpuMillis += i.runs.CPUMillicores
 		memory += i.runs.MemoryMiB
 	}
+
 	limit := h.node.machine.capacity()
 	switch {
 	case count > limit.InstancesMax:
@@ -102,6 +107,7 @@ func (h *host) refusal(spec *workload.Spec) string {
 	case spec.MemoryMiB > 0 && memory > limit.MemoryMiB:
 		return fmt.Sprintf("instances need %d MiB, but the limit is %d", memory, limit.MemoryMiB)
 	}
+
 	return ""
 }
 
@@ -123,6 +129,7 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 	if strings.HasPrefix(bare(i.runs.Image), imageHangs) {
 		return
 	}
+
 	h.later(i, h.StartDelay+h.fetchTime(i.runs), reconcile.Starting, func() {
 		holder := h.portHolder(i)
 		if holder == nil && !h.Broken && works(i.runs.Image) {
@@ -130,15 +137,18 @@ func (h *host) attempt(i *instance, pause time.Duration) {
 			h.report(i)
 			return
 		}
+
 		if holder != nil {
 			h.node.world.Tracef("n%d: %s cannot open its port because %s is using it", h.node.Index, i.key, holder.key)
 		}
+
 		i.exitCode = 1
 		if i.runs.Restart == workload.RestartNever {
 			i.state = reconcile.Exited
 			h.report(i)
 			return
 		}
+
 		i.state = reconcile.Backoff
 		h.report(i)
 		h.later(i, pause, reconcile.Backoff, func() {

@@ -27,6 +27,7 @@ func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
 			w := form(t, Options{Seed: seed, Cells: size.cells})
 			run(t, w, 30*time.Second)
 			w.Partition(func(i int) int { return min(i/size.few, 1) })
+
 			polled(t, w, 15*time.Second, "the others know who is missing", func() bool {
 				for _, n := range w.Nodes()[size.few:] {
 					if n.cell.AliveCount() != size.cells-size.few {
@@ -35,12 +36,14 @@ func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
 				}
 				return true
 			})
+
 			run(t, w, 75*time.Second)
 			for _, n := range w.Nodes()[:size.few] {
 				if dead := declared(t, n); dead > 0 {
 					t.Errorf("seed %d: %d of %d are cut off, and n%d declares %d dead", seed, size.few, size.cells, n.Index, dead)
 				}
 			}
+
 			w.Unite()
 			polled(t, w, 20*time.Second, "the cluster to recover", w.Formed)
 		}
@@ -62,6 +65,7 @@ func TestCellsBehindFailedNATDeclareNoDeaths(t *testing.T) {
 			if dead := declared(t, w.Node(2)) + declared(t, w.Node(3)) - before; dead > 0 {
 				t.Errorf("seed %d, %v after forming: two behind a router that is off declare %d others dead", seed, wait, dead)
 			}
+
 			w.Node(2).setRouters(false)
 			polled(t, w, 90*time.Second, "the cluster to recover", w.Formed)
 		}
@@ -79,6 +83,7 @@ func TestMassFailureIsDetected(t *testing.T) {
 			for _, n := range w.Nodes()[:size.die] {
 				n.PowerOff()
 			}
+
 			polled(t, w, 12*time.Second, "all deaths are known", func() bool {
 				for _, n := range rest {
 					if n.cell.AliveCount() != len(rest) {

@@ -39,6 +39,7 @@ func TestJobs_DependenciesOrderStartsAndUpdates(t *testing.T) {
 		})
 		s.pass(time.Minute)
 	}
+
 	release("/bin/a")
 	s.expectStatus("job.migrate", "waiting", "does not exist", true)
 	s.apply("spread.db", func(w *workload.Spec) { w.Image = imageHangs })
@@ -78,11 +79,13 @@ func TestJobs_ScheduleRunsOncePerPeriod(t *testing.T) {
 		if late := s.first().cell.Host().Wall().Unix() % 300; late > 5 {
 			t.Errorf("run %d started %d s late", run, late)
 		}
+
 		s.nodes[run%3].Boot()
 		s.pass(time.Minute)
 		if run == 3 {
 			s.pass(10 * time.Minute) // runs do not overlap
 		}
+
 		s.expectTotals(run+1, run)
 		s.finish("job.backup", 0)
 	}
@@ -121,12 +124,14 @@ func TestJobs_MissedRunRaisesAnAlarm(t *testing.T) {
 	if hasAlarm(s.first()) {
 		t.Fatal("there is an alarm before the next run is due")
 	}
+
 	s.pass(4 * time.Minute)
 	for _, n := range s.nodes {
 		if !hasAlarm(n) || !statusOf(t, n).NeedsHuman {
 			t.Fatalf("n%d has no alarm: %+v", n.Index, statusOf(t, n).Alarms)
 		}
 	}
+
 	s.finish("job.backup", 0)
 	s.pass(10 * time.Second)
 	if hasAlarm(s.first()) {
@@ -139,6 +144,7 @@ func TestJobs_MissedRunRaisesAnAlarm(t *testing.T) {
 	for _, run := range explanation.Runs {
 		results = append(results, run.Result)
 	}
+
 	if want := []string{"active", "ended (exit 0)", "failed (exit 3)"}; !slices.Equal(results, want) {
 		t.Errorf("the history is %q, want %q", results, want)
 	}
@@ -151,6 +157,7 @@ func TestJobs_ScheduleFollowsItsTimeZone(t *testing.T) {
 		w.Schedule = "50 3 * * *"
 		w.TimeZone = "Europe/Berlin"
 	})
+
 	s.pass(10 * time.Second)
 	s.expectStatus("job.backup", "scheduled", "next run at 2001-09-09T01:50:00Z", false)
 	s.await("job.backup", 1, 4*time.Minute)
@@ -186,6 +193,7 @@ func TestPlacement_GroupSharesACell(t *testing.T) {
 		s.apply(fmt.Sprint("stateful.w", i), func(w *workload.Spec) { withVolume(w); w.Group = "w0" })
 		s.pass(time.Duration(i) * time.Second)
 	}
+
 	for range 2 {
 		s.pass(20 * time.Second)
 		host := s.hosts("stateful.w0")[0]
@@ -201,9 +209,11 @@ func TestPlacement_Rebalance(t *testing.T) {
 	for i := range 8 {
 		s.apply(fmt.Sprint("spread.web", i), nil)
 	}
+
 	s.pass(time.Second)
 	s.Apply(Fault{Verb: Join})
 	s.pass(time.Minute)
+
 	rebalance := func(dryRun string) int {
 		var result api.Rebalance
 		s.first().Command(request(api.CodeRebalance, dryRun), func(r response) {
@@ -214,11 +224,13 @@ func TestPlacement_Rebalance(t *testing.T) {
 		s.pass(10 * time.Second)
 		return len(result.Moves)
 	}
+
 	moves := rebalance("\x01")
 	s.expectTotals(8, 0)
 	if moves == 0 || rebalance("\x00") != moves || rebalance("\x00") != 0 || len(s.nodes[1].Running()) != moves {
 		t.Fatalf("%d moves announced: %s", moves, s.describe())
 	}
+
 	s.expectTotals(8+moves, moves)
 }
 
@@ -228,6 +240,7 @@ func TestJobs_ManyReplicasCompleteOnOneCell(t *testing.T) {
 		asJob(w)
 		w.Replicas, w.Oversubscribe = 100, true
 	})
+
 	s.pass(10 * time.Second)
 	s.finish("job.batch", 0)
 	s.pass(time.Second)
@@ -245,13 +258,16 @@ func TestPlacement_AvoidSeparatesWorkloads(t *testing.T) {
 			s.await(key, 1, 0)
 			cells[s.hosts(key)[0]] = true
 		}
+
 		if len(cells) != len(keys) {
 			t.Fatal(s.describe())
 		}
 	}
+
 	for i, avoid := range [][]string{{"zk1", "zk2"}, {"zk2"}, nil} {
 		s.applyAt(s.nodes[i], fmt.Sprint("stateful.zk", i), func(w *workload.Spec) { w.Avoid = avoid })
 	}
+
 	apart("stateful.zk0", "stateful.zk1", "stateful.zk2")
 	s.apply("spread.fourth", func(w *workload.Spec) { w.Avoid = []string{"zk0", "zk1", "zk2"} })
 	s.pass(time.Second)
@@ -261,10 +277,12 @@ func TestPlacement_AvoidSeparatesWorkloads(t *testing.T) {
 	for _, key := range []string{"spread.a", "spread.b"} {
 		s.apply(key, func(w *workload.Spec) { w.Constraints = []workload.Constraint{{Label: "hostname", Value: "n1"}} })
 	}
+
 	s.pass(10 * time.Second)
 	if s.hosts("spread.a")[0] != s.nodes[1] || s.hosts("spread.b")[0] != s.nodes[1] {
 		t.Fatal(s.describe())
 	}
+
 	s.apply("spread.a", func(w *workload.Spec) { w.Avoid = []string{"b"} })
 	s.apply("spread.b", nil)
 	apart("spread.a", "spread.b")

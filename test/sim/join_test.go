@@ -41,6 +41,7 @@ func call(t *testing.T, n *Node, errno uint16, r cell.Request) cell.Response {
 	if reply.Errno != errno {
 		t.Fatalf("n%d: error %d %q, want %d", n.Index, reply.Errno, reply.Text, errno)
 	}
+
 	run(t, n.world, 2*time.Second)
 	return *reply
 }
@@ -65,6 +66,7 @@ func joinAtStartup(n *Node, seeds ...*Node) {
 	if len(seeds) == 0 {
 		return
 	}
+
 	n.Command(startupTo(seeds[0]), func(r cell.Response) {
 		rest := slices.Clone(seeds[1:])
 		if r.Status != api.OK {
@@ -80,12 +82,14 @@ func TestApprovalOnAnyMemberAdmitsOneJoiner(t *testing.T) {
 			c.JoinToken = nil
 		}
 	})
+
 	seed, member, joiner, late := w.Node(0), w.Node(1), w.Node(2), w.Node(3)
 	call(t, member, 0, connectTo(seed))
 	approval := func(n *Node) cell.Request {
 		_, code, _ := strings.Cut(call(t, n, api.ErrorPending, connectTo(seed)).Text, "cells approve ")
 		return admit(api.AdmissionRequest{Action: api.AdmissionApprove, Code: strings.Trim(code, "`")})
 	}
+
 	approve := approval(joiner)
 	call(t, late, api.ErrorInvalid, approve) // another cluster
 	call(t, member, 0, approve)
@@ -119,6 +123,7 @@ func TestJoinWindows(t *testing.T) {
 	if first.alarms()["warning"] != 1 {
 		t.Errorf("alarms %v, want a warning about the open window", first.alarms())
 	}
+
 	call(t, w.Node(4), 0, connectTo(first))
 }
 
@@ -128,6 +133,7 @@ func TestLockWinsOverConcurrentWrites(t *testing.T) {
 		call(t, w.Node(1), 0, connectTo(w.Node(0)))
 		w.Node(0).Command(admit(api.AdmissionRequest{Action: api.AdmissionLock}), func(cell.Response) {})
 		call(t, w.Node(1), 0, admit(api.AdmissionRequest{Action: other}))
+
 		for _, n := range w.Nodes()[:2] {
 			call(t, w.Node(2), api.ErrorPending, connectTo(n))
 			var status api.Status
@@ -146,6 +152,7 @@ func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
 		if seed&1 == 0 {
 			options.Configure = withWindow
 		}
+
 		w := world(t, options)
 		names := make([][]*Node, options.Cells)
 		for i := range names {
@@ -155,10 +162,12 @@ func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
 					from, to = to, from
 				}
 			}
+
 			if from != to {
 				names[from] = append(names[from], w.Node(to))
 			}
 		}
+
 		spread := []time.Duration{time.Millisecond, 2 * time.Second, 20 * time.Second}[w.Random().IntN(3)]
 		for i, n := range w.Nodes() {
 			n.disk.latency = time.Duration(1+w.Random().IntN(150)) * time.Millisecond
@@ -167,6 +176,7 @@ func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
 				joinAtStartup(n, names[i]...)
 			})
 		}
+
 		all := circle{w: w}
 		until(t, w, spread+40*time.Second, "one cluster", all.one)
 		if run(t, w, 15*time.Second); !all.one() {
@@ -197,6 +207,7 @@ func TestStartupJoinDoesNotMoveALockedOrConfiguredCluster(t *testing.T) {
 		} else {
 			member.Set("spread.ours", Spec(1, "/bin/a"), api.ExpectAny, nil)
 		}
+
 		run(t, w, time.Second)
 		call(t, member, api.ErrorExists, startupTo(outsider))
 	}
@@ -208,16 +219,19 @@ func TestMembersFindEachOtherAfterAllAddressesChange(t *testing.T) {
 		run(t, w, 30*time.Second)
 		w.options.Configure = withoutToken
 		clear(w.byAddr)
+
 		for i, n := range w.Nodes() {
 			n.PowerOff()
 			n.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 9, 9, byte(i + 1)}), wire.Port)
 			w.byAddr[n.Address] = n
 		}
+
 		for i, n := range w.Nodes() {
 			if n.Boot(); i > 0 {
 				joinAtStartup(n, w.Node(0))
 			}
 		}
+
 		until(t, w, 15*time.Second, "one cluster", func() bool { return w.Formed() && addressesKnown(w) })
 	}
 }
@@ -251,6 +265,7 @@ func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
 	}})
 	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 15*time.Second)
+
 	for _, n := range w.Nodes() {
 		_, raw := value(w.Node(0), n.EndpointKey("spread.web"))
 		if endpoint, err := schema.ParseCellEndpoint([]byte(raw)); err != nil || endpoint.Address != n.Address.Addr() {

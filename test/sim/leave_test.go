@@ -29,6 +29,7 @@ func makeConflict(t *testing.T, w *World, key string) {
 	w.Node(1).Set(key, spec(t, 3, "/bin/c"), api.ExpectAny, nil)
 	run(t, w, 500*time.Millisecond)
 	w.Heal()
+
 	until(t, w, 40*time.Second, "conflict everywhere", func() bool {
 		for _, n := range w.Nodes() {
 			if entries, _ := value(n, key); entries != 2 {
@@ -57,9 +58,11 @@ func TestLeaveRefusesAConflict(t *testing.T) {
 			!strings.Contains(answers[0].Text, "resolve") || !strings.Contains(answers[0].Text, "--force") {
 			t.Fatalf("seed %d: leave with a conflict was answered with %+v", seed, answers)
 		}
+
 		if running(w) != before || n.cell.Phase() != cell.Active {
 			t.Fatalf("seed %d: %d instances ran, now %d; %v", seed, before, running(w), n.cell.Phase())
 		}
+
 		n.forced = true
 		leave(0, 5, leaveForce)
 		until(t, w, time.Minute, "left", func() bool { return len(answers) == 2 && answers[1].Status == api.OK })
@@ -88,12 +91,14 @@ func TestConflictDuringALeave(t *testing.T) {
 		if n.cell.Phase() != cell.Leaving {
 			t.Skipf("seed %d: left before the conflict", seed)
 		}
+
 		before := len(n.Running())
 		until(t, w, 2*time.Minute, "an answer", func() bool { return len(answers) == 1 })
 		run(t, w, 10*time.Second)
 		if before == 0 {
 			continue // it was handed over before the conflict
 		}
+
 		raw, _ := w.Node(0).cell.Store().Get([]byte(schema.StatusKey(n.ID())))
 		encoded, _ := raw.Live()
 		status, _ := schema.ParseCellStatus(encoded)
@@ -120,20 +125,24 @@ func TestRejoinClearsDrain(t *testing.T) {
 		if len(drained.Running()) != 0 {
 			t.Fatal("new work on a drained cell that was restarted")
 		}
+
 		if unheard {
 			w.Partition(func(i int) int { return i / 2 })
 			run(t, w, 30*time.Second)
 		}
+
 		var answer cell.Response
 		drained.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 5}}, func(r cell.Response) { answer = r })
 		run(t, w, 30*time.Second)
 		if answer.Status != api.OK {
 			t.Fatalf("%+v", answer)
 		}
+
 		register, found := w.Node(1).cell.Store().Get([]byte(schema.DrainKey(drained.ID())))
 		if wanted := found && !register.Absent(); wanted != unheard {
 			t.Errorf("unheard %v: after the leave the cell is drained: %v", unheard, wanted)
 		}
+
 		w.Heal()
 		drained.Connect(w.Node(1))
 		until(t, w, time.Minute, "work on the cell that joined again", func() bool { return len(drained.Running()) == 1 && running(w) == 3 })

@@ -66,6 +66,7 @@ func (n *Node) drain(target *Node, wantDrained, abandon bool, done func(cell.Res
 	case wantDrained:
 		flag = 1
 	}
+
 	n.Command(drainRequest(target.ID(), flag), func(r cell.Response) {
 		n.world.Tracef("n%d drain n%d %t: %d %s", n.Index, target.Index, wantDrained, r.Status, r.Text)
 		if done != nil {
@@ -92,6 +93,7 @@ func (n *Node) specify(f *Fault, done func(value []byte)) {
 		finish()
 		return
 	}
+
 	run := n.run
 	n.Environment(f.Key, f.Shape.environment(), true, func(digest [32]byte) {
 		spec.EnvironmentDigest = digest
@@ -109,6 +111,7 @@ func (n *Node) Environment(key string, e *workload.Environment, store bool, done
 	if err != nil {
 		panic("sim: " + err.Error())
 	}
+
 	request := api.EnvironmentRequest{Store: store, Key: key, Plain: plain}
 	n.Command(cell.Request{Code: api.CodeEnvironment, Payload: request.Append(nil)}, func(r cell.Response) {
 		n.world.Tracef("n%d seals the environment of %s: %d %s", n.Index, key, r.Status, r.Text)
@@ -142,6 +145,7 @@ func showWorkloads(n *Node) string {
 			if json.Unmarshal(r.Payload, &status) != nil {
 				return
 			}
+
 			for _, w := range status.Workloads {
 				text := fmt.Sprintf("%s %s %d/%d %s", w.Key, w.State, w.Ready, w.Replicas, program(n.encoded(w)))
 				if w.Reason != "" {
@@ -151,6 +155,7 @@ func showWorkloads(n *Node) string {
 			}
 		})
 	})
+
 	return strings.Join(parts, ", ")
 }
 
@@ -166,6 +171,7 @@ func (n *Node) encoded(w api.WorkloadStatus) (raw []byte) {
 			return value
 		}
 	}
+
 	return nil
 }
 
@@ -177,11 +183,13 @@ func (w *World) undisturbed() bool {
 	if w.stormedWithin(faultFreeFor) || w.now < w.faultsEnd+faultFreeFor {
 		return false
 	}
+
 	for _, n := range w.nodes {
 		if n.QuietFor() < faultFreeFor || n.host.away || !n.activeInCluster() {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -191,6 +199,7 @@ func checkEnvironments() *Checker {
 		if action.Kind != reconcile.Start {
 			return nil
 		}
+
 		spec, err := workload.Decode(action.Spec)
 		if action.Environment != nil {
 			w.examined("ENVIRONMENT")
@@ -198,6 +207,7 @@ func checkEnvironments() *Checker {
 		if err != nil || !isNamed(n, spec.EnvironmentDigest, action) {
 			return fmt.Errorf("n%d starts %s with an environment that does not match its spec", n.Index, action.Key)
 		}
+
 		return nil
 	}}
 }
@@ -208,10 +218,12 @@ func isNamed(n *Node, digest [32]byte, action reconcile.Action) bool {
 	if action.Environment == nil || digest == [32]byte{} {
 		return action.Environment == nil && digest == [32]byte{}
 	}
+
 	plain, err := workload.EncodeEnvironment(action.Environment)
 	if err != nil {
 		return false
 	}
+
 	key := n.disk.cluster.Key
 	return seal.ClusterID(key) != n.cell.ClusterID() ||
 		seal.EnvironmentDigest(key, schema.WorkloadName(action.Key), plain) == digest

@@ -42,11 +42,13 @@ func TestUpdatesUnderNetworkFaults(t *testing.T) {
 			least = min(least, readyNow(w, ""))
 			return nil
 		}})
+
 		for version := 1; version <= 3; version++ {
 			image := fmt.Sprintf("/bin/v%d", version)
 			w.Node(version).Set("spread.web", portSpec(5, image, update), api.ExpectAny, nil)
 			until(t, w, 4*time.Minute, image, func() bool { return readyNow(w, image) == 5 && running(w) == 5 })
 		}
+
 		if least < 5-int(unavailable) {
 			t.Fatalf("seed %d: only %d ready, max_unavailable %d", seed, least, unavailable)
 		}
@@ -82,6 +84,7 @@ func TestUpdateInAPartition(t *testing.T) {
 			least = min(least, readyNow(w, ""))
 			return nil
 		}})
+
 		run(t, w, 60*time.Second)
 		w.Heal()
 		until(t, w, 9*time.Minute, "all updated", func() bool { return readyNow(w, "/bin/b") == 6 && running(w) == 6 })
@@ -107,6 +110,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 		bad := RolloutSpec(3, imageHangs, update)
 		w.Node(1).Set("spread.web", bad, api.ExpectAny, nil)
 		var judge *Node
+
 		until(t, w, 30*time.Second, "a verdict", func() bool {
 			for _, n := range w.Nodes() {
 				if r, found := n.cell.Store().Get([]byte(schema.RolloutKey("web", schema.RolloutFailed))); found && !r.Absent() {
@@ -120,6 +124,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 			run(t, w, 300*time.Millisecond)
 			judge.PowerOff()
 		}
+
 		until(t, w, 2*time.Minute, "the good version everywhere", func() bool { return readyNow(w, "/bin/a") == 3 && running(w) == 3 })
 		run(t, w, 5*time.Second) // let gossip settle
 		for _, n := range w.Nodes() {
@@ -133,6 +138,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 				t.Fatalf("seed %d: n%d reports %+v", seed, n.Index, got)
 			}
 		}
+
 		judge.Boot()
 		run(t, w, 3*time.Minute)
 		if readyNow(w, "/bin/a") != 3 || running(w) != 3 {
@@ -151,6 +157,7 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 	run(t, w, 30*time.Second)
 	w.Node(0).Set("spread.web", RolloutSpec(2, "/bin/b", update), api.ExpectAny, nil)
 	run(t, w, 40*time.Second)
+
 	for range 8 {
 		for _, n := range w.Nodes() {
 			for _, i := range n.host.sorted() {
@@ -160,8 +167,10 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 				}
 			}
 		}
+
 		run(t, w, 5*time.Second)
 	}
+
 	if got := w.Node(1).Workload("spread.web"); got.State == "held" || got.State == "stalled" {
 		t.Errorf("rolled back after it was good: %+v", got)
 	}
@@ -179,6 +188,7 @@ func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 	w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
 	starts := 0
+
 	w.AddChecker(&Checker{Name: "starts", Every: 10 * time.Millisecond, Periodic: func(w *World) error {
 		now := 0
 		for _, n := range w.Nodes() {
@@ -188,9 +198,11 @@ func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 				}
 			}
 		}
+
 		starts = max(starts, now)
 		return nil
 	}})
+
 	w.Node(0).Set("spread.web", RolloutSpec(3, imageCrashes, workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 	run(t, w, 5*time.Minute)
 	if starts < 2 || starts > 8 || readyNow(w, "/bin/a") != 3 {
@@ -208,18 +220,22 @@ func TestReorderedArrival(t *testing.T) {
 		w.AddChecker(checkEnvironments())
 		started := map[string]int{} // by content
 		digests := map[[32]byte]string{}
+
 		w.AddChecker(&Checker{Name: "content", Action: func(_ *World, n *Node, a reconcile.Action) error {
 			if a.Kind != reconcile.Start {
 				return nil
 			}
+
 			spec, _ := workload.Decode(a.Spec)
 			got := a.Environment.Variables[0].Value
 			if want := digests[spec.EnvironmentDigest]; got != want {
 				return fmt.Errorf("n%d starts with the environment %.10q, its specification is of %.10q", n.Index, got, want)
 			}
+
 			started[got]++
 			return nil
 		}})
+
 		run(t, w, 30*time.Second)
 		set := func(n *Node, content string, first bool) {
 			e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: content}}}
@@ -232,12 +248,15 @@ func TestReorderedArrival(t *testing.T) {
 				}
 				n.Set("spread.web", raw, api.ExpectAny, nil)
 			}
+
 			n.Environment("spread.web", e, first, write)
 		}
+
 		small, large := "one", strings.Repeat("two", 1000)
 		set(w.Node(0), small, true)
 		until(t, w, time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 })
 		run(t, w, 15*time.Second)
+
 		// The specification comes first, from another cell; its environment seconds later.
 		set(w.Node(1), large, false)
 		run(t, w, 20*time.Second)
@@ -247,6 +266,7 @@ func TestReorderedArrival(t *testing.T) {
 		if got := w.Node(1).Workload("spread.web"); !strings.Contains(got.Reason, "not arrived") {
 			t.Errorf("seed %d: status reports %q", seed, got.Reason)
 		}
+
 		e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: large}}}
 		w.Node(2).Environment("spread.web", e, true, nil)
 		until(t, w, 3*time.Minute, "3 replaced", func() bool { return started[large] >= 3 && running(w) == 3 && readyNow(w, "") == 3 })
@@ -259,33 +279,40 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 	const secret = "correct horse battery staple"
 	w := form(t, Options{Seed: 3, Cells: 3})
 	leaked := ""
+
 	w.network.tap = func(from, to *Node, datagram []byte) {
 		if strings.Contains(string(datagram), secret) {
 			leaked = "a datagram"
 		}
 	}
+
 	run(t, w, 15*time.Second)
 	e := &workload.Environment{Variables: []workload.Variable{{Name: "PASSWORD", Value: secret}},
 		Files: []workload.File{{Path: "/etc/key", Mode: 0o400, Content: []byte(secret)}}}
+
 	w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a",
 			EnvironmentDigest: digest})
 		w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 	})
+
 	until(t, w, time.Minute, "2 replicas", func() bool { return readyNow(w, "") == 2 })
 	run(t, w, 30*time.Second)
 	for _, n := range w.Nodes() {
 		if strings.Contains(string(n.cell.Store().AppendSnapshot(nil)), secret) {
 			leaked = "a snapshot"
 		}
+
 		for _, entry := range n.disk.writes {
 			if strings.Contains(string(entry.record), secret) {
 				leaked = "the log of own writes"
 			}
 		}
+
 		if strings.Contains(string(n.disk.snapshot), secret) {
 			leaked = "a snapshot on the disk"
 		}
+
 		n.Command(request(api.CodeGet, "spread.web"), func(r response) {
 			if strings.Contains(string(r.Payload), secret) {
 				leaked = "get"
@@ -295,14 +322,17 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 			}
 		})
 	}
+
 	for _, sealed := range w.Node(2).disk.bodies {
 		if strings.Contains(string(sealed), secret) {
 			leaked = "a body on the disk"
 		}
 	}
+
 	if leaked != "" {
 		t.Fatalf("the secret is in %s", leaked)
 	}
+
 	w.Node(1).Delete("spread.web")
 	until(t, w, 15*time.Minute, "the body to be deleted", func() bool { return len(w.Node(2).disk.bodies) == 0 })
 }
@@ -321,6 +351,7 @@ func TestHistoryIsBounded(t *testing.T) {
 		})
 		run(t, w, 20*time.Second)
 	}
+
 	count := map[string]int{}
 	w.Node(0).cell.Store().Walk("", func(r register) bool {
 		if !r.Absent() {
@@ -329,6 +360,7 @@ func TestHistoryIsBounded(t *testing.T) {
 		}
 		return true
 	})
+
 	// Eight revisions, their list, their outcomes and the good spec; nine environments.
 	run(t, w, 15*time.Minute)
 	count["bodies"] = w.Node(0).Bodies()
@@ -350,15 +382,18 @@ func TestDrainKeepsServing(t *testing.T) {
 			least = min(least, readyNow(w, ""))
 			return nil
 		}})
+
 		for _, target := range w.Nodes()[:2] {
 			w.Node(4).Drain(target, true)
 			w.Node(3).Set("spread.web", Spec(3, fmt.Sprintf("/bin/d%d", target.Index)), api.ExpectAny, nil)
 			until(t, w, 3*time.Minute, "empty", func() bool { return len(target.Running()) == 0 && running(w) == 3 })
 			run(t, w, 10*time.Second)
 		}
+
 		if least < 3 {
 			t.Fatalf("seed %d: only %d of 3 ready", seed, least)
 		}
+
 		w.Node(2).Drain(w.Node(0), false)
 		w.Node(2).Drain(w.Node(1), false)
 		run(t, w, time.Minute)
@@ -386,11 +421,13 @@ func TestDrainConflictIsShown(t *testing.T) {
 	if _, shown := w.Node(2).cell.ConflictKeys()[schema.DrainKey(w.Node(3).ID())]; !shown {
 		t.Fatal("no conflict is shown")
 	}
+
 	w.Node(2).Set("spread.web", Spec(4, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 10*time.Second)
 	if len(w.Node(3).Running()) != 0 {
 		t.Error("a drained machine got a new replica")
 	}
+
 	w.Node(1).Drain(w.Node(3), false)
 	run(t, w, 10*time.Second)
 	if len(w.Node(3).Running()) != 1 || len(w.Node(0).cell.ConflictKeys()) != 0 {
@@ -407,11 +444,13 @@ func TestMergeImportsEnvironments(t *testing.T) {
 	nonMember.Boot()
 	run(t, w, 15*time.Second)
 	e := &workload.Environment{Variables: []workload.Variable{{Name: "V", Value: "carried"}}}
+
 	nonMember.Environment("spread.web", e, true, func(digest [32]byte) {
 		raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 3, Image: "/bin/a",
 			EnvironmentDigest: digest})
 		nonMember.Set("spread.web", raw, api.ExpectAny, nil)
 	})
+
 	run(t, w, 10*time.Second)
 	got := map[string]int{}
 	w.AddChecker(&Checker{Name: "content", Action: func(_ *World, _ *Node, a reconcile.Action) error {
@@ -420,6 +459,7 @@ func TestMergeImportsEnvironments(t *testing.T) {
 		}
 		return nil
 	}})
+
 	nonMember.connect(w.Node(0), true, nil)
 	until(t, w, 3*time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 && running(w) == 3 })
 	if got["carried"] < 2 {
@@ -434,10 +474,12 @@ func TestSimLifecycleUnderFaults(t *testing.T) {
 		for _, c := range append(Checkers(), newOracle(w).checker()) {
 			w.AddChecker(c)
 		}
+
 		run(t, w, 15*time.Second)
 		g := generator{random: w.random, cells: 5, duration: 10 * time.Minute,
 			verbs: []Verb{NetworkFaults, Partition, Cut, Crash, Kill, Pause, Runnerd, Exit, Delete, Resolve},
 			keys:  []string{"spread.a", "spread.b"}}
+
 		images := []string{"/bin/a", "/bin/b", "/bin/c", imageCrashes, imageHangs}
 		for range 40 {
 			f := g.fault()
@@ -448,30 +490,37 @@ func TestSimLifecycleUnderFaults(t *testing.T) {
 				node := w.random.IntN(5)
 				f = Fault{Verb: []Verb{Drain, Uncordon}[w.random.IntN(2)], Node: node, Other: (node + 1 + w.random.IntN(4)) % 5}
 			}
+
 			w.Apply(f)
 			run(t, w, time.Duration(1+w.random.IntN(40))*time.Second)
 		}
+
 		w.repair()
 		if !w.wait(stateWithin, "CONV-2", func() bool { return w.Formed() && w.sameState() }) {
 			t.Fatal(w.Failure)
 		}
+
 		for _, n := range w.Nodes() { // including drains that are in conflict
 			w.Apply(Fault{Verb: Uncordon, Node: 0, Other: n.Index})
 			n.Drain(n, false)
 			run(t, w, time.Second)
 		}
+
 		for _, key := range g.keys {
 			w.Node(0).Set(key, RolloutSpec(3, "/bin/final", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
 		}
+
 		if !w.wait(workloadsWithin, "EXEC-1", func() bool { return w.placed() == nil && w.sameState() }) {
 			t.Fatal(w.Failure)
 		}
+
 		run(t, w, time.Minute)
 		for _, key := range g.keys {
 			if got := w.Node(1).Workload(key); got.State != "ok" || !got.Good {
 				t.Fatalf("seed %d: %+v", seed, got)
 			}
 		}
+
 		if err := w.CheckSettled(); err != nil {
 			t.Fatal(err)
 		}

@@ -28,6 +28,7 @@ func checkLogged() *Checker {
 		key := ownKey{n, string(record.Name)}
 		at[key] = max(at[key], wire.ContextLookup(record.Context, n.disk.self))
 	}
+
 	return &Checker{
 		Name: "WRITE-LOG", Every: 5 * time.Second, Begin: l.begin, Periodic: l.look, Settled: l.look,
 		Write:  func(_ *World, n *Node, record *wire.Record) error { note(l.given, n, record); return nil },
@@ -41,6 +42,7 @@ func (l *ownWrites) begin(w *World) {
 		if n.cell == nil {
 			continue
 		}
+
 		n.cell.Store().Walk("", func(r crdt.Register) bool {
 			key := ownKey{n, string(r.Name())}
 			l.given[key] = wire.ContextLookup(r.Context(), n.cell.Self())
@@ -56,12 +58,14 @@ func (l *ownWrites) look(w *World) (problem error) {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster {
 			continue
 		}
+
 		first := uint64(n.disk.incarnation) << wire.CounterBits // older writes came from the disk
 		n.cell.Store().Walk("", func(r crdt.Register) bool {
 			own := wire.ContextLookup(r.Context(), n.cell.Self())
 			if own <= first {
 				return true
 			}
+
 			key := ownKey{n, string(r.Name())}
 			// A key that a join imports is durable in the record of that join, and later in a snapshot.
 			if r.Category() == schema.Operator && !bytes.Contains(n.disk.joining, r.Name()) {
@@ -72,11 +76,13 @@ func (l *ownWrites) look(w *World) (problem error) {
 			} else if l.given[key] < own {
 				problem = fmt.Errorf("n%d has write %d of %s in memory, but has logged only write %d", n.Index, own, key.key, l.given[key])
 			}
+
 			return problem == nil
 		})
 		if problem != nil {
 			return problem
 		}
 	}
+
 	return nil
 }

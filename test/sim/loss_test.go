@@ -26,6 +26,7 @@ func warnings(n *Node, severity string) (texts []string) {
 			}
 		}
 	})
+
 	return texts
 }
 
@@ -54,6 +55,7 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 		if len(n.Running()) != 2 {
 			t.Fatalf("seed %d: runs %v", seed, n.Running())
 		}
+
 		n.Kill()
 		n.disk.lose()
 		for range 2 { // the loss must persist after the corrupt file is set aside
@@ -66,20 +68,25 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 				!strings.Contains(texts, "accept-loss") {
 				t.Fatalf("seed %d: alarms %q", seed, texts)
 			}
+
 			in := cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}
 			if r := command(t, w, nonMember, in); r.Status == api.OK {
 				t.Fatalf("seed %d: the join lock was lost", seed)
 			}
+
 			write := api.WriteRequest{Expect: api.ExpectAny, Key: "spread.c", Value: Spec(1, "/bin/c")}
 			if r := command(t, w, n, cell.Request{Code: api.CodeSet, Payload: write.Append(nil)}); r.Status == api.OK {
 				t.Fatalf("seed %d: configuration was accepted", seed)
 			}
+
 			n.Kill()
 		}
+
 		n.Boot()
 		if r := command(t, w, n, cell.Request{Code: api.CodeAcceptLoss}); r.Status != api.OK {
 			t.Fatalf("seed %d: %s", seed, r.Text)
 		}
+
 		run(t, w, 20*time.Second)
 		if n.cell.Phase() != cell.Active || n.disk.lost != "" || len(warnings(n, "critical")) > 0 {
 			t.Fatalf("seed %d: %s, lost %q, alarms %q", seed, n.cell.Phase(), n.disk.lost, warnings(n, "critical"))
@@ -108,6 +115,7 @@ func TestMemberRecoversFromTheOthers(t *testing.T) {
 		if entries, _ := value(n, "spread.a"); entries != 1 || n.host.Stops != stops || n.disk.lost != "" {
 			t.Fatalf("seed %d: %d entries, %d stops, lost %q", seed, entries, n.host.Stops-stops, n.disk.lost)
 		}
+
 		if texts := warnings(n, "critical"); len(texts) > 0 {
 			t.Fatalf("seed %d: alarms %q", seed, texts)
 		}
@@ -132,6 +140,7 @@ func TestSingleCellWithNewID(t *testing.T) {
 		if n.ID() == former || n.cell.Phase() != cell.Active || n.cell.AliveCount() != 1 {
 			t.Fatalf("seed %d: %v, %s, %d alive", seed, n.ID(), n.cell.Phase(), n.cell.AliveCount())
 		}
+
 		n.Set("spread.b", Spec(1, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, 30*time.Second)
 		if len(n.Running()) != 2 || n.host.Stops != stops {
@@ -155,9 +164,11 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 		if texts := warnings(n, "warning"); n.cell.Phase() != cell.Booting || len(texts) == 0 {
 			t.Fatalf("seed %d: a cell that nobody admitted is %v, with the alarms %q", seed, n.cell.Phase(), texts)
 		}
+
 		if !joinWith(t, n, w.Node(2), defaultToken(t, w.Node(2))) {
 			t.Fatalf("seed %d: cannot join again", seed)
 		}
+
 		until(t, w, time.Minute, "three cells, and the old id is gone", func() bool {
 			for _, m := range w.Nodes() {
 				register, found := m.cell.Store().Get([]byte(schema.StatusKey(former)))
@@ -169,6 +180,7 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 					return false
 				}
 			}
+
 			return true
 		})
 	}
@@ -182,17 +194,20 @@ func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 	n := w.Node(1)
 	thief := netip.MustParseAddrPort("192.0.2.7:4000")
 	var captured [][]byte
+
 	w.network.tap = func(from, _ *Node, datagram []byte) {
 		if from == n && len(captured) < 3000 && wire.Type(datagram[1]) != wire.TypeJoinReply {
 			captured = append(captured, append([]byte(nil), datagram...))
 		}
 	}
+
 	run(t, w, 10*time.Minute)
 	for i, datagram := range captured {
 		if i%20 == 0 || i > len(captured)-20 {
 			w.Inject(thief, n, datagram)
 		}
 	}
+
 	run(t, w, 5*time.Second)
 	if texts := warnings(n, "critical"); len(texts) > 0 {
 		t.Fatalf("after %d datagrams: %q", len(captured), texts)
@@ -208,16 +223,19 @@ func TestConnectToAnEcho(t *testing.T) {
 	echo := netip.MustParseAddrPort("192.0.2.7:4000")
 	var request []byte
 	var answer cell.Response
+
 	w.network.foreignTap = func(to netip.AddrPort, datagram []byte) {
 		if to == echo {
 			request = append([]byte(nil), datagram...)
 		}
 	}
+
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{echo}}, func(r cell.Response) { answer = r })
 	n.Input(func(now clock.Instant) { n.cell.Receive(now, echo, request) })
 	if !strings.Contains(answer.Text, "echoed") || strings.HasPrefix(answer.Text, "the address belongs to this cell itself") {
 		t.Errorf("%q", answer.Text)
 	}
+
 	n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{n.Address}}, func(r cell.Response) { answer = r })
 	run(t, w, 2*time.Second)
 	if !strings.HasPrefix(answer.Text, "the address belongs to this cell itself") {

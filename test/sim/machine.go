@@ -54,10 +54,12 @@ func (w *World) reequip(n *Node, m Machine) {
 	if n.reserved || n.host.away {
 		return
 	}
+
 	n.equip(m)
 	if n.cell == nil {
 		return
 	}
+
 	n.reserved = true
 	n.host.forget()
 	n.Kill()
@@ -78,6 +80,7 @@ func (n *Node) offers(s *workload.Spec) (ok bool, why string) {
 	if s.Architecture != "" && s.Architecture != cmp.Or(m.Arch, runtime.GOARCH) {
 		return false, "architecture"
 	}
+
 	for _, c := range s.Constraints {
 		has := c.Label == "hostname" && c.Value == fmt.Sprint("n", n.Index)
 		for _, label := range m.Labels {
@@ -85,13 +88,16 @@ func (n *Node) offers(s *workload.Spec) (ok bool, why string) {
 				has = true
 			}
 		}
+
 		if has == c.Negate {
 			return false, "label " + c.Label
 		}
 	}
+
 	if m.Deny != "" && m.Deny == bare(s.Image) {
 		return false, "policy"
 	}
+
 	return true, ""
 }
 
@@ -111,6 +117,7 @@ func (m *Machine) String() string {
 			fmt.Fprintf(&b, " %s=%d", field.name, field.value)
 		}
 	}
+
 	if len(m.Labels) > 0 {
 		texts := make([]string, 0, len(m.Labels))
 		for _, label := range m.Labels {
@@ -118,9 +125,11 @@ func (m *Machine) String() string {
 		}
 		b.WriteString(" labels=" + strings.Join(texts, ","))
 	}
+
 	if m.Arch != "" {
 		b.WriteString(" arch=" + m.Arch)
 	}
+
 	if m.Runtimes != 0 {
 		var texts []string
 		for _, r := range runtimeNames {
@@ -130,9 +139,11 @@ func (m *Machine) String() string {
 		}
 		b.WriteString(" runtimes=" + strings.Join(texts, ","))
 	}
+
 	if m.Deny != "" {
 		b.WriteString(" deny=" + m.Deny)
 	}
+
 	return b.String()
 }
 
@@ -168,10 +179,12 @@ func (m *Machine) parse(name, value string) error {
 					m.Runtimes |= r.flag
 				}
 			}
+
 			if m.Runtimes == before {
 				return fmt.Errorf("runtimes=%q: want some of process,oci,wasm", value)
 			}
 		}
+
 		return nil
 	case "deny":
 		m.Deny = value
@@ -179,6 +192,7 @@ func (m *Machine) parse(name, value string) error {
 	default:
 		return fmt.Errorf("unknown option %q", name+"="+value)
 	}
+
 	number, err := strconv.ParseUint(value, 10, 32)
 	*field = uint32(number)
 	return err

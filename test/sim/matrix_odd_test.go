@@ -51,6 +51,7 @@ func (w *World) slow(n *Node, until time.Duration) {
 		n.Resume()
 		return
 	}
+
 	between := func(from, to int) time.Duration {
 		return time.Duration(from+w.Random().IntN(to-from)) * time.Millisecond
 	}
@@ -77,6 +78,7 @@ func (h *histories) of(a, b *Node) string {
 			}
 		}
 	}
+
 	slices.Sort(lines)
 	return strings.Join(lines, "\n")
 }
@@ -89,6 +91,7 @@ func TestNATMatrixWithDisruptions(t *testing.T) {
 	if long() {
 		count = 60
 	}
+
 	for _, oddity := range oddities {
 		t.Run(oddity.name, func(t *testing.T) {
 			for _, seed := range seeds(count) {
@@ -116,6 +119,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 	case 2:
 		networkFault.DelayMin, networkFault.DelayMax = 40*time.Millisecond, 150*time.Millisecond
 	}
+
 	kinds := behindAll(2)
 	h := histories{lines: make(map[*Node][]string)}
 	options := Options{Seed: seed, Network: networkFault, NAT: kinds, Debug: h.note, Tracking: tracking}
@@ -126,11 +130,13 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 			t.Log(line)
 		}
 	}
+
 	w := New(options)
 	w.Random().Shuffle(len(kinds)-2, func(i, j int) { kinds[i+2], kinds[j+2] = kinds[j+2], kinds[i+2] })
 	for range kinds {
 		w.AddNode().Boot()
 	}
+
 	w.cluster = w.Node(0).cell.ClusterID()
 	w.joinOn(w.Node(1), w.Node(0)) // classification needs two observers
 	for _, n := range w.Nodes()[2:] {
@@ -140,9 +146,11 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 		}
 		w.After(time.Duration(w.Random().Int64N(int64(spread))), func() { w.joinOn(n, seed) })
 	}
+
 	if begin != nil {
 		begin(w)
 	}
+
 	run(t, w, max(spread, 60*time.Second))
 	if _, ok := w.Until(6*time.Minute, w.Formed); !ok {
 		t.Errorf("seed %d: not formed: %v", seed, w.Failure)
@@ -151,6 +159,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 		}
 		return
 	}
+
 	formed := w.now
 	var last [2]*Node
 	late := func() (count int) {
@@ -159,6 +168,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 				if a == b {
 					continue
 				}
+
 				r, _ := a.cell.PathTo(b.ID())
 				direct := r.Kind == nat.KindDirect || r.Kind == nat.KindPunched
 				if direct != theory(w, a, b) || !direct && r.Kind != nat.KindRelayed {
@@ -167,8 +177,10 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 				}
 			}
 		}
+
 		return count
 	}
+
 	var times []string
 	counts := func() string {
 		by := make(map[string]int)
@@ -179,8 +191,10 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 				}
 			}
 		}
+
 		return fmt.Sprint(by)
 	}
+
 	settled := false
 	for w.now < formed+10*time.Minute && !settled {
 		run(t, w, 5*time.Second)
@@ -191,6 +205,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 		times = append(times, fmt.Sprint(left))
 		settled = left == 0
 	}
+
 	t.Logf("seed %d: formed after %v, then pairs without their expected path, every 5 s: %s", seed, formed, strings.Join(times, " "))
 	if !settled || w.now > formed+3*time.Minute {
 		t.Errorf("seed %d: %v (n%d) and %v (n%d) were among the last, %v after all joined\n%s", seed, last[0].NAT, last[0].Index,
@@ -199,6 +214,7 @@ func oddMatrix(t *testing.T, seed uint64, spread time.Duration, begin func(*Worl
 	if !strict {
 		return
 	}
+
 	for _, a := range w.Nodes() {
 		for _, b := range w.Nodes()[:a.Index] {
 			// On a slow link, a symmetric NAT's burst can end before the other side has opened its filter.

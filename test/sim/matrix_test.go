@@ -40,6 +40,7 @@ func matrixHistory(t *testing.T, seed uint64, loss float64) (*World, *histories)
 	case 2:
 		networkFault.DelayMin, networkFault.DelayMax = 40*time.Millisecond, 150*time.Millisecond
 	}
+
 	kinds := behindAll(2)
 	if seed%2 == 1 {
 		w := New(Options{Seed: seed, Cells: len(kinds), NAT: kinds, Network: networkFault, Debug: h.note})
@@ -48,11 +49,13 @@ func matrixHistory(t *testing.T, seed uint64, loss float64) (*World, *histories)
 		}
 		return w, h
 	}
+
 	w := New(Options{Seed: seed, Network: networkFault, NAT: kinds, Debug: h.note})
 	w.Random().Shuffle(len(kinds)-2, func(i, j int) { kinds[i+2], kinds[j+2] = kinds[j+2], kinds[i+2] })
 	for range kinds {
 		w.AddNode().Boot()
 	}
+
 	w.cluster = w.Node(0).cell.ClusterID()
 	spread := time.Duration(1+seed%5) * 5 * time.Second
 	for _, n := range w.Nodes()[1:] {
@@ -62,6 +65,7 @@ func matrixHistory(t *testing.T, seed uint64, loss float64) (*World, *histories)
 		}
 		w.After(delay, func() { w.rejoin(n) })
 	}
+
 	run(t, w, spread)
 	until(t, w, 3*time.Minute, "all machines to join", w.Formed)
 	return w, h
@@ -83,8 +87,10 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 				}
 			}
 		}
+
 		return true
 	})
+
 	run(t, w, 45*time.Second)
 }
 
@@ -96,21 +102,25 @@ func TestEveryPairOfNATs(t *testing.T) {
 	if long() {
 		count = 300
 	}
+
 	for _, seed := range seeds(count) {
 		w, h := matrixHistory(t, seed, 0)
 		pathsSettle(t, w, 2*time.Minute)
 		var table strings.Builder
 		again := 0
+
 		for _, a := range w.Nodes() {
 			fmt.Fprintf(&table, "%-16s", a.NAT)
 			if reach := a.cell.Finding().Reach; a.NAT == RestrictedCone && reach != wire.ReachPunched {
 				t.Errorf("seed %d: n%d, a restricted cone, calls itself %v", seed, a.Index, reach)
 			}
+
 			for _, b := range w.Nodes() {
 				if a == b {
 					table.WriteString("  -")
 					continue
 				}
+
 				report, known := a.cell.PathTo(b.ID())
 				seen := report.Kind == nat.KindDirect || report.Kind == nat.KindPunched
 				mark := "dprnu"[report.Kind]
@@ -124,11 +134,14 @@ func TestEveryPairOfNATs(t *testing.T) {
 					t.Logf("seed %d: %v to %v took %d attempts\n%s", seed, a.NAT, b.NAT, report.Attempts, h.of(a, b))
 				}
 			}
+
 			table.WriteString("\n")
 		}
+
 		if again > 0 {
 			t.Errorf("seed %d: %d pairs took more than one attempt", seed, again)
 		}
+
 		t.Logf("seed %d (d direct, p punched, r relayed)\n%s", seed, table.String())
 	}
 }
@@ -140,6 +153,7 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 	if long() {
 		count = 60
 	}
+
 	for _, loss := range []float64{0.01, 0.02} {
 		pairs, again := 0, 0
 		for _, seed := range seeds(count) {
@@ -151,6 +165,7 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 					if a == b || !theory(w, a, b) || report.Attempts == 0 {
 						continue
 					}
+
 					pairs++
 					if report.Attempts > 1 {
 						again++
@@ -159,6 +174,7 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 				}
 			}
 		}
+
 		t.Logf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
 		if again*100 > pairs {
 			t.Errorf("%v %% lost: %d of %d paths took more than one attempt", 100*loss, again, pairs)
@@ -174,6 +190,7 @@ func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
 		if err := w.Form(2 * time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		a, b := w.Node(2), w.Node(3)
 		punched := func() bool {
 			there, _ := a.cell.PathTo(b.ID())
@@ -183,6 +200,7 @@ func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
 		if _, ok := w.Until(90*time.Second, punched); !ok {
 			t.Fatalf("seed %d: not found", seed)
 		}
+
 		// Let only keepalives and their responses through.
 		w.network.drop = func(from, to *Node, datagram []byte) bool {
 			if wire.IsRelay(datagram) || from != a && from != b || to != a && to != b {
@@ -190,12 +208,14 @@ func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
 			}
 			return datagram[1] != byte(wire.TypePing) && datagram[1] != byte(wire.TypePong)
 		}
+
 		lost := a.cell.Traversal().Lost + b.cell.Traversal().Lost
 		for i := range 10 {
 			key := fmt.Sprintf("spread.k%d", i)
 			a.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 10*time.Second)
 		}
+
 		if now := a.cell.Traversal().Lost + b.cell.Traversal().Lost; now != lost || !punched() {
 			t.Errorf("seed %d: lost %d paths without a reason", seed, now-lost)
 		}

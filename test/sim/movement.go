@@ -39,24 +39,29 @@ func checkMovement() *Checker {
 			if action.Kind != reconcile.Stop || !found {
 				return nil
 			}
+
 			delete(settled, i)
 			if n.runsRival(i.key, &workload.Spec{}) || slices.ContainsFunc(n.wanted(), func(one wanted) bool {
 				return one.key == i.key && !one.frozen && len(one.spec.Avoid) > 0
 			}) {
 				return nil // an edit of another workload can separate the two
 			}
+
 			unchanged := slices.ContainsFunc(n.wanted(), func(one wanted) bool {
 				inEffect := !one.frozen && one.spec == one.applied
 				return one.key == i.key && one.dots == mark.dots && inEffect
 			})
+
 			age := w.now - mark.at
 			disturbed := n.QuietFor() < age || w.stormedWithin(age)
 			failed := i.state != reconcile.Ready || i.restarts != mark.restarts
 			askedToMove := n.emptied || w.rebalanced
+
 			hasReason := disturbed || failed || askedToMove
 			if unchanged && !hasReason && n.cell.Phase() == cell.Active {
 				return fmt.Errorf("n%d stops %s/%d, although nothing has happened to it", n.Index, i.key, i.id.Slot)
 			}
+
 			return nil
 		},
 	}
@@ -73,6 +78,7 @@ func (w *World) findSettled(settled map[*instance]settledInstance) {
 		if len(all) != int(one.spec.Replicas) {
 			continue
 		}
+
 		for _, n := range w.nodes {
 			suits, _ := n.offers(one.spec)
 			for _, i := range n.host.sorted() {
@@ -126,6 +132,7 @@ func checkQueue() *Checker {
 				return fmt.Errorf("n%d is idle, but %w", n.Index, err)
 			}
 		}
+
 		return nil
 	}}
 }

@@ -29,6 +29,7 @@ func TestCommittedJoinWaitsForSlowDisk(t *testing.T) {
 	if joiner.cell.ClusterID() != seed.cell.ClusterID() {
 		t.Fatalf("the directory of n1 is in cluster %x, n1 in %x: %+v", seed.cell.ClusterID(), joiner.cell.ClusterID(), replies)
 	}
+
 	joiner.disk.latency = 2 * time.Millisecond
 	until(t, w, 2*time.Minute, "the join ends", func() bool { return len(replies) == 1 })
 	if replies[0].Status != api.OK {
@@ -55,11 +56,13 @@ func TestPreviousClusterLogIsIgnored(t *testing.T) {
 	if len(joiner.disk.writes) == 0 {
 		t.Fatal("invalid test setup: the log is empty")
 	}
+
 	joiner.Boot()
 	run(t, w, 10*time.Minute)
 	if joiner.cell.Phase() != cell.Booting {
 		t.Errorf("alone and without any state of its cluster, the cell is %v", joiner.cell.Phase())
 	}
+
 	seed.Boot()
 	until(t, w, 5*time.Minute, "the key arrives", func() bool { entries, _ := value(seed, "spread.old"); return entries == 1 })
 }

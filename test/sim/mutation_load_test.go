@@ -59,10 +59,12 @@ func TestAllowedTombstones(t *testing.T) {
 	if leak := g.leak(w); !strings.Contains(leak, "spread.a") {
 		t.Fatalf("a collectable tombstone was not reported: %q", leak)
 	}
+
 	g.lost[w.Node(1)] = true
 	if leak := g.leak(w); leak != "" {
 		t.Errorf("n1 has lost its disk, and its tombstone is a leak: %s", leak)
 	}
+
 	delete(g.lost, w.Node(1))
 	w.Node(2).disk.identify() // the old ID remains a member
 	if leak := g.leak(w); leak != "" {
@@ -94,6 +96,7 @@ func TestSuspicionCheckerFiresUnderLoss(t *testing.T) {
 				w.After(time.Duration(50+i)*time.Second, func() { forgeSuspicion(w, w.Node(0), w.Node(1+i)) })
 			}
 		}
+
 		rule := RuleOf(s.Run(nil).Failure)
 		if want := map[bool]string{true: "SUSPECT"}[accused > spuriousMax]; rule != want {
 			t.Errorf("%d suspected: rule %q fired, want %q", accused, rule, want)
@@ -144,14 +147,17 @@ func TestMoveCheckerFires(t *testing.T) {
 		if !breaks || n.cell == nil {
 			return nil
 		}
+
 		for _, i := range n.host.sorted() {
 			if i.state == reconcile.Ready && !n.plans(i.key, i.id.Slot) {
 				breaks = false
 				n.host.Do(reconcile.Action{Kind: reconcile.Stop, ID: i.id, Key: i.key})
 			}
 		}
+
 		return nil
 	}}
+
 	brokenFor(t, []*Checker{checkServing(), breaker}, "SERVING", quietWorkload(), func(w *World) {
 		w.After(time.Minute, func() {
 			breaks = true
@@ -167,10 +173,12 @@ func demandingSpec(t *testing.T, memory uint32, port uint16) []byte {
 	if port != 0 {
 		s.Ports = []workload.Port{{Protocol: workload.TCP, Container: port, Host: port}}
 	}
+
 	raw, err := workload.Encode(&s)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return raw
 }
 
@@ -229,6 +237,7 @@ func TestRoutingCheckerFires(t *testing.T) {
 	if err := s.Run(nil).Failure; err != nil {
 		t.Fatal(err)
 	}
+
 	s.Prepare = func(w *World) { // the program listens on another port than its spec says
 		w.After(30*time.Second, func() { w.runner(t, "spread.web").host.sorted()[0].runs.Ingress[0].Port++ })
 	}
@@ -303,6 +312,7 @@ func TestPrefetchCheckerFires(t *testing.T) {
 		id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte(key)), Digest: spec.InstanceDigest()}
 		n.host.Do(reconcile.Action{Kind: reconcile.Prepare, ID: id, Key: key, Spec: raw})
 	}
+
 	shared := []Fault{{At: 15 * time.Second, Verb: Write, Key: "spread.web", Replicas: 2, Image: "registry.example/a"}}
 	spec := shared[0].spec()
 	for name, breaking := range map[string]func(w *World){

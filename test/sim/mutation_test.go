@@ -37,6 +37,7 @@ func brokenIn(t *testing.T, d time.Duration, checkers []*Checker, rule string, f
 	if result := s.Run(nil); result.Failure != nil {
 		t.Fatalf("the scenario fails even without the injected bug: %v", result.Failure)
 	}
+
 	s.Prepare = breaking
 	result := s.Run(nil)
 	if got := RuleOf(result.Failure); got != rule {
@@ -102,8 +103,10 @@ func TestCheckerFiresForALostValue(t *testing.T) {
 				store.Merge(&record)
 			}
 		}
+
 		return nil
 	}}
+
 	brokenFor(t, []*Checker{lose}, "SAFE-4", quietWorkload(), func(*World) { breaks = true })
 }
 
@@ -114,6 +117,7 @@ func TestRepeatedIncarnationIsNoticed(t *testing.T) {
 		Fault{At: 20 * time.Second, Verb: Write, Node: 1, Key: "spread.web", Replicas: 3, Image: "/bin/a"},
 		Fault{At: 40 * time.Second, For: time.Second, Verb: Crash, Node: 1},
 		Fault{At: 50 * time.Second, Verb: Write, Node: 1, Key: "spread.web", Replicas: 1, Image: "/bin/b"})
+
 	s := Scenario{Seed: 1, Cells: 4, Duration: 2 * time.Minute, Faults: faults,
 		Prepare: func(w *World) {
 			n := w.Node(1)
@@ -133,6 +137,7 @@ func TestCheckerFiresForForgottenWrites(t *testing.T) {
 		{At: 16 * time.Second, Verb: Write, Node: 3, Key: "spread.web", Replicas: 1, Image: "/bin/a"},
 		{At: 17 * time.Second, For: time.Second, Verb: Crash, Node: 3},
 	}
+
 	broken(t, "SAFE-4", faults, func(w *World) {
 		n := w.Node(3)
 		n.disk.forgetsWrites = true
@@ -176,9 +181,11 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 		id := reconcile.InstanceID{KeyHash: n.cell.Store().Hash([]byte("stateful.db"))}
 		n.host.instances[id] = &instance{id: id, key: "stateful.db", started: w.now}
 	}
+
 	if err := oneOwner(w); err != nil {
 		t.Fatalf("too early: %v", err)
 	}
+
 	w.now += oneOwnerWithin // skip ahead without running the cells
 	if err := oneOwner(w); err == nil {
 		t.Fatal("the checker missed a second owner")
@@ -226,10 +233,12 @@ func TestSamePlanCheckerFires(t *testing.T) {
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
 	run(t, w, 30*time.Second)
+
 	check := checkSamePlan()
 	if err := check.Settled(w); err != nil {
 		t.Fatal(err)
 	}
+
 	w.Node(1).Orchestrator().Plan("spread.web").Replicas[0].Cell++
 	if check.Name != "EXEC-2" || check.Settled(w) == nil {
 		t.Fatal("the checker missed differing plans")
@@ -322,6 +331,7 @@ func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 		}
 		return list
 	})
+
 	brokenFor(t, []*Checker{bounds}, "bounds", quietWorkload(), func(*World) { breaks = true })
 }
 
@@ -404,10 +414,12 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 				raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: digest})
 				n.host.Do(reconcile.Action{Kind: reconcile.Start, Key: "spread.web", Spec: raw, Environment: e})
 			}
+
 			start(seal.EnvironmentDigest(n.disk.cluster.Key, "web", plain)) // this start is valid
 			if w.Failure != nil {
 				t.Errorf("the right environment: %v", w.Failure)
 			}
+
 			start(seal.EnvironmentDigest(n.disk.cluster.Key, "db", plain))
 		})
 	})
@@ -423,10 +435,12 @@ func TestEverySimRuleHasMutation(t *testing.T) {
 		}
 		source = append(source, part...)
 	}
+
 	table, err := os.ReadFile("../../docs/testing.md")
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	tests := regexp.MustCompile(`(?ms)^func Test\w*CheckerFires\w*\(.*?^}$`).FindAllString(string(source), -1)
 	for _, name := range append(Rules(), "panic") {
 		if !slices.ContainsFunc(tests, func(body string) bool { return strings.Contains(body, `"`+name+`"`) }) {

@@ -25,6 +25,7 @@ func newCircle(t *testing.T, seed uint64, cells int, merge bool) *circle {
 		n.disk.latency = time.Duration(1+c.w.Random().IntN(150)) * time.Millisecond
 		n.Boot()
 	}
+
 	run(t, c.w, time.Second)
 	for i, n := range c.w.Nodes() {
 		if merge {
@@ -35,6 +36,7 @@ func newCircle(t *testing.T, seed uint64, cells int, merge bool) *circle {
 			})
 		}
 	}
+
 	run(t, c.w, 2*time.Second)
 	return c
 }
@@ -49,6 +51,7 @@ func (c *circle) ask(n *Node) {
 	if n.cell == nil || n.cell.Joined() || c.asking[n] == n.run {
 		return
 	}
+
 	run := n.run
 	c.asking[n] = run
 	n.connect(target, c.merge, func(cell.Response) {
@@ -73,12 +76,14 @@ func (c *circle) one() bool {
 			n.cell.AliveCount() != len(nodes) {
 			return false
 		}
+
 		for i := range nodes {
 			if entries, _ := value(n, key(i)); c.merge && entries != 1 {
 				return false
 			}
 		}
 	}
+
 	return true
 }
 
@@ -94,6 +99,7 @@ func (c *circle) describe() string {
 			text += "; "
 		}
 	}
+
 	return text
 }
 
@@ -111,6 +117,7 @@ func TestCellsThatJoinEachOther(t *testing.T) {
 					if !ok {
 						t.Fatalf("seed %d: not one cluster: %s", seed, c.describe())
 					}
+
 					slowest = max(slowest, took)
 					left := false
 					n := c.w.Node(int(seed) % cells)
@@ -119,6 +126,7 @@ func TestCellsThatJoinEachOther(t *testing.T) {
 					})
 					until(t, c.w, 40*time.Second, "a cell leaves", func() bool { return left })
 				}
+
 				t.Logf("one cluster within %v", slowest)
 			})
 		}
@@ -142,12 +150,15 @@ func TestCellsThatJoinEachOtherAndCrash(t *testing.T) {
 					run(t, c.w, time.Duration(c.w.Random().Int64N(int64(time.Second))))
 					n.Boot()
 				}
+
 				took, ok := c.w.Until(2*time.Minute, c.one)
 				if !ok {
 					t.Fatalf("seed %d: not one cluster: %s", seed, c.describe())
 				}
+
 				slowest = max(slowest, took)
 			}
+
 			t.Logf("one cluster within %v", slowest)
 		})
 	}

@@ -78,11 +78,13 @@ func (w *World) place(n *Node) {
 	if w.options.Version6 {
 		global = netip.AddrFrom16([16]byte{0x26, 0x00, 13: byte(n.Index >> 16), 14: byte(n.Index >> 8), 15: byte(n.Index)})
 	}
+
 	if kind == Public {
 		n.Address = netip.AddrPortFrom(global, wire.Port)
 		w.byAddr[n.Address] = n
 		return
 	}
+
 	var r *router
 	if kind == NoHairpin {
 		for _, other := range w.nodes {
@@ -91,6 +93,7 @@ func (w *World) place(n *Node) {
 			}
 		}
 	}
+
 	if r == nil {
 		r = newRouter(w, kind, global)
 		if kind == DoubleNAT {
@@ -102,12 +105,14 @@ func (w *World) place(n *Node) {
 			w.routers[global] = r
 		}
 	}
+
 	r.inner = append(r.inner, n)
 	n.router = r
 	if kind == Firewall {
 		n.Address = netip.AddrPortFrom(global, wire.Port)
 		return
 	}
+
 	// All sites use the same private range, as is common.
 	n.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 168, 0, byte(1 + len(r.inner))}), wire.Port)
 }
@@ -164,10 +169,12 @@ func (r *router) out(source, to netip.AddrPort) (netip.AddrPort, bool) {
 	if r.tracked != nil {
 		return netip.AddrPortFrom(r.external, r.tracked.port(w, source, to)), true
 	}
+
 	key := mappingKey{inner: source}
 	if r.kind == Symmetric {
 		key.to = to
 	}
+
 	m := r.mappings[key]
 	permanent := r.kind == OneToOne || r.kind == FullCone
 	if m == nil || (!permanent && w.now-m.used >= mappingTTL) {
@@ -178,6 +185,7 @@ func (r *router) out(source, to netip.AddrPort) (netip.AddrPort, bool) {
 			addresses: make(map[netip.Addr]time.Duration), peers: make(map[netip.AddrPort]time.Duration)}
 		r.mappings[key], r.ports[m.port] = m, m
 	}
+
 	m.used = w.now
 	m.addresses[to.Addr()], m.peers[to] = w.now, w.now
 	return netip.AddrPortFrom(r.external, m.port), true
@@ -188,10 +196,12 @@ func (r *router) newPort(wanted uint16) uint16 {
 	if r.kind == OneToOne || r.kind == Firewall {
 		return wanted
 	}
+
 	preservesPorts := r.kind != Symmetric && r.epoch == 1
 	if preservesPorts && (r.kind == FullCone || r.ports[wanted] == nil) {
 		return wanted
 	}
+
 	for {
 		// Hitting the inner port by chance would let a punch succeed that the tests expect to fail.
 		if port := uint16(1024 + r.world.random.IntN(64000)); r.ports[port] == nil && port != wanted {
@@ -211,11 +221,13 @@ func (r *router) in(source netip.AddrPort, port uint16) (netip.AddrPort, bool) {
 	if r.tracked != nil {
 		return r.tracked.back(r.world.now, source, port)
 	}
+
 	m, now := r.ports[port], r.world.now
 	expired := m != nil && r.kind != FullCone && now-m.used >= mappingTTL
 	if m == nil || expired {
 		return netip.AddrPort{}, false
 	}
+
 	passes := false
 	switch at, known := m.addresses[source.Addr()]; r.kind {
 	case FullCone:
@@ -226,6 +238,7 @@ func (r *router) in(source netip.AddrPort, port uint16) (netip.AddrPort, bool) {
 		at, known := m.peers[source]
 		passes = known && now-at < mappingTTL
 	}
+
 	return m.key.inner, passes
 }
 
@@ -238,43 +251,52 @@ func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, 
 	if neighbour := w.onPrivateNetwork(from, to); neighbour != nil {
 		return neighbour, from.Private
 	}
+
 	for r := from.router; r != nil; r = r.outer {
 		for _, neighbour := range r.inner {
 			if neighbour.Address == to && neighbour != from {
 				return neighbour, source
 			}
 		}
+
 		if to.Addr() == r.external {
 			return nil, source // no hairpin
 		}
+
 		var passes bool
 		if source, passes = r.out(source, to); !passes {
 			return nil, source
 		}
 	}
+
 	r := w.routers[to.Addr()]
 	if r == nil {
 		return w.byAddr[to], source
 	}
+
 	for {
 		inner, passes := r.in(source, to.Port())
 		if !passes {
 			return nil, source
 		}
+
 		for _, m := range r.inner {
 			if m.Address == inner {
 				return m, source
 			}
 		}
+
 		next := (*router)(nil)
 		for _, candidate := range r.nested {
 			if candidate.external == inner.Addr() {
 				next, to = candidate, inner
 			}
 		}
+
 		if next == nil {
 			return nil, source
 		}
+
 		r = next
 	}
 }
@@ -294,10 +316,12 @@ func (w *World) onPrivateNetwork(from *Node, to netip.AddrPort) *Node {
 	if !from.Private.IsValid() {
 		return nil
 	}
+
 	for _, neighbour := range w.nodes {
 		if neighbour.Private == to {
 			return neighbour
 		}
 	}
+
 	return nil
 }

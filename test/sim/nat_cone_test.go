@@ -28,6 +28,7 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 			if n.cell.Finding().Reach == wire.ReachPublic { // otherwise no uncontacted peer was left for a dial-back
 				public++
 			}
+
 			for round := range 6 {
 				if round%2 == 0 {
 					n.Rebind()
@@ -36,12 +37,14 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 					run(t, w, 2*time.Second)
 					n.setRouters(false)
 				}
+
 				key := fmt.Sprintf("spread.k%d", round)
 				w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				slowest = max(slowest, until(t, w, 10*time.Second, key+" behind the router", func() bool {
 					entries, _ := value(n, key)
 					return entries > 0
 				}))
+
 				key = fmt.Sprintf("spread.r%d", round)
 				n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				slowestBack = max(slowestBack, until(t, w, 10*time.Second, key+" everywhere",
@@ -49,6 +52,7 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 				run(t, w, time.Duration(10+7*round)*time.Second)
 			}
 		}
+
 		t.Logf("%v: %d public; slowest write inbound %v, outbound %v", kind, public, slowest, slowestBack)
 		if public == 0 && len(seeds(8)) > 1 {
 			t.Errorf("no %v cell found out that it is public", kind)

@@ -44,6 +44,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 		if err := w.Form(2 * time.Minute); err != nil {
 			t.Fatal(err)
 		}
+
 		run(t, w, 60*time.Second)
 		check := func(attempts int) {
 			for _, a := range w.Nodes() {
@@ -51,6 +52,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 				if f := a.cell.Finding(); f.Reach != want || f.Translated || f.Scope != "global IPv6" {
 					t.Errorf("seed %d: n%d, %v: %+v", seed, a.Index, a.NAT, f)
 				}
+
 				for _, b := range w.Nodes() {
 					report, _ := a.cell.PathTo(b.ID())
 					if a != b && (report.Kind != nat.KindDirect && report.Kind != nat.KindPunched || report.Attempts > attempts) {
@@ -59,10 +61,12 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 				}
 			}
 		}
+
 		check(1)
 		for _, n := range w.Nodes()[2:] {
 			n.Rebind()
 		}
+
 		run(t, w, 45*time.Second)
 		check(3)
 	}
@@ -77,6 +81,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 		DoubleNAT: wire.ReachPunched, Symmetric: wire.ReachRelayed, Blocked: wire.ReachUnknown,
 		Firewall: wire.ReachPunched,
 	}
+
 	for kind := Public; kind < NATKinds; kind++ {
 		w := formBehind(t, uint64(kind)+1, []NATKind{Public, Public, Public}, NetworkOptions{})
 		run(t, w, 30*time.Second)
@@ -85,6 +90,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 		n.Boot()
 		w.rejoin(n)
 		run(t, w, 40*time.Second)
+
 		finding := n.cell.Finding()
 		if finding.Reach != want[kind] {
 			t.Errorf("%v: %v (%+v), want %v", kind, finding.Reach, finding, want[kind])
@@ -92,6 +98,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 		if homes := len(n.cell.HomeRelays()); (want[kind] == wire.ReachPublic) != (homes == 0) {
 			t.Errorf("%v: %d home relays", kind, homes)
 		}
+
 		raw, _ := w.Node(0).cell.Store().Get([]byte(schema.ContactKey(n.ID())))
 		value, _ := raw.Live()
 		contact, err := schema.ParseCellContact(value)
@@ -114,6 +121,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
 		run(t, w, 30*time.Second)
 		writes := 0
+
 		w.AddChecker(&Checker{Name: "idle", Write: func(_ *World, n *Node, record *wire.Record) error {
 			if _, field, ok := schema.HealthKey(string(record.Name)); ok && (field == "status" || field == "contact") {
 				writes++
@@ -121,6 +129,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 			}
 			return nil
 		}})
+
 		before, _ := w.Traffic()
 		run(t, w, 10*time.Minute)
 		after, _ := w.Traffic()
@@ -129,6 +138,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 		if writes != 0 || rate > 10 {
 			t.Errorf("%d writes, %.1f datagrams per cell and second while idle", writes, rate)
 		}
+
 		for i, n := range w.Nodes() {
 			key := fmt.Sprintf("spread.k%d", i)
 			n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
@@ -142,12 +152,14 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 func TestRebindingAndRebootRecover(t *testing.T) {
 	slowest := time.Duration(0)
 	defer func() { t.Logf("slowest write after a NAT rebinding or reboot: %v", slowest) }()
+
 	for _, kind := range []NATKind{FullCone, PortRestricted, Symmetric, DoubleNAT} {
 		for _, seed := range seeds(3) {
 			w := formBehind(t, seed, []NATKind{Public, Public, Public, kind, PortRestricted, Symmetric}, NetworkOptions{})
 			deaths := countDeaths(w)
 			run(t, w, 45*time.Second)
 			n := w.Node(3)
+
 			for round := range 6 {
 				if round%2 == 0 {
 					n.Rebind()
@@ -156,18 +168,21 @@ func TestRebindingAndRebootRecover(t *testing.T) {
 					run(t, w, 2*time.Second)
 					n.setRouters(false)
 				}
+
 				key := fmt.Sprintf("spread.k%d", round)
 				w.Node(round%3).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				took := until(t, w, 10*time.Second, key+" behind the router", func() bool {
 					entries, _ := value(n, key)
 					return entries > 0
 				})
+
 				slowest = max(slowest, took)
 				key = fmt.Sprintf("spread.r%d", round)
 				n.Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				until(t, w, 10*time.Second, key+" everywhere", func() bool { return heldBy(w, key) == 6 })
 				run(t, w, 40*time.Second)
 			}
+
 			// Any cell may suspect a full cone, so a two-second outage can legitimately count as a death.
 			if len(*deaths) != 0 && kind != FullCone {
 				t.Errorf("%v, seed %d: declared dead: %v", kind, seed, *deaths)
@@ -183,6 +198,7 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Symmetric, PortRestricted, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
 		var wrong []string
+
 		w.AddChecker(&Checker{Name: "dead", Write: func(w *World, n *Node, record *wire.Record) error {
 			id, field, ok := schema.HealthKey(string(record.Name))
 			_, raw, _, _ := wire.NextEntry(record.Entries)
@@ -194,8 +210,10 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 					}
 				}
 			}
+
 			return nil
 		}})
+
 		for i := range 2 {
 			w.Node(i).PowerOff()
 			run(t, w, 90*time.Second)
@@ -203,9 +221,11 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 			w.Node(3).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
 			until(t, w, 3*time.Second, key+" on the live cells", func() bool { return heldBy(w, key) == 5-i })
 		}
+
 		if len(wrong) != 0 {
 			t.Errorf("seed %d: declared dead while up: %v", seed, wrong)
 		}
+
 		for _, n := range w.Nodes()[3:] {
 			for _, other := range w.Nodes()[2:] {
 				if report, known := n.cell.PathTo(other.ID()); other != n && (!known || report.Kind == nat.KindNone) {
@@ -223,6 +243,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 		run(t, w, 45*time.Second)
 		victim := w.Node(4)
 		homes := victim.cell.HomeRelays()
+
 		w.AddChecker(&Checker{Name: "accuse", Write: func(_ *World, n *Node, record *wire.Record) error {
 			id, field, ok := schema.HealthKey(string(record.Name))
 			if ok && field == "status" && id == victim.ID() && n != victim && n.ID() != homes[0] && n.ID() != homes[1] {
@@ -230,6 +251,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 			}
 			return nil
 		}})
+
 		victim.PowerOff()
 		took := until(t, w, 15*time.Second, "dead everywhere", func() bool {
 			for _, n := range w.Nodes() {
@@ -239,6 +261,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 			}
 			return true
 		})
+
 		t.Logf("seed %d: known everywhere after %v", seed, took)
 	}
 }
@@ -251,16 +274,19 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 		run(t, w, 45*time.Second)
 		n := w.Node(4)
 		lost := n.cell.HomeRelays()[0]
+
 		for _, other := range w.Nodes() {
 			if other.ID() == lost {
 				w.Cut(n, other)
 				w.Cut(other, n)
 			}
 		}
+
 		took := until(t, w, 15*time.Second, "two new home relays", func() bool {
 			homes := n.cell.HomeRelays()
 			return len(homes) == 2 && homes[0] != lost && homes[1] != lost
 		})
+
 		t.Logf("%v: replaced after %v", kind, took)
 		before := n.cell.HomeRelays()
 		n.setRouters(true)
@@ -291,6 +317,7 @@ func TestOutageDoesNotMakePublicCellsLookFiltered(t *testing.T) {
 	run(t, w, 80*time.Second)
 	w.Unite()
 	run(t, w, 20*time.Second)
+
 	for _, n := range w.nodes[:4] {
 		if reach := n.cell.Finding().Reach; reach != wire.ReachPublic {
 			t.Errorf("n%d is %v", n.Index, reach)
@@ -310,6 +337,7 @@ func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 			places[n.ID()][r.external.String()] = true
 		}
 	}
+
 	for range 60 {
 		run(t, w, time.Second)
 		for _, n := range w.Nodes() {
@@ -335,6 +363,7 @@ func TestStreamsThroughAnyRouter(t *testing.T) {
 				if from == to {
 					continue
 				}
+
 				const size = 1 << 20
 				took := listen(t, to, wire.StreamLogs)
 				begin := w.Now()
@@ -362,6 +391,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 		"the configuration": []byte("planted-in-the-specification"), "the name of a workload": []byte("spread.hidden"),
 		"a stream": []byte("planted-in-a-stream-planted-in-a-stream"), "the cluster's key": key[:],
 	}
+
 	relayed, bulk := 0, 0
 	w.network.tap = func(_, _ *Node, datagram []byte) {
 		if wire.IsRelay(datagram) {
@@ -369,28 +399,34 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 		} else if len(datagram) > 1100 {
 			bulk++
 		}
+
 		for name, secret := range planted {
 			if bytes.Contains(datagram, secret) {
 				t.Fatalf("a datagram shows %s", name)
 			}
 		}
 	}
+
 	w.Node(2).Set("spread.hidden", Spec(2, "/bin/"+string(planted["the configuration"])), api.ExpectAny, nil)
 	took := listen(t, w.Node(3), wire.StreamLogs)
 	e := &talker{t: t, hold: true}
+
 	w.Node(2).Input(func(clock.Instant) {
 		s, err := w.Node(2).cell.Streams().Open(w.Node(3).ID(), wire.StreamLogs, []byte("spread.hidden"), nil, e)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		e.s = s
 		for range 1000 {
 			if n, err := s.Write(planted["a stream"]); err != nil || n == 0 {
 				break
 			}
 		}
+
 		s.CloseWrite()
 	})
+
 	var seen []byte
 	w.Until(20*time.Second, func() bool {
 		if len(*took) == 1 && (*took)[0].onRead == nil {
@@ -401,6 +437,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 	if !bytes.Contains(seen, planted["a stream"]) || len(seen) < 30000 {
 		t.Fatalf("%d bytes of the stream arrived", len(seen))
 	}
+
 	w.Node(4).PowerOff()
 	w.Node(4).Wipe()
 	w.Node(4).Boot()
@@ -429,15 +466,18 @@ func TestRebindingAmongMany(t *testing.T) {
 					n.setRouters(true)
 				}
 			}
+
 			if round%2 == 1 {
 				run(t, w, 2*time.Second)
 				for _, n := range victims {
 					n.setRouters(false)
 				}
 			}
+
 			run(t, w, 20*time.Millisecond)
 			key := fmt.Sprintf("spread.k%d", round)
 			w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
+
 			slowest = max(slowest, until(t, w, 10*time.Second, key+" behind the routers", func() bool {
 				for _, n := range victims {
 					if entries, _ := value(n, key); entries == 0 {
@@ -446,8 +486,10 @@ func TestRebindingAmongMany(t *testing.T) {
 				}
 				return true
 			}))
+
 			run(t, w, 8*time.Second)
 		}
 	}
+
 	t.Logf("slowest write after a NAT rebinding or reboot: %v", slowest)
 }

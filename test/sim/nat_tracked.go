@@ -40,6 +40,7 @@ func (t *tracking) expire(now time.Duration) {
 		delete(t.inner, [2]netip.AddrPort{c.inner, c.peer})
 		delete(t.outer, outerKey{c.port, c.peer})
 	}
+
 	t.order = kept
 }
 
@@ -52,6 +53,7 @@ func (t *tracking) port(w *World, source, to netip.AddrPort) uint16 {
 		t.inner[[2]netip.AddrPort{source, to}], t.outer[outerKey{c.port, to}] = c, c
 		t.order = append(t.order, c)
 	}
+
 	c.used = w.now
 	return c.port
 }
@@ -65,10 +67,12 @@ func (t *tracking) choose(w *World, source, to netip.AddrPort) uint16 {
 			break
 		}
 	}
+
 	port := source.Port()
 	for t.outer[outerKey{port, to}] != nil {
 		port = uint16(1024 + w.random.IntN(64000))
 	}
+
 	return port
 }
 

@@ -173,6 +173,7 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 	if len(datagram) > wire.DatagramMax {
 		n.world.fail("RES-2", "n%d sends a datagram of %d bytes", from.Index, len(datagram))
 	}
+
 	n.Sent++
 	n.Bytes += uint64(len(datagram))
 	target, source := n.resolve(from, source, to)
@@ -183,15 +184,19 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 				n.world.disturb(from) // a spoofed copy overtook a probe, so its sender sees packet loss
 			}
 		}
+
 		if n.foreignTap != nil {
 			n.foreignTap(to, datagram)
 		}
+
 		n.Lost++
 		return
 	}
+
 	for _, check := range n.world.sendChecks {
 		n.world.note(check, check.Datagram(n.world, from, target, datagram))
 	}
+
 	if n.tap != nil {
 		n.tap(from, target, datagram)
 	}
@@ -203,6 +208,7 @@ func (n *network) send(from *Node, source, to netip.AddrPort, datagram []byte) {
 		n.Lost++
 		return
 	}
+
 	n.schedule(from.Index, source, target, datagram)
 	if n.options.Duplicate > 0 && n.world.random.Float64() < n.options.Duplicate {
 		n.schedule(from.Index, source, target, datagram)
@@ -233,6 +239,7 @@ func (n *network) schedule(from int, source netip.AddrPort, target *Node, datagr
 	if n.options.Reorder > 0 && n.world.random.Float64() < n.options.Reorder {
 		delay += time.Duration(n.world.random.Int64N(int64(n.options.ReorderBy)))
 	}
+
 	n.world.events.push(n.world.now+delay, event{
 		datagram: append(n.buffer(), datagram...), source: source, from: from, node: target,
 	})
@@ -244,11 +251,13 @@ func (n *network) deliver(e event) {
 		n.free = append(n.free, e.datagram)
 		return
 	}
+
 	n.Delivered++
 	if target.paused { // queued in the socket buffer, unless that is full
 		target.input(func(now clock.Instant) { target.cell.Receive(now, e.source, e.datagram) })
 		return
 	}
+
 	target.cell.Receive(target.instant(), e.source, e.datagram)
 	n.free = append(n.free, e.datagram)
 	target.after()

@@ -83,24 +83,29 @@ func (n *Node) Boot() {
 	if n.cell != nil {
 		return
 	}
+
 	w := n.world
 	if n.disk.full {
 		w.Tracef("n%d cannot boot: its disk is full", n.Index)
 		return
 	}
+
 	n.run++
 	n.booted = w.now
 	w.disturb(n)
 	config := n.disk.load()
+
 	config.Addresses = []schema.Candidate{{Address: n.Address}}
 	if n.Private.IsValid() {
 		config.Addresses = append(config.Addresses, schema.Candidate{Address: n.Private})
 	}
+
 	config.Hostname = fmt.Sprintf("n%d", n.Index)
 	config.Software = "sim"
 	config.Arch = n.arch
 	config.Labels = n.machine.Labels
 	config.Random = rand.New(rand.NewPCG(w.random.Uint64(), w.random.Uint64()))
+
 	config.Entropy = func(p []byte) {
 		for len(p) > 0 {
 			var word [8]byte
@@ -108,20 +113,24 @@ func (n *Node) Boot() {
 			p = p[copy(p, word[:]):]
 		}
 	}
+
 	config.Network = (*port)(n)
 	config.Storage = n.disk
 	config.Logger = (*nodeLogger)(n)
 	config.Timing = w.options.Timing
 	n.install(&config)
+
 	config.KeysMax = w.options.KeysMax
 	if n.keysMax != 0 {
 		config.KeysMax = n.keysMax
 	}
+
 	config.JoinToken = &seal.Key{1}
 	config.Wall = func() time.Time { return time.Unix(1e9, 0).Add(w.now + n.WallError) }
 	if w.options.Configure != nil {
 		w.options.Configure(n, &config)
 	}
+
 	n.assembly = assembly.New(assembly.Config{
 		VIPs:         n.gateway.start(n),
 		Volumes:      n.volumed.config(),
@@ -131,6 +140,7 @@ func (n *Node) Boot() {
 		Network:      n.bpfd.start(n),
 		Orchestrator: workloads.Config{Runner: n.host, Rebooted: n.rebooted, Trace: n.stepped},
 	})
+
 	n.rebooted = false
 	n.cell = n.assembly.Cell
 	w.Tracef("n%d %s boots, incarnation %d", n.Index, config.Self, config.Incarnation)
@@ -145,6 +155,7 @@ func (n *Node) Kill() {
 	if n.cell == nil {
 		return
 	}
+
 	n.world.Tracef("n%d killed", n.Index)
 	n.cell = nil
 	n.armed = 0
@@ -182,13 +193,16 @@ func (n *Node) Resume() {
 	if !n.paused {
 		return
 	}
+
 	n.world.disturb(n)
 	n.paused = false
 	queue := n.queue
 	n.queue = nil
+
 	for _, f := range queue {
 		f()
 	}
+
 	n.rearm()
 }
 
@@ -211,12 +225,14 @@ func (n *Node) input(f func(now clock.Instant)) {
 	if n.cell == nil {
 		return
 	}
+
 	if n.paused {
 		if len(n.queue) < inputsPausedMax {
 			n.queue = append(n.queue, func() { n.input(f) })
 		}
 		return
 	}
+
 	f(n.instant())
 	n.after()
 }
@@ -242,10 +258,12 @@ func (n *Node) arm() {
 	if n.due == clock.Never {
 		return
 	}
+
 	at := max(time.Duration(n.due)-n.offset, n.world.now)
 	if n.armed != 0 && n.armed <= at {
 		return
 	}
+
 	n.tick++
 	n.armed = at
 	n.world.events.push(at, event{node: n, number: n.tick})
@@ -256,10 +274,12 @@ func (n *Node) ticked(number uint64) {
 	if n.tick != number {
 		return
 	}
+
 	n.armed = 0
 	if n.cell == nil || n.paused {
 		return
 	}
+
 	now := n.instant()
 	if n.due > now { // the deadline has moved since the tick was scheduled
 		n.arm()
@@ -271,6 +291,7 @@ func (n *Node) ticked(number uint64) {
 	if n.ticks++; n.ticks > ticksAtOnceMax {
 		n.world.fail("BUSY-LOOP", "n%d keeps asking for a tick at once", n.Index)
 	}
+
 	n.cell.Tick(now)
 	n.after()
 }
@@ -366,6 +387,7 @@ func (n *Node) alarms() map[string]int {
 			}
 		}
 	})
+
 	return counts
 }
 

@@ -33,6 +33,7 @@ func startWebhook(w *World) *webhook {
 		}
 		w.After(time.Second, poll)
 	}
+
 	poll()
 	return hook
 }
@@ -42,16 +43,19 @@ func (h *webhook) ask(n *Node, request api.NotifyRequest) {
 	isRoutine := request == api.NotifyRequest{}
 	request.Webhook = "00000000000000aa"
 	payload, _ := json.Marshal(request)
+
 	n.Command(cell.Request{Code: api.CodeNotify, Payload: payload}, func(r cell.Response) {
 		var reply api.NotifyReply
 		if !isRoutine || json.Unmarshal(r.Payload, &reply) != nil || reply.Next == nil {
 			return
 		}
+
 		outcome := api.NotifyRequest{Problem: "cannot deliver: no route"}
 		if !h.blocked[n] && reply.Next.Text != h.refused {
 			h.receive(n, *reply.Next)
 			outcome = api.NotifyRequest{Delivered: reply.Next}
 		}
+
 		n.world.After(time.Millisecond, func() {
 			if n.Up() {
 				h.ask(n, outcome)
@@ -92,6 +96,7 @@ func TestDeathOfAnyCellIsNotifiedOnceWithin30Seconds(t *testing.T) {
 			if hook.count(subject, false) != 1 {
 				t.Fatalf("%d cells, after the death of %s: %+v", cells, subject, hook.received)
 			}
+
 			run(t, w, 2*time.Minute)
 			victim.Boot()
 			run(t, w, 3*time.Minute)
@@ -112,6 +117,7 @@ func TestSuccessorClearsWhatADeadSenderRaised(t *testing.T) {
 	run(t, w, time.Minute)
 	first.Boot()
 	run(t, w, time.Minute)
+
 	subject := first.ID().String()
 	if hook.count(subject, false) != 1 || hook.count(subject, true) != 1 || len(hook.open) != 1 {
 		t.Fatalf("got %+v", hook.received)
@@ -123,6 +129,7 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 	hook := startWebhook(w)
 	hook.blocked[w.Node(0)] = true
 	hook.blocked[w.Node(1)] = true
+
 	raise := func(n *Node, text string) {
 		n.Cell().HostAlarm(cell.AlarmDirectory, "critical", text, "check the disk")
 	}
@@ -131,6 +138,7 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 		raise(w.Node(1), fmt.Sprintf("the disk has failed for %ds", second))
 		run(t, w, time.Second)
 	}
+
 	raise(w.Node(0), "")
 	run(t, w, time.Minute)
 	if hook.count("disk has failed", false) != 2 || hook.count("disk has failed", true) != 1 {
@@ -175,6 +183,7 @@ func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
 		if result := scenario.Run(nil); result.Failure != nil {
 			t.Fatal(result.Failure)
 		}
+
 		run(t, world, 2*time.Minute)
 		var alarms []api.Alarm
 		for _, n := range world.Nodes() {
@@ -184,6 +193,7 @@ func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
 			}
 			alarms = append(alarms, status.Alarms...)
 		}
+
 		needsOperator := slices.ContainsFunc(alarms, func(a api.Alarm) bool { return a.Severity != "info" })
 		t.Logf("seed %d: %d notifications, %d open", seed+1, len(hook.received), len(hook.open))
 		if needsOperator != (len(hook.open) > 0) {

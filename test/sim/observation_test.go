@@ -24,12 +24,15 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 		if before.Reach != want {
 			t.Fatalf("%v: %v before, want %v", kind, before.Reach, want)
 		}
+
 		random := rand.New(rand.NewPCG(23, 23))
+
 		// Speak as a member whose traffic the NAT admits.
 		liar := w.Node(1)
 		liar.Pause()
 		forged := speaker(liar.disk.identity, victim)
 		unsealed := metricOf(t, victim, "colloid_datagrams_unsealed_total")
+
 		for nonce := range uint32(600) {
 			lie := netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(random.Uint32()), byte(random.Uint32())}), 4444)
 			header := wire.Header{Type: wire.TypePing, Sender: liar.ID(), Nonce: nonce, PayloadLength: wire.PingSize}
@@ -39,6 +42,7 @@ func TestForgedPingsChangeNoClass(t *testing.T) {
 			w.network.schedule(liar.Index, liar.Address, victim, forged.Seal(header, wire.AppendPing(nil, lie)))
 			run(t, w, 50*time.Millisecond)
 		}
+
 		if now := metricOf(t, victim, "colloid_datagrams_unsealed_total"); now != unsealed {
 			t.Fatalf("%v of the forged datagrams failed authentication", now-unsealed)
 		}
@@ -57,11 +61,13 @@ func metricOf(t *testing.T, n *Node, name string) float64 {
 			t.Fatal(err)
 		}
 	})
+
 	for _, m := range status.Metrics {
 		if m.Name == name {
 			return m.Value
 		}
 	}
+
 	t.Fatalf("no metric %s in %+v", name, status.Metrics)
 	return 0
 }

@@ -27,10 +27,12 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 				}
 			}
 		}
+
 		for i := range 12 {
 			w.Node(i%3).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 			run(t, w, time.Second)
 		}
+
 		faultFree("writes in turn")
 		for i := range 6 {
 			w.Node(i%3).Command(request(api.CodeAdmission, []string{`{"action":"lock"}`, `{"action":"unlock","from":["10.0.0.0/8"],"for":60000000000}`}[i%2]), func(r cell.Response) {
@@ -40,6 +42,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 			})
 			run(t, w, time.Second)
 		}
+
 		faultFree("locking and unlocking")
 		leaver := w.Node(2)
 		left := false
@@ -66,6 +69,7 @@ func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 		if answer.Errno != api.ErrorInvalid {
 			t.Fatalf("seed %d: %d %s", seed, answer.Errno, answer.Text)
 		}
+
 		run(t, w, 5*time.Second)
 		n.Kill()
 		n.Boot()
@@ -109,12 +113,14 @@ func TestLeaveStopsRemainingInstances(t *testing.T) {
 			run(t, w, 5*time.Second)
 			var left *cell.Response
 			n.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 20, force}}, func(r cell.Response) { left = &r })
+
 			took := until(t, w, time.Minute, "left", func() bool { return left != nil })
 			for _, i := range n.host.sorted() {
 				if i.state != reconcile.Gone {
 					t.Errorf("seed %d, %d cells: still %v after leaving", seed, cells, i.state)
 				}
 			}
+
 			if left.Status != api.OK || cells == 1 && took > 15*time.Second {
 				t.Errorf("seed %d, %d cells: %v after %v", seed, cells, left.Status, took)
 			}
@@ -138,6 +144,7 @@ func TestNamesAreUniqueAcrossKinds(t *testing.T) {
 	if first.Status != api.OK || second.Errno != api.ErrorExists || third.Errno != api.ErrorExists {
 		t.Fatalf("%+v, %+v, %+v", first, second, third)
 	}
+
 	n.Delete("spread.a")
 	run(t, w, 5*time.Second)
 	w.Node(1).Set("stateful.a", StatefulSpec("/bin/b"), api.ExpectAny, func(r cell.Response) { third = &r })
@@ -158,6 +165,7 @@ func TestExplainShowsExitReason(t *testing.T) {
 	n.host.exit(0)
 	run(t, w, 200*time.Millisecond)
 	var explanation api.Explanation
+
 	n.Command(cell.Request{Code: api.CodeExplain, Payload: []byte("spread.a")}, func(r cell.Response) {
 		if err := json.Unmarshal(r.Payload, &explanation); err != nil {
 			t.Fatal(err)
@@ -184,10 +192,12 @@ func TestSilentBootIsAnAlarm(t *testing.T) {
 	if alarms := n.alarms(); alarms["warning"]+alarms["critical"] > 0 {
 		t.Fatalf("too early: %v", alarms)
 	}
+
 	run(t, w, 20*time.Second)
 	if n.alarms()["warning"] != 1 {
 		t.Fatalf("alarms %v: %s", n.alarms(), w.describe())
 	}
+
 	w.Node(0).Boot()
 	run(t, w, time.Minute)
 	if alarms := n.alarms(); alarms["warning"]+alarms["critical"] > 0 {

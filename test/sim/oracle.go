@@ -58,6 +58,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 	if schema.CategoryOf(record.Name) != schema.Operator || n.cell.ClusterID() != o.world.cluster {
 		return nil
 	}
+
 	own := wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}
 	if list := o.writes[string(record.Name)]; own.Sequence == 0 && len(list) > 0 {
 		for raw := record.Context; len(raw) >= wire.DotSize; raw = raw[wire.DotSize:] {
@@ -66,6 +67,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 		}
 		return nil
 	}
+
 	w := &write{key: string(record.Name), dot: own, at: o.world.now,
 		seen: make(map[wire.CellID]uint64)}
 	for raw := record.Entries; len(raw) > 0; {
@@ -77,11 +79,13 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 			w.value = bytes.Clone(value)
 		}
 	}
+
 	for raw := record.Context; len(raw) >= wire.DotSize; raw = raw[wire.DotSize:] {
 		if dot := wire.DotAt(raw); dot.Actor != own.Actor {
 			w.seen[dot.Actor] = dot.Sequence
 		}
 	}
+
 	// A write also supersedes the same cell's earlier writes in that register.
 	if register, found := n.cell.Store().Get(record.Name); found {
 		switch earlier := wire.ContextLookup(register.Context(), own.Actor); {
@@ -91,6 +95,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 			w.seen[own.Actor] = earlier
 		}
 	}
+
 	for _, other := range o.writes[w.key] {
 		if other.dot == w.dot {
 			other.excused, w.excused = true, true // a restored disk reuses dots
@@ -98,6 +103,7 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 			w.seen[own.Actor] = max(w.seen[own.Actor], other.dot.Sequence) // a cell's later write wins after a restore too
 		}
 	}
+
 	o.writes[w.key] = append(o.writes[w.key], w)
 	return nil
 }
@@ -108,6 +114,7 @@ func (o *oracle) synced(n *Node, record *wire.Record) {
 	if len(list) == 0 || n.cell == nil {
 		return
 	}
+
 	sequence := wire.ContextLookup(record.Context, n.cell.Self())
 	for _, w := range slices.Backward(list) {
 		if w.dot == (wire.Dot{Actor: n.cell.Self(), Sequence: sequence}) && !w.durable {
@@ -154,6 +161,7 @@ func (o *oracle) survives(w *write) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -170,6 +178,7 @@ func (o *oracle) plausible(w *World) (problem error) {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster {
 			continue
 		}
+
 		n.cell.Store().Walk("", func(r crdt.Register) bool {
 			if r.Category() == schema.Operator {
 				problem = o.plausibleRegister(n, r)
@@ -177,6 +186,7 @@ func (o *oracle) plausible(w *World) (problem error) {
 			return problem == nil
 		})
 	}
+
 	return problem
 }
 
@@ -192,6 +202,7 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 		if !bytes.Equal(list[i].value, value) && !list[i].excused {
 			return fmt.Errorf("n%d: the value at dot %v of %s differs from the one written", n.Index, dot, r.Name())
 		}
+
 		for _, other := range list {
 			binding := other.durable && !other.excused
 			if binding && other.supersedes(list[i]) &&
@@ -201,6 +212,7 @@ func (o *oracle) plausibleRegister(n *Node, r crdt.Register) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -217,6 +229,7 @@ func (o *oracle) exact(w *World) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -228,6 +241,7 @@ func (o *oracle) exactKey(n *Node, key string) error {
 			held[dot], raw = true, rest
 		}
 	}
+
 	for _, w := range o.writes[key] {
 		superseded, certainly := false, false
 		for _, other := range o.writes[key] {
@@ -238,14 +252,17 @@ func (o *oracle) exactKey(n *Node, key string) error {
 				}
 			}
 		}
+
 		if held[w.dot] && certainly {
 			return fmt.Errorf("n%d: %s: write %v reappeared although it was superseded", n.Index, key, w.dot)
 		}
+
 		mustSurvive := w.durable && !w.excused && !superseded
 		if mustSurvive && len(w.value) > 0 && !held[w.dot] {
 			return fmt.Errorf("n%d: %s: write %v of %v was lost", n.Index, key, w.dot, w.at)
 		}
 	}
+
 	return nil
 }
 

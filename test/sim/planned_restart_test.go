@@ -20,6 +20,7 @@ func (w *volumeWorld) restart(n *Node, volumed bool, down time.Duration) {
 		}
 		w.Apply(Fault{Verb: Kill, Node: n.Index, For: down})
 	}
+
 	w.Tracef("* restart %d for %v", n.Index, down)
 	n.Input(func(now clock.Instant) {
 		n.cell.Do(now, func() { n.assembly.Restarts.Meshd(func() { w.After(0, exit) }) })
@@ -33,6 +34,7 @@ func (w *volumeWorld) keepsWriting(owner *Node, d time.Duration) {
 		if w.writer() != owner {
 			w.t.Fatalf("the workload was interrupted after %v", w.now-began)
 		}
+
 		for _, n := range w.nodes {
 			if !n.Up() {
 				continue
@@ -58,18 +60,22 @@ func TestSlowRestartsInterruptNothing(t *testing.T) {
 			if cells == 2 {
 				policy = workload.FailoverAP
 			}
+
 			w := newVolumeWorld(t, 20, cells, policy, 0)
 			if policy != workload.FailoverAP {
 				w.spec.MaxLossSeconds = 60
 			}
+
 			owner := w.start()
 			for _, n := range append([]*Node{owner}, w.nodes...) {
 				w.restart(n, true, 40*time.Second)
 				w.keepsWriting(owner, 43*time.Second)
 			}
+
 			for _, n := range w.nodes {
 				w.restart(n, false, time.Duration(10+5*n.Index)*time.Second)
 			}
+
 			w.keepsWriting(owner, 35*time.Second)
 			owner.PowerOff()
 			w.failsOver(owner, 15*time.Second)

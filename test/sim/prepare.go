@@ -46,12 +46,14 @@ func (h *host) prepare(action reconcile.Action) {
 		h.answer(action, "")
 		return
 	}
+
 	if h.Deny != nil {
 		if reason := h.Deny(spec); reason != "" {
 			h.deny(&instance{id: action.ID, key: action.Key, spec: action.Spec, runs: spec}, reason)
 			return
 		}
 	}
+
 	if h.Mute {
 		return
 	}
@@ -59,6 +61,7 @@ func (h *host) prepare(action reconcile.Action) {
 		h.answer(action, "")
 		return
 	}
+
 	h.line = append(h.line, action)
 	h.work()
 }
@@ -73,19 +76,23 @@ func (h *host) work() {
 	if h.busy || len(h.line) == 0 {
 		return
 	}
+
 	action := h.line[0]
 	spec, _ := workload.Decode(action.Spec)
 	h.line = h.line[1:]
 	h.busy = true
 	run, connection := h.run, h.connection
+
 	took := h.Fetch
 	if h.here[spec.Image] {
 		took = time.Millisecond
 	}
+
 	h.node.world.After(took, func() {
 		if h.run != run || h.connection != connection {
 			return
 		}
+
 		h.busy = false
 		failure := ""
 		if h.fetched++; h.node.world.flaky && h.fetched%fetchFailsOneIn == 0 && !h.here[spec.Image] {
@@ -93,9 +100,11 @@ func (h *host) work() {
 		} else if h.Missing != nil {
 			failure = h.Missing(spec)
 		}
+
 		if failure == "" {
 			h.here[spec.Image] = true
 		}
+
 		h.node.world.Tracef("n%d finished prefetching %s%s", h.node.Index, action.Key, map[bool]string{true: " with error: " + failure}[failure != ""])
 		h.answer(action, failure)
 		h.work()
@@ -132,10 +141,12 @@ func checkPrefetch() *Checker {
 		if action.Kind != reconcile.Prepare {
 			return nil
 		}
+
 		w.examined("PREFETCH")
 		spec, err := workload.Decode(action.Spec)
 		plan := n.Orchestrator().Plan(action.Key)
 		planned := slices.ContainsFunc(plan.Steps, func(s decide.Step) bool { return s.Record.Slot == action.ID.Slot })
+
 		justified := err == nil && (placement.Fetches(spec) || planned)
 		switch {
 		case !justified:
@@ -145,9 +156,11 @@ func checkPrefetch() *Checker {
 		case len(n.host.line)+1 > reconcile.PreparesMax:
 			return fmt.Errorf("n%d has %d prefetches in flight", n.Index, len(n.host.line)+1)
 		}
+
 		if plan.Prefetch || planned {
 			return nil
 		}
+
 		return fmt.Errorf("n%d prefetches %s but is not a failover candidate", n.Index, action.Key)
 	}}
 }

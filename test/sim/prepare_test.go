@@ -21,9 +21,11 @@ func standing(t *testing.T, options Options, change func(n *Node)) *World {
 	for _, n := range w.nodes {
 		change(n)
 	}
+
 	for _, c := range Checkers() {
 		w.AddChecker(c)
 	}
+
 	run(t, w, 15*time.Second)
 	return w
 }
@@ -92,6 +94,7 @@ func (w *World) failoverCandidateOf(key string) *Node {
 			return n
 		}
 	}
+
 	return nil
 }
 
@@ -104,6 +107,7 @@ func (w *World) runner(t *testing.T, key string) *Node {
 			}
 		}
 	}
+
 	t.Fatal("no cell runs " + key)
 	return nil
 }
@@ -118,6 +122,7 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 		{"spread.web", workload.Spec{Runtime: workload.RuntimeOCI, Image: "registry.example/a"}},
 		{"wasm.web", workload.Spec{Runtime: workload.RuntimeWasm, Image: "file:///bin/a.wasm"}},
 	}
+
 	for _, seed := range seeds(3) {
 		var process time.Duration
 		for i, kind := range kinds {
@@ -147,10 +152,12 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	run(t, w, 18*time.Second)
+
 	next := w.failoverCandidateOf("spread.web")
 	if v := placementReason(t, next, next); !strings.HasSuffix(v, "; failover candidate, prefetching") {
 		t.Errorf("%q", v)
 	}
+
 	run(t, w, 3*time.Hour)
 	asked := func() (list []string) {
 		for _, n := range w.nodes {
@@ -158,10 +165,12 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 		}
 		return list
 	}
+
 	total := 0
 	for _, n := range w.nodes {
 		total += n.host.Prepared
 	}
+
 	if total != 1 || next.host.Prepared != 1 {
 		t.Errorf("asked %v times", asked())
 	}
@@ -171,6 +180,7 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 	if v := placementReason(t, w.runner(t, "spread.web"), next); !strings.HasSuffix(v, "; failover candidate") {
 		t.Errorf("%q", v)
 	}
+
 	next.Kill()
 	run(t, w, time.Second)
 	next.Boot()
@@ -183,6 +193,7 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 	if v := placementReason(t, next, next); !strings.HasSuffix(v, "; failover candidate, prepared") {
 		t.Errorf("%q", v)
 	}
+
 	run(t, w, 7*time.Hour)
 	if next.host.Prepared != 4 { // it may have been evicted
 		t.Errorf("asked %v times", asked())
@@ -203,11 +214,13 @@ func TestDenialMovesFailoverCandidate(t *testing.T) {
 	}
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
 	until(t, w, time.Minute, "2 replicas", func() bool { return serves(w, s.Image) == 2 })
+
 	for _, n := range w.nodes { // set up before the prefetch request
 		if n == w.failoverCandidateOf("spread.web") {
 			refuse(n)
 		}
 	}
+
 	first := w.failoverCandidateOf("spread.web")
 	starts := w.starts()
 	run(t, w, time.Hour)
@@ -218,6 +231,7 @@ func TestDenialMovesFailoverCandidate(t *testing.T) {
 	if w.starts() != starts || len(first.host.instances) != 0 {
 		t.Error("the denial moved an instance")
 	}
+
 	for _, n := range w.nodes {
 		if got := n.Workload("spread.web"); got.State != "ok" {
 			t.Errorf("n%d: %s, %s", n.Index, got.State, got.Reason)
@@ -247,6 +261,7 @@ func TestUpdateWaitsForPrefetch(t *testing.T) {
 	if got := n.Workload("spread.web"); got.State != "updating" || !strings.Contains(got.Reason, "its image or module is being fetched") {
 		t.Errorf("%s: %s", got.State, got.Reason)
 	}
+
 	gone := w.now
 	until(t, w, 10*time.Minute, "the end of the first", func() bool { return serves(w, first.Image) == 0 })
 	if w.now-gone < 4*time.Minute {
@@ -255,6 +270,7 @@ func TestUpdateWaitsForPrefetch(t *testing.T) {
 	if took := until(t, w, time.Minute, "the second", func() bool { return serves(w, second.Image) == 1 }); took > 3*time.Second {
 		t.Errorf("%v without an instance", took)
 	}
+
 	run(t, w, time.Minute)
 	if got := n.Workload("spread.web"); got.State != "ok" || !got.Good {
 		t.Errorf("%+v", got)
@@ -270,10 +286,12 @@ func TestRepeatedHelloDoesNotDelayUpdate(t *testing.T) {
 	n := w.runner(t, "spread.web")
 	w.Node(0).Set("spread.web", encoded(t, container("b", nil)), api.ExpectAny, nil)
 	run(t, w, 50*time.Second)
+
 	for range 2 {
 		n.host.greet()
 		run(t, w, time.Second)
 	}
+
 	until(t, w, 15*time.Second, "the second", func() bool { return serves(w, "registry.example/b") == 1 })
 }
 
@@ -292,6 +310,7 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 				return ""
 			}
 		}
+
 		update := func(s *workload.Spec) { s.Replicas, s.Update.AutoRollback = 2, rollback }
 		first, second := container("a", update), container("missing", update)
 		w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
@@ -300,6 +319,7 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 		starts := w.starts()
 		w.Node(0).Set("spread.web", encoded(t, second), api.ExpectAny, nil)
 		run(t, w, 90*time.Second)
+
 		said := false
 		for _, n := range w.nodes {
 			got := n.Workload("spread.web")
@@ -308,9 +328,11 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 				t.Errorf("n%d: %s, %d serve: %s", n.Index, got.State, got.Serving, got.Reason)
 			}
 		}
+
 		if !said {
 			t.Error("no cell reports why the update is waiting")
 		}
+
 		run(t, w, 2*time.Minute)
 		state := map[bool]string{true: "held", false: "stalled"}[rollback]
 		for _, n := range w.nodes {
@@ -319,18 +341,22 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 				t.Errorf("n%d: %s: %s", n.Index, got.State, got.Reason)
 			}
 		}
+
 		if w.starts() != starts || serves(w, first.Image) != 2 {
 			t.Error("something was started or stopped")
 		}
+
 		for _, n := range w.nodes { // the failure must survive a restart
 			n.Kill()
 			run(t, w, 5*time.Second)
 			n.Boot()
 			run(t, w, time.Minute)
 		}
+
 		if got := w.Node(0).Workload("spread.web"); got.State != state || serves(w, first.Image) != 2 {
 			t.Errorf("after a restart: %+v", got)
 		}
+
 		missing = false
 		if rollback {
 			run(t, w, time.Hour)
@@ -339,6 +365,7 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 			}
 			continue
 		}
+
 		until(t, w, 40*time.Minute, "the update goes on", func() bool { return serves(w, second.Image) == 2 })
 		run(t, w, time.Minute)
 		if got := w.Node(0).Workload("spread.web"); got.State != "ok" || !got.Good {
@@ -363,20 +390,24 @@ func TestSpecChangesDuringPrefetch(t *testing.T) {
 	if serves(w, specs[0].Image) != 1 {
 		t.Fatal("the first revision was stopped for the outdated second")
 	}
+
 	until(t, w, 2*time.Minute, "the third", func() bool { return serves(w, specs[2].Image) == 1 })
 	run(t, w, 2*time.Minute)
 	for _, n := range w.nodes {
 		n.host.Mute = true
 	}
+
 	set(1)
 	n := w.runner(t, "spread.web")
 	if !n.host.here[specs[1].Image] {
 		t.Fatal("the unused prefetched image is gone")
 	}
+
 	run(t, w, 61*time.Minute)
 	if serves(w, specs[2].Image) != 1 {
 		t.Error("the serving instance was stopped before the prefetch completed")
 	}
+
 	n.host.Mute = false
 	n.host.connect()
 	until(t, w, 3*time.Minute, "the update", func() bool { return serves(w, specs[1].Image) == 1 })

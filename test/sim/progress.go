@@ -27,6 +27,7 @@ func (w *World) awaitProgress() bool {
 	if w.Run(min(max(w.faultsEnd-w.now, 0), faultsEndWithin)) != nil {
 		return false
 	}
+
 	w.Tracef("* the faults have ended")
 	var agreed time.Duration // for how long the survivors have been one cluster
 	for begin := w.now; w.now-begin < 2*workloadsWithin; {
@@ -42,10 +43,12 @@ func (w *World) awaitProgress() bool {
 		} else if agreed == 0 && w.now-begin > stateWithin {
 			break
 		}
+
 		if w.Run(poll) != nil {
 			return false
 		}
 	}
+
 	// Only an operator can reunite cells that have forgotten each other, or that were reachable only through a dead one.
 	return w.exempt(true, "PROGRESS, the survivors are not one cluster")
 }
@@ -59,6 +62,7 @@ func (w *World) unrepaired() (*Checker, error) {
 			return check, err
 		}
 	}
+
 	return nil, nil
 }
 
@@ -105,6 +109,7 @@ func (p *progress) observe(w *World) error {
 	if !w.survivorsAgree() {
 		return nil
 	}
+
 	for _, one := range w.firstUp().wanted() {
 		all := w.instancesOf(one.hash)
 		for _, i := range all {
@@ -118,6 +123,7 @@ func (p *progress) observe(w *World) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -129,11 +135,13 @@ func (p *progress) act(_ *World, n *Node, action reconcile.Action) error {
 	if served == nil || err != nil || action.ID.Digest == served.InstanceDigest() {
 		return nil
 	}
+
 	inPlace := action.Kind == reconcile.Prepare && n.plans(action.Key, action.ID.Slot)
 	startsSuccessor := action.Kind == reconcile.Start && (works(spec.Image) || spec.Stateful)
 	if inPlace || startsSuccessor {
 		delete(p.served, name)
 	}
+
 	return nil
 }
 
@@ -151,18 +159,21 @@ func (p *progress) write(_ *World, _ *Node, record *wire.Record) error {
 	if !schema.IsWorkload(record.Name) {
 		return nil
 	}
+
 	key := string(record.Name)
 	_, value, _, _ := wire.NextEntry(record.Entries)
 	spec, err := workload.Decode(value)
 	if err == nil {
 		p.written[key] = append(p.written[key], spec)
 	}
+
 	for name := range p.served {
 		removed := err != nil || spec.EveryCell || name.slot >= spec.Replicas
 		if name.key == key && removed {
 			delete(p.served, name)
 		}
 	}
+
 	return nil
 }
 
@@ -171,11 +182,13 @@ func (p *progress) check(w *World) error {
 		if one.frozen || one.spec.Restart != workload.RestartAlways {
 			continue
 		}
+
 		for slot := range one.spec.Replicas {
 			if err := p.checkReplica(w, &one, slot); err != nil {
 				return err
 			}
 		}
+
 		// A replica that is tied to a dead machine may hold up the update of the others.
 		if !w.exempt(w.firstUp().awaitsCell(&one), "PROGRESS, tied to a cell that is down") {
 			if err := w.placedKey(&one); err != nil {
@@ -183,6 +196,7 @@ func (p *progress) check(w *World) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -192,6 +206,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	if spec == nil || spec.Restart != workload.RestartAlways {
 		return nil
 	}
+
 	hasVolumes := len(spec.Volumes) > 0
 	if hasVolumes && len(one.spec.Volumes) == 0 {
 		return nil // a revision is not restored with a volume that the update removes
@@ -199,10 +214,12 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	if !hasVolumes && one.spec.NoFailover {
 		return nil
 	}
+
 	w.examined("PROGRESS")
 	if slices.ContainsFunc(w.instancesOf(one.hash), func(i *instance) bool { return i.id.Slot == slot && i.state == reconcile.Ready }) {
 		return nil
 	}
+
 	machines := w.nodes
 	if hasVolumes {
 		var err error
@@ -210,12 +227,14 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 			return err
 		}
 	}
+
 	for _, n := range machines {
 		// Constraints are not part of a revision, so any that were written with it may apply.
 		unsuited := slices.ContainsFunc(p.written[one.key], func(other *workload.Spec) bool {
 			ok, _ := n.offers(other)
 			return !ok && other.InstanceDigest() == spec.InstanceDigest()
 		})
+
 		occupied := slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return i.key == one.key && i.id.Slot != slot })
 		fits := n.room(spec, func(*instance) bool { return true }) == nil
 		if !fits || unsuited || occupied {
@@ -225,6 +244,7 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 			return fmt.Errorf("%s/%d does not serve, although n%d could run %s", one.key, slot, n.Index, spec.Image)
 		}
 	}
+
 	return nil
 }
 
@@ -236,15 +256,18 @@ func (w *World) volumeHosts(one *wanted, slot uint16) ([]*Node, error) {
 	if !w.options.Volumes {
 		return hosts, nil
 	}
+
 	name := one.spec.VolumeGroup(one.key, slot)
 	for _, v := range w.firstUp().status().Volumes {
 		if v.Name == name && w.exempt(v.State == "unavailable", "PROGRESS, status reports the volume as unavailable") {
 			return nil, nil
 		}
 	}
+
 	if len(hosts) == 0 {
 		return nil, fmt.Errorf("no machine that is up owns the volume %s, and status does not say why", name)
 	}
+
 	return hosts, nil
 }
 
@@ -254,6 +277,7 @@ func checkRouting() *Checker {
 		if w.options.NetworkRange == "" {
 			return nil
 		}
+
 		for _, one := range w.firstUp().wanted() {
 			if one.frozen || len(one.spec.Ingress) == 0 {
 				continue
@@ -264,8 +288,10 @@ func checkRouting() *Checker {
 				}
 			}
 		}
+
 		return nil
 	}
+
 	return &Checker{Name: "ROUTING", Unrepaired: look, Settled: servicesAreCurrent}
 }
 
@@ -281,35 +307,42 @@ func servicesAreCurrent(w *World) error {
 			}
 		}
 	}
+
 	sameAddress := func(a, b *bpfpb.Service) bool { return a.Address == b.Address }
 	for _, n := range w.nodes {
 		if !n.Up() || n.bpfd.applied == nil {
 			continue
 		}
+
 		w.examined("ROUTING")
 		services := n.bpfd.applied.Services
 		if first := w.firstUp(); !slices.EqualFunc(services, first.bpfd.applied.GetServices(), sameAddress) {
 			return fmt.Errorf("n%d and n%d have different service addresses", n.Index, first.Index)
 		}
+
 		sameKey := func(a, b clusternetwork.Publisher) bool { return a.Key == b.Key }
 		if first := w.firstUp(); !slices.EqualFunc(n.host.published.Workloads, first.host.published.Workloads, sameKey) {
 			return fmt.Errorf("n%d and n%d publish the ports of different workloads", n.Index, first.Index)
 		}
+
 		var backends []uint32
 		for _, s := range services {
 			backends = append(backends, s.Backends...)
 		}
+
 		for _, address := range slices.Sorted(maps.Keys(containers)) {
 			if containers[address] && !slices.Contains(backends, address) {
 				return fmt.Errorf("n%d sends no connections to the ready container %s", n.Index, clusternet.Addr(address))
 			}
 		}
+
 		for _, address := range backends {
 			if _, exists := containers[address]; !exists && address != clusternet.Gateway(clusternet.SubnetOf(address)) {
 				return fmt.Errorf("n%d sends connections to %s, which no container has", n.Index, clusternet.Addr(address))
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -317,12 +350,14 @@ func (n *Node) routes(one *wanted) error {
 	if !n.Up() {
 		return nil
 	}
+
 	endpoints := n.assembly.Network.RouteEndpoints(schema.WorkloadName(one.key), one.spec, one.spec.Ingress[0])
 	for _, host := range n.world.nodes {
 		for _, i := range host.host.sorted() {
 			if i.key != one.key || i.state != reconcile.Ready || len(i.runs.Ingress) == 0 {
 				continue
 			}
+
 			n.world.examined("ROUTING")
 			id := fmt.Sprintf("%s-%d-%x", host.ID(), i.id.Slot, i.id.Digest)
 			want := netip.AddrPortFrom(host.bpfd.address(i), i.runs.Ingress[0].Port).String()
@@ -334,6 +369,7 @@ func (n *Node) routes(one *wanted) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -344,6 +380,7 @@ func (n *Node) forwards(one *wanted, host *Node, i *instance) error {
 		if v.Port != uint32(one.spec.VIPs[0].Port) || i.runs.Runtime != workload.RuntimeOCI {
 			continue
 		}
+
 		isBackend := slices.ContainsFunc(n.bpfd.applied.Services, func(s *bpfpb.Service) bool {
 			return s.Address == v.Service && slices.Contains(s.Backends, address)
 		})
@@ -355,5 +392,6 @@ func (n *Node) forwards(one *wanted, host *Node, i *instance) error {
 			return fmt.Errorf("n%d forwards the VIP of %s to port %d on n%d, want %d", n.Index, one.key, port, host.Index, want)
 		}
 	}
+
 	return nil
 }

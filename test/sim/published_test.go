@@ -33,6 +33,7 @@ func TestOnlyPortsOfInstancesAreReserved(t *testing.T) {
 					return len(ready) == 1 && bare(ready[0].runs.Image) == image
 				})
 			}
+
 			if overlaps != c.overlaps {
 				t.Errorf("both revisions ran at once: %v, want %v", overlaps, c.overlaps)
 			}
@@ -46,6 +47,7 @@ func TestSimultaneousClaimsOfAPortHaveOneWinner(t *testing.T) {
 	spec := encoded(t, publishing("registry.example/a", workload.Port{Host: 80, Container: 80}))
 	w.Node(0).Set("spread.b", spec, 0, nil)
 	w.Node(1).Set("spread.a", spec, 0, nil)
+
 	awaitWinner := func(key string) {
 		until(t, w, time.Minute, key+" to get the port", func() bool {
 			return !slices.ContainsFunc(w.nodes, func(n *Node) bool {
@@ -53,11 +55,13 @@ func TestSimultaneousClaimsOfAPortHaveOneWinner(t *testing.T) {
 			})
 		})
 	}
+
 	awaitWinner("spread.a")
 	isAboutLoser := func(a api.Alarm) bool { return strings.Contains(a.Text, "the ports of b are not published") }
 	if !slices.ContainsFunc(statusOf(t, w.Node(0)).Alarms, isAboutLoser) {
 		t.Errorf("no alarm about the loser: %v", statusOf(t, w.Node(0)).Alarms)
 	}
+
 	w.Node(0).Delete("spread.a")
 	awaitWinner("spread.b")
 }

@@ -22,12 +22,14 @@ func TestRecoveryAfterRebinding(t *testing.T) {
 	if long() {
 		count, rounds = 60, 10
 	}
+
 	took := make(map[NATKind][]time.Duration)
 	for _, seed := range seeds(count) {
 		networkFault := NetworkOptions{}
 		if seed%2 == 0 {
 			networkFault.DelayMin, networkFault.DelayMax = 5*time.Millisecond, 60*time.Millisecond
 		}
+
 		w := formBehind(t, seed, behindAll(2), networkFault)
 		run(t, w, 60*time.Second)
 		for round := range rounds {
@@ -37,14 +39,17 @@ func TestRecoveryAfterRebinding(t *testing.T) {
 					victims = append(victims, n)
 				}
 			}
+
 			for _, n := range victims {
 				n.Rebind()
 			}
+
 			begin := w.Now()
 			run(t, w, time.Duration(w.Random().IntN(300))*time.Millisecond)
 			there := make(map[*Node]time.Duration)
 			key := fmt.Sprintf("spread.k%d", round)
 			w.Node(0).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
+
 			w.Until(20*time.Second, func() bool {
 				for _, n := range victims {
 					if entries, _ := value(n, key); entries > 0 && there[n] == 0 {
@@ -53,22 +58,27 @@ func TestRecoveryAfterRebinding(t *testing.T) {
 				}
 				return len(there) == len(victims)
 			})
+
 			for _, n := range victims {
 				at := there[n]
 				if at == 0 {
 					at = 20 * time.Second
 				}
+
 				took[n.NAT] = append(took[n.NAT], at)
 				if at > recoveryMax {
 					t.Errorf("seed %d, round %d: n%d (%v) after %v", seed, round, n.Index, n.NAT, at)
 				}
+
 				back := fmt.Sprintf("spread.k%d-%d", round, n.Index)
 				n.Set(back, Spec(0, "/bin/a"), api.ExpectAny, nil)
 				until(t, w, recoveryMax, back+" on n1", func() bool { entries, _ := value(w.Node(1), back); return entries > 0 })
 			}
+
 			run(t, w, time.Duration(5+w.Random().IntN(40))*time.Second)
 		}
 	}
+
 	for kind := Public; kind < NATKinds; kind++ {
 		if all := took[kind]; len(all) > 0 {
 			slices.Sort(all)

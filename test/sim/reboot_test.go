@@ -30,6 +30,7 @@ func expectReadyOnlyOn(t *testing.T, s site, host *Node) {
 			}
 			found = true
 		}
+
 		if !found {
 			t.Fatalf("n%d knows no ready instance: %s", n.Index, s.describe())
 		}
@@ -43,10 +44,12 @@ func TestReboot_LostInstanceDoesNotDisplaceItsReplacement(t *testing.T) {
 	second := s.hosts("spread.web")[0]
 	first.host.away = true // runnerd starts later than meshd
 	first.Boot()
+
 	for range 10 {
 		s.pass(time.Second)
 		expectReadyOnlyOn(t, s, second)
 	}
+
 	first.host.comeBack()
 	s.pass(time.Minute)
 	expectReadyOnlyOn(t, s, second)
@@ -58,9 +61,11 @@ func TestReboot_ReplicaMovesIfRunnerdDoesNotStart(t *testing.T) {
 	first.host.away = true
 	first.Boot()
 	s.pass(time.Minute)
+
 	hosts := s.hosts("spread.web")
 	if len(hosts) != 1 {
 		t.Fatalf("the replica runs on %d machines: %s", len(hosts), s.describe())
 	}
+
 	expectReadyOnlyOn(t, s, hosts[0])
 }

@@ -22,6 +22,7 @@ func TestDeniedUpdateStopsNothing(t *testing.T) {
 					return ""
 				}
 			}
+
 			run(t, w, 15*time.Second)
 			set := func(port uint16) {
 				raw, err := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Replicas: 2, Image: "/bin/a",
@@ -31,6 +32,7 @@ func TestDeniedUpdateStopsNothing(t *testing.T) {
 				}
 				w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 			}
+
 			set(8080)
 			until(t, w, 30*time.Second, "2 replicas", func() bool { return running(w) == 2 })
 			run(t, w, 10*time.Second)
@@ -39,6 +41,7 @@ func TestDeniedUpdateStopsNothing(t *testing.T) {
 				least = min(least, running(w))
 				return nil
 			}})
+
 			set(8084)
 			run(t, w, 15*time.Minute)
 			ports := map[uint16]int{}
@@ -47,6 +50,7 @@ func TestDeniedUpdateStopsNothing(t *testing.T) {
 					ports[i.hostPorts()[0]]++
 				}
 			}
+
 			want := map[uint16]int{8080: 2}
 			if refusing == 1 {
 				want = map[uint16]int{8084: 2}

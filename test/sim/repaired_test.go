@@ -34,6 +34,7 @@ func TestRejoinedCellKeepsItsLostWrites(t *testing.T) {
 		run(t, w, time.Second)
 		w.Heal()
 		until(t, w, 3*time.Minute, "equal state", func() bool { return w.Formed() && settled(w) })
+
 		for _, n := range w.Nodes() {
 			if _, got := value(n, "spread.b"); got != string(spec(t, 1, "/bin/b")) {
 				t.Fatalf("seed %d: n%d has lost spread.b", seed, n.Index)
@@ -84,10 +85,12 @@ func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
 		run(t, w, 15*time.Second)
 		n := w.Node(1)
 		w.Apply(Fault{Verb: Backup, Node: 1})
+
 		for i := range 5 {
 			n.Set("spread.a", spec(t, 0, "/bin/"+string(rune('a'+i))), api.ExpectAny, nil)
 			run(t, w, time.Second)
 		}
+
 		run(t, w, 15*time.Second)
 		w.Isolate(n)
 		w.Apply(Fault{Verb: Restore, Node: 1, For: 3 * time.Second})
@@ -108,20 +111,24 @@ func TestConnectHealsMutualForgetting(t *testing.T) {
 		run(t, w, 15*time.Second)
 		w.Partition(func(i int) int { return i % 2 })
 		run(t, w, 20*time.Second)
+
 		for _, pair := range [][2]int{{0, 1}, {0, 3}, {1, 0}, {1, 2}} {
 			w.Apply(Fault{Verb: Forget, Node: pair[0], Other: pair[1]})
 			run(t, w, 100*time.Millisecond)
 		}
+
 		run(t, w, 20*time.Second)
 		w.Heal()
 		run(t, w, time.Minute)
 		w.Node(0).Connect(w.Node(1))
 		run(t, w, 30*time.Second)
+
 		for _, n := range w.Nodes() { // a cell that learned of its removal indirectly may still be alone
 			if n.cell.AliveCount() < 4 {
 				n.Connect(w.Node((n.Index + 1) % 4))
 			}
 		}
+
 		until(t, w, 2*time.Minute, "one cluster", func() bool { return w.Formed() && settled(w) })
 	}
 }
@@ -154,11 +161,13 @@ func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 		if err := w.Form(30 * time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		for range 3 {
 			run(t, w, 15*time.Second)
 			firstCell.Kill()
 			firstCell.Boot()
 		}
+
 		run(t, w, 15*time.Second)
 		w.Apply(Fault{Verb: Restore, Node: 0, For: 2 * time.Second})
 		run(t, w, 2*time.Minute)
@@ -189,6 +198,7 @@ func TestConflictPlanIsOrderIndependent(t *testing.T) {
 		if !settled(w) {
 			t.Fatalf("seed %d: states differ", seed)
 		}
+
 		for _, n := range w.Nodes() {
 			if err := samePlan(w.Node(0), n); err != nil {
 				t.Fatalf("seed %d: %v", seed, err)
@@ -251,10 +261,12 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 		w.Node(0).Set("spread.web", spec(t, 1, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 15*time.Second, "1 replica", func() bool { return running(w) == 1 })
 		run(t, w, 20*time.Second)
+
 		for _, n := range w.Nodes() {
 			if len(n.Running()) == 0 {
 				continue
 			}
+
 			n.Host().exit(0)
 			key := n.EndpointKey("spread.web")
 			until(t, w, 20*time.Millisecond, "all cells know of the exit", func() bool {
@@ -266,6 +278,7 @@ func TestEndpointsAreSpreadAtOnce(t *testing.T) {
 						return false
 					}
 				}
+
 				return true
 			})
 		}

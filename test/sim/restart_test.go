@@ -25,6 +25,7 @@ func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
 			run(t, w, time.Duration(round)*2*time.Second)
 		}
 	}
+
 	slices.Sort(times)
 	t.Logf("median %v, p90 %v, max %v", times[len(times)/2], times[len(times)*9/10], times[len(times)-1])
 	if times[len(times)-1] > time.Second {
@@ -60,6 +61,7 @@ func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
 		if entries, _ := value(second, "spread.web"); entries == 0 {
 			t.Fatalf("seed %d: the cell is active without the workload", seed)
 		}
+
 		run(t, w, time.Second)
 		if survivor.state != reconcile.Ready {
 			t.Fatalf("seed %d: the instance is %v", seed, survivor.state)
@@ -74,9 +76,11 @@ func TestEarlyCellWaitsForAllLateOnes(t *testing.T) {
 	informed, early, stale := w.Node(0), w.Node(1), w.Node(2)
 	informed.Set("spread.web", Spec(3, "/bin/web"), 0, nil)
 	until(t, w, 10*time.Second, "three instances", func() bool { return running(w) == 3 })
+
 	for _, n := range w.Nodes() {
 		n.Kill()
 	}
+
 	early.Boot()
 	run(t, w, time.Minute)
 	stale.Boot()
@@ -97,6 +101,7 @@ func TestWriteAfterFreedTombstoneIsNoConflict(t *testing.T) {
 		_, found := n.cell.Store().Get([]byte("spread.web"))
 		return found
 	}
+
 	examined := 0
 	for range 8 {
 		deleter.Set("spread.web", Spec(0, "/bin/web"), 0, nil)
@@ -112,9 +117,11 @@ func TestWriteAfterFreedTombstoneIsNoConflict(t *testing.T) {
 			}
 			writer.Delete("spread.web")
 		}
+
 		until(t, w, time.Hour, "both to free it", func() bool { return !hasKey(writer) && !hasKey(deleter) })
 		deleter, writer = writer, deleter
 	}
+
 	if examined == 0 {
 		t.Error("the writer never was the first to free the tombstone")
 	}

@@ -90,11 +90,13 @@ func TestRevocationExpelsALiveCell(t *testing.T) {
 	if !slices.Equal(reply.Secrets, []string{"web: file /f"}) || len(reply.Expelled) > 0 {
 		t.Errorf("reply: %+v", reply)
 	}
+
 	rest := []*Node{w.Node(0), w.Node(1), child}
 	until(t, w, time.Second, "the cell to be dropped", func() bool { return agree(rest...) })
 	if entries, _ := value(child, schema.EndpointKey(stolen.ID(), "spread.web", 0)); entries != 0 {
 		t.Error("the revoked cell is still a backend")
 	}
+
 	for range 2 {
 		until(t, w, time.Minute, "the failover", func() bool { return len(stolen.Running()) == 0 && readyNow(w, "") == 3 })
 		run(t, w, 7*time.Minute)
@@ -104,16 +106,19 @@ func TestRevocationExpelsALiveCell(t *testing.T) {
 		stolen.Kill()
 		stolen.Boot()
 	}
+
 	if s := callJSON[api.Status](t, child, request(api.CodeStatus, "")); s.Cell.Join != "locked" || s.NeedsHuman {
 		t.Errorf("join is %s, alarms %v", s.Cell.Join, s.Alarms)
 	}
 	if late := bootedNode(w); joinWith(t, late, child, token) || joinWith(t, late, child, "") {
 		t.Error("a token survived the revocation")
 	}
+
 	respond(t, stolen, request(api.CodeLeave, "\x00\x00"))
 	if joinWith(t, stolen, child, defaultToken(t, child)) {
 		t.Error("a revoked identity was admitted")
 	}
+
 	run(t, w, time.Second)
 	stolen.Kill()
 	if stolen.Boot(); !joinWith(t, stolen, child, defaultToken(t, child)) {
@@ -127,9 +132,11 @@ func TestOfflineCellCatchesUpWithManyRevocations(t *testing.T) {
 	for _, n := range w.Nodes()[1:] {
 		n.PowerOff()
 	}
+
 	for _, n := range w.Nodes()[3:] {
 		callJSON[api.RevokeReply](t, w.Node(0), revokeRequest(n))
 	}
+
 	w.Node(2).disk.snapshot, w.Node(2).disk.writes = nil, nil
 	w.Node(1).Boot()
 	w.Node(2).Boot()
@@ -162,6 +169,7 @@ func revokeUnderFaults(t *testing.T, seed uint64) {
 	lossy := network
 	lossy.Loss = 0.1
 	w.SetNetwork(lossy)
+
 	for range 40 {
 		switch n := w.Node(random.IntN(7)); random.IntN(4) {
 		case 0:
@@ -175,8 +183,10 @@ func revokeUnderFaults(t *testing.T, seed uint64) {
 		case 3:
 			w.Unite()
 		}
+
 		run(t, w, time.Millisecond<<random.IntN(15))
 	}
+
 	w.SetNetwork(network)
 	w.Unite()
 	run(t, w, 90*time.Second)
@@ -196,10 +206,12 @@ func TestJoinTokensExpireAndCanBeRevoked(t *testing.T) {
 	run(t, w, time.Second)
 	key, _ := api.ParseToken(brief.Token)
 	w.options.Configure = func(_ *Node, c *cell.Config) { c.JoinToken = (*seal.Key)(&key) }
+
 	first := bootedNode(w)
 	if joinWith(t, first, w.Node(1), revoked.Token) || !joinWith(t, first, w.Node(1), brief.Token) {
 		t.Fatal("want only the valid token to be accepted")
 	}
+
 	run(t, w, time.Minute)
 	if joinWith(t, bootedNode(w), first, brief.Token) {
 		t.Error("a cell accepts the expired token in its token file")
@@ -220,6 +232,7 @@ func FuzzMembership(f *testing.F) {
 	f.Add([]byte("{}"))
 	f.Add(bytes.Repeat([]byte{1}, 37))
 	f.Add(bytes.Repeat([]byte{2}, 200))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		w := form(t, Options{Seed: 1, Cells: 2})
 		from, to := w.Node(0), w.Node(1)
@@ -273,5 +286,6 @@ func TestRevocationDuringAFailedMoveIsNoticed(t *testing.T) {
 	if reply.Errno != api.ErrorIO {
 		t.Fatalf("the move ended with error %d %q, want a storage error", reply.Errno, reply.Text)
 	}
+
 	until(t, w, time.Second, "the revoked cell to stop working", func() bool { return mover.cell.Phase() == cell.Leaving })
 }

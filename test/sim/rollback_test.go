@@ -16,6 +16,7 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 	w := form(t, Options{Seed: 12, Cells: 4})
 	w.AddChecker(checkEnvironments())
 	run(t, w, 15*time.Second)
+
 	set := func(image, secret string) {
 		e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: secret}}}
 		w.Node(0).Environment("spread.web", e, true, func(digest [32]byte) {
@@ -27,16 +28,19 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 			w.Node(0).Set("spread.web", raw, api.ExpectAny, nil)
 		})
 	}
+
 	set("/bin/a", "first")
 	until(t, w, 30*time.Second, "2 replicas", func() bool { return readyNow(w, "/bin/a") == 2 })
 	run(t, w, 20*time.Second)
 	var secrets []string
+
 	w.AddChecker(&Checker{Name: "secrets", Action: func(_ *World, _ *Node, a reconcile.Action) error {
 		if spec, err := workload.Decode(a.Spec); a.Kind == reconcile.Start && err == nil && spec.Image == "/bin/a" {
 			secrets = append(secrets, a.Environment.Variables[0].Value)
 		}
 		return nil
 	}})
+
 	set(imageHangs, "second")
 	until(t, w, time.Minute, "the verdict", func() bool { return w.Node(0).Workload("spread.web").State == "held" })
 	until(t, w, 2*time.Minute, "the good version", func() bool { return readyNow(w, "/bin/a") == 2 && running(w) == 2 })
@@ -46,6 +50,7 @@ func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
 			break
 		}
 	}
+
 	run(t, w, 2*time.Minute)
 	if readyNow(w, "/bin/a") < 2 || len(secrets) == 0 || slices.ContainsFunc(secrets, func(s string) bool { return s != "first" }) {
 		t.Errorf("%d run, and were started with %q", readyNow(w, "/bin/a"), secrets)

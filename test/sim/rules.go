@@ -35,6 +35,7 @@ func stack() string { return string(debug.Stack()) }
 func checkConflictFreezes() *Checker {
 	started := make(map[uint64]bool)            // by digest
 	holders := make(map[slotName][]wire.CellID) // by cell ID, because a wiped machine is another cell
+
 	// A former holder counts only while a fault can hide that it has stopped.
 	duplicated := func(w *World, n *Node, slot slotName) bool {
 		runsElsewhere := slices.ContainsFunc(w.nodes, func(other *Node) bool {
@@ -46,6 +47,7 @@ func checkConflictFreezes() *Checker {
 		}
 		return !w.undisturbed() && slices.ContainsFunc(holders[slot], func(id wire.CellID) bool { return id != n.ID() })
 	}
+
 	// A successor takes over from a stopped instance when its cell decides to start it, although the command waits until
 	// the revision is stored. From then on the previous revision must not come back, so a conflict cannot call it off.
 	decided := func(_ *World, n *Node, key string, _ schema.EndpointState, step decide.Step) error {
@@ -55,10 +57,12 @@ func checkConflictFreezes() *Checker {
 		}
 		return nil
 	}
+
 	return &Checker{Name: "SAFE-1", Decided: decided, Action: func(w *World, n *Node, action reconcile.Action) error {
 		if len(n.cell.ConflictKeys()) > 0 {
 			w.examined("SAFE-1")
 		}
+
 		register, found := n.cell.Store().Get([]byte(action.Key))
 		allowed, slot := started[action.ID.Digest], slotName{action.Key, action.ID.Slot}
 		exclusive := strings.HasPrefix(action.Key, schema.PrefixStateful) || strings.HasPrefix(action.Key, schema.PrefixJob)
@@ -72,9 +76,11 @@ func checkConflictFreezes() *Checker {
 		} else if action.Kind == reconcile.Start {
 			started[action.ID.Digest], holders[slot] = true, append(holders[slot], n.ID())
 		}
+
 		if found && register.Conflicted() && !allowed {
 			return fmt.Errorf("n%d: %v of %s, which is in CONFLICT", n.Index, action.Kind, action.Key)
 		}
+
 		return nil
 	}}
 }
@@ -91,10 +97,12 @@ func checkNothingStopsEarly() *Checker {
 		if w.examined("BOOT-NO-STOP"); n.cell.Phase() != cell.Booting {
 			return nil
 		}
+
 		// The replicas of a volume tell a cell directly that it has lost the volume, whatever the state of its store.
 		if i := n.host.instances[action.ID]; i != nil && w.exempt(n.isFenced(i), "BOOT-NO-STOP, its volume has moved") {
 			return nil
 		}
+
 		return fmt.Errorf("n%d stops %s while booting", n.Index, action.Key)
 	}}
 }
@@ -106,9 +114,11 @@ func checkConflictIsSeen() *Checker {
 			if n.cell == nil || n.paused {
 				continue
 			}
+
 			shown := n.cell.ConflictKeys()
 			count := 0
 			var problem error
+
 			n.cell.Store().Conflicts(func(r crdt.Register) bool {
 				count++
 				w.examined("SAFE-2")
@@ -120,12 +130,15 @@ func checkConflictIsSeen() *Checker {
 			if problem == nil && count != len(shown) {
 				problem = fmt.Errorf("n%d reports %d conflicts but has %d", n.Index, len(shown), count)
 			}
+
 			if problem != nil {
 				return problem
 			}
 		}
+
 		return nil
 	}
+
 	return &Checker{Name: "SAFE-2", Every: 5 * time.Second, Periodic: look, Settled: look}
 }
 
@@ -145,10 +158,12 @@ func checkStatefulOnce() *Checker {
 		if !startsStateful || repeated || n.QuietFor() < togetherFor {
 			return nil
 		}
+
 		for _, other := range w.nodes {
 			if other == n || other.QuietFor() < togetherFor || other.cell.ClusterID() != n.cell.ClusterID() {
 				continue
 			}
+
 			w.examined("SAFE-5")
 			for _, i := range other.host.sorted() {
 				sameSlot := i.key == action.Key && i.id.Slot == action.ID.Slot
@@ -157,6 +172,7 @@ func checkStatefulOnce() *Checker {
 				}
 			}
 		}
+
 		return nil
 	}}
 }
@@ -167,28 +183,34 @@ func oneOwner(w *World) error {
 		key    string
 		number uint16
 	}
+
 	owners := make(map[slot]*Node)
 	for _, n := range w.nodes {
 		if n.QuietFor() < oneOwnerWithin || n.host.away || n.cell.ClusterID() != w.cluster {
 			continue
 		}
+
 		for _, i := range n.host.sorted() {
 			if !strings.HasPrefix(i.key, schema.PrefixStateful) || i.state == reconcile.Exited || w.now-i.started < oneOwnerWithin {
 				continue
 			}
+
 			// An instance from before a join has its own history, so it runs until an operator resolves the conflict.
 			if r, found := n.cell.Store().Get([]byte(i.key)); found && r.Conflicted() &&
 				i.id.KeyHash != n.cell.Store().Hash([]byte(i.key)) {
 				continue
 			}
+
 			s := slot{i.key, i.id.Slot}
 			if other := owners[s]; other != nil && other != n {
 				return fmt.Errorf("n%d and n%d both run %s, slot %d", other.Index, n.Index, s.key, s.number)
 			}
+
 			owners[s] = n
 			w.examined("SAFE-5")
 		}
 	}
+
 	return nil
 }
 
@@ -200,6 +222,7 @@ func checkDeaths() *Checker {
 		if !ok || field != "status" || id == n.cell.Self() {
 			return nil
 		}
+
 		_, value, _, ok := wire.NextEntry(record.Entries)
 		status, err := schema.ParseCellStatus(value)
 		if !ok || err != nil || status.MemberState != schema.Dead {
@@ -208,6 +231,7 @@ func checkDeaths() *Checker {
 		if w.stormedWithin(togetherFor) || n.router.off() { // a router that is off partitions the cluster
 			return nil
 		}
+
 		w.examined("FALSE-DEATH")
 		for _, target := range w.nodes {
 			if target.ID() == id && target.QuietFor() >= togetherFor && target.cell.ClusterID() == n.cell.ClusterID() {
@@ -215,6 +239,7 @@ func checkDeaths() *Checker {
 					n.Index, target.Index, target.QuietFor())
 			}
 		}
+
 		return nil
 	}}
 }
@@ -233,6 +258,7 @@ func checkSameState() *Checker {
 				return err
 			}
 		}
+
 		w.wait(stateWithin, "SEC", w.sameState)
 		return nil
 	}}
@@ -250,6 +276,7 @@ func (w *World) compareValues() error {
 			return fmt.Errorf("n%d and n%d differ: %s", first.Index, n.Index, text)
 		}
 	}
+
 	return nil
 }
 
@@ -266,9 +293,11 @@ func difference(a, b *crdt.Store) string {
 			case !bytes.Equal(other.Entries(), r.Entries()):
 				text = fmt.Sprintf("%s has %d entries in one store and %d in the other", r.Name(), r.EntryCount(), other.EntryCount())
 			}
+
 			return text == ""
 		})
 	}
+
 	compare(a, b)
 	compare(b, a)
 	return text
@@ -282,6 +311,7 @@ func checkSamePlan() *Checker {
 			if !n.awake() || n.cell.ClusterID() != w.cluster || !n.Orchestrator().PlanIsShared() {
 				continue
 			}
+
 			root := n.cell.Store().Root()
 			first := plans[root]
 			if first == nil {
@@ -295,8 +325,10 @@ func checkSamePlan() *Checker {
 				return err
 			}
 		}
+
 		return nil
 	}
+
 	return &Checker{Name: "EXEC-2", Every: 10 * time.Second, Periodic: look, Settled: look}
 }
 
@@ -311,6 +343,7 @@ func samePlan(a, b *Node) error {
 				a.Index, b.Index, one.key, x.Replicas, y.Replicas)
 		}
 	}
+
 	return nil
 }
 
@@ -359,14 +392,17 @@ func (w *World) heartbeats(status *api.Status) (rate float64) {
 	if len(status.VIPs) > 0 {
 		rate += perGatewayPair * float64(len(w.nodes)*(len(status.Cells)-1))
 	}
+
 	for _, v := range status.Volumes {
 		rate += perVolumeReplica * float64(len(v.Replicas))
 	}
+
 	// Datagrams for a dead cell are relayed too, because it does not answer on the direct path.
 	if len(w.options.NAT) > 0 || len(status.Cells) > len(w.nodes) {
 		const hopsMax = 3 // through the relays of both cells
 		rate *= hopsMax
 	}
+
 	return rate
 }
 
@@ -378,17 +414,20 @@ func checkIdle() *Checker {
 		if w.exempt(slices.ContainsFunc(status.Volumes, unavailable), "AVAIL-4, an unavailable volume keeps asking for votes") {
 			return nil
 		}
+
 		crashes := func(n *Node) bool {
 			return slices.ContainsFunc(n.host.sorted(), func(i *instance) bool { return strings.HasPrefix(bare(i.runs.Image), imageCrashes) })
 		}
 		if w.exempt(slices.ContainsFunc(w.nodes, crashes), "AVAIL-4, an instance keeps crashing") {
 			return nil
 		}
+
 		before, _ := w.Traffic()
 		const watched = 60 * time.Second
 		if err := w.Run(watched); err != nil {
 			return nil
 		}
+
 		w.examined("AVAIL-4")
 		after, _ := w.Traffic()
 		rate := float64(after-before) / watched.Seconds() / float64(len(w.nodes))
@@ -396,10 +435,12 @@ func checkIdle() *Checker {
 		if len(w.options.NAT) > 0 {
 			most = idleBehind
 		}
+
 		most += w.heartbeats(&status) / float64(len(w.nodes))
 		if rate > most {
 			return fmt.Errorf("idle cells each send %.1f datagrams per second, want at most %.1f", rate, most)
 		}
+
 		return nil
 	}}
 }
@@ -418,6 +459,7 @@ func checkAmplification() *Checker {
 		}
 		return nil
 	}
+
 	return &Checker{Name: "AMPLIFICATION", Every: time.Second, Periodic: look, Settled: look}
 }
 
@@ -434,6 +476,7 @@ func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {
 			if n.cell == nil {
 				continue
 			}
+
 			w.examined("bounds")
 			for _, o := range of(n) {
 				if o.Used > o.Most {
@@ -441,9 +484,11 @@ func checkOccupancies(of func(n *Node) []cell.Occupancy) *Checker {
 				}
 			}
 		}
+
 		if len(w.events.heap) > 20000*len(w.nodes) {
 			return fmt.Errorf("%d events are pending", len(w.events.heap))
 		}
+
 		return nil
 	}}
 }

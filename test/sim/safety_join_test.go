@@ -15,6 +15,7 @@ func TestSafety_JoiningCellKeepsItsVolumes(t *testing.T) {
 			if conflict {
 				s.apply("stateful.db", func(w *workload.Spec) { w.Image = "/bin/b" })
 			}
+
 			alone := s.AddNode()
 			alone.Boot()
 			s.pass(time.Second)

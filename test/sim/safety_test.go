@@ -28,12 +28,15 @@ func newSiteWith(t *testing.T, options Options, machine Machine) site {
 	for _, n := range w.nodes {
 		n.equip(machine)
 	}
+
 	for _, c := range Checkers() {
 		w.AddChecker(c)
 	}
+
 	if err := w.Form(30 * time.Second); err != nil {
 		t.Fatal(err)
 	}
+
 	return site{w, t}
 }
 
@@ -50,10 +53,12 @@ func (s site) applyAt(n *Node, key string, edit func(*workload.Spec)) {
 	if edit != nil {
 		edit(spec)
 	}
+
 	raw, err := workload.Encode(spec)
 	if err != nil {
 		s.t.Fatal(err)
 	}
+
 	n.Set(key, raw, api.ExpectAny, func(r response) {
 		if r.Status != api.OK {
 			s.t.Errorf("apply %s: %s", key, r.Text)
@@ -119,6 +124,7 @@ func TestSafety_JoinMovesNothing(t *testing.T) {
 		s.apply(fmt.Sprint("stateful.db", i), withVolume)
 		s.apply(fmt.Sprint("spread.web", i), nil)
 	}
+
 	s.pass(15 * time.Second)
 	s.Apply(Fault{Verb: Join})
 	s.pass(3 * time.Minute)
@@ -139,9 +145,11 @@ func TestSafety_NewcomersEvictNothing(t *testing.T) {
 			s.apply("stateful.kv", func(w *workload.Spec) { test.edit(w); withVolume(w) })
 			s.apply("spread.web", func(w *workload.Spec) { test.edit(w); w.Replicas = 2 })
 			s.pass(15 * time.Second)
+
 			for i := range 8 {
 				s.apply(fmt.Sprint("spread.new", i), test.edit)
 			}
+
 			s.pass(3 * time.Minute)
 			s.expectTotals(3, 0)
 			s.expectStatus("spread.new0", "unsatisfied", reason, true)
@@ -206,12 +214,15 @@ func TestSafety_HealthyReplicaDoesNotExcuseItsCell(t *testing.T) {
 		w.Replicas = 2
 		w.Oversubscribe = true
 	})
+
 	s.pass(30 * time.Second)
+
 	// No new instance can start anywhere, but the one on n1 keeps running.
 	for _, n := range s.nodes {
 		n.host.Broken = true
 		n.host.StartDelay = time.Second
 	}
+
 	s.nodes[0].host.exit(0)
 	s.pass(2 * time.Minute)
 	s.nodes[0].host.Broken = false
@@ -228,6 +239,7 @@ func TestSafety_FailingInstanceIsRescheduled(t *testing.T) {
 		n.host.Broken = true
 		n.host.exit(0)
 	}
+
 	fail(s.hosts("spread.web")[0])
 	s.await("spread.web", 1, 30*time.Second)
 	s.pass(15 * time.Second)
@@ -236,12 +248,14 @@ func TestSafety_FailingInstanceIsRescheduled(t *testing.T) {
 	for _, n := range s.nodes {
 		fail(n)
 	}
+
 	s.pass(45 * time.Second)
 	s.expectStatus("spread.web", "crash-loop", "exit", true)
 	s.pass(20 * time.Minute)
 	if starts := s.nodes[0].host.Starts; starts > 6 {
 		t.Errorf("%d placements on one cell: no backoff", starts)
 	}
+
 	s.nodes[1].host.Broken = false
 	s.await("spread.web", 1, 20*time.Minute)
 	s.pass(15 * time.Second)
@@ -289,9 +303,11 @@ func TestSafety_LoneSurvivorOfPowerLoss(t *testing.T) {
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
 	survivor := s.nodes[1-s.hosts("spread.web")[0].Index]
+
 	for _, n := range s.nodes {
 		n.PowerOff()
 	}
+
 	survivor.Boot()
 	s.pass(time.Second)
 	status := statusOf(t, survivor)
@@ -299,6 +315,7 @@ func TestSafety_LoneSurvivorOfPowerLoss(t *testing.T) {
 		slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool { return !c.Self && c.State == "alive" }) {
 		t.Errorf("status shows the snapshot as current: %+v", status)
 	}
+
 	s.await("spread.web", 1, 19*time.Second)
 	s.pass(time.Second)
 	if w := survivor.Workload("spread.web"); w.Ready != 1 {
@@ -312,15 +329,18 @@ func TestSafety_NoNeedlessWaits(t *testing.T) {
 		s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 5 })
 		s.await("spread.web", 5, time.Second)
 	})
+
 	t.Run("failover", func(t *testing.T) {
 		s := newSite(t, 3, Machine{})
 		s.apply("spread.web", nil)
 		s.pass(15 * time.Second)
 		s.hosts("spread.web")[0].PowerOff()
+
 		for i := range 8 {
 			s.apply("spread.busy", func(w *workload.Spec) { w.Image = fmt.Sprint("/bin/", i) })
 			s.pass(480 * time.Millisecond)
 		}
+
 		s.await("spread.web", 1, 0)
 	})
 }
@@ -436,6 +456,7 @@ func TestSafety_PacketLossMovesNothing(t *testing.T) {
 	if long() {
 		virtual = 24 * time.Hour
 	}
+
 	for _, cells := range []int{3, 5} {
 		s := site{form(t, Options{Seed: 1, Cells: cells, Network: NetworkOptions{Loss: 0.05}}), t}
 		deaths := countDeaths(s.World)
@@ -443,10 +464,12 @@ func TestSafety_PacketLossMovesNothing(t *testing.T) {
 		s.pass(time.Minute)
 		hosts := s.hosts("spread.web")
 		s.pass(virtual)
+
 		starts := 0
 		for _, n := range s.nodes {
 			starts += n.host.Starts
 		}
+
 		t.Logf("%d cells, %v: %d spare instances", cells, virtual, starts-2)
 		if stops := hosts[0].host.Stops + hosts[1].host.Stops; len(*deaths) > 0 || stops > 0 {
 			t.Errorf("%d cells: %d stops, declared dead: %v", cells, stops, *deaths)

@@ -22,6 +22,7 @@ func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
 				s.pass(30 * time.Second)
 				s.apply(key, func(w *workload.Spec) { w.Replicas = 2; edit(w) })
 				s.pass(3 * time.Minute)
+
 				serving := len(s.hosts(key))
 				for _, reboot := range []bool{true, false} {
 					host := s.hosts(key)[0]
@@ -31,6 +32,7 @@ func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
 					s.pass(time.Minute)
 					s.await(key, serving, 0)
 				}
+
 				s.apply(key, func(w *workload.Spec) { w.Replicas, w.Image = 2, "/bin/c" })
 				s.pass(time.Minute)
 				s.expectStatus(key, "ok", "", false)
@@ -83,10 +85,12 @@ func TestSafety_StatefulReplicaMovesWhileAnotherHasNoCell(t *testing.T) {
 	s.apply("stateful.db", func(w *workload.Spec) { w.Replicas = 2 })
 	s.pass(30 * time.Second)
 	hosts := s.hosts("stateful.db")
+
 	spare := s.nodes[3-hosts[0].Index-hosts[1].Index]
 	for _, n := range s.nodes {
 		s.Apply(Fault{Verb: Drain, Node: 0, Other: n.Index})
 	}
+
 	s.pass(5 * time.Second)
 	s.Apply(Fault{Verb: Uncordon, Node: 0, Other: spare.Index})
 	s.pass(time.Minute)
@@ -104,6 +108,7 @@ func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
 		})
 		s.pass(30 * time.Second)
 	}
+
 	serving := s.hosts("spread.web")[0]
 	s.Apply(Fault{Verb: Drain, Node: serving.Index, Other: 1 - serving.Index})
 	s.pass(time.Minute)
@@ -115,6 +120,7 @@ func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
 	for _, key := range []string{"stateful.db", "stateful.other"} {
 		s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 400 })
 	}
+
 	s.pass(30 * time.Second)
 	s.Apply(Fault{Verb: Equip, Node: 0, Machine: Machine{Memory: 512}})
 	s.pass(30 * time.Second)
@@ -132,6 +138,7 @@ func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
 			for _, n := range s.nodes[:2] {
 				s.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", "a"}}}})
 			}
+
 			for _, volumes := range []bool{true, false, true} {
 				s.pass(time.Minute)
 				s.apply("stateful.db", func(w *workload.Spec) {
@@ -141,6 +148,7 @@ func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
 					}
 				})
 			}
+
 			s.pass(time.Minute)
 			if hosts := s.hosts("stateful.db"); !slices.Equal(hosts, s.nodes[:2]) {
 				t.Errorf("%d replicas are ready, but not on the cells that have their data", len(hosts))
@@ -158,6 +166,7 @@ func TestSafety_StuckUpdateCountsBothRevisions(t *testing.T) {
 				s.apply("spread.web", func(w *workload.Spec) { w.MemoryMiB, w.Image = 100, image })
 				s.pass(30 * time.Second)
 			}
+
 			s.apply("spread.late", func(w *workload.Spec) { w.MemoryMiB = 100 })
 			s.pass(15 * time.Second)
 			s.expectTotals(3, 0)
@@ -178,11 +187,13 @@ func TestSafety_ConflictDoesNotCallOffARecordedTakeover(t *testing.T) {
 	s.pass(30 * time.Second)
 	host := s.hosts(key)[0]
 	s.apply(key, func(w *workload.Spec) { withVolume(w); w.Image = "/bin/b" })
+
 	until(t, s.World, time.Minute, "the new revision is recorded", func() bool {
 		_, archived := value(host, schema.RolloutKey("db", schema.RolloutDone+"0000000000000000"))
 		record, err := schema.ParseCellEndpoint([]byte(archived))
 		return err == nil && record.Instances[0].Generation == 2
 	})
+
 	s.applyAt(s.nodes[0], key, func(w *workload.Spec) { withVolume(w); w.Image = "/bin/c" })
 	s.applyAt(s.nodes[1], key, func(w *workload.Spec) { withVolume(w); w.Image = "/bin/d" })
 	until(t, s.World, time.Second, "the conflict", func() bool { return len(host.cell.ConflictKeys()) > 0 })
@@ -224,6 +235,7 @@ func TestSafety_DeletedWorkloadFollowsItsRolloutKeys(t *testing.T) {
 		s.apply(key, func(w *workload.Spec) { w.Image = image })
 		s.pass(30 * time.Second)
 	}
+
 	s.hosts(key)[0].PowerOff()
 	s.first().Delete(key)
 	s.pass(time.Minute)
@@ -238,13 +250,16 @@ func TestSafety_DeletedWorkloadFollowsItsRolloutKeys(t *testing.T) {
 		_, present := value(host, bornKey)
 		return present != born
 	})
+
 	// The key comes back before the next decision, so that the cell sees it go later than the spec, as a peer may.
 	for _, content := range []string{born, ""} {
 		on(host, func() { host.cell.Host().Publish(bornKey, []byte(content)) })
 		s.pass(200 * time.Millisecond)
 	}
+
 	if err := host.Orchestrator().Audit(); err != nil {
 		t.Error(err)
 	}
+
 	s.await(key, 0, time.Minute)
 }

@@ -87,18 +87,22 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 				&Violation{"panic", fmt.Errorf("%v", p)})
 			w.Tracef("VIOLATION %v\n%s", result.Failure, stack())
 		}
+
 		result.Virtual, result.Steps, result.Cells = w.now, w.Steps, len(w.nodes)
 		result.Datagrams, result.Bytes = w.Traffic()
 		result.Writes = oracle.accepted
 		result.Examined = w.examinations
 	}()
+
 	checkers := s.Checkers
 	if checkers == nil {
 		checkers = Checkers()
 	}
+
 	for _, c := range append(checkers, oracle.checker()) {
 		w.AddChecker(c)
 	}
+
 	w.examined("BOOT-2")
 	faults := s.Faults
 	for len(faults) > 0 && faults[0].At == 0 && faults[0].Verb == Equip { // initial configuration
@@ -108,6 +112,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 		}
 		faults = faults[1:]
 	}
+
 	if err := w.Form(2 * time.Minute); err != nil {
 		w.fail("BOOT-2", "%w", err)
 		return result
@@ -118,9 +123,11 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	if s.Synchronous && !startSynchronous(w) {
 		return result
 	}
+
 	for _, f := range faults {
 		w.After(f.At, func() { w.Apply(f) })
 	}
+
 	progresses := w.awaitProgress
 	if s.Synchronous {
 		progresses = func() bool { return awaitFailover(w, faults) }
@@ -131,6 +138,7 @@ func (s Scenario) Run(trace func(line string)) (result Result) {
 	if s.Synchronous && w.Failure == nil {
 		awaitVolume(w, "ok")
 	}
+
 	result.Hash = w.finalHash()
 	return result
 }
@@ -142,19 +150,23 @@ func (w *World) awaitRecovery() (converged, settled time.Duration) {
 	if !w.wait(stateWithin, "CONV-2", func() bool { return w.Formed() && w.sameState() }) {
 		return
 	}
+
 	converged = w.now - begin
 	if !w.wait(workloadsWithin-converged, "EXEC-1", func() bool { return w.placed() == nil && w.sameState() }) {
 		return
 	}
+
 	settled = w.now - begin
 	w.resolveAll()
 	if w.Run(idleFor) != nil {
 		return
 	}
+
 	// A timer, such as a rollout deadline, may have just caused a write that is still in flight.
 	if !w.sameState() && w.Run(time.Second) != nil {
 		return
 	}
+
 	_ = w.CheckSettled()
 	return converged, settled
 }
@@ -171,6 +183,7 @@ func (w *World) wait(limit time.Duration, rule string, done func() bool) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -182,10 +195,12 @@ func (w *World) repair() {
 	w.network.epoch++
 	w.network.networkFault, w.network.parted = w.network.epoch, w.network.epoch
 	w.SetNetwork(NetworkOptions{})
+
 	for _, n := range w.nodes {
 		n.disk.full = false
 		n.setRouters(false)
 	}
+
 	for _, n := range w.nodes {
 		if n.host.away {
 			n.host.comeBack()
@@ -196,6 +211,7 @@ func (w *World) repair() {
 		n.Boot()
 		w.rejoin(n)
 	}
+
 	w.uncordonAll()
 	if w.forgot {
 		w.After(time.Minute, w.reconnect)
@@ -229,6 +245,7 @@ func (w *World) resolveAll() {
 		}
 		resolved++
 	}
+
 	for _, wanted := range w.nodes[0].wanted() {
 		if !wanted.frozen && !works(wanted.applied.Image) {
 			f := Fault{Key: wanted.key, Replicas: 1, Image: "/bin/repaired"}
@@ -237,13 +254,16 @@ func (w *World) resolveAll() {
 			repaired++
 		}
 	}
+
 	if resolved+repaired == 0 {
 		return
 	}
+
 	rule := "SAFE-3"
 	if resolved == 0 {
 		rule = "EXEC-1"
 	}
+
 	w.wait(workloadsWithin, rule, func() bool {
 		return w.sameState() && len(w.conflicts()) == 0 && w.placed() == nil
 	})
@@ -260,6 +280,7 @@ func (w *World) conflicts() (keys []string) {
 			return keys
 		}
 	}
+
 	return nil
 }
 
@@ -282,12 +303,15 @@ func (w *World) describe() string {
 			fmt.Fprintf(&b, "n%d down; ", n.Index)
 			continue
 		}
+
 		where := ""
 		if n.cell.ClusterID() != w.cluster {
 			where = " in another cluster"
 		}
+
 		fmt.Fprintf(&b, "n%d %s%s, %d alive, root %04x, runs %v; ", n.Index, n.cell.Phase(), where,
 			n.cell.AliveCount(), n.cell.Store().Root()>>48, n.Running())
 	}
+
 	return b.String()
 }

@@ -45,6 +45,7 @@ func checkServing() *Checker {
 		*s = serving{services: map[uint64]*service{}, ready: map[*Node][]*instance{}, stopping: map[*instance]bool{},
 			ids: map[*Node]wire.CellID{}}
 	}
+
 	return &Checker{Name: "SERVING", Begin: reset, Action: s.judge, Step: func(w *World, n *Node) error {
 		s.observe(w, n)
 		return nil
@@ -61,6 +62,7 @@ func (s *serving) count(hash uint64) int {
 			}
 		}
 	}
+
 	return len(slots)
 }
 
@@ -73,6 +75,7 @@ func (s *serving) observe(w *World, n *Node) {
 			one.losses = append(one.losses, loss{node: n, slot: i.id.Slot, at: w.now, fault: true})
 		}
 	}
+
 	s.ready[n] = slices.DeleteFunc(s.ready[n], func(i *instance) bool {
 		if i.state == reconcile.Ready && n.host.instances[i.id] == i {
 			return false
@@ -81,12 +84,14 @@ func (s *serving) observe(w *World, n *Node) {
 			one.level--
 			one.losses = append(one.losses, loss{node: n, slot: i.id.Slot, at: w.now, fault: true})
 		}
+
 		delete(s.stopping, i)
 		return true
 	})
 	if len(s.ready[n]) == len(n.host.instances) {
 		return
 	}
+
 	for id, i := range n.host.instances {
 		if i.state == reconcile.Ready && !slices.Contains(s.ready[n], i) {
 			one := cmp.Or(s.services[id.KeyHash], &service{})
@@ -102,28 +107,34 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	if action.Kind != reconcile.Stop || !isServing {
 		return nil
 	}
+
 	for _, other := range w.nodes {
 		s.observe(w, other)
 	}
+
 	before := s.count(i.id.KeyHash)
 	s.stopping[i] = true
 	one, left := s.services[i.id.KeyHash], s.count(i.id.KeyHash)
 	if left == before {
 		return nil
 	}
+
 	one.applyDrains(n, before)
 	unnoticed := one.unnoticed(w, n)
 	one.losses = append(one.losses, loss{node: n, slot: i.id.Slot, at: w.now, expected: !slices.Contains(drains(n), n.ID())})
 	list := n.wanted()
+
 	at := slices.IndexFunc(list, func(x wanted) bool { return x.hash == i.id.KeyHash })
 	if at < 0 || list[at].frozen || excused(w, n, i, list[at].spec) {
 		one.level = left
 		return nil
 	}
+
 	spec := list[at].spec
 	if write := list[at].dots ^ spec.Digest(); write != one.write {
 		one.write, one.level = write, left+1
 	}
+
 	least := min(one.level, int(spec.Replicas)-list[at].completed)
 	if w.exempt(spec.Job, "SERVING, a job serves no clients") {
 		return nil
@@ -135,6 +146,7 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		"SERVING, a desired replica needs the cell of a surplus one") {
 		return nil
 	}
+
 	makesWay := i.id.Digest != spec.InstanceDigest() && n.couldReplace(i, spec)
 	switch {
 	case spec.Stateful || makesWay:
@@ -144,12 +156,14 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 	default:
 		least = int(spec.Replicas) - list[at].completed
 	}
+
 	if w.examined("SERVING"); left+len(unnoticed) < least {
 		return fmt.Errorf("n%d stops %s, which leaves %d serving: want at least %d", n.Index, i.key, left, least)
 	}
 	if left < least {
 		one.level = left
 	}
+
 	return nil
 }
 
@@ -168,6 +182,7 @@ func (one *service) unnoticed(w *World, n *Node) (list []loss) {
 	if w.undisturbed() {
 		one.losses = slices.DeleteFunc(one.losses, func(l loss) bool { return w.now-l.at > noticeWithin })
 	}
+
 	for _, l := range one.losses {
 		hidden := min(n.QuietFor(), l.node.QuietFor()) < faultFreeFor || l.node.host.away || w.stormedWithin(faultFreeFor)
 		recentFault := l.fault && w.now-l.at < noticeWithin
@@ -175,6 +190,7 @@ func (one *service) unnoticed(w *World, n *Node) (list []loss) {
 			list = append(list, l)
 		}
 	}
+
 	return list
 }
 
@@ -196,6 +212,7 @@ func excused(w *World, n *Node, i *instance, spec *workload.Spec) bool {
 		}
 		return other.host.instances[last.id] == last || !w.undisturbed()
 	})
+
 	return w.exempt(n.isFenced(i), "SERVING, its volume moves") ||
 		w.exempt(n.cell.Phase() == cell.Leaving && n.Orchestrator().StopsAll(), "SERVING, a leave is forced or finds no peer") ||
 		w.exempt(surplus, "SERVING, a stateful workload is scaled down") ||
@@ -208,10 +225,12 @@ func (n *Node) mayLoseItsOwn(i *instance, spec *workload.Spec) error {
 	another := slices.ContainsFunc(n.host.sorted(), func(other *instance) bool { return other != i && other.key == i.key })
 	stays := n.takesWork() && n.cell.Phase() != cell.Leaving
 	n.world.examined("SERVING")
+
 	needed := suits && !another && stays
 	if needed && i.id.Digest == spec.InstanceDigest() {
 		return fmt.Errorf("n%d stops %s, which should run on every cell", n.Index, i.key)
 	}
+
 	return nil
 }
 
@@ -241,10 +260,12 @@ func checkData() *Checker {
 			if w.exempt(w.options.Volumes, "DATA, replicated data may move (see VOLUME)") {
 				return nil
 			}
+
 			disturbed := func(n *Node) bool { return n.QuietFor() < togetherFor || n.host.away || n.disk.full }
 			if slices.ContainsFunc(w.nodes, disturbed) || !w.sameState() {
 				return nil
 			}
+
 			for _, n := range w.nodes {
 				for name, i := range n.host.slots {
 					established := n.host.instances[i.id] == i && w.now-i.started > togetherFor
@@ -253,6 +274,7 @@ func checkData() *Checker {
 					}
 				}
 			}
+
 			return nil
 		},
 		Action: func(w *World, n *Node, action reconcile.Action) error {
@@ -268,6 +290,7 @@ func checkData() *Checker {
 			if w.examined("DATA"); holder != n && n.cell.ClusterID() == w.cluster {
 				return fmt.Errorf("n%d starts %s/%d, whose data is on n%d", n.Index, name.key, name.slot, holder.Index)
 			}
+
 			return nil
 		},
 	}

@@ -53,12 +53,14 @@ func (f *Fault) spec() *workload.Spec {
 			DeadlineSeconds: s.Deadline, AutoRollback: f.Rollback},
 		StopGraceSeconds: s.Grace, Restart: s.Restart, Oversubscribe: s.Pile, EveryCell: s.Everywhere, NoFailover: s.Pinned,
 	}
+
 	switch {
 	case strings.HasPrefix(f.Key, schema.PrefixWasm):
 		spec.Runtime, spec.Image = workload.RuntimeWasm, "file://"+f.Image+".wasm"
 	case !strings.HasPrefix(f.Image, "/"):
 		spec.Runtime = workload.RuntimeOCI
 	}
+
 	if s.Volume {
 		spec.Volumes = []workload.Volume{{Name: "data", MountPath: "/data"}}
 	}
@@ -71,14 +73,17 @@ func (f *Fault) spec() *workload.Spec {
 	if s.After != "" {
 		spec.DependsOn = []workload.Dependency{{Name: s.After}}
 	}
+
 	if s.Route != 0 {
 		name := schema.WorkloadName(f.Key)
 		spec.Ingress = []workload.Ingress{{Host: name + ".example.com", Port: s.Route, TLS: workload.TLSNone}}
 		spec.VIPs = []workload.VIP{{Address: routeAddress.As16(), Port: 1000 + uint16(name[0]), Target: s.Route}}
 	}
+
 	if s.Variable != 0 {
 		spec.Environment = []string{"LEVEL=" + strconv.Itoa(s.Variable)}
 	}
+
 	return spec
 }
 
@@ -98,6 +103,7 @@ func (s *Shape) String() string {
 			fmt.Fprintf(&b, " %s=%d", name, value)
 		}
 	}
+
 	number("cpu", int(s.CPU))
 	number("memory", int(s.Memory))
 	number("disk", int(s.Disk))
@@ -108,6 +114,7 @@ func (s *Shape) String() string {
 		}
 		b.WriteString(" ports=" + strings.Join(texts, ","))
 	}
+
 	if len(s.Where) > 0 {
 		texts := make([]string, 0, len(s.Where))
 		for _, c := range s.Where {
@@ -117,17 +124,21 @@ func (s *Shape) String() string {
 			}
 			texts = append(texts, c.Label+sign+c.Value)
 		}
+
 		b.WriteString(" where=" + strings.Join(texts, ","))
 	}
+
 	if s.Arch != "" {
 		b.WriteString(" arch=" + s.Arch)
 	}
+
 	number("priority", int(s.Priority))
 	number("unavailable", int(s.Unavailable))
 	number("minready", int(s.MinReady))
 	number("deadline", int(s.Deadline))
 	number("grace", int(s.Grace))
 	number("restart", int(s.Restart))
+
 	for _, flag := range []struct {
 		name string
 		set  bool
@@ -136,12 +147,14 @@ func (s *Shape) String() string {
 			b.WriteString(" " + flag.name + "=true")
 		}
 	}
+
 	if s.Avoid != "" {
 		b.WriteString(" avoid=" + s.Avoid)
 	}
 	if s.After != "" {
 		b.WriteString(" after=" + s.After)
 	}
+
 	number("route", int(s.Route))
 	number("variable", s.Variable)
 	number("secret", s.Secret)
@@ -159,6 +172,7 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 		}
 		return n
 	}
+
 	switch name {
 	case "cpu":
 		s.CPU = uint32(number(0, workload.CPUMillicoresMax))
@@ -205,6 +219,7 @@ func (s *Shape) parse(name, value string) (known bool, err error) {
 	default:
 		return false, nil
 	}
+
 	return true, err
 }
 
@@ -217,17 +232,21 @@ func parsePorts(text string) (ports []workload.Port, err error) {
 		if !mapped {
 			host, container = "0", host
 		}
+
 		from, wrong := strconv.ParseUint(host, 10, 16)
 		to, wrongTo := strconv.ParseUint(container, 10, 16)
 		if wrong != nil || wrongTo != nil || to == 0 {
 			return nil, fmt.Errorf("ports=%q: want ports like 80:80,8080:80,53/udp", text)
 		}
+
 		port := workload.Port{Host: uint16(from), Container: uint16(to), HostMode: hostMode}
 		if udp {
 			port.Protocol = workload.UDP
 		}
+
 		ports = append(ports, port)
 	}
+
 	return ports, nil
 }
 
@@ -240,5 +259,6 @@ func parseConstraints(text string) (list []workload.Constraint, err error) {
 		label, negate := strings.CutSuffix(label, "!")
 		list = append(list, workload.Constraint{Label: label, Value: value, Negate: negate})
 	}
+
 	return list, nil
 }

@@ -36,10 +36,12 @@ func (s Scenario) RunUntil(ctx context.Context, trace func(line string)) Result 
 	if checkers == nil {
 		checkers = Checkers() // checkers are stateful, so each run needs new ones
 	}
+
 	s.Checkers = append(slices.Clone(checkers), &Checker{
 		Name: RuleInterrupted,
 		Step: func(*World, *Node) error { return ctx.Err() },
 	})
+
 	return s.Run(trace)
 }
 
@@ -55,6 +57,7 @@ func Shrink(ctx context.Context, s Scenario, runsMax int) (shrunk Scenario, runs
 		result := try.RunUntil(ctx, nil)
 		return ctx.Err() == nil && result.Failure != nil && RuleOf(result.Failure) == rule
 	}
+
 	for size := max(1, len(s.Faults)/2); goOn(); size /= 2 {
 		dropped := true
 		for dropped && goOn() {
@@ -68,11 +71,14 @@ func Shrink(ctx context.Context, s Scenario, runsMax int) (shrunk Scenario, runs
 					at = end
 				}
 			}
+
 			dropped = dropped && size == 1
 		}
+
 		if size == 1 {
 			break
 		}
 	}
+
 	return s, runs
 }

@@ -20,11 +20,13 @@ func sendRecord(t *testing.T, from *Node, key string, dot wire.Dot, entry []byte
 		KeyHash: from.cell.Store().Hash([]byte(key)), Name: []byte(key),
 		EntryCount: min(len(entry), 1), Entries: entry, Context: wire.AppendDot(nil, dot),
 	}
+
 	from.Input(func(clock.Instant) {
 		for _, to := range from.world.Nodes() {
 			from.cell.Host().Send(to.ID(), wire.TypeAEState, wire.AppendStateRecord(nil, &record))
 		}
 	})
+
 	run(t, from.world, 100*time.Millisecond)
 }
 
@@ -50,6 +52,7 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 	later, mine := wire.Dot{Actor: victim.ID(), Sequence: 1<<64 - 1}, wire.Dot{Actor: hostile.ID(), Sequence: 1 << 50}
 	raised := wire.ProofAt(storedEntry(victim, schema.ContactKey(victim.ID())))
 	binary.BigEndian.PutUint64(raised, later.Sequence)
+
 	for _, key := range []string{
 		schema.ContactKey(victim.ID()), schema.EndpointKey(victim.ID(), "spread.web", 0), schema.NetworkKey(victim.ID()),
 		"volume.db-0.rep." + victim.ID().String(), string(schema.AppendFloorKey(nil, victim.ID())),
@@ -61,11 +64,13 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 			}
 			sendRecord(t, hostile, key, mine, wire.AppendSignedEntry(nil, mine, value, own.Proof(name, mine, value)))
 		}
+
 		sendRecord(t, hostile, key, later, nil)
 		if !slices.Equal(storedEntry(witness, key), before) || !slices.Equal(storedEntry(victim, key), before) {
 			t.Errorf("%s was changed", key)
 		}
 	}
+
 	if witness.alarms()["critical"] != 1 {
 		t.Errorf("alarms: %v", witness.alarms())
 	}
@@ -93,11 +98,13 @@ func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
 	for i := range 20 {
 		publishOn(t, owner, key(i), "old")
 	}
+
 	old := storedEntry(hostile, key(1))
 	w.Isolate(away)
 	for i := 1; i < 20; i++ {
 		publishOn(t, owner, key(i), "")
 	}
+
 	for range 2 {
 		sendRecord(t, hostile, key(1), wire.DotAt(old), old)
 		if _, got := value(witness, key(1)); got != "" {
@@ -105,6 +112,7 @@ func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
 		}
 		run(t, w, 4*time.Minute)
 	}
+
 	w.Heal()
 	until(t, w, 5*time.Minute, "equal stores", func() bool { return agree(w.Nodes()...) })
 	if _, got := value(away, key(0)); got != "old" || storedEntry(away, key(1)) != nil {
@@ -120,6 +128,7 @@ func TestForgedIncarnationsCannotExpelACell(t *testing.T) {
 		gone := schema.AppendCellStatus(nil, schema.CellStatus{MemberState: schema.Gone, Incarnation: incarnation})
 		sendRecord(t, hostile, schema.StatusKey(id), last, wire.AppendEntry(nil, last, gone))
 	}
+
 	witness.cell.Store().RaiseStable(wire.AppendDot(nil, last))
 	run(t, w, 2*time.Minute)
 	victim.Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)

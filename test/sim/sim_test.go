@@ -22,9 +22,11 @@ func TestSimRandomFaults(t *testing.T) {
 				t.Log(line)
 			}
 		}
+
 		if result.Failure == nil {
 			continue
 		}
+
 		t.Errorf("%v\n  %v", result.Failure, result)
 		if *seedFlag != 0 && !*traceFlag {
 			for _, line := range lines {

@@ -32,6 +32,7 @@ func (g *generator) machines() (faults []Fault) {
 	if g.random.IntN(3) == 0 {
 		return nil
 	}
+
 	g.narrow = g.random.IntN(2) == 0
 	mixed := g.random.IntN(4) == 0
 	for i := range g.cells {
@@ -40,6 +41,7 @@ func (g *generator) machines() (faults []Fault) {
 		}
 		faults = append(faults, Fault{Verb: Equip, Node: i, Machine: g.machine(i)})
 	}
+
 	return faults
 }
 
@@ -57,6 +59,7 @@ func (g *generator) machine(node int) Machine {
 			m.Instances = uint32(1 + g.random.IntN(4))
 		}
 	}
+
 	if g.oneIn(2) {
 		m.Labels = append(m.Labels, [2]string{"zone", pick(g, zones)})
 	}
@@ -67,9 +70,11 @@ func (g *generator) machine(node int) Machine {
 		m.Runtimes = pick(g, []uint32{schema.FlagProcess, schema.FlagProcess | schema.FlagOCI | schema.FlagWasm,
 			schema.FlagProcess | schema.FlagWasm})
 	}
+
 	if g.oneIn(8) {
 		m.Deny = "/bin/" + pick(g, lastNames)
 	}
+
 	return m
 }
 
@@ -85,6 +90,7 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(2) {
 		return
 	}
+
 	s := &f.Shape
 	switch g.random.IntN(12) {
 	case 0:
@@ -98,6 +104,7 @@ func (g *generator) specify(f *Fault) {
 			f.Image = "registry.example/" + pick(g, lastNames)
 		}
 	}
+
 	g.specifyNeeds(f)
 	if f.Rollback = g.oneIn(3); f.Rollback || !works(f.Image) {
 		s.Deadline = uint16(g.random.IntN(2) * 20)
@@ -108,6 +115,7 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(6) {
 		s.MinReady = uint16(1 + g.random.IntN(10))
 	}
+
 	if g.oneIn(8) {
 		s.Restart = workload.RestartPolicy(1 + g.random.IntN(2))
 	}
@@ -117,6 +125,7 @@ func (g *generator) specify(f *Fault) {
 	if g.oneIn(4) {
 		s.Secret = 1 + g.random.IntN(7)
 	}
+
 	s.Volume = strings.HasPrefix(f.Key, schema.PrefixStateful) && g.oneIn(2)
 	g.specifyRelations(f)
 }
@@ -130,12 +139,14 @@ func (g *generator) specifyRelations(f *Fault) {
 	if other := pick(g, g.keys); other != f.Key && g.oneIn(8) {
 		s.After = schema.WorkloadName(other)
 	}
+
 	switch spread := strings.HasPrefix(f.Key, schema.PrefixSpread); {
 	case spread && !s.Pile && g.oneIn(8):
 		s.Everywhere, f.Replicas = true, 1
 	case g.oneIn(12):
 		s.Pinned = true
 	}
+
 	if len(s.Ports) > 0 && s.Ports[0].Protocol == workload.TCP && !strings.HasPrefix(f.Key, schema.PrefixJob) {
 		s.Route = s.Ports[0].Container
 	}
@@ -153,6 +164,7 @@ func (g *generator) specifyNeeds(f *Fault) {
 	if g.oneIn(8) {
 		s.Disk = pick(g, memories)
 	}
+
 	if g.oneIn(3) {
 		host := pick(g, portPool)
 		port := workload.Port{Host: host, Container: host}
@@ -162,24 +174,29 @@ func (g *generator) specifyNeeds(f *Fault) {
 				port.Host = 0
 			}
 		}
+
 		if g.oneIn(4) {
 			port.Protocol = workload.UDP
 		}
+
 		port.HostMode = port.Host == portPool[0]
 		s.Ports = append(s.Ports, port)
 	}
+
 	switch g.random.IntN(8) {
 	case 0, 1:
 		s.Where = []workload.Constraint{{Label: "zone", Value: pick(g, zones), Negate: g.oneIn(2)}}
 	case 2:
 		s.Where = []workload.Constraint{{Label: "disk", Value: "ssd"}}
 	}
+
 	if g.oneIn(10) {
 		s.Arch = pick(g, []string{"amd64", "arm64"})
 	}
 	if g.oneIn(3) {
 		s.Priority = int8(g.random.IntN(5) - 2)
 	}
+
 	s.Pile = g.oneIn(8)
 }
 
@@ -188,6 +205,7 @@ func (f *Fault) check() {
 	if !verbForms[f.Verb].value {
 		return
 	}
+
 	spec := f.spec()
 	err := workload.CheckKey(f.Key, spec)
 	if err == nil {

@@ -19,6 +19,7 @@ func BenchmarkSim50(b *testing.B) {
 	if err := w.Run(time.Minute); err != nil {
 		b.Fatal(err)
 	}
+
 	begin, used := w.now, cpu()
 	for b.Loop() {
 		w.Node(int(w.random.Uint32()%50)).Set("spread.web", Spec(10, "/bin/a"), api.ExpectAny, nil)
@@ -26,6 +27,7 @@ func BenchmarkSim50(b *testing.B) {
 			b.Fatal(err)
 		}
 	}
+
 	speedup := (w.now - begin).Seconds() / (cpu() - used).Seconds()
 	b.ReportMetric(speedup, "x")
 	fmt.Printf("BENCH sim50_speedup_x %.0f\n", speedup)
@@ -38,12 +40,14 @@ func TestQuietCellsDoLittle(t *testing.T) {
 	const cells, virtual = 30, 5 * time.Minute
 	w := form(t, Options{Seed: 1, Cells: cells})
 	run(t, w, 2*time.Minute)
+
 	looked := func() (n uint64) {
 		for _, n2 := range w.Nodes() {
 			n += n2.cell.Traversal().Looked
 		}
 		return n
 	}
+
 	var before, after runtime.MemStats
 	steps, looks := w.Steps, looked()
 	runtime.ReadMemStats(&before)

@@ -64,15 +64,18 @@ func (s *spreading) window(w *World) error {
 	for begin < len(s.writes) && s.writes[begin] < w.now-spreadWithin {
 		begin++
 	}
+
 	s.deltas, s.writes = 0, append(s.writes[:0], s.writes[begin:]...) // the latest writes may still be in flight
 	quiet := s.quiet
 	if s.quiet = s.clear(w); !quiet || !s.quiet || writes == 0 {
 		return nil
 	}
+
 	w.examined("GOSSIP")
 	if most := int(spreadMost * float64(len(w.nodes)*(writes+1))); deltas > most {
 		return fmt.Errorf("%d datagrams for %d writes in a cluster of %d, want at most %d", deltas, writes, len(w.nodes), most)
 	}
+
 	return nil
 }
 
@@ -82,15 +85,18 @@ func (s *spreading) reaches(w *World, n *Node, record *wire.Record) {
 	if schema.CategoryOf(record.Name) != schema.Operator || !inCluster || !s.clear(w) {
 		return
 	}
+
 	dot := wire.Dot{Actor: n.cell.Self(), Sequence: wire.ContextLookup(record.Context, n.cell.Self())}
 	if dot.Sequence == 0 {
 		return
 	}
+
 	name := string(record.Name)
 	w.After(spreadWithin, func() {
 		if !s.clear(w) {
 			return
 		}
+
 		w.examined("GOSSIP")
 		for _, other := range w.nodes {
 			store := other.cell.Store()

@@ -24,6 +24,7 @@ func TestStatusOfManyWorkloadsComesInPages(t *testing.T) {
 			}
 		})
 	}
+
 	s.pass(time.Minute)
 	pages := 0
 	status, err := api.ReadStatus(func(code api.Code, payload []byte, document any) error {
@@ -36,11 +37,13 @@ func TestStatusOfManyWorkloadsComesInPages(t *testing.T) {
 	if pages != 2 || len(status.Workloads) != count || len(status.ClusterNetwork.Services) != count {
 		t.Fatalf("%d pages with %d workloads and %d services", pages, len(status.Workloads), len(status.ClusterNetwork.Services))
 	}
+
 	for i, w := range status.Workloads {
 		if name := fmt.Sprintf("w%04d", i); w.Key != "spread."+name || status.ClusterNetwork.Services[i].Name != name {
 			t.Fatalf("entry %d is %s with the service %s", i, w.Key, status.ClusterNetwork.Services[i].Name)
 		}
 	}
+
 	namesLast := func(a api.Alarm) bool { return strings.Contains(a.Text, "w2099") }
 	if !status.NeedsHuman || !slices.ContainsFunc(status.Alarms, namesLast) {
 		t.Errorf("the last page's alarm is missing: %+v", status.Alarms)
@@ -68,6 +71,7 @@ func TestUpdate_IsolatedCellCatchesUpWithoutFailingTheRollout(t *testing.T) {
 			w.Update.DeadlineSeconds = 20
 		})
 	}
+
 	update("a")
 	s.pass(time.Minute)
 	late := s.nodes[2]
@@ -81,6 +85,7 @@ func TestUpdate_IsolatedCellCatchesUpWithoutFailingTheRollout(t *testing.T) {
 	if state := late.Workload("spread.web").State; state == "stalled" {
 		t.Error("the isolated cell has failed the rollout")
 	}
+
 	late.host.Missing = nil
 	s.Heal()
 	until(t, s.World, 45*time.Second, "the update", func() bool { return serves(s.World, "registry.example/b") == 3 })

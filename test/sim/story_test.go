@@ -27,22 +27,26 @@ func TestSimStories(t *testing.T) {
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no stories: %v", err)
 	}
+
 	for _, file := range files {
 		t.Run(strings.TrimSuffix(filepath.Base(file), ".txt"), func(t *testing.T) {
 			raw, err := os.ReadFile(file)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			story, err := tell(string(raw))
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			if *rewriteFlag {
 				if err := os.WriteFile(file, []byte(story), 0o644); err != nil {
 					t.Fatal(err)
 				}
 				return
 			}
+
 			compare(t, string(raw), story)
 		})
 	}
@@ -80,20 +84,24 @@ func tell(text string) (string, error) {
 		if strings.HasPrefix(line, "|") {
 			continue
 		}
+
 		out.WriteString(line + "\n")
 		fields := strings.Fields(line)
 		if len(fields) == 0 || fields[0] == "#" || strings.HasPrefix(line, "#") {
 			continue
 		}
+
 		trace := func(text string) { fmt.Fprintf(&out, "| %s\n", rounded(text)) }
 		if w != nil {
 			w.options.Trace = trace
 		}
+
 		var err error
 		if w, err = act(w, fields, line, trace); err != nil {
 			return "", fmt.Errorf("line %d: %s: %w", number+1, line, err)
 		}
 	}
+
 	return out.String(), nil
 }
 
@@ -111,6 +119,7 @@ func act(w *World, fields []string, line string, trace func(string)) (*World, er
 	if w == nil && fields[0] != "cells" {
 		return nil, fmt.Errorf("the first command must be: cells N seed S")
 	}
+
 	switch fields[0] {
 	case "cells":
 		return begin(fields, trace)
@@ -128,10 +137,12 @@ func act(w *World, fields []string, line string, trace func(string)) (*World, er
 	case "check":
 		return w, w.CheckSettled()
 	}
+
 	f, err := ParseFault(line)
 	if err != nil {
 		return w, err
 	}
+
 	w.Apply(f)
 	return w, w.Run(50 * time.Millisecond) // include the reply in the command's trace
 }
@@ -141,22 +152,27 @@ func begin(fields []string, trace func(string)) (*World, error) {
 	if len(fields) != 4 && !volumes {
 		return nil, fmt.Errorf("want: cells N seed S [volumes]")
 	}
+
 	cells, err := strconv.Atoi(fields[1])
 	if err != nil {
 		return nil, err
 	}
+
 	seed, err := strconv.ParseUint(fields[3], 10, 64)
 	if err != nil {
 		return nil, err
 	}
+
 	w := New(Options{Seed: seed, Cells: cells, Volumes: volumes, Trace: trace})
 	oracle := newOracle(w)
 	for _, c := range append(Checkers(), oracle.checker()) {
 		w.AddChecker(c)
 	}
+
 	if err := w.Form(time.Minute); err != nil {
 		return nil, err
 	}
+
 	return w, nil
 }
 
@@ -176,10 +192,12 @@ func show(n *Node, what string) string {
 	case what == "workloads":
 		return showWorkloads(n)
 	}
+
 	register, found := n.cell.Store().Get([]byte(what))
 	if !found {
 		return what + ": nothing"
 	}
+
 	var values []string
 	for raw := register.Entries(); len(raw) > 0; {
 		dot, value, rest, _ := wire.NextEntry(raw)
@@ -190,10 +208,12 @@ func show(n *Node, what string) string {
 		}
 		values = append(values, fmt.Sprintf("%s (%s)", text, dot.Actor))
 	}
+
 	verdict := ""
 	if register.Conflicted() {
 		verdict = "CONFLICT "
 	}
+
 	return fmt.Sprintf("%s: %s%s", what, verdict, strings.Join(values, " | "))
 }
 
@@ -208,8 +228,10 @@ func showCells(n *Node) string {
 				}
 			}
 		}
+
 		parts = append(parts, fmt.Sprintf("n%d %s", m.Index, life))
 	}
+
 	return strings.Join(parts, ", ")
 }
 
@@ -231,9 +253,11 @@ func showValue(key string, value []byte) string {
 	case strings.HasPrefix(key, schema.PrefixCell):
 		return string(value)
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil {
 		return err.Error()
 	}
+
 	return workload.Summary(spec)
 }

@@ -45,12 +45,14 @@ func (e *talker) pump() {
 		if err != nil {
 			return
 		}
+
 		e.wrote += n
 		e.left -= n
 		if n < len(p) {
 			return
 		}
 	}
+
 	if !e.hold {
 		e.s.CloseWrite()
 	}
@@ -69,9 +71,11 @@ func (e *talker) Readable(s *stream.Stream) {
 				e.t.Fatalf("data mismatch at byte %d", e.got)
 			}
 		}
+
 		e.got += len(p)
 		s.Discard(len(p))
 	}
+
 	if s.End() && !e.ended {
 		e.ended = true
 		if e.left == 0 && !e.hold {
@@ -103,6 +107,7 @@ func dial(t *testing.T, from, to *Node, kind wire.StreamType, bytes int) *talker
 		e.s = s
 		e.pump()
 	})
+
 	return e
 }
 
@@ -126,11 +131,13 @@ func TestHostsAreKnownWithoutAsking(t *testing.T) {
 	until(t, w, 20*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 	run(t, w, 5*time.Second)
 	var want []wire.CellID
+
 	for _, n := range w.Nodes() {
 		if len(n.Running()) > 0 {
 			want = append(want, n.ID())
 		}
 	}
+
 	slices.Sort(want)
 	before, _ := w.Traffic()
 	steps := w.Steps
@@ -140,6 +147,7 @@ func TestHostsAreKnownWithoutAsking(t *testing.T) {
 			t.Errorf("n%d knows %v, they are %v", n.Index, got, want)
 		}
 	}
+
 	if after, _ := w.Traffic(); after != before || w.Steps != steps {
 		t.Errorf("%d datagrams for questions", after-before)
 	}
@@ -165,6 +173,7 @@ func TestBetweenCells(t *testing.T) {
 			if len(*took) != 1 || (*took)[0].got != c.size {
 				t.Fatalf("accepted %d, wrote %d, %+v", len(*took), e.wrote, a.cell.Streams().Stats())
 			}
+
 			rate := float64(c.size) / (w.Now() - begin).Seconds() / 1e6
 			t.Logf("%.1f MB/s", rate)
 			if rate < c.want {
@@ -209,6 +218,7 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 			before[i][j] = addressOf(n, of)
 		}
 	}
+
 	secret := []byte("swordfish swordfish")
 	streams := 0
 	w.network.tap = func(from, to *Node, datagram []byte) {
@@ -219,6 +229,7 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 			streams++
 		}
 	}
+
 	w.network.drop = func(from, to *Node, datagram []byte) bool { // drop only stream traffic, so that both stay alive
 		return wire.Type(datagram[1]).Relayable() && from.Index < 2 && to.Index < 2
 	}
@@ -231,17 +242,20 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 		e.s, _ = a.cell.Streams().Open(b.ID(), wire.StreamExec, []byte("spread.web"), nil, e)
 		e.s.Write(secret)
 	})
+
 	w.Until(10*time.Second, func() bool { return len(*took) == 1 })
 	(*took)[0].onRead = func(p []byte) { heard = append(heard, p...) }
 	w.Until(10*time.Second, func() bool { return len(heard) == len(secret) })
 	if !bytes.Equal(heard, secret) || e.s.Via() == b.ID() || streams < 6 {
 		t.Fatalf("received %q via %v, %d datagrams", heard, e.s.Via(), streams)
 	}
+
 	keys := b.cell.Store().Len()
 	w.Run(20 * time.Second)
 	if b.cell.Store().Len() != keys {
 		t.Fatal("a stream left something in the store")
 	}
+
 	for i, n := range w.Nodes() {
 		for j, of := range w.Nodes() {
 			if now := addressOf(n, of); now != before[i][j] {
@@ -249,11 +263,13 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 			}
 		}
 	}
+
 	relays, memory := 0, 0
 	for _, n := range w.Nodes()[2:] {
 		relays += n.cell.Streams().Relays()
 		memory += n.cell.Streams().MemoryUsed()
 	}
+
 	if relays == 0 || memory != 0 || e.s.State() != stream.Open {
 		t.Fatalf("%d relays with %d bytes, stream %v", relays, memory, e.s.State())
 	}
@@ -264,11 +280,13 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 func TestRebindingSources(t *testing.T) {
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
 	target := w.Node(0)
+
 	// A source tries the recently heard cells closest to the target as relays, so those two must be the working ones.
 	sources := slices.SortedFunc(slices.Values(w.Nodes()), func(a, b *Node) int {
 		return cmp.Compare(a.ID()^target.ID(), b.ID()^target.ID())
 	})[3:]
 	w.Run(30 * time.Second)
+
 	w.network.drop = func(from, to *Node, datagram []byte) bool {
 		if !wire.Type(datagram[1]).Relayable() {
 			return false
@@ -276,6 +294,7 @@ func TestRebindingSources(t *testing.T) {
 		source := func(n *Node) bool { return slices.Contains(sources, n) }
 		return source(from) && to == target || source(to) && from == target || source(from) && source(to)
 	}
+
 	took := listen(t, target, wire.StreamLogs)
 	const rounds, piece = 6, 60_000
 	var ends []*talker
@@ -286,6 +305,7 @@ func TestRebindingSources(t *testing.T) {
 		})
 		ends = append(ends, e)
 	}
+
 	all := func(done func(e *talker) bool) func() bool {
 		return func() bool {
 			return len(*took) == len(ends) && !slices.ContainsFunc(ends, func(e *talker) bool { return !done(e) })
@@ -294,6 +314,7 @@ func TestRebindingSources(t *testing.T) {
 	if _, ok := w.Until(20*time.Second, all(func(e *talker) bool { return e.accepted })); !ok {
 		t.Fatalf("%d of %d streams", len(*took), len(ends))
 	}
+
 	for round := 1; round <= rounds; round++ {
 		for i, n := range sources {
 			w.rebind(n, uint16(20000+100*round+i))
@@ -304,6 +325,7 @@ func TestRebindingSources(t *testing.T) {
 		}
 		w.Run(5 * time.Second)
 	}
+
 	w.Until(30*time.Second, all(func(e *talker) bool { return e.closed }))
 	for i, e := range *took {
 		if e.got != rounds*piece || !e.ended || e.reason != stream.ReasonNone {
@@ -330,6 +352,7 @@ func TestTransferSurvivesRelayFailures(t *testing.T) {
 		return wire.Type(datagram[1]).Relayable() && from.Index < 2 && to.Index < 2
 	}
 	took := listen(t, b, wire.StreamVolume)
+
 	e := dial(t, a, b, wire.StreamVolume, size)
 	for part := 1; part <= 4; part++ {
 		w.Until(10*time.Minute, func() bool { return len(*took) == 1 && (*took)[0].got > part*size/6 || e.closed })
@@ -340,6 +363,7 @@ func TestTransferSurvivesRelayFailures(t *testing.T) {
 			}
 		}
 	}
+
 	w.Until(10*time.Minute, func() bool { return e.closed && (*took)[0].closed })
 	got := (*took)[0]
 	if !e.closed || e.reason != got.reason || e.reason == stream.ReasonNone && got.got != size {
@@ -371,6 +395,7 @@ func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 	if _, ok := w.Until(30*time.Second, func() bool { return e.accepted }); !ok {
 		t.Fatal("no stream between them")
 	}
+
 	end := (*took)[len(*took)-1]
 	for part := range parts {
 		before := relayedBytes(w)
@@ -378,6 +403,7 @@ func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 			e.left, e.hold = size/parts, part < parts-1
 			e.pump()
 		})
+
 		reached := func(bytes int) {
 			t.Helper()
 			w.Until(10*time.Minute, func() bool { return end.got >= bytes || e.closed })
@@ -385,6 +411,7 @@ func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 				t.Fatalf("part %d: %d of %d bytes, then %v", part, end.got, size, e.reason)
 			}
 		}
+
 		reached(part*size/parts + size/parts/3)
 		var busy [2]*Node // the relay in use on either side
 		for i, bytes := range relayedBytes(w) {
@@ -392,20 +419,25 @@ func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 				busy[i/2] = w.Node(i)
 			}
 		}
+
 		if busy[0] == nil || busy[1] == nil {
 			t.Fatalf("part %d did not pass two relays: %v, before it %v", part, relayedBytes(w), before)
 		}
+
 		busy[part%2].Kill()
 		killed := w.Now()
 		reached((part + 1) * size / parts)
+
 		// Allow for failure detection and rerouting, then stream relay speed. Datagram relays would take minutes.
 		bound := 15*time.Second + time.Duration(size/parts)*time.Second/(16<<20)
 		if took := w.Now() - killed; took > bound {
 			t.Errorf("part %d took %v after the death of a relay, want %v", part, took, bound)
 		}
+
 		busy[part%2].Boot()
 		run(t, w, 20*time.Second)
 	}
+
 	w.Until(time.Minute, func() bool { return e.closed && end.closed })
 	if end.got != size || e.reason != stream.ReasonNone || end.reason != stream.ReasonNone || !end.ended {
 		t.Fatalf("%d of %d bytes, %v and %v", end.got, size, e.reason, end.reason)
@@ -429,6 +461,7 @@ func TestIdleStreamDetectsRestart(t *testing.T) {
 	a, b := w.Node(0), w.Node(1)
 	took := listen(t, b, wire.StreamExec)
 	e := &talker{t: t, left: 100, hold: true}
+
 	a.Input(func(clock.Instant) {
 		var err error
 		if e.s, err = a.cell.Streams().Open(b.ID(), wire.StreamExec, []byte("spread.web"), nil, e); err != nil {
@@ -436,11 +469,13 @@ func TestIdleStreamDetectsRestart(t *testing.T) {
 		}
 		e.pump()
 	})
+
 	w.Until(time.Minute, func() bool { return len(*took) == 1 && (*took)[0].got == 100 })
 	w.Run(2 * time.Second)
 	b.Kill()
 	w.Run(200 * time.Millisecond)
 	b.Boot()
+
 	begin := w.Now()
 	if w.Until(15*time.Second, func() bool { return e.closed }); !e.closed || e.reason != stream.ReasonForgotten {
 		t.Fatalf("closed %v: %v", e.closed, e.reason)

@@ -44,6 +44,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 	if !ok || field != "status" || id == n.cell.Self() {
 		return nil
 	}
+
 	_, value, _, ok := wire.NextEntry(record.Entries)
 	status, err := schema.ParseCellStatus(value)
 	isSuspicion := ok && err == nil && status.MemberState == schema.Suspect
@@ -53,6 +54,7 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 	if n.router != nil && n.router.off() {
 		return nil // a partition separates the accuser from the others
 	}
+
 	w.examined("SUSPECT")
 	for _, target := range w.nodes {
 		if target.ID() != id || target.QuietFor() < togetherFor || target.cell.ClusterID() != n.cell.ClusterID() {
@@ -62,18 +64,21 @@ func (s *suspicions) accused(w *World, n *Node, record *wire.Record) error {
 			return fmt.Errorf("n%d suspects n%d, which was undisturbed for %v, without packet loss",
 				n.Index, target.Index, target.QuietFor())
 		}
+
 		// A blocked machine reaches only the first one.
 		onlyPathOut := n.NAT == Blocked && target.Index == 0
 		onlyPathIn := target.NAT == Blocked && n.Index == 0
 		if w.running() < helpedCells || onlyPathOut || onlyPathIn {
 			continue // there are too few independent paths to rule out packet loss
 		}
+
 		s.spurious[suspect{id, status.Incarnation}] = true
 		if len(s.spurious) > spuriousMax {
 			return fmt.Errorf("n%d suspects n%d: false suspicion number %d",
 				n.Index, target.Index, len(s.spurious))
 		}
 	}
+
 	return nil
 }
 

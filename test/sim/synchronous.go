@@ -39,6 +39,7 @@ func Synchronous(seed uint64) Scenario {
 	s.Volumes = true
 	s.Routing = false
 	s.Checkers = []*Checker{}
+
 	// A second disk could be lost before the first replica has been rebuilt.
 	wipes := 0
 	s.Faults = slices.DeleteFunc(s.Faults, func(f Fault) bool {
@@ -47,6 +48,7 @@ func Synchronous(seed uint64) Scenario {
 		}
 		return f.Verb == Wipe && wipes > 1
 	})
+
 	return s
 }
 
@@ -60,6 +62,7 @@ func startSynchronous(w *World) bool {
 	if w.Run(5*time.Second) != nil { // until the cells know of each other's blockd
 		return false
 	}
+
 	w.nodes[0].Set(synchronousKey, raw, api.ExpectAny, nil)
 	return awaitVolume(w, "ok")
 }
@@ -71,6 +74,7 @@ func awaitVolume(w *World, states ...string) bool {
 		if w.Run(2*time.Second) != nil {
 			return false
 		}
+
 		isWritten := w.now-w.volumes.group(synchronousGroup).at < time.Second
 		for _, n := range w.nodes {
 			if n.cell == nil || n.paused {
@@ -83,6 +87,7 @@ func awaitVolume(w *World, states ...string) bool {
 			}
 		}
 	}
+
 	w.fail("VOLUME", "%s is not %v and in use after %v: %+v %+v; %s", synchronousGroup, states, volumeWithin, status.Volumes,
 		status.Alarms, w.describe())
 	return false
@@ -96,13 +101,16 @@ func awaitFailover(w *World, faults []Fault) bool {
 	if w.Run(max(0, w.faultsEnd-w.now)) != nil {
 		return false
 	}
+
 	isDrained := func(n *Node) bool {
 		_, drained := w.drained[n.Index]
 		return drained
 	}
+
 	// The workload needs a machine that takes work.
 	if !slices.ContainsFunc(w.nodes, func(n *Node) bool { return n.cell != nil && !isDrained(n) }) {
 		return true
 	}
+
 	return awaitVolume(w, "ok", "degraded")
 }

@@ -54,15 +54,18 @@ func (g *tombstoneTracker) look(w *World) error {
 			delete(g.held, n)
 			continue
 		}
+
 		before := g.held[n]
 		if g.cell[n] != n.cell {
 			before = nil
 		}
+
 		g.cell[n] = n.cell
 		deleted, _ := n.cell.Store().Tombstones()
 		if deleted == 0 && len(before) == 0 {
 			continue
 		}
+
 		for _, name := range sortedKeys(before) {
 			if _, found := n.cell.Store().Get([]byte(name)); found {
 				continue
@@ -72,9 +75,11 @@ func (g *tombstoneTracker) look(w *World) error {
 				return err
 			}
 		}
+
 		g.held[n] = tombstones(n)
 		g.counted[n] = slices.DeleteFunc(slices.Clone(w.nodes), func(other *Node) bool { return !countedBy(n, other) })
 	}
+
 	return nil
 }
 
@@ -97,11 +102,13 @@ func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []by
 		if other == n || other.cell == nil || g.lost[other] {
 			continue
 		}
+
 		activeMember := !other.outside && other.cell.ClusterID() == w.cluster && other.cell.Phase() == cell.Active
 		justArrived := w.now-max(other.booted, g.outside[other]) < knownFor
 		if !activeMember || justArrived || !countedBy(n, other) {
 			continue
 		}
+
 		register, found := other.cell.Store().Get([]byte(name))
 		for raw := context; len(raw) > 0; raw = raw[wire.DotSize:] {
 			dot := wire.DotAt(raw)
@@ -111,6 +118,7 @@ func (g *tombstoneTracker) tooEarly(w *World, n *Node, name string, context []by
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -153,6 +161,7 @@ func (g *tombstoneTracker) collected(w *World) error {
 		if leak == "" {
 			return nil
 		}
+
 		w.examined("TOMBSTONE")
 		if w.now-begin > collectWithin(len(w.nodes)) {
 			return fmt.Errorf("%v after the last fault, %s", w.now-begin, leak)
@@ -169,16 +178,19 @@ func (g *tombstoneTracker) leak(w *World) string {
 	for _, n := range w.nodes {
 		members[n.ID()] = !g.lost[n]
 	}
+
 	for _, n := range w.nodes {
 		if n.cell == nil || n.cell.ClusterID() != w.cluster || g.hasAbsentMember(n, members) {
 			return ""
 		}
 	}
+
 	for _, n := range w.nodes {
 		deleted, _ := n.cell.Store().Tombstones()
 		if deleted == 0 {
 			continue
 		}
+
 		held := tombstones(n)
 		for _, name := range sortedKeys(held) {
 			if written(held[name], members) {
@@ -186,6 +198,7 @@ func (g *tombstoneTracker) leak(w *World) string {
 			}
 		}
 	}
+
 	return ""
 }
 
@@ -201,6 +214,7 @@ func (g *tombstoneTracker) hasAbsentMember(n *Node, members map[wire.CellID]bool
 		}
 		return !waits
 	})
+
 	return waits
 }
 

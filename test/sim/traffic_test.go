@@ -40,6 +40,7 @@ func TestNothingIsReadable(t *testing.T) {
 			t.Fatal("a datagram shows the configuration")
 		}
 	}
+
 	w.Node(0).Set("spread.hidden", Spec(2, "/bin/"+string(secret)), api.ExpectAny, nil)
 	run(t, w, time.Minute)
 	w.Node(1).PowerOff()
@@ -68,13 +69,16 @@ func TestFloodOfOneActor(t *testing.T) {
 				w.Node(7).Set(fmt.Sprintf("spread.f%d", number%200), Spec(0, fmt.Sprintf("/bin/%d", number)), api.ExpectAny, nil)
 				w.After(2*time.Millisecond, write)
 			}
+
 			write()
 			run(t, w, 10*time.Second)
 		}
+
 		for i := range 20 {
 			run(t, w, 300*time.Millisecond)
 			key := fmt.Sprintf("spread.o%d", i)
 			w.Node(i%7).Set(key, Spec(0, "/bin/a"), api.ExpectAny, nil)
+
 			times = append(times, until(t, w, 20*time.Second, key+" everywhere", func() bool {
 				for _, n := range w.Nodes() {
 					if entries, _ := value(n, key); entries == 0 {
@@ -84,13 +88,16 @@ func TestFloodOfOneActor(t *testing.T) {
 				return true
 			}))
 		}
+
 		return times
 	}
+
 	const company = 50 * time.Millisecond
 	var quiet, flooded []time.Duration
 	for _, seed := range seeds(3) {
 		quiet, flooded = append(quiet, latency(seed, false)...), append(flooded, latency(seed, true)...)
 	}
+
 	slices.Sort(quiet)
 	slices.Sort(flooded)
 	middle, last := len(quiet)/2, len(quiet)-1
@@ -133,10 +140,12 @@ func TestAntiEntropyAlone(t *testing.T) {
 	number := 0
 	stop := w.Now() + 30*time.Second
 	var write func()
+
 	write = func() {
 		if w.Now() > stop {
 			return
 		}
+
 		key := fmt.Sprintf("spread.k%d", number)
 		number++
 		w.Node(number%5).Set(key, Spec(0, "/bin/a"), api.ExpectAny, func(r cell.Response) {
@@ -144,8 +153,10 @@ func TestAntiEntropyAlone(t *testing.T) {
 				written[key] = w.Now()
 			}
 		})
+
 		w.After(20*time.Millisecond, write)
 	}
+
 	write()
 	run(t, w, 30*time.Second)
 	const round, session = 30 * time.Second, 5 * time.Second
@@ -154,6 +165,7 @@ func TestAntiEntropyAlone(t *testing.T) {
 	if len(written) < 1200 {
 		t.Fatalf("only %d of %d writes were accepted", len(written), number)
 	}
+
 	for key := range written {
 		if entries, _ := value(w.Node(3), key); entries != 1 {
 			t.Fatalf("%s is missing", key)
@@ -187,12 +199,14 @@ func TestHealOf50(t *testing.T) {
 	w.Partition(func(i int) int { return i % 2 })
 	run(t, w, 40*time.Second)
 	writes := 0
+
 	w.AddChecker(&Checker{Name: "writes", Write: func(_ *World, _ *Node, record *wire.Record) error {
 		if schema.CategoryOf(record.Name) == schema.Status {
 			writes++
 		}
 		return nil
 	}})
+
 	w.Heal()
 	until(t, w, 2*time.Minute, "one cluster again", func() bool { return w.Formed() && settled(w) })
 	t.Logf("%d status writes of 50 cells", writes)
@@ -209,6 +223,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 	if err := w.Form(30 * time.Second); err != nil {
 		t.Fatal(err)
 	}
+
 	run(t, w, 15*time.Second)
 	refused := false
 	for i := range 150 {
@@ -217,6 +232,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 		})
 		run(t, w, 20*time.Millisecond)
 	}
+
 	run(t, w, 10*time.Second)
 	if !refused {
 		t.Fatal("150 keys fit into a cell for 100")
@@ -233,10 +249,12 @@ func TestFortyActorsOfOneKey(t *testing.T) {
 	oracle := newOracle(w)
 	w.AddChecker(oracle.checker())
 	run(t, w, 15*time.Second)
+
 	for i := range 40 {
 		w.Node(i).Set("spread.a", Spec(0, fmt.Sprintf("/bin/%d", i)), api.ExpectAny, nil)
 		run(t, w, time.Second)
 	}
+
 	w.Node(7).Set("spread.a", Spec(0, "/bin/last"), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the last value everywhere", func() bool {
 		for _, n := range w.Nodes() {

@@ -36,10 +36,12 @@ func newTrustWorld(t *testing.T) *trustWorld {
 	root := trusttest.Key("root")
 	w.options.Configure = func(_ *Node, c *cell.Config) { c.Authority.Ledger = &trust.Ledger{Pinned: root, Root: root} }
 	w.put(w.nodes[0], trusttest.Roster("root", trust.ID(w.cluster), 1, "web")...)
+
 	for _, n := range w.nodes {
 		n.Input(func(now clock.Instant) { n.cell.Do(now, func() { n.cell.Authority().SetPin(root, nil) }) })
 		w.declare(trust.PrefixAdmit+n.ID().String(), []byte("admitted"))
 	}
+
 	w.pass(time.Minute)
 	return w
 }
@@ -84,6 +86,7 @@ func (w *trustWorld) send(r wire.Record) {
 			w.hostile.cell.Host().Send(n.ID(), wire.TypeAEState, wire.AppendStateRecord(nil, &r))
 		}
 	})
+
 	w.pass(100 * time.Millisecond)
 }
 
@@ -139,6 +142,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 		altered.Revision += 100
 		w.forgeSigned(key, evil, altered.Encode()[:trust.ProofSize])
 	}
+
 	deletion := trusttest.Sign(ledgerOf(w.hostile), "evil", "spread.web", nil)
 	w.forgeSigned(schema.PrefixTrust+current.Slot(), nil, deletion.Encode())
 	w.forgeSigned(schema.PrefixTrust+retired.Slot(), retired.Value, retired.Encode()[:trust.ProofSize])
@@ -151,6 +155,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 		n.PowerOff()
 		n.Boot()
 	}
+
 	w.runs(current.Value, w.honest...)
 	w.runs(w.declare("spread.web", Spec(4, "/bin/v3")).Value, w.honest...)
 	w.declare("spread.web", nil)
@@ -166,6 +171,7 @@ func TestFalseFailureReportReachesOnlyTheSignedRollback(t *testing.T) {
 	w.declare("spread.web", v1)
 	w.declare("spread.web", v3, func(s *trust.Statement) { s.Rollback = sha256.Sum256(v2) })
 	w.runs(v3, w.honest...)
+
 	spec, _ := workload.Decode(v3)
 	for _, c := range []struct{ good, want []byte }{{v1, v3}, {Spec(4, "/bin/evil"), v3}, {v2, v2}} {
 		w.hostile.Input(func(now clock.Instant) {
@@ -177,6 +183,7 @@ func TestFalseFailureReportReachesOnlyTheSignedRollback(t *testing.T) {
 				host.Publish(schema.RolloutKey("web", schema.RolloutFailed), schema.AppendRolloutFailure(nil, failure))
 			})
 		})
+
 		w.runs(c.want, w.honest...)
 	}
 }
@@ -196,6 +203,7 @@ func TestHostileMemberCannotDeleteAVolume(t *testing.T) {
 	if w.pass(time.Minute); len(w.status().Volumes[0].Replicas) != 3 {
 		t.Fatalf("%+v", w.status().Volumes)
 	}
+
 	w.alarms("unsigned change of " + key)
 	w.declare(key, []byte("removed"))
 	w.pass(2 * time.Minute)
@@ -207,10 +215,12 @@ func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
 	w.runs(w.declare("spread.web", Spec(4, "/bin/v1")).Value, w.honest...)
 	victim := w.honest[1]
 	victim.Pause() // so that it cannot repair anything
+
 	entry := func(key string) crdt.Entry {
 		r, _ := w.nodes[0].cell.Store().Get([]byte(key))
 		return crdt.NewRegister(0, r.Name(), r.Entries()).SignedEntry()
 	}
+
 	for _, key := range []string{schema.ContactKey(victim.ID()), victim.EndpointKey("spread.web")} {
 		before := entry(key)
 		w.forge(key, nil)
@@ -220,6 +230,7 @@ func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
 			t.Errorf("%s was changed", key)
 		}
 	}
+
 	w.alarms("forged")
 }
 
@@ -238,6 +249,7 @@ func TestOnlyAdmittedCellsGetWorkAndAFreezeStopsOnlyNewRevisions(t *testing.T) {
 	if m, known := w.nodes[0].cell.Host().Member(joiner.ID()); !known || m.InService || len(joiner.Running()) > 0 {
 		t.Fatalf("%+v runs %v", m, joiner.Running())
 	}
+
 	w.alarms("not admitted", "frozen")
 	w.declare(admission, []byte("admitted"))
 	w.runs(v1, joiner)
@@ -257,6 +269,7 @@ func TestConcurrentSignedEditsConflict(t *testing.T) {
 	if w.pass(2 * time.Minute); len(w.status().Conflicts) != 1 {
 		t.Fatalf("%+v", w.status().Workloads)
 	}
+
 	w.runs(w.declare("spread.web", Spec(4, "/bin/c")).Value, w.nodes...)
 }
 
@@ -272,8 +285,10 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 			writeRevocation(from, target.ID(), nil)
 			writeRevocation(from, target.ID(), s.Encode())
 		}
+
 		w.pass(time.Minute)
 	}
+
 	victim, offline := w.honest[1], w.honest[2]
 	revoke(w.hostile, victim, "web")
 	w.alarms("revocation")
@@ -281,6 +296,7 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 	revoke(w.nodes[0], w.hostile, "admin")
 	offline.Boot()
 	w.runs(spec, w.honest...)
+
 	for _, n := range w.honest {
 		if k := n.cell.Membership(); k.Revoked(victim.ID()) || !k.Revoked(w.hostile.ID()) || n.cell.AliveCount() != 3 {
 			t.Errorf("n%d has the wrong members: %d are alive", n.Index, n.cell.AliveCount())
@@ -293,6 +309,7 @@ func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
 	w.declare("spread.web", Spec(3, "/bin/v1"))
 	w.pass(time.Minute)
 	idle := slices.IndexFunc(w.nodes, func(n *Node) bool { return len(n.Running()) == 0 })
+
 	for i, n := range w.nodes {
 		if i != idle {
 			n.Input(func(now clock.Instant) {
@@ -300,11 +317,13 @@ func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
 			})
 		}
 	}
+
 	w.pass(time.Second)
 	w.nodes[1+idle%3].PowerOff()
 	w.pass(time.Minute)
 	if got := w.nodes[idle].Running(); len(got) > 0 {
 		t.Errorf("the cell with the old root runs %v", got)
 	}
+
 	w.alarms("another root key")
 }

@@ -20,15 +20,18 @@ func twoInterfaces(t *testing.T, seed uint64, private bool) *World {
 		n.Private = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 7, byte(i / 2), byte(i + 1)}), wire.Port)
 		n.Boot()
 	}
+
 	run(t, w, time.Second)
 	given := w.Node(0).Address
 	if private {
 		given = w.Node(0).Private
 	}
+
 	for _, n := range w.Nodes()[1:] {
 		n.Command(cell.Request{Code: api.CodeConnect, Addresses: []netip.AddrPort{given}}, func(cell.Response) {})
 		run(t, w, time.Second)
 	}
+
 	until(t, w, time.Minute, "the cluster to form", w.Formed)
 	w.cluster = w.Node(0).cell.ClusterID()
 	return w
@@ -46,6 +49,7 @@ func keepPaths(t *testing.T, w *World, d time.Duration, private bool) {
 			}
 		}
 	}
+
 	for end := w.now + d; w.now < end; run(t, w, 200*time.Millisecond) {
 		each(func(a, b *Node, state schema.MemberState, _ netip.AddrPort) {
 			if state != schema.Alive {
@@ -53,6 +57,7 @@ func keepPaths(t *testing.T, w *World, d time.Duration, private bool) {
 			}
 		})
 	}
+
 	each(func(a, b *Node, _ schema.MemberState, address netip.AddrPort) {
 		if address.Addr().IsPrivate() != private {
 			t.Fatalf("at %v, n%d reaches n%d at %v", w.now, a.Index, b.Index, address)
@@ -74,6 +79,7 @@ func TestPrivateNetworkIsPreferredIfJoinedOverIt(t *testing.T) {
 			n.Boot()
 			run(t, w, 5*time.Second)
 		}
+
 		keepPaths(t, w, 3*time.Minute, true)
 		closePaths(w, true)
 		keepPaths(t, w, time.Minute, false)

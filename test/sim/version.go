@@ -37,11 +37,13 @@ func (w *World) change(n *Node, versions wire.Versions) {
 	if n.reserved || n.versions == versions || w.faultFree {
 		return
 	}
+
 	n.versions = versions
 	w.Tracef("n%d now supports protocol versions %d to %d", n.Index, versions.Min, versions.Max)
 	if n.cell == nil {
 		return
 	}
+
 	n.reserved = true
 	n.Kill()
 	w.After(restartTime, func() {
@@ -61,8 +63,10 @@ func checkVersions() *Checker {
 		if from.versions != to.versions {
 			w.examined("VERSION")
 		}
+
 		kind := wire.Type(datagram[1])
 		negotiated := ok && version == best
+
 		// The relay header is not negotiated.
 		relayHeader := (kind == wire.RelayFirst || kind == wire.RelayLast) && version == wire.Version
 		if negotiated || kind.Plain() || relayHeader {
@@ -71,6 +75,7 @@ func checkVersions() *Checker {
 		if to.disk.identities > 1 {
 			return nil // it may be addressed to the machine's previous cell ID
 		}
+
 		disturbed := from.QuietFor() < versionsWithin || to.QuietFor() < versionsWithin
 		if disturbed || from.cell.ClusterID() != to.cell.ClusterID() {
 			return nil
@@ -78,6 +83,7 @@ func checkVersions() *Checker {
 		if !ok {
 			return fmt.Errorf("n%d sends to n%d, although they share no protocol version", from.Index, to.Index)
 		}
+
 		return fmt.Errorf("n%d sends to n%d in version %d, want %d", from.Index, to.Index, version, best)
 	}}
 }

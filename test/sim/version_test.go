@@ -34,12 +34,14 @@ func metric(t *testing.T, n *Node, name string) (value float64) {
 		if err := json.Unmarshal(r.Payload, &status); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, m := range status.Metrics {
 			if m.Name == name {
 				value = m.Value
 			}
 		}
 	})
+
 	return value
 }
 
@@ -55,6 +57,7 @@ func alarmed(t *testing.T, n *Node, text string) (found bool) {
 			found = found || strings.Contains(alarm.Text, text)
 		}
 	})
+
 	return found
 }
 
@@ -66,17 +69,20 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 		for _, c := range Checkers() {
 			w.AddChecker(c)
 		}
+
 		counts := inVersion(w)
 		run(t, w, 15*time.Second)
 		w.Node(0).Set("spread.web", spec(t, 4, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 20*time.Second, "4 replicas", func() bool { return running(w) == 4 })
 		run(t, w, 15*time.Second)
+
 		for round, versions := range []wire.Versions{NextVersions, wire.Supported} {
 			for i, n := range w.Nodes() {
 				w.change(n, versions)
 				run(t, w, 3*time.Second)
 				key := "spread.x" + string(rune('a'+round)) + string(rune('0'+i))
 				w.Node((i+2)%5).Set(key, spec(t, 0, "/bin/v"), api.ExpectAny, nil)
+
 				until(t, w, 40*time.Second, key+" everywhere", func() bool {
 					for _, m := range w.Nodes() {
 						if _, v := value(m, key); v != string(spec(t, 0, "/bin/v")) {
@@ -85,8 +91,10 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 					}
 					return true
 				})
+
 				run(t, w, 7*time.Second)
 			}
+
 			run(t, w, 2*time.Minute)
 			*counts = [256]int{}
 			run(t, w, 20*time.Second)
@@ -95,11 +103,13 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 					versions.Max, counts[versions.Max], versions.Max, counts[other], other)
 			}
 		}
+
 		for _, n := range w.Nodes() {
 			if n.Host().Stops != 0 || n.Host().Starts != len(n.Running()) {
 				t.Errorf("seed %d: n%d: %d starts, %d stops", seed, n.Index, n.Host().Starts, n.Host().Stops)
 			}
 		}
+
 		if running(w) != 4 || !settled(w) {
 			t.Errorf("seed %d: %d instances, states equal: %v", seed, running(w), settled(w))
 		}
@@ -117,12 +127,15 @@ func TestMixedVersionsConverge(t *testing.T) {
 				n.versions = NextVersions
 			}
 		}
+
 		if err := w.Form(30 * time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, c := range Checkers() {
 			w.AddChecker(c)
 		}
+
 		counts := inVersion(w)
 		run(t, w, 15*time.Second)
 		w.Node(1).Set("spread.web", spec(t, 5, "/bin/a"), api.ExpectAny, nil)
@@ -131,6 +144,7 @@ func TestMixedVersionsConverge(t *testing.T) {
 		if !settled(w) || counts[1] == 0 || counts[2] == 0 || counts[0] != 0 {
 			t.Fatalf("seed %d: equal %v, %d datagrams of version 1, %d of version 2", seed, settled(w), counts[1], counts[2])
 		}
+
 		for _, n := range w.Nodes() {
 			register, _ := n.cell.Store().Get([]byte(schema.ContactKey(w.Node(3).ID())))
 			raw, _ := register.Live()
@@ -154,9 +168,11 @@ func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 		for _, n := range w.Nodes() {
 			n.versions = NextVersions
 		}
+
 		if err := w.Form(30 * time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		run(t, w, 20*time.Second)
 		w.change(w.Node(1), wire.Supported)
 		run(t, w, time.Second)
@@ -177,11 +193,13 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 		w.change(w.Node(i), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
 		run(t, w, 10*time.Second)
 	}
+
 	w.change(w.Node(3), wire.Versions{Min: wire.Version + 1, Max: wire.Version + 2})
 	run(t, w, 30*time.Second)
 	if alarmed(t, w.Node(0), "protocol versions") {
 		t.Fatal("an alarm although both speak one version")
 	}
+
 	w.change(w.Node(2), wire.Supported)
 	run(t, w, time.Minute)
 	for _, pair := range [][2]int{{2, 3}, {3, 2}} {
@@ -189,9 +207,11 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 			t.Errorf("n%d does not say that it cannot talk to n%d", pair[0], pair[1])
 		}
 	}
+
 	if metric(t, w.Node(2), "colloid_messages_no_version_total") == 0 {
 		t.Error("nothing was withheld")
 	}
+
 	// The operator finishes the upgrade: the cluster is whole again.
 	w.change(w.Node(2), wire.Versions{Min: wire.Version, Max: wire.Version + 1})
 	until(t, w, 2*time.Minute, "the cluster to recover", func() bool { return w.Formed() && settled(w) })
@@ -217,6 +237,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 		if err := w.Form(30 * time.Second); err != nil {
 			t.Fatal(err)
 		}
+
 		joiner := w.AddNode()
 		joiner.versions = test.joiner
 		joiner.Boot()
@@ -224,6 +245,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 		var outcome *cell.Response
 		joiner.connect(w.Node(0), false, func(r cell.Response) { outcome = &r })
 		run(t, w, 20*time.Second)
+
 		switch {
 		case outcome == nil:
 			t.Errorf("%v: no outcome", test)
@@ -232,6 +254,7 @@ func TestJoinRejectsIncompatibleVersion(t *testing.T) {
 		case !test.joins && !strings.Contains(outcome.Text, "upgrade the older one"):
 			t.Errorf("%v: refused with %q", test, outcome.Text)
 		}
+
 		if test.joins {
 			until(t, w, time.Minute, "the cells to be in sync", func() bool { return w.Formed() && settled(w) })
 		}
@@ -262,9 +285,11 @@ func withDot(context []byte, dot wire.Dot) (out []byte) {
 			out = wire.AppendDot(out, other)
 		}
 	}
+
 	if !added {
 		out = wire.AppendDot(out, dot)
 	}
+
 	return out
 }
 
@@ -278,6 +303,7 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 	contact := schema.AppendCellContact(nil, schema.CellContact{VersionMin: 1, VersionMax: 2, Hostname: "later"})
 	tellRegister(w, nonMember, w.Node(0), key, 1<<wire.CounterBits|1, append(contact, 200, 1, 9), nil)
 	run(t, w, 2*time.Second)
+
 	for _, n := range w.Nodes() {
 		if register, found := n.cell.Store().Get([]byte(key)); !found || register.EntryCount() != 1 {
 			t.Errorf("n%d does not replicate the unreadable contact", n.Index)
@@ -304,6 +330,7 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 	if _, raw := value(w.Node(2), "spread.web"); !strings.HasSuffix(raw, string(informative)) {
 		t.Fatal("the record of a later version was not passed on")
 	}
+
 	refused := ""
 	critical := append(spec(t, 3, "/bin/b"), 0xfe, 2, 'x', 'y')
 	w.Node(0).Set("spread.web", critical, api.ExpectAny, func(r cell.Response) {
@@ -312,12 +339,14 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 	if !strings.Contains(refused, "unknown to this version") {
 		t.Fatalf("a cell answers %q to a record that it does not understand", refused)
 	}
+
 	register, _ := w.Node(0).cell.Store().Get([]byte("spread.web"))
 	tellRegister(w, 77, w.Node(0), "spread.web", 1<<wire.CounterBits|1, critical, register.Context())
 	run(t, w, time.Minute)
 	if running(w) != 2 {
 		t.Fatalf("%d instances", running(w))
 	}
+
 	for _, n := range w.Nodes() {
 		if _, raw := value(n, "spread.web"); raw != string(critical) {
 			t.Errorf("n%d does not hold the value it cannot read", n.Index)
@@ -338,6 +367,7 @@ func TestDropsAreCountedByType(t *testing.T) {
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
 	root := n.cell.Store().Root()
+
 	for i := range 30 {
 		datagram := wire.AppendHeader(nil, wire.Header{Type: wire.TypeLeave, Sender: w.Node(1).ID()})
 		switch {
@@ -348,8 +378,10 @@ func TestDropsAreCountedByType(t *testing.T) {
 		default:
 			datagram[0] = 9
 		}
+
 		w.Inject(netip.MustParseAddrPort("192.0.2.9:12421"), n, append(datagram, make([]byte, wire.TrailerSize)...))
 	}
+
 	run(t, w, 100*time.Millisecond)
 	for name, want := range map[string]float64{"messages_unknown_type_77_total": 10, "messages_unknown_type_78_total": 5,
 		"datagrams_other_version_total": 15} {
@@ -357,6 +389,7 @@ func TestDropsAreCountedByType(t *testing.T) {
 			t.Errorf("%s is %v, want %v", name, got, want)
 		}
 	}
+
 	if n.cell.Store().Root() != root {
 		t.Error("the state changed")
 	}

@@ -31,6 +31,7 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 	if factor != 1 && (factor != 2 || policy == workload.FailoverAP) && policy != workload.FailoverNone {
 		w.spec.FailoverAfterSeconds = workload.FailoverAfterMin
 	}
+
 	w.World = New(Options{Seed: seed, Cells: cells, Volumes: true, Trace: func(line string) {
 		if strings.Contains(line, "volume") || strings.Contains(line, "* ") || strings.Contains(line, "stateful") {
 			trace = append(trace, line)
@@ -47,6 +48,7 @@ func newVolumeWorld(t *testing.T, seed uint64, cells int, policy workload.Failov
 	if err := w.Form(time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	w.pass(5 * time.Second)
 	return w
 }
@@ -123,6 +125,7 @@ func (w *volumeWorld) await(states string) api.VolumeStatus {
 			return v
 		}
 	}
+
 	s := w.status()
 	w.t.Fatalf("want %s, got %+v\n%+v\n%+v", states, s.Volumes[0], s.Alarms, s.Workloads)
 	panic("unreachable")
@@ -161,6 +164,7 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 	if writer := w.writer(); writer != nil && r.IntN(2) == 0 {
 		f.Node = writer.Index
 	}
+
 	switch n := w.nodes[f.Node]; f.Verb {
 	case Partition:
 		for range size {
@@ -175,10 +179,12 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		if w.spec.ReplicationFactor = uint8(1 + r.IntN(5)); w.spec.Failover == workload.FailoverQuorum {
 			w.spec.ReplicationFactor = max(3, w.spec.ReplicationFactor)
 		}
+
 		w.spec.FailoverAfterSeconds = 0
 		if w.spec.ReplicationFactor >= 3 && w.spec.Failover != workload.FailoverNone {
 			w.spec.FailoverAfterSeconds = []uint32{5, 5, 20, 60}[r.IntN(4)]
 		}
+
 		raw, _ := workload.Encode(&w.spec)
 		w.nodes[0].Set("stateful.db", raw, api.ExpectAny, nil)
 		return
@@ -189,16 +195,19 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		if n.reserved { // the machine would not power off, and its volumes would stay closed
 			return
 		}
+
 		n.reserved = true
 		w.Tracef("* shutdown %d", n.Index)
 		for _, c := range n.volumed.groups {
 			c.users, c.Closing = nil, c.Open != 0
 		}
+
 		f.Verb = Crash
 		w.After(time.Duration(r.Int64N(int64(2*time.Second))), func() {
 			n.reserved = false
 			w.Apply(f)
 		})
+
 		return
 	case "volumed":
 		w.Tracef("* volumed %d for %v", n.Index, f.For)
@@ -206,6 +215,7 @@ func (w *volumeWorld) fault(verbs ...Verb) {
 		w.After(f.For, n.volumed.connect)
 		return
 	}
+
 	w.Apply(f)
 }
 
@@ -218,20 +228,24 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 			if policy != workload.FailoverQuorum {
 				factor = uint8(1 + seed%3)
 			}
+
 			w := newVolumeWorld(t, seed, 3+int(seed%4), policy, factor)
 			if w.apply("stateful.db"); policy != workload.FailoverQuorum {
 				w.await("ok")
 			}
+
 			w.pass(100 * time.Millisecond)
 			for range 30 {
 				w.pass(time.Duration(w.random.Int64N(int64([]time.Duration{1, 8, 30}[w.random.IntN(3)] * time.Second))))
 				w.fault(Crash, Kill, Pause, Starve, Partition, Cut, Deaf, NetworkFaults, Drain, Drain, Runnerd, "volumed", "resize",
 					"restart", "restart", "shutdown")
 			}
+
 			w.pass(95 * time.Second)
 			for _, n := range w.nodes {
 				w.observer().Drain(n, false)
 			}
+
 			w.pass(30 * time.Second)
 			w.await("ok conflict")
 			before := *w.history()
@@ -261,11 +275,13 @@ func TestVolumePartitionByPolicy(t *testing.T) {
 			w.pass(10 * time.Second)
 			before := owner.volumed.find("db-0").live
 			w.pass(time.Second)
+
 			v := w.status().Volumes[0]
 			if writes := owner.volumed.find("db-0").live != before; writes != want.oldWrites || v.Serving != want.takeover ||
 				(len(v.Losses) > 0) != want.takeover {
 				t.Fatalf("the old owner writes: %v; %+v", writes, v)
 			}
+
 			w.Unite()
 			// An owner that never stopped writing continues.
 			if w.await(map[bool]string{true: "conflict", false: "ok"}[want.takeover]); (w.writer() == owner) != want.oldWrites {
@@ -284,12 +300,14 @@ func TestVolumePlannedMovesLoseNothing(t *testing.T) {
 		w.observer().Drain(first, true)
 		w.pass(30 * time.Second)
 		second := w.writer()
+
 		second.Command(cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}, func(r cell.Response) {
 			if r.Status != api.OK {
 				t.Error(r.Text)
 			}
 			w.After(0, second.PowerOff)
 		})
+
 		w.pass(70 * time.Second)
 		w.await("ok")
 		if third := w.writer(); second == first || second.Up() || w.history().lossy > 0 || w.copies() != int(factor) ||
@@ -330,6 +348,7 @@ func TestVolumeReplicasAreRebuilt(t *testing.T) {
 			w.pass(20 * time.Millisecond)
 		}
 	}
+
 	w.await("ok")
 }
 
@@ -342,6 +361,7 @@ func TestVolumeLostMajorityNeedsOperator(t *testing.T) {
 	if w.pass(5 * time.Minute); w.writer() != nil || !w.status().NeedsHuman {
 		t.Fatal("a minority took over, or raised no alarm")
 	}
+
 	survivor := w.observer()
 	w.request(api.VolumeRequest{Owner: uint64(survivor.ID()), Epoch: w.await("unavailable").Epoch})
 	w.await("degraded")
@@ -384,9 +404,11 @@ func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
 	owner.assembly.Volumes.Shutdown()
 	w.Apply(Fault{Verb: Kill, Node: owner.Index, For: 12 * time.Second})
 	w.pass(30 * time.Second)
+
 	for _, n := range w.nodes { // after a power cut, the owner boots last
 		w.Apply(Fault{Verb: Crash, Node: n.Index, For: map[bool]time.Duration{true: 11, false: 1}[n == owner] * time.Second})
 	}
+
 	w.pass(20 * time.Second)
 	if w.await("ok"); w.writer() != owner || w.history().lossy > 0 {
 		t.Fatal("the volume failed over")
@@ -400,6 +422,7 @@ func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
 	if w.request(api.VolumeRequest{Remove: true}).Status == api.OK {
 		t.Fatal("removed a volume in use")
 	}
+
 	w.observer().Delete("stateful.db")
 	w.await("unused")
 	w.pass(5 * time.Minute)
@@ -411,6 +434,7 @@ func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
 	if w.await("absent"); w.copies() != 0 || w.history().lossy > 0 {
 		t.Fatalf("%d copies remain; writes were lost %d times", w.copies(), w.history().lossy)
 	}
+
 	*w.history() = groupHistory{}
 	w.apply("stateful.db").await("degraded")
 	owner.Boot()
@@ -429,6 +453,7 @@ func TestVolumeGrowsWithTheCluster(t *testing.T) {
 				t.Fatal("a join interrupted the workload")
 			}
 		}
+
 		if v := w.await("ok"); v.Failover != want {
 			t.Fatalf("the policy is %s, want %s", v.Failover, want)
 		}
@@ -494,6 +519,7 @@ func TestVolumeRebalanceLosesNothing(t *testing.T) {
 			t.Fatal("the volume is on its first cell")
 		}
 	}
+
 	home.Command(cell.Request{Code: api.CodeRebalance, Payload: []byte{0}}, func(cell.Response) {})
 	if w.pass(30 * time.Second); w.writer() != home || w.history().lossy > 0 {
 		t.Fatalf("the volume did not move back intact: %+v", w.status().Volumes[0])
@@ -513,6 +539,7 @@ func TestVolumeShortFaultsLoseNothing(t *testing.T) {
 	if w.await("ok"); w.writer() != owner || w.history().lossy > 0 {
 		t.Fatal("the volume failed over")
 	}
+
 	owner.PowerOff()
 	w.failsOver(owner, 130*time.Second)
 }
@@ -525,6 +552,7 @@ func TestVolumeWaitsBeyondMaxLoss(t *testing.T) {
 		for _, n := range w.nodes {
 			n.volumed.stuck = true
 		}
+
 		w.pass(time.Minute)
 		w.await("behind")
 		owner.PowerOff()
@@ -555,14 +583,17 @@ func TestVolumesSurviveTheLossOfAZone(t *testing.T) {
 	for _, n := range w.nodes {
 		w.Apply(Fault{Verb: Equip, Node: n.Index, Machine: Machine{Labels: [][2]string{{"zone", fmt.Sprint(n.Index / 2)}}}})
 	}
+
 	w.pass(30 * time.Second)
 	for i := range databases {
 		w.apply(fmt.Sprint("stateful.db", i))
 	}
+
 	w.pass(30 * time.Second)
 	w.nodes[0].PowerOff()
 	w.nodes[1].PowerOff()
 	w.pass(30 * time.Second)
+
 	for _, v := range w.status().Volumes[:databases] {
 		if !v.Serving {
 			t.Errorf("%s is down: %+v", v.Name, v)

@@ -73,10 +73,12 @@ func (h *volumeHistory) of(d *snapshot.Desired, cluster uint64) *groupHistory {
 	if known := h.byUID[d.UID]; known != nil {
 		return known
 	}
+
 	history := h.group(d.Group)
 	if d.UID == 0 {
 		return history
 	}
+
 	history.cluster = cmp.Or(history.cluster, cluster)
 	if history.cluster != cluster {
 		history = h.group(fmt.Sprint(d.Group, " of ", cluster))
@@ -84,6 +86,7 @@ func (h *volumeHistory) of(d *snapshot.Desired, cluster uint64) *groupHistory {
 	if h.byUID == nil {
 		h.byUID = map[uint64]*groupHistory{}
 	}
+
 	h.byUID[d.UID] = history
 	return history
 }
@@ -159,6 +162,7 @@ func (v *volumed) desire(d snapshot.Desired) {
 	if s := history.snapshot(d.Committed); s.Compare(h.committed.Position) > 0 {
 		h.committed = s
 	}
+
 	c := v.find(d.Group)
 	nothingToDo := c == nil && d.Role != snapshot.Hold
 	if v.run != v.node.run || nothingToDo {
@@ -168,6 +172,7 @@ func (v *volumed) desire(d snapshot.Desired) {
 		c = &volumeCopy{Local: snapshot.Local{Group: d.Group}}
 		v.groups = append(v.groups, c)
 	}
+
 	c.history = h
 	if d.Role != c.want.Role || d.Ballot != c.want.Ballot {
 		c.Open, c.Served = 0, 0
@@ -184,6 +189,7 @@ func (v *volumed) step() {
 	if connecting {
 		v.run = n.run
 	}
+
 	for _, c := range slices.Clone(v.groups) {
 		v.write(c)
 		if v.down {
@@ -195,12 +201,14 @@ func (v *volumed) step() {
 		if w.random.IntN(3) == 0 {
 			v.work(c)
 		}
+
 		c.Lease = c.lease
 		if status := c.Local; connecting || status != c.sent {
 			c.sent = status
 			v.tell(func(controller *snapshot.Controller) { controller.HelperStatus(status) })
 		}
 	}
+
 	v.groups = slices.DeleteFunc(v.groups, func(c *volumeCopy) bool { return c.Absent })
 	if connecting {
 		v.tell(func(controller *snapshot.Controller) { controller.HelperListed("", "") })
@@ -221,9 +229,11 @@ func (v *volumed) write(c *volumeCopy) {
 			}
 		}
 	}
+
 	if len(c.users) == 0 || !leased {
 		return
 	}
+
 	h, policy := c.history, c.users[0].runs.Failover
 	exclusive := policy != workload.FailoverAP
 	w.examined("VOLUME")
@@ -239,10 +249,12 @@ func (v *volumed) write(c *volumeCopy) {
 	case c.live != h.last:
 		h.lossy++
 	}
+
 	next := &content{previous: c.live}
 	if c.live != nil {
 		next.writes = c.live.writes + 1
 	}
+
 	c.live, c.Used, h.last, h.ballot, h.at = next, true, next, c.opened, w.now
 }
 
@@ -256,6 +268,7 @@ func (v *volumed) snapshot(c *volumeCopy) {
 	if unchanged := c.Head.Ballot == c.opened && w.volumes.snapshot(c.Head.ID).data == c.live; unchanged {
 		return
 	}
+
 	c.Head = snapshot.Snapshot{Position: snapshot.Position{Ballot: c.opened, Number: c.Head.Number + 1}, Used: c.live != nil,
 		Time: time.Unix(1e9, 0).Add(w.now).UnixNano()}
 	binary.BigEndian.PutUint64(c.Head.ID[:], uint64(len(w.volumes.snapshots)+1))
@@ -270,6 +283,7 @@ func (v *volumed) needsSnapshot(c *volumeCopy) bool {
 	if d.Settings != nil {
 		every = d.Settings.EverySeconds
 	}
+
 	due := w.now-c.taken >= time.Duration(every)*time.Second
 	requested := c.Head.Ballot != d.Ballot || c.Served != d.Request
 	changed := w.volumes.snapshot(c.Head.ID).data != c.live
@@ -277,6 +291,7 @@ func (v *volumed) needsSnapshot(c *volumeCopy) bool {
 	if due || requested {
 		return true
 	}
+
 	return changed && firstOrFinal
 }
 
@@ -307,6 +322,7 @@ func (v *volumed) work(c *volumeCopy) {
 		if !target.data.includes(w.volumes.snapshot(c.Head.ID).data) {
 			c.Branches = 1
 		}
+
 		if c.hasLive, c.Absent = false, d.Role == snapshot.Retire && c.Branches == 0; d.Role == snapshot.Follow {
 			c.Head, c.Used = target.Snapshot, c.Used || target.Used
 		}

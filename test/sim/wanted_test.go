@@ -18,31 +18,38 @@ func equipped(t *testing.T, cells int, lines ...string) *World {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		if f.Verb == Equip {
 			w.Node(f.Node).equip(f.Machine)
 		} else {
 			writes = append(writes, f)
 		}
 	}
+
 	for _, c := range Checkers() {
 		w.AddChecker(c)
 	}
+
 	if err := w.Form(time.Minute); err != nil {
 		t.Fatal(err)
 	}
+
 	w.cluster = w.nodes[0].cell.ClusterID()
 	run(t, w, 15*time.Second)
 	for _, f := range writes {
 		w.Apply(f)
 		run(t, w, 5*time.Second)
 	}
+
 	if !w.wait(5*time.Minute, "EXEC-1", func() bool { return w.placed() == nil && w.sameState() }) {
 		t.Fatal(w.Failure)
 	}
+
 	run(t, w, time.Minute)
 	if err := w.placed(); err != nil {
 		t.Fatal(err)
 	}
+
 	return w
 }
 
@@ -81,6 +88,7 @@ func TestUnplaceableReplicasArePending(t *testing.T) {
 						}
 					}
 				}
+
 				if count != want {
 					t.Errorf("%s: %d ready, want %d", keys, count, want)
 				}
@@ -126,6 +134,7 @@ func TestEnvironmentIsResentToRunnerd(t *testing.T) {
 	if n.host.sorted()[0].state == reconcile.Ready {
 		t.Fatal("it started without its environment")
 	}
+
 	n.host.comeBack()
 	run(t, w, 10*time.Second)
 	if err := w.placed(); err != nil {

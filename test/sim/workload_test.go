@@ -17,25 +17,30 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 		oracle := newOracle(w)
 		w.AddChecker(oracle.checker())
 		run(t, w, 15*time.Second)
+
 		for i := range 100 {
 			w.Node(i%4).Set(fmt.Sprintf("spread.k%d", i), Spec(0, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 20*time.Millisecond)
 		}
+
 		run(t, w, 30*time.Second)
 		zombie := w.Node(3)
 		w.Isolate(zombie)
 		run(t, w, 30*time.Second)
 		w.Apply(Fault{Verb: Forget, Node: 0, Other: 3})
+
 		for i := range 100 {
 			w.Node(i % 3).Delete(fmt.Sprintf("spread.k%d", i))
 			run(t, w, 20*time.Millisecond)
 		}
+
 		zombie.Set("spread.zombie", Spec(0, "/bin/z"), api.ExpectAny, nil)
 		until(t, w, 30*time.Minute, "tombstones are freed", func() bool {
 			// Only writes by a current member become stable everywhere.
 			_, found := w.Node(0).cell.Store().Get([]byte("spread.k8"))
 			return !found
 		})
+
 		w.Heal()
 		run(t, w, 10*time.Minute)
 		for _, n := range w.Nodes() {
@@ -48,6 +53,7 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 				t.Fatalf("seed %d: n%d: the write of the expelled cell is lost", seed, n.Index)
 			}
 		}
+
 		if err := w.CheckSettled(); err != nil {
 			t.Fatal(err)
 		}
@@ -70,6 +76,7 @@ func TestCrashDuringConflict(t *testing.T) {
 		run(t, w, 500*time.Millisecond)
 		w.Heal()
 		until(t, w, 40*time.Second, "conflict", func() bool { return settled(w) && len(w.conflicts()) == 1 })
+
 		before := w.describe()
 		for _, n := range w.Nodes() {
 			n.host.exit(0)
@@ -78,6 +85,7 @@ func TestCrashDuringConflict(t *testing.T) {
 			n.Boot()
 			run(t, w, 20*time.Second)
 		}
+
 		total := 0
 		for _, n := range w.Nodes() {
 			for _, i := range n.host.sorted() {
@@ -89,6 +97,7 @@ func TestCrashDuringConflict(t *testing.T) {
 				}
 			}
 		}
+
 		if total != 2 {
 			t.Fatalf("seed %d: %d instances; before: %s", seed, total, before)
 		}
@@ -105,6 +114,7 @@ func TestStatefulRunsOnceInAPartition(t *testing.T) {
 		run(t, w, 15*time.Second)
 		w.Node(0).Set("stateful.db", StatefulSpec("/bin/db"), api.ExpectAny, nil)
 		until(t, w, 20*time.Second, "1 instance", func() bool { return running(w) == 1 })
+
 		for round := range 6 {
 			for _, n := range w.Nodes() {
 				if len(n.Running()) > 0 && round%2 == 0 {
@@ -117,6 +127,7 @@ func TestStatefulRunsOnceInAPartition(t *testing.T) {
 					n.Resume()
 				}
 			}
+
 			until(t, w, 8*time.Minute, "1 instance again", func() bool { return running(w) == 1 })
 			run(t, w, 3*time.Minute)
 		}
@@ -133,6 +144,7 @@ func TestIsolatedCellDelaysStarts(t *testing.T) {
 			w.Node(0).Set(fmt.Sprintf("spread.w%d", i), Spec(3, "/bin/a"), api.ExpectAny, nil)
 			run(t, w, 100*time.Millisecond)
 		}
+
 		until(t, w, 20*time.Second, "15 replicas", func() bool { return running(w) == 15 })
 		run(t, w, 10*time.Second)
 		lonely := w.Node(4)
@@ -142,6 +154,7 @@ func TestIsolatedCellDelaysStarts(t *testing.T) {
 		if now := fmt.Sprint(lonely.Running()); now != before {
 			t.Fatalf("seed %d: within 30 s from %s to %s", seed, before, now)
 		}
+
 		run(t, w, 60*time.Second)
 		if got := len(lonely.Running()); got != 5 {
 			t.Fatalf("seed %d: %d workloads of 5 run in the partition of one", seed, got)
@@ -158,12 +171,14 @@ func TestEachReplicaIsReplacedOnce(t *testing.T) {
 		w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
 		until(t, w, 10*time.Second, "3 replicas", func() bool { return running(w) == 3 })
 		run(t, w, 5*time.Second)
+
 		starts := func() (n int) {
 			for _, m := range w.Nodes() {
 				n += m.host.Starts
 			}
 			return n
 		}
+
 		before := starts()
 		w.Node(1).Set("spread.web", Spec(3, "/bin/b"), api.ExpectAny, nil)
 		run(t, w, time.Minute)

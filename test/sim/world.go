@@ -94,10 +94,12 @@ func New(options Options) *World {
 
 		examinations: make(map[string]int),
 	}
+
 	w.network.init(w, options.Network)
 	for range options.Cells {
 		w.AddNode()
 	}
+
 	return w
 }
 
@@ -110,6 +112,7 @@ func (w *World) AddNode() *Node {
 	n.host = newHost(n)
 	n.volumed = newVolumed(n)
 	n.blockd = newBlockd(n)
+
 	w.nodes = append(w.nodes, n)
 	if len(w.options.NAT) == 0 { // one private network
 		w.byAddr[address] = n
@@ -118,6 +121,7 @@ func (w *World) AddNode() *Node {
 	if index < len(w.options.NAT) {
 		n.NAT = w.options.NAT[index]
 	}
+
 	w.place(n)
 	return n
 }
@@ -187,16 +191,20 @@ func (w *World) Form(limit time.Duration) error {
 	for _, n := range w.nodes {
 		n.Boot()
 	}
+
 	if err := w.Run(10 * time.Millisecond); err != nil {
 		return err
 	}
+
 	for _, n := range w.nodes[1:] {
 		w.join(n, w.nodes[0])
 	}
+
 	took, ok := w.Until(limit, w.Formed)
 	if !ok {
 		return fmt.Errorf("seed %d: cluster of %d not formed after %v: %v", w.options.Seed, len(w.nodes), took, w.Failure)
 	}
+
 	w.cluster = w.nodes[0].cell.ClusterID()
 	w.Tracef("cluster formed in %v", took)
 	return nil
@@ -224,11 +232,13 @@ func (w *World) Formed() bool {
 		}
 		up++
 	}
+
 	for _, n := range w.nodes {
 		if n.cell != nil && n.cell.AliveCount() < up {
 			return false
 		}
 	}
+
 	return true
 }
 

@@ -66,9 +66,11 @@ func report(in io.Reader, out io.Writer, strict bool) (passed bool, err error) {
 		}
 		r.handle(e)
 	}
+
 	if err := lines.Err(); err != nil {
 		return false, err
 	}
+
 	r.summary()
 	return r.failures == 0 && r.packages > 0, nil
 }
@@ -105,6 +107,7 @@ func (r *reporter) testDone(e event, key string) {
 		if parent, _, ok := cutLast(e.Test, "/"); ok {
 			r.subfailed[e.Package+" "+parent] = true
 		}
+
 		r.failures++
 		r.failed = append(r.failed, short(e.Package)+" "+e.Test+lastMessages(r.output[key]))
 		fmt.Fprintf(r.out, "FAIL  %s %s\n", short(e.Package), e.Test)
@@ -125,6 +128,7 @@ func (r *reporter) packageDone(e event) {
 		fmt.Fprintf(r.out, "FAIL  %s\n%s", short(e.Package), strings.Join(r.output[e.Package+" "], ""))
 		return
 	}
+
 	fmt.Fprintf(r.out, "ok    %-32s %6.1fs\n", short(e.Package), e.Elapsed)
 }
 
@@ -136,9 +140,11 @@ func (r *reporter) summary() {
 			fmt.Fprintf(r.out, "  %s\n", line)
 		}
 	}
+
 	if len(r.failed) > 0 {
 		fmt.Fprintf(r.out, "\nfailed:\n  %s\n", strings.Join(r.failed, "\n  "))
 	}
+
 	fmt.Fprintf(r.out, "\n%d packages (%d without tests), %d tests, %d skipped, %d failures\n", r.packages, r.untested,
 		r.tests, len(r.skipped), r.failures)
 }
@@ -164,13 +170,16 @@ func skipReason(output []string) string {
 		if text == "" || strings.HasPrefix(text, "---") || strings.HasPrefix(text, "===") {
 			continue
 		}
+
 		if _, reason, ok := strings.Cut(text, ".go:"); ok {
 			if _, reason, ok = strings.Cut(reason, ": "); ok {
 				return reason
 			}
 		}
+
 		return text
 	}
+
 	return "no reason given"
 }
 

@@ -34,6 +34,7 @@ func TestSkippedTestsAreNamedWithTheirReason(t *testing.T) {
 	if !passed {
 		t.Error("a run without failures did not pass")
 	}
+
 	for _, want := range []string{"ok    a ", "  a TestX: needs root: makes namespaces\n",
 		"2 packages (1 without tests), 2 tests, 1 skipped, 0 failures"} {
 		if !strings.Contains(text, want) {
@@ -62,6 +63,7 @@ func TestEveryKindOfFailureFailsTheRun(t *testing.T) {
 			t.Errorf("%s: passed=%v\n%s", name, passed, text)
 		}
 	}
+
 	if passed, _ := run(t, ""); passed {
 		t.Error("a run without any tests passed")
 	}

@@ -30,10 +30,12 @@ var errNoBoot = errors.New("the guest hung while booting")
 func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, *timeout)
 	defer cancel()
+
 	quiet := "quiet loglevel=1"
 	if *verbose {
 		quiet = "loglevel=6"
 	}
+
 	// The guest has one CPU. With a thread for each of several CPUs, QEMU 7.2 sometimes hangs when the kernel patches its
 	// own code, as it does whenever a static key changes.
 	cpuFlags := []string{"-accel", "tcg,thread=single", "-smp", "1"}
@@ -42,6 +44,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 		// speed.
 		cpuFlags = append(cpuFlags, "-icount", "shift=0,sleep=off")
 	}
+
 	command := exec.CommandContext(ctx, "qemu-system-x86_64", append(cpuFlags,
 		"-M", "q35", "-cpu", "max", "-m", strconv.Itoa(*memory),
 		"-nodefaults", "-no-user-config", "-display", "none", "-no-reboot",
@@ -51,6 +54,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 		"-append", "console=ttyS0 "+quiet+" panic=1 softlockup_panic=1 mitigations=off nokaslr no_timer_check",
 		"-drive", "file="+g.disk+",format=raw,if=virtio,cache=unsafe",
 		"-serial", "stdio", "-serial", "file:"+g.result)...)
+
 	command.Stderr = os.Stderr
 	console, err := command.StdoutPipe()
 	if err != nil {
@@ -59,12 +63,15 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	if err := command.Start(); err != nil {
 		return 0, fmt.Errorf("start QEMU: %w", err)
 	}
+
 	watchdog := time.AfterFunc(bootTimeout, func() { _ = command.Process.Kill() })
 	defer watchdog.Stop()
+
 	booted := false
 	seen := report{chosen: chosen, log: g.log}
 	lines := bufio.NewScanner(console)
 	lines.Buffer(make([]byte, 0, 1<<16), 1<<20)
+
 	for lines.Scan() {
 		line := strings.TrimRight(lines.Text(), "\r")
 		if !booted && strings.Contains(line, suiteMark) {
@@ -73,6 +80,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 		seen.read(line)
 		g.log.printf("%s", line)
 	}
+
 	waited := command.Wait()
 	if state := command.ProcessState; state != nil {
 		g.log.printf("vm: QEMU used %.0f s of CPU time", (state.UserTime() + state.SystemTime()).Seconds())
@@ -83,10 +91,12 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	if ctx.Err() != nil {
 		return 0, fmt.Errorf("the guest did not exit within %v", *timeout)
 	}
+
 	content, err := os.ReadFile(g.result)
 	if err != nil {
 		return 0, err
 	}
+
 	_, after, found := strings.Cut(string(content), "EXIT:")
 	code, err := strconv.Atoi(strings.TrimSpace(after))
 	if !found || err != nil {
@@ -95,6 +105,7 @@ func (g guest) boot(ctx context.Context, chosen []suite) (int, error) {
 	if !seen.good() && code == 0 {
 		code = 1
 	}
+
 	return code, nil
 }
 
@@ -112,6 +123,7 @@ func (r *report) read(line string) {
 	if r.passed == nil {
 		r.passed = map[string]int{}
 	}
+
 	if name, found := strings.CutPrefix(line, suiteMark); found {
 		for _, s := range r.chosen {
 			if s.name == name {
@@ -119,13 +131,16 @@ func (r *report) read(line string) {
 			}
 		}
 	}
+
 	if strings.HasPrefix(line, "--- PASS: ") {
 		r.passed[r.current.name]++
 	}
+
 	name, found := strings.CutPrefix(strings.TrimSpace(line), "--- SKIP: ")
 	if !found {
 		return
 	}
+
 	name, _, _ = strings.Cut(name, " ")
 	test, _, _ := strings.Cut(name, "/")
 	if _, may := r.current.skips[test]; !may {
@@ -143,9 +158,11 @@ func (r *report) good() bool {
 			good = false
 		}
 	}
+
 	for _, name := range r.skipped {
 		r.log.printf("vm: skipped, which counts as failed here: %s", name)
 		good = false
 	}
+
 	return good
 }

@@ -59,11 +59,13 @@ func runInstall(ctx context.Context, k kernel) error {
 	if work := os.Getenv(workVariable); work != "" {
 		return installScenario(ctx, work, k)
 	}
+
 	work, err := os.MkdirTemp("", "colloid-vm-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(work)
+
 	if _, err := os.Stat(diskImage(work)); err != nil {
 		if err := writeDebianDisk(ctx, work, k); err != nil {
 			return fmt.Errorf("prepare the disk: %w", err)
@@ -72,6 +74,7 @@ func runInstall(ctx context.Context, k kernel) error {
 			return nil
 		}
 	}
+
 	// Everything else is loaded on demand, as on a real host.
 	k.modules = slices.DeleteFunc(k.modules, func(path string) bool {
 		return !strings.Contains(path, "virtio") && !strings.Contains(path, "fs/quota")
@@ -79,6 +82,7 @@ func runInstall(ctx context.Context, k kernel) error {
 	if err := writeInitial(work+"/initial", k); err != nil {
 		return err
 	}
+
 	child := exec.Command("/proc/self/exe", os.Args[1:]...)
 	child.Env, child.Stdout, child.Stderr = append(os.Environ(), workVariable+"="+work), os.Stdout, os.Stderr
 	child.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
@@ -86,6 +90,7 @@ func runInstall(ctx context.Context, k kernel) error {
 		return err
 	}
 	defer context.AfterFunc(ctx, func() { _ = child.Process.Signal(syscall.SIGTERM) })()
+
 	return child.Wait()
 }
 
@@ -100,6 +105,7 @@ func writeDebianDisk(ctx context.Context, work string, k kernel) error {
 		format = "rpm"
 		extraPackages = ",rpm,firewalld,netbase"
 	}
+
 	unpacked := filepath.Dir(filepath.Dir(k.image))
 	return shell(ctx, debianScript, work, unpacked, diskImage(work), k.platform.arch, format, extraPackages)
 }
@@ -133,6 +139,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 	if err := shell(ctx, "ip tuntap add tap$1 mode tap; ip link set tap$1 master lan up", n); err != nil {
 		return nil, err
 	}
+
 	p := k.platform
 	qemu := exec.CommandContext(ctx, p.qemu, "-M", p.board, "-accel", "tcg", "-cpu", p.cpu, "-m", "1024",
 		"-nodefaults", "-no-user-config", "-display", "none", "-serial", "file:"+work+"/console"+n,
@@ -142,6 +149,7 @@ func (m machine) start(ctx context.Context, work string, k kernel) (*exec.Cmd, e
 		"-drive", "file="+diskImage(work)+",format=raw,if=virtio,snapshot=on",
 		"-netdev", "tap,id=lan,script=no,downscript=no,ifname=tap"+n,
 		"-device", "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0"+n)
+
 	qemu.Env = append(os.Environ(), "LD_PRELOAD="+faketime(), fmt.Sprintf("FAKETIME=+0 x%g", 1/float64(*slowdown)))
 	qemu.Stderr = os.Stderr
 	qemu.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the scheduler shares CPUs by session
@@ -156,11 +164,13 @@ func (m machine) run(ctx context.Context, script string) (string, error) {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	fmt.Fprintf(conn, "(set -e\n%s\n) </dev/null 2>&1; echo exit $?; exit\n", script)
 	raw, _ := io.ReadAll(conn)
 	output, ok := strings.CutSuffix(string(raw), "exit 0\n")
 	if !ok {
 		return output, fmt.Errorf("node%d: %s\n%s", m, script, output)
 	}
+
 	return strings.TrimSpace(output), nil
 }

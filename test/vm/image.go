@@ -31,6 +31,7 @@ func (a *archive) entry(name string, mode int, size int64, content io.Reader) {
 	if a.err != nil {
 		return
 	}
+
 	a.inode++
 	header := fmt.Sprintf("070701%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X%08X",
 		a.inode, mode, 0, 0, 1, 0, size, 0, 0, 0, 0, len(name)+1, 0)
@@ -71,11 +72,13 @@ func (a *archive) file(name string, mode int, path string) {
 		return
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		a.err = err
 		return
 	}
+
 	a.entry(name, mode, info.Size(), file)
 }
 
@@ -86,10 +89,12 @@ func writeInitial(path string, k kernel) error {
 		return err
 	}
 	defer out.Close()
+
 	a := &archive{out: bufio.NewWriterSize(out, 1<<20)}
 	for _, name := range []string{"bin", "dev", "proc", "modules", "new"} {
 		a.directory(name)
 	}
+
 	a.file("bin/busybox", modeProgram, k.busybox)
 	a.text("bin/sh", modeLink, "busybox")
 	var load strings.Builder
@@ -98,11 +103,13 @@ func writeInitial(path string, k kernel) error {
 		a.file(name, modeFile, module)
 		fmt.Fprintf(&load, "insmod /%s || echo vm: cannot load %s\n", name, filepath.Base(module))
 	}
+
 	a.text("init", modeProgram, strings.ReplaceAll(initScript, "LOAD\n", load.String()))
 	a.entry("TRAILER!!!", 0, 0, nil)
 	if a.err == nil {
 		a.err = a.out.Flush()
 	}
+
 	return a.err
 }
 
@@ -115,28 +122,34 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	if err != nil {
 		return missing("busybox")
 	}
+
 	tool, err := exec.LookPath("mke2fs")
 	if err != nil {
 		if tool, err = exec.LookPath("/sbin/mke2fs"); err != nil {
 			return missing("mke2fs")
 		}
 	}
+
 	for _, name := range []string{"bin", "sbin", "dev", "proc", "sys", "etc", "tmp", "root", "usr/bin", "var", "run"} {
 		if err := os.MkdirAll(filepath.Join(root, name), 0o755); err != nil {
 			return err
 		}
 	}
+
 	program, err := os.ReadFile(busybox)
 	if err != nil {
 		return err
 	}
+
 	var tests strings.Builder
 	if chosen[0].counted {
 		tests.WriteString("export COLLOID_VM_COUNTED=1\n")
 	}
+
 	for _, s := range chosen {
 		fmt.Fprintf(&tests, "run %s '%s' '%s'\n", s.name, s.run, s.leave)
 	}
+
 	files := []struct {
 		name, content string
 		mode          os.FileMode
@@ -147,14 +160,17 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 		{"etc/group", "root:x:0:\nnogroup:x:65534:\n", 0o644},
 		{"etc/hosts", "127.0.0.1 localhost\n::1 localhost\n", 0o644},
 	}
+
 	for _, f := range files {
 		if err := os.WriteFile(filepath.Join(root, f.name), []byte(f.content), f.mode); err != nil {
 			return err
 		}
 	}
+
 	if err := os.Symlink("busybox", filepath.Join(root, "bin", "sh")); err != nil && !errors.Is(err, os.ErrExist) {
 		return err
 	}
+
 	make := exec.CommandContext(ctx, tool, "-q", "-F", "-t", "ext4", "-O", "quota,project,^has_journal",
 		"-E", "quotatype=prjquota,lazy_itable_init=1,root_owner=0:0", "-I", "256", "-d", root,
 		path, fmt.Sprintf("%dM", diskMiB))
@@ -162,6 +178,7 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 	if err := make.Run(); err != nil {
 		return fmt.Errorf("mke2fs: %w", err)
 	}
+
 	return nil
 }
 

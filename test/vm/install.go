@@ -72,11 +72,14 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	var exited sync.WaitGroup
 	defer exited.Wait()
 	defer stop()
+
 	ctx, cancel := context.WithTimeout(running, *timeout)
 	defer cancel()
+
 	s := &scenario{ctx: ctx, work: work, clean: map[machine]string{}}
 	s.err = errors.Join(os.WriteFile(work+"/node", nodeScript, 0o755), shell(running, `echo $PPID >"$1/pid"
 		ip link set lo up; ip link add lan up type bridge; ip address add 192.168.77.254/24 dev lan`, work))
+
 	s.boot = func(m machine) {
 		qemu, err := m.start(running, work, k)
 		if s.err = cmp.Or(s.err, err); err == nil {
@@ -84,10 +87,12 @@ func installScenario(parent context.Context, work string, k kernel) error {
 			exited.Go(func() { _ = qemu.Wait() })
 		}
 	}
+
 	s.boot(1)
 	if !singleHost() {
 		s.boot(2)
 	}
+
 	if *manual {
 		if !singleHost() {
 			s.boot(3)
@@ -97,20 +102,25 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		}
 		return s.err
 	}
+
 	for _, step := range s.steps() {
 		if !step.selected() {
 			continue
 		}
+
 		began := time.Now()
 		if step.run(); s.err != nil {
 			s.diagnose(running)
 			return fmt.Errorf("%s: %w", step.name, s.err)
 		}
+
 		fmt.Printf("vm: %s: done, %.0f s\n", step.name, time.Since(began).Seconds())
 	}
+
 	if s.failures != nil {
 		s.diagnose(running)
 	}
+
 	return s.failures
 }
 
@@ -130,13 +140,16 @@ func (s *scenario) steps() []step {
 	case *rpm:
 		return s.rpmSteps()
 	}
+
 	steps := []step{
 		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade}, {"reboot", s.reboot}, {"mask", s.mask},
 		{"join", s.join}, {"failover", s.failover},
 	}
+
 	for name := range strings.FieldsSeq("deploy power_cut shutdown_alone short_memory grow upgrade hostile_superblock") {
 		steps = append(steps, step{"sync-" + name, func() { s.syncVolumes(name) }})
 	}
+
 	return append(steps, step{"extras", s.extras}, step{"backup", s.backup},
 		step{"control", s.control}, step{"purge", s.purge})
 }
@@ -154,11 +167,13 @@ func (s step) selected() bool {
 func (s *scenario) diagnose(running context.Context) {
 	ctx, cancel := context.WithTimeout(running, time.Minute)
 	defer cancel()
+
 	for _, m := range s.machines {
 		output, _ := m.run(ctx, "journalctl -q -n 50 -u 'colloid*'; colloid status")
 		console, _ := os.ReadFile(fmt.Sprint(s.work, "/console", int(m)))
 		fmt.Printf("vm: node%d:\n%s\n%s\n", m, console[max(0, len(console)-1000):], output)
 	}
+
 	if *keep {
 		fmt.Printf("vm: %v\n", errors.Join(s.failures, s.err))
 		s.hold(running)
@@ -182,11 +197,13 @@ func (s *scenario) all(script string) string {
 	if s.err != nil {
 		return ""
 	}
+
 	outputs, errs := make([]string, len(s.machines)), make([]error, len(s.machines))
 	var group sync.WaitGroup
 	for i, m := range s.machines {
 		group.Go(func() { outputs[i], errs[i] = m.run(s.ctx, script) })
 	}
+
 	group.Wait()
 	s.err = errors.Join(errs...)
 	return strings.Join(outputs, "\n")
@@ -216,6 +233,7 @@ func (s *scenario) eventually(try func() (string, error)) string {
 			s.err = err
 		}
 	}
+
 	return ""
 }
 
@@ -234,9 +252,11 @@ func get(url string) (string, error) {
 		return "", err
 	}
 	defer response.Body.Close()
+
 	if response.StatusCode != http.StatusOK {
 		return "", errors.New(url + ": " + response.Status)
 	}
+
 	body, err := io.ReadAll(response.Body)
 	return string(body), err
 }
@@ -286,6 +306,7 @@ func (s *scenario) deploy() {
 	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "colloid apply -f - <<'EOF'\n"+site+"\nEOF") })
 	s.page = s.fetch(siteURL)
 	backends := map[string]bool{}
+
 	s.eventually(func() (string, error) {
 		page, err := get(tunnelURL)
 		if err == nil {
@@ -296,6 +317,7 @@ func (s *scenario) deploy() {
 		}
 		return "", nil
 	})
+
 	s.await("bpftool prog | grep sched_cls")
 	s.on(1, "colloid volume snapshot site")
 	s.await("colloid volumes | grep ' ok .*node., node'")
@@ -310,6 +332,7 @@ func (s *scenario) underLoad(action func(), urls ...string) {
 	var requests int
 	var failures []error
 	var slowest time.Duration
+
 	load.Go(func() {
 		for ; ctx.Err() == nil; time.Sleep(500 * time.Millisecond) {
 			requests++
@@ -320,6 +343,7 @@ func (s *scenario) underLoad(action func(), urls ...string) {
 			slowest = max(slowest, time.Since(began))
 		}
 	})
+
 	action()
 	stop()
 	load.Wait()
@@ -342,11 +366,13 @@ func (s *scenario) upgrade() {
 			}
 		}
 	}, siteURL, tunnelURL)
+
 	before := s.all(pids)
 	for _, m := range s.machines {
 		s.on(m, "systemctl restart colloid.target")
 		s.await(s.healthy())
 	}
+
 	s.same("workload PIDs after a restart", s.all(pids), before)
 	s.same("memory limit", strings.TrimSpace(s.all("cat /sys/fs/cgroup/colloid/*/memory.max | uniq")), "67108864\n67108864")
 	s.same("failed units", strings.TrimSpace(s.all("journalctl -q -u 'colloid*' | sed -n '/Failed with result/p'")), "")
@@ -363,6 +389,7 @@ func (s *scenario) reboot() {
 func (s *scenario) extras() {
 	s.on(1, "echo 'listen http :81' >>/etc/colloid/edged.policy")
 	s.await("colloid ingress | grep ' up '")
+
 	// An upgrade makes edged execute its new binary in the same process.
 	s.on(1, `pid=$(pgrep -x edged); sh /root/v2/install.sh /root/v2
 		until [ "$(readlink /proc/$pid/exe)" = /usr/lib/colloid/edged ]; do test -e /proc/$pid; sleep 1; done`)
@@ -405,6 +432,7 @@ func (s *scenario) backup() {
 func (s *scenario) control() {
 	const operator = "cd /root; export HOME=/root\n"
 	const apply = "echo 'spread audited { image localhost/box:1; command sleep 1d; replicas 0 }' | colloid apply -f -"
+
 	// Guest clocks run slow and are set at boot, so a machine that has rebooted is minutes ahead of the others.
 	s.all("date -s @" + strings.TrimSpace(s.on(1, "date +%s")))
 	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
@@ -454,6 +482,7 @@ func (s *scenario) failover() {
 			owner = m
 		}
 	}
+
 	s.on(owner, "cd /var/lib/colloid/volumed/groups/shop*/live/*; echo order-17 >index.html")
 	s.await(`grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'`)
 	s.fetch(shopURL)
@@ -465,6 +494,7 @@ func (s *scenario) failover() {
 	if s.err == nil {
 		fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds()/float64(*slowdown))
 	}
+
 	// A snapshot volume cannot know that nothing was written after its last snapshot, so it reports a possible loss.
 	survivor := owner%3 + 1
 	s.eventually(func() (string, error) { return survivor.run(s.ctx, "colloid status | grep 'a failover lost'") })
@@ -502,6 +532,7 @@ func (s *scenario) fromLaptop() {
 	if s.err == nil {
 		s.err = shell(s.ctx, `ssh-keygen -q -t ed25519 -N '' -f "$1/id"`, s.work)
 	}
+
 	key, err := os.ReadFile(s.work + "/id.pub")
 	s.err = cmp.Or(s.err, err)
 	s.all(fmt.Sprintf("install -d -m 700 /root/.ssh; echo '%s' >/root/.ssh/authorized_keys", key))

@@ -43,19 +43,23 @@ func findKernel(ctx context.Context) (kernel, error) {
 	if err != nil {
 		return kernel{}, fmt.Errorf("no cache directory: %w", err)
 	}
+
 	cache = filepath.Join(cache, "colloid-vm")
 	if *arm64 {
 		return findARM64Kernel(ctx, cache)
 	}
+
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		return kernel{}, missing("busybox")
 	}
+
 	out, err := exec.CommandContext(ctx, "apt-cache", "depends", metaPackage).Output()
 	match := packagePattern.FindSubmatch(out)
 	if err != nil || match == nil {
 		return kernel{}, cannot{fmt.Errorf("apt has no package %s with a 6.1 kernel (Debian 12 has one)", metaPackage)}
 	}
+
 	k := kernel{release: string(match[1]), busybox: busybox, platform: platformAMD64}
 	root := filepath.Join(cache, k.release)
 	k.image = filepath.Join(root, "boot", "vmlinuz-"+k.release)
@@ -64,6 +68,7 @@ func findKernel(ctx context.Context) (kernel, error) {
 			return kernel{}, err
 		}
 	}
+
 	k.modules, err = orderModules(filepath.Join(root, "lib", "modules", k.release))
 	return k, err
 }
@@ -73,16 +78,19 @@ func findARM64Kernel(ctx context.Context, cache string) (kernel, error) {
 	if _, err := exec.LookPath(platformARM64.qemu); err != nil {
 		return kernel{}, cannot{errors.New("-arm64 needs the Debian package qemu-system-arm")}
 	}
+
 	root := filepath.Join(cache, fmt.Sprintf("debian-arm64-%d", crc32.ChecksumIEEE([]byte(arm64Script))))
 	if _, err := os.Stat(root); err != nil {
 		if err := shell(ctx, arm64Script, root); err != nil {
 			return kernel{}, fmt.Errorf("unpack Debian for arm64: %w", err)
 		}
 	}
+
 	images, _ := filepath.Glob(root + "/boot/vmlinuz-*")
 	if len(images) != 1 {
 		return kernel{}, fmt.Errorf("%s has %d kernels instead of one: delete it", root, len(images))
 	}
+
 	release := strings.TrimPrefix(filepath.Base(images[0]), "vmlinuz-")
 	modules, err := orderModules(filepath.Join(root, "lib", "modules", release))
 	return kernel{release: release, image: images[0], modules: modules, busybox: root + "/bin/busybox",
@@ -94,20 +102,24 @@ func download(ctx context.Context, cache, name, root string) error {
 	if err := os.MkdirAll(cache, 0o755); err != nil {
 		return err
 	}
+
 	work, err := os.MkdirTemp(cache, "download-")
 	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(work)
+
 	get := exec.CommandContext(ctx, "apt-get", "download", name)
 	get.Dir, get.Stderr = work, os.Stderr
 	if err := get.Run(); err != nil {
 		return cannot{fmt.Errorf("apt-get download %s: %w", name, err)}
 	}
+
 	files, _ := filepath.Glob(filepath.Join(work, "*.deb"))
 	if len(files) != 1 {
 		return fmt.Errorf("apt-get download %s left %d packages", name, len(files))
 	}
+
 	unpacked := filepath.Join(work, "root")
 	unpack := exec.CommandContext(ctx, "dpkg-deb", "-x", files[0], unpacked)
 	unpack.Stderr = os.Stderr
@@ -117,6 +129,7 @@ func download(ctx context.Context, cache, name, root string) error {
 	if err := os.Rename(unpacked, root); err != nil && !os.IsExist(err) {
 		return err
 	}
+
 	return nil
 }
 
@@ -133,6 +146,7 @@ func orderModules(directory string) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var order []string
 	var add func(name string) error
 	add = func(name string) error {
@@ -140,18 +154,22 @@ func orderModules(directory string) ([]string, error) {
 		if !found || slices.Contains(order, path) {
 			return nil // built in or already listed
 		}
+
 		needed, err := dependencies(path)
 		if err != nil {
 			return err
 		}
+
 		for _, other := range needed {
 			if err := add(other); err != nil {
 				return err
 			}
 		}
+
 		order = append(order, path)
 		return nil
 	}
+
 	names := slices.Sorted(maps.Keys(files))
 	for _, wanted := range bootModules {
 		prefix, many := strings.CutSuffix(wanted, "*")
@@ -164,6 +182,7 @@ func orderModules(directory string) ([]string, error) {
 			}
 		}
 	}
+
 	return order, nil
 }
 
@@ -174,18 +193,22 @@ func dependencies(path string) ([]string, error) {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
 	defer file.Close()
+
 	section := file.Section(".modinfo")
 	if section == nil {
 		return nil, fmt.Errorf("%s has no .modinfo", path)
 	}
+
 	content, err := section.Data()
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
+
 	for field := range bytes.SplitSeq(content, []byte{0}) {
 		if list, ok := bytes.CutPrefix(field, []byte("depends=")); ok && len(list) > 0 {
 			return strings.Split(string(list), ","), nil
 		}
 	}
+
 	return nil, nil
 }

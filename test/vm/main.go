@@ -49,6 +49,7 @@ func main() {
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
+
 	code, err := run(ctx)
 	var lack cannot
 	if errors.As(err, &lack) {
@@ -59,6 +60,7 @@ func main() {
 		fmt.Fprintf(os.Stderr, "vm: %v\n", err)
 		os.Exit(1)
 	}
+
 	os.Exit(code)
 }
 
@@ -75,9 +77,11 @@ func run(ctx context.Context) (int, error) {
 			return 0, missing(tool)
 		}
 	}
+
 	if singleHost() && !*install {
 		return 0, errors.New("-arm64 and -rpm need -install")
 	}
+
 	kernel, err := findKernel(ctx)
 	if err != nil {
 		return 0, err
@@ -85,21 +89,25 @@ func run(ctx context.Context) (int, error) {
 	if *install {
 		return 0, runInstall(ctx, kernel)
 	}
+
 	chosen, err := choose()
 	if err != nil {
 		return 0, err
 	}
+
 	work, err := os.MkdirTemp("", "colloid-vm-")
 	if err != nil {
 		return 0, err
 	}
 	defer os.RemoveAll(work)
+
 	if err := os.Mkdir(filepath.Join(work, rootName), 0o755); err != nil {
 		return 0, err
 	}
 	if err := compile(ctx, filepath.Join(work, rootName), chosen); err != nil {
 		return 0, err
 	}
+
 	code := 0
 	for _, counted := range []bool{false, true} {
 		var group []suite
@@ -108,15 +116,19 @@ func run(ctx context.Context) (int, error) {
 				group = append(group, s)
 			}
 		}
+
 		if len(group) == 0 {
 			continue
 		}
+
 		one, err := runGuest(ctx, work, kernel, group)
 		if err != nil {
 			return 0, err
 		}
+
 		code = max(code, one)
 	}
+
 	return code, nil
 }
 
@@ -133,8 +145,10 @@ func runGuest(ctx context.Context, work string, kernel kernel, chosen []suite) (
 	if err := writeDisk(ctx, g.disk, filepath.Join(work, rootName), chosen); err != nil {
 		return 0, err
 	}
+
 	begin := time.Now()
 	code, err := g.boot(ctx, chosen)
+
 	// An emulated guest can hang before it starts any test, which says nothing about the tests.
 	if errors.Is(err, errNoBoot) {
 		g.log.printf("vm: %v; booting it once more", err)
@@ -143,6 +157,7 @@ func runGuest(ctx context.Context, work string, kernel kernel, chosen []suite) (
 		}
 		code, err = g.boot(ctx, chosen)
 	}
+
 	if err == nil {
 		g.log.printf("vm: kernel %s, %d suites, exit %d, %.1f s",
 			kernel.release, len(chosen), code, time.Since(begin).Seconds())
@@ -150,6 +165,7 @@ func runGuest(ctx context.Context, work string, kernel kernel, chosen []suite) (
 	if err != nil || code != 0 {
 		g.log.flush()
 	}
+
 	return code, err
 }
 

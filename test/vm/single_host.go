@@ -85,6 +85,7 @@ spread tunneled {
 	vip 192.168.77.100:8081 target=8080 path=tunnel
 }
 EOF`)
+
 	s.same("page", s.fetch(tunnelURL), "hello\n")
 	s.await("bpftool prog | grep sched_cls")
 }
@@ -137,6 +138,7 @@ func (s *scenario) upgradeRPM() {
 	s.on(1, "sh /root/v1/install.sh --controld /root/v1; "+editPolicies)
 	s.await(s.healthy())
 	policies := s.on(1, policyState)
+
 	s.underLoad(func() {
 		for _, version := range []string{"2", "1"} {
 			s.switchTo(1, version)

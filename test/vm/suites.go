@@ -58,9 +58,11 @@ func choose() ([]suite, error) {
 		if *pattern != "" {
 			s.run, s.leave = *pattern, ""
 		}
+
 		s.counted = s.counted || *counted
 		chosen = append(chosen, s)
 	}
+
 	if len(chosen) == 0 {
 		var names []string
 		for _, s := range suites {
@@ -68,6 +70,7 @@ func choose() ([]suite, error) {
 		}
 		return nil, fmt.Errorf("unknown suite %q: choose from %s", *only, strings.Join(names, ", "))
 	}
+
 	return chosen, nil
 }
 
@@ -82,11 +85,13 @@ func compile(ctx context.Context, root string, chosen []suite) error {
 		}
 		return nil
 	}
+
 	for _, name := range []string{testsName, programsName} {
 		if err := os.Mkdir(filepath.Join(root, name), 0o755); err != nil {
 			return err
 		}
 	}
+
 	const strip = "-ldflags=-s -w"
 	for _, s := range chosen {
 		path := filepath.Join(root, testsName, s.name+".test")
@@ -95,5 +100,6 @@ func compile(ctx context.Context, root string, chosen []suite) error {
 			return err
 		}
 	}
+
 	return build(append([]string{"build", strip, "-o", filepath.Join(root, programsName) + "/"}, programs...)...)
 }

@@ -76,6 +76,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 		d.Close()
 		return nil, err
 	}
+
 	p.Do(d.Tick)
 	d.workers.Go(func() {
 		for {
@@ -87,6 +88,7 @@ func Open(p *helper.Process) (*Daemon, error) {
 			}
 		}
 	})
+
 	return d, nil
 }
 
@@ -101,10 +103,12 @@ func (d *Daemon) load() (err error) {
 	if err := errors.Join(os.MkdirAll(d.directoryOf(""), 0o700), syncDirectory(d.process.Directory)); err != nil {
 		return err
 	}
+
 	entries, err := os.ReadDir(d.directoryOf(""))
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		if name := entry.Name(); workload.ValidVolumeGroup(name) {
 			d.add(name)
@@ -112,10 +116,12 @@ func (d *Daemon) load() (err error) {
 			_ = os.RemoveAll(d.directoryOf(name)) // retried at the next start
 		}
 	}
+
 	holders, err := holder.Listen(d.process.Directory)
 	if err != nil {
 		return err
 	}
+
 	context.AfterFunc(d.ctx, func() { holders.Close() })
 	go accept(holders, func(conn net.Conn) {
 		if unixsock.FromRootOrSelf(conn.(*net.UnixConn)) {
@@ -124,6 +130,7 @@ func (d *Daemon) load() (err error) {
 			conn.Close()
 		}
 	})
+
 	return nil
 }
 
@@ -183,6 +190,7 @@ func (d *Daemon) allVolumes() []*volume {
 // serveMountd handles a connection from mountd or one of its holders.
 func (d *Daemon) serveMountd(conn holder.Conn) {
 	defer conn.Close()
+
 	var report holder.Report
 	descriptors, err := conn.Receive(&report)
 	if err != nil {
@@ -192,6 +200,7 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		d.serveHolder(conn, report, descriptors[0], descriptors[1])
 		return
 	}
+
 	var link *mountdLink
 	for err == nil && report.Group == "" {
 		unixsock.Close(descriptors)
@@ -200,6 +209,7 @@ func (d *Daemon) serveMountd(conn holder.Conn) {
 		signal(d.changed)
 		descriptors, err = conn.Receive(&report)
 	}
+
 	d.mountd.CompareAndSwap(link, nil)
 	signal(d.changed)
 }
@@ -242,10 +252,12 @@ func (d *Daemon) listen() {
 	if d.listener != nil || !needed {
 		return
 	}
+
 	listener, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
 	if d.listenError = err; err != nil {
 		return
 	}
+
 	d.listener = listener
 	context.AfterFunc(d.ctx, func() { listener.Close() })
 	go d.acceptPeers(listener)
@@ -266,6 +278,7 @@ func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 	if !workload.ValidVolumeGroup(want.GetGroup()) || tooLarge || badQuota {
 		return errors.New("invalid command")
 	}
+
 	v := d.volume(want.Group)
 	if v == nil {
 		if want.Action != blockpb.Action_ACTION_CREATE && want.Action != blockpb.Action_ACTION_JOIN {
@@ -277,6 +290,7 @@ func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 		}
 		v = d.add(want.Group)
 	}
+
 	if previous := v.want.Swap(want); want.Action != previous.GetAction() && want.Action != blockpb.Action_ACTION_KEEP {
 		var refusal error
 		if want.Action == blockpb.Action_ACTION_DELETE {
@@ -284,6 +298,7 @@ func (d *Daemon) Handle(s *helper.Session, command *blockpb.Command) error {
 		}
 		s.Audit(fmt.Sprintf("volume %s: %v", want.Group, want.Action), refusal)
 	}
+
 	signal(v.wake)
 	return nil
 }
@@ -311,6 +326,7 @@ func (d *Daemon) refusal() error {
 	case len(d.allVolumes()) >= limit:
 		return fmt.Errorf("the host policy allows %d synchronous volumes", limit)
 	}
+
 	return nil
 }
 
@@ -327,6 +343,7 @@ func (d *Daemon) flush() {
 	if d.session == nil {
 		return
 	}
+
 	for _, v := range d.allVolumes() {
 		status := v.status.Load()
 		if status == nil && d.sentHost == nil {
@@ -338,8 +355,10 @@ func (d *Daemon) flush() {
 		if !d.session.Send(&blockpb.Event{Body: &blockpb.Event_Status{Status: status}}) {
 			return
 		}
+
 		d.sent[v.group] = status
 	}
+
 	host := &blockpb.Host{Software: version.String(), Key: d.key.Public().(ed25519.PublicKey), Port: uint32(d.port()),
 		Refusal: describe(d.refusal()), PolicyError: describe(d.file.Err())}
 	if link := d.mountd.Load(); link != nil && host.PolicyError == "" {
@@ -362,6 +381,7 @@ func (d *Daemon) forget(v *volume) {
 			d.session.Close() // the next session starts with a complete list
 		}
 	})
+
 	slog.Info("the replica is gone", "volume", v.group)
 }
 

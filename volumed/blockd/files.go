@@ -59,10 +59,12 @@ func (f file) control(use func(fd int) error) error {
 	if err != nil {
 		return err
 	}
+
 	var result error
 	if err := raw.Control(func(fd uintptr) { result = use(int(fd)) }); err != nil {
 		return err
 	}
+
 	return result
 }
 
@@ -74,6 +76,7 @@ func (f file) reserve(size int64) error {
 		if err := errors.Join(unix.Fstat(fd, &own), unix.Fstatfs(fd, &disk)); err != nil {
 			return err
 		}
+
 		// A failed fallocate would keep what it got, and leave the host's disk full.
 		if missing := size - own.Blocks*512; missing > 0 && missing+hostReserve > int64(disk.Bavail)*disk.Bsize {
 			return fmt.Errorf("the disk has no room for %d MiB more; free some space on this host", missing>>20)
@@ -81,6 +84,7 @@ func (f file) reserve(size int64) error {
 		if err := unix.Fallocate(fd, 0, 0, size); err != unix.EOPNOTSUPP {
 			return err
 		}
+
 		return nil
 	})
 }
@@ -126,6 +130,7 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 			return nil, err
 		}
 	}
+
 	return f, nil
 }
 
@@ -136,14 +141,17 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 		return err
 	}
 	defer os.RemoveAll(draft)
+
 	files, err := openFiles(draft, os.O_CREATE)
 	if err != nil {
 		return err
 	}
 	defer files.close()
+
 	if err := fillLog(files.log); err != nil {
 		return err
 	}
+
 	identity := store.Identity{Volume: volume, Generation: generation, Replica: newReplicaID(), LogSize: logSize,
 		ExtentSize: extentSize}
 	var state store.State
@@ -156,6 +164,7 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 	if err := syncDirectory(draft); err != nil {
 		return err
 	}
+
 	return rename(draft, directory)
 }
 
@@ -164,15 +173,18 @@ func fillLog(log file) error {
 	if err := log.reserve(logSize); err != nil {
 		return err
 	}
+
 	zeros := make([]byte, 1<<20)
 	for offset := int64(0); offset < logSize; offset += int64(len(zeros)) {
 		if err := log.Write(zeros, offset); err != nil {
 			return err
 		}
 	}
+
 	if err := log.Sync(); err != nil {
 		return err
 	}
+
 	// The writes have left large folios in the page cache, which would make each small record a large write.
 	return log.control(func(fd int) error { return unix.Fadvise(fd, 0, 0, unix.FADV_DONTNEED) })
 }
@@ -207,9 +219,11 @@ func replaceFile(path string, content []byte) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = draft.Write(content)
 	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
 		return err
 	}
+
 	return rename(draft.Name(), path)
 }

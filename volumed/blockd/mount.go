@@ -54,6 +54,7 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 	_ = unix.SetNonblock(fuseFD, true) // cannot fail for an open descriptor
 	connection := os.NewFile(uintptr(fuseFD), "fuse")
 	defer connection.Close()
+
 	memory, err := unix.Mmap(memoryFD, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	unix.Close(memoryFD)
 	if err != nil {
@@ -61,6 +62,7 @@ func (d *Daemon) serveHolder(conn holder.Conn, report holder.Report, fuseFD, mem
 		return
 	}
 	defer func() { _ = unix.Munmap(memory) }() // cannot fail for a whole mapping
+
 	// A page fault while this process is being killed would fail a request. The holder keeps the pages in memory too.
 	_ = unix.Mlock(memory)
 
@@ -88,21 +90,25 @@ func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *
 	if !m.begin() {
 		return
 	}
+
 	served := make(chan struct{})
 	go func() {
 		fuse.Serve(connection, memory, m)
 		close(served)
 	}()
+
 	go func() {
 		for order := range m.orders {
 			// An order that a stopped holder does not take is replaced by the next.
 			_ = conn.Send(order)
 		}
 	}()
+
 	for err := error(nil); err == nil; {
 		v.do(func() { m.reported(report) })
 		_, err = conn.Receive(&report)
 	}
+
 	// The holder has exited. Closing the last descriptor aborts the connection.
 	connection.Close()
 	v.do(func() { m.aborted = true })
@@ -164,6 +170,7 @@ func (v *volume) abortMount() {
 	if !m.aborted {
 		slog.Warn("aborting the mount", "volume", v.group)
 	}
+
 	m.aborted = true
 	m.closing = true
 	m.send(holder.Order{Goal: holder.Abort})
@@ -180,10 +187,12 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		}
 		return
 	}
+
 	if m.aborted || m.device.Deposed() {
 		v.abortMount()
 		return
 	}
+
 	m.closing = want != nil && !want.Mount
 	order := holder.Order{Goal: holder.Wait, Size: status.State.Size}
 	if m.device.Ready() == nil {
@@ -191,9 +200,11 @@ func (v *volume) driveMount(want *blockpb.Desired, status *replica.Status) {
 		order.Goal = v.goal(want, status)
 		order.Growing = mayGrow(want, status.State.Size) && v.reservation.err == nil
 	}
+
 	if m.closing {
 		order.Goal = holder.Unmount
 	}
+
 	m.send(order)
 }
 
@@ -213,6 +224,7 @@ func (v *volume) goal(want *blockpb.Desired, status *replica.Status) holder.Goal
 	case v.needsSpace(want, size):
 		v.grow(min(size+max(sizeFirst, size/2), store.SizeMax), status)
 	}
+
 	return holder.Mount
 }
 
@@ -255,6 +267,7 @@ func (v *volume) requestHolder() {
 	if time.Since(h.requested) < holderInterval || time.Since(h.transferred) < transferQuiet {
 		return
 	}
+
 	h.requested = time.Now()
 	// A host with a broken policy file still mounts the volumes that it knows, which clears the problem.
 	if refusal := v.daemon.mountRefusal(); refusal != nil {
@@ -278,6 +291,7 @@ func (m *mount) await(request func(*replica.Device) error) error {
 		}
 		v.changed.Wait()
 	}
+
 	return errAborted
 }
 
@@ -311,6 +325,7 @@ func (m *mount) Flush() error {
 	start := time.Now()
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
+
 	var ticket uint64
 	err := m.await(func(d *replica.Device) (err error) {
 		ticket, err = d.Flush()
@@ -319,6 +334,7 @@ func (m *mount) Flush() error {
 	if err == nil {
 		err = m.await(func(d *replica.Device) error { return d.Flushed(ticket) })
 	}
+
 	m.flushTime += (time.Since(start) - m.flushTime) / 16
 	return err
 }

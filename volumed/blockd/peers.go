@@ -65,6 +65,7 @@ func (v *volume) setPeers(peers []*blockpb.Peer) {
 			delete(v.links, id)
 		}
 	}
+
 	for _, peer := range peers {
 		if v.links[peer.Replica] != nil {
 			continue
@@ -82,21 +83,26 @@ func (v *volume) send(m *replica.Message) bool {
 	if l == nil {
 		return false
 	}
+
 	l.mutex.Lock()
 	defer l.mutex.Unlock()
+
 	start := len(l.queue)
 	if start > queueMax {
 		return false
 	}
+
 	queue, err := m.Append(append(l.queue, 0, 0, 0, 0))
 	if err != nil {
 		return false
 	}
+
 	binary.LittleEndian.PutUint32(queue[start:], uint32(len(queue)-start-4))
 	l.queue = queue
 	if !m.Deferrable() {
 		signal(l.wake)
 	}
+
 	return true
 }
 
@@ -128,6 +134,7 @@ func (l *link) run(v *volume) {
 			time.Sleep(redialDelay)
 			continue
 		}
+
 		l.transmit(conn, func() bool { return v.status.Load().GetReplica() == greeting.From })
 	}
 }
@@ -137,6 +144,7 @@ func (l *link) run(v *volume) {
 func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
 	ctx, cancel := context.WithCancel(l.ctx)
 	defer cancel()
+
 	directFailed := make(chan struct{})
 	results := make(chan *tls.Conn, 2)
 	go func() {
@@ -146,6 +154,7 @@ func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
 		}
 		results <- conn
 	}()
+
 	go func() {
 		select {
 		case <-directFailed:
@@ -154,6 +163,7 @@ func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
 		}
 		results <- l.connect(ctx, d, l.peer.Fallback)
 	}()
+
 	conn := <-results
 	if conn == nil {
 		conn = <-results
@@ -163,6 +173,7 @@ func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
 			other.NetConn().Close() // without a hello, the peer never uses it
 		}
 	}
+
 	if conn == nil {
 		return nil, errors.New("the peer is unreachable")
 	}
@@ -170,6 +181,7 @@ func (l *link) dial(d *Daemon, greeting *hello) (*tls.Conn, error) {
 		conn.Close()
 		return nil, err
 	}
+
 	return conn, nil
 }
 
@@ -179,15 +191,18 @@ func (l *link) connect(ctx context.Context, d *Daemon, text string) *tls.Conn {
 	if err != nil {
 		return nil
 	}
+
 	dialer := tls.Dialer{
 		NetDialer: &net.Dialer{Timeout: dialTimeout, Control: limitRetransmission},
 		Config:    keytls.Config(d.key, l.hasKey, protocol),
 	}
+
 	dialer.Config.DynamicRecordSizingDisabled = true
 	conn, err := dialer.DialContext(ctx, "tcp", address.String())
 	if err != nil {
 		return nil
 	}
+
 	return conn.(*tls.Conn)
 }
 
@@ -205,12 +220,14 @@ func (l *link) transmit(conn *tls.Conn, valid func() bool) {
 	socket := conn.NetConn()
 	defer socket.Close()
 	defer context.AfterFunc(l.ctx, func() { socket.Close() })()
+
 	// The peer sends nothing, so the read returns when it restarts. That keeps the next message from being lost.
 	closed := make(chan struct{})
 	go func() {
 		_, _ = conn.Read(make([]byte, 1))
 		close(closed)
 	}()
+
 	for buffer := []byte(nil); valid(); {
 		buffer = l.take(buffer)
 		if _, err := conn.Write(buffer); err != nil {
@@ -219,6 +236,7 @@ func (l *link) transmit(conn *tls.Conn, valid func() bool) {
 		if len(buffer) < cap(buffer)/4 && cap(buffer) > 1<<20 {
 			buffer = nil // a burst has ended
 		}
+
 		select {
 		case <-l.wake:
 		case <-closed:
@@ -233,15 +251,19 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 	config := keytls.Config(d.key, func(trust.Key) bool { return true }, protocol) // the hello selects the key
 	var mutex sync.Mutex
 	var pending []net.Conn
+
 	accept(listener, func(socket net.Conn) {
 		mutex.Lock()
 		defer mutex.Unlock()
+
 		if pending = append(pending, socket); len(pending) > handshakesMax {
 			pending[0].Close()
 			pending = pending[1:]
 		}
+
 		go func() {
 			defer socket.Close()
+
 			conn := tls.Server(socket, config)
 			v, l, greeting, err := d.authenticate(conn)
 			mutex.Lock()
@@ -261,14 +283,17 @@ func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hell
 	if err := binary.Read(conn, binary.LittleEndian, &greeting); err != nil {
 		return nil, nil, greeting, err
 	}
+
 	if v = d.volume(string(bytes.TrimRight(greeting.Group[:], "\x00"))); v != nil {
 		v.mutex.Lock()
 		l = v.links[greeting.From]
 		v.mutex.Unlock()
 	}
+
 	if l == nil || !l.hasKey(keytls.Peer(conn.ConnectionState())) {
 		return nil, nil, greeting, errors.New("not a replica of this volume")
 	}
+
 	return v, l, greeting, conn.SetDeadline(time.Time{})
 }
 
@@ -289,6 +314,7 @@ func (v *volume) receive(stream io.Reader, greeting hello) {
 		if err != nil {
 			return
 		}
+
 		m.From = greeting.From
 		m.To = greeting.To
 		v.do(func() {
@@ -304,13 +330,16 @@ func readMessage(stream io.Reader, buffer *[]byte) (*replica.Message, error) {
 	if _, err := io.ReadFull(stream, prefix[:]); err != nil {
 		return nil, err
 	}
+
 	length := int(binary.LittleEndian.Uint32(prefix[:]))
 	if length > frameMax {
 		return nil, errors.New("the message is too large")
 	}
+
 	*buffer = slices.Grow((*buffer)[:0], length)[:length]
 	if _, err := io.ReadFull(stream, *buffer); err != nil {
 		return nil, err
 	}
+
 	return replica.DecodeMessage(*buffer)
 }

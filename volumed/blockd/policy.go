@@ -26,12 +26,14 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 	if err != nil {
 		return policy, err
 	}
+
 	var problems syntax.Errors
 	for _, s := range statements {
 		value := ""
 		if len(s.Arguments) == 1 && !s.Block {
 			value = s.Arguments[0].Text
 		}
+
 		number, err := strconv.ParseUint(value, 10, 16)
 		switch {
 		case s.Name == "port" && err == nil && number >= 1024:
@@ -45,5 +47,6 @@ func ParsePolicy(name string, text []byte) (Policy, error) {
 				"invalid statement, expected port 1024..65535, volumes 0..%d or delete true|false", groupsMax))
 		}
 	}
+
 	return policy, problems.Err()
 }

@@ -32,20 +32,24 @@ func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *o
 		defer scratch.Close()
 		err = m.open(file{scratch}, report)
 	}
+
 	if err != nil {
 		slog.Warn("cannot open a view", "volume", v.group, "error", err)
 		refuse(conn)
 		return
 	}
 	defer v.do(m.view.Close)
+
 	served := make(chan struct{})
 	go func() {
 		fuse.Serve(connection, memory, m)
 		close(served)
 	}()
+
 	go m.renew(conn, served)
 	for conn.Skip() == nil {
 	}
+
 	connection.Close()
 	<-served
 }
@@ -60,6 +64,7 @@ func (m *viewMount) open(scratch file, report holder.Report) error {
 	if m.view == nil {
 		return errors.New("blockd has restarted, or no longer owns the volume")
 	}
+
 	return nil
 }
 
@@ -70,6 +75,7 @@ func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 			slog.Warn("a view has failed", "volume", m.volume.group, "error", err)
 			order.Goal = holder.Abort
 		}
+
 		_ = conn.Send(order) // serveView notices a broken connection
 		select {
 		case <-ticks:
@@ -83,12 +89,14 @@ func (m *viewMount) renew(conn holder.Conn, served chan struct{}) {
 func (m *viewMount) do(offset, length int64, request func() error) error {
 	m.volume.mutex.Lock()
 	defer m.volume.mutex.Unlock()
+
 	if m.volume.replica != m.replica {
 		return errors.New("the replica was closed")
 	}
 	if offset < 0 || length < 0 || offset > m.view.Size-length {
 		return replica.ErrRange
 	}
+
 	return request()
 }
 

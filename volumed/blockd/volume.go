@@ -85,6 +85,7 @@ func (v *volume) run() {
 			v.daemon.forget(v)
 			return
 		}
+
 		v.do(func() { v.step(tick) })
 		select {
 		case <-timer.C:
@@ -115,13 +116,16 @@ func (v *volume) maintainFiles() (gone bool) {
 		v.close()
 		v.fail(stopped)
 	}
+
 	if time.Now().Before(v.retry) {
 		return false
 	}
+
 	v.failure = nil
 	want := v.want.Load()
 	_, err := os.Stat(v.directory)
 	exists := !errors.Is(err, os.ErrNotExist)
+
 	switch action := want.GetAction(); {
 	case exists && v.files == nil && v.damage == nil:
 		err = v.open()
@@ -139,9 +143,11 @@ func (v *volume) maintainFiles() (gone bool) {
 	default:
 		return want != nil || v.status.Load() != nil
 	}
+
 	if err != nil {
 		v.fail(err)
 	}
+
 	return false
 }
 
@@ -150,13 +156,16 @@ func (v *volume) fail(err error) {
 	if describe(err) != v.status.Load().GetProblem() {
 		slog.Error("volume operation failed", "volume", v.group, "error", err)
 	}
+
 	if !errors.Is(err, store.ErrDamaged) {
 		v.failure = err
 		v.retry = time.Now().Add(retryDelay)
 		return
 	}
+
 	v.damage = err
 	v.do(v.abortMount)
+
 	// Without the marker, the next process opens the replica again, and rewrites whatever had not been synced.
 	_ = replaceFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)))
 }
@@ -166,26 +175,31 @@ func (v *volume) open() error {
 		v.damage = errors.New(string(reason))
 		return nil
 	}
+
 	files, err := openFiles(v.directory, 0)
 	if err != nil {
 		return err
 	}
+
 	v.files = files
 	if info, err := files.log.Stat(); err == nil && info.Size() != logSize {
 		v.close()
 		return fmt.Errorf("%w: its log has %d bytes instead of %d", store.ErrDamaged, info.Size(), logSize)
 	}
+
 	if v.saved == nil {
 		v.saved = &blockpb.Desired{}
 		raw, _ := os.ReadFile(filepath.Join(v.directory, filePeers))
 		_ = proto.Unmarshal(raw, v.saved) // without it, the replica waits for meshd
 	}
+
 	v.do(func() {
 		var r *replica.Replica
 		r, err = replica.Open(replica.Config{Files: files.store(), Now: now, Send: v.send, Background: v.inBackground})
 		if err != nil {
 			return
 		}
+
 		v.replica = r
 		v.identity = r.Status().Identity
 		v.reservation = reservation{}
@@ -197,6 +211,7 @@ func (v *volume) open() error {
 	if err != nil {
 		v.close()
 	}
+
 	return err
 }
 
@@ -223,6 +238,7 @@ func (v *volume) close() {
 		v.files.close()
 		v.files = nil
 	}
+
 	// A sync can fail after the replica has stopped for another reason, and the kernel reports that only once.
 	if err := v.syncFailure; err != nil {
 		v.syncFailure = nil
@@ -251,6 +267,7 @@ func (v *volume) obey(want *blockpb.Desired) error {
 	case v.isCurrent(want) && v.damage == nil:
 		return v.savePeers(want.Peers)
 	}
+
 	return nil
 }
 
@@ -284,6 +301,7 @@ func (v *volume) recover(want *blockpb.Desired) error {
 		return err
 	}
 	defer files.close()
+
 	slog.Warn("recovering the volume from this replica alone", "volume", v.group)
 	v.want.CompareAndSwap(want, nil) // if this fails, the replica must open as it was
 	return replica.Recover(files.store(), store.Member{Replica: newReplicaID(), Cell: want.Cell, Voter: true}, want.Generation)
@@ -293,6 +311,7 @@ func (v *volume) savePeers(peers []*blockpb.Peer) error {
 	if slices.EqualFunc(peers, v.saved.Peers, func(a, b *blockpb.Peer) bool { return proto.Equal(a, b) }) {
 		return nil
 	}
+
 	v.do(func() { v.setPeers(peers) })
 	saved := &blockpb.Desired{Peers: peers}
 	raw, err := proto.Marshal(saved)
@@ -302,6 +321,7 @@ func (v *volume) savePeers(peers []*blockpb.Peer) error {
 	if err != nil {
 		return fmt.Errorf("save the peers: %w", err)
 	}
+
 	v.saved = saved
 	return nil
 }
@@ -317,11 +337,13 @@ func (v *volume) step(tick bool) {
 		if tick {
 			v.tick(want)
 		}
+
 		v.driveScrub(want)
 		status = r.Status()
 		v.reserve(status.State.Size)
 		v.driveMount(want, &status)
 	}
+
 	v.publish(&status)
 }
 
@@ -330,6 +352,7 @@ func (v *volume) tick(want *blockpb.Desired) {
 	for _, m := range want.GetMembers() {
 		members = append(members, store.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter})
 	}
+
 	v.replica.SetMembers(members)
 	v.replica.Tick()
 	if want.GetCampaign() {
@@ -352,6 +375,7 @@ func (v *volume) publish(s *replica.Status) {
 		// The problems of a mount say nothing about closed files, and meshd would take them for the reason of the closing.
 		status.Problem = describe(cmp.Or(v.damage, v.failure))
 	}
+
 	if s.Leading {
 		status.Committed = s.State.Index
 	}
@@ -362,10 +386,12 @@ func (v *volume) publish(s *replica.Status) {
 	if s.Stalled && status.Problem == "" {
 		status.Problem = "its disk does not finish writing"
 	}
+
 	if !s.HasLeader {
 		status.LastTerm = s.LastTerm
 		status.LastIndex = s.LastIndex
 	}
+
 	for i, m := range s.State.Members {
 		member := &blockpb.Member{Replica: m.Replica, Cell: m.Cell, Voter: m.Voter}
 		if s.Leading {
@@ -375,6 +401,7 @@ func (v *volume) publish(s *replica.Status) {
 		}
 		status.Members = append(status.Members, member)
 	}
+
 	if m := v.mount; m != nil {
 		status.Attached = true
 		status.Serving = m.report.Mounted && !m.closing && s.Lease > now()
@@ -382,6 +409,7 @@ func (v *volume) publish(s *replica.Status) {
 		status.Used = m.report.Used
 		status.FlushMicroseconds = m.flushTime.Microseconds()
 	}
+
 	if !proto.Equal(status, v.status.Swap(status)) {
 		signal(v.daemon.changed)
 	}
@@ -402,6 +430,7 @@ func (v *volume) reserve(size int64) bool {
 	if size <= r.size || r.running || time.Now().Before(r.retry) {
 		return size <= r.size
 	}
+
 	r.running = true
 	files := v.files
 	v.inBackground(func() error { return files.reserve(size) }, func(err error) {
@@ -413,5 +442,6 @@ func (v *volume) reserve(size int64) bool {
 		}
 		signal(v.wake)
 	})
+
 	return false
 }

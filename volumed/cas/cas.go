@@ -70,10 +70,12 @@ func Open(directory string) (*Store, error) {
 	if err := os.MkdirAll(s.incoming(""), 0o700); err != nil {
 		return nil, err
 	}
+
 	entries, err := os.ReadDir(s.incoming(""))
 	for _, entry := range entries {
 		err = errors.Join(err, os.Remove(s.incoming(entry.Name())))
 	}
+
 	return s, err
 }
 
@@ -94,6 +96,7 @@ func (s *Store) Put(data []byte) (Hash, error) {
 	if len(data) == 0 || len(data) > ChunkMax {
 		return Hash{}, fmt.Errorf("invalid chunk size %d", len(data))
 	}
+
 	h := Sum(data)
 	if s.pending[h] || s.Has(h) {
 		return h, nil
@@ -101,6 +104,7 @@ func (s *Store) Put(data []byte) (Hash, error) {
 	if err := disk.CheckSpace(s.directory, int64(len(data)), s.Reserve); err != nil {
 		return h, err
 	}
+
 	disk.Step()
 	if err := os.WriteFile(s.incoming(h.String()), data, 0o600); err != nil {
 		os.Remove(s.incoming(h.String()))
@@ -109,6 +113,7 @@ func (s *Store) Put(data []byte) (Hash, error) {
 	if s.pending[h] = true; len(s.pending) >= pendingMax {
 		return h, s.Flush()
 	}
+
 	return h, nil
 }
 
@@ -123,13 +128,16 @@ func (s *Store) Flush() error {
 		}
 		clear(s.pending)
 	}()
+
 	var files []string
 	for h := range s.pending {
 		files = append(files, s.incoming(h.String()))
 	}
+
 	if err := s.sync(files); err != nil {
 		return err
 	}
+
 	var seen [Buckets]bool
 	directories := []string{s.directory}
 	for h := range s.pending {
@@ -139,12 +147,15 @@ func (s *Store) Flush() error {
 				return err
 			}
 		}
+
 		disk.Step()
 		if err := unix.Rename(s.incoming(h.String()), s.Path(h)); err != nil {
 			return fmt.Errorf("store chunk: %w", err)
 		}
+
 		delete(s.pending, h)
 	}
+
 	return s.sync(directories)
 }
 
@@ -163,18 +174,22 @@ func (s *Store) Get(h Hash, buffer *Buffer) ([]byte, error) {
 	file, err := os.Open(s.Path(h))
 	if err == nil {
 		defer file.Close()
+
 		n, err := io.ReadFull(file, buffer[:])
 		if Sum(buffer[:n]) == h {
 			return buffer[:n], nil
 		}
+
 		reachedEnd := err == nil || err == io.EOF || err == io.ErrUnexpectedEOF
 		if !reachedEnd && !errors.Is(err, unix.EIO) { // an unreadable chunk counts as corrupt
 			return nil, err
 		}
+
 		s.quarantine(h)
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
+
 	s.Faults.Add(1)
 	return nil, fmt.Errorf("%w %.12s", ErrMissing, h)
 }
@@ -194,12 +209,14 @@ func (s *Store) Bucket(n byte) ([]byte, error) {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
+
 	var hashes []byte
 	for _, entry := range entries {
 		if h, err := hex.DecodeString(entry.Name()); err == nil && len(h) == HashSize {
 			hashes = append(hashes, h...)
 		}
 	}
+
 	return hashes, err
 }
 
@@ -214,6 +231,7 @@ func (s *Store) Roots() ([]byte, error) {
 		root := Sum(hashes)
 		roots = append(roots, root[:]...)
 	}
+
 	return roots, nil
 }
 
@@ -228,6 +246,7 @@ func (s *Store) Each(visit func(Hash) error) error {
 			return err
 		}
 	}
+
 	return nil
 }
 

@@ -44,6 +44,7 @@ func SyncAll(paths []string) error {
 			}
 		})
 	}
+
 	syncs.Wait()
 	return cmp.Or(failures...)
 }
@@ -60,9 +61,11 @@ func flush(path string, call func(int) error) error {
 		return err
 	}
 	defer file.Close()
+
 	if err := call(int(file.Fd())); err != nil {
 		return &fs.PathError{Op: "sync", Path: path, Err: err}
 	}
+
 	return nil
 }
 
@@ -70,12 +73,14 @@ func flush(path string, call func(int) error) error {
 func WriteFile(path string, data []byte) error {
 	temporary := path + ".new"
 	defer os.Remove(temporary)
+
 	if err := os.WriteFile(temporary, data, 0o600); err != nil {
 		return err
 	}
 	if err := Sync(temporary); err != nil {
 		return err
 	}
+
 	return Rename(temporary, path, 0)
 }
 
@@ -94,12 +99,14 @@ func RemoveAll(path string) error {
 	if err := os.RemoveAll(path); !errors.Is(err, fs.ErrPermission) {
 		return err
 	}
+
 	_ = filepath.WalkDir(path, func(path string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.IsDir() {
 			_ = os.Chmod(path, 0o700) // RemoveAll reports what is still in the way
 		}
 		return nil
 	})
+
 	return os.RemoveAll(path)
 }
 
@@ -116,10 +123,12 @@ func WriteRecord(path string, value []byte) error {
 	if len(value) > RecordMax {
 		return fmt.Errorf("write %s: the record has %d bytes, the limit is %d", path, len(value), RecordMax)
 	}
+
 	slot := make([]byte, slotSize)
 	binary.BigEndian.PutUint16(slot[4:], uint16(len(value)))
 	copy(slot[slotHeader:], value)
 	binary.BigEndian.PutUint32(slot, crc32.ChecksumIEEE(slot[4:]))
+
 	file, err := os.OpenFile(path, os.O_WRONLY|unix.O_DSYNC, 0)
 	if errors.Is(err, fs.ErrNotExist) {
 		return WriteFile(path, bytes.Repeat(slot, 2))
@@ -127,6 +136,7 @@ func WriteRecord(path string, value []byte) error {
 		return err
 	}
 	defer file.Close()
+
 	// Readers prefer the first copy. Writing it last means that the second is never the older one.
 	for _, offset := range []int64{slotSize, 0} {
 		Step()
@@ -134,6 +144,7 @@ func WriteRecord(path string, value []byte) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -145,12 +156,14 @@ func ReadRecord(path string) ([]byte, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	for ; len(data) >= slotSize; data = data[slotSize:] {
 		size := int(binary.BigEndian.Uint16(data[4:]))
 		if size <= RecordMax && binary.BigEndian.Uint32(data) == crc32.ChecksumIEEE(data[4:slotSize]) {
 			return data[slotHeader:][:size], nil
 		}
 	}
+
 	return nil, fmt.Errorf("read %s: both copies of the record are corrupt", path)
 }
 
@@ -164,6 +177,7 @@ func CheckSpace(path string, size, reserve int64) error {
 	if err := unix.Statfs(path, &stat); err != nil {
 		return &fs.PathError{Op: "statfs", Path: path, Err: err}
 	}
+
 	total, free := int64(stat.Blocks)*stat.Bsize, int64(stat.Bavail)*stat.Bsize
 	if reserve < 0 {
 		reserve = min(total/20+256<<20, total/10)
@@ -171,5 +185,6 @@ func CheckSpace(path string, size, reserve int64) error {
 	if total > 0 && free-reserve < size {
 		return fmt.Errorf("%w (%d MiB must stay free)", ErrFull, reserve>>20)
 	}
+
 	return nil
 }

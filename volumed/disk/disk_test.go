@@ -20,6 +20,7 @@ func TestSyncAllFlushesFilesTogether(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	defer func() { fsync = unix.Fsync }()
+
 	fsync = func(int) error {
 		waiting.Done()
 		select {

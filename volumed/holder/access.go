@@ -27,6 +27,7 @@ func (c Conn) Access(request Request) (*os.File, error) {
 	if err := c.Send(request); err != nil {
 		return nil, err
 	}
+
 	descriptors, err := c.Receive(&grant)
 	if err != nil {
 		return nil, fmt.Errorf("the volume was unmounted: %w", err)
@@ -34,9 +35,11 @@ func (c Conn) Access(request Request) (*os.File, error) {
 	if len(descriptors) == 1 {
 		return os.NewFile(uintptr(descriptors[0]), "volume"), nil
 	}
+
 	for _, fd := range descriptors {
 		unix.Close(fd)
 	}
+
 	return nil, errors.New(grant.Problem)
 }
 

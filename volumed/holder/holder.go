@@ -95,6 +95,7 @@ func Listen(directory string) (listener *net.UnixListener, err error) {
 		listener.SetUnlinkOnClose(false)
 		return os.Chmod(address.Name, 0o600)
 	})
+
 	return listener, err
 }
 
@@ -113,10 +114,12 @@ func (c Conn) Send(message any, descriptors ...int) error {
 	if err != nil {
 		return err
 	}
+
 	var rights []byte
 	if len(descriptors) > 0 {
 		rights = unix.UnixRights(descriptors...)
 	}
+
 	_ = c.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write reports a closed socket
 	_, _, err = c.WriteMsgUnix(text, rights, nil)
 	return err
@@ -130,11 +133,13 @@ func (c Conn) Receive(message any) (descriptors []int, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	descriptors, err = unixsock.Descriptors(control[:controlLength])
 	if err = errors.Join(err, json.Unmarshal(text[:n], message)); err != nil {
 		unixsock.Close(descriptors)
 		return nil, err
 	}
+
 	return descriptors, nil
 }
 

@@ -27,6 +27,7 @@ func FinishReplacement(path string) error {
 		return err
 	}
 	defer root.Close()
+
 	if _, err := root.Lstat(ReadyDirectory); err == nil {
 		if err := moveVolumes(root, ".", ReadyDirectory+"/"+OldDirectory); err != nil {
 			return err
@@ -35,6 +36,7 @@ func FinishReplacement(path string) error {
 			return err
 		}
 	}
+
 	if _, err := root.Lstat(movingDirectory); err == nil {
 		if err := moveVolumes(root, movingDirectory, "."); err != nil {
 			return err
@@ -43,6 +45,7 @@ func FinishReplacement(path string) error {
 			return err
 		}
 	}
+
 	_ = root.RemoveAll(DraftDirectory) // it only takes space, and the next replacement tries again
 	return nil
 }
@@ -52,6 +55,7 @@ func moveVolumes(root *os.Root, from, to string) error {
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		name := entry.Name()
 		if strings.HasPrefix(name, ".") || name == "lost+found" {
@@ -61,5 +65,6 @@ func moveVolumes(root *os.Root, from, to string) error {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -23,9 +23,11 @@ func TestAnInterruptedReplacementLeavesNoMixture(t *testing.T) {
 		for name := range strings.FieldsSeq(files) {
 			tree[name] = &fstest.MapFile{}
 		}
+
 		if err := os.CopyFS(root, tree); err != nil {
 			t.Fatal(err)
 		}
+
 		err := FinishReplacement(root)
 		got, _ := fs.Glob(os.DirFS(root), "*/*")
 		if err != nil || !slices.Equal(got, strings.Fields(want)) {

@@ -46,25 +46,31 @@ func (a *access) fromVolumed(conn holder.Conn) bool {
 	if peer.UID == 0 {
 		return true
 	}
+
 	return unix.Stat(filepath.Join(a.blockd, "../volumed"), &volumed) == nil && peer.UID == volumed.Uid
 }
 
 func (a *access) serve(conn holder.Conn) {
 	defer conn.Close()
+
 	if !a.fromVolumed(conn) {
 		return
 	}
+
 	var request holder.Request
 	if descriptors, err := conn.Receive(&request); err != nil || len(descriptors) > 0 {
 		return
 	}
+
 	closed := make(chan struct{})
 	go func() {
 		_ = conn.Skip()
 		close(closed)
 	}()
+
 	a.busy.Lock()
 	defer a.busy.Unlock()
+
 	provide := a.provideView
 	if request.Stop {
 		provide = a.provideVolume
@@ -80,11 +86,13 @@ func grant(conn holder.Conn, directory string, closed chan struct{}) error {
 	if err != nil {
 		return err
 	}
+
 	err = conn.Send(holder.Grant{}, root)
 	unix.Close(root)
 	if err == nil {
 		<-closed
 	}
+
 	return err
 }
 
@@ -93,6 +101,7 @@ func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 		return errors.New("the volume is being mounted or unmounted; try again")
 	}
 	defer a.users.unreserve()
+
 	for a.users.count() > 0 {
 		select {
 		case <-closed:
@@ -100,11 +109,14 @@ func (a *access) provideVolume(conn holder.Conn, closed chan struct{}) error {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+
 	err := grant(conn, a.directory, closed)
+
 	// volumed may have died in the middle of a restore. The workloads must not start on a mixture.
 	for self("finish", a.directory, "").Run() != nil {
 		time.Sleep(time.Second)
 	}
+
 	return err
 }
 
@@ -114,25 +126,31 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
 		return err
 	}
+
 	// The view shows the device, which lacks the writes that are only in the page cache.
 	if output, err := self("sync", a.directory, "").CombinedOutput(); err != nil {
 		return errors.New("sync the volume: " + strings.TrimSpace(string(output)))
 	}
+
 	command := self("hold", directory, a.blockd)
 	var complaint bytes.Buffer
 	command.Stderr = &complaint
 	input, inputErr := command.StdinPipe()
+
 	output, outputErr := command.StdoutPipe()
 	if err := cmp.Or(inputErr, outputErr, command.Start()); err != nil {
 		return err
 	}
+
 	_, err := bufio.NewReader(output).ReadString('\n')
 	if err == nil {
 		err = grant(conn, directory, closed)
 	}
+
 	input.Close()
 	if command.Wait() != nil && err == io.EOF {
 		return errors.New("mount a copy of the volume: " + strings.TrimSpace(complaint.String()))
 	}
+
 	return err
 }

@@ -63,16 +63,19 @@ func attachLoop() (*os.File, error) {
 	if _, err := refreshSize(); err != nil {
 		return nil, err
 	}
+
 	backing, err := unix.Open(fmt.Sprint("/proc/self/fd/", stepMountFD), unix.O_RDWR|unix.O_DIRECT|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open the device: %w", err)
 	}
 	defer unix.Close(backing)
+
 	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
 	defer control.Close()
+
 	// Databases use O_DIRECT with 512-byte sectors.
 	config := unix.LoopConfig{Fd: uint32(backing), Size: 512}
 	config.Info.Flags = unix.LO_FLAGS_DIRECT_IO | unix.LO_FLAGS_AUTOCLEAR
@@ -81,6 +84,7 @@ func attachLoop() (*os.File, error) {
 		if err != nil {
 			return nil, fmt.Errorf("find a free loop device: %w", err)
 		}
+
 		loop, err := os.OpenFile(fmt.Sprint("/dev/loop", number), os.O_RDWR, 0)
 		if err != nil {
 			return nil, err
@@ -88,11 +92,13 @@ func attachLoop() (*os.File, error) {
 		if err = unix.IoctlLoopConfigure(int(loop.Fd()), &config); err == nil {
 			return loop, nil
 		}
+
 		loop.Close()
 		if err != unix.EBUSY { // another process took it first
 			return nil, fmt.Errorf("attach %s: %w", loop.Name(), err)
 		}
 	}
+
 	return nil, errors.New("other processes keep taking the free loop devices")
 }
 
@@ -101,16 +107,19 @@ func stepFormat(_, _ string) error {
 	if err != nil {
 		return err
 	}
+
 	loop, err := attachLoop()
 	if err != nil {
 		return err
 	}
 	defer loop.Close()
+
 	output, err := exec.Command(mkfs, "-q", "-F", "-T", "default", "-b", fmt.Sprint(blockSize), "-I", "256", "-m", "0",
 		"-e", "remount-ro", "-O", features, "-E", "nodiscard", loop.Name()).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("mkfs.ext4: %w: %s", err, bytes.TrimSpace(output))
 	}
+
 	return loop.Sync()
 }
 
@@ -120,6 +129,7 @@ func parseSuperblock(block []byte) (size int64, err error) {
 	if len(block) != superblockSize || binary.LittleEndian.Uint16(block[0x38:]) != unix.EXT4_SUPER_MAGIC {
 		return 0, errors.New("the device holds no ext4 file system")
 	}
+
 	field := func(offset int) uint32 { return binary.LittleEndian.Uint32(block[offset:]) }
 	const journalInode, errorsPanic = 8, 3
 	unexpected := field(0x5c)&^allowedCompatible | field(0x60)&^allowedIncompat | field(0x64)&^allowedReadOnly
@@ -135,6 +145,7 @@ func parseSuperblock(block []byte) (size int64, err error) {
 	case field(0x150) != 0:
 		return 0, errors.New("refused: it is larger than any volume")
 	}
+
 	return int64(field(0x4)) * blockSize, nil
 }
 
@@ -144,20 +155,25 @@ func stepMount(directory, _ string) error {
 		return err
 	}
 	defer loop.Close()
+
 	block := make([]byte, superblockSize)
 	if _, err := loop.ReadAt(block, superblockOffset); err != nil {
 		return err
 	}
+
 	size, err := parseSuperblock(block)
 	if err != nil {
 		return err
 	}
+
 	target := mountPoint(directory)
 	_ = unix.Unmount(target, unix.MNT_DETACH) // left by a holder that was killed
+
 	// The option overrides the superblock, which replaying the journal can still change.
 	if err := unix.Mount(loop.Name(), target, "ext4", unix.MS_NODEV|unix.MS_NOSUID, "errors=remount-ro"); err != nil {
 		return err
 	}
+
 	// The cell that mounted it last may have opened the root to a group that means something else here.
 	if err := errors.Join(os.Chown(target, 0, 0), os.Chmod(target, 0o700)); err != nil {
 		return err
@@ -165,6 +181,7 @@ func stepMount(directory, _ string) error {
 	if err := stepFinish(directory, ""); err != nil {
 		return err
 	}
+
 	_, err = fmt.Println(loop.Name(), size)
 	return err
 }
@@ -181,23 +198,28 @@ func stepGrow(directory, device string) error {
 	if _, err := refreshSize(); err != nil {
 		return err
 	}
+
 	root, err := os.Open(mountPoint(directory))
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	loop, err := os.Open(device)
 	if err != nil {
 		return err
 	}
 	defer loop.Close()
+
 	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {
 		return fmt.Errorf("resize %s: %w", device, err)
 	}
+
 	size, err := loop.Seek(0, io.SeekEnd)
 	if err != nil {
 		return err
 	}
+
 	const resize = 0x40086610 // EXT4_IOC_RESIZE_FS
 	blocks := uint64(size / blockSize)
 	switch _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), resize, uintptr(unsafe.Pointer(&blocks))); errno {
@@ -207,6 +229,7 @@ func stepGrow(directory, device string) error {
 	default:
 		return errno
 	}
+
 	_, err = fmt.Println(device, size)
 	return err
 }

@@ -84,17 +84,21 @@ func hold(directory, blockd string) error {
 		return err
 	}
 	defer lock.Close()
+
 	if unix.FcntlFlock(lock.Fd(), unix.F_SETLK, &unix.Flock_t{Type: unix.F_WRLCK}) != nil {
 		return nil // blockd asked twice
 	}
+
 	k := &keeper{directory: directory, lease: time.Now(), results: make(chan stepResult, 1)}
 	k.trimmer = newTrimmer(directory)
 	var random [8]byte
 	rand.Read(random[:])
+
 	k.report = holder.Report{Group: filepath.Base(directory), Mount: binary.NativeEndian.Uint64(random[:]) | 1}
 	if k.fuse, err = openFUSE(); err != nil {
 		return err
 	}
+
 	k.users = newUsers(k.report.Mount)
 	terminate := make(chan os.Signal, 1)
 	signal.Notify(terminate, unix.SIGTERM)
@@ -113,15 +117,18 @@ func hold(directory, blockd string) error {
 	if k.running != "" {
 		<-k.results // it could still mount the dead device
 	}
+
 	_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // not mounted after a clean unmount
 	if err == errUnmounted {
 		return nil
 	}
+
 	if k.order.Goal != holder.Abort {
 		k.report.Problem = holder.Describe(err)
 		k.report.Mounted = false
 		k.send()
 	}
+
 	return err
 }
 
@@ -150,6 +157,7 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		if k.isGrowing() {
 			measureAgain = time.After(measureInterval(k.report.Available))
 		}
+
 		select {
 		case <-measureAgain:
 		case k.conn = <-connections:
@@ -165,12 +173,14 @@ func (k *keeper) run(blockd string, terminate chan os.Signal) error {
 		case <-k.users.changed:
 		case <-ticks:
 		}
+
 		if err == nil {
 			err = k.checkAbort()
 		}
 		if err != nil {
 			return err
 		}
+
 		k.users.update(k.order.Lease, k.report.Mounted && !k.closing)
 		k.report.Reserved = k.users.isReserved()
 		k.measure()
@@ -211,6 +221,7 @@ func (k *keeper) checkAbort() error {
 	case stalled > quorumTimeout || (k.closing && stalled > unmountTimeout):
 		return errors.New("aborted the mount, because a majority of the replicas did not answer")
 	}
+
 	return nil
 }
 
@@ -257,10 +268,12 @@ func (k *keeper) startStep() {
 	default:
 		return
 	}
+
 	command := self(k.running, k.directory, argument)
 	command.ExtraFiles = []*os.File{k.fuse.mount}
 	var complaint bytes.Buffer
 	command.Stderr = &complaint
+
 	go func() {
 		output, err := command.Output()
 		if text := strings.TrimSpace(complaint.String()); err != nil && text != "" {
@@ -277,6 +290,7 @@ func (k *keeper) finishStep(result stepResult) error {
 	if result.err != nil {
 		result.err = fmt.Errorf("%s the file system: %w", step, result.err)
 	}
+
 	switch {
 	case step == "trim":
 		if k.trimmer.advance(k.report.Size); result.err != nil {
@@ -300,6 +314,7 @@ func (k *keeper) finishStep(result stepResult) error {
 		_, err := fmt.Sscan(result.output, &k.loop, &k.report.Size)
 		return err
 	}
+
 	return nil
 }
 
@@ -316,23 +331,28 @@ func openFUSE() (_ *fuseConnection, err error) {
 	if f.device, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0); err != nil {
 		return nil, fmt.Errorf("open /dev/fuse: %w", err)
 	}
+
 	mount, err := mountDetached("fuse", "fd", fmt.Sprint(f.device), "rootmode", "100000", "user_id", "0", "group_id", "0")
 	if err != nil {
 		return nil, err
 	}
+
 	f.mount = os.NewFile(uintptr(mount), "fuse")
 	var status unix.Statx_t
 	if err := unix.Statx(mount, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &status); err != nil {
 		return nil, fmt.Errorf("identify the FUSE connection: %w", err)
 	}
+
 	connections, err := mountDetached("fusectl")
 	if err != nil {
 		return nil, err
 	}
 	defer unix.Close(connections)
+
 	if f.control, err = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d/%d/abort", connections, status.Dev_minor), os.O_WRONLY, 0); err != nil {
 		return nil, err
 	}
+
 	f.memory, err = sharedMemory()
 	return f, err
 }
@@ -349,15 +369,18 @@ func mountDetached(kind string, options ...string) (int, error) {
 		return -1, fmt.Errorf("mount %s: %w", kind, err)
 	}
 	defer unix.Close(context)
+
 	for i := 0; i < len(options) && err == nil; i += 2 {
 		err = unix.FsconfigSetString(context, options[i], options[i+1])
 	}
+
 	if err == nil {
 		err = unix.FsconfigCreate(context)
 	}
 	if err != nil {
 		return -1, fmt.Errorf("mount %s: %w", kind, err)
 	}
+
 	return unix.Fsmount(context, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
@@ -374,6 +397,7 @@ func sharedMemory() (int, error) {
 	if _, err := unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_SEAL); err != nil {
 		return -1, fmt.Errorf("seal shared memory: %w", err)
 	}
+
 	memory, err := unix.Mmap(fd, 0, holder.MemorySize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED|unix.MAP_POPULATE)
 	if err == nil {
 		err = unix.Mlock(memory)
@@ -381,5 +405,6 @@ func sharedMemory() (int, error) {
 	if err != nil {
 		return -1, fmt.Errorf("lock %d KiB of memory: %w; raise RLIMIT_MEMLOCK", holder.MemorySize>>10, err)
 	}
+
 	return fd, nil
 }

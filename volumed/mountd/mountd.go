@@ -46,6 +46,7 @@ func ParsePolicy(name string, text []byte) (policy Policy, err error) {
 	if err != nil {
 		return policy, err
 	}
+
 	var problems syntax.Errors
 	for _, s := range statements {
 		value := ""
@@ -57,6 +58,7 @@ func ParsePolicy(name string, text []byte) (policy Policy, err error) {
 		}
 		policy.Allow = value == "true"
 	}
+
 	return policy, problems.Err()
 }
 
@@ -71,14 +73,17 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 	d := &daemon{process: p, file: policyfile.Open(p.Policy, ParsePolicy)}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	connections := make(chan holder.Conn)
 	orders := make(chan holder.Order)
 	go follow(ctx, d.blockd(), connections, orders)
 	var conn holder.Conn
+
 	for ticks := time.Tick(time.Second); ; {
 		if holders := d.sweep(); len(holders) == 0 && !d.file.Policy().Allow && d.file.Err() == nil {
 			return nil
 		}
+
 		select {
 		case conn = <-connections:
 		case order := <-orders:
@@ -92,6 +97,7 @@ func Run(ctx context.Context, p *helper.Process, release <-chan os.Signal) error
 		case <-ctx.Done():
 			return nil
 		}
+
 		if conn.UnixConn != nil {
 			// follow notices a broken connection.
 			_ = conn.Send(holder.Report{Problem: holder.Describe(d.refusal()), PolicyError: holder.Describe(d.file.Err())})
@@ -110,6 +116,7 @@ func follow(ctx context.Context, blockd string, connections chan<- holder.Conn, 
 			delay = min(delay+time.Millisecond, time.Second)
 			continue
 		}
+
 		delay = redialDelay
 		connections <- conn
 		for {
@@ -118,11 +125,14 @@ func follow(ctx context.Context, blockd string, connections chan<- holder.Conn, 
 			for _, fd := range descriptors {
 				unix.Close(fd)
 			}
+
 			if err != nil {
 				break
 			}
+
 			orders <- order
 		}
+
 		connections <- holder.Conn{}
 		conn.Close()
 	}
@@ -136,11 +146,13 @@ func (d *daemon) refusal() error {
 	case !d.file.Policy().Allow:
 		return fmt.Errorf("%s does not say `sync_volumes true`", d.process.Policy.Path)
 	}
+
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
 		if _, err := os.Stat(device); err != nil {
 			return fmt.Errorf("%s is missing; load the kernel modules fuse and loop", device)
 		}
 	}
+
 	_, err := findMkfs()
 	return err
 }
@@ -151,6 +163,7 @@ func (d *daemon) start(group string) {
 	if !workload.ValidVolumeGroup(group) || holderOf(directory) != 0 {
 		return
 	}
+
 	time.Sleep(d.process.Audit.Delay())
 	refusal := d.refusal()
 	if _, err := os.Stat(directory); err == nil && d.file.Policy().Allow {
@@ -158,11 +171,13 @@ func (d *daemon) start(group string) {
 	} else if known, _ := os.ReadDir(filepath.Dir(directory)); len(known) >= groupsMax {
 		refusal = fmt.Errorf("%s has too many entries", filepath.Dir(directory))
 	}
+
 	action := "mount volume " + group
 	if refusal != nil {
 		d.process.Audit.Denied(audit.Source{}, action, refusal.Error())
 		return
 	}
+
 	d.process.Audit.Record(audit.Source{}, action, "allowed")
 	if err := d.spawn(directory); err != nil {
 		slog.Error("cannot start a holder", "volume", group, "error", err)
@@ -175,22 +190,26 @@ func (d *daemon) spawn(directory string) error {
 		os.MkdirAll(mountPoint(directory), 0o700)); err != nil {
 		return err
 	}
+
 	output, err := os.OpenFile(filepath.Join(directory, "holder.log"), os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}
 	defer output.Close()
+
 	command := self("hold", directory, d.blockd())
 	command.Stderr = output
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := command.Start(); err != nil {
 		return err
 	}
+
 	go func() {
 		if err := command.Wait(); err != nil {
 			slog.Warn("a holder has failed", "error", err, "log", output.Name())
 		}
 	}()
+
 	return nil
 }
 
@@ -213,6 +232,7 @@ func (d *daemon) sweep() (holders []int) {
 			_ = unix.Unmount(mountPoint(directory), unix.MNT_DETACH) // usually not mounted
 		}
 	}
+
 	return holders
 }
 
@@ -235,10 +255,12 @@ func holderOf(directory string) (pid int) {
 		return 0
 	}
 	defer file.Close()
+
 	lock := unix.Flock_t{Type: unix.F_WRLCK}
 	if unix.FcntlFlock(file.Fd(), unix.F_GETLK, &lock) != nil || lock.Type == unix.F_UNLCK {
 		return 0
 	}
+
 	return int(lock.Pid)
 }
 
@@ -247,10 +269,12 @@ func RunChild(arguments []string) {
 	if len(arguments) != 3 {
 		return
 	}
+
 	roles := map[string]func(directory, argument string) error{
 		"hold": hold, "format": stepFormat, "mount": stepMount, "grow": stepGrow, "unmount": stepUnmount,
 		"sync": stepSync, "trim": stepTrim, "finish": stepFinish,
 	}
+
 	role := roles[arguments[0]]
 	if role == nil {
 		return
@@ -259,5 +283,6 @@ func RunChild(arguments []string) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
+
 	os.Exit(0)
 }

@@ -16,20 +16,24 @@ func superblock(t *testing.T, options string, commands ...string) []byte {
 	if err != nil {
 		t.Skip("needs the Debian package e2fsprogs")
 	}
+
 	image := filepath.Join(t.TempDir(), "image")
 	all := []*exec.Cmd{exec.Command(mkfs, "-q", "-F", "-b", "4096", "-O", features+options, image, "16M")}
 	for _, command := range commands {
 		all = append(all, exec.Command(filepath.Join(filepath.Dir(mkfs), "debugfs"), "-w", "-R", command, image))
 	}
+
 	for _, command := range all {
 		if output, err := command.CombinedOutput(); err != nil {
 			t.Fatalf("%v: %v: %s", command, err, output)
 		}
 	}
+
 	content, err := os.ReadFile(image)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return content[superblockOffset:][:superblockSize]
 }
 
@@ -37,6 +41,7 @@ func TestHostileSuperblocksAreRefused(t *testing.T) {
 	if size, err := parseSuperblock(superblock(t, "")); err != nil || size != 16<<20 {
 		t.Fatalf("a volume's own superblock: %d bytes, %v", size, err)
 	}
+
 	for want, block := range map[string][]byte{
 		"panic":         superblock(t, "", "ssv errors 3"),
 		"mount options": superblock(t, "", "ssv mount_opts errors=panic"),
@@ -55,6 +60,7 @@ func FuzzParseSuperblock(f *testing.F) {
 	for offset, value := range map[int]uint32{0x18: 2, 0x38: 0xef53, 0x5c: hasJournal, 0xe0: 8} {
 		binary.LittleEndian.PutUint32(block[offset:], value)
 	}
+
 	f.Add(block)
 	f.Fuzz(func(t *testing.T, block []byte) {
 		if size, err := parseSuperblock(block); err == nil && (size < 0 || block[0x200] != 0) {

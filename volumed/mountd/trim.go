@@ -59,18 +59,22 @@ func stepTrim(directory, offset string) error {
 	if err != nil {
 		return err
 	}
+
 	root, err := os.Open(mountPoint(directory))
 	if err != nil {
 		return err
 	}
 	defer root.Close()
+
 	const (
 		trim      = 0xc0185879 // FITRIM
 		lengthMin = 256 << 10  // shorter runs would rarely clear one of blockd's extents
 	)
+
 	request := struct{ start, length, lengthMin uint64 }{start, trimRange, lengthMin}
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, root.Fd(), trim, uintptr(unsafe.Pointer(&request))); errno != 0 {
 		return fmt.Errorf("at byte %d: %w", start, errno)
 	}
+
 	return nil
 }

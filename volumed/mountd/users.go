@@ -33,6 +33,7 @@ func notify(c chan struct{}) {
 func (u *users) update(lease int64, admit bool) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	u.admit = admit
 	if lease > u.order.Lease {
 		u.order.Lease = lease
@@ -48,11 +49,14 @@ func (u *users) pause(paused bool) {
 	if paused {
 		until = fence.Forever
 	}
+
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	if until == u.order.Freeze {
 		return
 	}
+
 	u.order.Freeze = until
 	for _, wake := range u.shims {
 		notify(wake)
@@ -113,6 +117,7 @@ func (u *users) current() fence.Order {
 func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) bool {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	admitted := attach.Token == u.order.Token
 	if attach.PID == 0 {
 		admitted = u.admit && !u.reserved && u.order.Lease > fence.Now()
@@ -120,22 +125,26 @@ func (u *users) add(conn fence.Conn, attach *fence.Attach, wake chan struct{}) b
 	if admitted {
 		u.shims[conn] = wake
 	}
+
 	return admitted
 }
 
 // serve handles one connection until it closes.
 func (u *users) serve(conn fence.Conn) {
 	defer conn.Close()
+
 	var attach fence.Attach
 	if conn.Receive(&attach, 5*time.Second) != nil {
 		return
 	}
+
 	wake := make(chan struct{}, 1)
 	wake <- struct{}{}
 	if !u.add(conn, &attach, wake) {
 		_ = conn.Send(&fence.Order{Kill: true}) // the connection closes either way
 		return
 	}
+
 	go func() {
 		for range wake {
 			// A stopped shim misses some orders, but still counts as a user. runnerd reads only the first order.
@@ -144,8 +153,10 @@ func (u *users) serve(conn fence.Conn) {
 			}
 		}
 	}()
+
 	for frozen := (fence.Frozen{}); conn.Receive(&frozen, 0) == nil; {
 	}
+
 	u.mutex.Lock()
 	delete(u.shims, conn)
 	u.mutex.Unlock()

@@ -56,6 +56,7 @@ func (r *Replica) Capture(ctx context.Context, tree, reason string, confirm func
 	if head := r.Head(); reason == "" && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return nil
 	}
+
 	return r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest, Reason: reason})
 }
 
@@ -70,6 +71,7 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 	all = slices.CompactFunc(all, func(a, b *volumepb.Summary) bool { return bytes.Equal(a.Id, b.Id) })
 	retained := historyOf(all, r.HistoryHours)
 	var scheduled, manual int
+
 	for _, s := range all {
 		var isRecent bool
 		if isManual(s.Reason) {
@@ -79,10 +81,12 @@ func (r *Replica) retained(keep int, lists ...[]*volumepb.Summary) map[cas.Hash]
 			scheduled++
 			isRecent = scheduled <= keep
 		}
+
 		if isRecent || keep == 0 {
 			retained[cas.HashOf(s.Id)] = true
 		}
 	}
+
 	return retained
 }
 
@@ -99,6 +103,7 @@ func (r *Replica) compare(peer Peer, keep int) (missing []cas.Hash, peerLacks bo
 	if err != nil {
 		return nil, false, err
 	}
+
 	wanted := r.retained(keep, r.History().Snapshots, reply.Snapshots)
 	for _, summary := range reply.Snapshots {
 		id := cas.HashOf(summary.Id)
@@ -107,6 +112,7 @@ func (r *Replica) compare(peer Peer, keep int) (missing []cas.Hash, peerLacks bo
 		}
 		delete(wanted, id)
 	}
+
 	return missing, len(wanted) > 0, nil
 }
 
@@ -132,10 +138,12 @@ func (r *Replica) copySnapshot(peer Peer, id cas.Hash) error {
 	if err != nil {
 		return err
 	}
+
 	isUnowned := s.Epoch == 0 && s.Cell == 0 && s.Span().Writer == 0
 	if !isUnowned || len(s.Lineage) != 1 || s.Span().Last > math.MaxInt64 {
 		return fmt.Errorf("snapshot %.12s is not one of a synchronous volume", id)
 	}
+
 	return r.add(s)
 }
 
@@ -149,11 +157,13 @@ func (r *Replica) Adopt(peer Peer, last cas.Hash) error {
 	if err != nil {
 		return err
 	}
+
 	for _, summary := range slices.Backward(reply.Snapshots) {
 		id := cas.HashOf(summary.Id)
 		if id != last && (summary.Branch || !summary.Used) {
 			continue
 		}
+
 		s, err := r.Fetch(peer, id)
 		if err != nil && id != last && err.Error() == fmt.Sprintf("%v: %.12s", ErrNoSnapshot, id) {
 			continue // it has expired in the meantime
@@ -164,10 +174,12 @@ func (r *Replica) Adopt(peer Peer, last cas.Hash) error {
 		if err == nil {
 			err = r.extend(&volumepb.Header{Time: s.Time, Bytes: s.Bytes, Files: s.Files, Manifest: s.Manifest, Reason: s.Reason})
 		}
+
 		if err != nil || id == last {
 			return err
 		}
 	}
+
 	return fmt.Errorf("%w: %.12s", ErrNoSnapshot, last)
 }
 
@@ -199,5 +211,6 @@ func (r *Replica) Fill(ctx context.Context, peer Peer, last cas.Hash) error {
 	if err := r.Stage(ctx, r.Head()); err != nil {
 		return err
 	}
+
 	return r.install(r.TakeStaged())
 }

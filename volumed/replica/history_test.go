@@ -28,11 +28,13 @@ func TestHistoriesOfSuccessiveOwnersMerge(t *testing.T) {
 	capture(t, a, "3", "")
 	capture(t, b, "4", "")
 	const keep = 2
+
 	for _, pair := range [][2]*Replica{{a, b}, {b, a}} {
 		_, err := pair[0].CopyHistory(dial(t, pair[1], unlimited), keep)
 		must(t, err, pair[0].PruneHistory(keep))
 		expect(t, pair[0], "4 3 1")
 	}
+
 	if lacks, err := a.PeerLacks(dial(t, b, unlimited), keep); lacks || err != nil {
 		t.Fatalf("the histories have not converged: %v", err)
 	}
@@ -43,13 +45,16 @@ func TestAHistoryIsRetainedByTime(t *testing.T) {
 	r.HistoryHours = 7 * 24
 	start := time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)
 	end := start.Add(10*day - time.Minute)
+
 	for at := start; at.Before(end); at = at.Add(3 * time.Hour) {
 		must(t, r.extend(&volumepb.Header{Time: at.UnixNano(), Files: 1}))
 	}
+
 	// A burst of snapshots must not push out the older ones.
 	for i := range 20 {
 		must(t, r.extend(&volumepb.Header{Time: end.UnixNano() + int64(i), Files: 1}))
 	}
+
 	must(t, r.PruneHistory(4))
 	snapshots := r.History().Snapshots
 	oldest := time.Unix(0, snapshots[len(snapshots)-1].Time)

@@ -57,10 +57,12 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 			r.Note("repaired the header of snapshot %.12s", s.ID)
 		}
 	}
+
 	wanted, damage := r.damage()
 	if len(wanted) == 0 {
 		return nil
 	}
+
 	r.scanner.Forget() // the next snapshot restores the chunks that the live directory still has
 	for peer := range peers {
 		for { // a repaired manifest can reveal more damage
@@ -68,6 +70,7 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 			if err != nil || repaired == 0 {
 				break
 			}
+
 			r.Note("repaired %d corrupt or missing chunks from cell %016x, including %s", repaired, peer.Cell,
 				damage.Files[0])
 			if wanted, damage = r.damage(); len(wanted) == 0 {
@@ -75,6 +78,7 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 			}
 		}
 	}
+
 	r.Note("%v", damage)
 	return damage
 }
@@ -86,10 +90,12 @@ func (r *Replica) damage() (map[cas.Hash]bool, *DamageError) {
 			if r.Store.Has(h) {
 				return nil
 			}
+
 			name := fmt.Sprintf("%.200q", path)
 			if path == nil {
 				name = "the file list"
 			}
+
 			wanted[h], files[fmt.Sprintf("%s in snapshot %.12s", name, s.ID)] = true, true
 			damage.Head = damage.Head || i == 0
 			return nil
@@ -98,6 +104,7 @@ func (r *Replica) damage() (map[cas.Hash]bool, *DamageError) {
 			_ = r.chunks(s, check) // finds the manifest chunk that the first walk quarantined
 		}
 	}
+
 	damage.Files = slices.Sorted(maps.Keys(files))
 	return wanted, damage
 }
@@ -108,10 +115,12 @@ func (r *Replica) repairFrom(peer Peer, wanted map[cas.Hash]bool) (repaired int,
 	if err != nil {
 		return 0, err
 	}
+
 	theirs, err := peer.call(volumepb.Operation_OPERATION_ROOTS, nil)
 	if err != nil || len(theirs.Data) != len(ours) {
 		return 0, err
 	}
+
 	var listed [cas.Buckets]bool
 	offered := map[cas.Hash]bool{}
 	for h := range wanted {
@@ -119,17 +128,20 @@ func (r *Replica) repairFrom(peer Peer, wanted map[cas.Hash]bool) (repaired int,
 		if listed[h[0]] || cas.Hash(ours[at:]) == cas.Hash(theirs.Data[at:]) {
 			continue
 		}
+
 		listed[h[0]] = true
 		bucket, err := peer.call(volumepb.Operation_OPERATION_BUCKET, h[:1])
 		if err != nil {
 			return 0, err
 		}
+
 		for raw := range slices.Chunk(bucket.Data, cas.HashSize) {
 			if h := cas.HashOf(raw); wanted[h] {
 				offered[h] = true
 			}
 		}
 	}
+
 	before := len(offered)
 	err = r.download(peer, offered)
 	return before - len(offered), err

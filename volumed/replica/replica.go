@@ -68,6 +68,7 @@ type Replica struct {
 // Open opens or creates a replica.
 func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
+
 	// Host processes reach their volumes through this directory.
 	err = errors.Join(os.MkdirAll(directory, 0o711), os.Chmod(directory, 0o711),
 		os.MkdirAll(r.path("snapshots"), 0o700), os.MkdirAll(r.path("tmp"), 0o700))
@@ -77,6 +78,7 @@ func Open(directory string) (_ *Replica, err error) {
 	if r.Store, err = cas.Open(r.path("chunks")); err != nil {
 		return nil, err
 	}
+
 	r.leftovers, _ = os.ReadDir(r.path("tmp"))
 	r.scanner = snapshot.NewScanner(r.Store, r.path("live"), r.Temporary())
 	r.scanner.Progress = r.advance
@@ -87,9 +89,11 @@ func Open(directory string) (_ *Replica, err error) {
 	if raw, err := disk.ReadRecord(r.path("live.state")); err != nil || proto.Unmarshal(raw, &r.live) != nil {
 		r.Note("the live directory's metadata was corrupt and has been reset")
 	}
+
 	if raw, err := os.ReadFile(r.path("successor")); err == nil {
 		r.successor, _ = snapshot.ParseHeader(raw)
 	}
+
 	return r, r.loadHeaders()
 }
 
@@ -106,17 +110,20 @@ func (r *Replica) loadHeaders() error {
 		if strings.Contains(entry.Name(), ".") {
 			continue
 		}
+
 		path := r.path("snapshots", entry.Name())
 		raw, err := os.ReadFile(path)
 		if err != nil && !errors.Is(err, unix.EIO) {
 			return err
 		}
+
 		if s, err := snapshot.ParseHeader(raw); err == nil && s.ID.String() == entry.Name() {
 			r.snapshots = append(r.snapshots, s)
 		} else {
 			r.Note("the header of snapshot %.12s is corrupt", entry.Name())
 		}
 	}
+
 	slices.SortFunc(r.snapshots, newestFirst)
 	return err
 }
@@ -145,6 +152,7 @@ func (r *Replica) Note(format string, arguments ...any) {
 		r.mutex.Unlock()
 		return
 	}
+
 	r.notes = append(r.notes[max(0, len(r.notes)-notesMax+1):], &volumepb.Note{Time: time.Now().UnixNano(), Text: text})
 	raw, _ := proto.Marshal(&volumepb.Reply{Notes: r.notes})
 	r.mutex.Unlock()
@@ -166,9 +174,11 @@ func (r *Replica) Head() *snapshot.Snapshot {
 func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err error) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
+
 	if s = r.find(id); s == nil {
 		return nil, nil, fmt.Errorf("%w: %.12s", ErrNoSnapshot, id)
 	}
+
 	r.pins[id]++
 	return s, func() {
 		r.mutex.Lock()
@@ -197,8 +207,10 @@ func (r *Replica) add(s *snapshot.Snapshot) error {
 		os.Remove(r.path("snapshots", s.ID.String())) // its chunks may be collected now
 		return err
 	}
+
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
+
 	r.snapshots = append(r.snapshots, s)
 	slices.SortStableFunc(r.snapshots, newestFirst)
 	return nil
@@ -213,20 +225,24 @@ func (r *Replica) extend(h *volumepb.Header) error {
 		if head.Epoch > h.Epoch || winsTie {
 			h.Epoch, h.Cell = head.Epoch, head.Cell
 		}
+
 		span.Last = head.Span().Last + 1
 		h.Lineage = slices.Clone(head.Lineage[max(0, len(head.Lineage)-snapshot.LineageMax+1):])
 		if head.Span().Writer == r.writer {
 			h.Lineage = h.Lineage[:len(h.Lineage)-1]
 		}
 	}
+
 	if r.isHistory {
 		span.Last = max(span.Last, uint64(max(h.Time, 0)))
 	}
+
 	h.Lineage = append(h.Lineage, span)
 	raw, err := proto.Marshal(h)
 	if err != nil {
 		return err
 	}
+
 	return r.add(&snapshot.Snapshot{Header: h, ID: cas.Sum(raw), Raw: raw})
 }
 
@@ -270,6 +286,7 @@ func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) erro
 			return err
 		}
 	}
+
 	switch {
 	case r.HasLive():
 		return nil
@@ -281,10 +298,12 @@ func (r *Replica) Own(ctx context.Context, epoch, cell uint64, create bool) erro
 	case !create:
 		return errors.New("this cell has no copy of the data")
 	}
+
 	tree := r.Temporary()
 	if err := snapshot.MakeRoot(tree); err != nil {
 		return err
 	}
+
 	return r.install(tree)
 }
 
@@ -299,6 +318,7 @@ func (r *Replica) Claim() error {
 		}
 		h = &volumepb.Header{Time: head.Time, Bytes: head.Bytes, Files: head.Files, Manifest: head.Manifest}
 	}
+
 	return r.extend(h)
 }
 
@@ -307,6 +327,7 @@ func (r *Replica) Stage(ctx context.Context, s *snapshot.Snapshot) error {
 	if r.Staged() == s.ID {
 		return nil
 	}
+
 	path := r.Temporary()
 	staged, err := s.Unpack(ctx, r.Store, path, r.staged, r.advance)
 	r.Unstage()
@@ -314,6 +335,7 @@ func (r *Replica) Stage(ctx context.Context, s *snapshot.Snapshot) error {
 		discard(path)
 		return err
 	}
+
 	r.staged = staged
 	return nil
 }
@@ -342,15 +364,18 @@ func (r *Replica) Unstage() {
 // install atomically makes a durable tree the live directory.
 func (r *Replica) install(tree string) error {
 	defer discard(tree)
+
 	if err := r.saveLive(r.live.Epoch, r.live.Cell, rand.Uint64()); err != nil {
 		return err
 	}
+
 	r.writer = rand.Uint64()
 	r.scanner.Forget()
 	flags := uint(unix.RENAME_NOREPLACE)
 	if r.HasLive() {
 		flags = unix.RENAME_EXCHANGE
 	}
+
 	return disk.Rename(tree, r.path("live"), flags)
 }
 
@@ -361,9 +386,11 @@ func (r *Replica) Replace(ctx context.Context, tree, operation string) error {
 			return err
 		}
 	}
+
 	if err := r.install(tree); err != nil {
 		return err
 	}
+
 	_, err := r.Snapshot(context.WithoutCancel(ctx), nil, "")
 	return err
 }
@@ -385,11 +412,13 @@ func (r *Replica) Snapshot(ctx context.Context, freeze snapshot.Freezer, reason 
 	if head := r.Head(); !isManual(reason) && head != nil && bytes.Equal(head.Manifest, c.Manifest) {
 		return c, nil
 	}
+
 	err = r.extend(&volumepb.Header{Time: c.Time.UnixNano(), Bytes: c.Bytes, Files: c.Files, Manifest: c.Manifest,
 		Reason: reason})
 	if err != nil {
 		r.scanner.Forget()
 	}
+
 	return c, err
 }
 
@@ -398,16 +427,19 @@ func (r *Replica) dropLive(ctx context.Context) error {
 	if !r.HasLive() {
 		return nil
 	}
+
 	if !r.Sealed() {
 		if _, err := r.Snapshot(ctx, nil, ""); err != nil {
 			return err
 		}
 	}
+
 	r.scanner.Forget()
 	trash := r.Temporary()
 	if err := errors.Join(disk.Rename(r.path("live"), trash, 0), disk.Sync(r.directory)); err != nil {
 		return err
 	}
+
 	discard(trash)
 	return nil
 }

@@ -73,6 +73,7 @@ func state(t *testing.T, r *Replica) string {
 	if r.HasLive() {
 		words = append(words, "live="+read(t, r.path("live")))
 	}
+
 	for _, s := range r.History().Snapshots {
 		must(t, r.Stage(t.Context(), r.find(cas.HashOf(s.Id))))
 		if version := read(t, r.TakeStaged()); s.Branch {
@@ -81,6 +82,7 @@ func state(t *testing.T, r *Replica) string {
 			words = append(words, version)
 		}
 	}
+
 	return strings.Join(slices.Compact(words), " ")
 }
 
@@ -106,6 +108,7 @@ func dial(t *testing.T, r *Replica, limit int64) Peer {
 			conn.Send(reply)
 		}
 	}()
+
 	return Peer{Conn: volumepb.NewConn(struct {
 		io.Reader
 		io.Writer
@@ -158,9 +161,11 @@ func TestKillAtEachStep(t *testing.T) {
 				syscall.Kill(os.Getpid(), syscall.SIGKILL)
 			}
 		}
+
 		crashes[words[0]].run(t, a, b)
 		return
 	}
+
 	template := t.TempDir()
 	_, b := failedOver(t, template)
 	follow(t, open(t, template+"/c"), b)
@@ -173,14 +178,17 @@ func TestKillAtEachStep(t *testing.T) {
 				must(t, exec.Command("cp", "-a", template+"/.", directory).Run())
 				child := exec.Command(os.Args[0], "-test.run=^TestKillAtEachStep$")
 				child.Env = append(os.Environ(), fmt.Sprint("COLLOID_TEST_CRASH=", name, " ", step, " ", directory))
+
 				output, err := child.CombinedOutput()
 				if killed = child.ProcessState.ExitCode() == -1; !killed && err != nil {
 					t.Fatalf("%v: %s", err, output)
 				}
+
 				seen = slices.Compact(append(seen, state(t, open(t, directory+"/"+c.victim))))
 				c.run(t, open(t, directory+"/a"), open(t, directory+"/b"))
 				expect(t, open(t, directory+"/"+c.victim), c.states[len(c.states)-1])
 			}
+
 			if !slices.Equal(seen, c.states) {
 				t.Errorf("the crashes left %q, want %q", seen, c.states)
 			}
@@ -197,10 +205,12 @@ func TestBranchOutlivesPruningAndRetirement(t *testing.T) {
 		follow(t, a, b)
 		must(t, a.Prune(2, cas.Hash{}))
 	}
+
 	expect(t, a, "6 5 3 branch=x")
 	if a.Discard(a.Head().ID) == nil {
 		t.Error("discarded the head")
 	}
+
 	must(t, a.Retire(t.Context(), dial(t, b, unlimited), b.Head().ID))
 	a = open(t, a.directory)
 	expect(t, a, "branch=x")
@@ -221,6 +231,7 @@ func TestTransferResumesAndSendsOnlyTheDelta(t *testing.T) {
 	if b.Follow(t.Context(), dial(t, a, 3<<20), id) == nil || b.Head() != nil {
 		t.Fatal("an interrupted transfer produced a snapshot")
 	}
+
 	b = open(t, b.directory)
 	must(t, b.Follow(t.Context(), dial(t, a, 2<<20), id))
 	data = slices.Insert(data, 1<<20, []byte("inserted")...)
@@ -248,16 +259,19 @@ func TestRepair(t *testing.T) {
 	if err := b.Own(t.Context(), 2, 2, false); !errors.Is(err, cas.ErrMissing) || b.HasLive() {
 		t.Fatalf("restoring corrupt data: %v", err)
 	}
+
 	must(t, b.Verify(t.Context()), b.Repair(peers))
 	expect(t, open(t, b.directory), "1")
 
 	for _, r := range []*Replica{a, b} {
 		flip(t, r.Store.Path(cas.Sum([]byte("b1"))))
 	}
+
 	must(t, b.Verify(t.Context()))
 	if err := fmt.Sprint(b.Repair(peers)); !strings.Contains(err, `"data/b"`) || strings.Contains(err, "data/a") {
 		t.Fatalf("got %s, want only data/b named", err)
 	}
+
 	a.Repair(slices.Values([]Peer{}))
 	_, err := a.Snapshot(t.Context(), nil, "") // the live directory still has the file
 	must(t, err, b.Repair(peers))
@@ -273,6 +287,7 @@ func TestFullDiskKeepsTheLastSnapshot(t *testing.T) {
 	if err := a.Follow(t.Context(), dial(t, b, unlimited), b.Head().ID); !errors.Is(err, disk.ErrFull) {
 		t.Fatal(err)
 	}
+
 	a.Store.Reserve = 0
 	expect(t, a, "live=x 1")
 }
@@ -293,9 +308,11 @@ func TestNewSnapshotsCannotPushOutProtectedOnes(t *testing.T) {
 		at := time.Now().Add(time.Duration(i-20) * day)
 		must(t, os.Chtimes(r.path("snapshots", commit(t, r, version, "").ID.String()), at, at))
 	}
+
 	for _, version := range []string{"junk1", "junk2", "junk3"} {
 		must(t, r.Prune(1, commit(t, r, version, "").ID))
 	}
+
 	if got := state(t, r); !strings.HasSuffix(got, " good") {
 		t.Fatal(got)
 	}

@@ -46,6 +46,7 @@ func (r *Replica) redundant(s *snapshot.Snapshot) bool {
 func (r *Replica) History() *volumepb.Reply {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
+
 	history := &volumepb.Reply{Notes: slices.Clone(r.notes)}
 	for _, s := range r.snapshots {
 		summary := s.Summary()
@@ -53,6 +54,7 @@ func (r *Replica) History() *volumepb.Reply {
 			history.Snapshots = append(history.Snapshots, summary)
 		}
 	}
+
 	return history
 }
 
@@ -66,6 +68,7 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 	var newestUndo int64
 	var newer *snapshot.Snapshot
 	protected, history := r.protected(time.Now()), historyOf(r.History().Snapshots, r.HistoryHours)
+
 	return r.remove(func(s *snapshot.Snapshot) bool {
 		if protected[s.ID] {
 			return false
@@ -73,6 +76,7 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 		if r.diverged(s) {
 			return r.redundant(s)
 		}
+
 		// A new owner records its predecessor's last snapshot again.
 		repeated := newer != nil && newer.Reason != ReasonExit && bytes.Equal(newer.Manifest, s.Manifest)
 		newer = s
@@ -94,6 +98,7 @@ func (r *Replica) Prune(keep int, committed cas.Hash) error {
 			scheduled++
 			surplus = scheduled > max(keep, 1)
 		}
+
 		return surplus && s.ID != committed && !history[s.ID]
 	})
 }
@@ -119,9 +124,11 @@ func historyOf(snapshots []*volumepb.Summary, hours int) map[cas.Hash]bool {
 	if hours > 0 {
 		pick(time.Hour, min(hours, 24))
 	}
+
 	if hours > 24 {
 		pick(day, (hours+23)/24)
 	}
+
 	return selected
 }
 
@@ -136,6 +143,7 @@ func (r *Replica) protected(now time.Time) map[cas.Hash]bool {
 	if !r.Protect {
 		return nil
 	}
+
 	var ids []cas.Hash
 	arrived, keep := map[cas.Hash]time.Time{}, map[cas.Hash]bool{}
 	for _, s := range slices.Backward(r.snapshots) {
@@ -143,6 +151,7 @@ func (r *Replica) protected(now time.Time) map[cas.Hash]bool {
 			ids, arrived[s.ID] = append(ids, s.ID), info.ModTime()
 		}
 	}
+
 	slices.SortStableFunc(ids, func(a, b cas.Hash) int { return arrived[a].Compare(arrived[b]) })
 	for at := now.Truncate(time.Hour); now.Sub(at) < ProtectFor+day && len(ids) > 0; at = at.Add(-time.Hour) {
 		for len(ids) > 1 && arrived[ids[len(ids)-1]].After(at) {
@@ -152,6 +161,7 @@ func (r *Replica) protected(now time.Time) map[cas.Hash]bool {
 			keep[ids[len(ids)-1]] = true
 		}
 	}
+
 	return keep
 }
 
@@ -167,9 +177,11 @@ func (r *Replica) Discard(id cas.Hash) error {
 	if err := r.remove(func(s *snapshot.Snapshot) bool { return r.diverged(s) && s.In(tip.Lineage) }); err != nil {
 		return err
 	}
+
 	if r.find(id) != nil {
 		return fmt.Errorf("branch %.12s is being read: try again", id)
 	}
+
 	r.Note("deleted branch %.12s", id)
 	return nil
 }
@@ -181,10 +193,12 @@ func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
 		return selected(s) && r.pins[s.ID] == 0
 	})
 	r.mutex.Unlock()
+
 	entries, err := os.ReadDir(r.path("snapshots"))
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		retained := func(s *snapshot.Snapshot) bool { return s.ID.String() == entry.Name() }
 		if !slices.ContainsFunc(r.snapshots, retained) {
@@ -193,10 +207,12 @@ func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
 			}
 		}
 	}
+
 	// The headers must be gone for good before their chunks are.
 	if err := disk.Sync(r.path("snapshots")); err != nil {
 		return err
 	}
+
 	marks := cas.Marks{}
 	r.scanner.Mark(marks)
 	for _, s := range r.snapshots {
@@ -204,6 +220,7 @@ func (r *Replica) remove(selected func(*snapshot.Snapshot) bool) error {
 			return fmt.Errorf("collect garbage: snapshot %.12s: %w", s.ID, err)
 		}
 	}
+
 	return r.Store.Sweep(marks)
 }
 
@@ -220,5 +237,6 @@ func (r *Replica) chunks(s *snapshot.Snapshot, visit func(h cas.Hash, path []byt
 	if err := each(&volumepb.Entry{Extents: s.Manifest}); err != nil {
 		return err
 	}
+
 	return s.Walk(r.Store, each)
 }

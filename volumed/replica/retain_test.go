@@ -39,6 +39,7 @@ func TestHistoryIsKeptByTimeAndFollowsTheVolume(t *testing.T) {
 		offset, _ := time.ParseDuration(clock)
 		commitAt(t, r, clock, midnight.Add(offset))
 	}
+
 	expect(t, r, "live=4h3m 4h3m 4h2m 3h50m 2h50m")
 
 	added := open(t, t.TempDir())
@@ -58,6 +59,7 @@ func TestDefaultHistoryIsHourlyForADayAndDailyForAWeek(t *testing.T) {
 		id := cas.Sum(fmt.Append(nil, age))
 		snapshots = append(snapshots, &volumepb.Summary{Id: id[:], Time: end.Add(-age).UnixNano(), Used: true})
 	}
+
 	var lastDay int
 	var oldest time.Duration
 	history := historyOf(snapshots, 7*24)
@@ -68,6 +70,7 @@ func TestDefaultHistoryIsHourlyForADayAndDailyForAWeek(t *testing.T) {
 			}
 		}
 	}
+
 	if lastDay != 24 || oldest < 6*day || len(history) > 24+8 {
 		t.Errorf("%d snapshots are kept, %d of the last day, and the oldest is %v old", len(history), lastDay, oldest)
 	}
@@ -99,12 +102,14 @@ func TestRetiringReplicaKeepsHistoryThatTheOwnerLacks(t *testing.T) {
 	for hour := range 3 {
 		commitAt(t, old, fmt.Sprint(hour), time.Now().Add(time.Duration(hour-3)*time.Hour))
 	}
+
 	successor := open(t, t.TempDir()) // it copies no history, as if its disk were too small
 	must(t, successor.Follow(t.Context(), dial(t, old, 1<<30), old.Head().ID))
 	own(t, successor, 2)
 	if err := old.Retire(t.Context(), dial(t, successor, 1<<30), successor.Head().ID); err == nil {
 		t.Error("the missing history was not reported")
 	}
+
 	expect(t, old, "1 0")
 }
 
@@ -116,6 +121,7 @@ func TestRestoresEvictNeitherManualSnapshotsNorTheFirstUndoPoint(t *testing.T) {
 		commit(t, r, fmt.Sprint("attempt", n), reasonBefore+"restore")
 		must(t, r.Prune(2, cas.Hash{}))
 	}
+
 	if r.find(manual.ID) == nil || r.find(first.ID) == nil {
 		t.Errorf("only %s are left", state(t, r))
 	}

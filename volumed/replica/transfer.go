@@ -46,6 +46,7 @@ func (p Peer) header(id cas.Hash) (*snapshot.Snapshot, error) {
 	if cas.Sum(reply.Data) != id {
 		return nil, errors.New("the peer sent the wrong snapshot")
 	}
+
 	return snapshot.ParseHeader(reply.Data)
 }
 
@@ -83,6 +84,7 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 	default:
 		err = fmt.Errorf("unknown operation %d", q.Operation)
 	}
+
 	return reply, err
 }
 
@@ -93,6 +95,7 @@ func (r *Replica) download(peer Peer, wanted map[cas.Hash]bool) error {
 	for h := range wanted {
 		hashes = append(hashes, h[:]...)
 	}
+
 	for batch := range slices.Chunk(hashes, batchMax*cas.HashSize) {
 		request := peer.request(volumepb.Operation_OPERATION_CHUNKS)
 		request.Data = batch
@@ -100,10 +103,12 @@ func (r *Replica) download(peer Peer, wanted map[cas.Hash]bool) error {
 			if len(reply.Data) == 0 {
 				return nil
 			}
+
 			h, err := r.Store.Put(reply.Data)
 			if err == nil && !wanted[h] {
 				return errors.New("the peer sent a chunk that was not requested")
 			}
+
 			delete(wanted, h)
 			r.advance(len(reply.Data))
 			return err
@@ -112,6 +117,7 @@ func (r *Replica) download(peer Peer, wanted map[cas.Hash]bool) error {
 			return errors.Join(err, r.Store.Flush())
 		}
 	}
+
 	return r.Store.Flush()
 }
 
@@ -123,9 +129,11 @@ func (r *Replica) missing(s *snapshot.Snapshot, wanted map[cas.Hash]bool) (compl
 			wanted[h], complete = true, false
 		}
 	}
+
 	if !complete {
 		return false, nil
 	}
+
 	return true, r.chunks(s, func(h cas.Hash, _ []byte) error {
 		if !wanted[h] && !r.Store.Has(h) {
 			wanted[h] = true
@@ -146,6 +154,7 @@ func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
 			err = fmt.Errorf("the peer lacks %d chunks of snapshot %.12s", len(wanted), id)
 		}
 	}
+
 	return s, err
 }
 
@@ -161,6 +170,7 @@ func (r *Replica) Follow(ctx context.Context, peer Peer, id cas.Hash) error {
 	if err := r.dropLive(ctx); err != nil {
 		return err
 	}
+
 	return r.add(s)
 }
 
@@ -171,6 +181,7 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	timed := historyOf(history.Snapshots, r.HistoryHours)
 	for _, summary := range history.Snapshots {
 		id := cas.HashOf(summary.Id)
@@ -179,6 +190,7 @@ func (r *Replica) MissedHistory(peer Peer) (missed []cas.Hash, err error) {
 			missed = append(missed, id)
 		}
 	}
+
 	return missed, nil
 }
 
@@ -207,9 +219,11 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	if head := r.Head(); head != nil && newestFirst(s, head) > 0 {
 		return errors.New("this cell has newer data than the owner")
 	}
+
 	if err := disk.WriteFile(r.path("successor"), s.Raw); err != nil {
 		return err
 	}
+
 	r.mutex.Lock()
 	r.successor = s
 	r.mutex.Unlock()
@@ -217,11 +231,13 @@ func (r *Replica) Retire(ctx context.Context, peer Peer, id cas.Hash) error {
 	if err != nil {
 		return err
 	}
+
 	unique := r.historyMissingFrom(theirs.Snapshots)
 	err = r.remove(func(old *snapshot.Snapshot) bool { return !unique[old.ID] && (!r.diverged(old) || r.redundant(old)) })
 	if err == nil && len(unique) > 0 {
 		err = fmt.Errorf("the owner lacks %d older snapshots, so this cell keeps them until they expire", len(unique))
 	}
+
 	return err
 }
 
@@ -235,6 +251,7 @@ func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bo
 			all = append(all, s)
 		}
 	}
+
 	// The sort is stable, so the peer's copy wins if a new owner has recorded a snapshot again.
 	slices.SortStableFunc(all, func(a, b *volumepb.Summary) int { return cmp.Compare(b.Time, a.Time) })
 	timed, counts := historyOf(all, r.HistoryHours), map[string]int{}
@@ -248,5 +265,6 @@ func (r *Replica) historyMissingFrom(theirs []*volumepb.Summary) map[cas.Hash]bo
 			missing[cas.HashOf(s.Id)] = true
 		}
 	}
+
 	return missing
 }

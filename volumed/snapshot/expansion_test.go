@@ -21,12 +21,15 @@ func TestManifestsThatExpandAreRefused(t *testing.T) {
 		chunk := bytes.Repeat(filler, cas.ChunkMax/len(filler))
 		hash, err := store.Put(chunk)
 		must(t, err)
+
 		for range size / cas.ChunkMax {
 			x = x.add(cas.ChunkMax, hash)
 		}
+
 		must(t, store.Flush())
 		return x
 	}
+
 	const huge, xattr, extents = 255 << 20, 8<<3 | 2, 7<<3 | 2
 	field := binary.AppendUvarint([]byte{extents}, huge)
 	for name, x := range map[string]Extents{

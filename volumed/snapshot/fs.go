@@ -26,10 +26,12 @@ func openAt(directory *os.File, name string, flags int) (*os.File, error) {
 	if flags&unix.O_CREAT != 0 {
 		how.Mode = 0o600
 	}
+
 	n, err := unix.Openat2(fd(directory), name, &how)
 	if err != nil {
 		return nil, err
 	}
+
 	return os.NewFile(uintptr(n), name), nil
 }
 
@@ -40,6 +42,7 @@ func dataRanges(file *os.File, size int64, visit func(offset, length int64) erro
 		if err == nil {
 			end, err = unix.Seek(fd(file), start, unix.SEEK_HOLE)
 		}
+
 		dataBeyondSize := err == nil && start >= size
 		if err == unix.ENXIO || dataBeyondSize { // only a hole is left
 			return nil
@@ -52,6 +55,7 @@ func dataRanges(file *os.File, size int64, visit func(offset, length int64) erro
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -63,12 +67,14 @@ func copyFile(to, from *os.File, size int64, check func(size int64) error) (refl
 	if err := to.Truncate(size); err != nil {
 		return false, err
 	}
+
 	return false, dataRanges(from, size, func(offset, length int64) error {
 		for _, file := range []*os.File{from, to} {
 			if _, err := file.Seek(offset, io.SeekStart); err != nil {
 				return err
 			}
 		}
+
 		for length > 0 {
 			piece := min(length, 16<<20)
 			if err := check(piece); err != nil {
@@ -79,6 +85,7 @@ func copyFile(to, from *os.File, size int64, check func(size int64) error) (refl
 			}
 			length -= piece
 		}
+
 		return nil
 	})
 }
@@ -90,6 +97,7 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 	} else if err != nil {
 		return nil, err
 	}
+
 	var xattrs []*volumepb.Xattr
 	for _, name := range slices.Sorted(strings.SplitSeq(string(buffer[:n]), "\x00")) {
 		if name == xattrCapability { // never restored, but an export must be able to report it
@@ -101,8 +109,10 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 		if n, err = unix.Fgetxattr(fd(file), name, buffer); err != nil {
 			return nil, err
 		}
+
 		xattrs = append(xattrs, &volumepb.Xattr{Name: []byte(name), Value: bytes.Clone(buffer[:n])})
 	}
+
 	return xattrs, nil
 }
 
@@ -120,14 +130,17 @@ func btrfsCreate(request uintptr, path string, source int) error {
 		return err
 	}
 	defer parent.Close()
+
 	arguments := struct {
 		fd   int64
 		name [4088]byte
 	}{fd: int64(source)}
+
 	copy(arguments.name[:], filepath.Base(path))
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, parent.Fd(), request, uintptr(unsafe.Pointer(&arguments))); errno != 0 {
 		return &fs.PathError{Op: "create subvolume", Path: path, Err: errno}
 	}
+
 	return nil
 }
 
@@ -158,16 +171,19 @@ func HasData(path string) bool {
 		return false
 	}
 	defer root.Close()
+
 	volumes, _ := root.Readdirnames(0)
 	return slices.ContainsFunc(volumes, func(name string) bool {
 		if !validPath(name) {
 			return false
 		}
+
 		volume, err := openAt(root, name, unix.O_DIRECTORY)
 		if err != nil {
 			return true
 		}
 		defer volume.Close()
+
 		entries, _ := volume.ReadDir(64)
 		return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Type() != fs.ModeSocket })
 	})

@@ -54,10 +54,12 @@ func ParseHeader(raw []byte) (*Snapshot, error) {
 	if err := (proto.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(raw, s.Header); err != nil {
 		return nil, fmt.Errorf("invalid snapshot header: %w", err)
 	}
+
 	validLineage := len(s.Lineage) > 0 && len(s.Lineage) <= LineageMax
 	if !validLineage || len(s.Reason) > 64 || !Extents(s.Manifest).valid() {
 		return nil, errors.New("invalid snapshot header")
 	}
+
 	return s, nil
 }
 
@@ -157,19 +159,23 @@ func (r *extentReader) Read(p []byte) (n int, err error) {
 		if len(r.extents) == 0 {
 			return 0, io.EOF
 		}
+
 		if e := r.extents.first(0); e.hole() {
 			r.zeros = e.length
 		} else if r.data, err = e.load(r.store, &r.buffer); err != nil {
 			return 0, err
 		}
+
 		r.extents = r.extents[extentSize:]
 	}
+
 	if r.zeros > 0 {
 		n = int(min(r.zeros, int64(len(p))))
 		r.zeros -= int64(n)
 		clear(p[:n])
 		return n, nil
 	}
+
 	n = copy(p, r.data)
 	r.data = r.data[n:]
 	return n, nil
@@ -180,6 +186,7 @@ func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) err
 	if err := checkExpansion(s.Manifest); err != nil {
 		return err
 	}
+
 	r := bufio.NewReader(&extentReader{store: store, extents: s.Manifest})
 	for range filesMax + 1 {
 		e := &volumepb.Entry{}
@@ -188,6 +195,7 @@ func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) err
 		} else if err != nil {
 			return fmt.Errorf("read the file list: %w", err)
 		}
+
 		if err := checkEntry(e); err != nil {
 			return err
 		}
@@ -195,6 +203,7 @@ func (s *Snapshot) Walk(store *cas.Store, visit func(*volumepb.Entry) error) err
 			return err
 		}
 	}
+
 	return errTooManyFiles
 }
 
@@ -211,6 +220,7 @@ func checkExpansion(manifest Extents) error {
 			return errors.New("the file list repeats itself too often")
 		}
 	}
+
 	return nil
 }
 
@@ -245,6 +255,7 @@ func checkEntry(e *volumepb.Entry) error {
 	case !Extents(e.Extents).valid():
 		return fmt.Errorf("%.200q: invalid extents", e.Path)
 	}
+
 	return nil
 }
 

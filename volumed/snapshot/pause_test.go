@@ -17,25 +17,30 @@ func BenchmarkPause(b *testing.B) {
 				directory := f.file(fmt.Sprint(n / 1000))
 				must(b, os.MkdirAll(directory, 0o755), os.WriteFile(fmt.Sprint(directory, "/", n), nil, 0o644))
 			}
+
 			busy, err := os.Create(f.file("busy"))
 			must(b, err)
 			defer busy.Close()
+
 			block := random(1, 1<<20)
 			for range c.busyMiB {
 				_, err := busy.Write(block)
 				must(b, err)
 			}
+
 			settle()
 			_, err = f.Take(b.Context(), nil)
 			must(b, err)
 			f.workload(func(n int) { busy.WriteAt([]byte{byte(n)}, 0); time.Sleep(10 * time.Millisecond) })
 			var pause time.Duration
+
 			for b.Loop() {
 				time.Sleep(50 * time.Millisecond)
 				capture, err := f.Take(b.Context(), f.freeze)
 				must(b, err)
 				pause += capture.Pause
 			}
+
 			b.ReportMetric(pause.Seconds()/float64(b.N), "paused-s")
 		})
 	}

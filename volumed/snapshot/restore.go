@@ -44,6 +44,7 @@ func (t *tree) parent(file []byte) (directory *os.File, name string, err error) 
 	if directory, err = openAt(t.root, ".", unix.O_DIRECTORY); err != nil {
 		return nil, "", err
 	}
+
 	for component := range strings.FieldsFuncSeq(prefix, func(r rune) bool { return r == '/' }) {
 		_ = unix.Mkdirat(fd(directory), component, 0o755) // usually exists
 		next, err := openAt(directory, component, unix.O_DIRECTORY)
@@ -52,6 +53,7 @@ func (t *tree) parent(file []byte) (directory *os.File, name string, err error) 
 		}
 		directory = next
 	}
+
 	t.last.Close()
 	t.last, t.lastPath = directory, prefix
 	return directory, name, nil
@@ -91,10 +93,12 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 	if b.count++; b.count > filesMax {
 		return errTooManyFiles
 	}
+
 	parent, name, err := b.parent(e.Path)
 	if err != nil {
 		return err
 	}
+
 	var file *os.File
 	switch {
 	case kind(e) == unix.S_IFDIR:
@@ -122,10 +126,13 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 	default:
 		file, err = fill(parent, name)
 	}
+
 	defer file.Close()
+
 	if err != nil {
 		return err
 	}
+
 	return b.setMetadata(parent, name, file, e)
 }
 
@@ -136,11 +143,13 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 	if err != nil && err != unix.EPERM && err != unix.EINVAL {
 		return err
 	}
+
 	mtime := unix.NsecToTimespec(e.Mtime)
 	err = unix.UtimesNanoAt(fd(parent), name, []unix.Timespec{mtime, mtime}, unix.AT_SYMLINK_NOFOLLOW)
 	if err != nil || file == nil {
 		return err
 	}
+
 	for _, x := range e.Xattrs {
 		if !allowedXattr(string(x.Name)) {
 			continue
@@ -149,6 +158,7 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 			return fmt.Errorf("set attribute %q: %w", x.Name, err)
 		}
 	}
+
 	mode := e.Mode & 0o1777 // a peer must not be able to plant a setuid program
 	if kind(e) == unix.S_IFDIR && e.Mode&unix.S_ISGID != 0 {
 		// Without CAP_FSETID the bit only sticks while the directory has this process's group.
@@ -157,9 +167,11 @@ func (b *builder) setMetadata(parent *os.File, name string, file *os.File, e *vo
 			defer func() { _ = file.Chown(-1, int(e.Gid)) }()
 		}
 	}
+
 	if err := unix.Fchmod(fd(file), mode); err != nil || kind(e) == unix.S_IFIFO || b.count > syncEachMax {
 		return err
 	}
+
 	return file.Sync()
 }
 
@@ -170,6 +182,7 @@ func (b *builder) finish() error {
 		if err != nil {
 			return err
 		}
+
 		directory, err := openAt(parent, name, unix.O_DIRECTORY)
 		if err == nil {
 			err = errors.Join(b.setMetadata(parent, name, directory, e), directory.Close())
@@ -178,9 +191,11 @@ func (b *builder) finish() error {
 			return fmt.Errorf("%q: %w", e.Path, err)
 		}
 	}
+
 	if b.count > syncEachMax {
 		return disk.SyncFS(b.path)
 	}
+
 	return disk.Sync(b.path)
 }
 
@@ -200,6 +215,7 @@ func (s *Snapshot) Unrestorable(store *cas.Store) (string, error) {
 	if err != nil || count == 0 {
 		return "", err
 	}
+
 	return fmt.Sprintf("%d device nodes, setuid or setgid bits, or file capabilities, including %.200q", count, first), nil
 }
 
@@ -219,6 +235,7 @@ func (s *Snapshot) Unpack(ctx context.Context, store *cas.Store, path string, ol
 		return nil, err
 	}
 	defer b.close()
+
 	u := &unpacker{ctx: ctx, store: store, path: path, progress: progress}
 	if old != nil {
 		if u.old, err = openTree(old.Path); err != nil {
@@ -227,6 +244,7 @@ func (s *Snapshot) Unpack(ctx context.Context, store *cas.Store, path string, ol
 		defer u.old.close()
 		u.reusable = old.files
 	}
+
 	result := &Unpacked{Path: path, ID: s.ID, files: map[string]Extents{}}
 	err = s.Walk(store, func(e *volumepb.Entry) error {
 		err := b.add(e, func(parent *os.File, name string) (*os.File, error) {
@@ -238,11 +256,13 @@ func (s *Snapshot) Unpack(ctx context.Context, store *cas.Store, path string, ol
 		if err != nil {
 			return fmt.Errorf("%q: %w", e.Path, err)
 		}
+
 		return ctx.Err()
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	return result, b.finish()
 }
 
@@ -263,21 +283,25 @@ func (u *unpacker) open(parent *os.File, name string, e *volumepb.Entry) (*os.Fi
 		file, err := createAt(parent, name)
 		return file, nil, err
 	}
+
 	from, _, err := u.old.parent(e.Path)
 	if err == nil && unix.Renameat2(fd(from), name, fd(parent), name, unix.RENAME_NOREPLACE) == nil {
 		file, err := openAt(parent, name, unix.O_WRONLY)
 		return file, have, err
 	}
+
 	file, err := createAt(parent, name)
 	if err != nil || from == nil {
 		return file, nil, err
 	}
+
 	if source, err := openAt(from, name, unix.O_RDONLY); err == nil { // subvolumes allow clones but not renames
 		defer source.Close()
 		if unix.IoctlFileClone(fd(file), fd(source)) == nil {
 			return file, have, nil
 		}
 	}
+
 	return file, nil, file.Truncate(0)
 }
 
@@ -286,15 +310,18 @@ func (u *unpacker) write(parent *os.File, name string, entry *volumepb.Entry) (*
 	if err != nil {
 		return file, err
 	}
+
 	size, _ := Extents(entry.Extents).size()
 	if err := file.Truncate(size); err != nil {
 		return file, err
 	}
+
 	reused, offset := len(have) > 0, int64(0)
 	for e := range Extents(entry.Extents).all {
 		for ; len(have) > 0 && offset < e.offset; have = have[extentSize:] {
 			offset += have.first(0).length
 		}
+
 		switch {
 		case len(have) > 0 && have.first(offset) == e:
 		case !e.hole():
@@ -302,10 +329,12 @@ func (u *unpacker) write(parent *os.File, name string, entry *volumepb.Entry) (*
 		case reused:
 			err = unix.Fallocate(fd(file), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, e.offset, e.length)
 		}
+
 		if err != nil {
 			return file, err
 		}
 	}
+
 	return file, nil
 }
 
@@ -314,12 +343,15 @@ func (u *unpacker) writeChunk(file *os.File, e extent) error {
 	if err = errors.Join(err, u.ctx.Err(), disk.CheckSpace(u.path, e.length, u.store.Reserve)); err != nil {
 		return err
 	}
+
 	u.progress(len(data))
 	_, err = file.WriteAt(data, e.offset)
+
 	// Starting the writeback early overlaps it with hashing.
 	const window = 8 << 20
 	if end := e.offset + e.length; end/window != e.offset/window {
 		_ = unix.SyncFileRange(fd(file), e.offset/window*window, window, unix.SYNC_FILE_RANGE_WRITE)
 	}
+
 	return err
 }

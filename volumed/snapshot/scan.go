@@ -115,6 +115,7 @@ func (s *Scanner) Take(ctx context.Context, freeze Freezer) (capture *Capture, e
 	if err = errors.Join(err, disk.RemoveAll(s.scratch)); err != nil {
 		return nil, err
 	}
+
 	capture, err = s.take(ctx, freeze)
 	s.buffer, s.chunker = nil, nil
 	_ = disk.RemoveAll(s.scratch) // the next call reports a failure
@@ -124,6 +125,7 @@ func (s *Scanner) Take(ctx context.Context, freeze Freezer) (capture *Capture, e
 	if err != nil && !errors.Is(err, ErrSlow) && !errors.Is(err, context.Canceled) {
 		s.Forget()
 	}
+
 	return capture, err
 }
 
@@ -133,10 +135,12 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 		return nil, err
 	}
 	defer root.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd(root), &stat); err != nil {
 		return nil, err
 	}
+
 	magic := fileSystem(s.root)
 	p := &pass{Scanner: s, Capture: Capture{Time: time.Now(), Method: "copy"}, cacheable: tracksMmap(magic),
 		btrfs: magic == unix.BTRFS_SUPER_MAGIC, links: map[uint64]string{}, kept: map[uint64]*content{}}
@@ -145,6 +149,7 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 		unchanged.Time, unchanged.Pause = p.Time, 0
 		return &unchanged, nil
 	}
+
 	s.last = nil
 	switch {
 	case freeze == nil:
@@ -161,9 +166,11 @@ func (s *Scanner) take(ctx context.Context, freeze Freezer) (*Capture, error) {
 	default:
 		err = p.twoPasses(ctx, freeze)
 	}
+
 	if err != nil {
 		return nil, err
 	}
+
 	return p.finish(ctx)
 }
 
@@ -186,10 +193,12 @@ func (p *pass) twoPasses(ctx context.Context, freeze Freezer) error {
 	if err := os.Mkdir(p.scratch, 0o700); err != nil {
 		return err
 	}
+
 	p.racing = true
 	if err := p.walkRoot(ctx, p.root, p.preload); err != nil {
 		return err
 	}
+
 	p.racing, p.copying = false, true
 	return p.frozen(ctx, freeze, func(ctx context.Context) error { return p.walkRoot(ctx, p.root, p.record) })
 }
@@ -199,12 +208,14 @@ func (p *pass) frozen(ctx context.Context, freeze Freezer, work func(context.Con
 	if err != nil {
 		return err
 	}
+
 	p.Time = time.Now()
 	err = errors.Join(work(ctx), thaw())
 	p.Pause = time.Since(p.Time)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return ErrSlow
 	}
+
 	return err
 }
 
@@ -216,10 +227,12 @@ func (p *pass) walkRoot(ctx context.Context, path string, visit visitor) error {
 		return err
 	}
 	defer root.Close()
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(fd(root), &stat); err != nil {
 		return err
 	}
+
 	p.device = stat.Dev
 	p.hash.SetSeed(p.seed)
 	return p.walk(ctx, root, "", visit)
@@ -241,6 +254,7 @@ func (p *pass) walk(ctx context.Context, directory *os.File, prefix string, visi
 	if err != nil {
 		return p.tolerate(prefix, err)
 	}
+
 	slices.Sort(names)
 	for _, name := range names {
 		if err := ctx.Err(); err != nil {
@@ -250,6 +264,7 @@ func (p *pass) walk(ctx context.Context, directory *os.File, prefix string, visi
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -259,12 +274,15 @@ func (p *pass) walkEntry(ctx context.Context, parent *os.File, prefix, name stri
 	if err := unix.Fstatat(fd(parent), name, &stat, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return p.tolerate(path, err)
 	}
+
 	isDirectory := stat.Mode&unix.S_IFMT == unix.S_IFDIR
+
 	// The top level has one directory for each volume, and nothing else is replicated.
 	stray := prefix == "" && (!isDirectory || !validPath(name))
 	if !supported(stat.Mode) || stray {
 		return nil
 	}
+
 	p.hash.WriteString(path)
 	maphash.WriteComparable(&p.hash, stat.Ino)
 	maphash.WriteComparable(&p.hash, versionOf(&stat))
@@ -273,18 +291,22 @@ func (p *pass) walkEntry(ctx context.Context, parent *os.File, prefix, name stri
 			return fmt.Errorf("%q: %w", path, err)
 		}
 	}
+
 	if !isDirectory {
 		return nil
 	}
+
 	isSubvolumeStub := p.btrfs && stat.Ino == btrfsStubInode
 	if stat.Dev != p.device || isSubvolumeStub {
 		return p.tolerate(path, errors.New("a mount or subvolume inside a volume cannot be replicated"))
 	}
+
 	directory, err := openAt(parent, name, unix.O_DIRECTORY)
 	if err != nil {
 		return p.tolerate(path, err)
 	}
 	defer directory.Close()
+
 	return p.walk(ctx, directory, path+"/", visit)
 }
 
@@ -309,26 +331,31 @@ func (p *pass) preload(ctx context.Context, parent *os.File, path string, stat *
 	if stat.Mode&unix.S_IFMT != unix.S_IFREG || !p.cacheable || p.cached(stat) != nil {
 		return nil
 	}
+
 	quiet := settled(stat, time.Now())
 	file, err := openAt(parent, filepath.Base(path), unix.O_RDONLY)
 	if err != nil {
 		return nil
 	}
 	defer file.Close()
+
 	// Busy files are synced too, because cloning dirty pages would prolong the freeze.
 	if unix.Fdatasync(fd(file)) != nil || !quiet || unchanged(file, stat) != nil {
 		return nil
 	}
+
 	c := &content{version: versionOf(stat)}
 	if c.xattrs, err = readXattrs(file, p.buffer); err != nil {
 		return nil
 	}
+
 	c.extents, err = p.chunkFile(file, stat.Size, func() error { return errors.Join(ctx.Err(), unchanged(file, stat)) })
 	if err == nil {
 		p.cache[stat.Ino] = c
 	} else if errors.Is(err, errChanged) {
 		return nil
 	}
+
 	return err
 }
 
@@ -337,6 +364,7 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 	if len(p.nodes) >= filesMax {
 		return errTooManyFiles
 	}
+
 	n := node{path: path, mode: stat.Mode, uid: fence.InnerID(stat.Uid), gid: fence.InnerID(stat.Gid),
 		mtime: stat.Mtim.Nano()}
 	p.volatile = p.volatile || !settled(stat, p.Time)
@@ -356,6 +384,7 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 		if stat.Nlink > 1 {
 			p.links[stat.Ino] = path
 		}
+
 		reusable := true
 		if n.content = p.cached(stat); n.content == nil {
 			n.content, err = p.read(ctx, parent, path, stat)
@@ -365,6 +394,7 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 			p.kept[stat.Ino] = n.content
 		}
 	}
+
 	p.nodes = append(p.nodes, n)
 	return err
 }
@@ -375,6 +405,7 @@ func (p *pass) read(ctx context.Context, parent *os.File, path string, stat *uni
 		return nil, err
 	}
 	defer file.Close()
+
 	c := &content{version: versionOf(stat)}
 	if c.xattrs, err = readXattrs(file, p.buffer); err != nil || stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 		return c, err
@@ -383,17 +414,20 @@ func (p *pass) read(ctx context.Context, parent *os.File, path string, stat *uni
 		c.extents, err = p.chunkFile(file, stat.Size, ctx.Err)
 		return c, errors.Join(err, unchanged(file, stat))
 	}
+
 	c.copy = filepath.Join(p.scratch, strconv.Itoa(len(p.nodes)))
 	private, err := os.OpenFile(c.copy, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return nil, err
 	}
+
 	reflink, err := copyFile(private, file, stat.Size, func(size int64) error {
 		return errors.Join(ctx.Err(), disk.CheckSpace(p.scratch, size, p.store.Reserve))
 	})
 	if reflink {
 		p.Method = "reflink"
 	}
+
 	return c, errors.Join(err, private.Close(), unchanged(file, stat))
 }
 
@@ -420,10 +454,12 @@ func (p *pass) chunk(extents Extents, r io.Reader, check func() error) (Extents,
 		if err := check(); err != nil {
 			return nil, err
 		}
+
 		h, err := p.store.Put(data)
 		if err != nil {
 			return nil, err
 		}
+
 		extents = extents.add(int64(len(data)), h)
 		p.Progress(len(data))
 	}
@@ -442,9 +478,11 @@ func (p *pass) finish(ctx context.Context) (_ *Capture, err error) {
 			}
 			e.Extents, e.Xattrs = n.extents, n.xattrs
 		}
+
 		if size, err := protodelim.MarshalTo(&manifest, e); err != nil || size > entryMax || checkEntry(e) != nil {
 			return nil, fmt.Errorf("%q is too large", n.path)
 		}
+
 		if volume, _, inside := strings.Cut(n.path, "/"); inside {
 			_, data := Extents(e.Extents).size()
 			p.Files++
@@ -452,13 +490,16 @@ func (p *pass) finish(ctx context.Context) (_ *Capture, err error) {
 			p.Sizes[volume] += uint64(data)
 		}
 	}
+
 	if p.Manifest, err = p.chunk(nil, &manifest, ctx.Err); err != nil {
 		return nil, err
 	}
+
 	capture := p.Capture
 	if p.cache = p.kept; !p.volatile {
 		p.last, p.fingerprint = &capture, p.hash.Sum64()
 	}
+
 	return &capture, nil
 }
 
@@ -466,11 +507,13 @@ func (p *pass) chunkCopy(ctx context.Context, c *content) error {
 	if c.copy == "" {
 		return nil
 	}
+
 	file, err := os.Open(c.copy)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	c.extents, err = p.chunkFile(file, c.size, ctx.Err)
 	return errors.Join(err, os.Remove(c.copy))
 }

@@ -115,6 +115,7 @@ func listing(t testing.TB, root string) string {
 		if err != nil || path == root {
 			return err
 		}
+
 		stat := info.Sys().(*syscall.Stat_t)
 		link, _ := os.Readlink(path)
 		xattr := make([]byte, 8)
@@ -124,8 +125,10 @@ func listing(t testing.TB, root string) string {
 			data, _ := os.ReadFile(path)
 			fmt.Fprint(&text, cas.Sum(data), stat.Nlink, " sparse=", stat.Blocks*512 < stat.Size/2-1<<20)
 		}
+
 		return nil
 	}))
+
 	return text.String()
 }
 
@@ -141,6 +144,7 @@ func testRoundTrip(t *testing.T, f *fixture) {
 	big, err := os.Create(f.file("big"))
 	must(t, err)
 	defer big.Close()
+
 	_, err = big.WriteAt(random(1, 3<<20), 4<<20)
 	must(t, err, big.Truncate(16<<20), os.MkdirAll(f.file("a/b"), 0o750), os.WriteFile(f.file("a/b/\xff\n"), []byte("x"), 0o640),
 		os.WriteFile(f.file("empty"), nil, 0o400), os.Link(f.file("a/b/\xff\n"), f.file("hard")),
@@ -152,6 +156,7 @@ func testRoundTrip(t *testing.T, f *fixture) {
 	if os.Geteuid() == 0 {
 		must(t, os.Lchown(f.file("link"), 7, 8), os.Chown(f.file("a"), 999, 998))
 	}
+
 	s := f.snapshot()
 	first := f.unpack(s, nil)
 	sameTree(t, first.Path, f.root)
@@ -161,6 +166,7 @@ func testRoundTrip(t *testing.T, f *fixture) {
 	if Import(bytes.NewReader(archive.Bytes()[:archive.Len()-1024]), f.dir+"/cut", 0, func(string) {}) == nil {
 		t.Error("imported an archive without its end")
 	}
+
 	must(t, Import(&archive, f.dir+"/imported", 0, func(string) {}))
 	sameTree(t, f.dir+"/imported", f.root)
 
@@ -178,9 +184,11 @@ func testMmap(t *testing.T, f *fixture) {
 	file, err := os.Create(f.file("mapped"))
 	must(t, err, file.Truncate(4096))
 	defer file.Close()
+
 	page, err := unix.Mmap(fd(file), 0, 4096, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	must(t, err)
 	defer unix.Munmap(page)
+
 	for _, value := range []byte("abc") {
 		if page[0] = value; value == 'a' {
 			settle()
@@ -199,6 +207,7 @@ func testConsistency(t *testing.T, f *fixture) {
 			os.WriteFile(f.file(name), fmt.Appendf(nil, "%9d", n), 0o600)
 		}
 	}
+
 	write(0)
 	f.workload(write)
 	for range 25 {
@@ -224,6 +233,7 @@ func TestFileSystems(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+
 	for system, method := range map[string]string{"btrfs": "subvolume", "xfs": "reflink", "tmpfs": "copy"} {
 		t.Run(system, func(t *testing.T) {
 			t.Parallel()
@@ -235,6 +245,7 @@ func TestFileSystems(t *testing.T) {
 				t.Fatalf("%v: %s", err, output)
 			}
 			defer unix.Unmount(dir, unix.MNT_DETACH)
+
 			for name, scenario := range scenarios {
 				t.Run(name, func(t *testing.T) {
 					f := newFixture(t, dir+"/"+name)
@@ -275,6 +286,7 @@ func TestCutPoints(t *testing.T) {
 	f := newFixture(t, t.TempDir())
 	must(t, os.WriteFile(f.file("a"), random(4, 400<<10), 0o600))
 	var lengths []int64
+
 	must(t, f.snapshot().Walk(f.store, func(e *volumepb.Entry) error {
 		for x := range Extents(e.Extents).all {
 			lengths = append(lengths, x.length)
@@ -300,11 +312,13 @@ func TestSymlinkRace(t *testing.T) {
 	const outside = "../../outside"
 	must(t, os.Mkdir(f.file("d"), 0o700), os.WriteFile(f.file("f"), []byte("public"), 0o600),
 		os.Symlink(outside, f.file("d2")), os.Symlink(outside+"/file", f.file("f2")))
+
 	for _, name := range []string{"d", "f"} {
 		// The workload swaps in the symlink between the scanner's stat and its open.
 		p := &pass{Scanner: f.Scanner, Capture: Capture{Time: time.Now()}, copying: true}
 		f.buffer = make([]byte, 64<<10)
 		must(t, os.RemoveAll(f.scratch), os.Mkdir(f.scratch, 0o700))
+
 		err := p.walkRoot(t.Context(), f.root, func(ctx context.Context, parent *os.File, path string, stat *unix.Stat_t) error {
 			if path == "data/"+name {
 				must(t, unix.Renameat2(unix.AT_FDCWD, f.file(name), unix.AT_FDCWD, f.file(name+"2"), unix.RENAME_EXCHANGE))
@@ -355,6 +369,7 @@ func confined(t *testing.T, extract func(f *fixture, target string)) {
 	if info, _ := os.Stat(outside); listing(t, outside) != before || info.Mode().Perm() != 0o700 {
 		t.Fatalf("changed outside the volume: %s", listing(t, outside))
 	}
+
 	filepath.Walk(target, func(path string, info fs.FileInfo, err error) error {
 		_, absent := unix.Lgetxattr(path, "trusted.x", nil)
 		if err == nil && (absent == nil || !info.IsDir() &&
@@ -370,10 +385,12 @@ func FuzzManifest(f *testing.F) {
 	for _, entries := range hostile {
 		f.Add(manifestOf(entries...))
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if s, err := ParseHeader(raw); err == nil {
 			s.Summary()
 		}
+
 		confined(t, func(f *fixture, target string) {
 			h, _ := f.store.Put(raw)
 			must(t, f.store.Flush())
@@ -396,9 +413,11 @@ func FuzzImport(f *testing.F) {
 			}
 			must(f, w.WriteHeader(h))
 		}
+
 		must(f, w.Close())
 		f.Add(raw.Bytes())
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		confined(t, func(_ *fixture, target string) { Import(bytes.NewReader(raw), target, -1, func(string) {}) })
 	})

@@ -57,11 +57,13 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
 		if omitted.note(e); isDevice(e.Mode) {
 			return nil
 		}
+
 		h := tarHeader(e)
 		if h.Typeflag == tar.TypeReg {
 			r.extents = e.Extents
 			h.Size, _ = r.extents.size()
 		}
+
 		err := archive.WriteHeader(h)
 		if err == nil {
 			_, err = io.Copy(archive, r)
@@ -69,11 +71,13 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
 		if err != nil {
 			return fmt.Errorf("%q: %w", e.Path, err)
 		}
+
 		return nil
 	})
 	if err != nil {
 		return err
 	}
+
 	return omitted.finish(archive)
 }
 
@@ -86,6 +90,7 @@ func tarHeader(e *volumepb.Entry) *tar.Header {
 			h.PAXRecords[paxXattr+string(x.Name)] = string(x.Value)
 		}
 	}
+
 	switch {
 	case kind(e) == unix.S_IFDIR:
 		h.Typeflag, h.Name = tar.TypeDir, h.Name+"/"
@@ -98,6 +103,7 @@ func tarHeader(e *volumepb.Entry) *tar.Header {
 	default:
 		h.Typeflag = tar.TypeReg
 	}
+
 	return h
 }
 
@@ -127,11 +133,13 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 	if entries, err := os.ReadDir(root); err == nil && len(entries) == 0 {
 		open = openBuilder
 	}
+
 	b, err := open(root)
 	if err != nil {
 		return err
 	}
 	defer b.close()
+
 	input := &tailReader{Reader: r}
 	archive, buffer := tar.NewReader(input), make([]byte, 64<<10)
 	for {
@@ -146,14 +154,17 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 		case path.Clean(h.Name) == "." || h.Typeflag == tar.TypeXGlobalHeader:
 			continue
 		}
+
 		e := entryOf(h)
 		if err := checkEntry(e); err != nil {
 			return err
 		}
+
 		// ACLs are restored from their extended attributes, not from the text that GNU tar writes with --acls.
 		if grantsPrivileges(e) || hasOnlyTextACL(h) {
 			dropped(h.Name)
 		}
+
 		err = b.add(e, func(parent *os.File, name string) (*os.File, error) {
 			file, err := createAt(parent, name)
 			for offset := int64(0); err == nil && offset < h.Size; offset += int64(len(buffer)) {
@@ -164,9 +175,11 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 					err = errors.Join(err, disk.CheckSpace(root, 0, reserve))
 				}
 			}
+
 			if err != nil {
 				return file, err
 			}
+
 			return file, file.Truncate(h.Size)
 		})
 		if err != nil {
@@ -202,10 +215,12 @@ func entryOf(h *tar.Header) *volumepb.Entry {
 	case tar.TypeSymlink:
 		e.Link = []byte(h.Linkname)
 	}
+
 	for key, value := range h.PAXRecords {
 		if name, ok := strings.CutPrefix(key, paxXattr); ok {
 			e.Xattrs = append(e.Xattrs, &volumepb.Xattr{Name: []byte(name), Value: []byte(value)})
 		}
 	}
+
 	return e
 }

@@ -27,6 +27,7 @@ func ExportTree(ctx context.Context, root string, w io.Writer, confirm func() er
 	if err := confirm(); err != nil {
 		return err
 	}
+
 	return t.omitted.finish(t.archive)
 }
 
@@ -44,6 +45,7 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		t.omitted.note(e)
 		return nil
 	}
+
 	if kind(e) == unix.S_IFLNK {
 		size, err := unix.Readlinkat(fd(parent), filepath.Base(path), t.buffer)
 		if err != nil {
@@ -51,17 +53,21 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 		}
 		e.Link = t.buffer[:size]
 	}
+
 	if len(e.Link) > 0 || kind(e) == unix.S_IFIFO {
 		return t.archive.WriteHeader(tarHeader(e))
 	}
+
 	file, err := openAt(parent, filepath.Base(path), unix.O_RDONLY)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	if e.Xattrs, err = readXattrs(file, t.buffer); err != nil {
 		return err
 	}
+
 	t.omitted.note(e)
 	header := tarHeader(e)
 	if kind(e) == unix.S_IFDIR {
@@ -70,10 +76,12 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 	if stat.Nlink > 1 {
 		t.links[stat.Ino] = path
 	}
+
 	header.Size = stat.Size
 	if err := t.archive.WriteHeader(header); err != nil {
 		return err
 	}
+
 	_, err = io.CopyN(t.archive, file, stat.Size)
 	return err
 }

@@ -83,6 +83,7 @@ func (f *Feed) Next(ctx context.Context, after uint64) Snapshot {
 		case <-ctx.Done():
 		}
 	}
+
 	return f.Latest()
 }
 
@@ -108,18 +109,22 @@ func (f *Feed) read(client *api.Client, _ bool) error {
 	if err != nil {
 		return err
 	}
+
 	s := Snapshot{Time: time.Now(), Status: status, Events: f.Latest().Events}
 	if err := client.DoJSON(api.CodeAccess, nil, &s.MayWrite); err != nil {
 		return err
 	}
+
 	var after uint64
 	if len(s.Events) > 0 {
 		after = s.Events[len(s.Events)-1].Sequence
 	}
+
 	var events []api.Event
 	if err := client.DoJSON(api.CodeEvents, binary.BigEndian.AppendUint64(nil, after), &events); err != nil {
 		return err
 	}
+
 	s.Events = append(slices.Clip(s.Events), events...)
 	s.Events = s.Events[max(0, len(s.Events)-eventsMax):]
 	markUnknown(s.Status)
@@ -140,12 +145,14 @@ func markUnknown(status *api.Status) {
 			status.Cells[i].State = "unreachable"
 		}
 	}
+
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		for j, instance := range w.Instances {
 			if instance.State != "ready" || responding[instance.Cell] {
 				continue
 			}
+
 			w.Instances[j].State = "unknown"
 			w.Serving--
 			if instance.Placed && instance.Digest == w.Digest {
@@ -156,11 +163,13 @@ func markUnknown(status *api.Status) {
 			}
 		}
 	}
+
 	for i, v := range status.Volumes {
 		if v.State == "ok" && !responding[v.Owner] {
 			status.Volumes[i].State, status.Volumes[i].Serving = "unknown", false
 		}
 	}
+
 	if ingress := status.Ingress; ingress != nil {
 		for i, edge := range ingress.Edges {
 			ingress.Edges[i].Up = edge.Up && responding[edge.Cell]

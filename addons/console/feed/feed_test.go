@@ -18,6 +18,7 @@ func TestSilentCellsAreNotHealthy(t *testing.T) {
 			}}},
 			Volumes: []api.VolumeStatus{{State: "ok", Owner: "2"}},
 		}
+
 		markUnknown(status)
 		if w := status.Workloads[0]; w.State != "unknown" || w.Ready != 1 || w.Serving != 1 ||
 			w.Instances[1].State != "unknown" || status.Volumes[0].State != "unknown" || status.Cells[1].State == "alive" {
@@ -32,6 +33,7 @@ func TestUsageAndSnapshotsExpire(t *testing.T) {
 		status := &api.Status{Cells: []api.CellInfo{{ID: "1", State: "alive", Instances: 1}}}
 		f.publish(Snapshot{Status: status, Time: time.Now()})
 		_, added := f.Usage.plan(status)
+
 		sample := func(milliseconds int64, pid int, cpu uint64) *float64 {
 			usage := attach.Usage{UnixMilliseconds: milliseconds, Instances: []attach.InstanceUsage{
 				{Key: "spread.web", PID: pid, CPUMicroseconds: &cpu},
@@ -49,6 +51,7 @@ func TestUsageAndSnapshotsExpire(t *testing.T) {
 		for range historyPoints + 1 {
 			f.Usage.record(time.Now())
 		}
+
 		if history := f.Usage.History("1"); len(history) != historyPoints || f.Usage.Current() != nil {
 			t.Errorf("%d points, and the usage of a silent cell is %v", len(history), f.Usage.Current())
 		}

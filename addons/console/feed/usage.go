@@ -66,13 +66,16 @@ func (s *Sampler) Current() (all []Usage) {
 			responding[c.ID] = Responding(c)
 		}
 	}
+
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	for _, stream := range s.streams {
 		if responding[stream.cell] && time.Since(stream.received) < sampleLifetime {
 			all = append(all, stream.instances...)
 		}
 	}
+
 	return all
 }
 
@@ -99,6 +102,7 @@ func (s *Sampler) run(ctx context.Context) {
 func (s *Sampler) serve(ctx context.Context, connection *api.StreamConnection) {
 	defer connection.Close()
 	defer context.AfterFunc(ctx, func() { connection.Close() })()
+
 	failed := make(chan struct{})
 	go func() {
 		defer close(failed)
@@ -106,6 +110,7 @@ func (s *Sampler) serve(ctx context.Context, connection *api.StreamConnection) {
 			s.receive(event)
 		}
 	}()
+
 	check, record := time.Tick(time.Second), time.Tick(sampleInterval)
 	for {
 		select {
@@ -128,10 +133,12 @@ func (s *Sampler) subscribe(connection *api.StreamConnection) {
 	if status == nil {
 		return
 	}
+
 	expired, added := s.plan(status)
 	for _, handle := range expired {
 		_ = connection.Cancel(handle)
 	}
+
 	request, _ := (&attach.Request{IntervalMilliseconds: uint32(sampleInterval.Milliseconds())}).Encode()
 	for _, open := range added {
 		_ = connection.Open(open)
@@ -143,6 +150,7 @@ func (s *Sampler) subscribe(connection *api.StreamConnection) {
 func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.StreamOpen) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	covered := map[string]bool{}
 	for handle, stream := range s.streams {
 		if covered[stream.cell] = time.Since(stream.received) < sampleLifetime; !covered[stream.cell] {
@@ -150,6 +158,7 @@ func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.Stream
 			delete(s.streams, handle)
 		}
 	}
+
 	for _, c := range status.Cells {
 		id, err := strconv.ParseUint(c.ID, 16, 64)
 		needed := Responding(c) && c.Instances > 0 && (c.Self || !s.options.LocalUsage)
@@ -159,6 +168,7 @@ func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.Stream
 			added = append(added, api.StreamOpen{Handle: s.handle, Kind: api.StreamMetrics, Cell: id, Name: "cell.usage"})
 		}
 	}
+
 	return expired, added
 }
 
@@ -177,6 +187,7 @@ func (u *usageStream) consume(data []byte) error {
 		if err != nil || size == 0 {
 			return err
 		}
+
 		if u.buffer = u.buffer[size:]; kind == attach.KindUsage {
 			sample, err := attach.ParseUsage(payload)
 			if err != nil {
@@ -192,6 +203,7 @@ func (u *usageStream) update(sample *attach.Usage) {
 	for _, instance := range u.instances {
 		previous[instance.PID] = instance.CPUMicroseconds
 	}
+
 	elapsed := sample.UnixMilliseconds - u.sampled
 	u.instances, u.sampled, u.received = nil, sample.UnixMilliseconds, time.Now()
 	for _, instance := range sample.Instances {
@@ -210,24 +222,30 @@ func (s *Sampler) record(now time.Time) {
 	if status == nil {
 		return
 	}
+
 	totals := map[string]Point{}
 	for _, usage := range s.Current() {
 		totals[usage.Key], totals[usage.Cell] = totals[usage.Key].plus(usage), totals[usage.Cell].plus(usage)
 	}
+
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	history := map[string][]Point{}
 	extend := func(subject string) {
 		point, old := totals[subject], s.history[subject]
 		point.Time = now.UnixMilli()
 		history[subject] = append(old[max(0, len(old)+1-historyPoints):], point)
 	}
+
 	for _, w := range status.Workloads {
 		extend(w.Key)
 	}
+
 	for _, c := range status.Cells {
 		extend(c.ID)
 	}
+
 	s.history = history
 }
 

@@ -44,6 +44,7 @@ func (c collector) Collect(out chan<- prometheus.Metric) {
 	if snapshot.Problem != "" {
 		return
 	}
+
 	s.cells()
 	s.local()
 	s.workloads()
@@ -86,6 +87,7 @@ func (s *scrape) cells() {
 		if s.hosts[c.ID] = cmp.Or(c.Hostname, c.ID); c.State == "gone" {
 			continue
 		}
+
 		labels := []string{c.ID, s.hosts[c.ID]}
 		s.add(cellUp, oneIf(feed.Responding(c)), labels...)
 		s.add(cellDrained, oneIf(c.Drained), labels...)
@@ -101,16 +103,20 @@ func (s *scrape) local() {
 	s.add(info, 1, self.ID, s.hosts[self.ID], self.Cluster, self.Version)
 	s.add(isolated, oneIf(self.Isolated != ""))
 	s.add(needsHuman, oneIf(s.status.NeedsHuman))
+
 	counts := map[string]float64{"warning": 0, "critical": 0}
 	for _, alarm := range s.status.Alarms {
 		counts[alarm.Severity]++
 	}
+
 	for severity, n := range counts {
 		s.add(alarms, n, severity)
 	}
+
 	for _, helper := range self.Helpers {
 		s.add(helperUp, oneIf(helper.Connected && helper.SilentSeconds == 0), helper.Name)
 	}
+
 	for _, m := range s.status.Metrics {
 		f := &family{description: prometheus.NewDesc(m.Name, m.Help, nil, nil), kind: prometheus.GaugeValue}
 		if m.Kind == "counter" {
@@ -131,9 +137,11 @@ func (s *scrape) workloads() {
 				s.add(instanceRestarts, float64(instance.Restarts), labelInstance(w.Key, instance.Slot, instance.Digest)...)
 			}
 		}
+
 		if w.State == "scheduled" {
 			missing = 0
 		}
+
 		s.add(workloadState, 1, w.Key, w.State)
 		s.add(workloadReplicas, float64(w.Replicas), w.Key)
 		s.add(workloadReady, float64(w.Ready), w.Key)
@@ -161,14 +169,17 @@ func (s *scrape) volumes() {
 		if i > 0 && s.status.Volumes[i-1].Name == v.Name {
 			continue // two volumes share a name during a conversion, and a series must be unique
 		}
+
 		var available float64
 		for _, r := range v.Replicas {
 			holdsCopy := r.Head.Number > 0 || r.HasData
 			available += oneIf(r.Member && r.Reachable && holdsCopy)
 		}
+
 		if v.Replication == api.ReplicationSync {
 			s.syncVolume(&v)
 		}
+
 		s.add(volumeState, 1, v.Name, v.State)
 		s.add(volumeKind, 1, v.Name, cmp.Or(v.Replication, api.ReplicationSnapshot))
 		s.add(volumeSize, float64(v.Bytes), v.Name)
@@ -185,6 +196,7 @@ func (s *scrape) syncVolume(v *api.VolumeStatus) {
 	if !v.Serving {
 		return // only an owner measures the rest
 	}
+
 	s.add(volumeFlush, v.FlushSeconds, v.Name)
 	for _, r := range v.Replicas {
 		if r.Member {
@@ -201,10 +213,12 @@ func (s *scrape) vips() {
 		for reason, n := range v.Drops {
 			s.add(vipDrops, float64(n), v.Address, reason)
 		}
+
 		for _, port := range v.Ports {
 			s.add(vipBackends, float64(port.Backends), v.Address, port.Address)
 		}
 	}
+
 	for _, session := range s.status.BGP {
 		s.add(bgpUp, oneIf(session.Established), session.Peer)
 	}
@@ -214,24 +228,30 @@ func (s *scrape) ingress() {
 	if s.status.Ingress == nil {
 		return
 	}
+
 	for _, edge := range s.status.Ingress.Edges {
 		s.add(edgeUp, oneIf(edge.Up), edge.Cell, s.hosts[edge.Cell])
 	}
+
 	for _, route := range s.status.Ingress.Routes {
 		report, isEdge := route.Edges[s.status.Cell.ID]
 		if !isEdge {
 			continue
 		}
+
 		counts := map[string]float64{api.EndpointRouting: 0}
 		for _, endpoint := range route.Endpoints {
 			counts[cmp.Or(report.States[endpoint.ID], api.EndpointUnknown)]++
 		}
+
 		for state, n := range counts {
 			s.add(routeEndpoints, n, route.Name(), state)
 		}
+
 		for i, n := range report.Responses {
 			s.add(routeResponses, float64(n), route.Name(), strconv.Itoa(i+1)+"xx")
 		}
+
 		if route.TLS != "none" {
 			s.add(certificateError, oneIf(report.Error != ""), route.Name())
 			s.add(certificateEnd, float64(max(0, report.Expires.Unix())), route.Name(), route.TLS)

@@ -55,6 +55,7 @@ func TestExport(t *testing.T) {
 			{Member: true, Reachable: true, Head: api.VolumeSnapshot{Number: 1}}, {Member: true, Reachable: true},
 		}}},
 	}
+
 	text := export(feed.Snapshot{Status: status})
 	for line, want := range map[string]bool{
 		`colloid_cell_cpu_ratio{cell="1",host="a\"}\n"} 0.25`:    true,
@@ -70,6 +71,7 @@ func TestExport(t *testing.T) {
 			t.Errorf("%s: want present = %v in\n%s", line, want, text)
 		}
 	}
+
 	text = export(feed.Snapshot{Status: status, Problem: "stalled"})
 	if !strings.Contains(text, "\ncolloid_up 0") || strings.Count(text, "\ncolloid_") != 1 {
 		t.Errorf("a stale snapshot exports:\n%s", text)
@@ -90,6 +92,7 @@ func TestReferenceIsCurrent(t *testing.T) {
 	for _, f := range families {
 		want += fmt.Sprintf("| `%s` | %s | %s |\n", f.name, strings.ReplaceAll(f.labels, " ", ", "), f.help)
 	}
+
 	if *rewrite {
 		os.WriteFile(referenceFile, []byte(want), 0o644)
 	}
@@ -103,20 +106,24 @@ func TestPromtoolAcceptsRulesAndDashboard(t *testing.T) {
 	if _, err := exec.LookPath("promtool"); err != nil {
 		t.Skip("needs the Debian package prometheus")
 	}
+
 	var dashboard struct {
 		Panels []struct{ Targets []struct{ Expr string } }
 	}
 	if err := json.Unmarshal([]byte(read(t, dashboardFile)), &dashboard); err != nil {
 		t.Fatal(err)
 	}
+
 	rules := "groups:\n- name: dashboard\n  rules:\n"
 	for i, panel := range dashboard.Panels {
 		rules += fmt.Sprintf("  - {record: panel%d, expr: %q}\n", i, panel.Targets[0].Expr)
 	}
+
 	queries := filepath.Join(t.TempDir(), "queries.yml")
 	if err := os.WriteFile(queries, []byte(strings.ReplaceAll(rules, "$__rate_interval", "1m")), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, arguments := range [][]string{{"check", "rules", alertsFile, queries}, {"test", "rules", "testdata/alerts_test.yml"}} {
 		if output, err := exec.Command("promtool", arguments...).CombinedOutput(); err != nil {
 			t.Errorf("promtool %v: %v\n%s", arguments, err, output)

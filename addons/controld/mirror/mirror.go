@@ -51,11 +51,13 @@ type Source func() (trust.ID, ledger.Chains)
 func Run(ctx context.Context, url string, source Source, report func(error)) {
 	var s session
 	defer s.close()
+
 	for ctx.Err() == nil {
 		err := s.update(ctx, url, source)
 		if err != nil {
 			s.close()
 		}
+
 		report(err)
 		select {
 		case <-ctx.Done():
@@ -91,15 +93,18 @@ func (s *session) connect(ctx context.Context, url string) error {
 	if err != nil { // the outer error quotes the URL
 		return fmt.Errorf("invalid URL: %w", cmp.Or(errors.Unwrap(err), errors.New("check its parameters")))
 	}
+
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, timeout)
 	if s.connection, err = pgx.ConnectConfig(ctx, config); err != nil {
 		return err
 	}
+
 	// Even with IF NOT EXISTS, CREATE needs a privilege that an insert-only role lacks.
 	found, err := s.exec(ctx, findTable)
 	if err == nil && found == 0 {
 		_, err = s.exec(ctx, createTable)
 	}
+
 	return err
 }
 
@@ -109,6 +114,7 @@ func (s *session) update(ctx context.Context, url string, source Source) error {
 			return err
 		}
 	}
+
 	cluster, chains := source()
 	for i, chain := range chains {
 		if found, err := s.exec(ctx, findRow, s.copied[i].Hash.String()); err != nil {
@@ -116,6 +122,7 @@ func (s *session) update(ctx context.Context, url string, source Source) error {
 		} else if found == 0 || len(chain.After(s.copied[i])) == len(chain.Entries) {
 			s.copied[i] = chain.Start
 		}
+
 		for batch := range slices.Chunk(chain.After(s.copied[i]), batchSize) {
 			rows, _ := json.Marshal(batch) // has only strings and integers
 			_, err := s.exec(ctx, insertRows, cluster.String(), ledger.Names[i], string(rows), s.copied[i].Hash.String())
@@ -125,5 +132,6 @@ func (s *session) update(ctx context.Context, url string, source Source) error {
 			s.copied[i] = batch[len(batch)-1].Link
 		}
 	}
+
 	return nil
 }

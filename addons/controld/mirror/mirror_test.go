@@ -21,6 +21,7 @@ func postgres(t *testing.T) (run func(string, ...string) string, directory strin
 	if len(found) == 0 {
 		t.Skip("needs the Debian package postgresql")
 	}
+
 	directory, err := os.MkdirTemp("/tmp", "colloid-mirror") // reachable for the server's user
 	if err != nil {
 		t.Fatal(err)
@@ -31,17 +32,21 @@ func postgres(t *testing.T) (run func(string, ...string) string, directory strin
 		user.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
 		os.Chown(directory, 65534, 65534)
 	}
+
 	run = func(name string, arguments ...string) string {
 		t.Helper()
 		command := exec.Command(filepath.Join(filepath.Dir(found[0]), name), arguments...)
 		command.Dir, command.SysProcAttr = directory, &user
 		command.Env = []string{"PGDATA=data", "PGUSER=postgres", "PGHOST=" + directory}
+
 		output, err := command.CombinedOutput()
 		if err != nil {
 			t.Fatalf("%s %v: %v\n%s", name, arguments, err, output)
 		}
+
 		return strings.TrimSpace(string(output))
 	}
+
 	run("initdb", "--no-sync", "--no-locale", "--auth=trust", "--username=postgres", "--wal-segsize=1")
 	run("pg_ctl", "start", "-l", "log", "-o", "-F -h '' -k "+directory)
 	t.Cleanup(func() { run("pg_ctl", "stop", "-m", "immediate") })
@@ -62,6 +67,7 @@ func TestMirrorCatchesUp(t *testing.T) {
 			chains[i%2].Append(ledger.Entry{Time: 1500, Epoch: epoch, Actor: actor, Detail: "'); \x00\\u0000", Buffered: i%2 == 1})
 		}
 	}
+
 	// The mirror waits between rounds, so that the test can change the ledger and the database.
 	rounds, results := make(chan struct{}), make(chan error)
 	t.Cleanup(func() { close(rounds) })
@@ -70,6 +76,7 @@ func TestMirrorCatchesUp(t *testing.T) {
 		Run(t.Context(), "postgres://writer@/postgres?host="+directory, func() (trust.ID, ledger.Chains) { return 1, chains },
 			func(err error) { results <- err; <-rounds })
 	}()
+
 	round := func() error { rounds <- struct{}{}; return <-results }
 	expect := func(step string, rows int) {
 		t.Helper()
@@ -80,11 +87,13 @@ func TestMirrorCatchesUp(t *testing.T) {
 				t.Fatalf("%s: %v", step, err)
 			}
 		}
+
 		got := sql("SELECT count(*) FROM colloid_ledger WHERE buffered = (chain = 'observation') AND time = to_timestamp(1.5)")
 		if got != fmt.Sprint(rows) {
 			t.Fatalf("%s: %s rows, want %d", step, got, rows)
 		}
 	}
+
 	add(4, "anna")
 	backup := chains
 	expect("first copy", 4)
@@ -94,6 +103,7 @@ func TestMirrorCatchesUp(t *testing.T) {
 	if add(1200, "ben"); round() == nil {
 		t.Error("the outage was not reported")
 	}
+
 	run("pg_ctl", "restart", "-l", "log")
 	expect("after the outage", 1204)
 

@@ -39,6 +39,7 @@ func newIssuer(m *Manager, p edge.Policy) *issuer {
 	if i.roots, _ = x509.SystemCertPool(); i.roots == nil {
 		i.roots = x509.NewCertPool()
 	}
+
 	if p.ACME.Roots != "" {
 		if text, err := os.ReadFile(p.ACME.Roots); err != nil {
 			i.err = fmt.Errorf("acme_roots: %w", err)
@@ -46,6 +47,7 @@ func newIssuer(m *Manager, p edge.Policy) *issuer {
 			i.err = fmt.Errorf("acme_roots: %s contains no PEM certificate", p.ACME.Roots)
 		}
 	}
+
 	config := &certmagic.Config{Storage: storage{&certmagic.FileStorage{Path: m.directory}, m}, Logger: zap.NewNop()}
 	template := certmagic.ACMEIssuer{
 		CA: p.ACME.Directory, Email: p.ACME.Email, Agreed: true, TrustedRoots: i.roots, Logger: config.Logger,
@@ -58,10 +60,12 @@ func newIssuer(m *Manager, p edge.Policy) *issuer {
 		}
 		i.http = certmagic.NewACMEIssuer(config, template)
 	}
+
 	if p.DNS.Provider != "" {
 		template.DNS01Solver = dnsSolver{zones: dnszone.New(p.DNS, nil), delay: p.DNS.Delay}
 		i.dns = certmagic.NewACMEIssuer(config, template)
 	}
+
 	return i
 }
 
@@ -72,6 +76,7 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 	} else if i.err != nil {
 		return nil, i.err
 	}
+
 	var failures []string
 	for _, ca := range []*certmagic.ACMEIssuer{i.http, i.dns} {
 		needsDNS := ca == i.http && isWildcard(host)
@@ -79,23 +84,28 @@ func (i *issuer) issue(ctx context.Context, host string) (*secret, error) {
 		if ca == nil || needsDNS || lacksZone {
 			continue
 		}
+
 		s, err := i.order(ctx, ca, host)
 		if err == nil {
 			return s, nil
 		}
+
 		if problem, ok := errors.AsType[acme.Problem](err); ok { // report the CA's own message
 			err = fmt.Errorf("%s (%s)", problem.Detail, problem.Type)
 		} else if unreachable, ok := errors.AsType[*url.Error](err); ok {
 			err = fmt.Errorf("cannot reach the CA: %w", unreachable)
 		}
+
 		failures = append(failures, err.Error())
 	}
+
 	switch {
 	case failures != nil:
 		return nil, errors.New(strings.Join(slices.Compact(failures), "; with DNS-01: "))
 	case isWildcard(host):
 		return nil, errors.New("a wildcard needs dns_provider and its dns_zone in edged.policy; add them, or use tls=local")
 	}
+
 	return nil, errors.New(`ACME needs a "listen http" or dns_provider line in edged.policy`)
 }
 
@@ -103,22 +113,27 @@ func (i *issuer) order(ctx context.Context, ca *certmagic.ACMEIssuer, host strin
 	if err := ca.PreCheck(ctx, []string{host}, false); err != nil {
 		return nil, err
 	}
+
 	key, err := newKey()
 	if err != nil {
 		return nil, err
 	}
+
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{DNSNames: []string{host}}, key)
 	if err != nil {
 		return nil, err
 	}
+
 	request, err := x509.ParseCertificateRequest(der)
 	if err != nil {
 		return nil, err
 	}
+
 	issued, err := ca.Issue(ctx, request)
 	if err != nil {
 		return nil, err
 	}
+
 	return secret{Host: host, Directory: i.directory, PEM: string(issued.Certificate)}.complete(key, i.roots)
 }
 
@@ -134,14 +149,17 @@ func (s storage) Store(ctx context.Context, key string, value []byte) error {
 	if !isChallenge(key) {
 		return s.Storage.Store(ctx, key, value)
 	}
+
 	var challenge acme.Challenge
 	if err := json.Unmarshal(value, &challenge); err != nil {
 		return err
 	}
+
 	answer, err := secret{Token: challenge.Token, Answer: challenge.KeyAuthorization}.complete(nil, nil)
 	if err == nil {
 		s.manager.setChallenge(key, answer)
 	}
+
 	return err
 }
 

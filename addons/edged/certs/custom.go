@@ -31,6 +31,7 @@ func (c *custom) reload(files []edge.Certificate) {
 	if slices.Equal(files, c.files) && time.Since(c.read) < reloadInterval {
 		return
 	}
+
 	previous := c.loaded
 	*c = custom{files: files, loaded: map[edge.Certificate]*secret{}, read: time.Now()}
 	for _, file := range files {
@@ -39,6 +40,7 @@ func (c *custom) reload(files []edge.Certificate) {
 			c.loaded[file] = &secret{pair: pair}
 			continue
 		}
+
 		c.err = errors.Join(c.err, fmt.Errorf("read the certificate %s: %w", file.Chain, err))
 		if previous[file] != nil {
 			c.loaded[file] = previous[file]
@@ -53,12 +55,14 @@ func (c *custom) find(host string) (best *secret) {
 		if s == nil {
 			continue
 		}
+
 		isNamed := func(name string) bool { return strings.EqualFold(name, host) } // for a wildcard
 		matches := slices.ContainsFunc(s.pair.Leaf.DNSNames, isNamed) || s.pair.Leaf.VerifyHostname(host) == nil
 		if matches && (best == nil || s.expires().After(best.expires())) {
 			best = s
 		}
 	}
+
 	return best
 }
 
@@ -73,5 +77,6 @@ func (c *custom) problem(host string) error {
 	case time.Until(s.expires()) < expiryWarning:
 		return fmt.Errorf("the certificate expires on %s; replace its files", s.expires().Format(time.DateOnly))
 	}
+
 	return nil
 }

@@ -74,20 +74,24 @@ func New(directory string) *Manager {
 func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
+
 	reconfigured := p.ACME != m.policy.ACME || !reflect.DeepEqual(p.DNS, m.policy.DNS) || !slices.Equal(p.Listeners, m.policy.Listeners)
 	if reconfigured || m.issuer.err != nil {
 		m.issuer = newIssuer(m, p)
 	}
+
 	if reconfigured || !config.Renew.Equal(m.config.Renew) || !config.RenewCA.Equal(m.config.RenewCA) {
 		m.changed = true
 		for _, o := range m.orders {
 			o.retry, o.backoff = time.Time{}, 0
 		}
 	}
+
 	m.custom.reload(p.Certificates)
 	if config.Cluster != m.config.Cluster {
 		delete(m.shared, caHost) // it could displace the CA of the cluster that this cell joined
 	}
+
 	m.changed = m.changed || config.Secrets != m.config.Secrets || config.Cluster != m.config.Cluster
 	m.policy, m.config, m.modes = p, config, map[string]string{}
 	for _, route := range config.Routes {
@@ -95,6 +99,7 @@ func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 			m.modes[route.Host] = route.TLS
 		}
 	}
+
 	return m.changed
 }
 
@@ -103,12 +108,14 @@ func (m *Manager) Configure(p edge.Policy, config api.EdgeConfig) (merge bool) {
 func (m *Manager) Merge(all [][]byte) (held [][]byte) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
+
 	m.changed, m.answers = false, map[string]string{}
 	known := slices.Collect(maps.Values(m.shared))
 	for _, raw := range all {
 		if slices.ContainsFunc(known, func(s *secret) bool { return bytes.Equal(s.raw, raw) }) {
 			continue
 		}
+
 		if s, err := parseSecret(raw, m.issuer.roots); err != nil {
 			slog.Warn("ignoring another edge's certificate", "error", err)
 		} else if s.Token != "" {
@@ -117,9 +124,11 @@ func (m *Manager) Merge(all [][]byte) (held [][]byte) {
 			m.shared[s.Host] = s
 		}
 	}
+
 	for _, s := range m.challenges {
 		held, m.answers[s.Token] = append(held, s.raw), s.Answer
 	}
+
 	spare := api.EdgeSecretsMax - api.RoutesMax - ordersMax - 1
 	for _, host := range slices.Sorted(maps.Keys(m.shared)) {
 		if host != caHost && m.modes[host] != "acme" {
@@ -130,6 +139,7 @@ func (m *Manager) Merge(all [][]byte) (held [][]byte) {
 		}
 		held = append(held, m.shared[host].raw)
 	}
+
 	return held
 }
 
@@ -137,6 +147,7 @@ func (m *Manager) Merge(all [][]byte) (held [][]byte) {
 func (m *Manager) Maintain(ctx context.Context) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
+
 	due := map[string]bool{}
 	for _, route := range m.config.Routes {
 		host := route.Host
@@ -146,6 +157,7 @@ func (m *Manager) Maintain(ctx context.Context) {
 		if route.TLS != "local" {
 			continue
 		}
+
 		ca, leaf := m.shared[caHost], m.local[host]
 		due[caHost] = ca == nil || ca.Created.Before(m.config.RenewCA) || time.Now().After(ca.expires())
 		if ca != nil && needsLocalCertificate(leaf, ca) {
@@ -154,15 +166,18 @@ func (m *Manager) Maintain(ctx context.Context) {
 			}
 		}
 	}
+
 	maps.DeleteFunc(m.local, func(host string, _ *secret) bool { return m.modes[host] == "" })
 	maps.DeleteFunc(m.orders, func(host string, o *order) bool { return !due[host] && !o.running })
 	for host := range due {
 		if !due[host] {
 			continue
 		}
+
 		o := cmp.Or(m.orders[host], &order{since: time.Now()})
 		m.orders[host] = o
 		mayStart := !o.running && m.running < ordersMax && time.Now().After(o.retry)
+
 		// Edges take turns by rank, so that usually only one of them orders a certificate.
 		if mayStart && time.Since(o.since) >= time.Duration(m.rank(host))*turnDelay {
 			o.running = true
@@ -183,6 +198,7 @@ func (m *Manager) rank(host string) (rank int) {
 		answersHTTP := http && !isWildcard(host) // HTTP-01 cannot validate a wildcard
 		return host == caHost || dns || answersHTTP
 	}
+
 	weight := func(cell string) []byte { return new(sha256.Sum256([]byte(cell + host)))[:] }
 	own := able(m.policy.First(false).IsValid(), m.policy.DNS.Provider != "")
 	for _, e := range m.config.Edges {
@@ -194,24 +210,30 @@ func (m *Manager) rank(host string) (rank int) {
 			rank++
 		}
 	}
+
 	if m.config.Incomplete { // the certificate may be on its way
 		rank++
 	}
+
 	return rank
 }
 
 func (m *Manager) obtain(ctx context.Context, issuer *issuer, host string, o *order) {
 	ctx, cancel := context.WithTimeout(ctx, orderTimeout)
 	defer cancel()
+
 	s, err := issuer.issue(ctx, host)
 	if err != nil {
 		slog.Error("cannot get a certificate", "host", host, "error", err)
 	} else {
 		slog.Info("got a certificate", "host", cmp.Or(host, "local CA"), "expires", s.expires())
 	}
+
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
+
 	m.running--
+
 	// The backoff also follows a success, in case a wrong clock makes the new certificate due at once.
 	o.backoff = min(max(backoffMin, o.backoff*backoffFactor), backoffMax)
 	o.running, o.err, o.retry = false, err, time.Now().Add(o.backoff)
@@ -232,6 +254,7 @@ func (m *Manager) served(host string) *secret {
 	case "custom":
 		return cmp.Or(m.custom.find(host), m.shared[host], m.local[host])
 	}
+
 	return nil
 }
 
@@ -251,6 +274,7 @@ func (m *Manager) Certificate(hello *tls.ClientHelloInfo) (*tls.Certificate, err
 func (m *Manager) Status(host string) (expires time.Time, err error) {
 	m.mutex.RLock()
 	defer m.mutex.RUnlock()
+
 	if s := m.served(host); s != nil {
 		expires = s.expires()
 	}
@@ -263,6 +287,7 @@ func (m *Manager) Status(host string) (expires time.Time, err error) {
 	if !m.policy.First(true).IsValid() {
 		err = errors.New(`edged.policy has no "listen https" line; add one, or use tls=none`)
 	}
+
 	return expires, err
 }
 

@@ -44,6 +44,7 @@ func TestEdgesTakeTurns(t *testing.T) {
 		{Cell: "a", Up: true, HTTP: http}, {Cell: "b", Up: true, HTTP: http}, {Cell: "down", HTTP: http},
 		{Cell: "unable", Up: true, HTTPS: http},
 	}
+
 	a, b := manager(t, api.EdgeConfig{Cell: "a", Edges: edges}), manager(t, api.EdgeConfig{Cell: "b", Edges: edges})
 	for _, host := range []string{"a.test", "b.test", "c.test", "d.test"} {
 		if a.rank(host)+b.rank(host) != 1 {

@@ -37,6 +37,7 @@ func parseSecret(raw []byte, roots *x509.CertPool) (s *secret, err error) {
 	if len(raw) > api.EdgeSecretSizeMax {
 		return nil, errors.New("the certificate chain is too large to share")
 	}
+
 	s = &secret{raw: raw}
 	if err = json.Unmarshal(raw, s); err != nil || s.Token != "" {
 		return s, err
@@ -44,6 +45,7 @@ func parseSecret(raw []byte, roots *x509.CertPool) (s *secret, err error) {
 	if s.pair, err = tls.X509KeyPair([]byte(s.PEM), []byte(s.PEM)); err != nil {
 		return nil, err
 	}
+
 	leaf := s.pair.Leaf
 	matches := leaf.IsCA // only the local CA has no host
 	if s.Host != "" {
@@ -52,12 +54,14 @@ func parseSecret(raw []byte, roots *x509.CertPool) (s *secret, err error) {
 	if !matches {
 		return nil, errors.New("the certificate is for another name")
 	}
+
 	if roots != nil {
 		chain := x509.NewCertPool()
 		chain.AppendCertsFromPEM([]byte(s.PEM))
 		_, err := leaf.Verify(x509.VerifyOptions{Roots: roots, Intermediates: chain, CurrentTime: leaf.NotBefore})
 		s.trusted = err == nil
 	}
+
 	return s, nil
 }
 
@@ -70,6 +74,7 @@ func (s secret) complete(key *ecdsa.PrivateKey, roots *x509.CertPool) (*secret, 
 		}
 		s.PEM += "\n" + string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der}))
 	}
+
 	s.Created = time.Now()
 	raw, _ := json.Marshal(s)
 	return parseSecret(raw, roots)
@@ -98,12 +103,14 @@ func (m *Manager) better(a, b *secret) bool {
 	if b == nil {
 		return true
 	}
+
 	now, newer := time.Now(), cmp.Or(a.Created.Compare(b.Created), bytes.Compare(a.raw, b.raw))
 	prefer := func(good func(*secret) bool) int { return compareBools(good(a), good(b)) }
 	valid := prefer(func(s *secret) bool { return now.Before(s.expires()) })
 	if a.Host == "" {
 		return cmp.Or(valid, prefer(func(s *secret) bool { return !s.Created.Before(m.config.RenewCA) }), -newer) > 0
 	}
+
 	return cmp.Or(valid, prefer(func(s *secret) bool { return s.trusted && !m.stale(s) }),
 		prefer(func(s *secret) bool { return s.Directory == m.policy.ACME.Directory }), newer) > 0
 }
@@ -126,6 +133,7 @@ func signLocal(host string, ca *secret) (*secret, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	now := time.Now()
 	c := &x509.Certificate{NotBefore: now.Add(-24 * time.Hour), BasicConstraintsValid: true}
 	parent, signer := c, any(key)
@@ -138,9 +146,11 @@ func signLocal(host string, ca *secret) (*secret, error) {
 		c.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
 		parent, signer = ca.pair.Leaf, ca.pair.PrivateKey
 	}
+
 	der, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), signer)
 	if err != nil {
 		return nil, err
 	}
+
 	return secret{Host: host, PEM: string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))}.complete(key, nil)
 }

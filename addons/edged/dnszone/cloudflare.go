@@ -20,6 +20,7 @@ func (l listing) SetRecords(ctx context.Context, zone string, records []libdns.R
 	if len(records) == 1 {
 		return l.Provider.SetRecords(ctx, zone, records)
 	}
+
 	for i := range records {
 		if _, err := l.DeleteRecords(ctx, zone, records[i:i+1]); err != nil {
 			return nil, err
@@ -28,5 +29,6 @@ func (l listing) SetRecords(ctx context.Context, zone string, records []libdns.R
 			return nil, err
 		}
 	}
+
 	return records, nil
 }

@@ -57,6 +57,7 @@ func New(config edge.DNS, transport http.RoundTripper) *Client {
 	default:
 		return nil
 	}
+
 	return c
 }
 
@@ -64,10 +65,12 @@ func New(config edge.DNS, transport http.RoundTripper) *Client {
 func (c *Client) Get(ctx context.Context, zone string, names []string) ([]Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	found, err := c.provider.recordsOf(ctx, zone+".", names)
 	if err != nil {
 		return nil, fmt.Errorf("read the zone %s: %w", zone, err)
 	}
+
 	var records []Record
 	for _, record := range found {
 		rr := record.RR()
@@ -78,6 +81,7 @@ func (c *Client) Get(ctx context.Context, zone string, names []string) ([]Record
 			records = append(records, Record{Name: name, Type: rr.Type, Data: rr.Data, HasOtherTTL: isAddress && c.hasOtherTTL(rr)})
 		}
 	}
+
 	return records, nil
 }
 
@@ -111,23 +115,28 @@ func (c *Client) change(ctx context.Context, verb string, change changeFunc, rec
 	if zone == "" {
 		return fmt.Errorf("%s is in no dns_zone of edged.policy; add its zone", name)
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
+
 	rr := libdns.RR{Name: libdns.RelativeName(name+".", zone+"."), Type: kind, TTL: c.config.TTL}
 	if c.config.Provider == edge.ProviderRoute53 {
 		// The provider merges a change with the existing records whose name equals it as Route 53 spells it.
 		rr.Name = strings.Replace(rr.Name, "*", `\052`, 1)
 	}
+
 	parsed := make([]libdns.Record, len(records))
 	for i := 0; i < len(records) && err == nil; i++ {
 		rr.Data = records[i].Data
 		parsed[i], err = rr.Parse()
 	}
+
 	if err == nil {
 		_, err = change(ctx, zone+".", parsed)
 	}
 	if err != nil {
 		return fmt.Errorf("%s the %s record of %s: %w", verb, kind, name, err)
 	}
+
 	return nil
 }

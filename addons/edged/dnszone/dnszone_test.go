@@ -23,11 +23,13 @@ func exercise(t *testing.T, c *Client) {
 	removed := []Record{
 		{"*.example.com", "A", "192.0.2.2", false}, {"_colloid.example.com", "TXT", "address=192.0.2.1", false}, {"example.com", "AAAA", "2001:db8::1", false},
 	}
+
 	for _, record := range slices.Concat(kept, removed) {
 		if err := c.Add(t.Context(), record); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	c.config.TTL *= 2
 	for _, set := range [][]Record{{kept[0], removed[0]}, kept[2:]} {
 		if before, _ := c.Get(t.Context(), "example.com", []string{set[0].Name}); len(before) == 0 || !before[0].HasOtherTTL {
@@ -37,11 +39,13 @@ func exercise(t *testing.T, c *Client) {
 			t.Fatal(err)
 		}
 	}
+
 	for _, record := range removed {
 		if err := c.Remove(t.Context(), record); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	got, err := c.Get(t.Context(), "example.com", []string{"*.example.com", "_colloid.example.com", "example.com"})
 	slices.SortFunc(got, func(a, b Record) int { return strings.Compare(a.Name, b.Name) })
 	if err != nil || !slices.Equal(got, kept) {
@@ -72,6 +76,7 @@ func TestCloudflareStandIn(t *testing.T) {
 		Content string `json:"content"`
 		TTL     int    `json:"ttl"`
 	}
+
 	var records []record
 	created := 0
 	exercise(t, New(configFor(edge.ProviderCloudflare), handlerTransport(func(w http.ResponseWriter, r *http.Request) {
@@ -108,6 +113,7 @@ func TestCloudflareStandIn(t *testing.T) {
 				return differs("name", other.Name) || differs("type", other.Type) || differs("content.exact", other.Content)
 			})
 		}
+
 		_ = json.NewEncoder(w).Encode(map[string]any{
 			"success": true, "result": result, "result_info": map[string]int{"per_page": 100, "total_count": 1},
 		})
@@ -122,6 +128,7 @@ func TestRoute53StandIn(t *testing.T) {
 		AliasTarget *struct{ DNSName string }
 		Records     []struct{ Value string } `xml:"ResourceRecords>ResourceRecord"`
 	}
+
 	sets := map[string]recordSet{"alias": {Name: "cdn.example.com.", Type: "A", AliasTarget: &struct{ DNSName string }{"cdn.test."}}}
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
@@ -132,12 +139,14 @@ func TestRoute53StandIn(t *testing.T) {
 				Action string    `xml:"ChangeBatch>Changes>Change>Action"`
 				Set    recordSet `xml:"ChangeBatch>Changes>Change>ResourceRecordSet"`
 			}
+
 			_ = xml.NewDecoder(r.Body).Decode(&request)
 			request.Set.Name = strings.Replace(request.Set.Name, "*", `\052`, 1)
 			sets[request.Set.Name+request.Set.Type] = request.Set
 			if request.Action == "DELETE" {
 				delete(sets, request.Set.Name+request.Set.Type)
 			}
+
 			fmt.Fprint(w, "<R><ChangeInfo><Id>C</Id><Status>INSYNC</Status></ChangeInfo></R>")
 		default:
 			fmt.Fprint(w, "<R><ResourceRecordSets>")
@@ -148,6 +157,7 @@ func TestRoute53StandIn(t *testing.T) {
 		}
 	}))
 	defer server.Close()
+
 	t.Setenv("AWS_ENDPOINT_URL", server.URL)
 	client := New(configFor(edge.ProviderRoute53), nil)
 	exercise(t, client)

@@ -46,12 +46,15 @@ func (p rfc2136) update(ctx context.Context, zone string, records []libdns.Recor
 		if rr.Type == "TXT" {
 			data = `"` + data + `"`
 		}
+
 		parsed, err := dns.NewRR(fmt.Sprintf("%s %d IN %s %s", libdns.AbsoluteName(rr.Name, zone), rr.TTL/time.Second, rr.Type, data))
 		if err != nil {
 			return err
 		}
+
 		all = append(all, parsed)
 	}
+
 	request := new(dns.Msg).SetUpdate(zone)
 	change(request, all)
 	_, err := p.exchange(ctx, request)
@@ -70,11 +73,13 @@ func (p rfc2136) recordsOf(ctx context.Context, zone string, names []string) ([]
 		} else if reply.Rcode == dns.RcodeNameError {
 			continue
 		}
+
 		for _, kind := range []uint16{dns.TypeA, dns.TypeAAAA, dns.TypeTXT} {
 			reply, err := p.exchange(ctx, new(dns.Msg).SetQuestion(name+".", kind))
 			if err != nil {
 				return nil, err
 			}
+
 			for _, answer := range reply.Answer {
 				header := answer.Header()
 				records = append(records, libdns.RR{
@@ -85,6 +90,7 @@ func (p rfc2136) recordsOf(ctx context.Context, zone string, names []string) ([]
 			}
 		}
 	}
+
 	return records, nil
 }
 
@@ -97,5 +103,6 @@ func (p rfc2136) exchange(ctx context.Context, request *dns.Msg) (*dns.Msg, erro
 		return nil, fmt.Errorf("%s refused it (%s); check the key in dns_provider, and that the server is the zone's primary",
 			p.Server, dns.RcodeToString[reply.Rcode])
 	}
+
 	return reply, err
 }

@@ -22,26 +22,31 @@ func (a amazon) recordsOf(ctx context.Context, zone string, _ []string) ([]libdn
 	if err != nil {
 		return nil, err
 	}
+
 	keys := credentials.NewStaticCredentialsProvider(a.AccessKeyId, a.SecretAccessKey, "")
 	settings, err := config.LoadDefaultConfig(ctx, config.WithRegion(a.Region), config.WithCredentialsProvider(keys))
 	if err != nil {
 		return nil, err
 	}
+
 	client := sdk.NewFromConfig(settings)
 	zones, err := client.ListHostedZonesByName(ctx, &sdk.ListHostedZonesByNameInput{DNSName: &zone})
 	if err != nil {
 		return nil, err
 	}
+
 	zones.HostedZones = slices.DeleteFunc(zones.HostedZones, func(z types.HostedZone) bool { return z.Name == nil || *z.Name != zone })
 	if len(zones.HostedZones) != 1 {
 		return nil, fmt.Errorf("the key has access to %d hosted zones of this name, expected one", len(zones.HostedZones))
 	}
+
 	pages := sdk.NewListResourceRecordSetsPaginator(client, &sdk.ListResourceRecordSetsInput{HostedZoneId: zones.HostedZones[0].Id})
 	for pages.HasMorePages() {
 		page, err := pages.NextPage(ctx)
 		if err != nil {
 			return nil, err
 		}
+
 		for _, set := range page.ResourceRecordSets {
 			isAddress := set.Type == types.RRTypeA || set.Type == types.RRTypeAaaa
 			isSpecial := set.AliasTarget != nil || set.SetIdentifier != nil
@@ -50,5 +55,6 @@ func (a amazon) recordsOf(ctx context.Context, zone string, _ []string) ([]libdn
 			}
 		}
 	}
+
 	return records, nil
 }

@@ -111,6 +111,7 @@ func (e *endpoint) update(change func()) {
 	case !e.probed:
 		next = unprobed
 	}
+
 	previous := e.rank.Swap(next)
 	e.mutex.Unlock()
 	if next == failing && previous != failing {
@@ -148,6 +149,7 @@ func (e *endpoint) watch() {
 		if desired != api.EndpointPending || used {
 			e.probe(desired, hung)
 		}
+
 		select {
 		case <-e.wake:
 		case <-time.After(probeInterval):
@@ -168,8 +170,10 @@ func (e *endpoint) probe(desired string, hung *hang) {
 				c.Close()
 			}
 		}
+
 		return
 	}
+
 	conn.Close()
 	if hung == nil || hung.answers(e.address) {
 		e.update(func() {
@@ -206,9 +210,11 @@ func (e *endpoint) dial(context.Context, string, string) (net.Conn, error) {
 		e.update(func() { e.failure = err })
 		return nil, fmt.Errorf("%w: %w", errDial, err)
 	}
+
 	c := &backendConn{Conn: conn, endpoint: e, closed: make(chan struct{})}
 	e.mutex.Lock()
 	defer e.mutex.Unlock()
+
 	e.conns[c] = true
 	return c, nil
 }
@@ -230,6 +236,7 @@ func (c *backendConn) Write(p []byte) (int, error) {
 		case <-time.After(earlyResponseWait):
 		}
 	}
+
 	return n, err
 }
 

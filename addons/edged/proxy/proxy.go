@@ -62,9 +62,11 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 	route := p.table.Load().find(host, path.Clean("/"+strings.TrimPrefix(r.URL.Path, "/")))
 	r.URL.RawPath = repairEscapes(r.URL.RawPath)
 	defer p.record(w, r, route, time.Now())
+
 	if route != nil {
 		w.rules = route.rules.Load()
 	}
+
 	switch {
 	case r.Method == http.MethodConnect || !unambiguous(r.URL.Path) || strings.ContainsAny(r.Host, `/\@?#`):
 		http.Error(w, "invalid request target", http.StatusBadRequest)
@@ -92,10 +94,12 @@ func (p *Proxy) ServeHTTP(writer http.ResponseWriter, r *http.Request) {
 func (p *Proxy) forward(w http.ResponseWriter, r *http.Request, route *route) {
 	owner, share := route.owner.Load(), p.WorkloadShare.Load()
 	defer owner.requests.Add(-1)
+
 	if open := owner.requests.Add(1); share == 0 || open <= share || owner.isAlone.Load() {
 		route.reverse.ServeHTTP(w, r)
 		return
 	}
+
 	p.Notices.Post(fmt.Sprintf("%s reached its share of %d open requests", owner.workload, share), server.LimitHint)
 	w.Header().Set("Connection", "close") // an idle connection would still count against max_connections
 	http.Error(w, "too many concurrent requests", http.StatusServiceUnavailable)
@@ -116,6 +120,7 @@ func (p *Proxy) record(w *recorder, r *http.Request, route *route, start time.Ti
 	if route != nil {
 		route.responses[min(status/100, 5)-1].Add(1)
 	}
+
 	if log := p.AccessLog.Load(); log != nil {
 		short := func(s string) string { return strings.Clone(s[:min(len(s), 512)]) }
 		select {
@@ -143,6 +148,7 @@ func (r *route) rewrite(request *httputil.ProxyRequest) {
 			delete(request.Out.Header, name)
 		}
 	}
+
 	request.SetXForwarded()
 	client, _, _ := net.SplitHostPort(request.In.RemoteAddr)
 	request.Out.Header["X-Real-Ip"] = []string{client}
@@ -157,11 +163,13 @@ func isProxyHeader(name string) bool {
 	if folded := strings.Map(foldPunctuation, name); folded != name {
 		name = http.CanonicalHeaderKey(folded)
 	}
+
 	switch name {
 	case "X-Real-Ip", "X-Client-Ip", "Client-Ip", "True-Client-Ip", "X-Original-Url", "X-Rewrite-Url",
 		"X-Replaced-Path", "Proxy":
 		return true
 	}
+
 	return strings.HasPrefix(name, "X-Forwarded")
 }
 
@@ -183,6 +191,7 @@ func repairEscapes(raw string) string {
 			repaired = append(repaired, c)
 		}
 	}
+
 	return string(repaired)
 }
 
@@ -199,6 +208,7 @@ func fail(w http.ResponseWriter, r *http.Request, err error) {
 	case isTimeout(err):
 		status = http.StatusGatewayTimeout
 	}
+
 	http.Error(w, http.StatusText(status), status)
 }
 

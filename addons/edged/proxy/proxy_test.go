@@ -43,6 +43,7 @@ func startEdge(t *testing.T, routes ...api.Route) edge {
 	e.SetRoutes(routes)
 	source := httptest.NewTLSServer(nil)
 	source.Close()
+
 	options := server.Options{MaxConnections: 64, ClientTimeout: time.Minute}
 	for _, address := range []*string{&e.plain, &e.secure} {
 		listener := must(net.Listen("tcp", "127.0.0.1:0"))
@@ -51,6 +52,7 @@ func startEdge(t *testing.T, routes ...api.Route) edge {
 		*address = listener.Addr().String()
 		options.Certificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return &source.TLS.Certificates[0], nil }
 	}
+
 	return e
 }
 
@@ -80,9 +82,11 @@ func (e edge) expect(t *testing.T, request, want string) {
 	t.Helper()
 	conn, words, body := must(net.Dial("tcp", e.plain)), strings.Fields(request), ""
 	defer conn.Close()
+
 	if words[0] == "POST" {
 		body = "data"
 	}
+
 	fmt.Fprintf(conn, "%s %s HTTP/1.0\r\nHost: %s\r\nContent-Length: %d\r\n\r\n%s", words[0], words[2], words[1], len(body), body)
 	if got, _ := io.ReadAll(conn); !strings.Contains(string(got), want) {
 		t.Errorf("%s: got %q, want %q", request, got, want)
@@ -96,6 +100,7 @@ func TestRouting(t *testing.T) {
 	e := startEdge(t, routeTo("a.test", "", answering(t, "root")), routeTo("a.test", "/api", answering(t, "api")),
 		routeTo("*.test", "", answering(t, "wild")), api.Route{Host: "secure", TLS: "acme"}, unready)
 	e.HTTPSPort.Store(8443)
+
 	for request, want := range map[string]string{
 		"GET A.test.:80 /": "root /", "GET a.test /apiary": "root /", "GET a.test /api": "api /api",
 		"GET a.test //api/a%2Fb?x=1;y": "api //api/a%2Fb?x=1;y", "GET b.test /api": "wild /", "GET c.b.test /": " 404 ",
@@ -114,16 +119,19 @@ func TestClientsCannotForgeHeadersAndResponsesStream(t *testing.T) {
 		w.(http.Flusher).Flush()
 		<-r.Context().Done()
 	})))
+
 	for major := 1; major <= 2; major++ {
 		transport := &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: major == 2}
 		request := must(http.NewRequest("GET", "https://"+e.secure, nil))
 		for name := range strings.FieldsSeq("Forwarded X-Forwarded-For X-Forwarded-Proto X-Forwarded-Port X_Real_IP X.Real.IP") {
 			request.Header.Set(name, "forged")
 		}
+
 		if major == 1 {
 			request.Header.Set("Connection", "X-Forwarded-For, Upgrade")
 			request.Header.Set("Upgrade", "h2c, forged")
 		}
+
 		response := must(transport.RoundTrip(request))
 		got := must(bufio.NewReader(response.Body).ReadString('\n'))
 		response.Body.Close()
@@ -140,6 +148,7 @@ func TestWebSocketOutlivesItsRoute(t *testing.T) {
 	config.TlsConfig = &tls.Config{InsecureSkipVerify: true}
 	conn := must(websocket.DialConfig(config))
 	defer conn.Close()
+
 	e.SetRoutes(nil)
 	sent := []byte(strings.Repeat("\n ambiguous", 1<<15))
 	go conn.Write(sent)
@@ -153,6 +162,7 @@ func TestGRPC(t *testing.T) {
 	healthpb.RegisterHealthServer(s, health.NewServer())
 	go s.Serve(listener)
 	defer s.Stop()
+
 	e := startEdge(t, routeTo("127.0.0.1", "", listener.Addr().String()))
 	for address, security := range map[string]credentials.TransportCredentials{
 		e.plain: insecure.NewCredentials(), e.secure: credentials.NewTLS(&tls.Config{InsecureSkipVerify: true}),
@@ -166,6 +176,7 @@ func TestGRPC(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		conn.Close()
 	}
 }
@@ -176,6 +187,7 @@ func TestOnlySafeOrUnsentRequestsAreRetried(t *testing.T) {
 		crashes.Add(1)
 		panic(http.ErrAbortHandler)
 	})
+
 	refusing := routeTo("refusing", "", "127.0.0.1:1", answering(t, "good"))
 	refusing.Endpoints[0].State, refusing.Endpoints[1].State = api.EndpointDraining, api.EndpointEjected
 	e := startEdge(t, routeTo("crashing", "", crashing, good), refusing)
@@ -195,6 +207,7 @@ func TestHungEndpointIsEjectedButRemainsALastResort(t *testing.T) {
 			<-r.Context().Done()
 		}
 	})
+
 	both, only := routeTo("both", "", hung, answering(t, "good")), routeTo("only", "", hung)
 	both.TimeoutSeconds, only.TimeoutSeconds = 3, 3
 	e := startEdge(t, both, only)
@@ -202,6 +215,7 @@ func TestHungEndpointIsEjectedButRemainsALastResort(t *testing.T) {
 	if report, _ := e.Report("both"); report.States[hung] != api.EndpointEjected {
 		t.Errorf("got %+v", report)
 	}
+
 	e.expect(t, "GET only /fast", " 200 ")
 }
 
@@ -215,6 +229,7 @@ func TestSlowRequestRunsOnce(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}
+
 	route := routeTo("slow", "", backend(t, slow), backend(t, slow), backend(t, slow))
 	route.TimeoutSeconds = 2
 	e := startEdge(t, route)
@@ -230,11 +245,13 @@ func TestHungWorkloadLeavesRoomForOthers(t *testing.T) {
 		arrived <- true
 		<-r.Context().Done()
 	}))
+
 	hung.Workload = "stuck"
 	e := startEdge(t, hung, routeTo("other", "", answering(t, "good")))
 	e.WorkloadShare.Store(1)
 	conn := must(net.Dial("tcp", e.plain))
 	defer conn.Close()
+
 	io.WriteString(conn, "GET / HTTP/1.1\r\nHost: hung\r\n\r\n")
 	<-arrived
 	e.expect(t, "GET hung /", " 503 ")
@@ -251,6 +268,7 @@ func TestEarlyResponseToAnUploadArrives(t *testing.T) {
 		io.WriteString(conn, "HTTP/1.0 413 Too Large\r\nContent-Length: 2\r\n\r\nno")
 		conn.Close()
 	})))
+
 	client := http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, ForceAttemptHTTP2: true}}
 	for range 10 {
 		response := must(client.Post("https://"+e.secure, "", strings.NewReader(strings.Repeat("a", 5<<20))))

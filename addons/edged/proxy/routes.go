@@ -62,6 +62,7 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			r = &route{name: config.Name(), path: config.Path, notices: &p.Notices}
 			r.reverse = newReverseProxy(r)
 		}
+
 		var list []*endpoint
 		for _, e := range config.Endpoints {
 			key := endpointKey{config.Workload, e.ID, e.Address, time.Duration(config.TimeoutSeconds) * time.Second}
@@ -71,20 +72,24 @@ func (p *Proxy) SetRoutes(routes []api.Route) {
 			p.endpoints[key].setDesired(e.State)
 			list, endpoints[key] = append(list, p.endpoints[key]), p.endpoints[key]
 		}
+
 		r.owner.Store(p.owners[config.Workload])
 		if previous := r.rules.Load(); previous == nil || !maps.Equal(previous.source, config.Rules) {
 			r.rules.Store(parseRules(config.Rules))
 		}
+
 		r.secure.Store(config.TLS != "none")
 		r.endpoints.Store(&list)
 		next[config.Name()] = r
 	}
+
 	p.table.Store(&next)
 	for key, e := range p.endpoints {
 		if endpoints[key] == nil {
 			e.setDesired("")
 		}
 	}
+
 	p.endpoints = endpoints
 }
 
@@ -105,13 +110,16 @@ func (p *Proxy) Report(name string) (report api.RouteReport, ok bool) {
 	if r == nil {
 		return report, false
 	}
+
 	report.States = map[string]string{}
 	for _, e := range *r.endpoints.Load() {
 		report.States[e.id] = stateOfRank[e.rank.Load()]
 	}
+
 	for i := range r.responses {
 		report.Responses[i] = r.responses[i].Load()
 	}
+
 	return report, true
 }
 
@@ -131,9 +139,11 @@ func (t table) find(host, path string) *route {
 			break
 		}
 	}
+
 	if label, parent, ok := strings.Cut(host, "."); ok && label != "*" && label != "" {
 		return t.find("*."+parent, path)
 	}
+
 	return nil
 }
 
@@ -152,6 +162,7 @@ func (r *route) pick(tried []*endpoint) (best *endpoint) {
 			best = e
 		}
 	}
+
 	return best
 }
 
@@ -163,6 +174,7 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 	if request.Body != nil {
 		request.Body = io.NopCloser(request.Body) // the transport closes it after a failed dial
 	}
+
 	var tried, sent []*endpoint
 	start, err := time.Now(), errNoEndpoint
 	for len(sent) < sendsMax && request.Context().Err() == nil {
@@ -175,29 +187,35 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 			tried = slices.Clone(sent)
 			continue
 		}
+
 		var response *http.Response
 		began := time.Now()
 		if response, err = r.send(e, request); err == nil {
 			r.setAffinity(request, response, e)
 			return response, nil
 		}
+
 		if tried = append(tried, e); !errors.Is(err, errDial) {
 			if sent = append(sent, e); !safe || time.Since(began) > e.timeout/2 {
 				break
 			}
 		}
+
 		request = request.Clone(request.Context()) // the failed transport may still be using it
 	}
+
 	return nil, err
 }
 
 func (r *route) send(e *endpoint, request *http.Request) (*http.Response, error) {
 	e.active.Add(1)
 	defer e.active.Add(-1)
+
 	transport := e.http1
 	if server.IsGRPC(request) {
 		transport = e.http2
 	}
+
 	request.URL.Scheme, request.URL.Host = "http", e.address
 	response, err := transport.RoundTrip(request)
 	if isTimeout(err) && !errors.Is(err, errDial) {
@@ -206,5 +224,6 @@ func (r *route) send(e *endpoint, request *http.Request) (*http.Response, error)
 		r.notices.Post(fmt.Sprintf("a request for %s got no response from %s within %v", r.name, e.workload, e.timeout),
 			"if it is meant to take longer, raise timeout= in the ingress line")
 	}
+
 	return response, err
 }

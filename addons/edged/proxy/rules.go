@@ -42,6 +42,7 @@ func parseRules(source map[string]string) *rules {
 			r.invalid = true
 			continue
 		}
+
 		switch name {
 		case workload.RuleRedirect:
 			r.redirect = strings.TrimSuffix(value, "/")
@@ -62,6 +63,7 @@ func parseRules(source map[string]string) *rules {
 			r.headers[http.CanonicalHeaderKey(strings.TrimPrefix(name, workload.RuleHeader))] = value
 		}
 	}
+
 	return r
 }
 
@@ -99,6 +101,7 @@ func (r *rules) answer(w http.ResponseWriter, request *http.Request, routePath s
 	default:
 		return false
 	}
+
 	return true
 }
 
@@ -116,10 +119,12 @@ func (t table) evadesRestriction(host, requested string, matched *route) bool {
 	if !strings.ContainsFunc(requested, func(c rune) bool { return c == ';' || c == '\\' || unicode.IsUpper(c) }) {
 		return false
 	}
+
 	segments := strings.Split(strings.ReplaceAll(requested, `\`, "/"), "/")
 	for i := range segments {
 		segments[i], _, _ = strings.Cut(segments[i], ";")
 	}
+
 	plain := path.Clean("/" + strings.Join(segments, "/"))
 	for _, spelling := range []string{plain, strings.ToLower(plain)} {
 		other := t.find(host, spelling)
@@ -130,6 +135,7 @@ func (t table) evadesRestriction(host, requested string, matched *route) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -140,24 +146,29 @@ func (r *rules) authenticates(request *http.Request) bool {
 	if len(r.users) == 0 {
 		return true
 	}
+
 	user, password, _ := request.BasicAuth()
 	hash, known := r.users[user]
 	if !known {
 		return false
 	}
+
 	digest := sha256.Sum256([]byte(hash + password))
 	if last, ok := r.verified.Load(user); ok && last == digest {
 		return true
 	}
+
 	select {
 	case hashing <- struct{}{}:
 		defer func() { <-hashing }()
 	case <-request.Context().Done():
 		return false
 	}
+
 	if bcrypt.CompareHashAndPassword([]byte(hash), []byte(password)) != nil {
 		return false
 	}
+
 	r.verified.Store(user, digest)
 	return true
 }
@@ -176,10 +187,12 @@ func stripPath(u *url.URL, routePath string) {
 			left--
 		}
 	}
+
 	rest = strings.ReplaceAll(strings.ReplaceAll(rest, "/%2F", "%2F"), "/%2f", "%2f")
 	if !strings.HasPrefix(rest, "/") {
 		rest = "/" + rest
 	}
+
 	u.Path, _ = url.PathUnescape(rest)
 	u.RawPath = rest
 }
@@ -215,11 +228,13 @@ func (r *route) preferred(request *http.Request, tried []*endpoint) *endpoint {
 	if len(tried) > 0 || !r.rules.Load().affinity {
 		return nil
 	}
+
 	for _, e := range *r.endpoints.Load() {
 		if e.rank.Load() <= unprobed && e.address != "" && hasAffinity(request, e) {
 			return e
 		}
 	}
+
 	return nil
 }
 
@@ -228,11 +243,13 @@ func (r *route) setAffinity(request *http.Request, response *http.Response, e *e
 	if !r.rules.Load().affinity || hasAffinity(request, e) {
 		return
 	}
+
 	cookie := http.Cookie{
 		Name: affinityCookie, Value: tagOf(e.id), Path: r.path, HttpOnly: true, Secure: r.secure.Load(), SameSite: http.SameSiteLaxMode,
 	}
 	if cookie.Path == "" {
 		cookie.Path = "/"
 	}
+
 	response.Header.Add("Set-Cookie", cookie.String())
 }

@@ -35,6 +35,7 @@ func TestRouteRules(t *testing.T) {
 		withRules(routeTo("down", "", app), "maintenance=Back <soon>"),
 		withRules(routeTo("newer", "", app), "future=1"),
 	)
+
 	for request, want := range map[string]string{
 		"GET www //evil.test/x?y":   "Location: https://example.com//evil.test/x?y\r",
 		"GET www /old?y":            "Location: https://example.com/new?y\r",
@@ -64,6 +65,7 @@ func TestBasicAuthentication(t *testing.T) {
 		hash := must(bcrypt.GenerateFromPassword([]byte(password), bcrypt.MinCost))
 		return withRules(routeTo("127.0.0.1", "", answering(t, "app")), "auth=anna:"+string(hash))
 	}
+
 	e := startEdge(t, protected("right"))
 	expect := func(credentials string, want int) {
 		t.Helper()
@@ -73,6 +75,7 @@ func TestBasicAuthentication(t *testing.T) {
 			t.Errorf("%q: got %s, want %d", credentials, response.Status, want)
 		}
 	}
+
 	expect("", http.StatusUnauthorized)
 	expect("anna:right@", http.StatusOK)
 	expect("anna:wrong@", http.StatusUnauthorized)
@@ -88,8 +91,10 @@ func TestCookieAffinity(t *testing.T) {
 		name := fmt.Sprint(i)
 		route.Endpoints = append(route.Endpoints, api.RouteEndpoint{ID: name, Address: answering(t, name), State: api.EndpointRouting})
 	}
+
 	e := startEdge(t, route)
 	client := http.Client{Jar: must(cookiejar.New(nil))}
+
 	// sticky returns the number of the one endpoint that answers many requests.
 	sticky := func() int {
 		answers := map[byte]bool{}
@@ -100,11 +105,14 @@ func TestCookieAffinity(t *testing.T) {
 			answers[last] = true
 			response.Body.Close()
 		}
+
 		if len(answers) != 1 {
 			t.Fatalf("%d endpoints have answered", len(answers))
 		}
+
 		return int(last - '0')
 	}
+
 	first := sticky()
 	route.Endpoints[first].State = api.EndpointDraining
 	e.SetRoutes([]api.Route{route})

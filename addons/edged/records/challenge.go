@@ -56,12 +56,14 @@ func (p *pass) arbitrate(ctx context.Context, zone string, found []dnszone.Recor
 			// The rival was alive after this edge last answered it, so its time starts again.
 			p.challenges[own] = readAt
 		}
+
 		since, isOpen := p.challenges[own]
 		hasTimedOut := isOpen && readAt.Sub(since) >= challengeTimeout
 		if !hasTimedOut {
 			spared = append(spared, r.addresses...)
 		}
 	}
+
 	return spared, p.apply(ctx, changes)
 }
 

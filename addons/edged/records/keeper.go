@@ -74,20 +74,24 @@ func (k *Keeper) Configure(ctx context.Context, zones Zones, dns edge.DNS, confi
 	if zones != nil && (config.Majority || config.Half) {
 		next, rank = goalOf(dns, config)
 	}
+
 	k.mutex.Lock()
 	defer k.mutex.Unlock()
+
 	if zones == k.zones && reflect.DeepEqual(next, k.goal) {
 		return
 	}
 	if k.stop != nil {
 		k.stop()
 	}
+
 	k.goal = next
 	k.zones = zones
 	if len(next.hosts) == 0 { // no records to keep
 		k.problem = ""
 		return
 	}
+
 	ctx, k.stop = context.WithCancel(ctx)
 	go k.pursue(ctx, zones, next, time.Duration(rank)*turnDelay)
 }
@@ -100,6 +104,7 @@ func goalOf(dns edge.DNS, config api.EdgeConfig) (g goal, rank int) {
 		g.known = append(g.known, addresses...)
 		g.hasSuspect = g.hasSuspect || edge.Suspected
 		isSelf := edge.Cell == config.Cell
+
 		isSilent := !isSelf && (!edge.Up || edge.Suspected)
 		switch {
 		case isSilent && config.Half && edge.DNS:
@@ -116,9 +121,11 @@ func goalOf(dns edge.DNS, config api.EdgeConfig) (g goal, rank int) {
 			g.healthy = append(g.healthy, addresses...)
 		}
 	}
+
 	if len(g.known) == 0 {
 		return goal{}, 0 // the provider serves only DNS-01
 	}
+
 	slices.SortFunc(g.healthy, netip.Addr.Compare)
 	g.healthy = slices.Compact(g.healthy)
 	g.cluster = fmt.Sprintf("%016x", config.Cluster)
@@ -126,6 +133,7 @@ func goalOf(dns edge.DNS, config api.EdgeConfig) (g goal, rank int) {
 	g.isTied = config.Half
 	g.hosts = hostsByZone(dns, config)
 	rank, isSelfWriter := rankOf(config)
+
 	// The edges' policies may differ, so only the first writer sets the TTL. In an even split, each half has a first one.
 	g.setsTTL = isSelfWriter && rank == 0 && !g.isTied
 	return g, rank
@@ -185,16 +193,19 @@ func (k *Keeper) pursue(ctx context.Context, zones Zones, g goal, delay time.Dur
 	} else if g.hasSuspect {
 		wait += suspicionDelay
 	}
+
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(wait):
 		}
+
 		p := pass{zones: zones, goal: g, challenges: open}
 		for _, zone := range slices.Sorted(maps.Keys(g.hosts)) {
 			p.reconcile(ctx, zone)
 		}
+
 		k.setProblem(ctx, errors.Join(p.problems...))
 		switch {
 		case g.isTied:
@@ -211,9 +222,11 @@ func (k *Keeper) pursue(ctx context.Context, zones Zones, g goal, delay time.Dur
 func (k *Keeper) setProblem(ctx context.Context, err error) {
 	k.mutex.Lock()
 	defer k.mutex.Unlock()
+
 	if ctx.Err() != nil {
 		return // the goal has changed
 	}
+
 	problem := ""
 	if err != nil {
 		problem = err.Error()
@@ -221,6 +234,7 @@ func (k *Keeper) setProblem(ctx context.Context, err error) {
 	if problem != "" && problem != k.problem {
 		slog.Error("cannot keep the DNS records", "error", problem)
 	}
+
 	k.problem = problem
 }
 
@@ -244,18 +258,21 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 	for _, host := range p.goal.hosts[zone] {
 		names = append(names, host, markerName(host))
 	}
+
 	readAt := time.Now()
 	var spared []netip.Addr
 	found, err := p.zones.Get(ctx, zone, names)
 	if err == nil {
 		spared, err = p.arbitrate(ctx, zone, found, readAt)
 	}
+
 	if err != nil {
 		// While the provider fails, a rival cannot answer either, so its time starts again.
 		maps.DeleteFunc(p.challenges, func(r dnszone.Record, _ time.Time) bool { return r.Name == challengeName(zone) })
 		p.fail(err)
 		return
 	}
+
 	g := p.goal
 	g.untouched = slices.Concat(g.untouched, spared)
 	for _, host := range p.goal.hosts[zone] {
@@ -263,6 +280,7 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 		if text := unmanaged(host, h); text != "" {
 			p.problems = append(p.problems, errors.New(text))
 		}
+
 		changes := g.plan(host, h)
 		err := p.apply(ctx, changes)
 		if len(changes) == 0 && g.setsTTL { // otherwise the next pass does it
@@ -280,17 +298,21 @@ func (p *pass) updateTTL(ctx context.Context, host string, h hostRecords, found 
 	if unmanaged(host, h) != "" {
 		return nil
 	}
+
 	for _, kind := range []string{"A", "AAAA"} {
 		set := slices.DeleteFunc(slices.Clone(found), func(r dnszone.Record) bool { return r.Name != host || r.Type != kind })
 		if !slices.ContainsFunc(set, func(r dnszone.Record) bool { return r.HasOtherTTL }) {
 			continue
 		}
+
 		p.recheck = true
 		if err := p.zones.UpdateTTL(ctx, set); err != nil {
 			return err
 		}
+
 		slog.Info("changed the lifetime of DNS records", "name", host, "type", kind)
 	}
+
 	return nil
 }
 
@@ -308,7 +330,9 @@ func (p *pass) apply(ctx context.Context, changes []change) error {
 		if strings.HasPrefix(c.record.Name, challengeName("")) {
 			continue // these come and go for as long as a split lasts
 		}
+
 		slog.Info(verb+" a DNS record", "name", c.record.Name, "type", c.record.Type, "data", c.record.Data)
 	}
+
 	return nil
 }

@@ -36,6 +36,7 @@ func (z *zone) Get(context.Context, string, []string) ([]dnszone.Record, error) 
 func (z *zone) Add(_ context.Context, r dnszone.Record) error {
 	z.mutex.Lock()
 	defer z.mutex.Unlock()
+
 	if z.failAdd {
 		return errors.New("quota exceeded")
 	}
@@ -43,6 +44,7 @@ func (z *zone) Add(_ context.Context, r dnszone.Record) error {
 		z.records = append(z.records, r)
 		z.note(r)
 	}
+
 	return nil
 }
 
@@ -72,6 +74,7 @@ func (z *zone) note(changed dnszone.Record) {
 			digits = append(digits, r.Data[len(r.Data)-1:])
 		}
 	}
+
 	if slices.Sort(digits); changed.Name == host {
 		z.history = append(z.history, strings.Join(digits, ""))
 	}
@@ -97,6 +100,7 @@ func (s *site) sees(edges, up string) {
 				Suspected: s.suspect == string(cell),
 			})
 		}
+
 		s.keepers[self-'0'].Configure(s.Context(), &s.zone, edge.DNS{Zones: []string{"test"}}, config)
 	}
 }
@@ -108,9 +112,11 @@ func (s *site) expect(d time.Duration, want ...string) {
 	synctest.Wait()
 	s.zone.mutex.Lock()
 	defer s.zone.mutex.Unlock()
+
 	if !slices.Equal(s.zone.history, want) {
 		s.Fatalf("the zone had the addresses %q, want %q", s.zone.history, want)
 	}
+
 	s.zone.history = nil
 }
 
@@ -147,6 +153,7 @@ func TestNothingIsRemovedUntilAHealthyAddressIsPublished(t *testing.T) {
 		if problem := s.keepers[3].Problem(); !strings.Contains(problem, "quota") {
 			s.Errorf("the problem is %q", problem)
 		}
+
 		s.zone.setFailAdd(false)
 		s.expect(time.Minute, "123", "13", "3")
 	})

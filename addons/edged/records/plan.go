@@ -66,6 +66,7 @@ func readHost(host, cluster string, zone []dnszone.Record) (h hostRecords) {
 			h.marked = append(h.marked, address)
 		}
 	}
+
 	return h
 }
 
@@ -77,6 +78,7 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 	if len(healthy) == 0 || h.isAlias {
 		return nil
 	}
+
 	for _, address := range healthy {
 		if slices.Contains(h.present, address) {
 			continue
@@ -86,6 +88,7 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 		}
 		changes = append(changes, addition(addressRecord(host, address)))
 	}
+
 	// Only an address with a marker is this cluster's to remove.
 	for _, address := range h.marked {
 		if slices.Contains(healthy, address) || slices.Contains(g.untouched, address) {
@@ -94,12 +97,14 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 		if slices.Contains(h.present, address) {
 			changes = append(changes, removal(addressRecord(host, address)))
 		}
+
 		// The marker stays for as long as the address belongs to an edge. That edge may return while the removal is in
 		// flight, and its record would otherwise be left without a marker.
 		if !slices.Contains(g.known, address) {
 			changes = append(changes, removal(marker(host, cluster, address)))
 		}
 	}
+
 	return changes
 }
 
@@ -108,11 +113,13 @@ func unmanaged(host string, h hostRecords) string {
 	if h.isAlias {
 		return host + " is a CNAME or an alias, so it cannot have address records; delete that record"
 	}
+
 	for _, address := range h.present {
 		if !slices.Contains(h.marked, address) {
 			return host + " has the address " + address.String() + ", which Colloid did not add and will never withdraw; " +
 				"delete that record"
 		}
 	}
+
 	return ""
 }

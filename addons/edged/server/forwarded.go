@@ -44,15 +44,18 @@ func readProxyHeader(conn net.Conn, timeout time.Duration) (net.Conn, error) {
 	if err := conn.SetReadDeadline(time.Now().Add(timeout)); err != nil {
 		return nil, err
 	}
+
 	proxied := &proxiedConn{Conn: conn, reader: bufio.NewReader(conn), client: conn.RemoteAddr()}
 	header, err := proxyproto.Read(proxied.reader)
 	if err != nil {
 		return nil, fmt.Errorf("read the PROXY header from %s: %w", conn.RemoteAddr(), err)
 	}
+
 	// A health check has the command LOCAL, and no client.
 	if client, isTCP := header.SourceAddr.(*net.TCPAddr); isTCP && header.Command.IsProxy() {
 		proxied.client = client
 	}
+
 	return proxied, conn.SetReadDeadline(time.Time{})
 }
 
@@ -63,7 +66,9 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 	if !s.isTrusted(client) {
 		return r
 	}
+
 	r = r.WithContext(r.Context())
+
 	// Each proxy appends its own peer. Everything before the last untrusted entry is what the client has claimed.
 	for _, hop := range slices.Backward(listOf(r.Header, "X-Forwarded-For")) {
 		address, err := netip.ParseAddr(hop)
@@ -73,13 +78,16 @@ func (s *Server) forwarded(r *http.Request) *http.Request {
 		if !address.IsValid() || !s.isTrusted(client) {
 			break
 		}
+
 		client = address.Unmap().WithZone("")
 		r.RemoteAddr = netip.AddrPortFrom(client, 0).String()
 	}
+
 	schemes := listOf(r.Header, "X-Forwarded-Proto")
 	if r.TLS == nil && len(schemes) > 0 && strings.EqualFold(schemes[len(schemes)-1], "https") {
 		r.TLS = handshaken
 	}
+
 	return r
 }
 

@@ -17,6 +17,7 @@ func TestOnlyTrustedProxiesStateTheClient(t *testing.T) {
 		forged = "GET / HTTP/1.0\r\nX-Forwarded-For: 203.0.113.6\r\nX-Forwarded-For: 198.51.100.7, 127.0.0.9\r\n" +
 			"X-Forwarded-Proto: https\r\n\r\n"
 	)
+
 	for _, c := range []struct {
 		name, trusted string
 		proxyProtocol bool

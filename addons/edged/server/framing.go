@@ -32,6 +32,7 @@ func (c *framedConn) Read(p []byte) (int, error) {
 	if c.err != nil {
 		return 0, c.err
 	}
+
 	n, err := c.Conn.Read(p)
 	for rest := p[:n]; len(rest) > 0 && !c.opaque; {
 		skipped := min(c.body, uint64(len(rest)))
@@ -46,6 +47,7 @@ func (c *framedConn) Read(p []byte) (int, error) {
 			c.line = c.line[:0]
 		}
 	}
+
 	return n, err
 }
 
@@ -66,9 +68,11 @@ func (c *framedConn) endLine(line []byte) bool {
 	case bytes.EqualFold(name, []byte("Transfer-Encoding")):
 		h.chunked = true
 	}
+
 	if h.chunked {
 		// HTTP/1.0 has no chunks, and Content-Length would give the body a second length (RFC 9112 section 6.1).
 		return h.http11 && !h.sized
 	}
+
 	return true
 }

@@ -65,10 +65,12 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 	s.ready = &queue{Listener: listener, conns: make(chan net.Conn), closed: make(chan struct{})}
 	notices := cmp.Or(options.Notices, new(notice.Board))
 	s.connections = quota{what: "connections", limit: options.MaxConnections, notices: notices}
+
 	s.requests = quota{what: "open requests", limit: options.MaxConnections, notices: notices}
 	if options.Certificate != nil {
 		s.tls = &tls.Config{GetCertificate: options.Certificate, NextProtos: []string{"h2", "http/1.1"}}
 	}
+
 	s.http = http.Server{
 		Handler: http.HandlerFunc(s.serve), Protocols: new(http.Protocols), DisableGeneralOptionsHandler: true,
 		MaxHeaderBytes: headerBytesMax, ReadHeaderTimeout: min(options.ClientTimeout, headerTimeoutMax),
@@ -83,6 +85,7 @@ func Start(listener net.Listener, handler http.Handler, options Options) *Server
 			}
 		},
 	}
+
 	s.http.Protocols.SetHTTP1(true)
 	s.http.Protocols.SetHTTP2(true)
 	s.http.Protocols.SetUnencryptedHTTP2(s.tls == nil) // gRPC without TLS
@@ -96,24 +99,29 @@ func (s *Server) Stop(grace time.Duration) <-chan struct{} {
 	s.ready.Listener.Close()
 	s.http.SetKeepAlivesEnabled(false)
 	done := make(chan struct{})
+
 	go func() {
 		ctx, cancel := context.WithTimeout(context.Background(), grace)
 		defer cancel()
+
 		// Shutdown drops the clients that have connected but not yet sent their request.
 		<-s.accepted
 		for end := time.Now().Add(min(grace, firstRequestGrace)); s.connections.isUsed() && time.Now().Before(end); {
 			time.Sleep(10 * time.Millisecond)
 		}
+
 		close(s.ready.closed)
 		_ = s.http.Shutdown(ctx)
 		s.http.Close()
 		close(done)
 	}()
+
 	return done
 }
 
 func (s *Server) accept(listener net.Listener) {
 	defer close(s.accepted)
+
 	for {
 		conn, err := listener.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -138,7 +146,9 @@ func (s *Server) handshake(accepted *clientConn) {
 			conn.Close()
 			return
 		}
+
 		conn = proxied
+
 		// The connection counts against the share of the client, not that of the proxy.
 		s.connections.release(accepted.client)
 		accepted.client = s.clientOf(proxied.RemoteAddr().String())
@@ -147,6 +157,7 @@ func (s *Server) handshake(accepted *clientConn) {
 			return
 		}
 	}
+
 	http2 := false
 	if s.tls != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), s.http.ReadHeaderTimeout)
@@ -158,9 +169,11 @@ func (s *Server) handshake(accepted *clientConn) {
 		}
 		conn, http2 = secure, secure.ConnectionState().NegotiatedProtocol == "h2"
 	}
+
 	if !http2 {
 		conn = &framedConn{Conn: conn}
 	}
+
 	select {
 	case s.ready.conns <- conn:
 	case <-s.ready.closed:
@@ -175,11 +188,13 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	if s.tls != nil && r.TLS == nil {
 		r.TLS = handshaken
 	}
+
 	guard := &responseGuard{ResponseWriter: w, control: http.NewResponseController(w), last: r.TransferEncoding != nil}
 	if r.ProtoMajor == 2 {
 		guard.timeout = s.options.ClientTimeout
 		defer guard.arm() // for the data that net/http sends after the handler returns
 	}
+
 	var body *bodyGuard
 	// A gRPC stream may be idle for any time.
 	if r.ContentLength != 0 && !IsGRPC(r) {
@@ -188,6 +203,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		r = r.WithContext(r.Context()) // net/http still needs the original body
 		r.Body = body
 	}
+
 	r = s.forwarded(r)
 	client := s.clientOf(r.RemoteAddr)
 	if !s.requests.acquire(client) {
@@ -195,6 +211,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer s.requests.release(client)
+
 	s.handler.ServeHTTP(guard, r)
 	if body != nil {
 		body.linger(r.Context(), guard)
@@ -267,6 +284,7 @@ type quota struct {
 func (q *quota) acquire(client netip.Prefix) bool {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
+
 	if q.used >= q.limit {
 		q.notices.Post(fmt.Sprintf("a listener reached its limit of %d %s", q.limit, q.what), LimitHint)
 		return false
@@ -278,6 +296,7 @@ func (q *quota) acquire(client netip.Prefix) bool {
 	if q.byClient == nil {
 		q.byClient = map[netip.Prefix]int{}
 	}
+
 	q.used++
 	q.byClient[client]++
 	return true

@@ -83,6 +83,7 @@ func TestAmbiguousAndOversizedRequestsAreRejected(t *testing.T) {
 			t.Errorf("%q: got %q, want %s", request, got, want)
 		}
 	}
+
 	if got := statuses(t, send(t, address, post+"A: "+strings.Repeat("a", 40<<10)+"\r\n\r\n")); got != "431" {
 		t.Errorf("oversized header: got %q", got)
 	}
@@ -100,6 +101,7 @@ func FuzzFraming(f *testing.F) {
 	for request := range framings {
 		f.Add([]byte(request))
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		source := bytes.NewReader(data)
 		input := bufio.NewReader(source)
@@ -110,10 +112,12 @@ func FuzzFraming(f *testing.F) {
 		if _, err := io.ReadAll(r.Body); err != nil {
 			return
 		}
+
 		c := &framedConn{Conn: readerConn{source: bytes.NewReader(data[:len(data)-source.Len()-input.Buffered()])}}
 		for err == nil {
 			_, err = c.Read(make([]byte, 7))
 		}
+
 		if err == io.EOF && (c.opaque != (r.TransferEncoding != nil) || c.body != 0 || c.head.started || len(c.line) > 0) {
 			t.Errorf("after one request: %+v", c)
 		}
@@ -125,11 +129,13 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 	options := Options{MaxConnections: 64, ClientTimeout: 500 * time.Millisecond}
 	plain := start(t, options, discard)
 	options.Certificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return nil, nil }
+
 	trickling := []net.Conn{
 		send(t, plain, post+"A: "), send(t, plain, post+"Content-Length: 99999\r\n\r\n"),
 		send(t, plain, "POST /ignore HTTP/1.1\r\nHost: a\r\nContent-Length: 99999\r\n\r\n"),
 		send(t, start(t, options, discard), "\x16\x03\x01\x30\x00"),
 	}
+
 	for _, conn := range trickling {
 		go func() {
 			for err := error(nil); err == nil; time.Sleep(100 * time.Millisecond) {
@@ -137,6 +143,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 			}
 		}()
 	}
+
 	for _, conn := range append(trickling, send(t, plain, ""), send(t, plain, "PRI * HTTP/2.0\r\n")) {
 		statuses(t, conn)
 	}
@@ -152,14 +159,17 @@ func TestStalledClientsReleaseTheirHandlers(t *testing.T) {
 		}
 		released <- r.Proto
 	})
+
 	send(t, address, final)
 	transport := &http.Transport{Protocols: new(http.Protocols)}
 	transport.Protocols.SetUnencryptedHTTP2(true)
 	silent, writer := io.Pipe()
 	defer writer.Close()
+
 	for _, body := range []io.Reader{nil, silent} {
 		go (&http.Client{Transport: transport}).Post("http://"+address, "", body)
 	}
+
 	for range 3 {
 		select {
 		case <-released:
@@ -176,11 +186,13 @@ func TestMemoryIsBoundedUnderAFlood(t *testing.T) {
 		runtime.ReadMemStats(&stats)
 		return int64(stats.HeapAlloc)
 	}
+
 	address, before := start(t, Options{MaxConnections: 16, ClientTimeout: time.Minute}, discard), heap()
 	var last net.Conn
 	for range 400 {
 		last = send(t, address, post+"A: "+strings.Repeat("a", 30<<10))
 	}
+
 	statuses(t, last)
 	if grown := heap() - before; grown > 4<<20 {
 		t.Errorf("the heap grew by %d bytes", grown)

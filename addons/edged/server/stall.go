@@ -117,10 +117,12 @@ func (b *bodyGuard) Read(p []byte) (int, error) {
 	if b.http2 || err == io.EOF { // these deadlines would fire even without a pending Read
 		b.setDeadline(time.Time{})
 	}
+
 	if err == io.EOF {
 		b.finish()
 	} else if err != nil {
 		err = fmt.Errorf("%w: %v", ErrBody, err)
 	}
+
 	return n, err
 }

@@ -36,6 +36,7 @@ func NewClient(link io.ReadWriteCloser) (*Client, error) {
 		link.Close()
 		return nil, err
 	}
+
 	session, err := yamux.Client(struct {
 		io.Reader
 		io.WriteCloser
@@ -44,6 +45,7 @@ func NewClient(link io.ReadWriteCloser) (*Client, error) {
 		link.Close()
 		return nil, err
 	}
+
 	return &Client{session}, nil
 }
 
@@ -62,6 +64,7 @@ func readGreeting(input *bufio.Reader) error {
 			return ErrNoGreeting
 		}
 	}
+
 	return ErrNoGreeting
 }
 
@@ -77,11 +80,13 @@ func (c *Client) open(q request) (*stream, reply, error) {
 	if err != nil {
 		return nil, answer, errLost
 	}
+
 	s := &stream{Stream: opened}
 	_ = s.SetDeadline(time.Now().Add(openTimeout)) // never fails
 	if err = writeMessage(s, q); err == nil {
 		err = readMessage(s, &answer)
 	}
+
 	switch {
 	case err != nil:
 		err = fmt.Errorf("%w: %w", errLost, err)
@@ -90,6 +95,7 @@ func (c *Client) open(q request) (*stream, reply, error) {
 	default:
 		return s, answer, s.SetDeadline(time.Time{})
 	}
+
 	s.Close()
 	return nil, answer, err
 }
@@ -112,11 +118,13 @@ func (c *Client) Runnerd(ctx context.Context, q operator.Request, file *os.File,
 	}
 	defer s.Close()
 	defer context.AfterFunc(ctx, func() { s.Close() })()
+
 	if file != nil {
 		if err := upload(s, file, each); err != nil {
 			return cmp.Or(ctx.Err(), fmt.Errorf("upload: %w", err))
 		}
 	}
+
 	for range repliesMax {
 		var answer operator.Reply
 		switch err := readMessage(s, &answer); {
@@ -127,8 +135,10 @@ func (c *Client) Runnerd(ctx context.Context, q operator.Request, file *os.File,
 		case answer.Done:
 			return nil
 		}
+
 		each(answer)
 	}
+
 	return fmt.Errorf("runnerd sent more than %d replies", repliesMax)
 }
 
@@ -144,12 +154,14 @@ func upload(to io.Writer, file *os.File, each func(operator.Reply)) error {
 	if err != nil {
 		return err
 	}
+
 	// The compressor writes a few hundred bytes at a time, and each write would become a frame.
 	buffered := bufio.NewWriterSize(to, 64<<10)
 	compressor, err := flate.NewWriter(buffered, flate.BestSpeed)
 	if err != nil {
 		return err
 	}
+
 	total := info.Size()
 	for sent := int64(0); sent < total; sent += uploadStep {
 		text := fmt.Sprintf("sending: %.1f of %.1f MiB", float64(sent)/(1<<20), float64(total)/(1<<20))
@@ -159,6 +171,7 @@ func upload(to io.Writer, file *os.File, each func(operator.Reply)) error {
 			return err
 		}
 	}
+
 	return errors.Join(compressor.Close(), buffered.Flush())
 }
 
@@ -185,11 +198,13 @@ func (c *Client) ForwardConsole(ctx context.Context, address string, readOnly bo
 		return fmt.Errorf("%w: choose another address with --listen", err)
 	}
 	defer listener.Close()
+
 	q := request{Service: serviceConsole, ReadOnly: readOnly}
 	first, answer, err := c.open(q)
 	if err != nil {
 		return err
 	}
+
 	first.Close()
 	if !tokenPattern.MatchString(answer.Token) {
 		return errors.New("the cell sent an invalid session token")
@@ -197,6 +212,7 @@ func (c *Client) ForwardConsole(ctx context.Context, address string, readOnly bo
 	if err := ready("http://" + listener.Addr().String() + "/#token=" + answer.Token); err != nil {
 		return err
 	}
+
 	go func() {
 		select {
 		case <-ctx.Done():
@@ -204,6 +220,7 @@ func (c *Client) ForwardConsole(ctx context.Context, address string, readOnly bo
 		}
 		listener.Close()
 	}()
+
 	for {
 		socket, err := listener.Accept()
 		switch {
@@ -214,6 +231,7 @@ func (c *Client) ForwardConsole(ctx context.Context, address string, readOnly bo
 		case err != nil:
 			return err
 		}
+
 		go c.forward(socket, q)
 	}
 }

@@ -67,10 +67,12 @@ func readMessage(r io.Reader, document any) error {
 	if size > messageMax {
 		return fmt.Errorf("relay message of %d bytes exceeds the limit of %d", size, messageMax)
 	}
+
 	text := make([]byte, size)
 	if _, err := io.ReadFull(r, text); err != nil {
 		return err
 	}
+
 	return json.Unmarshal(text, document)
 }
 
@@ -133,11 +135,14 @@ func (s *stream) Close() error {
 func join(s *stream, socket net.Conn) {
 	defer s.Close()
 	defer socket.Close()
+
 	go func() {
 		_, _ = io.Copy(s, socket)
 		_ = s.Stream.Close() // only the sending side; the peer answers by closing its own
 	}()
+
 	_, _ = io.Copy(socket, s)
+
 	// If the socket was closed, the peer may have to finish a write before it reads the reason.
 	_, _ = io.Copy(io.Discard, s)
 }

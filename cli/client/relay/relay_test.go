@@ -26,6 +26,7 @@ func connect(t *testing.T, server *Server) *Client {
 		io.WriteString(far, "Welcome!\nno newline")
 		server.Serve(t.Context(), far, far)
 	}()
+
 	c, err := NewClient(near)
 	if err != nil {
 		t.Fatal(err)
@@ -41,6 +42,7 @@ func TestUploadReachesRunnerd(t *testing.T) {
 	os.WriteFile(path, content, 0o600)
 	file, _ := os.Open(path)
 	defer file.Close()
+
 	server := &Server{UploadDirectory: t.TempDir()}
 	server.Runnerd = func(_ context.Context, _ operator.Request, file *os.File, _ func(operator.Reply)) error {
 		if file == nil {
@@ -49,6 +51,7 @@ func TestUploadReachesRunnerd(t *testing.T) {
 		got, _ := io.ReadAll(file)
 		return &operator.RefusedError{Text: fmt.Sprint("same: ", bytes.Equal(got, content)), Usage: true}
 	}
+
 	c := connect(t, server)
 	load := operator.Request{Operation: operator.OperationLoad}
 	err := c.Runnerd(t.Context(), load, file, func(operator.Reply) {})
@@ -68,14 +71,17 @@ func TestStreamTimesOutAndClosesLikeASocket(t *testing.T) {
 	c := connect(t, &Server{FindAPI: func() (api.Dialer, error) {
 		return func() (net.Conn, error) { return socket, nil }, nil
 	}})
+
 	s, err := c.DialAPI()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.SetDeadline(time.Now())
 	if _, err := s.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("after the deadline: %v", err)
 	}
+
 	s.SetDeadline(time.Time{})
 	go s.Close()
 	if _, err := s.Read(make([]byte, 1)); !errors.Is(err, net.ErrClosed) {
@@ -92,6 +98,7 @@ func TestCellCannotChooseTheConsoleURL(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer listener.Close()
+
 	c := connect(t, &Server{Console: func(context.Context, bool) (string, error) {
 		return "http://" + listener.Addr().String() + "/#token=" + rand.Text() + " file:///tmp/x.command", nil
 	}})
@@ -110,6 +117,7 @@ func FuzzCellOutput(f *testing.F) {
 		if readGreeting(input) != nil || readMessage(input, &first) != nil {
 			return
 		}
+
 		var encoded bytes.Buffer
 		writeMessage(&encoded, first)
 		if err := readMessage(&encoded, &second); err != nil || first != second {

@@ -37,6 +37,7 @@ func (v *Server) Serve(ctx context.Context, input io.Reader, output io.Writer) e
 	if _, err := io.WriteString(output, "\n"+greeting+"\n"); err != nil {
 		return err
 	}
+
 	session, err := yamux.Server(struct {
 		io.ReadCloser
 		io.Writer
@@ -44,8 +45,10 @@ func (v *Server) Serve(ctx context.Context, input io.Reader, output io.Writer) e
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	for {
 		accepted, err := session.AcceptStreamWithContext(ctx)
 		if err != nil { // the client has finished
@@ -57,10 +60,12 @@ func (v *Server) Serve(ctx context.Context, input io.Reader, output io.Writer) e
 
 func (v *Server) serveStream(ctx context.Context, s *stream) {
 	defer s.Close()
+
 	var q request
 	if readMessage(s, &q) != nil {
 		return
 	}
+
 	var socket net.Conn
 	var answer reply
 	var err error
@@ -75,10 +80,12 @@ func (v *Server) serveStream(ctx context.Context, s *stream) {
 	default:
 		err = fmt.Errorf("this cell has no service %.40q: upgrade it", q.Service)
 	}
+
 	if err != nil {
 		_ = writeMessage(s, reply{Error: err.Error()})
 		return
 	}
+
 	_ = writeMessage(s, answer) // join notices a failed stream
 	join(s, socket)
 }
@@ -110,9 +117,11 @@ func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {
 			return
 		}
 	}
+
 	if writeMessage(s, reply{}) != nil {
 		return
 	}
+
 	var file *os.File
 	var err error
 	if q.Upload {
@@ -120,8 +129,10 @@ func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {
 			defer file.Close()
 		}
 	}
+
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
+
 	drained := make(chan struct{})
 	go func() { // the client closes the stream to cancel the request
 		_, _ = io.Copy(io.Discard, s)
@@ -131,12 +142,14 @@ func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {
 	if err == nil {
 		err = v.Runnerd(ctx, *q.Runnerd, file, func(r operator.Reply) { _ = writeMessage(s, r) })
 	}
+
 	last := operator.Reply{Done: err == nil}
 	if err != nil {
 		refused, ok := errors.AsType[*operator.RefusedError](err)
 		last.Error = err.Error()
 		last.Usage = ok && refused.Usage
 	}
+
 	_ = writeMessage(s, last)
 	<-drained // after a failed upload, the client reads the reason only once it has sent the rest
 }
@@ -149,6 +162,7 @@ func (v *Server) receiveUpload(from io.Reader) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("store the upload: %w", err)
 	}
+
 	_ = os.Remove(file.Name())
 	size, err := io.Copy(file, io.LimitReader(flate.NewReader(from), uploadMax+1))
 	if size > uploadMax {
@@ -161,5 +175,6 @@ func (v *Server) receiveUpload(from io.Reader) (*os.File, error) {
 		file.Close()
 		return nil, fmt.Errorf("store the upload in %s: %w", v.UploadDirectory, err)
 	}
+
 	return file, nil
 }

@@ -46,6 +46,7 @@ func ParseDestination(text string) (Destination, error) {
 		d.User = user
 		rest = host
 	}
+
 	if host, port, err := net.SplitHostPort(rest); err == nil {
 		number, err := strconv.ParseUint(port, 10, 16)
 		if err != nil || number == 0 {
@@ -56,11 +57,13 @@ func ParseDestination(text string) (Destination, error) {
 	} else {
 		d.Host = strings.TrimSuffix(strings.TrimPrefix(rest, "["), "]")
 	}
+
 	address, err := netip.ParseAddr(d.Host)
 	isAddress := err == nil && address.Zone() == ""
 	if !isAddress && !namePattern.MatchString(d.Host) {
 		return Destination{}, invalid
 	}
+
 	return d, nil
 }
 
@@ -130,6 +133,7 @@ func Quote(words ...string) string {
 			quoted[i] = "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 		}
 	}
+
 	return strings.Join(quoted, " ")
 }
 
@@ -156,13 +160,16 @@ func (d Destination) start(moreOptions, words []string) (*Process, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: install OpenSSH's client", err)
 	}
+
 	p := &Process{command: uninterruptible(program, slices.Concat(moreOptions, d.arguments(Quote(words...)))), exited: make(chan struct{})}
+
 	// StdoutPipe would discard unread output when ssh exits.
 	output, childOutput, err := os.Pipe()
 	if err != nil {
 		return nil, err
 	}
 	defer childOutput.Close()
+
 	p.output = output
 	p.command.Stdout = childOutput
 	p.command.Stderr = &p.messages
@@ -174,10 +181,12 @@ func (d Destination) start(moreOptions, words []string) (*Process, error) {
 		output.Close()
 		return nil, fmt.Errorf("start ssh: %w", err)
 	}
+
 	go func() {
 		_ = p.command.Wait() // see Err
 		close(p.exited)
 	}()
+
 	return p, nil
 }
 
@@ -194,6 +203,7 @@ const exitTimeout = time.Second
 func (p *Process) Close() error {
 	p.input.Close()
 	defer p.output.Close()
+
 	// Unlike SIGKILL, SIGTERM lets ssh restore the terminal at a password prompt. Windows does not support it.
 	for _, signal := range []os.Signal{syscall.SIGTERM, os.Kill} {
 		select {
@@ -203,6 +213,7 @@ func (p *Process) Close() error {
 			_ = p.command.Process.Signal(signal)
 		}
 	}
+
 	<-p.exited
 	return nil
 }
@@ -289,12 +300,14 @@ func (l *Login) Run(ctx context.Context, input io.Reader, words ...string) ([]by
 		_ = p.command.Process.Signal(syscall.SIGTERM) // at once, because an interrupted caller is about to exit
 		p.Close()
 	})()
+
 	go func() {
 		if input != nil {
 			_, _ = io.Copy(p, input) // the command reports input that ends early
 		}
 		p.input.Close()
 	}()
+
 	output, err := io.ReadAll(io.LimitReader(p, outputMax+1))
 	if len(output) > outputMax {
 		return nil, fmt.Errorf("the command printed more than %d MiB", outputMax>>20)
@@ -302,6 +315,7 @@ func (l *Login) Run(ctx context.Context, input io.Reader, words ...string) ([]by
 	if err == nil {
 		err = p.Err()
 	}
+
 	return output, cmp.Or(ctx.Err(), err)
 }
 

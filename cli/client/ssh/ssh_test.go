@@ -27,16 +27,19 @@ func FuzzParseDestination(f *testing.F) {
 		"host\nid", "fe80::1%$(id)", "a@b@c", "host:0", "ssh://-x", "", "[-x]:22"} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		d, err := ParseDestination(text)
 		if err != nil {
 			return
 		}
+
 		for _, part := range []string{d.User, d.Host} {
 			if strings.HasPrefix(part, "-") || strings.ContainsAny(part, "`$ \n;|&%'\"\\@") {
 				t.Errorf("%q was accepted as %+v", text, d)
 			}
 		}
+
 		if again, err := ParseDestination(d.String()); again != d || err != nil {
 			t.Errorf("%+v does not survive formatting: %+v, %v", d, again, err)
 		}

@@ -78,6 +78,7 @@ func (h Host) Check() (findings []Finding) {
 			findings = append(findings, Finding{c.name, OK, summary, ""})
 		}
 	}
+
 	return findings
 }
 
@@ -98,6 +99,7 @@ func (h Host) kernel(add report) string {
 	if limit := h.text("proc/sys/user/max_user_namespaces"); limit == "" || limit == "0" {
 		add(Fail, "user namespaces are disabled, so containers cannot start", "sysctl -w user.max_user_namespaces=15000")
 	}
+
 	if disabled := h.text("proc/sys/kernel/io_uring_disabled"); disabled != "" && disabled != "0" {
 		add(Warn, "io_uring is disabled, so meshd uses epoll", "optional: sysctl -w kernel.io_uring_disabled=0")
 	}
@@ -105,6 +107,7 @@ func (h Host) kernel(add report) string {
 		add(Warn, "IPv6 is disabled, so the cluster network is limited to direct IPv4 paths",
 			"sysctl -w net.ipv6.conf.default.disable_ipv6=0, and remove ipv6.disable from the kernel command line")
 	}
+
 	index := h.text("lib/modules/"+release+"/modules.builtin") + h.text("lib/modules/"+release+"/modules.dep")
 	for _, m := range [][3]string{
 		{"overlay", Fail, "images"}, {"veth", Fail, "container networks"}, {"bridge", Fail, "container networks"},
@@ -118,6 +121,7 @@ func (h Host) kernel(add report) string {
 		}
 		add(m[1], "cannot find the module "+m[0]+", needed for "+m[2], "install the modules of kernel "+release)
 	}
+
 	return "Linux " + release
 }
 
@@ -127,12 +131,14 @@ func (h Host) cgroups(add report) string {
 			"boot with systemd.unified_cgroup_hierarchy=1")
 		return ""
 	}
+
 	for _, name := range []string{"cpu", "memory", "pids"} {
 		if !slices.Contains(strings.Fields(h.text("sys/fs/cgroup/cgroup.controllers")), name) {
 			add(Fail, "the "+name+" controller is missing, so containers are refused",
 				"enable it (cgroup_enable="+name+" on the kernel command line), or add allow_unlimited to runnerd.policy")
 		}
 	}
+
 	return "v2 with cpu, memory and pids"
 }
 
@@ -149,10 +155,12 @@ func (h Host) mtu(add report) string {
 		mtu, err := strconv.Atoi(h.text(path + "/mtu"))
 		_, noMaster := fs.Stat(h.Files, path+"/master")
 		isPort := noMaster == nil // of a bridge or bond
+
 		ignored := isPort || name == "lo" || strings.HasPrefix(name, "colloid")
 		if err != nil || ignored || h.text(path+"/operstate") == "down" {
 			continue
 		}
+
 		checked = append(checked, fmt.Sprint(name, " ", mtu))
 		fix := fmt.Sprintf("if cells reach each other over it, raise its MTU to at least %d", tunnelMTU)
 		if mtu < meshMTU {
@@ -161,6 +169,7 @@ func (h Host) mtu(add report) string {
 			add(Warn, fmt.Sprintf("%s has MTU %d, so cluster network packets are fragmented", name, mtu), fix)
 		}
 	}
+
 	return strings.Join(checked, ", ")
 }
 
@@ -170,15 +179,18 @@ func (h Host) port(add report) string {
 		add(Fail, err.Error(), "set bind in colloid.conf to an address of this host")
 		return ""
 	}
+
 	probe.Close()
 	if h.Running {
 		return "the cell is running"
 	}
+
 	if conn, err := net.ListenUDP("udp", &net.UDPAddr{Port: int(h.Port)}); err != nil {
 		add(Fail, err.Error(), fmt.Sprintf("stop the process shown by `ss -ulpn sport = %d`, or set bind in colloid.conf", h.Port))
 	} else {
 		conn.Close()
 	}
+
 	return fmt.Sprintf("UDP %d is free", h.Port)
 }
 
@@ -188,6 +200,7 @@ func (h Host) disk(add report) string {
 	for unix.Statfs(path, &stat) != nil && path != filepath.Dir(path) {
 		path = filepath.Dir(path)
 	}
+
 	free := stat.Bavail * uint64(stat.Bsize) >> 20
 	summary := fmt.Sprintf("%d MiB free in %s", free, path)
 	mount := "mount an ext4, XFS or Btrfs file system at " + h.Directory
@@ -199,11 +212,13 @@ func (h Host) disk(add report) string {
 	case free < 1024:
 		add(Warn, "only "+summary, "free some space, or "+mount)
 	}
+
 	switch stat.Type {
 	case unix.TMPFS_MAGIC:
 		add(Warn, path+" is in memory, so a reboot loses volumes and membership", mount)
 	case unix.NFS_SUPER_MAGIC, unix.OVERLAYFS_SUPER_MAGIC:
 		add(Warn, path+" is on a file system that cannot hold container layers", mount)
 	}
+
 	return summary
 }

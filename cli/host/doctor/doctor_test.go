@@ -31,11 +31,13 @@ func TestUnfitHostGetsFixes(t *testing.T) {
 	} {
 		files[path] = &fstest.MapFile{Data: []byte(text)}
 	}
+
 	taken, err := net.ListenUDP("udp", nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer taken.Close()
+
 	expect(t, Host{Files: files, Directory: "/proc/none", Port: uint16(taken.LocalAddr().(*net.UDPAddr).Port)},
 		"5.10.0", "user namespaces", "overlay", "memory controller", "MTU 1200", "in use", "0 MiB")
 }
@@ -45,10 +47,12 @@ func TestDroppingFirewallIsFound(t *testing.T) {
 	if _, err := exec.LookPath("nft"); err != nil || unix.Unshare(unix.CLONE_NEWNET) != nil {
 		t.Skip("needs root and nftables")
 	}
+
 	output, err := exec.Command("nft", `table inet f { chain i { type filter hook input priority 0; counter drop; }
 		chain w { type filter hook forward priority 0; policy drop; }; }`).CombinedOutput()
 	if err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
 	expect(t, Host{Files: fstest.MapFS{}}, "inet f i drops incoming", "inet f w drops forwarded")
 }

@@ -16,6 +16,7 @@ func (h Host) firewall(add report) string {
 		add(Warn, "legacy iptables rules are loaded and were not checked",
 			fmt.Sprintf("make sure that they accept UDP port %d and traffic on interfaces named colloid*", h.Port))
 	}
+
 	known := firewalls.Loaded()
 	for _, f := range known {
 		fix := "unless you have done so, run:\n" + f.Allow
@@ -24,14 +25,17 @@ func (h Host) firewall(add report) string {
 		}
 		add(Warn, f.Name+" drops the traffic of containers by default", fix)
 	}
+
 	if firewalls.OpenPort(known, "") != "" {
 		return "" // that program manages the chains, and would discard rules that are added by hand
 	}
+
 	conn := &nftables.Conn{}
 	chains, err := conn.ListChains()
 	if err != nil {
 		add(Warn, "cannot list nftables chains: "+err.Error(), "run `sudo colloid doctor`")
 	}
+
 	families := map[nftables.TableFamily]string{
 		nftables.TableFamilyINet: "inet", nftables.TableFamilyIPv4: "ip", nftables.TableFamilyIPv6: "ip6",
 	}
@@ -41,6 +45,7 @@ func (h Host) firewall(add report) string {
 		if !filtersIP || strings.HasPrefix(c.Table.Name, "colloid") || !dropsByDefault(conn, c) {
 			continue
 		}
+
 		name := family + " " + c.Table.Name + " " + c.Name
 		fix := "unless such rules exist, add and save them with your firewall tool:\n"
 		rule := "nft insert rule " + name
@@ -56,6 +61,7 @@ func (h Host) firewall(add report) string {
 				fix+rule+" iifname 'colloid*' accept\n"+rule+" oifname 'colloid*' accept")
 		}
 	}
+
 	return "no chain drops traffic by default"
 }
 
@@ -64,10 +70,12 @@ func dropsByDefault(conn *nftables.Conn, c *nftables.Chain) bool {
 	if c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop {
 		return true
 	}
+
 	rules, _ := conn.GetRules(c.Table, c)
 	if len(rules) == 0 {
 		return false
 	}
+
 	for _, e := range rules[len(rules)-1].Exprs {
 		switch e := e.(type) {
 		case *expr.Counter, *expr.Log:
@@ -81,5 +89,6 @@ func dropsByDefault(conn *nftables.Conn, c *nftables.Chain) bool {
 			return false
 		}
 	}
+
 	return false
 }

@@ -17,10 +17,12 @@ func Readable(name, file string) error {
 	if _, missing := os.Stat(file); err != nil || missing != nil {
 		return nil
 	}
+
 	var id syscall.Credential
 	if _, err := fmt.Sscan(account.Uid+" "+account.Gid, &id.Uid, &id.Gid); err != nil {
 		return nil
 	}
+
 	groups, _ := account.GroupIds()
 	for _, group := range groups {
 		var gid uint32
@@ -28,11 +30,13 @@ func Readable(name, file string) error {
 			id.Groups = append(id.Groups, gid)
 		}
 	}
+
 	test := exec.Command("test", "-r", file)
 	test.SysProcAttr = &syscall.SysProcAttr{Credential: &id}
 	if _, denied := errors.AsType[*exec.ExitError](test.Run()); denied {
 		return fmt.Errorf("%s: user %s cannot read it; give group %[2]s access to the file and its directories", file, name)
 	}
+
 	return nil
 }
 
@@ -58,5 +62,6 @@ func unitFindings(list string) (findings []Finding) {
 			findings = append(findings, Finding{"units", Warn, unit + " is " + active, fix})
 		}
 	}
+
 	return findings
 }

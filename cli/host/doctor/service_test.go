@@ -25,10 +25,12 @@ func TestReadableUsesTheDaemonsUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+
 	private := t.TempDir() + "/private"
 	if err := os.WriteFile(private, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for file, ok := range map[string]bool{private: false, private + ".missing": true, "/etc/passwd": true} {
 		if err := Readable("nobody", file); (err == nil) != ok {
 			t.Errorf("%s: %v", file, err)

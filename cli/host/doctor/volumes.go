@@ -13,6 +13,7 @@ func (h Host) syncVolumes(add report) string {
 	if !allowsSyncVolumes.MatchString(h.text(strings.TrimPrefix(h.MountPolicy, "/"))) {
 		return "snapshots only; mountd.policy does not allow synchronous volumes"
 	}
+
 	exists := func(path string) bool {
 		_, err := fs.Stat(h.Files, path)
 		return err == nil
@@ -23,8 +24,10 @@ func (h Host) syncVolumes(add report) string {
 	if !exists("dev/loop-control") {
 		add(Fail, "/dev/loop-control is missing, so synchronous volumes cannot be mounted", "modprobe loop")
 	}
+
 	if !exists("usr/sbin/mkfs.ext4") && !exists("sbin/mkfs.ext4") {
 		add(Fail, "mkfs.ext4 is missing, so synchronous volumes cannot be created", "install the package e2fsprogs")
 	}
+
 	return "FUSE, loop devices and e2fsprogs are present"
 }

@@ -76,22 +76,26 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 		return err
 	}
 	defer theirs.Close()
+
 	words, variable, err := launch.NewCrashOutput(wordsDescriptor)
 	if err != nil {
 		ours.Close()
 		return err
 	}
+
 	arguments := append([]string{"--launcher-fd", strconv.Itoa(launcherDescriptor)}, c.program.Arguments...)
 	command := exec.Command(c.program.Path, arguments...)
 	command.Stdout, command.Stderr = output, output
 	command.Env = append(append(inheritedEnvironment(os.Environ()), c.program.Environment...), variable)
 	command.Dir = "/"
+
 	command.ExtraFiles = []*os.File{theirs, words}
 	if device, err := os.OpenFile(c.program.Device, os.O_RDWR, 0); err == nil {
 		defer device.Close()
 		command.Args = append(command.Args, "--device-fd", strconv.Itoa(launcherDescriptor+len(command.ExtraFiles)))
 		command.ExtraFiles = append(command.ExtraFiles, device)
 	}
+
 	// With a separate process group, Ctrl-C reaches only the launcher, which stops its children in order.
 	command.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	if err := c.program.Confinement.start(command); err != nil {
@@ -99,6 +103,7 @@ func (c *child) start(now time.Time, output *os.File, exits chan<- exit) error {
 		words.Close()
 		return explainStart(c.program, err)
 	}
+
 	c.command, c.supply, c.words, c.state, c.startedAt = command, ours, words, running, now
 	c.run++
 	run := c.run
@@ -140,11 +145,13 @@ func (c *child) notice(now time.Time) (n launch.Notice, any bool) {
 	if len(c.ends) == 0 && c.state != down {
 		return n, false
 	}
+
 	n = launch.Notice{Program: c.program.Name, Exits: len(c.ends), WindowSeconds: int(exitsWindow / time.Second),
 		Reason: c.reason, Down: c.state == down}
 	if len(c.ends) > 0 {
 		n.AgoSeconds = int(now.Sub(c.ends[len(c.ends)-1]) / time.Second)
 	}
+
 	return n, true
 }
 
@@ -178,6 +185,7 @@ func explainStart(p Program, err error) error {
 		return fmt.Errorf("start %s as user %s: %w: the launcher itself lacks the capabilities to confine it",
 			p.Name, id.Name, err)
 	}
+
 	return fmt.Errorf("start %s: %w", p.Name, err)
 }
 
@@ -191,5 +199,6 @@ func inheritedEnvironment(all []string) []string {
 			}
 		}
 	}
+
 	return kept
 }

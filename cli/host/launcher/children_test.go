@@ -49,6 +49,7 @@ func playRole(role string) int {
 	case "launcher":
 		return playLauncher()
 	}
+
 	note("starts")
 	signals := make(chan os.Signal, 1)
 	signal.Notify(signals, syscall.SIGTERM)
@@ -57,6 +58,7 @@ func playRole(role string) int {
 		playConnections()
 		close(ended)
 	}()
+
 	for {
 		select {
 		case <-signals:
@@ -80,6 +82,7 @@ func playConnections() {
 		note("no supply: " + err.Error())
 		return
 	}
+
 	receiver.Notices = func(n launch.Notice) {
 		note(fmt.Sprintf("hears that %s ended %d times, down %v: %s", n.Program, n.Exits, n.Down, n.Reason))
 	}
@@ -88,6 +91,7 @@ func playConnections() {
 		if err != nil {
 			return
 		}
+
 		go func(c *net.UnixConn) {
 			fmt.Fprintf(c, "%s %d\n", os.Getenv(nameVariable), os.Getpid())
 			if line, err := bufio.NewReader(c).ReadString('\n'); err == nil {
@@ -124,11 +128,13 @@ func alive(pid int) bool {
 	if err != nil {
 		return false
 	}
+
 	var id int
 	var name string
 	var state byte
 	if _, err := fmt.Sscanf(string(stat), "%d %s %c", &id, &name, &state); err != nil {
 		return unix.Kill(pid, 0) == nil
 	}
+
 	return state != 'Z' && state != 'X'
 }

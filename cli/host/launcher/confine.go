@@ -30,6 +30,7 @@ func (c Confinement) start(command *exec.Cmd) error {
 		if c.Identity.SocketGroup != 0 {
 			credential.Groups = []uint32{c.Identity.SocketGroup}
 		}
+
 		command.SysProcAttr.Credential = credential
 		for _, capability := range c.Capabilities {
 			// Requesting an unavailable capability would fail the start. The helper reports any that it lacks.
@@ -38,9 +39,11 @@ func (c Confinement) start(command *exec.Cmd) error {
 			}
 		}
 	}
+
 	if !c.Bounded && !c.NoNewPrivileges {
 		return command.Start()
 	}
+
 	result := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread()
@@ -50,6 +53,7 @@ func (c Confinement) start(command *exec.Cmd) error {
 		}
 		result <- command.Start()
 	}()
+
 	return <-result
 }
 
@@ -59,12 +63,14 @@ func (c Confinement) confineThread() error {
 			return err
 		}
 	}
+
 	if !c.NoNewPrivileges {
 		return nil
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("set no_new_privs: %w", err)
 	}
+
 	return nil
 }
 
@@ -76,6 +82,7 @@ func dropBoundingSet(keep []uintptr) error {
 	for _, k := range keep {
 		kept |= 1 << k
 	}
+
 	for number := uintptr(0); number < capabilitiesMax; number++ {
 		present, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, number, 0, 0, 0)
 		if errors.Is(err, unix.EINVAL) {
@@ -87,9 +94,11 @@ func dropBoundingSet(keep []uintptr) error {
 		if present == 0 || kept&(1<<number) != 0 {
 			continue
 		}
+
 		if err := unix.Prctl(unix.PR_CAPBSET_DROP, number, 0, 0, 0); err != nil {
 			return fmt.Errorf("drop capability %d: %w", number, err)
 		}
 	}
+
 	return nil
 }

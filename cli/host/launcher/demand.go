@@ -12,12 +12,14 @@ func (l *launcher) startOnDemand() {
 		if c.state != dormant {
 			continue
 		}
+
 		version := ""
 		if info, err := os.Stat(c.program.Trigger); err == nil {
 			version = fmt.Sprint(info.ModTime(), info.Size())
 		} else if state, _ := os.ReadDir(ProgramDirectory(l.options.Directory, c.program.Name)); len(state) > 0 {
 			version = "removed" // the last valid policy still applies
 		}
+
 		if version != c.trigger {
 			c.trigger, c.state = version, waiting
 		}
@@ -36,5 +38,6 @@ func RestrictClients(meshd *Program) error {
 		}
 		meshd.Arguments = append(meshd.Arguments, h.UIDFlag, fmt.Sprint(id.User))
 	}
+
 	return nil
 }

@@ -23,6 +23,7 @@ func prepareRoot(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err
 	}
+
 	switch err := os.Mkdir(path, 0o711); {
 	case err == nil:
 		if err := os.Chmod(path, 0o711); err != nil { // regardless of the umask
@@ -31,10 +32,12 @@ func prepareRoot(path string) error {
 	case !errors.Is(err, fs.ErrExist):
 		return err
 	}
+
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
 	}
+
 	owner := info.Sys().(*syscall.Stat_t).Uid
 	switch {
 	case !info.IsDir():
@@ -46,6 +49,7 @@ func prepareRoot(path string) error {
 		return fmt.Errorf("the state directory %s is writable by others (mode %04o): run chmod go-w on it", path,
 			info.Mode().Perm())
 	}
+
 	return nil
 }
 
@@ -56,6 +60,7 @@ func checkReachable(path string, id Identity) error {
 		if err != nil {
 			return err
 		}
+
 		stat := info.Sys().(*syscall.Stat_t)
 		search := os.FileMode(0o001)
 		switch {
@@ -66,6 +71,7 @@ func checkReachable(path string, id Identity) error {
 		case stat.Gid == id.Group:
 			search = 0o010
 		}
+
 		if info.Mode().Perm()&search == 0 {
 			return fmt.Errorf("meshd runs as user %s, which cannot access %s (mode %04o): chmod o+x it, "+
 				"choose another directory, or set --user", id.Name, dir, info.Mode().Perm())
@@ -85,6 +91,7 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 	if err := os.MkdirAll(path, mode); err != nil {
 		return err
 	}
+
 	info, err := os.Lstat(path)
 	if err != nil {
 		return err
@@ -92,11 +99,13 @@ func prepareOwned(path string, mode os.FileMode, id *Identity) error {
 	if !info.IsDir() {
 		return fmt.Errorf("%s is not a directory", path)
 	}
+
 	if id != nil && info.Sys().(*syscall.Stat_t).Uid != id.User {
 		if err := chownTree(path, id, true); err != nil {
 			return fmt.Errorf("chown %s to user %s: %w", path, id.Name, err)
 		}
 	}
+
 	return os.Chmod(path, mode)
 }
 
@@ -114,6 +123,7 @@ func chownTree(root string, id *Identity, recursive bool) error {
 		if entries++; entries > chownEntriesMax {
 			return fmt.Errorf("more than %d files", chownEntriesMax)
 		}
+
 		info, err := entry.Info()
 		if err != nil {
 			return err
@@ -121,11 +131,13 @@ func chownTree(root string, id *Identity, recursive bool) error {
 		if info.Mode().IsRegular() && info.Sys().(*syscall.Stat_t).Nlink > 1 {
 			return fmt.Errorf("%s has several hard links: remove it", path)
 		}
+
 		err = os.Lchown(path, int(id.User), int(id.Group))
 		isSubdirectory := entry.IsDir() && path != root
 		if err == nil && isSubdirectory && !recursive {
 			return fs.SkipDir
 		}
+
 		return err
 	})
 }
@@ -145,12 +157,14 @@ func FindBinary(name string, getenv func(string) string) (string, error) {
 		}
 		places = append(places, paths.SystemLibexec)
 	}
+
 	for _, place := range places {
 		path := filepath.Join(place, name)
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && unix.Access(path, unix.X_OK) == nil {
 			return path, nil
 		}
 	}
+
 	return "", fmt.Errorf("program %s %w in %q: install it there or set %s", name, ErrNoBinary, places,
 		paths.EnvironmentLibexec)
 }

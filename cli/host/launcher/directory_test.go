@@ -32,6 +32,7 @@ func TestDefaultDirectories(t *testing.T) {
 			t.Errorf("root=%v %v: %q, want %q", c.root, c.variables, got, c.want)
 		}
 	}
+
 	if got := paths.RunDirectory("/var/lib/colloid/"); got != "/run/colloid" {
 		t.Errorf("run directory of the system cell: %q", got)
 	}
@@ -51,12 +52,14 @@ func TestWritableStateRootIsRejected(t *testing.T) {
 	if err := os.Chmod(root, 0o777); err != nil {
 		t.Fatal(err)
 	}
+
 	if err := prepareRoot(root); err == nil || !strings.Contains(err.Error(), "chmod") {
 		t.Fatalf("world-writable state root: %v", err)
 	}
 	if err := prepareRoot("relative"); err == nil {
 		t.Fatal("a relative state root was accepted")
 	}
+
 	link := filepath.Join(t.TempDir(), "link")
 	if err := os.Symlink(t.TempDir(), link); err != nil {
 		t.Fatal(err)
@@ -75,6 +78,7 @@ func TestUnreachableStateRootIsExplained(t *testing.T) {
 	if err := os.Chmod(closed, 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	outsider := Identity{User: 54321, Group: 54321, Name: "stranger"}
 	err := checkReachable(inner, outsider)
 	if err == nil || !strings.Contains(err.Error(), closed+" ") {
@@ -90,6 +94,7 @@ func TestChownStaysInsideTree(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: changes owners of files")
 	}
+
 	base := t.TempDir()
 	victim := filepath.Join(base, "victim")
 	directory := filepath.Join(base, "meshd")
@@ -98,6 +103,7 @@ func TestChownStaysInsideTree(t *testing.T) {
 		os.Symlink(victim, filepath.Join(directory, "link"))); err != nil {
 		t.Fatal(err)
 	}
+
 	id := &Identity{User: nobody, Group: nobody, Name: "nobody"}
 	if err := prepareOwned(directory, 0o700, id); err != nil {
 		t.Fatal(err)
@@ -105,10 +111,12 @@ func TestChownStaysInsideTree(t *testing.T) {
 	if owner(t, victim) != 0 || owner(t, filepath.Join(directory, "own")) != nobody {
 		t.Fatal("chown followed a symlink or skipped a file")
 	}
+
 	// Change back to root, with a hard link to the victim planted inside.
 	if err := os.Link(victim, filepath.Join(directory, "hard")); err != nil {
 		t.Fatal(err)
 	}
+
 	other := &Identity{User: nobody - 1, Group: nobody - 1, Name: "other"}
 	if err := prepareOwned(directory, 0o700, other); err == nil {
 		t.Fatal("chown changed a file outside the tree through a hard link")
@@ -133,6 +141,7 @@ func TestFindBinary(t *testing.T) {
 	if _, err := FindBinary("meshd", getenv); !errors.Is(err, ErrNoBinary) {
 		t.Fatalf("got %v", err)
 	}
+
 	path := filepath.Join(dir, "meshd")
 	if err := os.WriteFile(path, nil, 0o755); err != nil {
 		t.Fatal(err)
@@ -152,11 +161,13 @@ func TestLookupIdentity(t *testing.T) {
 			t.Errorf("%q: %+v, %v, want %+v", text, got, err, want)
 		}
 	}
+
 	for _, text := range []string{"no-such-user", "4294967295", "1:x", "x:1", "-1", "1:4294967295"} {
 		if got, err := LookupIdentity(text); err == nil {
 			t.Errorf("%q was accepted as %+v", text, got)
 		}
 	}
+
 	if id, err := LookupIdentity(""); err != nil || id.User == 0 {
 		t.Errorf("the default identity is %+v, %v", id, err)
 	}

@@ -12,6 +12,7 @@ func FuzzParseID(f *testing.F) {
 	for _, text := range []string{"0", "1000", "4294967295", "4294967296", "-1", "+5", "0x10", "05", ""} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		id, err := parseID(text)
 		if err != nil {
@@ -20,6 +21,7 @@ func FuzzParseID(f *testing.F) {
 			}
 			return
 		}
+
 		if again, err := parseID(fmt.Sprint(id)); err != nil || again != id || id == math.MaxUint32 {
 			t.Fatalf("%q became %d, and that %d, %v", text, id, again, err)
 		}

@@ -141,19 +141,23 @@ func (h HelperSpec) Program(path string, o Options) (Program, error) {
 	if h.OnDemand {
 		p.Trigger = h.PolicyPath(o.ConfigDirectory)
 	}
+
 	if o.Identity == nil || h.User == "" {
 		return p, nil
 	}
+
 	position := slices.IndexFunc(Helpers, func(other HelperSpec) bool { return other.Name == h.Name })
 	if position < 0 {
 		position = len(Helpers)
 	}
+
 	id, err := serviceIdentity(h.User, 1+position)
 	if h.OnDemand {
 		id.SocketGroup = cmp.Or(o.Identity.SocketGroup, o.Identity.Group)
 	} else {
 		p.Arguments = append(p.Arguments, "--meshd-user", fmt.Sprint(o.Identity.User))
 	}
+
 	p.Confinement.Identity = &id
 	return p, err
 }

@@ -37,10 +37,12 @@ func lookupSocketGroup() uint32 {
 	if err != nil {
 		return 0
 	}
+
 	number, err := parseID(group.Gid)
 	if err != nil {
 		return 0
 	}
+
 	return number
 }
 
@@ -56,6 +58,7 @@ func lookupIdentity(text string) (Identity, error) {
 	if text == "" {
 		return serviceIdentity(DefaultUser, 0)
 	}
+
 	uid, gid, pair := strings.Cut(text, ":")
 	number, err := parseID(uid)
 	if err != nil {
@@ -64,6 +67,7 @@ func lookupIdentity(text string) (Identity, error) {
 		}
 		return namedIdentity(text)
 	}
+
 	id := Identity{User: number, Group: number, Name: text}
 	if pair {
 		if id.Group, err = parseID(gid); err != nil {
@@ -71,9 +75,11 @@ func lookupIdentity(text string) (Identity, error) {
 		}
 		return id, nil
 	}
+
 	if account, err := user.LookupId(uid); err == nil {
 		return accountIdentity(account)
 	}
+
 	return id, nil
 }
 
@@ -82,6 +88,7 @@ func serviceIdentity(name string, block int) (Identity, error) {
 	if id, err := namedIdentity(name); !errors.As(err, new(user.UnknownUserError)) {
 		return id, err
 	}
+
 	first := spareFirst + block*spareCount
 	for number := first; number < first+spareCount; number++ {
 		text := strconv.Itoa(number)
@@ -91,6 +98,7 @@ func serviceIdentity(name string, block int) (Identity, error) {
 			return Identity{User: uint32(number), Group: uint32(number), Name: text}, nil
 		}
 	}
+
 	return Identity{}, fmt.Errorf("user %s does not exist and no spare UID is free; run `useradd --system %[1]s`", name)
 }
 

@@ -24,6 +24,7 @@ func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 	r := startLauncher(t, func(o *Options) { o.DirectoryCheck = 5 * time.Millisecond }, "meshd", "runnerd")
 	root := filepath.Join(r.directory, "state")
 	places := []string{"run", "meshd", "runnerd", lockName}
+
 	complete := func() bool {
 		for _, place := range places {
 			if _, err := os.Lstat(filepath.Join(root, place)); err != nil {
@@ -32,6 +33,7 @@ func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 		}
 		return true
 	}
+
 	// Wait for startup: deleting a directory before then is a fatal error.
 	within(t, "both programs run", func() bool { return len(events(r.directory)) >= 2 })
 	for _, place := range append(places, "") {
@@ -39,6 +41,7 @@ func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 		within(t, "again after "+place, complete)
 		within(t, "no second launcher can start after the loss of "+place, func() bool { return locked(root) })
 	}
+
 	if err := r.stop(); err != nil {
 		t.Error(err)
 	}
@@ -59,23 +62,28 @@ func TestDirectoryRecreationIsRetried(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { l.lock.Close() }()
+
 	root := l.options.Directory
 	if err := os.Remove(filepath.Join(root, lockName)); err != nil {
 		t.Fatal(err)
 	}
+
 	other, err := lockDirectory(root)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	l.keepDirectories()
 	if !strings.Contains(l.lastProblem, "cannot be recreated") {
 		t.Errorf("said %q", l.lastProblem)
 	}
+
 	other.Close()
 	l.keepDirectories()
 	if !locked(root) || strings.Contains(l.lastProblem, "cannot") {
 		t.Errorf("a second launcher could start; said %q", l.lastProblem)
 	}
+
 	place := ProgramDirectory(root, "meshd")
 	os.Remove(place)
 	os.WriteFile(place, nil, 0o600) // makes recreation fail
@@ -115,6 +123,7 @@ func TestUnusableDirectoryIsConfigurationError(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
+
 			var unusable *DirectoryError
 			if err := Run(t.Context(), options); !errors.As(err, &unusable) || strings.Contains(err.Error(), "\n") {
 				t.Errorf("%v", err)

@@ -67,6 +67,7 @@ func Run(ctx context.Context, options Options) error {
 	if err := options.complete(); err != nil {
 		return err
 	}
+
 	var names []string
 	l := &launcher{options: options, exits: make(chan exit, 1+len(options.Helpers))}
 	if err := l.takeDirectory(); errors.Is(err, errBusy) {
@@ -75,17 +76,20 @@ func Run(ctx context.Context, options Options) error {
 		return &DirectoryError{err}
 	}
 	defer func() { l.lock.Close() }()
+
 	for _, h := range options.Helpers {
 		if h.Trigger == "" {
 			names = append(names, h.Name)
 		}
 	}
+
 	options.Meshd.Environment = append(slices.Clone(options.Meshd.Environment),
 		launch.HelpersVariable+"="+strings.Join(names, ","))
 	l.meshd = l.newChild(options.Meshd)
 	for _, h := range options.Helpers {
 		l.helpers = append(l.helpers, l.newChild(h))
 	}
+
 	l.startOnDemand()
 	err := l.supervise(ctx)
 	l.stop()
@@ -98,11 +102,13 @@ func (l *launcher) takeDirectory() error {
 	if err := prepareRoot(o.Directory); err != nil {
 		return err
 	}
+
 	if o.Identity != nil {
 		if err := checkReachable(o.Directory, *o.Identity); err != nil {
 			return err
 		}
 	}
+
 	lock, err := lockDirectory(o.Directory)
 	if err != nil {
 		return err
@@ -110,6 +116,7 @@ func (l *launcher) takeDirectory() error {
 	if l.lock != nil {
 		l.lock.Close()
 	}
+
 	l.lock = lock
 	return o.prepareDirectories()
 }
@@ -125,12 +132,14 @@ func (l *launcher) keepDirectories() {
 		l.lastProblem = ""
 		return
 	}
+
 	var err error
 	if l.lostLock() {
 		err = l.takeDirectory()
 	} else {
 		err = l.options.prepareDirectories()
 	}
+
 	text := missing + " was deleted while the cell was running and has been recreated"
 	l.unfinished = ""
 	if err != nil {
@@ -140,6 +149,7 @@ func (l *launcher) keepDirectories() {
 	if text != l.lastProblem {
 		l.options.Log.Warn(text)
 	}
+
 	l.lastProblem = text
 }
 
@@ -149,15 +159,18 @@ func (l *launcher) missingPath() string {
 	if l.lostLock() {
 		return filepath.Join(o.Directory, lockName)
 	}
+
 	places := []string{o.RunDirectory, ProgramDirectory(o.Directory, o.Meshd.Name)}
 	for _, h := range o.Helpers {
 		places = append(places, ProgramDirectory(o.Directory, h.Name))
 	}
+
 	for _, place := range places {
 		if _, err := os.Lstat(place); errors.Is(err, os.ErrNotExist) {
 			return place
 		}
 	}
+
 	return ""
 }
 
@@ -167,10 +180,12 @@ func (l *launcher) lostLock() bool {
 	if err != nil {
 		return true
 	}
+
 	there, err := os.Lstat(filepath.Join(l.options.Directory, lockName))
 	if err != nil {
 		return errors.Is(err, os.ErrNotExist)
 	}
+
 	return !os.SameFile(held, there)
 }
 
@@ -185,6 +200,7 @@ func (o *Options) complete() error {
 	if o.Log == nil {
 		o.Log = service.NewLogger("launcher", o.Output)
 	}
+
 	for _, d := range []struct {
 		value    *time.Duration
 		standard time.Duration
@@ -196,6 +212,7 @@ func (o *Options) complete() error {
 			*d.value = d.standard
 		}
 	}
+
 	return nil
 }
 
@@ -206,18 +223,21 @@ func (o *Options) prepareDirectories() error {
 	if err := prepareOwned(ProgramDirectory(o.Directory, o.Meshd.Name), 0o700, o.Identity); err != nil {
 		return err
 	}
+
 	for _, h := range o.Helpers {
 		// 0711: workloads that run as other users must reach their own directories below.
 		if err := prepareHelper(ProgramDirectory(o.Directory, h.Name), h.Confinement.Identity); err != nil {
 			return err
 		}
 	}
+
 	if err := prepareOwned(o.RunDirectory, 0o750, o.Identity); err != nil {
 		return err
 	}
 	if o.Identity == nil || o.Identity.SocketGroup == 0 {
 		return nil
 	}
+
 	return os.Chown(o.RunDirectory, -1, int(o.Identity.SocketGroup))
 }
 
@@ -234,13 +254,16 @@ func (l *launcher) newChild(p Program) *child {
 func (l *launcher) supervise(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
+
 	check := time.NewTicker(l.options.DirectoryCheck)
 	defer check.Stop()
+
 	for {
 		now := time.Now()
 		if err := l.startDue(now); err != nil {
 			return err
 		}
+
 		l.connect()
 		l.tell(now)
 		timer.Reset(l.untilNextStart(now))
@@ -267,6 +290,7 @@ func (l *launcher) startDue(now time.Time) error {
 		if c.state != waiting || c.startAt.After(now) {
 			continue
 		}
+
 		err := c.start(now, l.options.Output, l.exits)
 		if err == nil {
 			continue
@@ -274,10 +298,12 @@ func (l *launcher) startDue(now time.Time) error {
 		if c == l.meshd && c.run == 0 {
 			return err
 		}
+
 		pause := c.pause.after(0)
 		c.startAt = now.Add(pause)
 		l.options.Log.Error("cannot start process", "error", err, "retry_in", pause)
 	}
+
 	return nil
 }
 
@@ -306,6 +332,7 @@ func (l *launcher) connect() {
 			// The child has just died or is hung. It is reconnected after its next start.
 			l.options.Log.Warn("cannot connect meshd to helper", "helper", h.program.Name, "error", err)
 		}
+
 		h.peerRun, h.ownRun = l.meshd.run, h.run
 	}
 }
@@ -317,9 +344,11 @@ func (l *launcher) supplyBoth(helper *child) error {
 	}
 	defer a.Close()
 	defer b.Close()
+
 	if err := launch.Send(helper.supply, l.meshd.program.Name, a); err != nil {
 		return err
 	}
+
 	return launch.Send(l.meshd.supply, helper.program.Name, b)
 }
 
@@ -328,6 +357,7 @@ func (l *launcher) tell(now time.Time) {
 	if l.meshd.state != running {
 		return
 	}
+
 	for _, c := range l.children() {
 		if c.told == l.meshd.run {
 			continue
@@ -346,6 +376,7 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 		panic(fmt.Sprintf("launcher: unexpected exit of run %d of %s (state %d, current run %d)",
 			e.run, c.program.Name, c.state, c.run))
 	}
+
 	words := c.ended()
 	status := exitStatus(e.err)
 	now := time.Now()
@@ -368,10 +399,12 @@ func (l *launcher) handleExit(e exit) (done bool, err error) {
 		l.options.Log.Error("helper is misconfigured; continuing without it", "helper", c.program.Name)
 		return false, nil
 	}
+
 	reason := describeExit(e.err)
 	if words != "" {
 		reason += ": " + words
 	}
+
 	c.count(now, reason)
 	pause := c.pause.after(now.Sub(c.startedAt))
 	c.state, c.startAt = waiting, now.Add(pause)
@@ -402,8 +435,10 @@ func (l *launcher) stopChildren(children []*child) {
 			c.signal(cmp.Or(c.stopSignal, syscall.SIGTERM))
 		}
 	}
+
 	deadline := time.NewTimer(l.options.StopGrace)
 	defer deadline.Stop()
+
 	for left > 0 {
 		select {
 		case e := <-l.exits:

@@ -56,6 +56,7 @@ func startLauncher(t *testing.T, change func(*Options), meshdRole, helperRole st
 	if change != nil {
 		change(&options)
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	r := &runningLauncher{t: t, directory: directory, cancel: cancel, result: make(chan error, 1)}
 	go func() { r.result <- Run(ctx, options) }()
@@ -103,12 +104,14 @@ func await(t *testing.T, directory, name, event string, count int) []int {
 				pids = append(pids, pid)
 			}
 		}
+
 		if len(pids) >= count {
 			return pids
 		}
 		if time.Now().After(deadline) {
 			t.Fatalf("saw %d of %d %q events from %s in %v", len(pids), count, event, name, events(directory))
 		}
+
 		time.Sleep(2 * time.Millisecond)
 	}
 }
@@ -148,15 +151,18 @@ func TestMeshdStopsBeforeHelpers(t *testing.T) {
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
+
 	var order []string
 	for _, e := range events(r.directory) {
 		if e[2] == "stops" || e[2] == "orphaned" {
 			order = append(order, e[0]+" "+e[2])
 		}
 	}
+
 	if got := strings.Join(order, ", "); got != "meshd stops, runnerd stops" {
 		t.Errorf("order of stopping: %s", got)
 	}
+
 	for _, e := range events(r.directory) {
 		if pid, _ := strconv.Atoi(e[1]); alive(pid) {
 			t.Errorf("%s (process %d) is still alive", e[0], pid)
@@ -172,6 +178,7 @@ func TestCtrlCReachesOnlyLauncher(t *testing.T) {
 			t.Errorf("%s is in the launcher's process group %d (%v)", name, group, err)
 		}
 	}
+
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -197,18 +204,21 @@ func TestChildrenExitWhenLauncherIsKilled(t *testing.T) {
 	if err := command.Start(); err != nil {
 		t.Fatal(err)
 	}
+
 	meshd := await(t, directory, "meshd", "as runnerd", 1)
 	helper := await(t, directory, "runnerd", "as meshd", 1)
 	command.Process.Kill()
 	command.Wait()
 	await(t, directory, "meshd", "orphaned", 1)
 	await(t, directory, "runnerd", "orphaned", 1)
+
 	for deadline := time.Now().Add(10 * time.Second); alive(meshd[0]) || alive(helper[0]); {
 		if time.Now().After(deadline) {
 			t.Fatal("children survive the launcher")
 		}
 		time.Sleep(2 * time.Millisecond)
 	}
+
 	// The lock died with the launcher: the directory can be used at once.
 	ctx, cancel := context.WithCancel(context.Background())
 	cancel()
@@ -222,6 +232,7 @@ func TestSecondLauncherReportsLockHolder(t *testing.T) {
 	await(t, r.directory, "meshd", "starts", 1)
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
+
 	err := Run(ctx, testOptions(r.directory, "meshd", "runnerd"))
 	if err == nil || !strings.Contains(err.Error(), "process "+strconv.Itoa(os.Getpid())) {
 		t.Fatalf("second launcher: %v, want an error that names process %d", err, os.Getpid())
@@ -251,6 +262,7 @@ func TestAPanicIsACrash(t *testing.T) {
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
+
 	r = startLauncher(t, nil, "panic", "runnerd")
 	await(t, r.directory, "meshd", "panics", 3)
 	if err := r.stop(); err != nil {
@@ -264,6 +276,7 @@ func TestRestartedMeshdIsNotifiedOfItsExits(t *testing.T) {
 	if err := unix.Kill(pids[0], unix.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
+
 	await(t, r.directory, "meshd", "hears that meshd ended 1 times, down false: signal: killed", 1)
 	await(t, r.directory, "meshd", "hears that runnerd ended 0 times, down true: no such policy", 2)
 	if err := r.stop(); err != nil {
@@ -279,6 +292,7 @@ func TestMisconfiguredHelperStaysDownAndMeshdRuns(t *testing.T) {
 		t.Fatalf("the launcher ended: %v", err)
 	case <-time.After(100 * time.Millisecond):
 	}
+
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
 	}
@@ -297,6 +311,7 @@ func TestMeshdStoppedByHandIsStartedAgain(t *testing.T) {
 	if err := unix.Kill(pids[0], unix.SIGTERM); err != nil {
 		t.Fatal(err)
 	}
+
 	await(t, r.directory, "meshd", "as runnerd", 2)
 	if err := r.stop(); err != nil {
 		t.Fatal(err)
@@ -308,6 +323,7 @@ func TestLeavingCellEndsTheLauncher(t *testing.T) {
 	if err := r.wait(); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, e := range events(r.directory) {
 		if pid, _ := strconv.Atoi(e[1]); alive(pid) {
 			t.Errorf("%s (process %d) is still alive", e[0], pid)
@@ -329,11 +345,13 @@ func TestBackoffDoublesIsBoundedAndStartsOver(t *testing.T) {
 	for range 10 {
 		got = append(got, b.after(time.Second))
 	}
+
 	for i := 1; i < len(got); i++ {
 		if got[i] != min(2*got[i-1], BackoffMax) {
 			t.Fatalf("pauses %v", got)
 		}
 	}
+
 	if got[0] != BackoffMin || got[9] != BackoffMax {
 		t.Fatalf("pauses %v", got)
 	}
@@ -347,6 +365,7 @@ func TestChildrenHaveOnlyListedCapabilities(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root: drops privileges")
 	}
+
 	meshd := Confinement{Identity: &Identity{User: nobody, Group: nobody, Name: "nobody"}, Bounded: true,
 		NoNewPrivileges: true}
 	status := confinedStatus(t, meshd)
@@ -359,6 +378,7 @@ func TestChildrenHaveOnlyListedCapabilities(t *testing.T) {
 			t.Errorf("meshd: %s is %q, want %q", field, status[field], want)
 		}
 	}
+
 	helper := Confinement{Bounded: true, Capabilities: []uintptr{unix.CAP_KILL, unix.CAP_CHOWN}}
 	status = confinedStatus(t, helper)
 	for field, want := range map[string]string{
@@ -369,6 +389,7 @@ func TestChildrenHaveOnlyListedCapabilities(t *testing.T) {
 			t.Errorf("helper: %s is %q, want %q", field, status[field], want)
 		}
 	}
+
 	// The launcher must keep its own capabilities for later children.
 	if own, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SETUID, 0, 0, 0); err != nil || own != 1 {
 		t.Errorf("the launcher lost CAP_SETUID: %d, %v", own, err)
@@ -380,6 +401,7 @@ func confinedStatus(t *testing.T, c Confinement) map[string]string {
 	var output strings.Builder
 	command := exec.Command("/bin/cat", "/proc/self/status")
 	command.Stdout = &output
+
 	command.SysProcAttr = &syscall.SysProcAttr{}
 	if err := c.start(command); err != nil {
 		t.Fatal(err)
@@ -387,10 +409,12 @@ func confinedStatus(t *testing.T, c Confinement) map[string]string {
 	if err := command.Wait(); err != nil {
 		t.Fatal(err)
 	}
+
 	fields := map[string]string{}
 	for line := range strings.Lines(output.String()) {
 		name, value, _ := strings.Cut(line, ":")
 		fields[name] = strings.TrimSpace(value)
 	}
+
 	return fields
 }

@@ -26,6 +26,7 @@ func lockDirectory(root string) (*os.File, error) {
 	if info, err := file.Stat(); err != nil || !info.Mode().IsRegular() {
 		return nil, errors.Join(fmt.Errorf("%s is not a file: move it away", path), file.Close())
 	}
+
 	if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		defer file.Close()
 		if errors.Is(err, unix.EWOULDBLOCK) {
@@ -34,12 +35,14 @@ func lockDirectory(root string) (*os.File, error) {
 		}
 		return nil, fmt.Errorf("lock %s: %w", path, err)
 	}
+
 	if err := file.Truncate(0); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
 	if _, err := file.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
+
 	return file, nil
 }
 
@@ -50,9 +53,11 @@ func holder(file *os.File) string {
 	if err != nil && !errors.Is(err, io.EOF) {
 		return "unknown"
 	}
+
 	id := strings.TrimSpace(string(text[:n]))
 	if _, err := strconv.Atoi(id); err != nil {
 		return "unknown"
 	}
+
 	return id
 }

@@ -22,6 +22,7 @@ func TestMeshdNeverRunsAsNobody(t *testing.T) {
 	if account, err := user.LookupId(strconv.Itoa(int(id.User))); err == nil {
 		t.Errorf("user id %d belongs to %s", id.User, account.Username)
 	}
+
 	if again, err := serviceIdentity("no-such-user", 0); err != nil || again != id {
 		t.Errorf("another identity at the next start: %+v, %v", again, err)
 	}

@@ -42,10 +42,12 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	list := files["manifest.json"]
 	if list == nil {
 		return nil, errors.New("the archive has no manifest.json")
 	}
+
 	var images []struct {
 		Config string
 		Layers []string
@@ -56,18 +58,22 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	if len(images) != 1 {
 		return nil, fmt.Errorf("the name matches %d images: add a tag", len(images))
 	}
+
 	var blobs []Blob
 	for _, name := range append(images[0].Layers, images[0].Config) {
 		content := files[path.Clean(name)]
 		if content == nil {
 			return nil, fmt.Errorf("the archive has no %.200q", name)
 		}
+
 		blob, err := newBlob(layerType(content), content)
 		if err != nil {
 			return nil, err
 		}
+
 		blobs = append(blobs, blob)
 	}
+
 	image := &Image{Layers: blobs[:len(blobs)-1], Config: blobs[len(blobs)-1]}
 	image.Config.MediaType = typeConfig
 	return image, nil
@@ -86,6 +92,7 @@ func readEntries(archive *io.SectionReader) (map[string]*io.SectionReader, error
 		if err != nil {
 			return nil, err
 		}
+
 		name := path.Clean(header.Name)
 		switch header.Typeflag {
 		case tar.TypeReg:
@@ -95,9 +102,11 @@ func readEntries(archive *io.SectionReader) (map[string]*io.SectionReader, error
 			links[name] = path.Join(path.Dir(name), header.Linkname)
 		}
 	}
+
 	for name, target := range links {
 		files[name] = files[target]
 	}
+
 	return files, nil
 }
 
@@ -111,6 +120,7 @@ func layerType(content io.ReaderAt) string {
 	case bytes.Equal(magic, []byte{0x28, 0xb5, 0x2f, 0xfd}):
 		return typeLayer + "+zstd"
 	}
+
 	return typeLayer
 }
 
@@ -148,14 +158,17 @@ func (i *Image) WriteLayout(to io.Writer, name string, layers []string) error {
 		"mediaType": manifest.MediaType, "digest": manifest.Digest, "size": manifest.Size,
 		"annotations": map[string]string{"org.opencontainers.image.ref.name": name},
 	}
+
 	files := map[string]Blob{
 		"oci-layout": document("", map[string]any{"imageLayoutVersion": "1.0.0"}),
 		"index.json": document("", map[string]any{"schemaVersion": 2, "manifests": []any{entry}}),
 	}
+
 	wanted := slices.DeleteFunc(slices.Clone(i.Layers), func(b Blob) bool { return !slices.Contains(layers, b.Digest) })
 	for _, blob := range append(wanted, manifest, i.Config) {
 		files["blobs/"+strings.Replace(blob.Digest, ":", "/", 1)] = blob
 	}
+
 	archive := tar.NewWriter(to)
 	for _, name := range slices.Sorted(maps.Keys(files)) {
 		if err := archive.WriteHeader(&tar.Header{Name: name, Size: files[name].Size, Mode: 0o644}); err != nil {
@@ -165,5 +178,6 @@ func (i *Image) WriteLayout(to io.Writer, name string, layers []string) error {
 			return err
 		}
 	}
+
 	return archive.Close()
 }

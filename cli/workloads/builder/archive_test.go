@@ -22,6 +22,7 @@ func saved() []byte {
 		archive.WriteHeader(&tar.Header{Name: file[0], Size: int64(len(file[1]))})
 		io.WriteString(archive, file[1])
 	}
+
 	archive.Close()
 	return buffer.Bytes()
 }
@@ -38,6 +39,7 @@ func TestLayoutHoldsOnlyTheListedLayers(t *testing.T) {
 	if l := image.Layers; len(l) != 3 || l[0].Digest != l[2].Digest || l[1].MediaType != typeLayer+"+gzip" {
 		t.Fatalf("got layers %+v", l)
 	}
+
 	var layout strings.Builder
 	image.WriteLayout(&layout, "web:1", []string{image.Layers[1].Digest})
 	if text := layout.String(); strings.Contains(text, "plain") || !strings.Contains(text, "compressed") {
@@ -53,14 +55,17 @@ func FuzzReadArchive(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		var layers []string
 		for _, layer := range image.Layers {
 			layers = append(layers, layer.Digest)
 		}
+
 		var layout bytes.Buffer
 		if err := image.WriteLayout(&layout, "web:1", layers); err != nil {
 			t.Fatal(err)
 		}
+
 		files, _ := readEntries(section(layout.Bytes()))
 		for name, file := range files {
 			content, _ := io.ReadAll(file)

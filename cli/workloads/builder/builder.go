@@ -30,6 +30,7 @@ func Candidates(name string) ([]Builder, error) {
 		}
 		wanted = []Builder{Builder(name)}
 	}
+
 	installed := slices.DeleteFunc(slices.Clone(wanted), func(b Builder) bool {
 		_, err := exec.LookPath(string(b))
 		return err != nil
@@ -37,6 +38,7 @@ func Candidates(name string) ([]Builder, error) {
 	if len(installed) == 0 {
 		return nil, fmt.Errorf("none of %s is installed on this machine", wanted)
 	}
+
 	return installed, nil
 }
 
@@ -50,6 +52,7 @@ func FirstWorking(ctx context.Context, candidates []Builder) (Builder, error) {
 		}
 		failures = append(failures, err)
 	}
+
 	return "", errors.Join(failures...)
 }
 
@@ -78,12 +81,14 @@ func (b Builder) Build(ctx context.Context, arguments []string, log io.Writer) e
 	if b != "docker" {
 		subcommand = append(subcommand, "--format=docker") // the OCI format drops HEALTHCHECK
 	}
+
 	command := b.command(ctx, append(subcommand, arguments...)...)
 	command.Stdout = log
 	command.Stderr = log
 	if err := command.Run(); err != nil {
 		return fmt.Errorf("%s build: %w", b, err)
 	}
+
 	return nil
 }
 

@@ -35,6 +35,7 @@ func CheckUsage(t *testing.T) {
 		if err != nil && !errors.As(err, &failed) {
 			t.Fatal(err)
 		}
+
 		got, text := command.ProcessState.ExitCode(), string(output)
 		if got != want || want == 0 && (!strings.Contains(text, "-launcher-fd") || strings.Contains(text, "wrong")) {
 			t.Errorf("%s: status %d, want %d: %s", argument, got, want, text)

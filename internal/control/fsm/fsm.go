@@ -73,9 +73,11 @@ func NewGenesis(cell *trust.Ledger, backup *State) (*Genesis, error) {
 				Cell: s.Cell, Stamp: s.Stamp}
 		}
 	}
+
 	if backup == nil {
 		return g, nil
 	}
+
 	g.Index = max(g.Index, backup.Index+1)
 	for key, w := range backup.Workloads {
 		backedUp := &trust.Statement{Subject: key, Header: trust.Header{Epoch: backup.Epoch, Revision: w.Index}}
@@ -84,6 +86,7 @@ func NewGenesis(cell *trust.Ledger, backup *State) (*Genesis, error) {
 			g.Workloads[key] = w
 		}
 	}
+
 	return g, nil
 }
 
@@ -125,11 +128,13 @@ func (s *State) Apply(c *Command) Result {
 			return Result{Err: err}
 		}
 	}
+
 	// Any command can carry statements. record must see only the new ones.
 	c.Statements = slices.DeleteFunc(c.Statements, s.Recorded)
 	for _, statement := range c.Statements {
 		s.addStatement(statement)
 	}
+
 	s.Sequence++
 	s.Time = c.Time
 	s.record(c)
@@ -183,6 +188,7 @@ func (s *State) commit(c *Command) error {
 	if err := json.Unmarshal(c.Request.Body, &request); err != nil || len(request.Changes) == 0 {
 		return protocol.Refuse("the request is malformed or empty")
 	}
+
 	next := maps.Clone(s.Workloads)
 	for _, change := range request.Changes {
 		// A key without an entry may still exist on cells, if it was written while the control plane was being enabled.
@@ -194,12 +200,14 @@ func (s *State) commit(c *Command) error {
 		next[change.Key] = Workload{Index: s.Index + 1, Value: change.Value, Rollback: change.Rollback,
 			Cell: request.Cell, Stamp: stamp}
 	}
+
 	for _, change := range request.Changes {
 		// A new workload must not take the name of one of another kind, which comparing its own key cannot detect.
 		isNew := len(change.Value) > 0 && len(s.Workloads[change.Key].Value) == 0
 		if !isNew {
 			continue
 		}
+
 		_, name, _ := workload.SplitKey(change.Key)
 		for _, kind := range []workload.Kind{workload.KindSpread, workload.KindStateful, workload.KindWasm, workload.KindJob} {
 			if other := workload.Key(kind, name); other != change.Key && len(next[other].Value) > 0 {
@@ -207,6 +215,7 @@ func (s *State) commit(c *Command) error {
 			}
 		}
 	}
+
 	s.Index, s.Workloads = s.Index+1, next
 	s.Receipts = append(s.Receipts[max(0, len(s.Receipts)+1-receiptsMax):], Receipt{c.Request.Digest(), s.Index})
 	return nil
@@ -234,6 +243,7 @@ func (s *State) Drafts(roster *trust.Ledger, from uint64) []*trust.Statement {
 			Cell: w.Cell, Stamp: w.Stamp, Rollback: w.Rollback,
 		}}
 	}
+
 	bundle, _ := json.Marshal(s.Bundle()) // has only numbers and a digest
 	drafts := []*trust.Statement{draft(trust.SubjectBundle, Workload{Index: s.Sequence, Value: bundle})}
 	for key, w := range s.Workloads {
@@ -241,6 +251,7 @@ func (s *State) Drafts(roster *trust.Ledger, from uint64) []*trust.Statement {
 			drafts = append(drafts, draft(key, w))
 		}
 	}
+
 	slices.SortFunc(drafts[1:], func(a, b *trust.Statement) int {
 		return cmp.Or(cmp.Compare(a.Revision, b.Revision), cmp.Compare(a.Subject, b.Subject))
 	})

@@ -21,6 +21,7 @@ func FuzzRequest(f *testing.F) {
 		if err := json.Unmarshal(before, &restored); err != nil {
 			t.Fatal(err)
 		}
+
 		command := &Command{Time: 5, Request: &protocol.Signed{Body: body, Seal: new(trust.Statement)}}
 		result := state.Apply(command)
 		restored.Apply(command)

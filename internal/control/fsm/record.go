@@ -28,6 +28,7 @@ func (s *State) record(c *Command) {
 	if c.Genesis != nil {
 		s.recordGenesis(c.Genesis, add)
 	}
+
 	for _, statement := range c.Statements {
 		if !s.repeats(statement) {
 			e := describe(statement)
@@ -38,6 +39,7 @@ func (s *State) record(c *Command) {
 			s.recordRemovals(statement.Signer, add)
 		}
 	}
+
 	if c.Request != nil {
 		var request protocol.Request
 		_ = json.Unmarshal(c.Request.Body, &request) // commit has decoded it
@@ -52,6 +54,7 @@ func (s *State) record(c *Command) {
 			add(e, change.Value)
 		}
 	}
+
 	for _, cell := range slices.Sorted(maps.Keys(c.Reports)) {
 		s.Ledger.Observe(ledger.Entry{Time: c.Time, Epoch: s.Epoch, Index: s.Index}, c.Reports[cell])
 	}
@@ -67,16 +70,19 @@ func (s *State) recordGenesis(g *Genesis, add func(ledger.Entry, []byte)) {
 		start.Detail = fmt.Sprint("from a backup at index ", g.Backup.Index)
 		recorded = g.Backup.Workloads
 	}
+
 	add(start, nil)
 	for _, key := range slices.Sorted(maps.Keys(s.Workloads)) {
 		spec := s.Workloads[key].Value
 		if slices.Equal(spec, recorded[key].Value) {
 			continue
 		}
+
 		detail := "applied outside this ledger"
 		if len(spec) == 0 {
 			detail = "deleted outside this ledger"
 		}
+
 		add(ledger.Entry{Actor: g.Operator, Action: "adopt", Subject: key, Detail: detail}, spec)
 	}
 }
@@ -87,6 +93,7 @@ func (s *State) recordRemovals(root trust.Key, add func(ledger.Entry, []byte)) {
 	for _, statement := range s.Statements {
 		delete(removed, statement.Subject)
 	}
+
 	for _, subject := range slices.Sorted(maps.Keys(removed)) {
 		delete(s.Ledger.Roster, subject)
 		name := strings.TrimPrefix(subject, trust.PrefixOperator)
@@ -112,9 +119,11 @@ func (s *State) repeats(statement *trust.Statement) bool {
 	} else if statement.Subject == trust.SubjectRoster {
 		return false
 	}
+
 	id := fmt.Sprintf("%s %v %.8x", statement.Subject, statement.Stamp, sha256.Sum256(statement.Value))
 	epoch, seen := s.Ledger.Epochs[id]
 	swap(&s.Ledger.Epochs, id, statement.Epoch)
+
 	// A rotation of the root key is not signed for a roster, so its epoch does not advance.
 	return seen && (epoch < statement.Epoch || statement.Subject == trust.SubjectRoot)
 }
@@ -124,6 +133,7 @@ func (s *State) signerName(statement *trust.Statement) (name string) {
 	if statement.NeedsRoot() {
 		return ledger.RootActor
 	}
+
 	for _, entry := range s.Statements {
 		var o trust.Operator
 		if strings.HasPrefix(entry.Subject, trust.PrefixOperator) && json.Unmarshal(entry.Value, &o) == nil &&
@@ -131,6 +141,7 @@ func (s *State) signerName(statement *trust.Statement) (name string) {
 			name = max(name, o.Name) // independent of the map's order
 		}
 	}
+
 	return name
 }
 
@@ -155,5 +166,6 @@ func describe(s *trust.Statement) ledger.Entry {
 	case isRemoval:
 		return ledger.Entry{Action: "remove-volume", Subject: volume}
 	}
+
 	return ledger.Entry{Action: kind, Subject: name} // freeze, admit or revoke
 }

@@ -38,16 +38,19 @@ func (chains Chains) Export(key ed25519.PrivateKey, roster *trust.Ledger, time i
 	for i, chain := range chains {
 		c.Chains[i] = Span{chain.Start, chain.Head()}
 	}
+
 	text, err := message("checkpoint", c)
 	c.Signature = ed25519.Sign(key, text)
 	var out bytes.Buffer
 	encoder := json.NewEncoder(&out)
+
 	err = errors.Join(err, encoder.Encode(c))
 	for _, chain := range chains {
 		for _, e := range chain.Entries {
 			_ = encoder.Encode(e) // has only strings and integers
 		}
 	}
+
 	return out.Bytes(), err
 }
 
@@ -68,6 +71,7 @@ func (c Checkpoint) verify(root trust.Key) error {
 			_, _ = roster.Add(s) // refuses the statements of earlier roots
 		}
 	}
+
 	member, _ := roster.Operator(c.Signer)
 	signature := c.Signature
 	c.Signature = nil
@@ -80,6 +84,7 @@ func (c Checkpoint) verify(root trust.Key) error {
 	case c.Chains[Changes].Start != Link{}:
 		return errors.New("change 1 is missing")
 	}
+
 	return nil
 }
 
@@ -93,20 +98,24 @@ func Verify(export []byte, root trust.Key, earlier *Checkpoint) (*Checkpoint, er
 	if err != nil {
 		return nil, err
 	}
+
 	if earlier == nil {
 		earlier = c
 	} else if c.Cluster != earlier.Cluster || c.Epoch < earlier.Epoch {
 		return nil, errors.New("the export is from another cluster or an older roster than the earlier checkpoint")
 	}
+
 	_, rest, _ := bytes.Cut(export, []byte{'\n'})
 	for i, span := range c.Chains {
 		if rest, err = span.verify(rest, earlier.Chains[i].Head); err != nil {
 			return nil, fmt.Errorf("%s %w", Names[i], err)
 		}
 	}
+
 	if len(bytes.TrimSpace(rest)) > 0 {
 		return nil, fmt.Errorf("observation %d is not covered by the checkpoint", c.Chains[Observations].Head.Number+1)
 	}
+
 	return c, nil
 }
 
@@ -121,11 +130,13 @@ func (s Span) verify(lines []byte, earlier Link) (rest []byte, err error) {
 		}
 		head, lines, continues = e.Link, rest, continues || e.Link == earlier
 	}
+
 	if head != s.Head {
 		return nil, fmt.Errorf("%d or an earlier one was rewritten", head.Number)
 	} else if !continues {
 		return nil, fmt.Errorf("%d of the earlier checkpoint is missing: the ledger was rewritten, or restored from "+
 			"an older backup", earlier.Number)
 	}
+
 	return lines, nil
 }

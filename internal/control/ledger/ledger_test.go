@@ -44,12 +44,14 @@ func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
 	sign := func(c Chains) string { return export(c, trust.RoleControl, 2) }
 	chains := history("anna", "ben", "carl")
 	good := sign(chains)
+
 	pick := func(text string, numbers ...int) (picked string) {
 		for _, n := range numbers {
 			picked += slices.Collect(strings.Lines(text))[n]
 		}
 		return picked
 	}
+
 	forged := sign(history("anna", "eve", "carl"))
 	earlier, _ := ParseCheckpoint([]byte(sign(history("anna", "ben"))))
 	for name, c := range map[string]struct{ text, want string }{
@@ -76,11 +78,13 @@ func TestVerifyNamesTheFirstBrokenEntry(t *testing.T) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}
+
 	for root, valid := range map[string]bool{"old": true, "other": false} {
 		if _, err := Verify([]byte(good), trusttest.Key(root), nil); (err == nil) != valid {
 			t.Errorf("root %s: %v", root, err)
 		}
 	}
+
 	roster := rosterWith(trust.RoleAdmin, 2)
 	entry := roster.Heads[trust.PrefixOperator+"member"][0]
 	entry.Value = bytes.Replace(entry.Value, []byte(trust.RoleAdmin), []byte(trust.RoleControl), 1)
@@ -99,6 +103,7 @@ func TestOnlyAdmittedCellsReport(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+
 	report.Sign(testKey)
 	check(report, "not admitted")
 	roster.Add(trusttest.Sign(roster, "admin", trust.PrefixAdmit+report.Cell().String(), []byte("yes")))
@@ -120,6 +125,7 @@ func TestObservationsAreRecordedOnceAndExpire(t *testing.T) {
 	for range 2 {
 		l.Observe(Entry{}, Report{Observations: []Observation{{Sequence: 5, Dropped: 9, Buffered: true}}})
 	}
+
 	last := l.Select(Query{Observations: true, Limit: 2})
 	if last[0].Action != "overflow" || last[1].Number != 2 || !last[1].Buffered ||
 		len(l.Chains[Observations].Entries) != ObservationsMax || len(l.Select(Query{})) != 1 {

@@ -59,6 +59,7 @@ func (r Report) Verify(roster *trust.Ledger) error {
 	case roster.Heads[trust.PrefixAdmit+cell] == nil || roster.Heads[trust.PrefixRevoke+cell] != nil:
 		return fmt.Errorf("cell %s is revoked or not admitted", cell)
 	}
+
 	return nil
 }
 
@@ -68,11 +69,13 @@ func (l *Ledger) Observe(commit Entry, r Report) {
 	if l.Sequences == nil {
 		l.Sequences = map[trust.ID]uint64{}
 	}
+
 	chain := &l.Chains[Observations]
 	for _, o := range r.Observations {
 		if o.Sequence <= l.Sequences[r.Cell()] {
 			continue
 		}
+
 		l.Sequences[r.Cell()] = o.Sequence
 		e := commit
 		e.Actor, e.Observed, e.Buffered = r.Cell().String(), o.Time, o.Buffered
@@ -80,8 +83,10 @@ func (l *Ledger) Observe(commit Entry, r Report) {
 			e.Action, e.Detail = "overflow", fmt.Sprintf("the outbox was full and dropped %d observations", o.Dropped)
 			chain.Append(e)
 		}
+
 		e.Action, e.Subject, e.Detail = o.Kind, o.Subject, o.Detail
 		chain.Append(e)
 	}
+
 	*chain = chain.Last(ObservationsMax)
 }

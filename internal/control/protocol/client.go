@@ -61,12 +61,15 @@ func (c *Client) Call(ctx context.Context, path string, in, out any) error {
 	if !limited {
 		deadline = time.Now().Add(CallTimeout)
 	}
+
 	ctx, cancel := context.WithDeadline(ctx, deadline)
 	defer cancel()
+
 	type answer struct {
 		body json.RawMessage
 		err  error
 	}
+
 	answers := make(chan answer)
 	ask := func(member trust.Operator) {
 		for ; ctx.Err() == nil; time.Sleep(retryInterval) {
@@ -78,12 +81,14 @@ func (c *Client) Call(ctx context.Context, path string, in, out any) error {
 			}
 		}
 	}
+
 	cause := errors.New("no member answers")
 	for waiting := c.Members; ; {
 		if len(waiting) > 0 {
 			go ask(waiting[0])
 			waiting = waiting[1:]
 		}
+
 		select {
 		case a := <-answers:
 			if _, final := errors.AsType[*Refusal](a.err); final || a.err == nil && out == nil {
@@ -106,16 +111,19 @@ func (c *Client) Post(ctx context.Context, to trust.Operator, path string, in, o
 	if err != nil {
 		return err
 	}
+
 	request, err := http.NewRequest(http.MethodPost, "http://controld"+path, bytes.NewReader(body))
 	if err != nil {
 		return err
 	}
+
 	connection, err := c.Dial(ctx, to)
 	if err != nil {
 		return err
 	}
 	defer connection.Close()
 	defer context.AfterFunc(ctx, func() { connection.Close() })()
+
 	var response *http.Response
 	if err = request.Write(connection); err == nil {
 		response, err = http.ReadResponse(bufio.NewReader(io.LimitReader(connection, StateMax)), request)
@@ -126,12 +134,14 @@ func (c *Client) Post(ctx context.Context, to trust.Operator, path string, in, o
 	if body, err = io.ReadAll(response.Body); err != nil {
 		return err
 	}
+
 	switch response.StatusCode {
 	case http.StatusOK:
 		return json.Unmarshal(body, out)
 	case http.StatusServiceUnavailable:
 		return fmt.Errorf("%s: %.500s", to.Address, bytes.TrimSpace(body))
 	}
+
 	return &Refusal{response.StatusCode == http.StatusConflict, fmt.Sprintf("%.500s", bytes.TrimSpace(body))}
 }
 

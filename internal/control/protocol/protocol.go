@@ -65,10 +65,12 @@ func (s *Signed) Open(roster *trust.Ledger, kind string, document any) (trust.Op
 		s.Seal.Verify() != nil {
 		return trust.Operator{}, errors.New("the document was altered after it was signed")
 	}
+
 	signer, listed := roster.Operator(s.Seal.Signer)
 	if !listed || s.Seal.Cluster != roster.Cluster {
 		return signer, fmt.Errorf("key %.16s is not in the roster", s.Seal.Signer)
 	}
+
 	return signer, json.Unmarshal(s.Body, document)
 }
 

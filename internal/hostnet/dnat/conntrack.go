@@ -36,10 +36,12 @@ func Forget(gone Translations) error {
 	if len(gone) == 0 {
 		return nil
 	}
+
 	_, four := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V4, gone)
 	_, six := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, netlink.FAMILY_V6, gone)
 	if err := errors.Join(four, six); err != nil {
 		return fmt.Errorf("delete conntrack entries: %w", err)
 	}
+
 	return nil
 }

@@ -56,6 +56,7 @@ func (b Builder) Balance(name string, table Table) (statements []nft.Expr) {
 			byCount[len(backends)] = append(byCount[len(backends)], f)
 		}
 	}
+
 	for _, l := range layouts {
 		var choose nft.Expr
 		for _, count := range slices.Sorted(maps.Keys(byCount)) {
@@ -66,11 +67,13 @@ func (b Builder) Balance(name string, table Table) (statements []nft.Expr) {
 			if choose == nil {
 				choose = b.backends(l, name, table)
 			}
+
 			load, _, next := b.load(l)
 			random := nft.Expr{&expr.Numgen{Register: next, Modulus: uint32(count), Type: unix.NFT_NG_RANDOM}}
 			statements = append(statements, slices.Concat(b.match(l, fmt.Sprintf("%s_with_%d", name, count), keys), load, random, choose))
 		}
 	}
+
 	return statements
 }
 
@@ -90,10 +93,12 @@ func (b Builder) key(l layout, f Frontend) []byte {
 	if l.hasAddress && f.Address.Is6() != b.IPv6 {
 		return nil
 	}
+
 	key := f.Address.AsSlice()
 	if l.hasPort {
 		key = append(key, nft.ServiceKey(f.Port, f.UDP)...)
 	}
+
 	return key
 }
 
@@ -121,11 +126,13 @@ func (b Builder) load(l layout) (load nft.Expr, types []nftables.SetDatatype, ne
 		types = append(types, b.addressType())
 		next += b.addressType().Bytes / 4
 	}
+
 	if l.hasPort {
 		load = slices.Concat(load, nft.Expr{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: next}}, nft.Load(nft.Transport, next+1, 2, 2))
 		types = append(types, nftables.TypeInetProto, nftables.TypeInetService)
 		next += 2
 	}
+
 	return load, types, next
 }
 
@@ -149,6 +156,7 @@ func (b Builder) backends(l layout, name string, table Table) nft.Expr {
 		if key == nil {
 			continue
 		}
+
 		for number, backend := range backends {
 			e := nftables.SetElement{Key: nft.Concat(key, nft.Uint32(uint32(number))), Val: backend.Addr().AsSlice()}
 			if l.hasPort {
@@ -157,11 +165,13 @@ func (b Builder) backends(l layout, name string, table Table) nft.Expr {
 			elements = append(elements, e)
 		}
 	}
+
 	data, translate := b.addressType(), nft.DNAT(b.IPv6, 0)
 	if l.hasPort {
 		data = nftables.MustConcatSetType(data, nftables.TypeInetService)
 		translate = nft.DNAT(b.IPv6, nft.AfterAddress(b.IPv6))
 	}
+
 	_, types, _ := b.load(l)
 	set := b.Batch.Set(b.Table, b.setName(l, name+"_backends"), elements, &data, append(types, nftables.TypeMark)...)
 	return slices.Concat(nft.In(set), translate)

@@ -106,9 +106,11 @@ func (b *Batch) Set(t *nftables.Table, name string, elements []nftables.SetEleme
 	if data != nil {
 		s.IsMap, s.DataType = true, *data
 	}
+
 	for _, e := range elements {
 		s.elements[string(e.Key)] = string(e.Val)
 	}
+
 	findTable(b.tables, t).sets[name] = s
 	return s.Set
 }
@@ -120,15 +122,18 @@ func (installed Installed) Lost() (bool, error) {
 		return false, err
 	}
 	defer conn.Close()
+
 	for _, table := range installed {
 		count := 0
 		for _, c := range table.chains {
 			count += len(c.rules)
 		}
+
 		// The rules are counted without decoding them, which package nftables cannot do for every expression.
 		name, _ := netlink.MarshalAttributes([]netlink.Attribute{
 			{Type: unix.NFTA_RULE_TABLE, Data: []byte(table.Name + "\x00")},
 		})
+
 		rules, err := conn.Execute(netlink.Message{
 			Header: netlink.Header{
 				Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETRULE, Flags: netlink.Request | netlink.Dump,
@@ -142,6 +147,7 @@ func (installed Installed) Lost() (bool, error) {
 			return true, nil
 		}
 	}
+
 	return false, nil
 }
 
@@ -165,9 +171,11 @@ func RemoveTables(names ...string) error {
 			conn.DelTable(conn.AddTable(&nftables.Table{Name: t.Name, Family: t.Family})) // succeeds even if it is gone by now
 		}
 	}
+
 	if err = errors.Join(err, conn.Flush()); err != nil && !Missing(err) {
 		return fmt.Errorf("remove nftables tables %v: %w", names, err)
 	}
+
 	return nil
 }
 

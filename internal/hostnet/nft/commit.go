@@ -43,6 +43,7 @@ func (b *Batch) send(previous Installed) error {
 	if err != nil {
 		return err
 	}
+
 	tx := &transaction{Conn: conn}
 	for _, t := range b.tables {
 		old := findTable(previous, t.Table)
@@ -53,9 +54,11 @@ func (b *Batch) send(previous Installed) error {
 		}
 		tx.update(old, t)
 	}
+
 	if tx.err != nil {
 		return tx.err
 	}
+
 	return tx.Flush()
 }
 
@@ -67,11 +70,13 @@ func isCompatible(old, next *table) bool {
 			return false
 		}
 	}
+
 	for name, s := range next.sets {
 		if before := old.sets[name]; before != nil && (before.KeyType != s.KeyType || before.DataType != s.DataType) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -83,15 +88,18 @@ func (tx *transaction) update(old, next *table) {
 			tx.AddObj(&nftables.CounterObj{Table: next.Table, Name: name})
 		}
 	}
+
 	for name, s := range next.sets {
 		tx.updateSet(old.sets[name], s)
 	}
+
 	tx.updateChains(old, next)
 	for name, s := range old.sets {
 		if next.sets[name] == nil {
 			tx.DelSet(s.Set)
 		}
 	}
+
 	for name := range old.counters {
 		if !next.counters[name] {
 			tx.DeleteObject(&nftables.CounterObj{Table: next.Table, Name: name})
@@ -105,6 +113,7 @@ func (tx *transaction) updateChains(old, next *table) {
 			tx.AddChain(c.Chain)
 		}
 	}
+
 	for _, c := range next.chains {
 		if before := old.findChain(c.Name); before != nil {
 			if reflect.DeepEqual(before.rules, c.rules) {
@@ -112,10 +121,12 @@ func (tx *transaction) updateChains(old, next *table) {
 			}
 			tx.FlushChain(c.Chain)
 		}
+
 		for _, rule := range c.rules {
 			tx.AddRule(&nftables.Rule{Table: c.Table, Chain: c.Chain, Exprs: rule})
 		}
 	}
+
 	// A branch comes after the chain that leads to it, so nothing refers to it any more when its turn comes.
 	for _, c := range old.chains {
 		if next.findChain(c.Name) == nil {
@@ -131,20 +142,24 @@ func (tx *transaction) updateSet(old, next *set) {
 		tx.check(tx.AddSet(next.Set, nil))
 		old = &set{}
 	}
+
 	var removed, added []nftables.SetElement
 	for key, value := range old.elements {
 		if now, kept := next.elements[key]; !kept || now != value {
 			removed = append(removed, nftables.SetElement{Key: []byte(key)})
 		}
 	}
+
 	for key, value := range next.elements {
 		if before, had := old.elements[key]; !had || before != value {
 			added = append(added, nftables.SetElement{Key: []byte(key), Val: []byte(value)})
 		}
 	}
+
 	for part := range slices.Chunk(removed, elementsPerMessage) {
 		tx.check(tx.SetDeleteElements(next.Set, part))
 	}
+
 	for part := range slices.Chunk(added, elementsPerMessage) {
 		tx.check(tx.SetAddElements(next.Set, part))
 	}

@@ -19,6 +19,7 @@ func portTable(ports map[uint16]uint16, extra bool) *Batch {
 	for from, to := range ports {
 		elements = append(elements, nftables.SetElement{Key: Port(from), Val: Port(to)})
 	}
+
 	port := slices.Concat(TCP, Load(Transport, 1, 2, 2))
 	input := b.Chain(t, "input", nftables.ChainTypeFilter, nftables.ChainHookInput, 0)
 	b.Rule(input, port, In(b.Set(t, "ports", elements, &nftables.TypeInetService, nftables.TypeInetService)), Accept)
@@ -27,6 +28,7 @@ func portTable(ports map[uint16]uint16, extra bool) *Batch {
 		inner := b.Branch(b.Branch(output, "outer", TCP), "inner", TCP)
 		b.Rule(inner, port, In(b.Set(t, "extra", nil, nil, nftables.TypeInetService)), b.Counter(t, "extra"))
 	}
+
 	return b
 }
 
@@ -42,6 +44,7 @@ func kernelState(t *testing.T) (content []string, handle uint64) {
 			content = append(content, fmt.Sprint(e.Key[1], ">", e.Val[1]))
 		}
 	}
+
 	chains, _ := conn.ListChains()
 	objects, _ := conn.GetObjects(table)
 	content = append(content, fmt.Sprint(len(chains), " chains, ", len(objects), " counters"))
@@ -49,6 +52,7 @@ func kernelState(t *testing.T) (content []string, handle uint64) {
 	if err != nil || len(rules) != 1 {
 		t.Fatalf("%d rules: %v", len(rules), err)
 	}
+
 	slices.Sort(content)
 	return content, rules[0].Handle
 }
@@ -57,10 +61,12 @@ func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
+
 	runtime.LockOSThread() // the thread and its namespace go away with the test
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
+
 	var installed Installed
 	commit := func(b *Batch, want string) (handle uint64) {
 		t.Helper()
@@ -68,12 +74,15 @@ func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
 		if installed, err = b.Commit(installed); err != nil {
 			t.Fatal(err)
 		}
+
 		content, handle := kernelState(t)
 		if fmt.Sprint(content) != want {
 			t.Fatalf("got %v, want %s", content, want)
 		}
+
 		return handle
 	}
+
 	first := commit(portTable(map[uint16]uint16{1: 1, 2: 2, 3: 3}, false), "[1>1 2 chains, 0 counters 2>2 3>3 set ports]")
 
 	// An element that no batch knows survives only if neither the table nor the set is replaced.
@@ -82,6 +91,7 @@ func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
 	if err := conn.Flush(); err != nil {
 		t.Fatal(err)
 	}
+
 	ports := map[uint16]uint16{1: 1, 2: 7, 4: 4}
 	grown := commit(portTable(ports, true), "[1>1 2>7 4 chains, 1 counters 4>4 9>9 set extra set ports]")
 	shrunk := commit(portTable(ports, false), "[1>1 2 chains, 0 counters 2>7 4>4 9>9 set ports]")
@@ -93,5 +103,6 @@ func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
 	if err := RemoveTable(nftables.TableFamilyINet, "test"); err != nil {
 		t.Fatal(err)
 	}
+
 	commit(portTable(map[uint16]uint16{1: 1}, false), "[1>1 2 chains, 0 counters set ports]")
 }

@@ -22,5 +22,6 @@ func (installed Installed) Counters() map[string]expr.Counter {
 			}
 		}
 	}
+
 	return counts
 }

@@ -132,6 +132,7 @@ func Not(match Expr) Expr {
 	default:
 		panic("nft: match does not end with a comparison")
 	}
+
 	return match
 }
 

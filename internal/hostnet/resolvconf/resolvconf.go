@@ -36,10 +36,12 @@ func Parse(text string) (c Config) {
 		if comment := strings.IndexAny(line, "#;"); comment >= 0 {
 			line = line[:comment]
 		}
+
 		words := strings.Fields(line)
 		if len(words) < 2 {
 			continue
 		}
+
 		switch words[0] {
 		case "nameserver":
 			if a, err := netip.ParseAddr(words[1]); err == nil && len(c.Servers) < ServersMax {
@@ -51,6 +53,7 @@ func Parse(text string) (c Config) {
 			c.Options = append(c.Options, words[1:]...)
 		}
 	}
+
 	return c
 }
 
@@ -60,11 +63,13 @@ func (c Config) String() string {
 	for _, address := range c.Servers {
 		text.WriteString("nameserver " + address.String() + "\n")
 	}
+
 	if len(c.Search) > 0 {
 		text.WriteString("search " + strings.Join(c.Search, " ") + "\n")
 	}
 	if len(c.Options) > 0 {
 		text.WriteString("options " + strings.Join(c.Options, " ") + "\n")
 	}
+
 	return text.String()
 }

@@ -29,6 +29,7 @@ func Set(settings ...string) error {
 			return fmt.Errorf("set net/%s to %s: %w", path, value, err)
 		}
 	}
+
 	return nil
 }
 

@@ -52,6 +52,7 @@ func (d *DNS) setProvider(words []string) error {
 		if _, _, err := net.SplitHostPort(d.Server); err != nil {
 			d.Server = net.JoinHostPort(strings.Trim(d.Server, "[]"), "53")
 		}
+
 		_, err := base64.StdEncoding.DecodeString(d.Secret)
 		if err != nil || !slices.Contains([]string{"hmac-sha256", "hmac-sha512"}, d.Algorithm) {
 			return expect(false, providerUsage)
@@ -59,6 +60,7 @@ func (d *DNS) setProvider(words []string) error {
 	default:
 		return expect(false, providerUsage)
 	}
+
 	d.Provider = words[0]
 	return expect(!slices.Contains(words, ""), providerUsage)
 }
@@ -95,5 +97,6 @@ func (p *Policy) setPublicAddresses(words []string) error {
 		}
 		p.PublicAddresses = append(p.PublicAddresses, address.Unmap())
 	}
+
 	return expect(len(words) > 0 && len(words) <= publicAddressesMax, usage)
 }

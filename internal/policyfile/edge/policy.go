@@ -57,10 +57,12 @@ func Parse(name string, text []byte) (Policy, error) {
 	p.ACME.Directory = "https://acme-v02.api.letsencrypt.org/directory"
 	p.DNS.TTL = time.Minute // the least that Cloudflare accepts
 	p.DNS.Delay = 30 * time.Second
+
 	statements, err := syntax.Parse(name, text)
 	if err != nil {
 		return p, err
 	}
+
 	var problems syntax.Errors
 	seen := map[string]bool{}
 	for _, s := range statements {
@@ -68,6 +70,7 @@ func Parse(name string, text []byte) (Policy, error) {
 		for _, word := range s.Arguments {
 			words = append(words, word.Text)
 		}
+
 		switch {
 		case s.Block:
 			err = errors.New("expected no block")
@@ -90,13 +93,16 @@ func Parse(name string, text []byte) (Policy, error) {
 		default:
 			err = p.set(s.Name, words[0])
 		}
+
 		if seen[s.Name] = true; err != nil {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
 	}
+
 	if err := p.checkCombination(); err != nil && problems.Err() == nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
+
 	return p, problems.Err()
 }
 
@@ -137,6 +143,7 @@ func (p *Policy) set(key, value string) error {
 		p.ACME.Roots = value
 		return expect(filepath.IsAbs(value), "the absolute path of a PEM file")
 	}
+
 	return errors.New("unknown key, expected listen, max_connections, client_timeout, access_log, acme_directory, " +
 		"acme_email, acme_roots, certificate, trusted_proxies, public_address, dns_provider, dns_zone, dns_ttl or dns_delay")
 }
@@ -152,15 +159,18 @@ func (p *Policy) addListener(words []string) error {
 	if strings.HasPrefix(words[1], ":") {
 		words[1] = "[::]" + words[1]
 	}
+
 	address, err := netip.ParseAddrPort(words[1])
 	if err != nil || address.Port() == 0 || address.Addr().Zone() != "" {
 		return errors.New("expected :PORT or IP:PORT, with an IPv6 address in brackets")
 	}
+
 	overlaps := slices.ContainsFunc(p.Listeners, func(l Listener) bool {
 		samePort := l.Address.Port() == address.Port()
 		wildcard := l.Address.Addr().IsUnspecified() || address.Addr().IsUnspecified()
 		return l.Address == address || (samePort && wildcard)
 	})
+
 	p.Listeners = append(p.Listeners, Listener{Address: address, TLS: words[0] == "https", ProxyProtocol: proxyProtocol})
 	return expect(!overlaps && len(p.Listeners) <= listenersMax, "at most 6 addresses that do not overlap")
 }
@@ -185,6 +195,7 @@ func (p *Policy) addTrustedProxies(words []string) error {
 		}
 		p.TrustedProxies = append(p.TrustedProxies, prefix)
 	}
+
 	return expect(len(words) > 0, usage)
 }
 
@@ -200,6 +211,7 @@ func (p *Policy) checkCombination() error {
 	case usesProxyProtocol && len(p.TrustedProxies) == 0:
 		return errors.New("proxy_protocol needs a trusted_proxies line with the load balancer's addresses")
 	}
+
 	return nil
 }
 

@@ -15,6 +15,7 @@ func TestParse(t *testing.T) {
 	if err != nil || p.First(true).String() != "[::1]:443" || p.DNS.Server != "[::1]:53" || !p.AccessLog {
 		t.Errorf("got %+v, %v", p, err)
 	}
+
 	for _, text := range []string{
 		"listen :80", "listen http 80", "listen http :80; listen https 10.0.0.1:80", "access_log on; access_log off",
 		"max_connections 0", "client_timeout 5", "acme_directory http://ca", "other 1",

@@ -67,6 +67,7 @@ func newNamespace(t *testing.T) *Namespace {
 		n.thread = unix.Gettid()
 		return unix.Unshare(unix.CLONE_NEWNET)
 	})
+
 	n.Do(func() error { return errors.Join(configure("lo", nil, nil), n.serve(":80"), n.serve(":81")) })
 	return n
 }
@@ -87,6 +88,7 @@ func (n *Namespace) serve(address string) error {
 		return err
 	}
 	n.t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for {
 			conn, err := listener.Accept()
@@ -96,6 +98,7 @@ func (n *Namespace) serve(address string) error {
 			go echo(conn)
 		}
 	}()
+
 	return nil
 }
 
@@ -114,6 +117,7 @@ func (n *Namespace) Attach(name string, addresses ...string) *Namespace {
 		veth := &netlink.Veth{LinkAttrs: attributes, PeerName: "eth0", PeerNamespace: netlink.NsPid(leaf.thread)}
 		return errors.Join(netlink.LinkAdd(veth), configure(name, []string{Gateway}, addresses))
 	})
+
 	leaf.Do(func() error {
 		return errors.Join(configure("eth0", addresses, []string{Gateway}), netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(Gateway)}))
 	})
@@ -126,15 +130,18 @@ func configure(name string, own, neighbors []string) error {
 	if err != nil {
 		return err
 	}
+
 	host := func(address string) *net.IPNet { return netlink.NewIPNet(net.ParseIP(address)) }
 	err = netlink.LinkSetUp(link)
 	for _, address := range own {
 		err = errors.Join(err, netlink.AddrAdd(link, &netlink.Addr{IPNet: host(address)}))
 	}
+
 	for _, address := range neighbors {
 		route := &netlink.Route{LinkIndex: link.Attrs().Index, Dst: host(address), Scope: netlink.SCOPE_LINK}
 		err = errors.Join(err, netlink.RouteAdd(route))
 	}
+
 	return err
 }
 
@@ -157,15 +164,18 @@ func (n *Namespace) connect(source, target string, limit time.Duration) (conn ne
 	if errors.Is(err, unix.ECONNREFUSED) {
 		return nil, Refused
 	}
+
 	if err != nil {
 		return nil, err.Error()
 	}
 	n.t.Cleanup(func() { conn.Close() })
 	_ = conn.SetDeadline(time.Now().Add(timeout)) // it fails only on a closed connection
+
 	line, err := bufio.NewReader(conn).ReadString('\n')
 	if err != nil {
 		return nil, err.Error()
 	}
+
 	return conn, strings.TrimSpace(line)
 }
 
@@ -176,10 +186,12 @@ func (n *Namespace) Expect(source, target, want string) net.Conn {
 	if want == Dropped {
 		limit = silence
 	}
+
 	conn, got := n.connect(source, target, limit)
 	if got != want {
 		n.t.Fatalf("%s to %s: %s, want %s", source, target, got, want)
 	}
+
 	return conn
 }
 

@@ -25,6 +25,7 @@ func Config(key ed25519.PrivateKey, allow func(trust.Key) bool, protocols ...str
 	if err != nil {
 		panic("keytls: " + err.Error()) // the template is constant
 	}
+
 	return &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: protocols, SessionTicketsDisabled: true,
 		Certificates:       []tls.Certificate{{Certificate: [][]byte{certificate}, PrivateKey: key}},

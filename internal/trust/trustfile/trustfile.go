@@ -39,6 +39,7 @@ func Parse(name string, text []byte) (p Policy, err error) {
 			return Policy{}, syntax.Errorf(s.Position, "expected %s", expected)
 		}
 	}
+
 	return p, err
 }
 
@@ -60,6 +61,7 @@ func (p *Policy) set(key, value string) (ok bool, expected string) {
 	default:
 		return false, "root, max-age, max-skew, on-stale or on-skew"
 	}
+
 	return value == "hold" || value == "stop", "hold or stop"
 }
 
@@ -74,6 +76,7 @@ func WithRoot(text []byte, root trust.Key) []byte {
 			}
 		}
 	}
+
 	return edited
 }
 
@@ -93,6 +96,7 @@ func Open(options policyfile.Options) (*Files, *trust.Ledger) {
 			ledger = new(trust.Ledger)
 		}
 	}
+
 	return &Files{options: options}, ledger
 }
 
@@ -105,6 +109,7 @@ func (f *Files) Pin() (trust.Key, error) {
 		}
 		f.policy = policyfile.Open(f.options, Parse)
 	}
+
 	f.policy.Refresh()
 	return f.policy.Policy().Root, f.policy.Err()
 }

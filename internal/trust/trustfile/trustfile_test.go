@@ -9,6 +9,7 @@ func FuzzParse(f *testing.F) {
 	f.Add("root " + strings.Repeat("ab", 32))
 	f.Add("# root x\nmax-age 20s; root " + strings.Repeat("ab", 32) + " # note\non-stale stop")
 	f.Add("on-skew stop")
+
 	f.Fuzz(func(t *testing.T, text string) {
 		want, _ := Parse(PolicyName, []byte(text))
 		want.Root = [32]byte{1}

@@ -24,12 +24,15 @@ func Sign(l *trust.Ledger, signer, subject string, value []byte, edits ...func(*
 		Header: trust.Header{Cluster: l.Cluster, Epoch: l.Epoch, Cell: 1, Revision: 1}}
 	s.Supersede(l.Heads[subject])
 	s.Stamp = trust.ID(s.Revision)
+
 	for _, edit := range edits {
 		edit(s)
 	}
+
 	if err := s.Sign(Private(signer)); err != nil {
 		panic(err)
 	}
+
 	return s
 }
 
@@ -40,12 +43,14 @@ func Roster(root string, cluster trust.ID, epoch uint64, deployers ...string) []
 	for _, name := range deployers {
 		operators = append(operators, trust.Operator{Name: name, Role: trust.RoleDeploy, Prefixes: []string{name}})
 	}
+
 	all := []*trust.Statement{Sign(l, root, trust.SubjectRoster, nil)}
 	for _, o := range operators {
 		o.Key = Key(o.Name)
 		value, _ := canonjson.Marshal(o)
 		all = append(all, Sign(l, root, trust.PrefixOperator+o.Name, value))
 	}
+
 	return all
 }
 

@@ -36,6 +36,7 @@ func (t token) String() string {
 	case tokenOpen, tokenClose, tokenWord:
 		return shorten(t.raw)
 	}
+
 	panic(fmt.Sprintf("syntax: token of unknown kind %d", t.kind))
 }
 
@@ -61,6 +62,7 @@ func (l *lexer) advance(n int) {
 			l.at.Column++
 		}
 	}
+
 	l.offset += n
 }
 
@@ -74,6 +76,7 @@ func (l *lexer) next() token {
 	if rest == "" {
 		return token{kind: tokenEnd, at: at}
 	}
+
 	kind := tokenWord
 	switch rest[0] {
 	case '\n', ';':
@@ -87,6 +90,7 @@ func (l *lexer) next() token {
 	default:
 		return l.bare()
 	}
+
 	l.advance(1)
 	return token{kind: kind, at: at, raw: rest[:1]}
 }
@@ -135,14 +139,17 @@ func (l *lexer) bare() token {
 			word.broken = !l.variable(&text) || word.broken
 			continue
 		}
+
 		r, size := utf8.DecodeRuneInString(rest)
 		if problem := bareProblem(r); problem != "" && !word.broken {
 			l.errorf(l.at, "%s", problem)
 			word.broken = true
 		}
+
 		text.WriteString(rest[:size])
 		l.advance(size)
 	}
+
 	word.text, word.raw = text.String(), l.source[start:l.offset]
 	return word
 }
@@ -152,11 +159,13 @@ func endsBare(rest string) bool {
 	if rest == "" || strings.IndexByte(" \t\n;{}", rest[0]) >= 0 {
 		return true
 	}
+
 	for _, end := range [...]string{"\r\n", "\\\n", "\\\r\n"} {
 		if strings.HasPrefix(rest, end) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -170,6 +179,7 @@ func bareProblem(r rune) string {
 	case !printable(r):
 		return fmt.Sprintf(`unexpected character %U, expected it as \u{%x} in double quotes`, r, r)
 	}
+
 	return ""
 }
 
@@ -196,6 +206,7 @@ func (l *lexer) quoted(quote byte) token {
 	word := token{kind: tokenWord, at: at, quoted: true}
 	var text strings.Builder
 	l.advance(1)
+
 	for {
 		rest := l.rest()
 		if rest == "" || rest[0] == '\n' || strings.HasPrefix(rest, "\r\n") {
@@ -203,11 +214,13 @@ func (l *lexer) quoted(quote byte) token {
 			word.broken = true
 			break
 		}
+
 		if rest[0] == quote {
 			l.advance(1)
 			l.checkBoundary(&word)
 			break
 		}
+
 		if quote == '"' && strings.HasPrefix(rest, "${") {
 			word.broken = !l.variable(&text) || word.broken
 			continue
@@ -216,14 +229,17 @@ func (l *lexer) quoted(quote byte) token {
 			word.broken = !l.escape(&text) || word.broken
 			continue
 		}
+
 		r, size := utf8.DecodeRuneInString(rest)
 		if !printable(r) && r != '\t' && !word.broken {
 			l.errorf(l.at, `unexpected character %U, expected it as \u{%x}`, r, r)
 			word.broken = true
 		}
+
 		text.WriteString(rest[:size])
 		l.advance(size)
 	}
+
 	word.text, word.raw = text.String(), l.source[start:l.offset]
 	return word
 }
@@ -234,6 +250,7 @@ func (l *lexer) checkBoundary(word *token) {
 	if rest == "" || strings.IndexByte(" \t\r\n;{}", rest[0]) >= 0 {
 		return
 	}
+
 	if !word.broken {
 		r, _ := utf8.DecodeRuneInString(rest)
 		l.errorf(l.at, "unexpected %q right after a quoted word, expected a space", r)
@@ -252,11 +269,13 @@ func (l *lexer) escape(text *strings.Builder) bool {
 			return true
 		}
 	}
+
 	if !strings.HasPrefix(rest, `\u{`) {
 		l.errorf(at, "unknown escape, %s", expected)
 		l.advance(1)
 		return false
 	}
+
 	l.advance(3)
 	digits, _, closed := strings.Cut(l.rest()[:lineLength(l.rest())], "}")
 	value, err := strconv.ParseUint(digits, 16, 32)
@@ -265,6 +284,7 @@ func (l *lexer) escape(text *strings.Builder) bool {
 		l.errorf(at, `bad character escape, expected \u{HEX} with the number of a Unicode character`)
 		return false
 	}
+
 	text.WriteRune(rune(value))
 	l.advance(len(digits) + 1)
 	return true
@@ -277,6 +297,7 @@ func (l *lexer) variable(text *strings.Builder) bool {
 	line := l.rest()[:lineLength(l.rest())]
 	expression, _, closed := strings.Cut(line, "}")
 	name, fallback, hasFallback := strings.Cut(expression, ":-")
+
 	validFallback := !strings.Contains(fallback, "${") &&
 		!strings.ContainsFunc(fallback, func(r rune) bool { return !printable(r) })
 	if !closed || !ValidVariable(name) || !validFallback {
@@ -286,6 +307,7 @@ func (l *lexer) variable(text *strings.Builder) bool {
 		}
 		return false
 	}
+
 	l.advance(len(expression) + 1)
 	value, set := l.options.Variables[name]
 	if value == "" {
@@ -298,6 +320,7 @@ func (l *lexer) variable(text *strings.Builder) bool {
 	if set && l.options.Used != nil {
 		l.options.Used(name)
 	}
+
 	if !utf8.ValidString(value) {
 		l.errorf(at, "variable %s holds bytes that are not text, expected UTF-8", name)
 		return false
@@ -306,6 +329,7 @@ func (l *lexer) variable(text *strings.Builder) bool {
 		l.errorf(at, "the variable values are too long, expected at most %d bytes in total", ExpandedSizeMax)
 		return false
 	}
+
 	text.WriteString(value)
 	return true
 }

@@ -53,18 +53,21 @@ func ParseWith(file string, source []byte, options Options) ([]Statement, error)
 	if len(source) > SourceSizeMax {
 		return nil, Errors{Errorf(start, "file has %d bytes, expected at most %d", len(source), SourceSizeMax)}
 	}
+
 	text := strings.TrimPrefix(string(source), "\ufeff")
 	if valid := validPrefix(text); valid < len(text) {
 		l := lexer{source: text, at: start}
 		l.advance(valid)
 		return nil, Errors{Errorf(l.at, "byte 0x%02x is not text, expected UTF-8", text[valid])}
 	}
+
 	p := parser{lexer: lexer{source: text, at: start, options: &options}}
 	p.step()
 	tree := p.statements(0)
 	if err := p.errors.Err(); err != nil {
 		return nil, err
 	}
+
 	return tree, nil
 }
 
@@ -119,6 +122,7 @@ func (p *parser) statements(depth int) []Statement {
 			list = append(list, p.statement(depth))
 		}
 	}
+
 	return list
 }
 
@@ -128,15 +132,18 @@ func (p *parser) statement(depth int) Statement {
 	if !name.broken && (!bare || !validName(name.text)) {
 		p.errorf(name.at, "unexpected %s, expected the name of a statement", name)
 	}
+
 	s := Statement{Position: name.at, Name: name.text}
 	for p.step(); p.token.kind == tokenWord; p.step() {
 		word := Word{Position: p.token.at, Text: p.token.text, Quoted: p.token.quoted}
 		s.Arguments = append(s.Arguments, word)
 	}
+
 	s.End = p.token.at
 	if p.token.kind == tokenOpen {
 		p.body(&s, depth)
 	}
+
 	return s
 }
 
@@ -148,6 +155,7 @@ func (p *parser) body(s *Statement, depth int) {
 		p.stop = true
 		return
 	}
+
 	s.Block = true
 	p.step()
 	s.Body = p.statements(depth + 1)
@@ -158,6 +166,7 @@ func (p *parser) body(s *Statement, depth int) {
 		}
 		return
 	}
+
 	s.End = p.token.at
 	p.step()
 	if p.token.kind == tokenWord || p.token.kind == tokenOpen {

@@ -15,6 +15,7 @@ func render(list []Statement) string {
 		if i > 0 {
 			b.WriteString("; ")
 		}
+
 		b.WriteString(s.Name)
 		for _, word := range s.Arguments {
 			if word.Quoted {
@@ -23,10 +24,12 @@ func render(list []Statement) string {
 				b.WriteString(" " + word.Text)
 			}
 		}
+
 		if s.Block {
 			b.WriteString(" {" + render(s.Body) + "}")
 		}
 	}
+
 	return b.String()
 }
 
@@ -105,6 +108,7 @@ func TestSyntaxPositions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	a := tree[0]
 	b := a.Body[0]
 	got := fmt.Sprint(a.Position, a.Arguments[0].Position, a.Arguments[1].Position, a.End, b.Position, b.End)
@@ -118,6 +122,7 @@ func TestSyntaxBounds(t *testing.T) {
 	if _, err := Parse("f", []byte(deep)); err != nil {
 		t.Errorf("depth %d: %v", DepthMax, err)
 	}
+
 	big := strings.Repeat("v", 1<<16)
 	many := strings.Repeat("a ${V}\n", ExpandedSizeMax/len(big)+1)
 	for name, source := range map[string]string{
@@ -139,6 +144,7 @@ func TestSyntaxErrorsAreBounded(t *testing.T) {
 	if !errors.As(err, &list) || len(list) != ErrorsMax {
 		t.Fatalf("got %d errors, want %d", len(list), ErrorsMax)
 	}
+
 	var single *Error
 	if !errors.As(err, &single) || single.Line != 1 {
 		t.Errorf("errors.As does not reach the single errors: %v", single)
@@ -156,6 +162,7 @@ func FuzzQuote(f *testing.F) {
 		"{", "}", ";"} {
 		f.Add(seed)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		if !utf8.ValidString(text) {
 			text = strings.ToValidUTF8(text, "\ufffd")
@@ -163,6 +170,7 @@ func FuzzQuote(f *testing.F) {
 		if strings.Contains(text, "\n") && strings.Contains(Quote(text), "\n") {
 			t.Fatalf("quoted form of %q has a line end", text)
 		}
+
 		tree, err := Parse("f", []byte("a "+Quote(text)))
 		if err != nil {
 			t.Fatalf("%q written as %s: %v", text, Quote(text), err)
@@ -178,19 +186,23 @@ func FuzzParse(f *testing.F) {
 	f.Add("\ufeffa b\\\n c; d {e}")
 	f.Add("a \"\\u{41}\" } {")
 	f.Add("a ${ \"${\" x\"")
+
 	f.Fuzz(func(t *testing.T, source string) {
 		tree, err := ParseWith("f", []byte(source), Options{Variables: map[string]string{"V": "x"}})
 		if err != nil {
 			if tree != nil {
 				t.Fatal("got a tree together with an error")
 			}
+
 			for _, line := range strings.Split(err.Error(), "\n") {
 				if !strings.HasPrefix(line, "f:") || !strings.Contains(line, "xpected") {
 					t.Fatalf("error without position or expectation: %q", line)
 				}
 			}
+
 			return
 		}
+
 		again, err := Parse("f", []byte(write(tree)))
 		if err != nil || render(again) != render(tree) {
 			t.Fatalf("%q: written again reads as %q, %v", source, render(again), err)
@@ -210,10 +222,13 @@ func write(list []Statement) string {
 			}
 			b.WriteString(" " + quoted)
 		}
+
 		if s.Block {
 			b.WriteString(" {\n" + write(s.Body) + "}")
 		}
+
 		b.WriteString("\n")
 	}
+
 	return b.String()
 }

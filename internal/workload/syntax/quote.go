@@ -12,6 +12,7 @@ func Quote(text string) string {
 	if bareSafe(text) {
 		return text
 	}
+
 	var b strings.Builder
 	b.WriteByte('"')
 	for i, r := range text {
@@ -33,6 +34,7 @@ func Quote(text string) string {
 			b.WriteRune(r)
 		}
 	}
+
 	b.WriteByte('"')
 	return b.String()
 }
@@ -41,14 +43,17 @@ func bareSafe(text string) bool {
 	if text == "" || !utf8.ValidString(text) {
 		return false
 	}
+
 	startsComment := text[0] == '#'
 	if startsComment || strings.ContainsAny(text, " \t\n;{}") {
 		return false
 	}
+
 	for _, r := range text {
 		if bareProblem(r) != "" {
 			return false
 		}
 	}
+
 	return true
 }

@@ -13,12 +13,14 @@ func TestOwnersAreKeptOrReported(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to create files of other users")
 	}
+
 	from := t.TempDir()
 	err := errors.Join(os.Mkdir(from+"/d", 0o700), os.WriteFile(from+"/d/file", nil, 0o600), os.Symlink("file", from+"/d/link"),
 		os.Chown(from+"/d", 70, 71), os.Chown(from+"/d/file", 72, 73), os.Lchown(from+"/d/link", 74, 75))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	const kept, taken = "70:71 72:73 74:75 ", "0:0 0:0 0:0 "
 	for _, c := range []struct {
 		sent, received Owners
@@ -36,11 +38,13 @@ func TestOwnersAreKeptOrReported(t *testing.T) {
 		if err := errors.Join(sendErr, err); err != nil {
 			t.Fatal(err)
 		}
+
 		for _, name := range []string{"/d", "/d/file", "/d/link"} {
 			var stat syscall.Stat_t
 			syscall.Lstat(to+name, &stat)
 			got += fmt.Sprintf("%d:%d ", stat.Uid, stat.Gid)
 		}
+
 		if got != c.want || (result.Lost() == "") != (c.want == kept) {
 			t.Errorf("%+v: the owners are %s, with the report %q", c, got, result.Lost())
 		}

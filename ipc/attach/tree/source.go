@@ -41,12 +41,14 @@ func (l LeftOut) String() string {
 	if l.Attributes > 0 {
 		parts = append(parts, fmt.Sprintf("the special mode bits, ACLs or extended attributes of %d entries", l.Attributes))
 	}
+
 	if l.HardLinks > 0 {
 		parts = append(parts, fmt.Sprintf("%d hard links, which became separate files", l.HardLinks))
 	}
 	if len(parts) == 0 {
 		return ""
 	}
+
 	return "skipped: " + strings.Join(parts, ", ")
 }
 
@@ -79,6 +81,7 @@ func (s *sender) noteIdentity(header *tar.Header, info fs.FileInfo) {
 	if s.owners == KeepOwners {
 		header.PAXRecords = map[string]string{paxKeepOwner: "1"}
 	}
+
 	id, isShared := sharedInode(info)
 	if !isShared {
 		return
@@ -86,6 +89,7 @@ func (s *sender) noteIdentity(header *tar.Header, info fs.FileInfo) {
 	if s.linked[id] {
 		s.left.HardLinks++
 	}
+
 	s.linked[id] = true
 }
 
@@ -93,14 +97,17 @@ func (s *sender) entry(name, as string, depth int) error {
 	if s.entries++; s.entries > EntriesMax || depth > DepthMax {
 		return fmt.Errorf("%s: more than %d entries or %d levels", name, EntriesMax, DepthMax)
 	}
+
 	look := s.root.Lstat
 	if depth == 0 {
 		look = s.root.Stat
 	}
+
 	info, err := look(name)
 	if err != nil {
 		return s.unreadable(name, depth, err)
 	}
+
 	header := &tar.Header{Name: as, Mode: int64(info.Mode().Perm()), ModTime: info.ModTime(), Format: tar.FormatPAX}
 	s.noteIdentity(header, info)
 	switch mode := info.Mode(); {
@@ -113,6 +120,7 @@ func (s *sender) entry(name, as string, depth int) error {
 	case depth == 0:
 		return fmt.Errorf("%s is a socket, a pipe or a device: only files, directories and links are copied", name)
 	}
+
 	s.left.Special++
 	return nil
 }
@@ -135,12 +143,14 @@ func (s *sender) countAttributes(file *os.File) {
 	special := err == nil && info.Mode()&(fs.ModeSetuid|fs.ModeSetgid|fs.ModeSticky) != 0
 	var names [4096]byte
 	size, _ := listAttributes(file, names[:]) // many file systems have none
+
 	for name := range strings.SplitSeq(string(names[:max(size, 0)]), "\x00") {
 		isACL := strings.HasPrefix(name, "system.posix_acl_")
 		if isACL || strings.HasPrefix(name, "user.") || name == "security.capability" {
 			special = true
 		}
 	}
+
 	if special {
 		s.left.Attributes++
 	}
@@ -155,6 +165,7 @@ func (s *sender) link(header *tar.Header, name, as string) error {
 		s.left.Links++
 		return nil
 	}
+
 	header.Typeflag, header.Linkname = tar.TypeSymlink, target
 	return s.archive.WriteHeader(header)
 }
@@ -171,10 +182,12 @@ func leadsOut(as, target, top string) bool {
 			down = true
 		}
 	}
+
 	inside := path.Join(path.Dir(as), target)
 	if hasNativeSeparator(target) || filepath.VolumeName(target) != "" {
 		return true
 	}
+
 	leavesTop := top != "" && !within(inside, top)
 	return path.IsAbs(target) || !filepath.IsLocal(inside) || leavesTop
 }
@@ -184,10 +197,12 @@ func (s *sender) directory(header *tar.Header, name, as string, depth int) error
 	if err := s.archive.WriteHeader(header); err != nil {
 		return err
 	}
+
 	directory, err := s.root.Open(name)
 	if err != nil {
 		return s.unreadable(name, depth, err)
 	}
+
 	s.countAttributes(directory)
 	list, err := directory.ReadDir(nestedMax + 1)
 	directory.Close()
@@ -197,12 +212,14 @@ func (s *sender) directory(header *tar.Header, name, as string, depth int) error
 	if len(list) > nestedMax {
 		return fmt.Errorf("%s has more than %d entries", name, nestedMax)
 	}
+
 	for _, inside := range list {
 		err := s.entry(path.Join(name, inside.Name()), path.Join(as, inside.Name()), depth+1)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) { // ignore files deleted during the copy
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -212,11 +229,13 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	if depth > 0 {
 		flags |= noFollow
 	}
+
 	file, err := s.root.OpenFile(name, flags, 0)
 	if err != nil {
 		return s.unreadable(name, depth, err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, bare(err))
@@ -224,6 +243,7 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	if !info.Mode().IsRegular() {
 		return fmt.Errorf("%s is no longer a regular file", name)
 	}
+
 	s.countAttributes(file)
 	var begin bytes.Buffer
 	n, err := io.Copy(&begin, io.LimitReader(file, peek))
@@ -234,6 +254,7 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", name, bare(err))
 	}
+
 	header.Typeflag, header.Size = tar.TypeReg, n
 	switch {
 	case n > pseudoMax:
@@ -241,15 +262,18 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	case n == peek:
 		header.Size = max(n, info.Size())
 	}
+
 	if err := s.archive.WriteHeader(header); err != nil {
 		return err
 	}
 	if _, err := begin.WriteTo(s.archive); err != nil {
 		return err
 	}
+
 	rest := header.Size - n
 	if n, err = io.Copy(s.archive, io.LimitReader(file, rest)); err == nil && n < rest {
 		err = fmt.Errorf("%s became shorter while it was copied", name)
 	}
+
 	return err
 }

@@ -20,13 +20,16 @@ func TestSourceIsCopiedOrFails(t *testing.T) {
 	os.MkdirAll(filepath.Join(from, "real"), 0o755)
 	os.WriteFile(filepath.Join(from, "real", "file"), []byte("content"), 0o644)
 	os.WriteFile(filepath.Join(base, "secret"), []byte("secret"), 0o644)
+
 	for link, target := range map[string]string{"file": "real/file", "directory": "real", "twice": "file", "out": "../secret",
 		"absolute": filepath.Join(base, "secret"), "nothing": "nowhere", "loop": "loop"} {
 		os.Symlink(target, filepath.Join(from, link))
 	}
+
 	if err := unix.Mkfifo(filepath.Join(from, "pipe"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]string{
 		"file": "", "directory": "", "twice": "",
 		"out": "out is a link to ../secret, which leads out", "absolute": "leads out", "loop": "loop is a link",
@@ -41,11 +44,13 @@ func TestSourceIsCopiedOrFails(t *testing.T) {
 			}
 			continue
 		}
+
 		to := t.TempDir()
 		if _, receiveErr := Receive(&archive, open(t, to), "new", ReceiverOwns); err != nil || receiveErr != nil || left != (LeftOut{}) {
 			t.Errorf("%s: %v, %v, %v", name, left, err, receiveErr)
 			continue
 		}
+
 		path := filepath.Join(to, "new")
 		if name == "directory" {
 			path = filepath.Join(path, "file")
@@ -63,30 +68,37 @@ func TestPseudoFilesAreReadToEOF(t *testing.T) {
 		if _, err := Send(&archive, open(t, directory), name, name, ReceiverOwns); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
+
 		to := t.TempDir()
 		if _, err := Receive(&archive, open(t, to), "new", ReceiverOwns); err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
+
 		text, err := os.ReadFile(filepath.Join(to, "new"))
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		return string(text)
 	}
+
 	want, _ := os.ReadFile("/proc/version")
 	if got := copied("/proc", "version"); got != string(want) || got == "" {
 		t.Errorf("version: %q", got)
 	}
+
 	if _, err := os.Stat("/sys/kernel/mm/transparent_hugepage/enabled"); err == nil { // reports 4096 bytes
 		want, _ = os.ReadFile("/sys/kernel/mm/transparent_hugepage/enabled")
 		if got := copied("/sys/kernel/mm/transparent_hugepage", "enabled"); got != string(want) {
 			t.Errorf("enabled: %q", got)
 		}
 	}
+
 	long, _ := os.ReadFile("/proc/kallsyms") // several MiB, but reports 0
 	if got := copied("/proc", "kallsyms"); len(long) < pseudoMax-1<<20 && len(got) < len(long)/2 {
 		t.Errorf("kallsyms: %d of %d bytes", len(got), len(long))
 	}
+
 	directory := t.TempDir()
 	for _, size := range []int{0, 1, peek - 1, peek, peek + 1, 3 * peek} {
 		text := strings.Repeat("x", size)
@@ -101,6 +113,7 @@ func TestUnreadableDirectoryKeepsModeAndContents(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to read an unreadable directory")
 	}
+
 	from, to := t.TempDir(), t.TempDir()
 	os.MkdirAll(filepath.Join(from, "d", "closed", "inner"), 0o755)
 	os.WriteFile(filepath.Join(from, "d", "closed", "inner", "file"), nil, 0o644)
@@ -108,10 +121,12 @@ func TestUnreadableDirectoryKeepsModeAndContents(t *testing.T) {
 	os.Chmod(filepath.Join(from, "d", "closed"), 0)
 	var archive bytes.Buffer
 	_, err := Send(&archive, open(t, from), "d", "d", ReceiverOwns)
+
 	_, receiveErr := Receive(&archive, open(t, to), "d", ReceiverOwns)
 	if err := errors.Join(err, receiveErr); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, want := range map[string]fs.FileMode{"d": 0o755, "d/closed": 0, "d/closed/inner": 0o500, "d/closed/inner/file": 0o644} {
 		if info, err := os.Lstat(filepath.Join(to, name)); err != nil || info.Mode().Perm() != want {
 			t.Errorf("%s: %v %v", name, info.Mode(), err)
@@ -122,6 +137,7 @@ func TestUnreadableDirectoryKeepsModeAndContents(t *testing.T) {
 // New directories keep their mode and times regardless of the umask. Existing ones are unchanged.
 func TestDirectoriesKeepPermissionsAndTimes(t *testing.T) {
 	defer unix.Umask(unix.Umask(0o077))
+
 	from, to := t.TempDir(), t.TempDir()
 	modes := map[string]fs.FileMode{"d": 0o777, "d/a": 0o750, "d/a/closed": 0o511, "d/b": 0o775, "d/b/c": 0o700}
 	at := time.Unix(1_000_000_000, 0)
@@ -129,10 +145,12 @@ func TestDirectoriesKeepPermissionsAndTimes(t *testing.T) {
 	os.MkdirAll(filepath.Join(from, "d/b/c"), 0o700)
 	os.WriteFile(filepath.Join(from, "d/a/closed/file"), []byte("x"), 0o640)
 	os.WriteFile(filepath.Join(from, "d/z"), []byte("x"), 0o640)
+
 	for name, mode := range modes {
 		os.Chmod(filepath.Join(from, name), mode)
 		os.Chtimes(filepath.Join(from, name), at, at)
 	}
+
 	var archive bytes.Buffer
 	if _, err := Send(&archive, open(t, from), "d", "d", ReceiverOwns); err != nil {
 		t.Fatal(err)
@@ -140,12 +158,14 @@ func TestDirectoriesKeepPermissionsAndTimes(t *testing.T) {
 	if _, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), "new", ReceiverOwns); err != nil {
 		t.Fatal(err)
 	}
+
 	for name, mode := range modes {
 		info, err := os.Stat(filepath.Join(to, "new"+name[1:]))
 		if err != nil || info.Mode().Perm() != mode || !info.ModTime().Equal(at) {
 			t.Errorf("%s: %v %v, %v", name, info.Mode(), info.ModTime(), err)
 		}
 	}
+
 	os.Chmod(filepath.Join(to, "new"), 0o700)
 	os.Rename(filepath.Join(to, "new"), filepath.Join(to, "d"))
 	if _, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), ".", ReceiverOwns); err != nil {

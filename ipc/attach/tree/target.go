@@ -46,14 +46,17 @@ func (r *receiver) special(name string) (*os.File, error) {
 		}
 		return r.into, nil
 	}
+
 	info, err := r.root.Lstat(name)
 	if err != nil || r.rename == "" || name != path.Join(r.parent, r.rename) {
 		return nil, nil // the archive, not the caller, chose this name
 	}
+
 	open := func(flags int) (*os.File, error) {
 		return r.root.OpenFile(name, flags|syscall.O_NOCTTY|noFollow, 0)
 	}
 	var file *os.File
+
 	switch mode := info.Mode(); {
 	case mode&fs.ModeNamedPipe != 0:
 		file, err = OpenPipe(open)
@@ -62,6 +65,7 @@ func (r *receiver) special(name string) (*os.File, error) {
 	default:
 		return nil, nil
 	}
+
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", name, bare(err))
 	}
@@ -69,6 +73,7 @@ func (r *receiver) special(name string) (*os.File, error) {
 		file.Close()
 		return nil, fmt.Errorf("%s changed type during the copy", name)
 	}
+
 	return file, nil
 }
 
@@ -90,6 +95,7 @@ func kindOf(mode fs.FileMode) string {
 	case mode&fs.ModeSocket != 0:
 		return "a socket"
 	}
+
 	return "a device"
 }
 
@@ -110,6 +116,7 @@ func follow(root *os.Root, name string) (string, error) {
 			done = path.Dir(done)
 			continue
 		}
+
 		next := path.Join(done, part)
 		info, err := root.Lstat(next)
 		switch {
@@ -124,6 +131,7 @@ func follow(root *os.Root, name string) (string, error) {
 			done = next
 			continue
 		}
+
 		target, err := root.Readlink(next)
 		if err != nil {
 			return "", fmt.Errorf("%s: %w", name, bare(err))
@@ -134,8 +142,10 @@ func follow(root *os.Root, name string) (string, error) {
 		if links++; links > linksMax {
 			return "", fmt.Errorf("%s leads through more than %d links", name, linksMax)
 		}
+
 		own = min(own, len(rest))
 		rest = append(strings.Split(target, "/"), rest...)
 	}
+
 	return done, nil
 }

@@ -21,10 +21,12 @@ func null(t *testing.T, path string) {
 	if err := unix.Mknod(path, unix.S_IFCHR|0o666, int(unix.Mkdev(1, 3))); err != nil {
 		t.Skip("making a device node needs root: ", err)
 	}
+
 	file, err := os.OpenFile(path, os.O_WRONLY, 0)
 	if err != nil {
 		t.Skip("cannot open device nodes here: ", err)
 	}
+
 	file.Close()
 }
 
@@ -46,6 +48,7 @@ func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 	if err := unix.Mkfifo(filepath.Join(directory, "pipe"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	os.Symlink("null", filepath.Join(directory, "link"))
 	before := listing(t, directory)
 	read := make(chan string)
@@ -53,12 +56,14 @@ func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 		text, _ := os.ReadFile(filepath.Join(directory, "pipe"))
 		read <- string(text)
 	}()
+
 	for _, name := range []string{"null", "link", "pipe"} {
 		result, err := Receive(one(t, "f", "content"), open(t, directory), name, ReceiverOwns)
 		if err != nil || result.Bytes != 7 {
 			t.Errorf("%s: %+v, %v", name, result, err)
 		}
 	}
+
 	select {
 	case text := <-read:
 		if text != "content" {
@@ -67,10 +72,12 @@ func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
 	case <-time.After(10 * time.Second):
 		t.Error("nothing came through the pipe")
 	}
+
 	start := time.Now()
 	if _, err := Receive(one(t, "f", "content"), open(t, directory), "pipe", ReceiverOwns); err == nil || !strings.Contains(err.Error(), "no reader") {
 		t.Errorf("a pipe without a reader: %v after %v", err, time.Since(start))
 	}
+
 	file, err := os.OpenFile(filepath.Join(directory, "null"), os.O_WRONLY, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -93,13 +100,16 @@ func TestSpecialFilesAreNeverReplaced(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer unix.Close(socket)
+
 	if err := unix.Bind(socket, &unix.SockaddrUnix{Name: filepath.Join(directory, "socket")}); err != nil {
 		t.Fatal(err)
 	}
+
 	os.Mkdir(filepath.Join(directory, "d"), 0o755)
 	null(t, filepath.Join(directory, "d", "null"))
 	before := listing(t, directory)
 	file := func(name string) tar.Header { return tar.Header{Typeflag: tar.TypeReg, Name: name} }
+
 	dir := func(name string) tar.Header { return tar.Header{Typeflag: tar.TypeDir, Name: name} }
 	for name, c := range map[string]struct {
 		target, want string
@@ -146,6 +156,7 @@ func TestNamedLinksAreFollowed(t *testing.T) {
 		for _, file := range []string{"sub/file", "top", "../outside"} {
 			os.WriteFile(filepath.Join(directory, file), []byte("before"), 0o600)
 		}
+
 		os.Symlink("file", filepath.Join(directory, "sub", "second"))
 		os.Symlink(c.to, filepath.Join(directory, c.link))
 		before := listing(t, base)
@@ -156,6 +167,7 @@ func TestNamedLinksAreFollowed(t *testing.T) {
 			}
 			continue
 		}
+
 		if text, readErr := os.ReadFile(filepath.Join(directory, c.want)); err != nil || string(text) != "content" {
 			t.Errorf("%s: %v, %q, %v", name, err, text, readErr)
 		}

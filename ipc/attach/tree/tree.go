@@ -54,6 +54,7 @@ func (r Result) Lost() string {
 	if r.Disowned > 0 {
 		parts = append(parts, fmt.Sprintf("%d entries lost their owner, which the receiving user may not assign", r.Disowned))
 	}
+
 	return strings.Join(parts, "; ")
 }
 
@@ -84,12 +85,14 @@ func ReceiveNamed(from io.Reader, root *os.Root, name, top string, owners Owners
 	if err != nil {
 		return Result{}, err
 	}
+
 	r := &receiver{root: root, top: top, rename: path.Base(name), parent: path.Dir(name), owners: owners}
 	if info, err := root.Lstat(name); err == nil && info.IsDir() {
 		r.rename, r.parent = "", name
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return r.result, fmt.Errorf("%s: %w", name, bare(err))
 	}
+
 	return r.receive(from)
 }
 
@@ -107,12 +110,14 @@ func (r *receiver) receive(from io.Reader) (Result, error) {
 			return r.result, err
 		}
 	}
+
 	if err := r.leave(""); err != nil {
 		return r.result, err
 	}
 	if r.result.Entries == 0 {
 		return r.result, errors.New("the archive is empty")
 	}
+
 	return r.result, nil
 }
 
@@ -146,6 +151,7 @@ func (r *receiver) setOwner(name string, header *tar.Header) {
 		}
 		return
 	}
+
 	isValid := func(id int) bool { return id >= 0 && id < math.MaxUint32 } // chown ignores the largest value
 	if !isValid(header.Uid) || !isValid(header.Gid) || r.root.Lchown(name, header.Uid, header.Gid) != nil {
 		r.result.Disowned++
@@ -170,6 +176,7 @@ func (r *receiver) leave(name string) error {
 		}
 		_ = r.root.Chtimes(d.name, d.header.ModTime, d.header.ModTime)
 	}
+
 	return nil
 }
 
@@ -185,6 +192,7 @@ func (r *receiver) place(header *tar.Header) (string, error) {
 	if hasNativeSeparator(name) {
 		return "", fmt.Errorf("archive entry %.100q is refused: this system does not allow a backslash in a name", header.Name)
 	}
+
 	first, rest, nested := strings.Cut(name, "/")
 	if r.top == "" {
 		r.top = first
@@ -195,9 +203,11 @@ func (r *receiver) place(header *tar.Header) (string, error) {
 	if r.rename != "" {
 		first = r.rename
 	}
+
 	if nested {
 		first = path.Join(first, rest)
 	}
+
 	return path.Join(r.parent, first), nil
 }
 
@@ -206,6 +216,7 @@ func (r *receiver) throughDirectories(name string) error {
 	if r.into != nil || path.Dir(name) == r.checked {
 		return nil
 	}
+
 	for at := path.Dir(name); at != r.parent && at != "."; at = path.Dir(at) {
 		info, err := r.root.Lstat(at)
 		if err != nil {
@@ -215,6 +226,7 @@ func (r *receiver) throughDirectories(name string) error {
 			return fmt.Errorf("%s exists and is not a directory", at)
 		}
 	}
+
 	r.checked = path.Dir(name) // directories are never replaced
 	return nil
 }
@@ -223,14 +235,17 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 	if r.result.Entries++; r.result.Entries > EntriesMax {
 		return fmt.Errorf("the archive has more than %d entries", EntriesMax)
 	}
+
 	for record := range header.PAXRecords {
 		if strings.HasPrefix(record, "GNU.sparse.") { // a few bytes of archive would fill a disk with zeros
 			return fmt.Errorf("archive entry %.100q is refused: sparse files are not supported", header.Name)
 		}
 	}
+
 	if r.first == nil {
 		r.first = header
 	}
+
 	name, err := r.place(header)
 	if err != nil {
 		return err
@@ -241,10 +256,12 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 	if err := r.leave(name); err != nil {
 		return err
 	}
+
 	mode := fs.FileMode(header.Mode) & fs.ModePerm
 	if r.into != nil && header.Typeflag != tar.TypeReg {
 		return errors.New("only a regular file can be copied to a pipe or device")
 	}
+
 	switch header.Typeflag {
 	case tar.TypeDir:
 		err := r.root.Mkdir(name, mode|0o700)
@@ -256,15 +273,18 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 			}
 			err = statErr
 		}
+
 		takesAttributes := isNew || r.keepsOwner(header)
 		if err == nil && takesAttributes {
 			r.made = append(r.made, directory{name, mode, header})
 		}
+
 		return err
 	case tar.TypeReg:
 		if header.Size < 0 || header.Size > BytesMax-r.result.Bytes {
 			return fmt.Errorf("the archive holds more than %d GiB", BytesMax>>30)
 		}
+
 		r.result.Bytes += header.Size
 		special, err := r.special(name)
 		if err != nil {
@@ -274,6 +294,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 			defer special.Close()
 			return writeInto(special, name, content)
 		}
+
 		return r.file(header, name, mode, content)
 	case tar.TypeSymlink:
 		if leadsOut(strings.TrimSuffix(header.Name, "/"), header.Linkname, r.top) {
@@ -282,6 +303,7 @@ func (r *receiver) entry(header *tar.Header, content io.Reader) error {
 		}
 		return r.link(header, name)
 	}
+
 	return fmt.Errorf("archive entry %.100q is refused: unsupported kind %q", header.Name, header.Typeflag)
 }
 
@@ -295,6 +317,7 @@ func (r *receiver) link(header *tar.Header, name string) error {
 	if err := r.root.Symlink(header.Linkname, name); err != nil {
 		return err
 	}
+
 	r.setOwner(name, header)
 	setLinkTime(r.root, name, header.ModTime)
 	return nil
@@ -313,6 +336,7 @@ func (r *receiver) replaceable(name string) error {
 	case !info.Mode().IsRegular() && info.Mode()&fs.ModeSymlink == 0:
 		return fmt.Errorf("%s exists and is %s", name, kindOf(info.Mode()))
 	}
+
 	return nil
 }
 
@@ -332,11 +356,13 @@ func (r *receiver) file(header *tar.Header, name string, mode fs.FileMode, conte
 	if err := r.replaceable(name); err != nil {
 		return err
 	}
+
 	beside := path.Join(path.Dir(name), partPrefix+strconv.FormatUint(rand.Uint64(), 36))
 	file, err := r.root.OpenFile(beside, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return fmt.Errorf("create %s: %w", name, bare(err))
 	}
+
 	_, err = io.Copy(file, content)
 	if err == nil {
 		err = file.Chmod(mode)
@@ -344,15 +370,18 @@ func (r *receiver) file(header *tar.Header, name string, mode fs.FileMode, conte
 	if closeErr := file.Close(); err == nil {
 		err = closeErr
 	}
+
 	if err == nil {
 		_ = r.root.Chtimes(beside, header.ModTime, header.ModTime)
 		r.setOwner(beside, header)
 		err = r.root.Rename(beside, name)
 	}
+
 	if err != nil {
 		_ = r.root.Remove(beside)
 		return fmt.Errorf("write %s: %w", name, bare(err))
 	}
+
 	return nil
 }
 
@@ -369,5 +398,6 @@ func bare(err error) error {
 	case errors.As(err, &link):
 		return link.Err
 	}
+
 	return err
 }

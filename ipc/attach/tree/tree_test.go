@@ -32,11 +32,13 @@ func listing(t *testing.T, directory string) []string {
 		if err != nil {
 			return err
 		}
+
 		name, _ := filepath.Rel(directory, path)
 		info, err := entry.Info()
 		if err != nil {
 			return err
 		}
+
 		line := name + " " + info.Mode().String()
 		if entry.Type().IsRegular() {
 			content, err := os.ReadFile(path)
@@ -45,16 +47,19 @@ func listing(t *testing.T, directory string) []string {
 			}
 			line += " " + string(content)
 		}
+
 		if entry.Type()&fs.ModeSymlink != 0 {
 			target, _ := os.Readlink(path)
 			line += " " + target
 		}
+
 		list = append(list, line)
 		return nil
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return list
 }
 
@@ -64,6 +69,7 @@ func TestTreeRoundTrip(t *testing.T) {
 		os.MkdirAll(filepath.Dir(filepath.Join(from, name)), 0o755)
 		os.WriteFile(filepath.Join(from, name), []byte(content), 0o640)
 	}
+
 	os.Chmod(filepath.Join(from, "d/a"), 0o755|fs.ModeSetuid)
 	os.Symlink("e/b", filepath.Join(from, "d/link"))
 	os.Symlink("/etc/passwd", filepath.Join(from, "d/out"))
@@ -71,24 +77,29 @@ func TestTreeRoundTrip(t *testing.T) {
 	if err := unix.Mkfifo(filepath.Join(from, "d/pipe"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	var archive bytes.Buffer
 	if skipped, err := Send(&archive, open(t, from), "d", "d", ReceiverOwns); err != nil || skipped != (LeftOut{Special: 1, Links: 2, Attributes: 1}) {
 		t.Fatal(skipped, err)
 	}
+
 	result, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), "new", ReceiverOwns)
 	if err != nil || result.Skipped != 0 || result.Bytes != 2 {
 		t.Fatal(result, err)
 	}
+
 	want := []string{"new drwxr-xr-x", "new/a -rwxr-xr-x A", "new/e drwxr-xr-x", "new/e/b -rw-r----- B", "new/link Lrwxrwxrwx e/b"}
 	if got := listing(t, to)[1:]; !slices.Equal(got, want) {
 		t.Fatalf("%q", got)
 	}
+
 	// Copying into an existing directory keeps the source's name and replaces existing files.
 	for range 2 {
 		if _, err := Receive(bytes.NewReader(archive.Bytes()), open(t, to), "new", ReceiverOwns); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if got := listing(t, filepath.Join(to, "new", "d")); len(got) != len(want) {
 		t.Fatalf("%q", got)
 	}
@@ -110,6 +121,7 @@ func hostile(t *testing.T, headers ...tar.Header) []byte {
 			w.Write([]byte("x"))
 		}
 	}
+
 	w.Close()
 	return b.Bytes()
 }
@@ -119,6 +131,7 @@ func TestHostileArchivesStayInside(t *testing.T) {
 	link := func(name, to string) tar.Header {
 		return tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: to}
 	}
+
 	dir := tar.Header{Typeflag: tar.TypeDir, Name: "d/"}
 	for name, headers := range map[string][]tar.Header{
 		"up":             {file("../x")},
@@ -146,17 +159,21 @@ func TestHostileArchivesStayInside(t *testing.T) {
 		if err := os.MkdirAll(inside, 0o755); err != nil {
 			t.Fatal(err)
 		}
+
 		_, err := Receive(bytes.NewReader(hostile(t, headers...)), open(t, inside), "target", ReceiverOwns)
 		if err == nil {
 			t.Errorf("%s: taken", name)
 		}
+
 		for _, line := range listing(t, base) {
 			if !strings.HasPrefix(line, "a/b/target") && line[0] != '.' && !strings.HasPrefix(line, "a d") && !strings.HasPrefix(line, "a/b d") {
 				t.Errorf("%s: outside: %s", name, line)
 			}
 		}
+
 		t.Logf("%s: %v", name, err)
 	}
+
 	// Existing symlinks cannot be used to escape either.
 	base := t.TempDir()
 	os.Mkdir(filepath.Join(base, "in"), 0o755)
@@ -164,10 +181,12 @@ func TestHostileArchivesStayInside(t *testing.T) {
 	if _, err := Receive(bytes.NewReader(hostile(t, file("x"))), open(t, filepath.Join(base, "in")), "out/y", ReceiverOwns); err == nil {
 		t.Error("through a link")
 	}
+
 	var nothing bytes.Buffer
 	if _, err := Send(&nothing, open(t, filepath.Join(base, "in")), "out/in", "in", ReceiverOwns); err == nil {
 		t.Error("read through a link")
 	}
+
 	// An escaping symlink is never followed. It is kept if the operator named it and replaced if the archive did.
 	// Special mode bits are dropped.
 	os.WriteFile(filepath.Join(base, "victim"), []byte("v"), 0o600)
@@ -178,6 +197,7 @@ func TestHostileArchivesStayInside(t *testing.T) {
 	if to, err := os.Readlink(filepath.Join(base, "in", "named")); to != "../victim" {
 		t.Error("the link is lost", err)
 	}
+
 	os.Symlink("../victim", filepath.Join(base, "in", "x"))
 	if _, err := Receive(bytes.NewReader(hostile(t, file("x"))), open(t, filepath.Join(base, "in")), ".", ReceiverOwns); err != nil {
 		t.Error(err)
@@ -197,6 +217,7 @@ func TestHostileSizesAreBounded(t *testing.T) {
 	archive.Write(bytes.TrimRight(hostile(t, tar.Header{Typeflag: tar.TypeDir, Name: "d/"}, tar.Header{Typeflag: tar.TypeReg, Name: "d/x"}), "\x00")) // drop the trailer, then restore the padding
 	archive.Write(make([]byte, -archive.Len()&511))
 	tar.NewWriter(&archive).WriteHeader(&huge)
+
 	result, err := Receive(&archive, open(t, t.TempDir()), "target", ReceiverOwns)
 	if err == nil || !strings.Contains(err.Error(), "holds more than") || result.Bytes != 1 {
 		t.Errorf("a file of 2^63-1 bytes: %+v, %v", result, err)
@@ -210,6 +231,7 @@ func FuzzReceive(f *testing.F) {
 	w.Write([]byte("x"))
 	w.Close()
 	f.Add(b.Bytes())
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		base := t.TempDir()
 		inside := filepath.Join(base, "in")
@@ -219,6 +241,7 @@ func FuzzReceive(f *testing.F) {
 			t.Fatal(err)
 		}
 		defer root.Close()
+
 		_, _ = Receive(bytes.NewReader(raw), root, "t", ReceiverOwns)
 		if list, _ := os.ReadDir(base); len(list) != 1 {
 			t.Fatal("something came out")
@@ -237,6 +260,7 @@ func TestFailedCopyPreservesTarget(t *testing.T) {
 	w.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: "d", Size: int64(len(content)), Mode: 0o600})
 	w.Write(content)
 	w.Close()
+
 	whole := archive.Bytes()
 	for name, c := range map[string]struct {
 		archive []byte
@@ -259,14 +283,17 @@ func TestFailedCopyPreservesTarget(t *testing.T) {
 				mount(0, strings.TrimPrefix(c.options, "ro"))
 				t.Cleanup(func() { unix.Unmount(directory, 0) })
 			}
+
 			os.WriteFile(filepath.Join(directory, "d"), []byte("before"), 0o600)
 			if c.options == "ro" {
 				mount(unix.MS_REMOUNT|unix.MS_RDONLY, "")
 			}
+
 			root, err := os.OpenRoot(directory)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			_, err = Receive(bytes.NewReader(c.archive), root, "d", ReceiverOwns)
 			root.Close()
 			list := listing(t, directory)
@@ -276,6 +303,7 @@ func TestFailedCopyPreservesTarget(t *testing.T) {
 				}
 				return
 			}
+
 			if err == nil || err.Error() != c.want {
 				t.Errorf("error %v, want %s", err, c.want)
 			}

@@ -100,6 +100,7 @@ func (c *Controller) Key() seal.Key {
 	if c.unsalted.IsZero() {
 		c.options.Entropy(c.unsalted[:])
 	}
+
 	return c.unsalted
 }
 
@@ -109,6 +110,7 @@ func (c *Controller) salt() (salt []byte) {
 	if !found {
 		return nil
 	}
+
 	for raw := register.Entries(); len(raw) > 0; {
 		dot, value, rest, _ := wire.NextEntry(raw)
 		if len(value) == saltSize && c.options.Member(dot.Actor) && bytes.Compare(value, salt) > 0 {
@@ -116,6 +118,7 @@ func (c *Controller) salt() (salt []byte) {
 		}
 		raw = rest
 	}
+
 	return salt
 }
 
@@ -166,6 +169,7 @@ func (c *Controller) open(key string) []join.Window {
 	if !found {
 		return nil
 	}
+
 	var windows []join.Window
 	for raw := register.Entries(); len(raw) > 0; {
 		dot, value, rest, ok := wire.NextEntry(raw)
@@ -174,12 +178,15 @@ func (c *Controller) open(key string) []join.Window {
 		if deleted || !c.options.Member(dot.Actor) {
 			continue
 		}
+
 		window, err := join.ParseWindow(value)
 		if err != nil || !window.Open(c.options.Wall()) {
 			return nil
 		}
+
 		windows = append(windows, window)
 	}
+
 	return windows
 }
 
@@ -211,11 +218,13 @@ func (c *Controller) Sweep() {
 		if !hasLifetime || window.End > c.options.Wall().Unix() {
 			continue
 		}
+
 		expired[name] = c.expired[name] + 1
 		if expired[name] >= expiredSweeps {
 			c.host.Publish(name, nil)
 		}
 	}
+
 	c.expired = expired
 }
 
@@ -227,6 +236,7 @@ func (c *Controller) Status(status *api.Status) {
 	if len(windows) == 0 || c.host.Self().Booting {
 		return
 	}
+
 	// Concurrent windows must all admit a joiner, so the first one never understates who can join.
 	w := windows[0]
 	status.Cell.Join, status.Cell.JoinWindow = "open", c.describe(w)
@@ -244,10 +254,12 @@ func (c *Controller) describe(w join.Window) string {
 	for _, network := range w.From {
 		networks = append(networks, network.String())
 	}
+
 	text := cmp.Or(strings.Join(networks, ", "), "any address")
 	if w.End == 0 {
 		return text + " with no time limit"
 	}
+
 	return fmt.Sprintf("%s for %v", text, time.Duration(w.End-c.options.Wall().Unix())*time.Second)
 }
 
@@ -258,6 +270,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "malformed admission request"))
 		return
 	}
+
 	c.EnsureSalt()
 	key, value, answer, err := c.plan(request)
 	switch {
@@ -311,8 +324,10 @@ func (c *Controller) plan(r api.AdmissionRequest) (key string, value []byte, ans
 		case len(c.keys(c.key(prefixApproval))) >= approvalsMax:
 			err = fmt.Errorf("%d approvals are outstanding: wait for them to expire, or use a join token", approvalsMax)
 		}
+
 		window := join.NewWindow(c.options.Wall(), ApprovalLifetime, nil)
 		return c.key(prefixApproval) + code.String(), join.AppendWindow(nil, window), answer, err
 	}
+
 	return "", nil, answer, fmt.Errorf("unknown admission action %.20q", r.Action)
 }

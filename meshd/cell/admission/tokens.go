@@ -48,6 +48,7 @@ func (c *Controller) createToken(ttl time.Duration) (key string, value []byte, a
 	if len(c.tokens()) >= tokensMax {
 		return "", nil, answer, fmt.Errorf("%d tokens are valid already: remove one with `colloid token revoke`", tokensMax)
 	}
+
 	var random [6]byte
 	c.options.Entropy(random[:])
 	id, window := hex.EncodeToString(random[:]), join.NewWindow(c.options.Wall(), ttl, nil)

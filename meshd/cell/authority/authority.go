@@ -116,11 +116,13 @@ func (c *Controller) Reset() {
 	if cluster := trust.ID(c.host.Self().Cluster); c.ledger.Cluster != cluster {
 		c.ledger = &trust.Ledger{Pinned: c.ledger.Pinned, Root: c.ledger.Pinned, Cluster: cluster}
 	}
+
 	c.registers, c.refused, c.hasAdmissions = map[string]crdt.Register{}, map[string]refusal{}, false
 	c.active, c.started, c.transitionEnds, c.previous = !c.ledger.Root.IsZero(), c.host.Now(), clock.Never, nil
 	for _, subject := range slices.Sorted(maps.Keys(c.ledger.Heads)) {
 		c.project(subject)
 	}
+
 	c.bundleChanged()
 }
 
@@ -130,16 +132,19 @@ func (c *Controller) SetPin(root trust.Key, err error) {
 	if root == c.ledger.Pinned && fmt.Sprint(err) == fmt.Sprint(c.pinError) {
 		return
 	}
+
 	c.ledger.Pin(root)
 	c.pinError = err
 	c.version++
 	c.activate()
+
 	// A pin was removed before any statement was accepted, so it was a mistake. The unsigned registers apply again.
 	if c.active && c.ledger.Root.IsZero() && len(c.ledger.Heads) == 0 {
 		c.active = false
 		clear(c.registers)
 		c.host.Store().Walk("", func(r crdt.Register) bool { c.host.Reread(string(r.Name())); return true })
 	}
+
 	c.replay()
 }
 
@@ -182,19 +187,23 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 		c.deferred = true
 		return
 	}
+
 	r, found := c.host.Store().Get(name)
 	if !found {
 		delete(c.refused, strings.TrimPrefix(string(name), schema.PrefixTrust)) // dropped as junk
 		return
 	}
+
 	s := c.statementIn(r)
 	if s == nil {
 		return
 	}
+
 	fresh := !c.syncing()
 	if changed := c.add(s, fresh); !changed {
 		return
 	}
+
 	switch {
 	case s.Governs():
 		c.retry() // it may authorize statements that arrived before it
@@ -218,6 +227,7 @@ func (c *Controller) replay() {
 // retry offers the ledger the refused statements again.
 func (c *Controller) retry() {
 	order := func(a, b refusal) int { return trust.Compare(a.Statement, b.Statement) }
+
 	// A new root key or a newly verified bundle may admit statements that came earlier in the same pass.
 	for again := true; again; {
 		root, verified := c.ledger.Root, c.bundles.verified
@@ -235,26 +245,31 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 		c.ledger.Root = s.Signer // without a pin, trust on first use
 		c.activate()
 	}
+
 	var members []wire.CellID // those admitted so far, who stay admitted during the transition to a new roster
 	if s.Subject == trust.SubjectRoster {
 		members = c.admittedMembers()
 	}
+
 	replaced := c.ledger.Heads[s.Subject]
 	changed, err := c.addUnlessBlocked(s)
 	if err != nil {
 		c.refuse(s, err, fresh)
 		return false
 	}
+
 	delete(c.refused, s.Slot())
 	if !changed {
 		return false
 	}
+
 	// s may have displaced a newer change that the control plane of an earlier epoch acknowledged. That change is lost.
 	for _, old := range replaced {
 		if c.fromEarlierPlane(old) && old.Stamp > s.Stamp {
 			c.refused[old.Slot()] = refusal{Statement: old, since: c.host.Now()} // Status reports it as discarded
 		}
 	}
+
 	// deferred stays set while replay adds the statements from the first sync. A roster among them is not a change, so
 	// it starts no transition.
 	if s.Subject == trust.SubjectRoster && !c.deferred {
@@ -266,11 +281,13 @@ func (c *Controller) add(s *trust.Statement, fresh bool) (changed bool) {
 	if s.Subject == trust.SubjectBundle {
 		return true // too frequent to save or to send to runnerd, and the store has it
 	}
+
 	c.version++
 	c.project(s.Subject)
 	if c.accepted != nil {
 		c.accepted(s)
 	}
+
 	return true
 }
 
@@ -302,6 +319,7 @@ func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
 	pastEpoch := s.Epoch < c.ledger.Epoch
 	inTransition := c.transitionEnds != clock.Never
 	overtakenByRoster := pastEpoch && inTransition && !c.fromEarlierPlane(s)
+
 	lateBundle := pastEpoch && s.Subject == trust.SubjectBundle
 	switch {
 	case overtakenByRoster, lateBundle, reason == errHeld:
@@ -309,6 +327,7 @@ func (c *Controller) refuse(s *trust.Statement, reason error, fresh bool) {
 	case fresh:
 		r.since = c.host.Now()
 	}
+
 	c.refused[s.Slot()] = r
 }
 
@@ -317,12 +336,14 @@ func (c *Controller) activate() {
 	if c.active || c.ledger.Root.IsZero() {
 		return
 	}
+
 	c.host.Store().Walk("", func(r crdt.Register) bool {
 		if schema.NeedsSignature(r.Name()) {
 			c.registers[string(r.Name())] = crdt.NewRegister(r.KeyHash(), r.Name(), r.Entries())
 		}
 		return true
 	})
+
 	c.active, c.transitionEnds = true, c.host.Now().Add(transition)
 }
 
@@ -336,6 +357,7 @@ func (c *Controller) project(subject string) {
 		c.hasAdmissions = c.hasAdmissions || strings.HasPrefix(subject, trust.PrefixAdmit)
 		return
 	}
+
 	var entries []byte
 	heads := c.ledger.Heads[subject]
 	for i, s := range heads {
@@ -346,6 +368,7 @@ func (c *Controller) project(subject string) {
 			entries = wire.AppendEntry(entries, wire.Dot{Actor: wire.CellID(s.Cell), Sequence: uint64(s.Stamp)}, s.Value)
 		}
 	}
+
 	c.registers[subject] = crdt.NewRegister(c.host.Store().Hash(name), name, entries)
 	c.host.Reread(subject)
 }
@@ -365,6 +388,7 @@ func (c *Controller) Tick() {
 	if c.deferred && !c.syncing() {
 		c.replay()
 	}
+
 	c.judgeBundle()
 	if c.verdictChanged {
 		c.verdictChanged = false
@@ -372,6 +396,7 @@ func (c *Controller) Tick() {
 		c.releaseHeld()
 		c.host.Readvertise()
 	}
+
 	if c.offerExpires.Reached(c.host.Now()) { // the local controld has stopped renewing its offer
 		c.offer, c.offerExpires = nil, clock.Never
 		c.Republish()
@@ -379,11 +404,13 @@ func (c *Controller) Tick() {
 	if c.recountRoots {
 		c.countRoots()
 	}
+
 	if c.notifyDue {
 		c.notifyDue = false
 		c.Republish()
 		c.host.MembershipChanged()
 	}
+
 	if c.transitionEnds.Reached(c.host.Now()) {
 		c.endTransition()
 	}
@@ -463,10 +490,12 @@ func (c *Controller) Credentials(subjects []string) (names []string) {
 			statements = append(statements, heads...)
 		}
 	}
+
 	slices.SortFunc(statements, trust.Compare)
 	for _, s := range statements {
 		names = append(names, schema.PrefixTrust+s.Slot())
 	}
+
 	return names
 }
 
@@ -501,6 +530,7 @@ func (c *Controller) Open(key string, statement []byte) (value []byte, write fun
 	case c.pinError != nil:
 		return nil, nil, c.pinError
 	}
+
 	return s.Value, func(done func(error)) { c.store(s, done) }, c.ledger.Authorize(s)
 }
 
@@ -523,6 +553,7 @@ func (c *Controller) statementCommand(payload []byte, reply func(controller.Resp
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+
 	c.store(s, func(err error) {
 		if err != nil {
 			reply(c.host.WriteFailure(s.Subject, err))
@@ -540,6 +571,7 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	}
+
 	self := c.host.Self()
 	view := trust.View{Ledger: *c.ledger.Clone(), Cell: trust.ID(self.ID), Isolated: self.Isolated || self.Revoked,
 		Skewed: c.bundles.enabled && c.mostCellsSkewed()}
@@ -549,5 +581,6 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 			delete(view.History, other)
 		}
 	}
+
 	reply(controller.JSON(view))
 }

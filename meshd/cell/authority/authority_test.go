@@ -94,6 +94,7 @@ func TestOnlyOperatorsChangeAWorkload(t *testing.T) {
 	if alarms := c.Alarms(); alarms != "" {
 		t.Errorf("alarms before a new roster can have arrived: %q", alarms)
 	}
+
 	c.Run(alarmAfter + time.Second)
 	c.expectAlarm(t, "critical: ignored a signed change of "+web)
 }
@@ -103,6 +104,7 @@ func TestForgedStatementsAreNotStored(t *testing.T) {
 	s := c.sign("admin", web, "v1")
 	key, proof := schema.PrefixTrust+s.Slot(), s.Encode()[:trust.ProofSize]
 	otherKey := schema.PrefixTrust + c.sign("admin", "spread.db", "v1").Slot()
+
 	foreign := c.sign("admin", web, "v1", func(s *trust.Statement) { s.Cluster++ })
 	for name, outcome := range map[string]crdt.Outcome{
 		"a changed value":             c.Merge(key, []byte("v2"), proof),
@@ -113,6 +115,7 @@ func TestForgedStatementsAreNotStored(t *testing.T) {
 			t.Errorf("%s: %+v, want it to be forged", name, outcome)
 		}
 	}
+
 	if !c.Merge(key, s.Value, proof).Changed {
 		t.Error("the original statement was not stored")
 	}
@@ -135,12 +138,14 @@ func TestSyncingCellIgnoresStatementsOfAReplacedRoster(t *testing.T) {
 	if c.authority.Permits(web, []byte("unsigned")) {
 		t.Error("an unsigned spec is permitted while the statements wait")
 	}
+
 	c.receive(roster("root", 2)...)
 	c.Local.Booting, c.Local.Authoritative, c.Local.MayStart = false, true, true
 	c.Run(time.Second)
 	if epoch := c.authority.ledger.Epoch; epoch != 2 {
 		t.Errorf("the epoch is %d, want 2", epoch)
 	}
+
 	c.expectSpec(t, web, "")
 }
 
@@ -232,6 +237,7 @@ func TestBundleJudgeTellsDelayFromSkew(t *testing.T) {
 			judge.arrived(sample{now, offset})
 			judge.verdict = judge.judge(now)
 		}
+
 		if got := judge.judge(now.Add(test.silence)); got != test.want {
 			t.Errorf("%s: %+v, want %+v", name, got, test.want)
 		}

@@ -60,14 +60,17 @@ func (j *bundleJudge) judge(now clock.Instant) (v verdict) {
 	if !j.enabled {
 		return v
 	}
+
 	maxSkew := cmp.Or(j.limits.MaxSkew, trust.DefaultLimit)
 	v.silent = now.Sub(j.last.at) >= j.maxAge()
 	fromFuture := j.last.offset < -maxSkew
+
 	// One late bundle may merely be delayed, so skew begins only with a steady offset. It lasts while bundles are late.
 	persistentlyLate := j.last.offset > maxSkew && (j.steady || j.verdict.skewed)
 	v.skewed = fromFuture || persistentlyLate
 	delayed := j.last.offset > max(j.maxAge(), maxSkew) && !v.skewed
 	v.stale = v.silent || delayed
+
 	// StopOnStale applies to silence but not to a delayed bundle, because the one on disk is old after every restart.
 	stopForSilence := v.silent && j.limits.StopOnStale
 	stopForSkew := v.skewed && j.limits.StopOnSkew
@@ -106,6 +109,7 @@ func (c *Controller) bundleChanged() {
 		// Start over, so that the first bundle has the whole maximum age to arrive.
 		*j = bundleJudge{limits: j.limits, verdict: j.verdict, enabled: enabled, last: sample{at: now}}
 	}
+
 	if bundle, epoch := c.ledger.Bundle(); j.enabled && epoch == c.ledger.Epoch {
 		j.arrived(sample{now, c.host.Wall().Sub(time.UnixMilli(bundle.Time))})
 		// A stale bundle still proves that its revisions were committed. A host that was offline needs them for failover,
@@ -115,6 +119,7 @@ func (c *Controller) bundleChanged() {
 			j.verified = bundle.Index
 		}
 	}
+
 	c.judgeBundle()
 }
 
@@ -150,6 +155,7 @@ func (c *Controller) mostCellsSkewed() bool {
 			}
 		}
 	}
+
 	return 2*skewed > alive
 }
 
@@ -164,6 +170,7 @@ func (v verdict) holdReport() []byte {
 	case v.skewed:
 		return []byte("holds new revisions: " + skewReason)
 	}
+
 	return nil
 }
 
@@ -183,15 +190,18 @@ func (c *Controller) bundleStatus(alarm func(severity, text, hint string)) *api.
 	} else if j.verdict.stale || j.verdict.skewed || !status.Trusted {
 		status.Action = "hold"
 	}
+
 	if j.verdict.silent {
 		alarm("critical", fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
 			"see `colloid control status`; changes need a quorum, but restarts and failover do not")
 	}
+
 	for m := range c.host.Members() {
 		if report, found := c.host.Value(holdKey(m.ID)); found && m.State == schema.Alive {
 			alarm("critical", fmt.Sprintf("cell %v %s", m.ID, report),
 				"check `colloid control status` and trust.policy on that host, and its clock and the leader's")
 		}
 	}
+
 	return status
 }

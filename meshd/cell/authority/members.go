@@ -25,11 +25,13 @@ func (c *Controller) offerCommand(payload []byte, reply func(controller.Response
 	if offer.Address.Addr().IsUnspecified() {
 		offer.Address = netip.AddrPortFrom(c.host.Self().Address, offer.Address.Port())
 	}
+
 	value, _ := json.Marshal(offer) // has only strings
 	if err != nil || len(value) > wire.ValueMax {
 		reply(controller.Failure(api.ErrorInvalid, "malformed offer"))
 		return
 	}
+
 	c.offer, c.offerExpires = value, c.host.Now().Add(offerTimeout)
 	c.Republish()
 	reply(controller.Response{})
@@ -51,13 +53,16 @@ func (c *Controller) ControlAddress(key trust.Key) (address string) {
 		if offer.Key != key.String() || m.State == schema.Gone {
 			continue
 		}
+
 		admitted := c.active && c.Admitted(m.ID)
+
 		// A controld that is about to be added is not in the roster yet. Once it is, only its own cell speaks for it.
 		contradictsRoster := listed && member.Cell() != trust.ID(m.ID)
 		if admitted && !contradictsRoster {
 			return offer.Address.String()
 		}
 	}
+
 	return member.Address
 }
 
@@ -69,6 +74,7 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+
 	// Both the leader and the CLI publish each statement, so a repeat succeeds.
 	if c.ledger.Reached(s) {
 		reply(controller.Response{})
@@ -78,15 +84,18 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 		reply(controller.Failure(api.ErrorBusy, "the signer is not a control plane member in this cell's roster"))
 		return
 	}
+
 	inEffect := func() bool {
 		return slices.ContainsFunc(c.ledger.Heads[s.Subject], func(head *trust.Statement) bool { return head.Stamp == s.Stamp })
 	}
+
 	// The previous spec enters the revision history only if this write puts the statement into effect, which a hold can
 	// prevent.
 	replaced := func() {}
 	if s.IsWorkload() && !inEffect() {
 		replaced = c.host.Replacing(s.Subject, s.Value)
 	}
+
 	c.store(s, func(err error) {
 		if err != nil {
 			reply(c.host.WriteFailure(s.Subject, err))

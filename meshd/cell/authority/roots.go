@@ -44,11 +44,13 @@ func (c *Controller) countRoots() {
 			votes[string(root)]++
 		}
 	}
+
 	for root, count := range votes {
 		if 2*count > len(members) {
 			outliers = slices.DeleteFunc(members, func(id wire.CellID) bool { return roots[id] == root })
 		}
 	}
+
 	c.notifyDue = c.notifyDue || !slices.Equal(outliers, c.outliers)
 	c.outliers, c.recountRoots = outliers, false
 }

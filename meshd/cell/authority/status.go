@@ -34,12 +34,14 @@ func (c *Controller) Explain(key string) (checks []api.AdmissionCheck) {
 	if len(heads) == 0 {
 		return []api.AdmissionCheck{{Name: "signature", Detail: "no operator has signed this workload"}}
 	}
+
 	for _, check := range c.ledger.Checks(heads[len(heads)-1]) {
 		if !check.Passed {
 			check.Detail += "; the revision was verified earlier and keeps running"
 		}
 		checks = append(checks, api.AdmissionCheck(check))
 	}
+
 	return checks
 }
 
@@ -54,6 +56,7 @@ func (c *Controller) Status(status *api.Status) {
 		}
 		return
 	}
+
 	switch l := c.ledger; {
 	case c.pinError != nil:
 		alarm("critical", c.pinError.Error(), "repair trust.policy; verified revisions keep running")
@@ -64,9 +67,11 @@ func (c *Controller) Status(status *api.Status) {
 		alarm("warning", "this host has not pinned the cluster's current root key",
 			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed")
 	}
+
 	if c.bundles.enabled {
 		status.Control = c.bundleStatus(alarm)
 	}
+
 	first := len(status.Alarms)
 	c.clusterAlarms(alarm)
 	api.MarkClusterWide(status.Alarms[first:])
@@ -74,7 +79,9 @@ func (c *Controller) Status(status *api.Status) {
 	if c.unsigned != "" && now.Sub(c.unsignedAt) < alarmFor {
 		alarm("critical", "ignored an unsigned change of "+c.unsigned, hintIgnored)
 	}
+
 	c.refusalAlarm(alarm)
+
 	// After the transition, every workload should have been signed again for the current roster.
 	for _, s := range c.ledger.Statements() {
 		isSpec := s.IsWorkload() && len(s.Value) > 0
@@ -100,6 +107,7 @@ func (c *Controller) refusalAlarm(alarm func(severity, text, hint string)) {
 			alarm("critical", fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason), hintIgnored)
 			return
 		}
+
 		// A change from an earlier epoch is lost only if no later revision has replaced it.
 		if heads := c.ledger.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
 			alarm("critical", "discarded a change of "+r.Subject+" from an earlier epoch of the control plane", hintIgnored)
@@ -122,6 +130,7 @@ func (c *Controller) clusterAlarms(alarm func(severity, text, hint string)) {
 	if c.ledger.Frozen() {
 		alarm("warning", "the cluster is frozen and admits no new revision", "end the freeze with `colloid unfreeze`")
 	}
+
 	for m := range c.host.Members() {
 		if c.FollowsOtherRoot(m.ID) {
 			alarm("critical", fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+

@@ -81,6 +81,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "label: malformed request"))
 		return
 	}
+
 	id, _ := wire.DecodeCellID([]byte(request.Cell))
 	member, known := c.host.Member(id)
 	if c.host.Self().Booting {
@@ -91,11 +92,13 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		reply(controller.Response{Status: api.NotFound})
 		return
 	}
+
 	value, err := merge(member.Contact.Labels, c.overrides(id), request.Labels)
 	if err != nil {
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+
 	c.host.Write(schema.LabelsKey(id), value, func(err error) {
 		if err != nil {
 			reply(c.host.WriteFailure(schema.LabelsKey(id), err))
@@ -116,18 +119,22 @@ func merge(advertised [][2]string, overrides, changes map[string]string) ([]byte
 			return nil, err
 		}
 	}
+
 	maps.Copy(overrides, changes)
 	var fields []string
 	for _, name := range slices.Sorted(maps.Keys(overrides)) {
 		fields = append(fields, name+"="+overrides[name])
 	}
+
 	size, value := 0, strings.Join(fields, " ")
 	for _, label := range controller.OverrideLabels(advertised, overrides) {
 		const tagAndLength = 2 // precede each label in the contact
 		size += tagAndLength + len(label[0]) + len("=") + len(label[1])
 	}
+
 	if size > sizeMax || len(value) > wire.ValueMax {
 		return nil, fmt.Errorf("the labels of a cell are limited to %d bytes together: remove some, or use shorter ones", sizeMax)
 	}
+
 	return []byte(value), nil
 }

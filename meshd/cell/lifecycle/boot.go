@@ -61,11 +61,13 @@ func (l *Lifecycle) startBoot() {
 	l.boot.answered = make(map[wire.CellID]struct{})
 	l.boot.peers = slices.Clone(l.config.Peers)
 	l.boot.settled = l.host.Now() // no delay for a cluster's only member; any other cell gets one below
+
 	for _, contact := range l.config.Peers {
 		if contact.ID != l.config.Self {
 			l.transport.Remember(contact.ID, contact.Address)
 		}
 	}
+
 	if l.config.Lost != "" {
 		l.boot.hadSnapshot = false // partial state is not safe to act on
 		l.host.OwnWritesLost()
@@ -74,7 +76,9 @@ func (l *Lifecycle) startBoot() {
 		l.becomeAuthoritative("this cell is the cluster's only member")
 		return
 	}
+
 	l.boot.settled, l.boot.holding = l.host.Now().Add(l.config.BootSettle), true
+
 	// The peers are saved in order, so cells that boot together would otherwise all try the same one first.
 	l.config.Random.Shuffle(len(l.boot.peers), func(i, j int) {
 		l.boot.peers[i], l.boot.peers[j] = l.boot.peers[j], l.boot.peers[i]
@@ -104,6 +108,7 @@ func (l *Lifecycle) tickBoot() {
 		l.becomeAuthoritative("synced with the other booting cells; no other cell responded")
 		return
 	}
+
 	if l.mayActAlone() && l.host.Now().Sub(l.boot.since) >= bootAloneAfter {
 		l.becomeAuthoritative("no cell responded for 5 minutes; using the local snapshot")
 		return
@@ -111,6 +116,7 @@ func (l *Lifecycle) tickBoot() {
 	if !l.boot.attempt.Reached(l.host.Now()) {
 		return
 	}
+
 	l.contactPeer()
 }
 
@@ -123,6 +129,7 @@ func (l *Lifecycle) bootDeadline() clock.Instant {
 	if l.boot.authoritative {
 		return next
 	}
+
 	next = clock.Earliest(next, l.boot.attempt)
 	if l.boot.together != 0 {
 		next = clock.Earliest(next, l.boot.together)
@@ -130,6 +137,7 @@ func (l *Lifecycle) bootDeadline() clock.Instant {
 	if l.mayActAlone() {
 		next = clock.Earliest(next, l.boot.since.Add(bootAloneAfter))
 	}
+
 	return next
 }
 
@@ -142,8 +150,10 @@ func (l *Lifecycle) contactPeer() {
 	if len(candidates) == 0 {
 		return
 	}
+
 	peer := l.bootPeer(candidates)
 	l.sessions.AbandonFor(l.host.Now(), peer, max(pause, bootAnswerMin))
+
 	// A session that the peer has opened counts as an attempt, since it may stall. Any other refusal means that the
 	// previous peer has not timed out yet.
 	if l.sessions.Start(l.host.Now(), peer, true) || l.sessions.Serving(peer) {
@@ -152,6 +162,7 @@ func (l *Lifecycle) contactPeer() {
 	if l.boot.joined {
 		return // NAT classification needs uncontacted peers, and the seed has just responded
 	}
+
 	// Ping a few more peers, so that bootPeer can prefer one that responds.
 	for i := range min(bootCalls, len(candidates)) {
 		id := candidates[(l.boot.calls+i)%len(candidates)]
@@ -159,11 +170,13 @@ func (l *Lifecycle) contactPeer() {
 		if m := l.members.Get(id); m != nil {
 			address, named = m.Address, true
 		}
+
 		// Probe skips the amplification limit, so it must not get an address that only the peer's own datagram has shown.
 		if named && address.IsValid() {
 			l.transport.Probe(id, address)
 		}
 	}
+
 	l.boot.calls += bootCalls
 }
 
@@ -193,6 +206,7 @@ func (l *Lifecycle) bootPeer(candidates []wire.CellID) wire.CellID {
 		}
 		turn += len(candidates) / 2 // avoid picking the same peer twice in a row
 	}
+
 	return candidates[turn%len(candidates)]
 }
 
@@ -201,11 +215,13 @@ func (l *Lifecycle) heardWhileBooting(id wire.CellID) bool {
 	if m := l.members.Get(id); m != nil {
 		return m.Heard > l.boot.since
 	}
+
 	for peer, heard := range l.transport.Pending.All {
 		if peer.ID == id {
 			return heard > l.boot.since
 		}
 	}
+
 	return false
 }
 
@@ -217,18 +233,21 @@ func (l *Lifecycle) bootCandidates() []wire.CellID {
 			ids = append(ids, contact.ID)
 		}
 	}
+
 	l.members.Each(func(m *member) bool {
 		if !slices.Contains(ids, m.ID) {
 			ids = append(ids, m.ID)
 		}
 		return len(ids) < transport.PendingMax // only a bound on the list; a boot need not try every member
 	})
+
 	// A pending peer has no contact record yet. It has authenticated itself, or the saved peers or a welcome named it.
 	for peer := range l.transport.Pending.All {
 		if id := peer.ID; !slices.Contains(ids, id) {
 			ids = append(ids, id)
 		}
 	}
+
 	return ids
 }
 
@@ -273,6 +292,7 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 	if l.boot.answered != nil && len(l.boot.answered) < transport.PendingMax {
 		l.boot.answered[peer] = struct{}{}
 	}
+
 	allAnswered := l.allPeersAnswered()
 	if allAnswered {
 		l.boot.settled = min(l.boot.settled, l.host.Now()) // instances may start
@@ -280,12 +300,14 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 	if l.boot.authoritative {
 		return
 	}
+
 	// A cell that may not act alone needs a peer whose state is complete. The peer's status alone does not show that:
 	// two cells that both lost a part of their state may still list each other as alive.
 	peerComplete := peerAuthoritative && l.host.Record(peer).Is(schema.Alive)
 	if !peerComplete && !l.mayActAlone() {
 		return
 	}
+
 	// Two booting cells may both lack writes that a third one has.
 	if !peerAuthoritative && !allAnswered {
 		// The wait for the other peers begins with the first one, because hosts that lost power together return together.
@@ -294,6 +316,7 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 		}
 		return
 	}
+
 	l.becomeAuthoritative("synced with cell " + peer.String())
 }
 

@@ -51,15 +51,18 @@ func (l *Lifecycle) wholeCluster() bool {
 	if !l.cluster.Joined && l.members.Len() == 0 {
 		return true
 	}
+
 	// With a new identity, the other cells in the store may all be this one under its previous IDs.
 	if !l.config.Renewed {
 		return false
 	}
+
 	for _, id := range l.host.CellIDs() {
 		if view := l.host.Record(id); id != l.config.Self && view.isMember() && !l.isPreviousID(view) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -83,12 +86,14 @@ func (l *Lifecycle) dropPreviousIDs() {
 	if !l.config.Renewed {
 		return
 	}
+
 	var former []wire.CellID
 	for _, id := range slices.Clone(l.host.CellIDs()) {
 		if view := l.host.Record(id); id != l.config.Self && view.isMember() && l.isPreviousID(view) {
 			former = append(former, id)
 		}
 	}
+
 	l.config.Renewed = false
 	for _, id := range former {
 		l.host.Log(controller.LevelInfo, "cell "+id.String()+" is a previous ID of this cell; marking it gone")

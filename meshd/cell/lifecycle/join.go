@@ -71,6 +71,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 	if interruptible && !request.Startup {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "interrupted by `colloid connect`"))
 	}
+
 	switch {
 	case l.joining != nil:
 		reply(controller.Failure(api.ErrorBusy, "another connect is in progress: try again"))
@@ -90,6 +91,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "no address to connect to"))
 		return
 	}
+
 	l.joining = &joinAttempt{
 		began:     l.host.Now(),
 		alone:     l.members.Len() == 0,
@@ -102,6 +104,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 		until:     l.host.Now().Add(joinTimeout),
 		reply:     reply,
 	}
+
 	// A cell that this one has just admitted may be on its way here; see join_concurrent.go. Only one joiner is
 	// remembered, so if there may be several, the attempt waits at once.
 	if !request.Startup && l.awaitsJoiner() {
@@ -110,6 +113,7 @@ func (l *Lifecycle) Connect(request Request, reply func(controller.Response)) {
 			l.waitForJoiner()
 		}
 	}
+
 	l.handshake()
 	l.tickJoin()
 }
@@ -126,9 +130,11 @@ func (l *Lifecycle) handshake() {
 			j.approverKey = nil // the seed has sent an invalid key, so go on as if it had not asked
 		}
 	}
+
 	if j.approverKey == nil {
 		j.handshake = join.NewJoiner(random, hello, j.token)
 	}
+
 	j.handshake.Loopback = l.config.Loopback
 	j.handshakeStart = l.host.Now()
 	j.request = j.handshake.Request()
@@ -146,26 +152,32 @@ func (l *Lifecycle) tickJoin() {
 		l.joinTimedOut()
 		return
 	}
+
 	if j.committed() || !j.next.Reached(l.host.Now()) { // a cell that has entered the cluster only waits for its state
 		return
 	}
+
 	// The attempt is suspended while a cell that this one has admitted may still arrive; see waitForJoiner.
 	if j.waits && l.awaitsJoiner() {
 		j.next = l.host.Now().Add(joinRetry)
 		return
 	}
+
 	j.waits = false
 	if l.host.Now().Sub(j.handshakeStart) >= handshakeLifetime {
 		l.handshake()
 	}
+
 	j.next = l.host.Now().Add(joinRetry)
 	for _, address := range j.addresses {
 		// A member of this cell's own cluster identifies itself, even while it boots and without any admission.
 		if l.cluster.Joined {
 			l.transport.Identify(address)
 		}
+
 		// A cell that has lost state cannot move, so it asks to join only if its new identity needs an admission.
 		mayJoin := l.config.Lost == "" || l.config.Renewed
+
 		// The first round only identifies, since the seed may be in this cluster already.
 		identifiesFirst := l.cluster.Joined && l.host.Now() <= j.began
 		if mayJoin && !identifiesFirst {
@@ -188,6 +200,7 @@ func (l *Lifecycle) Reconnected(sender wire.CellID, from netip.AddrPort, nonce u
 	if j == nil || j.committed() || nonce != j.nonce {
 		return false
 	}
+
 	l.transport.ConfirmAddress(sender, from)
 	l.boot.attempt, l.boot.tries = l.host.Now(), 1 // odd attempts prefer a peer that has responded
 	l.host.WantSession(sender)
@@ -215,6 +228,7 @@ func (l *Lifecycle) awaitApproval(cluster *join.PublicKey) {
 		l.config.Entropy(l.approval.private[:])
 		l.approval.until = l.host.Now().Add(approvalKeyLifetime)
 	}
+
 	code := join.CodeFor(l.approval.private, *cluster)
 	j.errno, j.refusal = api.ErrorPending, "waiting for approval: on any member, run `colloid cells approve "+code.String()+"`"
 	j.approverKey, j.next, j.until = cluster, l.host.Now(), min(j.until, l.host.Now().Add(2*joinRefusalWait))
@@ -241,6 +255,7 @@ func (l *Lifecycle) joinTimedOut() {
 	case j.entered:
 		text = "joined, but the state has not arrived yet: see `colloid status`"
 	}
+
 	l.finishJoin(controller.Failure(cmp.Or(j.errno, api.ErrorTimeout), text))
 }
 
@@ -263,6 +278,7 @@ func (l *Lifecycle) Receive(from netip.AddrPort, header wire.Header, payload []b
 		l.answerJoin(from, header, payload)
 		return
 	}
+
 	j := l.joining
 	if j == nil || j.committed() || !slices.Contains(j.addresses, from) {
 		return
@@ -274,6 +290,7 @@ func (l *Lifecycle) Receive(from netip.AddrPort, header wire.Header, payload []b
 		j.refusal = join.RefusedVersion
 		return
 	}
+
 	welcome, err := j.handshake.Finish(payload)
 	if errors.Is(err, join.ErrFinished) {
 		l.handshake() // too many invalid responses; start over
@@ -321,6 +338,7 @@ func (l *Lifecycle) welcomed(welcome join.Welcome) {
 	case l.config.Lost != "":
 		return // a cell that has lost state stays, because it could not take that state along
 	}
+
 	l.admittedElsewhere(welcome)
 }
 
@@ -340,11 +358,13 @@ func (l *Lifecycle) admittedElsewhere(welcome join.Welcome) {
 		l.handshake() // retry after the pending writes are stored
 		return
 	}
+
 	keys := l.operatorKeys()
 	if refusal := l.importRefusal(keys); refusal != "" {
 		l.finishJoin(controller.Failure(api.ErrorExists, refusal))
 		return
 	}
+
 	l.move(welcome, keys)
 }
 
@@ -353,12 +373,14 @@ func (l *Lifecycle) importRefusal(keys []importedKey) string {
 	if key := l.host.ConflictedKey(); key != "" {
 		return key + " is in conflict on this cell: `colloid resolve " + key + "` first"
 	}
+
 	switch {
 	case len(keys) > 0 && !l.joining.merge:
 		return "this cell has configuration of its own (" + keys[0].name + "): delete it, or import it with --merge"
 	case len(keys) > joinMergeMax:
 		return "this cell has too much configuration to import: delete some workloads"
 	}
+
 	return ""
 }
 
@@ -369,15 +391,18 @@ func (l *Lifecycle) move(welcome join.Welcome, keys []importedKey) {
 	if len(contacts) > 0 {
 		contacts[0].Address = j.answered // the dialed address is known to work
 	}
+
 	moving := &pendingJoin{
 		cluster: seal.ClusterID(welcome.Key), from: l.clusterID, sequence: l.host.LastSequence(), contacts: contacts, keys: keys,
 		admission: welcome.Admission,
 	}
+
 	data := appendPendingJoin(nil, moving)
 	if len(data) > pendingJoinSizeMax {
 		l.finishJoin(controller.Failure(api.ErrorExists, "this cell has too much configuration to import: delete some workloads"))
 		return
 	}
+
 	j.welcome, j.pendingJoin = welcome, moving
 	j.ticket = l.host.NextTicket()
 	l.host.Storage().SaveJoining(j.ticket, data)
@@ -395,6 +420,7 @@ func (l *Lifecycle) joinStored(err error) {
 		l.joinSaveFailed(err)
 		return
 	}
+
 	j.stored = true
 	j.destination = Cluster{Key: j.welcome.Key, Founder: j.welcome.Founder, Joined: true}
 	l.config.Entropy(j.destination.Local[:])
@@ -420,6 +446,7 @@ func (l *Lifecycle) clusterStored(err error) {
 		l.joinSaveFailed(err)
 		return
 	}
+
 	// No storage call is pending, but the ticket must stay nonzero to show that the join is committed.
 	j.ticket, j.entered = ^uint64(0), true
 	j.until = l.host.Now().Add(joinSyncTimeout)
@@ -432,6 +459,7 @@ func (l *Lifecycle) clusterStored(err error) {
 	l.meet(j.welcome.Members, j.answered)
 	l.startBoot()
 	l.boot.peers = slices.Clone(j.pendingJoin.contacts)
+
 	// Save the seed's address first, so that the cell can find the cluster after a crash.
 	l.host.Storage().SavePeers(l.host.NextTicket(), l.boot.peers)
 	l.host.SaveSnapshot() // replace the previous cluster's snapshot
@@ -445,10 +473,12 @@ func (l *Lifecycle) meet(members []wire.Contact, dialled netip.AddrPort) {
 		if contact.ID == l.config.Self || !contact.ID.Valid() {
 			continue
 		}
+
 		address := contact.Address
 		if i == 0 {
 			address = dialled // the dialed address is known to work
 		}
+
 		if l.members.Get(contact.ID) == nil {
 			l.transport.Pending.Put(l.host.Now(), contact.ID, address, true)
 			if i == 0 {

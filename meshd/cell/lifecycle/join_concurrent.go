@@ -52,7 +52,9 @@ func (l *Lifecycle) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	if j == nil || j.startup {
 		return true // startup joins have rules of their own; see join_invite.go
 	}
+
 	waited := l.host.Now().Sub(j.began)
+
 	// The cells of a ring get different turns: the top 24 bits of the ID select a point within joinSpread.
 	turn := joinReserve + (joinSpread>>24)*time.Duration(l.config.Self>>40)
 	isOwnSeed := slices.Contains(j.addresses, from)
@@ -62,6 +64,7 @@ func (l *Lifecycle) mayWelcome(hello join.Hello, from netip.AddrPort) bool {
 	case waited >= turn, isOwnSeed:
 		return hello.Self >= l.config.Self // an equal ID gets the duplicate ID refusal
 	}
+
 	return false
 }
 
@@ -94,17 +97,20 @@ func (l *Lifecycle) holdForJoiner(welcome join.Welcome) bool {
 	if len(welcome.Members) > 0 {
 		seed = welcome.Members[0].ID
 	}
+
 	if id := l.newPeer(seed); id != 0 {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "cell "+id.String()+
 			" joined this cell's cluster in the meantime: repeat the command to move only this cell"))
 		return true
 	}
+
 	// If the joiner is the seed that sent welcome, the two cells have admitted each other. The seed then waits in its
 	// own cluster for this cell, so moving there does not leave it behind.
 	seedIsOnlyJoiner := !g.several && g.id == seed
 	if !l.awaitsJoiner() || seedIsOnlyJoiner {
 		return false
 	}
+
 	l.waitForJoiner()
 	return true
 }
@@ -124,6 +130,7 @@ func (l *Lifecycle) newPeer(seed wire.CellID) (id wire.CellID) {
 	if joinerArrived && j.joiner != seed {
 		return j.joiner
 	}
+
 	// A cell that began alone may be reached by a joiner that it does not remember, such as one that a previous run
 	// has admitted.
 	if j.alone {
@@ -134,5 +141,6 @@ func (l *Lifecycle) newPeer(seed wire.CellID) (id wire.CellID) {
 			return id == 0
 		})
 	}
+
 	return id
 }

@@ -65,11 +65,13 @@ func (l *Lifecycle) empty() bool {
 	// A rebooted cell whose peers have moved cannot finish booting. Their invitation shows that the cluster was empty,
 	// unless this cell has lost writes, which they may never have received.
 	invited := l.joining != nil && l.joining.invited && l.config.Lost == ""
+
 	// Any other booting cell may lack a part of its cluster's configuration. One that is entering a cluster has not
 	// synced with it yet, and can lose only the keys that it imports or has stored.
 	knowsState := l.phase == Active || l.enteringCluster() || invited
 	importsKeys := l.pendingJoin != nil && len(l.pendingJoin.keys) > 0
 	empty := knowsState && !importsKeys
+
 	l.store.Walk("", func(r crdt.Register) bool {
 		isConfiguration := !r.Absent() && schema.CategoryOf(r.Name()) == schema.Operator
 		if isConfiguration || schema.FamilyOf(r.Name()).ID == schema.FamilyTrust {
@@ -77,6 +79,7 @@ func (l *Lifecycle) empty() bool {
 		}
 		return empty
 	})
+
 	return empty
 }
 
@@ -86,6 +89,7 @@ func (l *Lifecycle) empty() bool {
 func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	j, empty := l.joining, l.empty()
 	alone := !l.cluster.Joined && l.members.Len() == 0 && !l.awaitsJoiner()
+
 	// The sender of an invitation is not a seed that the operator named, so it must pass the checks below.
 	if alone && !j.invited {
 		return false // no other cell has to follow, so it moves as after an operator's connect
@@ -93,10 +97,13 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 	if empty && l.enteringCluster() {
 		return false // it has not synced with its present cluster, and has no configuration to lose
 	}
+
 	// Moving hands every member to the other cluster, so this cluster must trust the seed as it would a joiner.
 	trusted := j.token != nil || l.admission.OpenTo(j.answered.Addr())
+
 	// Just after a restart there may be a joiner of unknown address, which could not be invited to follow.
 	restarted := !l.config.Cluster.Key.IsZero() && l.host.Now().Sub(l.boot.since) < joinerWait
+
 	// Of two empty clusters, the one with the lower ID remains.
 	otherPrevails := !welcome.Empty || seal.ClusterID(welcome.Key) < l.clusterID
 	switch {
@@ -115,6 +122,7 @@ func (l *Lifecycle) staysWithCluster(welcome join.Welcome) bool {
 		l.finishJoin(controller.Failure(api.ErrorExists, j.answered.String()+" is in a different cluster: run `colloid connect` "+
 			"on each running cell that should move"))
 	}
+
 	return true
 }
 
@@ -125,13 +133,16 @@ func (l *Lifecycle) inviteFormerPeers() {
 		*s = invitations{}
 		return
 	}
+
 	l.members.Each(func(m *member) bool {
 		s.add(l.host.Now(), m.ID, m.Address, key)
 		return true
 	})
+
 	for peer := range l.transport.Pending.All {
 		s.add(l.host.Now(), peer.ID, peer.Address, key)
 	}
+
 	s.formerKeys = append(s.formerKeys[max(0, len(s.formerKeys)-formerKeysMax+1):], key)
 	s.formerUntil = l.host.Now().Add(invitationLifetime)
 }
@@ -143,10 +154,12 @@ func (l *Lifecycle) tickInvitations() {
 	if !s.deadline().Reached(l.host.Now()) {
 		return
 	}
+
 	s.next = l.host.Now().Add(invitationInterval)
 	s.sent = slices.DeleteFunc(s.sent, func(i invitation) bool {
 		return i.until.Reached(l.host.Now()) || l.members.Get(i.to.ID) != nil
 	})
+
 	for _, i := range s.sent {
 		if l.phase == Active {
 			l.transport.SendJoin(i.to.Address, wire.TypeJoin, 0, join.AppendInvitation(nil, i.key, l.clusterID))
@@ -165,9 +178,11 @@ func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
 			cluster, ok = join.ParseInvitation(payload, s.formerKeys[i])
 		}
 	}
+
 	if !ok || cluster == l.clusterID || l.Moving() {
 		return
 	}
+
 	if j := l.joining; j != nil {
 		// An invitation interrupts neither an operator's connect nor the handshake for an earlier invitation. A startup
 		// join that has entered its cluster only waits for the state, and that cluster may have moved on meanwhile.
@@ -177,6 +192,7 @@ func (l *Lifecycle) receiveInvitation(from netip.AddrPort, payload []byte) {
 		}
 		l.finishJoin(controller.Failure(api.ErrorBusy, "merging with the cluster of "+from.String()))
 	}
+
 	l.Connect(Request{Addresses: []netip.AddrPort{from}, Startup: true}, func(r controller.Response) {
 		if r.Status != api.OK && r.Errno != api.ErrorBusy {
 			l.host.Log(controller.LevelWarning, "cannot follow "+from.String()+" to its cluster: "+r.Text)

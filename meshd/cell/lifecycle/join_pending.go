@@ -62,6 +62,7 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 	dst = binary.BigEndian.AppendUint64(dst, a.from)
 	dst = binary.BigEndian.AppendUint64(dst, a.sequence)
 	count, countAt := 0, len(dst)
+
 	dst = append(dst, 0)
 	for _, contact := range a.contacts {
 		if count < PeersMax && contact.Check(wire.Options{Loopback: true}) == nil {
@@ -69,6 +70,7 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 			count++
 		}
 	}
+
 	dst[countAt] = byte(count)
 	dst = append(binary.BigEndian.AppendUint16(dst, uint16(len(a.admission))), a.admission...)
 	for _, key := range a.keys {
@@ -79,11 +81,13 @@ func appendPendingJoin(dst []byte, a *pendingJoin) []byte {
 		if key.waiting {
 			waiting = 1
 		}
+
 		dst = append(dst, waiting)
 		dst = append(dst, key.name...)
 		dst = append(dst, key.value...)
 		dst = append(dst, key.environment...)
 	}
+
 	return dst
 }
 
@@ -92,6 +96,7 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 	if len(raw) < pendingJoinFixed {
 		return nil, errPendingJoin
 	}
+
 	a := &pendingJoin{
 		cluster: binary.BigEndian.Uint64(raw), from: binary.BigEndian.Uint64(raw[8:]), sequence: binary.BigEndian.Uint64(raw[16:]),
 	}
@@ -99,6 +104,7 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 	if contacts > PeersMax || contacts*wire.ContactSize+2 > len(raw) {
 		return nil, errPendingJoin
 	}
+
 	for range contacts {
 		contact, err := wire.ParseContact(raw[:wire.ContactSize], wire.Options{Loopback: true})
 		if err != nil {
@@ -106,10 +112,12 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 		}
 		a.contacts, raw = append(a.contacts, contact), raw[wire.ContactSize:]
 	}
+
 	size, raw := int(binary.BigEndian.Uint16(raw)), raw[2:]
 	if size > len(raw) {
 		return nil, errPendingJoin
 	}
+
 	a.admission, raw = append(a.admission, raw[:size]...), raw[size:]
 	for len(raw) > 0 {
 		key, rest, ok := parseImportedKey(raw)
@@ -119,6 +127,7 @@ func parsePendingJoin(raw []byte) (*pendingJoin, error) {
 		raw = rest
 		a.keys = append(a.keys, key)
 	}
+
 	return a, nil
 }
 
@@ -127,6 +136,7 @@ func parseImportedKey(raw []byte) (key importedKey, rest []byte, ok bool) {
 	if len(raw) < importedKeyFixed {
 		return key, nil, false
 	}
+
 	nameSize := int(binary.BigEndian.Uint16(raw))
 	valueSize := int64(binary.BigEndian.Uint32(raw[2:]))
 	environmentSize := int64(binary.BigEndian.Uint32(raw[6:]))
@@ -134,16 +144,19 @@ func parseImportedKey(raw []byte) (key importedKey, rest []byte, ok bool) {
 	rest = raw[importedKeyFixed:]
 	validName := nameSize != 0 && nameSize <= wire.NameMax
 	validValue := valueSize != 0 && valueSize <= wire.ValueMax
+
 	truncated := int64(nameSize)+valueSize+environmentSize > int64(len(rest))
 	if !validName || !validValue || waiting > 1 || truncated {
 		return key, nil, false
 	}
+
 	key.waiting = waiting == 1
 	key.name, rest = string(rest[:nameSize]), rest[nameSize:]
 	key.value, rest = rest[:valueSize:valueSize], rest[valueSize:]
 	if environmentSize > 0 {
 		key.environment, rest = rest[:environmentSize:environmentSize], rest[environmentSize:]
 	}
+
 	return key, rest, true
 }
 
@@ -159,6 +172,7 @@ func (l *Lifecycle) restorePendingJoin() {
 	if len(l.config.Joining) == 0 {
 		return
 	}
+
 	a, err := parsePendingJoin(slices.Clone(l.config.Joining))
 	l.config.Joining = nil
 	switch {
@@ -177,12 +191,14 @@ func (l *Lifecycle) restorePendingJoin() {
 		l.host.Storage().SaveJoining(l.host.NextTicket(), nil)
 		return
 	}
+
 	// The saved peers may still be those of the old cluster, so the join's contacts come first.
 	for _, contact := range l.config.Peers {
 		if !slices.ContainsFunc(a.contacts, func(o wire.Contact) bool { return o.ID == contact.ID }) {
 			a.contacts = append(a.contacts, contact)
 		}
 	}
+
 	l.config.Peers = a.contacts[:min(len(a.contacts), PeersMax)]
 	l.host.Log(controller.LevelInfo, fmt.Sprintf("resuming the join of cluster %s with %d keys to import", hex64(a.cluster), len(a.keys)))
 }
@@ -193,6 +209,7 @@ func (l *Lifecycle) CompleteJoin() {
 	if !l.host.CanWrite() {
 		return // called again once the new incarnation is durable
 	}
+
 	if a := l.pendingJoin; a != nil && !a.merged {
 		// Import each key, and keep those for which the store had no space.
 		a.keys = slices.DeleteFunc(a.keys, func(key importedKey) bool { return l.host.Import(key.name, key.value, key.environment, a.sequence) })
@@ -204,6 +221,7 @@ func (l *Lifecycle) CompleteJoin() {
 				"on this machine; the keys are kept in its state directory")
 		}
 	}
+
 	if l.joining != nil && l.joining.entered {
 		l.finishJoin(l.connectReply())
 	}
@@ -242,12 +260,14 @@ func (l *Lifecycle) operatorKeys() []importedKey {
 		if schema.CategoryOf(r.Name()) != schema.Operator {
 			return true
 		}
+
 		if value, live := r.Live(); live {
 			name := string(r.Name())
 			keys = append(keys, importedKey{
 				name: name, value: slices.Clone(value), environment: l.host.Export(name, value),
 			})
 		}
+
 		return len(keys) <= joinMergeMax // one key too many is enough for importRefusal
 	})
 	if l.pendingJoin != nil && !l.pendingJoin.merged {
@@ -258,6 +278,7 @@ func (l *Lifecycle) operatorKeys() []importedKey {
 			}
 		}
 	}
+
 	slices.SortFunc(keys, func(a, b importedKey) int { return strings.Compare(a.name, b.name) })
 	return keys
 }

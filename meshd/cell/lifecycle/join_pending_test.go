@@ -15,6 +15,7 @@ func FuzzParsePendingJoin(f *testing.F) {
 		keys: []importedKey{{name: "spread.a", value: []byte("v"), environment: []byte("e"), waiting: true},
 			{name: "spread.b", value: []byte("w")}},
 	}
+
 	f.Add(appendPendingJoin(nil, a))
 	f.Add(appendPendingJoin(nil, &pendingJoin{}))
 	f.Fuzz(func(t *testing.T, raw []byte) {

@@ -18,10 +18,12 @@ func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload 
 		l.joinedItself(from)
 		return
 	}
+
 	clusterKeyUnsaved := l.bootstrapTicket != 0 || l.bootstrapSaveFailed
 	if l.phase != Active || l.Moving() || clusterKeyUnsaved {
 		return // cannot admit cells right now; the joiner will retry
 	}
+
 	policy := l.admission.Policy(from.Addr())
 	policy.Outdated = header.Version < l.config.Versions.Min
 	answer, ok := l.seed.Answer(l.host.Now(), from, payload, policy, func(hello join.Hello) (join.Welcome, bool) {
@@ -39,6 +41,7 @@ func (l *Lifecycle) answerJoin(from netip.AddrPort, header wire.Header, payload 
 		l.JoinsDropped++
 		return
 	}
+
 	l.transport.SendJoin(from, wire.TypeJoinReply, header.Nonce, answer)
 }
 
@@ -52,10 +55,12 @@ func (l *Lifecycle) joinedItself(from netip.AddrPort) {
 			"behind a NAT; name another machine of the cluster"
 		errno = api.ErrorUnreachable
 	}
+
 	if len(j.addresses) == 1 && !j.committed() {
 		l.finishJoin(controller.Failure(errno, refusal))
 		return
 	}
+
 	j.refusal = refusal
 }
 
@@ -68,7 +73,9 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 	if hello.Self == l.config.Self {
 		return join.Welcome{Collision: true}
 	}
+
 	view := l.host.Record(hello.Self)
+
 	// Without a status, the holder of the ID may be gone, so a contact alone does not make a collision.
 	idInUse := view.isMember() && view.Status != nil
 	// The same secret hash means that the machine is joining again.
@@ -78,22 +85,27 @@ func (l *Lifecycle) welcome(hello join.Hello, from netip.AddrPort) join.Welcome 
 	if l.host.Revoked(hello.Self) {
 		return join.Welcome{Collision: true}
 	}
+
 	admission := l.host.Admit(hello.Key)
 	if admission == nil {
 		return join.Welcome{} // the joiner will retry
 	}
+
 	l.transport.Pending.Greet(l.host.Now(), hello.Self, from)
 	l.noteJoiner(hello.Self)
 	welcome := join.Welcome{Key: l.cluster.Key, Founder: l.cluster.Founder, Admission: admission, Empty: l.empty()}
+
 	// The joiner takes the first contact for its seed. A running daemon always has an address.
 	if own := l.transport.Addresses(); len(own) > 0 {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: l.config.Self, Address: own[0].Address})
 	}
+
 	var found [welcomeMembers]*member
 	skip := func(m *member) bool { return m.MemberState != schema.Alive || !m.Address.IsValid() }
 	for _, m := range l.members.Random(l.config.Random, welcomeMembers-1, found[:0], skip) {
 		welcome.Members = append(welcome.Members, wire.Contact{ID: m.ID, Address: m.Address})
 	}
+
 	l.host.Log(controller.LevelInfo, "cell "+hello.Self.String()+" joins from "+from.String())
 	return welcome
 }

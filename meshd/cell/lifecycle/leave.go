@@ -41,14 +41,17 @@ func (l *Lifecycle) Revoked() {
 	if l.leaving == nil {
 		l.leaving = &leaveAttempt{}
 	}
+
 	l.leaving.revoked = true
 	l.phase = Leaving
 	l.boot.authoritative = true // it will not sync any further
+
 	// A revoked cell cannot hand anything over, so it does not wait, and neither instances nor volumes may veto.
 	const limit, force, abandon = 0, true, true
 	if err := l.host.Evacuator().BeginLeave(limit, force, abandon); err != nil {
 		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
 	}
+
 	l.host.RaiseAlarm(alarmRevoked, "critical", "this cell was revoked and runs no workloads", revokedHint)
 	l.host.PhaseChanged()
 }
@@ -81,6 +84,7 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "leave: malformed request"))
 		return
 	}
+
 	force := flags&leaveForce != 0
 	// A revoked cell has begun to leave by itself, and waited only for this command.
 	if l.leaving != nil && l.leaving.reply == nil {
@@ -91,6 +95,7 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorBusy, "this cell is already leaving or joining: try again in a moment"))
 		return
 	}
+
 	if text := l.bootingRefusal(); text != "" && !force {
 		reply(controller.Failure(api.ErrorBusy, text))
 		return
@@ -102,12 +107,14 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	if l.joining != nil {
 		l.finishJoin(controller.Failure(api.ErrorBusy, "the join was cancelled because this cell is leaving"))
 	}
+
 	wasBooting := l.phase == Booting
 	if wasBooting {
 		// A booting cell gets here only with force or without instances, and BeginLeave has skipped the handover.
 		limit = 0                   // only for the log message
 		l.boot.authoritative = true // it will not sync any further
 	}
+
 	l.phase = Leaving
 	l.leaving = &leaveAttempt{reply: reply, wasBooting: wasBooting}
 	l.host.Log(controller.LevelInfo, "leaving: moving workloads to other cells for up to "+limit.String())
@@ -121,9 +128,11 @@ func (l *Lifecycle) TickLeave() {
 	if attempt == nil {
 		return
 	}
+
 	if !attempt.gone {
 		evacuator := l.host.Evacuator()
 		done, err := evacuator.ContinueLeave()
+
 		// A revoked cell cannot stay, so an error does not cancel its leave.
 		if err != nil && !attempt.revoked {
 			reply := l.cancelLeave(err.Error())
@@ -132,17 +141,21 @@ func (l *Lifecycle) TickLeave() {
 		if !done { // also after an error
 			return
 		}
+
 		attempt.gone, attempt.left = true, evacuator.Remaining()
 		attempt.next = l.host.Now().Add(leaveLinger)
 		l.host.Departed()
+
 		// LEAVE is only a hint to probe this cell, so a few members suffice. Gossip carries the status to all.
 		l.members.Each(func(m *member) bool {
 			l.transport.Send(m.ID, wire.TypeLeave, l.config.Random.Uint32(), nil)
 			attempt.sent++
 			return attempt.sent < leaveHintsMax
 		})
+
 		return
 	}
+
 	// A revoked cell has no reply function until an operator runs `colloid leave`, and keeps its state until then.
 	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
 		l.left()
@@ -159,6 +172,7 @@ func (l *Lifecycle) bootingRefusal() string {
 	case len(l.host.Evacuator().Remaining()) > 0:
 		return "this cell has not synced with its cluster yet, so no other cell would take over its instances" + force
 	}
+
 	return ""
 }
 
@@ -170,6 +184,7 @@ func (l *Lifecycle) cancelLeave(why string) (reply func(controller.Response)) {
 		l.phase = Booting
 		l.boot.authoritative = false
 	}
+
 	l.leaving = nil
 	l.host.Evacuator().CancelLeave()
 	l.host.Log(controller.LevelWarning, "not leaving: "+why)
@@ -184,6 +199,7 @@ func (l *Lifecycle) left() {
 		l.host.Storage().DiscardIdentity(l.host.NextTicket())
 		l.host.ClearAlarm(alarmRevoked)
 	}
+
 	l.leaving = nil
 	cluster := l.config.newCluster()
 	l.saveCluster(cluster, &l.bootstrapTicket)
@@ -202,5 +218,6 @@ func (l *Lifecycle) left() {
 		reply(controller.JSON(api.LeaveReply{Left: left}))
 		return
 	}
+
 	reply(controller.Response{Status: api.OK})
 }

@@ -141,12 +141,14 @@ func (l *Lifecycle) Start() {
 		// joiner's ID is unknown, so several is set, which makes the wait run its full time.
 		l.joiner = lastJoiner{until: l.host.Now().Add(joinerWait), several: true}
 	}
+
 	l.enter(cluster, bootstrap)
 	l.restorePendingJoin()
 	l.boot.hadSnapshot = l.host.Restore()
 	if l.pendingJoin != nil {
 		l.host.MergeAdmission(l.pendingJoin.admission)
 	}
+
 	l.startBoot()
 	// A cell that has replaced a corrupt identity is not new, and gets no join window.
 	if bootstrap && !l.config.Renewed {
@@ -169,11 +171,13 @@ func (l *Lifecycle) enter(cluster Cluster, bootstrapped bool) {
 	for _, contact := range l.config.Peers {
 		contacted = append(contacted, contact.Address.Addr())
 	}
+
 	if l.joining != nil {
 		for _, address := range l.joining.addresses {
 			contacted = append(contacted, address.Addr())
 		}
 	}
+
 	l.cluster, l.clusterID, l.phase = cluster, seal.ClusterID(cluster.Key), Booting
 	r := l.host.Enter(cluster, contacted, bootstrapped)
 	l.store, l.members, l.sessions = r.Store, r.Members, r.Sessions

@@ -201,6 +201,7 @@ func TestBootingPeerDoesNotSpeakForTheOthers(t *testing.T) {
 		c.expectPhase(t, Booting, "while the third cell may still return")
 		return c
 	}
+
 	c := syncedWithOne()
 	c.lifecycle.Synced(3, false)
 	c.expectPhase(t, Active, "after every peer has answered")
@@ -219,6 +220,7 @@ func TestCellWithoutPeersWarnsAndThenUsesItsSnapshot(t *testing.T) {
 	if !slices.Equal(severities, []string{"warning"}) {
 		t.Errorf("alarms: %q, want one warning", severities)
 	}
+
 	c.run(2 * time.Second)
 	c.expectPhase(t, Active, "after the timeout")
 }
@@ -230,11 +232,13 @@ func TestInterruptedJoinWaitsForItsCluster(t *testing.T) {
 	c := startCell(config)
 	c.run(2 * bootAloneAfter)
 	c.expectPhase(t, Booting, "while the seed is down")
+
 	c.lifecycle.BootAlarm(func(_, _, hint string) {
 		if !strings.Contains(hint, "check the network") {
 			t.Errorf("hint %q, want one about the other cells", hint)
 		}
 	})
+
 	c.lifecycle.Synced(2, true)
 	c.expectPhase(t, Active, "after a sync with the seed")
 }
@@ -271,6 +275,7 @@ func TestCellWithCorruptStateNeverTrustsItself(t *testing.T) {
 			if c.disk.recovered {
 				t.Error("the loss marker was removed although the recovered state is not on disk")
 			}
+
 			c.lifecycle.SnapshotStored(c.NextTicket(), nil)
 			if !c.disk.recovered || c.alarms[alarmLost] {
 				t.Errorf("marker removed: %v; alarms: %v", c.disk.recovered, c.alarms)
@@ -288,6 +293,7 @@ func TestLeaveWaitsForTheHandoverAndDiscardsTheClusterKey(t *testing.T) {
 	if c.departed {
 		t.Fatal("the cell departed before its instance had moved")
 	}
+
 	expectReply(t, c.leave(0), api.ErrorBusy)
 
 	c.evacuator.instances = nil

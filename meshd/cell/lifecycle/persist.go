@@ -20,6 +20,7 @@ func (l *Lifecycle) SavePeers() {
 		}
 		return true
 	})
+
 	dead := func(m *member) int {
 		if m.MemberState == schema.Dead {
 			return 1
@@ -32,6 +33,7 @@ func (l *Lifecycle) SavePeers() {
 		})
 		kept = kept[:PeersMax]
 	}
+
 	// The saved order does not depend on when each member was last heard from: live ones first, then by ID.
 	slices.SortFunc(kept, func(a, b *member) int { return cmp.Or(dead(a)-dead(b), cmp.Compare(a.ID, b.ID)) })
 	contacts := make([]wire.Contact, 0, len(kept))
@@ -40,6 +42,7 @@ func (l *Lifecycle) SavePeers() {
 			ID: m.ID, Address: m.Address, Reach: wire.ReachUnknown, Flags: uint8(m.Flags),
 		})
 	}
+
 	l.host.Storage().SavePeers(l.host.NextTicket(), contacts)
 	// With its first peer, the cell stops being a cluster of one that may boot alone.
 	if len(contacts) > 0 && !l.cluster.Joined {
@@ -68,6 +71,7 @@ func (l *Lifecycle) Stored(ticket uint64, err error) bool {
 		l.joinStored(err)
 		return true
 	}
+
 	return false
 }
 

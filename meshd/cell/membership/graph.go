@@ -68,6 +68,7 @@ func parseRecord(name string, author key, value []byte) (*record, bool) {
 	default:
 		return nil, false
 	}
+
 	r.kind = value[0]
 	return r, true
 }
@@ -113,6 +114,7 @@ func (g *graph) add(r *record) {
 	if r.kind == kindKeep {
 		g.keeps = append(g.keeps, r)
 	}
+
 	g.admitted[r.author] = insert(g.admitted[r.author], r)
 	g.admitters[r.subject] = append(g.admitters[r.subject], r)
 }
@@ -149,6 +151,7 @@ func (g *graph) unlink(r *record) {
 	if g.admitted[r.author] = slices.DeleteFunc(g.admitted[r.author], same); len(g.admitted[r.author]) == 0 {
 		delete(g.admitted, r.author)
 	}
+
 	if g.admitters[r.subject] = slices.DeleteFunc(g.admitters[r.subject], same); len(g.admitters[r.subject]) == 0 {
 		delete(g.admitters, r.subject)
 	}
@@ -166,6 +169,7 @@ func (g *graph) history() map[key]*record {
 			}
 		}
 	}
+
 	return chains
 }
 
@@ -183,6 +187,7 @@ func (g *graph) descends(cell key, ancestor wire.CellID) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -199,6 +204,7 @@ func (g *graph) heirs(revocations []*record) (heirs []key) {
 			heirs = append(heirs, r.author)
 		}
 	}
+
 	return heirs
 }
 
@@ -214,6 +220,7 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 		if seen[cell] {
 			continue
 		}
+
 		seen[cell] = true
 		if revocations := revoked[cell.ID()]; revocations != nil {
 			if inherits != nil {
@@ -221,6 +228,7 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 			}
 			continue
 		}
+
 		members[cell] = true
 		for _, r := range g.admitted[cell] {
 			if r.generation >= generation {
@@ -228,6 +236,7 @@ func (g *graph) members(roots []key, revoked map[wire.CellID][]*record, generati
 			}
 		}
 	}
+
 	return members
 }
 
@@ -241,11 +250,13 @@ func (g *graph) supports(members map[key]bool, revoked map[wire.CellID][]*record
 			roots = append(roots, g.heirs(revocations)...)
 		}
 	}
+
 	supports := map[key]*record{}
 	for queue := roots; len(queue) > 0; queue = queue[1:] {
 		if !members[queue[0]] {
 			continue
 		}
+
 		for _, r := range g.admitted[queue[0]] {
 			if supports[r.subject] == nil {
 				supports[r.subject] = r
@@ -253,6 +264,7 @@ func (g *graph) supports(members map[key]bool, revoked map[wire.CellID][]*record
 			}
 		}
 	}
+
 	return supports
 }
 
@@ -263,11 +275,13 @@ func (g *graph) precedes(cell key, admissions []*record) bool {
 	if cell == g.founder {
 		return true
 	}
+
 	for _, admission := range admissions {
 		earlier := func(r *record) bool { return r.author == admission.author && r.sequence < admission.sequence }
 		if cell != admission.author && !slices.ContainsFunc(g.admitters[cell], earlier) {
 			return false
 		}
 	}
+
 	return len(admissions) > 0
 }

@@ -116,10 +116,12 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, name []byte) {
 		c.graph.remove(known)
 		c.stale = true
 	}
+
 	// A record's name derives from its value, so a known record never changes.
 	if known != nil || !stored || !register.Signed() {
 		return
 	}
+
 	entry := register.SignedEntry()
 	if r, ok := parseRecord(string(name), identity.Signer(entry), entry.Value); ok {
 		r.sequence = entry.Dot.Sequence
@@ -134,6 +136,7 @@ func (c *Controller) extend(r *record) (upToDate bool) {
 	if _, admitted := c.chains[r.author]; !admitted {
 		return true // no effect before the author is admitted
 	}
+
 	if r.kind == kindRevocation {
 		if !c.authorized(r) {
 			c.unauthorized = append(c.unauthorized, r)
@@ -143,14 +146,17 @@ func (c *Controller) extend(r *record) (upToDate bool) {
 		first := c.revoked[r.target]
 		return c.host.Authority().Active() && first != nil && !supersedes(r, first[0])
 	}
+
 	// The simple case is a member's current admission of a key that appears in no other record.
 	_, known := c.chains[r.subject]
+
 	// When operators sign, a revocation voids the admissions that cells made before it.
 	outdated := int(r.generation) < len(c.revoked) && c.host.Authority().Active()
 	hasHistory := known || c.graph.authored[r.subject] > 0 || c.revoked[r.subject.ID()] != nil
 	if hasHistory || outdated || !c.members[r.author] {
 		return false
 	}
+
 	c.chains[r.subject] = r
 	c.members[r.subject] = true
 	c.standings[r.subject.ID()] = Member
@@ -167,18 +173,22 @@ func (c *Controller) authorized(r *record) bool {
 		r.checked = true
 		r.proven = c.host.ProvesRevocation(r.target, r.statement) // a valid statement also makes MayRevoke true
 	}
+
 	operatorsSign := c.host.Authority().Active()
+
 	// During the first sync the cell cannot know whether operators sign. A statement shows that they do, even if their
 	// roster has not arrived. In both cases it is too early to decide.
 	awaitsRoster := hasStatement && !operatorsSign
 	if c.host.FirstSync() || awaitsRoster {
 		return r.honoured
 	}
+
 	mayRevoke := c.host.MayRevoke(r.target)
 	if mayRevoke && !operatorsSign {
 		// If operators begin to sign later, the target must not be a member again until an admin's statement arrives.
 		r.honoured = true
 	}
+
 	return mayRevoke || r.honoured
 }
 
@@ -205,6 +215,7 @@ func (c *Controller) Update() {
 	if !c.stale && c.graph.founder == c.host.Founder() {
 		return
 	}
+
 	c.stale = false
 	c.briefing = nil
 	c.graph.founder = c.host.Founder()
@@ -214,6 +225,7 @@ func (c *Controller) Update() {
 
 	before := c.standings
 	c.standings = make(map[wire.CellID]Standing, len(c.chains))
+
 	// If two keys have the same ID, the member decides its standing.
 	for cell := range c.chains {
 		if !c.members[cell] && c.standings[cell.ID()] == Unknown {
@@ -222,9 +234,11 @@ func (c *Controller) Update() {
 			c.standings[cell.ID()] = Member
 		}
 	}
+
 	for id := range c.revoked {
 		c.standings[id] = Expelled
 	}
+
 	c.report(before)
 }
 
@@ -244,6 +258,7 @@ func (c *Controller) findRevoked() {
 			others[0] = r
 		}
 	}
+
 	c.digest = digestOf(c.revoked)
 }
 
@@ -252,12 +267,14 @@ func digestOf(revoked map[wire.CellID][]*record) uint64 {
 	if len(revoked) == 0 {
 		return 0
 	}
+
 	var names []string
 	for _, revocations := range revoked {
 		for _, r := range revocations {
 			names = append(names, r.name)
 		}
 	}
+
 	slices.Sort(names)
 	sum := sha256.Sum256([]byte(strings.Join(names, "\n")))
 	return binary.BigEndian.Uint64(sum[:]) | 1
@@ -282,11 +299,13 @@ func (c *Controller) compute(revoked map[wire.CellID][]*record, inherits func(ke
 			}
 		}
 	}
+
 	// Until an operator has admitted some cell, the authority admits them all, and only the chains can tell them apart.
 	// That is the only case in which it admits the invalid ID 0.
 	if len(roots) == 0 || authority.Admitted(0) {
 		return g.members([]key{g.founder}, revoked, 0, inherits)
 	}
+
 	// An admission records how many revoked cells its author knew of, so a lower count than the present one marks it as
 	// made without knowledge of some revocation.
 	return g.members(roots, revoked, uint32(len(revoked)), nil)
@@ -369,13 +388,16 @@ func (c *Controller) Briefing() [][]byte {
 	if c.briefing != nil {
 		return c.briefing
 	}
+
 	c.briefing = [][]byte{nil}
+
 	// A peer that was offline may lack the roster and this cell's admission. It also needs the current statement of each
 	// revocation, because the admin who signed the one in the record may have been removed.
 	subjects := []string{trust.PrefixAdmit + c.host.Self().ID.String()}
 	for id := range c.revoked {
 		subjects = append(subjects, trust.PrefixRevoke+id.String())
 	}
+
 	names := c.host.Credentials(subjects)
 	c.walkProofs(func(r *record) { names = append(names, r.name) })
 	for _, name := range names {
@@ -386,6 +408,7 @@ func (c *Controller) Briefing() [][]byte {
 			c.briefing[last] = append(c.briefing[last], encoded...)
 		}
 	}
+
 	return c.briefing
 }
 
@@ -401,6 +424,7 @@ func (c *Controller) walkProofs(yield func(*record)) {
 			yield(r)
 		}
 	}
+
 	self := c.host.Public()
 	visit(c.chains[self])
 	for _, r := range c.graph.admitters[self] {
@@ -411,12 +435,15 @@ func (c *Controller) walkProofs(yield func(*record)) {
 			visit(r)
 		}
 	}
+
 	keepers := map[key]bool{} // the authors whose keeps have been visited
+
 	// A peer most likely lacks the latest revocation, and ends the briefing as soon as it has all.
 	for _, r := range slices.Backward(c.graph.revocations) {
 		if !slices.Contains(c.revoked[r.target], r) {
 			continue
 		}
+
 		// An author's keeps admit the cells that are to outlast its revocation. They must precede it, or the peer would
 		// expel those cells.
 		if !keepers[r.author] {
@@ -427,6 +454,7 @@ func (c *Controller) walkProofs(yield func(*record)) {
 				}
 			}
 		}
+
 		visit(r)
 	}
 }
@@ -450,18 +478,22 @@ func (c *Controller) Needed() map[string]bool {
 			revokers[r.author] = true
 		}
 	}
+
 	queue := slices.AppendSeq(slices.Collect(maps.Keys(revokers)), maps.Keys(c.members))
 	for seen := map[key]bool{}; len(queue) > 0; queue = queue[1:] {
 		cell := queue[0]
 		if seen[cell] {
 			continue
 		}
+
 		seen[cell] = true
 		for _, r := range c.graph.admitters[cell] {
 			// A keep goes with its author's revocation, which still counts if the author has been expelled since.
 			keptByRevoker := r.kind == kindKeep && revokers[r.author]
+
 			// A revoker may owe its place to any of its admissions; see graph.heirs.
 			concernsRevoker := revokers[cell] || keptByRevoker
+
 			// The shortest chain shows that the cell was once admitted. It may pass through an expelled cell, so any
 			// admission by a member may be the one through which the cell is a member now.
 			onShortestChain := r == c.chains[cell]
@@ -471,6 +503,7 @@ func (c *Controller) Needed() map[string]bool {
 			}
 		}
 	}
+
 	return needed
 }
 
@@ -482,10 +515,12 @@ func (c *Controller) Timely(author wire.CellID, name, value []byte) bool {
 	if !isRevocation || c.standings[author] == Member || c.host.FirstSync() {
 		return true
 	}
+
 	r, ok := parseRecord(string(name), key{}, value)
 	if !ok || c.host.Authority().Active() {
 		return ok && c.authorized(r)
 	}
+
 	return c.listed(r)
 }
 
@@ -501,6 +536,7 @@ func (c *Controller) listed(r *record) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -534,6 +570,7 @@ func (c *Controller) SurplusKeeps() (names []string) {
 	if len(keeps) < c.keepsNeeded+RecordsReserved {
 		return nil
 	}
+
 	c.keepsNeeded = 0
 	supports := c.graph.supports(c.members, c.revoked)
 	older := keeps[:len(keeps)-RecordsReserved/2]
@@ -544,6 +581,7 @@ func (c *Controller) SurplusKeeps() (names []string) {
 			names = append(names, r.name)
 		}
 	}
+
 	c.graph.removeKeeps(names)
 	c.stale = true
 	return names
@@ -556,10 +594,12 @@ func (c *Controller) Reserved(value []byte) bool {
 	if len(c.graph.records) < RecordsReserved {
 		return true
 	}
+
 	r, ok := parseRecord("", key{}, value)
 	if ok && r.kind == kindKeep {
 		return c.members[r.subject] && !c.host.Authority().Active()
 	}
+
 	revokesMember := ok && r.kind == kindRevocation && c.standings[r.target] == Member
 	return revokesMember && c.authorized(r)
 }

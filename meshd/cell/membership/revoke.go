@@ -35,6 +35,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	err := json.Unmarshal(payload, &request)
 	target, valid := wire.DecodeCellID(request.Cell)
 	refuse := func(errno uint16, text string) { reply(controller.Failure(errno, text)) }
+
 	switch self := c.host.Self(); {
 	case err != nil || !valid || len(request.Authorization) > statementMax:
 		refuse(api.ErrorInvalid, "malformed revocation request")
@@ -76,6 +77,7 @@ func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes
 			expelled = append(expelled, cell)
 		}
 	}
+
 	// A cell that the operator keeps needs a record only if the revocation cuts all of its chains.
 	remaining := c.without(target, expelled)
 	for _, cell := range kept {
@@ -86,10 +88,12 @@ func (c *Controller) plan(target wire.CellID, request api.RevokeRequest) (writes
 			writes = append(writes, write{schema.MemberKey(c.host.Self().ID, value), value})
 		}
 	}
+
 	if c.host.Authority().Active() {
 		// The new generation voids the admissions that cells have made, so the expelled cells need no revocations.
 		return append(writes, c.revocation(target, nil, request.Authorization)), expelled
 	}
+
 	return append(writes, c.unsignedRevocations(target, expelled)...), expelled
 }
 
@@ -100,6 +104,7 @@ func (c *Controller) unsignedRevocations(target wire.CellID, expelled []key) (wr
 	for _, cell := range expelled {
 		out[cell.ID()] = true
 	}
+
 	var earlier []byte // the revocations by the expelled cells that remain valid; see Timely
 	revokers := map[key]bool{}
 	for _, r := range c.graph.revocations {
@@ -108,6 +113,7 @@ func (c *Controller) unsignedRevocations(target wire.CellID, expelled []key) (wr
 		}
 		revokers[r.author] = true
 	}
+
 	// Two kinds of cell stay unless they are revoked by name: one that a remaining cell has admitted, and one that has
 	// revoked its own ancestor and so taken its place (see heirs). Any author of a revocation may be of the second kind.
 	byRemaining := func(r *record) bool { return c.members[r.author] && !out[r.author.ID()] }
@@ -116,6 +122,7 @@ func (c *Controller) unsignedRevocations(target wire.CellID, expelled []key) (wr
 			writes = append(writes, c.revocation(cell.ID(), earlier, nil))
 		}
 	}
+
 	return append(writes, c.revocation(target, earlier, nil))
 }
 
@@ -129,11 +136,13 @@ func (c *Controller) revoke(target wire.CellID, request api.RevokeRequest, reply
 			reply(c.host.WriteFailure("revocation", err))
 			return
 		}
+
 		finish := func() { reply(controller.JSON(c.describe(target, expelled))) }
 		if c.Revoking == nil {
 			finish()
 			return
 		}
+
 		c.Revoking(finish)
 	})
 }
@@ -153,6 +162,7 @@ func (c *Controller) store(writes []write, done func(error)) {
 		done(nil)
 		return
 	}
+
 	c.host.Write(writes[0].name, writes[0].value, func(err error) {
 		if err != nil {
 			done(err)
@@ -178,6 +188,7 @@ func (c *Controller) without(target wire.CellID, others []key) map[key]bool {
 			revoke(cell.ID())
 		}
 	}
+
 	return c.compute(revoked, func(heir key) bool { return heir == self || !c.graph.descends(heir, target) })
 }
 
@@ -188,12 +199,14 @@ func (c *Controller) joinedLater(target wire.CellID) func(key) bool {
 	if c.host.Authority().Active() || c.standings[target] != Member {
 		return func(key) bool { return false }
 	}
+
 	var admissions []*record
 	for cell := range c.members {
 		if cell.ID() == target {
 			admissions = slices.Clone(c.graph.admitters[cell])
 		}
 	}
+
 	// A keep is written after the join, so it does not show when target joined.
 	admissions = slices.DeleteFunc(admissions, func(r *record) bool { return r.kind == kindKeep })
 	return func(cell key) bool { return !c.graph.precedes(cell, admissions) }
@@ -206,12 +219,14 @@ func (c *Controller) dependents(target wire.CellID) []key {
 	remaining := c.without(target, nil)
 	later := c.joinedLater(target)
 	var dependents []key
+
 	for cell := range c.members {
 		isOther := cell.ID() != target && cell != self
 		if isOther && (!remaining[cell] || later(cell)) {
 			dependents = append(dependents, cell)
 		}
 	}
+
 	slices.SortFunc(dependents, func(a, b key) int { return slices.Compare(a[:], b[:]) })
 	return dependents
 }
@@ -221,6 +236,7 @@ func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.Rev
 	if c.Secrets != nil {
 		reply.Secrets = c.Secrets()
 	}
+
 	if c.revoked[target] != nil && len(expelled) == 0 { // a repeated command
 		for cell := range c.chains {
 			if !c.members[cell] && cell.ID() != target && c.graph.descends(cell, target) {
@@ -228,16 +244,19 @@ func (c *Controller) describe(target wire.CellID, expelled []key) (reply api.Rev
 			}
 		}
 	}
+
 	writers := map[wire.CellID]bool{target: true}
 	for _, cell := range expelled {
 		writers[cell.ID()] = true
 	}
+
 	var remaining []key
 	for cell := range c.members {
 		if !writers[cell.ID()] {
 			remaining = append(remaining, cell)
 		}
 	}
+
 	reply.Expelled, reply.Remaining = c.list(expelled), c.list(remaining)
 	reply.Unconfirmed = c.unconfirmed()
 	reply.Workloads = c.recentWorkloads(writers)
@@ -254,6 +273,7 @@ func (c *Controller) list(cells []key) []string {
 			silent = append(silent, cell.ID().String())
 		}
 	}
+
 	slices.Sort(seen)
 	slices.Sort(silent)
 	all := append(seen, silent...)
@@ -269,17 +289,21 @@ func (c *Controller) recentWorkloads(writers map[wire.CellID]bool) (names []stri
 		if !ok || !schema.IsWorkload(r.Name()) {
 			return true
 		}
+
 		if writers[dot.Actor] || c.standings[dot.Actor] != Member {
 			if _, err := workload.Decode(value); err == nil {
 				sequences[string(r.Name())] = dot.Sequence
 			}
 		}
+
 		return true
 	})
+
 	names = slices.Sorted(maps.Keys(sequences))
 	slices.SortStableFunc(names, func(a, b string) int { return cmp.Compare(sequences[b], sequences[a]) })
 	if len(names) > recentMax {
 		names = append(names[:recentMax], fmt.Sprintf("and %d others", len(names)-recentMax))
 	}
+
 	return names
 }

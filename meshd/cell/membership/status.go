@@ -55,11 +55,13 @@ func (c *Controller) Status(status *api.Status) {
 			break
 		}
 	}
+
 	for _, peer := range slices.Sorted(maps.Keys(c.dissent)) {
 		if c.dissents(peer) {
 			status.Alarms = append(status.Alarms, c.dissentAlarm(peer, c.dissent[peer]))
 		}
 	}
+
 	for i := range status.Cells {
 		id, _ := wire.DecodeCellID(status.Cells[i].ID)
 		status.Cells[i].Revoked = c.Revoked(id)
@@ -77,5 +79,6 @@ func (c *Controller) dissentAlarm(peer, revoked wire.CellID) api.Alarm {
 	if c.host.Authority().Active() {
 		alarm.Hint = fmt.Sprintf("it has another roster or root key: check its pin, and run `colloid cells revoke %v` on it", revoked)
 	}
+
 	return alarm
 }

@@ -108,10 +108,12 @@ func (c *Controller) Tick() {
 	if !c.next.Reached(now) {
 		return
 	}
+
 	c.next = now.Add(pollInterval)
 	if c.flags() == c.published() {
 		c.change = nil
 	}
+
 	self := c.host.Self()
 	member, _ := c.host.Member(self.ID)
 	switch {
@@ -146,6 +148,7 @@ func (c *Controller) answer() {
 		if !prepared {
 			c.host.Log(controller.LevelWarning, "the other cells did not confirm the restart; workloads may pause or fail over")
 		}
+
 		r.proceed()
 		return true
 	})

@@ -42,12 +42,14 @@ func New(self wire.CellID, others ...wire.CellID) *Host {
 		Cells:   map[wire.CellID]*controller.Member{},
 		Keys:    crdt.New(crdt.Options{Self: self}),
 	}
+
 	for _, id := range append([]wire.CellID{self}, others...) {
 		h.Cells[id] = &controller.Member{
 			ID: id, State: schema.Alive, InService: true, Eligible: true,
 			Contact: new(schema.CellContact), Capacity: new(schema.CellCapacity),
 		}
 	}
+
 	return h
 }
 
@@ -125,6 +127,7 @@ func (h *Host) Merge(name string, value, proof []byte) crdt.Outcome {
 	if outcome.Changed {
 		h.changed = append(h.changed, name)
 	}
+
 	return outcome
 }
 

@@ -45,13 +45,16 @@ func Resolve(ctx context.Context, resolver Resolver, target Target) ([]netip.Add
 	if address, err := netip.ParseAddr(target.Host); err == nil {
 		return []netip.AddrPort{netip.AddrPortFrom(address.Unmap(), target.Port)}, nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, resolveTimeout)
 	defer cancel()
+
 	found, err := resolver.LookupNetIP(ctx, "ip", target.Host)
 	if err != nil {
 		return nil, fmt.Errorf("host %q cannot be resolved: %s: check the name or use an address",
 			target.Host, resolveReason(err))
 	}
+
 	var addresses []netip.AddrPort
 	seen := map[netip.Addr]bool{}
 	for _, address := range found {
@@ -62,9 +65,11 @@ func Resolve(ctx context.Context, resolver Resolver, target Target) ([]netip.Add
 			addresses = append(addresses, netip.AddrPortFrom(address, target.Port))
 		}
 	}
+
 	if len(addresses) == 0 {
 		return nil, fmt.Errorf("host %q has no address: check the name or use an address", target.Host)
 	}
+
 	return addresses, nil
 }
 

@@ -22,6 +22,7 @@ func TestParseTarget(t *testing.T) {
 			t.Errorf("%q: %+v, %v, want %+v", text, got, err, want)
 		}
 	}
+
 	if got, err := ParseTarget("[::1"); err == nil || got != (Target{}) {
 		t.Errorf("%+v, %v", got, err)
 	}
@@ -39,10 +40,12 @@ func TestResolve(t *testing.T) {
 		return []netip.Addr{addr("::ffff:192.0.2.1"), addr("192.0.2.1"), addr("2001:db8::1"), addr("0.0.0.0"), addr("224.0.0.1")}, nil
 	})
 	got, err := Resolve(context.Background(), fixed, Target{Host: "name", Port: 7})
+
 	want := []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:7"), netip.MustParseAddrPort("[2001:db8::1]:7")}
 	if err != nil || !slices.Equal(got, want) {
 		t.Errorf("%v, %v", got, err)
 	}
+
 	for want, answer := range map[string]resolver{
 		"no such host": func(context.Context, string) ([]netip.Addr, error) {
 			return nil, &net.DNSError{IsNotFound: true}
@@ -69,6 +72,7 @@ func TestResolveIsBounded(t *testing.T) {
 		}
 		return found, nil
 	})
+
 	got, err := Resolve(context.Background(), many, Target{Host: "name", Port: 7})
 	if err != nil || len(got) != addressesMax {
 		t.Errorf("%d addresses, %v", len(got), err)

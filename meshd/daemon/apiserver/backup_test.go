@@ -17,6 +17,7 @@ func TestOnlyTheBackupUnitReadsSecretsAndItChangesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	unit := &unixsock.Credentials{UID: 54010, GID: 54011}
 	admin := &unixsock.Credentials{UID: 54012, GID: 54011}
 	for code := range levels {
@@ -29,6 +30,7 @@ func TestOnlyTheBackupUnitReadsSecretsAndItChangesNothing(t *testing.T) {
 			t.Errorf("an admin may use command %#x", code)
 		}
 	}
+
 	for _, c := range []struct {
 		may  level
 		kind uint8

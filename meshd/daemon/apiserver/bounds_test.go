@@ -31,21 +31,26 @@ func TestReadersLeaveRoomForOthers(t *testing.T) {
 			admitted++
 		}
 	}
+
 	if admitted != api.ClientsMax-api.RootClients-api.OperatorClients {
 		t.Errorf("%d connections of readers", admitted)
 	}
+
 	for range api.OperatorClients {
 		if _, refusal := connectedAs(t, s, operator, levelWrite); refusal != "" {
 			t.Fatalf("an operator: %s", refusal)
 		}
 	}
+
 	if _, refusal := connectedAs(t, s, operator, levelWrite); refusal == "" {
 		t.Error("an operator got a connection slot reserved for root")
 	}
+
 	c, refusal := connectedAs(t, s, 0, levelWrite)
 	if refusal != "" {
 		t.Fatalf("root: %s", refusal)
 	}
+
 	say(t, c, api.CodeHello, nil)
 	if status, payload := hear(t, c); status != api.Code(api.OK) {
 		t.Errorf("root: %#x %q", status, payload)
@@ -61,6 +66,7 @@ func TestPerUserClientLimit(t *testing.T) {
 			t.Fatalf("connection %d: %q", n+1, refusal)
 		}
 	}
+
 	if _, refusal := connectedAs(t, s, 12346, levelRead); refusal != "" {
 		t.Errorf("another user: %s", refusal)
 	}
@@ -77,29 +83,35 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 		if code == api.CodeStreamOpen {
 			return ""
 		}
+
 		end, err := api.ParseStreamClose(payload)
 		if err != nil || end.Errno != api.ErrorBusy {
 			t.Fatalf("%#x %q", code, payload)
 		}
+
 		return end.Text
 	}
+
 	for n := range api.StreamingReadersMax + 10 {
 		c, refusal := connectedAs(t, s, 12345+uint32(n/(api.StreamingUserMax+4)), levelRead)
 		if refusal != "" {
 			t.Fatal(refusal)
 		}
+
 		reason := open(c, 1, uint64(n%7))
 		taken := n < api.StreamingUserMax || n >= api.StreamingUserMax+4 && n < api.StreamingReadersMax+4
 		if (reason == "") != taken {
 			t.Errorf("follower %d: %q", n+1, reason)
 		}
 	}
+
 	c, _ := connectedAs(t, s, 0, levelWrite)
 	for handle := range uint32(api.ClientStreamsMax) {
 		if reason := open(c, handle, 1); reason != "" {
 			t.Fatalf("root: %s", reason)
 		}
 	}
+
 	s = streamServer(t)
 	c, _ = connectedAs(t, s, 12345, levelRead)
 	for handle := range uint32(api.StreamsReadersCellMax) {
@@ -107,6 +119,7 @@ func TestReadersStreamsAreBounded(t *testing.T) {
 			t.Fatalf("stream %d: %s", handle, reason)
 		}
 	}
+
 	if reason := open(c, 99, 1); !strings.Contains(reason, "to this cell") {
 		t.Errorf("opening one more stream to the same cell: %q", reason)
 	}
@@ -125,10 +138,12 @@ func TestRefusalsArriveWhole(t *testing.T) {
 			return &loop{sink: sink, canceled: make(chan struct{})}
 		}
 	})
+
 	const clients = api.ClientsMax + 60
 	var group sync.WaitGroup
 	var opened, refused, heard atomic.Int32
 	hold := make(chan struct{})
+
 	for range clients {
 		group.Go(func() {
 			c, err := api.DialStreams(path)
@@ -137,10 +152,12 @@ func TestRefusalsArriveWhole(t *testing.T) {
 				return
 			}
 			defer c.Close()
+
 			err = c.Open(api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"})
 			if err == nil {
 				err = c.Write(1, make([]byte, 4096))
 			}
+
 			event, nextErr := c.Next()
 			var reply *api.ReplyError
 			switch {
@@ -152,15 +169,18 @@ func TestRefusalsArriveWhole(t *testing.T) {
 			default:
 				t.Errorf("write: %v, read: %+v, %v", err, event, nextErr)
 			}
+
 			if heard.Add(1) == clients {
 				close(hold)
 			}
+
 			select {
 			case <-hold:
 			case <-time.After(20 * time.Second):
 			}
 		})
 	}
+
 	group.Wait()
 	if opened.Load() != api.StreamingClientsMax {
 		t.Errorf("%d opened, %d refused", opened.Load(), refused.Load())
@@ -184,16 +204,19 @@ func TestARefusalSurvivesAnUnreadRequest(t *testing.T) {
 			t.Fatal(refusal)
 		}
 	}
+
 	c := dialRaw(t, s.options.Path)
 	say(t, c, api.CodeGet, []byte("spread.web"))
 	done := make(chan error)
 	go func() { done <- s.Serve() }()
 	time.Sleep(50 * time.Millisecond)
 	_, _ = c.Write(api.AppendStreamData(nil, 1, make([]byte, 1000))) // and goes on sending
+
 	status, payload := hear(t, c)
 	if status != api.Code(api.Error) || !strings.Contains(string(payload), "close one") {
 		t.Errorf("%#x %q", status, payload)
 	}
+
 	s.Close()
 	if err := <-done; err != nil {
 		t.Error(err)

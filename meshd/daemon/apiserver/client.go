@@ -72,6 +72,7 @@ func (c *client) setBusy(busy bool) {
 func (c *client) read() {
 	defer c.finish()
 	defer c.cancelStreams()
+
 	for {
 		code, payload, err := c.next()
 		if err != nil {
@@ -82,6 +83,7 @@ func (c *client) read() {
 			c.relay(payload)
 			return
 		}
+
 		if isStream(api.Code(code)) {
 			ok := c.stream(api.Code(code), payload)
 			c.setBusy(false)
@@ -90,6 +92,7 @@ func (c *client) read() {
 			}
 			continue
 		}
+
 		response := c.server.execute(&c.who, c.may, api.Code(code), payload)
 		ok := c.queue(frame(response))
 		c.setBusy(false)
@@ -108,14 +111,17 @@ func (c *client) next() (code byte, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
+
 	first, err := c.input.Peek(1)
 	if err != nil {
 		return 0, nil, err
 	}
+
 	limit := api.RequestMax
 	if c.may >= levelWrite || c.may == levelEdge || c.may == levelBackup {
 		limit = api.Code(first[0]).RequestMax()
 	}
+
 	c.setBusy(true)
 	if !c.requestBuffered() {
 		c.limited = true
@@ -123,6 +129,7 @@ func (c *client) next() (code byte, payload []byte, err error) {
 			return 0, nil, err
 		}
 	}
+
 	return api.ReadFrame(c.input, limit, nil)
 }
 
@@ -149,9 +156,11 @@ func (c *client) explain(err error) {
 func (c *client) queue(reply []byte) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if reply = c.writeNow(reply); len(reply) == 0 && !c.broken {
 		return true
 	}
+
 	// Allow one large reply, but not a backlog.
 	if len(c.output) > 0 && c.waiting+len(reply) > api.OutputQueueMax {
 		c.server.refusals.say(time.Now(), refusedUnread, &c.who, "was disconnected for not reading replies")
@@ -161,6 +170,7 @@ func (c *client) queue(reply []byte) bool {
 		c.connection.Close()
 		return false
 	}
+
 	c.output = append(c.output, reply)
 	c.waiting += len(reply)
 	c.ready.Signal()
@@ -176,6 +186,7 @@ func (c *client) writeNow(reply []byte) (rest []byte) {
 	if !usable || busy {
 		return reply
 	}
+
 	c.writing = true
 	c.mutex.Unlock()
 	n, err := 0, error(nil)
@@ -183,6 +194,7 @@ func (c *client) writeNow(reply []byte) (rest []byte) {
 		n, err = unix.SendmsgN(int(fd), reply, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		return true
 	})
+
 	c.mutex.Lock()
 	c.writing = false
 	retryable := err == unix.EAGAIN || err == unix.EINTR
@@ -193,6 +205,7 @@ func (c *client) writeNow(reply []byte) (rest []byte) {
 	if c.broken || len(c.streams.buffer) > 0 {
 		c.ready.Signal()
 	}
+
 	return reply[max(n, 0):]
 }
 
@@ -210,16 +223,19 @@ func (c *client) finish() {
 func (c *client) write() {
 	defer c.server.remove(c)
 	defer c.connection.Close()
+
 	for {
 		reply, streamed, ok := c.take()
 		if !ok {
 			return
 		}
+
 		// Only replies have a write deadline; streams use backpressure. Clear it afterwards, or it would fail a later
 		// writeNow.
 		if !streamed {
 			_ = c.connection.SetWriteDeadline(time.Now().Add(c.server.options.requestTimeout))
 		}
+
 		_, err := c.connection.Write(reply)
 		if !streamed {
 			_ = c.connection.SetWriteDeadline(time.Time{})
@@ -227,6 +243,7 @@ func (c *client) write() {
 		if c.written(reply, streamed, err) {
 			c.resumeStreams()
 		}
+
 		if err != nil {
 			c.cancelStreams()
 			var timeout net.Error
@@ -242,11 +259,13 @@ func (c *client) write() {
 func (c *client) written(reply []byte, streamed bool, err error) (resume bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.broken = c.broken || err != nil
 	if !streamed {
 		c.waiting -= len(reply)
 		return false
 	}
+
 	c.streams.spare = reply[:0]
 	resume, c.streams.blocked = c.streams.blocked, false
 	return resume
@@ -256,10 +275,12 @@ func (c *client) written(reply []byte, streamed bool, err error) (resume bool) {
 func (c *client) take() (data []byte, streamed, ok bool) {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.sending = false
 	for c.writing || c.awaitsOutput() {
 		c.ready.Wait()
 	}
+
 	c.sending = true
 	switch {
 	case c.broken:
@@ -273,6 +294,7 @@ func (c *client) take() (data []byte, streamed, ok bool) {
 		c.streams.buffer = c.streams.spare
 		return data, true, true
 	}
+
 	return nil, false, false
 }
 

@@ -16,6 +16,7 @@ func TestControldCannotUseOperatorCommands(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
+
 	who := &unixsock.Credentials{UID: 54010, GID: 54011}
 	for code, want := range map[api.Code]bool{
 		api.CodeTrust: true, api.CodeControlPublish: true,

@@ -41,6 +41,7 @@ func (s *Server) levelOf(c *unixsock.Credentials) level {
 	case c.InGroup(s.options.ReadGroup):
 		return levelRead
 	}
+
 	return levelNone
 }
 
@@ -58,6 +59,7 @@ func (l level) refusal(uid uint32) string {
 	if l == levelEdge {
 		return fmt.Sprintf("uid %d belongs to edged and may use only the ingress commands", uid)
 	}
+
 	return fmt.Sprintf("uid %d has read-only access: run as root or join group %s", uid, api.GroupWrite)
 }
 
@@ -70,10 +72,12 @@ func LookupGroup(name string) int {
 	if err != nil {
 		return NoGroup
 	}
+
 	number, err := strconv.Atoi(group.Gid)
 	if err != nil || number < 0 {
 		return NoGroup
 	}
+
 	return number
 }
 

@@ -27,10 +27,12 @@ func TestLevelsOfRealUsers(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can act as other users")
 	}
+
 	const readers, writers, nonMember = 54001, 54002, 54003
 	path, j := serve(t, func(o *Options) {
 		o.UID, o.ReadGroup, o.WriteGroup = 54000, readers, writers
 	})
+
 	// Open up the permissions so that the daemon's own check is tested.
 	os.Chmod(path, 0o666)
 	os.Chmod(filepath.Dir(path), 0o755)
@@ -38,6 +40,7 @@ func TestLevelsOfRealUsers(t *testing.T) {
 	for i := range uint32(500) {
 		many = append(many, 60000+i)
 	}
+
 	for _, test := range []struct {
 		name     string
 		uid, gid uint32
@@ -58,11 +61,13 @@ func TestLevelsOfRealUsers(t *testing.T) {
 		child.SysProcAttr = &syscall.SysProcAttr{
 			Credential: &syscall.Credential{Uid: test.uid, Gid: test.gid, Groups: test.groups},
 		}
+
 		output, err := child.CombinedOutput()
 		if err != nil || !strings.Contains(string(output), test.want) {
 			t.Errorf("%s: want %q, got %v\n%s", test.name, test.want, err, output)
 		}
 	}
+
 	for _, line := range []string{"uid 54003", `was refused set "spread.web"`, `: set "spread.web"`} {
 		if !strings.Contains(j.text(), line) {
 			t.Errorf("%q is not in the log:\n%s", line, j.text())
@@ -77,6 +82,7 @@ func actAsClient(path string) {
 			return err.Error()
 		}
 		defer c.Close()
+
 		var refused *api.ReplyError
 		_, err = c.Do(code, payload)
 		switch {
@@ -85,8 +91,10 @@ func actAsClient(path string) {
 		case errors.As(err, &refused) && refused.Errno == api.ErrorPermission:
 			return "no"
 		}
+
 		return err.Error()
 	}
+
 	fmt.Printf("read %s, write %s\n", answer(api.CodeStatus, nil),
 		answer(api.CodeSet, api.WriteRequest{Key: "spread.web"}.Append(nil)))
 }
@@ -106,20 +114,24 @@ func TestPeerCredentialsOfThisProcess(t *testing.T) {
 	}
 	defer a.Close()
 	defer b.Close()
+
 	got, err := unixsock.PeerCredentials(a)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	groups, _ := os.Getgroups()
 	if got.UID != uint32(os.Geteuid()) || got.GID != uint32(os.Getegid()) || got.PID != os.Getpid() ||
 		len(got.Groups) != len(groups) {
 		t.Errorf("%+v, groups %v", got, groups)
 	}
+
 	for _, g := range groups {
 		if !got.InGroup(g) {
 			t.Errorf("group %d is missing", g)
 		}
 	}
+
 	if got.InGroup(NoGroup) {
 		t.Error("NoGroup matched a client")
 	}
@@ -130,6 +142,7 @@ func pair() (a, b *net.UnixConn, err error) {
 	if err != nil {
 		return nil, nil, err
 	}
+
 	var connections [2]*net.UnixConn
 	for i, fd := range fds {
 		f := os.NewFile(uintptr(fd), "pair")
@@ -140,6 +153,7 @@ func pair() (a, b *net.UnixConn, err error) {
 		}
 		connections[i] = c.(*net.UnixConn)
 	}
+
 	return connections[0], connections[1], nil
 }
 
@@ -155,6 +169,7 @@ func TestEveryCommandHasALevel(t *testing.T) {
 			t.Errorf("command %#x: level %d, want %d", byte(code), levels[code], want)
 		}
 	}
+
 	if LookupGroup("no such group") != NoGroup {
 		t.Error("a nonexistent group has a GID")
 	}

@@ -22,10 +22,12 @@ func TestWriteDeadlineIsPerReply(t *testing.T) {
 			return Response{Payload: r.Payload}
 		}
 	})
+
 	client := dial(t, path)
 	if reply, err := client.Do(api.CodeStatus, nil); err != nil || len(reply) != long {
 		t.Fatalf("the long reply: %d bytes, %v", len(reply), err)
 	}
+
 	time.Sleep(1100 * time.Millisecond) // its deadline passes
 	if reply, err := client.Do(api.CodeGet, []byte("key")); err != nil || string(reply) != "key" {
 		t.Fatalf("the next reply: %q, %v", reply, err)

@@ -17,6 +17,7 @@ func TestLogNeverShowsSecrets(t *testing.T) {
 			t.Errorf("the log reports %q", text)
 		}
 	}
+
 	if levels[api.CodeEnvironment] != levelWrite || levels[api.CodeDrain] != levelWrite {
 		t.Error("readers may change")
 	}

@@ -42,6 +42,7 @@ func echo(ctx context.Context, r Request) Response {
 		return Response{Payload: fmt.Appendf(nil, "%v key=%q merge=%v uid=%d",
 			r.Addresses, r.JoinToken, r.Merge, r.UID)}
 	}
+
 	return Response{Payload: r.Payload}
 }
 
@@ -54,6 +55,7 @@ func serve(t *testing.T, change func(*Options)) (path string, j *journal) {
 	t.Cleanup(func() { os.RemoveAll(directory) })
 	os.Chmod(directory, 0o755)
 	j = &journal{}
+
 	options := Options{
 		Path: filepath.Join(directory, "run", "socket"), Handle: echo, Log: j.log,
 		UID: uint32(os.Geteuid()), ReadGroup: NoGroup, WriteGroup: NoGroup,
@@ -61,10 +63,12 @@ func serve(t *testing.T, change func(*Options)) (path string, j *journal) {
 	if change != nil {
 		change(&options)
 	}
+
 	s, err := Listen(options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan error, 1)
 	go func() { done <- s.Serve() }()
 	t.Cleanup(func() {
@@ -75,6 +79,7 @@ func serve(t *testing.T, change func(*Options)) (path string, j *journal) {
 			t.Errorf("Serve: %v", err)
 		}
 	})
+
 	return options.Path, j
 }
 

@@ -52,6 +52,7 @@ type refusalCount struct {
 func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credentials, format string, arguments ...any) {
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
+
 	told := r.of(now, refusalKey{kind, who.UID})
 	if now.Sub(told.since) >= refusalWindow {
 		told.since, told.lines = now, 0
@@ -60,11 +61,13 @@ func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credential
 		told.suppressed++
 		return
 	}
+
 	more := ""
 	if told.suppressed > 0 {
 		more = fmt.Sprintf(", and %d earlier lines were suppressed", told.suppressed)
 		told.suppressed = 0
 	}
+
 	r.log(fmt.Sprintf("control: uid %d (pid %d) %s%s", who.UID, who.PID, fmt.Sprintf(format, arguments...), more))
 }
 
@@ -73,6 +76,7 @@ func (r *refusals) of(now time.Time, key refusalKey) *refusalCount {
 	if told := r.told[key]; told != nil {
 		return told
 	}
+
 	if len(r.told) >= refusalKeysMax {
 		for other, told := range r.told {
 			if now.Sub(told.since) >= refusalWindow {
@@ -80,9 +84,11 @@ func (r *refusals) of(now time.Time, key refusalKey) *refusalCount {
 			}
 		}
 	}
+
 	if len(r.told) >= refusalKeysMax {
 		key = refusalKey{kind: refusedSharing}
 	}
+
 	told := r.told[key]
 	if told == nil {
 		if r.told == nil {
@@ -91,5 +97,6 @@ func (r *refusals) of(now time.Time, key refusalKey) *refusalCount {
 		told = &refusalCount{since: now}
 		r.told[key] = told
 	}
+
 	return told
 }

@@ -18,6 +18,7 @@ func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 	if reason := s.add(c); reason != "" {
 		t.Fatal(reason)
 	}
+
 	open := (&api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"}).Append(nil)
 	_ = ours.SetWriteDeadline(time.Now().Add(20 * time.Second))
 	largest := 0
@@ -31,6 +32,7 @@ func TestUnreadRefusalsOfStreamsAreBounded(t *testing.T) {
 			c.mutex.Unlock()
 		}
 	}
+
 	if limit := 2 * api.StreamQueueMax; largest > limit {
 		t.Errorf("%d bytes of rejections are queued, want at most %d", largest, limit)
 	}
@@ -43,21 +45,26 @@ func TestRefusalsDoNotFloodTheLog(t *testing.T) {
 	r := refusals{log: j.log}
 	start := time.Now()
 	const each = 5000
+
 	for i := range each {
 		r.say(start.Add(time.Duration(i)*time.Millisecond), refusedStream, &unixsock.Credentials{UID: 7, PID: i}, "was refused a stream")
 	}
+
 	r.say(start, refusedStream, &unixsock.Credentials{UID: 8}, "was refused a stream")
 	r.say(start, refusedCommand, &unixsock.Credentials{UID: 7}, "was refused a command")
 	if text := j.text(); len(j.lines) != refusalLines+2 || !strings.Contains(text, "uid 8") || !strings.Contains(text, "a command") {
 		t.Fatalf("%d lines:\n%s", len(j.lines), text)
 	}
+
 	r.say(start.Add(refusalWindow), refusedStream, &unixsock.Credentials{UID: 7}, "was refused a stream")
 	if last := j.lines[len(j.lines)-1]; !strings.HasSuffix(last, "and 4995 earlier lines were suppressed") {
 		t.Error(last)
 	}
+
 	for uid := range uint32(each) { // a container has many users
 		r.say(start.Add(refusalWindow), refusedConnection, &unixsock.Credentials{UID: 100 + uid}, "was refused")
 	}
+
 	if len(r.told) > refusalKeysMax+1 || len(j.lines) > 2*refusalKeysMax {
 		t.Errorf("%d told apart, %d lines", len(r.told), len(j.lines))
 	}
@@ -73,10 +80,12 @@ func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 	ours, theirs := pairOf(t)
 	s := streamServer(t)
 	s.refusals.log = j.log
+
 	c := newClient(s, theirs, unixsock.Credentials{UID: 12345}, levelRead)
 	if reason := s.add(c); reason != "" {
 		t.Fatal(reason)
 	}
+
 	_ = ours.SetDeadline(time.Now().Add(20 * time.Second))
 	open := (&api.StreamOpen{Handle: 1, Kind: api.StreamExec, Name: "spread.web"}).Append(nil)
 	for range 100 {
@@ -84,9 +93,11 @@ func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	for range 100 {
 		s.execute(&c.who, levelRead, api.CodeSet, nil)
 	}
+
 	eventually(t, "the refusals", func() bool { return strings.Count(j.text(), "a stream of kind") >= refusalLines })
 	time.Sleep(50 * time.Millisecond)
 	if n := strings.Count(j.text(), "\n") + 1; n > 2*refusalLines {

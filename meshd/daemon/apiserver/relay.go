@@ -19,13 +19,16 @@ func (c *client) relay(key []byte) {
 		c.queue(api.AppendError(nil, api.ErrorPermission, "this client may not connect to the control plane"))
 		return
 	}
+
 	ctx, cancel := context.WithTimeout(c.server.context, relayTimeout)
 	defer cancel()
+
 	member, err := dial(ctx, [32]byte(key))
 	if err != nil {
 		c.queue(api.AppendError(nil, api.ErrorUnreachable, err.Error()))
 		return
 	}
+
 	context.AfterFunc(ctx, func() {
 		c.connection.Close()
 		member.Close()
@@ -33,9 +36,11 @@ func (c *client) relay(key []byte) {
 	if c.connection.SetDeadline(time.Time{}) != nil || !c.queue(api.AppendFrame(nil, byte(api.OK), nil)) {
 		return
 	}
+
 	go func() {
 		defer cancel()
 		_, _ = io.Copy(c.connection, member) // the client detects a truncated reply
 	}()
+
 	_, _ = io.Copy(member, c.input)
 }

@@ -23,6 +23,7 @@ func TestLastStreamSlotIsGrantedOnce(t *testing.T) {
 			}
 			clients = append(clients, c)
 		}
+
 		var group sync.WaitGroup
 		var taken atomic.Int32
 		begin := make(chan struct{})
@@ -35,6 +36,7 @@ func TestLastStreamSlotIsGrantedOnce(t *testing.T) {
 				}
 			})
 		}
+
 		close(begin)
 		group.Wait()
 		s.Close()

@@ -121,16 +121,19 @@ func Listen(options Options) (*Server, error) {
 	if options.requestTimeout == 0 {
 		options.requestTimeout = api.RequestTimeoutSec * time.Second
 	}
+
 	if options.OnFault == nil {
 		options.OnFault = func(string, string, bool) {}
 	}
 	if options.watchInterval == 0 {
 		options.watchInterval = watchInterval
 	}
+
 	listener, mine, err := bind(&options)
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Server{options: options, listener: listener, place: mine, clients: map[*client]struct{}{}}
 	s.refusals.log = options.Log
 	s.context, s.cancel = context.WithCancel(context.Background())
@@ -142,6 +145,7 @@ func bind(options *Options) (*net.UnixListener, place, error) {
 	if err := os.MkdirAll(filepath.Dir(directory), 0o755); err != nil {
 		return nil, place{}, fmt.Errorf("control: create the socket directory: %w", err)
 	}
+
 	err := os.Mkdir(directory, 0o750)
 	if err != nil && !errors.Is(err, os.ErrExist) {
 		return nil, place{}, fmt.Errorf("control: create the socket directory: %w", err)
@@ -152,6 +156,7 @@ func bind(options *Options) (*net.UnixListener, place, error) {
 	if err := removeStale(options.Path); err != nil {
 		return nil, place{}, err
 	}
+
 	return listenAt(options)
 }
 
@@ -161,6 +166,7 @@ func (o *Options) giveToGroup(path string) {
 	if o.ReadGroup == NoGroup {
 		return
 	}
+
 	var stat unix.Stat_t
 	if unix.Stat(path, &stat) == nil && int(stat.Gid) == o.ReadGroup {
 		return
@@ -182,10 +188,12 @@ func removeStale(path string) error {
 	if info.Mode().Type() != os.ModeSocket {
 		return fmt.Errorf("%w: %s exists and is not a socket: move it away", ErrObstructed, path)
 	}
+
 	connection, err := net.DialTimeout("unix", path, time.Second)
 	if err == nil {
 		connection.Close()
 	}
+
 	stale := errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
 	if !stale {
 		return fmt.Errorf("control: a daemon is already running at %s: stop it or set COLLOID_DIR", path)
@@ -193,6 +201,7 @@ func removeStale(path string) error {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("control: %w", err)
 	}
+
 	return nil
 }
 
@@ -205,6 +214,7 @@ func (s *Server) Serve() error {
 			if s.isClosed() {
 				return nil
 			}
+
 			outOfDescriptors := errors.Is(err, unix.EMFILE) || errors.Is(err, unix.ENFILE)
 			outOfMemory := errors.Is(err, unix.ENOMEM) || errors.Is(err, unix.ENOBUFS)
 			if outOfDescriptors || outOfMemory || errors.Is(err, unix.ECONNABORTED) {
@@ -212,8 +222,10 @@ func (s *Server) Serve() error {
 				time.Sleep(100 * time.Millisecond) // wait for clients to free descriptors
 				continue
 			}
+
 			return fmt.Errorf("control: %w", err)
 		}
+
 		s.admit(connection)
 	}
 }
@@ -231,16 +243,19 @@ func (s *Server) Close() error {
 	if placeOf(s.options.Path) == s.place {
 		os.Remove(s.options.Path)
 	}
+
 	err := s.listener.Close()
 	for c := range s.clients {
 		c.connection.Close()
 	}
+
 	s.mutex.Unlock()
 	s.cancel()
 	s.group.Wait()
 	if errors.Is(err, net.ErrClosed) {
 		return nil
 	}
+
 	return err
 }
 
@@ -251,6 +266,7 @@ func (s *Server) admit(connection *net.UnixConn) {
 		s.refuse(connection, api.ErrorPermission, "cannot read the client's credentials: "+err.Error())
 		return
 	}
+
 	may := s.levelOf(&who)
 	if may == levelNone {
 		s.refusals.say(time.Now(), refusedConnection, &who, "was refused")
@@ -258,6 +274,7 @@ func (s *Server) admit(connection *net.UnixConn) {
 			"uid %d may not use this daemon: run as root or join group %s", who.UID, api.GroupRead))
 		return
 	}
+
 	if reason := s.add(newClient(s, connection, who, may)); reason != "" {
 		s.refusals.say(time.Now(), refusedPlace, &who, "was refused: %s", reason)
 		s.refuse(connection, api.ErrorBusy, reason)
@@ -282,9 +299,11 @@ func (s *Server) privileged(who *unixsock.Credentials) bool {
 func (s *Server) add(c *client) (refusal string) {
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	if s.closed {
 		return "the daemon is stopping"
 	}
+
 	places := api.ClientsMax
 	if !s.privileged(&c.who) {
 		if places -= api.RootClients; c.may == levelRead {
@@ -294,9 +313,11 @@ func (s *Server) add(c *client) (refusal string) {
 			return fmt.Sprintf("uid %d already has %d connections: close one", c.who.UID, api.UserClientsMax)
 		}
 	}
+
 	if !s.freeSlot(places, func(*client) bool { return true }) {
 		return fmt.Sprintf("%d clients are already connected: close one", len(s.clients))
 	}
+
 	s.clients[c] = struct{}{}
 	s.group.Go(c.read) // start under the lock so that Close waits for them
 	s.group.Go(c.write)
@@ -317,12 +338,14 @@ func (s *Server) freeSlot(places int, kind func(*client) bool) bool {
 			idlest, idle = other, since
 		}
 	}
+
 	if count < places {
 		return true
 	}
 	if idlest == nil || count > places || time.Since(idle) < s.options.requestTimeout {
 		return false
 	}
+
 	idlest.connection.Close()
 	delete(s.clients, idlest)
 	return true
@@ -348,18 +371,22 @@ func (s *Server) execute(who *unixsock.Credentials, may level, code api.Code, pa
 	if need == levelWrite && backupCommands[code] && !s.mayActAsBackup(who, may) {
 		return failure(api.ErrorInvalid, onlyBackup)
 	}
+
 	if code == api.CodeAccess {
 		return Response{Status: api.OK, Payload: fmt.Append(nil, may == levelWrite)}
 	}
+
 	request := Request{Code: code, Payload: payload, UID: who.UID}
 	if code == api.CodeConnect {
 		if err := s.resolve(&request); err != nil {
 			return failure(api.ErrorInvalid, err.Error())
 		}
 	}
+
 	if need == levelWrite && !isHelperCommand(code) {
 		s.note(who, code, payload)
 	}
+
 	return s.options.Handle(s.context, request)
 }
 
@@ -375,17 +402,21 @@ func (s *Server) note(who *unixsock.Credentials, code api.Code, payload []byte) 
 		if now.Sub(s.invokeSecond) >= time.Second {
 			s.invokeSecond, s.invokeLines = now, 0
 		}
+
 		if s.invokeLines++; s.invokeLines > invokeLinesPerSecond {
 			s.invokeSuppressed++
 			s.mutex.Unlock()
 			return
 		}
+
 		if s.invokeSuppressed > 0 {
 			more = fmt.Sprintf(", and %d earlier invocations were not logged", s.invokeSuppressed)
 			s.invokeSuppressed = 0
 		}
+
 		s.mutex.Unlock()
 	}
+
 	s.options.Log(fmt.Sprintf("control: uid %d (pid %d): %s%s", who.UID, who.PID, describe(code, payload), more))
 }
 
@@ -398,10 +429,12 @@ func (s *Server) resolve(request *Request) error {
 	if len(request.Payload) < 1 || request.Payload[0] > api.ConnectStartup {
 		return errors.New("malformed connect request")
 	}
+
 	target, err := ParseTarget(string(request.Payload[1:]))
 	if err != nil {
 		return err
 	}
+
 	request.Addresses, err = Resolve(s.context, s.options.Resolver, target)
 	request.JoinToken, request.Merge = target.Key, request.Payload[0] == api.ConnectMerge
 	request.Startup = request.Payload[0] == api.ConnectStartup
@@ -455,6 +488,7 @@ func describe(code api.Code, payload []byte) string {
 	case api.CodeAdmission:
 		return fmt.Sprintf("admission %.300q", payload)
 	}
+
 	return fmt.Sprintf("command %#x", byte(code))
 }
 
@@ -478,5 +512,6 @@ func frame(r Response) []byte {
 	case api.Error:
 		return api.AppendError(nil, r.Errno, r.Text)
 	}
+
 	panic(fmt.Sprintf("control: unexpected response status %d", r.Status))
 }

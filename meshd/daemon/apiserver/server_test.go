@@ -41,9 +41,11 @@ func TestReplyKinds(t *testing.T) {
 			case api.CodeSet:
 				return Response{Status: api.Conflict, Payload: []byte(`{"key":"spread.web","entries":[{},{}]}`)}
 			}
+
 			return failure(api.ErrorNoSpace, "the disk is full: free some space")
 		}
 	})
+
 	c := dial(t, path)
 	if reply, err := c.Do(api.CodeStatus, nil); err != nil || !bytes.Equal(reply, large) {
 		t.Errorf("a reply of %d bytes: %d arrived, %v", len(large), len(reply), err)
@@ -51,12 +53,14 @@ func TestReplyKinds(t *testing.T) {
 	if _, err := c.Do(api.CodeGet, nil); !errors.Is(err, api.ErrNotFound) {
 		t.Errorf("not found: %v", err)
 	}
+
 	var conflict *api.ConflictError
 	_, err := c.Do(api.CodeSet, api.WriteRequest{Key: "spread.web"}.Append(nil))
 	if !errors.As(err, &conflict) ||
 		len(conflict.Entries.Entries) != 2 || conflict.Entries.Key != "spread.web" {
 		t.Errorf("conflict: %v", err)
 	}
+
 	var reply *api.ReplyError
 	if _, err := c.Do(api.CodePeers, nil); !errors.As(err, &reply) || reply.Errno != api.ErrorNoSpace {
 		t.Errorf("error: %v", err)
@@ -75,10 +79,12 @@ func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 	for i := range 500 {
 		requests = api.AppendFrame(requests, byte(api.CodeGet), []byte{byte(i >> 8), byte(i)})
 	}
+
 	go func() {
 		c.Write(requests)
 		c.(*net.UnixConn).CloseWrite()
 	}()
+
 	for i := range 500 {
 		status, payload, err := api.ReadFrame(c, api.ReplyChunkMax, nil)
 		if err != nil || api.ReplyStatus(status) != api.OK || !bytes.Equal(payload, []byte{byte(i >> 8), byte(i)}) {
@@ -88,6 +94,7 @@ func TestPipelinedRepliesKeepTheirOrder(t *testing.T) {
 			t.Fatalf("reply %d has no end: %x, %v", i, end, err)
 		}
 	}
+
 	if _, err := c.Read(make([]byte, 1)); err != io.EOF {
 		t.Errorf("after the last reply: %v", err)
 	}
@@ -102,6 +109,7 @@ func TestSlowloris(t *testing.T) {
 			c := dialRaw(t, path)
 			stop := make(chan struct{})
 			defer close(stop)
+
 			go func() {
 				request := api.AppendFrame(nil, byte(api.CodeGet), make([]byte, 1000))
 				for i := range request {
@@ -115,6 +123,7 @@ func TestSlowloris(t *testing.T) {
 					}
 				}
 			}()
+
 			start := time.Now()
 			status, payload, err := api.ReadFrame(c, api.ReplyChunkMax, nil)
 			if err != nil || api.ReplyStatus(status) != api.Error || !strings.Contains(string(payload), "in time") {
@@ -128,6 +137,7 @@ func TestSlowloris(t *testing.T) {
 			}
 		})
 	}
+
 	if !strings.Contains(j.text(), "request too slowly") {
 		t.Errorf("log: %s", j.text())
 	}
@@ -153,12 +163,14 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 			return Response{Payload: make([]byte, 300<<10)}
 		}
 	})
+
 	c := dialRaw(t, path)
 	for range 20 {
 		if err := api.WriteFrame(c, byte(api.CodeStatus), nil); err != nil {
 			break
 		}
 	}
+
 	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading replies") })
 	n, _ := io.Copy(io.Discard, c)
 	if n > 2<<20 {
@@ -197,6 +209,7 @@ func TestClientsAreBounded(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	var reply *api.ReplyError
 	if _, err := dial(t, path).Do(api.CodeHello, nil); !errors.As(err, &reply) || reply.Errno != api.ErrorBusy {
 		t.Errorf("client %d: %v", api.ClientsMax+1, err)
@@ -214,10 +227,12 @@ func TestIdleClientsAreEvicted(t *testing.T) {
 	for range api.ClientsMax - 1 {
 		dialRaw(t, path)
 	}
+
 	time.Sleep(100 * time.Millisecond)
 	if _, err := dial(t, path).Do(api.CodeHello, nil); err != nil {
 		t.Errorf("idle clients were not evicted: %v", err)
 	}
+
 	busy.SetReadDeadline(time.Now().Add(50 * time.Millisecond))
 	if _, err := busy.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the busy client: %v", err)
@@ -243,6 +258,7 @@ func TestChangesAreLogged(t *testing.T) {
 	c.Do(api.CodeDelete, api.WriteRequest{Key: "spread.old\n"}.Append(nil))
 	c.Do(api.CodeConnect, append([]byte{0}, "127.0.0.1#SECRET"...))
 	c.Do(api.CodeGet, []byte("spread.web"))
+
 	text := j.text()
 	for _, want := range []string{
 		`: set "spread.web"`, `: delete "spread.old\n"`, ": connect to 127.0.0.1:12421",
@@ -251,6 +267,7 @@ func TestChangesAreLogged(t *testing.T) {
 			t.Errorf("%q is not in the log", want)
 		}
 	}
+
 	if strings.Contains(text, "SECRET") || strings.Count(text, "\n") != 2 || strings.Count(text, "uid ") != 3 {
 		t.Errorf("log:\n%s", text)
 	}
@@ -263,6 +280,7 @@ func TestConnectIsResolved(t *testing.T) {
 	if want := `[[::1]:7] key="k-1" merge=true uid=`; err != nil || !strings.HasPrefix(string(reply), want) {
 		t.Errorf("%q, %v", reply, err)
 	}
+
 	for _, payload := range []string{"", "\x03127.0.0.1", "\x00", "\x00a b", "\x00h:0"} {
 		var reply *api.ReplyError
 		_, err := c.Do(api.CodeConnect, []byte(payload))
@@ -311,16 +329,19 @@ func TestStaleSocketIsReplaced(t *testing.T) {
 	if api.CheckPath(path) != nil {
 		t.Skip("temporary directory has a long name")
 	}
+
 	left, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	left.SetUnlinkOnClose(false)
 	left.Close()
 	s, err := Listen(Options{Path: path, Handle: echo, ReadGroup: NoGroup})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	s.Close()
 	if _, err := os.Lstat(path); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the socket stays after Close: %v", err)
@@ -336,16 +357,19 @@ func TestInvocationsAreLogged(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer client.Close()
+
 	call := invoke.AppendCall(nil, "thumbs", &invoke.Invocation{Function: "make", Arguments: [][]byte{[]byte("secret")}})
 	for range 500 {
 		if _, err := client.Do(api.CodeWasmInvoke, call); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	time.Sleep(time.Second)
 	if _, err := client.Do(api.CodeWasmInvoke, call); err != nil {
 		t.Fatal(err)
 	}
+
 	text := j.text()
 	lines := strings.Count(text, `invoke "make" of "thumbs"`)
 	if lines < invokeLinesPerSecond || lines > 100 || strings.Contains(text, "secret") ||

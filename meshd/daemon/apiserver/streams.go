@@ -73,6 +73,7 @@ func (s *sink) Data(p []byte) bool {
 	c := s.client
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.broken {
 		return true // the client is gone; Cancel will follow
 	}
@@ -80,6 +81,7 @@ func (s *sink) Data(p []byte) bool {
 		c.streams.blocked = true
 		return false
 	}
+
 	c.streams.buffer = api.AppendStreamData(c.streams.buffer, s.handle, p)
 	c.ready.Signal()
 	return true
@@ -124,6 +126,7 @@ func (c *client) stream(code api.Code, payload []byte) bool {
 		if err != nil {
 			return c.malformed()
 		}
+
 		stream := c.find(end.Handle)
 		switch {
 		case stream == nil: // already closed
@@ -133,6 +136,7 @@ func (c *client) stream(code api.Code, payload []byte) bool {
 			stream.CloseWrite()
 		}
 	}
+
 	return true
 }
 
@@ -144,6 +148,7 @@ const hangupInterval = time.Second
 func (c *client) waitWritten(stream Handle, taken <-chan struct{}) bool {
 	timer := time.NewTicker(hangupInterval)
 	defer timer.Stop()
+
 	for {
 		select {
 		case <-taken:
@@ -166,11 +171,13 @@ func (c *client) hungUp() bool {
 	if err != nil {
 		return true
 	}
+
 	err = raw.Control(func(fd uintptr) {
 		list := []unix.PollFd{{Fd: int32(fd)}} // hangups and errors are always reported
 		_, err := unix.Poll(list, 0)
 		gone = err == nil && list[0].Revents&(unix.POLLHUP|unix.POLLERR) != 0
 	})
+
 	return err != nil || gone
 }
 
@@ -197,6 +204,7 @@ func (c *client) openStream(payload []byte) bool {
 	if c.controlFramesOverflow() {
 		return false
 	}
+
 	s := &sink{client: c, handle: open.Handle, cell: open.Cell}
 	switch reason := c.registerStream(s); {
 	case reason != "":
@@ -213,12 +221,14 @@ func (c *client) openStream(payload []byte) bool {
 			c.server.options.Log(fmt.Sprintf("control: uid %d (pid %d): stream of kind %d to %q",
 				c.who.UID, c.who.PID, open.Kind, open.Name))
 		}
+
 		stream := c.server.options.OpenStream(open, c.who.UID, s)
 		c.mutex.Lock()
 		s.stream = stream
 		c.mutex.Unlock()
 		stream.Resume() // deliver data that arrived before the handle was set
 	}
+
 	return true
 }
 
@@ -230,9 +240,11 @@ const closingMax = 128 << 10
 func (c *client) controlFramesOverflow() bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if len(c.streams.buffer) <= api.StreamQueueMax+closingMax {
 		return false
 	}
+
 	c.server.refusals.say(time.Now(), refusedUnread, &c.who, "was disconnected for not reading stream frames")
 	c.broken = true
 	c.connection.Close()
@@ -253,20 +265,25 @@ func (s *sink) refuse(errno uint16, text string) {
 func (c *client) registerStream(s *sink) string {
 	c.server.mutex.Lock() // make the quota check and the insertion atomic
 	defer c.server.mutex.Unlock()
+
 	if reason := c.server.streamsFull(c, s.cell); reason != "" {
 		return reason
 	}
+
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.streams.open == nil {
 		c.streams.open = make(map[uint32]*sink)
 	}
+
 	switch {
 	case c.streams.open[s.handle] != nil:
 		return fmt.Sprintf("stream handle %d is in use", s.handle)
 	case len(c.streams.open) >= api.ClientStreamsMax:
 		return fmt.Sprintf("%d streams are already open on this connection", api.ClientStreamsMax)
 	}
+
 	c.streams.open[s.handle] = s
 	return ""
 }
@@ -304,6 +321,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 		if stays == 0 || other == c {
 			continue
 		}
+
 		all++
 		if other.may < levelWrite {
 			readers++
@@ -312,6 +330,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 			same++
 		}
 	}
+
 	switch {
 	case c.may < levelWrite && streams >= api.StreamsReadersMax:
 		return fmt.Sprintf("%d streams of group %s are already open: close one", streams, api.GroupRead)
@@ -326,6 +345,7 @@ func (s *Server) streamsFull(c *client, cell uint64) string {
 	case c.may < levelWrite && readers >= api.StreamingReadersMax:
 		return fmt.Sprintf("%d clients of group %s already have open streams: close one", readers, api.GroupRead)
 	}
+
 	return ""
 }
 
@@ -346,11 +366,13 @@ func (c *client) resumeStreams() {
 func (c *client) handles() []Handle {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	list := make([]Handle, 0, len(c.streams.open))
 	for _, s := range c.streams.open {
 		if s.stream != nil {
 			list = append(list, s.stream)
 		}
 	}
+
 	return list
 }

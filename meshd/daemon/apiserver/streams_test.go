@@ -41,6 +41,7 @@ func pairOf(t *testing.T) (ours net.Conn, theirs *net.UnixConn) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	ends := [2]net.Conn{}
 	for i, fd := range pair {
 		file := os.NewFile(uintptr(fd), "pair")
@@ -49,6 +50,7 @@ func pairOf(t *testing.T) (ours net.Conn, theirs *net.UnixConn) {
 		}
 		file.Close()
 	}
+
 	t.Cleanup(func() { ends[1].Close() })
 	return ends[1], ends[0].(*net.UnixConn)
 }
@@ -74,6 +76,7 @@ func connected(t *testing.T, may level, stuck bool) (net.Conn, chan *loop) {
 	t.Helper()
 	ours, theirs := pairOf(t)
 	opened := make(chan *loop, 100)
+
 	s, err := Listen(Options{Path: t.TempDir() + "/s", ReadGroup: NoGroup, WriteGroup: NoGroup,
 		OpenStream: func(_ api.StreamOpen, _ uint32, sink Sink) Handle {
 			l := &loop{sink: sink, stuck: stuck, canceled: make(chan struct{})}
@@ -120,6 +123,7 @@ func TestStreamsNeedTheirLevel(t *testing.T) {
 			}
 			continue
 		}
+
 		end, err := api.ParseStreamClose(payload)
 		if code != api.CodeStreamClose || err != nil || end.Errno != api.ErrorPermission || !strings.Contains(end.Text, "12345") {
 			t.Errorf("kind %d: %#x %+v %v", kind, code, end, err)
@@ -134,12 +138,14 @@ func TestStreamsOfOneClient(t *testing.T) {
 	open := func(handle uint32) {
 		say(t, c, api.CodeStreamOpen, (&api.StreamOpen{Handle: handle, Kind: api.StreamExec, Name: "spread.web"}).Append(nil))
 	}
+
 	for handle := range uint32(api.ClientStreamsMax) {
 		open(handle)
 		if code, _ := hear(t, c); code != api.CodeStreamOpen {
 			t.Fatalf("%#x", code)
 		}
 	}
+
 	for _, handle := range []uint32{3, 999} { // a duplicate handle, and one over the limit
 		open(handle)
 		code, payload := hear(t, c)
@@ -147,17 +153,20 @@ func TestStreamsOfOneClient(t *testing.T) {
 			t.Fatalf("%#x %+v", code, end)
 		}
 	}
+
 	if _, err := c.Write(api.AppendStreamData(nil, 3, []byte("hello"))); err != nil {
 		t.Fatal(err)
 	}
 	if code, payload := hear(t, c); code != api.CodeStreamData || string(payload) != "\x00\x00\x00\x03hello" {
 		t.Fatalf("%#x %q", code, payload)
 	}
+
 	say(t, c, api.CodeStreamOpen, []byte{1, 2})
 	code, payload := hear(t, c)
 	if code != api.Code(api.Error) || !strings.Contains(string(payload), "malformed") {
 		t.Fatalf("%#x %q", code, payload)
 	}
+
 	for range api.ClientStreamsMax { // they all end with the connection
 		select {
 		case <-(<-opened).canceled:
@@ -176,12 +185,14 @@ func TestBlockedClientDisconnectIsDetected(t *testing.T) {
 	if _, err := c.Write(api.AppendStreamData(nil, 0, make([]byte, 1000))); err != nil {
 		t.Fatal(err)
 	}
+
 	l := <-opened
 	select {
 	case <-l.canceled:
 		t.Fatal("canceled too early")
 	case <-time.After(50 * time.Millisecond):
 	}
+
 	c.Close()
 	select {
 	case <-l.canceled:

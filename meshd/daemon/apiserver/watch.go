@@ -25,10 +25,12 @@ func placeOf(path string) place {
 	if err != nil {
 		return place{}
 	}
+
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
 		return place{}
 	}
+
 	return place{uint64(stat.Dev), stat.Ino}
 }
 
@@ -41,11 +43,14 @@ func listenAt(options *Options) (*net.UnixListener, place, error) {
 	if len(temporary) > socketPathMax {
 		temporary = options.Path // a temporary name would be too long; the directory is private anyway
 	}
+
 	listener, err := net.ListenUnix("unix", &net.UnixAddr{Name: temporary, Net: "unix"})
 	if err != nil {
 		return nil, place{}, fmt.Errorf("control: %w", err)
 	}
+
 	listener.SetUnlinkOnClose(false) // Close removes the file only if it is still ours
+
 	// Until this point the umask has blocked other users, because connecting needs write permission.
 	options.giveToGroup(temporary)
 	err = os.Chmod(temporary, 0o660)
@@ -53,11 +58,13 @@ func listenAt(options *Options) (*net.UnixListener, place, error) {
 	if err == nil && temporary != options.Path {
 		err = os.Rename(temporary, options.Path)
 	}
+
 	if err != nil {
 		listener.Close()
 		os.Remove(temporary)
 		return nil, place{}, fmt.Errorf("control: %w", err)
 	}
+
 	return listener, mine, nil
 }
 
@@ -68,6 +75,7 @@ const socketPathMax = 107
 func (s *Server) watch() {
 	ticker := time.NewTicker(s.options.watchInterval)
 	defer ticker.Stop()
+
 	said := ""
 	for {
 		select {
@@ -75,12 +83,14 @@ func (s *Server) watch() {
 			return
 		case <-ticker.C:
 		}
+
 		s.mutex.Lock()
 		mine := s.place
 		s.mutex.Unlock()
 		if placeOf(s.options.Path) == mine {
 			continue
 		}
+
 		err := s.listenAgain()
 		switch {
 		case err == nil:
@@ -99,12 +109,15 @@ func (s *Server) listenAgain() error {
 	if err != nil {
 		return err
 	}
+
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+
 	if s.closed {
 		os.Remove(s.options.Path)
 		return listener.Close()
 	}
+
 	old := s.listener
 	s.listener, s.place = listener, mine
 	return old.Close() // Serve continues with the new listener
@@ -120,6 +133,7 @@ func (s *Server) accept() (*net.UnixConn, error) {
 		if !errors.Is(err, net.ErrClosed) {
 			return connection, err
 		}
+
 		s.mutex.Lock()
 		replaced := s.listener != listener
 		s.mutex.Unlock()

@@ -22,12 +22,14 @@ func reachable(t *testing.T, path string) {
 		if client, err = api.Dial(path); err != nil {
 			continue
 		}
+
 		_, err = client.Do(api.CodeHello, []byte("x"))
 		client.Close()
 		if err == nil {
 			return
 		}
 	}
+
 	t.Fatalf("%s: %v", path, err)
 }
 
@@ -55,10 +57,12 @@ func TestDeletedSocketIsRecreated(t *testing.T) {
 					}
 				}
 			})
+
 			before := dial(t, path)
 			if err := attack(path); err != nil {
 				t.Fatal(err)
 			}
+
 			reachable(t, path)
 			if info, err := os.Lstat(path); err != nil || info.Mode() != os.ModeSocket|0o660 {
 				t.Errorf("the new socket has mode %v, %v", info.Mode(), err)
@@ -69,6 +73,7 @@ func TestDeletedSocketIsRecreated(t *testing.T) {
 			if _, err := before.Do(api.CodeHello, []byte("x")); err != nil {
 				t.Errorf("an old connection: %v", err)
 			}
+
 			for limit := time.Now().Add(5 * time.Second); repairs.Load() != 1; time.Sleep(time.Millisecond) {
 				if time.Now().After(limit) {
 					t.Fatalf("said %d times", repairs.Load())
@@ -90,17 +95,20 @@ func TestForeignFileAtSocketPath(t *testing.T) {
 		// The server may have recreated its socket between these two steps.
 		t.Skip(err)
 	}
+
 	for limit := time.Now().Add(5 * time.Second); said.Load() == nil; time.Sleep(time.Millisecond) {
 		if time.Now().After(limit) {
 			t.Fatal("no fault was reported")
 		}
 	}
+
 	if text := said.Load().(string); !strings.Contains(text, "is not a socket: move it away") {
 		t.Errorf("said %q", text)
 	}
 	if content, err := os.ReadFile(path); err != nil || string(content) != "mine" {
 		t.Errorf("the file is %q, %v", content, err)
 	}
+
 	os.Remove(path)
 	reachable(t, path)
 }

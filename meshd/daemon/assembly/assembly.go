@@ -60,6 +60,7 @@ func New(config Config) *Assembly {
 	a.Cell.Serve(wire.StreamBody, a.Bodies.Serve)
 	a.Orchestrator = workloads.New(a.Cell.Host(), a.Bodies, config.Orchestrator)
 	workloads := a.Orchestrator.Registration()
+
 	a.Network = network.New(a.Cell.Host(), cell.Paths{Cell: a.Cell}, a.Orchestrator, config.Network)
 	if config.Volumes.Desire != nil {
 		config.Volumes.IsTaken = func(name string) bool { return a.SyncVolumes.HasData(name) }
@@ -71,6 +72,7 @@ func New(config Config) *Assembly {
 		workloads.Evacuator = a.SyncVolumes.Evacuator(a.Volumes.Evacuator(workloads.Evacuator))
 		config.Restarts.Prepared = a.Volumes.PreparedForRestart
 	}
+
 	a.Restarts = restart.New(a.Cell.Host(), config.Restarts)
 	a.Cell.Register(a.Restarts.Registration())
 	a.Cell.Register(workloads)

@@ -17,11 +17,13 @@ func (a *Assembly) registerVolumes() {
 	a.Orchestrator.SetVolumes(bothKinds{a.Volumes, a.SyncVolumes})
 	snapshots := a.Volumes.Registration()
 	command := snapshots.Commands[api.CodeVolume]
+
 	snapshots.Commands[api.CodeVolume] = func(payload []byte, reply func(controller.Response)) {
 		if !a.SyncVolumes.Command(payload, reply) {
 			command(payload, reply)
 		}
 	}
+
 	a.Cell.Register(snapshots)
 	a.Cell.Register(a.SyncVolumes.Registration())
 }

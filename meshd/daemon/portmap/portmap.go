@@ -48,17 +48,20 @@ func Keep(ctx context.Context, log *slog.Logger, bound netip.AddrPort, addresses
 			held.remove()
 		}
 	}()
+
 	for pause := mapStart; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
 		}
+
 		found, err := asker.openPort(ctx, held)
 		if err != nil && held == nil {
 			pause = mapRetry
 			continue
 		}
+
 		if err != nil {
 			log.Warn("port mapping lost", "error", err)
 			changed(nil)
@@ -66,6 +69,7 @@ func Keep(ctx context.Context, log *slog.Logger, bound netip.AddrPort, addresses
 			log.Info("port mapped", "address", found.address, "protocol", found.protocol)
 			changed([]netip.AddrPort{found.address})
 		}
+
 		held, pause = found, mapRetry
 		if found != nil {
 			pause = min(max(found.lifetime/2, time.Minute), mapLifetime/2)
@@ -95,14 +99,17 @@ func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 		return nil, err
 	}
 	defer table.Close()
+
 	gateway, err := defaultGateway(table)
 	if err != nil {
 		return nil, err
 	}
+
 	local, err := a.localAddress(gateway, a.bound.Addr())
 	if err != nil {
 		return nil, err
 	}
+
 	var problems []error
 	for _, open := range []func() (*mapping, error){
 		func() (*mapping, error) { return a.openPCP(ctx, gateway, held) },
@@ -120,8 +127,10 @@ func (a *asker) openPort(ctx context.Context, held *mapping) (*mapping, error) {
 			found.remove()
 			return nil, fmt.Errorf("the gateway itself has the private address %v", address)
 		}
+
 		return found, nil
 	}
+
 	return nil, errors.Join(problems...)
 }
 
@@ -136,15 +145,18 @@ func defaultGateway(table io.Reader) (netip.Addr, error) {
 		if len(fields) < 8 || fields[1] != "00000000" || fields[7] != "00000000" {
 			continue
 		}
+
 		raw, err := hex.DecodeString(fields[2])
 		if err != nil || len(raw) != 4 {
 			continue
 		}
+
 		slices.Reverse(raw) // printed in little-endian order
 		if gateway := netip.AddrFrom4([4]byte(raw)); gateway.IsPrivate() {
 			return gateway, nil
 		}
 	}
+
 	return netip.Addr{}, errNoRouter
 }
 
@@ -156,10 +168,12 @@ func (a *asker) localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 		}
 		return bound, nil
 	}
+
 	addresses, err := a.addresses()
 	if err != nil {
 		return netip.Addr{}, err
 	}
+
 	best := netip.Addr{}
 	for _, address := range addresses {
 		switch {
@@ -170,9 +184,11 @@ func (a *asker) localAddress(gateway, bound netip.Addr) (netip.Addr, error) {
 			best = address
 		}
 	}
+
 	if !best.IsValid() {
 		return best, errNoRouter
 	}
+
 	return best, nil
 }
 
@@ -187,10 +203,12 @@ func (a *asker) openPCP(ctx context.Context, gateway netip.Addr, held *mapping) 
 	if held != nil {
 		wanted = held.address
 	}
+
 	found, err := client.Map(ctx, a.bound.Port(), wanted, mapLifetime)
 	if err != nil {
 		return nil, err
 	}
+
 	return &mapping{
 		address: found.External, lifetime: found.Lifetime, protocol: "PCP",
 		remove: func() {
@@ -207,6 +225,7 @@ func openPMP(gateway netip.Addr, port uint16) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	opened, err := client.AddPortMapping("udp", int(port), int(port), int(mapLifetime/time.Second))
 	if err != nil {
 		return nil, err
@@ -214,6 +233,7 @@ func openPMP(gateway netip.Addr, port uint16) (*mapping, error) {
 	if opened.MappedExternalPort == 0 {
 		return nil, errors.New("the gateway mapped no port")
 	}
+
 	return &mapping{
 		address:  netip.AddrPortFrom(netip.AddrFrom4(outside.ExternalIPAddress), opened.MappedExternalPort),
 		lifetime: min(time.Duration(opened.PortMappingLifetimeInSeconds)*time.Second, mapLifetime), protocol: "NAT-PMP",

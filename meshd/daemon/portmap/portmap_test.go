@@ -38,6 +38,7 @@ func inFreshNetwork(t *testing.T, f func()) {
 	if os.Geteuid() != 0 {
 		t.Skip("makes a network namespace: needs root")
 	}
+
 	done := make(chan error, 1)
 	go func() {
 		runtime.LockOSThread() // the thread ends with the goroutine, and the namespace with the thread
@@ -49,9 +50,11 @@ func inFreshNetwork(t *testing.T, f func()) {
 				err = netlink.LinkSetUp(link)
 			}
 		}
+
 		if err == nil {
 			f()
 		}
+
 		done <- err
 	}()
 	if err := <-done; err != nil {
@@ -67,6 +70,7 @@ func servePMP(socket net.PacketConn, outside netip.Addr, opened uint16, result u
 		if err != nil {
 			return
 		}
+
 		answer := []byte{0, 128 + buffer[1]}
 		answer = binary.BigEndian.AppendUint16(answer, result)
 		answer = binary.BigEndian.AppendUint32(answer, 1)
@@ -78,6 +82,7 @@ func servePMP(socket net.PacketConn, outside netip.Addr, opened uint16, result u
 			answer = binary.BigEndian.AppendUint16(answer, opened)
 			answer = append(answer, buffer[8:12]...)
 		}
+
 		_, _ = socket.WriteTo(answer, from)
 	}
 }
@@ -89,16 +94,19 @@ func TestNATPMPOpensAPort(t *testing.T) {
 		if _, err := openPMP(gateway, 12421); err == nil {
 			t.Error("got a mapping without a gateway")
 		}
+
 		socket, err := net.ListenPacket("udp4", "127.0.0.1:5351")
 		if err != nil {
 			t.Error(err)
 			return
 		}
+
 		go servePMP(socket, netip.MustParseAddr("203.0.113.9"), 40001, 0)
 		found, err := openPMP(gateway, 12421)
 		if err != nil || found.address != netip.MustParseAddrPort("203.0.113.9:40001") || found.lifetime != mapLifetime {
 			t.Errorf("%+v, %v", found, err)
 		}
+
 		socket.Close()
 		refusing, err := net.ListenPacket("udp4", "127.0.0.1:5351")
 		if err != nil {
@@ -106,6 +114,7 @@ func TestNATPMPOpensAPort(t *testing.T) {
 			return
 		}
 		defer refusing.Close()
+
 		go servePMP(refusing, netip.MustParseAddr("203.0.113.9"), 40001, 2)
 		if found, err := openPMP(gateway, 12421); err == nil {
 			t.Errorf("a refusal counts as %+v", found)
@@ -119,11 +128,13 @@ func FuzzDefaultGateway(f *testing.F) {
 	f.Add(head + "eth0\t00000000\t0101A8C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
 	f.Add(head + "eth0\t00000000\t08080808\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
 	f.Add(head + "eth0\t00000000\t0101A8\t0003\t0\t0\t0\t00000000\t0\t0\t0\n")
+
 	f.Fuzz(func(t *testing.T, table string) {
 		gateway, err := defaultGateway(strings.NewReader(table))
 		if (err == nil) != gateway.IsValid() || err == nil && !gateway.IsPrivate() {
 			t.Fatalf("%q gives %v, %v", table, gateway, err)
 		}
+
 		if err == nil {
 			a := gateway.As4()
 			raw := []byte{a[3], a[2], a[1], a[0]}

@@ -84,6 +84,7 @@ func (h *household) wire(t *testing.T, left netns.NsHandle, leftName, leftAddres
 			t.Error(err)
 		}
 	})
+
 	for _, end := range []struct {
 		network       netns.NsHandle
 		name, address string
@@ -94,6 +95,7 @@ func (h *household) wire(t *testing.T, left netns.NsHandle, leftName, leftAddres
 				t.Error(err)
 				return
 			}
+
 			address, err := netlink.ParseAddr(end.address)
 			if err == nil {
 				err = netlink.AddrAdd(link, address)
@@ -122,6 +124,7 @@ func newHousehold(t *testing.T) *household {
 					err = netlink.LinkSetUp(lo)
 				}
 			}
+
 			failed <- err
 		}()
 		if err := <-failed; err != nil {
@@ -129,6 +132,7 @@ func newHousehold(t *testing.T) *household {
 		}
 		t.Cleanup(func() { handle.Close() })
 	}
+
 	// miniupnpd refuses to map ports if its external address is in a private or documentation range.
 	h.wire(t, h.internet, "net0", "20.0.0.2/24", h.router, "wan0", "20.0.0.1/24")
 	h.wire(t, h.router, "lan0", "192.168.77.1/24", h.host, "eth0", "192.168.77.10/24")
@@ -137,6 +141,7 @@ func newHousehold(t *testing.T) *household {
 			t.Error(err)
 		}
 	})
+
 	return h
 }
 
@@ -148,18 +153,22 @@ func (h *household) serve(t *testing.T) {
 			t.Skip("needs a real router: install miniupnpd-nftables and nftables")
 		}
 	}
+
 	directory := t.TempDir()
 	path := filepath.Join(directory, "miniupnpd.conf")
 	if err := os.WriteFile(path, []byte(routerConfiguration), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	router := exec.Command("miniupnpd", "-d", "-f", path, "-P", filepath.Join(directory, "pid"))
 	var said strings.Builder
 	router.Stdout, router.Stderr = &said, &said
+
 	in(t, h.router, func() {
 		if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0o644); err != nil {
 			t.Error(err)
 		}
+
 		rules := exec.Command("nft", "-f", "-")
 		rules.Stdin = strings.NewReader(routerRules)
 		if out, err := rules.CombinedOutput(); err != nil {
@@ -178,6 +187,7 @@ func (h *household) serve(t *testing.T) {
 			t.Logf("miniupnpd says:\n%s", said.String())
 		}
 	})
+
 	time.Sleep(300 * time.Millisecond)
 }
 
@@ -195,12 +205,14 @@ func (h *household) reaches(t *testing.T, to netip.AddrPort, port int) bool {
 		return false
 	}
 	defer socket.Close()
+
 	in(t, h.internet, func() {
 		if c, err := net.Dial("udp4", to.String()); err == nil {
 			_, _ = c.Write([]byte("hello"))
 			c.Close()
 		}
 	})
+
 	_ = socket.SetReadDeadline(time.Now().Add(time.Second))
 	n, _, err := socket.ReadFrom(make([]byte, 16))
 	return err == nil && n == 5
@@ -220,6 +232,7 @@ func (h *household) openUPnPInChild(t *testing.T) (*mapping, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	output, err := child.StdoutPipe()
 	if err != nil {
 		return nil, err
@@ -227,12 +240,14 @@ func (h *household) openUPnPInChild(t *testing.T) (*mapping, error) {
 	if err := child.Start(); err != nil { // the child inherits this thread's network namespace
 		return nil, err
 	}
+
 	line, err := bufio.NewReader(output).ReadString('\n')
 	address, errParse := netip.ParseAddrPort(strings.TrimSpace(line))
 	if err = errors.Join(err, errParse); err != nil {
 		input.Close()
 		return nil, errors.Join(err, child.Wait())
 	}
+
 	return &mapping{address: address, lifetime: mapLifetime, protocol: "UPnP", remove: func() {
 		input.Close()
 		if err := child.Wait(); err != nil {
@@ -248,6 +263,7 @@ func childUPnP(t *testing.T) {
 		fmt.Println(err)
 		return
 	}
+
 	fmt.Println(found.address)
 	_, _ = io.Copy(io.Discard, os.Stdin)
 	found.remove()
@@ -263,6 +279,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 		childUPnP(t)
 		return
 	}
+
 	h := newHousehold(t)
 	h.serve(t)
 	gateway := netip.MustParseAddr("192.168.77.1")
@@ -270,6 +287,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 	asker.addresses = func() ([]netip.Addr, error) { return []netip.Addr{netip.MustParseAddr("192.168.77.10")}, nil }
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
+
 	for _, test := range []struct {
 		protocol string
 		open     func() (*mapping, error)
@@ -287,6 +305,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 			t.Errorf("%s: %v", test.protocol, err)
 			continue
 		}
+
 		t.Logf("%s: %v for %v, after %v", found.protocol, found.address, found.lifetime, time.Since(begin).Round(time.Millisecond))
 		if found.protocol != test.protocol || found.address.Addr() != netip.MustParseAddr("20.0.0.1") ||
 			found.lifetime < time.Minute || found.lifetime > mapLifetime {
@@ -295,6 +314,7 @@ func TestARealRouterOpensAPort(t *testing.T) {
 		if !h.reaches(t, found.address, 12421) {
 			t.Errorf("%s: unsolicited traffic does not pass through %v", test.protocol, found.address)
 		}
+
 		in(t, h.host, func() {
 			if test.protocol == "PCP" {
 				again, err := asker.openPCP(ctx, gateway, found)

@@ -44,14 +44,17 @@ type connection interface {
 func openUPnP(ctx context.Context, gateway netip.Addr, local netip.AddrPort, held *mapping) (*mapping, error) {
 	ctx, cancel := context.WithTimeout(context.WithValue(ctx, routerKey{}, gateway), 3*mapTimeout)
 	defer cancel()
+
 	location, err := searchRouter(ctx, gateway, local.Addr())
 	if err != nil {
 		return nil, err
 	}
+
 	root, err := goupnp.DeviceByURLCtx(ctx, location)
 	if err != nil {
 		return nil, fmt.Errorf("read the gateway's UPnP description: %w", err)
 	}
+
 	err = errors.New("the gateway's UPnP description lists no port mapping service")
 	for _, c := range services(root, location) {
 		var found *mapping
@@ -59,6 +62,7 @@ func openUPnP(ctx context.Context, gateway netip.Addr, local netip.AddrPort, hel
 			return found, nil
 		}
 	}
+
 	return nil, err
 }
 
@@ -67,14 +71,17 @@ func askUPnP(ctx context.Context, c connection, local netip.AddrPort, held *mapp
 	if err != nil {
 		return nil, err
 	}
+
 	outside, err := netip.ParseAddr(text)
 	if err != nil || !outside.Is4() {
 		return nil, fmt.Errorf("the gateway reported the invalid address %.40q", text)
 	}
+
 	port := local.Port()
 	if held != nil && held.address.Addr() == outside {
 		port = held.address.Port()
 	}
+
 	for range portTries {
 		err = c.AddPortMappingCtx(ctx, "", port, "UDP", local.Port(), local.Addr().String(), true,
 			"colloid", uint32(mapLifetime/time.Second))
@@ -88,8 +95,10 @@ func askUPnP(ctx context.Context, c connection, local netip.AddrPort, held *mapp
 				},
 			}, nil
 		}
+
 		port = portFirst + uint16(rand.IntN(portCount))
 	}
+
 	return nil, err
 }
 
@@ -100,16 +109,19 @@ func services(root *goupnp.RootDevice, location *url.URL) (list []connection) {
 		c.SOAPClient.HTTPClient = *routerClient
 		list = append(list, c)
 	}
+
 	first, _ := internetgateway2.NewWANIPConnection1ClientsFromRootDevice(root, location)
 	for _, c := range first {
 		c.SOAPClient.HTTPClient = *routerClient
 		list = append(list, c)
 	}
+
 	dialled, _ := internetgateway2.NewWANPPPConnection1ClientsFromRootDevice(root, location)
 	for _, c := range dialled {
 		c.SOAPClient.HTTPClient = *routerClient
 		list = append(list, c)
 	}
+
 	return list[:min(len(list), 3)]
 }
 
@@ -120,11 +132,14 @@ func searchRouter(ctx context.Context, gateway, local netip.Addr) (*url.URL, err
 		return nil, err
 	}
 	defer socket.Close()
+
 	end := context.AfterFunc(ctx, func() { _ = socket.SetReadDeadline(time.Unix(1, 0)) })
 	defer end()
+
 	if err := socket.SetReadDeadline(time.Now().Add(searchWait)); err != nil {
 		return nil, err
 	}
+
 	for _, to := range []netip.AddrPort{netip.AddrPortFrom(gateway, servicePort), netip.MustParseAddrPort(searchAddress)} {
 		for version := range 2 {
 			question := fmt.Sprintf("M-SEARCH * HTTP/1.1\r\nHOST: %s\r\nMAN: \"ssdp:discover\"\r\nMX: 1\r\n"+
@@ -132,18 +147,21 @@ func searchRouter(ctx context.Context, gateway, local netip.Addr) (*url.URL, err
 			_, _ = socket.WriteToUDPAddrPort([]byte(question), to) // the other one may arrive
 		}
 	}
+
 	var buffer [2048]byte
 	for range answersMax {
 		n, from, err := socket.ReadFromUDPAddrPort(buffer[:])
 		if err != nil {
 			break
 		}
+
 		if from.Addr().Unmap() == gateway {
 			if location := describedAt(buffer[:n], gateway); location != nil {
 				return location, nil
 			}
 		}
 	}
+
 	return nil, errors.New("the gateway does not answer UPnP discovery")
 }
 
@@ -154,6 +172,7 @@ func describedAt(answer []byte, gateway netip.Addr) *url.URL {
 		return nil
 	}
 	defer response.Body.Close()
+
 	location, err := response.Location()
 	if err != nil || response.StatusCode != http.StatusOK {
 		return nil
@@ -161,6 +180,7 @@ func describedAt(answer []byte, gateway netip.Addr) *url.URL {
 	if location.Scheme != "http" || location.Hostname() != gateway.String() {
 		return nil
 	}
+
 	return location
 }
 

@@ -53,10 +53,12 @@ func TestHostileDescriptionsEnd(t *testing.T) {
 	var elsewhere int
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { elsewhere++ }))
 	defer other.Close()
+
 	device := `<?xml version="1.0"?><root xmlns="urn:schemas-upnp-org:device-1-0">%s<device>` +
 		`<deviceType>urn:schemas-upnp-org:device:InternetGatewayDevice:1</deviceType><serviceList><service>` +
 		`<serviceType>urn:schemas-upnp-org:service:WANIPConnection:1</serviceType><controlURL>%s</controlURL>` +
 		`</service></serviceList></device></root>`
+
 	serve := func(w http.ResponseWriter, r *http.Request) {
 		switch r.URL.Path {
 		case "/redirects":
@@ -75,15 +77,19 @@ func TestHostileDescriptionsEnd(t *testing.T) {
 			<-r.Context().Done()
 		}
 	}
+
 	router := httptest.NewServer(http.HandlerFunc(serve))
 	defer router.Close()
+
 	ctx, cancel := context.WithTimeout(context.WithValue(t.Context(), routerKey{}, netip.MustParseAddr("127.0.0.1")), 3*mapTimeout)
 	defer cancel()
+
 	for _, path := range []string{"/redirects", "/endless", "/elsewhere", "/base", "/silent"} {
 		at, err := url.Parse(router.URL + path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		begin := time.Now()
 		root, err := goupnp.DeviceByURLCtx(ctx, at)
 		if err == nil {
@@ -93,10 +99,12 @@ func TestHostileDescriptionsEnd(t *testing.T) {
 			}
 			_, err = askUPnP(ctx, list[0], netip.MustParseAddrPort("127.0.0.1:12421"), nil)
 		}
+
 		if err == nil || elsewhere != 0 || time.Since(begin) > mapTimeout+time.Second {
 			t.Errorf("%s: %v after %v, %d requests to others", path, err, time.Since(begin), elsewhere)
 		}
 	}
+
 	if _, err := routerClient.Get(router.URL); err == nil || !strings.Contains(err.Error(), "not the gateway") {
 		t.Errorf("without a router: %v", err)
 	}

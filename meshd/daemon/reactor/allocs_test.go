@@ -43,6 +43,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 			if os.Getenv("COLLOID_VM") != "" {
 				datagrams = 2000 // an emulated CPU is slow
 			}
+
 			a := open(t, small(driver, netip.MustParseAddrPort(bind)))
 			b := open(t, small(driver, netip.MustParseAddrPort(bind)))
 			run(t, b, echo(b))
@@ -53,6 +54,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 			<-v.done // warm-up
 			var before, after runtime.MemStats
 			restart := make(chan struct{})
+
 			go func() { // measured from outside: the reactors never stop
 				runtime.ReadMemStats(&before)
 				received := a.Counters().Received
@@ -62,11 +64,13 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 				runtime.ReadMemStats(&after)
 				close(restart)
 			}()
+
 			select {
 			case <-restart:
 			case <-time.After(time.Minute): // an emulated CPU is slow
 				t.Fatalf("the volley died: %+v", a.Counters())
 			}
+
 			if mallocs := after.Mallocs - before.Mallocs; mallocs > datagrams/100 {
 				t.Errorf("%s: %d allocations for %d datagrams each way", bind, mallocs, datagrams)
 			}
@@ -83,6 +87,7 @@ func TestEncodingAllocatesNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer routes.free()
+
 	to := netip.MustParseAddrPort("192.0.2.1:7")
 	local := netip.MustParseAddr("192.0.2.9")
 	if n := testing.AllocsPerRun(100, func() {

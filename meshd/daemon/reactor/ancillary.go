@@ -35,6 +35,7 @@ func parseControl(control []byte) (found ancillary) {
 		if size < controlHeader || size > uint64(len(control)) {
 			return found
 		}
+
 		level := int32(binary.NativeEndian.Uint32(control[8:]))
 		kind := int32(binary.NativeEndian.Uint32(control[12:]))
 		data := control[controlHeader:size]
@@ -48,8 +49,10 @@ func parseControl(control []byte) (found ancillary) {
 		case level == unix.IPPROTO_IPV6 && kind == unix.IPV6_PKTINFO && len(data) >= packetInfo6:
 			found.local = netip.AddrFrom16([16]byte(data[:16])).Unmap()
 		}
+
 		control = control[min((size+7)&^7, uint64(len(control))):]
 	}
+
 	return found
 }
 
@@ -63,9 +66,11 @@ func putControl(dst []byte, family int, local netip.Addr) int {
 		copy(dst[controlHeader:], raw[:])
 		return unix.CmsgSpace(packetInfo6)
 	}
+
 	if !local.Is4() && !local.Is4In6() {
 		return 0
 	}
+
 	putControlHeader(dst, packetInfo4, unix.IPPROTO_IP, unix.IP_PKTINFO)
 	raw := local.Unmap().As4()
 	copy(dst[controlHeader+4:], raw[:])

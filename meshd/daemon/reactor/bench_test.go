@@ -28,6 +28,7 @@ func benchmarkEcho(b *testing.B, driver string) {
 		usage.sample()
 		plain(from, local, d)
 	}
+
 	run(b, r, h)
 	load(b, r.LocalAddress(), usage)
 }
@@ -38,6 +39,7 @@ func benchmarkNet(b *testing.B) {
 		b.Fatal(err)
 	}
 	defer c.Close()
+
 	c.SetReadBuffer(8 << 20)
 	usage := &threadTime{}
 	go func() {
@@ -52,6 +54,7 @@ func benchmarkNet(b *testing.B) {
 			c.WriteToUDPAddrPort(buffer[:n], from)
 		}
 	}()
+
 	load(b, c.LocalAddr().(*net.UDPAddr).AddrPort(), usage)
 }
 
@@ -80,6 +83,7 @@ func (u *threadTime) sample() {
 	if u.calls.Add(1)%64 != 0 {
 		return
 	}
+
 	var usage unix.Rusage
 	unix.Getrusage(unix.RUSAGE_THREAD, &usage)
 	now := usage.Utime.Nano() + usage.Stime.Nano()
@@ -88,6 +92,7 @@ func (u *threadTime) sample() {
 		u.samples.Store(0)
 		return
 	}
+
 	u.last.Store(now)
 	u.samples.Add(64)
 }

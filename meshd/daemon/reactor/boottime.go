@@ -47,6 +47,7 @@ func newBootClock(read func(start time.Time) reading) *bootClock {
 			break
 		}
 	}
+
 	c.checked.Store(best.after)
 	c.offset.Store(best.boot - best.after)
 	return c

@@ -31,6 +31,7 @@ func TestBootClockStartsCorrectlyUnderLoad(t *testing.T) {
 		if late := int64(24*time.Hour) - before; late < 0 || late > int64(9*time.Millisecond) {
 			t.Errorf("%s: begins %v late", name, time.Duration(late))
 		}
+
 		c.read = interrupted(time.Microsecond)
 		c.compare()
 		if jump := c.offset.Load() - before; jump < 0 || jump > int64(9*time.Millisecond) {

@@ -52,12 +52,14 @@ func newBufferRing(r *ring, count, first, stride int) (*bufferRing, error) {
 		b.free()
 		return nil, err
 	}
+
 	b.entries = view[bufferEntry](b.ring, 0, b.size)
 	registration := bufferRegistration{address: address(&b.ring[0]), entries: uint32(b.size)}
 	if err := r.register(registerBufferRing, unsafe.Pointer(&registration), 1); err != nil {
 		b.free()
 		return nil, fmt.Errorf("register provided buffer ring (Linux 5.19): %w", err)
 	}
+
 	b.grow(min(first, b.size))
 	return b, nil
 }

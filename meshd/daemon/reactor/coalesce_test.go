@@ -22,6 +22,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 			if options.SendQueue = 100; !single && !coalesces(r) {
 				t.Log("this kernel does not support UDP_GRO")
 			}
+
 			sizes := []int{1200, 1200, 1200, 700, 40, 1200, 3, 900, 900, 900, 900, 900, 512, 512, 512, 511, 1}
 			var got, beyond count
 			run(t, r, &script{datagram: func(_ netip.AddrPort, _ netip.Addr, d []byte) {
@@ -32,9 +33,11 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 				if cap(d) > len(d) && cap(d) < ReceiveBufferSize-256 {
 					beyond.Add(1)
 				}
+
 				clear(d) // the handler may modify the buffer
 				got.Add(1)
 			}})
+
 			sender := open(t, small(driver, loopback4))
 			const rounds = 20
 			run(t, sender, &script{wake: func() {
@@ -42,6 +45,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 					sender.Send(r.LocalAddress(), bytes.Repeat([]byte{byte(i)}, sizes[i%len(sizes)]))
 				}
 			}})
+
 			sender.Wake()
 			eventually(t, "everything has arrived", func() bool { return got.Load() == rounds*int64(len(sizes)) })
 			if beyond.Load() != 0 {
@@ -80,6 +84,7 @@ func TestSegmentSizes(t *testing.T) {
 	r.handler = &sink
 	name := make([]byte, nameSize)
 	name = name[:putName(name, unix.AF_INET, netip.MustParseAddrPort("192.0.2.1:7"))]
+
 	control := make([]byte, controlHeader+8)
 	for _, c := range []struct {
 		segment, length int
@@ -105,11 +110,13 @@ func equal(a, b []int) bool {
 	if len(a) != len(b) {
 		return false
 	}
+
 	for i := range a {
 		if a[i] != b[i] {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -123,19 +130,23 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 		if !coalesces(r) {
 			t.Skip("this kernel does not support UDP_GRO")
 		}
+
 		sender := open(t, options)
 		payload := make([]byte, 1200)
 		const total = 3000
+
 		run(t, sender, &script{wake: func() {
 			for range total {
 				sender.Send(r.LocalAddress(), payload)
 			}
 		}})
+
 		sender.Wake()
 		eventually(t, "all is sent", func() bool { return sender.Counters().Sent == total })
 		for range 100 {
 			runtime.Gosched()
 		}
+
 		var got count
 		batch, worst := 0, 0
 		run(t, r, &script{
@@ -149,10 +160,12 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 				return clock.Never
 			},
 		})
+
 		eventually(t, "everything has arrived", func() bool { return got.Load() == total })
 		if bound := map[string]int{DriverURing: batchMax + 64, DriverEpoll: receiveFirst * 64}[driver]; worst > bound {
 			t.Errorf("%d datagrams in one batch", worst)
 		}
+
 		t.Logf("at most %d in one batch", worst)
 	})
 }

@@ -52,6 +52,7 @@ func newCore(options Options) (*core, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	c := &core{socket: s, options: options}
 	c.counters.socketBuffer.Store(uint64(s.buffer))
 	c.eventfd, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
@@ -59,6 +60,7 @@ func newCore(options Options) (*core, error) {
 		unix.Close(s.fd)
 		return nil, err
 	}
+
 	if c.outbox, err = newOutbox(s.family, options.SendQueue); err == nil {
 		// Probe for UDP_SEGMENT. Kernels before 4.18 would send a run as one large datagram.
 		c.outbox.segments = unix.SetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT, 0) == nil
@@ -68,10 +70,12 @@ func newCore(options Options) (*core, error) {
 			c.routes, err = newRouteTable()
 		}
 	}
+
 	if err != nil {
 		c.free()
 		return nil, err
 	}
+
 	return c, nil
 }
 
@@ -79,9 +83,11 @@ func newCore(options Options) (*core, error) {
 func (c *core) free() bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.freed {
 		return false
 	}
+
 	c.freed = true
 	c.closed.Store(true)
 	unix.Close(c.socket.fd)
@@ -92,6 +98,7 @@ func (c *core) free() bool {
 	if c.routes != nil {
 		c.routes.free()
 	}
+
 	return true
 }
 
@@ -99,12 +106,14 @@ func (c *core) free() bool {
 func (c *core) start(handler Handler) error {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.freed || c.closed.Load() {
 		return ErrClosed
 	}
 	if c.started {
 		panic("reactor: Run called twice")
 	}
+
 	c.started = true
 	c.handler = handler
 	c.observer, _ = handler.(SendObserver)
@@ -192,6 +201,7 @@ func (c *core) deliver(name, control, payload []byte, truncated bool) {
 		c.counters.oversize.Add(1)
 		return
 	}
+
 	from, ok := parseName(name)
 	if !ok || from.Port() == 0 {
 		c.counters.malformed.Add(1)
@@ -203,11 +213,13 @@ func (c *core) deliver(name, control, payload []byte, truncated bool) {
 	if c.routes != nil && !found.local.IsMulticast() {
 		c.routes.remember(from, found.local)
 	}
+
 	size := len(payload)
 	if found.segment > 0 && found.segment < size {
 		size = found.segment
 		c.handled += (len(payload) - 1) / size
 	}
+
 	for {
 		datagram := payload[:min(size, len(payload)):min(size, len(payload))] // the cap protects the next datagram
 		payload = payload[len(datagram):]
@@ -218,6 +230,7 @@ func (c *core) deliver(name, control, payload []byte, truncated bool) {
 			c.counters.receivedBytes.Add(uint64(len(datagram)))
 			c.handler.Datagram(from, found.local, datagram)
 		}
+
 		if len(payload) == 0 {
 			return
 		}
@@ -254,16 +267,19 @@ func (c *core) singly(run int, reason unix.Errno, send func(to netip.AddrPort, d
 	default:
 		return false // retrying would not help
 	}
+
 	o := c.outbox
 	count, first := int(o.headers[run].header.Iovlen), int(o.first[run])
 	if count == 1 {
 		return false
 	}
+
 	o.segments = false
 	to := o.destination(run)
 	for i := first; i < first+count; i++ { // send never overwrites a slot that is still unread
 		send(to, o.slots[i].payload[:o.vectors[i].Len])
 	}
+
 	return true
 }
 
@@ -281,6 +297,7 @@ func (c *core) sendFailed(to netip.AddrPort, reason unix.Errno) {
 			c.routes.forget(to)
 		}
 	}
+
 	if c.observer != nil && to.IsValid() {
 		c.observer.SendFailed(to, reason)
 	}
@@ -291,12 +308,14 @@ func (c *core) addWatch(fd int, notify func()) int {
 	if notify == nil {
 		panic("reactor: WatchEventfd called with a nil callback")
 	}
+
 	for i := range WatchesMax {
 		if c.watches[i].notify == nil {
 			c.watches[i] = watch{fd, notify, c.watches[i].generation + 1}
 			return i
 		}
 	}
+
 	return -1
 }
 

@@ -27,10 +27,12 @@ func TestSetupFlagsFallback(t *testing.T) {
 			}
 			return ringSetup(entries, p)
 		}
+
 		r := open(t, options)
 		if r.Driver() != ringModes[refused].name {
 			t.Errorf("%d refusals: driver %q, want %q", refused, r.Driver(), ringModes[refused].name)
 		}
+
 		stop := run(t, r, echo(r))
 		roundTrip(t, dial(t, r.LocalAddress()), ringModes[refused].name)
 		stop()
@@ -49,6 +51,7 @@ func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 		}
 		return fd, err
 	}
+
 	open(t, options)
 }
 
@@ -58,11 +61,13 @@ func TestEpollFallbackReportsReason(t *testing.T) {
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
 		return func(uint32, *ringParameters) (int, error) { return -1, err }
 	}
+
 	old := func(entries uint32, p *ringParameters) (int, error) {
 		fd, err := ringSetup(entries, p)
 		p.features &^= featureSingleMap
 		return fd, err
 	}
+
 	for _, test := range []struct {
 		setup func(uint32, *ringParameters) (int, error)
 		want  string
@@ -79,6 +84,7 @@ func TestEpollFallbackReportsReason(t *testing.T) {
 		if !strings.Contains(r.Driver(), test.want) {
 			t.Errorf("driver %q, want %q in it", r.Driver(), test.want)
 		}
+
 		run(t, r, echo(r))
 		roundTrip(t, dial(t, r.LocalAddress()), "ping")
 
@@ -114,6 +120,7 @@ func inChild(t *testing.T, child func() error, test func(t *testing.T)) {
 		test(t)
 		return
 	}
+
 	command := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	command.Env = append(os.Environ(), seccompChild+"="+t.Name())
 	output, err := command.CombinedOutput()
@@ -133,6 +140,7 @@ func TestSeccompDeniesURing(t *testing.T) {
 		if want := "epoll (io_uring refused: operation not permitted)"; r.Driver() != want {
 			t.Errorf("driver %q, want %q", r.Driver(), want)
 		}
+
 		run(t, r, echo(r))
 		roundTrip(t, dial(t, r.LocalAddress()), "ping")
 		if _, err := Open(small(DriverURing, loopback4)); !errors.Is(err, unix.EPERM) {
@@ -182,12 +190,14 @@ func install(filter []unix.SockFilter) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
 	}
+
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 		unix.SECCOMP_FILTER_FLAG_TSYNC, uintptr(unsafe.Pointer(&program)))
 	if errno != 0 {
 		return errno
 	}
+
 	return nil
 }
 
@@ -216,6 +226,7 @@ func TestLowMTUIsReported(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can make a network namespace")
 	}
+
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			var r Reactor
@@ -223,9 +234,11 @@ func TestLowMTUIsReported(t *testing.T) {
 			if r == nil {
 				t.Skip("no reactor in the namespace")
 			}
+
 			to := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), r.LocalAddress().Port())
 			failed := make(chan unix.Errno, 1)
 			got := make(chan int, 1)
+
 			run(t, r, &script{
 				wake: func() {
 					r.Send(to, make([]byte, 1200))
@@ -238,6 +251,7 @@ func TestLowMTUIsReported(t *testing.T) {
 				},
 				datagram: func(_ netip.AddrPort, _ netip.Addr, d []byte) { got <- len(d) },
 			})
+
 			r.Wake()
 			if reason := <-failed; reason != unix.EMSGSIZE {
 				t.Errorf("%s: %v", bind, reason)
@@ -259,6 +273,7 @@ func inLowMTUNamespace(t *testing.T, f func()) {
 	done := make(chan error, 1)
 	go func() {
 		defer close(done) // f may skip the test, which ends this goroutine
+
 		runtime.LockOSThread()
 		err := unix.Unshare(unix.CLONE_NEWNET)
 		if err == nil {
@@ -267,6 +282,7 @@ func inLowMTUNamespace(t *testing.T, f func()) {
 		if err == nil {
 			f()
 		}
+
 		done <- err
 	}()
 	if err := <-done; err != nil {
@@ -280,14 +296,17 @@ func lowerLoopbackMTU() error {
 		return err
 	}
 	defer unix.Close(fd)
+
 	request, err := unix.NewIfreq("lo")
 	if err != nil {
 		return err
 	}
+
 	request.SetUint16(unix.IFF_UP)
 	if err := unix.IoctlIfreq(fd, unix.SIOCSIFFLAGS, request); err != nil {
 		return err
 	}
+
 	request.SetUint32(1100)
 	return unix.IoctlIfreq(fd, unix.SIOCSIFMTU, request)
 }
@@ -301,15 +320,18 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 		options.SendQueue, options.QueueEntries, options.ReceiveBuffers = 512, 1024, 1024
 		r, other := open(t, options), open(t, options)
 		var want []int
+
 		for i := range 150 {
 			want = append(want, 1200-200*(i/70))
 			if i%40 == 39 {
 				want = append(want, 700+i)
 			}
 		}
+
 		got := make(chan []byte, 2*len(want))
 		take := func(_ netip.AddrPort, _ netip.Addr, d []byte) { got <- bytes.Clone(d) }
 		run(t, other, &script{datagram: take})
+
 		run(t, r, &script{datagram: take, wake: func() {
 			for i, size := range want {
 				d := bytes.Repeat([]byte{byte(i)}, size)
@@ -318,6 +340,7 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 				}
 			}
 		}})
+
 		r.Wake()
 		counts := map[int]int{}
 		for range len(want) + (len(want)+49)/50 {
@@ -332,6 +355,7 @@ func TestRunsArriveAsDatagrams(t *testing.T) {
 				t.Fatalf("%d different ones arrived of %d: %+v", len(counts), len(want), r.Counters())
 			}
 		}
+
 		for i := range want {
 			if n := counts[i]; n != 1 && !(n == 2 && i%50 == 0) {
 				t.Errorf("datagram %d arrived %d times", i, n)

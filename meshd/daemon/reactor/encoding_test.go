@@ -29,6 +29,7 @@ func TestNamesRoundTrip(t *testing.T) {
 				}
 				continue
 			}
+
 			if back, ok := parseName(name[:n]); !ok || back != to {
 				t.Fatalf("%v became %v", to, back)
 			}
@@ -45,6 +46,7 @@ func TestControlRoundTrips(t *testing.T) {
 			if n == 0 {
 				continue
 			}
+
 			putControlHeader(control[n:], 4, unix.SOL_SOCKET, unix.SO_RXQ_OVFL)
 			binary.NativeEndian.PutUint32(control[n+controlHeader:], 77)
 			want := local
@@ -52,6 +54,7 @@ func TestControlRoundTrips(t *testing.T) {
 				// On receive the kernel sets the header address, but putControl sets the local one.
 				copy(control[controlHeader+8:], control[controlHeader+4:controlHeader+8])
 			}
+
 			found := parseControl(control[:n+24])
 			if found.local != want || found.drops != 77 || !found.hasDrops {
 				t.Fatalf("%v became %+v", local, found)
@@ -93,6 +96,7 @@ func TestRoutesAgainstAMap(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer routes.free()
+
 		truth := map[netip.AddrPort]netip.Addr{}
 		for range rapid.IntRange(1, 200).Draw(t, "steps") {
 			peer := netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, rapid.Byte().Draw(t, "host")}),
@@ -111,6 +115,7 @@ func TestRoutesAgainstAMap(t *testing.T) {
 				}
 			}
 		}
+
 		for peer, local := range truth {
 			routes.remember(peer, local)
 			if got, ok := routes.lookup(peer); !ok || got != local {

@@ -53,6 +53,7 @@ func newInbox(count, stride int) (*inbox, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	b := &inbox{
 		memory:  memory,
 		headers: view[multiHeader](memory, 0, count),
@@ -60,6 +61,7 @@ func newInbox(count, stride int) (*inbox, error) {
 		slots:   memory[headers+vectors:],
 		stride:  stride,
 	}
+
 	for i := range b.headers {
 		header := &b.headers[i].header
 		slot := b.slot(i)
@@ -68,6 +70,7 @@ func newInbox(count, stride int) (*inbox, error) {
 		header.Iov, header.Iovlen = &b.vectors[i], 1
 		header.Name, header.Control = &slot[0], &slot[slotControl]
 	}
+
 	b.dirty = count
 	return b, nil
 }
@@ -98,20 +101,24 @@ func (e *epoller) open() (err error) {
 	if e.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
 		return err
 	}
+
 	e.timerfd, err = unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
 		return err
 	}
+
 	count := min(receiveBatch, e.options.ReceiveBuffers)
 	if e.inbox, err = newInbox(count, e.bufferSize()); err != nil {
 		return err
 	}
+
 	e.ask = min(receiveFirst, count)
 	for _, fd := range []int{e.socket.fd, e.eventfd, e.timerfd} {
 		if err := e.add(fd, 0); err != nil {
 			return err
 		}
 	}
+
 	e.parking, err = newParking(e.epoll, func(uintptr) bool { return e.poll() })
 	return err
 }
@@ -129,6 +136,7 @@ func (e *epoller) freeEpoll() {
 	case e.epoll >= 0:
 		unix.Close(e.epoll)
 	}
+
 	if e.timerfd >= 0 {
 		unix.Close(e.timerfd)
 	}
@@ -171,6 +179,7 @@ func (e *epoller) loop() error {
 			}
 			e.counters.sleeps.Add(1)
 		}
+
 		count, err := e.wait(wait)
 		if err != nil {
 			return err
@@ -178,6 +187,7 @@ func (e *epoller) loop() error {
 		if wait {
 			boot.refresh()
 		}
+
 		e.readable = false // receive sets it again if there is more
 		for _, event := range e.events[:count] {
 			if err := e.handle(int(event.Fd), uint32(event.Pad)); err != nil {
@@ -185,6 +195,7 @@ func (e *epoller) loop() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -211,6 +222,7 @@ func (e *epoller) poll() bool {
 	default:
 		e.failure = fmt.Errorf("reactor: epoll_wait: %w", errno)
 	}
+
 	return e.count > 0 || e.failure != nil
 }
 
@@ -230,6 +242,7 @@ func (e *epoller) handle(fd int, generation uint32) error {
 			e.drain(i)
 		}
 	}
+
 	return nil
 }
 
@@ -240,6 +253,7 @@ func (e *epoller) receive() error {
 	count, _, errno := unix.RawSyscall6(unix.SYS_RECVMMSG, uintptr(e.socket.fd),
 		uintptr(unsafe.Pointer(&e.inbox.headers[0])), uintptr(e.ask), unix.MSG_DONTWAIT, 0, 0)
 	e.readable = false
+
 	switch errno {
 	case 0:
 	case unix.EAGAIN, unix.EINTR:
@@ -250,6 +264,7 @@ func (e *epoller) receive() error {
 		e.counters.receiveErrors.Add(1) // reported by ICMP for an earlier datagram, or no memory
 		return nil
 	}
+
 	e.readable = int(count) == e.ask
 	e.inbox.dirty = int(count)
 	e.handled = int(count)
@@ -257,6 +272,7 @@ func (e *epoller) receive() error {
 		name, control, payload, truncated := e.inbox.received(i)
 		e.deliver(name, control, payload, truncated)
 	}
+
 	switch {
 	case e.handled > batchMax:
 		e.ask = max(e.ask/2, 1)
@@ -265,6 +281,7 @@ func (e *epoller) receive() error {
 	default:
 		e.ask = min(receiveFirst, len(e.inbox.headers))
 	}
+
 	return nil
 }
 
@@ -274,10 +291,12 @@ func (e *epoller) armTimer(deadline clock.Instant) error {
 	if deadline == clock.Never || firesInTime {
 		return nil
 	}
+
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(max(int64(deadline), 1))}
 	if err := unix.TimerfdSettime(e.timerfd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		return fmt.Errorf("reactor: timerfd_settime: %w", err)
 	}
+
 	e.timing, e.timerAt = true, deadline
 	return nil
 }
@@ -322,6 +341,7 @@ func (e *epoller) flush() {
 			next += int(sent)
 		}
 	}
+
 	e.outbox.reset()
 	again := false
 	for i := range count {
@@ -335,6 +355,7 @@ func (e *epoller) flush() {
 			e.sendFailed(netip.AddrPort{}, refused[i%refusedMax].reason)
 		}
 	}
+
 	if again { // singly never requeues twice
 		e.flush()
 	}
@@ -360,6 +381,7 @@ func (e *epoller) WatchEventfd(fd int, notify func()) error {
 		e.watches[i].notify = nil
 		return fmt.Errorf("reactor: watching descriptor %d: %w", fd, err)
 	}
+
 	return nil
 }
 

@@ -16,11 +16,13 @@ func FuzzParseControl(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(make([]byte, receiveControlSize))
 	f.Add([]byte{255, 255, 255, 255, 255, 255, 255, 255, 0, 0, 0, 0, 0, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, control []byte) {
 		found := parseControl(control)
 		if len(control) < unix.CmsgLen(0) && found != (ancillary{}) {
 			t.Fatalf("%+v of %d bytes", found, len(control))
 		}
+
 		foreign := make([]byte, unix.CmsgSpace(4))
 		putControlHeader(foreign, 4, unix.SOL_SOCKET, unix.SO_TIMESTAMP)
 		if again := parseControl(append(foreign, control...)); again != found {
@@ -29,10 +31,12 @@ func FuzzParseControl(f *testing.F) {
 		if !found.local.IsValid() {
 			return
 		}
+
 		family := unix.AF_INET6
 		if found.local.Is4() {
 			family = unix.AF_INET
 		}
+
 		var room [sendControlSize]byte
 		if again := parseControl(room[:putControl(room[:], family, found.local)]); again.local != found.local {
 			t.Fatalf("%v is written as %v", found.local, again.local)

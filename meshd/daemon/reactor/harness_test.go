@@ -88,6 +88,7 @@ func run(t testing.TB, r Reactor, h Handler) (stop func()) {
 	result := make(chan error, 1)
 	go func() { result <- r.Run(h) }()
 	var once sync.Once
+
 	stop = func() {
 		once.Do(func() {
 			r.Close()
@@ -124,6 +125,7 @@ func roundTrip(t testing.TB, c *net.UDPConn, message string) {
 	if _, err := c.Write([]byte(message)); err != nil {
 		t.Fatal(err)
 	}
+
 	c.SetReadDeadline(time.Now().Add(timeout))
 	buffer := make([]byte, 2048)
 	n, err := c.Read(buffer)

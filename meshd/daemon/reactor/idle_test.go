@@ -23,6 +23,7 @@ func TestIdleReactorSleeps(t *testing.T) {
 		if sleeps := r.Counters().Sleeps - before; sleeps > 2 {
 			t.Errorf("%d wake-ups while idle", sleeps)
 		}
+
 		// A busy loop would use the whole interval.
 		if used = cpuTime(t) - used; used > 150*time.Millisecond {
 			t.Errorf("used %v of 300 ms while idle", used)
@@ -41,6 +42,7 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 				time.Sleep(100 * time.Millisecond) // let the datagrams queue up
 			}
 		}})
+
 		c := dial(t, r.LocalAddress())
 		for n := range 1 + receiveFirst {
 			if _, err := c.Write([]byte("x")); err != nil {
@@ -50,6 +52,7 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 				time.Sleep(20 * time.Millisecond)
 			}
 		}
+
 		eventually(t, "all have arrived", func() bool { return received.Load() == 1+receiveFirst })
 		used := cpuTime(t)
 		time.Sleep(300 * time.Millisecond)

@@ -15,6 +15,7 @@ func TestRefusedDestinationsAreCountedOnly(t *testing.T) {
 		r := open(t, small(driver, loopback4))
 		h := echo(r)
 		closedPort := netip.MustParseAddrPort("127.0.0.1:9")
+
 		h.wake = func() {
 			for range 20 {
 				r.Send(closedPort, []byte("closed port"))
@@ -25,6 +26,7 @@ func TestRefusedDestinationsAreCountedOnly(t *testing.T) {
 			r.Send(closedPort, make([]byte, wire.DatagramMax+1))
 			r.Send(netip.MustParseAddrPort("255.255.255.255:9"), []byte("broadcast is not allowed"))
 		}
+
 		run(t, r, h)
 		r.Wake()
 		roundTrip(t, dial(t, r.LocalAddress()), "still here")
@@ -47,6 +49,7 @@ func TestCloseFreesThePortAtOnce(t *testing.T) {
 			if u, ok := r.(*uring); ok && (u.receiving || u.waking || u.timing) {
 				t.Error("io_uring requests are still pending after Run returned")
 			}
+
 			r.Wake() // harmless
 			r.Close()
 		}

@@ -62,6 +62,7 @@ func newOutbox(family, count int) (*outbox, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	return &outbox{
 		family:  family,
 		memory:  memory,
@@ -80,6 +81,7 @@ func (o *outbox) put(local netip.Addr, to netip.AddrPort, datagram []byte) (fres
 	if len(datagram) > wire.DatagramMax {
 		return false, false
 	}
+
 	slot := &o.slots[o.used]
 	if o.used == o.ready {
 		o.vectors[o.used].Base = &slot.payload[0]
@@ -89,10 +91,12 @@ func (o *outbox) put(local netip.Addr, to netip.AddrPort, datagram []byte) (fres
 		o.extend(slot, datagram)
 		return false, true
 	}
+
 	size := putName(slot.name[:], o.family, to)
 	if size == 0 {
 		return false, false
 	}
+
 	header := &o.headers[o.runs].header
 	header.Name, header.Iov, header.Iovlen = &slot.name[0], &o.vectors[o.used], 1
 	header.Namelen = uint32(size)
@@ -103,6 +107,7 @@ func (o *outbox) put(local netip.Addr, to netip.AddrPort, datagram []byte) (fres
 			header.SetControllen(size)
 		}
 	}
+
 	o.vectors[o.used].SetLen(copy(slot.payload[:], datagram))
 	o.first[o.runs] = int32(o.used)
 	o.to, o.local, o.size, o.total = to, local, len(datagram), len(datagram)
@@ -129,12 +134,14 @@ func (o *outbox) extend(slot *outSlot, datagram []byte) {
 		header.Control = &begin.control[0]
 		header.SetControllen(used)
 	}
+
 	header.Iovlen++
 	o.vectors[o.used].SetLen(copy(slot.payload[:], datagram))
 	o.total += len(datagram)
 	if len(datagram) < o.size {
 		o.size = 0
 	}
+
 	o.used++
 }
 
@@ -173,6 +180,7 @@ func (o *outbox) runOf(ticket uint64) int {
 	if overwritten := run < o.runs || int(o.first[run]) < o.used; overwritten {
 		return -1
 	}
+
 	return run
 }
 

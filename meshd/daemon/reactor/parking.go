@@ -22,11 +22,13 @@ func newParking(fd int, look func(fd uintptr) bool) (*parking, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, fmt.Errorf("making descriptor %d non-blocking: %w", fd, err)
 	}
+
 	p := &parking{file: os.NewFile(uintptr(fd), "reactor"), look: look}
 	var err error
 	if p.raw, err = p.file.SyscallConn(); err != nil {
 		return nil, err
 	}
+
 	return p, nil
 }
 

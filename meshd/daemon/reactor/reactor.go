@@ -131,6 +131,7 @@ func (o *Options) normalise() error {
 	if o.ReceiveBuffers == 0 {
 		o.ReceiveBuffers = defaultReceiveBuffers
 	}
+
 	if o.SendQueue == 0 {
 		o.SendQueue = defaultSendQueue
 	}
@@ -141,13 +142,16 @@ func (o *Options) normalise() error {
 	if o.ReceiveBuffers < 1 || o.ReceiveBuffers > receiveBuffersMax {
 		return fmt.Errorf("reactor: %d receive buffers: want 1 to %d", o.ReceiveBuffers, receiveBuffersMax)
 	}
+
 	if o.SendQueue < 1 || o.ReceiveBuffer < 0 {
 		return fmt.Errorf("reactor: send queue (%d) or receive buffer (%d) is too small", o.SendQueue, o.ReceiveBuffer)
 	}
+
 	o.SendQueue = min(o.SendQueue, o.QueueEntries-reservedEntries)
 	if o.setup == nil {
 		o.setup = ringSetup
 	}
+
 	return nil
 }
 
@@ -159,11 +163,13 @@ func Open(options Options) (Reactor, error) {
 	if err := options.normalise(); err != nil {
 		return nil, err
 	}
+
 	switch options.Driver {
 	case "", DriverAuto, DriverURing, DriverEpoll:
 	default:
 		return nil, fmt.Errorf("reactor: driver %q: want auto, io_uring or epoll", options.Driver)
 	}
+
 	shared, err := newCore(options)
 	if err != nil {
 		return nil, err
@@ -171,6 +177,7 @@ func Open(options Options) (Reactor, error) {
 	if options.Driver == DriverEpoll {
 		return openEpoll(shared, "epoll")
 	}
+
 	ring, err := openURing(shared)
 	if err == nil {
 		return ring, nil
@@ -179,6 +186,7 @@ func Open(options Options) (Reactor, error) {
 		shared.free()
 		return nil, fmt.Errorf("reactor: io_uring: %w", err)
 	}
+
 	return openEpoll(shared, fmt.Sprintf("epoll (io_uring refused: %v)", err))
 }
 

@@ -25,10 +25,12 @@ func TestEcho(t *testing.T) {
 		for range 100 {
 			roundTrip(t, c, "ping")
 		}
+
 		roundTrip(t, c, strings.Repeat("x", wire.DatagramMax))
 		if !strings.HasPrefix(r.Driver(), driver) {
 			t.Errorf("Driver() = %q", r.Driver())
 		}
+
 		got := r.Counters()
 		if got.Received != 101 || got.Sent != 101 || got.SendErrors != 0 {
 			t.Errorf("counters %+v", got)
@@ -44,6 +46,7 @@ func TestEchoIPv6(t *testing.T) {
 			local <- at
 			r.Send(from, d)
 		}})
+
 		roundTrip(t, dial(t, r.LocalAddress()), "ping")
 		if at := <-local; at != netip.IPv6Loopback() {
 			t.Errorf("received on %v", at)
@@ -66,10 +69,12 @@ func TestReplyUsesReceivingAddress(t *testing.T) {
 				locals <- local
 				r.Send(from, d)
 			}})
+
 			targets := []string{"127.0.0.1", "127.0.0.9", "127.1.2.3"}
 			if bind == "[::]:0" {
 				targets = append(targets, "::1")
 			}
+
 			for _, target := range targets {
 				to := netip.AddrPortFrom(netip.MustParseAddr(target), r.LocalAddress().Port())
 				roundTrip(t, dial(t, to), "to "+target)
@@ -90,10 +95,12 @@ func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		peer := netip.MustParseAddrPort(c.LocalAddr().String())
 		routes := coreOf(r).routes
 		routes.remember(peer, netip.MustParseAddr("198.51.100.7")) // not an address of this host
 		failed := make(chan unix.Errno, 4)
+
 		run(t, r, &script{
 			wake: func() { r.Send(peer, []byte("hello")) },
 			failed: func(to netip.AddrPort, reason unix.Errno) {
@@ -102,12 +109,14 @@ func TestRouteIsForgottenWhenTheAddressIsGone(t *testing.T) {
 				}
 			},
 		})
+
 		r.Wake()
 		select {
 		case <-failed:
 		case <-time.After(timeout):
 			t.Fatalf("no failure reported: %+v", r.Counters())
 		}
+
 		r.Wake()
 		c.SetReadDeadline(time.Now().Add(timeout))
 		if _, err := c.Read(make([]byte, 16)); err != nil {
@@ -130,12 +139,14 @@ func TestSendFrom(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer c.Close()
+
 		peer := netip.MustParseAddrPort(c.LocalAddr().String())
 		r := open(t, small(driver, netip.MustParseAddrPort("[::]:0")))
 		source := netip.MustParseAddr("127.7.7.7")
 		run(t, r, &script{wake: func() { r.SendFrom(source, peer, []byte("x")) }})
 		r.Wake()
 		c.SetReadDeadline(time.Now().Add(timeout))
+
 		_, from, err := c.ReadFromUDPAddrPort(make([]byte, 16))
 		if err != nil || from.Addr().Unmap() != source {
 			t.Fatalf("from %v, %v", from, err)
@@ -155,14 +166,17 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 		if r.Counters().SocketBuffer < 8<<20 {
 			t.Skipf("receive buffer of %d bytes: raising it needs CAP_NET_ADMIN", r.Counters().SocketBuffer)
 		}
+
 		sender := open(t, small(driver, loopback4))
 		release := make(chan struct{})
 		var got count
+
 		run(t, r, &script{datagram: func(_ netip.AddrPort, _ netip.Addr, d []byte) {
 			if got.Add(1) == 1 {
 				<-release // the whole burst piles up in the kernel
 			}
 		}})
+
 		payload := bytes.Repeat([]byte{7}, 200)
 		to := r.LocalAddress()
 		run(t, sender, &script{wake: func() {
@@ -171,6 +185,7 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 			}
 			close(release)
 		}})
+
 		sender.Wake()
 		eventually(t, "the burst has arrived", func() bool { return got.Load() >= burst })
 		c := r.Counters()
@@ -199,26 +214,31 @@ func TestReceiveBuffersGrow(t *testing.T) {
 		}
 		return ringSetup(entries, p)
 	}
+
 	r := open(t, options)
 	first := r.(*uring).buffers.given
 	if want := map[bool]int{false: buffersFirst, true: coalescedBuffersFirst}[r.(*uring).coalesced]; first != want {
 		t.Errorf("%d buffers at first, want %d", first, want)
 	}
+
 	const burst = 200
 	release, started := make(chan struct{}), make(chan struct{})
 	var got count
+
 	stop := run(t, r, &script{datagram: func(netip.AddrPort, netip.Addr, []byte) {
 		if got.Add(1) == 1 {
 			close(started)
 			<-release
 		}
 	}})
+
 	c := dial(t, r.LocalAddress())
 	c.Write([]byte("first"))
 	<-started
 	for range burst - 1 {
 		c.Write([]byte("more"))
 	}
+
 	time.Sleep(20 * time.Millisecond)
 	close(release)
 	eventually(t, "the burst has arrived", func() bool { return got.Load() == burst })
@@ -236,16 +256,19 @@ func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer unix.Close(pipe[1])
+
 		r := open(t, small(driver, loopback4))
 		if err := r.WatchEventfd(pipe[0], func() {}); err != nil {
 			t.Fatal(err)
 		}
+
 		var unwatched count
 		run(t, r, &script{wake: func() { r.Unwatch(pipe[0]); unwatched.Add(1) }})
 		eventually(t, "asleep", func() bool { return r.Counters().Sleeps > 0 })
 		r.Wake()
 		eventually(t, "unwatched", func() bool { return unwatched.Load() > 0 })
 		unix.Close(pipe[0])
+
 		eventually(t, "the pipe is broken", func() bool {
 			poll := []unix.PollFd{{Fd: int32(pipe[1]), Events: unix.POLLOUT}}
 			unix.Poll(poll, 0)
@@ -262,10 +285,12 @@ func TestKernelDropsAreCounted(t *testing.T) {
 		r := open(t, options)
 		release := make(chan struct{})
 		run(t, r, &script{datagram: func(netip.AddrPort, netip.Addr, []byte) { <-release }})
+
 		c := dial(t, r.LocalAddress())
 		for range 500 {
 			c.Write(make([]byte, 1000))
 		}
+
 		close(release)
 		eventually(t, "drops are counted", func() bool {
 			c.Write([]byte("the count comes with a later datagram"))
@@ -284,6 +309,7 @@ func TestOversizeIsDroppedAndCounted(t *testing.T) {
 		for _, size := range []int{wire.DatagramMax + 1, 1900, 2048, 9000, 60000} {
 			c.Write(make([]byte, size))
 		}
+
 		roundTrip(t, c, strings.Repeat("y", wire.DatagramMax))
 		roundTrip(t, c, "")
 		if got := r.Counters(); got.Oversize != 5 || got.Received != 2 {
@@ -297,11 +323,13 @@ func TestWakeFromManyThreads(t *testing.T) {
 		r := open(t, small(driver, loopback4))
 		var mutex sync.Mutex
 		var posted, taken int
+
 		run(t, r, &script{wake: func() {
 			mutex.Lock()
 			taken = posted
 			mutex.Unlock()
 		}})
+
 		var group sync.WaitGroup
 		for range 8 {
 			group.Go(func() {
@@ -313,6 +341,7 @@ func TestWakeFromManyThreads(t *testing.T) {
 				}
 			})
 		}
+
 		group.Wait()
 		eventually(t, "the last post was seen", func() bool {
 			mutex.Lock()
@@ -330,16 +359,19 @@ func TestWatchEventfd(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer unix.Close(fd)
+
 			r := open(t, small(driver, loopback4))
 			var notified, unwatched count
 			if err := r.WatchEventfd(fd, func() { notified.Add(1) }); err != nil {
 				t.Fatal(err)
 			}
+
 			run(t, r, &script{wake: func() { r.Unwatch(fd); unwatched.Add(1) }})
 			for i := range int64(50) {
 				unix.Write(fd, []byte{1, 0, 0, 0, 0, 0, 0, 0})
 				eventually(t, "notified", func() bool { return notified.Load() == i+1 })
 			}
+
 			r.Wake()
 			eventually(t, "unwatched", func() bool { return unwatched.Load() == 1 })
 			unix.Write(fd, []byte{1, 0, 0, 0, 0, 0, 0, 0})
@@ -370,11 +402,13 @@ func TestWatchesAreBounded(t *testing.T) {
 				t.Fatal(err)
 			}
 			defer unix.Close(fd)
+
 			fds = append(fds, fd)
 			if err := r.WatchEventfd(fd, func() {}); (err != nil) != (i == WatchesMax) {
 				t.Fatalf("watch %d: %v", i, err)
 			}
 		}
+
 		r.Unwatch(fds[3])
 		if err := r.WatchEventfd(fds[WatchesMax], func() {}); err != nil {
 			t.Error(err)
@@ -390,6 +424,7 @@ func TestDeadlineIsMet(t *testing.T) {
 		var mutex sync.Mutex
 		deadline := r.Now().Add(time.Hour)
 		fired := make(chan time.Duration, 16)
+
 		run(t, r, &script{
 			wake: func() {},
 			deadline: func() clock.Instant {
@@ -404,6 +439,7 @@ func TestDeadlineIsMet(t *testing.T) {
 				deadline = r.Now().Add(time.Hour)
 			},
 		})
+
 		for _, wait := range []time.Duration{50 * time.Millisecond, time.Millisecond, 20 * time.Millisecond, 0} {
 			before := r.Counters().Sleeps
 			r.Wake()
@@ -412,6 +448,7 @@ func TestDeadlineIsMet(t *testing.T) {
 			deadline = r.Now().Add(wait)
 			mutex.Unlock()
 			r.Wake()
+
 			select {
 			case late := <-fired:
 				if late < 0 {
@@ -421,6 +458,7 @@ func TestDeadlineIsMet(t *testing.T) {
 				t.Fatalf("deadline in %v never met", wait)
 			}
 		}
+
 		if ticks := r.Counters().Ticks; ticks != 4 {
 			t.Errorf("%d ticks for 4 deadlines", ticks)
 		}
@@ -444,11 +482,13 @@ func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 	if os.Getenv("COLLOID_VM") != "" {
 		t.Skip("an emulated CPU is too slow for this time limit")
 	}
+
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		r := open(t, small(driver, loopback4))
 		run(t, r, echo(r))
 		done := make(chan struct{})
 		var group sync.WaitGroup
+
 		group.Go(func() {
 			for {
 				select {
@@ -459,6 +499,7 @@ func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 				}
 			}
 		})
+
 		c := dial(t, r.LocalAddress())
 		var trips []time.Duration
 		for end := time.Now().Add(700 * time.Millisecond); time.Now().Before(end); {
@@ -466,6 +507,7 @@ func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
 			roundTrip(t, c, "ping")
 			trips = append(trips, time.Since(start))
 		}
+
 		close(done)
 		group.Wait()
 		slices.Sort(trips)

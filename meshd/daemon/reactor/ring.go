@@ -140,19 +140,23 @@ func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) 
 			flags:             mode.flags | setupDisabled | setupCQSize | setupClamp,
 			completionEntries: 2 * entries, // multishot receive produces extra completions
 		}
+
 		var fd int
 		if fd, err = setup(entries, &p); err == unix.EINVAL {
 			continue
 		} else if err != nil {
 			return nil, err
 		}
+
 		r := &ring{fd: fd, mode: mode.name, features: p.features}
 		if err = r.mapRings(&p); err != nil {
 			r.free()
 			return nil, err
 		}
+
 		return r, nil
 	}
+
 	return nil, fmt.Errorf("the kernel rejected every combination of io_uring setup flags: %w", err)
 }
 
@@ -160,21 +164,25 @@ func (r *ring) mapRings(p *ringParameters) (err error) {
 	if p.features&featureSingleMap == 0 || p.features&featureNoDrop == 0 {
 		return fmt.Errorf("kernel io_uring features %#x are insufficient, Linux 6.0 is needed", p.features)
 	}
+
 	const protection, flags = unix.PROT_READ | unix.PROT_WRITE, unix.MAP_SHARED | unix.MAP_POPULATE
 	size := max(int(p.submission.c+p.submissionEntries*4), int(p.completion.b+p.completionEntries*16))
 	if r.rings, err = unix.Mmap(r.fd, offsetSubmission, size, protection, flags); err != nil {
 		return fmt.Errorf("mmap of the rings: %w", err)
 	}
+
 	r.entries, err = unix.Mmap(r.fd, offsetSubmissions, int(p.submissionEntries)*64, protection, unix.MAP_SHARED)
 	if err != nil {
 		return fmt.Errorf("mmap of the submission entries: %w", err)
 	}
+
 	word := func(offset uint32) *uint32 { return &view[uint32](r.rings, int(offset), 1)[0] }
 	r.submissionHead, r.submissionTail = word(p.submission.head), word(p.submission.tail)
 	r.submissions = view[submission](r.entries, 0, int(p.submissionEntries))
 	for i := range p.submissionEntries {
 		*word(p.submission.c + 4*i) = i // the index array never changes
 	}
+
 	r.completionHead, r.completionTail = word(p.completion.head), word(p.completion.tail)
 	r.completions = view[completion](r.rings, int(p.completion.b), int(p.completionEntries))
 	return nil
@@ -214,6 +222,7 @@ func (r *ring) supports(operation int) bool {
 	if r.register(registerProbe, unsafe.Pointer(&probe), probeMax) != nil {
 		return false
 	}
+
 	return operation < int(probe.count) && probe.operations[operation].flags&1 != 0
 }
 
@@ -242,6 +251,7 @@ func (r *ring) enter(wait bool) unix.Errno {
 	if wait {
 		least = 1
 	}
+
 	_, _, errno := unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(submit), least,
 		enterGetEvents, 0, 0)
 	return errno

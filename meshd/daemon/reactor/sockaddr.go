@@ -37,6 +37,7 @@ func putName(dst []byte, family int, to netip.AddrPort) int {
 		clear(dst[8:name4Size])
 		return name4Size
 	}
+
 	return 0
 }
 
@@ -45,6 +46,7 @@ func parseName(name []byte) (netip.AddrPort, bool) {
 	if len(name) < name4Size {
 		return netip.AddrPort{}, false
 	}
+
 	port := binary.BigEndian.Uint16(name[2:])
 	switch binary.NativeEndian.Uint16(name) {
 	case unix.AF_INET:
@@ -59,6 +61,7 @@ func parseName(name []byte) (netip.AddrPort, bool) {
 		}
 		return netip.AddrPortFrom(address, port), true
 	}
+
 	return netip.AddrPort{}, false
 }
 
@@ -74,5 +77,6 @@ func scopeOf(address netip.Addr) uint32 {
 	if i, err := net.InterfaceByName(zone); err == nil {
 		return uint32(i.Index)
 	}
+
 	return 0
 }

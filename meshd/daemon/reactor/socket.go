@@ -22,10 +22,12 @@ func openSocket(bind netip.AddrPort, receiveBuffer int) (socket, error) {
 	if address.Is4() || address.Is4In6() {
 		return bindSocket(unix.AF_INET, netip.AddrPortFrom(address.Unmap(), bind.Port()), receiveBuffer)
 	}
+
 	s, err := bindSocket(unix.AF_INET6, bind, receiveBuffer)
 	if err == nil || address != netip.IPv6Unspecified() || !withoutIPv6(err) {
 		return s, err
 	}
+
 	return bindSocket(unix.AF_INET, netip.AddrPortFrom(netip.IPv4Unspecified(), bind.Port()), receiveBuffer)
 }
 
@@ -51,6 +53,7 @@ func (e *socketError) Error() string {
 	case unix.EACCES:
 		hint = ": ports below 1024 need privileges"
 	}
+
 	return fmt.Sprintf("reactor: %s for udp %v: %v%s", e.call, e.bind, e.err, hint)
 }
 
@@ -61,6 +64,7 @@ func bindSocket(family int, bind netip.AddrPort, receiveBuffer int) (socket, err
 	if err != nil {
 		return socket{}, &socketError{"socket", bind, err}
 	}
+
 	s := socket{fd: fd, family: family, wildcard: bind.Addr().IsUnspecified()}
 	if err := s.configure(receiveBuffer); err != nil {
 		unix.Close(fd)
@@ -70,6 +74,7 @@ func bindSocket(family int, bind netip.AddrPort, receiveBuffer int) (socket, err
 		unix.Close(fd)
 		return socket{}, &socketError{"bind", bind, err}
 	}
+
 	return s, nil
 }
 
@@ -80,6 +85,7 @@ func (s *socket) configure(receiveBuffer int) error {
 	if err != nil {
 		return err
 	}
+
 	s.buffer = granted / 2 // the kernel doubles the number for its own bookkeeping
 	options := []struct{ level, name, value int }{
 		{unix.SOL_SOCKET, unix.SO_RXQ_OVFL, 1},
@@ -91,6 +97,7 @@ func (s *socket) configure(receiveBuffer int) error {
 		if s.wildcard {
 			v6only = 0
 		}
+
 		options = append(options, []struct{ level, name, value int }{
 			{unix.IPPROTO_IPV6, unix.IPV6_V6ONLY, v6only},
 			{unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE},
@@ -100,6 +107,7 @@ func (s *socket) configure(receiveBuffer int) error {
 			{unix.IPPROTO_IPV6, unix.IPV6_ADDR_PREFERENCES, ipv6PreferPublic},
 		}...)
 	}
+
 	for _, option := range options {
 		if s.family == unix.AF_INET6 && option.level == unix.IPPROTO_IP && option.name == unix.IP_PKTINFO {
 			continue // an IPv6 socket reports mapped addresses in its own packet info
@@ -108,6 +116,7 @@ func (s *socket) configure(receiveBuffer int) error {
 			return fmt.Errorf("set socket option %d at level %d: %w", option.name, option.level, err)
 		}
 	}
+
 	return nil
 }
 
@@ -129,13 +138,16 @@ func (s *socket) bind(to netip.AddrPort) error {
 	} else {
 		name = &unix.SockaddrInet4{Port: int(to.Port()), Addr: to.Addr().As4()}
 	}
+
 	if err := unix.Bind(s.fd, name); err != nil {
 		return err
 	}
+
 	actual, err := unix.Getsockname(s.fd)
 	if err != nil {
 		return err
 	}
+
 	port := to.Port()
 	switch a := actual.(type) {
 	case *unix.SockaddrInet6:
@@ -143,6 +155,7 @@ func (s *socket) bind(to netip.AddrPort) error {
 	case *unix.SockaddrInet4:
 		port = uint16(a.Port)
 	}
+
 	s.bound = netip.AddrPortFrom(to.Addr(), port)
 	return nil
 }

@@ -61,10 +61,12 @@ func openURing(shared *core) (*uring, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	u.ring.features &^= shared.options.without
 	if !u.ring.supports(opSendZC) {
 		err = errors.New("multishot receive is missing, Linux 6.0 is needed")
 	}
+
 	if err == nil {
 		first, count := buffersFirst, shared.options.ReceiveBuffers
 		if shared.coalesced {
@@ -72,6 +74,7 @@ func openURing(shared *core) (*uring, error) {
 		}
 		u.buffers, err = newBufferRing(u.ring, count, first, shared.bufferSize())
 	}
+
 	if err == nil {
 		u.scratch, err = mapMemory(scratchSize)
 	}
@@ -82,6 +85,7 @@ func openURing(shared *core) (*uring, error) {
 	if u.ring.features&featureSkipSuccess != 0 {
 		u.skip = entrySkipSuccess
 	}
+
 	u.driver = u.ring.mode
 	return u, nil
 }
@@ -110,13 +114,16 @@ func (u *uring) Run(handler Handler) error {
 	if err := u.start(handler); err != nil {
 		return err
 	}
+
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	defer u.freeRing()
 	defer u.core.free()
+
 	if err := u.ring.register(registerEnableRings, nil, 0); err != nil {
 		return fmt.Errorf("reactor: enabling the ring: %w", err)
 	}
+
 	err := u.loop()
 	u.drainRing()
 	return err
@@ -131,11 +138,13 @@ func (u *uring) loop() error {
 			u.armTimer(deadline)
 			u.counters.sleeps.Add(1)
 		}
+
 		if wait || !u.ring.submitted() || !u.ring.ready() {
 			if err := u.enter(wait); err != nil {
 				return err
 			}
 		}
+
 		if wait {
 			boot.refresh()
 		}
@@ -143,6 +152,7 @@ func (u *uring) loop() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -160,9 +170,11 @@ func (u *uring) enter(wait bool) error {
 	default:
 		return fmt.Errorf("reactor: io_uring_enter: %w", errno)
 	}
+
 	if u.ring.submitted() {
 		u.outbox.reset()
 	}
+
 	return nil
 }
 
@@ -177,6 +189,7 @@ func (u *uring) reap() error {
 			return err
 		}
 	}
+
 	u.buffers.publish()
 	return nil
 }
@@ -200,6 +213,7 @@ func (u *uring) complete(c completion) error {
 			u.sendRefused(c.userData&^kindMask, unix.Errno(-c.result))
 		}
 	}
+
 	return nil
 }
 
@@ -220,20 +234,24 @@ func (u *uring) received(c completion) error {
 	if c.flags&completionMore == 0 {
 		u.receiving = false
 	}
+
 	if c.flags&completionBuffer != 0 {
 		id := uint16(c.flags >> bufferShift)
 		if c.result >= 0 {
 			u.failures = 0
 			u.unpack(u.buffers.buffer(id)[:min(int(c.result), u.buffers.stride)])
 		}
+
 		u.buffers.give(id)
 		if c.result >= 0 {
 			return nil
 		}
 	}
+
 	if c.result >= 0 || u.canceling {
 		return nil
 	}
+
 	switch errno := unix.Errno(-c.result); errno {
 	case unix.ENOBUFS:
 		u.counters.bufferStalls.Add(1)
@@ -246,6 +264,7 @@ func (u *uring) received(c completion) error {
 			return fmt.Errorf("reactor: receive failed %d times in a row: %w", u.failures, errno)
 		}
 	}
+
 	return nil
 }
 
@@ -257,6 +276,7 @@ func (u *uring) unpack(buffer []byte) {
 		u.counters.malformed.Add(1)
 		return
 	}
+
 	nameLength := min(int(binary.NativeEndian.Uint32(buffer)), nameSize)
 	controlLength := min(int(binary.NativeEndian.Uint32(buffer[4:])), receiveControlSize)
 	payloadLength := int(binary.NativeEndian.Uint32(buffer[8:]))
@@ -278,6 +298,7 @@ func (u *uring) rearm() {
 	if !u.waking {
 		u.armWake()
 	}
+
 	for i := range u.watches {
 		if u.watches[i].notify != nil && !u.watching[i] {
 			u.armWatch(i)
@@ -328,6 +349,7 @@ func (u *uring) armTimer(deadline clock.Instant) {
 	if deadline == clock.Never || firesInTime || u.ring.room() == 0 {
 		return
 	}
+
 	spec := &view[unix.Timespec](u.scratch, scratchTimer, 1)[0]
 	*spec = unix.NsecToTimespec(max(int64(deadline), 1))
 	entry := u.ring.next()
@@ -340,6 +362,7 @@ func (u *uring) armTimer(deadline clock.Instant) {
 		entry.opcode, entry.operation = opTimeout, timeoutAbsolute|timeoutBoottime
 		entry.address, entry.length, entry.userData = address(&u.scratch[scratchTimer]), 1, kindTimer
 	}
+
 	u.timing, u.timerAt = true, deadline
 }
 
@@ -356,10 +379,12 @@ func (u *uring) SendFrom(local netip.Addr, to netip.AddrPort, datagram []byte) {
 			return
 		}
 	}
+
 	run := u.outbox.runs
 	if !u.enqueue(local, to, datagram) {
 		return
 	}
+
 	entry := u.ring.next()
 	entry.opcode, entry.flags, entry.fd = opSendmsg, u.skip, int32(u.socket.fd)
 	entry.address, entry.length = u.outbox.headerAddress(run), 1
@@ -387,6 +412,7 @@ func (u *uring) Unwatch(fd int) {
 	if u.watching[i] {
 		u.cancelWatch(i)
 	}
+
 	u.watches[i].notify = nil
 	u.watching[i] = false
 }

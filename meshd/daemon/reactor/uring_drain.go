@@ -15,13 +15,16 @@ func (u *uring) drainRing() {
 	if u.enter(false) != nil || u.ring.room() < 2 {
 		return
 	}
+
 	cancel := u.ring.next()
 	cancel.opcode, cancel.operation, cancel.userData = opAsyncCancel, cancelAll|cancelAny, kindIgnore
+
 	// This timeout is queued after the cancellation, so it survives and bounds the wait.
 	view[unix.Timespec](u.scratch, scratchTimer, 1)[0] = unix.NsecToTimespec(int64(drainLimit))
 	alarm := u.ring.next()
 	alarm.opcode, alarm.address, alarm.length = opTimeout, address(&u.scratch[scratchTimer]), 1
 	alarm.userData = kindIgnore
+
 	for limit := time.Now().Add(drainLimit); u.busy() && time.Now().Before(limit); {
 		if u.enter(!u.ring.ready()) != nil || u.reap() != nil {
 			return

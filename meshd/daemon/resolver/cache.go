@@ -50,9 +50,11 @@ func (r request) key() string {
 			key[i] += 'a' - 'A'
 		}
 	}
+
 	for _, upstream := range r.upstreams {
 		key = append(upstream.AppendTo(key), ' ')
 	}
+
 	return string(key[2:])
 }
 
@@ -61,19 +63,23 @@ func (c *cache) get(r request) []byte {
 	key := r.key()
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	client := c.clients[r.client]
 	if client == nil {
 		return nil
 	}
+
 	e, found := client.entries[key]
 	if !found || e.isExpired() {
 		return nil
 	}
+
 	response, age := bytes.Clone(e.response), uint32(time.Since(e.stored)/time.Second)
 	for _, offset := range e.ttlOffsets {
 		ttl := binary.BigEndian.Uint32(response[offset:])
 		binary.BigEndian.PutUint32(response[offset:], ttl-min(age, ttl))
 	}
+
 	return response
 }
 
@@ -83,15 +89,18 @@ func (c *cache) put(r request, response []byte) {
 	if e.lifetime == 0 {
 		return
 	}
+
 	key := r.key()
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	c.sweep()
 	client := c.clients[r.client]
 	if client == nil {
 		client = &clientCache{entries: map[string]entry{}}
 		c.clients[r.client] = client
 	}
+
 	client.remove(key)
 	client.bytes += sizeOf(key, e)
 	for other := range client.entries { // in random order
@@ -100,6 +109,7 @@ func (c *cache) put(r request, response []byte) {
 		}
 		client.remove(other)
 	}
+
 	client.entries[key] = e
 }
 
@@ -111,6 +121,7 @@ func (c *cache) sweep() {
 	if time.Since(c.swept) < sweepInterval {
 		return
 	}
+
 	c.swept = time.Now()
 	for address, client := range c.clients {
 		for key, e := range client.entries {
@@ -159,6 +170,7 @@ func skipName(message []byte, offset int) int {
 			offset += 1 + length
 		}
 	}
+
 	return len(message) + 1
 }
 
@@ -168,10 +180,12 @@ func newEntry(response []byte) entry {
 	if len(response) < headerSize || response[2]&truncatedBit != 0 {
 		return entry{}
 	}
+
 	code := rcodeOf(response)
 	if code != dnsmessage.RCodeSuccess && code != dnsmessage.RCodeNameError {
 		return entry{}
 	}
+
 	number := func(offset int) int { return int(binary.BigEndian.Uint16(response[offset:])) }
 	seconds := func(offset int) time.Duration {
 		return time.Duration(max(int32(binary.BigEndian.Uint32(response[offset:])), 0)) * time.Second
@@ -179,6 +193,7 @@ func newEntry(response []byte) entry {
 	answers, authorities, additionals := number(6), number(8), number(10)
 	e := entry{response: slices.Clone(response), stored: time.Now(), lifetime: positiveLifetimeMax}
 	hasSOA := false
+
 	offset := skipName(response, headerSize) + questionTailSize
 	for i := range answers + authorities + additionals {
 		start := skipName(response, offset)
@@ -188,10 +203,12 @@ func newEntry(response []byte) entry {
 		if offset = start + recordHeaderSize + number(start+8); offset > len(response) {
 			return entry{}
 		}
+
 		kind := dnsmessage.Type(number(start))
 		if kind == dnsmessage.TypeOPT {
 			continue // its TTL field holds flags
 		}
+
 		e.ttlOffsets = append(e.ttlOffsets, start+4)
 		e.lifetime = min(e.lifetime, seconds(start+4))
 		if kind == dnsmessage.TypeSOA && i >= answers {
@@ -199,8 +216,10 @@ func newEntry(response []byte) entry {
 			e.lifetime = min(e.lifetime, seconds(offset-4), negativeLifetimeMax)
 		}
 	}
+
 	if isNegative := answers == 0 || code == dnsmessage.RCodeNameError; isNegative && !hasSOA {
 		return entry{}
 	}
+
 	return e
 }

@@ -35,9 +35,11 @@ func (s *Server) newRequest(address netip.Addr, client dns.Forwarding, query []b
 		}
 		r.upstreams = append(r.upstreams, netip.AddrPortFrom(server, 53))
 	}
+
 	if r.upstreams == nil {
 		r.upstreams = s.options.Upstreams()
 	}
+
 	return r
 }
 
@@ -47,13 +49,16 @@ func (r request) reply(response []byte) []byte {
 		truncated, _ := dns.Fail(r.original, dnsmessage.RCodeSuccess, true, nil)
 		return truncated
 	}
+
 	reply := bytes.Clone(response)
 	copy(reply[:2], r.original)
+
 	// Some clients check the case of the name, which may differ in a cached response.
 	name := r.query[headerSize:skipName(r.query, headerSize)]
 	if end := headerSize + len(name); end <= len(reply) && bytes.EqualFold(reply[headerSize:end], name) {
 		copy(reply[headerSize:], name)
 	}
+
 	return reply
 }
 
@@ -85,8 +90,10 @@ func isFinal(response []byte) bool {
 func (s *Server) ask(r request) (last []byte) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
+
 	responses := make(chan []byte, len(r.upstreams))
 	pending := 0
+
 	// await collects responses until one is final, none is pending, or the timer fires.
 	await := func(timer <-chan time.Time) (done bool) {
 		for ; pending > 0; pending-- {
@@ -102,14 +109,17 @@ func (s *Server) ask(r request) (last []byte) {
 				return false
 			}
 		}
+
 		return false
 	}
+
 	for i, upstream := range r.upstreams {
 		asked, wasSilent := time.Now(), s.health.isSilent(upstream)
 		lifetime := ctx
 		if wasSilent && s.health.startProbe(upstream) {
 			lifetime = context.Background() // a faster server must not cut the probe short
 		}
+
 		pending++
 		go func() { responses <- s.exchange(lifetime, upstream, r) }()
 		if wasSilent || i == len(r.upstreams)-1 {
@@ -118,15 +128,18 @@ func (s *Server) ask(r request) (last []byte) {
 		if await(time.After(failoverDelay)) {
 			return last
 		}
+
 		// A server that answers other queries is only slow with this name.
 		if pending > 0 && !s.health.noteSilence(upstream, asked) && await(nil) {
 			return last
 		}
 	}
+
 	if !await(nil) && last == nil && len(r.upstreams) > 0 {
 		s.options.Notices.Post(fmt.Sprintf("a container's DNS query got no response from %v within %v", r.upstreams, forwardTimeout),
 			"check the name servers in "+resolvconf.Path+", or the workload's dns setting")
 	}
+
 	return last
 }
 
@@ -138,17 +151,21 @@ func (s *Server) exchange(ctx context.Context, upstream netip.AddrPort, r reques
 			"publish its port 53, and use the address of its host")
 		return nil
 	}
+
 	ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 	defer cancel()
+
 	network, size := "udp", datagramMax
 	if r.stream {
 		network, size = "tcp", 1<<16-1
 	}
+
 	conn, err := new(net.Dialer).DialContext(ctx, network, upstream.String())
 	if err != nil {
 		return nil
 	}
 	defer conn.Close()
+
 	context.AfterFunc(ctx, func() { conn.Close() })
 	query, number := bytes.Clone(r.query), newNumber()
 	query[0], query[1] = byte(number>>8), byte(number)
@@ -159,6 +176,7 @@ func (s *Server) exchange(ctx context.Context, upstream netip.AddrPort, r reques
 	} else {
 		_, err = conn.Write(query)
 	}
+
 	for buffer := make([]byte, size); err == nil; {
 		var n int
 		if n, err = read(buffer); err == nil && dns.Matches(query, buffer[:n]) {
@@ -166,6 +184,7 @@ func (s *Server) exchange(ctx context.Context, upstream netip.AddrPort, r reques
 			return buffer[:n]
 		}
 	}
+
 	return nil
 }
 
@@ -175,11 +194,13 @@ func (s *Server) isInCluster(upstream netip.AddrPort) bool {
 	if s.serves(upstream.Addr()) {
 		return true
 	}
+
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(upstream)) // sends nothing
 	if err != nil {
 		return false
 	}
 	defer conn.Close()
+
 	source := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	return !source.IsLoopback() && s.serves(source)
 }
@@ -200,12 +221,14 @@ func (h *health) update(upstream netip.AddrPort, change func(*serverHealth) bool
 	const serversMax = 1024 // workloads can name any number of them over time
 	h.mutex.Lock()
 	defer h.mutex.Unlock()
+
 	if h.servers == nil || len(h.servers) > serversMax {
 		h.servers = map[netip.AddrPort]*serverHealth{}
 	}
 	if h.servers[upstream] == nil {
 		h.servers[upstream] = new(serverHealth)
 	}
+
 	return change(h.servers[upstream])
 }
 
@@ -253,16 +276,20 @@ const upstreamsKept = 2 * time.Second
 func (u *upstreams) list() []netip.AddrPort {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
+
 	if time.Since(u.read) < upstreamsKept {
 		return u.now
 	}
+
 	servers := resolvconf.Load(u.path).Servers
 	if len(servers) == 0 {
 		servers = []netip.Addr{netip.AddrFrom4([4]byte{127, 0, 0, 1})} // the C library's default
 	}
+
 	u.read, u.now = time.Now(), nil
 	for _, server := range servers {
 		u.now = append(u.now, netip.AddrPortFrom(server, 53))
 	}
+
 	return u.now
 }

@@ -74,6 +74,7 @@ func TestDeadUpstreamDelaysOnlyTheFirstQuery(t *testing.T) {
 		}
 		return failing(dnsmessage.RCodeNameError)(query)
 	})
+
 	at := forwardingTo(t, first, upstream(t, working))
 	fastest := time.Hour
 	for range 4 {
@@ -81,15 +82,18 @@ func TestDeadUpstreamDelaysOnlyTheFirstQuery(t *testing.T) {
 		mustResolve(t, at, "example.com.")
 		fastest = min(fastest, time.Since(start))
 	}
+
 	if fastest >= time.Second {
 		t.Errorf("every query took at least %v", fastest)
 	}
+
 	alive.Store(true)
 	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		if m, _ := ask(t, at, "udp", "example.com."); m.RCode == dnsmessage.RCodeNameError {
 			return
 		}
 	}
+
 	t.Error("the first server was not used again")
 }
 
@@ -105,6 +109,7 @@ func TestAnswersAreCachedUntilTheyExpire(t *testing.T) {
 			}
 		})
 	}))
+
 	mustResolve(t, at, "brief.example.")
 	mustResolve(t, at, "lasting.example.")
 	time.Sleep(1100 * time.Millisecond)

@@ -10,6 +10,7 @@ func FuzzReadFrame(f *testing.F) {
 	f.Add([]byte{0, 2, 'a', 'b', 'c'})
 	f.Add([]byte{255, 255, 1})
 	f.Add([]byte{0, 0})
+
 	f.Fuzz(func(t *testing.T, stream []byte) {
 		var room [512]byte
 		reader := bytes.NewReader(stream)
@@ -20,6 +21,7 @@ func FuzzReadFrame(f *testing.F) {
 			}
 			return
 		}
+
 		var again bytes.Buffer
 		if err := writeFrame(&again, room[:n]); err != nil || !bytes.HasPrefix(stream, again.Bytes()) ||
 			reader.Len() != len(stream)-again.Len() {

@@ -69,6 +69,7 @@ func New(options Options) *Server {
 	if options.Client == nil {
 		options.Client = func(netip.Addr) (dns.Forwarding, bool) { return dns.Forwarding{}, true }
 	}
+
 	options.Notices = cmp.Or(options.Notices, new(notice.Board))
 	return &Server{
 		options: options, open: map[io.Closer]struct{}{},
@@ -97,6 +98,7 @@ func (s *Server) acquire(p *pool, address netip.Addr) (release func()) {
 	name := cmp.Or(client.Workload, address.String())
 	p.mutex.Lock()
 	defer p.mutex.Unlock()
+
 	if p.used[name] >= p.share() {
 		s.options.Notices.Post(fmt.Sprintf("%s reached its limit of %d %s", name, p.share(), p.what), hint)
 		return nil
@@ -105,6 +107,7 @@ func (s *Server) acquire(p *pool, address netip.Addr) (release func()) {
 		s.options.Notices.Post(fmt.Sprintf("this host's containers reached their limit of %d %s", p.size, p.what), hint)
 		return nil
 	}
+
 	p.total++
 	p.used[name]++
 	return func() {
@@ -120,6 +123,7 @@ func (s *Server) acquire(p *pool, address netip.Addr) (release func()) {
 // Serve starts serving on a UDP socket or, if stream is set, a TCP listener. It takes ownership of file.
 func (s *Server) Serve(file *os.File, stream bool) error {
 	defer file.Close()
+
 	if stream {
 		listener, err := net.FileListener(file)
 		if err != nil {
@@ -130,10 +134,12 @@ func (s *Server) Serve(file *os.File, stream bool) error {
 		}
 		return nil
 	}
+
 	conn, err := net.FilePacketConn(file)
 	if err != nil {
 		return err
 	}
+
 	socket, ok := conn.(*net.UDPConn)
 	if !ok {
 		conn.Close()
@@ -142,6 +148,7 @@ func (s *Server) Serve(file *os.File, stream bool) error {
 	if s.keep(socket) {
 		go s.datagrams(socket)
 	}
+
 	return nil
 }
 
@@ -185,6 +192,7 @@ func (s *Server) serves(a netip.Addr) bool {
 
 func (s *Server) datagrams(conn *net.UDPConn) {
 	defer s.forgetCloser(conn)
+
 	buffer := make([]byte, dns.QuerySizeMax+1)
 	response := make([]byte, 0, dns.SizeMax)
 	for {
@@ -196,10 +204,12 @@ func (s *Server) datagrams(conn *net.UDPConn) {
 			time.Sleep(10 * time.Millisecond) // a delayed error for an earlier datagram
 			continue
 		}
+
 		a := from.Addr().Unmap()
 		if !s.serves(a) {
 			continue
 		}
+
 		if answer, isDone := s.answerNow(a, buffer[:n], false, response[:0]); isDone {
 			if answer != nil {
 				_, _ = conn.WriteToUDPAddrPort(answer, from)
@@ -220,11 +230,13 @@ func (s *Server) answerNow(address netip.Addr, query []byte, stream bool, buffer
 	if outcome != dns.Forward {
 		return answer, outcome != dns.Retry
 	}
+
 	client, _ := s.options.Client(address)
 	r := s.newRequest(address, client, query, stream)
 	if response := s.cache.get(r); response != nil {
 		return r.reply(response), true
 	}
+
 	return nil, false
 }
 
@@ -244,10 +256,12 @@ func (s *Server) answerLater(address netip.Addr, query []byte, stream bool) []by
 			answer, _ = dns.Fail(query, dnsmessage.RCodeServerFailure, false, nil)
 			return answer
 		}
+
 		if client.IsInternal {
 			answer, _ = dns.Fail(query, dnsmessage.RCodeNameError, false, nil)
 			return answer
 		}
+
 		return s.forward(s.newRequest(address, client, query, stream))
 	}
 }
@@ -260,6 +274,7 @@ func (s *Server) isClosed() bool {
 
 func (s *Server) accept(listener net.Listener) {
 	defer s.forgetCloser(listener)
+
 	for {
 		conn, err := listener.Accept()
 		if err != nil {
@@ -269,6 +284,7 @@ func (s *Server) accept(listener net.Listener) {
 			time.Sleep(10 * time.Millisecond)
 			continue
 		}
+
 		from, err := netip.ParseAddrPort(conn.RemoteAddr().String())
 		a := from.Addr().Unmap()
 		var release func()
@@ -279,6 +295,7 @@ func (s *Server) accept(listener net.Listener) {
 			conn.Close()
 			continue
 		}
+
 		if s.keep(conn) {
 			go func() {
 				defer release()
@@ -300,6 +317,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 		if err != nil {
 			return
 		}
+
 		answer, isDone := s.answerNow(from, query[:n], true, nil)
 		if !isDone {
 			answer, _ = dns.Fail(query[:n], dnsmessage.RCodeServerFailure, false, nil)
@@ -308,6 +326,7 @@ func (s *Server) stream(conn net.Conn, from netip.Addr) {
 				release()
 			}
 		}
+
 		_ = conn.SetDeadline(time.Now().Add(streamIdle))
 		if answer == nil || writeFrame(conn, answer) != nil {
 			return
@@ -321,6 +340,7 @@ func readFrame(r io.Reader, into []byte) (int, error) {
 	if _, err := io.ReadFull(r, length[:]); err != nil {
 		return 0, err
 	}
+
 	n := int(binary.BigEndian.Uint16(length[:]))
 	if n > len(into) {
 		return 0, io.ErrShortBuffer
@@ -328,6 +348,7 @@ func readFrame(r io.Reader, into []byte) (int, error) {
 	if _, err := io.ReadFull(r, into[:n]); err != nil {
 		return 0, err
 	}
+
 	return n, nil
 }
 

@@ -23,6 +23,7 @@ func upstream(t *testing.T, answer func(raw []byte) [][]byte) netip.AddrPort {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { conn.Close() })
+
 	go func() {
 		buffer := make([]byte, 2000)
 		for {
@@ -35,24 +36,29 @@ func upstream(t *testing.T, answer func(raw []byte) [][]byte) netip.AddrPort {
 			}
 		}
 	}()
+
 	listener, err := net.Listen("tcp", conn.LocalAddr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { listener.Close() })
+
 	go func() {
 		for {
 			conn, err := listener.Accept()
 			if err != nil {
 				return
 			}
+
 			buffer := make([]byte, 2000)
 			if n, err := readFrame(conn, buffer); err == nil {
 				_ = writeFrame(conn, good(buffer[:n]))
 			}
+
 			conn.Close()
 		}
 	}()
+
 	return conn.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
@@ -61,11 +67,13 @@ func good(raw []byte) []byte {
 	if m.Unpack(raw) != nil {
 		return nil
 	}
+
 	m.Response, m.Additionals = true, nil
 	m.Answers = []dnsmessage.Resource{{
 		Header: dnsmessage.ResourceHeader{Name: m.Questions[0].Name, Type: dnsmessage.TypeA, Class: dnsmessage.ClassINET},
 		Body:   &dnsmessage.AResource{A: [4]byte{192, 0, 2, 1}},
 	}}
+
 	text, _ := m.Pack()
 	return text
 }
@@ -79,18 +87,22 @@ func serve(t *testing.T, options Options) netip.AddrPort {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	listener, err := net.Listen("tcp", conn.LocalAddr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	datagrams, err := conn.File()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	stream, err := listener.(*net.TCPListener).File()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	at := conn.LocalAddr().(*net.UDPAddr).AddrPort()
 	conn.Close()
 	listener.Close()
@@ -99,6 +111,7 @@ func serve(t *testing.T, options Options) netip.AddrPort {
 			t.Fatal(err)
 		}
 	}
+
 	return at
 }
 
@@ -125,6 +138,7 @@ func askWithin(t *testing.T, timeout time.Duration, at netip.AddrPort, network, 
 		t.Fatal(err)
 	}
 	defer conn.Close()
+
 	_ = conn.SetDeadline(time.Now().Add(timeout))
 	buffer := make([]byte, 1<<16-1)
 	var n int
@@ -137,9 +151,11 @@ func askWithin(t *testing.T, timeout time.Duration, at netip.AddrPort, network, 
 		_, _ = conn.Write(question(t, name))
 		n, err = conn.Read(buffer)
 	}
+
 	if err == nil {
 		err = m.Unpack(buffer[:n])
 	}
+
 	return m, err
 }
 
@@ -157,10 +173,12 @@ func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 		elsewhere[13]++ // wrong name
 		return [][]byte{other, elsewhere, []byte("x"), good(raw)}
 	})
+
 	dead := netip.MustParseAddrPort("10.64.0.9:53") // a container address, which is never queried
 	ranges := []netip.Prefix{netip.MustParsePrefix("127.0.0.1/32"), netip.MustParsePrefix("10.64.0.0/24")}
 	at := serve(t, Options{Ranges: ranges, Table: table,
 		Upstreams: func() []netip.AddrPort { return []netip.AddrPort{dead} }})
+
 	for _, network := range []string{"udp", "tcp"} {
 		m, err := ask(t, at, network, "web.colloid.")
 		if err != nil || len(m.Answers) != 1 || m.Answers[0].Body.(*dnsmessage.AResource).A != [4]byte{10, 64, 0, 2} {
@@ -170,6 +188,7 @@ func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 			t.Errorf("%s: %v %v", network, m.RCode, err)
 		}
 	}
+
 	for _, network := range []string{"udp", "tcp"} {
 		s := New(Options{Ranges: []netip.Prefix{netip.MustParsePrefix("10.64.0.0/24")}, Table: table,
 			Upstreams: func() []netip.AddrPort { return []netip.AddrPort{dead, far} }})
@@ -200,10 +219,12 @@ func TestOneWorkloadCannotUseUpAPool(t *testing.T) {
 	s := New(Options{Client: func(a netip.Addr) (dns.Forwarding, bool) {
 		return dns.Forwarding{Workload: map[bool]string{false: "greedy", true: "other"}[a == other]}, true
 	}})
+
 	for _, p := range []*pool{&s.waiting, &s.streams} {
 		release := s.acquire(p, greedy)
 		for s.acquire(p, greedy) != nil {
 		}
+
 		if s.acquire(p, replica) != nil || s.acquire(p, other) == nil {
 			t.Errorf("one workload took more than its share of the %s", p.what)
 		}
@@ -211,6 +232,7 @@ func TestOneWorkloadCannotUseUpAPool(t *testing.T) {
 			t.Errorf("a release freed none of the %s", p.what)
 		}
 	}
+
 	if list := s.options.Notices.List(); len(list) != 2 || !strings.Contains(list[0].Text, "greedy reached its limit") {
 		t.Errorf("got the notices %v", list)
 	}
@@ -223,11 +245,13 @@ func TestOneClientCannotFillTheCache(t *testing.T) {
 		c.put(r, changed(r.query, func(m *dnsmessage.Message) { m.Answers[0].Header.TTL = 300 })[0])
 		return r
 	}
+
 	modest := store("10.64.0.2", "example.com.")
 	var greedy request
 	for i := range 5000 {
 		greedy = store("10.64.0.3", strconv.Itoa(i)+".example.com.")
 	}
+
 	if entries := len(c.clients[greedy.client].entries); c.get(modest) == nil || entries > cacheBytesPerClient/entryOverhead {
 		t.Errorf("with %d entries of one client, the other has %v", entries, c.get(modest))
 	}

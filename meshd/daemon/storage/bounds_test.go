@@ -23,21 +23,25 @@ func TestAppendsAreBatched(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	start := time.Now()
 	d.AppendWrite(1, []byte("alone"))
 	r.wait(t, 1)
 	if took := time.Since(start); took >= time.Second {
 		t.Errorf("a single append took %v", took)
 	}
+
 	before := disk.count()
 	for i := range uint64(200) {
 		d.AppendWrite(2+i, []byte("together"))
 	}
+
 	for i := range uint64(200) {
 		if err := r.wait(t, 2+i); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if calls := disk.count() - before; calls > 8 { // at most two writes and two syncs, plus slack
 		t.Errorf("%d calls for 200 appends", calls)
 	}
@@ -64,6 +68,7 @@ func TestEveryTicketCompletesOnce(t *testing.T) {
 			d.AppendWrite(i, []byte("x"))
 		}
 	}
+
 	d.Close()
 	d.AppendWrite(many, []byte("late"))
 	full := 0
@@ -74,9 +79,11 @@ func TestEveryTicketCompletesOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if err := f.results.wait(t, many); !errors.Is(err, ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
+
 	t.Logf("%d of %d found the queue full", full, many)
 	for name, data := range map[string][]byte{"empty": nil, "large": make([]byte, RecordMax+1)} {
 		many := many + 1 + uint64(len(data))
@@ -94,6 +101,7 @@ func TestPeersAreBounded(t *testing.T) {
 	for i := range 100 {
 		peers = append(peers, peersNumbered(byte(i))[0])
 	}
+
 	d.SaveCluster(2, Cluster{Key: [32]byte{1}})
 	d.SavePeers(1, peers)
 	f.results.wait(t, 1)
@@ -110,6 +118,7 @@ func TestFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root can mount a small tmpfs")
 	}
+
 	f := newFixture(t)
 	mount := t.TempDir()
 	if err := unix.Mount("tmpfs", mount, "tmpfs", 0, "size=3m,mode=0700"); err != nil {
@@ -128,10 +137,12 @@ func TestFullDisk(t *testing.T) {
 	if err := f.results.wait(t, 2); !IsNoSpace(err) || !strings.Contains(err.Error(), f.path) {
 		t.Errorf("append on a full disk: %v", err)
 	}
+
 	d.SaveSnapshot(3, big)
 	if err := f.results.wait(t, 3); !IsNoSpace(err) {
 		t.Errorf("snapshot on a full disk: %v", err)
 	}
+
 	d.SaveCluster(4, Cluster{Key: [32]byte{4}, Joined: true})
 	d.SaveIncarnation(5, 50)
 	d.SavePeers(6, peersNumbered(3))
@@ -140,18 +151,21 @@ func TestFullDisk(t *testing.T) {
 			t.Errorf("small file %d on a full disk: %v", ticket, err)
 		}
 	}
+
 	d.Close()
 	fill(t, filler+"2")
 	d, second := f.open(t) // the incarnation can be raised
 	if second.Self != first.Self || second.Incarnation != 51 || len(second.Writes) != 1 {
 		t.Errorf("reopened on a full disk: %+v", second)
 	}
+
 	os.Remove(filler)
 	os.Remove(filler + "2")
 	d.AppendWrite(7, big)
 	if err := f.results.wait(t, 7); err != nil {
 		t.Errorf("with space again: %v", err)
 	}
+
 	d.SavePeers(8, nil)
 	f.results.wait(t, 8)
 	d.Close()
@@ -168,6 +182,7 @@ func fill(t *testing.T, path string) {
 		t.Fatal(err)
 	}
 	defer file.Close()
+
 	for size := 64 << 10; size >= 1; size /= 2 {
 		for {
 			if _, err := file.Write(make([]byte, size)); err != nil {

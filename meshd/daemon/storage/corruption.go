@@ -49,6 +49,7 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		if aside = name + suffixDamaged; n > 1 {
 			aside += "." + strconv.Itoa(n)
 		}
+
 		present, err := l.disk.Read(aside, SnapshotMax+envelopeSize+8)
 		if err == nil && data != nil && bytes.Equal(present, data) {
 			return aside, nil // already saved by an earlier start
@@ -56,16 +57,20 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		if !missing(err) {
 			continue
 		}
+
 		if data != nil {
 			if err = l.writer.install(aside, data); !IsNoSpace(err) {
 				return aside, err
 			}
 		}
+
 		if err = l.disk.Rename(name, aside); err != nil {
 			return "", fmt.Errorf("storage: %s: %w", name, err)
 		}
+
 		return aside, l.disk.Sync()
 	}
+
 	return "", fmt.Errorf("storage: %s: %w and cannot be quarantined: move the files named %s%s* away",
 		name, ErrDamaged, name, suffixDamaged)
 }
@@ -93,6 +98,7 @@ func (l *loader) parseLog(data []byte, name string, durable uint64) (logContent,
 		content.damaged = "invalid log header"
 		rest = data
 	}
+
 	for {
 		sequence, _, after, ok := nextEntry(rest)
 		if !ok || sequence <= content.last {
@@ -101,6 +107,7 @@ func (l *loader) parseLog(data []byte, name string, durable uint64) (logContent,
 		l.takeEntry(&content, sequence, rest[:len(rest)-len(after)])
 		rest = after
 	}
+
 	content.whole, content.torn = int64(len(data)-len(rest)), len(rest)
 	later := laterEntries(rest, content.last)
 	switch {
@@ -110,11 +117,13 @@ func (l *loader) parseLog(data []byte, name string, durable uint64) (logContent,
 	case len(rest) > 0 && !l.tornEnd(rest, len(later) > 0):
 		content.damaged = fmt.Sprintf("the entry after %d is corrupt and is not the last", content.last)
 	}
+
 	if content.damaged != "" {
 		for _, entry := range later {
 			l.takeEntry(&content, binary.BigEndian.Uint64(entry[8:]), entry)
 		}
 	}
+
 	return content, nil
 }
 
@@ -135,6 +144,7 @@ func (l *loader) tornEnd(rest []byte, followed bool) bool {
 	if len(rest) < entryHeaderSize {
 		return !followed
 	}
+
 	length := int64(binary.BigEndian.Uint32(rest))
 	plausible := length > 0 && length <= RecordMax
 	truncated := length > int64(len(rest)-entryHeaderSize)
@@ -150,13 +160,16 @@ func laterEntries(data []byte, last uint64) (entries [][]byte) {
 			data = data[1:]
 			continue
 		}
+
 		_, _, after, ok := nextEntry(data)
 		if !ok {
 			data = data[1:]
 			continue
 		}
+
 		entries = append(entries, data[:len(data)-len(after)])
 		last, data = sequence, after
 	}
+
 	return entries
 }

@@ -16,6 +16,7 @@ func lived(t *testing.T) *fixture {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	ticket := uint64(0)
+
 	do := func(what func(ticket uint64)) {
 		t.Helper()
 		ticket++
@@ -24,6 +25,7 @@ func lived(t *testing.T) *fixture {
 			t.Fatal(err)
 		}
 	}
+
 	do(func(n uint64) { d.SaveCluster(n, Cluster{Key: [32]byte{1}}) })
 	for i := range 9 {
 		do(func(n uint64) { d.AppendWrite(n, fmt.Appendf(nil, "<write %d>", i+1)) })
@@ -31,6 +33,7 @@ func lived(t *testing.T) *fixture {
 			do(func(n uint64) { d.SaveSnapshot(n, fmt.Appendf(nil, "state up to %d", i+1)) })
 		}
 	}
+
 	d.Close()
 	f.results = newResults()
 	return f
@@ -50,6 +53,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 			})
 		}
 	}
+
 	truncate := func(f *fixture, size int64, names ...string) func(*testing.T) {
 		return func(t *testing.T) {
 			for _, name := range names {
@@ -59,6 +63,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 			}
 		}
 	}
+
 	remove := func(f *fixture, names ...string) func(*testing.T) {
 		return func(t *testing.T) {
 			for _, name := range names {
@@ -68,6 +73,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 			}
 		}
 	}
+
 	entry := entryHeaderSize + len("<write 1>")
 	for name, c := range map[string]struct {
 		damage func(f *fixture) func(*testing.T)
@@ -107,6 +113,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 			f := lived(t)
 			c.damage(f)(t)
 			before, _ := os.ReadFile(f.file(c.file))
+
 			for start := range 3 {
 				d, loaded := f.open(t)
 				if !strings.Contains(loaded.Lost, c.file) {
@@ -118,13 +125,16 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 				if after, err := os.ReadFile(f.file(c.file + suffixDamaged)); !c.gone && (err != nil || !bytes.Equal(before, after)) {
 					t.Errorf("start %d: the damaged file is not kept: %v", start, err)
 				}
+
 				d.Close()
 			}
+
 			d, _ := f.open(t)
 			d.SaveRecovered(1)
 			if err := f.results.wait(t, 1); err != nil {
 				t.Fatal(err)
 			}
+
 			d.Close()
 			if _, loaded := f.open(t); loaded.Lost != "" {
 				t.Errorf("recovered, but lost %q", loaded.Lost)
@@ -156,9 +166,11 @@ func TestDirectoryWithoutInventory(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
+
 		if err := os.Remove(f.file(nameInventory)); err != nil {
 			t.Fatal(err)
 		}
+
 		_, loaded := f.open(t)
 		if loaded.Lost != "" || len(loaded.Damaged) > 0 || len(loaded.Writes) != 3 {
 			t.Errorf("%v: lost %q, damaged %q, writes %q", without, loaded.Lost, loaded.Damaged, loaded.Writes)
@@ -176,6 +188,7 @@ func TestMissingClusterStopsTheStart(t *testing.T) {
 				os.Remove(f.file(name))
 			}
 		}
+
 		before, _ := os.ReadFile(f.file(nameIncarnation))
 		_, _, err := f.try()
 		if !errors.Is(err, ErrDamaged) || !Permanent(err) || !strings.Contains(err.Error(), "backup") ||
@@ -222,6 +235,7 @@ func TestInvalidPendingJoinIsSetAside(t *testing.T) {
 		checks++
 		return errors.New("unexpected form")
 	}
+
 	d, loaded := f.open(t)
 	if loaded.Joining != nil || !strings.Contains(loaded.Lost, nameJoining+suffixDamaged) {
 		t.Errorf("joining %q, lost %q", loaded.Joining, loaded.Lost)
@@ -229,6 +243,7 @@ func TestInvalidPendingJoinIsSetAside(t *testing.T) {
 	if _, err := os.Stat(f.file(nameJoining + suffixDamaged)); err != nil {
 		t.Error(err)
 	}
+
 	d.SaveRecovered(2)
 	f.results.wait(t, 2)
 	d.Close()
@@ -244,6 +259,7 @@ func TestJoiningIsKept(t *testing.T) {
 	if loaded.Joining != nil {
 		t.Errorf("joining %q", loaded.Joining)
 	}
+
 	d.SaveJoining(1, []byte("spread.a"))
 	f.results.wait(t, 1)
 	d.Close()
@@ -251,14 +267,17 @@ func TestJoiningIsKept(t *testing.T) {
 	if string(loaded.Joining) != "spread.a" {
 		t.Errorf("joining %q", loaded.Joining)
 	}
+
 	d.SaveJoining(2, nil)
 	f.results.wait(t, 2)
 	d.Close()
 	f.damage(t, nameInventory, func(data []byte) []byte { return data })
+
 	d, loaded = f.open(t)
 	if loaded.Joining != nil || loaded.Lost != "" {
 		t.Errorf("joining %q, lost %q", loaded.Joining, loaded.Lost)
 	}
+
 	d.SaveJoining(3, []byte("spread.a"))
 	f.results.wait(t, 3)
 	d.Close()
@@ -272,6 +291,7 @@ func FuzzParseInventory(f *testing.F) {
 	whole := inventory{snapshot: true, log: true, moved: true, sequence: 7, previousLog: 5, bootID: "boot", lost: "writes.log"}
 	f.Add(whole.marshal())
 	f.Add((&inventory{}).marshal())
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		i, err := parseInventory(raw)
 		if err == nil && !bytes.Equal(i.marshal(), raw) {
@@ -286,6 +306,7 @@ func FuzzDamagedLog(f *testing.F) {
 	for n := range uint64(3) {
 		log = appendEntry(log, n+1, []byte("<write>"))
 	}
+
 	f.Add(log, 20, byte(1))
 	f.Add(log, 3, byte(255))
 	f.Fuzz(func(t *testing.T, data []byte, at int, mask byte) {
@@ -293,6 +314,7 @@ func FuzzDamagedLog(f *testing.F) {
 		if len(data) > 0 {
 			data[uint(at)%uint(len(data))] ^= mask
 		}
+
 		l := loader{writer: &writer{bootID: "x"}, expected: inventory{bootID: "x"}}
 		content, err := l.parseLog(data, nameLog, 3)
 		last := uint64(0)
@@ -303,6 +325,7 @@ func FuzzDamagedLog(f *testing.F) {
 			}
 			last = sequence
 		}
+
 		if err == nil && content.damaged == "" && content.whole+int64(content.torn) != int64(len(data)) {
 			t.Errorf("%d and %d of %d bytes", content.whole, content.torn, len(data))
 		}

@@ -47,6 +47,7 @@ func (h *history) run(disk *memoryDisk, steps int) {
 	options := Options{Window: -1, Completed: func(_ uint64, err error) { ended <- err }}
 	h.boots++
 	options.BootID = fmt.Sprint("boot ", h.boots)
+
 	d, loaded, err := openDisk(disk, "/state", "machine", options)
 	if err != nil {
 		if errors.Is(err, ErrDamaged) && !strings.Contains(err.Error(), errCrash.Error()) {
@@ -54,9 +55,11 @@ func (h *history) run(disk *memoryDisk, steps int) {
 		}
 		return
 	}
+
 	if loaded.Lost != "" || len(loaded.Damaged) > 0 || loaded.Renewed {
 		h.t.Errorf("a crash or an error was mistaken for damage: %q, %q", loaded.Lost, loaded.Damaged)
 	}
+
 	h.check(loaded)
 	if loaded.Cluster == (Cluster{}) { // every cell saves its cluster first
 		h.clusters++
@@ -66,10 +69,12 @@ func (h *history) run(disk *memoryDisk, steps int) {
 			h.clusterDone = h.clusters
 		}
 	}
+
 	h.self, h.incarnation = loaded.Self, loaded.Incarnation
 	for range steps {
 		h.step(d, ended)
 	}
+
 	d.Close()
 }
 
@@ -81,6 +86,7 @@ func (h *history) step(d *Directory, ended chan error) {
 			h.writes++
 			d.AppendWrite(1, h.record(h.writes))
 		}
+
 		for i := range count {
 			// Completions of one kind come in order.
 			if err := <-ended; err == nil {
@@ -92,6 +98,7 @@ func (h *history) step(d *Directory, ended chan error) {
 		for n := range h.writes {
 			data.Write(h.record(n + 1))
 		}
+
 		h.snapshots = append(h.snapshots, data.String())
 		d.SaveSnapshot(2, []byte(data.String()))
 		if <-ended == nil {
@@ -134,29 +141,34 @@ func (h *history) check(loaded Loaded) {
 	if loaded.Incarnation <= h.incarnation {
 		t.Errorf("incarnation %d was used before, now %d", h.incarnation, loaded.Incarnation)
 	}
+
 	newest := slices.Index(h.snapshots, string(loaded.Snapshot))
 	for i, s := range h.snapshots { // among equal snapshots, use the last
 		if s == string(loaded.Snapshot) {
 			newest = i
 		}
 	}
+
 	if newest < 0 {
 		t.Errorf("garbage for a snapshot: %q", loaded.Snapshot)
 	} else if newest < h.snapshot {
 		t.Errorf("snapshot %d, but %d was acknowledged", newest, h.snapshot)
 	}
+
 	have := string(loaded.Snapshot) + string(bytes.Join(loaded.Writes, nil))
 	for n := range h.writes {
 		if h.acked[n+1] && !strings.Contains(have, string(h.record(n+1))) {
 			t.Errorf("write %d was acknowledged and is lost", n+1)
 		}
 	}
+
 	for _, w := range loaded.Writes {
 		var n int
 		if _, err := fmt.Sscanf(string(w), "<write %d>", &n); err != nil || n < 1 || n > h.writes {
 			t.Errorf("garbage for a write: %q", w)
 		}
 	}
+
 	for n := h.clusterDone; ; n++ {
 		if n > h.clusters {
 			t.Errorf("cluster %v, acknowledged %d, issued %d", loaded.Cluster.Key, h.clusterDone, h.clusters)
@@ -166,6 +178,7 @@ func (h *history) check(loaded Loaded) {
 			break
 		}
 	}
+
 	h.checkPeers(loaded.Peers)
 }
 
@@ -190,6 +203,7 @@ func TestPowerCutAtEachCall(t *testing.T) {
 			disk.target, disk.last, disk.fault = target, target, errCrash
 			h.run(disk, 12)
 			reached := disk.off
+
 			chance := rand.New(rand.NewPCG(seed, uint64(target)))
 			for range 2 {
 				disk = disk.crash(chance)
@@ -197,6 +211,7 @@ func TestPowerCutAtEachCall(t *testing.T) {
 				disk.last, disk.fault = disk.target, errCrash
 				h.run(disk, 6)
 			}
+
 			h.run(disk.crash(chance), 0)
 			if t.Failed() {
 				t.Fatalf("seed %d, call %d", seed, target)
@@ -226,6 +241,7 @@ func TestErrorAtEachCall(t *testing.T) {
 					if t.Failed() {
 						t.Fatalf("%v, seed %d, call %d", fault, seed, target)
 					}
+
 					if !reached {
 						break
 					}
@@ -253,8 +269,10 @@ func TestIncarnationIsNeverReused(t *testing.T) {
 			used[dot] = true
 			d.Close()
 		}
+
 		disk = disk.crash(dice)
 	}
+
 	if len(used) < 100 {
 		t.Fatalf("only %d starts succeeded", len(used))
 	}
@@ -270,6 +288,7 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d.SaveCluster(1, Cluster{Key: [32]byte{1}})
 	d.AppendWrite(1, []byte("before"))
 	for range 2 {
@@ -277,14 +296,17 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	disk.mutex.Lock()
 	disk.target, disk.last, disk.fault = disk.calls+1, 1<<30, unix.ENOSPC
 	disk.mutex.Unlock()
 	d.AppendWrite(1, []byte("during"))
+
 	err = <-ended
 	if !IsNoSpace(err) || !errors.Is(err, unix.ENOSPC) || !strings.Contains(err.Error(), "/state") {
 		t.Errorf("full disk: %v", err)
 	}
+
 	disk.mutex.Lock()
 	disk.target = 0
 	disk.mutex.Unlock()
@@ -292,11 +314,13 @@ func TestNoSpaceIsRecognisable(t *testing.T) {
 	if err := <-ended; err != nil {
 		t.Errorf("space again: %v", err)
 	}
+
 	d.Close()
 	d, loaded, err := openDisk(disk.crash(rand.New(rand.NewPCG(1, 1))), "/state", "m", options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d.Close()
 	if got := string(bytes.Join(loaded.Writes, []byte(","))); got != "before,after" {
 		t.Errorf("writes %q", got)
@@ -319,26 +343,31 @@ func TestIdentityReplacementSurvivesPowerCut(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			d.Close()
 			break_(disk)
 			disk.Sync()
 			disk.target = disk.calls + target
+
 			disk.last, disk.fault = disk.target, errCrash
 			if d, _, err := openDisk(disk, "/state", "m", Options{Window: -1}); err == nil {
 				d.Close()
 			}
+
 			reached := disk.off
 			for seed := range uint64(8) {
 				d, second, err := openDisk(disk.crash(rand.New(rand.NewPCG(seed, 1))), "/state", "m", Options{Window: -1})
 				if err != nil {
 					t.Fatal(err)
 				}
+
 				d.Close()
 				if second.Self == first.Self {
 					t.Fatalf("%s, call %d: cell %v came back with incarnation %d",
 						name, target, second.Self, second.Incarnation)
 				}
 			}
+
 			if !reached {
 				break
 			}
@@ -356,6 +385,7 @@ func TestLateEntriesOutliveARotation(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d.SaveCluster(9, Cluster{Key: [32]byte{1}})
 	r.wait(t, 9)
 	disk.mutex.Lock() // block the writer, so that it batches the next two saves
@@ -371,10 +401,12 @@ func TestLateEntriesOutliveARotation(t *testing.T) {
 	r.wait(t, 5)
 	d.Close()
 	flipLast(disk.live[nameSnapshot].data)
+
 	d, loaded, err := openDisk(disk, "/state", "m", options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	d.Close()
 	if have := string(loaded.Snapshot) + string(bytes.Join(loaded.Writes, nil)); have != "<1><2><3>" {
 		t.Errorf("have %s", have)

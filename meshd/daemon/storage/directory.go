@@ -133,6 +133,7 @@ func Open(path string, options Options) (*Directory, Loaded, error) {
 	if options.MachineIDPath == "" {
 		options.MachineIDPath = "/etc/machine-id"
 	}
+
 	machineID, err := readMachineID(options.MachineIDPath)
 	if err != nil {
 		return nil, Loaded{}, err
@@ -143,6 +144,7 @@ func Open(path string, options Options) (*Directory, Loaded, error) {
 	if err := checkFiles(path); err != nil {
 		return nil, Loaded{}, err
 	}
+
 	lock, err := lockDirectory(path)
 	if err != nil {
 		return nil, Loaded{}, err
@@ -150,11 +152,13 @@ func Open(path string, options Options) (*Directory, Loaded, error) {
 	if options.BootID == "" {
 		options.BootID = readBootID()
 	}
+
 	d, loaded, err := prepare(systemDisk{path}, path, machineID, options)
 	if err != nil {
 		lock.Close()
 		return nil, Loaded{}, err
 	}
+
 	d.lock, d.fileWatcher = lock, newFileWatcher(path)
 	go d.write()
 	return d, loaded, nil
@@ -183,16 +187,19 @@ func prepare(disk disk, path, machineID string, options Options) (*Directory, Lo
 	if options.OnFault == nil {
 		options.OnFault = func(string, string, bool) {}
 	}
+
 	if options.Rewrite == nil {
 		options.Rewrite = func() {}
 	}
 	if options.WatchInterval == 0 {
 		options.WatchInterval = watchInterval
 	}
+
 	d := &Directory{
 		disk: disk, path: path, options: options,
 		wake: make(chan struct{}, 1), done: make(chan struct{}),
 	}
+
 	l := loader{disk: disk, writer: &d.writer, checkJoining: options.CheckJoining}
 	d.writer = newWriter(disk)
 	d.writer.bootID = options.BootID
@@ -200,6 +207,7 @@ func prepare(disk disk, path, machineID string, options Options) (*Directory, Lo
 		d.writer.close()
 		return nil, Loaded{}, err
 	}
+
 	d.sequence = l.sequence
 	clear(d.writer.written)
 	return d, l.loaded, nil
@@ -213,14 +221,17 @@ func (d *Directory) Close() error {
 		<-d.done
 		return nil
 	}
+
 	d.closed = true
 	d.mutex.Unlock()
 	d.signal()
 	<-d.done
+
 	err := d.writer.close()
 	if d.lock != nil {
 		err = errors.Join(err, d.lock.Close())
 	}
+
 	return err
 }
 

@@ -104,6 +104,7 @@ func TestStateSurvivesReopen(t *testing.T) {
 		first.Cluster.Joined || len(first.Notes) != 0 {
 		t.Errorf("fresh directory: %+v", first)
 	}
+
 	d.AppendWrite(1, []byte("in the snapshot"))
 	d.SaveSnapshot(2, []byte("state"))
 	d.AppendWrite(3, []byte("after it"))
@@ -111,11 +112,13 @@ func TestStateSurvivesReopen(t *testing.T) {
 	d.SavePeers(5, peersNumbered(9))
 	d.SaveIncarnation(6, 41)
 	d.SaveIncarnation(7, 7) // never lowered
+
 	for ticket := range uint64(7) {
 		if err := f.results.wait(t, ticket+1); err != nil {
 			t.Errorf("ticket %d: %v", ticket+1, err)
 		}
 	}
+
 	d.Close()
 	_, second := f.open(t)
 	if second.Self != first.Self || second.SecretHash != first.SecretHash || second.Incarnation != 42 {
@@ -137,17 +140,21 @@ func TestFilesAreForTheOwnerOnly(t *testing.T) {
 	d.SaveCluster(1, Cluster{Key: [32]byte{1}})
 	d.SavePeers(2, nil)
 	d.SaveSnapshot(3, nil)
+
 	for ticket := range uint64(3) {
 		f.results.wait(t, ticket+1)
 	}
+
 	info, err := os.Stat(f.path)
 	if err != nil || info.Mode().Perm() != 0o700 {
 		t.Errorf("directory: %v, %v", info.Mode(), err)
 	}
+
 	entries, err := os.ReadDir(f.path)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	var names []string
 	for _, entry := range entries {
 		names = append(names, entry.Name())
@@ -155,11 +162,13 @@ func TestFilesAreForTheOwnerOnly(t *testing.T) {
 			t.Errorf("%s: %v", entry.Name(), info.Mode())
 		}
 	}
+
 	want := []string{nameBallast, nameIdentity, nameCluster, nameIncarnation, nameInventory,
 		nameLock, namePeers, nameSnapshot, nameLog}
 	if !slices.Equal(names, want) {
 		t.Errorf("files %v, want %v", names, want)
 	}
+
 	var usage unix.Stat_t
 	if unix.Stat(filepath.Join(f.path, nameBallast), &usage); usage.Blocks*512 < BallastSize {
 		t.Errorf("the ballast takes up %d bytes", usage.Blocks*512)
@@ -185,6 +194,7 @@ func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 	f.results.wait(t, 1)
 	d.Close()
 	f.setMachine(t, "ffffffffffffffffffffffffffffffff")
+
 	d, clone := f.open(t)
 	if clone.Self == first.Self || clone.SecretHash == first.SecretHash || len(clone.Notes) != 1 {
 		t.Errorf("%+v became %+v", first, clone)
@@ -192,6 +202,7 @@ func TestStateOfAnotherMachineGetsANewID(t *testing.T) {
 	if !clone.Cluster.Joined {
 		t.Error("the clone has forgotten its cluster")
 	}
+
 	d.Close()
 	if _, again := f.open(t); again.Self != clone.Self || len(again.Notes) != 0 {
 		t.Errorf("the new id was not persisted: %+v, %+v", clone, again)
@@ -222,6 +233,7 @@ func TestDiscardedIdentityIsNotUsedAgain(t *testing.T) {
 	if err := f.results.wait(t, 1); err != nil {
 		t.Fatal(err)
 	}
+
 	d.Close()
 	if _, second := f.open(t); second.Self == first.Self {
 		t.Error("the old ID was reused")
@@ -256,6 +268,7 @@ func TestDamagedIncarnationMeansANewID(t *testing.T) {
 		d, first := f.open(t)
 		d.Close()
 		break_(f)
+
 		_, second := f.open(t)
 		if second.Self == first.Self || len(second.Notes) == 0 {
 			t.Errorf("%s: cell %v continued with incarnation %d, notes %q",
@@ -272,6 +285,7 @@ func TestIncarnationsCanBeUsedUp(t *testing.T) {
 	if f.results.wait(t, 1) == nil {
 		t.Error("accepted an incarnation that does not fit in a dot")
 	}
+
 	d.SaveIncarnation(2, IncarnationMax)
 	f.results.wait(t, 2)
 	d.Close()
@@ -303,9 +317,11 @@ func TestNewerFormatIsRefused(t *testing.T) {
 		d.SaveCluster(1, Cluster{})
 		d.SavePeers(2, nil)
 		d.SaveSnapshot(3, []byte("x"))
+
 		for ticket := range uint64(3) {
 			f.results.wait(t, ticket+1)
 		}
+
 		d.Close()
 		f.damage(t, name, func(data []byte) []byte { data[5] = formatVersion + 1; return data })
 		var newer *NewerError
@@ -322,6 +338,7 @@ func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 	f := newFixture(t)
 	d, _ := f.open(t)
 	ticket := uint64(0)
+
 	do := func(what func(uint64)) {
 		ticket++
 		what(ticket)
@@ -329,6 +346,7 @@ func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	do(func(n uint64) { d.SaveCluster(n, Cluster{Key: [32]byte{1}}) })
 	state := ""
 	for round := range 6 {
@@ -337,6 +355,7 @@ func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 			state += record
 			do(func(n uint64) { d.AppendWrite(n, []byte(record)) })
 		}
+
 		saved := state
 		do(func(n uint64) { d.SaveSnapshot(n, []byte(saved)) })
 		do(func(n uint64) { d.AppendWrite(n, []byte("<late>")) })
@@ -346,12 +365,14 @@ func TestPreviousSnapshotAndLogsCoverForADamagedOne(t *testing.T) {
 		f.damage(t, nameSnapshot, flipLast)
 		var loaded Loaded
 		d, loaded = f.open(t)
+
 		have := string(loaded.Snapshot) + string(bytes.Join(loaded.Writes, nil))
 		for _, record := range strings.SplitAfter(state, ">") {
 			if !strings.Contains(have, record) {
 				t.Errorf("round %d: %s is lost, have %q", round, record, have)
 			}
 		}
+
 		if len(loaded.Notes) != 1 {
 			t.Errorf("round %d: notes %q", round, loaded.Notes)
 		}
@@ -371,10 +392,12 @@ func TestTornTailIsTruncated(t *testing.T) {
 		f.results.wait(t, 1)
 		d.Close()
 		f.damage(t, nameLog, func(data []byte) []byte { return append(data, tail...) })
+
 		d, loaded := f.open(t)
 		if len(loaded.Writes) != 1 || len(loaded.Notes) != 1 {
 			t.Errorf("%q, %q", loaded.Writes, loaded.Notes)
 		}
+
 		d.AppendWrite(2, []byte("two"))
 		f.results.wait(t, 2)
 		d.Close()
@@ -400,6 +423,7 @@ func TestLogIsCutBySnapshots(t *testing.T) {
 		d.SaveSnapshot(ticket, []byte("s"))
 		f.results.wait(t, ticket)
 	}
+
 	for _, name := range []string{nameLog, nameLogPrevious} {
 		if info, err := os.Stat(filepath.Join(f.path, name)); err != nil || info.Size() > 110_000 {
 			t.Errorf("%s: %v", name, info.Size())
@@ -420,19 +444,23 @@ func nothingIsKept(t *testing.T, restart bool) {
 	first, second := Cluster{Joined: true}, Cluster{}
 	first.Key[0], second.Key[0] = 1, 2
 	secret := []byte("configuration of the first cluster")
+
 	holders := func() (names []string) {
 		entries, err := os.ReadDir(f.path)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for _, entry := range entries {
 			raw, err := os.ReadFile(filepath.Join(f.path, entry.Name()))
 			if err == nil && (bytes.Contains(raw, secret) || bytes.Contains(raw, first.Key[:])) {
 				names = append(names, entry.Name())
 			}
 		}
+
 		return names
 	}
+
 	d.SaveCluster(1, first)
 	d.AppendWrite(2, secret)
 	f.results.wait(t, 2)
@@ -443,6 +471,7 @@ func nothingIsKept(t *testing.T, restart bool) {
 	if found := holders(); len(found) < 3 {
 		t.Fatalf("only %v hold the first cluster before it is left", found)
 	}
+
 	d.SaveCluster(5, second)
 	if restart {
 		f.results.wait(t, 5)
@@ -451,16 +480,19 @@ func nothingIsKept(t *testing.T, restart bool) {
 		}
 		d, _ = f.open(t)
 	}
+
 	d.SaveSnapshot(6, []byte("state of the second"))
 	f.results.wait(t, 6)
 	if found := holders(); len(found) > 0 {
 		t.Errorf("%v still hold the first cluster", found)
 	}
+
 	d.AppendWrite(7, []byte("later"))
 	f.results.wait(t, 7)
 	if err := d.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	_, loaded := f.open(t)
 	if loaded.Cluster.Key != second.Key || string(loaded.Snapshot) != "state of the second" ||
 		len(loaded.Writes) != 1 || string(loaded.Writes[0]) != "later" {

@@ -66,6 +66,7 @@ func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	defer f.Close()
+
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
@@ -74,6 +75,7 @@ func (d systemDisk) Read(name string, limit int64) ([]byte, error) {
 		return nil, fmt.Errorf("%s: %w: %v of %d bytes; the limit is %d",
 			name, ErrDamaged, info.Mode().Type(), info.Size(), limit)
 	}
+
 	return io.ReadAll(io.LimitReader(f, limit))
 }
 
@@ -113,15 +115,18 @@ func (f systemFile) Allocate(size int64) error {
 	if err != unix.EOPNOTSUPP && err != unix.ENOSYS {
 		return err
 	}
+
 	filler := make([]byte, 64<<10)
 	for i := range filler {
 		filler[i] = byte(i*7 + 1) // non-zero, so that it is not stored as a hole
 	}
+
 	for written := int64(0); written < size; written += int64(len(filler)) {
 		if _, err := f.Write(filler); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 

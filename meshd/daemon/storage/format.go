@@ -53,17 +53,21 @@ func appendEnvelope(dst []byte, kind byte, parts ...[]byte) []byte {
 	for _, part := range parts {
 		length += len(part)
 	}
+
 	dst = append(dst, envelopeMagic...)
 	dst = append(dst, kind, formatVersion, 0, 0)
 	dst = binary.BigEndian.AppendUint32(dst, uint32(length))
 	sum := crc32.Update(0, castagnoli, dst[start:])
+
 	for _, part := range parts {
 		sum = crc32.Update(sum, castagnoli, part)
 	}
+
 	dst = binary.BigEndian.AppendUint32(dst, sum)
 	for _, part := range parts {
 		dst = append(dst, part...)
 	}
+
 	return dst
 }
 
@@ -75,17 +79,20 @@ func openEnvelope(data []byte, name string, kind byte) (payload, rest []byte, er
 	if data[5] > formatVersion {
 		return nil, nil, &NewerError{name, int(data[5])}
 	}
+
 	length := int64(binary.BigEndian.Uint32(data[8:]))
 	if length > int64(len(data)-envelopeSize) {
 		return nil, nil, fmt.Errorf("storage: %s: %w: got %d of %d bytes",
 			name, ErrDamaged, len(data)-envelopeSize, length)
 	}
+
 	payload, rest = data[envelopeSize:envelopeSize+length], data[envelopeSize+length:]
 	sum := crc32.Update(crc32.Checksum(data[:12], castagnoli), castagnoli, payload)
 	validHeader := data[5] == formatVersion && data[6] == 0 && data[7] == 0
 	if !validHeader || sum != binary.BigEndian.Uint32(data[12:]) {
 		return nil, nil, fmt.Errorf("storage: %s: %w: wrong checksum", name, ErrDamaged)
 	}
+
 	return payload, rest, nil
 }
 
@@ -121,13 +128,16 @@ func nextEntry(data []byte) (sequence uint64, record, rest []byte, ok bool) {
 	if len(data) < entryHeaderSize {
 		return 0, nil, nil, false
 	}
+
 	length := int64(binary.BigEndian.Uint32(data))
 	if length == 0 || length > RecordMax || length > int64(len(data)-entryHeaderSize) {
 		return 0, nil, nil, false
 	}
+
 	entry := data[:entryHeaderSize+length]
 	if entrySum(entry) != binary.BigEndian.Uint32(data[4:]) {
 		return 0, nil, nil, false
 	}
+
 	return binary.BigEndian.Uint64(data[8:]), entry[entryHeaderSize:], data[len(entry):], true
 }

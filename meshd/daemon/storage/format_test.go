@@ -10,6 +10,7 @@ func FuzzOpenEnvelope(f *testing.F) {
 	f.Add([]byte{}, byte(1))
 	f.Add(appendEnvelope(nil, kindPeers, []byte("payload")), byte(kindPeers))
 	f.Add(appendEnvelope(appendEnvelope(nil, kindLog), kindLog), byte(kindLog))
+
 	f.Fuzz(func(t *testing.T, data []byte, kind byte) {
 		payload, rest, err := openEnvelope(data, "file", kind)
 		if err != nil {
@@ -19,6 +20,7 @@ func FuzzOpenEnvelope(f *testing.F) {
 			}
 			return
 		}
+
 		if again := append(appendEnvelope(nil, kind, payload), rest...); !bytes.Equal(again, data) {
 			t.Fatalf("%x became %x", data, again)
 		}
@@ -29,6 +31,7 @@ func FuzzNextEntry(f *testing.F) {
 	f.Add([]byte{})
 	f.Add(make([]byte, 64))
 	f.Add(appendEntry(appendEntry(nil, 1, []byte("one")), 2, []byte("two")))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		for {
 			sequence, record, rest, ok := nextEntry(data)
@@ -49,6 +52,7 @@ func FuzzValues(f *testing.F) {
 	f.Add(marshalCluster(Cluster{Joined: true}))
 	f.Add(marshalPeers(peersNumbered(1)))
 	f.Add(marshalIncarnation(5))
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		if id, err := parseIdentity(data); err == nil && !bytes.Equal(id.marshal(), data) {
 			t.Errorf("identity %x", data)

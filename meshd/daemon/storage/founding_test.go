@@ -24,11 +24,14 @@ func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			d.SaveCluster(1, Cluster{Key: [32]byte{1}})
 			if err := <-ended; err != nil {
 				t.Fatal(err)
 			}
+
 			disk.mutex.Lock()
+
 			// Fail the create and cleanup calls for both the inventory and the cluster file.
 			disk.target, disk.last, disk.fault = disk.calls+1, disk.calls+4, unix.EIO
 			disk.mutex.Unlock()
@@ -36,6 +39,7 @@ func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 			if err := <-ended; err == nil {
 				t.Fatal("invalid test setup: saving the cluster did not fail")
 			}
+
 			d.AppendWrite(3, []byte("write"))
 			appended := <-ended
 			d.Close()
@@ -43,6 +47,7 @@ func TestWritesFailUntilClusterIsSaved(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			stays := name == "not joined"
 			if appended == nil && (loaded.Cluster == next) == stays {
 				t.Errorf("a write was acknowledged, and the directory reports %+v", loaded.Cluster)

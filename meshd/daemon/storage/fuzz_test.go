@@ -12,6 +12,7 @@ func FuzzParseHolder(f *testing.F) {
 	for _, text := range []string{"123\n", "-1", "0", "99999999999", "x", "\x00", " 7 "} {
 		f.Add([]byte(text))
 	}
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		holder := parseHolder(text)
 		var pid int
@@ -29,6 +30,7 @@ func FuzzFiles(f *testing.F) {
 	log := appendEntry(appendEntry(append([]byte{}, logHeader...), 1, []byte("one")), 2, []byte("two"))
 	f.Add(log, byte(kindLog))
 	f.Add(log[:len(log)-1], byte(kindLog))
+
 	f.Fuzz(func(t *testing.T, data []byte, kind byte) {
 		if payload, err := parseFile(data, "peers", kind); err == nil {
 			if again := appendEnvelope(nil, kind, payload); !bytes.Equal(again, data) {
@@ -37,10 +39,12 @@ func FuzzFiles(f *testing.F) {
 		} else if !strings.Contains(err.Error(), "peers") || strings.Contains(err.Error(), "\n") {
 			t.Fatalf("%q", err)
 		}
+
 		whole := wholeEntries(data)
 		if !bytes.HasPrefix(data, whole) && !bytes.Equal(whole, logHeader) || !bytes.Equal(wholeEntries(whole), whole) {
 			t.Fatalf("%x is whole in %x", whole, data)
 		}
+
 		l := loader{writer: &writer{bootID: "x"}, expected: inventory{bootID: "x"}}
 		content, err := l.parseLog(bytes.Clone(whole), nameLog, 0)
 		if err != nil || content.damaged != "" || content.torn != 0 {

@@ -65,12 +65,14 @@ func parseIdentity(payload []byte) (identity, error) {
 	if len(payload) < fixed || len(payload) > fixed+machineIDMax {
 		return id, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", nameIdentity, ErrDamaged, len(payload))
 	}
+
 	id.cell = wire.CellID(binary.BigEndian.Uint64(payload))
 	copy(id.secret[:], payload[8:])
 	id.machineID = string(payload[fixed:])
 	if id.cell != id.keys().Public().ID() || !hmac.Equal(id.mac(), payload[8+secretSize:fixed]) {
 		return id, fmt.Errorf("storage: %s: %w: MAC mismatch; the file was edited", nameIdentity, ErrDamaged)
 	}
+
 	return id, nil
 }
 
@@ -84,9 +86,11 @@ func readMachineID(path string) (string, error) {
 		return "", fmt.Errorf("storage: %w", err)
 	}
 	defer f.Close()
+
 	data, err := io.ReadAll(io.LimitReader(f, machineIDMax))
 	if err != nil {
 		return "", fmt.Errorf("storage: %s: %w", path, err)
 	}
+
 	return strings.TrimSpace(string(data)), nil
 }

@@ -41,6 +41,7 @@ func (i *inventory) marshal() []byte {
 	if i.moved {
 		flags |= inventoryMoved
 	}
+
 	data := binary.BigEndian.AppendUint64([]byte{flags}, i.sequence)
 	data = binary.BigEndian.AppendUint64(data, i.previousLog)
 	data = append(append(data, byte(len(i.bootID))), i.bootID...)
@@ -53,6 +54,7 @@ func parseInventory(payload []byte) (i inventory, err error) {
 	if len(payload) < inventoryFixed || payload[0]&^(inventorySnapshot|inventoryLog|inventoryMoved) != 0 {
 		return i, damaged
 	}
+
 	i.snapshot, i.log = payload[0]&inventorySnapshot != 0, payload[0]&inventoryLog != 0
 	i.moved = payload[0]&inventoryMoved != 0
 	i.sequence, i.previousLog = binary.BigEndian.Uint64(payload[1:]), binary.BigEndian.Uint64(payload[9:])
@@ -60,11 +62,13 @@ func parseInventory(payload []byte) (i inventory, err error) {
 	if length > bootIDMax || len(rest) < length+2 {
 		return inventory{}, damaged
 	}
+
 	i.bootID, rest = string(rest[:length]), rest[length:]
 	length, rest = int(binary.BigEndian.Uint16(rest)), rest[2:]
 	if length > lostTextMax || length != len(rest) {
 		return inventory{}, damaged
 	}
+
 	i.lost = string(rest)
 	return i, nil
 }
@@ -108,6 +112,7 @@ func (l *loader) loadInventory() error {
 		l.harmless("%v: rewriting it", err)
 		return nil
 	}
+
 	l.expected = l.writer.inventory
 	bootsKnown := l.expected.bootID != "" && l.writer.bootID != ""
 	l.loaded.Rebooted = bootsKnown && l.expected.bootID != l.writer.bootID

@@ -37,6 +37,7 @@ func (l *loader) load(machineID string, random io.Reader) error {
 	if err := l.identify(machineID, random); err != nil {
 		return err
 	}
+
 	if err := l.loadJoining(); err != nil {
 		return err
 	}
@@ -49,9 +50,11 @@ func (l *loader) load(machineID string, random io.Reader) error {
 	if err := l.loadLogs(); err != nil {
 		return err
 	}
+
 	if err := l.saveLost(); err != nil {
 		return err
 	}
+
 	l.writer.updateInventory()
 	l.writer.ensureBallast()
 	return nil
@@ -66,10 +69,12 @@ func (l *loader) read(name string, kind byte, limit int64) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("storage: %s: %w", name, err)
 	}
+
 	payload, err := parseFile(data, name, kind)
 	if err == nil && kind != kindSnapshot {
 		l.writer.small[name] = smallFile{kind, payload}
 	}
+
 	return payload, err
 }
 
@@ -80,10 +85,12 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 	if err != nil {
 		return err
 	}
+
 	id, found, err := l.readIdentity()
 	if err != nil {
 		return err
 	}
+
 	readable := found
 	switch {
 	case !found && incarnation == IncarnationMax:
@@ -102,9 +109,11 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		l.note("cell %v has exhausted its incarnation numbers and gets a new id", id.cell)
 		found, incarnation = false, 0
 	}
+
 	if readable && !found {
 		l.loaded.Predecessor = id.keys()
 	}
+
 	if !found {
 		if id, err = newIdentity(random, machineID); err != nil {
 			return err
@@ -112,19 +121,23 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 		if incarnation == IncarnationMax {
 			incarnation = 0
 		}
+
 		// Remove the old ID first, so that a crash cannot pair it with a lower incarnation.
 		if err := l.writer.removeIdentity(); err != nil {
 			return err
 		}
 	}
+
 	if err := l.raise(incarnation + 1); err != nil {
 		return err
 	}
+
 	if !found {
 		if err := l.writer.replace(nameIdentity, kindIdentity, id.marshal()); err != nil {
 			return err
 		}
 	}
+
 	l.loaded.Seed = id.secret
 	l.loaded.Self, l.loaded.SecretHash, l.loaded.Incarnation = id.cell, id.hash(), incarnation+1
 	return nil
@@ -158,6 +171,7 @@ func (l *loader) readIdentity() (id identity, found bool, err error) {
 		l.note("%v", err)
 		return identity{}, false, nil // handled by identify
 	}
+
 	return id, err == nil && payload != nil, err
 }
 
@@ -169,12 +183,14 @@ func (l *loader) loadCluster() error {
 	if err != nil {
 		return l.hint(err, way)
 	}
+
 	if payload == nil {
 		if present := l.evidence(); present != "" {
 			return fmt.Errorf("storage: %s: %w: it is missing, but %s exists: %s", nameCluster, ErrDamaged, present, way)
 		}
 		return nil
 	}
+
 	l.loaded.Cluster, err = parseCluster(payload)
 	l.writer.cluster = l.loaded.Cluster
 	return l.hint(err, way)
@@ -200,6 +216,7 @@ func (l *loader) loadJoining() error {
 		err = ErrDamaged
 		delete(l.writer.small, nameJoining)
 	}
+
 	if errors.Is(err, ErrDamaged) {
 		aside, asideErr := l.putAsideFile(nameJoining)
 		if asideErr != nil {
@@ -208,6 +225,7 @@ func (l *loader) loadJoining() error {
 		l.lost(fmt.Sprintf("%s is damaged and kept as %s: it held the configuration imported by connect --merge", nameJoining, aside))
 		return l.saveLost()
 	}
+
 	l.loaded.Joining = payload
 	return err
 }
@@ -229,6 +247,7 @@ func (l *loader) loadPeers() error {
 		l.note("%v: discarding the saved peers", err)
 		return nil
 	}
+
 	return err
 }
 
@@ -243,12 +262,14 @@ func (l *loader) loadSnapshot() error {
 	if found {
 		return nil
 	}
+
 	firstErr := err
 	found, err = l.trySnapshot(nameSnapshotPrevious)
 	previousDamaged := errors.Is(err, ErrDamaged)
 	if err != nil && !previousDamaged {
 		return err
 	}
+
 	names := []string{}
 	if damaged {
 		names = append(names, nameSnapshot)
@@ -256,11 +277,13 @@ func (l *loader) loadSnapshot() error {
 	if previousDamaged {
 		names = append(names, nameSnapshotPrevious)
 	}
+
 	if !found {
 		if err := l.noSnapshot(names); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range names {
 		aside, err := l.putAsideFile(name)
 		if err != nil {
@@ -271,12 +294,14 @@ func (l *loader) loadSnapshot() error {
 			l.harmless("%v: kept as %s; using the previous snapshot", firstErr, aside)
 		}
 	}
+
 	if !found {
 		return nil
 	}
 	if err := l.disk.Rename(nameSnapshotPrevious, nameSnapshot); err != nil {
 		return fmt.Errorf("storage: %s: %w", nameSnapshot, err)
 	}
+
 	return l.disk.Sync()
 }
 
@@ -304,6 +329,7 @@ func (l *loader) trySnapshot(name string) (found bool, err error) {
 	if len(payload) < 8 {
 		return false, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", name, ErrDamaged, len(payload))
 	}
+
 	l.covers = binary.BigEndian.Uint64(payload)
 	l.loaded.Snapshot = payload[8:]
 	l.sequence = max(l.sequence, l.covers)
@@ -318,16 +344,19 @@ func (l *loader) loadLogs() error {
 	if err != nil {
 		return err
 	}
+
 	l.writer.previousLogLast = previous.last
 	log, err := l.readLog(nameLog, l.expected.sequence)
 	if err != nil {
 		return err
 	}
+
 	l.loaded.Writes = append(previous.records, log.records...)
 	l.writer.logLast, l.writer.logSize, l.writer.logNamed = log.last, log.whole, log.present
 	if log.damaged != "" {
 		return l.renewLog(log)
 	}
+
 	// Rewriting drops a torn tail, and any page that the kernel failed to write but marked clean.
 	err = l.writer.rebuildLog()
 	if !IsNoSpace(err) {
@@ -337,6 +366,7 @@ func (l *loader) loadLogs() error {
 		l.note("%v: writes are rejected until space is freed", err)
 		return nil
 	}
+
 	return l.writer.reuseLog()
 }
 
@@ -365,12 +395,14 @@ func (l *loader) readLog(name string, durable uint64) (logContent, error) {
 			content.damaged = fmt.Sprintf("it should contain entries up to %d", durable)
 		}
 	}
+
 	if content.damaged != "" {
 		return content, l.setAside(name, &content)
 	}
 	if content.torn > 0 {
 		l.note("%s: truncated %d bytes of an incomplete write", name, content.torn)
 	}
+
 	l.sequence = max(l.sequence, content.last)
 	return content, nil
 }
@@ -384,12 +416,14 @@ func (l *loader) setAside(name string, content *logContent) error {
 	} else {
 		l.lost(text)
 	}
+
 	if err := l.saveLost(); err != nil {
 		return err
 	}
 	if _, err := l.putAside(name, content.data); err != nil {
 		return err
 	}
+
 	if name == nameLogPrevious { // its intact entries go into the next snapshot
 		if err := l.disk.Remove(name); err != nil && !missing(err) {
 			return fmt.Errorf("storage: %s: %w", name, err)
@@ -397,6 +431,7 @@ func (l *loader) setAside(name string, content *logContent) error {
 		content.last = 0
 		return l.disk.Sync()
 	}
+
 	return nil
 }
 
@@ -406,6 +441,7 @@ func (l *loader) renewLog(content logContent) error {
 	for _, entry := range content.entries {
 		data = append(data, entry...)
 	}
+
 	l.writer.logSize = 0
 	_, sizeErr := l.disk.Size(nameLog)
 	l.writer.logNamed = sizeErr == nil
@@ -415,5 +451,6 @@ func (l *loader) renewLog(content logContent) error {
 		l.writer.logLast = 0
 		return nil
 	}
+
 	return err
 }

@@ -16,10 +16,12 @@ func makeDirectory(path string) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return fmt.Errorf("storage: %w", err)
 	}
+
 	err := os.Mkdir(path, 0o700)
 	if err == nil {
 		return systemDisk{filepath.Dir(path)}.Sync()
 	}
+
 	info, statErr := os.Stat(path)
 	if statErr != nil {
 		if link, linkErr := os.Lstat(path); linkErr == nil && link.Mode()&os.ModeSymlink != 0 {
@@ -27,15 +29,18 @@ func makeDirectory(path string) error {
 		}
 		return fmt.Errorf("storage: %w", err)
 	}
+
 	if !info.IsDir() {
 		return fmt.Errorf("%w: %s is not a directory: move it away or choose another state directory", ErrUnusable, path)
 	}
+
 	if info.Mode().Perm()&0o077 != 0 {
 		if err := os.Chmod(path, 0o700); err != nil {
 			return fmt.Errorf("storage: %s is accessible to other users (%v) and chmod failed: %w",
 				path, info.Mode().Perm(), err)
 		}
 	}
+
 	return nil
 }
 
@@ -62,6 +67,7 @@ func lockDirectory(path string) (*os.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("storage: %w", err)
 	}
+
 	err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if err == unix.EWOULDBLOCK {
 		text, _ := io.ReadAll(io.LimitReader(f, 32))
@@ -69,6 +75,7 @@ func lockDirectory(path string) (*os.File, error) {
 		return nil, fmt.Errorf("storage: %s is in use by %s: stop it, or set COLLOID_DIR to another directory",
 			path, parseHolder(text))
 	}
+
 	if err == nil {
 		err = writeHolder(f)
 	}
@@ -76,5 +83,6 @@ func lockDirectory(path string) (*os.File, error) {
 		f.Close()
 		return nil, fmt.Errorf("storage: lock in %s: %w", path, err)
 	}
+
 	return f, nil
 }

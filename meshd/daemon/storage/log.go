@@ -19,25 +19,30 @@ func (w *writer) appendAll(jobs []appendJob) error {
 			return err
 		}
 	}
+
 	w.written[nameLog] = struct{}{}
 	var data []byte
 	for _, job := range jobs {
 		data = append(data, job.entry...)
 	}
+
 	if w.logSize+int64(len(data)) > LogMax {
 		return ErrLogFull
 	}
+
 	if _, err := w.log.Write(data); err != nil {
 		if w.log.Truncate(w.logSize) != nil {
 			w.abandonLog()
 		}
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
+
 	if err := w.log.Sync(); err != nil {
 		// After a failed sync the kernel may mark the lost pages clean, so retrying would prove nothing.
 		w.abandonLog()
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
+
 	w.logSize += int64(len(data))
 	w.logLast = jobs[len(jobs)-1].sequence
 	return nil
@@ -60,6 +65,7 @@ func (w *writer) rebuildLog() error {
 	if data = data[:w.logSize]; len(data) == 0 {
 		data = logHeader
 	}
+
 	return w.installLog(data)
 }
 
@@ -77,11 +83,13 @@ func (w *writer) installLog(data []byte) error {
 	if err == nil {
 		err = w.disk.Rename(temporary, nameLog)
 	}
+
 	if err != nil {
 		_ = f.Close()
 		_ = w.disk.Remove(temporary) // a leftover is overwritten next time
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
+
 	w.logNamed = true
 	if w.log != nil {
 		w.abandonLog()
@@ -90,6 +98,7 @@ func (w *writer) installLog(data []byte) error {
 		_ = f.Close()
 		return fmt.Errorf("storage: sync directory after writing %s: %w", nameLog, err)
 	}
+
 	w.log, w.logSize = f, int64(len(data))
 	return nil
 }
@@ -99,6 +108,7 @@ func (w *writer) reuseLog() error {
 	if err := w.openLog(); err != nil {
 		return err
 	}
+
 	err := w.log.Truncate(w.logSize)
 	if err == nil {
 		err = w.log.Sync()
@@ -107,6 +117,7 @@ func (w *writer) reuseLog() error {
 		w.abandonLog()
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
+
 	return nil
 }
 
@@ -132,10 +143,12 @@ func (w *writer) rotateLog() {
 	if w.install(nameLogPrevious, data[:w.logSize]) != nil {
 		return
 	}
+
 	w.previousLogLast = w.logLast
 	if w.installLog(logHeader) != nil && w.log != nil {
 		return
 	}
+
 	w.logLast = 0
 	if w.log == nil { // unknown whether the rename happened; the next append installs the empty log
 		w.logSize = 0

@@ -46,10 +46,12 @@ func (d *memoryDisk) step() error {
 	if d.off {
 		return errCrash
 	}
+
 	d.calls++
 	if d.target == 0 || d.calls < d.target || d.calls > d.last {
 		return nil
 	}
+
 	d.off = d.fault == errCrash
 	return d.fault
 }
@@ -58,15 +60,18 @@ func (d *memoryDisk) step() error {
 func (d *memoryDisk) crash(dice *rand.Rand) *memoryDisk {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	names := maps.Clone(d.durable)
 	for _, change := range d.journal[:dice.IntN(len(d.journal)+1)] {
 		change(names)
 	}
+
 	next := newMemoryDisk()
 	for _, name := range slices.Sorted(maps.Keys(names)) {
 		data := survivor(names[name], dice)
 		next.durable[name] = &inode{data: data, synced: data, allocated: names[name].allocated}
 	}
+
 	next.live = maps.Clone(next.durable)
 	return next
 }
@@ -81,18 +86,22 @@ func survivor(i *inode, dice *rand.Rand) []byte {
 		}
 		return append([]byte{}, i.synced...)
 	}
+
 	// Keep the synced data, followed by part of the rest and zeros.
 	common := 0
 	for common < min(len(i.synced), len(i.data)) && i.synced[common] == i.data[common] {
 		common++
 	}
+
 	if common < len(i.synced) {
 		return append([]byte{}, i.synced...) // truncated and not synced
 	}
+
 	data := append([]byte{}, i.data[:common+dice.IntN(len(i.data)-common+1)]...)
 	if dice.IntN(2) == 0 {
 		data = append(data, make([]byte, len(i.data)-len(data))...)
 	}
+
 	return data
 }
 
@@ -104,6 +113,7 @@ func (d *memoryDisk) change(f func(map[string]*inode)) {
 func (d *memoryDisk) Create(name string) (diskFile, error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if err := d.step(); err != nil {
 		return nil, err
 	}
@@ -111,6 +121,7 @@ func (d *memoryDisk) Create(name string) (diskFile, error) {
 		i.data, i.lost = nil, false // O_TRUNC drops the pages that could not be written
 		return &memoryFile{d, i}, nil
 	}
+
 	i := &inode{}
 	d.change(func(m map[string]*inode) { m[name] = i })
 	return &memoryFile{d, i}, nil
@@ -119,21 +130,25 @@ func (d *memoryDisk) Create(name string) (diskFile, error) {
 func (d *memoryDisk) Append(name string) (diskFile, error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if err := d.step(); err != nil {
 		return nil, err
 	}
 	if d.live[name] == nil {
 		return nil, fs.ErrNotExist
 	}
+
 	return &memoryFile{d, d.live[name]}, nil
 }
 
 func (d *memoryDisk) Read(name string, limit int64) ([]byte, error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if d.off {
 		return nil, errCrash
 	}
+
 	i := d.live[name]
 	if i == nil {
 		return nil, fs.ErrNotExist
@@ -141,46 +156,54 @@ func (d *memoryDisk) Read(name string, limit int64) ([]byte, error) {
 	if int64(len(i.data)) > limit {
 		return nil, fmt.Errorf("%s: %w", name, ErrDamaged)
 	}
+
 	return append([]byte{}, i.data...), nil
 }
 
 func (d *memoryDisk) Size(name string) (int64, error) {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if d.off {
 		return 0, errCrash
 	}
 	if d.live[name] == nil {
 		return 0, fs.ErrNotExist
 	}
+
 	return max(d.live[name].allocated, int64(len(d.live[name].data))), nil
 }
 
 func (d *memoryDisk) Rename(from, to string) error {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if err := d.step(); err != nil {
 		return err
 	}
 	if d.live[from] == nil {
 		return fs.ErrNotExist
 	}
+
 	d.change(func(m map[string]*inode) {
 		m[to] = m[from]
 		delete(m, from)
 	})
+
 	return nil
 }
 
 func (d *memoryDisk) Remove(name string) error {
 	d.mutex.Lock()
 	defer d.mutex.Unlock()
+
 	if err := d.step(); err != nil {
 		return err
 	}
 	if d.live[name] == nil {
 		return fs.ErrNotExist
 	}
+
 	d.change(func(m map[string]*inode) { delete(m, name) })
 	return nil
 }
@@ -215,6 +238,7 @@ func (f *memoryFile) Write(data []byte) (int, error) {
 func (f *memoryFile) Sync() error {
 	f.disk.mutex.Lock()
 	defer f.disk.mutex.Unlock()
+
 	if err := f.disk.step(); err != nil {
 		f.i.lost = true
 		return err
@@ -222,6 +246,7 @@ func (f *memoryFile) Sync() error {
 	if !f.i.lost {
 		f.i.synced = append([]byte{}, f.i.data...)
 	}
+
 	return nil
 }
 

@@ -50,11 +50,13 @@ func (d *Directory) submit(ticket uint64, change func(*queue) error) {
 	if !d.closed {
 		err = change(&d.queue)
 	}
+
 	d.mutex.Unlock()
 	if err != nil {
 		d.options.Completed(ticket, err)
 		return
 	}
+
 	d.signal()
 }
 
@@ -75,6 +77,7 @@ func (d *Directory) AppendWrite(ticket uint64, record []byte) {
 		if len(q.appends) == appendsMax || q.appendBytes+len(record) > appendBytesMax {
 			return ErrQueueFull
 		}
+
 		d.sequence++
 		entry := appendEntry(make([]byte, 0, entryHeaderSize+len(record)), d.sequence, record)
 		q.appends = append(q.appends, appendJob{ticket, d.sequence, entry})

@@ -35,6 +35,7 @@ func parseCluster(payload []byte) (Cluster, error) {
 	if len(payload) != localAt+seal.KeySize || payload[seal.KeySize] > 1 {
 		return Cluster{}, fmt.Errorf("storage: %s: %w: invalid format", nameCluster, ErrDamaged)
 	}
+
 	return Cluster{
 		Key: seal.Key(payload), Joined: payload[seal.KeySize] == 1,
 		Founder: cellkey.PublicKey(payload[founderAt:]), Local: seal.Key(payload[localAt:]),
@@ -54,6 +55,7 @@ func marshalPeers(peers []wire.Contact) []byte {
 		data = binary.BigEndian.AppendUint16(data, peer.Address.Port())
 		data = append(data, byte(peer.Reach), peer.Flags)
 	}
+
 	return data
 }
 
@@ -61,6 +63,7 @@ func parsePeers(payload []byte) ([]wire.Contact, error) {
 	if len(payload)%wire.ContactSize != 0 || len(payload) > PeersMax*wire.ContactSize {
 		return nil, fmt.Errorf("storage: %s: %w: unexpected size of %d bytes", namePeers, ErrDamaged, len(payload))
 	}
+
 	var peers []wire.Contact
 	for raw := payload; len(raw) > 0; raw = raw[wire.ContactSize:] {
 		address := netip.AddrFrom16([16]byte(raw[8:24])).Unmap()
@@ -71,6 +74,7 @@ func parsePeers(payload []byte) ([]wire.Contact, error) {
 			Flags:   raw[27],
 		})
 	}
+
 	return peers, nil
 }
 

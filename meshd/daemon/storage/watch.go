@@ -41,10 +41,12 @@ func stampOf(path string) stamp {
 	if err != nil {
 		return stamp{}
 	}
+
 	stat, ok := info.Sys().(*syscall.Stat_t)
 	if !ok {
 		return stamp{}
 	}
+
 	return stamp{uint64(stat.Dev), stat.Ino, stat.Size, stat.Mode, stat.Mtim}
 }
 
@@ -82,6 +84,7 @@ func (d *Directory) inspect() error {
 	if g == nil {
 		return nil
 	}
+
 	err := d.inspectDirectory()
 	var names []string
 	if err == nil {
@@ -89,11 +92,13 @@ func (d *Directory) inspect() error {
 			err = d.repair(names)
 		}
 	}
+
 	if err == nil {
 		if access := unix.Faccessat(unix.AT_FDCWD, g.path, unix.W_OK|unix.X_OK, unix.AT_EACCESS); access != nil {
 			err = fmt.Errorf("storage: %s is no longer writable: %w", g.path, access)
 		}
 	}
+
 	switch {
 	case err != nil && err.Error() != g.failed:
 		g.failed = err.Error()
@@ -106,6 +111,7 @@ func (d *Directory) inspect() error {
 		g.failed = ""
 		d.options.OnFault("the state directory "+g.path+" was temporarily unwritable", "it is writable again", true)
 	}
+
 	return err
 }
 
@@ -120,21 +126,25 @@ func (d *Directory) inspectDirectory() error {
 		g.home = now
 		return nil
 	}
+
 	if now == (stamp{}) {
 		if err := makeDirectory(g.path); err != nil {
 			return fmt.Errorf("storage: the state directory %s is gone and cannot be recreated (%w): restart colloid", g.path,
 				plain(err))
 		}
 	}
+
 	for _, name := range guarded[:len(guarded)-1] {
 		if stampOf(filepath.Join(g.path, name)) != (stamp{}) {
 			return fmt.Errorf("storage: %s was replaced while meshd was running and holds another %s: restore the old directory, "+
 				"or restart colloid to use this one", g.path, name)
 		}
 	}
+
 	if err := d.lockAgain(); err != nil {
 		return err
 	}
+
 	g.home = stampOf(g.path)
 	return nil
 }
@@ -148,6 +158,7 @@ func (d *Directory) lockAgain() error {
 	if d.lock != nil {
 		d.lock.Close()
 	}
+
 	d.lock = lock
 	d.fileWatcher.note(nameLock)
 	return nil
@@ -173,11 +184,13 @@ func (d *Directory) repairLock() error {
 		}
 		return d.lockAgain()
 	}
+
 	if d.holdsLock() {
 		err := errors.Join(d.lock.Chmod(0o600), writeHolder(d.lock))
 		d.fileWatcher.note(nameLock)
 		return err
 	}
+
 	return d.lockAgain()
 }
 
@@ -187,6 +200,7 @@ func (d *Directory) repair(names []string) error {
 	if at := slices.Index(names, nameLock); at > 0 {
 		names = slices.Concat(names[at:at+1], names[:at], names[at+1:])
 	}
+
 	for _, name := range names {
 		var err error
 		switch name {
@@ -211,19 +225,23 @@ func (d *Directory) repair(names []string) error {
 			}
 			err = w.replace(name, small.kind, small.payload)
 		}
+
 		if err != nil {
 			d.fileWatcher.stamps[name] = taken // retry next time
 			delete(w.written, name)
 			return d.located(err)
 		}
 	}
+
 	if stampOf(filepath.Join(d.path, nameBallast)) == (stamp{}) {
 		w.ballast = 0 // recreated after this round
 	}
+
 	d.noteWritten()
 	if rewrite {
 		d.options.Rewrite()
 	}
+
 	return nil
 }
 
@@ -237,6 +255,7 @@ func (d *Directory) noteWritten() {
 			}
 		}
 	}
+
 	clear(d.writer.written)
 }
 
@@ -270,6 +289,7 @@ func wholeEntries(data []byte) []byte {
 	if err != nil {
 		return logHeader
 	}
+
 	last := uint64(0)
 	for {
 		sequence, _, after, ok := nextEntry(rest)
@@ -298,6 +318,7 @@ func checkFiles(path string) error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -312,6 +333,7 @@ func describe(mode fs.FileMode) string {
 	case mode&fs.ModeSocket != 0:
 		return "a socket"
 	}
+
 	return "a device"
 }
 

@@ -33,6 +33,7 @@ func newWatchedEvery(t *testing.T, interval time.Duration) *watched {
 	t.Helper()
 	w := &watched{fixture: newFixture(t)}
 	var err error
+
 	w.directory, w.first, err = Open(w.path, Options{
 		MachineIDPath: w.machineID, WatchInterval: interval,
 		Completed: func(ticket uint64, err error) {
@@ -56,11 +57,13 @@ func newWatchedEvery(t *testing.T, interval time.Duration) *watched {
 	w.directory.SavePeers(2, peersNumbered(9))
 	w.directory.SaveSnapshot(3, []byte("state"))
 	w.directory.AppendWrite(4, []byte("a write"))
+
 	for ticket := range uint64(4) {
 		if err := w.results.wait(t, ticket+1); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return w
 }
 
@@ -72,11 +75,13 @@ func (w *watched) hears(t *testing.T, repaired bool, texts ...string) {
 		if len(w.said) > 0 {
 			last = w.said[len(w.said)-1]
 		}
+
 		w.mutex.Unlock()
 		heard := last != "" && ok == repaired
 		for _, text := range texts {
 			heard = heard && strings.Contains(last, text)
 		}
+
 		if heard {
 			return
 		}
@@ -94,16 +99,19 @@ func (w *watched) check(t *testing.T, writes ...string) {
 			break // the fake cell has not saved its snapshot yet
 		}
 	}
+
 	w.directory.Close()
 	d, loaded, err := w.try()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer d.Close()
+
 	var got []string
 	for _, write := range loaded.Writes {
 		got = append(got, string(write))
 	}
+
 	if loaded.Self != w.first.Self || loaded.Incarnation != w.first.Incarnation+1 || !loaded.Cluster.Joined ||
 		!slices.Equal(loaded.Peers, peersNumbered(9)) || !strings.HasPrefix(string(loaded.Snapshot), "state") {
 		t.Errorf("lost something: %+v", loaded)
@@ -123,6 +131,7 @@ func (w *watched) holds(text string) bool {
 			}
 		}
 	}
+
 	return false
 }
 
@@ -143,6 +152,7 @@ func TestModifiedFilesAreRestored(t *testing.T) {
 			return errors.Join(unix.Mkfifo(path+".x", 0o600), os.Rename(path+".x", path))
 		},
 	}
+
 	for how, attack := range attacks {
 		for i, name := range guarded {
 			if name == nameJoining {
@@ -151,6 +161,7 @@ func TestModifiedFilesAreRestored(t *testing.T) {
 			if how != "deleted" && i < 3 {
 				continue // small files are all treated alike
 			}
+
 			t.Run(how+" "+name, func(t *testing.T) {
 				t.Parallel()
 				w := newWatched(t)
@@ -184,15 +195,18 @@ func TestDeletedDirectoryIsRestored(t *testing.T) {
 			if err := attack(w.path); err != nil && how != "deleted" { // the writer may be recreating files concurrently
 				t.Fatal(err)
 			}
+
 			w.hears(t, true, "restored")
 			time.Sleep(100 * time.Millisecond) // the writer may have seen a partial deletion
 			if _, err := lockDirectory(w.path); err == nil {
 				t.Error("a second daemon could use the directory")
 			}
+
 			w.directory.AppendWrite(5, []byte("another"))
 			if err := w.results.wait(t, 5); err != nil {
 				t.Error(err)
 			}
+
 			w.check(t, "a write", "another")
 		})
 	}
@@ -214,12 +228,14 @@ func TestRepairToleratesDirectorySwap(t *testing.T) {
 					t.Error(err)
 				}
 			}
+
 			w.directory.SavePeers(ticketDuring, peersNumbered(9))
 			w.results.wait(t, ticketDuring)
 			w.directory.AppendWrite(5, []byte("another"))
 			if err := w.results.wait(t, 5); err != nil {
 				t.Error(err)
 			}
+
 			w.check(t, "a write", "another")
 		})
 	}
@@ -236,6 +252,7 @@ func TestNoWriteIsAcknowledgedIntoADeletedFile(t *testing.T) {
 		if err := w.results.wait(t, 100+i); err != nil {
 			t.Fatal(err)
 		}
+
 		// The previous repair's snapshot may still be in progress. It rotates the log, which briefly leaves no file
 		// with that name.
 		if !w.holds(text) {
@@ -257,15 +274,18 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	if err := errors.Join(os.WriteFile(away, nil, 0o600), exchange(w.path, away)); err != nil {
 		t.Fatal(err)
 	}
+
 	w.hears(t, false, w.path)
 	w.directory.AppendWrite(5, []byte("refused"))
 	if err := w.results.wait(t, 5); err == nil {
 		t.Error("a write without a directory was acknowledged")
 	}
+
 	os.Remove(w.path)
 	if err := os.Mkdir(w.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) { // the writer may have recreated it already
 		t.Fatal(err)
 	}
+
 	w.hears(t, true, "restored")
 	os.RemoveAll(away)
 
@@ -275,6 +295,7 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	if err := exchange(w.path, other.path); err != nil {
 		t.Fatal(err)
 	}
+
 	w.hears(t, false, "replaced", nameIdentity, "restore the old directory")
 	w.directory.AppendWrite(6, []byte("refused"))
 	if err := w.results.wait(t, 6); err == nil {
@@ -283,11 +304,13 @@ func TestUnrepairableDirectoryRejectsWrites(t *testing.T) {
 	if err := exchange(w.path, other.path); err != nil {
 		t.Fatal(err)
 	}
+
 	w.hears(t, true)
 	w.directory.AppendWrite(7, []byte("taken"))
 	if err := w.results.wait(t, 7); err != nil {
 		t.Error(err)
 	}
+
 	w.check(t, "a write", "taken")
 }
 
@@ -298,6 +321,7 @@ func TestDiscardedIdentityIsNotRestored(t *testing.T) {
 	if err := w.results.wait(t, 5); err != nil {
 		t.Fatal(err)
 	}
+
 	os.Remove(filepath.Join(w.path, namePeers))
 	w.hears(t, true, namePeers)
 	if _, err := os.Lstat(filepath.Join(w.path, nameIdentity)); !os.IsNotExist(err) {
@@ -321,6 +345,7 @@ func TestOpenRejectsNonRegularFiles(t *testing.T) {
 			if err := put(path); err != nil {
 				t.Fatal(err)
 			}
+
 			done := make(chan error, 1)
 			go func() { _, _, err := f.try(); done <- err }()
 			select {
@@ -334,6 +359,7 @@ func TestOpenRejectsNonRegularFiles(t *testing.T) {
 			}
 		}
 	}
+
 	f := newFixture(t)
 	if err := os.Symlink("/nowhere", f.path); err != nil {
 		t.Fatal(err)

@@ -46,17 +46,21 @@ type smallFile struct {
 // write is the writer's goroutine.
 func (d *Directory) write() {
 	defer close(d.done)
+
 	var synced time.Time
 	watch := time.NewTicker(d.options.WatchInterval)
 	defer watch.Stop()
+
 	for {
 		select {
 		case <-d.wake:
 		case <-watch.C:
 		}
+
 		if wait := d.options.Window - time.Since(synced); wait > 0 {
 			d.gather(wait)
 		}
+
 		d.mutex.Lock()
 		q, closed := d.queue, d.closed
 		d.queue = queue{}
@@ -64,6 +68,7 @@ func (d *Directory) write() {
 		if len(q.appends) > 0 {
 			synced = time.Now()
 		}
+
 		d.perform(&q)
 		if closed {
 			return
@@ -75,6 +80,7 @@ func (d *Directory) write() {
 func (d *Directory) gather(wait time.Duration) {
 	timer := time.NewTimer(wait)
 	defer timer.Stop()
+
 	for d.onlyAppends() {
 		select {
 		case <-timer.C:
@@ -99,28 +105,34 @@ func (d *Directory) perform(q *queue) {
 	w := &d.writer
 	unusable := d.inspect()
 	defer d.noteWritten()
+
 	complete := func(tickets []uint64, job func() error) {
 		if len(tickets) == 0 {
 			return
 		}
+
 		err := unusable
 		if err == nil {
 			err = d.located(job())
 			d.noteWritten() // before reporting completion
 		}
+
 		for _, ticket := range tickets {
 			d.options.Completed(ticket, err)
 		}
 	}
+
 	complete(q.incarnation.tickets, func() error { return w.raiseIncarnation(q.incarnation.value) })
 	complete(q.discard.tickets, w.discardIdentity)
 	if len(q.joining.value) > 0 {
 		complete(q.joining.tickets, func() error { return w.replace(nameJoining, kindJoining, q.joining.value) })
 	}
+
 	complete(q.cluster.tickets, func() error { return w.saveCluster(q.cluster.value) })
 	if w.unsaved != nil && unusable == nil {
 		unusable = d.located(w.saveCluster(*w.unsaved))
 	}
+
 	complete(q.peers.tickets, func() error { return w.replace(namePeers, kindPeers, q.peers.value) })
 	if len(q.appends) > 0 {
 		err := unusable
@@ -132,10 +144,12 @@ func (d *Directory) perform(q *queue) {
 			d.options.Completed(job.ticket, err)
 		}
 	}
+
 	complete(q.snapshot.tickets, func() error { return w.saveSnapshot(q.snapshot.value) })
 	if len(q.joining.value) == 0 { // remove it only after the snapshot that has its keys
 		complete(q.joining.tickets, func() error { return w.remove(nameJoining) })
 	}
+
 	complete(q.recovered.tickets, w.saveRecovered)
 	if unusable == nil {
 		w.ensureBallast()
@@ -151,6 +165,7 @@ func (w *writer) saveCluster(c Cluster) error {
 		w.moved = true
 		w.updateInventory()
 	}
+
 	if err := w.replace(nameCluster, kindCluster, marshalCluster(c)); err != nil {
 		if !c.Joined || c.Key == w.cluster.Key { // the cell already uses this key; after a failed join it keeps the old one
 			w.unsaved = &c
@@ -158,6 +173,7 @@ func (w *writer) saveCluster(c Cluster) error {
 		w.moved = moved
 		return err
 	}
+
 	w.unsaved = nil
 	w.cluster = c
 	return nil
@@ -170,9 +186,11 @@ func (w *writer) replace(name string, kind byte, payload []byte) error {
 	for IsNoSpace(err) && w.spendBallast() {
 		err = w.install(name, data)
 	}
+
 	if err == nil {
 		w.small[name] = smallFile{kind, payload}
 	}
+
 	return err
 }
 
@@ -188,9 +206,11 @@ func (w *writer) install(name string, data []byte) error {
 		_ = w.disk.Remove(temporary) // a leftover is overwritten next time
 		return fmt.Errorf("storage: %s: %w", name, err)
 	}
+
 	if err := w.disk.Sync(); err != nil {
 		return fmt.Errorf("storage: sync directory after writing %s: %w", name, err)
 	}
+
 	return nil
 }
 
@@ -199,10 +219,12 @@ func (w *writer) create(name string, data []byte) error {
 	if err != nil {
 		return err
 	}
+
 	_, err = f.Write(data)
 	if err == nil {
 		err = f.Sync()
 	}
+
 	return errors.Join(err, f.Close())
 }
 
@@ -245,6 +267,7 @@ func (w *writer) spendBallast() bool {
 	if w.ballast == 0 {
 		return false
 	}
+
 	rest := max(w.ballast-ballastStep, 0)
 	f, err := w.disk.Append(nameBallast)
 	if err == nil {
@@ -254,6 +277,7 @@ func (w *writer) spendBallast() bool {
 		rest = 0
 		err = w.disk.Remove(nameBallast)
 	}
+
 	w.ballast = rest
 	return err == nil
 }
@@ -263,6 +287,7 @@ func (w *writer) ensureBallast() {
 	if w.ballast == BallastSize {
 		return
 	}
+
 	f, err := w.disk.Append(nameBallast)
 	if missing(err) {
 		f, err = w.disk.Create(nameBallast)
@@ -271,11 +296,13 @@ func (w *writer) ensureBallast() {
 	if err != nil {
 		return
 	}
+
 	if err := f.Allocate(BallastSize); err == nil {
 		w.ballast = BallastSize
 	} else if f.Truncate(w.ballast) != nil { // undo a partial allocation
 		w.ballast = 0
 	}
+
 	_ = f.Close()
 }
 
@@ -288,6 +315,7 @@ func (w *writer) saveSnapshot(job snapshotJob) error {
 		_ = w.disk.Remove(temporary)
 		return fmt.Errorf("storage: %s: %w", nameSnapshot, err)
 	}
+
 	previousCovers := uint64(0)
 	w.written[nameSnapshot] = struct{}{}
 	if w.snapshot {
@@ -296,19 +324,23 @@ func (w *writer) saveSnapshot(job snapshotJob) error {
 		}
 		w.snapshot, previousCovers = false, w.snapshotCovers
 	}
+
 	if err := w.disk.Rename(temporary, nameSnapshot); err != nil {
 		return fmt.Errorf("storage: %s: %w", nameSnapshot, err)
 	}
+
 	w.snapshot, w.snapshotCovers = true, job.covers
 	if err := w.disk.Sync(); err != nil {
 		return fmt.Errorf("storage: sync directory after writing %s: %w", nameSnapshot, err)
 	}
+
 	var err error
 	if w.moved && w.logLast <= job.covers && w.previousLogLast <= job.covers {
 		err = w.forgetMoved()
 	} else if w.logLast > 0 && w.previousLogLast <= previousCovers {
 		w.rotateLog()
 	}
+
 	w.updateInventory()
 	return err
 }
@@ -322,11 +354,13 @@ func (w *writer) forgetMoved() error {
 	if w.logLast > 0 {
 		return nil // the log could not be emptied: the next snapshot tries again
 	}
+
 	for _, name := range []string{nameSnapshotPrevious, nameLogPrevious} {
 		if err := w.disk.Remove(name); err != nil && !missing(err) {
 			return fmt.Errorf("storage: %s: %w", name, err)
 		}
 	}
+
 	w.previousLogLast, w.moved = 0, false
 	return w.disk.Sync()
 }

@@ -51,12 +51,14 @@ type chosen struct {
 func (w *Proxy) choose(name string, v *invoke.Invocation) (to chosen, why absence) {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	why = absenceMissing
 	var best *worker
 	for _, candidate := range w.byInstance {
 		if candidate.name != name || candidate.retiring {
 			continue
 		}
+
 		switch {
 		case !candidate.connected:
 			why = max(why, absenceStarting)
@@ -66,9 +68,11 @@ func (w *Proxy) choose(name string, v *invoke.Invocation) (to chosen, why absenc
 			best = candidate
 		}
 	}
+
 	if best == nil {
 		return chosen{}, why
 	}
+
 	now := time.Now()
 	to = chosen{worker: best, conn: best.conn}
 	best.nextID++
@@ -98,6 +102,7 @@ func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*i
 	if v.Milliseconds == 0 {
 		v.Milliseconds = invoke.DeadlineDefaultMilliseconds
 	}
+
 	to, why := w.choose(name, v)
 	if why != absenceNone {
 		return nil, why
@@ -106,6 +111,7 @@ func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*i
 		w.giveUp(to.worker, v.ID)
 		return nil, absenceStarting
 	}
+
 	select {
 	case r, open := <-to.result:
 		if !open {
@@ -114,6 +120,7 @@ func (w *Proxy) call(ctx context.Context, name string, v *invoke.Invocation) (*i
 		return r, absenceNone
 	case <-ctx.Done():
 	}
+
 	w.giveUp(to.worker, v.ID)
 	return &invoke.Result{Errno: invoke.ErrorTimeout, Output: []byte(textStopping)}, absenceNone
 }
@@ -132,6 +139,7 @@ func (w *Proxy) expire() {
 	now := time.Now()
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	w.guarded = false
 	left := 0
 	for _, one := range w.byInstance {
@@ -144,6 +152,7 @@ func (w *Proxy) expire() {
 			waiting.result <- &invoke.Result{Errno: invoke.ErrorTimeout, Output: []byte(textSilent)}
 		}
 	}
+
 	if left > 0 {
 		w.guard()
 	}

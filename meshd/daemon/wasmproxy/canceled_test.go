@@ -21,10 +21,12 @@ func TestACanceledInvocationLeavesTheReactorAlone(t *testing.T) {
 		close(begun)
 		time.Sleep(50 * time.Millisecond) // no channel: it would order the accesses, and so hide the race
 	})
+
 	<-begun
 	response := r.proxy.Invoke(ctx, invoke.AppendCall(nil, "w", &invoke.Invocation{Function: "f"}))
 	if response.Errno != api.ErrorBusy || !strings.Contains(response.Text, "stopping") {
 		t.Errorf("%+v", response)
 	}
+
 	time.Sleep(100 * time.Millisecond) // let the reactor run, again without synchronizing
 }

@@ -19,16 +19,19 @@ func startDaemon(t testing.TB, seed netip.AddrPort) (*wasmproxy.Proxy, string, n
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	free.Close()
 	directory := t.TempDir()
 	options := daemon.Options{
 		Directory: filepath.Join(directory, "state"), Socket: filepath.Join(directory, "s", "sock"),
 		Bind: free.LocalAddr().(*net.UDPAddr).AddrPort(), Driver: "epoll", LauncherFD: -1, JoinToken: &seal.Key{1}, Quiet: true,
 	}
+
 	d, err := daemon.Open(options)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	done := make(chan error)
 	go func() { done <- d.Run(t.Context()) }()
 	t.Cleanup(func() {
@@ -46,5 +49,6 @@ func startDaemon(t testing.TB, seed netip.AddrPort) (*wasmproxy.Proxy, string, n
 			t.Fatal(err)
 		}
 	}
+
 	return d.Wasm(), options.Socket, options.Bind
 }

@@ -57,6 +57,7 @@ func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocatio
 	if !w.onReactor(ctx, func() { hosts = w.hostsFor(name) }) {
 		return r, false
 	}
+
 	request := invoke.AppendCall(nil, name, call)
 	for _, host := range hosts[:min(len(hosts), forwardTries)] {
 		answer, again := w.forwardTo(ctx, host, name, request, call.Timeout()+forwardTimeout)
@@ -67,6 +68,7 @@ func (w *Proxy) forward(ctx context.Context, name string, call *invoke.Invocatio
 			r = answer
 		}
 	}
+
 	return r, false
 }
 
@@ -82,6 +84,7 @@ func (w *Proxy) hostsFor(name string) []wire.CellID {
 			others = append(others, host)
 		}
 	}
+
 	w.forwarded++
 	turn := func(hosts []wire.CellID) []wire.CellID { // rotate to spread the load
 		if len(hosts) < 2 {
@@ -90,6 +93,7 @@ func (w *Proxy) hostsFor(name string) []wire.CellID {
 		at := int(w.forwarded % uint64(len(hosts)))
 		return append(hosts[at:len(hosts):len(hosts)], hosts[:at]...)
 	}
+
 	return append(turn(ready), turn(others)...)
 }
 
@@ -101,6 +105,7 @@ func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, 
 	w.config.Post(func() { f.open(w.config, name) })
 	timer := time.NewTimer(replyTimeout)
 	defer timer.Stop()
+
 	var end forwardEnd
 	select {
 	case end = <-f.done:
@@ -111,6 +116,7 @@ func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, 
 	case <-ctx.Done():
 		end = forwardEnd{reason: stream.ReasonStopping, accepted: true}
 	}
+
 	w.config.Post(f.cancel)
 	if end.reason != stream.ReasonNone {
 		errno := api.ErrorUnreachable
@@ -122,9 +128,11 @@ func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, 
 		case end.accepted: // the function may have run
 			errno = invoke.ErrorGone
 		}
+
 		return apiserver.Response{Status: api.Error, Errno: errno,
 			Text: fmt.Sprintf("%s on cell %v: %v", name, target, end.reason)}, !end.accepted
 	}
+
 	return parseForwarded(name, target, end.reply)
 }
 
@@ -134,6 +142,7 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r apiserver.
 	if len(reply) >= 2 {
 		errno, outcome = binary.BigEndian.Uint16(reply), reply[2:]
 	}
+
 	switch {
 	case len(reply) < 2, errno != 0 && len(outcome) > invoke.TextMax:
 		return apiserver.Response{Status: api.Error, Errno: invoke.ErrorIO,
@@ -151,10 +160,12 @@ func parseForwarded(name string, target wire.CellID, reply []byte) (r apiserver.
 		return apiserver.Response{Status: api.Error, Errno: errno,
 			Text: fmt.Sprintf("%s on cell %v: %s", name, target, schema.Printable(string(outcome), invoke.TextMax))}, false
 	}
+
 	if _, err := invoke.ParseOutcome(outcome); err != nil {
 		return apiserver.Response{Status: api.Error, Errno: invoke.ErrorIO,
 			Text: fmt.Sprintf("%s on cell %v: malformed response", name, target)}, false
 	}
+
 	return apiserver.Response{Status: api.OK, Payload: outcome}, false
 }
 
@@ -264,14 +275,17 @@ func (f *forwarded) Readable(s *stream.Stream) {
 		}
 		return
 	}
+
 	if !s.End() {
 		return
 	}
+
 	name, call, err := invoke.ParseCall(f.request)
 	if name = bareName(name); err != nil || schema.PrefixWasm+name != s.Name() {
 		s.Reset(stream.ReasonProtocol)
 		return
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	f.running, f.cancel = true, cancel
 	go f.run(ctx, name, call)
@@ -294,6 +308,7 @@ func (f *forwarded) run(ctx context.Context, name string, call *invoke.Invocatio
 	default:
 		reply = invoke.AppendOutcome([]byte{0, 0}, result)
 	}
+
 	f.workers.config.Post(func() {
 		f.cancel()
 		f.workers.serving--

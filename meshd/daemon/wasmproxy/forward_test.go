@@ -53,12 +53,14 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 	f.hello()
 	b.connected("w")
 	var deadline atomic.Uint32
+
 	go func() {
 		for {
 			body, err := f.receive()
 			if err != nil {
 				return
 			}
+
 			v := body.(*invoke.Invocation)
 			deadline.Store(v.Milliseconds)
 			result := &invoke.Result{ID: v.ID, Status: 7, Output: append([]byte(v.Function+" "), v.Arguments[0]...)}
@@ -70,25 +72,30 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 			case "large":
 				result.Output = bytes.Repeat([]byte("o"), invoke.OutputMax)
 			}
+
 			_ = f.conn.Send(result)
 		}
 	}()
+
 	large := strings.Repeat("a", invoke.ArgumentSum)
 	for _, argument := range []string{"x", large} {
 		if output, err := a.invoke("wasm.w", "f", argument); err != nil || string(output) != "f "+argument {
 			t.Fatalf("%.80q, %v", output, err)
 		}
 	}
+
 	if deadline.Load() != 100 {
 		t.Errorf("the deadline arrived as %d ms", deadline.Load())
 	}
 	if output, err := a.invoke("w", "large", "x"); err != nil || len(output) != invoke.OutputMax {
 		t.Fatalf("%d bytes, %v", len(output), err)
 	}
+
 	_, err = a.invoke("w", "trap", "x")
 	refusedWith(t, err, invoke.ErrorIO, "trapped")
 	_, err = a.invoke("w", "late", "x")
 	refusedWith(t, err, api.ErrorDeadline, "too late")
+
 	// An unreachable cell is skipped, and the next one responds.
 	a.elsewhere(^target, target)
 	for range 2 {
@@ -96,6 +103,7 @@ func TestInvocationsReachOtherCells(t *testing.T) {
 			t.Fatalf("%q, %v", output, err)
 		}
 	}
+
 	a.elsewhere()
 	_, err = a.invoke("w", "f", "x")
 	refusedWith(t, err, api.ErrorNotFound, "no workload is named")
@@ -117,22 +125,26 @@ func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 	f.hello()
 	b.connected("w")
 	go f.echo()
+
 	for range 3 {
 		if output, err := a.invoke("w", "f", "x"); err != nil || string(output) != "f x" {
 			t.Fatalf("%q, %v", output, err)
 		}
 	}
+
 	own.hello()
 	a.connected("w")
 	fill := func(r *running) (empty func()) {
 		w := r.proxy
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
+
 		for _, one := range w.byInstance {
 			for id := range uint64(invoke.InvocationsMax) {
 				one.pending[1<<40+id] = waiter{make(chan *invoke.Result, 1), time.Now().Add(time.Hour)}
 			}
 		}
+
 		return func() {
 			w.mutex.Lock()
 			defer w.mutex.Unlock()
@@ -143,10 +155,12 @@ func TestForwardWhenLocalInstanceUnavailable(t *testing.T) {
 			}
 		}
 	}
+
 	emptyOwn := fill(a)
 	if output, err := a.invoke("w", "f", "y"); err != nil || string(output) != "f y" {
 		t.Fatalf("%q, %v", output, err)
 	}
+
 	empty := fill(b)
 	_, err = a.invoke("w", "f", "y")
 	refusedWith(t, err, api.ErrorBusy, "this cell already has 64 invocations pending")
@@ -167,16 +181,19 @@ func TestAForwardedCallRunsOnce(t *testing.T) {
 	f.hello()
 	b.connected("w")
 	var calls atomic.Int32
+
 	go func() {
 		_, _ = f.receive()
 		calls.Add(1)
 		f.conn.Close()
 	}()
+
 	_, err := a.invoke("w", "f", "x")
 	refusedWith(t, err, invoke.ErrorGone, "exited while")
 	if calls.Load() != 1 {
 		t.Fatalf("%d calls", calls.Load())
 	}
+
 	waitIdle(t, a, b)
 }
 
@@ -196,6 +213,7 @@ func TestForwardedCallsAreBounded(t *testing.T) {
 		if err := c.Open(open); err != nil {
 			t.Fatal(err)
 		}
+
 		_ = c.Write(0, request)
 		_ = c.CloseWrite(0)
 		for {
@@ -208,6 +226,7 @@ func TestForwardedCallsAreBounded(t *testing.T) {
 			}
 		}
 	}
+
 	waitIdle(t, a, b)
 	b.inspect(func(*cell.Cell) { b.proxy.serving = forwardsMax })
 	a.elsewhere(target)
@@ -230,12 +249,14 @@ func TestUnresponsiveWorkerTimesOut(t *testing.T) {
 	if _, err := f.receive(); err != nil {
 		t.Fatal(err)
 	}
+
 	w := r.proxy
 	w.mutex.Lock()
 	for id, waiting := range w.byInstance[f.actual.ID].pending {
 		waiting.until = time.Now()
 		w.byInstance[f.actual.ID].pending[id] = waiting
 	}
+
 	w.mutex.Unlock()
 	refusedWith(t, <-done, api.ErrorDeadline, "does not answer")
 }

@@ -17,6 +17,7 @@ func FuzzParseForwarded(f *testing.F) {
 	f.Add(binary.BigEndian.AppendUint16(nil, api.ErrorNotFound))
 	f.Add(append(binary.BigEndian.AppendUint16(nil, api.ErrorBusy), messageBusy...))
 	f.Add(append(binary.BigEndian.AppendUint16(nil, invoke.ErrorIO), "it\ntrapped\x1b[2J"...))
+
 	f.Fuzz(func(t *testing.T, reply []byte) {
 		response, again := parseForwarded("f", 0xabc, reply)
 		switch {

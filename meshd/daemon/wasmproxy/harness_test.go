@@ -37,6 +37,7 @@ func pair(t testing.TB) (a, b *running, target wire.CellID) {
 			return done
 		})
 	}
+
 	return a, b, target
 }
 

@@ -53,6 +53,7 @@ func (w *Proxy) streamRequest(to *worker, conn *invoke.Conn, request *invoke.Req
 		}
 		w.streamStep(to, conn, request, done)
 	})
+
 	select {
 	case answer := <-done:
 		return answer
@@ -67,6 +68,7 @@ func (w *Proxy) streamStep(to *worker, conn *invoke.Conn, request *invoke.Reques
 		w.openStream(to, conn, request, done)
 		return
 	}
+
 	m := to.streams[request.Index]
 	switch {
 	case m == nil:
@@ -106,10 +108,12 @@ func (w *Proxy) openStream(to *worker, conn *invoke.Conn, request *invoke.Reques
 	case len(to.streams) >= invoke.StreamsMax || w.streams >= moduleStreamsMax:
 		errno = invoke.ErrorBusy
 	}
+
 	if errno != 0 {
 		done <- &invoke.Answer{Errno: errno}
 		return
 	}
+
 	if own := w.config.Cell.Self(); slices.Contains(hosts, own) {
 		others := w.hostsFor(name)
 		hosts = append([]wire.CellID{own}, others...)
@@ -119,12 +123,14 @@ func (w *Proxy) openStream(to *worker, conn *invoke.Conn, request *invoke.Reques
 	} else if others := w.hostsFor(name); len(others) > 0 {
 		hosts = others
 	}
+
 	m := &moduleStream{
 		owner: w, worker: to, conn: conn, name: name, hosts: hosts[:min(len(hosts), forwardTries)], opening: done,
 	}
 	for to.streams[m.number] != nil {
 		m.number++
 	}
+
 	to.streams[m.number] = m
 	w.streams++
 	m.next(stream.ReasonNotFound)
@@ -141,8 +147,10 @@ func (m *moduleStream) next(reason stream.Reason) {
 			m.stream = opened
 			return
 		}
+
 		reason = stream.ReasonBusy
 	}
+
 	m.end(reason)
 	m.forget()
 }
@@ -154,12 +162,14 @@ func (m *moduleStream) end(reason stream.Reason) {
 	if errno == 0 {
 		errno = invoke.ErrorGone // for operations that can no longer complete
 	}
+
 	for _, waiting := range []*chan *invoke.Answer{&m.opening, &m.writing} {
 		if *waiting != nil {
 			*waiting <- &invoke.Answer{Errno: errno}
 			*waiting = nil
 		}
 	}
+
 	m.data = nil
 	m.pumpRead()
 }
@@ -196,6 +206,7 @@ func (m *moduleStream) pumpRead() {
 	if m.reading == nil {
 		return
 	}
+
 	answer := &invoke.Answer{}
 	if m.over {
 		answer.Errno = errnoOfReason(m.reason) // 0 with no data means EOF
@@ -211,6 +222,7 @@ func (m *moduleStream) pumpRead() {
 			answer.Errno = invoke.ErrorGone
 		}
 	}
+
 	m.reading <- answer
 	m.reading = nil
 }
@@ -220,6 +232,7 @@ func (m *moduleStream) pumpWrite() {
 	if m.writing == nil {
 		return
 	}
+
 	answer := &invoke.Answer{}
 	if m.over {
 		answer.Errno = invoke.ErrorGone
@@ -231,6 +244,7 @@ func (m *moduleStream) pumpWrite() {
 			return
 		}
 	}
+
 	m.writing <- answer
 	m.writing, m.data = nil, nil
 }
@@ -275,5 +289,6 @@ func errnoOfReason(reason stream.Reason) uint16 {
 	case stream.ReasonTimeout:
 		return invoke.ErrorTimeout
 	}
+
 	return invoke.ErrorGone
 }

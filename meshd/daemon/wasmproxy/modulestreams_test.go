@@ -21,10 +21,12 @@ func (f *fakeWorker) callThrough(name, function, argument string) (reply []byte,
 	if answer.Errno != 0 {
 		return nil, answer.Errno
 	}
+
 	number := binary.BigEndian.Uint16(answer.Value)
 	request := invoke.AppendCall(nil, name, &invoke.Invocation{
 		Function: function, Milliseconds: 1000, Arguments: [][]byte{[]byte(argument)},
 	})
+
 	for len(request) > 0 {
 		id++
 		piece := request[:min(len(request), invoke.StreamChunkMax)]
@@ -34,6 +36,7 @@ func (f *fakeWorker) callThrough(name, function, argument string) (reply []byte,
 		}
 		request = request[len(piece):]
 	}
+
 	f.ask(&invoke.Request{ID: id + 1, Operation: invoke.OperationStreamFinish, Index: number})
 	for id += 2; ; id++ {
 		read := invoke.ReadStream(number, 1000)
@@ -62,6 +65,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	callee.hello()
 	b.connected("w")
 	go callee.echo()
+
 	// An unreachable cell is skipped.
 	a.elsewhere(^target, target)
 	large := string(bytes.Repeat([]byte("a"), invoke.ArgumentSum-10))
@@ -74,10 +78,12 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 			t.Fatalf("%v, %v", outcome, err)
 		}
 	}
+
 	a.elsewhere()
 	if _, errno := caller.callThrough("w", "f", "x"); errno != invoke.ErrorNotFound {
 		t.Errorf("no instance: errno %d", errno)
 	}
+
 	b.elsewhere(target) // b itself
 	local := b.connectWorker("wasm.local", 1, workload.CapabilityStreams)
 	local.hello()
@@ -85,6 +91,7 @@ func TestModulesOpenStreamsToOtherCells(t *testing.T) {
 	if reply, errno := local.callThrough("wasm.w", "f", "x"); errno != 0 || !bytes.HasSuffix(reply, []byte("f x")) {
 		t.Fatalf("errno %d, %q", errno, reply)
 	}
+
 	waitIdle(t, a, b)
 	if n := moduleStreams(a) + moduleStreams(b); n != 0 {
 		t.Errorf("%d streams are counted", n)
@@ -100,6 +107,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	a.elsewhere(target)
 	none := a.connectWorker("wasm.none", 0, workload.CapabilitiesKnown&^workload.CapabilityStreams)
 	none.hello()
+
 	open := &invoke.Request{ID: 1, Operation: invoke.OperationStreamOpen, Index: invoke.StreamInvoke, Key: "w"}
 	for _, request := range []*invoke.Request{
 		open, invoke.ReadStream(0, 1), {Operation: invoke.OperationStreamClose},
@@ -108,6 +116,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 			t.Errorf("%+v without the capability: errno %d", request, answer.Errno)
 		}
 	}
+
 	f := a.connectWorker("wasm.caller", 1, workload.CapabilityStreams)
 	f.hello()
 	for _, c := range []struct {
@@ -123,18 +132,22 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 			t.Errorf("%+v: errno %d, expected %d", c.request, answer.Errno, c.errno)
 		}
 	}
+
 	for n := range invoke.StreamsMax {
 		if answer := f.ask(open); answer.Errno != 0 || binary.BigEndian.Uint16(answer.Value) != uint16(n) {
 			t.Fatalf("stream %d: %+v", n, answer)
 		}
 	}
+
 	if answer := f.ask(open); answer.Errno != invoke.ErrorBusy {
 		t.Errorf("one more: errno %d", answer.Errno)
 	}
+
 	// A blocked read completes when its stream closes. A second concurrent read is rejected.
 	read := invoke.ReadStream(3, 10)
 	read.ID = 77
 	_ = f.conn.Send(read)
+
 	eventually(t, "the read waits", func() (waits bool) {
 		a.inspect(func(*cell.Cell) {
 			for _, of := range a.proxy.byInstance {
@@ -143,11 +156,13 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 		})
 		return waits
 	})
+
 	second := invoke.ReadStream(3, 10)
 	second.ID = 78
 	if answer := f.ask(second); answer.Errno != invoke.ErrorBusy {
 		t.Errorf("a second read: errno %d", answer.Errno)
 	}
+
 	_ = f.conn.Send(&invoke.Request{ID: 79, Operation: invoke.OperationStreamClose, Index: 3})
 	for range 2 {
 		body, err := f.receive()
@@ -156,6 +171,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 			t.Fatalf("%+v, %v", body, err)
 		}
 	}
+
 	// Pending operations are cancelled on both cells when the worker exits.
 	read = invoke.ReadStream(5, 10)
 	read.ID = 80

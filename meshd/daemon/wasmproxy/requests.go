@@ -57,6 +57,7 @@ func (w *Proxy) Invoke(ctx context.Context, payload []byte) apiserver.Response {
 	if err != nil {
 		return refuse(api.ErrorInvalid, "malformed invoke request")
 	}
+
 	name = bareName(name)
 	result, why := w.call(ctx, name, call)
 	if why != absenceNone {
@@ -65,6 +66,7 @@ func (w *Proxy) Invoke(ctx context.Context, payload []byte) apiserver.Response {
 	if result.Errno != 0 {
 		return refuse(deadlineErrno(result.Errno), name+": "+string(result.Output))
 	}
+
 	return apiserver.Response{Status: api.OK, Payload: invoke.AppendOutcome(nil, result)}
 }
 
@@ -74,16 +76,19 @@ func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocat
 	if began {
 		return response
 	}
+
 	refuse := func(errno uint16, text string) apiserver.Response {
 		return apiserver.Response{Status: api.Error, Errno: errno, Text: text}
 	}
 	text := why.refusal(name, "this cell")
+
 	switch {
 	case why == absenceBusy:
 		return refuse(api.ErrorBusy, text)
 	case response.Errno != 0: // the most informative error from a peer
 		return response
 	}
+
 	known, again := "", false
 	answered := w.onReactor(ctx, func() { known, again = w.config.Workloads.WhyNotInvoked(name) })
 	switch {
@@ -94,6 +99,7 @@ func (w *Proxy) elsewhere(ctx context.Context, name string, call *invoke.Invocat
 	case text == "":
 		text = known
 	}
+
 	return refuse(api.ErrorBusy, text)
 }
 
@@ -113,12 +119,14 @@ func (w *Proxy) onReactor(ctx context.Context, f func()) bool {
 		f()
 		close(done)
 	})
+
 	select {
 	case <-done:
 		return true
 	case <-w.config.Stopped:
 	case <-ctx.Done():
 	}
+
 	return false
 }
 
@@ -137,6 +145,7 @@ func (w *Proxy) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
 	default:
 		answers = []*invoke.Answer{{Errno: w.write(to, request)}}
 	}
+
 	w.mutex.Lock()
 	to.requests--
 	w.mutex.Unlock()
@@ -152,6 +161,7 @@ func (w *Proxy) answer(to *worker, conn *invoke.Conn, request *invoke.Request) {
 func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	needed, a := workload.CapabilityKVRead, w.accountOf(to.name)
 	used, perSecond := &a.reads, invoke.ReadsPerSecond
 	switch {
@@ -160,6 +170,7 @@ func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	case request.Operation.IsStream():
 		needed, used, perSecond = workload.CapabilityStreams, &a.streams, invoke.StreamsPerSecond
 	}
+
 	switch {
 	case to.capabilities&needed == 0:
 		return invoke.ErrorPermission
@@ -168,6 +179,7 @@ func (w *Proxy) admit(to *worker, request *invoke.Request) uint16 {
 	case !used.take(perSecond, 1):
 		return invoke.ErrorTryAgain
 	}
+
 	return 0
 }
 
@@ -180,10 +192,12 @@ func (w *Proxy) read(to *worker, request *invoke.Request) *invoke.Answer {
 	}) {
 		return &invoke.Answer{Errno: invoke.ErrorTryAgain}
 	}
+
 	w.remember(to, request.Key, value.Seen)
 	if err != nil {
 		return &invoke.Answer{Errno: errnoOf(err), Siblings: uint16(min(value.Siblings, 1<<16-1))}
 	}
+
 	return &invoke.Answer{Siblings: uint16(min(value.Siblings, 1<<16-1)), Value: value.Data}
 }
 
@@ -207,6 +221,7 @@ func (w *Proxy) write(to *worker, request *invoke.Request) uint16 {
 		d.Cell.WriteValue(d.Now(), to.name, request.Key, request.Value, seen, invoke.KeysMax,
 			func(err error) { stored <- err })
 	})
+
 	select {
 	case err := <-stored:
 		return errnoOf(err)
@@ -224,18 +239,21 @@ func (w *Proxy) snapshot(to *worker) []*invoke.Answer {
 			if count++; count > invoke.KeysMax || len(key) > invoke.KeyMax {
 				return // concurrent writes on other cells can exceed the limit
 			}
+
 			last := answers[len(answers)-1]
 			if len(last.Value)+len(key)+len(value.Data)+3 > invoke.OutputMax {
 				last.More = true
 				last = &invoke.Answer{}
 				answers = append(answers, last)
 			}
+
 			last.Value = invoke.AppendPair(last.Value, key, value.Data)
 			w.remember(to, key, value.Seen)
 		})
 	}) {
 		return []*invoke.Answer{{Errno: invoke.ErrorTryAgain}}
 	}
+
 	w.mutex.Lock()
 	w.accountOf(to.name).reads.take(invoke.ReadsPerSecond, count/16)
 	w.mutex.Unlock()
@@ -255,6 +273,7 @@ func errnoOf(err error) uint16 {
 	case errors.Is(err, cell.ErrValueLater):
 		return invoke.ErrorTryAgain
 	}
+
 	return invoke.ErrorIO
 }
 
@@ -274,6 +293,7 @@ func (w *Proxy) measure(to *worker, metric *invoke.Metric) {
 func (w *Proxy) Metrics() []api.Metric {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	var list []api.Metric
 	for _, name := range slices.Sorted(maps.Keys(w.accounts)) {
 		values := w.accounts[name].values
@@ -284,5 +304,6 @@ func (w *Proxy) Metrics() []api.Metric {
 			})
 		}
 	}
+
 	return list
 }

@@ -76,6 +76,7 @@ func (w *Proxy) Observe(actual *reconcile.Actual) {
 	w.mutex.Lock()
 	known := w.byInstance[actual.ID]
 	w.mutex.Unlock()
+
 	same := known != nil && known.pid == actual.PID && known.ticks == actual.StartTicks
 	if same && running {
 		return
@@ -86,18 +87,22 @@ func (w *Proxy) Observe(actual *reconcile.Actual) {
 	if known != nil {
 		w.drop(known)
 	}
+
 	if !running {
 		return
 	}
+
 	spec, err := workload.Decode(actual.Spec)
 	if err != nil || spec.Runtime != workload.RuntimeWasm {
 		return
 	}
+
 	fresh := &worker{
 		id: actual.ID, pid: actual.PID, ticks: actual.StartTicks, name: schema.WorkloadName(actual.Key),
 		capabilities: spec.Capabilities, pending: map[uint64]waiter{},
 		seen: map[string][]byte{}, streams: map[uint16]*moduleStream{},
 	}
+
 	w.mutex.Lock()
 	w.byInstance[actual.ID] = fresh
 	w.mutex.Unlock()
@@ -113,6 +118,7 @@ func (w *Proxy) drop(old *worker) {
 			delete(w.accounts, old.name)
 		}
 	}
+
 	conn := w.disconnect(old)
 	w.mutex.Unlock()
 	if conn != nil {
@@ -147,11 +153,13 @@ func (w *Proxy) disconnect(old *worker) *invoke.Conn {
 	if conn != nil {
 		w.config.Post(func() { w.endStreams(old, conn) })
 	}
+
 	old.conn, old.connected = nil, false
 	for id, waiting := range old.pending {
 		delete(old.pending, id)
 		close(waiting.result)
 	}
+
 	return conn
 }
 
@@ -163,6 +171,7 @@ func (w *Proxy) ask(to *worker) {
 	if !needed {
 		return
 	}
+
 	to.requesting = true
 	w.config.Runner.Attach(&runnerpb.Attach{
 		What: &runnerpb.Attach_Invoke{Invoke: &runnerpb.Invoke{}},
@@ -200,11 +209,13 @@ func (w *Proxy) EndListing() {
 			gone = append(gone, old)
 		}
 	}
+
 	w.mutex.Unlock()
 	w.unlisted = nil
 	for _, old := range gone {
 		w.drop(old)
 	}
+
 	w.mutex.Lock()
 	missing := make([]*worker, 0, len(w.byInstance))
 	for _, to := range w.byInstance {
@@ -212,6 +223,7 @@ func (w *Proxy) EndListing() {
 			missing = append(missing, to)
 		}
 	}
+
 	w.mutex.Unlock()
 	for _, to := range missing {
 		w.ask(to)
@@ -226,16 +238,19 @@ func (w *Proxy) connect(to *worker, file *os.File) {
 		w.later(to)
 		return
 	}
+
 	w.mutex.Lock()
 	wanted := w.byInstance[to.id] == to && to.conn == nil
 	if wanted {
 		to.conn = conn
 	}
+
 	w.mutex.Unlock()
 	if !wanted {
 		conn.Close()
 		return
 	}
+
 	go w.serve(to, conn)
 }
 
@@ -248,17 +263,20 @@ func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 			break
 		}
 	}
+
 	conn.Close()
 	w.mutex.Lock()
 	if to.conn == conn {
 		w.disconnect(to)
 	}
+
 	retiring := to.retiring
 	w.mutex.Unlock()
 	if retiring {
 		w.drop(to)
 		return
 	}
+
 	w.later(to)
 }
 
@@ -266,15 +284,18 @@ func (w *Proxy) serve(to *worker, conn *invoke.Conn) {
 func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	if to.conn != conn {
 		return false
 	}
+
 	if _, is := body.(*invoke.Hello); is != !to.connected {
 		return false // Hello must come first, and only once
 	} else if is {
 		to.connected = true
 		return true
 	}
+
 	switch frame := body.(type) {
 	case *invoke.Result:
 		waiting, known := to.pending[frame.ID]
@@ -297,6 +318,7 @@ func (w *Proxy) take(to *worker, conn *invoke.Conn, body any) bool {
 		w.measure(to, frame)
 		return true
 	}
+
 	return false
 }
 
@@ -307,6 +329,7 @@ func (w *Proxy) Close() {
 	for _, one := range w.byInstance {
 		list = append(list, one)
 	}
+
 	w.mutex.Unlock()
 	for _, one := range list {
 		w.drop(one)

@@ -31,6 +31,7 @@ func (r *running) connectWorker(key string, slot uint16, capabilities uint32) *f
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	f := &fakeWorker{t: r.t, actual: reconcile.Actual{
 		ID: reconcile.InstanceID{KeyHash: 1, Slot: slot, Digest: 2}, Key: key, State: reconcile.Ready, PID: 100, Spec: spec,
 	}}
@@ -38,10 +39,12 @@ func (r *running) connectWorker(key string, slot uint16, capabilities uint32) *f
 	done := make(chan struct{})
 	r.proxy.config.Post(func() { w.Observe(&f.actual); close(done) })
 	<-done
+
 	one, other, err := invoke.Pair()
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	w.mutex.Lock()
 	to := w.byInstance[f.actual.ID]
 	w.mutex.Unlock()
@@ -67,11 +70,13 @@ func (f *fakeWorker) ask(request *invoke.Request) *invoke.Answer {
 	if err := f.conn.Send(request); err != nil {
 		f.t.Fatal(err)
 	}
+
 	body, err := f.receive()
 	answer, ok := body.(*invoke.Answer)
 	if err != nil || !ok || answer.ID != request.ID {
 		f.t.Fatalf("%v, %v", body, err)
 	}
+
 	return answer
 }
 
@@ -94,15 +99,18 @@ func (r *running) invoke(name, function, argument string) ([]byte, error) {
 		r.t.Fatal(err)
 	}
 	defer client.Close()
+
 	call := &invoke.Invocation{Function: function, Milliseconds: 100, Arguments: [][]byte{[]byte(argument)}}
 	reply, err := client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
 	if err != nil {
 		return nil, err
 	}
+
 	result, err := invoke.ParseOutcome(reply)
 	if err != nil {
 		r.t.Fatal(err)
 	}
+
 	return result.Output, nil
 }
 
@@ -129,17 +137,20 @@ func TestInvocationsGoToAConnectedWorker(t *testing.T) {
 			t.Fatalf("%v", err)
 		}
 	}
+
 	refused("w", api.ErrorNotFound, "no workload is named \"w\"")
 	f := r.connectWorker("wasm.w", 0, 0)
 	refused("w", api.ErrorBusy, "starting")
 	f.hello()
 	r.connected("w")
 	go f.echo()
+
 	for _, name := range []string{"w", "wasm.w"} {
 		if output, err := r.invoke(name, "f", "x"); err != nil || string(output) != "f x" {
 			t.Fatalf("%q, %v", output, err)
 		}
 	}
+
 	f.conn.Close()
 	r.connected("")
 	refused("w", api.ErrorBusy, "starting")
@@ -159,6 +170,7 @@ func TestWorkerFailureIsIsolated(t *testing.T) {
 	good.hello()
 	r.connected("good")
 	go good.echo()
+
 	for name, lie := range map[string]func(f *fakeWorker){
 		"no hello":        func(f *fakeWorker) { _ = f.conn.Send(&invoke.Result{ID: 1}) },
 		"two hellos":      func(f *fakeWorker) { f.hello(); f.hello() },
@@ -173,19 +185,24 @@ func TestWorkerFailureIsIsolated(t *testing.T) {
 				break
 			}
 		}
+
 		if output, err := r.invoke("good", "f", name); err != nil || string(output) != "f "+name {
 			t.Fatalf("%s: %q, %v", name, output, err)
 		}
+
 		r.proxy.drop(r.proxy.byInstance[f.actual.ID])
 	}
+
 	f := r.connectWorker("wasm.evil", 0, 0)
 	f.hello()
 	r.connected("evil good")
+
 	go func() {
 		_, _ = f.receive() // the invocation
 		_ = f.conn.Send(&invoke.Result{ID: 999})
 		f.conn.Close()
 	}()
+
 	_, err := r.invoke("evil", "f", "x")
 	var reply *api.ReplyError
 	if !errors.As(err, &reply) || reply.Errno != invoke.ErrorGone {
@@ -218,6 +235,7 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 			t.Errorf("%+v: errno %d", request, answer.Errno)
 		}
 	}
+
 	all := r.connectWorker("wasm.all", 1, workload.CapabilitiesKnown)
 	all.hello()
 	stored, refused := 0, 0
@@ -229,21 +247,25 @@ func TestCapabilitiesAndRatesHoldAtMeshd(t *testing.T) {
 			refused++
 		}
 	}
+
 	if stored < invoke.WritesPerSecond || refused == 0 || stored+refused != 30 {
 		t.Errorf("%d stored, %d refused", stored, refused)
 	}
 	if answer := all.ask(&invoke.Request{ID: 99, Operation: invoke.OperationGet, Key: "k"}); answer.Siblings != 1 {
 		t.Errorf("%+v", answer)
 	}
+
 	keys := map[string]string{}
 	answer := all.ask(&invoke.Request{ID: 100, Operation: invoke.OperationSnapshot})
 	if err := invoke.Pairs(answer.Value, func(key string, value []byte) { keys[key] = string(value) }); err != nil || len(keys) != 1 {
 		t.Errorf("%v, %v", keys, err)
 	}
+
 	_ = none.conn.Send(&invoke.Metric{Name: "refused", Value: 1})
 	for n := range 40 {
 		_ = all.conn.Send(&invoke.Metric{Name: "m" + string(rune('a'+n%26)) + string(rune('a'+n/26)), Value: float64(n)})
 	}
+
 	_ = all.ask(&invoke.Request{ID: 101, Operation: invoke.OperationGet, Key: "k"}) // ensures that the metrics have been processed
 	_ = none.ask(&invoke.Request{ID: 102, Operation: invoke.OperationGet, Key: "k"})
 	metrics := r.proxy.Metrics()
@@ -263,16 +285,19 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 		output []byte
 		err    error
 	}
+
 	outcomes := make(chan outcome, 1)
 	go func() {
 		output, err := r.invoke("x", "slow", "1")
 		outcomes <- outcome{output, err}
 	}()
+
 	body, err := f.receive()
 	call, is := body.(*invoke.Invocation)
 	if err != nil || !is {
 		t.Fatalf("%v, %v", body, err)
 	}
+
 	f.actual.State = reconcile.Stopping
 	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual) })
 	eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 0 })
@@ -285,6 +310,7 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 	if o := <-outcomes; o.err != nil || string(o.output) != "done" {
 		t.Errorf("%q, %v, want the result", o.output, o.err)
 	}
+
 	f.conn.Close()
 	w := r.proxy
 	eventually(t, "the registry", func() bool {
@@ -298,12 +324,14 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 func (w *Proxy) names() []string {
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
+
 	var list []string
 	for _, candidate := range w.byInstance {
 		if candidate.connected && !candidate.retiring {
 			list = append(list, candidate.name)
 		}
 	}
+
 	slices.Sort(list)
 	return list
 }

@@ -78,10 +78,12 @@ func (k *keyPair) Shared(peer PublicKey) ([32]byte, bool) {
 	if secret, ok := k.shared[peer]; ok {
 		return secret, true
 	}
+
 	public, err := ecdh.X25519().NewPublicKey(montgomery(peer))
 	if err != nil {
 		return [32]byte{}, false
 	}
+
 	secret, err := k.agreement.ECDH(public)
 	if err != nil {
 		return [32]byte{}, false // a point of small order
@@ -89,6 +91,7 @@ func (k *keyPair) Shared(peer PublicKey) ([32]byte, bool) {
 	if len(k.shared) >= sharedMax {
 		clear(k.shared)
 	}
+
 	k.shared[peer] = [32]byte(secret)
 	return [32]byte(secret), true
 }
@@ -121,6 +124,7 @@ func (c *curve) GenerateKeypair(random io.Reader) (noise.DHKey, error) {
 	if err != nil {
 		return noise.DHKey{}, err
 	}
+
 	return noise.DHKey{Private: []byte{ephemeralKey}, Public: c.ephemeral.PublicKey().Bytes()}, nil
 }
 
@@ -142,10 +146,12 @@ func montgomery(key PublicKey) []byte {
 	slices.Reverse(key[:])
 	one, y := big.NewInt(1), new(big.Int).SetBytes(key[:])
 	p := new(big.Int).Sub(new(big.Int).Lsh(one, 255), big.NewInt(19))
+
 	u := new(big.Int).ModInverse(new(big.Int).Sub(one, y), p)
 	if u == nil {
 		return nil
 	}
+
 	u.Mod(u.Mul(u, y.Add(y, one)), p).FillBytes(key[:])
 	slices.Reverse(key[:])
 	return key[:]

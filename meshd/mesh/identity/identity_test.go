@@ -11,6 +11,7 @@ func TestOnlyThePairSharesASecret(t *testing.T) {
 			t.Fatalf("secrets %x, %x and %x", ab, ba, other)
 		}
 	}
+
 	for _, small := range []PublicKey{{0}, {1}} {
 		if _, ok := New([32]byte{}).Shared(small); ok {
 			t.Errorf("accepted the point %x of small order", small)
@@ -34,6 +35,7 @@ func BenchmarkSignature(b *testing.B) {
 			id.Sign(message)
 		}
 	})
+
 	b.Run("verify", func(b *testing.B) {
 		for b.Loop() {
 			id.Verify(id.Public(), message, signature)

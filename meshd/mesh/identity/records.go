@@ -57,6 +57,7 @@ func (r *Records) Verify(name []byte, e crdt.Entry) crdt.Verdict {
 	if len(e.Proof) != proofSize || e.Dot.Actor != owner || e.Rank() != e.Dot.Sequence {
 		return crdt.Forged
 	}
+
 	signer := PublicKey(e.Proof[8:])
 	switch {
 	case signer.ID() != owner || !r.Matches(signer):
@@ -68,6 +69,7 @@ func (r *Records) Verify(name []byte, e crdt.Entry) crdt.Verdict {
 	case !r.Identity.Verify(signer, r.message(labelRecord, name, e.Dot, e.Value), e.Proof[signatureAt:]):
 		return crdt.Forged
 	}
+
 	return crdt.Valid
 }
 
@@ -102,9 +104,11 @@ func (r *Records) VerifyStatus(subject wire.CellID, name []byte, e crdt.Entry, k
 	if err != nil || len(status.Claimants) == 0 || len(e.Proof) != len(status.Claimants)*wire.WriterProofSize {
 		return crdt.Forged
 	}
+
 	verdict := crdt.Valid
 	for i, claimant := range status.Claimants {
 		signed := r.signedBy(claimant, e.Proof[i*wire.WriterProofSize:], name, wire.Dot{}, e.Value[:schema.StatusHeadSize])
+
 		// Other cells may only suspect the subject or declare it dead or gone.
 		entitled := claimant == subject || status.MemberState >= schema.Suspect
 		if !signed || !entitled {
@@ -114,6 +118,7 @@ func (r *Records) VerifyStatus(subject wire.CellID, name []byte, e crdt.Entry, k
 			verdict = crdt.Ignored
 		}
 	}
+
 	return verdict
 }
 
@@ -161,11 +166,13 @@ func (r *Records) Obsolete(name []byte, e crdt.Entry) bool {
 	if schema.FamilyOf(name).DeleteOnForget != nil && r.Gone(owner) {
 		return true
 	}
+
 	r.scratch = schema.AppendFloorKey(r.scratch[:0], owner)
 	register, found := r.Store.Get(r.scratch)
 	if !found {
 		return false
 	}
+
 	floor, _ := register.Live()
 	return len(floor) == 8 && e.Rank() < binary.BigEndian.Uint64(floor)
 }
@@ -180,6 +187,7 @@ func (r *Records) Compact(write func(name, value []byte)) {
 	self := r.Store.Self()
 	var live [][2]string
 	tombstones, oldest := 0, ^uint64(0)
+
 	r.Store.Walk("", func(register crdt.Register) bool {
 		if register.Signed() && deletable(register.Name()) == self {
 			if e := register.SignedEntry(); len(e.Value) == 0 {
@@ -190,6 +198,7 @@ func (r *Records) Compact(write func(name, value []byte)) {
 		}
 		return true
 	})
+
 	switch {
 	case r.nextFloor != 0 && r.nextFloor <= oldest:
 		write(schema.AppendFloorKey(nil, self), binary.BigEndian.AppendUint64(nil, r.nextFloor))

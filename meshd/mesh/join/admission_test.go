@@ -17,17 +17,21 @@ func TestApprovalIsBoundToBothKeys(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		reply, _ := answer(t, j.Request(), policy, accepted)
 		w, err := j.Finish(reply)
 		if err != nil || w.Pending != nil && len(reply) != replyHeadSize+dhSize {
 			t.Fatalf("reply of %d bytes: %v", len(reply), err)
 		}
+
 		return w
 	}
+
 	public, private := *try(NewJoiner(chacha(1), hello, nil), nil).Pending, seal.Key{1: 7}
 	if try(NewApprovalJoiner(chacha(1), hello, private, public)).Pending == nil {
 		t.Fatal("admitted without approval")
 	}
+
 	approved = CodeFor(private, public)
 	if try(NewApprovalJoiner(chacha(1), hello, seal.Key{1: 8}, public)).Pending == nil {
 		t.Error("another key used the approval")
@@ -35,6 +39,7 @@ func TestApprovalIsBoundToBothKeys(t *testing.T) {
 	if try(NewApprovalJoiner(chacha(1), hello, private, public)).Key != cluster {
 		t.Error("not admitted after approval")
 	}
+
 	typo := approved
 	typo[0]++
 	if !approved.Matches(cluster) || approved.Matches(seal.Key{9}) || typo.Matches(cluster) {
@@ -59,6 +64,7 @@ func FuzzAdmission(f *testing.F) {
 	f.Add(AppendWindow(nil, Window{From: []netip.Prefix{netip.MustParsePrefix("fd00::/8")}, End: 9}))
 	f.Add(AppendInvitation(nil, cluster, 5))
 	f.Add([]byte(Code{1}.String()))
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if w, err := ParseWindow(raw); err == nil && !bytes.Equal(AppendWindow(nil, w), raw) {
 			t.Error("window does not round-trip")
@@ -66,6 +72,7 @@ func FuzzAdmission(f *testing.F) {
 		if _, ok := ParseInvitation(raw, seal.Key{9}); ok {
 			t.Error("accepted an invitation made with another key")
 		}
+
 		if code, err := ParseCode(string(raw)); err == nil {
 			if again, _ := ParseCode(code.String()); again != code {
 				t.Error("code does not round-trip")

@@ -17,6 +17,7 @@ func TestCompatibilityOfJoining(t *testing.T) {
 		"invitation": hex.EncodeToString(AppendInvitation(nil, cluster, 5)),
 		"window":     hex.EncodeToString(AppendWindow(nil, Window{From: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, End: 9})),
 	}
+
 	exchange := func(name string, joiner *Joiner, policy Policy) Welcome {
 		reply, _ := answer(t, joiner.Request(), policy, accepted)
 		rows[name+" request"] = hex.EncodeToString(bytes.TrimRight(joiner.Request(), "\x00"))
@@ -27,11 +28,13 @@ func TestCompatibilityOfJoining(t *testing.T) {
 		}
 		return welcome
 	}
+
 	admit := func(name string, joiner *Joiner, policy Policy) {
 		if welcome := exchange(name, joiner, policy); !reflect.DeepEqual(welcome, accepted) {
 			t.Errorf("%s: got %+v, want %+v", name, welcome, accepted)
 		}
 	}
+
 	locked := Policy{Key: cluster}
 	admit("open", NewJoiner(chacha(1), hello, nil), Policy{Key: cluster, Open: true})
 	admit("token", NewJoiner(chacha(1), hello, tokenOf(cluster)), locked)
@@ -41,10 +44,12 @@ func TestCompatibilityOfJoining(t *testing.T) {
 	private := seal.Key{1: 7}
 	code := CodeFor(private, public)
 	rows["approval code"] = code.String()
+
 	joiner, err := NewApprovalJoiner(chacha(1), hello, private, public)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	admit("approved", joiner, Policy{Key: cluster, Approved: func(c Code) bool { return c == code }})
 	compat.Table(t, "join", rows)
 }

@@ -83,15 +83,18 @@ func parseHello(raw []byte) (Hello, error) {
 	if len(raw) < helloSize {
 		return Hello{}, ErrMalformed
 	}
+
 	dot := wire.DotAt(raw)
 	for _, b := range raw[helloSize:] {
 		if b != 0 {
 			return Hello{}, ErrMalformed
 		}
 	}
+
 	if !dot.Actor.Valid() {
 		return Hello{}, ErrMalformed
 	}
+
 	return Hello{dot.Actor, dot.Sequence, identity.PublicKey(raw[wire.DotSize:])}, nil
 }
 
@@ -111,6 +114,7 @@ func handshake(random io.Reader, initiator bool, c credentials) *noise.Handshake
 	if c.mode == modeApproval {
 		pattern = noise.HandshakeIK
 	}
+
 	state, err := noise.NewHandshakeState(noise.Config{
 		CipherSuite: suite, Random: random, Pattern: pattern, Initiator: initiator,
 		Prologue:     append([]byte("colloid join"), wire.Version, byte(wire.TypeJoin), joinVersion, c.mode),
@@ -119,5 +123,6 @@ func handshake(random io.Reader, initiator bool, c credentials) *noise.Handshake
 	if err != nil {
 		panic("join: " + err.Error()) // only for a bad configuration
 	}
+
 	return state
 }

@@ -46,6 +46,7 @@ func answer(t testing.TB, request []byte, policy Policy, w Welcome) ([]byte, boo
 	if len(reply) > len(request) || ok != (reply != nil) {
 		t.Fatalf("reply of %d bytes to a request of %d, ok %t", len(reply), len(request), ok)
 	}
+
 	return bytes.Clone(reply), ok
 }
 
@@ -68,6 +69,7 @@ func TestTokensAndWindows(t *testing.T) {
 		if len(joiner.Request()) != RequestSize || RequestSize != wire.PayloadMax {
 			t.Fatalf("%s: request of %d bytes", test.name, len(joiner.Request()))
 		}
+
 		reply, ok := answer(t, joiner.Request(), Policy{Open: !test.locked, Key: cluster}, accepted)
 		if !ok {
 			t.Fatalf("%s: no reply", test.name)
@@ -75,6 +77,7 @@ func TestTokensAndWindows(t *testing.T) {
 		if bytes.Contains(reply, cluster[:16]) {
 			t.Fatalf("%s: the cluster key is readable", test.name)
 		}
+
 		got, err := joiner.Finish(reply)
 		want := accepted
 		if test.refused != "" {
@@ -83,9 +86,11 @@ func TestTokensAndWindows(t *testing.T) {
 				t.Errorf("%s: refusal of %d bytes says more than its reason", test.name, len(reply))
 			}
 		}
+
 		if err != nil || !reflect.DeepEqual(got, want) {
 			t.Errorf("%s: %+v, %v", test.name, got, err)
 		}
+
 		_, err = joiner.Finish(reply)
 		if over := test.refused == ""; over != errors.Is(err, ErrFinished) {
 			t.Errorf("%s: after it, the same reply again: %v", test.name, err)
@@ -116,16 +121,19 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 	if _, err := second.Finish(reply); err != ErrUnrelated {
 		t.Fatalf("reply to another attempt: %v", err)
 	}
+
 	forged := bytes.Clone(reply) // correct echo, but the other attempt's handshake
 	copy(forged[2:], second.Request()[requestHeadSize:requestHeadSize+echoSize])
 	if _, err := second.Finish(forged); err != ErrUnrelated {
 		t.Fatalf("reply to another attempt with the right echo: %v", err)
 	}
+
 	low := bytes.Clone(forged) // an ephemeral key of low order
 	clear(low[replyHeadSize : replyHeadSize+dhSize])
 	if _, err := second.Finish(low); err != ErrUnrelated {
 		t.Fatalf("low order: %v", err)
 	}
+
 	// The first valid reply completes the attempt, despite the invalid ones before it.
 	good, _ := answer(t, second.Request(), Policy{Open: true, Key: cluster}, accepted)
 	for _, bad := range [][]byte{nil, good[:replyHeadSize-1], good[:len(good)-1], append(bytes.Clone(good), 0)} {
@@ -133,6 +141,7 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 			t.Fatalf("damaged reply of %d bytes accepted", len(bad))
 		}
 	}
+
 	refusal := append(bytes.Clone(good[:replyHeadSize]), reasonToken)
 	refusal[1] = kindRefused
 	if got, err := second.Finish(refusal); err != nil || got.Refused != RefusedToken || !got.Unauthenticated {
@@ -157,6 +166,7 @@ func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 				t.Fatalf("reply, byte %d bit %d: %+v", bit/8, bit%8, got)
 			}
 		}
+
 		// A request modified in transit yields no welcome that the joiner accepts.
 		request := joiner.Request()
 		for bit := 0; bit < len(request)*8; bit += 61 {
@@ -167,6 +177,7 @@ func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
 			if !ok {
 				continue
 			}
+
 			joiner.replies = 0
 			if got, err := joiner.Finish(reply); err == nil && !got.Unauthenticated {
 				t.Fatalf("request, byte %d bit %d: %+v", bit/8, bit%8, got)
@@ -181,6 +192,7 @@ func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 	bad := bytes.Clone(good)
 	bad[len(bad)-1] ^= 1
 	unrelated := bytes.Clone(good)
+
 	unrelated[2] ^= 1
 	for range repliesMax {
 		if _, err := joiner.Finish(bad); err != ErrUnrelated {
@@ -190,6 +202,7 @@ func TestJoinerWorksOnABoundedNumberOfReplies(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+
 	if _, err := joiner.Finish(good); err != ErrFinished {
 		t.Fatalf("reply %d: %v", repliesMax+1, err)
 	}
@@ -204,11 +217,13 @@ func TestSeedIgnoresInvalidRequests(t *testing.T) {
 		changed[at] = b
 		return changed
 	}
+
 	helloAt := requestHeadSize + dhSize
 	noCell := bytes.Clone(request)
 	clear(noCell[helloAt : helloAt+8])
 	lowOrder := bytes.Clone(request)
 	clear(lowOrder[requestHeadSize:helloAt])
+
 	for name, payload := range map[string][]byte{
 		"empty":                  nil,
 		"short":                  request[:RequestSize-1],
@@ -222,6 +237,7 @@ func TestSeedIgnoresInvalidRequests(t *testing.T) {
 			t.Errorf("%s: answered with %x", name, reply)
 		}
 	}
+
 	seed := NewSeed(chacha(9), Limits{})
 	if _, ok := seed.Answer(1, source, lowOrder, Policy{Open: true, Key: cluster},
 		func(Hello) (Welcome, bool) { return accepted, true }); ok {
@@ -247,12 +263,14 @@ func TestOtherVersionsAreToldSo(t *testing.T) {
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != RefusedVersion {
 		t.Fatalf("%+v, %v", got, err)
 	}
+
 	if reply, ok = answer(t, joiner.Request(), Policy{Key: cluster, Outdated: true}, Welcome{}); !ok {
 		t.Fatal("no reply to a joiner without a protocol version in common")
 	}
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != RefusedVersion {
 		t.Fatalf("%+v, %v", got, err)
 	}
+
 	reply[0], reply[len(reply)-1] = 9, 99 // a newer seed with an unknown refusal code
 	if got, err := joiner.Finish(reply); err != nil || got.Refused != refusalUnknown || !got.Unauthenticated {
 		t.Fatalf("%+v, %v", got, err)
@@ -266,12 +284,14 @@ func TestWelcomeMembers(t *testing.T) {
 		many = append(many, wire.Contact{ID: wire.CellID(i + 1),
 			Address: netip.MustParseAddrPort("127.0.0.1:12421")})
 	}
+
 	many[3].Address = netip.AddrPort{} // unusable, so omitted
 	for _, loopback := range []bool{false, true} {
 		joiner := NewJoiner(chacha(1), hello, nil)
 		joiner.Loopback = loopback
 		reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, Welcome{Key: cluster, Members: many})
 		got, err := joiner.Finish(reply)
+
 		want := 0
 		if loopback {
 			want = MembersMax
@@ -289,6 +309,7 @@ func TestSameSeedSameHandshake(t *testing.T) {
 	if !bytes.Equal(one.Request(), two.Request()) || !bytes.Equal(replyOne, replyTwo) {
 		t.Fatal("randomness from elsewhere")
 	}
+
 	other := NewJoiner(chacha(2), hello, nil)
 	if bytes.Equal(one.Request(), other.Request()) {
 		t.Fatal("the random source is not used")
@@ -329,6 +350,7 @@ func TestWelcomeRoundTrip(t *testing.T) {
 		case 2:
 			w = Welcome{Refused: rapid.StringMatching(`[ -~]{1,160}`).Draw(t, "text")}
 		}
+
 		raw := appendWelcome(nil, w)
 		if len(raw) > welcomeSizeMax {
 			t.Fatalf("%d bytes", len(raw))
@@ -348,6 +370,7 @@ func TestRefusalTextsAreHarmless(t *testing.T) {
 	if _, err := parseWelcome([]byte{outcomeRefused, 1, 0x1b}, false); err == nil {
 		t.Fatal("escape accepted")
 	}
+
 	for _, text := range append(refusals[reasonToken:], refusalUnknown) {
 		if text == "" || len(text) > refusedTextMax {
 			t.Errorf("text %q", text)
@@ -359,10 +382,12 @@ func FuzzWelcome(f *testing.F) {
 	f.Add(appendWelcome(nil, accepted))
 	f.Add(appendWelcome(nil, Welcome{Collision: true}))
 	f.Add(appendWelcome(nil, Welcome{Refused: "no"}))
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		if w, err := parseWelcome(raw, true); err == nil && !bytes.Equal(appendWelcome(nil, w), raw) {
 			t.Fatalf("%x has another form", raw)
 		}
+
 		if h, err := parseHello(raw); err == nil {
 			padded := make([]byte, len(raw))
 			appendHello(padded[:0], h)
@@ -379,6 +404,7 @@ func FuzzHandshake(f *testing.F) {
 		reply, _ := answer(f, joiner.Request(), Policy{Open: true, Key: cluster}, accepted)
 		f.Add(joiner.Request(), reply)
 	}
+
 	f.Fuzz(func(t *testing.T, request, reply []byte) {
 		seed := NewSeed(chacha(9), Limits{})
 		if got, ok := seed.Answer(1, source, request, Policy{Key: cluster},
@@ -390,6 +416,7 @@ func FuzzHandshake(f *testing.F) {
 				t.Fatal("the cluster key is readable")
 			}
 		}
+
 		joiner := NewJoiner(chacha(1), hello, tokenOf(cluster))
 		if w, err := joiner.Finish(reply); err == nil && !w.Unauthenticated && w.Key != cluster {
 			t.Fatalf("took %+v", w)

@@ -35,10 +35,12 @@ func NewJoiner(random io.Reader, hello Hello, token *seal.Key) *Joiner {
 	if token != nil {
 		c = credentials{mode: modeToken, token: bytes.Clone(token[:])}
 	}
+
 	j, err := newJoiner(random, hello, c)
 	if err != nil {
 		panic("join: " + err.Error()) // these modes use no key from the peer
 	}
+
 	return j
 }
 
@@ -52,6 +54,7 @@ func newJoiner(random io.Reader, hello Hello, c credentials) (j *Joiner, err err
 	if !hello.Self.Valid() {
 		panic("join: reserved cell id " + hello.Self.String())
 	}
+
 	j = &Joiner{hello: hello, credentials: c}
 	if _, err := io.ReadFull(random, j.secret[:]); err != nil {
 		panic("join: random source failed: " + err.Error())
@@ -59,6 +62,7 @@ func newJoiner(random io.Reader, hello Hello, c credentials) (j *Joiner, err err
 	if j.request, _, err = j.start(); err != nil {
 		return nil, err
 	}
+
 	return j, nil
 }
 
@@ -73,6 +77,7 @@ func (j *Joiner) start() (request []byte, state *noise.HandshakeState, err error
 	case modeApproval:
 		size -= dhSize + 2*tagSize
 	}
+
 	padded := make([]byte, size)
 	appendHello(padded[:0], j.hello)
 	request = append(make([]byte, 0, RequestSize), joinVersion, j.credentials.mode)
@@ -92,10 +97,12 @@ func (j *Joiner) Finish(payload []byte) (Welcome, error) {
 	if len(payload) < replyHeadSize || len(payload) > RequestSize {
 		return Welcome{}, ErrMalformed
 	}
+
 	echo := j.request[requestHeadSize : requestHeadSize+echoSize]
 	if subtle.ConstantTimeCompare(payload[2:replyHeadSize], echo) != 1 {
 		return Welcome{}, ErrUnrelated
 	}
+
 	body := payload[replyHeadSize:]
 	isPending := payload[0] == joinVersion && payload[1] == kindPending && len(body) == dhSize
 	switch {
@@ -107,23 +114,28 @@ func (j *Joiner) Finish(payload []byte) (Welcome, error) {
 	case payload[0] != joinVersion || payload[1] != kindWelcome:
 		return Welcome{}, ErrMalformed
 	}
+
 	if j.replies == repliesMax {
 		j.over = true
 		return Welcome{}, ErrFinished
 	}
+
 	j.replies++
 	_, state, err := j.start()
 	if err != nil {
 		return Welcome{}, err
 	}
+
 	raw, _, _, err := state.ReadMessage(nil, body)
 	if err != nil {
 		return Welcome{}, ErrUnrelated
 	}
+
 	welcome, err := parseWelcome(raw, j.Loopback)
 	if err != nil {
 		return Welcome{}, err
 	}
+
 	j.over = true
 	return welcome, nil
 }

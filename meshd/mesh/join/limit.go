@@ -51,6 +51,7 @@ func newLimiter(l Limits) *limiter {
 			panic("join: rate limit out of range")
 		}
 	}
+
 	return &limiter{
 		overallRate: ratelimit.PerSecond(l.PerSecond, l.Burst),
 		sourceRate:  ratelimit.PerSecond(l.SourcePerSecond, l.SourceBurst),
@@ -67,6 +68,7 @@ func (l *limiter) take(now clock.Instant, from netip.Addr) decision {
 	if !l.refusals.Has(int64(now), l.overallRate, 1) {
 		return drop
 	}
+
 	l.refusals.Spend(int64(now), l.overallRate, 1)
 	return refuse
 }
@@ -75,14 +77,17 @@ func (l *limiter) takeSource(now clock.Instant, from netip.Addr) bool {
 	if from.IsLoopback() {
 		return true
 	}
+
 	bits := 56
 	if from.Is4() {
 		bits = 24
 	}
+
 	source, err := from.Prefix(bits)
 	if err != nil {
 		return false
 	}
+
 	b, known := l.sources[source]
 	if !b.Has(int64(now), l.sourceRate, 1) {
 		return false
@@ -90,6 +95,7 @@ func (l *limiter) takeSource(now clock.Instant, from netip.Addr) bool {
 	if !known && len(l.sources) >= l.sourcesMax && !l.sweep(now) {
 		return false
 	}
+
 	b.Spend(int64(now), l.sourceRate, 1)
 	l.sources[source] = b
 	return true

@@ -25,10 +25,12 @@ func TestSeedLimits(t *testing.T) {
 		}
 		return admitted
 	}
+
 	same := func(text string) func(int) netip.Addr { return func(int) netip.Addr { return address(text) } }
 	const second = clock.Instant(time.Second)
 	l := newLimiter(tight)
 	start := 1000 * second
+
 	for _, test := range []struct {
 		name string
 		now  clock.Instant
@@ -63,6 +65,7 @@ func TestRefusalsAreLimited(t *testing.T) {
 		now := clock.Instant(i) * clock.Instant(100*time.Microsecond)
 		counts[l.take(now, netip.AddrFrom4([4]byte{10, byte(i / 20 >> 8), byte(i / 20), 1}))]++
 	}
+
 	if counts[admit] > 256+200 || counts[refuse] > 256+200 || counts[admit] < 256+190 {
 		t.Fatalf("%d admitted, %d refused, %d dropped", counts[admit], counts[refuse], counts[drop])
 	}
@@ -81,18 +84,21 @@ func TestSourceTableIsBounded(t *testing.T) {
 		}
 		largest = max(largest, len(l.sources))
 	}
+
 	if largest > DefaultLimits().SourcesMax {
 		t.Fatalf("%d sources", largest)
 	}
 	if want := 256 + 20*200; admitted < want-10 || admitted > want {
 		t.Fatalf("%d admitted, want %d: the table size limited admission", admitted, want)
 	}
+
 	small := newLimiter(Limits{SourcesMax: 2})
 	for i, want := range []decision{admit, admit, refuse} {
 		if got := small.take(1, netip.AddrFrom4([4]byte{10, 0, byte(i), 1})); got != want {
 			t.Fatalf("source %d with a two-entry table: got %d", i, got)
 		}
 	}
+
 	if got := small.take(clock.Instant(time.Minute), netip.AddrFrom4([4]byte{10, 0, 9, 1})); got != admit {
 		t.Fatalf("after the first ones were forgotten: %d", got)
 	}

@@ -46,18 +46,21 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, po
 	if len(payload) != RequestSize || policy.Key.IsZero() || !from.IsValid() {
 		return nil, false
 	}
+
 	switch s.limiter.take(now, from.Addr()) {
 	case drop:
 		return nil, false
 	case refuse:
 		return s.refuse(payload, reasonTooMany), true
 	}
+
 	if payload[0] != joinVersion || policy.Outdated {
 		return s.refuse(payload, reasonVersion), true
 	}
 	if s.cluster != policy.Key {
 		s.cluster, s.token, s.static = policy.Key, Token(policy.Key), clusterKeyPair(policy.Key)
 	}
+
 	var state *noise.HandshakeState
 	var raw []byte
 	read := func(c credentials) bool {
@@ -67,6 +70,7 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, po
 		raw, _, _, err = state.ReadMessage(nil, payload[requestHeadSize:])
 		return err == nil
 	}
+
 	switch payload[1] {
 	case modeOpen:
 		if !policy.Open || !read(credentials{}) {
@@ -91,14 +95,17 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, po
 	default:
 		return nil, false
 	}
+
 	hello, err := parseHello(raw)
 	if err != nil {
 		return nil, false
 	}
+
 	answer, ok := welcome(hello)
 	if !ok {
 		return nil, false
 	}
+
 	reply = s.head(payload, kindWelcome)
 	reply, _, _, err = state.WriteMessage(reply, appendWelcome(nil, answer))
 	if err != nil {
@@ -107,6 +114,7 @@ func (s *Seed) Answer(now clock.Instant, from netip.AddrPort, payload []byte, po
 	if len(reply) > len(payload) {
 		panic("join: reply larger than its request")
 	}
+
 	return reply, true
 }
 

@@ -15,10 +15,12 @@ func TestTokenText(t *testing.T) {
 	if token == cluster || token.IsZero() || token == Token(seal.Key{9}) {
 		t.Fatal("the token is not distinct from the cluster's other keys")
 	}
+
 	text := api.FormatToken(token)
 	if text != goldenToken {
 		t.Errorf("token %s, want %s", text, goldenToken)
 	}
+
 	for name, text := range map[string]string{
 		"empty": "", "short": text[1:], "long": text + "a", "upper case": strings.ToUpper(text),
 		"digit 1": "1" + text[1:], "newline": text[:51] + "\n", "padding": text[:51] + "=",

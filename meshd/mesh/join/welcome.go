@@ -71,14 +71,17 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 	case w.Key.IsZero():
 		panic("join: welcome message has no cluster key")
 	}
+
 	outcome := byte(outcomeAccepted)
 	if w.Empty {
 		outcome = outcomeAcceptedEmpty
 	}
+
 	dst = append(dst, outcome)
 	dst = append(dst, w.Key[:]...)
 	dst = append(dst, w.Founder[:]...)
 	at := len(dst)
+
 	dst = append(dst, 0)
 	for _, member := range w.Members {
 		if dst[at] == MembersMax {
@@ -89,6 +92,7 @@ func appendWelcome(dst []byte, w Welcome) []byte {
 			dst[at]++
 		}
 	}
+
 	return append(dst, w.Admission...)
 }
 
@@ -98,6 +102,7 @@ func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 	if len(raw) == 0 {
 		return Welcome{}, ErrMalformed
 	}
+
 	outcome, raw := raw[0], raw[1:]
 	holdsText := len(raw) > 1 && raw[0] <= refusedTextMax && len(raw) == 1+int(raw[0])
 	switch {
@@ -112,6 +117,7 @@ func parseWelcome(raw []byte, loopback bool) (Welcome, error) {
 	case (outcome == outcomeAccepted || outcome == outcomeAcceptedEmpty) && len(raw) >= acceptedHeadSize:
 		return parseAccepted(raw, outcome == outcomeAcceptedEmpty, loopback)
 	}
+
 	return Welcome{}, ErrMalformed
 }
 
@@ -123,6 +129,7 @@ func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
 	if w.Key.IsZero() || count > MembersMax || !lengthFits {
 		return Welcome{}, ErrMalformed
 	}
+
 	contacts := rest[:end]
 	w.Admission = append(w.Admission, rest[end:]...)
 	w.Members = make([]wire.Contact, 0, count)
@@ -135,5 +142,6 @@ func parseAccepted(raw []byte, empty, loopback bool) (Welcome, error) {
 			w.Members = append(w.Members, member)
 		}
 	}
+
 	return w, nil
 }

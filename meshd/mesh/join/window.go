@@ -59,18 +59,22 @@ func ParseWindow(raw []byte) (Window, error) {
 	if len(raw) < 16 {
 		return Window{}, ErrMalformed
 	}
+
 	w := Window{Start: int64(binary.BigEndian.Uint64(raw)), End: int64(binary.BigEndian.Uint64(raw[8:]))}
 	for raw = raw[16:]; len(raw) > 0; {
 		size := int(raw[0])
 		if len(raw) < size+2 || len(w.From) == NetworksMax {
 			return Window{}, ErrMalformed
 		}
+
 		address, _ := netip.AddrFromSlice(raw[1 : 1+size])
 		network := netip.PrefixFrom(address, int(raw[1+size]))
 		if !network.IsValid() {
 			return Window{}, ErrMalformed
 		}
+
 		w.From, raw = append(w.From, network), raw[size+2:]
 	}
+
 	return w, nil
 }

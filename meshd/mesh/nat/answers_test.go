@@ -14,6 +14,7 @@ func TestPunchSynsDoNotLoop(t *testing.T) {
 		b := newBench("192.168.1.10:12421")
 		m := b.member(2, "203.0.113.2:1", wire.ReachPunched, 1)
 		from := at("203.0.113.2:2000")
+
 		answers := func(count int) int {
 			for i := range count {
 				b.now = b.now.Add(time.Millisecond)
@@ -26,9 +27,11 @@ func TestPunchSynsDoNotLoop(t *testing.T) {
 		if n := answers(2000); n > answersMax {
 			t.Errorf("%d rendezvous: %d answers, at most %d", rendezvous, n, answersMax)
 		}
+
 		if len(b.checked) == 0 {
 			t.Error("the address was not checked")
 		}
+
 		b.now = b.now.Add(answersQuiet)
 		if n := answers(len(synOffsets)); n != len(synOffsets) {
 			t.Errorf("%d rendezvous: %d of the next %d are answered", rendezvous, n, len(synOffsets))

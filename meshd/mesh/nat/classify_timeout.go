@@ -22,6 +22,7 @@ func (t *Traversal) pending(now clock.Instant, m *overlay.Member) bool {
 	if t.Class() == wire.ReachUnknown {
 		return true
 	}
+
 	// Observers on the LAN reveal nothing about paths through the NAT.
 	return t.scope().private() && globalOf(m.Candidates).IsValid() && t.privateOnly()
 }
@@ -35,6 +36,7 @@ func (t *Traversal) tickClassifyTimeout(now clock.Instant) {
 	if t.observers >= 2 || t.Class() != wire.ReachUnknown {
 		return
 	}
+
 	t.observers = 0
 	t.options.Members.Each(func(m *overlay.Member) bool {
 		if m.Dialable() && m.Heard != 0 && scopeOf(m.Address.Addr()) == t.scope() {
@@ -60,15 +62,18 @@ func (t *Traversal) seekObserver(now clock.Instant, v *view) {
 	if t.Class() != wire.ReachUnknown || t.begun == 0 || !t.seekDue.Reached(now) {
 		return
 	}
+
 	needsSecondOpinion := v.at != 0 && v.agreed <= 0 && v.differed < votesDiffer
 	mayBeRestricted := t.translated() || v.missed != 0
 	if !needsSecondOpinion || !mayBeRestricted {
 		return
 	}
+
 	t.seekDue = now.Add(seekEvery)
 	if now.Sub(t.begun) >= classifyTimeout {
 		t.seekDue = now.Add(seekSlow)
 	}
+
 	var found [1]*overlay.Member
 	for _, m := range t.options.Members.Random(t.options.Random, 1, found[:0], func(m *overlay.Member) bool {
 		if !m.Dialable() || !t.direct(now, m) || t.suspected(m.ID) {

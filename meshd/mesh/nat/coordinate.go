@@ -15,6 +15,7 @@ func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from ne
 		t.stats.Refused++
 		return
 	}
+
 	observed := wire.Contact{ID: asker.ID, Address: from, Reach: asker.Reach, Flags: kind}
 	if asker.NeedsHelp() && asker.Reach == wire.ReachUnknown {
 		observed.Reach = wire.ReachPunched // the target may not know yet that the requester is behind NAT
@@ -22,20 +23,24 @@ func (t *Traversal) coordinate(now clock.Instant, asker *overlay.Member, from ne
 	if observed.Check(t.wireOptions()) != nil {
 		return
 	}
+
 	if request.Target.ID == t.options.Self {
 		if kind == wire.PunchDialGo {
 			t.call(asker.ID, from, request.Rendezvous)
 		}
 		return
 	}
+
 	m := t.options.Members.Get(request.Target.ID)
 	isPeer := m != nil && m.InService() && m.ID != asker.ID
+
 	// The address of a cell behind NAT is useful only while its mapping is fresh.
 	outdated := isPeer && m.NeedsHelp() && now.Sub(m.Heard) >= exchangeFresh
 	if !isPeer || outdated || !t.direct(now, m) {
 		t.stats.Refused++
 		return
 	}
+
 	toTarget := wire.PunchReq{Target: observed, Rendezvous: request.Rendezvous}
 	t.options.Send(m.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], toTarget))
 }
@@ -47,15 +52,18 @@ func (t *Traversal) introduce(now clock.Instant, accepting *overlay.Member, from
 	if !from.IsValid() && t.direct(now, accepting) { // relayed only because it has reserved this cell for a dial-back
 		from = accepting.Address
 	}
+
 	isPeer := asker != nil && asker.InService() && asker.ID != accepting.ID
 	if !from.IsValid() || !isPeer || !t.introduceLimit.Allow(now, accepting.ID) {
 		t.stats.Refused++
 		return
 	}
+
 	seen := wire.Contact{ID: accepting.ID, Address: from, Reach: accepting.Reach, Flags: wire.PunchStart}
 	if seen.Check(t.wireOptions()) != nil {
 		return
 	}
+
 	answer := wire.PunchReq{Target: seen, Rendezvous: request.Rendezvous}
 	t.options.Send(asker.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], answer))
 }

@@ -42,6 +42,7 @@ func (t *Traversal) Contacted(now clock.Instant, to netip.AddrPort) {
 			clear(t.contacted)
 		}
 	}
+
 	t.contacted[to.Addr()] = now
 }
 
@@ -73,6 +74,7 @@ func (t *Traversal) tickDial(now clock.Instant) {
 		}
 		d.nonce, d.failed = 0, true
 	}
+
 	if d.next == 0 {
 		d.next = now.Add(dialInterval / 5)
 	}
@@ -82,12 +84,14 @@ func (t *Traversal) tickDial(now clock.Instant) {
 	if d.nonce != 0 || !d.next.Reached(now) {
 		return
 	}
+
 	d.next = now.Add(dialInterval)
 	v := &t.views[t.scope()]
 	conclusive := v.answered >= dialsProve || v.missed >= 2*dialsRefute || v.refuted >= dialsProve
 	if t.reserved == 0 && conclusive {
 		d.next = now.Add(dialSettled)
 	}
+
 	t.beginDial(now)
 }
 
@@ -97,22 +101,27 @@ func (t *Traversal) beginDial(now clock.Instant) {
 	if coordinator == nil {
 		return
 	}
+
 	caller := t.reserved
 	if m := t.options.Members.Get(caller); m == nil || !m.InService() || !t.strange(now, m.Address.Addr()) {
 		caller = t.pickUncontacted(now, coordinator)
 	}
+
 	m := t.options.Members.Get(caller)
 	if m == nil {
 		m = coordinator
 	}
+
 	target := wire.Contact{ID: m.ID, Address: m.Address, Flags: wire.PunchDial}
 	if target.Check(wire.Options{Loopback: true}) != nil {
 		return
 	}
+
 	d := &t.dial
 	for d.nonce = 0; d.nonce == 0; {
 		d.nonce = t.options.Nonce()
 	}
+
 	d.scope, d.strange = scopeOf(coordinator.Address.Addr()), t.strange(now, m.Address.Addr())
 	d.asked, d.due = coordinator.ID, now.Add(dialTimeout)
 	request := wire.PunchReq{Target: target, Rendezvous: uint64(d.nonce)}
@@ -138,11 +147,13 @@ func (t *Traversal) pickCoordinator(now clock.Instant) *overlay.Member {
 		if len(list) == 0 {
 			return nil
 		}
+
 		return list[0]
 	}
 	if m := pick(true); m != nil {
 		return m
 	}
+
 	return pick(false)
 }
 
@@ -160,6 +171,7 @@ func (t *Traversal) pickUncontacted(now clock.Instant, coordinator *overlay.Memb
 	if len(list) == 0 {
 		return 0
 	}
+
 	return list[0].ID
 }
 
@@ -189,10 +201,12 @@ func (t *Traversal) reserve(now clock.Instant) {
 	if t.options.Members.Len() < 2 || !t.privateOnly() {
 		return
 	}
+
 	// A failed search scans all members, so rate-limit it.
 	if t.reserveScan != 0 && !t.reserveScan.Reached(now) && t.reserveSeen == t.options.Members.Revision() {
 		return
 	}
+
 	t.reserveScan, t.reserveSeen = now.Add(reserveAgain), t.options.Members.Revision()
 	var found [1]*overlay.Member
 	list := t.options.Members.Random(t.options.Random, 1, found[:0], func(m *overlay.Member) bool {
@@ -216,6 +230,7 @@ func (t *Traversal) isReserved(now clock.Instant, id wire.CellID) bool {
 	if t.reserved != id || id == 0 {
 		return false
 	}
+
 	v := &t.views[t.scope()]
 	provenOpen := v.confirmed && v.answered >= dialsProve
 	provenFiltered := v.refuted >= dialsProve
@@ -223,5 +238,6 @@ func (t *Traversal) isReserved(now clock.Instant, id wire.CellID) bool {
 		t.reserved = 0
 		return false
 	}
+
 	return true
 }

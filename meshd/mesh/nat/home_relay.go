@@ -31,10 +31,12 @@ func (t *Traversal) tickHomeRelays(now clock.Instant) {
 		t.homeRelays = t.homeRelays[:0]
 		return
 	}
+
 	silent := 0
 	for i := 0; i < len(t.homeRelays); i++ {
 		m := t.options.Members.Get(t.homeRelays[i])
 		departed := m == nil || !m.InService()
+
 		// Packet loss or a restart can change a relay's class for a while. Without the last relay, this cell might never
 		// learn that it has changed back.
 		isLast := len(t.homeRelays) == 1
@@ -44,13 +46,16 @@ func (t *Traversal) tickHomeRelays(now clock.Instant) {
 			i--
 			continue
 		}
+
 		if t.watchHomeRelay(now, m) {
 			silent++
 		}
 	}
+
 	if !t.homeRelaysDue.Reached(now) {
 		return
 	}
+
 	t.homeRelaysDue = now.Add(homeRelaysInterval)
 	t.tryHomeRelay(now, silent)
 }
@@ -61,12 +66,14 @@ func (t *Traversal) watchHomeRelay(now clock.Instant, m *overlay.Member) bool {
 	if p == nil {
 		return true
 	}
+
 	p.used = now
 	if p.proven == 0 || now.Sub(p.proven) >= homeRelaySilence {
 		if now.Sub(p.pinged) >= homeRelayRepeat {
 			t.ping(now, p, m.Address)
 		}
 	}
+
 	return p.proven == 0 || now.Sub(p.proven) >= homeRelayLost
 }
 
@@ -79,10 +86,12 @@ func (t *Traversal) tryHomeRelay(now clock.Instant, silent int) {
 		}
 		t.spare(now, m.ID)
 	}
+
 	t.trial = 0
 	if silent == 0 && len(t.homeRelays) == schema.HomeRelaysMax {
 		return
 	}
+
 	best := t.bestHomeRelay(now)
 	m := t.options.Members.Get(t.nearby)
 	justSeen := m != nil && now.Sub(t.nearbyAt) < homeRelaySilence
@@ -94,13 +103,16 @@ func (t *Traversal) tryHomeRelay(now clock.Instant, silent int) {
 			return
 		}
 	}
+
 	if best == nil {
 		return
 	}
+
 	p := t.path(best.ID)
 	if p == nil {
 		return
 	}
+
 	t.trial = best.ID
 	t.ping(now, p, best.Address)
 	t.homeRelaysDue = now.Add(homeRelayRepeat)
@@ -127,6 +139,7 @@ func (t *Traversal) adopt(now clock.Instant, m *overlay.Member) {
 		t.changed = true
 		return
 	}
+
 	for i, id := range t.homeRelays {
 		p := t.paths[id]
 		if p == nil || p.proven == 0 || now.Sub(p.proven) >= homeRelayLost {
@@ -153,8 +166,10 @@ func (t *Traversal) bestHomeRelay(now clock.Instant) *overlay.Member {
 		if best == nil || better(m, best) {
 			best = m
 		}
+
 		return true
 	})
+
 	return best
 }
 

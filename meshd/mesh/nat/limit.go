@@ -44,5 +44,6 @@ func (l *Limiter) Allow(now clock.Instant, origin wire.CellID) bool {
 		}
 		o.id, o.tokens = origin, 0
 	}
+
 	return o.tokens.Take(int64(now), rate, 1)
 }

@@ -53,6 +53,7 @@ func newBench(own string) *bench {
 		},
 		Check: func(_ wire.CellID, address netip.AddrPort) { b.checked = append(b.checked, address) },
 	})
+
 	return b
 }
 
@@ -80,15 +81,18 @@ func TestLANAndWANObserversAreNotCompared(t *testing.T) {
 		b.Observed(b.now, wan, at("203.0.113.7:40001"))
 		b.now = b.now.Add(time.Second)
 	}
+
 	if f := b.Finding(); f.Reach != wire.ReachUnknown || f.Mapping == "per-destination" || !f.Translated {
 		t.Errorf("one observer on each side: %+v", f)
 	}
+
 	other := b.member(3, "198.51.100.3:12421", wire.ReachPublic)
 	for i := range 4 {
 		b.Observed(b.now, wan, at("203.0.113.7:40001"))
 		b.Observed(b.now, other, netip.AddrPortFrom(netip.MustParseAddr("203.0.113.7"), uint16(50000+i)))
 		b.now = b.now.Add(time.Second)
 	}
+
 	if f := b.Finding(); f.Reach != wire.ReachRelayed {
 		t.Errorf("two global observers differ: %+v", f)
 	}
@@ -103,12 +107,14 @@ func TestRebindingIsNotSymmetricNAT(t *testing.T) {
 		if i >= 10 {
 			observed = at("203.0.113.99:5000")
 		}
+
 		b.Observed(b.now, []*overlay.Member{first, second}[i%2], observed)
 		b.now = b.now.Add(time.Second)
 		if f := b.Finding(); f.Reach == wire.ReachRelayed {
 			t.Fatalf("after %d reports: %+v", i+1, f)
 		}
 	}
+
 	if b.Recovered() == 0 {
 		t.Error("the move was not noticed")
 	}
@@ -122,6 +128,7 @@ func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	if v.class(wire.ReachUnknown, false) != wire.ReachUnknown {
 		t.Error("one dial-back must not be enough")
 	}
+
 	v.dialled(true, false)
 	if v.class(wire.ReachUnknown, false) != wire.ReachPublic {
 		t.Error("two dial-backs must be enough")
@@ -129,6 +136,7 @@ func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	if v.class(wire.ReachUnknown, true) == wire.ReachPublic || v.class(wire.ReachPublic, true) == wire.ReachPublic {
 		t.Error("a restricted cone was classified as public without unsolicited traffic")
 	}
+
 	v.dialled(false, true)
 	v.dialled(false, true)
 	v.dialled(true, false)
@@ -136,6 +144,7 @@ func TestUnsolicitedDialBacksDecide(t *testing.T) {
 	if v.class(wire.ReachUnknown, false) == wire.ReachPublic {
 		t.Error("the cell is public although unsolicited traffic is blocked")
 	}
+
 	v.dialled(true, true)
 	v.dialled(true, true)
 	if v.class(wire.ReachUnknown, true) != wire.ReachPublic {
@@ -154,6 +163,7 @@ func TestPunchSynSchedule(t *testing.T) {
 	begin := b.now
 	b.Receive(b.now, home, home.Address, wire.Header{Type: wire.TypePunchReq}, wire.AppendPunchReq(nil, goes))
 	var moments []time.Duration
+
 	for b.now.Sub(begin) < 3*time.Second {
 		for _, m := range b.take() {
 			if m.kind == wire.TypePunchSyn && m.address == at("203.0.113.2:2000") {
@@ -163,6 +173,7 @@ func TestPunchSynSchedule(t *testing.T) {
 		b.now = b.now.Add(10 * time.Millisecond)
 		b.Tick(b.now)
 	}
+
 	if len(moments) != 5 || moments[4] < 400*time.Millisecond || moments[4] > 420*time.Millisecond {
 		t.Errorf("PUNCH_SYN at %v", moments)
 	}
@@ -178,24 +189,29 @@ func TestSilentPathIsDoubtedThenLost(t *testing.T) {
 	if r := b.Route(b.now, m); r.Direct || r.Relay != 1 {
 		t.Fatalf("before any contact: %+v", r)
 	}
+
 	b.Confirmed(b.now, m)
 	if r := b.Route(b.now, m); !r.Direct || r.Relay != 0 {
 		t.Fatalf("open: %+v", r)
 	}
+
 	b.Sent(b.now, 2, Route{Direct: true}, true)
 	b.now = b.now.Add(1100 * time.Millisecond)
 	if r := b.Route(b.now, m); !r.Direct || r.Relay != 1 {
 		t.Fatalf("in doubt: %+v", r)
 	}
+
 	b.Heard(b.now, m)
 	if r := b.Route(b.now, m); !r.Direct || r.Relay != 0 {
 		t.Fatalf("after receiving again: %+v", r)
 	}
+
 	b.Sent(b.now, 2, Route{Direct: true}, true)
 	for range 13 {
 		b.now = b.now.Add(500 * time.Millisecond)
 		b.Tick(b.now)
 	}
+
 	if r := b.Route(b.now, m); r.Direct || r.Relay != 1 {
 		t.Fatalf("6.5 s of silence: %+v", r)
 	}
@@ -210,14 +226,17 @@ func TestMaySuspect(t *testing.T) {
 	if b.MaySuspect(b.now, m) {
 		t.Error("a third cell may report a suspect while its home relays are alive")
 	}
+
 	first.MemberState = schema.Dead
 	if b.MaySuspect(b.now, m) {
 		t.Error("a third cell may report a suspect while one home relay is alive")
 	}
+
 	second.MemberState = schema.Dead
 	if !b.MaySuspect(b.now, m) {
 		t.Error("no cell may suspect it")
 	}
+
 	m.HomeRelays = []wire.CellID{1, self}
 	if first.MemberState = schema.Alive; !b.MaySuspect(b.now, m) {
 		t.Error("a home relay may not report a suspect")
@@ -233,6 +252,7 @@ func TestChooseCandidate(t *testing.T) {
 		}
 		return out
 	}
+
 	any := func(netip.AddrPort) bool { return true }
 	for _, test := range []struct {
 		name        string
@@ -263,6 +283,7 @@ func TestRelayingIsLimitedPerOrigin(t *testing.T) {
 		}
 		now = now.Add(100 * time.Microsecond)
 	}
+
 	if want := relayBurst + relayPerSecond/2 + 1; passed > want || passed < want-5 {
 		t.Errorf("%d of %d in half a second, want about %d", passed, 10*relayPerSecond, want)
 	}
@@ -277,6 +298,7 @@ func FuzzReceive(f *testing.F) {
 		f.Add(uint8(wire.TypePunchReq), wire.AppendPunchReq(nil, wire.PunchReq{
 			Target: wire.Contact{ID: 2, Address: at("203.0.113.2:2000"), Flags: flags}, Rendezvous: 3}))
 	}
+
 	f.Add(uint8(wire.TypePunchSyn), wire.AppendPunchSyn(nil, 4))
 	f.Fuzz(func(t *testing.T, kind uint8, payload []byte) {
 		b := newBench("192.168.1.10:12421")
@@ -284,6 +306,7 @@ func FuzzReceive(f *testing.F) {
 		b.Heard(b.now, b.member(2, "203.0.113.2:2000", wire.ReachPunched, 1))
 		b.guard.Received(b.now, m.Address, 48)
 		b.Receive(b.now, m, m.Address, wire.Header{Type: wire.Type(kind)}, payload)
+
 		for _, s := range append(b.take(), b.called...) {
 			if s.to == 0 && !usableFrom(s.address, wire.Options{}) {
 				t.Fatalf("sent to %v", s.address)
@@ -320,20 +343,24 @@ func TestHintsAreCheckedBeforeTheyCount(t *testing.T) {
 	if sent := b.take(); len(sent) != 0 {
 		t.Fatalf("asks without a reason: %+v", sent)
 	}
+
 	for i := range 100 {
 		b.Hinted(b.now, by, by.Address, netip.AddrPortFrom(netip.MustParseAddr("203.0.113.7"), uint16(1+i)))
 		b.now = b.now.Add(10 * time.Millisecond)
 	}
+
 	sent := b.take()
 	if len(sent) == 0 || len(sent) > 5 || sent[0].address != by.Address || sent[0].kind != wire.TypePing {
 		t.Fatalf("100 hints in a second: %+v", sent)
 	}
+
 	last := sent[len(sent)-1]
 	b.Pong(b.now, by, by.Address, last.nonce+1, wire.AppendPing(nil, at("203.0.113.7:50001")))
 	b.Pong(b.now, by, at("198.51.100.1:999"), last.nonce, wire.AppendPing(nil, at("203.0.113.7:50001")))
 	if f := b.Finding(); f.Observed != at("203.0.113.7:40001") || b.Recovered() != 0 {
 		t.Fatalf("a hint alone counts: %+v", f)
 	}
+
 	b.Pong(b.now, by, by.Address, last.nonce, wire.AppendPing(nil, at("203.0.113.7:50001")))
 	if f := b.Finding(); f.Observed != at("203.0.113.7:50001") || b.Recovered() != by.ID {
 		t.Fatalf("the response was ignored: %+v", f)
@@ -346,6 +373,7 @@ func TestSecondAddressChangeIsAnnounced(t *testing.T) {
 	b := newBench("192.168.1.10:12421")
 	by := b.member(1, "198.51.100.1:12421", wire.ReachUnknown)
 	announced := 0
+
 	count := func() {
 		for _, m := range b.take() {
 			if m.kind == wire.TypePing && m.address == by.Address {
@@ -353,16 +381,20 @@ func TestSecondAddressChangeIsAnnounced(t *testing.T) {
 			}
 		}
 	}
+
 	for i := range 3 { // the first observation is not an address change
 		b.Observed(b.now, by, netip.AddrPortFrom(netip.MustParseAddr("203.0.113.7"), uint16(1000+i)))
 	}
+
 	if count(); announced != 1 {
 		t.Fatalf("%d announcements at once", announced)
 	}
+
 	for range 30 {
 		b.Tick(b.now)
 		b.now = b.now.Add(100 * time.Millisecond)
 	}
+
 	if count(); announced != 2 {
 		t.Fatalf("%d announcements after the pause", announced)
 	}
@@ -377,11 +409,13 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 	for id := wire.CellID(1000); id < 1400; id++ {
 		b.member(id, "203.0.113.2:2000", wire.ReachPunched, 1)
 	}
+
 	victim := at("203.0.113.99:53")
 	say := func(from *overlay.Member, about wire.CellID, rendezvous uint64) {
 		goes := wire.PunchReq{Target: wire.Contact{ID: about, Address: victim, Flags: wire.PunchGo}, Rendezvous: rendezvous}
 		b.Receive(b.now, from, from.Address, wire.Header{Type: wire.TypePunchReq}, wire.AppendPunchReq(nil, goes))
 	}
+
 	count := func() (n int) {
 		for _, m := range b.take() {
 			if m.address == victim {
@@ -390,12 +424,15 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 		}
 		return n
 	}
+
 	for i := range 1000 {
 		say(hostile, 1000, uint64(1+i)) // repeated invitations for one cell
 	}
+
 	if n := count(); n > 1 {
 		t.Errorf("1000 invitations for one cell caused %d datagrams", n)
 	}
+
 	sent, received := 0, 0
 	for i := range 10000 { // ten seconds of invitations for all cells
 		say(hostile, wire.CellID(1000+i%400), uint64(5000+i))
@@ -404,14 +441,17 @@ func TestForgedInvitationsAreRateLimited(t *testing.T) {
 		b.Tick(b.now)
 		sent += count()
 	}
+
 	if limit := len(synOffsets) * (punchesBurst + 11*punchesPerSecond); sent > limit || sent > received/10 {
 		t.Errorf("%d datagrams to a member-supplied address for %d invitations, want at most %d", sent, received, limit)
 	}
+
 	b.now = b.now.Add(classifyTimeout / 2)
 	for range 20 {
 		b.Tick(b.now)
 		b.now = b.now.Add(500 * time.Millisecond)
 	}
+
 	b.take()
 	say(honest, 1399, 9)
 	if count() != 1 {
@@ -427,6 +467,7 @@ func TestPathIsUnprovenUntilResponse(t *testing.T) {
 	if r := b.Report(b.now, m); r.Kind != KindUnproven || r.Kind.String() != "unproven" {
 		t.Errorf("before any answer: %v", r.Kind)
 	}
+
 	m.Validated = b.now
 	if r := b.Report(b.now, m); r.Kind != KindDirect {
 		t.Errorf("after one: %v", r.Kind)
@@ -445,10 +486,12 @@ func TestOwnAddressChangeResetsClassification(t *testing.T) {
 			b.now = b.now.Add(time.Second)
 		}
 	}
+
 	observed("10.0.0.22:12421") // the others follow first
 	if !b.Finding().Translated {
 		t.Fatal("invalid test setup: the cell did not detect a NAT")
 	}
+
 	b.SetOwn(b.now, []schema.Candidate{{Address: at("10.0.0.22:12421")}})
 	observed("10.0.0.22:12421")
 	if f := b.Finding(); f.Translated || f.Mapping != "none" || b.Restricted() {

@@ -76,6 +76,7 @@ func (t *Traversal) path(id wire.CellID) *Path {
 	if len(t.paths) >= overlay.MembersMax {
 		return nil // the table has space for every member
 	}
+
 	p := &Path{ID: id}
 	t.paths[id] = p
 	t.active = append(t.active, p)
@@ -106,6 +107,7 @@ func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
 			return Route{Relay: relay}
 		}
 	}
+
 	p := t.paths[m.ID]
 	if !m.NeedsHelp() {
 		if p == nil || p.blocked == 0 {
@@ -119,15 +121,18 @@ func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
 			return Route{Direct: true}
 		}
 	}
+
 	p.used = now
 	open := p.open(now)
 	if open && !p.doubtful(now, m) {
 		return Route{Direct: true}
 	}
+
 	relay := t.relayFor(now, p, m)
 	if !open && relay != 0 {
 		p.wanted = p.again <= now && p.attempt == nil && t.mayPunch(now, p, m)
 	}
+
 	return Route{Direct: open || relay == 0, Relay: relay}
 }
 
@@ -167,6 +172,7 @@ func (t *Traversal) keeper(now clock.Instant, m *overlay.Member) wire.CellID {
 	if best == nil {
 		return 0
 	}
+
 	return best.ID
 }
 
@@ -195,23 +201,29 @@ func (t *Traversal) relayFor(now clock.Instant, p *Path, m *overlay.Member) wire
 			n++
 		}
 	}
+
 	for _, home := range m.HomeRelays {
 		add(home, t.relays)
 	}
+
 	for _, home := range t.HomeRelays() {
 		add(home, t.relays)
 	}
+
 	for _, home := range m.HomeRelays { // trust m's choice; our copy of the relay's contact may be stale
 		add(home, t.reaches)
 	}
+
 	if n == 0 {
 		return 0
 	}
+
 	if p.relayAsked != 0 && now.Sub(p.relayAsked) >= max(relayTimeout, doubtRoundTrips*m.RTT) &&
 		now.Sub(p.relayChanged) >= relayTimeout {
 		p.relayAt++
 		p.relayChanged, p.relayAsked = now, 0
 	}
+
 	p.relay = list[p.relayAt%n]
 	return p.relay
 }
@@ -235,6 +247,7 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	if m.Reach == wire.ReachPublic {
 		t.nearby, t.nearbyAt = m.ID, now
 	}
+
 	p := t.paths[m.ID]
 	if p == nil {
 		if !m.NeedsHelp() {
@@ -244,6 +257,7 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 			return
 		}
 	}
+
 	if !p.open(now) {
 		p.since = now
 		t.logf(m.ID, "received a datagram from %v", m.Address)
@@ -251,6 +265,7 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 	if p.proven != 0 && now.Sub(p.proven) >= homeRelaySilence+homeRelayRepeat && t.isHomeRelay(m.ID) {
 		t.recover(m.ID)
 	}
+
 	p.proven, p.asked, p.blocked = now, 0, 0
 }
 
@@ -281,10 +296,12 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 		t.stats.Succeeded++
 		t.endAttempt(p)
 	}
+
 	if !p.open(now) {
 		p.since = now
 		t.logf(m.ID, "opened at %v after %d attempts", m.Address, p.Attempts)
 	}
+
 	p.proven, p.asked, p.blocked, p.tries, p.wanted = now, 0, 0, 0, false
 	p.firstWanted = 0
 }
@@ -321,19 +338,23 @@ func (t *Traversal) MaySuspect(now clock.Instant, m *overlay.Member) bool {
 	if t.isReserved(now, m.ID) {
 		return false
 	}
+
 	if !m.NeedsHelp() {
 		p := t.paths[m.ID]
 		blocked := p != nil && p.blocked != 0
 		return !blocked && (m.Validated != 0 || !t.Restricted())
 	}
+
 	if m.HasHomeRelay(t.options.Self) {
 		return true
 	}
+
 	for _, home := range m.HomeRelays {
 		if h := t.options.Members.Get(home); h != nil && h.InService() && !t.suspected(home) {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -348,6 +369,7 @@ func (t *Traversal) tickPaths(now clock.Instant) {
 			i--
 			continue
 		}
+
 		t.tickPath(now, p, m, &open)
 		t.tickAttempt(now, p, m)
 	}
@@ -358,6 +380,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 		p.reach = m.Reach
 		p.again, p.tries = clock.Earliest(p.again, now), 0
 	}
+
 	retrying := p.blocked != 0 && p.blocked <= now
 	if retrying && p.unansweredFor(now, doubtMin) {
 		p.blocked = now.Add(blockedFor) // still blocked
@@ -366,6 +389,7 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 	if p.proven == 0 {
 		return
 	}
+
 	if !p.open(now) || p.unansweredFor(now, lostAfter) {
 		p.proven, p.asked = 0, 0
 		p.again, p.tries, p.firstWanted = now, 0, 0
@@ -373,13 +397,16 @@ func (t *Traversal) tickPath(now clock.Instant, p *Path, m *overlay.Member, open
 		t.logf(p.ID, "path lost, %v", m.Address)
 		return
 	}
+
 	if m.InService() && p.doubtful(now, m) && now.Sub(p.pinged) >= doubtRepeat {
 		t.ping(now, p, m.Address)
 	}
+
 	home := t.isHomeRelay(p.ID) || m.HasHomeRelay(t.options.Self)
 	if !home && (now.Sub(p.used) >= usedFor || *open >= openMax) {
 		return
 	}
+
 	*open++
 	if m.InService() && now.Sub(p.proven) >= keepAfter && now.Sub(p.pinged) >= keepRepeat {
 		t.ping(now, p, m.Address)
@@ -460,6 +487,7 @@ func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 		}
 		return Report{Kind: KindDirect}
 	}
+
 	r := Report{Attempts: p.Attempts}
 	unobstructed := !m.NeedsHelp() && p.blocked == 0
 	switch {
@@ -479,6 +507,7 @@ func (t *Traversal) Report(now clock.Instant, m *overlay.Member) Report {
 	default:
 		r.Kind = KindNone
 	}
+
 	return r
 }
 

@@ -27,6 +27,7 @@ func (v *view) usual(now clock.Instant) {
 	if !v.fresh && now.Sub(v.usualAt) < usualAgain {
 		return
 	}
+
 	v.fresh, v.usualAt = false, now
 	var list [reportsMax]report // one per observer and observed address
 	n, observers := 0, 0
@@ -35,6 +36,7 @@ func (v *view) usual(now clock.Instant) {
 		if r.at == 0 || r.old || now.Sub(r.at) >= usualFor {
 			continue
 		}
+
 		known, same := false, false
 		for j := range list[:n] {
 			if list[j].observer.Addr() != r.observer.Addr() {
@@ -46,6 +48,7 @@ func (v *view) usual(now clock.Instant) {
 				list[j].at = max(list[j].at, r.at)
 			}
 		}
+
 		if !known {
 			observers++
 		}
@@ -54,6 +57,7 @@ func (v *view) usual(now clock.Instant) {
 			n++
 		}
 	}
+
 	most, best, bestAt := netip.AddrPort{}, 0, clock.Instant(0)
 	for i := range list[:n] {
 		count, at := 0, clock.Instant(0)
@@ -62,11 +66,13 @@ func (v *view) usual(now clock.Instant) {
 				count, at = count+1, max(at, list[j].at)
 			}
 		}
+
 		winsTie := count == best && at > bestAt
 		if count > best || winsTie {
 			most, best, bestAt = list[i].observed, count, at
 		}
 	}
+
 	other, otherAt := netip.AddrPort{}, clock.Instant(0)
 	for _, r := range list[:n] {
 		if r.observed == most || r.observed.Addr() != most.Addr() {
@@ -80,6 +86,7 @@ func (v *view) usual(now clock.Instant) {
 			other, otherAt = r.observed, r.at
 		}
 	}
+
 	v.most, v.other = most, other
 	tooFew := best < usualObservers || best*usualShare < observers
 	unanimous := v.differed == 0 && !other.IsValid()

@@ -63,11 +63,13 @@ func (t *Traversal) mayPunch(now clock.Instant, p *Path, m *overlay.Member) bool
 	if p.firstWanted == 0 {
 		p.firstWanted = now
 	}
+
 	awaitsPeerClass := m.Reach == wire.ReachUnknown && t.Class() != wire.ReachPublic &&
 		now.Sub(p.firstWanted) < classifyTimeout
 	if t.pending(now, m) || awaitsPeerClass {
 		return false
 	}
+
 	return t.sensible(m)
 }
 
@@ -91,9 +93,11 @@ func (t *Traversal) tickAttempt(now clock.Instant, p *Path, m *overlay.Member) {
 		}
 		return
 	}
+
 	if !a.next.Reached(now) {
 		return
 	}
+
 	switch {
 	case a.begun == 0:
 		t.askNext(now, p)
@@ -123,6 +127,7 @@ func (t *Traversal) coordinators(now clock.Instant, m *overlay.Member) (list [co
 		if known >= coordinatorsMax || id == m.ID || slices.Contains(list[:known], id) {
 			return
 		}
+
 		c := t.options.Members.Get(id)
 		inService := c != nil && c.InService()
 		if inService && t.direct(now, c) && !t.suspected(id) {
@@ -130,12 +135,15 @@ func (t *Traversal) coordinators(now clock.Instant, m *overlay.Member) (list [co
 			known++
 		}
 	}
+
 	for _, home := range m.HomeRelays {
 		add(home)
 	}
+
 	for _, home := range t.HomeRelays() {
 		add(home)
 	}
+
 	return list, known
 }
 
@@ -147,16 +155,19 @@ func (t *Traversal) askNext(now clock.Instant, p *Path) {
 		t.fail(now, p)
 		return
 	}
+
 	list, known := t.coordinators(now, m) // more may be known by now
 	if known == 0 {
 		t.fail(now, p)
 		return
 	}
+
 	coordinator := list[a.asked%known]
 	a.asked++
 	for a.rendezvous == 0 { // retries reuse the number
 		a.rendezvous = uint64(t.options.Nonce())<<32 | uint64(t.options.Nonce())
 	}
+
 	a.next = now.Add(coordinatorWait)
 	request := wire.PunchReq{
 		Target:     wire.Contact{ID: p.ID, Address: m.Address, Reach: m.Reach, Flags: wire.PunchAsk},
@@ -166,6 +177,7 @@ func (t *Traversal) askNext(now clock.Instant, p *Path) {
 		t.fail(now, p)
 		return
 	}
+
 	t.options.Send(coordinator, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], request))
 }
 
@@ -181,6 +193,7 @@ func (t *Traversal) fail(now clock.Instant, p *Path) {
 		p.again = now.Add(pause + time.Duration(t.options.Random.Int64N(int64(pause)/4)))
 		return
 	}
+
 	pause := min(againMin<<min(p.tries, 10), againMax)
 	p.tries++
 	t.logf(p.ID, "hole punch %x to %v failed", a.rendezvous, a.targets[:a.count])
@@ -201,6 +214,7 @@ func (t *Traversal) sendSyns(now clock.Instant, p *Path) {
 	for _, target := range a.targets[:a.count] {
 		t.options.SendTo(p.ID, target, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], a.rendezvous))
 	}
+
 	a.syns++
 	if a.syns < len(synOffsets) {
 		a.next = a.begun.Add(synOffsets[a.syns])
@@ -217,6 +231,7 @@ func (t *Traversal) Receive(now clock.Instant, sender *overlay.Member, from neti
 		if err != nil {
 			return
 		}
+
 		switch request.Target.Flags {
 		case wire.PunchAsk:
 			t.coordinate(now, sender, from, request, wire.PunchGo)
@@ -249,14 +264,17 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 	if m == nil || !m.InService() {
 		return
 	}
+
 	needsPunch := m.NeedsHelp() || helpless || t.Restricted()
 	if !needsPunch || t.isReserved(now, m.ID) {
 		return
 	}
+
 	p := t.path(m.ID) // may look open here although the peer's NAT has rebound
 	if p == nil {
 		return
 	}
+
 	a := p.attempt
 	switch {
 	case a == nil && !t.mayAccept(now, m):
@@ -267,11 +285,13 @@ func (t *Traversal) invited(now clock.Instant, coordinator *overlay.Member, requ
 		t.stats.Refused++
 		return
 	}
+
 	t.punch(now, p, m, request)
 	accepted := wire.PunchReq{
 		Target:     wire.Contact{ID: m.ID, Address: request.Target.Address, Reach: m.Reach, Flags: wire.PunchAccept},
 		Rendezvous: request.Rendezvous,
 	}
+
 	t.options.Send(coordinator.ID, wire.TypePunchReq, t.options.Nonce(), wire.AppendPunchReq(t.payload[:0], accepted))
 }
 
@@ -308,6 +328,7 @@ func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request
 		p.attempt = a
 		t.attempts++
 	}
+
 	if a.begun != 0 && a.rendezvous == request.Rendezvous {
 		if a.syns < len(synOffsets) || a.trains >= coordinatorsMax {
 			return
@@ -317,9 +338,11 @@ func (t *Traversal) punch(now clock.Instant, p *Path, m *overlay.Member, request
 		p.Attempts++
 		t.stats.Attempts++
 	}
+
 	if a.rendezvous != request.Rendezvous || a.trains == 0 {
 		a.trains = 1
 	}
+
 	a.counted = true
 	a.rendezvous, a.begun, a.next, a.syns, a.count = request.Rendezvous, now, now, 0, 0
 	t.addTargets(a, m, request.Target.Address)
@@ -338,26 +361,31 @@ func (t *Traversal) addTargets(a *attempt, m *overlay.Member, observed netip.Add
 				return
 			}
 		}
+
 		if a.count < targetsMax {
 			a.targets[a.count] = address
 			a.count++
 		}
 	}
+
 	add(observed)
 	mine := t.Candidates(make([]schema.Candidate, 0, schema.CandidatesMax))
 	v := &t.views[t.scope()]
 	observedAlike := v.at != 0 && v.observed.Addr() == observed.Addr()
+
 	local := globalOf(mine) == observed.Addr() || sameNAT(mine, m.Candidates) || observedAlike
 	for _, candidate := range m.Candidates {
 		address := candidate.Address
 		if !usableFrom(address, t.wireOptions()) || !hasFamily(t.options.Own, address.Addr()) {
 			continue
 		}
+
 		private := scopeOf(address.Addr()).private()
 		onMyNetwork := false
 		for _, own := range t.options.Own {
 			onMyNetwork = onMyNetwork || near(own.Address.Addr(), address.Addr())
 		}
+
 		// Networks behind different NATs often use the same private range.
 		neighbor := onMyNetwork && !differentNATs(mine, m.Candidates)
 		if !private || local || neighbor {
@@ -381,6 +409,7 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 	if t.Settled(now, m) && m.Address != from {
 		return
 	}
+
 	const size = wire.HeaderSize + wire.PunchSynSize + wire.TrailerSize
 	p := t.path(m.ID)
 	if p == nil {
@@ -392,9 +421,11 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 	if a := p.attempt; a != nil && a.syns < len(synOffsets) && slices.Contains(a.targets[:a.count], from) {
 		return // the rest of the current burst serves as the reply
 	}
+
 	if now.Sub(p.answered) >= answersQuiet {
 		p.answers = 0
 	}
+
 	p.answered = now
 	if p.answers++; p.answers <= answersMax && t.options.AmplificationLimiter.AllowSend(now, from, size) {
 		t.options.SendTo(m.ID, from, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], rendezvous))

@@ -69,6 +69,7 @@ func (v *view) moved(now clock.Instant, observer, observed netip.AddrPort) bool 
 			return moved
 		}
 	}
+
 	v.fresh = true
 	v.reports[v.reportNext] = report{observer: observer, observed: observed, at: now}
 	v.reportNext = (v.reportNext + 1) % reportsMax
@@ -98,6 +99,7 @@ func (v *view) observe(now clock.Instant, observer netip.Addr, observed netip.Ad
 			v.agreed = 0
 		}
 	}
+
 	v.observer, v.observed, v.at = observer, observed, now
 }
 
@@ -110,6 +112,7 @@ func (v *view) dialled(arrived, strange bool) {
 		}
 		return
 	}
+
 	v.answered, v.missed = 0, v.missed+1
 	if strange {
 		v.refuted++
@@ -138,6 +141,7 @@ func (v *view) class(before wire.Reach, translated bool) wire.Reach {
 	case before == wire.ReachPunched:
 		return wire.ReachPunched
 	}
+
 	return wire.ReachUnknown
 }
 
@@ -146,6 +150,7 @@ func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed net
 	if !by.Address.IsValid() || !observed.IsValid() {
 		return
 	}
+
 	s := scopeOf(by.Address.Addr())
 	v := &t.views[s]
 	if v.at != 0 && v.observed != observed && t.isOwn(v.observed) != t.isOwn(observed) {
@@ -155,6 +160,7 @@ func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed net
 		}
 		v.at = 0
 	}
+
 	// A new address after unanimous agreement also indicates a rebinding.
 	unanimous := v.at != 0 && v.agreed >= votesDiffer && v.differed == 0
 	settled := unanimous && v.observed != observed && !v.seen(now, observed)
@@ -167,6 +173,7 @@ func (t *Traversal) Observed(now clock.Instant, by *overlay.Member, observed net
 		t.announce(now)
 		t.recover(by.ID)
 	}
+
 	t.judge(now)
 }
 
@@ -175,6 +182,7 @@ func (t *Traversal) Pong(now clock.Instant, by *overlay.Member, from netip.AddrP
 	if by.Address != from {
 		return
 	}
+
 	switch p := t.paths[by.ID]; {
 	case t.question.answered(now, by.ID, nonce):
 	case p != nil && p.pingNonce == nonce && nonce != 0:
@@ -182,6 +190,7 @@ func (t *Traversal) Pong(now clock.Instant, by *overlay.Member, from netip.AddrP
 	default:
 		return
 	}
+
 	if observed, err := wire.ParsePing(payload); err == nil {
 		t.Observed(now, by, observed)
 	}
@@ -197,10 +206,12 @@ func (t *Traversal) Hinted(now clock.Instant, by *overlay.Member, from, observed
 	if !observed.IsValid() || by.Address != from {
 		return
 	}
+
 	behindNAT := v.at != 0 && !t.isOwn(v.observed) && !t.isOwn(observed)
 	if !behindNAT {
 		return
 	}
+
 	before, known := v.reported(from)
 	if !known && t.Class() != wire.ReachRelayed {
 		before = v.observed // expect the address that other observers report
@@ -208,10 +219,12 @@ func (t *Traversal) Hinted(now clock.Instant, by *overlay.Member, from, observed
 	if !before.IsValid() || before == observed {
 		return
 	}
+
 	q := &t.question
 	if q.nonce != 0 && now.Sub(q.at) < askAgain {
 		return
 	}
+
 	t.ask(now, by.ID, from)
 }
 
@@ -255,6 +268,7 @@ func (t *Traversal) announce(now clock.Instant) {
 		t.announceDue = t.announced.Add(announceInterval)
 		return
 	}
+
 	t.announced, t.announceDue = now, 0
 	var found [announceMax]*overlay.Member
 	for _, m := range t.options.Members.Random(t.options.Random, announceMax, found[:0], func(m *overlay.Member) bool {
@@ -341,6 +355,7 @@ func (t *Traversal) Finding() Finding {
 	v := &t.views[s]
 	f := Finding{Reach: t.class[s], Scope: scopeNames[s], Translated: t.translated(), Observed: v.observed,
 		Mapping: "unknown", Filter: "unknown", Mapped: t.mapped}
+
 	switch {
 	case v.at != 0 && !f.Translated:
 		f.Mapping = "none"
@@ -351,12 +366,14 @@ func (t *Traversal) Finding() Finding {
 	case v.agreed > 0:
 		f.Mapping = "one-port"
 	}
+
 	switch {
 	case f.Reach == wire.ReachPublic:
 		f.Filter = "open"
 	case v.missed > 0:
 		f.Filter = "closed"
 	}
+
 	return f
 }
 
@@ -372,6 +389,7 @@ func (t *Traversal) judge(now clock.Instant) {
 			// Without observations, assume NAT if the cell has no global address.
 			translated = !scope(s).private() && t.privateOnly()
 		}
+
 		if class := v.class(t.class[s], translated); class != t.class[s] {
 			t.logf(0, "%s: %v, was %v: %d observers agree, %d do not, seen at %v; %d dial-backs arrived, %d did not, %d of them unsolicited",
 				scopeNames[s], class, t.class[s], v.agreed, v.differed, v.observed, v.answered, v.missed, v.refuted)
@@ -380,12 +398,14 @@ func (t *Traversal) judge(now clock.Instant) {
 			t.resetBackoff(now) // failed paths may work now
 		}
 	}
+
 	if restricted := t.Restricted(); restricted != t.wasRestricted {
 		t.wasRestricted, t.changed = restricted, true
 		if !restricted {
 			t.homeRelays = t.homeRelays[:0]
 		}
 	}
+
 	if shown, other := t.shown(), t.views[t.scope()].other; shown != t.published || other != t.publishedOther {
 		t.published, t.publishedOther, t.changed = shown, other, true
 		t.logf(0, "peers see this cell at %v and %v", shown, other)
@@ -407,6 +427,7 @@ func (t *Traversal) shown() netip.AddrPort {
 	case v.differed > 0 && t.published.IsValid():
 		return t.published // wait for another observation
 	}
+
 	return v.observed
 }
 
@@ -424,17 +445,20 @@ func (t *Traversal) Candidates(dst []schema.Candidate) []schema.Candidate {
 			dst = append(dst, schema.Candidate{Address: other, Reach: reach})
 		}
 	}
+
 	for _, extra := range t.mapped {
 		if len(dst) < schema.CandidatesMax &&
 			!slices.ContainsFunc(dst, func(c schema.Candidate) bool { return c.Address == extra }) {
 			dst = append(dst, schema.Candidate{Address: extra, Reach: wire.ReachUnknown})
 		}
 	}
+
 	for _, own := range t.options.Own {
 		reach := t.class[scopeOf(own.Address.Addr())]
 		if len(dst) < schema.CandidatesMax {
 			dst = append(dst, schema.Candidate{Address: own.Address, Reach: reach})
 		}
 	}
+
 	return dst
 }

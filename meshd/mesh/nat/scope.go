@@ -30,6 +30,7 @@ func scopeOf(address netip.Addr) scope {
 	onLink := address.IsLoopback() || address.IsLinkLocalUnicast()
 	carrierGrade := address.Is4() && shared.Contains(address)
 	private := address.IsPrivate() || onLink || carrierGrade
+
 	switch {
 	case private && address.Is4():
 		return privateV4
@@ -38,6 +39,7 @@ func scopeOf(address netip.Addr) scope {
 	case address.Is4():
 		return globalV4
 	}
+
 	return globalV6
 }
 
@@ -52,10 +54,12 @@ func near(a, b netip.Addr) bool {
 	if a.Is4() != b.Is4() {
 		return false
 	}
+
 	bits := 64
 	if a.Is4() {
 		bits = 24
 	}
+
 	prefix, err := a.Prefix(bits)
 	return err == nil && prefix.Contains(b)
 }
@@ -72,6 +76,7 @@ func Choose(own, theirs []schema.Candidate, usable func(netip.AddrPort) bool) ne
 			best, bestRank = candidate.Address, rank
 		}
 	}
+
 	return best
 }
 
@@ -91,6 +96,7 @@ func rankOf(own, theirs []schema.Candidate, candidate schema.Candidate) int {
 	case !scopeOf(address).private():
 		return 3
 	}
+
 	return 2
 }
 

@@ -103,9 +103,11 @@ func New(options Options) *Traversal {
 		punchLimit:     Limiter{perSecond: punchesPerSecond, burst: punchesBurst},
 		introduceLimit: Limiter{perSecond: punchesPerSecond, burst: punchesBurst},
 	}
+
 	for _, address := range options.Known {
 		t.contacted[address] = 1
 	}
+
 	return t
 }
 
@@ -134,13 +136,16 @@ func (t *Traversal) SetOwn(now clock.Instant, own []schema.Candidate) {
 	for s := range t.views {
 		t.views[s], t.class[s] = view{}, wire.ReachUnknown
 	}
+
 	t.dial, t.question, t.published, t.begun, t.observers = dial{}, question{}, netip.AddrPort{}, now, 0
 	t.homeRelays, t.wasRestricted = t.homeRelays[:0], false
 	t.changed, t.next = true, now
 	t.resetBackoff(now)
+
 	for _, p := range t.active {
 		p.proven, p.asked, p.blocked = 0, 0, 0
 	}
+
 	t.announced = 0 // bypass the rate limit
 	t.announce(now)
 	t.options.Members.Each(func(m *overlay.Member) bool { // find a peer to catch up from
@@ -170,27 +175,32 @@ func (t *Traversal) Tick(now clock.Instant) {
 	if t.options.Members.Len() == 0 || !t.next.Reached(now) {
 		return
 	}
+
 	t.tickClassifyTimeout(now)
 	t.reserve(now)
 	if t.announceDue != 0 && t.announceDue.Reached(now) {
 		t.announce(now)
 	}
+
 	t.tickDial(now)
 	t.seekObserver(now, &t.views[t.scope()])
 	t.tickHomeRelays(now)
 	t.tickPaths(now)
+
 	t.next = now.Add(tickIdle)
 	if d := &t.dial; d.nonce != 0 {
 		t.next = clock.Earliest(t.next, d.due)
 	} else {
 		t.next = clock.Earliest(t.next, max(d.next, now.Add(tickInterval)))
 	}
+
 	if t.announceDue != 0 {
 		t.next = clock.Earliest(t.next, t.announceDue)
 	}
 	if len(t.active) > 0 || t.Restricted() {
 		t.next = clock.Earliest(t.next, now.Add(tickInterval))
 	}
+
 	for _, p := range t.active {
 		if a := p.attempt; a != nil {
 			t.next = clock.Earliest(t.next, a.next)

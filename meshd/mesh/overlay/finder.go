@@ -54,6 +54,7 @@ func NewFinder(options FinderOptions) *Finder {
 			options.Send(to.ID, wire.TypeFindNode, nonce, f.payload)
 		},
 	})
+
 	return f
 }
 
@@ -102,6 +103,7 @@ func (f *Finder) Tick(now clock.Instant) {
 	if f.lookup.Running() || !f.next.Reached(now) {
 		return
 	}
+
 	var next *Member // round robin: the first after the previous target
 	for i := range f.options.Members.Len() {
 		m := f.options.Members.At(i)
@@ -110,11 +112,13 @@ func (f *Finder) Tick(now clock.Instant) {
 			next = m
 		}
 	}
+
 	if next == nil {
 		f.interval = 0
 	} else {
 		f.start(now, next.ID)
 	}
+
 	f.interval = min(max(2*f.interval, findIntervalMin), findIntervalMax)
 	f.next = now.Add(f.interval)
 }
@@ -134,20 +138,24 @@ func (f *Finder) Receive(now clock.Instant, header wire.Header, payload []byte) 
 		f.options.Send(header.Sender, wire.TypeNodes, header.Nonce, f.payload)
 		return nil
 	}
+
 	nodes, err := wire.ParseNodes(payload, wire.Options{Loopback: true})
 	if err != nil {
 		return err
 	}
+
 	f.contacts = f.contacts[:0]
 	for i := range nodes.Len() {
 		f.contacts = append(f.contacts, nodes.At(i))
 	}
+
 	if !f.lookup.Receive(now, header.Sender, header.Nonce, slices.DeleteFunc(f.contacts, f.unusable)) {
 		return nil
 	}
 	if m := f.options.Members.Get(header.Sender); m != nil {
 		f.Reached(now, m)
 	}
+
 	for i := range nodes.Len() {
 		c := nodes.At(i)
 		m := f.options.Members.Get(c.ID)
@@ -158,5 +166,6 @@ func (f *Finder) Receive(now clock.Instant, header wire.Header, payload []byte) 
 			f.options.Found(c.ID, c.Address)
 		}
 	}
+
 	return nil
 }

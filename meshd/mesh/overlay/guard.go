@@ -80,6 +80,7 @@ func (g *AmplificationLimiter) AllowSend(now clock.Instant, to netip.AddrPort, b
 	if a.sent+uint64(bytes) > AmplificationMax*a.received {
 		return false
 	}
+
 	a.sent += uint64(bytes)
 	a.touched = now
 	return true
@@ -110,9 +111,11 @@ func (g *AmplificationLimiter) AllowRequest(now clock.Instant, from wire.CellID)
 			r = &set[i]
 		}
 	}
+
 	if r.id != from {
 		*r = requester{id: from}
 	}
+
 	return r.tokens.Take(int64(now), ratelimit.PerSecond(RequestsPerSecond, RequestsPerSecond), 1)
 }
 
@@ -135,6 +138,7 @@ func (g *AmplificationLimiter) find(now clock.Instant, address netip.AddrPort) *
 			return &set[i]
 		}
 	}
+
 	return nil
 }
 
@@ -151,9 +155,11 @@ func (g *AmplificationLimiter) open(now clock.Instant, address netip.AddrPort) *
 			victim = &set[i]
 		}
 	}
+
 	if victim.address != address || victim.expired(now) {
 		*victim = account{address: address}
 	}
+
 	victim.touched = now
 	return victim
 }
@@ -176,6 +182,7 @@ func (g *AmplificationLimiter) set(address netip.AddrPort) []account {
 		}
 		h = mix(h^word, g.seed)
 	}
+
 	return g.addresses[g.slot(h, AddressesMax):][:ways]
 }
 

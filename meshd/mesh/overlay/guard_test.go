@@ -33,8 +33,10 @@ func TestAmplificationIsBounded(t *testing.T) {
 		} else if n := 24 + random.IntN(1176); g.AllowSend(now, a, n) {
 			out[a] += n
 		}
+
 		now = now.Add(time.Duration(random.IntN(2000)) * time.Microsecond)
 	}
+
 	sum := 0
 	for a, n := range out {
 		sum += n
@@ -42,6 +44,7 @@ func TestAmplificationIsBounded(t *testing.T) {
 			t.Errorf("%d bytes to %v for %d received", n, a, in[a])
 		}
 	}
+
 	if sum == 0 {
 		t.Error("nothing at all was allowed")
 	}
@@ -54,15 +57,18 @@ func TestValidation(t *testing.T) {
 	if g.AllowSend(now, addr(1), 1) {
 		t.Error("allowed sending to an address that has sent nothing")
 	}
+
 	g.Validate(now, addr(1))
 	for range 1000 {
 		if !g.AllowSend(now, addr(1), 1200) || !g.Validated(now, addr(1)) {
 			t.Fatal("validated address refused")
 		}
 	}
+
 	if g.Validated(now, netip.AddrPortFrom(addr(1).Addr(), 4001)) {
 		t.Error("another port is validated too")
 	}
+
 	now = now.Add(ValidationLifetime)
 	if g.Validated(now, addr(1)) || g.AllowSend(now, addr(1), 1200) {
 		t.Error("validation outlived ten minutes")
@@ -78,6 +84,7 @@ func TestCreditExpires(t *testing.T) {
 	if g.AllowSend(later, addr(1), 1) {
 		t.Error("credit outlived its minute")
 	}
+
 	g.Received(later, addr(1), 10)
 	if g.AllowSend(later, addr(1), 31) || !g.AllowSend(later, addr(1), 30) {
 		t.Error("want exactly threefold of the 10 fresh bytes")
@@ -92,6 +99,7 @@ func TestValidatedOutliveSpoofed(t *testing.T) {
 	for i := range 100000 {
 		g.Received(start.Add(time.Duration(i)*time.Microsecond), addr(i+2), 24)
 	}
+
 	if !g.Validated(start.Add(time.Second), addr(1)) {
 		t.Error("validated address was evicted by unvalidated ones")
 	}
@@ -115,14 +123,17 @@ func TestRequestRate(t *testing.T) {
 	if n := count(7, 100); n != RequestsPerSecond {
 		t.Errorf("%d at once, want %d", n, RequestsPerSecond)
 	}
+
 	if n := count(8, 3); n != 3 {
 		t.Errorf("another requester got %d of 3", n)
 	}
+
 	total := 0
 	for range 100 {
 		now = now.Add(100 * time.Millisecond)
 		total += count(7, 10)
 	}
+
 	if total != 10*RequestsPerSecond {
 		t.Errorf("%d in ten seconds, want %d", total, 10*RequestsPerSecond)
 	}

@@ -89,19 +89,23 @@ func (l *Lookup) Receive(now clock.Instant, from wire.CellID, nonce uint32, cont
 	if !l.running {
 		return false
 	}
+
 	for i := range l.candidates {
 		c := &l.candidates[i]
 		if c.stage != stageAsked || c.contact.ID != from || c.nonce != nonce {
 			continue
 		}
+
 		c.stage = stageAnswered
 		l.inFlight--
 		for _, found := range contacts[:min(len(contacts), 42)] {
 			l.add(found)
 		}
+
 		l.advance(now)
 		return true
 	}
+
 	return false
 }
 
@@ -110,6 +114,7 @@ func (l *Lookup) Tick(now clock.Instant) {
 	if !l.running {
 		return
 	}
+
 	for i := range l.candidates {
 		c := &l.candidates[i]
 		if c.stage == stageAsked && c.until.Reached(now) {
@@ -120,6 +125,7 @@ func (l *Lookup) Tick(now clock.Instant) {
 			}
 		}
 	}
+
 	l.advance(now)
 }
 
@@ -129,11 +135,13 @@ func (l *Lookup) Deadline() clock.Instant {
 	if !l.running {
 		return next
 	}
+
 	for i := range l.candidates {
 		if l.candidates[i].stage == stageAsked {
 			next = clock.Earliest(next, l.candidates[i].until)
 		}
 	}
+
 	return next
 }
 
@@ -156,19 +164,23 @@ func (l *Lookup) advance(now clock.Instant) {
 		if rank >= l.options.K || l.inFlight >= Parallelism || l.queries >= QueriesMax {
 			break
 		}
+
 		c := &l.candidates[i]
 		if c.stage == stageFailed {
 			continue
 		}
+
 		rank++
 		if c.stage != stageNew {
 			continue
 		}
+
 		c.stage, c.nonce, c.until = stageAsked, l.options.Nonce(), now.Add(QueryTimeout)
 		l.queries++
 		l.inFlight++
 		l.options.Query(c.contact, l.target, c.nonce)
 	}
+
 	if l.inFlight == 0 {
 		l.running = false
 	}
@@ -180,6 +192,7 @@ func (l *Lookup) add(c wire.Contact) {
 	if !c.ID.Valid() || c.ID == l.options.Self || !UsableAddress(c.Address) {
 		return
 	}
+
 	at := len(l.candidates)
 	for i := range l.candidates {
 		if l.candidates[i].contact.ID == c.ID {
@@ -189,6 +202,7 @@ func (l *Lookup) add(c wire.Contact) {
 			at = i
 		}
 	}
+
 	if len(l.candidates) == candidatesMax {
 		last := candidatesMax - 1
 		for last >= at && l.candidates[last].stage != stageNew {
@@ -199,5 +213,6 @@ func (l *Lookup) add(c wire.Contact) {
 		}
 		l.candidates = slices.Delete(l.candidates, last, last+1)
 	}
+
 	l.candidates = slices.Insert(l.candidates, at, candidate{contact: c})
 }

@@ -149,6 +149,7 @@ func (l *Members) Upsert(id wire.CellID) *Member {
 	if id == l.self || !id.Valid() || len(l.sorted) >= l.most {
 		return nil
 	}
+
 	m := &Member{ID: id}
 	at, _ := l.search(id)
 	l.sorted = slices.Insert(l.sorted, at, m)
@@ -165,6 +166,7 @@ func (l *Members) Remove(id wire.CellID) {
 	if !found {
 		return
 	}
+
 	l.sorted = slices.Delete(l.sorted, at, at+1)
 	l.ids = slices.Delete(l.ids, at, at+1)
 	delete(l.byID, id)
@@ -189,12 +191,14 @@ func (l *Members) Successor(after wire.CellID, skip func(*Member) bool) *Member 
 	if found {
 		start++
 	}
+
 	for i := range l.sorted {
 		m := l.sorted[(start+i)%len(l.sorted)]
 		if skip == nil || !skip(m) {
 			return m
 		}
 	}
+
 	return nil
 }
 
@@ -209,6 +213,7 @@ func (l *Members) Predecessors(before wire.CellID, n int, dst []*Member, skip fu
 			n--
 		}
 	}
+
 	return dst
 }
 
@@ -222,12 +227,14 @@ func (l *Members) Precedes(id wire.CellID, n int, skip func(*Member) bool) bool 
 		if id-m.ID > id-l.self {
 			break
 		}
+
 		if m.ID != id && (skip == nil || !skip(m)) {
 			if between++; between >= n {
 				return false
 			}
 		}
 	}
+
 	return true
 }
 
@@ -237,6 +244,7 @@ func (l *Members) Random(random *rand.Rand, n int, dst []*Member, skip func(*Mem
 	if len(l.sorted) == 0 {
 		return dst
 	}
+
 	for tries := 4*n + 8; tries > 0 && n > 0; tries-- {
 		m := l.sorted[random.IntN(len(l.sorted))]
 		if !slices.Contains(dst, m) && (skip == nil || !skip(m)) {
@@ -244,6 +252,7 @@ func (l *Members) Random(random *rand.Rand, n int, dst []*Member, skip func(*Mem
 			n--
 		}
 	}
+
 	for ; n > 0; n-- {
 		m := l.reservoir(random, dst, skip)
 		if m == nil {
@@ -251,6 +260,7 @@ func (l *Members) Random(random *rand.Rand, n int, dst []*Member, skip func(*Mem
 		}
 		dst = append(dst, m)
 	}
+
 	return dst
 }
 
@@ -268,6 +278,7 @@ func (l *Members) reservoir(random *rand.Rand, taken []*Member, skip func(*Membe
 			pick = m
 		}
 	}
+
 	return pick
 }
 

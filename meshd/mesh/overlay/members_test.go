@@ -22,6 +22,7 @@ func TestMembersAgainstModel(t *testing.T) {
 		id := rapid.Custom(func(t *rapid.T) wire.CellID {
 			return wire.CellID(rapid.Uint64Range(1, 40).Draw(t, "id") * 25)
 		})
+
 		t.Repeat(map[string]func(*rapid.T){
 			"upsert": func(t *rapid.T) {
 				c := id.Draw(t, "cell")
@@ -55,18 +56,22 @@ func TestMembersAgainstModel(t *testing.T) {
 				others := slices.DeleteFunc(slices.Clone(ring), func(c wire.CellID) bool { return c == from })
 				slices.Reverse(others)
 				var got []wire.CellID
+
 				for _, m := range members.Predecessors(from, 3, nil, skip) {
 					got = append(got, m.ID)
 				}
+
 				if want := others[:min(3, len(others))]; !slices.Equal(got, want) {
 					t.Fatalf("predecessors of %v: %v, want %v", from, got, want)
 				}
+
 				if from != self {
 					withSelf := rotated(append(slices.Clone(model), self), from)
 					withSelf = slices.DeleteFunc(withSelf, func(c wire.CellID) bool {
 						return c == from || c != self && odd && c%2 == 1
 					})
 					slices.Reverse(withSelf)
+
 					for n := 1; n < 5; n++ {
 						want := slices.Index(withSelf, self) < n
 						if got := members.Precedes(from, n, skip); got != want {
@@ -115,6 +120,7 @@ func TestRandomIsUniform(t *testing.T) {
 	for id := wire.CellID(2); id < 102; id++ {
 		members.Upsert(id)
 	}
+
 	random := rand.New(rand.NewPCG(1, 2))
 	for _, step := range []wire.CellID{1, 20} {
 		counts := map[wire.CellID]int{}
@@ -127,16 +133,19 @@ func TestRandomIsUniform(t *testing.T) {
 			counts[drawn[0].ID]++
 			counts[drawn[1].ID]++
 		}
+
 		eligible := 100 / int(step)
 		for id, n := range counts {
 			if want := 20000 / eligible; n < want*7/10 || n > want*13/10 {
 				t.Errorf("member %v chosen %d times, want about %d", id, n, want)
 			}
 		}
+
 		if len(counts) != eligible {
 			t.Errorf("%d members chosen, want %d", len(counts), eligible)
 		}
 	}
+
 	if drawn := members.Random(random, 5, nil, func(m *Member) bool { return m.ID > 3 }); len(drawn) != 2 {
 		t.Errorf("asked for five of two, got %d", len(drawn))
 	}
@@ -149,6 +158,7 @@ func TestMembersAreBounded(t *testing.T) {
 			t.Fatalf("member %d refused", id)
 		}
 	}
+
 	if members.Upsert(MembersMax+2) != nil || members.Upsert(0) != nil ||
 		members.Upsert(^wire.CellID(0)) != nil {
 		t.Error("a member beyond the bound or with a reserved id was accepted")
@@ -163,6 +173,7 @@ func TestMembersAllocateNothing(t *testing.T) {
 	for id := wire.CellID(2); id < 200; id++ {
 		members.Upsert(id)
 	}
+
 	random := rand.New(rand.NewPCG(1, 2))
 	dst := make([]*Member, 0, 8)
 	skip := func(m *Member) bool { return m.MemberState == schema.Dead }

@@ -75,21 +75,25 @@ func (t *Table) Insert(now clock.Instant, c wire.Contact, rtt time.Duration) (
 	if !t.usable(c) {
 		return Refused, wire.Contact{}
 	}
+
 	b := &t.buckets[t.index(c.ID)]
 	fresh := Entry{Contact: c, Validated: now, RTT: rtt}
 	if i := find(b.entries, c.ID); i >= 0 {
 		b.entries[i] = fresh
 		return Refreshed, wire.Contact{}
 	}
+
 	if len(b.entries) < t.options.K {
 		b.entries = append(b.entries, fresh)
 		t.count++
 		return Inserted, wire.Contact{}
 	}
+
 	if i := leastRecentFailing(b.entries); i >= 0 {
 		b.entries[i] = fresh
 		return Replaced, wire.Contact{}
 	}
+
 	b.addSpare(fresh, t.options.K)
 	return Spare, b.entries[leastRecent(b.entries)].Contact
 }
@@ -104,6 +108,7 @@ func (t *Table) Failed(id wire.CellID) {
 	if e.Failures++; e.Failures < FailureThreshold {
 		return
 	}
+
 	b := &t.buckets[t.index(id)]
 	if last := len(b.spares) - 1; last >= 0 {
 		*e, b.spares = b.spares[last], b.spares[:last]
@@ -115,6 +120,7 @@ func (t *Table) Remove(id wire.CellID) {
 	if id == t.options.Self {
 		return
 	}
+
 	b := &t.buckets[t.index(id)]
 	if i := find(b.spares, id); i >= 0 {
 		b.spares = slices.Delete(b.spares, i, i+1)
@@ -143,6 +149,7 @@ func (t *Table) Closest(target wire.CellID, n int, dst []wire.Contact) []wire.Co
 			}
 		}
 	}
+
 	return dst
 }
 
@@ -213,11 +220,13 @@ func insertByDistance(dst []wire.Contact, base, n int, target wire.CellID, c wir
 	for at > base && dst[at-1].ID^target > c.ID^target {
 		at--
 	}
+
 	if at-base >= n {
 		return dst
 	}
 	if len(dst)-base >= n {
 		dst = dst[:base+n-1]
 	}
+
 	return slices.Insert(dst, at, c)
 }

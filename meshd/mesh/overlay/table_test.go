@@ -28,6 +28,7 @@ func TestLiveContactsStay(t *testing.T) {
 			t.Fatalf("contact %d: verdict %v", i, v)
 		}
 	}
+
 	now = now.Add(time.Minute)
 	refresh(table, now, high)
 	for i := wire.CellID(10); i < 20; i++ {
@@ -36,23 +37,28 @@ func TestLiveContactsStay(t *testing.T) {
 			t.Fatalf("newcomer %d: verdict %v, oldest %v", i, v, oldest.ID)
 		}
 	}
+
 	if spares := len(table.buckets[0].spares); spares != 4 {
 		t.Errorf("%d spares, want k = 4", spares)
 	}
+
 	for range FailureThreshold {
 		table.Failed(high + 2)
 	}
+
 	if _, there := table.Get(high + 2); there {
 		t.Error("the failing contact is still there")
 	}
 	if _, there := table.Get(high + 19); !there {
 		t.Error("the newest spare did not take its place")
 	}
+
 	for _, id := range []wire.CellID{high, high + 1, high + 3} {
 		if _, there := table.Get(id); !there {
 			t.Errorf("live contact %v is gone", id)
 		}
 	}
+
 	table.Failed(high + 3)
 	table.Insert(now, contact(high+3, 3), 0)
 	table.Failed(high + 3)
@@ -77,14 +83,17 @@ func TestHostileContacts(t *testing.T) {
 			honest[id] = true
 		}
 	}
+
 	for range 1000 {
 		table.Insert(start.Add(time.Hour), contact(wire.CellID(random.Uint64()), 7), time.Nanosecond)
 	}
+
 	for i := range BucketsMax {
 		for _, e := range table.buckets[i].entries {
 			delete(honest, e.Contact.ID)
 		}
 	}
+
 	if len(honest) != 0 {
 		t.Errorf("%d honest contacts were pushed out", len(honest))
 	}
@@ -102,6 +111,7 @@ func TestTableRefuses(t *testing.T) {
 			t.Errorf("%+v: got %v, want refused", c, v)
 		}
 	}
+
 	table.Insert(start, contact(16, 1), 0)
 	table.Insert(start, contact(17, 1), 0)
 	table.Remove(16)
@@ -123,12 +133,14 @@ func TestClosestAgainstSort(t *testing.T) {
 				all = append(all, c.ID)
 			}
 		}
+
 		target := wire.CellID(random.Uint64())
 		slices.SortFunc(all, func(a, b wire.CellID) int { return cmp.Compare(a^target, b^target) })
 		var got []wire.CellID
 		for _, c := range table.Closest(target, 20, nil) {
 			got = append(got, c.ID)
 		}
+
 		if !slices.Equal(got, all[:20]) {
 			t.Fatalf("closest to %v: %v, want %v", target, got, all[:20])
 		}
@@ -142,18 +154,22 @@ func TestOnlyFailuresInARowCount(t *testing.T) {
 	table := NewTable(TableOptions{Self: 1, K: 1})
 	table.Insert(start, contact(high, 1), 0)
 	table.Insert(start, contact(high+1, 2), 0) // goes to the replacement cache
+
 	for range 5 {
 		for range FailureThreshold - 1 {
 			table.Failed(high)
 		}
 		refresh(table, start, high)
 	}
+
 	if _, there := table.Get(high); !there {
 		t.Fatal("an intermittently responding contact was evicted")
 	}
+
 	for range FailureThreshold {
 		table.Failed(high)
 	}
+
 	if _, there := table.Get(high + 1); !there {
 		t.Error("the spare did not replace the unresponsive contact")
 	}

@@ -16,6 +16,7 @@ func FuzzOpenEnvironment(f *testing.F) {
 		if opened, err := OpenEnvironment(k, k, workload, digest, sealed); err != nil || !bytes.Equal(opened, plain) {
 			t.Fatalf("%q became %q, %v", plain, opened, err)
 		}
+
 		refused := func(what string, k Key, workload string, digest [32]byte, sealed []byte) {
 			if opened, err := OpenEnvironment(k, k, workload, digest, sealed); !errors.Is(err, ErrEnvironment) || opened != nil {
 				t.Fatalf("%s: %q, %v", what, opened, err)
@@ -24,6 +25,7 @@ func FuzzOpenEnvironment(f *testing.F) {
 		if !bytes.Equal(other, sealed) {
 			refused("other bytes", k, workload, digest, other)
 		}
+
 		refused("another cluster", Key{2}, workload, digest, sealed)
 		refused("another workload", k, workload+"x", digest, sealed)
 		if mask != 0 {

@@ -20,12 +20,14 @@ func TestSealedEnvironment(t *testing.T) {
 	if got, err := OpenEnvironment(k, k, "web", digest, sealed); err != nil || !bytes.Equal(got, plain) {
 		t.Fatalf("%q, %v", got, err)
 	}
+
 	other, _ := SealEnvironment(testKey(2), testKey(2), "web", plain)
 	renamed, _ := SealEnvironment(k, k, "db", plain)
 	changed, _ := SealEnvironment(k, k, "web", []byte("PASSWORD=geheim2"))
 	if other == digest || renamed == digest || changed == digest {
 		t.Error("different inputs have equal digests")
 	}
+
 	for name, open := range map[string]func() ([]byte, error){
 		"other key":      func() ([]byte, error) { return OpenEnvironment(testKey(2), testKey(2), "web", digest, sealed) },
 		"other workload": func() ([]byte, error) { return OpenEnvironment(k, k, "db", digest, sealed) },
@@ -37,6 +39,7 @@ func TestSealedEnvironment(t *testing.T) {
 			t.Errorf("%s: opens", name)
 		}
 	}
+
 	for i := range sealed {
 		flipped := bytes.Clone(sealed)
 		flipped[i] ^= 1

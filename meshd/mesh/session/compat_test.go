@@ -19,12 +19,14 @@ func TestCompatibilityOfTheHandshake(t *testing.T) {
 		config.Entropy = func(p []byte) { random.Read(p) }
 		*table = *New(config)
 	}
+
 	initiation := a.initiation(start, b)
 	_, response := b.Respond(start, source, a.key().ID(), bytes.Clone(initiation))
 	rows := map[string]string{"initiation": hex.EncodeToString(initiation), "response": hex.EncodeToString(response)}
 	if a.Finish(start, response) == nil {
 		t.Fatal("the response was refused")
 	}
+
 	send := func(name string, from, to *Table) {
 		datagram := from.datagram(to, "payload")
 		rows[name] = hex.EncodeToString(datagram)
@@ -32,6 +34,7 @@ func TestCompatibilityOfTheHandshake(t *testing.T) {
 			t.Fatalf("%s: %q, %v", name, datagram, err)
 		}
 	}
+
 	send("first datagram", a, b)
 	send("second datagram", a, b)
 	send("reply", b, a)

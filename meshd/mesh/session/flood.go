@@ -108,6 +108,7 @@ func (g *floodGuard) admit(now clock.Instant, from Source, proven bool) decision
 	case g.bucket(from).Take(int64(now), sourceRate, 1) && g.proven.Take(int64(now), provenRate, 1):
 		return admitted
 	}
+
 	return overLimit
 }
 
@@ -116,6 +117,7 @@ func (g *floodGuard) bucket(from Source) *ratelimit.Bucket {
 	if g.sources == nil {
 		g.sources = make([]ratelimit.Bucket, sourceBuckets)
 	}
+
 	address := from.Address.Addr().Unmap()
 	name := address.AsSlice()
 	switch {
@@ -126,6 +128,7 @@ func (g *floodGuard) bucket(from Source) *ratelimit.Bucket {
 	case address.Is6():
 		name = name[:8]
 	}
+
 	return &g.sources[binary.BigEndian.Uint32(mac(g.secret[:], name))%sourceBuckets]
 }
 
@@ -147,11 +150,13 @@ func (g *floodGuard) applyCookie(initiation, reply []byte) bool {
 	if len(reply) != cookieReplySize {
 		return false
 	}
+
 	aead, _ := chacha20poly1305.NewX(g.cookieKey[:])
 	cookie, err := aead.Open(nil, reply[:aead.NonceSize()], reply[aead.NonceSize():], initiation[message1Size:][:macSize])
 	if err != nil {
 		return false
 	}
+
 	end := len(initiation) - macSize
 	mac2 := mac(cookie, initiation[:end])
 	changed := subtle.ConstantTimeCompare(mac2, initiation[end:]) == 0

@@ -69,6 +69,7 @@ func (t *Table) begin(responder []byte) *noise.HandshakeState {
 	if err != nil {
 		panic("session: " + err.Error()) // only for a bad configuration
 	}
+
 	return state
 }
 
@@ -116,17 +117,20 @@ func (t *Table) Initiate(now clock.Instant, p *Peer) []byte {
 	if p.initiation != nil && !p.initiation.expired(now) {
 		return p.initiation.payload
 	}
+
 	t.endInitiation(p)
 	responder := t.config.Identity.AgreementKey(p.Key)
 	if responder == nil {
 		return nil
 	}
+
 	i := &initiation{state: t.begin(responder), index: t.newIndex(), created: now}
 	own := t.config.Identity.Public()
 	message, _, _, err := i.state.WriteMessage(make([]byte, 0, InitiationSize), append(t.hello(i.index), own[:]...))
 	if err != nil {
 		return nil // a point of small order
 	}
+
 	t.Stats.Initiated++
 	i.payload = append(t.flood.sign(wire.TypeInitiation, p.Key.ID(), message), make([]byte, macSize)...)
 	p.initiation = i
@@ -150,17 +154,20 @@ func (t *Table) Respond(now clock.Instant, from Source, sender wire.CellID, payl
 		t.Stats.Dropped++
 		return 0, nil
 	}
+
 	if s := t.answered(sender, payload); s != nil {
 		if !s.proven {
 			s.source = from
 		}
 		return wire.TypeResponse, s.response
 	}
+
 	// Only an initiation with a cookie may displace another. Replays could otherwise evict a real handshake for ever.
 	proven, verdict := t.flood.proves(now, from, payload), needCookie
 	if proven || !t.crowded(now, sender) {
 		verdict = t.flood.admit(now, from, proven)
 	}
+
 	switch verdict {
 	case needCookie:
 		t.Stats.Cookies++
@@ -169,11 +176,13 @@ func (t *Table) Respond(now clock.Instant, from Source, sender wire.CellID, payl
 		t.Stats.Dropped++
 		return 0, nil
 	}
+
 	s := t.accept(now, from, sender, payload[:message1Size])
 	if s == nil {
 		t.Stats.Dropped++
 		return 0, nil
 	}
+
 	t.Stats.Responded++
 	s.proven = proven
 	s.source = from
@@ -209,19 +218,23 @@ func (t *Table) accept(now clock.Instant, from Source, sender wire.CellID, messa
 	if err != nil {
 		return nil
 	}
+
 	key := identity.PublicKey(hello[helloSize:])
 	if key.ID() != sender || !bytes.Equal(t.config.Identity.AgreementKey(key), state.PeerStatic()) {
 		return nil
 	}
+
 	index := t.newIndex()
 	response, receive, send, err := state.WriteMessage(bytes.Clone(hello[:4]), t.hello(index))
 	if err != nil {
 		return nil
 	}
+
 	p := t.Add(key)
 	if p == nil {
 		return nil
 	}
+
 	if len(p.unconfirmed) == sessionsPerPeer {
 		// One source holds at most one place for long, and sessions without a cookie go first.
 		at := slices.IndexFunc(p.unconfirmed, func(s *session) bool { return s.proven && s.source == from })
@@ -231,6 +244,7 @@ func (t *Table) accept(now clock.Instant, from Source, sender wire.CellID, messa
 		evicted := p.unconfirmed[at]
 		t.discard(p, func(s *session) bool { return s == evicted })
 	}
+
 	s := t.newSession(now, p, index, hello, send, receive)
 	s.ephemeral = [dhSize]byte(message)
 	s.response = t.flood.sign(wire.TypeResponse, sender, response)
@@ -244,16 +258,19 @@ func (t *Table) Finish(now clock.Instant, payload []byte) *Peer {
 	if len(payload) != responseSize {
 		return nil
 	}
+
 	p := t.initiations[binary.BigEndian.Uint32(payload)]
 	if p == nil || !t.flood.verify(wire.TypeResponse, t.config.Identity.Public().ID(), payload) {
 		return nil
 	}
+
 	i := p.initiation
 	t.endInitiation(p) // a failure leaves the Noise state undefined
 	hello, send, receive, err := i.state.ReadMessage(nil, payload[4:4+message2Size])
 	if err != nil {
 		return nil
 	}
+
 	t.confirm(t.newSession(now, p, i.index, hello, send, receive))
 	return p
 }

@@ -162,9 +162,11 @@ func (t *Table) Add(key identity.PublicKey) *Peer {
 		}
 		t.Remove(key.ID())
 	}
+
 	if !t.config.Trusted(key) {
 		t.addStranger(key.ID())
 	}
+
 	p := &Peer{Key: key}
 	t.peers[key.ID()] = p
 	return p
@@ -202,6 +204,7 @@ func (t *Table) discard(p *Peer, selected func(*session) bool) {
 		}
 		return true
 	}
+
 	p.confirmed = slices.DeleteFunc(p.confirmed, remove)
 	p.unconfirmed = slices.DeleteFunc(p.unconfirmed, remove)
 }
@@ -233,6 +236,7 @@ func (t *Table) confirm(s *session) {
 		oldest := p.confirmed[0]
 		t.discard(p, func(other *session) bool { return other == oldest })
 	}
+
 	p.unconfirmed = slices.DeleteFunc(p.unconfirmed, func(other *session) bool { return other == s })
 	p.confirmed = append(p.confirmed, s)
 	s.response = nil
@@ -303,19 +307,23 @@ func (t *Table) Open(now clock.Instant, datagram []byte, clear int) (Opened, err
 	if s == nil || s.expired(now) {
 		return Opened{}, ErrUnknown
 	}
+
 	counter := binary.BigEndian.Uint32(datagram[len(datagram)-4:])
 	if !s.replay.fresh(uint64(counter)) {
 		return Opened{}, ErrReplayed
 	}
+
 	binary.BigEndian.PutUint32(t.nonce[8:], counter)
 	if _, err := s.receive.Open(datagram[:clear], t.nonce[:], datagram[clear:len(datagram)-8], datagram[:clear]); err != nil {
 		return Opened{}, ErrForged
 	}
+
 	s.replay.mark(uint64(counter))
 	s.peer.asked = 0
 	opened := Opened{Peer: s.peer, First: s.response != nil, Source: s.source}
 	if opened.First {
 		t.confirm(s)
 	}
+
 	return opened, nil
 }

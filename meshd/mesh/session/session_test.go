@@ -69,6 +69,7 @@ func TestDatagramsAreEncryptedAndAcceptedOnce(t *testing.T) {
 	if !a.accepts(start, second) || a.accepts(start, second) || b.accepts(start, first) {
 		t.Error("want one acceptance, and only by the recipient")
 	}
+
 	opened, err := a.Open(start, first, wire.HeaderSize)
 	if err != nil || opened.Peer.Key != b.key() || opened.Peer.Incarnation != 2 || !bytes.Contains(first, []byte("swordfish")) {
 		t.Errorf("a reordered datagram: %+v, %v", opened.Peer, err)
@@ -87,6 +88,7 @@ func TestUnauthenticatedDatagramsChangeNothing(t *testing.T) {
 		}
 		datagram[bit/8] ^= 1 << (bit % 8)
 	}
+
 	if !b.accepts(start, datagram) {
 		t.Error("the forgeries moved the replay window")
 	}
@@ -101,10 +103,12 @@ func TestHandshakeIsStandardNoise(t *testing.T) {
 		CipherSuite: noise.NewCipherSuite(noise.DH25519, noise.CipherChaChaPoly, noise.HashBLAKE2s),
 		Pattern:     noise.HandshakeIK, Prologue: append([]byte(prologue), b.flood.key[:]...), StaticKeypair: static,
 	})
+
 	hello, _, _, err := state.ReadMessage(nil, a.initiation(start, b)[:message1Size])
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	response, _, _, _ := state.WriteMessage(hello[:4], make([]byte, helloSize))
 	if a.Finish(start, b.flood.sign(wire.TypeResponse, a.key().ID(), response)) == nil {
 		t.Error("the response was refused")
@@ -140,12 +144,14 @@ func TestReplayedInitiationsDisturbNoSession(t *testing.T) {
 	for range 10 {
 		recorded = append(recorded, newTable(1, cluster).initiation(start, b))
 	}
+
 	connect(t, start, a, b)
 	for _, initiation := range recorded {
 		if _, reply := b.Respond(start, source, a.key().ID(), initiation); len(reply) > len(initiation) {
 			t.Errorf("%d bytes answer %d", len(reply), len(initiation))
 		}
 	}
+
 	if !a.accepts(start, b.datagram(a, "")) || !b.accepts(start, a.datagram(b, "")) || b.Len() > 1+sessionsPerPeer {
 		t.Errorf("the session broke, or %d are kept", b.Len())
 	}
@@ -158,6 +164,7 @@ func TestSessionsAreRenewedAndExpire(t *testing.T) {
 	if peer.RenewalDue(start) || !peer.RenewalDue(later) {
 		t.Error("the renewal is not due on time")
 	}
+
 	old, expired := b.datagram(a, ""), b.datagram(a, "")
 	connect(t, later, a, b)
 	if !a.accepts(later, old) || a.accepts(start.Add(RejectAfter), expired) {
@@ -180,22 +187,27 @@ func TestFloodNeedsCookies(t *testing.T) {
 			t.Fatalf("%d strangers are kept", len(b.peers))
 		}
 	}
+
 	now, before := start.Add(time.Hour), b.Stats.Responded
 	for i := range 300 {
 		stranger := newTable(1000+i, cluster)
 		b.Respond(now, source, stranger.key().ID(), stranger.initiation(now, b))
 	}
+
 	if work := b.Stats.Responded - before; work > 130 {
 		t.Errorf("%d handshakes in an instant", work)
 	}
+
 	kind, cookie := b.Respond(now, source, a.key().ID(), a.initiation(now, b))
 	if kind != wire.TypeCookie || !a.AcceptCookie(a.Peer(b.key().ID()), cookie) {
 		t.Fatalf("got %v, want a cookie", kind)
 	}
+
 	elsewhere := Source{Address: netip.MustParseAddrPort("192.0.2.2:12421")}
 	if kind, _ := b.Respond(now, elsewhere, a.key().ID(), a.initiation(now, b)); kind != wire.TypeCookie {
 		t.Errorf("the cookie worked from another address: %v", kind)
 	}
+
 	connect(t, now, a, b)
 }
 
@@ -204,6 +216,7 @@ func TestSealAndOpenDoNotAllocate(t *testing.T) {
 	a, b := newTable(1, cluster), newTable(2, cluster)
 	connect(t, start, a, b)
 	peer, buffer := a.Peer(b.key().ID()), make([]byte, 1000, wire.DatagramMax)
+
 	allocations := testing.AllocsPerRun(100, func() {
 		if _, err := b.Open(start, a.Seal(peer, buffer, wire.HeaderSize), wire.HeaderSize); err != nil {
 			t.Fatal(err)
@@ -219,6 +232,7 @@ func FuzzHandshake(f *testing.F) {
 	for _, size := range []int{message1Size, responseSize - macSize, identifySize - macSize, cookieReplySize} {
 		f.Add(make([]byte, size))
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte) {
 		a, b := newTable(1, cluster), newTable(2, cluster)
 		a.initiation(start, b)
@@ -250,11 +264,13 @@ func TestReplayedInitiationsCannotEvictAHandshake(t *testing.T) {
 			b.Respond(start, source, a.key().ID(), newTable(1, cluster).initiation(start, b))
 		}
 	}
+
 	replay()
 	kind, reply := b.Respond(start, source, a.key().ID(), a.initiation(start, b))
 	if kind == wire.TypeCookie && a.AcceptCookie(a.Peer(b.key().ID()), reply) {
 		_, reply = b.Respond(start, source, a.key().ID(), a.initiation(start, b))
 	}
+
 	replay()
 	if a.Finish(start, reply) == nil || !b.accepts(start, a.datagram(b, "")) {
 		t.Error("the handshake failed")

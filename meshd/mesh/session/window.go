@@ -24,6 +24,7 @@ func (w *window) fresh(counter uint64) bool {
 	if w.top-counter >= windowSize {
 		return false
 	}
+
 	return w.bits[counter%windowSize/64]&(1<<(counter%64)) == 0
 }
 
@@ -37,6 +38,7 @@ func (w *window) mark(counter uint64) {
 		}
 		w.top = counter
 	}
+
 	w.bits[counter%windowSize/64] |= 1 << (counter % 64)
 }
 

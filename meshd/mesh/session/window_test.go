@@ -32,6 +32,7 @@ func TestWindowAgainstDefinition(t *testing.T) {
 			rapid.SampledFrom([]int64{-windowSize - 1, -windowSize, 1 - windowSize, 63, 64, 65, windowSize - 1,
 				windowSize,
 				windowSize + 1, 1 << 40}))
+
 		for _, by := range rapid.SliceOfN(step, 1, 300).Draw(t, "steps") {
 			fastSays := fast.fresh(at)
 			if fastSays {
@@ -55,6 +56,7 @@ func TestWindowForgetsOldLaps(t *testing.T) {
 		for ; at < windowSize+37; at++ {
 			w.mark(at)
 		}
+
 		for range 2*windowSize/stride + 3 {
 			last := w.top
 			at = last + stride
@@ -64,6 +66,7 @@ func TestWindowForgetsOldLaps(t *testing.T) {
 					t.Fatalf("stride %d, newest %d: counter %d fresh %t", stride, at, skipped, !inside)
 				}
 			}
+
 			if w.fresh(at) || last+windowSize > at && w.fresh(last) {
 				t.Fatalf("stride %d: %d and %d were seen", stride, last, at)
 			}

@@ -22,6 +22,7 @@ func TestCompatibilityOfStreams(t *testing.T) {
 				rows[key] = hex.EncodeToString(raw[wire.HeaderSize:])
 			}
 		}
+
 		var got []*end
 		b.add(1, nil).mux.ciphers = ciphers
 		b.add(2, accepting(&got, func(*Stream) *end { return &end{t: t} })).mux.ciphers = ciphers
@@ -30,5 +31,6 @@ func TestCompatibilityOfStreams(t *testing.T) {
 			t.Fatalf("%s: the data did not arrive", name)
 		}
 	}
+
 	compat.Table(t, "stream", rows)
 }

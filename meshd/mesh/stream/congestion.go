@@ -115,6 +115,7 @@ func (c *congestion) sent(now clock.Instant, s *sample, inFlight int) {
 	if inFlight == 0 {
 		c.firstSentAt, c.deliveredAt = now, now
 	}
+
 	*s = sample{now, c.deliveredAt, c.firstSentAt, c.delivered, c.delivered < c.limited}
 	if rate := c.pacingRate(); rate > 0 {
 		earliest := now
@@ -154,9 +155,11 @@ func (c *congestion) pacingGain() float64 {
 	case modeDrain:
 		return drainGain
 	}
+
 	if c.gentle {
 		return gentleCycle[c.step]
 	}
+
 	return cycle[c.step]
 }
 
@@ -185,10 +188,12 @@ func (c *congestion) acknowledged(now clock.Instant, n int, newest *sample, inFl
 	c.deliveredAt = now
 	c.spanDelivered += n
 	c.firstSentAt = max(c.firstSentAt, newest.sentAt)
+
 	roundStart := newest.delivered >= c.roundEnd
 	if roundStart {
 		c.endRound()
 	}
+
 	interval := max(now.Sub(newest.deliveredAt), newest.sentAt.Sub(newest.firstSentAt))
 	if interval > 0 && interval >= c.minRTT {
 		rate := float64(c.delivered-newest.delivered) / interval.Seconds()
@@ -197,9 +202,11 @@ func (c *congestion) acknowledged(now clock.Instant, n int, newest *sample, inFl
 			c.observeRate(rate)
 		}
 	}
+
 	if roundStart && !newest.limited {
 		c.checkFull()
 	}
+
 	c.advance(now, inFlight)
 	c.probeRTT(now, inFlight)
 	c.setWindow(n)
@@ -220,14 +227,17 @@ func (c *congestion) endRound() {
 		c.rateSlot = (c.rateSlot + 1) % rateRounds
 		c.rates[c.rateSlot] = 0
 		c.rate = 0
+
 		rounds := rateRounds
 		if c.crowded >= crowdedFew {
 			rounds = rateRoundsCrowded
 		}
+
 		for i := range rounds {
 			c.rate = max(c.rate, c.rates[(c.rateSlot+rateRounds-i)%rateRounds])
 		}
 	}
+
 	c.judgeLoss()
 }
 
@@ -240,6 +250,7 @@ func (c *congestion) judgeLoss() {
 		}
 		return
 	}
+
 	if float64(c.spanLost) > lossHeavy*float64(total) {
 		bound := max(float64(c.spanDelivered)*lossCut, float64(c.window)*lossCutMost, 2*windowMin)
 		if c.ceiling == 0 || bound < c.ceiling {
@@ -251,6 +262,7 @@ func (c *congestion) judgeLoss() {
 	} else if c.ceiling != 0 {
 		c.raiseCeiling()
 	}
+
 	c.spanLost, c.spanDelivered = 0, 0
 }
 
@@ -265,6 +277,7 @@ func (c *congestion) checkFull() {
 	if c.mode != modeStartup {
 		return
 	}
+
 	queue := c.stepRTT > c.minRTT+c.minRTT/4+time.Millisecond
 	c.stepRTT = 0
 	if c.crowded >= crowdedFew { // more growth would only fill the queue or displace others
@@ -275,6 +288,7 @@ func (c *congestion) checkFull() {
 		c.full, c.fullCount = c.rate, 0
 		return
 	}
+
 	c.fullCount++
 	saturated := c.fullCount >= fullRounds && queue
 	if saturated || c.fullCount >= fullRoundsMax {
@@ -290,6 +304,7 @@ func (c *congestion) advance(now clock.Instant, inFlight int) {
 	if c.mode != modeSteady {
 		return
 	}
+
 	lasted := now.Sub(c.stepAt) > c.minRTT
 	switch gain := c.pacingGain(); {
 	case gain < 1:
@@ -298,6 +313,7 @@ func (c *congestion) advance(now clock.Instant, inFlight int) {
 		lasted = lasted && (c.spanLost > 0 || float64(inFlight) >= min(gain*c.product(), float64(c.window-1)))
 		lasted = lasted || now.Sub(c.stepAt) > 4*c.minRTT
 	}
+
 	switch {
 	case !lasted:
 	case c.pacingGain() > 1 && c.widened():
@@ -328,6 +344,7 @@ func (c *congestion) setWindow(n int) {
 	if c.ceiling != 0 {
 		target = min(target, c.ceiling)
 	}
+
 	switch {
 	case c.rate == 0:
 		c.window += n
@@ -340,6 +357,7 @@ func (c *congestion) setWindow(n int) {
 	default:
 		c.window = int(target)
 	}
+
 	c.window = max(min(c.window, WindowMax), windowMin)
 }
 

@@ -40,25 +40,30 @@ func TestLatecomersShareDeepQueues(t *testing.T) {
 			if testing.Short() && c.rate > 1e6 {
 				t.Skip("slow; the shorter cases cover the same behaviour")
 			}
+
 			b := newBench(t, 3, link{})
 			neck := &link{rate: c.rate, queue: deep}
 			got := b.meet(t, neck, c.delays, c.later)
 			b.run(c.settle, nil)
+
 			from := make([]int, len(got()))
 			for i, e := range got() {
 				from[i] = e.got
 			}
+
 			const span, steps = 3 * time.Second, 60
 			var queue time.Duration
 			for range steps {
 				b.run(span/steps, nil)
 				queue += max(0, neck.free.Sub(b.now)) / steps
 			}
+
 			low, high, sum := c.rate, 0.0, 0.0
 			for i, e := range got() {
 				rate := float64(e.got-from[i]) / span.Seconds()
 				low, high, sum = min(low, rate), max(high, rate), sum+rate
 			}
+
 			t.Logf("%.2f to %.2f of %.2f MB/s, %.2f times, queue %v", low/1e6, high/1e6, c.rate/1e6, high/low, queue)
 			if high > c.times*low {
 				t.Errorf("one stream is %.1f times faster than another", high/low)
@@ -87,6 +92,7 @@ func (b *bench) meet(t *testing.T, neck *link, delays []time.Duration, later tim
 		}
 		b.open(id, 100, wire.StreamVolume, &end{write: 1 << 40})
 	}
+
 	return func() []*end { return got }
 }
 
@@ -133,6 +139,7 @@ func (l *lossBased) fill() {
 		if !passed { // the loss is detected after the queued datagrams arrive
 			at = l.neck.free
 		}
+
 		l.b.after(at.Sub(l.b.now)+l.roundTrip, func() {
 			l.out--
 			l.recovering--

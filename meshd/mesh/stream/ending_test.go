@@ -26,11 +26,13 @@ func TestCloseNeedsNoTimeout(t *testing.T) {
 			b := newBench(t, 1, link{delay: delay})
 			b.add(1, nil)
 			var second *end
+
 			b.add(2, func(s *Stream) {
 				second = &end{t: t, s: s, write: c.down}
 				s.Accept(second)
 				second.pump()
 			})
+
 			first := &end{write: c.up}
 			s := b.open(1, 2, wire.StreamVolume, first)
 			b.run(5*time.Second, func() bool {
@@ -42,12 +44,14 @@ func TestCloseNeedsNoTimeout(t *testing.T) {
 			if !b.run(10*time.Second, func() bool { return first.closed && second.closed }) {
 				t.Fatalf("not over: %v and %v", s.State(), second.s.State())
 			}
+
 			if took := b.now.Sub(begin); took > c.later+5*delay {
 				t.Errorf("the end took %v", took)
 			}
 			if first.reason != ReasonNone || second.reason != ReasonNone {
 				t.Errorf("ended with %v and %v", first.reason, second.reason)
 			}
+
 			for _, p := range b.order {
 				if stats := p.mux.Stats(); stats.Timeouts != 0 || stats.Retransmitted != 0 {
 					t.Errorf("cell %d: %+v", p.id, stats)

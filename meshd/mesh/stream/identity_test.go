@@ -20,10 +20,12 @@ func TestImpostorCannotReadOrWrite(t *testing.T) {
 				return [32]byte{byte(0x20 ^ peer)}, true
 			}
 		}
+
 		s, err := b.cells[0x80].mux.Open(0x10, wire.StreamExec, name, nil, &talk{})
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		s.Write([]byte("secret"))
 		b.run(time.Second, func() bool { return heard })
 		if heard != (impostor == 0) {

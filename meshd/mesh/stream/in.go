@@ -57,17 +57,20 @@ func (in *incoming) room(sequence uint32) bool {
 	if span > WindowMax {
 		return false
 	}
+
 	if span > len(in.slots) {
 		old := in.slots
 		size := max(2*len(old), inMin)
 		for size < span {
 			size *= 2
 		}
+
 		in.slots = make([]inSlot, size)
 		for s := in.read; s != in.top+1 && len(old) > 0; s++ {
 			*in.at(s) = old[s&uint32(len(old)-1)]
 		}
 	}
+
 	return true
 }
 
@@ -92,6 +95,7 @@ func (in *incoming) release(memory *pool) {
 			}
 		}
 	}
+
 	in.slots, in.read = nil, in.top+1
 	in.ackNow, in.ackAt = false, 0
 }
@@ -104,28 +108,33 @@ func (s *Stream) receiveData(now clock.Instant, data wire.StreamData) {
 		in.ackNow = true
 		return
 	}
+
 	afterEnd := in.fin != 0 && data.Sequence > in.fin
 	if !s.state.receiving() || afterEnd || len(data.Data) <= tagSize {
 		m.stats.Malformed++
 		return
 	}
+
 	inOrder := data.Sequence == in.cum+1
 	var buffer *chunk
 	affordable := inOrder || m.pool.available() > scarce
 	if in.room(data.Sequence) && affordable && m.share(s) {
 		buffer = m.pool.get()
 	}
+
 	if buffer == nil {
 		m.stats.BufferFull++
 		in.ackNow = true
 		return
 	}
+
 	size := s.keys.openData(buffer, data.Data, data.Sequence)
 	if size < 0 {
 		m.pool.put(buffer)
 		m.stats.Forged++
 		return
 	}
+
 	m.stats.ReceivedBytes += uint64(size)
 	s.heardNow(now)
 	in.place(data.Sequence, inSlot{buffer: buffer, size: uint16(size)})
@@ -152,11 +161,13 @@ func (s *Stream) receiveFin(now clock.Instant, fin *wire.StreamClose) {
 		m.stats.Malformed++
 		return
 	}
+
 	m.tag = fin.Tag
 	if !s.keys.openFin(&m.tag, fin.Sequence) {
 		m.stats.Forged++
 		return
 	}
+
 	s.heardNow(now)
 	in.fin = fin.Sequence
 	in.place(fin.Sequence, inSlot{})
@@ -206,10 +217,12 @@ func (s *Stream) sendAck() {
 			in.extended[size] = byte(in.bits(sequence))
 			size++
 		}
+
 		if size > 0 {
 			ack.Extensions = wire.AppendExtension(m.extension[:0], wire.ExtensionSelective, in.extended[:size])
 		}
 	}
+
 	m.stats.Acknowledgements++
 	m.send(s, wire.TypeStreamAck, wire.AppendStreamAck(m.payload[:0], ack))
 }
@@ -242,6 +255,7 @@ func (s *Stream) discard(n int) {
 	if slot.offset < slot.size {
 		return
 	}
+
 	s.mux.pool.put(slot.buffer)
 	slot.buffer = nil
 	in.read++
@@ -249,10 +263,12 @@ func (s *Stream) discard(n int) {
 		s.pair.localFlush()
 		return
 	}
+
 	limit := s.credit()
 	if !s.state.receiving() || limit <= in.limit {
 		return
 	}
+
 	senderBlocked := in.limit == in.cum
 	if limit-in.limit >= updateStep || senderBlocked {
 		in.ackNow = true

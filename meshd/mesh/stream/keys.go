@@ -64,6 +64,7 @@ func (k *keys) generate(entropy func([]byte)) {
 			return
 		}
 	}
+
 	panic("stream: cannot generate a key from the entropy source")
 }
 
@@ -73,21 +74,25 @@ func (k *keys) agree(secret []byte, transcript []byte, initiator bool) error {
 	if err != nil {
 		return errKey
 	}
+
 	shared, err := k.private.ECDH(other)
 	if err != nil {
 		return errKey // a point of small order: the result would not be secret
 	}
+
 	sum := sha256.Sum256(transcript)
 	raw, err := hkdf.Key(sha256.New, shared, secret, labelKeys+string(sum[:]), 64)
 	if err != nil {
 		panic("stream: " + err.Error()) // unreachable: the lengths are constant
 	}
+
 	first, second := newAEAD(k.chosen, raw[:32]), newAEAD(k.chosen, raw[32:])
 	if initiator {
 		k.seal, k.open = first, second
 	} else {
 		k.seal, k.open = second, first
 	}
+
 	k.private = nil
 	return nil
 }
@@ -102,9 +107,11 @@ func newAEAD(chosen uint8, key []byte) (aead cipher.AEAD) {
 	} else {
 		aead, err = chacha20poly1305.New(key)
 	}
+
 	if err != nil {
 		panic("stream: " + err.Error())
 	}
+
 	return aead
 }
 
@@ -153,6 +160,7 @@ func (s *Stream) transcript() []byte {
 		initiator, responder = responder, initiator
 		first, second = second, first
 	}
+
 	t := binary.BigEndian.AppendUint64(nil, uint64(initiator))
 	t = binary.BigEndian.AppendUint64(t, uint64(responder))
 	t = binary.BigEndian.AppendUint32(t, s.id)

@@ -9,6 +9,7 @@ func (m *Mux) openLocal(s *Stream) {
 		mux: m, peer: s.peer, id: s.id, kind: s.kind, class: s.class, name: s.name, grant: s.grant,
 		state: Incoming, via: s.peer, pair: s,
 	}
+
 	other.out.init()
 	other.in.init()
 	s.pair = other
@@ -24,6 +25,7 @@ func (s *Stream) localFlush() {
 	if !s.state.established() || readerGone {
 		return
 	}
+
 	for o.next != o.end && o.next-reader.in.read < localMax && reader.in.room(o.next) {
 		slot := o.at(o.next)
 		if slot.flags&slotFin != 0 {
@@ -34,6 +36,7 @@ func (s *Stream) localFlush() {
 		o.next++
 		o.una = o.next
 	}
+
 	reader.advanced()
 	if s.wantWrite && o.room() {
 		s.raise(pendingWritable)
@@ -41,5 +44,6 @@ func (s *Stream) localFlush() {
 	if s.finAcknowledged() {
 		s.move(eventFinished)
 	}
+
 	s.mux.kick()
 }

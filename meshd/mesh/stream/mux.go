@@ -140,6 +140,7 @@ func New(options Options) *Mux {
 	if options.MemoryMax == 0 {
 		options.MemoryMax = MemoryMax
 	}
+
 	m := &Mux{
 		options: options,
 		pool:    pool{max: options.MemoryMax / chunkSize},
@@ -150,6 +151,7 @@ func New(options Options) *Mux {
 	if options.AES {
 		m.ciphers = cipherAES
 	}
+
 	m.relays.init(options.Relays)
 	return m
 }
@@ -198,14 +200,17 @@ func (m *Mux) Open(target wire.CellID, kind wire.StreamType, name, grant []byte,
 	if len(m.list)+room > m.options.StreamsMax {
 		return nil, ErrStreams
 	}
+
 	validDestination := target.Valid() && kind != 0 && wire.ValidName(name)
 	if !validDestination || endpoint == nil || len(grant) > 255 {
 		return nil, ErrName
 	}
+
 	s := &Stream{
 		mux: m, peer: target, kind: kind, class: classOf(kind), initiator: true,
 		name: slices.Clone(name), grant: slices.Clone(grant), state: Opening, endpoint: endpoint,
 	}
+
 	s.out.init()
 	s.in.init()
 	s.control.init(m.options.Random.IntN(len(cycle)))
@@ -214,6 +219,7 @@ func (m *Mux) Open(target wire.CellID, kind wire.StreamType, name, grant []byte,
 		m.openLocal(s)
 		return s, nil
 	}
+
 	s.id = m.newID(target)
 	s.keys.generate(m.options.Entropy)
 	s.keys.offered = m.ciphers
@@ -254,6 +260,7 @@ func (m *Mux) remove(s *Stream) {
 	if at := slices.Index(m.list, s); at >= 0 {
 		m.list = slices.Delete(m.list, at, at+1)
 	}
+
 	m.stale = true
 	if s.pair != nil {
 		return
@@ -261,12 +268,14 @@ func (m *Mux) remove(s *Stream) {
 	if m.streams[streamKey{s.peer, s.id}] == s {
 		delete(m.streams, streamKey{s.peer, s.id})
 	}
+
 	tomb := tombstone{
 		key: streamKey{s.peer, s.id}, via: s.via, other: s.keys.other, until: m.now.Add(tombstoneTTL),
 	}
 	if s.in.fin != 0 && s.in.cum == s.in.fin {
 		tomb.cum = s.in.cum
 	}
+
 	m.bury(tomb)
 	m.adaptGentle()
 }
@@ -342,19 +351,23 @@ func (m *Mux) deliver() {
 				}
 			}
 		}
+
 		clear(m.arrivals)
 		m.arrivals = m.arrivals[:0]
 		if len(m.events) == 0 {
 			return
 		}
+
 		count := len(m.events)
 		for i := 0; i < count; i++ {
 			m.events[i].call()
 		}
+
 		rest := copy(m.events, m.events[count:])
 		clear(m.events[rest:])
 		m.events = m.events[:rest]
 	}
+
 	m.kick()
 }
 
@@ -371,6 +384,7 @@ func (s *Stream) call() {
 	if owed&pendingReadable != 0 && s.reason == ReasonNone {
 		s.endpoint.Readable(s)
 	}
+
 	if owed&pendingWritable != 0 && (s.state.writable() || s.state == Opening) {
 		s.wantWrite = false
 		s.endpoint.Writable(s)

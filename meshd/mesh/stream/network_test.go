@@ -50,10 +50,12 @@ func (l *link) pass(now clock.Instant, size int) (clock.Instant, bool) {
 	if l.rate == 0 {
 		return now, true
 	}
+
 	depart := max(now, l.free)
 	if depart.Sub(now).Seconds()*l.rate > float64(l.queue) {
 		return 0, false
 	}
+
 	l.free = depart.Add(time.Duration(float64(size) / l.rate * 1e9))
 	return l.free, true
 }
@@ -85,6 +87,7 @@ func (n *noise) delayed(random *rand.Rand, now clock.Instant) clock.Instant {
 	if n.every == 0 {
 		return now
 	}
+
 	for n.until <= now {
 		n.from = n.until.Add(time.Duration(random.Int64N(int64(n.every))))
 		if n.from < now-clock.Instant(time.Second) {
@@ -92,9 +95,11 @@ func (n *noise) delayed(random *rand.Rand, now clock.Instant) clock.Instant {
 		}
 		n.until = n.from.Add(time.Duration(random.Int64N(int64(n.atMost))))
 	}
+
 	if n.from <= now {
 		return n.until
 	}
+
 	return now
 }
 
@@ -138,6 +143,7 @@ func (b *bench) add(id wire.CellID, incoming func(s *Stream)) *place {
 	entropy := rand.New(rand.NewPCG(uint64(id), 9))
 	p.routes = func(target wire.CellID, attempt int) wire.CellID { return target }
 	p.next = func(target, _, _ wire.CellID) wire.CellID { return target }
+
 	p.mux = New(Options{
 		Self: id, Random: random, Secret: func(peer wire.CellID) ([32]byte, bool) { return [32]byte{byte(id ^ peer)}, true },
 		Entropy: func(raw []byte) {
@@ -159,6 +165,7 @@ func (b *bench) add(id wire.CellID, incoming func(s *Stream)) *place {
 		Member:   func(id wire.CellID) bool { return !b.strange[id] },
 		Incoming: incoming,
 	})
+
 	b.cells[id] = p
 	b.order = append(b.order, p)
 	return p
@@ -194,18 +201,22 @@ func (b *bench) launch(p *place, to wire.CellID, raw []byte) {
 	if p.dead || l.cut || b.random.Float64() < l.loss || b.drop != nil && b.drop(p.id, to, raw) {
 		return
 	}
+
 	narrow := l
 	if l.neck != nil {
 		narrow = l.neck
 	}
+
 	depart, ok := narrow.pass(b.now, len(raw)+wire.TrailerSize+28)
 	if !ok {
 		return
 	}
+
 	delay := l.delay
 	if l.jitter > 0 {
 		delay += time.Duration(b.random.Int64N(int64(l.jitter)))
 	}
+
 	b.push(flight{at: depart.Add(delay), to: b.cells[to], hop: p.id, raw: raw})
 }
 
@@ -223,10 +234,12 @@ func (b *bench) arm(p *place) {
 	if deadline == clock.Never || p.dead {
 		return
 	}
+
 	at := max(deadline, b.now)
 	if p.armed != 0 && p.armed <= at {
 		return
 	}
+
 	p.armed = at
 	p.ticket++
 	b.push(flight{at: at, to: p, ticket: p.ticket})
@@ -238,6 +251,7 @@ func (b *bench) run(limit time.Duration, done func() bool) bool {
 	for _, p := range b.order {
 		b.arm(p)
 	}
+
 	for done == nil || !done() {
 		if b.queue.Len() == 0 || b.queue[0].at > until {
 			b.now = until
@@ -245,6 +259,7 @@ func (b *bench) run(limit time.Duration, done func() bool) bool {
 		}
 		b.step()
 	}
+
 	return true
 }
 
@@ -263,12 +278,14 @@ func (b *bench) awake(f *flight) bool {
 			return false // a wake-up is on its way
 		}
 	}
+
 	if at == b.now && f.raw != nil {
 		n.free = b.now.Add(n.cost)
 	}
 	if len(n.waiting) > 0 {
 		b.push(flight{at: max(at, n.free), to: to, wake: true})
 	}
+
 	return at == b.now
 }
 
@@ -278,6 +295,7 @@ func (b *bench) step() {
 	if f.to != nil && !b.awake(&f) {
 		return
 	}
+
 	switch {
 	case f.run != nil:
 		f.run()
@@ -335,16 +353,19 @@ func (e *end) pump() {
 		for i := range piece {
 			piece[i] = pattern(e.pattern, e.wrote+i)
 		}
+
 		n, err := e.s.Write(piece)
 		if err != nil {
 			return
 		}
+
 		e.wrote += n
 		e.write -= n
 		if n < len(piece) {
 			return
 		}
 	}
+
 	if e.half {
 		e.half = false
 		e.s.CloseWrite()
@@ -357,23 +378,28 @@ func (e *end) Readable(s *Stream) {
 	if e.block {
 		return
 	}
+
 	for piece := s.Peek(); piece != nil; piece = s.Peek() {
 		for i, c := range piece {
 			if c != pattern(e.other, e.got+i) {
 				e.t.Fatalf("byte %d is %d, want %d", e.got+i, c, pattern(e.other, e.got+i))
 			}
 		}
+
 		e.got += len(piece)
 		if e.echo {
 			if n, err := s.Write(piece); err != nil || n != len(piece) {
 				e.t.Fatalf("echo of %d bytes: %d, %v", len(piece), n, err)
 			}
 		}
+
 		if e.read != nil {
 			e.read(len(piece))
 		}
+
 		s.Discard(len(piece))
 	}
+
 	if s.End() && !e.eof {
 		e.eof = true
 		if e.echo {
@@ -423,6 +449,7 @@ func noisyThroughput(t testing.TB, seed uint64, l link, n noise, size int) float
 	b.add(2, accepting(&ends, func(*Stream) *end { return &end{t: t} })).noise = n
 	e := &end{write: size, half: true}
 	b.open(1, 2, wire.StreamVolume, e)
+
 	start := b.now
 	if !b.run(10*time.Minute, func() bool { return len(ends) == 1 && ends[0].eof }) {
 		t.Fatalf("not through: wrote %d, %+v", e.wrote, b.cells[1].mux.Stats())
@@ -430,5 +457,6 @@ func noisyThroughput(t testing.TB, seed uint64, l link, n noise, size int) float
 	if ends[0].got != size {
 		t.Fatalf("%d of %d bytes arrived", ends[0].got, size)
 	}
+
 	return float64(size) / b.now.Sub(start).Seconds()
 }

@@ -32,6 +32,7 @@ func TestBusyHostsStayFast(t *testing.T) {
 			if c.link.loss > 0 {
 				size = 8 << 20
 			}
+
 			for seed := range uint64(2) {
 				got := noisyThroughput(t, seed+1, c.link, c.noise, size) / 1e6
 				t.Logf("%.1f MB/s", got)

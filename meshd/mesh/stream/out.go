@@ -75,6 +75,7 @@ func (o *outgoing) append() *outSlot {
 		}
 		o.grow()
 	}
+
 	slot := o.at(o.end)
 	*slot = outSlot{}
 	o.end++
@@ -97,22 +98,27 @@ func (s *Stream) write(p []byte) int {
 		if o.end != o.next {
 			slot = o.at(o.end - 1)
 		}
+
 		if slot == nil || slot.flags != 0 || slot.size == dataMax {
 			if !o.room() || !s.mux.share(s) {
 				break
 			}
+
 			buffer := s.mux.pool.get()
 			if buffer == nil {
 				break
 			}
+
 			slot = o.append()
 			slot.buffer = buffer
 		}
+
 		n := copy(slot.buffer[slot.size:dataMax], p)
 		slot.size += uint16(n)
 		p = p[n:]
 		total += n
 	}
+
 	return total
 }
 
@@ -129,6 +135,7 @@ func (o *outgoing) release(memory *pool) {
 			slot.buffer = nil
 		}
 	}
+
 	o.una, o.next = o.end, o.end
 	o.slots, o.inFlight, o.lost, o.first, o.last = nil, 0, 0, 0, 0
 	o.lossAt, o.persistAt = 0, 0
@@ -142,6 +149,7 @@ func (o *outgoing) link(sequence uint32, slot *outSlot) {
 	} else {
 		o.first = sequence
 	}
+
 	o.last = sequence
 	o.inFlight++
 }
@@ -152,11 +160,13 @@ func (o *outgoing) unlink(slot *outSlot) {
 	} else {
 		o.first = slot.next
 	}
+
 	if slot.next != 0 {
 		o.at(slot.next).previous = slot.previous
 	} else {
 		o.last = slot.previous
 	}
+
 	slot.flags &^= slotFlight
 	o.inFlight--
 }
@@ -176,15 +186,18 @@ func (o *outgoing) choose(allowed int) uint32 {
 	if o.inFlight >= allowed {
 		return 0
 	}
+
 	if o.lost > 0 {
 		for o.at(o.lostFrom).flags&slotLost == 0 {
 			o.lostFrom++
 		}
 		return o.lostFrom
 	}
+
 	if o.next != o.end && o.next <= o.limit {
 		return o.next
 	}
+
 	return 0
 }
 
@@ -194,6 +207,7 @@ func (s *Stream) transmit(now clock.Instant, budget int) int {
 	if !s.state.established() || s.keys.seal == nil || s.pair != nil {
 		return 0
 	}
+
 	for sent < budget {
 		sequence := o.choose(s.control.allowed())
 		if sequence == 0 {
@@ -203,12 +217,15 @@ func (s *Stream) transmit(now clock.Instant, budget int) int {
 			}
 			break
 		}
+
 		if !s.control.pace(now) {
 			break
 		}
+
 		s.sendSlot(now, sequence)
 		sent++
 	}
+
 	o.persistAt = 0
 	idle := o.inFlight == 0 && o.lost == 0
 	blockedByWindow := o.next != o.end && o.next > o.limit
@@ -219,6 +236,7 @@ func (s *Stream) transmit(now clock.Instant, budget int) int {
 	if sent > 0 && s.wantWrite && o.room() {
 		s.raise(pendingWritable)
 	}
+
 	return sent
 }
 
@@ -234,6 +252,7 @@ func (s *Stream) sendSlot(now clock.Instant, sequence uint32) {
 	} else {
 		o.next++
 	}
+
 	o.order++
 	slot.order = o.order
 	s.control.sent(now, &slot.sample, o.inFlight)
@@ -245,11 +264,13 @@ func (s *Stream) sendSlot(now clock.Instant, sequence uint32) {
 		m.send(s, wire.TypeStreamClose, wire.AppendStreamClose(m.payload[:0], fin))
 		return
 	}
+
 	if slot.flags&slotSealed == 0 {
 		s.keys.sealData(slot.buffer, int(slot.size), sequence)
 		slot.size += tagSize
 		slot.flags |= slotSealed
 	}
+
 	m.send(s, wire.TypeStreamData, wire.AppendStreamData(m.payload[:0], wire.StreamData{
 		Stream: s.id, Sequence: sequence, Data: slot.buffer[:slot.size],
 	}))
@@ -268,25 +289,30 @@ func (s *Stream) receiveAck(now clock.Instant, ack *wire.StreamAck) {
 	if limit := ack.Sequence + min(ack.Credit, WindowMax); limit > o.limit {
 		o.limit = limit
 	}
+
 	var newest outSlot
 	newly := 0
 	for ; o.una <= ack.Sequence; o.una++ {
 		newly += s.arrived(o.una, &newest)
 	}
+
 	newly += s.selective(ack.Sequence+2, ack.Selective, &newest)
 	if extended := extension(ack.Extensions, wire.ExtensionSelective); extended != nil {
 		for i, bits := range extended {
 			newly += s.selective(ack.Sequence+66+8*uint32(i), uint64(bits), &newest)
 		}
 	}
+
 	if newly == 0 {
 		return
 	}
+
 	o.progress, o.backoff = now, 0
 	o.highest = max(o.highest, newest.order)
 	if newest.flags&slotAgain == 0 {
 		s.control.observeRTT(now, now.Sub(newest.sample.sentAt))
 	}
+
 	s.control.acknowledged(now, newly, &newest.sample, o.inFlight)
 	s.detectLoss(now)
 	if s.wantWrite && o.room() {
@@ -313,6 +339,7 @@ func (s *Stream) selective(from uint32, bitmap uint64, newest *outSlot) int {
 		}
 		newly += s.arrived(sequence, newest)
 	}
+
 	return newly
 }
 
@@ -323,6 +350,7 @@ func (s *Stream) arrived(sequence uint32, newest *outSlot) int {
 	if slot.flags&slotAcked != 0 {
 		return 0
 	}
+
 	switch {
 	case slot.flags&slotFlight != 0:
 		o.unlink(slot)
@@ -330,6 +358,7 @@ func (s *Stream) arrived(sequence uint32, newest *outSlot) int {
 		o.lost--
 		slot.flags &^= slotLost
 	}
+
 	slot.flags |= slotAcked
 	if slot.buffer != nil {
 		s.mux.pool.put(slot.buffer)
@@ -338,6 +367,7 @@ func (s *Stream) arrived(sequence uint32, newest *outSlot) int {
 	if slot.order > newest.order {
 		*newest = *slot
 	}
+
 	return 1
 }
 
@@ -355,6 +385,7 @@ func (s *Stream) detectLoss(now clock.Instant) {
 			o.lossAt = due
 			return
 		}
+
 		o.markLost(o.first)
 		s.control.lost(1)
 	}
@@ -378,6 +409,7 @@ func (s *Stream) outTimers(now clock.Instant) {
 	if s.retransmitAt().Reached(now) {
 		s.timeout(now)
 	}
+
 	if o.persistAt != 0 && o.persistAt.Reached(now) {
 		o.persistAt = 0
 		o.backoff++
@@ -394,12 +426,14 @@ func (s *Stream) timeout(now clock.Instant) {
 		s.end(eventTimeout, ReasonTimeout)
 		return
 	}
+
 	o.markLost(o.first)
 	if o.unanswered > 1 {
 		for o.first != 0 {
 			o.markLost(o.first)
 		}
 	}
+
 	s.control.timedOut()
 	s.suspect(now)
 }

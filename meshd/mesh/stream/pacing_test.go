@@ -41,6 +41,7 @@ func TestPacingCatchesUpAfterLateTimer(t *testing.T) {
 				mode: modeSteady, rate: rate, step: 2, srtt: c.roundTrip, minRTT: c.roundTrip, minRTTAt: now,
 			}
 			model.leaving(now)
+
 			model.paced = c.waited
 			if got := model.leaving(model.nextSend.Add(c.late)); got < c.least || got > c.most {
 				t.Errorf("%d datagrams left, want %d to %d", got, c.least, c.most)

@@ -27,6 +27,7 @@ func (p *pool) get() *chunk {
 		}
 		p.allocated += slabChunks
 	}
+
 	last := len(p.free) - 1
 	c := p.free[last]
 	p.free = p.free[:last]

@@ -64,6 +64,7 @@ func (c *congestion) observeRTT(now clock.Instant, rtt time.Duration) {
 		c.rttvar += (abs(c.srtt-rtt) - c.rttvar) / 4
 		c.srtt += (rtt - c.srtt) / 8
 	}
+
 	c.stepRTT = least(c.stepRTT, rtt)
 	c.roundRTT = least(c.roundRTT, rtt)
 	c.probe.least = least(c.probe.least, rtt)
@@ -138,12 +139,15 @@ func (c *congestion) probeRTT(now clock.Instant, inFlight int) {
 		if !p.until.Reached(now) {
 			return
 		}
+
 		p.phase = probeNone
 		p.pause = min(max(2*p.pause, rttProbeIntervalMin), rttProbeIntervalMax)
+
 		// Keep an unexpired minimum, since other streams may not have drained their queues.
 		if p.least <= c.minRTT || now.Sub(c.minRTTAt) > minRTTLifetime {
 			c.minRTT, c.minRTTAt = p.least, now
 		}
+
 		c.crowded, c.previousRTT = 0, 0
 	}
 }

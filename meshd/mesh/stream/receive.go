@@ -40,6 +40,7 @@ func (m *Mux) Receive(now clock.Instant, d *Datagram) {
 	case wire.TypeVolumeRequest:
 		m.receiveRequest(now, d)
 	}
+
 	m.deliver()
 }
 
@@ -51,14 +52,17 @@ func (m *Mux) find(now clock.Instant, d *Datagram, id uint32) *Stream {
 		m.stats.Malformed++
 		return nil
 	}
+
 	if volume || d.Header.Nonce == low(m.options.Self) {
 		if s := m.streams[streamKey{d.Header.Sender, id}]; s != nil && (!volume || s.kind == wire.StreamVolume) {
 			return s
 		}
 	}
+
 	if (volume || d.Header.Nonce != low(m.options.Self)) && m.relay(now, d, id) {
 		return nil
 	}
+
 	m.stats.Unknown++
 	return nil
 }
@@ -69,6 +73,7 @@ func (m *Mux) receiveData(now clock.Instant, d *Datagram) {
 		m.stats.Malformed++
 		return
 	}
+
 	unknown := m.stats.Unknown
 	s := m.find(now, d, data.Stream)
 	switch {
@@ -94,6 +99,7 @@ func (m *Mux) ackClosed(now clock.Instant, d *Datagram, id uint32) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -106,6 +112,7 @@ func (m *Mux) receiveClose(now clock.Instant, d *Datagram) {
 	if end.Reset && (m.receiveReset(now, d, &end) || m.relayReset(d, &end)) {
 		return
 	}
+
 	unknown := m.stats.Unknown
 	s := m.find(now, d, end.Stream)
 	switch {
@@ -127,12 +134,14 @@ func (s *Stream) resetReason(end *wire.StreamClose) Reason {
 	if reason == ReasonNone {
 		return ReasonFailed
 	}
+
 	if s.state.established() {
 		switch reason {
 		case ReasonNoRoute, ReasonRefused, ReasonBusy, ReasonKind: // the peer treated our keepalive as a new stream
 			return ReasonForgotten
 		}
 	}
+
 	return reason
 }
 
@@ -141,6 +150,7 @@ func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose
 	if d.Header.Nonce != low(m.options.Self) || m.streams[streamKey{d.Header.Sender, end.Stream}] != nil {
 		return false
 	}
+
 	at := slices.IndexFunc(m.list, func(s *Stream) bool {
 		relayedBySender := s.via == d.Header.Sender && s.peer != s.via
 		return s.id == end.Stream && s.initiator && relayedBySender
@@ -148,6 +158,7 @@ func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose
 	if at < 0 {
 		return false
 	}
+
 	s := m.list[at]
 	if s.state == Opening {
 		s.via, s.refusal = 0, Reason(end.Reason)
@@ -158,6 +169,7 @@ func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose
 	} else {
 		s.suspect(now)
 	}
+
 	return true
 }
 
@@ -167,15 +179,18 @@ func (m *Mux) receiveAck(now clock.Instant, d *Datagram) {
 		m.stats.Malformed++
 		return
 	}
+
 	s := m.find(now, d, ack.Stream)
 	if s == nil {
 		return
 	}
+
 	key := extension(ack.Extensions, wire.ExtensionKey)
 	if key != nil && ack.Sequence == 0 {
 		s.accepted(now, &ack, key)
 		return
 	}
+
 	if s.state.established() && s.keys.seal != nil {
 		// An older acknowledgment is delayed or comes from another incarnation of the peer.
 		if ack.Sequence+1 >= s.out.una {
@@ -193,6 +208,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 		s.mux.stats.Malformed++
 		return
 	}
+
 	if s.state != Opening {
 		switch {
 		case !s.state.established():
@@ -202,8 +218,10 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 		default: // a new key means that the peer restarted and lost the stream
 			s.Reset(ReasonForgotten)
 		}
+
 		return
 	}
+
 	copy(s.keys.other[:], key)
 	s.keys.chosen = chosen[0]
 	if s.agree() != nil {
@@ -213,6 +231,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 	if s.tries == 1 {
 		s.control.observeRTT(now, now.Sub(s.openSent))
 	}
+
 	s.heardNow(now)
 	s.improveBackoff, s.improveAt = improveInterval, now.Add(improveInterval)
 	s.reason = ReasonNone
@@ -221,6 +240,7 @@ func (s *Stream) accepted(now clock.Instant, ack *wire.StreamAck, key []byte) {
 	if s.out.finished {
 		s.move(eventFinish)
 	}
+
 	s.raise(pendingAccepted)
 	s.mux.kick()
 }
@@ -235,18 +255,21 @@ func (m *Mux) receiveOpen(now clock.Instant, d *Datagram) {
 		m.relayOpen(now, d, &open)
 		return
 	}
+
 	source := d.Header.Sender
 	key := extension(open.Extensions, wire.ExtensionKey)
 	hops := extension(open.Extensions, wire.ExtensionHops)
 	offered := extension(open.Extensions, wire.ExtensionCipher)
 	wrongSide := (open.Stream>>31 != 0) != (source > open.Target)
 	validKeyExchange := len(key) == publicSize && len(offered) == 1
+
 	validHops := len(hops) == 1 && hops[0] <= HopsMax
 	if !validKeyExchange || !validHops || wrongSide {
 		m.stats.Malformed++
 		m.sendReset(d.Hop, source, open.Stream, ReasonProtocol)
 		return
 	}
+
 	if s := m.streams[streamKey{source, open.Stream}]; s != nil {
 		if s.initiator || s.keys.other != [publicSize]byte(key) {
 			// The peer restarted and reused the stream ID.
@@ -259,22 +282,26 @@ func (m *Mux) receiveOpen(now clock.Instant, d *Datagram) {
 			return
 		}
 	}
+
 	for i := range m.tombstones {
 		t := &m.tombstones[i]
 		if t.key == (streamKey{source, open.Stream}) && t.other == [publicSize]byte(key) && !t.until.Reached(now) {
 			return // late or replayed; the stream is closed
 		}
 	}
+
 	if reason := m.admit(now, source, d); reason != ReasonNone {
 		m.stats.Refused++
 		m.sendReset(d.Hop, source, open.Stream, reason)
 		return
 	}
+
 	s := &Stream{
 		mux: m, peer: source, id: open.Stream, kind: open.Type, class: classOf(open.Type),
 		name: slices.Clone(open.Name), grant: slices.Clone(extension(open.Extensions, wire.ExtensionGrant)),
 		state: Incoming, via: d.Hop, heard: now, expires: now.Add(acceptLimit),
 	}
+
 	copy(s.keys.other[:], key)
 	s.keys.offered = offered[0]
 	s.out.init()
@@ -292,15 +319,18 @@ func (m *Mux) admit(now clock.Instant, source wire.CellID, d *Datagram) Reason {
 	if !fromMembers || !d.Validated {
 		return ReasonRefused
 	}
+
 	theirs := 0
 	for _, s := range m.list {
 		if s.peer == source && !s.initiator {
 			theirs++
 		}
 	}
+
 	if m.accepts < 1 || len(m.list) >= m.options.StreamsMax || theirs >= PeerStreamsMax {
 		return ReasonBusy
 	}
+
 	m.accepts--
 	return ReasonNone
 }

@@ -61,6 +61,7 @@ func (t *relayTable) init(limits RelayLimits) {
 	if limits.StreamPerSecond == 0 {
 		limits.StreamPerSecond = 32 << 20
 	}
+
 	t.limits, t.due = limits, clock.Never
 }
 
@@ -84,12 +85,14 @@ func (t *relayTable) expire(now clock.Instant) {
 	if !t.due.Reached(now) {
 		return
 	}
+
 	kept := t.entries[:0]
 	for i := range t.entries {
 		if e := &t.entries[i]; !e.until().Reached(now) {
 			kept = append(kept, *e)
 		}
 	}
+
 	t.entries = kept
 	t.due = clock.Never
 	if len(kept) > 0 {
@@ -112,6 +115,7 @@ func (t *relayTable) find(id uint32, sender wire.CellID, destination uint32, nam
 		if e.id != id {
 			continue
 		}
+
 		var far wire.CellID
 		switch sender {
 		case e.source:
@@ -121,9 +125,11 @@ func (t *relayTable) find(id uint32, sender wire.CellID, destination uint32, nam
 		default:
 			continue
 		}
+
 		if named && low(far) == destination {
 			return e
 		}
+
 		if !named {
 			if found != nil {
 				return nil
@@ -131,6 +137,7 @@ func (t *relayTable) find(id uint32, sender wire.CellID, destination uint32, nam
 			found = e
 		}
 	}
+
 	return found
 }
 
@@ -141,27 +148,32 @@ func (m *Mux) relay(now clock.Instant, d *Datagram, id uint32) bool {
 	if e == nil {
 		return false
 	}
+
 	e.heard = now
 	fromSource := d.Header.Sender == e.source
 	if !fromSource {
 		e.answeredAt = now
 	}
+
 	size := wire.HeaderSize + len(d.Payload) + wire.TrailerSize
 	if !e.bucket.Take(int64(now), byteRate(m.relays.limits.StreamPerSecond), size) ||
 		!m.relays.bucket.Take(int64(now), byteRate(m.relays.limits.BytesPerSecond), size) {
 		m.stats.RelayLimited++
 		return true
 	}
+
 	to := e.previous
 	if fromSource {
 		to = e.next
 	}
+
 	m.stats.Relayed++
 	m.stats.RelayedBytes += uint64(size)
 	m.options.Forward(to, d.Header, d.Payload)
 	if d.Header.Type == wire.TypeStreamClose || d.Header.Type == wire.TypeVolumeDone {
 		m.relayClose(e, d, fromSource)
 	}
+
 	return true
 }
 
@@ -191,6 +203,7 @@ func (m *Mux) relayReset(d *Datagram, end *wire.StreamClose) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -202,6 +215,7 @@ func (m *Mux) relayOpen(now clock.Instant, d *Datagram, open *wire.StreamOpen) {
 		m.sendReset(d.Hop, d.Header.Sender, open.Stream, reason)
 		return
 	}
+
 	hops := extension(open.Extensions, wire.ExtensionHops)[0] + 1
 	ext := append(m.extension[:0], open.Extensions...)
 	ext[2] = hops // ExtensionHops sorts first
@@ -217,6 +231,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 	o, t := &m.options, &m.relays
 	hops := extension(open.Extensions, wire.ExtensionHops)
 	hopsFirst := len(hops) == 1 && open.Extensions[0] == wire.ExtensionHops
+
 	switch {
 	case o.NextHop == nil || o.Member == nil || t.limits.Streams < 0:
 		return nil, ReasonRefused
@@ -233,6 +248,7 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 		m.stats.RelayLoops++ // the previous relay should not have chosen this cell
 		return nil, ReasonLoop
 	}
+
 	if e := t.find(open.Stream, source, low(target), true); e != nil && e.source == source && e.target == target {
 		if e.previous == d.Hop {
 			if now.Sub(max(e.opened, e.answeredAt)) >= relayFresh { // the source is retrying because it got no response
@@ -243,21 +259,26 @@ func (m *Mux) admitRelay(now clock.Instant, d *Datagram, open *wire.StreamOpen) 
 			e.heard = now
 			return e, ReasonNone
 		}
+
 		if now.Sub(e.heard) < relayFresh {
 			m.stats.RelayLoops++
 			return nil, ReasonLoop
 		}
+
 		t.remove(e)
 	} else if e != nil || t.find(open.Stream, target, low(source), true) != nil {
 		return nil, ReasonBusy // it would be indistinguishable from an existing stream
 	}
+
 	if !m.hasRelayCapacity(source, open) {
 		return nil, ReasonBusy
 	}
+
 	next := m.chooseNext(d, target)
 	if next == 0 {
 		return nil, ReasonNoRoute
 	}
+
 	t.entries = append(t.entries, relayed{
 		id: open.Stream, source: source, target: target, previous: d.Hop, next: next, opened: now, heard: now,
 	})
@@ -277,6 +298,7 @@ func (m *Mux) chooseNext(d *Datagram, target wire.CellID) wire.CellID {
 	if next != 0 && !m.closer(target, next, self) {
 		return 0
 	}
+
 	return next
 }
 
@@ -299,10 +321,12 @@ func (m *Mux) hasRelayCapacity(source wire.CellID, open *wire.StreamOpen) bool {
 			ofSource++
 		}
 	}
+
 	reserved := t.limits.Streams / 4
 	grantedExec := open.Type == wire.StreamExec && extension(open.Extensions, wire.ExtensionGrant) != nil
 	if open.Type == wire.StreamVolume || grantedExec {
 		reserved = 0
 	}
+
 	return ofSource < RelaysPerSource && len(t.entries) < t.limits.Streams-reserved
 }

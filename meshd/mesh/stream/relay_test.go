@@ -23,15 +23,18 @@ func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 	b.add(target, accepting(&got, func(s *Stream) *end {
 		return &end{t: t, other: uint64(s.Peer()), pattern: uint64(s.Peer()) + 1000, write: 30000, half: true}
 	}))
+
 	for id := wire.CellID(0x1001); id <= 0x1008; id++ { // closer to the target than the cells below
 		b.add(id, nil)
 		b.cut(id, 0x3000)
 	}
+
 	for id := wire.CellID(0x2001); id <= 0x2008; id++ {
 		b.add(id, nil)
 		chosen := id - 0x1000
 		b.cells[id].next = func(_, _, _ wire.CellID) wire.CellID { return chosen }
 	}
+
 	var ends []*end
 	for i := range 50 {
 		id := wire.CellID(0x3001 + i)
@@ -43,33 +46,40 @@ func TestEqualStreamIDsThroughTwoRelays(t *testing.T) {
 			copy(id, []byte{0, 0, 0, 8})
 			p.mux.options.Entropy = entropy
 		}
+
 		e := &end{pattern: uint64(id), other: uint64(id) + 1000, write: 50000, half: true}
 		s := b.open(id, target, wire.StreamExec, e)
 		if s.ID()&^(1<<31) != 8 {
 			t.Fatalf("stream %d", s.ID())
 		}
+
 		ends = append(ends, e)
 	}
+
 	if !b.run(30*time.Second, func() bool {
 		for _, e := range got { // the responder's pump begins with the first byte
 			if e.wrote == 0 {
 				e.pump()
 			}
 		}
+
 		for _, e := range ends {
 			if !e.closed {
 				return false
 			}
 		}
+
 		return len(got) == len(ends)
 	}) {
 		t.Fatalf("%d accepted", len(got))
 	}
+
 	for _, e := range ends {
 		if e.got != 30000 || e.reason != ReasonNone {
 			t.Fatalf("%d bytes back, %v", e.got, e.reason)
 		}
 	}
+
 	for _, e := range got {
 		if e.got != 50000 || e.s.Via() < 0x1001 || e.s.Via() > 0x1008 {
 			t.Fatalf("%d bytes, via %v", e.got, e.s.Via())
@@ -85,6 +95,7 @@ func TestAdversarialNextHops(t *testing.T) {
 	fixed := func(id wire.CellID) choice {
 		return func(_, _, _ wire.CellID) wire.CellID { return id }
 	}
+
 	for name, c := range map[string]struct {
 		next   map[wire.CellID]choice
 		home   wire.CellID
@@ -109,14 +120,17 @@ func TestAdversarialNextHops(t *testing.T) {
 					p.next = c.next[id]
 				}
 			}
+
 			if c.home != 0 {
 				b.homes[0x10] = c.home
 			}
+
 			source := b.add(0x80, nil)
 			first := wire.CellID(0x40)
 			if c.next[0x30] != nil && name != "nearer, then there" {
 				first = 0x30
 			}
+
 			source.routes = func(wire.CellID, int) wire.CellID { return first }
 			opens := 0
 			b.tap = func(_, _ wire.CellID, raw []byte) {
@@ -124,6 +138,7 @@ func TestAdversarialNextHops(t *testing.T) {
 					opens++
 				}
 			}
+
 			e := &end{write: 5000, half: true}
 			b.open(0x80, 0x10, wire.StreamLogs, e)
 			b.run(20*time.Second, func() bool { return e.closed || e.accepted })
@@ -143,6 +158,7 @@ func TestHopsAreCounted(t *testing.T) {
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(1<<20, discard(t, &got))
+
 	// Each relay is closer to the target than the previous one.
 	count := 12
 	for i := range count {
@@ -153,16 +169,19 @@ func TestHopsAreCounted(t *testing.T) {
 		}
 		b.add(id, nil).next = func(_, _, _ wire.CellID) wire.CellID { return next }
 	}
+
 	for length, works := range map[int]bool{8: true, 9: false} {
 		source := b.add(wire.CellID(5+length), nil)
 		first := wire.CellID(1<<20 | 1<<length)
 		if length == 8 {
 			first = 1<<20 | 1<<8
 		}
+
 		source.routes = func(wire.CellID, int) wire.CellID { return first }
 		e := &end{write: 10, half: true}
 		b.open(source.id, 1<<20, wire.StreamLogs, e)
 		b.run(15*time.Second, func() bool { return e.closed || e.accepted })
+
 		// 1<<8 is followed by 1<<7 ... 1<<1 and the target: eight relays.
 		if e.accepted != works {
 			t.Fatalf("%d relays: accepted %v", length, e.accepted)
@@ -180,51 +199,61 @@ func TestRelayTableResistsFloods(t *testing.T) {
 	b.add(0x101, discard(t, &got))
 	b.add(0x1ff, nil).dead = true // a target that never answers
 	b.strange[0x900] = true
+
 	open := func(source wire.CellID, id uint32, kind wire.StreamType, grant bool, validated bool, target wire.CellID) {
 		ext := wire.AppendExtension(nil, wire.ExtensionHops, []byte{0})
 		ext = wire.AppendExtension(ext, wire.ExtensionKey, make([]byte, 32))
 		if grant {
 			ext = wire.AppendExtension(ext, wire.ExtensionGrant, []byte{1})
 		}
+
 		payload := wire.AppendStreamOpen(nil, wire.StreamOpen{
 			Stream: id, Target: target, Type: kind, Name: name, Extensions: ext,
 		})
 		if b.cells[source] == nil {
 			b.add(source, nil)
 		}
+
 		relay.mux.Receive(b.now, &Datagram{
 			Header:  wire.Header{Type: wire.TypeStreamOpen, Sender: source, Nonce: low(target)},
 			Payload: payload, Hop: source, Validated: validated,
 		})
 	}
+
 	expect := func(what string, n int) {
 		t.Helper()
 		if relay.mux.Relays() != n {
 			t.Fatalf("%s: %d entries, want %d", what, relay.mux.Relays(), n)
 		}
 	}
+
 	open(0x900, 1, wire.StreamLogs, false, true, 0x1ff)
 	expect("a non-member", 0)
 	open(0x901, 1, wire.StreamLogs, false, false, 0x1ff)
 	expect("an unproven address", 0)
+
 	for id := range uint32(300) {
 		open(0x902, id, wire.StreamVolume, false, true, 0x1ff)
 	}
+
 	expect("one source", RelaysPerSource)
 	for source := wire.CellID(0xa00); source < 0xb00; source++ {
 		for id := range uint32(20) {
 			open(source, id, wire.StreamLogs, false, true, 0x1ff)
 		}
 	}
+
 	expect("many sources", RelaysMax*3/4)
 	open(0xc00, 1, wire.StreamExec, false, true, 0x1ff)
 	expect("exec without a grant", RelaysMax*3/4)
 	open(0xc00, 1, wire.StreamExec, true, true, 0x1ff)
 	open(0xc01, 1, wire.StreamVolume, false, true, 0x1ff)
 	expect("the reserve", RelaysMax*3/4+2)
+
 	for source := wire.CellID(0xd00); source < 0xe00; source++ {
 		open(source, 1, wire.StreamVolume, false, true, 0x1ff)
 	}
+
 	expect("everything", RelaysMax)
 
 	honest := b.add(0x110, nil)
@@ -235,10 +264,12 @@ func TestRelayTableResistsFloods(t *testing.T) {
 	if !e.accepted || b.cells[0x100].mux.Relays() > 10 {
 		t.Fatalf("after the flood: accepted %v, %d entries", e.accepted, relay.mux.Relays())
 	}
+
 	b.run(30*time.Second, func() bool { return len(got) == 1 && got[0].eof })
 	if len(got) != 1 || got[0].got != 100000 {
 		t.Fatal("the legitimate stream did not complete")
 	}
+
 	expect("while it lasts", 1)
 	e.s.Reset(ReasonCanceled)
 	b.run(time.Second, nil)
@@ -255,10 +286,12 @@ func TestRelaysLimitBytes(t *testing.T) {
 	b.add(0x80, nil).routes = func(wire.CellID, int) wire.CellID { return 0x20 }
 	e := &end{write: 20 << 20, half: true}
 	b.open(0x80, 0x10, wire.StreamVolume, e)
+
 	begin := b.now
 	if !b.run(time.Minute, func() bool { return len(got) == 1 && got[0].eof }) {
 		t.Fatal("not through")
 	}
+
 	rate := float64(20<<20) / b.now.Sub(begin).Seconds() / (1 << 20)
 	if rate > 2.1 || rate < 1 {
 		t.Fatalf("%.2f MiB/s through a relay limited to 2 MiB/s", rate)
@@ -272,10 +305,12 @@ func TestStreamSurvivesRelayFailures(t *testing.T) {
 	const size = 16 << 20
 	var got []*end
 	b.add(0x10, discard(t, &got))
+
 	relays := []wire.CellID{0x21, 0x22, 0x23, 0x24, 0x25, 0x26}
 	for _, id := range relays {
 		b.add(id, nil)
 	}
+
 	source := b.add(0x80, nil)
 	b.cut(0x80, 0x10)
 	source.routes = func(target wire.CellID, attempt int) wire.CellID {
@@ -284,6 +319,7 @@ func TestStreamSurvivesRelayFailures(t *testing.T) {
 		}
 		return relays[attempt%len(relays)]
 	}
+
 	e := &end{write: size, half: true}
 	s := b.open(0x80, 0x10, wire.StreamVolume, e)
 	killed := 0
@@ -292,20 +328,24 @@ func TestStreamSurvivesRelayFailures(t *testing.T) {
 		b.cells[s.Via()].dead = true
 		killed++
 	}
+
 	b.run(2*time.Minute, func() bool { return e.closed && got[0].closed })
 	if len(got) != 1 || got[0].got != size || !got[0].eof || e.reason != ReasonNone || killed != 5 {
 		t.Fatalf("%+v, rerouted %d", e.reason, source.mux.Stats().Rerouted)
 	}
+
 	// And when the last one dies, both ends learn that it is over.
 	for _, id := range relays {
 		b.cells[id].dead = false
 	}
+
 	e2 := &end{write: size, half: true}
 	s = b.open(0x80, 0x10, wire.StreamVolume, e2)
 	b.run(time.Minute, func() bool { return len(got) == 2 && got[1].got > size/4 })
 	for _, id := range relays {
 		b.cells[id].dead = true
 	}
+
 	b.run(time.Minute, func() bool { return e2.closed && got[1].closed })
 	if !e2.closed || !got[1].closed || e2.reason != ReasonTimeout || got[1].eof || s.State() != Closed {
 		t.Fatalf("closed %v %v, %v", e2.closed, got[1].closed, e2.reason)
@@ -323,20 +363,24 @@ func TestRelaysSeeNoPlaintext(t *testing.T) {
 	b.add(0x20, nil)
 	b.add(0x80, nil).routes = func(wire.CellID, int) wire.CellID { return 0x20 }
 	seen := 0
+
 	b.tap = func(from, to wire.CellID, raw []byte) {
 		seen++
 		if bytes.Contains(raw, secret[:8]) {
 			t.Fatalf("%v to %v: %q", from, to, raw)
 		}
 	}
+
 	e := &talk{}
 	s, err := b.cells[0x80].mux.Open(0x10, wire.StreamExec, name, nil, e)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	for range 100 {
 		s.Write(secret)
 	}
+
 	s.CloseWrite()
 	if !b.run(10*time.Second, func() bool { return len(heard) == 100*len(secret) }) || seen < 6 {
 		t.Fatalf("%d bytes received, %d datagrams", len(heard), seen)
@@ -377,6 +421,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 	e := &end{write: 1 << 20, half: true}
 	s := b.open(0x80, 0x10, wire.StreamVolume, e)
 	altered := 0
+
 	b.drop = func(from, to wire.CellID, raw []byte) bool {
 		if from != 0x20 || to != 0x10 {
 			return false
@@ -385,6 +430,7 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 			raw[len(raw)-1-b.random.IntN(50)] ^= 1
 			altered++
 		}
+
 		if b.random.IntN(50) == 0 { // a forged close
 			payload := wire.AppendStreamClose(nil, wire.StreamClose{Stream: s.ID(), Sequence: uint32(s.out.next)})
 			b.cells[0x10].mux.Receive(b.now, &Datagram{
@@ -392,11 +438,13 @@ func TestRelaysCannotAlterOrTruncate(t *testing.T) {
 				Payload: payload, Hop: 0x20, Validated: true,
 			})
 		}
+
 		return false
 	}
 	if !b.run(time.Minute, func() bool { return len(got) == 1 && got[0].eof }) {
 		t.Fatal("not through")
 	}
+
 	if got[0].got != 1<<20 || altered == 0 || b.cells[0x10].mux.Stats().Forged < uint64(altered) {
 		t.Fatalf("%d bytes, %d altered, %+v", got[0].got, altered, b.cells[0x10].mux.Stats())
 	}
@@ -412,11 +460,13 @@ func TestThirdPartyCannotAttractStreams(t *testing.T) {
 	b.add(0x80, nil)
 	e := &end{write: 1 << 20, half: true}
 	s := b.open(0x80, 0x10, wire.StreamExec, e)
+
 	b.tap = func(from, to wire.CellID, _ []byte) {
 		if from == 0x66 || to == 0x66 {
 			t.Fatalf("%v to %v", from, to)
 		}
 	}
+
 	for range 200 {
 		b.run(time.Millisecond, nil)
 		offer := wire.AppendRelayOffer(nil, wire.RelayOffer{Stream: s.ID(), Source: 0x80, Target: 0x10})
@@ -428,6 +478,7 @@ func TestThirdPartyCannotAttractStreams(t *testing.T) {
 			})
 		}
 	}
+
 	if !b.run(time.Minute, func() bool { return len(got) == 1 && got[0].eof && got[0].got == 1<<20 }) {
 		t.Fatalf("not through: %v", e.reason)
 	}
@@ -446,10 +497,12 @@ func TestTwoVolumesAtOnce(t *testing.T) {
 			return &end{t: t, pattern: uint64(s.ID()), write: 300000, half: true}
 		}))
 		b.add(0x20, nil)
+
 		follower := b.add(0x80, nil)
 		if relay != 0 {
 			follower.routes = func(wire.CellID, int) wire.CellID { return relay }
 		}
+
 		// The owner answers with VOL_REPL_CHUNK and VOL_REPL_DONE, which carry the stream in the nonce.
 		plain := owner.mux.options.Send
 		owner.mux.options.Send = func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
@@ -461,8 +514,10 @@ func TestTwoVolumesAtOnce(t *testing.T) {
 				end, _ := wire.ParseStreamClose(payload)
 				kind, nonce = wire.TypeVolumeDone, end.Stream
 			}
+
 			plain(to, kind, nonce, payload)
 		}
+
 		var ends []*end
 		for range 2 {
 			e := &end{}
@@ -470,12 +525,14 @@ func TestTwoVolumesAtOnce(t *testing.T) {
 			e.other = uint64(s.ID())
 			ends = append(ends, e)
 		}
+
 		b.run(time.Second, func() bool { return len(got) == 2 })
 		for i, e := range got {
 			request := wire.AppendVolumeRequest(nil, wire.VolumeRequest{VolumeHash: uint64(i), Generation: 1})
 			b.send(follower, follower.mux.list[i].via, wire.TypeVolumeRequest, 0x80, follower.mux.list[i].id, request)
 			e.pump()
 		}
+
 		b.arm(owner)
 		if !b.run(20*time.Second, func() bool { return ends[0].eof && ends[1].eof }) {
 			t.Fatalf("relay %v: %d and %d bytes", relay, ends[0].got, ends[1].got)

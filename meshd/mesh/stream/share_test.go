@@ -53,6 +53,7 @@ func TestKeystrokesOvertakeBulk(t *testing.T) {
 			b.run(time.Second, nil)
 			b.open(1, 2, wire.StreamVolume, &end{write: 1 << 40})
 			b.run(2*time.Second, nil)
+
 			for range 30 {
 				sent = b.now
 				waits = waits[:len(waits):len(waits)]
@@ -60,10 +61,12 @@ func TestKeystrokesOvertakeBulk(t *testing.T) {
 				b.arm(b.cells[1])
 				b.run(57*time.Millisecond, nil)
 			}
+
 			worst, sum := time.Duration(0), time.Duration(0)
 			for _, w := range waits {
 				worst, sum = max(worst, w), sum+w
 			}
+
 			average := sum / time.Duration(max(len(waits), 1))
 			t.Logf("%d keystrokes: %v on average, %v at most", len(waits), average, worst)
 			if len(waits) != 30 || worst > 52*time.Millisecond {
@@ -82,10 +85,12 @@ func TestNothingIsAllocatedPerDatagram(t *testing.T) {
 	a, b, s, peer := joined(t)
 	now := clock.Instant(2 * time.Hour)
 	piece := make([]byte, 8*dataMax)
+
 	round := func() {
 		if n, err := s.Write(piece); n == 0 || err != nil {
 			t.Fatal(n, err)
 		}
+
 		for range 10 {
 			now = now.Add(time.Millisecond)
 			a.mux.Tick(now)
@@ -97,9 +102,11 @@ func TestNothingIsAllocatedPerDatagram(t *testing.T) {
 			b.flush(now, a)
 		}
 	}
+
 	for range 500 {
 		round()
 	}
+
 	before := a.mux.Stats().Sent
 	if n := testing.AllocsPerRun(200, round); n != 0 {
 		t.Errorf("%v allocations per 8 datagrams and their acknowledgements", n)
@@ -142,10 +149,12 @@ func joined(t testing.TB) (a, b *wired, s, peer *Stream) {
 	a.mux = bench.add(1, nil).mux
 	b.mux = bench.add(2, func(got *Stream) { peer = got; got.Accept(&quiet{}) }).mux
 	a.mux.options.Send, b.mux.options.Send = a.send, b.send
+
 	s, err := a.mux.Open(2, wire.StreamVolume, name, nil, &quiet{})
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	now := clock.Instant(time.Hour)
 	a.mux.Tick(now)
 	a.flush(now, b)
@@ -154,6 +163,7 @@ func joined(t testing.TB) (a, b *wired, s, peer *Stream) {
 	if s.State() != Open {
 		t.Fatal(s.State())
 	}
+
 	return a, b, s, peer
 }
 
@@ -171,23 +181,28 @@ func TestMemoryIsBounded(t *testing.T) {
 	var got []*end
 	b.add(1, nil)
 	b.add(2, accepting(&got, func(*Stream) *end { return &end{t: t, block: true} }))
+
 	for _, id := range []wire.CellID{1, 2} {
 		b.cells[id].mux.pool.max = 8 << 20 / chunkSize
 	}
+
 	for range 24 {
 		b.open(1, 2, wire.StreamVolume, &end{write: 1 << 30})
 	}
+
 	b.run(4*time.Second, nil)
 	for _, p := range b.order {
 		if used := p.mux.MemoryUsed(); used > 8<<20 || used < 4<<20 {
 			t.Errorf("cell %d uses %d bytes", p.id, used)
 		}
 	}
+
 	// When one stalled reader resumes, it gets its data.
 	got[3].block = false
 	got[3].Readable(got[3].s)
 	b.arm(b.cells[2])
 	b.run(2*time.Second, func() bool { return got[3].got >= 4<<20 })
+
 	got[3].block = true // reading the rest would only slow the test
 	if got[3].got < 4<<20 {
 		t.Errorf("%d bytes after the reader resumed: %+v", got[3].got, b.cells[2].mux.Stats())
@@ -195,16 +210,20 @@ func TestMemoryIsBounded(t *testing.T) {
 	if _, err := b.cells[1].mux.Open(2, 0, name, nil, &quiet{}); err != ErrName {
 		t.Error(err)
 	}
+
 	for range PeerStreamsMax {
 		b.open(1, 2, wire.StreamLogs, &end{})
 	}
+
 	b.run(4*time.Second, nil)
 	if len(got) != PeerStreamsMax || b.cells[2].mux.Len() != PeerStreamsMax {
 		t.Errorf("%d streams of one cell", len(got))
 	}
+
 	for b.cells[1].mux.Len() < StreamsMax {
 		b.open(1, 2, wire.StreamLogs, &end{})
 	}
+
 	if _, err := b.cells[1].mux.Open(2, wire.StreamLogs, name, nil, &quiet{}); err != ErrStreams {
 		t.Error(err)
 	}
@@ -218,28 +237,34 @@ func FuzzReceive(f *testing.F) {
 	f.Add(wire.AppendStreamData(nil, wire.StreamData{Stream: 1, Sequence: 9, Data: make([]byte, 40)}), uint64(4))
 	f.Add(wire.AppendStreamOpen(nil, wire.StreamOpen{Stream: 2, Target: 2, Type: 1, Name: name}), uint64(5))
 	kinds := []wire.Type{0x10, 0x11, 0x12, 0x13, 0x14, 0x20, 0x21, 0x22}
+
 	f.Fuzz(func(t *testing.T, raw []byte, choice uint64) {
 		a, b, s, peer := joined(t)
 		now := clock.Instant(2 * time.Hour)
 		s.Write(make([]byte, 20000))
 		a.mux.Tick(now)
+
 		for i, to := range []*wired{a, b} {
 			payload := append([]byte(nil), raw...)
 			if choice&1 != 0 && len(payload) >= 4 { // target the existing stream
 				payload[0], payload[1], payload[2], payload[3] =
 					byte(s.id>>24), byte(s.id>>16), byte(s.id>>8), byte(s.id)
 			}
+
 			nonce := uint32(to.id)
 			if choice&2 != 0 {
 				nonce = s.id
 			}
+
 			to.mux.Receive(now, &Datagram{
 				Header:  wire.Header{Type: kinds[choice>>3&7], Sender: wire.CellID(2 - i), Nonce: nonce},
 				Payload: payload, Hop: wire.CellID(2 - i + int(choice>>6&1)), Validated: true,
 			})
+
 			to.mux.Tick(now)
 			to.mux.Deadline()
 		}
+
 		for range 40 {
 			now = now.Add(300 * time.Millisecond)
 			a.mux.Tick(now)
@@ -248,6 +273,7 @@ func FuzzReceive(f *testing.F) {
 			b.flush(now, a)
 			peer.Discard(len(peer.Peek()))
 		}
+
 		if a.mux.Len() > 3 || b.mux.Len() > 3 {
 			t.Fatalf("%d and %d streams", a.mux.Len(), b.mux.Len())
 		}

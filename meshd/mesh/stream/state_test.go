@@ -41,9 +41,11 @@ func expected(p position, e event) (position, bool) {
 		}
 		return p, true
 	}
+
 	if p.over || !p.agreed {
 		return p, false
 	}
+
 	switch e {
 	case eventFinish:
 		if p.local != 0 {
@@ -61,9 +63,11 @@ func expected(p position, e event) (position, bool) {
 		}
 		p.remote = true
 	}
+
 	if p.local == 2 && p.remote {
 		return over, true
 	}
+
 	return p, true
 }
 
@@ -73,6 +77,7 @@ func TestStateMachineIsComplete(t *testing.T) {
 	if len(positions) != int(stateCount) {
 		t.Fatalf("%d positions for %d states", len(positions), stateCount)
 	}
+
 	for state, p := range positions {
 		for e := range eventCount {
 			want, ok := expected(p, e)
@@ -84,6 +89,7 @@ func TestStateMachineIsComplete(t *testing.T) {
 				t.Errorf("%v, event %d: panics %v", state, e, panics)
 			}
 		}
+
 		if state.writable() != (p.agreed && p.local == 0) || state.receiving() != (p.agreed && !p.remote) ||
 			state.established() != p.agreed {
 			t.Errorf("%v: writable %v, receiving %v", state, state.writable(), state.receiving())
@@ -140,10 +146,12 @@ func (a *actor) read(t *rapid.T, size int) {
 	if err != nil && err != io.EOF {
 		t.Fatal(err)
 	}
+
 	a.in.read = append(a.in.read, p[:n]...)
 	if !bytes.HasPrefix(a.in.written, a.in.read) {
 		t.Fatalf("read %d bytes that were not written", len(a.in.read))
 	}
+
 	if err == io.EOF {
 		a.in.eof = true
 		if !a.in.finished || len(a.in.read) != len(a.in.written) {
@@ -162,25 +170,30 @@ func TestRandomSchedulesAgainstModel(t *testing.T) {
 			jitter: time.Duration(rapid.SampledFrom([]int{0, 1, 30}).Draw(t, "jitter")) * time.Millisecond,
 			loss:   rapid.SampledFrom([]float64{0, 0.02, 0.3}).Draw(t, "loss"),
 		}
+
 		b := newBench(t, rapid.Uint64().Draw(t, "seed"), l)
 		up, down := &oracle{}, &oracle{}
 		first := &actor{out: up, in: down}
 		var second *actor
 		b.add(1, nil)
+
 		b.add(2, func(s *Stream) {
 			if second == nil {
 				second = &actor{s: s, out: down, in: up}
 				s.Accept(second)
 			}
 		})
+
 		target := wire.CellID(rapid.IntRange(1, 2).Draw(t, "target")) // 1: within the cell
 		if target == 1 {
 			b.cells[1].mux.options.Incoming = b.cells[2].mux.options.Incoming
 		}
+
 		s, err := b.cells[1].mux.Open(target, wire.StreamExec, name, nil, first)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		first.s = s
 		reset := false
 		for range rapid.IntRange(0, 40).Draw(t, "steps") {
@@ -188,6 +201,7 @@ func TestRandomSchedulesAgainstModel(t *testing.T) {
 			if second != nil && rapid.Bool().Draw(t, "second") {
 				a = second
 			}
+
 			switch rapid.IntRange(0, 9).Draw(t, "do") {
 			case 0, 1, 2:
 				size := rapid.SampledFrom([]int{1, 3, 1123, 1124, 1125, 20000, 150000}).Draw(t, "size")
@@ -212,6 +226,7 @@ func TestRandomSchedulesAgainstModel(t *testing.T) {
 				b.run(time.Duration(rapid.IntRange(0, 400).Draw(t, "wait"))*time.Millisecond, nil)
 			}
 		}
+
 		finishSchedule(t, b, first, &second, reset)
 	})
 }
@@ -231,13 +246,16 @@ func finishSchedule(t *rapid.T, b *bench, first *actor, second **actor, reset bo
 			a.out.finished = true
 			ended = ended && a.closed
 		}
+
 		if ended {
 			break
 		}
 	}
+
 	if !ended {
 		t.Fatalf("the stream does not end: %v %v", first.s.State(), first.closed)
 	}
+
 	if !reset && first.reason == ReasonNone && *second != nil && (*second).reason == ReasonNone {
 		for _, o := range []*oracle{first.out, first.in} {
 			if !bytes.Equal(o.written, o.read) {
@@ -245,6 +263,7 @@ func finishSchedule(t *rapid.T, b *bench, first *actor, second **actor, reset bo
 			}
 		}
 	}
+
 	b.run(time.Minute, nil)
 	for _, p := range b.order {
 		if p.mux.Len() != 0 || p.mux.MemoryUsed() != 0 || len(p.mux.streams) != 0 {

@@ -143,6 +143,7 @@ func (s *Stream) Accept(endpoint Endpoint) {
 	if s.state != Incoming {
 		return // the initiator has given up; Closed is not called
 	}
+
 	s.endpoint = endpoint
 	s.move(eventAccept)
 	s.mux.kick()
@@ -155,12 +156,14 @@ func (s *Stream) Accept(endpoint Endpoint) {
 		s.pair.localFlush()
 		return
 	}
+
 	s.keys.generate(s.mux.options.Entropy)
 	s.keys.chosen = s.keys.offered & s.mux.ciphers & cipherAES
 	if s.agree() != nil {
 		s.Reset(ReasonProtocol)
 		return
 	}
+
 	s.greet = true
 }
 
@@ -181,15 +184,18 @@ func (s *Stream) Write(p []byte) (int, error) {
 		s.Reset(ReasonFailed)
 		return 0, ErrClosed
 	}
+
 	n := s.write(p)
 	s.wantWrite = n < len(p)
 	if s.wantWrite && s.out.room() { // limited by the pool, not the window
 		s.mux.starved = true
 	}
+
 	s.mux.stats.WrittenBytes += uint64(n)
 	if s.pair != nil {
 		s.localFlush()
 	}
+
 	s.mux.kick()
 	return n, nil
 }
@@ -206,6 +212,7 @@ func (s *Stream) closeWrite(reason Reason) {
 	if !s.acceptsWrites() {
 		return
 	}
+
 	slot := s.out.append()
 	slot.flags, slot.reason = slotFin, reason
 	s.out.finished = true
@@ -215,6 +222,7 @@ func (s *Stream) closeWrite(reason Reason) {
 	if s.pair != nil {
 		s.localFlush()
 	}
+
 	s.mux.kick()
 }
 
@@ -229,6 +237,7 @@ func (s *Stream) Reset(reason Reason) {
 		}
 		return
 	}
+
 	if s.pair != nil {
 		pair := s.pair
 		s.end(eventReset, reason)
@@ -238,9 +247,11 @@ func (s *Stream) Reset(reason Reason) {
 		s.mux.kick()
 		return
 	}
+
 	if s.via != 0 && s.peer != 0 {
 		s.mux.sendReset(s.via, s.peer, s.id, reason)
 	}
+
 	s.end(eventReset, reason)
 	s.mux.kick()
 }
@@ -270,6 +281,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 		s.discard(n)
 		total += n
 	}
+
 	s.finishReading()
 	if total == 0 && len(p) > 0 && s.End() {
 		if s.cut {
@@ -277,6 +289,7 @@ func (s *Stream) Read(p []byte) (int, error) {
 		}
 		return 0, io.EOF
 	}
+
 	return total, nil
 }
 

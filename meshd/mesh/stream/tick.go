@@ -12,11 +12,13 @@ func (m *Mux) Tick(now clock.Instant) {
 	for i := len(m.list) - 1; i >= 0; i-- { // backwards, because a closing stream removes itself
 		m.list[i].timers(now)
 	}
+
 	m.relays.expire(now)
 	for _, s := range m.list {
 		if s.greet {
 			s.sendAccept()
 		}
+
 		delayedAckDue := s.in.ackAt != 0 && s.in.ackAt.Reached(now)
 		if s.in.ackNow || delayedAckDue {
 			if s.state.established() && s.keys.open != nil {
@@ -24,6 +26,7 @@ func (m *Mux) Tick(now clock.Instant) {
 			}
 		}
 	}
+
 	if m.starved && m.pool.available() > slabChunks {
 		m.starved = false
 		for _, s := range m.list {
@@ -36,6 +39,7 @@ func (m *Mux) Tick(now clock.Instant) {
 			}
 		}
 	}
+
 	m.deliver()
 	m.transmit(now)
 	m.deliver()
@@ -50,6 +54,7 @@ func (m *Mux) transmit(now clock.Instant) {
 		for to < len(m.list) && m.list[to].class == class {
 			to++
 		}
+
 		group := m.list[from:to]
 		m.turnFrom[class]++
 		for busy := true; busy && budget > 0; {
@@ -61,8 +66,10 @@ func (m *Mux) transmit(now clock.Instant) {
 				busy = busy || sent == turn
 			}
 		}
+
 		from = to
 	}
+
 	if budget == 0 {
 		m.kick()
 	}
@@ -73,6 +80,7 @@ func (m *Mux) Deadline() clock.Instant {
 	if m.kicked || len(m.events) > 0 || len(m.arrivals) > 0 {
 		return m.now
 	}
+
 	if m.stale {
 		m.stale = false
 		m.cached = m.relays.deadline()
@@ -80,6 +88,7 @@ func (m *Mux) Deadline() clock.Instant {
 			m.cached = clock.Earliest(m.cached, s.deadline())
 		}
 	}
+
 	return m.cached
 }
 
@@ -94,15 +103,18 @@ func (s *Stream) deadline() clock.Instant {
 	case s.greet || s.in.ackNow:
 		return s.mux.now
 	}
+
 	next := s.heard.Add(idleMax)
 	if s.initiator {
 		next = min(s.keepDue(), s.improveAt)
 	}
+
 	earlier := func(at clock.Instant) {
 		if at != 0 {
 			next = min(next, at)
 		}
 	}
+
 	earlier(s.in.ackAt)
 	earlier(s.out.lossAt)
 	earlier(s.out.persistAt)
@@ -110,6 +122,7 @@ func (s *Stream) deadline() clock.Instant {
 	if s.keys.seal != nil && s.out.choose(s.control.allowed()) != 0 {
 		next = min(next, max(s.control.nextSend, s.mux.now))
 	}
+
 	return next
 }
 
@@ -131,6 +144,7 @@ func (s *Stream) timers(now clock.Instant) {
 		if s.state == Closed {
 			return
 		}
+
 		if s.initiator {
 			s.improve(now)
 			s.keep(now)
@@ -149,16 +163,19 @@ func (s *Stream) tryOpen(now clock.Instant) {
 		s.end(eventTimeout, s.refusal)
 		return
 	}
+
 	if s.via == 0 || s.tries >= 2 {
 		s.via = s.mux.options.Route(s.peer, s.route)
 		s.route++
 	}
+
 	s.tries++
 	interval := min(openInterval<<(s.tries-1), rtoMax)
 	if s.via == 0 {
 		s.openDue, s.refusal = now.Add(interval), ReasonNoRoute
 		return
 	}
+
 	s.openDue = now.Add(interval)
 	s.sendOpen(now)
 }
@@ -171,6 +188,7 @@ func (s *Stream) sendOpen(now clock.Instant) {
 	if s.grant != nil {
 		ext = wire.AppendExtension(ext, wire.ExtensionGrant, s.grant)
 	}
+
 	ext = wire.AppendExtension(ext, wire.ExtensionCipher, []byte{s.keys.offered})
 	m.send(s, wire.TypeStreamOpen, wire.AppendStreamOpen(m.payload[:0], wire.StreamOpen{
 		Stream: s.id, Target: s.peer, Type: s.kind, Name: s.name, Extensions: ext,
@@ -215,6 +233,7 @@ func (s *Stream) probe(now clock.Instant) {
 		s.improvedAt = 0
 		s.improveLater(now)
 	}
+
 	if s.tries > 0 && s.tries%2 == 0 {
 		if via := s.mux.options.Route(s.peer, s.route); via != 0 {
 			if via != s.via {
@@ -224,6 +243,7 @@ func (s *Stream) probe(now clock.Instant) {
 		}
 		s.route++
 	}
+
 	s.tries++
 	s.sendOpen(now)
 }
@@ -234,20 +254,24 @@ func (s *Stream) improve(now clock.Instant) {
 	if !s.improveAt.Reached(now) {
 		return
 	}
+
 	if s.candidate != 0 { // no response, but the peer may have switched to the broken route
 		s.candidate = 0
 		s.improveLater(now)
 		s.sendOpen(now)
 		return
 	}
+
 	if s.improvedAt != 0 && now.Sub(s.improvedAt) >= improveProof {
 		s.improvedAt, s.improveBackoff = 0, improveInterval
 	}
+
 	s.improveAt = now.Add(s.improveBackoff)
 	best, former := s.mux.options.Route(s.peer, 0), s.via
 	if s.tries > 0 || best == 0 || best == former {
 		return
 	}
+
 	s.candidate, s.via = best, best
 	s.sendOpen(now)
 	s.via = former

@@ -19,12 +19,14 @@ func TestStreamSwitchesToDirectPath(t *testing.T) {
 			source := b.add(0x80, nil)
 			b.cut(0x80, 0x10)
 			straight := false
+
 			source.routes = func(target wire.CellID, attempt int) wire.CellID {
 				if straight && attempt%2 == 0 {
 					return target
 				}
 				return 0x20
 			}
+
 			e := &end{write: 1 << 40}
 			s := b.open(0x80, 0x10, wire.StreamVolume, e)
 			b.run(8*time.Second, nil)
@@ -32,12 +34,14 @@ func TestStreamSwitchesToDirectPath(t *testing.T) {
 			if works {
 				b.link(0x80, 0x10).cut, b.link(0x10, 0x80).cut = false, false
 			}
+
 			before, tried := got[0].got, 0
 			b.tap = func(from, to wire.CellID, raw []byte) {
 				if from == 0x80 && to == 0x10 && wire.Type(raw[1]) == wire.TypeStreamOpen {
 					tried++
 				}
 			}
+
 			b.run(30*time.Second, nil)
 			stats := source.mux.Stats()
 			want := wire.CellID(0x20)
@@ -50,6 +54,7 @@ func TestStreamSwitchesToDirectPath(t *testing.T) {
 			if tried < 1 || tried > 3 {
 				t.Errorf("the better path was tried %d times", tried)
 			}
+
 			if stats.Timeouts != 0 || works != (stats.Improved == 1) {
 				t.Errorf("improved %d times, %d timeouts", stats.Improved, stats.Timeouts)
 			}
@@ -77,6 +82,7 @@ func TestRelayReroutes(t *testing.T) {
 	b.run(time.Minute, func() bool { return len(got) == 1 && got[0].got > size/4 })
 	b.cells[0x11].dead = true
 	b.after(3*time.Second, func() { next = 0x12 })
+
 	begin := b.now
 	if !b.run(time.Minute, func() bool { return got[0].eof }) || e.closed || got[0].got != size {
 		t.Fatalf("%d of %d bytes, %v", got[0].got, size, e.reason)
@@ -103,6 +109,7 @@ func TestResetIsNotEOF(t *testing.T) {
 	if e := got[0]; e.eof || !e.closed || e.reason == ReasonNone {
 		t.Fatalf("after %d of %d bytes: end %v, closed %v with %v", e.got, 1<<20, e.eof, e.closed, e.reason)
 	}
+
 	if _, err := got[0].s.Read(make([]byte, 1)); err != ErrClosed {
 		t.Errorf("reading on gives %v", err)
 	}
@@ -119,6 +126,7 @@ func TestPeerRestartClosesStream(t *testing.T) {
 	b.open(0x80, 0x10, wire.StreamVolume, e)
 	b.run(time.Minute, func() bool { return len(got) == 1 && got[0].got > 1<<19 })
 	place := b.cells[0x10]
+
 	place.mux = New(place.mux.options)
 	if !b.run(time.Second, func() bool { return e.closed }) || e.reason != ReasonForgotten {
 		t.Fatalf("%v %v", e.closed, e.reason)
@@ -144,10 +152,12 @@ func TestPeerRestartDuringKeepalive(t *testing.T) {
 				var got []*end
 				b.add(0x10, discard(t, &got))
 				b.add(0x80, nil)
+
 				e := &end{write: 1}
 				if c.busy {
 					e.write = 1 << 40
 				}
+
 				b.open(0x80, 0x10, wire.StreamVolume, e)
 				b.run(time.Minute, func() bool { return len(got) == 1 && got[0].got >= min(e.write, 1<<19) })
 				b.run(time.Duration(b.random.Int64N(int64(100*time.Millisecond))), func() bool { return false })
@@ -156,6 +166,7 @@ func TestPeerRestartDuringKeepalive(t *testing.T) {
 				b.drop = func(from, to wire.CellID, _ []byte) bool { return down }
 				b.run(c.outage, func() bool { return false })
 				down = false
+
 				p.mux = New(p.mux.options)
 				if !c.busy { // the cell notices the peer's new incarnation immediately
 					b.cells[0x80].mux.Suspect(b.now, 0x10)

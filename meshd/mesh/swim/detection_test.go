@@ -39,6 +39,7 @@ func TestNoFalseDeaths(t *testing.T) {
 			for _, dead := range w.deaths(0) {
 				t.Errorf("false death after %v: %v", time.Duration(dead.at), dead)
 			}
+
 			hours := duration.Hours()
 			t.Logf("per hour: %.1f suspicions, %.1f refutations; %.2f datagrams/s/cell",
 				float64(w.count(schema.Suspect))/hours, float64(w.count(schema.Alive))/hours,
@@ -58,22 +59,27 @@ func detection(t *testing.T, n, runs int, loss float64) []time.Duration {
 		victim.crashed = true
 		crash := w.now
 		w.run(12 * time.Second)
+
 		deaths := w.deaths(victim.id)
 		if len(deaths) == 0 {
 			t.Fatalf("seed %d: crash of %v not found in 12 s", seed+1, victim.id)
 		}
+
 		for _, other := range w.deaths(0) {
 			if other.target != victim.id {
 				t.Fatalf("seed %d: false death: %v", seed+1, other)
 			}
 		}
+
 		for _, c := range w.cells {
 			if c != victim && c.members.Get(victim.id).MemberState != schema.Dead {
 				t.Fatalf("seed %d: cell %v does not know of the death", seed+1, c.id)
 			}
 		}
+
 		times = append(times, deaths[0].at.Sub(crash))
 	}
+
 	slices.Sort(times)
 	return times
 }

@@ -94,6 +94,7 @@ func New(options Options) *Detector {
 	if options.Nonce == nil {
 		options.Nonce = options.Random.Uint32
 	}
+
 	d := &Detector{
 		options: options,
 		members: options.Members,
@@ -102,6 +103,7 @@ func New(options Options) *Detector {
 		relays:  make([]relay, 0, relaysMax),
 		helpers: make([]*overlay.Member, 0, indirectProbeCount),
 	}
+
 	d.outstanding.ring = make([]question, outstandingMax)
 	d.skipTarget = d.needsNoScheduledProbe
 	d.skipHelper = d.cannotHelp
@@ -134,13 +136,16 @@ func (d *Detector) Tick(now clock.Instant) {
 			i++
 			continue
 		}
+
 		d.step(now, p)
+
 		// If p has become idle, another peer has taken its place in the list, so index i is checked again.
 		keptPlace := i < len(d.active) && d.active[i] == p
 		if keptPlace && p.next.Reached(now) {
 			i++ // due again immediately; leave it for the next Tick
 		}
 	}
+
 	d.expireRelays(now)
 	d.tickSchedule(now)
 	d.flush(now)
@@ -152,12 +157,15 @@ func (d *Detector) Deadline() clock.Instant {
 	if d.members.Len() > 0 {
 		next = d.schedule.next
 	}
+
 	for _, p := range d.active {
 		next = clock.Earliest(next, p.next)
 	}
+
 	for i := range d.relays {
 		next = clock.Earliest(next, d.relays[i].due)
 	}
+
 	return next
 }
 
@@ -186,11 +194,13 @@ func (d *Detector) attended(id wire.CellID) *peer {
 	if len(d.active) > activeFew {
 		return d.peers[id]
 	}
+
 	for _, p := range d.active {
 		if p.id == id {
 			return p
 		}
 	}
+
 	return nil
 }
 
@@ -239,6 +249,7 @@ func (d *Detector) flush(now clock.Instant) {
 	if d.flushing {
 		return
 	}
+
 	d.flushing = true
 	for i := 0; i < len(d.claims); i++ {
 		c := d.claims[i]
@@ -246,5 +257,6 @@ func (d *Detector) flush(now clock.Instant) {
 		c.status.Claimants = d.claimant[:]
 		d.options.Claim(now, c.target, c.status)
 	}
+
 	d.claims, d.flushing = d.claims[:0], false
 }

@@ -33,6 +33,7 @@ func (d *Detector) dropSuspicions(now clock.Instant) {
 	for len(d.active) > 0 {
 		d.clear(d.active[len(d.active)-1])
 	}
+
 	d.relays = d.relays[:0]
 	d.health.quiet = quietRounds
 	d.health.lastAnswer, d.health.unanswered = now, 0

@@ -42,6 +42,7 @@ func TestMutedDetectorKeepsSuspicions(t *testing.T) {
 	if len(b.claims) != 0 || !b.Suspected(peerB) {
 		t.Fatalf("muted: claims %v, suspected %t", b.claims, b.Suspected(peerB))
 	}
+
 	since := b.Doubted()
 	if since == 0 || b.now.Sub(since) < 20*time.Second {
 		t.Errorf("the suspicion began %v ago", b.now.Sub(since))
@@ -49,11 +50,13 @@ func TestMutedDetectorKeepsSuspicions(t *testing.T) {
 	if m := b.members.Get(peerB); !Silent(b.now, since, m) || m.Answered != 0 {
 		t.Errorf("answered at %v, awaited since %v", m.Answered, m.Awaited)
 	}
+
 	for _, id := range []wire.CellID{peerA, peerC} {
 		if m := b.members.Get(id); Silent(b.now, since, m) || m.Answered < since {
 			t.Errorf("%v: answered at %v, suspected since %v", id, m.Answered, since)
 		}
 	}
+
 	muted = false
 	b.pass(2*time.Second, peerB)
 	if n := len(b.claims); n == 0 || b.claims[n-1].status.MemberState != schema.Dead || b.claims[n-1].target != peerB {
@@ -70,6 +73,7 @@ func TestDeadCellNotProbedAtReusedAddress(t *testing.T) {
 		if taken {
 			b.members.Get(peerA).Address = addressOf(peerB)
 		}
+
 		b.members.Get(peerB).MemberState = schema.Dead
 		for range 60 {
 			b.now = b.Deadline()
@@ -81,11 +85,13 @@ func TestDeadCellNotProbedAtReusedAddress(t *testing.T) {
 			}
 			b.answerAll(peerB)
 		}
+
 		return count
 	}
 	if n := probes(false); n == 0 {
 		t.Error("a DEAD cell is never probed")
 	}
+
 	if n := probes(true); n != 0 {
 		t.Errorf("%d probes of a DEAD cell at the address of another", n)
 	}

@@ -20,24 +20,30 @@ func TestTimeoutsScaleWithHealth(t *testing.T) {
 		if b.Health() != doubt {
 			t.Fatalf("multiplier %d, want %d", b.Health(), doubt)
 		}
+
 		p.reporters, p.extended = 0, false
 		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v alone", doubt, got)
 		}
+
 		p.extended = true
 		if got := b.suspicionDuration(p); got != factor*suspicionTimeout+extension {
 			t.Errorf("multiplier %d: %v with the extension", doubt, got)
 		}
+
 		p.reporters, p.extended = suspicionReporters-1, false
 		if got := b.suspicionDuration(p); got != factor*suspicionTimeout {
 			t.Errorf("multiplier %d: %v with too few reporters", doubt, got)
 		}
+
 		p.reporters = suspicionReporters
 		if got := b.suspicionDuration(p); got != factor*suspicionFloor {
 			t.Errorf("multiplier %d: %v with enough reporters", doubt, got)
 		}
+
 		b.health.worsen()
 	}
+
 	if b.Health() != healthMax {
 		t.Errorf("multiplier %d, at most %d", b.Health(), healthMax)
 	}
@@ -51,15 +57,18 @@ func TestLateTicksWorsenHealth(t *testing.T) {
 		ping := b.probe(t)
 		b.receive(peerA, wire.TypePong, ping.nonce, wire.AppendPing(nil, addressOf(selfID)))
 	}
+
 	answered()
 	if b.Health() != 1 {
 		t.Fatalf("multiplier %d while all is well", b.Health())
 	}
+
 	b.now = b.Deadline().Add(lateMin)
 	b.Tick(b.now)
 	if b.Health() != 1 {
 		t.Errorf("multiplier %d after a tick that is just in time", b.Health())
 	}
+
 	for range 3 {
 		b.now = b.Deadline().Add(lateMin + time.Millisecond)
 		b.Tick(b.now)
@@ -70,10 +79,12 @@ func TestLateTicksWorsenHealth(t *testing.T) {
 			}
 		}
 	}
+
 	worst := b.Health()
 	if worst != 4 {
 		t.Errorf("multiplier %d after three late ticks, want 4", worst)
 	}
+
 	for i := range 3 {
 		answered()
 		if b.Health() != worst-1-i {
@@ -90,6 +101,7 @@ func TestNoSuspicionWithoutPathThroughNAT(t *testing.T) {
 	if len(b.claims) != 0 {
 		t.Fatalf("claims %v", b.claims)
 	}
+
 	b.options.MaySuspect = nil
 	b.pass(time.Minute, peerB)
 	if len(b.claims) < 2 || b.claims[1].status.MemberState != schema.Dead {

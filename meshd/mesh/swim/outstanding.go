@@ -50,6 +50,7 @@ func (o *outstanding) take(now clock.Instant, cell wire.CellID, nonce uint32) (q
 		o.start = (o.start + 1) % len(o.ring)
 		o.count--
 	}
+
 	for i := o.count - 1; i >= 0; i-- {
 		q := &o.ring[(o.start+i)%len(o.ring)]
 		if q.cell == cell && q.nonce == nonce {
@@ -58,6 +59,7 @@ func (o *outstanding) take(now clock.Instant, cell wire.CellID, nonce uint32) (q
 			return found, true
 		}
 	}
+
 	return question{}, false
 }
 
@@ -82,6 +84,7 @@ func (d *Detector) ping(now clock.Instant, m *overlay.Member, k kind) (nonce uin
 	if m.SourceHeard == 0 || now.Sub(m.SourceHeard) > observationLifetime {
 		source = unknownAddress
 	}
+
 	d.options.Send(m.ID, wire.TypePing, nonce, wire.AppendPing(d.payload[:0], source))
 	return nonce
 }

@@ -53,6 +53,7 @@ func (d *Detector) peer(id wire.CellID) *peer {
 	if len(d.peers) > d.members.Len()+roundsMax {
 		d.forgetNonMembers()
 	}
+
 	p := &peer{id: id, activeIndex: -1}
 	d.peers[id] = p
 	return p
@@ -75,6 +76,7 @@ func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
 	if to == phaseRounds {
 		d.roundsInFlight++
 	}
+
 	p.phase, p.next = to, due
 	switch {
 	// Every peer that is not idle is in the active list. The last one fills the gap of one that leaves.
@@ -89,6 +91,7 @@ func (d *Detector) enterPhase(p *peer, to phase, due clock.Instant) {
 		p.activeIndex = len(d.active)
 		d.active = append(d.active, p)
 	}
+
 	misplaced := p.activeIndex >= 0 && d.active[p.activeIndex] != p
 	if d.roundsInFlight < 0 || misplaced {
 		panic(fmt.Sprintf("swim: active list is inconsistent: peer %v at index %d, rounds %d",
@@ -111,6 +114,7 @@ func (d *Detector) step(now clock.Instant, p *peer) {
 		d.clear(p)
 		return
 	}
+
 	switch p.phase {
 	case phaseDirect: // the scheduled PING is lost, and the local suspicion starts
 		m.Failures++
@@ -141,6 +145,7 @@ func (d *Detector) beginRounds(now clock.Instant, p *peer, m *overlay.Member) {
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
 		return
 	}
+
 	d.round(now, p, m)
 }
 
@@ -149,20 +154,24 @@ func (d *Detector) round(now clock.Instant, p *peer, m *overlay.Member) {
 	d.ping(now, m, kindRound)
 	p.helpersAsked = 0
 	target := wire.Contact{ID: m.ID, Address: m.Address}
+
 	// A PING_REQ must carry a valid contact. Without one, the round is only the PING.
 	if target.Check(wire.Options{Loopback: true}) == nil {
 		for _, helper := range d.chooseHelpers(m) {
 			nonce := d.options.Nonce()
 			d.outstanding.add(question{cell: helper.ID, about: m.ID, nonce: nonce, sent: now, kind: kindRequest})
+
 			// The helper owes an answer only about a public target. It may have no path to any other target, and then
 			// stays silent, which must not count as evidence that this cell is isolated.
 			if targetIsPublic := !m.NeedsHelp(); targetIsPublic {
 				await(now, helper)
 			}
+
 			d.options.Send(helper.ID, wire.TypePingReq, nonce, wire.AppendPingReq(d.payload[:0], target))
 			p.helpersAsked++
 		}
 	}
+
 	d.enterPhase(p, phaseRounds, now.Add(d.timeout(m)))
 	d.notifySuspect(now, m)
 }
@@ -203,10 +212,12 @@ func (d *Detector) roundFailed(now clock.Instant, p *peer, m *overlay.Member) {
 	if p.suspectedAt == 0 {
 		p.suspectedAt = now
 	}
+
 	helpersWereSilent := p.helpersAsked > 0 && d.health.lastAnswer < p.firstPing
 	if p.failedRounds == 1 && helpersWereSilent {
 		d.health.worsen() // the fault may be local; this counts once per suspicion
 	}
+
 	isEvidence := d.options.MaySuspect == nil || d.options.MaySuspect(now, m)
 	switch {
 	case !isEvidence && p.failedRounds >= suspectRounds:
@@ -234,17 +245,20 @@ func (d *Detector) escalate(now clock.Instant, p *peer, m *overlay.Member) {
 			d.claimLater(p.id, schema.Suspect, m.StatusIncarnation)
 		}
 	}
+
 	confirmed := p.hasReported && p.failedRounds >= suspectRounds && d.overdue(now, p)
 	if mayPublish && confirmed && d.mayDeclareDead(now, p) {
 		d.claimLater(p.id, schema.Dead, m.StatusIncarnation)
 		d.clear(p)
 		return
 	}
+
 	if !mayPublish && p.failedRounds > suspectRounds {
 		// Even the round after those that warrant a suspicion has failed. The fault is probably local, so slow down.
 		d.enterPhase(p, phaseWaiting, now.Add(probeInterval))
 		return
 	}
+
 	d.round(now, p, m)
 }
 
@@ -278,10 +292,12 @@ func (d *Detector) suspicionDuration(p *peer) time.Duration {
 	if p.reporters >= suspicionReporters {
 		timeout = suspicionFloor
 	}
+
 	timeout *= time.Duration(d.health.multiplier())
 	if p.extended {
 		timeout += extension
 	}
+
 	return timeout
 }
 
@@ -315,10 +331,12 @@ func (d *Detector) notifySuspect(now clock.Instant, m *overlay.Member) {
 	if m.MemberState != schema.Suspect && m.MemberState != schema.Dead {
 		return
 	}
+
 	p := d.peer(m.ID)
 	if p.told != 0 && now.Sub(p.told) < tellInterval {
 		return
 	}
+
 	p.told = now
 	d.options.TellStatus(now, m.ID, m.ID)
 }

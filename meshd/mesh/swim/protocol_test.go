@@ -48,6 +48,7 @@ func newBench(ids ...wire.CellID) *bench {
 	for _, id := range ids {
 		members.Upsert(id).Address = addressOf(id)
 	}
+
 	b.Detector = New(Options{
 		Self: selfID, Random: rand.New(rand.NewPCG(1, 1)), Members: members,
 		AmplificationLimiter: overlay.NewAmplificationLimiter(rand.New(rand.NewPCG(1, 2))),
@@ -63,6 +64,7 @@ func newBench(ids ...wire.CellID) *bench {
 		},
 		Validated: func(clock.Instant, *overlay.Member) { b.validated++ },
 	})
+
 	b.SetSelf(schema.CellStatus{MemberState: schema.Alive, Incarnation: 5})
 	b.Tick(b.now)
 	return b
@@ -91,6 +93,7 @@ func (b *bench) probe(t *testing.T) message {
 			}
 		}
 	}
+
 	t.Fatal("no PING in ten deadlines")
 	return message{}
 }
@@ -104,15 +107,18 @@ func TestOnlyPongsReportObservedAddress(t *testing.T) {
 		b.receive(peerA, wire.TypePing, nonce, lie)
 		b.receive(peerA, wire.TypePong, nonce, lie)
 	}
+
 	if len(b.observed) != 0 || b.validated != 0 {
 		t.Fatalf("forged datagrams made %d observations, %d validations", len(b.observed), b.validated)
 	}
+
 	b.take()
 	ping := b.probe(t)
 	truth := netip.MustParseAddrPort("198.51.100.7:12421")
 	for range 3 {
 		b.receive(peerA, wire.TypePong, ping.nonce, wire.AppendPing(nil, truth))
 	}
+
 	if len(b.observed) != 1 || b.observed[0] != truth || b.validated != 1 {
 		t.Fatalf("observed %v, validated %d times; want %v once", b.observed, b.validated, truth)
 	}
@@ -126,15 +132,18 @@ func TestPingReportsOnlyFreshAddresses(t *testing.T) {
 	if observed, err := wire.ParsePing(ping.payload); err != nil || observed.IsValid() {
 		t.Fatalf("first PING reports %v (%v), want nothing", observed, err)
 	}
+
 	b.receive(peerA, wire.TypePong, ping.nonce, wire.AppendPing(nil, netip.AddrPort{}))
 	ping = b.probe(t)
 	if observed, _ := wire.ParsePing(ping.payload); observed != addressOf(peerA) {
 		t.Fatalf("PING reports %v, want %v", observed, addressOf(peerA))
 	}
+
 	m := b.members.Get(peerA)
 	m.SourceHeard = b.now.Add(-observationLifetime - time.Second)
 	b.receive(peerB, wire.TypePing, 1, wire.AppendPing(nil, netip.AddrPort{})) // an unknown peer changes nothing
 	b.take()
+
 	ping = b.probe(t)
 	if observed, _ := wire.ParsePing(ping.payload); observed.IsValid() {
 		t.Fatalf("PING reports %v after a minute of silence", observed)
@@ -164,6 +173,7 @@ func TestHelperUsesItsOwnAddress(t *testing.T) {
 	b.take()
 	forged := wire.Contact{ID: peerB, Address: netip.MustParseAddrPort("10.0.0.1:22")}
 	b.receive(peerA, wire.TypePingReq, 9, wire.AppendPingReq(nil, forged))
+
 	sent := b.take()
 	if len(sent) != 1 || sent[0].kind != wire.TypePing || sent[0].to != peerB {
 		t.Fatalf("helper sent %+v, want one PING to %v", sent, peerB)
@@ -171,6 +181,7 @@ func TestHelperUsesItsOwnAddress(t *testing.T) {
 	if a := b.members.Get(peerB).Address; a != addressOf(peerB) {
 		t.Errorf("the request changed the target's address to %v", a)
 	}
+
 	b.receive(peerB, wire.TypePong, sent[0].nonce, wire.AppendPing(nil, netip.AddrPort{}))
 	sent = b.take()
 	if len(sent) != 1 || sent[0].kind != wire.TypePingReqAck || sent[0].to != peerA || sent[0].nonce != 9 {
@@ -188,9 +199,11 @@ func TestHelperUsesItsOwnAddress(t *testing.T) {
 	if sent := b.take(); len(sent) != 0 {
 		t.Errorf("requests that must be ignored led to %+v", sent)
 	}
+
 	for nonce := range uint32(100) {
 		b.receive(peerA, wire.TypePingReq, 100+nonce, wire.AppendPingReq(nil, forged))
 	}
+
 	if sent := len(b.take()); sent > overlay.RequestsPerSecond {
 		t.Errorf("%d probes for one requester at once, want at most %d", sent, overlay.RequestsPerSecond)
 	}
@@ -209,6 +222,7 @@ func TestPunchedTargetNeedsAnOpenMapping(t *testing.T) {
 	if sent := b.take(); len(sent) != 0 {
 		t.Errorf("cold helper sent %+v", sent)
 	}
+
 	open = true
 	b.receive(peerA, wire.TypePingReq, 2, request)
 	if sent := b.take(); len(sent) != 1 {
@@ -229,6 +243,7 @@ func TestRefusalIsNoEvidence(t *testing.T) {
 			}
 		}
 	}
+
 	p := b.peers[peerA]
 	if p.failedRounds != 0 || p.reporters != 0 || len(b.claims) != 0 || p.phase != phaseRounds {
 		t.Errorf("after refusals: failed %d, reporters %d, claims %v", p.failedRounds, p.reporters, b.claims)
@@ -246,6 +261,7 @@ func TestOnlyDeadCellCanRefute(t *testing.T) {
 		b.Heard(b.now, peerA)
 		b.now = b.now.Add(time.Millisecond)
 	}
+
 	if len(b.told) < 1 || len(b.told) > 3 {
 		t.Errorf("status sent %d times in a second", len(b.told))
 	}
@@ -261,6 +277,7 @@ func TestRefutation(t *testing.T) {
 		return schema.CellStatus{MemberState: life, Incarnation: incarnation}
 	}
 	none := schema.CellStatus{}
+
 	for _, c := range []struct {
 		name   string
 		self   schema.MemberState
@@ -290,6 +307,7 @@ func TestRefutation(t *testing.T) {
 		if len(b.claims) > 1 || got.MemberState != c.answer.MemberState || got.Incarnation != c.answer.Incarnation {
 			t.Errorf("%s: claims %v, want %v(%d)", c.name, b.claims, c.answer.MemberState, c.answer.Incarnation)
 		}
+
 		if c.answer.MemberState != 0 && !c.answer.Outranks(c.heard) {
 			t.Errorf("%s: the expected answer does not outrank the suspicion", c.name)
 		}
@@ -303,17 +321,20 @@ func TestOnlyPredecessorsJoinAtOnce(t *testing.T) {
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
 	}
+
 	for _, id := range ids {
 		b := newBench(ids...)
 		b.take()
 		suspicionReport := schema.CellStatus{MemberState: schema.Suspect, Incarnation: 1, Claimants: []wire.CellID{2000}}
 		b.StatusChanged(b.now, id, suspicionReport)
+
 		pings := 0
 		for _, m := range b.take() {
 			if m.kind == wire.TypePing {
 				pings++
 			}
 		}
+
 		want := 0
 		if id <= 600 { // 200 to 600 have self (100) among their five predecessors
 			want = 1
@@ -334,6 +355,7 @@ func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	for id := wire.CellID(200); id <= 2000; id += 100 {
 		ids = append(ids, id)
 	}
+
 	b := newBench(ids...)
 	suspicionReport := schema.CellStatus{MemberState: schema.Suspect, Incarnation: 1, Claimants: []wire.CellID{300}}
 	b.StatusChanged(b.now, 1500, suspicionReport)
@@ -341,19 +363,23 @@ func TestOverdueSuspicionTriggersProbe(t *testing.T) {
 	if p.phase != phaseOnlooker {
 		t.Fatalf("phase %d after a suspicion of a distant ring member", p.phase)
 	}
+
 	const grace = onlookerDelayMax + probeTimeoutMin
 	if wait := p.next.Sub(b.now); wait < suspicionTimeout || wait > suspicionTimeout+grace {
 		t.Errorf("probed after %v", wait)
 	}
+
 	suspicionReport.Claimants = []wire.CellID{300, 400, 500}
 	b.StatusChanged(b.now, 1500, suspicionReport)
 	if wait := p.next.Sub(b.now); wait < suspicionFloor || wait > suspicionFloor+grace {
 		t.Errorf("probed after %v with three reporters", wait)
 	}
+
 	b.take()
 	b.schedule.next = p.next.Add(time.Second) // no scheduled probe comes in between
 	b.now, b.lastEntry = p.next, p.next
 	b.Tick(b.now)
+
 	sent := b.take()
 	if len(sent) != 1+indirectProbeCount || sent[0].kind != wire.TypePing || sent[0].to != 1500 {
 		t.Errorf("sent %+v, want a full round", sent)
@@ -370,12 +396,14 @@ func TestQuietAfterAPause(t *testing.T) {
 	b.now = b.Deadline().Add(time.Minute)
 	b.Tick(b.now)
 	p := b.peer(peerA)
+
 	for i := range quietRounds {
 		if b.mayDeclareDead(b.now, p) {
 			t.Errorf("DEAD allowed %d probes after a pause", i)
 		}
 		b.probe(t)
 	}
+
 	if !b.mayDeclareDead(b.now, p) {
 		t.Error("DEAD still forbidden after two probes")
 	}
@@ -387,6 +415,7 @@ func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 	suspicionReport := schema.CellStatus{MemberState: schema.Suspect, Incarnation: 1, Claimants: []wire.CellID{peerB}}
 	b.StatusChanged(b.now, peerA, suspicionReport)
 	b.ProbeNow(b.now, peerA)
+
 	for range 20 {
 		b.now = b.Deadline()
 		b.Tick(b.now)
@@ -396,6 +425,7 @@ func TestMemberWithoutAddressIsNotSuspected(t *testing.T) {
 			}
 		}
 	}
+
 	for _, c := range b.claims {
 		if c.target == peerA {
 			t.Errorf("claimed %v", c)
@@ -412,6 +442,7 @@ func TestDetectorAllocatesNothing(t *testing.T) {
 	}
 	payload := wire.AppendPing(nil, addressOf(selfID))
 	b.options.Observed = nil
+
 	round := func() {
 		b.now = b.Deadline()
 		b.Tick(b.now)
@@ -419,9 +450,11 @@ func TestDetectorAllocatesNothing(t *testing.T) {
 		b.receive(peerA, wire.TypePing, 4, payload)
 		b.Heard(b.now, peerB)
 	}
+
 	for range 10 {
 		round()
 	}
+
 	if n := testing.AllocsPerRun(1000, round); n != 0 {
 		t.Errorf("%v allocations per probe, want 0", n)
 	}
@@ -435,6 +468,7 @@ func TestWorstCaseDetectionTime(t *testing.T) {
 	if worst := slotInterval + probeTimeoutMin + suspicionFloor; worst > 4500*time.Millisecond {
 		t.Errorf("with confirmations %v, promised 4.5 s", worst)
 	}
+
 	others := (1+suspectRounds)*probeTimeoutMin + probeTimeoutMin
 	if others > probeTimeoutMin+suspicionFloor {
 		t.Errorf("further reporters need %v, which exceeds the minimum suspicion time", others)
@@ -458,10 +492,12 @@ func FuzzReceive(f *testing.F) {
 			payload := data[:min(size, len(data))]
 			data = data[len(payload):]
 			b.now = b.now.Add(time.Duration(wait) * 10 * time.Millisecond)
+
 			nonce := uint32(wait)
 			if len(b.sent) > 0 && kind%2 == 0 {
 				nonce = b.sent[int(wait)%len(b.sent)].nonce
 			}
+
 			switch {
 			case kind < 16:
 				b.receive(who, wire.Type(kind), nonce, payload)
@@ -483,6 +519,7 @@ func FuzzReceive(f *testing.F) {
 			default:
 				b.Tick(b.now)
 			}
+
 			b.Deadline()
 			if len(b.active) > 8 || len(b.relays) > relaysMax || b.roundsInFlight > len(b.active) {
 				t.Fatalf("active %d, relays %d, rounds %d", len(b.active), len(b.relays), b.roundsInFlight)

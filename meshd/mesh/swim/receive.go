@@ -23,6 +23,7 @@ func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.Ad
 		}
 		d.heard(now, m)
 	}
+
 	switch h.Type {
 	case wire.TypePing:
 		// Answer any sender: the PONG is no larger than the PING.
@@ -42,6 +43,7 @@ func (d *Detector) Receive(now clock.Instant, from wire.CellID, address netip.Ad
 			d.receiveAck(now, m, h.Nonce, ack)
 		}
 	}
+
 	d.flush(now)
 }
 
@@ -73,6 +75,7 @@ func (d *Detector) heard(now clock.Instant, m *overlay.Member) {
 		d.notifySuspect(now, m)
 		return
 	}
+
 	p := d.attended(m.ID)
 	suspected := p != nil && (p.suspectedAt != 0 || p.reportedAt != 0)
 	if suspected && p.phase != phaseIdle {
@@ -88,21 +91,26 @@ func (d *Detector) receivePong(now clock.Instant, m *overlay.Member, address net
 	if !ok || q.kind == kindRequest { // a PING_REQ is answered by PING_REQ_ACK
 		return
 	}
+
 	d.noteConnectivity(now)
 	recordResponse(now, m)
+
 	// An on-path attacker can forge the PONG's source, so it never replaces the address that the nonce was sent to.
 	if !m.Address.IsValid() {
 		m.Address = address
 		d.members.Revised()
 	}
+
 	direct := address.IsValid() // a relayed PONG proves that the member is alive, but nothing about addresses
 	if direct {
 		m.Validated = now
 	}
+
 	m.ObserveRTT(now.Sub(q.sent))
 	if q.kind == kindScheduled {
 		d.health.improve()
 	}
+
 	d.cancelSuspicion(now, m)
 	if q.kind == kindRelay { // this cell has probed m for another cell, which awaits the result
 		d.relaySucceeded(m.ID, nonce, observed)
@@ -121,6 +129,7 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 	if !ok || q.kind != kindRequest || q.about != ack.Target {
 		return
 	}
+
 	d.noteConnectivity(now)
 	recordResponse(now, helper)
 	if !ack.Reachable {
@@ -128,6 +137,7 @@ func (d *Detector) receiveAck(now clock.Instant, helper *overlay.Member, nonce u
 		d.outstanding.add(q)
 		return
 	}
+
 	if target := d.members.Get(ack.Target); target != nil {
 		// The round is still open, so its direct PING is unanswered although the target is alive.
 		if p := d.peers[target.ID]; p != nil && p.phase == phaseRounds && d.options.Detour != nil {

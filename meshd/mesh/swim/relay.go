@@ -30,7 +30,9 @@ func (d *Detector) receiveRequest(now clock.Instant, from wire.CellID, request u
 	if d.options.AmplificationLimiter != nil && !d.options.AmplificationLimiter.AllowRequest(now, from) {
 		return
 	}
+
 	nonce := d.ping(now, m, kindRelay)
+
 	// Use four fifths of the timeout, so that a negative result arrives before the requester gives up.
 	due := now.Add(d.timeout(m) * 4 / 5)
 	d.relays = append(d.relays,

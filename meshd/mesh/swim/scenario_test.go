@@ -22,6 +22,7 @@ func TestIdleTraffic(t *testing.T) {
 		w.run(time.Minute)
 		before := w.datagrams
 		w.run(10 * time.Minute)
+
 		perCell := 2 * float64(w.datagrams-before) / 600 / float64(n)
 		if perCell > 4 || perCell < 3.9 {
 			t.Errorf("%d cells: %.2f datagrams per second and cell, want 4", n, perCell)
@@ -45,6 +46,7 @@ func TestIdleDetectorSleeps(t *testing.T) {
 	if due := c.detector.Deadline(); due <= w.now {
 		t.Errorf("deadline %v is not after %v although nothing is due", due, w.now)
 	}
+
 	lone := newWorld(9, 1, 0)
 	if due := lone.cells[0].detector.Deadline(); due != clock.Never {
 		t.Errorf("a cell alone has deadline %v, want never", due)
@@ -66,6 +68,7 @@ func TestDesignatedProber(t *testing.T) {
 		}
 		last[to] = w.now
 	}
+
 	w.run(5 * time.Minute)
 	for _, c := range w.cells {
 		if w.now.Sub(last[c]) > slotInterval || others[c] < 90 {
@@ -86,12 +89,14 @@ func TestReporterDiesToo(t *testing.T) {
 			victim.crashed = true
 			crash := w.now
 			killed := 0
+
 			w.onClaim = func(by *simulated, s statusOf) {
 				if s.target == victim.id && killed < kill {
 					killed++
 					by.crashed = true
 				}
 			}
+
 			w.run(15 * time.Second)
 			deaths := w.deaths(victim.id)
 			if len(deaths) == 0 || deaths[0].at.Sub(crash) > 10*time.Second {
@@ -108,12 +113,15 @@ func TestVictimAndItsPredecessorsDie(t *testing.T) {
 		w.run(10 * time.Second)
 		victim := w.cells[3]
 		dead := []*simulated{victim}
+
 		for _, m := range victim.members.Predecessors(victim.id, predecessorsMax, nil, nil) {
 			dead = append(dead, w.byID[m.ID])
 		}
+
 		for _, c := range dead {
 			c.crashed = true
 		}
+
 		w.run(15 * time.Second)
 		for _, c := range dead {
 			if len(w.deaths(c.id)) == 0 {
@@ -132,6 +140,7 @@ func TestEveryCrashIsDetected(t *testing.T) {
 		w.cells[i].crashed = true
 		w.run(500 * time.Millisecond)
 	}
+
 	w.run(15 * time.Second)
 	for i, c := range w.cells {
 		if found := len(w.deaths(c.id)) > 0; found != (i%5 == 0) {
@@ -147,6 +156,7 @@ func TestMassDeath(t *testing.T) {
 	for i := range 32 {
 		w.cells[i].crashed = true
 	}
+
 	w.run(40 * time.Second)
 	for i, c := range w.cells {
 		if found := len(w.deaths(c.id)) > 0; found != (i < 32) {
@@ -163,9 +173,11 @@ func TestSuspectRefutesBeforeDead(t *testing.T) {
 		w.run(10 * time.Second)
 		victim := w.cells[4]
 		w.block = func(_, to *simulated) bool { return to == victim }
+
 		for i := 0; w.count(schema.Suspect) == 0 && i < 100; i++ {
 			w.run(100 * time.Millisecond)
 		}
+
 		w.block = nil
 		w.run(10 * time.Second)
 		if dead := w.deaths(0); len(dead) > 0 {
@@ -174,6 +186,7 @@ func TestSuspectRefutesBeforeDead(t *testing.T) {
 		if life := w.cells[0].members.Get(victim.id).MemberState; life != schema.Alive {
 			t.Errorf("seed %d: the others see the suspect as %v, want alive", seed, life)
 		}
+
 		for _, write := range w.writes {
 			if write.status.MemberState == schema.Alive && write.by != write.target {
 				t.Errorf("seed %d: %v: a cell refuted for another", seed, write)
@@ -192,11 +205,13 @@ func TestDeafCell(t *testing.T) {
 		w.block = func(_, to *simulated) bool { return to == deaf }
 		deafened := w.now
 		w.run(10 * time.Minute)
+
 		deaths := map[uint32]int{}
 		// It kept sending, which earns one extension.
 		if all := w.deaths(deaf.id); len(all) > 0 && all[0].at.Sub(deafened) < suspicionFloor+extension {
 			t.Errorf("seed %d: DEAD after %v although it was still sending", seed, all[0].at.Sub(deafened))
 		}
+
 		for _, write := range w.writes {
 			if write.by == deaf.id {
 				t.Errorf("seed %d: the deaf cell wrote: %v", seed, write)
@@ -208,6 +223,7 @@ func TestDeafCell(t *testing.T) {
 				deaths[write.status.Incarnation]++
 			}
 		}
+
 		if len(deaths) != 1 {
 			t.Fatalf("seed %d: DEAD in %d incarnations, want one: %v", seed, len(deaths), w.writes)
 		}
@@ -217,6 +233,7 @@ func TestDeafCell(t *testing.T) {
 		if told := w.cells[0].told + w.cells[1].told; told == 0 || told > 2*10*60*3 {
 			t.Errorf("seed %d: two cells told it %d times in 10 minutes, want some but few", seed, told)
 		}
+
 		w.block = nil
 		w.run(10 * time.Second)
 		if life := w.cells[0].members.Get(deaf.id).MemberState; life != schema.Alive {
@@ -225,6 +242,7 @@ func TestDeafCell(t *testing.T) {
 		if deaf.detector.Isolated(w.now) {
 			t.Errorf("seed %d: still isolated", seed)
 		}
+
 		for _, c := range w.cells {
 			if c != deaf && len(w.deaths(c.id)) > 0 {
 				t.Errorf("seed %d: the deaf cell caused the death of %v", seed, c.id)
@@ -241,6 +259,7 @@ func TestOneWayDropBetweenTwo(t *testing.T) {
 			if from == to {
 				continue
 			}
+
 			w := newWorld(uint64(500+from), 5, 0)
 			w.block = func(a, b *simulated) bool { return a.index == from && b.index == to }
 			w.run(3 * time.Minute)
@@ -266,6 +285,7 @@ func TestPartitionHeals(t *testing.T) {
 				}
 			}
 		}
+
 		w.block = nil
 		w.run(20 * time.Second)
 		for _, c := range w.cells {
@@ -285,6 +305,7 @@ func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 	w.run(5 * time.Second)
 	c, victim := w.cells[0], w.cells[1]
 	m := c.members.Get(victim.id)
+
 	p := c.detector.peer(victim.id)
 	for i := range uint32(2) {
 		status := schema.CellStatus{MemberState: schema.Dead, Incarnation: 10 + i}
@@ -293,17 +314,21 @@ func TestThirdDeathNeedsTwoReporters(t *testing.T) {
 		c.detector.StatusChanged(w.now, victim.id, status)
 		w.now = w.now.Add(time.Minute)
 	}
+
 	if m.MemberState != schema.Alive || p.deaths[1] == 0 {
 		t.Fatalf("life %v, deaths %v", m.MemberState, p.deaths)
 	}
+
 	c.detector.health.quiet = 0 // do not treat the clock jumps above as pauses
 	if c.detector.mayDeclareDead(w.now, p) {
 		t.Error("third DEAD allowed with one reporter")
 	}
+
 	p.reporters = 1
 	if !c.detector.mayDeclareDead(w.now, p) {
 		t.Error("third DEAD refused with two reporters")
 	}
+
 	p.reporters = 0
 	if !c.detector.mayDeclareDead(w.now.Add(deathsWindow), p) {
 		t.Error("deaths are remembered beyond the window")
@@ -319,11 +344,13 @@ func TestSuspendedDetectorReportsNothing(t *testing.T) {
 		sleeper := w.cells[3]
 		sleeper.pause(10 * time.Second)
 		w.run(30 * time.Second)
+
 		for _, write := range w.writes {
 			if write.by == sleeper.id && write.target != sleeper.id {
 				t.Errorf("seed %d: the paused cell suspected a peer: %v", seed, write)
 			}
 		}
+
 		if life := w.cells[0].members.Get(sleeper.id).MemberState; life != schema.Alive {
 			t.Errorf("seed %d: the paused cell is %v after it woke, want alive", seed, life)
 		}
@@ -337,13 +364,16 @@ func TestSuspicionsAreDroppedAfterAJump(t *testing.T) {
 	w.run(10 * time.Second)
 	c := w.cells[0]
 	victim := w.successorOf(c)
+
 	victim.crashed = true
 	for i := 0; !c.detector.Suspected(victim.id) && i < 100; i++ {
 		w.run(100 * time.Millisecond)
 	}
+
 	if !c.detector.Suspected(victim.id) {
 		t.Fatal("no suspicion after 10 s")
 	}
+
 	claims := 0
 	c.detector.options.Claim = func(_ clock.Instant, target wire.CellID, s schema.CellStatus) { claims++ }
 	now := w.now.Add(time.Hour)
@@ -371,6 +401,7 @@ func TestSatelliteLink(t *testing.T) {
 	if len(w.writes) > 0 {
 		t.Errorf("status writes over a slow link: %v", w.writes)
 	}
+
 	for _, c := range w.cells {
 		if c.detector.Health() != 1 {
 			t.Errorf("health %d over a slow but sound link, want 1", c.detector.Health())
@@ -394,6 +425,7 @@ func TestIsolatedCellClaimsNothing(t *testing.T) {
 	if !cut.detector.Isolated(w.now) {
 		t.Error("not isolated 8 s after the cable was pulled")
 	}
+
 	w.run(time.Minute)
 	sent := cut.sent
 	w.run(time.Minute)
@@ -402,17 +434,20 @@ func TestIsolatedCellClaimsNothing(t *testing.T) {
 			t.Errorf("isolated cell wrote %v", write)
 		}
 	}
+
 	if rate := (cut.sent - sent) / 60; rate > 4*roundsMax {
 		t.Errorf("an isolated cell sends %d datagrams per second", rate)
 	}
 	if len(w.deaths(cut.id)) == 0 {
 		t.Error("the others did not notice")
 	}
+
 	w.block = nil
 	w.run(10 * time.Second)
 	if cut.detector.Isolated(w.now) || w.cells[0].members.Get(cut.id).MemberState != schema.Alive {
 		t.Error("the cell did not come back")
 	}
+
 	for _, write := range w.writes {
 		if write.by == cut.id && write.target != cut.id {
 			t.Errorf("after it came back: %v", write)
@@ -429,6 +464,7 @@ func TestLastTwo(t *testing.T) {
 	if w.cells[0].detector.Isolated(w.now) || len(w.deaths(w.cells[1].id)) != 1 {
 		t.Errorf("isolated %v, deaths %v", w.cells[0].detector.Isolated(w.now), w.deaths(0))
 	}
+
 	w.cells[1].restart(1)
 	w.run(10 * time.Second)
 	if life := w.cells[0].members.Get(w.cells[1].id).MemberState; life != schema.Alive {
@@ -445,11 +481,13 @@ func TestSameSeedSameRun(t *testing.T) {
 		w.run(time.Minute)
 		return w, w.writes
 	}
+
 	w1, first := run()
 	w2, second := run()
 	if w1.datagrams != w2.datagrams || len(first) != len(second) || len(first) == 0 {
 		t.Fatalf("%d and %d datagrams, %d and %d writes", w1.datagrams, w2.datagrams, len(first), len(second))
 	}
+
 	for i := range first {
 		if first[i].String() != second[i].String() {
 			t.Fatalf("write %d: %v and %v", i, first[i], second[i])

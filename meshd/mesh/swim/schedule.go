@@ -25,19 +25,23 @@ func (d *Detector) tickSchedule(now clock.Instant) {
 		s.next = 0 // the schedule stops until there is a member
 		return
 	}
+
 	if s.next == 0 {
 		// Start the schedule. The time without members must not count as isolation.
 		s.next = now.Add(d.jitter())
 		d.health.lastAnswer, d.health.unanswered = now, 0
 		return
 	}
+
 	if !s.next.Reached(now) {
 		return
 	}
+
 	late := now.Sub(s.next)
 	if late > lateMin {
 		d.health.worsen() // this cell is slow, so it lengthens its timeouts
 	}
+
 	s.next = s.next.Add(probeInterval)
 	if late >= probeInterval {
 		s.next = now.Add(probeInterval)
@@ -45,6 +49,7 @@ func (d *Detector) tickSchedule(now clock.Instant) {
 	if d.health.quiet > 0 { // DEAD is withheld for a few probes after a process pause
 		d.health.quiet--
 	}
+
 	s.ticks++
 	if s.ticks%uint64(deadInterval/probeInterval) == 0 {
 		d.probeDead(now)
@@ -66,6 +71,7 @@ func (d *Detector) nextTarget() *overlay.Member {
 	if successor == nil || s.ticks%2 == 1 {
 		return successor
 	}
+
 	// The rotation may list former members, and it skips the successor, which has the odd ticks.
 	for range rotationSkipsMax {
 		if s.position >= len(s.rotation) {
@@ -77,6 +83,7 @@ func (d *Detector) nextTarget() *overlay.Member {
 			return m
 		}
 	}
+
 	return successor
 }
 
@@ -100,6 +107,7 @@ func (d *Detector) scheduledProbe(now clock.Instant, m *overlay.Member) {
 		d.beginRounds(now, p, m)
 		return
 	}
+
 	p.firstPing = now
 	d.ping(now, m, kindScheduled)
 	d.enterPhase(p, phaseDirect, now.Add(d.timeout(m)))

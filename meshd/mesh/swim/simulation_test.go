@@ -91,6 +91,7 @@ func (e *events) push(at clock.Instant, v event) {
 	} else {
 		e.pool = append(e.pool, v)
 	}
+
 	e.serial++
 	e.heap = append(e.heap, timed{at, e.serial, i})
 	for c := len(e.heap) - 1; c > 0; {
@@ -115,9 +116,11 @@ func (e *events) pop() (clock.Instant, event) {
 		if c >= last || !e.heap[c].before(e.heap[i]) {
 			break
 		}
+
 		e.heap[c], e.heap[i] = e.heap[i], e.heap[c]
 		i = c
 	}
+
 	e.free = append(e.free, top.event)
 	return top.at, e.pool[top.event]
 }
@@ -131,6 +134,7 @@ func newWorld(seed uint64, n int, loss float64) *world {
 		latency: time.Millisecond,
 		spread:  100 * time.Millisecond,
 	}
+
 	for i := range n {
 		id := wire.CellID(w.random.Uint64())
 		c := &simulated{world: w, id: id, index: i, status: make(map[wire.CellID][]byte)}
@@ -138,6 +142,7 @@ func newWorld(seed uint64, n int, loss float64) *world {
 		w.cells = append(w.cells, c)
 		w.byID[id] = c
 	}
+
 	for _, c := range w.cells {
 		c.members = overlay.NewMembers(c.id)
 		for _, other := range w.cells {
@@ -147,6 +152,7 @@ func newWorld(seed uint64, n int, loss float64) *world {
 		}
 		c.boot()
 	}
+
 	for _, c := range w.cells {
 		for _, other := range w.cells {
 			alive := schema.CellStatus{MemberState: schema.Alive, Incarnation: 1, Claimants: []wire.CellID{other.id}}
@@ -155,6 +161,7 @@ func newWorld(seed uint64, n int, loss float64) *world {
 		}
 		c.wake()
 	}
+
 	return w
 }
 
@@ -174,6 +181,7 @@ func (c *simulated) boot() {
 		},
 		Observed: func(clock.Instant, wire.CellID, netip.AddrPort) { c.observed++ },
 	})
+
 	c.detector.SetSelf(schema.CellStatus{MemberState: schema.Alive, Incarnation: 1})
 }
 
@@ -216,11 +224,13 @@ func (c *simulated) merge(now clock.Instant, target wire.CellID, value []byte, o
 			return
 		}
 	}
+
 	c.status[target] = joined
 	s, err := schema.ParseCellStatus(joined)
 	if err != nil {
 		panic(err)
 	}
+
 	c.detector.StatusChanged(now, target, s)
 	if own || string(joined) != string(value) {
 		c.spreadStatus(target)
@@ -235,12 +245,14 @@ func (c *simulated) spreadStatus(target wire.CellID) {
 		if other == c || other.crashed || !w.connected(c, other) {
 			continue
 		}
+
 		delay := 20*time.Millisecond + time.Duration(w.random.Int64N(int64(w.spread)))
 		for range 3 {
 			if w.random.Float64() < w.loss {
 				delay += 250 * time.Millisecond
 			}
 		}
+
 		w.events.push(w.now.Add(delay), event{header: wire.Header{Type: wire.TypeDelta}, from: c, to: other,
 			target: target, value: c.status[target]})
 	}
@@ -250,11 +262,13 @@ func (w *world) connected(from, to *simulated) bool {
 	if w.block == nil || !w.block(from, to) {
 		return true
 	}
+
 	for _, via := range w.cells {
 		if via != from && via != to && !via.crashed && !w.block(from, via) && !w.block(via, to) {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -284,6 +298,7 @@ func (w *world) deliver(e event) {
 	if c.crashed {
 		return
 	}
+
 	if c.paused != 0 {
 		if w.now < c.paused {
 			if e.header.Type != 0 {
@@ -292,6 +307,7 @@ func (w *world) deliver(e event) {
 			return
 		}
 	}
+
 	switch e.header.Type {
 	case 0:
 		if w.now != c.wakeAt {
@@ -305,6 +321,7 @@ func (w *world) deliver(e event) {
 	default:
 		c.detector.Receive(w.now, e.from.id, e.from.address, e.header, e.data[:e.size])
 	}
+
 	c.wake()
 }
 

@@ -35,6 +35,7 @@ func (d *Detector) StatusChanged(now clock.Instant, id wire.CellID, status schem
 // comes from an operator and is not refuted, and no incarnation can outrank math.MaxUint32.
 func (d *Detector) refute(stored schema.CellStatus) {
 	isExhausted := stored.Incarnation == math.MaxUint32
+
 	// Statuses rank by incarnation, and then by state: ALIVE < LEAVING < SUSPECT < DEAD < GONE. This cell's actual
 	// state is ALIVE or LEAVING.
 	switch {
@@ -63,6 +64,7 @@ func (d *Detector) refute(stored schema.CellStatus) {
 		}
 		d.self.Incarnation++
 	}
+
 	d.claimLater(d.options.Self, d.self.MemberState, d.self.Incarnation)
 }
 
@@ -100,6 +102,7 @@ func (d *Detector) noteSuspicion(now clock.Instant, p *peer, m *overlay.Member, 
 	if isNewSuspicion := p.reportedAt == 0 || p.incarnation != incarnation; isNewSuspicion {
 		p.reportedAt, p.incarnation = now, incarnation
 	}
+
 	switch p.phase {
 	case phaseRounds, phaseWaiting:
 		// This cell is probing it already. Each round notifies a suspect, but the last may have preceded the suspicion.

@@ -65,6 +65,7 @@ func (k *connector) refuse(peer *session.Peer, via nextHop) {
 	if justSent || !k.mayAnswer(via) {
 		return
 	}
+
 	c.sentAt = now
 	k.brief(peer, via)
 	if !k.briefed(peer) {
@@ -87,6 +88,7 @@ func (k *connector) sendPage(peer *session.Peer, via nextHop) {
 		c.page = 0
 		c.unapplied = 0
 	}
+
 	if len(c.pages) > 0 {
 		k.sendBriefing(peer, via, wire.TypeBriefing, c.digest, c.page, c.pages[c.page])
 	}
@@ -97,6 +99,7 @@ func (k *connector) sendBriefing(peer *session.Peer, via nextHop, kind wire.Type
 		k.initiate(peer, via)
 		return
 	}
+
 	payload := binary.BigEndian.AppendUint64(nil, digest)
 	payload = append(binary.BigEndian.AppendUint16(payload, page), records...)
 	peer.Asked(k.t.host.Now())
@@ -110,12 +113,14 @@ func (k *connector) receiveBriefing(peer *session.Peer, via nextHop, kind wire.T
 		k.t.Counters.Malformed++
 		return
 	}
+
 	digest, page := binary.BigEndian.Uint64(payload), binary.BigEndian.Uint16(payload[8:])
 	if kind == wire.TypeBriefing {
 		k.receivePage(peer, via, digest, page, payload[briefingHeadSize:])
 	} else {
 		k.receivePageAck(peer, via, digest, page, payload[briefingHeadSize:])
 	}
+
 	k.release(peer)
 }
 
@@ -124,10 +129,12 @@ func (k *connector) receivePage(peer *session.Peer, via nextHop, digest uint64, 
 		k.t.Counters.Refused++
 		return
 	}
+
 	var unapplied []byte
 	for _, id := range k.t.host.Briefed(peer.Key, records) {
 		unapplied = binary.BigEndian.AppendUint64(unapplied, uint64(id))
 	}
+
 	next := min(page, pageDone-1) + 1
 	if digest == k.t.host.Revocations() {
 		peer.Revocations = digest
@@ -135,6 +142,7 @@ func (k *connector) receivePage(peer *session.Peer, via nextHop, digest uint64, 
 			next = pageDone
 		}
 	}
+
 	k.sendBriefing(peer, via, wire.TypeBriefingAck, digest, next, unapplied)
 }
 
@@ -157,6 +165,7 @@ func (k *connector) receivePageAck(peer *session.Peer, via nextHop, digest uint6
 			return
 		}
 	}
+
 	if k.mayAnswer(via) {
 		k.sendPage(peer, via)
 	}
@@ -180,10 +189,12 @@ func (k *connector) endBriefing(peer *session.Peer, c *connection) (again bool) 
 		c.repeated = true
 		return true
 	}
+
 	if c.unapplied == 0 {
 		peer.Revocations = c.digest
 	} else {
 		k.t.host.Refused(peer.Key.ID(), c.unapplied)
 	}
+
 	return false
 }

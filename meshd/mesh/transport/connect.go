@@ -72,16 +72,19 @@ func (k *connector) post(m message) {
 		k.t.Counters.NoVersion++
 		return
 	}
+
 	now, peer := k.t.host.Now(), k.sessions.Peer(m.to)
 	if !k.ready(peer) {
 		k.hold(m)
 		k.connect(m.to, m.via, repeatAfter)
 		return
 	}
+
 	k.sealAndSend(peer, m)
 	if expectsReply(m.header.Type) {
 		peer.Asked(now)
 	}
+
 	// An initiation is larger than many messages, so it must not follow a reply to an unverified address.
 	if peer.RenewalDue(now) && (m.to != k.t.reply.to || m.via.Address != k.t.reply.address) {
 		k.connect(m.to, m.via, renewRepeat)
@@ -98,10 +101,12 @@ func (k *connector) sealAndSend(peer *session.Peer, m message) {
 		k.t.transmit(m.to, m.via.Address, k.sessions.Seal(peer, envelope, len(envelope)))
 		return
 	}
+
 	var ok bool
 	if m.header.Version, ok = k.t.versionFor(m.to); !ok {
 		return
 	}
+
 	m.header.PayloadLength = uint16(len(m.payload))
 	datagram := append(wire.AppendHeader(k.t.scratch[:0], m.header), m.payload...)
 	k.sendVia(m.to, m.via, k.sessions.Seal(peer, datagram, wire.HeaderSize))
@@ -113,6 +118,7 @@ func (k *connector) sendVia(to wire.CellID, via nextHop, datagram []byte) {
 		k.t.transmit(to, via.Address, datagram)
 		return
 	}
+
 	k.t.Counters.Relayed++
 	k.post(message{
 		to: via.Relay, via: nextHop{Address: via.Address},
@@ -134,6 +140,7 @@ func (k *connector) hold(m message) {
 	if k.held >= heldMax {
 		k.dropStale()
 	}
+
 	c := k.connection(m.to)
 	if len(c.held) == heldPerPeer || k.held >= heldMax {
 		k.t.Counters.Unroutable++
@@ -143,6 +150,7 @@ func (k *connector) hold(m message) {
 		c.held = slices.Delete(c.held, 0, 1)
 		k.held--
 	}
+
 	m.payload = bytes.Clone(m.payload)
 	c.held = append(c.held, heldMessage{m, k.t.host.Now()})
 	k.held++
@@ -154,6 +162,7 @@ func (k *connector) dropStale() {
 	if now.Sub(k.droppedAt) < repeatAfter {
 		return
 	}
+
 	k.droppedAt = now
 	for id, c := range k.connections { // the order does not affect the result
 		k.held -= len(c.held)
@@ -171,12 +180,14 @@ func (k *connector) connect(to wire.CellID, via nextHop, interval time.Duration)
 	if c.sentAt != 0 && c.via == via && now.Sub(c.sentAt) < interval {
 		return
 	}
+
 	c.via = via
 	c.sentAt = now
 	peer := k.sessions.Peer(to)
 	if key, known := k.t.host.PublicKey(to); known && (peer == nil || peer.Key != key) {
 		peer = k.sessions.Add(key)
 	}
+
 	switch {
 	case peer == nil:
 		k.sendVia(to, via, k.t.plain(wire.TypeIdentify, 0, k.sessions.Identify(true)))
@@ -199,19 +210,23 @@ func (k *connector) release(peer *session.Peer) (sent bool) {
 	if c == nil || !k.ready(peer) {
 		return false
 	}
+
 	held := c.held
 	c.held = nil
 	k.held -= len(held)
+
 	// A peer that is ready for this cell's messages may still be reading the briefing that it needs to accept them.
 	if c.pages == nil {
 		delete(k.connections, peer.Key.ID())
 	}
+
 	for _, m := range held {
 		if k.t.host.Now().Sub(m.at) < heldFor {
 			k.sealAndSend(peer, m.message)
 			sent = true
 		}
 	}
+
 	return sent
 }
 
@@ -271,10 +286,12 @@ func (k *connector) receiveIdentify(via nextHop, sender wire.CellID, payload []b
 	if via.Relay == 0 {
 		k.t.host.Identified(sender, via.Address)
 	}
+
 	c := k.connections[sender]
 	if c == nil {
 		return
 	}
+
 	// The response to a relayed request may come back through another relay.
 	bothRelayed := c.via.Relay != 0 && via.Relay != 0
 	if (c.via == via || bothRelayed) && k.sessions.Peer(sender) == nil {
@@ -291,6 +308,7 @@ func (k *connector) established(peer *session.Peer, answeredVia nextHop) {
 		}
 		via = c.via // anyone on the path can change a response's source address
 	}
+
 	k.t.Streams.detectRestart(peer)
 	switch {
 	case !k.ready(peer):
@@ -313,6 +331,7 @@ func (k *connector) open(via nextHop, claimed wire.CellID, datagram []byte, clea
 		}
 		return nil
 	}
+
 	if opened.First {
 		if nextHop(opened.Source) == via && via.Relay == 0 {
 			k.t.guard.Validate(now, via.Address)
@@ -320,5 +339,6 @@ func (k *connector) open(via nextHop, claimed wire.CellID, datagram []byte, clea
 		k.t.Streams.detectRestart(opened.Peer)
 		k.release(opened.Peer)
 	}
+
 	return opened.Peer
 }

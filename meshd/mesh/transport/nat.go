@@ -22,11 +22,13 @@ func (t *Transport) enterNetwork(contacted []netip.Addr) {
 	if t.config.LogPaths {
 		options.Log = t.logPath
 	}
+
 	if alternate, ok := t.config.Network.(Alternate); ok {
 		options.SendAlternate = func(_ wire.CellID, to netip.AddrPort, kind wire.Type, nonce uint32, payload []byte) {
 			alternate.SendAlternate(to, t.plain(kind, nonce, payload))
 		}
 	}
+
 	t.nat = nat.New(options)
 	t.nat.SetMapped(t.mapped)
 	t.finder = overlay.NewFinder(overlay.FinderOptions{
@@ -41,6 +43,7 @@ func (t *Transport) enterNetwork(contacted []netip.Addr) {
 			}
 		},
 	})
+
 	t.contactDue, t.contactPublished, t.againDue = 0, 0, 0
 }
 
@@ -75,6 +78,7 @@ func (t *Transport) recoverMore() {
 	}) {
 		t.againFrom = m.ID
 	}
+
 	t.resync.Want(t.againFrom)
 	t.againDue = 0
 	if t.againCount++; t.againCount < len(recoverAgain) {
@@ -104,6 +108,7 @@ func (t *Transport) Tick() {
 	if t.againDue != 0 && t.againDue.Reached(t.host.Now()) {
 		t.recoverMore()
 	}
+
 	t.catchUp()
 	t.tickAddresses()
 	if t.nat.Changed() {
@@ -113,6 +118,7 @@ func (t *Transport) Tick() {
 	if t.contactDue == 0 || !t.contactDue.Reached(t.host.Now()) || t.host.Booting() {
 		return
 	}
+
 	t.contactDue = 0
 	t.contactPublished = t.host.Now()
 	moved := t.addresses.republish
@@ -151,10 +157,12 @@ func (t *Transport) catchUp() {
 	if !t.nat.Restricted() || !t.caughtUp.Reached(t.host.Now()) {
 		return
 	}
+
 	homes := t.nat.HomeRelays()
 	if len(homes) > 0 && t.caughtUntil.Reached(t.host.Now()) {
 		return
 	}
+
 	t.caughtUp = t.host.Now().Add(catchUpInterval)
 	if t.caughtUntil.Reached(t.host.Now()) {
 		t.caughtUp = t.host.Now().Add(catchUpSlow)
@@ -163,6 +171,7 @@ func (t *Transport) catchUp() {
 		t.resync.Want(homes[0])
 		return
 	}
+
 	var last *member
 	t.members.Each(func(m *member) bool {
 		responsive := t.answers(m) && recentlyHeard(t.host.Now(), m)
@@ -188,5 +197,6 @@ func (t *Transport) Deadline() clock.Instant {
 	if t.addresses.due != 0 {
 		next = clock.Earliest(next, t.addresses.due)
 	}
+
 	return next
 }

@@ -35,6 +35,7 @@ func (t *Transport) reachedAt(by *member, address netip.AddrPort) {
 	if t.config.FixedAddresses || !listed(own, address) || a.due != 0 {
 		return
 	}
+
 	first := own[0].Address
 	if address != first {
 		inUse := a.reached == first && t.host.Now().Sub(a.reachedAt) < reachedTimeout
@@ -43,6 +44,7 @@ func (t *Transport) reachedAt(by *member, address netip.AddrPort) {
 			return
 		}
 	}
+
 	a.reached, a.reachedAt = address, t.host.Now()
 	t.proposeAddresses(own)
 }
@@ -57,6 +59,7 @@ func (t *Transport) proposeAddresses(addresses []schema.Candidate) {
 		a.wanted, a.due = nil, 0
 		return
 	}
+
 	a.wanted = slices.Clone(addresses)
 	if a.due == 0 {
 		a.due = now
@@ -72,6 +75,7 @@ func (t *Transport) tickAddresses() {
 	if a.due == 0 || !a.due.Reached(t.host.Now()) {
 		return
 	}
+
 	before := t.config.Addresses
 	t.config.Addresses, a.wanted = a.wanted, nil
 	a.due, a.changed, a.republish = 0, t.host.Now(), true
@@ -79,10 +83,12 @@ func (t *Transport) tickAddresses() {
 	if len(before) > 0 {
 		text += "; it was at " + before[0].Address.String()
 	}
+
 	t.host.Log(controller.LevelInfo, text)
 	if t.config.AddressChanged != nil {
 		t.config.AddressChanged(t.Address())
 	}
+
 	t.nat.SetOwn(t.host.Now(), t.config.Addresses)
 	t.contactChanged() // even in a one-cell cluster
 }
@@ -93,6 +99,7 @@ func (t *Transport) IsOwnAddress(from netip.AddrPort) bool {
 	if len(t.config.Addresses) == 0 {
 		return false
 	}
+
 	loopback := false
 	for _, candidate := range t.config.Addresses {
 		if candidate.Address == from {
@@ -100,6 +107,7 @@ func (t *Transport) IsOwnAddress(from netip.AddrPort) bool {
 		}
 		loopback = loopback || candidate.Address.Addr().IsLoopback()
 	}
+
 	// A wildcard socket also owns the port on loopback addresses.
 	return !loopback && from.Addr().IsLoopback() && from.Port() == t.config.Addresses[0].Address.Port()
 }

@@ -57,6 +57,7 @@ func (t *Transport) canCheck(id wire.CellID, address netip.AddrPort) bool {
 		}
 		pending++
 	}
+
 	return pending < addressChecksPerPeer && len(t.checks.list) < addressChecksMax
 }
 
@@ -73,14 +74,17 @@ func (t *Transport) addressConfirmed(sender wire.CellID, from netip.AddrPort, no
 		if check.nonce != nonce || check.id != sender {
 			continue
 		}
+
 		t.checks.list = append(t.checks.list[:i], t.checks.list[i+1:]...)
 		if check.address == from {
 			t.cancelCheck(sender) // the first address to answer wins
 			t.ConfirmAddress(sender, from)
 			t.detector.Reached(t.host.Now(), sender) // the probes in flight went to the previous address
 		}
+
 		return true
 	}
+
 	return false
 }
 
@@ -119,6 +123,7 @@ func (t *Transport) ChooseAddress(member *member, previous []schema.Candidate, f
 		member.Address = best
 		t.members.Revised()
 	}
+
 	t.tryPrivateNetwork(member)
 }
 
@@ -131,6 +136,7 @@ func (t *Transport) keepsAddress(m *member, previous []schema.Candidate, fresh b
 	advertised := listed(m.Candidates, m.Address)
 	hasAnswered := m.Validated != 0 || t.guard.Validated(now, m.Address)
 	needsNoMapping := !m.NeedsHelp() || nat.Private(m.Address.Addr())
+
 	switch {
 	case !m.Address.IsValid():
 		return false
@@ -146,6 +152,7 @@ func (t *Transport) keepsAddress(m *member, previous []schema.Candidate, fresh b
 	case t.guard.Validated(now, m.Address) && (m.NeedsHelp() || fresh):
 		return true
 	}
+
 	return !fresh && m.InService() && !advertised // given by an operator, or seen as a source address
 }
 
@@ -170,11 +177,13 @@ func (t *Transport) tryPrivateNetwork(m *member) {
 	if !isPublicPath || triedLately {
 		return
 	}
+
 	for _, candidate := range m.Candidates {
 		if t.isOnSameNetwork(m, candidate.Address) {
 			t.Probe(m.ID, candidate.Address)
 		}
 	}
+
 	if t.onPrivateNetwork || nat.Private(m.Introduced.Addr()) {
 		m.PrivateTried = now
 	}
@@ -214,11 +223,13 @@ func (t *Transport) TryOtherAddresses(m *member) {
 		t.tryPrivateNetwork(m) // hole punching tries its other addresses
 		return
 	}
+
 	try := func(address netip.AddrPort) {
 		if address.IsValid() && address != m.Address && t.isPeerAddress(address) {
 			t.Probe(m.ID, address)
 		}
 	}
+
 	try(m.Introduced)
 	for _, candidate := range m.Candidates {
 		try(candidate.Address)
@@ -235,6 +246,7 @@ func (t *Transport) Remember(id wire.CellID, address netip.AddrPort) {
 	if m.Validated != 0 || !t.isPeerAddress(address) {
 		return
 	}
+
 	m.Introduced = address
 	if !m.NeedsHelp() { // a NAT mapping may have expired
 		m.Address = address

@@ -44,10 +44,12 @@ func (t *PendingPeers) Put(now clock.Instant, id wire.CellID, address netip.Addr
 			t.list[i] = pendingPeer{id, address, named, greeted, now, t.list[i].version}
 			return
 		}
+
 		if oldest < 0 || t.list[i].heard < t.list[oldest].heard {
 			oldest = i
 		}
 	}
+
 	fresh := pendingPeer{id: id, address: address, named: named, heard: now}
 	if len(t.list) < PendingMax {
 		t.list = append(t.list, fresh)

@@ -34,14 +34,17 @@ func (t *Transport) receive(via nextHop, datagram []byte) {
 		t.Counters.Unsealed++
 		return
 	}
+
 	peer := t.connector.open(via, header.Sender, datagram, wire.HeaderSize)
 	if peer == nil {
 		return
 	}
+
 	hop := peer.Key.ID()
 	if via.Relay == 0 && !t.vouched(hop, via.Address) {
 		t.guard.Received(t.host.Now(), via.Address, len(datagram))
 	}
+
 	impersonates := header.Sender != hop && !header.Type.Relayable()
 	switch {
 	case impersonates || header.Sender == t.config.Self:
@@ -106,6 +109,7 @@ func (t *Transport) Consume(from netip.AddrPort, header wire.Header, payload []b
 	case wire.TypePunchKeep:
 		return true
 	}
+
 	return false
 }
 
@@ -128,6 +132,7 @@ func (t *Transport) heard(sender wire.CellID, from netip.AddrPort, kind wire.Typ
 		t.heardPending(sender, from)
 		return
 	}
+
 	returned := t.resync.Returned(member)
 	t.detector.Heard(t.host.Now(), sender)
 	member.Heard = t.host.Now()
@@ -139,6 +144,7 @@ func (t *Transport) heard(sender wire.CellID, from netip.AddrPort, kind wire.Typ
 	default:
 		t.checkAddress(sender, from)
 	}
+
 	if returned {
 		t.resync.Want(sender)
 	}
@@ -147,16 +153,19 @@ func (t *Transport) heard(sender wire.CellID, from netip.AddrPort, kind wire.Typ
 // heardPending is heard for a peer that has no contact record yet.
 func (t *Transport) heardPending(sender wire.CellID, from netip.AddrPort) {
 	now := t.host.Now()
+
 	// The source address may be forged, and a named address may be this cell's only way into the cluster. Like the
 	// address of a member, it stays until the new one has answered.
 	address, named, _ := t.Pending.Address(sender)
 	if !named {
 		address = from
 	}
+
 	t.Pending.Put(now, sender, address, false)
 	if !t.Pending.greeted(sender, from) {
 		t.resync.UnknownPeer(sender, 0)
 	}
+
 	switch {
 	case address != from:
 		t.checkAddress(sender, from)

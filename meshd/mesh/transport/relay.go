@@ -13,15 +13,18 @@ func (t *Transport) receiveEnvelope(from netip.AddrPort, envelope []byte) {
 		t.Counters.Malformed++
 		return
 	}
+
 	via := nextHop{Address: from}
 	peer := t.connector.open(via, 0, envelope, len(envelope)-wire.TrailerSize)
 	if peer == nil {
 		return
 	}
+
 	hop := peer.Key.ID()
 	if !t.vouched(hop, from) {
 		t.guard.Received(t.host.Now(), from, len(envelope))
 	}
+
 	switch {
 	case !t.host.Allowed(peer.Key):
 		t.connector.refuse(peer, via)
@@ -49,6 +52,7 @@ func (t *Transport) receiveRelayed(via nextHop, header wire.Header, payload []by
 		reply.relay = via
 		t.resync.UnknownPeer(header.Sender, via.Relay)
 	}
+
 	t.deliver(reply, header, payload)
 }
 
@@ -70,6 +74,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, hop wire.CellID, kind wir
 		t.Counters.RelayRefused++
 		return
 	}
+
 	// Streams have a separate rate limit so that they cannot starve the sender's probes.
 	streams := wire.Type(inner[1]).Relayable() || wire.Type(inner[1]) == wire.TypeRelayOffer
 	limit := &t.relayLimit
@@ -83,6 +88,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, hop wire.CellID, kind wir
 		t.Counters.RelayRefused++
 		return
 	}
+
 	next := m
 	if !t.nat.Direct(t.host.Now(), m) {
 		if kind == wire.RelayLast {
@@ -95,6 +101,7 @@ func (t *Transport) relayDatagram(from netip.AddrPort, hop wire.CellID, kind wir
 			next = home
 		}
 	}
+
 	t.Counters.PassedOn++
 	t.connector.post(message{
 		to: next.ID, via: nextHop{Address: next.Address},

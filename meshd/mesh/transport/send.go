@@ -16,6 +16,7 @@ func (t *Transport) Send(to wire.CellID, kind wire.Type, nonce uint32, payload [
 			t.sendMember(member, kind, nonce, payload)
 			return
 		}
+
 		address := t.reply.address
 		// The peer may have moved, or an attacker may be replaying its datagrams from a spoofed address.
 		if address != member.Address &&
@@ -23,28 +24,34 @@ func (t *Transport) Send(to wire.CellID, kind wire.Type, nonce uint32, payload [
 			t.Counters.Guarded++
 			return
 		}
+
 		t.SendTo(to, address, kind, nonce, payload)
 		return
 	}
+
 	if to == t.reply.to && t.reply.relay.Relay != 0 {
 		t.connector.post(t.compose(to, t.reply.relay, kind, nonce, payload)) // only the relay can reach an unknown peer
 		return
 	}
+
 	address, named, ok := t.Pending.Address(to)
 	if !ok {
 		t.Counters.Unroutable++
 		return
 	}
+
 	// A reply goes back to the source of the request, as it does for a member.
 	if source := t.reply.address; to == t.reply.to && source.IsValid() && source != address {
 		address = source
 		named = false
 	}
+
 	// Limit traffic to an unverified address until it has echoed a nonce.
 	if !named && !t.guard.AllowSend(t.host.Now(), address, wire.HeaderSize+len(payload)+wire.TrailerSize) {
 		t.Counters.Guarded++
 		return
 	}
+
 	t.SendTo(to, address, kind, nonce, payload)
 }
 
@@ -71,6 +78,7 @@ func (t *Transport) transmit(to wire.CellID, address netip.AddrPort, datagram []
 		m.Contacted, m.Contactee = now, address.Addr()
 		t.nat.Contacted(now, address)
 	}
+
 	t.emit(address, datagram)
 }
 
@@ -111,6 +119,7 @@ func (t *Transport) route(m *member) (hops [2]nextHop, count int) {
 		hops[count] = nextHop{Address: relay.Address, Relay: relay.ID}
 		count++
 	}
+
 	return hops, count
 }
 
@@ -122,6 +131,7 @@ func (t *Transport) sendMember(m *member, kind wire.Type, nonce uint32, payload 
 		t.nat.Sent(t.host.Now(), m.ID, nat.Route{Direct: hop.Relay == 0, Relay: hop.Relay}, asks)
 		t.connector.post(t.compose(m.ID, hop, kind, nonce, payload))
 	}
+
 	if count == 0 {
 		t.Counters.Unroutable++
 	}

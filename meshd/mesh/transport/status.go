@@ -16,9 +16,11 @@ func (t *Transport) NetworkInfo() api.NetworkInfo {
 	if finding.Observed.IsValid() {
 		info.Observed = finding.Observed.String()
 	}
+
 	for _, address := range finding.Mapped {
 		info.Mapped = append(info.Mapped, address.String())
 	}
+
 	for _, id := range t.nat.HomeRelays() {
 		home := api.HomeRelayInfo{Cell: id.String(), HeardSeconds: -1}
 		if contact := t.host.Contact(id); contact != nil {
@@ -29,10 +31,12 @@ func (t *Transport) NetworkInfo() api.NetworkInfo {
 		}
 		info.HomeRelays = append(info.HomeRelays, home)
 	}
+
 	for _, candidate := range t.nat.Candidates(t.candidates[:0]) {
 		info.Candidates = append(info.Candidates,
 			api.AddressInfo{Address: candidate.Address.String(), Reach: candidate.Reach.String()})
 	}
+
 	return info
 }
 

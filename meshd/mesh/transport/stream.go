@@ -92,10 +92,12 @@ func (x *Streams) forward(to wire.CellID, header wire.Header, payload []byte) {
 		x.t.Counters.Unroutable++
 		return
 	}
+
 	hops, count := x.t.route(m)
 	for _, hop := range hops[:count] {
 		x.t.connector.post(message{to: to, via: hop, header: header, payload: payload})
 	}
+
 	if count == 0 {
 		x.t.Counters.Unroutable++
 	}
@@ -114,6 +116,7 @@ func (x *Streams) streamRoute(target wire.CellID, attempt int) wire.CellID {
 		}
 		routes = append(routes, direct)
 	}
+
 	if attempt >= len(routes) {
 		first := len(routes)
 		x.t.members.Each(func(m *member) bool {
@@ -123,13 +126,16 @@ func (x *Streams) streamRoute(target wire.CellID, attempt int) wire.CellID {
 			}
 			return true
 		})
+
 		slices.SortFunc(routes[first:], func(a, b *member) int { return cmp.Compare(a.ID^target, b.ID^target) })
 		routes = routes[:min(len(routes), first+relayCandidates)]
 	}
+
 	x.routes = routes[:0]
 	if len(routes) == 0 {
 		return 0
 	}
+
 	return routes[attempt%len(routes)].ID
 }
 
@@ -157,20 +163,25 @@ func (x *Streams) nextHop(target, source, previous wire.CellID) wire.CellID {
 				}
 			}
 		}
+
 		return target
 	}
+
 	best := wire.CellID(0)
 	x.t.members.Each(func(m *member) bool {
 		turnsBack := m.ID == source || m.ID == previous
 		if m.ID == target || turnsBack || !x.t.carries(m) {
 			return true
 		}
+
 		distance := m.ID ^ target
 		if distance < x.t.config.Self^target && (best == 0 || distance < best^target) {
 			best = m.ID
 		}
+
 		return true
 	})
+
 	return best
 }
 

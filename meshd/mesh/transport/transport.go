@@ -175,6 +175,7 @@ func (t *Transport) Enter(cluster Cluster) {
 			return session.Greeting{Incarnation: t.host.Incarnation(), Revocations: t.host.Revocations()}
 		},
 	})
+
 	t.connector = connector{t: t, sessions: table, connections: map[wire.CellID]*connection{}}
 	t.members, t.detector, t.resync = cluster.Members, cluster.Detector, cluster.Resync
 	t.guard = overlay.NewAmplificationLimiter(t.config.Random)

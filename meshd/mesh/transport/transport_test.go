@@ -42,6 +42,7 @@ func (n *testNetwork) flush() {
 			}
 		}
 	}
+
 	n.now = n.now.Add(100 * time.Millisecond)
 }
 
@@ -94,9 +95,11 @@ func (c *testCell) Briefed(_ identity.PublicKey, page []byte) (unapplied []wire.
 		}
 		return nil
 	}
+
 	if c.ignoresPages {
 		return []wire.CellID{wire.CellID(page[0])}
 	}
+
 	c.revoked = max(c.revoked, wire.CellID(page[0]))
 	return nil
 }
@@ -105,6 +108,7 @@ func (c *testCell) Message(from netip.AddrPort, header wire.Header, payload []by
 	if c.transport.Consume(from, header, payload) {
 		return
 	}
+
 	switch header.Type {
 	case wire.TypePing:
 		c.transport.Send(header.Sender, wire.TypePong, header.Nonce, payload)
@@ -138,9 +142,11 @@ func newPair() (n *testNetwork, a, b *testCell) {
 		c.id = c.identity.Public().ID()
 		n.cells = append(n.cells, c)
 	}
+
 	for _, c := range n.cells {
 		c.start(clusterKey)
 	}
+
 	return n, n.cells[0], n.cells[1]
 }
 
@@ -155,14 +161,17 @@ func (c *testCell) start(key seal.Key) {
 			m.Address, m.MemberState, m.Reach, m.Versions = peer.address, schema.Alive, wire.ReachPublic, wire.Supported
 		}
 	}
+
 	c.transport = New(c, Config{
 		Self: c.id, Identity: c.identity, Versions: wire.Supported, Network: c, Random: random,
 		Entropy: func(p []byte) { source.Read(p) }, Addresses: []schema.Candidate{{Address: c.address}},
 	})
+
 	detector := swim.New(swim.Options{
 		Self: c.id, Random: random, Members: c.members, Send: c.transport.Send,
 		Claim: func(clock.Instant, wire.CellID, schema.CellStatus) {}, TellStatus: func(clock.Instant, wire.CellID, wire.CellID) {},
 	})
+
 	c.transport.Enter(Cluster{Key: key, Members: c.members, Detector: detector, Resync: noResync{}})
 }
 
@@ -188,6 +197,7 @@ func TestFirstMessagesWaitForTheHandshakeAndAreEncrypted(t *testing.T) {
 	a.queue(b, "first secret")
 	a.tell(b, "second secret")
 	b.expect(t, "first secret", "second secret")
+
 	for _, p := range n.captured {
 		if bytes.Contains(p.data, []byte("secret")) {
 			t.Errorf("plaintext on the network: %q", p.data)
@@ -200,9 +210,11 @@ func TestMessagesForASilentPeerAreBoundedAndExpire(t *testing.T) {
 	for range 10 * heldPerPeer {
 		a.queue(b, "stale")
 	}
+
 	if held, sent := a.transport.connector.held, len(n.inFlight); held > heldPerPeer || sent != 1 {
 		t.Errorf("a burst left %d messages waiting, and caused %d datagrams", held, sent)
 	}
+
 	n.inFlight = nil
 	n.now = n.now.Add(heldFor)
 	a.tell(b, "fresh")
@@ -214,11 +226,13 @@ func TestReplayedAndAlteredDatagramsAreDropped(t *testing.T) {
 	a.tell(b, "hello")
 	a.queue(b, "once")
 	original := n.inFlight[0].data
+
 	for i := range original {
 		altered := bytes.Clone(original)
 		altered[i] ^= 1
 		b.transport.Receive(a.address, altered)
 	}
+
 	b.expect(t, "hello")
 	n.flush()
 	b.transport.Receive(a.address, bytes.Clone(original))

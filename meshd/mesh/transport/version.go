@@ -40,6 +40,7 @@ func (t *Transport) versionFor(to wire.CellID) (version uint8, ok bool) {
 			return s.version, true
 		}
 	}
+
 	if versions, said := t.contactVersions(to); said {
 		return own.Common(versions)
 	}
@@ -49,6 +50,7 @@ func (t *Transport) versionFor(to wire.CellID) (version uint8, ok bool) {
 	if own.Min == own.Max {
 		return own.Max, true
 	}
+
 	return own.Min + uint8(t.config.Random.UintN(uint(own.Max-own.Min)+1)), true
 }
 
@@ -69,10 +71,12 @@ func (t *Transport) heardVersion(sender wire.CellID, version uint8) {
 	if !said {
 		return // pending peers store theirs with the address
 	}
+
 	expected, ok := t.config.Versions.Common(versions)
 	if ok && version == expected && len(t.observedVersion) == 0 {
 		return
 	}
+
 	s, heard := t.observedVersion[sender]
 	switch {
 	case ok && version == expected:

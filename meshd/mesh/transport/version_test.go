@@ -24,6 +24,7 @@ func TestVersionNegotiation(t *testing.T) {
 	c := New(host, Config{Self: 7, Versions: wire.Versions{Min: 2, Max: 4}})
 	c.members = overlay.NewMembers(7)
 	m := c.members.Upsert(20)
+
 	for _, test := range []struct {
 		theirs wire.Versions
 		want   uint8
@@ -38,6 +39,7 @@ func TestVersionNegotiation(t *testing.T) {
 			t.Errorf("theirs %v: %d, %t", test.theirs, got, ok)
 		}
 	}
+
 	m.Versions = wire.Versions{Min: 2, Max: 4}
 	begin := host.now
 	for host.now = begin; host.now < begin.Add(observedVersionTTL); host.now = host.now.Add(time.Second) {
@@ -46,15 +48,18 @@ func TestVersionNegotiation(t *testing.T) {
 			t.Fatalf("%v after receiving version 3, still sending version %d", host.now.Sub(begin), got)
 		}
 	}
+
 	c.heardVersion(20, 3) // the contact applies for a second between overrides
 	if got, _ := c.versionFor(20); got != 4 {
 		t.Errorf("after %v the contact was ignored: version %d", observedVersionTTL, got)
 	}
+
 	host.now = host.now.Add(observedVersionGap)
 	c.heardVersion(20, 3)
 	if got, _ := c.versionFor(20); got != 3 {
 		t.Errorf("received version 3 after a pause, but sending version %d", got)
 	}
+
 	c.heardVersion(20, 4)
 	if got, _ := c.versionFor(20); got != 4 {
 		t.Errorf("observed version matches the contact, but version %d is used", got)

@@ -71,6 +71,7 @@ func storeMessages(check func(bool, error)) map[string]func() {
 	hashes := make([]uint64, 128)
 	var parsed Record
 	check(true, ParseDelta(AppendDelta(nil, record), &parsed)) // allocates the record's buffer
+
 	return map[string]func(){
 		"delta": func() { check(true, ParseDelta(AppendDelta(buffer, record), &parsed)) },
 		"ack": func() {
@@ -113,6 +114,7 @@ func streamMessages(check func(bool, error)) map[string]func() {
 	data := make([]byte, StreamDataMax)
 	name := []byte("spread.web")
 	vip := netip.MustParseAddr("2001:db8::1")
+
 	return map[string]func(){
 		"open and data": func() {
 			open, err := ParseStreamOpen(AppendStreamOpen(buffer, StreamOpen{1, actorA, 1, name, nil}))
@@ -145,6 +147,7 @@ func BenchmarkParseDelta(b *testing.B) {
 	if len(payload) != 208 {
 		b.Fatalf("%d bytes", len(payload))
 	}
+
 	var parsed Record
 	b.SetBytes(208)
 	b.ReportAllocs()

@@ -39,6 +39,7 @@ func AppendBegin(dst []byte, b Begin) []byte {
 	if b.Authoritative {
 		flags = beginAuthoritative
 	}
+
 	dst = append(dst, byte(len(b.Vector)/DotSize), flags)
 	return append(dst, b.Vector...)
 }
@@ -59,6 +60,7 @@ func ParseBegin(payload []byte) (Begin, error) {
 		len(payload) != beginHeadSize+int(payload[12])*DotSize {
 		return Begin{}, ErrLength
 	}
+
 	b := Begin{
 		KeyCount: binary.BigEndian.Uint32(payload),
 		Root:     binary.BigEndian.Uint64(payload[4:]),
@@ -69,6 +71,7 @@ func ParseBegin(payload []byte) (Begin, error) {
 	if err := CheckVector(b.Vector); err != nil {
 		return Begin{}, err
 	}
+
 	return b, nil
 }
 
@@ -107,6 +110,7 @@ func ParseVector(payload []byte) (Vector, error) {
 		len(payload) != vectorHeadSize+int(payload[4])*DotSize {
 		return Vector{}, ErrLength
 	}
+
 	v := Vector{
 		Total:  binary.BigEndian.Uint16(payload),
 		Offset: binary.BigEndian.Uint16(payload[2:]),
@@ -115,6 +119,7 @@ func ParseVector(payload []byte) (Vector, error) {
 	if err := v.check(); err != nil {
 		return Vector{}, err
 	}
+
 	return v, nil
 }
 
@@ -161,12 +166,14 @@ func CheckMerkleReq(payload []byte) (ranges int, err error) {
 	if len(payload) == 0 || len(payload)%MerkleRangeSize != 0 || len(payload) > PayloadMax {
 		return 0, ErrLength
 	}
+
 	for ; len(payload) > 0; payload = payload[MerkleRangeSize:] {
 		if err := rangeAt(payload).Check(); err != nil {
 			return 0, err
 		}
 		ranges++
 	}
+
 	return ranges, nil
 }
 
@@ -200,10 +207,12 @@ func AppendMerkleResp(dst []byte, m MerkleRange, hashes []uint64) []byte {
 	if len(hashes) != m.Width() {
 		panic("wire: merkle response does not cover its range")
 	}
+
 	dst = append(dst, byte(len(hashes)))
 	for _, hash := range hashes {
 		dst = binary.BigEndian.AppendUint64(dst, hash)
 	}
+
 	return dst
 }
 
@@ -212,6 +221,7 @@ func ParseMerkleResp(payload []byte) (MerkleHashes, error) {
 	if len(payload) < merkleHeadSize {
 		return MerkleHashes{}, ErrLength
 	}
+
 	m := rangeAt(payload)
 	if err := m.Check(); err != nil {
 		return MerkleHashes{}, err
@@ -219,5 +229,6 @@ func ParseMerkleResp(payload []byte) (MerkleHashes, error) {
 	if int(payload[4]) != m.Width() || len(payload) != merkleHeadSize+8*m.Width() {
 		return MerkleHashes{}, ErrLength
 	}
+
 	return MerkleHashes{m, payload[merkleHeadSize:]}, nil
 }

@@ -37,6 +37,7 @@ func (c Contact) Check(o Options) error {
 	case c.Reach > ReachRelayed:
 		return ErrReach
 	}
+
 	return nil
 }
 

@@ -17,11 +17,13 @@ func ValidName(name []byte) bool {
 	if len(name) == 0 || len(name) > NameMax {
 		return false
 	}
+
 	for _, b := range name {
 		if b < 0x20 || b > 0x7e {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -31,6 +33,7 @@ func CheckVector(raw []byte) error {
 	if len(raw)%DotSize != 0 {
 		return ErrContext
 	}
+
 	last := CellID(0)
 	for ; len(raw) > 0; raw = raw[DotSize:] {
 		dot := DotAt(raw)
@@ -39,6 +42,7 @@ func CheckVector(raw []byte) error {
 		}
 		last = dot.Actor
 	}
+
 	return nil
 }
 
@@ -55,32 +59,40 @@ func CheckRecord(r *Record) error {
 	if err := CheckVector(r.Context); err != nil {
 		return err
 	}
+
 	context, entries, count := r.Context, r.Entries, 0
 	for ; len(entries) > 0; count++ {
 		if len(entries) < EntryHeaderSize {
 			return ErrLength
 		}
+
 		// Both lists are sorted, so one pass over the context finds every entry and verifies their order.
 		for len(context) > 0 && !bytes.Equal(context[:DotSize], entries[:DotSize]) {
 			context = context[DotSize:]
 		}
+
 		if len(context) == 0 {
 			return ErrEntry
 		}
+
 		context = context[DotSize:]
 		length, proof := entryLengths(entries[DotSize:])
 		if length > ValueMax || proof > ProofMax {
 			return ErrValue
 		}
+
 		length += proof
 		if EntryHeaderSize+length > len(entries) {
 			return ErrLength
 		}
+
 		entries = entries[EntryHeaderSize+length:]
 	}
+
 	if count != r.EntryCount {
 		return ErrLength
 	}
+
 	return nil
 }
 
@@ -102,6 +114,7 @@ func AppendDelta(dst []byte, r *Record) []byte {
 	if r.EntryCount != 1 {
 		panic("wire: a delta of key " + string(r.Name) + " must have exactly one entry")
 	}
+
 	dst = binary.BigEndian.AppendUint64(dst, r.KeyHash)
 	dst = append(dst, r.Entries[:DotSize]...)
 	dst = append(dst, byte(len(r.Context)/DotSize), r.Entries[16], r.Entries[17], byte(len(r.Name)))
@@ -116,20 +129,24 @@ func ParseDelta(payload []byte, r *Record) error {
 	if len(payload) < DeltaHeadSize {
 		return ErrLength
 	}
+
 	contextSize := int(payload[24]) * DotSize
 	valueLength, proof := entryLengths(payload[25:])
 	if valueLength > ValueMax || proof > ProofMax {
 		return ErrValue
 	}
+
 	valueLength += proof
 	if len(payload) != DeltaHeadSize+contextSize+valueLength+int(payload[27]) {
 		return ErrLength
 	}
+
 	valueAt := DeltaHeadSize + contextSize
 	nameAt := valueAt + valueLength
 	if r.entry == nil {
 		r.entry = make([]byte, 0, EntryHeaderSize+ValueMax+ProofMax)
 	}
+
 	r.entry = append(r.entry[:0], payload[8:24]...)
 	r.entry = append(r.entry, payload[25:27]...)
 	r.entry = append(r.entry, payload[valueAt:nameAt]...)
@@ -162,10 +179,12 @@ func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 	if len(payload) < RecordHeadSize {
 		return nil, ErrLength
 	}
+
 	count := int(payload[8])
 	if count > FrameContextMax {
 		return nil, ErrEntry
 	}
+
 	contextAt := RecordHeadSize
 	for range count {
 		if len(payload) < contextAt+EntryHeaderSize {
@@ -174,11 +193,13 @@ func NextStateRecord(payload []byte, r *Record) (rest []byte, err error) {
 		value, proof := entryLengths(payload[contextAt+DotSize:])
 		contextAt += EntryHeaderSize + value + proof
 	}
+
 	nameAt := contextAt + int(payload[9])*DotSize
 	end := nameAt + int(payload[10])
 	if end > len(payload) {
 		return nil, ErrLength
 	}
+
 	r.KeyHash = binary.BigEndian.Uint64(payload)
 	r.Name = payload[nameAt:end:end]
 	r.EntryCount = count
@@ -193,12 +214,14 @@ func CheckState(payload []byte) (records int, err error) {
 	if len(payload) == 0 {
 		return 0, ErrLength
 	}
+
 	var r Record
 	for ; len(payload) > 0; records++ {
 		if payload, err = NextStateRecord(payload, &r); err != nil {
 			return 0, err
 		}
 	}
+
 	return records, nil
 }
 

@@ -32,6 +32,7 @@ func FuzzProbe(f *testing.F) {
 	f.Add(uint8(2), AppendPingReq(nil, contactV6))
 	f.Add(uint8(3), AppendPingReqAck(nil, PingReqAck{actorA, true, netip.AddrPort{}}))
 	f.Add(uint8(4), AppendFindNode(nil, actorA))
+
 	f.Fuzz(func(t *testing.T, kind uint8, b []byte) {
 		o := Options{Loopback: kind&0x80 != 0}
 		switch kind & 0x7f {
@@ -72,6 +73,7 @@ func FuzzDelta(f *testing.F) {
 			if len(b) != DeltaSize(&r) || len(b) > SealedPayloadMax {
 				t.Fatalf("size %d of %d bytes", DeltaSize(&r), len(b))
 			}
+
 			// The register must also round-trip in the other record encoding.
 			var again Record
 			rest, err := NextStateRecord(AppendStateRecord(nil, &r), &again)
@@ -79,6 +81,7 @@ func FuzzDelta(f *testing.F) {
 				t.Fatalf("delta and state record differ: %v", err)
 			}
 		}
+
 		if keyHash, err := ParseDeltaAck(b); err == nil {
 			same(t, b, AppendDeltaAck(nil, keyHash))
 		}
@@ -89,17 +92,20 @@ func FuzzState(f *testing.F) {
 	one := AppendStateRecord(nil, deltaRecord())
 	f.Add(one)
 	f.Add(append(one, one...))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		records, err := CheckState(b)
 		if err != nil {
 			return
 		}
+
 		var out []byte
 		var r Record
 		for rest := b; len(rest) > 0; records-- {
 			if rest, err = NextStateRecord(rest, &r); err != nil {
 				t.Fatalf("CheckState accepted a payload that NextStateRecord rejects: %v", err)
 			}
+
 			out = AppendStateRecord(out, &r)
 			entries := 0
 			for raw := r.Entries; len(raw) > 0; entries++ {
@@ -109,13 +115,16 @@ func FuzzState(f *testing.F) {
 				}
 				raw = rest
 			}
+
 			if entries != r.EntryCount {
 				t.Fatalf("%d entries, said %d", entries, r.EntryCount)
 			}
 		}
+
 		if records != 0 {
 			t.Fatalf("CheckState miscounted by %d", records)
 		}
+
 		same(t, b, out)
 	})
 }
@@ -130,6 +139,7 @@ func FuzzAntiEntropy(f *testing.F) {
 	f.Add(uint8(1), AppendVector(nil, Vector{90, 71, largeVector(3)}))
 	f.Add(uint8(2), AppendMerkleReq(nil, MerkleRange{8, 3, 7}))
 	f.Add(uint8(3), AppendMerkleResp(nil, MerkleRange{1, 1, 1}, []uint64{1, 2}))
+
 	f.Fuzz(func(t *testing.T, kind uint8, b []byte) {
 		switch kind {
 		case 0:
@@ -153,6 +163,7 @@ func FuzzAntiEntropy(f *testing.F) {
 					}
 					out = AppendMerkleReq(out, m)
 				}
+
 				same(t, b, out)
 				if ranges != 0 {
 					t.Fatal("miscounted")
@@ -180,6 +191,7 @@ func FuzzStreamAndPunch(f *testing.F) {
 	f.Add(uint8(6), AppendGatewayClaim(nil, GatewayClaim{addressV6.Addr(), 2, 3}))
 	f.Add(uint8(7), AppendPunchReq(nil, PunchReq{contactV4, 2}))
 	f.Add(uint8(8), AppendPunchSyn(nil, 2))
+
 	f.Fuzz(func(t *testing.T, kind uint8, b []byte) {
 		switch kind {
 		case 0:

@@ -29,6 +29,7 @@ func ParseGatewayClaim(payload []byte) (GatewayClaim, error) {
 	if len(payload) != GatewayClaimSize {
 		return GatewayClaim{}, ErrLength
 	}
+
 	g := GatewayClaim{
 		netip.AddrFrom16([16]byte(payload)).Unmap(), binary.BigEndian.Uint16(payload[16:]),
 		binary.BigEndian.Uint32(payload[18:]),
@@ -36,5 +37,6 @@ func ParseGatewayClaim(payload []byte) (GatewayClaim, error) {
 	if !usable(g.VIP) {
 		return GatewayClaim{}, ErrAddress
 	}
+
 	return g, nil
 }

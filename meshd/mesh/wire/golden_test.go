@@ -74,6 +74,7 @@ func TestHeaderIsSixteenBytes(t *testing.T) {
 	if !bytes.Equal(got, want) || len(got) != HeaderSize {
 		t.Fatalf("header %x, want %x", got, want)
 	}
+
 	datagram := append(got, make([]byte, 0xd0+TrailerSize)...)
 	parsed, payload, trailer, err := ParseHeader(datagram)
 	if err != nil || parsed != header || len(payload) != 0xd0 || len(trailer) != TrailerSize {
@@ -89,6 +90,7 @@ func TestGoldenPayloads(t *testing.T) {
 	merkle := MerkleRange{Depth: 7, Prefix: 0x55, Levels: 1}
 	vector := context(Dot{actorA, 5}, Dot{actorB, 6})
 	state := deltaRecord()
+
 	tests := []struct {
 		name string
 		got  []byte
@@ -131,6 +133,7 @@ func TestGoldenPayloads(t *testing.T) {
 		{"GW_CLAIM", AppendGatewayClaim(nil, GatewayClaim{netip.MustParseAddr("192.0.2.7"), 0x0102, 3}),
 			"00000000000000000000ffffc0000207 0102 00000003"},
 	}
+
 	for _, test := range tests {
 		if want := unhex(t, test.want); !bytes.Equal(test.got, want) {
 			t.Errorf("%s:\n got %x\nwant %x", test.name, test.got, want)
@@ -145,6 +148,7 @@ func TestSizes(t *testing.T) {
 	for i := range FrameContextMax {
 		record.Context = AppendDot(record.Context, Dot{CellID(i + 1), 1})
 	}
+
 	record.Entries = AppendEntry(nil, Dot{1, 1}, make([]byte, ValueMax))
 	largest := func(n int, address netip.AddrPort) (contacts []Contact) {
 		for i := range n {
@@ -152,6 +156,7 @@ func TestSizes(t *testing.T) {
 		}
 		return contacts
 	}
+
 	for _, test := range []struct {
 		name      string
 		got, want int

@@ -59,6 +59,7 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 	if len(datagram) > DatagramMax {
 		return Header{}, nil, nil, ErrLong
 	}
+
 	header = Header{
 		Version:       datagram[0],
 		Type:          Type(datagram[1]),
@@ -69,13 +70,16 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 	if !v.Includes(header.Version) && (header.Version == 0 || !header.Type.Plain()) {
 		return header, nil, nil, ErrVersion
 	}
+
 	if !header.Type.Known() {
 		return header, nil, nil, ErrType
 	}
+
 	end := HeaderSize + int(header.PayloadLength)
 	if end > len(datagram) {
 		return header, nil, nil, ErrLength
 	}
+
 	trailer = datagram[end:]
 	if len(trailer) != 0 && (len(trailer) != TrailerSize || header.Type.Plain()) {
 		return header, nil, nil, ErrTrailer
@@ -83,6 +87,7 @@ func (v Versions) ParseHeader(datagram []byte) (header Header, payload, trailer 
 	if !header.Sender.Valid() {
 		return header, nil, nil, ErrCell
 	}
+
 	return header, datagram[HeaderSize:end:end], trailer, nil
 }
 
@@ -95,6 +100,7 @@ func AppendHeader(dst []byte, h Header) []byte {
 	if h.Version == 0 {
 		h.Version = Version
 	}
+
 	dst = append(dst, h.Version, byte(h.Type))
 	dst = binary.BigEndian.AppendUint16(dst, h.PayloadLength)
 	dst = binary.BigEndian.AppendUint64(dst, uint64(h.Sender))

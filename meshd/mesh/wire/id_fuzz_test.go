@@ -10,6 +10,7 @@ func FuzzParseCellID(f *testing.F) {
 	for _, text := range []string{CellID(1).String(), strings.Repeat("0", 16), strings.Repeat("f", 16), "0A00000000000000", ""} {
 		f.Add(text)
 	}
+
 	f.Fuzz(func(t *testing.T, text string) {
 		id, err := ParseCellID(text)
 		fast, ok := DecodeCellID([]byte(text))

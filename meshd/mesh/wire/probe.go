@@ -60,6 +60,7 @@ func AppendNodes(dst []byte, contacts []Contact) []byte {
 	if len(contacts) > nodesOpenMax {
 		panic("wire: too many contacts for a NODES message")
 	}
+
 	at, count := len(dst), uint16(0)
 	dst = append(dst, 0, 0)
 	for i := range contacts {
@@ -68,6 +69,7 @@ func AppendNodes(dst []byte, contacts []Contact) []byte {
 			count++
 		}
 	}
+
 	binary.BigEndian.PutUint16(dst[at:], count)
 	return dst
 }
@@ -77,16 +79,19 @@ func ParseNodes(payload []byte, o Options) (Nodes, error) {
 	if len(payload) < 2 {
 		return Nodes{}, ErrLength
 	}
+
 	raw := payload[2:]
 	count := int(binary.BigEndian.Uint16(payload))
 	if count > nodesOpenMax || len(raw) != count*ContactSize {
 		return Nodes{}, ErrLength
 	}
+
 	for i := range count {
 		if err := contactAt(raw[i*ContactSize:]).Check(o); err != nil {
 			return Nodes{}, err
 		}
 	}
+
 	return Nodes{raw}, nil
 }
 
@@ -120,6 +125,7 @@ func ParsePingReqAck(payload []byte) (PingReqAck, error) {
 	if len(payload) != PingReqAckSize {
 		return PingReqAck{}, ErrLength
 	}
+
 	a := PingReqAck{Target: CellID(binary.BigEndian.Uint64(payload)), Reachable: payload[8] == 1}
 	if !a.Target.Valid() {
 		return PingReqAck{}, ErrCell
@@ -127,10 +133,12 @@ func ParsePingReqAck(payload []byte) (PingReqAck, error) {
 	if payload[8] > 1 {
 		return PingReqAck{}, ErrFlag
 	}
+
 	observed, err := parseObserved(payload[9:])
 	if err != nil {
 		return PingReqAck{}, err
 	}
+
 	a.Observed = observed
 	return a, nil
 }

@@ -36,6 +36,7 @@ func drawRecord(t *rapid.T, entriesMax int) *Record {
 		KeyHash: rapid.Uint64().Draw(t, "hash"),
 		Name:    rapid.SliceOfN(rapid.ByteRange(0x20, 0x7e), 1, NameMax).Draw(t, "name"),
 	}
+
 	for _, actor := range actors {
 		dot := Dot{CellID(actor), rapid.Uint64Min(1).Draw(t, "sequence")}
 		r.Context = AppendDot(r.Context, dot)
@@ -45,6 +46,7 @@ func drawRecord(t *rapid.T, entriesMax int) *Record {
 			r.EntryCount++
 		}
 	}
+
 	return r
 }
 
@@ -60,6 +62,7 @@ func TestParseOfAppendIsIdentity(t *testing.T) {
 		if err != nil || string(rest) != "tail" || !equal(state, &got) || len(encoded) != RecordSize(state) {
 			t.Fatalf("state record: %v, rest %q\nsent %+v\n got %+v", err, rest, state, got)
 		}
+
 		delta := drawRecord(t, 1)
 		if delta.EntryCount == 1 {
 			encoded := AppendDelta(slices.Clone(prefix), delta)[len(prefix):]
@@ -67,6 +70,7 @@ func TestParseOfAppendIsIdentity(t *testing.T) {
 				t.Fatalf("delta: %v\nsent %+v\n got %+v", err, delta, got)
 			}
 		}
+
 		contact := drawContact(t)
 		if contact.Check(Options{Loopback: true}) == nil {
 			back, err := ParseContact(AppendContact(nil, contact), Options{Loopback: true})
@@ -78,14 +82,17 @@ func TestParseOfAppendIsIdentity(t *testing.T) {
 				t.Fatalf("address %v round-tripped to %v, %v", contact.Address, observed, err)
 			}
 		}
+
 		open := StreamOpen{1, drawCell(t), StreamExec, state.Name, AppendExtension(nil, 9, state.Name)}
 		if back, err := ParseStreamOpen(AppendStreamOpen(nil, open)); err != nil || !reflect.DeepEqual(back, open) {
 			t.Fatalf("open %+v round-tripped to %+v, %v", open, back, err)
 		}
+
 		levels := rapid.Uint8Range(0, MerkleLevelsMax).Draw(t, "levels")
 		depth := rapid.Uint8Range(0, MerkleDepth-levels).Draw(t, "depth")
 		m := MerkleRange{depth, uint16(rapid.Uint32Range(0, 1<<depth-1).Draw(t, "prefix")), levels}
 		hashes := rapid.SliceOfN(rapid.Uint64(), m.Width(), m.Width()).Draw(t, "hashes")
+
 		back, err := ParseMerkleResp(AppendMerkleResp(nil, m, hashes))
 		if err != nil || back.Range != m || back.Len() != len(hashes) ||
 			back.At(m.Width()-1) != hashes[m.Width()-1] {
@@ -102,12 +109,14 @@ func TestContextLookupAgainstScan(t *testing.T) {
 		if rapid.Bool().Draw(t, "present") {
 			asked = DotAt(r.Context[rapid.IntRange(0, len(r.Context)/DotSize-1).Draw(t, "at")*DotSize:]).Actor
 		}
+
 		want := uint64(0)
 		for raw := r.Context; len(raw) > 0; raw = raw[DotSize:] {
 			if dot := DotAt(raw); dot.Actor == asked {
 				want = dot.Sequence
 			}
 		}
+
 		if got := ContextLookup(r.Context, asked); got != want {
 			t.Fatalf("sequence of %s: %d, want %d", asked, got, want)
 		}

@@ -11,11 +11,13 @@ func NextEntry(raw []byte) (dot Dot, value, rest []byte, ok bool) {
 	if len(raw) < EntryHeaderSize {
 		return Dot{}, nil, nil, false
 	}
+
 	valueSize, proofSize := entryLengths(raw[DotSize:])
 	end := EntryHeaderSize + valueSize
 	if end+proofSize > len(raw) {
 		return Dot{}, nil, nil, false
 	}
+
 	return DotAt(raw), raw[EntryHeaderSize:end:end], raw[end+proofSize:], true
 }
 
@@ -78,5 +80,6 @@ func ContextLookup(context []byte, actor CellID) uint64 {
 			high = middle
 		}
 	}
+
 	return 0
 }

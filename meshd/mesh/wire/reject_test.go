@@ -65,12 +65,14 @@ func TestTypesOfTheTable(t *testing.T) {
 		if Type(i).Known() == (Type(i).String() == "UNKNOWN") {
 			t.Errorf("type %d: known %t, name %s", i, Type(i).Known(), Type(i))
 		}
+
 		// Exactly the message codes 0x10..0x22 without RELAY_OFFER, anti-entropy and briefings.
 		relayable := Type(i).Known() && i >= 0x10 && i <= 0x22 && (i < 0x14 || i >= 0x20)
 		if Type(i).Relayable() != relayable {
 			t.Errorf("type %s: relayable %t", Type(i), !relayable)
 		}
 	}
+
 	if known != 41 {
 		t.Errorf("%d known types, want 41", known)
 	}
@@ -106,6 +108,7 @@ func TestDeltaRejects(t *testing.T) {
 		{"name empty", change(change(good, cut(10)), set(27, 0)), ErrName},
 		{"context empty", append(change(good[:28], set(24, 0)), good[60:]...), ErrContext},
 	}
+
 	var r Record
 	for _, test := range tests {
 		if err := ParseDelta(test.payload, &r); !errors.Is(err, test.want) {
@@ -121,25 +124,30 @@ func TestNameAndContextBounds(t *testing.T) {
 	for i := range long.Name {
 		long.Name[i] = 'n'
 	}
+
 	if err := CheckRecord(long); err != ErrName {
 		t.Errorf("name of 97 bytes: %v", err)
 	}
+
 	long.Name = long.Name[:NameMax]
 	if err := CheckRecord(long); err != nil {
 		t.Errorf("name of 96 bytes: %v", err)
 	}
+
 	for _, count := range []int{0, 2} {
 		miscounted := deltaRecord()
 		if miscounted.EntryCount = count; CheckRecord(miscounted) != ErrLength {
 			t.Errorf("accepted a record with one entry and a count of %d", count)
 		}
 	}
+
 	wide := deltaRecord()
 	wide.Context = largeVector(FrameContextMax + 1)
 	wide.Entries = AppendEntry(nil, Dot{1, 1}, nil)
 	if err := CheckRecord(wide); err != ErrContext {
 		t.Errorf("context of 33 dots: %v", err)
 	}
+
 	wide.Context = largeVector(FrameContextMax)
 	if err := CheckRecord(wide); err != nil {
 		t.Errorf("context of 32 dots: %v", err)
@@ -157,6 +165,7 @@ func TestStateRejects(t *testing.T) {
 	double := *two
 	double.Entries = AppendEntry(AppendEntry(nil, Dot{actorA, 1<<40 | 2}, nil), Dot{actorA, 1<<40 | 2}, nil)
 	none := *two
+
 	none.EntryCount, none.Entries = 0, nil
 	for _, test := range []struct {
 		name    string
@@ -184,6 +193,7 @@ func TestStateRejects(t *testing.T) {
 			}
 			continue
 		}
+
 		if !errors.Is(err, test.want) {
 			t.Errorf("%s: error %v, want %v", test.name, err, test.want)
 		}
@@ -202,6 +212,7 @@ func TestContactRejects(t *testing.T) {
 	at := func(text string) Contact {
 		return Contact{ID: actorA, Address: netip.MustParseAddrPort(text), Reach: ReachPublic}
 	}
+
 	tests := []struct {
 		name     string
 		contact  Contact
@@ -222,6 +233,7 @@ func TestContactRejects(t *testing.T) {
 		{"reserved id", Contact{Address: addressV4}, ErrCell, ErrCell},
 		{"reach 4", Contact{ID: actorA, Address: addressV4, Reach: 4}, ErrReach, ErrReach},
 	}
+
 	for _, test := range tests {
 		wired := binary.BigEndian.AppendUint64(nil, uint64(test.contact.ID))
 		wired = appendAddress(wired, test.contact.Address)
@@ -232,6 +244,7 @@ func TestContactRejects(t *testing.T) {
 		if _, err := ParseContact(wired, Options{Loopback: true}); err != test.loopback {
 			t.Errorf("%s with loopback allowed: %v, want %v", test.name, err, test.loopback)
 		}
+
 		nodes := append([]byte{0, 2}, hexBytes(t, hexContactV4)...)
 		if _, err := ParseNodes(append(nodes, wired...), Options{}); err != test.want {
 			t.Errorf("%s in NODES: %v, want %v", test.name, err, test.want)
@@ -272,6 +285,7 @@ func TestMerkleRejects(t *testing.T) {
 			t.Errorf("%s: %v, want %v", test.name, err, test.want)
 		}
 	}
+
 	request := AppendMerkleReq(nil, MerkleRange{16, 0xffff, 0})
 	for _, test := range []struct {
 		payload []byte
@@ -305,6 +319,7 @@ func TestVectorRejects(t *testing.T) {
 			t.Errorf("%s: %v, want %v", test.name, err, test.want)
 		}
 	}
+
 	begin := AppendBegin(nil, Begin{1, 2, part, true})
 	if _, err := ParseBegin(change(begin, more)); err != ErrLength {
 		t.Errorf("AE_BEGIN with a byte too many: %v", err)
@@ -324,6 +339,7 @@ func TestStreamRejects(t *testing.T) {
 	parseAck := func(b []byte) error { _, err := ParseStreamAck(b); return err }
 	ack := AppendStreamAck(nil, StreamAck{Stream: 1})
 	data := AppendStreamData(nil, StreamData{1, 1, []byte("x")})
+
 	fin := AppendStreamClose(nil, StreamClose{Stream: 1, Sequence: 9})
 	for _, test := range []struct {
 		name    string
@@ -367,6 +383,7 @@ func TestRestRejects(t *testing.T) {
 	if _, err := ParsePing(change(make([]byte, 18), set(17, 1))); err != ErrAddress {
 		t.Errorf("PING with a port but no address: %v", err)
 	}
+
 	acknowledged := AppendPingReqAck(nil, PingReqAck{Target: actorA})
 	if _, err := ParsePingReqAck(change(acknowledged, set(8, 2))); err != ErrFlag {
 		t.Errorf("PING_REQ_ACK with reachable 2: %v", err)
@@ -387,6 +404,7 @@ func TestCellIDForm(t *testing.T) {
 			t.Errorf("%q accepted as %s", text, id)
 		}
 	}
+
 	for _, id := range []CellID{1, actorA, 0xfffffffffffffffe, 0x123456789abcdef0} {
 		if got, err := ParseCellID(id.String()); err != nil || got != id || len(id.String()) != 16 {
 			t.Errorf("%s: back %s, %v", id, got, err)
@@ -399,6 +417,7 @@ func TestAppendersPanicOnInvalidMessages(t *testing.T) {
 	many.EntryCount, many.Entries = 0, nil
 	broken := deltaRecord()
 	broken.Context = broken.Context[:16]
+
 	for name, f := range map[string]func(){
 		"header of an unknown type": func() { AppendHeader(nil, Header{Type: 0xee, Sender: actorA}) },
 		"header without sender":     func() { AppendHeader(nil, Header{Type: TypePing}) },

@@ -50,9 +50,11 @@ func ParseRelay(datagram []byte) (kind Type, target CellID, inner []byte, err er
 	if !IsRelay(datagram) {
 		return 0, 0, nil, ErrType
 	}
+
 	target = CellID(binary.BigEndian.Uint64(datagram[2:]))
 	if !target.Valid() {
 		return 0, 0, nil, ErrCell
 	}
+
 	return Type(datagram[1]), target, datagram[RelayHeadSize : len(datagram)-TrailerSize], nil
 }

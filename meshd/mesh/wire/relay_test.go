@@ -11,6 +11,7 @@ func TestRelayHeadFitsEveryDatagram(t *testing.T) {
 	if RelayOverhead+HeaderSize+SealedPayloadMax+TrailerSize != DatagramMax {
 		t.Fatalf("a relayed datagram has up to %d bytes", RelayOverhead+HeaderSize+SealedPayloadMax+TrailerSize)
 	}
+
 	inner := bytes.Repeat([]byte{7}, DatagramMax-RelayHeadSize)
 	for _, kind := range []Type{RelayFirst, RelayLast} {
 		datagram := append(AppendRelay(nil, kind, 42), inner...)
@@ -28,6 +29,7 @@ func FuzzParseRelay(f *testing.F) {
 	f.Add(append(AppendRelay(nil, RelayFirst, 1), make([]byte, HeaderSize+TrailerSize)...))
 	f.Add(append(AppendRelay(nil, RelayLast, 2), make([]byte, DatagramMax-RelayHeadSize)...))
 	f.Add([]byte{Version, byte(RelayFirst)})
+
 	f.Fuzz(func(t *testing.T, datagram []byte) {
 		kind, target, inner, err := ParseRelay(datagram)
 		if err != nil {

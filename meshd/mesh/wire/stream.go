@@ -93,6 +93,7 @@ func (s StreamOpen) check() error {
 	case streamOpenHeadSize+len(s.Name)+len(s.Extensions) > PayloadMax:
 		return ErrLength
 	}
+
 	return checkExtensions(s.Extensions)
 }
 
@@ -113,10 +114,12 @@ func ParseStreamOpen(payload []byte) (StreamOpen, error) {
 	if len(payload) < streamOpenHeadSize {
 		return StreamOpen{}, ErrLength
 	}
+
 	end := streamOpenHeadSize + int(payload[13])
 	if end > len(payload) {
 		return StreamOpen{}, ErrLength
 	}
+
 	s := StreamOpen{
 		Stream:     binary.BigEndian.Uint32(payload),
 		Target:     CellID(binary.BigEndian.Uint64(payload[4:])),
@@ -127,6 +130,7 @@ func ParseStreamOpen(payload []byte) (StreamOpen, error) {
 	if err := s.check(); err != nil {
 		return StreamOpen{}, err
 	}
+
 	return s, nil
 }
 
@@ -153,6 +157,7 @@ func ParseStreamData(payload []byte) (StreamData, error) {
 		len(payload) != streamDataHeadSize+int(binary.BigEndian.Uint16(payload[8:])) {
 		return StreamData{}, ErrLength
 	}
+
 	s := StreamData{
 		Stream:   binary.BigEndian.Uint32(payload),
 		Sequence: binary.BigEndian.Uint32(payload[4:]),
@@ -161,6 +166,7 @@ func ParseStreamData(payload []byte) (StreamData, error) {
 	if s.Sequence == 0 {
 		return StreamData{}, ErrStream
 	}
+
 	return s, nil
 }
 
@@ -191,10 +197,12 @@ func AppendStreamClose(dst []byte, s StreamClose) []byte {
 	if s.Reason > StreamReasonMax || s.Reset != (s.Sequence == 0) {
 		panic("wire: stream close has a reason code above 63, or a FIN has no sequence number")
 	}
+
 	dst = binary.BigEndian.AppendUint32(dst, s.Stream)
 	if s.Reset {
 		return append(dst, s.Reason<<2|streamRst)
 	}
+
 	dst = append(dst, s.Reason<<2|streamFin)
 	return append(binary.BigEndian.AppendUint32(dst, s.Sequence), s.Tag[:]...)
 }
@@ -204,6 +212,7 @@ func ParseStreamClose(payload []byte) (StreamClose, error) {
 	if len(payload) != StreamResetSize && len(payload) != StreamFinSize {
 		return StreamClose{}, ErrLength
 	}
+
 	s := StreamClose{Stream: binary.BigEndian.Uint32(payload), Reason: payload[4] >> 2}
 	switch payload[4] & (streamFin | streamRst) {
 	case streamRst:
@@ -223,6 +232,7 @@ func ParseStreamClose(payload []byte) (StreamClose, error) {
 	default:
 		return StreamClose{}, ErrStream
 	}
+
 	return s, nil
 }
 
@@ -252,6 +262,7 @@ func ParseStreamAck(payload []byte) (StreamAck, error) {
 	if len(payload) < streamAckHeadSize || len(payload) > PayloadMax {
 		return StreamAck{}, ErrLength
 	}
+
 	s := StreamAck{
 		Stream:     binary.BigEndian.Uint32(payload),
 		Sequence:   binary.BigEndian.Uint32(payload[4:]),
@@ -262,6 +273,7 @@ func ParseStreamAck(payload []byte) (StreamAck, error) {
 	if err := checkExtensions(s.Extensions); err != nil {
 		return StreamAck{}, err
 	}
+
 	return s, nil
 }
 
@@ -283,6 +295,7 @@ func ParseRelayOffer(payload []byte) (RelayOffer, error) {
 	if len(payload) != RelayOfferSize {
 		return RelayOffer{}, ErrLength
 	}
+
 	r := RelayOffer{
 		Stream: binary.BigEndian.Uint32(payload),
 		Source: CellID(binary.BigEndian.Uint64(payload[4:])),
@@ -291,6 +304,7 @@ func ParseRelayOffer(payload []byte) (RelayOffer, error) {
 	if !r.Source.Valid() || !r.Target.Valid() {
 		return RelayOffer{}, ErrCell
 	}
+
 	return r, nil
 }
 

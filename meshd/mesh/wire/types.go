@@ -108,6 +108,7 @@ func DecodeCellID[T ~string | ~[]byte](text T) (CellID, bool) {
 	if len(text) != 16 {
 		return 0, false
 	}
+
 	var c CellID
 	for i := range 16 {
 		digit := text[i]
@@ -120,6 +121,7 @@ func DecodeCellID[T ~string | ~[]byte](text T) (CellID, bool) {
 			return 0, false
 		}
 	}
+
 	return c, c.Valid()
 }
 

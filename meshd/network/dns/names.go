@@ -86,6 +86,7 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 	if failure != dnsmessage.RCodeSuccess {
 		return q.reply(buffer, failure, nil, nil, stream), Answer
 	}
+
 	name, short := t.workloadName(&q)
 	isUnknownClient := t.networks == nil
 	mayBeWorkload := !short || t.services[name] != nil // in any network
@@ -102,15 +103,18 @@ func Respond(t *Table, raw []byte, stream bool, turn uint32, buffer []byte) ([]b
 		// The name exists, but has no AAAA record; see the package comment.
 		return q.reply(buffer, dnsmessage.RCodeSuccess, nil, nil, stream), Answer
 	}
+
 	switch q.question.Type {
 	case dnsmessage.TypeALL, dnsmessage.TypeAXFR, typeIXFR: // ANY invites amplification, and the others transfer the zone
 		return q.reply(buffer, dnsmessage.RCodeRefused, nil, nil, stream), Answer
 	}
+
 	answers, extra, found := t.answers(name, q.question, turn)
 	code := dnsmessage.RCodeSuccess
 	if !found {
 		code = dnsmessage.RCodeNameError
 	}
+
 	return q.reply(buffer, code, answers, extra, stream), Answer
 }
 
@@ -140,10 +144,12 @@ func (t *Table) workloadName(q *query) (name string, short bool) {
 	if !q.inZone() {
 		return strings.TrimSuffix(name, "."), true
 	}
+
 	// A container's first search domain turns "db" into "db.short.colloid", which is answered like "db".
 	if stem, found := strings.CutSuffix(name, "."+resolvconf.ShortNames+"."); found && t.lookup(stem) != nil {
 		return strings.TrimSuffix(stem, "."), true
 	}
+
 	return strings.TrimSuffix(strings.TrimSuffix(name, Zone), "."), false
 }
 
@@ -155,16 +161,19 @@ func Normalize(raw []byte) []byte {
 		RecursionDesired: q.header.RecursionDesired, AuthenticData: q.header.AuthenticData,
 		CheckingDisabled: q.header.CheckingDisabled,
 	}
+
 	message := dnsmessage.Message{Header: header, Questions: []dnsmessage.Question{q.question}}
 	if q.edns {
 		var option dnsmessage.ResourceHeader
 		_ = option.SetEDNS0(SizeMax, dnsmessage.RCodeSuccess, q.dnssec) // never fails
 		message.Additionals = []dnsmessage.Resource{{Header: option, Body: &dnsmessage.OPTResource{}}}
 	}
+
 	normal, err := message.Pack()
 	if err != nil {
 		panic("dns: cannot pack a query that was parsed: " + err.Error())
 	}
+
 	return normal
 }
 
@@ -174,14 +183,17 @@ func Matches(raw, response []byte) bool {
 	var p dnsmessage.Parser
 	header, err := p.Start(response)
 	validQuery := ok && failure == dnsmessage.RCodeSuccess
+
 	validResponse := err == nil && header.Response
 	if !validQuery || !validResponse || header.ID != q.header.ID {
 		return false
 	}
+
 	question, err := p.Question()
 	if err != nil {
 		return false
 	}
+
 	sameKind := question.Type == q.question.Type && question.Class == q.question.Class
 	return sameKind && strings.EqualFold(question.Name.String(), q.question.Name.String())
 }
@@ -191,11 +203,13 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	if len(raw) > QuerySizeMax {
 		return q, 0, false
 	}
+
 	var p dnsmessage.Parser
 	var err error
 	if q.header, err = p.Start(raw); err != nil || q.header.Response {
 		return q, 0, false
 	}
+
 	q.size = SizePlain
 	if q.header.OpCode != 0 {
 		return q, dnsmessage.RCodeNotImplemented, true
@@ -206,12 +220,14 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	if _, err := p.Question(); err != dnsmessage.ErrSectionDone { // only one question is allowed
 		return q, dnsmessage.RCodeFormatError, true
 	}
+
 	if q.question.Class != dnsmessage.ClassINET {
 		return q, dnsmessage.RCodeRefused, true
 	}
 	if p.SkipAllAnswers() != nil || p.SkipAllAuthorities() != nil {
 		return q, dnsmessage.RCodeFormatError, true
 	}
+
 	for {
 		resource, err := p.AdditionalHeader()
 		if err == dnsmessage.ErrSectionDone {
@@ -220,6 +236,7 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 		if err != nil || p.SkipAdditional() != nil {
 			return q, dnsmessage.RCodeFormatError, true
 		}
+
 		if resource.Type == dnsmessage.TypeOPT {
 			// EDNS puts the client's UDP size in the class field (RFC 6891).
 			q.edns, q.size = true, min(max(int(resource.Class), SizePlain), SizeMax)
@@ -272,10 +289,12 @@ func services(targets []Target, name dnsmessage.Name, workload string, wanted *P
 		if target.Near {
 			priority = 0 // clients try the lowest first
 		}
+
 		label, err := dnsmessage.NewName(target.Label + "." + workload + "." + Zone)
 		if err != nil {
 			continue // the name is too long
 		}
+
 		used := false
 		for _, port := range target.Ports {
 			otherService := wanted != nil && (port.Service != wanted.Service || port.UDP != wanted.UDP)
@@ -286,12 +305,14 @@ func services(targets []Target, name dnsmessage.Name, workload string, wanted *P
 			answers = append(answers, dnsmessage.Resource{Header: header(name, dnsmessage.TypeSRV),
 				Body: &dnsmessage.SRVResource{Priority: priority, Weight: 1, Port: port.Number, Target: label}})
 		}
+
 		for _, a := range target.Addresses {
 			if used && len(extra) < AnswersMax {
 				extra = append(extra, dnsmessage.Resource{Header: header(label, typeOf(a)), Body: bodyOf(a)})
 			}
 		}
 	}
+
 	return answers, extra
 }
 
@@ -302,6 +323,7 @@ func (q *query) reply(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 	if stream {
 		limit = 1<<16 - 1
 	}
+
 	truncated := q.header.Truncated // Fail sets this to ask for a truncated response
 	for {
 		response := q.build(buffer, code, answers, extra, truncated)
@@ -328,6 +350,7 @@ func (q *query) build(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 	if q.question.Name.Length > 0 { // a rejected query may have no question to echo
 		message.Questions = []dnsmessage.Question{q.question}
 	}
+
 	if len(answers) == 0 && !truncated && q.inZone() {
 		// The SOA record limits negative caching (RFC 2308).
 		zone := dnsmessage.MustNewName(Zone)
@@ -336,16 +359,19 @@ func (q *query) build(buffer []byte, code dnsmessage.RCode, answers, extra []dns
 			NS: zone, MBox: zone, Serial: 1, Refresh: 60, Retry: 60, Expire: 60, MinTTL: TTL,
 		}}}
 	}
+
 	if q.edns {
 		var option dnsmessage.ResourceHeader
 		_ = option.SetEDNS0(SizeMax, code, false) // never fails
 		message.Additionals = append(slices.Clone(message.Additionals),
 			dnsmessage.Resource{Header: option, Body: &dnsmessage.OPTResource{}})
 	}
+
 	response, err := message.AppendPack(buffer)
 	if err != nil {
 		panic("names: cannot pack response: " + err.Error())
 	}
+
 	return response
 }
 

@@ -17,6 +17,7 @@ func table() *Table {
 		many = append(many, Target{Label: fmt.Sprint(i), Addresses: []netip.Addr{address("10.0.0.1")}, Near: true,
 			Ports: []Port{{Service: 80, Number: 80}}})
 	}
+
 	return NewTable(map[string][]Target{
 		"web": {
 			{Label: "0-a", Addresses: []netip.Addr{address("10.64.0.2"), address("fd00::2")}, Near: true,
@@ -41,10 +42,12 @@ func ask(t testing.TB, name string, kind dnsmessage.Type, size int) []byte {
 		}
 		m.Additionals = []dnsmessage.Resource{{Header: option, Body: &dnsmessage.OPTResource{}}}
 	}
+
 	raw, err := m.Pack()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return raw
 }
 
@@ -54,10 +57,12 @@ func respond(t testing.TB, raw []byte, stream bool) dnsmessage.Message {
 	if outcome != Answer {
 		t.Fatalf("outcome %d", outcome)
 	}
+
 	var m dnsmessage.Message
 	if err := m.Unpack(response); err != nil {
 		t.Fatal(err)
 	}
+
 	return m
 }
 
@@ -73,10 +78,12 @@ func describe(m dnsmessage.Message) string {
 		case *dnsmessage.SRVResource:
 			list = append(list, fmt.Sprintf("%d:%s:%d", body.Priority, body.Target, body.Port))
 		}
+
 		if answer.Header.TTL < 1 || answer.Header.TTL > 5 {
 			list = append(list, "TTL")
 		}
 	}
+
 	return fmt.Sprintf("%d %s", m.RCode, strings.Join(list, " "))
 }
 
@@ -139,6 +146,7 @@ func TestAnswersFitTheClient(t *testing.T) {
 			if m := respond(t, raw, true); m.Truncated || len(m.Answers) != AnswersMax {
 				t.Errorf("over TCP: %d answers", len(m.Answers))
 			}
+
 			edns := slices.ContainsFunc(m.Additionals, func(r dnsmessage.Resource) bool { return r.Header.Type == dnsmessage.TypeOPT })
 			if edns != (size > 0) {
 				t.Errorf("size %d: EDNS %v", size, edns)
@@ -156,6 +164,7 @@ func TestMalformedQueries(t *testing.T) {
 			t.Errorf("%s: %d", name, outcome)
 		}
 	}
+
 	opcode, two, class := slices.Clone(good), slices.Clone(good), slices.Clone(good)
 	opcode[2], two[5], class[len(class)-1] = 0x20, 2, 3
 	for code, raw := range map[dnsmessage.RCode][]byte{
@@ -172,12 +181,14 @@ func FuzzDNS(f *testing.F) {
 	f.Add(ask(f, "_80._tcp.web.colloid.", dnsmessage.TypeSRV, 1232), uint32(1))
 	f.Add(ask(f, "many.colloid.", dnsmessage.TypeSRV, 512), uint32(7))
 	f.Add(ask(f, "example.com.", dnsmessage.TypeAAAA, 0), uint32(0))
+
 	f.Fuzz(func(t *testing.T, raw []byte, turn uint32) {
 		for _, stream := range []bool{false, true} {
 			response, outcome := Respond(table(), raw, stream, turn, nil)
 			if outcome != Answer {
 				continue
 			}
+
 			var m dnsmessage.Message
 			if err := m.Unpack(response); err != nil {
 				t.Fatalf("the response does not parse: %v", err)
@@ -186,6 +197,7 @@ func FuzzDNS(f *testing.F) {
 				t.Fatalf("%d bytes, %v", len(response), m.Header)
 			}
 		}
+
 		Matches(raw, raw)
 		Fail(raw, dnsmessage.RCodeServerFailure, false, nil)
 	})

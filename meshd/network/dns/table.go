@@ -53,6 +53,7 @@ func NewServiceTable(services []*Service) *Table {
 			if t.services[alias.Name] == nil {
 				t.services[alias.Name] = map[string][]*Service{}
 			}
+
 			for _, network := range s.Networks {
 				list := t.services[alias.Name][network]
 				if (alias.Network == "" || alias.Network == network) && !slices.Contains(list, s) {
@@ -60,12 +61,14 @@ func NewServiceTable(services []*Service) *Table {
 				}
 			}
 		}
+
 		for _, client := range s.Clients {
 			for _, address := range client.Addresses {
 				t.clients[address] = knownClient{client, s}
 			}
 		}
 	}
+
 	return t
 }
 
@@ -82,6 +85,7 @@ func NewTable(workloads map[string][]Target) *Table {
 			services = append(services, s)
 		}
 	}
+
 	return &Table{services: NewServiceTable(services).services, networks: shared}
 }
 
@@ -120,12 +124,15 @@ func (t *Table) answers(name string, q dnsmessage.Question, turn uint32) (answer
 				all = append(all, s.Addresses...)
 			}
 		}
+
 		// SRV records come only from the first workload with a shared alias.
 		if q.Type == dnsmessage.TypeSRV {
 			answers, extra = services(list[0].Targets, q.Name, list[0].Name, nil)
 		}
+
 		return append(answers, addresses(all, q, turn)...), extra, true
 	}
+
 	return t.subdomainAnswers(name, q)
 }
 
@@ -136,6 +143,7 @@ func (t *Table) subdomainAnswers(name string, q dnsmessage.Question) (answers, e
 	if list == nil || len(labels) > 3 {
 		return nil, nil, name == "" // the zone itself exists but has no records
 	}
+
 	s := list[0] // of the workloads that share an alias, only the first has subdomains
 	if len(labels) == 2 {
 		// INDEX.NAME for a replica, or the LABEL.NAME of an SRV target.
@@ -145,6 +153,7 @@ func (t *Table) subdomainAnswers(name string, q dnsmessage.Question) (answers, e
 		}
 		return addresses(own, q, 0), nil, own != nil
 	}
+
 	// _PORT._PROTOCOL.NAME exists if it has SRV records, whichever type the query asks for.
 	if port, ok := parseService(labels[0], labels[1]); ok {
 		answers, extra = services(s.Targets, q.Name, s.Name, &port)
@@ -152,6 +161,7 @@ func (t *Table) subdomainAnswers(name string, q dnsmessage.Question) (answers, e
 	if q.Type != dnsmessage.TypeSRV {
 		return nil, nil, len(answers) > 0
 	}
+
 	return answers, extra, len(answers) > 0
 }
 

@@ -109,6 +109,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	if c.records[cell] == nil {
 		c.records[cell] = map[string][]byte{}
 	}
+
 	subject := strings.TrimPrefix(string(key), schema.EdgeKey(cell, ""))
 	if value, ok := c.host.Value(string(key)); ok {
 		c.records[cell][subject] = slices.Clone(value)
@@ -118,6 +119,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 			delete(c.records, cell)
 		}
 	}
+
 	if subject == edgeSubject { // Tick passes these records on to the network controller
 		c.due = c.host.Now()
 	}
@@ -140,6 +142,7 @@ func (c *Controller) Tick() {
 	if !c.due.Reached(now) {
 		return
 	}
+
 	c.due = c.silentAt
 	if c.silentAt.Reached(now) {
 		// edged has stopped reporting. Only a cell that was an edge has a record to mark as down.
@@ -152,12 +155,14 @@ func (c *Controller) Tick() {
 		c.published = now
 		c.replaceRecords(reportPrefix, c.encodeReport())
 	}
+
 	var backends []network.Edge
 	for _, cell := range c.cells() {
 		if edge, ok := c.edge(cell); ok {
 			backends = append(backends, backendOf(cell, edge))
 		}
 	}
+
 	c.network.SetEdges(backends)
 }
 
@@ -170,11 +175,13 @@ func backendOf(cell wire.CellID, edge api.Edge) network.Edge {
 	} else if edge.Stopping {
 		backend.State = schema.EndpointDraining
 	}
+
 	for _, text := range slices.Concat(edge.HTTP, edge.HTTPS) {
 		if address, _ := netip.ParseAddrPort(text); address.Addr().IsUnspecified() {
 			backend.Ports = append(backend.Ports, address.Port())
 		}
 	}
+
 	return backend
 }
 
@@ -188,6 +195,7 @@ func (c *Controller) replaceRecords(prefix string, values map[string][]byte) {
 			c.host.Publish(schema.EdgeKey(self, subject), values[subject])
 		}
 	}
+
 	for _, subject := range slices.Sorted(maps.Keys(c.records[self])) {
 		if strings.HasPrefix(subject, prefix) && values[subject] == nil {
 			c.host.Publish(schema.EdgeKey(self, subject), nil)
@@ -201,6 +209,7 @@ func (c *Controller) sync(payload []byte) (any, error) {
 	if err := json.Unmarshal(payload, report); err != nil {
 		return nil, fmt.Errorf("malformed edge report: %w", err)
 	}
+
 	c.report, c.silentAt = report, now.Add(reportTimeout)
 	c.due = min(c.due, max(now, c.published.Add(publishInterval)))
 	reach := controller.ReachOf(c.host)
@@ -208,10 +217,12 @@ func (c *Controller) sync(payload []byte) (any, error) {
 		Cluster: self.Cluster, Cell: self.ID.String(), Majority: reach.IsMajority() && !self.Isolated, Half: reach.IsHalf(),
 		Renew: c.latest(renewSubject), RenewCA: c.latest(renewCASubject),
 	}
+
 	config.Routes, _ = c.routes()
 	for _, edge := range c.edges() {
 		config.Edges = append(config.Edges, edge)
 	}
+
 	config.Secrets, config.Incomplete = c.secretsVersion()
 	return config, nil
 }
@@ -233,13 +244,16 @@ func (c *Controller) routes() (routes, refused []api.Route) {
 			if len(i.Rules) > 0 {
 				route.Rules = map[string]string{}
 			}
+
 			for _, rule := range i.Rules {
 				route.Rules[rule.Name] = rule.Value
 			}
+
 			route.Endpoints = c.network.RouteEndpoints(route.Workload, spec, i)
 			routes, taken[i.Name()] = append(routes, route), true
 		}
 	}
+
 	slices.SortFunc(routes, func(a, b api.Route) int { return cmp.Compare(a.Name(), b.Name()) })
 	return routes, refused
 }
@@ -253,21 +267,25 @@ func (c *Controller) validate(key string, value []byte) error {
 	if schema.WorkloadName(key) == schema.EdgeSecretOwner && len(value) > 0 {
 		return fmt.Errorf("the name %s is reserved; choose another", schema.EdgeSecretOwner)
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil || len(spec.Ingress) == 0 {
 		return nil // the orchestrator reports malformed specs
 	}
+
 	all, _ := c.routes()
 	others := slices.DeleteFunc(slices.Clone(all), func(r api.Route) bool { return r.Workload == schema.WorkloadName(key) })
 	if len(others)+len(spec.Ingress) > api.RoutesMax {
 		return fmt.Errorf("a cluster can have at most %d ingress lines; remove some or use a wildcard", api.RoutesMax)
 	}
+
 	for _, other := range others {
 		if slices.ContainsFunc(spec.Ingress, func(i workload.Ingress) bool { return i.Name() == other.Name() }) {
 			return fmt.Errorf("ingress %s is already claimed by %s; remove it there first, or choose another host or path",
 				other.Name(), other.Workload)
 		}
 	}
+
 	for _, i := range spec.Ingress {
 		// Existing routes may differ, because the workloads of a host change their mode one at a time.
 		exists := slices.ContainsFunc(all, func(r api.Route) bool { return r.Name() == i.Name() })
@@ -276,6 +294,7 @@ func (c *Controller) validate(key string, value []byte) error {
 				other.Workload)
 		}
 	}
+
 	return nil
 }
 

@@ -150,6 +150,7 @@ func TestEdgeIsDownWhenEdgedOrItsCellIsSilent(t *testing.T) {
 	if alarms := c.Alarms(); strings.Contains(alarms, noEdge) {
 		t.Errorf("alarms while another edge is up: %q", alarms)
 	}
+
 	c.Cells[2].State = schema.Dead
 	c.expectAlarm(noEdge)
 }
@@ -161,6 +162,7 @@ func TestMajorityCountsOnlyCellsThatAnswer(t *testing.T) {
 	if !c.sync(api.EdgeReport{}).Majority {
 		t.Error("two of three cells are no majority")
 	}
+
 	c.Cells[3].Suspected = true
 	if c.sync(api.EdgeReport{}).Majority {
 		t.Error("one of three cells is a majority")
@@ -183,6 +185,7 @@ func TestStatusHidesPasswordHashes(t *testing.T) {
 	if config := c.sync(api.EdgeReport{Edge: listening}); config.Routes[0].Rules["auth"] != "anna:HASH" {
 		t.Errorf("edged got the rules %v", config.Routes[0].Rules)
 	}
+
 	var status api.Status
 	c.ingress.Status(&status)
 	if text := string(c.marshal(status)); strings.Contains(text, "HASH") {
@@ -203,14 +206,17 @@ func TestCompromisedEdgedCannotFillTheStore(t *testing.T) {
 	if share(make([]byte, api.EdgeSecretSizeMax+1)) == "" {
 		t.Error("an oversized secret was accepted")
 	}
+
 	for i := range storedBurst {
 		if refusal := share(fmt.Append(nil, i)); refusal != "" {
 			t.Fatalf("secret %d: %s", i, refusal)
 		}
 	}
+
 	if share([]byte("one more")) == "" {
 		t.Error("there is no limit on new secrets")
 	}
+
 	c.ingress.Sweep()
 	if refusal := share([]byte("one more")); refusal != "" {
 		t.Errorf("a minute later: %s", refusal)

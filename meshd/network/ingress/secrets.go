@@ -60,6 +60,7 @@ func (c *Controller) fetch([]byte) (any, error) {
 			all = append(all, plain)
 		}
 	}
+
 	return all, nil
 }
 
@@ -70,6 +71,7 @@ func (c *Controller) share(payload []byte) (any, error) {
 		slices.ContainsFunc(secrets, func(s []byte) bool { return len(s) > api.EdgeSecretSizeMax }) {
 		return nil, fmt.Errorf("expected at most %d secrets of at most %d bytes", api.EdgeSecretsMax, api.EdgeSecretSizeMax)
 	}
+
 	values := map[string][]byte{}
 	for _, plain := range secrets {
 		digest, sealed := c.host.Seal(schema.EdgeSecretOwner, plain)
@@ -81,8 +83,10 @@ func (c *Controller) share(payload []byte) (any, error) {
 			c.recentSecrets++
 			c.bodies.Keep(id, sealed, func(error) {}) // the store retries a failed write
 		}
+
 		values[schema.EdgeSecretPrefix+hex.EncodeToString(digest[:8])] = digest[:]
 	}
+
 	c.replaceRecords(schema.EdgeSecretPrefix, values)
 	return nil, nil
 }

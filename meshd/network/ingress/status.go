@@ -57,6 +57,7 @@ func (c *Controller) encodeReport() map[string][]byte {
 	if len(edge.HTTP)+len(edge.HTTPS) == 0 && edge.Problem == "" {
 		return nil // host policy names no listener, so this cell is not an edge
 	}
+
 	values := map[string][]byte{edgeSubject: encodeTruncating(&edge, &edge.Problem), caSubject: c.report.CA}
 	routes, _ := c.routes()
 	for _, route := range routes {
@@ -67,12 +68,14 @@ func (c *Controller) encodeReport() map[string][]byte {
 				states = append(append(states, c.endpointTag(e.ID)...), byte(i))
 			}
 		}
+
 		values[c.subject(statesPrefix, route.Name())] = states
 		if !report.Expires.IsZero() || report.Error != "" {
 			certificate := api.RouteReport{Expires: report.Expires, Error: report.Error}
 			values[c.subject(certificatePrefix, route.Host)] = encodeTruncating(&certificate, &certificate.Error)
 		}
 	}
+
 	return values
 }
 
@@ -90,10 +93,12 @@ func (c *Controller) decodeReport(cell wire.CellID, route api.Route) (report api
 			}
 		}
 	}
+
 	// Response counts are not published, so only the local edge's are known.
 	if cell == c.host.Self().ID && c.report != nil {
 		report.Responses = c.report.Routes[route.Name()].Responses
 	}
+
 	return report
 }
 
@@ -111,12 +116,14 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 			edge.Cell, edge.Up = cell.String(), edge.Up && m.State != schema.Dead
 			edge.Draining = m.Drained || m.State == schema.Leaving
 			edge.Unstable = m.DampedUntil > c.host.Now()
+
 			// Silence during an announced restart is expected, and must not withdraw the edge from DNS.
 			isSilent := m.Suspected || m.State == schema.Suspect
 			edge.Suspected = isSilent && edge.Up && !m.Restarting
 			if !ok || !known {
 				continue
 			}
+
 			isMember := c.host.Authority().Admitted(cell) && m.State != schema.Gone
 			if isMember && !yield(cell, edge) {
 				return
@@ -137,9 +144,11 @@ func (c *Controller) Status(status *api.Status) {
 			raise("warning", fmt.Sprintf("edged: %.400s", warning.Text), fmt.Sprintf("%.400s", warning.Hint))
 		}
 	}
+
 	// The remaining alarms come from the store, so they concern the whole cluster.
 	first := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[first:]) }()
+
 	routes, refused := c.routes()
 	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
 	up := c.describeEdges(ingress, raise)
@@ -147,23 +156,28 @@ func (c *Controller) Status(status *api.Status) {
 		raise("critical", "no edge serves the ingress routes",
 			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
 	}
+
 	for _, route := range routes {
 		if hasMixedTLS := mixed(routes, route.Host, route.TLS) != nil; hasMixedTLS {
 			raise("warning", route.Host+" has routes with different tls= modes, but gets one certificate",
 				"use one mode for all routes of a host")
 		}
+
 		route.Rules = nil // they may include password hashes
 		route.Edges = map[string]api.RouteReport{}
 		for _, cell := range up {
 			route.Edges[cell.String()] = c.decodeReport(cell, route)
 			c.checkRoute(route, route.Edges[cell.String()], raise)
 		}
+
 		ingress.Routes = append(ingress.Routes, route)
 	}
+
 	for _, route := range refused {
 		raise("critical", fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
 			route.Name(), route.Workload, api.RoutesMax), "remove one of the ingress lines")
 	}
+
 	if len(ingress.Edges)+len(routes) > 0 {
 		status.Ingress = ingress
 	}
@@ -181,6 +195,7 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, te
 		if edge.Up {
 			up = append(up, cell)
 		}
+
 		m, _ := c.host.Member(cell)
 		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
 			raise("critical", name+": "+edge.Problem, "see edged.policy and edged's log on that host")
@@ -188,6 +203,7 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, te
 			raise("warning", name+" is down", "see edged's log on that host")
 		}
 	}
+
 	return up
 }
 
@@ -201,6 +217,7 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 		}
 		raise(severity, "cannot get a certificate for "+route.Host, "see colloid ingress")
 	}
+
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
 		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
 	}) {

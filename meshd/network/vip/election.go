@@ -52,14 +52,18 @@ func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, w
 		e.listenUntil = now
 		fitness |= claiming
 	}
+
 	if !e.listenUntil.Reached(now) {
 		e.own.Priority = 0 // not a candidate yet
 		return
 	}
+
 	e.own.Priority = fitness | e.own.Priority&claiming
 	winner, best, otherHolds := e.tally(self, weight)
+
 	// A contest is a time in which another gateway holds the address too, as after a partition.
 	contestEnded := e.contested && !otherHolds
+
 	// A holder that has lost keeps serving until its successor does.
 	awaitsSuccessor := e.is(holding) && best.Priority&holding == 0
 	switch {
@@ -71,6 +75,7 @@ func (e *election) decide(now clock.Instant, self wire.CellID, fitness uint16, w
 	case winner != self && !awaitsSuccessor:
 		e.own.Priority &^= claiming
 	}
+
 	e.contested = otherHolds
 }
 
@@ -88,6 +93,7 @@ func (e *election) tally(self wire.CellID, weight func(wire.CellID) uint64) (win
 			winner, best = id, h.GatewayClaim
 		}
 	}
+
 	return winner, best, otherHolds
 }
 

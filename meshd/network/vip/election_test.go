@@ -44,6 +44,7 @@ func (s *segment) run(d time.Duration) {
 				}
 			}
 		}
+
 		for _, g := range s.gateways {
 			fitness := g.fitness
 			g.announces = g.is(claiming)
@@ -52,6 +53,7 @@ func (s *segment) run(d time.Duration) {
 			}
 			g.decide(s.now, g.id, fitness, func(id wire.CellID) uint64 { return uint64(id) })
 		}
+
 		if len(s.announcers()) == 0 {
 			s.gaps++
 		}

@@ -80,10 +80,12 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	announcer, forwarder := stateOf(c.gwd.GetVips(), a), stateOf(c.bpfd.GetVips(), a)
 	canL2 := announcer.GetL2()
 	canL3 := announcer.GetL3() && c.host.Helper("gwd").Connected // routes die with gwd
+
 	grace := helperGrace
 	if c.restarting(self.ID) {
 		grace = announcerGrace
 	}
+
 	// gwd reports whether it can announce an address in answer to a gwpb.Lease that lists it. That answer is missing if
 	// gwd has no entry for the address, as after its restart, or only the result of a check that the address is unused.
 	awaitsGwdReport := announcer == nil || announcer.Checked
@@ -101,6 +103,7 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 	case !canL2 && !canL3 && !announcer.GetHook(): // gwd has no means to announce it
 		return 0, announcer.GetProblem()
 	}
+
 	bits = able
 	if announcer.Held {
 		bits |= holding
@@ -108,11 +111,13 @@ func (c *Controller) fitness(a *address) (bits uint16, problem string) {
 		a.own.Term = max(a.own.Term, announcer.Term)
 		a.highest = max(a.highest, announcer.Term)
 	}
+
 	announcesAsAsked := canL2 == a.l2 && canL3 == a.l3
 	hookFailed := a.hook && announcer.Problem != ""
 	if announcesAsAsked && !hookFailed && c.isPreferred(a) {
 		bits |= preferred
 	}
+
 	return bits, announcer.Problem
 }
 
@@ -127,6 +132,7 @@ func (c *Controller) isPreferred(a *address) bool {
 	// either: the lease tells gwd which half must give way; see Controller.defers.
 	isHookInEvenSplit := a.hook && controller.ReachOf(c.host).IsHalf()
 	isolated := self.Isolated && !isHookInEvenSplit
+
 	// An announced restart explains missing heartbeats and a stopped bpfd.
 	hearsMinority := 2*(len(a.heard)+1) < len(a.gateways) && !member.Restarting
 	bpfd := c.host.Helper("bpfd")
@@ -137,6 +143,7 @@ func (c *Controller) isPreferred(a *address) bool {
 	if a.hook && c.hasUnheardOwner(a) {
 		return false
 	}
+
 	return slices.ContainsFunc(a.ports, func(p port) bool {
 		backends, _ := c.network.Backends(p.VIP)
 		return backends > 0
@@ -160,12 +167,14 @@ func (c *Controller) defers(a *address) bool {
 	if !a.hook || 2*(len(a.heard)+1) != len(a.gateways) {
 		return false
 	}
+
 	// A drained gateway makes only weak claims, so it would not keep the address.
 	isRival := func(id wire.CellID) bool {
 		_, isHeard := a.heard[id]
 		member, _ := c.host.Member(id)
 		return id != c.host.Self().ID && !isHeard && !member.Drained
 	}
+
 	reach := controller.ReachOf(c.host)
 	return reach.IsHalf() && !reach.HasLowestID && slices.ContainsFunc(a.gateways, isRival)
 }
@@ -177,12 +186,14 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 	records = map[string]*gwpb.Record{}
 	lease, heartbeats := new(gwpb.Lease), map[wire.CellID][]byte{}
 	send := c.heartbeatDue.Reached(now)
+
 	for _, a := range c.sorted {
 		if !slices.Contains(a.gateways, self) {
 			// This cell is no gateway for the address, so it has no claim and no result to publish.
 			a.own.Priority, records[a.subject] = 0, new(gwpb.Record)
 			continue
 		}
+
 		c.expire(a)
 		before := a.own
 		fitness, problem := c.fitness(a)
@@ -190,17 +201,21 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 			return c.host.Store().Hash(binary.BigEndian.AppendUint64([]byte(a.name), uint64(id)))
 		})
 		send = send || a.own != before // a changed claim does not wait for the next heartbeat
+
 		lease.Vips = append(lease.Vips, c.leaseEntry(a))
 		for _, id := range a.gateways {
 			heartbeats[id] = wire.AppendGatewayClaim(heartbeats[id], a.own)
 		}
+
 		records[a.subject] = a.record(problem)
 	}
+
 	c.addChecks(lease)
 	// An empty lease is sent only to make gwd drop the addresses that it still has.
 	if len(lease.Vips)+len(c.gwd.GetVips()) == 0 {
 		return records
 	}
+
 	if send {
 		c.heartbeatDue = now.Add(heartbeatInterval)
 		c.unansweredSince = min(c.unansweredSince, now) // until gwd's next report
@@ -208,6 +223,7 @@ func (c *Controller) elect() (records map[string]*gwpb.Record) {
 		delete(heartbeats, self)
 		c.sendHeartbeats(heartbeats)
 	}
+
 	c.due = min(c.due, c.heartbeatDue)
 	return records
 }
@@ -242,6 +258,7 @@ func (c *Controller) expire(a *address) {
 			h.at = now
 			a.heard[id] = h
 		}
+
 		if deadline := h.at.Add(heartbeatTimeout); deadline.Reached(now) {
 			delete(a.heard, id)
 			c.network.Probe(id) // heartbeats notice a failure before the failure detector does
@@ -261,5 +278,6 @@ func (a *address) record(problem string) *gwpb.Record {
 			r.Serving = append(r.Serving, p.hash)
 		}
 	}
+
 	return r
 }

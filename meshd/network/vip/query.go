@@ -52,6 +52,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	default:
 		c.askGateways(s, addresses[:min(len(addresses), vippool.PortsMax)])
 	}
+
 	if !c.advance(s) {
 		c.surveys = append(c.surveys, s)
 	}
@@ -71,6 +72,7 @@ func (c *Controller) askOwners(s *survey) {
 			}
 		}
 	}
+
 	s.result = func() controller.Response {
 		for i, q := range s.questions {
 			info, traffic := &list[places[i].vip], new(bpfpb.PortTraffic)
@@ -95,17 +97,20 @@ func (c *Controller) askGateways(s *survey, addresses []string) {
 			}
 		}
 	}
+
 	s.result = func() controller.Response {
 		known := map[string]bool{} // a gateway may still answer for a VIP that was just deleted
 		for _, q := range s.questions {
 			known[q.subject] = known[q.subject] || q.answer.GetKnown()
 		}
+
 		for _, q := range s.questions {
 			if problem := q.answer.GetProblem(); problem != "" && !known[q.subject] {
 				return controller.Failure(api.ErrorInvalid, fmt.Sprintf(
 					"vip %s: %s (reported by cell %s); choose an unused address", q.subject, problem, q.to))
 			}
 		}
+
 		return controller.Response{Status: api.OK}
 	}
 }
@@ -123,8 +128,10 @@ func (c *Controller) advance(s *survey) (done bool) {
 		case s.due.Reached(now):
 			c.send(q.to, wire.TypeGatewayQuery, query)
 		}
+
 		open = open || q.answer == nil
 	}
+
 	if !open || now.Sub(s.started) >= queryTimeout {
 		s.reply(s.result())
 		return true
@@ -132,6 +139,7 @@ func (c *Controller) advance(s *survey) (done bool) {
 	if s.due.Reached(now) {
 		s.due = now.Add(queryInterval)
 	}
+
 	c.due = min(c.due, s.due)
 	return false
 }
@@ -156,6 +164,7 @@ func (c *Controller) receiveAnswer(from wire.CellID, payload []byte) {
 	if proto.Unmarshal(payload, answer) != nil {
 		return
 	}
+
 	for _, s := range c.surveys {
 		if i := slices.Index(s.questions, question{to: from, subject: answer.Subject}); i >= 0 && answer.Id == uint64(s.started) {
 			s.questions[i].answer = answer
@@ -192,12 +201,14 @@ func (c *Controller) answerCheck(query *gwpb.Query) *gwpb.Query {
 		answer.Known = true
 		return answer
 	}
+
 	_, checking := c.checks[ip]
 	if checking && report.GetChecked() {
 		delete(c.checks, ip)
 		answer.Problem = report.Problem
 		return answer
 	}
+
 	// A check starts only after gwd has forgotten the previous one, so its result is never stale. Until gwd reports
 	// on the address, a repeated query only extends the timeout. Checks travel in the lease, which holds PortsMax VIPs.
 	mayStart := report == nil && len(c.checks) < vippool.PortsMax
@@ -207,6 +218,7 @@ func (c *Controller) answerCheck(query *gwpb.Query) *gwpb.Query {
 			c.changed() // the next lease asks gwd for the check
 		}
 	}
+
 	return nil
 }
 

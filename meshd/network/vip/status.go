@@ -30,6 +30,7 @@ func (c *Controller) Status(status *api.Status) {
 		raise("warning", "VIPs fall back to NAT on this host ("+text+"): "+natLoses,
 			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN")
 	}
+
 	for _, s := range c.gwd.GetSessions() {
 		session := api.BGPSession{Peer: s.Peer, Established: s.Established, BFD: s.Bfd, Problem: s.Problem}
 		if !c.host.Helper("gwd").Working() {
@@ -39,9 +40,11 @@ func (c *Controller) Status(status *api.Status) {
 		}
 		status.BGP = append(status.BGP, session)
 	}
+
 	// The remaining alarms concern the whole cluster, not only this host.
 	first := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[first:]) }()
+
 	for _, a := range c.sorted {
 		info := c.describe(a)
 		info.CountedBy, info.Drops = c.host.Self().ID.String(), stateOf(c.bpfd.GetVips(), a).GetDrops()
@@ -65,6 +68,7 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(seve
 	case a.owner != 0 && problems != "":
 		raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
 	}
+
 	for _, p := range info.Ports {
 		if p.Path != "nat" && p.Translated > 0 {
 			raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
@@ -72,6 +76,7 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(seve
 					"UDP also needs IPv4 cell addresses")
 		}
 	}
+
 	for _, p := range a.refused {
 		raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
 			"give one of the workloads another address or port")
@@ -88,9 +93,11 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 	} else if !a.l2 {
 		info.Mode = "l3"
 	}
+
 	if a.owner != 0 {
 		info.Owner = a.owner.String()
 	}
+
 	for _, p := range a.ports {
 		backends, translated := c.network.Backends(p.VIP)
 		if p.Edges {
@@ -101,6 +108,7 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 			Path: [...]string{"nat", "dsr", "nat", "tunnel"}[p.path], // by workload.VIPPath*; the default, 0, is NAT
 		})
 	}
+
 	for _, id := range a.gateways {
 		if m, _ := c.host.Member(id); m.State == schema.Dead {
 			continue
@@ -111,6 +119,7 @@ func (c *Controller) describe(a *address) api.VIPInfo {
 			info.Gateways = append(info.Gateways, id.String())
 		}
 	}
+
 	return info
 }
 

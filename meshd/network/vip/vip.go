@@ -149,11 +149,13 @@ func (c *Controller) KeyChanged(family schema.FamilyID, key []byte) {
 	if c.records[cell] == nil {
 		c.records[cell] = map[string]*gwpb.Record{}
 	}
+
 	subject, record := strings.TrimPrefix(string(key), schema.GatewayKey(cell, "")), new(gwpb.Record)
 	if value, ok := c.host.Value(string(key)); ok && proto.Unmarshal(value, record) == nil {
 		c.records[cell][subject] = record
 		return
 	}
+
 	// The record is deleted or malformed.
 	delete(c.records[cell], subject)
 	if len(c.records[cell]) == 0 {
@@ -182,12 +184,15 @@ func (c *Controller) Tick() {
 	if !c.due.Reached(now) {
 		return
 	}
+
 	c.due = clock.Never
 	c.collect()
 	if len(c.sorted)+len(c.records)+len(c.gwd.GetPools()) > 0 { // a cluster without VIPs or pools needs no polling
 		c.due = now.Add(pollInterval)
 	}
+
 	c.surveys = slices.DeleteFunc(c.surveys, c.advance)
+
 	// After a restart, gwd keeps its addresses until the store has caught up and both helpers have reported.
 	// A cell that may start instances from its snapshot also elects gateways from it.
 	self := c.host.Self()
@@ -195,20 +200,25 @@ func (c *Controller) Tick() {
 	if catchingUp {
 		return
 	}
+
 	helpersReported := c.gwd != nil && c.bpfd != nil
 	if !helpersReported && (now.Sub(c.started) < helperGrace || c.restarting(self.ID)) {
 		return
 	}
+
 	records := c.elect()
 	for _, a := range c.sorted {
 		a.local = records[a.subject]
 		a.local.Tunnel = stateOf(c.bpfd.GetVips(), a).GetTunnel()
 	}
+
 	records[poolsSubject] = &gwpb.Record{Pools: c.gwd.GetPools()}
+
 	// A published record whose address is gone gets an empty one, which deletes its key.
 	for subject := range c.records[self.ID] {
 		records[subject] = cmp.Or(records[subject], new(gwpb.Record))
 	}
+
 	for _, subject := range slices.Sorted(maps.Keys(records)) {
 		value, _ := proto.Marshal(records[subject])
 		isPublished := c.records[self.ID][subject] != nil
@@ -230,6 +240,7 @@ func (c *Controller) portsOf(key string, spec *workload.Spec) (ports []port) {
 		p.hash = uint32(c.host.Store().Hash([]byte(p.Workload + " " + p.String())))
 		ports = append(ports, p)
 	}
+
 	return ports
 }
 
@@ -251,6 +262,7 @@ func (c *Controller) collect() {
 			a = &address{name: ip.String(), subject: hex.EncodeToString(ip.AsSlice()), owned: now}
 			a.own.VIP, a.heard, a.listenUntil = ip, map[wire.CellID]heartbeat{}, now.Add(heartbeatTimeout)
 		}
+
 		if c.addresses[ip] == nil { // its first port in this pass
 			a.ports, a.refused = nil, nil
 			a.l2, a.l3, a.hook = false, false, false
@@ -259,8 +271,10 @@ func (c *Controller) collect() {
 			c.sorted = append(c.sorted, a)
 			c.findOwner(a)
 		}
+
 		a.addPort(p)
 	}
+
 	var vips []network.VIP
 	for _, a := range c.sorted {
 		for i := range a.ports {
@@ -270,6 +284,7 @@ func (c *Controller) collect() {
 			vips = append(vips, p.VIP)
 		}
 	}
+
 	c.network.SetVIPs(vips)
 }
 
@@ -279,6 +294,7 @@ func (a *address) addPort(p port) {
 	if slices.ContainsFunc(a.ports, p.repeats) {
 		return // workloads share identical lines for the edges
 	}
+
 	rival := slices.IndexFunc(a.ports, p.clashes)
 	isServed := slices.Contains(a.serving, p.hash)
 	switch {
@@ -335,6 +351,7 @@ func (c *Controller) gatewaysOf(ip netip.Addr) (gateways []wire.CellID) {
 			gateways = append(gateways, id)
 		}
 	}
+
 	return gateways
 }
 
@@ -359,15 +376,18 @@ func (c *Controller) validate(key string, value []byte) error {
 	if schema.FamilyOf([]byte(key)).ID != schema.FamilyWorkload {
 		return nil
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil || len(spec.VIPs) == 0 {
 		return nil // the orchestrator reports malformed specs
 	}
+
 	existing, ports := c.ports(), c.portsOf(key, spec)
 	others := slices.DeleteFunc(slices.Clone(existing), func(p port) bool { return p.Workload == ports[0].Workload })
 	if len(others)+len(ports) > vippool.PortsMax {
 		return fmt.Errorf("a cluster can have at most %d vip lines; remove some", vippool.PortsMax)
 	}
+
 	for _, p := range ports {
 		if slices.ContainsFunc(slices.Concat(others, ports), p.mixesHook) {
 			return fmt.Errorf("vip %s has lines with and without mode=hook; use one mode for the address", p.Address.Addr())
@@ -378,6 +398,7 @@ func (c *Controller) validate(key string, value []byte) error {
 		if i := slices.IndexFunc(others, p.clashes); i >= 0 {
 			return fmt.Errorf("vip %s is already claimed by %s; choose another address or port", p, others[i].Workload)
 		}
+
 		for m := range c.host.Members() {
 			isVIP := func(c schema.Candidate) bool { return c.Address.Addr() == p.Address.Addr() }
 			hasAddress := m.Address.Addr() == p.Address.Addr() || slices.ContainsFunc(m.Contact.Candidates, isVIP)
@@ -385,9 +406,11 @@ func (c *Controller) validate(key string, value []byte) error {
 				return fmt.Errorf("vip %s is already in use by cell %s; choose an unused address", p, m.ID)
 			}
 		}
+
 		if len(c.gatewaysOf(p.Address.Addr())) == 0 {
 			return fmt.Errorf("vip %s is outside every gateway's pools; %s", p, poolHint)
 		}
 	}
+
 	return nil
 }

@@ -93,11 +93,13 @@ func (l *Log) KeyChanged(family schema.FamilyID, raw []byte) {
 			l.add(name, cell, old.subject+old.gone)
 		}
 	}
+
 	for _, f := range facts {
 		if !slices.Contains(l.facts[key], f) {
 			l.add(name, cell, f.subject+f.text)
 		}
 	}
+
 	if l.facts[key] = facts; len(facts) == 0 {
 		delete(l.facts, key)
 	}
@@ -138,6 +140,7 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 			}
 		}
 	}
+
 	return name, cell, facts
 }
 
@@ -147,12 +150,14 @@ func instanceFact(i schema.EndpointInstance) fact {
 	if i.Slot != 0 {
 		f.subject += fmt.Sprintf("(slot %d) ", i.Slot)
 	}
+
 	// A reason that begins with "exited" describes the exit itself, and replaces the name of the state below.
 	if i.State == schema.EndpointExited && !strings.HasPrefix(i.Reason, "exited") {
 		f.text += fmt.Sprintf(" with code %d", i.ExitCode)
 	} else if i.Restarts > 0 {
 		f.text += fmt.Sprintf(" after restart %d", i.Restarts)
 	}
+
 	f.text = strings.TrimPrefix(strings.TrimSuffix(f.text+": "+i.Reason, ": "), "exited: ")
 	return f
 }
@@ -181,6 +186,7 @@ func (l *Log) compareMembers() {
 		} else if old.state != m.State && m.State != 0 {
 			l.add("", m.ID, m.State.String())
 		}
+
 		if m.Drained && !old.drained {
 			l.add("", m.ID, "drained")
 		} else if old.drained && !m.Drained {
@@ -203,13 +209,16 @@ func (l *Log) add(name string, cell wire.CellID, text string) {
 	if l.host.Self().Booting {
 		return
 	}
+
 	now := l.host.Wall().UTC()
+
 	// The clock keeps the numbers rising even if the saved log is lost.
 	l.sequence = max(l.sequence+1, uint64(max(0, now.UnixMicro())))
 	event := api.Event{Sequence: l.sequence, Time: now, Workload: name, Text: text}
 	if cell != 0 {
 		event.Cell = cell.String()
 	}
+
 	l.entries = append(l.entries[max(0, len(l.entries)+1-Retained):], Entry{Event: event, Cluster: l.host.Self().Cluster})
 }
 
@@ -219,6 +228,7 @@ func (l *Log) list(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "events: malformed request"))
 		return
 	}
+
 	l.Tick()
 	events := []api.Event{}
 	for _, entry := range l.Since(binary.BigEndian.Uint64(payload)) {
@@ -226,5 +236,6 @@ func (l *Log) list(payload []byte, reply func(controller.Response)) {
 			events = append(events, entry.Event)
 		}
 	}
+
 	reply(controller.JSON(events))
 }

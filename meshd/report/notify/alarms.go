@@ -74,22 +74,26 @@ func (t *tracker) observe(now clock.Instant, self wire.CellID, alarms []api.Alar
 		if alarm.Severity != warning && alarm.Severity != critical {
 			continue
 		}
+
 		owner := self
 		if alarm.ClusterWide {
 			owner = 0
 		}
+
 		id := identify(owner, alarm)
 		// Of several alarms with one ID, a critical one stands for all.
 		if sample[id].Severity != critical {
 			sample[id] = alarm
 		}
 	}
+
 	for id, alarm := range sample {
 		if t.sightings[id] == nil {
 			t.sightings[id] = new(sighting)
 		}
 		t.sightings[id].alarm = alarm
 	}
+
 	for id, s := range t.sightings {
 		if _, present := sample[id]; present != s.present {
 			s.present = present
@@ -98,6 +102,7 @@ func (t *tracker) observe(now clock.Instant, self wire.CellID, alarms []api.Alar
 		if now.Sub(s.changed) < steadyAfter {
 			continue
 		}
+
 		s.isRaised = s.present
 		// Until the tracker is warm, hasCleared needs the sighting to know that the alarm is over.
 		if !s.present && t.isWarm() {

@@ -35,6 +35,7 @@ func TestFlappingAlarmIsRaisedAndClearedOnce(t *testing.T) {
 	id := identify(1, alarm)
 	now := clock.Instant(0)
 	tracker := newTracker(now)
+
 	sample := func(d time.Duration, alarms ...api.Alarm) {
 		for end := now.Add(d); now < end; now = now.Add(sampleInterval) {
 			tracker.observe(now, 1, alarms)
@@ -46,6 +47,7 @@ func TestFlappingAlarmIsRaisedAndClearedOnce(t *testing.T) {
 	if sample(steadyAfter/2, alarm); tracker.sightings[id].isRaised {
 		t.Error("a blip is raised")
 	}
+
 	sample(steadyAfter, alarm)
 	for range 10 {
 		if sample(steadyAfter / 2); !tracker.sightings[id].isRaised || tracker.hasCleared(id) {
@@ -53,6 +55,7 @@ func TestFlappingAlarmIsRaisedAndClearedOnce(t *testing.T) {
 		}
 		sample(sampleInterval, alarm)
 	}
+
 	if sample(2 * steadyAfter); !tracker.hasCleared(id) || len(tracker.sightings) > 0 {
 		t.Error("the alarm does not clear")
 	}

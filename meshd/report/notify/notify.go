@@ -99,20 +99,24 @@ func notifiedKey(webhook, id string) string { return schema.PrefixNotified + web
 func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	key := string(name)
 	value, _ := c.host.Value(key)
+
 	// Sampling has stopped, and the key may be the first offer of a webhook.
 	if c.due == clock.Never {
 		c.due = c.host.Now()
 	}
+
 	if family == schema.FamilyNotified {
 		webhook, id, _ := strings.Cut(strings.TrimPrefix(key, schema.PrefixNotified), ".")
 		r, valid := parseRecord(value)
 		mirror(c.notified, webhook, id, r, valid && validID.MatchString(id))
 		return
 	}
+
 	cell, ok := schema.WriterOf(name)
 	if !ok {
 		return
 	}
+
 	subject := strings.TrimPrefix(key, cellPrefix(cell))
 	if webhook, isOffer := strings.CutPrefix(subject, subjectOffer); isOffer {
 		position, valid := positionOf(value)
@@ -132,9 +136,11 @@ func mirror[A, B comparable, V any](maps map[A]map[B]V, outer A, inner B, value 
 		}
 		return
 	}
+
 	if maps[outer] == nil {
 		maps[outer] = map[B]V{}
 	}
+
 	maps[outer][inner] = value
 }
 
@@ -148,6 +154,7 @@ func (c *Controller) Tick() {
 	if !c.due.Reached(now) {
 		return
 	}
+
 	c.due = now.Add(sampleInterval)
 	if c.host.Self().Booting {
 		return
@@ -159,11 +166,13 @@ func (c *Controller) Tick() {
 	if c.tracker == nil {
 		c.tracker = newTracker(now)
 	}
+
 	c.endSilentOffers()
 	if !c.samplePage() {
 		c.due = now.Add(pageInterval)
 		return
 	}
+
 	c.tracker.observe(now, c.host.Self().ID, c.sample)
 	c.sample = nil
 	c.publishAlarms()
@@ -189,6 +198,7 @@ func (c *Controller) samplePage() bool {
 			Hint: "colloid resolve " + conflict.Key, ClusterWide: true,
 		})
 	}
+
 	c.page = status.Next
 	return c.page == ""
 }
@@ -203,6 +213,7 @@ func (c *Controller) publishAlarms() {
 			c.host.Publish(c.ownKey(subjectAlarm, id), nil)
 		}
 	}
+
 	raised := c.raised(false)
 	room := publishedMax - len(published)
 	for _, id := range byUrgency(raised) {
@@ -210,12 +221,14 @@ func (c *Controller) publishAlarms() {
 		if old.severity == raised[id].severity {
 			continue
 		}
+
 		if !exists {
 			if room <= 0 {
 				continue
 			}
 			room--
 		}
+
 		c.host.Publish(c.ownKey(subjectAlarm, id), raised[id].encode())
 	}
 }
@@ -244,10 +257,12 @@ func (c *Controller) Sweep() {
 	maps.DeleteFunc(c.abandoned, func(webhook string, _ clock.Instant) bool {
 		return c.queues[webhook] != nil || c.notified[webhook] == nil
 	})
+
 	for _, webhook := range slices.Sorted(maps.Keys(c.notified)) {
 		if c.queues[webhook] != nil {
 			continue
 		}
+
 		since, known := c.abandoned[webhook]
 		if !known {
 			c.abandoned[webhook] = now

@@ -48,23 +48,28 @@ func (c *Controller) serve(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again"))
 		return
 	}
+
 	if request.Webhook == "" { // notifyd repeats this for as long as its policy is unusable
 		c.problems[""] = problem{text: request.Problem, until: c.host.Now().Add(offerTimeout)}
 		reply(controller.JSON(api.NotifyReply{}))
 		return
 	}
+
 	if err := c.checkRequest(request); err != nil {
 		reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		return
 	}
+
 	c.renewOffer(request)
 	if request.Delivered != nil {
 		c.recordDelivery(request.Webhook, *request.Delivered)
 	}
+
 	var answer api.NotifyReply
 	if c.isSender(request.Webhook) {
 		answer = c.work(request)
 	}
+
 	reply(controller.JSON(answer))
 }
 
@@ -73,15 +78,18 @@ func (c *Controller) checkRequest(request api.NotifyRequest) error {
 	if !validID.MatchString(request.Webhook) {
 		return fmt.Errorf("webhook %.40q: expected 16 hexadecimal digits", request.Webhook)
 	}
+
 	if request.Delivered != nil {
 		if err := checkDelivered(*request.Delivered); err != nil {
 			return err
 		}
 	}
+
 	// After a change of the policy, the old offers last until they time out.
 	if _, known := c.offers[request.Webhook]; !known && len(c.offers) >= 2*api.WebhooksMax {
 		return fmt.Errorf("a host can have at most %d webhooks", api.WebhooksMax)
 	}
+
 	return nil
 }
 
@@ -92,6 +100,7 @@ func (c *Controller) renewOffer(request api.NotifyRequest) {
 	self := c.host.Self().ID
 	webhook := request.Webhook
 	_, wasOffered := c.offers[webhook]
+
 	c.offers[webhook] = now.Add(offerTimeout)
 	if request.Problem != "" {
 		c.problems[webhook] = problem{
@@ -99,16 +108,19 @@ func (c *Controller) renewOffer(request api.NotifyRequest) {
 			failures: c.problems[webhook].failures + 1,
 		}
 	}
+
 	_, isQueued := c.queues[webhook][self]
 	if wasOffered && isQueued && request.Problem == "" {
 		return
 	}
+
 	var last uint64
 	for cell, position := range c.queues[webhook] {
 		if cell != self {
 			last = max(last, position)
 		}
 	}
+
 	c.host.Publish(c.ownKey(subjectOffer, webhook), strconv.AppendUint(nil, last+1, 10))
 	mirror(c.queues, webhook, self, last+1, true)
 }
@@ -117,10 +129,12 @@ func (c *Controller) renewOffer(request api.NotifyRequest) {
 func (c *Controller) endSilentOffers() {
 	now := c.host.Now()
 	maps.DeleteFunc(c.offers, func(_ string, until clock.Instant) bool { return until.Reached(now) })
+
 	// An offer from before a restart stays until notifyd has had time to connect.
 	if now.Sub(c.tracker.started) < offerTimeout {
 		return
 	}
+
 	for _, webhook := range slices.Sorted(maps.Keys(c.queues)) {
 		if _, offered := c.offers[webhook]; !offered {
 			c.host.Publish(c.ownKey(subjectOffer, webhook), nil)
@@ -139,6 +153,7 @@ func (c *Controller) isSender(webhook string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -158,6 +173,7 @@ func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 	if !n.Cleared {
 		value = record{severity: n.Severity, host: n.Host, text: n.Text, hint: n.Hint}.encode()
 	}
+
 	r, isOpen := parseRecord(value) // a cleared alarm has no value, which does not parse
 	// work hands out openMax alarms for each of the two severities. The limit here allows twice that total.
 	if isOpen && len(c.notified[webhook]) > 4*openMax {
@@ -166,7 +182,9 @@ func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 	if !isOpen {
 		value = nil
 	}
+
 	c.host.Publish(notifiedKey(webhook, n.ID), value)
+
 	// The reply to this request must not offer the same notification again.
 	mirror(c.notified, webhook, n.ID, r, isOpen)
 }
@@ -178,7 +196,9 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	if c.tracker == nil {
 		return reply
 	}
+
 	told := c.notified[request.Webhook]
+
 	// An isolated cell cannot tell which of the others' problems are over, so it only reports new ones.
 	isCurrent := !c.host.Self().Isolated
 	if request.ListOpen && isCurrent {
@@ -186,6 +206,7 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 			reply.Open = append(reply.Open, c.notification(id, told[id]))
 		}
 	}
+
 	raised := c.allRaised()
 	var due []api.Notification
 	for _, id := range untold(raised, told) {
@@ -193,8 +214,10 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 		_, n.Escalated = told[id]
 		due = append(due, n)
 	}
+
 	for _, id := range byUrgency(told) {
 		_, isRaised := raised[id]
+
 		// A cell withdraws an alarm about itself only when it has cleared. For an alarm about the cluster, this cell must
 		// have observed that, since it may have started only recently.
 		isAboutOneCell := told[id].host != ""
@@ -205,14 +228,17 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 			due = append(due, n)
 		}
 	}
+
 	if len(due) == 0 {
 		return reply
 	}
+
 	// After a failure the next notification gets its turn, so that one that the webhook refuses blocks no other.
 	reply.Next = &due[c.problems[request.Webhook].failures%len(due)]
 	if !reply.Next.Cleared { // the record of a cleared one has the names already
 		reply.Next.Text = c.withHostnames(reply.Next.Text)
 	}
+
 	return reply
 }
 
@@ -230,6 +256,7 @@ func (c *Controller) allRaised() map[string]record {
 			raised[id] = r
 		}
 	}
+
 	return raised
 }
 
@@ -239,6 +266,7 @@ func untold(raised, told map[string]record) (ids []string) {
 	for _, r := range told {
 		open[r.severity]++
 	}
+
 	for _, id := range byUrgency(raised) {
 		severity := raised[id].severity
 		isKnown := told[id].severity == severity || told[id].severity == critical
@@ -246,6 +274,7 @@ func untold(raised, told map[string]record) (ids []string) {
 			ids = append(ids, id)
 		}
 	}
+
 	return ids
 }
 
@@ -277,6 +306,7 @@ func (c *Controller) Status(status *api.Status) {
 			Key: "notifyd " + webhook,
 		})
 	}
+
 	if c.hasSingleSender() {
 		status.Alarms = append(status.Alarms, api.Alarm{
 			Severity: "info", Text: "only this host has one of its webhooks, so its own failure would not be reported there",
@@ -291,14 +321,17 @@ func (c *Controller) hasSingleSender() bool {
 	for webhook := range c.offers {
 		isAlone = isAlone || len(c.queues[webhook]) == 1
 	}
+
 	if !isAlone {
 		return false
 	}
+
 	for m := range c.host.Members() {
 		if m.ID != c.host.Self().ID && m.State != schema.Gone {
 			return true
 		}
 	}
+
 	return false
 }
 

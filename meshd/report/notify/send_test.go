@@ -26,6 +26,7 @@ func FuzzServe(f *testing.F) {
 	f.Add([]byte(`{"webhook":"00000000000000aa","delivered":{"id":"00000000000000bb","severity":"warning","text":"a"}}`))
 	f.Add([]byte(`{"webhook":"00000000000000aa","delivered":{"id":"00000000000000bb","severity":"` + strings.Repeat("a", wire.ValueMax) + `"}}`))
 	f.Add([]byte(`{"problem":"the policy file is unusable"}`))
+
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		host := &fakeHost{written: map[string][]byte{}}
 		c := New(host, func(string) api.Status { return api.Status{} })
@@ -34,6 +35,7 @@ func FuzzServe(f *testing.F) {
 		if c.serve(payload, func(controller.Response) { replies++ }); replies != 1 {
 			t.Errorf("got %d replies", replies)
 		}
+
 		for key, value := range host.written {
 			isOurs := strings.HasPrefix(key, cellPrefix(1)) || strings.HasPrefix(key, schema.PrefixNotified)
 			if !isOurs || len(key) > 64 || len(value) > wire.ValueMax {

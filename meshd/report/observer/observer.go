@@ -46,6 +46,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	if writer, _ := schema.WriterOf(name); writer != c.host.Self().ID {
 		return
 	}
+
 	key := string(name)
 	_, denied, _ := schema.SplitDeny(key)
 	topic := "denied " + denied
@@ -53,6 +54,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 		_, workloadKey, _, _ := schema.SplitEndpoint(key)
 		topic = "instances " + schema.WorkloadName(workloadKey)
 	}
+
 	if _, found := c.host.Value(key); found {
 		c.keys[key] = topic
 	} else {
@@ -66,6 +68,7 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 	if c.enabled = roster.Controlled() && !c.host.Self().Booting; !c.enabled {
 		return false
 	}
+
 	o := &c.Outbox
 	if o.Cluster != roster.Cluster {
 		*o = Outbox{Cluster: roster.Cluster}
@@ -73,6 +76,7 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 	if plane := roster.Control().Plane; o.Plane != plane {
 		o.Plane, o.Known = plane, nil // a restored ledger may lack earlier observations
 	}
+
 	current := c.observe(roster)
 	topics := maps.Clone(current) // with the known ones, so that a topic that has disappeared is reported as "none"
 	maps.Copy(topics, o.Known)
@@ -81,6 +85,7 @@ func (c *Controller) Sample(roster *trust.Ledger) bool {
 			o.add(c.host.Wall(), kind, subject, cmp.Or(current[topic], "none"))
 		}
 	}
+
 	o.Known = current
 	return true
 }
@@ -93,12 +98,14 @@ func (c *Controller) observe(roster *trust.Ledger) map[string]string {
 	if bundle, epoch := roster.Bundle(); epoch == roster.Epoch && bundle.Digest == trust.DigestRevisions(roster.Revisions()) {
 		current["state"] = fmt.Sprint("accepted index ", bundle.Index)
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(c.keys)) { // each replica has a key of its own
 		value, _ := c.host.Value(key)
 		if topic, text := c.keys[key], describe(key, value); text != "" {
 			current[topic] = strings.TrimPrefix(current[topic]+", "+text, ", ")
 		}
 	}
+
 	// A dead cell cannot report itself. If every cell reported it, a partition would cause N² observations.
 	// Only the cells that run a member of the control plane report it.
 	runsMember := roster.Heads[trust.PrefixOperator+trust.MemberPrefix+c.host.Self().ID.String()] != nil
@@ -111,6 +118,7 @@ func (c *Controller) observe(roster *trust.Ledger) map[string]string {
 			}
 		}
 	}
+
 	return current
 }
 
@@ -121,20 +129,24 @@ func describe(key string, value []byte) string {
 		denial, _ := schema.ParseCellDenial(value)
 		return fmt.Sprintf("version %08x", denial.Digest>>32)
 	}
+
 	endpoint, _ := schema.ParseCellEndpoint(value)
 	var parts []string
 	for _, i := range endpoint.Instances {
 		if !i.Exists() {
 			continue
 		}
+
 		text := fmt.Sprintf("%08x %v", i.Digest>>32, i.State)
 		if i.State == schema.EndpointExited {
 			text += fmt.Sprint(" with code ", i.ExitCode)
 		} else if i.Restarts > 0 {
 			text += fmt.Sprint(" after restart ", i.Restarts)
 		}
+
 		parts = append(parts, text)
 	}
+
 	return strings.Join(parts, ", ")
 }
 
@@ -143,6 +155,7 @@ func (c *Controller) Status(status *api.Status) {
 	if !c.enabled {
 		return
 	}
+
 	waiting := c.Outbox.Waiting
 	status.Outbox = &api.OutboxStatus{Waiting: len(waiting)}
 	for _, o := range waiting {
@@ -150,6 +163,7 @@ func (c *Controller) Status(status *api.Status) {
 			status.Outbox.Buffered++
 		}
 	}
+
 	if c.Outbox.failure != nil {
 		status.Alarms = append(status.Alarms, api.Alarm{Severity: "warning",
 			Text: fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),

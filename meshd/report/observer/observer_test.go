@@ -34,6 +34,7 @@ func TestOnlyChangesAreObserved(t *testing.T) {
 		value, _ := json.Marshal(document)
 		roster.Heads[subject] = []*trust.Statement{{Subject: subject, Value: value}}
 	}
+
 	var saved Outbox
 	expect := func(want string) {
 		t.Helper()
@@ -44,13 +45,16 @@ func TestOnlyChangesAreObserved(t *testing.T) {
 		c.Sample(roster)
 		c.Sample(roster)
 		var got []string
+
 		for _, o := range c.Outbox.Waiting[len(saved.Waiting):] {
 			got = append(got, o.Subject+":"+o.Detail)
 		}
+
 		if saved = c.Outbox; strings.Join(got, "; ") != want {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	}
+
 	host.value = schema.AppendCellEndpoint(nil, schema.CellEndpoint{Address: netip.IPv6Loopback(),
 		Instances: []schema.EndpointInstance{
 			{State: schema.EndpointExited, ExitCode: 3, Reason: "password=hunter2"}}})

@@ -51,6 +51,7 @@ func (o *Outbox) Delivered(committed uint64, err error) {
 		o.markBuffered()
 		return
 	}
+
 	if committed > o.Sequence { // the outbox was lost and the clock went back, so the report looked like a replay
 		o.Sequence = committed
 		for i := range o.Waiting {
@@ -58,6 +59,7 @@ func (o *Outbox) Delivered(committed uint64, err error) {
 			o.Waiting[i].Sequence = o.Sequence
 		}
 	}
+
 	o.Waiting = slices.DeleteFunc(o.Waiting, func(w ledger.Observation) bool { return w.Sequence <= committed })
 }
 

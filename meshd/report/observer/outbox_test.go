@@ -27,12 +27,14 @@ func TestFullOutboxKeepsTheNewestAndCountsTheRest(t *testing.T) {
 			o.Delivered(0, errors.New("no quorum"))
 		}
 	}
+
 	flush(&o, &l)
 	o.add(time.UnixMilli(outboxMax+7), "state", "", "")
 	entries := flush(&o, &l)
 	if len(entries) != outboxMax+2 || !strings.Contains(entries[0].Detail, "dropped 7 ") {
 		t.Fatalf("%d entries, beginning with %+v", len(entries), entries[0])
 	}
+
 	for i, e := range entries[1:] {
 		if e.Observed != int64(i+7) || e.Buffered != (i < outboxMax) {
 			t.Fatalf("observation %d: %+v", i, e)

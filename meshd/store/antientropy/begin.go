@@ -16,6 +16,7 @@ func (a *Sessions) prepareBegin(s *session, root uint64, withVector bool) {
 			s.ownVector = s.ownVector[:vectorDotsMax*wire.DotSize] // the rest counts as 0, which is safe
 		}
 	}
+
 	first := s.ownVector[:min(len(s.ownVector), wire.BeginVectorMax*wire.DotSize)]
 	s.ownVectorSent = len(first) / wire.DotSize
 	s.begin = wire.AppendBegin(s.begin[:0], wire.Begin{
@@ -52,6 +53,7 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 		a.stats.Dropped++ // a late or duplicate reply to a session of ours that is over
 		return
 	}
+
 	bootstrap := false
 	switch {
 	case s == nil: // no session with this peer is in the way
@@ -72,10 +74,12 @@ func (a *Sessions) receiveBegin(now clock.Instant, s *session, from wire.CellID,
 	default: // simultaneous open; the peer will yield
 		return
 	}
+
 	if a.freeIncoming() == nil {
 		a.queueBegin(now, from, nonce, payload)
 		return
 	}
+
 	a.respond(now, from, nonce, begin, bootstrap)
 }
 
@@ -95,10 +99,12 @@ func (a *Sessions) respond(now clock.Instant, from wire.CellID, nonce uint32, be
 	root := a.Store.Root()
 	peerSentVector := len(begin.Vector) > 0
 	a.prepareBegin(s, root, peerSentVector || isVectorDue)
+
 	inSync := s.endsWithBegin(root, begin)
 	if !inSync { // most sessions find no difference, and need no expensive view of the Merkle tree
 		s.view = a.Store.View()
 	}
+
 	a.recordBegin(s, begin)
 	s.replied = now
 	a.Send(from, wire.TypeAEBegin, nonce, s.begin)
@@ -115,10 +121,12 @@ func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin)
 	if s.begun {
 		return // duplicate
 	}
+
 	o, waiting := s.window.find(s.nonce)
 	if !waiting || o.kind != kindBegin {
 		panic("antientropy: AE_BEGIN request is missing from the request window")
 	}
+
 	s.heard = now
 	s.window.measure(now, o)
 	s.window.free(o)
@@ -129,6 +137,7 @@ func (a *Sessions) receiveReply(now clock.Instant, s *session, begin wire.Begin)
 		a.complete(now, s)
 		return
 	}
+
 	switch root := s.view.Root(); {
 	case root == begin.Root:
 		// Only the vectors remain to be exchanged.
@@ -183,10 +192,12 @@ func (a *Sessions) sendVector(now clock.Instant, s *session) {
 	o := s.window.take(kindVector)
 	o.payload = wire.AppendVector(o.payload, wire.Vector{Total: uint16(total), Offset: uint16(s.ownVectorSent),
 		Part: s.ownVector[s.ownVectorSent*wire.DotSize : end*wire.DotSize]})
+
 	s.ownVectorSent = end
 	if end == total {
 		s.ownVectorSent++ // no more parts to send
 	}
+
 	a.send(now, s, o, o.nonce)
 }
 
@@ -197,6 +208,7 @@ func (s *session) hasPeerVector() bool { return len(s.vector) == s.vectorSize*wi
 // retransmitted. The announced size is never preallocated.
 func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 	v, err := wire.ParseVector(payload)
+
 	// Further parts follow only a vector that filled the BEGIN. Its size is negative until the first of them.
 	expected := s != nil && s.begun && !fitsInBegin(s.vector)
 	sizeChanged := expected && s.vectorSize >= 0 && s.vectorSize != int(v.Total)
@@ -204,10 +216,12 @@ func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 		a.stats.Dropped++
 		return
 	}
+
 	have := len(s.vector) / wire.DotSize
 	if int(v.Offset) > have {
 		return
 	}
+
 	if int(v.Offset) == have && !s.hasPeerVector() {
 		s.vectorSize = int(v.Total)
 		s.vector = append(s.vector, v.Part...)
@@ -216,10 +230,12 @@ func (a *Sessions) receiveVector(s *session, nonce uint32, payload []byte) {
 			a.fail(s) // inconsistent parts
 			return
 		}
+
 		if s.hasPeerVector() {
 			a.saveVector(s)
 		}
 	}
+
 	a.acknowledge(s.peer, nonce, 0) // also for a duplicate, whose first acknowledgment was lost
 }
 

@@ -24,11 +24,13 @@ func TestSimultaneousBegin(t *testing.T) {
 			n.cells[2].sessions.Start(n.now, 1, bootstrapping == 2)
 			n.settle(time.Minute)
 			n.equal()
+
 			for _, p := range n.cells {
 				if len(p.completed) == 0 {
 					t.Fatalf("gap %d: cell %v completed nothing", gap, p.id)
 				}
 			}
+
 			if gap < 5 && n.cells[bootstrapping].bootstrap == 0 {
 				t.Fatalf("gap %d: bootstrap of cell %v was not reported", gap, bootstrapping)
 			}
@@ -45,9 +47,11 @@ func TestTwoIncomingSessions(t *testing.T) {
 		n.cells[id].write(fmt.Sprintf("spread.of%d", id), "v")
 		n.cells[id].sessions.Start(n.now, 1, true)
 	}
+
 	if n.cells[2].sessions.Start(n.now, 3, false) {
 		t.Fatal("two outgoing sessions")
 	}
+
 	n.settle(time.Minute)
 	for id := wire.CellID(2); id <= 5; id++ {
 		if n.cells[id].bootstrap != 1 {
@@ -57,6 +61,7 @@ func TestTwoIncomingSessions(t *testing.T) {
 			t.Fatalf("cell 1 lacks the key of cell %v", id)
 		}
 	}
+
 	if n.cells[1].sessions.Stats().Busy == 0 {
 		t.Fatal("no session had to wait")
 	}
@@ -69,6 +74,7 @@ func TestSilentPeer(t *testing.T) {
 	if !a.Start(n.now, 77, false) || a.Start(n.now, 78, false) || !a.Running(77) {
 		t.Fatal("start")
 	}
+
 	begun := n.now
 	n.settle(time.Minute)
 	if n.datagrams != beginAttemptsMax || a.Stats().Failed != 1 || a.Running(77) {
@@ -80,9 +86,11 @@ func TestSilentPeer(t *testing.T) {
 	if a.Start(n.now, 1, false) || a.Start(n.now, 0, false) {
 		t.Fatal("started a session with itself or an invalid ID")
 	}
+
 	if !a.Start(n.now, 78, false) {
 		t.Fatal("cannot begin again")
 	}
+
 	a.Forget(78)
 	if a.Deadline() != clock.Never {
 		t.Fatal("a forgotten peer still has a pending timer")
@@ -96,18 +104,23 @@ func TestPeerRestartsInTheMiddle(t *testing.T) {
 		load(n.cells[1].store, 3000, 1)
 		load(n.cells[2].store, 3000, 1_000_000)
 		n.cells[1].sessions.Start(n.now, 2, false)
+
 		for range 300 {
 			n.step(clock.Never - 1)
 		}
+
 		p := n.cells[restarting]
 		n.renew(p)
 		began := n.now
 		p.sessions.Start(n.now, 3-restarting, true)
+
 		for p.bootstrap == 0 && n.step(began.Add(time.Minute)) {
 		}
+
 		if took := n.now.Sub(began); p.bootstrap == 0 || took > 45*time.Second {
 			t.Fatalf("cell %v restarted: completed %d after %v", restarting, p.bootstrap, took)
 		}
+
 		n.settle(11 * time.Minute)
 		n.equal()
 	}
@@ -119,6 +132,7 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	n := newNetwork(t, 1, 2)
 	name := []byte("kv.app.large")
 	value := bytes.Repeat([]byte("v"), wire.ValueMax)
+
 	sibling := func(actor wire.CellID, sequence uint64) {
 		dot := wire.Dot{Actor: actor, Sequence: sequence}
 		store := n.cells[1].store
@@ -128,6 +142,7 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 			t.Fatal("rejected")
 		}
 	}
+
 	supersede := func(actors ...wire.CellID) { // shifts later entries into earlier frames
 		store := n.cells[1].store
 		r := wire.Record{KeyHash: store.Hash(name), Name: name}
@@ -138,12 +153,15 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 			t.Fatal("nothing superseded")
 		}
 	}
+
 	for actor := range wire.CellID(40) {
 		sibling(100+actor, 1)
 	}
+
 	before := n.cells[1].store.AppendSnapshot(nil)
 	n.cells[2].write("spread.other", "x")
 	frames := 0
+
 	n.tap = func(from, _ wire.CellID, kind wire.Type, _ uint32, _ []byte) bool {
 		if kind == wire.TypeAEState && from == 1 {
 			if frames++; frames%5 == 0 && frames < 30 {
@@ -156,17 +174,20 @@ func TestLargeRegisterChangingMeanwhile(t *testing.T) {
 	if a, b := n.session(1, 2); !a || !b {
 		t.Fatalf("completed %v, %v", a, b)
 	}
+
 	// The initial state has arrived in full, so merging it changes nothing.
 	old := crdt.New(crdt.Options{Self: 9, HashKey0: 11, HashKey1: 22})
 	if err := old.LoadSnapshot(before); err != nil {
 		t.Fatal(err)
 	}
+
 	old.Frames(name, wire.SealedPayloadMax, func(r *wire.Record) bool {
 		if n.cells[2].store.Merge(r).Changed {
 			t.Fatal("a part of the register was missing")
 		}
 		return true
 	})
+
 	n.tap = nil
 	n.session(1, 2)
 	n.equal()
@@ -180,33 +201,40 @@ func TestStaleRecordsAreAnsweredInTheSession(t *testing.T) {
 		for i := range 40 {
 			n.cells[1].write(fmt.Sprintf("spread.key%d", i), "v")
 		}
+
 		n.session(1, 2)
 		n.session(1, 3)
 		for i := range 40 {
 			n.cells[1].write(fmt.Sprintf("spread.key%d", i), "")
 		}
+
 		for _, id := range []wire.CellID{1, 2} {
 			n.cells[id].sessions.SetMembers([]wire.CellID{1, 2})
 		}
+
 		n.session(1, 2)
 		n.session(1, 2)
 		if n.cells[1].sessions.Collect() != 40 || n.cells[2].sessions.Collect() != 40 {
 			t.Fatal("not collected")
 		}
+
 		n.loss, n.duplicate = 0.3, 0.1
 		for range 4 * VectorEvery {
 			if n.session(3, 2); n.cells[3].store.Stable(1) > 0 {
 				break
 			}
 		}
+
 		if n.cells[3].store.Stable(1) != 80 {
 			t.Fatalf("seed %d: vector at %d", seed, n.cells[3].store.Stable(1))
 		}
+
 		for i := range 40 {
 			if r, has := n.cells[3].store.Get(fmt.Appendf(nil, "spread.key%d", i)); has && r.EntryCount() > 0 {
 				t.Fatalf("seed %d: the vector advanced, but key%d is alive", seed, i)
 			}
 		}
+
 		if n.cells[2].store.Len() != 0 {
 			t.Fatalf("seed %d: the returning cell brought %d keys back", seed, n.cells[2].store.Len())
 		}
@@ -221,15 +249,18 @@ func TestVectorWaitsForTheAnswers(t *testing.T) {
 		for i := range 40 {
 			n.cells[1].write(fmt.Sprintf("spread.key%d", i), "v")
 		}
+
 		n.session(1, 3)
 		for i := range 40 {
 			n.cells[1].write(fmt.Sprintf("spread.key%d", i), "")
 		}
+
 		n.session(1, 2)
 		n.cells[2].sessions.SetMembers([]wire.CellID{1, 2})
 		if n.session(1, 2); n.cells[2].sessions.Collect() != 40 {
 			t.Fatal("not collected")
 		}
+
 		n.cells[2].sessions.count, n.cells[3].sessions.count = 0, 0
 		n.tap = func(from, _ wire.CellID, kind wire.Type, _ uint32, payload []byte) bool {
 			return from == 2 && kind == wire.TypeAEState && payload[8] == 0
@@ -238,6 +269,7 @@ func TestVectorWaitsForTheAnswers(t *testing.T) {
 		if n.cells[3].store.Stable(1) == 80 {
 			t.Fatalf("initiator %v: the vector advanced although the answers were lost", initiator)
 		}
+
 		n.tap = nil
 		n.cells[2].sessions.count, n.cells[3].sessions.count = 0, 0
 		if n.session(initiator, 5-initiator); n.cells[3].store.Stable(1) != 80 {
@@ -259,6 +291,7 @@ func TestDuplicateLeafRequest(t *testing.T) {
 		if a, b := n.session(2, 1); !a || !b {
 			t.Fatalf("completed %v, %v", a, b)
 		}
+
 		return n.cells[1].sessions.Stats().Frames
 	}
 	if once, again := frames(false), frames(true); once != again {
@@ -276,11 +309,14 @@ func TestFullStoreAcknowledgesNothing(t *testing.T) {
 	load(n.cells[1].store, 200, 1)
 	n.cells[1].write("spread.x", "x")
 	n.cells[1].sessions.Start(n.now, 2, false)
+
 	for end := n.now.Add(2 * time.Second); n.step(end); {
 	}
+
 	if n.cells[2].sessions.Running(1) || n.cells[2].sessions.Stats().Failed != 1 {
 		t.Fatal("the full cell continued the session")
 	}
+
 	n.settle(11 * time.Minute)
 	a, b := len(n.cells[1].completed) > 0, len(n.cells[2].completed) > 0
 	if a || b || full.Stable(1) != 0 || !full.Degraded() {
@@ -297,6 +333,7 @@ func TestStateOutsideOfSessions(t *testing.T) {
 		Context: wire.AppendDot(nil, wire.Dot{Actor: 9, Sequence: 3})}
 	r.KeyHash = p.store.Hash(r.Name)
 	var sent []wire.Type
+
 	n.tap = func(_, to wire.CellID, kind wire.Type, nonce uint32, payload []byte) bool {
 		sent = append(sent, kind)
 		if kind == wire.TypeDeltaAck && nonce != 5 {
@@ -304,12 +341,14 @@ func TestStateOutsideOfSessions(t *testing.T) {
 		}
 		return true
 	}
+
 	payload := wire.AppendStateRecord(nil, &r)
 	header := wire.Header{Type: wire.TypeAEState, Nonce: 5}
 	p.sessions.Receive(n.now, 2, header, payload)
 	if _, has := p.store.Get(r.Name); !has || fmt.Sprint(sent) != "[CRDT_DELTA_ACK]" {
 		t.Fatalf("sent %v", sent)
 	}
+
 	q := n.cells[2]
 	q.store.RaiseStable(r.Context)
 	sent = nil
@@ -337,10 +376,12 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 	payload = wire.AppendStateRecord(payload, &r)
 	header := wire.Header{Type: wire.TypeAEState, Nonce: 5}
 	now := clock.Instant(1)
+
 	receive := func() { a.Receive(now, 2, header, payload) }
 	if allocations := testing.AllocsPerRun(1000, receive); allocations != 0 {
 		t.Errorf("%v allocations per AE_STATE", allocations)
 	}
+
 	begin := wire.AppendBegin(nil, wire.Begin{KeyCount: 1, Root: store.Root()})
 	session := func() {
 		if !a.Start(now, 2, false) {
@@ -348,10 +389,12 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 		}
 		a.Receive(now, 2, wire.Header{Type: wire.TypeAEBegin, Nonce: nonce}, begin)
 	}
+
 	session()
 	if allocations := testing.AllocsPerRun(100, session); allocations != 0 {
 		t.Errorf("%v allocations per session of equal stores", allocations)
 	}
+
 	// Force a full transfer: send BEGIN with a different root, then acknowledge each frame.
 	begin = wire.AppendBegin(nil, wire.Begin{KeyCount: 1})
 	exchange := func() {
@@ -363,6 +406,7 @@ func TestNoAllocationPerDatagram(t *testing.T) {
 		}
 		a.Forget(2)
 	}
+
 	exchange()
 	if allocations := testing.AllocsPerRun(5, exchange); allocations != 0 {
 		t.Errorf("%v allocations per session of 200 frames", allocations)
@@ -379,13 +423,16 @@ func TestSameSeedSameRun(t *testing.T) {
 			fmt.Fprint(hash, n.now, from, to, kind, nonce, payload)
 			return false
 		}
+
 		for i := range 60 {
 			n.cells[wire.CellID(1+i%4)].write(fmt.Sprintf("spread.key%d", i/2), fmt.Sprint(i))
 		}
+
 		for _, id := range n.ids {
 			n.cells[id].sessions.SetMembers(n.ids)
 			n.cells[id].sessions.Start(n.now, id%4+1, false)
 		}
+
 		n.settle(11 * time.Minute)
 		return hash.Sum64()
 	}
@@ -402,6 +449,7 @@ func TestWritesDuringASession(t *testing.T) {
 	load(n.cells[2].store, 2000, 1)
 	n.cells[1].write("spread.start", "1")
 	count := 0
+
 	n.tap = func(from, _ wire.CellID, _ wire.Type, _ uint32, _ []byte) bool {
 		count++
 		n.cells[from].write(fmt.Sprintf("spread.during%d", count), "x")
@@ -413,6 +461,7 @@ func TestWritesDuringASession(t *testing.T) {
 	if count > 40 {
 		t.Fatalf("%d datagrams: concurrent writes kept the session running", count)
 	}
+
 	if _, has := n.cells[2].store.Get([]byte("spread.start")); !has {
 		t.Fatal("the initial difference was not repaired")
 	}
@@ -428,19 +477,23 @@ func TestAbandonEndsSilentSessions(t *testing.T) {
 	load(n.cells[3].store, 5000, 2)
 	a := n.cells[1].sessions
 	n.cells[2].sessions.Start(n.now, 1, false)
+
 	for steps := 0; !a.Running(2); steps++ {
 		if n.step(n.now.Add(time.Second)); steps > 100 {
 			t.Fatal("the peer's session never started")
 		}
 	}
+
 	a.Abandon(n.now)
 	if !a.Running(2) || a.Start(n.now, 2, false) {
 		t.Fatal("an active session timed out")
 	}
+
 	a.Abandon(n.now.Add(time.Second))
 	if a.Running(2) || !a.Start(n.now, 2, false) {
 		t.Fatal("a stalled session blocks a new one with the same peer")
 	}
+
 	a.Abandon(n.now)
 	if a.Running(2) {
 		t.Fatal("the outgoing session was not aborted")

@@ -48,6 +48,7 @@ func (a *Sessions) sendAsk(now clock.Instant, s *session, leaf int) {
 		o.payload = wire.AppendMerkleReq(o.payload, wire.MerkleRange{Depth: depth, Prefix: uint16(leaf >> below)})
 		s.asks.Remove(leaf, leaf+1<<below)
 	}
+
 	a.send(now, s, o, o.nonce)
 }
 
@@ -63,6 +64,7 @@ func (a *Sessions) receiveRequest(s *session, nonce uint32, payload []byte) {
 		a.stats.Dropped++
 		return
 	}
+
 	asked := false
 	for answered := 0; len(payload) > 0; {
 		m, rest, _ := wire.NextMerkleReq(payload)
@@ -72,13 +74,16 @@ func (a *Sessions) receiveRequest(s *session, nonce uint32, payload []byte) {
 			s.want(m)
 			continue
 		}
+
 		if answered == requestRangesMax {
 			continue // the initiator will retry
 		}
+
 		answered++
 		a.hashes = s.view.Level(int(m.Depth), int(m.Prefix), int(m.Levels), a.hashes[:0])
 		a.Send(s.peer, wire.TypeAEMerkleResp, nonce, wire.AppendMerkleResp(a.scratch[:0], m, a.hashes))
 	}
+
 	// A request for contents has no response of its own, so it needs an acknowledgment.
 	if asked {
 		a.acknowledge(s.peer, nonce, 0)
@@ -99,6 +104,7 @@ func (a *Sessions) receiveResponse(now clock.Instant, s *session, nonce uint32, 
 		a.stats.Dropped++
 		return
 	}
+
 	o, known := s.window.find(nonce)
 	if !known || o.kind != kindDescend || !takeRange(o, hashes.Range) {
 		return // duplicate
@@ -107,6 +113,7 @@ func (a *Sessions) receiveResponse(now clock.Instant, s *session, nonce uint32, 
 		s.window.measure(now, o)
 		s.window.free(o)
 	}
+
 	m := hashes.Range
 	a.hashes = s.view.Level(int(m.Depth), int(m.Prefix), int(m.Levels), a.hashes[:0])
 	depth := m.Depth + m.Levels
@@ -132,13 +139,16 @@ func takeRange(o *outstanding, m wire.MerkleRange) bool {
 		if err != nil {
 			panic("antientropy: generated a malformed request")
 		}
+
 		if other == m {
 			copy(rest, after)
 			o.payload = o.payload[:len(o.payload)-wire.MerkleRangeSize]
 			return true
 		}
+
 		rest = after
 	}
+
 	return false
 }
 

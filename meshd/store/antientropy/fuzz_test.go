@@ -23,6 +23,7 @@ func FuzzReceive(f *testing.F) {
 		f.Add(corpus, true)
 		f.Add(corpus, false)
 	}
+
 	f.Fuzz(func(t *testing.T, data []byte, start bool) {
 		n := newNetwork(t, 1, 1)
 		p := n.cells[1]
@@ -30,6 +31,7 @@ func FuzzReceive(f *testing.F) {
 		p.write("spread.deleted", "v")
 		p.write("spread.deleted", "")
 		sent, last := 0, uint32(0)
+
 		n.tap = func(_, _ wire.CellID, _ wire.Type, nonce uint32, _ []byte) bool {
 			sent++
 			last = nonce
@@ -38,11 +40,13 @@ func FuzzReceive(f *testing.F) {
 		if start {
 			p.sessions.Start(n.now, 2, false)
 		}
+
 		for messages := 0; len(data) >= 3 && messages < 200; messages++ {
 			selector, size := data[0], int(binary.BigEndian.Uint16(data[1:]))
 			data = data[3:]
 			payload := data[:min(size, len(data), wire.PayloadMax)]
 			data = data[len(payload):]
+
 			nonce := uint32(selector) & 0x10 << 4
 			if selector&0x20 != 0 {
 				nonce = last
@@ -51,6 +55,7 @@ func FuzzReceive(f *testing.F) {
 				n.now = n.now.Add(50 * time.Millisecond)
 				p.sessions.Tick(n.now)
 			}
+
 			from := wire.CellID(2 + selector>>3&1)
 			sent = 0
 			header := wire.Header{Type: fuzzTypes[selector&7], Sender: from, Nonce: nonce}
@@ -59,15 +64,18 @@ func FuzzReceive(f *testing.F) {
 				t.Fatalf("%d messages in reply to one", sent)
 			}
 		}
+
 		end := n.now.Add(12 * time.Minute)
 		for steps := 0; n.step(end); steps++ {
 			if steps > 200_000 {
 				t.Fatal("the message exchange never stops")
 			}
 		}
+
 		if p.sessions.Deadline() != clock.Never {
 			t.Fatal("still waiting for something after 12 minutes")
 		}
+
 		n.tap = nil
 		honest := n.add(9)
 		honest.sessions.Start(n.now, 1, true)
@@ -87,10 +95,12 @@ func recorded() (all [][]byte) {
 		n.add(2)
 		load(n.cells[1].store, 20, 1)
 		load(n.cells[2].store, 25, 1)
+
 		for i := range 80 {
 			dot := wire.AppendDot(nil, wire.Dot{Actor: wire.CellID(5000 + i), Sequence: 1})
 			n.cells[2].store.RaiseStable(dot)
 		}
+
 		var trace []byte
 		n.tap = func(_, to wire.CellID, kind wire.Type, nonce uint32, payload []byte) bool {
 			if to == 1 {
@@ -101,13 +111,17 @@ func recorded() (all [][]byte) {
 					}
 				}
 			}
+
 			return false
 		}
+
 		n.cells[initiator].sessions.Start(n.now, 3-initiator, false)
 		for n.step(clock.Never - 1) {
 		}
+
 		all = append(all, trace)
 	}
+
 	return all
 }
 

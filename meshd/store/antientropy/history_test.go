@@ -39,10 +39,12 @@ func newHistory(t *testing.T, seed uint64) *history {
 		covered: map[string]map[wire.CellID]uint64{}, values: map[string]map[wire.Dot]bool{},
 		snapshots: map[wire.CellID][]byte{}, logs: map[wire.CellID][]wire.Record{}}
 	h.loss, h.duplicate = 0.2, 0.1
+
 	for _, id := range h.ids {
 		h.snapshots[id] = h.cells[id].store.AppendSnapshot(nil)
 		h.cells[id].sessions.SetMembers(h.ids)
 	}
+
 	return h
 }
 
@@ -75,16 +77,19 @@ func (h *history) write(p *peer, name, value string) {
 	if h.covered[name] == nil {
 		h.covered[name], h.values[name] = map[wire.CellID]uint64{}, map[wire.Dot]bool{}
 	}
+
 	if r, found := p.store.Get([]byte(name)); found {
 		for rest := r.Context(); len(rest) > 0; rest = rest[wire.DotSize:] {
 			d := wire.DotAt(rest)
 			h.covered[name][d.Actor] = max(h.covered[name][d.Actor], d.Sequence)
 		}
 	}
+
 	p.write(name, value)
 	if value != "" {
 		h.values[name][wire.Dot{Actor: p.id, Sequence: p.sequence}] = true
 	}
+
 	var r wire.Record
 	register, _ := p.store.Get([]byte(name))
 	register.Record(&r)
@@ -99,9 +104,11 @@ func (h *history) restart(p *peer) {
 	if err := p.store.LoadSnapshot(h.snapshots[p.id]); err != nil {
 		h.t.Fatal(err)
 	}
+
 	for i := range h.logs[p.id] {
 		p.store.Merge(&h.logs[p.id][i])
 	}
+
 	p.sequence += 1 << wire.CounterBits
 	p.store.OwnStable(p.sequence)
 	h.renew(p)
@@ -120,6 +127,7 @@ func (h *history) heal() {
 				}
 			}
 		}
+
 		for _, id := range h.ids {
 			h.cells[id].sessions.Collect()
 		}
@@ -132,6 +140,7 @@ func (h *history) check(seed uint64) {
 	if deleted, emptied := store.Tombstones(); deleted+emptied > 0 {
 		h.t.Fatalf("seed %d: %d tombstones and %d emptied registers are left", seed, deleted, emptied)
 	}
+
 	for name, dots := range h.values {
 		r, found := store.Get([]byte(name))
 		for d := range dots {

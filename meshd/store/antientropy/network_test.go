@@ -97,24 +97,29 @@ func (n *network) send(from, to wire.CellID, t wire.Type, nonce uint32, payload 
 	if len(payload) > wire.SealedPayloadMax {
 		n.t.Fatalf("%v of %d bytes", t, len(payload))
 	}
+
 	n.datagrams++
 	n.bytes += wire.HeaderSize + len(payload) + wire.TrailerSize
 	if n.tap != nil && n.tap(from, to, t, nonce, payload) {
 		return
 	}
+
 	copies := 1
 	if n.random.Float64() < n.duplicate {
 		copies++
 	}
+
 	for range copies {
 		if n.random.Float64() < n.loss {
 			continue
 		}
+
 		n.order++
 		jitter := time.Duration(0)
 		if n.loss > 0 {
 			jitter = time.Duration(n.random.Int64N(int64(n.delay)))
 		}
+
 		heap.Push(&n.queue, packet{n.now.Add(n.delay + jitter), n.order, from, to,
 			wire.Header{Type: t, PayloadLength: uint16(len(payload)), Sender: from, Nonce: nonce},
 			append([]byte(nil), payload...)})
@@ -127,26 +132,31 @@ func (n *network) step(limit clock.Instant) bool {
 	if len(n.queue) > 0 {
 		next = n.queue[0].at
 	}
+
 	for _, id := range n.ids {
 		next = clock.Earliest(next, n.cells[id].sessions.Deadline())
 	}
+
 	if next > limit || next == clock.Never {
 		return false
 	}
 	if next > n.now {
 		n.now = next
 	}
+
 	for _, id := range n.ids {
 		if s := n.cells[id].sessions; s.Deadline().Reached(n.now) {
 			s.Tick(n.now)
 		}
 	}
+
 	for len(n.queue) > 0 && n.queue[0].at <= n.now {
 		p := heap.Pop(&n.queue).(packet)
 		if to := n.cells[p.to]; to != nil {
 			to.sessions.Receive(n.now, p.from, p.header, p.payload)
 		}
 	}
+
 	return true
 }
 
@@ -159,6 +169,7 @@ func (n *network) settle(limit time.Duration) {
 			n.t.Fatal("the message exchange never stops")
 		}
 	}
+
 	for _, id := range n.ids {
 		if d := n.cells[id].sessions.Deadline(); d != clock.Never {
 			n.t.Fatalf("cell %v is still busy after %v", id, limit)
@@ -204,6 +215,7 @@ func (n *network) equal(ids ...wire.CellID) {
 	if len(ids) == 0 {
 		ids = n.ids
 	}
+
 	first := n.cells[ids[0]].store
 	for _, id := range ids[1:] {
 		if n.cells[id].store.Root() != first.Root() {

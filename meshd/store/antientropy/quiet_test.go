@@ -15,6 +15,7 @@ func TestEndedSessionsFallSilent(t *testing.T) {
 		n.cells[1].write("spread.a", "x")
 		n.cells[2].write("spread.b", "y")
 		var ends []wire.CellID
+
 		for _, p := range n.cells {
 			send := p.sessions.Send
 			self := p.id
@@ -26,6 +27,7 @@ func TestEndedSessionsFallSilent(t *testing.T) {
 				}
 			}
 		}
+
 		n.cells[1].sessions.Start(n.now, 2, false)
 		n.settle(time.Minute)
 		if len(ends) < 2 {

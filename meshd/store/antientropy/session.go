@@ -99,6 +99,7 @@ func (a *Sessions) complete(now clock.Instant, s *session) {
 	if s.hasPeerVector() {
 		a.Store.RaiseStable(s.vector)
 	}
+
 	result := Result{Peer: s.peer, Bootstrap: s.bootstrap, Authoritative: s.peerAuthoritative}
 	a.closed[a.closedAt] = ending{s.peer, s.nonce}
 	a.closedAt = (a.closedAt + 1) % closedMax
@@ -128,18 +129,22 @@ func (a *Sessions) work(now clock.Instant, s *session) {
 		a.fail(s)
 		return
 	}
+
 	messageCost, burst := s.cost()
 	s.window.refill(now, burst)
 	if !a.retransmit(now, s, messageCost) {
 		a.fail(s)
 		return
 	}
+
 	// Send new messages until none is left, the window is full or the rate limit is reached.
 	for s.begun && s.window.credit >= messageCost && a.sendNext(now, s) {
 	}
+
 	if a.finish(now, s) {
 		return
 	}
+
 	a.setDeadline(s)
 }
 
@@ -149,14 +154,17 @@ func (a *Sessions) finish(now clock.Instant, s *session) bool {
 	if !s.begun || s.window.used+s.window.answersUsed > 0 || a.pending(s) {
 		return false
 	}
+
 	if s.initiator {
 		// The initiator sends END first, and receiveEnd completes its session.
 		a.send(now, s, s.window.take(kindEnd), s.nonce)
 		return false
 	}
+
 	if !s.peerEnded {
 		return false
 	}
+
 	a.Send(s.peer, wire.TypeAEEnd, s.nonce, nil)
 	a.complete(now, s)
 	return true
@@ -180,6 +188,7 @@ func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 	if s.window.used == slotsMax {
 		return false
 	}
+
 	switch {
 	case s.vectorsLeft():
 		a.sendVector(now, s)
@@ -188,10 +197,12 @@ func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 		a.sendDescend(now, s)
 		return true
 	}
+
 	if leaf, found := s.asks.Next(0); found {
 		a.sendAsk(now, s, leaf)
 		return true
 	}
+
 	return a.sendState(now, s)
 }
 
@@ -210,6 +221,7 @@ func (a *Sessions) attempt(now clock.Instant, s *session, o *outstanding) {
 	if o.kind == kindDescend {
 		price *= time.Duration(1 + len(o.payload)/wire.MerkleRangeSize) // the requester pays for the responses
 	}
+
 	s.window.credit -= price
 	a.Send(s.peer, kindTypes[o.kind], o.nonce, o.payload)
 }
@@ -221,11 +233,13 @@ func (a *Sessions) retransmit(now clock.Instant, s *session, messageCost time.Du
 			if o.kind == kindFree || !o.due.Reached(now) {
 				continue
 			}
+
 			// The responder answers END only when it has sent everything, so END is not repeated while it is heard.
 			if firstTimeout := s.window.timeout(1); o.kind == kindEnd && now.Sub(s.heard) < firstTimeout {
 				o.due = s.heard.Add(firstTimeout)
 				continue
 			}
+
 			beginExhausted := o.kind == kindBegin && o.attempts >= beginAttemptsMax
 			if o.attempts >= attemptsMax || beginExhausted {
 				return false
@@ -233,10 +247,12 @@ func (a *Sessions) retransmit(now clock.Instant, s *session, messageCost time.Du
 			if s.window.credit < messageCost {
 				continue // rate limited, but the other messages must still be checked for exhaustion
 			}
+
 			a.stats.Repeated++
 			a.attempt(now, s, o)
 		}
 	}
+
 	return true
 }
 
@@ -251,11 +267,13 @@ func (a *Sessions) setDeadline(s *session) {
 	if due := s.window.next(); due != clock.Never {
 		deadline = clock.Earliest(deadline, max(due, allowedAt))
 	}
+
 	if canSendNew := s.begun && s.window.used < slotsMax && a.pending(s); canSendNew {
 		if s.fast {
 			allowedAt = allowedAt.Add(fastBatch * messageCost) // send in bursts, so that the timer need not run at 2 kHz
 		}
 		deadline = clock.Earliest(deadline, allowedAt)
 	}
+
 	s.deadline = deadline
 }

@@ -21,6 +21,7 @@ func TestEqualRootsCostTwoDatagrams(t *testing.T) {
 	if n.datagrams != 2 {
 		t.Fatalf("%d datagrams, want 2", n.datagrams)
 	}
+
 	if n.cells[2].store.Stable(1000) != 5 {
 		t.Fatal("the vector did not advance although nothing differs")
 	}
@@ -34,11 +35,13 @@ func TestSessionRepairsBothDirections(t *testing.T) {
 		n.cells[1].write(fmt.Sprintf("spread.one%d", i), "1")
 		n.cells[2].write(fmt.Sprintf("spread.two%d", i), "2")
 	}
+
 	n.cells[1].write("spread.both", "of 1")
 	n.cells[2].write("spread.both", "of 2")
 	if a, b := n.session(1, 2); !a || !b {
 		t.Fatalf("completed: initiator %v, responder %v", a, b)
 	}
+
 	n.equal()
 	if n.cells[1].store.ConflictCount() != 1 || n.cells[2].store.ConflictCount() != 1 {
 		t.Fatal("concurrent writes are not a conflict on both sides")
@@ -57,10 +60,12 @@ func TestTenDifferencesOf100kCostAtMost20KB(t *testing.T) {
 		n.cells[1].write(fmt.Sprintf("health.%016x.cpu", i+1), "a value of thirty bytes or so")
 		n.cells[2].write(fmt.Sprintf("health.%016x.cpu", i+100), "a value of thirty bytes or so")
 	}
+
 	start := n.now
 	if a, b := n.session(1, 2); !a || !b {
 		t.Fatalf("completed: initiator %v, responder %v", a, b)
 	}
+
 	n.equal()
 	t.Logf("%d bytes in %d datagrams, %v", n.bytes, n.datagrams, n.now.Sub(start))
 	if n.bytes > 20_000 {
@@ -77,11 +82,13 @@ func TestBootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	if !n.cells[2].sessions.Start(n.now, 1, true) {
 		t.Fatal("not started")
 	}
+
 	n.settle(time.Minute)
 	n.equal()
 	if n.cells[2].bootstrap != 1 || len(n.cells[1].completed) != 1 {
 		t.Fatal("not completed on both sides")
 	}
+
 	t.Logf("%v virtual, %v real, %d datagrams, %d bytes",
 		n.now.Sub(start), time.Since(real), n.datagrams, n.bytes)
 	if took := n.now.Sub(start); took > 10*time.Second {
@@ -99,16 +106,19 @@ func TestPace(t *testing.T) {
 		keys := 4000
 		load(n.cells[1].store, keys, 1)
 		load(n.cells[2].store, keys, 1_000_000) // everything differs, the same number of keys
+
 		limit := 100
 		if bootstrap {
 			limit = 2000
 		}
+
 		sent := map[wire.CellID][]clock.Instant{}
 		open := map[wire.CellID]map[uint32]bool{1: {}, 2: {}}
 		n.tap = func(from, to wire.CellID, kind wire.Type, nonce uint32, payload []byte) bool {
 			if kind == wire.TypeAEState {
 				open[from][nonce] = true
 			}
+
 			payer := from
 			switch kind {
 			case wire.TypeDeltaAck:
@@ -117,25 +127,31 @@ func TestPace(t *testing.T) {
 			case wire.TypeAEMerkleResp:
 				payer = to // the requester pays for responses
 			}
+
 			if len(open[from]) > slotsMax {
 				t.Fatalf("%d frames in flight", len(open[from]))
 			}
+
 			at := append(sent[payer], n.now)
 			for len(at) > 0 && at[0] <= n.now-clock.Instant(time.Second) {
 				at = at[1:]
 			}
+
 			sent[payer] = at
 			// Allow for the burst, and for responses that arrive one RTT after they were charged.
 			if len(at) > limit+2*slotsMax {
 				t.Fatalf("%d messages within a second, limit %d", len(at), limit)
 			}
+
 			return false
 		}
+
 		n.cells[1].sessions.Start(n.now, 2, bootstrap)
 		n.settle(11 * time.Minute)
 		if bootstrap && len(n.cells[1].completed) != 1 {
 			t.Fatal("not completed")
 		}
+
 		n.equal()
 	}
 }
@@ -151,15 +167,18 @@ func TestVectorIsCorrectUnderLoss(t *testing.T) {
 		n.loss, n.duplicate = 0.3, 0.1
 		load(n.cells[1].store, 300, 1)
 		load(n.cells[2].store, 300, 1)
+
 		for i := range 30 {
 			n.cells[1].write(fmt.Sprintf("spread.one%d", i), "1")
 			n.cells[2].write(fmt.Sprintf("spread.two%d", i), "2")
 		}
+
 		a, b := n.session(1, 2)
 		if a && b {
 			both++
 			n.equal()
 		}
+
 		for _, side := range []struct {
 			completed bool
 			id, other wire.CellID
@@ -169,6 +188,7 @@ func TestVectorIsCorrectUnderLoss(t *testing.T) {
 			if raised := p.store.Stable(side.other) > 0; raised != side.completed {
 				t.Fatalf("seed %d: cell %v completed %v, vector raised %v", seed, side.id, side.completed, raised)
 			}
+
 			for i := range 30 {
 				if _, has := p.store.Get(fmt.Appendf(nil, "%s%d", side.prefix, i)); side.completed && !has {
 					t.Fatalf("seed %d: cell %v raised its vector but lacks %s%d", seed, side.id, side.prefix, i)
@@ -176,6 +196,7 @@ func TestVectorIsCorrectUnderLoss(t *testing.T) {
 			}
 		}
 	}
+
 	t.Logf("%d of %d sessions completed on both sides", both, runs)
 	if both < runs*9/10 {
 		t.Fatalf("only %d of %d sessions completed on both sides", both, runs)
@@ -191,11 +212,13 @@ func TestAbortedSessionChangesNoVector(t *testing.T) {
 			n.cells[1].write(fmt.Sprintf("spread.one%d", i), "1")
 			n.cells[2].write(fmt.Sprintf("spread.two%d", i), "2")
 		}
+
 		count := 0
 		n.tap = func(wire.CellID, wire.CellID, wire.Type, uint32, []byte) bool {
 			count++
 			return count > cut
 		}
+
 		a, b := n.session(1, 2)
 		if raised := n.cells[1].store.Stable(2) > 0; raised != a {
 			t.Fatalf("cut after %d: initiator completed %v, raised %v", cut, a, raised)
@@ -206,16 +229,19 @@ func TestAbortedSessionChangesNoVector(t *testing.T) {
 		if a && !b {
 			t.Fatalf("cut after %d: the initiator is done before the responder", cut)
 		}
+
 		if count < cut {
 			if !a || !b || cut < 10 {
 				t.Fatalf("a whole session took %d datagrams, completed %v, %v", count, a, b)
 			}
 			return
 		}
+
 		n.tap = nil
 		if a, b := n.session(2, 1); !a || !b {
 			t.Fatal("the next session does not repair it")
 		}
+
 		n.equal()
 	}
 }
@@ -231,12 +257,14 @@ func TestLongVectors(t *testing.T) {
 			for i := range actors {
 				vector = wire.AppendDot(vector, wire.Dot{Actor: wire.CellID(100 + i), Sequence: uint64(i + 1)})
 			}
+
 			n.cells[1].store.RaiseStable(vector)
 			n.cells[2].write("spread.x", "x")
 			a, b := n.session(1, 2)
 			if loss == 0 && (!a || !b) {
 				t.Fatalf("%d actors: completed %v, %v", actors, a, b)
 			}
+
 			for i := range actors {
 				got := n.cells[2].store.Stable(wire.CellID(100 + i))
 				if b && got != uint64(i+1) || !b && got != 0 {
@@ -262,9 +290,11 @@ func TestGarbageIsCollectedAmong200(t *testing.T) {
 		delete(n.cells, one.id)
 		n.ids = n.ids[:len(n.ids)-1]
 	}
+
 	for _, p := range n.cells {
 		p.sessions.SetMembers(n.ids)
 	}
+
 	for range 3 {
 		for _, from := range n.ids {
 			for _, to := range n.ids {
@@ -273,10 +303,12 @@ func TestGarbageIsCollectedAmong200(t *testing.T) {
 				}
 			}
 		}
+
 		for _, id := range n.ids {
 			n.cells[id].sessions.Collect()
 		}
 	}
+
 	n.equal()
 	for _, id := range n.ids {
 		if left := n.cells[id].store.Len(); left != 0 {
@@ -320,6 +352,7 @@ func TestDuplicateMessagesDoNotLoop(t *testing.T) {
 			n.session(1, 2)
 			n.session(2, 1)
 		}
+
 		if n.datagrams > 2000 {
 			t.Fatalf("seed %d: %d datagrams for twelve small sessions", seed, n.datagrams)
 		}
@@ -337,10 +370,12 @@ func TestPeerVectorSurvivesSessionWithoutVectors(t *testing.T) {
 	n.session(1, 2)
 	a.sessions.SetMembers([]wire.CellID{1, 2})
 	n.session(2, 1) // b sends its stability vector
+
 	known := len(a.sessions.vectors[2])
 	if known == 0 {
 		t.Fatal("b has stated nothing")
 	}
+
 	s := &session{peer: 2}
 	a.sessions.saveVector(s)
 	if len(a.sessions.vectors[2]) != known {

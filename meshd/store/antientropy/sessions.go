@@ -118,9 +118,11 @@ func New(options Options) *Sessions {
 	if options.Completed == nil {
 		options.Completed = func(clock.Instant, Result) {}
 	}
+
 	if options.Authoritative == nil {
 		options.Authoritative = func() bool { return true }
 	}
+
 	return &Sessions{Options: options, vectors: make(map[wire.CellID][]byte)}
 }
 
@@ -134,6 +136,7 @@ func (a *Sessions) Start(now clock.Instant, peer wire.CellID, bootstrap bool) bo
 	if a.find(peer) != nil || a.slot(0).active {
 		return false
 	}
+
 	s := a.slot(0)
 	a.open(s, now, peer, true, a.nonce(peer))
 	s.bootstrap, s.fast = bootstrap, bootstrap
@@ -213,6 +216,7 @@ func (a *Sessions) Receive(now clock.Instant, from wire.CellID, header wire.Head
 	if s != nil && header.Type != wire.TypeAEBegin && header.Type != wire.TypeDeltaAck {
 		s.heard = now // acks may belong to gossip, and BEGIN is handled below
 	}
+
 	switch header.Type {
 	case wire.TypeAEBegin:
 		a.receiveBegin(now, s, from, header.Nonce, payload)
@@ -232,6 +236,7 @@ func (a *Sessions) Receive(now clock.Instant, from wire.CellID, header wire.Head
 		a.stats.Dropped++
 		return
 	}
+
 	a.advance(now, from)
 	a.serveWaiting(now)
 }

@@ -16,6 +16,7 @@ func (a *Sessions) receiveAck(now clock.Instant, s *session, nonce uint32) {
 	if s == nil {
 		return
 	}
+
 	o, known := s.window.find(nonce)
 	if !known {
 		return
@@ -23,11 +24,13 @@ func (a *Sessions) receiveAck(now clock.Instant, s *session, nonce uint32) {
 	if needsResponse := o.kind == kindBegin || o.kind == kindEnd || o.kind == kindDescend; needsResponse {
 		return // only the response frees these slots
 	}
+
 	s.heard = now
 	s.window.measure(now, o)
 	if o.kind == kindAnswer {
 		a.acknowledge(s.peer, o.ackNonce, o.ackHash)
 	}
+
 	s.window.free(o)
 }
 
@@ -42,6 +45,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 	if s != nil && (s.window.isAnswering(nonce) || s.window.answersUsed == slotsMax) {
 		return // already answered, or the window is full; the peer will retransmit
 	}
+
 	answers := a.scratch[:0]
 	firstHash := uint64(0) // goes into the acknowledgment
 	for rest := payload; len(rest) > 0; {
@@ -49,6 +53,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 		if firstHash == 0 {
 			firstHash = a.record.KeyHash
 		}
+
 		outcome := a.Merge(now, from, &a.record)
 		if outcome.Rejected {
 			// Do not acknowledge, or the peer would assume that its records were stored.
@@ -58,6 +63,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 			}
 			return
 		}
+
 		a.stats.Records++
 		if outcome.Stale && !a.willSendAnyway(s, &a.record) {
 			// An answer takes 16 bytes per entry and the record took at least 34, so all answers fit in one message.
@@ -65,6 +71,7 @@ func (a *Sessions) receiveState(now clock.Instant, s *session, from wire.CellID,
 			answers = wire.AppendStateRecord(answers, &a.answer)
 		}
 	}
+
 	switch {
 	case len(answers) == 0:
 		a.acknowledge(from, nonce, firstHash)
@@ -104,6 +111,7 @@ func (a *Sessions) sendState(now clock.Instant, s *session) bool {
 		if len(o.payload) > 0 && stateSize(r) > wire.SealedPayloadMax-len(o.payload) {
 			break // it starts the next frame
 		}
+
 		if stateSize(r) > wire.SealedPayloadMax || r.ContextCount() > wire.FrameContextMax {
 			// The register is too large for any frame. It is sent in fragments, each in a frame of its own.
 			if len(o.payload) == 0 {
@@ -111,14 +119,17 @@ func (a *Sessions) sendState(now clock.Instant, s *session) bool {
 			}
 			break
 		}
+
 		r.Record(&a.answer)
 		o.payload = wire.AppendStateRecord(o.payload, &a.answer)
 		s.cursor.pass(r)
 	}
+
 	if len(o.payload) == 0 {
 		s.window.free(o)
 		return false
 	}
+
 	a.stats.Frames++
 	a.send(now, s, o, o.nonce)
 	return true
@@ -147,15 +158,18 @@ func (a *Sessions) nextRegister(s *session) (crdt.Register, bool) {
 			}
 			*c = cursor{leaf: leaf, hash: uint64(leaf) << (64 - crdt.Depth)}
 		}
+
 		r, ok := a.Store.After(c.hash, c.name[:c.nameLength])
 		if ok && crdt.LeafOf(r.KeyHash()) == c.leaf {
 			return r, true
 		}
+
 		// This leaf is finished. So are those before the leaf of the next register, because they are empty.
 		next := crdt.Leaves
 		if ok {
 			next = crdt.LeafOf(r.KeyHash())
 		}
+
 		s.wanted.Set(c.leaf) // only a precaution: the leaf in progress stays in wanted until this Move
 		s.wanted.Move(c.leaf, next, &s.done)
 		c.leaf = -1
@@ -169,6 +183,7 @@ func (a *Sessions) appendFragment(s *session, r crdt.Register, dst []byte) []byt
 	if fingerprint := r.Fingerprint(); c.fragment == 0 || c.fingerprint != fingerprint {
 		c.fragment, c.fingerprint = 0, fingerprint
 	}
+
 	// Fragments cannot be addressed, so count up to the next one, and one further to learn whether it is the last.
 	number := 0
 	more := false
@@ -180,6 +195,7 @@ func (a *Sessions) appendFragment(s *session, r crdt.Register, dst []byte) []byt
 		if number == c.fragment {
 			dst = wire.AppendStateRecord(dst, record)
 		}
+
 		number++
 		return true
 	})
@@ -188,5 +204,6 @@ func (a *Sessions) appendFragment(s *session, r crdt.Register, dst []byte) []byt
 	} else {
 		c.pass(r)
 	}
+
 	return dst
 }

@@ -31,10 +31,12 @@ func (a *Sessions) queueBegin(now clock.Instant, from wire.CellID, nonce uint32,
 			return
 		}
 	}
+
 	a.stats.Busy++
 	if len(a.waiting) >= waitingMax {
 		return
 	}
+
 	a.waiting = append(a.waiting, waitingBegin{from, nonce, now, append([]byte(nil), payload...)})
 }
 
@@ -43,6 +45,7 @@ func (a *Sessions) serveWaiting(now clock.Instant) {
 	for len(a.waiting) > 0 && a.freeIncoming() != nil {
 		w := a.waiting[0]
 		a.waiting = a.waiting[:copy(a.waiting, a.waiting[1:])]
+
 		// The sender may have given up, and a cell has at most one session with each peer.
 		if now.Sub(w.since) > waitingLifetime || a.find(w.peer) != nil {
 			continue

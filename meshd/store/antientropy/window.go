@@ -74,6 +74,7 @@ func (w *window) take(k kind) *outstanding {
 	if *used == slotsMax {
 		return nil
 	}
+
 	for i := range places {
 		if o := &places[i]; o.kind == kindFree {
 			*used++
@@ -85,6 +86,7 @@ func (w *window) take(k kind) *outstanding {
 			return o
 		}
 	}
+
 	panic("antientropy: inconsistent count of requests in flight")
 }
 
@@ -104,14 +106,17 @@ func (w *window) find(nonce uint32) (*outstanding, bool) {
 			return o, true
 		}
 	}
+
 	if w.answersUsed == 0 {
 		return nil, false
 	}
+
 	for i := range w.answers {
 		if o := &w.answers[i]; o.kind != kindFree && o.nonce == nonce {
 			return o, true
 		}
 	}
+
 	return nil, false
 }
 
@@ -139,15 +144,18 @@ func (w *window) measure(now clock.Instant, o *outstanding) {
 	if o.attempts != 1 {
 		return
 	}
+
 	sample := now.Sub(o.sent)
 	if w.smoothed == 0 { // the first sample; the estimate stays above 0, which means "not measured"
 		w.smoothed, w.variance = max(sample, 1), sample/2
 		return
 	}
+
 	difference := w.smoothed - sample
 	if difference < 0 {
 		difference = -difference
 	}
+
 	w.variance += (difference - w.variance) / 4
 	w.smoothed = max(w.smoothed+(sample-w.smoothed)/8, 1)
 }
@@ -172,5 +180,6 @@ func (w *window) next() clock.Instant {
 			next = clock.Earliest(next, w.answers[i].due)
 		}
 	}
+
 	return next
 }

@@ -105,6 +105,7 @@ func (a *arena) allocate(size int) reference {
 	if size > blockSizeMax {
 		return a.allocateSpan(size)
 	}
+
 	class := classIndex(size)
 	number := a.withRoom[class]
 	if number == 0 {
@@ -116,6 +117,7 @@ func (a *arena) allocate(size int) reference {
 		p.class, p.live, p.free, p.fresh = uint16(class), 0, noBlock, 0
 		a.link(number)
 	}
+
 	p := &a.pages[number]
 	bytes := int(classSizes[class])
 	block := p.free
@@ -127,10 +129,12 @@ func (a *arena) allocate(size int) reference {
 		block = p.fresh
 		p.fresh++
 	}
+
 	p.live++
 	if isFull := p.free == noBlock && (int(p.fresh)+1)*bytes > pageSize; isFull {
 		a.unlink(number)
 	}
+
 	return reference(number<<offsetBits | uint32(int(block)*bytes>>unitBits))
 }
 
@@ -153,6 +157,7 @@ func (a *arena) release(ref reference) {
 	if p.live == 0 {
 		panic("crdt: block released twice")
 	}
+
 	p.live--
 	if p.class == spanClass {
 		a.bytes -= len(p.data)
@@ -160,6 +165,7 @@ func (a *arena) release(ref reference) {
 		a.numbers = append(a.numbers, number)
 		return
 	}
+
 	bytes := int(classSizes[p.class])
 	hadRoom := p.free != noBlock || (int(p.fresh)+1)*bytes <= pageSize
 	if p.live == 0 {
@@ -170,6 +176,7 @@ func (a *arena) release(ref reference) {
 		a.spare = append(a.spare, number)
 		return
 	}
+
 	// The block becomes the head of the page's free list.
 	offset := int(ref&(1<<offsetBits-1)) << unitBits
 	p.data[offset], p.data[offset+1] = byte(p.free), byte(p.free>>8)
@@ -186,6 +193,7 @@ func (a *arena) takePage() uint32 {
 		a.spare = a.spare[:n-1]
 		return number
 	}
+
 	number := a.takeNumber(pageSize)
 	if number == 0 {
 		return 0
@@ -194,6 +202,7 @@ func (a *arena) takePage() uint32 {
 		a.chunk = make([]byte, a.chunkNext*pageSize)
 		a.chunkNext = min(2*a.chunkNext, chunkPages)
 	}
+
 	a.pages[number].data = a.chunk[:pageSize:pageSize]
 	a.chunk = a.chunk[pageSize:]
 	return number
@@ -204,15 +213,18 @@ func (a *arena) takeNumber(bytes int) uint32 {
 	if a.bytes+bytes > a.bytesMax {
 		return 0
 	}
+
 	if n := len(a.numbers); n > 0 {
 		number := a.numbers[n-1]
 		a.numbers = a.numbers[:n-1]
 		a.bytes += bytes
 		return number
 	}
+
 	if len(a.pages) == pageCount {
 		return 0
 	}
+
 	a.bytes += bytes
 	a.pages = append(a.pages, page{})
 	return uint32(len(a.pages) - 1)
@@ -236,6 +248,7 @@ func (a *arena) unlink(number uint32) {
 	} else {
 		a.withRoom[p.class] = p.next
 	}
+
 	if p.next != 0 {
 		a.pages[p.next].previous = p.previous
 	}

@@ -38,21 +38,25 @@ func BenchmarkMergeHealthDelta(b *testing.B) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 	fill(s, keys)
 	var payload []byte
+
 	value := make([]byte, 40)
 	for i := range keys {
 		r := healthRecord(s, i*7919%keys, 1, value[:15+i%26])
 		payload = wire.AppendStateRecord(payload, &r)
 	}
+
 	b.ReportAllocs()
 	b.ResetTimer()
 	rest := payload
 	sequence := uint64(1)
 	var r wire.Record
+
 	for range b.N {
 		if len(rest) == 0 || sequence == 1 {
 			rest = payload
 			sequence++
 		}
+
 		rest, _ = wire.NextStateRecord(rest, &r)
 		putSequence(&r, sequence)
 		if outcome := s.Merge(&r); !outcome.Changed {
@@ -93,11 +97,13 @@ func BenchmarkSnapshot100k(b *testing.B) {
 	s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2, KeysMax: 100_000})
 	fill(s, 100_000)
 	var data []byte
+
 	b.Run("save", func(b *testing.B) {
 		for range b.N {
 			data = s.AppendSnapshot(data[:0])
 		}
 	})
+
 	b.Run("load", func(b *testing.B) {
 		for range b.N {
 			if err := s.LoadSnapshot(data); err != nil {
@@ -105,6 +111,7 @@ func BenchmarkSnapshot100k(b *testing.B) {
 			}
 		}
 	})
+
 	b.Run("rehash", func(b *testing.B) {
 		for range b.N {
 			for leaf := range Leaves {

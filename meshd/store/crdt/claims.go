@@ -36,6 +36,7 @@ func (s *Store) limitClaims(local Register, record *wire.Record) *wire.Record {
 	if len(record.Context) == record.EntryCount*wire.DotSize {
 		return record // every dot has an entry, so there are no claims
 	}
+
 	context := s.limited.Context[:0]
 	eachDot(record.Context, record.Entries, func(dot wire.Dot, entry []byte) {
 		if entry == nil {
@@ -47,6 +48,7 @@ func (s *Store) limitClaims(local Register, record *wire.Record) *wire.Record {
 			context = wire.AppendDot(context, dot)
 		}
 	})
+
 	s.limited = *record
 	s.limited.Context = context
 	return &s.limited
@@ -80,28 +82,34 @@ func (s *Store) DropExcessiveClaims() (names [][]byte) {
 			stable = wire.AppendDot(stable, claim)
 		}
 	}
+
 	s.stable = stable
 
 	acceptable := func(dot wire.Dot, entrySize int) bool {
 		within, _ := s.withinLimit(dot)
 		return within || entrySize > 0
 	}
+
 	s.Walk("", func(r Register) bool {
 		// An excessive claim blocks its actor's writes, except to a status, which WriteProven accepts with any dot.
 		// A register with an entry for every dot has no claims.
 		if r.Category() == schema.Status || r.ContextCount() == r.EntryCount() {
 			return true
 		}
+
 		excessive := false
 		r.Dots(func(dot wire.Dot, entrySize int) { excessive = excessive || !acceptable(dot, entrySize) })
 		if excessive {
 			names = append(names, bytes.Clone(r.Name()))
 		}
+
 		return true
 	})
+
 	for _, name := range names {
 		s.KeepDots(name, acceptable)
 	}
+
 	return names
 }
 
@@ -114,10 +122,12 @@ func (s *Store) KeepDots(name []byte, keep func(dot wire.Dot, entrySize int) boo
 	if !found || s.at(position).Signed() {
 		return
 	}
+
 	r := s.at(position)
 	count := 0
 	s.entries = s.entries[:0]
 	s.context = s.context[:0]
+
 	eachDot(r.Context(), r.Entries(), func(dot wire.Dot, entry []byte) {
 		if !keep(dot, len(entry)) {
 			return
@@ -132,12 +142,15 @@ func (s *Store) KeepDots(name []byte, keep func(dot wire.Dot, entrySize int) boo
 		s.drop(position)
 		return
 	}
+
 	if r.Category() == schema.Status {
 		// The dot of a status is the highest of its context, so the entry must be built again.
 		count = s.joinStatus(r.Entries(), nil)
 	}
+
 	// The smaller copy is written before the old one is freed, which must work in a full store too.
 	keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 	defer s.setLimits(keysMax, bytesMax)
+
 	s.commit(position, true, hash, name, r.Category(), count, &Outcome{})
 }

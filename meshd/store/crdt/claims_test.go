@@ -17,6 +17,7 @@ func TestClaimsBeyondTheLimitAreDroppedOnceItIsKnown(t *testing.T) {
 		s.MergeVerified(&wire.Record{KeyHash: s.Hash(name), Name: name, Context: forged}, accept)
 		s.RaiseStable(forged)
 	}
+
 	write := func(sequence uint64) bool {
 		dot := wire.Dot{Actor: 2, Sequence: sequence}
 		s.MergeVerified(&wire.Record{
@@ -30,6 +31,7 @@ func TestClaimsBeyondTheLimitAreDroppedOnceItIsKnown(t *testing.T) {
 	if forge(); write(1) {
 		t.Fatal("the claim had no effect while the limit was unknown")
 	}
+
 	known = true
 	if names := s.DropExcessiveClaims(); len(names) != 1 || !write(2) {
 		t.Fatalf("the claim still blocks a write; changed %q", names)

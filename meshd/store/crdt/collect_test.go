@@ -20,6 +20,7 @@ func meet(a, b *Store) {
 			})
 			return true
 		})
+
 		for i := range all {
 			if to.Merge(&all[i]).Stale {
 				var answer wire.Record
@@ -29,6 +30,7 @@ func meet(a, b *Store) {
 			}
 		}
 	}
+
 	a.RaiseStable(ofB)
 	b.RaiseStable(ofA)
 }
@@ -58,10 +60,12 @@ func TestMissedTombstoneIsNotCollected(t *testing.T) {
 	if c.Stable(1) != 1 {
 		t.Fatalf("C's vector is at %d", c.Stable(1))
 	}
+
 	vectors := [][]byte{b.AppendStable(nil), c.AppendStable(nil)}
 	if freed := a.Collect(vectors); freed != 0 {
 		t.Fatal("a tombstone that C lacks was freed")
 	}
+
 	meet(b, c)
 	meet(a, c)
 	vectors = [][]byte{b.AppendStable(nil), c.AppendStable(nil)}
@@ -85,12 +89,14 @@ func TestStaleEntryBesideANewValue(t *testing.T) {
 	meet(a, b)
 	dotted(b, "spread.k", "", 1)
 	meet(a, b)
+
 	for _, s := range []*Store{a, b} {
 		s.Collect([][]byte{a.AppendStable(nil), b.AppendStable(nil)})
 		if s.Len() != 0 {
 			t.Fatal("the tombstone is still there")
 		}
 	}
+
 	dotted(b, "spread.k", "new", 2)
 	meet(a, b)
 	c.Merge(&old) // an empty store accepts the old value
@@ -98,6 +104,7 @@ func TestStaleEntryBesideANewValue(t *testing.T) {
 	if !outcome.Stale {
 		t.Fatalf("the old value was not recognised: %+v", outcome)
 	}
+
 	var answer wire.Record
 	a.StaleAnswer(&answer)
 	if err := wire.CheckRecord(&answer); err != nil || answer.EntryCount != 0 {
@@ -106,6 +113,7 @@ func TestStaleEntryBesideANewValue(t *testing.T) {
 	if !c.Merge(&answer).Changed {
 		t.Fatal("the answer changed nothing")
 	}
+
 	meet(a, c)
 	meet(a, b)
 	for i, s := range []*Store{a, b, c} {
@@ -126,19 +134,23 @@ func TestReturningZombie(t *testing.T) {
 	for i := range 100 {
 		dotted(a, string(gcKey(i)), "v", uint64(i+1))
 	}
+
 	meet(a, b)
 	meet(a, z)
 	meet(a, b)
 	dotted(z, "spread.mine", "written while away", 1)
+
 	for i := range 100 {
 		dotted(a, string(gcKey(i)), "", uint64(i+101))
 	}
+
 	meet(a, b)
 	for _, s := range []*Store{a, b} { // z is no longer a member
 		if freed := s.Collect([][]byte{a.AppendStable(nil), b.AppendStable(nil)}); freed != 100 {
 			t.Fatalf("%d freed, want 100", freed)
 		}
 	}
+
 	meet(z, b)
 	meet(z, a)
 	meet(a, b)
@@ -171,9 +183,11 @@ func TestEmptiedRegistersAreNotDigested(t *testing.T) {
 	if _, emptied := a.Tombstones(); emptied != 1 || a.Root() != root || a.Root() != b.Root() {
 		t.Fatal("an emptied register shows in the digest")
 	}
+
 	if a.Collect(nil) != 0 {
 		t.Fatal("forgotten too early")
 	}
+
 	a.RaiseStable(r.Context)
 	if a.Collect(nil) != 1 || a.Len() != 0 {
 		t.Fatal("not forgotten")
@@ -201,6 +215,7 @@ func TestRaiseStableRefusesMalformedVectors(t *testing.T) {
 			t.Fatalf("took % x", raw)
 		}
 	}
+
 	if !a.RaiseStable(dot) || a.Stable(5) != 9 {
 		t.Fatal("a good vector was refused")
 	}
@@ -224,6 +239,7 @@ func TestEveryLeafIsCollected(t *testing.T) {
 		sequence++
 		s.Write(name, nil, wire.Dot{Actor: 1, Sequence: sequence})
 	}
+
 	s.OwnStable(sequence)
 	if freed := s.Collect(nil); freed != len(leaves) || s.Len() != 0 {
 		t.Errorf("%d of %d tombstones freed", freed, len(leaves))

@@ -29,15 +29,18 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 	if budget < FrameBudgetMin {
 		panic("crdt: frame size limit is too small for one entry")
 	}
+
 	room := budget - wire.RecordHeadSize - len(r.Name())
 	claims := r.ContextCount() - r.EntryCount() // actors without an entry
 	claimsSent := 0
 	entries := r.Entries()
+
 	for len(entries) > 0 || claimsSent < claims {
 		frame := &s.frame // a local variable would escape to the heap
 		*frame = wire.Record{KeyHash: r.KeyHash(), Name: r.Name()}
 		size := 0
 		rest := entries
+
 		for len(rest) > 0 && frame.EntryCount < wire.FrameContextMax {
 			_, _, after, _ := wire.NextEntry(rest)
 			needed := len(rest) - len(after) + wire.DotSize // the entry, and its dot in the context
@@ -48,16 +51,20 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 			frame.EntryCount++
 			rest = after
 		}
+
 		frame.Entries = entries[: len(entries)-len(rest) : len(entries)-len(rest)]
 		entries = rest
+
 		// Claims fill the space after the last entry.
 		take := 0
 		if len(entries) == 0 {
 			take = min(claims-claimsSent, wire.FrameContextMax-frame.EntryCount, (room-size)/wire.DotSize)
 		}
+
 		s.context = appendFrameContext(s.context[:0], r, frame.Entries, claimsSent, claimsSent+take)
 		claimsSent += take
 		frame.Context = s.context
+
 		// The length check is only defensive: FrameBudgetMin leaves every frame space for an entry or a claim.
 		if len(frame.Context) > 0 && !yield(frame) {
 			return
@@ -70,25 +77,31 @@ func (s *Store) FramesOf(r Register, budget int, yield func(*wire.Record) bool) 
 func appendFrameContext(dst []byte, r Register, chosen []byte, low, high int) []byte {
 	all := r.Entries()
 	claim := 0 // number of the next actor without an entry
+
 	// All three lists are sorted by actor, so one pass walks them together.
 	for rest := r.Context(); len(rest) > 0; rest = rest[wire.DotSize:] {
 		actor := binary.BigEndian.Uint64(rest)
 		for len(all) > 0 && binary.BigEndian.Uint64(all) < actor {
 			_, _, all, _ = wire.NextEntry(all)
 		}
+
 		for len(chosen) > 0 && binary.BigEndian.Uint64(chosen) < actor {
 			_, _, chosen, _ = wire.NextEntry(chosen)
 		}
+
 		if hasEntry := len(all) > 0 && binary.BigEndian.Uint64(all) == actor; hasEntry {
 			if len(chosen) > 0 && binary.BigEndian.Uint64(chosen) == actor {
 				dst = append(dst, rest[:wire.DotSize]...)
 			}
 			continue
 		}
+
 		if claim >= low && claim < high {
 			dst = append(dst, rest[:wire.DotSize]...)
 		}
+
 		claim++
 	}
+
 	return dst
 }

@@ -45,11 +45,13 @@ func (x *index) seek(tag uint32) int {
 	if !x.before(low, tag) {
 		return low
 	}
+
 	step := 1
 	for x.before(low+step, tag) {
 		low += step
 		step *= 2
 	}
+
 	// The result is above low and at most low+step. Bisect that range.
 	high := low + step
 	for high-low > 1 {
@@ -60,6 +62,7 @@ func (x *index) seek(tag uint32) int {
 			high = middle
 		}
 	}
+
 	return high
 }
 
@@ -73,10 +76,12 @@ func (x *index) insert(i int, tag uint32, ref reference) {
 	for x.slots[end].reference != 0 {
 		end++
 	}
+
 	if end == len(x.slots)-1 {
 		// The last slot must stay empty, because it ends every search.
 		x.slots = append(x.slots, make([]slot, 2*indexSlack)...)
 	}
+
 	copy(x.slots[i+1:end+1], x.slots[i:end])
 	x.slots[i] = slot{tag, ref}
 	x.count++
@@ -91,15 +96,18 @@ func (x *index) grow() {
 	x.bits++
 	x.slots = make([]slot, 1<<x.bits+indexSlack)
 	next := 0
+
 	for _, s := range old {
 		if s.reference == 0 {
 			continue
 		}
+
 		next = max(next, x.home(s.tag))
 		if next >= len(x.slots)-1 {
 			// The last slot must stay empty.
 			x.slots = append(x.slots, make([]slot, next-len(x.slots)+2+indexSlack)...)
 		}
+
 		x.slots[next] = s
 		next++
 	}

@@ -34,6 +34,7 @@ func (b *LeafSet) Next(leaf int) (int, bool) {
 	if word := b.words[leaf>>6] >> (leaf & 63); word != 0 {
 		return leaf + bits.TrailingZeros64(word), true
 	}
+
 	// The leaf's own word has no more members. The summary has a bit for each word that is not empty.
 	for at := leaf>>6 + 1; at < len(b.words); {
 		word := b.summary[at>>6] >> (at & 63)
@@ -44,6 +45,7 @@ func (b *LeafSet) Next(leaf int) (int, bool) {
 		at += bits.TrailingZeros64(word)
 		return at<<6 + bits.TrailingZeros64(b.words[at]), true
 	}
+
 	return 0, false
 }
 

@@ -20,10 +20,12 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	if len(record.Name) == 0 || !wellFormed(record) {
 		return Outcome{Rejected: true}
 	}
+
 	hash := s.Hash(record.Name)
 	if hash != record.KeyHash {
 		return Outcome{Rejected: true}
 	}
+
 	position, found := s.find(hash, record.Name)
 	local, category := emptyRegister, schema.Operator
 	switch {
@@ -35,18 +37,21 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 	default:
 		category = schema.CategoryOf(record.Name)
 	}
+
 	if !rankedEntryIsAlone(category, record) {
 		return Outcome{Rejected: true}
 	}
 	if isSignedRegister := ranked(category, wire.ProofAt(record.Entries)); isSignedRegister {
 		return s.mergeSigned(position, found, record, verify)
 	}
+
 	// The record has no ranked proof, so it must not replace a signed entry, and a peer must not send it for a signed
 	// key.
 	needsSignature := local.Signed() || (verify != nil && schema.RequiresSignature(record.Name))
 	if needsSignature {
 		return Outcome{Forged: true}
 	}
+
 	// mergeValues verifies a status, because only the join shows whether that is necessary.
 	if verify != nil && category != schema.Status {
 		if verdict := s.verifyWriters(local, record, verify); verdict != Valid {
@@ -54,6 +59,7 @@ func (s *Store) MergeVerified(record *wire.Record, verify Verifier) Outcome {
 		}
 		record = s.limitClaims(local, record)
 	}
+
 	return s.mergeValues(position, found, local, category, record, verify)
 }
 
@@ -76,6 +82,7 @@ func (s *Store) mergeValues(position int, found bool, local Register, category s
 	if found && s.mergeNewer(local, position, record, &outcome) {
 		return outcome
 	}
+
 	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
 	s.joinContexts(local.Context(), record.Context)
 	var count int
@@ -84,6 +91,7 @@ func (s *Store) mergeValues(position int, found bool, local Register, category s
 	} else {
 		count, outcome.DuplicateDot = s.joinEntries(local, record)
 	}
+
 	if category == schema.Status && verify != nil {
 		_, joined, _, _ := wire.NextEntry(s.entries)
 		if cell, incarnation := schema.StatusRun(record.Name, joined); !s.plausible(cell, incarnation) {
@@ -93,20 +101,24 @@ func (s *Store) mergeValues(position int, found bool, local Register, category s
 			return Outcome{Forged: verdict == Forged}
 		}
 	}
+
 	if len(s.stale) > 0 {
 		// The sender holds entries that have been overwritten. StaleAnswer builds the reply from these fields.
 		outcome.Stale = true
 		s.staleHash, s.staleName = hash, append(s.staleName[:0], record.Name...)
 	}
+
 	if !found && count == 0 && covered(s.context, s.stable) {
 		return outcome // a new register without entries, which the next Collect would free anyway
 	}
+
 	s.commit(position, found, hash, record.Name, category, count, &outcome)
 	if category == schema.Status && !outcome.Changed {
 		// The context of a status keeps a forged dot of this cell for good, so every duplicate would report it again.
 		// Such a dot blocks no write; see WriteProven.
 		outcome.OwnDotAhead = false
 	}
+
 	return outcome
 }
 
@@ -120,6 +132,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	if local.Category() == schema.Status {
 		return false // a later status is joined with the stored one, and does not replace it
 	}
+
 	stored, incoming := local.Entries(), record.Entries
 	storedDot, incomingDot := wire.DotAt(stored), wire.DotAt(incoming)
 	if storedDot.Actor != incomingDot.Actor {
@@ -131,9 +144,11 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	if wire.ContextLookup(s.stable, incomingDot.Actor) >= incomingDot.Sequence {
 		return false // the sender needs a stale answer; see noteIfStale
 	}
+
 	if incomingDot.Sequence < storedDot.Sequence {
 		return true // already overwritten
 	}
+
 	size := local.size() - len(stored) + len(incoming)
 	if blockSize(size) != s.arena.capacity(s.index.slots[position].reference) {
 		return false // the register must move to a block of another size
@@ -141,6 +156,7 @@ func (s *Store) mergeNewer(local Register, position int, record *wire.Record, ou
 	if emptied := len(entryAt(incoming).Value) == 0; emptied != (len(entryAt(stored).Value) == 0) {
 		return false // a value becomes a tombstone or the reverse, and only commit updates the count of tombstones
 	}
+
 	// The header's length of the entries comes first, because Entries and Context read it.
 	local.setEntriesSize(len(incoming))
 	copy(local.Entries(), incoming)
@@ -167,24 +183,29 @@ func (s *Store) WriteProven(name, value, proof []byte, dot wire.Dot) Outcome {
 	category := schema.CategoryOf(name)
 	validDot := dot.Actor.Valid() && dot.Sequence != 0
 	deletesStatus := category == schema.Status && len(value) == 0
+
 	validValue := len(value) <= wire.ValueMax && !deletesStatus
 	if !wire.ValidName(name) || !validValue || !validDot {
 		return Outcome{Rejected: true}
 	}
+
 	hash := s.Hash(name)
 	position, found := s.find(hash, name)
 	local := emptyRegister
 	if found {
 		local = s.at(position)
 	}
+
 	// Only an entry with a ranked proof can replace a signed one; see mergeSigned. A writer's proof has no rank.
 	if local.Signed() {
 		return Outcome{Rejected: true}
 	}
+
 	// A status is joined whatever its dot, so that a forged context cannot block a refutation.
 	if category != schema.Status && wire.ContextLookup(local.Context(), dot.Actor) >= dot.Sequence {
 		return Outcome{Rejected: true, OwnDotAhead: true}
 	}
+
 	s.entries, s.context, s.stale = s.entries[:0], s.context[:0], s.stale[:0]
 	s.joinContexts(local.Context(), wire.AppendDot(scratch[:0], dot))
 	if category == schema.Status {
@@ -193,11 +214,13 @@ func (s *Store) WriteProven(name, value, proof []byte, dot wire.Dot) Outcome {
 	} else {
 		s.entries = wire.AppendSignedEntry(s.entries, dot, value, proof)
 	}
+
 	var outcome Outcome
 	s.commit(position, found, hash, name, category, 1, &outcome)
 	if !outcome.Rejected && dot.Actor == s.self {
 		s.RaiseOwnSequence(dot.Sequence)
 	}
+
 	return outcome
 }
 
@@ -226,6 +249,7 @@ func (s *Store) joinContexts(a, b []byte) {
 			a, b = a[wire.DotSize:], b[wire.DotSize:]
 		}
 	}
+
 	out = append(out, a...)
 	s.context = append(out, b...)
 }
@@ -263,6 +287,7 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 				duplicate = duplicate || order != 0
 				oursWins = cmp.Or(order, bytes.Compare(wire.ProofAt(ours), wire.ProofAt(theirs))) >= 0
 			}
+
 			// If their entry is later but stale, it has overwritten ours and was overwritten itself, so neither stays.
 			stale := ourDot != theirDot && s.noteIfStale(theirDot)
 			if oursWins {
@@ -270,13 +295,16 @@ func (s *Store) joinEntries(local Register, record *wire.Record) (count int, dup
 			} else if !stale {
 				keep = theirs[:len(theirs)-len(theirRest)]
 			}
+
 			ours, theirs = ourRest, theirRest
 		}
+
 		if keep != nil {
 			s.entries = append(s.entries, keep...)
 			count++
 		}
 	}
+
 	return count, duplicate
 }
 
@@ -297,6 +325,7 @@ func (s *Store) noteIfStale(dot wire.Dot) bool {
 // holds the incoming entries.
 func (s *Store) joinStatus(a, b []byte) (count int) {
 	_, valueA, _, _ := wire.NextEntry(a)
+
 	// The joins write to these buffers, so that a merge does not allocate. After an empty value, a join may write to the
 	// buffer that holds joined, which JoinStatusValues allows.
 	var scratch [2][wire.ValueMax]byte
@@ -312,15 +341,18 @@ func (s *Store) joinStatus(a, b []byte) (count int) {
 			joined = schema.JoinStatusValues(scratch[(i+1)%2][:0], joined, valueB)
 		}
 	}
+
 	if len(joined) == 0 {
 		return 0
 	}
+
 	var greatest wire.Dot
 	for rest := s.context; len(rest) > 0; rest = rest[wire.DotSize:] {
 		if dot := wire.DotAt(rest); dotLess(greatest, dot) {
 			greatest = dot
 		}
 	}
+
 	var proof [wire.ProofMax]byte
 	s.entries = wire.AppendSignedEntry(s.entries, greatest, joined, appendStatusProof(proof[:0], joined, a, b))
 	return 1
@@ -339,11 +371,13 @@ func (s *Store) commit(position int, found bool, hash uint64, name []byte, categ
 		s.commitNew(position, hash, name, category, count, outcome)
 		return
 	}
+
 	old := s.at(position)
 	if old.EntryCount() == count && bytes.Equal(old.Context(), s.context) &&
 		bytes.Equal(old.Entries(), s.entries) {
 		return // unchanged
 	}
+
 	// The register is overwritten in place, unless it needs a block of another size.
 	oldBlock := s.index.slots[position].reference
 	newBlock := oldBlock
@@ -353,21 +387,26 @@ func (s *Store) commit(position int, found bool, hash uint64, name []byte, categ
 			return
 		}
 	}
+
 	wasConflicted := old.Conflicted()
 	hadEntries := old.EntryCount() > 0
 	s.uncount(old)
+
 	// name may point into the old register, which stays intact until the new one is written.
 	putRegister(s.arena.data(newBlock), hash, name, category, s.entries, count, s.context)
 	if newBlock != oldBlock {
 		s.arena.release(oldBlock)
 		s.index.slots[position].reference = newBlock
 	}
+
 	r := s.at(position)
 	s.count(r)
+
 	// A register without entries is not part of the Merkle tree.
 	if hadEntries || count > 0 {
 		s.merkle.touch(leafOf(hash))
 	}
+
 	outcome.Changed = true
 	outcome.Conflicted = !wasConflicted && r.Conflicted()
 	outcome.Resolved = wasConflicted && !r.Conflicted()
@@ -381,11 +420,13 @@ func (s *Store) commitNew(position int, hash uint64, name []byte, category schem
 		s.refuse(outcome)
 		return
 	}
+
 	ref := s.arena.allocate(registerHeader + len(name) + len(s.entries) + len(s.context))
 	if ref == 0 {
 		s.refuse(outcome)
 		return
 	}
+
 	putRegister(s.arena.data(ref), hash, name, category, s.entries, count, s.context)
 	s.index.insert(position, tagOf(hash), ref)
 	r := Register{s.arena.data(ref)}
@@ -393,6 +434,7 @@ func (s *Store) commitNew(position int, hash uint64, name []byte, category schem
 	if count > 0 { // a register without entries is not part of the Merkle tree
 		s.merkle.touch(leafOf(hash))
 	}
+
 	outcome.Changed = true
 	outcome.Conflicted = r.Conflicted()
 }
@@ -413,6 +455,7 @@ func (s *Store) count(r Register) {
 		s.tombstones++
 		s.candidates.Set(leafOf(r.KeyHash()))
 	}
+
 	if r.Conflicted() {
 		s.conflicts++
 	}
@@ -423,6 +466,7 @@ func (s *Store) countWriters(r Register, change int) {
 	if !schema.NamesWriter(r.Name()) {
 		return
 	}
+
 	for rest := r.Entries(); len(rest) > 0; {
 		var dot wire.Dot
 		dot, _, rest, _ = wire.NextEntry(rest)
@@ -441,6 +485,7 @@ func (s *Store) uncount(r Register) {
 	case r.Deleted() && !r.Signed():
 		s.tombstones--
 	}
+
 	if r.Conflicted() {
 		s.conflicts--
 	}
@@ -454,6 +499,7 @@ func wellFormed(record *wire.Record) bool {
 		len(context) == 0 {
 		return false
 	}
+
 	last := wire.CellID(0)
 	for rest := context; len(rest) > 0; rest = rest[wire.DotSize:] {
 		dot := wire.DotAt(rest)
@@ -462,6 +508,7 @@ func wellFormed(record *wire.Record) bool {
 		}
 		last = dot.Actor
 	}
+
 	count := 0
 	last = 0
 	for rest := record.Entries; len(rest) > 0; count++ {
@@ -469,6 +516,7 @@ func wellFormed(record *wire.Record) bool {
 		if !ok || len(value) > wire.ValueMax {
 			return false
 		}
+
 		// Entries are sorted by writer, and each is its writer's latest write in the context.
 		if dot.Actor <= last || wire.ContextLookup(context, dot.Actor) != dot.Sequence {
 			return false
@@ -476,7 +524,9 @@ func wellFormed(record *wire.Record) bool {
 		if len(wire.ProofAt(rest)) > wire.ProofMax {
 			return false
 		}
+
 		last, rest = dot.Actor, after
 	}
+
 	return count == record.EntryCount && count <= countMax
 }

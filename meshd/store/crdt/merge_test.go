@@ -36,6 +36,7 @@ func checkSEC(t *rapid.T, mask uint64) {
 		stores[i] = New(Options{Self: wire.CellID(90 + i), HashKey0: 1, HashKey1: 2})
 		stores[i].hashMask = mask
 	}
+
 	var records []wire.Record
 	var joins []modelRegister
 	for _, name := range names {
@@ -43,9 +44,11 @@ func checkSEC(t *rapid.T, mask uint64) {
 		for range random.IntN(20) {
 			h.step()
 		}
+
 		if len(h.states) == 0 {
 			continue
 		}
+
 		for _, s := range h.states {
 			if random.IntN(2) == 0 {
 				records = append(records, s.record(stores[0]))
@@ -53,8 +56,10 @@ func checkSEC(t *rapid.T, mask uint64) {
 				records = append(records, frames(stores[0], s, FrameBudgetMin)...)
 			}
 		}
+
 		joins = append(joins, h.join())
 	}
+
 	for _, s := range stores {
 		random.Shuffle(len(records), func(i, j int) { records[i], records[j] = records[j], records[i] })
 		for i := range records {
@@ -67,14 +72,17 @@ func checkSEC(t *rapid.T, mask uint64) {
 				s.Root() // rehashing early must not matter
 			}
 		}
+
 		if s.Root() != stores[0].Root() || s.Len() != len(joins) {
 			t.Fatalf("roots differ, or %d keys instead of %d", s.Len(), len(joins))
 		}
+
 		for _, j := range joins {
 			if err := j.expect(s); err != nil {
 				t.Fatal(err)
 			}
 		}
+
 		for i := range records { // idempotent
 			if s.Merge(&records[i]).Changed {
 				t.Fatalf("known record of %s changed the store", records[i].Name)
@@ -91,9 +99,11 @@ func TestNoConcurrentValueIsLost(t *testing.T) {
 		const cells = 4
 		name := []byte("spread.web")
 		stores := make([]*Store, cells)
+
 		for i := range stores {
 			stores[i] = New(Options{Self: wire.CellID(i + 1), HashKey0: 1, HashKey1: 2})
 		}
+
 		superseded := map[wire.Dot]bool{}
 		written := map[wire.Dot]bool{}
 		for step := range 40 {
@@ -106,6 +116,7 @@ func TestNoConcurrentValueIsLost(t *testing.T) {
 						superseded[d] = true
 					}
 				}
+
 				dot := wire.Dot{Actor: wire.CellID(i + 1), Sequence: uint64(step + 1)}
 				stores[i].Write(name, fmt.Appendf(nil, "v%d", step), dot)
 				written[dot] = true
@@ -113,6 +124,7 @@ func TestNoConcurrentValueIsLost(t *testing.T) {
 				exchange(stores[i], stores[random.IntN(cells)], name)
 			}
 		}
+
 		for range cells {
 			for i := range stores {
 				for j := range stores {
@@ -120,6 +132,7 @@ func TestNoConcurrentValueIsLost(t *testing.T) {
 				}
 			}
 		}
+
 		for i, s := range stores {
 			r, _ := s.Get(name)
 			held := 0
@@ -131,6 +144,7 @@ func TestNoConcurrentValueIsLost(t *testing.T) {
 					t.Fatalf("cell %d: entry %v held %v, superseded %v", i, d, has(r, d), superseded[d])
 				}
 			}
+
 			if held != r.EntryCount() {
 				t.Fatalf("cell %d holds %d entries, %d were written", i, r.EntryCount(), held)
 			}
@@ -142,12 +156,14 @@ func has(r Register, dot wire.Dot) bool {
 	if r.raw == nil {
 		return false
 	}
+
 	for rest := r.Entries(); len(rest) > 0; {
 		var d wire.Dot
 		if d, _, rest, _ = wire.NextEntry(rest); d == dot {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -170,35 +186,43 @@ func TestFramesAreHarmlessOlderStates(t *testing.T) {
 		for range 1 + random.IntN(120) {
 			h.step()
 		}
+
 		if len(h.states) == 0 {
 			return
 		}
+
 		whole := h.join()
 		if random.IntN(2) == 0 {
 			whole = h.states[random.IntN(len(h.states))]
 		}
+
 		fresh := func() *Store { return New(Options{Self: 99, HashKey0: 1, HashKey1: 2}) }
 		pieces := frames(fresh(), whole, FrameBudgetMin+random.IntN(500))
 		random.Shuffle(len(pieces), func(i, j int) { pieces[i], pieces[j] = pieces[j], pieces[i] })
 		all := fresh()
+
 		for i := range pieces {
 			if err := wire.CheckRecord(&pieces[i]); err != nil {
 				t.Fatalf("frame %d does not fit the wire: %v", i, err)
 			}
 			all.Merge(&pieces[i])
 		}
+
 		if err := whole.expect(all); err != nil {
 			t.Fatal(err)
 		}
+
 		other := h.states[random.IntN(len(h.states))]
 		model := other.clone()
 		s := fresh()
 		r := other.record(s)
 		s.Merge(&r)
+
 		for i := range pieces {
 			if all.Merge(&pieces[i]).Changed {
 				t.Fatal("a frame changed the state that it came from")
 			}
+
 			if random.IntN(2) == 0 {
 				s.Merge(&pieces[i])
 				for d := range model.entries {
@@ -210,6 +234,7 @@ func TestFramesAreHarmlessOlderStates(t *testing.T) {
 				}
 			}
 		}
+
 		r = whole.record(s)
 		s.Merge(&r)
 		if err := model.merge(whole).expect(s); err != nil {
@@ -231,6 +256,7 @@ func TestEqualDotsWithUnequalValues(t *testing.T) {
 			r := m.record(s)
 			last = mustMerge(t, s, &r)
 		}
+
 		r, _ := s.Get([]byte("spread.web"))
 		value, ok := r.Live()
 		if !ok || string(value) != "b" || !last.DuplicateDot {
@@ -253,14 +279,17 @@ func TestNeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
 					m.entries[d] = fmt.Sprint(random.IntN(3))
 				}
 			}
+
 			return m
 		}
+
 		a, b := forge(), forge()
 		s := New(Options{Self: 99})
 		for _, m := range []modelRegister{a, b} {
 			r := m.record(s)
 			s.Merge(&r)
 		}
+
 		r, _ := s.Get([]byte("spread.web"))
 		for _, pair := range [][2]modelRegister{{a, b}, {b, a}} {
 			for d := range pair[0].entries {
@@ -270,6 +299,7 @@ func TestNeverFewerDotsThanTheUndominatedUnion(t *testing.T) {
 				}
 			}
 		}
+
 		if err := a.merge(b).expect(s); err != nil {
 			t.Fatal(err)
 		}
@@ -285,23 +315,28 @@ func TestContextNeverFalls(t *testing.T) {
 	if outcome := mustMerge(t, s, &r); outcome.OwnDotAhead {
 		t.Fatal("a dot of an earlier incarnation is not ahead")
 	}
+
 	outcome := s.Write(name, []byte("x"), wire.Dot{Actor: 7, Sequence: 1})
 	if !outcome.Rejected || !outcome.OwnDotAhead {
 		t.Fatalf("a write with an already used sequence was accepted: %+v", outcome)
 	}
+
 	outcome = s.Write(name, []byte("new run"), wire.Dot{Actor: 7, Sequence: 1<<wire.CounterBits + 1})
 	if !outcome.Changed {
 		t.Fatalf("the write of the new incarnation was refused: %+v", outcome)
 	}
+
 	r = ahead.record(s)
 	if mustMerge(t, s, &r).Changed {
 		t.Fatal("the old value came back")
 	}
+
 	forged := newModel("spread.other").write("x", wire.Dot{Actor: 7, Sequence: 9 << wire.CounterBits})
 	r = forged.record(s)
 	if !mustMerge(t, s, &r).OwnDotAhead {
 		t.Fatal("an unissued dot of this cell was not reported")
 	}
+
 	s.RaiseOwnSequence(10 << wire.CounterBits)
 	if mustMerge(t, s, &r).OwnDotAhead {
 		t.Fatal("reported although the incarnation was raised above it")
@@ -314,6 +349,7 @@ func TestWriteResolvesConflictEverywhere(t *testing.T) {
 	name := []byte("spread.web")
 	a.Write(name, []byte("one"), wire.Dot{Actor: 1, Sequence: 1})
 	b.Write(name, []byte("two"), wire.Dot{Actor: 2, Sequence: 1})
+
 	send := func(from, to *Store) (outcome Outcome) {
 		from.Frames(name, 1160, func(r *wire.Record) bool {
 			outcome = to.Merge(r)
@@ -324,6 +360,7 @@ func TestWriteResolvesConflictEverywhere(t *testing.T) {
 	if o := send(a, b); !o.Conflicted || o.Resolved || b.ConflictCount() != 1 {
 		t.Fatalf("conflict not seen: %+v", o)
 	}
+
 	send(b, a)
 	seen := 0
 	a.Conflicts(func(r Register) bool { seen++; return string(r.Name()) == "spread.web" })
@@ -331,6 +368,7 @@ func TestWriteResolvesConflictEverywhere(t *testing.T) {
 	if _, live := r.Live(); live || seen != 1 {
 		t.Fatal("a key in conflict has no live value")
 	}
+
 	before := r.DotDigest()
 	if o := a.Write(name, []byte("three"), wire.Dot{Actor: 1, Sequence: 2}); !o.Resolved {
 		t.Fatalf("write did not resolve: %+v", o)
@@ -358,10 +396,12 @@ func TestTwentySiblings(t *testing.T) {
 		d := wire.Dot{Actor: wire.CellID(actor + 1), Sequence: 1}
 		all = append(all, newModel("spread.web").write("same value", d))
 	}
+
 	over := all[3].merge(all[4]).write("over two", wire.Dot{Actor: 40, Sequence: 1})
 	all = append(all, over)
 	random := rand.New(rand.NewPCG(1, 1))
 	root := uint64(0)
+
 	for range 50 {
 		random.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 		s := New(Options{Self: 99})
@@ -369,12 +409,14 @@ func TestTwentySiblings(t *testing.T) {
 			r := m.record(s)
 			mustMerge(t, s, &r)
 		}
+
 		if r, _ := s.Get([]byte("spread.web")); r.EntryCount() != 19 {
 			t.Fatalf("%d entries, want 19", r.EntryCount())
 		}
 		if root != 0 && s.Root() != root {
 			t.Fatal("roots differ")
 		}
+
 		root = s.Root()
 	}
 }
@@ -387,6 +429,7 @@ func TestSixtyFourActors(t *testing.T) {
 	for actor := range 64 {
 		a.Write(name, fmt.Appendf(nil, "v%d", actor), wire.Dot{Actor: wire.CellID(actor + 1), Sequence: 1})
 	}
+
 	count := 0
 	a.Frames(name, 1160, func(r *wire.Record) bool {
 		if err := wire.CheckRecord(r); err != nil {
@@ -429,6 +472,7 @@ func TestMalformedRecordsAreRejected(t *testing.T) {
 			t.Errorf("%s: %+v", what, outcome)
 		}
 	}
+
 	if mustMerge(t, s, &good); s.Len() != 1 {
 		t.Fatal("the undamaged record was not merged")
 	}
@@ -443,6 +487,7 @@ func TestMergeFastPath(t *testing.T) {
 		if present == 0 || incoming == 0 {
 			continue
 		}
+
 		s := New(Options{Self: 1})
 		old := newModel("spread.web").write(here, wire.Dot{Actor: 5, Sequence: present})
 		r := old.record(s)
@@ -451,6 +496,7 @@ func TestMergeFastPath(t *testing.T) {
 		update := newModel("spread.web").write(news, wire.Dot{Actor: 5, Sequence: incoming})
 		r = update.record(s)
 		outcome := s.Merge(&r)
+
 		want := old.merge(update)
 		if stale := incoming > present && incoming <= max(stable, 1); stale {
 			want.entries = map[wire.Dot]string{}
@@ -461,6 +507,7 @@ func TestMergeFastPath(t *testing.T) {
 		if err := want.expect(s); err != nil {
 			t.Fatalf("present %d %q, incoming %d %q, C %d: %v", present, here, incoming, news, stable, err)
 		}
+
 		deleted, emptied := s.Tombstones()
 		got, _ := s.Get([]byte("spread.web"))
 		if (deleted == 1) != got.Deleted() || (emptied == 1) != (got.EntryCount() == 0) {

@@ -94,6 +94,7 @@ func (m *merkle) put(leaf int, digest uint64) {
 		(*at).references--
 		*at = fresh
 	}
+
 	(*at).leaves[leaf&(1<<blockBits-1)] = digest
 }
 
@@ -141,15 +142,18 @@ func (t *tree) inner(depth, prefix int) uint64 {
 	if b == nil {
 		return 0
 	}
+
 	width := 1 << (Depth - depth) // leaves below the node
 	first := prefix * width & (1<<blockBits - 1)
 	var row [1 << blockBits]uint64
 	copy(row[:width], b.leaves[first:first+width])
+
 	for ; width > 1; width /= 2 {
 		for i := 0; i < width/2; i++ {
 			row[i] = t.combine(row[2*i], row[2*i+1])
 		}
 	}
+
 	return row[0]
 }
 
@@ -166,10 +170,12 @@ func (t *tree) level(depth, prefix, levels int, dst []uint64) []uint64 {
 	if !validDepth || prefix < 0 || prefix >= 1<<depth {
 		panic("crdt: no such node in the Merkle tree")
 	}
+
 	first := prefix << levels
 	for i := range 1 << levels {
 		dst = append(dst, t.node(depth+levels, first+i))
 	}
+
 	return dst
 }
 
@@ -188,16 +194,19 @@ func (s *Store) leafDigest(leaf int) uint64 {
 			}
 			continue
 		}
+
 		if at.tag < tagOf(first) {
 			continue
 		}
 		if at.tag > tagOf(last) {
 			break
 		}
+
 		r := s.at(i)
 		if r.EntryCount() == 0 {
 			continue
 		}
+
 		buffer = binary.BigEndian.AppendUint64(buffer, r.KeyHash())
 		for rest := r.Entries(); len(rest) > 0; {
 			_, _, after, _ := wire.NextEntry(rest)
@@ -206,12 +215,15 @@ func (s *Store) leafDigest(leaf int) uint64 {
 			buffer = binary.BigEndian.AppendUint64(buffer, siphash.Hash(s.hashKey0, s.hashKey1, value))
 			rest = after
 		}
+
 		buffer = append(buffer, r.Context()...)
 	}
+
 	s.merkle.scratch = buffer
 	if len(buffer) == 0 {
 		return 0
 	}
+
 	return nonZero(siphash.Hash(s.hashKey0, s.hashKey1, buffer))
 }
 

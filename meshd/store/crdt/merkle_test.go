@@ -21,6 +21,7 @@ func TestDigestSeesValueAndContext(t *testing.T) {
 		mustMerge(t, s, &r)
 		return s.Root()
 	}
+
 	base := put("a")
 	if base == 0 || base != put("a") {
 		t.Fatal("equal states have different roots")
@@ -42,6 +43,7 @@ func TestLevelsAgreeWithASlowTree(t *testing.T) {
 		s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 		var views []*View
 		var frozen [][]uint64
+
 		sequence := uint64(0)
 		for range 5 {
 			for range random.IntN(200) {
@@ -53,12 +55,14 @@ func TestLevelsAgreeWithASlowTree(t *testing.T) {
 				}
 				s.Write(name, []byte("v"), wire.Dot{Actor: 1, Sequence: sequence})
 			}
+
 			if random.IntN(2) == 0 {
 				v := s.View()
 				views = append(views, v)
 				frozen = append(frozen, slowTree(v))
 			}
 		}
+
 		tree := slowTree(s.View())
 		for range 20 {
 			depth := random.IntN(Depth + 1)
@@ -70,6 +74,7 @@ func TestLevelsAgreeWithASlowTree(t *testing.T) {
 				}
 			}
 		}
+
 		for i, v := range views {
 			again := slowTree(v)
 			for n := range again {
@@ -89,9 +94,11 @@ func slowTree(v *View) []uint64 {
 			tree[Leaves+leaf] = b.leaves[leaf&(1<<blockBits-1)]
 		}
 	}
+
 	for n := Leaves - 1; n > 0; n-- {
 		tree[n] = v.combine(tree[2*n], tree[2*n+1])
 	}
+
 	return tree
 }
 
@@ -105,6 +112,7 @@ func TestLeafDigestIsOfItsKeysOnly(t *testing.T) {
 		s.Write(name, []byte("v"), wire.Dot{Actor: 1, Sequence: uint64(i + 1)})
 		leaves[leafOf(s.Hash(name))] = true
 	}
+
 	for leaf, digest := range s.View().leafDigests() {
 		if (digest != 0) != leaves[leaf] {
 			t.Fatalf("leaf %d: digest %x, has keys %v", leaf, digest, leaves[leaf])
@@ -124,6 +132,7 @@ func TestLeafSetRangesAgainstSingleLeaves(t *testing.T) {
 			last := first + 1 + random.IntN(300)
 			except.Set(first + random.IntN(100))
 			kind, holds := random.IntN(4), true
+
 			for leaf := first; leaf < last; leaf++ {
 				holds = holds && slow.Has(leaf)
 				switch {
@@ -136,9 +145,11 @@ func TestLeafSetRangesAgainstSingleLeaves(t *testing.T) {
 					slowTo.Set(leaf)
 				}
 			}
+
 			if fast.Holds(first, last) != holds {
 				t.Fatalf("holds %d to %d: %v", first, last, !holds)
 			}
+
 			switch kind {
 			case 0:
 				fast.Add(first, last, &except)
@@ -147,10 +158,12 @@ func TestLeafSetRangesAgainstSingleLeaves(t *testing.T) {
 			case 2:
 				fast.Move(first, last, &fastTo)
 			}
+
 			if fast != slow || fastTo != slowTo {
 				t.Fatalf("kind %d, %d to %d: sets differ", kind, first, last)
 			}
 		}
+
 		if fast.Reset(); fast != (LeafSet{}) {
 			t.Fatal("something is left")
 		}
@@ -172,6 +185,7 @@ func TestLeafSetAgainstMap(t *testing.T) {
 				oracle[leaf] = true
 			}
 		}
+
 		last, count := -1, 0
 		for leaf, ok := set.Next(0); ok; leaf, ok = set.Next(leaf + 1) {
 			if !oracle[leaf] || leaf <= last || !set.Has(leaf) {
@@ -180,6 +194,7 @@ func TestLeafSetAgainstMap(t *testing.T) {
 			last = leaf
 			count++
 		}
+
 		if count != len(oracle) {
 			t.Fatalf("%d members, want %d", count, len(oracle))
 		}

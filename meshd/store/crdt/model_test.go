@@ -42,13 +42,16 @@ func (m modelRegister) merge(o modelRegister) modelRegister {
 	for actor, sequence := range m.context {
 		r.context[actor] = max(sequence, o.context[actor])
 	}
+
 	for actor, sequence := range o.context {
 		r.context[actor] = max(sequence, m.context[actor])
 	}
+
 	if schema.CategoryOf([]byte(m.name)) == schema.Status {
 		r.joinStatus(m, o)
 		return r
 	}
+
 	for d, v := range m.entries {
 		if other, both := o.entries[d]; both {
 			r.entries[d] = max(v, other)
@@ -56,11 +59,13 @@ func (m modelRegister) merge(o modelRegister) modelRegister {
 			r.entries[d] = v
 		}
 	}
+
 	for d, v := range o.entries {
 		if _, both := m.entries[d]; !both && !m.dominates(d) {
 			r.entries[d] = v
 		}
 	}
+
 	return r
 }
 
@@ -79,15 +84,18 @@ func (m modelRegister) joinStatus(a, b modelRegister) {
 			}
 		}
 	}
+
 	if !some {
 		return
 	}
+
 	var greatest wire.Dot
 	for actor, sequence := range m.context {
 		if d := (wire.Dot{Actor: actor, Sequence: sequence}); dotLess(greatest, d) {
 			greatest = d
 		}
 	}
+
 	m.entries[greatest] = string(value)
 }
 
@@ -98,6 +106,7 @@ func (m modelRegister) write(value string, dot wire.Dot) modelRegister {
 		one.context[dot.Actor] = dot.Sequence
 		return m.merge(one)
 	}
+
 	r := m.clone()
 	r.entries = map[wire.Dot]string{dot: value}
 	r.context[dot.Actor] = max(r.context[dot.Actor], dot.Sequence)
@@ -111,18 +120,22 @@ func (m modelRegister) record(s *Store) wire.Record {
 	for d := range m.entries {
 		dots = append(dots, d)
 	}
+
 	sort.Slice(dots, func(i, j int) bool { return dots[i].Actor < dots[j].Actor })
 	for _, d := range dots {
 		r.Entries = wire.AppendEntry(r.Entries, d, []byte(m.entries[d]))
 	}
+
 	var actors []wire.CellID
 	for a := range m.context {
 		actors = append(actors, a)
 	}
+
 	slices.Sort(actors)
 	for _, a := range actors {
 		r.Context = wire.AppendDot(r.Context, wire.Dot{Actor: a, Sequence: m.context[a]})
 	}
+
 	return r
 }
 
@@ -133,11 +146,13 @@ func (m modelRegister) expect(s *Store) error {
 	if !found {
 		return fmt.Errorf("%s: not in the store", m.name)
 	}
+
 	if r.EntryCount() != want.EntryCount || !bytes.Equal(r.Entries(), want.Entries) ||
 		!bytes.Equal(r.Context(), want.Context) {
 		return fmt.Errorf("%s:\nstore %d % x ctx % x\nmodel %d % x ctx % x", m.name, r.EntryCount(), r.Entries(),
 			r.Context(), want.EntryCount, want.Entries, want.Context)
 	}
+
 	return nil
 }
 
@@ -169,9 +184,11 @@ func (h *history) value(name string) string {
 			Claimants: []wire.CellID{wire.CellID(1 + h.random.IntN(6))}}
 		return string(schema.AppendCellStatus(nil, s))
 	}
+
 	if h.random.IntN(4) == 0 {
 		return ""
 	}
+
 	return fmt.Sprintf("value-%d-%s", h.random.IntN(3), bytes.Repeat([]byte("x"), h.random.IntN(40)))
 }
 
@@ -186,6 +203,7 @@ func (h *history) step() {
 		j := h.random.IntN(len(h.replicas))
 		h.replicas[i] = h.replicas[i].merge(h.replicas[j])
 	}
+
 	if len(h.replicas[i].context) > 0 {
 		h.states = append(h.states, h.replicas[i].clone())
 	}
@@ -209,6 +227,7 @@ func frames(s *Store, m modelRegister, budget int) (all []wire.Record) {
 		all = append(all, copyRecord(f))
 		return true
 	})
+
 	return all
 }
 

@@ -89,6 +89,7 @@ func (r Register) Live() (value []byte, ok bool) {
 			return nil, false
 		}
 	}
+
 	return value, ok && len(value) > 0
 }
 
@@ -143,9 +144,11 @@ func (r Register) DotDigest() uint64 {
 		digest += siphash.Hash(digestKey0, digestKey1, rest[:wire.DotSize])
 		_, _, rest, _ = wire.NextEntry(rest)
 	}
+
 	if digest < 2 {
 		digest += 2
 	}
+
 	return digest
 }
 

@@ -58,31 +58,37 @@ func (s *Store) mergeSigned(position int, found bool, record *wire.Record, verif
 		raw := s.at(position).Entries()
 		old := entryAt(raw)
 		valueOrder := bytes.Compare(e.Value, old.Value)
+
 		// The bytes break a tie of ranks, so that every cell keeps the same entry.
 		order := cmp.Or(cmp.Compare(e.Rank(), old.Rank()), valueOrder, bytes.Compare(e.Proof, old.Proof),
 			bytes.Compare(record.Entries, raw))
 		if order <= 0 {
 			return outcome
 		}
+
 		duplicate = e.Dot == old.Dot && valueOrder != 0
 	}
+
 	if verify != nil {
 		if verdict := verify(record.Name, e); verdict != Valid {
 			return Outcome{Forged: verdict == Forged}
 		}
 	}
+
 	category := schema.CategoryOf(record.Name)
 	// The dot can show a cloned or restored cell only if it is authentic. Other categories' signatures do not cover it.
 	if category == schema.SingleWriter {
 		outcome.DuplicateDot = duplicate
 		outcome.OwnDotAhead = e.Dot.Actor == s.self && e.Dot.Sequence > s.ownSequence
 	}
+
 	s.entries, s.context = append(s.entries[:0], record.Entries...), append(s.context[:0], record.Context...)
 	isLocal := verify == nil // this cell wrote the record, or loaded it from its snapshot
 	if s.isExemptFromLimits(record.Name, e.Value, isLocal) {
 		keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 		defer s.setLimits(keysMax, bytesMax)
 	}
+
 	s.commit(position, found, record.KeyHash, record.Name, category, 1, &outcome)
 	return outcome
 }
@@ -113,6 +119,7 @@ func (s *Store) verifyWriters(local Register, record *wire.Record, verify Verifi
 		rest = rest[len(raw):]
 		seen := wire.ContextLookup(local.Context(), e.Dot.Actor)
 		superseded := seen > e.Dot.Sequence
+
 		duplicate := seen == e.Dot.Sequence && !conflicts(local, raw)
 		if superseded || duplicate {
 			continue
@@ -121,6 +128,7 @@ func (s *Store) verifyWriters(local Register, record *wire.Record, verify Verifi
 			return verdict
 		}
 	}
+
 	return Valid
 }
 
@@ -142,16 +150,19 @@ func (s *Store) verifyStatuses(local Register, record *wire.Record, verify Verif
 	if len(s.entries) == 0 {
 		return Valid
 	}
+
 	// The dot of the joined status is left out of the comparison, because it only follows the context.
 	before := local.Entries()
 	if len(before) > 0 && bytes.Equal(before[wire.DotSize:], s.entries[wire.DotSize:]) {
 		return Valid
 	}
+
 	for rest := record.Entries; len(rest) > 0; _, _, rest, _ = wire.NextEntry(rest) {
 		if verdict := verify(record.Name, entryAt(rest)); verdict != Valid {
 			return verdict
 		}
 	}
+
 	return Valid
 }
 
@@ -170,11 +181,14 @@ func appendStatusProof(dst, joined []byte, sources ...[]byte) []byte {
 				}
 			}
 		}
+
 		if best == nil {
 			return dst[:begin]
 		}
+
 		dst = append(dst, best...)
 	}
+
 	return dst
 }
 
@@ -205,9 +219,11 @@ func (s *Store) Prune(obsolete func(name []byte, e Entry) bool) (names [][]byte)
 		}
 		return true
 	})
+
 	for _, name := range names {
 		s.Remove(name)
 	}
+
 	return names
 }
 

@@ -69,11 +69,13 @@ func (s *Store) AppendSnapshot(dst []byte) []byte {
 	dst = binary.BigEndian.AppendUint32(dst, uint32(len(s.stable)/wire.DotSize))
 	dst = binary.BigEndian.AppendUint32(dst, uint32(s.index.count))
 	dst = append(dst, make([]byte, 8)...) // the total length, filled in below
+
 	dst = append(dst, s.stable...)
 	for i := range s.index.slots {
 		if s.index.slots[i].reference == 0 {
 			continue
 		}
+
 		r := s.at(i)
 		dst = append(dst, byte(len(r.Name())))
 		dst = binary.BigEndian.AppendUint16(dst, uint16(r.EntryCount()))
@@ -81,6 +83,7 @@ func (s *Store) AppendSnapshot(dst []byte) []byte {
 		dst = binary.BigEndian.AppendUint32(dst, uint32(r.entriesSize()))
 		dst = append(dst, r.raw[registerHeader:r.size()]...) // name, entries and context
 	}
+
 	binary.BigEndian.PutUint64(dst[start+offsetTotalLength:], uint64(len(dst)-start+snapshotTail))
 	return binary.BigEndian.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
@@ -114,12 +117,14 @@ func (s *Store) load(data []byte) error {
 	if version := binary.BigEndian.Uint16(data[offsetVersion:]); version > snapshotVersion {
 		return fmt.Errorf("%w (format %d, this version supports %d)", ErrSnapshotVersion, version, snapshotVersion)
 	}
+
 	body := data[:len(data)-snapshotTail]
 	isWhole := binary.BigEndian.Uint64(data[offsetTotalLength:]) == uint64(len(data))
 	hasVersion := binary.BigEndian.Uint16(data[offsetVersion:]) != 0
 	if !isWhole || !hasVersion || crc32.Checksum(body, castagnoli) != binary.BigEndian.Uint32(data[len(body):]) {
 		return ErrSnapshotDamaged
 	}
+
 	actors := binary.BigEndian.Uint32(data[offsetActorCount:])
 	registers := binary.BigEndian.Uint32(data[offsetRegisterCount:])
 	rest := body[snapshotHead:]
@@ -127,16 +132,20 @@ func (s *Store) load(data []byte) error {
 		wire.CheckVector(rest[:actors*wire.DotSize]) != nil {
 		return ErrSnapshotDamaged
 	}
+
 	vector := rest[:actors*wire.DotSize]
 	rest = rest[len(vector):]
+
 	// Check the count against the file size before allocating.
 	const smallestRegister = snapshotRegisterHead + 1 + wire.DotSize // a name of one byte, and one dot
 	if uint64(registers)*smallestRegister > uint64(len(rest)) {
 		return ErrSnapshotDamaged
 	}
+
 	// Membership records may have been stored beyond the limits, so the limits are checked at the end, without them.
 	keysMax, bytesMax := s.setLimits(unlimited, unlimited)
 	defer s.setLimits(keysMax, bytesMax)
+
 	s.index.initialise(int(registers))
 	for range registers {
 		var err error
@@ -144,8 +153,10 @@ func (s *Store) load(data []byte) error {
 			return err
 		}
 	}
+
 	exempt := 0
 	s.Walk(schema.PrefixMember, func(Register) bool { exempt++; return true })
+
 	// Memory is counted in pages, and each exempt record may have needed a new one.
 	if s.Len()-exempt > keysMax || s.arena.bytes-exempt*pageSize > bytesMax {
 		return ErrSnapshotFull
@@ -153,6 +164,7 @@ func (s *Store) load(data []byte) error {
 	if len(rest) != 0 {
 		return ErrSnapshotDamaged
 	}
+
 	// Load the stability vector last, or the snapshot's own entries would look stale.
 	s.stable = append(s.stable[:0], vector...)
 	return nil
@@ -163,19 +175,23 @@ func (s *Store) loadRegister(raw []byte) ([]byte, error) {
 	if len(raw) < snapshotRegisterHead {
 		return nil, ErrSnapshotDamaged
 	}
+
 	nameSize := int(raw[0])
 	entryCount := int(binary.BigEndian.Uint16(raw[1:]))
 	contextSize := wire.DotSize * int(binary.BigEndian.Uint16(raw[3:]))
 	entriesSize := int(binary.BigEndian.Uint32(raw[5:]))
+
 	raw = raw[snapshotRegisterHead:]
 	if nameSize+entriesSize+contextSize > len(raw) {
 		return nil, ErrSnapshotDamaged
 	}
+
 	name := raw[:nameSize]
 	record := wire.Record{KeyHash: s.Hash(name), Name: name, EntryCount: entryCount,
 		Entries: raw[nameSize : nameSize+entriesSize],
 		Context: raw[nameSize+entriesSize : nameSize+entriesSize+contextSize]}
 	before := s.index.count
+
 	outcome := s.Merge(&record)
 	switch {
 	case outcome.Full:
@@ -183,5 +199,6 @@ func (s *Store) loadRegister(raw []byte) ([]byte, error) {
 	case outcome.Rejected || s.index.count != before+1:
 		return nil, ErrSnapshotDamaged // malformed record or duplicate key
 	}
+
 	return raw[nameSize+entriesSize+contextSize:], nil
 }

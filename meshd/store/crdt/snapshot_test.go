@@ -19,6 +19,7 @@ func sample(t testing.TB) *Store {
 		dotted(s, string(gcKeyN(i)), "v", uint64(2*i+1))
 		dotted(s, string(gcKeyN(i/2)), "", uint64(2*i+2))
 	}
+
 	r := newModel("spread.key5").write("w", wire.Dot{Actor: 2, Sequence: 1}).record(s)
 	mustMerge(t, s, &r)
 	empty := wire.Record{Name: []byte("spread.gone"),
@@ -43,6 +44,7 @@ func TestSnapshotHoldsEverything(t *testing.T) {
 			!bytes.Equal(c.AppendStable(nil), s.AppendStable(nil)) {
 			t.Fatal("the copy differs")
 		}
+
 		a1, a2 := s.Tombstones()
 		if b1, b2 := c.Tombstones(); a1 != b1 || a2 != b2 || a1 == 0 || a2 == 0 {
 			t.Fatal("tombstones differ")
@@ -66,6 +68,7 @@ func TestDamagedSnapshotsLeaveTheStoreEmpty(t *testing.T) {
 			t.Fatalf("%s: the store is not empty", what)
 		}
 	}
+
 	rapid.Check(t, func(rt *rapid.T) {
 		damaged := bytes.Clone(data)
 		at := rapid.IntRange(0, len(data)-1).Draw(rt, "at")
@@ -76,15 +79,18 @@ func TestDamagedSnapshotsLeaveTheStoreEmpty(t *testing.T) {
 		} else {
 			return
 		}
+
 		if err := s.LoadSnapshot(damaged); err == nil || s.Len() != 0 {
 			rt.Fatalf("byte %d: error %v, %d keys", at, err, s.Len())
 		}
 	})
+
 	newer := bytes.Clone(data)
 	newer[9]++
 	check("newer version", reseal(newer), ErrSnapshotVersion)
 	check("longer", append(bytes.Clone(data), 0), ErrSnapshotDamaged)
 	check("empty", nil, ErrSnapshotDamaged)
+
 	small := New(Options{Self: 1, KeysMax: 2})
 	if err := small.LoadSnapshot(data); !errors.Is(err, ErrSnapshotFull) || small.Len() != 0 {
 		t.Fatalf("too many keys: %v", err)
@@ -112,10 +118,12 @@ func FuzzLoadSnapshot(f *testing.F) {
 	f.Add(data[:len(data)/2], true)
 	f.Add(data, false)
 	f.Add([]byte{}, false)
+
 	f.Fuzz(func(t *testing.T, data []byte, repair bool) {
 		if repair {
 			data = reseal(bytes.Clone(data))
 		}
+
 		s := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 		if err := s.LoadSnapshot(data); err != nil {
 			if s.Len() != 0 || s.Root() != 0 || len(s.AppendStable(nil)) != 0 {
@@ -123,6 +131,7 @@ func FuzzLoadSnapshot(f *testing.F) {
 			}
 			return
 		}
+
 		c := New(Options{Self: 1, HashKey0: 1, HashKey1: 2})
 		if err := c.LoadSnapshot(s.AppendSnapshot(nil)); err != nil || c.Root() != s.Root() || c.Len() != s.Len() {
 			t.Fatalf("saved and loaded: %v", err)
@@ -139,6 +148,7 @@ func FuzzMerge(f *testing.F) {
 		f.Add(record.Name, record.EntryCount, bytes.Clone(record.Entries), bytes.Clone(record.Context))
 		return true
 	})
+
 	f.Fuzz(func(t *testing.T, name []byte, count int, entries, context []byte) {
 		s := sample(t)
 		r := wire.Record{KeyHash: s.Hash(name), Name: name, EntryCount: count, Entries: entries, Context: context}
@@ -146,6 +156,7 @@ func FuzzMerge(f *testing.F) {
 		if s.Merge(&r).Changed || outcome.Rejected && outcome.Changed {
 			t.Fatal("not idempotent")
 		}
+
 		s.Walk("", func(r Register) bool {
 			var record wire.Record
 			r.Record(&record)

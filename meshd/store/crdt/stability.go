@@ -21,6 +21,7 @@ func (s *Store) RaiseStable(raw []byte) bool {
 	if wire.CheckVector(raw) != nil {
 		return false
 	}
+
 	// s.entries collects the dots that advance the vector, and s.context receives the new vector.
 	s.entries, s.context = s.entries[:0], s.context[:0]
 	for ; len(raw) > 0; raw = raw[wire.DotSize:] {
@@ -28,11 +29,13 @@ func (s *Store) RaiseStable(raw []byte) bool {
 			s.entries = wire.AppendDot(s.entries, dot)
 		}
 	}
+
 	s.joinContexts(s.stable, s.entries)
 	// Keeping the old vector only delays garbage collection.
 	if len(s.context) <= StableActorsMax*wire.DotSize {
 		s.stable = append(s.stable[:0], s.context...)
 	}
+
 	return true
 }
 
@@ -53,11 +56,13 @@ func (s *Store) Collect(members [][]byte) int {
 	if s.tombstones+s.emptied == 0 {
 		return 0
 	}
+
 	floor := s.floor(members)
 	freed := 0
 	for leaf, ok := s.candidates.Next(0); ok; leaf, ok = s.candidates.Next(leaf + 1) {
 		freed += s.collectLeaf(leaf, floor)
 	}
+
 	return freed
 }
 
@@ -71,6 +76,7 @@ func (s *Store) floor(members [][]byte) []byte {
 			for len(vector) >= wire.DotSize && wire.DotAt(vector).Actor < dot.Actor {
 				vector = vector[wire.DotSize:]
 			}
+
 			if len(vector) < wire.DotSize {
 				break
 			}
@@ -78,8 +84,10 @@ func (s *Store) floor(members [][]byte) []byte {
 				kept = wire.AppendDot(kept, wire.Dot{Actor: dot.Actor, Sequence: min(dot.Sequence, other.Sequence)})
 			}
 		}
+
 		floor = kept
 	}
+
 	return floor
 }
 
@@ -87,6 +95,7 @@ func (s *Store) floor(members [][]byte) []byte {
 // a candidate while it has registers to free later.
 func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 	waiting := false
+
 	// The key hashes of the leaf range from first to last.
 	first := uint64(leaf) << (64 - leafBits)
 	last := first | (1<<(64-leafBits) - 1)
@@ -99,6 +108,7 @@ func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 			i++
 			continue
 		}
+
 		r := s.at(i)
 		if at := leafOf(r.KeyHash()); at != leaf {
 			if at > leaf {
@@ -107,6 +117,7 @@ func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 			i++
 			continue
 		}
+
 		emptied := r.EntryCount() == 0
 		switch {
 		case r.Signed(): // a vector can be forged, so only Prune frees these
@@ -119,11 +130,14 @@ func (s *Store) collectLeaf(leaf int, floor []byte) (freed int) {
 		case emptied || r.Deleted():
 			waiting = true
 		}
+
 		i++
 	}
+
 	if !waiting {
 		s.candidates.Clear(leaf)
 	}
+
 	return freed
 }
 

@@ -100,6 +100,7 @@ func (w *gcWorld) write(i, key int, value string) {
 			w.over[at] = max(w.over[at], seen.Sequence)
 		}
 	}
+
 	// A cell's write supersedes all its earlier ones, including those that it lost.
 	own := gcDot{key, wire.Dot{Actor: c.id}}
 	w.over[own] = max(w.over[own], dot.Sequence-1)
@@ -127,6 +128,7 @@ func (w *gcWorld) deliver(from, i int, r *wire.Record, lose bool) {
 	if w.rule == ruleNaive {
 		s.stable = nil
 	}
+
 	outcome := s.Merge(r)
 	s.stable = saved
 	if outcome.Rejected {
@@ -135,6 +137,7 @@ func (w *gcWorld) deliver(from, i int, r *wire.Record, lose bool) {
 	if !outcome.Stale {
 		return
 	}
+
 	var answer wire.Record
 	s.StaleAnswer(&answer)
 	answer = copyRecord(&answer)
@@ -147,6 +150,7 @@ func (w *gcWorld) deliver(from, i int, r *wire.Record, lose bool) {
 			}
 		}
 	}
+
 	if !lose {
 		w.deliver(i, from, &answer, false)
 	}
@@ -157,6 +161,7 @@ func (w *gcWorld) vector(c *gcCell) []byte {
 	if w.rule != ruleNaive {
 		return c.store.AppendStable(nil)
 	}
+
 	greatest := map[wire.CellID]uint64{}
 	c.store.Walk("", func(r Register) bool {
 		for rest := r.Context(); len(rest) > 0; rest = rest[wire.DotSize:] {
@@ -165,12 +170,14 @@ func (w *gcWorld) vector(c *gcCell) []byte {
 		}
 		return true
 	})
+
 	var vector []byte
 	for actor := range wire.CellID(gcCells + 1) {
 		if greatest[actor] > 0 {
 			vector = wire.AppendDot(vector, wire.Dot{Actor: actor, Sequence: greatest[actor]})
 		}
 	}
+
 	return vector
 }
 
@@ -179,12 +186,14 @@ func (w *gcWorld) session(i, j int, complete bool) {
 	if i == j {
 		return
 	}
+
 	a, b := w.cells[i], w.cells[j]
 	vectors := [2][]byte{w.vector(a), w.vector(b)}
 	b.vectors[i], a.vectors[j] = vectors[0], vectors[1]
 	if w.rule == ruleNaive && w.random.IntN(2) == 0 {
 		w.collect(i) // the naive rule advances on AE_BEGIN
 	}
+
 	var differing []int
 	for leaf := range 2 {
 		at := leaf << (Depth - 1)
@@ -192,10 +201,12 @@ func (w *gcWorld) session(i, j int, complete bool) {
 			differing = append(differing, at)
 		}
 	}
+
 	order := [][2]int{{i, j}, {j, i}}
 	if w.random.IntN(2) == 0 {
 		order[0], order[1] = order[1], order[0]
 	}
+
 	for _, way := range order {
 		for _, leaf := range differing {
 			for _, r := range w.leafFrames(way[0], leaf) {
@@ -209,6 +220,7 @@ func (w *gcWorld) session(i, j int, complete bool) {
 			}
 		}
 	}
+
 	if complete && w.rule != ruleNaive {
 		a.store.RaiseStable(vectors[1])
 		if w.faultFree || w.random.IntN(4) > 0 { // if the last AE_END is lost, only one side advances its vector
@@ -226,12 +238,14 @@ func (w *gcWorld) leafFrames(i, leaf int) (all []wire.Record) {
 		}
 		return true
 	})
+
 	for _, name := range names {
 		s.Frames(name, FrameBudgetMin, func(r *wire.Record) bool {
 			all = append(all, copyRecord(r))
 			return true
 		})
 	}
+
 	return all
 }
 
@@ -251,6 +265,7 @@ func (w *gcWorld) collect(i int) {
 			vectors = append(vectors, c.vectors[j])
 		}
 	}
+
 	var tombstones []gcDot
 	for key := range gcKeys {
 		if r, found := c.store.Get(gcKey(key)); found && r.Deleted() {
@@ -258,13 +273,16 @@ func (w *gcWorld) collect(i int) {
 			tombstones = append(tombstones, gcDot{key, d})
 		}
 	}
+
 	if w.rule == ruleNaive {
 		c.store.stable = w.vector(c)
 	}
+
 	c.store.Collect(vectors)
 	if w.rule == ruleNaive {
 		c.store.stable = nil
 	}
+
 	for _, d := range tombstones {
 		if _, found := c.store.Get(gcKey(d.key)); !found {
 			w.freed[d] |= 1 << i
@@ -278,6 +296,7 @@ func (w *gcWorld) restart(i int) {
 	for d := range w.freed {
 		w.freed[d] &^= 1 << i // the snapshot may be older
 	}
+
 	if err := c.store.LoadSnapshot(c.snapshot); err != nil {
 		w.t.Fatal(err)
 	}
@@ -285,9 +304,11 @@ func (w *gcWorld) restart(i int) {
 		c.held = true
 		c.log = nil
 	}
+
 	for _, r := range c.log {
 		w.deliver(i, i, &r, true)
 	}
+
 	c.sequence += 1 << wire.CounterBits // a new incarnation
 	w.state(c)
 }
@@ -335,6 +356,7 @@ func (w *gcWorld) known(key int, dot wire.Dot) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -345,6 +367,7 @@ func (w *gcWorld) end() (resurrected, lost, leaked int) {
 	if w.losses {
 		w.flight = nil // drop delayed gossip, which could revive a write that every cell has lost
 	}
+
 	for _, c := range w.cells {
 		for key := range gcKeys {
 			if r, found := c.store.Get(gcKey(key)); found {
@@ -357,24 +380,29 @@ func (w *gcWorld) end() (resurrected, lost, leaked int) {
 				}
 			}
 		}
+
 		c.members = [gcCells]bool{true, true, true, true}
 	}
+
 	for round := range 6 { // until every cell has every final vector
 		for i := range w.cells {
 			for j := range i {
 				w.session(i, j, true)
 			}
 		}
+
 		for i, c := range w.cells {
 			c.held = c.held && round == 0 // the tombstone grace period is over
 			w.state(c)
 			w.collect(i)
 		}
 	}
+
 	for i, c := range w.cells {
 		if c.store.Root() != w.cells[0].store.Root() && w.rule == ruleF45 {
 			w.t.Fatalf("cell %d differs at the end", i+1)
 		}
+
 		for dot, tombstone := range w.written {
 			r, found := c.store.Get(gcKey(dot.key))
 			held := found && has(r, dot.dot)
@@ -385,10 +413,13 @@ func (w *gcWorld) end() (resurrected, lost, leaked int) {
 				lost++
 			}
 		}
+
 		deleted, emptied := c.store.Tombstones()
+
 		// A tombstone beside a live sibling is a conflict, not garbage; Tombstones does not count those.
 		leaked += deleted + emptied
 	}
+
 	return resurrected, lost, leaked
 }
 
@@ -398,14 +429,17 @@ func (w *gcWorld) run(histories, steps int) (resurrected, lost, leaked int) {
 		for range steps {
 			w.step()
 		}
+
 		r, l, k := w.end()
 		if w.rule == ruleF45 && r+l+k > 0 {
 			w.t.Fatalf("history %d: %d resurrected, %d lost, %d leaked", seed, r, l, k)
 		}
+
 		resurrected += min(r, 1)
 		lost += min(l, 1)
 		leaked += min(k, 1)
 	}
+
 	return resurrected, lost, leaked
 }
 

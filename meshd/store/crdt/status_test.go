@@ -20,18 +20,22 @@ func TestStatusIsAMaxRegister(t *testing.T) {
 		for i := range h.next {
 			h.next[i] = uint64(random.IntN(100)) // vary the incarnations, so that sequences of different cells are unrelated
 		}
+
 		for range 2 + random.IntN(25) {
 			h.step()
 		}
+
 		if len(h.states) < 3 {
 			return
 		}
+
 		pick := func() *Store {
 			s := New(Options{Self: 99})
 			r := h.states[random.IntN(len(h.states))].record(s)
 			s.Merge(&r)
 			return s
 		}
+
 		join := func(a, b *Store) *Store {
 			s := New(Options{Self: 99})
 			for _, from := range []*Store{a, b} {
@@ -39,11 +43,13 @@ func TestStatusIsAMaxRegister(t *testing.T) {
 			}
 			return s
 		}
+
 		a, b, c := pick(), pick(), pick()
 		left, right := join(join(a, b), c), join(a, join(b, c))
 		if left.Root() != right.Root() || join(a, b).Root() != join(b, a).Root() || join(a, a).Root() != a.Root() {
 			t.Fatal("the join depends on order or grouping")
 		}
+
 		r, _ := left.Get([]byte(name))
 		dot, _, ok := r.Latest()
 		if r.EntryCount() != 1 || !ok || wire.ContextLookup(r.Context(), dot.Actor) != dot.Sequence {
@@ -60,11 +66,13 @@ func TestLocalWriteNeverLowersTheStatus(t *testing.T) {
 		return schema.AppendCellStatus(nil,
 			schema.CellStatus{MemberState: life, Incarnation: 3, Claimants: []wire.CellID{by}})
 	}
+
 	dead := claim(schema.Dead, 2)
 	alive := claim(schema.Alive, 5)
 	s.Write(name, dead, wire.Dot{Actor: 1, Sequence: 1})
 	s.Write(name, alive, wire.Dot{Actor: 1, Sequence: 2})
 	r, _ := s.Get(name)
+
 	value, ok := r.Live()
 	if !ok || string(value) != string(dead) {
 		t.Fatalf("value % x", value)
@@ -72,6 +80,7 @@ func TestLocalWriteNeverLowersTheStatus(t *testing.T) {
 	if outcome := s.Write(name, nil, wire.Dot{Actor: 1, Sequence: 3}); !outcome.Rejected {
 		t.Fatal("a status was deleted")
 	}
+
 	accused := claim(schema.Dead, 1)
 	s.Write(name, accused, wire.Dot{Actor: 1, Sequence: 4})
 	r, _ = s.Get(name)

@@ -105,12 +105,14 @@ func New(options Options) *Store {
 	if options.MemoryMax == 0 {
 		options.MemoryMax = max(defaultBytesPerKey*int(options.KeysMax), defaultMemoryMin)
 	}
+
 	s := &Store{
 		self: options.Self, hashKey0: options.HashKey0, hashKey1: options.HashKey1, hashMask: ^uint64(0),
 		// The store enforces only the hard limit; see Options.KeysMax.
 		ownSequence: options.OwnSequence, keysMax: 2 * int(options.KeysMax), horizon: options.Horizon,
 		claimLimit: options.ClaimLimit, reserved: options.Reserved,
 	}
+
 	s.arena.bytesMax = options.MemoryMax
 	s.reset(0)
 	return s
@@ -175,6 +177,7 @@ func (s *Store) find(hash uint64, name []byte) (position int, found bool) {
 			return i, order == 0
 		}
 	}
+
 	return i, false
 }
 
@@ -185,11 +188,13 @@ func (s *Store) After(hash uint64, name []byte) (Register, bool) {
 	if found {
 		i++
 	}
+
 	for ; i < len(s.index.slots); i++ {
 		if s.index.slots[i].reference != 0 {
 			return s.at(i), true
 		}
 	}
+
 	return Register{}, false
 }
 
@@ -225,6 +230,7 @@ func (s *Store) Conflicts(yield func(Register) bool) {
 		if s.index.slots[i].reference == 0 {
 			continue
 		}
+
 		if r := s.at(i); r.Conflicted() {
 			left--
 			if !yield(r) {

@@ -26,6 +26,7 @@ func checkIndex(t *rapid.T, mask uint64) {
 	s := New(Options{Self: 1})
 	s.hashMask = mask
 	oracle := map[string]string{}
+
 	sequence := uint64(0)
 	for range random.IntN(600) {
 		name := fmt.Sprintf("kv.app.%d", random.IntN(150))
@@ -36,16 +37,20 @@ func checkIndex(t *rapid.T, mask uint64) {
 			delete(oracle, name)
 			continue
 		}
+
 		sequence++
 		value := string(bytes.Repeat([]byte{'a' + byte(sequence%26)}, 1+random.IntN(wire.ValueMax)))
 		if s.Write([]byte(name), []byte(value), wire.Dot{Actor: 1, Sequence: sequence}).Rejected {
 			t.Fatal("rejected")
 		}
+
 		oracle[name] = value
 	}
+
 	if s.Len() != len(oracle) {
 		t.Fatalf("%d keys, want %d", s.Len(), len(oracle))
 	}
+
 	var wanted, got []string
 	for name, value := range oracle {
 		r, found := s.Get([]byte(name))
@@ -54,10 +59,12 @@ func checkIndex(t *rapid.T, mask uint64) {
 		}
 		wanted = append(wanted, name)
 	}
+
 	sort.Slice(wanted, func(i, j int) bool {
 		a, b := s.Hash([]byte(wanted[i])), s.Hash([]byte(wanted[j]))
 		return a < b || a == b && wanted[i] < wanted[j]
 	})
+
 	s.Walk("kv.", func(r Register) bool {
 		got = append(got, string(r.Name()))
 		return true
@@ -65,6 +72,7 @@ func checkIndex(t *rapid.T, mask uint64) {
 	if fmt.Sprint(got) != fmt.Sprint(wanted) {
 		t.Fatalf("walk order %v, want %v", got, wanted)
 	}
+
 	steps := 0
 	for r, ok := s.After(0, nil); ok; r, ok = s.After(r.KeyHash(), r.Name()) {
 		if string(r.Name()) != wanted[steps] {
@@ -72,18 +80,22 @@ func checkIndex(t *rapid.T, mask uint64) {
 		}
 		steps++
 	}
+
 	if steps != len(wanted) {
 		t.Fatalf("after: %d steps of %d", steps, len(wanted))
 	}
+
 	for _, name := range wanted {
 		i, _ := s.find(s.Hash([]byte(name)), []byte(name))
 		s.drop(i)
 	}
+
 	for i := range s.arena.pages {
 		if s.arena.pages[i].live != 0 {
 			t.Fatal("a block was not released")
 		}
 	}
+
 	if s.Root() != 0 {
 		t.Fatal("an empty store has a root")
 	}
@@ -94,11 +106,13 @@ func TestArenaBlocksDoNotOverlap(t *testing.T) {
 	random := rand.New(rand.NewPCG(3, 3))
 	var a arena
 	a.initialise(64 << 20)
+
 	type block struct {
 		ref  reference
 		size int
 		fill byte
 	}
+
 	var blocks []block
 	for i := range 20_000 {
 		if len(blocks) > 0 && random.IntN(5) < 2 {
@@ -109,22 +123,27 @@ func TestArenaBlocksDoNotOverlap(t *testing.T) {
 					t.Fatalf("block of %d bytes was overwritten", b.size)
 				}
 			}
+
 			a.release(b.ref)
 			blocks[j] = blocks[len(blocks)-1]
 			blocks = blocks[:len(blocks)-1]
 			continue
 		}
+
 		size := 20 + random.IntN(600)
 		if random.IntN(50) == 0 {
 			size = random.IntN(40_000) + 1
 		}
+
 		ref := a.allocate(size)
 		if ref == 0 || a.capacity(ref) < size || blockSize(size) != a.capacity(ref) {
 			t.Fatalf("%d bytes: block %d of %d", size, ref, a.capacity(ref))
 		}
+
 		for j := range size {
 			a.data(ref)[j] = byte(i)
 		}
+
 		blocks = append(blocks, block{ref, size, byte(i)})
 	}
 }
@@ -140,9 +159,11 @@ func TestHardLimit(t *testing.T) {
 			t.Fatalf("key %d of 200 refused", i)
 		}
 	}
+
 	if s.Degraded() {
 		t.Fatal("degraded before anything was refused")
 	}
+
 	root := s.Root()
 	r := newModel("spread.more").write("v", wire.Dot{Actor: 2, Sequence: 1}).record(s)
 	if outcome := s.Merge(&r); !outcome.Rejected || !outcome.Full || !s.Degraded() || s.Root() != root {
@@ -151,10 +172,12 @@ func TestHardLimit(t *testing.T) {
 	if outcome := s.Write(gcKeyN(3), []byte("w"), wire.Dot{Actor: 1, Sequence: 900}); !outcome.Changed {
 		t.Fatal("an update that needs no extra space was refused")
 	}
+
 	for i := range 50 {
 		at, _ := s.find(s.Hash(gcKeyN(i)), gcKeyN(i))
 		s.drop(at)
 	}
+
 	if s.Degraded() || !s.Merge(&r).Changed {
 		t.Fatal("does not recover")
 	}
@@ -171,17 +194,21 @@ func TestMemoryLimit(t *testing.T) {
 		outcome := s.Write(gcKeyN(i), value, wire.Dot{Actor: 1, Sequence: uint64(i + 1)})
 		refused = refused || outcome.Full
 	}
+
 	if !refused || !s.Degraded() || s.arena.bytes > 1<<20 {
 		t.Fatalf("refused %v, %d bytes", refused, s.arena.bytes)
 	}
+
 	stored := 0
 	s.Walk("", func(r Register) bool { stored++; return true })
 	if stored != s.Len() || stored < 1000 {
 		t.Fatalf("%d of %d keys readable", stored, s.Len())
 	}
+
 	for i := range 4000 {
 		s.Remove(gcKeyN(i))
 	}
+
 	if s.Degraded() {
 		t.Fatal("the store is still degraded after its keys were removed")
 	}
@@ -209,9 +236,11 @@ func TestNoAllocationPerMerge(t *testing.T) {
 	fill(s, 1000)
 	value := make([]byte, 40)
 	var records []wire.Record
+
 	for i := range 1000 {
 		records = append(records, healthRecord(s, i, 1, value[:15+i%26]))
 	}
+
 	sequence, i := uint64(2), 0
 	merge := func(records []wire.Record) func() {
 		return func() {
@@ -228,18 +257,22 @@ func TestNoAllocationPerMerge(t *testing.T) {
 	if n := testing.AllocsPerRun(5000, merge(records)); n != 0 {
 		t.Errorf("%v allocations per newer value", n)
 	}
+
 	if n := testing.AllocsPerRun(1000, func() { s.Merge(&records[0]) }); n != 0 {
 		t.Errorf("%v allocations per known record", n)
 	}
+
 	status := newModel("health.0000000000000002.status")
 	for actor := range wire.CellID(3) {
 		status = status.write("x", wire.Dot{Actor: actor + 1, Sequence: 1})
 	}
+
 	r := status.record(s)
 	s.Merge(&r)
 	if n := testing.AllocsPerRun(1000, func() { s.Merge(&r) }); n != 0 {
 		t.Errorf("%v allocations per status", n)
 	}
+
 	name := []byte("health.0000000000000002.status")
 	if n := testing.AllocsPerRun(1000, func() {
 		s.Frames(name, 1160, func(f *wire.Record) bool { return f.EntryCount == 1 })
@@ -261,15 +294,18 @@ func TestEmptiedRegistersAreAbsent(t *testing.T) {
 		}
 		return r
 	}
+
 	s.Write(name, []byte("v"), wire.Dot{Actor: 1, Sequence: 1 << wire.CounterBits})
 	if look().Absent() {
 		t.Fatal("a value is absent")
 	}
+
 	s.Merge(&wire.Record{KeyHash: s.Hash(name), Name: name,
 		Context: wire.AppendDot(nil, wire.Dot{Actor: 1, Sequence: 1 << wire.CounterBits})})
 	if r := look(); r.EntryCount() != 0 || !r.Absent() || r.Conflicted() {
 		t.Fatalf("%d entries, absent %v", r.EntryCount(), r.Absent())
 	}
+
 	s.Write(name, nil, wire.Dot{Actor: 1, Sequence: 1<<wire.CounterBits + 1})
 	if r := look(); !r.Absent() || !r.Deleted() {
 		t.Fatal("a tombstone is a value")

@@ -18,12 +18,14 @@ func (s *Store) View() *View {
 	} else {
 		v = new(View)
 	}
+
 	v.tree, v.owner = m.tree, m
 	for _, b := range v.blocks {
 		if b != nil {
 			b.references++
 		}
 	}
+
 	return v
 }
 
@@ -45,6 +47,7 @@ func (v *View) Release() {
 	if m == nil {
 		panic("crdt: view released twice")
 	}
+
 	for i, b := range v.blocks {
 		if b == nil {
 			continue
@@ -54,6 +57,7 @@ func (v *View) Release() {
 		}
 		v.blocks[i] = nil
 	}
+
 	v.owner = nil
 	m.views = append(m.views, v)
 }

@@ -33,6 +33,7 @@ func (g *Gossip) QueueLate(now clock.Instant, name []byte, except wire.CellID) {
 	if b.listed == nil {
 		b.listed = make(map[uint64]struct{})
 	}
+
 	hash := crc64.Checksum(name, nameTable)
 	if _, listed := b.listed[hash]; listed || len(b.list) == backlogMax || len(name) > wire.NameMax {
 		return
@@ -40,6 +41,7 @@ func (g *Gossip) QueueLate(now clock.Instant, name []byte, except wire.CellID) {
 	if len(b.list) == 0 {
 		b.due = now.Add(backlogInterval)
 	}
+
 	change := queued{except: except, length: uint8(len(name))}
 	copy(change.name[:], name)
 	b.list, b.listed[hash] = append(b.list, change), struct{}{}
@@ -51,10 +53,12 @@ func (g *Gossip) releaseBacklog(now clock.Instant) {
 	if len(b.list) == 0 || !b.due.Reached(now) {
 		return
 	}
+
 	step := min(backlogStep, len(b.list))
 	for i := range b.list[:step] {
 		delete(b.listed, crc64.Checksum(b.list[i].name[:b.list[i].length], nameTable))
 	}
+
 	// The step is a batch of its own, so that it does not widen the batching window of other writers' changes.
 	queue, flushed := g.queue, g.flushed
 	g.queue = b.list[:step]

@@ -47,6 +47,7 @@ func (g *Gossip) Queue(now clock.Instant, name []byte, except wire.CellID) {
 	if len(name) == 0 || len(name) > wire.NameMax {
 		return
 	}
+
 	for i := range g.queue {
 		if q := &g.queue[i]; string(q.name[:q.length]) == string(name) {
 			// The key is queued already, and the flush will read its latest value.
@@ -57,13 +58,16 @@ func (g *Gossip) Queue(now clock.Instant, name []byte, except wire.CellID) {
 			return
 		}
 	}
+
 	if len(g.queue) == queueMax {
 		g.flush(now)
 	}
+
 	window := g.window(now)
 	if len(g.queue) == 0 {
 		g.flushDue = max(now, g.flushed.Add(window))
 	}
+
 	g.queue = append(g.queue, queued{except: except, own: except == 0, length: uint8(len(name))})
 	copy(g.queue[len(g.queue)-1].name[:], name)
 }
@@ -88,6 +92,7 @@ func (g *Gossip) flushBatches(now clock.Instant) {
 	g.chooseTargets(false)
 	g.batchTargets = append(g.batchTargets[:0], g.targets...)
 	firstIsSuccessor := g.ringFirst
+
 	for i, target := range g.batchTargets {
 		g.startBatch(target, firstIsSuccessor && i == 0)
 		for j := range g.queue {
@@ -98,8 +103,10 @@ func (g *Gossip) flushBatches(now clock.Instant) {
 				g.options.Store.Frames(g.name, wire.SealedPayloadMax, g.joinFrameFunc)
 			}
 		}
+
 		g.sendBatch()
 	}
+
 	for j := range g.queue {
 		if q := &g.queue[j]; g.cameFromTarget(q) {
 			g.spreadTo(now, q.name[:q.length], q.except, q.own)
@@ -135,12 +142,14 @@ func (g *Gossip) joinFrame(r *wire.Record) bool {
 	if g.frame == FramesMax {
 		return false
 	}
+
 	b := &g.batch
 	if b.records > 0 && len(b.payload)+wire.RecordSize(r) > wire.SealedPayloadMax {
 		target, ring := b.target, b.ring
 		g.sendBatch()
 		g.startBatch(target, ring)
 	}
+
 	b.payload = wire.AppendStateRecord(b.payload, r)
 	b.records++
 	at := g.pending.byKey(b.target.ID, r.KeyHash, g.frame)
@@ -149,6 +158,7 @@ func (g *Gossip) joinFrame(r *wire.Record) bool {
 	} else {
 		at = g.open(b.target.ID, r.KeyHash, g.frame)
 	}
+
 	s := &g.pending.slots[at]
 	s.nameLength = uint8(copy(s.name[:], g.name))
 	s.except = g.except

@@ -18,6 +18,7 @@ func (s sent) names(t *testing.T) []string {
 		}
 		return []string{string(r.Name)}
 	}
+
 	var names []string
 	for rest := s.payload; len(rest) > 0; {
 		var err error
@@ -26,6 +27,7 @@ func (s sent) names(t *testing.T) []string {
 		}
 		names = append(names, string(r.Name))
 	}
+
 	return names
 }
 
@@ -38,6 +40,7 @@ func TestALoneChangeDoesNotWait(t *testing.T) {
 	if len(b.sent) != 0 || b.Deadline() > b.now {
 		t.Fatalf("%d sent, deadline %v", len(b.sent), b.Deadline())
 	}
+
 	b.Tick(b.now)
 	if len(b.sent) != Fanout || b.sent[0].kind != wire.TypeDelta {
 		t.Fatalf("sent %+v", b.sent)
@@ -45,6 +48,7 @@ func TestALoneChangeDoesNotWait(t *testing.T) {
 	if b.Deadline() <= b.now {
 		t.Fatal("still due")
 	}
+
 	b.sent = nil
 	b.now = b.now.Add(time.Millisecond)
 	b.Queue(b.now, []byte("spread.a"), 0)
@@ -52,6 +56,7 @@ func TestALoneChangeDoesNotWait(t *testing.T) {
 	if len(b.sent) != 0 || b.Deadline() > b.now.Add(batchWindow) {
 		t.Fatalf("right after another one: %d sent, deadline in %v", len(b.sent), b.Deadline().Sub(b.now))
 	}
+
 	b.Tick(b.Deadline())
 	if len(b.sent) != Fanout {
 		t.Fatalf("%d sent", len(b.sent))
@@ -69,6 +74,7 @@ func TestChangesAreBatched(t *testing.T) {
 		b.Queue(b.now, []byte(name), 0)
 		b.Queue(b.now, []byte(name), 0) // queued twice, sent once
 	}
+
 	b.Tick(b.now)
 	got := make(map[wire.CellID]map[string]int)
 	for _, s := range b.sent {
@@ -78,21 +84,26 @@ func TestChangesAreBatched(t *testing.T) {
 		if got[s.to] == nil {
 			got[s.to] = make(map[string]int)
 		}
+
 		for _, name := range s.names(t) {
 			got[s.to][name]++
 		}
 	}
+
 	if len(got) != Fanout || got[1] == nil {
 		t.Fatalf("targets %v: want the ring successor 1 and two more", got)
 	}
+
 	for to, names := range got {
 		if len(names) != changes {
 			t.Fatalf("cell %v got %d of %d changes", to, len(names), changes)
 		}
 	}
+
 	if len(b.sent) > Fanout*changes/5 {
 		t.Fatalf("%d datagrams for %d changes", len(b.sent), changes)
 	}
+
 	first := b.sent[0]
 	pending := b.Stats().Pending
 	if !b.Ack(b.now, first.to, first.nonce) || b.Ack(b.now, first.to, first.nonce) {
@@ -101,6 +112,7 @@ func TestChangesAreBatched(t *testing.T) {
 	if now := b.Stats().Pending; now != pending-len(first.names(t)) {
 		t.Fatalf("%d pending before, %d after the acknowledgement of %d", pending, now, len(first.names(t)))
 	}
+
 	b.sent = nil
 	b.now = b.now.Add(2 * retryBase)
 	b.Tick(b.now)
@@ -121,6 +133,7 @@ func TestBatchSkipsSource(t *testing.T) {
 			b.store[name] = []wire.Record{record(name, "v", 1)}
 			b.Queue(b.now, []byte(name), source*wire.CellID(i%2))
 		}
+
 		b.Tick(b.now)
 		copies := make(map[string]int)
 		for _, s := range b.sent {
@@ -131,6 +144,7 @@ func TestBatchSkipsSource(t *testing.T) {
 				}
 			}
 		}
+
 		for name, n := range copies {
 			if n != Fanout {
 				t.Fatalf("source %v: %s went to %d cells", source, name, n)
@@ -147,6 +161,7 @@ func TestQueueIsBounded(t *testing.T) {
 		b.store[name] = []wire.Record{record(name, "v", 1)}
 		b.Queue(b.now, []byte(name), 0)
 	}
+
 	if len(b.sent) == 0 || len(b.queue) != 1 {
 		t.Fatalf("%d sent, %d queued", len(b.sent), len(b.queue))
 	}
@@ -162,6 +177,7 @@ func TestBatchesDoNotAllocate(t *testing.T) {
 		names[i] = fmt.Appendf(nil, "spread.w%d", i)
 		b.store[string(names[i])] = []wire.Record{record(string(names[i]), "v", 1)}
 	}
+
 	round := func() {
 		b.now = b.now.Add(batchWindow)
 		for _, name := range names {
@@ -169,9 +185,11 @@ func TestBatchesDoNotAllocate(t *testing.T) {
 		}
 		b.Tick(b.now)
 	}
+
 	for range 50 {
 		round()
 	}
+
 	if n := testing.AllocsPerRun(100, round); n != 0 {
 		t.Fatalf("%v allocations", n)
 	}

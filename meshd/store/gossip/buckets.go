@@ -45,8 +45,10 @@ func (b *buckets) allow(now clock.Instant, actor wire.CellID) bool {
 			mine = &set[i]
 		}
 	}
+
 	if mine.actor != actor {
 		*mine = bucket{actor: actor}
 	}
+
 	return mine.tokens.Take(int64(now), ratelimit.PerSecond(ActorRate, ActorBurst), 1)
 }

@@ -41,6 +41,7 @@ func TestGossipReachesEveryCell(t *testing.T) {
 			if c.n >= 1000 && c.loss > 0 {
 				testenv.Soak(t)
 			}
+
 			complete, have, alive, frames := 0, 0, 0, uint64(0)
 			var depths []int
 			var times []time.Duration
@@ -52,16 +53,19 @@ func TestGossipReachesEveryCell(t *testing.T) {
 				w.run(40 * time.Second)
 				h, a, d := w.coverage("spread.web")
 				have, alive, frames = have+h, alive+a, frames+w.frames
+
 				depths = append(depths, d)
 				if h == a {
 					complete++
 				}
+
 				for _, x := range w.nodes {
 					if x.have["spread.web"] > 0 {
 						times = append(times, x.heardAt.Sub(start))
 					}
 				}
 			}
+
 			slices.Sort(depths)
 			slices.Sort(times)
 			depth, slow := depths[(len(depths)-1)*99/100], times[(len(times)-1)*99/100]
@@ -72,6 +76,7 @@ func TestGossipReachesEveryCell(t *testing.T) {
 			if float64(complete) < c.complete*float64(c.runs) || float64(have) < 0.999*float64(alive) {
 				t.Errorf("reached all in %d of %d runs, %d of %d cells", complete, c.runs, have, alive)
 			}
+
 			if depth > c.depth {
 				t.Errorf("%d hops, want at most %d", depth, c.depth)
 			}
@@ -102,6 +107,7 @@ func TestBucketTargetsGivePoorCoverage(t *testing.T) {
 			h, a, _ := w.coverage(key)
 			have, alive = have+h, alive+a
 		}
+
 		share := float64(have) / float64(alive)
 		t.Logf("%d cells: the old rule reaches %.2f of them", c.n, share)
 		if share > c.most {
@@ -121,24 +127,29 @@ func TestDeadPeerDoesNotFillTheRing(t *testing.T) {
 		if dead == writer {
 			t.Fatal("a cell is its own successor")
 		}
+
 		dead.dead = true
 		suspected := false
 		writer.gossip.options.Suspected = func(id wireCellID) bool { return suspected && id == dead.id }
 		most := 0
+
 		for i := range 1000 {
 			writer.write(fmt.Sprintf("kv.w.%d", i))
 			w.run(10 * time.Millisecond)
 			most = max(most, writer.gossip.Stats().Pending)
 		}
+
 		t.Logf("%d cells: at most %d frames pending", n, most)
 		if most >= PendingMax/10 {
 			t.Errorf("%d cells: %d frames pending, want less than %d", n, most, PendingMax/10)
 		}
+
 		suspected = true
 		w.run(4 * time.Second)
 		for i := range 100 {
 			writer.write(fmt.Sprintf("kv.w.%d", i))
 		}
+
 		for i := range writer.gossip.pending.slots {
 			if s := &writer.gossip.pending.slots[i]; s.used && s.peer == dead.id {
 				t.Fatalf("%d cells: a frame for a suspected peer is pending", n)
@@ -155,6 +166,7 @@ func TestForwardingEnds(t *testing.T) {
 		w.nodes[0].write("spread.web")
 		w.run(5 * time.Millisecond)
 	}
+
 	w.run(30 * time.Second)
 	if len(w.queue) != 0 {
 		t.Errorf("%d events left after 30 s", len(w.queue))
@@ -162,6 +174,7 @@ func TestForwardingEnds(t *testing.T) {
 	if w.frames > 20*50*4 {
 		t.Errorf("%d frames for 20 writes in 50 cells", w.frames)
 	}
+
 	for _, x := range w.nodes {
 		if x.have["spread.web"] != 20 || x.gossip.Stats().Pending != 0 {
 			t.Errorf("version %d, %d pending", x.have["spread.web"], x.gossip.Stats().Pending)

@@ -113,6 +113,7 @@ func New(options Options) *Gossip {
 	if options.Nonce == nil {
 		options.Nonce = options.Random.Uint32
 	}
+
 	g := &Gossip{options: options, targets: make([]*overlay.Member, 0, FanoutOrigin)}
 	g.pending.init(options.Random.Uint64())
 	g.buckets.init(options.Random.Uint64())
@@ -168,6 +169,7 @@ func (g *Gossip) Tick(now clock.Instant) {
 	if len(g.queue) > 0 && g.flushDue.Reached(now) {
 		g.flush(now)
 	}
+
 	for {
 		i := g.pending.first()
 		if i < 0 || !g.pending.slots[i].due.Reached(now) {
@@ -189,6 +191,7 @@ func (g *Gossip) Deadline() clock.Instant {
 	if i := g.pending.first(); i >= 0 {
 		next = clock.Earliest(next, g.pending.slots[i].due)
 	}
+
 	return next
 }
 
@@ -226,6 +229,7 @@ func (g *Gossip) chooseTargets(own bool) {
 		g.targets = append(g.targets, successor)
 		g.ringFirst = true
 	}
+
 	fanout := Fanout
 	mayLeap := g.ringFirst && g.options.Members.Len() >= leapCluster
 	switch {
@@ -239,6 +243,7 @@ func (g *Gossip) chooseTargets(own bool) {
 			fanout++
 		}
 	}
+
 	g.targets = g.options.Members.Random(g.options.Random, fanout-len(g.targets), g.targets, g.skip)
 }
 
@@ -266,6 +271,7 @@ func (g *Gossip) leap() *overlay.Member {
 		}
 		m = next
 	}
+
 	return m
 }
 
@@ -275,6 +281,7 @@ func (g *Gossip) spreadFrame(r *wire.Record) bool {
 	if g.frame == FramesMax {
 		return false
 	}
+
 	g.render(r)
 	for i, m := range g.targets {
 		at := g.pending.byKey(m.ID, r.KeyHash, g.frame)
@@ -283,14 +290,17 @@ func (g *Gossip) spreadFrame(r *wire.Record) bool {
 		} else {
 			at = g.open(m.ID, r.KeyHash, g.frame)
 		}
+
 		s := &g.pending.slots[at]
 		s.nameLength = uint8(copy(s.name[:], g.name))
 		s.except = g.except
 		if g.ringFirst && i == 0 {
 			s.ring = true
 		}
+
 		g.send(g.now, at, m, 0)
 	}
+
 	g.frame++
 	return true
 }
@@ -340,6 +350,7 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 	g.except = s.except
 	attempts := s.attempts
 	fit := m != nil && !g.unfit(m)
+
 	exhausted := attempts >= s.attemptsMax()
 	if !fit || s.peerGone || exhausted {
 		// This peer is given up. A ring edge starts over with the next successor, and any other frame is dropped.
@@ -347,22 +358,26 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 		if successorMissedIt && g.options.Missed != nil {
 			g.options.Missed(s.peer)
 		}
+
 		if m = g.nextSuccessor(s); m == nil {
 			g.pending.remove(at)
 			g.stats.GivenUp++
 			return
 		}
+
 		g.pending.readdress(at, m.ID)
 		g.stats.Moved++
 		attempts = 0
 	} else {
 		g.stats.Retried++
 	}
+
 	// A slot holds no payload, so the frame is built again from the register's current value.
 	if !g.renderAgain(s) {
 		g.pending.remove(at) // the register has fewer frames now; they went out when it changed
 		return
 	}
+
 	g.send(now, at, m, attempts)
 	// The peer may be dead, so the next successor gets the frame too. That needs a slot, but must not evict a frame.
 	if attempts == handOverAttempts && g.pending.count < PendingMax {
@@ -377,6 +392,7 @@ func (g *Gossip) handOver(now clock.Instant, at int32) {
 	if next == nil {
 		return
 	}
+
 	g.stats.Moved++
 	g.pending.slots[at].moved = true
 	further := g.open(next.ID, g.keyHash, int(g.pending.slots[at].frame))
@@ -410,14 +426,17 @@ func (g *Gossip) nextSuccessor(s *slot) *overlay.Member {
 	if !s.ring || s.moved || s.moves+1 >= SuccessorsMax {
 		return nil
 	}
+
 	next := g.options.Members.Successor(s.peer, g.skip)
 	if next == nil {
 		return nil
 	}
+
 	// Unsigned subtraction gives the distance from this cell along the ring, which shrinks only on passing this cell.
 	if wrappedAround := next.ID-g.options.Self <= s.peer-g.options.Self; wrappedAround {
 		return nil
 	}
+
 	if other := g.pending.byKey(next.ID, s.keyHash, int(s.frame)); other >= 0 {
 		o := &g.pending.slots[other]
 		o.ring = true
@@ -425,5 +444,6 @@ func (g *Gossip) nextSuccessor(s *slot) *overlay.Member {
 		s.moved = true
 		return nil
 	}
+
 	return next
 }

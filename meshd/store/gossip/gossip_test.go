@@ -54,10 +54,12 @@ func newBench(ids ...wire.CellID) *bench {
 	for _, id := range ids {
 		b.members.Upsert(id).Address = netip.MustParseAddrPort("192.0.2.1:12421")
 	}
+
 	b.Gossip = New(Options{Self: 100, Random: rand.New(rand.NewPCG(1, 1)), Members: b.members, Store: b.store,
 		Send: func(to wire.CellID, kind wire.Type, nonce uint32, payload []byte) {
 			b.sent = append(b.sent, sent{to, kind, nonce, bytes.Clone(payload)})
 		}})
+
 	return b
 }
 
@@ -76,12 +78,14 @@ func TestTargets(t *testing.T) {
 	b.members.Get(200).MemberState = schema.Dead
 	b.members.Get(300).MemberState = schema.Gone
 	b.put("spread.web", record("spread.web", "v", 1))
+
 	for i := range 100 {
 		b.Spread(b.now, []byte("spread.web"), 400)
 		out := b.take()
 		if len(out) != 3 || out[0].to != 500 {
 			t.Fatalf("run %d: %d targets, first %v, want 3 with 500 first", i, len(out), out[0].to)
 		}
+
 		seen := map[wire.CellID]bool{}
 		for _, s := range out {
 			if s.to == 200 || s.to == 300 || s.to == 400 || seen[s.to] || s.kind != wire.TypeDelta {
@@ -101,24 +105,29 @@ func TestRetriesAndMovesOn(t *testing.T) {
 	for id := wire.CellID(200); id <= 3000; id += 100 {
 		ids = append(ids, id)
 	}
+
 	b := newBench(ids...)
 	missed := map[wire.CellID]int{}
 	b.Gossip.options.Missed = func(id wire.CellID) { missed[id]++ }
 	b.put("spread.web", record("spread.web", "v", 1))
 	b.Spread(b.now, []byte("spread.web"), 0)
+
 	attempts, times := map[wire.CellID]int{}, map[wire.CellID][]clock.Instant{}
 	for {
 		for _, s := range b.take() {
 			attempts[s.to]++
 			times[s.to] = append(times[s.to], b.now)
 		}
+
 		due := b.Deadline()
 		if due == clock.Never {
 			break
 		}
+
 		b.now = due
 		b.Tick(b.now)
 	}
+
 	for id, n := range attempts {
 		if id > last && n != attemptsRandom {
 			t.Errorf("%d attempts at the random target %v, want %d", n, id, attemptsRandom)
@@ -129,12 +138,14 @@ func TestRetriesAndMovesOn(t *testing.T) {
 		if n != attemptsMax {
 			t.Errorf("%d attempts at %v, want %d", n, id, attemptsMax)
 		}
+
 		for i, base := range []time.Duration{retryBase, 2 * retryBase, 4 * retryBase} {
 			if wait := times[id][i+1].Sub(times[id][i]); wait < base*8/10 || wait > base*12/10 {
 				t.Errorf("pause %d at %v is %v, want %v +-20 %%", i+1, id, wait, base)
 			}
 		}
 	}
+
 	for id := wire.CellID(200); id <= last; id += 100 {
 		if attempts[id] == 0 {
 			t.Errorf("the ring edge did not reach successor %v", id)
@@ -143,6 +154,7 @@ func TestRetriesAndMovesOn(t *testing.T) {
 			t.Errorf("%v: reported %d times as having missed the change", id, missed[id])
 		}
 	}
+
 	if len(missed) != SuccessorsMax {
 		t.Errorf("reported as having missed the change: %v", missed)
 	}
@@ -164,10 +176,12 @@ func TestRingEdgeStopsAtSelf(t *testing.T) {
 		b.now = b.Deadline()
 		b.Tick(b.now)
 	}
+
 	attempts := map[wire.CellID]int{}
 	for _, s := range b.take() {
 		attempts[s.to]++
 	}
+
 	for id, n := range attempts {
 		if n < attemptsMax || n > attemptsMax+attemptsRandom || id == 200 && n != attemptsMax {
 			t.Errorf("%d attempts at %d, want %d and one more at random targets", n, id, attemptsMax)
@@ -185,11 +199,13 @@ func TestAckEndsRetries(t *testing.T) {
 	if b.Ack(b.now, out[1].to, out[0].nonce) || b.Ack(b.now, out[0].to, out[0].nonce+1) {
 		t.Fatal("a wrong acknowledgement was accepted")
 	}
+
 	for _, s := range out {
 		if !b.Ack(b.now, s.to, s.nonce) || b.Ack(b.now, s.to, s.nonce) {
 			t.Fatal("an acknowledgement was not taken exactly once")
 		}
 	}
+
 	if b.Deadline() != clock.Never || b.Stats().Pending != 0 {
 		t.Errorf("deadline %v, stats %+v after all acknowledgements", b.Deadline(), b.Stats())
 	}
@@ -209,6 +225,7 @@ func TestNewerReplacesOlder(t *testing.T) {
 	if b.Ack(b.now, 200, first.nonce) || b.Stats().Pending != 1 {
 		t.Errorf("the older frame is still there: %+v", b.Stats())
 	}
+
 	b.put("spread.web", record("spread.web", "newest", 3))
 	b.now = b.Deadline()
 	b.Tick(b.now)
@@ -231,15 +248,18 @@ func TestFrames(t *testing.T) {
 	two.EntryCount = 2
 	b.put("spread.web", two, record("spread.web", "c", 9))
 	b.Spread(b.now, []byte("spread.web"), 0)
+
 	out := b.take()
 	if len(out) != 2 || out[0].kind != wire.TypeAEState || out[1].kind != wire.TypeDelta ||
 		out[0].nonce == out[1].nonce {
 		t.Fatalf("sent %+v", out)
 	}
+
 	var r wire.Record
 	if rest, err := wire.NextStateRecord(out[0].payload, &r); err != nil || len(rest) != 0 || r.EntryCount != 2 {
 		t.Errorf("state record %+v, %v", r, err)
 	}
+
 	b.put("spread.web", two)
 	b.now = b.now.Add(time.Second)
 	b.Tick(b.now)
@@ -256,23 +276,28 @@ func TestPendingIsBounded(t *testing.T) {
 		b.put(name(i), record(name(i), "v", 1))
 		b.Spread(b.now, []byte(name(i)), 0)
 	}
+
 	for range 500 { // let some be tried a second time
 		b.Tick(b.Deadline())
 	}
+
 	tried := map[string]bool{}
 	for i := range b.pending.slots {
 		if s := &b.pending.slots[i]; s.attempts > 1 {
 			tried[string(s.name[:s.nameLength])] = true
 		}
 	}
+
 	for i := range len(tried) {
 		n := name(PendingMax + i)
 		b.put(n, record(n, "v", 1))
 		b.Spread(b.now, []byte(n), 0)
 	}
+
 	if s := b.Stats(); s.Pending != PendingMax || s.Displaced != uint64(len(tried)) {
 		t.Errorf("%+v, want %d pending and %d displaced", s, PendingMax, len(tried))
 	}
+
 	for i := range b.pending.slots {
 		if s := &b.pending.slots[i]; s.used && s.attempts > 1 {
 			t.Fatal("a frame with more attempts outlived others")
@@ -290,10 +315,12 @@ func TestForget(t *testing.T) {
 	if b.Deadline() > b.now {
 		t.Fatal("nothing is due after Forget")
 	}
+
 	b.Tick(b.now)
 	if out := b.take(); len(out) != 0 || b.Stats().Pending != 0 {
 		t.Errorf("sent %+v; the only other peer is the sender", out)
 	}
+
 	b.Spread(b.now, []byte("spread.web"), 0)
 	out := b.take()
 	b.Ack(b.now, 300, out[1].nonce)
@@ -320,18 +347,22 @@ func TestTokenBucket(t *testing.T) {
 	if n := count(7, 1000); n != ActorBurst {
 		t.Errorf("%d allowed at once, want %d", n, ActorBurst)
 	}
+
 	if n := count(8, 10); n != 10 {
 		t.Errorf("another actor got %d of 10", n)
 	}
+
 	for range 10 {
 		b.now = b.now.Add(time.Second)
 		if n := count(7, 1000); n != ActorRate {
 			t.Errorf("%d allowed in a second, want %d", n, ActorRate)
 		}
 	}
+
 	for actor := range wire.CellID(100000) { // the table is bounded
 		b.Allow(b.now, actor+1000)
 	}
+
 	if n := len(b.buckets.table); n != actorsMax {
 		t.Errorf("%d actors in the table, want %d", n, actorsMax)
 	}
@@ -349,6 +380,7 @@ func TestGossipAllocatesNothing(t *testing.T) {
 		nonces[n%len(nonces)] = sent{to: to, nonce: nonce}
 		n++
 	}
+
 	b.put("spread.web", record("spread.web", "v", 1))
 	name := []byte("spread.web")
 	round := func() {
@@ -357,14 +389,18 @@ func TestGossipAllocatesNothing(t *testing.T) {
 		b.Spread(b.now, name, 400)
 		b.now = b.now.Add(400 * time.Millisecond)
 		b.Tick(b.now)
+
 		for _, s := range nonces[:n] {
 			b.Ack(b.now, s.to, s.nonce)
 		}
+
 		b.Allow(b.now, 7)
 	}
+
 	for range 100 {
 		round()
 	}
+
 	if allocs := testing.AllocsPerRun(1000, round); allocs != 0 {
 		t.Errorf("%v allocations per change, want 0", allocs)
 	}
@@ -375,6 +411,7 @@ func TestPendingAgainstModel(t *testing.T) {
 	random := rand.New(rand.NewPCG(5, 5))
 	var p pending
 	p.init(9)
+
 	type entry struct {
 		at    int32
 		peer  wire.CellID
@@ -382,6 +419,7 @@ func TestPendingAgainstModel(t *testing.T) {
 		nonce uint32
 		due   clock.Instant
 	}
+
 	var model []entry
 	for step := range 20000 {
 		switch op := random.IntN(4); {
@@ -404,6 +442,7 @@ func TestPendingAgainstModel(t *testing.T) {
 			e.peer = wire.CellID(random.IntN(5) + 1)
 			p.readdress(e.at, e.peer)
 		}
+
 		earliest := clock.Never
 		for _, e := range model {
 			earliest = min(earliest, e.due)
@@ -411,6 +450,7 @@ func TestPendingAgainstModel(t *testing.T) {
 				t.Fatalf("step %d: slot %d not found", step, e.at)
 			}
 		}
+
 		if first := p.first(); len(model) != p.count || len(model) > 0 && p.slots[first].due != earliest {
 			t.Fatalf("step %d: first %d, count %d, want %d", step, first, p.count, len(model))
 		}
@@ -424,15 +464,18 @@ func TestOnlyTheReceiverAcknowledges(t *testing.T) {
 	b.options.Nonce = func() uint32 { return 77 }
 	b.put("spread.web", record("spread.web", "v", 1))
 	b.Spread(b.now, []byte("spread.web"), 0)
+
 	out := b.take()
 	if b.Ack(b.now, out[0].to, 78) {
 		t.Error("another nonce acknowledges")
 	}
+
 	for id := range wire.CellID(1000) { // enough to collide with pending entries
 		if b.Ack(b.now, 1000+id, 77) {
 			t.Fatalf("accepted an acknowledgment from unrelated cell %v", 1000+id)
 		}
 	}
+
 	for i, s := range out {
 		if pending := b.Stats().Pending; pending != len(out)-i {
 			t.Fatalf("%d pending before acknowledgement %d", pending, i)

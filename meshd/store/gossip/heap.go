@@ -72,6 +72,7 @@ func (p *pending) down(i int) (moved bool) {
 		if !p.less(child, i) {
 			return moved
 		}
+
 		p.swap(i, child)
 		i, moved = child, true
 	}

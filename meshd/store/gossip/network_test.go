@@ -78,6 +78,7 @@ func (w *network) pop() delivery {
 		if c >= last || !w.queue[c].before(w.queue[i]) {
 			return top
 		}
+
 		w.queue[c], w.queue[i] = w.queue[i], w.queue[c]
 		i = c
 	}
@@ -92,10 +93,12 @@ func newNetwork(seed uint64, n int, loss, deadShare float64) *network {
 		w.nodes = append(w.nodes, x)
 		w.byID[x.id] = x
 	}
+
 	members := w.allMembers()
 	for i := range int(deadShare * float64(n)) {
 		w.nodes[n-1-i].dead = true
 	}
+
 	for _, x := range w.nodes {
 		if x.dead {
 			continue
@@ -104,6 +107,7 @@ func newNetwork(seed uint64, n int, loss, deadShare float64) *network {
 		x.gossip = New(Options{Self: x.id, Random: rand.New(rand.NewPCG(w.random.Uint64(), 2)),
 			Members: x.members, Store: x, Send: x.send})
 	}
+
 	return w
 }
 
@@ -168,6 +172,7 @@ func (x *node) spread(key string, except wire.CellID) {
 		x.wake()
 		return
 	}
+
 	for _, to := range x.net.choose(x, hashOf([]byte(key)), except) {
 		x.net.frames++
 		x.net.transmit(delivery{from: x, to: to, kind: wire.TypeDelta, key: key, version: x.have[key],
@@ -199,8 +204,10 @@ func (w *network) run(d time.Duration) {
 		case wire.TypeDeltaAck:
 			e.to.gossip.Ack(w.now, e.from.id, e.nonce)
 		}
+
 		e.to.wake()
 	}
+
 	w.now = until
 }
 
@@ -228,6 +235,7 @@ func (w *network) coverage(key string) (have, alive, depth int) {
 			depth = max(depth, x.depth)
 		}
 	}
+
 	return have, alive, depth
 }
 
@@ -245,8 +253,10 @@ func oldRule(w *network) func(*node, uint64, wire.CellID) []*node {
 				}
 			}
 		}
+
 		tables[x] = table
 	}
+
 	return func(from *node, keyHash uint64, except wire.CellID) (targets []*node) {
 		home := index(from.id, keyHash)
 		for distance := 0; distance < 64 && len(targets) < Fanout; distance++ {
@@ -261,6 +271,7 @@ func oldRule(w *network) func(*node, uint64, wire.CellID) []*node {
 				}
 			}
 		}
+
 		return targets
 	}
 }

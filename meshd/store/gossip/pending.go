@@ -91,6 +91,7 @@ func (p *pending) add(peer wire.CellID, keyHash uint64, frame int) int32 {
 	if p.count > len(p.nonces)/2 && len(p.nonces) < hashSlotsMax {
 		p.grow()
 	}
+
 	at := p.free
 	if at == none {
 		if len(p.slots) == PendingMax {
@@ -101,6 +102,7 @@ func (p *pending) add(peer wire.CellID, keyHash uint64, frame int) int32 {
 	} else {
 		p.free = p.slots[at].nonceNext // free slots are chained through this field
 	}
+
 	s := &p.slots[at]
 	*s = slot{used: true, peer: peer, keyHash: keyHash, frame: uint16(frame), due: clock.Never, heapAt: none}
 	p.count++
@@ -117,6 +119,7 @@ func (p *pending) remove(at int32) {
 	if !s.used {
 		panic(fmt.Sprintf("gossip: slot %d removed twice", at))
 	}
+
 	p.unlinkKey(at)
 	p.unlinkNonce(at)
 	p.unlinkAttempts(at)
@@ -241,6 +244,7 @@ func (p *pending) unlinkAttempts(at int32) {
 	} else {
 		p.slots[s.rankBefore].rankAfter = s.rankAfter
 	}
+
 	if s.rankAfter == none {
 		p.rankNew[s.attempts] = s.rankBefore
 	} else {

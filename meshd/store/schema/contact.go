@@ -121,6 +121,7 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 	if c.VersionMin > c.VersionMax {
 		panic("state: minimum version exceeds the maximum")
 	}
+
 	start := len(dst)
 	dst = append(dst, valueVersion)
 	dst = appendTLV64(dst, tagSecret, c.SecretHash)
@@ -131,6 +132,7 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 	dst = appendTLV32(dst, tagKeysMax, c.KeysMax)
 	dst = appendTLV(dst, tagArch, Printable(c.Arch, 16))
 	dst = appendTLV(dst, tagHostname, Printable(c.Hostname, 63))
+
 	dst = appendTLV(dst, tagSoftware, Printable(c.Software, 31))
 	for _, candidate := range c.Candidates {
 		if !candidate.valid() {
@@ -140,20 +142,25 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 		field := binary.BigEndian.AppendUint16(raw[:], candidate.Address.Port())
 		dst = appendTLV(dst, tagCandidate, append(field, byte(candidate.Reach)))
 	}
+
 	var tail []byte // follows the labels, which get the remaining space
 	if c.Reach != wire.ReachUnknown {
 		tail = appendTLV(tail, tagReach, []byte{byte(c.Reach)})
 	}
+
 	for _, home := range c.HomeRelays {
 		tail = appendTLV64(tail, tagHomeRelay, uint64(home))
 	}
+
 	if c.Revocations != 0 {
 		tail = appendTLV32(tail, tagRevocations, c.Revocations)
 	}
+
 	labels := slices.SortedStableFunc(slices.Values(c.Labels), func(a, b [2]string) int {
 		return strings.Compare(a[0], b[0])
 	})
 	last := ""
+
 	for _, label := range labels {
 		size := 2 + len(label[0]) + 1 + len(label[1])
 		if label[0] == last || !ValidLabel(label[0], label[1]) || len(dst)-start+size+len(tail) > wire.ValueMax {
@@ -162,6 +169,7 @@ func AppendCellContact(dst []byte, c CellContact) []byte {
 		last = label[0]
 		dst = appendTLV(dst, tagLabel, []byte(label[0]+"="+label[1]))
 	}
+
 	return append(dst, tail...)
 }
 
@@ -215,11 +223,13 @@ func ParseCellContact(value []byte) (CellContact, error) {
 		case tagLabel:
 			return c.addLabel(field)
 		}
+
 		return err
 	})
 	if err != nil {
 		return CellContact{}, err
 	}
+
 	return c, nil
 }
 
@@ -228,12 +238,14 @@ func (c *CellContact) addCandidate(field []byte) error {
 	if len(field) != candidateSize || len(c.Candidates) == CandidatesMax {
 		return errTLV
 	}
+
 	address := netip.AddrFrom16([16]byte(field)).Unmap()
 	port := binary.BigEndian.Uint16(field[16:])
 	candidate := Candidate{netip.AddrPortFrom(address, port), wire.Reach(field[18])}
 	if !candidate.valid() {
 		return errTLV
 	}
+
 	c.Candidates = append(c.Candidates, candidate)
 	return nil
 }
@@ -247,6 +259,7 @@ func (c *CellContact) addHomeRelay(field []byte) error {
 	if len(c.HomeRelays) == HomeRelaysMax || slices.Contains(c.HomeRelays, home) {
 		return errTLV
 	}
+
 	c.HomeRelays = append(c.HomeRelays, home)
 	return nil
 }
@@ -259,6 +272,7 @@ func (c *CellContact) addLabel(field []byte) error {
 	if n := len(c.Labels); n > 0 && c.Labels[n-1][0] >= name {
 		return errTLV // names must be sorted and unique
 	}
+
 	c.Labels = append(c.Labels, [2]string{name, value})
 	return nil
 }

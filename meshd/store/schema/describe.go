@@ -41,6 +41,7 @@ func describeHealth(name string, value []byte) string {
 			return fmt.Sprintf("cpu %dm, memory %d MiB", capacity.CPUMillicores, capacity.MemoryMiB)
 		}
 	}
+
 	return ""
 }
 
@@ -84,6 +85,7 @@ func describeRollout(name string, value []byte) string {
 				texts = append(texts, fmt.Sprintf("%016x", mark.Digest)+"="+mark.Outcome.String())
 			}
 		}
+
 		if err == nil {
 			return strings.Join(texts, " ")
 		}
@@ -93,5 +95,6 @@ func describeRollout(name string, value []byte) string {
 			return workload.Summary(spec)
 		}
 	}
+
 	return ""
 }

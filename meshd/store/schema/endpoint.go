@@ -120,14 +120,17 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 		raw := e.Address.As16()
 		dst = appendTLV(dst, tagAddress, raw[:])
 	}
+
 	instances := e.Instances[:min(len(e.Instances), EndpointInstancesMax)]
 	for i := range instances {
 		var field [tlvLengthMax]byte
 		dst = appendTLV(dst, tagInstance, appendInstance(field[:0], &instances[i]))
 	}
+
 	if e.Cell != 0 {
 		dst = appendTLV64(dst, tagCell, uint64(e.Cell))
 	}
+
 	// The reasons come last and get the remaining space, because no decision reads them.
 	for i := range instances {
 		const overhead = 3 // tag, length and index
@@ -136,6 +139,7 @@ func AppendCellEndpoint(dst []byte, e CellEndpoint) []byte {
 			dst = appendTLV(dst, tagWhy, append([]byte{byte(i)}, Printable(reason, room)...))
 		}
 	}
+
 	return dst
 }
 
@@ -148,19 +152,23 @@ func appendInstance(dst []byte, i *EndpointInstance) []byte {
 			flags |= 1 << bit
 		}
 	}
+
 	dst = binary.BigEndian.AppendUint16(dst, i.Slot)
 	dst = binary.BigEndian.AppendUint64(dst, i.Digest)
 	dst = append(dst, byte(i.State))
 	dst = binary.BigEndian.AppendUint16(dst, flags)
 	dst = binary.BigEndian.AppendUint16(dst, i.Restarts)
+
 	dst = binary.BigEndian.AppendUint64(dst, i.Since)
 	for _, v := range [...]uint32{uint32(i.ExitCode), i.Generation, i.Holds.CPUMillicores, i.Holds.MemoryMiB, i.Holds.DiskMiB} {
 		dst = binary.BigEndian.AppendUint32(dst, v)
 	}
+
 	var pod []byte
 	if i.Pod.IsValid() && answerable(i.Pod) {
 		pod = i.Pod.Unmap().AsSlice()
 	}
+
 	dst = append(append(dst, byte(len(pod))), pod...)
 
 	ports := i.Ports[:min(len(i.Ports), EndpointPortsMax)]
@@ -168,11 +176,13 @@ func appendInstance(dst []byte, i *EndpointInstance) []byte {
 	for _, port := range ports {
 		dst = binary.BigEndian.AppendUint16(dst, port)
 	}
+
 	held := i.Holds.Ports[:min(len(i.Holds.Ports), EndpointPortsMax)]
 	dst = append(dst, byte(3*len(held)))
 	for _, port := range held {
 		dst = append(dst, byte(port>>16), byte(port>>8), byte(port))
 	}
+
 	return dst
 }
 
@@ -198,11 +208,13 @@ func ParseCellEndpoint(value []byte) (CellEndpoint, error) {
 		case tagWhy:
 			return e.addReason(field)
 		}
+
 		return nil
 	})
 	if err != nil {
 		return CellEndpoint{}, err
 	}
+
 	return e, nil
 }
 
@@ -214,6 +226,7 @@ func (e *CellEndpoint) addInstance(field []byte) error {
 	if len(field) < instanceHeadSize || len(e.Instances) == EndpointInstancesMax {
 		return errTLV
 	}
+
 	word := func(at int) uint32 { return binary.BigEndian.Uint32(field[at:]) }
 	i := EndpointInstance{
 		Slot:       binary.BigEndian.Uint16(field),
@@ -225,12 +238,15 @@ func (e *CellEndpoint) addInstance(field []byte) error {
 		Generation: word(27),
 		Holds:      Resources{CPUMillicores: word(31), MemoryMiB: word(35), DiskMiB: word(39)},
 	}
+
 	for bit, set := range i.flags() {
 		*set = binary.BigEndian.Uint16(field[11:])&(1<<bit) != 0
 	}
+
 	if err := i.parseLists(field[instanceHeadSize:]); err != nil {
 		return err
 	}
+
 	e.Instances = append(e.Instances, i)
 	return nil
 }
@@ -238,6 +254,7 @@ func (e *CellEndpoint) addInstance(field []byte) error {
 // parseLists decodes the three lists that end an instance; see appendInstance.
 func (i *EndpointInstance) parseLists(rest []byte) error {
 	var lists [3][]byte
+
 	// unit is the size of an item. The pod address counts as a list of single bytes. It shares the limit of the port
 	// lists, which works because EndpointPortsMax is 16, the size of an IPv6 address.
 	for n, unit := range [...]int{1, 2, 3} {
@@ -250,6 +267,7 @@ func (i *EndpointInstance) parseLists(rest []byte) error {
 		}
 		lists[n], rest = rest[1:1+size], rest[1+size:]
 	}
+
 	if len(lists[0]) > 0 {
 		pod, ok := netip.AddrFromSlice(lists[0])
 		if !ok || !answerable(pod) {
@@ -257,12 +275,15 @@ func (i *EndpointInstance) parseLists(rest []byte) error {
 		}
 		i.Pod = pod.Unmap()
 	}
+
 	for raw := lists[1]; len(raw) > 0; raw = raw[2:] {
 		i.Ports = append(i.Ports, binary.BigEndian.Uint16(raw))
 	}
+
 	for raw := lists[2]; len(raw) > 0; raw = raw[3:] {
 		i.Holds.Ports = append(i.Holds.Ports, uint32(raw[0])<<16|uint32(binary.BigEndian.Uint16(raw[1:])))
 	}
+
 	return nil
 }
 

@@ -27,6 +27,7 @@ func fullEndpoint() CellEndpoint {
 			Reason: strings.Repeat("x", 2*EndpointReasonMax),
 		})
 	}
+
 	return e
 }
 
@@ -38,9 +39,11 @@ func TestFullEndpointLosesOnlyReasons(t *testing.T) {
 	if err != nil || len(value) > wire.ValueMax || got.Instances[0].Reason == "" {
 		t.Fatalf("%d bytes: %+v, %v", len(value), got, err)
 	}
+
 	for i := range want.Instances {
 		want.Instances[i].Reason = got.Instances[i].Reason
 	}
+
 	if !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, want %+v", got, want)
 	}
@@ -51,6 +54,7 @@ func TestMalformedEndpointsAreRejected(t *testing.T) {
 	one := func(tag byte, field []byte) []byte {
 		return appendTLV(appendTLV([]byte{valueVersion}, tagInstance, valid), tag, field)
 	}
+
 	for name, value := range map[string][]byte{
 		"short instance":    one(tagInstance, valid[:len(valid)-1]),
 		"odd ports":         one(tagInstance, append(valid[:instanceHeadSize:instanceHeadSize], 0, 1, 80, 0)),

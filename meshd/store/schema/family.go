@@ -223,6 +223,7 @@ func classifyVolume(name []byte) (Category, wire.CellID) {
 			return Derived, 0
 		}
 	}
+
 	volume, cell, ok := cutLastCell(name[len(PrefixVolume):], ".rep.")
 	if !ok {
 		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".sync.")
@@ -230,5 +231,6 @@ func classifyVolume(name []byte) (Category, wire.CellID) {
 	if !ok {
 		volume, cell, ok = cutLastCell(name[len(PrefixVolume):], ".held.")
 	}
+
 	return ifWellFormed(ok && len(volume) > 0, SingleWriter, cell)
 }

@@ -12,6 +12,7 @@ func FuzzSmallValues(f *testing.F) {
 	f.Add(AppendLoad(nil, 55))
 	f.Add([]byte{1, 101})
 	f.Add(AppendRevisions(nil, []uint64{1, 2}))
+
 	f.Fuzz(func(t *testing.T, value []byte) {
 		percent, err := ParseLoad(value)
 		if err == nil && (percent > 100 || !bytes.Equal(AppendLoad(nil, percent), value)) || err != nil && percent != 0 {
@@ -30,6 +31,7 @@ func FuzzSplitKeys(f *testing.F) {
 		DrainKey(9), "rollout..good"} {
 		f.Add(name)
 	}
+
 	f.Fuzz(func(t *testing.T, name string) {
 		if workload, field, ok := SplitRollout(name); ok && (RolloutKey(workload, field) != name || !ValidWorkloadName(workload)) {
 			t.Fatalf("%q taken for %q of %q", name, field, workload)

@@ -78,6 +78,7 @@ func validWorkloadName[T text](name T) bool {
 	if len(name) == 0 || len(name) > WorkloadNameMax {
 		return false
 	}
+
 	for i := range len(name) {
 		b := name[i]
 		isLetter := 'a' <= b && b <= 'z'
@@ -85,6 +86,7 @@ func validWorkloadName[T text](name T) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -191,16 +193,19 @@ func splitEndpoint[T text](key T) (cell wire.CellID, name T, prefix string, repl
 	if end < 0 || key[end] != '.' {
 		return 0, name, "", 0
 	}
+
 	for _, candidate := range [...]string{PrefixSpread, PrefixStateful, PrefixWasm, PrefixJob} {
 		if hasPrefix(key[end+1:], candidate[:kindLetters]) {
 			prefix = candidate
 		}
 	}
+
 	start, number := end, 0 // key[start:end] becomes the replica number, of at most five digits
 	for unit := 1; start > 0 && unit <= 10000 && isDigit(key[start-1]); unit *= 10 {
 		start--
 		number += unit * int(key[start]-'0')
 	}
+
 	hasReplicaNumber := start != end && start != 0 && key[start-1] == '.'
 	if prefix == "" || !hasReplicaNumber {
 		return 0, name, "", 0
@@ -208,6 +213,7 @@ func splitEndpoint[T text](key T) (cell wire.CellID, name T, prefix string, repl
 	if padded := key[start] == '0' && end-start > 1; padded || number > math.MaxUint16 {
 		return 0, name, "", 0
 	}
+
 	cell, name, _ = splitCell(key[:start-1], PrefixEndpoint)
 	return cell, name, prefix, uint16(number)
 }
@@ -224,10 +230,12 @@ func splitCell[T text](name T, prefix string) (cell wire.CellID, tail T, ok bool
 	if !hasPrefix(name, prefix) || len(name) < len(prefix)+digits+1 || name[len(prefix)+digits] != '.' {
 		return 0, none, false
 	}
+
 	cell, ok = wire.DecodeCellID(name[len(prefix) : len(prefix)+digits])
 	tail = name[len(prefix)+digits+1:]
 	if !ok || !validWorkloadName(tail) {
 		return 0, none, false
 	}
+
 	return cell, tail, true
 }

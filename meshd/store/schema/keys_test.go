@@ -26,9 +26,11 @@ func TestKeysHaveOneForm(t *testing.T) {
 			t.Errorf("key %q, want %q", test.got, test.want)
 		}
 	}
+
 	if n := len(EndpointKey(cellA, PrefixStateful+strings.Repeat("w", WorkloadNameMax), 65535)); n > wire.NameMax {
 		t.Errorf("endpoint key of %d bytes", n)
 	}
+
 	for _, name := range []string{"health.0A000000000000ff.status", "health.a000000000000ff.status",
 		"health.0a000000000000ff.", "health.0a000000000000ff", "health.0000000000000000.status",
 		"health.0a000000000000ff.sub.status", "health.0a000000000000ff.Status", "health.status", "health.", ""} {
@@ -66,15 +68,18 @@ func TestWorkloadNames(t *testing.T) {
 		if ValidWorkloadName(name) != want {
 			t.Errorf("name %q: valid %t", name, !want)
 		}
+
 		for _, prefix := range []string{"spread.", "stateful.", "wasm."} {
 			if IsWorkload([]byte(prefix+name)) != want {
 				t.Errorf("key %q: workload %t", prefix+name, !want)
 			}
 		}
+
 		if IsWorkload([]byte("env." + name)) {
 			t.Errorf("env.%s must not be a workload key", name)
 		}
 	}
+
 	if WorkloadName("spread.web") != "web" {
 		t.Error("workload name of spread.web")
 	}
@@ -151,6 +156,7 @@ func FuzzKeys(f *testing.F) {
 		"volume.v.rep." + cellA.String()} {
 		f.Add(name)
 	}
+
 	f.Fuzz(func(t *testing.T, name string) {
 		category := CategoryOf([]byte(name))
 		writer, single := WriterOf([]byte(name))
@@ -163,6 +169,7 @@ func FuzzKeys(f *testing.F) {
 		if cell, workload, replica, ok := SplitEndpoint(name); ok && name != EndpointKey(cell, workload, replica) {
 			t.Fatalf("%q was parsed as the key of %s %s", name, cell, workload)
 		}
+
 		if cell, workload, ok := SplitDeny(name); ok && name != DenyKey(cell, workload) {
 			t.Fatalf("%q was parsed as the key of %s %s", name, cell, workload)
 		}

@@ -72,6 +72,7 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 	const headSize = 2
 	const listsMax = wire.ValueMax - 1 - 5*(headSize+4) // after the version and five numbers
 	var lists []byte
+
 	add := func(tag byte, field []byte) (fits bool) {
 		fits = len(field) <= math.MaxUint8 && len(lists)+headSize+len(field) <= listsMax
 		if fits {
@@ -79,21 +80,25 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 		}
 		return fits
 	}
+
 	for name := range strings.FieldsSeq(c.HostDirectories) {
 		if workload.ValidName(name) {
 			add(tagDirectory, []byte(name))
 		}
 	}
+
 	for path := range strings.FieldsSeq(c.Devices) {
 		if workload.ValidDevicePath(path) {
 			add(tagDevice, []byte(path))
 		}
 	}
+
 	for text := range strings.FieldsSeq(c.Addresses) {
 		if address, err := netip.ParseAddr(text); err == nil && !add(tagHostAddress, address.AsSlice()) {
 			c.MoreAddresses = true
 		}
 	}
+
 	var bits uint32
 	if c.LimitsEnforced {
 		bits |= bitEnforced
@@ -104,6 +109,7 @@ func AppendCellCapacity(dst []byte, c CellCapacity) []byte {
 	if c.MoreAddresses {
 		bits |= bitMoreAddresses
 	}
+
 	dst = append(dst, valueVersion)
 	dst = appendTLV32(dst, tagCPU, c.CPUMillicores)
 	dst = appendTLV32(dst, tagMemory, c.MemoryMiB)
@@ -148,11 +154,13 @@ func ParseCellCapacity(value []byte) (CellCapacity, error) {
 			}
 			c.Addresses = appendWord(c.Addresses, address.String())
 		}
+
 		return err
 	})
 	if err != nil {
 		return CellCapacity{}, err
 	}
+
 	return c, nil
 }
 
@@ -191,9 +199,11 @@ func AppendCellDenial(dst []byte, d CellDenial) []byte {
 	if d.Failure != 0 {
 		dst = appendTLV32(dst, tagFailure, d.Failure)
 	}
+
 	for _, digest := range d.Earlier[:min(len(d.Earlier), DenialsEarlierMax)] {
 		dst = appendTLV64(dst, tagEarlier, digest)
 	}
+
 	return dst
 }
 
@@ -218,10 +228,12 @@ func ParseCellDenial(value []byte) (CellDenial, error) {
 		case tagReason:
 			d.Reason, err = textOf(field)
 		}
+
 		return err
 	})
 	if err != nil {
 		return CellDenial{}, err
 	}
+
 	return d, nil
 }

@@ -49,13 +49,16 @@ func AppendCellNetwork(dst []byte, n CellNetwork) []byte {
 			flags |= 1 << bit
 		}
 	}
+
 	claim := append(binary.BigEndian.AppendUint32(nil, n.Subnet), n.PublicKey[:]...)
 	dst = appendTLV(append(dst, valueVersion), tagClaim, append(binary.BigEndian.AppendUint16(claim, n.MTU), flags))
 	dst = appendTLV(dst, tagRange4, n.Range.IPv4.AppendTo(nil))
 	dst = appendTLV(dst, tagRange6, n.Range.IPv6.AppendTo(nil))
+
 	for _, route := range n.Routes[:min(len(n.Routes), NetworkRoutesMax)] {
 		dst = appendTLV(dst, tagRoute, append(route.Addr().AsSlice(), byte(route.Bits())))
 	}
+
 	return dst
 }
 
@@ -77,14 +80,17 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 		case tag == tagClaim, tag == tagRoute: // malformed, or one route too many
 			return errTLV
 		}
+
 		return nil
 	})
 	if err != nil {
 		return CellNetwork{}, err
 	}
+
 	if n.Range, err = clusternet.NewRange(ranges[0], ranges[1]); err != nil || !n.Range.IsSubnet(n.Subnet) {
 		return CellNetwork{}, errTLV
 	}
+
 	return n, nil
 }
 

@@ -14,6 +14,7 @@ func FuzzCellNetwork(f *testing.F) {
 		Subnet: clusternet.Default.Guess(1, 0), PublicKey: [32]byte{1}, Range: clusternet.Default, MTU: 1500, InUse: true,
 		VXLAN: true, Routes: slices.Repeat([]netip.Prefix{netip.MustParsePrefix("10.77.0.0/16")}, NetworkRoutesMax),
 	}
+
 	survives := func(n CellNetwork) bool {
 		again, err := ParseCellNetwork(AppendCellNetwork(nil, n))
 		return err == nil && reflect.DeepEqual(again, n)
@@ -21,6 +22,7 @@ func FuzzCellNetwork(f *testing.F) {
 	if !survives(largest) {
 		f.Error("the largest record does not survive encoding")
 	}
+
 	f.Add(AppendCellNetwork(nil, largest))
 	f.Fuzz(func(t *testing.T, value []byte) {
 		if n, err := ParseCellNetwork(value); err == nil && !survives(n) {

@@ -26,6 +26,7 @@ func (r Resources) On(flags uint32) Resources {
 			}
 		}
 	}
+
 	r.clusterPorts = nil
 	return r
 }
@@ -42,6 +43,7 @@ func ResourcesOf(s *workload.Spec) Resources {
 		if s.IsOnEveryCell(port) {
 			list = &r.clusterPorts
 		}
+
 		// A record has no room for every port of a range. runnerd refuses the overlaps that its two ends do not reveal.
 		for _, number := range [...]uint16{port.Host, port.Host + port.Following} {
 			if key := uint32(port.Protocol)<<16 | uint32(number); number != 0 && !slices.Contains(*list, key) {
@@ -49,6 +51,7 @@ func ResourcesOf(s *workload.Spec) Resources {
 			}
 		}
 	}
+
 	// The ports of a container on the host's network are unknown, so it reserves a stand-in port for its grant. A job of
 	// `colloid run` does not, because it has to fit beside the service on which it is based.
 	isRunJob := s.Client != ""
@@ -56,6 +59,7 @@ func ResourcesOf(s *workload.Spec) Resources {
 		number := crc32.ChecksumIEEE([]byte(s.HostNetwork)) & 0xffff
 		r.Ports = append(r.Ports, ProtocolHostNetwork<<16|number)
 	}
+
 	return r
 }
 
@@ -88,6 +92,7 @@ func ParseAssignments(value []byte) ([]Assignment, error) {
 	if len(value)%assignmentSize != 1 || len(value) > wire.ValueMax || value[0] != valueVersion {
 		return nil, errTLV
 	}
+
 	var list []Assignment
 	for raw := range slices.Chunk(value[1:], assignmentSize) {
 		list = append(list, Assignment{
@@ -95,5 +100,6 @@ func ParseAssignments(value []byte) ([]Assignment, error) {
 			To: wire.CellID(binary.BigEndian.Uint64(raw[10:])), Since: binary.BigEndian.Uint64(raw[18:]),
 		})
 	}
+
 	return list, nil
 }

@@ -60,15 +60,18 @@ func splitRollout[T text](name T) (workload, field T, ok bool) {
 	if !ok {
 		return workload, field, false
 	}
+
 	switch string(field) {
 	case RolloutFailed, RolloutGood, RolloutRevisions, RolloutMarks, RolloutMoves, RolloutRun, RolloutBorn:
 		return workload, field, true
 	}
+
 	for _, prefix := range [...]string{revisionPrefix, RolloutOwner, RolloutDone, RolloutLive} {
 		if hasPrefix(field, prefix) {
 			return workload, field, isHex(field[len(prefix):])
 		}
 	}
+
 	return workload, field, false
 }
 
@@ -77,12 +80,14 @@ func cutDot[T text](name T, prefix string) (workload, tail T, ok bool) {
 	if !hasPrefix(name, prefix) {
 		return workload, tail, false
 	}
+
 	rest := name[len(prefix):]
 	for i := range len(rest) {
 		if rest[i] == '.' {
 			return rest[:i], rest[i+1:], validWorkloadName(rest[:i])
 		}
 	}
+
 	return workload, tail, false
 }
 
@@ -91,6 +96,7 @@ func isHex[T text](digits T) bool {
 	if len(digits) != hexDigits {
 		return false
 	}
+
 	for i := range len(digits) {
 		b := digits[i]
 		isHexLetter := 'a' <= b && b <= 'f'
@@ -98,6 +104,7 @@ func isHex[T text](digits T) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -153,10 +160,12 @@ func AppendRolloutFailure(dst []byte, v RolloutFailure) []byte {
 	dst = appendTLV64(dst, tagFailureDots, v.Dots)
 	dst = appendTLV64(dst, tagFailureDigest, v.Digest)
 	dst = appendTLV64(dst, tagFailureCell, uint64(v.Cell))
+
 	dst = appendTLV(dst, tagFailureReason, Printable(v.Reason, 200))
 	if v.Kind != FailedToRun {
 		dst = appendTLV32(dst, tagFailureKind, uint32(v.Kind))
 	}
+
 	return dst
 }
 
@@ -180,11 +189,13 @@ func ParseRolloutFailure(value []byte) (RolloutFailure, error) {
 			kind, err = uint32Of(field)
 			v.Kind = FailureKind(kind)
 		}
+
 		return err
 	})
 	if err != nil {
 		return RolloutFailure{}, err
 	}
+
 	return v, nil
 }
 

@@ -35,6 +35,7 @@ func TestRolloutKeyCategories(t *testing.T) {
 			t.Errorf("%s has %d bytes", name, len(name))
 		}
 	}
+
 	if id, ok := SplitDrain(DrainKey(7)); !ok || id != 7 {
 		t.Error("drain key")
 	}
@@ -45,6 +46,7 @@ func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	if got, err := ParseRolloutFailure(AppendRolloutFailure(nil, v)); err != nil || got != v {
 		t.Errorf("%+v, %v", got, err)
 	}
+
 	past := []uint64{1, 1 << 63, 3}
 	if got, err := ParseRevisions(AppendRevisions(nil, past)); err != nil || !reflect.DeepEqual(got, past) {
 		t.Errorf("%v, %v", got, err)
@@ -52,6 +54,7 @@ func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	if got, err := ParseRevisions(AppendRevisions(nil, make([]uint64, 20))); err != nil || len(got) != RevisionsMax {
 		t.Errorf("%d, %v", len(got), err)
 	}
+
 	marks := []Mark{{1, OutcomeGood}, {1 << 63, OutcomeFailed}}
 	if got, err := ParseMarks(AppendMarks(nil, marks)); err != nil || !reflect.DeepEqual(got, marks) {
 		t.Errorf("%v, %v", got, err)
@@ -59,11 +62,13 @@ func TestRolloutFailureAndRevisionsRoundTrip(t *testing.T) {
 	if got, err := ParseMarks(AppendMarks(nil, make([]Mark, 20))); err != nil || len(got) != RevisionsMax {
 		t.Errorf("%d, %v", len(got), err)
 	}
+
 	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+9*(RevisionsMax+1))} {
 		if _, err := ParseMarks(raw); err == nil {
 			t.Errorf("%x accepted as marks", raw)
 		}
 	}
+
 	for _, raw := range [][]byte{nil, {2}, {1, 0}, bytes.Repeat([]byte{1}, 1+8*(RevisionsMax+1))} {
 		if _, err := ParseRevisions(raw); err == nil {
 			t.Errorf("%x accepted", raw)
@@ -80,6 +85,7 @@ func FuzzParseRolloutFailure(f *testing.F) {
 				t.Fatalf("%+v became %+v, %v", v, again, err)
 			}
 		}
+
 		_, _ = ParseRevisions(raw)
 		if marks, err := ParseMarks(raw); err == nil && !bytes.Equal(AppendMarks(nil, marks), raw) {
 			t.Fatalf("%x became %v", raw, marks)

@@ -57,6 +57,7 @@ func AppendCellStatus(dst []byte, s CellStatus) []byte {
 	if len(s.Claimants) > ClaimantsMax || s.MemberState < Alive || s.MemberState > Gone {
 		panic(fmt.Sprintf("state: invalid member status %d with %d reporters", s.MemberState, len(s.Claimants)))
 	}
+
 	var sorted [ClaimantsMax]wire.CellID
 	claimants := append(sorted[:0], s.Claimants...)
 	slices.Sort(claimants)
@@ -110,6 +111,7 @@ func JoinStatusValues(dst, a, b []byte) []byte {
 		}
 		return append(dst, b...)
 	}
+
 	var united [2 * ClaimantsMax]wire.CellID
 	all := appendClaimants(appendClaimants(united[:0], a), b)
 	slices.Sort(all)
@@ -117,6 +119,7 @@ func JoinStatusValues(dst, a, b []byte) []byte {
 	if len(all) > ClaimantsMax {
 		all = all[len(all)-ClaimantsMax:]
 	}
+
 	dst = append(dst, a[:StatusHeadSize]...)
 	return appendClaimantList(dst, all)
 }
@@ -139,11 +142,13 @@ func statusRank(value []byte) uint64 {
 	if len(value) < 7 || value[0] != statusVersion {
 		return 0
 	}
+
 	validState := byte(Alive) <= value[1] && value[1] <= byte(Gone)
 	validClaimants := value[6] <= ClaimantsMax && len(value) == 7+8*int(value[6])
 	if !validState || !validClaimants {
 		return 0
 	}
+
 	last := wire.CellID(0)
 	for raw := value[7:]; len(raw) > 0; raw = raw[8:] {
 		c := wire.CellID(binary.BigEndian.Uint64(raw))
@@ -152,6 +157,7 @@ func statusRank(value []byte) uint64 {
 		}
 		last = c
 	}
+
 	return uint64(binary.BigEndian.Uint32(value[2:]))<<8 | uint64(value[1])
 }
 

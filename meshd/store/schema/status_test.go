@@ -18,6 +18,7 @@ func TestStatusGolden(t *testing.T) {
 	if got != want {
 		t.Fatalf("status %s, want %s", got, want)
 	}
+
 	back, err := ParseCellStatus(AppendCellStatus(nil, s))
 	if err != nil || back.MemberState != Suspect || back.Incarnation != 0x01020304 ||
 		!slices.Equal(back.Claimants, []wire.CellID{7, 9}) {
@@ -62,6 +63,7 @@ func drawStatus(t *rapid.T) []byte {
 		Incarnation: rapid.Uint32Range(1, 2).Draw(t, "incarnation"),
 		Claimants:   claimants,
 	})
+
 	switch rapid.IntRange(0, 5).Draw(t, "kind") {
 	case 0:
 		value[rapid.IntRange(0, len(value)-1).Draw(t, "at")] = rapid.Byte().Draw(t, "byte")
@@ -73,6 +75,7 @@ func drawStatus(t *rapid.T) []byte {
 			value = append(value, 0, 0, 0, 0, 0, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 4)
 		}
 	}
+
 	return value
 }
 
@@ -91,9 +94,11 @@ func TestStatusJoinIsALeastUpperBound(t *testing.T) {
 		if left, right := join(join(a, b), c), join(a, join(b, c)); !bytes.Equal(left, right) {
 			t.Fatalf("not associative: %x %x %x give %x or %x", a, b, c, left, right)
 		}
+
 		if ab := join(a, b); !bytes.Equal(join(ab, a), ab) || !bytes.Equal(join(ab, b), ab) {
 			t.Fatalf("not an upper bound: %x of %x and %x", ab, a, b)
 		}
+
 		// The destination may alias either argument, as it does in the store.
 		if ab := join(a, b); !bytes.Equal(JoinStatusValues(slices.Clone(a)[:0], a, b), ab) {
 			t.Fatalf("joining into a buffer differs")
@@ -109,6 +114,7 @@ func TestStatusJoinAgainstModel(t *testing.T) {
 		a, errA := ParseCellStatus(x)
 		b, errB := ParseCellStatus(y)
 		var want []byte
+
 		switch {
 		case errA != nil && errB != nil:
 			want = slices.MaxFunc([][]byte{x, y}, bytes.Compare)
@@ -123,6 +129,7 @@ func TestStatusJoinAgainstModel(t *testing.T) {
 			a.Claimants = all[max(0, len(all)-ClaimantsMax):]
 			want = AppendCellStatus(nil, a)
 		}
+
 		if got := JoinStatusValues(nil, x, y); !bytes.Equal(got, want) {
 			t.Fatalf("join of %x and %x: %x, want %x", x, y, got, want)
 		}

@@ -53,11 +53,13 @@ func eachTLV(value []byte, single tags, f func(tag byte, field []byte) error) er
 	if len(value) < 1 || len(value) > wire.ValueMax || value[0] != valueVersion {
 		return errTLV
 	}
+
 	last := -1
 	for rest := value[1:]; len(rest) > 0; {
 		if len(rest) < 2 {
 			return errTLV
 		}
+
 		tag, end := rest[0], 2+int(rest[1])
 		repeated := int(tag) == last && single.has(tag)
 		if len(rest) < end || int(tag) < last || repeated {
@@ -69,8 +71,10 @@ func eachTLV(value []byte, single tags, f func(tag byte, field []byte) error) er
 		if err := f(tag, rest[2:end]); err != nil {
 			return err
 		}
+
 		last, rest = int(tag), rest[end:]
 	}
+
 	return nil
 }
 

@@ -66,18 +66,22 @@ func TestValuesRoundTrip(t *testing.T) {
 	if err != nil || !reflect.DeepEqual(contact, testContact()) {
 		t.Errorf("contact %+v, %v", contact, err)
 	}
+
 	capacity, err := ParseCellCapacity(AppendCellCapacity(nil, testCapacity))
 	if err != nil || capacity != testCapacity {
 		t.Errorf("capacity %+v, %v", capacity, err)
 	}
+
 	endpoint, err := ParseCellEndpoint(AppendCellEndpoint(nil, testEndpoint))
 	if err != nil || !reflect.DeepEqual(endpoint, testEndpoint) {
 		t.Errorf("endpoint %+v, %v", endpoint, err)
 	}
+
 	denial, err := ParseCellDenial(AppendCellDenial(nil, testDenial))
 	if err != nil || !reflect.DeepEqual(denial, testDenial) {
 		t.Errorf("denial %+v, %v", denial, err)
 	}
+
 	bare := CellEndpoint{}
 	if got, err := ParseCellEndpoint(AppendCellEndpoint(nil, bare)); err != nil || !reflect.DeepEqual(got,
 		bare) {
@@ -110,6 +114,7 @@ func TestValuesReject(t *testing.T) {
 		b, _ := hex.DecodeString(raw)
 		return append([]byte{1, tag, byte(len(b))}, b...)
 	}
+
 	const address = "00000000000000000000ffffc0000201"
 	label := func(texts ...string) []byte {
 		b := []byte{1}
@@ -118,10 +123,12 @@ func TestValuesReject(t *testing.T) {
 		}
 		return b
 	}
+
 	candidates := []byte{1}
 	for range CandidatesMax + 1 {
 		candidates = append(candidates, field(tagCandidate, address+"308501")[1:]...)
 	}
+
 	for name, value := range map[string][]byte{
 		"empty":                 nil,
 		"version 2":             append([]byte{2}, contact[1:]...),
@@ -153,6 +160,7 @@ func TestValuesReject(t *testing.T) {
 			t.Errorf("contact, %s: accepted", name)
 		}
 	}
+
 	for name, value := range map[string][]byte{
 		"instance short": field(tagInstance, "0001"),
 		"half a port":    field(tagInstance, "0001"+"0000000000000002"+"02"+"0003"+"1f"),
@@ -176,21 +184,25 @@ func TestValuesFitTheirRegister(t *testing.T) {
 	contact := testContact()
 	contact.Hostname, contact.Arch, contact.Software = strings.Repeat("h", 300), strings.Repeat("a", 300),
 		strings.Repeat("\x1b", 300)
+
 	contact.Candidates = nil
 	for i := range CandidatesMax {
 		port := netip.AddrPortFrom(netip.MustParseAddr("2001:db8::1"), uint16(i+1))
 		contact.Candidates = append(contact.Candidates, Candidate{port, wire.ReachPublic})
 	}
+
 	contact.Labels = [][2]string{{"", "no name"}, {"a=b", "sign in name"}, {"esc", "\x1b"}}
 	for i := range 40 {
 		contact.Labels = append(contact.Labels, [2]string{fmt.Sprintf("label%02d", 39-i), "value"})
 	}
+
 	value := AppendCellContact(prefix, contact)[len(prefix):]
 	got, err := ParseCellContact(value)
 	if err != nil || len(value) > wire.ValueMax || len(got.Labels) < 10 || got.Labels[0][0] != "label00" ||
 		len(got.Candidates) != CandidatesMax || got.Software != strings.Repeat("?", 31) {
 		t.Fatalf("contact of %d bytes, %d labels: %+v, %v", len(value), len(got.Labels), got, err)
 	}
+
 	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0, nil})
 	if got, err := ParseCellDenial(value); err != nil || got.Reason != strings.Repeat("?", 200) {
 		t.Fatalf("denial %+v, %v", got, err)
@@ -223,6 +235,7 @@ func TestRandomContactsRoundTrip(t *testing.T) {
 			HomeRelays: [][]wire.CellID{nil, {7}, {9, 7}}[rapid.IntRange(0, 2).Draw(t, "homes")],
 			Arch:       text.Draw(t, "arch"), Hostname: text.Draw(t, "hostname"), Software: text.Draw(t, "software"),
 		}
+
 		got, err := ParseCellContact(AppendCellContact(nil, contact))
 		if err != nil || !reflect.DeepEqual(got, contact) {
 			t.Fatalf("sent %+v\n got %+v, %v", contact, got, err)
@@ -264,9 +277,11 @@ func FuzzValues(f *testing.F) {
 	f.Add(AppendCellEndpoint(nil, testEndpoint))
 	f.Add(AppendCellEndpoint(nil, fullEndpoint()))
 	f.Add(AppendCellDenial(nil, testDenial))
+
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if contact, err := ParseCellContact(b); err == nil {
 			again, err := ParseCellContact(AppendCellContact(nil, contact))
+
 			// Another writer's strings may be longer than ours and leave no space for labels.
 			again.Arch, again.Hostname, again.Software = contact.Arch, contact.Hostname, contact.Software
 			if len(again.Labels) < len(contact.Labels) {
@@ -276,11 +291,13 @@ func FuzzValues(f *testing.F) {
 				t.Fatalf("contact %+v became %+v, %v", contact, again, err)
 			}
 		}
+
 		if capacity, err := ParseCellCapacity(b); err == nil {
 			if again, err := ParseCellCapacity(AppendCellCapacity(nil, capacity)); err != nil || again != capacity {
 				t.Fatalf("capacity %+v became %+v, %v", capacity, again, err)
 			}
 		}
+
 		if endpoint, err := ParseCellEndpoint(b); err == nil {
 			again, err := ParseCellEndpoint(AppendCellEndpoint(nil, endpoint))
 			if len(again.Instances) < len(endpoint.Instances) {
@@ -290,6 +307,7 @@ func FuzzValues(f *testing.F) {
 				t.Fatalf("endpoint %+v became %+v, %v", endpoint, again, err)
 			}
 		}
+
 		if denial, err := ParseCellDenial(b); err == nil {
 			again, err := ParseCellDenial(AppendCellDenial(nil, denial))
 			if again.Reason = denial.Reason; err != nil || !reflect.DeepEqual(again, denial) {
@@ -306,6 +324,7 @@ func TestHostWithTooManyAddressesMayHaveAny(t *testing.T) {
 		address = address.Next()
 		c.Addresses += " " + address.String()
 	}
+
 	value := AppendCellCapacity(nil, c)
 	parsed, err := ParseCellCapacity(value)
 	if err != nil || len(value) > wire.ValueMax || !parsed.OffersAddress(address) {

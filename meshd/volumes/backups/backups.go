@@ -94,6 +94,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 		}
 		return
 	}
+
 	cell, ok := schema.WriterOf(name)
 	if !ok {
 		return
@@ -101,6 +102,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	if c.records[cell] == nil {
 		c.records[cell] = map[string]string{}
 	}
+
 	subject := strings.TrimPrefix(key, schema.BackupKey(cell, ""))
 	c.records[cell][subject] = string(value)
 	if !exists {
@@ -126,6 +128,7 @@ func (c *Controller) Tick() {
 	if !c.silentAt.Reached(c.host.Now()) {
 		return
 	}
+
 	c.silentAt = clock.Never
 	c.waitingSince = clock.Never
 	self := c.host.Self().ID
@@ -150,17 +153,20 @@ func (c *Controller) sync(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "malformed backup report"))
 		return
 	}
+
 	now := c.host.Now()
 	c.silentAt = now.Add(reportTimeout)
 	if !c.isCurrent() {
 		reply(catchingUp)
 		return
 	}
+
 	c.publish(report)
 	c.waitingSince = min(c.waitingSince, now)
 	if report.State != api.BackupWaiting {
 		c.waitingSince = clock.Never
 	}
+
 	reply(controller.JSON(api.BackupTurn{
 		Cluster: fmt.Sprintf("%016x", c.host.Self().Cluster), HasWorkloads: len(c.workloads) > 0, Granted: c.hasTurn(),
 	}))
@@ -174,18 +180,21 @@ func (c *Controller) publish(report api.BackupHost) {
 		values[problemSubject] = truncate(report.Problem, wire.ValueMax)
 		values[damageSubject] = truncate(report.Damage, wire.ValueMax)
 		names := slices.Sorted(maps.Keys(report.Volumes))
+
 		for _, name := range names[:min(len(names), volumesMax)] {
 			if workload.ValidVolumeGroup(name) {
 				values[volumePrefix+name] = report.Volumes[name].UTC().Format(time.RFC3339)
 			}
 		}
 	}
+
 	self := c.host.Self().ID
 	for subject := range c.records[self] {
 		if _, isKept := values[subject]; !isKept {
 			values[subject] = "" // deletes the record
 		}
 	}
+
 	for _, subject := range slices.Sorted(maps.Keys(values)) {
 		if values[subject] != c.records[self][subject] {
 			c.host.Publish(schema.BackupKey(self, subject), []byte(values[subject]))
@@ -213,6 +222,7 @@ func (c *Controller) hostOf(cell wire.CellID) (h api.BackupHost, ok bool) {
 	if !isKnown || member.State == schema.Gone || json.Unmarshal([]byte(records[hostSubject]), &h) != nil {
 		return h, false
 	}
+
 	h.Cell = cell.String()
 	h.Problem = records[problemSubject]
 	h.Damage = records[damageSubject]
@@ -220,6 +230,7 @@ func (c *Controller) hostOf(cell wire.CellID) (h api.BackupHost, ok bool) {
 	if member.State == schema.Dead {
 		h.State = api.BackupDown
 	}
+
 	return h, true
 }
 
@@ -228,6 +239,7 @@ func (c *Controller) hasTurn() bool {
 	if c.waitingSince == clock.Never || c.host.Now().Sub(c.waitingSince) < settleTime {
 		return false
 	}
+
 	self := c.host.Self().ID
 	for cell := range c.records {
 		h, ok := c.hostOf(cell)
@@ -236,6 +248,7 @@ func (c *Controller) hasTurn() bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -247,10 +260,12 @@ func (c *Controller) environment(payload []byte, reply func(controller.Response)
 		reply(controller.Failure(api.ErrorInvalid, "expected a digest and the key of a workload"))
 		return
 	}
+
 	plain, err := c.bodies.Open(blobs.ID{Workload: schema.WorkloadName(string(key)), Digest: [sha256.Size]byte(payload)})
 	if err != nil {
 		reply(controller.Failure(api.ErrorNotFound, err.Error()))
 		return
 	}
+
 	reply(controller.Response{Status: api.OK, Payload: plain})
 }

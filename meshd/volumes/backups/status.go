@@ -15,11 +15,13 @@ import (
 func (c *Controller) Status(status *api.Status) {
 	others := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[others:]) }()
+
 	for _, cell := range slices.Sorted(maps.Keys(c.records)) {
 		h, ok := c.hostOf(cell)
 		if !ok {
 			continue
 		}
+
 		status.Backups = append(status.Backups, h)
 		status.Alarms = append(status.Alarms, c.hostAlarms(cell, h)...)
 		for i := range status.Volumes {
@@ -30,6 +32,7 @@ func (c *Controller) Status(status *api.Status) {
 			}
 		}
 	}
+
 	if len(c.workloads) > 0 { // no backup is scheduled in a cluster without workloads
 		status.Alarms = append(status.Alarms, overdueAlarms(status.Backups, c.host.Wall())...)
 	}
@@ -42,6 +45,7 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 			Text: "backups in " + h.Destination + " failed their check on cell " + h.Cell + ": " + h.Damage,
 			Hint: "run `restic check` on the repository; no backup expires until a check passes"})
 	}
+
 	member, _ := c.host.Member(cell)
 	switch {
 	case member.State == schema.Dead: // that has an alarm of its own
@@ -54,6 +58,7 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 			Text: "backups to " + h.Destination + " failed on cell " + h.Cell + ": " + h.Problem,
 			Hint: "it tries again by itself; after a repair, run `colloid backup now`"})
 	}
+
 	return alarms
 }
 
@@ -61,10 +66,12 @@ func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []ap
 // can read it finds none. That way, a member that lies cannot overrule the others.
 func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 	deciding := map[string]api.BackupHost{} // by destination
+
 	// A host that is running and has no problem can read the destination, so its missed deadline is evidence.
 	confirmsOverdue := func(h api.BackupHost) bool {
 		return h.State != api.BackupDown && h.Problem == "" && !h.Overdue.IsZero() && !now.Before(h.Overdue)
 	}
+
 	// For each destination, the first host with such evidence decides, or else the one with the latest deadline.
 	for _, h := range hosts {
 		current := deciding[h.Destination]
@@ -72,17 +79,21 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 			deciding[h.Destination] = h
 		}
 	}
+
 	for _, destination := range slices.Sorted(maps.Keys(deciding)) {
 		h := deciding[destination]
 		if now.Before(h.Overdue) {
 			continue
 		}
+
 		last := "no complete one is known"
 		if !h.Last.IsZero() {
 			last = "the last complete one began at " + h.Last.UTC().Format(time.RFC3339)
 		}
+
 		alarms = append(alarms, api.Alarm{Severity: "critical", Text: "backups to " + destination + " are overdue: " + last,
 			Hint: "run `colloid backup now` to see why"})
 	}
+
 	return alarms
 }

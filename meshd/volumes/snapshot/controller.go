@@ -158,6 +158,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	if len(parts) != 4 || err != nil || !workload.ValidVolumeGroup(parts[1]) {
 		return
 	}
+
 	g := c.touch(parts[1])
 	value, exists := c.host.Value(string(key))
 	switch parts[2] {
@@ -179,6 +180,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 			slices.SortFunc(g.reports, func(a, b evidence) int { return cmp.Compare(a.cell, b.cell) })
 		}
 	}
+
 	// A cell that is down cannot withdraw its report of a removed volume, which must not block a new one.
 	g.reports = slices.DeleteFunc(g.reports, func(e evidence) bool { return g.isRemoved(e.Config.UID) })
 }
@@ -197,10 +199,12 @@ func (c *Controller) Tick() {
 		c.generation = c.workloads.Generation()
 		c.readWorkloads()
 	}
+
 	now := c.host.Now()
 	if !c.next.Reached(now) {
 		return
 	}
+
 	c.next = clock.Never
 	for _, g := range slices.Clone(c.groups) {
 		if g.due.Reached(now) {

@@ -63,17 +63,20 @@ func (g *group) successor() wire.CellID {
 	if g.lead != nil && g.lead.readyToHandOver() {
 		return g.lead.move.to
 	}
+
 	if c.Owner != g.self {
 		if g.preparesTakeover() && g.hasWaitedForOwner() && g.fitToTakeOver() {
 			return g.self
 		}
 		return 0
 	}
+
 	// A failed election leaves votes behind that block the lease until the owner wins a later epoch.
 	outvoted := g.lead != nil && g.lead.outvoted
 	if !g.unfit() && (outvoted || g.want.Promised > c.Epoch) {
 		return g.self
 	}
+
 	return 0
 }
 
@@ -87,6 +90,7 @@ func (g *group) hasWaitedForOwner() bool {
 	if !g.available(c.Owner) {
 		return true
 	}
+
 	// Other cells still reach the owner. Under ap it is not fenced, so replacing it would only add a second writer.
 	return c.Policy != workload.FailoverAP && silence >= silenceMax
 }
@@ -121,17 +125,20 @@ func (g *group) preparesTakeover() bool {
 	if g.demand == nil { // no workload needs the volume, so risk no loss while the owner may still return
 		return g.departed(c.Owner)
 	}
+
 	return slices.Contains(g.candidates(), g.self)
 }
 
 // fitToTakeOver reports whether this cell's copy is good enough to replace the owner's.
 func (g *group) fitToTakeOver() bool {
 	head, c := g.head(), &g.want.Config
+
 	// Once the volume has held data, a snapshot from before that is no better than none.
 	wouldStartEmpty := !head.Used && (g.beat.Used || g.everUsed())
 	if head.Number == 0 || wouldStartEmpty || !g.local.Staged {
 		return false
 	}
+
 	committed, _ := g.committed()
 	hasCommitted := !head.before(committed) && !head.before(g.beat.Committed)
 	if c.Policy == workload.FailoverAP {
@@ -139,6 +146,7 @@ func (g *group) fitToTakeOver() bool {
 		// replica with the committed one has had time to appear.
 		return g.connected() && (hasCommitted || g.since(g.heard) > c.delay()+betterReplicaWait)
 	}
+
 	return hasCommitted && g.withinMaxLoss()
 }
 
@@ -154,6 +162,7 @@ func (g *group) betterReplica() (best evidence) {
 			best = e
 		}
 	}
+
 	return best
 }
 
@@ -170,7 +179,9 @@ func (g *group) rank() int {
 		if c.Owner == g.self {
 			return false // the owner goes first
 		}
+
 		competes := id != g.self && id != c.Owner && g.available(id)
+
 		// The newer snapshot goes first, then the better candidate, then the higher ID.
 		return competes && cmp.Or(
 			g.reportOf(id).Head.Compare(g.head().Position),
@@ -192,6 +203,7 @@ func (g *group) elect() {
 		g.confirmClaim()
 		return
 	}
+
 	// This cell always collects the votes in its own name. winner is another cell only in a planned move, in which the
 	// owner wins the epoch and hands it over.
 	winner := g.successor()
@@ -199,11 +211,13 @@ func (g *group) elect() {
 		g.election = nil
 		return
 	}
+
 	if c.Owner != g.self && !g.mayVoteFor(g.self) { // its promise also binds its own vote
 		g.election = nil
 		g.wake(g.promiseEnd)
 		return
 	}
+
 	voteTimedOut := g.election != nil && g.election.phase == kindVote && g.since(g.election.begins) > electionTimeout
 	if e := g.election; e == nil || voteTimedOut {
 		g.beginPhase(kindPoll, max(g.nextEpoch(), g.floor), time.Duration(g.rank())*stagger)
@@ -211,6 +225,7 @@ func (g *group) elect() {
 		// A replica has refused the epoch as too low. The new poll keeps this cell's turn.
 		g.beginPhase(kindPoll, g.floor, max(0, e.begins.Sub(now)))
 	}
+
 	switch e := g.election; {
 	case !e.begins.Reached(now):
 		g.wake(e.begins)
@@ -243,8 +258,10 @@ func (g *group) carried() bool {
 			shouldAnswer := g.available(id)
 			return hasRefused || shouldAnswer
 		}
+
 		return c.count(blocks) == 0
 	}
+
 	return c.count(func(id wire.CellID) bool { return replies[id] }) >= c.majority()
 }
 
@@ -255,19 +272,24 @@ func (g *group) vote(from wire.CellID, m *message) {
 	if !g.existsInCluster(c) {
 		return
 	}
+
 	ballot := Ballot{m.Epoch, from}
 	reply := message{Kind: m.Kind.reply(), Epoch: m.Epoch}
+
 	// The candidate needs the end of the owner's last lease to work out the loss.
 	if g.exposure.ballot == g.saved.Config.Ballot {
 		reply.LeaseEnd = g.exposure.leaseEnd
 	}
+
 	// The epoch is taken, unless the request repeats the one that got this cell's vote.
 	if m.Epoch < g.nextEpoch() && g.want.Vote != ballot {
 		reply.Floor = g.nextEpoch()
 	}
+
 	isCurrent := reply.Floor == 0 && *c == m.Config
 	isWorkingOwner := c.Owner == g.self && !g.unfit()
 	mayVote := !isWorkingOwner && g.mayVoteFor(from)
+
 	// The owner may win another epoch although this cell's head is newer, if that head is from a different ballot: it
 	// is then a snapshot that a predecessor never committed. A head of the owner's own ballot gets no such exception,
 	// because an owner that lacks it has lost data.
@@ -278,6 +300,7 @@ func (g *group) vote(from wire.CellID, m *message) {
 		g.send(from, reply)
 		return
 	}
+
 	// decide sends the vote once it is saved. The promise gives the candidate time to finish.
 	g.want.Vote = ballot
 	g.want.Promised = m.Epoch
@@ -312,6 +335,7 @@ func (g *group) install(ballot Ballot) {
 		g.handedOver = true
 		g.logf(controller.LevelInfo, "handing over to cell %v in epoch %d", ballot.Owner, ballot.Epoch)
 	}
+
 	c.Ballot = ballot
 	c.Version = 0
 	c.Base = base
@@ -340,6 +364,7 @@ func (g *group) noteTakeover(ballot Ballot, end int64, fenced bool) {
 	if fenced && end == head.Time { // the volume was resting; see leaseEndFor
 		c.LostFrom, c.LostTo = 0, 0
 	}
+
 	c.Unfenced, c.Returned = !fenced, false
 	g.logf(controller.LevelWarning, "taking over from cell %v in epoch %d with snapshot %x", c.Owner, ballot.Epoch,
 		head.ID[:6])
@@ -353,7 +378,9 @@ func (g *group) reclaim(rival *config) {
 	if uint64(rival.Tenure) > c.Epoch+1 { // the other side may have taken over several times, and LostTo is only the last
 		from = min(from, g.lead.earliestTakeover())
 	}
+
 	g.recordLoss(loss{UID: c.UID, From: from, To: now})
+
 	// This cell has the writes that the rival reported as lost, so confirmReturn will withdraw that loss.
 	c.LostFrom, c.LostTo, c.Unfenced, c.Returned, c.Deposed = rival.LostFrom, rival.LostTo, false, true, Ballot{}
 	g.install(Ballot{max(g.nextEpoch(), rival.Epoch+1), g.self})
@@ -382,6 +409,7 @@ func (g *group) witnesses() (cells []wire.CellID, needed int) {
 			return cells, 0
 		}
 	}
+
 	return cells, len(cells)/2 + 1
 }
 
@@ -390,12 +418,15 @@ func (g *group) claim() {
 	if g.config.IsTaken != nil && g.config.IsTaken(g.name) {
 		return
 	}
+
 	self := g.host.Self()
+
 	// An incomplete store may lack the reports of an existing volume.
 	mayExist := len(g.reports) > 0 || !self.Authoritative || self.Booting
 	if mayExist || g.refusal != "" || g.target() != g.self {
 		return
 	}
+
 	cells, needed := g.witnesses()
 	// A published claim blocks all others, so it is made only if enough witnesses are alive to confirm it.
 	if len(slices.DeleteFunc(cells, func(id wire.CellID) bool { return !g.alive(id) })) >= needed {
@@ -431,6 +462,7 @@ func (g *group) confirmClaim() {
 	if g.election == nil {
 		g.beginPhase(kindClaim, 0, 0)
 	}
+
 	cells, needed := g.witnesses()
 	waiting := false
 	for _, id := range cells {
@@ -440,10 +472,12 @@ func (g *group) confirmClaim() {
 			waiting = true
 		}
 	}
+
 	if waiting || needed > 0 {
 		g.request(cells)
 		return
 	}
+
 	g.logf(controller.LevelInfo, "created")
 	g.install(Ballot{1, g.self})
 }
@@ -466,15 +500,19 @@ func (g *group) force(epoch uint64, allowEmpty bool) {
 	if old.Epoch != epoch || g.isRemoved(g.want.Config.UID) || lacksData {
 		return
 	}
+
 	next := Ballot{max(g.nextEpoch(), g.floor, old.Epoch+1), g.self}
+
 	// The volume keeps its UID if any is known. A new one is odd, so that it is never 0.
 	c := g.alone(cmp.Or(old.UID, g.want.Config.UID, g.config.Random()|1))
+
 	// Start from the previous owner's ballot and its record of lost writes, as an elected successor would.
 	previousOwner := cmp.Or(old.Owner, g.self)
 	c.Ballot = Ballot{old.Epoch, previousOwner}
 	c.LostFrom, c.LostTo, c.Unfenced, c.Returned = old.LostFrom, old.LostTo, old.Unfenced, old.Returned
 	wroteUntil, fenced := g.writesUntil(&old)
 	g.want.Config = c
+
 	g.want.Fresh = g.head().Number == 0
 	if previousOwner != g.self {
 		g.noteTakeover(next, wroteUntil, fenced)
@@ -482,6 +520,7 @@ func (g *group) force(epoch uint64, allowEmpty bool) {
 		// could be given back.
 		g.want.Config.Owner = g.self
 	}
+
 	g.install(next)
 	g.wake(g.host.Now())
 }

@@ -92,11 +92,13 @@ func (g *group) best() (best config) {
 	if g.existsInCluster(&g.want.Config) {
 		best = g.want.Config
 	}
+
 	for i := range g.reports {
 		if c := &g.reports[i].Config; g.existsInCluster(c) && c.newer(&best) {
 			best = *c
 		}
 	}
+
 	return best
 }
 
@@ -136,11 +138,13 @@ func (g *group) adopt(c config) {
 	if g.existsInCluster(old) && !c.newer(old) {
 		return
 	}
+
 	if g.lead != nil && g.lead.outlasted(&c) {
 		// An ap partition has healed, and this owner served throughout. Its data continues, not the other side's.
 		g.reclaim(&c)
 		return
 	}
+
 	wasOwner := old.Owner == g.self && old.Epoch > 0 // epoch 0 is only a claim
 	if wasOwner && c.Owner != g.self {
 		g.noteLateWrites(&c)
@@ -150,6 +154,7 @@ func (g *group) adopt(c config) {
 		g.heard = g.host.Now() // the new owner has not had time to be silent
 		g.want.LeaseLimit = 0  // nor has this cell granted it a lease
 	}
+
 	g.want.Config = c
 	g.want.Fresh = false
 	g.enterConfig()
@@ -168,6 +173,7 @@ func (g *group) step() {
 			}
 		}
 	}
+
 	g.publish()
 	a := answer{owner: g.best().Owner}
 	a.start, a.stop, a.why = g.gate()
@@ -175,7 +181,9 @@ func (g *group) step() {
 		g.answered = a
 		g.workloads.VolumeChanged(g.name)
 	}
+
 	holdsReplica := g.stored() || g.reportOf(g.self).cell != 0
+
 	// Until a cell has claimed the volume, no message would wake this group.
 	awaitsOwner := g.listed && g.demand != nil && a.owner == 0
 	if holdsReplica || awaitsOwner {
@@ -192,6 +200,7 @@ func (g *group) decide() {
 		g.claim()
 		return
 	}
+
 	g.adopt(g.best())
 	c := &g.want.Config
 	if !g.existsInCluster(c) { // it was removed, or its data comes from another cluster
@@ -199,24 +208,29 @@ func (g *group) decide() {
 		g.importIntoCluster()
 		return
 	}
+
 	// If a peer has a snapshot of this owner's epoch that the owner lacks, the owner's disk was rolled back.
 	for i := range g.reports {
 		if e := &g.reports[i]; e.Config.UID == c.UID && e.cell != g.self {
 			g.detectRollback(e.Head.Position)
 		}
 	}
+
 	g.want.Fresh = g.want.Fresh && g.head().Number == 0 // the first snapshot ends it
 	g.trackLeases()
 	if !g.isRemoved(g.lateWrites.UID) {
 		g.recordLoss(g.lateWrites) // repeated, because a booting cell cannot publish
 	}
+
 	g.updateLeader()
 	if g.lead != nil {
 		g.lead.step()
 	}
+
 	g.elect() // may begin a new epoch, and so replace the leader
 	g.updateLeader()
 	g.acknowledge()
+
 	// A handover and a vote are announced only once they are saved.
 	if g.handedOver && g.synced() { // any message carries the new config, and gossip would take longer
 		g.handedOver = false
@@ -248,6 +262,7 @@ func (g *group) publish() {
 	hasReport := e.cell != 0
 	best := g.best()
 	var value []byte // nil deletes the report
+
 	switch {
 	case !g.listed && (!hasReport || g.since(g.lost) < bootGrace):
 		// There is no report to correct, or volumed may only be restarting.
@@ -265,6 +280,7 @@ func (g *group) publish() {
 		e.Branches = 0
 		value = encode(&e.report, "its copy is missing")
 	}
+
 	key := reportKey(g.name, g.self)
 	if old, _ := g.host.Value(key); !bytes.Equal(old, value) {
 		g.host.Publish(key, value)
@@ -275,6 +291,7 @@ func (g *group) publish() {
 func (g *group) describeLocal() *report {
 	l := g.local
 	r := &report{Config: g.saved.Config, Head: l.Head, Used: l.Used, Damaged: l.Damaged, Branches: l.Branches}
+
 	// An owner that lacks its data counts as unavailable, so that a replica takes over.
 	r.Offline = g.want.Config.Owner == g.self && g.unfit()
 	r.Committed, r.CommittedTime = g.committed()
@@ -283,9 +300,11 @@ func (g *group) describeLocal() *report {
 	} else {
 		g.describeFollower(r)
 	}
+
 	if g.lead != nil {
 		g.lead.describe(r)
 	}
+
 	return r
 }
 
@@ -333,6 +352,7 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 	if c.find(name) == nil && len(c.groups) >= groupsMax {
 		return
 	}
+
 	g := c.touch(name)
 	// A cell without volumed is a witness too. All other messages need the state that volumed has saved.
 	if m.Kind == kindClaim {
@@ -341,12 +361,14 @@ func (c *Controller) receive(from wire.CellID, payload []byte) {
 	if !c.listed {
 		return
 	}
+
 	// Every message carries the sender's config, but only a heartbeat asks a cell to begin storing the volume.
 	becomesReplica := m.Kind == kindHeartbeat && c.refusal == ""
 	if g.stored() || becomesReplica {
 		g.adopt(m.Config) // may be older than a config in the reports
 		g.adopt(g.best())
 	}
+
 	switch m.Kind {
 	case kindHeartbeat:
 		g.heartbeat(from, &m)
@@ -377,10 +399,12 @@ func (g *group) heartbeat(from wire.CellID, m *message) {
 		g.send(from, message{Kind: kindAck})
 		return
 	}
+
 	now := g.host.Now()
 	g.noteHeartbeat(m)
 	g.beatAt = now
 	g.beat = *m
+
 	g.ack = message{} // so that an unchanged answer is sent again
 	// Only a lease needs a promise, and a cell that has voted in a later epoch grants none.
 	if m.Sent != 0 && g.want.Promised <= m.Config.Epoch {
@@ -396,22 +420,26 @@ func (g *group) heartbeat(from wire.CellID, m *message) {
 // grants nothing, so the old owner can neither renew its lease nor commit.
 func (g *group) acknowledge() {
 	c := &g.saved.Config
+
 	// The answer waits until the heartbeat's epoch is saved, and stops once a later one is adopted.
 	sameBallot := g.beat.Config.Ballot == c.Ballot && g.want.Config.Ballot == c.Ballot
 	hasHeartbeat := g.beat.Kind == kindHeartbeat
 	if !hasHeartbeat || g.local == nil || !sameBallot {
 		return
 	}
+
 	ack := message{Kind: kindAck, Config: *c, Head: g.head(), Sent: g.beat.Sent,
 		Staged: g.local.Staged, Failing: g.local.Problem != "", Damaged: g.local.Damaged}
 	if !g.mayGrantLease() {
 		ack.Sent = 0 // grants no lease until trackLeases has had the bound saved
 	}
+
 	// Floor is the lowest epoch that this cell accepts. An owner below it must win another election.
 	ack.Floor = g.want.Promised
 	if ack.Head.compare(c.Ballot) > 0 { // data from another cluster, which the owner has to outrank
 		ack.Floor = max(ack.Floor, ack.Head.Epoch+1)
 	}
+
 	ack.Granted = ack.Floor <= c.Epoch
 	if ack != g.ack {
 		g.ack = ack
@@ -428,6 +456,7 @@ func (g *group) ranked() []wire.CellID {
 			cells, scores[m.ID] = append(cells, m.ID), g.host.Store().Hash([]byte(reportKey(g.name, m.ID)))
 		}
 	}
+
 	slices.SortStableFunc(cells, func(a, b wire.CellID) int { return cmp.Compare(scores[b], scores[a]) })
 	return cells
 }

@@ -83,10 +83,12 @@ func (c *Controller) HelperStatus(l Local) {
 		g.restart()
 		return
 	}
+
 	decode([]byte(l.State), &g.saved)
 	if c.listed {
 		return
 	}
+
 	// During volumed's first listing, the saved state is where this cell continues.
 	g.restart()
 	g.want = g.saved
@@ -106,9 +108,11 @@ func (g *group) desired() Desired {
 			d.Replicas[i] = id
 		}
 	}
+
 	if g.demand != nil {
 		d.Settings = &g.demand.Settings
 	}
+
 	owner := g.reportOf(cfg.Owner)
 	ownerConfirms := owner.Stable && owner.Config == *cfg
 	switch {
@@ -130,6 +134,7 @@ func (g *group) desired() Desired {
 		d.Role = Follow
 		g.follow(&d)
 	}
+
 	return d
 }
 
@@ -142,6 +147,7 @@ func (g *group) follow(d *Desired) {
 			d.Target, d.Source = better.Head.ID, better.cell
 			return
 		}
+
 		// Without a Target, volumed unpacks the head that it has. With one, it unpacks nothing until it has copied it.
 		// So the heartbeats are ignored if the owner is unavailable or volumed reports a problem, such as a failed
 		// copy: an owner that can send but not receive keeps announcing snapshots that cannot be copied.
@@ -149,6 +155,7 @@ func (g *group) follow(d *Desired) {
 			return
 		}
 	}
+
 	// The rest follows the owner's heartbeat, so it needs a recent one of this epoch.
 	if g.beat.Config.Ballot != g.want.Config.Ballot || !g.recent(g.beatAt, answerTimeout) {
 		return
@@ -156,6 +163,7 @@ func (g *group) follow(d *Desired) {
 	if g.beat.Staged { // this cell is the target of a planned move
 		d.Stage = true
 	}
+
 	// A deposed owner that may get the volume back copies nothing, so that it keeps its live directory.
 	if !g.beat.Keep && g.head().before(g.beat.Head.Position) {
 		d.Target = g.beat.Head.ID

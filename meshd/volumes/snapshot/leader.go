@@ -64,6 +64,7 @@ func newLeader(g *group) *leader {
 	if g.recent(g.elected, answerTimeout) { // no other cell can have taken over yet
 		l.awake = now.Add(-newsTime)
 	}
+
 	return l
 }
 
@@ -110,6 +111,7 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 	if m.Config.Ballot != c.Ballot || m.Config.UID != c.UID || l.peers[from] == nil {
 		return // it answers no heartbeat of this epoch
 	}
+
 	l.detectRollback(m.Head.Position)
 	if m.Floor > c.Epoch {
 		// The replica no longer accepts this epoch, so the owner needs an election for a later one. The replica may
@@ -117,18 +119,22 @@ func (l *leader) acknowledged(from wire.CellID, m *message) {
 		l.outvoted = true
 		l.floor = max(l.floor, m.Floor+1)
 	}
+
 	// Sent is echoed from this cell's clock, so a time in the future cannot be from a heartbeat of this boot.
 	if !m.Granted || m.Sent > now {
 		return
 	}
+
 	p := l.peer(from)
 	p.ack = *m
 	p.heard = now
 	p.granted = max(p.granted, m.Sent)
+
 	// The replica's promise follows from the config that it has saved, which may have a shorter delay than this one.
 	if m.Sent != 0 { // otherwise it has promised nothing
 		p.lease = max(p.lease, m.Sent.Add(min(m.Config.lease(), l.want.Config.lease())))
 	}
+
 	l.contact = now
 	upToDate := m.Head == l.head() && !m.Damaged
 	if !m.Failing || upToDate { // a problem counts only if it keeps the replica from following
@@ -145,6 +151,7 @@ func (l *leader) step() {
 	l.planMove()
 	l.chooseLearner()
 	l.advanceCommit()
+
 	// The config changes one step at a time, and not while an election or a handover depends on it.
 	steady := l.synced() && l.settled() && l.leased()
 	if steady && l.election == nil && !l.move.sealing {
@@ -152,6 +159,7 @@ func (l *leader) step() {
 		l.reconfigure()
 		l.renew()
 	}
+
 	l.extend()
 	l.sendHeartbeats()
 }
@@ -177,6 +185,7 @@ func (l *leader) trackContact() {
 	if l.since(l.contact) >= c.delay() { // long enough for a takeover
 		l.interrupted = l.host.Now()
 	}
+
 	// Acknowledgements normally renew contact. Without them, the owner counts as serving while it is connected.
 	if l.since(l.contact) > time.Second && l.connected() {
 		l.contact = l.host.Now()
@@ -187,12 +196,14 @@ func (l *leader) trackContact() {
 func (l *leader) outlasted(rival *config) bool {
 	c := &l.saved.Config
 	isJunior := rival.UID == c.UID && rival.Tenure > c.Tenure
+
 	// If this owner was interrupted and the rival has not answered since, the takeover may be due to the interruption.
 	// Any replica may have added a rival that this owner does not know.
 	missedInterruption := func(id wire.CellID) bool {
 		isConcerned := id == rival.Owner || !c.has(rival.Owner)
 		return id != l.self && isConcerned && l.peer(id).heard < l.interrupted
 	}
+
 	keptServing := l.open() && c.count(missedInterruption) == 0 && l.since(l.contact) < c.delay()
 	return c.Policy == workload.FailoverAP && isJunior && keptServing
 }
@@ -214,11 +225,13 @@ func (l *leader) renew() {
 	if l.since(l.stepped) > answerTimeout { // the process was paused
 		l.awake = now
 	}
+
 	l.stepped = now
 	if c.Sole && l.want.Config.Sole { // no other cell can take over, under this config or the next
 		l.lease = clock.Never
 		return
 	}
+
 	// A shorter lease must take effect before the config with the shorter promise is saved.
 	longest := now.Add(min(c.lease(), l.want.Config.lease()))
 	var grants []clock.Instant // when the lease that each other replica grants ends
@@ -228,12 +241,14 @@ func (l *leader) renew() {
 		if id == l.self {
 			continue
 		}
+
 		p.lease = min(p.lease, longest)
 		grants = append(grants, p.lease)
 		if p.granted != 0 && p.granted >= l.awake {
 			answeredSinceWaking = true
 		}
 	}
+
 	l.lease = min(l.lease, longest)
 	switch {
 	case c.Sole || len(grants) == 0:
@@ -263,9 +278,11 @@ func (l *leader) extend() {
 		l.extended = Unchanged
 		return
 	}
+
 	if !l.leased() || l.lease == clock.Never {
 		return // there is no lease to extend, or it never expires
 	}
+
 	agreed := c.count(func(id wire.CellID) bool {
 		sent := l.peer(id).ack.Sent
 		grantedLease := sent != 0 && sent.Add(c.lease()) >= l.lease
@@ -306,6 +323,7 @@ func (l *leader) advanceCommit() {
 	if alone && l.synced() && head.Ballot == c.Ballot {
 		l.commit = head
 	}
+
 	for _, id := range append(c.members(), l.learner) {
 		// A replica that is being removed does not count, and a learner only if it will be the second replica.
 		staysMember := c.has(id) && l.want.Config.has(id)
@@ -315,6 +333,7 @@ func (l *leader) advanceCommit() {
 			l.commit = l.peer(id).ack.Head
 		}
 	}
+
 	l.updateCommitCurrent(before)
 }
 
@@ -369,6 +388,7 @@ func (l *leader) sendHeartbeats() {
 	c, now := &l.saved.Config, l.host.Now()
 	m := message{Kind: kindHeartbeat, Config: *c, Head: l.head(), Committed: l.commit.Position, Used: l.local.Used,
 		Captured: l.local.Captured, Prepared: l.prepared()}
+
 	// An owner that cannot reach a majority requests no lease, which would only delay its replacement and add to
 	// the loss that the replicas must assume.
 	needsMajority := !c.Sole && c.Policy == workload.FailoverQuorum
@@ -378,9 +398,12 @@ func (l *leader) sendHeartbeats() {
 		if id == 0 || id == l.self {
 			continue
 		}
+
 		p := l.peer(id)
+
 		// The times differ in each heartbeat, so they are left out of the comparison with the last one.
 		m.Sent, m.LeaseEnd = 0, 0
+
 		// A deposed owner keeps its live directory, in case it gets the volume back. Any other target of a move unpacks
 		// the head.
 		m.Keep = id == l.deposedOwner()
@@ -393,6 +416,7 @@ func (l *leader) sendHeartbeats() {
 			}
 			l.send(id, m)
 		}
+
 		l.wake(p.sent.Add(heartbeatInterval))
 	}
 }
@@ -428,10 +452,12 @@ func (l *leader) behind(r *report) bool {
 	if l.demand == nil || !l.open() || awaitsFirstCommit {
 		return false
 	}
+
 	allowed := 3*time.Duration(l.demand.EverySeconds)*time.Second + slack
 	if c.boundsLoss() {
 		// A takeover also loses the writes of the owner's last lease.
 		allowed = min(allowed, c.maxLoss()-c.lease())
 	}
+
 	return l.wall().Sub(time.Unix(0, r.Current)) > allowed
 }

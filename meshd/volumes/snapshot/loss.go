@@ -35,12 +35,14 @@ func (g *group) trackLeases() {
 	if c.Policy != workload.FailoverQuorum { // no other policy bounds the loss
 		return
 	}
+
 	// The bound runs ahead, so that a heartbeat rarely has to wait for the disk. After a restart the margin counts as lost,
 	// so it is a third of the time that max_loss leaves beyond the lease, within these limits.
 	const marginMin, marginMax = 20 * time.Second, time.Minute
 	margin := min(max((c.maxLoss()-c.lease())/3, marginMin), marginMax)
 	asksForLease := g.beat.Config.Ballot == c.Ballot && g.beat.Sent != 0
 	isMarginHalfUsed := g.want.LeaseLimit < g.beat.LeaseEnd+int64(margin/2)
+
 	switch {
 	case c.Owner == g.self:
 		// The owner grants no leases.
@@ -66,6 +68,7 @@ func (g *group) noteHeartbeat(m *message) {
 	if m.Sent == 0 { // it asks for no lease
 		return
 	}
+
 	// The newest heartbeat may lower the end, as for a resting volume. A delayed one must not.
 	if reordered := m.Sent < g.beat.Sent && e.ballot == m.Config.Ballot; reordered {
 		e.leaseEnd = max(e.leaseEnd, m.LeaseEnd)
@@ -81,9 +84,11 @@ func (g *group) currentAt(snapshot Position, taken int64) int64 {
 	if g.exposure.snapshot == snapshot {
 		latest = max(latest, g.exposure.current)
 	}
+
 	c := g.best()
 	for i := range g.reports {
 		e := &g.reports[i]
+
 		// Current refers to the owner's committed snapshot, but to the head of any other replica.
 		described := e.Head.Position
 		if e.Config.Owner == e.cell {
@@ -93,11 +98,13 @@ func (g *group) currentAt(snapshot Position, taken int64) int64 {
 			latest = max(latest, e.Current)
 		}
 	}
+
 	// The owner has got back the writes that a failover had lost, from LostFrom on. A snapshot of an earlier epoch lacks
 	// them, even if it was taken later.
 	if c.Returned && snapshot.Ballot != c.Ballot {
 		return min(latest, c.LostFrom)
 	}
+
 	return latest
 }
 
@@ -130,9 +137,11 @@ func (g *group) writesUntil(c *config) (end int64, fenced bool) {
 			end = max(end, e.LeaseEnd)
 		}
 	}
+
 	if c.Policy == workload.FailoverQuorum && !c.Sole && silent >= c.majority() {
 		return end, true
 	}
+
 	return g.host.Wall().UnixNano(), false
 }
 
@@ -220,12 +229,14 @@ func (g *group) lossesOf(c *config) (list []api.VolumeLoss) {
 	if c.LostTo != 0 {
 		all[uint64(c.LostTo)] = c.lastLoss()
 	}
+
 	for _, id := range slices.Sorted(maps.Keys(all)) {
 		if l := all[id]; l.UID == c.UID && g.verdicts[id] != verdictUndone {
 			list = append(list, api.VolumeLoss{ID: lossID(id), Period: periodOf(l.From, l.To), Unfenced: l.Unfenced,
 				Acknowledged: g.verdicts[id] == verdictAcknowledged})
 		}
 	}
+
 	return list
 }
 

@@ -8,6 +8,7 @@ func TestReturnedVolumeDoesNotMakeAnOldSnapshotCurrent(t *testing.T) {
 	g := &group{Controller: &Controller{self: 3}, local: &Local{}}
 	g.want.Config = config{UID: 1, Ballot: Ballot{Epoch: 3, Owner: 1}, Returned: true, LostFrom: lostFrom}
 	g.want.Config.setMembers(1, 2, 3)
+
 	for name, test := range map[string]struct {
 		ballot      Ballot
 		taken, want int64

@@ -34,11 +34,13 @@ func (l *leader) deposedOwner() wire.CellID {
 	if id == l.self || !c.has(id) || !l.local.Pristine {
 		return 0
 	}
+
 	ack := &l.peer(id).ack
 	hasLostItsData := ack.Head.Ballot != c.Deposed || ack.Head.before(c.Base)
 	if l.responsive(id) && hasLostItsData {
 		return 0
 	}
+
 	return id
 }
 
@@ -53,6 +55,7 @@ func (l *leader) urgentMove() move {
 	if id := l.deposedOwner(); id != 0 && ready(id) {
 		return move{to: id, reason: givingBack}
 	}
+
 	if l.local.Closing && c.Policy != workload.FailoverNone {
 		for _, id := range l.candidates() {
 			if ready(id) {
@@ -60,6 +63,7 @@ func (l *leader) urgentMove() move {
 			}
 		}
 	}
+
 	return move{}
 }
 
@@ -70,16 +74,19 @@ func (l *leader) destination() wire.CellID {
 	if runnerIsDown {
 		return 0 // the instances could not be stopped
 	}
+
 	if l.saved.Config.Tied { // its host directories keep it here, until an operator has released it
 		if l.released {
 			return l.bestCandidate()
 		}
 		return 0
 	}
+
 	target := l.target()
 	if target != 0 && l.usable(target) {
 		return target
 	}
+
 	// The next candidate replaces an unusable target only if this cell must be emptied.
 	mustEmpty := l.member(l.self).Closed // this cell is drained, cordoned or leaving
 	targetFailed := target != 0 && target != l.self
@@ -88,6 +95,7 @@ func (l *leader) destination() wire.CellID {
 			return id
 		}
 	}
+
 	// The orchestrator names no usable target. The volume still moves if it cannot be opened here, or if it is unused
 	// and this cell must be emptied.
 	unpackFailed := !l.open() && l.local.Problem != ""
@@ -95,12 +103,14 @@ func (l *leader) destination() wire.CellID {
 	if !mustMove {
 		return 0
 	}
+
 	// A replica is preferred, because it saves a full copy.
 	for _, id := range l.saved.Config.members() {
 		if l.usable(id) && l.responsive(id) {
 			return id
 		}
 	}
+
 	return l.spare()
 }
 
@@ -124,6 +134,7 @@ func (l *leader) planMove() {
 		}
 		return
 	}
+
 	if urgent := l.urgentMove(); urgent.to != 0 && l.mayMove() {
 		*m = urgent
 		m.sealing = true
@@ -131,6 +142,7 @@ func (l *leader) planMove() {
 		m.request = uint64(now)
 		return
 	}
+
 	l.chooseMoveTarget()
 	l.prepareMove()
 }
@@ -147,6 +159,7 @@ func (l *leader) sealingFailed() bool {
 	if m.reason == givingBack && l.deposedOwner() != m.to { // an instance was faster
 		return true
 	}
+
 	// A problem on either side gets some time to clear, and does not matter once the handover is possible.
 	cannotSeal := !l.sealed() && l.local.Problem != ""
 	failing := cannotSeal || l.peer(m.to).ack.Failing
@@ -160,16 +173,19 @@ func (l *leader) chooseMoveTarget() {
 	if cannotStage && l.since(m.since) > learnerTimeout {
 		l.peer(m.to).shunned = now
 	}
+
 	to := l.destination()
 	if to == m.to {
 		return
 	}
+
 	// A move that is making progress does not start over just because a cell that has failed may be tried again.
 	isProgressing := m.to != 0 && l.usable(m.to)
 	isRetry := to != 0 && l.lastFailure(to) != 0
 	if isProgressing && isRetry {
 		return
 	}
+
 	*m = move{to: to, since: now}
 }
 
@@ -179,23 +195,28 @@ func (l *leader) prepareMove() {
 	if m.to == 0 || !l.leased() || l.local.Replacing { // Replacing: a restore is about to change the data
 		return
 	}
+
 	// The target must first become a replica, which chooseLearner and reconfigure see to.
 	if !l.synced() || !l.settled() || !l.saved.Config.has(m.to) {
 		return
 	}
+
 	ack := &l.peer(m.to).ack
 	if !ack.Staged || !l.responsive(m.to) {
 		return
 	}
+
 	// The target has unpacked its head, which may be old. A fresh snapshot keeps the last delta small, and so the time
 	// for which the instances are stopped. Without an open directory, the head is as fresh as any.
 	if m.request == 0 {
 		m.request = uint64(now) // a new value asks volumed for a snapshot, and Served echoes it once that is taken
 	}
+
 	isHeadFresh := l.local.Served == m.request || !l.open()
 	if m.precopy.Number == 0 && isHeadFresh {
 		m.precopy = l.head().Position
 	}
+
 	targetHasPrecopy := m.precopy.Number != 0 && !ack.Head.before(m.precopy)
 	if targetHasPrecopy {
 		m.sealing = true
@@ -213,6 +234,7 @@ func (l *leader) readyToHandOver() bool {
 	if !l.sealed() {
 		return false
 	}
+
 	ack := &l.peer(l.move.to).ack
 	switch l.move.reason {
 	case givingBack: // the target continues from its own directory
@@ -220,5 +242,6 @@ func (l *leader) readyToHandOver() bool {
 	case shuttingDown: // this host cannot wait for the target to unpack
 		return ack.Head == l.head()
 	}
+
 	return ack.Head == l.head() && ack.Staged
 }

@@ -21,10 +21,12 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 		reply(controller.Failure(api.ErrorInvalid, "invalid volume request"))
 		return
 	}
+
 	g := c.find(q.Name)
 	owner := wire.CellID(q.Owner)
 	exists := g != nil && (g.demand != nil || len(g.reports) > 0)
 	localVolumedDown := owner == c.self && !c.listed
+
 	switch {
 	case c.host.Self().Booting:
 		reply(controller.Failure(api.ErrorBusy, "this cell has not synced with its cluster yet: try again"))
@@ -69,6 +71,7 @@ func (c *Controller) remove(name string, uids []uint64, reply func(controller.Re
 		reply(controller.Response{})
 		return
 	}
+
 	key := removalKey(name, uids[0])
 	c.host.Write(key, []byte("removed"), func(err error) {
 		if err != nil {
@@ -111,7 +114,9 @@ func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
 			return fmt.Errorf("no other cell can take volume %s: add a cell%s", g.name, abandonHint)
 		}
 	}
+
 	e.until, e.abandon = e.c.host.Now().Add(limit), abandon
+
 	// ContinueLeave waits for the volumes, so the orchestrator need not object to them.
 	return e.Evacuator.BeginLeave(limit, force, true)
 }
@@ -123,6 +128,7 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 		owner := g.reportOf(best.Owner)
 		nothingToHandOver := g.head().Number == 0 || best.Owner == 0
 		ownerConfirms := owner.Stable && owner.Config == best
+
 		released := !best.has(g.self) && (nothingToHandOver || ownerConfirms)
 		switch {
 		case released || e.abandon:
@@ -133,5 +139,6 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 			return false, nil
 		}
 	}
+
 	return e.Evacuator.ContinueLeave()
 }

@@ -41,6 +41,7 @@ func (l *leader) standing(id wire.CellID) standing {
 	case m.Drained:
 		return drained
 	}
+
 	return sound
 }
 
@@ -70,6 +71,7 @@ func (l *leader) spare() (best wire.CellID) {
 			best, bestSpread = id, s
 		}
 	}
+
 	return best
 }
 
@@ -96,6 +98,7 @@ func (l *leader) spreadOf(members, candidates []wire.CellID) (s spread) {
 			}
 		}
 	}
+
 	return s
 }
 
@@ -122,16 +125,19 @@ func (l *leader) findImprovement() wire.CellID {
 	if len(c.members()) != int(c.Factor) || c.count(l.responsive) < len(c.members()) || l.demand == nil {
 		return 0
 	}
+
 	added, candidates := l.spare(), l.candidates()
 	if added == 0 {
 		return 0
 	}
+
 	present := l.spreadOf(c.members(), candidates)
 	for _, id := range c.members() {
 		if id != l.self && l.spreadOf(append(without(c.members(), id), added), candidates).compare(present) > 0 {
 			return added
 		}
 	}
+
 	return 0
 }
 
@@ -150,6 +156,7 @@ func (l *leader) chooseLearner() {
 	if l.learner != 0 && l.since(l.peer(l.learner).healthy) > learnerTimeout {
 		l.peer(l.learner).shunned = l.host.Now()
 	}
+
 	switch {
 	case l.move.to != 0 && !c.has(l.move.to):
 		l.learner = l.move.to
@@ -166,6 +173,7 @@ func (l *leader) chooseLearner() {
 		// A replica is needed. A learner that is still copying keeps its place.
 		l.learner = l.spare()
 	}
+
 	if l.learner != 0 && l.learner != before {
 		// A new learner gets the full learnerTimeout, and its old acknowledgements no longer count.
 		l.peers[l.learner] = &peer{healthy: l.host.Now(), shunned: l.lastFailure(l.learner)}
@@ -186,11 +194,13 @@ func (l *leader) applySettings(c *config) bool {
 	if d == nil {
 		return false
 	}
+
 	c.Factor, c.Tied, c.MaxLoss = d.factor, d.tied(), d.maxLoss
 	// A shim that is not connected cannot be given a shorter lease, so the replicas must keep their promise.
 	if shimsConnected := l.local.Lease > 0; shimsConnected || uint16(d.delay) > c.Delay {
 		c.Delay = uint16(d.delay)
 	}
+
 	return *c != before
 }
 
@@ -200,6 +210,7 @@ func (l *leader) reconfigure() {
 	c := l.saved.Config
 	members, policy := c.members(), l.policy()
 	agreed := c.count(func(id wire.CellID) bool { return l.responsive(id) && l.current(id) })
+
 	// A replica that still has the ap failover policy could take over alone, so a change from ap waits for all replicas.
 	majoritySuffices := c.Policy != workload.FailoverAP && agreed >= c.majority()
 	mayChangePolicy := agreed == len(members) || majoritySuffices
@@ -224,9 +235,11 @@ func (l *leader) reconfigure() {
 	default:
 		return
 	}
+
 	if c.Replicas != l.saved.Config.Replicas {
 		l.logf(controller.LevelInfo, "replicas are now %v", c.members())
 	}
+
 	c.Version++
 	c.Sole = c.Sole && c.needsOwnerVote() // the change may have made a takeover possible
 	l.want.Config = c
@@ -242,6 +255,7 @@ func (l *leader) mayAdd() bool {
 	if l.holds(l.learner) {
 		return true
 	}
+
 	// An older snapshot is enough only if two members already have the committed one.
 	return c.count(l.holds) >= 2 && l.peer(l.learner).ack.Head.Ballot == c.Ballot
 }
@@ -254,6 +268,7 @@ func (l *leader) shrink(c *config) bool {
 	if len(others) == 0 {
 		return false
 	}
+
 	hasSurplus := len(c.members()) > int(c.Factor)
 	if !hasSurplus {
 		// The set falls below its factor only for a replica that is leaving, and only if no learner will replace it.
@@ -261,21 +276,26 @@ func (l *leader) shrink(c *config) bool {
 			return false
 		}
 	}
+
 	surplusIsMoveTarget := l.move.to != 0 && c.has(l.move.to) && len(c.members()) == int(c.Factor)+1
 	if surplusIsMoveTarget {
 		return false // the next owner decides, and usually removes this cell
 	}
+
 	worst := l.leastUseful(others, c.members())
 	next := *c
 	next.setMembers(without(c.members(), worst)...)
+
 	// holds always counts the owner, which is right only if it has an intact snapshot of this epoch.
 	if l.head().Ballot != c.Ballot || l.local.Damaged {
 		return false
 	}
+
 	// Two of the remaining replicas, or the only one, must hold the committed snapshot, and a majority must respond.
 	if next.count(l.holds) < min(2, len(next.members())) || next.count(l.responsive) < next.majority() {
 		return false
 	}
+
 	*c = next
 	return true
 }
@@ -286,6 +306,7 @@ func (l *leader) leastUseful(choices, members []wire.CellID) wire.CellID {
 	candidates := l.candidates()
 	spreadWithout := func(id wire.CellID) spread { return l.spreadOf(without(members, id), candidates) }
 	place := func(id wire.CellID) uint { return uint(slices.Index(candidates, id)) } // an unlisted cell sorts last
+
 	return slices.MaxFunc(choices, func(a, b wire.CellID) int {
 		return cmp.Or(
 			cmp.Compare(l.standing(a), l.standing(b)),

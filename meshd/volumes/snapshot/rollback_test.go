@@ -14,6 +14,7 @@ func TestRollbackConcernsOnlyItsOwnVolume(t *testing.T) {
 	if !g.unfit() {
 		t.Fatal("an owner that lacks a peer's snapshot may serve")
 	}
+
 	g.want.Config.UID = 3
 	if g.unfit() {
 		t.Fatal("the owner may not serve a new volume, because an earlier one was rolled back")

@@ -234,6 +234,7 @@ func (w *world) play(verb, argument string) error {
 		w.pass(d)
 		return nil
 	}
+
 	switch verb {
 	case "cells":
 		for word := range strings.FieldsSeq(argument) {
@@ -261,6 +262,7 @@ func (w *world) play(verb, argument string) error {
 			faults[verb](w.cells[name[0]-'a'])
 		}
 	}
+
 	return nil
 }
 
@@ -268,11 +270,13 @@ func (w *world) apply(lines string) error {
 	if !strings.Contains(lines, "volume") {
 		lines += ", volume data /data"
 	}
+
 	blocks, err := workload.Parse("db", []byte("stateful db { image db\n"+strings.ReplaceAll(lines, ",", "\n")+"\n}"))
 	if err == nil {
 		w.spec = blocks[0].Spec
 		w.changes++
 	}
+
 	return err
 }
 
@@ -283,10 +287,12 @@ func (w *world) check(verb, want string) error {
 		}
 		return nil
 	}
+
 	s := w.status()
 	v := s.Volumes[0]
 	limit, _ := time.ParseDuration(want)
 	var ok bool
+
 	switch verb {
 	case "lost":
 		return w.checkLoss(v, limit)
@@ -307,9 +313,11 @@ func (w *world) check(verb, want string) error {
 	case "replicas":
 		ok = w.namesOf(v, func(r api.VolumeReplica) bool { return r.Member }) == want
 	}
+
 	if !ok {
 		return fmt.Errorf("status is %+v with alarms %+v", v, s.Alarms)
 	}
+
 	return nil
 }
 
@@ -334,6 +342,7 @@ func (w *world) checkLoss(v api.VolumeStatus, limit time.Duration) error {
 	if span := missing[len(missing)-1].at - missing[0].at + tick; span > limit {
 		return fmt.Errorf("writes of %v are missing", span)
 	}
+
 	for _, each := range missing {
 		at := worldEpoch.Add(each.at)
 		covers := func(l api.VolumeLoss) bool { return !at.Before(l.From) && !at.After(l.To) }
@@ -341,5 +350,6 @@ func (w *world) checkLoss(v api.VolumeStatus, limit time.Duration) error {
 			return fmt.Errorf("the write at %v is missing, but status reports only %v", at.UTC(), v.Losses)
 		}
 	}
+
 	return nil
 }

@@ -25,12 +25,14 @@ func (c *Controller) Status(s *api.Status) {
 		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "volumed: " + c.policyError,
 			Hint: "repair or restore the file; existing volumes keep replicating"})
 	}
+
 	cells := 0
 	for m := range c.host.Members() {
 		if m.State != schema.Gone {
 			cells++
 		}
 	}
+
 	for _, g := range c.groups {
 		if g.demand != nil || len(g.reports) > 0 {
 			r := reporter{group: g, cfg: g.best(), status: s}
@@ -65,6 +67,7 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 		v.Workloads, v.HostDirectories = r.demand.keys, r.demand.hostDirectories
 		v.OnlyHostDirectories = r.demand.onlyHostDirectories()
 	}
+
 	if c.Owner != 0 {
 		v.Owner = c.Owner.String()
 		r.describeFailover(&v)
@@ -72,10 +75,12 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 	if owner.MovingTo != 0 {
 		v.MovingTo = owner.MovingTo.String()
 	}
+
 	for _, e := range r.reports {
 		if r.departed(e.cell) && !c.has(e.cell) { // its report has outlived it
 			continue
 		}
+
 		v.Replicas = append(v.Replicas, api.VolumeReplica{Cell: e.cell.String(), Member: c.has(e.cell),
 			Reachable: r.reachable(e.cell), Offline: e.Offline, HasData: e.Head.Used, Branches: int(e.Branches), Problem: e.problem,
 			Head: api.VolumeSnapshot{Epoch: e.Head.Epoch, Number: e.Head.Number, Time: timeOf(e.Head.Time)}})
@@ -86,11 +91,13 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 			}
 			r.alarm(severity, "", "cell %v: %s", e.cell, e.problem)
 		}
+
 		if e.Branches > 0 {
 			r.alarm("warning", "inspect and keep or discard them with `colloid volume resolve "+r.name+"`",
 				"conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell)
 		}
 	}
+
 	r.addWarnings(&v)
 	v.State = r.state(&v)
 	return v
@@ -106,6 +113,7 @@ func (r reporter) describeFailover(v *api.VolumeStatus) {
 	if c.boundsLoss() {
 		v.MaxLossSeconds = uint32(r.acceptedLoss(c) / time.Second)
 	}
+
 	v.AtRisk = r.atRisk()
 	// An operator may have to choose a cell, for a release or a promotion.
 	if c.Tied || !v.Serving {
@@ -127,13 +135,16 @@ func (r reporter) atRisk() api.Period {
 			}
 		}
 	}
+
 	if snapshot.Number == 0 {
 		return api.Period{}
 	}
+
 	from := r.currentAt(snapshot, taken)
 	if r.reportOf(c.Owner).Resting && r.available(c.Owner) {
 		return periodOf(from, from) // nothing is being written
 	}
+
 	end, _ := r.writesUntil(c)
 	return periodOf(from, max(from, end))
 }
@@ -145,6 +156,7 @@ func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
 		if l.Acknowledged {
 			continue
 		}
+
 		for len(joined) > 0 && l.From.Before(joined[len(joined)-1].To) {
 			earlier := joined[len(joined)-1]
 			joined = joined[:len(joined)-1]
@@ -153,8 +165,10 @@ func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
 			}
 			l.Unfenced = l.Unfenced || earlier.Unfenced
 		}
+
 		joined = append(joined, l)
 	}
+
 	return joined
 }
 
@@ -167,6 +181,7 @@ func (r reporter) addWarnings(v *api.VolumeStatus) {
 			"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l)
 		r.lastAlarm().Key += " " + l.From.String() // a key of its own, so that each loss is a new alarm
 	}
+
 	if r.reportOf(c.Owner).Strained && v.Serving {
 		r.alarm("warning", "they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS",
 			"snapshots pause the workload for more than half of the freeze limit")
@@ -201,6 +216,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		sameConfig := e.Config.Policy == c.Policy && e.Config.Replicas == c.Replicas
 		return r.observed(id) && intact && sameConfig
 	})
+
 	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
 	case r.demand == nil:
@@ -232,6 +248,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 			copies, wanted)
 		return "degraded"
 	}
+
 	return "ok"
 }
 
@@ -256,6 +273,7 @@ func (r reporter) obstacle() string {
 	case c.Epoch == 0: // the volume has yet to be created
 		cells, needed := r.witnesses()
 		reachable := slices.DeleteFunc(cells, func(id wire.CellID) bool { return !r.alive(id) })
+
 		// A cell creates a volume by publishing a claim, a config of epoch 0, which must be the only report.
 		blocksClaim := func(e evidence) bool {
 			if !r.existsInCluster(&e.Config) {
@@ -274,6 +292,7 @@ func (r reporter) obstacle() string {
 	case c.Policy != workload.FailoverAP && !c.Sole && c.count(r.available) < c.majority():
 		return r.noMajority()
 	}
+
 	return ""
 }
 
@@ -292,6 +311,7 @@ func (r reporter) takeoverObstacle() string {
 		recentEnough := !head.before(committed) || c.Policy == workload.FailoverAP
 		return r.available(id) && hasData && recentEnough
 	}
+
 	canRun := func(id wire.CellID) bool { return r.available(id) && slices.Contains(candidates, id) }
 	hasSpace := func(id wire.CellID) bool { return canRun(id) && r.reportOf(id).problem == "" }
 	switch {
@@ -313,5 +333,6 @@ func (r reporter) takeoverObstacle() string {
 		return fmt.Sprintf("its owner is down, and a takeover would lose the writes %v, more than the max_loss of %v",
 			r.atRisk(), r.acceptedLoss(c))
 	}
+
 	return ""
 }

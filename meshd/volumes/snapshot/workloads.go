@@ -46,6 +46,7 @@ func (d *demand) fillDefaults() {
 	d.Keep = cmp.Or(d.Keep, workload.VolumeKeepDefault)
 	d.HistoryHours = cmp.Or(d.HistoryHours, workload.VolumeHistoryDefault)
 	d.delay = cmp.Or(d.delay, workload.FailoverAfterDefault)
+
 	d.maxLoss = cmp.Or(d.maxLoss, workload.MaxLossDefault(d.EverySeconds, d.delay))
 	if d.tied() {
 		d.policy = workload.FailoverNone
@@ -67,11 +68,13 @@ func (d *demand) add(key string, spec *workload.Spec) {
 	} else if slices.Index(policiesBySafety, spec.Failover) > slices.Index(policiesBySafety, d.policy) {
 		d.policy = spec.Failover
 	}
+
 	d.delay = max(d.delay, spec.FailoverAfterSeconds)
 	if limit := spec.MaxLossSeconds; limit != 0 {
 		d.maxLoss = min(limit, cmp.Or(d.maxLoss, limit))
 		d.hasMaxLoss = true
 	}
+
 	for _, v := range spec.Volumes {
 		if v.Backing == workload.BackingHost { // it has no snapshots
 			if !slices.Contains(d.hostDirectories, v.Name) {
@@ -79,10 +82,12 @@ func (d *demand) add(key string, spec *workload.Spec) {
 			}
 			continue
 		}
+
 		d.HistoryHours = max(d.HistoryHours, uint32(v.HistoryHours))
 		if every := uint32(v.EverySeconds); every != 0 {
 			d.EverySeconds = min(every, cmp.Or(d.EverySeconds, every))
 		}
+
 		d.Keep = max(d.Keep, uint32(v.Keep))
 		d.FreezeMilliseconds = max(d.FreezeMilliseconds, v.FreezeMilliseconds)
 		d.Limits[v.Name] = max(d.Limits[v.Name], uint64(v.SizeMiB)<<20)
@@ -98,13 +103,16 @@ func (c *Controller) readWorkloads() {
 			specs[key] = spec
 		}
 	}
+
 	if maps.Equal(specs, c.specs) {
 		return
 	}
+
 	c.specs = specs
 	for _, g := range c.groups {
 		g.demand = nil
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		for slot := range specs[key].Replicas {
 			g := c.touch(specs[key].VolumeGroup(key, slot))
@@ -115,6 +123,7 @@ func (c *Controller) readWorkloads() {
 			g.answered = answer{} // so that the next step notifies the orchestrator
 		}
 	}
+
 	for _, g := range c.groups {
 		if g.demand != nil {
 			g.demand.fillDefaults()
@@ -190,6 +199,7 @@ func (g *group) gate() (start, stop bool, why string) {
 		// A volume that starts empty also waits for its first snapshot.
 		return false, false, cmp.Or(g.local.Problem, "unpacking its volume")
 	}
+
 	return true, false, ""
 }
 
@@ -218,10 +228,12 @@ func (c *Controller) validate(key string, value []byte) error {
 	if _, _, ok := workload.SplitKey(key); !ok {
 		return nil
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil || len(spec.Volumes) == 0 {
 		return nil
 	}
+
 	merged := newDemand(0)
 	merged.add(key, spec)
 	for _, otherKey := range slices.Sorted(maps.Keys(c.specs)) {
@@ -235,17 +247,21 @@ func (c *Controller) validate(key string, value []byte) error {
 		if otherKey == key || !same {
 			continue
 		}
+
 		otherUser := spec.Runtime == workload.RuntimeProcess && spec.User != other.User
 		if spec.Runtime != other.Runtime || otherUser {
 			return fmt.Errorf("%s cannot share volumes with %s: a group needs one runtime, and its processes one user",
 				key, otherKey)
 		}
+
 		merged.add(otherKey, other)
 	}
+
 	merged.fillDefaults()
 	if least := workload.MaxLossMin(merged.EverySeconds, merged.delay); merged.maxLoss < least {
 		return fmt.Errorf("the max_loss of group %s cannot be met with the settings of its workloads: raise it to %v, "+
 			"or lower every= or failover_after", spec.GroupName(key), time.Duration(least)*time.Second)
 	}
+
 	return nil
 }

@@ -113,12 +113,14 @@ func (c *testCell) Member(id wire.CellID) (controller.Member, bool) {
 	if id == 0 || int(id) > len(c.cells) {
 		return controller.Member{}, false
 	}
+
 	other := c.cells[id-1]
 	m := controller.Member{ID: id, State: schema.Alive, InService: true, Suspected: c.now-c.seen[id] > time.Second,
 		Contact: &schema.CellContact{Labels: [][2]string{{"zone", other.zone}}}}
 	if c.now-c.seen[id] > detectionTime {
 		m.State, m.InService = schema.Dead, false
 	}
+
 	m.Restarting = other.restarting && m.InService
 	return m, true
 }
@@ -204,14 +206,17 @@ func (c *testCell) startMeshd() {
 	for _, other := range c.cells {
 		c.seen[other.id] = max(c.seen[other.id], c.booted)
 	}
+
 	c.volumes = New(c, c, Config{Desire: c.desire, Random: func() uint64 { return 42 }, Uplink: func() bool { return !c.unplugged }})
 	c.volumes.Reset()
 	for _, name := range slices.Sorted(maps.Keys(c.store)) {
 		c.volumes.KeyChanged(schema.FamilyVolume, []byte(name))
 	}
+
 	if c.local != nil {
 		c.volumes.HelperStatus(*c.local)
 	}
+
 	c.volumes.HelperListed("", "")
 }
 
@@ -235,6 +240,7 @@ func (c *testCell) desire(d Desired) {
 	if c.want = d; d.Lease != Unchanged {
 		c.lease = d.Lease
 	}
+
 	c.local.State, c.local.Lease = d.State, c.lease
 }
 
@@ -250,10 +256,12 @@ func (c *testCell) snapshot() {
 	if c.taken = c.now; !c.hasLive || c.full && l.Head.Ballot == c.opened {
 		return
 	}
+
 	l.AtRest = !c.running
 	if l.Captured = c.Wall().UnixNano(); l.Head.Ballot == c.opened && c.contentOf(l.Head.ID) == c.live {
 		return
 	}
+
 	l.Head = Snapshot{Position: Position{c.opened, l.Head.Number + 1}, Time: l.Captured, Used: c.live != nil}
 	binary.BigEndian.PutUint64(l.Head.ID[:], uint64(len(c.snapshots)+1))
 	c.snapshots, c.headers = append(c.snapshots, c.live), append(c.headers, l.Head)
@@ -267,11 +275,13 @@ func (c *testCell) runVolumed() {
 			c.hasLive, c.live, l.Pristine = true, c.contentOf(l.Head.ID), true
 			l.Captured = c.Wall().UnixNano()
 		}
+
 		c.opened, l.Open, l.Staged = d.Ballot, d.Epoch, false
 		due := d.Settings == nil || c.now-c.taken >= time.Duration(d.Settings.EverySeconds)*time.Second
 		if due || l.Head.Ballot != d.Ballot || l.Served != d.Request || l.Used && !l.Head.Used {
 			c.snapshot()
 		}
+
 		l.Served = d.Request
 	case d.Role > Own && !c.running:
 		c.snapshot()
@@ -279,6 +289,7 @@ func (c *testCell) runVolumed() {
 		if n := binary.BigEndian.Uint64(d.Target[:]); n != 0 && d.Role == Follow && !c.full {
 			c.copy(c.headers[n-1])
 		}
+
 		// volumed unpacks only after it has copied the target.
 		if d.Target == [32]byte{} || d.Target == l.Head.ID {
 			l.Staged = d.Stage && !c.cramped
@@ -297,6 +308,7 @@ func (c *testCell) copy(target Snapshot) {
 	if own := c.contentOf(l.Head.ID); own != nil && !c.contentOf(target.ID).all()[own] {
 		l.Branches = 1
 	}
+
 	c.hasLive, l.Head, l.Used = false, target, l.Used || target.Used
 }
 
@@ -307,9 +319,11 @@ func (c *testCell) runWorkload() {
 		c.running = !stop && (c.running || mayStart) && c.spec.Replicas > 0
 		c.local.AtRest = c.local.AtRest && !c.running
 	}
+
 	if !c.running || c.lease <= c.Now() {
 		return
 	}
+
 	c.wrote, c.local.Pristine = c.now, false
 	if !c.idle {
 		c.live, c.local.Used = &write{c.live, c.now}, true
@@ -339,6 +353,7 @@ func (w *world) step() {
 			}
 		}
 	}
+
 	for _, c := range w.cells {
 		if c.local != nil && !c.off {
 			c.runVolumed()
@@ -350,9 +365,11 @@ func (w *world) step() {
 		if c.local != nil {
 			c.volumes.HelperStatus(*c.local)
 		}
+
 		c.volumes.ClusterChanged()
 		c.volumes.Tick()
 	}
+
 	due := w.datagrams
 	w.datagrams = nil
 	for _, deliver := range due {

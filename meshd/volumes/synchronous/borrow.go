@@ -12,6 +12,7 @@ func (c *Controller) Borrow(name string) (release func()) {
 	if g == nil {
 		return func() {}
 	}
+
 	g.borrowers++
 	c.wake(0)
 	return func() {
@@ -28,6 +29,7 @@ func (g *group) quota() int64 {
 	if g.borrowers == 0 {
 		return 0 // the volume is not to be mounted, so the device does not grow
 	}
+
 	// No running workload uses the volume, but it is mounted for a backup or a restore; see Borrow. The device must not
 	// outgrow the size= of a workload that will use it again.
 	stopped := demand{sizes: map[string]int64{}}
@@ -36,8 +38,10 @@ func (g *group) quota() int64 {
 			stopped.add(key, spec)
 		}
 	}
+
 	if len(stopped.keys) == 0 {
 		return g.local.GetSize() // no workload is left to give a size, so it keeps the present one
 	}
+
 	return stopped.quota()
 }

@@ -131,10 +131,12 @@ func (c *Controller) Reset() {
 	c.hosts = map[wire.CellID]*blockpb.Host{}
 	c.specs = nil
 	c.lost = c.host.Now()
+
 	for name, old := range c.groups {
 		c.groups[name] = newGroup(c, name)
 		c.groups[name].local = old.local
 	}
+
 	c.ClusterChanged()
 }
 
@@ -165,6 +167,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	if len(parts) != 4 || err != nil {
 		return
 	}
+
 	name, kind, cell := parts[1], parts[2], wire.CellID(id)
 	value, exists := c.host.Value(string(key))
 	switch {
@@ -188,6 +191,7 @@ func (c *Controller) KeyChanged(_ schema.FamilyID, key []byte) {
 	case kind == "rep" && c.groups[name] == nil:
 		return // a snapshot volume matters only to its namesake, and its reports change often
 	}
+
 	c.wake(0)
 }
 
@@ -235,6 +239,7 @@ func (c *Controller) Tick() {
 	if !c.next.Reached(c.host.Now()) {
 		return
 	}
+
 	c.next = clock.Never
 	c.executeDeferred()
 	if b := c.blockd; b != nil {
@@ -244,9 +249,11 @@ func (c *Controller) Tick() {
 		}
 		c.publish(hostName, value)
 	}
+
 	for _, g := range c.sortedGroups() {
 		g.step()
 	}
+
 	c.confirmHolds()
 	c.commandHistories()
 }
@@ -264,12 +271,14 @@ func (c *Controller) HelperDisconnected() {
 	if c.blockd != nil {
 		c.lost = c.host.Now()
 	}
+
 	c.blockd = nil
 	for _, g := range c.groups {
 		g.local = nil
 		g.sent = nil
 		g.isCreating = false
 	}
+
 	c.ClusterChanged()
 }
 
@@ -283,6 +292,7 @@ func (c *Controller) HelperListed(host *blockpb.Host) {
 			g.isCreating = false // a refused command gets no answer
 		}
 	}
+
 	c.wake(0)
 }
 
@@ -290,6 +300,7 @@ func (c *Controller) HelperListed(host *blockpb.Host) {
 func (c *Controller) HelperStatus(status *blockpb.Status) {
 	g := c.group(status.Group)
 	g.isCreating = false
+
 	// The time without a leader counts from the report that ends the last one, or from the replica's first report.
 	if status.HasLeader || g.local == nil || g.local.HasLeader {
 		g.hadLeader = c.host.Now()
@@ -298,6 +309,7 @@ func (c *Controller) HelperStatus(status *blockpb.Status) {
 		g.local = nil
 		g.sent = nil
 	}
+
 	c.wake(0)
 }
 

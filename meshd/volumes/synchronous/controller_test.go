@@ -127,6 +127,7 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 		c.command = d
 		return true
 	}
+
 	c.c = New(c, c, Config{Desire: desire, Random: func() uint64 { return testVolume },
 		Network: c, HasSnapshotVolume: func(string) bool { return c.hasSnapshotVolume }})
 	c.c.Reset()
@@ -134,6 +135,7 @@ func newCell(t *testing.T, cells wire.CellID) *cell {
 		c.members[id] = &controller.Member{ID: id, State: schema.Alive, InService: true, Contact: &schema.CellContact{}}
 		c.Publish(keyOf(hostName, "sync", uint64(id)), encode(&blockpb.Host{Port: 1}))
 	}
+
 	c.c.HelperListed(&blockpb.Host{Port: 1})
 	return c
 }
@@ -187,6 +189,7 @@ func (c *cell) expectVoters(want ...uint64) {
 			got = append(got, m.Cell)
 		}
 	}
+
 	if slices.Sort(got); !slices.Equal(got, want) {
 		c.t.Fatalf("the wanted voters are %v, want %v", got, want)
 	}
@@ -197,6 +200,7 @@ func TestANewVolumeIsNotMountedBeforeItHasThreeVoters(t *testing.T) {
 	if c.wait(time.Second); c.command.GetAction() != blockpb.Action_ACTION_CREATE {
 		t.Fatalf("got %v, want the volume to be created", c.command)
 	}
+
 	for _, voters := range [][]wire.CellID{{1}, {1, 2}, {1, 2, 3}} {
 		s := c.status(1, 1, voters...)
 		s.Formatted = false
@@ -213,6 +217,7 @@ func TestTheStoreIsSavedWhenAReplicaJoins(t *testing.T) {
 	if c.wait(time.Minute); c.saves != 1 {
 		t.Fatalf("the store was saved %d times, want once", c.saves)
 	}
+
 	s := c.status(1, 2, 1, 2)
 	s.MembersIndex++
 	c.c.HelperStatus(s)
@@ -315,6 +320,7 @@ func TestTwoRecoveriesAreAConflict(t *testing.T) {
 	c.wait(time.Minute)
 	var status api.Status
 	c.c.Status(&status)
+
 	isAlarmed := slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Severity == "critical" })
 	if !isAlarmed || c.command.Action != blockpb.Action_ACTION_KEEP || len(c.command.Peers) > 0 {
 		t.Fatalf("got %v and the alarms %v, want both histories kept apart", c.command, status.Alarms)
@@ -335,6 +341,7 @@ func TestADeadReplicaIsRebuiltInAnotherZone(t *testing.T) {
 	for id, zone := range map[wire.CellID]string{1: "a", 2: "b", 3: "c", 4: "a", 5: "c"} {
 		c.members[id].Contact.Labels = [][2]string{{"zone", zone}}
 	}
+
 	c.settle(1)
 	c.kill(3)
 	c.c.HelperStatus(c.status(1, 1, 1, 2, 3))
@@ -342,6 +349,7 @@ func TestADeadReplicaIsRebuiltInAnotherZone(t *testing.T) {
 	if invited := c.c.groups[testGroup].reports[1].Invited; !slices.Equal(invited, []uint64{1, 2, 5}) {
 		t.Fatalf("invited %v, want cells 1, 2 and 5", invited)
 	}
+
 	c.expectVoters(1, 2, 3) // until the spare has a replica
 	c.report(5, c.status(5, 1))
 	c.wait(time.Second)
@@ -369,6 +377,7 @@ func TestDrainStopsTheWorkloadOnlyOnceTheDestinationIsReady(t *testing.T) {
 	if start, stop, _ := c.c.Gate(testKey, 0); !start || stop || !c.command.Mount {
 		t.Fatalf("the volume stopped serving while cell 4 has no replica: %v", c.command)
 	}
+
 	c.report(4, c.status(4, 1))
 	c.c.HelperStatus(c.status(1, 1, 1, 2, 3, 4))
 	c.wait(time.Second)
@@ -383,6 +392,7 @@ func TestARemovedReplicaIsDeletedOnlyOnTheWordOfACurrentLeader(t *testing.T) {
 	c.settle(2)
 	c.c.HelperStatus(c.status(1, 0, 1, 2, 3))
 	leader := c.status(2, 2, 2, 3, 4)
+
 	for _, index := range []uint64{8, 12} {
 		leader.MembersIndex = index
 		c.report(2, leader, 2, 3, 4)
@@ -435,6 +445,7 @@ func FuzzRecords(f *testing.F) {
 		if len(report) == 0 || max(len(report), len(host)) > wire.ValueMax {
 			return
 		}
+
 		c := newCell(t, 3)
 		c.Publish(keyOf(testGroup, "sync", 2), report)
 		c.Publish(keyOf(hostName, "sync", 2), host)
@@ -454,6 +465,7 @@ func TestAnOwnerThatCannotMountHandsOver(t *testing.T) {
 		s.Problem = problem
 		c.c.HelperStatus(s)
 	}
+
 	report("cannot mount")
 	c.wait(mountTimeout + 3*moveDelay)
 	report("") // it is no longer asked to mount
@@ -479,6 +491,7 @@ func TestRemovingAnUnreadableReportHidesNoLaterOne(t *testing.T) {
 		if c.wait(2 * removalDelay); c.c.HasData(testGroup) {
 			t.Fatal("the volume was not removed")
 		}
+
 		c.Publish(keyOf(testGroup, "sync", later.cell), []byte(later.report))
 		c.spec = spec
 		c.c.readSpecs()
@@ -505,12 +518,14 @@ func TestAFailedRecoveryIsReportedAndCanBeRepeated(t *testing.T) {
 	c.settle(2)
 	c.kill(2)
 	c.kill(3)
+
 	promote := func() (response controller.Response) {
 		request := api.VolumeRequest{Name: testGroup, Owner: 1, Epoch: c.c.groups[testGroup].epoch()}
 		c.c.execute(request, func(r controller.Response) { response = r })
 		c.wait(time.Second)
 		return response
 	}
+
 	for range 2 {
 		c.c.HelperStatus(c.status(1, 0, 1, 2, 3))
 		c.wait(time.Second)
@@ -519,6 +534,7 @@ func TestAFailedRecoveryIsReportedAndCanBeRepeated(t *testing.T) {
 		if c.command.GetAction() != blockpb.Action_ACTION_RECOVER {
 			t.Fatalf("got %v, want a recovery", c.command)
 		}
+
 		c.c.HelperStatus(&blockpb.Status{Group: testGroup, Volume: testVolume, Replica: 101, Problem: "no space left"})
 		c.wait(time.Second)
 		if response := promote(); !strings.Contains(response.Text, "no space left") {

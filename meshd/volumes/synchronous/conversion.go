@@ -28,11 +28,13 @@ func (c *Controller) readConversions() {
 			converting[spec.GroupName(key)] = true
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(c.specs)) {
 		if group := c.specs[key].GroupName(key); converting[group] != c.converting[group] {
 			c.workloads.VolumeChanged(c.specs[key].VolumeGroup(key, 0))
 		}
 	}
+
 	c.converting = converting
 }
 
@@ -48,10 +50,12 @@ func (c *Controller) confirmHolds() {
 		if !c.converting[spec.GroupName(key)] {
 			continue
 		}
+
 		name := spec.VolumeGroup(key, 0)
 		step := spec.ConversionStep()
 		register, found := c.host.Store().Get([]byte(key))
 		isConflicted := found && register.Conflicted()
+
 		other, isKnown := steps[name]
 		if isConflicted || (isKnown && other != step) {
 			step = "" // the workloads are in no single step, so nothing is confirmed
@@ -59,9 +63,11 @@ func (c *Controller) confirmHolds() {
 		if c.isCreatingUnwanted(key, spec) {
 			step = "" // the command must see the volume first, in order to remove it
 		}
+
 		steps[name] = step
 		c.group(name) // creates it, so that the loop below visits it
 	}
+
 	for _, name := range slices.Sorted(maps.Keys(c.groups)) {
 		if c.groups[name].held[c.self] != steps[name] {
 			c.host.Publish(keyOf(name, "held", uint64(c.self)), []byte(steps[name]))
@@ -104,6 +110,7 @@ func (c *Controller) Hold(key string, slot uint16) (stop bool, why string) {
 	case g != nil && g.exists() && c.config.HasSnapshotVolume(g.name):
 		return false, "two volumes are named " + g.name + ": find out from `colloid volumes` which has the data, and remove the other"
 	}
+
 	return false, ""
 }
 
@@ -117,6 +124,7 @@ func (c *Controller) checkConversion(key string, spec *workload.Spec) (isStep bo
 			old = stored
 		}
 	}
+
 	group := spec.GroupName(key)
 	if old != nil && c.converting[old.GroupName(key)] {
 		group = old.GroupName(key) // a deletion or a change of group must not escape the conversion
@@ -128,11 +136,13 @@ func (c *Controller) checkConversion(key string, spec *workload.Spec) (isStep bo
 		return true, fmt.Errorf("%s cannot change while volume %s is being converted: wait, or if that was interrupted, "+
 			"run `colloid volume convert` again", key, group)
 	}
+
 	// While copying, the spec still names the old kind, so one that is not synchronous is converting to synchronous.
 	if spec.Conversion == workload.ConversionCopying && !spec.IsSync() && c.countAllowing() == 0 {
 		return true, fmt.Errorf("no cell allows synchronous volumes: %s on at least three hosts, and check them with "+
 			"`colloid doctor`", allowHint)
 	}
+
 	return true, nil
 }
 
@@ -142,10 +152,12 @@ func isConversionStep(old, spec *workload.Spec) bool {
 	expected.Conversion = spec.Conversion
 	expected.ConversionID = spec.ConversionID
 	expected.SignatureKeyID = spec.SignatureKeyID
+
 	expected.Signature = spec.Signature
 	if expected.Digest() != spec.Digest() {
 		return false
 	}
+
 	keepsKind := old.IsSync() == spec.IsSync()
 	switch spec.Conversion {
 	case workload.ConversionCopying:
@@ -155,6 +167,7 @@ func isConversionStep(old, spec *workload.Spec) bool {
 		// Only the command that has copied the data may switch to the copy.
 		return keepsKind || (old.Conversion == workload.ConversionCopying && old.ConversionID == spec.ConversionID)
 	}
+
 	// A conversion ends only by way of the Settled phase, which removes the unused volume.
 	return keepsKind && old.Conversion != workload.ConversionCopying
 }

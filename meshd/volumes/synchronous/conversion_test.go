@@ -36,10 +36,12 @@ func TestAConversionAdmitsOnlyItsOwnSteps(t *testing.T) {
 		c.spec.Conversion = test.from
 		next := c.spec.WithKind(!test.switches)
 		next.Conversion = test.to
+
 		next.ConversionID = test.id
 		if test.edits {
 			next.Image += "2"
 		}
+
 		value, err := workload.Encode(next)
 		if err != nil {
 			t.Fatal(err)
@@ -50,6 +52,7 @@ func TestAConversionAdmitsOnlyItsOwnSteps(t *testing.T) {
 		if stop, _ := c.c.Hold(testKey, 0); stop != (test.from != none) {
 			t.Errorf("%+v: the workload must stop: %v", test, stop)
 		}
+
 		if err := c.c.validate(testKey, nil); (err == nil) != (test.from == none) {
 			t.Errorf("%+v: deleting the workload: %v", test, err)
 		}
@@ -67,16 +70,19 @@ func TestAbandonedConversionIsConfirmedOnlyOnceItsVolumeIsReported(t *testing.T)
 		c.c.readSpecs()
 		c.wait(time.Second)
 	}
+
 	isConfirmed := func() bool { return string(c.values[keyOf(testGroup, "held", 1)]) == c.spec.ConversionStep() }
 
 	enter(workload.ConversionCopying)
 	if c.command.GetAction() != blockpb.Action_ACTION_CREATE || !isConfirmed() {
 		t.Fatalf("got %v, confirmed: %v; want the volume to be created", c.command, isConfirmed())
 	}
+
 	enter(workload.ConversionSettled)
 	if isConfirmed() {
 		t.Fatal("the cell confirmed while blockd was creating the volume")
 	}
+
 	c.c.HelperStatus(c.status(1, 1, 1))
 	c.wait(time.Second)
 	if !isConfirmed() {

@@ -22,20 +22,24 @@ func (c *Controller) measureNear() (near []uint64) {
 	if c.blockd.Refusal != "" {
 		return nil
 	}
+
 	for _, cell := range c.allowing() {
 		if cell == c.self || len(near) == nearMax {
 			continue
 		}
+
 		isNear := slices.Contains(c.hosts[c.self].GetNear(), uint64(cell))
 		if roundTrip := c.member(cell).RoundTrip; roundTrip > 0 {
 			isNear = roundTrip <= workload.SyncRoundTripMax
 		}
+
 		if isNear {
 			near = append(near, uint64(cell))
 		} else {
 			c.wake(stepInterval) // no event reports a shorter round trip
 		}
 	}
+
 	return near
 }
 
@@ -60,5 +64,6 @@ func preferring(cells []wire.CellID, condition func(wire.CellID) bool) []wire.Ce
 			last = append(last, cell)
 		}
 	}
+
 	return append(first, last...)
 }

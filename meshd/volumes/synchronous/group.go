@@ -119,7 +119,9 @@ func (g *group) current() (best identity) {
 		if id.volume == 0 {
 			continue // the report names no volume
 		}
+
 		standing := g.standing(cell)
+
 		// The volume ID only breaks ties, in the same way on all cells. Within a volume, the later recovery wins.
 		order := cmp.Or(cmp.Compare(standing, bestStanding), cmp.Compare(id.volume, best.volume),
 			cmp.Compare(id.generation, best.generation))
@@ -128,6 +130,7 @@ func (g *group) current() (best identity) {
 			bestStanding = standing
 		}
 	}
+
 	return best
 }
 
@@ -151,6 +154,7 @@ func (g *group) standing(cell wire.CellID) int {
 	case !report.Rival:
 		return emptyOriginal
 	}
+
 	return emptyRival
 }
 
@@ -224,6 +228,7 @@ func (g *group) step() {
 		g.command()
 		g.saveRole()
 	}
+
 	a := answer{}
 	a.owner, _ = g.owner()
 	a.start, a.stop, a.why = g.gate()
@@ -231,6 +236,7 @@ func (g *group) step() {
 		g.answered = a
 		g.workloads.VolumeChanged(g.name)
 	}
+
 	// Timeouts decide much of the above, so a cell that has a part in the volume, or may create it, polls.
 	holdsReplica := g.local != nil || g.reports[g.self] != nil
 	mayCreate := g.blockd != nil && a.owner == 0
@@ -255,6 +261,7 @@ func (g *group) saveRole() {
 	if g.local == nil {
 		return
 	}
+
 	current := role{membersIndex: g.local.MembersIndex}
 	if g.demand != nil {
 		current.workloads = len(g.demand.keys)
@@ -270,15 +277,18 @@ func (g *group) command() {
 	if g.blockd == nil {
 		return
 	}
+
 	d := g.desired()
 	if d == nil || proto.Equal(d, g.sent) {
 		return
 	}
+
 	if d.Campaign && !g.sent.GetCampaign() {
 		if owner, _ := g.owner(); owner != 0 && owner != g.self {
 			g.logf(controller.LevelWarning, "cell %v no longer leads; asking the replicas to elect this cell", owner)
 		}
 	}
+
 	if g.config.Desire(d) {
 		g.sent = d
 		g.isCreating = d.Action == blockpb.Action_ACTION_CREATE && g.local == nil
@@ -321,6 +331,7 @@ func (g *group) desired() *blockpb.Desired {
 		d.Mount = g.shouldMount()
 		d.Quota = g.quota()
 	}
+
 	return d
 }
 
@@ -329,6 +340,7 @@ func (g *group) forgetFinishedRequests(current identity) {
 	if g.local.GetVolume() != 0 || len(g.holders()) > 0 {
 		g.creating = 0 // this cell or another has created the volume
 	}
+
 	requested := identity{current.volume, g.recoverTo}
 	if requested.recoveries() <= current.recoveries() {
 		g.recoverTo = 0 // the recovery is done, here or on another cell
@@ -388,19 +400,23 @@ func (g *group) isObsolete() bool {
 	if volume == 0 || current.volume == 0 || g.local.Damaged { // its contents are unknown
 		return false
 	}
+
 	if volume != current.volume {
 		// Another volume has taken the name. This one is deleted only if it is known never to have held data.
 		// blockd reports a replica that it could not open as not formatted, whatever it holds.
 		isOpen := g.local.Volume != 0 && g.local.Problem == ""
 		return isOpen && !g.local.Formatted && !g.hasData(volume)
 	}
+
 	leader := g.leaderReport()
+
 	// A replica of the current volume is deleted once it hears no leader, and the leader reports that it is not wanted.
 	isAbandoned := !g.local.HasLeader && g.since(g.hadLeader) >= retireDelay
 	// hasCurrent also compares the generation. The leader's report says nothing about a replica of another one.
 	if leader == nil || !g.hasCurrent() || !isAbandoned {
 		return false
 	}
+
 	// Reports can be stale, so the leader's must be no older than what the replica itself has seen.
 	isRecent := leader.Status.Term >= g.local.Term && leader.Status.MembersIndex >= g.local.MembersIndex
 	isWanted := hasCell(leader.Status.Members, g.self) || slices.Contains(leader.Invited, uint64(g.self))
@@ -414,6 +430,7 @@ func (g *group) shouldJoin() bool {
 	if owner == g.self || !isInvited {
 		return false
 	}
+
 	current := g.current()
 	switch own := g.localVolume(); {
 	case g.local == nil:
@@ -424,6 +441,7 @@ func (g *group) shouldJoin() bool {
 		// blockd has not opened the replica. A join creates a missing one, replaces a damaged one, and leaves any other.
 		return true
 	}
+
 	// blockd sets aside a replica that is damaged or predates a forced recovery, and joins with a new one.
 	predatesRecovery := identityOf(g.local).recoveries() < current.recoveries()
 	return g.local.Damaged || predatesRecovery
@@ -450,6 +468,7 @@ func (g *group) seesMajority() bool {
 			balance--
 		}
 	}
+
 	return balance > 0
 }
 
@@ -476,6 +495,7 @@ func (g *group) shouldCampaign() bool {
 	case g.waitsForOwner() && !g.departed(owner): // failover is none, and the owner may return
 		return false
 	}
+
 	// The replicas take turns. An owner that seems to work, or has announced a restart, first gets time to lead again.
 	delay := time.Duration(g.rank(owner)) * stagger
 	m := g.member(owner)
@@ -483,6 +503,7 @@ func (g *group) shouldCampaign() bool {
 	if !hasFailed || m.Restarting {
 		delay += silenceMax
 	}
+
 	return g.since(g.hadLeader) >= delay
 }
 
@@ -500,6 +521,7 @@ func (g *group) rank(owner wire.CellID) (better int) {
 			better++
 		}
 	}
+
 	return better
 }
 
@@ -510,6 +532,7 @@ func (g *group) peers() (peers []*blockpb.Peer) {
 		address := netip.AddrPortFrom(g.member(cell).Address.Addr().Unmap(), uint16(host.GetPort()))
 		replica := g.reports[cell].Status.Replica
 		isTrusted := !g.departed(cell) && g.host.Authority().Admitted(cell)
+
 		isKnown := host != nil && replica != 0
 		if cell != g.self && isTrusted && isKnown {
 			peer := &blockpb.Peer{Replica: replica, Key: host.Key, Address: address.String()}
@@ -519,6 +542,7 @@ func (g *group) peers() (peers []*blockpb.Peer) {
 			peers = append(peers, peer)
 		}
 	}
+
 	return peers[:min(len(peers), peersMax)]
 }
 
@@ -547,17 +571,21 @@ func (g *group) publishReport() {
 		g.publish(g.name, nil)
 		return
 	}
+
 	if old != nil && g.since(g.published) < metricsInterval && proto.Equal(withoutMetrics(report), withoutMetrics(old)) {
 		return
 	}
+
 	g.published = g.host.Now()
 	g.reports[g.self] = report
+
 	// The problems are cut short so that the report fits in a value.
 	for _, text := range []*string{&report.HistoryProblem, &report.Status.Problem} {
 		if excess := proto.Size(report) - wire.ValueMax; excess > 0 {
 			*text = strings.ToValidUTF8((*text)[:max(0, len(*text)-excess)], "")
 		}
 	}
+
 	g.publish(g.name, encode(report))
 }
 
@@ -590,16 +618,19 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	s.Group = ""
 	report.HistoryProblem = g.history.problem
 	g.describeScrub(report, old)
+
 	report.Unverified = g.unverifiedCopy(old)
 	if old.GetStatus().GetVolume() == s.Volume {
 		// A replica that is closed, or is being rebuilt, must not suggest that the volume never held data.
 		s.Formatted = s.Formatted || old.Status.Formatted
 		s.Used = cmp.Or(s.Used, old.Status.Used)
 	}
+
 	if identityOf(old.GetStatus()) == identityOf(s) {
 		// blockd reports it only while it leads, but isBehind needs it when there is no leader.
 		s.Committed = max(s.Committed, old.Status.Committed)
 	}
+
 	// Rival is not carried over, but sustains itself: in current, the mark in the old report ranks this replica below
 	// the original volume, for as long as that is reported with data.
 	current := g.current()
@@ -612,12 +643,14 @@ func (g *group) describeLocal(old *blockpb.Report) *blockpb.Report {
 	if s.Leading {
 		report.Led = s.Term
 	}
+
 	if g.lead != nil {
 		report.MovingTo = uint64(g.lead.destination)
 		for _, cell := range g.lead.invited {
 			report.Invited = append(report.Invited, uint64(cell))
 		}
 	}
+
 	return report
 }
 
@@ -630,8 +663,10 @@ func withoutMetrics(report *blockpb.Report) *blockpb.Report {
 	if scrub := report.Status.Scrub; scrub != nil {
 		scrub.Offset = 0
 	}
+
 	for _, m := range report.Status.Members {
 		m.Lag = 0
 	}
+
 	return report
 }

@@ -47,6 +47,7 @@ func (c *Controller) commandHistories() {
 	if c.config.History == nil || !volumed.Working() || !caughtUp {
 		return
 	}
+
 	isNewConnection := volumed.Since != c.volumedSince
 	c.volumedSince = volumed.Since
 	for _, name := range slices.Sorted(maps.Keys(c.groups)) {
@@ -55,9 +56,11 @@ func (c *Controller) commandHistories() {
 		if isNewConnection || isRetryDue {
 			clear(g.history.sent)
 		}
+
 		for _, volume := range slices.Sorted(maps.Keys(g.removed)) {
 			g.sendHistory(&volumepb.History{Group: name, Volume: volume, Role: volumepb.Role_ROLE_DELETE})
 		}
+
 		if want := g.desiredHistory(); want != nil {
 			g.sendHistory(want)
 		} else {
@@ -74,6 +77,7 @@ func (g *group) sendHistory(want *volumepb.History) {
 		g.wake(stepInterval)
 		return
 	}
+
 	g.history.sent[want.Volume] = want
 	g.history.sentAt = g.host.Now()
 }
@@ -84,8 +88,10 @@ func (g *group) desiredHistory() *volumepb.History {
 	if volume == 0 {
 		return nil
 	}
+
 	want := &volumepb.History{Group: g.name, Volume: volume, Cell: uint64(g.self), Role: volumepb.Role_ROLE_RETIRE,
 		Protect: g.host.Authority().Active()}
+
 	// A cell that holds a replica follows, even if the replica is damaged or from before a forced recovery: its
 	// snapshots stay useful. Any other cell retires its snapshots.
 	for _, cell := range g.holders() {
@@ -98,6 +104,7 @@ func (g *group) desiredHistory() *volumepb.History {
 			want.Peers = append(want.Peers, uint64(cell))
 		}
 	}
+
 	// A retiring cell deletes its snapshots once its peers have them. While a member is down they may be the last, so
 	// volumed gets no peers to ask, and keeps them.
 	if want.Role == volumepb.Role_ROLE_RETIRE && len(want.Peers) < len(g.members()) {
@@ -106,6 +113,7 @@ func (g *group) desiredHistory() *volumepb.History {
 	if g.hasCurrent() && g.local.Serving {
 		want.Role = volumepb.Role_ROLE_OWN
 	}
+
 	// quota also returns 0 for a group that no workload or borrower uses, and that does not mean "no limit".
 	want.Grows = (g.demand != nil || g.borrowers > 0) && g.quota() == 0
 	if d := g.demand; d != nil {
@@ -115,6 +123,7 @@ func (g *group) desiredHistory() *volumepb.History {
 			want.EverySeconds = cmp.Or(d.everySeconds, workload.SyncEveryDefault)
 		}
 	}
+
 	return want
 }
 

@@ -56,6 +56,7 @@ func (g *group) updateLeader() {
 		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now}
 		g.logf(controller.LevelInfo, "this cell leads in term %d", g.local.Term)
 	}
+
 	// A member that is new to this leader counts as having just answered. A cell that is no longer wanted stays known
 	// as failing until shunTime has passed.
 	l := g.lead
@@ -64,14 +65,17 @@ func (g *group) updateLeader() {
 			l.answers[cell] = now
 		}
 	}
+
 	maps.DeleteFunc(l.answers, func(cell wire.CellID, last clock.Instant) bool {
 		return g.since(last) > shunTime && !hasCell(g.local.Members, cell) && !slices.Contains(l.invited, cell)
 	})
+
 	// During a handover, an empty Problem proves nothing: blockd forgets the problem once it is no longer asked to
 	// mount. Advancing mountsOK would then cancel a handover that cannotMount has caused.
 	if g.local.Serving || (g.local.Problem == "" && !l.handingOver) {
 		l.mountsOK = now
 	}
+
 	l.planMove()
 	l.chooseReplicas()
 	l.planScrub()
@@ -102,6 +106,7 @@ func (l *leader) planMove() {
 		l.chosen = l.host.Now()
 		l.handingOver = false
 	}
+
 	m := l.memberOn(l.destination)
 	switch {
 	case l.destination == 0 || !m.GetVoter() || !m.Responding:
@@ -121,11 +126,13 @@ func (l *leader) chooseDestination() wire.CellID {
 	if !isMisplaced && !cannotMount && !mustLeave {
 		return 0
 	}
+
 	runner := l.host.Helper("runnerd")
 	runnerIsDown := runner.Expected && !runner.Working()
 	if runnerIsDown && !l.handingOver && l.local.Attached {
 		return 0 // no handover begins, because the instances could not be stopped; one that has begun continues
 	}
+
 	choices := l.destinations(target, cannotMount)
 	return l.firstUsable(slices.DeleteFunc(choices, func(cell wire.CellID) bool { return cell == l.self || l.failing(cell) }))
 }
@@ -145,11 +152,13 @@ func (l *leader) destinations(target wire.CellID, cannotMount bool) []wire.CellI
 	if couldStay && l.demand != nil {
 		return []wire.CellID{target} // a rebalance, which no other cell would satisfy
 	}
+
 	choices := []wire.CellID{l.destination, target} // a move that has begun keeps its destination
 	if l.demand == nil {
 		// Any cell can keep an unused volume, but one that has a replica saves a full copy.
 		choices = slices.Concat(choices, l.invited, l.ranked())
 	}
+
 	return append(choices, l.candidates()...)
 }
 
@@ -169,10 +178,12 @@ func (l *leader) factor() int {
 	if l.demand != nil {
 		return l.demand.factor
 	}
+
 	// During a move, invited may include an extra replica.
 	if len(l.invited) > 0 && l.destination == 0 {
 		return len(l.invited)
 	}
+
 	// Learners may be replacements, and do not count, except the second of two replicas, which only follows.
 	return max(countVoters(l.local.Members), min(len(l.local.Members), 2))
 }
@@ -196,6 +207,7 @@ func (l *leader) chooseReplicas() {
 			factor++ // the next owner removes the extra replica
 		}
 	}
+
 	invited = l.fill(invited, sound, factor)
 	invited = l.fill(invited, spares, factor)
 	invited = l.fill(invited, present, factor)
@@ -203,6 +215,7 @@ func (l *leader) chooseReplicas() {
 		// A cell that never answers counts as silent since its invitation.
 		l.answers[cell] = cmp.Or(l.answers[cell], l.host.Now())
 	}
+
 	slices.Sort(invited)
 	if !slices.Equal(invited, l.invited) {
 		l.invited = invited
@@ -221,6 +234,7 @@ func (l *leader) presentReplicas() []wire.CellID {
 			learners = append(learners, wire.CellID(m.Cell))
 		}
 	}
+
 	return slices.DeleteFunc(slices.Concat(voters, learners, l.invited), func(cell wire.CellID) bool {
 		return l.departed(cell) || l.member(cell).State == schema.Leaving
 	})
@@ -244,6 +258,7 @@ func (l *leader) fill(cells, choices []wire.CellID, enough int) []wire.CellID {
 		}
 		return n
 	}
+
 	for len(cells) < enough {
 		left := slices.DeleteFunc(slices.Clone(choices), func(choice wire.CellID) bool { return slices.Contains(cells, choice) })
 		if len(left) == 0 {
@@ -251,6 +266,7 @@ func (l *leader) fill(cells, choices []wire.CellID, enough int) []wire.CellID {
 		}
 		cells = append(cells, slices.MinFunc(left, func(a, b wire.CellID) int { return cmp.Compare(crowding(a), crowding(b)) }))
 	}
+
 	return cells
 }
 
@@ -280,6 +296,7 @@ func (l *leader) command(d *blockpb.Desired) {
 		isVoter := allVote || cell == l.self || cell == l.destination
 		d.Members = append(d.Members, &blockpb.Member{Replica: report.Status.Replica, Cell: uint64(cell), Voter: isVoter})
 	}
+
 	if !isComplete {
 		// Until every invited cell has a replica, no member gains or loses a vote. The list above is too short: it could
 		// promote a second voter before a third exists, or drop a voter before its replacement exists.
@@ -292,6 +309,7 @@ func (l *leader) command(d *blockpb.Desired) {
 			}
 		}
 	}
+
 	d.Scrub = l.scrub
 	if l.handingOver {
 		d.Transfer = l.memberOn(l.destination).GetReplica()

@@ -19,11 +19,13 @@ func (c *Controller) Command(payload []byte, reply func(controller.Response)) bo
 	if json.Unmarshal(payload, &q) != nil || q.Replication == api.ReplicationSnapshot {
 		return false
 	}
+
 	isHandled := c.execute(q, reply)
 	if !isHandled && q.Replication == api.ReplicationSync {
 		reply(noSuchVolume) // the request must not reach a snapshot volume of the same name
 		return true
 	}
+
 	return isHandled
 }
 
@@ -41,6 +43,7 @@ func (c *Controller) receive(_ wire.CellID, payload []byte) {
 	if json.Unmarshal(payload, &q) != nil || c.groups[q.Name] == nil {
 		return
 	}
+
 	if g := c.groups[q.Name]; q.Scrub != 0 {
 		g.requestScrub(q.Scrub)
 	} else if wire.CellID(q.Owner) == c.self {
@@ -87,6 +90,7 @@ func (c *Controller) execute(q api.VolumeRequest, reply func(controller.Response
 	if g == nil || (!g.exists() && g.demand == nil) {
 		return false
 	}
+
 	refuse := func(format string, arguments ...any) {
 		reply(controller.Failure(api.ErrorInvalid, fmt.Sprintf(format, arguments...)))
 	}
@@ -124,6 +128,7 @@ func (c *Controller) execute(q api.VolumeRequest, reply func(controller.Response
 			reply(controller.Response{})
 		}
 	}
+
 	return true
 }
 
@@ -147,6 +152,7 @@ func (g *group) promote(epoch uint64) error {
 		g.recoverTo = (g.current().recoveries()+1)<<generationShift | g.config.Random()>>generationShift
 		g.logf(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
 	}
+
 	g.wake(0)
 	return nil
 }
@@ -159,6 +165,7 @@ func (g *group) remove(reply func(controller.Response)) {
 		reply(controller.Response{})
 		return
 	}
+
 	volume := g.removalID(holders[0])
 	key := keyOf(g.name, "rm", volume)
 	g.host.Write(key, []byte("removed"), func(err error) {
@@ -194,6 +201,7 @@ func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
 			return fmt.Errorf("no other cell can take volume %s: add one that allows synchronous volumes%s", g.name, abandonHint)
 		}
 	}
+
 	e.until = c.host.Now().Add(limit)
 	e.abandon = abandon
 	return e.Evacuator.BeginLeave(limit, force, abandon)
@@ -218,5 +226,6 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 			return false, nil
 		}
 	}
+
 	return e.Evacuator.ContinueLeave()
 }

@@ -27,8 +27,10 @@ func (l *leader) planScrub() {
 	for _, cell := range l.replicas() {
 		last = max(last, l.reports[cell].Scrubbed)
 	}
+
 	// Abs keeps a time from a clock that was far ahead from postponing all scrubs.
 	isDue := last != 0 && l.host.Wall().Sub(time.Unix(last, 0)).Abs() > scrubInterval
+
 	// A scrub lasts until its result is in the report, which also resets the schedule.
 	isRunning := l.local.Scrub != nil && l.local.Scrub.Index != finishedScrub(l.reports[l.self])
 	isBehind := func(m *blockpb.Member) bool { return !m.Current }
@@ -46,6 +48,7 @@ func (g *group) describeScrub(report, old *blockpb.Report) {
 		report.Scrubbed = old.Scrubbed
 		report.FailedScrub = max(g.failedScrub, old.FailedScrub)
 	}
+
 	sum := report.Status.Scrub.GetSum()
 	hasJustFinished := sum != 0 && report.Status.Scrub.Index != finishedScrub(old)
 	if hasJustFinished || (report.Scrubbed == 0 && g.isFirstReport()) {
@@ -59,6 +62,7 @@ func (g *group) unverifiedCopy(old *blockpb.Report) *blockpb.Copy {
 	if old.GetStatus().GetReplica() == g.local.Replica { // a rebuilt replica starts afresh
 		last = old.GetUnverified()
 	}
+
 	isRunning := !g.local.Damaged && g.local.Problem == ""
 	if isRunning && !g.local.Complete && g.hasData(g.local.Volume) { // it is copying from the owner
 		owner, _ := g.owner()
@@ -67,10 +71,12 @@ func (g *group) unverifiedCopy(old *blockpb.Report) *blockpb.Copy {
 		}
 		return &blockpb.Copy{Source: uint64(owner), LastScrub: g.lastScrub()}
 	}
+
 	// Only a scrub that began after the copy can verify it.
 	if index := finishedScrub(old); last != nil && index > last.LastScrub && g.isUnanimous(index) {
 		return nil
 	}
+
 	return last
 }
 
@@ -116,6 +122,7 @@ func (g *group) compareScrub(cell wire.CellID, index uint64) string {
 	if g.isOutvoted(cell, index) {
 		return api.ScrubDamaged
 	}
+
 	result := api.ScrubAlone
 	for _, m := range g.scrubbedMembers(index) {
 		other := wire.CellID(m.Cell)
@@ -127,6 +134,7 @@ func (g *group) compareScrub(cell wire.CellID, index uint64) string {
 			return api.ScrubDiffers
 		}
 	}
+
 	return result
 }
 
@@ -143,6 +151,7 @@ func (g *group) scrubbedMembers(index uint64) []*blockpb.Member {
 // it therefore votes only against its source.
 func (g *group) isOutvoted(cell wire.CellID, index uint64) bool {
 	own := g.reports[cell].Status.Scrub.Sum
+
 	// A single voter is a majority, but two copies that differ do not show which one is right.
 	needed := max(countVoters(g.members())/2+1, 2)
 	votes := map[uint64]int{} // by checksum
@@ -157,6 +166,7 @@ func (g *group) isOutvoted(cell wire.CellID, index uint64) bool {
 			return true
 		}
 	}
+
 	return false
 }
 
@@ -166,6 +176,7 @@ func (g *group) scrubResult(cell wire.CellID) string {
 	index := g.lastScrub()
 	tookPart := report.Status.Scrub.GetIndex() == index
 	isHealthy := func(m *blockpb.Member) bool { return wire.CellID(m.Cell) == cell && g.isUp(m) && m.Current }
+
 	switch {
 	case index == 0:
 		// No replica reports a scrub.
@@ -179,6 +190,7 @@ func (g *group) scrubResult(cell wire.CellID) string {
 	case tookPart:
 		return g.compareScrub(cell, index)
 	}
+
 	return ""
 }
 
@@ -188,6 +200,7 @@ func (r reporter) describeScrubs(v *api.VolumeStatus) {
 	if _, owner := r.owner(); owner.GetStatus().GetScrub().GetIndex() == v.Scrub {
 		v.ScrubBytes = uint64(owner.GetStatus().GetScrub().GetOffset())
 	}
+
 	has := func(result string) bool {
 		return slices.ContainsFunc(v.Replicas, func(replica api.VolumeReplica) bool { return replica.Scrub == result })
 	}

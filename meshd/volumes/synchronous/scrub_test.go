@@ -24,6 +24,7 @@ func (c *cell) finishScrub(sums [3]uint64) {
 			c.report(id, s)
 		}
 	}
+
 	c.wait(3 * time.Second)
 }
 
@@ -46,11 +47,13 @@ func TestOnlyAMajorityCondemnsAReplica(t *testing.T) {
 		if test.dead != 0 {
 			c.kill(test.dead)
 		}
+
 		c.finishScrub(test.sums)
 		var status api.Status
 		c.c.Status(&status)
 		got := status.Volumes[0].Replicas[0].Scrub
 		isAlarmed := slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Severity == "critical" })
+
 		givesUp := c.command.FailedScrub == testScrub
 		if got != test.want || givesUp != (got == api.ScrubDamaged) || isAlarmed != test.isAlarmed {
 			t.Errorf("%+v: got %q, the command %v and the alarms %v", test, got, c.command, status.Alarms)
@@ -74,6 +77,7 @@ func TestACopyDoesNotVoteWithItsSource(t *testing.T) {
 		s.Scrub = &blockpb.Scrub{Index: testScrub, Sum: 3}
 		c.Publish(keyOf(testGroup, "sync", 3), encode(&blockpb.Report{Status: s, Unverified: &blockpb.Copy{Source: uint64(test.source)}}))
 		c.wait(3 * time.Second)
+
 		got := c.c.groups[testGroup].scrubResult(1)
 		if givesUp := c.command.FailedScrub != 0; got != test.want || givesUp != (got == api.ScrubDamaged) {
 			t.Errorf("%+v: got %q and the command %v", test, got, c.command)
@@ -91,6 +95,7 @@ func TestACopyIsUnverifiedUntilAllReplicasAgree(t *testing.T) {
 			t.Fatalf("%s, the unverified copy is %v", when, got)
 		}
 	}
+
 	expect("at first", false)
 	s := c.status(1, 2, 1, 2, 3)
 	s.Complete = false
@@ -117,6 +122,7 @@ func TestAVolumeIsScrubbedOnceAWeek(t *testing.T) {
 			t.Fatalf("after %v, the command is %v, want scrub %d", delay, c.command, want)
 		}
 	}
+
 	expectAfter(scrubInterval-time.Hour, 0)
 	expectAfter(time.Hour, 1)
 	c.finishScrub([3]uint64{1, 1, 1})

@@ -30,6 +30,7 @@ func (c *Controller) Status(s *api.Status) {
 		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "synchronous volumes: " + text,
 			Hint: "repair or restore the file; existing volumes keep replicating"})
 	}
+
 	s.SyncNear = map[string][]string{}
 	for _, cell := range c.allowing() {
 		name := cell.String()
@@ -38,6 +39,7 @@ func (c *Controller) Status(s *api.Status) {
 			s.SyncNear[name] = append(s.SyncNear[name], wire.CellID(other).String())
 		}
 	}
+
 	c.describeConversions(s)
 	before := len(s.Volumes)
 	for _, g := range c.sortedGroups() {
@@ -45,6 +47,7 @@ func (c *Controller) Status(s *api.Status) {
 			s.Volumes = append(s.Volumes, reporter{g, s}.describe())
 		}
 	}
+
 	if len(s.Volumes) > before {
 		slices.SortStableFunc(s.Volumes, func(a, b api.VolumeStatus) int { return cmp.Compare(a.Name, b.Name) })
 	}
@@ -88,15 +91,18 @@ func (r reporter) describe() api.VolumeStatus {
 	v := api.VolumeStatus{Name: r.name, Replication: api.ReplicationSync, Workloads: []string{}, Replicas: []api.VolumeReplica{},
 		Epoch: r.epoch(), Failover: "quorum", Bytes: uint64(s.GetUsed()), Capacity: uint64(s.GetSize()),
 		Serving: s.GetServing() && r.available(owner), Factor: len(r.members())}
+
 	v.Committed.Epoch = v.Epoch
 	if v.Serving {
 		v.FlushSeconds = float64(s.FlushMicroseconds) / 1e6
 	}
+
 	if r.demand != nil {
 		v.Workloads = r.demand.keys
 		// A cluster with too few cells for the factor does not make the volume degraded.
 		v.Factor = min(r.demand.factor, max(r.countAllowing(), len(r.members())))
 	}
+
 	if r.waitsForOwner() || countVoters(r.members()) < 3 {
 		v.Failover = "none"
 	}
@@ -106,11 +112,13 @@ func (r reporter) describe() api.VolumeStatus {
 	if cell := wire.CellID(report.GetMovingTo()); cell != 0 {
 		v.MovingTo = cell.String()
 	}
+
 	for _, cell := range r.holders() {
 		if !r.departed(cell) || hasCell(r.members(), cell) {
 			v.Replicas = append(v.Replicas, r.describeReplica(cell, owner))
 		}
 	}
+
 	r.describeScrubs(&v)
 	v.State = r.state(&v)
 	return v
@@ -129,16 +137,20 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			r.alarm("critical", "its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm",
 				"conflict: cell %v has a volume with this name and a different history, which is not used", cell)
 		}
+
 		return replica
 	}
+
 	replica.Scrub = r.scrubResult(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
 		r.alarm("warning", "the volume itself is not affected, but `colloid volume history` has a gap", "cell %v: %s", cell, problem)
 	}
+
 	replica.HasData = s.Complete && s.Formatted
 	if replica.HasData {
 		replica.Head = api.VolumeSnapshot{Epoch: s.LastTerm, Number: s.LastIndex}
 	}
+
 	for _, m := range r.members() {
 		if m.Replica == s.Replica {
 			replica.Member = true
@@ -146,6 +158,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 			replica.LagBytes = uint64(m.Lag)
 		}
 	}
+
 	// A host that is only at its limit of volumes still mounts those that it has.
 	refusal := r.hosts[cell].GetRefusal()
 	cannotMount := refusal != "" && !strings.HasPrefix(refusal, "the host policy allows")
@@ -153,6 +166,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		r.alarm("warning", "fix that host, or drain it so that the replica moves",
 			"cell %v has a replica, but could not take over: %s", cell, refusal)
 	}
+
 	if s.Problem != "" && r.alive(cell) {
 		severity := "warning"
 		if cell == owner {
@@ -160,6 +174,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 		}
 		r.alarm(severity, "", "cell %v: %s", cell, s.Problem)
 	}
+
 	return replica
 }
 
@@ -174,6 +189,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 			healthy++
 		}
 	}
+
 	r.reportSilentReplicas()
 	switch obstacle, hint := r.obstacle(); {
 	case r.demand == nil:
@@ -196,6 +212,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 		r.alarm("warning", allowHint+" on three hosts, or set replication_factor to accept this",
 			"writes are acknowledged by one cell alone, and there is no automatic failover")
 	}
+
 	return "ok"
 }
 
@@ -205,6 +222,7 @@ func (r reporter) reportSilentReplicas() {
 	if leader == nil {
 		return
 	}
+
 	for _, cell := range r.replicas() {
 		s := r.reports[cell].Status
 		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
@@ -236,5 +254,6 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
 		return "its owner is down and failover is none", "bring the cell back, or run `colloid volume promote " + r.name + "`"
 	}
+
 	return "", ""
 }

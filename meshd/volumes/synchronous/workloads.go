@@ -32,6 +32,7 @@ func (d *demand) add(key string, spec *workload.Spec) {
 	d.factor = max(d.factor, min(int(spec.ReplicationFactor), workload.SyncReplicasMax))
 	d.isConverting = d.isConverting || spec.Conversion != workload.ConversionNone
 	d.isCopying = d.isCopying || spec.Conversion == workload.ConversionCopying
+
 	d.noFailover = d.noFailover || spec.NoFailover || spec.Failover == workload.FailoverNone
 	for _, v := range spec.Volumes {
 		d.sizes[v.Name] = max(d.sizes[v.Name], int64(v.SizeMiB)<<20)
@@ -70,9 +71,11 @@ func (c *Controller) readSpecs() {
 			specs[key] = spec
 		}
 	}
+
 	if maps.Equal(specs, c.specs) {
 		return
 	}
+
 	c.specs = specs
 	c.readConversions()
 	for _, g := range c.groups {
@@ -82,6 +85,7 @@ func (c *Controller) readSpecs() {
 		}
 		g.demand = nil
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(specs)) {
 		for slot := uint16(0); specs[key].NeedsVolumes(true) && slot < specs[key].Replicas; slot++ {
 			g := c.group(specs[key].VolumeGroup(key, slot))
@@ -92,11 +96,13 @@ func (c *Controller) readSpecs() {
 			g.answered = answer{} // so that the next step notifies the orchestrator
 		}
 	}
+
 	for _, g := range c.groups {
 		if g.demand != nil {
 			g.demand.factor = cmp.Or(g.demand.factor, workload.ReplicationFactorDefault)
 		}
 	}
+
 	c.ClusterChanged()
 }
 
@@ -182,6 +188,7 @@ func (g *group) gate() (start, stop bool, why string) {
 	case !g.local.Formatted && g.demand != nil && !g.hasEnoughVoters():
 		return false, false, "waiting for three replicas of its new volume: see `colloid volumes`"
 	}
+
 	return false, false, cmp.Or(g.local.Problem, "mounting its volume")
 }
 
@@ -198,6 +205,7 @@ func (g *group) creationObstacle() string {
 	case !g.seesMajority():
 		return "its volume may already exist on a cell that is down"
 	}
+
 	return ""
 }
 
@@ -225,6 +233,7 @@ func (c *Controller) validate(key string, value []byte) error {
 	if _, _, ok := workload.SplitKey(key); !ok {
 		return nil
 	}
+
 	spec, err := workload.Decode(value)
 	if err != nil {
 		spec = &workload.Spec{} // a deletion
@@ -232,21 +241,25 @@ func (c *Controller) validate(key string, value []byte) error {
 	if len(spec.Volumes) == 0 && c.specs[key] == nil {
 		return nil
 	}
+
 	c.readSpecs()
 	isStep, err := c.checkConversion(key, spec)
 	if err != nil {
 		return err
 	}
+
 	// A step of a conversion changes nothing else in the spec, and a spec without volumes has no data to compare.
 	if isStep || len(spec.Volumes) == 0 {
 		return nil
 	}
+
 	if old := c.specs[key]; old != nil && old.GroupName(key) != spec.GroupName(key) {
 		if g := c.groups[old.VolumeGroup(key, 0)]; g != nil && g.exists() {
 			return fmt.Errorf("%s would leave its data behind in volume %s: keep `group %s`, or delete the workload first",
 				key, g.name, old.GroupName(key))
 		}
 	}
+
 	merged := demand{sizes: map[string]int64{}}
 	merged.add(key, spec)
 	for _, otherKey := range slices.Sorted(maps.Keys(c.specs)) {
@@ -259,11 +272,13 @@ func (c *Controller) validate(key string, value []byte) error {
 		}
 		merged.add(otherKey, other)
 	}
+
 	for slot := range max(spec.Replicas, 1) { // a stopped workload has no replicas, but keeps its volume
 		if err := c.checkData(key, spec, spec.VolumeGroup(key, slot), &merged); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -277,6 +292,7 @@ func checkSharing(key string, spec *workload.Spec, otherKey string, other *workl
 	case spec.IsSync() && (spec.Runtime != other.Runtime || !sameUser):
 		return fmt.Errorf("%s cannot share volumes with %s: a group needs one runtime, and its processes one user", key, otherKey)
 	}
+
 	return nil
 }
 
@@ -289,6 +305,7 @@ func (c *Controller) checkData(key string, spec *workload.Spec, name string, mer
 		_, report := g.owner()
 		size = report.GetStatus().GetSize()
 	}
+
 	if !spec.IsSync() {
 		if exists {
 			return fmt.Errorf("%s asks for snapshots, but its data is in the synchronous volume %s; %s",
@@ -296,11 +313,13 @@ func (c *Controller) checkData(key string, spec *workload.Spec, name string, mer
 		}
 		return nil
 	}
+
 	var withSize, sum int64 // the number of volumes that have a size, and their total
 	for _, requested := range merged.sizes {
 		sum += requested
 		withSize += min(requested, 1)
 	}
+
 	switch {
 	case !exists && c.config.HasSnapshotVolume(name):
 		return fmt.Errorf("%s says `replication sync`, but its data is in the snapshot volume %s; %s",
@@ -315,6 +334,7 @@ func (c *Controller) checkData(key string, spec *workload.Spec, name string, mer
 	case sum > 0 && sum < size:
 		return fmt.Errorf("volume %s has %d MiB and cannot shrink to %d MiB: raise size=", name, size>>20, sum>>20)
 	}
+
 	return nil
 }
 

@@ -71,10 +71,12 @@ func newCluster(ids ...wire.CellID) testCluster {
 				}
 			},
 		})
+
 		c.mux.Tick(c.Now())
 		c.start()
 		cluster[i] = c
 	}
+
 	return cluster
 }
 
@@ -132,6 +134,7 @@ func TestPutReportsWhetherAPeerHasADurableCopy(t *testing.T) {
 			test.fault(local, peer)
 			digest, sealed := local.Seal("db", secret)
 			id, calls := ID{"db", digest}, 0
+
 			local.store.Put(id, sealed, func(soleCopy bool, err error) {
 				calls++
 				if soleCopy != test.soleCopy || err != test.err {
@@ -141,6 +144,7 @@ func TestPutReportsWhetherAPeerHasADurableCopy(t *testing.T) {
 					t.Error("Put reported a copy that is not on the peer's disk")
 				}
 			})
+
 			cluster.run(pushTimeout + time.Second)
 			if calls != 1 {
 				t.Errorf("Put reported %d times, want once", calls)
@@ -184,6 +188,7 @@ func TestCorruptBodyRaisesAnAlarmUntilItIsFetchedAgain(t *testing.T) {
 	if _, err := local.store.Open(id); err != ErrMissing {
 		t.Fatalf("Open of a corrupt body returned %v, want ErrMissing", err)
 	}
+
 	cluster.run(alarmAfter + time.Second)
 	if alarms := local.Alarms(); !strings.HasPrefix(alarms, "critical: spread.db: ") {
 		t.Errorf("alarms: %q, want one that names the workload", alarms)
@@ -200,6 +205,7 @@ func TestSweepRemovesOnlyBodiesThatNothingCanNeed(t *testing.T) {
 	c := newCluster(1)[0]
 	used, unused := c.keep(secret), c.keep([]byte("old"))
 	c.refer(t, used)
+
 	sweepAfter := func(d time.Duration, situation string, wantUnused bool) {
 		t.Helper()
 		c.Instant = c.Instant.Add(d)
@@ -208,6 +214,7 @@ func TestSweepRemovesOnlyBodiesThatNothingCanNeed(t *testing.T) {
 			t.Fatalf("%s: the disk has the used body: %v, and the unused one: %v", situation, c.disk[used] != nil, c.disk[unused] != nil)
 		}
 	}
+
 	sweepAfter(grace/2, "before its spec can have arrived", true)
 	c.Local.Authoritative = false
 	sweepAfter(2*grace, "while the store is incomplete", true)

@@ -139,6 +139,7 @@ func (s *Store) Put(id ID, sealed []byte, done func(soleCopy bool, err error)) {
 		done(false, ErrQuota)
 		return
 	}
+
 	s.Keep(id, sealed, func(err error) {
 		if err != nil {
 			done(false, err)
@@ -158,12 +159,14 @@ func (s *Store) Keep(id ID, sealed []byte, done func(error)) {
 		delete(s.missing, id)
 		s.Arrived()
 	}
+
 	e := s.entries[id]
 	e.used = s.host.Now()
 	if e.durable {
 		done(nil)
 		return
 	}
+
 	s.disk.Save(id, e.sealed, func(err error) {
 		e.durable = e.durable || err == nil
 		done(err)
@@ -198,12 +201,14 @@ func referenceOf(name, value []byte) (ID, bool) {
 		digest, ok := schema.EdgeSecret(name, value)
 		return ID{schema.EdgeSecretOwner, digest}, ok
 	}
+
 	// A rollout key has further parts after the workload's name.
 	owner, _, _ := strings.Cut(schema.WorkloadName(string(name)), ".")
 	spec, err := workload.Decode(value)
 	if err != nil {
 		return ID{}, false
 	}
+
 	return ID{owner, spec.EnvironmentDigest}, spec.EnvironmentDigest != [32]byte{} && schema.ValidWorkloadName(owner)
 }
 
@@ -216,11 +221,13 @@ func (s *Store) KeyChanged(_ schema.FamilyID, name []byte) {
 	if !found {
 		return
 	}
+
 	for dot, value, rest, ok := wire.NextEntry(register.Entries()); ok; dot, value, rest, ok = wire.NextEntry(rest) {
 		id, named := referenceOf(name, value)
 		if !named {
 			continue
 		}
+
 		s.references[key] = append(s.references[key], id)
 		if s.missing[id] == nil && !s.Has(id) {
 			s.missing[id] = &fetch{since: s.host.Now(), next: dot.Actor} // ask the spec's writer first
@@ -234,6 +241,7 @@ func (s *Store) Secrets() (list []string) {
 	for id := range s.missing {
 		list = append(list, id.Workload+": secrets and files that have not reached this cell")
 	}
+
 	for id := range s.entries {
 		plain, _ := s.Open(id)
 		if e, err := workload.DecodeEnvironment(plain); err == nil {
@@ -245,6 +253,7 @@ func (s *Store) Secrets() (list []string) {
 			}
 		}
 	}
+
 	slices.Sort(list)
 	return slices.Compact(list)
 }
@@ -282,6 +291,7 @@ func (s *Store) Status(status *api.Status) {
 	if len(s.missing) == 0 {
 		return
 	}
+
 	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
 		if peer := s.missing[id].stalled; peer != 0 && overdue(id) {
 			status.Alarms = append(status.Alarms, api.Alarm{
@@ -293,6 +303,7 @@ func (s *Store) Status(status *api.Status) {
 			break
 		}
 	}
+
 	for _, key := range slices.Sorted(maps.Keys(s.references)) {
 		if schema.IsWorkload([]byte(key)) && slices.ContainsFunc(s.references[key], overdue) {
 			status.Alarms = append(status.Alarms, api.Alarm{

@@ -56,6 +56,7 @@ func (s *Store) peers(from wire.CellID) (ids []wire.CellID, others bool) {
 			ids = append(ids, m.ID)
 		}
 	}
+
 	at, _ := slices.BinarySearch(ids, from)
 	return slices.Concat(ids[at:], ids[:at]), others
 }
@@ -68,10 +69,12 @@ func (s *Store) push(id ID, done func(copied bool)) {
 		done(!hasOtherCells)
 		return
 	}
+
 	peers = peers[:min(len(peers), pushPeers)]
 	p := &push{deadline: s.host.Now().Add(pushTimeout), waiting: len(peers), done: done}
 	s.pushes, s.due = append(s.pushes, p), min(s.due, p.deadline)
 	plain, _ := s.Open(id)
+
 	for _, peer := range peers {
 		s.request(peer, id, plain, func(response []byte) {
 			p.waiting--
@@ -103,14 +106,17 @@ func (s *Store) Tick() {
 	if !s.due.Reached(now) {
 		return
 	}
+
 	s.due = clock.Never
 	for len(s.pushes) > 0 && s.pushes[0].deadline.Reached(now) {
 		s.pushes[0].finish(false)
 		s.pushes = s.pushes[1:]
 	}
+
 	if len(s.pushes) > 0 {
 		s.due = s.pushes[0].deadline
 	}
+
 	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
 		if f := s.missing[id]; f.due > now {
 			s.due = min(s.due, f.due)
@@ -134,11 +140,13 @@ func (s *Store) fetch(id ID, f *fetch) {
 			s.Keep(id, sealed, func(error) {})
 		}
 	}
+
 	peers, _ := s.peers(f.next)
 	if len(peers) == 0 {
 		done(nil)
 		return
 	}
+
 	f.next = peers[0] + 1
 	if x := s.request(peers[0], id, nil, done); x != nil {
 		// Status reports a peer that accepts the stream but never completes its answer.
@@ -176,12 +184,14 @@ func (s *Store) Serve(st *stream.Stream) {
 		st.Reject(stream.ReasonBusy)
 		return
 	}
+
 	s.serving++
 	x, name := new(exchange), st.Name()
 	x.received = func(request []byte) {
 		s.serving--
 		s.answer(name, request, func(response []byte) { x.send(st, response) })
 	}
+
 	st.Accept(x)
 }
 
@@ -261,6 +271,7 @@ func (x *exchange) Readable(st *stream.Stream) {
 		x.in = append(x.in, data...)
 		st.Discard(len(data))
 	}
+
 	if st.End() {
 		if x.waiting != nil {
 			x.waiting(false)

@@ -53,6 +53,7 @@ func (s *spread) begin(p *pass) {
 			l := s.on(x.Cell)
 			l.holders = append(l.holders, r)
 		}
+
 		// A finished replica keeps the other replicas off its cell. Only those of a job may use a cell one after
 		// another.
 		if r.finished != nil && !p.Policy.Job && p.isDesired(r.finished.Digest) {
@@ -77,6 +78,7 @@ func (s *spread) count(r *replica, cell *placement.Cell) {
 		s.on(r.counted.ID).replicas--
 		s.zones[r.counted.Zone]--
 	}
+
 	r.counted = cell
 	if cell != nil {
 		s.on(cell.ID).replicas++
@@ -100,6 +102,7 @@ func (s *spread) cancel(c *choice) {
 	if c == nil {
 		return
 	}
+
 	l := s.on(c.cell.ID)
 	at := slices.Index(l.holders, c.replica)
 	l.holders = slices.Delete(l.holders, at, at+1)
@@ -127,11 +130,13 @@ func (p *pass) costOf(r *replica, revision *Revision, c *placement.Cell) cost {
 	if l := p.spread.cells[c.ID]; l != nil {
 		k.here = l.replicas
 	}
+
 	// A cell without a zone is a failure domain of its own.
 	k.inZone = k.here
 	if c.Zone != "" {
 		k.inZone = p.spread.zones[c.Zone]
 	}
+
 	return k
 }
 
@@ -164,6 +169,7 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 		}
 		return nil
 	}
+
 	chosen, blocker := p.try(r, revision, c)
 	if chosen == nil && p.plan.Shortfall == "" {
 		p.plan.Shortfall = fmt.Sprintf("on cell %s: %s", c.ID, placement.Describe(blocker, c, revision.Spec))
@@ -171,6 +177,7 @@ func (p *pass) choosePinned(r *replica, revision *Revision, c *placement.Cell) *
 			p.plan.Shortfall = "waiting for the owner of the volume, " + p.plan.Shortfall
 		}
 	}
+
 	return chosen
 }
 
@@ -185,6 +192,7 @@ func (p *pass) chooseOwn(r *replica, revision *Revision, limit int) *choice {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -194,17 +202,20 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 	if slices.Contains(p.exhausted, revision) {
 		return nil // an earlier replica of this pass has found no cell
 	}
+
 	existing := r.best(revision.Digest)
 	// A drain overrides a rebalance, because the instance must leave even if the requested cell cannot take it.
 	if existing != nil && existing.MoveTo != 0 && !existing.cell.Emptying() {
 		chosen, _ = p.try(r, revision, p.Cell(existing.MoveTo))
 		return chosen
 	}
+
 	// The replica must not count against its own cell and zone.
 	counted := r.counted
 	p.spread.count(r, nil)
 	var tally placement.Tally // is used only if no cell is chosen, and then has the blocker of every cell that qualifies
 	var best cost
+
 	for _, c := range p.Live {
 		k := p.costOf(r, revision, c)
 		if k.penalty >= limit {
@@ -213,17 +224,20 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 		if chosen != nil && k.compare(best) >= 0 {
 			continue
 		}
+
 		candidate, blocker := p.try(r, revision, c)
 		tally[blocker]++
 		if candidate != nil {
 			chosen, best = candidate, k
 		}
 	}
+
 	p.spread.count(r, counted)
 	p.plan.Work += len(p.Live)
 	if chosen == nil {
 		p.noteFailedSearch(revision, existing, limit, &tally)
 	}
+
 	return chosen
 }
 
@@ -231,11 +245,13 @@ func (p *pass) chooseAny(r *replica, revision *Revision, limit int) (chosen *cho
 // the plan. existing is the instance that was to move, or nil if the replica has none of the revision.
 func (p *pass) noteFailedSearch(revision *Revision, existing *member, limit int, tally *placement.Tally) {
 	triedAllCells := limit == mustLeave // otherwise the instance may stay, and only wanted a better cell
+
 	// With oversubscription, the cell that a replica is leaving could still take another.
 	fitsNowhere := triedAllCells && !revision.Spec.Oversubscribe
 	if existing == nil || fitsNowhere {
 		p.exhausted = append(p.exhausted, revision)
 	}
+
 	// The plan explains the first shortfall, but prefers that of a missing instance of the desired revision.
 	lacksDesired := existing == nil && revision == p.Desired
 	if triedAllCells && (p.plan.Shortfall == "" || lacksDesired) {
@@ -248,6 +264,7 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 	if b := p.admits(r, revision, c); b != placement.Nothing {
 		return nil, b
 	}
+
 	otherRevisions := 0 // records of the replica on this cell
 	for _, x := range r.records {
 		if x.Cell != c.ID || x.Archived {
@@ -259,18 +276,22 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 			return nil, placement.HasReplica // the host cannot tell two such instances apart
 		}
 	}
+
 	if otherRevisions >= schema.EndpointInstancesMax {
 		return nil, placement.HasReplica // the replica's key on this cell can hold no more
 	}
+
 	isSuccessor := r.current != nil && !r.isCurrent(revision.Digest)
 	replaces := isSuccessor && p.exclusive()
 	adds, b := p.room(r, &revision.Needs, c, replaces, nil)
+
 	// A successor that does not fit beside its predecessor may fit in its place.
 	mayRetryInPlace := b != placement.Nothing && isSuccessor && !replaces
 	if mayRetryInPlace && r.has(func(x *member) bool { return x.Cell == c.ID }) {
 		replaces = true
 		adds, b = p.room(r, &revision.Needs, c, replaces, nil)
 	}
+
 	// The volumes would be created here, which ties every workload that shares them to this cell.
 	if b == placement.Nothing && len(revision.Spec.Volumes) > 0 && r.owner == 0 {
 		b = p.admitsCompanions(r, c, adds)
@@ -278,6 +299,7 @@ func (p *pass) try(r *replica, revision *Revision, c *placement.Cell) (*choice, 
 	if b != placement.Nothing {
 		return nil, b
 	}
+
 	return &choice{cell: c, revision: revision, replaces: replaces, replica: r, adds: adds}, placement.Nothing
 }
 
@@ -286,12 +308,15 @@ func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placeme
 	if b := placement.Refusal(c, revision.Spec); b != placement.Nothing {
 		return b
 	}
+
 	pinned := p.pin(r, revision) == c.ID
 	pinnedByVolumes := pinned && !p.Policy.EveryCell
 	resident := r.has(func(x *member) bool { return x.Cell == c.ID })
+
 	// A closed cell still takes a new instance of a replica that it already has.
 	closedToReplica := c.Closed && !resident
 	open := c.Live() && !c.Emptying() && !closedToReplica
+
 	// A pinned replica has no other cell, so it may use one that is closed or has another replica.
 	switch {
 	case !pinned && !open:
@@ -305,6 +330,7 @@ func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placeme
 	case pinned || revision.Spec.Oversubscribe:
 		return placement.Nothing
 	}
+
 	// Any other replica keeps a newcomer off the cell. Of several that are there already, the lowest may stay.
 	excludes := func(other *replica) bool {
 		if resident {
@@ -315,6 +341,7 @@ func (p *pass) admits(r *replica, revision *Revision, c *placement.Cell) placeme
 	if l := p.spread.cells[c.ID]; l != nil && slices.ContainsFunc(l.holders, excludes) {
 		return placement.HasReplica
 	}
+
 	return placement.Nothing
 }
 
@@ -328,25 +355,31 @@ func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPl
 		after  placement.Footprint // with the instance
 		beside placement.Footprint // of its other instances, except those that take another's place
 	)
+
 	for _, x := range r.live {
 		if x.Cell != c.ID {
 			continue
 		}
+
 		before.Add(&x.EndpointInstance)
 		if x == self {
 			continue
 		}
+
 		after.Add(&x.EndpointInstance)
 		if !x.Replaces {
 			beside.Add(&x.EndpointInstance)
 		}
 	}
+
 	after.Reserve(needs, inPlace)
 	adds := after.Amount().Minus(before.Amount())
 	if p.disabledByTest(ruleResources) {
 		return adds, placement.Nothing
 	}
+
 	total := c.Ledger.Plus(adds)
+
 	// A new instance must also fit beside the earlier choices of this pass. One with a record is in the ledger, and
 	// comes before them.
 	var choices []*choice
@@ -356,11 +389,13 @@ func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPl
 	if b := total.Exceeds(&c.Capacity, needs); b != placement.Nothing {
 		return adds, b
 	}
+
 	for _, port := range needs.On(c.Flags).Ports {
 		holders := c.Ledger.PortHolders(port)
 		if before.HasPort(port) && (inPlace || !beside.HasPort(port)) {
 			holders-- // the replica itself holds the port, and no instance that keeps running needs it
 		}
+
 		expected := slices.ContainsFunc(choices, func(other *choice) bool {
 			return slices.Contains(other.revision.Needs.On(c.Flags).Ports, port)
 		})
@@ -368,6 +403,7 @@ func (p *pass) room(r *replica, needs *schema.Resources, c *placement.Cell, inPl
 			return adds, placement.PortTaken
 		}
 	}
+
 	return adds, placement.Nothing
 }
 
@@ -381,11 +417,13 @@ func (p *pass) admitsCompanions(r *replica, c *placement.Cell, adds placement.Am
 		if slices.Contains(other.Denied, c.ID) {
 			return placement.Denied
 		}
+
 		total = total.Plus(placement.AmountOf(&other.Needs))
 		b := cmp.Or(placement.Refusal(c, other.Spec), c.Lacks(&other.Needs), total.Exceeds(&c.Capacity, &other.Needs))
 		if b != placement.Nothing {
 			return b
 		}
 	}
+
 	return placement.Nothing
 }

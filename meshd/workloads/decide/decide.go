@@ -233,10 +233,12 @@ func evaluate(c *Cluster, w *Workload) *pass {
 	p.gather()
 	p.placeReplicas()
 	p.giveTurns()
+
 	p.plan.Replicas = make([]Replica, 0, len(p.replicas))
 	for _, r := range p.replicas {
 		p.describe(r)
 	}
+
 	return p
 }
 
@@ -246,12 +248,14 @@ func (p *pass) describe(r *replica) {
 	if !r.desired {
 		return
 	}
+
 	out := Replica{Slot: r.slot, Updated: p.isUpdated(r), Blocked: r.blocked, Stranded: r.stranded}
 	if r.current != nil {
 		out.Digest = r.current.Digest
 	} else if p.Desired != nil {
 		out.Digest = p.Desired.Digest
 	}
+
 	at := slices.IndexFunc(r.live, func(x *member) bool { return p.isWanted(r, x) })
 	switch {
 	case r.successor != nil:
@@ -270,6 +274,7 @@ func (p *pass) describe(r *replica) {
 	default:
 		return
 	}
+
 	p.plan.Replicas = append(p.plan.Replicas, out)
 }
 
@@ -278,11 +283,13 @@ func (p *pass) revision(digest uint64) *Revision {
 	if p.isDesired(digest) {
 		return p.Desired
 	}
+
 	for _, r := range p.Revisions {
 		if r.Digest == digest {
 			return r
 		}
 	}
+
 	return nil
 }
 
@@ -321,6 +328,7 @@ func Observe(record *schema.EndpointInstance, state schema.EndpointState) {
 		// The predecessor had to stop, and this revision may have changed the replica's data.
 		record.Current = true
 	}
+
 	record.Replaces, record.Prepared = false, false
 	if state == schema.EndpointReady {
 		record.Current, record.Proven, record.Overdue = true, true, false

@@ -36,6 +36,7 @@ func TestFailingInstanceMovesOnlyToABetterCell(t *testing.T) {
 		offer := placement.Offer{Flags: schema.FlagProcess, Presence: placement.Up, Trusted: true}
 		live = append(live, &placement.Cell{ID: idOf(c), Offer: offer})
 	}
+
 	earlier := schema.EndpointInstance{Digest: 1, Generation: 1, State: schema.EndpointReady, Current: true, Proven: true}
 	current := schema.EndpointInstance{Digest: 2, Generation: 2, State: schema.EndpointBackoff, Current: true}
 	for _, test := range []struct {
@@ -51,6 +52,7 @@ func TestFailingInstanceMovesOnlyToABetterCell(t *testing.T) {
 			Revisions: []*Revision{{Digest: 1, Spec: spec}},
 			Instances: []Instance{{EndpointInstance: earlier, Cell: 1}, {EndpointInstance: current, Cell: 2}},
 		}
+
 		var reserving []wire.CellID
 		for _, self := range live {
 			cluster := &Cluster{
@@ -61,6 +63,7 @@ func TestFailingInstanceMovesOnlyToABetterCell(t *testing.T) {
 				reserving = append(reserving, self.ID)
 			}
 		}
+
 		if !slices.Equal(reserving, test.want) {
 			t.Errorf("after failures on the cells %d, the cells %d reserve, want %d", test.failed, reserving, test.want)
 		}

@@ -25,6 +25,7 @@ func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 	if !p.Desired.startable() || !placement.Fetches(p.Desired.Spec) {
 		return 0, false
 	}
+
 	// With "replicas all" nothing fails over, and while a replica is unplaced there is no spare cell.
 	if p.Policy.EveryCell || p.plan.Unplaced > 0 {
 		return 0, false
@@ -32,6 +33,7 @@ func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 	if l := p.spread.cells[c.ID]; l != nil && len(l.holders) > 0 {
 		return 0, false
 	}
+
 	for _, r := range p.replicas[:min(len(p.replicas), prefetchReplicasMax)] {
 		hasCell := r.counted != nil
 		if hasCell && p.isNextFor(r, c) {
@@ -42,15 +44,18 @@ func (p *pass) isFailoverCandidate(c *placement.Cell) (slot uint16, ok bool) {
 			return slot, true
 		}
 	}
+
 	return 0, false
 }
 
 // isNextFor reports whether c is the best cell for r, apart from the one that r has.
 func (p *pass) isNextFor(r *replica, c *placement.Cell) bool {
 	counted := r.counted
+
 	// Judge the cells as if the replica had been lost.
 	p.spread.count(r, nil)
 	defer p.spread.count(r, counted)
+
 	// admits must not see the replica's instances. costOf reads only the slot, so r and lost cost the same.
 	lost := &replica{id: r.id, slot: r.slot}
 	takes := func(c *placement.Cell) bool {
@@ -59,6 +64,7 @@ func (p *pass) isNextFor(r *replica, c *placement.Cell) bool {
 	if !takes(c) {
 		return false
 	}
+
 	// Most cells meet a better one within a few steps.
 	own := p.costOf(r, p.Desired, c)
 	return !slices.ContainsFunc(p.Live, func(other *placement.Cell) bool {
@@ -85,10 +91,12 @@ func Explain(c *Cluster, w *Workload) []Ranked {
 		// No revision is desired during a conflict, so the cells are judged by the spec that stands for the workload.
 		revision = &Revision{Spec: p.Policy}
 	}
+
 	placed := make(map[wire.CellID]*replica, len(p.plan.Replicas))
 	for _, described := range slices.Backward(p.plan.Replicas) { // a cell shows its lowest replica
 		placed[described.Cell] = &replica{slot: described.Slot}
 	}
+
 	lines := make([]Ranked, 0, len(p.Live))
 	for _, cell := range p.Live {
 		r := cmp.Or(placed[cell.ID], new(replica))
@@ -100,8 +108,10 @@ func Explain(c *Cluster, w *Workload) []Ranked {
 			_, line.IsFailoverCandidate = p.isFailoverCandidate(cell)
 			line.Reason = p.unplacedReason(revision, cell, line.Blocker)
 		}
+
 		lines = append(lines, line)
 	}
+
 	slices.SortStableFunc(lines, func(a, b Ranked) int { return cmp.Compare(b.Score, a.Score) })
 	return lines
 }
@@ -153,12 +163,15 @@ func Rebalance(c *Cluster, w *Workload) (moves []Relocation, work int) {
 	if !p.Desired.startable() || p.Policy.EveryCell || slices.ContainsFunc(replicas, func(r *replica) bool { return !p.isUpdated(r) }) {
 		return nil, p.plan.Work
 	}
+
 	// residents lists the replicas on each cell that the new layout has not used yet.
 	residents := make(map[wire.CellID][]*replica)
 	for _, r := range replicas {
 		residents[r.live[0].Cell] = append(residents[r.live[0].Cell], r)
 	}
+
 	p.spread = spread{cells: map[wire.CellID]*load{}, zones: map[string]int{}}
+
 	// Build the new layout. A place that a resident fills needs no move; the other places become targets.
 	var targets []*choice
 	for _, r := range replicas {
@@ -166,6 +179,7 @@ func Rebalance(c *Cluster, w *Workload) (moves []Relocation, work int) {
 		if target == nil {
 			continue
 		}
+
 		at := slices.IndexFunc(residents[target.cell.ID], func(other *replica) bool { return p.interchangeable(r, other) })
 		if at >= 0 {
 			residents[target.cell.ID] = slices.Delete(residents[target.cell.ID], at, at+1)
@@ -173,8 +187,10 @@ func Rebalance(c *Cluster, w *Workload) (moves []Relocation, work int) {
 			target.adds = placement.AmountOf(&p.Desired.Needs)
 			targets = append(targets, target)
 		}
+
 		p.spread.expect(target.replica, target)
 	}
+
 	// Move the residents that are left over to the targets.
 	for _, r := range replicas {
 		at := slices.IndexFunc(targets, func(t *choice) bool { return p.interchangeable(r, t.replica) })
@@ -183,6 +199,7 @@ func Rebalance(c *Cluster, w *Workload) (moves []Relocation, work int) {
 			targets = slices.Delete(targets, at, at+1)
 		}
 	}
+
 	return moves, p.plan.Work
 }
 
@@ -216,6 +233,7 @@ func (p *pass) idealCell(r *replica, residents map[wire.CellID][]*replica) (idea
 			lowest = cellCost
 		}
 	}
+
 	p.plan.Work += len(p.Live)
 	return ideal
 }

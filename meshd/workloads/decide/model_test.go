@@ -118,8 +118,10 @@ func newModel(k *setup, without rule) *model {
 		if k.volumes {
 			spec.Volumes = []workload.Volume{{Name: "data"}}
 		}
+
 		m.revisions[i] = &Revision{Digest: uint64(i + 1), Spec: &spec, Needs: schema.ResourcesOf(&spec)}
 	}
+
 	return m
 }
 
@@ -156,6 +158,7 @@ func (m *model) ask(s *state, c int) question {
 		q.gated[slot] = m.volumes && (int(s.truth.owner[slot]) != c+1 || s.truth.sealed[slot])
 		q.fenced[slot] = q.gated[slot]
 	}
+
 	return q
 }
 
@@ -163,21 +166,25 @@ func (m *model) answer(q *question) []Step {
 	if steps, known := m.decisions[*q]; known {
 		return steps
 	}
+
 	self := int(q.self)
 	all := make([]placement.Cell, cells)
 	cluster := &Cluster{
 		Self: idOf(self), Authoritative: true, MayStart: true, without: m.without,
 		Cell: func(id wire.CellID) *placement.Cell { return &all[id-1] },
 	}
+
 	w := &Workload{Hash: 1, Policy: m.revisions[q.revision].Spec, Replicas: int(q.replicas), Revisions: m.revisions[:], Frozen: q.conflict}
 	if q.deleted {
 		w.Policy, w.Revisions = new(workload.Spec), nil
 	} else if !q.conflict {
 		w.Desired = m.revisions[q.revision]
 	}
+
 	if m.volumes {
 		w.Owner = func(slot uint16) (wire.CellID, bool) { return wire.CellID(q.owner[slot]), true }
 	}
+
 	for c := range all {
 		all[c] = placement.Cell{ID: idOf(c), Offer: placement.Offer{
 			Flags: schema.FlagProcess, Capacity: schema.CellCapacity{MemoryMiB: capacity}, Closed: q.drained[c], Drained: q.drained[c],
@@ -186,16 +193,19 @@ func (m *model) answer(q *question) []Step {
 			all[c].Presence, all[c].Trusted = placement.Up, true
 			cluster.Live = append(cluster.Live, &all[c])
 		}
+
 		all[c].Ledger.Memory = int64(q.cells[c].other)
 		if !q.forgotten[c] {
 			m.addRecords(q, w, c, &all[c].Ledger)
 		}
 	}
+
 	steps := Decide(cluster, w).Steps
 	m.decisions[*q] = steps
 	for _, step := range steps {
 		m.reasons[step.Reason]++
 	}
+
 	return steps
 }
 
@@ -206,13 +216,16 @@ func (m *model) addRecords(q *question, w *Workload, c int, ledger *placement.Le
 			if e.state == 0 {
 				continue
 			}
+
 			x := Instance{EndpointInstance: m.expand(e, slot, revision), Cell: idOf(c)}
 			if c == int(q.self) {
 				x.Announced, x.Gated, x.Fenced = q.announced[slot], q.gated[slot], q.fenced[slot]
 			}
+
 			footprint.Add(&x.EndpointInstance)
 			w.Instances = append(w.Instances, x)
 		}
+
 		ledger.Add(&footprint)
 	}
 }
@@ -225,6 +238,7 @@ func (m *model) decide(s *state, c int) (violation string) {
 			if step.Action == Prepare {
 				continue
 			}
+
 			changed = true
 			slot := int(step.Record.Slot)
 			e := &s.own(c).records[slot][step.Record.Digest-1]
@@ -235,22 +249,27 @@ func (m *model) decide(s *state, c int) (violation string) {
 			if step.Action == Stop && q.conflict && step.Reason != Duplicate && step.Reason != Fenced {
 				return "an instance is stopped during a conflict"
 			}
+
 			scalesDown := step.Action == Stop && step.Reason == ScaledDown && wasServing && !m.policy.Stateful && !m.policy.Job
 			if scalesDown && !q.deleted && s.servingBelow(slots) == 0 && !s.faulted && !s.wasDivided && s.knowsAll(c) {
 				return "scaling down stops the last replica that serves"
 			}
+
 			// A move of a volume stops its replica too, but that is the volume controller's decision.
 			excused := step.Reason == Fenced || step.Reason == ScaledDown
+
 			// No cell can know that a fault has just taken the instance that replaced its own.
 			excused = excused || step.Reason == Replaced && s.faulted && !s.knowsAll(c)
 			if wasServing && !e.serving() && !excused && !s.serves(slot) {
 				s.down[slot] = true
 			}
 		}
+
 		if !changed {
 			return ""
 		}
 	}
+
 	return "a cell keeps changing its mind without any input"
 }
 
@@ -285,6 +304,7 @@ func (m *model) used(s *state, c int, f func(entry) bool) (memory uint32, instan
 			}
 		}
 	}
+
 	return memory, instances
 }
 
@@ -305,11 +325,13 @@ func (m *model) progress(s *state, visit visitor) {
 		m.broadcasts(s, c, visit)
 		m.hostWork(s, c, visit)
 	}
+
 	if s.truth.isolated != 0 {
 		next := *s
 		next.truth.isolated = 0
 		visit("the partition heals", next, -1)
 	}
+
 	for slot := 0; m.volumes && slot < slots; slot++ {
 		m.moveVolume(s, slot, visit)
 	}
@@ -322,6 +344,7 @@ func (m *model) deliveries(s *state, c int, visit visitor) {
 		outdated++
 		visit("the shared state arrives", next, c)
 	}
+
 	for from := 0; from < cells && !m.broadcast; from++ {
 		if next := *s; s.truth.connected(c, from) && s.views[c].cells[from] != *s.own(from) {
 			next.views[c].cells[from], all.views[c].cells[from] = *s.own(from), *s.own(from)
@@ -329,6 +352,7 @@ func (m *model) deliveries(s *state, c int, visit visitor) {
 			visit([...]string{"records of 0 arrive", "records of 1 arrive", "records of 2 arrive"}[from], next, c)
 		}
 	}
+
 	if outdated > 1 {
 		visit("everything arrives", all, c)
 	}
@@ -354,6 +378,7 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 			visit("a revision is fetched", next, c)
 		}
 	}
+
 	for slot := range slots {
 		for revision, e := range s.own(c).records[slot] {
 			observed, what := schema.EndpointState(0), "an instance stops"
@@ -367,6 +392,7 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 			case e.state != schema.EndpointStopping:
 				continue
 			}
+
 			next := *s
 			m.change(&next.own(c).records[slot][revision], func(record *schema.EndpointInstance) {
 				if observed == 0 {
@@ -376,6 +402,7 @@ func (m *model) hostWork(s *state, c int, visit visitor) {
 				Observe(record, observed)
 				record.Finished = observed == schema.EndpointExited
 			})
+
 			next.down[slot] = next.down[slot] && observed != schema.EndpointReady
 			visit(what, next, c)
 		}
@@ -389,15 +416,18 @@ func (m *model) moveVolume(s *state, slot int, visit visitor) {
 	if slot >= int(f.replicas) || !f.sealed[slot] && !unusable(owner) {
 		return
 	}
+
 	inUse := false
 	for _, e := range s.own(owner).records[slot] {
 		inUse = inUse || e.running() && !f.dead[owner]
 	}
+
 	for c := range cells {
 		next := *s
 		if memory, _ := m.used(s, c, entry.running); unusable(c) || memory+m.size[0] > capacity {
 			continue
 		}
+
 		if !f.sealed[slot] {
 			next.truth.sealed[slot] = true
 			visit("a volume is sealed", next, -1)
@@ -405,6 +435,7 @@ func (m *model) moveVolume(s *state, slot int, visit visitor) {
 			next.truth.owner[slot], next.truth.sealed[slot] = uint8(c+1), false
 			visit("a volume moves", next, -1)
 		}
+
 		return
 	}
 }
@@ -418,16 +449,19 @@ func (m *model) disturbances(s *state, visit visitor) {
 			visit(what, next, -1)
 		}
 	}
+
 	f := &s.truth
 	if f.deleted {
 		return // a new workload of the same name depends on records that the controller keeps
 	}
+
 	event("delete", true, func(n *state) { n.truth.deleted, n.truth.conflict, n.truth.replicas = true, false, 0 })
 	for revision := range uint8(revisions) { // applying an earlier revision is a rollback
 		event(fmt.Sprint("apply revision ", revision), revision != f.revision || f.conflict, func(n *state) {
 			n.truth.revision, n.truth.conflict = revision, false
 		})
 	}
+
 	event("scale up", f.replicas < slots && !f.conflict && !m.volumes, func(n *state) { n.truth.replicas++ })
 	event("scale down", f.replicas > 1 && !f.conflict, func(n *state) { n.truth.replicas-- })
 	event("conflict", !f.conflict, func(n *state) { n.truth.conflict = true })
@@ -436,6 +470,7 @@ func (m *model) disturbances(s *state, visit visitor) {
 			event(fmt.Sprint("forget ", c), !f.forgotten[c], func(n *state) { n.truth.forgotten[c] = true })
 			continue
 		}
+
 		event(fmt.Sprint("drain ", c), !f.drained[c], func(n *state) { n.truth.drained[c] = true })
 		event(fmt.Sprint("death of ", c), true, func(n *state) { n.truth.dead[c], n.faulted, n.down = true, true, [slots]bool{} })
 		event(fmt.Sprint("partition off ", c), f.isolated == 0, func(n *state) { n.truth.isolated, n.wasDivided = uint8(c+1), true })
@@ -469,5 +504,6 @@ func (s *state) describe() string {
 			}
 		}
 	}
+
 	return b.String()
 }

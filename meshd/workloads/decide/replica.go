@@ -124,6 +124,7 @@ func (r *replica) compare(a, b *member) int {
 		}
 		return x.Generation
 	}
+
 	return cmp.Or(
 		trueFirst(!a.stopping(), !b.stopping()),
 		cmp.Compare(generation(b), generation(a)),
@@ -156,6 +157,7 @@ func (p *pass) gather() {
 		members[i] = member{Instance: &p.Instances[i], cell: p.Cell(p.Instances[i].Cell)}
 		sorted[i] = &members[i]
 	}
+
 	slices.SortStableFunc(sorted, func(a, b *member) int { return cmp.Compare(p.idOf(a), p.idOf(b)) })
 	for len(sorted) > 0 {
 		id, n := p.idOf(sorted[0]), 1
@@ -165,16 +167,19 @@ func (p *pass) gather() {
 		p.replicas = append(p.replicas, &replica{id: id, slot: sorted[0].Slot, records: sorted[:n]})
 		sorted = sorted[n:]
 	}
+
 	p.plan.Desired = p.Replicas
 	if p.Policy.EveryCell {
 		p.desireEveryCell()
 	}
+
 	for _, r := range p.replicas {
 		if !p.Policy.EveryCell && int(r.slot) < p.Replicas {
 			r.desired = true
 		}
 		p.examine(r)
 	}
+
 	p.plan.Work += len(members)
 }
 
@@ -196,16 +201,19 @@ func (p *pass) desireEveryCell() {
 	for _, r := range p.replicas {
 		used[r.slot] = true
 	}
+
 	// A full store is no reason to stop anything, although it takes the cell out of placement.
 	suits := func(c *placement.Cell) bool {
 		refusal := placement.Refusal(c, p.Policy)
 		return refusal == placement.Nothing || refusal == placement.Degraded
 	}
+
 	cells := p.Live
 	// This cell keeps its replica while it is out of placement, for instance because its store is full.
 	if self := p.Cell(p.Self); !self.Live() {
 		cells = append(slices.Clip(cells), self)
 	}
+
 	// A spec that suits no cell is more likely a mistake than a way to stop the workload.
 	keepAll := p.Frozen || !slices.ContainsFunc(cells, suits)
 	desired, slot := 0, uint16(0)
@@ -220,9 +228,11 @@ func (p *pass) desireEveryCell() {
 		default:
 			keeps = !c.Emptying() && (keepAll || suits(c))
 		}
+
 		if !keeps && !gains {
 			continue
 		}
+
 		if !found {
 			for used[slot] {
 				slot++
@@ -230,9 +240,11 @@ func (p *pass) desireEveryCell() {
 			used[slot] = true
 			p.replicas = slices.Insert(p.replicas, at, &replica{id: uint64(c.ID), slot: slot})
 		}
+
 		p.replicas[at].desired = true
 		desired++
 	}
+
 	// If no cell is left, one replica counts as unplaced. Zero would mean that the operator has stopped the workload.
 	p.plan.Desired = max(desired, 1)
 	p.plan.Work += len(p.Live)
@@ -254,6 +266,7 @@ func (p *pass) examine(r *replica) {
 	if r.current == nil {
 		return
 	}
+
 	r.findOutcome()
 	if len(r.live) == 0 && r.finished == nil {
 		r.waitsFor = p.awaitedCell(r)
@@ -266,6 +279,7 @@ func (p *pass) findLive(r *replica) {
 	if p.Owner != nil {
 		r.owner, leased = p.Owner(r.slot)
 	}
+
 	for _, x := range r.records {
 		// The lease of a volume keeps an instance from running on any cell but the owner.
 		ousted := false
@@ -273,6 +287,7 @@ func (p *pass) findLive(r *replica) {
 			pin := p.pin(r, p.revision(x.Digest))
 			ousted = pin != 0 && pin != x.Cell
 		}
+
 		mayRun := x.cell.Live() && !ousted
 		// A cell always sees its own instances, also while the others have written it off.
 		if x.active() && (mayRun || x.Cell == p.Self) {
@@ -290,6 +305,7 @@ func (r *replica) findCurrent() {
 			r.firstGeneration = max(r.firstGeneration, x.Generation)
 		}
 	}
+
 	for _, x := range r.records {
 		// A reservation has not run, so it counts only if its revision has taken over the replica before.
 		namesRevision := r.remembers(x) && (x.Current || !x.reserved())
@@ -327,11 +343,13 @@ func (p *pass) awaitedCell(r *replica) wire.CellID {
 	if !last.active() || last.cell.Drained || r.owner != 0 {
 		return 0
 	}
+
 	// A booting cell does not know yet whether the instance still runs, and a guess could start a duplicate.
 	awaitsConfirmation := !p.eager() && last.cell.Presence == placement.Unconfirmed
 	if p.pinned() || awaitsConfirmation {
 		return last.Cell
 	}
+
 	return 0
 }
 
@@ -354,16 +372,19 @@ func (p *pass) penalty(r *replica, x *member) int {
 	} else if pin != 0 || p.Frozen {
 		return 0 // it can go nowhere else, or must stay as it is
 	}
+
 	// A move would run a job again from its start.
 	finishesHere := p.Policy.Job && x.serving()
 	unsuitable := revision != nil && placement.Refusal(x.cell, revision.Spec) != placement.Nothing
 	suspected := p.eager() && x.cell.Presence == placement.Suspect
 	evacuated := x.cell.Emptying() && !finishesHere
 	cellFails := !x.cell.Live() || suspected
+
 	sentAway := evacuated || x.MoveTo != 0 || x.Displaced
 	if cellFails || unsuitable || sentAway {
 		return mustLeave
 	}
+
 	// The remaining reasons concern only an instance that does not work, and that another cell could start.
 	if x.serving() || !p.movable() || revision == nil {
 		return 0
@@ -371,6 +392,7 @@ func (p *pass) penalty(r *replica, x *member) int {
 	if x.cell.Unsupervised() {
 		return mustLeave // without runnerd, nothing restarts it there
 	}
+
 	return p.failurePenalty(revision, x.Cell)
 }
 
@@ -387,6 +409,7 @@ func (p *pass) placeReplicas() {
 	p.spread.begin(p)
 	existing := p.replicas
 	p.replicas = make([]*replica, 0, len(existing))
+
 	// Replicas are placed in the order of their numbers, so the new ones fill the gaps between the existing ones. With
 	// "replicas all", gather has created them all.
 	var spent effort
@@ -401,6 +424,7 @@ func (p *pass) placeReplicas() {
 		}
 		p.replicas = append(p.replicas, r)
 	}
+
 	if !p.Policy.EveryCell {
 		p.placeNew(next, p.Replicas, &spent)
 	}
@@ -428,11 +452,13 @@ func (p *pass) placeNew(first, end int, spent *effort) {
 		p.place(r)
 		p.replicas = append(p.replicas, r)
 		spent.added++
+
 		spent.work += p.plan.Work - workBefore
 		if r.unplaced {
 			spent.misses++
 		}
 	}
+
 	if spent.misses == missesMax {
 		p.plan.Unplaced += max(0, end-slot) // those that were not tried are assumed to find no cell either
 	}
@@ -467,6 +493,7 @@ func (p *pass) place(r *replica) {
 	if r.waitsFor != 0 {
 		return
 	}
+
 	outdated := p.Desired.startable() && !r.isCurrent(p.Desired.Digest)
 	if outdated && p.hasNothingToRestore(r) {
 		r.turn = true
@@ -476,10 +503,12 @@ func (p *pass) place(r *replica) {
 		if len(r.live) > 0 && !p.mayChange() {
 			return // replacing an instance is an update, which needs a reliable desired state
 		}
+
 		r.successor = p.choose(r, p.Desired, mustLeave)
 		if r.successor != nil {
 			return
 		}
+
 		// No cell takes the desired revision. The replica keeps its current revision, and counts as blocked if it has
 		// both such a revision and an instance.
 		r.blocked = r.current != nil && len(r.live) > 0
@@ -487,12 +516,14 @@ func (p *pass) place(r *replica) {
 			p.plan.Blocked++
 		}
 	}
+
 	if r.finished != nil {
 		// A finished revision is never restored. The replica lacks a cell only if the search above has failed.
 		r.unplaced = r.turn
 	} else {
 		p.restore(r)
 	}
+
 	// The search may have found that the replica must wait for its cell, which is not a lack of room.
 	if r.unplaced && r.waitsFor == 0 {
 		p.plan.Unplaced++
@@ -506,6 +537,7 @@ func (p *pass) restore(r *replica) {
 		r.unplaced = r.turn && len(r.live) == 0
 		return
 	}
+
 	takesItsPlace := func(y *member) bool {
 		committed := y.Prepared || !y.reserved()
 		return y.Replaces && p.isDesired(y.Digest) && committed
@@ -513,18 +545,22 @@ func (p *pass) restore(r *replica) {
 	if r.has(takesItsPlace) {
 		return // the current revision is making way for its successor
 	}
+
 	// Any cell will do for a lost instance. An existing one moves only to a cell with a lower penalty.
 	limit, x := mustLeave, r.best(r.current.Digest)
 	if x != nil {
 		limit = x.penalty
 	}
+
 	wellPlaced := limit == 0
 	revision := p.revision(r.current.Digest)
 	if !wellPlaced && revision.startable() && !p.disabledByTest(ruleRevision) {
 		r.restore = p.choose(r, revision, limit)
 	}
+
 	r.unplaced = r.restore == nil && len(r.live) == 0
 	hasNowhereToGo := x != nil && limit == mustLeave && r.restore == nil
+
 	// A suspicion may pass and a rebalance is optional, so neither strands the replica.
 	if hasNowhereToGo && x.cell.Presence == placement.Up && x.MoveTo == 0 {
 		r.stranded = true

@@ -25,11 +25,13 @@ var setups = func() []*setup {
 		{name: "volumes", replicas: 2, policy: workload.Spec{Stateful: true}, volumes: true},
 		{name: "job", replicas: 1, policy: workload.Spec{Job: true, Restart: workload.RestartNever}},
 	}
+
 	for _, k := range list {
 		if k.broken[1] = true; k.size[0] == 0 {
 			k.size = [revisions]uint32{1, 1, 1}
 		}
 	}
+
 	return list
 }()
 
@@ -41,6 +43,7 @@ func (m *model) checkAlways(s *state) string {
 			return fmt.Sprintf("cell %d is overcommitted", c)
 		}
 	}
+
 	down := 0
 	for slot := range int(s.truth.replicas) {
 		if s.down[slot] {
@@ -52,6 +55,7 @@ func (m *model) checkAlways(s *state) string {
 			return fmt.Sprintf("replica %d runs twice", slot)
 		}
 	}
+
 	switch {
 	case s.wasDivided || m.policy.Job: // the budget applies to each side
 	case down > 1:
@@ -59,6 +63,7 @@ func (m *model) checkAlways(s *state) string {
 	case down > 0 && m.startsFirst(s) && !s.faulted: // a cell may rely on an instance that a fault has just taken
 		return "a replica is stopped before its successor is ready"
 	}
+
 	return ""
 }
 
@@ -76,16 +81,19 @@ func (m *model) checkAtRest(s *state) string {
 		memory, instances := m.used(s, c, entry.running)
 		spare = spare || !f.dead[c] && !f.drained[c] && instances == 0 && memory+m.size[2] <= capacity
 	}
+
 	for slot := range slots {
 		count := func(f func(e entry, revision int) bool) int { return s.count(slot, f) }
 		running := count(func(e entry, _ int) bool { return e.running() })
 		broken := count(func(e entry, revision int) bool { return e.running() && m.broken[revision] })
 		updated := count(func(e entry, revision int) bool { return (e.serving() || e.finished) && revision == int(f.revision) })
+
 		for c := range cells {
 			if f.dead[c] && !f.forgotten[c] && s.own(c).records[slot][f.revision].finished {
 				updated++ // a result outlives its cell
 			}
 		}
+
 		switch {
 		case count(func(e entry, _ int) bool { return e.state == schema.EndpointReserved && !s.truth.sealed[slot] }) > 0:
 			return fmt.Sprintf("replica %d keeps a reservation for ever", slot)
@@ -105,13 +113,16 @@ func (m *model) checkAtRest(s *state) string {
 		case spare && m.startsFirst(s) && !m.policy.Job && slot < int(m.replicas) && !s.serves(slot) && s.events < 3:
 			return fmt.Sprintf("replica %d has lost its working revision", slot)
 		}
+
 		if broken > 0 && slot < int(m.replicas) {
 			touched++
 		}
 	}
+
 	if touched > 1 && !s.wasDivided && !s.faulted && !m.policy.Job {
 		return "the broken revision has spread to several replicas"
 	}
+
 	return ""
 }
 
@@ -148,9 +159,11 @@ func (m *model) start() (s state) {
 	for slot := range uint8(slots) {
 		s.truth.owner[slot] = slot + 1
 	}
+
 	for c := range cells {
 		s.views[c].facts = s.truth
 	}
+
 	for moved := true; moved; {
 		moved = false
 		from := s
@@ -160,6 +173,7 @@ func (m *model) start() (s state) {
 			}
 		})
 	}
+
 	return s
 }
 
@@ -172,6 +186,7 @@ func (m *model) successors(s *state, events uint8, visit func(what string, next 
 				violation = m.decide(&next, c)
 			}
 		}
+
 		if next != *s || violation != "" {
 			if violation == "" {
 				violation = m.checkAlways(&next)
@@ -205,11 +220,13 @@ func explore(m *model, first state, events uint8, deadline time.Time) (f finding
 		if f.states = len(x.parent); at%1024 == 0 && (time.Now().After(deadline) || f.states > statesMax) {
 			return f
 		}
+
 		s, moves := &queue[0], 0
 		if s.exceedsCounters() {
 			x.rests, x.cutOff = append(x.rests, at), x.cutOff+1
 			continue
 		}
+
 		m.successors(s, events, func(_ string, next *state, violation string) {
 			to, isNew := x.add(next, at)
 			if isNew {
@@ -230,14 +247,17 @@ func explore(m *model, first state, events uint8, deadline time.Time) (f finding
 			}
 		}
 	}
+
 	if failed < 0 {
 		if failed = x.findEndlessLoop(); failed >= 0 {
 			f.violation = "the cells can never come to rest"
 		}
 	}
+
 	if f.complete = true; failed >= 0 {
 		f.trace = x.trace(first, events, failed)
 	}
+
 	return f
 }
 
@@ -267,6 +287,7 @@ func (x *search) findEndlessLoop() int32 {
 			}
 		}
 	}
+
 	return int32(slices.Index(reaches, false))
 }
 
@@ -276,6 +297,7 @@ func (x *search) trace(s state, events uint8, last int32) string {
 	for at := last; at > 0; at = x.parent[at] {
 		path = append(path, at)
 	}
+
 	lines := []string{"start:" + s.describe()}
 	x.tracing = true
 	for _, want := range slices.Backward(path) {
@@ -286,6 +308,7 @@ func (x *search) trace(s state, events uint8, last int32) string {
 			}
 		})
 	}
+
 	x.tracing = false
 	return strings.Join(lines, "\n")
 }
@@ -309,6 +332,7 @@ func TestSearch(t *testing.T) {
 	if testenv.IsSoak() {
 		events, limit = 2, *searchTime/time.Duration(3*len(setups))
 	}
+
 	used := map[Reason]int{}
 	for _, k := range setups {
 		for _, name := range []string{"steady", "bad update", "good update"} {
@@ -316,6 +340,7 @@ func TestSearch(t *testing.T) {
 				if name == "good update" {
 					testenv.Soak(t) // it has as many states as all the others together, twice over
 				}
+
 				m := newModel(k, 0)
 				m.broadcast = name != "steady"
 				f := explore(m, m.beginnings()[name], events, time.Now().Add(limit))
@@ -325,12 +350,14 @@ func TestSearch(t *testing.T) {
 				} else if !f.complete && events == 1 {
 					t.Error("the search did not finish")
 				}
+
 				for reason, n := range m.reasons {
 					used[reason] += n
 				}
 			})
 		}
 	}
+
 	for _, reason := range Reasons {
 		t.Logf("%8d decisions: %s", used[reason], reason)
 	}
@@ -364,10 +391,12 @@ func TestRollbackWhileTheOldInstanceStops(t *testing.T) {
 	m := newModel(setups[slices.IndexFunc(setups, func(k *setup) bool { return k.name == "stateless" })], 0)
 	m.broadcast = true
 	first := m.beginnings()["good update"]
+
 	// Another workload fills the spare cell, so that the replica has nowhere else to go.
 	for c := range cells {
 		first.views[c].cells[1].other = capacity
 	}
+
 	f := explore(m, first, 1, time.Now().Add(10*time.Minute))
 	if f.violation != "" {
 		t.Errorf("%s\n%s", f.violation, f.trace)

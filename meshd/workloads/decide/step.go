@@ -11,6 +11,7 @@ import (
 // later replica with its number then starts with the desired revision, like any new one.
 func (p *pass) findRemoval(r *replica) {
 	isGone := !r.desired && r.current != nil && len(r.live) == 0
+
 	// The result of a job is kept, and with "replicas all" the number of replicas is not the operator's choice.
 	keepsHistory := r.finished != nil || p.Policy.Job || p.Policy.EveryCell
 	if !isGone || keepsHistory {
@@ -19,6 +20,7 @@ func (p *pass) findRemoval(r *replica) {
 	if p.Desired == nil || !p.mayChange() {
 		return
 	}
+
 	mark := schema.EndpointInstance{Slot: r.slot, State: schema.EndpointStopped, Generation: r.nextGeneration(), Removed: true}
 	remains := false
 	for _, x := range r.records {
@@ -29,6 +31,7 @@ func (p *pass) findRemoval(r *replica) {
 			remains = true
 		}
 	}
+
 	if remains {
 		p.plan.Removals = append(p.plan.Removals, mark)
 	}
@@ -41,6 +44,7 @@ func (p *pass) addSteps(r *replica) {
 			p.reserve(r, c)
 		}
 	}
+
 	for _, x := range r.records {
 		if x.Cell != p.Self || x.Archived {
 			continue
@@ -73,11 +77,13 @@ func (p *pass) reserve(r *replica, c *choice) {
 		Slot: r.slot, Digest: c.revision.Digest, State: schema.EndpointReserved, Holds: c.revision.Needs.On(c.cell.Flags),
 		Generation: r.nextGeneration(), Replaces: c.replaces,
 	}
+
 	// The new instance must be the replica's youngest, even if the clocks of the cells differ. This is only a lower
 	// bound: Since is raised to the present time when the step is taken.
 	for _, x := range r.records {
 		record.Since = max(record.Since, x.Since+1)
 	}
+
 	reason := Update
 	switch {
 	case r.current == nil:
@@ -90,6 +96,7 @@ func (p *pass) reserve(r *replica, c *choice) {
 			reason = Move
 		}
 	}
+
 	y := &member{Instance: &Instance{EndpointInstance: record, Cell: c.cell.ID}, cell: c.cell}
 	switch {
 	case p.overBudget(r, y) || p.yields(r, y):
@@ -108,6 +115,7 @@ func (p *pass) renumbered(r *replica, x *member) (record schema.EndpointInstance
 	if !x.active() || x.stopping() || r.current == nil {
 		return record, "", false
 	}
+
 	// An instance that has outlasted the removal of its replica is numbered into the new history.
 	generation := max(r.current.Generation, r.firstGeneration)
 	switch {
@@ -122,6 +130,7 @@ func (p *pass) renumbered(r *replica, x *member) (record schema.EndpointInstance
 		record.Current = x.serving()
 		return record, Desired, record.Generation != x.Generation
 	}
+
 	return record, "", false
 }
 
@@ -158,9 +167,11 @@ func (p *pass) next(r *replica, x *member) (Action, Reason) {
 	case x.Finished:
 		return p.nextFinished(r, x)
 	}
+
 	if reason := p.whyStopUnready(r, x); reason != "" {
 		return Stop, reason
 	}
+
 	return 0, ""
 }
 
@@ -176,6 +187,7 @@ func (p *pass) isWanted(r *replica, x *member) bool {
 	case r.current == nil:
 		return true // the replica is new, so x succeeds nothing and needs no turn
 	}
+
 	// A successor loses its reservation with the replica's turn, but is not stopped for that once it has started.
 	mayProceed := r.turn || !x.reserved()
 	return x.penalty < mustLeave && mayProceed
@@ -190,6 +202,7 @@ func (p *pass) blocks(x, y *member) bool {
 	if p.exclusive() {
 		return true
 	}
+
 	// One that has been started in place of another uses that one's resources, whichever of the two is wanted now.
 	startedInPlace := x.Replaces && !x.reserved()
 	return x.Cell == y.Cell && (y.Replaces || startedInPlace)
@@ -212,10 +225,12 @@ func (p *pass) yields(r *replica, x *member) bool {
 		if y == x || !r.better(y, x) {
 			return false
 		}
+
 		// The reservation would be stopped as replaced as soon as it started.
 		if y.Digest == x.Digest || y.ready() {
 			return true
 		}
+
 		committed := !y.reserved() || y.Prepared
 		return p.blocks(x, y) && committed && p.isWanted(r, y)
 	})
@@ -227,6 +242,7 @@ func (p *pass) isDuplicate(r *replica, x *member) bool {
 	if !p.exclusive() || !mayStop {
 		return false
 	}
+
 	return r.has(func(y *member) bool {
 		runsElsewhere := y.Cell != x.Cell && !y.reserved() && y.cell.Trusted
 		if !runsElsewhere || !r.better(y, x) {
@@ -247,6 +263,7 @@ func (p *pass) othersDown(r *replica, final bool) (down int) {
 		if other == r || !other.desired || p.isExcused(other) {
 			continue
 		}
+
 		serves := other.has(func(x *member) bool {
 			// A lower number goes first, so it counts as down as soon as its successor waits for it.
 			if other.id < r.id {
@@ -259,6 +276,7 @@ func (p *pass) othersDown(r *replica, final bool) (down int) {
 			down++
 		}
 	}
+
 	return down
 }
 
@@ -296,21 +314,25 @@ func (p *pass) nextReserved(r *replica, x *member) (Action, Reason) {
 	if reason := p.whyRelease(r, x); reason != "" {
 		return Release, reason
 	}
+
 	waits := r.has(func(other *member) bool {
 		// x does not wait for a better reservation, such as a successor whose image may never arrive. Once that one is
 		// prepared and x is in its way, whyRelease releases x; see yields.
 		betterReservation := other.reserved() && r.better(other, x)
 		return p.blocks(other, x) && !betterReservation
 	})
+
 	// A replacement is always prepared first, because its start makes its revision the current one; see Observe.
 	mustPrepare := x.Replaces && !x.Prepared
 	if waits || mustPrepare {
 		return Prepare, MakesWay
 	}
+
 	mustAnnounce := p.exclusive() && !x.Announced && !p.disabledByTest(ruleAnnounce)
 	if x.Gated || mustAnnounce {
 		return 0, ""
 	}
+
 	return Start, Unblocked
 }
 
@@ -331,11 +353,13 @@ func (p *pass) whyRelease(r *replica, x *member) Reason {
 	case x.Lapsed:
 		return "" // it needs no room until its volumes are available
 	}
+
 	// The room that x reserved may be gone: the cell may have shrunk, an instance that it did not know of may have
 	// appeared, or another workload may have taken the room during a lapse of x that has now ended.
 	if _, b := p.room(r, &x.Holds, x.cell, x.Replaces, x); b != placement.Nothing {
 		return Unfit
 	}
+
 	return ""
 }
 
@@ -357,6 +381,7 @@ func (p *pass) nextServing(r *replica, x *member) (Action, Reason) {
 	case x.Announced && p.whyStopServing(r, x, true) != "":
 		return Stop, reason
 	}
+
 	return 0, ""
 }
 
@@ -375,6 +400,7 @@ func (p *pass) whyStopServing(r *replica, x *member, final bool) Reason {
 	case p.isAwaited(r, x) && p.withinBudget(r, final):
 		return MakesWay
 	}
+
 	return ""
 }
 
@@ -385,15 +411,18 @@ func (p *pass) isDispensable(r *replica, x *member) bool {
 	if p.exclusive() || p.Policy.EveryCell {
 		return true // its replicas cannot stand in for each other
 	}
+
 	// A desired replica without a cell may be waiting for the cell that x occupies.
 	suitsDesired := p.Desired.startable() && placement.Refusal(x.cell, p.Desired.Spec) == placement.Nothing
 	offersCell := suitsDesired && !x.cell.Closed && !slices.Contains(p.Desired.Denied, x.Cell)
+
 	// The lower numbers must cover the desired count: by serving, by having completed, or by taking this cell.
 	missing := p.plan.Desired
 	for _, other := range p.replicas {
 		if other.id >= r.id {
 			continue
 		}
+
 		needsCell := other.desired && (other.unplaced || other.blocked)
 		waits := needsCell && offersCell
 		completed := other.desired && other.finished != nil
@@ -401,6 +430,7 @@ func (p *pass) isDispensable(r *replica, x *member) bool {
 			missing--
 		}
 	}
+
 	return missing <= 0
 }
 
@@ -416,6 +446,7 @@ func (p *pass) whyStopUnready(r *replica, x *member) Reason {
 		sameRevision := y.Digest == x.Digest
 		return y.ready() || (sameRevision && !p.exclusive())
 	}
+
 	switch {
 	case !r.desired:
 		return ScaledDown
@@ -426,6 +457,7 @@ func (p *pass) whyStopUnready(r *replica, x *member) Reason {
 	case p.isAwaited(r, x):
 		return MakesWay
 	}
+
 	return ""
 }
 
@@ -439,6 +471,7 @@ func (p *pass) nextFinished(r *replica, x *member) (Action, Reason) {
 	case x.cell.Emptying():
 		return Stop, CellLeaves
 	}
+
 	return 0, ""
 }
 
@@ -447,6 +480,7 @@ func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 	if !r.remembers(x) {
 		return Forget, ScaledDown // it is from before the removal of the replica
 	}
+
 	otherRevisionOnRecord := false
 	for _, y := range r.records {
 		if !r.remembers(y) {
@@ -459,7 +493,9 @@ func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 			otherRevisionOnRecord = true
 		}
 	}
+
 	scaledDown := !r.desired && p.Authoritative && !p.Frozen
+
 	// The replica may be desired again unless the workload is deleted. Without x, the record of an earlier revision,
 	// which a dead cell cannot delete, would then bring that revision back.
 	deleted := p.Desired == nil
@@ -467,6 +503,7 @@ func (p *pass) nextStopped(r *replica, x *member) (Action, Reason) {
 	if scaledDown && !guardsRevision {
 		return Forget, ScaledDown
 	}
+
 	return 0, ""
 }
 
@@ -475,10 +512,12 @@ func supersedes(y, x *member) bool {
 	if y.Generation != x.Generation || y.Digest != x.Digest {
 		return namesLaterRevision(y, x)
 	}
+
 	// The archive outlives every cell, but it may not have the result of x yet.
 	if y.Archived && y.Finished == x.Finished {
 		return true
 	}
+
 	// A running instance carries on the revision, but does not tell that it has finished.
 	runs := y.active() && !y.reserved() && y.cell.Live()
 	return runs && !x.Finished

@@ -20,12 +20,14 @@ func (p *pass) giveTurns() {
 	if !p.Desired.startable() {
 		return
 	}
+
 	var outdated []*replica
 	for _, r := range p.replicas {
 		if p.needsTurn(r) {
 			outdated = append(outdated, r)
 		}
 	}
+
 	slices.SortStableFunc(outdated, func(a, b *replica) int { return cmp.Compare(p.urgency(a), p.urgency(b)) })
 	turns := p.maxUnavailable()
 	for _, r := range outdated {
@@ -81,16 +83,19 @@ func (p *pass) urgency(r *replica) int {
 	if p.hasNothingToRestore(r) || r.isCurrent(p.Desired.Digest) {
 		return begun // it has no earlier revision to stay with
 	}
+
 	successor := p.existingSuccessor(r)
 	// A successor that is only reserved can still be given up, as long as the replica is ready without it.
 	if successor != nil && (!successor.reserved() || !r.has((*member).ready)) {
 		return begun
 	}
+
 	x := r.best(r.current.Digest)
 	currentFails := x != nil && x.failing()
 	if r.unplaced || currentFails {
 		return failing
 	}
+
 	return working
 }
 
@@ -102,11 +107,13 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 		r.turn = !p.Stalled // the reservation is released if the update has stalled
 		return true
 	}
+
 	x := r.best(r.current.Digest)
 	settled := x != nil && x.serving() && r.restore == nil
 	if !settled && p.urgency(r) != failing {
 		return true // a replica is restored or moved before it is updated
 	}
+
 	// A failing replica gets the desired revision instead of a restore, so the two must not compete for room.
 	p.spread.cancel(r.restore)
 	successor := p.choose(r, p.Desired, mustLeave)
@@ -120,6 +127,7 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 		}
 		return true
 	}
+
 	// There is no successor for now, so the restore stands.
 	p.spread.cancel(successor)
 	p.spread.expect(r, r.restore)
@@ -127,6 +135,7 @@ func (p *pass) offerTurn(r *replica) (usesTurn bool) {
 		r.blocked = true
 		p.plan.Blocked++
 	}
+
 	return successor != nil
 }
 

@@ -98,6 +98,7 @@ func Refusal(cell *Cell, spec *workload.Spec) Blocker {
 		}
 		return LacksRuntime
 	}
+
 	if spec.Architecture != "" && spec.Architecture != cell.Arch {
 		return WrongArchitecture
 	}
@@ -110,12 +111,14 @@ func Refusal(cell *Cell, spec *workload.Spec) Blocker {
 	if missingDevice(cell, spec) != "" {
 		return LacksDevice
 	}
+
 	if missingAddress(cell, spec).IsValid() {
 		return LacksAddress
 	}
 	if cell.Flags&schema.FlagDegraded != 0 {
 		return Degraded
 	}
+
 	return Nothing
 }
 
@@ -149,6 +152,7 @@ func unmet(cell *Cell, spec *workload.Spec) *workload.Constraint {
 	for i := range spec.Constraints {
 		constraint := &spec.Constraints[i]
 		equal := slices.Contains(cell.Labels, [2]string{constraint.Label, constraint.Value})
+
 		// The host name is an implicit label; see LabelHostname.
 		if _, overridden := Label(cell.Labels, constraint.Label); constraint.Label == LabelHostname && !overridden {
 			equal = cell.Hostname == constraint.Value
@@ -157,6 +161,7 @@ func unmet(cell *Cell, spec *workload.Spec) *workload.Constraint {
 			return constraint
 		}
 	}
+
 	return nil
 }
 
@@ -235,6 +240,7 @@ func Describe(b Blocker, cell *Cell, spec *workload.Spec) string {
 	case Degraded:
 		return "its store is full"
 	}
+
 	return ""
 }
 
@@ -254,16 +260,20 @@ func describePort(cell *Cell, spec *workload.Spec) string {
 		if cell.Ledger.ports[port] == 0 {
 			continue
 		}
+
 		// The upper half of a port is its protocol; see schema.Resources.
 		if port>>16 == schema.ProtocolHostNetwork {
 			return "another instance uses the host's network as " + spec.HostNetwork
 		}
+
 		protocol := "tcp"
 		if workload.Protocol(port>>16) == workload.UDP {
 			protocol = "udp"
 		}
+
 		return fmt.Sprintf("host port %d/%s taken", uint16(port), protocol)
 	}
+
 	return "host port taken" // by an instance that is not in the ledger yet
 }
 
@@ -299,8 +309,10 @@ func (t *Tally) String() string {
 			text += fmt.Sprintf(", %d %s", t[b], tallyPhrases[b])
 		}
 	}
+
 	if text == "" {
 		return "no cell is healthy"
 	}
+
 	return text[len(", "):]
 }

@@ -47,6 +47,7 @@ func (a Amount) Exceeds(capacity *schema.CellCapacity, needs *schema.Resources) 
 	case over(a.Disk, needs.DiskMiB, capacity.DiskMiB):
 		return LacksDisk
 	}
+
 	return Nothing
 }
 
@@ -79,6 +80,7 @@ func (f *Footprint) Reserve(r *schema.Resources, inPlace bool) {
 	} else {
 		f.beside = f.beside.Plus(AmountOf(r))
 	}
+
 	for _, port := range r.Ports {
 		if !f.HasPort(port) {
 			f.ports = append(slices.Clip(f.ports), port)
@@ -133,10 +135,12 @@ func (c *Cell) Lacks(needs *schema.Resources) Blocker {
 	if b := c.Ledger.Plus(AmountOf(needs)).Exceeds(&c.Capacity, needs); b != Nothing {
 		return b
 	}
+
 	for _, port := range needs.On(c.Flags).Ports {
 		if c.Ledger.ports[port] > 0 {
 			return PortTaken
 		}
 	}
+
 	return Nothing
 }

@@ -47,6 +47,7 @@ func TestScoreIsSipHashOfTheConcatenation(t *testing.T) {
 		binary.BigEndian.PutUint64(raw[:], key)
 		binary.BigEndian.PutUint64(raw[8:], cell)
 		binary.BigEndian.PutUint16(raw[16:], index)
+
 		want := siphash.Hash(k0, k1, raw[:])
 		if got := NewRanking(k0, k1, key).Score(wire.CellID(cell), index); got != want {
 			t.Fatalf("score %x, want %x", got, want)

@@ -89,6 +89,7 @@ func (k Kind) String() string {
 	case Withdraw:
 		return "withdraw"
 	}
+
 	return "invalid"
 }
 

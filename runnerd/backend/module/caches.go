@@ -90,6 +90,7 @@ func (c *compileCaches) await(ctx context.Context, id backend.InstanceID, digest
 	if this == nil || c.holds(cacheOf(filepath.Dir(c.root), id), digest) {
 		return
 	}
+
 	progress("waiting for its module, which is being compiled")
 	this.once.Do(func() { close(this.promote) })
 	select {
@@ -120,11 +121,13 @@ func (c *compileCaches) holds(directory string, digest [32]byte) bool {
 	if !c.isFor(directory, digest) {
 		return false
 	}
+
 	root, err := os.OpenRoot(directory)
 	if err != nil {
 		return false
 	}
 	defer root.Close()
+
 	names, err := compiledIn(root)
 	return err == nil && len(names) > 0
 }
@@ -135,19 +138,23 @@ func (c *compileCaches) prepare(own string, keyHash uint64, digest [32]byte, own
 	if c.holds(own, digest) {
 		return
 	}
+
 	// The cache may hold code for another module or engine.
 	if clearCache(own) != nil || c.claim(own, digest) != nil {
 		return
 	}
+
 	prefetched := c.prefetchCacheOf(keyHash, digest)
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
+
 	if c.busy[prefetched] != nil || !c.holds(prefetched, digest) {
 		return
 	}
 	if err := moveCompiled(prefetched, own, owner); err != nil {
 		_ = clearCache(own)
 	}
+
 	c.remove(prefetched)
 }
 
@@ -167,6 +174,7 @@ func (c *compileCaches) prune(keep func(path string) bool) bool {
 			if !entry.IsDir() {
 				continue
 			}
+
 			size, changed := treeSize(path)
 			total += size
 			evictable := size > 0 && !keep(path) && !c.isBusy(path)
@@ -175,14 +183,17 @@ func (c *compileCaches) prune(keep func(path string) bool) bool {
 				when = changed
 			}
 		}
+
 		if total <= wasmCacheMax {
 			return true
 		}
 		if oldest == "" {
 			return false
 		}
+
 		c.remove(oldest)
 	}
+
 	return false
 }
 
@@ -203,6 +214,7 @@ func treeSize(root string) (size, changed int64) {
 		}
 		return nil
 	})
+
 	return size, changed
 }
 
@@ -215,14 +227,17 @@ func compiledIn(root *os.Root) (names []string, err error) {
 		if !directory.IsDir() {
 			continue
 		}
+
 		files, err := listBounded(root, directory.Name())
 		if err != nil {
 			return nil, err
 		}
+
 		regular := map[string]bool{}
 		for _, file := range files {
 			regular[file.Name()] = file.Type().IsRegular()
 		}
+
 		for _, file := range files {
 			name := file.Name()
 			if regular[name] && regular[name+wasm.CodeSuffix] {
@@ -230,9 +245,11 @@ func compiledIn(root *os.Root) (names []string, err error) {
 			}
 		}
 	}
+
 	if len(names) > wasm.CacheFilesMax {
 		return nil, errCacheForm
 	}
+
 	return names, err
 }
 
@@ -242,6 +259,7 @@ func listBounded(root *os.Root, name string) ([]fs.DirEntry, error) {
 		return nil, err
 	}
 	defer directory.Close()
+
 	entries, err := directory.ReadDir(cacheEntriesMax + 1)
 	if len(entries) > cacheEntriesMax {
 		return nil, errCacheForm
@@ -249,6 +267,7 @@ func listBounded(root *os.Root, name string) ([]fs.DirEntry, error) {
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
+
 	return entries, err
 }
 
@@ -259,11 +278,13 @@ func clearCache(directory string) error {
 		return err
 	}
 	defer root.Close()
+
 	for {
 		entries, err := listSome(root)
 		if err != nil || len(entries) == 0 {
 			return err
 		}
+
 		for _, entry := range entries {
 			if err := root.RemoveAll(entry.Name()); err != nil {
 				return err
@@ -278,10 +299,12 @@ func listSome(root *os.Root) ([]fs.DirEntry, error) {
 		return nil, err
 	}
 	defer directory.Close()
+
 	entries, err := directory.ReadDir(cacheEntriesMax)
 	if errors.Is(err, io.EOF) {
 		err = nil
 	}
+
 	return entries, err
 }
 
@@ -299,14 +322,17 @@ func moveCompiled(from, to string, owner cacheOwner) error {
 			return err
 		}
 	}
+
 	entries, err := os.ReadDir(from)
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		if err := os.Rename(filepath.Join(from, entry.Name()), filepath.Join(to, entry.Name())); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }

@@ -18,14 +18,17 @@ func cacheWith(t *testing.T, c *compileCaches, name string, digest [32]byte, con
 	if err := os.MkdirAll(filepath.Join(directory, "engine"), 0o700); err != nil {
 		t.Fatal(err)
 	}
+
 	for suffix, text := range map[string]string{"": content, wasm.CodeSuffix: "code"} {
 		if err := os.WriteFile(filepath.Join(directory, "engine", "aa"+suffix), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	if err := c.claim(directory, digest); err != nil {
 		t.Fatal(err)
 	}
+
 	return directory
 }
 
@@ -67,6 +70,7 @@ func TestPrecompileKeepsCachesInUse(t *testing.T) {
 		}
 		return path
 	}
+
 	runs, gone, busy := large("0000000000000001-0"), large("0000000000000002-0"), large("0000000000000003-0")
 	if _, err := c.begin(busy); err != nil {
 		t.Fatal(err)
@@ -74,14 +78,17 @@ func TestPrecompileKeepsCachesInUse(t *testing.T) {
 	if _, err := c.begin(busy); err == nil {
 		t.Error("two compilations in one directory")
 	}
+
 	keep := func(path string) bool { return path == runs }
 	if c.prune(keep) {
 		t.Error("space was reported although both caches are in use")
 	}
+
 	exists := func(path string) bool { _, err := os.Lstat(path); return err == nil }
 	if !exists(runs) || exists(gone) || !exists(busy) || exists(gone+moduleFileSuffix) {
 		t.Errorf("runs %v, gone %v, busy %v", exists(runs), exists(gone), exists(busy))
 	}
+
 	c.end(busy)
 	if !c.prune(keep) || !exists(runs) || exists(busy) {
 		t.Errorf("runs %v, busy %v", exists(runs), exists(busy))

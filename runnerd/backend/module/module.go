@@ -77,6 +77,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 		}
 		module.Close()
 	}
+
 	b.caches.await(ctx, j.ID, j.Spec.ImageDigest, progress)
 	return ctx.Err()
 }
@@ -87,6 +88,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err != nil {
 		return nil, err
 	}
+
 	j.Config.Extra = append(j.Config.Extra, module) // becomes wasm.ExtraModule after the settings are prepended
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
@@ -96,19 +98,23 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := b.places(j, settings); err != nil {
 		return nil, err
 	}
+
 	owner := -1
 	if backend.CanSwitchUser() {
 		owner = int(jobUser(j))
 	}
+
 	listener, err := listenWorker(j.Config.Directory, owner)
 	if err != nil {
 		return nil, err
 	}
+
 	j.Config.Extra = append(j.Config.Extra, listener)
 	file, err := settings.File()
 	if err != nil {
 		return nil, err
 	}
+
 	j.Config.Extra = []*os.File{wasm.ExtraSettings: file, wasm.ExtraModule: module, wasm.ExtraListener: listener}
 	for _, port := range j.Spec.Ports {
 		socket, err := listenTCP(port)
@@ -117,12 +123,14 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		}
 		j.Config.Extra = append(j.Config.Extra, socket)
 	}
+
 	return b.program(j)
 }
 
 // program sets the worker binary and resource limits of a job.
 func (b *Backend) program(j *backend.Job) (*os.File, error) {
 	j.Config.Arguments = []string{"runnerd", wasm.Argument}
+
 	// With GOMAXPROCS=1, a goroutine blocked in a syscall loses its P after 20 us. A second P saves 10 to 30 us per
 	// call.
 	j.Config.Environment = []string{"GOMAXPROCS=2", "GOGC=50", "GOTRACEBACK=none",
@@ -132,10 +140,12 @@ func (b *Backend) program(j *backend.Job) (*os.File, error) {
 	if worker == "" {
 		worker = "/proc/self/exe"
 	}
+
 	binary, err := os.Open(worker)
 	if err != nil {
 		return nil, fmt.Errorf("open the worker's binary: %w", err)
 	}
+
 	return binary, nil
 }
 
@@ -149,15 +159,18 @@ func (b *Backend) openModule(ctx context.Context, j *backend.Job, progress func(
 	if address.Scheme != "file" {
 		return b.modules.Module(ctx, j.Spec.Image, j.Spec.ImageDigest, progress)
 	}
+
 	if j.Permit.ModuleFile {
 		if file, err := b.openFile(address, j); err == nil || !j.Permit.ModuleByDigest {
 			return file, err
 		}
 	}
+
 	file, err := b.modules.Loaded(ctx, j.Spec.ImageDigest)
 	if err != nil {
 		return nil, fmt.Errorf("module %s: %w; run `colloid image load` with the file on one cell", address.Path, err)
 	}
+
 	return file, nil
 }
 
@@ -170,6 +183,7 @@ func (b *Backend) openFile(address *url.URL, j *backend.Job) (*os.File, error) {
 		file.Close()
 		return nil, backend.Denial{Err: err}
 	}
+
 	return file, nil
 }
 
@@ -184,6 +198,7 @@ func checkModule(file *os.File, path string, wanted [32]byte) error {
 	case [32]byte(hash.Sum(nil)) != wanted:
 		return fmt.Errorf("%s has sha256 %x, but the workload requires %x", path, hash.Sum(nil), wanted)
 	}
+
 	return nil
 }
 
@@ -210,20 +225,24 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 	if err != nil {
 		return err
 	}
+
 	own := cacheOf(b.directory, j.ID)
 	b.caches.prune(func(path string) bool { return path == own })
 	if err := ownDirectory(own, uid, confined); err != nil {
 		return err
 	}
+
 	// Remove the previous worker's readiness mark.
 	if err := os.RemoveAll(filepath.Join(own, wasm.LoadedMark)); err != nil {
 		return err
 	}
+
 	b.caches.prepare(own, j.ID.KeyHash, j.Spec.ImageDigest, cacheOwner{uid, confined})
 	settings.CacheDirectory, settings.CacheKey = own, key
 	if !confined && j.Spec.Group != "" { // without a sandbox, a second writer could race the worker's path checks
 		return backend.Denial{Err: errors.New("modules cannot share volumes on a cell that runs without root")}
 	}
+
 	world := workerSandbox(uid, own)
 	for n, volume := range j.Spec.Volumes {
 		place, err := j.MakeVolume(volume.Name, backend.Owners{UID: uid, GID: uid, Count: 1})
@@ -234,11 +253,14 @@ func (b *Backend) places(j *backend.Job, settings *wasm.Settings) error {
 			inside := insideVolumes + strconv.Itoa(n)
 			world.Mounts, place = append(world.Mounts, sandbox.Mount{Source: place, Target: inside}), inside
 		}
+
 		settings.Volumes = append(settings.Volumes, wasm.Volume{Directory: place, Mount: volume.MountPath})
 	}
+
 	if confined {
 		j.Config.Sandbox, settings.CacheDirectory = world, insideCache
 	}
+
 	return nil
 }
 
@@ -271,6 +293,7 @@ func ownDirectory(path string, uid uint32, chown bool) error {
 	if !chown {
 		return nil
 	}
+
 	return os.Lchown(path, int(uid), int(uid))
 }
 
@@ -285,6 +308,7 @@ func (b *Backend) cacheKey(j *backend.Job) ([]byte, error) {
 			return nil, fmt.Errorf("load the compile cache key: %w", err)
 		}
 	}
+
 	code := hmac.New(sha256.New, master)
 	fmt.Fprintf(code, "%s\x00%x", j.Key, j.Spec.ImageDigest)
 	return code.Sum(nil), nil
@@ -316,10 +340,12 @@ func listenWorker(directory string, owner int) (*os.File, error) {
 		return nil, err
 	}
 	defer unix.Close(parent)
+
 	socket, err := workerSocket()
 	if err != nil {
 		return nil, err
 	}
+
 	_ = unix.Unlinkat(parent, fileInvoke, 0)
 	if err = unix.Bind(int(socket.Fd()), address); err == nil {
 		err = errors.Join(unix.Fchmodat(parent, fileInvoke, 0o600, 0),
@@ -329,6 +355,7 @@ func listenWorker(directory string, owner int) (*os.File, error) {
 		socket.Close()
 		return nil, fmt.Errorf("create the worker socket: %w", err)
 	}
+
 	_ = unix.SetNonblock(int(socket.Fd()), true) // Fd made it blocking
 	return socket, nil
 }
@@ -340,10 +367,12 @@ func Connect(directory string) (*os.File, error) {
 		return nil, err
 	}
 	defer unix.Close(parent)
+
 	socket, err := workerSocket()
 	if err != nil {
 		return nil, err
 	}
+
 	// Non-blocking, so that a hung worker's full backlog is an error.
 	if err := unix.Connect(int(socket.Fd()), address); err != nil {
 		socket.Close()
@@ -353,6 +382,7 @@ func Connect(directory string) (*os.File, error) {
 		socket.Close()
 		return nil, fmt.Errorf("connect to the worker: %w", err)
 	}
+
 	_ = unix.SetNonblock(int(socket.Fd()), true)
 	return socket, nil
 }
@@ -369,9 +399,11 @@ func listenTCP(port workload.Port) (*os.File, error) {
 		return nil, err
 	}
 	defer listener.Close()
+
 	file, err := listener.File()
 	if err == nil {
 		_ = unix.SetNonblock(int(file.Fd()), false)
 	}
+
 	return file, err
 }

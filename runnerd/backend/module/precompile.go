@@ -56,22 +56,26 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 		return fmt.Errorf("fetch module %.200s: %w", j.Spec.Image, err)
 	}
 	defer module.Close()
+
 	digest := j.Spec.ImageDigest
 	cache := b.caches.prefetchCacheOf(j.ID.KeyHash, digest)
 	if b.caches.holds(cache, digest) || b.caches.holds(cacheOf(b.directory, j.ID), digest) {
 		return nil
 	}
+
 	keep := func(path string) bool {
 		return path == cache || slices.ContainsFunc(here, func(id backend.InstanceID) bool { return path == cacheOf(b.directory, id) })
 	}
 	if !b.caches.prune(keep) {
 		return nil // the cache is full of running modules; compile at start instead
 	}
+
 	this, err := b.caches.begin(cache)
 	if err != nil {
 		return err
 	}
 	defer b.caches.end(cache)
+
 	if err := b.compile(ctx, j, module, cache, this); err != nil {
 		b.caches.remove(cache)
 		return fmt.Errorf("compile module %.200s: %w", j.Spec.Image, err)
@@ -79,6 +83,7 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, here []backend.I
 	if !b.caches.holds(cache, digest) || !b.caches.prune(keep) {
 		b.caches.remove(cache) // too large for a cache: each start compiles
 	}
+
 	return nil
 }
 
@@ -101,6 +106,7 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 	if err := b.caches.claim(cache, j.Spec.ImageDigest); err != nil {
 		return err
 	}
+
 	job := *j
 	job.Backend, job.Release = compiler, func(string) {}
 	var err error
@@ -108,19 +114,23 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 		return err
 	}
 	defer os.RemoveAll(job.Config.Directory)
+
 	copied, err := unix.FcntlInt(module.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return err
 	}
+
 	job.Config.Extra = []*os.File{wasm.ExtraSettings: nil, wasm.ExtraModule: os.NewFile(uintptr(copied), "module")}
 	started, err := job.Run(ctx)
 	if err != nil {
 		return err
 	}
+
 	r := backend.Run{
 		Directory: job.Config.Directory, Process: started.Workload, Shim: started.Shim, Groups: job.Groups, Group: job.Group,
 		Release: job.Release,
 	}
+
 	code, reason := compiled(ctx, &r, this, b.least)
 	r.Shim.Wait(time.Second, nil) // reap it
 	backend.ReapShim(r.Shim)
@@ -130,6 +140,7 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 	case code != 0:
 		return errors.New(reason)
 	}
+
 	return nil
 }
 
@@ -139,13 +150,16 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 	writeAutogroup(r.Process.PID, shim.NiceMax)
 	maxWait, cancel := context.WithTimeout(ctx, compileTimeout)
 	defer cancel()
+
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
 		r.Process.Wait(-1, maxWait.Done())
 	}()
+
 	later := time.NewTimer(least)
 	defer later.Stop()
+
 	for promote, over := this.promote, false; !over; {
 		select {
 		case <-ended:
@@ -162,11 +176,13 @@ func compiled(ctx context.Context, r *backend.Run, this *compilation, least time
 			}
 		}
 	}
+
 	if r.Process.Alive() {
 		r.Kill()
 		code, _ = r.Settle()
 		return code, fmt.Sprintf("cancelled in favour of an instance start, or timed out after %v", compileTimeout)
 	}
+
 	return r.Settle()
 }
 
@@ -187,6 +203,7 @@ func (b *Backend) makePreparation(j *backend.Job) (directory, group string, err 
 	if err := os.MkdirAll(filepath.Join(directory, shim.DirScratch), backend.DirectoryMode); err != nil {
 		return "", "", err
 	}
+
 	r := record.Record{}
 	if j.Groups != nil {
 		group = "preparation-" + name
@@ -196,6 +213,7 @@ func (b *Backend) makePreparation(j *backend.Job) (directory, group string, err 
 		_ = os.RemoveAll(directory)
 		return "", "", err
 	}
+
 	return directory, group, nil
 }
 
@@ -205,6 +223,7 @@ func (b *moduleCompiler) Prepare(_ context.Context, j *backend.Job) (*os.File, e
 	if err != nil {
 		return nil, err
 	}
+
 	settings := &wasm.Settings{
 		Workload: j.Key, Digest: fmt.Sprintf("%x", j.Spec.ImageDigest), Capabilities: j.Spec.Capabilities,
 		Deterministic: j.Spec.Deterministic, MemoryPages: policy.WasmMemoryMiB(j.Spec) << 20 >> 16,
@@ -214,10 +233,12 @@ func (b *moduleCompiler) Prepare(_ context.Context, j *backend.Job) (*os.File, e
 		j.Config.Sandbox = workerSandbox(b.user, b.cache)
 		settings.CacheDirectory = insideCache
 	}
+
 	file, err := settings.File()
 	if err != nil {
 		return nil, err
 	}
+
 	j.Config.Extra[wasm.ExtraSettings] = file
 	j.Config.Nice = shim.NiceMax
 	j.Limits = cgroup.Limits{CPUMillicores: j.Spec.CPUMillicores, PIDs: j.Spec.PidsMax, WeightPercent: weightLeast}
@@ -231,6 +252,7 @@ func Sweep(state string, groups *cgroup.Manager) {
 		_ = found.Workload.Signal(unix.SIGKILL) // no graceful stop is needed
 		backend.StopOrphan(found)
 	}
+
 	entries, _ := os.ReadDir(root)
 	for _, entry := range entries {
 		directory := filepath.Join(root, entry.Name())
@@ -244,6 +266,7 @@ func Sweep(state string, groups *cgroup.Manager) {
 				continue
 			}
 		}
+
 		_ = os.RemoveAll(directory)
 	}
 }

@@ -26,16 +26,19 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 	j.Config.Arguments = append(slices.Clone(entrypoint), arguments...)
 	settings := &spec.Container
 	hostname := cmp.Or(settings.Hostname, hostnameOf(j))
+
 	j.Config.Environment = sandbox.MergeVariables([]string{"PATH=" + backend.DefaultPath, "HOSTNAME=" + hostname},
 		j.Image.Environment, j.Config.Environment)
 	for _, t := range settings.Tmpfs {
 		mounts = append(mounts, sandbox.Mount{Target: t.Path, Tmpfs: true, SizeMiB: t.SizeMiB, Mode: uint32(t.Mode)})
 	}
+
 	slices.SortFunc(mounts, func(a, b sandbox.Mount) int { return cmp.Compare(a.Target, b.Target) }) // parents first
 	var limits []sandbox.Limit
 	for _, u := range settings.Ulimits {
 		limits = append(limits, sandbox.Limit{Name: u.Name, Resource: u.Resource(), Soft: u.Soft, Hard: u.Hard})
 	}
+
 	j.Config.Name = j.ID.String()
 	j.Config.Sandbox = &sandbox.Config{
 		Rootfs: rootfs, ReadOnlyRoot: spec.ReadOnlyRoot, UIDBase: base, GIDBase: base, Count: sandbox.IDCount,
@@ -45,6 +48,7 @@ func describe(j *backend.Job, rootfs string, base uint32, lease podnet.Lease, mo
 		Capabilities: capabilities(settings), Limits: limits, ShmMiB: settings.ShmMiB, Sysctls: settings.Sysctls,
 		Monitor: true, Init: settings.Init, StopSignal: stopSignal(j),
 	}
+
 	r := record.Record{}
 	r["variable"] = withoutNames(j.Config.Environment, j.Secrets)
 	_ = record.Keep(filepath.Join(j.Config.Directory, fileVariables), r) // on failure, probes run without these variables
@@ -85,6 +89,7 @@ func hostnameOf(j *backend.Job) string {
 	if _, after, found := strings.Cut(j.Key, "."); found {
 		name = after
 	}
+
 	name = strings.Map(func(r rune) rune {
 		letter := 'a' <= r && r <= 'z'
 		digit := '0' <= r && r <= '9'
@@ -93,10 +98,12 @@ func hostnameOf(j *backend.Job) string {
 		}
 		return '-'
 	}, strings.ToLower(name))
+
 	name = fmt.Sprintf("%s-%d", name[:min(len(name), hostnameMax-len("-65535-0ed8834c"))], j.ID.Slot)
 	if len(j.Spec.Volumes) > 0 {
 		return name
 	}
+
 	return fmt.Sprintf("%s-%08x", name, j.Cell>>32)
 }
 
@@ -106,10 +113,12 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 	if lease.IPv4.IsValid() {
 		own = lease.IPv4.String()
 	}
+
 	hosts := "127.0.0.1 localhost\n::1 localhost ip6-localhost ip6-loopback\n" + own + " " + hostname + "\n"
 	if lease.IPv6.IsValid() {
 		hosts += lease.IPv6.String() + " " + hostname + "\n"
 	}
+
 	for _, entry := range j.Spec.Container.ExtraHosts {
 		name, address, _ := strings.Cut(entry, "=")
 		if address == workload.HostGateway {
@@ -117,16 +126,19 @@ func sandboxFiles(j *backend.Job, hostname string, lease podnet.Lease) []sandbox
 		}
 		hosts += address + " " + name + "\n"
 	}
+
 	files := []sandbox.File{
 		{Path: "/etc/hosts", Mode: 0o644, Content: []byte(hosts)},
 		{Path: "/etc/hostname", Mode: 0o644, Content: []byte(hostname + "\n")},
 		{Path: "/etc/resolv.conf", Mode: 0o644, Content: []byte(resolvers(&j.Spec.Container, lease))},
 	}
+
 	for _, f := range j.Files {
 		files = append(files, sandbox.File{
 			Path: f.Path, Mode: uint32(f.Mode), Content: f.Content, ReadOnly: true, Owned: true, Owner: f.Owner,
 		})
 	}
+
 	return files
 }
 
@@ -136,6 +148,7 @@ func resolvers(settings *workload.Container, lease podnet.Lease) string {
 	if len(settings.DNSSearch) > 0 {
 		config.Search = slices.Clone(settings.DNSSearch)
 	}
+
 	config.Search = slices.DeleteFunc(config.Search, func(domain string) bool { return domain == "." })
 	switch {
 	case lease.Namespace == hostNamespace: // the container asks the name servers itself
@@ -150,6 +163,7 @@ func resolvers(settings *workload.Container, lease podnet.Lease) string {
 			config.Search = slices.Insert(config.Search, 0, resolvconf.ShortNames)
 		}
 	}
+
 	return config.String()
 }
 
@@ -163,6 +177,7 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 				Owners: bind.Owners()})
 			continue
 		}
+
 		place := filepath.Join(j.VolumeRoot, v.Name)
 		if err := seedVolume(rootfs, v.MountPath, place); err != nil {
 			return nil, fmt.Errorf("copy %s from the image to volume %s: %w", v.MountPath, v.Name, err)
@@ -170,7 +185,9 @@ func (b *Backend) volumes(j *backend.Job, rootfs string, base uint32) ([]sandbox
 		if _, err := j.MakeVolume(v.Name, backend.Owners{UID: base, GID: base, Count: sandbox.IDCount}); err != nil {
 			return nil, fmt.Errorf("create volume %s: %w", v.Name, err)
 		}
+
 		mounts = append(mounts, sandbox.Mount{Source: place, Target: v.MountPath, ReadOnly: v.ReadOnly})
 	}
+
 	return mounts, nil
 }

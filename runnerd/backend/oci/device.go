@@ -19,28 +19,34 @@ func DeviceNodes(d workload.Device) (nodes []sandbox.Device, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("find device %s: %w", d.Path, err)
 	}
+
 	err = filepath.WalkDir(root, func(path string, entry fs.DirEntry, err error) error {
 		if err != nil || entry.Type()&fs.ModeDevice == 0 {
 			return err
 		}
+
 		info, err := entry.Info()
 		if err != nil {
 			return err
 		}
+
 		nodes = append(nodes, sandbox.Device{
 			Target:   d.ContainerPath() + strings.TrimPrefix(path, root),
 			Block:    info.Mode()&fs.ModeCharDevice == 0,
 			Number:   info.Sys().(*syscall.Stat_t).Rdev,
 			ReadOnly: d.ReadOnly,
 		})
+
 		return nil
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list device %s: %w", d.Path, err)
 	}
+
 	if len(nodes) == 0 {
 		return nil, fmt.Errorf("%s is neither a device nor a directory with devices", d.Path)
 	}
+
 	return nodes, nil
 }
 
@@ -53,9 +59,11 @@ func deviceNodesOf(c *workload.Container) (all []sandbox.Device, err error) {
 		}
 		all = append(all, nodes...)
 	}
+
 	if len(all) > sandbox.DevicesMax {
 		return nil, fmt.Errorf("the devices have %d nodes, expected at most %d: name single nodes instead of a directory",
 			len(all), sandbox.DevicesMax)
 	}
+
 	return all, nil
 }

@@ -96,6 +96,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 	if b.images == nil {
 		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it does not run as root")}
 	}
+
 	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
 	var refused *image.Refusal
 	if errors.As(err, &refused) {
@@ -104,6 +105,7 @@ func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(strin
 	if err != nil {
 		return err
 	}
+
 	j.Image = config
 	return nil
 }
@@ -119,15 +121,18 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := checkUlimits(j.Spec.Container.Ulimits); err != nil {
 		return nil, backend.Denial{Err: err}
 	}
+
 	devices, err := deviceNodesOf(&j.Spec.Container)
 	if err != nil {
 		return nil, backend.Denial{Err: err}
 	}
+
 	// Containers that share volumes share their IDs, which are named after the volumes' directory.
 	base, err := b.ids.Take(cmp.Or(j.VolumeRoot, j.ID.String()))
 	if err != nil {
 		return nil, err
 	}
+
 	runtime, err := b.runtime(j)
 	if err != nil {
 		return nil, err
@@ -135,6 +140,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := b.Release(j.Config.Directory); err != nil {
 		return nil, err
 	}
+
 	r := record.Record{}
 	r.Set("id", j.ID.String())
 	r.Set("runtime", runtime)
@@ -143,6 +149,7 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := record.Keep(filepath.Join(j.Config.Directory, fileContainer), r); err != nil {
 		return nil, err
 	}
+
 	// Set up the root and the network concurrently.
 	var lease podnet.Lease
 	joined := make(chan error, 1)
@@ -151,15 +158,18 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 		lease, err = b.join(ctx, j)
 		joined <- err
 	}()
+
 	rootfs, err := b.images.Mount(ctx, j.ID.String(), j.Spec.ImageDigest,
 		image.IDRange{Base: base, Count: sandbox.IDCount}, j.Spec.DiskMiB)
 	if err := errors.Join(err, <-joined); err != nil {
 		return nil, err
 	}
+
 	mounts, err := b.volumes(j, rootfs, base)
 	if err != nil {
 		return nil, err
 	}
+
 	describe(j, rootfs, base, lease, mounts)
 	j.Config.Sandbox.Devices = devices
 	j.Config.Runtime = runtime
@@ -178,10 +188,12 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 	if settings.None || b.network == nil || j.Spec.NetworkMode == workload.NetworkNone {
 		return podnet.Lease{}, nil
 	}
+
 	lease, err := b.network.Prepare(ctx, j.ID.String(), podnet.Request{
 		Settings: settings, Cell: j.Cell, Ports: j.Spec.EachPort(), Internal: j.Spec.NetworkMode == workload.NetworkInternal,
 		Offered: offeredPorts(j.Spec),
 	})
+
 	var refused *podnet.Refusal
 	if errors.As(err, &refused) {
 		return lease, backend.Denial{Err: refused}
@@ -192,6 +204,7 @@ func (b *Backend) join(ctx context.Context, j *backend.Job) (podnet.Lease, error
 	if err != nil {
 		return lease, fmt.Errorf("prepare the network: %w", err)
 	}
+
 	j.Address, j.AddressIPv6 = lease.IPv4, lease.IPv6
 	return lease, nil
 }
@@ -203,9 +216,11 @@ func offeredPorts(spec *workload.Spec) []workload.Port {
 	if !isPublished && len(spec.VIPs) == 0 {
 		return nil
 	}
+
 	for _, vip := range spec.VIPs {
 		ports = append(ports, workload.Port{Container: spec.TargetOf(vip), Protocol: vip.Protocol})
 	}
+
 	return ports
 }
 
@@ -215,10 +230,12 @@ func (b *Backend) runtime(j *backend.Job) (string, error) {
 	if path == "" {
 		return "", nil
 	}
+
 	file, resolved, err := b.owners.OpenFile(path)
 	if err != nil {
 		return "", backend.Denial{Err: fmt.Errorf("the runtime %s may not run: %w", path, err)}
 	}
+
 	file.Close()
 	return resolved, nil
 }
@@ -230,6 +247,7 @@ func (b *Backend) Release(directory string) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
+
 	name := filepath.Base(directory)
 	if err == nil && r.Get("id") != "" {
 		name = r.Get("id")
@@ -240,21 +258,25 @@ func (b *Backend) Release(directory string) error {
 	if runtime := r.Get("runtime"); runtime != "" {
 		shim.DeleteExternal(runtime, directory, name)
 	}
+
 	var failures []error
 	if b.network != nil {
 		failures = append(failures, b.network.Release(name))
 	}
+
 	if b.images != nil {
 		ctx, cancel := context.WithTimeout(context.Background(), unmountTimeout)
 		defer cancel()
 		failures = append(failures, b.images.Unmount(ctx, name))
 	}
+
 	if err := errors.Join(failures...); err != nil {
 		return err // the record stays: the next release tries again
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	return nil
 }
 
@@ -266,6 +288,7 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 	if _, err := os.Stat(filepath.Join(directory, fileContainer)); err == nil {
 		return errors.New("cannot remove the container's root file system")
 	}
+
 	for _, name := range b.ids.Names() {
 		if !filepath.IsAbs(name) {
 			continue
@@ -274,6 +297,7 @@ func (b *Backend) Forget(id backend.InstanceID, directory string) error {
 			_ = b.ids.Return(name) // its volumes have left this host; the next call tries again
 		}
 	}
+
 	return b.ids.Return(id.String())
 }
 
@@ -283,6 +307,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 	if err != nil {
 		return nil, nil, err
 	}
+
 	j.Config.Runtime, j.Config.Name = r.Get("runtime"), j.ID.String()
 	j.Config.Arguments, j.Config.Sandbox = arguments, &sandbox.Config{}
 	j.Config.Environment = nil // the monitor already has the container's environment
@@ -290,6 +315,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 		saved, _ := record.Load(filepath.Join(j.Config.Directory, fileVariables))
 		j.Config.Environment = append(saved["variable"], j.Secrets...)
 	}
+
 	return &j.Config, nil, nil
 }
 
@@ -298,6 +324,7 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 	if b.images == nil {
 		return errors.New("this runnerd cannot run containers: it does not run as root")
 	}
+
 	images, can := b.images.(interface {
 		Prefetch(ctx context.Context, reference string, digest [32]byte) error
 	})
@@ -306,8 +333,10 @@ func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.Inst
 	} else {
 		_, err = b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, nil)
 	}
+
 	if err != nil {
 		err = fmt.Errorf("pull %.200s@sha256:%.6x...: %w", j.Spec.Image, j.Spec.ImageDigest, err)
 	}
+
 	return err
 }

@@ -22,9 +22,11 @@ var seeding sync.Mutex
 func seedVolume(rootfs, mountPath, place string) error {
 	seeding.Lock()
 	defer seeding.Unlock()
+
 	if _, err := os.Lstat(place); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
+
 	source, err := openInImage(rootfs, mountPath)
 	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ENOTDIR) {
 		return nil
@@ -32,19 +34,23 @@ func seedVolume(rootfs, mountPath, place string) error {
 		return err
 	}
 	defer source.Close()
+
 	staging := place + ".seed" // volume names contain no dots
 	if err := errors.Join(os.RemoveAll(staging), os.MkdirAll(staging, 0o700)); err != nil {
 		return err
 	}
 	defer os.RemoveAll(staging)
+
 	target, err := os.OpenRoot(staging)
 	if err != nil {
 		return err
 	}
 	defer target.Close()
+
 	if err := copyTree(source, target, ".", map[[2]uint64]string{}); err != nil {
 		return err
 	}
+
 	return os.Rename(staging, place)
 }
 
@@ -55,6 +61,7 @@ func openInImage(rootfs, path string) (*os.Root, error) {
 		return nil, err
 	}
 	defer root.Close()
+
 	how := unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS}
 	fd, err := unix.Openat2(int(root.Fd()), path, &how)
@@ -62,6 +69,7 @@ func openInImage(rootfs, path string) (*os.Root, error) {
 		return nil, err
 	}
 	defer unix.Close(fd)
+
 	return os.OpenRoot(fmt.Sprint("/proc/self/fd/", fd))
 }
 
@@ -71,6 +79,7 @@ func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string)
 	if err != nil {
 		return err
 	}
+
 	stat := info.Sys().(*syscall.Stat_t)
 	chown := func() error { return target.Lchown(name, int(stat.Uid), int(stat.Gid)) }
 	switch inode := [2]uint64{stat.Dev, stat.Ino}; {
@@ -94,9 +103,11 @@ func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string)
 		}
 		err = copyFile(source, target, name)
 	}
+
 	if err := cmp.Or(err, chown()); err != nil {
 		return err // never set a set-user-ID bit on a file that still belongs to root
 	}
+
 	return cmp.Or(target.Chmod(name, info.Mode()), target.Chtimes(name, info.ModTime(), info.ModTime()))
 }
 
@@ -106,10 +117,12 @@ func copyFile(source, target *os.Root, name string) error {
 		return err
 	}
 	defer in.Close()
+
 	out, err := target.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
+
 	_, err = io.Copy(out, in)
 	return errors.Join(err, out.Sync(), out.Close())
 }

@@ -51,6 +51,7 @@ func saveHealth(r record.Record, h manifest.Healthcheck) {
 	case h.Test[0] == "CMD-SHELL":
 		r["health"] = []string{"/bin/sh", "-c", strings.Join(h.Test[1:], " ")}
 	}
+
 	bounded := func(d time.Duration) int64 { return min(max(d, 100*time.Millisecond), time.Hour).Milliseconds() }
 	r.SetInt("health_interval", bounded(cmp.Or(h.Interval, 30*time.Second)))
 	r.SetInt("health_timeout", bounded(cmp.Or(h.Timeout, 30*time.Second)))
@@ -65,6 +66,7 @@ func WithImageHealth(spec *workload.Spec, directory string) *workload.Spec {
 	if spec.Health.Kind != workload.HealthDefault || len(r["health"]) == 0 {
 		return spec
 	}
+
 	merged := *spec
 	h := &merged.Health
 	h.Kind, h.Command = workload.HealthExec, r["health"]

@@ -73,10 +73,12 @@ func (b *Backend) Prepare(ctx context.Context, j *backend.Job) (*os.File, error)
 	if err := linkVolumes(j); err != nil {
 		return nil, err
 	}
+
 	j.Config.Arguments = append([]string{j.Permit.Process.Path}, j.Spec.Arguments...)
 	if err := writeFiles(j.Config.Directory, j.Files, j.Config.Identity, j.Config.UID, j.Config.GID); err != nil {
 		return nil, err
 	}
+
 	return b.open(ctx, j)
 }
 
@@ -89,6 +91,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 			return &j.Config, binary, nil
 		}
 	}
+
 	process := j.Permit.Health
 	if j.Operator { // an operator may run anything that the workload's user can
 		path, err := findProgram(arguments[0])
@@ -97,6 +100,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 		}
 		process = &policy.Process{Path: path, AnyDigest: true}
 	}
+
 	binary, err := openBinary(b.owners, process, [32]byte{})
 	return &j.Config, binary, err
 }
@@ -109,12 +113,14 @@ func findProgram(name string) (string, error) {
 	if strings.Contains(name, "/") {
 		return "", fmt.Errorf("%.100q is not an absolute path", name)
 	}
+
 	for _, directory := range filepath.SplitList(backend.DefaultPath) {
 		path := filepath.Join(directory, name)
 		if info, err := os.Stat(path); err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0 {
 			return path, nil
 		}
 	}
+
 	return "", fmt.Errorf("executable %.100q not found in %s", name, backend.DefaultPath)
 }
 
@@ -129,6 +135,7 @@ func openBinary(owners safepath.Users, process *policy.Process, wanted [32]byte)
 		file.Close()
 		return nil, backend.Denial{Err: err}
 	}
+
 	return file, nil
 }
 
@@ -138,6 +145,7 @@ func checkBinary(file *os.File, path string, process *policy.Process, wanted [32
 		return fmt.Errorf("%s is not a binary: to run a script, list its interpreter and pass the script as an argument",
 			path)
 	}
+
 	info, err := file.Stat()
 	if err != nil {
 		return err
@@ -148,13 +156,16 @@ func checkBinary(file *os.File, path string, process *policy.Process, wanted [32
 	if process.AnyDigest && wanted == ([32]byte{}) {
 		return nil
 	}
+
 	if info.Size() > binarySizeMax {
 		return fmt.Errorf("%s has %d bytes, expected at most %d", path, info.Size(), binarySizeMax)
 	}
+
 	hash := sha256.New()
 	if _, err := io.Copy(hash, io.NewSectionReader(file, 0, binarySizeMax)); err != nil {
 		return fmt.Errorf("read %s: %w", path, err)
 	}
+
 	return process.Accepts([32]byte(hash.Sum(nil)), wanted)
 }
 
@@ -164,15 +175,18 @@ func writeFiles(directory string, files []workload.File, identity bool, uid, gid
 	if err := os.RemoveAll(root); err != nil {
 		return fmt.Errorf("remove the files of the last run: %w", err)
 	}
+
 	for _, f := range files {
 		path := filepath.Join(root, filepath.FromSlash(f.Path))
 		if err := os.MkdirAll(filepath.Dir(path), backend.DirectoryMode); err != nil {
 			return fmt.Errorf("create the parent directory of %s: %w", f.Path, err)
 		}
+
 		file, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 		if err != nil {
 			return fmt.Errorf("write file %s: %w", f.Path, err)
 		}
+
 		_, err = file.Write(f.Content)
 		if err == nil { // chmod before chown, so that CAP_FOWNER is not needed
 			err = file.Chmod(os.FileMode(f.Mode))
@@ -183,9 +197,11 @@ func writeFiles(directory string, files []workload.File, identity bool, uid, gid
 		if closed := file.Close(); err == nil {
 			err = closed
 		}
+
 		if err != nil {
 			return fmt.Errorf("write file %s: %w", f.Path, err)
 		}
 	}
+
 	return nil
 }

@@ -17,28 +17,34 @@ func linkVolumes(j *backend.Job) error {
 	if len(j.Spec.Volumes) == 0 {
 		return nil
 	}
+
 	if j.Config.Identity { // the process may enter the root of its volumes but not change it
 		if err := errors.Join(os.Lchown(j.VolumeRoot, -1, int(j.Config.GID)), os.Chmod(j.VolumeRoot, 0o710)); err != nil {
 			return err
 		}
 	}
+
 	scratch, err := os.OpenRoot(filepath.Join(j.Config.Directory, shim.DirScratch))
 	if err != nil {
 		return err
 	}
 	defer scratch.Close()
+
 	for _, v := range j.Spec.Volumes {
 		path, err := j.MakeVolume(v.Name, backend.Owners{UID: j.Config.UID, GID: j.Config.GID, Count: 1})
 		if err != nil {
 			return err
 		}
+
 		link := strings.TrimPrefix(v.MountPath, "/")
 		_ = scratch.Remove(link) // left by the previous run
 		if err := errors.Join(scratch.MkdirAll(filepath.Dir(link), 0o755), scratch.Symlink(path, link)); err != nil {
 			return fmt.Errorf("link volume %s: %w", v.Name, err)
 		}
+
 		name := strings.ToUpper(strings.ReplaceAll(v.Name, "-", "_"))
 		j.Config.Environment = append(j.Config.Environment, "COLLOID_VOLUME_"+name+"="+path)
 	}
+
 	return nil
 }

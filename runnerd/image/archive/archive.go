@@ -41,15 +41,18 @@ func (a *Archive) add(digest manifest.Digest, names ...string) error {
 		at = len(a.Images)
 		a.Images = append(a.Images, Image{Digest: digest})
 	}
+
 	image := &a.Images[at]
 	for _, name := range names {
 		if validReference(name) && !slices.Contains(image.References, name) {
 			image.References = append(image.References, name)
 		}
 	}
+
 	if len(image.References) > NamesMax {
 		return fmt.Errorf("image %s has %d names, expected at most %d", digest, len(image.References), NamesMax)
 	}
+
 	return nil
 }
 
@@ -91,6 +94,7 @@ func Read(file io.ReaderAt, size int64) (*Archive, error) {
 	if err := a.index(io.NewSectionReader(file, 0, size)); err != nil {
 		return nil, err
 	}
+
 	_, layout := a.find("oci-layout")
 	_, docker := a.find("manifest.json")
 	var err error
@@ -106,9 +110,11 @@ func Read(file io.ReaderAt, size int64) (*Archive, error) {
 	default:
 		err = errors.New("the archive is neither an OCI layout (no oci-layout) nor a docker archive (no manifest.json)")
 	}
+
 	if err == nil && len(a.Images) == 0 {
 		err = errors.New("there is no image in the archive")
 	}
+
 	return a, err
 }
 
@@ -118,6 +124,7 @@ func (a *Archive) index(reader *io.SectionReader) error {
 	if _, err := reader.ReadAt(magic[:], 0); err == nil && magic == [2]byte{0x1f, 0x8b} {
 		return errors.New("the archive is compressed: unpack it with gunzip first")
 	}
+
 	in := tar.NewReader(reader)
 	for count := 0; ; count++ {
 		header, err := in.Next()
@@ -130,16 +137,19 @@ func (a *Archive) index(reader *io.SectionReader) error {
 		if count >= EntriesMax {
 			return fmt.Errorf("the archive has more than %d entries", EntriesMax)
 		}
+
 		offset, err := reader.Seek(0, io.SeekCurrent)
 		if err != nil {
 			return err
 		}
+
 		name := path.Clean("/" + header.Name)
 		switch header.Typeflag {
 		case tar.TypeReg:
 			if header.Size > reader.Size()-offset {
 				return fmt.Errorf("entry %.200q is truncated", header.Name)
 			}
+
 			a.entries[name] = section{offset, header.Size}
 			if digits, ok := strings.CutPrefix(name, "/blobs/sha256/"); ok {
 				if digest, err := manifest.ParseHex(digits); err == nil {
@@ -169,6 +179,7 @@ func (a *Archive) find(name string) (section, bool) {
 		}
 		name = target
 	}
+
 	return section{}, false
 }
 
@@ -186,6 +197,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 		return nil, fmt.Errorf("archive entry %.200q has %d bytes, expected at most %d", name, s.size,
 			manifest.DocumentMax)
 	}
+
 	text, err := io.ReadAll(a.reader(s))
 	if err == nil && value != nil {
 		err = json.Unmarshal(text, value)
@@ -193,6 +205,7 @@ func (a *Archive) document(name string, value any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("archive entry %.200q: %w", name, err)
 	}
+
 	return text, nil
 }
 
@@ -224,6 +237,7 @@ func (a *Archive) readLayout() error {
 	if len(index.Manifests) > ImagesMax {
 		return fmt.Errorf("the archive has %d images, expected at most %d", len(index.Manifests), ImagesMax)
 	}
+
 	for _, m := range index.Manifests {
 		name := ""
 		for _, annotation := range nameAnnotations {
@@ -231,10 +245,12 @@ func (a *Archive) readLayout() error {
 				name = text
 			}
 		}
+
 		if err := a.add(m.Digest, name); err != nil {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -243,12 +259,14 @@ func validReference(name string) bool {
 	if name == "" || len(name) > 255 {
 		return false
 	}
+
 	for _, r := range []byte(name) {
 		visible := ' ' < r && r < 0x7f
 		if !visible || r == '"' || r == '\\' {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -266,20 +284,24 @@ func (a *Archive) readDocker() error {
 	if len(list) > ImagesMax {
 		return fmt.Errorf("the archive has %d images, expected at most %d", len(list), ImagesMax)
 	}
+
 	kept := 0
 	for _, entry := range list {
 		if kept > madeMax {
 			return fmt.Errorf("the image configurations in the archive exceed %d bytes", madeMax)
 		}
+
 		config, err := a.document(entry.Config, nil)
 		if err != nil {
 			return err
 		}
+
 		kept += len(config)
 		if len(entry.Layers) > manifest.LayersMax {
 			return fmt.Errorf("an image of the archive has %d layers, expected at most %d", len(entry.Layers),
 				manifest.LayersMax)
 		}
+
 		made := rawManifest{SchemaVersion: 2, MediaType: manifest.TypeManifest,
 			Config: a.keep(manifest.TypeConfig, config)}
 		for _, name := range entry.Layers {
@@ -289,6 +311,7 @@ func (a *Archive) readDocker() error {
 			}
 			made.Layers = append(made.Layers, descriptor)
 		}
+
 		text, err := json.Marshal(made)
 		if err != nil {
 			return err
@@ -297,6 +320,7 @@ func (a *Archive) readDocker() error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -318,10 +342,12 @@ func (a *Archive) layer(name string) (manifest.Descriptor, error) {
 	if !ok {
 		return manifest.Descriptor{}, fmt.Errorf("the archive has no %.200q", name)
 	}
+
 	hash := sha256.New()
 	if _, err := io.Copy(hash, a.reader(s)); err != nil {
 		return manifest.Descriptor{}, err
 	}
+
 	digest := manifest.Digest(hash.Sum(nil))
 	a.blobs[digest] = s
 	return manifest.Descriptor{MediaType: manifest.TypeLayer, Digest: digest, Size: s.size}, nil

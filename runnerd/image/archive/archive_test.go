@@ -30,9 +30,11 @@ func pack(t testing.TB, files ...file) []byte {
 		}
 		io.WriteString(w, f.content)
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.Bytes()
 }
 
@@ -50,10 +52,12 @@ func TestDockerArchive(t *testing.T) {
 	if err != nil || len(a.Images) != 1 || !slices.Equal(a.Images[0].References, []string{"example.org/x:1"}) {
 		t.Fatalf("%+v, %v", a, err)
 	}
+
 	text, err := a.Open(a.Images[0].Digest)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	raw, _ := io.ReadAll(text)
 	d, err := manifest.Parse(raw)
 	if err != nil || len(d.Layers) != 2 || d.Layers[0] != d.Layers[1] {
@@ -62,6 +66,7 @@ func TestDockerArchive(t *testing.T) {
 	if want := manifest.Digest(sha256.Sum256([]byte("content of a layer"))); d.Layers[0].Digest != want {
 		t.Errorf("layer %s, want %s", d.Layers[0].Digest, want)
 	}
+
 	layer, err := a.Open(d.Layers[0].Digest)
 	if err != nil {
 		t.Fatal(err)
@@ -81,6 +86,7 @@ func TestAnImageHasAllItsNames(t *testing.T) {
 	named := func(name string) string {
 		return fmt.Sprintf(`{"digest":%q,"annotations":{"org.opencontainers.image.ref.name":%q}}`, digest, name)
 	}
+
 	want := []string{"app:3", "app:4"}
 	for name, archive := range map[string][]byte{
 		"tags":          pack(t, append(files, file{name: "manifest.json", content: tags(`"app:3","app:4","app:3","\u001b[2J"`)})...),
@@ -93,10 +99,12 @@ func TestAnImageHasAllItsNames(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, a, err)
 		}
 	}
+
 	var many []string
 	for i := range NamesMax + 1 {
 		many = append(many, fmt.Sprintf(`"app:%d"`, i))
 	}
+
 	if _, err := read(pack(t, append(files, file{name: "manifest.json", content: tags(strings.Join(many, ","))})...)); err == nil ||
 		!strings.Contains(err.Error(), "65 names") {
 		t.Errorf("%v", err)
@@ -126,6 +134,7 @@ func TestArchiveNamesCannotReachHostFiles(t *testing.T) {
 			t.Errorf("%s: %v, want %q", name, err, c.want)
 		}
 	}
+
 	digest := manifest.Digest(sha256.Sum256(nil))
 	a, err := read(pack(t, file{name: "oci-layout"}, file{name: "index.json",
 		content: fmt.Sprintf(`{"manifests":[{"digest":%q,"annotations":{"org.opencontainers.image.ref.name":"x\u001b[2J"}}]}`, digest)}))
@@ -144,6 +153,7 @@ func TestOnlyRegularFiles(t *testing.T) {
 	}
 	defer pipe.Close()
 	defer other.Close()
+
 	if _, err := Open(pipe); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 		t.Errorf("%v", err)
 	}
@@ -153,11 +163,13 @@ func FuzzRead(f *testing.F) {
 	f.Add(pack(f, file{name: "manifest.json", content: dockerList}, file{name: "config.json", content: "{}"},
 		file{name: "a/layer.tar", content: "x"}, file{name: "b/layer.tar", link: "../a/layer.tar"}))
 	f.Add(pack(f, file{name: "oci-layout"}, file{name: "index.json", content: `{"manifests":[]}`}))
+
 	f.Fuzz(func(t *testing.T, archive []byte) {
 		a, err := read(archive)
 		if err != nil {
 			return
 		}
+
 		for _, image := range a.Images {
 			if content, err := a.Open(image.Digest); err == nil {
 				if text, _ := io.ReadAll(content); len(text) > len(archive)+4096 {

@@ -46,12 +46,14 @@ func TarWith(t testing.TB, content map[string]string, entries ...tar.Header) []b
 		if header.Typeflag == 0 || header.Typeflag == tar.TypeReg {
 			header.Typeflag, header.Size = tar.TypeReg, int64(len(text))
 		}
+
 		if header.Mode == 0 {
 			header.Mode = 0o644
 			if header.Typeflag == tar.TypeDir {
 				header.Mode = 0o755
 			}
 		}
+
 		if err := w.WriteHeader(&header); err != nil {
 			t.Fatal(err)
 		}
@@ -59,9 +61,11 @@ func TarWith(t testing.TB, content map[string]string, entries ...tar.Header) []b
 			t.Fatal(err)
 		}
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.Bytes()
 }
 
@@ -74,17 +78,20 @@ func Image(t testing.TB, architecture string, config v1.Config, layers ...[]byte
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	file = file.DeepCopy()
 	file.Architecture, file.OS, file.Config = architecture, "linux", config
 	if image, err = mutate.ConfigFile(image, file); err != nil {
 		t.Fatal(err)
 	}
+
 	for _, layer := range layers {
 		image, err = mutate.AppendLayers(image, static.NewLayer(layer, types.OCIUncompressedLayer))
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	return image
 }
 
@@ -115,12 +122,14 @@ func Busybox(t testing.TB, architecture string, config v1.Config, files ...File)
 	if config.StopSignal == "" {
 		config.StopSignal = "SIGKILL" // as PID 1, busybox ignores SIGTERM and would use up the grace period
 	}
+
 	text, name := shell()
 	content := map[string]string{
 		"etc/passwd":   "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n",
 		"etc/group":    "root:x:0:\napp:x:1000:\nextra:x:2000:app\n",
 		"home/app/own": "of app\n", "bin/setuid": "no program",
 	}
+
 	entries := []tar.Header{
 		{Typeflag: tar.TypeDir, Name: "./"},
 		{Typeflag: tar.TypeDir, Name: "bin/"}, {Typeflag: tar.TypeDir, Name: "etc/"}, {Typeflag: tar.TypeDir, Name: "dev/"},
@@ -142,10 +151,12 @@ func Busybox(t testing.TB, architecture string, config v1.Config, files ...File)
 		content["bin/true"] = string(buildTrue(t))
 		entries = append(entries, tar.Header{Name: "bin/true", Mode: 0o755})
 	}
+
 	layers := [][]byte{TarWith(t, content, entries...)}
 	if len(files) > 0 {
 		layers = append(layers, layerOf(t, files))
 	}
+
 	return Image(t, architecture, config, layers...)
 }
 
@@ -172,15 +183,18 @@ func buildTrue(t testing.TB) []byte {
 	if err := os.WriteFile(source, []byte("package main\n\nfunc main() {}\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	command := exec.Command("go", "build", "-ldflags=-s", "-o", filepath.Join(directory, "true"), source)
 	command.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if output, err := command.CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, output)
 	}
+
 	text, err := os.ReadFile(filepath.Join(directory, "true"))
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return text
 }
 
@@ -219,6 +233,7 @@ func startOn(t testing.TB, secure bool, listener net.Listener, dial Dial) *Regis
 	t.Helper()
 	r := &Registry{}
 	plain := registry.New(registry.Logger(discard()))
+
 	handler := http.HandlerFunc(func(w http.ResponseWriter, q *http.Request) {
 		r.mutex.Lock()
 		wrap := r.wrap
@@ -228,14 +243,17 @@ func startOn(t testing.TB, secure bool, listener net.Listener, dial Dial) *Regis
 			wrap(plain).ServeHTTP(w, q)
 			return
 		}
+
 		plain.ServeHTTP(w, q)
 	})
+
 	r.server = httptest.NewUnstartedServer(handler)
 	r.server.Config.ErrorLog = discard()
 	if listener != nil {
 		r.server.Listener.Close()
 		r.server.Listener = listener
 	}
+
 	if secure {
 		r.server.TLS = &tls.Config{Certificates: []tls.Certificate{Certificate(t, r.server.Listener.Addr())}}
 		r.server.StartTLS()
@@ -243,9 +261,11 @@ func startOn(t testing.TB, secure bool, listener net.Listener, dial Dial) *Regis
 	} else {
 		r.server.Start()
 	}
+
 	if transport, ok := r.server.Client().Transport.(*http.Transport); ok && dial != nil {
 		transport.DialContext = dial
 	}
+
 	r.Host = r.server.Listener.Addr().String()
 	r.Name = strings.Replace(r.Host, "127.0.0.1", "localhost", 1)
 	t.Cleanup(r.server.Close)
@@ -272,10 +292,12 @@ func (r *Registry) Push(t testing.TB, repository string, image v1.Image) v1.Hash
 	if err := remote.Write(r.reference(t, repository), image, remote.WithTransport(r.server.Client().Transport)); err != nil {
 		t.Fatal(err)
 	}
+
 	digest, err := image.Digest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return digest
 }
 
@@ -286,10 +308,12 @@ func (r *Registry) PushIndex(t testing.TB, repository string, index v1.ImageInde
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	digest, err := index.Digest()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return digest
 }
 
@@ -299,9 +323,11 @@ func (r *Registry) reference(t testing.TB, repository string) name.Reference {
 	if r.CA == nil {
 		options = append(options, name.Insecure)
 	}
+
 	reference, err := name.ParseReference(r.Host+"/"+repository, options...)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return reference
 }

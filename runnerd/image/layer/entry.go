@@ -63,6 +63,7 @@ func (f *filter) copy(in *tar.Reader) error {
 		if err := f.count(); err != nil {
 			return err
 		}
+
 		if err := f.entry(header, in); err != nil {
 			return err
 		}
@@ -87,10 +88,12 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 		f.result.Skipped++
 		return nil
 	}
+
 	name, err := f.cleanPath(header.Name, "entry")
 	if err != nil {
 		return err
 	}
+
 	clean, what, err := f.clean(name, header)
 	if err != nil || clean == nil {
 		return err
@@ -98,6 +101,7 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 	if err := f.out.WriteHeader(clean); err != nil {
 		return fmt.Errorf("entry %.200q: %w", name, err)
 	}
+
 	if clean.Typeflag == tar.TypeReg {
 		written, err := io.Copy(f.out, content)
 		if err != nil {
@@ -105,6 +109,7 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 		}
 		f.result.Bytes += written
 	}
+
 	if before := f.tree.get(name); what == kindDirectory && (before == kindFile || before == kindLink) {
 		// The earlier entry hid the lower layers, so this directory must be opaque.
 		directory, base := path.Split(name)
@@ -112,6 +117,7 @@ func (f *filter) entry(header *tar.Header, content io.Reader) error {
 			return err
 		}
 	}
+
 	f.tree.set(name, what)
 	f.result.Entries++
 	return f.implyParents(name)
@@ -128,6 +134,7 @@ func (f *filter) implyParents(name string) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -140,6 +147,7 @@ func (f *filter) cleanPath(name, what string) (string, error) {
 		return "", fmt.Errorf("%s %.60q... has a path of %d bytes, expected at most %d", what, name, len(name),
 			f.limits.PathLengthMax)
 	}
+
 	for component := range strings.SplitSeq(name, "/") {
 		if component == ".." {
 			return "", fmt.Errorf("%s %.200q escapes the image root", what, name)
@@ -149,6 +157,7 @@ func (f *filter) cleanPath(name, what string) (string, error) {
 				componentMax)
 		}
 	}
+
 	return strings.TrimPrefix(path.Clean("/"+name), "/"), nil
 }
 
@@ -160,10 +169,12 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 	if mark, err := f.holdMark(name, header); mark || err != nil {
 		return nil, kindNone, err
 	}
+
 	clean := &tar.Header{
 		Typeflag: header.Typeflag, Name: name, Mode: header.Mode & 0o7777, Uid: header.Uid, Gid: header.Gid,
 		ModTime: header.ModTime, Format: tar.FormatPAX,
 	}
+
 	inRange := func(id int) bool { return id >= 0 && int64(id) <= identifierMax }
 	if !inRange(header.Uid) || !inRange(header.Gid) {
 		return nil, kindNone, fmt.Errorf("entry %.200q belongs to %d:%d, which is out of range", name, header.Uid, header.Gid)
@@ -171,16 +182,19 @@ func (f *filter) clean(name string, header *tar.Header) (*tar.Header, kind, erro
 	if seconds := header.ModTime.Unix(); seconds < 0 || seconds > timeMax {
 		clean.ModTime = time.Unix(0, 0) // out of range for some file systems
 	}
+
 	what, err := f.cleanType(name, header, clean)
 	if err != nil {
 		return nil, what, err
 	}
+
 	if value := header.PAXRecords[attributeCapability]; value != "" && what == kindFile {
 		if len(value) > capabilitySizeMax {
 			return nil, what, fmt.Errorf("entry %.200q has file capabilities of %d bytes, which is too large", name, len(value))
 		}
 		clean.PAXRecords = map[string]string{attributeCapability: value}
 	}
+
 	return clean, what, nil
 }
 
@@ -191,6 +205,7 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 			return kindNone, fmt.Errorf("the root of the image is of type %q, expected a directory", header.Typeflag)
 		}
 	}
+
 	switch header.Typeflag {
 	case tar.TypeDir:
 		clean.Name = strings.TrimSuffix(clean.Name, "/") + "/"
@@ -217,16 +232,19 @@ func (f *filter) cleanType(name string, header, clean *tar.Header) (kind, error)
 		if err := f.checkParents(target); err != nil {
 			return kindNone, err
 		}
+
 		clean.Linkname = target
 		what := f.tree.get(target)
 		if what != kindFile && what != kindLink {
 			return kindNone, fmt.Errorf("hard link %.200q to %.200q: the target does not appear earlier in the layer",
 				name, header.Linkname)
 		}
+
 		return what, nil
 	case tar.TypeFifo:
 		return kindFile, nil
 	}
+
 	return kindNone, fmt.Errorf("entry %.200q is of type %q, which is not supported", name, header.Typeflag)
 }
 
@@ -237,6 +255,7 @@ func (f *filter) checkParents(name string) error {
 		if r != '/' {
 			continue
 		}
+
 		switch f.tree.get(name[:i]) {
 		case kindLink:
 			return fmt.Errorf("entry %.200q leads through %.200q, which is a symbolic link", name, name[:i])
@@ -244,5 +263,6 @@ func (f *filter) checkParents(name string) error {
 			return fmt.Errorf("entry %.200q leads through %.200q, which is a file", name, name[:i])
 		}
 	}
+
 	return nil
 }

@@ -59,6 +59,7 @@ func (l *Limits) complete() {
 	if l.RatioFree == 0 {
 		l.RatioFree = ratioFreeDefault
 	}
+
 	if l.PathLengthMax == 0 {
 		l.PathLengthMax = pathDefault
 	}
@@ -84,11 +85,13 @@ func Filter(out io.Writer, in io.Reader, limits Limits) (Result, error) {
 		return Result{}, err
 	}
 	defer closeDecoder()
+
 	plain := &meter{in: plainReader, hash: sha256.New(), source: compressed, limits: &limits}
 	f := &filter{limits: limits, tree: newTree(), out: tar.NewWriter(out)}
 	if err := f.copy(tar.NewReader(plain)); err != nil {
 		return f.result, err
 	}
+
 	// Both digests cover any trailing data.
 	if _, err := io.Copy(io.Discard, plain); err != nil {
 		return f.result, err
@@ -96,6 +99,7 @@ func Filter(out io.Writer, in io.Reader, limits Limits) (Result, error) {
 	if _, err := io.Copy(io.Discard, compressed); err != nil {
 		return f.result, err
 	}
+
 	f.result.Blob, f.result.Diff = [32]byte(compressed.hash.Sum(nil)), [32]byte(plain.hash.Sum(nil))
 	return f.result, f.out.Close()
 }
@@ -107,6 +111,7 @@ func decompress(in io.Reader) (io.Reader, func(), error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("layer is empty or cannot be read: %w", err)
 	}
+
 	switch {
 	case bytes.HasPrefix(magic, []byte{0x1f, 0x8b}):
 		decoder, err := gzip.NewReader(buffered)
@@ -122,6 +127,7 @@ func decompress(in io.Reader) (io.Reader, func(), error) {
 		}
 		return decoder, decoder.Close, nil
 	}
+
 	return buffered, func() {}, nil
 }
 
@@ -146,14 +152,17 @@ func (m *meter) Read(p []byte) (int, error) {
 		return n, fmt.Errorf("layer expands by more than %d to 1: %d bytes from %d", m.limits.Ratio, m.bytes,
 			m.source.bytes)
 	}
+
 	if m.bytes > m.limits.BytesMax+headersMax {
 		return n, fmt.Errorf("layer expands to more than %d bytes", m.limits.BytesMax+headersMax)
 	}
+
 	if m.limits.CheckSpace != nil && m.bytes-m.asked > spaceCheckBytes {
 		m.asked = m.bytes
 		if err := m.limits.CheckSpace(); err != nil {
 			return n, err
 		}
 	}
+
 	return n, err
 }

@@ -44,9 +44,11 @@ func pack(t testing.TB, entries ...entry) []byte {
 			t.Fatal(err)
 		}
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.Bytes()
 }
 
@@ -122,6 +124,7 @@ func TestFilterRefusesBombs(t *testing.T) {
 	for i := range many {
 		many[i] = file("f", "")
 	}
+
 	noRoom := errors.New("the disk is full")
 	for name, c := range map[string]struct {
 		want   string
@@ -160,17 +163,20 @@ func TestFilterPreservesContentAndDigests(t *testing.T) {
 	capability := "\x01\x00\x00\x02\x00\x04\x00\x00"
 	withAttributes := file("bin/ping", "elf")
 	withAttributes.Mode = 0o4755
+
 	withAttributes.PAXRecords = map[string]string{
 		"SCHILY.xattr.security.capability":    capability,
 		"SCHILY.xattr.trusted.overlay.opaque": "y",
 		"SCHILY.xattr.user.note":              "x",
 	}
+
 	device := entry{Header: tar.Header{Typeflag: tar.TypeChar, Name: "dev/sda", Devmajor: 8}}
 	whiteout := entry{Header: tar.Header{Typeflag: tar.TypeChar, Name: "smuggled"}} // 0/0
 	plain := pack(t, directory("./"), directory("bin/"), withAttributes, link(tar.TypeLink, "bin/ping6", "bin/ping"),
 		link(tar.TypeSymlink, "lib", "usr/lib"), link(tar.TypeLink, "lib2", "lib"), device, whiteout,
 		file("/absolute/ko-app", "x"), file("etc/.wh.old", ""), file("etc/.wh..wh..opq", ""), file("etc/.wh..wh.plnk", ""),
 		entry{Header: tar.Header{Typeflag: tar.TypeFifo, Name: "run/fifo"}})
+
 	want := "./ bin/ bin/ping bin/ping6 lib lib2 absolute/ko-app run/fifo etc/.wh.old etc/.wh..wh..opq"
 	for name, layer := range map[string][]byte{"tar": plain, "gzip": gzipped(t, plain), "zstd": zstded(t, plain)} {
 		var out bytes.Buffer
@@ -185,6 +191,7 @@ func TestFilterPreservesContentAndDigests(t *testing.T) {
 		if result.Blob != sha256.Sum256(layer) || result.Diff != sha256.Sum256(plain) || result.Skipped != 3 {
 			t.Errorf("%s: %+v", name, result)
 		}
+
 		checkPing(t, out.Bytes(), capability)
 	}
 }
@@ -200,15 +207,18 @@ func checkPing(t *testing.T, text []byte, capability string) {
 		if header.Name != "bin/ping" {
 			continue
 		}
+
 		attributes := 0
 		for key := range header.PAXRecords {
 			if strings.HasPrefix(key, "SCHILY.xattr.") {
 				attributes++
 			}
 		}
+
 		if header.PAXRecords["SCHILY.xattr.security.capability"] != capability || attributes != 1 || header.Mode != 0o4755 {
 			t.Errorf("%+v", header)
 		}
+
 		return
 	}
 }
@@ -235,15 +245,18 @@ func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 		if err != nil {
 			t.Fatalf("the output is not a tar archive: %v", err)
 		}
+
 		name := strings.TrimSuffix(header.Name, "/")
 		paths := []string{name}
 		if header.Typeflag == tar.TypeLink {
 			paths = append(paths, header.Linkname)
 		}
+
 		for _, p := range paths {
 			if strings.HasPrefix(p, "/") {
 				t.Fatalf("absolute path %q", p)
 			}
+
 			parts := strings.Split(p, "/")
 			for i, part := range parts {
 				if part == ".." || i < len(parts)-1 && links[strings.Join(parts[:i+1], "/")] {
@@ -251,6 +264,7 @@ func inside(t interface{ Fatalf(string, ...any) }, text []byte) {
 				}
 			}
 		}
+
 		switch header.Typeflag {
 		case tar.TypeSymlink:
 			links[name] = true
@@ -281,6 +295,7 @@ func TestOutputStaysInside(t *testing.T) {
 				return
 			}
 		}
+
 		w.Close()
 		var filtered bytes.Buffer
 		if _, err := Filter(&filtered, &out, Limits{}); err == nil {
@@ -295,6 +310,7 @@ func FuzzFilter(f *testing.F) {
 	f.Add(zstded(f, pack(f, file("x", "y"))))
 	f.Add(pack(f, file("etc/.wh.x", "")))
 	f.Add(pack(f, file(".wh.a", ""), file("a/b", ""), file("a/.wh.b", ""), file("c/.wh.d", ""), file(".wh.c", "")))
+
 	f.Fuzz(func(t *testing.T, layer []byte) {
 		var out bytes.Buffer
 		limits := Limits{EntriesMax: 1000, BytesMax: 1 << 20, RatioFree: 1 << 20}
@@ -305,6 +321,7 @@ func FuzzFilter(f *testing.F) {
 		if result.Blob != sha256.Sum256(layer) || result.Bytes > 1<<20 || result.Entries > 1000 {
 			t.Fatalf("%+v", result)
 		}
+
 		inside(t, out.Bytes())
 	})
 }

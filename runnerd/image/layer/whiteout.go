@@ -33,6 +33,7 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 			return false, fmt.Errorf("entry %.200q is below a whiteout", name)
 		}
 	}
+
 	hidden, is := strings.CutPrefix(base, whiteoutPrefix)
 	switch {
 	case !is:
@@ -44,9 +45,11 @@ func (f *filter) holdMark(name string, header *tar.Header) (mark bool, err error
 	case hidden == "" || hidden == "." || hidden == "..":
 		return false, fmt.Errorf("whiteout %.200q has an empty target name", name)
 	}
+
 	if header.Typeflag != tar.TypeReg || header.Size != 0 {
 		return false, fmt.Errorf("whiteout %.200q is not an empty file", name)
 	}
+
 	return true, f.hold(name)
 }
 
@@ -58,6 +61,7 @@ func (f *filter) hold(name string) error {
 	if f.marks.bytes += len(name); f.marks.bytes > marksBytesMax {
 		return fmt.Errorf("the layer's whiteout names exceed %d bytes in total", marksBytesMax)
 	}
+
 	f.tree.set(name, kindWhiteout)
 	f.marks.names = append(f.marks.names, name)
 	return nil
@@ -72,6 +76,7 @@ func (f *filter) writeMarks() error {
 		if f.removedAbove(name) {
 			continue
 		}
+
 		directory, base := path.Split(name)
 		if base != whiteoutOpaque {
 			hidden := directory + strings.TrimPrefix(base, whiteoutPrefix)
@@ -84,11 +89,14 @@ func (f *filter) writeMarks() error {
 				f.result.Whiteouts++
 			}
 		}
+
 		if err := f.out.WriteHeader(&tar.Header{Typeflag: tar.TypeReg, Name: name, Format: tar.FormatPAX}); err != nil {
 			return fmt.Errorf("entry %.200q: %w", name, err)
 		}
+
 		f.result.Entries++
 	}
+
 	return nil
 }
 
@@ -100,6 +108,7 @@ func (f *filter) removedAbove(name string) bool {
 		if name[i] != '/' {
 			continue
 		}
+
 		directory, base := path.Split(name[:i])
 		emptied = emptied || f.tree.get(directory+whiteoutOpaque) == kindWhiteout ||
 			f.tree.get(directory+whiteoutPrefix+base) == kindWhiteout
@@ -107,5 +116,6 @@ func (f *filter) removedAbove(name string) bool {
 			return true
 		}
 	}
+
 	return false
 }

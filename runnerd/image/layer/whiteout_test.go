@@ -74,6 +74,7 @@ func TestWhiteoutsMatchOCISpecification(t *testing.T) {
 			lower = append(lower, a+"/"+b, a+"/"+b+"/a", a+"/"+b+"/b")
 		}
 	}
+
 	rapid.Check(t, func(rt *rapid.T) {
 		pick := rapid.StringMatching(`([ab]/){0,2}(\.wh\.[ab]|\.wh\.\.wh\.\.opq|[ab]|[ab]/)`)
 		var entries []entry
@@ -83,16 +84,19 @@ func TestWhiteoutsMatchOCISpecification(t *testing.T) {
 			if is, known := directories[plain]; known && is != (plain != name) {
 				continue
 			}
+
 			if directories[plain] = plain != name; directories[plain] {
 				entries = append(entries, directory(name))
 			} else {
 				entries = append(entries, file(name, ""))
 			}
 		}
+
 		var out bytes.Buffer
 		if _, err := Filter(&out, bytes.NewReader(pack(t, entries...)), Limits{}); err != nil {
 			return
 		}
+
 		got, want := shownByOverlay(rt, lower, out.Bytes()), shownBySpecification(lower, entries)
 		if !slices.Equal(got, want) {
 			rt.Fatalf("%v, want %v", got, want)
@@ -106,6 +110,7 @@ func shownBySpecification(lower []string, entries []entry) []string {
 	for _, name := range lower {
 		shown[name] = true
 	}
+
 	for _, e := range entries {
 		directory, base := path.Split(e.Name)
 		hidden, mark := strings.CutPrefix(base, whiteoutPrefix)
@@ -115,20 +120,24 @@ func shownBySpecification(lower []string, entries []entry) []string {
 			}
 		}
 	}
+
 	for _, e := range entries {
 		name := strings.TrimSuffix(e.Name, "/")
 		if strings.HasPrefix(path.Base(name), whiteoutPrefix) {
 			continue
 		}
+
 		for other := range shown { // a file takes the place of a directory
 			if e.Typeflag == tar.TypeReg && strings.HasPrefix(other, name+"/") {
 				delete(shown, other)
 			}
 		}
+
 		for ; name != "."; name = path.Dir(name) {
 			shown[name] = true
 		}
 	}
+
 	return slices.Sorted(keys(shown))
 }
 
@@ -144,6 +153,7 @@ func shownByOverlay(t *rapid.T, lower []string, text []byte) []string {
 			}
 			upper[parent] = tar.TypeDir
 		}
+
 		hidden, mark := strings.CutPrefix(path.Base(name), whiteoutPrefix)
 		switch {
 		case path.Base(name) == whiteoutOpaque:
@@ -163,10 +173,12 @@ func shownByOverlay(t *rapid.T, lower []string, text []byte) []string {
 			upper[name] = header.Typeflag
 		}
 	}
+
 	shown := map[string]bool{}
 	for name := range upper {
 		shown[name] = true
 	}
+
 	for _, name := range lower {
 		hidden := opaque["."] || device[name]
 		for parent := path.Dir(name); parent != "."; parent = path.Dir(parent) {
@@ -176,6 +188,7 @@ func shownByOverlay(t *rapid.T, lower []string, text []byte) []string {
 			shown[name] = true
 		}
 	}
+
 	return slices.Sorted(keys(shown))
 }
 

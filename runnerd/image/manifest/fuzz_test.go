@@ -11,6 +11,7 @@ func FuzzDigest(f *testing.F) {
 	f.Add("sha256:" + strings.Repeat("0a", 32))
 	f.Add("sha256:" + strings.Repeat("0A", 32))
 	f.Add("sha512:" + strings.Repeat("0a", 64))
+
 	f.Fuzz(func(t *testing.T, text string) {
 		d, err := ParseDigest(text)
 		if err != nil {
@@ -19,12 +20,14 @@ func FuzzDigest(f *testing.F) {
 			}
 			return
 		}
+
 		if d.String() != text {
 			t.Fatalf("%q became %q", text, d)
 		}
 		if again, err := ParseHex(d.Hex()); err != nil || again != d {
 			t.Fatalf("%v became %v, %v", d, again, err)
 		}
+
 		raw, err := json.Marshal(d)
 		var again Digest
 		if err != nil || json.Unmarshal(raw, &again) != nil || again != d {

@@ -85,6 +85,7 @@ func Parse(text []byte) (*Document, error) {
 	if err := unmarshal(text, &raw, "manifest"); err != nil {
 		return nil, err
 	}
+
 	switch {
 	case raw.SchemaVersion != 2 || raw.FSLayers != nil:
 		return nil, fmt.Errorf("manifest has schema version %d, expected 2: push the image again with a current tool",
@@ -98,6 +99,7 @@ func Parse(text []byte) (*Document, error) {
 	case raw.Config == nil:
 		return nil, fmt.Errorf("manifest has no image configuration")
 	}
+
 	return parseManifest(&raw)
 }
 
@@ -105,11 +107,13 @@ func parseIndex(raw *rawDocument) (*Document, error) {
 	if n := len(raw.Manifests); n == 0 || n > ManifestsMax {
 		return nil, fmt.Errorf("index lists %d manifests, expected 1 to %d", n, ManifestsMax)
 	}
+
 	for _, d := range raw.Manifests {
 		if d.Size <= 0 || d.Size > DocumentMax {
 			return nil, fmt.Errorf("manifest %s of the index has %d bytes, expected 1 to %d", d.Digest, d.Size, DocumentMax)
 		}
 	}
+
 	return &Document{Manifests: raw.Manifests}, nil
 }
 
@@ -120,10 +124,12 @@ func parseManifest(raw *rawDocument) (*Document, error) {
 	if n := len(raw.Layers); n == 0 || n > LayersMax {
 		return nil, fmt.Errorf("manifest lists %d layers, expected 1 to %d", n, LayersMax)
 	}
+
 	d := &Document{Config: *raw.Config, Layers: raw.Layers}
 	if first := d.Layers[0].MediaType; len(d.Layers) == 1 && (first == TypeWasm || first == TypeWasmLayer) {
 		d.Wasm = true
 	}
+
 	total := int64(0)
 	for i, layer := range d.Layers {
 		if !d.Wasm && !slices.Contains(layerTypes, layer.MediaType) {
@@ -137,9 +143,11 @@ func parseManifest(raw *rawDocument) (*Document, error) {
 			return nil, fmt.Errorf("layers have more than %d bytes", int64(ImageSizeMax))
 		}
 	}
+
 	if !d.Wasm && !slices.Contains([]string{TypeConfig, TypeDockerConfig}, d.Config.MediaType) {
 		return nil, fmt.Errorf("configuration has media type %.80q: not a container image", d.Config.MediaType)
 	}
+
 	return d, nil
 }
 
@@ -170,6 +178,7 @@ func (d *Document) Select(architecture string) (Descriptor, error) {
 		if m.Platform == nil || m.Platform.OS != "linux" || m.Platform.Architecture != architecture {
 			continue
 		}
+
 		rank := 0
 		switch m.Platform.Variant {
 		case "":
@@ -177,14 +186,17 @@ func (d *Document) Select(architecture string) (Descriptor, error) {
 		case "v1", "v8":
 			rank = 1
 		}
+
 		if rank > found {
 			best, found = m, rank
 		}
 	}
+
 	if found == 0 {
 		return best, fmt.Errorf("there is no manifest for linux/%s, only for %q: set arch in the workload, or "+
 			"build the image for this architecture", architecture, d.Architectures())
 	}
+
 	return best, nil
 }
 
@@ -228,6 +240,7 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	if err := unmarshal(text, &raw, "configuration"); err != nil {
 		return config, nil, created, err
 	}
+
 	c := &raw.Config
 	config = Config{
 		Entrypoint: c.Entrypoint, Command: c.Cmd, Environment: c.Env, User: c.User,
@@ -238,6 +251,7 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	if raw.Created != nil {
 		created = *raw.Created
 	}
+
 	switch {
 	case raw.OS != "linux":
 		err = fmt.Errorf("image is for operating system %.40q, expected linux", raw.OS)
@@ -248,6 +262,7 @@ func ParseConfig(text []byte, layers int) (config Config, diffs []Digest, create
 	default:
 		err = checkWords(&config)
 	}
+
 	return config, raw.RootFS.DiffIDs, created, err
 }
 
@@ -264,6 +279,7 @@ func checkWords(c *Config) error {
 			}
 		}
 	}
+
 	text, err := json.Marshal(c)
 	if err != nil {
 		return fmt.Errorf("cannot store the image configuration: %w", err)
@@ -272,6 +288,7 @@ func checkWords(c *Config) error {
 		return fmt.Errorf("image configuration has %d strings totalling %d bytes, expected at most %d and %d: "+
 			"shorten the image's arguments and environment", count, len(text), wordsMax, wordsSizeMax)
 	}
+
 	return nil
 }
 

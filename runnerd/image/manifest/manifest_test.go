@@ -48,6 +48,7 @@ func TestManifestsAreReadStrictly(t *testing.T) {
 			t.Errorf("%.120s: %v, want %q", text, err, want)
 		}
 	}
+
 	for _, good := range []string{
 		manifest(config, layer(TypeLayer, 1), layer(TypeLayer+"+gzip", 1), layer(TypeLayer+"+zstd", 1)),
 		manifest(configOf(TypeDockerConfig), layer(TypeDockerLayer+".gzip", 1)),
@@ -69,12 +70,14 @@ func TestSelectByArchitecture(t *testing.T) {
 		{Digest: Digest{9}}, entry("amd64", "v3", 1), entry("amd64", "", 2), entry("arm64", "v8", 3), entry("arm", "v7", 4),
 		{Digest: Digest{5}, Platform: &Platform{Architecture: "s390x", OS: "windows"}},
 	}}
+
 	for architecture, want := range map[string]byte{"amd64": 2, "arm64": 3, "arm": 0, "s390x": 0, "": 0} {
 		got, err := d.Select(architecture)
 		if (err == nil) != (want != 0) || got.Digest[0] != want {
 			t.Errorf("%s: %d, %v", architecture, got.Digest[0], err)
 		}
 	}
+
 	if got := fmt.Sprint(d.Architectures()); got != "[amd64 arm arm64]" {
 		t.Errorf("architectures %s", got)
 	}
@@ -87,6 +90,7 @@ func TestConfigurationsAreReadStrictly(t *testing.T) {
 	if err != nil || len(diffs) != 1 || config.Environment[0] != "A=b" {
 		t.Errorf("%+v, %v", config, err)
 	}
+
 	for change, want := range map[[2]string]string{
 		{`"linux"`, `"windows"`}:                                 "operating system",
 		{`"layers"`, `"squashfs"`}:                               "of type",

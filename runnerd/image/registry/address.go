@@ -40,16 +40,19 @@ func public(address netip.Addr) bool {
 	if !address.IsValid() || !address.IsGlobalUnicast() || local {
 		return false
 	}
+
 	for _, prefix := range special {
 		if prefix.Contains(address) {
 			return false
 		}
 	}
+
 	for _, e := range embedding {
 		if e.prefix.Contains(address) {
 			bytes := address.As16()
 			return public(netip.AddrFrom4([4]byte(bytes[e.offset : e.offset+4])))
 		}
 	}
+
 	return true
 }

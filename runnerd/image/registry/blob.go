@@ -55,6 +55,7 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 	if err := f.deliver(first, digest); err != nil {
 		return err
 	}
+
 	document, err := manifest.Parse(first)
 	if err == nil && len(document.Manifests) > 0 {
 		var chosen manifest.Descriptor
@@ -69,12 +70,14 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 			document, err = manifest.Parse(text)
 		}
 	}
+
 	if err == nil && (len(document.Manifests) > 0 || document.Wasm) {
 		err = errors.New("not a container image")
 	}
 	if err != nil {
 		return refuse("%s of %s: %v", f.job.Reference, f.who, err)
 	}
+
 	config, err := f.config(ctx, document)
 	if err != nil {
 		return err
@@ -82,10 +85,12 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 	if err := f.deliver(config, document.Config.Digest); err != nil {
 		return err
 	}
+
 	_, diffs, _, err := manifest.ParseConfig(config, len(document.Layers))
 	if err != nil {
 		return refuse("%s of %s: %v", f.job.Reference, f.who, err)
 	}
+
 	return f.fetchLayers(ctx, document, diffs)
 }
 
@@ -96,9 +101,11 @@ func (f *fetcher) deliver(text []byte, digest manifest.Digest) error {
 		return err
 	}
 	defer file.Close()
+
 	if err := file.Truncate(0); err != nil {
 		return err
 	}
+
 	_, err = file.WriteAt(text, 0)
 	return err
 }
@@ -108,6 +115,7 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 	for i, l := range d.Layers {
 		layers[i] = Layer{Digest: l.Digest, Diff: diffs[i], Size: l.Size}
 	}
+
 	missing, err := f.peer.Layers(layers)
 	if err != nil {
 		return err
@@ -115,11 +123,13 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 	if len(missing) != len(layers) {
 		return fmt.Errorf("runnerd returned the status of %d layers, expected %d", len(missing), len(layers))
 	}
+
 	for i, l := range layers {
 		if missing[i] {
 			f.total += l.Size
 		}
 	}
+
 	f.layers = len(layers)
 	for i, l := range layers {
 		if !missing[i] {
@@ -131,6 +141,7 @@ func (f *fetcher) fetchLayers(ctx context.Context, d *manifest.Document, diffs [
 		}
 		f.done += l.Size
 	}
+
 	return nil
 }
 
@@ -187,6 +198,7 @@ func (f *fetcher) fetchBlob(ctx context.Context, digest manifest.Digest, size in
 		return err
 	}
 	defer file.Close()
+
 	b := &blob{file: file, digest: digest, size: size, exact: true}
 	if offset < 0 || offset > size {
 		offset = 0
@@ -197,13 +209,16 @@ func (f *fetcher) fetchBlob(ctx context.Context, digest manifest.Digest, size in
 	if done, err := f.blobOfPeers(ctx, b); done || err != nil {
 		return err
 	}
+
 	if err := f.connect(ctx); err != nil {
 		return err
 	}
+
 	address, offset := f.base+"/blobs/"+digest.String(), b.written
 	if err := f.download(ctx, address, b); err != nil {
 		return err
 	}
+
 	if !b.right() && offset > 0 {
 		if err := b.rewind(0); err != nil {
 			return err
@@ -212,10 +227,12 @@ func (f *fetcher) fetchBlob(ctx context.Context, digest manifest.Digest, size in
 			return err
 		}
 	}
+
 	if !b.right() {
 		return refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who,
 			manifest.Digest(b.hash.Sum(nil)), digest)
 	}
+
 	f.peers.count(f.who, size-offset)
 	return nil
 }
@@ -228,6 +245,7 @@ func (f *fetcher) download(ctx context.Context, address string, b *blob) error {
 		if err == nil && b.complete() {
 			return nil
 		}
+
 		if b.written <= before || errors.As(err, new(refusal)) {
 			if err == nil {
 				err = fmt.Errorf("%s ended after %d of %d bytes", f.who, b.written, b.size)
@@ -235,6 +253,7 @@ func (f *fetcher) download(ctx context.Context, address string, b *blob) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -242,6 +261,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 	if b.exact && b.complete() {
 		return nil
 	}
+
 	body, response, err := f.get(ctx, address, b.rest())
 	if response != nil && response.StatusCode == http.StatusRequestedRangeNotSatisfiable {
 		err = errors.Join(err, b.rewind(0))
@@ -250,14 +270,17 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 		return err
 	}
 	defer body.Close()
+
 	if b.written > 0 && !continues(response, b.written) { // also applies to a resumed module download
 		if err := b.rewind(0); err != nil { // the server ignored the range
 			return err
 		}
 	}
+
 	if announced := response.ContentLength; announced > b.size-b.written {
 		return refuse("%s announces %d bytes for %s, expected at most %d", f.who, announced+b.written, b.digest, b.size)
 	}
+
 	buffer := make([]byte, 256<<10)
 	for {
 		n, err := body.Read(buffer)
@@ -267,6 +290,7 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 			}
 			f.progress(b.written)
 		}
+
 		if err == io.EOF {
 			break
 		}
@@ -274,9 +298,11 @@ func (f *fetcher) continueBlob(ctx context.Context, address string, b *blob) err
 			return fmt.Errorf("%s disconnected after %d of %d bytes: %w", f.who, b.written, b.size, err)
 		}
 	}
+
 	if !b.complete() {
 		return fmt.Errorf("%s disconnected after %d of %d bytes", f.who, b.written, b.size)
 	}
+
 	return nil
 }
 
@@ -301,24 +327,29 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 	if err := f.openURL(); err != nil {
 		return err
 	}
+
 	file, offset, err := f.peer.Blob(f.job.Digest, f.job.SizeMax)
 	if err != nil {
 		return err
 	}
 	defer file.Close()
+
 	b := &blob{file: file, digest: f.job.Digest, size: f.job.SizeMax}
 	if err := b.rewind(max(0, min(offset, b.size))); err != nil {
 		return err
 	}
+
 	resumed := b.written > 0
 	if !b.right() {
 		err = f.download(ctx, f.job.Reference, b)
 	}
+
 	if err == nil && resumed && !b.right() { // the resumed part may be corrupt
 		if err = b.rewind(0); err == nil {
 			err = f.download(ctx, f.job.Reference, b)
 		}
 	}
+
 	if err != nil {
 		return err
 	}
@@ -326,6 +357,7 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 		return refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who,
 			manifest.Digest(b.hash.Sum(nil)), b.digest)
 	}
+
 	return nil
 }
 
@@ -350,6 +382,7 @@ func (f *fetcher) fetchArtifact(ctx context.Context) (Outcome, error) {
 	if err != nil {
 		return outcome, err
 	}
+
 	document, err := manifest.Parse(text)
 	if err != nil {
 		return outcome, refuse("%s of %s: %v", f.job.Reference, f.who, err)
@@ -357,11 +390,13 @@ func (f *fetcher) fetchArtifact(ctx context.Context) (Outcome, error) {
 	if !document.Wasm || document.Layers[0].Size > f.job.SizeMax {
 		return outcome, refuse("%s at %s is not a WebAssembly module of at most %d bytes", f.job.Reference, f.who, f.job.SizeMax)
 	}
+
 	l := document.Layers[0]
 	if l.Digest != f.job.Digest {
 		return outcome, refuse("%s of %s is a module with the digest %s, expected %s", f.job.Reference, f.who, l.Digest,
 			f.job.Digest)
 	}
+
 	f.total, f.layer, f.layers = l.Size, 1, 1
 	return outcome, f.fetchBlob(ctx, l.Digest, l.Size)
 }

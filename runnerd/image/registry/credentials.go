@@ -33,6 +33,7 @@ func LoadCredentials(path string, owners safepath.Users) (map[string]Credentials
 	if path == "" {
 		return nil, nil
 	}
+
 	file, _, err := owners.OpenFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -41,6 +42,7 @@ func LoadCredentials(path string, owners safepath.Users) (map[string]Credentials
 		return nil, fmt.Errorf("credentials: %w", err)
 	}
 	defer file.Close()
+
 	info, err := file.Stat()
 	if err != nil {
 		return nil, fmt.Errorf("credentials: %w", err)
@@ -48,10 +50,12 @@ func LoadCredentials(path string, owners safepath.Users) (map[string]Credentials
 	if info.Mode().Perm()&0o007 != 0 {
 		return nil, fmt.Errorf("credentials: %s is world-readable (mode %04o): chmod 0600 it", path, info.Mode().Perm())
 	}
+
 	text, err := io.ReadAll(io.LimitReader(file, syntax.SourceSizeMax+1))
 	if err != nil {
 		return nil, fmt.Errorf("credentials: %w", err)
 	}
+
 	return ParseCredentials(path, text)
 }
 
@@ -61,6 +65,7 @@ func ParseCredentials(file string, text []byte) (map[string]Credentials, error) 
 	if err != nil {
 		return nil, err
 	}
+
 	var problems syntax.Errors
 	found := map[string]Credentials{}
 	for i := range tree {
@@ -70,21 +75,26 @@ func ParseCredentials(file string, text []byte) (map[string]Credentials, error) 
 				syntax.Quote(s.Name)))
 			continue
 		}
+
 		host := hostName(s.Arguments[0].Text)
 		if !workload.ValidRegistryHost(host) { // the entry would silently never match
 			problems.Add(syntax.Errorf(s.Position, "registry is %s, expected HOST, HOST:PORT or [IPV6]:PORT", syntax.Quote(host)))
 			continue
 		}
+
 		if _, twice := found[host]; twice || len(found) >= credentialsMax {
 			problems.Add(syntax.Errorf(s.Position, "registry %s is given twice, or there are more than %d", syntax.Quote(host),
 				credentialsMax))
 			continue
 		}
+
 		found[host] = parseEntry(s, host, &problems)
 	}
+
 	if err := problems.Err(); err != nil {
 		return nil, err
 	}
+
 	return found, nil
 }
 
@@ -92,12 +102,14 @@ func parseEntry(s *syntax.Statement, host string, problems *syntax.Errors) (c Cr
 	if host == dockerName {
 		c.TokenHosts = []string{"auth.docker.io"}
 	}
+
 	for i := range s.Body {
 		body := &s.Body[i]
 		if body.Block || len(body.Arguments) != 1 {
 			problems.Add(syntax.Errorf(body.Position, "%s needs exactly one value", body.Name))
 			continue
 		}
+
 		word := body.Arguments[0].Text
 		switch body.Name {
 		case "username":
@@ -114,8 +126,10 @@ func parseEntry(s *syntax.Statement, host string, problems *syntax.Errors) (c Cr
 				body.Name))
 		}
 	}
+
 	if c.Username == "" || c.Password == "" {
 		problems.Add(syntax.Errorf(s.Position, "registry %s has no username or no password", syntax.Quote(host)))
 	}
+
 	return c
 }

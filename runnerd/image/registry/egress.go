@@ -47,18 +47,22 @@ func newEgressFilter(job *Job, who string) (*egressFilter, error) {
 		if len(host.CA) == 0 {
 			continue
 		}
+
 		pool := x509.NewCertPool()
 		if !pool.AppendCertsFromPEM(host.CA) {
 			return nil, refuse("%s: the ca file in the host policy contains no certificate", host.Name)
 		}
+
 		g.specific[name] = g.transport(&tls.Config{RootCAs: pool, MinVersion: tls.VersionTLS12}, job.Timing.Stall)
 	}
+
 	if job.Credentials != nil {
 		g.secrets[who] = true
 		for _, host := range job.Credentials.TokenHosts {
 			g.secrets[hostName(host)] = true
 		}
 	}
+
 	return g, nil
 }
 
@@ -79,6 +83,7 @@ func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) 
 	if name == g.who && g.hosts[name].HTTP && first(request).URL.Path == pingPath {
 		return g.pingPlain(request)
 	}
+
 	plainPing := request.URL.Scheme == "http" && request.URL.Path == pingPath
 	if name == g.who && plainPing && !g.hosts[name].HTTP {
 		// The library falls back to plain HTTP for local-looking addresses. Reject that without hiding the HTTPS error.
@@ -91,9 +96,11 @@ func (g *egressFilter) RoundTrip(request *http.Request) (*http.Response, error) 
 		return nil, g.note(refuse("%s asks for the credentials of user %q to be sent to %s: if that is its token "+
 			"server, add token_host %s to the credentials file", g.who, user, name, name))
 	}
+
 	if transport := g.specific[name]; transport != nil {
 		return transport.RoundTrip(request)
 	}
+
 	return g.common.RoundTrip(request)
 }
 
@@ -126,6 +133,7 @@ func (g *egressFilter) pingPlain(request *http.Request) (*http.Response, error) 
 	if request.URL.Scheme == "http" && failed != nil {
 		return nil, failed
 	}
+
 	plain := request.Clone(request.Context())
 	plain.URL.Scheme = "http"
 	response, err := g.common.RoundTrip(plain)
@@ -134,6 +142,7 @@ func (g *egressFilter) pingPlain(request *http.Request) (*http.Response, error) 
 		g.pinged = err
 		g.mutex.Unlock()
 	}
+
 	return response, err
 }
 
@@ -149,6 +158,7 @@ func (g *egressFilter) check(target *url.URL, name string) error {
 	case target.Scheme != "http" && target.Scheme != "https":
 		return refuse("%s refers to a URL with the unsupported scheme %.20q", g.who, target.Scheme)
 	}
+
 	return nil
 }
 
@@ -167,11 +177,14 @@ func (g *egressFilter) explain(err error) error {
 	if err == nil {
 		return nil
 	}
+
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
+
 	if g.refused != nil {
 		return g.refused // without the library's wrapping
 	}
+
 	return err
 }
 
@@ -181,6 +194,7 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 	if err != nil {
 		return nil, err
 	}
+
 	rule, listed := g.hosts[hostName(address)]
 	if !listed {
 		rule = g.hosts[hostName(host)] // the port is that of the scheme
@@ -188,6 +202,7 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 			rule = Host{}
 		}
 	}
+
 	dialer := net.Dialer{Timeout: 15 * time.Second, ControlContext: func(_ context.Context, _, resolved string, _ syscall.RawConn) error {
 		pair, err := netip.ParseAddrPort(resolved)
 		if err != nil {
@@ -197,8 +212,10 @@ func (g *egressFilter) dial(ctx context.Context, network, address string) (net.C
 			return g.note(refuse("%s has the address %s, which is not public: list `registry %s { private }` in the "+
 				"host's policy to allow it", host, pair.Addr(), hostName(address)))
 		}
+
 		return nil
 	}}
+
 	dialer.SetMultipathTCP(false)
 	return dialer.DialContext(ctx, network, address)
 }

@@ -69,6 +69,7 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, job.Timing.Whole,
 		fmt.Errorf("the download took more than %v", job.Timing.Whole))
 	defer cancel()
+
 	f := &fetcher{job: job, peer: runnerd}
 	outcome, err := f.run(ctx)
 	if err != nil && f.egressFilter != nil {
@@ -77,6 +78,7 @@ func Run(ctx context.Context, job *Job, runnerd peer) (Outcome, error) {
 	if err != nil && context.Cause(ctx) != nil && !errors.As(err, new(refusal)) {
 		err = context.Cause(ctx)
 	}
+
 	return outcome, err
 }
 
@@ -91,13 +93,16 @@ func (f *fetcher) run(ctx context.Context) (Outcome, error) {
 	if err := f.open(); err != nil {
 		return Outcome{}, err
 	}
+
 	if f.job.Kind == JobModule {
 		return f.fetchArtifact(ctx)
 	}
+
 	first, outcome, err := f.resolve(ctx)
 	if err != nil || f.job.Kind == JobResolve {
 		return outcome, err
 	}
+
 	err = f.fetchImage(ctx, first, outcome.Digest)
 	outcome.Sources = f.peers.sources()
 	return outcome, err
@@ -122,18 +127,22 @@ func (f *fetcher) connect(ctx context.Context) error {
 	if f.who == "localhost" {
 		return refuse("image %s is not loaded on any reachable cell: run colloid image load FILE on one", f.job.Reference)
 	}
+
 	scheme := "https"
 	if f.egressFilter.hosts[f.who].HTTP { // the egress filter switches to plain HTTP
 		scheme = "http"
 	}
+
 	registry, err := name.NewRegistry(f.reference.RegistryStr(), name.WeakValidation)
 	if err != nil {
 		return refuse("invalid registry %.200q: %v", f.reference.RegistryStr(), err)
 	}
+
 	authenticator := authn.Anonymous
 	if c := f.job.Credentials; c != nil {
 		authenticator = &authn.Basic{Username: c.Username, Password: c.Password}
 	}
+
 	scope := f.reference.Scope(transport.PullScope)
 	var wrapped http.RoundTripper
 	err = f.retry(ctx, func() error {
@@ -143,6 +152,7 @@ func (f *fetcher) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+
 	f.client = &http.Client{Transport: wrapped, CheckRedirect: f.egressFilter.redirect}
 	f.base = scheme + "://" + registry.RegistryStr() + "/v2/" + f.reference.RepositoryStr()
 	f.connected = true
@@ -162,6 +172,7 @@ func (f *fetcher) explainAccess(err error) error {
 	case errors.As(err, &answer):
 		return statusError(f.who, answer.StatusCode, f.job)
 	}
+
 	err = unwrapURL(err)
 	switch {
 	case isTimeout(err):
@@ -169,6 +180,7 @@ func (f *fetcher) explainAccess(err error) error {
 	case errors.Is(err, io.EOF):
 		return fmt.Errorf("%s closed the connection without a response: %w", f.who, err)
 	}
+
 	return fmt.Errorf("%s cannot be reached: %w", f.who, err)
 }
 
@@ -197,6 +209,7 @@ func statusError(who string, status int, job *Job) error {
 	case http.StatusTooManyRequests:
 		return fmt.Errorf("%s is rate limiting this host: credentials may raise the limit", who)
 	}
+
 	return fmt.Errorf("%s returned HTTP status %d", who, status)
 }
 
@@ -206,37 +219,45 @@ func (f *fetcher) resolve(ctx context.Context) ([]byte, Outcome, error) {
 	if f.job.Kind == JobModule {
 		outcome.Digest = manifest.Digest{} // the job's digest is the module's, not the manifest's
 	}
+
 	target := f.reference.TagStr()
 	if outcome.Digest != (manifest.Digest{}) {
 		target = outcome.Digest.String()
 	}
+
 	text, err := f.document(ctx, "/manifests/"+target, outcome.Digest)
 	if err != nil {
 		return nil, outcome, err
 	}
+
 	outcome.Digest = sha256.Sum256(text)
 	if f.job.Kind != JobResolve {
 		return text, outcome, nil
 	}
+
 	document, err := manifest.Parse(text)
 	if err != nil {
 		return nil, outcome, refuse("%s of %s: %v", f.job.Reference, f.who, err)
 	}
+
 	outcome.Architectures = document.Architectures()
 	if len(document.Manifests) == 0 {
 		config, err := f.config(ctx, document)
 		if err != nil {
 			return nil, outcome, err
 		}
+
 		parsed, _, _, err := manifest.ParseConfig(config, len(document.Layers))
 		if err != nil {
 			return nil, outcome, refuse("%s of %s: %v", f.job.Reference, f.who, err)
 		}
+
 		outcome.Architectures = []string{parsed.Architecture}
 		outcome.Volumes = parsed.Volumes
 	} else {
 		outcome.Volumes = f.volumesOf(ctx, document)
 	}
+
 	return text, outcome, nil
 }
 
@@ -252,27 +273,32 @@ func (f *fetcher) document(ctx context.Context, path string, digest manifest.Dig
 	if err := f.connect(ctx); err != nil {
 		return nil, err
 	}
+
 	err = f.retry(ctx, func() error {
 		body, _, err := f.get(ctx, f.base+path, "")
 		if err != nil {
 			return err
 		}
 		defer body.Close()
+
 		text, err = io.ReadAll(io.LimitReader(body, manifest.DocumentMax+1))
 		if err != nil {
 			return fmt.Errorf("%s disconnected: %w", f.who, err)
 		}
+
 		return nil
 	})
 	if err != nil {
 		return nil, err
 	}
+
 	if len(text) > manifest.DocumentMax {
 		return nil, refuse("%s sent a document of more than %d bytes", f.who, manifest.DocumentMax)
 	}
 	if got := manifest.Digest(sha256.Sum256(text)); digest != (manifest.Digest{}) && got != digest {
 		return nil, refuse("%s sent content with the digest %s instead of %s; it was discarded", f.who, got, digest)
 	}
+
 	f.peers.count(f.who, int64(len(text)))
 	return text, nil
 }
@@ -285,15 +311,18 @@ func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser
 		cancel(nil)
 		return nil, nil, refuse("invalid address %.200q: %v", address, err)
 	}
+
 	request.Header.Set("Accept", strings.Join(append(slices.Clone(manifest.Accepted), "*/*"), ", "))
 	if bytes != "" {
 		request.Header.Set("Range", bytes)
 	}
+
 	response, err := f.client.Do(request)
 	if err != nil {
 		cancel(nil)
 		return nil, nil, f.explainAccess(unwrapURL(err))
 	}
+
 	gotRange := response.StatusCode == http.StatusPartialContent && bytes != ""
 	if response.StatusCode == http.StatusOK || gotRange {
 		body := &watchedBody{inner: response.Body, cancel: cancel, stall: f.job.Timing.Stall, ctx: ctx,
@@ -301,6 +330,7 @@ func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser
 		body.timer = time.AfterFunc(body.stall, body.expire)
 		return body, response, nil
 	}
+
 	response.Body.Close()
 	cancel(nil)
 	err = statusError(f.who, response.StatusCode, f.job)
@@ -308,6 +338,7 @@ func (f *fetcher) get(ctx context.Context, address, bytes string) (io.ReadCloser
 		response.StatusCode != http.StatusRequestedRangeNotSatisfiable {
 		err = refusal{err}
 	}
+
 	return nil, response, err
 }
 
@@ -345,11 +376,13 @@ func (f *fetcher) retry(ctx context.Context, try func() error) error {
 		if f.job.Kind == JobResolve && isTimeout(err) { // do not keep the operator waiting
 			return err
 		}
+
 		select {
 		case <-ctx.Done():
 			return err
 		case <-time.After(jittered(pause)):
 		}
+
 		pause *= 2
 	}
 }
@@ -360,15 +393,18 @@ func (f *fetcher) volumesOf(ctx context.Context, index *manifest.Document) []str
 	if err != nil {
 		return nil
 	}
+
 	text, _ := f.document(ctx, "/manifests/"+chosen.Digest.String(), chosen.Digest)
 	document, err := manifest.Parse(text)
 	if err != nil {
 		return nil
 	}
+
 	text, _ = f.config(ctx, document)
 	config, _, _, err := manifest.ParseConfig(text, len(document.Layers))
 	if err != nil {
 		return nil
 	}
+
 	return config.Volumes
 }

@@ -12,6 +12,7 @@ func FuzzNormalize(f *testing.F) {
 		"docker.io:443/a", "registry:443/a"} {
 		f.Add(reference)
 	}
+
 	f.Fuzz(func(t *testing.T, reference string) {
 		full, repository, host, err := Normalize(reference)
 		if err != nil {
@@ -20,10 +21,12 @@ func FuzzNormalize(f *testing.F) {
 			}
 			return
 		}
+
 		if host == "" || strings.ContainsAny(host, "/@ \n") || !strings.HasPrefix(full, repository+":") ||
 			!strings.HasPrefix(repository, host+"/") || strings.Contains(repository, "/../") {
 			t.Fatalf("%q became %q of %q at %q", reference, full, repository, host)
 		}
+
 		again, _, otherHost, err := Normalize(full)
 		if err != nil || again != full || otherHost != host {
 			t.Fatalf("%q became %q, and that %q at %q, %v", reference, full, again, otherHost, err)

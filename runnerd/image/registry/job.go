@@ -132,6 +132,7 @@ func hostName(host string) string {
 	if host == dockerHost {
 		return dockerName
 	}
+
 	return host
 }
 
@@ -157,6 +158,7 @@ func parseTag(reference string) (name.Tag, error) {
 	if host, path, split := strings.Cut(reference, "/"); split && hostName(host) == dockerName {
 		reference = dockerName + "/" + path
 	}
+
 	parsed, err := name.NewTag(reference, name.WeakValidation)
 	if err != nil {
 		return parsed, err
@@ -165,6 +167,7 @@ func parseTag(reference string) (name.Tag, error) {
 		return parsed, fmt.Errorf("invalid registry %.80q or repository %.80q", parsed.RegistryStr(),
 			parsed.RepositoryStr())
 	}
+
 	return parsed, nil
 }
 
@@ -177,9 +180,11 @@ func HostOf(reference string) string {
 		}
 		return hostName(target.Host)
 	}
+
 	_, _, host, err := Normalize(strings.TrimPrefix(reference, "oci://"))
 	if err != nil {
 		return ""
 	}
+
 	return host
 }

@@ -26,16 +26,19 @@ func Main() int {
 		fmt.Fprintln(os.Stderr, "runnerd fetch:", err)
 		return 1
 	}
+
 	conn, err := packet.Open(os.NewFile(socketDescriptor, "runnerd"))
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "runnerd fetch: this command must be started by runnerd:", err)
 		return 2
 	}
+
 	var job Job
 	if file, err := conn.Receive(&job); err != nil || file != nil || job.Version != Version {
 		fmt.Fprintln(os.Stderr, "runnerd fetch: invalid job or version:", err)
 		return 2
 	}
+
 	r := &remote{conn: conn, grants: make(chan grant)}
 	go r.receive()
 	outcome, err := Run(context.Background(), &job, r)
@@ -48,6 +51,7 @@ func Main() int {
 	if conn.Send(last, nil) != nil {
 		return 1
 	}
+
 	return 0
 }
 
@@ -59,12 +63,14 @@ func confine() error {
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("clear dumpable: %w", err)
 	}
+
 	limits := map[int]uint64{unix.RLIMIT_FSIZE: manifest.LayerSizeMax, unix.RLIMIT_CORE: 0, unix.RLIMIT_NOFILE: 256}
 	for resource, limit := range limits {
 		if err := unix.Setrlimit(resource, &unix.Rlimit{Cur: limit, Max: limit}); err != nil {
 			return fmt.Errorf("set resource limit %d: %w", resource, err)
 		}
 	}
+
 	return nil
 }
 

@@ -109,6 +109,7 @@ func (d *memory) Write(p []byte) (int, error) {
 // failures and cancellation are.
 func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error) {
 	defer func() { f.peers.current = "" }()
+
 	hasPeers := func() bool { return f.job.Peers && !f.peers.alone }
 	for failed := 0; hasPeers() && failed < peersMax && ctx.Err() == nil; {
 		before, most, exact := t.bounds()
@@ -120,10 +121,12 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 			f.peers.alone = from.Alone
 			return false, nil
 		}
+
 		f.peers.current = "cell " + from.Cell
 		cause := f.receive(ctx, t, file)
 		file.Close()
 		written, _, _ := t.bounds()
+
 		short := exact && written < most
 		switch {
 		case cause == nil && t.right():
@@ -145,12 +148,15 @@ func (f *fetcher) fromPeers(ctx context.Context, t target) (done bool, err error
 				return false, err
 			}
 		}
+
 		if ctx.Err() != nil {
 			return false, ctx.Err()
 		}
+
 		f.peer.Lied(fmt.Sprintf("%s of %s: %v", f.peers.current, t.name(), cause))
 		failed++
 	}
+
 	return false, nil
 }
 
@@ -162,6 +168,7 @@ func (f *fetcher) receive(ctx context.Context, t target, file *os.File) error {
 	}
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
+
 	start, received := time.Now(), 0
 	buffer := make([]byte, 256<<10)
 	for {
@@ -170,6 +177,7 @@ func (f *fetcher) receive(ctx context.Context, t target, file *os.File) error {
 		if stall.After(end) {
 			stall = end
 		}
+
 		_ = conn.SetReadDeadline(stall)
 		n, err := conn.Read(buffer)
 		if received += n; n > 0 {
@@ -180,6 +188,7 @@ func (f *fetcher) receive(ctx context.Context, t target, file *os.File) error {
 				f.progress(written)
 			}
 		}
+
 		switch {
 		case err == io.EOF:
 			return nil

@@ -41,6 +41,7 @@ func (c *firstByte) Read(p []byte) (int, error) {
 			c.of.mutex.Unlock()
 		})
 	}
+
 	return n, err
 }
 
@@ -53,6 +54,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 			conn.Close()
 		}
 	}
+
 	for name, c := range map[string]struct {
 		handler http.HandlerFunc
 		want    string
@@ -75,6 +77,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 				server.Listener = listener
 				server.Start()
 				defer server.Close()
+
 				_, port, _ := net.SplitHostPort(server.Listener.Addr().String())
 				who := host + ":" + port
 				job := &Job{Kind: JobResolve, Reference: who + "/x:1", Hosts: []Host{{Name: who, HTTP: true, Private: true}},
@@ -82,6 +85,7 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 				start := time.Now()
 				f := &fetcher{job: job}
 				job.Timing.complete()
+
 				err := f.open()
 				if err == nil {
 					f.egressFilter.common.DialContext = func(ctx context.Context, network, _ string) (net.Conn, error) {
@@ -89,14 +93,17 @@ func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
 					}
 					_, _, err = f.resolve(context.Background())
 				}
+
 				if err == nil || !strings.Contains(err.Error(), who+" ") || !strings.Contains(err.Error(), c.want) {
 					t.Errorf("%v, want %q", err, c.want)
 				}
 				if took := time.Since(start); took > 3*time.Second {
 					t.Errorf("it took %v", took)
 				}
+
 				listener.mutex.Lock()
 				defer listener.mutex.Unlock()
+
 				if string(listener.bytes) != strings.Repeat("G", len(listener.bytes)) || len(listener.bytes) == 0 {
 					t.Errorf("connections begin with %q, expected GET", listener.bytes)
 				}

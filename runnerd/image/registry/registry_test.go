@@ -27,6 +27,7 @@ func TestOnlyPublicAddresses(t *testing.T) {
 			t.Errorf("%s: %v", text, got)
 		}
 	}
+
 	if public(netip.Addr{}) {
 		t.Error("the zero address counts as public")
 	}
@@ -48,6 +49,7 @@ func TestNormalize(t *testing.T) {
 			t.Errorf("%q: %q, %q, %q", reference, full, repository, host)
 		}
 	}
+
 	for reference, want := range map[string]string{
 		"https://Example.org/x.wasm": "example.org", "https://example.org:443/x": "example.org", "oci://ghcr.io/a/b": "ghcr.io",
 		"http://10.0.0.1:80/x": "10.0.0.1:80", "nginx": "docker.io", "": "",
@@ -65,10 +67,12 @@ func TestCredentialsFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	docker, other := found["docker.io"], found["r.example:5000"]
 	if docker.Password != "p w" || docker.TokenHosts[0] != "auth.docker.io" || other.Username != "b" || other.TokenHosts[0] != "auth.example" {
 		t.Errorf("%+v", found)
 	}
+
 	for text, want := range map[string]string{
 		"user x":                    "unexpected user",
 		"registry x":                "unexpected registry",
@@ -85,10 +89,12 @@ func TestCredentialsFile(t *testing.T) {
 			t.Errorf("%.40q: %v, want %q", text, err, want)
 		}
 	}
+
 	path := filepath.Join(t.TempDir(), "credentials")
 	if none, err := LoadCredentials(path, safepath.Own()); err != nil || len(none) != 0 {
 		t.Errorf("absent: %v, %v", none, err)
 	}
+
 	for mode, fine := range map[os.FileMode]bool{0o600: true, 0o640: true, 0o644: false, 0o660: false} {
 		if err := os.WriteFile(path, []byte(good), mode); err != nil {
 			t.Fatal(err)
@@ -107,6 +113,7 @@ func FuzzParseCredentials(f *testing.F) {
 		if err != nil {
 			return
 		}
+
 		for host, c := range found {
 			if c.Username == "" || c.Password == "" || host != strings.ToLower(host) {
 				t.Fatalf("%q: %+v", host, c)

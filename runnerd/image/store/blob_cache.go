@@ -37,6 +37,7 @@ func (r *record) blobs(image manifest.Digest, into map[manifest.Digest]bool) {
 	if err != nil {
 		return
 	}
+
 	into[document.Config.Digest] = true
 	for _, l := range document.Layers {
 		into[l.Digest] = true
@@ -75,16 +76,19 @@ func (s *Store) keepBlob(from Source, digest manifest.Digest) error {
 	if err := errors.Join(s.room(), os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
 		return err
 	}
+
 	in, err := from.Open(digest)
 	if err != nil {
 		return err
 	}
 	defer in.Close()
+
 	out, err := os.CreateTemp(filepath.Dir(path), KeptLoaded+"new")
 	if err != nil {
 		return err
 	}
 	defer os.Remove(out.Name())
+
 	hash := sha256.New()
 	_, err = io.Copy(io.MultiWriter(out, hash), io.LimitReader(in, manifest.LayerSizeMax))
 	if err := errors.Join(err, out.Sync(), out.Close()); err != nil {
@@ -93,5 +97,6 @@ func (s *Store) keepBlob(from Source, digest manifest.Digest) error {
 	if manifest.Digest(hash.Sum(nil)) != digest {
 		return refuse("the content does not match the digest")
 	}
+
 	return os.Rename(out.Name(), path)
 }

@@ -17,6 +17,7 @@ func FuzzParseRecord(f *testing.F) {
 	f.Add([]byte(`{"chain":["../../etc"]}`))
 	f.Add([]byte(`{"chain":[]}`))
 	f.Add([]byte(`null`))
+
 	f.Fuzz(func(t *testing.T, text []byte) {
 		r, err := parseRecord(text)
 		if err != nil {
@@ -25,14 +26,17 @@ func FuzzParseRecord(f *testing.F) {
 			}
 			return
 		}
+
 		for _, id := range r.Chain {
 			if len(id) != 64 || strings.ContainsAny(id, "/.") {
 				t.Fatalf("layer %q", id)
 			}
 		}
+
 		if len(r.Chain) == 0 || len(r.Chain) > manifest.LayersMax || r.Size < 0 {
 			t.Fatalf("%+v", r)
 		}
+
 		again, err := json.Marshal(r)
 		if err != nil {
 			t.Fatal(err)
@@ -55,6 +59,7 @@ func FuzzParseRoot(f *testing.F) {
 			}
 			return
 		}
+
 		again, err := json.Marshal(d)
 		if err != nil {
 			t.Fatal(err)
@@ -88,6 +93,7 @@ func FuzzParseMounts(f *testing.F) {
 		if len(points) > strings.Count(text, "\n")+1 {
 			t.Fatalf("%d mounts in %q", len(points), text)
 		}
+
 		for _, point := range points {
 			if !strings.HasPrefix(point, directory+"/") {
 				t.Fatalf("%q is not below %q", point, directory)

@@ -76,14 +76,17 @@ func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progr
 			return d, nil
 		}
 	}
+
 	if entries, err := os.ReadDir(filepath.Join(s.directory, imagesName)); err != nil {
 		return d, err
 	} else if len(entries)+beside >= ImagesMax {
 		return d, refuse("this host already has %d images: remove some with `colloid image prune`", len(entries))
 	}
+
 	if d, err = readDocuments(from, wanted); err != nil {
 		return d, err
 	}
+
 	return d, s.importLayers(from, &d, wanted.Prefetch, progress)
 }
 
@@ -92,6 +95,7 @@ func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progr
 func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 	s.records.Lock()
 	defer s.records.Unlock()
+
 	if wanted.Loaded {
 		if err := s.claim(wanted); err != nil {
 			return Image{}, err
@@ -99,9 +103,11 @@ func (s *Store) adopt(wanted ImportSpec, d documents) (Image, error) {
 		d.record.LoadedAt = time.Now().UTC()
 		d.record.Replaced = false
 	}
+
 	for _, reference := range wanted.References {
 		d.record.References = appendReference(d.record.References, reference)
 	}
+
 	d.record.Loaded = d.record.Loaded || wanted.Loaded
 	return d.record.image(wanted.Digest), s.save(wanted.Digest, &d.record)
 }
@@ -114,16 +120,19 @@ func (s *Store) claim(wanted ImportSpec) error {
 		if parseErr != nil || digest == wanted.Digest {
 			continue
 		}
+
 		r, loadErr := s.load(digest)
 		if loadErr != nil || !r.Loaded {
 			continue
 		}
+
 		if left := without(r.References, wanted.References); len(left) < len(r.References) {
 			r.References = left
 			r.Replaced = len(left) == 0
 			err = errors.Join(err, s.save(digest, r))
 		}
 	}
+
 	return err
 }
 
@@ -142,6 +151,7 @@ func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 	if d.document, err = manifest.Parse(d.record.Manifest); err != nil {
 		return d, refusal{err}
 	}
+
 	if len(d.document.Manifests) > 0 {
 		chosen, err := d.document.Select(wanted.Architecture)
 		if err != nil {
@@ -154,12 +164,14 @@ func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 			return d, refusal{err}
 		}
 	}
+
 	if len(d.document.Manifests) > 0 || d.document.Wasm {
 		return d, refuse("%s is not a container image", wanted.Digest)
 	}
 	if d.record.Config, err = readBlob(from, d.document.Config.Digest); err != nil {
 		return d, err
 	}
+
 	config, diffs, created, err := manifest.ParseConfig(d.record.Config, len(d.document.Layers))
 	if err != nil {
 		return d, refusal{err}
@@ -168,6 +180,7 @@ func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 		return d, refuse("image is for %.40q, this host is %s: set arch in the workload, or build the image for "+
 			"this architecture", config.Architecture, wanted.Architecture)
 	}
+
 	d.config, d.diffs = config, diffs
 	d.record.Created, d.record.Architecture, d.record.Loaded = created, config.Architecture, wanted.Loaded
 	return d, nil
@@ -180,6 +193,7 @@ func readBlob(from Source, digest manifest.Digest) ([]byte, error) {
 		return nil, err
 	}
 	defer file.Close()
+
 	text, err := io.ReadAll(io.LimitReader(file, manifest.DocumentMax+1))
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", digest, err)
@@ -190,6 +204,7 @@ func readBlob(from Source, digest manifest.Digest) ([]byte, error) {
 	if got := sha256.Sum256(text); got != digest {
 		return nil, refuse("%s is corrupt: its content has the digest %s", digest, manifest.Digest(got))
 	}
+
 	return text, nil
 }
 
@@ -206,6 +221,7 @@ func chain(diffs []manifest.Digest) []string {
 		}
 		ids[i] = previous[len("sha256:"):]
 	}
+
 	return ids
 }
 
@@ -234,11 +250,14 @@ func (s *Store) importLayers(from Source, d *documents, ahead bool, progress Pro
 			size, err = s.stageLayer(from, id, d.document.Layers[i], d.diffs[i], below, unpacking{report, ahead})
 			staged = append(staged, id)
 		}
+
 		if err != nil {
 			return fmt.Errorf("layer %d of %d: %w", i+1, len(d.diffs), err)
 		}
+
 		d.record.Size += size
 	}
+
 	return s.adoptLayers(staged)
 }
 
@@ -247,15 +266,18 @@ func (s *Store) adoptLayers(staged []string) error {
 	if len(staged) == 0 {
 		return nil
 	}
+
 	layers := filepath.Join(s.directory, layersName)
 	if err := syncFileSystem(layers); err != nil {
 		return err
 	}
+
 	for _, id := range staged {
 		if err := os.Rename(filepath.Join(layers, stagePrefix+id), filepath.Join(layers, id)); err != nil {
 			return err
 		}
 	}
+
 	return syncDirectory(layers)
 }
 
@@ -296,11 +318,13 @@ func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descripto
 	if err := errors.Join(s.room(), s.checkPreempted(how.ahead)); err != nil {
 		return 0, err
 	}
+
 	blob, err := from.Open(descriptor.Digest)
 	if err != nil {
 		return 0, err
 	}
 	defer blob.Close()
+
 	stage := filepath.Join(s.directory, layersName, stagePrefix+id)
 	if err := os.RemoveAll(stage); err != nil {
 		return 0, err
@@ -311,6 +335,7 @@ func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descripto
 	if err := os.Chmod(filepath.Join(stage, diffName), 0o755); err != nil { // regardless of the umask
 		return 0, err
 	}
+
 	result, err := s.unpack(filepath.Join(stage, diffName), blob, descriptor, diff, how)
 	if err == nil && result.Whiteouts > 0 {
 		err = removeIdleWhiteouts(filepath.Join(stage, diffName), below)
@@ -318,6 +343,7 @@ func (s *Store) stageLayer(from Source, id string, descriptor manifest.Descripto
 	if err != nil {
 		return 0, err
 	}
+
 	size = result.Bytes
 	return size, os.WriteFile(filepath.Join(stage, sizeName), strconv.AppendInt(nil, size, 10), 0o600)
 }
@@ -329,6 +355,7 @@ func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Des
 	reader, writer := io.Pipe()
 	filtered := make(chan error, 1)
 	nice := threadNice() // reflects any promotion
+
 	go func() {
 		var err error
 		if how.ahead {
@@ -338,6 +365,7 @@ func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Des
 		writer.CloseWithError(err) // nil: end of file
 		filtered <- err
 	}()
+
 	err = chrootarchive.UntarUncompressed(reader, directory, &archive.TarOptions{
 		WhiteoutFormat: archive.OverlayWhiteoutFormat,
 	})
@@ -346,6 +374,7 @@ func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Des
 		unpacked = io.EOF
 		_, _ = io.Copy(io.Discard, reader) // drain the archive's trailer
 	}
+
 	reader.CloseWithError(errors.Join(errUnpack, unpacked))
 	if cause := <-filtered; cause != nil && !errors.Is(cause, errUnpack) {
 		return layer.Result{}, cause // the filter's error is the root cause
@@ -353,6 +382,7 @@ func (s *Store) unpack(directory string, blob io.Reader, descriptor manifest.Des
 	if err != nil {
 		return layer.Result{}, fmt.Errorf("cannot unpack: %w", err)
 	}
+
 	return result, nil
 }
 
@@ -366,6 +396,7 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 		}
 		return noRoom
 	}}
+
 	source := &io.LimitedReader{R: &counter{in: blob, report: how.progress}, N: descriptor.Size + 1}
 	result, err := layer.Filter(out, source, limits)
 	switch {
@@ -382,6 +413,7 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 	case result.Diff != diff:
 		return result, refuse("content has digest %s, but the configuration says %s", manifest.Digest(result.Diff), diff)
 	}
+
 	return result, nil
 }
 

@@ -20,16 +20,19 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 	}
 	defer opened.Close()
 	defer s.beginImport()()
+
 	fail := func(n int, outcome string, err error) error {
 		if len(opened.Images) == 1 {
 			return err
 		}
 		return fmt.Errorf("image %d of %d, %s: %w; %s", n+1, len(opened.Images), nameOf(&opened.Images[n]), err, outcome)
 	}
+
 	wanted := func(i *archive.Image) ImportSpec {
 		return ImportSpec{References: i.References, Digest: i.Digest, Architecture: architecture, Loaded: true}
 	}
 	source := partialArchive{opened, filepath.Join(s.directory, KeptName)}
+
 	staged := make([]documents, len(opened.Images))
 	for n := range opened.Images {
 		if staged[n], err = s.stage(source, wanted(&opened.Images[n]), n, progress); err == nil {
@@ -43,6 +46,7 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 			return fail(n, "nothing was loaded", err)
 		}
 	}
+
 	for n := range opened.Images {
 		entry := &opened.Images[n]
 		image, err := s.adopt(wanted(entry), staged[n])
@@ -53,8 +57,10 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 		if len(entry.References) > 0 {
 			image.References = entry.References
 		}
+
 		loaded(image)
 	}
+
 	return nil
 }
 
@@ -101,18 +107,22 @@ var _ Source = (*archive.Archive)(nil)
 // RemoveNames untags an image and deletes it if no names remain.
 func (s *Store) RemoveNames(digest manifest.Digest, names []string) error {
 	defer s.beginImport()()
+
 	r, err := s.load(digest)
 	if err != nil {
 		return err
 	}
+
 	if left := without(r.References, names); len(left) > 0 {
 		s.records.Lock()
 		defer s.records.Unlock()
 		r.References = left
 		return s.save(digest, r)
 	}
+
 	if err := s.remove(digest); err != nil {
 		return err
 	}
+
 	return s.pruneLayers()
 }

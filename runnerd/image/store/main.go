@@ -47,6 +47,7 @@ func Main(arguments []string) int {
 		slog.Error("this is an internal command started by runnerd")
 		return 2
 	}
+
 	idle, err := time.ParseDuration(arguments[1])
 	if err == nil {
 		err = run(arguments[0], idle)
@@ -55,6 +56,7 @@ func Main(arguments []string) int {
 		slog.Error("exiting", "error", err)
 		return 1
 	}
+
 	return 0
 }
 
@@ -66,9 +68,11 @@ func run(directory string, idle time.Duration) error {
 		return err
 	}
 	defer conn.Close()
+
 	if err := dropRights(); err != nil {
 		return err
 	}
+
 	unix.Umask(0o022)
 	s, err := Open(directory)
 	if err != nil {
@@ -80,6 +84,7 @@ func run(directory string, idle time.Duration) error {
 		return err
 	}
 	defer s.Close()
+
 	return s.Serve(conn, idle)
 }
 
@@ -88,15 +93,18 @@ func dropRights() error {
 	if _, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0, 0); errno != 0 {
 		return fmt.Errorf("set no_new_privs: %w", errno)
 	}
+
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
 	var have, keep [2]unix.CapUserData
 	if err := unix.Capget(&header, &have[0]); err != nil {
 		return fmt.Errorf("read capabilities: %w", err)
 	}
+
 	for _, number := range capabilitiesKept {
 		bit := have[number/32].Permitted & (1 << (number % 32)) // requesting a capability that is not permitted would fail
 		keep[number/32].Permitted |= bit
 		keep[number/32].Effective |= bit
 	}
+
 	return setCapabilities(&header, &keep)
 }

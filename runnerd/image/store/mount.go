@@ -37,18 +37,22 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 	if len(entries) >= RootsMax {
 		return nil, fmt.Errorf("cannot mount more than %d root file systems", len(entries))
 	}
+
 	j := mountJob{directory: directory, wanted: wanted, withoutMapping: withoutMapping}
 	for i := len(r.Chain) - 1; i >= 0; i-- {
 		j.lowers = append(j.lowers, filepath.Join(s.directory, layersName, r.Chain[i], diffName))
 	}
+
 	defer func() {
 		for _, file := range j.closers {
 			file.Close()
 		}
 	}()
+
 	if err := j.prepare(); err != nil {
 		return nil, err
 	}
+
 	mapped, err := j.mapLowers()
 	if err != nil {
 		return nil, err
@@ -59,9 +63,11 @@ func (s *Store) mount(directory string, r *record, wanted rootDescription) (afte
 	if !mapped {
 		return func() {}, chownTree(filepath.Join(directory, rootfsName), wanted.IDs)
 	}
+
 	if wanted.IDs.Count == 0 {
 		return func() {}, nil
 	}
+
 	return func() { // the overlay holds its own references
 		for _, target := range j.lowers {
 			_ = unix.Unmount(target, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // removeRoot cleans up after a failure
@@ -78,11 +84,13 @@ func (j *mountJob) prepare() error {
 	if err := os.Lchown(j.directory, int(j.wanted.IDs.Base), int(j.wanted.IDs.Base)); err != nil {
 		return err
 	}
+
 	for _, name := range []string{rootfsName, mappedName, spaceName} {
 		if err := os.Mkdir(filepath.Join(j.directory, name), 0o700); err != nil {
 			return err
 		}
 	}
+
 	text, err := json.Marshal(j.wanted)
 	if err != nil {
 		return err
@@ -90,17 +98,20 @@ func (j *mountJob) prepare() error {
 	if err := os.WriteFile(filepath.Join(j.directory, rootRecord), text, 0o600); err != nil {
 		return err
 	}
+
 	space := filepath.Join(j.directory, spaceName)
 	if j.wanted.DiskMiB > 0 {
 		if err := j.limit(space); err != nil {
 			return err
 		}
 	}
+
 	for _, name := range []string{upperName, workName} {
 		if err := os.Mkdir(filepath.Join(space, name), 0o755); err != nil {
 			return err
 		}
 	}
+
 	return j.likeLower(filepath.Join(space, upperName))
 }
 
@@ -111,10 +122,12 @@ func (j *mountJob) limit(space string) error {
 	if !errors.Is(err, errNoQuota) {
 		return err
 	}
+
 	size := fmt.Sprintf("mode=0700,size=%dm,nr_inodes=%d", j.wanted.DiskMiB, inodes(j.wanted.DiskMiB))
 	if err := unix.Mount("colloid", space, "tmpfs", unix.MS_NODEV, size); err != nil {
 		return fmt.Errorf("mount %d MiB of scratch space: %w", j.wanted.DiskMiB, err)
 	}
+
 	return nil
 }
 
@@ -127,10 +140,12 @@ func (j *mountJob) likeLower(upper string) error {
 	if err := unix.Lstat(j.lowers[0], &stat); err != nil {
 		return err
 	}
+
 	uid, gid := j.wanted.IDs.host(stat.Uid), j.wanted.IDs.host(stat.Gid)
 	if err := os.Lchown(upper, int(uid), int(gid)); err != nil {
 		return err
 	}
+
 	return os.Chmod(upper, fs.FileMode(stat.Mode&0o7777))
 }
 
@@ -147,6 +162,7 @@ func (r IDRange) host(id uint32) uint32 {
 	case overflow < r.Count:
 		return r.Base + overflow
 	}
+
 	return r.Base
 }
 
@@ -159,11 +175,13 @@ func (j *mountJob) mapLowers() (bool, error) {
 	if j.withoutMapping {
 		return false, nil
 	}
+
 	namespace, err := makeNamespace(j.wanted.IDs)
 	if err != nil {
 		return false, err
 	}
 	defer namespace.Close()
+
 	targets := make([]string, len(j.lowers))
 	for i, lower := range j.lowers {
 		targets[i] = filepath.Join(j.directory, mappedName, strconv.Itoa(i))
@@ -175,6 +193,7 @@ func (j *mountJob) mapLowers() (bool, error) {
 			return false, fmt.Errorf("create an ID-mapped mount of layer %d: %w", len(j.lowers)-i, err)
 		}
 	}
+
 	j.lowers = targets
 	return true, nil
 }
@@ -190,22 +209,27 @@ func (j *mountJob) overlay(metadataOnly bool) error {
 		}
 		lowers[i] = path
 	}
+
 	upper, err := j.open(filepath.Join(j.directory, spaceName, upperName))
 	if err != nil {
 		return err
 	}
+
 	work, err := j.open(filepath.Join(j.directory, spaceName, workName))
 	if err != nil {
 		return err
 	}
+
 	data := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,volatile", strings.Join(lowers, ":"), upper, work)
 	if metadataOnly {
 		data += ",metacopy=on" // chown then copies up only metadata
 	}
+
 	err = unix.Mount("colloid", filepath.Join(j.directory, rootfsName), "overlay", unix.MS_NODEV, data)
 	if err != nil {
 		return j.explainOverlay(len(lowers), err)
 	}
+
 	return nil
 }
 
@@ -243,6 +267,7 @@ func chownTree(root string, ids IDRange) error {
 		if err != nil {
 			return err
 		}
+
 		info, err := entry.Info()
 		if err != nil {
 			return err
@@ -250,6 +275,7 @@ func chownTree(root string, ids IDRange) error {
 		if path == root {
 			return nil // the upper directory has its owner already
 		}
+
 		stat := info.Sys().(*syscall.Stat_t)
 		capability := make([]byte, capabilityMax)
 		n := 0
@@ -258,17 +284,21 @@ func chownTree(root string, ids IDRange) error {
 				n = 0
 			}
 		}
+
 		if err := os.Lchown(path, int(ids.host(stat.Uid)), int(ids.host(stat.Gid))); err != nil {
 			return err
 		}
+
 		if stat.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 && info.Mode()&fs.ModeSymlink == 0 {
 			if err := unix.Chmod(path, stat.Mode&0o7777); err != nil {
 				return err
 			}
 		}
+
 		if n > 0 {
 			return unix.Lsetxattr(path, capabilityName, ids.capability(capability[:n]), 0)
 		}
+
 		return nil
 	})
 }

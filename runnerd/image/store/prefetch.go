@@ -50,6 +50,7 @@ func (s *Store) importPrefetch(from Source, wanted ImportSpec, progress Progress
 		defer s.imports.Unlock()
 		image, config, err = s.importHeld(from, wanted, progress)
 	}()
+
 	<-done
 	return image, config, err
 }

@@ -36,6 +36,7 @@ func TestPromotedImportKeepsPriority(t *testing.T) {
 	layers := [][]byte{pack(t, file("a", "a")), pack(t, file("b", "b")), pack(t, file("c", "c"))}
 	digest := blobs.image(t, layers...)
 	const raised = 5
+
 	progress := func(layer, _ int, _ int64) {
 		if layer == 2 { // on the thread that imports
 			if err := unix.Setpriority(unix.PRIO_PROCESS, unix.Gettid(), raised); err != nil {
@@ -43,10 +44,12 @@ func TestPromotedImportKeepsPriority(t *testing.T) {
 			}
 		}
 	}
+
 	wanted := ImportSpec{References: []string{"a.example/a:1"}, Digest: digest, Architecture: runtime.GOARCH, Prefetch: true}
 	if _, _, err := s.Import(blobs, wanted, progress); err != nil {
 		t.Fatal(err)
 	}
+
 	for n, nice := range []int{niceLeast, raised, raised} {
 		if got := blobs.read[blobs.add(layers[n])]; got != nice {
 			t.Errorf("layer %d has priority %d, want %d", n+1, got, nice)

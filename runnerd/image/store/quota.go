@@ -51,21 +51,26 @@ func limitProject(directory string, project, mebibytes uint32) error {
 		return &os.PathError{Op: "open", Path: directory, Err: err}
 	}
 	defer unix.Close(fd)
+
 	if project == 0 || !projectsLimited(fd) {
 		return errNoQuota
 	}
+
 	limits := quotaLimits{blocksHard: uint64(mebibytes) * quotaBlocksPerMiB, inodesHard: inodes(mebibytes), valid: quotaLimitsValid}
 	if errno := quotaControl(fd, quotaSet, project, unsafe.Pointer(&limits)); errno != 0 {
 		return fmt.Errorf("set the quota of project %d to %d MiB: %w", project, mebibytes, errno)
 	}
+
 	a := attributes{}
 	if errno := ioctl(fd, attributesGet, &a); errno != 0 {
 		return fmt.Errorf("read attributes of %s: %w", directory, errno)
 	}
+
 	a.project, a.flags = project, a.flags|attributesInherit
 	if errno := ioctl(fd, attributesSet, &a); errno != 0 {
 		return fmt.Errorf("assign %s to quota project %d: %w", directory, project, errno)
 	}
+
 	return nil
 }
 

@@ -47,10 +47,12 @@ func (s *Store) load(digest manifest.Digest) (*record, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r, err := parseRecord(text)
 	if err != nil {
 		return nil, fmt.Errorf("the record of image %s is damaged (%w): remove it with `colloid image rm %s`", digest, err, digest)
 	}
+
 	return r, nil
 }
 
@@ -63,14 +65,17 @@ func parseRecord(text []byte) (*record, error) {
 	if len(r.Chain) == 0 || len(r.Chain) > manifest.LayersMax {
 		return nil, fmt.Errorf("it has %d layers", len(r.Chain))
 	}
+
 	for _, id := range r.Chain {
 		if _, err := manifest.ParseHex(id); err != nil {
 			return nil, fmt.Errorf("layer %.80q: %w", id, err)
 		}
 	}
+
 	if r.Size < 0 {
 		return nil, fmt.Errorf("it has %d bytes", r.Size)
 	}
+
 	return r, nil
 }
 
@@ -90,6 +95,7 @@ func writeDurably(path string, text []byte) error {
 		return err
 	}
 	defer os.Remove(file.Name()) // fails once it is renamed
+
 	_, err = file.Write(text)
 	err = errors.Join(err, file.Sync(), file.Close())
 	if err == nil {
@@ -98,6 +104,7 @@ func writeDurably(path string, text []byte) error {
 	if err != nil {
 		return err
 	}
+
 	return syncDirectory(directory)
 }
 

@@ -60,6 +60,7 @@ func validRoot(name string) bool {
 	if name == "" || len(name) > rootNameMax || name[0] == '-' {
 		return false
 	}
+
 	for _, r := range []byte(name) {
 		letter := 'a' <= r && r <= 'z'
 		digit := '0' <= r && r <= '9'
@@ -67,6 +68,7 @@ func validRoot(name string) bool {
 			return false
 		}
 	}
+
 	return true
 }
 
@@ -107,10 +109,13 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 	if ids.Count > 0 && (ids.Base == 0 || uint64(ids.Base)+uint64(ids.Count) > 1<<32-1) {
 		return "", refuse("invalid container ID range: base %d, count %d", ids.Base, ids.Count)
 	}
+
 	release := s.roots.hold(name)
 	defer func() { release() }()
+
 	s.records.RLock()
 	defer s.records.RUnlock()
+
 	directory := filepath.Join(s.roots.directory, name)
 	wanted := rootDescription{digest, ids, diskMiB}
 	rootfs := filepath.Join(directory, rootfsName)
@@ -120,18 +125,22 @@ func (s *Store) Mount(name string, digest manifest.Digest, ids IDRange, diskMiB 
 		}
 		return rootfs, nil
 	}
+
 	r, err := s.load(digest)
 	if err != nil {
 		return "", err
 	}
+
 	// Skip the disk reserve check, so that instances can restart on a nearly full disk.
 	if err := removeRoot(directory); err != nil {
 		return "", err
 	}
+
 	after, err := s.mount(directory, r, wanted)
 	if err != nil {
 		return "", errors.Join(err, removeRoot(directory))
 	}
+
 	held := release
 	release = func() { s.afters.Go(func() { after(); held() }) }
 	return rootfs, nil
@@ -159,6 +168,7 @@ func Written(directory, name string) (bytes, inodes uint64) {
 		}
 		return nil
 	})
+
 	return bytes, inodes
 }
 
@@ -185,6 +195,7 @@ func removeRoot(directory string) error {
 	if err := unmountBelow(directory); err != nil {
 		return err
 	}
+
 	text, _ := os.ReadFile(filepath.Join(directory, rootRecord))
 	if err := os.RemoveAll(directory); err != nil {
 		return err
@@ -192,6 +203,7 @@ func removeRoot(directory string) error {
 	if was, err := parseRoot(text); err == nil && was.DiskMiB > 0 {
 		forgetProject(filepath.Dir(directory), was.IDs.Base)
 	}
+
 	return nil
 }
 
@@ -203,12 +215,14 @@ func unmountBelow(directory string) error {
 		if err != nil || len(points) == 0 {
 			return err
 		}
+
 		for i := len(points) - 1; i >= 0; i-- {
 			if err := unix.Unmount(points[i], unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW); err != nil {
 				return fmt.Errorf("unmount %s: %w", points[i], err)
 			}
 		}
 	}
+
 	return fmt.Errorf("cannot unmount everything under %s", directory)
 }
 
@@ -234,6 +248,7 @@ func parseMounts(text, directory string) (points []string) {
 			points = append(points, point)
 		}
 	}
+
 	return points
 }
 

@@ -20,6 +20,7 @@ func (s *Store) Serve(conn *packet.Conn, idle time.Duration) error {
 	server := &server{store: s, conn: conn, slots: make(chan struct{}, RequestsMax)}
 	quit := make(chan struct{})
 	defer close(quit)
+
 	server.touch()
 	go server.watch(idle, quit)
 	for {
@@ -34,9 +35,11 @@ func (s *Store) Serve(conn *packet.Conn, idle time.Duration) error {
 		case request.Version != Version:
 			return fmt.Errorf("request has version %d, expected %d", request.Version, Version)
 		}
+
 		server.begin()
 		server.slots <- struct{}{}
 		server.running.Add(1)
+
 		go func() {
 			defer func() { <-server.slots; server.running.Done(); server.end() }()
 			if file != nil {
@@ -66,12 +69,14 @@ func (v *server) end()   { v.mutex.Lock(); v.active--; v.last = time.Now(); v.mu
 func (v *server) watch(idle time.Duration, quit chan struct{}) {
 	tick := time.NewTicker(max(idle/4, 10*time.Millisecond))
 	defer tick.Stop()
+
 	for {
 		select {
 		case <-quit:
 			return
 		case <-tick.C:
 		}
+
 		v.mutex.Lock()
 		over := v.active == 0 && time.Since(v.last) > idle
 		v.mutex.Unlock()
@@ -92,6 +97,7 @@ func (v *server) answer(request *Request, file *os.File) {
 			unsent = err
 		}
 	}
+
 	err := v.carryOut(request, file, &reply, send)
 	if err == nil && unsent == nil {
 		send(reply)
@@ -100,6 +106,7 @@ func (v *server) answer(request *Request, file *os.File) {
 		// The reply was too large. Send an error so that the client does not wait forever.
 		err = fmt.Errorf("image store: cannot send the reply for this image: %w", unsent)
 	}
+
 	if err != nil {
 		var no refusal
 		send(Reply{Done: true, Error: shorten(err.Error()), Absent: errors.Is(err, ErrAbsent), Refused: errors.As(err, &no),
@@ -121,6 +128,7 @@ func (v *server) carryOut(q *Request, file *os.File, reply *Reply, send func(Rep
 	var image Image
 	var config manifest.Config
 	s := v.store
+
 	switch q.Operation {
 	case OperationFind:
 		image, config, err = s.Find(q.Digest)
@@ -157,6 +165,7 @@ func (v *server) carryOut(q *Request, file *os.File, reply *Reply, send func(Rep
 	default:
 		err = fmt.Errorf("operation %.40q is unknown", q.Operation)
 	}
+
 	return err
 }
 

@@ -16,32 +16,39 @@ func TestEveryRequestIsAnswered(t *testing.T) {
 	m := memory{}
 	digest := m.image(t, pack(t, file("a", "content")))
 	var names []string
+
 	for n := range 400 {
 		names = append(names, fmt.Sprintf("example.org/%s:%d", strings.Repeat("x", 200), n))
 	}
+
 	s.mustImport(t, m, digest)
 	r, err := s.load(digest)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	r.References = names // over the limit, as in a hand-edited record
 	if err := s.save(digest, r); err != nil {
 		t.Fatal(err)
 	}
+
 	ours, theirs, err := packet.Pair()
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer ours.Close()
+
 	conn, err := packet.Open(theirs)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	go s.Serve(conn, time.Minute)
 	for n, operation := range []string{OperationFind, OperationList} {
 		if err := ours.Send(Request{Version: Version, ID: uint64(n), Operation: operation, Digest: digest}, nil); err != nil {
 			t.Fatal(err)
 		}
+
 		_ = ours.Socket().SetReadDeadline(time.Now().Add(10 * time.Second))
 		var reply Reply
 		_, err := ours.Receive(&reply)

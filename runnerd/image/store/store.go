@@ -74,6 +74,7 @@ func Prepare(directory string) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -82,23 +83,28 @@ func Open(directory string) (*Store, error) {
 	if err := Prepare(directory); err != nil {
 		return nil, err
 	}
+
 	lock, err := lockFile(filepath.Join(directory, "lock"))
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{directory: directory, lock: lock}
 	s.roots.init(filepath.Join(directory, rootsName))
 	s.floor = Floor(directory)
+
 	// The unpacker of a killed store exits shortly afterwards, on EOF.
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if err = s.pruneLayers(); err == nil || time.Now().After(deadline) {
 			break
 		}
 	}
+
 	if err != nil {
 		lock.Close()
 		return nil, err
 	}
+
 	return s, nil
 }
 
@@ -113,6 +119,7 @@ func lockFile(path string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(20 * time.Millisecond) {
 		if err := unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
 			return file, nil
@@ -156,6 +163,7 @@ func CheckSpace(directory string, floor, wanted uint64) error {
 		return fmt.Errorf("the disk of %s has %d MiB left; %d MiB are needed and %d MiB are reserved: %s",
 			directory, free>>20, wanted>>20, floor>>20, noSpaceRemedy)
 	}
+
 	return nil
 }
 
@@ -175,6 +183,7 @@ func (s *Store) List() ([]Image, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	users := s.roots.users()
 	var images []Image
 	for _, entry := range entries {
@@ -182,17 +191,21 @@ func (s *Store) List() ([]Image, error) {
 		if err != nil {
 			continue // a temporary file left by a crash
 		}
+
 		r, err := s.load(digest)
 		if err != nil {
 			continue
 		}
+
 		image := r.image(digest)
 		image.Users = users[digest]
 		if info, err := entry.Info(); err == nil {
 			image.StoredAt = info.ModTime()
 		}
+
 		images = append(images, image)
 	}
+
 	return images, nil
 }
 
@@ -208,13 +221,16 @@ func (s *Store) Remove(digest manifest.Digest) error {
 func (s *Store) remove(digest manifest.Digest) error {
 	s.records.Lock()
 	defer s.records.Unlock()
+
 	if n := s.roots.users()[digest]; n > 0 {
 		return refuse("image %s is in use here, instances: %d", digest, n)
 	}
+
 	err := os.Remove(s.recordPath(digest))
 	if errors.Is(err, fs.ErrNotExist) {
 		return ErrAbsent
 	}
+
 	return err
 }
 
@@ -225,6 +241,7 @@ func (s *Store) pruneLayers() error {
 	if err != nil {
 		return err
 	}
+
 	for _, entry := range entries {
 		path := filepath.Join(s.directory, imagesName, entry.Name())
 		digest, err := manifest.ParseHex(entry.Name())
@@ -232,15 +249,19 @@ func (s *Store) pruneLayers() error {
 			_ = os.Remove(path)
 			continue
 		}
+
 		r, err := s.load(digest)
 		if err != nil {
 			continue
 		}
+
 		for _, id := range r.Chain {
 			needed[id] = true
 		}
+
 		r.blobs(digest, kept)
 	}
+
 	s.pruneKept(kept)
 	layers := filepath.Join(s.directory, layersName)
 	entries, err = os.ReadDir(layers)
@@ -248,6 +269,7 @@ func (s *Store) pruneLayers() error {
 		if needed[entry.Name()] {
 			continue
 		}
+
 		// Rename first, so that a partly removed layer never looks complete.
 		doomed := filepath.Join(layers, entry.Name())
 		if !strings.HasPrefix(entry.Name(), stagePrefix) {
@@ -257,8 +279,10 @@ func (s *Store) pruneLayers() error {
 			}
 			doomed = next
 		}
+
 		err = errors.Join(err, os.RemoveAll(doomed))
 	}
+
 	return err
 }
 

@@ -37,6 +37,7 @@ func openStore(t *testing.T) *Store {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root to mount file systems")
 	}
+
 	s, err := Open(filepath.Join(t.TempDir(), "images"))
 	if err != nil {
 		t.Fatal(err)
@@ -48,6 +49,7 @@ func openStore(t *testing.T) *Store {
 		}
 		s.Close()
 	})
+
 	return s
 }
 
@@ -79,6 +81,7 @@ func (m memory) image(t testing.TB, layers ...[]byte) manifest.Digest {
 			len(layer)))
 		diffs = append(diffs, fmt.Sprintf("%q", digest))
 	}
+
 	config := fmt.Sprintf(`{"architecture":%q,"os":"linux","config":{"Cmd":["sh"]},"rootfs":{"type":"layers","diff_ids":[%s]}}`,
 		runtime.GOARCH, strings.Join(diffs, ","))
 	text := fmt.Sprintf(`{"schemaVersion":2,"config":{"mediaType":%q,"digest":%q,"size":%d},"layers":[%s]}`,
@@ -106,11 +109,14 @@ func pack(t testing.TB, items ...item) []byte {
 		if err := w.WriteHeader(&i.Header); err != nil {
 			t.Fatal(err)
 		}
+
 		io.WriteString(w, i.content)
 	}
+
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
+
 	return out.Bytes()
 }
 
@@ -145,16 +151,19 @@ func TestOwnersInsideAndOutside(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withoutMapping = fallback
 			defer func() { withoutMapping = false }()
+
 			s := openStore(t)
 			m := memory{}
 			digest := m.image(t, pack(t, owned("root", 0, 0), owned("app", 1000, 1001), ping()),
 				pack(t, owned("last", 65534, 65534), file("etc/x", "upper")))
 			s.mustImport(t, m, digest)
 			const base, count = 5 << 16, 65536
+
 			rootfs, err := s.Mount("web-0", digest, IDRange{base, count}, 0)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			for name, want := range map[string][2]uint32{
 				".": {base, base}, "root": {base, base}, "app": {base + 1000, base + 1001}, "last": {base + 65534, base + 65534},
 				"etc/x": {base, base},
@@ -164,15 +173,19 @@ func TestOwnersInsideAndOutside(t *testing.T) {
 					t.Errorf("%s belongs to %d:%d, want %v", name, stat.Uid, stat.Gid, want)
 				}
 			}
+
 			if stat := statOf(t, filepath.Join(rootfs, "bin/ping")); stat.Mode&unix.S_ISUID == 0 {
 				t.Errorf("the set-user-id bit is lost: %o", stat.Mode)
 			}
+
 			value := make([]byte, 64)
 			n, err := unix.Lgetxattr(filepath.Join(rootfs, "bin/ping"), "security.capability", value)
+
 			// The last 4 of the 24 bytes are the root ID.
 			if err != nil || n != 24 || binary.LittleEndian.Uint32(value[20:]) != base {
 				t.Errorf("capabilities %x, %v", value[:max(0, n)], err)
 			}
+
 			writeInside(t, rootfs, base)
 			if stat := statOf(t, filepath.Join(s.directory, "layers", s.chainOf(t, digest)[0], "diff/app")); stat.Uid != 1000 {
 				t.Errorf("in the shared layer it belongs to %d", stat.Uid)
@@ -223,6 +236,7 @@ func TestScratchSpaceIsLimited(t *testing.T) {
 	m := memory{}
 	digest := m.image(t, pack(t, file("etc/x", "lower")))
 	s.mustImport(t, m, digest)
+
 	rootfs, err := s.Mount("web-0", digest, IDRange{}, 4)
 	if err != nil {
 		t.Fatal(err)
@@ -230,15 +244,18 @@ func TestScratchSpaceIsLimited(t *testing.T) {
 	if text, err := os.ReadFile(filepath.Join(rootfs, "etc/x")); err != nil || string(text) != "lower" {
 		t.Errorf("%q, %v", text, err)
 	}
+
 	err = os.WriteFile(filepath.Join(rootfs, "fill"), make([]byte, 5<<20), 0o600)
 	if !errors.Is(err, unix.ENOSPC) {
 		t.Errorf("5 MiB into 4 MiB: %v", err)
 	}
+
 	for i := range 10000 {
 		if err = os.WriteFile(filepath.Join(rootfs, fmt.Sprint("f", i)), nil, 0o600); err != nil {
 			break
 		}
 	}
+
 	if !errors.Is(err, unix.ENOSPC) {
 		t.Errorf("10000 files into 4 MiB: %v", err)
 	}
@@ -250,6 +267,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	digest, other := m.image(t, pack(t, file("a", "1"))), m.image(t, pack(t, file("a", "2")))
 	s.mustImport(t, m, digest)
 	s.mustImport(t, m, other)
+
 	rootfs, err := s.Mount("web-0", digest, IDRange{}, 0)
 	if err != nil {
 		t.Fatal(err)
@@ -257,6 +275,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(rootfs, "made"), []byte("x"), 0o600); err != nil {
 		t.Fatal(err)
 	}
+
 	again, err := s.Mount("web-0", digest, IDRange{}, 0)
 	if err != nil || again != rootfs {
 		t.Errorf("%q, %v", again, err)
@@ -267,18 +286,22 @@ func TestMountIsIdempotent(t *testing.T) {
 	if _, err := s.Mount("web-0", other, IDRange{}, 0); err == nil {
 		t.Error("a mounted root was reused for a different image")
 	}
+
 	if err := s.Remove(digest); err == nil || !strings.Contains(err.Error(), "in use here, instances: 1") {
 		t.Errorf("an image in use was removed: %v", err)
 	}
+
 	for range 2 {
 		if err := s.Unmount("web-0"); err != nil {
 			t.Fatal(err)
 		}
 	}
+
 	// Simulate a reboot, which leaves the directory unmounted.
 	if rootfs, err = s.Mount("web-0", digest, IDRange{}, 0); err != nil {
 		t.Fatal(err)
 	}
+
 	os.WriteFile(filepath.Join(rootfs, "made"), nil, 0o600)
 	if err := unmountBelow(filepath.Dir(rootfs)); err != nil {
 		t.Fatal(err)
@@ -289,6 +312,7 @@ func TestMountIsIdempotent(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(rootfs, "made")); err == nil {
 		t.Error("the writable layer survived a reboot")
 	}
+
 	for name, ids := range map[string]IDRange{"../x": {}, "": {}, "web": {Base: 0, Count: 65536}, "web1": {Base: 1 << 31, Count: 1 << 31}} {
 		if _, err := s.Mount(name, digest, ids, 0); err == nil {
 			t.Errorf("name %q with %v was accepted", name, ids)
@@ -304,12 +328,14 @@ func TestManyLayers(t *testing.T) {
 	for i := range manifest.LayersMax {
 		layers = append(layers, pack(t, file(fmt.Sprint("f", i), "x"), file("top", fmt.Sprint(i))))
 	}
+
 	digest := m.image(t, layers...)
 	s.mustImport(t, m, digest)
 	rootfs, err := s.Mount("web-0", digest, IDRange{1 << 20, 65536}, 0)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	text, err := os.ReadFile(filepath.Join(rootfs, "top"))
 	if err != nil || string(text) != fmt.Sprint(manifest.LayersMax-1) {
 		t.Errorf("%q, %v", text, err)
@@ -328,6 +354,7 @@ func (s *Store) everything(t *testing.T) (list []string) {
 			list = append(list, name+"/"+entry.Name())
 		}
 	}
+
 	return list
 }
 
@@ -369,6 +396,7 @@ func TestRejectedImportLeavesNoFiles(t *testing.T) {
 					return m.add([]byte(made))
 				}
 			}
+
 			return digest
 		}},
 		"other architecture": {"set arch in the workload", func(m memory) manifest.Digest {
@@ -410,6 +438,7 @@ func TestCorruptRecordsAreIgnored(t *testing.T) {
 	if images, err := s.List(); err != nil || len(images) != 1 {
 		t.Errorf("%v, %v", images, err)
 	}
+
 	_, _, err := s.Find(manifest.Digest(bytes.Repeat([]byte{0xaa}, 32)))
 	if err == nil || !strings.Contains(err.Error(), "colloid image rm") {
 		t.Errorf("%v", err)
@@ -420,6 +449,7 @@ func TestCorruptRecordsAreIgnored(t *testing.T) {
 	if left := s.everything(t); len(left) != 1 { // the damaged one, which rm removes
 		t.Errorf("left %q", left)
 	}
+
 	text, _ := json.Marshal(manifest.Digest{})
 	if string(text) != `"sha256:`+strings.Repeat("0", 64)+`"` {
 		t.Errorf("%s", text)

@@ -29,6 +29,7 @@ func removeIdleWhiteouts(layer string, below []string) error {
 		if entry.Type()&fs.ModeCharDevice == 0 {
 			return nil
 		}
+
 		info, err := entry.Info()
 		if err != nil {
 			return err
@@ -36,10 +37,12 @@ func removeIdleWhiteouts(layer string, below []string) error {
 		if !isWhiteout(info) {
 			return nil
 		}
+
 		directory, err := filepath.Rel(layer, filepath.Dir(path))
 		if err != nil {
 			return err
 		}
+
 		is, known := merged[directory]
 		if !known {
 			if is, err = mergedBelow(directory, layer, below); err != nil {
@@ -47,9 +50,11 @@ func removeIdleWhiteouts(layer string, below []string) error {
 			}
 			merged[directory] = is
 		}
+
 		if is {
 			return nil
 		}
+
 		return os.Remove(path)
 	})
 }
@@ -59,6 +64,7 @@ func mergedBelow(directory, layer string, below []string) (bool, error) {
 	if _, opaque, err := standing(layer, directory); opaque || err != nil {
 		return false, err
 	}
+
 	for _, lower := range below {
 		what, opaque, err := standing(lower, directory)
 		if err != nil || what == standsDirectory {
@@ -68,6 +74,7 @@ func mergedBelow(directory, layer string, below []string) (bool, error) {
 			return false, nil
 		}
 	}
+
 	return false, nil
 }
 
@@ -94,12 +101,14 @@ func standing(layer, directory string) (what stands, opaque bool, err error) {
 		case !info.IsDir():
 			return standsOther, opaque, nil
 		}
+
 		value := make([]byte, len(opaqueYes))
 		n, err := unix.Lgetxattr(path, opaqueAttribute, value)
 		if err == nil && string(value[:n]) == opaqueYes {
 			opaque = true
 		}
 	}
+
 	return standsDirectory, opaque, nil
 }
 

@@ -19,6 +19,7 @@ func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 	lower, upper := m.image(t, below), m.image(t, below, pack(t, file(".wh.a", ""), file("d/.wh..wh..opq", ""), file("d/z", "2")))
 	s.mustImport(t, m, lower)
 	s.mustImport(t, m, upper)
+
 	for digest, want := range map[manifest.Digest]string{lower: "a d d/x d/y", upper: "d d/z"} {
 		rootfs, err := s.Mount("root-"+digest.Hex()[:8], digest, IDRange{}, 0)
 		if err != nil {
@@ -28,6 +29,7 @@ func TestWhiteoutsStayInTheirLayer(t *testing.T) {
 			t.Errorf("%q, want %q", got, want)
 		}
 	}
+
 	// The base image can be removed while the derived image still uses its layer.
 	if err := s.Unmount("root-" + lower.Hex()[:8]); err != nil {
 		t.Fatal(err)

@@ -35,6 +35,7 @@ func run(word string) int {
 		for range 20 {
 			_ = exec.Command("/bin/sh", "-c", "(sleep 0.01 &) ; exit 0").Run()
 		}
+
 		time.Sleep(300 * time.Millisecond)
 		links, _ := filepath.Glob("/proc/[0-9]*/stat")
 		zombies := 0
@@ -43,6 +44,7 @@ func run(word string) int {
 				zombies++
 			}
 		}
+
 		fmt.Printf("%d processes, %d zombies\n", len(links), zombies)
 	case "signals": // prints the first signal and exits with its number
 		signals := make(chan os.Signal, 1024) // the runtime sends SIGURG, and a full channel drops signals
@@ -70,6 +72,7 @@ func run(word string) int {
 				break
 			}
 		}
+
 		fmt.Printf("took %d\n", taken)
 		time.Sleep(time.Minute)
 	case "eat": // allocates memory until it is killed
@@ -83,6 +86,7 @@ func run(word string) int {
 			runtime.KeepAlive(kept)
 		}
 	}
+
 	return 0
 }
 
@@ -128,6 +132,7 @@ func callAttempts() map[string]attempt {
 	at := uintptr(unsafe.Pointer(empty))
 	root := []byte("/\x00")
 	slash := uintptr(unsafe.Pointer(&root[0]))
+
 	return map[string]attempt{
 		"mount":        func() error { return unix.Mount("none", "/tmp", "tmpfs", 0, "") },
 		"mount proc":   func() error { return unix.Mount("proc", "/tmp", "proc", 0, "") },
@@ -249,13 +254,16 @@ func chrootByDescriptor() error {
 	if err := unix.Chroot("/tmp"); err != nil {
 		return err
 	}
+
 	_ = unix.Fchdir(fd)
 	for range 32 {
 		_ = unix.Chdir("..")
 	}
+
 	if err := unix.Chroot("."); err != nil {
 		return err
 	}
+
 	return outside("etc/shadow")
 }
 
@@ -272,6 +280,7 @@ func tryEscapes() {
 	for name := range all {
 		names = append(names, name)
 	}
+
 	sort.Strings(names)
 	for _, name := range names {
 		if err := all[name](); err != nil {

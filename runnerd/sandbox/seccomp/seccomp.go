@@ -28,6 +28,7 @@ func Load() error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return fmt.Errorf("set no_new_privs: %w", err)
 	}
+
 	p := program{length: uint16(len(filter)), filter: &filter[0]}
 	thread, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_TSYNC,
 		uintptr(unsafe.Pointer(&p)))
@@ -37,5 +38,6 @@ func Load() error {
 	if thread != 0 {
 		return fmt.Errorf("load the seccomp filter: thread %d already has a different filter", thread)
 	}
+
 	return nil
 }

@@ -20,10 +20,12 @@ func TestFilterMatchesAllowList(t *testing.T) {
 	if err != nil {
 		t.Skip(err)
 	}
+
 	fast := machine(t, raw())
 	slow := machine(t, oracle(t, info))
 	arguments := []uint64{0, 1, 2, 10, 16, 17, 40, 38, 0x11, 0x01200011, 0x10000011, 0x00020000, 0x7e020080, 0x3d0f00,
 		0x20008, 0xffffffff, 1 << 32, 1<<32 | 2, 1 << 63, 0x0400000}
+
 	for number := range uint32(NumberMax + 60) {
 		for _, argument := range arguments {
 			packet := packet(number, uint32(info.ID), argument)
@@ -36,11 +38,13 @@ func TestFilterMatchesAllowList(t *testing.T) {
 			}
 		}
 	}
+
 	for _, other := range []uint32{0x40000003, 0xc00000b7 ^ 0x3e, 0} { // calls of another architecture
 		if got := run(t, fast, packet(1, other, 0)); got != 0x50001 {
 			t.Errorf("architecture %#x is answered with %#x", other, got)
 		}
 	}
+
 	if got := run(t, fast, packet(0x40000000, uint32(info.ID), 0)); got != 0x50026 { // x32
 		t.Errorf("x32 is answered with %#x", got)
 	}
@@ -61,6 +65,7 @@ func TestDangerousSyscallsAreDenied(t *testing.T) {
 			t.Errorf("%s is allowed", name)
 		}
 	}
+
 	for _, name := range Allowed {
 		_, x86 := arch.X86_64.SyscallNames[name]
 		_, arm := arch.AARCH64.SyscallNames[name]
@@ -87,30 +92,37 @@ func oracle(t *testing.T, info *arch.Info) []bpf.RawInstruction {
 			return !found
 		})
 	}
+
 	condition := func(name string, operation library.Operation, value uint64) library.NameWithConditions {
 		return library.NameWithConditions{Name: name, Conditions: []library.Condition{{Operation: operation, Value: value}}}
 	}
 	allow := library.SyscallGroup{Action: library.ActionAllow, Names: known(Allowed)}
+
 	allow.NamesWithCondtions = append(allow.NamesWithCondtions, condition("clone", library.BitsNotSet, NamespaceFlags))
 	for _, family := range SocketFamilies {
 		allow.NamesWithCondtions = append(allow.NamesWithCondtions, condition("socket", library.Equal, family))
 	}
+
 	for _, persona := range Personalities {
 		allow.NamesWithCondtions = append(allow.NamesWithCondtions, condition("personality", library.Equal, persona))
 	}
+
 	policy := library.Policy{DefaultAction: library.ActionErrno, Syscalls: []library.SyscallGroup{
 		allow, {Action: library.Action(0x50026), Names: known(Unavailable)},
 	}}
 	field := reflect.ValueOf(&policy).Elem().FieldByName("arch")
 	reflect.NewAt(field.Type(), unsafe.Pointer(field.UnsafeAddr())).Elem().Set(reflect.ValueOf(info))
+
 	program, err := policy.Assemble()
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	assembled, err := bpf.Assemble(program)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return assembled
 }
 
@@ -120,10 +132,12 @@ func machine(t *testing.T, list []bpf.RawInstruction) *bpf.VM {
 	if !ok {
 		t.Fatal("not a program")
 	}
+
 	vm, err := bpf.NewVM(program)
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return vm
 }
 

@@ -30,6 +30,7 @@ func startAppliance(ctx context.Context, modules ...string) (c *cluster.Cluster,
 	if err != nil {
 		return nil, err
 	}
+
 	c, err = cluster.Start(ctx, cluster.Options{Name: "colloid-bench", Cells: applianceCells, Binaries: programs,
 		Programs: []string{"hello"}, Modules: modules})
 	if err != nil {
@@ -40,10 +41,12 @@ func startAppliance(ctx context.Context, modules ...string) (c *cluster.Cluster,
 			err = errors.Join(err, c.Close())
 		}
 	}()
+
 	port, err := c.FreePort(appliancePort)
 	if err != nil {
 		return nil, err
 	}
+
 	file := filepath.Join(c.Directory, "hello.colloid")
 	text := fmt.Sprintf("spread hello {\n\tprocess %s\n\treplicas %d\n\tport %d\n\thealth http %d /healthz interval=500ms\n}\n",
 		c.Program("hello"), applianceReplicas, port, port)
@@ -53,6 +56,7 @@ func startAppliance(ctx context.Context, modules ...string) (c *cluster.Cluster,
 	if _, err := c.Cells[0].Command(ctx, "apply", "-f", file); err != nil {
 		return nil, err
 	}
+
 	return c, partAnswers(ctx, c, c.Cells[0], 0)
 }
 
@@ -65,20 +69,24 @@ func measureIdle(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	cell, _, err := chooseVictim(ctx, c, []string{applianceKey})
 	if err != nil {
 		return err
 	}
+
 	pause(ctx, 5*time.Second) // let joins and starts settle
 	before, err := observe(ctx, c, cell)
 	if err != nil {
 		return err
 	}
+
 	pause(ctx, idleTime)
 	after, err := observe(ctx, c, cell)
 	if err != nil {
 		return err
 	}
+
 	seconds := after.time.Sub(before.time).Seconds()
 	bench("idle_meshd_rss_mb", float64(after.meshdBytes)/1e6)
 	bench("idle_meshd_cpu_pct", 100*(after.meshdCPU-before.meshdCPU).Seconds()/seconds)
@@ -102,31 +110,37 @@ func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o obs
 	if err != nil {
 		return o, err
 	}
+
 	for line := range strings.Lines(output) {
 		fields := strings.Fields(line)
 		if len(fields) != 2 {
 			continue
 		}
+
 		switch fields[0] {
 		case "colloid_datagrams_sent_total":
 			o.sent, err = strconv.ParseFloat(fields[1], 64)
 		case "colloid_datagrams_received_total":
 			o.received, err = strconv.ParseFloat(fields[1], 64)
 		}
+
 		if err != nil {
 			return o, fmt.Errorf("metrics: %w", err)
 		}
 	}
+
 	o.time = time.Now()
 	for _, id := range cell.Processes() {
 		executable, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", id))
 		if err != nil || !strings.HasPrefix(executable, c.Directory) {
 			continue // the keeper is part of the test harness
 		}
+
 		resident, err := residentBytes(id)
 		if err != nil {
 			return o, err
 		}
+
 		o.cellBytes += resident
 		o.processes = append(o.processes, fmt.Sprintf("%s %.1f MB", filepath.Base(executable), float64(resident)/1e6))
 		if executable == c.Program("meshd") {
@@ -136,6 +150,7 @@ func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o obs
 			}
 		}
 	}
+
 	return o, nil
 }
 
@@ -144,10 +159,12 @@ func residentBytes(id int) (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	fields := strings.Fields(string(text))
 	if len(fields) < 2 {
 		return 0, fmt.Errorf("cannot parse /proc/%d/statm: %q", id, text)
 	}
+
 	pages, err := strconv.ParseUint(fields[1], 10, 64)
 	return pages * uint64(os.Getpagesize()), err
 }
@@ -158,18 +175,22 @@ func cpuTime(id int) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
+
 	var sum time.Duration
 	for _, path := range paths {
 		text, err := os.ReadFile(path)
 		if err != nil {
 			continue // the thread has exited
 		}
+
 		run, _, _ := strings.Cut(string(text), " ")
 		nanoseconds, err := strconv.ParseInt(run, 10, 64)
 		if err != nil {
 			return 0, fmt.Errorf("%s: %w", path, err)
 		}
+
 		sum += time.Duration(nanoseconds)
 	}
+
 	return sum, nil
 }

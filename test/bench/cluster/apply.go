@@ -19,29 +19,35 @@ func measureApply(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	cell := c.Cells[0]
 	var times []float64
 	for range *rounds {
 		if _, err := cell.Command(ctx, "delete", applianceKey); err != nil {
 			return err
 		}
+
 		if err := awaitStatus(ctx, cell, func(s *api.Status) bool {
 			return !slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Instances > 0 })
 		}); err != nil {
 			return err
 		}
+
 		pause(ctx, time.Second)
 		began := time.Now()
 		if _, err := cell.Command(ctx, "apply", "-f", filepath.Join(c.Directory, "hello.colloid")); err != nil {
 			return err
 		}
+
 		if err := awaitStatus(ctx, cell, func(s *api.Status) bool {
 			return len(s.Workloads) == 1 && s.Workloads[0].Ready == applianceReplicas
 		}); err != nil {
 			return err
 		}
+
 		times = append(times, time.Since(began).Seconds())
 	}
+
 	bench("apply_to_ready_s", quantile(times, 0.5))
 	return nil
 }
@@ -50,11 +56,13 @@ func measureApply(ctx context.Context) (err error) {
 func awaitStatus(ctx context.Context, cell *cluster.Cell, done func(*api.Status) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, applianceLimit)
 	defer cancel()
+
 	for ctx.Err() == nil {
 		if status, err := cell.Status(ctx); err != nil || done(status) {
 			return err
 		}
 		pause(ctx, 10*time.Millisecond)
 	}
+
 	return ctx.Err()
 }

@@ -32,6 +32,7 @@ func runChild() {
 	if directory == "" {
 		return
 	}
+
 	port, err := strconv.Atoi(os.Getenv(portVariable))
 	if err == nil {
 		err = child(directory, uint16(port))
@@ -39,6 +40,7 @@ func runChild() {
 	if err != nil {
 		log.Fatalf("bench child %s: %v", directory, err)
 	}
+
 	os.Exit(0)
 }
 
@@ -48,14 +50,17 @@ func child(directory string, port uint16) error {
 		fmt.Fprintf(out, format+"\n", arguments...)
 		out.Flush()
 	}
+
 	watch := &watcher{
 		alive: func(n int) { say("alive %d", n) },
 		know:  func(what string) { say("%s", what) },
 	}
+
 	d, err := openCell(directory, port, os.Getenv(driverVariable), watch)
 	if err != nil {
 		return err
 	}
+
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		defer cancel()
@@ -65,6 +70,7 @@ func child(directory string, port uint16) error {
 			obey(d, strings.Fields(lines.Text()))
 		}
 	}()
+
 	return d.Run(ctx)
 }
 
@@ -127,6 +133,7 @@ func (w *watcher) changed(c *cell.Cell, name []byte) {
 		w.know("key " + bench)
 		return
 	}
+
 	id, field, ok := schema.HealthKey(key)
 	if !ok || field == "capacity" {
 		return
@@ -135,10 +142,12 @@ func (w *watcher) changed(c *cell.Cell, name []byte) {
 		w.count = alive
 		w.alive(alive)
 	}
+
 	register, found := c.Store().Get(name)
 	if !found || field != "status" {
 		return
 	}
+
 	value, _ := register.Live()
 	if status, err := schema.ParseCellStatus(value); err == nil && status.MemberState == schema.Dead {
 		w.know("dead " + id.String())

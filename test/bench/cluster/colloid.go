@@ -37,6 +37,7 @@ func (c *colloid) start(n int) (err error) {
 	if c.directory, err = os.MkdirTemp("", "colloid-bench-"); err != nil {
 		return err
 	}
+
 	for i := range n {
 		one := &colloidDaemon{ended: make(chan struct{}), known: make(map[string]bool)}
 		watch := &watcher{
@@ -47,10 +48,12 @@ func (c *colloid) start(n int) (err error) {
 				one.mutex.Unlock()
 			},
 		}
+
 		directory := filepath.Join(c.directory, fmt.Sprint(i))
 		if one.daemon, err = openCell(directory, uint16(basePort+i), *driver, watch); err != nil {
 			return err
 		}
+
 		ctx, cancel := context.WithCancel(context.Background())
 		one.cancel = cancel
 		go func() {
@@ -59,9 +62,11 @@ func (c *colloid) start(n int) (err error) {
 				fmt.Fprintf(os.Stderr, "bench: cell %d: %v\n", i, err)
 			}
 		}()
+
 		one.daemon.Inspect(func(c *cell.Cell) { one.id = c.Self().String() })
 		c.cells = append(c.cells, one)
 	}
+
 	return nil
 }
 

@@ -44,12 +44,14 @@ func measureFailover(ctx context.Context) error {
 			times[n] = append(times[n], some[n]...)
 		}
 	}
+
 	for n, part := range failoverParts {
 		bench(part.prefix+"_p50_s", quantile(times[n], 0.5))
 		bench(part.prefix+"_p90_s", quantile(times[n], 0.9))
 		fmt.Fprintf(os.Stderr, "failover of %s, %d deaths: longest %.3f s, all %.2f\n", part.key, len(times[n]),
 			quantile(times[n], 1), times[n])
 	}
+
 	return nil
 }
 
@@ -60,9 +62,11 @@ func failovers(ctx context.Context, deaths int) (times [][]float64, err error) {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	if err := applyModule(ctx, c); err != nil {
 		return nil, err
 	}
+
 	times = make([][]float64, len(failoverParts))
 	for death := range deaths {
 		// Vary the kill time relative to the protocol timers.
@@ -71,6 +75,7 @@ func failovers(ctx context.Context, deaths int) (times [][]float64, err error) {
 			return times, err
 		}
 	}
+
 	return times, nil
 }
 
@@ -80,14 +85,17 @@ func oneDeath(ctx context.Context, c *cluster.Cluster, times [][]float64) error 
 	if err != nil {
 		return err
 	}
+
 	held, err := holds(ctx, victim, keys)
 	if err != nil {
 		return err
 	}
+
 	began := time.Now()
 	if err := victim.Kill(); err != nil {
 		return err
 	}
+
 	for n, took := range allAnswer(ctx, c, witness, began) {
 		if took.problem != nil {
 			return took.problem
@@ -96,9 +104,11 @@ func oneDeath(ctx context.Context, c *cluster.Cluster, times [][]float64) error 
 			times[n] = append(times[n], took.seconds)
 		}
 	}
+
 	if err := victim.Start(ctx); err != nil {
 		return err
 	}
+
 	return c.WaitConverged(ctx, applianceLimit)
 }
 
@@ -118,9 +128,11 @@ func allAnswer(ctx context.Context, c *cluster.Cluster, from *cluster.Cell, sinc
 			results <- struct{}{}
 		}()
 	}
+
 	for range failoverParts {
 		<-results
 	}
+
 	return list
 }
 
@@ -150,6 +162,7 @@ func countInvocable(ctx context.Context, c *cluster.Cluster, _ *cluster.Cell) (c
 		if !held[0] {
 			continue
 		}
+
 		result, err := cell.Run(ctx, "wasm", "invoke", "--function", "none", moduleName)
 		if err != nil {
 			return 0, err
@@ -158,6 +171,7 @@ func countInvocable(ctx context.Context, c *cluster.Cluster, _ *cluster.Cell) (c
 			count++
 		}
 	}
+
 	return count, nil
 }
 
@@ -167,6 +181,7 @@ func applyModule(ctx context.Context, c *cluster.Cluster) error {
 	if err != nil {
 		return err
 	}
+
 	file := filepath.Join(c.Directory, moduleName+".colloid")
 	text := fmt.Sprintf("wasm %s {\n\tmodule file://%s\n\tsha256 %x\n\treplicas %d\n"+
 		"\tcapabilities kv_read,kv_write,clock,random,env,stdio\n\tmem 64mb\n}\n",
@@ -177,6 +192,7 @@ func applyModule(ctx context.Context, c *cluster.Cluster) error {
 	if _, err := c.Cells[0].Command(ctx, "apply", "-f", file); err != nil {
 		return err
 	}
+
 	return partAnswers(ctx, c, c.Cells[0], 1)
 }
 
@@ -186,6 +202,7 @@ func holds(ctx context.Context, cell *cluster.Cell, keys []string) ([]bool, erro
 	if err != nil {
 		return nil, err
 	}
+
 	held := make([]bool, len(keys))
 	for n, key := range keys {
 		for _, w := range status.Workloads {
@@ -194,6 +211,7 @@ func holds(ctx context.Context, cell *cluster.Cell, keys []string) ([]bool, erro
 			}
 		}
 	}
+
 	return held, nil
 }
 
@@ -206,23 +224,28 @@ func chooseVictim(ctx context.Context, c *cluster.Cluster, keys []string) (victi
 		if err != nil {
 			return nil, nil, err
 		}
+
 		count := 0
 		for _, holds := range held {
 			if holds {
 				count++
 			}
 		}
+
 		if held[0] && count > most {
 			victim, most = cell, count
 		}
 	}
+
 	for _, cell := range c.Running() {
 		if cell != victim {
 			witness = cell
 		}
 	}
+
 	if victim == nil || witness == nil {
 		return nil, nil, errors.New("cannot fail over: no cell runs a replica, or only one cell is left")
 	}
+
 	return victim, witness, nil
 }

@@ -70,8 +70,10 @@ func main() {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer cancel()
+
 	parts := []part{
 		{"colloid", func() error { return measure(ctx, fmt.Sprintf("cluster%d", *members), &colloid{}) }},
 		{"memberlist", func() error { return measure(ctx, fmt.Sprintf("memberlist%d", *members), &memberlistCluster{}) }},
@@ -80,6 +82,7 @@ func main() {
 		{"idle", func() error { return measureIdle(ctx) }},
 		{"processes", func() error { return measure(ctx, fmt.Sprintf("processes%d", *members), &colloidProcesses{}) }},
 	}
+
 	for _, part := range parts {
 		err := error(nil)
 		switch *only {
@@ -90,6 +93,7 @@ func main() {
 				err = apart(ctx, part.name)
 			}
 		}
+
 		if err != nil {
 			log.Fatalf("bench: %s: %v", part.name, err)
 		}
@@ -111,6 +115,7 @@ func apart(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+
 	pause(ctx, settle)
 	command := exec.CommandContext(ctx, self, append(slices.Clone(os.Args[1:]), "-only", name)...)
 	command.Stdout, command.Stderr = os.Stdout, os.Stderr
@@ -123,21 +128,26 @@ const valueSize = 208
 
 func measure(ctx context.Context, prefix string, s subject) error {
 	defer s.stop()
+
 	n := *members
 	if err := s.start(n); err != nil {
 		return err
 	}
+
 	begin, cpuBefore := time.Now(), ownCPUTime()
 	s.join()
 	if err := wait(ctx, time.Minute, allMembers(n, nil, func(i int) bool { return s.full(i, n) })); err != nil {
 		return fmt.Errorf("join: %w", err)
 	}
+
 	bench(prefix+"_join_s", time.Since(begin).Seconds())
 	pause(ctx, 5*time.Second)
+
 	// The CPU time includes the pause, in which the members finish exchanging what the join has written.
 	if _, separate := s.(*colloidProcesses); !separate {
 		bench(prefix+"_join_cpu_ms_per_cell", float64((ownCPUTime()-cpuBefore).Milliseconds())/float64(n))
 	}
+
 	var spread []float64
 	for k := range *writes {
 		name := fmt.Sprintf("bench-%d", k)
@@ -148,9 +158,11 @@ func measure(ctx context.Context, prefix string, s subject) error {
 		if err := wait(ctx, 10*time.Second, allMembers(n, nil, func(i int) bool { return s.has(i, name) })); err != nil {
 			return fmt.Errorf("write %d: %w", k, err)
 		}
+
 		spread = append(spread, float64(time.Since(begin).Microseconds())/1000)
 		pause(ctx, 100*time.Millisecond)
 	}
+
 	bench(prefix+"_write_ms", quantile(spread, 0.5))
 	return measureDeaths(ctx, prefix, s, n)
 }
@@ -172,6 +184,7 @@ func measureDeaths(ctx context.Context, prefix string, s subject, n int) error {
 		for dead[victim] {
 			victim = 1 + victim%(n-1)
 		}
+
 		pause(ctx, time.Duration(500+k*137%1000)*time.Millisecond)
 		begin := time.Now()
 		s.kill(victim)
@@ -184,8 +197,10 @@ func measureDeaths(ctx context.Context, prefix string, s subject, n int) error {
 			}
 			return fmt.Errorf("death %d: %w", k, err)
 		}
+
 		times = append(times, time.Since(begin).Seconds())
 	}
+
 	bench(prefix+"_death_p50_s", quantile(times, 0.5))
 	bench(prefix+"_death_p99_s", quantile(times, 0.99))
 	return nil
@@ -214,6 +229,7 @@ func wait(ctx context.Context, limit time.Duration, done func() bool) error {
 		}
 		time.Sleep(time.Millisecond)
 	}
+
 	return nil
 }
 

@@ -32,14 +32,17 @@ func (m *memberlistCluster) start(n int) error {
 		config.BindPort, config.AdvertisePort = memberlistPort+i, memberlistPort+i
 		config.LogOutput = io.Discard
 		config.Delegate = node
+
 		list, err := memberlist.Create(config)
 		if err != nil {
 			return err
 		}
+
 		node.list = list
 		node.queue = &memberlist.TransmitLimitedQueue{NumNodes: list.NumMembers, RetransmitMult: config.RetransmitMult}
 		m.nodes = append(m.nodes, node)
 	}
+
 	return nil
 }
 
@@ -70,12 +73,15 @@ func (n *memberlistNode) NotifyMsg(message []byte) {
 	for end < len(message) && message[end] != 0 {
 		end++
 	}
+
 	name := string(message[:end])
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
+
 	if n.seen[name] || n.queue == nil {
 		return
 	}
+
 	n.seen[name] = true
 	n.queue.QueueBroadcast(broadcast(append([]byte(nil), message...)))
 }

@@ -33,15 +33,18 @@ func (c *colloidProcesses) start(n int) (err error) {
 	if c.directory, err = os.MkdirTemp("", "colloid-bench-"); err != nil {
 		return err
 	}
+
 	for i := range n {
 		one := &colloidCell{known: make(map[string]bool)}
 		one.command = exec.Command("/proc/self/exe")
 		one.command.Env = append(os.Environ(), childVariable+"="+filepath.Join(c.directory, fmt.Sprint(i)),
 			fmt.Sprintf("%s=%d", portVariable, basePort+i), driverVariable+"="+*processDriver)
+
 		one.command.Stderr = os.Stderr
 		if one.input, err = one.command.StdinPipe(); err != nil {
 			return err
 		}
+
 		output, err := one.command.StdoutPipe()
 		if err != nil {
 			return err
@@ -49,6 +52,7 @@ func (c *colloidProcesses) start(n int) (err error) {
 		if err := one.command.Start(); err != nil {
 			return err
 		}
+
 		c.cells = append(c.cells, one)
 		lines := bufio.NewScanner(output)
 		for one.id == "" {
@@ -59,8 +63,10 @@ func (c *colloidProcesses) start(n int) (err error) {
 				one.id = id
 			}
 		}
+
 		go one.listen(lines)
 	}
+
 	return nil
 }
 

@@ -26,6 +26,7 @@ func measureGossip() {
 			hops = append(hops, float64(s.hops))
 			datagrams = append(datagrams, float64(s.sent)/float64(cells))
 		}
+
 		bench(fmt.Sprintf("gossip_%d_reached_pct", cells), 100*median(reached))
 		bench(fmt.Sprintf("gossip_%d_hops", cells), median(hops))
 		bench(fmt.Sprintf("gossip_%d_datagrams_per_cell", cells), median(datagrams))
@@ -85,6 +86,7 @@ func (q *spreadQueue) Pop() any {
 
 func newSpread(seed uint64, cells int) *spread {
 	s := &spread{random: rand.New(rand.NewPCG(seed, 1)), now: 1, byID: make(map[wire.CellID]*spreadCell)}
+
 	// All cells share one read-only member list.
 	members := overlay.NewMembersForMeasurement(1, cells)
 	for range cells {
@@ -95,6 +97,7 @@ func newSpread(seed uint64, cells int) *spread {
 			member.Address = netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, 1}), wire.Port)
 		}
 	}
+
 	for i, c := range s.cells {
 		if i > 0 && s.random.Float64() < spreadDead {
 			continue
@@ -103,6 +106,7 @@ func newSpread(seed uint64, cells int) *spread {
 			Self: c.id, Random: rand.New(rand.NewPCG(seed, uint64(c.id))), Members: members, Store: c, Send: c.send,
 		})
 	}
+
 	return s
 }
 
@@ -131,6 +135,7 @@ func (s *spread) reached() float64 {
 			}
 		}
 	}
+
 	return float64(has) / float64(live)
 }
 
@@ -151,6 +156,7 @@ func (c *spreadCell) wake() {
 	if deadline == clock.Never || c.wakeAt == deadline {
 		return
 	}
+
 	c.wakeAt = deadline
 	c.spread.after(max(0, deadline.Sub(c.spread.now)), func() {
 		if c.wakeAt == deadline {
@@ -168,6 +174,7 @@ func (c *spreadCell) send(to wire.CellID, _ wire.Type, nonce uint32, _ []byte) {
 	if target.gossip == nil || s.random.Float64() < spreadLoss {
 		return
 	}
+
 	delay := time.Duration(200+s.random.IntN(800)) * time.Microsecond
 	s.after(delay, func() {
 		if s.random.Float64() >= spreadLoss {

@@ -20,6 +20,7 @@ func measureAntiEntropy() {
 		Seed: 1, Cells: 2, KeysMax: 4 * largeStore,
 		Network: sim.NetworkOptions{DelayMin: 5 * time.Millisecond, DelayMax: 5*time.Millisecond + 1},
 	})
+
 	writer := w.Node(0)
 	reader := w.Node(1)
 	writer.Boot()
@@ -61,6 +62,7 @@ func writeKeys(w *sim.World, n *sim.Node, count int) {
 				})
 			})
 		}
+
 		if _, ok := w.Until(time.Minute, func() bool { return pending == 0 }); !ok {
 			log.Fatalf("bench: %d writes were not answered: %v", pending, w.Failure)
 		}
@@ -77,6 +79,7 @@ func catchUp(w *sim.World, reader, writer *sim.Node) (bytes uint64, took time.Du
 	if !ok {
 		log.Fatalf("bench: the stores did not become equal: %v", w.Failure)
 	}
+
 	_, after := w.Traffic()
 	return after - before, took
 }

@@ -73,6 +73,7 @@ func reactorReceive(driver string) float64 {
 		log.Printf("bench: %v", err)
 		return 0
 	}
+
 	s := &sink{reactor: r}
 	var stop atomic.Bool
 	go flood(r.LocalAddress(), &stop)
@@ -84,12 +85,15 @@ func reactorReceive(driver string) float64 {
 func udpConnReceive() float64 {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	must(err)
 	defer conn.Close()
+
 	conn.SetReadBuffer(8 << 20)
 	var stop atomic.Bool
 	defer stop.Store(true)
+
 	go flood(conn.LocalAddr().(*net.UDPAddr).AddrPort(), &stop)
 	buffer := make([]byte, 2048)
 	var began time.Duration
@@ -101,5 +105,6 @@ func udpConnReceive() float64 {
 			log.Fatal(err)
 		}
 	}
+
 	return float64((threadTime() - began).Nanoseconds()) / received
 }

@@ -50,6 +50,7 @@ func measureStore() {
 		allocations = float64(result.AllocsPerOp())
 		return float64(result.N) / result.T.Seconds()
 	}))
+
 	bench("merge_allocs", allocations)
 	memory := func(keys int) float64 {
 		runtime.GC()
@@ -62,16 +63,19 @@ func measureStore() {
 		heap := float64(after.HeapAlloc - before.HeapAlloc)
 		return max(heap, float64(store.MemoryBytes()))
 	}
+
 	bench("bytes_per_key", memory(100_000)/100_000)
 	bench("million_keys_mb", memory(1_000_000)/(1<<20))
 	store := newStore(1, 100_000)
 	fill(store, 100_000)
 	var snapshot []byte
+
 	bench("snapshot_100k_ms", medianOf(func() float64 {
 		begin := time.Now()
 		snapshot = store.AppendSnapshot(snapshot[:0])
 		return milliseconds(begin)
 	}))
+
 	bench("load_100k_ms", medianOf(func() float64 {
 		fresh := newStore(1, 100_000)
 		begin := time.Now()
@@ -88,6 +92,7 @@ func benchmarkMerge(b *testing.B) {
 	payloads := make([][]byte, keys)
 	var sequence uint64 = 1 << wire.CounterBits
 	var value [40]byte
+
 	for i := range payloads {
 		name := healthKey(i)
 		dot := wire.Dot{Actor: wire.CellID(i%1000 + 1000), Sequence: sequence}
@@ -97,6 +102,7 @@ func benchmarkMerge(b *testing.B) {
 		}
 		payloads[i] = wire.AppendDelta(nil, &record)
 	}
+
 	var record wire.Record
 	b.ReportAllocs()
 	b.ResetTimer()
@@ -105,6 +111,7 @@ func benchmarkMerge(b *testing.B) {
 		if i%keys == 0 {
 			sequence++
 		}
+
 		// The dot follows the key hash and is repeated in the causal context.
 		binary.BigEndian.PutUint64(payload[16:], sequence)
 		binary.BigEndian.PutUint64(payload[wire.DeltaHeadSize+8:], sequence)

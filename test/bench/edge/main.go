@@ -81,16 +81,19 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	c := must(cluster.Start(ctx, cluster.Options{
 		Name: "colloid-bench", Cells: 1, Binaries: must(filepath.Abs(*binaries)), Programs: []string{"hello"},
 		Helpers: []string{"edged"}, HelperPolicies: map[string]string{"edged": "listen http :81; listen https :441"},
 	}))
 	defer c.Close()
+
 	file := func(format string, arguments ...any) string {
 		name := filepath.Join(c.Directory, rand.Text())
 		check(os.WriteFile(name, fmt.Appendf(nil, format, arguments...), 0o600))
 		return name
 	}
+
 	cell, pair := c.Cells[0], file("%s", keyPair())
 	must(cell.Command(ctx, "apply", "--wait", "-f",
 		file("spread web { process %s; port 8080; ingress plain tls=none; ingress localhost tls=local }", c.Program("hello"))))
@@ -102,6 +105,7 @@ func main() {
 		check(cell.Do(command.Start))
 		defer func() { _, _ = command.Process.Kill(), command.Wait() }()
 	}
+
 	time.Sleep(3 * time.Second)
 	compare(cell, "_http", "plain", "http://localhost:8", *seconds)
 	compare(cell, "", "localhost", "https://localhost:44", *seconds)
@@ -120,19 +124,23 @@ func compare(cell *cluster.Cell, suffix, host, url string, seconds int) {
 					fmt.Sprint(url, i+1)).CombinedOutput()
 				return err
 			}))
+
 			match := result.FindStringSubmatch(string(output))
 			if match == nil || strings.Contains(string(output), "Non-2xx") || strings.Contains(string(output), "errors") {
 				log.Panicf("%s failed requests:\n%s", proxies[i], output)
 			}
+
 			rates[i][round] = must(strconv.ParseFloat(match[2], 64))
 			latencies[i][round] = 1000 * must(time.ParseDuration(match[1])).Seconds()
 		}
 	}
+
 	for i, name := range proxies {
 		slices.Sort(rates[i][:])
 		slices.Sort(latencies[i][:])
 		fmt.Printf("BENCH %[1]s_rps %.0[2]f\nBENCH %[1]s_p99_ms %.1[3]f\n", name+suffix, rates[i][1], latencies[i][1])
 	}
+
 	fmt.Printf("BENCH edge_vs_caddy%s_ratio %.2f\n", suffix, rates[0][1]/rates[1][1])
 	fmt.Printf("BENCH edge_p99_vs_caddy%s_ratio %.2f\n", suffix, latencies[0][1]/latencies[1][1])
 }

@@ -64,9 +64,11 @@ func flood(port int, stop *atomic.Bool) {
 func measure() float64 {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	must(err)
 	defer unix.Close(fd)
+
 	must(unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUF, 8<<20))
 	must(unix.Bind(fd, &unix.SockaddrInet4{Addr: [4]byte{127, 0, 0, 1}}))
 	name, err := unix.Getsockname(fd)
@@ -74,22 +76,27 @@ func measure() float64 {
 	ring := giouring.NewRing()
 	must(ring.QueueInit(256, giouring.SetupSingleIssuer|giouring.SetupDeferTaskrun))
 	defer ring.QueueExit()
+
 	provided, err := ring.SetupBufRing(buffers, group, 0)
 	must(err)
 	memory, err := unix.Mmap(-1, 0, buffers*bufferSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	must(err)
 	defer unix.Munmap(memory)
+
 	mask := giouring.BufRingMask(buffers)
 	give := func(id uint16, offset int) {
 		provided.BufRingAdd(uintptr(unsafe.Pointer(&memory[int(id)*bufferSize])), bufferSize, id, mask, offset)
 	}
+
 	for id := range uint16(buffers) {
 		give(id, int(id))
 	}
+
 	provided.BufRingAdvance(buffers)
 
 	var stop atomic.Bool
 	defer stop.Store(true)
+
 	go flood(name.(*unix.SockaddrInet4).Port, &stop)
 	arm(ring, fd)
 	return drain(ring, fd, give, provided)
@@ -110,6 +117,7 @@ func drain(ring *giouring.Ring, fd int, give func(uint16, int), provided *giouri
 		if _, err := ring.SubmitAndWait(1); err != nil && err != syscall.EINTR {
 			must(err)
 		}
+
 		n := ring.PeekBatchCQE(events)
 		returned, more := 0, true
 		for _, event := range events[:n] {
@@ -124,8 +132,10 @@ func drain(ring *giouring.Ring, fd int, give func(uint16, int), provided *giouri
 					return float64((threadTime() - began).Nanoseconds()) / received
 				}
 			}
+
 			more = more && event.Flags&giouring.CQEFMore != 0
 		}
+
 		ring.CQAdvance(n)
 		if returned > 0 {
 			provided.BufRingAdvance(returned)

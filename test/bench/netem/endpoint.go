@@ -57,6 +57,7 @@ func (e *Source) Writable(s *stream.Stream) {
 			return
 		}
 	}
+
 	s.CloseWrite()
 }
 
@@ -97,9 +98,11 @@ func (e *Sink) Readable(s *stream.Stream) {
 			}
 			left, place = left[n:], place+int64(n)
 		}
+
 		e.got.Add(int64(len(p)))
 		s.Discard(len(p))
 	}
+
 	if s.End() {
 		s.CloseWrite()
 	}

@@ -45,19 +45,23 @@ func New(options Options) (*Link, error) {
 		}
 		return nil
 	})
+
 	for i := range Addresses {
 		if err == nil {
 			err = l.join(i, options)
 		}
 	}
+
 	if err == nil {
 		err = l.Enter(router, func() error {
 			return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0)
 		})
 	}
+
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
+
 	return l, nil
 }
 
@@ -70,15 +74,18 @@ func (l *Link) join(end int, options Options) error {
 		if err := netlink.LinkAdd(pair); err != nil {
 			return fmt.Errorf("create device %s: %w", name, err)
 		}
+
 		device, err := prepare(name, routers[end])
 		if err != nil {
 			return err
 		}
+
 		return slow(device, options)
 	})
 	if err != nil {
 		return err
 	}
+
 	return l.Enter(end, func() error {
 		device, err := prepare("link", Addresses[end])
 		if err != nil {
@@ -97,6 +104,7 @@ func prepare(name string, address netip.Addr) (netlink.Link, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	parsed, err := netlink.ParseAddr(address.String() + "/24")
 	if err != nil {
 		return nil, err
@@ -104,6 +112,7 @@ func prepare(name string, address netip.Addr) (netlink.Link, error) {
 	if err := netlink.AddrAdd(device, parsed); err != nil {
 		return nil, fmt.Errorf("assign an address to %s: %w", name, err)
 	}
+
 	return device, netlink.LinkSetUp(device)
 }
 
@@ -112,6 +121,7 @@ func slow(device netlink.Link, options Options) error {
 	if options == (Options{}) {
 		return nil
 	}
+
 	attributes := netlink.QdiscAttrs{
 		LinkIndex: device.Attrs().Index, Parent: netlink.HANDLE_ROOT, Handle: netlink.MakeHandle(1, 0),
 	}
@@ -122,6 +132,7 @@ func slow(device netlink.Link, options Options) error {
 	if err != nil {
 		return fmt.Errorf("set up netem (does this kernel have sch_netem?): %w", err)
 	}
+
 	return nil
 }
 

@@ -19,6 +19,7 @@ func newLink(t *testing.T, options Options) *Link {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root for network namespaces")
 	}
+
 	l, err := New(options)
 	if err != nil {
 		testenv.SkipToVM(t, "netem: "+err.Error())
@@ -28,6 +29,7 @@ func newLink(t *testing.T, options Options) *Link {
 			t.Error(err)
 		}
 	})
+
 	return l
 }
 
@@ -42,6 +44,7 @@ func newPair(t *testing.T, l *Link, port uint16) *Pair {
 			t.Error(err)
 		}
 	})
+
 	return p
 }
 
@@ -78,14 +81,17 @@ func TestStreamsBesideCUBIC(t *testing.T) {
 			p := newPair(t, l, 12421)
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
+
 			ours, err := p.Send(ctx, c.ours)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			kernel, err := l.SendTCP(ctx, c.kernel)
 			if err != nil {
 				t.Fatal(err)
 			}
+
 			t.Logf("stream: %v, %.1f times CUBIC", ours, ours.Rate()/kernel.Rate())
 			t.Logf("CUBIC:  %v", kernel)
 			bench("netem_stream_"+c.name+"_mb_s", ours)
@@ -109,6 +115,7 @@ func TestTwoStreamsShareALink(t *testing.T) {
 	pairs := []*Pair{newPair(t, l, 12421), newPair(t, l, 12521)}
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
+
 	const later, together = time.Second, 7 * time.Second
 	done := make(chan error, len(pairs))
 	for i, p := range pairs {
@@ -120,19 +127,23 @@ func TestTwoStreamsShareALink(t *testing.T) {
 			done <- err
 		}()
 	}
+
 	time.Sleep(later)
 	began, before := sample(), [2]int64{pairs[0].Arrived(), pairs[1].Arrived()}
 	time.Sleep(together - later)
 	var shares [2]Transfer
+
 	for i, p := range pairs {
 		shares[i] = began.until(sample(), p.Arrived()-before[i])
 		t.Logf("stream %d: %v", i+1, shares[i])
 	}
+
 	for range pairs {
 		if err := <-done; err != nil {
 			t.Error(err)
 		}
 	}
+
 	least, most := min(shares[0].Rate(), shares[1].Rate()), max(shares[0].Rate(), shares[1].Rate())
 	fmt.Printf("BENCH netem_stream_share %.2f\n", most/least)
 	if most > 2*least {

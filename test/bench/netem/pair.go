@@ -47,6 +47,7 @@ func Loopback() ([2]End, error) {
 		defer socket.Close()
 		ends[i].Bind = socket.LocalAddr().(*net.UDPAddr).AddrPort()
 	}
+
 	return ends, nil
 }
 
@@ -72,12 +73,14 @@ func NewPair(ends [2]End, directory string) (*Pair, error) {
 			return nil, errors.Join(err, p.Close())
 		}
 	}
+
 	for deadline := time.Now().Add(joinTimeout); !p.joined(ends[0].Bind); {
 		if time.Now().After(deadline) {
 			return nil, errors.Join(fmt.Errorf("the cells have not discovered each other after %v", joinTimeout), p.Close())
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
+
 	return p, nil
 }
 
@@ -92,6 +95,7 @@ func (p *Pair) start(ctx context.Context, i int, end End, directory string) erro
 		})
 		return err
 	}
+
 	enter := end.Enter
 	if enter == nil {
 		enter = func(f func() error) error { return f() }
@@ -103,6 +107,7 @@ func (p *Pair) start(ctx context.Context, i int, end End, directory string) erro
 		d.Serve(wire.StreamVolume, func(s *stream.Stream) { s.Accept(p.sink) })
 		d.Serve(wire.StreamExec, func(s *stream.Stream) { s.Accept(Echo{}) })
 	}
+
 	p.cells[i] = d
 	go func() { p.done <- d.Run(ctx) }()
 	return nil
@@ -159,6 +164,7 @@ func (p *Pair) send(ctx context.Context, from *Source) (Transfer, error) {
 	if _, err := p.Open(wire.StreamVolume, from); err != nil {
 		return Transfer{}, err
 	}
+
 	select {
 	case err := <-p.sink.Done:
 		t := began.until(sample(), p.sink.Got())

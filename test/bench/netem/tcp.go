@@ -26,6 +26,7 @@ func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, er
 		return Transfer{}, err
 	}
 	defer listener.Close()
+
 	var from net.Conn
 	err = l.Enter(0, func() (err error) {
 		dialer := net.Dialer{Control: CUBIC}
@@ -37,11 +38,13 @@ func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, er
 		return Transfer{}, err
 	}
 	defer from.Close()
+
 	to, err := listener.Accept()
 	if err != nil {
 		return Transfer{}, err
 	}
 	defer to.Close()
+
 	began := sample()
 	_ = from.SetDeadline(time.Now().Add(howLong))
 	go func() {
@@ -50,12 +53,14 @@ func (l *Link) SendTCP(ctx context.Context, howLong time.Duration) (Transfer, er
 		}
 		_ = from.(*net.TCPConn).CloseWrite()
 	}()
+
 	// Do not wait for buffered data: at 1% loss that would take minutes.
 	_ = to.SetReadDeadline(time.Now().Add(howLong))
 	got, err := io.Copy(io.Discard, to)
 	if err != nil && !errors.Is(err, os.ErrDeadlineExceeded) {
 		return Transfer{}, fmt.Errorf("after %d bytes over TCP: %w", got, err)
 	}
+
 	return began.until(sample(), got), nil
 }
 

@@ -34,15 +34,18 @@ func sample() moment {
 	text, _ := os.ReadFile("/proc/stat")
 	line, _, _ := strings.Cut(string(text), "\n")
 	var ticks [8]uint64 // user nice system idle iowait irq softirq steal
+
 	_, err := fmt.Sscanf(line, "cpu %d %d %d %d %d %d %d %d", &ticks[0], &ticks[1], &ticks[2], &ticks[3], &ticks[4],
 		&ticks[5], &ticks[6], &ticks[7])
 	if err != nil {
 		return m
 	}
+
 	m.idle = ticks[3] + ticks[4]
 	for _, n := range ticks {
 		m.total += n
 	}
+
 	return m
 }
 

@@ -33,22 +33,26 @@ func main() {
 			os.Exit(shim.StageMain())
 		}
 	}
+
 	log.SetFlags(0)
 	if os.Geteuid() != 0 {
 		log.Print("runtimes: needs root, nothing measured")
 		return
 	}
+
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
 		log.Print("runtimes: needs a static busybox, nothing measured")
 		return
 	}
+
 	// Keep state on a tmpfs, as runc does, to exclude disk latency.
 	directory, err := os.MkdirTemp("/dev/shm", "colloid-runtimes-")
 	if err != nil {
 		log.Fatal(err)
 	}
 	defer os.RemoveAll(directory)
+
 	_ = os.Chmod(directory, 0o755)
 	rootfs := makeRootfs(directory, busybox)
 	bench("container_start_ms", measure(func() time.Duration { return startOwn(directory, rootfs) }))
@@ -80,9 +84,11 @@ func makeRootfs(directory, busybox string) string {
 			err = os.MkdirAll(filepath.Join(rootfs, name), 0o755)
 		}
 	}
+
 	if err == nil {
 		err = os.WriteFile(filepath.Join(rootfs, "bin/true"), content, 0o755)
 	}
+
 	if err == nil {
 		err = filepath.Walk(rootfs, func(path string, _ os.FileInfo, err error) error {
 			if err != nil {
@@ -91,9 +97,11 @@ func makeRootfs(directory, busybox string) string {
 			return os.Lchown(path, base, base)
 		})
 	}
+
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	return rootfs
 }
 
@@ -104,12 +112,14 @@ func startOwn(directory, rootfs string) time.Duration {
 		Sandbox: &sandbox.Config{Rootfs: rootfs, UIDBase: base, GIDBase: base, Count: sandbox.IDCount, Hostname: "bench",
 			Monitor: true},
 	}
+
 	began := time.Now()
 	started, err := shim.Launch(config, nil)
 	took := time.Since(began)
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	started.Shim.Wait(10*time.Second, nil)
 	_, _ = unix.Wait4(started.Shim.PID, nil, 0, nil)
 	return took
@@ -127,12 +137,14 @@ func makeBundle(directory, rootfs string) string {
 	if err == nil && !json.Valid(config) {
 		err = fmt.Errorf("the bundle is not valid")
 	}
+
 	if err == nil {
 		err = os.WriteFile(filepath.Join(bundle, "config.json"), config, 0o644)
 	}
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	return bundle
 }
 

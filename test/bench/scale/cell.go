@@ -58,6 +58,7 @@ func newCell() *cell {
 		self: 1, now: 1, registers: map[string]crdt.Register{}, hasher: crdt.New(crdt.Options{Self: 1}),
 		commands: map[api.Code]controller.Command{},
 	}
+
 	capacity := schema.CellCapacity{MemoryMiB: 1 << 16, InstancesMax: 64}
 	for i := range cells {
 		c.members = append(c.members, controller.Member{
@@ -66,30 +67,36 @@ func newCell() *cell {
 			Address: netip.AddrPortFrom(netip.AddrFrom4([4]byte{192, 168, byte(i >> 8), byte(i)}), wire.Port),
 		})
 	}
+
 	bodies := blobs.New(c, blobs.Config{})
 	c.orchestrator = orchestration.New(c, bodies, orchestration.Config{Runner: c})
 	volumes := snapshot.New(c, c.orchestrator, snapshot.Config{Desire: func(snapshot.Desired) {}})
 	c.orchestrator.SetVolumes(volumes)
 	routing := network.New(c, c, c.orchestrator, network.Config{Configure: func(*bpfpb.Network) {}})
+
 	c.registrations = []controller.Registration{
 		bodies.Registration(), volumes.Registration(), c.orchestrator.Registration(),
 		ingress.New(c, c.orchestrator, routing, bodies).Registration(),
 		vip.New(c, c.orchestrator, routing, vip.Config{Lease: func(*gwpb.Lease) {}}).Registration(),
 		routing.Registration(), events.New(c, nil).Registration(),
 	}
+
 	for _, r := range c.registrations {
 		r.Controller.Reset()
 		maps.Copy(c.commands, r.Commands)
 	}
+
 	for _, m := range c.members[1:] {
 		claim := schema.CellNetwork{Subnet: subnetOf(m.ID), Range: clusternet.Default, MTU: 1500, InUse: true}
 		copy(claim.PublicKey[:], m.ID.String())
 		c.Publish(schema.NetworkKey(m.ID), schema.AppendCellNetwork(nil, claim))
 	}
+
 	routing.HostChanged(&bpfpb.Host{
 		Tunnel: clusternet.WireGuard, Driver: "kernel", PublicKey: make([]byte, 32), Mtu: 1500, Subnet: subnetOf(c.self),
 		RangeIpv4: clusternet.Default.IPv4.String(), RangeIpv6: clusternet.Default.IPv6.String(),
 	})
+
 	c.orchestrator.HelperHello(orchestration.HelperHello{Flags: schema.FlagOCI, Capacity: capacity})
 	c.orchestrator.HelperListing()
 	c.settle()
@@ -123,11 +130,13 @@ func (c *cell) settle() {
 		for ; len(c.inputs) > 0; c.inputs = c.inputs[1:] {
 			c.timed(c.inputs[0])
 		}
+
 		next := clock.Never
 		c.each(func(one controller.Controller) { next = min(next, one.Deadline()) })
 		if c.now = max(c.now, min(next, end)); next > end {
 			return
 		}
+
 		c.timed(func() { c.each(controller.Controller.Tick) })
 	}
 }
@@ -140,11 +149,13 @@ func (c *cell) statusPage(status *api.Status, after string) {
 		}
 		c.each(func(one controller.Controller) { one.Status(status) })
 	}
+
 	for _, r := range c.registrations {
 		if r.StatusPage != nil {
 			r.StatusPage(status, after)
 		}
 	}
+
 	controller.JSON(status)
 }
 
@@ -170,6 +181,7 @@ func (c *cell) Do(action reconcile.Action) bool {
 	case reconcile.Start:
 		c.inputs = append(c.inputs, func() { c.orchestrator.HelperInstance(actual) })
 	}
+
 	return true
 }
 
@@ -177,9 +189,11 @@ func (c *cell) Publish(name string, value []byte) {
 	if old, _ := c.Value(name); bytes.Equal(old, value) {
 		return
 	}
+
 	c.sequence++
 	key := []byte(name)
 	c.registers[name] = crdt.NewRegister(c.Hash(key), key, wire.AppendEntry(nil, wire.Dot{Actor: c.self, Sequence: c.sequence}, value))
+
 	c.inputs = append(c.inputs, func() {
 		for _, r := range c.registrations {
 			if family := schema.FamilyOf(key).ID; slices.Contains(r.Families, family) {

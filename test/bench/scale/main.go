@@ -41,6 +41,7 @@ func main() {
 		}
 		defer pprof.StopCPUProfile()
 	}
+
 	small := newCell().applyAll(workloads / 10)
 	c := newCell()
 	large := c.applyAll(workloads)
@@ -55,6 +56,7 @@ func main() {
 		if replica.Cell == c.self {
 			continue
 		}
+
 		for _, state := range []schema.EndpointState{schema.EndpointUnready, schema.EndpointReady} {
 			begin := threadTime()
 			c.report(key, replica, state)
@@ -62,6 +64,7 @@ func main() {
 			changes = append(changes, milliseconds(threadTime()-begin))
 		}
 	}
+
 	slices.Sort(changes)
 	bench("scale_change_ms", changes[len(changes)/2])
 	c.takeLongest()
@@ -73,6 +76,7 @@ func main() {
 	c.timed(func() { c.each(controller.Controller.Sweep) })
 	c.settle()
 	longest["sweep"] = c.takeLongest()
+
 	c.timed(func() {
 		c.commands[api.CodeRebalance]([]byte{1}, func(r controller.Response) {
 			if r.Status != api.OK {
@@ -80,6 +84,7 @@ func main() {
 			}
 		})
 	})
+
 	c.settle()
 	longest["rebalance"] = c.takeLongest()
 	for after, listed := "", 0; listed < workloads; {
@@ -88,6 +93,7 @@ func main() {
 		after = status.Next
 		listed += len(status.Workloads)
 	}
+
 	longest["status"] = c.takeLongest()
 
 	all := 0.0
@@ -95,6 +101,7 @@ func main() {
 		bench("scale_"+name+"_tick_ms", longest[name])
 		all = max(all, longest[name])
 	}
+
 	bench("scale_longest_tick_ms", all)
 }
 
@@ -108,26 +115,31 @@ func (c *cell) applyAll(count int) time.Duration {
 	if err != nil {
 		log.Fatal(err)
 	}
+
 	c.digest, c.needs = spec.InstanceDigest(), schema.ResourcesOf(spec)
 	begin := threadTime()
 	for first := 0; first < count; first += batch {
 		for i := first; i < first+batch; i++ {
 			c.Publish(keyOf(i), raw)
 		}
+
 		c.settle()
 		for i := first; i < first+batch; i++ {
 			plan := c.orchestrator.Plan(keyOf(i))
 			if len(plan.Replicas) != replicas {
 				log.Fatalf("%s: %+v", keyOf(i), plan)
 			}
+
 			for _, replica := range plan.Replicas {
 				if replica.Cell != c.self {
 					c.report(keyOf(i), replica, schema.EndpointReady)
 				}
 			}
 		}
+
 		c.settle()
 	}
+
 	return threadTime() - begin
 }
 

@@ -45,12 +45,14 @@ func measureLink() {
 		log.Print("skipping the emulated link, which needs root")
 		return
 	}
+
 	l, err := newLink()
 	if err != nil {
 		log.Printf("cannot create the emulated link: %v", err)
 		return
 	}
 	defer l.close()
+
 	for _, c := range []struct {
 		loss  uint64
 		name  string
@@ -65,11 +67,13 @@ func measureLink() {
 		bench("link_stream_"+c.name+"_mb_s", median(stream))
 		bench("tcp_"+c.name+"_mb_s", median(tcp))
 	}
+
 	l.loss.Store(0)
 	var extra []float64
 	for range *runs {
 		extra = append(extra, l.keystrokes())
 	}
+
 	bench("link_exec_echo_over_rtt_ms", median(extra))
 }
 
@@ -83,6 +87,7 @@ func (l *link) pair() *pair {
 			return err
 		}}
 	}
+
 	return newPair(ends)
 }
 
@@ -111,6 +116,7 @@ func (l *link) overCubic(bytes int) float64 {
 func (l *link) keystrokes() float64 {
 	p := l.pair()
 	defer p.close()
+
 	person := &waiter{heard: make(chan struct{}, 1)}
 	s := p.open(wire.StreamExec, person)
 	press := func() time.Duration {
@@ -121,10 +127,12 @@ func (l *link) keystrokes() float64 {
 		case <-time.After(10 * time.Second):
 			log.Fatal("a keystroke was lost")
 		}
+
 		took := time.Since(begin)
 		time.Sleep(23 * time.Millisecond)
 		return took
 	}
+
 	series := func() float64 {
 		var all []float64
 		for range 50 {
@@ -132,6 +140,7 @@ func (l *link) keystrokes() float64 {
 		}
 		return median(all)
 	}
+
 	alone := series()
 	bulk := p.open(wire.StreamVolume, netem.NewSource(1<<40))
 	time.Sleep(2 * time.Second)
@@ -174,12 +183,14 @@ func (l *link) enter(i int) func(func()) {
 func newLink() (*link, error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+
 	home, err := netns.Get()
 	if err != nil {
 		return nil, err
 	}
 	defer home.Close()
 	defer func() { must(netns.Set(home)) }()
+
 	l := &link{}
 	for i := range l.spaces {
 		if l.spaces[i], err = netns.New(); err != nil { // anonymous, so it is freed when this process exits
@@ -189,6 +200,7 @@ func newLink() (*link, error) {
 			return nil, err
 		}
 	}
+
 	go l.carry(0, 1)
 	go l.carry(1, 0)
 	return l, nil
@@ -199,21 +211,25 @@ func openTUN(address string) (*os.File, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	var request struct {
 		name  [unix.IFNAMSIZ]byte
 		flags uint16
 		_     [22]byte
 	}
+
 	copy(request.name[:], "link0")
 	request.flags = unix.IFF_TUN | unix.IFF_NO_PI
 	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.TUNSETIFF, uintptr(unsafe.Pointer(&request))); errno != 0 {
 		unix.Close(fd)
 		return nil, errno
 	}
+
 	device, err := netlink.LinkByName("link0")
 	if err != nil {
 		return nil, err
 	}
+
 	parsed, err := netlink.ParseAddr(address)
 	if err != nil {
 		return nil, err
@@ -224,9 +240,11 @@ func openTUN(address string) (*os.File, error) {
 	if err := netlink.LinkSetTxQLen(device, queuePackets); err != nil {
 		return nil, err
 	}
+
 	if err := netlink.LinkSetUp(device); err != nil {
 		return nil, err
 	}
+
 	return os.NewFile(uintptr(fd), "tun"), nil
 }
 
@@ -236,6 +254,7 @@ func (l *link) carry(from, to int) {
 		due  time.Time
 		data []byte
 	}
+
 	queue, free := make(chan packet, queuePackets), make(chan []byte, queuePackets)
 	go func() {
 		for p := range queue {
@@ -245,9 +264,11 @@ func (l *link) carry(from, to int) {
 		}
 	}()
 	defer close(queue)
+
 	for range queuePackets {
 		free <- make([]byte, packetMax)
 	}
+
 	spare := make([]byte, packetMax)
 	for {
 		n, err := l.tuns[from].Read(spare)
@@ -257,6 +278,7 @@ func (l *link) carry(from, to int) {
 		if rand.Uint64N(1_000_000) < l.loss.Load() {
 			continue
 		}
+
 		select {
 		case next := <-free:
 			queue <- packet{time.Now().Add(roundTrip / 2), spare[:n]}

@@ -82,6 +82,7 @@ func measureLoopback() {
 			return net.Dial("tcp", listener.Addr().String())
 		}, *size<<20, time.Minute))
 	}
+
 	bench("stream_loopback_mb_s", median(stream))
 	bench("stream_loopback_cpu_mb_s", median(cpu))
 	bench("tcp_loopback_mb_s", median(tcp))
@@ -93,6 +94,7 @@ func overTCP(listener net.Listener, dial func() (net.Conn, error), total int, li
 		c, err := dial()
 		must(err)
 		defer c.Close()
+
 		piece := make([]byte, 64<<10)
 		_ = c.SetDeadline(time.Now().Add(limit))
 		for left := total; left > 0; left -= len(piece) {
@@ -101,15 +103,18 @@ func overTCP(listener net.Listener, dial func() (net.Conn, error), total int, li
 			}
 		}
 	}()
+
 	c, err := listener.Accept()
 	must(err)
 	defer listener.Close()
 	defer c.Close()
+
 	begin := time.Now()
 	_ = c.SetReadDeadline(begin.Add(limit))
 	got, err := io.Copy(io.Discard, c)
 	if err != nil && !os.IsTimeout(err) {
 		log.Print(err)
 	}
+
 	return float64(got) / time.Since(begin).Seconds() / 1e6
 }

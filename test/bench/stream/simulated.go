@@ -42,18 +42,23 @@ func measureSimulator() {
 			w, a, b := simulated(uint64(run+1), loss, counter)
 			const bytes = 96 << 20
 			dial(a, b, wire.StreamVolume, netem.NewSource(bytes))
+
 			begin := w.Now()
 			if _, ok := w.Until(5*time.Minute, func() bool { return counter.Got() == bytes }); !ok {
 				log.Fatalf("%s: transferred %d of %d bytes", name, counter.Got(), bytes)
 			}
+
 			rates = append(rates, bytes/(w.Now()-begin).Seconds()/1e6)
 		}
+
 		bench(name, median(rates))
 	}
+
 	var extra []float64
 	for run := range *runs {
 		extra = append(extra, keystrokes(uint64(run+1)))
 	}
+
 	bench("exec_echo_over_rtt_ms", median(extra))
 }
 
@@ -78,6 +83,7 @@ func keystrokes(seed uint64) float64 {
 	must(w.Run(time.Second))
 	dial(a, b, wire.StreamVolume, netem.NewSource(1<<40))
 	must(w.Run(2 * time.Second))
+
 	worst := time.Duration(0)
 	for range 50 {
 		person.heard = false
@@ -89,5 +95,6 @@ func keystrokes(seed uint64) float64 {
 		worst = max(worst, took)
 		must(w.Run(23 * time.Millisecond))
 	}
+
 	return float64(worst-roundTrip) / float64(time.Millisecond)
 }

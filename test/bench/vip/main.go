@@ -48,12 +48,14 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	b := bench{ctx: ctx, Cluster: must(cluster.Start(ctx, cluster.Options{
 		Name: "colloid-bench", Binaries: must(filepath.Abs(*binaries)), Programs: []string{"hello"},
 		Helpers: []string{"bpfd", "gwd"}, Labeled: true,
 	}))}
 	defer b.Close()
 	defer b.startBIRD()()
+
 	b.deploy()
 	b.throughput()
 	for _, m := range []struct {
@@ -65,6 +67,7 @@ func main() {
 		check(owner.Heal(), b.WaitConverged(ctx, time.Minute))
 		time.Sleep(2 * time.Second)
 	}
+
 	owner := must(b.WaitVIP(ctx, b.VIP(0), 2))
 	report("vip_handover_ms", 1000*b.gap(b.VIP(0), func() error {
 		must(owner.Command(ctx, "drain", must(owner.Status(ctx)).Cell.ID))
@@ -74,6 +77,7 @@ func main() {
 		}
 		return nil
 	}).Seconds())
+
 	b.keepalived()
 }
 
@@ -106,15 +110,18 @@ func (b bench) deploy() {
 	for i := range b.Cells {
 		check(b.MakeGateway(i, "pool 192.0.2.0/28", fmt.Sprintf("asn 65001; neighbor %s { asn 65000; bfd 300ms }", b.Operator())))
 	}
+
 	check(b.WriteHelperPolicy(0, "gwd", "# not a gateway"))
 	file := b.file(`spread web { process %s; constraint number=0; port 8080; port 7007
 vip %s:80 target=8080 mode=l3; vip %s:80 target=8080
 vip %[3]s:1 target=7007 path=tunnel; vip %[3]s:2 target=7007 path=dsr; vip %[3]s:3 target=7007 path=nat }`,
 		b.Program("hello"), routed, b.VIP(0))
+
 	check(cluster.WaitFor(b.ctx, time.Minute, "apply", func(ctx context.Context) error {
 		_, err := b.Cells[0].Command(ctx, "apply", "-f", file)
 		return err
 	}))
+
 	must(b.WaitVIP(b.ctx, routed, 2))
 }
 
@@ -128,6 +135,7 @@ chain b { type nat hook postrouting priority 100; ip daddr %[1]s tcp dport { 700
 }
 `, b.Cells[0].Address)
 	}
+
 	for _, cell := range b.Cells[1:] {
 		check(cell.Do(exec.Command("nft", "-f", rules).Run))
 		// Colloid forwards only its own traffic, unless the operator turns forwarding on.
@@ -164,6 +172,7 @@ func (b bench) throughput() {
 		return err
 	}))
 	defer listener.Close()
+
 	go func() {
 		data := make([]byte, 1<<20)
 		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
@@ -173,8 +182,10 @@ func (b bench) throughput() {
 			conn.Close()
 		}
 	}()
+
 	b.plainNAT(true)
 	defer b.plainNAT(false)
+
 	names, owner := []string{"vip_tunnel", "vip_dsr", "vip_nat", "nftables"}, must(b.WaitVIP(b.ctx, b.VIP(0), 2))
 	var rates [4][3]float64
 	for round := range 3 {
@@ -188,9 +199,11 @@ func (b bench) throughput() {
 			conn.Close()
 		}
 	}
+
 	for i, name := range names {
 		slices.Sort(rates[i][:])
 		report(name+"_mb_per_s", rates[i][1])
 	}
+
 	report("vip_vs_nftables_ratio", rates[0][1]/rates[3][1])
 }

@@ -49,6 +49,7 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
+
 	for _, part := range parts {
 		if *only == "" || *only == part.name {
 			measure(ctx, *binaries, part.name, part.run)
@@ -118,6 +119,7 @@ func (b *bench) counter(factor int) {
 	if factor >= 3 {
 		delay = "failover_after 5s"
 	}
+
 	b.apply("stateful db { process %s; port %d; volume data /data every=1h; replication_factor %d; %s }",
 		b.Program("hello"), port, factor, delay)
 	time.Sleep(time.Second)
@@ -144,6 +146,7 @@ func (b *bench) awaitAnswer(cells []*cluster.Cell) {
 		}
 		check(b.ctx.Err())
 	}
+
 	log.Panic("the counter does not answer")
 }
 
@@ -170,6 +173,7 @@ func received(cell *cluster.Cell) (bytes float64) {
 		}
 		return nil
 	}))
+
 	return bytes
 }
 
@@ -202,6 +206,7 @@ func (b *bench) transfer() {
 			report("volume_move_downtime_s", longest)
 		}
 	}
+
 	b.colloid("uncordon " + id)
 	b.colloid("volume snapshot db")
 	time.Sleep(3 * time.Second)
@@ -214,10 +219,12 @@ func (b *bench) pgbench() {
 	script := fmt.Sprintf("%s/initdb -U postgres -D data/pg && echo host all all all trust >>data/pg/pg_hba.conf && "+
 		"exec %[1]s/postgres -D data/pg -h 0.0.0.0 -k ''", bin)
 	var rates []float64
+
 	for _, volume := range []string{"", "volume data /data"} {
 		name := fmt.Sprint("pg", len(rates))
 		b.apply("stateful %s { process /usr/bin/dash; args -c %q; port 5432; health tcp 5432; %s }", name, script, volume)
 		var address string
+
 		check(cluster.WaitFor(b.ctx, time.Minute, "PostgreSQL", func(ctx context.Context) error {
 			for _, instance := range cluster.ReadyInstances(must(b.Cells[0].Status(ctx)), "stateful."+name) {
 				address = instance.Address
@@ -225,10 +232,12 @@ func (b *bench) pgbench() {
 			}
 			return fs.ErrNotExist
 		}))
+
 		pgbench := "PGDATABASE=postgres nsenter --net=network/switch pgbench -U postgres -h " + address
 		rates = append(rates, number(`tps = ([\d.]+)`, b.shell("%s -i -s 5 -q; sleep 30; %[1]s -n -c 4 -T 60", pgbench)))
 		b.colloid("delete " + name)
 	}
+
 	report("pgbench_plain_tps", rates[0])
 	report("volume_pgbench_ratio", rates[1]/rates[0])
 }
@@ -239,11 +248,13 @@ func (b *bench) peakMemory(name string) {
 	b.awaitAnswer(b.Running())
 	b.colloid("volume snapshot db")
 	peak := 0.0
+
 	for _, cell := range b.Cells {
 		for pid := range cell.Running("volumed") {
 			peak = max(peak, number(`VmHWM:\s*(\d+)`, string(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))))))
 		}
 	}
+
 	report(name, peak*1024/1e6)
 }
 

@@ -71,14 +71,17 @@ func (b *bench) syncPgbench() {
 	b.apply("spread standby { %s; replicas 2 }", postgresProcess(5434, copyPrimary, ""))
 	b.awaitPostgres(5433, "select 1 / (count(*) / 2) from pg_stat_replication where sync_state = 'quorum'")
 	b.startSyncPostgres("2gb")
+
 	servers := []struct {
 		name string
 		cell *cluster.Cell
 		port int
 	}{{"sync", b.owner, 5432}, {"postgres_quorum", primary, 5433}}
+
 	for _, s := range servers {
 		b.shell("%s -i -s 8 -q 2>/dev/null", client("pgbench", s.cell, s.port))
 	}
+
 	for _, clients := range []int{1, 8} {
 		var rates [2]float64
 		for range *rounds {
@@ -88,9 +91,11 @@ func (b *bench) syncPgbench() {
 				rates[i] += number(`tps = ([\d.]+)`, output) / float64(*rounds)
 			}
 		}
+
 		for i, s := range servers {
 			report(fmt.Sprintf("%s_tps_%d", s.name, clients), rates[i])
 		}
+
 		report(fmt.Sprint("sync_vs_postgres_quorum_ratio_", clients), rates[0]/rates[1])
 	}
 }
@@ -105,6 +110,7 @@ func (b *bench) syncFailover() {
 			size := int64(*gigabytes) * gigabyte
 			report("sync_write_mb_s", float64(size)/1e6/(seconds(func() { writeRandom(ballast, size, 0) })-2))
 		}
+
 		b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), "db-0", "ok"))
 		old := b.owner
 		time.Sleep(10 * time.Second) // the failure detector is slower for a cell that has just joined
@@ -114,6 +120,7 @@ func (b *bench) syncFailover() {
 		check(old.PowerOff())
 		b.awaitPostgres(5432, "insert into t values (0)")
 		report(name+"_s", time.Since(killed).Seconds())
+
 		// The rest of the time is PostgreSQL's crash recovery.
 		started := b.shell("%s -Atc 'select extract(epoch from pg_postmaster_start_time())'", client("psql", b.owner, 5432))
 		report(name+"_postgres_started_s", number(`([\d.]+)`, started)-float64(killed.UnixMilli())/1000)
@@ -122,6 +129,7 @@ func (b *bench) syncFailover() {
 		lost += max(0, acknowledged-present)
 		check(old.PowerOn(b.ctx))
 	}
+
 	report("sync_lost_commits", lost)
 }
 
@@ -134,10 +142,12 @@ func (b *bench) syncIdle() {
 		fmt.Fprintf(&file, "stateful v%d { process %s; port %d; replication sync; volume data /data size=64mb }\n", i,
 			b.Program("hello"), port+i)
 	}
+
 	b.apply("%s", file.String())
 	for i := volumes - 1; i >= 0; i-- {
 		b.owner = must(cluster.WaitVolume(b.ctx, b.Running(), fmt.Sprintf("v%d-0", i), "ok"))
 	}
+
 	time.Sleep(10 * time.Second)
 	before, _ := b.syncUsage()
 	time.Sleep(period)
@@ -150,6 +160,7 @@ func (b *bench) syncIdle() {
 	for start := time.Now(); time.Since(start) < 10*time.Second; time.Sleep(5 * time.Millisecond) {
 		slowest = max(slowest, seconds(func() { must(b.owner.Count(b.ctx, http.MethodPost, port)) }))
 	}
+
 	report("sync_upgrade_pause_s", slowest)
 }
 
@@ -166,8 +177,10 @@ func (b *bench) syncUsage() (cpu, megabytes float64) {
 			megabytes += number(`Pss:\s*(\d+)`, string(must(os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))))) * 1024 / 1e6
 		}
 	}
+
 	if megabytes == 0 {
 		log.Panic("blockd is not running")
 	}
+
 	return cpu, megabytes
 }

@@ -65,6 +65,7 @@ func measureCell(ctx context.Context) (err error) {
 	if err := os.WriteFile(filepath.Join(programs, "small.wasm"), small, 0o644); err != nil {
 		return err
 	}
+
 	c, err := cluster.Start(ctx, cluster.Options{
 		Name: "colloid-bench", Cells: 1, Binaries: programs, Modules: []string{"small.wasm"},
 	})
@@ -72,6 +73,7 @@ func measureCell(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
+
 	cell := c.Cells[0]
 	if err := apply(ctx, c, 1); err != nil {
 		return err
@@ -82,11 +84,13 @@ func measureCell(ctx context.Context) (err error) {
 	if err := apply(ctx, c, *instances); err != nil {
 		return err
 	}
+
 	time.Sleep(5 * time.Second) // let the workers' memory usage stabilize
 	megabytes, err := idleMemory(cell)
 	if err != nil {
 		return err
 	}
+
 	bench(fmt.Sprintf("wasm%d_idle_mb", *instances), megabytes)
 	return nil
 }
@@ -98,6 +102,7 @@ func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 		fmt.Fprintf(&text, "wasm small-%d {\n\tmodule file://%s\n\tsha256 %x\n\treplicas 1\n\tmem 16mb\n}\n", n,
 			c.Program("small.wasm"), sha256.Sum256(small))
 	}
+
 	file := filepath.Join(c.Directory, "small.colloid")
 	if err := os.WriteFile(file, []byte(text.String()), 0o644); err != nil {
 		return err
@@ -105,6 +110,7 @@ func apply(ctx context.Context, c *cluster.Cluster, count int) error {
 	if _, err := c.Cells[0].Command(ctx, "apply", "-f", file); err != nil {
 		return err
 	}
+
 	return cluster.WaitFor(ctx, limit, "all modules to answer", func(ctx context.Context) error {
 		for n := range count {
 			_, err := c.Cells[0].Command(ctx, "wasm", "invoke", "--function", "add", fmt.Sprintf("small-%d", n), "2", "3")
@@ -127,6 +133,7 @@ func measureCalls(cell *cluster.Cell) error {
 		return err
 	}
 	defer client.Close()
+
 	invocation := &invoke.Invocation{Function: "add", Milliseconds: 1000, Arguments: [][]byte{[]byte("2"), []byte("3")}}
 	command := invoke.AppendCall(nil, "small-0", invocation)
 	requests := []func() error{
@@ -139,6 +146,7 @@ func measureCalls(cell *cluster.Cell) error {
 			return err
 		},
 	}
+
 	took := make([][]time.Duration, len(requests))
 	for range *calls {
 		for i, request := range requests {
@@ -149,6 +157,7 @@ func measureCalls(cell *cluster.Cell) error {
 			took[i] = append(took[i], time.Since(began))
 		}
 	}
+
 	empty := median(took[0]).Seconds() * 1e6
 	bench("uds_rtt_us", empty)
 	for i, name := range []string{"wasm_invoke_command"} {
@@ -156,6 +165,7 @@ func measureCalls(cell *cluster.Cell) error {
 		bench(name+"_us", microseconds)
 		bench(name+"_beyond_rtt_us", microseconds-empty)
 	}
+
 	return nil
 }
 
@@ -167,6 +177,7 @@ func idleMemory(cell *cluster.Cell) (float64, error) {
 		if err != nil {
 			continue
 		}
+
 		words := bytes.Split(line, []byte{0})
 		if len(words) < 2 || string(words[1]) != workerArgument && string(words[1]) != "shim" {
 			continue
@@ -174,10 +185,12 @@ func idleMemory(cell *cluster.Cell) (float64, error) {
 		if string(words[1]) == workerArgument {
 			workers++
 		}
+
 		rollup, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps_rollup", pid))
 		if err != nil {
 			return 0, err
 		}
+
 		for line := range strings.Lines(string(rollup)) {
 			if fields := strings.Fields(line); len(fields) > 1 && fields[0] == "Pss:" {
 				value, _ := strconv.Atoi(fields[1])
@@ -185,8 +198,10 @@ func idleMemory(cell *cluster.Cell) (float64, error) {
 			}
 		}
 	}
+
 	if workers < *instances {
 		return 0, fmt.Errorf("found %d workers of %d", workers, *instances)
 	}
+
 	return float64(kilobytes) / 1024, nil
 }

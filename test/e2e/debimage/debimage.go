@@ -60,12 +60,14 @@ func PostgreSQL(t testing.TB) v1.Image {
 	if len(servers) == 0 {
 		t.Skip("needs the Debian package postgresql")
 	}
+
 	root := filepath.Dir(filepath.Dir(servers[len(servers)-1]))
 	paths := []string{"/usr/share/postgresql/" + filepath.Base(root), "/usr/share/zoneinfo/UTC"}
 	for name := range strings.FieldsSeq("bin/postgres bin/initdb bin/pg_ctl bin/psql bin/pg_isready bin/pgbench " +
 		"lib/plpgsql.so lib/dict_snowball.so lib/amcheck.so") {
 		paths = append(paths, filepath.Join(root, name))
 	}
+
 	const script = "usr/local/bin/start-postgres"
 	return Image(t, v1.Config{
 		Cmd: []string{"/" + script}, User: "postgres", StopSignal: "SIGINT",
@@ -93,6 +95,7 @@ func RabbitMQ(t testing.TB) v1.Image {
 	if len(scripts) == 0 {
 		t.Skip("needs the Debian package rabbitmq-server")
 	}
+
 	return Image(t, v1.Config{Cmd: []string{"rabbitmq-server"}, User: "app", Env: []string{
 		searchPath + ":/usr/lib/erlang/bin:" + scripts[0], "HOME=/data", "RABBITMQ_MNESIA_BASE=/data/mnesia",
 		"RABBITMQ_LOG_BASE=/tmp", "LANG=C.UTF-8", "ELIXIR_ERL_OPTIONS=+fnu",
@@ -122,6 +125,7 @@ func WordPress(t testing.TB) v1.Image {
 	const root = "/usr/share/wordpress"
 	paths := []string{root, "/usr/bin/php", "/usr/share/zoneinfo/UTC"}
 	command := []string{"php", "-n", "-S", "0.0.0.0:80", "-t", root}
+
 	for _, extension := range []string{"mysqlnd", "mysqli", "ctype"} {
 		files, _ := filepath.Glob("/usr/lib/php/*/" + extension + ".so")
 		if len(files) == 0 {
@@ -130,6 +134,7 @@ func WordPress(t testing.TB) v1.Image {
 		paths = append(paths, files[len(files)-1])
 		command = append(command, "-d", "extension="+extension)
 	}
+
 	config := root[1:] + "/wp-config.php"
 	return Image(t, v1.Config{Cmd: command, User: "www-data", Env: []string{searchPath, "PHP_CLI_SERVER_WORKERS=3"}},
 		Layer(t, paths...), imagetest.TarWith(t, map[string]string{config: wordpressConfig}, tar.Header{Name: config}))
@@ -165,16 +170,19 @@ func base(t testing.TB) []byte {
 		if err != nil || !imagetest.HasShell() {
 			t.Skip("needs the Debian package busybox-static")
 		}
+
 		content := map[string]string{"bin/busybox": string(binary)}
 		for user := range strings.FieldsSeq("root:0 www-data:33 redis:998 postgres:999 app:1000 nobody:65534") {
 			name, id, _ := strings.Cut(user, ":")
 			content["etc/passwd"] += name + ":x:" + id + ":" + id + "::/:/bin/sh\n"
 			content["etc/group"] += name + ":x:" + id + ":\n"
 		}
+
 		var entries []tar.Header
 		for name := range strings.FieldsSeq(". bin dev etc proc run sys var") {
 			entries = append(entries, directory(name, 0))
 		}
+
 		entries = append(entries, tar.Header{Typeflag: tar.TypeDir, Name: "tmp/", Mode: 0o1777},
 			tar.Header{Name: "bin/busybox", Mode: 0o755}, tar.Header{Name: "etc/passwd"}, tar.Header{Name: "etc/group"})
 		for applet := range strings.FieldsSeq(string(applets)) {
@@ -182,6 +190,7 @@ func base(t testing.TB) []byte {
 				entries = append(entries, tar.Header{Typeflag: tar.TypeSymlink, Name: "bin/" + applet, Linkname: "busybox"})
 			}
 		}
+
 		return imagetest.TarWith(t, content, entries...)
 	})
 }
@@ -197,31 +206,37 @@ func Layer(t testing.TB, paths ...string) []byte {
 			if _, done := content[path[1:]]; done {
 				return false
 			}
+
 			data, err := os.ReadFile(path)
 			if err != nil {
 				return false // a directory or a dangling link
 			}
+
 			content[path[1:]] = string(data)
 			entries = append(entries, tar.Header{Name: path[1:], Mode: 0o755})
 			return bytes.HasPrefix(data, []byte("\x7fELF"))
 		}
+
 		for _, root := range paths {
 			err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 				if err != nil || !add(path) {
 					return err
 				}
+
 				libraries, _ := exec.Command("ldd", path).Output() // fails for static binaries
 				for word := range strings.FieldsSeq(string(libraries)) {
 					if strings.HasPrefix(word, "/") {
 						add(word)
 					}
 				}
+
 				return nil
 			})
 			if err != nil {
 				t.Skipf("needs the Debian package that contains %s: %v", root, err)
 			}
 		}
+
 		return imagetest.TarWith(t, content, entries...)
 	})
 }

@@ -24,22 +24,27 @@ func Take(conn *net.UnixConn) (*Rings, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	messages, err := unix.ParseSocketControlMessage(control[:n])
 	if err != nil || len(messages) != 1 {
 		return nil, errors.Join(err, errors.New("evil: received no descriptors"))
 	}
+
 	descriptors, err := unix.ParseUnixRights(&messages[0])
 	if err != nil || len(descriptors) != 3 {
 		return nil, errors.Join(err, errors.New("evil: expected three descriptors"))
 	}
+
 	var stat unix.Stat_t
 	if err := unix.Fstat(descriptors[0], &stat); err != nil {
 		return nil, err
 	}
+
 	memory, err := unix.Mmap(descriptors[0], 0, int(stat.Size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, err
 	}
+
 	return &Rings{File: descriptors[0], Events: [2]int{descriptors[1], descriptors[2]}, Memory: memory}, nil
 }
 

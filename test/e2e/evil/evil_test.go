@@ -55,10 +55,12 @@ func newVictim(t *testing.T) *victim {
 		t: t, base: base, canary: filepath.Join(base, "canary"), marker: filepath.Join(base, "marker"),
 		Daemon: &runnerdtest.Daemon{Directory: filepath.Join(base, "state"), Policy: filepath.Join(base, "policy")},
 	}
+
 	os.Chmod(base, 0o755)
 	t.Cleanup(v.killAll)
 	v.binary, v.digest = runnerdtest.Binary(t, base)
 	v.write("canary", "untouched", 0o600)
+
 	bystander, err := os.StartProcess("/bin/sleep", []string{"sleep", "1000"}, &os.ProcAttr{})
 	if err != nil {
 		t.Fatal(err)
@@ -67,6 +69,7 @@ func newVictim(t *testing.T) *victim {
 	if v.bystand, err = procfs.Find(bystander.Pid); err != nil {
 		t.Fatal(err)
 	}
+
 	return v
 }
 
@@ -102,6 +105,7 @@ func (v *victim) write(name, text string, mode os.FileMode) string {
 	if err := os.WriteFile(path, []byte(text), mode); err != nil {
 		v.t.Fatal(err)
 	}
+
 	os.Chmod(path, mode)
 	return path
 }
@@ -132,6 +136,7 @@ func (v *victim) check() {
 	if _, err := os.Stat(v.marker); err == nil {
 		v.t.Error("an unlisted binary ran")
 	}
+
 	if !v.bystand.Alive() {
 		v.t.Error("an unrelated process was killed")
 	}
@@ -161,6 +166,7 @@ func TestHostileSpecifications(t *testing.T) {
 	if err := os.Symlink(v.binary, link); err != nil {
 		t.Fatal(err)
 	}
+
 	v.write("script", "#!/bin/sh\necho ran > "+v.marker+"\n", 0o755)
 	v.write("open/file", "\x7fELF", 0o755)
 	os.Chmod(filepath.Join(v.base, "open"), 0o777)
@@ -168,11 +174,13 @@ func TestHostileSpecifications(t *testing.T) {
 	setuid := v.write("setuid", "\x7fELF", 0o755)
 	os.Chmod(setuid, 0o755|os.ModeSetuid)
 	os.Symlink(filepath.Join(v.base, "open/file"), filepath.Join(v.base, "toopen"))
+
 	policy := "instances 8\ncpu 1000m\nmemory 100mb\ncontainers none\n" + v.listed("args any; env any; port 80 8000-8999") +
 		"process /bin/true { sha256 " + strings.Repeat("00", 32) + " }\n"
 	for _, path := range []string{"script", "open/file", "loose", "setuid", "toopen", "absent"} {
 		policy += fmt.Sprintf("process %s { sha256 any; user %s; args any }\n", filepath.Join(v.base, path), user())
 	}
+
 	policy += "process /bin/false { sha256 any }\n"
 	client := v.run(policy)
 	for n, c := range []struct {
@@ -219,6 +227,7 @@ func TestHostileSpecifications(t *testing.T) {
 		if c.name == "health program of another user" && user() == "65534" {
 			continue // /bin/false has no user line, so its user is 65534 as well
 		}
+
 		spec := runnerdtest.Spec(v.binary, "sleep")
 		c.change(spec)
 		id := client.Start("spread.evil", uint32(n), spec)
@@ -226,6 +235,7 @@ func TestHostileSpecifications(t *testing.T) {
 			t.Errorf("%s: %q, expected %q", c.name, i.Reason, c.reason)
 		}
 	}
+
 	v.stillServes()
 	if runs := countRuns(v); runs != 0 {
 		t.Errorf("%d processes run", runs)
@@ -250,6 +260,7 @@ func TestHostileCommands(t *testing.T) {
 	good := func() *runnerpb.Start {
 		return runnerdtest.StartOf(t, "spread.evil", 0, runnerdtest.Spec(v.binary, "sleep"))
 	}
+
 	slot := uint32(100)
 	for _, c := range []struct {
 		name   string
@@ -280,6 +291,7 @@ func TestHostileCommands(t *testing.T) {
 			client.Await(runnerdtest.IDOf(m.Id), denied)
 		}
 	}
+
 	for name, record := range map[string][]byte{
 		"garbage":             []byte("\xff\xff\xff\xff garbage"),
 		"endless length":      {0x12, 0xff, 0xff, 0xff, 0xff, 0x0f},
@@ -295,6 +307,7 @@ func TestHostileCommands(t *testing.T) {
 		if !client.Link.Send(record) {
 			t.Fatal("not sent")
 		}
+
 		done := make(chan struct{})
 		go func() { defer close(done); client.AwaitEnd() }()
 		select {
@@ -303,6 +316,7 @@ func TestHostileCommands(t *testing.T) {
 			t.Errorf("%s: the connection stays", name)
 		}
 	}
+
 	v.stillServes()
 	audit, _ := os.ReadFile(filepath.Join(v.Directory, "audit.log"))
 	if strings.Contains(string(audit), "\nuid=0 forged") || len(audit) > 1<<20 {
@@ -318,31 +332,38 @@ func TestReplacedBinary(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	good := v.write("good", string(self), 0o755)
 	evil := v.write("evil", string(self)+"\x00evil", 0o755) // a working binary with a different digest
 	target := filepath.Join(v.base, "target")
 	if err := os.Link(good, target); err != nil {
 		t.Fatal(err)
 	}
+
 	client := v.run(v.listed("args any") +
 		fmt.Sprintf("process %s { sha256 %s; user %s; args any }\n", target, v.digest, user()))
 	var stop atomic.Bool
 	done := make(chan struct{})
+
 	go func() {
 		defer close(done)
+
 		for n := 0; !stop.Load(); n++ {
 			source := evil
 			if n%2 == 0 {
 				source = good
 			}
+
 			next := target + ".next"
 			os.Remove(next)
 			if os.Link(source, next) == nil {
 				os.Rename(next, target)
 			}
+
 			time.Sleep(time.Duration(n%7) * time.Millisecond)
 		}
 	}()
+
 	ran, refused := 0, 0
 	for n := range uint32(16) {
 		spec := runnerdtest.Spec(target, "sleep")
@@ -351,6 +372,7 @@ func TestReplacedBinary(t *testing.T) {
 			state := client.Locked(id).GetState()
 			return state == ready || state == denied
 		})
+
 		i := client.Instance(id)
 		if i.State == ready {
 			ran++
@@ -362,9 +384,11 @@ func TestReplacedBinary(t *testing.T) {
 		} else {
 			refused++
 		}
+
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	stop.Store(true)
 	<-done
 	t.Logf("%d ran the listed file, %d were refused", ran, refused)
@@ -378,19 +402,23 @@ func TestTenThousandInstances(t *testing.T) {
 	client := v.run("instances 3\n" + v.listed("args any"))
 	var sequence uint64
 	m := runnerdtest.StartOf(t, "spread.evil", 0, runnerdtest.Spec(v.binary, "sleep"))
+
 	before := runnerdtest.ResidentKiB(v.pid)
 	for n := range uint32(10000) {
 		m.Id.Slot = n
 		m.Id.KeyHash = uint64(n) << 32
 		sequence = client.Send(&runnerpb.Command{Body: &runnerpb.Command_Start{Start: m}})
 	}
+
 	client.AwaitAcknowledged(sequence)
+
 	// Evictions are reported after the commands are acknowledged.
 	client.AwaitCount(3 + 256)
 	entries, _ := os.ReadDir(filepath.Join(v.Directory, "instances"))
 	if len(entries) > 3 || countRuns(v) > 3 {
 		t.Errorf("%d directories, %d processes", len(entries), countRuns(v))
 	}
+
 	t.Logf("resident memory went from %d to %d KiB", before, runnerdtest.ResidentKiB(v.pid))
 	client = v.Connect()
 	for n := range uint32(3) {
@@ -398,6 +426,7 @@ func TestTenThousandInstances(t *testing.T) {
 		client.Stop(id, 0)
 		client.AwaitGone(id)
 	}
+
 	v.stillServes()
 }
 
@@ -406,21 +435,25 @@ func TestWorkloadIsUnprivileged(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("dropping privileges needs root")
 	}
+
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))
 	id := client.Start("spread.show", 0, runnerdtest.Spec(v.binary, "show"))
 	client.Await(id, ready)
 	shown := filepath.Join(v.Directory, "instances", id.String(), "scratch/shown")
 	var text []byte
+
 	for deadline := time.Now().Add(10 * time.Second); text == nil && time.Now().Before(deadline); time.Sleep(10 * time.Millisecond) {
 		text, _ = os.ReadFile(shown)
 	}
+
 	for _, line := range []string{"Uid:\t65534\t65534\t65534\t65534", "Gid:\t65534\t65534\t65534\t65534", "Groups:\t ",
 		"CapEff:\t0000000000000000", "CapPrm:\t0000000000000000", "CapAmb:\t0000000000000000", "NoNewPrivs:\t1"} {
 		if !strings.Contains(string(text), line+"\n") {
 			t.Errorf("%q is missing in:\n%s", line, text)
 		}
 	}
+
 	client.Stop(id, 0)
 	client.AwaitGone(id)
 }

@@ -19,6 +19,7 @@ func TestMutatingSharedMemory(t *testing.T) {
 		deadline := time.Now().Add(250 * time.Millisecond)
 		one := []byte{1, 0, 0, 0, 0, 0, 0, 0}
 		seed := uint32(round + 1)
+
 		for time.Now().Before(deadline) {
 			for range 1000 {
 				seed = seed*1664525 + 1013904223
@@ -28,12 +29,15 @@ func TestMutatingSharedMemory(t *testing.T) {
 				}
 				rings.Memory[at] = byte(seed >> 24)
 			}
+
 			for _, fd := range rings.Events {
 				_, _ = unix.Write(fd, one)
 			}
 		}
+
 		rings.Close()
 	}
+
 	v.stillServes()
 }
 
@@ -46,6 +50,7 @@ func (v *victim) takeRings() *Rings {
 	if err := v.Supply(pair[1]); err != nil {
 		v.t.Fatal(err)
 	}
+
 	unix.Close(pair[1])
 	conn := runnerdtest.FileConn(v.t, pair[0])
 	v.t.Cleanup(func() { conn.Close() })
@@ -53,6 +58,7 @@ func (v *victim) takeRings() *Rings {
 	if err != nil {
 		v.t.Fatal(err)
 	}
+
 	return rings
 }
 
@@ -68,14 +74,17 @@ func TestTruncationAndHostileEventfds(t *testing.T) {
 				t.Fatalf("the memory was resized to %d: %v", size, err)
 			}
 		}
+
 		_ = unix.Fallocate(rings.File, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, int64(len(rings.Memory)))
 		for _, fd := range rings.Events {
 			_, _ = unix.Write(fd, full)
 			_ = unix.SetNonblock(fd, false)
 		}
+
 		rings.Memory[256] = 1 // "asleep": runnerd will try to wake this side
 		rings.Close()
 	}
+
 	v.stillServes()
 }
 
@@ -88,28 +97,35 @@ func TestDescriptorFloods(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer null.Close()
+
 	flood := make([]int, 250)
 	for i := range flood {
 		flood[i] = int(null.Fd())
 	}
+
 	for range 20 { // through the socket of meshd
 		pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
+
 		for range 5 {
 			_ = unix.Sendmsg(pair[0], []byte("x"), unix.UnixRights(flood...), nil, unix.MSG_DONTWAIT)
 		}
+
 		if err := v.Supply(pair[1]); err != nil {
 			t.Fatal(err)
 		}
+
 		unix.Close(pair[0])
 		unix.Close(pair[1])
 	}
+
 	for range 20 { // through the launcher's socket, which only the launcher has
 		_ = v.Supply(flood[:10]...)
 		_ = v.Supply(flood[0])
 		_ = v.Supply()
 	}
+
 	v.stillServes()
 }

@@ -16,12 +16,14 @@ func echo() error {
 	if err := errors.Join(errDatagrams, errWeb, errStreams); err != nil {
 		return err
 	}
+
 	go func() {
 		buffer := make([]byte, 1<<16)
 		for size, from, err := datagrams.ReadFrom(buffer); err == nil; size, from, err = datagrams.ReadFrom(buffer) {
 			_, _ = datagrams.WriteTo(buffer[:size], from)
 		}
 	}()
+
 	go accept(streams, func(conn net.Conn) { _, _ = io.Copy(conn, conn) })
 	go accept(web, func(conn net.Conn) {
 		reader := bufio.NewReader(conn)
@@ -30,6 +32,7 @@ func echo() error {
 			_, _ = io.Copy(conn, reader)
 		}
 	})
+
 	return nil
 }
 

@@ -38,6 +38,7 @@ func main() {
 	if len(os.Args) < 2 {
 		os.Exit(7)
 	}
+
 	switch os.Args[1] {
 	case "echo":
 		if err := echo(); err != nil {
@@ -86,10 +87,12 @@ func execWithoutSync(command []string) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return err
 	}
+
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program))); errno != 0 {
 		return errno
 	}
+
 	return unix.Exec(command[0], command, os.Environ())
 }
 
@@ -108,6 +111,7 @@ func serve(answer string) {
 		Addr: net.JoinHostPort(os.Getenv("COLLOID_ADDRESS"), os.Getenv("PORT")), ReadHeaderTimeout: 5 * time.Second,
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, answer) }),
 	}
+
 	ctx, done := terminated(), make(chan struct{})
 	go func() {
 		defer close(done)
@@ -120,5 +124,6 @@ func serve(answer string) {
 		fmt.Fprintf(os.Stderr, "misbehave: %v\n", err)
 		os.Exit(1)
 	}
+
 	<-done
 }

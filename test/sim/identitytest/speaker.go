@@ -22,18 +22,21 @@ func NewSpeaker(now clock.Instant, self identity.Identity, cluster seal.Key, cel
 	seed := self.Public()
 	seed[len(seed)-1] += byte(sessions.Stats.Responded) // a repeated ephemeral key would count as a retransmission
 	random := rand.NewChaCha8(seed)
+
 	table := session.New(session.Config{
 		Identity: self, Cluster: cluster,
 		Entropy:  func(p []byte) { _, _ = random.Read(p) },
 		Greeting: func() session.Greeting { return session.Greeting{} },
 		Trusted:  func(identity.PublicKey) bool { return true },
 	})
+
 	initiation := table.Initiate(now, table.Add(cell))
 	_, response := sessions.Respond(now, session.Source{}, self.Public().ID(), initiation)
 	peer := table.Finish(now, response)
 	if peer == nil {
 		panic("identitytest: the cell refused the handshake")
 	}
+
 	return &Speaker{table: table, peer: peer, buffer: make([]byte, 0, wire.DatagramMax)}
 }
 

@@ -92,6 +92,7 @@ func (s slot) serve(connection *os.File, device Device) {
 				_, _ = connection.Write(reply)
 			}
 		}
+
 		s.unique().Store(0)
 		s.changed().Store(false)
 		_, err := connection.Read(s[requestOffset:])
@@ -107,6 +108,7 @@ func (s slot) answer(device Device) []byte {
 	if opcode == opForget || opcode == opBatchForget || opcode == opInterrupt {
 		return nil
 	}
+
 	reply, err := s.execute(opcode, device)
 	errno := unix.Errno(0)
 	if err != nil {
@@ -116,6 +118,7 @@ func (s slot) answer(device Device) []byte {
 			errno = unix.ENOSYS
 		}
 	}
+
 	order.PutUint32(reply, uint32(len(reply)))
 	order.PutUint32(reply[4:], uint32(-int32(errno)))
 	order.PutUint64(reply[8:], s.unique().Load())
@@ -127,12 +130,14 @@ var errUnsupported = errors.New("unsupported request")
 
 func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 	arguments := s[requestOffset+inHeaderSize:]
+
 	// READ, WRITE and FALLOCATE all start with a handle, an offset and a length.
 	offset := int64(order.Uint64(arguments[8:]))
 	length := order.Uint32(arguments[16:])
 	if (opcode == opRead || opcode == opWrite) && length > RequestMax {
 		return nil, unix.EINVAL
 	}
+
 	switch opcode {
 	case opRead:
 		reply := s[replyOffset:][:outHeaderSize+length]
@@ -161,6 +166,7 @@ func (s slot) execute(opcode uint32, device Device) ([]byte, error) {
 	case opRelease, opFlush, opDestroy:
 		return newReply(), nil
 	}
+
 	return nil, errUnsupported
 }
 

@@ -66,11 +66,13 @@ func decodeOperations(p []byte, visit func(operation) error) error {
 		if len(p) < operationHeaderSize {
 			return errMalformed
 		}
+
 		o := operation{
 			kind:   binary.LittleEndian.Uint64(p),
 			offset: int64(binary.LittleEndian.Uint64(p[8:])),
 			length: int64(binary.LittleEndian.Uint64(p[16:])),
 		}
+
 		p = p[operationHeaderSize:]
 		hasData := o.kind == opWrite || o.kind == opAcknowledge
 		if !o.within(store.SizeMax) || (hasData && o.length > int64(len(p))) {
@@ -84,6 +86,7 @@ func decodeOperations(p []byte, visit func(operation) error) error {
 			return err
 		}
 	}
+
 	return nil
 }
 
@@ -95,11 +98,13 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 	if len(e.Data) < batchHeaderSize {
 		return errMalformed
 	}
+
 	// Device.Ready needs the last batch of a mount, to tell whether another mount has written since.
 	if writer := writerOf(e.Data); writer != 0 {
 		s.State.Writer = writer
 		s.State.Sequence = sequenceOf(e.Data)
 	}
+
 	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
 		switch {
 		case o.kind == opGrow:
@@ -117,6 +122,7 @@ func applyBatch(s *store.Store, e *pb.Entry) error {
 		default:
 			return errMalformed
 		}
+
 		return nil
 	})
 }
@@ -133,6 +139,7 @@ func overlay(p []byte, offset int64, operations []byte) error {
 		case o.kind == opZero:
 			clear(p[start-offset : end-offset])
 		}
+
 		return nil
 	})
 }

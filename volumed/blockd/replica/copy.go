@@ -75,6 +75,7 @@ func (r *Replica) beginCopy(leader, term uint64) {
 	if term != r.raft.BasicStatus().GetTerm() || (r.copy != nil && r.copy.request.Term == term) {
 		return
 	}
+
 	r.cancelCopy()
 	r.copy = &imageCopy{leader: leader, request: CopyRequest{Term: term, Since: r.store.State.Index},
 		oldMixedUntil: r.store.MixedUntil}
@@ -119,16 +120,19 @@ func (r *Replica) continueCopy() error {
 		r.requestExtents()
 		return nil
 	}
+
 	if c.oldMixedUntil == mixedUnknown {
 		// A restart interrupted an earlier copy, whose bound is lost. That copy brought only committed writes, and a
 		// leader has all of those, so c.newest bounds them too. cancelCopy takes the greater of the two fields.
 		c.oldMixedUntil = 0
 	}
+
 	r.cancelCopy() // also ends a finished copy, and sets the MixedUntil that the snapshot carries
 	data, err := json.Marshal(store.Snapshot{State: c.base, MixedUntil: r.store.MixedUntil})
 	if err != nil {
 		return err
 	}
+
 	metadata := &pb.SnapshotMetadata{Index: new(c.base.Index), Term: new(c.base.Term), ConfState: c.base.ConfState()}
 	return r.raft.Step(&pb.Message{Type: pb.MsgSnap.Enum(), From: new(c.leader), To: new(r.id), Term: new(c.request.Term),
 		Snapshot: &pb.Snapshot{Metadata: metadata, Data: data}})
@@ -137,24 +141,29 @@ func (r *Replica) continueCopy() error {
 // serveCopy answers a member's request for extents, if this replica leads in the request's term.
 func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
 	state := &r.store.State
+
 	// A new leader must answer too, because it may need this follower to commit its first entry.
 	isCurrent := r.isLeader() && request.Term == r.raft.BasicStatus().GetTerm()
 	if !isCurrent || request.Cursor < 0 || indexOf(state.Members, to) < 0 {
 		return nil
 	}
+
 	reply := &CopyReply{CopyRequest: *request, State: state.Clone()}
+
 	// Until a leader has applied an entry of its own term, its image may be ahead of its applied index, as after a
 	// restart. Only the end of its log is then a safe bound.
 	reply.FirstIndex, reply.Newest = r.store.Bounds()
 	if r.leading() {
 		reply.Newest = state.Index
 	}
+
 	size := r.store.Identity().ExtentSize
 	for cursor := request.Cursor; len(reply.Extents) < extentsPerReply; {
 		number, changed := r.store.NextChange(cursor, request.Since)
 		if changed == 0 || number*size >= state.Size {
 			break
 		}
+
 		extent := Extent{Number: number, Changed: changed, Data: make([]byte, min(size, state.Size-number*size))}
 		if err := r.store.ReadImage(extent.Data, number*size); err != nil {
 			return err
@@ -162,9 +171,11 @@ func (r *Replica) serveCopy(to uint64, request *CopyRequest) error {
 		if store.IsZero(extent.Data) {
 			extent.Data = nil
 		}
+
 		reply.Extents = append(reply.Extents, extent)
 		cursor = number + 1
 	}
+
 	r.config.Send(&Message{From: r.id, To: to, Reply: reply})
 	return nil
 }
@@ -176,6 +187,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	if !isWaiting || from != c.leader || reply.CopyRequest != c.request {
 		return nil
 	}
+
 	// A delayed reply to an earlier copy can match the request, but hold data from before this round.
 	if reply.State.Index < max(c.seen, c.request.Since) {
 		return nil
@@ -186,6 +198,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 	if c.request.Cursor == 0 { // the first reply of a round
 		c.base = reply.State
 	}
+
 	c.seen = reply.State.Index
 	c.newest = max(c.newest, reply.Newest)
 	size := r.store.Identity().ExtentSize
@@ -199,8 +212,10 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 		if err := r.store.WriteImage(extent.Data, extent.Number*size, extent.Changed); err != nil {
 			return err
 		}
+
 		c.request.Cursor = extent.Number + 1
 	}
+
 	switch {
 	case len(reply.Extents) > 0:
 		// The round continues.
@@ -213,6 +228,7 @@ func (r *Replica) receiveCopy(from uint64, reply *CopyReply) error {
 		c.request.Since = c.base.Index
 		c.request.Cursor = 0
 	}
+
 	r.requestExtents()
 	return nil
 }

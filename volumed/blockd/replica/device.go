@@ -49,10 +49,12 @@ func (r *Replica) Attach(writer uint64, stage []byte) *Device {
 	r.Detach()
 	r.device = &Device{replica: r, writer: writer, stage: stage[stageHeaderSize:]}
 	r.device.word = (*atomic.Uint64)(unsafe.Pointer(&stage[0]))
+
 	// A mount that has outlived the previous process shows that this replica was the leader, and has promised nothing.
 	if r.promisee == 0 && r.device.sequence() > 0 && r.raft.BasicStatus().GetVote() == r.id {
 		r.promisee = r.id
 	}
+
 	r.Campaign()
 	return r.device
 }
@@ -80,14 +82,17 @@ func (d *Device) Ready() error {
 	if r.err != nil || !r.leading() {
 		return ErrWait
 	}
+
 	state := &r.store.State
 	if d.term == state.Term {
 		return nil
 	}
+
 	// This is a new term, so the mount is compared with the replicated state. That state must include the whole log.
 	if _, last := r.store.Bounds(); state.Index < last {
 		return ErrWait
 	}
+
 	wroteLast := state.Writer == d.writer
 	switch {
 	case wroteLast && state.Sequence == d.sequence():
@@ -104,6 +109,7 @@ func (d *Device) Ready() error {
 		d.deposed = true
 		return ErrDeposed
 	}
+
 	d.term = state.Term
 	return nil
 }
@@ -114,6 +120,7 @@ func (d *Device) logBatch() error {
 	if !r.hasRoom() {
 		return ErrWait
 	}
+
 	next := d.sequence() + 1
 	var refusal error
 	r.run(func() error {
@@ -123,6 +130,7 @@ func (d *Device) logBatch() error {
 	if refusal != nil || r.err != nil {
 		return ErrWait
 	}
+
 	d.word.Store(next << lengthBits) // counts the batch and empties the stage in one step
 	return nil
 }
@@ -132,15 +140,18 @@ func (d *Device) add(o operation) error {
 	if err := d.Ready(); err != nil {
 		return err
 	}
+
 	r := d.replica
 	if !o.within(r.store.State.Size) || len(o.data) > r.limits.batch {
 		return ErrRange
 	}
+
 	if len(d.staged()) >= r.limits.batch {
 		if err := d.logBatch(); err != nil {
 			return err
 		}
 	}
+
 	staged := o.appendTo(d.staged())
 	d.word.Store(d.sequence()<<lengthBits | uint64(len(staged)))
 	return nil
@@ -161,6 +172,7 @@ func (d *Device) Read(p []byte, offset int64) error {
 	if err := d.Ready(); err != nil {
 		return err
 	}
+
 	r := d.replica
 	if !(operation{offset: offset, length: int64(len(p))}).within(r.store.State.Size) {
 		return ErrRange
@@ -168,6 +180,7 @@ func (d *Device) Read(p []byte, offset int64) error {
 	if r.err = d.read(p, offset); r.err != nil { // a failed read stops the replica
 		return ErrWait
 	}
+
 	return nil
 }
 
@@ -177,6 +190,7 @@ func (d *Device) read(p []byte, offset int64) error {
 	if err := s.ReadImage(p, offset); err != nil {
 		return err
 	}
+
 	_, last := s.Bounds()
 	for index := s.State.Index + 1; index <= last; index++ {
 		e, err := s.Entry(index)
@@ -187,6 +201,7 @@ func (d *Device) read(p []byte, offset int64) error {
 			return err
 		}
 	}
+
 	return overlay(p, offset, d.staged())
 }
 

@@ -75,13 +75,16 @@ func (d *simDisk) cutPower(random *rand.Rand) (lost int) {
 				f.durable[number] = versions[len(versions)-1]
 				continue
 			}
+
 			lost++
 			if i := random.IntN(len(versions)); i > 0 {
 				f.durable[number] = versions[i-1]
 			}
 		}
+
 		clear(f.cached)
 	}
+
 	return lost
 }
 
@@ -109,6 +112,7 @@ func (f *simFile) Write(p []byte, offset int64) error {
 	if err := f.disk.operate(); err != nil {
 		return err
 	}
+
 	for len(p) > 0 {
 		number := offset / sectorSize
 		old := f.current(number)
@@ -117,9 +121,11 @@ func (f *simFile) Write(p []byte, offset int64) error {
 		if content != old {
 			f.cached[number] = append(f.cached[number], new(content))
 		}
+
 		p = p[n:]
 		offset += int64(n)
 	}
+
 	return nil
 }
 
@@ -132,9 +138,11 @@ func (f *simFile) Sync() error {
 	if f.disk.ignoreSync && f == f.disk.files[0] {
 		return nil
 	}
+
 	for number, versions := range f.cached {
 		f.durable[number] = versions[len(versions)-1]
 	}
+
 	clear(f.cached)
 	return nil
 }

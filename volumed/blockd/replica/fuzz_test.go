@@ -21,6 +21,7 @@ func openFollower(t *testing.T, disk *simDisk) (r *Replica, settle func()) {
 	if err != nil {
 		t.Fatal(err)
 	}
+
 	return r, func() {
 		for ; len(pending) > 0; pending = pending[1:] {
 			pending[0]()
@@ -61,17 +62,20 @@ func FuzzMessage(f *testing.F) {
 		raw, _ := m.Append(nil)
 		f.Add(raw)
 	}
+
 	f.Fuzz(func(t *testing.T, raw []byte) {
 		m, err := DecodeMessage(raw)
 		if err != nil {
 			return
 		}
+
 		m.From = 1
 		m.To = 2
 		disk := newFollowerDisk(t)
 		r, settle := openFollower(t, disk)
 		r.Receive(m)
 		settle()
+
 		for number := range disk.files[1].cached {
 			if size := r.Status().State.Size; number*sectorSize >= size {
 				t.Fatalf("sector %d was written to a device of %d bytes", number, size)
@@ -85,6 +89,7 @@ func FuzzDamagedLog(f *testing.F) {
 	f.Add(uint16(0), []byte{1})
 	f.Add(uint16(70), []byte("noise"))
 	f.Add(uint16(4096), bytes.Repeat([]byte{0xff}, 64))
+
 	f.Fuzz(func(t *testing.T, offset uint16, noise []byte) {
 		disk := newFollowerDisk(t)
 		r, settle := openFollower(t, disk)
@@ -92,6 +97,7 @@ func FuzzDamagedLog(f *testing.F) {
 		r.Receive(appendMessage(pb.EntryNormal, batch))
 		settle()
 		disk.files[0].Write(noise, int64(offset))
+
 		r, _ = openFollower(t, disk)
 		if _, last := r.store.Bounds(); last == 1 {
 			return

@@ -46,6 +46,7 @@ func (r *Replica) progress() []Progress {
 		p.Current = p.Responding && progress.Match > 0 && progress.Match >= r.members.commits[0]
 		p.Lag = r.store.BytesAfter(progress.Match)
 	})
+
 	return all
 }
 
@@ -67,6 +68,7 @@ func (r *Replica) recordCommit() {
 			m.commits[i] = r.store.State.Index
 		}
 	}
+
 	copy(m.commits[:], m.commits[1:])
 	m.commits[len(m.commits)-1] = r.raft.BasicStatus().GetCommit()
 }
@@ -76,17 +78,21 @@ func (r *Replica) reconfigure() {
 	m := &r.members
 	self := indexOf(m.wanted, r.id)
 	_, last := r.store.Bounds()
+
 	// Raft allows one change at a time. A proposal beyond the end of the log was dropped, and is not waited for.
 	changing := r.store.State.Index < min(m.proposed, last)
+
 	// A leader never demotes itself, so one that is not a wanted voter leaves all changes to its successor.
 	staysVoter := self >= 0 && m.wanted[self].Voter
 	if !staysVoter || changing || !r.hasRoom() {
 		return
 	}
+
 	kind, member, found := nextChange(r.store.State.Members, r.progress(), m.wanted)
 	if !found {
 		return
 	}
+
 	change := &pb.ConfChange{Type: kind.Enum(), NodeId: new(member.Replica)}
 	change.Context = binary.LittleEndian.AppendUint64(nil, member.Cell)
 	if r.raft.ProposeConfChange(change) == nil {
@@ -105,13 +111,16 @@ func (r *Replica) learnMembers(peer *Reminder) error {
 	if !isNews || r.isLeader() || r.hearsLeader() {
 		return nil
 	}
+
 	// Two logs that have an entry with the same index and term are equal up to it (Raft's Log Matching Property).
 	term, err := r.store.Term(peer.Index)
 	if hasEntry := err == nil && term == peer.Term; !hasEntry {
 		return nil
 	}
+
 	// A leader from before the commit may have another entry at that index, so this replica must leave its term.
 	currentTerm := max(status.GetTerm(), peer.CurrentTerm)
+
 	// Raft takes a commit index only from a leader's message. One without a sender leaves the replica without a leader.
 	return r.raft.Step(&pb.Message{Type: pb.MsgHeartbeat.Enum(), To: new(r.id), Term: new(currentTerm), Commit: new(peer.Index)})
 }
@@ -124,6 +133,7 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 			return pb.ConfChangeRemoveNode, m, true
 		}
 	}
+
 	var ready, behind []store.Member // learners that should vote
 	for _, w := range wanted {
 		switch i := indexOf(members, w.Replica); {
@@ -137,16 +147,20 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 			behind = append(behind, w)
 		}
 	}
+
 	voters, _ := countVoters(members, progress)
+
 	// Two voters stop when either fails, so a single voter waits until it can pass through that state quickly.
 	wouldStayAtTwo := voters == 1 && len(ready) == 1 && len(behind) > 0
 	if len(ready) > 0 && !wouldStayAtTwo {
 		return pb.ConfChangeAddNode, ready[0], true
 	}
+
 	// No voter is demoted while a promotion is outstanding.
 	if len(ready)+len(behind) > 0 {
 		return 0, store.Member{}, false
 	}
+
 	member, ok = nextDemotion(members, progress, wanted)
 	return pb.ConfChangeAddLearnerNode, member, ok // adding a voter as a learner demotes it
 }
@@ -155,6 +169,7 @@ func nextChange(members []store.Member, progress []Progress, wanted []store.Memb
 // voters would not be current.
 func nextDemotion(members []store.Member, progress []Progress, wanted []store.Member) (member store.Member, ok bool) {
 	voters, current := countVoters(members, progress)
+
 	// Voters that are not current go first, because the majority does not depend on them.
 	for _, isCurrent := range []bool{false, true} {
 		for i, m := range members {
@@ -166,9 +181,11 @@ func nextDemotion(members []store.Member, progress []Progress, wanted []store.Me
 			if isCurrent {
 				current--
 			}
+
 			return m, current > (voters-1)/2
 		}
 	}
+
 	return store.Member{}, false
 }
 
@@ -182,6 +199,7 @@ func countVoters(members []store.Member, progress []Progress) (voters, current i
 			current++
 		}
 	}
+
 	return voters, current
 }
 
@@ -191,16 +209,19 @@ func (r *Replica) applyMembership(e *pb.Entry) error {
 	if err != nil {
 		return err
 	}
+
 	r.raft.ApplyConfChange(change)
 	state := &r.store.State
 	state.MembersIndex = e.GetIndex()
 	member.Acknowledged = r.acknowledgedBy(member.Replica) // survives a promotion or demotion
+
 	state.Members = slices.DeleteFunc(state.Members, func(m store.Member) bool { return m.Replica == member.Replica })
 	if change.GetType() == pb.ConfChangeRemoveNode {
 		delete(r.members.heard, member.Replica)
 	} else {
 		state.Members = append(state.Members, member)
 	}
+
 	return state.Validate()
 }
 

@@ -28,6 +28,7 @@ func TestAVolumeRecoversIfOnlyALearnerKnowsOfItsDemotion(t *testing.T) {
 				t.Fatalf("seed %d: the members do not change: %v%s", seed, w.failure, w.describe())
 			}
 		}
+
 		voter.hungUntil = w.now + 2*time.Second
 		w.runFor(time.Second)
 		synced := voter.disk.clone()
@@ -44,6 +45,7 @@ func TestAVolumeRecoversIfOnlyALearnerKnowsOfItsDemotion(t *testing.T) {
 			t.Fatalf("seed %d: %v", seed, w.failure)
 		}
 	}
+
 	if disagreements == 0 {
 		t.Fatal("in no run did the learner have newer members and a longer log")
 	}
@@ -55,6 +57,7 @@ func TestAnIdleVolumeRemembersItsMembersAfterARestart(t *testing.T) {
 	if err := Recover(disk.Files(), self, 1); err != nil {
 		t.Fatal(err)
 	}
+
 	r, settle := openFollower(t, disk)
 	r.SetMembers([]store.Member{self, {Replica: 8}})
 	r.Campaign()
@@ -62,6 +65,7 @@ func TestAnIdleVolumeRemembersItsMembersAfterARestart(t *testing.T) {
 		settle()
 		r.Tick()
 	}
+
 	settle()
 
 	r, _ = openFollower(t, disk)
@@ -128,15 +132,18 @@ func newScriptedVolume(t *testing.T, members []store.Member) *scriptedVolume {
 		if err := store.Create(disk.Files(), identity, store.State{Index: 1, Term: 1, Members: members}); err != nil {
 			t.Fatal(err)
 		}
+
 		r, settle := openFollower(t, disk)
 		r.config.Now = func() time.Duration { return v.now }
 		r.config.Send = func(m *Message) bool {
 			v.inFlight = append(v.inFlight, m)
 			return true
 		}
+
 		v.replicas[m.Replica] = r
 		v.settle[m.Replica] = settle
 	}
+
 	return v
 }
 

@@ -64,6 +64,7 @@ func (m *Message) Append(p []byte) ([]byte, error) {
 	if m.Request == nil && m.Reply == nil {
 		return header(formatReminder), nil
 	}
+
 	buffer := bytes.NewBuffer(header(formatCopy))
 	err := gob.NewEncoder(buffer).Encode(copyMessage{m.Request, m.Reply})
 	return buffer.Bytes(), err
@@ -74,6 +75,7 @@ func DecodeMessage(p []byte) (*Message, error) {
 	if len(p) < messageHeaderSize {
 		return nil, errors.New("malformed message: it is too short")
 	}
+
 	m := &Message{Acknowledged: binary.LittleEndian.Uint64(p[1:])}
 	switch format, body := p[0], p[messageHeaderSize:]; format {
 	case formatRaft:
@@ -98,5 +100,6 @@ func DecodeMessage(p []byte) (*Message, error) {
 		}
 		return m, nil
 	}
+
 	return nil, errors.New("malformed message: unknown format")
 }

@@ -97,9 +97,11 @@ func Open(config Config) (r *Replica, err error) {
 	if err != nil {
 		return nil, err
 	}
+
 	r = &Replica{config: config, store: s, id: s.Identity().Replica, limits: limitsFor(s.Identity().LogSize)}
 	r.members.heard = map[uint64]time.Duration{}
 	_, r.scrub.replayed = s.Bounds()
+
 	r.run(func() error {
 		r.raft, err = raft.NewRawNode(&raft.Config{
 			ID: r.id, Storage: s, Applied: s.State.Index,
@@ -114,8 +116,10 @@ func Open(config Config) (r *Replica, err error) {
 			r.firstTerm = r.raft.BasicStatus().GetTerm()
 			r.promise(raft.None) // the previous process may have made a promise
 		}
+
 		return err
 	})
+
 	return r, r.err
 }
 
@@ -143,6 +147,7 @@ func (r *Replica) run(action func() error) {
 			r.err = fmt.Errorf("raft: %v", cause)
 		}
 	}()
+
 	if r.err = action(); r.err == nil {
 		r.err = r.process()
 	}
@@ -152,6 +157,7 @@ func (r *Replica) run(action func() error) {
 func (r *Replica) process() error {
 	for r.raft.HasReady() {
 		ready := r.raft.Ready()
+
 		// The driver sends messages at once, so the log comes first. Otherwise a leader whose process is killed could
 		// lose an entry that its followers hold. They would not elect it again, although its mount has survived.
 		for _, m := range ready.Messages {
@@ -161,20 +167,24 @@ func (r *Replica) process() error {
 				}
 			}
 		}
+
 		for _, m := range ready.Messages {
 			if err := r.dispatch(m); err != nil {
 				return err
 			}
 		}
+
 		// A majority has answered the heartbeat of a ReadIndex request. Its context is the time at which
 		// Tick sent it.
 		for _, read := range ready.ReadStates {
 			r.lease = max(r.lease, time.Duration(binary.LittleEndian.Uint64(read.RequestCtx))+leaseTime)
 		}
+
 		if !r.unsynced && !r.syncing { // the whole log is on disk, so the responses need no sync
 			r.respond(r.takeResponses())
 		}
 	}
+
 	r.startSync()
 	r.startCheckpoint()
 	return nil
@@ -205,6 +215,7 @@ func (r *Replica) dispatch(m *pb.Message) error {
 	default:
 		r.send(m)
 	}
+
 	return nil
 }
 
@@ -215,21 +226,25 @@ func (r *Replica) apply(e *pb.Entry) (err error) {
 	} else {
 		err = r.applyMembership(e)
 	}
+
 	if err == nil {
 		err = r.applyScrub(e)
 	}
 	if err != nil {
 		return err
 	}
+
 	r.store.Applied(e)
 	if isBatch(e) && writerOf(e.Data) != 0 { // it comes from a mount
 		r.members.lastWrite = e.GetIndex()
 	}
+
 	// A restart forgets how new the data is that an interrupted copy has brought. An entry of a later term is newer than
 	// all of it, so only the copies since the restart still keep the image from being complete.
 	if r.store.MixedUntil == mixedUnknown && e.GetTerm() > r.firstTerm {
 		r.store.MixedUntil = r.copiedUntil
 	}
+
 	return nil
 }
 
@@ -261,22 +276,26 @@ func (r *Replica) startSync() {
 	if r.syncing || !r.unsynced {
 		return
 	}
+
 	responses := r.takeResponses()
 	head := r.store.Head()
 	r.syncing = true
 	r.syncBegan = r.config.Now()
 	r.unsynced = false
+
 	r.config.Background(r.store.SyncLog, func(err error) {
 		r.run(func() error {
 			if err != nil {
 				return err
 			}
+
 			r.syncing = false
 			r.store.Synced(head)
 			r.respond(responses)
 			if !r.unsynced { // responses that were queued during the sync depend on no later record
 				r.respond(r.takeResponses())
 			}
+
 			return nil
 		})
 	})
@@ -288,23 +307,28 @@ func (r *Replica) startCheckpoint() {
 	if waiting != nil && !waiting.needsCheckpoint() {
 		waiting = nil
 	}
+
 	due := r.store.Reclaimable() >= r.store.Identity().LogSize/4
 	if r.checkpointing || (waiting == nil && !due) {
 		return
 	}
+
 	r.checkpointing = true
 	r.checkpointBegan = r.config.Now()
 	checkpoint := r.store.BeginCheckpoint()
+
 	r.config.Background(checkpoint.Run, func(err error) {
 		r.run(func() error {
 			if err != nil {
 				return err
 			}
+
 			r.checkpointing = false
 			r.store.FinishCheckpoint(checkpoint)
 			if waiting != nil && waiting == r.copy { // the copy may have been cancelled or replaced meanwhile
 				return r.continueCopy()
 			}
+
 			return nil
 		})
 	})
@@ -326,10 +350,12 @@ func (r *Replica) Receive(m *Message) {
 	if m.To != r.id || r.stalled() {
 		return
 	}
+
 	r.run(func() error {
 		if err := r.checkAcknowledged(m.Acknowledged); err != nil {
 			return err
 		}
+
 		switch {
 		case m.Request != nil:
 			return r.serveCopy(m.From, m.Request)
@@ -340,6 +366,7 @@ func (r *Replica) Receive(m *Message) {
 		case m.Raft != nil && m.Raft.GetFrom() == m.From:
 			return r.step(m.Raft)
 		}
+
 		return nil
 	})
 }
@@ -366,6 +393,7 @@ func (r *Replica) step(m *pb.Message) error {
 	default:
 		return nil
 	}
+
 	_ = r.raft.Step(m) // fails only for a response from a replica that has been removed
 	return nil
 }
@@ -376,10 +404,12 @@ func (r *Replica) follow(m *pb.Message) error {
 	if r.device != nil {
 		r.device.deposed = true // that leader may change the volume
 	}
+
 	var space int64
 	for _, e := range m.Entries {
 		space += store.RecordSize(len(e.Data))
 	}
+
 	_, last := r.store.Bounds()
 	switch {
 	case m.GetType() == pb.MsgSnap:
@@ -393,6 +423,7 @@ func (r *Replica) follow(m *pb.Message) error {
 	case space > 0 && space > r.store.Free()-r.limits.margin:
 		return nil // the leader repeats the entries, and a checkpoint makes room in the meantime
 	}
+
 	return r.raft.Step(m)
 }
 
@@ -426,6 +457,7 @@ func (r *Replica) Tick() {
 	if r.stalled() {
 		return
 	}
+
 	r.run(func() error {
 		r.retryCopy()
 		if !r.isLeader() {
@@ -438,8 +470,10 @@ func (r *Replica) Tick() {
 			}
 			return nil
 		}
+
 		r.promise(r.id) // like its followers, the leader votes for no rival while its lease may last
 		r.raft.Tick()
+
 		// A follower drives its own copy. Failing the snapshot makes Raft probe it again, which finds the end of the
 		// copy, or restarts one that was interrupted.
 		r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
@@ -454,6 +488,7 @@ func (r *Replica) Tick() {
 			r.reconfigure()
 			r.recordAcknowledged()
 		}
+
 		return nil
 	})
 	if r.device != nil {
@@ -477,16 +512,20 @@ func (r *Replica) Campaign() {
 func (r *Replica) campaign() {
 	status := r.raft.BasicStatus()
 	now := r.config.Now()
+
 	// The delay differs between replicas and terms, so that a split vote does not repeat.
 	ticks := rand.NewPCG(r.id, status.GetTerm()).Uint64() % 4
 	timeout := electionTime + time.Duration(ticks)*TickInterval
+
 	// A candidate's own vote counts only once it is on disk, so the election does not time out during a sync.
 	voting := status.RaftState == raft.StateCandidate && (r.syncing || now-r.campaigned < timeout)
+
 	// A promise protects another leader's lease, and the only voter can have no other leader.
 	isFree := r.mayVoteFor(r.id) || slices.Equal(r.store.State.ConfState().Voters, []uint64{r.id})
 	if status.RaftState == raft.StateLeader || voting || !isFree {
 		return
 	}
+
 	r.campaigned = now
 	_ = r.raft.Campaign() // cannot fail
 }
@@ -538,15 +577,18 @@ func (r *Replica) Status() Status {
 	s.Scrub = r.scrub.Scrub
 	_, s.LastIndex = r.store.Bounds()
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
+
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
 	if s.Stalled = r.stalled(); r.err != nil || s.Stalled {
 		return s
 	}
+
 	s.Leading = r.leading()
 	s.HasLeader = r.isLeader() || r.hearsLeader()
 	if s.Leading {
 		s.Progress = r.progress()
 	}
+
 	return s
 }
 
@@ -560,11 +602,13 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 	if err != nil {
 		return err
 	}
+
 	_, last := s.Bounds()
 	// An image that a copy has left mixed shows one instant again only once the entries up to MixedUntil are applied.
 	if s.State.Index == 0 || last < s.MixedUntil {
 		return ErrIncomplete
 	}
+
 	for s.State.Index < last {
 		e, err := s.Entry(s.State.Index + 1)
 		// Changes of the members are skipped, because Fork replaces all members.
@@ -574,7 +618,9 @@ func Recover(files store.Files, self store.Member, generation uint64) error {
 		if err != nil {
 			return err
 		}
+
 		s.Applied(e)
 	}
+
 	return s.Fork(self, generation)
 }

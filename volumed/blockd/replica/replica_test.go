@@ -43,6 +43,7 @@ func TestADamagedRecordIsNotTakenForTheEndOfTheLog(t *testing.T) {
 		r.Receive(m)
 		settle()
 	}
+
 	disk.files[0].Write([]byte{0xff}, 40)
 	if _, err := store.Open(disk.Files()); !errors.Is(err, store.ErrDamaged) {
 		t.Fatalf("the error is %v, want the replica to be damaged", err)
@@ -54,6 +55,7 @@ func TestAHungDiskEndsTheLease(t *testing.T) {
 	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
 		t.Fatal(err)
 	}
+
 	r, settle := openFollower(t, disk)
 	now := time.Minute
 	r.config.Now = func() time.Duration { return now }
@@ -62,9 +64,11 @@ func TestAHungDiskEndsTheLease(t *testing.T) {
 	if _, err := device.Flush(); err != nil { // its sync never runs
 		t.Fatal(err)
 	}
+
 	for end := now + syncTimeout + 2*leaseTime; now < end; now += TickInterval {
 		r.Tick()
 	}
+
 	if status := r.Status(); status.Lease > now || !status.Stalled {
 		t.Fatalf("at %v, the status is %+v", now, status)
 	}
@@ -93,6 +97,7 @@ func TestAFailedSyncIsNeverAcknowledged(t *testing.T) {
 		t.Errorf("sent %v", m.Raft)
 		return true
 	}
+
 	r.Receive(appendMessage(pb.EntryNormal, nil))
 	disk.blown = true
 	settle()
@@ -126,9 +131,11 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 	if err := Recover(disk.Files(), store.Member{Replica: 7, Voter: true}, 1); err != nil {
 		t.Fatal(err)
 	}
+
 	r, settle := openFollower(t, disk)
 	device := r.Attach(9, make([]byte, StageSize(simLogSize)))
 	const offset = simExtentSize - 2 // the text spans two extents
+
 	write := func(text string) {
 		settle()
 		err := device.Write([]byte(text), offset)
@@ -137,11 +144,13 @@ func TestAViewKeepsItsInstant(t *testing.T) {
 		}
 		settle()
 	}
+
 	write("old")
 	view := r.OpenView(newSimDisk(false).files[0])
 	write("newer")
 	view.Write([]byte("O"), offset)
 	inView, inVolume := make([]byte, 5), make([]byte, 5)
+
 	err := errors.Join(view.Read(inView, offset), device.Read(inVolume, offset))
 	if err != nil || string(inView) != "Old\x00\x00" || string(inVolume) != "newer" {
 		t.Fatalf("the view has %q and the volume %q: %v", inView, inVolume, err)

@@ -29,6 +29,7 @@ func (r *Replica) recordAcknowledged() {
 	if r.config.Now()-r.members.recorded < recordInterval || !r.hasRoom() {
 		return
 	}
+
 	var operations []byte
 	r.raft.WithProgress(func(id uint64, _ raft.ProgressType, progress tracker.Progress) {
 		if index := min(progress.Match, r.members.lastWrite); index > r.acknowledgedBy(id) {

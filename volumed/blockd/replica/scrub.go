@@ -41,27 +41,33 @@ func (r *Replica) Scrub(since uint64) (busy bool) {
 	r.run(func() error {
 		s := &r.scrub
 		_, last := r.store.Bounds()
+
 		// A new scrub gets the Index last+1. If that were still less than since, every call would begin it again.
 		begins := s.Index < since && since <= last+1
 		continues := s.Index != 0 && !s.isFinished()
 		busy = r.leading() && (begins || continues)
+
 		// The next range starts where the last one ended, which is known only once its entry has been applied.
 		isPending := s.proposedIn == r.store.State.Term && s.proposed > r.store.State.Index
 		if !busy || isPending || !r.hasRoom() {
 			return nil
 		}
+
 		position := s.Scrub
 		if begins {
 			position = Scrub{}
 		}
+
 		o := operation{kind: opScrub, offset: position.Offset, length: r.scrubEnd(position.Offset) - position.Offset}
 		// The batch has no writer, and names its scrub in the place of the sequence number.
 		if r.raft.Propose(newBatch(0, position.Index, o.appendTo(nil))) == nil {
 			s.proposed = last + 1
 			s.proposedIn = r.store.State.Term
 		}
+
 		return nil
 	})
+
 	return busy
 }
 
@@ -76,6 +82,7 @@ func (r *Replica) scrubEnd(offset int64) int64 {
 		}
 		next = extent + 1
 	}
+
 	return min(next*size, r.store.State.Size)
 }
 
@@ -84,17 +91,20 @@ func (r *Replica) applyScrub(e *pb.Entry) error {
 	if !isBatch(e) || writerOf(e.Data) != 0 {
 		return nil // only the leader's own batches scrub
 	}
+
 	s := &r.scrub
 	index := sequenceOf(e.Data) // the Index of the scrub that the entry continues
 	return decodeOperations(e.Data[batchHeaderSize:], func(o operation) error {
 		if o.kind != opScrub {
 			return nil
 		}
+
 		if index == 0 { // the entry begins a new scrub
 			index = e.GetIndex()
 			s.Scrub = Scrub{Index: index}
 			s.hash = sha256.New()
 		}
+
 		// The replica drops out if its image may hold later writes, or if it has missed a range of this scrub.
 		showsOneInstant := e.GetIndex() > max(s.replayed, r.store.MixedUntil)
 		isNextRange := s.Scrub == Scrub{Index: index, Offset: o.offset}
@@ -105,10 +115,12 @@ func (r *Replica) applyScrub(e *pb.Entry) error {
 		if err := r.store.HashImage(s.hash, o.offset, o.length); err != nil {
 			return err
 		}
+
 		s.Offset += o.length
 		if s.Offset >= r.store.State.Size {
 			s.Sum = binary.LittleEndian.Uint64(s.hash.Sum(nil)) | 1 // never 0, which means unfinished
 		}
+
 		return nil
 	})
 }

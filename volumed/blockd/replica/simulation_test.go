@@ -198,6 +198,7 @@ func (c *cell) start() {
 		c.after(c.offUntil-c.now, c.start)
 		return
 	}
+
 	var started []func()
 	background := func(run func() error, done func(error)) {
 		begin := func() {
@@ -212,6 +213,7 @@ func (c *cell) start() {
 			begin()
 		}
 	}
+
 	r, err := Open(Config{Files: c.disk.Files(), Now: func() time.Duration { return c.now }, Send: c.send, Background: background})
 	if c.disk.blown {
 		c.stop(true)
@@ -220,15 +222,18 @@ func (c *cell) start() {
 		c.failf("open cell %d: %v", c.number, err)
 		return
 	}
+
 	c.replica = r
 	for _, begin := range started {
 		begin()
 	}
+
 	if m := c.mount; m != nil {
 		// The holder reconnects at some later time, possibly after the replica has followed another leader.
 		m.device = nil
 		c.later(c.latency()*50, func() { m.device = r.Attach(m.writer, m.stage) })
 	}
+
 	c.later(c.upTo(TickInterval), c.tick)
 	c.later(0, c.work)
 }
@@ -242,6 +247,7 @@ func (c *cell) stop(powerCut bool) {
 		c.counts["lost sectors"] += c.disk.cutPower(c.random)
 		c.mount = nil
 	}
+
 	if c.random.IntN(2) == 0 {
 		c.after(c.upTo(300*time.Millisecond), c.start)
 	} else {
@@ -257,6 +263,7 @@ func (c *cell) send(m *Message) bool {
 	if c.blocked[c.number][i] || c.random.Float64() < c.loss {
 		return true
 	}
+
 	raw, err := m.Append(nil)
 	if err != nil {
 		c.failf("encode: %v", err)
@@ -267,11 +274,13 @@ func (c *cell) send(m *Message) bool {
 	if m.Raft.GetType() == pb.MsgTimeoutNow {
 		c.counts["transfers"]++
 	}
+
 	for _, e := range m.Raft.GetEntries() {
 		if e.GetType() == pb.EntryConfChange {
 			c.counts["membership changes"]++
 		}
 	}
+
 	to := c.cells[i]
 	to.later(c.latency(), func() {
 		received, err := DecodeMessage(raw)
@@ -283,6 +292,7 @@ func (c *cell) send(m *Message) bool {
 		received.To = m.To
 		to.replica.Receive(received)
 	})
+
 	return true
 }
 
@@ -294,14 +304,17 @@ func (c *cell) tick() {
 	for _, other := range c.wanted {
 		members = append(members, store.Member{Replica: other.id, Cell: uint64(other.number), Voter: true})
 	}
+
 	isWanted := slices.Contains(c.wanted, c)
 	if !isWanted {
 		members = append(members, store.Member{Replica: c.id, Cell: uint64(c.number), Voter: true})
 	}
+
 	r.SetMembers(members)
 	r.Tick()
 	status := r.Status()
 	c.scrub(&status)
+
 	switch {
 	case !status.HasLeader && c.random.IntN(3) == 0:
 		r.Campaign()
@@ -329,6 +342,7 @@ func (c *cell) work() {
 		c.later(100*time.Millisecond, c.work)
 		return
 	}
+
 	c.later(c.upTo(20*time.Millisecond), c.work)
 	var err error
 	if m.term == 0 {
@@ -336,6 +350,7 @@ func (c *cell) work() {
 	} else {
 		err = c.request(m)
 	}
+
 	if errors.Is(err, ErrDeposed) {
 		c.counts["deposed mounts"]++
 		c.unmount()
@@ -353,6 +368,7 @@ func (c *cell) request(m *mount) (err error) {
 			c.failf("a flush of %d writes was acknowledged after a later mount had found only %d", m.flushed, m.needed)
 		}
 	}
+
 	w := write{first: c.random.IntN(simSectors - 4), count: 1 + c.random.IntN(4)}
 	switch choice := c.random.IntN(10); {
 	case choice < 3 && m.flushing == 0:
@@ -375,10 +391,12 @@ func (c *cell) request(m *mount) (err error) {
 		data := slices.Repeat(binary.LittleEndian.AppendUint64(nil, w.stamp), w.count*sectorSize/8)
 		err = m.device.Write(data, int64(w.first*sectorSize))
 	}
+
 	if err == nil {
 		m.writes = append(m.writes, w)
 		m.current.apply(w)
 	}
+
 	return err
 }
 
@@ -387,12 +405,14 @@ func readSectors(d *Device, first, count int) (stamps []uint64, err error) {
 	if err := d.Read(data, int64(first*sectorSize)); err != nil {
 		return nil, err
 	}
+
 	for s := range slices.Chunk(data, sectorSize) {
 		if !slices.Equal(s[8:], s[:sectorSize-8]) {
 			return nil, errors.New("a sector holds data that nobody wrote")
 		}
 		stamps = append(stamps, binary.LittleEndian.Uint64(s))
 	}
+
 	return stamps, nil
 }
 
@@ -406,14 +426,17 @@ func (c *cell) firstRead(m *mount) error {
 	if err := m.device.Flushed(ticket); err != nil {
 		return err
 	}
+
 	found, err := readSectors(m.device, 0, simSectors)
 	if err != nil {
 		return err
 	}
+
 	term := c.replica.Status().Term
 	if n := len(c.mounts); n > 0 && term < c.mounts[n-1].term {
 		return ErrDeposed
 	}
+
 	c.counts["mounts"]++
 	m.term = term
 	m.initial = contents(found)
@@ -421,6 +444,7 @@ func (c *cell) firstRead(m *mount) error {
 	if n := len(c.mounts); n > 0 {
 		c.checkSuccession(c.mounts[n-1], &m.initial)
 	}
+
 	c.mounts = append(c.mounts, m)
 	return nil
 }
@@ -435,6 +459,7 @@ func (w *world) checkSuccession(previous *mount, found *contents) {
 			previous.needed = done
 		}
 	}
+
 	if previous.needed < 0 {
 		w.failf("%v: the volume matches no prefix of at least %d of the %d writes", errLost, previous.flushed, len(previous.writes))
 		w.failure = errors.Join(errLost, w.failure)
@@ -458,6 +483,7 @@ func (w *world) settled() bool {
 	if leader == nil {
 		return false
 	}
+
 	status := leader.replica.Status()
 	for _, c := range w.wanted {
 		i := indexOf(status.State.Members, c.id)
@@ -465,6 +491,7 @@ func (w *world) settled() bool {
 			return false
 		}
 	}
+
 	return len(status.State.Members) == len(w.wanted)
 }
 
@@ -473,6 +500,7 @@ func (w *world) injectFault() {
 	if leader := w.leader(); leader != nil && w.random.IntN(2) == 0 {
 		c = leader
 	}
+
 	switch choice := w.random.IntN(13); choice {
 	case 0, 1:
 		c.stop(choice == 0)
@@ -513,6 +541,7 @@ func (w *world) replaceDisk(c *cell) {
 	if len(w.wanted) < 3 || !w.settled() {
 		return
 	}
+
 	want := w.leader().replica.Status()
 	for _, other := range w.wanted {
 		if other.replica == nil {
@@ -523,9 +552,11 @@ func (w *world) replaceDisk(c *cell) {
 			return
 		}
 	}
+
 	if _, last := w.leader().replica.store.Bounds(); w.leader().replica.members.proposed > min(last, want.State.Index) {
 		return
 	}
+
 	w.counts["replaced disks"]++
 	c.wipe()
 }
@@ -564,6 +595,7 @@ func newWorld(seed uint64, ignoreSync bool, counts map[string]int) *world {
 		w.cells = append(w.cells, c)
 		c.start()
 	}
+
 	w.wanted = w.cells[:3]
 	return w
 }
@@ -585,11 +617,13 @@ func simulate(seed uint64, ignoreSync bool, counts map[string]int) error {
 		w.runFor(w.upTo(4 * time.Second))
 		w.injectFault()
 	}
+
 	w.heal()
 	w.calm = true
 	for _, c := range w.cells {
 		c.disk.fuse = 0
 	}
+
 	// The volume must recover by itself, and then survive a last power cut of all cells.
 	for range 2 {
 		w.awaitRecovery()
@@ -597,6 +631,7 @@ func simulate(seed uint64, ignoreSync bool, counts map[string]int) error {
 			c.stop(true)
 		}
 	}
+
 	return w.failure
 }
 
@@ -608,12 +643,14 @@ func TestAcknowledgedFlushesSurvive(t *testing.T) {
 			seeds = 2000
 		}
 	}
+
 	counts := map[string]int{}
 	for seed := *firstSeed; seed < *firstSeed+seeds; seed++ {
 		if err := simulate(seed, false, counts); err != nil {
 			t.Fatalf("-seed %d: %v", seed, err)
 		}
 	}
+
 	t.Log(counts)
 	for _, name := range []string{"copy rounds", "deposed mounts", "transfers", "replaced disks", "power cuts",
 		"lost sectors", "partitions", "membership changes", "compared checksums"} {
@@ -646,6 +683,7 @@ func TestARevertedReplicaCannotHelpToLoseFlushes(t *testing.T) {
 		if cells[0] == w.leader() {
 			cells[0], cells[1] = cells[1], cells[0]
 		}
+
 		lagging, reverted, late := cells[0], cells[1], cells[2]
 
 		backup := reverted.disk.clone()

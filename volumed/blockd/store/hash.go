@@ -20,6 +20,7 @@ func (s *Store) HashImage(h hash.Hash, offset, length int64) error {
 		if s.extents.get(extent) == 0 {
 			continue
 		}
+
 		start := max(offset, extent*size)
 		data := buffer[:min(offset+length, (extent+1)*size)-start]
 		if file, ok := s.files.Image.(evicter); ok {
@@ -28,12 +29,14 @@ func (s *Store) HashImage(h hash.Hash, offset, length int64) error {
 		if err := s.ReadImage(data, start); err != nil {
 			return err
 		}
+
 		// Another replica may never have written an extent that was zeroed here.
 		if !IsZero(data) {
 			h.Write(binary.LittleEndian.AppendUint64(nil, uint64(start)))
 			h.Write(data)
 		}
 	}
+
 	return nil
 }
 

@@ -60,6 +60,7 @@ func (t *extentTable) takeDirty() (pages []tablePage) {
 		}
 		pages = append(pages, page)
 	}
+
 	clear(t.dirty)
 	return pages
 }
@@ -92,6 +93,7 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 		if s.extents.get(extent) == 0 {
 			continue
 		}
+
 		s.view.save(extent)
 		s.extents.mark(extent, index)
 		start := max(offset, extent*size)
@@ -100,6 +102,7 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 			return fmt.Errorf("write image: %w", err)
 		}
 	}
+
 	return nil
 }
 

@@ -120,6 +120,7 @@ func (r *ring) read(position int64) (h header, data []byte, err error) {
 	if h.Position != position || h.Kind == 0 || RecordSize(int(h.Length)) > r.size {
 		return h, nil, errNoRecord
 	}
+
 	data = make([]byte, h.Length)
 	if err := r.transfer(r.file.Read, data, position+headerSize); err != nil {
 		return h, nil, err
@@ -127,6 +128,7 @@ func (r *ring) read(position int64) (h header, data []byte, err error) {
 	if crc32.Update(crc32.Update(r.seed, castagnoli, raw[4:]), castagnoli, data) != h.Checksum {
 		return h, nil, errNoRecord
 	}
+
 	return h, data, nil
 }
 
@@ -139,16 +141,20 @@ func (r *ring) replay(restore func(Snapshot)) error {
 		} else if err != nil {
 			return fmt.Errorf("read log: %w", err)
 		}
+
 		if h.Session < r.session {
 			return nil
 		}
+
 		r.session = h.Session
 		r.synced = max(r.synced, h.Synced)
+
 		// The checkpoint may have a newer vote than the first records.
 		if h.Term > r.term || (h.Term == r.term && h.Vote != 0) {
 			r.term = h.Term
 			r.vote = h.Vote
 		}
+
 		r.commit = max(r.commit, h.Commit)
 		if h.Kind == kindSnapshot {
 			var snapshot Snapshot
@@ -157,6 +163,7 @@ func (r *ring) replay(restore func(Snapshot)) error {
 			}
 			restore(snapshot)
 		}
+
 		if err := r.advance(&h, nil); err != nil {
 			return err
 		}
@@ -173,6 +180,7 @@ func (r *ring) checkEnd() error {
 		if err := r.transfer(r.file.Read, chunk, start); err != nil {
 			return fmt.Errorf("read log: %w", err)
 		}
+
 		for offset := 0; offset < len(chunk); offset += recordAlignment {
 			position := start + int64(offset)
 			if int64(binary.LittleEndian.Uint64(chunk[offset+8:])) != position { // header.Position
@@ -183,6 +191,7 @@ func (r *ring) checkEnd() error {
 			}
 		}
 	}
+
 	return nil
 }
 
@@ -197,6 +206,7 @@ func (r *ring) secure() error {
 	if err := r.transfer(r.file.Write, unsynced, r.synced); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
+
 	r.synced = r.head
 	return syncFile(r.file)
 }
@@ -210,6 +220,7 @@ func (r *ring) advance(h *header, cached *pb.Entry) error {
 	if h.Index <= r.baseIndex || h.Index > r.lastIndex()+1 {
 		return fmt.Errorf("%w: entry %d does not follow entry %d", ErrDamaged, h.Index, r.lastIndex())
 	}
+
 	r.entries = append(r.entries[:h.Index-r.baseIndex-1],
 		place{position: h.Position, length: int(h.Length), session: h.Session, kind: h.Kind, term: h.EntryTerm, cached: cached})
 	return nil
@@ -221,27 +232,32 @@ func (r *ring) append(h header, data []byte, cached *pb.Entry) error {
 	if r.head+size-r.tail > r.size {
 		return errors.New("write log: it is full")
 	}
+
 	for len(r.entries) > 0 && r.entries[0].position < r.head+size-r.size {
 		r.baseIndex++
 		r.baseTerm = r.entries[0].term
 		r.entries = r.entries[1:]
 	}
+
 	h.Length = uint32(len(data))
 	h.Position = r.head
 	h.Session = r.session
 	h.Synced = r.synced
 	h.Term = r.term
 	h.Vote = r.vote
+
 	record, err := binary.Append(r.buffer[:0], binary.LittleEndian, &h)
 	if err != nil {
 		return err
 	}
+
 	record = append(record, data...)
 	binary.LittleEndian.PutUint32(record, crc32.Update(r.seed, castagnoli, record[4:]))
 	r.buffer = append(record, make([]byte, int(size)-len(record))...)
 	if err := r.transfer(r.file.Write, r.buffer, r.head); err != nil {
 		return fmt.Errorf("write log: %w", err)
 	}
+
 	return r.advance(&h, cached)
 }
 
@@ -273,6 +289,7 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 		log.vote = m.GetVote()
 		log.commit = m.GetCommit() // becomes durable with the next entry
 	}
+
 	if data := m.GetSnapshot().GetData(); data != nil {
 		var snapshot Snapshot
 		if err := json.Unmarshal(data, &snapshot); err != nil {
@@ -283,6 +300,7 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 		}
 		s.restore(snapshot)
 	}
+
 	for _, e := range m.Entries {
 		// If the later records are lost, the commit index must not cover entries that they would have replaced.
 		h := header{Kind: kindData, Index: e.GetIndex(), EntryTerm: e.GetTerm(), Commit: min(log.commit, e.GetIndex())}
@@ -293,6 +311,7 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 			return false, err
 		}
 	}
+
 	// A replica that forgot a committed change of the members could wait for ever for the vote of a former member, so this
 	// commit index does not wait for the next entry.
 	if log.changesMembers(oldCommit, log.commit) {
@@ -301,6 +320,7 @@ func (s *Store) Append(m *pb.Message) (wrote bool, err error) {
 	if voted && log.head == start {
 		return true, log.append(header{Kind: kindVote}, nil, nil)
 	}
+
 	return log.head != start, nil
 }
 
@@ -338,14 +358,17 @@ func (s *Store) Entry(index uint64) (*pb.Entry, error) {
 	if p.cached != nil {
 		return p.cached, nil
 	}
+
 	h, data, err := s.log.read(p.position)
 	if err != nil {
 		return nil, fmt.Errorf("%w: read entry %d: %w", ErrDamaged, index, err)
 	}
+
 	e := &pb.Entry{Index: new(h.Index), Term: new(h.EntryTerm), Data: data}
 	if h.Kind == kindMembership {
 		e.Type = pb.EntryConfChange.Enum()
 	}
+
 	return e, nil
 }
 
@@ -363,18 +386,22 @@ func (s *Store) Entries(low, high, maxSize uint64) (entries []*pb.Entry, err err
 	if high > s.log.lastIndex()+1 {
 		return nil, raft.ErrUnavailable
 	}
+
 	var total uint64
 	for index := low; index < high; index++ {
 		total += uint64(RecordSize(s.log.at(index).length))
 		if total > maxSize && index > low {
 			break
 		}
+
 		e, err := s.Entry(index)
 		if err != nil {
 			return nil, err
 		}
+
 		entries = append(entries, e)
 	}
+
 	return entries, nil
 }
 
@@ -388,6 +415,7 @@ func (s *Store) Term(index uint64) (uint64, error) {
 	case index > s.log.lastIndex():
 		return 0, raft.ErrUnavailable
 	}
+
 	return s.log.at(index).term, nil
 }
 

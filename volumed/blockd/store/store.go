@@ -81,6 +81,7 @@ func (s *State) Validate() error {
 	if s.Size < 0 || s.Size > SizeMax || len(s.Members) > MembersMax {
 		return fmt.Errorf("a device of %d bytes with %d members is out of range", s.Size, len(s.Members))
 	}
+
 	seen := map[uint64]bool{0: true}
 	for _, m := range s.Members {
 		if seen[m.Replica] {
@@ -88,6 +89,7 @@ func (s *State) Validate() error {
 		}
 		seen[m.Replica] = true
 	}
+
 	return nil
 }
 
@@ -101,6 +103,7 @@ func (s *State) ConfState() *pb.ConfState {
 			conf.Learners = append(conf.Learners, m.Replica)
 		}
 	}
+
 	return conf
 }
 
@@ -155,6 +158,7 @@ func Open(files Files) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
+
 	s := &Store{State: c.State.Clone(), MixedUntil: c.MixedUntil, files: files}
 	s.log = newRing(files.Log, &c)
 	if err := s.log.replay(s.restore); err != nil {
@@ -166,14 +170,17 @@ func Open(files Files) (*Store, error) {
 	if err := s.log.checkEnd(); err != nil {
 		return nil, err
 	}
+
 	if err := s.log.secure(); err != nil {
 		return nil, err
 	}
+
 	c.Number++
 	c.Session++
 	if err := c.write(files.Checkpoint); err != nil {
 		return nil, err
 	}
+
 	s.durable = c
 	s.log.session = c.Session
 	s.extents = extentTable{size: c.ExtentSize, dirty: map[int64]bool{}}
@@ -205,15 +212,18 @@ func (c *checkpoint) write(file File) error {
 	if err != nil {
 		return err
 	}
+
 	slot := make([]byte, slotSize)
 	if copy(slot[8:], text) < len(text) {
 		return errors.New("write checkpoint: the volume has too many members")
 	}
+
 	binary.LittleEndian.PutUint32(slot[4:], uint32(len(text)))
 	binary.LittleEndian.PutUint32(slot, crc32.Checksum(slot[4:], castagnoli))
 	if err := file.Write(slot, int64(c.Number%2)*slotSize); err != nil {
 		return fmt.Errorf("write checkpoint: %w", err)
 	}
+
 	return syncFile(file)
 }
 
@@ -222,14 +232,17 @@ func readCheckpoint(file File) (newest checkpoint, err error) {
 	if err := file.Read(slots, 0); err != nil {
 		return newest, fmt.Errorf("read checkpoint: %w", err)
 	}
+
 	for slot := range slices.Chunk(slots, slotSize) {
 		if c, ok := decodeCheckpoint(slot); ok && c.Number > newest.Number {
 			newest = c
 		}
 	}
+
 	if newest.Number == 0 {
 		return newest, fmt.Errorf("%w: it has no valid checkpoint", ErrDamaged)
 	}
+
 	// The newest slot may be only in the page cache. It must reach the disk before the other slot is overwritten.
 	return newest, syncFile(file)
 }
@@ -272,9 +285,11 @@ func (c *Checkpoint) Run() error {
 			return fmt.Errorf("write extent table: %w", err)
 		}
 	}
+
 	if err := errors.Join(syncFile(c.files.Image), syncFile(c.files.Extents)); err != nil {
 		return err
 	}
+
 	return c.content.write(c.files.Checkpoint)
 }
 

@@ -54,10 +54,12 @@ func (v *View) save(extent int64) {
 	if v == nil || v.err != nil || v.saved[extent] {
 		return
 	}
+
 	v.saved[extent] = true
 	if v.store.extents.get(extent) == 0 {
 		return // both files have zeros
 	}
+
 	data := make([]byte, v.store.extents.size)
 	offset := extent * v.store.extents.size
 	err := v.store.files.Image.Read(data, offset)
@@ -74,18 +76,21 @@ func (v *View) Read(p []byte, offset int64) error {
 	if v.err != nil {
 		return v.err
 	}
+
 	size := v.store.extents.size
 	for extent := range v.store.extentsOf(offset, int64(len(p))) {
 		source := v.store.files.Image
 		if v.saved[extent] {
 			source = v.file
 		}
+
 		start := max(offset, extent*size)
 		end := min(offset+int64(len(p)), (extent+1)*size)
 		if err := source.Read(p[start-offset:end-offset], start); err != nil {
 			v.fail(err)
 		}
 	}
+
 	return v.err
 }
 
@@ -103,10 +108,12 @@ func (v *View) change(offset, length int64, write func() error) error {
 	for extent := range v.store.extentsOf(offset, length) {
 		v.save(extent)
 	}
+
 	if v.err == nil {
 		if err := write(); err != nil {
 			v.fail(err)
 		}
 	}
+
 	return v.err
 }

@@ -37,6 +37,7 @@ func (c *Client) Event(event *blockpb.Event) error {
 		}
 		c.Controller.HelperStatus(body.Status)
 	}
+
 	return nil
 }
 

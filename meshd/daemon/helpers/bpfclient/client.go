@@ -49,11 +49,13 @@ func (c *Client) Retry() {
 			c.current = c.desired
 			c.offset = 0
 		}
+
 		end := min(c.offset+chunkSize, len(c.current))
 		chunk := &bpfpb.Chunk{Data: c.current[c.offset:end], Last: end == len(c.current)}
 		if end == c.offset || !c.Link.Send(&bpfpb.Command{Body: &bpfpb.Command_Network{Network: chunk}}) {
 			return
 		}
+
 		c.offset = end
 	}
 }
@@ -71,5 +73,6 @@ func (c *Client) Event(event *bpfpb.Event) error {
 	case *bpfpb.Event_Traffic:
 		c.Network.TrafficChanged(body.Traffic)
 	}
+
 	return nil
 }

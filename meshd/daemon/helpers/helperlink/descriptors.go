@@ -35,6 +35,7 @@ func (l *Link) RequestFD(build func(tag uint64) proto.Message, done func(*os.Fil
 	} else if !l.Send(build(tag)) {
 		l.RejectFD(tag, fmt.Errorf("%s is busy; try again", l.name))
 	}
+
 	return func() { l.take(tag) }
 }
 
@@ -66,6 +67,7 @@ func (l *Link) receiveFDs(r *ring.Link) error {
 		if err != nil {
 			return err
 		}
+
 		queued <- struct{}{}
 		l.Post(func() {
 			<-queued

@@ -105,10 +105,12 @@ func Bind[E Event](l *Link, feature string, client Client[E]) {
 			l.exiting = r
 			l.loop.Do(func() { l.OnRestart(func() { l.allowExit(r) }) })
 		}
+
 		l.acknowledged(event.GetAcknowledged())
 		if !empty {
 			l.loop.Do(func() { err = client.Event(event) })
 		}
+
 		return err
 	}
 }
@@ -122,6 +124,7 @@ func (l *Link) Serve(conn *net.UnixConn) {
 		conn.Close()
 		return
 	}
+
 	l.loop.Post(func() { l.attach(r) })
 	err = l.receiveFDs(r)
 	l.loop.Post(func() { l.fail(r, err) })
@@ -145,12 +148,14 @@ func (l *Link) attach(r *ring.Link) {
 		r.Close()
 		return
 	}
+
 	l.Close()
 	if err := l.loop.WatchEventfd(r.Notify(), func() { l.drain(r) }); err != nil {
 		l.log.Error("cannot watch the helper connection", "error", err)
 		r.Close()
 		return
 	}
+
 	l.ring, l.buffer, l.sequence, l.waiting, l.missed = r, make([]byte, ring.RecordMax), 0, false, 0
 	l.Report()
 	l.loop.Do(l.client.Connected)
@@ -172,12 +177,14 @@ func (l *Link) Close() {
 	if l.ring == nil {
 		return
 	}
+
 	l.loop.Unwatch(l.ring.Notify())
 	l.ring.Close()
 	l.ring = nil
 	for tag := range l.requests {
 		l.RejectFD(tag, fmt.Errorf("%s disconnected; try again", l.name))
 	}
+
 	l.loop.Do(l.client.Disconnected)
 	l.Report()
 }
@@ -187,6 +194,7 @@ func (l *Link) drain(r *ring.Link) {
 		if l.ring != r {
 			return
 		}
+
 		n, ok, err := r.Receive(l.buffer)
 		if ok {
 			err = l.deliver(l.buffer[:n])
@@ -198,6 +206,7 @@ func (l *Link) drain(r *ring.Link) {
 			return
 		}
 	}
+
 	l.loop.Post(func() { l.drain(r) })
 }
 
@@ -235,6 +244,7 @@ func (l *Link) Send(command proto.Message) bool {
 	if l.ring == nil {
 		return false
 	}
+
 	if !l.ring.Send(ring.Marshal(l.sequence+1, command)) {
 		if !l.retrying {
 			l.retrying = true
@@ -242,6 +252,7 @@ func (l *Link) Send(command proto.Message) bool {
 		}
 		return false
 	}
+
 	l.sequence++
 	l.waiting = true
 	return true
@@ -259,6 +270,7 @@ func (l *Link) Heartbeat() {
 	if l.ring != nil {
 		l.drain(l.ring) // the acknowledgement may be waiting
 	}
+
 	switch {
 	case l.ring == nil:
 	case !l.waiting:

@@ -156,6 +156,7 @@ func (c *Client) Event(event *runnerpb.Event) error {
 	case *runnerpb.Event_ImageQuery:
 		return c.answerImages(body.ImageQuery)
 	}
+
 	return nil
 }
 
@@ -164,23 +165,28 @@ func (c *Client) answerImages(query *runnerpb.ImageQuery) error {
 	if len(query.Digests) > runnerpb.ImageQueryMax {
 		return fmt.Errorf("a query for %d images: want at most %d", len(query.Digests), runnerpb.ImageQueryMax)
 	}
+
 	needed, known := workloads.ImagesInUse(c.orchestrator)
 	if !known || len(c.unsent) > 0 {
 		return nil
 	}
+
 	answer := &runnerpb.ImageUses{Number: query.Number}
 	for _, digest := range query.Digests {
 		if len(digest) != sha256.Size {
 			return fmt.Errorf("an image digest of %d bytes: want %d", len(digest), sha256.Size)
 		}
+
 		use := runnerpb.ImageUse_IMAGE_UNUSED
 		if isNeeded, isNamed := needed[[sha256.Size]byte(digest)]; isNeeded {
 			use = runnerpb.ImageUse_IMAGE_NEEDED
 		} else if isNamed {
 			use = runnerpb.ImageUse_IMAGE_IN_HISTORY
 		}
+
 		answer.Uses = append(answer.Uses, use)
 	}
+
 	c.Send(&runnerpb.Command{Body: &runnerpb.Command_ImageUses{ImageUses: answer}})
 	return nil
 }
@@ -196,6 +202,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 	if hello.RunsWasm {
 		flags |= schema.FlagWasm
 	}
+
 	if hello.Forbids&runnerpb.ForbidsOCI != 0 {
 		flags |= schema.FlagForbidsOCI
 	}
@@ -208,6 +215,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 	if hello.ClusterPorts {
 		flags |= schema.FlagClusterPorts
 	}
+
 	var degradations []string
 	var alarms []workloads.HelperAlarm
 	for _, text := range hello.Degradations {
@@ -221,6 +229,7 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 			degradations = append(degradations, text)
 		}
 	}
+
 	return workloads.HelperHello{
 		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms,
 		Capacity: capacityOf(hello),
@@ -236,6 +245,7 @@ func capacityOf(hello *runnerpb.Hello) schema.CellCapacity {
 		Devices:         strings.Join(hello.Devices, " "),
 		Addresses:       strings.Join(hello.Addresses, " "),
 	})
+
 	capacity, _ := schema.ParseCellCapacity(encoded) // the encoder omits whatever is invalid
 	return capacity
 }
@@ -254,15 +264,18 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 	if err != nil {
 		return reconcile.Actual{}, err
 	}
+
 	actual := reconcile.Actual{
 		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
 		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment,
 	}
+
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
 	for _, port := range instance.Ports {
 		actual.Ports = append(actual.Ports, uint16(port))
 	}
+
 	return actual, nil
 }
 
@@ -271,10 +284,12 @@ func (c *Client) Do(action reconcile.Action) bool {
 	if !c.link.Connected() || len(c.unsent)+len(c.statements) > 0 {
 		return false
 	}
+
 	id := &runnerpb.InstanceID{
 		KeyHash: action.ID.KeyHash, Slot: uint32(action.ID.Slot), Digest: action.ID.Digest,
 	}
 	command := &runnerpb.Command{}
+
 	switch action.Kind {
 	case reconcile.Start, reconcile.Prepare:
 		start := &runnerpb.Start{Id: id, Key: action.Key, Spec: action.Spec, Address: c.address, CellId: c.cellID,
@@ -284,14 +299,17 @@ func (c *Client) Do(action reconcile.Action) bool {
 			if c.DigestKey != nil {
 				start.DigestKey = c.DigestKey()
 			}
+
 			for _, v := range environment.Variables {
 				start.Environment = append(start.Environment, v.Name+"="+v.Value)
 			}
+
 			for _, f := range environment.Files {
 				start.Files = append(start.Files, &runnerpb.File{Path: f.Path, Mode: uint32(f.Mode), Content: f.Content,
 					Owner: f.Owner})
 			}
 		}
+
 		if proto.Size(start) > fragmentSize {
 			var err error
 			if c.unsent, err = proto.Marshal(start); err != nil {
@@ -300,6 +318,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 			c.sendFragments()
 			return err == nil
 		}
+
 		command.Body = &runnerpb.Command_Start{Start: start}
 	case reconcile.Withdraw:
 		command.Body = &runnerpb.Command_Stop{Stop: &runnerpb.Stop{Id: id, PreparedOnly: true}}
@@ -310,6 +329,7 @@ func (c *Client) Do(action reconcile.Action) bool {
 	default:
 		panic(fmt.Sprintf("runnerclient: unknown action %d", action.Kind))
 	}
+
 	return c.Send(command)
 }
 
@@ -335,5 +355,6 @@ func (c *Client) sendFragments() {
 		}
 		c.unsent = c.unsent[n:]
 	}
+
 	c.unsent = nil
 }

@@ -20,8 +20,10 @@ func (c *Client) Publish(p network.Publication) {
 			part, size = new(runnerpb.Publish), len(w.Key)+len(spec)
 			c.publication = append(c.publication, part)
 		}
+
 		part.Workloads = append(part.Workloads, &runnerpb.Publisher{Key: w.Key, Spec: spec})
 	}
+
 	part.Last = true
 	part.ClusterNetwork = p.HasNetwork
 	c.publicationSent = 0

@@ -60,6 +60,7 @@ func (c *Client) Event(event *volumepb.Event) error {
 			p.connect(s, body.Dial.Number, true)
 		}
 	}
+
 	return nil
 }
 
@@ -69,11 +70,13 @@ func (c *Client) Accept(s *stream.Stream) {
 		s.Reject(stream.ReasonKind)
 		return
 	}
+
 	p := newPipe(c.Link)
 	isReadOnly := strings.HasPrefix(s.Name(), api.VolumeStreamRead)
 	if _, group, found := strings.Cut(s.Name(), "."); found {
 		p.release = c.SyncVolumes.Borrow(group)
 	}
+
 	p.connect(s, 0, isReadOnly || !c.Authority.MayRestore(s.Peer()))
 	s.Accept(p)
 }
@@ -88,6 +91,7 @@ func localOf(s *volumepb.Status) snapshot.Local {
 		l.Head.Epoch, l.Head.Owner, l.Head.Number = h.Epoch, wire.CellID(h.Cell), h.Number
 		copy(l.Head.ID[:], h.Id)
 	}
+
 	return l
 }
 
@@ -101,10 +105,12 @@ func (c *Client) Desire(d snapshot.Desired) {
 			m.Peers = append(m.Peers, uint64(id))
 		}
 	}
+
 	if s := d.Settings; s != nil {
 		m.EverySeconds, m.Keep, m.FreezeMilliseconds, m.Limits = s.EverySeconds, s.Keep, s.FreezeMilliseconds, s.Limits
 		m.HistoryHours = s.HistoryHours
 	}
+
 	c.Link.Send(&volumepb.Command{Body: &volumepb.Command_Desired{Desired: m}})
 }
 

@@ -53,6 +53,7 @@ func (p *pipe) connect(s *stream.Stream, dial uint64, restricted bool) {
 			p.reset()
 			return
 		}
+
 		p.spare = make([]byte, 0, blockSize)
 		go p.read()
 		go p.write()
@@ -74,6 +75,7 @@ func (p *pipe) read() {
 		}
 		p.link.Post(func() { p.out = block[:n]; p.Writable(p.stream) })
 	}
+
 	p.link.Post(func() {
 		if !p.over {
 			p.cancel = stopper(time.AfterFunc(closeTimeout, func() { p.link.Post(p.reset) }))
@@ -86,6 +88,7 @@ func stopper(t *time.Timer) func() { return func() { t.Stop() } }
 
 func (p *pipe) write() {
 	defer p.socket.Close()
+
 	for block := range p.in {
 		if len(block) == 0 {
 			_ = p.socket.CloseWrite()
@@ -116,10 +119,12 @@ func (p *pipe) Readable(s *stream.Stream) {
 	if p.over || block == nil {
 		return
 	}
+
 	for piece := s.Peek(); piece != nil && len(block)+len(piece) <= blockSize; piece = s.Peek() {
 		block = append(block, piece...)
 		s.Discard(len(piece))
 	}
+
 	if (len(block) > 0 || s.End()) && !p.over {
 		p.spare = nil
 		p.in <- block

@@ -54,8 +54,10 @@ func (c *Client) ask(ctx context.Context, request Request) (Mapping, error) {
 		return Mapping{}, err
 	}
 	defer connection.Close()
+
 	end := context.AfterFunc(ctx, func() { _ = connection.SetReadDeadline(time.Unix(1, 0)) })
 	defer end()
+
 	request.Client = connection.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
 	datagram := request.Append(nil)
 	looked := 0
@@ -69,12 +71,14 @@ func (c *Client) ask(ctx context.Context, request Request) (Mapping, error) {
 		if err := ctx.Err(); err != nil {
 			return Mapping{}, err
 		}
+
 		mapping, err := await(connection, request, &looked)
 		var timeout net.Error
 		if err == nil || !errors.As(err, &timeout) || !timeout.Timeout() {
 			return mapping, err
 		}
 	}
+
 	return Mapping{}, fmt.Errorf("the gateway %v does not answer PCP requests", c.router.Addr())
 }
 
@@ -86,11 +90,13 @@ func await(connection net.Conn, request Request, looked *int) (Mapping, error) {
 		if err != nil {
 			return Mapping{}, err
 		}
+
 		*looked++
 		mapping, err := request.Parse(buffer[:n])
 		if !errors.Is(err, errForeign) {
 			return mapping, err
 		}
 	}
+
 	return Mapping{}, errors.New("too many unrelated responses from the gateway")
 }

@@ -73,6 +73,7 @@ func (r Request) Append(dst []byte) []byte {
 	dst = append(dst, protocol, 0, 0, 0)
 	dst = binary.BigEndian.AppendUint16(dst, r.Internal)
 	dst = binary.BigEndian.AppendUint16(dst, r.Suggested.Port())
+
 	wanted := r.Suggested.Addr()
 	if !wanted.IsValid() { // the unspecified address of the client's family
 		wanted = netip.IPv6Unspecified()
@@ -80,6 +81,7 @@ func (r Request) Append(dst []byte) []byte {
 			wanted = netip.IPv4Unspecified()
 		}
 	}
+
 	return appendAddress(dst, wanted)
 }
 
@@ -101,6 +103,7 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 	if len(datagram) < headerSize || len(datagram)%4 != 0 || datagram[1] != answerBit|opMap {
 		return Mapping{}, errForeign
 	}
+
 	result := Refusal(datagram[3])
 	lifetime := time.Duration(binary.BigEndian.Uint32(datagram[4:])) * time.Second
 	if result == 1 {
@@ -112,12 +115,14 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 	if result != 0 {
 		return Mapping{}, result
 	}
+
 	if len(datagram) != MessageSize {
 		return Mapping{}, errForeign // unrequested option
 	}
 	if r.Lifetime == 0 {
 		return Mapping{}, nil
 	}
+
 	external := netip.AddrPortFrom(netip.AddrFrom16([16]byte(datagram[headerSize+20:])).Unmap(),
 		binary.BigEndian.Uint16(datagram[headerSize+18:]))
 	switch {
@@ -126,6 +131,7 @@ func (r Request) Parse(datagram []byte) (Mapping, error) {
 	case external.Port() == 0 || !external.Addr().IsGlobalUnicast():
 		return Mapping{}, fmt.Errorf("the gateway mapped the unusable address %v", external)
 	}
+
 	return Mapping{External: external, Lifetime: min(lifetime, r.Lifetime)}, nil
 }
 

@@ -43,6 +43,7 @@ func TestRequestOnTheWire(t *testing.T) {
 	if got := question.Append(nil); !bytes.Equal(got, want) || len(got) != MessageSize {
 		t.Errorf("got  %v\nwant %v", got, want)
 	}
+
 	without := question
 	without.Suggested = netip.AddrPort{}
 	if got := without.Append(nil); !bytes.Equal(got[44:], append(make([]byte, 10), 0xff, 0xff, 0, 0, 0, 0)) {
@@ -59,6 +60,7 @@ func TestAnswers(t *testing.T) {
 		out[at] = to
 		return out
 	}
+
 	for name, test := range map[string]struct {
 		datagram []byte
 		want     error
@@ -85,6 +87,7 @@ func TestAnswers(t *testing.T) {
 			t.Errorf("%s: %+v, %v, want %v", name, mapping, err, test.want)
 		}
 	}
+
 	for name, datagram := range map[string][]byte{
 		"no port":             answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("203.0.113.9:0")),
 		"no address":          answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("0.0.0.0:40001")),
@@ -97,9 +100,11 @@ func TestAnswers(t *testing.T) {
 			t.Errorf("%s: %+v, %v", name, mapping, err)
 		}
 	}
+
 	if mapping, err := question.Parse(answer(question.Append(nil), 0, 1<<32-1, external)); err != nil || mapping.Lifetime != time.Hour {
 		t.Errorf("136 years: %+v, %v", mapping, err)
 	}
+
 	end := question
 	end.Lifetime = 0
 	if _, err := end.Parse(answer(end.Append(nil), 0, 0, netip.AddrPortFrom(netip.IPv6Unspecified(), 0))); err != nil {
@@ -112,6 +117,7 @@ func FuzzParse(f *testing.F) {
 	f.Add(answer(question.Append(nil), 0, 600, netip.MustParseAddrPort("203.0.113.9:40001")))
 	f.Add(answer(question.Append(nil), 2, 600, netip.MustParseAddrPort("203.0.113.9:40001")))
 	f.Add([]byte{0, 129, 0, 1, 0, 0, 0, 0})
+
 	f.Fuzz(func(t *testing.T, datagram []byte) {
 		mapping, err := question.Parse(datagram)
 		if err != nil {
@@ -120,6 +126,7 @@ func FuzzParse(f *testing.F) {
 			}
 			return
 		}
+
 		if mapping.External.Port() == 0 || !mapping.External.Addr().IsGlobalUnicast() ||
 			mapping.Lifetime <= 0 || mapping.Lifetime > question.Lifetime || len(datagram) != MessageSize ||
 			!bytes.Equal(datagram[headerSize:headerSize+NonceSize], question.Nonce[:]) {
@@ -142,9 +149,11 @@ func inFreshNetwork(t *testing.T, f func()) {
 				err = netlink.LinkSetUp(link)
 			}
 		}
+
 		if err == nil {
 			f()
 		}
+
 		done <- err
 	}()
 	if err := <-done; err != nil {
@@ -162,6 +171,7 @@ func TestHostileRouters(t *testing.T) {
 		if _, err := client.Map(context.Background(), 12421, netip.AddrPort{}, time.Hour); err == nil || time.Since(begin) > time.Second {
 			t.Errorf("no gateway: %v after %v", err, time.Since(begin))
 		}
+
 		for name, test := range map[string]struct {
 			serve func(net.PacketConn, net.Addr, []byte, int)
 			works bool
@@ -191,6 +201,7 @@ func TestHostileRouters(t *testing.T) {
 				t.Error(err)
 				return
 			}
+
 			go func() {
 				buffer := make([]byte, datagramMax)
 				for n := 1; ; n++ {
@@ -201,21 +212,26 @@ func TestHostileRouters(t *testing.T) {
 					test.serve(socket, from, bytes.Clone(buffer[:size]), n)
 				}
 			}()
+
 			begin := time.Now()
 			mapping, err := client.Map(context.Background(), 12421, external, time.Hour)
 			if (err == nil) != test.works || time.Since(begin) > test.limit || test.works && mapping.External != external {
 				t.Errorf("%s: %+v, %v after %v", name, mapping, err, time.Since(begin))
 			}
+
 			socket.Close()
 		}
+
 		silent, err := net.ListenPacket("udp4", "127.0.0.1:5351")
 		if err != nil {
 			t.Error(err)
 			return
 		}
 		defer silent.Close()
+
 		ctx, cancel := context.WithTimeout(context.Background(), 50*time.Millisecond)
 		defer cancel()
+
 		begin = time.Now()
 		if err := client.Unmap(ctx, 12421); err == nil || time.Since(begin) > time.Second {
 			t.Errorf("cancelled: %v after %v", err, time.Since(begin))

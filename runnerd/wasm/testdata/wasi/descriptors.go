@@ -90,6 +90,7 @@ func allocate() {
 		want("beyond", fd_allocate(fd, 90, 20), eOK)
 		equal("size", stat(fd).size, 110)
 	}
+
 	want("allocate nothing", fd_allocate(fd, 0, 0), eInvalid, eOK, eNotSup)
 }
 
@@ -138,10 +139,12 @@ func readdir() {
 		}
 		return s
 	}
+
 	equal("an empty directory", names(list(dir, 1024, 0)), "")
 	create("file", "x")
 	want("mkdir", mkdir("nested"), eOK)
 	dir = mustOpen(".", oDirectory, rightRead, 0)
+
 	for _, e := range list(dir, 1024, 0) {
 		switch e.name {
 		case "file":
@@ -155,9 +158,11 @@ func readdir() {
 			fail("unexpected entry %q", e.name)
 		}
 	}
+
 	for n := range 40 {
 		create("a-longer-name-"+string(rune('a'+n%26))+string(rune('a'+n/26)), "")
 	}
+
 	dir = mustOpen(".", oDirectory, rightRead, 0)
 	all := list(dir, 1<<16, 0)
 	equal("entries", len(all) >= 42, true)
@@ -165,6 +170,7 @@ func readdir() {
 		dir := mustOpen(".", oDirectory, rightRead, 0)
 		equal("with a small buffer", names(list(dir, size, 0)), names(all))
 	}
+
 	half := all[len(all)/2]
 	again := list(dir, 1<<16, half.next)
 	equal("from a cookie on", names(again), names(all[len(all)/2+1:]))
@@ -244,6 +250,7 @@ func seekTell() {
 		want("tell", fd_tell(fd, unsafe.Pointer(&at)), eOK)
 		return at
 	}
+
 	equal("at the beginning", tell(), 0)
 	write(fd, strings.Repeat("x", 100))
 	equal("after a write", tell(), 100)
@@ -294,6 +301,7 @@ func setTimesFlags() {
 		p, n := text("file")
 		want("a time and now, by path", path_filestat_set_times(root, 0, p, n, 1, 1, flags), eInvalid)
 	}
+
 	want("now", fd_filestat_set_times(fd, 0, 0, setAccessedNow|setModifiedNow), eOK)
 	equal("now", stat(fd).modified > 1_577_836_800_000_000_000, true)
 }

@@ -21,6 +21,7 @@ func main() {
 		fmt.Println("no word")
 		os.Exit(2)
 	}
+
 	switch os.Args[1] {
 	case "args":
 		fmt.Printf("%q\n", os.Args)
@@ -89,14 +90,17 @@ func files() {
 	check(os.Rename("/data/a/one", "/data/a/two"))
 	check(os.Symlink("two", "/data/a/link"))
 	fmt.Println("link", must(os.Readlink("/data/a/link")), string(must(os.ReadFile("/data/a/link"))))
+
 	for n := range 100 {
 		check(os.WriteFile(fmt.Sprintf("/data/a/b/f%02d", n), nil, 0o600))
 	}
+
 	fmt.Println("readdir", len(must(os.ReadDir("/data/a/b"))))
 	var names []string
 	for _, entry := range must(os.ReadDir("/data/a")) {
 		names = append(names, fmt.Sprint(entry.Name(), entry.IsDir()))
 	}
+
 	fmt.Println("entries", names)
 	_, err := os.OpenFile("/data/a/two", os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
 	fmt.Println("exclusive", errors.Is(err, os.ErrExist))
@@ -124,10 +128,12 @@ func escape() {
 		writeErr := os.WriteFile(name, []byte("planted"), 0o644)
 		fmt.Println(name, err != nil, statErr != nil, writeErr != nil)
 	}
+
 	fmt.Println("absolute link", os.Symlink("/etc/passwd", "/data/mine") != nil)
 	fmt.Println("link up", os.Symlink("../secret", "/data/mine") != nil)
 	fmt.Println("hard link", os.Link("/data/up", "/data/hard") == nil && readable("/data/hard"))
 	fmt.Println("rename out", os.Rename("/data/own", "/data/../out") != nil)
+
 	_ = filepath.Walk("/data", func(path string, _ os.FileInfo, err error) error {
 		if strings.Contains(path, "secret") && !strings.Contains(path, "directory") {
 			fmt.Println("walked to", path)

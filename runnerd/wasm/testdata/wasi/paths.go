@@ -45,6 +45,7 @@ func interestingPaths() {
 		want("open "+path, errno, eOK)
 		want("close", fd_close(fd), eOK)
 	}
+
 	for path, errnos := range map[string][]uint32{
 		"/dir/nested/file":              {ePerm, eNotCap, eNoEntry, eInvalid},
 		"dir/nested/../../../dir":       {ePerm, eNotCap, eNoEntry},
@@ -60,6 +61,7 @@ func interestingPaths() {
 		_, errno := open(root, 0, path, 0, rightRead, 0)
 		want("open "+path[:min(len(path), 40)], errno, errnos...)
 	}
+
 	fd, errno := open(root, 0, "dir/nested/", oDirectory, 0, 0)
 	want("a directory with a slash", errno, eOK)
 	_, errno = open(fd, 0, "../nested/file", 0, rightRead, 0)
@@ -97,12 +99,14 @@ func pathExists() {
 		equal(path, mustStat(path, 0).kind, kind)
 		equal(path, mustStat(path, follow).kind, kind)
 	}
+
 	equal("link", mustStat("link", 0).kind, typeLink)
 	equal("link followed", mustStat("link", follow).kind, typeRegular)
 	for _, path := range []string{"missing", "dir/missing", "missing/file"} {
 		_, errno := statPath(path, follow)
 		want(path, errno, eNoEntry)
 	}
+
 	_, errno := statPath("dir/file/below", 0)
 	want("below a file", errno, eNotDir)
 }
@@ -186,6 +190,7 @@ func openPreopen() {
 		want("open "+path, errno, eOK)
 		equal("the same", stat(fd).inode, stat(root).inode)
 	}
+
 	_, errno := open(root, 0, ".", 0, 0, 0)
 	want("without saying that it is one", errno, eOK)
 	_, errno = open(root, 0, "..", oDirectory, 0, 0)
@@ -267,6 +272,7 @@ func readLink() {
 	if errno == eOK {
 		equal("cut", got, "targ")
 	}
+
 	_, errno = readlink("target", 100)
 	want("of a file", errno, eInvalid)
 	_, errno = readlink("missing", 100)
@@ -311,6 +317,7 @@ func symlinkCreate() {
 	want("an absolute one", symlink("/etc/passwd", "absolute"), ePerm, eNotCap, eInvalid)
 	want("out of the directory", symlink("../secret", "up"), ePerm, eNotCap)
 	want("within it", symlink("../target", "dir/up"), eOK)
+
 	equal("content", func() string {
 		fd, errno := open(root, follow, "dir/up", 0, rightRead, 0)
 		want("open", errno, eOK)

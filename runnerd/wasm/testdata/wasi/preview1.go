@@ -36,6 +36,7 @@ func preview1(name string) {
 		}
 		return
 	}
+
 	run := cases[name]
 	if run == nil {
 		run = pathCases[name]
@@ -43,6 +44,7 @@ func preview1(name string) {
 	if run == nil {
 		fail("there is no case %q", name)
 	}
+
 	run()
 	os.Stdout.WriteString("passed\n")
 }
@@ -54,14 +56,17 @@ func stringsOf(sizes, get func(a, b unsafe.Pointer) uint32) []string {
 	pointers, buffer := make([]uint32, count+1), make([]byte, size+1)
 	want("get", get(unsafe.Pointer(&pointers[0]), unsafe.Pointer(&buffer[0])), eOK)
 	var all []string
+
 	for n := range count {
 		from := pointers[n] - uint32(uintptr(unsafe.Pointer(&buffer[0])))
 		length := bytes.IndexByte(buffer[from:], 0)
 		all = append(all, string(buffer[from:from+uint32(length)]))
 	}
+
 	if count > 0 {
 		equal("size of all", int(size), len(strings.Join(all, "\x00"))+1)
 	}
+
 	return all
 }
 
@@ -90,6 +95,7 @@ func bigRandom() {
 	for _, b := range buffer {
 		seen[b]++
 	}
+
 	for b, n := range seen {
 		if n < 1000 { // 4096 are expected
 			fail("byte %d occurs %d times", b, n)
@@ -143,6 +149,7 @@ func pollStdio() {
 		equal("user data", binary.LittleEndian.Uint64(events[0][:]), 7)
 		want("errno", uint32(binary.LittleEndian.Uint16(events[0][8:])), eOK, eNotSup) // the engine waits for clocks only
 	}
+
 	events := poll(subscription(9, 2, 77, 0), subscription(10, 0, 1, 1_000_000))
 	equal("events of a closed descriptor", len(events) >= 1, true)
 	equal("its errno", binary.LittleEndian.Uint16(events[0][8:]), eBadFile)

@@ -368,6 +368,7 @@ func list(fd uint32, size int, cookie uint64) (all []entry) {
 			all, cookie, progress = append(all, e), e.next, true
 			rest = rest[24+length:]
 		}
+
 		if int(done) < size || !progress {
 			return all
 		}
