@@ -132,24 +132,53 @@ func TestImportsPointDown(t *testing.T) {
 	}
 }
 
+// checkImport returns the rule that forbids an import, or "". Tests may import any package.
 func checkImport(f file, layer int, path, target string) string {
+	if f.test {
+		return ""
+	}
+	if problem := checkHome(f.pkg, target); problem != "" {
+		return problem
+	}
+
+	targetLayer, targetPath := layerOf(target)
 	for _, rule := range forbidden {
-		if !below(f.pkg, rule.from) || f.test && rule.from != "ipc" {
+		if !belowAny(f.pkg, rule.from) || belowAny(target, rule.except) {
 			continue
 		}
+
 		for _, to := range rule.to {
-			if below(target, to) && !below(f.pkg, to) && !slices.Contains(rule.except, target) {
+			// A rule about a directory does not separate one of its subdirectories from itself.
+			staysInside := belowAny(to, rule.from) && below(f.pkg, to)
+			if below(target, to) && !staysInside {
 				return rule.reason
 			}
 		}
 	}
 
-	targetLayer, targetPath := layerOf(target)
-	if targetLayer < layer || targetPath == path || f.test {
+	if targetLayer < layer || targetPath == path {
 		return ""
 	}
 
 	return fmt.Sprintf("imports point down, but layer %q is not below %q", targetPath, path)
+}
+
+// checkHome applies the rule of the source map in docs/design/architecture.md.
+func checkHome(pkg, target string) string {
+	switch {
+	case belowAny(pkg, developerTools), below(target, "ipc"):
+		return ""
+	case below(pkg, "ipc"):
+		return "ipc imports nothing"
+	case below(target, "internal"):
+		return ""
+	case below(pkg, "internal"):
+		return "internal imports only ipc"
+	case homeOf(pkg) != homeOf(target):
+		return "outside its own directory, a daemon or the CLI imports only internal and ipc"
+	}
+
+	return ""
 }
 
 func TestLayersListExistingPackages(t *testing.T) {
@@ -165,7 +194,7 @@ func TestLayersListExistingPackages(t *testing.T) {
 
 func TestPurePackagesDoNoIO(t *testing.T) {
 	for _, f := range loadTree(t) {
-		if f.test || !slices.ContainsFunc(pure, func(p string) bool { return below(f.pkg, p) }) {
+		if f.test || !belowAny(f.pkg, pure) || belowAny(f.pkg, notPure) {
 			continue
 		}
 
@@ -222,7 +251,7 @@ func impureNode(node ast.Node, names map[string]string) string {
 // Covers: BOOT-3, F9.
 func TestCommandLineAndLauncherOpenNoNetworkSocket(t *testing.T) {
 	for _, f := range loadTree(t) {
-		if f.test || !slices.ContainsFunc(noNetwork, func(p string) bool { return below(f.pkg, p) }) {
+		if f.test || !belowAny(f.pkg, noNetwork) || belowAny(f.pkg, mayImportNet) {
 			continue
 		}
 		for _, path := range f.imports() {
@@ -256,6 +285,10 @@ func TestRulesRejectViolations(t *testing.T) {
 		{"runnerd/policy", "internal/workload", true}, {"meshd/cell", "runnerd/policy", false}, {"cmd/meshd", "runnerd", false},
 		{"cmd/meshd", "meshd/daemon/reactor", true}, {"cli", "meshd/daemon/apiserver", false}, {"internal/workload", "ipc/api", false},
 		{"meshd/cell", "meshd/daemon/reactor", false}, {"cmd/colloid", "cli", true},
+		{"ipc/api", "internal/safepath", false}, {"internal/trust", "cli/client/ssh", false},
+		{"cli", "addons/backup", false}, {"addons/console", "addons/edged", false}, {"meshd/daemon", "test/sim", false},
+		{"volumed", "volumed/blockd", false}, {"volumed/mountd", "volumed/blockd/store", false},
+		{"volumed/blockd", "volumed/blockd/store", true}, {"volumed/mountd", "volumed/holder", true},
 	} {
 		layer, path := layerOf(c.from)
 		problem := checkImport(file{pkg: c.from}, layer, path, c.to)

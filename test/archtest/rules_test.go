@@ -2,6 +2,7 @@ package archtest
 
 import (
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -87,44 +88,83 @@ var layers = [][]string{
 	{"cmd/colloid-lab"},
 }
 
-// forbidden lists imports that the layers would allow. Helpers and meshd share only protocol code, so that a bug in
-// network-facing code does not become a bug in privileged code.
+// homes maps the directory of each daemon, and that of the CLI, to its main packages in cmd. Outside its home, a program
+// imports only internal and ipc, so that a bug in network-facing code does not become a bug in privileged code.
+var homes = map[string][]string{
+	"addons/backup":   {"backup"},
+	"addons/console":  {"consoled"},
+	"addons/controld": {"controld"},
+	"addons/edged":    {"edged"},
+	"addons/notifyd":  {"notifyd"},
+	"bpfd":            {"bpfd"},
+	"cli":             {"colloid"},
+	"gwd":             {"gwd"},
+	"meshd":           {"meshd"},
+	"runnerd":         {"runnerd", "runnerd-shim", "runnerd-wasm"},
+	"volumed":         {"volumed", "blockd", "mountd"},
+}
+
+// developerTools lists the packages that are not installed on a host, and may import from any home.
+var developerTools = []string{"test", "packaging", "cmd/colloid-lab", "cmd/colloid-sim"}
+
+// homeOf returns the directory to which a package belongs. A package that homes does not cover is its own home.
+func homeOf(pkg string) string {
+	for home, programs := range homes {
+		program, isMain := strings.CutPrefix(pkg, "cmd/")
+		if below(pkg, home) || (isMain && slices.Contains(programs, program)) {
+			return home
+		}
+	}
+
+	return pkg
+}
+
+// forbidden lists imports that the homes and the layers would allow.
 var forbidden = []struct {
-	from   string
+	from   []string
 	to     []string
 	except []string
 	reason string
 }{
-	{"ipc", []string{"meshd", "runnerd", "bpfd", "gwd", "volumed", "internal/workload", "internal"},
-		[]string{"internal/audit", "internal/policyfile", "internal/service"},
-		"both sides of every socket import ipc, so it imports neither"},
-	{"volumed", []string{"meshd", "bpfd", "gwd"}, nil, "a helper never imports meshd or another helper"},
-	{"internal/workload", []string{"meshd", "runnerd", "ipc", "internal"}, nil, "command line, meshd and helpers share it"},
-	{"meshd", []string{"runnerd", "bpfd", "gwd", "volumed", "cli/host/launcher", "cli"}, nil,
-		"meshd never imports a helper"},
-	{"addons/backup", []string{"meshd"}, nil, "the backup unit talks to meshd over the socket"},
-	{"addons/edged", []string{"meshd"}, nil, "edged talks to meshd over the socket"},
-	{"addons/notifyd", []string{"meshd"}, nil, "notifyd talks to meshd over the socket"},
-	{"addons/controld", []string{"meshd"}, nil, "controld talks to meshd over the socket"},
-	{"meshd/daemon", []string{"test/sim/identitytest", "test/sim"}, nil, "test identities are insecure"},
-	{"meshd/daemon", []string{"volumed/blockd"}, nil, "only the simulator runs blockd's replicas"},
-	{"volumed/blockd", []string{"meshd"}, nil, "a helper never imports meshd"},
-	{"volumed/mountd", []string{"meshd", "volumed/blockd"}, nil, "a helper never imports meshd or another helper"},
-	{"gwd", []string{"meshd"}, nil, "a helper never imports meshd"},
-	{"bpfd", []string{"meshd"}, nil, "a helper never imports meshd"},
-	{"runnerd", []string{"meshd", "bpfd", "gwd", "volumed", "cli/host/launcher", "cli"}, nil,
-		"a helper never imports meshd or another helper"},
-	{"cli/host/launcher", []string{"meshd", "runnerd", "internal/workload", "ipc/api", "ipc/ring", "ipc/runnerpb"}, nil,
-		"the launcher only orchestrates processes"},
-	{"addons/console", []string{"meshd", "runnerd"}, nil, "the console is a client of the local API"},
-	{"cli", []string{"meshd", "runnerd", "addons/console"}, nil, "the command line talks to daemons over the socket"},
-	{"test/e2e", []string{"meshd", "runnerd", "internal"}, []string{"internal/testenv", "internal/canonjson", "runnerd/image/imagetest"},
-		"end-to-end tests use only public interfaces"},
-	{"cmd/meshd", []string{"runnerd", "cli", "cli/host/launcher"}, nil, "meshd never imports a helper"},
-	{"cmd/runnerd", []string{"meshd", "cli", "cli/host/launcher"}, nil, "a helper never imports meshd"},
-	{"cmd/runnerd-shim", []string{"meshd", "cli", "cli/host/launcher", "runnerd/image"}, nil,
-		"a shim is small"},
-	{"cmd/colloid", []string{"meshd", "runnerd"}, nil, "the command line talks to daemons over the socket"},
+	{
+		from:   []string{"volumed/blockd", "cmd/blockd"},
+		to:     []string{"volumed"},
+		except: []string{"volumed/blockd", "volumed/holder"},
+		reason: "the volume daemons share only volumed/holder",
+	},
+	{
+		from:   []string{"volumed/mountd", "cmd/mountd"},
+		to:     []string{"volumed"},
+		except: []string{"volumed/mountd", "volumed/holder"},
+		reason: "the volume daemons share only volumed/holder",
+	},
+	{
+		from:   []string{"volumed", "cmd/volumed"},
+		to:     []string{"volumed/blockd", "volumed/mountd"},
+		reason: "the volume daemons share only volumed/holder",
+	},
+	{
+		from:   []string{"internal/workload"},
+		to:     []string{"ipc", "internal"},
+		except: []string{"internal/workload"},
+		reason: "the CLI, meshd and the helpers share it",
+	},
+	{
+		from:   []string{"cli/host/launcher"},
+		to:     []string{"internal/workload", "ipc/api", "ipc/ring", "ipc/runnerpb"},
+		reason: "the launcher only orchestrates processes",
+	},
+	{
+		from:   []string{"test/e2e", "test/cluster", "test/chaos", "test/demo", "test/vm"},
+		to:     []string{"meshd", "runnerd", "internal", "cli"},
+		except: []string{"internal/testenv", "internal/canonjson", "runnerd/image/imagetest"},
+		reason: "end-to-end tests use only public interfaces",
+	},
+	{
+		from:   []string{"cmd/runnerd-shim"},
+		to:     []string{"runnerd/image"},
+		reason: "a shim is small",
+	},
 }
 
 // pure lists the packages that receive time, randomness and I/O as arguments, which keeps the simulator deterministic.
@@ -139,6 +179,9 @@ var pure = []string{
 	"meshd/mesh/stream", "meshd/cell/restart", "meshd/report/events", "meshd/cell/labels", "meshd/report/notify", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
 	"meshd/cell", "meshd/controller", "meshd/workloads/blobs", "meshd/daemon/assembly",
 }
+
+// notPure lists the subpackages of pure packages that do I/O for them.
+var notPure = []string{"internal/trust/keytls", "internal/trust/trustfile"}
 
 // impureImports lists the packages that pure code must not import. A trailing slash includes subpackages.
 var impureImports = []string{
@@ -163,10 +206,18 @@ var constantsOnly = map[string]*regexp.Regexp{
 }
 
 // noNetwork lists the packages that must not open network sockets.
-var noNetwork = []string{"cli", "cli/host/launcher", "internal/workload"}
+var noNetwork = []string{"cli", "internal/workload"}
+
+// mayImportNet lists the exceptions to noNetwork: the path to a remote cell over SSH, and the checks of a host's ports.
+var mayImportNet = []string{"cli/client/relay", "cli/client/ssh", "cli/host/doctor"}
 
 // below reports whether a package path is path itself or below it.
 func below(pkg, path string) bool { return pkg == path || strings.HasPrefix(pkg, path+"/") }
+
+// belowAny reports whether a package is below one of the paths.
+func belowAny(pkg string, paths []string) bool {
+	return slices.ContainsFunc(paths, func(path string) bool { return below(pkg, path) })
+}
 
 // layerOf finds the layer and the path that decided it.
 func layerOf(pkg string) (layer int, path string) {
