@@ -216,7 +216,8 @@ func ownsUDPPort(uid, port uint32) (owned bool) {
 		for line := range strings.Lines(string(text)) {
 			columns := strings.Fields(line)
 			if len(columns) > owner && strings.HasSuffix(columns[localAddress], fmt.Sprintf(":%04X", port)) {
-				if owned = columns[owner] == strconv.Itoa(int(uid)); !owned {
+				owned = columns[owner] == strconv.Itoa(int(uid))
+				if !owned {
 					return false
 				}
 			}

@@ -80,7 +80,8 @@ func (d *Daemon) Handle(s *helper.Session, command *bpfpb.Command) error {
 	if chunk == nil {
 		return errors.New("unknown command")
 	}
-	if d.chunks = append(d.chunks, chunk.Data...); len(d.chunks) > networkSizeMax {
+	d.chunks = append(d.chunks, chunk.Data...)
+	if len(d.chunks) > networkSizeMax {
 		return fmt.Errorf("the network configuration exceeds %d bytes", networkSizeMax)
 	}
 	if !chunk.Last {

@@ -135,7 +135,8 @@ func (n *network) reconcile() {
 func (n *network) save(config *bpfpb.Network) error {
 	path := filepath.Join(n.process.Directory, savedFile)
 	raw, err := proto.Marshal(config)
-	if err = errors.Join(err, os.WriteFile(path+".new", raw, 0o600)); err != nil {
+	err = errors.Join(err, os.WriteFile(path+".new", raw, 0o600))
+	if err != nil {
 		return err
 	}
 	return os.Rename(path+".new", path)
@@ -154,7 +155,8 @@ func (n *network) apply() error {
 	changed := c.Kind != old.Kind || c.Range != old.Range || !proto.Equal(c.Network, old.Network)
 	if n.rules == nil || changed {
 		var err error
-		if n.rules, err = firewall.Apply(c, n.rules); err != nil {
+		n.rules, err = firewall.Apply(c, n.rules)
+		if err != nil {
 			return err
 		}
 		n.enforced = c
@@ -221,7 +223,8 @@ func (n *network) tick(policyChanged bool) []*bpfpb.PeerTraffic {
 	n.balancer.ProbeDeadCells()
 	n.blocked = n.monitor.Check(n.admitted)
 	counters, err := n.tunnel.SyncPeers(n.admitted)
-	if err = errors.Join(err, n.ensureHost()); err != nil {
+	err = errors.Join(err, n.ensureHost())
+	if err != nil {
 		n.failure = err
 		return nil
 	}

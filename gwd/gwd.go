@@ -143,13 +143,15 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 		if d.vips[address] == nil {
 			d.vips[address] = new(vip)
 		}
-		if d.vips[address].request = request; d.admit(address) == nil {
+		d.vips[address].request = request
+		if d.admit(address) == nil {
 			admitted = append(admitted, address.String())
 		}
 	}
 
 	// An unusable policy could not admit an address again, so none is forgotten meanwhile.
-	if slices.Sort(admitted); d.policy.Err() == nil && !slices.Equal(admitted, d.admitted) {
+	slices.Sort(admitted)
+	if d.policy.Err() == nil && !slices.Equal(admitted, d.admitted) {
 		d.save(admitted)
 	}
 
@@ -239,7 +241,8 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 		return
 	}
 
-	if v.verdict = verdict; refusal != nil {
+	v.verdict = verdict
+	if refusal != nil {
 		d.process.Audit.Denied(d.source, "claim "+address.String(), refusal.Error())
 	} else if v.request.Claim {
 		d.process.Audit.Record(d.source, "claim "+address.String(), "allowed")
@@ -249,7 +252,8 @@ func (d *Daemon) audit(address netip.Addr, v *vip, refusal error) {
 // check probes an address without claiming it. It returns an error only if the address is in use.
 func (d *Daemon) check(now time.Time, address netip.Addr, v *vip, state *gwpb.State, admitted bool) error {
 	socket, source, err := d.segment(address)
-	if state.Checked = true; d.reserved(address) {
+	state.Checked = true
+	if d.reserved(address) {
 		return errReserved
 	} else if err != nil || !admitted {
 		return nil
@@ -280,13 +284,16 @@ func (d *Daemon) announce(now time.Time, address netip.Addr, v *vip, state *gwpb
 
 func (d *Daemon) announceL2(now time.Time, address netip.Addr, v *vip, state *gwpb.State) error {
 	socket, source, err := d.segment(address)
-	if state.L2 = err == nil; err != nil || !v.request.Claim {
+	state.L2 = err == nil
+	if err != nil || !v.request.Claim {
 		return err
 	}
 
 	if v.socket != socket {
-		if v.dropClaim(); address.Is6() {
-			if v.group, err = socket.Join(address); err != nil {
+		v.dropClaim()
+		if address.Is6() {
+			v.group, err = socket.Join(address)
+			if err != nil {
 				state.L2 = false
 				return err
 			}

@@ -142,7 +142,8 @@ func (d *Daemon) startHook(program string, address netip.Addr, v *vip) {
 			if err != nil && h.err == nil {
 				slog.Error("cannot move the VIP to this host", "address", address, "error", err)
 			}
-			if h.err = err; err == nil {
+			h.err = err
+			if err == nil {
 				h.moved = true
 				h.term = term
 			}

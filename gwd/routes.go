@@ -23,7 +23,8 @@ func (d *Daemon) announceL3(address netip.Addr, v *vip, state *gwpb.State, route
 	if v.request.Claim && (state.Held || !state.L2) {
 		// A later term has a lower MED, so a successor wins even while the router still has its predecessor's route.
 		const band = 1 << 30
-		if routes[address] = band - v.request.Term%band; v.request.Weak {
+		routes[address] = band - v.request.Term%band
+		if v.request.Weak {
 			routes[address] += band
 		}
 		state.Held = state.Held || d.speaker.Announced(address)

@@ -183,7 +183,8 @@ func (s *Supervisor) admit(i *instance, m *runnerpb.Start) (policy.Permit, error
 		return policy.Permit{}, fmt.Errorf("the specification has digest %016x, but the command expects %016x",
 			digest, i.id.Digest)
 	}
-	if spec, err = workload.Join(spec, m.Launch); err != nil {
+	spec, err = workload.Join(spec, m.Launch)
+	if err != nil {
 		return policy.Permit{}, fmt.Errorf("invalid launch settings: %w", err)
 	}
 

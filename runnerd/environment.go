@@ -84,7 +84,8 @@ func secretsOf(e *workload.Environment) []string {
 // reassemble collects the fragments of a large Start. It returns nil until the last one arrives.
 func (s *session) reassemble(fragment *runnerpb.StartFragment) (*runnerpb.Start, error) {
 	const sizeMax = workload.EnvironmentSizeMax + workload.SpecSizeMax
-	if s.fragments = append(s.fragments, fragment.Data...); len(s.fragments) > sizeMax {
+	s.fragments = append(s.fragments, fragment.Data...)
+	if len(s.fragments) > sizeMax {
 		return nil, fmt.Errorf("start command exceeds %d bytes", sizeMax)
 	}
 	if !fragment.Last {

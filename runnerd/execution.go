@@ -88,15 +88,20 @@ func (e *execution) start(job *backend.Job, r *execRequest) error {
 // openPipes puts the command's ends of its standard streams in standard, and keeps the other ends.
 func (e *execution) openPipes(r *execRequest, standard *[3]*os.File) (err error) {
 	if r.input {
-		if standard[0], e.input, err = os.Pipe(); err != nil {
+		standard[0], e.input, err = os.Pipe()
+		if err != nil {
 			return err
 		}
-	} else if standard[0], err = os.Open(os.DevNull); err != nil {
-		return err
+	} else {
+		standard[0], err = os.Open(os.DevNull)
+		if err != nil {
+			return err
+		}
 	}
 
 	if r.input && !r.copy {
-		if e.holder, err = shim.HoldInput(e.input); err != nil {
+		e.holder, err = shim.HoldInput(e.input)
+		if err != nil {
 			return err
 		}
 	}

@@ -108,7 +108,8 @@ func (c *jobClient) finish(code int, failure error) {
 }
 
 func (c *jobClient) kill() {
-	if c.abandoned = true; c.instance.phase == phaseRunning {
+	c.abandoned = true
+	if c.instance.phase == phaseRunning {
 		run := c.supervisor.runOf(c.instance)
 		go run.Kill()
 	}

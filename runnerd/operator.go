@@ -288,7 +288,8 @@ func (o *operators) check(q *operator.Request, send func(operator.Reply)) error 
 	if err != nil {
 		return err
 	}
-	if o.supervisor.do(func() { _, err = o.supervisor.policy.Check(spec) }); err != nil {
+	o.supervisor.do(func() { _, err = o.supervisor.policy.Check(spec) })
+	if err != nil {
 		send(operator.Reply{Denial: err.Error()})
 	}
 

@@ -33,7 +33,8 @@ func (o *operators) pull(ctx context.Context, reference string, progress func(im
 	var digest image.Digest
 	if _, text, pinned := strings.Cut(reference, "@"); pinned {
 		var err error
-		if digest, err = manifest.ParseDigest(text); err != nil {
+		digest, err = manifest.ParseDigest(text)
+		if err != nil {
 			return usageError{fmt.Errorf("invalid image reference %.200q: %w", reference, err)}
 		}
 	}
@@ -101,7 +102,8 @@ func (o *operators) prune(ctx context.Context) (removed []image.Image, err error
 		if i.Users > 0 || wasPrefetched || err != nil {
 			continue
 		}
-		if err = o.supervisor.images.Remove(ctx, i.Digest); err == nil {
+		err = o.supervisor.images.Remove(ctx, i.Digest)
+		if err == nil {
 			removed = append(removed, i)
 		}
 	}

@@ -112,7 +112,8 @@ func Open(options Options) (_ *Supervisor, err error) {
 	s.backends, s.containers = openBackends(&s.options, s.containerImages(), s.images)
 	s.attachments.supervisor = s
 	s.prefetch = prefetch.New(prefetchHost{s}, s.audit)
-	if s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now()); err != nil {
+	s.grants, err = openGrants(filepath.Join(directory, "grants"), time.Now())
+	if err != nil {
 		slog.Error("cannot load used grants", "error", err)
 	}
 

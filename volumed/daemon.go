@@ -89,7 +89,8 @@ func (d *Daemon) load() error {
 
 	for _, entry := range entries {
 		if name := entry.Name(); workload.ValidVolumeGroup(name) {
-			if d.groups[name], err = openGroup(d, name); err != nil {
+			d.groups[name], err = openGroup(d, name)
+			if err != nil {
 				return fmt.Errorf("open volume %s: %w", name, err)
 			}
 		} else if filepath.Ext(name) == deletedSuffix {
@@ -216,7 +217,8 @@ func (d *Daemon) Handle(s *helper.Session, command *volumepb.Command) error {
 		if err == nil {
 			g, err = openGroup(d, want.Group)
 		}
-		if s.Audit("create volume "+want.Group, err); err != nil {
+		s.Audit("create volume "+want.Group, err)
+		if err != nil {
 			return nil
 		}
 
@@ -271,7 +273,8 @@ func (d *Daemon) flush() {
 			!d.session.Send(&volumepb.Event{Body: &volumepb.Event_Status{Status: status}}) {
 			return
 		}
-		if d.sent[name] = status; status.Absent {
+		d.sent[name] = status
+		if status.Absent {
 			delete(d.groups, name)
 			delete(d.sent, name)
 		}

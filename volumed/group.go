@@ -51,15 +51,18 @@ func openGroup(d *Daemon, name string) (_ *group, err error) {
 	g := &group{daemon: d, name: name, directory: fence.GroupDirectory(d.process.Directory, name),
 		wake: make(chan struct{}, 1), unsaved: make(chan struct{}, 1), jobs: make(chan func(context.Context, *worker)),
 		want: &volumepb.Desired{}, status: &volumepb.Status{Group: name}}
-	if g.replica, err = replica.Open(g.directory); err != nil {
+	g.replica, err = replica.Open(g.directory)
+	if err != nil {
 		return nil, err
 	}
 
 	left := func() { g.exited.Store(true); signal(g.wake) }
-	if g.users, err = loadUsers(filepath.Join(g.directory, "users"), g.replica.Token(), left); err != nil {
+	g.users, err = loadUsers(filepath.Join(g.directory, "users"), g.replica.Token(), left)
+	if err != nil {
 		return nil, err
 	}
-	if g.status.State, err = disk.ReadRecord(filepath.Join(g.directory, "state")); err != nil {
+	g.status.State, err = disk.ReadRecord(filepath.Join(g.directory, "state"))
+	if err != nil {
 		g.replica.Note("%v", err)
 	}
 
@@ -77,7 +80,8 @@ func (g *group) desire(want *volumepb.Desired) (changed bool) {
 	g.mutex.Lock()
 	defer g.mutex.Unlock()
 
-	if changed = want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner; changed {
+	changed = want.Role != g.want.Role || want.Epoch != g.want.Epoch || want.Owner != g.want.Owner
+	if changed {
 		g.cancel()
 		g.role, g.cancel = context.WithCancel(g.daemon.ctx)
 		g.status.Open, g.status.Served = 0, 0
@@ -91,7 +95,8 @@ func (g *group) desire(want *volumepb.Desired) (changed bool) {
 		g.users.order.Kill = want.Role >= volumepb.Role_ROLE_FOLLOW
 		g.users.admit = g.users.admit && !changed
 	})
-	if want.Lease = 0; len(want.State) == 0 {
+	want.Lease = 0
+	if len(want.State) == 0 {
 		want.State = g.want.State
 	}
 
@@ -150,7 +155,8 @@ func (g *group) saveStates() {
 			}
 
 			g.update(func(status *volumepb.Status) {
-				if g.saveError = err; err == nil {
+				g.saveError = err
+				if err == nil {
 					status.State = state
 				}
 			})
@@ -176,7 +182,9 @@ func (g *group) flush(ctx context.Context) error {
 		if committed {
 			return nil
 		}
-		if head, err = g.replica.Head(), ctx.Err(); !leased {
+		head = g.replica.Head()
+		err = ctx.Err()
+		if !leased {
 			err = errors.New("the other replicas do not answer")
 		}
 	}

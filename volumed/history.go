@@ -122,7 +122,8 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 		return nil
 	case want.Role == volumepb.Role_ROLE_DELETE:
 		err := d.mayDelete()
-		if s.Audit("delete the snapshots of volume "+want.Group, err); err != nil {
+		s.Audit("delete the snapshots of volume "+want.Group, err)
+		if err != nil {
 			return nil
 		}
 
@@ -134,7 +135,8 @@ func (d *Daemon) desireHistory(s *helper.Session, want *volumepb.History) error 
 
 		return nil
 	case !isOpen:
-		if h, err = d.openHistory(want.Group, directory, exists); err != nil {
+		h, err = d.openHistory(want.Group, directory, exists)
+		if err != nil {
 			s.Audit("keep snapshots of volume "+want.Group, err)
 			status := &volumepb.HistoryStatus{Group: want.Group, Problem: describe(err)}
 			s.Send(&volumepb.Event{Body: &volumepb.Event_History{History: status}}) // meshd then repeats its command

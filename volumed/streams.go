@@ -86,7 +86,8 @@ func (d *Daemon) withPeer(ctx context.Context, peer replica.Peer, work func(repl
 		d.session.Send(&volumepb.Event{Body: &volumepb.Event_Dial{Dial: dial}})
 	})
 	defer d.process.Do(func() {
-		if delete(d.dials, dial.Number); len(dialed) > 0 {
+		delete(d.dials, dial.Number)
+		if len(dialed) > 0 {
 			(<-dialed).Close()
 		}
 	})
@@ -166,7 +167,9 @@ func (d *Daemon) serve(file *os.File, source audit.Source, restricted bool) {
 		}
 
 		reply.Restricted = restricted
-		if reply.Done, reply.Error = true, describe(err); conn.Send(reply) != nil || byOperator {
+		reply.Done = true
+		reply.Error = describe(err)
+		if conn.Send(reply) != nil || byOperator {
 			return
 		}
 	}
@@ -251,7 +254,8 @@ func (g *group) do(ctx context.Context, job func(context.Context, *worker) error
 		defer cancel()
 		defer context.AfterFunc(ctx, cancel)()
 		err := job(both, w)
-		if w.publish(); err != nil && role.Err() != nil {
+		w.publish()
+		if err != nil && role.Err() != nil {
 			err = errNotOwner
 		}
 		done <- err

@@ -213,7 +213,8 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *
 	var note string
 	err := h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		return replaceVolumes(root, func(tree string) (err error) {
-			if note, err = receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows)); err != nil {
+			note, err = receiveArchive(conn, tree, 0, pacer(ctx, root, want.Grows))
+			if err != nil {
 				return err
 			}
 

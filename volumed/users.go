@@ -57,7 +57,8 @@ const (
 // beginCapture and endCapture enclose a successful snapshot.
 func (u *users) beginCapture() {
 	u.update(func() {
-		if u.sweep(); len(u.list) == 0 && u.state == written {
+		u.sweep()
+		if len(u.list) == 0 && u.state == written {
 			u.state = capturing
 		}
 	})
@@ -104,7 +105,8 @@ func identify(pid int) string {
 	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid)) // unreadable with hidepid
 	started := ""
 	if fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])); len(fields) > 19 {
-		if started = fields[19]; fields[0] == "Z" {
+		started = fields[19]
+		if fields[0] == "Z" {
 			return ""
 		}
 	}
@@ -117,7 +119,8 @@ func (u *users) update(change func()) {
 	u.mutex.Lock()
 	defer u.mutex.Unlock()
 	before := u.order
-	if change(); u.order != before {
+	change()
+	if u.order != before {
 		for _, each := range u.list {
 			signal(each.wake)
 		}
@@ -139,7 +142,8 @@ func (u *users) sweep() {
 		}
 
 		var pid int
-		if _, _ = fmt.Sscanf(each.process, "%d-", &pid); identify(pid) == each.process {
+		_, _ = fmt.Sscanf(each.process, "%d-", &pid)
+		if identify(pid) == each.process {
 			return false
 		}
 
@@ -210,7 +214,9 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 	}
 	defer u.update(func() {
 		close(self.wake)
-		if self.conn, self.wake = (fence.Conn{}), nil; self.process != "" {
+		self.conn = fence.Conn{}
+		self.wake = nil
+		if self.process != "" {
 			u.left()
 		}
 	})
@@ -246,7 +252,8 @@ func (u *users) serve(conn fence.Conn, attach *fence.Attach) {
 func (u *users) await(ctx context.Context, condition func() bool) error {
 	for delay := 200 * time.Microsecond; ctx.Err() == nil; delay = min(2*delay, 20*time.Millisecond) {
 		met := false
-		if u.update(func() { u.sweep(); met = condition() }); met {
+		u.update(func() { u.sweep(); met = condition() })
+		if met {
 			return nil
 		}
 		time.Sleep(delay)
@@ -278,7 +285,8 @@ func (u *users) freeze(ctx context.Context, limit time.Duration) (context.Contex
 	thaw := func() (err error) {
 		release()
 		u.update(func() {
-			if u.order.Freeze = 0; fence.Now() >= until {
+			u.order.Freeze = 0
+			if fence.Now() >= until {
 				err = context.DeadlineExceeded
 			} else if slices.ContainsFunc(confirmed, running) {
 				err = errBusy

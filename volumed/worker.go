@@ -110,7 +110,8 @@ func (w *worker) begin() bool {
 	if w.group.want.FreezeMilliseconds != w.want.FreezeMilliseconds { // the remedy for slow snapshots
 		w.retry, w.slowFailures, w.longPauses = time.Time{}, 0, 0
 	}
-	if w.want = w.group.want; w.ctx != w.role {
+	w.want = w.group.want
+	if w.ctx != w.role {
 		w.progress = progress{ctx: w.role, began: time.Now()}
 	}
 
@@ -166,7 +167,8 @@ func (w *worker) publish() {
 		if w.ctx != w.role {
 			return
 		}
-		if s.Served = w.served; w.opened {
+		s.Served = w.served
+		if w.opened {
 			s.Open = w.want.Epoch
 		}
 	})
@@ -302,10 +304,12 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 	if reason != replica.ReasonExit { // a workload that keeps crashing still gets its scheduled snapshots
 		w.taken = time.Now()
 	}
-	if w.ramp *= 2; w.ramp >= interval(w.want) {
+	w.ramp *= 2
+	if w.ramp >= interval(w.want) {
 		w.ramp = 0
 	}
-	if w.longPauses++; capture.Pause <= w.freezeLimit()/2 {
+	w.longPauses++
+	if capture.Pause <= w.freezeLimit()/2 {
 		w.longPauses = 0
 	}
 
@@ -316,7 +320,8 @@ func (w *worker) snapshot(ctx context.Context, freeze snapshot.Freezer, reason s
 		s.Head, s.Captured = head.Summary(), capture.Time.UnixNano()
 	})
 	w.users.endCapture()
-	if w.oversized = nil; w.damage != nil {
+	w.oversized = nil
+	if w.damage != nil {
 		w.repaired = time.Time{}
 	}
 
@@ -354,7 +359,8 @@ func (w *worker) follow() error {
 	}
 
 	// A planned move waits for the unpacked snapshot, so its target gets the history first.
-	if w.copyHistory(); len(w.missed) > 0 {
+	w.copyHistory()
+	if len(w.missed) > 0 {
 		signal(w.wake)
 		return nil
 	}

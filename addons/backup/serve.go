@@ -81,7 +81,8 @@ func (u *unit) awaitRequest(ctx context.Context) (stream *api.Stream, input *buf
 	u.acceptMutex.Lock() // meshd allows one waiting stream
 	defer u.acceptMutex.Unlock()
 
-	if stream, err = u.source.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBackupAccept, Name: "backup"}); err != nil {
+	stream, err = u.source.dialer.OpenStream(api.StreamOpen{Kind: api.StreamBackupAccept, Name: "backup"})
+	if err != nil {
 		return nil, nil, "", err
 	}
 
@@ -154,7 +155,8 @@ func (u *unit) dump(ctx context.Context, argument string, to io.Writer) error {
 	id, name, _ := strings.Cut(argument, "/")
 	snapshotID, file, err := known.find(id, name)
 	if err != nil { // another host may have just made it
-		if known, err = u.list(ctx); err == nil {
+		known, err = u.list(ctx)
+		if err == nil {
 			snapshotID, file, err = known.find(id, name)
 		}
 	}

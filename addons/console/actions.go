@@ -102,7 +102,8 @@ func (s *server) perform(w http.ResponseWriter, r *http.Request, a action, comma
 	if a.Name == "run" {
 		var err error
 		command.outputMax = jobOutputMax
-		if command.input, err = s.jobDefinition(r.Context(), a.Target); err != nil {
+		command.input, err = s.jobDefinition(r.Context(), a.Target)
+		if err != nil {
 			refuse(w, err)
 			return
 		}

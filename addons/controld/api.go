@@ -182,7 +182,8 @@ func (m *Member) prepare(_ *http.Request, body []byte) (any, error) {
 	}
 
 	directory := m.planeDirectory(signed.Digest())
-	if err = os.MkdirAll(directory, 0o700); err == nil {
+	err = os.MkdirAll(directory, 0o700)
+	if err == nil {
 		err = safepath.WriteFile(filepath.Join(directory, genesisFile), signed.Body, 0o600)
 	}
 	if err != nil {
@@ -229,14 +230,16 @@ func (m *Member) commit(n *node, body []byte) (any, error) {
 	}
 
 	var result fsm.Result
-	if n.read(func(s *fsm.State) { result.Index = s.Committed(signed.Digest()) }); result.Index == 0 {
+	n.read(func(s *fsm.State) { result.Index = s.Committed(signed.Digest()) })
+	if result.Index == 0 {
 		if err := authorize(roster, operator, &request); err != nil {
 			return nil, err
 		}
 		if err := recordStatements(n, roster); err != nil {
 			return nil, err
 		}
-		if result, err = n.propose(fsm.Command{Request: signed, Operator: operator.Name, Details: details(&request)}); err != nil {
+		result, err = n.propose(fsm.Command{Request: signed, Operator: operator.Name, Details: details(&request)})
+		if err != nil {
 			return nil, err
 		}
 

@@ -98,7 +98,8 @@ func (m *Member) export(n *node, _ []byte) (any, error) {
 // observe answers only after the commit, so a cell's outbox covers the loss of a leader.
 func (m *Member) observe(n *node, body []byte) (sequence any, err error) {
 	var report ledger.Report
-	if err = json.Unmarshal(body, &report); err == nil {
+	err = json.Unmarshal(body, &report)
+	if err == nil {
 		err = report.Verify(m.roster())
 	}
 	if err != nil {

@@ -50,7 +50,8 @@ func (n *node) copyState() (*fsm.State, error) {
 
 	for index := applied + 1; leaderless && err == nil && index <= n.raft.LastIndex(); index++ {
 		var entry raft.Log
-		if err = n.store.GetLog(index, &entry); err == nil && entry.Type == raft.LogCommand {
+		err = n.store.GetLog(index, &entry)
+		if err == nil && entry.Type == raft.LogCommand {
 			replica.Apply(&entry)
 		}
 	}

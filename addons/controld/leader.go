@@ -49,7 +49,8 @@ func (m *Member) lead(n *node, view *trust.View) (err error) {
 
 		// Cells need two bundles to judge a new leader's clock.
 		wrongClock := view.Skewed && time.Since(n.leading.began) > 2*trust.BundleInterval
-		if err = m.publish(n, roster, view); err == nil && !view.Isolated && !wrongClock {
+		err = m.publish(n, roster, view)
+		if err == nil && !view.Isolated && !wrongClock {
 			n.leading.healthy = time.Now()
 			return m.adjustVoters(n, roster)
 		}

@@ -94,7 +94,8 @@ func (m *Member) loadKey() error {
 		seed := make([]byte, ed25519.SeedSize)
 		_, _ = rand.Read(seed) // never fails
 		m.joined, text = "", fmt.Appendf(nil, "%x\n", seed)
-		if err = safepath.WriteFile(path, text, 0o600); err == nil {
+		err = safepath.WriteFile(path, text, 0o600)
+		if err == nil {
 			err = safepath.WriteFile(marker, nil, 0o600)
 		}
 	}
@@ -159,14 +160,16 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 
 		var elected <-chan bool
 		if n := m.node(); n != nil {
-			if elected = n.raft.LeaderCh(); n.raft.State() == raft.Leader {
+			elected = n.raft.LeaderCh()
+			if n.raft.State() == raft.Leader {
 				err = cmp.Or(err, m.lead(n, view))
 			} else {
 				n.leading = leading{}
 			}
 		}
 
-		if err = cmp.Or(problem, err); err != nil && err.Error() != logged {
+		err = cmp.Or(problem, err)
+		if err != nil && err.Error() != logged {
 			m.log.Warn("retrying", "error", err)
 		}
 
@@ -199,7 +202,8 @@ func (m *Member) refresh(prefix string) (*trust.View, error) {
 
 	roster := m.roster().Clone()
 	pin, _ := m.files.Pin() // meshd reports an invalid file, and the last valid pin applies
-	if roster.Pin(pin); roster.Root.IsZero() || pin.IsZero() && roster.Cluster != view.Cluster {
+	roster.Pin(pin)
+	if roster.Root.IsZero() || pin.IsZero() && roster.Cluster != view.Cluster {
 		roster = &trust.Ledger{Root: view.Root} // without a pin, follow the cell
 	}
 

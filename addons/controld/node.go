@@ -89,7 +89,8 @@ func (m *Member) openNode(plane trust.Digest) (_ *node, err error) {
 	}
 
 	n := &node{plane: plane, streams: newStreamLayer(m, plane)}
-	if n.store.BoltStore, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile)); err != nil {
+	n.store.BoltStore, err = raftboltdb.NewBoltStore(filepath.Join(directory, logFile))
+	if err != nil {
 		return nil, err
 	}
 

@@ -62,7 +62,8 @@ func (s *streamLayer) Dial(address raft.ServerAddress, _ time.Duration) (net.Con
 	id, last, _ := strings.Cut(string(address), "@")
 	to, found := s.member.lookUp(id)
 	if !found {
-		if to.Address = last; to.Key.UnmarshalText([]byte(id)) != nil {
+		to.Address = last
+		if to.Key.UnmarshalText([]byte(id)) != nil {
 			return nil, errNotMember
 		}
 	}

@@ -148,7 +148,8 @@ func (d *daemon) idle() bool { return len(d.file.Policy().Listeners) == 0 && d.f
 func (d *daemon) disconnected(err error) {
 	// Without meshd, the last list of healthy edges grows stale, and would undo the changes of the other edges.
 	d.records.Configure(context.Background(), nil, d.dns, api.EdgeConfig{})
-	if d.shared = false; d.lost != err.Error() {
+	d.shared = false
+	if d.lost != err.Error() {
 		d.lost = err.Error()
 		slog.Warn("cannot follow meshd; keeping the current routes", "error", err)
 	}
@@ -197,8 +198,10 @@ func (d *daemon) applyPolicy() {
 		}
 	}
 
-	if edge.Up = len(d.servers)+len(d.inherited) > 0; problem != nil {
-		if edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; "); edge.Problem != d.edge.Problem {
+	edge.Up = len(d.servers)+len(d.inherited) > 0
+	if problem != nil {
+		edge.Problem = strings.ReplaceAll(problem.Error(), "\n", "; ")
+		if edge.Problem != d.edge.Problem {
 			slog.Error("cannot apply the policy", "error", edge.Problem)
 		}
 	}
@@ -282,7 +285,8 @@ func (d *daemon) sync(ctx context.Context, client *api.Client) error {
 	}
 
 	d.certs.Maintain(ctx)
-	if d.shared = err == nil; d.shared {
+	d.shared = err == nil
+	if d.shared {
 		d.lost = ""
 	}
 
@@ -310,7 +314,8 @@ func (d *daemon) report() []byte {
 		r, _ := d.proxy.Report(route.Name())
 		if route.TLS != "none" {
 			var err error
-			if r.Expires, err = d.certs.Status(route.Host); err != nil {
+			r.Expires, err = d.certs.Status(route.Host)
+			if err != nil {
 				r.Error = fmt.Sprintf("%.1000s", err)
 			}
 		}

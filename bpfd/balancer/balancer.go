@@ -147,7 +147,8 @@ func find[T any](list []*T, match func(*T) bool) *T {
 // Apply forwards the VIPs of c. It also restores rules and programs that were deleted.
 func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 	next := plan{interfaces: host.Interfaces, mtu: host.MTU, cell: c.Subnet, containers: clusternet.Prefix(c.Subnet)}
-	if next.local, _ = netip.ParseAddr(c.Address); next.local.Is6() {
+	next.local, _ = netip.ParseAddr(c.Address)
+	if next.local.Is6() {
 		next.containers = c.Range.Prefix6(next.containers)
 	}
 
@@ -185,8 +186,10 @@ func (b *Balancer) Apply(c tunnel.Config, host Host) error {
 		b.plan, b.applied = next, true
 	}
 
-	if b.xdpFailure = nil; next.device != 0 {
-		if b.degraded = b.applyTunnel(changed); b.degraded != nil {
+	b.xdpFailure = nil
+	if next.device != 0 {
+		b.degraded = b.applyTunnel(changed)
+		if b.degraded != nil {
 			b.failed = time.Now()
 			return b.Apply(c, host) // without the tunnel
 		}
@@ -201,7 +204,8 @@ func (b *Balancer) install(p plan) error {
 		return b.Remove()
 	}
 
-	if b.Counters(); p.device == 0 {
+	b.Counters()
+	if p.device == 0 {
 		if err := b.removeTunnel(); err != nil {
 			return err
 		}

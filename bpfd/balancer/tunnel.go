@@ -35,7 +35,8 @@ func (b *Balancer) prepareTunnel(p *plan) {
 		b.degraded, b.failed = errors.New("the cell's address is not an address of this host"), time.Time{}
 	case b.degraded == nil || time.Since(b.failed) > retryInterval:
 		if b.datapath == nil {
-			if b.datapath, b.degraded = datapath.Load(); b.degraded != nil {
+			b.datapath, b.degraded = datapath.Load()
+			if b.degraded != nil {
 				b.failed = time.Now()
 				slog.Warn("VIPs fall back to NAT", "error", b.degraded)
 				return
@@ -44,7 +45,8 @@ func (b *Balancer) prepareTunnel(p *plan) {
 			b.datapath.AddFlows(saved)
 		}
 
-		if p.device, b.degraded = datapath.EnsureDevice(); b.degraded != nil {
+		p.device, b.degraded = datapath.EnsureDevice()
+		if b.degraded != nil {
 			p.device, b.failed = 0, time.Now()
 		}
 	}
@@ -91,7 +93,8 @@ func (b *Balancer) removeTunnel() error {
 
 // SaveFlows stores the flow table for the next bpfd.
 func (b *Balancer) SaveFlows() {
-	if b.saved = time.Now(); b.datapath == nil {
+	b.saved = time.Now()
+	if b.datapath == nil {
 		return
 	}
 	path := filepath.Join(b.Directory, flowsFile)
@@ -175,7 +178,8 @@ func (r rules) guardTunnel(p plan) {
 		if !f.tunneled || done[vip] {
 			continue
 		}
-		if done[vip] = true; vip.Is6() {
+		done[vip] = true
+		if vip.Is6() {
 			headers = 60
 		}
 

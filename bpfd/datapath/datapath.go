@@ -113,7 +113,8 @@ func (d *Datapath) Update(device int, list []Service) (err error) {
 		for _, b := range s.Backends { // add backends before the table that refers to them
 			backend := backendKey{key, clusternet.SubnetOf(b.ID)}
 			collected, known := d.backends[backend]
-			if backends[backend] = collected; !known {
+			backends[backend] = collected
+			if !known {
 				err = cmp.Or(err, d.Maps["counts"].Put(backend, make([]Count, ebpf.MustPossibleCPU())))
 			}
 			err = cmp.Or(err, d.Maps["backends"].Put(backend, &backendValue{b.Tunnel.As16(), b.Route}))

@@ -41,7 +41,8 @@ func Parse(name string, text []byte) (Policy, error) {
 		if err == nil && (s.Block || seen[s.Name]) {
 			err = errors.New("expected once and without a block")
 		}
-		if seen[s.Name] = s.Name != "interface" && s.Name != "pool"; err != nil {
+		seen[s.Name] = s.Name != "interface" && s.Name != "pool"
+		if err != nil {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
 	}
@@ -62,7 +63,8 @@ func (p *Policy) set(key, value string) (err error) {
 		}
 		p.Range, err = clusternet.NewRange(ipv4, ipv6)
 	case "tunnel":
-		if p.Tunnel = value; value != clusternet.WireGuard && value != clusternet.VXLAN && value != clusternet.None {
+		p.Tunnel = value
+		if value != clusternet.WireGuard && value != clusternet.VXLAN && value != clusternet.None {
 			return fmt.Errorf("invalid value %q, expected wireguard, vxlan or none", value)
 		}
 	case "interface":
@@ -70,11 +72,13 @@ func (p *Policy) set(key, value string) (err error) {
 	case "pool":
 		return p.VIPs.AddPool(value)
 	case "xdp":
-		if p.XDP = value == "on"; !p.XDP && value != "off" {
+		p.XDP = value == "on"
+		if !p.XDP && value != "off" {
 			return fmt.Errorf("invalid value %q, expected on or off", value)
 		}
 	case "mtu":
-		if p.MTU, _ = strconv.Atoi(value); p.MTU < 1280 || p.MTU > 65535 {
+		p.MTU, _ = strconv.Atoi(value)
+		if p.MTU < 1280 || p.MTU > 65535 {
 			return fmt.Errorf("invalid value %q, expected 1280 to 65535", value)
 		}
 	default:

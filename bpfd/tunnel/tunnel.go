@@ -129,7 +129,8 @@ func (t *Tunnel) ensureLink(c Config) error {
 		if err := t.create(c); err != nil {
 			return fmt.Errorf("create %s interface %s: %w", c.Kind, clusternet.Device, err)
 		}
-		if t.link, err = netlink.LinkByName(clusternet.Device); err != nil {
+		t.link, err = netlink.LinkByName(clusternet.Device)
+		if err != nil {
 			return err
 		}
 	}

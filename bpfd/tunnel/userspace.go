@@ -70,7 +70,8 @@ func (t *Tunnel) connectWorker() (client, error) {
 		if err := t.startWorker(address); err != nil {
 			return nil, fmt.Errorf("start the worker: %w", err)
 		}
-		if conn, err = net.DialUnix("unix", nil, address); err != nil {
+		conn, err = net.DialUnix("unix", nil, address)
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -61,7 +61,8 @@ func Start(tun, udp, control *os.File) error {
 		if err == nil {
 			err = command.Start()
 		}
-		if started <- err; err == nil && command.Wait() != nil {
+		started <- err
+		if err == nil && command.Wait() != nil {
 			slog.Warn("the WireGuard worker failed", "status", command.ProcessState, "output", output.String())
 		}
 	}()

@@ -59,10 +59,12 @@ func onUnit(a *client.App, command *cobra.Command, run func(u *unit, arguments [
 	command.RunE = func(command *cobra.Command, arguments []string) error {
 		return a.With(func(s *client.Session) (err error) {
 			u := &unit{ctx: command.Context(), session: s, isNamed: *cell != ""}
-			if u.status, err = s.Status(false); err != nil {
+			u.status, err = s.Status(false)
+			if err != nil {
 				return err
 			}
-			if u.BackupHost, err = chooseHost(u.status, *cell); err != nil {
+			u.BackupHost, err = chooseHost(u.status, *cell)
+			if err != nil {
 				return exit.Errorf(exit.Failed, "%w", err)
 			}
 			return run(u, arguments)

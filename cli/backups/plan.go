@@ -75,7 +75,8 @@ func chooseBackup(backups []api.Backup, id, name string, now time.Time) (api.Bac
 // decodeDefinition returns a workload of a backup, which may come from a hostile cell.
 func decodeDefinition(saved api.BackupDefinition) (d workloads.Definition, err error) {
 	d.Key = saved.Key
-	if d.Spec, err = workload.Decode(saved.Spec); err != nil {
+	d.Spec, err = workload.Decode(saved.Spec)
+	if err != nil {
 		return d, err
 	}
 	if err := workload.CheckKey(d.Key, d.Spec); err != nil {

@@ -131,7 +131,8 @@ func (r *restore) chooseBackup(name string) error {
 	if err != nil {
 		return err
 	}
-	if r.backup, err = chooseBackup(backups, r.from, name, time.Now()); err != nil {
+	r.backup, err = chooseBackup(backups, r.from, name, time.Now())
+	if err != nil {
 		return r.explain(fmt.Errorf("%w: see `colloid backup list`", err))
 	}
 
@@ -206,7 +207,8 @@ func (r *restore) readCluster() (cluster, error) {
 
 // withSignature signs a permission to restore, if the cluster requires one, and repeats read until the unit's cell has it.
 func (r *restore) withSignature(read func() error) (err error) {
-	if r.isSigned, err = volumes.SignRestore(r.session, r.status); err != nil {
+	r.isSigned, err = volumes.SignRestore(r.session, r.status)
+	if err != nil {
 		return err
 	}
 	if r.isSigned && !r.isNamed && r.Cell != r.status.Cell.ID {
@@ -287,11 +289,13 @@ func (r *restore) openVolume(name string, directories []string) (io.ReadCloser, 
 	var saved io.ReadCloser
 	var first [1]byte
 	err := r.withSignature(func() (err error) {
-		if saved, err = r.open(api.BackupRead, r.backup.ID+"/"+name); err != nil {
+		saved, err = r.open(api.BackupRead, r.backup.ID+"/"+name)
+		if err != nil {
 			return err
 		}
 		// An import stops the workloads of a synchronous volume, so it begins only when data is arriving.
-		if _, err = io.ReadFull(saved, first[:]); err != nil {
+		_, err = io.ReadFull(saved, first[:])
+		if err != nil {
 			saved.Close()
 		}
 		return err

@@ -28,7 +28,8 @@ func Suggest(typed string, candidates []string) string {
 
 // DidYouMean formats suggested names as a hint to append to an error.
 func DidYouMean(names []string) string {
-	if names = slices.Compact(names); len(names) == 0 {
+	names = slices.Compact(names)
+	if len(names) == 0 {
 		return ""
 	}
 	return " (did you mean " + strings.Join(names[:min(3, len(names))], " or ") + "?)"

@@ -81,7 +81,8 @@ func (a *App) selectTarget() (*Context, error) {
 	if err != nil {
 		return nil, err
 	}
-	if name = cmp.Or(name, contexts.Current, LocalContext); name == LocalContext {
+	name = cmp.Or(name, contexts.Current, LocalContext)
+	if name == LocalContext {
 		return nil, nil
 	}
 
@@ -136,7 +137,8 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 		impaired = cmp.Or(impaired, l)
 	}
 
-	if r.current = cmp.Or(r.current, impaired); r.current == nil {
+	r.current = cmp.Or(r.current, impaired)
+	if r.current == nil {
 		r.failure = &exit.Error{Code: exit.Unreachable, Lines: failures}
 		r.failedAt = time.Now()
 		return nil, r.failure

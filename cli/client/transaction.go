@@ -120,7 +120,8 @@ func (t *transaction) add(code api.Code, request api.WriteRequest) (err error) {
 			return err
 		}
 		change.Value = request.Value
-		if change.Rollback, err = t.rollback(change.Key); err != nil {
+		change.Rollback, err = t.rollback(change.Key)
+		if err != nil {
 			return err
 		}
 	}

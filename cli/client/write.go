@@ -44,7 +44,8 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 			return err
 		}
 		statement.Value = request.Value
-		if statement.Rollback, err = g.rollback(request.Key); err != nil {
+		statement.Rollback, err = g.rollback(request.Key)
+		if err != nil {
 			return err
 		}
 	}

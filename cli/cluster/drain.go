@@ -134,7 +134,8 @@ func drainCell(ctx context.Context, a *client.App, s *client.Session, name strin
 			defer again.Close()
 			s = again
 		}
-		if left = leftOn(status, id); !abandon {
+		left = leftOn(status, id)
+		if !abandon {
 			left = append(left, volumes.VolumesOn(status, id)...)
 		}
 
@@ -171,7 +172,8 @@ func statusAgain(ctx context.Context, a *client.App, s *client.Session) (*api.St
 		}
 
 		if err == nil {
-			if status, err = s.Status(false); err == nil {
+			status, err = s.Status(false)
+			if err == nil {
 				if said {
 					a.Talk("colloid: reconnected to the daemon")
 				}

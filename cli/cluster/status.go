@@ -56,13 +56,16 @@ func showStatus(a *client.App, s *client.Session, names []string, format client.
 	var status *api.Status
 	if len(names) == 0 {
 		status, err = s.Status(metrics || format == client.FormatJSON)
-	} else if status, err = workloads.StatusOf(s, names); err == nil {
-		status.NeedsHuman = slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
-			_, bad := workloads.Tolerance[w.State]
-			return bad || slices.ContainsFunc(status.Alarms, func(alarm api.Alarm) bool {
-				return alarm.Severity == "critical" && strings.HasPrefix(alarm.Text, w.Key+":")
+	} else {
+		status, err = workloads.StatusOf(s, names)
+		if err == nil {
+			status.NeedsHuman = slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
+				_, bad := workloads.Tolerance[w.State]
+				return bad || slices.ContainsFunc(status.Alarms, func(alarm api.Alarm) bool {
+					return alarm.Severity == "critical" && strings.HasPrefix(alarm.Text, w.Key+":")
+				})
 			})
-		})
+		}
 	}
 
 	switch {

@@ -32,7 +32,8 @@ func (s *service) mounts() {
 			continue
 		}
 
-		switch m.Target = absolute("/", m.Target); m.Type {
+		m.Target = absolute("/", m.Target)
+		switch m.Type {
 		case types.VolumeTypeVolume:
 			s.volume(m)
 		case types.VolumeTypeBind:

@@ -40,7 +40,8 @@ func (s *service) program() {
 	s.put("image", "image", image)
 	entrypoint, command := s.Entrypoint, s.Command
 	if entrypoint != nil && strings.Join(entrypoint, "") == "" {
-		if entrypoint, command = command, nil; len(entrypoint) == 0 {
+		entrypoint, command = command, nil
+		if len(entrypoint) == 0 {
 			s.fail("entrypoint", "is empty, which leaves nothing to run; add a command")
 		}
 	}
@@ -179,7 +180,8 @@ func (s *service) health() {
 	}
 
 	if len(h.Test) > 0 {
-		if words = []string{"exec"}; h.Test[0] == "CMD-SHELL" {
+		words = []string{"exec"}
+		if h.Test[0] == "CMD-SHELL" {
 			words = append(words, "/bin/sh", "-c")
 		}
 		words = append(words, h.Test[1:]...)

@@ -28,7 +28,8 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 
 	window := joinWindowDefault
 	if a.Cell.Window != "" {
-		if window, err = time.ParseDuration(a.Cell.Window); err != nil || window < 0 {
+		window, err = time.ParseDuration(a.Cell.Window)
+		if err != nil || window < 0 {
 			return exit.Errorf(exit.Usage, "--join-window %q: want a duration such as 15m, or 0 for none", a.Cell.Window)
 		}
 	} else if joining || token != "" {

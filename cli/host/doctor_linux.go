@@ -44,7 +44,8 @@ func checkPolicy(ctx context.Context, a *client.App, name, file string) error {
 	if err != nil {
 		return err
 	}
-	if file, err = filepath.Abs(file); err != nil {
+	file, err = filepath.Abs(file)
+	if err != nil {
 		return err
 	}
 

@@ -92,7 +92,8 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 	if absolute == paths.SystemDirectory && client.ServiceInstalled() {
 		return o, exit.Errorf(exit.Unreachable, "systemd manages this host's cell: start it with `systemctl start colloid.target`")
 	}
-	if o.ConfigDirectory, err = filepath.Abs(a.Cell.Config); err != nil {
+	o.ConfigDirectory, err = filepath.Abs(a.Cell.Config)
+	if err != nil {
 		return o, exit.Errorf(exit.Usage, "--config-dir: %w", err)
 	}
 
@@ -115,7 +116,8 @@ func launcherOptions(a *client.App) (launcher.Options, error) {
 		return o, exit.Errorf(exit.Usage, "--user %s: only root can start meshd as another user", a.Cell.User)
 	}
 
-	if o.Meshd, err = meshdProgram(a, o); err != nil {
+	o.Meshd, err = meshdProgram(a, o)
+	if err != nil {
 		return o, err
 	}
 
@@ -276,7 +278,8 @@ func helperPrograms(a *client.App, o launcher.Options) (programs []launcher.Prog
 			if h.Name != "runnerd" || file[1] == "" {
 				continue
 			}
-			if p.Arguments[slices.Index(p.Arguments, file[0])+1], err = filepath.Abs(file[1]); err != nil {
+			p.Arguments[slices.Index(p.Arguments, file[0])+1], err = filepath.Abs(file[1])
+			if err != nil {
 				return nil, exit.Errorf(exit.Usage, "%s: %w", file[0], err)
 			}
 		}

@@ -54,7 +54,8 @@ func serviceProgram(a *client.App, flags *pflag.FlagSet) (p launcher.Program, er
 	}
 
 	o := launcher.Options{Directory: paths.SystemDirectory, RunDirectory: paths.SystemRunDirectory}
-	if p, err = meshdProgram(a, o); err != nil {
+	p, err = meshdProgram(a, o)
+	if err != nil {
 		return p, err
 	}
 

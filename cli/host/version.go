@@ -35,7 +35,8 @@ func VersionCommand(a *client.App) *cobra.Command {
 			if silence == nil {
 				defer s.Close()
 				var reply *api.HelloReply
-				if reply, silence = s.Hello(); silence == nil {
+				reply, silence = s.Hello()
+				if silence == nil {
 					document.Daemon = reply
 				}
 			}

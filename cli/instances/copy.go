@@ -173,7 +173,8 @@ func openTarget(local string) (*copyTarget, error) {
 	}
 
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
-		if info, err = os.Stat(local); errors.Is(err, fs.ErrNotExist) {
+		info, err = os.Stat(local)
+		if errors.Is(err, fs.ErrNotExist) {
 			return nil, errors.New("is a dangling symbolic link: remove the link or create its target")
 		}
 	}
@@ -307,7 +308,8 @@ func copyInto(ctx context.Context, a *client.App, local, name, path string, owne
 	err = copyRun(ctx, a, name, &attach.Request{Path: path, Into: true}, func(x *execution) {
 		x.input = func(frames *attach.Writer) error {
 			n, err := tree.Send(&frameInput{frames}, root, source, base, owners)
-			if left = n; err != nil && !errors.Is(err, errStreamClosed) {
+			left = n
+			if err != nil && !errors.Is(err, errStreamClosed) {
 				failed <- exit.Errorf(exit.Failed, "%s: %s", local, withoutName(err, source))
 				x.abandon()
 			}

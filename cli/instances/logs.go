@@ -47,12 +47,14 @@ the log of any replica is unavailable.`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			var err error
-			if f.Reference, err = client.ParseReference(arguments[0]); err != nil {
+			f.Reference, err = client.ParseReference(arguments[0])
+			if err != nil {
 				return err
 			}
 
 			if since != "" {
-				if f.since, err = ParseSince(since, time.Now()); err != nil {
+				f.since, err = ParseSince(since, time.Now())
+				if err != nil {
 					return err
 				}
 			}
@@ -179,7 +181,8 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	}
 
 	a.Watches.Store(f.Follow)
-	if f.streams, err = client.DialStreams(s); err != nil {
+	f.streams, err = client.DialStreams(s)
+	if err != nil {
 		return err
 	}
 	defer f.disconnect()
@@ -209,7 +212,8 @@ func (f *Follower) selectWorkloads(s *client.Session) (err error) {
 	}
 
 	f.name = f.Reference.Workload
-	if f.keys, err = s.Keys(f.name); len(f.keys) == 1 {
+	f.keys, err = s.Keys(f.name)
+	if len(f.keys) == 1 {
 		f.name = f.keys[0]
 	}
 
@@ -352,7 +356,8 @@ func (f *Follower) read(s *source, from *client.Remote) {
 			event.kind = kind
 		case kind == attach.KindLine:
 			event.kind = kind
-			if event.line, event.err = attach.ParseLine(payload); event.err == nil {
+			event.line, event.err = attach.ParseLine(payload)
+			if event.err == nil {
 				event.line.Text = append([]byte(nil), event.line.Text...)
 			}
 		default:

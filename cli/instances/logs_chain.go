@@ -103,7 +103,8 @@ func (c *chain) successor(all []client.Replica, silent bool) (best *client.Repli
 		case id == c.current || r.Info.State == "unreachable":
 			continue
 		case id.Cell == c.current.Cell && id.Digest != c.current.Digest: // updated in place
-			if n = 3; id.Slot == c.current.Slot {
+			n = 3
+			if id.Slot == c.current.Slot {
 				n = 4
 			}
 		case c.others[id] || ranAlongside:

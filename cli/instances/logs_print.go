@@ -82,7 +82,8 @@ func (p *logPrinter) add(line printedLine) {
 		return
 	}
 	p.waiting = append(p.waiting, line)
-	if p.size += len(line.text); p.size > logsGatherMax {
+	p.size += len(line.text)
+	if p.size > logsGatherMax {
 		p.flush()
 	}
 }

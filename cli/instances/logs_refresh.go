@@ -27,7 +27,8 @@ func (f *Follower) refresh() bool {
 	}
 
 	if f.streams == nil {
-		if f.streams, err = client.DialStreams(s); err != nil {
+		f.streams, err = client.DialStreams(s)
+		if err != nil {
 			return false
 		}
 		f.say("reconnected to the daemon")
@@ -90,7 +91,8 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 		s := f.sources[id]
 		if s == nil {
 			s = &source{replica: r, host: client.HostOf(status, r.Info.Cell), fresh: f.printer.started}
-			if f.sources[id] = s; f.printer.started && f.chain == nil {
+			f.sources[id] = s
+			if f.printer.started && f.chain == nil {
 				f.say("%s: now on %s", r.Name(), s.host)
 			}
 		}

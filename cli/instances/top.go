@@ -50,7 +50,8 @@ or -o json, the command samples for one second and prints the result.`,
 				t := &top{app: a, usage: map[uint64]*cellUsage{}}
 				if len(arguments) > 0 {
 					var err error
-					if t.only, err = s.Keys(arguments[0]); err != nil {
+					t.only, err = s.Keys(arguments[0])
+					if err != nil {
 						return err
 					}
 				}
@@ -111,7 +112,8 @@ type topInstance struct {
 }
 
 func (t *top) run(ctx context.Context, s *client.Session, live bool, format client.OutputFormat) (err error) {
-	if t.streams, err = client.DialStreams(s); err != nil {
+	t.streams, err = client.DialStreams(s)
+	if err != nil {
 		return err
 	}
 	defer t.streams.Close()

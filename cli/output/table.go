@@ -124,7 +124,8 @@ func (t *table) Flush() error {
 // WidthOf returns the line width for w: $COLUMNS, or else the terminal's. Files and pipes have no practical limit.
 func WidthOf(w io.Writer) int {
 	if o, ok := w.(*Writer); ok {
-		if w = o.To; o.Columns > 0 {
+		w = o.To
+		if o.Columns > 0 {
 			return o.Columns
 		}
 	}

@@ -230,7 +230,8 @@ type plannedHost struct {
 func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Context, destinations []ssh.Destination) (*setup, error) {
 	s := &setup{app: a, cluster: c.Cluster}
 	var err error
-	if s.source, err = findSource(a, flags.packages, c.Packages); err != nil {
+	s.source, err = findSource(a, flags.packages, c.Packages)
+	if err != nil {
 		return nil, err
 	}
 
@@ -238,7 +239,8 @@ func newSetup(ctx context.Context, a *client.App, flags setupFlags, c *client.Co
 	if err != nil {
 		return nil, err
 	}
-	if s.policy, err = policyOf(a, c); err != nil {
+	s.policy, err = policyOf(a, c)
+	if err != nil {
 		return nil, err
 	}
 
@@ -265,7 +267,8 @@ func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
 	}
 
 	if h.facts["installed"] == "" {
-		if h.release, err = h.findRelease(ctx, s.source); err != nil {
+		h.release, err = h.findRelease(ctx, s.source)
+		if err != nil {
 			return err
 		}
 	} else if session, status, err := h.connect(); err == nil { // otherwise prepare starts the cell
@@ -277,7 +280,8 @@ func (s *setup) plan(ctx context.Context, h *plannedHost) (err error) {
 	if h.status != nil && h.status.Cell.Cluster == s.cluster {
 		return nil
 	}
-	if h.files, err = h.planPolicy(ctx, s.policy); err != nil {
+	h.files, err = h.planPolicy(ctx, s.policy)
+	if err != nil {
 		return err
 	}
 
@@ -385,7 +389,8 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 	var session *client.Session
 	var status *api.Status
 	err := poll(ctx, startTimeout, func() (err error) {
-		if session, status, err = h.connect(); err == nil && status.Cell.State != "active" {
+		session, status, err = h.connect()
+		if err == nil && status.Cell.State != "active" {
 			session.Close()
 			err = fmt.Errorf("the cell is %s", status.Cell.State)
 		}

@@ -96,7 +96,8 @@ func planUpgrade(ctx context.Context, h *plannedHost, from source, cluster strin
 	if h.facts["installed"] == "" {
 		return errors.New("the package is not installed: set the host up with `colloid cells add`")
 	}
-	if h.release, err = h.findRelease(ctx, from); err != nil {
+	h.release, err = h.findRelease(ctx, from)
+	if err != nil {
 		return err
 	}
 
@@ -273,7 +274,8 @@ func (o *observer) await(ctx context.Context, timeout, period time.Duration, che
 	failedAt := time.Now()
 
 	err := poll(ctx, timeout+period, func() (err error) {
-		if status, err = o.status(); err == nil {
+		status, err = o.status()
+		if err == nil {
 			err = check(status)
 		}
 

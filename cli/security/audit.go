@@ -148,7 +148,8 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 			a.Data("%s: empty", name)
 		default:
 			a.Data("%s: intact up to entry %d, signed up to entry %d", name, r.Head.Entry, r.Checkpoint.Head.Entry)
-			if checkpoints[name] = &r.Checkpoint; r.Torn > 0 {
+			checkpoints[name] = &r.Checkpoint
+			if r.Torn > 0 {
 				a.Data("%s: ignored %d bytes of an interrupted write", name, r.Torn)
 			}
 		}

@@ -65,7 +65,8 @@ func surveyControl(s *client.Session, view *trust.View) (*controlSurvey, error) 
 	for i, reply := range replies {
 		m := api.ControlMember{Cell: members[i].Cell().String(), Address: members[i].Address, State: "idle"}
 		cell, _ := client.FindCell(local.Cells, m.Cell)
-		if m.Host = cell.Hostname; failures[i] != nil {
+		m.Host = cell.Hostname
+		if failures[i] != nil {
 			m.State, m.Error = "unreachable", failures[i].Error()
 		} else if reply.Plane == view.Control().Plane {
 			m.State, m.Index = reply.State, reply.Index
@@ -208,7 +209,8 @@ func (c *controlSurvey) backup(s *client.Session, view *trust.View) (file []byte
 
 		var text json.RawMessage
 		var state *fsm.State
-		if err = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathBackup, nil, &text); err == nil {
+		err = protocol.ViaCell(s.Dialer, nil).Post(ctx, member, protocol.PathBackup, nil, &text)
+		if err == nil {
 			state, err = openBackup(text, &view.Ledger)
 		}
 		if err == nil && (newest == nil || state.Sequence > newest.Sequence) {

@@ -82,17 +82,20 @@ Without a backup, use "colloid control disable" and "colloid control init".`,
 }
 
 func (e *epochChange) open(s *client.Session, rootFile string) (err error) {
-	if e.Signer, err = client.NewSigner(s, ""); err != nil {
+	e.Signer, err = client.NewSigner(s, "")
+	if err != nil {
 		return err
 	}
 
-	if e.root, err = client.ReadKey(rootFile, "root key", "name its file with --root-key"); err != nil {
+	e.root, err = client.ReadKey(rootFile, "root key", "name its file with --root-key")
+	if err != nil {
 		return err
 	} else if trust.PublicKey(e.root) != e.Root {
 		return errWrongRoot()
 	}
 
-	if e.admin, _ = e.Operator(trust.PublicKey(e.Key)); e.admin.Role != trust.RoleAdmin {
+	e.admin, _ = e.Operator(trust.PublicKey(e.Key))
+	if e.admin.Role != trust.RoleAdmin {
 		return exit.Errorf(exit.Failed, "this command needs an admin's key: set $%s", client.EnvironmentOperatorKey)
 	}
 
@@ -167,7 +170,8 @@ func (e *epochChange) adopt() (err error) {
 	if survey.Quorum && e.CatchUp() == nil {
 		return nil
 	}
-	if e.View, err = e.Session.TrustView(""); err != nil {
+	e.View, err = e.Session.TrustView("")
+	if err != nil {
 		return err
 	}
 
@@ -397,7 +401,8 @@ func (e *epochChange) await() error {
 
 		votersMatch := len(survey.voters) == len(survey.Members) && !slices.ContainsFunc(survey.Members, pending)
 		if survey.Quorum && votersMatch && e.CatchUp() == nil {
-			if survey.local, err = e.Session.Status(false); err != nil {
+			survey.local, err = e.Session.Status(false)
+			if err != nil {
 				return err
 			}
 			return survey.print(e.Session.App)

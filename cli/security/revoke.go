@@ -155,7 +155,8 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 
 	request := api.RevokeRequest{Cell: cell.ID}
 	if !cell.Revoked || len(preview.Dependents) > 0 {
-		if request.Keep, err = chooseKept(a, status.Cells, preview.Dependents, flags); err != nil {
+		request.Keep, err = chooseKept(a, status.Cells, preview.Dependents, flags)
+		if err != nil {
 			return err
 		}
 	}
@@ -260,7 +261,8 @@ func volumesNeeding(volumes []api.VolumeStatus, cells ...string) (names []string
 			if !r.Member {
 				continue
 			}
-			if members++; slices.Contains(cells, r.Cell) {
+			members++
+			if slices.Contains(cells, r.Cell) {
 				holds = true
 			} else if r.Reachable {
 				left++

@@ -79,12 +79,14 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 
 	g, current := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}, view.Statements()
 	if len(current) == 0 {
-		if current, err = unsignedState(g); err != nil {
+		current, err = unsignedState(g)
+		if err != nil {
 			return err
 		}
 	}
 
-	if g.Key, err = EnsureOperatorKey(s.App); err != nil {
+	g.Key, err = EnsureOperatorKey(s.App)
+	if err != nil {
 		return err
 	}
 
@@ -172,7 +174,8 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 		for _, entry := range entries.Entries {
 			s := g.Draft(key, entry.Value)
 			s.Cell, s.Stamp = trust.ID(volumes.VolumeCellID(entry.Actor)), trust.ID(entry.Sequence)
-			if s.Rollback, err = g.LastGood(key); err != nil {
+			s.Rollback, err = g.LastGood(key)
+			if err != nil {
 				return nil, err
 			}
 			all = append(all, s)

@@ -64,7 +64,8 @@ func signRoster(root ed25519.PrivateKey, cluster trust.ID, epoch uint64, operato
 	}
 
 	for _, s := range r {
-		if s.Header = (trust.Header{Cluster: cluster, Epoch: epoch, Revision: 1}); s.Sign(root) != nil {
+		s.Header = (trust.Header{Cluster: cluster, Epoch: epoch, Revision: 1})
+		if s.Sign(root) != nil {
 			return nil, exit.Errorf(exit.Usage, "%s is too large: use fewer or shorter prefixes", s.Subject)
 		}
 	}
@@ -182,7 +183,8 @@ func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change 
 	}
 
 	if previous := root; e.nextRoot != "" {
-		if root, err = createRootKey(e.nextRoot); err != nil {
+		root, err = createRootKey(e.nextRoot)
+		if err != nil {
 			return err
 		}
 		next := trust.PublicKey(root)
@@ -191,7 +193,8 @@ func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change 
 	}
 
 	r, invalid := signRoster(root, l.Cluster, epoch, e.operators, l.Control())
-	if err = cmp.Or(err, invalid); err == nil {
+	err = cmp.Or(err, invalid)
+	if err == nil {
 		err = save(append(chain, r...))
 	}
 
@@ -272,11 +275,13 @@ func rosterCommands(a *client.App) []*cobra.Command {
 		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop-",
 		Args:    cobra.ExactArgs(2),
 	}, func(e *rosterEdit, arguments []string) (err error) {
-		if o.Key, err = parsePublicKey(arguments[1]); err != nil {
+		o.Key, err = parsePublicKey(arguments[1])
+		if err != nil {
 			return err
 		}
 		o.Name = arguments[0]
-		if o.Ports, o.VIPs, err = parseGrants(ports, vips); err != nil {
+		o.Ports, o.VIPs, err = parseGrants(ports, vips)
+		if err != nil {
 			return err
 		}
 		return e.add(o)

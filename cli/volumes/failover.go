@@ -141,7 +141,8 @@ func (c *volumeClient) promote(empty, confirmed bool) error {
 func Confirm(a *client.App) error {
 	a.Talk("Continue? [y/N]")
 	answer, _ := bufio.NewReader(a.Input).ReadString('\n') // no input means no
-	if answer = strings.ToLower(strings.TrimSpace(answer)); answer != "y" && answer != "yes" {
+	answer = strings.ToLower(strings.TrimSpace(answer))
+	if answer != "y" && answer != "yes" {
 		return exit.Errorf(exit.Failed, "nothing was changed; to confirm in a script, use --yes")
 	}
 	return nil

@@ -37,7 +37,8 @@ type Fill struct {
 
 // Scan reads the directory, which need not exist.
 func (f *Fill) Scan() error {
-	if f.tree, f.err = scanTree(f.Directory); f.err != nil {
+	f.tree, f.err = scanTree(f.Directory)
+	if f.err != nil {
 		f.err = fmt.Errorf("read %s for volume %s: %w", f.Directory, f.Volume, f.err)
 	}
 	return f.err

@@ -45,7 +45,8 @@ func scanTree(directory string) (*localTree, error) {
 	}
 
 	t := &localTree{root: root}
-	if t.entries, err = t.list(); err != nil {
+	t.entries, err = t.list()
+	if err != nil {
 		return nil, err
 	}
 	if !t.entries[0].info.IsDir() {
@@ -87,7 +88,8 @@ func (t *localTree) list() (entries []localEntry, err error) {
 
 		relative, _ := filepath.Rel(t.root, file) // the walk began at the root
 		e := localEntry{name: filepath.ToSlash(relative)}
-		if e.info, err = entry.Info(); err == nil && entry.Type() == fs.ModeSymlink {
+		e.info, err = entry.Info()
+		if err == nil && entry.Type() == fs.ModeSymlink {
 			e.link, err = os.Readlink(file)
 		}
 
@@ -105,7 +107,8 @@ func (t *localTree) copyFile(to io.Writer, e localEntry, size int64) error {
 	}
 	defer file.Close()
 
-	if _, err = io.CopyN(to, file, size); errors.Is(err, io.EOF) {
+	_, err = io.CopyN(to, file, size)
+	if errors.Is(err, io.EOF) {
 		return errChanged
 	}
 

@@ -268,7 +268,8 @@ archive is still written, and the exit status is 1. Sockets are ignored, and hol
 		file, err := os.CreateTemp(filepath.Dir(arguments[0]), ".colloid-export-*")
 		if err == nil {
 			defer os.Remove(file.Name())
-			if err = cmp.Or(c.export(id, stop, file), file.Sync(), file.Close()); err == nil {
+			err = cmp.Or(c.export(id, stop, file), file.Sync(), file.Close())
+			if err == nil {
 				err = os.Rename(file.Name(), arguments[0])
 			}
 		}

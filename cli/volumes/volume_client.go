@@ -37,7 +37,8 @@ type volumeClient struct {
 }
 
 func (c *volumeClient) refresh() (err error) {
-	if c.status, err = c.session.Status(false); err != nil {
+	c.status, err = c.session.Status(false)
+	if err != nil {
 		return err
 	}
 	if c.kind == "" {
@@ -164,7 +165,8 @@ func (c *volumeClient) await(what string, done func() (bool, error)) error {
 		if finished, err := done(); finished || err != nil {
 			return err
 		}
-		if bar.show(0, 0); c.ctx.Err() != nil || time.Since(began) > c.timeout {
+		bar.show(0, 0)
+		if c.ctx.Err() != nil || time.Since(began) > c.timeout {
 			return exit.Errorf(exit.Failed, "volume %s: gave up waiting for %s: see colloid volumes", c.Name, what)
 		}
 	}

@@ -86,7 +86,8 @@ func printVolumes(a *client.App, status *api.Status) error {
 
 	for _, alarm := range status.Alarms {
 		if strings.HasPrefix(alarm.Text, "volume ") || strings.HasPrefix(alarm.Text, "backups ") {
-			if a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text)); alarm.Hint != "" {
+			a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text))
+			if alarm.Hint != "" {
 				a.Talk("  %s", client.AlarmHint(alarm))
 			}
 		}
@@ -137,7 +138,8 @@ func findVolume(status *api.Status, name string) (api.VolumeStatus, error) {
 	}
 
 	// Two volumes share a name during a conversion.
-	switch matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name }); len(matches) {
+	matches = slices.CompactFunc(matches, func(a, b api.VolumeStatus) bool { return a.Name == b.Name })
+	switch len(matches) {
 	case 0:
 		return api.VolumeStatus{}, exit.Errorf(exit.Failed, "volume %s: not found: see colloid volumes", name)
 	case 1:

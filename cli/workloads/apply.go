@@ -101,7 +101,8 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 	var steps []step
 	filler := newFiller(a, all, f.wait.timeout)
 	write := func(s *client.Session) (err error) {
-		if steps, err = plan(s, all); err != nil {
+		steps, err = plan(s, all)
+		if err != nil {
 			return err
 		}
 		if err := f.checkPlan(s, steps, orphans); err != nil {

@@ -133,7 +133,8 @@ func projectBlocks(a *client.App, f fileFlags, p *compose.Project) ([]workload.B
 	var unread []string
 
 	err := a.With(func(s *client.Session) (err error) {
-		if specs, err = storedSpecs(s); err != nil {
+		specs, err = storedSpecs(s)
+		if err != nil {
 			return err
 		}
 

@@ -44,7 +44,8 @@ object per line.`,
 			}
 
 			if since != "" {
-				if p.since, err = instances.ParseSince(since, time.Now()); err != nil {
+				p.since, err = instances.ParseSince(since, time.Now())
+				if err != nil {
 					return err
 				}
 			}
@@ -78,7 +79,8 @@ func (p *eventPrinter) run(ctx context.Context, a *client.App) error {
 		}
 
 		connected := err == nil
-		if err = poll(); err != nil && connected {
+		err = poll()
+		if err != nil && connected {
 			a.Talk("colloid: %v; retrying", err)
 		}
 	}

@@ -95,7 +95,8 @@ func complete(a *client.App, all []desired, pull bool) error {
 			d := &all[i]
 			d.pull = d.pull || pull
 			if len(d.spec.Volumes) > 0 && status == nil {
-				if status, err = s.Status(false); err != nil {
+				status, err = s.Status(false)
+				if err != nil {
 					return err
 				}
 			}

@@ -114,7 +114,8 @@ func markSharers(all []desired) error {
 			inheritMark(&d.spec.Volumes[n], applied, d.spec.GroupName(d.key))
 		}
 		var err error
-		if d.encoded, err = workload.Encode(d.spec); err != nil {
+		d.encoded, err = workload.Encode(d.spec)
+		if err != nil {
 			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}

@@ -35,7 +35,8 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 		}
 
 		var err error
-		if d.encoded, err = workload.Encode(d.spec); err != nil {
+		d.encoded, err = workload.Encode(d.spec)
+		if err != nil {
 			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
 		}
 	}

@@ -134,7 +134,8 @@ func spool(fill func(io.Writer) error) (file *os.File, remove func(), err error)
 			_ = os.Remove(file.Name())
 		}
 	}
-	if err = fill(file); err == nil {
+	err = fill(file)
+	if err == nil {
 		_, err = file.Seek(0, io.SeekStart)
 	}
 

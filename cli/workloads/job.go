@@ -57,7 +57,8 @@ is running, ARGUMENT is required, because a second copy of its program could cor
 			if err != nil {
 				return err
 			}
-			if arguments = arguments[1:]; len(arguments) > 0 && arguments[0] == "--" {
+			arguments = arguments[1:]
+			if len(arguments) > 0 && arguments[0] == "--" {
 				arguments = arguments[1:]
 			}
 
@@ -124,7 +125,8 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 
 	var names []string
 	for _, block := range blocks {
-		if names = append(names, block.Name); block.Name == name {
+		names = append(names, block.Name)
+		if block.Name == name {
 			return block, nil
 		}
 	}
@@ -135,7 +137,8 @@ func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) 
 // makeJob turns a workload into a uniquely named job that runs once and receives none of the workload's traffic.
 func (f *jobFlags) makeJob(a *client.App, block *workload.Block, arguments []string) {
 	s := block.Spec
-	if s.Stateful = len(s.Volumes) > 0; s.Stateful {
+	s.Stateful = len(s.Volumes) > 0
+	if s.Stateful {
 		s.Group = s.GroupName(block.Key())
 	}
 

@@ -51,7 +51,8 @@ func chooseReplication(a *client.App, status *api.Status, stored map[string]*wor
 		}
 
 		if kind == workload.ReplicationDefault {
-			if status, err = g.awaitMeasurements(a, status, deadline); err != nil {
+			status, err = g.awaitMeasurements(a, status, deadline)
+			if err != nil {
 				return err
 			}
 			kind = g.chooseKind(status)
@@ -192,7 +193,8 @@ func (g volumeGroup) makeSynchronous() error {
 		}
 		var err error
 		d.spec.Replication = workload.ReplicationSync
-		if d.encoded, err = workload.Encode(d.spec); err != nil {
+		d.encoded, err = workload.Encode(d.spec)
+		if err != nil {
 			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, d.key, g.name, err))
 		}
 	}

@@ -23,7 +23,8 @@ func (d Definition) desired() (desired, error) {
 	environment.Launch = result.launch
 	var err error
 	if !environment.IsEmpty() {
-		if result.environment, err = workload.EncodeEnvironment(&environment); err != nil {
+		result.environment, err = workload.EncodeEnvironment(&environment)
+		if err != nil {
 			return result, err
 		}
 	}

@@ -163,7 +163,8 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 			return nil, err
 		}
 
-		if spec = good.spec; !spec.EveryCell && !applied.EveryCell {
+		spec = good.spec
+		if !spec.EveryCell && !applied.EveryCell {
 			spec.Replicas = replicas
 		}
 		if applied.StoppedReplicas > 0 {

@@ -41,7 +41,8 @@ var (
 )
 
 func main() {
-	if flag.Parse(); *mode != "console" && *mode != "metrics" {
+	flag.Parse()
+	if *mode != "console" && *mode != "metrics" {
 		fmt.Fprintln(os.Stderr, "consoled is an internal command: run `colloid console` or `colloid metrics`")
 		os.Exit(2)
 	}
@@ -104,7 +105,8 @@ func listen() (net.Listener, *x509.Certificate, error) {
 
 	var pair tls.Certificate
 	if *certFile != "" {
-		if pair, err = tls.LoadX509KeyPair(*certFile, *keyFile); err != nil {
+		pair, err = tls.LoadX509KeyPair(*certFile, *keyFile)
+		if err != nil {
 			return nil, nil, fmt.Errorf("load the TLS certificate: %w", err)
 		}
 	} else if *mode == "console" && !resolved.IP.IsLoopback() {
@@ -116,7 +118,8 @@ func listen() (net.Listener, *x509.Certificate, error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("%w: choose another address with --listen", err)
 	}
-	if listener = netutil.LimitListener(listener, connectionsMax); *certFile != "" {
+	listener = netutil.LimitListener(listener, connectionsMax)
+	if *certFile != "" {
 		listener = tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{pair}})
 	}
 
@@ -160,7 +163,8 @@ func announce(url string) error {
 	defer os.Remove(file.Name())
 
 	_, err = fmt.Fprintln(file, url)
-	if err = errors.Join(err, file.Close()); err != nil {
+	err = errors.Join(err, file.Close())
+	if err != nil {
 		return err
 	}
 

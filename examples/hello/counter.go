@@ -23,7 +23,8 @@ func count(w http.ResponseWriter, r *http.Request) {
 	}
 
 	total, _ := file.Seek(0, io.SeekEnd)
-	if err = errors.Join(err, file.Sync()); err != nil {
+	err = errors.Join(err, file.Sync())
+	if err != nil {
 		http.Error(w, err.Error(), http.StatusInternalServerError)
 		return
 	}

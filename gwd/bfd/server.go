@@ -52,7 +52,8 @@ func (s *Server) Watch(ctx context.Context, peer netip.Addr, interval time.Durat
 
 		for m, wasUp := newMachine(interval), false; ctx.Err() == nil; {
 			b, wait := m.tick(time.Now())
-			if send(b); wasUp != (m.local.state == up) {
+			send(b)
+			if wasUp != (m.local.state == up) {
 				changed(!wasUp, m.failed)
 				wasUp, m.failed = !wasUp, false
 			}
@@ -71,7 +72,8 @@ func (s *Server) Watch(ctx context.Context, peer netip.Addr, interval time.Durat
 
 func openSender() (conn *net.UDPConn, err error) {
 	for range 20 {
-		if conn, err = net.ListenUDP("udp", &net.UDPAddr{Port: sourcePortMin + rand.N(1<<16-sourcePortMin)}); err == nil {
+		conn, err = net.ListenUDP("udp", &net.UDPAddr{Port: sourcePortMin + rand.N(1<<16-sourcePortMin)})
+		if err == nil {
 			_, _ = ipv4.NewPacketConn(conn).SetTTL(ttl), ipv6.NewPacketConn(conn).SetHopLimit(ttl) // IPv6 may be disabled
 			break
 		}
@@ -83,7 +85,8 @@ func (s *Server) listen() (err error) {
 	if s.listener != nil {
 		return nil
 	}
-	if s.listener, err = net.ListenUDP("udp", &net.UDPAddr{Port: port}); err != nil {
+	s.listener, err = net.ListenUDP("udp", &net.UDPAddr{Port: port})
+	if err != nil {
 		return err
 	}
 

@@ -131,12 +131,14 @@ func (m *machine) tick(now time.Time) (send []byte, wait time.Duration) {
 
 	interval := max(m.local.transmit, m.remote.receive)
 	if now.Sub(m.sent) >= interval*m.percent/100 {
-		if m.sent, m.percent = now, 75+rand.N[time.Duration](25); m.remote.receive != 0 {
+		m.sent, m.percent = now, 75+rand.N[time.Duration](25)
+		if m.remote.receive != 0 {
 			send = m.local.bytes()
 		}
 	}
 
-	if wait = interval*m.percent/100 - now.Sub(m.sent); m.local.yours != 0 {
+	wait = interval*m.percent/100 - now.Sub(m.sent)
+	if m.local.yours != 0 {
 		wait = min(wait, m.expires.Sub(now))
 	}
 

@@ -78,7 +78,8 @@ func (s *Speaker) Set(config policy.BGP, routes Routes) {
 	if reflect.DeepEqual(config, s.config) && maps.Equal(routes, s.desired) {
 		return
 	}
-	if s.config, s.desired = config, routes; s.wake == nil && len(config.Neighbors) > 0 {
+	s.config, s.desired = config, routes
+	if s.wake == nil && len(config.Neighbors) > 0 {
 		s.wake, s.sessions, s.announced = make(chan struct{}, 1), map[netip.Addr]*Session{}, Routes{}
 		go s.run()
 	}
@@ -126,7 +127,8 @@ func (s *Speaker) run() {
 		if s.server != nil {
 			err = errors.Join(err, s.announce(routes))
 		}
-		if s.locked(func() { s.failure = err }); err != nil {
+		s.locked(func() { s.failure = err })
+		if err != nil {
 			slog.Error("cannot configure BGP", "error", err)
 			retry = time.After(10 * time.Second)
 		}
@@ -153,7 +155,8 @@ func (s *Speaker) configure(c policy.BGP) (err error) {
 	if s.server == nil && len(c.Neighbors) > 0 {
 		var ctx context.Context
 		ctx, s.stop = context.WithCancel(context.Background())
-		if s.server, err = start(ctx, c, s.peerChanged); err != nil {
+		s.server, err = start(ctx, c, s.peerChanged)
+		if err != nil {
 			return err
 		}
 		s.running = c
@@ -174,7 +177,8 @@ func (s *Speaker) connect(n policy.Neighbor) (err error) {
 	s.locked(func() { s.sessions[n.Address] = session })
 	if n.BFD != 0 {
 		err = s.bfd.Watch(ctx, n.Address, n.BFD, func(up, failed bool) {
-			if s.locked(func() { session.BFDUp, failed = up, failed && session.Established }); failed {
+			s.locked(func() { session.BFDUp, failed = up, failed && session.Established })
+			if failed {
 				_ = running.ResetPeer(ctx, &api.ResetPeerRequest{Address: n.Address.String(), Communication: "BFD is down"})
 			}
 		})

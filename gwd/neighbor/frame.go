@@ -98,7 +98,8 @@ func (m Message) ndpFrame() []byte {
 	to, body := solicitedNode(m.Target), append([]byte{solicitation, 7: 0}, m.Target.AsSlice()...)
 	if m.Reply {
 		flags := byte(solicited | override)
-		if to = m.Target; to.IsUnspecified() || to == m.Sender {
+		to = m.Target
+		if to.IsUnspecified() || to == m.Sender {
 			to, flags = netip.IPv6LinkLocalAllNodes(), override
 		}
 		body = slices.Concat([]byte{advertisement, 4: flags, 7: 0}, m.Sender.AsSlice(), []byte{targetOption, 1}, m.From[:])

@@ -79,7 +79,8 @@ func (s *Socket) read(file *os.File, receive func(*Socket, Message)) {
 // Send sends a message from the interface's MAC. It drops the message rather than wait for a full queue.
 func (s *Socket) Send(m Message) {
 	file := s.files[0]
-	if m.From = s.MAC; m.Target.Is6() {
+	m.From = s.MAC
+	if m.Target.Is6() {
 		file = s.files[1]
 	}
 	if raw, err := file.SyscallConn(); err == nil {
@@ -93,7 +94,8 @@ func (s *Socket) Join(address netip.Addr) (*os.File, error) {
 	fd, err := unix.Socket(unix.AF_INET6, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
 		group := &unix.IPv6Mreq{Multiaddr: solicitedNode(address).As16(), Interface: uint32(s.Index)}
-		if err = unix.SetsockoptIPv6Mreq(fd, unix.IPPROTO_IPV6, unix.IPV6_JOIN_GROUP, group); err == nil {
+		err = unix.SetsockoptIPv6Mreq(fd, unix.IPPROTO_IPV6, unix.IPV6_JOIN_GROUP, group)
+		if err == nil {
 			return os.NewFile(uintptr(fd), "multicast membership"), nil
 		}
 		unix.Close(fd)

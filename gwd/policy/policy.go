@@ -86,7 +86,8 @@ func (p *Policy) set(s syntax.Statement) (err error) {
 	case "asn":
 		return setASN(&p.BGP.ASN, value)
 	case "router_id":
-		if p.BGP.RouterID, _ = netip.ParseAddr(value); !p.BGP.RouterID.Is4() || p.BGP.RouterID.IsUnspecified() {
+		p.BGP.RouterID, _ = netip.ParseAddr(value)
+		if !p.BGP.RouterID.Is4() || p.BGP.RouterID.IsUnspecified() {
 			return errors.New("expected an IPv4 address")
 		}
 		return nil
@@ -108,7 +109,8 @@ func setASN(asn *uint32, value string) error {
 
 func (b *BGP) addNeighbor(address string, body []syntax.Statement) error {
 	var n Neighbor
-	if n.Address, _ = netip.ParseAddr(address); !n.Address.IsGlobalUnicast() || n.Address.Is4In6() || n.Address.Zone() != "" {
+	n.Address, _ = netip.ParseAddr(address)
+	if !n.Address.IsGlobalUnicast() || n.Address.Is4In6() || n.Address.Zone() != "" {
 		return errors.New("expected a unicast address that is not link-local")
 	}
 	if len(b.Neighbors) == neighborsMax || slices.ContainsFunc(b.Neighbors, func(o Neighbor) bool { return o.Address == n.Address }) {
@@ -138,15 +140,18 @@ func (n *Neighbor) set(s syntax.Statement) error {
 	case "asn":
 		return setASN(&n.ASN, value)
 	case "password":
-		if n.Password = value; value == "" || len(value) > 80 {
+		n.Password = value
+		if value == "" || len(value) > 80 {
 			return errors.New("expected a password of 1 to 80 bytes")
 		}
 	case "ttl_security":
-		if n.TTLSecurity = value == "on"; !n.TTLSecurity && value != "off" {
+		n.TTLSecurity = value == "on"
+		if !n.TTLSecurity && value != "off" {
 			return errors.New("expected ttl_security on or off")
 		}
 	case "bfd":
-		if n.BFD, _ = time.ParseDuration(value); n.BFD < 50*time.Millisecond || n.BFD > 10*time.Second {
+		n.BFD, _ = time.ParseDuration(value)
+		if n.BFD < 50*time.Millisecond || n.BFD > 10*time.Second {
 			return errors.New("expected a BFD interval from 50ms to 10s, such as 300ms")
 		}
 	default:

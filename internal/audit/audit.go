@@ -136,7 +136,8 @@ func (l *Log) line(text string) {
 		}
 		return r
 	}, text)
-	if l.err = l.append(time.Now().UTC().Format(TimeLayout) + " " + text); l.err != nil {
+	l.err = l.append(time.Now().UTC().Format(TimeLayout) + " " + text)
+	if l.err != nil {
 		slog.Error("cannot write the audit log", "error", l.err, "entry", text)
 	}
 }

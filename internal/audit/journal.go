@@ -110,7 +110,8 @@ func (l *Log) append(text string) error {
 
 // prepare makes the file ready for another entry.
 func (l *Log) prepare() error {
-	if l.modified = l.changed(); l.torn {
+	l.modified = l.changed()
+	if l.torn {
 		if err := l.file.Truncate(l.size); err != nil {
 			return err
 		}

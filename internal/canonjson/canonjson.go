@@ -73,7 +73,8 @@ func hasLoneSurrogate(text []byte) bool {
 		}
 
 		if r := escape(i); utf16.IsSurrogate(r) {
-			if i += 6; utf16.DecodeRune(r, escape(i)) == utf8.RuneError {
+			i += 6
+			if utf16.DecodeRune(r, escape(i)) == utf8.RuneError {
 				return true
 			}
 		}

@@ -181,7 +181,8 @@ const lockTimeout = 5 * time.Second
 // Open creates and locks Directory, opens the audit log and completes Policy. It fails if a newer release has converted
 // Directory to another format. Main calls it.
 func (p *Process) Open() (err error) {
-	if p.Directory, err = filepath.Abs(p.Directory); err != nil {
+	p.Directory, err = filepath.Abs(p.Directory)
+	if err != nil {
 		return err
 	}
 	if err := os.MkdirAll(p.Directory, 0o711); err != nil {
@@ -190,7 +191,8 @@ func (p *Process) Open() (err error) {
 	if err := checkFormat(p.Directory); err != nil {
 		return err
 	}
-	if p.lock, err = lock(p.Directory); err != nil {
+	p.lock, err = lock(p.Directory)
+	if err != nil {
 		return err
 	}
 
@@ -199,7 +201,8 @@ func (p *Process) Open() (err error) {
 		p.lock.Close()
 		return err
 	}
-	if p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName)); err != nil {
+	p.Audit, err = audit.Open(filepath.Join(p.Directory, audit.FileName))
+	if err != nil {
 		p.lock.Close()
 		return err
 	}

@@ -134,8 +134,11 @@ func receive[C Command](s *Session, h Handler[C]) error {
 			if command.GetSequence() == ring.Restart && s.exit != nil {
 				err = nil
 				s.exit()
-			} else if err = s.advance(command.GetSequence()); err == nil && !empty {
-				err = h.Handle(s, command)
+			} else {
+				err = s.advance(command.GetSequence())
+				if err == nil && !empty {
+					err = h.Handle(s, command)
+				}
 			}
 		})
 		if err != nil {

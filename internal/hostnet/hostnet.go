@@ -82,7 +82,8 @@ func (k *Keeper) Ensure(needed Forwarding, notices *notice.Board) error {
 	}
 
 	// The rules come first, so that no packet is forwarded without them.
-	if k.installed, err = h.rules(desired).Commit(k.installed); err != nil {
+	k.installed, err = h.rules(desired).Commit(k.installed)
+	if err != nil {
 		return fmt.Errorf("install nftables table %s: %w", tableName, err)
 	}
 
@@ -177,7 +178,8 @@ func scanHost() (*host, error) {
 // consistent repeats a netlink dump that a concurrent change has interrupted.
 func consistent[T any](dump func() (T, error)) (result T, err error) {
 	for range 10 {
-		if result, err = dump(); !errors.Is(err, netlink.ErrDumpInterrupted) {
+		result, err = dump()
+		if !errors.Is(err, netlink.ErrDumpInterrupted) {
 			break
 		}
 	}

@@ -64,7 +64,8 @@ func Open[P any](options Options, parse Parser[P]) *File[P] {
 	f.seen = !errors.Is(err, fs.ErrNotExist)
 
 	f.text, f.saved = text, f.seen
-	if f.policy, err = parse(options.Path, text); err != nil {
+	f.policy, err = parse(options.Path, text)
+	if err != nil {
 		f.policy, _ = parse(options.Path, nil)
 		f.text = nil
 	}
@@ -113,7 +114,8 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 		}
 	} else if !bytes.Equal(text, f.text) {
 		var policy P
-		if policy, err = f.parse(f.options.Path, text); err == nil {
+		policy, err = f.parse(f.options.Path, text)
+		if err == nil {
 			f.policy, f.text, f.saved, changed = policy, text, false, true
 		}
 	}
@@ -127,7 +129,8 @@ func (f *File[P]) update(text []byte, err error) (changed bool) {
 	f.seen, f.err = true, err
 	if _, lost := os.Lstat(filepath.Join(f.options.Directory, f.options.SavedName)); !f.saved || lost != nil {
 		failure := safepath.WriteFile(filepath.Join(f.options.Directory, f.options.SavedName), f.text, 0o600)
-		if f.saved = failure == nil; !f.saved && changed {
+		f.saved = failure == nil
+		if !f.saved && changed {
 			slog.Warn("cannot save a copy of the policy", "error", failure)
 		}
 	}

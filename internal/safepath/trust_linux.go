@@ -35,7 +35,8 @@ func (u Users) OpenFile(path string) (*os.File, string, error) {
 	}
 
 	var stat unix.Stat_t
-	if err = unix.Fstat(fd, &stat); err == nil {
+	err = unix.Fstat(fd, &stat)
+	if err == nil {
 		err = u.checkFile(real, &stat)
 	}
 	if err != nil {
@@ -95,7 +96,8 @@ func (u Users) resolve(path string) (string, error) {
 			if !slices.Contains(u, stat.Uid) {
 				return "", fmt.Errorf("symbolic link %s belongs to uid %d, expected %s", next, stat.Uid, u)
 			}
-			if links++; links > linksMax {
+			links++
+			if links > linksMax {
 				return "", fmt.Errorf("%s has more than %d symbolic links", path, linksMax)
 			}
 

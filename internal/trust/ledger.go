@@ -395,7 +395,8 @@ func (l *Ledger) remember(s *Statement) {
 		}
 	}
 
-	if l.History[s.Subject] = history; len(s.Value) == 0 {
+	l.History[s.Subject] = history
+	if len(s.Value) == 0 {
 		delete(l.History, s.Subject)
 	}
 }

@@ -139,7 +139,8 @@ func capabilityList(s *syntax.Statement) (list []string) {
 }
 
 func readStopSignal(r *blockReader, s *syntax.Statement) {
-	if r.spec.StopSignal = SignalNumber(s.Arguments[0].Text); r.spec.StopSignal == 0 {
+	r.spec.StopSignal = SignalNumber(s.Arguments[0].Text)
+	if r.spec.StopSignal == 0 {
 		r.expected(s.Arguments[0], "a signal such as SIGQUIT or 3")
 	}
 }
@@ -177,7 +178,8 @@ func readUlimit(r *blockReader, s *syntax.Statement) {
 
 	soft, hard, both := strings.Cut(values, ":")
 	u := Ulimit{Name: name.Text, Soft: limit(soft)}
-	if u.Hard = u.Soft; both {
+	u.Hard = u.Soft
+	if both {
 		u.Hard = limit(hard)
 	}
 

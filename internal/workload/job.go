@@ -116,13 +116,15 @@ func ClientDigest(token string) string {
 }
 
 func readSchedule(r *blockReader, s *syntax.Statement) {
-	if r.spec.Schedule = strings.Join(texts(s.Arguments), " "); r.spec.Schedule == "" {
+	r.spec.Schedule = strings.Join(texts(s.Arguments), " ")
+	if r.spec.Schedule == "" {
 		r.expected(s.Arguments[0], "a cron expression")
 	}
 }
 
 func readTimeZone(r *blockReader, s *syntax.Statement) {
-	if r.spec.TimeZone = s.Arguments[0].Text; r.spec.TimeZone == "" {
+	r.spec.TimeZone = s.Arguments[0].Text
+	if r.spec.TimeZone == "" {
 		r.expected(s.Arguments[0], "a time zone such as Europe/Berlin")
 	}
 }

@@ -209,7 +209,8 @@ func readEnvironment(r *blockReader, s *syntax.Statement) {
 }
 
 func readReplicas(r *blockReader, s *syntax.Statement) {
-	if r.spec.EveryCell = s.Arguments[0].Text == "all"; r.spec.EveryCell {
+	r.spec.EveryCell = s.Arguments[0].Text == "all"
+	if r.spec.EveryCell {
 		return
 	}
 	r.spec.Replicas = uint16(r.number(s.Arguments[0], 0, math.MaxUint16, "a number from 0 to 65535"))

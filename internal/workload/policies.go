@@ -93,7 +93,8 @@ func readHealth(r *blockReader, s *syntax.Statement) {
 	})
 
 	kinds := []string{"default", "tcp", "http", "exec", "none"}
-	if h.Kind = HealthKind(r.choice(words[0], kinds...)); h.Kind.String() != words[0].Text {
+	h.Kind = HealthKind(r.choice(words[0], kinds...))
+	if h.Kind.String() != words[0].Text {
 		return
 	}
 

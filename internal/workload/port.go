@@ -81,7 +81,8 @@ func parsePort(text string) (port Port, ok bool) {
 	}
 
 	host := text[:colon]
-	if colon = strings.LastIndexByte(host, ':'); colon >= 0 {
+	colon = strings.LastIndexByte(host, ':')
+	if colon >= 0 {
 		bound, err := netip.ParseAddrPort(host[:colon] + ":1") // this parser knows the brackets of IPv6
 		if err != nil {
 			return port, false

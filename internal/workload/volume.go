@@ -163,7 +163,8 @@ func readVolume(r *blockReader, s *syntax.Statement) {
 }
 
 func readGroup(r *blockReader, s *syntax.Statement) {
-	if r.spec.Group = s.Arguments[0].Text; r.spec.Group == "" {
+	r.spec.Group = s.Arguments[0].Text
+	if r.spec.Group == "" {
 		r.expected(s.Arguments[0], "the name of a group")
 	}
 }

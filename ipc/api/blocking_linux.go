@@ -72,7 +72,8 @@ func (b *blocking) enter() (fd int, err error) {
 func (b *blocking) leave() {
 	b.mutex.Lock()
 	defer b.mutex.Unlock()
-	if b.users--; b.users == 0 && b.closed {
+	b.users--
+	if b.users == 0 && b.closed {
 		unix.Close(b.fd)
 	}
 }
@@ -102,7 +103,8 @@ const timeoutStep = time.Millisecond
 func (b *blocking) setTimeout(fd, option int, known *time.Duration) error {
 	left := time.Duration(0)
 	if !b.deadline.IsZero() {
-		if left = time.Until(b.deadline); left <= 0 {
+		left = time.Until(b.deadline)
+		if left <= 0 {
 			return os.ErrDeadlineExceeded
 		}
 		left = (left + timeoutStep - 1) / timeoutStep * timeoutStep

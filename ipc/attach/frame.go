@@ -138,7 +138,8 @@ func (w *Writer) Write(kind Kind, payload []byte) error {
 		if _, err := w.to.Write(w.buffer); err != nil {
 			return err
 		}
-		if payload = payload[n:]; len(payload) == 0 {
+		payload = payload[n:]
+		if len(payload) == 0 {
 			return nil
 		}
 	}

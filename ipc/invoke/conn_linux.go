@@ -62,7 +62,8 @@ func Open(file *os.File) (*Conn, error) {
 	}
 
 	c := &Conn{socket: socket}
-	if c.raw, err = socket.SyscallConn(); err != nil {
+	c.raw, err = socket.SyscallConn()
+	if err != nil {
 		conn.Close()
 		return nil, fmt.Errorf("invoke: %w", err)
 	}

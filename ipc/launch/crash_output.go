@@ -28,7 +28,8 @@ func NewCrashOutput(descriptor int) (file *os.File, variable string, err error) 
 	}
 
 	file = os.NewFile(uintptr(fd), "last-words")
-	if err = file.Truncate(crashOutputSize); err == nil {
+	err = file.Truncate(crashOutputSize)
+	if err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS, unix.F_SEAL_GROW|unix.F_SEAL_SHRINK|unix.F_SEAL_SEAL)
 	}
 	if err != nil {

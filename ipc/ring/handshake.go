@@ -166,7 +166,8 @@ func createDescriptors() ([helloFDs]int, error) {
 
 	descriptors[0] = memory
 	for i := 1; i < helloFDs; i++ {
-		if descriptors[i], err = unix.Eventfd(0, eventfdFlags); err != nil {
+		descriptors[i], err = unix.Eventfd(0, eventfdFlags)
+		if err != nil {
 			unixsock.Close(descriptors[:i])
 			return descriptors, fmt.Errorf("ring: eventfd: %w", err)
 		}

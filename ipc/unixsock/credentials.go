@@ -32,12 +32,14 @@ func PeerCredentials(conn syscall.Conn) (c Credentials, err error) {
 
 	failure := raw.Control(func(fd uintptr) {
 		var peer *unix.Ucred
-		if peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+		peer, err = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		if err == nil {
 			c = Credentials{PID: int(peer.Pid), UID: peer.Uid, GID: peer.Gid}
 			c.Groups, err = peerGroups(int(fd))
 		}
 	})
-	if err = cmp.Or(failure, err); err != nil {
+	err = cmp.Or(failure, err)
+	if err != nil {
 		return c, fmt.Errorf("read peer credentials: %w", err)
 	}
 

@@ -84,7 +84,8 @@ func (j *junk) byMember(name, entries []byte) bool {
 
 	for len(entries) > 0 {
 		var dot wire.Dot
-		if dot, _, entries, _ = wire.NextEntry(entries); c.membership.Standing(dot.Actor) == membership.Member {
+		dot, _, entries, _ = wire.NextEntry(entries)
+		if c.membership.Standing(dot.Actor) == membership.Member {
 			return true
 		}
 	}

@@ -55,7 +55,8 @@ func (c *Cell) viewValue(name string) {
 	register, found := c.store.Get([]byte(name))
 	keys := c.views.values[workload]
 	if !found || register.Absent() {
-		if delete(keys, key); len(keys) == 0 {
+		delete(keys, key)
+		if len(keys) == 0 {
 			delete(c.views.values, workload)
 		}
 		return
@@ -93,7 +94,8 @@ func (c *Cell) ReadValue(workload, key string, index int) (Value, error) {
 		if !ok {
 			break
 		}
-		if raw = rest; len(value) > 0 {
+		raw = rest
+		if len(value) > 0 {
 			siblings = append(siblings, sibling{dot, value})
 		}
 	}

@@ -81,7 +81,8 @@ func (h transportHost) unappliedRevocations(records []byte) (unapplied []wire.Ce
 	for len(records) > 0 {
 		var record wire.Record
 		var err error
-		if records, err = wire.NextStateRecord(records, &record); err != nil {
+		records, err = wire.NextStateRecord(records, &record)
+		if err != nil {
 			break
 		}
 		if schema.FamilyOf(record.Name).ID != schema.FamilyMember {
@@ -111,7 +112,8 @@ func (c *Cell) mergeMembership(from wire.CellID, raw []byte, trusted bool) {
 	for len(raw) > 0 {
 		var record wire.Record
 		var err error
-		if raw, err = wire.NextStateRecord(raw, &record); err != nil {
+		raw, err = wire.NextStateRecord(raw, &record)
+		if err != nil {
 			c.transport.Counters.Malformed++
 			return
 		}

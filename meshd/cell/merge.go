@@ -44,7 +44,8 @@ func hasTombstoneBesideValue(store *crdt.Store, name []byte) bool {
 
 	for entries := r.Entries(); len(entries) > 0; {
 		var value []byte
-		if _, value, entries, _ = wire.NextEntry(entries); len(value) == 0 {
+		_, value, entries, _ = wire.NextEntry(entries)
+		if len(value) == 0 {
 			return true
 		}
 	}

@@ -162,7 +162,8 @@ func (c *Cell) newest(name []byte) (value []byte, ok bool) {
 	for raw := register.Entries(); len(raw) > 0; {
 		var dot wire.Dot
 		var candidate []byte
-		if dot, candidate, raw, ok = wire.NextEntry(raw); !ok {
+		dot, candidate, raw, ok = wire.NextEntry(raw)
+		if !ok {
 			break
 		}
 		if dot.Sequence >= best.Sequence {
@@ -317,7 +318,8 @@ func (c *Cell) viewMember(view *cellView) {
 	member := c.members.Get(view.id)
 	fresh := member == nil
 	if fresh {
-		if member = c.members.Upsert(view.id); member == nil {
+		member = c.members.Upsert(view.id)
+		if member == nil {
 			c.alarms.raise(alarmMembers, "critical", "the cluster has more cells than this version can list",
 				"this cell ignores the rest: remove cells, or forget dead ones")
 			return

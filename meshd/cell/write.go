@@ -474,7 +474,8 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 	changed := false
 	for rest := write.record; len(rest) > 0; {
 		var record wire.Record
-		if rest, err = wire.NextStateRecord(rest, &record); err != nil {
+		rest, err = wire.NextStateRecord(rest, &record)
+		if err != nil {
 			panic("cell: cannot parse a locally written record: " + err.Error())
 		}
 
@@ -548,7 +549,8 @@ func (c *Cell) ownDotAhead() {
 		return
 	}
 
-	if c.writes.raises++; c.writes.raises > raisesMax {
+	c.writes.raises++
+	if c.writes.raises > raisesMax {
 		c.sawOwnIdentity() // a restore from backup would cause this only once
 	}
 

@@ -61,7 +61,8 @@ func (w *addressWatch) look(now time.Time, list []netip.Addr, follow func([]neti
 	if !first && now.Before(w.retry) {
 		return false, nil
 	}
-	if err = follow(list); err == nil {
+	err = follow(list)
+	if err == nil {
 		w.counted, w.pause = list, 0
 		return false, nil
 	}
@@ -123,7 +124,8 @@ func (d *Daemon) showAddress(text, hint string) {
 		if d.addressAlarm == text {
 			return
 		}
-		if d.addressAlarm = text; text != "" {
+		d.addressAlarm = text
+		if text != "" {
 			d.log.Warn(text, "hint", hint)
 		}
 		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)

@@ -96,7 +96,8 @@ func localNetworks() []netip.Prefix {
 		addresses, _ := one.Addrs()
 		for _, address := range addresses {
 			network, _ := netip.ParsePrefix(address.String())
-			if network = network.Masked(); isLocalNetwork(one, network) && !slices.Contains(networks, network) {
+			network = network.Masked()
+			if isLocalNetwork(one, network) && !slices.Contains(networks, network) {
 				networks = append(networks, network)
 			}
 		}

@@ -273,7 +273,8 @@ func (d *Daemon) open() (err error) {
 	}
 
 	if d.options.LauncherFD >= 0 {
-		if d.supply, err = launch.NewReceiver(d.options.LauncherFD); err != nil {
+		d.supply, err = launch.NewReceiver(d.options.LauncherFD)
+		if err != nil {
 			return err
 		}
 		d.supply.Notices = d.programEnded
@@ -349,7 +350,8 @@ func (d *Daemon) openReactor() (err error) {
 	if sizes.Bind.Port() == 0 {
 		sizes.Bind = netip.AddrPortFrom(sizes.Bind.Addr(), wire.Port)
 	}
-	if d.reactor, err = reactor.Open(sizes); err != nil {
+	d.reactor, err = reactor.Open(sizes)
+	if err != nil {
 		return err
 	}
 

@@ -108,7 +108,8 @@ func (s *clientStream) flush() {
 
 	if len(s.up) > 0 {
 		n, err := s.stream.Write(s.up)
-		if s.up = s.up[n:]; err != nil {
+		s.up = s.up[n:]
+		if err != nil {
 			s.up = s.up[:0] // Closed reports the error
 		}
 	}

@@ -151,7 +151,8 @@ func (c *Controller) route(self wire.CellID, n *bpfpb.Network) {
 		underlay := int(min(c.own.MTU, p.claim.MTU))
 
 		p.mtu = innerMTU(underlay)
-		if p.via = c.chooseRelay(p, ownHomes); p.via != nil {
+		p.via = c.chooseRelay(p, ownHomes)
+		if p.via != nil {
 			// A relayed path is WireGuard inside WireGuard, so it has the headers twice.
 			m.Via, p.mtu = p.via.claim.Subnet, innerMTU(innerMTU(min(underlay, int(p.via.claim.MTU))))
 		} else if p.observed.Address.IsValid() {

@@ -51,7 +51,8 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 }
 
 func (e *evacuation) ContinueLeave() (done bool, err error) {
-	if done, err = e.advance(); done || err != nil {
+	done, err = e.advance()
+	if done || err != nil {
 		e.until, e.due, e.stop = clock.Never, clock.Never, e.stop && done
 	}
 	return done, err

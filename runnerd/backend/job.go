@@ -58,7 +58,8 @@ func (j *Job) Run(ctx context.Context) (shim.Started, error) {
 	}
 
 	if j.Groups != nil {
-		if j.Config.Cgroup, err = j.Groups.Create(j.Group, j.Limits); err != nil {
+		j.Config.Cgroup, err = j.Groups.Create(j.Group, j.Limits)
+		if err != nil {
 			return shim.Started{}, j.giveUp(err)
 		}
 	}

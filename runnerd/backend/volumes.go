@@ -54,7 +54,8 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 				err = cmp.Or(err, failure)
 				continue
 			}
-			if err = j.checkAwaitedData(provider.root); err != nil {
+			err = j.checkAwaitedData(provider.root)
+			if err != nil {
 				conn.Close() // lets volumed add the data
 				break
 			}

@@ -137,7 +137,8 @@ func (m *Manager) ensure(path string) error {
 // ensureBelow creates a cgroup, recreating its parent if another runnerd that shares it removes it concurrently.
 func (m *Manager) ensureBelow(path string) (err error) {
 	for range removeTries {
-		if err = m.ensure(path); !errors.Is(err, fs.ErrNotExist) {
+		err = m.ensure(path)
+		if !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 
@@ -361,7 +362,8 @@ func (m *Manager) Remove(name string) error {
 	for _, path := range m.Path(name) {
 		var err error
 		for range removeTries {
-			if err = m.removeTree(path, 0); err == nil || errors.Is(err, fs.ErrNotExist) {
+			err = m.removeTree(path, 0)
+			if err == nil || errors.Is(err, fs.ErrNotExist) {
 				err = nil
 				break
 			}

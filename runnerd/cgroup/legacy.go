@@ -74,7 +74,8 @@ func detect(mounts, groups string, pid int, mkdir, rmdir func(string) error) (*M
 	m := &Manager{mkdir: mkdir, rmdir: rmdir}
 	if err == nil {
 		var opened *Manager
-		if opened, err = open(root, own, pid, mkdir, rmdir); err == nil {
+		opened, err = open(root, own, pid, mkdir, rmdir)
+		if err == nil {
 			m = opened
 		}
 	}

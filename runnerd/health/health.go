@@ -127,7 +127,8 @@ func (c *Check) Run(ctx context.Context) {
 				c.Changed(true, "")
 			}
 		case ready:
-			if failures++; failures >= failuresMax {
+			failures++
+			if failures >= failuresMax {
 				ready = false
 				reason := c.reason(err, timeout)
 				tell.begin(time.Now(), reason)

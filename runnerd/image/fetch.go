@@ -87,7 +87,8 @@ func (c *Client) fetch(job *registry.Job, g granter, p *pull) (registry.Message,
 	quit := make(chan struct{})
 	go w.watch(quit)
 	var last registry.Message
-	if err = conn.Send(job, nil); err == nil {
+	err = conn.Send(job, nil)
+	if err == nil {
 		last, err = c.converse(ctx, conn, g, w)
 	}
 

@@ -51,7 +51,8 @@ func (c *Client) fetchLoaded(ctx context.Context, digest Digest) error {
 		if err != nil {
 			break
 		}
-		if failure = c.receiveLoaded(ctx, socket, digest); failure == nil {
+		failure = c.receiveLoaded(ctx, socket, digest)
+		if failure == nil {
 			break
 		}
 		avoid = append(avoid, cell)
@@ -78,7 +79,8 @@ func (c *Client) receiveLoaded(ctx context.Context, socket *os.File, digest Dige
 
 	for size := 0; size <= executableSizeMax && err == nil; size += peerChunk {
 		_ = conn.SetReadDeadline(time.Now().Add(peerChunkTimeout))
-		if err = store.CheckSpace(c.options.Directory, c.floor, peerChunk); err == nil {
+		err = store.CheckSpace(c.options.Directory, c.floor, peerChunk)
+		if err == nil {
 			_, err = io.CopyN(stage, conn, peerChunk)
 		}
 	}

@@ -194,7 +194,8 @@ func (c *Client) fetchModule(reference string, digest Digest, p *pull) (err erro
 		}
 	}()
 
-	if err = store.CheckSpace(c.options.Directory, c.floor, 2*ModuleSizeMax); err != nil {
+	err = store.CheckSpace(c.options.Directory, c.floor, 2*ModuleSizeMax)
+	if err != nil {
 		return err
 	}
 

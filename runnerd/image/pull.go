@@ -147,7 +147,8 @@ func (c *Client) joinPull(digest Digest, ahead bool, progress func(Progress), pa
 		if !ahead {
 			_ = pause(ctx) // fails only if ctx is done
 		}
-		if p.err = c.turns(ctx, p, work); p.err != nil {
+		p.err = c.turns(ctx, p, work)
+		if p.err != nil {
 			_ = os.Remove(c.unfinishedPath(digest)) // a preempted module's partial download
 		}
 
@@ -190,7 +191,8 @@ func (c *Client) pullImage(ctx context.Context, reference string, digest Digest,
 		slog.Info("image pulled", "image", full, "digest", digest,
 			"sources", fmt.Sprintf("%.500s", strings.Join(last.Sources, ", ")))
 	}
-	if err = c.importImage(ctx, full, digest, p); err != nil {
+	err = c.importImage(ctx, full, digest, p)
+	if err != nil {
 		err = fmt.Errorf("image %s: %w", full, err)
 	}
 
@@ -394,7 +396,8 @@ func (b *imageBlobs) end(err error) {
 // letGo drops a reference to a blob and reports whether it was the last. The caller holds the lock.
 func (c *Client) letGo(digest Digest) (use *blobUse, last bool) {
 	use = c.blobs[digest]
-	if use.users--; use.users > 0 {
+	use.users--
+	if use.users > 0 {
 		return use, false
 	}
 	delete(c.blobs, digest)

@@ -43,10 +43,12 @@ func (c *Client) turns(ctx context.Context, p *pull, work func(context.Context, 
 		p.turn = ctx
 		err := work(ctx, p)
 		<-c.slots
-		if slow = errors.Is(err, errSlow); !slow && !errors.Is(err, errYield) {
+		slow = errors.Is(err, errSlow)
+		if !slow && !errors.Is(err, errYield) {
 			return err
 		}
-		if spent += time.Since(start); spent > whole {
+		spent += time.Since(start)
+		if spent > whole {
 			return fmt.Errorf("the pull took more than %v, at less than %d KiB/s", whole, slowRate>>10)
 		}
 	}

@@ -244,7 +244,8 @@ func (f *logFile) back(count int, block []byte) (position int64, missing int, er
 			if block[i] != '\n' || at == f.end-1 {
 				continue
 			}
-			if count--; count == 0 {
+			count--
+			if count == 0 {
 				return at + 1, 0, nil
 			}
 		}

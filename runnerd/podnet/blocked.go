@@ -41,7 +41,8 @@ func (w *portWatch) addRules(r *rules) {
 		}
 		key := nft.ServiceKey(port.Host, port.Protocol == workload.UDP)
 		keys = append(keys, nftables.SetElement{Key: key})
-		if since[string(key)] = w.since[string(key)]; since[string(key)].IsZero() {
+		since[string(key)] = w.since[string(key)]
+		if since[string(key)].IsZero() {
 			since[string(key)] = time.Now()
 		}
 	}

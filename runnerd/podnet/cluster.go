@@ -22,7 +22,8 @@ func clusterSubnets() (ipv4, ipv6 netip.Prefix) {
 	addresses, _ := netlink.AddrList(link, netlink.FAMILY_ALL)
 	for _, entry := range addresses {
 		a, _ := netip.AddrFromSlice(entry.IP)
-		if a = a.Unmap(); a.Is4() {
+		a = a.Unmap()
+		if a.Is4() {
 			ipv4, _ = a.Prefix(24)
 		} else if subnet, _ := a.Prefix(64); addressOf(subnet, 1) == a {
 			ipv6 = subnet

@@ -140,7 +140,8 @@ func (n *Network) holdClusterPorts() (added []workload.Port) {
 		}
 
 		// The container may be a revision with mode=host that is being replaced, so the port does not wait for vacancy.
-		if c.failure = n.pool.checkPorts("", []workload.Port{port}); c.failure != nil {
+		c.failure = n.pool.checkPorts("", []workload.Port{port})
+		if c.failure != nil {
 			continue
 		}
 

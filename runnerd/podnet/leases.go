@@ -108,7 +108,8 @@ func (p *pool) parse(r record.Record) (err error) {
 		p.contested[port] = true
 	}
 
-	if p.bridge = r.Get("bridge"); p.bridge == "" {
+	p.bridge = r.Get("bridge")
+	if p.bridge == "" {
 		if len(r["lease"]) > 0 {
 			return errors.New("the file has leases but no bridge name")
 		}
@@ -118,10 +119,12 @@ func (p *pool) parse(r record.Record) (err error) {
 	if err := policy.CheckBridge(p.bridge); err != nil {
 		return err
 	}
-	if p.ipv4, err = netip.ParsePrefix(r.Get("ipv4")); err != nil {
+	p.ipv4, err = netip.ParsePrefix(r.Get("ipv4"))
+	if err != nil {
 		return err
 	}
-	if p.ipv6, err = netip.ParsePrefix(r.Get("ipv6")); err != nil {
+	p.ipv6, err = netip.ParsePrefix(r.Get("ipv6"))
+	if err != nil {
 		return err
 	}
 	if !p.ipv4.Addr().Is4() || !p.ipv6.Addr().Is6() {
@@ -162,7 +165,8 @@ func parseLease(text string) (name string, l lease, err error) {
 	if len(words) < 2 || len(words) > 4+PortsMax {
 		return "", l, errors.New("malformed")
 	}
-	if l.number, err = strconv.Atoi(words[0]); err != nil || l.number < 2 || l.number > LeasesMax+1 {
+	l.number, err = strconv.Atoi(words[0])
+	if err != nil || l.number < 2 || l.number > LeasesMax+1 {
 		return "", l, errors.New("lease number out of range")
 	}
 	if owner, named := strings.CutPrefix(words[len(words)-1], "="); named {
@@ -296,7 +300,8 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 	before := p.next
 	if !known {
 		var err error
-		if l.number, err = p.free(); err != nil {
+		l.number, err = p.free()
+		if err != nil {
 			return lease{}, err
 		}
 		p.next = l.number + 1
@@ -310,7 +315,8 @@ func (p *pool) take(name string, desired lease) (lease, error) {
 	p.leases[name] = l
 	if err := p.save(); err != nil {
 		p.next = before
-		if delete(p.leases, name); known {
+		delete(p.leases, name)
+		if known {
 			p.leases[name] = old
 		}
 		return lease{}, err

@@ -48,7 +48,8 @@ func (n *Network) checkLimits() {
 	if lost, _ := l.installed.Lost(); lost || l.installed == nil || l.size != n.conntrackSize() {
 		*l = limits{size: n.conntrackSize()}
 		var err error
-		if l.installed, err = l.rules(n.pool).Commit(nil); err != nil {
+		l.installed, err = l.rules(n.pool).Commit(nil)
+		if err != nil {
 			n.options.Notices.Post("containers' connections and DNS queries are not limited: "+err.Error(),
 				"the kernel needs the modules nft_connlimit, nft_hash and nft_limit")
 			return

@@ -222,7 +222,8 @@ func (n *Network) prepare(ctx context.Context, name string, request Request) (re
 // choose selects the bridge and address ranges for a new network. Changed settings apply only after the last container
 // and the last published port are gone.
 func (n *Network) choose(request Request) error {
-	if n.pool.fixed = request.Settings.IPv4.IsValid() || request.Settings.IPv6.IsValid(); n.pool.bridge != "" {
+	n.pool.fixed = request.Settings.IPv4.IsValid() || request.Settings.IPv6.IsValid()
+	if n.pool.bridge != "" {
 		return n.renumber()
 	}
 
@@ -406,7 +407,8 @@ func (n *Network) down() error {
 func (n *Network) Allow(access Access) error {
 	n.mutex.Lock()
 	defer n.mutex.Unlock()
-	if n.access = access; !n.ready {
+	n.access = access
+	if !n.ready {
 		return nil
 	}
 	return n.applyRules()

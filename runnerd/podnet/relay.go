@@ -57,7 +57,8 @@ func (q *quota) acquire(container, client netip.Addr) (release func(), reached s
 	}
 
 	limits := []limit{{user{}, q.size, " on this host"}, {user{container: container}, q.size / 2, ""}}
-	if client = client.Unmap(); client.IsGlobalUnicast() && !client.IsPrivate() {
+	client = client.Unmap()
+	if client.IsGlobalUnicast() && !client.IsPrivate() {
 		network, _ := client.Prefix(min(client.BitLen(), 64))
 		limits = append(limits, limit{user{container, network}, q.size / 8, " from one client"})
 	}
@@ -79,7 +80,8 @@ func (q *quota) acquire(container, client netip.Addr) (release func(), reached s
 		q.mutex.Lock()
 		defer q.mutex.Unlock()
 		for _, l := range limits {
-			if q.used[l.user]--; q.used[l.user] == 0 {
+			q.used[l.user]--
+			if q.used[l.user] == 0 {
 				delete(q.used, l.user)
 			}
 		}
@@ -181,7 +183,8 @@ func copyStream(to, from *net.TCPConn) {
 	var err error
 	for buffer := make([]byte, 8<<10); err == nil; {
 		var n int
-		if n, err = from.Read(buffer); err == nil {
+		n, err = from.Read(buffer)
+		if err == nil {
 			_ = to.SetWriteDeadline(time.Now().Add(relayStallTimeout))
 			_, err = to.Write(buffer[:n])
 		}

@@ -77,7 +77,8 @@ func (p *parser) hostPort(s *syntax.Statement) {
 	}
 
 	number, err := strconv.ParseUint(strings.TrimSuffix(text, "/tcp"), 10, 16)
-	if port.Host = uint16(number); err != nil || number == 0 {
+	port.Host = uint16(number)
+	if err != nil || number == 0 {
 		p.errorf(word.Position, "invalid port %s, expected a number from 1 to 65535 and optionally /udp", syntax.Quote(word.Text))
 		return
 	}
@@ -89,7 +90,8 @@ func (p *parser) hostPort(s *syntax.Statement) {
 func (p *parser) networkStatement(s *syntax.Statement) {
 	n := &p.policy.Containers.Network
 	if s.Name == "allow_metadata" {
-		if n.Metadata = true; s.Block || len(s.Arguments) > 0 {
+		n.Metadata = true
+		if s.Block || len(s.Arguments) > 0 {
 			p.errorf(s.Position, "allow_metadata takes no arguments")
 		}
 		return

@@ -284,7 +284,8 @@ func (p *parser) account(word *syntax.Word) (User, bool) {
 			p.errorf(word.Position, "user %s does not exist on this host", syntax.Quote(word.Text))
 			return User{}, false
 		}
-		if entry, err = user.LookupId(word.Text); err != nil {
+		entry, err = user.LookupId(word.Text)
+		if err != nil {
 			return User{Name: word.Text, UID: uint32(uid), GID: uint32(uid)}, true
 		}
 	}

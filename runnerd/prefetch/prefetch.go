@@ -243,7 +243,8 @@ func (q *Queue) Disconnected() {
 	clear(q.queued)
 	clear(q.following)
 	for id, r := range q.requests {
-		if r.awaited = false; r.cancel == nil {
+		r.awaited = false
+		if r.cancel == nil {
 			delete(q.requests, id)
 		}
 	}

@@ -49,7 +49,8 @@ func Bundle(c *Config, program Program, rootfs, files string) (config, process [
 	}
 
 	first := bundleProcess(c, identity)
-	if process, err = json.Marshal(first); err != nil {
+	process, err = json.Marshal(first)
+	if err != nil {
 		return nil, nil, err
 	}
 

@@ -110,7 +110,8 @@ func (e *entry) inherit() {
 func (e *entry) takeRoot() error {
 	if e.config.Rootfs == "" {
 		var err error
-		if e.root, err = newMount("tmpfs", attributesBasic, "mode=0755", "size=1m", "nr_inodes=1024"); err != nil {
+		e.root, err = newMount("tmpfs", attributesBasic, "mode=0755", "size=1m", "nr_inodes=1024")
+		if err != nil {
 			return err
 		}
 	}

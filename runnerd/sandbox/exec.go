@@ -60,7 +60,8 @@ func (x *Exec) Start(directory string, standard [3]*os.File) (*Process, error) {
 
 	rights := unix.UnixRights(int(standard[0].Fd()), int(standard[1].Fd()), int(standard[2].Fd()))
 	_ = conn.SetDeadline(time.Now().Add(requestTimeout))
-	if _, _, err = conn.WriteMsgUnix(x.record().Encode(), rights, nil); err == nil {
+	_, _, err = conn.WriteMsgUnix(x.record().Encode(), rights, nil)
+	if err == nil {
 		err = readAnswer(conn)
 	}
 	if err != nil {

@@ -147,7 +147,8 @@ func listen(directory string, owner uint32) (*os.File, error) {
 
 	_ = unix.Unlinkat(parent, FileControl, 0)
 	name := filepath.Join("/proc/self/fd", fmt.Sprint(parent), FileControl)
-	if err = unix.Bind(fd, &unix.SockaddrUnix{Name: name}); err == nil {
+	err = unix.Bind(fd, &unix.SockaddrUnix{Name: name})
+	if err == nil {
 		err = unix.Fchmodat(parent, FileControl, 0o600, 0)
 	}
 	if err == nil {

@@ -137,7 +137,8 @@ func parseConfig(r record.Record) (*Config, error) {
 		if err != nil {
 			return nil, err
 		}
-		if c.Sandbox, err = sandbox.ParseRecord(inner); err != nil {
+		c.Sandbox, err = sandbox.ParseRecord(inner)
+		if err != nil {
 			return nil, err
 		}
 	}

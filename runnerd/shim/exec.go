@@ -88,7 +88,8 @@ func (p *Inside) Wait() (code int, err error) {
 	p.end() // before the PID can be reused
 	var status unix.WaitStatus
 	for {
-		if _, err = unix.Wait4(p.process.PID, &status, 0, nil); err != unix.EINTR {
+		_, err = unix.Wait4(p.process.PID, &status, 0, nil)
+		if err != unix.EINTR {
 			break
 		}
 	}
@@ -194,7 +195,8 @@ func copyFiles(direction, rootPath, path string) error {
 	}
 
 	name := filepath.Clean(path)
-	if name = trimRoot(name); !filepath.IsLocal(name) {
+	name = trimRoot(name)
+	if !filepath.IsLocal(name) {
 		return fmt.Errorf("%s is outside the instance's file system", path)
 	}
 

@@ -85,7 +85,8 @@ func (s *shim) startExternal() error {
 	if err != nil {
 		return fmt.Errorf("the runtime wrote the invalid PID %.20q", text)
 	}
-	if s.workload, err = procfs.Find(pid); err != nil {
+	s.workload, err = procfs.Find(pid)
+	if err != nil {
 		return fmt.Errorf("the container exited immediately: %w", err)
 	}
 	if err := s.config.Cgroup.Add(pid); err != nil {
@@ -231,7 +232,8 @@ func runExternal(c *Config, said *bytes.Buffer, timeout time.Duration) (int, err
 	command.Stderr = &head{said}
 	command.Stdout = command.Stderr
 	var place string
-	if place, err = placeForRoot(); err == nil { // the runtime only needs this path as its working directory
+	place, err = placeForRoot()
+	if err == nil { // the runtime only needs this path as its working directory
 		err = besideHost("", place, command.Run)
 	}
 	if ctx.Err() != nil {
@@ -273,7 +275,8 @@ func writeProcess(c *Config) (path string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if text, err = describeProcess(text, c.Arguments, c.Environment); err != nil {
+	text, err = describeProcess(text, c.Arguments, c.Environment)
+	if err != nil {
 		return "", err
 	}
 

@@ -40,7 +40,8 @@ func HoldInput(pipe *os.File) (*InputHolder, error) {
 	controlErr := raw.Control(func(held uintptr) {
 		pid, err = forkSelf(ArgumentHold, []uintptr{theirs.Fd(), held}, &syscall.SysProcAttr{Setsid: true})
 	})
-	if err = cmp.Or(controlErr, err); err != nil {
+	err = cmp.Or(controlErr, err)
+	if err != nil {
 		ours.Close()
 		return nil, fmt.Errorf("start the process that holds the input open: %w", err)
 	}

@@ -39,7 +39,8 @@ func Main() int {
 	config, err := readConfig(os.NewFile(descriptorConfig, "config"))
 	var s *shim
 	if err == nil {
-		if s, err = prepare(config); err == nil {
+		s, err = prepare(config)
+		if err == nil {
 			err = s.start()
 		}
 	}
@@ -110,10 +111,12 @@ func prepare(config *Config) (*shim, error) {
 
 // takeDirectory claims the instance's directory for this shim.
 func (s *shim) takeDirectory() (err error) {
-	if s.self, err = procfs.Find(os.Getpid()); err != nil {
+	s.self, err = procfs.Find(os.Getpid())
+	if err != nil {
 		return err
 	}
-	if s.lock, err = lockFile(s.path(FileLock)); err != nil {
+	s.lock, err = lockFile(s.path(FileLock))
+	if err != nil {
 		return err
 	}
 	if err := s.openPipe(); err != nil {
@@ -131,7 +134,8 @@ func lockFile(path string) (*os.File, error) {
 	}
 
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(10 * time.Millisecond) {
-		if err = unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
+		err = unix.Flock(int(file.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if err == nil {
 			return file, nil
 		}
 		if time.Now().After(deadline) {
@@ -175,10 +179,12 @@ func (s *shim) openPipe() error {
 	}
 
 	var err error
-	if s.keep, err = os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0); err != nil {
+	s.keep, err = os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW, 0)
+	if err != nil {
 		return err
 	}
-	if s.reader, err = os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0); err != nil {
+	s.reader, err = os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK|unix.O_NOFOLLOW, 0)
+	if err != nil {
 		return err
 	}
 
@@ -188,7 +194,8 @@ func (s *shim) openPipe() error {
 	}
 
 	if len(s.config.Journal) > 0 {
-		if log.journal, err = openJournal(JournalSocket, s.config.Journal); err != nil {
+		log.journal, err = openJournal(JournalSocket, s.config.Journal)
+		if err != nil {
 			return err
 		}
 	}
@@ -236,7 +243,8 @@ func (s *shim) start() error {
 	}
 	defer stage.close()
 
-	if s.workload, err = procfs.Find(stage.pid); err != nil {
+	s.workload, err = procfs.Find(stage.pid)
+	if err != nil {
 		return fmt.Errorf("shim: the setup process exited immediately: %w", err)
 	}
 
@@ -287,7 +295,8 @@ func (s *shim) startStage() (*stageProcess, error) {
 
 	var host *sandbox.Host
 	if s.config.Sandbox != nil {
-		if host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage); err != nil {
+		host, s.status, err = sandbox.OpenHost(s.config.Sandbox, s.config.Directory, idleStage)
+		if err != nil {
 			return nil, err
 		}
 		defer host.Close()

@@ -227,7 +227,8 @@ func idleStage(attributes *syscall.SysProcAttr) (pid int, stop func(), err error
 	}
 	defer read.Close()
 
-	if pid, err = forkSelf(ArgumentStage, []uintptr{0, 1, 2, read.Fd()}, attributes); err != nil {
+	pid, err = forkSelf(ArgumentStage, []uintptr{0, 1, 2, read.Fd()}, attributes)
+	if err != nil {
 		write.Close()
 		return 0, nil, err
 	}

@@ -119,7 +119,8 @@ func (w *worker) runFresh(ctx context.Context, call *invoke.Invocation) (int32, 
 	w.logical = int64(call.Clock) * logicalSecond
 	if w.engine.module.hasKV && w.settings.may(capabilityKVRead) {
 		var errno uint16
-		if w.view, errno = w.snapshot(ctx); errno != 0 {
+		w.view, errno = w.snapshot(ctx)
+		if errno != 0 {
 			return 0, refuse(errno, "the key-value store is temporarily unavailable: try again")
 		}
 	} else {

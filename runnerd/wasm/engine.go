@@ -53,7 +53,8 @@ func (w *worker) open(ctx context.Context, binary []byte, interpreter bool) erro
 	store := cache{w.settings.CacheDirectory, w.settings.CacheKey}
 	var files wazero.CompilationCache
 	if store.directory != "" && len(store.key) > 0 {
-		if err = store.verify(); err == nil {
+		err = store.verify()
+		if err == nil {
 			files, err = wazero.NewCompilationCacheWithDir(store.directory)
 		}
 		if err != nil && w.settings.CompileOnly {
@@ -115,7 +116,8 @@ func (w *worker) compile(ctx context.Context, module *Module, files wazero.Compi
 	if err := w.exportWASI(ctx, w.engine.runtime); err != nil {
 		return err
 	}
-	if w.engine.compiled, err = w.engine.runtime.CompileModule(ctx, module.Binary); err != nil {
+	w.engine.compiled, err = w.engine.runtime.CompileModule(ctx, module.Binary)
+	if err != nil {
 		return invalidModule{err}
 	}
 
@@ -145,7 +147,8 @@ func (w *worker) instantiate(ctx context.Context, seed [32]byte) (api.Module, er
 
 	instance, err := w.engine.runtime.InstantiateModule(ctx, w.engine.compiled, config.WithStartFunctions())
 	if err == nil {
-		if err = w.begin(ctx, instance); err != nil {
+		err = w.begin(ctx, instance)
+		if err != nil {
 			_ = instance.Close(ctx)
 		}
 	}

@@ -76,7 +76,8 @@ func (g *guardedFS) parent(name string) sys.Errno {
 }
 
 func local(name string) string {
-	if name = strings.TrimLeft(path.Clean("/"+name), "/"); name != "" {
+	name = strings.TrimLeft(path.Clean("/"+name), "/")
+	if name != "" {
 		return name
 	}
 	return "."

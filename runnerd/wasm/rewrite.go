@@ -387,7 +387,8 @@ func operands(c *cursor, op byte) {
 		c.u32()
 	case op == opBrTable:
 		for range c.count(1 << 20) {
-			if c.u32(); c.bad {
+			c.u32()
+			if c.bad {
 				return
 			}
 		}

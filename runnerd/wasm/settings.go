@@ -118,7 +118,8 @@ func (s *Settings) File() (*os.File, error) {
 	}
 
 	file := os.NewFile(uintptr(fd), "settings")
-	if _, err = file.WriteAt(raw, 0); err == nil {
+	_, err = file.WriteAt(raw, 0)
+	if err == nil {
 		_, err = unix.FcntlInt(uintptr(fd), unix.F_ADD_SEALS,
 			unix.F_SEAL_SHRINK|unix.F_SEAL_GROW|unix.F_SEAL_WRITE|unix.F_SEAL_SEAL)
 	}

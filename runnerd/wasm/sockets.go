@@ -100,7 +100,8 @@ func (s sockets) export(ctx context.Context, runtime wazero.Runtime, builder waz
 			}
 
 			errno, known := wasiErrors[call(module.Memory(), fd, p[:])]
-			if stack[0] = errno; !known {
+			stack[0] = errno
+			if !known {
 				stack[0] = wasiIO
 			}
 		}

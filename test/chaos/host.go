@@ -164,7 +164,8 @@ func interruptedDeployment(r *run) {
 
 	r.await(func() (err error) {
 		for _, updated = range r.Cells {
-			if err = r.serving(1, 2, updated)(); err == nil {
+			err = r.serving(1, 2, updated)()
+			if err == nil {
 				break
 			}
 		}

@@ -61,7 +61,8 @@ func (r *run) startWriters() *journal {
 				w := acknowledged{entry: fmt.Sprintf("%s.%d.end", cell.Name, n), began: time.Now()}
 				if response, err := client.Post(journalURL(cell)+"/"+w.entry, "", nil); err == nil {
 					response.Body.Close()
-					if w.ended = time.Now(); response.StatusCode == http.StatusOK {
+					w.ended = time.Now()
+					if response.StatusCode == http.StatusOK {
 						j.mutex.Lock()
 						j.writes = append(j.writes, w)
 						j.mutex.Unlock()
@@ -242,10 +243,12 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 func (r *run) settledVolume() (owner *cluster.Cell, v api.VolumeStatus) {
 	r.await(func() error {
 		var err error
-		if owner, err = cluster.WaitVolume(r.ctx, r.Cells, volume, "ok", "conflict"); err != nil {
+		owner, err = cluster.WaitVolume(r.ctx, r.Cells, volume, "ok", "conflict")
+		if err != nil {
 			return err
 		}
-		if v = r.status(owner).Volumes[0]; v.AtRisk.From.Before(r.faulted) {
+		v = r.status(owner).Volumes[0]
+		if v.AtRisk.From.Before(r.faulted) {
 			return fmt.Errorf("nothing has been committed since the fault: %+v", v)
 		}
 

@@ -267,7 +267,8 @@ func (r *run) failsOver(victim *cluster.Cell, count int, what string, fault func
 		}
 		return err
 	})
-	if r.check("the VIP moves and answers", err); err == nil {
+	r.check("the VIP moves and answers", err)
+	if err == nil {
 		gap, err := stop()
 		r.must(err)
 		r.result.Measurements["vip_gap_ms"] = gap.Milliseconds()

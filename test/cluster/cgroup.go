@@ -254,7 +254,8 @@ func removeGroups(groups []string) error {
 	for i := len(groups) - 1; i >= 0; i-- {
 		var err error
 		for range removeTries {
-			if err = unix.Rmdir(groups[i]); !errors.Is(err, unix.EBUSY) {
+			err = unix.Rmdir(groups[i])
+			if !errors.Is(err, unix.EBUSY) {
 				break
 			}
 			time.Sleep(10 * time.Millisecond)

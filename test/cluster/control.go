@@ -91,7 +91,8 @@ func (c *Cluster) WaitBundle(ctx context.Context) error {
 				return fmt.Errorf("%s: %+v", cell.Name, b)
 			}
 
-			if seen[[2]uint64{status.Control.Epoch, status.Control.Index}] = true; len(seen) > 1 {
+			seen[[2]uint64{status.Control.Epoch, status.Control.Index}] = true
+			if len(seen) > 1 {
 				return fmt.Errorf("epochs and indexes differ: %v", seen)
 			}
 		}

@@ -41,7 +41,8 @@ func (c *Cluster) WaitVIP(ctx context.Context, vip netip.Addr, gateways int) (ow
 		time.Sleep(200 * time.Millisecond)
 		var status *api.Status
 		for _, owner = range c.Running() {
-			if status, err = owner.Status(ctx); err != nil {
+			status, err = owner.Status(ctx)
+			if err != nil {
 				return err
 			}
 			if slices.ContainsFunc(status.VIPs, func(v api.VIPInfo) bool {

@@ -31,7 +31,8 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 	var hub netlink.Link
 
 	err = c.cluster.Outside(func() error {
-		if hub, err = netlink.LinkByName(bridgeName); err != nil {
+		hub, err = netlink.LinkByName(bridgeName)
+		if err != nil {
 			return err
 		}
 

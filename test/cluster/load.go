@@ -81,7 +81,8 @@ func (l *Load) request(ctx context.Context, client *http.Client, urls []string, 
 	err := fmt.Errorf("no address to send requests to")
 	began := time.Now()
 	for i := range urls {
-		if _, err = get(ctx, client, urls[(turn+i)%len(urls)]); err == nil {
+		_, err = get(ctx, client, urls[(turn+i)%len(urls)])
+		if err == nil {
 			break
 		}
 	}

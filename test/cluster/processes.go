@@ -147,7 +147,8 @@ func (m membership) killAll() error {
 	}
 
 	for range killRounds {
-		if left = m.find(); len(left) == 0 {
+		left = m.find()
+		if len(left) == 0 {
 			return nil
 		}
 

@@ -22,7 +22,8 @@ func WaitVolume(ctx context.Context, cells []*Cell, group string, states ...stri
 	err = WaitFor(ctx, 2*time.Minute, fmt.Sprint("volume ", group, " to be ", states), func(ctx context.Context) (err error) {
 		for _, owner = range cells {
 			status, failure := owner.Status(ctx)
-			if err = failure; err != nil {
+			err = failure
+			if err != nil {
 				continue
 			}
 

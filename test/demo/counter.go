@@ -30,7 +30,8 @@ type counter struct {
 // and otherwise it commits a snapshot.
 func (d *demo) startCounter(ctx context.Context, from *cluster.Cell) (c *counter, err error) {
 	c = &counter{demo: d}
-	if c.port, err = d.cluster.FreePort(counterPort); err != nil {
+	c.port, err = d.cluster.FreePort(counterPort)
+	if err != nil {
 		return nil, err
 	}
 
@@ -77,7 +78,8 @@ func (c *counter) keepCounting(ctx context.Context, owner *cluster.Cell, last in
 }
 
 func (c *counter) ask(ctx context.Context, method, state string) (value int, err error) {
-	if c.owner, err = cluster.WaitVolume(ctx, c.cluster.Running(), counterVolume, state); err != nil {
+	c.owner, err = cluster.WaitVolume(ctx, c.cluster.Running(), counterVolume, state)
+	if err != nil {
 		return 0, err
 	}
 	err = cluster.WaitFor(ctx, failoverLimit, "the counter to answer", func(ctx context.Context) (err error) {

@@ -39,7 +39,8 @@ func Run(ctx context.Context, options cluster.Options, keep bool) (err error) {
 	d := &demo{start: time.Now(), ids: map[*cluster.Cell]string{}}
 	options.Log = d.say
 	d.synchronous = options.HelperPolicies["mountd"] == cluster.SyncPolicy
-	if d.cluster, err = cluster.Start(ctx, options); err != nil {
+	d.cluster, err = cluster.Start(ctx, options)
+	if err != nil {
 		return err
 	}
 	defer func() {
@@ -97,7 +98,8 @@ func (d *demo) story(ctx context.Context) error {
 	}
 
 	witness := d.cluster.Running()[0]
-	if took, err = d.waitAnswers(ctx, witness, parts, died); err != nil {
+	took, err = d.waitAnswers(ctx, witness, parts, died)
+	if err != nil {
 		d.sayStatus(ctx, witness)
 		return err
 	}

@@ -58,7 +58,8 @@ func writeImage(program, path string) error {
 	file = file.DeepCopy()
 	file.OS, file.Architecture = "linux", runtime.GOARCH
 	file.Config = v1.Config{Entrypoint: []string{"/hello", "-all"}, User: "65534"}
-	if image, err = mutate.ConfigFile(image, file); err != nil {
+	image, err = mutate.ConfigFile(image, file)
+	if err != nil {
 		return fmt.Errorf("build the image: %w", err)
 	}
 

@@ -21,7 +21,8 @@ func main() {
 	found, err := scan(os.DirFS("."))
 	if err == nil {
 		var entries []entry
-		if entries, err = parse(list); err == nil {
+		entries, err = parse(list)
+		if err == nil {
 			err = report(os.Stdout, entries, found)
 		}
 	}

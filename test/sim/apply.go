@@ -56,7 +56,8 @@ func (w *World) Apply(f Fault) {
 	switch f.Verb {
 	case Write, Delete, Resolve, Drain, Uncordon, Backup: // operator commands are not disturbances
 	default:
-		if w.faultsEnd = max(w.faultsEnd, w.now); f.For != forGood {
+		w.faultsEnd = max(w.faultsEnd, w.now)
+		if f.For != forGood {
 			w.faultsEnd = max(w.faultsEnd, w.now+f.For)
 		}
 	}

@@ -20,7 +20,8 @@ type bpfd struct {
 
 // start returns the controller's configuration for one run of meshd.
 func (b *bpfd) start(n *Node) clusternetwork.Config {
-	if b.node = n; n.world.options.NetworkRange == "" {
+	b.node = n
+	if n.world.options.NetworkRange == "" {
 		return clusternetwork.Config{}
 	}
 	n.world.After(time.Millisecond, b.report)

@@ -41,7 +41,8 @@ func (n *Node) wanted() (list []wanted) {
 		one := wanted{key: string(r.Name()), hash: r.KeyHash()}
 		value, single := r.Live()
 		spec, err := workload.Decode(value)
-		if one.frozen = !single || err != nil; !one.frozen {
+		one.frozen = !single || err != nil
+		if !one.frozen {
 			one.spec, one.applied, one.dots = spec, spec, r.DotDigest()
 			one.readRollout(store)
 		}

@@ -158,7 +158,8 @@ func ParseFault(text string) (Fault, error) {
 	rest := fields[1:]
 	if n := len(rest); n >= 2 && rest[n-2] == "for" && form.end {
 		var err error
-		if f.For, err = time.ParseDuration(rest[n-1]); err != nil {
+		f.For, err = time.ParseDuration(rest[n-1])
+		if err != nil {
 			return f, fmt.Errorf("%s: %w", text, err)
 		}
 		rest = rest[:n-2]
@@ -196,7 +197,8 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 		f.Groups, err = parseGroups(take())
 	case form.other:
 		from, to, _ := strings.Cut(take(), ">")
-		if f.Node, err = strconv.Atoi(from); err == nil {
+		f.Node, err = strconv.Atoi(from)
+		if err == nil {
 			f.Other, err = strconv.Atoi(to)
 		}
 	case form.node:
@@ -204,7 +206,8 @@ func (f *Fault) parsePlace(form verbForm, rest []string) ([]string, error) {
 	}
 
 	if form.key && err == nil {
-		if f.Key = take(); f.Key == "" {
+		f.Key = take()
+		if f.Key == "" {
 			err = fmt.Errorf("missing key argument")
 		}
 	}
@@ -251,7 +254,8 @@ func (f *Fault) parseOption(form verbForm, field string) error {
 		err = percent(&f.NetworkFaults.Reorder)
 	case f.Verb == NetworkFaults && name == "delay":
 		from, to, _ := strings.Cut(value, "..")
-		if f.NetworkFaults.DelayMin, err = time.ParseDuration(from); err == nil {
+		f.NetworkFaults.DelayMin, err = time.ParseDuration(from)
+		if err == nil {
 			f.NetworkFaults.DelayMax, err = time.ParseDuration(to)
 		}
 	case form.value && name == "replicas":

@@ -27,7 +27,8 @@ func (g *gateway) start(n *Node) vip.Config {
 		g.held = false
 		for _, v := range lease.GetVips() {
 			state := &gwpb.State{Address: v.Address, L2: !g.noCarrier, Held: v.Claim && !g.noCarrier, Term: v.Term}
-			if state.Checked = v.Check; v.Check && v.Address == g.taken {
+			state.Checked = v.Check
+			if v.Check && v.Address == g.taken {
 				state.Problem = "it is already in use"
 			}
 			g.held, report.Vips = g.held || state.Held, append(report.Vips, state)

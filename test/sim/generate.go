@@ -189,7 +189,8 @@ func (g *generator) verb() Verb {
 	pick := g.random.IntN(total)
 	for _, w := range weights {
 		if g.has(w.verb) {
-			if pick -= w.weight; pick < 0 {
+			pick -= w.weight
+			if pick < 0 {
 				return w.verb
 			}
 		}
@@ -231,7 +232,8 @@ func (g *generator) fault() Fault {
 		}
 		victim := g.fragile[g.random.IntN(len(g.fragile))]
 		f.Abandon = f.Verb == Leave && g.random.IntN(2) == 0
-		if f.Node = victim; f.Verb == Clone {
+		f.Node = victim
+		if f.Verb == Clone {
 			f.Node, f.Other = f.Other, victim
 		}
 	case Equip:
@@ -245,7 +247,8 @@ func (g *generator) fault() Fault {
 		f.Abandon = g.random.IntN(2) == 0
 		g.drained = append(g.drained, f.Other)
 	case Join:
-		if g.joined++; g.joined > 2 {
+		g.joined++
+		if g.joined > 2 {
 			return Fault{Verb: Backup, Node: f.Node}
 		}
 	}

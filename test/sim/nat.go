@@ -264,7 +264,8 @@ func (n *network) resolve(from *Node, source, to netip.AddrPort) (target *Node, 
 		}
 
 		var passes bool
-		if source, passes = r.out(source, to); !passes {
+		source, passes = r.out(source, to)
+		if !passes {
 			return nil, source
 		}
 	}

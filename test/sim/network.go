@@ -96,7 +96,8 @@ func (w *World) Cut(from, to *Node) {
 // Mend undoes one Cut.
 func (w *World) Mend(from, to *Node) {
 	pair := [2]int{from.Index, to.Index}
-	if w.network.cut[pair]--; w.network.cut[pair] <= 0 {
+	w.network.cut[pair]--
+	if w.network.cut[pair] <= 0 {
 		delete(w.network.cut, pair)
 	}
 	w.disturb(from)

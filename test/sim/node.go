@@ -288,7 +288,8 @@ func (n *Node) ticked(number uint64) {
 	if n.tickAt != now {
 		n.tickAt, n.ticks = now, 0
 	}
-	if n.ticks++; n.ticks > ticksAtOnceMax {
+	n.ticks++
+	if n.ticks > ticksAtOnceMax {
 		n.world.fail("BUSY-LOOP", "n%d keeps asking for a tick at once", n.Index)
 	}
 

@@ -75,7 +75,8 @@ func (o *oracle) note(_ *World, n *Node, record *wire.Record) error {
 		if !ok {
 			return fmt.Errorf("cannot parse a write log record")
 		}
-		if raw = rest; dot == own {
+		raw = rest
+		if dot == own {
 			w.value = bytes.Clone(value)
 		}
 	}

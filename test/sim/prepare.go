@@ -95,7 +95,8 @@ func (h *host) work() {
 
 		h.busy = false
 		failure := ""
-		if h.fetched++; h.node.world.flaky && h.fetched%fetchFailsOneIn == 0 && !h.here[spec.Image] {
+		h.fetched++
+		if h.node.world.flaky && h.fetched%fetchFailsOneIn == 0 && !h.here[spec.Image] {
 			failure = "the registry does not answer"
 		} else if h.Missing != nil {
 			failure = h.Missing(spec)

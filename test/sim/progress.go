@@ -34,7 +34,8 @@ func (w *World) awaitProgress() bool {
 		const poll = 2 * time.Second
 		if w.survivorsAgree() {
 			failing, err := w.unrepaired()
-			if agreed += poll; err != nil && agreed >= workloadsWithin {
+			agreed += poll
+			if err != nil && agreed >= workloadsWithin {
 				w.fail(failing.Name, "no progress without a repair: %w; %s", err, w.describe())
 			}
 			if err == nil || w.Failure != nil {
@@ -223,7 +224,8 @@ func (p *progress) checkReplica(w *World, one *wanted, slot uint16) error {
 	machines := w.nodes
 	if hasVolumes {
 		var err error
-		if machines, err = w.volumeHosts(one, slot); err != nil {
+		machines, err = w.volumeHosts(one, slot)
+		if err != nil {
 			return err
 		}
 	}

@@ -94,7 +94,8 @@ func checkNothingStopsEarly() *Checker {
 		if action.Kind != reconcile.Stop {
 			return nil
 		}
-		if w.examined("BOOT-NO-STOP"); n.cell.Phase() != cell.Booting {
+		w.examined("BOOT-NO-STOP")
+		if n.cell.Phase() != cell.Booting {
 			return nil
 		}
 

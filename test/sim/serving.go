@@ -157,7 +157,8 @@ func (s *serving) judge(w *World, n *Node, action reconcile.Action) error {
 		least = int(spec.Replicas) - list[at].completed
 	}
 
-	if w.examined("SERVING"); left+len(unnoticed) < least {
+	w.examined("SERVING")
+	if left+len(unnoticed) < least {
 		return fmt.Errorf("n%d stops %s, which leaves %d serving: want at least %d", n.Index, i.key, left, least)
 	}
 	if left < least {
@@ -287,7 +288,8 @@ func checkData() *Checker {
 				delete(holders, name)
 				return nil
 			}
-			if w.examined("DATA"); holder != n && n.cell.ClusterID() == w.cluster {
+			w.examined("DATA")
+			if holder != n && n.cell.ClusterID() == w.cluster {
 				return fmt.Errorf("n%d starts %s/%d, whose data is on n%d", n.Index, name.key, name.slot, holder.Index)
 			}
 

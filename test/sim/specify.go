@@ -106,7 +106,8 @@ func (g *generator) specify(f *Fault) {
 	}
 
 	g.specifyNeeds(f)
-	if f.Rollback = g.oneIn(3); f.Rollback || !works(f.Image) {
+	f.Rollback = g.oneIn(3)
+	if f.Rollback || !works(f.Image) {
 		s.Deadline = uint16(g.random.IntN(2) * 20)
 	}
 	if g.oneIn(4) {

@@ -67,7 +67,8 @@ func (s *spreading) window(w *World) error {
 
 	s.deltas, s.writes = 0, append(s.writes[:0], s.writes[begin:]...) // the latest writes may still be in flight
 	quiet := s.quiet
-	if s.quiet = s.clear(w); !quiet || !s.quiet || writes == 0 {
+	s.quiet = s.clear(w)
+	if !quiet || !s.quiet || writes == 0 {
 		return nil
 	}
 

@@ -177,7 +177,8 @@ func (v *volumed) desire(d snapshot.Desired) {
 	if d.Role != c.want.Role || d.Ballot != c.want.Ballot {
 		c.Open, c.Served = 0, 0
 	}
-	if c.want = d; d.Lease != snapshot.Unchanged {
+	c.want = d
+	if d.Lease != snapshot.Unchanged {
 		c.lease = d.Lease
 	}
 }
@@ -323,7 +324,9 @@ func (v *volumed) work(c *volumeCopy) {
 			c.Branches = 1
 		}
 
-		if c.hasLive, c.Absent = false, d.Role == snapshot.Retire && c.Branches == 0; d.Role == snapshot.Follow {
+		c.hasLive = false
+		c.Absent = d.Role == snapshot.Retire && c.Branches == 0
+		if d.Role == snapshot.Follow {
 			c.Head, c.Used = target.Snapshot, c.Used || target.Used
 		}
 	}

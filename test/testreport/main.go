@@ -172,7 +172,8 @@ func skipReason(output []string) string {
 		}
 
 		if _, reason, ok := strings.Cut(text, ".go:"); ok {
-			if _, reason, ok = strings.Cut(reason, ": "); ok {
+			_, reason, ok = strings.Cut(reason, ": ")
+			if ok {
 				return reason
 			}
 		}

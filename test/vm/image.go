@@ -125,7 +125,8 @@ func writeDisk(ctx context.Context, path, root string, chosen []suite) error {
 
 	tool, err := exec.LookPath("mke2fs")
 	if err != nil {
-		if tool, err = exec.LookPath("/sbin/mke2fs"); err != nil {
+		tool, err = exec.LookPath("/sbin/mke2fs")
+		if err != nil {
 			return missing("mke2fs")
 		}
 	}

@@ -82,7 +82,8 @@ func installScenario(parent context.Context, work string, k kernel) error {
 
 	s.boot = func(m machine) {
 		qemu, err := m.start(running, work, k)
-		if s.err = cmp.Or(s.err, err); err == nil {
+		s.err = cmp.Or(s.err, err)
+		if err == nil {
 			s.machines = append(s.machines, m)
 			exited.Go(func() { _ = qemu.Wait() })
 		}
@@ -97,7 +98,8 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		if !singleHost() {
 			s.boot(3)
 		}
-		if s.await(booted); s.err == nil {
+		s.await(booted)
+		if s.err == nil {
 			s.hold(running)
 		}
 		return s.err
@@ -109,7 +111,8 @@ func installScenario(parent context.Context, work string, k kernel) error {
 		}
 
 		began := time.Now()
-		if step.run(); s.err != nil {
+		step.run()
+		if s.err != nil {
 			s.diagnose(running)
 			return fmt.Errorf("%s: %w", step.name, s.err)
 		}

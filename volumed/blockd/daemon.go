@@ -97,7 +97,8 @@ func (d *Daemon) directoryOf(group string) string {
 }
 
 func (d *Daemon) load() (err error) {
-	if d.key, err = loadKey(filepath.Join(d.process.Directory, "key")); err != nil {
+	d.key, err = loadKey(filepath.Join(d.process.Directory, "key"))
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(os.MkdirAll(d.directoryOf(""), 0o700), syncDirectory(d.process.Directory)); err != nil {
@@ -254,7 +255,8 @@ func (d *Daemon) listen() {
 	}
 
 	listener, err := net.Listen("tcp", fmt.Sprintf(":%d", port))
-	if d.listenError = err; err != nil {
+	d.listenError = err
+	if err != nil {
 		return
 	}
 

@@ -122,7 +122,8 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 	f := &replicaFiles{}
 	for name, each := range f.byName() {
 		var err error
-		if each.File, err = os.OpenFile(filepath.Join(directory, name), os.O_RDWR|flags, 0o600); err != nil {
+		each.File, err = os.OpenFile(filepath.Join(directory, name), os.O_RDWR|flags, 0o600)
+		if err != nil {
 			f.close()
 			if errors.Is(err, os.ErrNotExist) {
 				err = fmt.Errorf("%w: %w", store.ErrDamaged, err)

@@ -120,7 +120,8 @@ func (v *volume) serveMount(conn holder.Conn, report holder.Report, connection *
 func (m *mount) begin() (ok bool) {
 	v := m.volume
 	v.do(func() {
-		if ok = v.mount == nil; ok {
+		ok = v.mount == nil
+		if ok {
 			v.mount = m
 			m.attach()
 		}

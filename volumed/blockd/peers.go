@@ -256,7 +256,8 @@ func (d *Daemon) acceptPeers(listener net.Listener) {
 		mutex.Lock()
 		defer mutex.Unlock()
 
-		if pending = append(pending, socket); len(pending) > handshakesMax {
+		pending = append(pending, socket)
+		if len(pending) > handshakesMax {
 			pending[0].Close()
 			pending = pending[1:]
 		}
@@ -284,7 +285,8 @@ func (d *Daemon) authenticate(conn *tls.Conn) (v *volume, l *link, greeting hell
 		return nil, nil, greeting, err
 	}
 
-	if v = d.volume(string(bytes.TrimRight(greeting.Group[:], "\x00"))); v != nil {
+	v = d.volume(string(bytes.TrimRight(greeting.Group[:], "\x00")))
+	if v != nil {
 		v.mutex.Lock()
 		l = v.links[greeting.From]
 		v.mutex.Unlock()

@@ -57,7 +57,8 @@ func (v *volume) serveView(conn holder.Conn, report holder.Report, connection *o
 func (m *viewMount) open(scratch file, report holder.Report) error {
 	v := m.volume
 	v.do(func() {
-		if m.replica = v.replica; m.replica != nil && !report.Reconnected {
+		m.replica = v.replica
+		if m.replica != nil && !report.Reconnected {
 			m.view = m.replica.OpenView(scratch)
 		}
 	})

@@ -137,7 +137,8 @@ func (v *volume) maintainFiles() (gone bool) {
 	case action == blockpb.Action_ACTION_CREATE || action == blockpb.Action_ACTION_JOIN:
 		v.damage = nil
 		v.saved = nil
-		if err = createReplica(v.directory, want.Volume, want.Generation, want.Cell, action == blockpb.Action_ACTION_CREATE); err == nil {
+		err = createReplica(v.directory, want.Volume, want.Generation, want.Cell, action == blockpb.Action_ACTION_CREATE)
+		if err == nil {
 			err = v.open()
 		}
 	default:
@@ -435,7 +436,8 @@ func (v *volume) reserve(size int64) bool {
 	files := v.files
 	v.inBackground(func() error { return files.reserve(size) }, func(err error) {
 		r.running = false
-		if r.err = err; err != nil {
+		r.err = err
+		if err != nil {
 			r.retry = time.Now().Add(retryDelay)
 		} else {
 			r.size = size

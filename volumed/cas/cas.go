@@ -110,7 +110,8 @@ func (s *Store) Put(data []byte) (Hash, error) {
 		os.Remove(s.incoming(h.String()))
 		return h, err
 	}
-	if s.pending[h] = true; len(s.pending) >= pendingMax {
+	s.pending[h] = true
+	if len(s.pending) >= pendingMax {
 		return h, s.Flush()
 	}
 

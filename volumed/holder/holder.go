@@ -89,7 +89,8 @@ func withAddress(directory string, use func(*net.UnixAddr) error) error {
 func Listen(directory string) (listener *net.UnixListener, err error) {
 	err = withAddress(directory, func(address *net.UnixAddr) error {
 		_ = os.Remove(address.Name) // left by the previous process
-		if listener, err = net.ListenUnix(address.Net, address); err != nil {
+		listener, err = net.ListenUnix(address.Net, address)
+		if err != nil {
 			return err
 		}
 		listener.SetUnlinkOnClose(false)
@@ -135,7 +136,8 @@ func (c Conn) Receive(message any) (descriptors []int, err error) {
 	}
 
 	descriptors, err = unixsock.Descriptors(control[:controlLength])
-	if err = errors.Join(err, json.Unmarshal(text[:n], message)); err != nil {
+	err = errors.Join(err, json.Unmarshal(text[:n], message))
+	if err != nil {
 		unixsock.Close(descriptors)
 		return nil, err
 	}

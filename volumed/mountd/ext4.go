@@ -89,7 +89,8 @@ func attachLoop() (*os.File, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err = unix.IoctlLoopConfigure(int(loop.Fd()), &config); err == nil {
+		err = unix.IoctlLoopConfigure(int(loop.Fd()), &config)
+		if err == nil {
 			return loop, nil
 		}
 

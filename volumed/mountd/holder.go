@@ -95,7 +95,8 @@ func hold(directory, blockd string) error {
 	rand.Read(random[:])
 
 	k.report = holder.Report{Group: filepath.Base(directory), Mount: binary.NativeEndian.Uint64(random[:]) | 1}
-	if k.fuse, err = openFUSE(); err != nil {
+	k.fuse, err = openFUSE()
+	if err != nil {
 		return err
 	}
 
@@ -293,7 +294,8 @@ func (k *keeper) finishStep(result stepResult) error {
 
 	switch {
 	case step == "trim":
-		if k.trimmer.advance(k.report.Size); result.err != nil {
+		k.trimmer.advance(k.report.Size)
+		if result.err != nil {
 			fmt.Fprintln(os.Stderr, result.err) // the volume works as well without it
 		}
 	case step == "grow" && result.err != nil:
@@ -328,7 +330,8 @@ type fuseConnection struct {
 
 func openFUSE() (_ *fuseConnection, err error) {
 	f := &fuseConnection{}
-	if f.device, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0); err != nil {
+	f.device, err = unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
 		return nil, fmt.Errorf("open /dev/fuse: %w", err)
 	}
 
@@ -349,7 +352,8 @@ func openFUSE() (_ *fuseConnection, err error) {
 	}
 	defer unix.Close(connections)
 
-	if f.control, err = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d/%d/abort", connections, status.Dev_minor), os.O_WRONLY, 0); err != nil {
+	f.control, err = os.OpenFile(fmt.Sprintf("/proc/self/fd/%d/%d/abort", connections, status.Dev_minor), os.O_WRONLY, 0)
+	if err != nil {
 		return nil, err
 	}
 

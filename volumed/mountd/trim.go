@@ -41,7 +41,8 @@ func (t *trimmer) isDue() bool {
 
 // advance moves on after a step, whether that has succeeded or not.
 func (t *trimmer) advance(size int64) {
-	if t.offset += trimRange; t.offset >= size {
+	t.offset += trimRange
+	if t.offset >= size {
 		t.restart()
 	}
 }

@@ -148,7 +148,8 @@ func (u *users) serve(conn fence.Conn) {
 	go func() {
 		for range wake {
 			// A stopped shim misses some orders, but still counts as a user. runnerd reads only the first order.
-			if _ = conn.Send(new(u.current())); attach.PID == 0 {
+			_ = conn.Send(new(u.current()))
+			if attach.PID == 0 {
 				return
 			}
 		}

@@ -24,7 +24,8 @@ func (r *Replica) Verify(ctx context.Context) error {
 	buffer := new(cas.Buffer)
 	return r.Store.Each(func(h cas.Hash) error {
 		data, err := r.Store.Get(h, buffer)
-		if r.advance(len(data)); err != nil && !errors.Is(err, cas.ErrMissing) {
+		r.advance(len(data))
+		if err != nil && !errors.Is(err, cas.ErrMissing) {
 			return err
 		}
 		return ctx.Err()
@@ -73,7 +74,8 @@ func (r *Replica) Repair(peers iter.Seq[Peer]) error {
 
 			r.Note("repaired %d corrupt or missing chunks from cell %016x, including %s", repaired, peer.Cell,
 				damage.Files[0])
-			if wanted, damage = r.damage(); len(wanted) == 0 {
+			wanted, damage = r.damage()
+			if len(wanted) == 0 {
 				return nil
 			}
 		}

@@ -75,7 +75,8 @@ func Open(directory string) (_ *Replica, err error) {
 	if err != nil {
 		return nil, err
 	}
-	if r.Store, err = cas.Open(r.path("chunks")); err != nil {
+	r.Store, err = cas.Open(r.path("chunks"))
+	if err != nil {
 		return nil, err
 	}
 
@@ -175,7 +176,8 @@ func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err er
 	r.mutex.Lock()
 	defer r.mutex.Unlock()
 
-	if s = r.find(id); s == nil {
+	s = r.find(id)
+	if s == nil {
 		return nil, nil, fmt.Errorf("%w: %.12s", ErrNoSnapshot, id)
 	}
 
@@ -183,7 +185,8 @@ func (r *Replica) Pin(id cas.Hash) (s *snapshot.Snapshot, release func(), err er
 	return s, func() {
 		r.mutex.Lock()
 		defer r.mutex.Unlock()
-		if r.pins[id]--; r.pins[id] == 0 {
+		r.pins[id]--
+		if r.pins[id] == 0 {
 			delete(r.pins, id)
 		}
 	}, nil

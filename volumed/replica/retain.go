@@ -50,7 +50,8 @@ func (r *Replica) History() *volumepb.Reply {
 	history := &volumepb.Reply{Notes: slices.Clone(r.notes)}
 	for _, s := range r.snapshots {
 		summary := s.Summary()
-		if summary.Branch = r.tip(s); summary.Branch || !r.diverged(s) {
+		summary.Branch = r.tip(s)
+		if summary.Branch || !r.diverged(s) {
 			history.Snapshots = append(history.Snapshots, summary)
 		}
 	}

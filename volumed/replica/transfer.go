@@ -62,7 +62,8 @@ func (r *Replica) Serve(conn *volumepb.Conn, q *volumepb.Request, hold func(rele
 		if err != nil {
 			return nil, err
 		}
-		if hold(release); q.Operation == volumepb.Operation_OPERATION_EXPORT {
+		hold(release)
+		if q.Operation == volumepb.Operation_OPERATION_EXPORT {
 			return reply, s.Export(r.Store, conn)
 		}
 		reply.Data = s.Raw
@@ -147,7 +148,8 @@ func (r *Replica) Fetch(peer Peer, id cas.Hash) (*snapshot.Snapshot, error) {
 	s, err := peer.header(id)
 	for complete := false; err == nil && !complete; {
 		wanted := map[cas.Hash]bool{}
-		if complete, err = r.missing(s, wanted); err == nil {
+		complete, err = r.missing(s, wanted)
+		if err == nil {
 			err = r.download(peer, wanted)
 		}
 		if err == nil && len(wanted) > 0 {

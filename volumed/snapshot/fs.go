@@ -106,7 +106,8 @@ func readXattrs(file *os.File, buffer []byte) ([]*volumepb.Xattr, error) {
 		if !allowedXattr(name) {
 			continue
 		}
-		if n, err = unix.Fgetxattr(fd(file), name, buffer); err != nil {
+		n, err = unix.Fgetxattr(fd(file), name, buffer)
+		if err != nil {
 			return nil, err
 		}
 

@@ -106,7 +106,8 @@ func (x Extents) first(offset int64) extent {
 func (x Extents) all(yield func(extent) bool) {
 	for offset := int64(0); len(x) >= extentSize; x = x[extentSize:] {
 		e := x.first(offset)
-		if offset += e.length; !yield(e) {
+		offset += e.length
+		if !yield(e) {
 			return
 		}
 	}
@@ -120,7 +121,8 @@ func (x Extents) Chunks() iter.Seq[cas.Hash] {
 // size returns the length of the file, with and without its holes.
 func (x Extents) size() (total, data int64) {
 	for e := range x.all {
-		if total += e.length; !e.hole() {
+		total += e.length
+		if !e.hole() {
 			data += e.length
 		}
 	}
@@ -162,8 +164,11 @@ func (r *extentReader) Read(p []byte) (n int, err error) {
 
 		if e := r.extents.first(0); e.hole() {
 			r.zeros = e.length
-		} else if r.data, err = e.load(r.store, &r.buffer); err != nil {
-			return 0, err
+		} else {
+			r.data, err = e.load(r.store, &r.buffer)
+			if err != nil {
+				return 0, err
+			}
 		}
 
 		r.extents = r.extents[extentSize:]

@@ -41,14 +41,16 @@ func (t *tree) parent(file []byte) (directory *os.File, name string, err error) 
 	if t.last != nil && t.lastPath == prefix {
 		return t.last, name, nil
 	}
-	if directory, err = openAt(t.root, ".", unix.O_DIRECTORY); err != nil {
+	directory, err = openAt(t.root, ".", unix.O_DIRECTORY)
+	if err != nil {
 		return nil, "", err
 	}
 
 	for component := range strings.FieldsFuncSeq(prefix, func(r rune) bool { return r == '/' }) {
 		_ = unix.Mkdirat(fd(directory), component, 0o755) // usually exists
 		next, err := openAt(directory, component, unix.O_DIRECTORY)
-		if directory.Close(); err != nil {
+		directory.Close()
+		if err != nil {
 			return nil, "", err
 		}
 		directory = next
@@ -90,7 +92,8 @@ func createAt(parent *os.File, name string) (*os.File, error) {
 // add creates an entry that has passed checkEntry.
 func (b *builder) add(e *volumepb.Entry, fill filler) error {
 	disk.Step()
-	if b.count++; b.count > filesMax {
+	b.count++
+	if b.count > filesMax {
 		return errTooManyFiles
 	}
 
@@ -120,7 +123,8 @@ func (b *builder) add(e *volumepb.Entry, fill filler) error {
 	case kind(e) == unix.S_IFLNK:
 		err = unix.Symlinkat(string(e.Link), fd(parent), name)
 	case kind(e) == unix.S_IFIFO:
-		if err = unix.Mkfifoat(fd(parent), name, 0o600); err == nil {
+		err = unix.Mkfifoat(fd(parent), name, 0o600)
+		if err == nil {
 			file, err = openAt(parent, name, unix.O_RDONLY)
 		}
 	default:
@@ -207,7 +211,8 @@ func (s *Snapshot) Unrestorable(store *cas.Store) (string, error) {
 		if !isDevice(e.Mode) && !grantsPrivileges(e) {
 			return nil
 		}
-		if count++; count == 1 {
+		count++
+		if count == 1 {
 			first = e.Path
 		}
 		return nil
@@ -238,7 +243,8 @@ func (s *Snapshot) Unpack(ctx context.Context, store *cas.Store, path string, ol
 
 	u := &unpacker{ctx: ctx, store: store, path: path, progress: progress}
 	if old != nil {
-		if u.old, err = openTree(old.Path); err != nil {
+		u.old, err = openTree(old.Path)
+		if err != nil {
 			return nil, err
 		}
 		defer u.old.close()
@@ -340,7 +346,8 @@ func (u *unpacker) write(parent *os.File, name string, entry *volumepb.Entry) (*
 
 func (u *unpacker) writeChunk(file *os.File, e extent) error {
 	data, err := e.load(u.store, &u.buffer)
-	if err = errors.Join(err, u.ctx.Err(), disk.CheckSpace(u.path, e.length, u.store.Reserve)); err != nil {
+	err = errors.Join(err, u.ctx.Err(), disk.CheckSpace(u.path, e.length, u.store.Reserve))
+	if err != nil {
 		return err
 	}
 

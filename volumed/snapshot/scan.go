@@ -112,7 +112,8 @@ func (s *Scanner) Take(ctx context.Context, freeze Freezer) (capture *Capture, e
 	s.buffer = make([]byte, 64<<10)
 	s.chunker, err = chunkers.NewChunker("fastcdc-v1.0.0", nil,
 		&chunkers.ChunkerOpts{MinSize: 16 << 10, NormalSize: 64 << 10, MaxSize: cas.ChunkMax})
-	if err = errors.Join(err, disk.RemoveAll(s.scratch)); err != nil {
+	err = errors.Join(err, disk.RemoveAll(s.scratch))
+	if err != nil {
 		return nil, err
 	}
 
@@ -345,7 +346,8 @@ func (p *pass) preload(ctx context.Context, parent *os.File, path string, stat *
 	}
 
 	c := &content{version: versionOf(stat)}
-	if c.xattrs, err = readXattrs(file, p.buffer); err != nil {
+	c.xattrs, err = readXattrs(file, p.buffer)
+	if err != nil {
 		return nil
 	}
 
@@ -378,7 +380,8 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 	case unix.S_IFDIR:
 		n.content, err = p.read(ctx, parent, path, stat)
 	case unix.S_IFREG:
-		if n.link = p.links[stat.Ino]; n.link != "" {
+		n.link = p.links[stat.Ino]
+		if n.link != "" {
 			break
 		}
 		if stat.Nlink > 1 {
@@ -386,11 +389,13 @@ func (p *pass) record(ctx context.Context, parent *os.File, path string, stat *u
 		}
 
 		reusable := true
-		if n.content = p.cached(stat); n.content == nil {
+		n.content = p.cached(stat)
+		if n.content == nil {
 			n.content, err = p.read(ctx, parent, path, stat)
 			reusable = p.cacheable && !p.copying && settled(stat, p.Time)
 		}
-		if p.volatile = p.volatile || !reusable; reusable {
+		p.volatile = p.volatile || !reusable
+		if reusable {
 			p.kept[stat.Ino] = n.content
 		}
 	}
@@ -407,7 +412,8 @@ func (p *pass) read(ctx context.Context, parent *os.File, path string, stat *uni
 	defer file.Close()
 
 	c := &content{version: versionOf(stat)}
-	if c.xattrs, err = readXattrs(file, p.buffer); err != nil || stat.Mode&unix.S_IFMT == unix.S_IFDIR {
+	c.xattrs, err = readXattrs(file, p.buffer)
+	if err != nil || stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 		return c, err
 	}
 	if !p.copying {
@@ -491,12 +497,14 @@ func (p *pass) finish(ctx context.Context) (_ *Capture, err error) {
 		}
 	}
 
-	if p.Manifest, err = p.chunk(nil, &manifest, ctx.Err); err != nil {
+	p.Manifest, err = p.chunk(nil, &manifest, ctx.Err)
+	if err != nil {
 		return nil, err
 	}
 
 	capture := p.Capture
-	if p.cache = p.kept; !p.volatile {
+	p.cache = p.kept
+	if !p.volatile {
 		p.last, p.fingerprint = &capture, p.hash.Sum64()
 	}
 

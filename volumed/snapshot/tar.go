@@ -54,7 +54,8 @@ func (s *Snapshot) Export(store *cas.Store, w io.Writer) error {
 	archive, r := tar.NewWriter(w), &extentReader{store: store}
 	omitted := &Omissions{}
 	err := s.Walk(store, func(e *volumepb.Entry) error {
-		if omitted.note(e); isDevice(e.Mode) {
+		omitted.note(e)
+		if isDevice(e.Mode) {
 			return nil
 		}
 

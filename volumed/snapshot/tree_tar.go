@@ -64,7 +64,8 @@ func (t *treeExport) add(_ context.Context, parent *os.File, path string, stat *
 	}
 	defer file.Close()
 
-	if e.Xattrs, err = readXattrs(file, t.buffer); err != nil {
+	e.Xattrs, err = readXattrs(file, t.buffer)
+	if err != nil {
 		return err
 	}
 

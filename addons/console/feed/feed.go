@@ -141,7 +141,8 @@ func Responding(c api.CellInfo) bool {
 func markUnknown(status *api.Status) {
 	responding := map[string]bool{}
 	for i, c := range status.Cells {
-		if responding[c.ID] = Responding(c); c.Unreached && c.State == "alive" {
+		responding[c.ID] = Responding(c)
+		if c.Unreached && c.State == "alive" {
 			status.Cells[i].State = "unreachable"
 		}
 	}

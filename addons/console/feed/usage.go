@@ -153,7 +153,8 @@ func (s *Sampler) plan(status *api.Status) (expired []uint32, added []api.Stream
 
 	covered := map[string]bool{}
 	for handle, stream := range s.streams {
-		if covered[stream.cell] = time.Since(stream.received) < sampleLifetime; !covered[stream.cell] {
+		covered[stream.cell] = time.Since(stream.received) < sampleLifetime
+		if !covered[stream.cell] {
 			expired = append(expired, handle)
 			delete(s.streams, handle)
 		}
@@ -188,7 +189,8 @@ func (u *usageStream) consume(data []byte) error {
 			return err
 		}
 
-		if u.buffer = u.buffer[size:]; kind == attach.KindUsage {
+		u.buffer = u.buffer[size:]
+		if kind == attach.KindUsage {
 			sample, err := attach.ParseUsage(payload)
 			if err != nil {
 				return err

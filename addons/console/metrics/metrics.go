@@ -84,7 +84,8 @@ func oneIf(set bool) float64 {
 
 func (s *scrape) cells() {
 	for _, c := range s.status.Cells {
-		if s.hosts[c.ID] = cmp.Or(c.Hostname, c.ID); c.State == "gone" {
+		s.hosts[c.ID] = cmp.Or(c.Hostname, c.ID)
+		if c.State == "gone" {
 			continue
 		}
 

@@ -95,7 +95,8 @@ func (s *session) connect(ctx context.Context, url string) error {
 	}
 
 	config.ConnectTimeout = cmp.Or(config.ConnectTimeout, timeout)
-	if s.connection, err = pgx.ConnectConfig(ctx, config); err != nil {
+	s.connection, err = pgx.ConnectConfig(ctx, config)
+	if err != nil {
 		return err
 	}
 

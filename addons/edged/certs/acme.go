@@ -36,7 +36,8 @@ type issuer struct {
 
 func newIssuer(m *Manager, p edge.Policy) *issuer {
 	i := &issuer{directory: p.ACME.Directory, zones: p.DNS}
-	if i.roots, _ = x509.SystemCertPool(); i.roots == nil {
+	i.roots, _ = x509.SystemCertPool()
+	if i.roots == nil {
 		i.roots = x509.NewCertPool()
 	}
 
@@ -55,7 +56,8 @@ func newIssuer(m *Manager, p edge.Policy) *issuer {
 	}
 	if listener := p.First(false); listener.IsValid() {
 		// certmagic finds the port in use and leaves the challenge to edged's listener.
-		if template.AltHTTPPort = int(listener.Port()); !listener.Addr().IsUnspecified() {
+		template.AltHTTPPort = int(listener.Port())
+		if !listener.Addr().IsUnspecified() {
 			template.ListenHost = listener.Addr().String()
 		}
 		i.http = certmagic.NewACMEIssuer(config, template)
@@ -174,7 +176,9 @@ func (s storage) Delete(ctx context.Context, key string) error {
 func (m *Manager) setChallenge(key string, answer *secret) {
 	m.mutex.Lock()
 	defer m.mutex.Unlock()
-	if m.challenges[key], m.changed = answer, true; answer == nil {
+	m.challenges[key] = answer
+	m.changed = true
+	if answer == nil {
 		delete(m.challenges, key)
 	}
 }

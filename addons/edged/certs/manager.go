@@ -132,7 +132,8 @@ func (m *Manager) Merge(all [][]byte) (held [][]byte) {
 	spare := api.EdgeSecretsMax - api.RoutesMax - ordersMax - 1
 	for _, host := range slices.Sorted(maps.Keys(m.shared)) {
 		if host != caHost && m.modes[host] != "acme" {
-			if spare--; spare < 0 || time.Now().After(m.shared[host].expires()) {
+			spare--
+			if spare < 0 || time.Now().After(m.shared[host].expires()) {
 				delete(m.shared, host)
 				continue
 			}

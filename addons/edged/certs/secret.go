@@ -39,10 +39,12 @@ func parseSecret(raw []byte, roots *x509.CertPool) (s *secret, err error) {
 	}
 
 	s = &secret{raw: raw}
-	if err = json.Unmarshal(raw, s); err != nil || s.Token != "" {
+	err = json.Unmarshal(raw, s)
+	if err != nil || s.Token != "" {
 		return s, err
 	}
-	if s.pair, err = tls.X509KeyPair([]byte(s.PEM), []byte(s.PEM)); err != nil {
+	s.pair, err = tls.X509KeyPair([]byte(s.PEM), []byte(s.PEM))
+	if err != nil {
 		return nil, err
 	}
 

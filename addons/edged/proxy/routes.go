@@ -155,7 +155,8 @@ func (r *route) pick(tried []*endpoint) (best *endpoint) {
 		if score > bestScore || e.address == "" || slices.Contains(tried, e) {
 			continue
 		}
-		if ties++; score < bestScore {
+		ties++
+		if score < bestScore {
 			bestScore, ties = score, 1
 		}
 		if rand.IntN(ties) == 0 {
@@ -190,13 +191,16 @@ func (r *route) RoundTrip(request *http.Request) (*http.Response, error) {
 
 		var response *http.Response
 		began := time.Now()
-		if response, err = r.send(e, request); err == nil {
+		response, err = r.send(e, request)
+		if err == nil {
 			r.setAffinity(request, response, e)
 			return response, nil
 		}
 
-		if tried = append(tried, e); !errors.Is(err, errDial) {
-			if sent = append(sent, e); !safe || time.Since(began) > e.timeout/2 {
+		tried = append(tried, e)
+		if !errors.Is(err, errDial) {
+			sent = append(sent, e)
+			if !safe || time.Since(began) > e.timeout/2 {
 				break
 			}
 		}

@@ -312,7 +312,8 @@ func (q *quota) release(client netip.Prefix) {
 	q.mutex.Lock()
 	defer q.mutex.Unlock()
 	q.used--
-	if q.byClient[client]--; q.byClient[client] == 0 {
+	q.byClient[client]--
+	if q.byClient[client] == 0 {
 		delete(q.byClient, client)
 	}
 }

@@ -83,7 +83,8 @@ func (c *Client) open(q request) (*stream, reply, error) {
 
 	s := &stream{Stream: opened}
 	_ = s.SetDeadline(time.Now().Add(openTimeout)) // never fails
-	if err = writeMessage(s, q); err == nil {
+	err = writeMessage(s, q)
+	if err == nil {
 		err = readMessage(s, &answer)
 	}
 

@@ -125,7 +125,8 @@ func (v *Server) serveRunnerd(ctx context.Context, s *stream, q request) {
 	var file *os.File
 	var err error
 	if q.Upload {
-		if file, err = v.receiveUpload(s); err == nil {
+		file, err = v.receiveUpload(s)
+		if err == nil {
 			defer file.Close()
 		}
 	}

@@ -174,7 +174,8 @@ func (d Destination) start(moreOptions, words []string) (*Process, error) {
 	p.command.Stdout = childOutput
 	p.command.Stderr = &p.messages
 	p.command.WaitDelay = exitTimeout // a master process for connection sharing may keep the pipes open
-	if p.input, err = p.command.StdinPipe(); err == nil {
+	p.input, err = p.command.StdinPipe()
+	if err == nil {
 		err = p.command.Start()
 	}
 	if err != nil {

@@ -120,7 +120,8 @@ func chownTree(root string, id *Identity, recursive bool) error {
 		if err != nil {
 			return err
 		}
-		if entries++; entries > chownEntriesMax {
+		entries++
+		if entries > chownEntriesMax {
 			return fmt.Errorf("more than %d files", chownEntriesMax)
 		}
 

@@ -70,7 +70,8 @@ func lookupIdentity(text string) (Identity, error) {
 
 	id := Identity{User: number, Group: number, Name: text}
 	if pair {
-		if id.Group, err = parseID(gid); err != nil {
+		id.Group, err = parseID(gid)
+		if err != nil {
 			return Identity{}, fmt.Errorf("--user %q: group id: %w", text, err)
 		}
 		return id, nil

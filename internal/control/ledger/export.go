@@ -107,7 +107,8 @@ func Verify(export []byte, root trust.Key, earlier *Checkpoint) (*Checkpoint, er
 
 	_, rest, _ := bytes.Cut(export, []byte{'\n'})
 	for i, span := range c.Chains {
-		if rest, err = span.verify(rest, earlier.Chains[i].Head); err != nil {
+		rest, err = span.verify(rest, earlier.Chains[i].Head)
+		if err != nil {
 			return nil, fmt.Errorf("%s %w", Names[i], err)
 		}
 	}

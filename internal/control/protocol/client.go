@@ -125,13 +125,15 @@ func (c *Client) Post(ctx context.Context, to trust.Operator, path string, in, o
 	defer context.AfterFunc(ctx, func() { connection.Close() })()
 
 	var response *http.Response
-	if err = request.Write(connection); err == nil {
+	err = request.Write(connection)
+	if err == nil {
 		response, err = http.ReadResponse(bufio.NewReader(io.LimitReader(connection, StateMax)), request)
 	}
 	if err != nil {
 		return fmt.Errorf("%s closed the connection without an answer", to.Address)
 	}
-	if body, err = io.ReadAll(response.Body); err != nil {
+	body, err = io.ReadAll(response.Body)
+	if err != nil {
 		return err
 	}
 

@@ -172,7 +172,8 @@ func RemoveTables(names ...string) error {
 		}
 	}
 
-	if err = errors.Join(err, conn.Flush()); err != nil && !Missing(err) {
+	err = errors.Join(err, conn.Flush())
+	if err != nil && !Missing(err) {
 		return fmt.Errorf("remove nftables tables %v: %w", names, err)
 	}
 

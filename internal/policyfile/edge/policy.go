@@ -94,7 +94,8 @@ func Parse(name string, text []byte) (Policy, error) {
 			err = p.set(s.Name, words[0])
 		}
 
-		if seen[s.Name] = true; err != nil {
+		seen[s.Name] = true
+		if err != nil {
 			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
 		}
 	}

@@ -325,7 +325,8 @@ func (l *lexer) variable(text *strings.Builder) bool {
 		l.errorf(at, "variable %s holds bytes that are not text, expected UTF-8", name)
 		return false
 	}
-	if l.expanded += len(value); l.expanded > ExpandedSizeMax {
+	l.expanded += len(value)
+	if l.expanded > ExpandedSizeMax {
 		l.errorf(at, "the variable values are too long, expected at most %d bytes in total", ExpandedSizeMax)
 		return false
 	}

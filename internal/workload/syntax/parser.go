@@ -114,7 +114,8 @@ func (p *parser) statements(depth int) []Statement {
 			p.errorf(p.token.at, "unexpected {, expected it on the line of the statement it belongs to")
 			p.step()
 		case tokenWord:
-			if p.count++; p.count > StatementsMax {
+			p.count++
+			if p.count > StatementsMax {
 				p.errorf(p.token.at, "too many statements, expected at most %d", StatementsMax)
 				p.stop = true
 				return list

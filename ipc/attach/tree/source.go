@@ -94,7 +94,8 @@ func (s *sender) noteIdentity(header *tar.Header, info fs.FileInfo) {
 }
 
 func (s *sender) entry(name, as string, depth int) error {
-	if s.entries++; s.entries > EntriesMax || depth > DepthMax {
+	s.entries++
+	if s.entries > EntriesMax || depth > DepthMax {
 		return fmt.Errorf("%s: more than %d entries or %d levels", name, EntriesMax, DepthMax)
 	}
 
@@ -271,7 +272,8 @@ func (s *sender) file(header *tar.Header, name string, depth int) error {
 	}
 
 	rest := header.Size - n
-	if n, err = io.Copy(s.archive, io.LimitReader(file, rest)); err == nil && n < rest {
+	n, err = io.Copy(s.archive, io.LimitReader(file, rest))
+	if err == nil && n < rest {
 		err = fmt.Errorf("%s became shorter while it was copied", name)
 	}
 

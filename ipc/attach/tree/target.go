@@ -139,7 +139,8 @@ func follow(root *os.Root, name string) (string, error) {
 		if path.IsAbs(target) {
 			return "", fmt.Errorf("%s is a link to %s, which leads outside the allowed directory", name, target)
 		}
-		if links++; links > linksMax {
+		links++
+		if links > linksMax {
 			return "", fmt.Errorf("%s leads through more than %d links", name, linksMax)
 		}
 

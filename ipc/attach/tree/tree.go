@@ -232,7 +232,8 @@ func (r *receiver) throughDirectories(name string) error {
 }
 
 func (r *receiver) entry(header *tar.Header, content io.Reader) error {
-	if r.result.Entries++; r.result.Entries > EntriesMax {
+	r.result.Entries++
+	if r.result.Entries > EntriesMax {
 		return fmt.Errorf("the archive has more than %d entries", EntriesMax)
 	}
 

@@ -126,7 +126,8 @@ func (l *Lifecycle) handshake() {
 	random := entropyReader(l.config.Entropy)
 	if j.approverKey != nil {
 		var err error
-		if j.handshake, err = join.NewApprovalJoiner(random, hello, l.approval.private, *j.approverKey); err != nil {
+		j.handshake, err = join.NewApprovalJoiner(random, hello, l.approval.private, *j.approverKey)
+		if err != nil {
 			j.approverKey = nil // the seed has sent an invalid key, so go on as if it had not asked
 		}
 	}

@@ -142,17 +142,20 @@ func (g *graph) removeKeeps(names []string) {
 func (g *graph) unlink(r *record) {
 	same := func(other *record) bool { return other == r }
 	delete(g.records, r.name)
-	if g.authored[r.author]--; g.authored[r.author] == 0 {
+	g.authored[r.author]--
+	if g.authored[r.author] == 0 {
 		delete(g.authored, r.author)
 	}
 	if r.kind == kindRevocation {
 		return
 	}
-	if g.admitted[r.author] = slices.DeleteFunc(g.admitted[r.author], same); len(g.admitted[r.author]) == 0 {
+	g.admitted[r.author] = slices.DeleteFunc(g.admitted[r.author], same)
+	if len(g.admitted[r.author]) == 0 {
 		delete(g.admitted, r.author)
 	}
 
-	if g.admitters[r.subject] = slices.DeleteFunc(g.admitters[r.subject], same); len(g.admitters[r.subject]) == 0 {
+	g.admitters[r.subject] = slices.DeleteFunc(g.admitters[r.subject], same)
+	if len(g.admitters[r.subject]) == 0 {
 		delete(g.admitters, r.subject)
 	}
 }

@@ -157,7 +157,8 @@ func (c *client) queue(reply []byte) bool {
 	c.mutex.Lock()
 	defer c.mutex.Unlock()
 
-	if reply = c.writeNow(reply); len(reply) == 0 && !c.broken {
+	reply = c.writeNow(reply)
+	if len(reply) == 0 && !c.broken {
 		return true
 	}
 

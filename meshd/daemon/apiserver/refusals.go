@@ -57,7 +57,8 @@ func (r *refusals) say(now time.Time, kind refusalKind, who *unixsock.Credential
 	if now.Sub(told.since) >= refusalWindow {
 		told.since, told.lines = now, 0
 	}
-	if told.lines++; told.lines > refusalLines {
+	told.lines++
+	if told.lines > refusalLines {
 		told.suppressed++
 		return
 	}

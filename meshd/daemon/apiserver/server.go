@@ -306,7 +306,8 @@ func (s *Server) add(c *client) (refusal string) {
 
 	places := api.ClientsMax
 	if !s.privileged(&c.who) {
-		if places -= api.RootClients; c.may == levelRead {
+		places -= api.RootClients
+		if c.may == levelRead {
 			places -= api.OperatorClients
 		}
 		if !s.freeSlot(api.UserClientsMax, func(other *client) bool { return other.who.UID == c.who.UID }) {
@@ -403,7 +404,8 @@ func (s *Server) note(who *unixsock.Credentials, code api.Code, payload []byte) 
 			s.invokeSecond, s.invokeLines = now, 0
 		}
 
-		if s.invokeLines++; s.invokeLines > invokeLinesPerSecond {
+		s.invokeLines++
+		if s.invokeLines > invokeLinesPerSecond {
 			s.invokeSuppressed++
 			s.mutex.Unlock()
 			return

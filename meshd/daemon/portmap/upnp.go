@@ -58,7 +58,8 @@ func openUPnP(ctx context.Context, gateway netip.Addr, local netip.AddrPort, hel
 	err = errors.New("the gateway's UPnP description lists no port mapping service")
 	for _, c := range services(root, location) {
 		var found *mapping
-		if found, err = askUPnP(ctx, c, local, held); err == nil {
+		found, err = askUPnP(ctx, c, local, held)
+		if err == nil {
 			return found, nil
 		}
 	}

@@ -45,10 +45,12 @@ const (
 func newBufferRing(r *ring, count, first, stride int) (*bufferRing, error) {
 	b := &bufferRing{size: 1 << bits.Len(uint(count-1)), stride: stride}
 	var err error
-	if b.memory, err = mapMemory(b.size * stride); err != nil {
+	b.memory, err = mapMemory(b.size * stride)
+	if err != nil {
 		return nil, err
 	}
-	if b.ring, err = mapMemory(b.size * int(unsafe.Sizeof(bufferEntry{}))); err != nil {
+	b.ring, err = mapMemory(b.size * int(unsafe.Sizeof(bufferEntry{})))
+	if err != nil {
 		b.free()
 		return nil, err
 	}

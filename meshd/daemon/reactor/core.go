@@ -61,7 +61,8 @@ func newCore(options Options) (*core, error) {
 		return nil, err
 	}
 
-	if c.outbox, err = newOutbox(s.family, options.SendQueue); err == nil {
+	c.outbox, err = newOutbox(s.family, options.SendQueue)
+	if err == nil {
 		// Probe for UDP_SEGMENT. Kernels before 4.18 would send a run as one large datagram.
 		c.outbox.segments = unix.SetsockoptInt(s.fd, unix.IPPROTO_UDP, unix.UDP_SEGMENT, 0) == nil
 		// UDP_GRO (Linux 5.0) delivers several datagrams with one copy and one completion.

@@ -98,7 +98,8 @@ func openEpoll(shared *core, name string) (Reactor, error) {
 }
 
 func (e *epoller) open() (err error) {
-	if e.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err != nil {
+	e.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
 		return err
 	}
 
@@ -108,7 +109,8 @@ func (e *epoller) open() (err error) {
 	}
 
 	count := min(receiveBatch, e.options.ReceiveBuffers)
-	if e.inbox, err = newInbox(count, e.bufferSize()); err != nil {
+	e.inbox, err = newInbox(count, e.bufferSize())
+	if err != nil {
 		return err
 	}
 

@@ -25,7 +25,8 @@ func newParking(fd int, look func(fd uintptr) bool) (*parking, error) {
 
 	p := &parking{file: os.NewFile(uintptr(fd), "reactor"), look: look}
 	var err error
-	if p.raw, err = p.file.SyscallConn(); err != nil {
+	p.raw, err = p.file.SyscallConn()
+	if err != nil {
 		return nil, err
 	}
 

@@ -142,14 +142,16 @@ func openRing(entries uint32, setup func(uint32, *ringParameters) (int, error)) 
 		}
 
 		var fd int
-		if fd, err = setup(entries, &p); err == unix.EINVAL {
+		fd, err = setup(entries, &p)
+		if err == unix.EINVAL {
 			continue
 		} else if err != nil {
 			return nil, err
 		}
 
 		r := &ring{fd: fd, mode: mode.name, features: p.features}
-		if err = r.mapRings(&p); err != nil {
+		err = r.mapRings(&p)
+		if err != nil {
 			r.free()
 			return nil, err
 		}
@@ -167,7 +169,8 @@ func (r *ring) mapRings(p *ringParameters) (err error) {
 
 	const protection, flags = unix.PROT_READ | unix.PROT_WRITE, unix.MAP_SHARED | unix.MAP_POPULATE
 	size := max(int(p.submission.c+p.submissionEntries*4), int(p.completion.b+p.completionEntries*16))
-	if r.rings, err = unix.Mmap(r.fd, offsetSubmission, size, protection, flags); err != nil {
+	r.rings, err = unix.Mmap(r.fd, offsetSubmission, size, protection, flags)
+	if err != nil {
 		return fmt.Errorf("mmap of the rings: %w", err)
 	}
 

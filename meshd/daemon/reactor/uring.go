@@ -260,7 +260,8 @@ func (u *uring) received(c completion) error {
 		return fmt.Errorf("reactor: multishot receive: %w", errno)
 	default:
 		u.counters.receiveErrors.Add(1)
-		if u.failures++; u.failures > receiveFailuresMax {
+		u.failures++
+		if u.failures > receiveFailuresMax {
 			return fmt.Errorf("reactor: receive failed %d times in a row: %w", u.failures, errno)
 		}
 	}

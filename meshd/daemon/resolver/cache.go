@@ -200,7 +200,8 @@ func newEntry(response []byte) entry {
 		if start+recordHeaderSize > len(response) {
 			return entry{}
 		}
-		if offset = start + recordHeaderSize + number(start+8); offset > len(response) {
+		offset = start + recordHeaderSize + number(start+8)
+		if offset > len(response) {
 			return entry{}
 		}
 

@@ -179,7 +179,8 @@ func (s *Server) exchange(ctx context.Context, upstream netip.AddrPort, r reques
 
 	for buffer := make([]byte, size); err == nil; {
 		var n int
-		if n, err = read(buffer); err == nil && dns.Matches(query, buffer[:n]) {
+		n, err = read(buffer)
+		if err == nil && dns.Matches(query, buffer[:n]) {
 			s.health.noteResponse(upstream)
 			return buffer[:n]
 		}

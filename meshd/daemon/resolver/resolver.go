@@ -114,7 +114,8 @@ func (s *Server) acquire(p *pool, address netip.Addr) (release func()) {
 		p.mutex.Lock()
 		defer p.mutex.Unlock()
 		p.total--
-		if p.used[name]--; p.used[name] == 0 {
+		p.used[name]--
+		if p.used[name] == 0 {
 			delete(p.used, name)
 		}
 	}

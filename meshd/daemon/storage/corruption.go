@@ -46,7 +46,8 @@ func (l *loader) saveLost() error {
 // putAside saves data under a new name and returns that name. If data is nil, it renames the file instead.
 func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 	for n := 1; n <= damagedMax; n++ {
-		if aside = name + suffixDamaged; n > 1 {
+		aside = name + suffixDamaged
+		if n > 1 {
 			aside += "." + strconv.Itoa(n)
 		}
 
@@ -59,12 +60,14 @@ func (l *loader) putAside(name string, data []byte) (aside string, err error) {
 		}
 
 		if data != nil {
-			if err = l.writer.install(aside, data); !IsNoSpace(err) {
+			err = l.writer.install(aside, data)
+			if !IsNoSpace(err) {
 				return aside, err
 			}
 		}
 
-		if err = l.disk.Rename(name, aside); err != nil {
+		err = l.disk.Rename(name, aside)
+		if err != nil {
 			return "", fmt.Errorf("storage: %s: %w", name, err)
 		}
 

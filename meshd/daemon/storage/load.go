@@ -115,7 +115,8 @@ func (l *loader) identify(machineID string, random io.Reader) error {
 	}
 
 	if !found {
-		if id, err = newIdentity(random, machineID); err != nil {
+		id, err = newIdentity(random, machineID)
+		if err != nil {
 			return err
 		}
 		if incarnation == IncarnationMax {
@@ -388,7 +389,8 @@ func (l *loader) readLog(name string, durable uint64) (logContent, error) {
 	case err != nil:
 		return content, fmt.Errorf("storage: %s: %w", name, err)
 	default:
-		if content, err = l.parseLog(data, name, durable); err != nil {
+		content, err = l.parseLog(data, name, durable)
+		if err != nil {
 			return content, err
 		}
 		if content.damaged == "" && name == nameLog && max(content.last, l.covers, l.writer.previousLogLast) < durable {

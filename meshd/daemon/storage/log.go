@@ -62,7 +62,8 @@ func (w *writer) rebuildLog() error {
 	if int64(len(data)) < w.logSize {
 		return fmt.Errorf("storage: %s: %w: the file has %d bytes, but %d were written", nameLog, ErrDamaged, len(data), w.logSize)
 	}
-	if data = data[:w.logSize]; len(data) == 0 {
+	data = data[:w.logSize]
+	if len(data) == 0 {
 		data = logHeader
 	}
 
@@ -77,7 +78,8 @@ func (w *writer) installLog(data []byte) error {
 	if err != nil {
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}
-	if _, err = f.Write(data); err == nil {
+	_, err = f.Write(data)
+	if err == nil {
 		err = f.Sync()
 	}
 	if err == nil {
@@ -122,7 +124,8 @@ func (w *writer) reuseLog() error {
 }
 
 func (w *writer) openLog() (err error) {
-	if w.log, err = w.disk.Append(nameLog); err != nil {
+	w.log, err = w.disk.Append(nameLog)
+	if err != nil {
 		w.log = nil
 		return fmt.Errorf("storage: %s: %w", nameLog, err)
 	}

@@ -88,7 +88,8 @@ func (d *Directory) inspect() error {
 	err := d.inspectDirectory()
 	var names []string
 	if err == nil {
-		if names = g.changed(); len(names) > 0 {
+		names = g.changed()
+		if len(names) > 0 {
 			err = d.repair(names)
 		}
 	}

@@ -206,7 +206,8 @@ func (f *forwarder) Writable(s *stream.Stream) {
 		return
 	}
 	n, err := s.Write(f.request)
-	if f.request = f.request[n:]; err == nil && len(f.request) == 0 {
+	f.request = f.request[n:]
+	if err == nil && len(f.request) == 0 {
 		s.CloseWrite()
 	}
 }
@@ -214,7 +215,8 @@ func (f *forwarder) Writable(s *stream.Stream) {
 // Readable implements stream.Endpoint.
 func (f *forwarder) Readable(s *stream.Stream) {
 	var fits bool
-	if f.reply, fits = gather(s, f.reply, forwardReplyMax); !fits {
+	f.reply, fits = gather(s, f.reply, forwardReplyMax)
+	if !fits {
 		f.finish(stream.ReasonProtocol)
 		s.Reset(stream.ReasonProtocol)
 	} else if s.End() {
@@ -269,7 +271,8 @@ func (*forwarded) Accepted(*stream.Stream) {}
 // Readable implements stream.Endpoint.
 func (f *forwarded) Readable(s *stream.Stream) {
 	var fits bool
-	if f.request, fits = gather(s, f.request, api.RequestMax); !fits || f.running {
+	f.request, fits = gather(s, f.request, api.RequestMax)
+	if !fits || f.running {
 		if !fits {
 			s.Reset(stream.ReasonProtocol)
 		}
@@ -281,7 +284,8 @@ func (f *forwarded) Readable(s *stream.Stream) {
 	}
 
 	name, call, err := invoke.ParseCall(f.request)
-	if name = bareName(name); err != nil || schema.PrefixWasm+name != s.Name() {
+	name = bareName(name)
+	if err != nil || schema.PrefixWasm+name != s.Name() {
 		s.Reset(stream.ReasonProtocol)
 		return
 	}
@@ -326,7 +330,8 @@ func (f *forwarded) Writable(s *stream.Stream) {
 		return
 	}
 	n, err := s.Write(f.reply)
-	if f.reply = f.reply[n:]; err == nil && len(f.reply) == 0 {
+	f.reply = f.reply[n:]
+	if err == nil && len(f.reply) == 0 {
 		s.CloseWrite()
 	}
 }

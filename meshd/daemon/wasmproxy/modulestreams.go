@@ -238,7 +238,8 @@ func (m *moduleStream) pumpWrite() {
 		answer.Errno = invoke.ErrorGone
 	} else {
 		n, err := m.stream.Write(m.data)
-		if m.data = m.data[n:]; err != nil {
+		m.data = m.data[n:]
+		if err != nil {
 			answer.Errno = invoke.ErrorGone
 		} else if len(m.data) > 0 {
 			return

@@ -236,7 +236,8 @@ func (w *Proxy) snapshot(to *worker) []*invoke.Answer {
 	count := 0
 	if !w.onReactor(context.Background(), func() {
 		w.config.Cell.ReadValues(to.name, func(key string, value cell.Value) {
-			if count++; count > invoke.KeysMax || len(key) > invoke.KeyMax {
+			count++
+			if count > invoke.KeysMax || len(key) > invoke.KeyMax {
 				return // concurrent writes on other cells can exceed the limit
 			}
 

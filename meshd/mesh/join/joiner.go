@@ -59,7 +59,8 @@ func newJoiner(random io.Reader, hello Hello, c credentials) (j *Joiner, err err
 	if _, err := io.ReadFull(random, j.secret[:]); err != nil {
 		panic("join: random source failed: " + err.Error())
 	}
-	if j.request, _, err = j.start(); err != nil {
+	j.request, _, err = j.start()
+	if err != nil {
 		return nil, err
 	}
 

@@ -117,7 +117,8 @@ func (t *Traversal) Route(now clock.Instant, m *overlay.Member) Route {
 		relay := t.relayFor(now, p, m)
 		return Route{Direct: relay == 0 || p.blocked <= now, Relay: relay}
 	} else if p == nil {
-		if p = t.path(m.ID); p == nil {
+		p = t.path(m.ID)
+		if p == nil {
 			return Route{Direct: true}
 		}
 	}
@@ -253,7 +254,8 @@ func (t *Traversal) Heard(now clock.Instant, m *overlay.Member) {
 		if !m.NeedsHelp() {
 			return
 		}
-		if p = t.path(m.ID); p == nil {
+		p = t.path(m.ID)
+		if p == nil {
 			return
 		}
 	}
@@ -289,7 +291,8 @@ func (t *Traversal) Confirmed(now clock.Instant, m *overlay.Member) {
 	if p == nil && !m.NeedsHelp() && !t.Restricted() {
 		return
 	}
-	if p = t.path(m.ID); p == nil {
+	p = t.path(m.ID)
+	if p == nil {
 		return
 	}
 	if p.attempt != nil {

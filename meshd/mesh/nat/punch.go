@@ -427,7 +427,8 @@ func (t *Traversal) receiveSyn(now clock.Instant, m *overlay.Member, from netip.
 	}
 
 	p.answered = now
-	if p.answers++; p.answers <= answersMax && t.options.AmplificationLimiter.AllowSend(now, from, size) {
+	p.answers++
+	if p.answers <= answersMax && t.options.AmplificationLimiter.AllowSend(now, from, size) {
 		t.options.SendTo(m.ID, from, wire.TypePunchSyn, t.options.Nonce(), wire.AppendPunchSyn(t.payload[:0], rendezvous))
 	}
 }

@@ -229,7 +229,8 @@ func (l *Members) Precedes(id wire.CellID, n int, skip func(*Member) bool) bool 
 		}
 
 		if m.ID != id && (skip == nil || !skip(m)) {
-			if between++; between >= n {
+			between++
+			if between >= n {
 				return false
 			}
 		}
@@ -274,7 +275,8 @@ func (l *Members) reservoir(random *rand.Rand, taken []*Member, skip func(*Membe
 		if skip != nil && skip(m) {
 			continue
 		}
-		if seen++; random.IntN(seen) == 0 {
+		seen++
+		if random.IntN(seen) == 0 {
 			pick = m
 		}
 	}

@@ -105,7 +105,8 @@ func (t *Table) Failed(id wire.CellID) {
 	if e == nil {
 		return
 	}
-	if e.Failures++; e.Failures < FailureThreshold {
+	e.Failures++
+	if e.Failures < FailureThreshold {
 		return
 	}
 

@@ -267,7 +267,8 @@ func (c *congestion) judgeLoss() {
 }
 
 func (c *congestion) raiseCeiling() {
-	if c.ceiling *= 1.06; c.ceiling > WindowMax {
+	c.ceiling *= 1.06
+	if c.ceiling > WindowMax {
 		c.ceiling = 0
 	}
 }

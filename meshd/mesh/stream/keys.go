@@ -101,7 +101,8 @@ func newAEAD(chosen uint8, key []byte) (aead cipher.AEAD) {
 	var err error
 	if chosen == cipherAES {
 		var block cipher.Block
-		if block, err = aes.NewCipher(key); err == nil {
+		block, err = aes.NewCipher(key)
+		if err == nil {
 			aead, err = cipher.NewGCM(block)
 		}
 	} else {

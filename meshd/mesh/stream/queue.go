@@ -102,7 +102,8 @@ func (c *congestion) queueLimit() time.Duration {
 }
 
 func (c *congestion) endRoundOfQueue() {
-	if c.previousRTT, c.roundRTT = c.roundRTT, 0; c.previousRTT > c.minRTT+c.queueLimit() {
+	c.previousRTT, c.roundRTT = c.roundRTT, 0
+	if c.previousRTT > c.minRTT+c.queueLimit() {
 		c.crowded++
 	} else {
 		c.crowded = 0

@@ -162,7 +162,8 @@ func (m *Mux) receiveReset(now clock.Instant, d *Datagram, end *wire.StreamClose
 	s := m.list[at]
 	if s.state == Opening {
 		s.via, s.refusal = 0, Reason(end.Reason)
-		if s.refusals++; s.refusals <= refusalsQuick { // try the first few alternatives quickly
+		s.refusals++
+		if s.refusals <= refusalsQuick { // try the first few alternatives quickly
 			s.tries--
 			s.openDue = now.Add(refusalDelay)
 		}

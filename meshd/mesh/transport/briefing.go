@@ -161,7 +161,8 @@ func (k *connector) receivePageAck(peer *session.Peer, via nextHop, digest uint6
 		return // a duplicate
 	default:
 		k.noteUnapplied(c, unapplied)
-		if c.page = next; int(next) >= len(c.pages) && !k.endBriefing(peer, c) {
+		c.page = next
+		if int(next) >= len(c.pages) && !k.endBriefing(peer, c) {
 			return
 		}
 	}

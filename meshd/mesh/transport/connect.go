@@ -103,7 +103,8 @@ func (k *connector) sealAndSend(peer *session.Peer, m message) {
 	}
 
 	var ok bool
-	if m.header.Version, ok = k.t.versionFor(m.to); !ok {
+	m.header.Version, ok = k.t.versionFor(m.to)
+	if !ok {
 		return
 	}
 

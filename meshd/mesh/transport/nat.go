@@ -81,7 +81,8 @@ func (t *Transport) recoverMore() {
 
 	t.resync.Want(t.againFrom)
 	t.againDue = 0
-	if t.againCount++; t.againCount < len(recoverAgain) {
+	t.againCount++
+	if t.againCount < len(recoverAgain) {
 		t.againDue = t.host.Now().Add(recoverAgain[t.againCount])
 	}
 }

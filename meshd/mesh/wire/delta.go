@@ -217,7 +217,8 @@ func CheckState(payload []byte) (records int, err error) {
 
 	var r Record
 	for ; len(payload) > 0; records++ {
-		if payload, err = NextStateRecord(payload, &r); err != nil {
+		payload, err = NextStateRecord(payload, &r)
+		if err != nil {
 			return 0, err
 		}
 	}

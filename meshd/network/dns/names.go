@@ -206,7 +206,8 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 
 	var p dnsmessage.Parser
 	var err error
-	if q.header, err = p.Start(raw); err != nil || q.header.Response {
+	q.header, err = p.Start(raw)
+	if err != nil || q.header.Response {
 		return q, 0, false
 	}
 
@@ -214,7 +215,8 @@ func parse(raw []byte) (q query, failure dnsmessage.RCode, ok bool) {
 	if q.header.OpCode != 0 {
 		return q, dnsmessage.RCodeNotImplemented, true
 	}
-	if q.question, err = p.Question(); err != nil {
+	q.question, err = p.Question()
+	if err != nil {
 		return q, dnsmessage.RCodeFormatError, true
 	}
 	if _, err := p.Question(); err != dnsmessage.ErrSectionDone { // only one question is allowed

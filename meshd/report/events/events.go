@@ -100,7 +100,8 @@ func (l *Log) KeyChanged(family schema.FamilyID, raw []byte) {
 		}
 	}
 
-	if l.facts[key] = facts; len(facts) == 0 {
+	l.facts[key] = facts
+	if len(facts) == 0 {
 		delete(l.facts, key)
 	}
 }
@@ -129,7 +130,8 @@ func describe(family schema.FamilyID, key string, value []byte) (name string, ce
 		}
 	case schema.FamilyRollout:
 		var field string
-		switch name, field, _ = schema.SplitRollout(key); field {
+		name, field, _ = schema.SplitRollout(key)
+		switch field {
 		case schema.RolloutFailed:
 			if failure, err := schema.ParseRolloutFailure(value); err == nil && len(value) > 0 {
 				cell, facts = failure.Cell, []fact{{text: "rollout of " + version(failure.Digest) + " failed: " + failure.Reason}}

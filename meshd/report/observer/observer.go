@@ -65,7 +65,8 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 // Sample adds the changes since the previous call to the outbox. It returns false, and does nothing, while the cell
 // is booting or the cluster has no control plane.
 func (c *Controller) Sample(roster *trust.Ledger) bool {
-	if c.enabled = roster.Controlled() && !c.host.Self().Booting; !c.enabled {
+	c.enabled = roster.Controlled() && !c.host.Self().Booting
+	if !c.enabled {
 		return false
 	}
 

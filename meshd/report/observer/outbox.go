@@ -47,7 +47,8 @@ func (o *Outbox) Report() ledger.Report {
 
 // Delivered handles the answer to a report: the cell's last committed sequence number, or an error.
 func (o *Outbox) Delivered(committed uint64, err error) {
-	if o.failure = err; err != nil {
+	o.failure = err
+	if err != nil {
 		o.markBuffered()
 		return
 	}

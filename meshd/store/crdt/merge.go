@@ -382,7 +382,8 @@ func (s *Store) commit(position int, found bool, hash uint64, name []byte, categ
 	oldBlock := s.index.slots[position].reference
 	newBlock := oldBlock
 	if blockSize(size) != s.arena.capacity(oldBlock) {
-		if newBlock = s.arena.allocate(size); newBlock == 0 {
+		newBlock = s.arena.allocate(size)
+		if newBlock == 0 {
 			s.refuse(outcome)
 			return
 		}
@@ -470,7 +471,8 @@ func (s *Store) countWriters(r Register, change int) {
 	for rest := r.Entries(); len(rest) > 0; {
 		var dot wire.Dot
 		dot, _, rest, _ = wire.NextEntry(rest)
-		if s.written[dot.Actor] += change; s.written[dot.Actor] == 0 {
+		s.written[dot.Actor] += change
+		if s.written[dot.Actor] == 0 {
 			delete(s.written, dot.Actor)
 		}
 	}

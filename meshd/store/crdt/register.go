@@ -114,7 +114,8 @@ func (r Register) Deleted() bool {
 func (r Register) Absent() bool {
 	for rest := r.Entries(); len(rest) > 0; {
 		var value []byte
-		if _, value, rest, _ = wire.NextEntry(rest); len(value) > 0 {
+		_, value, rest, _ = wire.NextEntry(rest)
+		if len(value) > 0 {
 			return false
 		}
 	}

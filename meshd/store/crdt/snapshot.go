@@ -149,7 +149,8 @@ func (s *Store) load(data []byte) error {
 	s.index.initialise(int(registers))
 	for range registers {
 		var err error
-		if rest, err = s.loadRegister(rest); err != nil {
+		rest, err = s.loadRegister(rest)
+		if err != nil {
 			return err
 		}
 	}

@@ -52,7 +52,8 @@ func (v *View) Release() {
 		if b == nil {
 			continue
 		}
-		if b.references--; b.references == 0 {
+		b.references--
+		if b.references == 0 {
 			m.spare = append(m.spare, b)
 		}
 		v.blocks[i] = nil

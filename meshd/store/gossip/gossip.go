@@ -359,7 +359,8 @@ func (g *Gossip) retry(now clock.Instant, at int32) {
 			g.options.Missed(s.peer)
 		}
 
-		if m = g.nextSuccessor(s); m == nil {
+		m = g.nextSuccessor(s)
+		if m == nil {
 			g.pending.remove(at)
 			g.stats.GivenUp++
 			return

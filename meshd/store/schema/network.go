@@ -87,7 +87,8 @@ func ParseCellNetwork(value []byte) (CellNetwork, error) {
 		return CellNetwork{}, err
 	}
 
-	if n.Range, err = clusternet.NewRange(ranges[0], ranges[1]); err != nil || !n.Range.IsSubnet(n.Subnet) {
+	n.Range, err = clusternet.NewRange(ranges[0], ranges[1])
+	if err != nil || !n.Range.IsSubnet(n.Subnet) {
 		return CellNetwork{}, errTLV
 	}
 

@@ -305,7 +305,8 @@ func (c *Controller) HelperStatus(status *blockpb.Status) {
 	if status.HasLeader || g.local == nil || g.local.HasLeader {
 		g.hadLeader = c.host.Now()
 	}
-	if g.local = status; status.Absent {
+	g.local = status
+	if status.Absent {
 		g.local = nil
 		g.sent = nil
 	}

@@ -162,7 +162,8 @@ func (g *group) isOutvoted(cell wire.CellID, index uint64) bool {
 		if !m.Voter || !isIndependent || sum == own {
 			continue
 		}
-		if votes[sum]++; votes[sum] >= needed {
+		votes[sum]++
+		if votes[sum] >= needed {
 			return true
 		}
 	}

@@ -255,7 +255,8 @@ func (x *exchange) Writable(st *stream.Stream) {
 		return
 	}
 	n, err := st.Write(x.out)
-	if x.out = x.out[n:]; len(x.out) == 0 && err == nil {
+	x.out = x.out[n:]
+	if len(x.out) == 0 && err == nil {
 		x.sending = false
 		st.CloseWrite()
 	}

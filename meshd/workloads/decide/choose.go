@@ -153,8 +153,11 @@ func (p *pass) choose(r *replica, revision *Revision, limit int) (chosen *choice
 	p.plan.Seeks = true
 	if pin := p.pin(r, revision); pin != 0 {
 		chosen = p.choosePinned(r, revision, p.Cell(pin))
-	} else if chosen = p.chooseOwn(r, revision, limit); chosen == nil {
-		chosen = p.chooseAny(r, revision, limit)
+	} else {
+		chosen = p.chooseOwn(r, revision, limit)
+		if chosen == nil {
+			chosen = p.chooseAny(r, revision, limit)
+		}
 	}
 	p.spread.expect(r, chosen)
 	return chosen

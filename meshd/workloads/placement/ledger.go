@@ -121,7 +121,8 @@ func (l *Ledger) Add(f *Footprint) {
 func (l *Ledger) Remove(f *Footprint) {
 	l.Amount = l.Minus(f.Amount())
 	for _, port := range f.ports {
-		if l.ports[port]--; l.ports[port] == 0 {
+		l.ports[port]--
+		if l.ports[port] == 0 {
 			delete(l.ports, port)
 		}
 	}

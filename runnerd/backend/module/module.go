@@ -347,7 +347,8 @@ func listenWorker(directory string, owner int) (*os.File, error) {
 	}
 
 	_ = unix.Unlinkat(parent, fileInvoke, 0)
-	if err = unix.Bind(int(socket.Fd()), address); err == nil {
+	err = unix.Bind(int(socket.Fd()), address)
+	if err == nil {
 		err = errors.Join(unix.Fchmodat(parent, fileInvoke, 0o600, 0),
 			unix.Fchownat(parent, fileInvoke, owner, -1, unix.AT_SYMLINK_NOFOLLOW), unix.Listen(int(socket.Fd()), 4))
 	}

@@ -110,7 +110,8 @@ func (b *Backend) compile(ctx context.Context, j *backend.Job, module *os.File, 
 	job := *j
 	job.Backend, job.Release = compiler, func(string) {}
 	var err error
-	if job.Config.Directory, job.Group, err = b.makePreparation(j); err != nil {
+	job.Config.Directory, job.Group, err = b.makePreparation(j)
+	if err != nil {
 		return err
 	}
 	defer os.RemoveAll(job.Config.Directory)

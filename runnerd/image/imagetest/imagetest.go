@@ -81,7 +81,8 @@ func Image(t testing.TB, architecture string, config v1.Config, layers ...[]byte
 
 	file = file.DeepCopy()
 	file.Architecture, file.OS, file.Config = architecture, "linux", config
-	if image, err = mutate.ConfigFile(image, file); err != nil {
+	image, err = mutate.ConfigFile(image, file)
+	if err != nil {
 		t.Fatal(err)
 	}
 

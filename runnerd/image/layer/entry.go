@@ -72,7 +72,8 @@ func (f *filter) copy(in *tar.Reader) error {
 
 // count enforces the entry limit, which includes implied parent directories.
 func (f *filter) count() error {
-	if f.seen++; f.seen > f.limits.EntriesMax {
+	f.seen++
+	if f.seen > f.limits.EntriesMax {
 		return fmt.Errorf("layer has more than %d entries", f.limits.EntriesMax)
 	}
 	return nil

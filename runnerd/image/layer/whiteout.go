@@ -58,7 +58,8 @@ func (f *filter) hold(name string) error {
 	if f.tree.get(name) == kindWhiteout {
 		return nil
 	}
-	if f.marks.bytes += len(name); f.marks.bytes > marksBytesMax {
+	f.marks.bytes += len(name)
+	if f.marks.bytes > marksBytesMax {
 		return fmt.Errorf("the layer's whiteout names exceed %d bytes in total", marksBytesMax)
 	}
 

@@ -139,7 +139,8 @@ func parseManifest(raw *rawDocument) (*Document, error) {
 		if layer.Size <= 0 || layer.Size > LayerSizeMax {
 			return nil, fmt.Errorf("layer %d has %d bytes, expected 1 to %d", i+1, layer.Size, int64(LayerSizeMax))
 		}
-		if total += layer.Size; total > ImageSizeMax {
+		total += layer.Size
+		if total > ImageSizeMax {
 			return nil, fmt.Errorf("layers have more than %d bytes", int64(ImageSizeMax))
 		}
 	}

@@ -59,7 +59,8 @@ func (f *fetcher) fetchImage(ctx context.Context, first []byte, digest manifest.
 	document, err := manifest.Parse(first)
 	if err == nil && len(document.Manifests) > 0 {
 		var chosen manifest.Descriptor
-		if chosen, err = document.Select(f.job.Architecture); err == nil {
+		chosen, err = document.Select(f.job.Architecture)
+		if err == nil {
 			text, fetchErr := f.document(ctx, "/manifests/"+chosen.Digest.String(), chosen.Digest)
 			if fetchErr == nil {
 				fetchErr = f.deliver(text, chosen.Digest)
@@ -345,7 +346,8 @@ func (f *fetcher) downloadModule(ctx context.Context) error {
 	}
 
 	if err == nil && resumed && !b.right() { // the resumed part may be corrupt
-		if err = b.rewind(0); err == nil {
+		err = b.rewind(0)
+		if err == nil {
 			err = f.download(ctx, f.job.Reference, b)
 		}
 	}

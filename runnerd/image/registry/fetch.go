@@ -111,7 +111,8 @@ func (f *fetcher) run(ctx context.Context) (Outcome, error) {
 // open prepares access to the repository. Nothing is sent yet.
 func (f *fetcher) open() (err error) {
 	text := strings.TrimPrefix(f.job.Reference, "oci://")
-	if f.reference, err = parseTag(text); err != nil {
+	f.reference, err = parseTag(text)
+	if err != nil {
 		return refuse("invalid image reference %.200q: %v", text, err)
 	}
 	f.who = hostName(f.reference.RegistryStr())

@@ -19,7 +19,8 @@ func (f *fetcher) openURL() error {
 	}
 
 	f.who = hostName(target.Host)
-	if f.egressFilter, err = newEgressFilter(f.job, f.who); err != nil {
+	f.egressFilter, err = newEgressFilter(f.job, f.who)
+	if err != nil {
 		return err
 	}
 

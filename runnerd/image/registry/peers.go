@@ -180,7 +180,8 @@ func (f *fetcher) receive(ctx context.Context, t target, file *os.File) error {
 
 		_ = conn.SetReadDeadline(stall)
 		n, err := conn.Read(buffer)
-		if received += n; n > 0 {
+		received += n
+		if n > 0 {
 			if _, err := t.Write(buffer[:n]); err != nil {
 				return err
 			}

@@ -72,7 +72,8 @@ func (s *Store) importHeld(from Source, wanted ImportSpec, progress Progress) (I
 func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progress) (d documents, err error) {
 	if r, err := s.load(wanted.Digest); err == nil {
 		d.record = *r
-		if d.config, _, _, err = manifest.ParseConfig(r.Config, len(r.Chain)); err == nil {
+		d.config, _, _, err = manifest.ParseConfig(r.Config, len(r.Chain))
+		if err == nil {
 			return d, nil
 		}
 	}
@@ -83,7 +84,8 @@ func (s *Store) stage(from Source, wanted ImportSpec, beside int, progress Progr
 		return d, refuse("this host already has %d images: remove some with `colloid image prune`", len(entries))
 	}
 
-	if d, err = readDocuments(from, wanted); err != nil {
+	d, err = readDocuments(from, wanted)
+	if err != nil {
 		return d, err
 	}
 
@@ -145,10 +147,12 @@ type documents struct {
 }
 
 func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
-	if d.record.Manifest, err = readBlob(from, wanted.Digest); err != nil {
+	d.record.Manifest, err = readBlob(from, wanted.Digest)
+	if err != nil {
 		return d, err
 	}
-	if d.document, err = manifest.Parse(d.record.Manifest); err != nil {
+	d.document, err = manifest.Parse(d.record.Manifest)
+	if err != nil {
 		return d, refusal{err}
 	}
 
@@ -157,10 +161,12 @@ func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 		if err != nil {
 			return d, refusal{err}
 		}
-		if d.record.Manifest, err = readBlob(from, chosen.Digest); err != nil {
+		d.record.Manifest, err = readBlob(from, chosen.Digest)
+		if err != nil {
 			return d, err
 		}
-		if d.document, err = manifest.Parse(d.record.Manifest); err != nil {
+		d.document, err = manifest.Parse(d.record.Manifest)
+		if err != nil {
 			return d, refusal{err}
 		}
 	}
@@ -168,7 +174,8 @@ func readDocuments(from Source, wanted ImportSpec) (d documents, err error) {
 	if len(d.document.Manifests) > 0 || d.document.Wasm {
 		return d, refuse("%s is not a container image", wanted.Digest)
 	}
-	if d.record.Config, err = readBlob(from, d.document.Config.Digest); err != nil {
+	d.record.Config, err = readBlob(from, d.document.Config.Digest)
+	if err != nil {
 		return d, err
 	}
 
@@ -391,7 +398,8 @@ func (s *Store) filter(out io.Writer, blob io.Reader, descriptor manifest.Descri
 ) (layer.Result, error) {
 	var noRoom error
 	limits := layer.Limits{CheckSpace: func() error {
-		if noRoom = s.room(); noRoom == nil {
+		noRoom = s.room()
+		if noRoom == nil {
 			noRoom = s.checkPreempted(how.ahead)
 		}
 		return noRoom
@@ -430,7 +438,8 @@ type counter struct {
 
 func (c *counter) Read(p []byte) (int, error) {
 	n, err := c.in.Read(p)
-	if c.bytes += int64(n); c.bytes-c.asked >= reportEvery {
+	c.bytes += int64(n)
+	if c.bytes-c.asked >= reportEvery {
 		c.asked = c.bytes
 		c.report(c.bytes)
 	}

@@ -35,7 +35,8 @@ func (s *Store) Load(file *os.File, architecture string, progress Progress, load
 
 	staged := make([]documents, len(opened.Images))
 	for n := range opened.Images {
-		if staged[n], err = s.stage(source, wanted(&opened.Images[n]), n, progress); err == nil {
+		staged[n], err = s.stage(source, wanted(&opened.Images[n]), n, progress)
+		if err == nil {
 			err = checkNames(staged[n].record.References, opened.Images[n].References)
 		}
 		if err == nil {

@@ -280,7 +280,8 @@ func chownTree(root string, ids IDRange) error {
 		capability := make([]byte, capabilityMax)
 		n := 0
 		if info.Mode().IsRegular() {
-			if n, err = unix.Lgetxattr(path, capabilityName, capability); err != nil {
+			n, err = unix.Lgetxattr(path, capabilityName, capability)
+			if err != nil {
 				n = 0
 			}
 		}

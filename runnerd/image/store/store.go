@@ -95,7 +95,8 @@ func Open(directory string) (*Store, error) {
 
 	// The unpacker of a killed store exits shortly afterwards, on EOF.
 	for deadline := time.Now().Add(lockTimeout); ; time.Sleep(20 * time.Millisecond) {
-		if err = s.pruneLayers(); err == nil || time.Now().After(deadline) {
+		err = s.pruneLayers()
+		if err == nil || time.Now().After(deadline) {
 			break
 		}
 	}

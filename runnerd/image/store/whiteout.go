@@ -45,7 +45,8 @@ func removeIdleWhiteouts(layer string, below []string) error {
 
 		is, known := merged[directory]
 		if !known {
-			if is, err = mergedBelow(directory, layer, below); err != nil {
+			is, err = mergedBelow(directory, layer, below)
+			if err != nil {
 				return err
 			}
 			merged[directory] = is

@@ -145,7 +145,8 @@ func observe(ctx context.Context, c *cluster.Cluster, cell *cluster.Cell) (o obs
 		o.processes = append(o.processes, fmt.Sprintf("%s %.1f MB", filepath.Base(executable), float64(resident)/1e6))
 		if executable == c.Program("meshd") {
 			o.meshdBytes += resident
-			if o.meshdCPU, err = cpuTime(id); err != nil {
+			o.meshdCPU, err = cpuTime(id)
+			if err != nil {
 				return o, err
 			}
 		}

@@ -34,7 +34,8 @@ type colloidDaemon struct {
 const basePort = 21000
 
 func (c *colloid) start(n int) (err error) {
-	if c.directory, err = os.MkdirTemp("", "colloid-bench-"); err != nil {
+	c.directory, err = os.MkdirTemp("", "colloid-bench-")
+	if err != nil {
 		return err
 	}
 
@@ -50,7 +51,8 @@ func (c *colloid) start(n int) (err error) {
 		}
 
 		directory := filepath.Join(c.directory, fmt.Sprint(i))
-		if one.daemon, err = openCell(directory, uint16(basePort+i), *driver, watch); err != nil {
+		one.daemon, err = openCell(directory, uint16(basePort+i), *driver, watch)
+		if err != nil {
 			return err
 		}
 

@@ -30,7 +30,8 @@ type colloidCell struct {
 }
 
 func (c *colloidProcesses) start(n int) (err error) {
-	if c.directory, err = os.MkdirTemp("", "colloid-bench-"); err != nil {
+	c.directory, err = os.MkdirTemp("", "colloid-bench-")
+	if err != nil {
 		return err
 	}
 
@@ -41,7 +42,8 @@ func (c *colloidProcesses) start(n int) (err error) {
 			fmt.Sprintf("%s=%d", portVariable, basePort+i), driverVariable+"="+*processDriver)
 
 		one.command.Stderr = os.Stderr
-		if one.input, err = one.command.StdinPipe(); err != nil {
+		one.input, err = one.command.StdinPipe()
+		if err != nil {
 			return err
 		}
 

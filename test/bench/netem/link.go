@@ -39,7 +39,8 @@ func New(options Options) (*Link, error) {
 	l := &Link{spaces: [3]netns.NsHandle{netns.None(), netns.None(), netns.None()}}
 	err := apart(func() (err error) {
 		for i := range l.spaces {
-			if l.spaces[i], err = netns.New(); err != nil {
+			l.spaces[i], err = netns.New()
+			if err != nil {
 				return fmt.Errorf("create a network namespace: %w", err)
 			}
 		}

@@ -133,7 +133,8 @@ func (c *cell) settle() {
 
 		next := clock.Never
 		c.each(func(one controller.Controller) { next = min(next, one.Deadline()) })
-		if c.now = max(c.now, min(next, end)); next > end {
+		c.now = max(c.now, min(next, end))
+		if next > end {
 			return
 		}
 

@@ -31,7 +31,8 @@ const (
 var profile = flag.String("cpuprofile", "", "write a CPU profile to this file")
 
 func main() {
-	if flag.Parse(); *profile != "" {
+	flag.Parse()
+	if *profile != "" {
 		file, err := os.Create(*profile)
 		if err == nil {
 			err = pprof.StartCPUProfile(file)

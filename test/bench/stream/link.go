@@ -193,10 +193,12 @@ func newLink() (*link, error) {
 
 	l := &link{}
 	for i := range l.spaces {
-		if l.spaces[i], err = netns.New(); err != nil { // anonymous, so it is freed when this process exits
+		l.spaces[i], err = netns.New()
+		if err != nil { // anonymous, so it is freed when this process exits
 			return nil, err
 		}
-		if l.tuns[i], err = openTUN(fmt.Sprintf("10.251.7.%d/24", i+1)); err != nil {
+		l.tuns[i], err = openTUN(fmt.Sprintf("10.251.7.%d/24", i+1))
+		if err != nil {
 			return nil, err
 		}
 	}

@@ -202,7 +202,8 @@ func (b *bench) transfer() {
 	b.colloid("drain --timeout 0 " + id)
 	for old, longest := b.owner, 0.0; b.owner == old; time.Sleep(10 * time.Millisecond) {
 		b.awaitAnswer(append([]*cluster.Cell{old}, b.others()...))
-		if longest, last = max(longest, time.Since(last).Seconds()), time.Now(); b.owner != old {
+		longest, last = max(longest, time.Since(last).Seconds()), time.Now()
+		if b.owner != old {
 			report("volume_move_downtime_s", longest)
 		}
 	}

@@ -177,7 +177,8 @@ func (d *Device) Read(p []byte, offset int64) error {
 	if !(operation{offset: offset, length: int64(len(p))}).within(r.store.State.Size) {
 		return ErrRange
 	}
-	if r.err = d.read(p, offset); r.err != nil { // a failed read stops the replica
+	r.err = d.read(p, offset)
+	if r.err != nil { // a failed read stops the replica
 		return ErrWait
 	}
 
@@ -213,7 +214,8 @@ func (d *Device) Size() (int64, error) {
 
 // Flush starts to make all earlier writes durable, and returns the argument for Flushed.
 func (d *Device) Flush() (ticket uint64, err error) {
-	if err = d.Ready(); err == nil && len(d.staged()) > 0 {
+	err = d.Ready()
+	if err == nil && len(d.staged()) > 0 {
 		err = d.logBatch()
 	}
 	return d.sequence(), err

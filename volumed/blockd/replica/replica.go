@@ -148,7 +148,8 @@ func (r *Replica) run(action func() error) {
 		}
 	}()
 
-	if r.err = action(); r.err == nil {
+	r.err = action()
+	if r.err == nil {
 		r.err = r.process()
 	}
 }
@@ -579,7 +580,8 @@ func (r *Replica) Status() Status {
 	s.LastTerm, _ = r.store.Term(s.LastIndex) // cannot fail for the last entry
 
 	s.Complete = s.State.Index > 0 && s.State.Index >= r.store.MixedUntil
-	if s.Stalled = r.stalled(); r.err != nil || s.Stalled {
+	s.Stalled = r.stalled()
+	if r.err != nil || s.Stalled {
 		return s
 	}
 

@@ -110,7 +110,8 @@ func (s *Store) ZeroImage(offset, length int64, index uint64) error {
 // change. The index is 0 if there is no such extent.
 func (s *Store) NextChange(from int64, since uint64) (extent int64, index uint64) {
 	for extent = from; extent < int64(len(s.extents.changed)); extent++ {
-		if index = s.extents.changed[extent]; index > since {
+		index = s.extents.changed[extent]
+		if index > since {
 			return extent, index
 		}
 	}

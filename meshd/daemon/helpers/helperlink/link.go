@@ -276,7 +276,8 @@ func (l *Link) Heartbeat() {
 	case !l.waiting:
 		l.Send(nil)
 	default:
-		if l.missed++; l.missed == missedMax {
+		l.missed++
+		if l.missed == missedMax {
 			l.Report()
 		}
 	}

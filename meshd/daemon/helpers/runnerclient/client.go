@@ -312,7 +312,8 @@ func (c *Client) Do(action reconcile.Action) bool {
 
 		if proto.Size(start) > fragmentSize {
 			var err error
-			if c.unsent, err = proto.Marshal(start); err != nil {
+			c.unsent, err = proto.Marshal(start)
+			if err != nil {
 				c.unsent = nil
 			}
 			c.sendFragments()

@@ -16,7 +16,8 @@ func (c *Client) Publish(p network.Publication) {
 		if err != nil {
 			continue // cannot happen to a spec that was decoded
 		}
-		if size += len(w.Key) + len(spec); size > fragmentSize/2 {
+		size += len(w.Key) + len(spec)
+		if size > fragmentSize/2 {
 			part, size = new(runnerpb.Publish), len(w.Key)+len(spec)
 			c.publication = append(c.publication, part)
 		}

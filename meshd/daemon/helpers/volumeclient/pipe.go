@@ -49,7 +49,8 @@ func (p *pipe) connect(s *stream.Stream, dial uint64, restricted bool) {
 			conn, _ := net.FileConn(file)
 			p.socket, _ = conn.(*net.UnixConn)
 		}
-		if file.Close(); p.socket == nil {
+		file.Close()
+		if p.socket == nil {
 			p.reset()
 			return
 		}
@@ -108,7 +109,8 @@ func (p *pipe) Writable(s *stream.Stream) {
 		return
 	}
 	n, _ := s.Write(p.out) // Closed reports a failure
-	if p.out = p.out[n:]; len(p.out) == 0 && !p.over {
+	p.out = p.out[n:]
+	if len(p.out) == 0 && !p.over {
 		p.taken <- struct{}{}
 	}
 }
