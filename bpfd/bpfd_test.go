@@ -9,20 +9,19 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/vishvananda/netlink"
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/bpfd/policy"
 	"colloid.net/bpfd/wgworker"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )
@@ -37,34 +36,21 @@ func ip(text string) uint32 { return clusternet.Number(netip.MustParseAddr(text)
 // testHost is a bpfd in its own network namespace. The test plays meshd.
 type testHost struct {
 	*Daemon
-	t       *testing.T
-	process *helper.Process
-	subnet  uint32
-	thread  int
-	calls   chan func()
+	t         *testing.T
+	process   *helper.Process
+	subnet    uint32
+	namespace *testenv.Namespace
 }
 
 func newHost(t *testing.T, subnet string) *testHost {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
-
-	h := &testHost{t: t, subnet: ip(subnet), calls: make(chan func())}
+	h := &testHost{t: t, subnet: ip(subnet), namespace: testenv.NewNamespace(t)}
 	h.process = &helper.Process{Directory: t.TempDir(), Policy: policyfile.Options{Path: filepath.Join(t.TempDir(), "p")}}
-	go func() {
-		runtime.LockOSThread() // the thread and its namespace go away with the goroutine
-		for call := range h.calls {
-			call()
-		}
-	}()
 
-	h.must(func() error { h.thread = unix.Gettid(); return unix.Unshare(unix.CLONE_NEWNET) })
 	h.must(func() error {
 		mesh, err := net.ListenUDP("udp", &net.UDPAddr{Port: clusternet.MeshPort})
 		t.Cleanup(func() {
 			h.must(func() error { return errors.Join(mesh.Close(), Cleanup(h.process.Directory)) })
 			h.process.Close() // or its audit log writes to the directory while that is removed
-			close(h.calls)
 		})
 		return errors.Join(err, h.process.Open(), netlink.LinkSetUp(named("lo")))
 	})
@@ -78,9 +64,7 @@ func named(name string) netlink.Link {
 }
 
 func (h *testHost) do(f func() error) error {
-	result := make(chan error)
-	h.calls <- func() { result <- f() }
-	return <-result
+	return h.namespace.Try(f)
 }
 
 func (h *testHost) must(f func() error) {
@@ -99,7 +83,7 @@ func wire(a, b *testHost, name, prefix string, mtu int) {
 	a.must(func() error {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name, attributes.MTU = name, mtu
-		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: name, PeerNamespace: netlink.NsPid(b.thread)})
+		return netlink.LinkAdd(&netlink.Veth{LinkAttrs: attributes, PeerName: name, PeerNamespace: netlink.NsPid(b.namespace.Thread)})
 	})
 
 	for i, h := range []*testHost{a, b} {

@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/host/launcher"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
@@ -21,9 +22,7 @@ func TestReadGroupNameIsConsistent(t *testing.T) {
 
 // Covers: F135.
 func TestPermissionErrorListsGroups(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to switch users")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	d := newFake(t)
 	if err := os.Chmod(d.path, 0o600); err != nil {

@@ -4,22 +4,17 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"testing"
 
-	"golang.org/x/sys/unix"
-
 	"colloid.net/internal/helper"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/gwpb"
 )
 
 // Covers: F116, F123.
 func TestHostileMeshdClaimsOnlyAdmittedAddresses(t *testing.T) {
-	runtime.LockOSThread() // the thread and its namespace end with the test
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Skip("creating a network namespace needs root")
-	}
+	testenv.EnterNamespace(t)
 
 	script := "ip link add eth0 up type veth peer name eth1; ip link set eth1 up; ip address add 10.0.0.241/24 dev eth0"
 	if output, err := exec.Command("sh", "-ec", script).CombinedOutput(); err != nil {

@@ -16,6 +16,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/attach/tree"
 	"colloid.net/ipc/grant"
@@ -217,7 +218,7 @@ func checkPrograms(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID) {
 	var pid int
 	fmt.Sscanf(s.output.String(), "up %d", &pid)
 	s.file.Close()
-	eventually(t, "the command to exit after its client disconnected", func() bool {
+	testenv.Eventually(t, "the command to exit after its client disconnected", func() bool {
 		return openSession(t, c, id, shell(fmt.Sprintf("kill -0 %d", pid))).exit().Code != 0
 	})
 }
@@ -335,7 +336,7 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 		t.Fatal("the workload was restarted")
 	}
 
-	eventually(t, "the process to exit", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
+	testenv.Eventually(t, "the process to exit", func() bool { return unix.Kill(pid, 0) == unix.ESRCH })
 }
 
 // Covers: F137.
@@ -424,7 +425,7 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 		file.Close()
 	}
 
-	eventually(t, "a free log reader slot", func() bool {
+	testenv.Eventually(t, "a free log reader slot", func() bool {
 		file, err := logs(true)
 		if err == nil {
 			file.Close()

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd"
@@ -90,17 +91,17 @@ func recordInstances(t *testing.T, path string) {
 		process := processOf(client.Await(id, ready))
 		t.Cleanup(func() {
 			_ = process.Signal(unix.SIGKILL)
-			eventually(t, "the shim to exit", func() bool { return !h.shimOf(id).Alive() })
+			testenv.Eventually(t, "the shim to exit", func() bool { return !h.shimOf(id).Alive() })
 		})
 
-		eventually(t, "a timestamp", func() bool { return size(h.instanceFile(id, "log.times")) > shim.StampSize })
+		testenv.Eventually(t, "a timestamp", func() bool { return size(h.instanceFile(id, "log.times")) > shim.StampSize })
 		ids = append(ids, id)
 		processes = append(processes, process)
 	}
 
 	d.Kill()
 	_ = processes[1].Signal(unix.SIGTERM)
-	eventually(t, "the shim to exit", func() bool { return !h.shimOf(ids[1]).Alive() })
+	testenv.Eventually(t, "the shim to exit", func() bool { return !h.shimOf(ids[1]).Alive() })
 	for _, id := range ids {
 		os.Remove(h.instanceFile(id, "pipe")) // git cannot store a FIFO
 	}

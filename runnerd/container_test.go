@@ -14,6 +14,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/cgroup"
@@ -29,9 +30,7 @@ type containers struct {
 
 func newContainers(t *testing.T, policy string) *containers {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to give containers ids of their own")
-	}
+	testenv.Needs(t, testenv.Containers)
 	if !imagetest.HasShell() {
 		t.Skip("needs a static busybox (Debian: busybox-static)")
 	}
@@ -57,7 +56,7 @@ func (c *containers) endContainers() {
 		}
 	}
 
-	eventually(c.t, "no mounts", func() bool {
+	testenv.Eventually(c.t, "no mounts", func() bool {
 		mounts := c.mounts()
 		for _, mount := range mounts {
 			_ = unix.Unmount(mount, unix.MNT_DETACH)
@@ -128,7 +127,7 @@ func TestContainerLifecycle(t *testing.T) {
 	spec.Health = workload.Health{Kind: workload.HealthExec, Command: []string{"sh", "-c", "test $FROM = image"}}
 	id := client.Start("spread.web", 3, spec)
 	p := processOf(client.Await(id, ready))
-	eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
+	testenv.Eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
 
 	for _, want := range []string{
 		"uid=1000(app) gid=1000(app) groups=2000(extra)", "/home/app/work\n", "web-3-00000000\n", "FROM=image\n", "PATH=/bin\n",
@@ -158,7 +157,7 @@ func TestContainerLifecycle(t *testing.T) {
 
 	watcher := c.shimOf(id)
 	_ = watcher.Signal(unix.SIGKILL)
-	eventually(t, "a new shim", func() bool { now := c.shimOf(id); return now != watcher && now.Alive() })
+	testenv.Eventually(t, "a new shim", func() bool { now := c.shimOf(id); return now != watcher && now.Alive() })
 	if i := client.Instance(id); !p.Alive() || processOf(i) != p || i.State != ready {
 		t.Errorf("after the death of its shim: %v", i)
 	}
@@ -237,7 +236,7 @@ func TestVolumesKeepTheirOwners(t *testing.T) {
 		id := client.Start("stateful.store", 0, spec)
 		client.Await(id, ready)
 		if round == 1 {
-			eventually(t, "output", func() bool { return strings.Contains(c.log(id), "wrote") })
+			testenv.Eventually(t, "output", func() bool { return strings.Contains(c.log(id), "wrote") })
 			for _, want := range []string{"/data 1000 1000\n", "/data/own 0 0\n", "/media/x: Read-only file system"} {
 				if !strings.Contains(c.log(id), want) {
 					t.Errorf("lacks %q: %s", want, c.log(id))
@@ -356,7 +355,7 @@ func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
 	}
 
 	p := processOf(i)
-	eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
+	testenv.Eventually(t, "output", func() bool { return strings.Contains(c.log(id), "started\n") })
 	for _, want := range []string{"uid=1000(app)", "secret-0-00000000\n", "CapBnd:\t00000000a80405fb", "NoNewPrivs:\t1", "Seccomp:\t2",
 		"ermission denied", "65536\n", "secret geheimnis-ehbb\n"} {
 		if !strings.Contains(c.log(id), want) {

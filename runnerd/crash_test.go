@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/procfs"
@@ -56,12 +57,12 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 	}
 
 	before := size(h.instanceFile(id, "log"))
-	eventually(t, "more output", func() bool { return size(h.instanceFile(id, "log")) > before })
+	testenv.Eventually(t, "more output", func() bool { return size(h.instanceFile(id, "log")) > before })
 
 	// The workload exits while runnerd is down, and the shim records the exit code.
 	d.Kill()
 	_ = p.Signal(unix.SIGTERM)
-	eventually(t, "end", func() bool { return !p.Alive() })
+	testenv.Eventually(t, "end", func() bool { return !p.Alive() })
 	time.Sleep(100 * time.Millisecond)
 	d.Run(t)
 	client = d.Connect()
@@ -89,9 +90,9 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 	for round := range 2 {
 		shim := h.shimOf(id)
 		_ = shim.Signal(unix.SIGKILL)
-		eventually(t, "new shim", func() bool { now := h.shimOf(id); return now != shim && now.Alive() })
+		testenv.Eventually(t, "new shim", func() bool { now := h.shimOf(id); return now != shim && now.Alive() })
 		before := size(h.instanceFile(id, "log"))
-		eventually(t, "output", func() bool { return size(h.instanceFile(id, "log")) > before })
+		testenv.Eventually(t, "output", func() bool { return size(h.instanceFile(id, "log")) > before })
 		if i := client.Instance(id); !p.Alive() || processOf(i) != p || i.State != ready {
 			t.Fatalf("round %d: %v", round, i)
 		}
@@ -112,7 +113,7 @@ func TestWorkloadsSurviveTheirShim(t *testing.T) {
 	client.Until("restart", func() bool { return client.Locked(id).GetRestarts() == 2 && client.Locked(id).State == ready })
 	client.Stop(id, 0)
 	client.AwaitGone(id)
-	eventually(t, "all shims to exit", func() bool { return len(h.processes()) == 0 })
+	testenv.Eventually(t, "all shims to exit", func() bool { return len(h.processes()) == 0 })
 }
 
 func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
@@ -167,7 +168,7 @@ func TestRandomKillsNeverStartTwice(t *testing.T) {
 		client.AwaitGone(id)
 	}
 
-	eventually(t, "end", func() bool { return len(h.processes()) == 0 })
+	testenv.Eventually(t, "end", func() bool { return len(h.processes()) == 0 })
 }
 
 // Covers: F134.
@@ -185,7 +186,7 @@ func TestStopResumesAfterRunnerdCrash(t *testing.T) {
 	d.Kill()
 	d.Run(t)
 	client = d.Connect()
-	eventually(t, "end", func() bool { return !p.Alive() && client.Count() == 0 })
+	testenv.Eventually(t, "end", func() bool { return !p.Alive() && client.Count() == 0 })
 }
 
 // Covers: F134.
@@ -223,9 +224,7 @@ func TestStateOfPreviousBootIsDiscarded(t *testing.T) {
 
 // This runs everything as UID 65534.
 func TestWithoutRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to switch users")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	const uid = 65534
 	h := newHost(t)

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/invoke"
 	"colloid.net/runnerd"
@@ -124,7 +125,7 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 	}
 
 	for _, line := range []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t0000000000000000", "CapBnd:\t0000000000000000"} {
-		if line[:6] == "CapBnd" && os.Geteuid() != 0 {
+		if line[:6] == "CapBnd" && !testenv.Has(testenv.Containers) {
 			continue
 		}
 		if !strings.Contains(string(status), line) {
@@ -132,7 +133,7 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 		}
 	}
 
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.Containers) {
 		uid := strings.Fields(string(status[strings.Index(string(status), "Uid:"):]))[1]
 		if uid < "1879048192" || len(uid) != 10 {
 			t.Errorf("the worker runs as %s", uid)

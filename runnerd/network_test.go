@@ -16,6 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -36,9 +37,7 @@ func inOwnNetwork(t *testing.T) bool {
 		return true
 	}
 
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for a network namespace of its own")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	command := exec.Command("/proc/self/exe", "-test.run", "^"+t.Name()+"$", "-test.v")
 	command.Env = append(os.Environ(), variable+"=1")
@@ -133,7 +132,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 		}
 	})
 
-	eventually(t, "an answer in the second container", func() bool {
+	testenv.Eventually(t, "an answer in the second container", func() bool {
 		return strings.Contains(c.log(other), "hello\nhello\n")
 	})
 	third := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}}, "sleep 1000")
@@ -161,7 +160,7 @@ func TestContainersHaveANetwork(t *testing.T) {
 		client.AwaitGone(id)
 	}
 
-	eventually(t, "the container network to be removed", func() bool { // cleanup is asynchronous
+	testenv.Eventually(t, "the container network to be removed", func() bool { // cleanup is asynchronous
 		links, _ := netlink.LinkList()
 		return len(links) == 1 && len(c.mounts()) == 0
 	})

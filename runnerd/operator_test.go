@@ -19,6 +19,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/packet"
 	"colloid.net/runnerd/image/imagetest"
@@ -83,9 +84,7 @@ func oneFile(t *testing.T, content string) v1.Image {
 // TestOperatorsResolveAndPull goes through the socket as the command line does.
 // Covers: F84.
 func TestOperatorsResolveAndPull(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: images are unpacked")
-	}
+	testenv.Needs(t, testenv.Containers)
 
 	h := newOperatorHost(t, "image_deny HOST/denied*\n")
 	digest := h.registry.Push(t, "team/web:1", oneFile(t, "first"))
@@ -188,9 +187,7 @@ func (h *operatorHost) loadArchive(t *testing.T) {
 // Each name can be resolved and removed separately, and loading a name again moves it.
 // Covers: F140.
 func TestAnImageHasSeveralNames(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: images are unpacked")
-	}
+	testenv.Needs(t, testenv.Containers)
 
 	h := newOperatorHost(t, "")
 	load := func(want int, all map[string]v1.Image) []*operator.Image {
@@ -371,9 +368,7 @@ func TestModulesAreListedAndRemoved(t *testing.T) {
 // Both an unauthorized client and an untrusted server are rejected.
 // Covers: F135.
 func TestOperatorSocketChecksCredentials(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to switch users")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	h := newOperatorHost(t, "")
 	if info, err := os.Stat(h.socket); err != nil || info.Mode().Perm() != 0o660 {

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 )
@@ -90,7 +91,7 @@ func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
 	client.Until("the alarm", func() bool { return heardAlarm(client, id.String()) && heardAlarm(client, "adopted") })
 	client.Stop(id, 0)
 	client.AwaitGone(id)
-	eventually(t, "end", func() bool { return !second.Alive() && len(h.processes()) == 0 })
+	testenv.Eventually(t, "end", func() bool { return !second.Alive() && len(h.processes()) == 0 })
 }
 
 // The records are deleted under a running runnerd: they are written again, and the next runnerd adopts.

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
@@ -16,9 +17,7 @@ import (
 // Instances keep running and restarting, and the alarm clears when space is freed.
 // Covers: F157.
 func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: mounts a small file system")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	h := newHost(t)
 	if err := os.MkdirAll(h.directory, 0o711); err != nil {

@@ -154,7 +154,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	var worker procfs.Process
 	var status string
 
-	eventually(t, "a worker", func() bool {
+	testenv.Eventually(t, "a worker", func() bool {
 		for _, p := range h.compilers() {
 			text, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID))
 			if strings.Contains(string(text), workerFilters()) {
@@ -168,7 +168,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	}
 
 	wanted := []string{"NoNewPrivs:\t1", "Seccomp:\t2", "CapEff:\t0000000000000000"}
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.Containers) {
 		wanted = append(wanted, "CapBnd:\t0000000000000000", "Groups:\t \n")
 		for _, namespace := range []string{"net", "mnt", "pid", "ipc", "uts", "user"} {
 			inside, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/%s", worker.PID, namespace))
@@ -180,7 +180,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 	}
 
 	var uid uint32
-	if _, after, _ := strings.Cut(status, "Uid:\t"); os.Geteuid() == 0 {
+	if _, after, _ := strings.Cut(status, "Uid:\t"); testenv.Has(testenv.Containers) {
 		if _, err := fmt.Sscan(after, &uid); err != nil || uid < 0x70000000 || uid >= 0x74000000 { // depends on the module
 			t.Errorf("its user is %d, %v", uid, err)
 		}
@@ -219,7 +219,7 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	worker := h.awaitCompiler()[1]
 
 	// The priority drops before exec. Stopping the worker that early would block its launch, and so its promotion.
-	eventually(t, "the worker's own seccomp filter", func() bool {
+	testenv.Eventually(t, "the worker's own seccomp filter", func() bool {
 		status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", worker.PID))
 		return strings.Contains(string(status), workerFilters()) || !worker.Alive()
 	})
@@ -227,8 +227,8 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 	_ = worker.Signal(unix.SIGSTOP)
 	client.Prepare("wasm.test", 0, spec) // shares the running compilation
 	started := client.Start("wasm.test", 0, spec)
-	if os.Geteuid() == 0 { // without root, the worker is replaced instead
-		eventually(t, "the worker's priority to be raised", func() bool { got := niceOf(worker); return got == "0" || got == "" })
+	if testenv.Has(testenv.Containers) { // without root, the worker is replaced instead
+		testenv.Eventually(t, "the worker's priority to be raised", func() bool { got := niceOf(worker); return got == "0" || got == "" })
 	}
 
 	_ = worker.Signal(unix.SIGCONT)
@@ -400,7 +400,7 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 		prepared := runnerd.InstanceID{}
 		if beside {
 			prepared = client.Prepare(fmt.Sprintf("wasm.large%d", n), 0, large)
-			eventually(t, "a compilation", func() bool {
+			testenv.Eventually(t, "a compilation", func() bool {
 				runs, _ := filepath.Glob(filepath.Join(h.directory, "preparations", "*", "run"))
 				return len(runs) == 1
 			})
@@ -443,9 +443,7 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 
 // The prefetch reports the error, and a start proceeds without a cache.
 func TestPrecompileOnFullDisk(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts a small disk")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	h, spec := largeModuleHost(t)
 	disk := filepath.Join(filepath.Dir(h.directory), "disk")
@@ -485,7 +483,7 @@ func TestPrecompileOnFullDisk(t *testing.T) {
 // awaitCompiler returns the shim and the worker of a precompilation. It reads the shim's records, because in a scan
 // of /proc a shim that is forking looks like two.
 func (h *host) awaitCompiler() (found [2]procfs.Process) {
-	eventually(h.t, "a worker", func() bool {
+	testenv.Eventually(h.t, "a worker", func() bool {
 		records, _ := filepath.Glob(filepath.Join(h.directory, "preparations", "*", shim.FileRun))
 		for _, path := range records {
 			found[0] = backend.LoadProcess(filepath.Join(filepath.Dir(path), shim.FileShim))
@@ -499,7 +497,7 @@ func (h *host) awaitCompiler() (found [2]procfs.Process) {
 
 // workerFilters returns the /proc status line of a worker that has installed its seccomp filter.
 func workerFilters() string {
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.Containers) {
 		return "Seccomp_filters:\t2" // the sandbox has installed another
 	}
 	return "Seccomp_filters:\t1"

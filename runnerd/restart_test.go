@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -129,7 +130,7 @@ func TestLogIsBounded(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.yes", 0, runnerdtest.Spec(h.binary, "yes"))
 	client.Await(id, ready)
-	eventually(t, "second log file", func() bool { return size(h.instanceFile(id, "log.1")) > 0 })
+	testenv.Eventually(t, "second log file", func() bool { return size(h.instanceFile(id, "log.1")) > 0 })
 
 	deadline := time.Now().Add(time.Second)
 	for time.Now().Before(deadline) {
@@ -147,8 +148,8 @@ func TestLogRateDropsAndCounts(t *testing.T) {
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.yes", 0, runnerdtest.Spec(h.binary, "yes"))
 	client.Await(id, ready)
-	eventually(t, "drop counter", func() bool { return size(h.instanceFile(id, "dropped")) > 0 })
-	eventually(t, "mark in the log", func() bool {
+	testenv.Eventually(t, "drop counter", func() bool { return size(h.instanceFile(id, "dropped")) > 0 })
+	testenv.Eventually(t, "mark in the log", func() bool {
 		text, _ := os.ReadFile(h.instanceFile(id, "log"))
 		return strings.Contains(string(text), "bytes of output dropped")
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/image/imagetest"
@@ -25,7 +26,7 @@ import (
 // cgroups. The image is cached and another container is already running.
 func BenchmarkContainerStart(b *testing.B) {
 	const variable = "RUNNERD_TEST_OWN_NETWORK"
-	if os.Geteuid() != 0 || !imagetest.HasShell() {
+	if !testenv.Has(testenv.Containers) || !imagetest.HasShell() {
 		b.Skip("needs root and a static busybox")
 	}
 	if os.Getenv(variable) == "" {

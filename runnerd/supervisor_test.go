@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -156,15 +157,6 @@ func freePort(t *testing.T) uint16 {
 	return uint16(listener.Addr().(*net.TCPAddr).Port)
 }
 
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(10 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
-}
-
 func TestStartRunsAndStopRemoves(t *testing.T) {
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
@@ -181,12 +173,12 @@ func TestStartRunsAndStopRemoves(t *testing.T) {
 
 	client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "sleep")) // repeated: harmless
 	client.Start("spread.web", 1, runnerdtest.Spec(h.binary, "sleep")) // another slot
-	eventually(t, "second process", func() bool { return len(h.processes()) == 2 })
+	testenv.Eventually(t, "second process", func() bool { return len(h.processes()) == 2 })
 	if now := client.Instance(id); now.Pid != i.Pid {
 		t.Fatalf("process changed from %d to %d", i.Pid, now.Pid)
 	}
 
-	eventually(t, "log", func() bool {
+	testenv.Eventually(t, "log", func() bool {
 		text, _ := os.ReadFile(h.instanceFile(id, "log"))
 		return string(text) == "sleeping\n"
 	})
@@ -241,7 +233,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 			root := procfs.Process{PID: int(i.Pid), StartTicks: i.StartTicks}
 			adopter := parentOf(t, root.PID)
 			tree := procfs.Tree{Session: root.PID, Root: root, Adopter: adopter, Keep: adopter.PID}
-			eventually(t, "tree", func() bool { return len(tree.Members()) >= 6 })
+			testenv.Eventually(t, "tree", func() bool { return len(tree.Members()) >= 6 })
 
 			members := tree.Members()
 			if grouped && len(h.groups.Names()) == 0 {
@@ -256,7 +248,7 @@ func TestStopKillsTheWholeTree(t *testing.T) {
 				}
 			}
 
-			eventually(t, "the shim to exit", func() bool { return !adopter.Alive() }) // the shim exits asynchronously
+			testenv.Eventually(t, "the shim to exit", func() bool { return !adopter.Alive() }) // the shim exits asynchronously
 			if grouped {
 				for _, name := range h.groups.Names() {
 					if strings.HasPrefix(name, fmt.Sprintf("%016x-", id.KeyHash)) {
@@ -375,7 +367,7 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 	client.Await(id, ready)
 	var text string
 
-	eventually(t, "show", func() bool {
+	testenv.Eventually(t, "show", func() bool {
 		content, err := os.ReadFile(h.instanceFile(id, "scratch/shown"))
 		text = string(content)
 		return err == nil

@@ -26,7 +26,7 @@ func TestOfficialWASISuite(t *testing.T) {
 	testenv.Soak(t)
 	const plainWazero = 58
 	modules, _ := filepath.Glob(os.Getenv("COLLOID_WASI_SUITE") + "/tests/*/testsuite/wasm32-wasip1/*.wasm")
-	if len(modules) == 0 || os.Geteuid() != 0 {
+	if len(modules) == 0 || !testenv.Has(testenv.Containers) {
 		t.Skip("needs root and COLLOID_WASI_SUITE")
 	}
 

@@ -75,7 +75,7 @@ func TestFailedSourceLeavesNoSnapshot(t *testing.T) {
 
 func TestSFTP(t *testing.T) {
 	testenv.Soak(t)
-	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || os.Geteuid() != 0 {
+	if _, err := os.Stat("/usr/sbin/sshd"); err != nil || !testenv.Has(testenv.Mounts) {
 		t.Skip("needs root and the Debian package openssh-server")
 	}
 

@@ -2,12 +2,13 @@ package datapath
 
 import (
 	"net/netip"
-	"os"
 	"runtime"
 	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 const redirected, transmitted = 7, 3 // TC_ACT_REDIRECT, XDP_TX
@@ -27,9 +28,7 @@ type harness struct {
 }
 
 func load(t testing.TB, backends ...Backend) harness {
-	if os.Geteuid() != 0 {
-		t.Skip("loading BPF programs needs root")
-	}
+	testenv.Needs(t, testenv.BPF)
 
 	// The verifier is stricter with bpfd's capabilities than with root's. The thread ends with the test.
 	runtime.LockOSThread()

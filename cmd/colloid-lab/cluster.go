@@ -14,6 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/chaos"
 	"colloid.net/test/cluster"
 )
@@ -30,7 +31,7 @@ func (l *lab) options() cluster.Options {
 	options := cluster.Options{Name: labName, Binaries: l.binaries, Named: true,
 		Helpers:  []string{"consoled", "controld", "edged"},
 		Programs: []string{"hello"}, Modules: []string{"hello.wasm"}, PolicyLines: "allow_unlimited\n"}
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.NetworkNamespaces) {
 		options.Helpers = append(options.Helpers, "bpfd", "gwd")
 	}
 	options.AllowSyncVolumes()

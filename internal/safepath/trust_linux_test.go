@@ -7,6 +7,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 func write(t *testing.T, path string, mode os.FileMode) {
@@ -92,9 +94,7 @@ func TestPathTrust(t *testing.T) {
 
 // Covers: F132.
 func TestForeignOwnersAreNotTrusted(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to change file owners")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	root := t.TempDir()
 	write(t, root+"/a/file", 0o644)

@@ -1,5 +1,3 @@
-// Package testenv assigns tests to the three test tiers. The Makefile selects a tier through COLLOID_TIER, which is
-// empty (make test), "full" (make test-full) or "soak" (make soak). Each tier includes the ones before it.
 package testenv
 
 import (

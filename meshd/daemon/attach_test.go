@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 	"colloid.net/ipc/ring"
@@ -154,7 +155,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 	}
 
 	link := helperPair(t, r)
-	eventually(t, "a runnerd", func() (there bool) {
+	testenv.Eventually(t, "a runnerd", func() (there bool) {
 		r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
 		return there
 	})
@@ -183,7 +184,7 @@ func TestAttachmentsAreRefusedWithTheReason(t *testing.T) {
 
 func noAttachments(t *testing.T, r *running) {
 	t.Helper()
-	eventually(t, "no attachment is left", func() (none bool) {
+	testenv.Eventually(t, "no attachment is left", func() (none bool) {
 		r.inspect(func(*cell.Cell) { none = r.daemon.attachments.count == 0 })
 		return none
 	})
@@ -194,9 +195,9 @@ func noAttachments(t *testing.T, r *running) {
 func TestAttachmentCopiesBothWays(t *testing.T) {
 	a, b := startDaemon(t, reactor.DriverAuto), startDaemon(t, reactor.DriverAuto)
 	b.join(a)
-	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
+	testenv.Eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 	link, target := helperPair(t, b), selfOf(b)
-	eventually(t, "a runnerd", func() (there bool) {
+	testenv.Eventually(t, "a runnerd", func() (there bool) {
 		b.inspect(func(*cell.Cell) { there = b.daemon.links["runnerd"].Connected() })
 		return there
 	})

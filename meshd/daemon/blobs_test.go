@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/ring"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/cell"
@@ -32,11 +33,11 @@ func newBlobCells(t *testing.T) *blobCells {
 	t.Helper()
 	p := &blobCells{t: t, a: startDaemon(t, reactor.DriverAuto), b: startDaemon(t, reactor.DriverAuto)}
 	p.b.join(p.a)
-	eventually(t, "two cells see each other", allSee([]*running{p.a, p.b}, 2))
+	testenv.Eventually(t, "two cells see each other", allSee([]*running{p.a, p.b}, 2))
 
 	p.linkA, p.linkB = helperPair(t, p.a), helperPair(t, p.b)
 	for _, r := range []*running{p.a, p.b} {
-		eventually(t, "a runnerd", func() (there bool) {
+		testenv.Eventually(t, "a runnerd", func() (there bool) {
 			r.inspect(func(*cell.Cell) { there = r.daemon.links["runnerd"].Connected() })
 			return there
 		})
@@ -164,7 +165,7 @@ func (p *blobCells) sink() *os.File {
 func (p *blobCells) nothingLeft() {
 	p.t.Helper()
 	noAttachments(p.t, p.b)
-	eventually(p.t, "no pull is left", func() (none bool) {
+	testenv.Eventually(p.t, "no pull is left", func() (none bool) {
 		p.a.inspect(func(*cell.Cell) { none = len(p.a.daemon.blobs.pulls) == 0 })
 		p.b.inspect(func(*cell.Cell) { none = none && p.b.daemon.attachments.blobs == 0 })
 		return none
@@ -271,7 +272,7 @@ func TestBlobRequestsAreBounded(t *testing.T) {
 	}
 
 	p.want(func(w *runnerpb.BlobRequest) { w.Digest = nil })
-	eventually(t, "the connection to close", func() (gone bool) {
+	testenv.Eventually(t, "the connection to close", func() (gone bool) {
 		p.a.inspect(func(*cell.Cell) { gone = !p.a.daemon.links["runnerd"].Connected() })
 		return gone
 	})

@@ -2,12 +2,13 @@ package daemon
 
 import (
 	"net/netip"
-	"os"
 	"runtime"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"colloid.net/internal/testenv"
 )
 
 // Covers: F33.
@@ -37,9 +38,7 @@ func TestContainerBridgesAreNotAdvertised(t *testing.T) {
 // inFreshNetwork runs f in a new network namespace that has only loopback.
 func inFreshNetwork(t *testing.T, f func()) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("makes a network namespace: needs root")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	done := make(chan error, 1)
 	go func() {

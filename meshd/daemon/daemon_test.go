@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -102,15 +103,6 @@ func (r *running) inspect(f func(c *cell.Cell)) {
 	}
 }
 
-func eventually(t testing.TB, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out after 20 s waiting for: %s", what)
-		}
-	}
-}
-
 func allSee(cells []*running, n int) func() bool {
 	return func() bool {
 		for _, r := range cells {
@@ -133,14 +125,14 @@ func TestCellsOfOneProcess(t *testing.T) {
 			cells := []*running{startDaemon(t, driver), startDaemon(t, driver), startDaemon(t, driver)}
 			cells[1].join(cells[0])
 			cells[2].join(cells[1])
-			eventually(t, "three cells see each other", allSee(cells, 3))
+			testenv.Eventually(t, "three cells see each other", allSee(cells, 3))
 			writeEverywhere(t, cells, "spread.first")
 
 			var id uint64
 			cells[1].inspect(func(c *cell.Cell) { id = c.ClusterID() })
 			cells[1].stop()
 			cells[1].start()
-			eventually(t, "the restarted cell is back", allSee(cells, 3))
+			testenv.Eventually(t, "the restarted cell is back", allSee(cells, 3))
 
 			cells[1].inspect(func(c *cell.Cell) {
 				if c.ClusterID() != id {
@@ -174,7 +166,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 		t.Fatal(err)
 	}
 
-	eventually(t, key+" is everywhere", func() bool {
+	testenv.Eventually(t, key+" is everywhere", func() bool {
 		all := true
 		for _, r := range cells {
 			r.inspect(func(c *cell.Cell) {
@@ -207,7 +199,7 @@ func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
 	joiner.start()
 	time.Sleep(300 * time.Millisecond)
 	seed.start()
-	eventually(t, "two cells", allSee([]*running{seed, joiner}, 2))
+	testenv.Eventually(t, "two cells", allSee([]*running{seed, joiner}, 2))
 }
 
 // Stopping during startup succeeds and unlocks the directory.
@@ -240,7 +232,7 @@ func TestDirectoryIsLocked(t *testing.T) {
 		d.close()
 		t.Fatal("two daemons share a directory")
 	}
-	eventually(t, "the first one lives on", allSee([]*running{r}, 1))
+	testenv.Eventually(t, "the first one lives on", allSee([]*running{r}, 1))
 }
 
 func TestStatusNamesDriverAndDirectory(t *testing.T) {
@@ -306,7 +298,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		}
 	}
 
-	eventually(t, "active", func() bool {
+	testenv.Eventually(t, "active", func() bool {
 		phase := cell.Booting
 		r.inspect(func(c *cell.Cell) { phase = c.Phase() })
 		return phase == cell.Active
@@ -322,7 +314,7 @@ func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	eventually(t, "both alarms over the socket", func() bool {
+	testenv.Eventually(t, "both alarms over the socket", func() bool {
 		client, err := api.Dial(r.options.Socket)
 		if err != nil {
 			return false

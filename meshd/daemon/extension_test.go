@@ -14,6 +14,7 @@ import (
 
 	"colloid.net/cli/host/launcher"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/controller"
@@ -111,7 +112,7 @@ func launchExample(t *testing.T) (socket string) {
 	check(err, free.Close())
 
 	o := launcher.Options{Directory: root + "/state", RunDirectory: root + "/run", ConfigDirectory: root}
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		id, err := launcher.LookupIdentity("")
 		check(err)
 		o.Identity = &id
@@ -134,7 +135,7 @@ func TestNewFeaturePublishesAndSurvivesHelperKill(t *testing.T) {
 	socket := launchExample(t)
 	var killed, pid, uid, capabilities int
 	for range 2 {
-		eventually(t, "a report from a new helper process", func() bool {
+		testenv.Eventually(t, "a report from a new helper process", func() bool {
 			client, err := api.Dial(socket)
 			if err != nil {
 				return false
@@ -154,7 +155,7 @@ func TestNewFeaturePublishesAndSurvivesHelperKill(t *testing.T) {
 				return h.Name == "exampled" && h.Connected
 			})
 		})
-		if uid == 0 || os.Geteuid() == 0 && capabilities != 1<<unix.CAP_NET_RAW {
+		if uid == 0 || testenv.Has(testenv.OtherUsers) && capabilities != 1<<unix.CAP_NET_RAW {
 			t.Errorf("the helper runs as uid %d with capabilities %#x", uid, capabilities)
 		}
 

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/ring"
@@ -93,7 +94,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	prepared(first.Id, "") // unsolicited
 	prepared(ahead.Id, "no such\x1b image"+strings.Repeat("!", 1000))
 
-	eventually(t, "the failure is known", func() (known bool) {
+	testenv.Eventually(t, "the failure is known", func() (known bool) {
 		r.inspect(func(c *cell.Cell) {
 			_, failure, ok := r.daemon.assembly.Orchestrator.Prefetched(reconcile.InstanceID{KeyHash: ahead.Id.KeyHash, Digest: ahead.Id.Digest})
 			known = ok && strings.HasPrefix(failure, "no such? image!!!") && len(failure) == 200
@@ -120,7 +121,7 @@ func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
 	}
 
 	prepared(&runnerpb.InstanceID{Slot: 1 << 16}, "")
-	eventually(t, "the connection to close", func() bool {
+	testenv.Eventually(t, "the connection to close", func() bool {
 		connected := true
 		r.inspect(func(*cell.Cell) { connected = r.daemon.links["runnerd"].Connected() })
 		return !connected

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/reactor"
@@ -63,7 +64,7 @@ func (e *echo) Closed(*stream.Stream, stream.Reason) {}
 func pair(t testing.TB, driver string) (a, b *running, target wire.CellID) {
 	a, b = startDaemon(t, driver), startDaemon(t, driver)
 	b.join(a)
-	eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
+	testenv.Eventually(t, "two cells see each other", allSee([]*running{a, b}, 2))
 
 	b.inspect(func(c *cell.Cell) {
 		target = c.Self()
@@ -252,7 +253,7 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 	}
 
 	c.Close()
-	eventually(t, "the streams are gone", func() bool {
+	testenv.Eventually(t, "the streams are gone", func() bool {
 		left := 0
 		for _, r := range []*running{a, b} {
 			r.inspect(func(c *cell.Cell) { left += c.Streams().Len() + c.Streams().MemoryUsed() })

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -13,7 +14,7 @@ func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
 	t.Parallel()
 	cells := []*running{startDaemon(t, "epoll"), startDaemon(t, "epoll")}
 	cells[1].join(cells[0])
-	eventually(t, "the cells have joined", allSee(cells, 2))
+	testenv.Eventually(t, "the cells have joined", allSee(cells, 2))
 	var workloads, heartbeats, losses atomic.Int64
 
 	follower := api.Follower{
@@ -39,12 +40,12 @@ func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
 
 	group.Go(func() { follower.Run(ctx) })
 
-	eventually(t, "a heartbeat arrives while nothing changes", func() bool { return heartbeats.Load() > 0 })
+	testenv.Eventually(t, "a heartbeat arrives while nothing changes", func() bool { return heartbeats.Load() > 0 })
 	writeEverywhere(t, cells, "spread.one")
-	eventually(t, "the follower reads the change", func() bool { return workloads.Load() == 1 })
+	testenv.Eventually(t, "the follower reads the change", func() bool { return workloads.Load() == 1 })
 	cells[0].stop()
-	eventually(t, "the follower reports the outage", func() bool { return losses.Load() > 0 })
+	testenv.Eventually(t, "the follower reports the outage", func() bool { return losses.Load() > 0 })
 	cells[0].start()
 	writeEverywhere(t, cells, "spread.two")
-	eventually(t, "the follower reconnects", func() bool { return workloads.Load() == 2 })
+	testenv.Eventually(t, "the follower reconnects", func() bool { return workloads.Load() == 2 })
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
@@ -70,7 +71,7 @@ func (p *pods) processes(t *testing.T) {
 		spec.PidsMax = limit
 	})
 	group := groupOf(t, p.groups, bomb)
-	eventually(t, "the limit", func() bool { return counterOf(t, group, "pids.events", "max") > 0 })
+	testenv.Eventually(t, "the limit", func() bool { return counterOf(t, group, "pids.events", "max") > 0 })
 	if most := counterOf(t, group, "pids.current", ""); most > limit {
 		t.Errorf("%d processes, allowed %d", most, limit)
 	}
@@ -103,7 +104,7 @@ func (p *pods) freezer(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	eventually(t, "an answer", func() bool {
+	testenv.Eventually(t, "an answer", func() bool {
 		text, _ := get(at, 5*time.Second)
 		return strings.Contains(text, boxText)
 	})
@@ -138,7 +139,7 @@ func (p *pods) traffic(t *testing.T) {
 	}
 
 	// Writes are counted only after writeback.
-	eventually(t, "the container's writing in io.stat", func() bool {
+	testenv.Eventually(t, "the container's writing in io.stat", func() bool {
 		unix.Sync()
 		text, _ := os.ReadFile(filepath.Join(group[0], "io.stat"))
 		var written int64

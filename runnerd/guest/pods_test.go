@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -94,7 +93,7 @@ func (p *pods) start() {
 	p.t.Helper()
 	_ = os.Remove(p.socket)
 	p.daemon.Run(p.t)
-	eventually(p.t, "runnerd's socket", func() bool { _, err := os.Stat(p.socket); return err == nil })
+	testenv.Eventually(p.t, "runnerd's socket", func() bool { _, err := os.Stat(p.socket); return err == nil })
 	p.Client = p.daemon.Connect()
 }
 
@@ -181,14 +180,5 @@ func (p *pods) output(id runnerd.InstanceID) string {
 // awaitOutput waits for a text in the output.
 func (p *pods) awaitOutput(t *testing.T, id runnerd.InstanceID, want string) {
 	t.Helper()
-	eventually(t, fmt.Sprintf("%q in the output", want), func() bool { return strings.Contains(p.output(id), want) })
-}
-
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(runnerdtest.Timeout); !condition(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
+	testenv.Eventually(t, fmt.Sprintf("%q in the output", want), func() bool { return strings.Contains(p.output(id), want) })
 }

@@ -7,7 +7,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/image/registry"
 )
@@ -35,26 +35,20 @@ func TestMain(m *testing.M) {
 
 	// The children drop privileges on all threads, which a cgo test binary cannot do.
 	program = filepath.Join(directory, "runnerd")
-	build := exec.Command("go", "build", "-ldflags=-s", "-o", program, "colloid.net/cmd/runnerd")
-	build.Env, build.Stderr = append(os.Environ(), "CGO_ENABLED=0"), os.Stderr
-	code := 1
-	if build.Run() == nil && os.Chmod(directory, 0o755) == nil {
-		code = m.Run()
+	if err := testenv.Build(directory, "./cmd/runnerd"); err != nil {
+		panic(err)
+	}
+	if err := os.Chmod(directory, 0o755); err != nil {
+		panic(err)
 	}
 
+	code := m.Run()
 	os.RemoveAll(directory)
 	os.Exit(code)
 }
 
 // program is the path of the children's binary.
 var program string
-
-func needRoot(t testing.TB) {
-	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: the file systems of containers cannot be mounted otherwise")
-	}
-}
 
 // newClient returns a client with its own directory, and unmounts its roots at cleanup.
 func newClient(t testing.TB, change func(*Options)) *Client {
@@ -104,7 +98,7 @@ func digestOf(t testing.TB, hash v1.Hash) (digest [32]byte) {
 }
 
 func TestPullAndMount(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	upper := imagetest.TarWith(t, map[string]string{"etc/motd": "two layers\n"}, tar.Header{Name: "etc/motd"},
 		tar.Header{Name: "tmp/.wh.nothing"})
@@ -170,7 +164,7 @@ func TestPullAndMount(t *testing.T) {
 
 // Covers: F139.
 func TestStateDirectoryOnOverlayIsReported(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "text")))
 	place := t.TempDir()

@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -63,7 +64,7 @@ func writeCredentials(t *testing.T, text string) string {
 // A registry cannot redirect credentials to another host's token server.
 // Covers: F146.
 func TestCredentialsGoToTheirHostOnly(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, thief := imagetest.NewRegistry(t), imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, "x")
 	digest := digestOf(t, r.Push(t, "x:1", image))

@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/image/store"
 	"colloid.net/runnerd/policy"
@@ -149,7 +150,7 @@ func hangUp(http.Handler) http.Handler {
 // The registry is not contacted if peers have the whole image, and the image is shared onwards.
 // Covers: F76.
 func TestPeersComeBeforeTheRegistry(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(3<<20))))
 	from := holder(t, r, "x:1", digest)
@@ -186,7 +187,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 // After a peer sends bad data, the data is discarded, the peer is avoided and the registry is used.
 // Covers: F76.
 func TestPeersThatLie(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
 	digest := digestOf(t, r.Push(t, "x:1", image))
@@ -292,7 +293,7 @@ func TestPeersThatLie(t *testing.T) {
 // A peer that resumes a download is not blamed for a corrupt beginning.
 // Covers: F76.
 func TestResumingPeerIsNotBlamed(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
 	from := holder(t, r, "x:1", digest)
@@ -329,7 +330,7 @@ func TestResumingPeerIsNotBlamed(t *testing.T) {
 
 // Covers: F76.
 func TestBlobSharingFollowsPolicy(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "content")))
 
@@ -395,7 +396,7 @@ func TestBlobSharingFollowsPolicy(t *testing.T) {
 // Cached blobs are evicted when the cache or disk is full or their image is removed.
 // Covers: F76.
 func TestBlobCacheIsBounded(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(300<<10))))
 	second := digestOf(t, r.Push(t, "y:1", small(t, runtime.GOARCH, incompressible(301<<10))))

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/policy"
 )
@@ -32,7 +33,7 @@ func within(t *testing.T, what string, condition func() bool) {
 
 // A prefetch does not delay another pull or use a slot, and resumes afterwards.
 func TestPrefetchYieldsToPull(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
 	c := newClient(t, func(o *Options) { o.Hosts, o.Share = hosts(r), sharing(policy.SharePublic) })
@@ -74,7 +75,7 @@ func TestPrefetchYieldsToPull(t *testing.T) {
 }
 
 func TestPrefetchWaitsForActivePulls(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	later := digestOf(t, r.Push(t, "later:1", small(t, runtime.GOARCH, "later")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
@@ -102,7 +103,7 @@ func TestPrefetchWaitsForActivePulls(t *testing.T) {
 }
 
 func TestStartPromotesImagePrefetch(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
 	ctx, cancel := context.WithCancel(testContext(t))
@@ -215,7 +216,7 @@ func TestModulePrefetch(t *testing.T) {
 
 // A prefetch's import is preempted by a normal one and completes afterwards.
 func TestPullPreemptsPrefetchImport(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	large := digestOf(t, r.Push(t, "large:1", small(t, runtime.GOARCH, strings.Repeat(incompressible(1<<20), 100))))
 	needed := digestOf(t, r.Push(t, "needed:1", small(t, runtime.GOARCH, "needed")))
@@ -256,7 +257,7 @@ func TestPullPreemptsPrefetchImport(t *testing.T) {
 }
 
 func TestPrefetchLeaksNoLowPriorityThreads(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	for range 20 {
 		command := exec.Command("true")
 		command.SysProcAttr = &unix.SysProcAttr{Setsid: true} // start lowers the priority of the child's whole session

@@ -25,6 +25,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -65,7 +66,7 @@ func statusOf(pid int) map[string]string {
 // This inspects every thread through /proc.
 // Covers: F140.
 func TestStoreHasMinimalPrivileges(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	c := newClient(t, nil)
 	if _, err := c.List(testContext(t)); err != nil {
 		t.Fatal(err)
@@ -111,7 +112,7 @@ func TestStoreHasMinimalPrivileges(t *testing.T) {
 // The registry stalls so that the fetcher can be inspected.
 // Covers: F146.
 func TestFetcherIsUnprivileged(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
 	reached, goOn := make(chan struct{}, 10), make(chan struct{})
@@ -175,7 +176,7 @@ func TestFetcherIsUnprivileged(t *testing.T) {
 
 // Mounts survive, and the next request restarts the store.
 func TestStoreExitsWhenIdle(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r); o.Idle = 200 * time.Millisecond })
@@ -214,7 +215,7 @@ func TestStoreExitsWhenIdle(t *testing.T) {
 // SIGKILL at any point leaves no partial layer, and a retry succeeds.
 // Covers: F140.
 func TestKilledWhileUnpacking(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	content := map[string]string{}
 	var entries []tar.Header
@@ -281,7 +282,7 @@ func TestKilledWhileUnpacking(t *testing.T) {
 
 // Covers: F140.
 func TestLoadArchives(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	c := newClient(t, nil)
 	image := imagetest.Busybox(t, runtime.GOARCH, v1.Config{Cmd: []string{"true"}})
 	directory := t.TempDir()

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/runnerd/policy"
 )
@@ -100,7 +101,7 @@ func (s *said) String() string {
 // Two slow pulls do not block a third. They report that they are queued, resume later, and share their blobs.
 // Covers: F76.
 func TestSlowPullsArePreempted(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, slow, image, module := slowRegistry(t)
 	fast := digestOf(t, r.Push(t, "fast:1", small(t, runtime.GOARCH, "fast")))
 	c := newClient(t, func(o *Options) {
@@ -278,7 +279,7 @@ func resumed(r *imagetest.Registry, path string) bool {
 
 // Covers: F76.
 func TestLoneSlowPullIsNotPreempted(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 200*time.Millisecond })
 	done := make(chan error, 1)

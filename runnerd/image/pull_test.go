@@ -21,6 +21,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/empty"
 	"github.com/google/go-containerregistry/pkg/v1/mutate"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -90,7 +91,7 @@ func onBlob(answer http.HandlerFunc) func(http.Handler) http.Handler {
 // Each kind of misbehaviour yields a clear error and leaves no files.
 // Covers: F146.
 func TestHostileRegistry(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))
 	digest := digestOf(t, r.Push(t, "x:1", image))
@@ -188,7 +189,7 @@ func sizeOf(t testing.TB, image v1.Image, path string) int64 {
 
 // Covers: F146.
 func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	secure, plain := imagetest.NewRegistry(t), imagetest.NewPlainRegistry(t)
 	image := small(t, runtime.GOARCH, "x")
 	digest := digestOf(t, secure.Push(t, "x:1", image))
@@ -221,7 +222,7 @@ func TestHTTPAndPrivateRegistriesRequirePolicy(t *testing.T) {
 // A start uses the pinned digest and never resolves the tag.
 // Covers: F84.
 func TestTheTagMayMove(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	first := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "first")))
 	c := newClient(t, func(o *Options) { o.Hosts = hosts(r) })
@@ -264,7 +265,7 @@ func TestTheTagMayMove(t *testing.T) {
 
 // Covers: F77.
 func TestPullSelectsHostArchitecture(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	index := mutate.AppendManifests(empty.Index,
 		mutate.IndexAddendum{Add: small(t, "s390x", "wrong"), Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: "s390x"}}},
@@ -321,7 +322,7 @@ func (c *cutting) Write(p []byte) (int, error) {
 // This covers resuming within a pull, in a later pull, and after a corrupt beginning.
 // Covers: F146.
 func TestInterruptedPullResumes(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(1<<20))
 	digest := digestOf(t, r.Push(t, "x:1", image))
@@ -375,7 +376,7 @@ func TestInterruptedPullResumes(t *testing.T) {
 
 // Covers: F146.
 func TestStalledRegistryTimesOut(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(100<<10))))
 	over := make(chan struct{})
@@ -412,7 +413,7 @@ func TestStalledRegistryTimesOut(t *testing.T) {
 // At most two pulls run at once, and every waiter receives progress.
 // Covers: F76.
 func TestConcurrentCallersSharePull(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	var digests [][32]byte
 	for i := range 4 {
@@ -459,7 +460,7 @@ func TestConcurrentCallersSharePull(t *testing.T) {
 }
 
 func TestPullIsCancelledWithLastWaiter(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))
 	reached := make(chan struct{}, 100)
@@ -496,7 +497,7 @@ func TestPullIsCancelledWithLastWaiter(t *testing.T) {
 // The error must not point to registry policy.
 // Covers: F84.
 func TestMissingLocalImageSuggestsLoad(t *testing.T) {
-	needRoot(t)
+	testenv.Needs(t, testenv.Containers)
 	c := newClient(t, nil)
 	_, pulled := c.Pull(testContext(t), "localhost/x", Digest{1}, nil)
 	_, ensured := c.Ensure(testContext(t), "localhost/x", Digest{1}, nil)

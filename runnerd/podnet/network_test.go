@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/hostnet/sysctl"
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 		child()
 		return
 	}
-	if os.Geteuid() != 0 || os.Getenv(environmentInside) != "" {
+	if !testenv.Has(testenv.NetworkNamespaces) || os.Getenv(environmentInside) != "" {
 		os.Exit(m.Run())
 	}
 

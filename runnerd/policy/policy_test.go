@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
@@ -55,7 +56,7 @@ process "/opt/with space" { sha256 any }
 	if !other.AnyDigest || other.Arguments || other.Variables || len(other.Ports) != 0 {
 		t.Fatalf("%+v", other)
 	}
-	if os.Geteuid() == 0 && other.Users[0].UID != nobody {
+	if testenv.Has(testenv.OtherUsers) && other.Users[0].UID != nobody {
 		t.Fatalf("without a user statement it runs as %v", other.Users[0])
 	}
 	if cpu, memory := p.CPUCapacity(1000), p.MemoryCapacity(4096); cpu != 1000 || memory != 2048 {
@@ -186,9 +187,7 @@ func TestContainerPolicy(t *testing.T) {
 
 // Covers: F145.
 func TestRootOnlyWhereListed(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can run processes as others")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	p := parse(t, "process /a { sha256 any }\nprocess /b { sha256 any; user 1000 root }")
 	for _, c := range []struct {

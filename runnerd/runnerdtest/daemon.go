@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // EnvironmentPrograms is the environment variable for a directory of prebuilt binaries. make vm sets it, because the VM
@@ -32,12 +34,7 @@ var build = sync.OnceValues(func() (string, error) {
 	}
 
 	path := filepath.Join(directory, "runnerd")
-	command := exec.Command("go", "build", "-ldflags=-s", "-o", directory,
-		"colloid.net/cmd/runnerd", "colloid.net/cmd/runnerd-shim")
-	command.Env = append(os.Environ(), "CGO_ENABLED=0")
-
-	command.Stderr = os.Stderr
-	if err := command.Run(); err != nil {
+	if err := testenv.Build(directory, "./cmd/runnerd", "./cmd/runnerd-shim"); err != nil {
 		return "", err
 	}
 
@@ -235,11 +232,7 @@ var module = sync.OnceValues(func() (string, error) {
 	}
 
 	path := filepath.Join(filepath.Dir(program), "hello.wasm")
-	command := exec.Command("go", "build", "-trimpath", "-ldflags", "-s -w", "-buildmode=c-shared", "-o", path,
-		"colloid.net/examples/hello-wasm")
-	command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=wasip1", "GOARCH=wasm")
-	command.Stderr = os.Stderr
-	return path, command.Run()
+	return path, testenv.BuildModule(path, "./examples/hello-wasm")
 })
 
 // LargeModule returns the path of examples/hello-wasm, which takes a second or so to compile.

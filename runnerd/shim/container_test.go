@@ -3,7 +3,6 @@
 package shim
 
 import (
-	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
 )
@@ -45,15 +45,7 @@ var escape = sync.OnceValues(func() (string, error) {
 		return "", err
 	}
 
-	command := exec.Command("go", "build", "-ldflags=-s", "-o", filepath.Join(built, "escape"),
-		"colloid.net/runnerd/sandbox/escape")
-	command.Env = append(os.Environ(), "CGO_ENABLED=0")
-	output, err := command.CombinedOutput()
-	if err != nil {
-		err = fmt.Errorf("%w: %s", err, output)
-	}
-
-	return filepath.Join(built, "escape"), err
+	return filepath.Join(built, "escape"), testenv.Build(built, "./runnerd/sandbox/escape")
 })
 
 // bases assigns each test container its own ID range.
@@ -69,9 +61,7 @@ type box struct {
 // newBox prepares a container with a root made of busybox and of the program /escape.
 func newBox(t testing.TB) *box {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to make user namespaces with ids of their own")
-	}
+	testenv.Needs(t, testenv.Containers)
 
 	busybox, err := exec.LookPath("busybox")
 	if err != nil {
@@ -207,13 +197,4 @@ func (b *box) run(arguments ...string) string {
 	}
 
 	return output
-}
-
-func eventually(t testing.TB, what string, condition func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !condition(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out waiting for %s", what)
-		}
-	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/cgroup"
 	"colloid.net/runnerd/sandbox"
 )
@@ -149,7 +150,7 @@ func TestSandboxNamespacesAreItsOwn(t *testing.T) {
 func (b *box) child() int {
 	path := fmt.Sprintf("/proc/%d/task/*/children", b.started.Workload.PID)
 	var pid int
-	eventually(b.t, "the program", func() bool {
+	testenv.Eventually(b.t, "the program", func() bool {
 		lists, _ := filepath.Glob(path)
 		for _, list := range lists {
 			if text, _ := os.ReadFile(list); len(text) > 0 {
@@ -213,7 +214,7 @@ func TestSandboxCannotTakeTheInotifyInstancesOfOthers(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		eventually(t, "its count", func() bool { return strings.Contains(b.output(), "took") })
+		testenv.Eventually(t, "its count", func() bool { return strings.Contains(b.output(), "took") })
 		if strings.Contains(b.output(), "took 0") {
 			t.Errorf("the %s container got none", name)
 		}
@@ -301,8 +302,8 @@ func TestSandboxNothingIsLeftBehind(t *testing.T) {
 	}
 
 	all.Wait()
-	eventually(t, "the mounts to be released", func() bool { return countMounts(t) <= mounts })
-	eventually(t, "the namespaces to be released", func() bool { return countNamespaces() <= namespaces })
+	testenv.Eventually(t, "the mounts to be released", func() bool { return countMounts(t) <= mounts })
+	testenv.Eventually(t, "the namespaces to be released", func() bool { return countNamespaces() <= namespaces })
 	if now := countDescriptors(t); now > descriptors+2 {
 		t.Errorf("%d descriptors, %d before", now, descriptors)
 	}

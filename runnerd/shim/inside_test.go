@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/sandbox"
 )
 
@@ -130,7 +131,7 @@ func TestSandboxTheInitKeepsStatusAndSignals(t *testing.T) {
 			t.Fatal(err)
 		}
 
-		eventually(t, "the program", func() bool { return strings.Contains(b.output(), "waiting") })
+		testenv.Eventually(t, "the program", func() bool { return strings.Contains(b.output(), "waiting") })
 		_ = b.started.Workload.Signal(unix.SIGTERM)
 		if code, _, output := b.wait(); code != want {
 			t.Errorf("stop signal %d: code %d, %s", stop, code, output)
@@ -194,7 +195,7 @@ func TestAProbeRunsInside(t *testing.T) {
 		t.Error(err)
 	}
 
-	eventually(t, "the probe's processes to exit", func() bool {
+	testenv.Eventually(t, "the probe's processes to exit", func() bool {
 		code, err := probe(5*time.Second, "sh", "-c", "! pidof -o $(pidof -s sleep) sleep | grep -q .")
 		_ = err
 		return code == 0 || onlyTheProgram(b)
@@ -209,7 +210,7 @@ func TestAProbeRunsInside(t *testing.T) {
 	}
 
 	_ = b.started.Workload.Signal(unix.SIGKILL)
-	eventually(t, "the container to exit", func() bool { return !b.started.Workload.Alive() })
+	testenv.Eventually(t, "the container to exit", func() bool { return !b.started.Workload.Alive() })
 	if _, err := probe(time.Second, "true"); err == nil {
 		t.Error("a probe succeeded in a container that has exited")
 	}

@@ -10,11 +10,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestJournaldFindsOutputByItsFields(t *testing.T) {
 	const journald = "/lib/systemd/systemd-journald"
-	if _, err := os.Stat(journald); err != nil || os.Geteuid() != 0 {
+	if _, err := os.Stat(journald); err != nil || !testenv.Has(testenv.Mounts) {
 		t.Skip("needs root and systemd")
 	}
 

@@ -9,6 +9,7 @@ import (
 	"syscall"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/shim"
 )
 
@@ -16,9 +17,7 @@ import (
 // other's instances.
 // Covers: F134.
 func TestShimsOfAnotherMountNamespaceAreNotFound(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes a mount namespace")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	state, scripts := t.TempDir(), t.TempDir()
 

@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"runtime"
 	"slices"
 	"strings"
@@ -14,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -177,7 +177,7 @@ var programs = []string{"hello", "misbehave"}
 
 // start starts the scenario's cluster.
 func (r *run) start(options cluster.Options) {
-	r.need(os.Geteuid() == 0, "root")
+	r.need(testenv.Has(testenv.Containers), "root")
 	options.Name, options.Binaries, options.Programs = ClusterName, r.Binaries, programs
 	options.Named, options.Labeled = true, true
 	c, err := cluster.Start(r.ctx, options)

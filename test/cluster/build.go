@@ -1,15 +1,10 @@
 package cluster
 
 import (
-	"context"
 	"errors"
-	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
-	"strings"
 	"syscall"
 )
 
@@ -30,58 +25,6 @@ var Appliance = slices.Clip(slices.Concat(core, []string{
 	"./cmd/notifyd",
 	"./cmd/backup",
 }))
-
-// Build compiles packages of this module into a directory, statically, and returns it.
-func Build(ctx context.Context, directory string, packages ...string) error {
-	root, err := ModuleRoot()
-	if err != nil {
-		return err
-	}
-
-	command := exec.CommandContext(ctx, "go", append([]string{"build", "-ldflags=-s", "-o", directory + "/"},
-		packages...)...)
-	command.Dir = root
-	command.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if output, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build %s: %w\n%s", strings.Join(packages, " "), err, output)
-	}
-
-	return nil
-}
-
-// BuildModule compiles a package to a WebAssembly module whose functions can be invoked.
-func BuildModule(ctx context.Context, target, pkg string) error {
-	root, err := ModuleRoot()
-	if err != nil {
-		return err
-	}
-
-	command := exec.CommandContext(ctx, "go", "build", "-buildmode=c-shared", "-o", target, pkg)
-	command.Dir = root
-	command.Env = append(os.Environ(), "CGO_ENABLED=0", "GOOS=wasip1", "GOARCH=wasm")
-	if output, err := command.CombinedOutput(); err != nil {
-		return fmt.Errorf("go build %s: %w\n%s", pkg, err, output)
-	}
-
-	return nil
-}
-
-// ModuleRoot finds the directory of go.mod above the working directory.
-func ModuleRoot() (string, error) {
-	start, err := os.Getwd()
-	if err != nil {
-		return "", err
-	}
-
-	for dir := start; ; dir = filepath.Dir(dir) {
-		if _, err := os.Stat(filepath.Join(dir, "go.mod")); err == nil {
-			return dir, nil
-		}
-		if dir == filepath.Dir(dir) {
-			return "", fmt.Errorf("no go.mod above %s", start)
-		}
-	}
-}
 
 // copyProgram installs an executable where every user can run it. It prefers a hard link, because writing 100 MB per
 // cluster delays every fsync on the machine.

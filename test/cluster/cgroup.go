@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // If cgroup v2 is writable, each cell runs in its own cgroup, so that it can be killed and cleaned up as a unit.
@@ -166,7 +168,7 @@ func legacyCPUGroup(clusterDirectory, cell string) string {
 }
 
 // CanLimitMemory reports whether Options.MemoryMiB works here. It needs the cgroup v1 memory hierarchy.
-func CanLimitMemory() bool { return os.Geteuid() == 0 && legacyBase("memory") != "" }
+func CanLimitMemory() bool { return testenv.Has(testenv.Containers) && legacyBase("memory") != "" }
 
 // legacyMemoryGroup is like legacyCPUGroup. Without it, the limit that one cell sets for all its workloads would apply
 // to those of the other cells too. If limitMiB is not 0, it limits the whole cell.

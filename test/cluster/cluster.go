@@ -13,6 +13,8 @@ import (
 	"strings"
 	"sync/atomic"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // Port is the UDP port of a cell, unless it is taken on the loopback interface.
@@ -163,7 +165,7 @@ func (c *Cluster) openNetwork() (err error) {
 		return err
 	}
 
-	if os.Geteuid() == 0 && !c.options.Loopback {
+	if testenv.Has(testenv.NetworkNamespaces) && !c.options.Loopback {
 		bridge, err := newBridged(filepath.Join(c.Directory, "network"), c.options.Cells, c.options.Subnet, c.options.Version6)
 		if err == nil {
 			c.network = bridge

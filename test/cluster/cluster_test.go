@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestMain(m *testing.M) {
@@ -148,9 +150,7 @@ func TestCellCgroupLifecycle(t *testing.T) {
 }
 
 func TestBridgedCellsReachEachOtherUntilCut(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes network namespaces")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	b, err := newBridged(filepath.Join(t.TempDir(), "network"), 2, 0, false)
 	if err != nil {
@@ -249,9 +249,7 @@ func TestParseStatSurvivesHostileNames(t *testing.T) {
 }
 
 func TestStopRefusesOthersDirectories(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: makes a directory of another user")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	directory := t.TempDir()
 	if err := os.Chown(directory, 12345, 12345); err != nil {

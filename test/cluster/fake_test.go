@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
 )
@@ -117,7 +118,7 @@ func fakeStatus(socket, bind string, neighbours bool) api.Status {
 func fakeBinaries(t *testing.T) string {
 	t.Helper()
 	directory := t.TempDir()
-	if err := Build(t.Context(), directory, "./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm",
+	if err := testenv.Build(directory, "./cmd/colloid", "./cmd/runnerd", "./cmd/runnerd-shim", "./cmd/runnerd-wasm",
 		"./cmd/volumed", "./examples/hello"); err != nil {
 		t.Fatal(err)
 	}
@@ -141,7 +142,7 @@ func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
 
 	binaries := fakeBinaries(t)
 	networks := map[string]bool{"loopback": true}
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.NetworkNamespaces) {
 		networks["namespaces"] = false
 	} else {
 		t.Log("network namespaces need root: only loopback is tested")
@@ -227,7 +228,7 @@ func await(t *testing.T, cell *Cell, count int) {
 // checkIdentities checks that meshd is unprivileged and that runnerd has reduced capabilities.
 func checkIdentities(t *testing.T, c *Cluster, cell *Cell) {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testenv.Has(testenv.NetworkNamespaces) {
 		return
 	}
 

@@ -9,6 +9,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // keeperVariable is the environment variable that makes this binary run as a keeper (a cell's subreaper).
@@ -113,7 +115,9 @@ func denyRing() error {
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		{Code: unix.BPF_RET | unix.BPF_K, K: unix.SECCOMP_RET_ALLOW},
 	}
-	if os.Geteuid() != 0 {
+
+	// Without CAP_SYS_ADMIN, which mounts also need, a filter requires no_new_privs.
+	if !testenv.Has(testenv.Mounts) {
 		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 			return err
 		}

@@ -5,11 +5,12 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // VolumePath returns a path below the directory in which the cell stores a volume group.
@@ -65,10 +66,8 @@ const SyncPolicy = "sync_volumes true\n"
 
 // AllowSyncVolumes adds the helpers and the policy for synchronous volumes, if this host and user can mount them.
 func (o *Options) AllowSyncVolumes() {
-	for _, path := range []string{"/dev/fuse", "/dev/loop-control", "/sbin/mkfs.ext4"} {
-		if _, err := os.Stat(path); err != nil || os.Geteuid() != 0 {
-			return
-		}
+	if !testenv.Has(testenv.BlockDevices) {
+		return
 	}
 
 	o.Helpers = append(o.Helpers, "blockd", "mountd")

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -32,7 +33,7 @@ func (d *demo) say(format string, arguments ...any) {
 // Run plays the demo on a new cluster, whose options must allow hello and hello.wasm. With keep, a successful demo leaves
 // the cluster running. The working directory must be in the source tree, which has the example files.
 func Run(ctx context.Context, options cluster.Options, keep bool) (err error) {
-	if _, err := cluster.ModuleRoot(); err != nil {
+	if _, err := testenv.ModuleRoot(); err != nil {
 		return fmt.Errorf("find the examples: %w; run the demo in Colloid's source tree", err)
 	}
 

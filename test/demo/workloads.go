@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/test/cluster"
 )
@@ -111,7 +112,7 @@ func (d *demo) loadImage(ctx context.Context) (reference string, err error) {
 }
 
 func (d *demo) apply(ctx context.Context, cell *cluster.Cell, p *part) error {
-	root, err := cluster.ModuleRoot()
+	root, err := testenv.ModuleRoot()
 	if err != nil {
 		return err
 	}

@@ -30,7 +30,7 @@ type backupFixture struct {
 }
 
 func startBackups(t *testing.T, cells int, helpers ...string) *backupFixture {
-	needRoot(t, "the backup unit runs as a user of its own")
+	testenv.Needs(t, testenv.Containers)
 	needRestic(t)
 	options := cluster.Options{Cells: cells, Named: true, Helpers: append(helpers, "backup")}
 	if len(helpers) > 0 {

@@ -30,7 +30,7 @@ func TestMain(m *testing.M) {
 	flag.Parse()
 	if !parallelGiven() {
 		together := "4" // these tests mostly wait
-		if os.Geteuid() != 0 {
+		if !testenv.Has(testenv.NetworkNamespaces) {
 			together = "1" // all cells share the ports of the loopback interface
 		}
 		if err := flag.Set("test.parallel", together); err != nil {
@@ -70,7 +70,7 @@ var programs = sync.OnceValues(func() (string, error) {
 	if err := touchSources(); err != nil {
 		return directory, err
 	}
-	if err := cluster.BuildModule(context.Background(), filepath.Join(directory, "hello.wasm"),
+	if err := testenv.BuildModule(filepath.Join(directory, "hello.wasm"),
 		"./examples/hello-wasm"); err != nil {
 		return directory, err
 	}
@@ -83,13 +83,13 @@ var programs = sync.OnceValues(func() (string, error) {
 		return directory, err
 	}
 
-	return directory, cluster.Build(context.Background(), directory, append(cluster.Appliance, "./examples/hello",
+	return directory, testenv.Build(directory, append(cluster.Appliance, "./examples/hello",
 		"./test/e2e/misbehave")...)
 })
 
 // touchSources stats every source file, so that the test cache is invalidated when the built binaries would change.
 func touchSources() error {
-	root, err := cluster.ModuleRoot()
+	root, err := testenv.ModuleRoot()
 	if err != nil {
 		return err
 	}
@@ -112,14 +112,6 @@ type fixture struct {
 func start(t *testing.T, cells int) *fixture {
 	t.Helper()
 	return startWith(t, cluster.Options{Cells: cells})
-}
-
-// needRoot skips the test unless it runs as root.
-func needRoot(t *testing.T, what string) {
-	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: " + what)
-	}
 }
 
 // long reports whether the soak tier is selected.

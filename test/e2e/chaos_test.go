@@ -11,7 +11,6 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/test/chaos"
-	"colloid.net/test/cluster"
 )
 
 // TestChaos runs the scenarios that are short and tolerate a busy machine. `make chaos` runs all of them.
@@ -22,7 +21,7 @@ func TestChaos(t *testing.T) {
 		t.Skip("starts real cells: not with -short")
 	}
 
-	needRoot(t, "creates network namespaces")
+	testenv.Needs(t, testenv.Containers)
 	binaries, err := programs()
 	if err != nil {
 		t.Fatal(err)
@@ -53,7 +52,7 @@ func TestChaos(t *testing.T) {
 
 func TestLabCommands(t *testing.T) {
 	testenv.Soak(t)
-	needRoot(t, "partitions cells")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	binaries, err := programs()
 	if err != nil {
@@ -67,7 +66,7 @@ func TestLabCommands(t *testing.T) {
 	}
 	defer os.RemoveAll(directory)
 
-	err = errors.Join(os.Chmod(directory, 0o755), cluster.Build(t.Context(), directory, "./cmd/colloid-lab"))
+	err = errors.Join(os.Chmod(directory, 0o755), testenv.Build(directory, "./cmd/colloid-lab"))
 	if err != nil {
 		t.Fatal(err)
 	}

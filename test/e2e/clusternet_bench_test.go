@@ -51,7 +51,7 @@ func TestBenchmarkClusterNetwork(t *testing.T) {
 	testenv.Soak(t)
 	tools := t.TempDir()
 	n := startNetworked(t, cluster.Options{}, nil)
-	n.check(cluster.Build(t.Context(), tools, "golang.zx2c4.com/wireguard"))
+	n.check(testenv.Build(tools, "golang.zx2c4.com/wireguard"))
 	n.deploy(n.idle("spread client", 0), n.idle("spread server", 1),
 		"spread pool { replicas 3; image "+n.in("idle:1")+" }")
 	client, server := n.enter("spread.client", 0), n.enter("spread.server", 1)

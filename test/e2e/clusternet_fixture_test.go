@@ -20,6 +20,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/net/dns/dnsmessage"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
@@ -31,7 +32,7 @@ type networked struct{ *containers }
 // startNetworked starts the cluster. prepare, if not nil, runs in each cell's network namespace before the cell starts.
 func startNetworked(t *testing.T, options cluster.Options, prepare func(cell int) error) networked {
 	t.Helper()
-	needRoot(t, "the cluster network needs root")
+	testenv.Needs(t, testenv.Containers)
 	n := networked{&containers{}}
 	options.Helpers, options.Labeled = append(options.Helpers, "bpfd"), true
 

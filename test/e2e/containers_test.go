@@ -16,6 +16,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/runnerd/image/imagetest"
 	"colloid.net/test/cluster"
@@ -51,7 +52,7 @@ func startContainersOn(t *testing.T, more func(registry string, cell int) string
 	before func(*cluster.Cluster) error, helpers ...string,
 ) *containers {
 	t.Helper()
-	needRoot(t, "containers are started by root alone")
+	testenv.Needs(t, testenv.Containers)
 	if testing.Short() {
 		t.Skip("starts real cells: not with -short")
 	}

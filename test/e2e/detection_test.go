@@ -66,7 +66,7 @@ func (f *fixture) id(cell *cluster.Cell) string {
 // Covers: F64.
 func TestDeafCellIsDeadOnce(t *testing.T) {
 	testenv.Full(t)
-	needRoot(t, "filters a cell's incoming packets")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := start(t, 5)
 

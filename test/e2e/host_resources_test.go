@@ -9,6 +9,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -26,7 +27,7 @@ func (c *containers) awaitOnly(key string, cell *cluster.Cell) {
 
 func TestDevicesAddressesAndSlotsDecidePlacement(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "only root creates device nodes")
+	testenv.Needs(t, testenv.Containers)
 	devices, err := os.MkdirTemp("/dev", "colloid-test-")
 	if err != nil {
 		t.Skip("needs a writable /dev:", err)

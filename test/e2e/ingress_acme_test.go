@@ -31,7 +31,7 @@ const tsigSecret = "MDEyMzQ1Njc4OWFiY2RlZjAxMjM0NTY3ODlhYmNkZWY="
 func (n networked) startPebble() (policy string) {
 	directory, address := filepath.Join(n.Directory, "ca"), n.Operator()
 	n.check(errors.Join(os.Mkdir(directory, 0o755),
-		cluster.Build(n.t.Context(), directory, "github.com/letsencrypt/pebble/v2/cmd/pebble")))
+		testenv.Build(directory, "github.com/letsencrypt/pebble/v2/cmd/pebble")))
 	public, private, _ := ed25519.GenerateKey(nil)
 	template := &x509.Certificate{NotAfter: time.Now().Add(time.Hour), IPAddresses: []net.IP{address.AsSlice()}}
 	certificate, err := x509.CreateCertificate(rand.Reader, template, template, public, private)

@@ -152,7 +152,7 @@ spread huge {
 // Root and group colloid-admin can write, group colloid can read, and others cannot connect.
 // Covers: F135.
 func TestThreeUsersAtTheSocket(t *testing.T) {
-	needRoot(t, "runs commands as other users")
+	testenv.Needs(t, testenv.Containers)
 	const readers, writers, user = 61001, 61002, 61000
 	groups := filepath.Join(t.TempDir(), "group")
 	text := fmt.Sprintf("root:x:0:\ncolloid:x:%d:\ncolloid-admin:x:%d:\n", readers, writers)

@@ -18,7 +18,7 @@ import (
 )
 
 func TestHostInAnotherNetworkNeedsApproval(t *testing.T) {
-	needRoot(t, "makes namespaces with routers between them")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := startWith(t, cluster.Options{
 		Apart: true, NoToken: true, Routers: []cluster.Router{cluster.NoRouter, cluster.PortRestricted},
@@ -88,7 +88,7 @@ func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
 }
 
 func TestJoinFlagReplacesRememberedAddresses(t *testing.T) {
-	needRoot(t, "changes addresses in namespaces")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 3})
 	for _, cell := range f.Cells {

@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
@@ -55,7 +56,7 @@ func newLaptop(t *testing.T, c *cluster.Cluster) *laptop {
 
 func needSSH(t *testing.T) {
 	t.Helper()
-	needRoot(t, "sshd runs in a network namespace")
+	testenv.Needs(t, testenv.Containers)
 	if _, err := os.Stat(sshdPath); err != nil {
 		t.Skip("needs sshd: Debian package openssh-server")
 	}

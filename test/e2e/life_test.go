@@ -292,7 +292,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "captures packets")
+	testenv.Needs(t, testenv.Containers)
 	f := start(t, 3)
 	first := f.Cells[0]
 	directory := t.TempDir()

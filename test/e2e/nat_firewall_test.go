@@ -15,7 +15,7 @@ import (
 // Covers: F31, F33, F35.
 func TestIPv6BehindFirewalls(t *testing.T) {
 	testenv.Full(t)
-	needRoot(t, "makes namespaces with firewalls")
+	testenv.Needs(t, testenv.Containers)
 	f := startWith(t, cluster.Options{Cells: 5, Version6: true, Firewalled: []int{3, 4}})
 	begin := time.Now()
 

@@ -17,7 +17,7 @@ import (
 // Covers: F36.
 func TestIdleBehindSymmetricNAT(t *testing.T) {
 	testenv.Soak(t)
-	needRoot(t, "makes namespaces with a router between them")
+	testenv.Needs(t, testenv.Containers)
 	const port = 18080
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{Routers: cluster.Behind(cluster.Symmetric, 4), Denied: []int{0, 1, 2},
@@ -92,7 +92,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 // Exec output between two symmetric NATs arrives intact through a relay (STREAM-3).
 // Covers: F36.
 func TestOutputPassesARelay(t *testing.T) {
-	needRoot(t, "makes namespaces with routers between them")
+	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{
 		Routers:     []cluster.Router{cluster.NoRouter, cluster.Symmetric, cluster.Symmetric},

@@ -14,7 +14,7 @@ import (
 // classified as punched. This is a soak test, because the simulator covers the case.
 // Covers: F32, F35.
 func TestTwoCellsShareOneNATPort(t *testing.T) {
-	needRoot(t, "makes namespaces with routers between them")
+	testenv.Needs(t, testenv.Containers)
 	testenv.Soak(t)
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Apart: true, Routers: []cluster.Router{cluster.NoRouter, cluster.NoRouter, cluster.NoRouter,

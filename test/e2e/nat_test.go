@@ -163,7 +163,7 @@ var natRouters = []cluster.Router{cluster.NoRouter, cluster.NoRouter,
 // Covers: F31, F33, F35, F36.
 func TestEveryPairOfNATs(t *testing.T) {
 	testenv.Soak(t)
-	needRoot(t, "makes namespaces with routers between them")
+	testenv.Needs(t, testenv.Containers)
 	t.Setenv("COLLOID_DEBUG", "1")
 	f := startWith(t, cluster.Options{Routers: natRouters})
 	var seen matrix

@@ -17,7 +17,7 @@ import (
 // Covers: F34.
 func TestIPv6OnlyCluster(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "makes networks without IP version 4")
+	testenv.Needs(t, testenv.Containers)
 	f := startWith(t, cluster.Options{Version6: true})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))
 	for _, answer := range f.answers(f.Cells[2], 2) {
@@ -80,7 +80,7 @@ func TestTheDriverIsShown(t *testing.T) {
 func TestLowMTUIsReported(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "changes the MTU of a link")
+	testenv.Needs(t, testenv.Containers)
 	f := start(t, 3)
 	lowMTU := f.Cells[2]
 
@@ -137,7 +137,7 @@ const burst = 2000
 // Covers: F29.
 func TestBurstOfDatagramsIsNotLost(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "a socket buffer above the host's limit takes privilege")
+	testenv.Needs(t, testenv.Containers)
 	f := start(t, 1)
 	cell := f.Cells[0]
 	before := f.metric(cell, "colloid_datagrams_received_total")

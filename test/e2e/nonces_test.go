@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/test/cluster"
 )
@@ -94,7 +95,7 @@ func (e *eavesdropper) awaitProbes(f *fixture, id wire.CellID, cells ...*cluster
 
 // A cell is restored from a backup, is reverted to a snapshot of its running disk, and finally runs as two clones.
 func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
-	needRoot(t, "captures packets")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := start(t, 3)
 	witness, original, spare := f.Cells[0], f.Cells[1], f.Cells[2]

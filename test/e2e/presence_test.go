@@ -46,7 +46,7 @@ func (f *fixture) present(cell *cluster.Cell, what string, limit time.Duration, 
 // Covers: F158.
 func TestHostAddressChange(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "changes the address of a host")
+	testenv.Needs(t, testenv.Containers)
 	for _, version6 := range []bool{false, true} {
 		t.Run(fmt.Sprintf("version6=%v", version6), func(t *testing.T) {
 			t.Parallel()
@@ -95,7 +95,7 @@ func TestHostAddressChange(t *testing.T) {
 func TestABoundAddressThatVanishesIsCritical(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "changes the address of a host")
+	testenv.Needs(t, testenv.Containers)
 	f := start(t, 2)
 
 	cell := f.Cells[1]
@@ -173,7 +173,7 @@ func TestAHungRunnerdIsCritical(t *testing.T) {
 func TestIsolatedCellStatusEndToEnd(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "takes a link away")
+	testenv.Needs(t, testenv.Containers)
 	f := start(t, 3)
 
 	cell := f.Cells[2]

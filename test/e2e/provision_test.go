@@ -34,7 +34,7 @@ func startProvisioning(t *testing.T) provisioning {
 		}
 	}
 
-	source, err := cluster.ModuleRoot()
+	source, err := testenv.ModuleRoot()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -37,7 +37,7 @@ func (f *fixture) prints(pattern string, arguments ...string) {
 func TestDaemonSettingsTakeEffect(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "--user")
+	testenv.Needs(t, testenv.Containers)
 	f := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--user", "54321"}})
 	cell, files := f.Cells[0], containers{fixture: f}
 
@@ -75,7 +75,7 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 func TestPolicyKeywordsTakeEffect(t *testing.T) {
 	testenv.Full(t)
 	t.Parallel()
-	needRoot(t, "containers")
+	testenv.Needs(t, testenv.Containers)
 	runc, err := exec.LookPath("runc")
 	if err != nil || !imagetest.HasShell() {
 		t.Skip("needs the Debian packages runc and busybox-static")
@@ -143,7 +143,7 @@ func TestPolicyKeywordsTakeEffect(t *testing.T) {
 
 func TestPortMappingFlagTakesEffect(t *testing.T) {
 	t.Parallel()
-	needRoot(t, "a default route")
+	testenv.Needs(t, testenv.Containers)
 	for value, wait := range map[string]time.Duration{"on": time.Minute, "off": 8 * time.Second} {
 		t.Run(value, func(t *testing.T) {
 			t.Parallel()

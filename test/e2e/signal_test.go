@@ -19,7 +19,7 @@ import (
 // when a remote daemon dies.
 func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 	testenv.Full(t)
-	needRoot(t, "counts the bytes on a cell's own network interface")
+	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec hello\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
@@ -136,7 +136,7 @@ func (f *fixture) endsUnread(from *cluster.Cell, signal syscall.Signal, exit int
 // Covers: F136.
 func TestFollowersLeaveRoomForCommands(t *testing.T) {
 	testenv.Full(t)
-	needRoot(t, "runs commands as another user")
+	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "anna")
 	const readers, user = 61001, 61003
 

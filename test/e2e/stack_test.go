@@ -119,7 +119,7 @@ func stackImages(t *testing.T) map[string]v1.Image {
 
 // newStack starts cells that could run the stack, each in a cluster of its own.
 func newStack(t *testing.T, cells int, helpers ...string) *stack {
-	needRoot(t, "containers need root")
+	testenv.Needs(t, testenv.Containers)
 	if _, err := exec.LookPath("docker-registry"); err != nil {
 		t.Skip("needs the Debian package docker-registry")
 	}

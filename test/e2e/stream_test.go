@@ -26,7 +26,7 @@ import (
 // response confirms that the capture works.
 // Covers: F12, F17.
 func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
-	needRoot(t, "captures packets")
+	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})
 	first, last := f.Cells[0], f.Cells[2]
@@ -157,7 +157,7 @@ func received(cell *cluster.Cell) (bytes int) {
 // arrive intact (STREAM-3).
 // Covers: STREAM-3, F36.
 func TestCopyThroughTwoRelaysThatAreKilled(t *testing.T) {
-	needRoot(t, "makes namespaces with routers between them")
+	testenv.Needs(t, testenv.Containers)
 	testenv.Soak(t)
 	const size, deaths = 1 << 30, 6
 	line := operatorKey(t, "anna")

@@ -16,6 +16,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/gwpb"
@@ -64,7 +65,7 @@ func (g gateways) commandHelper(name string, command func(sequence uint64) proto
 }
 
 func TestVIPHelpersConfineAHostileMeshd(t *testing.T) {
-	needRoot(t, "VIPs need root")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	g := gateways{networked: networked{&containers{fixture: startWith(t, cluster.Options{Cells: 1})}}}
 	cell, allowed, stolen := g.Cells[0], g.VIP(0).String(), g.VIP(0).Prev().String()

@@ -55,11 +55,9 @@ func inPrivateMounts(t *testing.T) bool {
 // testInPrivateMounts returns a command that runs the named test in a mount namespace of its own.
 func testInPrivateMounts(t *testing.T, name string) *exec.Cmd {
 	t.Helper()
-	needRoot(t, "synchronous volumes are mounted by root alone")
-	for _, path := range []string{"/dev/fuse", "/dev/loop-control"} {
-		if _, err := os.Stat(path); err != nil || testing.Short() {
-			t.Skip("needs " + path + ", and does not run with -short")
-		}
+	testenv.Needs(t, testenv.Containers, testenv.BlockDevices)
+	if testing.Short() {
+		t.Skip("starts real cells: not with -short")
 	}
 
 	directory, err := programs()

@@ -251,7 +251,7 @@ func TestVolumeOfModule(t *testing.T) {
 
 func TestVolumesWithoutRoot(t *testing.T) {
 	testenv.Full(t)
-	needRoot(t, "without it, the other tests cover this")
+	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	directory, err := programs()
 

@@ -24,7 +24,7 @@ func (f *fixture) modules() (holders, others []*cluster.Cell) {
 		f.t.Fatal(err)
 	}
 
-	root, err := cluster.ModuleRoot()
+	root, err := testenv.ModuleRoot()
 	if err != nil {
 		f.t.Fatal(err)
 	}

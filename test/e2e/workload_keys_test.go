@@ -211,7 +211,7 @@ func TestPlacementKeysTakeEffect(t *testing.T) {
 // The module also exercises port, secret and capabilities.
 func TestLoadedModuleAndExecutableReachOtherCells(t *testing.T) {
 	testenv.Full(t) // not parallel: a worker has only a minute to compile this large module
-	needRoot(t, "each cell needs its own network")
+	testenv.Needs(t, testenv.Containers)
 	module := filepath.Join(t.TempDir(), "server.wasm")
 	build := exec.Command("go", "build", "-o", module, "../../examples/wasm-server")
 

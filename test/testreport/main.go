@@ -1,5 +1,5 @@
 // Command testreport summarizes `go test -json` from standard input: one line per package, the full output of failures,
-// and the reason for each skip. It exits with status 1 if a test or build failed or no test ran.
+// and the number of skips for each reason. It exits with status 1 if a test or build failed or no test ran.
 package main
 
 import (
@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -44,8 +45,8 @@ type reporter struct {
 	out       io.Writer
 	output    map[string][]string // keyed by package and test name, or by package only
 	strict    bool                // an unexpected skip is a failure
-	skipped   []string
-	failed    []string // for the summary
+	skipped   map[string]int      // by reason
+	failed    []string            // for the summary
 	tests     int
 	packages  int
 	untested  int
@@ -54,7 +55,7 @@ type reporter struct {
 }
 
 func report(in io.Reader, out io.Writer, strict bool) (passed bool, err error) {
-	r := &reporter{out: out, strict: strict, output: map[string][]string{}, subfailed: map[string]bool{}}
+	r := &reporter{out: out, strict: strict, output: map[string][]string{}, subfailed: map[string]bool{}, skipped: map[string]int{}}
 	lines := bufio.NewScanner(in)
 	lines.Buffer(make([]byte, 1<<16), lineSizeMax)
 	for lines.Scan() {
@@ -98,8 +99,11 @@ func (r *reporter) testDone(e event, key string) {
 	r.tests++
 	switch e.Action {
 	case "skip":
-		r.skipped = append(r.skipped, fmt.Sprintf("%s %s: %s", short(e.Package), e.Test, skipReason(r.output[key])))
-		if reason := skipReason(r.output[key]); r.strict && !isExpectedSkip(reason) {
+		reason := skipReason(r.output[key])
+		kind, _, _ := strings.Cut(reason, ": ") // the cause follows, and may differ between tests
+		r.skipped[kind]++
+
+		if r.strict && !isExpectedSkip(reason) {
 			r.failures++
 			fmt.Fprintf(r.out, "FAIL  %s %s: unexpected skip: %s\n", short(e.Package), e.Test, reason)
 		}
@@ -134,11 +138,13 @@ func (r *reporter) packageDone(e event) {
 
 func (r *reporter) summary() {
 	if len(r.skipped) > 0 {
-		slices.Sort(r.skipped)
 		fmt.Fprintf(r.out, "\nskipped:\n")
-		for _, line := range r.skipped {
-			fmt.Fprintf(r.out, "  %s\n", line)
-		}
+	}
+
+	skips := 0
+	for _, reason := range slices.Sorted(maps.Keys(r.skipped)) {
+		fmt.Fprintf(r.out, "  %4d  %s\n", r.skipped[reason], reason)
+		skips += r.skipped[reason]
 	}
 
 	if len(r.failed) > 0 {
@@ -146,7 +152,7 @@ func (r *reporter) summary() {
 	}
 
 	fmt.Fprintf(r.out, "\n%d packages (%d without tests), %d tests, %d skipped, %d failures\n", r.packages, r.untested,
-		r.tests, len(r.skipped), r.failures)
+		r.tests, skips, r.failures)
 }
 
 // lastMessages returns the first line of a test's last messages, so that the summary explains a failure even if the

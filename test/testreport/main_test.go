@@ -29,13 +29,13 @@ func run(t *testing.T, input string) (bool, string) {
 	return passed, out.String()
 }
 
-func TestSkippedTestsAreNamedWithTheirReason(t *testing.T) {
+func TestSkippedTestsAreCountedByReason(t *testing.T) {
 	passed, text := run(t, good)
 	if !passed {
 		t.Error("a run without failures did not pass")
 	}
 
-	for _, want := range []string{"ok    a ", "  a TestX: needs root: makes namespaces\n",
+	for _, want := range []string{"ok    a ", " 1  needs root\n",
 		"2 packages (1 without tests), 2 tests, 1 skipped, 0 failures"} {
 		if !strings.Contains(text, want) {
 			t.Errorf("report lacks %q:\n%s", want, text)

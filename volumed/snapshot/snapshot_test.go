@@ -153,7 +153,7 @@ func testRoundTrip(t *testing.T, f *fixture) {
 	if err := unix.Setxattr(f.file("hard"), "user.note", []byte("kept"), 0); err != unix.ENOTSUP {
 		must(t, err)
 	}
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		must(t, os.Lchown(f.file("link"), 7, 8), os.Chown(f.file("a"), 999, 998))
 	}
 
@@ -230,9 +230,7 @@ func TestSnapshots(t *testing.T) {
 
 func TestFileSystems(t *testing.T) {
 	testenv.Full(t)
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	for system, method := range map[string]string{"btrfs": "subvolume", "xfs": "reflink", "tmpfs": "copy"} {
 		t.Run(system, func(t *testing.T) {

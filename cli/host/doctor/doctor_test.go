@@ -3,13 +3,12 @@ package doctor
 import (
 	"net"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strings"
 	"testing"
 	"testing/fstest"
 
-	"golang.org/x/sys/unix"
+	"colloid.net/internal/testenv"
 )
 
 func expect(t *testing.T, h Host, wanted ...string) {
@@ -43,9 +42,9 @@ func TestUnfitHostGetsFixes(t *testing.T) {
 }
 
 func TestDroppingFirewallIsFound(t *testing.T) {
-	runtime.LockOSThread() // the thread and its namespace end with the test
-	if _, err := exec.LookPath("nft"); err != nil || unix.Unshare(unix.CLONE_NEWNET) != nil {
-		t.Skip("needs root and nftables")
+	testenv.EnterNamespace(t)
+	if _, err := exec.LookPath("nft"); err != nil {
+		t.Skip("needs nftables")
 	}
 
 	output, err := exec.Command("nft", `table inet f { chain i { type filter hook input priority 0; counter drop; }

@@ -4,6 +4,8 @@ import (
 	"net/netip"
 	"os"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestFailedUnitsAreReported(t *testing.T) {
@@ -22,9 +24,7 @@ func TestFailedUnitsAreReported(t *testing.T) {
 }
 
 func TestReadableUsesTheDaemonsUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	private := t.TempDir() + "/private"
 	if err := os.WriteFile(private, nil, 0o600); err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"colloid.net/cli/client/paths"
+	"colloid.net/internal/testenv"
 	"golang.org/x/sys/unix"
 )
 
@@ -91,9 +92,7 @@ func TestUnreachableStateRootIsExplained(t *testing.T) {
 
 // Covers: F133.
 func TestChownStaysInsideTree(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: changes owners of files")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	base := t.TempDir()
 	victim := filepath.Join(base, "victim")

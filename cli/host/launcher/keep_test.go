@@ -9,16 +9,9 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
-)
 
-func within(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for limit := time.Now().Add(time.Minute); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(limit) {
-			t.Fatalf("timed out after a minute waiting for: %s", what)
-		}
-	}
-}
+	"colloid.net/internal/testenv"
+)
 
 func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 	r := startLauncher(t, func(o *Options) { o.DirectoryCheck = 5 * time.Millisecond }, "meshd", "runnerd")
@@ -35,11 +28,11 @@ func TestDeletedDirectoriesAreRecreated(t *testing.T) {
 	}
 
 	// Wait for startup: deleting a directory before then is a fatal error.
-	within(t, "both programs run", func() bool { return len(events(r.directory)) >= 2 })
+	testenv.Eventually(t, "both programs run", func() bool { return len(events(r.directory)) >= 2 })
 	for _, place := range append(places, "") {
 		_ = os.RemoveAll(filepath.Join(root, place)) // the children may be recreating files concurrently
-		within(t, "again after "+place, complete)
-		within(t, "no second launcher can start after the loss of "+place, func() bool { return locked(root) })
+		testenv.Eventually(t, "again after "+place, complete)
+		testenv.Eventually(t, "no second launcher can start after the loss of "+place, func() bool { return locked(root) })
 	}
 
 	if err := r.stop(); err != nil {

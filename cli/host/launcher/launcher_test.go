@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 func testContext() context.Context { return context.Background() }
@@ -362,9 +364,7 @@ func TestBackoffDoublesIsBoundedAndStartsOver(t *testing.T) {
 
 // Covers: F12.
 func TestChildrenHaveOnlyListedCapabilities(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: drops privileges")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	meshd := Confinement{Identity: &Identity{User: nobody, Group: nobody, Name: "nobody"}, Bounded: true,
 		NoNewPrivileges: true}

@@ -2,13 +2,12 @@ package nft
 
 import (
 	"fmt"
-	"os"
-	"runtime"
 	"slices"
 	"testing"
 
 	"github.com/google/nftables"
-	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // portTable maps ports to other ports. With extra, it has one more set, counter and branch.
@@ -58,14 +57,7 @@ func kernelState(t *testing.T) (content []string, handle uint64) {
 }
 
 func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
-
-	runtime.LockOSThread() // the thread and its namespace go away with the test
-	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-		t.Fatal(err)
-	}
+	testenv.EnterNamespace(t)
 
 	var installed Installed
 	commit := func(b *Batch, want string) (handle uint64) {

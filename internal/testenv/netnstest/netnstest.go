@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/clusternet"
 )
 
@@ -39,47 +39,21 @@ const (
 // Namespace is a network namespace with a server on TCP ports 80 and 81. The server sends the line
 // "SERVER-IP from CLIENT-IP", and then echoes.
 type Namespace struct {
-	t      *testing.T
-	thread int
-	calls  chan func()
+	*testenv.Namespace
+	t *testing.T
 }
 
-// NewRouter returns a namespace that forwards packets. It skips the test without root.
+// NewRouter returns a namespace that forwards packets. It skips the test if the host allows no namespaces.
 func NewRouter(t *testing.T) *Namespace {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
 	router := newNamespace(t)
 	router.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("1"), 0) })
 	return router
 }
 
 func newNamespace(t *testing.T) *Namespace {
-	n := &Namespace{t: t, calls: make(chan func())}
-	go func() {
-		runtime.LockOSThread() // the thread and its namespace go away with the goroutine
-		for call := range n.calls {
-			call()
-		}
-	}()
-	t.Cleanup(func() { close(n.calls) })
-	n.Do(func() error {
-		n.thread = unix.Gettid()
-		return unix.Unshare(unix.CLONE_NEWNET)
-	})
-
+	n := &Namespace{t: t, Namespace: testenv.NewNamespace(t)}
 	n.Do(func() error { return errors.Join(configure("lo", nil, nil), n.serve(":80"), n.serve(":81")) })
 	return n
-}
-
-// Do calls f inside the namespace, and ends the test if f fails.
-func (n *Namespace) Do(f func() error) {
-	n.t.Helper()
-	result := make(chan error)
-	n.calls <- func() { result <- f() }
-	if err := <-result; err != nil {
-		n.t.Fatal(err)
-	}
 }
 
 func (n *Namespace) serve(address string) error {
@@ -114,7 +88,7 @@ func (n *Namespace) Attach(name string, addresses ...string) *Namespace {
 	n.Do(func() error {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = name
-		veth := &netlink.Veth{LinkAttrs: attributes, PeerName: "eth0", PeerNamespace: netlink.NsPid(leaf.thread)}
+		veth := &netlink.Veth{LinkAttrs: attributes, PeerName: "eth0", PeerNamespace: netlink.NsPid(leaf.Thread)}
 		return errors.Join(netlink.LinkAdd(veth), configure(name, []string{Gateway}, addresses))
 	})
 

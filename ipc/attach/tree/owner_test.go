@@ -7,12 +7,12 @@ import (
 	"os"
 	"syscall"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestOwnersAreKeptOrReported(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to create files of other users")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	from := t.TempDir()
 	err := errors.Join(os.Mkdir(from+"/d", 0o700), os.WriteFile(from+"/d/file", nil, 0o600), os.Symlink("file", from+"/d/link"),

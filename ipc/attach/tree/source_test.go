@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // A copy never succeeds with an empty archive.
@@ -110,9 +112,7 @@ func TestPseudoFilesAreReadToEOF(t *testing.T) {
 }
 
 func TestUnreadableDirectoryKeepsModeAndContents(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to read an unreadable directory")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	from, to := t.TempDir(), t.TempDir()
 	os.MkdirAll(filepath.Join(from, "d", "closed", "inner"), 0o755)

@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/unixsock"
 )
@@ -24,9 +25,7 @@ func TestLevelsOfRealUsers(t *testing.T) {
 		actAsClient(path)
 		return
 	}
-	if os.Geteuid() != 0 {
-		t.Skip("only root can act as other users")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	const readers, writers, nonMember = 54001, 54002, 54003
 	path, j := serve(t, func(o *Options) {

@@ -103,13 +103,3 @@ func dialRaw(t testing.TB, path string) net.Conn {
 	c.SetDeadline(time.Now().Add(10 * time.Second))
 	return c
 }
-
-func eventually(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	for limit := time.Now().Add(5 * time.Second); !condition(); {
-		if time.Now().After(limit) {
-			t.Fatalf("timed out after 5 s waiting for: %s", what)
-		}
-		time.Sleep(time.Millisecond)
-	}
-}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/unixsock"
 )
@@ -98,7 +99,7 @@ func TestRefusedStreamsAndCommandsAreBounded(t *testing.T) {
 		s.execute(&c.who, levelRead, api.CodeSet, nil)
 	}
 
-	eventually(t, "the refusals", func() bool { return strings.Count(j.text(), "a stream of kind") >= refusalLines })
+	testenv.Eventually(t, "the refusals", func() bool { return strings.Count(j.text(), "a stream of kind") >= refusalLines })
 	time.Sleep(50 * time.Millisecond)
 	if n := strings.Count(j.text(), "\n") + 1; n > 2*refusalLines {
 		t.Errorf("%d lines:\n%s", n, j.text())

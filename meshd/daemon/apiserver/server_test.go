@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 )
@@ -171,7 +172,7 @@ func TestSlowReaderIsDisconnected(t *testing.T) {
 		}
 	}
 
-	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading replies") })
+	testenv.Eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading replies") })
 	n, _ := io.Copy(io.Discard, c)
 	if n > 2<<20 {
 		t.Errorf("%d bytes were queued", n)
@@ -186,7 +187,7 @@ func TestSlowReaderOfOneReply(t *testing.T) {
 	})
 	c := dialRaw(t, path)
 	api.WriteFrame(c, byte(api.CodeStatus), nil)
-	eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading a reply") })
+	testenv.Eventually(t, "disconnected", func() bool { return strings.Contains(j.text(), "not reading a reply") })
 }
 
 // Covers: F136.

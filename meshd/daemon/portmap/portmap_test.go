@@ -5,13 +5,14 @@ import (
 	"encoding/hex"
 	"net"
 	"net/netip"
-	"os"
 	"runtime"
 	"strings"
 	"testing"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"colloid.net/internal/testenv"
 )
 
 // The default router is asked for a port only if it is on a private network.
@@ -35,9 +36,7 @@ func TestDefaultGatewayMustBePrivate(t *testing.T) {
 // inFreshNetwork runs f in a new network namespace that has only loopback.
 func inFreshNetwork(t *testing.T, f func()) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("makes a network namespace: needs root")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	done := make(chan error, 1)
 	go func() {

@@ -18,6 +18,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"colloid.net/internal/testenv"
 )
 
 // routerRules creates the chains that miniupnpd needs, and blocks all other inbound traffic.
@@ -272,9 +274,7 @@ func childUPnP(t *testing.T) {
 // miniupnpd maps and unmaps a port with each of the three protocols, and unsolicited traffic gets through. PCP is
 // preferred.
 func TestARealRouterOpensAPort(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("makes network namespaces: needs root")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 	if os.Getenv(childVariable) != "" {
 		childUPnP(t)
 		return

@@ -7,6 +7,7 @@ import (
 	"runtime"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"golang.org/x/sys/unix"
 )
@@ -47,7 +48,7 @@ func TestCoalescedDatagramsAreSplit(t *testing.T) {
 			}})
 
 			sender.Wake()
-			eventually(t, "everything has arrived", func() bool { return got.Load() == rounds*int64(len(sizes)) })
+			testenv.Eventually(t, "everything has arrived", func() bool { return got.Load() == rounds*int64(len(sizes)) })
 			if beyond.Load() != 0 {
 				t.Error("a handler could write into the next datagram")
 			}
@@ -142,7 +143,7 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 		}})
 
 		sender.Wake()
-		eventually(t, "all is sent", func() bool { return sender.Counters().Sent == total })
+		testenv.Eventually(t, "all is sent", func() bool { return sender.Counters().Sent == total })
 		for range 100 {
 			runtime.Gosched()
 		}
@@ -161,7 +162,7 @@ func TestCoalescedBatchesAreBounded(t *testing.T) {
 			},
 		})
 
-		eventually(t, "everything has arrived", func() bool { return got.Load() == total })
+		testenv.Eventually(t, "everything has arrived", func() bool { return got.Load() == total })
 		if bound := map[string]int{DriverURing: batchMax + 64, DriverEpoll: receiveFirst * 64}[driver]; worst > bound {
 			t.Errorf("%d datagrams in one batch", worst)
 		}

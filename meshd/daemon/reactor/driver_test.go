@@ -13,6 +13,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // Each io_uring mode works and is used when the better ones are rejected.
@@ -223,9 +225,7 @@ func TestDontFragmentIsSet(t *testing.T) {
 // An MTU error is reported with its destination, and small datagrams still get through.
 // Covers: F30.
 func TestLowMTUIsReported(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can make a network namespace")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {

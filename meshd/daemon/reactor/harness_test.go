@@ -137,15 +137,5 @@ func roundTrip(t testing.TB, c *net.UDPConn, message string) {
 	}
 }
 
-func eventually(t testing.TB, what string, condition func() bool) {
-	t.Helper()
-	for limit := time.Now().Add(timeout); !condition(); {
-		if time.Now().After(limit) {
-			t.Fatalf("timed out after %v waiting for: %s", timeout, what)
-		}
-		time.Sleep(time.Millisecond)
-	}
-}
-
 // count is a counter that a handler raises and a test reads.
 type count struct{ atomic.Int64 }

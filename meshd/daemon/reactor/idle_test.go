@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 )
 
@@ -53,7 +54,7 @@ func TestReactorSleepsAfterAFullBatch(t *testing.T) {
 			}
 		}
 
-		eventually(t, "all have arrived", func() bool { return received.Load() == 1+receiveFirst })
+		testenv.Eventually(t, "all have arrived", func() bool { return received.Load() == 1+receiveFirst })
 		used := cpuTime(t)
 		time.Sleep(300 * time.Millisecond)
 		if used = cpuTime(t) - used; used > 150*time.Millisecond {

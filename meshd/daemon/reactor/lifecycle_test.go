@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -30,7 +31,7 @@ func TestRefusedDestinationsAreCountedOnly(t *testing.T) {
 		run(t, r, h)
 		r.Wake()
 		roundTrip(t, dial(t, r.LocalAddress()), "still here")
-		eventually(t, "failures are counted", func() bool {
+		testenv.Eventually(t, "failures are counted", func() bool {
 			c := r.Counters()
 			return c.SendInvalid == 4 && c.SendErrors == 1
 		})

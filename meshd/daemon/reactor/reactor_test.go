@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"golang.org/x/sys/unix"
@@ -187,7 +188,7 @@ func TestBurstOf5000LosesNothing(t *testing.T) {
 		}})
 
 		sender.Wake()
-		eventually(t, "the burst has arrived", func() bool { return got.Load() >= burst })
+		testenv.Eventually(t, "the burst has arrived", func() bool { return got.Load() >= burst })
 		c := r.Counters()
 		if c.Received != burst || c.KernelDrops != 0 {
 			t.Errorf("received %d, lost %d of %d", c.Received, c.KernelDrops, burst)
@@ -241,7 +242,7 @@ func TestReceiveBuffersGrow(t *testing.T) {
 
 	time.Sleep(20 * time.Millisecond)
 	close(release)
-	eventually(t, "the burst has arrived", func() bool { return got.Load() == burst })
+	testenv.Eventually(t, "the burst has arrived", func() bool { return got.Load() == burst })
 	stop()
 	if u := r.(*uring); u.buffers.given <= first || u.counters.bufferStalls.Load() == 0 {
 		t.Errorf("%d buffers after %d stalls", u.buffers.given, u.counters.bufferStalls.Load())
@@ -264,12 +265,12 @@ func TestUnwatchReleasesTheDescriptor(t *testing.T) {
 
 		var unwatched count
 		run(t, r, &script{wake: func() { r.Unwatch(pipe[0]); unwatched.Add(1) }})
-		eventually(t, "asleep", func() bool { return r.Counters().Sleeps > 0 })
+		testenv.Eventually(t, "asleep", func() bool { return r.Counters().Sleeps > 0 })
 		r.Wake()
-		eventually(t, "unwatched", func() bool { return unwatched.Load() > 0 })
+		testenv.Eventually(t, "unwatched", func() bool { return unwatched.Load() > 0 })
 		unix.Close(pipe[0])
 
-		eventually(t, "the pipe is broken", func() bool {
+		testenv.Eventually(t, "the pipe is broken", func() bool {
 			poll := []unix.PollFd{{Fd: int32(pipe[1]), Events: unix.POLLOUT}}
 			unix.Poll(poll, 0)
 			return poll[0].Revents&unix.POLLERR != 0
@@ -292,7 +293,7 @@ func TestKernelDropsAreCounted(t *testing.T) {
 		}
 
 		close(release)
-		eventually(t, "drops are counted", func() bool {
+		testenv.Eventually(t, "drops are counted", func() bool {
 			c.Write([]byte("the count comes with a later datagram"))
 			return r.Counters().KernelDrops > 0
 		})
@@ -343,7 +344,7 @@ func TestWakeFromManyThreads(t *testing.T) {
 		}
 
 		group.Wait()
-		eventually(t, "the last post was seen", func() bool {
+		testenv.Eventually(t, "the last post was seen", func() bool {
 			mutex.Lock()
 			defer mutex.Unlock()
 			return taken == 4000
@@ -369,11 +370,11 @@ func TestWatchEventfd(t *testing.T) {
 			run(t, r, &script{wake: func() { r.Unwatch(fd); unwatched.Add(1) }})
 			for i := range int64(50) {
 				unix.Write(fd, []byte{1, 0, 0, 0, 0, 0, 0, 0})
-				eventually(t, "notified", func() bool { return notified.Load() == i+1 })
+				testenv.Eventually(t, "notified", func() bool { return notified.Load() == i+1 })
 			}
 
 			r.Wake()
-			eventually(t, "unwatched", func() bool { return unwatched.Load() == 1 })
+			testenv.Eventually(t, "unwatched", func() bool { return unwatched.Load() == 1 })
 			unix.Write(fd, []byte{1, 0, 0, 0, 0, 0, 0, 0})
 			roundTripEventually(t, r)
 			if notified.Load() != 50 {
@@ -388,7 +389,7 @@ func roundTripEventually(t *testing.T, r Reactor) {
 	for range 3 {
 		before := r.Counters().Wakes
 		r.Wake()
-		eventually(t, "woken", func() bool { return r.Counters().Wakes > before })
+		testenv.Eventually(t, "woken", func() bool { return r.Counters().Wakes > before })
 	}
 }
 
@@ -443,7 +444,7 @@ func TestDeadlineIsMet(t *testing.T) {
 		for _, wait := range []time.Duration{50 * time.Millisecond, time.Millisecond, 20 * time.Millisecond, 0} {
 			before := r.Counters().Sleeps
 			r.Wake()
-			eventually(t, "asleep with a timer for the next hour", func() bool { return r.Counters().Sleeps > before })
+			testenv.Eventually(t, "asleep with a timer for the next hour", func() bool { return r.Counters().Sleeps > before })
 			mutex.Lock()
 			deadline = r.Now().Add(wait)
 			mutex.Unlock()

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 	"golang.org/x/sys/unix"
 )
@@ -115,9 +116,7 @@ func TestPeersAreBounded(t *testing.T) {
 // space is freed.
 // Covers: F157.
 func TestFullDisk(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can mount a small tmpfs")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	f := newFixture(t)
 	mount := t.TempDir()

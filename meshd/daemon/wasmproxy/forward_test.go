@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
 	"colloid.net/meshd/cell"
@@ -25,7 +26,7 @@ func (r *running) elsewhere(hosts ...wire.CellID) {
 // waitIdle waits until no invocation and no stream is left.
 func waitIdle(t *testing.T, cells ...*running) {
 	t.Helper()
-	eventually(t, "nothing is left of the invocations", func() bool {
+	testenv.Eventually(t, "nothing is left of the invocations", func() bool {
 		left := 0
 		for _, r := range cells {
 			r.inspect(func(c *cell.Cell) { left += c.Streams().Len() + r.proxy.serving })

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
@@ -32,7 +33,7 @@ func pair(t testing.TB) (a, b *running, target wire.CellID) {
 	a, b = startDaemon(t), &running{t: t}
 	b.proxy, b.socket, b.address = StartDaemon(t, a.address)
 	for _, r := range []*running{a, b} {
-		eventually(t, "two cells see each other", func() (done bool) {
+		testenv.Eventually(t, "two cells see each other", func() (done bool) {
 			r.inspect(func(c *cell.Cell) { target, done = c.Self(), c.AliveCount() == 2 })
 			return done
 		})
@@ -43,15 +44,6 @@ func pair(t testing.TB) (a, b *running, target wire.CellID) {
 
 func (r *running) inspect(f func(*cell.Cell)) {
 	r.proxy.onReactor(context.Background(), func() { f(r.proxy.config.Cell) })
-}
-
-func eventually(t testing.TB, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !done(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("timed out after 20 s waiting for: %s", what)
-		}
-	}
 }
 
 func dialStreams(t testing.TB, r *running) *api.StreamConnection {

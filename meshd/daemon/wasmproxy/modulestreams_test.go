@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/invoke"
 	"colloid.net/meshd/cell"
@@ -148,7 +149,7 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	read.ID = 77
 	_ = f.conn.Send(read)
 
-	eventually(t, "the read waits", func() (waits bool) {
+	testenv.Eventually(t, "the read waits", func() (waits bool) {
 		a.inspect(func(*cell.Cell) {
 			for _, of := range a.proxy.byInstance {
 				waits = waits || of.streams[3] != nil && of.streams[3].reading != nil
@@ -178,5 +179,5 @@ func TestModuleStreamsNeedTheirCapabilityAndEndWithTheirWorker(t *testing.T) {
 	_ = f.conn.Send(read)
 	f.conn.Close()
 	waitIdle(t, a, b)
-	eventually(t, "no stream is counted", func() bool { return moduleStreams(a) == 0 })
+	testenv.Eventually(t, "no stream is counted", func() bool { return moduleStreams(a) == 0 })
 }

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/invoke"
@@ -280,7 +281,7 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 	r := startDaemon(t)
 	f := r.connectWorker("wasm.x", 0, 0)
 	f.hello()
-	eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 1 })
+	testenv.Eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 1 })
 	type outcome struct {
 		output []byte
 		err    error
@@ -300,7 +301,7 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 
 	f.actual.State = reconcile.Stopping
 	r.proxy.config.Post(func() { r.proxy.Observe(&f.actual) })
-	eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 0 })
+	testenv.Eventually(t, "the registry", func() bool { return len(r.proxy.names()) == 0 })
 	if output, err := r.invoke("x", "next", "1"); err == nil {
 		t.Errorf("an instance that is being stopped was called: %q", output)
 	}
@@ -313,7 +314,7 @@ func TestStoppingWorkerCompletesPendingCalls(t *testing.T) {
 
 	f.conn.Close()
 	w := r.proxy
-	eventually(t, "the registry", func() bool {
+	testenv.Eventually(t, "the registry", func() bool {
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		return len(w.byInstance) == 0 && len(w.accounts) == 0

@@ -8,14 +8,14 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // Imports stop before the disk is full and leave no files.
 // Covers: F140.
 func TestAFullDiskRefuses(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts a small disk")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	disk := t.TempDir()
 	if err := unix.Mount("small", disk, "tmpfs", 0, "size=64m"); err != nil {
@@ -48,9 +48,7 @@ func TestAFullDiskRefuses(t *testing.T) {
 // The disk reserve blocks imports but not mounts of existing images.
 // Covers: F157.
 func TestMountSucceedsOnFullDisk(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root: it mounts a small disk")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	disk := t.TempDir()
 	if err := unix.Mount("small", disk, "tmpfs", 0, "size=64m"); err != nil {

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/manifest"
 )
 
@@ -34,9 +35,7 @@ func TestMain(m *testing.M) {
 
 func openStore(t *testing.T) *Store {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount file systems")
-	}
+	testenv.Needs(t, testenv.Mounts)
 
 	s, err := Open(filepath.Join(t.TempDir(), "images"))
 	if err != nil {

@@ -16,9 +16,7 @@ const roundTrip = 50 * time.Millisecond
 // newLink creates a link, or skips the test if the host cannot. Under make vm a skip is a failure.
 func newLink(t *testing.T, options Options) *Link {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root for network namespaces")
-	}
+	testenv.Needs(t, testenv.NetworkNamespaces)
 
 	l, err := New(options)
 	if err != nil {

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/sandbox"
 	"colloid.net/runnerd/shim"
 )
@@ -35,7 +36,7 @@ func main() {
 	}
 
 	log.SetFlags(0)
-	if os.Geteuid() != 0 {
+	if !testenv.Has(testenv.Containers) {
 		log.Print("runtimes: needs root, nothing measured")
 		return
 	}

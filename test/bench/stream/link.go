@@ -13,6 +13,7 @@ import (
 	"time"
 	"unsafe"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/test/bench/netem"
@@ -41,7 +42,7 @@ const (
 )
 
 func measureLink() {
-	if os.Geteuid() != 0 {
+	if !testenv.Has(testenv.NetworkNamespaces) {
 		log.Print("skipping the emulated link, which needs root")
 		return
 	}

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -90,7 +91,7 @@ func (v *victim) killAll() {
 
 // user returns the user that the policy allows for processes.
 func user() string {
-	if os.Geteuid() == 0 {
+	if testenv.Has(testenv.OtherUsers) {
 		return "65534"
 	}
 	return fmt.Sprint(os.Geteuid())
@@ -432,9 +433,7 @@ func TestTenThousandInstances(t *testing.T) {
 
 // Covers: F145.
 func TestWorkloadIsUnprivileged(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("dropping privileges needs root")
-	}
+	testenv.Needs(t, testenv.OtherUsers)
 
 	v := newVictim(t)
 	client := v.run(v.listed("args any"))
