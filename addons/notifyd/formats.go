@@ -35,7 +35,7 @@ func title(n api.Notification) string {
 	if n.Cleared {
 		return "CLEARED"
 	}
-	return strings.ToUpper(n.Severity)
+	return strings.ToUpper(string(n.Severity))
 }
 
 // description returns the text of an alarm with its host and, unless it has cleared, its hint.
@@ -66,7 +66,7 @@ func ntfyMessage(n api.Notification, _ time.Time) message {
 	switch {
 	case n.Cleared:
 		header.Set("Tags", "white_check_mark")
-	case n.Severity == "critical":
+	case n.Severity == api.Critical:
 		header.Set("Tags", "rotating_light")
 		header.Set("Priority", "high")
 	default:
@@ -95,7 +95,7 @@ func alertmanagerMessage(notifications []api.Notification, now time.Time) messag
 	for _, n := range notifications {
 		alerts = append(alerts, alertOf(n, now))
 		if n.Escalated { // the labels identify an alert, so the warning is another one
-			n.Severity = "warning"
+			n.Severity = api.Warning
 			n.Cleared = true
 			alerts = append(alerts, alertOf(n, now))
 		}
@@ -106,7 +106,7 @@ func alertmanagerMessage(notifications []api.Notification, now time.Time) messag
 
 func alertOf(n api.Notification, now time.Time) alert {
 	a := alert{
-		Labels:      map[string]string{"alertname": "ColloidAlarm", "cluster": n.Cluster, "alarm": n.ID, "severity": n.Severity},
+		Labels:      map[string]string{"alertname": "ColloidAlarm", "cluster": n.Cluster, "alarm": n.ID, "severity": string(n.Severity)},
 		Annotations: map[string]string{"summary": n.Text, "description": description(n)},
 		EndsAt:      now.UTC(),
 	}

@@ -307,7 +307,7 @@ func printAlarms(w io.Writer, status *api.Status) {
 		fmt.Fprintln(w, "\nALARMS")
 	}
 	for _, alarm := range status.Alarms {
-		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(alarm.Severity)), client.WithHostNames(status, alarm.Text))
+		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(alarm.Severity))), client.WithHostNames(status, alarm.Text))
 		output.PrintWrapped(w, "          ", client.WithHostNames(status, client.AlarmHint(alarm)))
 	}
 }

@@ -190,7 +190,7 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 	}
 
 	for _, alarm := range now.Alarms {
-		isRestart := strings.Contains(alarm.Text, api.AlarmRestarting)
+		isRestart := alarm.Code == api.AlarmCellRestarting
 		stopsUpgrade := alarm.Severity == "critical" && !u.force
 		if isRestart || stopsUpgrade {
 			return errors.New(alarm.Text)

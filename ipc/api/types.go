@@ -233,27 +233,6 @@ type KeyList struct {
 	Keys []string `json:"keys"`
 }
 
-// Alarm is a condition reported to the operator. Severity is info, warning or critical; critical alarms require action.
-type Alarm struct {
-	Severity string `json:"severity"`
-	Text     string `json:"text"`
-	Hint     string `json:"hint,omitempty"`
-	// Key, if set, tells the alarm apart from others while its text changes. It does not leave meshd.
-	Key string `json:"-"`
-	// ClusterWide marks an alarm that every cell derives from the replicated state, so that one cell can report it for all.
-	ClusterWide bool `json:"cluster_wide,omitempty"`
-}
-
-// MarkClusterWide sets ClusterWide in each of the alarms.
-func MarkClusterWide(alarms []Alarm) {
-	for i := range alarms {
-		alarms[i].ClusterWide = true
-	}
-}
-
-// AlarmRestarting is in the text of the alarm about a planned restart. A rolling upgrade waits for it to clear.
-const AlarmRestarting = "is restarting a daemon"
-
 // Metric is one counter or gauge.
 type Metric struct {
 	Name  string  `json:"name"`

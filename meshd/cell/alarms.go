@@ -10,57 +10,26 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// Alarm names. At most one alarm per name is active.
-const (
-	alarmDuplicateDot = "duplicate-dot"
-	alarmIdentity     = "identity"
-	alarmForgery      = "forgery"
-	alarmQuota        = "quota"
-	alarmSpent        = "spent"
-	alarmOwnDot       = "own-dot"
-	alarmSnapshot     = "snapshot"
-	alarmStorage      = "storage"
-	alarmDisk         = "disk"
-	alarmMembers      = "members"
-	alarmPath         = "path"
-	alarmLink         = "link"
-	alarmJoining      = "joining"
-)
-
-// Names of the alarms that the daemon raises through HostAlarm.
-const (
-	AlarmDirectory = "directory" // files of the state directory
-	AlarmSocket    = "socket"    // the API socket
-	AlarmAddress   = "address"   // the host lacks the address of this cell
-	AlarmResolver  = "resolver"  // DNS for containers has hit a limit
-)
-
-// HostAlarm raises an alarm for the daemon, or clears it if text is empty. It panics unless name is one of the Alarm
-// constants.
-func (c *Cell) HostAlarm(name, severity, text, hint string) {
-	if !slices.Contains([]string{AlarmDirectory, AlarmSocket, AlarmAddress, AlarmResolver}, name) {
-		panic("cell: unknown host alarm " + name)
-	}
-	if text == "" {
-		c.alarms.clear(name)
-		return
-	}
-
-	c.alarms.raise(name, severity, text, hint)
-	if name == AlarmDirectory && c.storageError != "" && strings.Contains(c.storageError, text) {
-		c.alarms.clear(alarmStorage) // avoid two alarms for one cause
+// RaiseAlarm raises an alarm for the daemon. It replaces an earlier one with the same code.
+func (c *Cell) RaiseAlarm(alarm api.Alarm) {
+	c.alarms.raise(alarm)
+	if alarm.Code == api.AlarmStateDamaged && c.storageError != "" && strings.Contains(c.storageError, alarm.Text) {
+		c.alarms.clear(api.AlarmStateUnwritable) // avoid two alarms for one cause
 	}
 }
 
+// ClearAlarm clears an alarm that RaiseAlarm has raised.
+func (c *Cell) ClearAlarm(code api.AlarmCode) { c.alarms.clear(code) }
+
 // SetJoining records the progress of joining the seeds on the command line; an empty text means done. With a
 // severity, status shows the text as an alarm.
-func (c *Cell) SetJoining(text, severity string) {
+func (c *Cell) SetJoining(text string, severity api.Severity) {
 	c.joiningText = text
 	if text == "" || severity == "" {
-		c.alarms.clear(alarmJoining)
+		c.alarms.clear(api.AlarmJoinFailing)
 		return
 	}
-	c.alarms.raise(alarmJoining, severity, text, "this cell keeps trying; `colloid connect HOST` overrides --join")
+	c.alarms.raise(api.AlarmJoinFailing.New(severity, text, "this cell keeps trying; `colloid connect HOST` overrides --join"))
 }
 
 // Hello returns the reply to HELLO. It changes only when Phase or Joining does.
@@ -74,22 +43,22 @@ func (c *Cell) Hello() api.HelloReply {
 // Joining returns the reason the cell has not joined yet, or "".
 func (c *Cell) Joining() string { return c.joiningText }
 
-// alarmBook holds the active alarms by name.
-type alarmBook struct{ raised map[string]api.Alarm }
+// alarmBook holds the active alarms by code.
+type alarmBook struct{ raised map[api.AlarmCode]api.Alarm }
 
-func (b *alarmBook) raise(name, severity, text, hint string) {
+func (b *alarmBook) raise(alarm api.Alarm) {
 	if b.raised == nil {
-		b.raised = make(map[string]api.Alarm)
+		b.raised = make(map[api.AlarmCode]api.Alarm)
 	}
-	b.raised[name] = api.Alarm{Severity: severity, Text: text, Hint: hint}
+	b.raised[alarm.Code] = alarm
 }
 
-func (b *alarmBook) has(name string) bool {
-	_, raised := b.raised[name]
+func (b *alarmBook) has(code api.AlarmCode) bool {
+	_, raised := b.raised[code]
 	return raised
 }
 
-func (b *alarmBook) clear(name string) { delete(b.raised, name) }
+func (b *alarmBook) clear(code api.AlarmCode) { delete(b.raised, code) }
 
 func (b *alarmBook) list() []api.Alarm {
 	alarms := make([]api.Alarm, 0, len(b.raised))
@@ -109,9 +78,9 @@ type counters struct {
 	suspects, deaths, refutations uint64 // status changes written by this cell
 }
 
-func (c *Cell) log(level Level, text string) {
+func (c *Cell) log(level Level, text string, fields ...any) {
 	if c.config.Logger != nil {
-		c.config.Logger.Log(level, text)
+		c.config.Logger.Log(level, text, fields...)
 	}
 }
 

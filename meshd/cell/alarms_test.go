@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"syscall"
 	"testing"
+
+	"colloid.net/ipc/api"
 )
 
 // An unwritable directory raises one alarm, whether the cell or the daemon notices first.
@@ -14,7 +16,7 @@ func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 	for _, directoryFirst := range []bool{true, false} {
 		c := lonely(t)
 		say := []func(){
-			func() { c.HostAlarm(AlarmDirectory, "critical", text, "") },
+			func() { c.RaiseAlarm(api.AlarmStateDamaged.Critical(text, "")) },
 			func() { c.noteStorage(errors.New(text)) },
 		}
 		if !directoryFirst {
@@ -28,7 +30,7 @@ func TestUnwritableDirectoryRaisesOneAlarm(t *testing.T) {
 		}
 
 		c.noteStorage(syscall.ENOSPC)
-		if !c.alarms.has(alarmStorage) {
+		if !c.alarms.has(api.AlarmStateUnwritable) {
 			t.Error("the alarm for a different cause is missing")
 		}
 	}

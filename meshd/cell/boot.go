@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"runtime"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -22,8 +23,8 @@ func (c *Cell) restore() (found bool) {
 	default:
 		err := c.store.LoadSnapshot(data[clusterIDSize:])
 		if err != nil {
-			c.alarms.raise(alarmSnapshot, "warning", "the state snapshot is unusable: "+err.Error(),
-				"the state will be fetched from other cells; no instance is stopped until then")
+			c.alarms.raise(api.AlarmStateSnapshotUnusable.Warning("the state snapshot is unusable: "+err.Error(),
+				"the state will be fetched from other cells; no instance is stopped until then"))
 		}
 		found = err == nil
 	}

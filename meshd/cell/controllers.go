@@ -123,14 +123,13 @@ func (all helpers) status(now clock.Instant, status *api.Status) {
 			continue
 		}
 
-		alarm := api.Alarm{
-			Severity: "warning", Hint: "check the log of " + name,
-			Text: fmt.Sprintf("%s has been unavailable for %v: this cell cannot manage %s", name, down, h.Feature),
-		}
+		alarm := api.AlarmDaemonDown.Warning(
+			fmt.Sprintf("%s has been unavailable for %v: this cell cannot manage %s", name, down, h.Feature),
+			"check the log of "+name).ForItem(name)
 		if down >= helperGrace {
-			alarm.Severity = "critical"
+			alarm.Severity = api.Critical
 		}
 
-		status.Alarms = append(status.Alarms, alarm)
+		status.Raise(alarm)
 	}
 }

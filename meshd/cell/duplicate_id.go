@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -78,7 +79,7 @@ const duplicateIDAlarmDuration = 10 * time.Minute
 
 // expireDuplicateIDAlarm clears an expired duplicate ID alarm.
 func (c *Cell) expireDuplicateIDAlarm() {
-	if c.alarms.has(alarmIdentity) && c.now.Sub(c.duplicateIDSeen) >= duplicateIDAlarmDuration {
-		c.alarms.clear(alarmIdentity)
+	if c.alarms.has(api.AlarmCellDuplicateID) && c.now.Sub(c.duplicateIDSeen) >= duplicateIDAlarmDuration {
+		c.alarms.clear(api.AlarmCellDuplicateID)
 	}
 }

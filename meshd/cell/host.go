@@ -17,13 +17,13 @@ type host struct{ c *Cell }
 // Host returns the interface through which controllers use the cell.
 func (c *Cell) Host() controller.Host { return host{c} }
 
-func (h host) Now() clock.Instant                        { return h.c.now }
-func (h host) Wall() time.Time                           { return h.c.config.Wall() }
-func (h host) Store() controller.Reader                  { return reader(h) }
-func (h host) Value(name string) ([]byte, bool)          { return h.c.newest([]byte(name)) }
-func (h host) Streams() *stream.Mux                      { return h.c.Streams() }
-func (h host) Helper(name string) controller.HelperState { return h.c.helpers[name] }
-func (h host) Log(level Level, text string)              { h.c.log(level, text) }
+func (h host) Now() clock.Instant                          { return h.c.now }
+func (h host) Wall() time.Time                             { return h.c.config.Wall() }
+func (h host) Store() controller.Reader                    { return reader(h) }
+func (h host) Value(name string) ([]byte, bool)            { return h.c.newest([]byte(name)) }
+func (h host) Streams() *stream.Mux                        { return h.c.Streams() }
+func (h host) Helper(name string) controller.HelperState   { return h.c.helpers[name] }
+func (h host) Log(level Level, text string, fields ...any) { h.c.log(level, text, fields...) }
 
 func (h host) Self() controller.Self {
 	c := h.c

@@ -40,7 +40,7 @@ type Storage interface {
 
 // Logger receives log lines and adds its own timestamps.
 type Logger interface {
-	Log(level Level, text string)
+	Log(level Level, text string, fields ...any)
 }
 
 // Level is the severity of a log line.

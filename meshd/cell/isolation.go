@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/swim"
@@ -92,7 +93,7 @@ func (c *Cell) unreached(m *member) bool {
 }
 
 // isolationAlarm adds an alarm if this cell is isolated.
-func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
+func (c *Cell) isolationAlarm(add func(api.Alarm)) {
 	if c.isolation.since == 0 || c.membership.Revoked(c.config.Self) {
 		return
 	}
@@ -104,9 +105,10 @@ func (c *Cell) isolationAlarm(add func(severity, text, hint string)) {
 		}
 	}
 
-	add("critical", fmt.Sprintf("this cell is isolated: it has reached only %d of the %d other cells for %v; "+
-		"information about the rest may be stale", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
-		"check its network; running instances continue, but new starts are delayed")
+	add(api.AlarmCellIsolated.Critical(
+		fmt.Sprintf("this cell is isolated: it has reached only %d of the %d other cells for %v; "+
+			"information about the rest may be stale", reached, all, c.now.Sub(c.isolation.since).Round(time.Second)),
+		"check its network; running instances continue, but new starts are delayed"))
 }
 
 // muted reports whether this cell is isolated and so must not publish suspicions. It checks at once, because the next

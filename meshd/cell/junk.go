@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
@@ -65,10 +66,11 @@ func (j *junk) overQuota(from wire.CellID, record *wire.Record) bool {
 		return false
 	}
 
-	if !c.alarms.has(alarmQuota) {
-		c.alarms.raise(alarmQuota, "critical", "cell "+culprit.String()+" has written more keys than its quota, or passes on keys of "+
-			"unknown cells; further ones are refused",
-			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell")
+	if !c.alarms.has(api.AlarmStateQuota) {
+		c.alarms.raise(api.AlarmStateQuota.Critical(
+			"cell "+culprit.String()+" has written more keys than its quota, or passes on keys of "+
+				"unknown cells; further ones are refused",
+			"if you did not cause this, run `colloid cells revoke`; otherwise raise --keys-max on every cell"))
 	}
 
 	return true
@@ -167,7 +169,7 @@ func (j *junk) tick() {
 		c.changed([]byte(name), change{})
 	}
 
-	c.alarms.clear(alarmQuota)
+	c.alarms.clear(api.AlarmStateQuota)
 	c.schedule.republish = c.schedule.republish || degraded // the contact says whether the store is full
 }
 

@@ -3,6 +3,7 @@ package cell
 import (
 	"net/netip"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/admission"
 	"colloid.net/meshd/cell/lifecycle"
 	"colloid.net/meshd/cell/membership"
@@ -58,11 +59,9 @@ func (h lifecycleHost) CellIDs() []wire.CellID          { return h.c.cellIDs() }
 func (h lifecycleHost) DeclareGone(id wire.CellID)      { h.c.declareGone(id) }
 func (h lifecycleHost) WantSession(peer wire.CellID)    { h.c.resync.Want(peer) }
 func (h lifecycleHost) Evacuator() controller.Evacuator { return h.c.controllers.evacuator() }
-func (h lifecycleHost) ClearAlarm(name string)          { h.c.alarms.clear(name) }
+func (h lifecycleHost) ClearAlarm(code api.AlarmCode)   { h.c.alarms.clear(code) }
 
-func (h lifecycleHost) RaiseAlarm(name, severity, text, hint string) {
-	h.c.alarms.raise(name, severity, text, hint)
-}
+func (h lifecycleHost) RaiseAlarm(alarm api.Alarm) { h.c.alarms.raise(alarm) }
 
 func (h lifecycleHost) WritesPending() bool { return len(h.c.writes.pending)+len(h.c.writes.held) > 0 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/store/schema"
 )
@@ -78,12 +79,13 @@ func (c *Cell) noteDisk(used int) {
 	const hint = "free space there, for instance with `colloid image prune`, or start with another --directory"
 	switch {
 	case used >= diskFull: // do not wait for a write to fail
-		c.alarms.raise(alarmDisk, "critical", "the file system of the state directory "+c.config.Directory+" is full", hint)
-	case used >= diskShort, used >= diskShortOver && c.alarms.has(alarmDisk):
-		c.alarms.raise(alarmDisk, "warning", fmt.Sprintf("the file system of the state directory %s is %d %% full",
-			c.config.Directory, used/hundredth), hint)
+		c.alarms.raise(api.AlarmDiskFull.Critical("the file system of the state directory "+c.config.Directory+" is full",
+			hint))
+	case used >= diskShort, used >= diskShortOver && c.alarms.has(api.AlarmDiskFull):
+		c.alarms.raise(api.AlarmDiskFull.Warning(fmt.Sprintf("the file system of the state directory %s is %d %% full",
+			c.config.Directory, used/hundredth), hint))
 	default:
-		c.alarms.clear(alarmDisk)
+		c.alarms.clear(api.AlarmDiskFull)
 	}
 }
 

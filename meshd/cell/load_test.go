@@ -102,7 +102,7 @@ func TestFullDiskIsAnAlarm(t *testing.T) {
 			t.Errorf("%d: %+v", c.disk, status.Alarms)
 		case i >= 0:
 			alarm := status.Alarms[i]
-			if alarm.Severity != c.severity || !strings.Contains(alarm.Text, c.text) || alarm.Hint == "" ||
+			if string(alarm.Severity) != c.severity || !strings.Contains(alarm.Text, c.text) || alarm.Hint == "" ||
 				c.severity == "critical" && !status.NeedsHuman {
 				t.Errorf("%d: %+v, needs an operator: %v", c.disk, alarm, status.NeedsHuman)
 			}

@@ -3,6 +3,7 @@ package cell
 import (
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
@@ -79,8 +80,9 @@ func (c *Cell) merge(from wire.CellID, record *wire.Record) crdt.Outcome {
 	}
 
 	if outcome.DuplicateDot {
-		c.alarms.raise(alarmDuplicateDot, "critical", "one cell ID and sequence number wrote two different values to "+
-			string(record.Name), "a cell's disk was cloned: stop the clone and remove its cell_id file")
+		c.alarms.raise(api.AlarmStateDuplicateWrite.Critical("one cell ID and sequence number wrote two different values to "+
+			string(record.Name),
+			"a cell's disk was cloned: stop the clone and remove its cell_id file"))
 	}
 
 	// The change has no effect, because this key's value comes from signed statements. Status reports the attempt.

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -21,8 +22,9 @@ func (c *Cell) PathMTUTooSmall(now clock.Instant, to netip.AddrPort) {
 	c.counters.mtuErrors++
 	flagChanges := c.lowMTUFlag() == 0
 	c.mtuErrorAt = now
-	c.alarms.raise(alarmPath, "critical", fmt.Sprintf("the path to %v is unusable: its MTU is too small for %d bytes", to, wire.DatagramMax),
-		"raise the MTU of the link or tunnel in between; this alarm clears an hour after the last failure")
+	c.alarms.raise(api.AlarmMTUPath.Critical(
+		fmt.Sprintf("the path to %v is unusable: its MTU is too small for %d bytes", to, wire.DatagramMax),
+		"raise the MTU of the link or tunnel in between; this alarm clears an hour after the last failure"))
 	if flagChanges {
 		c.schedule.republish = true
 	}
@@ -34,11 +36,11 @@ func (c *Cell) LinkMTUTooSmall(now clock.Instant, name string, mtu, need int) {
 	before := c.lowMTUFlag()
 	c.lowMTULink = name != ""
 	if c.lowMTULink {
-		c.alarms.raise(alarmLink, "critical", fmt.Sprintf(
+		c.alarms.raise(api.AlarmMTULink.Critical(fmt.Sprintf(
 			"link %s has MTU %d but needs %d: paths over it are unusable", name, mtu, need),
-			"raise its MTU; large datagrams are being dropped")
+			"raise its MTU; large datagrams are being dropped"))
 	} else {
-		c.alarms.clear(alarmLink)
+		c.alarms.clear(api.AlarmMTULink)
 	}
 
 	if c.lowMTUFlag() != before {
@@ -50,7 +52,7 @@ func (c *Cell) LinkMTUTooSmall(now clock.Instant, name string, mtu, need int) {
 func (c *Cell) expireMTUAlarm() {
 	if c.mtuErrorAt != 0 && c.now.Sub(c.mtuErrorAt) > mtuAlarmDuration {
 		c.mtuErrorAt = 0
-		c.alarms.clear(alarmPath)
+		c.alarms.clear(api.AlarmMTUPath)
 		c.schedule.republish = true
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
@@ -108,13 +109,13 @@ func (s *signatures) aged(r register) bool {
 // log.
 func (s *signatures) forged(text string) {
 	c := s.c
-	if !c.alarms.has(alarmForgery) {
+	if !c.alarms.has(api.AlarmTrustForgery) {
 		c.log(LevelError, text)
 	}
 	c.counters.forged++
 	s.lastForgery = c.now
-	c.alarms.raise(alarmForgery, "critical", text,
-		"a member is compromised: find the machine and run `colloid cells revoke`")
+	c.alarms.raise(api.AlarmTrustForgery.Critical(text,
+		"a member is compromised: find the machine and run `colloid cells revoke`"))
 }
 
 func (s *signatures) prune() {
@@ -136,6 +137,6 @@ func (s *signatures) sweep() {
 		s.Compact(c.writeNow)
 	}
 	if c.now.Sub(s.lastForgery) > forgeryAlarmDuration {
-		c.alarms.clear(alarmForgery)
+		c.alarms.clear(api.AlarmTrustForgery)
 	}
 }

@@ -38,7 +38,7 @@ func (c *Cell) status(payload []byte) api.Status {
 
 	status.NeedsHuman = len(status.Conflicts) > 0
 	for _, alarm := range status.Alarms {
-		status.NeedsHuman = status.NeedsHuman || alarm.Severity == "critical"
+		status.NeedsHuman = status.NeedsHuman || alarm.Severity == api.Critical
 	}
 
 	return status
@@ -59,9 +59,9 @@ func overview(c *Cell, flags byte) api.Status {
 		Conflicts: c.conflictInfos(),
 	}
 
-	c.isolationAlarm(func(severity, text, hint string) { // first, since the rest may be stale
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-		status.Cell.Isolated = text
+	c.isolationAlarm(func(alarm api.Alarm) { // first, since the rest may be stale
+		status.Raise(alarm)
+		status.Cell.Isolated = alarm.Text
 	})
 
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
@@ -215,46 +215,46 @@ func (c *Cell) conflictInfos() []api.ConflictInfo {
 // derivedAlarms returns the alarms computed from the current state.
 func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	var alarms []api.Alarm
-	add := func(severity, text, hint string) {
-		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-	}
-
-	addClusterWide := func(severity, text, hint string) {
-		alarms = append(alarms, api.Alarm{Severity: severity, Text: text, Hint: hint, ClusterWide: true})
-	}
+	add := func(alarm api.Alarm) { alarms = append(alarms, alarm) }
 	if n := len(c.views.conflicts); n > conflictsShownMax {
-		addClusterWide("critical", fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax), "")
+		add(api.AlarmStateConflict.Critical(fmt.Sprintf("%d keys are in CONFLICT; %d are shown", n, conflictsShownMax),
+			"").Everywhere())
 	}
 	if c.store.Degraded() {
-		add("critical", "this cell's store is full: it runs nothing until keys are deleted", "raise --keys-max")
+		add(api.AlarmStateFull.Critical("this cell's store is full: it runs nothing until keys are deleted",
+			"raise --keys-max"))
 	}
 
 	c.lifecycle.BootAlarm(add)
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
-		add("warning", "this cell is behind a NAT or firewall and no relay is available",
-			"make one cell of the cluster reachable: see `colloid netcheck`")
+		add(api.AlarmNetworkNoRelay.Warning("this cell is behind a NAT or firewall and no relay is available",
+			"make one cell of the cluster reachable: see `colloid netcheck`"))
 	}
 
-	c.versionAlarms(add)
+	versionAlarms(c, add)
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
-			addClusterWide("warning", "cell "+id.String()+" is dead", "repair it, or `colloid forget "+id.String()+"`")
+			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
+				"repair it, or `colloid forget "+id.String()+"`").ForCell(id).Everywhere())
 		}
 	}
 
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.restarting(c.now) {
-			addClusterWide("warning", fmt.Sprintf("cell %v %s: failover is delayed for up to %v", id, api.AlarmRestarting,
-				view.restartUntil.Sub(c.now).Round(time.Second)), "wait before you restart or upgrade the next host")
+			add(api.AlarmCellRestarting.Warning(
+				fmt.Sprintf("cell %v is restarting a daemon: failover is delayed for up to %v", id,
+					view.restartUntil.Sub(c.now).Round(time.Second)),
+				"wait before you restart or upgrade the next host").ForCell(id).Everywhere())
 		}
 		if t := &c.views.cells[id].duplicated; t.duplicated(c.now) {
 			text, hint := t.alarm(id)
-			add("critical", text, hint)
+			add(api.AlarmCellDuplicateID.Critical(text, hint).ForCell(id))
 		}
 		if view := c.views.cells[id]; id != c.config.Self && view.hasContact && view.contact.Flags&schema.FlagLowMTU != 0 {
-			addClusterWide("critical", "cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
-				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path")
+			add(api.AlarmMTUPath.Critical("cell "+id.String()+" cannot send full datagrams: a path MTU is too small",
+				"raise the MTU of its link or tunnel; `colloid status` on that cell shows the path").
+				ForCell(id).Everywhere())
 		}
 	}
 
@@ -262,7 +262,7 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 }
 
 // versionAlarms adds an alarm for each incompatible cell.
-func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
+func versionAlarms(c *Cell, add func(api.Alarm)) {
 	for _, id := range c.cellIDs() {
 		view := c.views.cells[id]
 		if id == c.config.Self || view.gone() {
@@ -270,8 +270,9 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 		}
 
 		if view.contactNewer {
-			add("critical", "cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
-				"upgrade this cell")
+			add(api.AlarmCellIncompatible.Critical(
+				"cell "+id.String()+" requires features that this version lacks: the cells cannot communicate",
+				"upgrade this cell").ForCell(id))
 			continue
 		}
 
@@ -289,8 +290,10 @@ func (c *Cell) versionAlarms(add func(severity, text, hint string)) {
 			older = "upgrade that cell"
 		}
 
-		add("critical", fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
-			"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max), older)
+		add(api.AlarmCellIncompatible.Critical(
+			fmt.Sprintf("cell %s supports protocol versions %d to %d and this cell %d to %d: they cannot "+
+				"communicate", id, theirs.Min, theirs.Max, c.config.Versions.Min, c.config.Versions.Max),
+			older).ForCell(id))
 	}
 }
 

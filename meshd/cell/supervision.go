@@ -43,18 +43,21 @@ func (c *Cell) ProgramEnded(now clock.Instant, notice ProgramNotice) {
 }
 
 // exitAlarms adds alarms for daemons that are crash looping or will not be restarted.
-func (c *Cell) exitAlarms(helpers []api.HelperInfo, add func(severity, text, hint string)) {
+func (c *Cell) exitAlarms(helpers []api.HelperInfo, add func(api.Alarm)) {
 	for _, program := range append([]api.HelperInfo{{Name: "meshd"}}, helpers...) {
 		name := program.Name
 		n, noticed := c.supervision.notices[name]
 		switch {
 		case !noticed:
 		case n.Down && !program.Connected: // a connection shows that the notice is outdated
-			add("critical", name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
-				"fix the configuration, then restart colloid; instances keep running meanwhile")
+			add(api.AlarmDaemonMisconfigured.Critical(
+				name+" cannot run with its configuration and will not be restarted: "+orSeeLog(n.Reason),
+				"fix the configuration, then restart colloid; instances keep running meanwhile").ForItem(name))
 		case n.Exits >= crashLoopExits && !c.supervision.until[name].Reached(c.now):
-			add("critical", fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Exits,
-				n.Window.Round(time.Minute), orSeeLog(n.Reason)), "see the launcher's output for details")
+			add(api.AlarmDaemonCrashing.Critical(
+				fmt.Sprintf("%s exited %d times within %v and was restarted; last error: %s", name, n.Exits,
+					n.Window.Round(time.Minute), orSeeLog(n.Reason)),
+				"see the launcher's output for details").ForItem(name))
 		}
 	}
 }

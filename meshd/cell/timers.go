@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
@@ -142,7 +143,7 @@ func sweep(c *Cell) {
 	c.signatures.sweep()
 	c.expireDuplicateIDAlarm()
 	c.junk.due = true
-	c.alarms.clear(alarmQuota) // raised again by the next refusal
+	c.alarms.clear(api.AlarmStateQuota) // raised again by the next refusal
 	c.transport.Sweep()
 	c.lifecycle.Sweep()
 	c.expireMTUAlarm()

@@ -55,10 +55,10 @@ func (c *Cell) Sessions() *session.Table { return c.transport.Sessions() }
 // transportHost implements transport.Host.
 type transportHost struct{ c *Cell }
 
-func (h transportHost) Now() clock.Instant           { return h.c.now }
-func (h transportHost) Booting() bool                { return h.c.lifecycle.Phase() == Booting }
-func (h transportHost) Log(level Level, text string) { h.c.log(level, text) }
-func (h transportHost) PeerMoved()                   { h.c.persist.peersDirty = true }
+func (h transportHost) Now() clock.Instant                          { return h.c.now }
+func (h transportHost) Booting() bool                               { return h.c.lifecycle.Phase() == Booting }
+func (h transportHost) Log(level Level, text string, fields ...any) { h.c.log(level, text, fields...) }
+func (h transportHost) PeerMoved()                                  { h.c.persist.peersDirty = true }
 
 func (h transportHost) Contact(id wire.CellID) *schema.CellContact {
 	if view := h.c.views.cells[id]; view != nil && view.hasContact {

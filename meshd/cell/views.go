@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell/membership"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -290,8 +291,8 @@ func (c *Cell) viewIdentity(view *cellView) {
 
 func (c *Cell) sawOwnIdentity() {
 	c.duplicateIDSeen = c.now
-	c.alarms.raise(alarmIdentity, "critical", "another machine uses the id of this cell, "+c.config.Self.String(),
-		"a disk image was cloned: stop the copy, remove its cell_id file, start it and join again")
+	c.alarms.raise(api.AlarmCellDuplicateID.Critical("another machine uses the id of this cell, "+c.config.Self.String(),
+		"a disk image was cloned: stop the copy, remove its cell_id file, start it and join again"))
 }
 
 // viewMember keeps a cell in the member list exactly when it has a contact and is not gone, and copies its contact
@@ -320,8 +321,8 @@ func (c *Cell) viewMember(view *cellView) {
 	if fresh {
 		member = c.members.Upsert(view.id)
 		if member == nil {
-			c.alarms.raise(alarmMembers, "critical", "the cluster has more cells than this version can list",
-				"this cell ignores the rest: remove cells, or forget dead ones")
+			c.alarms.raise(api.AlarmCellLimit.Critical("the cluster has more cells than this version can list",
+				"this cell ignores the rest: remove cells, or forget dead ones"))
 			return
 		}
 

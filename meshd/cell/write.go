@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/crdt"
@@ -504,18 +505,18 @@ func (c *Cell) applyWrite(write pendingWrite, err error) {
 func (c *Cell) noteStorage(err error) {
 	c.storageError = ""
 	if err == nil {
-		c.alarms.clear(alarmStorage)
+		c.alarms.clear(api.AlarmStateUnwritable)
 		return
 	}
 
 	c.storageError = err.Error()
-	if shown := c.alarms.raised[AlarmDirectory]; shown.Text != "" && strings.Contains(c.storageError, shown.Text) {
-		c.alarms.clear(alarmStorage)
+	if shown := c.alarms.raised[api.AlarmStateDamaged]; shown.Text != "" && strings.Contains(c.storageError, shown.Text) {
+		c.alarms.clear(api.AlarmStateUnwritable)
 		return // avoid two alarms for one cause
 	}
 
-	c.alarms.raise(alarmStorage, "critical", "cannot write to the state directory: "+err.Error(),
-		"free space or repair the disk; gossip continues, new configuration is refused")
+	c.alarms.raise(api.AlarmStateUnwritable.Critical("cannot write to the state directory: "+err.Error(),
+		"free space or repair the disk; gossip continues, new configuration is refused"))
 }
 
 // noteOwnDotAhead records that a peer holds a dot of ours that this run has not issued.
@@ -540,8 +541,8 @@ func (c *Cell) ownDotAhead() {
 	}
 
 	if target >= incarnationMax {
-		c.alarms.raise(alarmSpent, "critical", "this cell has run out of write sequence numbers",
-			"restart colloid to give the cell a new ID")
+		c.alarms.raise(api.AlarmStateSequenceExhausted.Critical("this cell has run out of write sequence numbers",
+			"restart colloid to give the cell a new ID"))
 		if !c.writes.spent {
 			c.writes.spent = true
 			c.config.Storage.DiscardIdentity(c.nextTicket())
@@ -555,8 +556,8 @@ func (c *Cell) ownDotAhead() {
 	}
 
 	c.ownWritesLost()
-	c.alarms.raise(alarmOwnDot, "warning", "the cluster has writes from this cell that are missing from its disk",
-		"the state directory was restored from a backup; the cell continues with a new incarnation")
+	c.alarms.raise(api.AlarmStateRestored.Warning("the cluster has writes from this cell that are missing from its disk",
+		"the state directory was restored from a backup; the cell continues with a new incarnation"))
 	c.raise(target)
 }
 

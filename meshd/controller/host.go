@@ -64,7 +64,9 @@ type Host interface {
 
 	// Helper returns the state of the connection to a helper, such as "bpfd".
 	Helper(name string) HelperState
-	Log(Level, string)
+	// Log writes a constant message with alternating keys and values, as log/slog does. The usual keys are "cell",
+	// "workload", "replica", "revision", "volume" and "reason".
+	Log(level Level, message string, fields ...any)
 }
 
 // Reader is read-only access to the replicated store. A register is valid until the next write.

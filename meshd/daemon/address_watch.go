@@ -6,7 +6,7 @@ import (
 	"syscall"
 	"time"
 
-	"colloid.net/meshd/cell"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
 	"golang.org/x/sys/unix"
 )
@@ -125,10 +125,13 @@ func (d *Daemon) showAddress(text, hint string) {
 			return
 		}
 		d.addressAlarm = text
-		if text != "" {
-			d.log.Warn(text, "hint", hint)
+		if text == "" {
+			d.cell.ClearAlarm(api.AlarmCellAddressLost)
+			return
 		}
-		d.cell.HostAlarm(cell.AlarmAddress, "critical", text, hint)
+
+		d.log.Warn(text, "hint", hint)
+		d.cell.RaiseAlarm(api.AlarmCellAddressLost.Critical(text, hint))
 	})
 }
 

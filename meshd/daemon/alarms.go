@@ -3,7 +3,7 @@ package daemon
 import (
 	"time"
 
-	"colloid.net/meshd/cell"
+	"colloid.net/ipc/api"
 )
 
 // faultAlarmDuration is how long an alarm remains after its fault was repaired.
@@ -11,29 +11,29 @@ const faultAlarmDuration = time.Hour
 
 // directoryFault reports outside changes to the state directory.
 func (d *Daemon) directoryFault(text, hint string, repaired bool) {
-	d.showFault(cell.AlarmDirectory, text, hint, repaired)
+	d.showFault(api.AlarmStateDamaged, text, hint, repaired)
 }
 
 // socketFault reports that the control socket file was removed.
 func (d *Daemon) socketFault(text, hint string, repaired bool) {
-	d.showFault(cell.AlarmSocket, text, hint, repaired)
+	d.showFault(api.AlarmStateSocketLost, text, hint, repaired)
 }
 
-func (d *Daemon) showFault(name, text, hint string, repaired bool) {
+func (d *Daemon) showFault(code api.AlarmCode, text, hint string, repaired bool) {
 	d.log.Warn(text, "hint", hint)
 	d.inbox.post(func() {
 		if d.alarmTimers == nil {
-			d.alarmTimers = make(map[string]*time.Timer)
+			d.alarmTimers = make(map[api.AlarmCode]*time.Timer)
 		}
-		if timer := d.alarmTimers[name]; timer != nil {
+		if timer := d.alarmTimers[code]; timer != nil {
 			timer.Stop()
-			d.alarmTimers[name] = nil
+			d.alarmTimers[code] = nil
 		}
 
-		d.cell.HostAlarm(name, "critical", text, hint)
+		d.cell.RaiseAlarm(code.Critical(text, hint))
 		if repaired {
-			d.alarmTimers[name] = time.AfterFunc(faultAlarmDuration, func() {
-				d.inbox.post(func() { d.cell.HostAlarm(name, "", "", "") })
+			d.alarmTimers[code] = time.AfterFunc(faultAlarmDuration, func() {
+				d.inbox.post(func() { d.cell.ClearAlarm(code) })
 			})
 		}
 	})

@@ -124,7 +124,7 @@ type Daemon struct {
 	addresses    atomic.Pointer[[]netip.Addr]
 	addressAlarm string // current address alarm; reactor goroutine only
 	// Timers that clear alarms, by name; reactor goroutine only.
-	alarmTimers     map[string]*time.Timer
+	alarmTimers     map[api.AlarmCode]*time.Timer
 	seedsOverridden atomic.Bool   // an operator's connect has replaced Options.Join
 	stopped         chan struct{} // closed when Run returns
 }
@@ -310,7 +310,7 @@ func (d *Daemon) open() (err error) {
 
 	d.assemble(config, loaded)
 	if len(loaded.Damaged) > 0 {
-		d.showFault(cell.AlarmDirectory, strings.Join(loaded.Damaged, "; "),
+		d.showFault(api.AlarmStateDamaged, strings.Join(loaded.Damaged, "; "),
 			"no configuration was lost; check the disk", true)
 	}
 

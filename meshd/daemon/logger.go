@@ -19,7 +19,7 @@ func newLogger(quiet bool) *slog.Logger {
 // cellLogger implements cell.Logger.
 type cellLogger struct{ log *slog.Logger }
 
-func (l cellLogger) Log(level cell.Level, text string) {
+func (l cellLogger) Log(level cell.Level, text string, fields ...any) {
 	levels := [...]slog.Level{slog.LevelDebug, slog.LevelInfo, slog.LevelWarn, slog.LevelError}
-	l.log.Log(context.Background(), levels[level], text)
+	l.log.Log(context.Background(), levels[level], text, fields...)
 }

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"colloid.net/internal/notice"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
-	"colloid.net/meshd/cell"
 	"colloid.net/meshd/daemon/resolver"
 	"colloid.net/meshd/network/dns"
 )
@@ -135,13 +135,17 @@ func (n *nameService) showNotices() {
 			texts, hints = append(texts, posted.Text), append(hints, posted.Hint)
 		}
 
-		n.daemon.cell.HostAlarm(cell.AlarmResolver, "warning", strings.Join(texts, "; "), strings.Join(slices.Compact(hints), "; "))
 		if n.expiry != nil {
 			n.expiry.Stop()
 		}
-		if len(texts) > 0 {
-			n.expiry = time.AfterFunc(time.Minute, n.showNotices)
+		if len(texts) == 0 {
+			n.daemon.cell.ClearAlarm(api.AlarmDNSDegraded)
+			return
 		}
+
+		hint := strings.Join(slices.Compact(hints), "; ")
+		n.daemon.cell.RaiseAlarm(api.AlarmDNSDegraded.Warning(strings.Join(texts, "; "), hint))
+		n.expiry = time.AfterFunc(time.Minute, n.showNotices)
 	})
 }
 

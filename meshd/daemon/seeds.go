@@ -19,7 +19,7 @@ const (
 // that is this cell itself, as in a list shared by all hosts, is dropped. Failures appear in status, except that a
 // member does not report a seed that is merely down.
 func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
-	report := func(text, severity string, evenAsMember bool) {
+	report := func(text string, severity api.Severity, evenAsMember bool) {
 		d.Inspect(func(c *cell.Cell) {
 			irrelevant := c.Joined() && !evenAsMember
 			if d.seedsOverridden.Load() || irrelevant {
@@ -33,7 +33,8 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 	logged := map[apiserver.Target]string{}
 	for backoff := seedRetryMin; len(seeds) > 0; backoff = min(2*backoff, seedRetryMax) {
 		var remaining []apiserver.Target
-		var text, severity string
+		var text string
+		var severity api.Severity
 		answered := false // text is about a seed that is up
 		for _, seed := range seeds {
 			if d.seedsOverridden.Load() {
@@ -51,14 +52,14 @@ func (d *Daemon) joinSeeds(ctx context.Context, seeds []apiserver.Target) {
 			if r.Status != api.OK && r.Errno != api.ErrorInvalid {
 				remaining = append(remaining, seed)
 				if !answered {
-					text, severity = "not joined to "+seed.Host+": "+r.Text, "warning"
+					text, severity = "not joined to "+seed.Host+": "+r.Text, api.Warning
 					answered = r.Errno != api.ErrorTimeout && r.Errno != api.ErrorUnreachable
 				}
 			}
 
 			switch r.Errno {
 			case api.ErrorPermission, api.ErrorExists:
-				severity = "critical"
+				severity = api.Critical
 			case api.ErrorPending, api.ErrorBusy:
 				backoff = min(backoff, 2*seedRetryMin)
 			}

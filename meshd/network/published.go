@@ -145,12 +145,13 @@ func publishedTarget(running, desired *workload.Spec, port workload.Port) uint16
 	return 0
 }
 
-func (p *portClaims) alarms(page []api.WorkloadStatus, raise func(critical bool, text, hint string)) {
+func (p *portClaims) alarms(page []api.WorkloadStatus, raise func(api.Alarm)) {
 	for i := range page {
 		name := schema.WorkloadName(page[i].Key)
 		if winner := p.rivals[name]; winner != "" {
-			raise(true, "the ports of "+name+" are not published, because "+winner+" claims one of them too",
-				"change the port of one of the two workloads")
+			raise(api.AlarmPortUnpublished.Critical(
+				"the ports of "+name+" are not published, because "+winner+" claims one of them too",
+				"change the port of one of the two workloads").ForWorkload(page[i].Key))
 		}
 	}
 }

@@ -24,16 +24,21 @@ const (
 
 // Status implements controller.Controller.
 func (c *Controller) Status(status *api.Status) {
-	raise := alarmsOf(status)
+	raise := status.Raise
 	for _, alarm := range c.bpfd.GetAlarms() {
-		raise(alarm.Critical, alarm.Text, alarm.Hint)
+		if alarm.Critical {
+			raise(api.AlarmNetworkFailing.Critical(alarm.Text, alarm.Hint))
+		} else {
+			raise(api.AlarmNetworkDegraded.Warning(alarm.Text, alarm.Hint))
+		}
 	}
 
 	self := c.host.Self().ID
 	// claim sets the range only if bpfd has a tunnel, so this means that chooseSubnet found none.
 	if c.own.Subnet == 0 && c.own.Range.IPv4.IsValid() {
-		raise(true, "the range "+c.own.Range.IPv4.String()+" has no free container subnet for this cell",
-			"forget dead cells, or set another range in bpfd.policy on every host")
+		raise(api.AlarmNetworkNoSubnet.Critical(
+			"the range "+c.own.Range.IPv4.String()+" has no free container subnet for this cell",
+			"forget dead cells, or set another range in bpfd.policy on every host"))
 	}
 	if !c.up() {
 		return
@@ -41,35 +46,26 @@ func (c *Controller) Status(status *api.Status) {
 
 	c.peerAlarms(self, raise)
 	if c.movedFrom != 0 && c.host.Now().Sub(c.movedAt) < moveShown {
-		raise(false, c.describeMove(), "no action is needed")
+		raise(api.AlarmNetworkSubnetMoved.Warning(c.describeMove(), "no action is needed"))
 	}
 	if !c.own.IPv6 {
-		raise(false, "IPv6 is disabled on this host: its containers have only IPv4, and its tunnels cannot use or "+
-			"serve as a relay", "set net.ipv6.conf.all.disable_ipv6=0; the host needs no IPv6 connectivity")
+		raise(api.AlarmNetworkNoIPv6.Warning(
+			"IPv6 is disabled on this host: its containers have only IPv4, and its tunnels cannot use or "+
+				"serve as a relay",
+			"set net.ipv6.conf.all.disable_ipv6=0; the host needs no IPv6 connectivity"))
 	}
 
 	status.ClusterNetwork = c.describe()
 }
 
-// alarmsOf returns a function that adds an alarm to a status.
-func alarmsOf(status *api.Status) func(critical bool, text, hint string) {
-	return func(critical bool, text, hint string) {
-		severity := "warning"
-		if critical {
-			severity = "critical"
-		}
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-	}
-}
-
 // statusPage adds the services and alarms of the workloads on a page: those whose keys follow after, up to and
 // including status.Next. An empty bound is open. The edges' services have an empty key, so they are on the first page.
 func (c *Controller) statusPage(status *api.Status, after string) {
-	c.workloadAlarms(c.host.Self().ID, status.Workloads, alarmsOf(status))
+	c.workloadAlarms(c.host.Self().ID, status.Workloads, status.Raise)
 
 	// A clash of published ports concerns the whole cluster, unlike the alarms above.
 	first := len(status.Alarms)
-	c.ports.alarms(status.Workloads, alarmsOf(status))
+	c.ports.alarms(status.Workloads, status.Raise)
 	api.MarkClusterWide(status.Alarms[first:])
 	if !c.up() {
 		return
@@ -96,7 +92,7 @@ func list(names []string) string {
 }
 
 // workloadAlarms reports the workloads on a page that cannot use the cluster network as their specs ask.
-func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus, raise func(critical bool, text, hint string)) {
+func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus, raise func(api.Alarm)) {
 	var unisolated, unaddressed, outside []string
 	for i := range page {
 		name := schema.WorkloadName(page[i].Key)
@@ -123,20 +119,23 @@ func (c *Controller) workloadAlarms(self wire.CellID, page []api.WorkloadStatus,
 	}
 
 	if unisolated != nil {
-		raise(true, "this cell has no cluster network, so the networks and aliases of "+list(unisolated)+" have no effect here",
-			"run bpfd on this host, with a tunnel other than none")
+		raise(api.AlarmNetworkMissing.Critical(
+			"this cell has no cluster network, so the networks and aliases of "+list(unisolated)+" have no effect here",
+			"run bpfd on this host, with a tunnel other than none"))
 	}
 	if unaddressed != nil {
-		raise(true, "no service address is free for "+list(unaddressed), "set a larger range in bpfd.policy on every host")
+		raise(api.AlarmNetworkNoAddress.Critical("no service address is free for "+list(unaddressed),
+			"set a larger range in bpfd.policy on every host").Everywhere())
 	}
 	if outside != nil {
-		raise(true, "the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
-			"if this persists, remove pod_network from runnerd.policy and set range in bpfd.policy")
+		raise(api.AlarmNetworkOutsideSubnet.Critical(
+			"the containers of "+list(outside)+" are outside this cell's subnet and cannot use the cluster network",
+			"if this persists, remove pod_network from runnerd.policy and set range in bpfd.policy"))
 	}
 }
 
 // peerAlarms reports the cells in service to which there is no working tunnel.
-func (c *Controller) peerAlarms(self wire.CellID, raise func(critical bool, text, hint string)) {
+func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 	var clones, different, down []string
 	now := c.host.Now()
 	for m, claim := range c.rivals(self) {
@@ -155,16 +154,17 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(critical bool, text
 	}
 
 	if clones != nil {
-		raise(true, "this host has the same WireGuard key as "+list(clones),
-			"delete wireguard.key in bpfd's state directory on the cloned host and restart bpfd")
+		raise(api.AlarmNetworkDuplicateKey.Critical("this host has the same WireGuard key as "+list(clones),
+			"delete wireguard.key in bpfd's state directory on the cloned host and restart bpfd"))
 	}
 	if different != nil {
-		raise(true, "containers cannot reach "+list(different)+", whose bpfd.policy has another range or tunnel",
-			"use the same range and tunnel on every host")
+		raise(api.AlarmNetworkMismatch.Critical(
+			"containers cannot reach "+list(different)+", whose bpfd.policy has another range or tunnel",
+			"use the same range and tunnel on every host"))
 	}
 	if down != nil {
-		raise(true, "containers cannot reach "+list(down)+": no recent WireGuard handshake",
-			"run \"colloid netcheck\" and \"colloid status\" on both hosts")
+		raise(api.AlarmNetworkTunnelDown.Critical("containers cannot reach "+list(down)+": no recent WireGuard handshake",
+			"run \"colloid netcheck\" and \"colloid status\" on both hosts"))
 	}
 }
 

@@ -16,10 +16,8 @@ func (r *reporter) unsignedAlarms() (alarms []api.Alarm) {
 	last := ""
 	for _, actual := range r.o.actualSorted() {
 		if actual.Key != last && r.o.unsigned(actual.Key) {
-			last, alarms = actual.Key, append(alarms, api.Alarm{
-				Severity: "warning", Text: actual.Key + " runs here without a signed spec and will not fail over",
-				Hint: "apply it again; to stop it, then delete it",
-			})
+			last, alarms = actual.Key, append(alarms, api.AlarmWorkloadUnsigned.Warning(actual.Key+" runs here without a signed spec and will not fail over",
+				"apply it again; to stop it, then delete it").ForWorkload(actual.Key))
 		}
 	}
 

@@ -45,7 +45,7 @@ func (o *Orchestrator) Status(status *api.Status) {
 		}
 	}
 
-	o.reporter.hostAlarms(alarmsOf(status))
+	o.reporter.hostAlarms(status.Raise)
 	if status.Metrics != nil {
 		status.Metrics = append(status.Metrics, []api.Metric{
 			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.actions)},
@@ -56,31 +56,24 @@ func (o *Orchestrator) Status(status *api.Status) {
 	}
 }
 
-// alarmsOf returns a function that adds an alarm to a status.
-func alarmsOf(status *api.Status) func(severity, text, hint string) {
-	return func(severity, text, hint string) {
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-	}
-}
-
 // hostAlarms adds the alarms that runnerd has raised, and those about its absence.
-func (r *reporter) hostAlarms(add func(severity, text, hint string)) {
+func (r *reporter) hostAlarms(add func(api.Alarm)) {
 	for _, alarm := range r.o.runner.hello.Alarms {
 		if alarm.Hint == "" { // only the alarms about orphans and deleted records have none
 			alarm.Hint = "find out who changed the state directory; restarting runnerd clears this alarm"
 		}
-		severity := "critical"
+		severity := api.Critical
 		if alarm.IsWarning {
-			severity = "warning"
+			severity = api.Warning
 		}
-		add(severity, "runnerd: "+alarm.Text, alarm.Hint)
+		add(api.AlarmStateDamaged.New(severity, "runnerd: "+alarm.Text, alarm.Hint))
 	}
 
 	r.absenceAlarms(add)
 }
 
 // workloadAlarms adds the alarms of the listed workloads. A shortfall is only a warning until it becomes an outage.
-func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(severity, text, hint string)) {
+func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(api.Alarm)) {
 	for i := range workloads {
 		volumeAlarms(&workloads[i], add)
 		limitAlarm(&workloads[i], add)
@@ -88,35 +81,44 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(sever
 
 	for _, w := range workloads {
 		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
-			add("critical", fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
-				cmp.Or(w.Reason, w.State)), "colloid explain "+w.Key)
+			add(api.AlarmWorkloadUnavailable.Critical(
+				fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
+					cmp.Or(w.Reason, w.State)),
+				"colloid explain "+w.Key).ForWorkload(w.Key))
 		} else if w.State == "unsatisfied" || w.State == "invalid" {
-			add("warning", w.Key+": "+w.Reason, "colloid explain "+w.Key)
+			add(api.AlarmWorkloadUnavailable.Warning(w.Key+": "+w.Reason,
+				"colloid explain "+w.Key).ForWorkload(w.Key))
 		}
 
 		if w.State == stateFailed { // will not be restarted, so it needs an operator
-			add("critical", w.Key+": "+w.Reason, "read its log, then change the workload or delete it")
+			add(api.AlarmWorkloadFailed.Critical(w.Key+": "+w.Reason,
+				"read its log, then change the workload or delete it").ForWorkload(w.Key))
 		}
 		if missed := r.o.jobs.missedRun(r.o.views.workloads[w.Key]); missed != "" {
-			add("critical", missed, "see its runs with `colloid explain "+w.Key+"`; the timeout key stops a run that hangs")
+			add(api.AlarmJobMissed.Critical(missed,
+				"see its runs with `colloid explain "+w.Key+"`; the timeout key stops a run that hangs").ForWorkload(w.Key))
 		}
 		if w.State == "held" || w.State == "stalled" {
-			add("critical", w.Key+": "+w.Reason, "apply a version that works, or `colloid rollout undo "+w.Key+"`")
+			add(api.AlarmWorkloadUpdateFailed.Critical(w.Key+": "+w.Reason,
+				"apply a version that works, or `colloid rollout undo "+w.Key+"`").ForWorkload(w.Key))
 		}
 
 		for _, kind := range workloadKinds {
 			if other := kind + schema.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
-				add("critical", w.Key+" and "+other+" have the same name, so their instances cannot be told apart", "delete one of them")
+				add(api.AlarmWorkloadNameClash.Critical(
+					w.Key+" and "+other+" have the same name, so their instances cannot be told apart",
+					"delete one of them").Affecting(other).ForWorkload(w.Key))
 			}
 		}
 	}
 }
 
 // limitAlarm warns if a ready instance has recently hit a limit, which is the only reason that it can have.
-func limitAlarm(w *api.WorkloadStatus, add func(severity, text, hint string)) {
+func limitAlarm(w *api.WorkloadStatus, add func(api.Alarm)) {
 	for _, instance := range w.Instances {
 		if instance.State == schema.EndpointReady.String() && instance.Reason != "" {
-			add("warning", w.Key+": on cell "+instance.Cell+": "+instance.Reason, "the warning ends ten minutes after the last time")
+			add(api.AlarmWorkloadLimit.Warning(w.Key+": on cell "+instance.Cell+": "+instance.Reason,
+				"the warning ends ten minutes after the last time").ForWorkload(w.Key))
 			return
 		}
 	}
@@ -144,7 +146,7 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 	}
 
 	first := len(status.Alarms)
-	r.workloadAlarms(status.Workloads, alarmsOf(status))
+	r.workloadAlarms(status.Workloads, status.Raise)
 	api.MarkClusterWide(status.Alarms[first:])
 }
 

@@ -82,27 +82,35 @@ func (o *Orchestrator) unsupervisedAt(id wire.CellID) bool {
 }
 
 // absenceAlarms adds an alarm for each cell whose runnerd is down.
-func (r *reporter) absenceAlarms(add func(severity, text, hint string)) {
+func (r *reporter) absenceAlarms(add func(api.Alarm)) {
 	away := r.o.host.Now().Sub(r.o.runner.away).Round(time.Second)
 	switch {
 	case r.o.unsupervised() && r.o.runner.silent:
-		add("critical", fmt.Sprintf("runnerd has not answered for %v: this cell cannot start, stop or monitor instances; %s",
-			away, r.runsOn(r.o.self)), "check the process and the disk; if you kill runnerd, it is restarted and instances keep running")
+		add(api.AlarmDaemonDown.Critical(
+			fmt.Sprintf("runnerd has not answered for %v: this cell cannot start, stop or monitor instances; %s",
+				away, r.runsOn(r.o.self)),
+			"check the process and the disk; if you kill runnerd, it is restarted and instances keep running").
+			ForItem("runnerd"))
 	case r.o.runner.silent:
-		add("warning", fmt.Sprintf("runnerd has not answered for %v", away), "")
+		add(api.AlarmDaemonDown.Warning(fmt.Sprintf("runnerd has not answered for %v", away),
+			"").ForItem("runnerd"))
 	case r.o.unsupervised():
-		add("critical", fmt.Sprintf("runnerd has been down for %v: this cell cannot start, stop or monitor instances; %s",
-			away, r.runsOn(r.o.self)),
-			"see the launcher's output for the cause, fix it, then restart colloid")
+		add(api.AlarmDaemonDown.Critical(
+			fmt.Sprintf("runnerd has been down for %v: this cell cannot start, stop or monitor instances; %s",
+				away, r.runsOn(r.o.self)),
+			"see the launcher's output for the cause, fix it, then restart colloid").ForItem("runnerd"))
 	case !r.o.runner.connected:
-		add("warning", "runnerd is not connected: instances keep running but cannot be started or stopped", "")
+		add(api.AlarmDaemonDown.Warning(
+			"runnerd is not connected: instances keep running but cannot be started or stopped",
+			"").ForItem("runnerd"))
 	}
 
 	for m := range r.o.host.Members() {
 		id, alive := m.ID, m.State == schema.Alive || m.State == schema.Suspect
 		if id != r.o.self && alive && r.o.unsupervisedAt(id) {
-			add("critical", "cell "+id.String()+" has lost its runnerd: it cannot start, stop or monitor instances; "+r.runsOn(id),
-				"run `colloid status` on that machine")
+			add(api.AlarmDaemonDown.Critical(
+				"cell "+id.String()+" has lost its runnerd: it cannot start, stop or monitor instances; "+r.runsOn(id),
+				"run `colloid status` on that machine").ForItem("runnerd").ForCell(id).Everywhere())
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"iter"
 	"maps"
 	"slices"
+	"strconv"
 	"strings"
 
 	"colloid.net/internal/workload"
@@ -376,12 +377,14 @@ func volumesRefusal(list []string, command string) error {
 const replicasNamed = 5
 
 // volumeAlarms adds an alarm for each replica that moved without its data.
-func volumeAlarms(w *api.WorkloadStatus, add func(severity, text, hint string)) {
+func volumeAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	for _, instance := range w.Instances {
 		if instance.DataOn != "" {
-			add("warning", fmt.Sprintf("%s/%d started on cell %s without its volume data, which is on cell %s", w.Key,
-				instance.Slot, instance.Cell, instance.DataOn),
-				"volumes are not replicated: bring that cell back or copy the data; the warning lasts as long as this instance")
+			add(api.AlarmWorkloadDataElsewhere.Warning(
+				fmt.Sprintf("%s/%d started on cell %s without its volume data, which is on cell %s", w.Key,
+					instance.Slot, instance.Cell, instance.DataOn),
+				"volumes are not replicated: bring that cell back or copy the data; the warning lasts as long as this instance").
+				ForWorkload(w.Key).ForItem(strconv.Itoa(int(instance.Slot))))
 		}
 	}
 }

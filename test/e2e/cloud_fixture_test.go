@@ -90,7 +90,7 @@ func (c cloud) upgrade(cell *cluster.Cell) {
 		})
 	}
 
-	c.await(cell, "the end of the restart", func(status *api.Status) bool { return !alarmMentions(status, api.AlarmRestarting) })
+	c.await(cell, "the end of the restart", func(status *api.Status) bool { return !status.HasAlarm(api.AlarmCellRestarting) })
 }
 
 // upgradeAll upgrades one cell after another. The full tier has time for one.

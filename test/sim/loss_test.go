@@ -20,7 +20,7 @@ func warnings(n *Node, severity string) (texts []string) {
 		var status api.Status
 		if json.Unmarshal(r.Payload, &status) == nil {
 			for _, alarm := range status.Alarms {
-				if alarm.Severity == severity {
+				if string(alarm.Severity) == severity {
 					texts = append(texts, alarm.Text+": "+alarm.Hint)
 				}
 			}

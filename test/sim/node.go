@@ -317,7 +317,11 @@ func (p *port) SendAlternate(to netip.AddrPort, datagram []byte) {
 type nodeLogger Node
 
 // Log implements cell.Logger.
-func (l *nodeLogger) Log(level cell.Level, text string) {
+func (l *nodeLogger) Log(level cell.Level, text string, fields ...any) {
+	for i := 0; i+1 < len(fields); i += 2 {
+		text += fmt.Sprintf(" %v=%v", fields[i], fields[i+1])
+	}
+
 	if level != cell.LevelDebug {
 		l.world.Tracef("n%d %s", l.Index, text)
 	} else if l.world.options.Debug != nil {
@@ -384,7 +388,7 @@ func (n *Node) alarms() map[string]int {
 		var status api.Status
 		if json.Unmarshal(r.Payload, &status) == nil {
 			for _, alarm := range status.Alarms {
-				counts[alarm.Severity]++
+				counts[string(alarm.Severity)]++
 			}
 		}
 	})

@@ -131,7 +131,7 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 	hook.blocked[w.Node(1)] = true
 
 	raise := func(n *Node, text string) {
-		n.Cell().HostAlarm(cell.AlarmDirectory, "critical", text, "check the disk")
+		n.Cell().RaiseAlarm(api.AlarmStateDamaged.Critical(text, "check the disk"))
 	}
 	for second := range 60 {
 		raise(w.Node(0), fmt.Sprintf("the disk has failed for %ds", second))
@@ -139,7 +139,7 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 		run(t, w, time.Second)
 	}
 
-	raise(w.Node(0), "")
+	w.Node(0).Cell().ClearAlarm(api.AlarmStateDamaged)
 	run(t, w, time.Minute)
 	if hook.count("disk has failed", false) != 2 || hook.count("disk has failed", true) != 1 {
 		t.Fatalf("got %+v", hook.received)
@@ -150,8 +150,8 @@ func TestRefusedNotificationBlocksNoOther(t *testing.T) {
 	w := form(t, Options{Seed: 1, Cells: 2})
 	hook := startWebhook(w)
 	hook.refused = "poison"
-	w.Node(0).Cell().HostAlarm(cell.AlarmDirectory, "critical", "poison", "")
-	w.Node(0).Cell().HostAlarm(cell.AlarmResolver, "warning", "the resolver is busy", "")
+	w.Node(0).Cell().RaiseAlarm(api.AlarmStateDamaged.Critical("poison", ""))
+	w.Node(0).Cell().RaiseAlarm(api.AlarmDNSDegraded.Warning("the resolver is busy", ""))
 	if run(t, w, time.Minute); hook.count("resolver", false) != 1 {
 		t.Fatalf("got %+v", hook.received)
 	}

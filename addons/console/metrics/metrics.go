@@ -107,7 +107,7 @@ func (s *scrape) local() {
 
 	counts := map[string]float64{"warning": 0, "critical": 0}
 	for _, alarm := range s.status.Alarms {
-		counts[alarm.Severity]++
+		counts[string(alarm.Severity)]++
 	}
 
 	for severity, n := range counts {

@@ -241,11 +241,8 @@ func (c *Controller) Status(status *api.Status) {
 	w := windows[0]
 	status.Cell.Join, status.Cell.JoinWindow = "open", c.describe(w)
 	if w.End == 0 || len(w.From) == 0 {
-		status.Alarms = append(status.Alarms, api.Alarm{
-			Severity: "warning", Text: "joining is open to " + c.describe(w),
-			Hint: "a machine that joins can read secrets and run workloads; close the window with `colloid lock`",
-			Key:  "joining is open", ClusterWide: true,
-		})
+		status.Raise(api.AlarmJoinOpen.Warning("joining is open to "+c.describe(w),
+			"a machine that joins can read secrets and run workloads; close the window with `colloid lock`").Everywhere())
 	}
 }
 

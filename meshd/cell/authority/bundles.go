@@ -176,7 +176,7 @@ func (v verdict) holdReport() []byte {
 
 // bundleStatus describes this host's latest bundle. It raises an alarm if bundles have stopped, and one for each live
 // cell that reports a hold.
-func (c *Controller) bundleStatus(alarm func(severity, text, hint string)) *api.BundleStatus {
+func (c *Controller) bundleStatus(alarm func(api.Alarm)) *api.BundleStatus {
 	j := &c.bundles
 	bundle, epoch := c.ledger.Bundle()
 	status := &api.BundleStatus{
@@ -192,14 +192,16 @@ func (c *Controller) bundleStatus(alarm func(severity, text, hint string)) *api.
 	}
 
 	if j.verdict.silent {
-		alarm("critical", fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
-			"see `colloid control status`; changes need a quorum, but restarts and failover do not")
+		alarm(api.AlarmControlBundleStale.Critical(
+			fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
+			"see `colloid control status`; changes need a quorum, but restarts and failover do not").Everywhere())
 	}
 
 	for m := range c.host.Members() {
 		if report, found := c.host.Value(holdKey(m.ID)); found && m.State == schema.Alive {
-			alarm("critical", fmt.Sprintf("cell %v %s", m.ID, report),
-				"check `colloid control status` and trust.policy on that host, and its clock and the leader's")
+			alarm(api.AlarmControlHold.Critical(fmt.Sprintf("cell %v %s", m.ID, report),
+				"check `colloid control status` and trust.policy on that host, and its clock and the leader's").
+				ForCell(m.ID).Everywhere())
 		}
 	}
 

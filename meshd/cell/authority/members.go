@@ -109,24 +109,27 @@ func (c *Controller) publishCommand(payload []byte, reply func(controller.Respon
 }
 
 // memberAlarms raises at most one alarm for each member of the control plane.
-func (c *Controller) memberAlarms(alarm func(severity, text, hint string)) {
+func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
 	for _, member := range c.ledger.Members() {
 		id := wire.CellID(member.Cell())
 		cell, _ := c.host.Member(id)
 		name := fmt.Sprintf("the control plane member on cell %v", id)
 		switch offer := c.offerOf(id); {
 		case c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil:
-			alarm("critical", name+" can still sign workloads, although its cell is revoked",
-				"run `colloid control remove`, or `colloid control restore` if the host was compromised")
+			alarm(api.AlarmControlMemberRevoked.Critical(name+" can still sign workloads, although its cell is revoked",
+				"run `colloid control remove`, or `colloid control restore` if the host was compromised").ForCell(id))
 		case offer.Key == "" || cell.State == schema.Dead || cell.State == schema.Gone:
-			alarm("warning", name+" is down", "see `colloid control status` and controld's log on that host")
+			alarm(api.AlarmControlMemberDown.Warning(name+" is down",
+				"see `colloid control status` and controld's log on that host").ForCell(id))
 		case offer.Problem != "":
-			alarm("critical", name+": "+offer.Problem, "see controld.policy and controld's log on that host")
+			alarm(api.AlarmControlMemberDown.Critical(name+": "+offer.Problem,
+				"see controld.policy and controld's log on that host").ForCell(id))
 		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
-			alarm("warning", name+" has a new key or address", fmt.Sprintf("run `colloid control add %v`", id))
+			alarm(api.AlarmControlMemberChanged.Warning(name+" has a new key or address",
+				fmt.Sprintf("run `colloid control add %v`", id)).ForCell(id))
 		case offer.Mirror != "":
-			alarm("warning", name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
-				"check the database and controld.policy; the mirror catches up by itself")
+			alarm(api.AlarmControlMirrorFailing.Warning(name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
+				"check the database and controld.policy; the mirror catches up by itself").ForCell(id))
 		}
 	}
 }

@@ -47,25 +47,26 @@ func (c *Controller) Explain(key string) (checks []api.AdmissionCheck) {
 
 // Status implements controller.Controller.
 func (c *Controller) Status(status *api.Status) {
-	alarm := func(severity, text, hint string) {
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-	}
+	alarm := status.Raise
 	if !c.active {
 		if c.pinError != nil { // runnerd admits nothing new, because the file may have been meant to pin a root key
-			alarm("critical", c.pinError.Error(), "repair trust.policy; running instances continue")
+			alarm(api.AlarmPolicyInvalid.Critical(c.pinError.Error(),
+				"repair trust.policy; running instances continue").ForItem("trust"))
 		}
 		return
 	}
 
 	switch l := c.ledger; {
 	case c.pinError != nil:
-		alarm("critical", c.pinError.Error(), "repair trust.policy; verified revisions keep running")
+		alarm(api.AlarmPolicyInvalid.Critical(c.pinError.Error(),
+			"repair trust.policy; verified revisions keep running").ForItem("trust"))
 	case l.Epoch == 0:
-		alarm("critical", fmt.Sprintf("this host admits no new revision: the cluster has no roster signed by root %.16s", l.Root),
-			"join the cluster of that root, or correct trust.policy; verified revisions keep running")
+		alarm(api.AlarmTrustNoRoster.Critical(
+			fmt.Sprintf("this host admits no new revision: the cluster has no roster signed by root %.16s", l.Root),
+			"join the cluster of that root, or correct trust.policy; verified revisions keep running"))
 	case l.Pinned != l.Root:
-		alarm("warning", "this host has not pinned the cluster's current root key",
-			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed")
+		alarm(api.AlarmTrustUnpinned.Warning("this host has not pinned the cluster's current root key",
+			"run `colloid trust pin KEY` with the key that `colloid trust init` or `rotate-root` printed"))
 	}
 
 	if c.bundles.enabled {
@@ -77,7 +78,8 @@ func (c *Controller) Status(status *api.Status) {
 	api.MarkClusterWide(status.Alarms[first:])
 	now := c.host.Now()
 	if c.unsigned != "" && now.Sub(c.unsignedAt) < alarmFor {
-		alarm("critical", "ignored an unsigned change of "+c.unsigned, hintIgnored)
+		alarm(api.AlarmTrustChangeUnsigned.Critical("ignored an unsigned change of "+c.unsigned,
+			hintIgnored).Everywhere())
 	}
 
 	c.refusalAlarm(alarm)
@@ -90,13 +92,15 @@ func (c *Controller) Status(status *api.Status) {
 			if status.Control != nil && !status.Control.Trusted {
 				hint = "the control plane signs it again once it has a quorum: see `colloid control status`"
 			}
-			alarm("warning", s.Subject+" was signed under an earlier roster, so other cells may ignore it", hint)
+			alarm(api.AlarmTrustOldSignature.Warning(
+				s.Subject+" was signed under an earlier roster, so other cells may ignore it",
+				hint).ForWorkload(s.Subject))
 		}
 	}
 }
 
 // refusalAlarm raises at most one alarm, for the first signed change that was ignored or discarded.
-func (c *Controller) refusalAlarm(alarm func(severity, text, hint string)) {
+func (c *Controller) refusalAlarm(alarm func(api.Alarm)) {
 	now := c.host.Now()
 	for _, slot := range slices.Sorted(maps.Keys(c.refused)) {
 		r := c.refused[slot]
@@ -104,13 +108,16 @@ func (c *Controller) refusalAlarm(alarm func(severity, text, hint string)) {
 			continue
 		}
 		if !c.fromEarlierPlane(r.Statement) {
-			alarm("critical", fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason), hintIgnored)
+			alarm(api.AlarmTrustChangeIgnored.Critical(fmt.Sprintf("ignored a signed change of %s: %v", r.Subject, r.reason),
+				hintIgnored))
 			return
 		}
 
 		// A change from an earlier epoch is lost only if no later revision has replaced it.
 		if heads := c.ledger.Heads[r.Subject]; len(heads) == 0 || heads[0].Stamp < r.Stamp {
-			alarm("critical", "discarded a change of "+r.Subject+" from an earlier epoch of the control plane", hintIgnored)
+			alarm(api.AlarmTrustChangeIgnored.Critical(
+				"discarded a change of "+r.Subject+" from an earlier epoch of the control plane",
+				hintIgnored))
 			return
 		}
 	}
@@ -123,22 +130,27 @@ func (r refusal) alarmDue(now clock.Instant) bool {
 }
 
 // clusterAlarms raises the alarms that every cell derives.
-func (c *Controller) clusterAlarms(alarm func(severity, text, hint string)) {
+func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 	if c.bundles.enabled {
 		c.memberAlarms(alarm)
 	}
 	if c.ledger.Frozen() {
-		alarm("warning", "the cluster is frozen and admits no new revision", "end the freeze with `colloid unfreeze`")
+		alarm(api.AlarmTrustFrozen.Warning("the cluster is frozen and admits no new revision",
+			"end the freeze with `colloid unfreeze`"))
 	}
 
 	for m := range c.host.Members() {
 		if c.FollowsOtherRoot(m.ID) {
-			alarm("critical", fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
-				"may run outdated revisions", m.ID), "run `colloid trust pin KEY` with the same key on every host")
+			alarm(api.AlarmTrustOtherRoot.Critical(
+				fmt.Sprintf("cell %v follows another root key than most cells, so it gets no new work and "+
+					"may run outdated revisions", m.ID),
+				"run `colloid trust pin KEY` with the same key on every host").ForCell(m.ID))
 		}
 		if m.State == schema.Alive && !c.Admitted(m.ID) {
-			alarm("warning", fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
-				"read its ID from `colloid status` on that machine and run `colloid trust admit ID`, or revoke it")
+			alarm(api.AlarmTrustNotAdmitted.Warning(
+				fmt.Sprintf("cell %v has joined but is not admitted, so it gets no work", m.ID),
+				"read its ID from `colloid status` on that machine and run `colloid trust admit ID`, or revoke it").
+				ForCell(m.ID))
 		}
 	}
 }

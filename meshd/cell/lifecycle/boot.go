@@ -4,6 +4,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/transport"
@@ -321,7 +322,7 @@ func (l *Lifecycle) Synced(peer wire.CellID, peerAuthoritative bool) {
 }
 
 // BootAlarm adds a warning if no peer has answered a booting cell.
-func (l *Lifecycle) BootAlarm(add func(severity, text, hint string)) {
+func (l *Lifecycle) BootAlarm(add func(api.Alarm)) {
 	if waited := l.host.Now().Sub(l.boot.since); l.phase == Booting && l.boot.together == 0 && waited >= bootSilenceShown {
 		hint := "check the network and the other cells; is this directory a copy of a machine that still runs?"
 		if l.mayActAlone() {
@@ -329,7 +330,9 @@ func (l *Lifecycle) BootAlarm(add func(severity, text, hint string)) {
 		} else if l.boot.hadSnapshot && !l.boot.joined && !l.pendingJoin.neverSynced(l.members) {
 			hint = "this cell has a new identity, which no member has admitted: run `colloid connect HOST#TOKEN`"
 		}
-		add("warning", "no cell of this cluster has answered for "+waited.Round(time.Second).String()+
-			": existing instances keep running, but changes are on hold", hint)
+		add(api.AlarmCellUnanswered.Warning(
+			"no cell of this cluster has answered for "+waited.Round(time.Second).String()+
+				": existing instances keep running, but changes are on hold",
+			hint))
 	}
 }

@@ -19,8 +19,9 @@ func (l *Lifecycle) showLost() {
 	if l.cluster.Joined {
 		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid accept-loss`"
 	}
-	l.host.RaiseAlarm(alarmLost, "critical", "configuration of this cell may be lost: "+l.config.Lost+
-		". Until it recovers, it starts and stops no instances and rejects joins and writes", hint)
+	l.host.RaiseAlarm(api.AlarmStateLost.Critical("configuration of this cell may be lost: "+l.config.Lost+
+		". Until it recovers, it starts and stops no instances and rejects joins and writes",
+		hint))
 }
 
 // endLoss marks the state as complete again.
@@ -29,7 +30,7 @@ func (l *Lifecycle) endLoss() {
 		return
 	}
 	l.config.Lost = ""
-	l.host.ClearAlarm(alarmLost)
+	l.host.ClearAlarm(api.AlarmStateLost)
 	l.lossOver = true
 	l.host.StateChanged()
 	l.host.SaveSnapshot() // must precede clearing the loss marker; see SnapshotStored

@@ -3,6 +3,7 @@ package lifecycle
 import (
 	"net/netip"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/identity"
@@ -19,9 +20,9 @@ type Host interface {
 	Persistence
 	Writer
 	Now() clock.Instant
-	Log(controller.Level, string)
-	RaiseAlarm(name, severity, text, hint string)
-	ClearAlarm(name string)
+	Log(controller.Level, string, ...any)
+	RaiseAlarm(api.Alarm)
+	ClearAlarm(api.AlarmCode)
 	Evacuator() controller.Evacuator
 
 	// Enter fails pending writes and replaces all per-cluster state. contacted lists hosts that the cell may already

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/overlay"
 	"colloid.net/meshd/mesh/wire"
@@ -216,9 +217,10 @@ func (l *Lifecycle) CompleteJoin() {
 		l.host.StateChanged()
 		a.merged = len(a.keys) == 0
 		if !a.merged {
-			l.host.RaiseAlarm(alarmImport, "critical", fmt.Sprintf("%d keys could not be imported because the cluster's "+
-				"store is full; the first is %s", len(a.keys), a.keys[0].name), "delete unused keys, then restart colloid "+
-				"on this machine; the keys are kept in its state directory")
+			l.host.RaiseAlarm(api.AlarmJoinImportFailed.Critical(fmt.Sprintf("%d keys could not be imported because the cluster's "+
+				"store is full; the first is %s", len(a.keys), a.keys[0].name),
+				"delete unused keys, then restart colloid "+
+					"on this machine; the keys are kept in its state directory"))
 		}
 	}
 
@@ -246,7 +248,7 @@ func (l *Lifecycle) SnapshotStored(ticket uint64, err error) {
 func (l *Lifecycle) dropPendingJoin() {
 	if l.pendingJoin != nil {
 		l.pendingJoin = nil
-		l.host.ClearAlarm(alarmImport)
+		l.host.ClearAlarm(api.AlarmJoinImportFailed)
 		if !l.Moving() { // otherwise the file belongs to the next join
 			l.host.Storage().SaveJoining(l.host.NextTicket(), nil)
 		}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -44,8 +45,8 @@ func (h *fullStore) Storage() Storage                               { return &h.
 func (h *fullStore) NextTicket() uint64                             { return 9 }
 func (h *fullStore) CanWrite() bool                                 { return true }
 func (h *fullStore) StateChanged()                                  {}
-func (h *fullStore) ClearAlarm(string)                              {}
-func (h *fullStore) RaiseAlarm(_, _, text, _ string)                { h.alarm = text }
+func (h *fullStore) ClearAlarm(api.AlarmCode)                       {}
+func (h *fullStore) RaiseAlarm(a api.Alarm)                         { h.alarm = a.Text }
 func (h *fullStore) Import(name string, _, _ []byte, _ uint64) bool { return name != "spread.new" }
 
 // Covers: F50.

@@ -52,7 +52,7 @@ func (l *Lifecycle) Revoked() {
 		l.host.Log(controller.LevelError, "cannot stop the instances of this revoked cell: "+err.Error())
 	}
 
-	l.host.RaiseAlarm(alarmRevoked, "critical", "this cell was revoked and runs no workloads", revokedHint)
+	l.host.RaiseAlarm(api.AlarmCellRevoked.Critical("this cell was revoked and runs no workloads", revokedHint))
 	l.host.PhaseChanged()
 }
 
@@ -197,7 +197,7 @@ func (l *Lifecycle) left() {
 	reply, left := l.leaving.reply, l.leaving.left
 	if l.leaving.revoked {
 		l.host.Storage().DiscardIdentity(l.host.NextTicket())
-		l.host.ClearAlarm(alarmRevoked)
+		l.host.ClearAlarm(api.AlarmCellRevoked)
 	}
 
 	l.leaving = nil

@@ -23,12 +23,6 @@ import (
 
 type member = overlay.Member
 
-const (
-	alarmLost    = "lost"
-	alarmRevoked = "revoked"
-	alarmImport  = "import"
-)
-
 // Phase is a cell's lifecycle stage.
 type Phase uint8
 

@@ -32,27 +32,27 @@ type testCell struct {
 	now       clock.Instant
 	disk      testDisk
 	evacuator testEvacuator
-	alarms    map[string]bool
+	alarms    map[api.AlarmCode]bool
 	tickets   uint64
 	departed  bool
 }
 
-func (c *testCell) Now() clock.Instant              { return c.now }
-func (c *testCell) Log(controller.Level, string)    {}
-func (c *testCell) RaiseAlarm(name, _, _, _ string) { c.alarms[name] = true }
-func (c *testCell) ClearAlarm(name string)          { delete(c.alarms, name) }
-func (c *testCell) Evacuator() controller.Evacuator { return &c.evacuator }
-func (c *testCell) Storage() Storage                { return &c.disk }
-func (c *testCell) Restore() bool                   { return true }
-func (c *testCell) Admitted() bool                  { return true }
-func (c *testCell) CanWrite() bool                  { return true }
-func (c *testCell) Departed()                       { c.departed = true }
-func (c *testCell) StateChanged()                   {}
-func (c *testCell) SaveSnapshot()                   {}
-func (c *testCell) OwnWritesLost()                  {}
-func (c *testCell) Activated()                      {}
-func (c *testCell) MergeAdmission([]byte)           {}
-func (c *testCell) PhaseChanged()                   {}
+func (c *testCell) Now() clock.Instant                   { return c.now }
+func (c *testCell) Log(controller.Level, string, ...any) {}
+func (c *testCell) RaiseAlarm(a api.Alarm)               { c.alarms[a.Code] = true }
+func (c *testCell) ClearAlarm(code api.AlarmCode)        { delete(c.alarms, code) }
+func (c *testCell) Evacuator() controller.Evacuator      { return &c.evacuator }
+func (c *testCell) Storage() Storage                     { return &c.disk }
+func (c *testCell) Restore() bool                        { return true }
+func (c *testCell) Admitted() bool                       { return true }
+func (c *testCell) CanWrite() bool                       { return true }
+func (c *testCell) Departed()                            { c.departed = true }
+func (c *testCell) StateChanged()                        {}
+func (c *testCell) SaveSnapshot()                        {}
+func (c *testCell) OwnWritesLost()                       {}
+func (c *testCell) Activated()                           {}
+func (c *testCell) MergeAdmission([]byte)                {}
+func (c *testCell) PhaseChanged()                        {}
 
 func (c *testCell) NextTicket() uint64 {
 	c.tickets++
@@ -121,7 +121,7 @@ func restarted() Config {
 
 // startCell starts a cell that runs one instance.
 func startCell(config Config) *testCell {
-	c := &testCell{now: clock.Instant(time.Hour), alarms: map[string]bool{}}
+	c := &testCell{now: clock.Instant(time.Hour), alarms: map[api.AlarmCode]bool{}}
 	c.evacuator.instances = make([]api.LeftInstance, 1)
 	source := rand.NewChaCha8([32]byte{})
 	config.Self, config.BootSettle = 1, bootSettle
@@ -216,7 +216,7 @@ func TestCellWithoutPeersWarnsAndThenUsesItsSnapshot(t *testing.T) {
 	c.run(bootAloneAfter - time.Second)
 	c.expectPhase(t, Booting, "before the timeout")
 	var severities []string
-	c.lifecycle.BootAlarm(func(severity, _, _ string) { severities = append(severities, severity) })
+	c.lifecycle.BootAlarm(func(a api.Alarm) { severities = append(severities, string(a.Severity)) })
 	if !slices.Equal(severities, []string{"warning"}) {
 		t.Errorf("alarms: %q, want one warning", severities)
 	}
@@ -233,9 +233,9 @@ func TestInterruptedJoinWaitsForItsCluster(t *testing.T) {
 	c.run(2 * bootAloneAfter)
 	c.expectPhase(t, Booting, "while the seed is down")
 
-	c.lifecycle.BootAlarm(func(_, _, hint string) {
-		if !strings.Contains(hint, "check the network") {
-			t.Errorf("hint %q, want one about the other cells", hint)
+	c.lifecycle.BootAlarm(func(a api.Alarm) {
+		if !strings.Contains(a.Hint, "check the network") {
+			t.Errorf("a.Hint %q, want one about the other cells", a.Hint)
 		}
 	})
 
@@ -265,7 +265,7 @@ func TestCellWithCorruptStateNeverTrustsItself(t *testing.T) {
 			c.lifecycle.Synced(3, false)
 			c.run(2 * bootAloneAfter)
 			c.expectPhase(t, Booting, "with only booting peers")
-			if !c.alarms[alarmLost] {
+			if !c.alarms[api.AlarmStateLost] {
 				t.Error("there is no alarm")
 			}
 
@@ -277,7 +277,7 @@ func TestCellWithCorruptStateNeverTrustsItself(t *testing.T) {
 			}
 
 			c.lifecycle.SnapshotStored(c.NextTicket(), nil)
-			if !c.disk.recovered || c.alarms[alarmLost] {
+			if !c.disk.recovered || c.alarms[api.AlarmStateLost] {
 				t.Errorf("marker removed: %v; alarms: %v", c.disk.recovered, c.alarms)
 			}
 		})
@@ -342,7 +342,7 @@ func TestRevokedCellKeepsItsStateUntilTheOperatorLeaves(t *testing.T) {
 	c.lifecycle.Revoked()
 	c.evacuator.instances = nil
 	c.run(time.Minute)
-	if !c.evacuator.leaving || !c.alarms[alarmRevoked] {
+	if !c.evacuator.leaving || !c.alarms[api.AlarmCellRevoked] {
 		t.Errorf("instances stopped: %v; alarms: %v", c.evacuator.leaving, c.alarms)
 	}
 	if c.lifecycle.Cluster() != old || c.disk.identityDiscarded {

@@ -46,19 +46,17 @@ func (c *Controller) Status(status *api.Status) {
 		// The alarm is pointless if the author is not a member, or if another record has revoked the target. A booting
 		// cell may not have received the admin's statement yet.
 		if c.members[r.author] && !c.Named(r.target) && !c.host.Self().Booting {
-			status.Alarms = append(status.Alarms, api.Alarm{
-				Severity: "critical",
-				Text:     fmt.Sprintf("ignored a revocation of cell %v by cell %v that no current admin has signed", r.target, r.author.ID()),
-				Hint: fmt.Sprintf("if an admin made it, run `colloid cells revoke %v` on this cell; otherwise revoke cell %v",
-					r.target, r.author.ID()),
-			})
+			status.Raise(api.AlarmTrustRevocationUnsigned.Critical(
+				fmt.Sprintf("ignored a revocation of cell %v by cell %v that no current admin has signed", r.target, r.author.ID()),
+				fmt.Sprintf("if an admin made it, run `colloid cells revoke %v` on this cell; otherwise revoke cell %v",
+					r.target, r.author.ID())).ForCell(r.target))
 			break
 		}
 	}
 
 	for _, peer := range slices.Sorted(maps.Keys(c.dissent)) {
 		if c.dissents(peer) {
-			status.Alarms = append(status.Alarms, c.dissentAlarm(peer, c.dissent[peer]))
+			status.Raise(c.dissentAlarm(peer, c.dissent[peer]))
 		}
 	}
 
@@ -70,12 +68,10 @@ func (c *Controller) Status(status *api.Status) {
 
 // dissentAlarm describes a peer's refusal of a revocation. The remedy depends on whether operators sign.
 func (c *Controller) dissentAlarm(peer, revoked wire.CellID) api.Alarm {
-	alarm := api.Alarm{
-		Severity: "critical",
-		Text:     fmt.Sprintf("cell %v refuses the revocation of cell %v, so this cell sends it nothing", peer, revoked),
-		Hint: fmt.Sprintf("the two cells follow opposite revocations: on the side that you trust, revoke the other one, "+
-			"and join that machine again; here, that is `colloid cells revoke %v`", peer),
-	}
+	alarm := api.AlarmTrustRevocationRefused.Critical(
+		fmt.Sprintf("cell %v refuses the revocation of cell %v, so this cell sends it nothing", peer, revoked),
+		fmt.Sprintf("the two cells follow opposite revocations: on the side that you trust, revoke the other one, "+
+			"and join that machine again; here, that is `colloid cells revoke %v`", peer)).ForCell(peer)
 	if c.host.Authority().Active() {
 		alarm.Hint = fmt.Sprintf("it has another roster or root key: check its pin, and run `colloid cells revoke %v` on it", revoked)
 	}

@@ -96,7 +96,7 @@ func (h *Host) Alarms() (lines string) {
 	var status api.Status
 	h.registration.Controller.Status(&status)
 	for _, alarm := range status.Alarms {
-		lines += alarm.Severity + ": " + alarm.Text + "\n"
+		lines += string(alarm.Severity) + ": " + alarm.Text + "\n"
 	}
 	return lines
 }
@@ -193,4 +193,4 @@ func (admitAll) Admitted(wire.CellID) bool { return true }
 func (h *Host) Readvertise() {}
 
 // Log implements controller.Host. It does nothing.
-func (h *Host) Log(controller.Level, string) {}
+func (h *Host) Log(controller.Level, string, ...any) {}

@@ -29,7 +29,7 @@ type Host interface {
 	Now() clock.Instant
 	// Booting reports whether the cell is still syncing. It then relays nothing and accepts no remote streams.
 	Booting() bool
-	Log(controller.Level, string)
+	Log(controller.Level, string, ...any)
 	// Contact returns the contact record of a current or departed member, or nil.
 	Contact(wire.CellID) *schema.CellContact
 	// PublicKey returns the key of a cell whose contact is stored.

@@ -66,7 +66,7 @@ type testCell struct {
 
 func (c *testCell) Now() clock.Instant                      { return c.network.now }
 func (c *testCell) Booting() bool                           { return false }
-func (c *testCell) Log(controller.Level, string)            {}
+func (c *testCell) Log(controller.Level, string, ...any)    {}
 func (c *testCell) Incarnation() uint32                     { return 1 }
 func (c *testCell) Allowed(key identity.PublicKey) bool     { return key.ID() != c.refuses }
 func (c *testCell) Revocations() uint64                     { return uint64(c.revoked) }

@@ -134,14 +134,16 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 
 // Status implements controller.Controller. It adds the edges, the routes as each edge sees them, and their alarms.
 func (c *Controller) Status(status *api.Status) {
-	raise := func(severity, text, hint string) {
-		if alarm := (api.Alarm{Severity: severity, Text: text, Hint: hint}); !slices.Contains(status.Alarms, alarm) {
-			status.Alarms = append(status.Alarms, alarm)
+	// Several edges and routes can report the same problem.
+	raise := func(alarm api.Alarm) {
+		if !slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Text == alarm.Text && a.Severity == alarm.Severity }) {
+			status.Raise(alarm)
 		}
 	}
 	if c.report != nil {
 		for _, warning := range c.report.Warnings[:min(len(c.report.Warnings), warningsMax)] {
-			raise("warning", fmt.Sprintf("edged: %.400s", warning.Text), fmt.Sprintf("%.400s", warning.Hint))
+			raise(api.AlarmEdgeDegraded.Warning(fmt.Sprintf("edged: %.400s", warning.Text),
+				fmt.Sprintf("%.400s", warning.Hint)))
 		}
 	}
 
@@ -153,14 +155,15 @@ func (c *Controller) Status(status *api.Status) {
 	ingress := &api.Ingress{Edges: []api.Edge{}, Routes: []api.Route{}}
 	up := c.describeEdges(ingress, raise)
 	if len(routes) > 0 && len(up) == 0 {
-		raise("critical", "no edge serves the ingress routes",
-			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`)
+		raise(api.AlarmEdgeMissing.Critical("no edge serves the ingress routes",
+			`add "listen http :80" and "listen https :443" to /etc/colloid/edged.policy on at least one host`))
 	}
 
 	for _, route := range routes {
 		if hasMixedTLS := mixed(routes, route.Host, route.TLS) != nil; hasMixedTLS {
-			raise("warning", route.Host+" has routes with different tls= modes, but gets one certificate",
-				"use one mode for all routes of a host")
+			raise(api.AlarmRouteMixedTLS.Warning(
+				route.Host+" has routes with different tls= modes, but gets one certificate",
+				"use one mode for all routes of a host").ForRoute(route.Host).Affecting(route.Workload))
 		}
 
 		route.Rules = nil // they may include password hashes
@@ -174,8 +177,10 @@ func (c *Controller) Status(status *api.Status) {
 	}
 
 	for _, route := range refused {
-		raise("critical", fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
-			route.Name(), route.Workload, api.RoutesMax), "remove one of the ingress lines")
+		raise(api.AlarmRouteRefused.Critical(
+			fmt.Sprintf("ingress %s of %s is not served: it is claimed twice or exceeds the limit of %d routes",
+				route.Name(), route.Workload, api.RoutesMax),
+			"remove one of the ingress lines").ForRoute(route.Name()).ForWorkload(route.Workload))
 	}
 
 	if len(ingress.Edges)+len(routes) > 0 {
@@ -185,7 +190,7 @@ func (c *Controller) Status(status *api.Status) {
 
 // describeEdges adds the edges and their CA to ingress, and raises an alarm for each edge that has a problem or is down.
 // It returns the cells whose edges are up.
-func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, text, hint string)) (up []wire.CellID) {
+func (c *Controller) describeEdges(ingress *api.Ingress, raise func(api.Alarm)) (up []wire.CellID) {
 	for cell, edge := range c.edges() {
 		ingress.Edges = append(ingress.Edges, edge)
 		// An edge that is down may have missed a renewal, so its CA is only a fallback.
@@ -198,9 +203,10 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, te
 
 		m, _ := c.host.Member(cell)
 		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
-			raise("critical", name+": "+edge.Problem, "see edged.policy and edged's log on that host")
+			raise(api.AlarmEdgeDown.Critical(name+": "+edge.Problem,
+				"see edged.policy and edged's log on that host").ForCell(cell))
 		} else if !edge.Up {
-			raise("warning", name+" is down", "see edged's log on that host")
+			raise(api.AlarmEdgeDown.Warning(name+" is down", "see edged's log on that host").ForCell(cell))
 		}
 	}
 
@@ -209,19 +215,23 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(severity, te
 
 // checkRoute raises alarms for one edge's report on a route: a missing certificate, or a ready instance that the edge
 // has ejected.
-func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise func(severity, text, hint string)) {
+func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise func(api.Alarm)) {
 	if report.Error != "" {
-		severity := "warning"
+		severity := api.Warning
 		if report.Expires.Sub(c.host.Wall()) < expiryMargin {
-			severity = "critical"
+			severity = api.Critical
 		}
-		raise(severity, "cannot get a certificate for "+route.Host, "see colloid ingress")
+		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host,
+			"see colloid ingress").ForRoute(route.Host).Affecting(route.Workload))
 	}
 
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {
 		return e.State == api.EndpointRouting && report.States[e.ID] == api.EndpointEjected
 	}) {
-		raise("warning", fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
-			route.Name(), route.Workload, route.Port), "check the route's port= and timeout=; edged's log has the cause")
+		raise(api.AlarmRouteUnanswered.Warning(
+			fmt.Sprintf("ingress %s: a ready instance of %s does not answer an edge on port %d",
+				route.Name(), route.Workload, route.Port),
+			"check the route's port= and timeout=; edged's log has the cause").
+			ForRoute(route.Name()).ForWorkload(route.Workload))
 	}
 }

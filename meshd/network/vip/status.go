@@ -20,15 +20,14 @@ const poolHint = `add "interface NAME" and "pool PREFIX" to gwd.policy and bpfd.
 
 // Status implements controller.Controller. It adds this host's BGP sessions, the VIPs, and the alarms of both.
 func (c *Controller) Status(status *api.Status) {
-	raise := func(severity, text, hint string) {
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: severity, Text: text, Hint: hint})
-	}
+	raise := status.Raise
 	if text := c.gwd.GetPolicyError(); text != "" {
-		raise("critical", "gwd: "+text, "repair or restore the file; existing VIPs are not affected")
+		raise(api.AlarmPolicyInvalid.Critical("gwd: "+text,
+			"repair or restore the file; existing VIPs are not affected").ForItem("gwd"))
 	}
 	if text := c.bpfd.GetDegraded(); text != "" {
-		raise("warning", "VIPs fall back to NAT on this host ("+text+"): "+natLoses,
-			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN")
+		raise(api.AlarmVIPNATFallback.Warning("VIPs fall back to NAT on this host ("+text+"): "+natLoses,
+			"path=tunnel and path=dsr need Linux 6.1 with BPF and VXLAN"))
 	}
 
 	for _, s := range c.gwd.GetSessions() {
@@ -36,7 +35,8 @@ func (c *Controller) Status(status *api.Status) {
 		if !c.host.Helper("gwd").Working() {
 			session = api.BGPSession{Peer: s.Peer, Problem: "gwd is down"}
 		} else if s.Problem != "" {
-			raise("warning", "BGP neighbor "+s.Peer+": "+s.Problem, "see /etc/colloid/gwd.policy and gwd's log")
+			raise(api.AlarmVIPBGPDown.Warning("BGP neighbor "+s.Peer+": "+s.Problem,
+				"see /etc/colloid/gwd.policy and gwd's log").ForItem(s.Peer))
 		}
 		status.BGP = append(status.BGP, session)
 	}
@@ -58,28 +58,32 @@ func (c *Controller) Status(status *api.Status) {
 
 // addressAlarms reports an address that no gateway announces, its gateways' problems, and its ports that do not work as
 // their vip lines ask.
-func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(severity, text, hint string)) {
+func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(api.Alarm)) {
 	problems := strings.Join(info.Problems, "; ")
 	switch {
 	case len(a.gateways) == 0:
-		raise("critical", "VIP "+a.name+" is outside every gateway's pools", poolHint)
+		raise(api.AlarmVIPUnannounced.Critical("VIP "+a.name+" is outside every gateway's pools",
+			poolHint).ForItem(a.name))
 	case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
-		raise("critical", "no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"), "see colloid vips")
+		raise(api.AlarmVIPUnannounced.Critical("no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"),
+			"see colloid vips").ForItem(a.name))
 	case a.owner != 0 && problems != "":
-		raise("warning", "VIP "+a.name+": "+problems, "see colloid vips")
+		raise(api.AlarmVIPDegraded.Warning("VIP "+a.name+": "+problems, "see colloid vips").ForItem(a.name))
 	}
 
 	for _, p := range info.Ports {
 		if p.Path != "nat" && p.Translated > 0 {
-			raise("warning", fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
+			raise(api.AlarmVIPNATFallback.Warning(
+				fmt.Sprintf("VIP %s reaches %d backends through NAT: %s", p.Address, p.Translated, natLoses),
 				"their hosts need BPF, a direct path, and the interface and pool lines in bpfd.policy; "+
-					"UDP also needs IPv4 cell addresses")
+					"UDP also needs IPv4 cell addresses").ForItem(p.Address))
 		}
 	}
 
 	for _, p := range a.refused {
-		raise("critical", fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
-			"give one of the workloads another address or port")
+		raise(api.AlarmVIPClaimedTwice.Critical(
+			fmt.Sprintf("VIP %s is claimed twice, and %s does not get its traffic", p, p.Workload),
+			"give one of the workloads another address or port").ForItem(p.String()).ForWorkload(p.Workload))
 	}
 }
 

@@ -1,11 +1,7 @@
 package notify
 
 import (
-	"cmp"
-	"crypto/sha256"
-	"encoding/hex"
 	"regexp"
-	"slices"
 	"strings"
 	"time"
 
@@ -21,30 +17,21 @@ const (
 	// a workload may lack replicas without an alarm, plus steadyAfter.
 	warmUp = time.Minute
 
-	critical = "critical"
-	warning  = "warning"
+	critical = api.Critical
+	warning  = api.Warning
 )
 
 var (
-	// quantity matches a whole word that is a count, a percentage, a size, a duration or a time, but no name or address.
-	quantity = regexp.MustCompile(`^\(?(\d{1,15}(\.\d+)?(%|[kKMGT]i?B)?|(\d+(\.\d+)?(h|m|s|ms))+|\d{4}-\d\d-\d\d\S*|\d\d:\d\d:\d\d)[),.;:]*$`)
-	cellID   = regexp.MustCompile(`\b[0-9a-f]{16}\b`)
-	validID  = regexp.MustCompile(`^[0-9a-f]{16}$`)
+	cellID  = regexp.MustCompile(`\b[0-9a-f]{16}\b`)
+	validID = regexp.MustCompile(`^[0-9a-f]{16}$`)
 )
 
 // identify returns the ID of an alarm that the given cell has, or that the cluster has if cell is 0.
-//
-// The text of a lasting alarm changes: it counts replicas or seconds, and quotes the latest cause. So unless the alarm has
-// a key, the ID covers only the subject, which precedes the first colon, and the hint, which tells the subject's kinds of
-// alarm apart.
 func identify(cell wire.CellID, alarm api.Alarm) string {
-	subject := alarm.Text
-	if alarm.Hint != "" {
-		subject, _, _ = strings.Cut(alarm.Text, ": ")
+	if alarm.Cell == "" && cell != 0 {
+		alarm.Cell = cell.String()
 	}
-	words := slices.DeleteFunc(strings.Fields(subject+" "+alarm.Hint), quantity.MatchString)
-	digest := sha256.Sum256([]byte(cell.String() + cmp.Or(alarm.Key, strings.Join(words, " "))))
-	return hex.EncodeToString(digest[:8])
+	return alarm.ID()
 }
 
 // sighting is the history of one alarm on this cell.
@@ -125,7 +112,7 @@ func (t *tracker) hasCleared(id string) bool {
 
 // record is an alarm as it is stored in a key.
 type record struct {
-	severity   string
+	severity   api.Severity
 	host       string // empty for an alarm about the cluster
 	text, hint string
 }
@@ -138,7 +125,7 @@ const (
 
 // encode returns one line for each field, shortened to fit in a value.
 func (r record) encode() []byte {
-	head := r.severity + "\n" + oneLine(r.host, hostMax) + "\n" + oneLine(r.hint, hintMax) + "\n"
+	head := string(r.severity) + "\n" + oneLine(r.host, hostMax) + "\n" + oneLine(r.hint, hintMax) + "\n"
 	return []byte(head + oneLine(r.text, wire.ValueMax-len(head)))
 }
 
@@ -154,8 +141,8 @@ func parseRecord(value []byte) (record, bool) {
 	if len(fields) != 4 {
 		return record{}, false
 	}
-	r := record{severity: fields[0], host: fields[1], hint: fields[2], text: fields[3]}
+	r := record{severity: api.Severity(fields[0]), host: fields[1], hint: fields[2], text: fields[3]}
 	return r, isSeverity(r.severity)
 }
 
-func isSeverity(text string) bool { return text == warning || text == critical }
+func isSeverity(text api.Severity) bool { return text == warning || text == critical }

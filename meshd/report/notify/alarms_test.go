@@ -10,26 +10,6 @@ import (
 	"colloid.net/meshd/mesh/wire"
 )
 
-func TestIDOutlastsChangesOfTheText(t *testing.T) {
-	for _, c := range []struct {
-		a, b, hint string
-		same       bool
-	}{
-		{"spread.web: 0 of 3 replicas are serving: exited", "spread.web: 1 of 3 replicas are serving: starting", "explain", true},
-		{"bpfd has been unavailable for 5s: no network", "bpfd has been unavailable for 1m5s: no network", "log", true},
-		{"spread.web1: failed", "spread.web2: failed", "read its log", false},
-		{"cell 1111111111111111 is dead", "cell 2222222222222222 is dead", "repair it", false},
-		{"BGP neighbor 10.0.0.1: down", "BGP neighbor 10.0.0.2: down", "see the log", false},
-		{"volume 1st: conflict", "volume 2nd: conflict", "resolve it", false},
-		{"volume db: the disk is full", "volume db: a file is corrupt", "", false},
-	} {
-		same := identify(0, api.Alarm{Text: c.a, Hint: c.hint}) == identify(0, api.Alarm{Text: c.b, Hint: c.hint})
-		if same != c.same {
-			t.Errorf("%q and %q: same ID = %v", c.a, c.b, same)
-		}
-	}
-}
-
 func TestFlappingAlarmIsRaisedAndClearedOnce(t *testing.T) {
 	alarm := api.Alarm{Severity: warning, Text: "the link is down"}
 	id := identify(1, alarm)

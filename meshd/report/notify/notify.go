@@ -193,10 +193,8 @@ func (c *Controller) samplePage() bool {
 	status := c.status(c.page)
 	c.sample = append(c.sample, status.Alarms...)
 	for _, conflict := range status.Conflicts { // they need an operator, but status has a section of their own
-		c.sample = append(c.sample, api.Alarm{
-			Severity: critical, Text: conflict.Key + ": concurrent changes are in conflict",
-			Hint: "colloid resolve " + conflict.Key, ClusterWide: true,
-		})
+		c.sample = append(c.sample, api.AlarmStateConflict.Critical(conflict.Key+": concurrent changes are in conflict",
+			"colloid resolve "+conflict.Key).ForItem(conflict.Key).Everywhere())
 	}
 
 	c.page = status.Next
@@ -247,7 +245,7 @@ func (c *Controller) raised(clusterWide bool) map[string]record {
 // byUrgency returns the IDs of the records, critical ones first.
 func byUrgency(records map[string]record) []string {
 	return slices.SortedFunc(maps.Keys(records), func(a, b string) int {
-		return cmp.Or(strings.Compare(records[a].severity, records[b].severity), strings.Compare(a, b))
+		return cmp.Or(cmp.Compare(records[a].severity, records[b].severity), strings.Compare(a, b))
 	})
 }
 

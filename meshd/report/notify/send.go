@@ -262,7 +262,7 @@ func (c *Controller) allRaised() map[string]record {
 
 // untold returns the IDs of the alarms that are new or have become critical, the most urgent first.
 func untold(raised, told map[string]record) (ids []string) {
-	open := map[string]int{}
+	open := map[api.Severity]int{}
 	for _, r := range told {
 		open[r.severity]++
 	}
@@ -301,17 +301,14 @@ func (c *Controller) Status(status *api.Status) {
 		if p.until.Reached(c.host.Now()) {
 			continue
 		}
-		status.Alarms = append(status.Alarms, api.Alarm{
-			Severity: warning, Text: "notifyd: " + oneLine(p.text, 400), Hint: "see /etc/colloid/notifyd.policy on this host",
-			Key: "notifyd " + webhook,
-		})
+		status.Raise(api.AlarmNotifyFailing.Warning("notifyd: "+oneLine(p.text, 400),
+			"see /etc/colloid/notifyd.policy on this host").ForItem(webhook))
 	}
 
 	if c.hasSingleSender() {
-		status.Alarms = append(status.Alarms, api.Alarm{
-			Severity: "info", Text: "only this host has one of its webhooks, so its own failure would not be reported there",
-			Hint: "add the same line to notifyd.policy on another host",
-		})
+		status.Raise(api.AlarmNotifySingleSender.New(api.Info,
+			"only this host has one of its webhooks, so its own failure would not be reported there",
+			"add the same line to notifyd.policy on another host"))
 	}
 }
 

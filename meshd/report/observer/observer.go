@@ -166,8 +166,8 @@ func (c *Controller) Status(status *api.Status) {
 	}
 
 	if c.Outbox.failure != nil {
-		status.Alarms = append(status.Alarms, api.Alarm{Severity: "warning",
-			Text: fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),
-			Hint: fmt.Sprintf("see `colloid control status`; the newest %d are kept", outboxMax)})
+		status.Raise(api.AlarmControlOutboxStuck.Warning(
+			fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),
+			fmt.Sprintf("see `colloid control status`; the newest %d are kept", outboxMax)))
 	}
 }

@@ -41,22 +41,21 @@ func (c *Controller) Status(status *api.Status) {
 // hostAlarms returns the alarms about one host's backups: a damaged repository, and a unit that is down or failing.
 func (c *Controller) hostAlarms(cell wire.CellID, h api.BackupHost) (alarms []api.Alarm) {
 	if h.Damage != "" {
-		alarms = append(alarms, api.Alarm{Severity: "critical",
-			Text: "backups in " + h.Destination + " failed their check on cell " + h.Cell + ": " + h.Damage,
-			Hint: "run `restic check` on the repository; no backup expires until a check passes"})
+		alarms = append(alarms, api.AlarmBackupDamaged.Critical(
+			"backups in "+h.Destination+" failed their check on cell "+h.Cell+": "+h.Damage,
+			"run `restic check` on the repository; no backup expires until a check passes").ForItem(h.Destination))
 	}
 
 	member, _ := c.host.Member(cell)
 	switch {
 	case member.State == schema.Dead: // that has an alarm of its own
 	case h.State == api.BackupDown:
-		alarms = append(alarms, api.Alarm{Severity: "warning",
-			Text: "backups to " + h.Destination + " are not running on cell " + h.Cell,
-			Hint: "see `systemctl status colloid-backup` on that host"})
+		alarms = append(alarms, api.AlarmBackupFailing.Warning("backups to "+h.Destination+" are not running on cell "+h.Cell,
+			"see `systemctl status colloid-backup` on that host").ForCell(cell))
 	case h.Problem != "":
-		alarms = append(alarms, api.Alarm{Severity: "warning",
-			Text: "backups to " + h.Destination + " failed on cell " + h.Cell + ": " + h.Problem,
-			Hint: "it tries again by itself; after a repair, run `colloid backup now`"})
+		alarms = append(alarms, api.AlarmBackupFailing.Warning(
+			"backups to "+h.Destination+" failed on cell "+h.Cell+": "+h.Problem,
+			"it tries again by itself; after a repair, run `colloid backup now`").ForCell(cell))
 	}
 
 	return alarms
@@ -91,8 +90,8 @@ func overdueAlarms(hosts []api.BackupHost, now time.Time) (alarms []api.Alarm) {
 			last = "the last complete one began at " + h.Last.UTC().Format(time.RFC3339)
 		}
 
-		alarms = append(alarms, api.Alarm{Severity: "critical", Text: "backups to " + destination + " are overdue: " + last,
-			Hint: "run `colloid backup now` to see why"})
+		alarms = append(alarms, api.AlarmBackupOverdue.Critical("backups to "+destination+" are overdue: "+last,
+			"run `colloid backup now` to see why").ForItem(h.Destination))
 	}
 
 	return alarms

@@ -22,8 +22,8 @@ func timeOf(nanoseconds int64) time.Time {
 // Status implements controller.Controller.
 func (c *Controller) Status(s *api.Status) {
 	if c.listed && c.policyError != "" {
-		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "volumed: " + c.policyError,
-			Hint: "repair or restore the file; existing volumes keep replicating"})
+		s.Raise(api.AlarmPolicyInvalid.Critical("volumed: "+c.policyError,
+			"repair or restore the file; existing volumes keep replicating").ForItem("volumed"))
 	}
 
 	cells := 0
@@ -48,8 +48,13 @@ type reporter struct {
 	status *api.Status
 }
 
-func (r reporter) alarm(severity, hint, format string, arguments ...any) {
-	r.status.Alarms = append(r.status.Alarms, controller.VolumeAlarm(r.name, severity, hint, format, arguments...))
+// raise adds an alarm about the group.
+func (r reporter) raise(alarm api.Alarm) {
+	var users []string
+	if r.demand != nil {
+		users = r.demand.keys
+	}
+	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
 }
 
 func (r reporter) lastAlarm() *api.Alarm { return &r.status.Alarms[len(r.status.Alarms)-1] }
@@ -85,16 +90,18 @@ func (r reporter) describe(cells int) api.VolumeStatus {
 			Reachable: r.reachable(e.cell), Offline: e.Offline, HasData: e.Head.Used, Branches: int(e.Branches), Problem: e.problem,
 			Head: api.VolumeSnapshot{Epoch: e.Head.Epoch, Number: e.Head.Number, Time: timeOf(e.Head.Time)}})
 		if e.problem != "" && r.alive(e.cell) {
-			severity := "warning"
+			severity := api.Warning
 			if e.cell == c.Owner {
-				severity = "critical"
+				severity = api.Critical
 			}
-			r.alarm(severity, "", "cell %v: %s", e.cell, e.problem)
+			r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", e.cell, e.problem),
+				"").ForCell(e.cell))
 		}
 
 		if e.Branches > 0 {
-			r.alarm("warning", "inspect and keep or discard them with `colloid volume resolve "+r.name+"`",
-				"conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell)
+			r.raise(api.AlarmVolumeConflict.Warning(
+				fmt.Sprintf("conflict: cell %v has writes that the owner lacks, kept as a branch", e.cell),
+				"inspect and keep or discard them with `colloid volume resolve "+r.name+"`").ForCell(e.cell))
 		}
 	}
 
@@ -177,18 +184,19 @@ func unacknowledged(losses []api.VolumeLoss) (joined []api.VolumeLoss) {
 func (r reporter) addWarnings(v *api.VolumeStatus) {
 	c := &r.cfg
 	for _, l := range unacknowledged(v.Losses) {
-		r.alarm("critical", "if their cell returns, it may still have them; clear this alarm with "+
-			"`colloid volume acknowledge "+r.name+"`", "a failover lost any writes %v", l)
-		r.lastAlarm().Key += " " + l.From.String() // a key of its own, so that each loss is a new alarm
+		r.raise(api.AlarmVolumeWritesLost.Critical(fmt.Sprintf("a failover lost any writes %v", l),
+			"if their cell returns, it may still have them; clear this alarm with "+
+				"`colloid volume acknowledge "+r.name+"`").ForItem(l.From.UTC().Format(time.RFC3339Nano)))
 	}
 
 	if r.reportOf(c.Owner).Strained && v.Serving {
-		r.alarm("warning", "they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS",
-			"snapshots pause the workload for more than half of the freeze limit")
+		r.raise(api.AlarmVolumeSlowSnapshots.Warning("snapshots pause the workload for more than half of the freeze limit",
+			"they will fail when the volume grows: raise freeze=, or store the volumes on btrfs or XFS"))
 	}
 	if c.Tied && r.demand != nil && r.member(c.Owner).Closed {
-		r.alarm("warning", "copy the directory to another host with the same bind, then run `colloid volume release "+
-			r.name+"`", "its host directory keeps it on cell %v", c.Owner)
+		r.raise(api.AlarmVolumeTied.Warning(fmt.Sprintf("its host directory keeps it on cell %v", c.Owner),
+			"copy the directory to another host with the same bind, then run `colloid volume release "+
+				r.name+"`"))
 	}
 }
 
@@ -222,18 +230,19 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	case r.demand == nil:
 		return "unused"
 	case obstacle != "":
-		r.alarm("critical", "bring the missing cells back, or accept the loss with `colloid volume promote "+r.name+"`",
-			"unavailable: %s", obstacle)
+		r.raise(api.AlarmVolumeUnavailable.Critical(fmt.Sprintf("unavailable: %s", obstacle),
+			"bring the missing cells back, or accept the loss with `colloid volume promote "+r.name+"`"))
 		r.lastAlarm().ClusterWide = obstacle != leaseLost
 		return "unavailable"
 	// Epoch 0 is only a claim, and a booting cell may have an outdated view of the owner.
 	case c.Epoch > 0 && !r.available(c.Owner) && !r.host.Self().Booting:
-		r.alarm("warning", "if it returns in time, nothing is lost",
-			"its owner is down; another cell takes over when that has lasted for %v", r.takeoverDelay(c))
+		r.raise(api.AlarmVolumeOwnerDown.Warning(
+			fmt.Sprintf("its owner is down; another cell takes over when that has lasted for %v", r.takeoverDelay(c)),
+			"if it returns in time, nothing is lost"))
 		return "failover"
 	case r.reportOf(c.Owner).Behind && r.available(c.Owner):
-		r.alarm("critical", "check the replicas in `colloid volumes`; a failover would lose all later writes",
-			"snapshots are behind: %s", r.describeAge(v))
+		r.raise(api.AlarmVolumeBehind.Critical(fmt.Sprintf("snapshots are behind: %s", r.describeAge(v)),
+			"check the replicas in `colloid volumes`; a failover would lose all later writes"))
 		return "behind"
 	case v.MovingTo != "":
 		return "moving"
@@ -244,8 +253,9 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	case r.demand.onlyHostDirectories():
 		return "host"
 	case copies < wanted:
-		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
-			copies, wanted)
+		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
+			copies, wanted),
+			"a lost replica is rebuilt on a spare cell after a minute"))
 		return "degraded"
 	}
 

@@ -150,7 +150,9 @@ func (admitAll) Admitted(wire.CellID) bool { return true }
 func (c *testCell) Store() controller.Reader             { return hasher{} }
 func (c *testCell) Authority() controller.Authority      { return admitAll{} }
 func (c *testCell) Helper(string) controller.HelperState { return controller.HelperState{} }
-func (c *testCell) Log(_ controller.Level, text string)  { c.t.Logf("%v %s: %s", c.now, c.name, text) }
+func (c *testCell) Log(_ controller.Level, text string, fields ...any) {
+	c.t.Logf("%v %s: %s %v", c.now, c.name, text, fields)
+}
 
 func (c *testCell) Value(name string) ([]byte, bool) {
 	return c.store[name].value, len(c.store[name].value) > 0

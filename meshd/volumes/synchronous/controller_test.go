@@ -66,7 +66,7 @@ func (*cell) HostAddress(wire.CellID) netip.Addr   { return netip.Addr{} }
 func (*cell) Authority() controller.Authority      { return admitAll{} }
 func (*cell) Store() controller.Reader             { return hasher{} }
 func (*cell) Helper(string) controller.HelperState { return controller.HelperState{} }
-func (*cell) Log(controller.Level, string)         {}
+func (*cell) Log(controller.Level, string, ...any) {}
 func (*cell) Generation() uint64                   { return 1 }
 func (*cell) VolumeChanged(string)                 {}
 func (c *cell) Target(string, uint16) wire.CellID  { return c.target }

@@ -206,7 +206,7 @@ func (r reporter) describeScrubs(v *api.VolumeStatus) {
 		return slices.ContainsFunc(v.Replicas, func(replica api.VolumeReplica) bool { return replica.Scrub == result })
 	}
 	if has(api.ScrubDiffers) && !has(api.ScrubRunning) {
-		r.alarm("critical", "check the hosts' disks, run the application's own checks, and restore a snapshot if they fail",
-			"its replicas differ, and no majority shows which of them is right")
+		r.raise(api.AlarmVolumeReplicasDiffer.Critical("its replicas differ, and no majority shows which of them is right",
+			"check the hosts' disks, run the application's own checks, and restore a snapshot if they fail"))
 	}
 }

@@ -27,8 +27,8 @@ func (g *group) epoch() (epoch uint64) {
 // Status implements controller.Controller.
 func (c *Controller) Status(s *api.Status) {
 	if text := c.blockd.GetPolicyError(); text != "" {
-		s.Alarms = append(s.Alarms, api.Alarm{Severity: "critical", Text: "synchronous volumes: " + text,
-			Hint: "repair or restore the file; existing volumes keep replicating"})
+		s.Raise(api.AlarmPolicyInvalid.Critical("synchronous volumes: "+text,
+			"repair or restore the file; existing volumes keep replicating").ForItem("blockd"))
 	}
 
 	s.SyncNear = map[string][]string{}
@@ -59,8 +59,13 @@ type reporter struct {
 	status *api.Status
 }
 
-func (r reporter) alarm(severity, hint, format string, arguments ...any) {
-	r.status.Alarms = append(r.status.Alarms, controller.VolumeAlarm(r.name, severity, hint, format, arguments...))
+// raise adds an alarm about the group.
+func (r reporter) raise(alarm api.Alarm) {
+	var users []string
+	if r.demand != nil {
+		users = r.demand.keys
+	}
+	r.status.Raise(controller.VolumeAlarm(alarm, r.name, users))
 }
 
 // available reports whether a cell's report can be taken as current, and describes a replica that works.
@@ -131,11 +136,13 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	if current := r.current(); identityOf(s) != current {
 		switch {
 		case s.Volume == current.volume && identityOf(s).recoveries() < current.recoveries():
-			r.alarm("warning", "it is set aside when the cell becomes a replica again",
-				"cell %v has a copy from before the forced recovery, which is not used", cell)
+			r.raise(api.AlarmVolumeStaleCopy.Warning(
+				fmt.Sprintf("cell %v has a copy from before the forced recovery, which is not used", cell),
+				"it is set aside when the cell becomes a replica again").ForCell(cell))
 		case r.hasData(s.Volume):
-			r.alarm("critical", "its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm",
-				"conflict: cell %v has a volume with this name and a different history, which is not used", cell)
+			r.raise(api.AlarmVolumeConflict.Critical(
+				fmt.Sprintf("conflict: cell %v has a volume with this name and a different history, which is not used", cell),
+				"its files are in /var/lib/colloid/blockd/groups there; move them away to clear this alarm").ForCell(cell))
 		}
 
 		return replica
@@ -143,7 +150,8 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 
 	replica.Scrub = r.scrubResult(cell)
 	if problem := r.reports[cell].HistoryProblem; problem != "" && r.alive(cell) {
-		r.alarm("warning", "the volume itself is not affected, but `colloid volume history` has a gap", "cell %v: %s", cell, problem)
+		r.raise(api.AlarmVolumeHistoryGap.Warning(fmt.Sprintf("cell %v: %s", cell, problem),
+			"the volume itself is not affected, but `colloid volume history` has a gap").ForCell(cell))
 	}
 
 	replica.HasData = s.Complete && s.Formatted
@@ -163,16 +171,18 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 	refusal := r.hosts[cell].GetRefusal()
 	cannotMount := refusal != "" && !strings.HasPrefix(refusal, "the host policy allows")
 	if cannotMount && replica.Member && r.available(cell) {
-		r.alarm("warning", "fix that host, or drain it so that the replica moves",
-			"cell %v has a replica, but could not take over: %s", cell, refusal)
+		r.raise(api.AlarmVolumeCannotTakeOver.Warning(
+			fmt.Sprintf("cell %v has a replica, but could not take over: %s", cell, refusal),
+			"fix that host, or drain it so that the replica moves").ForCell(cell))
 	}
 
 	if s.Problem != "" && r.alive(cell) {
-		severity := "warning"
+		severity := api.Warning
 		if cell == owner {
-			severity = "critical"
+			severity = api.Critical
 		}
-		r.alarm(severity, "", "cell %v: %s", cell, s.Problem)
+		r.raise(api.AlarmVolumeReplicaFailing.New(severity, fmt.Sprintf("cell %v: %s", cell, s.Problem),
+			"").ForCell(cell))
 	}
 
 	return replica
@@ -195,7 +205,7 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	case r.demand == nil:
 		return "unused"
 	case obstacle != "":
-		r.alarm("critical", hint, "unavailable: %s", obstacle)
+		r.raise(api.AlarmVolumeUnavailable.Critical(fmt.Sprintf("unavailable: %s", obstacle), hint))
 		return "unavailable"
 	case v.Owner != "" && r.leaderReport() == nil:
 		return "failover"
@@ -204,13 +214,15 @@ func (r reporter) state(v *api.VolumeStatus) string {
 	case !v.Serving:
 		return "starting"
 	case healthy < max(v.Factor, voters):
-		r.alarm("warning", "a lost replica is rebuilt on a spare cell after a minute", "%d of %d replicas are healthy",
-			healthy, max(v.Factor, voters))
+		r.raise(api.AlarmVolumeDegraded.Warning(fmt.Sprintf("%d of %d replicas are healthy",
+			healthy, max(v.Factor, voters)),
+			"a lost replica is rebuilt on a spare cell after a minute"))
 		return "degraded"
 	case voters < 3 && r.demand.factor >= 3:
 		// The volume is not degraded, because v.Factor is the requested factor capped at what the cluster can provide.
-		r.alarm("warning", allowHint+" on three hosts, or set replication_factor to accept this",
-			"writes are acknowledged by one cell alone, and there is no automatic failover")
+		r.raise(api.AlarmVolumeNoFailover.Warning(
+			"writes are acknowledged by one cell alone, and there is no automatic failover",
+			allowHint+" on three hosts, or set replication_factor to accept this"))
 	}
 
 	return "ok"
@@ -227,9 +239,9 @@ func (r reporter) reportSilentReplicas() {
 		s := r.reports[cell].Status
 		isSilent := slices.ContainsFunc(leader.Status.Members, func(m *blockpb.Member) bool { return m.Replica == s.Replica && !m.Responding })
 		if isSilent && r.available(cell) && !r.member(cell).Suspected {
-			r.alarm("warning", fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
-				clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort()),
-				"the replica on cell %v does not answer the owner", cell)
+			r.raise(api.AlarmVolumeReplicaSilent.Warning(fmt.Sprintf("the replica on cell %v does not answer the owner", cell),
+				fmt.Sprintf("the firewalls of both hosts must accept TCP port %d, at least on the interface "+
+					clusternet.Device+" (`ufw allow in on colloid+`)", r.hosts[cell].GetPort())).ForCell(cell))
 		}
 	}
 }

@@ -294,22 +294,19 @@ func (s *Store) Status(status *api.Status) {
 
 	for _, id := range slices.SortedFunc(maps.Keys(s.missing), compareIDs) {
 		if peer := s.missing[id].stalled; peer != 0 && overdue(id) {
-			status.Alarms = append(status.Alarms, api.Alarm{
-				Severity: "critical",
-				Text: fmt.Sprintf("cell %v accepts requests for secrets and files, but its data does not arrive: "+
+			status.Raise(api.AlarmMTUPath.Critical(
+				fmt.Sprintf("cell %v accepts requests for secrets and files, but its data does not arrive: "+
 					"the path may have an MTU too small for datagrams of %d bytes", peer, wire.DatagramMax),
-				Hint: "check the MTU of the links and tunnels between the two cells",
-			})
+				"check the MTU of the links and tunnels between the two cells").ForCell(peer))
 			break
 		}
 	}
 
 	for _, key := range slices.Sorted(maps.Keys(s.references)) {
 		if schema.IsWorkload([]byte(key)) && slices.ContainsFunc(s.references[key], overdue) {
-			status.Alarms = append(status.Alarms, api.Alarm{
-				Severity: "critical", Text: key + ": " + ErrMissing.Error() + "; running instances keep their revision",
-				Hint: "apply the workload again, or bring back the cell where it was applied",
-			})
+			status.Raise(api.AlarmWorkloadFilesMissing.Critical(
+				key+": "+ErrMissing.Error()+"; running instances keep their revision",
+				"apply the workload again, or bring back the cell where it was applied").ForWorkload(key))
 		}
 	}
 }

@@ -244,7 +244,7 @@ func (c *cell) SaveStore()                            {}
 func (c *cell) Readvertise()                          {}
 func (c *cell) UpdateHolds() clock.Instant            { return clock.Never }
 func (c *cell) Helper(string) controller.HelperState  { return controller.HelperState{} }
-func (c *cell) Log(controller.Level, string)          {}
+func (c *cell) Log(controller.Level, string, ...any)  {}
 func (c *cell) Use(wire.CellID)                       {}
 func (c *cell) Probe(wire.CellID)                     {}
 func (c *cell) Authority() controller.Authority       { return c }

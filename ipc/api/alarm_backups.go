@@ -1,0 +1,16 @@
+package api
+
+// Alarms about backups.
+var (
+	AlarmBackupDamaged = defineAlarm("backup-damaged",
+		"A backup repository has failed its check.",
+		"Run `restic check` on it. No backup expires until a check passes.")
+
+	AlarmBackupFailing = defineAlarm("backup-failing",
+		"A host's backups have failed or are not running.",
+		"Read the log of `colloid-backup`, and run `colloid backup now` after a repair.")
+
+	AlarmBackupOverdue = defineAlarm("backup-overdue",
+		"A destination has no recent complete backup.",
+		"Run `colloid backup now` to see the cause.")
+)

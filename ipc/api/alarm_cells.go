@@ -1,0 +1,124 @@
+package api
+
+// Alarms about cells, their state and their daemons.
+var (
+	AlarmCellAddressLost = defineAlarm("cell-address-lost",
+		"The host no longer has the address that the cell advertises.",
+		"Restore the address, or restart Colloid with the new one.")
+
+	AlarmCellDead = defineAlarm("cell-dead",
+		"A cell has stopped answering, and its work has moved where possible.",
+		"Repair the host, or remove the cell with `colloid forget`.")
+
+	AlarmCellDuplicateID = defineAlarm("cell-duplicate-id",
+		"Two machines use one cell ID, usually because a disk image was cloned.",
+		"Stop Colloid on the clone, remove its `cell_id` file and join it again.")
+
+	AlarmCellIncompatible = defineAlarm("cell-incompatible",
+		"Two cells have no protocol version in common.",
+		"Upgrade the older cell.")
+
+	AlarmCellIsolated = defineAlarm("cell-isolated",
+		"The cell reaches less than half of the cluster, so its view may be stale.",
+		"Check its network. Running instances continue.")
+
+	AlarmCellLimit = defineAlarm("cell-limit",
+		"The cluster has more cells than this version can list.",
+		"Remove cells, or forget dead ones.")
+
+	AlarmCellRestarting = defineAlarm("cell-restarting",
+		"A daemon has announced a restart, which delays failover.",
+		"Wait before you restart or upgrade the next host.")
+
+	AlarmCellRevoked = defineAlarm("cell-revoked",
+		"The cell was revoked and runs no workloads.",
+		"Run `colloid leave` on it, and join it again if you trust it.")
+
+	AlarmCellUnanswered = defineAlarm("cell-unanswered",
+		"No member has answered a starting cell, so it changes nothing.",
+		"Check the network and the other cells.")
+
+	AlarmDaemonCrashing = defineAlarm("daemon-crashing",
+		"A daemon has exited several times within a few minutes.",
+		"Read its log.")
+
+	AlarmDaemonDown = defineAlarm("daemon-down",
+		"A helper is disconnected or does not answer. Running instances continue.",
+		"Read its log, and restart it.")
+
+	AlarmDaemonMisconfigured = defineAlarm("daemon-misconfigured",
+		"A daemon cannot run with its configuration and is not restarted.",
+		"Correct the configuration, and restart Colloid.")
+
+	AlarmDiskFull = defineAlarm("disk-full",
+		"The file system of a state directory is full, or nearly so.",
+		"Free space, for example with `colloid image prune`.")
+
+	AlarmJoinFailing = defineAlarm("join-failing",
+		"The cell cannot join through the seeds that it was started with.",
+		"Check the seeds and the token, or run `colloid connect`.")
+
+	AlarmJoinImportFailed = defineAlarm("join-import-failed",
+		"A joining cell's keys do not fit in the cluster's store.",
+		"Delete unused keys, and restart Colloid on that host.")
+
+	AlarmJoinOpen = defineAlarm("join-open",
+		"Machines can join without a token, from any address or without a time limit.",
+		"Close the window with `colloid lock`.")
+
+	AlarmNotifyFailing = defineAlarm("notify-failing",
+		"notifyd cannot deliver to a webhook, or cannot use its policy.",
+		"Check the webhook and `notifyd.policy`.")
+
+	AlarmNotifySingleSender = defineAlarm("notify-single-sender",
+		"Only one host has a webhook, so that host's failure would not be reported.",
+		"Add the webhook to `notifyd.policy` on another host.")
+
+	AlarmPolicyInvalid = defineAlarm("policy-invalid",
+		"A policy file cannot be used. Existing work continues, and new work is refused.",
+		"Repair or restore the file.")
+
+	AlarmStateConflict = defineAlarm("state-conflict",
+		"Concurrent changes of a key are in conflict.",
+		"Choose one with `colloid resolve`.")
+
+	AlarmStateDamaged = defineAlarm("state-damaged",
+		"Files in a state directory were damaged, changed or removed from outside.",
+		"Check the disk, and find the program that changed them.")
+
+	AlarmStateDuplicateWrite = defineAlarm("state-duplicate-write",
+		"One cell ID and sequence number wrote two values, so a disk was cloned.",
+		"Stop the clone, and remove its `cell_id` file.")
+
+	AlarmStateFull = defineAlarm("state-full",
+		"The cell's store is full, so it runs nothing.",
+		"Delete keys, or raise `--keys-max`.")
+
+	AlarmStateLost = defineAlarm("state-lost",
+		"The cell may have lost configuration, so it starts and stops nothing.",
+		"Let it reach another cell, or run `colloid accept-loss`.")
+
+	AlarmStateQuota = defineAlarm("state-quota",
+		"A cell has written more keys than its quota.",
+		"Revoke it if you did not cause this; otherwise raise `--keys-max` everywhere.")
+
+	AlarmStateRestored = defineAlarm("state-restored",
+		"The cluster has writes of this cell that its disk lacks.",
+		"No action is needed after a restore from a backup. A restart clears the alarm.")
+
+	AlarmStateSequenceExhausted = defineAlarm("state-sequence-exhausted",
+		"The cell has run out of write sequence numbers.",
+		"Restart Colloid, which gives the cell a new ID.")
+
+	AlarmStateSnapshotUnusable = defineAlarm("state-snapshot-unusable",
+		"The cell could not load its saved state, and fetches it from the others.",
+		"Check the disk. A restart clears the alarm.")
+
+	AlarmStateSocketLost = defineAlarm("state-socket-lost",
+		"The file of the API socket was removed.",
+		"Find the program that removed it.")
+
+	AlarmStateUnwritable = defineAlarm("state-unwritable",
+		"A daemon cannot write to its state directory.",
+		"Free space, or repair the disk.")
+)

@@ -1,0 +1,64 @@
+package api
+
+// Alarms about volumes.
+var (
+	AlarmVolumeBehind = defineAlarm("volume-behind",
+		"Snapshots are overdue, so a failover would lose more writes than planned.",
+		"Check the replicas in `colloid volumes`.")
+
+	AlarmVolumeCannotTakeOver = defineAlarm("volume-cannot-take-over",
+		"A cell has a replica, but could not mount it.",
+		"Repair the host, or drain it.")
+
+	AlarmVolumeConflict = defineAlarm("volume-conflict",
+		"A cell has writes that the volume's owner lacks.",
+		"Inspect them, and keep or discard them as the alarm's hint describes.")
+
+	AlarmVolumeDegraded = defineAlarm("volume-degraded",
+		"A volume has fewer healthy replicas than it should.",
+		"Bring the missing cell back, or add a spare one.")
+
+	AlarmVolumeHistoryGap = defineAlarm("volume-history-gap",
+		"A snapshot of a synchronous volume has failed.",
+		"Read volumed's log on that host.")
+
+	AlarmVolumeNoFailover = defineAlarm("volume-no-failover",
+		"A synchronous volume has fewer than three voters, so it cannot fail over.",
+		"Allow synchronous volumes on three hosts, or lower `replication_factor`.")
+
+	AlarmVolumeOwnerDown = defineAlarm("volume-owner-down",
+		"A volume's owner is down, and another cell is about to take over.",
+		"Bring the cell back in time, and nothing is lost.")
+
+	AlarmVolumeReplicaFailing = defineAlarm("volume-replica-failing",
+		"A replica reports an error.",
+		"Check that host's disk and logs.")
+
+	AlarmVolumeReplicaSilent = defineAlarm("volume-replica-silent",
+		"A working replica does not answer the owner.",
+		"Open blockd's port in the firewalls of both hosts.")
+
+	AlarmVolumeReplicasDiffer = defineAlarm("volume-replicas-differ",
+		"A scrub found replicas that differ, with no majority.",
+		"Check the disks and the application's data, and restore a snapshot if needed.")
+
+	AlarmVolumeSlowSnapshots = defineAlarm("volume-slow-snapshots",
+		"Snapshots pause the workload for more than half of the freeze limit.",
+		"Raise `freeze=`, or store the volumes on btrfs or XFS.")
+
+	AlarmVolumeStaleCopy = defineAlarm("volume-stale-copy",
+		"A cell has an unused copy from before a forced recovery.",
+		"No action is needed.")
+
+	AlarmVolumeTied = defineAlarm("volume-tied",
+		"A host directory keeps a volume on a cell that should be emptied.",
+		"Copy the directory to another host, and run `colloid volume release`.")
+
+	AlarmVolumeUnavailable = defineAlarm("volume-unavailable",
+		"A volume cannot get a working owner by itself.",
+		"Bring the missing cells back, or accept a loss with `colloid volume promote`.")
+
+	AlarmVolumeWritesLost = defineAlarm("volume-writes-lost",
+		"A failover lost the writes since the last snapshot.",
+		"Check the application's data, and run `colloid volume acknowledge`.")
+)

@@ -1,0 +1,40 @@
+package api
+
+// Alarms about workloads.
+var (
+	AlarmJobMissed = defineAlarm("job-missed",
+		"A scheduled job has missed a run.",
+		"See its runs with `colloid explain`. Set `timeout` if a run hangs.")
+
+	AlarmWorkloadDataElsewhere = defineAlarm("workload-data-elsewhere",
+		"A replica has started without its volume, which is on another cell.",
+		"Bring that cell back, or copy the data.")
+
+	AlarmWorkloadFailed = defineAlarm("workload-failed",
+		"A workload or a job's run has failed, and is not restarted.",
+		"Read its log, and change or delete the workload.")
+
+	AlarmWorkloadFilesMissing = defineAlarm("workload-files-missing",
+		"A cell cannot get a workload's secrets and files.",
+		"Apply the workload again, or bring back the cell where it was applied.")
+
+	AlarmWorkloadLimit = defineAlarm("workload-limit",
+		"An instance has recently reached a resource limit.",
+		"Raise the limit. The alarm clears after ten quiet minutes.")
+
+	AlarmWorkloadNameClash = defineAlarm("workload-name-clash",
+		"Two kinds of workload have the same name.",
+		"Delete one of them.")
+
+	AlarmWorkloadUnavailable = defineAlarm("workload-unavailable",
+		"A workload has fewer serving replicas than it should.",
+		"See the cause with `colloid explain`.")
+
+	AlarmWorkloadUnsigned = defineAlarm("workload-unsigned",
+		"A workload runs without a signed spec, and will not fail over.",
+		"Apply it again.")
+
+	AlarmWorkloadUpdateFailed = defineAlarm("workload-update-failed",
+		"An update has failed or stalled.",
+		"Apply a revision that works, or run `colloid rollout undo`.")
+)
