@@ -262,7 +262,7 @@ func TestExportRoundTrip(t *testing.T) {
 	d.hold(api1)
 	d.hold("stateful db {\n image example.org/db:1\n volume data /data\n}\n")
 
-	r := d.run("", "export")
+	r := d.run("", "cluster", "export")
 	if r.exit != 0 || strings.Index(r.output, "spread api") > strings.Index(r.output, "spread web") {
 		t.Fatalf("exit %d, output %q", r.exit, r.output)
 	}
@@ -271,7 +271,7 @@ func TestExportRoundTrip(t *testing.T) {
 
 	// A conflict is exported as comments: applying the export must not resolve it.
 	d.hold(web5)
-	r = d.run("", "export")
+	r = d.run("", "cluster", "export")
 	if r.exit != exit.Conflict {
 		t.Errorf("exit %d with a conflict", r.exit)
 	}

@@ -14,9 +14,9 @@ func TestWrongArgumentCountPrintsUsage(t *testing.T) {
 	for arguments, want := range map[string]string{
 		"get":                 "colloid get: got 0 arguments; usage: colloid get KEY",
 		"get a b":             "colloid get: got 2 arguments; usage: colloid get KEY",
-		"export web":          "colloid export: got 1 argument; usage: colloid export [flags]",
+		"cluster export web":  "colloid cluster export: got 1 argument; usage: colloid cluster export [flags]",
 		"rollout undo":        "usage: colloid rollout undo NAME",
-		"image rm":            "usage: colloid image rm IMAGE",
+		"image rm":            "usage: colloid images rm IMAGE",
 		"wasm nosuch":         `unknown command "nosuch" for "colloid wasm"`,
 		"rollout nosuch":      `unknown command "nosuch" for "colloid rollout"`,
 		"connect a b --merge": "usage: colloid connect HOST",
@@ -44,9 +44,9 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 		"top --once -- -a":       "-a",
 		"exec -- -a/0 -- true":   "-a",
 		"cp -- -a/0:/x /tmp":     "-a",
-		"forget -- -a":           "-a",
-		"drain -- -a":            "-a",
-		"uncordon -- -a":         "-a",
+		"cells forget -- -a":     "-a",
+		"cells drain -- -a":      "-a",
+		"cells uncordon -- -a":   "-a",
 		"image load -- -a":       "-a",
 	} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
@@ -59,7 +59,7 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 
 func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	d := newFake(t)
-	for _, arguments := range []string{"drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
+	for _, arguments := range []string{"cells drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
 		if code != exit.Usage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
@@ -94,13 +94,13 @@ func TestNotFoundExitsWithStatusOne(t *testing.T) {
 	d.hold(web2)
 	for _, arguments := range []string{"get nothing", "get spread.nothing", "explain nothing", "delete nothing",
 		"resolve nothing --take 1", "rollout status nothing", "rollout history nothing", "rollout undo nothing",
-		"rollout undo web --to ff", "drain nothing", "uncordon nothing", "forget nothing"} {
+		"rollout undo web --to ff", "cells drain nothing", "cells uncordon nothing", "cells forget nothing"} {
 		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Failed || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}
 	}
 
-	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "drain"} {
+	for _, arguments := range []string{"get ?", "explain ?", "delete ?", "rollout status ?", "get", "cells drain"} {
 		if _, errors, code := d.words(strings.Fields(arguments)...); code != exit.Usage || errors == "" {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
 		}

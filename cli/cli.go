@@ -17,7 +17,6 @@ import (
 	"colloid.net/cli/instances"
 	"colloid.net/cli/output"
 	"colloid.net/cli/provision"
-	"colloid.net/cli/security"
 	"colloid.net/cli/volumes"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/version"
@@ -71,23 +70,16 @@ Other machines join it with "colloid connect HOST".`,
 	root.MarkFlagsMutuallyExclusive("socket", "context", "ssh")
 	host.RegisterCellFlags(&a.Cell, root.Flags())
 	addCommands(root, a)
+	addVerbAliases(root)
 	addUsageToArgErrors(root)
 	host.SplitHelp(root)
 	return root
 }
 
 func addCommands(root *cobra.Command, a *client.App) {
-	cells := cluster.CellsCommand(a)
-	cells.AddCommand(provision.AddCommand(a), provision.UpgradeCommand(a))
-	policy := host.PolicyCommand(a)
-	policy.AddCommand(provision.PolicyCommands(a)...)
-
 	addGroup(root, "Set up a cluster",
 		provision.InitCommand(a),
-		cells,
-		contexts.Command(a),
-		policy,
-		provision.RegistryCommand(a),
+		cluster.ConnectCommand(a),
 		host.DoctorCommand(a),
 	)
 
@@ -95,7 +87,6 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.ApplyCommand(a),
 		workloads.DiffCommand(a),
 		workloads.ConvertCommand(a),
-		workloads.ImageCommand(a),
 		workloads.RolloutCommand(a),
 		workloads.ScaleCommand(a),
 		workloads.StopCommand(a),
@@ -113,9 +104,7 @@ func addCommands(root *cobra.Command, a *client.App) {
 		instances.TopCommand(a),
 		workloads.ExplainCommand(a),
 		workloads.GetCommand(a),
-		workloads.ExportCommand(a),
 		host.ConsoleCommand(a),
-		host.MetricsCommand(a),
 	)
 
 	addGroup(root, "Work inside workloads",
@@ -126,35 +115,15 @@ func addCommands(root *cobra.Command, a *client.App) {
 		workloads.WasmCommand(a),
 	)
 
-	addGroup(root, "Storage and networking",
-		volumes.VolumesCommand(a),
-		volumes.VolumeCommand(a),
-		backups.Command(a),
-		workloads.IngressCommand(a),
-		workloads.VipsCommand(a),
-		cluster.NetcheckCommand(a),
-	)
-
-	addGroup(root, "Maintain cells",
-		cluster.ConnectCommand(a),
-		cluster.DrainCommand(a),
-		cluster.UncordonCommand(a),
-		cluster.RebalanceCommand(a),
-		cluster.LeaveCommand(a),
-		cluster.ForgetCommand(a),
-		cluster.AcceptLossCommand(a),
-	)
-
-	addGroup(root, "Control access",
-		cluster.TokenCommand(a),
-		cluster.LockCommand(a),
-		cluster.UnlockCommand(a),
-		security.OperatorCommand(a),
-		security.TrustCommand(a),
-		security.ControlCommand(a),
-		security.FreezeCommand(a),
-		security.UnfreezeCommand(a),
-		security.AuditCommand(a),
+	addGroup(root, "Manage",
+		noun(cellsCommand(a)),
+		noun(volumes.Command(a)),
+		noun(imagesCommand(a)),
+		noun(backups.Command(a)),
+		noun(networkCommand(a)),
+		noun(clusterCommand(a)),
+		noun(contexts.Command(a)),
+		trustCommand(a),
 	)
 
 	root.AddCommand(

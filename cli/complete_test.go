@@ -14,19 +14,20 @@ func TestArgumentCompletion(t *testing.T) {
 	d.status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
 	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: make([]api.InstanceInfo, 2)}}
 	for line, want := range map[string][]string{
-		"drain":    {"a1b2c3d4e5f60718"},
-		"uncordon": {"a1b2c3d4e5f60718"},
-		"forget":   {"a1b2c3d4e5f60718"},
-		"top":      {"spread.web"},
-		"logs":     {"spread.web", "spread.web/0", "spread.web/1"},
-		"exec":     {"spread.web/0", "spread.web/1"},
+		"cells drain":    {"a1b2c3d4e5f60718"},
+		"cells uncordon": {"a1b2c3d4e5f60718"},
+		"cells forget":   {"a1b2c3d4e5f60718"},
+		"top":            {"spread.web"},
+		"logs":           {"spread.web", "spread.web/0", "spread.web/1"},
+		"exec":           {"spread.web/0", "spread.web/1"},
 	} {
-		r := d.run("", "__complete", line, want[0][:1])
+		words := strings.Fields("__complete " + line)
+		r := d.run("", append(words, want[0][:1])...)
 		got := strings.Fields(r.output)
 		if !slices.Equal(got, append(want, ":4")) { // 4 is ShellCompDirectiveNoFileComp
 			t.Errorf("%s: %q, want %q", line, got, want)
 		}
-		if r := d.run("", "__complete", line, "x", ""); line != "exec" && strings.TrimSpace(r.output) != ":4" {
+		if r := d.run("", append(words, "x", "")...); line != "exec" && strings.TrimSpace(r.output) != ":4" {
 			t.Errorf("%s with an argument: %q", line, r.output)
 		}
 	}

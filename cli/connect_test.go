@@ -45,9 +45,9 @@ func TestConnectLeaveLock(t *testing.T) {
 	d.status.Cell.State = "active"
 	d.run("", "connect", "host:99#KEY", "--merge").expect(t, 0, "joined cluster 00000000000000cc, 3 members\n")
 	d.run("", "connect", "host").expect(t, 0, "joined cluster 00000000000000cc, 3 members\n")
-	d.run("", "lock").expect(t, 0, "kkkk\n")
-	d.run("", "unlock").expect(t, 0, "")
-	d.run("", "leave", "--drain", "90s").expect(t, 0, "left the cluster\n")
+	d.run("", "cluster", "lock").expect(t, 0, "kkkk\n")
+	d.run("", "cluster", "unlock").expect(t, 0, "")
+	d.run("", "cells", "leave", "--drain", "90s").expect(t, 0, "left the cluster\n")
 	d.requests = slices.DeleteFunc(d.requests, func(r string) bool { return strings.HasPrefix(r, "02 ") }) // status polls
 
 	want := []string{`08 "\x01host:99#KEY"`, `08 "\x00host"`, `0f "{\"action\":\"lock\"}"`,
@@ -57,7 +57,7 @@ func TestConnectLeaveLock(t *testing.T) {
 	}
 
 	for _, wrong := range []string{"100h", "-1s", "-1ns"} { // including fractions of a second
-		d.run("", "leave", "--drain", wrong).expectError(t, exit.Usage, "--drain")
+		d.run("", "cells", "leave", "--drain", wrong).expectError(t, exit.Usage, "--drain")
 	}
 
 	d.refuse[api.CodeConnect] = refusal{api.ErrorUnreachable, "no response from host"}
@@ -70,16 +70,16 @@ func TestConnectLeaveLock(t *testing.T) {
 func TestForgetRejectsLiveCell(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
-	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 forgotten\n")
-	d.run("", "forget", "00000000000000B2").expect(t, 0, "00000000000000b2 forgotten\n")
+	d.run("", "cells", "forget", "two").expect(t, 0, "00000000000000b2 forgotten\n")
+	d.run("", "cells", "forget", "00000000000000B2").expect(t, 0, "00000000000000b2 forgotten\n")
 	if last := d.requests[len(d.requests)-1]; last != `0a "\x00\x00\x00\x00\x00\x00\x00\xb2"` {
 		t.Errorf("request %s", last)
 	}
 
-	d.run("", "forget", "one").expectError(t, exit.Failed, "colloid leave")
-	d.run("", "forget", "0000").expectError(t, exit.Usage, "2 cells")
-	d.run("", "forget", "nine").expectError(t, exit.Failed, "not found")
-	d.run("", "forget", "").expectError(t, exit.Usage, "empty")
+	d.run("", "cells", "forget", "one").expectError(t, exit.Failed, "colloid cells leave")
+	d.run("", "cells", "forget", "0000").expectError(t, exit.Usage, "2 cells")
+	d.run("", "cells", "forget", "nine").expectError(t, exit.Failed, "not found")
+	d.run("", "cells", "forget", "").expectError(t, exit.Usage, "empty")
 }
 
 // All commands treat a departed cell as gone, and forgetting it again succeeds.
@@ -88,10 +88,10 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	d.status = sampleStatus(d)
 	d.status.Cells[1].State = "gone"
 	for _, command := range []string{"drain", "uncordon"} {
-		d.run("", command, "two").expectError(t, exit.Failed, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
+		d.run("", "cells", command, "two").expectError(t, exit.Failed, "cell 00000000000000b2 is gone: it left the cluster or was forgotten")
 	}
 
-	d.run("", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
+	d.run("", "cells", "forget", "two").expect(t, 0, "00000000000000b2 has already left or been forgotten\n")
 	for _, request := range d.requests {
 		if !strings.HasPrefix(request, "02 ") {
 			t.Errorf("request %s", request)
@@ -99,7 +99,7 @@ func TestGoneCellsAreGoneForEveryCommand(t *testing.T) {
 	}
 
 	d.status.Cells[1].Drained = true
-	d.run("", "uncordon", "two").expect(t, 0, "two uncordoned\n")
+	d.run("", "cells", "uncordon", "two").expect(t, 0, "two uncordoned\n")
 }
 
 // The warning also appears when the last cells leave at the same time.
@@ -109,7 +109,7 @@ func TestTheLastCellWarnsWhenItLeaves(t *testing.T) {
 		d := newFake(t)
 		d.status = sampleStatus(d)
 		d.status.Cells[1].State = state
-		r := d.run("", "leave")
+		r := d.run("", "cells", "leave")
 		if r.exit != 0 || strings.Count(r.errors, warning) == 1 != warns {
 			t.Errorf("%s: exit %d, %q", state, r.exit, r.errors)
 		}
@@ -240,7 +240,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
-	r := d.run("", "leave", "--force")
+	r := d.run("", "cells", "leave", "--force")
 	r.expectError(t, exit.Failed, "2 instances still run here", "spread.q/1, process 4242: stop it with `kill 4242`")
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
 		t.Errorf("%q %q", r.output, r.errors)
@@ -248,7 +248,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 
 	d.left = nil
 	d.status.Cell.State = "active"
-	d.run("", "leave", "--force", "--abandon-volumes").expect(t, 0, "left the cluster\n")
+	d.run("", "cells", "leave", "--force", "--abandon-volumes").expect(t, 0, "left the cluster\n")
 	if want := fmt.Sprintf("09 %q", "\x00\x1e\x03"); !slices.Contains(d.requests, want) {
 		t.Errorf("no request %s in %q", want, d.requests)
 	}
@@ -258,12 +258,12 @@ func TestRejectedLeavePrintsNoProgress(t *testing.T) {
 	d := newFake(t)
 	d.status.Cell.State = "active"
 	d.refuse[api.CodeLeave] = refusal{api.ErrorPermission, "uid 5 has read-only access"}
-	if r := d.run("", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
+	if r := d.run("", "cells", "leave"); r.exit != exit.Failed || strings.Count(r.errors, "\n") != 1 || strings.Contains(r.errors, "leaving") {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
 
 	delete(d.refuse, api.CodeLeave)
-	d.run("", "leave", "--force", "--drain", "5s").expect(t, 0, "left the cluster\n")
+	d.run("", "cells", "leave", "--force", "--drain", "5s").expect(t, 0, "left the cluster\n")
 	if !slices.Contains(d.requests, `09 "\x00\x05\x01"`) {
 		t.Errorf("requests %q", d.requests)
 	}

@@ -147,7 +147,7 @@ func TestTyposGetSuggestions(t *testing.T) {
 	d.status = sampleStatus(d)
 	for command, want := range map[string]string{
 		"statsu": "status", "aply -f x": "apply", "rollout udno": "undo", "apply --wiat": "--wait", "status wbe": "web",
-		"drain twoo": "two",
+		"cells drain twoo": "two",
 	} {
 		if r := d.run("", strings.Fields(command)...); r.exit == 0 || !strings.Contains(r.errors, "did you mean "+want) {
 			t.Errorf("%s: %+v", command, r)

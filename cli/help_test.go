@@ -43,15 +43,19 @@ func TestEveryCommandHasExample(t *testing.T) {
 		if command.Hidden || command.IsAdditionalHelpTopicCommand() {
 			return
 		}
-		if !strings.Contains(command.Example, command.CommandPath()) {
-			t.Errorf("%s: no example in its help", command.CommandPath())
-		}
 
+		shown := false
 		for _, match := range invocation.FindAllStringSubmatch(command.Example, -1) {
 			line, _, _ := strings.Cut(match[1], " #")
 			if err := CheckArguments(strings.Fields(line)); err != nil {
 				t.Errorf("%s: example %q: %v", command.CommandPath(), match[0], err)
 			}
+
+			invoked, _, _ := command.Root().Find(strings.Fields(line))
+			shown = shown || strings.HasPrefix(invoked.CommandPath(), command.CommandPath())
+		}
+		if !shown {
+			t.Errorf("%s: no example in its help", command.CommandPath())
 		}
 
 		for _, sub := range command.Commands() {

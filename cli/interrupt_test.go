@@ -48,8 +48,8 @@ func TestInterruptStopsBlockedCommand(t *testing.T) {
 	defer listener.Close()
 
 	for _, line := range []string{
-		"apply -f " + pipe, "apply -f -", "diff -f -", "delete -f " + pipe, "wasm invoke --stdin web", "status", "export",
-		"connect 192.0.2.1", "lock", "drain a1",
+		"apply -f " + pipe, "apply -f -", "diff -f -", "delete -f " + pipe, "wasm invoke --stdin web", "status", "cluster export",
+		"connect 192.0.2.1", "cluster lock", "cells drain a1",
 	} {
 		typed, never := io.Pipe()
 		defer never.Close()

@@ -15,9 +15,76 @@ func noSubcommand(command *cobra.Command, arguments []string) error {
 	if len(arguments) == 0 {
 		return nil
 	}
-	command.SuggestionsMinimumDistance = min(2, len(arguments[0])/2)
 	return fmt.Errorf("unknown command %q for %q%s", arguments[0], command.CommandPath(),
-		client.DidYouMean(command.SuggestionsFor(arguments[0])))
+		client.DidYouMean(suggestCommands(command, arguments[0])))
+}
+
+// synonyms maps the words of Docker, Compose, kubectl and others to the commands that do the same here.
+var synonyms = map[string]string{
+	"attach":     "exec",
+	"build":      "apply --build",
+	"compose":    "apply",
+	"config":     "convert",
+	"container":  "ps",
+	"containers": "ps",
+	"cordon":     "cells drain",
+	"create":     "apply",
+	"deploy":     "apply",
+	"describe":   "explain",
+	"destroy":    "delete",
+	"down":       "delete",
+	"hosts":      "cells",
+	"info":       "status",
+	"inspect":    "get",
+	"join":       "connect",
+	"kill":       "stop",
+	"list":       "ps",
+	"ls":         "ps",
+	"machines":   "cells",
+	"netcheck":   "network check",
+	"node":       "cells",
+	"nodes":      "cells",
+	"pause":      "stop",
+	"pods":       "ps",
+	"registry":   "images login",
+	"remove":     "delete",
+	"rm":         "delete",
+	"rmi":        "images rm",
+	"rollback":   "rollout undo",
+	"services":   "ps",
+	"shell":      "exec",
+	"stack":      "apply",
+	"stats":      "top",
+	"swarm":      "init",
+	"unpause":    "start",
+	"up":         "apply",
+	"update":     "apply",
+}
+
+// suggestCommands returns what the operator may have meant by a word that is no subcommand of parent: a synonym, else
+// the nearest commands of that name further down, else similar names.
+func suggestCommands(parent *cobra.Command, word string) []string {
+	if synonym, ok := synonyms[word]; ok && !parent.HasParent() {
+		return []string{"`colloid " + synonym + "`"}
+	}
+
+	for level := parent.Commands(); len(level) > 0; {
+		var found []string
+		var next []*cobra.Command
+		for _, command := range level {
+			if command.Name() == word || command.HasAlias(word) {
+				found = append(found, "`"+command.CommandPath()+"`")
+			}
+			next = append(next, command.Commands()...)
+		}
+		if len(found) > 0 {
+			return found
+		}
+		level = next
+	}
+
+	parent.SuggestionsMinimumDistance = min(2, len(word)/2)
+	return parent.SuggestionsFor(word)
 }
 
 // flagError explains a flag that did not parse. In "colloid aply -f FILE", the cause is the command's name.

@@ -41,7 +41,7 @@ func behindNAT() api.Status {
 func TestNetcheckOutput(t *testing.T) {
 	d := newFake(t)
 	d.status = behindNAT()
-	r := d.run("", "netcheck")
+	r := d.run("", "network", "check")
 
 	want := `reach     relayed (global IPv4): peers use a relay unless their own NAT has endpoint-independent mapping
 nat       NAT with endpoint-dependent mapping, blocks unsolicited traffic
@@ -92,7 +92,7 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 	} {
 		d := newFake(t)
 		d.status = api.Status{Cell: api.CellSelf{ID: ownActor, State: "active"}, Network: test.network}
-		r := d.run("", "netcheck")
+		r := d.run("", "network", "check")
 		for _, want := range test.want {
 			if r.exit != 0 || !strings.Contains(r.output, want) {
 				t.Errorf("%+v: exit %d, lacks %q:\n%s", test.network, r.exit, want, r.output)
@@ -105,7 +105,7 @@ func TestNetcheckDescribesEachNATType(t *testing.T) {
 func TestNetcheckDocument(t *testing.T) {
 	d := newFake(t)
 	d.status = behindNAT()
-	r := d.run("", "netcheck", "-o", "json")
+	r := d.run("", "network", "check", "-o", "json")
 	var got cluster.NetcheckDocument
 	if err := json.Unmarshal([]byte(r.output), &got); err != nil || r.exit != 0 {
 		t.Fatalf("exit %d, %v", r.exit, err)
@@ -116,7 +116,7 @@ func TestNetcheckDocument(t *testing.T) {
 	}
 
 	d.status.Cells = d.status.Cells[:1]
-	if r := d.run("", "netcheck", "-o", "json"); !strings.Contains(r.output, `"peers": []`) {
+	if r := d.run("", "network", "check", "-o", "json"); !strings.Contains(r.output, `"peers": []`) {
 		t.Errorf("alone: %s", r.output)
 	}
 }
@@ -139,7 +139,7 @@ func TestCellsShowPaths(t *testing.T) {
 
 func TestNetcheckWrongFlags(t *testing.T) {
 	d := newFake(t)
-	for _, arguments := range [][]string{{"netcheck", "-o", "yaml"}, {"netcheck", "peer"}, {"netcheck", "--port-mapping", "maybe"},
+	for _, arguments := range [][]string{{"network", "check", "-o", "yaml"}, {"network", "check", "peer"}, {"network", "check", "--port-mapping", "maybe"},
 		{"cells", "-o", "xml"}, {"--port-mapping", "maybe"}} {
 		if r := d.run("", arguments...); r.exit != exit.Usage || r.errors == "" {
 			t.Errorf("%v: exit %d, %q", arguments, r.exit, r.errors)

@@ -38,9 +38,9 @@ func (d *fakeDaemon) into(output io.Writer, arguments ...string) result {
 // Ignoring a write error would make `export >file` lose data silently.
 func TestOutputErrorFailsCommand(t *testing.T) {
 	full := fullDevice(t)
-	for _, arguments := range []string{"export", "get spread.web", "version", "diff -f -", "apply -f -", "status", "status -o json",
+	for _, arguments := range []string{"cluster export", "get spread.web", "version", "diff -f -", "apply -f -", "status", "status -o json",
 		"status --metrics", "status --watch", "cells", "cells -o json", "explain spread.web", "completion bash", "help",
-		"--help", "--version", "exit-codes", "lock", "connect host", "get spread.web -o json", "top --help", "leave"} {
+		"--help", "--version", "exit-codes", "cluster lock", "connect host", "get spread.web -o json", "top --help", "cells leave"} {
 		t.Run(arguments, func(t *testing.T) {
 			d := newFake(t)
 			d.status = sampleStatus(d)
@@ -72,7 +72,7 @@ func TestBrokenPipeExitsQuietly(t *testing.T) {
 	read.Close()
 	defer write.Close()
 
-	if r := d.into(write, "export"); r.exit != exit.Failed || r.errors != "" {
+	if r := d.into(write, "cluster", "export"); r.exit != exit.Failed || r.errors != "" {
 		t.Errorf("exit %d, %q", r.exit, r.errors)
 	}
 }
@@ -82,7 +82,7 @@ func TestEmptyArgumentsAreRefused(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	for _, arguments := range [][]string{{"cp", "", "web/0:x"}, {"cp", "web/0:x", ""}, {"get", ""}, {"explain", ""}, {"logs", ""},
-		{"top", ""}, {"drain", ""}, {"uncordon", ""}, {"forget", ""}, {"delete", ""}, {"export", ""}, {"connect", ""},
+		{"top", ""}, {"cells", "drain", ""}, {"cells", "uncordon", ""}, {"cells", "forget", ""}, {"delete", ""}, {"cluster", "export", ""}, {"connect", ""},
 		{"rollout", "undo", ""}, {"rollout", "status", ""}, {"wasm", "invoke", ""}, {"image", "pull", ""}, {"image", "rm", ""},
 		{"resolve", "", "--take", "1"}, {"exec", "", "--", "sh"}, {"exec", "web/0", "--", ""}, {"apply", "-f", ""},
 		{"logs", "web", "--since", ""}, {"apply", "-f", "-", "--set", ""}, {"--socket", "", "status"}, {"diff", "-f", ""},

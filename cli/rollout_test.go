@@ -334,14 +334,14 @@ func TestDrainSurvivesDaemonRestart(t *testing.T) {
 	d.status.Cells = []api.CellInfo{{ID: ownActor, Hostname: "one", State: "alive", Drained: true}}
 	d.workload("ok", func(*api.WorkloadStatus) {})
 	d.restart()
-	r := d.run("", "drain", "one", "--timeout", "20s")
+	r := d.run("", "cells", "drain", "one", "--timeout", "20s")
 	r.expect(t, 0, "one is empty and accepts no new workloads\n")
 	if !strings.Contains(r.errors, "reconnected to the daemon") {
 		t.Errorf("%q", r.errors)
 	}
 
 	d.status.Cells[0].Drained = true
-	d.run("", "drain", "one", "--abandon-volumes").expect(t, 0, "one is empty and accepts no new workloads\n")
+	d.run("", "cells", "drain", "one", "--abandon-volumes").expect(t, 0, "one is empty and accepts no new workloads\n")
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x02")
 	if joined := strings.Join(d.requests, "\n"); !strings.Contains(joined, want) {
 		t.Errorf("no request %s in\n%s", want, joined)
@@ -352,12 +352,12 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d := newFake(t)
 	cell := api.CellInfo{ID: ownActor, Hostname: "one", State: "alive", Drained: true}
 	d.status.Cells = []api.CellInfo{cell}
-	d.run("", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
-	d.run("", "uncordon", "one").expect(t, 0, "one uncordoned\n")
-	d.run("", "drain", "one", "--timeout", "0").expect(t, 0, "one accepts no new workloads\n")
-	d.run("", "drain", "two").expectError(t, exit.Failed, `cell "two" not found`)
+	d.run("", "cells", "drain", "one").expect(t, 0, "one is empty and accepts no new workloads\n")
+	d.run("", "cells", "uncordon", "one").expect(t, 0, "one uncordoned\n")
+	d.run("", "cells", "drain", "one", "--timeout", "0").expect(t, 0, "one accepts no new workloads\n")
+	d.run("", "cells", "drain", "two").expectError(t, exit.Failed, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
-	d.run("", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
+	d.run("", "cells", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
 		"spread.web (ready, no cell for 1 of 2 replicas)")
 
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
@@ -370,7 +370,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 
 	d.status.Conflicts = []api.ConflictInfo{{Key: "cell." + ownActor + ".drain", Digest: "1",
 		Values: []api.EntryValue{{Actor: ownActor}}}}
-	if r := d.run("", "status"); !strings.Contains(r.output, "colloid uncordon "+ownActor) ||
+	if r := d.run("", "status"); !strings.Contains(r.output, "colloid cells uncordon "+ownActor) ||
 		strings.Contains(r.output, "colloid resolve") {
 		t.Errorf("status: %q", r.output)
 	}

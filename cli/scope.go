@@ -10,12 +10,13 @@ import (
 
 // hostCommands act on the machine that they run on, whatever the current context is.
 var hostCommands = []string{
-	"colloid", "colloid service", "colloid relay", "colloid connect", "colloid doctor", "colloid metrics",
-	"colloid policy check", "colloid trust pin", "colloid audit tail", "colloid audit verify", "colloid audit seal",
+	"colloid", "colloid service", "colloid relay", "colloid connect", "colloid doctor", "colloid cluster metrics",
+	"colloid cluster policy check", "colloid trust pin", "colloid cluster audit tail",
+	"colloid cluster audit verify", "colloid cluster audit seal",
 }
 
 // cellCommands change the cell that receives them, so they must not go to whichever cell of a context answers.
-var cellCommands = []string{"colloid leave", "colloid accept-loss", "colloid image rm", "colloid image prune"}
+var cellCommands = []string{"colloid cells leave", "colloid cells accept-loss", "colloid images rm", "colloid images prune"}
 
 // checkScope keeps a command from acting on a machine that the operator did not mean.
 func checkScope(a *client.App, command *cobra.Command) error {

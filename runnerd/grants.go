@@ -94,7 +94,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 
 	who := p.Operator(claimed.KeyID)
 	if who == nil {
-		return "", fmt.Errorf("no operator of this host has the key %x...: add the line that `colloid operator show` "+
+		return "", fmt.Errorf("no operator of this host has the key %x...: add the line that `colloid trust operator show` "+
 			"prints to its %s", claimed.KeyID, file)
 	}
 

@@ -53,7 +53,7 @@ func TestGrantsAreRefused(t *testing.T) {
 		{"policy without the workload", "spread.db", signed(t, anna, "spread.db", in(time.Minute), 2), `add the line "exec spread.db" to its /etc/p`},
 		{"none", "spread.web", nil, "no grant"},
 		{"noise", "spread.web", []byte("x"), "cannot parse"},
-		{"unknown key", "spread.web", signed(t, bert, "spread.web", in(time.Minute), 3), "colloid operator show"},
+		{"unknown key", "spread.web", signed(t, bert, "spread.web", in(time.Minute), 3), "colloid trust operator show"},
 		{"changed", "spread.web", changed, "signature"},
 		{"wrong workload", "spread.web", signed(t, anna, "stateful.web", in(time.Minute), 4), "is for"},
 		{"expired", "spread.web", signed(t, anna, "spread.web", in(-31*time.Second), 5), "expired"},

@@ -48,7 +48,9 @@ func (a action) invocation() (invocation, error) {
 	switch {
 	case a.Name == "scale" && a.Replicas != nil:
 		return quick("scale", "--", fmt.Sprintf("%s=%d", a.Target, *a.Replicas))
-	case a.Name == "restart", a.Name == "uncordon":
+	case a.Name == "uncordon":
+		return quick("cells", "uncordon", "--", a.Target)
+	case a.Name == "restart":
 		return quick(a.Name, "--", a.Target)
 	case a.Name == "stop", a.Name == "start", a.Name == "delete":
 		return quick(append([]string{a.Name, "--"}, a.Targets...)...)
@@ -57,7 +59,7 @@ func (a action) invocation() (invocation, error) {
 	case a.Name == "rollback":
 		return quick("rollout", "undo", "--", a.Target)
 	case a.Name == "drain":
-		return quick("drain", "--timeout=0", "--", a.Target)
+		return quick("cells", "drain", "--timeout=0", "--", a.Target)
 	case a.Name == "approve":
 		return quick("cells", "approve", "--", a.Target)
 	case a.Name == "resolve" && a.Digest != "":

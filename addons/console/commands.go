@@ -29,7 +29,7 @@ func (s *server) versions(w http.ResponseWriter, r *http.Request) {
 }
 
 func (s *server) audit(w http.ResponseWriter, r *http.Request) {
-	s.relayJSON(w, r, "audit", "log", "--output=json", "--lines=1000",
+	s.relayJSON(w, r, "cluster", "audit", "log", "--output=json", "--lines=1000",
 		fmt.Sprint("--observations=", r.PathValue("chain") == "observations"))
 }
 

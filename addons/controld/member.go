@@ -106,7 +106,7 @@ func (m *Member) loadKey() error {
 
 	seed, err := hex.DecodeString(strings.TrimSpace(string(text)))
 	if err != nil || len(seed) != ed25519.SeedSize {
-		return fmt.Errorf("%s is corrupt: delete it and run `colloid control add` for this cell", path)
+		return fmt.Errorf("%s is corrupt: delete it and run `colloid cluster control add` for this cell", path)
 	}
 
 	m.key = ed25519.NewKeyFromSeed(seed)

@@ -29,7 +29,7 @@ import (
 // raftTimeout limits one Raft RPC, and the wait for space in the leader's queue.
 const raftTimeout = 5 * time.Second
 
-var errCorrupt = errors.New("corrupt: stop controld, empty its state directory, start it and run `colloid control add`")
+var errCorrupt = errors.New("corrupt: stop controld, empty its state directory, start it and run `colloid cluster control add`")
 
 // node is a member's part in one control plane. A server's Raft ID is its public key.
 type node struct {

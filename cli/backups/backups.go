@@ -32,11 +32,11 @@ const (
 // Command returns `colloid backup`.
 func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
-		Use:   "backup",
+		Use:   "backups",
 		Short: "List, make and restore off-site backups",
 		Long: `A host that has a destination in /etc/colloid/backup.policy backs up all volumes and workloads, including their
 secrets, on a schedule. These commands work through any cell.`,
-		Example: "  colloid backup list\n  colloid backup restore shop",
+		Example: "  colloid backup ls\n  colloid backup restore shop",
 		Args:    cobra.NoArgs,
 	}
 
@@ -131,12 +131,11 @@ func (u *unit) list() (backups []api.Backup, err error) {
 func listCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := onUnit(a, &cobra.Command{
-		Use:   "list [VOLUME|PROJECT]",
+		Use:   "ls [VOLUME|PROJECT]",
 		Short: "List the backups at the destination",
 		Long: `Lists the backups, newest first, or only those that have a volume or a project. SIZE is that of the volumes before
 restic removes duplicates and compresses them. An incomplete backup names what it lacks.`,
-		Example: "  colloid backup list\n  colloid backup list shop-db-0 -o json",
-		Aliases: []string{"ls"},
+		Example: "  colloid backup ls\n  colloid backup ls shop-db-0 -o json",
 		Args:    cobra.MaximumNArgs(1),
 	}, func(u *unit, arguments []string) error {
 		backups, err := u.list()

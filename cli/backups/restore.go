@@ -60,7 +60,7 @@ The data passes through this machine, so run the command on a host if the volume
 		return r.run(strings.Join(arguments, ""))
 	})
 
-	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP` of \"colloid backup list\"")
+	command.Flags().StringVar(&r.from, "from", "", "restore from this `BACKUP` of \"colloid backups ls\"")
 	command.Flags().BoolVar(&r.all, "all", false, "restore all workloads and volumes")
 	command.Flags().BoolVar(&r.isVolume, "volume", false, "restore the volume with this name, even if a project has it too")
 	command.MarkFlagsMutuallyExclusive("volume", "all")
@@ -78,7 +78,7 @@ func (r *restore) run(name string) error {
 	t := targetIn(r.backup, name)
 	if r.isVolume {
 		if _, exists := r.backup.Volume(name); !exists {
-			return exit.Errorf(exit.Failed, "backup %s has no volume %.80q: see `colloid backup list`", r.backup.ID, name)
+			return exit.Errorf(exit.Failed, "backup %s has no volume %.80q: see `colloid backups ls`", r.backup.ID, name)
 		}
 		t = target{volume: name}
 	}
@@ -133,7 +133,7 @@ func (r *restore) chooseBackup(name string) error {
 	}
 	r.backup, err = chooseBackup(backups, r.from, name, time.Now())
 	if err != nil {
-		return r.explain(fmt.Errorf("%w: see `colloid backup list`", err))
+		return r.explain(fmt.Errorf("%w: see `colloid backups ls`", err))
 	}
 
 	origin := "this cluster"
@@ -145,7 +145,7 @@ func (r *restore) chooseBackup(name string) error {
 	r.app.Talk("backup %s of %s, from %s (%s ago), read by %s:", r.backup.ID, origin, r.backup.Time.Format(time.RFC3339), age,
 		client.CellName(r.status, r.Cell))
 	if newest := backups[0]; r.from == "" && newest.ID != r.backup.ID {
-		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backup list`")
+		r.app.Talk("warning: there are newer backups, which are incomplete or lack it: see `colloid backups ls`")
 	}
 
 	return nil

@@ -45,7 +45,7 @@ func OperatorKey(a *App) (ed25519.PrivateKey, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ReadKey(path, "operator key", "create one with `colloid operator keygen`, or set $"+EnvironmentOperatorKey)
+	return ReadKey(path, "operator key", "create one with `colloid trust operator keygen`, or set $"+EnvironmentOperatorKey)
 }
 
 // ReadKey reads a private key file.

@@ -59,7 +59,7 @@ func Readiness(w *api.WorkloadStatus) string {
 // apply to it.
 func AlarmHint(alarm api.Alarm) string {
 	if strings.Contains(alarm.Text, "audit journal is corrupt") {
-		return "on that host, investigate with `colloid audit verify` before sealing; running workloads are not affected"
+		return "on that host, investigate with `colloid cluster audit verify` before sealing; running workloads are not affected"
 	}
 	return alarm.Hint
 }

@@ -21,7 +21,7 @@ type transaction struct {
 }
 
 // ErrNoControl means that the cluster has no control plane.
-var ErrNoControl = errors.New("the control plane is not enabled: see `colloid control init --help`")
+var ErrNoControl = errors.New("the control plane is not enabled: see `colloid cluster control init --help`")
 
 // ControlClient returns a client of the control plane, or errNoControl.
 func (s *Session) ControlClient() (*protocol.Client, error) {
@@ -52,7 +52,7 @@ func (s *Session) transact(f func() error) error {
 		return err
 	}
 	if err := g.CatchUp(); err != nil {
-		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid control status`", err)
+		return exit.Errorf(exit.Failed, "nothing was written: %w: see `colloid cluster control status`", err)
 	}
 
 	t, output, buffer := &transaction{Signer: g}, s.App.Output, new(bytes.Buffer)
@@ -154,7 +154,7 @@ func (t *transaction) commit() error {
 	case final:
 		return exit.Errorf(exit.Failed, "nothing was written: %w", err)
 	case err != nil:
-		return exit.Errorf(exit.Failed, "the change may or may not be committed: %w: see `colloid control status`, then check it", err)
+		return exit.Errorf(exit.Failed, "the change may or may not be committed: %w: see `colloid cluster control status`, then check it", err)
 	}
 
 	if err := t.deliver(update); err != nil {

@@ -16,11 +16,23 @@ import (
 
 // CellsCommand returns `colloid cells`.
 func CellsCommand(a *client.App) *cobra.Command {
-	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:     "cells",
+		Short:   "List, add, drain and remove cells (machines)",
+		Example: "  colloid cells\n  colloid cells drain host2",
+	}
+
+	command.AddCommand(listCellsCommand(a), approveCommand(a), labelCommand(a), DrainCommand(a), UncordonCommand(a),
+		LeaveCommand(a), ForgetCommand(a), AcceptLossCommand(a), security.RevokeCommand(a))
+	return command
+}
+
+func listCellsCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "ls",
 		Short:   "List the cells (machines) in the cluster",
-		Example: "  colloid cells\n  colloid cells -o json",
+		Example: "  colloid cells\n  colloid cells ls -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {
@@ -37,7 +49,6 @@ func CellsCommand(a *client.App) *cobra.Command {
 	}
 
 	format.Register(command)
-	command.AddCommand(approveCommand(a), labelCommand(a), security.RevokeCommand(a))
 	return command
 }
 
@@ -69,16 +80,16 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 	return t.Flush()
 }
 
-// ForgetCommand returns `colloid forget`.
+// ForgetCommand returns `colloid cells forget`.
 func ForgetCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:               "forget CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Permanently remove a dead cell from the cluster",
 		Long: `CELL is a cell ID, a unique ID prefix or a host name. The cluster stops waiting for the cell and deletes its
-records. To remove a cell that is alive, run "colloid leave" on it instead. A forgotten cell rejoins if it
+records. To remove a cell that is alive, run "colloid cells leave" on it instead. A forgotten cell rejoins if it
 returns; "colloid cells revoke" prevents that.`,
-		Example: "  colloid forget node3",
+		Example: "  colloid cells forget node3",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error { return forgetCell(a, s, arguments[0]) })
@@ -97,7 +108,7 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 		return err
 	}
 	if cell.State == "alive" || cell.State == "leaving" || cell.Self {
-		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid leave` on that machine", cell.ID, output.Printable(cell.State))
+		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid cells leave` on that machine", cell.ID, output.Printable(cell.State))
 	}
 	if cell.State == "gone" {
 		a.Data("%s has already left or been forgotten", cell.ID)

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// LeaveCommand returns `colloid leave`.
+// LeaveCommand returns `colloid cells leave`.
 func LeaveCommand(a *client.App) *cobra.Command {
 	var drain time.Duration
 	var force, abandon bool
@@ -30,7 +30,7 @@ is down; --force then leaves the instances running, lists them and exits with st
 
 Volumes move to other cells first, and the leave is cancelled if that takes longer than --drain. With
 --abandon-volumes the cell does not wait for them, and their data stays on this machine.`,
-		Example: "  colloid leave --drain 2m",
+		Example: "  colloid cells leave --drain 2m",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			seconds := int64((drain + time.Second - 1) / time.Second)

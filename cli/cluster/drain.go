@@ -19,7 +19,7 @@ import (
 // drainInterval is how often drain polls the status.
 const drainInterval = 500 * time.Millisecond
 
-// DrainCommand returns `colloid drain`.
+// DrainCommand returns `colloid cells drain`.
 func DrainCommand(a *client.App) *cobra.Command {
 	var timeout time.Duration
 	var abandon bool
@@ -28,13 +28,13 @@ func DrainCommand(a *client.App) *cobra.Command {
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Move all workloads off a cell and stop scheduling on it",
 		Long: `CELL is a cell ID, a unique ID prefix or a host name. The command can run on any cell. Each instance stops once
-its replacement is ready, and the cell gets no new work until "colloid uncordon". The command waits until the cell
+its replacement is ready, and the cell gets no new work until "colloid cells uncordon". The command waits until the cell
 is empty, even if the local daemon restarts. After --timeout it lists the remaining instances and exits with
 status 1.
 
 Volumes move with their instances and lose no writes. The cell remains a replica of them unless another cell can
 take its place.`,
-		Example: "  colloid drain node2 --timeout 10m",
+		Example: "  colloid cells drain node2 --timeout 10m",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {
@@ -48,13 +48,13 @@ take its place.`,
 	return command
 }
 
-// UncordonCommand returns `colloid uncordon`.
+// UncordonCommand returns `colloid cells uncordon`.
 func UncordonCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:               "uncordon CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Resume scheduling on a drained cell",
-		Example:           "  colloid uncordon node2",
+		Example:           "  colloid cells uncordon node2",
 		Args:              cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			return a.With(func(s *client.Session) error {

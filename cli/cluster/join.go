@@ -147,19 +147,19 @@ func admissionCall(a *client.App, request api.AdmissionRequest, show func(api.Ad
 	})
 }
 
-// TokenCommand returns `colloid token`.
+// TokenCommand returns `colloid cluster token`.
 func TokenCommand(a *client.App) *cobra.Command {
 	var generate bool
 	command := &cobra.Command{
 		Use:   "token",
 		Short: "Print the cluster's join token, or generate one for new hosts",
 		Long: `Prints the token that every member accepts in "colloid connect HOST#TOKEN". Keep it secret: a machine
-that joins can read secrets and run workloads. It is valid until "colloid token rotate" or the next revocation.
-"colloid token create" issues a token that expires.
+that joins can read secrets and run workloads. It is valid until "colloid cluster token rotate" or the next revocation.
+"colloid cluster token create" issues a token that expires.
 
 With --generate, prints a new random token without contacting a cell. Hosts started with that token
 in --join-token-file admit each other, until the first cell is revoked.`,
-		Example: "  colloid token\n  colloid token --generate > join-token",
+		Example: "  colloid cluster token\n  colloid cluster token --generate > join-token",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if !generate {
@@ -176,13 +176,13 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 	return command
 }
 
-// LockCommand returns `colloid lock`.
+// LockCommand returns `colloid cluster lock`.
 func LockCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "lock",
 		Short:   "Close the join window",
 		Long:    "Closes the cluster's join window and prints its join token. Joining then needs a token or approval.",
-		Example: "  colloid lock",
+		Example: "  colloid cluster lock",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionLock}, func(r api.AdmissionReply) {
@@ -193,7 +193,7 @@ func LockCommand(a *client.App) *cobra.Command {
 	}
 }
 
-// UnlockCommand returns `colloid unlock`.
+// UnlockCommand returns `colloid cluster unlock`.
 func UnlockCommand(a *client.App) *cobra.Command {
 	request := api.AdmissionRequest{Action: api.AdmissionUnlock}
 	var networks []string
@@ -201,8 +201,8 @@ func UnlockCommand(a *client.App) *cobra.Command {
 		Use:   "unlock",
 		Short: "Let machines join without a token or approval",
 		Long: `Opens a join window on every member, replacing the previous one. Without flags, any machine that can
-reach a cell can join and read secrets until "colloid lock".`,
-		Example: "  colloid unlock --from 192.168.1.0/24 --for 10m",
+reach a cell can join and read secrets until "colloid cluster lock".`,
+		Example: "  colloid cluster unlock --from 192.168.1.0/24 --for 10m",
 		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			if command.Flags().Changed("for") && request.For < time.Second {
@@ -218,7 +218,7 @@ reach a cell can join and read secrets until "colloid lock".`,
 			}
 
 			return admissionCall(a, request, func(r api.AdmissionReply) {
-				a.Talk("joining is open to %s; `colloid lock` closes the window", output.Printable(r.Window))
+				a.Talk("joining is open to %s; `colloid cluster lock` closes the window", output.Printable(r.Window))
 			})
 		},
 	}

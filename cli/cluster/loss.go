@@ -6,7 +6,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// AcceptLossCommand returns `colloid accept-loss`.
+// AcceptLossCommand returns `colloid cells accept-loss`.
 func AcceptLossCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "accept-loss",
@@ -15,7 +15,7 @@ func AcceptLossCommand(a *client.App) *cobra.Command {
 until it has recovered the state from another cell. If there is no other cell and no backup, this command accepts
 the remaining state as complete. Instances whose configuration was lost are then stopped. Run "colloid status"
 first to see which files are affected.`,
-		Example: "  colloid accept-loss",
+		Example: "  colloid cells accept-loss",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {

@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// NetcheckDocument is the output of `netcheck -o json`.
+// NetcheckDocument is the output of `network check -o json`.
 type NetcheckDocument struct {
 	Network api.NetworkInfo `json:"network"`
 	Peers   []api.CellInfo  `json:"peers"`
@@ -21,11 +21,11 @@ type NetcheckDocument struct {
 	ClusterNetwork *api.ClusterNetwork `json:"cluster_network"`
 }
 
-// NetcheckCommand returns `colloid netcheck`.
+// NetcheckCommand returns `colloid network check`.
 func NetcheckCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use:   "netcheck",
+		Use:   "check",
 		Short: "Diagnose NAT, firewall and connectivity to other cells",
 		Long: `Shows whether this cell is publicly reachable, how its NAT or firewall behaves, and which cells relay for it.
 For each peer it shows the path, its age and its round-trip time. A path is direct, punched (NAT hole punching)
@@ -33,7 +33,7 @@ or relayed.
 
 For the cluster network it shows each peer's tunnel path, last WireGuard handshake and MTU, and each workload's
 service address.`,
-		Example: "  colloid netcheck",
+		Example: "  colloid network check",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {

@@ -9,7 +9,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// RebalanceCommand returns `colloid rebalance`.
+// RebalanceCommand returns `colloid cluster rebalance`.
 func RebalanceCommand(a *client.App) *cobra.Command {
 	var dryRun bool
 	var format client.OutputFormat
@@ -21,7 +21,7 @@ them if they were started now. It lists the moves and returns; "colloid status" 
 
 A stateless instance stops once its replacement is ready. A stateful one stops first, and its volumes move with
 it. Jobs, and workloads that are unhealthy, set no_failover or share a group do not move.`,
-		Example: "  colloid rebalance --dry-run",
+		Example: "  colloid cluster rebalance --dry-run",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {

@@ -292,8 +292,8 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 	}
 
 	if cell, drain := drainedCell(c.Key); drain {
-		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `colloid drain %s` "+
-			"or `colloid uncordon %s`\n", cell, cell)
+		fmt.Fprintf(w, "  the cell accepts no new workloads until this is resolved; decide with `colloid cells drain %s` "+
+			"or `colloid cells uncordon %s`\n", cell, cell)
 		return
 	}
 

@@ -24,7 +24,7 @@ func tokenCreateCommand(a *client.App) *cobra.Command {
 		Short: "Issue a join token that expires and can be revoked",
 		Long: `Prints a token for "colloid connect HOST#TOKEN" or --join-token-file. Any number of machines can use it
 until it expires, it is revoked, or a cell is revoked.`,
-		Example: "  colloid token create --ttl 1h",
+		Example: "  colloid cluster token create --ttl 1h",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, request, func(r api.AdmissionReply) {
@@ -44,9 +44,8 @@ func tokenListCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:     "ls",
-		Aliases: []string{"list"},
-		Short:   "List the valid tokens from \"colloid token create\"",
-		Example: "  colloid token ls",
+		Short:   "List the valid tokens from \"colloid cluster token create\"",
+		Example: "  colloid cluster token ls",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			tokens := []api.JoinToken{}
@@ -76,12 +75,12 @@ func tokenRevokeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "revoke ID",
 		Short:   "Invalidate a join token",
-		Long:    `ID comes from "colloid token ls". Machines that joined with the token remain members.`,
-		Example: "  colloid token revoke 5c1f09e2b7d4",
+		Long:    `ID comes from "colloid cluster token ls". Machines that joined with the token remain members.`,
+		Example: "  colloid cluster token revoke 5c1f09e2b7d4",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
 			if _, err := api.ParseToken(arguments[0]); err == nil { // requests are logged
-				return exit.Errorf(exit.Usage, "that is a token, not its ID: see `colloid token ls`")
+				return exit.Errorf(exit.Usage, "that is a token, not its ID: see `colloid cluster token ls`")
 			}
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRevokeToken, Code: arguments[0]},
 				func(api.AdmissionReply) { a.Data("token %s revoked", arguments[0]) })
@@ -93,13 +92,13 @@ func tokenRotateCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "rotate",
 		Short: "Invalidate all join tokens that the cluster has issued",
-		Long: `Replaces the token that "colloid token" prints, and invalidates those from "colloid token create" and all approvals.
+		Long: `Replaces the token that "colloid cluster token" prints, and invalidates those from "colloid cluster token create" and all approvals.
 Machines that have joined remain members; "colloid cells revoke" expels one.`,
-		Example: "  colloid token rotate",
+		Example: "  colloid cluster token rotate",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionRotateTokens},
-				func(api.AdmissionReply) { a.Data("join tokens replaced; `colloid token` prints the new one") })
+				func(api.AdmissionReply) { a.Data("join tokens replaced; `colloid cluster token` prints the new one") })
 		},
 	}
 }

@@ -127,7 +127,6 @@ func useCommand(a *client.App) *cobra.Command {
 func listCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "ls",
-		Aliases: []string{"list"},
 		Short:   "List the contexts",
 		Example: "  colloid context ls",
 		Args:    cobra.NoArgs,

@@ -47,6 +47,6 @@ func addAdmission(a *client.App, p *launcher.Program, joining bool) error {
 func announceWindow(a *client.App, s *client.Session) {
 	if status, err := s.Status(false); err == nil && status.Cell.JoinWindow != "" {
 		a.Talk("colloid: joining is open to %s.\ncolloid: local users and LAN neighbours can join and read secrets "+
-			"until then; `colloid lock` closes the window", output.Printable(status.Cell.JoinWindow))
+			"until then; `colloid cluster lock` closes the window", output.Printable(status.Cell.JoinWindow))
 	}
 }

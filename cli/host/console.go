@@ -24,14 +24,14 @@ With a remote cluster, the console runs on a cell and is served on this machine'
 	return command
 }
 
-// MetricsCommand returns `colloid metrics`.
+// MetricsCommand returns `colloid cluster metrics`.
 func MetricsCommand(a *client.App) *cobra.Command {
 	return serverCommand(a, "127.0.0.1:12481", &cobra.Command{
 		Use:   "metrics",
 		Short: "Serve Prometheus metrics",
 		Long: `Serves metrics at /metrics until interrupted, without authentication. Run it on every cell: each reports the
 state of the whole cluster, but only its own alarms, traffic and instance usage.`,
-		Example: "  colloid metrics --listen :12481",
+		Example: "  colloid cluster metrics --listen :12481",
 	})
 }
 

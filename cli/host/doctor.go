@@ -20,7 +20,7 @@ func PolicyCommand(a *client.App) *cobra.Command {
 		Short: "Validate host policy files",
 		Long: `Checks the syntax, ownership and permissions of policy files with the helper's own parser. Without FILE, checks the
 installed policies. The start of the file name selects the helper, as in runnerd.policy.new.`,
-		Example: "  colloid policy check\n  colloid policy check --helper runnerd draft",
+		Example: "  colloid cluster policy check\n  colloid cluster policy check --helper runnerd draft",
 		RunE: func(command *cobra.Command, files []string) error {
 			if len(files) == 0 {
 				if _, err := os.Stat(a.Cell.Config); err != nil && command.Flags().Changed("config-dir") {
@@ -55,7 +55,7 @@ installed policies. The start of the file name selects the helper, as in runnerd
 
 	check.Flags().StringVar(&name, "helper", "", "helper that the files are for (default: from the file name)")
 	check.Flags().StringVar(&a.Cell.Config, "config-dir", paths.SystemConfigDirectory, "directory of the installed policies")
-	command := &cobra.Command{Use: "policy", Short: "Work with host policy files", Example: "  colloid policy check"}
+	command := &cobra.Command{Use: "policy", Short: "Work with host policy files", Example: "  colloid cluster policy check"}
 	command.AddCommand(check)
 	return command
 }

@@ -366,6 +366,6 @@ func announceUp(a *client.App, reply *api.HelloReply, socket string) {
 		use = fmt.Sprintf(" --socket %s", socket)
 	}
 	a.Talk("colloid: cell %s is up. Check it with `colloid%s status`; deploy with `colloid%s apply -f FILE`.\n"+
-		"colloid: Ctrl-C stops the daemons and leaves workloads running; `colloid%s leave` stops both",
+		"colloid: Ctrl-C stops the daemons and leaves workloads running; `colloid%s cells leave` stops both",
 		reply.Cell, use, use, use)
 }

@@ -209,7 +209,7 @@ cat >"$new"
 if [ -e "$1" ]; then chown --reference="$1" "$new"; chmod --reference="$1" "$new"; else chmod "$4" "$new"; fi
 case $1 in */notifyd.policy) chgrp colloid-notifyd "$new"; chmod 640 "$new" ;; esac
 case $1 in */backup.policy) chgrp colloid-backup "$new"; chmod 640 "$new" ;; esac
-case $1 in *.policy) colloid policy check "$new" >/dev/null ;; *) chmod o= "$new" ;; esac
+case $1 in *.policy) colloid cluster policy check "$new" >/dev/null ;; *) chmod o= "$new" ;; esac
 [ "$(digest "$1")" = "$2" ] || { echo "the file was changed meanwhile: repeat the command" >&2; exit 1; }
 [ "$5" != check ] || exit 0
 sync "$new"

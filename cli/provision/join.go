@@ -60,7 +60,7 @@ func (s *seed) checkJoin(ctx context.Context, h *plannedHost, policy map[string]
 	pinned, err := h.open(ctx, "trust.policy")
 	if err == nil && len(pinned.statements()) == 0 {
 		// The key must come from the operator, because a cell could name its own.
-		err = errors.New("the cluster requires signatures, so first run `colloid policy add trust 'root KEY'` with its root key")
+		err = errors.New("the cluster requires signatures, so first run `colloid cluster policy add trust 'root KEY'` with its root key")
 	}
 
 	return err
@@ -70,7 +70,7 @@ func (s *seed) checkJoin(ctx context.Context, h *plannedHost, policy map[string]
 func (s *seed) checkCluster(status *api.Status) error {
 	inUse := len(members(status)) > 1 || len(status.Workloads) > 0 || len(status.Volumes) > 0
 	if inUse && status.Cell.Cluster != s.status.Cell.Cluster {
-		return errors.New("its cell has workloads, volumes or peers in another cluster: run `colloid leave` or `colloid connect --merge` there")
+		return errors.New("its cell has workloads, volumes or peers in another cluster: run `colloid cells leave` or `colloid connect --merge` there")
 	}
 	return nil
 }
@@ -103,7 +103,7 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 		view, err := s.session.Status(false)
 		isAlive := func(c api.CellInfo) bool { return c.ID == hello.Cell && c.State == "alive" }
 		if err == nil && !slices.ContainsFunc(view.Cells, isAlive) {
-			err = fmt.Errorf("%s does not see the new cell: see `colloid netcheck`", s.session.Path)
+			err = fmt.Errorf("%s does not see the new cell: see `colloid network check`", s.session.Path)
 		}
 		return err
 	})

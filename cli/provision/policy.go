@@ -18,7 +18,7 @@ const policyHelp = `HELPER names a file in /etc/colloid, such as runnerd for run
 context, or to those of --ssh. It shows the change and checks it on all hosts before it writes to any. The context
 remembers the change for the hosts that "colloid cells add" sets up later.`
 
-// PolicyCommands returns the subcommands of `colloid policy` that act on all hosts.
+// PolicyCommands returns the subcommands of `colloid cluster policy` that act on all hosts.
 func PolicyCommands(a *client.App) []*cobra.Command {
 	return []*cobra.Command{policyShow(a), policyAdd(a), policyRemove(a)}
 }
@@ -37,7 +37,7 @@ func policyShow(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:     "show HELPER",
 		Short:   "Print a helper's policy on every host, without comments",
-		Example: "  colloid policy show runnerd",
+		Example: "  colloid cluster policy show runnerd",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			if err := checkHelper(arguments[0]); err != nil {
@@ -62,7 +62,7 @@ func policyAdd(a *client.App) *cobra.Command {
 		Use:     "add HELPER STATEMENT...",
 		Short:   "Add statements to a helper's policy on every host",
 		Long:    "Each STATEMENT is one argument, so quote it. To change a value, remove the old statement first.\n\n" + policyHelp,
-		Example: "  colloid policy add runnerd 'port_min 25' 'bind media /srv/media'",
+		Example: "  colloid cluster policy add runnerd 'port_min 25' 'bind media /srv/media'",
 	}, func(f *file, s statement) error {
 		f.add(s)
 		return nil
@@ -76,7 +76,7 @@ func policyRemove(a *client.App) *cobra.Command {
 		Long: "Removes the statements that start with the words of a STATEMENT. Instances that are then no longer allowed stop.\n" +
 			"If some hosts are unreachable, it changes the others and fails.\n\n" +
 			policyHelp,
-		Example: "  colloid policy rm runnerd port_min 'bind media'",
+		Example: "  colloid cluster policy rm runnerd port_min 'bind media'",
 	}, func(f *file, pattern statement) error {
 		return f.remove(func(s statement) bool { return s.matches(pattern) })
 	})

@@ -15,18 +15,9 @@ import (
 	"golang.org/x/term"
 )
 
-// RegistryCommand returns `colloid registry`.
-func RegistryCommand(a *client.App) *cobra.Command {
-	command := &cobra.Command{
-		Use:   "registry",
-		Short: "Manage registry credentials on every host",
-		Long: `These commands edit /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The
-credentials stay out of the cluster's state and out of the context, so log in again after adding a host.`,
-		Example: "  colloid registry login ghcr.io --username anna",
-	}
-
-	command.AddCommand(registryLogin(a), registryLogout(a))
-	return command
+// RegistryCommands returns `colloid images login` and `colloid images logout`.
+func RegistryCommands(a *client.App) []*cobra.Command {
+	return []*cobra.Command{registryLogin(a), registryLogout(a)}
 }
 
 func registryLogin(a *client.App) *cobra.Command {
@@ -38,8 +29,11 @@ func registryLogin(a *client.App) *cobra.Command {
 		Use:   "login REGISTRY --username NAME",
 		Short: "Store a registry's credentials on every host",
 		Long: `Asks for the password, or reads it from standard input. It does not contact the registry: try the credentials with
-"colloid image pull". Docker Hub is docker.io.`,
-		Example: "  colloid registry login ghcr.io --username anna",
+"colloid image pull". Docker Hub is docker.io.
+
+This edits /etc/colloid/registries.credentials on every host of the context, or on those of --ssh. The credentials
+stay out of the cluster's state and out of the context, so log in again after adding a host.`,
+		Example: "  colloid images login ghcr.io --username anna",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			registry := registryName(arguments[0])
@@ -87,7 +81,7 @@ func registryLogout(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "logout REGISTRY",
 		Short:   "Remove a registry's credentials from every host",
-		Example: "  colloid registry logout ghcr.io",
+		Example: "  colloid images logout ghcr.io",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(command *cobra.Command, arguments []string) error {
 			c.revokes = true

@@ -21,7 +21,7 @@ const setupHelp = `The user must be root, or able to use sudo without a password
 install and add to their policy, and asks if it runs on a terminal. It is safe to interrupt and to repeat.
 
 By default, host policy grants HTTP and HTTPS ingress on ports 80 and 443, exec and cp for your operator key, and
-synchronous volumes. The --no flags withhold a grant; "colloid policy rm" revokes one.
+synchronous volumes. The --no flags withhold a grant; "colloid cluster policy rm" revokes one.
 
 Without --packages, the packages come from $COLLOID_PACKAGES, from where the context's came from, or from the directory
 dist beside this binary's directory bin.`
@@ -136,7 +136,7 @@ func AddCommand(a *client.App) *cobra.Command {
 		Use:   "add [USER@]HOST[:PORT]...",
 		Short: "Set up hosts over SSH and join them to the cluster",
 		Long: `Installs Colloid on each host, joins it to the current context's cluster, and adds it to the context. The hosts get
-the policy that "colloid init" and "colloid policy add" have given the others.
+the policy that "colloid init" and "colloid cluster policy add" have given the others.
 
 ` + setupHelp,
 		Example: "  colloid cells add root@host2 root@host3",

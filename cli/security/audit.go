@@ -21,7 +21,7 @@ import (
 // journals maps the names of helpers to the paths of their audit journals.
 type journals map[string]string
 
-// AuditCommand returns `colloid audit`.
+// AuditCommand returns `colloid cluster audit`.
 func AuditCommand(a *client.App) *cobra.Command {
 	var directory, save, against, reason, export, root string
 	var count uint16
@@ -41,11 +41,11 @@ func AuditCommand(a *client.App) *cobra.Command {
 
 On every host, each helper records its decisions in a journal: see tail, verify and seal. These commands read the files
 directly, so they need root and no running daemon.`,
-		Example: "  colloid audit log\n  colloid audit verify",
+		Example: "  colloid cluster audit log\n  colloid cluster audit verify",
 	}
 
 	tail := &cobra.Command{
-		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid audit tail runnerd -n 50",
+		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid cluster audit tail runnerd -n 50",
 		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
 	}
 
@@ -55,10 +55,10 @@ directly, so they need root and no running daemon.`,
 		Long: `Root on this host can rewrite a journal and sign it again. To detect that, keep the file from --save on another
 machine and pass it to --against later.
 
-With --ledger, it checks a file from "colloid audit export" instead, and needs only the root's public key. --against then
+With --ledger, it checks a file from "colloid cluster audit export" instead, and needs only the root's public key. --against then
 takes an earlier export.`,
-		Example: "  colloid audit verify --against monday.json --save tuesday.json\n" +
-			"  colloid audit verify --ledger ledger.jsonl --root 5b1f...",
+		Example: "  colloid cluster audit verify --against monday.json --save tuesday.json\n" +
+			"  colloid cluster audit verify --ledger ledger.jsonl --root 5b1f...",
 		RunE: func(command *cobra.Command, helpers []string) error {
 			if !command.Flags().Changed("ledger") && root == "" {
 				return on(func(j journals) error { return verifyJournals(a, j, against, save) })(command, helpers)
@@ -78,7 +78,7 @@ takes an earlier export.`,
 
 	seal := &cobra.Command{
 		Use: "seal HELPER", Short: "Archive a corrupt journal so that the helper accepts new work",
-		Example: "  colloid audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
+		Example: "  colloid cluster audit seal runnerd --reason bad-sector", Args: cobra.ExactArgs(1),
 		RunE: on(func(j journals) error { return sealJournals(a, j, reason) }),
 	}
 
@@ -143,7 +143,7 @@ func verifyJournals(a *client.App, all journals, against, save string) (result e
 			return exit.Errorf(exit.Failed, "read the journal of %s: permission denied: run as root", name)
 		case err != nil:
 			a.Data("%s: CORRUPT: %v", name, err)
-			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `colloid audit seal %s`", all[name], name)
+			result = exit.Errorf(exit.Failed, "%s failed verification: investigate, then run `colloid cluster audit seal %s`", all[name], name)
 		case r.Head.Entry == 0:
 			a.Data("%s: empty", name)
 		default:

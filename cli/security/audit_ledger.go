@@ -27,7 +27,7 @@ func readLedger(s *client.Session, timeout time.Duration, path string, in, out a
 	defer cancel()
 
 	if err := client.Call(ctx, path, in, out); err != nil {
-		return exit.Errorf(exit.Failed, "read the ledger: %s: see `colloid control status`", output.Printable(err.Error()))
+		return exit.Errorf(exit.Failed, "read the ledger: %s: see `colloid cluster control status`", output.Printable(err.Error()))
 	}
 
 	return nil
@@ -38,7 +38,7 @@ func auditLogCommand(a *client.App) *cobra.Command {
 	var query ledger.Query
 	command := &cobra.Command{
 		Use: "log", Short: "Show who changed what, from the control plane's ledger", Args: cobra.NoArgs,
-		Example: "  colloid audit log\n  colloid audit log --observations -n 200",
+		Example: "  colloid cluster audit log\n  colloid cluster audit log --observations -n 200",
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			var entries []ledger.Entry
 			if err := readLedger(s, protocol.CallTimeout, protocol.PathEntries, query, &entries); err != nil {
@@ -84,8 +84,8 @@ func printLedger(s *client.Session, entries []ledger.Entry, observations bool) e
 func auditExportCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "export FILE", Short: "Save the control plane's ledger with a signed checkpoint", Args: cobra.ExactArgs(1),
-		Long:    `The file has one JSON object per line, and contains no specs or secrets. Check it with "colloid audit verify".`,
-		Example: "  colloid audit export ledger.jsonl",
+		Long:    `The file has one JSON object per line, and contains no specs or secrets. Check it with "colloid cluster audit verify".`,
+		Example: "  colloid cluster audit export ledger.jsonl",
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			// The small query fails quickly if there is no quorum.
 			if err := readLedger(s, protocol.CallTimeout, protocol.PathEntries, ledger.Query{Limit: 1}, nil); err != nil {

@@ -20,13 +20,13 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// ControlCommand returns `colloid control`.
+// ControlCommand returns `colloid cluster control`.
 func ControlCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use: "control", Short: "Order and record changes with an optional Raft control plane",
 		Long: `With the control plane, changes of workloads commit through Raft: each command is atomic, and concurrent edits
 fail instead of conflicting. Changes then need a majority of its members. Failover, VIPs and volumes never do.`,
-		Example: "  colloid control init node1 node2 node3\n  colloid control status",
+		Example: "  colloid cluster control init node1 node2 node3\n  colloid cluster control status",
 	}
 
 	command.AddCommand(controlEpochCommands(a)...)
@@ -124,7 +124,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use: "status", Short: "Show the members, the leader and this cell's bundle",
 		Long:    "Asks every member. Exits with status 3 if the control plane is enabled and has no quorum.",
-		Example: "  colloid control status", Args: cobra.NoArgs,
+		Example: "  colloid cluster control status", Args: cobra.NoArgs,
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			view, err := s.TrustView(trust.SubjectRoster)
 			if err != nil {
@@ -144,7 +144,7 @@ func controlStatusCommand(a *client.App) *cobra.Command {
 
 			if err == nil && survey.Enabled && !survey.Quorum {
 				return exit.Errorf(exit.NeedsOperator, "no quorum is reachable from this cell: changes need %d of the %d members; check "+
-					"from another cell, and use `colloid control restore` only if they are lost for good", len(survey.Members)/2+1, len(survey.Members))
+					"from another cell, and use `colloid cluster control restore` only if they are lost for good", len(survey.Members)/2+1, len(survey.Members))
 			}
 
 			return err
@@ -163,7 +163,7 @@ func controlBackupCommand(a *client.App) *cobra.Command {
 		Use: "backup FILE", Short: "Save the control plane's state and ledger",
 		Long: `Without a quorum, it saves the newest state among the members that answer. The file has no private keys, secrets
 or volume data, and can restore only this cluster.`,
-		Example: "  colloid control backup control.backup", Args: cobra.ExactArgs(1),
+		Example: "  colloid cluster control backup control.backup", Args: cobra.ExactArgs(1),
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			view, err := s.TrustView(trust.SubjectRoster)
 			if err != nil {
@@ -179,7 +179,7 @@ or volume data, and can restore only this cluster.`,
 
 			text, state, err := survey.backup(s, view)
 			if state == nil {
-				return exit.Errorf(exit.Failed, "back up the control plane: %w: see `colloid control status`", err)
+				return exit.Errorf(exit.Failed, "back up the control plane: %w: see `colloid cluster control status`", err)
 			}
 			if err := safepath.WriteFile(arguments[0], text, 0o600); err != nil {
 				return exit.Errorf(exit.Failed, "write %s: %w", arguments[0], err)

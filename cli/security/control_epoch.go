@@ -52,18 +52,18 @@ func controlEpochCommands(a *client.App) []*cobra.Command {
 		Use: "init CELL...", Short: "Enable the control plane on 1, 3 or 5 cells",
 		Long: `Needs "colloid trust init", the root key and an admin's key. On each named host, install controld and add
 "listen :12422" to /etc/colloid/controld.policy first. The current workloads are adopted, and nothing restarts.`,
-		Example: "  colloid control init node1 node2 node3 --root-key colloid-root.key", Args: cobra.MinimumNArgs(1),
+		Example: "  colloid cluster control init node1 node2 node3 --root-key colloid-root.key", Args: cobra.MinimumNArgs(1),
 	}), define(e.restore, &cobra.Command{
 		Use: "restore FILE CELL...", Short: "Start a new control plane from a backup",
 		Long: `Replaces the members with 1, 3 or 5 cells, which may include old members. It needs no quorum. Changes that the
 cells received after the backup are kept, so nothing restarts or rolls back; only their ledger entries are lost.
-Without a backup, use "colloid control disable" and "colloid control init".`,
-		Example: "  colloid control restore control.backup node4 node5 node6", Args: cobra.MinimumNArgs(2),
+Without a backup, use "colloid cluster control disable" and "colloid cluster control init".`,
+		Example: "  colloid cluster control restore control.backup node4 node5 node6", Args: cobra.MinimumNArgs(2),
 	}), define(e.disable, &cobra.Command{
 		Use: "disable", Short: "Return to changes that operators sign directly",
 		Long: `Signs the current workloads with your key, so nothing restarts. It needs no quorum. To keep the ledger, run
-"colloid control backup" first.`,
-		Example: "  colloid control disable --root-key colloid-root.key", Args: cobra.NoArgs,
+"colloid cluster control backup" first.`,
+		Example: "  colloid cluster control disable --root-key colloid-root.key", Args: cobra.NoArgs,
 	})}
 
 	for _, command := range adopting {
@@ -72,12 +72,12 @@ Without a backup, use "colloid control disable" and "colloid control init".`,
 
 	return append(adopting, define(e.add, &cobra.Command{
 		Use: "add CELL...", Short: "Add members, or update a member's key or address",
-		Long:    `Prepare each host as for "colloid control init". Needs a quorum, except to update an address.`,
-		Example: "  colloid control add node4 node5", Args: cobra.MinimumNArgs(1),
+		Long:    `Prepare each host as for "colloid cluster control init". Needs a quorum, except to update an address.`,
+		Example: "  colloid cluster control add node4 node5", Args: cobra.MinimumNArgs(1),
 	}), define(e.remove, &cobra.Command{
-		Use: "remove CELL", Short: "Remove a member",
+		Use: "rm CELL", Short: "Remove a member",
 		Long:    "Hosts stop accepting the member's signature. Needs a quorum, both with and without that member.",
-		Example: "  colloid control remove node2", Args: cobra.ExactArgs(1),
+		Example: "  colloid cluster control rm node2", Args: cobra.ExactArgs(1),
 	}))
 }
 
@@ -142,7 +142,7 @@ func (e *epochChange) probe(name string, member *trust.Operator) error {
 	if live := client.LiveValues(entries); len(live) == 0 || json.Unmarshal(live[0].Value, &offer) != nil ||
 		member.Key.UnmarshalText([]byte(offer.Key)) != nil {
 		return exit.Errorf(exit.Failed, `controld is not running on %s: install it and add "listen :12422" to `+
-			"/etc/colloid/controld.policy on that host, then run `colloid policy check` there", name)
+			"/etc/colloid/controld.policy on that host, then run `colloid cluster policy check` there", name)
 	}
 
 	member.Address = offer.Address.String()
@@ -206,7 +206,7 @@ func (e *epochChange) adopt() (err error) {
 
 func (e *epochChange) enable(names []string) error {
 	if e.Controlled() {
-		return exit.Errorf(exit.Failed, "the control plane is already enabled: see `colloid control status`")
+		return exit.Errorf(exit.Failed, "the control plane is already enabled: see `colloid cluster control status`")
 	}
 	return e.start(names, nil)
 }
@@ -227,7 +227,7 @@ func (e *epochChange) restore(arguments []string) error {
 		return err
 	}
 	if _, live, _ := survey.backup(e.Session, e.View); live != nil && !e.force && hasNewerChanges(live, backup) {
-		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks: run `colloid control backup` and restore that "+
+		return exit.Errorf(exit.Failed, "a member has ledger entries that %s lacks: run `colloid cluster control backup` and restore that "+
 			"file, or discard them with --force", arguments[0])
 	}
 
@@ -321,7 +321,7 @@ func (e *epochChange) add(names []string) error {
 		return exit.Errorf(exit.Usage, "the control plane has at most %d members: remove one first", controlMembersMax)
 	case needsQuorum:
 		if err := e.CatchUp(); err != nil {
-			return exit.Errorf(exit.Failed, "add a member: %w: see `colloid control status`", err)
+			return exit.Errorf(exit.Failed, "add a member: %w: see `colloid cluster control status`", err)
 		}
 	}
 
@@ -333,7 +333,7 @@ func (e *epochChange) remove(names []string) error {
 		return exit.Errorf(exit.Failed, "%w", client.ErrNoControl)
 	}
 	if err := e.CatchUp(); err != nil {
-		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid control status`", err)
+		return exit.Errorf(exit.Failed, "remove a member: %w: see `colloid cluster control status`", err)
 	}
 
 	survey, err := surveyControl(e.Session, e.View)
@@ -348,14 +348,14 @@ func (e *epochChange) remove(names []string) error {
 
 	cell, err := client.FindCell(cells, names[0])
 	if err != nil {
-		return exit.Errorf(exit.Failed, "%.80q does not name one member: see `colloid control status`", names[0])
+		return exit.Errorf(exit.Failed, "%.80q does not name one member: see `colloid cluster control status`", names[0])
 	}
 
 	members := slices.DeleteFunc(e.Members(), func(o trust.Operator) bool { return o.Cell().String() == cell.ID })
 	working := slices.DeleteFunc(survey.Members, func(m api.ControlMember) bool { return m.Cell == cell.ID || m.Index == 0 })
 	switch {
 	case len(members) == 0:
-		return exit.Errorf(exit.Failed, "%s is the last member: use `colloid control disable`", names[0])
+		return exit.Errorf(exit.Failed, "%s is the last member: use `colloid cluster control disable`", names[0])
 	case 2*len(working) <= len(members):
 		return exit.Errorf(exit.Failed, "the other members would have no quorum: first remove or repair those that are down")
 	}
@@ -410,5 +410,5 @@ func (e *epochChange) await() error {
 	}
 
 	return exit.Errorf(exit.NeedsOperator, "the new roster is in effect, but the members have not all followed it: check that they "+
-		"reach each other, and see `colloid control status` and controld's logs")
+		"reach each other, and see `colloid cluster control status` and controld's logs")
 }

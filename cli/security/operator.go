@@ -15,7 +15,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// OperatorCommand returns `colloid operator`.
+// OperatorCommand returns `colloid trust operator`.
 func OperatorCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:   "operator",
@@ -26,7 +26,7 @@ trusted public keys and the workloads they can access:
 
   operator anna 5b1f...
   exec web db-*`,
-		Example: "  colloid operator keygen",
+		Example: "  colloid trust operator keygen",
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
@@ -37,14 +37,14 @@ trusted public keys and the workloads they can access:
 			Short: "Generate an operator key",
 			Long: `Creates the key file, which must not exist, and prints the line to add to each host's policy. Keep the file
 private: anyone who can read it can act as you.`,
-			Example: "  colloid operator keygen",
+			Example: "  colloid trust operator keygen",
 			Args:    cobra.NoArgs,
 			RunE:    func(*cobra.Command, []string) error { return makeOperatorKey(a) },
 		},
 		&cobra.Command{
 			Use:     "show",
 			Short:   "Print the host policy line for your key",
-			Example: "  colloid operator show",
+			Example: "  colloid trust operator show",
 			Args:    cobra.NoArgs,
 			RunE: func(*cobra.Command, []string) error {
 				key, err := client.OperatorKey(a)
@@ -84,7 +84,7 @@ func makeOperatorKey(a *client.App) error {
 		return err
 	}
 	if _, err := os.Lstat(path); err == nil {
-		return exit.Errorf(exit.Failed, "%s already exists: print its policy line with `colloid operator show`, or remove it first", path)
+		return exit.Errorf(exit.Failed, "%s already exists: print its policy line with `colloid trust operator show`, or remove it first", path)
 	}
 
 	key, err := createKey(path)

@@ -233,7 +233,7 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 
 func printRevocation(a *client.App, status *api.Status, id string, reply api.RevokeReply) {
 	a.Data("%s revoked", output.Printable(describeCells(status.Cells, id)[0]))
-	a.Data("Earlier join tokens, token files and windows are invalid; `colloid token` prints the new token.")
+	a.Data("Earlier join tokens, token files and windows are invalid; `colloid cluster token` prints the new token.")
 	section := func(title string, lines []string) {
 		if len(lines) > 0 {
 			a.Data("\n%s", title)
@@ -246,7 +246,7 @@ func printRevocation(a *client.App, status *api.Status, id string, reply api.Rev
 	section("These cells were expelled with it:", describeCells(status.Cells, reply.Expelled...))
 	section("The cell could have read these secrets. Change them and apply the workloads again:", reply.Secrets)
 	if status.Ingress != nil {
-		a.Data("\nIt could read the ingress TLS keys. Run `colloid ingress renew`, and again with --ca for the local CA.")
+		a.Data("\nIt could read the ingress TLS keys. Run `colloid network ingress renew`, and again with --ca for the local CA.")
 	}
 
 	section("These workloads were last applied on an expelled cell, and keep running. Check them:", reply.Workloads)

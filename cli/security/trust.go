@@ -28,7 +28,7 @@ func TrustCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use: "trust", Short: "Require operator signatures for changes",
 		Long: `After "colloid trust init", applies, deletes, admissions and revocations need the signature of an operator in a
-roster that the root key has signed. The usual commands sign with your operator key (see "colloid operator").`,
+roster that the root key has signed. The usual commands sign with your operator key (see "colloid trust operator").`,
 		Example: "  colloid trust init\n  colloid trust show",
 	}
 
@@ -74,7 +74,7 @@ func initTrust(s *client.Session, rootFile, name string, replace bool) error {
 	}
 
 	if view.Controlled() {
-		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid control init`")
+		s.App.Talk("warning: replacing the root key disables the control plane; enable it again with `colloid cluster control init`")
 	}
 
 	g, current := &client.Signer{View: view, Session: s, Now: uint64(time.Now().UnixMilli())}, view.Statements()
@@ -299,13 +299,13 @@ expels it. Read the ID from "colloid status" on that machine; any member can cla
 	}
 }
 
-// FreezeCommand returns `colloid freeze`.
+// FreezeCommand returns `colloid trust freeze`.
 func FreezeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use: "freeze", Short: "Stop all hosts from admitting new revisions",
-		Long: `Refuses every apply, scale and delete until "colloid unfreeze". The current revisions keep restarting, failing
+		Long: `Refuses every apply, scale and delete until "colloid trust unfreeze". The current revisions keep restarting, failing
 over and rolling back. Needs "colloid trust init" and an admin's key.`,
-		Example: "  colloid freeze", Args: cobra.NoArgs,
+		Example: "  colloid trust freeze", Args: cobra.NoArgs,
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			g, err := client.NewSigner(s, "")
 			if err == nil && !g.Frozen() && g.Controlled() {
@@ -345,10 +345,10 @@ func freezeAtIndex(g *client.Signer) error {
 	return g.Store(g.Draft(trust.SubjectFreeze, trust.FrozenAt(index)))
 }
 
-// UnfreezeCommand returns `colloid unfreeze`.
+// UnfreezeCommand returns `colloid trust unfreeze`.
 func UnfreezeCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
-		Use: "unfreeze", Short: "Admit new revisions again", Example: "  colloid unfreeze", Args: cobra.NoArgs,
+		Use: "unfreeze", Short: "Admit new revisions again", Example: "  colloid trust unfreeze", Args: cobra.NoArgs,
 		RunE: online(a, func(s *client.Session, _ []string) error {
 			err := client.Declare(s, trust.SubjectFreeze, "")
 			if err == nil {
@@ -382,7 +382,7 @@ func revokeSigned(s *client.Session, request api.RevokeRequest, again bool) (rep
 	}
 	if slices.ContainsFunc(g.Members(), func(o trust.Operator) bool { return o.Cell().String() == id }) {
 		s.App.Talk("warning: this cell is a control plane member, and its key CAN STILL SIGN WORKLOADS: run "+
-			"`colloid control remove %s` now, or `colloid control restore` without it if the host was compromised", id)
+			"`colloid cluster control rm %s` now, or `colloid cluster control restore` without it if the host was compromised", id)
 	}
 
 	request.Authorization = statement.Encode()

@@ -174,7 +174,7 @@ func editRoster(a *client.App, l *trust.Ledger, root ed25519.PrivateKey, change 
 
 	for _, member := range l.Members() {
 		if !slices.ContainsFunc(e.operators, func(o trust.Operator) bool { return o.Name == member.Name && o.Role == member.Role }) {
-			return exit.Errorf(exit.Usage, "%s is a member of the control plane: use `colloid control remove`", member.Name)
+			return exit.Errorf(exit.Usage, "%s is a member of the control plane: use `colloid cluster control rm`", member.Name)
 		}
 	}
 
@@ -271,7 +271,7 @@ func rosterCommands(a *client.App) []*cobra.Command {
 	var ports, vips []string
 	add := withRoster(a, &cobra.Command{
 		Use: "add NAME KEY", Short: "Add an operator, or replace an operator's key or role",
-		Long:    `KEY is the public key that "colloid operator show" prints for that operator.`,
+		Long:    `KEY is the public key that "colloid trust operator show" prints for that operator.`,
 		Example: "  colloid trust add anna 5b1f... --role admin\n  colloid trust add ci 90d2... --prefix shop-",
 		Args:    cobra.ExactArgs(2),
 	}, func(e *rosterEdit, arguments []string) (err error) {
@@ -294,10 +294,10 @@ func rosterCommands(a *client.App) []*cobra.Command {
 	add.Flags().StringSliceVar(&vips, "vip", nil, "virtual IP address that a deploy key may use")
 
 	remove := withRoster(a, &cobra.Command{
-		Use: "remove NAME", Short: "Remove an operator",
+		Use: "rm NAME", Short: "Remove an operator",
 		Long: `Signs the current state again with your key, so nothing stops, and lists the changes that the removed key signed
 last. If the key was stolen, review them.`,
-		Example: "  colloid trust remove ci", Args: cobra.ExactArgs(1),
+		Example: "  colloid trust rm ci", Args: cobra.ExactArgs(1),
 	}, func(e *rosterEdit, arguments []string) error {
 		if !e.remove(arguments[0]) {
 			return exit.Errorf(exit.Failed, "operator %.80q not found: see `colloid trust show`", arguments[0])

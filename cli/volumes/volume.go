@@ -20,20 +20,17 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// VolumeCommand returns `colloid volume`.
-func VolumeCommand(a *client.App) *cobra.Command {
+// Command returns `colloid volumes`.
+func Command(a *client.App) *cobra.Command {
 	command := &cobra.Command{
-		Use:     "volume",
-		Short:   "Snapshot, restore, export and repair volumes",
+		Use:     "volumes",
+		Short:   "List, snapshot, restore, export and repair volumes",
 		Long:    `VOLUME is a name from "colloid volumes", such as db-0, or a workload with one replica. Any cell can run these commands.`,
 		Example: "  colloid volume snapshot db\n  colloid volume history db",
 		Args:    cobra.NoArgs,
-		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 
-	list := VolumesCommand(a)
-	list.Use, list.Example = "ls", "  colloid volume ls"
-	command.AddCommand(list, volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
+	command.AddCommand(listCommand(a), volumeSnapshotCommand(a), volumeHistoryCommand(a), volumeRestoreCommand(a),
 		volumeExportCommand(a), volumeImportCommand(a), volumeRemoveCommand(a), volumeResolveCommand(a),
 		volumeScrubCommand(a), volumeConvertCommand(a), volumePromoteCommand(a), volumeAcknowledgeCommand(a),
 		volumeReleaseCommand(a))

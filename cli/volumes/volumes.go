@@ -14,17 +14,16 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// VolumesCommand returns `colloid volumes`.
-func VolumesCommand(a *client.App) *cobra.Command {
+func listCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
-		Use:   "volumes",
+		Use:   "ls",
 		Short: "List volumes and their replicas",
 		Long: `Each row covers the volumes of one replica of a workload, or of a group of workloads. AT RISK is how many
 seconds of writes a failover would lose now: the time since a second cell last had everything. FAILOVER is none if no
 cell would take over by itself, as with fewer than three replicas. A synchronous volume with three voting replicas has
 nothing at risk. BACKUP is the age of the volume's last off-site backup, or - if no host makes backups of it.`,
-		Example: "  colloid volumes\n  colloid volumes -o json",
+		Example: "  colloid volumes\n  colloid volumes ls -o json",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {

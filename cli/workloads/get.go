@@ -90,14 +90,14 @@ func renderEntries(entries *api.Entries) string {
 	return b.String()
 }
 
-// ExportCommand returns `colloid export`.
+// ExportCommand returns `colloid cluster export`.
 func ExportCommand(a *client.App) *cobra.Command {
 	return &cobra.Command{
 		Use:   "export",
 		Short: "Print all workloads as configuration text",
 		Long: `Prints all workloads, sorted by key, in the format that "colloid apply -f -" reads. Conflicting values are
 printed as comments, and the command then exits with status 5.`,
-		Example: "  colloid export > backup.colloid",
+		Example: "  colloid cluster export > backup.colloid",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error { return exportAll(a, s) })

@@ -22,14 +22,13 @@ import (
 // ImageCommand returns `colloid image`.
 func ImageCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
-		Use:   "image",
-		Short: "Manage container images and Wasm modules on a cell",
-		Long: `These commands affect only one cell: the local one, or the one that the context or --ssh selects. Cells pull the
-images they need automatically; use these commands to work without a registry, to prefetch images or to free disk
-space.`,
+		Use:   "images",
+		Short: "Manage container images and Wasm modules, and log in to registries",
+		Long: `Except for login and logout, these commands affect only one cell: the local one, or the one that the context or
+--ssh selects. Cells pull the images they need automatically; use these commands to work without a registry, to
+prefetch images or to free disk space.`,
 		Example: "  colloid image ls\n  colloid image pull nginx:1.27",
 		Args:    cobra.NoArgs,
-		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
 
 	command.AddCommand(imagePull(a), imagePush(a), imageLoad(a), imageList(a), imageRemove(a), imagePrune(a))
@@ -151,7 +150,6 @@ func imageList(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
 		Use:     "ls",
-		Aliases: []string{"list"},
 		Short:   "List local images",
 		Example: "  colloid image ls",
 		Args:    cobra.NoArgs,

@@ -16,7 +16,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// IngressCommand returns `colloid ingress`.
+// IngressCommand returns `colloid network ingress`.
 func IngressCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	command := &cobra.Command{
@@ -24,7 +24,7 @@ func IngressCommand(a *client.App) *cobra.Command {
 		Short: "List HTTP routes, their endpoints and certificates",
 		Long: `Lists the edges, and each route as each edge sees it: the states of its endpoints, the expiry of its certificate,
 and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
-		Example: "  colloid ingress",
+		Example: "  colloid network ingress",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {
 			if format == client.FormatJSON {
@@ -39,7 +39,7 @@ and the CA's last error. An endpoint is pending, routing, draining or ejected.`,
 		Use:     "ca",
 		Short:   "Print the certificate of the cluster's local CA",
 		Long:    "Prints the certificate that clients must trust for routes with tls=local, in PEM format.",
-		Example: "  colloid ingress ca > colloid-ca.crt",
+		Example: "  colloid network ingress ca > colloid-ca.crt",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(_ *client.Session, status *api.Status) error {
 			if status.Ingress.CA == nil {
@@ -59,7 +59,7 @@ func ingressRenewCommand(a *client.App) *cobra.Command {
 		Short: "Replace certificates and their keys now",
 		Long: `Replaces every ACME certificate and its key, for instance after a cell was stolen. Ordinary renewal is automatic.
 The old certificates are served until the new ones arrive, and are not revoked. Mind your CA's rate limits.`,
-		Example: "  colloid ingress renew\n  colloid ingress renew --ca",
+		Example: "  colloid network ingress renew\n  colloid network ingress renew --ca",
 		Args:    cobra.NoArgs,
 		RunE: withIngress(a, func(s *client.Session, _ *api.Status) error {
 			request := []byte{0}
@@ -70,7 +70,7 @@ The old certificates are served until the new ones arrive, and are not revoked. 
 				return err
 			}
 
-			a.Talk("renewal requested; follow it with `colloid ingress`")
+			a.Talk("renewal requested; follow it with `colloid network ingress`")
 			return nil
 		}),
 	}

@@ -22,7 +22,7 @@ type vipsDocument struct {
 	BGP  []api.BGPSession `json:"bgp,omitempty"`
 }
 
-// VipsCommand returns `colloid vips`.
+// VipsCommand returns `colloid network vips`.
 func VipsCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	var cells bool
@@ -32,7 +32,7 @@ func VipsCommand(a *client.App) *cobra.Command {
 		Long: `Lists each VIP with the gateway that announces it, the number of usable gateways, and its ready backends.
 The counts are the owner's, since its bpfd started: packets and bytes from clients for each port, and dropped
 packets for each address.`,
-		Example: "  colloid vips\n  colloid vips --cells",
+		Example: "  colloid network vips\n  colloid network vips --cells",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
 			return a.With(func(s *client.Session) error {

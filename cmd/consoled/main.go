@@ -1,4 +1,4 @@
-// Command consoled serves the web console or Prometheus metrics. "colloid console" and "colloid metrics" execute it,
+// Command consoled serves the web console or Prometheus metrics. "colloid console" and "colloid cluster metrics" execute it,
 // which keeps HTTP servers out of the CLI and meshd.
 package main
 
@@ -43,7 +43,7 @@ var (
 func main() {
 	flag.Parse()
 	if *mode != "console" && *mode != "metrics" {
-		fmt.Fprintln(os.Stderr, "consoled is an internal command: run `colloid console` or `colloid metrics`")
+		fmt.Fprintln(os.Stderr, "consoled is an internal command: run `colloid console` or `colloid cluster metrics`")
 		os.Exit(2)
 	}
 

@@ -81,7 +81,7 @@ func (f *File[P]) Policy() P { return f.policy }
 // Err returns a one-line error while the file is invalid or removed, or the helper's audit journal is corrupt.
 func (f *File[P]) Err() error {
 	if f.err == nil && f.corrupt != nil {
-		return fmt.Errorf("the audit journal is corrupt, so this host admits nothing new until `colloid audit seal`: %w",
+		return fmt.Errorf("the audit journal is corrupt, so this host admits nothing new until `colloid cluster audit seal`: %w",
 			f.corrupt)
 	}
 	return f.err

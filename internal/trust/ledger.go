@@ -242,7 +242,7 @@ func (l *Ledger) Operator(key Key) (Operator, bool) {
 	return Operator{}, false
 }
 
-// Frozen reports whether "colloid freeze" is in effect. It wins over a concurrent unfreeze.
+// Frozen reports whether "colloid trust freeze" is in effect. It wins over a concurrent unfreeze.
 func (l *Ledger) Frozen() bool {
 	return slices.ContainsFunc(l.Heads[SubjectFreeze], func(s *Statement) bool { return len(s.Value) > 0 })
 }
@@ -306,7 +306,7 @@ func (l *Ledger) checks(s *Statement, ordered bool) (checks []Check) {
 	}
 
 	blocked := l.Frozen() && s.IsWorkload() && !exempt
-	check("freeze", !blocked, unfrozen, "the cluster is frozen until `colloid unfreeze`")
+	check("freeze", !blocked, unfrozen, "the cluster is frozen until `colloid trust unfreeze`")
 	return checks
 }
 

@@ -8,7 +8,7 @@ var (
 
 	AlarmCellDead = defineAlarm("cell-dead",
 		"A cell has stopped answering, and its work has moved where possible.",
-		"Repair the host, or remove the cell with `colloid forget`.")
+		"Repair the host, or remove the cell with `colloid cells forget`.")
 
 	AlarmCellDuplicateID = defineAlarm("cell-duplicate-id",
 		"Two machines use one cell ID, usually because a disk image was cloned.",
@@ -32,7 +32,7 @@ var (
 
 	AlarmCellRevoked = defineAlarm("cell-revoked",
 		"The cell was revoked and runs no workloads.",
-		"Run `colloid leave` on it, and join it again if you trust it.")
+		"Run `colloid cells leave` on it, and join it again if you trust it.")
 
 	AlarmCellUnanswered = defineAlarm("cell-unanswered",
 		"No member has answered a starting cell, so it changes nothing.",
@@ -64,7 +64,7 @@ var (
 
 	AlarmJoinOpen = defineAlarm("join-open",
 		"Machines can join without a token, from any address or without a time limit.",
-		"Close the window with `colloid lock`.")
+		"Close the window with `colloid cluster lock`.")
 
 	AlarmNotifyFailing = defineAlarm("notify-failing",
 		"notifyd cannot deliver to a webhook, or cannot use its policy.",
@@ -96,7 +96,7 @@ var (
 
 	AlarmStateLost = defineAlarm("state-lost",
 		"The cell may have lost configuration, so it starts and stops nothing.",
-		"Let it reach another cell, or run `colloid accept-loss`.")
+		"Let it reach another cell, or run `colloid cells accept-loss`.")
 
 	AlarmStateQuota = defineAlarm("state-quota",
 		"A cell has written more keys than its quota.",

@@ -60,7 +60,7 @@ var (
 
 	AlarmNetworkNoRelay = defineAlarm("network-no-relay",
 		"A cell is behind a NAT or firewall, and no cell can relay for it.",
-		"Make one cell reachable; see `colloid netcheck`.")
+		"Make one cell reachable; see `colloid network check`.")
 
 	AlarmNetworkNoSubnet = defineAlarm("network-no-subnet",
 		"The range has no free container subnet for a cell.",
@@ -76,7 +76,7 @@ var (
 
 	AlarmNetworkTunnelDown = defineAlarm("network-tunnel-down",
 		"A tunnel has had no recent WireGuard handshake.",
-		"Run `colloid netcheck` on both hosts.")
+		"Run `colloid network check` on both hosts.")
 
 	AlarmPortUnpublished = defineAlarm("port-unpublished",
 		"A port is not published, because it is taken or not allowed.",
@@ -84,7 +84,7 @@ var (
 
 	AlarmRouteCertificate = defineAlarm("route-certificate",
 		"An edge cannot get a certificate for a host name.",
-		"See the cause in `colloid ingress`.")
+		"See the cause in `colloid network ingress`.")
 
 	AlarmRouteMixedTLS = defineAlarm("route-mixed-tls",
 		"The routes of one host name have different `tls=` modes.",
@@ -108,7 +108,7 @@ var (
 
 	AlarmVIPDegraded = defineAlarm("vip-degraded",
 		"A VIP is announced, but one of its gateways has a problem.",
-		"See `colloid vips`.")
+		"See `colloid network vips`.")
 
 	AlarmVIPNATFallback = defineAlarm("vip-nat-fallback",
 		"A VIP's traffic goes through NAT instead of the path that it asks for.",
@@ -116,5 +116,5 @@ var (
 
 	AlarmVIPUnannounced = defineAlarm("vip-unannounced",
 		"No gateway announces a VIP.",
-		"Check the gateways and their pools; see `colloid vips`.")
+		"Check the gateways and their pools; see `colloid network vips`.")
 )

@@ -4,7 +4,7 @@ package api
 var (
 	AlarmControlBundleStale = defineAlarm("control-bundle-stale",
 		"No bundle has arrived from the control plane for too long.",
-		"Restore its quorum; see `colloid control status`.")
+		"Restore its quorum; see `colloid cluster control status`.")
 
 	AlarmControlHold = defineAlarm("control-hold",
 		"A cell holds or stops its work because of a stale bundle or a skewed clock.",
@@ -12,7 +12,7 @@ var (
 
 	AlarmControlMemberChanged = defineAlarm("control-member-changed",
 		"A member of the control plane has a new key or address.",
-		"Add it again with `colloid control add`.")
+		"Add it again with `colloid cluster control add`.")
 
 	AlarmControlMemberDown = defineAlarm("control-member-down",
 		"A member of the control plane is down or cannot work.",
@@ -20,7 +20,7 @@ var (
 
 	AlarmControlMemberRevoked = defineAlarm("control-member-revoked",
 		"A revoked cell is still a member of the control plane, and can sign.",
-		"Run `colloid control remove`, or `colloid control restore` after a compromise.")
+		"Run `colloid cluster control remove`, or `colloid cluster control restore` after a compromise.")
 
 	AlarmControlMirrorFailing = defineAlarm("control-mirror-failing",
 		"A member cannot update its PostgreSQL mirror.",
@@ -28,7 +28,7 @@ var (
 
 	AlarmControlOutboxStuck = defineAlarm("control-outbox-stuck",
 		"A cell cannot deliver its observations to the control plane.",
-		"See `colloid control status`.")
+		"See `colloid cluster control status`.")
 
 	AlarmTrustChangeIgnored = defineAlarm("trust-change-ignored",
 		"A signed change was ignored or discarded.",
@@ -44,7 +44,7 @@ var (
 
 	AlarmTrustFrozen = defineAlarm("trust-frozen",
 		"The cluster is frozen and admits no new revision.",
-		"End the freeze with `colloid unfreeze`.")
+		"End the freeze with `colloid trust unfreeze`.")
 
 	AlarmTrustNoRoster = defineAlarm("trust-no-roster",
 		"The cluster has no roster signed by the root key that this host has pinned.",

@@ -24,7 +24,7 @@ type ControlOffer struct {
 // ControlOfferKey returns the key of a cell's ControlOffer.
 func ControlOfferKey(cell string) string { return "health." + cell + ".control" }
 
-// ControlStatus is the output of "colloid control status".
+// ControlStatus is the output of "colloid cluster control status".
 type ControlStatus struct {
 	Enabled bool            `json:"enabled"`
 	Epoch   uint64          `json:"epoch"`

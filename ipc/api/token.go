@@ -18,14 +18,14 @@ func FormatToken(token [32]byte) string { return tokenEncoding.EncodeToString(to
 // a secret even when mistyped.
 func ParseToken(text string) ([32]byte, error) {
 	if len(text) != tokenLength {
-		return [32]byte{}, fmt.Errorf("join token has %d characters, want %d: copy it from `colloid token`",
+		return [32]byte{}, fmt.Errorf("join token has %d characters, want %d: copy it from `colloid cluster token`",
 			len(text), tokenLength)
 	}
 
 	var token [32]byte
 	raw, err := tokenEncoding.DecodeString(text)
 	if err != nil || copy(token[:], raw) != len(token) || FormatToken(token) != text {
-		return [32]byte{}, fmt.Errorf("join token is mistyped: copy it from `colloid token`")
+		return [32]byte{}, fmt.Errorf("join token is mistyped: copy it from `colloid cluster token`")
 	}
 
 	return token, nil

@@ -345,14 +345,14 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
 		return
 	case id == c.config.Self:
-		reply(failure(api.ErrorInvalid, "a cell cannot forget itself: use `colloid leave`"))
+		reply(failure(api.ErrorInvalid, "a cell cannot forget itself: use `colloid cells leave`"))
 		return
 	case view == nil || !view.hasStatus:
 		reply(Response{Status: api.NotFound})
 		return
 	case view.status.MemberState == schema.Alive || view.status.MemberState == schema.Suspect:
 		reply(failure(api.ErrorInvalid, "cell "+id.String()+" is "+view.status.MemberState.String()+
-			": only dead or leaving cells can be forgotten; run `colloid leave` on it"))
+			": only dead or leaving cells can be forgotten; run `colloid cells leave` on it"))
 		return
 	}
 

@@ -229,14 +229,14 @@ func (c *Cell) derivedAlarms(helpers []api.HelperInfo) []api.Alarm {
 	c.exitAlarms(helpers, add)
 	if c.transport.NAT().Restricted() && len(c.transport.NAT().HomeRelays()) == 0 && c.members.Len() > 0 {
 		add(api.AlarmNetworkNoRelay.Warning("this cell is behind a NAT or firewall and no relay is available",
-			"make one cell of the cluster reachable: see `colloid netcheck`"))
+			"make one cell of the cluster reachable: see `colloid network check`"))
 	}
 
 	versionAlarms(c, add)
 	for _, id := range c.cellIDs() {
 		if view := c.views.cells[id]; view.hasStatus && view.status.MemberState == schema.Dead {
 			add(api.AlarmCellDead.Warning("cell "+id.String()+" is dead",
-				"repair it, or `colloid forget "+id.String()+"`").ForCell(id).Everywhere())
+				"repair it, or `colloid cells forget "+id.String()+"`").ForCell(id).Everywhere())
 		}
 	}
 

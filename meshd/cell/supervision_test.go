@@ -161,7 +161,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 		"leave": func(w *sim.World, n *sim.Node) {
 			request := cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}
 			if r := ask(t, w, n, request); r.Status != api.Error || !strings.Contains(r.Text, "stateful.st/0") ||
-				!strings.Contains(r.Text, "`colloid leave --abandon-volumes`") {
+				!strings.Contains(r.Text, "`colloid cells leave --abandon-volumes`") {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
 			}
 
@@ -174,7 +174,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			payload := append(binaryID(uint64(n.ID())), 1)
 			other := w.Node((n.Index + 1) % 3)
 			if r := ask(t, w, other, cell.Request{Code: api.CodeDrain, Payload: payload}); r.Status != api.Error ||
-				!strings.Contains(r.Text, "`colloid drain "+n.ID().String()+" --abandon-volumes`") {
+				!strings.Contains(r.Text, "`colloid cells drain "+n.ID().String()+" --abandon-volumes`") {
 				t.Errorf("drain: %d %s", r.Status, r.Text)
 			}
 

@@ -164,7 +164,7 @@ func (c *Controller) peerAlarms(self wire.CellID, raise func(api.Alarm)) {
 	}
 	if down != nil {
 		raise(api.AlarmNetworkTunnelDown.Critical("containers cannot reach "+list(down)+": no recent WireGuard handshake",
-			"run \"colloid netcheck\" and \"colloid status\" on both hosts"))
+			"run \"colloid network check\" and \"colloid status\" on both hosts"))
 	}
 }
 

@@ -26,7 +26,7 @@ type evacuation struct {
 }
 
 func (e *evacuation) BeforeDrain(id wire.CellID, abandon bool) error {
-	return e.o.ownership.release(id, abandon, "colloid drain "+id.String())
+	return e.o.ownership.release(id, abandon, "colloid cells drain "+id.String())
 }
 
 // BeginLeave starts the handover, which may take up to limit. It refuses if leaving would stop a frozen workload or
@@ -35,7 +35,7 @@ func (e *evacuation) BeginLeave(limit time.Duration, force, abandon bool) error 
 	if key, found := e.frozenHere(); found && !force {
 		return e.frozenRefusal(key)
 	}
-	if err := e.o.ownership.release(e.o.self, abandon, "colloid leave"); err != nil {
+	if err := e.o.ownership.release(e.o.self, abandon, "colloid cells leave"); err != nil {
 		return err
 	}
 	if e.o.host.Self().Booting {
@@ -100,7 +100,7 @@ func (e *evacuation) advanceWithoutRunner() (done bool, err error) {
 	}
 	if !e.force {
 		return false, errors.New("runnerd is gone, so these instances cannot be stopped: " + leftText(e.Remaining()) +
-			"; restart colloid, or leave them running with `colloid leave --force`")
+			"; restart colloid, or leave them running with `colloid cells leave --force`")
 	}
 	return true, nil
 }
@@ -112,7 +112,7 @@ func (e *evacuation) checkStop() error {
 	}
 	if key := e.stillServing(); key != "" && e.cancelsOnTimeout && e.hasPeers() {
 		return errors.New(key + " has no ready replacement, so this cell stays: see `colloid explain " + key +
-			"`, allow more time with --drain, or stop it with `colloid leave --force`")
+			"`, allow more time with --drain, or stop it with `colloid cells leave --force`")
 	}
 	return nil
 }
@@ -158,7 +158,7 @@ func (e *evacuation) frozenRefusal(key string) error {
 		way = "`colloid resolve " + key + "`"
 	}
 	return errors.New(key + " is frozen and runs here, so no other cell can take it over: " + way +
-		" first, or stop it with `colloid leave --force`")
+		" first, or stop it with `colloid cells leave --force`")
 }
 
 // stopSlack is added to the longest stop grace period to get the stop timeout.

@@ -12,7 +12,7 @@ import (
 // rebalancesMax limits the requests in progress.
 const rebalancesMax = 4
 
-// rebalance is a "colloid rebalance" request. It is answered over several ticks.
+// rebalance is a "colloid cluster rebalance" request. It is answered over several ticks.
 type rebalance struct {
 	keys   []string // workloads that remain to be examined
 	dryRun bool
@@ -20,13 +20,13 @@ type rebalance struct {
 	reply  func(controller.Response)
 }
 
-// rebalancer serves "colloid rebalance".
+// rebalancer serves "colloid cluster rebalance".
 type rebalancer struct {
 	o        *Orchestrator
 	requests []*rebalance // in progress, oldest first
 }
 
-// requestedMove returns the cell to which "colloid rebalance" sent an instance, or 0.
+// requestedMove returns the cell to which "colloid cluster rebalance" sent an instance, or 0.
 func (rb *rebalancer) requestedMove(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) wire.CellID {
 	for _, move := range rb.o.views.rollout(view).moves {
 		namesInstance := move.From == cell && move.Slot == instance.Slot && move.Since == instance.Since

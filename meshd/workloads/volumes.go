@@ -346,7 +346,7 @@ func (ty *tenancy) serves(view *workloadView, slot uint16, on wire.CellID) bool 
 	return false
 }
 
-// requestedOwner returns the cell to which "colloid rebalance" has sent a slot's volumes, or 0.
+// requestedOwner returns the cell to which "colloid cluster rebalance" has sent a slot's volumes, or 0.
 func (ty *tenancy) requestedOwner(tenants []tenant, slot uint16, owner wire.CellID) (requested wire.CellID) {
 	for _, t := range tenants {
 		for cell, instance := range t.view.instancesOf(slot) {

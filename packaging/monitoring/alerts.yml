@@ -105,7 +105,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "No gateway announces {{ $labels.vip }}."
-          description: "Start with `colloid vips`."
+          description: "Start with `colloid network vips`."
 
       - alert: ColloidBGPSessionDown
         expr: colloid_bgp_session_up == 0
@@ -113,7 +113,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has no BGP session with {{ $labels.peer }}."
-          description: "Start with `colloid vips`."
+          description: "Start with `colloid network vips`."
 
       - alert: ColloidEdgeDown
         expr: max by (job, cell, host) (colloid_ingress_edge_up) == 0
@@ -121,7 +121,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The edge {{ $labels.host }} is down."
-          description: "Start with `colloid ingress`."
+          description: "Start with `colloid network ingress`."
 
       - alert: ColloidRouteDown
         expr: colloid_ingress_endpoints{state="routing"} == 0
@@ -129,7 +129,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.route }} has no endpoint on {{ $labels.instance }}."
-          description: "Start with `colloid ingress`."
+          description: "Start with `colloid network ingress`."
 
       - alert: ColloidRouteErrors
         expr: |
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "More than 5% of the requests to {{ $labels.route }} fail."
-          description: "Start with `colloid ingress`."
+          description: "Start with `colloid network ingress`."
 
       - alert: ColloidCertificateFailing
         expr: max by (job, route) (colloid_ingress_certificate_failing) == 1
@@ -147,7 +147,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The certificate of {{ $labels.route }} cannot be issued or renewed."
-          description: "Start with `colloid ingress`."
+          description: "Start with `colloid network ingress`."
 
       - alert: ColloidCertificateExpiring
         expr: min by (job, route) (colloid_ingress_certificate_expiry_timestamp_seconds) - time() < 86400
@@ -155,4 +155,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The certificate of {{ $labels.route }} is missing or expires within a day."
-          description: "Start with `colloid ingress`."
+          description: "Start with `colloid network ingress`."

@@ -62,7 +62,7 @@ func (p *parser) exec(s *syntax.Statement) {
 
 func (p *parser) operator(s *syntax.Statement) {
 	if s.Block || len(s.Arguments) != 2 {
-		p.errorf(s.Position, "operator needs a name and a key, as `colloid operator show` prints them")
+		p.errorf(s.Position, "operator needs a name and a key, as `colloid trust operator show` prints them")
 		return
 	}
 
@@ -70,7 +70,7 @@ func (p *parser) operator(s *syntax.Statement) {
 	key, err := hex.DecodeString(text)
 	switch {
 	case err != nil || len(key) != ed25519.PublicKeySize || bytes.Equal(key, make([]byte, len(key))):
-		p.errorf(s.Arguments[1].Position, "key is %s, expected the %d hexadecimal digits that `colloid operator show` prints",
+		p.errorf(s.Arguments[1].Position, "key is %s, expected the %d hexadecimal digits that `colloid trust operator show` prints",
 			syntax.Quote(text), 2*ed25519.PublicKeySize)
 	case name == "" || len(name) > 64:
 		p.errorf(s.Arguments[0].Position, "operator is %s, expected a name of at most 64 bytes", syntax.Quote(name))

@@ -335,14 +335,14 @@ func TestManualsCiteExistingTests(t *testing.T) {
 }
 
 func TestManualChecksRejectErrors(t *testing.T) {
-	m := parseManual("docs/x.md", "# A b\n\ntext `colloid get KEY`\n\n    $ colloid get a \\\n      -o json | sort # why\n\n```\nsudo colloid lock > f\n```\n")
-	if want := []string{"colloid get a    -o json", "sort", "colloid lock > f"}; !slices.Equal(
+	m := parseManual("docs/x.md", "# A b\n\ntext `colloid get KEY`\n\n    $ colloid get a \\\n      -o json | sort # why\n\n```\nsudo colloid cluster lock > f\n```\n")
+	if want := []string{"colloid get a    -o json", "sort", "colloid cluster lock > f"}; !slices.Equal(
 		append(shellLines(m.blocks[0]), shellLines(m.blocks[1])...), want) {
 		t.Errorf("commands %q", append(shellLines(m.blocks[0]), shellLines(m.blocks[1])...))
 	}
 
 	for line, good := range map[string]bool{"get a -o json": true, "get": false, "get a -o xml": false, "fly a": false,
-		"get a --what": false, "apply a": false, "": true, "lock": true, "lock a": false, "connect a --merge": true,
+		"get a --what": false, "apply a": false, "": true, "cluster lock": true, "cluster lock a": false, "connect a --merge": true,
 		"completion bash": true, "help exit-codes": true} {
 		if err := cli.CheckArguments(strings.Fields(line)); (err == nil) != good {
 			t.Errorf("colloid %s: %v, want good=%v", line, err, good)

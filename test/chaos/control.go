@@ -37,7 +37,7 @@ type entry struct {
 }
 
 func (r *run) ledger(flags ...string) (entries []entry, err error) {
-	output, err := r.Running()[0].Command(r.ctx, append([]string{"audit", "log", "-n", "0", "-o", "json"}, flags...)...)
+	output, err := r.Running()[0].Command(r.ctx, append([]string{"cluster", "audit", "log", "-n", "0", "-o", "json"}, flags...)...)
 	if err == nil {
 		err = json.Unmarshal([]byte(output), &entries)
 	}
@@ -114,8 +114,8 @@ func leaderCrash(r *run) {
 	})
 
 	export := filepath.Join(r.Directory, "ledger")
-	r.await(r.prints(client, 0, "", "audit", "export", export))
-	r.check("the ledger verifies offline", r.prints(client, 0, "", "audit", "verify", "--ledger", export, "--root", root)())
+	r.await(r.prints(client, 0, "", "cluster", "audit", "export", export))
+	r.check("the ledger verifies offline", r.prints(client, 0, "", "cluster", "audit", "verify", "--ledger", export, "--root", root)())
 	check()
 }
 

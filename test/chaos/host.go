@@ -100,21 +100,21 @@ func journalCorruption(r *run) {
 	r.must(err, os.WriteFile(journal, append(text, "2026-\x00\x00"...), 0))
 	r.powerOn(cell)
 	r.eventually("a torn entry needs no operator", r.serving(2, 1, r.Cells...), r.healthy,
-		r.prints(cell, 0, "", "audit", "verify", directory, "--save", saved),
-		r.prints(cell, 0, "", "audit", "verify", directory, "--against", saved))
+		r.prints(cell, 0, "", "cluster", "audit", "verify", directory, "--save", saved),
+		r.prints(cell, 0, "", "cluster", "audit", "verify", directory, "--against", saved))
 
 	check := r.undisturbed(r.Cells...)
 	r.inject("alter the first entry", func() error {
 		return os.WriteFile(journal, bytes.Replace(text, []byte("self"), []byte("root"), 1), 0)
 	})
 	r.eventually("an altered entry is reported", r.prints(cell, 3, "audit journal", "status"),
-		r.prints(cell, anyExit, "entry 1 is altered", "audit", "verify", directory))
+		r.prints(cell, anyExit, "entry 1 is altered", "cluster", "audit", "verify", directory))
 	r.elapsed("detection")
 	r.apply(r.Cells[0], r.idle())
 	r.eventually("the host refuses new work", r.prints(cell, anyExit, "audit journal", "explain", "idle"),
 		idlers(r.Cells[0], 1), idlers(cell, 0))
-	r.inject("seal the journal", r.prints(cell, 0, "", "audit", "seal", "runnerd", directory))
-	r.recovers(idlers(cell, 1), r.prints(cell, 0, "", "audit", "verify", directory))
+	r.inject("seal the journal", r.prints(cell, 0, "", "cluster", "audit", "seal", "runnerd", directory))
+	r.recovers(idlers(cell, 1), r.prints(cell, 0, "", "cluster", "audit", "verify", directory))
 	check()
 }
 

@@ -224,8 +224,8 @@ func (r *run) faultRounds(random *rand.Rand) []faultRound {
 	}
 
 	drain := func(_, victim *cluster.Cell, _ time.Duration) time.Duration {
-		r.await(r.prints(victim, 0, "", "drain", victim.Name))
-		r.colloid(victim, "uncordon", victim.Name)
+		r.await(r.prints(victim, 0, "", "cells", "drain", victim.Name))
+		r.colloid(victim, "cells", "uncordon", victim.Name)
 		return 0
 	}
 

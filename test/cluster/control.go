@@ -63,7 +63,7 @@ func (c *Cluster) EnableControl(ctx context.Context, cells ...*Cell) error {
 		return err
 	}
 
-	arguments := []string{"control", "init", "--root-key", c.RootKey(), "--force"} // busy cells may suspect each other
+	arguments := []string{"cluster", "control", "init", "--root-key", c.RootKey(), "--force"} // busy cells may suspect each other
 	for _, cell := range cells {
 		status, err := cell.Status(ctx)
 		if err != nil {
@@ -101,9 +101,9 @@ func (c *Cluster) WaitBundle(ctx context.Context) error {
 	})
 }
 
-// ControlStatus returns the output of `colloid control status`. A missing quorum is not an error.
+// ControlStatus returns the output of `colloid cluster control status`. A missing quorum is not an error.
 func (c *Cell) ControlStatus(ctx context.Context) (*api.ControlStatus, error) {
-	result, err := c.Run(ctx, "control", "status", "-o", "json")
+	result, err := c.Run(ctx, "cluster", "control", "status", "-o", "json")
 	status := new(api.ControlStatus)
 	if err == nil && json.Unmarshal([]byte(result.Output), status) != nil {
 		err = fmt.Errorf("control status of %s: %s", c.Name, result.Errors)

@@ -9,7 +9,7 @@ import (
 	"syscall"
 )
 
-// Serve runs `colloid console` or `colloid metrics` on a free loopback port of the caller's network, and returns the
+// Serve runs `colloid console` or `colloid cluster metrics` on a free loopback port of the caller's network, and returns the
 // URL that it prints. The server stops with the cell. Options.Helpers must include consoled.
 func (c *Cell) Serve(arguments ...string) (url string, err error) {
 	log, err := os.CreateTemp(c.cluster.Directory, arguments[0]+"-*.log")

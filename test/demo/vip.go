@@ -58,8 +58,8 @@ func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func(
 		}
 
 		d.say("vip: now on %s; the longest gap between answers was %.2fs", owner.Name, gap.Seconds())
-		d.say("$ colloid vips")
-		output, err := owner.Command(ctx, "vips")
+		d.say("$ colloid network vips")
+		output, err := owner.Command(ctx, "network", "vips")
 		fmt.Print(indent(output))
 		return err
 	}, nil

@@ -209,11 +209,11 @@ func newOperator(t *testing.T, name string) (line string, environment []string) 
 
 	environment = []string{"COLLOID_OPERATOR_KEY=" + filepath.Join(t.TempDir(), name), "USER=" + name}
 	operator := func(verb string) string {
-		command := exec.Command(filepath.Join(directory, "colloid"), "operator", verb)
+		command := exec.Command(filepath.Join(directory, "colloid"), "trust", "operator", verb)
 		command.Env = append(os.Environ(), environment...)
 		output, err := command.Output()
 		if err != nil {
-			t.Fatalf("colloid operator %s: %v", verb, err)
+			t.Fatalf("colloid trust operator %s: %v", verb, err)
 		}
 		return string(output)
 	}
@@ -273,9 +273,9 @@ func TestExecNeedsAGrant(t *testing.T) {
 
 	// Unknown operators are rejected.
 	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey)
-	f.fails(from, 1, "colloid operator show", "exec", "hello/0", "--", "true")
+	f.fails(from, 1, "colloid trust operator show", "exec", "hello/0", "--", "true")
 	t.Setenv("COLLOID_OPERATOR_KEY", unknownKey+"-absent")
-	f.fails(from, 2, "colloid operator keygen", "exec", "hello/0", "--", "true")
+	f.fails(from, 2, "colloid trust operator keygen", "exec", "hello/0", "--", "true")
 	t.Setenv("COLLOID_OPERATOR_KEY", annaKey)
 	if strings.Contains(outsider, strings.Fields(line)[2]) {
 		t.Fatal("two generated keys are identical")

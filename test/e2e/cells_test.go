@@ -314,7 +314,7 @@ func TestLeaveUnderLoadFailsNoRequest(t *testing.T) {
 		return []string{f.url(leaver), f.url(stays), f.url(spare)}
 	})
 	time.Sleep(300 * time.Millisecond)
-	f.run(leaver, 0, "leave", "--drain", "20s")
+	f.run(leaver, 0, "cells", "leave", "--drain", "20s")
 	f.answers(stays, 2)
 
 	result := load.Stop()
@@ -431,14 +431,14 @@ func TestForgottenCellLeavesTheList(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	result, err := first.Run(t.Context(), "forget", status.Cell.ID)
+	result, err := first.Run(t.Context(), "cells", "forget", status.Cell.ID)
 	refused(t, "forget the living", result, err, 1, status.Cell.ID)
 	if err := lost.Kill(); err != nil {
 		t.Fatal(err)
 	}
 
 	f.wait("the cell to be dead", func(ctx context.Context) error {
-		result, err := first.Run(ctx, "forget", status.Cell.ID)
+		result, err := first.Run(ctx, "cells", "forget", status.Cell.ID)
 		if err == nil && result.Exit != 0 {
 			err = fmt.Errorf("exit %d: %s", result.Exit, result.Errors)
 		}

@@ -53,9 +53,9 @@ func TestDNSRecordsFollowTheHealthyEdges(t *testing.T) {
 
 	c.during("a drain", visit, func() {
 		id := c.id(third)
-		c.run(first, 0, "drain", id)
+		c.run(first, 0, "cells", "drain", id)
 		c.resolvesTo("shop.test", first, second)
-		c.run(first, 0, "uncordon", id)
+		c.run(first, 0, "cells", "uncordon", id)
 		c.resolvesTo("shop.test", c.Cells...)
 	})
 
@@ -221,7 +221,7 @@ haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
 
 	drained := g.Cells[2]
 	id := g.id(drained)
-	g.run(drained, 0, "drain", id)
+	g.run(drained, 0, "cells", "drain", id)
 
 	g.eventually("the health URL to fail", func() error {
 		if _, err := fetchPage(g.edgeClient(drained.Address.String(), nil), "http://any/.colloid/health"); !strings.Contains(fmt.Sprint(err), "503") {
@@ -230,7 +230,7 @@ haproxy -f haproxy.cfg`, httpFront, tcpFront, certificate))
 		return nil
 	})
 
-	g.run(drained, 0, "uncordon", id)
+	g.run(drained, 0, "cells", "uncordon", id)
 
 	// The victim is an edge and runs a replica. No request is in flight when it dies, so none may fail.
 	victim := g.Cells[slices.IndexFunc(g.Cells, func(c *cluster.Cell) bool { return c != drained && g.runsWeb(c) })]
@@ -259,9 +259,9 @@ func TestFloatingAddressFollowsItsHook(t *testing.T) {
 	p.during("a drain", p.visit, func() {
 		drained := p.serving(p.Cells...)
 		id := p.id(drained)
-		p.run(drained, 0, "drain", id)
+		p.run(drained, 0, "cells", "drain", id)
 		owner = p.serving(p.Except(drained)...)
-		p.run(drained, 0, "uncordon", id)
+		p.run(drained, 0, "cells", "uncordon", id)
 	})
 
 	p.check(owner.PowerOff())

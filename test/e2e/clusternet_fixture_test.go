@@ -58,7 +58,7 @@ func startNetworked(t *testing.T, options cluster.Options, prepare func(cell int
 	t.Cleanup(func() {
 		for _, cell := range n.Running() {
 			if t.Failed() {
-				result, _ := cell.Run(context.Background(), "netcheck")
+				result, _ := cell.Run(context.Background(), "network", "check")
 				t.Logf("netcheck on %s:\n%s", cell.Name, result.Output)
 			}
 		}

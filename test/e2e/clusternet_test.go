@@ -85,7 +85,7 @@ func TestClusterNetworkServices(t *testing.T) {
 	}
 
 	n.await(app.cell, "no alarm", func(s *api.Status) bool { return !s.NeedsHuman })
-	if text := n.run(app.cell, 0, "netcheck"); !regexp.MustCompile(`/24 +direct +\w+ ago +1420`).MatchString(text) {
+	if text := n.run(app.cell, 0, "network", "check"); !regexp.MustCompile(`/24 +direct +\w+ ago +1420`).MatchString(text) {
 		t.Errorf("netcheck lacks the tunnel:\n%s", text)
 	}
 

@@ -320,7 +320,7 @@ func (f *releasedCluster) identities() (list []string) {
 func (f *releasedCluster) auditLog(atLeast int) (list []string) {
 	var entries []struct{ Action, Subject, Hash string }
 	f.wait("the audit log", func(ctx context.Context) error {
-		output, err := f.Cells[0].Command(ctx, "audit", "log", "-o", "json")
+		output, err := f.Cells[0].Command(ctx, "cluster", "audit", "log", "-o", "json")
 		if err != nil {
 			return err
 		}

@@ -43,7 +43,7 @@ func startConsoleFixture(t *testing.T) consoleFixture {
 func TestConsoleInBrowser(t *testing.T) {
 	testenv.Full(t)
 	c := startConsoleFixture(t)
-	url, metrics := c.serve("console"), c.serve("metrics")
+	url, metrics := c.serve("console"), c.serve("cluster", "metrics")
 
 	c.tab.do(chromedp.Navigate(strings.Split(url, "#")[0]))
 	c.tab.shows("body", "token required")
@@ -88,7 +88,7 @@ func (c consoleFixture) emptyPages() {
 
 func (c consoleFixture) approveJoin() {
 	c.run(c.Cells[1], 0, "connect", c.local.Endpoint())
-	c.run(c.local, 0, "lock")
+	c.run(c.local, 0, "cluster", "lock")
 	c.restartWith(c.Cells[2], "--hostname", hostileMarkup, "--join", c.local.Endpoint())
 	c.tab.command("approve")
 	c.tab.submit("--help")

@@ -47,7 +47,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 	}
 
 	began := time.Now()
-	t.Log(c.run(stays.cell, 0, "drain", status.Cell.ID, "--timeout", "50s"))
+	t.Log(c.run(stays.cell, 0, "cells", "drain", status.Cell.ID, "--timeout", "50s"))
 	t.Logf("drained in %v", time.Since(began).Round(10*time.Millisecond))
 	for _, i := range c.serve(2, "one") {
 		if i.cell == left {
@@ -58,7 +58,7 @@ func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
 		}
 	}
 
-	c.run(stays.cell, 0, "uncordon", status.Cell.ID)
+	c.run(stays.cell, 0, "cells", "uncordon", status.Cell.ID)
 	c.run(c.Cells[1], 0, "apply", "-f", c.webFile(c.in("web:1"), 3))
 	c.serve(3, "one")
 

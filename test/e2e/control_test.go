@@ -22,7 +22,7 @@ func TestControlPlane(t *testing.T) {
 	f.as("admin")
 	f.deploy("one")
 	f.withoutRestart(func() { f.must(f.EnableControl(t.Context(), f.Cells[1:]...)) })
-	f.ok("control", "backup", f.path("backup"))
+	f.ok("cluster", "control", "backup", f.path("backup"))
 	f.write()
 	f.withoutRestart(f.loseAndRestore)
 	f.deploy("four")
@@ -104,19 +104,19 @@ func (f controlFixture) loseAndRestore() {
 	first, before := f.Cells[0], f.stateIndex()
 	f.must(f.StopControld(f.t.Context(), f.Cells[2:]...), f.StartControld(f.t.Context(), first))
 	f.fails(first, 1, "no quorum", "delete", "hello")
-	f.fails(first, 3, "no quorum", "control", "status")
+	f.fails(first, 3, "no quorum", "cluster", "control", "status")
 	idle := slices.DeleteFunc(slices.Clone(f.Cells), func(c *cluster.Cell) bool { return len(c.Running("hello")) > 0 })
-	f.ok("drain", idle[0].Name)
-	f.ok("uncordon", idle[0].Name)
+	f.ok("cells", "drain", idle[0].Name)
+	f.ok("cells", "uncordon", idle[0].Name)
 	f.ok("cells", "revoke", f.strangerID())
-	f.ok("freeze")
+	f.ok("trust", "freeze")
 
 	text, err := os.ReadFile(f.path("backup"))
 	f.must(err, os.WriteFile(f.path("altered"), []byte(strings.Replace(string(text), `"body":"eyJ`, `"body":"eyK`, 1)), 0o600))
-	f.fails(first, 2, "altered after", "control", "restore", f.path("altered"), first.Name, "--root-key", f.RootKey())
-	f.fails(first, 0, "no quorum", "control", "backup", f.path("survivor"))
-	f.fails(first, 1, "ledger entries", "control", "restore", f.path("backup"), first.Name, "--root-key", f.RootKey())
-	f.asRoot("control", "restore", f.path("backup"), first.Name, "--force") // under load, cells may suspect each other
+	f.fails(first, 2, "altered after", "cluster", "control", "restore", f.path("altered"), first.Name, "--root-key", f.RootKey())
+	f.fails(first, 0, "no quorum", "cluster", "control", "backup", f.path("survivor"))
+	f.fails(first, 1, "ledger entries", "cluster", "control", "restore", f.path("backup"), first.Name, "--root-key", f.RootKey())
+	f.asRoot("cluster", "control", "restore", f.path("backup"), first.Name, "--force") // under load, cells may suspect each other
 	f.must(f.StartControld(f.t.Context(), f.Cells...), f.WaitBundle(f.t.Context()))
 	if f.stateIndex() <= before {
 		f.t.Errorf("the index went from %d to %d", before, f.stateIndex())
@@ -124,7 +124,7 @@ func (f controlFixture) loseAndRestore() {
 
 	f.fails(first, 1, "not found", "get", "idle") // deleted after the backup
 	f.fails(first, 1, "frozen", "restart", "hello")
-	f.ok("unfreeze")
+	f.ok("trust", "unfreeze")
 }
 
 // strangerID admits a cell that never joins.
@@ -135,16 +135,16 @@ func (f controlFixture) strangerID() string {
 }
 
 func (f controlFixture) changeMembersAndDisable() {
-	f.asRoot("control", "add", f.Cells[1].Name, f.Cells[2].Name)
-	f.asRoot("control", "remove", f.Cells[0].Name)
+	f.asRoot("cluster", "control", "add", f.Cells[1].Name, f.Cells[2].Name)
+	f.asRoot("cluster", "control", "remove", f.Cells[0].Name)
 	leader, err := f.ControlLeader(f.t.Context())
 	if f.must(err); !slices.Contains(f.Cells[1:3], leader) {
 		f.t.Fatalf("%s leads", leader.Name)
 	}
 
 	f.ok("restart", "idle")
-	f.ok("freeze")
-	f.asRoot("control", "disable")
+	f.ok("trust", "freeze")
+	f.asRoot("cluster", "control", "disable")
 	f.must(f.StopControld(f.t.Context(), f.Cells...))
-	f.ok("unfreeze")
+	f.ok("trust", "unfreeze")
 }

@@ -129,7 +129,7 @@ func (d *deploying) awaitRest() {
 func (d *deploying) rebalance() {
 	d.waitLong("the original placement", func(ctx context.Context) error {
 		d.awaitRest()
-		output, err := d.survivors[0].Command(ctx, "rebalance")
+		output, err := d.survivors[0].Command(ctx, "cluster", "rebalance")
 		if err == nil && !strings.Contains(output, "nothing to move") {
 			err = errors.New(output)
 		}

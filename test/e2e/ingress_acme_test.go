@@ -141,7 +141,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 
 	n.check(errors.Join(n.WriteHelperPolicy(0, "edged", policy), n.WriteHelperPolicy(1, "edged", policy)))
 	for _, cell := range n.Cells {
-		n.shows(cell, "ingress", " up ", 2)
+		n.shows(cell, "network ingress", " up ", 2)
 	}
 
 	n.deploy(gateways{networked: n}.hello("ingress shop.test; ingress *.apps.test; ingress blocked.test"))
@@ -151,7 +151,7 @@ func TestACMEIssuesAndRenewsWithTwoEdges(t *testing.T) {
 	n.sharedSerial("b.apps.test", wildcard)
 
 	blocked.Store(true)
-	n.run(n.Cells[0], 0, "ingress", "renew")
+	n.run(n.Cells[0], 0, "network", "ingress", "renew")
 	n.reportsError("shop.test", "418")
 	n.sharedSerial("shop.test", "")
 }
@@ -161,7 +161,7 @@ func (n networked) reportsError(host, text string) {
 	n.t.Helper()
 	for _, cell := range n.Cells {
 		n.eventually("the error for "+host, func() error {
-			output, err := cell.Command(n.t.Context(), "ingress")
+			output, err := cell.Command(n.t.Context(), "network", "ingress")
 			if _, note, _ := strings.Cut(output, host+" on "); !strings.Contains(note, text) {
 				return errors.Join(err, errors.New(output))
 			}

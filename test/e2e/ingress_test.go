@@ -78,7 +78,7 @@ func (n networked) shows(cell *cluster.Cell, command, text string, times int) {
 func (n networked) servesLocally(url string, addresses ...string) (ca string) {
 	n.t.Helper()
 	n.eventually(url, func() (err error) {
-		ca, err = n.Running()[0].Command(n.t.Context(), "ingress", "ca")
+		ca, err = n.Running()[0].Command(n.t.Context(), "network", "ingress", "ca")
 		roots := x509.NewCertPool()
 		roots.AppendCertsFromPEM([]byte(ca))
 		for _, address := range addresses {
@@ -117,7 +117,7 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 	ca := g.servesLocally(url, first.Address.String(), vip, vip6)
 	g.check(g.WriteHelperPolicy(1, "edged", edgePolicy))
 	g.servesLocally(url, second.Address.String())
-	g.shows(second, "ingress", "2 routing\n", 2)
+	g.shows(second, "network ingress", "2 routing\n", 2)
 
 	g.eventually("the client's address in the access log", func() error {
 		_, err := fetchPage(g.edgeClient(vip, &tls.Config{InsecureSkipVerify: true}), url+"logged")
@@ -139,8 +139,8 @@ func TestEdgesShareALocalCABehindAVIP(t *testing.T) {
 		t.Error("the CA changed with the edges")
 	}
 
-	g.run(first, 0, "ingress", "renew", "--ca")
-	g.shows(first, "ingress ca", ca, 0)
+	g.run(first, 0, "network", "ingress", "renew", "--ca")
+	g.shows(first, "network ingress ca", ca, 0)
 	g.servesLocally(url, vip)
 }
 
@@ -172,7 +172,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
   deploy: {replicas: 3}, x-colloid: {ingress: [shop.test port=8080 tls=local timeout=1h,
   shop.test/impatient tls=local timeout=3s]}}}}`, n.in("hello:1"), version), 0o600))
 		n.run(edge, 0, "apply", "--wait", "-f", file)
-		n.shows(edge, "ingress", "3 routing\n", 2)
+		n.shows(edge, "network ingress", "3 routing\n", 2)
 	}
 
 	apply(1)
@@ -207,7 +207,7 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		_, err := edge.KillProgram("meshd")
 		n.check(err)
 		time.Sleep(2 * time.Second)
-		n.shows(edge, "ingress", "3 routing\n", 2)
+		n.shows(edge, "network ingress", "3 routing\n", 2)
 	})
 
 	victim, pid := n.remoteInstance()
@@ -216,12 +216,12 @@ func TestIngressFailsNoRequestDuringFaults(t *testing.T) {
 		n.alarmed(victim, "does not answer an edge")
 		n.alarmed(edge, "got no response from shop-web")
 		n.check(unix.Kill(pid, unix.SIGCONT))
-		n.shows(edge, "ingress", "3 routing\n", 2)
+		n.shows(edge, "network ingress", "3 routing\n", 2)
 	})
 
 	during("killed host", "/", func() {
 		n.check(errors.Join(victim.Cut(), victim.Kill()))
-		n.shows(edge, "ingress", "3 routing, ", 2)
+		n.shows(edge, "network ingress", "3 routing, ", 2)
 	})
 
 	n.check(errors.Join(edge.Kill(), edge.Start(t.Context())))

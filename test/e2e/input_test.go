@@ -73,7 +73,7 @@ func TestWrongInputChangesNothing(t *testing.T) {
 	refused(t, "missing file", result, err, 2, "/nonexistent/file.colloid")
 	result, err = cell.Run(t.Context(), "apply", "-f", t.TempDir())
 	refused(t, "directory", result, err, 2, "directory")
-	if out := f.run(cell, 0, "export"); strings.Contains(out, "spread") {
+	if out := f.run(cell, 0, "cluster", "export"); strings.Contains(out, "spread") {
 		t.Errorf("half applied: %s", out)
 	}
 	if err := cell.Kill(); err != nil {
@@ -188,12 +188,12 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 		t.Errorf("a reader reads: exit %d, %v %s", result.Exit, err, result.Errors)
 	}
 
-	for _, arguments := range [][]string{{"apply", "-f", shared}, {"lock"}, {"connect", "10.0.0.1"}, {"leave"}} {
+	for _, arguments := range [][]string{{"apply", "-f", shared}, {"cluster", "lock"}, {"connect", "10.0.0.1"}, {"cells", "leave"}} {
 		result, err = reader(arguments...)
 		refused(t, "a reader: "+arguments[0], result, err, 1, "colloid-admin")
 	}
 
-	if out := f.run(cell, 0, "export"); strings.Contains(out, "spread") {
+	if out := f.run(cell, 0, "cluster", "export"); strings.Contains(out, "spread") {
 		t.Errorf("a reader wrote: %s", out)
 	}
 	if result, err = writer("apply", "-f", shared); err != nil || result.Exit != 0 {

@@ -40,7 +40,7 @@ func TestLockTokenAndUnlock(t *testing.T) {
 	f := startWith(t, cluster.Options{Cells: 4, Apart: true, NoToken: true})
 	seed, merged, holder, late := f.Cells[0], f.Cells[1], f.Cells[2], f.Cells[3]
 	address := seed.Endpoint()
-	f.run(merged, 0, "lock")
+	f.run(merged, 0, "cluster", "lock")
 	f.run(merged, 0, "connect", address, "--merge")
 	if status := f.run(merged, 0, "status"); strings.Contains(status, "locked") {
 		t.Fatalf("merging a locked cell locked the cluster:\n%s", status)
@@ -48,16 +48,16 @@ func TestLockTokenAndUnlock(t *testing.T) {
 
 	f.awaitLog(seed, "LAN neighbours")
 
-	f.run(seed, 0, "lock")
+	f.run(seed, 0, "cluster", "lock")
 	result, err := holder.Run(t.Context(), "connect", address, "--wait", "0")
 	refused(t, "no token", result, err, 1, "cells approve")
-	result, err = holder.Run(t.Context(), "connect", address+"#"+strings.TrimSpace(f.run(seed, 0, "token", "--generate")))
+	result, err = holder.Run(t.Context(), "connect", address+"#"+strings.TrimSpace(f.run(seed, 0, "cluster", "token", "--generate")))
 	refused(t, "wrong token", result, err, 1, "not valid")
-	f.run(holder, 0, "connect", address+"#"+strings.TrimSpace(f.run(merged, 0, "token")))
+	f.run(holder, 0, "connect", address+"#"+strings.TrimSpace(f.run(merged, 0, "cluster", "token")))
 
-	f.run(seed, 0, "unlock", "--from", "192.0.2.0/24")
+	f.run(seed, 0, "cluster", "unlock", "--from", "192.0.2.0/24")
 	f.run(late, 1, "connect", address, "--wait", "0")
-	f.run(holder, 0, "unlock", "--from", late.Address.String()+"/32", "--for", "5m")
+	f.run(holder, 0, "cluster", "unlock", "--from", late.Address.String()+"/32", "--for", "5m")
 	f.run(late, 0, "connect", address)
 	f.awaitOneCluster()
 }
@@ -76,7 +76,7 @@ func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 3, Apart: true, NoToken: true})
 	seed, joiner, stranger := f.Cells[0], f.Cells[1], f.Cells[2]
-	f.run(seed, 0, "lock")
+	f.run(seed, 0, "cluster", "lock")
 	if err := errors.Join(joiner.Kill(), os.RemoveAll(filepath.Join(joiner.Directory, "meshd"))); err != nil {
 		t.Fatal(err)
 	}

@@ -32,7 +32,7 @@ func startRemote(t *testing.T) remoteFixture {
 	needSSH(t)
 	n := startNetworked(t, cluster.Options{Cells: 2, Named: true, Helpers: []string{"consoled"}}, nil)
 	l := newLaptop(t, n.Cluster)
-	operator := l.shell("colloid operator keygen 2>/dev/null")
+	operator := l.shell("colloid trust operator keygen 2>/dev/null")
 
 	for i, cell := range n.Cells {
 		l.check(n.WritePolicy(i, n.basicPolicy(n.Cluster)+operator+"exec *\n"))
@@ -137,7 +137,7 @@ func (f remoteFixture) deployKey() {
 }
 
 func (f remoteFixture) failOver() {
-	f.expect(2, "colloid leave", "--ssh")
+	f.expect(2, "colloid cells leave", "--ssh")
 	f.expect(2, "colloid --context prod doctor", "ssh HOST")
 
 	// A command whose cell dies fails, and is not started again through the next one.
@@ -178,7 +178,7 @@ services:
 
 	const restarts = "colloid ps blog-web | awk '/^blog/ { print $1, $3, $4 }'"
 	f.shell("colloid restart blog-web/1 --wait; "+restarts, "blog-web/0 ready 0\nblog-web/1 ready 1\n")
-	f.expect(1, "COLLOID_OPERATOR_KEY=other.key; export COLLOID_OPERATOR_KEY; colloid operator keygen; colloid restart blog-web/0", "key")
+	f.expect(1, "COLLOID_OPERATOR_KEY=other.key; export COLLOID_OPERATOR_KEY; colloid trust operator keygen; colloid restart blog-web/0", "key")
 
 	if left := f.shell("colloid stop blog; colloid stop blog --wait; colloid ps"); strings.Contains(left, "blog-web/") {
 		f.t.Errorf("after stop:\n%s", left)
@@ -226,7 +226,7 @@ func TestRemoteSigning(t *testing.T) {
 	l.shell("colloid context set prod host1; colloid apply -f " + f.config(1, ""))
 	l.shell("colloid stop hello; colloid start hello; colloid restart hello", "restarting")
 
-	other := l.shell("COLLOID_OPERATOR_KEY=other.key colloid operator keygen 2>/dev/null")
+	other := l.shell("COLLOID_OPERATOR_KEY=other.key colloid trust operator keygen 2>/dev/null")
 	l.shell(fmt.Sprintf("sed -i s/%s/%s/ .config/colloid/contexts.json", strings.TrimSpace(root), strings.Fields(other)[2]))
 	l.expect(1, "colloid stop hello", "another root key")
 }

@@ -36,7 +36,7 @@ func TestLargeSpecsAndFilesReachEveryCell(t *testing.T) {
 	c.serve(3, sum(variable))
 
 	// An exported spec shows its variables, and keeps its files when it is edited and applied again.
-	exported := strings.Replace(c.run(c.Cells[1], 0, "export"), variable, "short", 1)
+	exported := strings.Replace(c.run(c.Cells[1], 0, "cluster", "export"), variable, "short", 1)
 	if err := os.WriteFile(path, []byte(exported), 0o644); err != nil {
 		t.Fatal(err)
 	}

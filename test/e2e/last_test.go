@@ -17,7 +17,7 @@ func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
 	results := make(chan cluster.Result, 2)
 	for _, cell := range f.Cells {
 		go func() {
-			result, err := cell.Run(t.Context(), "leave", "--drain", "5s")
+			result, err := cell.Run(t.Context(), "cells", "leave", "--drain", "5s")
 			if err != nil {
 				t.Error(err)
 			}

@@ -33,13 +33,13 @@ func TestAuditLedger(t *testing.T) {
 	}
 
 	f.as("admin")
-	f.fails(cell, 1, "control init", "audit", "log")
+	f.fails(cell, 1, "control init", "cluster", "audit", "log")
 	root, err := f.InitTrust(t.Context())
 	f.must(err, f.EnableControl(t.Context(), cell), os.WriteFile(f.path("secret"), []byte("hunter2"), 0o600))
 	f.applyText("spread hello { process %s; port %d; stop_grace 1s; env B hunter2; secret A from file %s }",
 		f.Program("hello"), f.port, f.path("secret"))
-	f.awaitOutput(cell, " ready", "audit", "log", "--observations")
-	f.ok("audit", "export", f.path("monday"))
+	f.awaitOutput(cell, " ready", "cluster", "audit", "log", "--observations")
+	f.ok("cluster", "audit", "export", f.path("monday"))
 
 	// An observation outlasts an outage and a crash of meshd, and a broken mirror delays nothing.
 	f.must(f.StopControld(t.Context(), cell))
@@ -58,12 +58,12 @@ func TestAuditLedger(t *testing.T) {
 		return s.Outbox != nil && s.Outbox.Waiting == 0 && strings.Contains(fmt.Sprint(s.Alarms), "mirror")
 	})
 	f.ok("delete", "hello")
-	f.ok("freeze")
-	f.ok("audit", "export", f.path("tuesday"))
+	f.ok("trust", "freeze")
+	f.ok("cluster", "audit", "export", f.path("tuesday"))
 	export, err := os.ReadFile(f.path("tuesday"))
 	f.must(err)
 
-	shown := f.run(cell, 0, "audit", "log") + f.run(cell, 0, "audit", "log", "--observations")
+	shown := f.run(cell, 0, "cluster", "audit", "log") + f.run(cell, 0, "cluster", "audit", "log", "--observations")
 	if t.Log(shown); !regexp.MustCompile(`(?s)init.*apply.*delete.*freeze.*restart 1 \(buffered\)`).MatchString(shown) {
 		t.Error("entries are missing")
 	}
@@ -81,7 +81,7 @@ func TestAuditLedger(t *testing.T) {
 	tab.visit("audit", "spread.hello", "freeze")
 	tab.visit("audit/observations", "accepted index", "buffered")
 
-	verify := []string{"audit", "verify", "--socket", "/nonexistent", "--root", root, "--ledger"}
+	verify := []string{"cluster", "audit", "verify", "--socket", "/nonexistent", "--root", root, "--ledger"}
 	f.ok(append(verify, f.path("tuesday"), "--against", f.path("monday"))...)
 	f.fails(cell, 1, "earlier checkpoint", append(verify, f.path("monday"), "--against", f.path("tuesday"))...)
 	f.must(os.WriteFile(f.path("altered"), []byte(strings.Replace(string(export), "new-roster", "nothing", 1)), 0o600))

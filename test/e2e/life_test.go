@@ -251,7 +251,7 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 
 	id := status.Cell.ID
 	load := f.strictLoad(operator)
-	f.run(operator, 0, "drain", id, "--timeout", "50s")
+	f.run(operator, 0, "cells", "drain", id, "--timeout", "50s")
 	f.noneFailed(load)
 	if running := target.Running("hello"); len(running) > 0 {
 		t.Errorf("still there: %v", running)
@@ -276,14 +276,14 @@ func TestDrainUnderLoadFailsNoRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	text := f.run(operator, 1, "drain", second.Cell.ID, "--timeout", "6s")
+	text := f.run(operator, 1, "cells", "drain", second.Cell.ID, "--timeout", "6s")
 	if text != "" {
 		t.Errorf("output %q", text)
 	}
 
 	f.answers(operator, 2)
-	f.run(target, 0, "uncordon", id)
-	f.run(target, 0, "uncordon", second.Cell.ID)
+	f.run(target, 0, "cells", "uncordon", id)
+	f.run(target, 0, "cells", "uncordon", second.Cell.ID)
 	f.answers(operator, 3)
 }
 
@@ -363,7 +363,7 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 		}
 	}
 
-	for _, arguments := range [][]string{{"get", "hello"}, {"get", "hello", "-o", "json"}, {"export"}, {"status", "-o", "json"},
+	for _, arguments := range [][]string{{"get", "hello"}, {"get", "hello", "-o", "json"}, {"cluster", "export"}, {"status", "-o", "json"},
 		{"explain", "hello"}} {
 		text += f.run(f.Cells[2], 0, arguments...)
 	}

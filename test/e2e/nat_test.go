@@ -44,7 +44,7 @@ type netcheck struct {
 
 func (f *fixture) netcheck(ctx context.Context, cell *cluster.Cell) (netcheck, error) {
 	var answer netcheck
-	text, err := cell.Command(ctx, "netcheck", "-o", "json")
+	text, err := cell.Command(ctx, "network", "check", "-o", "json")
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &answer)
 	}

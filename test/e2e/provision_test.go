@@ -131,9 +131,9 @@ func (p provisioning) setUp() {
 	p.shell("colloid cells add root@host2", "root@host2 is a member")
 	p.shell("colloid cells add admin@host3 --no-ingress --no-exec --no-sync-volumes", "add user admin to the groups")
 	p.shell("colloid cells add root@host2 root@host1 admin@host3; colloid context ls", "root@host1, root@host2, admin@host3\n")
-	p.shell("colloid policy show edged", "root@host2:\n  listen http :80\n  listen https :443\nadmin@host3:\n")
+	p.shell("colloid cluster policy show edged", "root@host2:\n  listen http :80\n  listen https :443\nadmin@host3:\n")
 	p.shell("ssh host3 '! grep -h ^[a-z] /etc/colloid/*.policy'; ssh host2 grep ^sync_volumes /etc/colloid/mountd.policy")
-	p.shell(`test "$(colloid --ssh admin@host3 cells | grep -c alive)" = 3; test "$(colloid token ls -o json)" = []`)
+	p.shell(`test "$(colloid --ssh admin@host3 cells | grep -c alive)" = 3; test "$(colloid cluster token ls -o json)" = []`)
 }
 
 // deploy builds an application and serves it over HTTPS with nothing but the default policy.
@@ -193,13 +193,13 @@ func (p provisioning) deployWithoutFirstHost() {
 	p.write("app/www/index.html", "last\n")
 	p.shell("colloid apply -f compose.yaml --build --wait", "warning: root@host1: ", "site-web updated")
 	p.awaitPage(1, "last")
-	p.expect(1, "colloid policy add runnerd 'port_min 25'", "root@host1: log in", "no host was changed")
-	p.expect(1, "colloid policy rm runnerd operator", "root@host2: wrote", "root@host1: log in")
+	p.expect(1, "colloid cluster policy add runnerd 'port_min 25'", "root@host1: log in", "no host was changed")
+	p.expect(1, "colloid cluster policy rm runnerd operator", "root@host2: wrote", "root@host1: log in")
 	p.shell("! grep 'operator anna' .config/colloid/contexts.json")
 }
 
 func (p provisioning) awaitPage(cell int, want string) {
-	script := fmt.Sprintf("colloid ingress ca >ca.pem; curl -sS -m 5 --cacert ca.pem --resolve app.example.com:443:%s "+
+	script := fmt.Sprintf("colloid network ingress ca >ca.pem; curl -sS -m 5 --cacert ca.pem --resolve app.example.com:443:%s "+
 		"https://app.example.com/ | grep -x %s", p.f.Cells[cell].Address, want)
 	p.f.wait("the edge serves the page", func(ctx context.Context) error {
 		return p.cluster.AtOperator(p.command(ctx, script).Run)
@@ -207,12 +207,12 @@ func (p provisioning) awaitPage(cell int, want string) {
 }
 
 func (p provisioning) editPolicy() {
-	p.expect(1, "colloid policy add runnerd 'port_min many'", "port_min", "no host was changed")
-	p.shell("colloid policy add runnerd 'port_min 25'; ssh host3 grep -x \"'port_min 25'\" /etc/colloid/runnerd.policy")
+	p.expect(1, "colloid cluster policy add runnerd 'port_min many'", "port_min", "no host was changed")
+	p.shell("colloid cluster policy add runnerd 'port_min 25'; ssh host3 grep -x \"'port_min 25'\" /etc/colloid/runnerd.policy")
 	p.shell("grep 'port_min 25' .config/colloid/contexts.json")
-	p.shell("colloid policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
+	p.shell("colloid cluster policy rm runnerd port_min; ssh host3 '! grep ^port_min /etc/colloid/runnerd.policy'", "- port_min 25")
 
-	const login = " | colloid registry login a.example -u anna"
+	const login = " | colloid images login a.example -u anna"
 	shown := p.shell(`echo old` + login + `; printf %s 'hunter2 "${x}" #'` + login)
 	if strings.Contains(shown, "hunter2") {
 		p.t.Errorf("the password was shown:\n%s", shown)
@@ -220,7 +220,7 @@ func (p provisioning) editPolicy() {
 
 	p.shell("ssh host3 'cd /etc/colloid; stat -c %a registries.credentials; cat registries.credentials'",
 		"600\nregistry a.example { username anna; password \"hunter2 \\\"\\${x}\\\" #\" }\n")
-	p.shell("colloid registry logout a.example; ssh host2 test ! -s /etc/colloid/registries.credentials")
+	p.shell("colloid images logout a.example; ssh host2 test ! -s /etc/colloid/registries.credentials")
 }
 
 func (p provisioning) upgrade() {

@@ -55,7 +55,7 @@ func TestRevokeUnderLoad(t *testing.T) {
 		return slices.ContainsFunc(s.Cells, func(c api.CellInfo) bool { return c.Self && c.Revoked })
 	})
 	n.run(stolen, 1, "delete", "db")
-	n.run(stolen, 0, "leave")
+	n.run(stolen, 0, "cells", "leave")
 
 	n.eventually("meshd and the WireGuard worker to exit", func() error {
 		if len(stolen.Running("meshd"))+len(stolen.Running("bpfd")) > 0 {
@@ -64,7 +64,7 @@ func TestRevokeUnderLoad(t *testing.T) {
 		return nil
 	})
 
-	token := strings.TrimSpace(n.run(db.cell, 0, "token", "create", "--ttl", "1h"))
+	token := strings.TrimSpace(n.run(db.cell, 0, "cluster", "token", "create", "--ttl", "1h"))
 	n.restartWith(stolen, "connect", db.cell.Endpoint()+"#"+token)
 	n.service(app.cell, "cache", 1)
 }

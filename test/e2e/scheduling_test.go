@@ -48,13 +48,13 @@ func TestJobsAndCrashLoops(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	f.run(cell, 0, "drain", status.Cell.ID, "--timeout", "50s")
-	f.run(cell, 0, "uncordon", status.Cell.ID)
-	if plan := f.run(cell, 0, "rebalance", "--dry-run"); !strings.Contains(plan, key) {
+	f.run(cell, 0, "cells", "drain", status.Cell.ID, "--timeout", "50s")
+	f.run(cell, 0, "cells", "uncordon", status.Cell.ID)
+	if plan := f.run(cell, 0, "cluster", "rebalance", "--dry-run"); !strings.Contains(plan, key) {
 		t.Fatalf("rebalance --dry-run: %s", plan)
 	}
 
-	f.run(cell, 0, "rebalance")
+	f.run(cell, 0, "cluster", "rebalance")
 	f.wait("the service to move back", func(context.Context) error {
 		if len(holders[0].Running("hello")) == 0 {
 			return errors.New("not running")

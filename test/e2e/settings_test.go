@@ -60,14 +60,14 @@ func TestDaemonSettingsTakeEffect(t *testing.T) {
 	}
 
 	restart("advertise 192.0.2.7:999\ndisable_helper runnerd\nkeys_max 4")
-	f.prints("192.0.2.7:999", "netcheck")
+	f.prints("192.0.2.7:999", "network", "check")
 	f.prints("keys", "apply", "-f", files.file("spread more { process "+f.Program("hello")+" }"))
 	if len(cell.Running("runnerd")) != 0 || len(cell.Running("meshd")) != 1 {
 		t.Error("want meshd without runnerd")
 	}
 
-	f.run(cell, 0, "policy", "check", "--config-dir", f.ConfigDirectory(0))
-	f.run(cell, 2, "policy", "check", "--helper", "runnerd", files.file("instnaces 3"))
+	f.run(cell, 0, "cluster", "policy", "check", "--config-dir", f.ConfigDirectory(0))
+	f.run(cell, 2, "cluster", "policy", "check", "--helper", "runnerd", files.file("instnaces 3"))
 	f.prints(`ok +policy`, "doctor", "--config-dir", f.ConfigDirectory(0))
 }
 

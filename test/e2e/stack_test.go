@@ -63,7 +63,7 @@ func TestStack(t *testing.T) {
 	s.recovered("join", 2, false)
 
 	drained := s.databaseHost()
-	s.colloid(0, "drain", drained.Name)
+	s.colloid(0, "cells", "drain", drained.Name)
 	s.recovered("drain of the database's host", 2, true)
 	s.checkVisits()
 

@@ -51,7 +51,7 @@ func (f *trustFixture) pin(root string) {
 	}
 	for _, cell := range f.Cells {
 		f.awaitOutput(cell, root+"\nPinned:  true", "trust", "show")
-		f.awaitOutput(cell, "root "+root, "audit", "tail", "-n", "999", "--directory", cell.Directory)
+		f.awaitOutput(cell, "root "+root, "cluster", "audit", "tail", "-n", "999", "--directory", cell.Directory)
 	}
 }
 
@@ -79,16 +79,16 @@ func TestSignedOperation(t *testing.T) {
 
 	f.as("ci")
 	f.fails(first, 1, "requires a signature", "delete", "hello")
-	key := f.ok("operator", "keygen")
+	key := f.ok("trust", "operator", "keygen")
 	f.fails(first, 1, "not in the roster", "delete", "hello")
 	f.as("admin")
 	f.ok("trust", "export", f.path("roster"))
 	f.ok("trust", "add", "ci", key, "--prefix", "hel", "--roster", f.path("roster"), root, "--socket", "/nonexistent")
 	f.ok("trust", "import", f.path("roster"))
-	f.ok("freeze")
+	f.ok("trust", "freeze")
 	f.pin(f.ok("trust", "rotate-root", f.path("root2"), root))
 	f.fails(first, 1, "frozen", "restart", "hello")
-	f.ok("unfreeze")
+	f.ok("trust", "unfreeze")
 	f.pin(f.ok("trust", "init", "--replace", "--root-key", f.path("root3")))
 
 	root = "--root-key=" + f.path("root3")
@@ -98,7 +98,7 @@ func TestSignedOperation(t *testing.T) {
 
 	f.ok("trust", "add", "ci", key, "--prefix", "hel", "--port", fmt.Sprint(f.port), root)
 	f.as("ci")
-	f.fails(first, 1, "not an admin", "freeze")
+	f.fails(first, 1, "not an admin", "trust", "freeze")
 	apply("two")
 	f.awaitOutput(f.Cells[1], "by ci", "explain", "hello")
 	f.as("admin")

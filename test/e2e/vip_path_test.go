@@ -81,7 +81,7 @@ func (g gateways) useXDP(cell int, conn net.Conn) {
 	g.check(g.Outside(func() error { return netlink.LinkSetXdpFd(link, pass.FD()) }))
 	g.check(g.ForwardVIPs(cell, vipPools+"; xdp on"))
 	g.echoUntil([]net.Conn{conn}, "XDP", func() bool {
-		output, _ := g.Cells[cell].Command(g.t.Context(), "vips")
+		output, _ := g.Cells[cell].Command(g.t.Context(), "network", "vips")
 		return strings.Contains(output, "+xdp")
 	})
 }
@@ -198,7 +198,7 @@ func TestVIPTunnelConnectionsOutliveGateways(t *testing.T) {
 	}
 
 	add(second, 2)
-	g.run(g.Cells[3], 0, "drain", g.status(g.Cells[3]).Cell.ID)
+	g.run(g.Cells[3], 0, "cells", "drain", g.status(g.Cells[3]).Cell.ID)
 	g.echoUntil(conns, "the handover of a drained cell", func() bool { return !owns(3) })
 
 	add(third, 3)

@@ -228,7 +228,7 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 	for _, closed := range [][3]string{{empty, echoPort, "no_backend="}, {g.vip, "8080", "closed_port="}} {
 		g.eventually(closed[2], func() error {
 			_, err := dialFrom(g.Outside, "tcp", closed[0], closed[1], time.Second)
-			if output, _ := echo.cell.Command(t.Context(), "vips"); !errors.Is(err, unix.ECONNREFUSED) || !strings.Contains(output, closed[2]) {
+			if output, _ := echo.cell.Command(t.Context(), "network", "vips"); !errors.Is(err, unix.ECONNREFUSED) || !strings.Contains(output, closed[2]) {
 				return fmt.Errorf("got %v and\n%s", err, output)
 			}
 			return nil
@@ -238,8 +238,8 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 	g.oneAnswer(echo.cell)
 	g.reaches(echo.do, g.vip, vip6)
 	g.reaches(g.Outside, g.vip, vip6)
-	g.prints(echo.cell, `:7 +echo .* [1-9]\d* +\d{6}`, "vips")
-	g.prints(echo.cell, `\]:7/udp +echo .* [1-9]\d* +\d{4}`, "vips", "--cells")
+	g.prints(echo.cell, `:7 +echo .* [1-9]\d* +\d{6}`, "network", "vips")
+	g.prints(echo.cell, `\]:7/udp +echo .* [1-9]\d* +\d{4}`, "network", "vips", "--cells")
 	conn, err := dialFrom(g.Outside, "tcp", g.vip, echoPort, time.Minute)
 	g.check(err)
 	defer conn.Close()

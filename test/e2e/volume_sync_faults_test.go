@@ -353,7 +353,7 @@ func (f *syncFixture) drainOwner() {
 	f.must(err)
 	f.drain()
 	f.served(f.others(), "ok", "degraded")
-	f.run(f.owner, 0, "uncordon", status.Cell.ID)
+	f.run(f.owner, 0, "cells", "uncordon", status.Cell.ID)
 }
 
 // exportAndImport replaces the data with an export that was taken under load.

@@ -162,7 +162,7 @@ func TestSyncVolumeOutlivesItsCells(t *testing.T) {
 	for count := 1; count <= 3; count++ {
 		f.countTo(count)
 		old := f.owner
-		f.run(old, 0, "leave")
+		f.run(old, 0, "cells", "leave")
 		f.must(old.Kill())
 		f.served(f.Running(), "ok")
 		f.expectCount(count)

@@ -66,7 +66,7 @@ func (f *volumeFixture) drain() {
 	f.t.Helper()
 	status, err := f.owner.Status(f.t.Context())
 	f.must(err)
-	f.run(f.owner, 0, "drain", status.Cell.ID, "--timeout", "2m")
+	f.run(f.owner, 0, "cells", "drain", status.Cell.ID, "--timeout", "2m")
 }
 
 func (f *volumeFixture) count() (count int) {
@@ -225,7 +225,7 @@ func TestVolumeCommands(t *testing.T) {
 	f.expectCount(0)
 
 	f.countTo(1)
-	f.run(f.owner, 0, "leave")
+	f.run(f.owner, 0, "cells", "leave")
 	f.served(f.others(), "ok")
 	f.expectCount(1)
 }

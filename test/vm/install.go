@@ -277,7 +277,7 @@ const (
 	pids      = `ps -C httpd -o pid=,ppid= | awk '{ parent[$1] = $2 } END { for (p in parent) if (!(parent[p] in parent)) print p }' | sort`
 	booted    = "systemctl is-system-running --wait"
 	configure = `printf 'interface eth0\npool 192.168.77.96/28\n' | tee -a /etc/colloid/gwd.policy /etc/colloid/bpfd.policy
-		colloid policy check; colloid image load /root/box.tar`
+		colloid cluster policy check; colloid image load /root/box.tar`
 )
 
 // healthy returns a script that succeeds if all machines are alive and all helpers are connected.
@@ -295,11 +295,11 @@ func (s *scenario) install() {
 	s.await("colloid doctor")
 	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid*"), "")
 	s.on(2, "! colloid connect --wait 0 "+machine(1).address())
-	s.token = s.on(1, `umask 077; colloid token --generate 2>/dev/null | tee /etc/colloid/join-token
+	s.token = s.on(1, `umask 077; colloid cluster token --generate 2>/dev/null | tee /etc/colloid/join-token
 		systemctl restart colloid-meshd`)
 	s.on(2, "colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
-	s.on(1, "setpriv --reuid nobody --groups colloid colloid status; ! setpriv --reuid nobody --groups colloid colloid lock")
+	s.on(1, "setpriv --reuid nobody --groups colloid colloid status; ! setpriv --reuid nobody --groups colloid colloid cluster lock")
 	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/system.slice/colloid-*.service/cgroup.procs | xargs)" |
 		awk '{ sum += $1 } END { printf "BENCH idle_cell_rss_mb %.0f", sum / 1024 }'`))
 	s.all(configure)
@@ -391,12 +391,12 @@ func (s *scenario) reboot() {
 // extras enables the daemons that are off by default.
 func (s *scenario) extras() {
 	s.on(1, "echo 'listen http :81' >>/etc/colloid/edged.policy")
-	s.await("colloid ingress | grep ' up '")
+	s.await("colloid network ingress | grep ' up '")
 
 	// An upgrade makes edged execute its new binary in the same process.
 	s.on(1, `pid=$(pgrep -x edged); sh /root/v2/install.sh /root/v2
 		until [ "$(readlink /proc/$pid/exe)" = /usr/lib/colloid/edged ]; do test -e /proc/$pid; sleep 1; done`)
-	s.await("colloid ingress | grep ' up '")
+	s.await("colloid network ingress | grep ' up '")
 	s.switchTo(1, "1")
 	s.notifications()
 	s.all("systemctl start colloid-console colloid-metrics; grep token= /run/colloid-console/url")
@@ -425,7 +425,7 @@ func (s *scenario) backup() {
 	s.same("mode of the backup policy", s.on(1, "stat -c '%a %G' /etc/colloid/backup.policy"), "640 colloid-backup")
 	s.on(1, `install -d -o colloid-backup /var/backups/colloid; colloid image load /root/box.tar
 		echo 'spread saved { image localhost/box:1; command sleep 1d; replicas 0; project kept }' | colloid apply -f -
-		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid policy check`)
+		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid cluster policy check`)
 	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "colloid backup list") })
 	s.on(1, `colloid backup now; colloid delete saved; colloid backup restore kept; colloid delete saved
 		: >/etc/colloid/backup.policy`)
@@ -440,22 +440,22 @@ func (s *scenario) control() {
 	s.all("date -s @" + strings.TrimSpace(s.on(1, "date +%s")))
 	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
 		while systemctl -q is-active colloid-controld; do sleep 1; done
-		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid policy check; colloid image load /root/box.tar`)
+		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid cluster policy check; colloid image load /root/box.tar`)
 	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid-controld*"), "")
 	root := s.on(1, operator+"colloid trust init >/dev/null 2>&1; colloid trust show | grep -oE '[0-9a-f]{64}' | head -1")
 	s.all("colloid trust pin " + root)
 	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "pgrep -u colloid-controld -x controld") })
-	s.on(1, operator+"colloid control init node1\n"+apply)
+	s.on(1, operator+"colloid cluster control init node1\n"+apply)
 	s.on(1, `grep '^CapBnd:.0*$' /proc/$(pgrep -x controld)/status
 		! setpriv --reuid colloid-controld --groups colloid colloid ps`)
-	s.await(`colloid audit log --observations | grep "$(uname -n) .*accepted"`)
+	s.await(`colloid cluster audit log --observations | grep "$(uname -n) .*accepted"`)
 
 	s.switchTo(1, "2")
-	s.await("colloid control status")
+	s.await("colloid cluster control status")
 	s.on(1, operator+"dpkg-query -W colloid-controld | grep 0.0.2; colloid delete audited")
-	s.on(2, "colloid audit export /root/ledger; grep 'apply.*audited' /root/ledger; grep 'delete.*audited' /root/ledger\n"+
-		"colloid audit verify --ledger /root/ledger --root "+root)
-	s.on(1, operator+"colloid control disable; dpkg --purge colloid-controld | grep kept; ! pgrep -x controld")
+	s.on(2, "colloid cluster audit export /root/ledger; grep 'apply.*audited' /root/ledger; grep 'delete.*audited' /root/ledger\n"+
+		"colloid cluster audit verify --ledger /root/ledger --root "+root)
+	s.on(1, operator+"colloid cluster control disable; dpkg --purge colloid-controld | grep kept; ! pgrep -x controld")
 	s.await(s.healthy())
 }
 

@@ -38,7 +38,7 @@ deploy() {
 	colloid apply -f compose.yaml --build --wait --timeout 20m
 	for n in 2 3; do
 		tries=0
-		until colloid ingress ca >ca.pem && curl -sS -m 30 --cacert ca.pem --resolve "app.example.com:443:192.168.77.$n" \
+		until colloid network ingress ca >ca.pem && curl -sS -m 30 --cacert ca.pem --resolve "app.example.com:443:192.168.77.$n" \
 			https://app.example.com/ | grep -x "$1"; do
 			tries=$((tries + 1))
 			[ $tries -lt 60 ]

@@ -110,7 +110,7 @@ type MemberStatus struct {
 	Voters []string     `json:"voters"` // public keys
 }
 
-// Backup is the file of "colloid control backup".
+// Backup is the file of "colloid cluster control backup".
 type Backup struct {
 	Roster []*trust.Statement `json:"roster"` // certifies the signer
 	State  Signed             `json:"state"`  // fsm.State

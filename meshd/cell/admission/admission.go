@@ -32,7 +32,7 @@ const (
 	keyWindow      = "window"
 	prefixApproval = "approved."
 	prefixToken    = "token."
-	// locked is the value that "colloid lock" writes. Unlike a deletion, it overrides a concurrent unlock.
+	// locked is the value that "colloid cluster lock" writes. Unlike a deletion, it overrides a concurrent unlock.
 	locked = "locked"
 )
 
@@ -242,7 +242,7 @@ func (c *Controller) Status(status *api.Status) {
 	status.Cell.Join, status.Cell.JoinWindow = "open", c.describe(w)
 	if w.End == 0 || len(w.From) == 0 {
 		status.Raise(api.AlarmJoinOpen.Warning("joining is open to "+c.describe(w),
-			"a machine that joins can read secrets and run workloads; close the window with `colloid lock`").Everywhere())
+			"a machine that joins can read secrets and run workloads; close the window with `colloid cluster lock`").Everywhere())
 	}
 }
 

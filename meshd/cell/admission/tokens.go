@@ -46,7 +46,7 @@ func (c *Controller) createToken(ttl time.Duration) (key string, value []byte, a
 		return "", nil, answer, errors.New("want a lifetime of at least 1s, or 0 for no limit")
 	}
 	if len(c.tokens()) >= tokensMax {
-		return "", nil, answer, fmt.Errorf("%d tokens are valid already: remove one with `colloid token revoke`", tokensMax)
+		return "", nil, answer, fmt.Errorf("%d tokens are valid already: remove one with `colloid cluster token revoke`", tokensMax)
 	}
 
 	var random [6]byte
@@ -60,7 +60,7 @@ func (c *Controller) createToken(ttl time.Duration) (key string, value []byte, a
 func (c *Controller) findToken(id string) (key string, err error) {
 	key = c.key(prefixToken) + id
 	if _, found := c.host.Value(key); !found {
-		return "", errors.New("no token has this ID: see `colloid token ls`; `colloid token rotate` replaces the default token")
+		return "", errors.New("no token has this ID: see `colloid cluster token ls`; `colloid cluster token rotate` replaces the default token")
 	}
 	return key, nil
 }

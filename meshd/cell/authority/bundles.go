@@ -194,13 +194,13 @@ func (c *Controller) bundleStatus(alarm func(api.Alarm)) *api.BundleStatus {
 	if j.verdict.silent {
 		alarm(api.AlarmControlBundleStale.Critical(
 			fmt.Sprintf("the control plane's bundle is stale: none has arrived for over %v", j.maxAge()),
-			"see `colloid control status`; changes need a quorum, but restarts and failover do not").Everywhere())
+			"see `colloid cluster control status`; changes need a quorum, but restarts and failover do not").Everywhere())
 	}
 
 	for m := range c.host.Members() {
 		if report, found := c.host.Value(holdKey(m.ID)); found && m.State == schema.Alive {
 			alarm(api.AlarmControlHold.Critical(fmt.Sprintf("cell %v %s", m.ID, report),
-				"check `colloid control status` and trust.policy on that host, and its clock and the leader's").
+				"check `colloid cluster control status` and trust.policy on that host, and its clock and the leader's").
 				ForCell(m.ID).Everywhere())
 		}
 	}

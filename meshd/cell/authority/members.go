@@ -117,16 +117,16 @@ func (c *Controller) memberAlarms(alarm func(api.Alarm)) {
 		switch offer := c.offerOf(id); {
 		case c.ledger.Heads[trust.PrefixRevoke+id.String()] != nil:
 			alarm(api.AlarmControlMemberRevoked.Critical(name+" can still sign workloads, although its cell is revoked",
-				"run `colloid control remove`, or `colloid control restore` if the host was compromised").ForCell(id))
+				"run `colloid cluster control remove`, or `colloid cluster control restore` if the host was compromised").ForCell(id))
 		case offer.Key == "" || cell.State == schema.Dead || cell.State == schema.Gone:
 			alarm(api.AlarmControlMemberDown.Warning(name+" is down",
-				"see `colloid control status` and controld's log on that host").ForCell(id))
+				"see `colloid cluster control status` and controld's log on that host").ForCell(id))
 		case offer.Problem != "":
 			alarm(api.AlarmControlMemberDown.Critical(name+": "+offer.Problem,
 				"see controld.policy and controld's log on that host").ForCell(id))
 		case offer.Key != member.Key.String() || offer.Address.String() != member.Address:
 			alarm(api.AlarmControlMemberChanged.Warning(name+" has a new key or address",
-				fmt.Sprintf("run `colloid control add %v`", id)).ForCell(id))
+				fmt.Sprintf("run `colloid cluster control add %v`", id)).ForCell(id))
 		case offer.Mirror != "":
 			alarm(api.AlarmControlMirrorFailing.Warning(name+" cannot update its PostgreSQL mirror: "+offer.Mirror,
 				"check the database and controld.policy; the mirror catches up by itself").ForCell(id))

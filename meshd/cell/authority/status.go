@@ -90,7 +90,7 @@ func (c *Controller) Status(status *api.Status) {
 		if isSpec && s.Epoch < c.ledger.Epoch && c.transitionEnds == clock.Never {
 			hint := "review it, then restart or delete it from this cell"
 			if status.Control != nil && !status.Control.Trusted {
-				hint = "the control plane signs it again once it has a quorum: see `colloid control status`"
+				hint = "the control plane signs it again once it has a quorum: see `colloid cluster control status`"
 			}
 			alarm(api.AlarmTrustOldSignature.Warning(
 				s.Subject+" was signed under an earlier roster, so other cells may ignore it",
@@ -136,7 +136,7 @@ func (c *Controller) clusterAlarms(alarm func(api.Alarm)) {
 	}
 	if c.ledger.Frozen() {
 		alarm(api.AlarmTrustFrozen.Warning("the cluster is frozen and admits no new revision",
-			"end the freeze with `colloid unfreeze`"))
+			"end the freeze with `colloid trust unfreeze`"))
 	}
 
 	for m := range c.host.Members() {

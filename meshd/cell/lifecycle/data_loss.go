@@ -15,9 +15,9 @@ import (
 
 // showLost raises the data-loss alarm.
 func (l *Lifecycle) showLost() {
-	hint := "stop colloid and restore the file from a backup if you have one; then run `colloid accept-loss`"
+	hint := "stop colloid and restore the file from a backup if you have one; then run `colloid cells accept-loss`"
 	if l.cluster.Joined {
-		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid accept-loss`"
+		hint = "the state will be recovered from the first cell that responds; if none is left, run `colloid cells accept-loss`"
 	}
 	l.host.RaiseAlarm(api.AlarmStateLost.Critical("configuration of this cell may be lost: "+l.config.Lost+
 		". Until it recovers, it starts and stops no instances and rejects joins and writes",
@@ -36,7 +36,7 @@ func (l *Lifecycle) endLoss() {
 	l.host.SaveSnapshot() // must precede clearing the loss marker; see SnapshotStored
 }
 
-// AcceptLoss handles `colloid accept-loss`.
+// AcceptLoss handles `colloid cells accept-loss`.
 func (l *Lifecycle) AcceptLoss(reply func(controller.Response)) {
 	if l.config.Lost == "" || l.phase != Booting {
 		reply(controller.Failure(api.ErrorInvalid, "this cell has not lost any state: see `colloid status`"))

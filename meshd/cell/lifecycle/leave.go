@@ -26,9 +26,9 @@ type leaveAttempt struct {
 // leaveHintsMax is the number of members to which a departing cell sends LEAVE.
 const leaveHintsMax = 8
 
-const revokedHint = "to reuse this machine, run `colloid leave`, restart colloid and join again"
+const revokedHint = "to reuse this machine, run `colloid cells leave`, restart colloid and join again"
 
-// Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid leave", because
+// Revoked stops this cell's work after its revocation. The state is kept until an operator runs "colloid cells leave", because
 // the revocation may have come from an attacker.
 func (l *Lifecycle) Revoked() {
 	alreadyRevoked := l.leaving != nil && l.leaving.revoked
@@ -156,7 +156,7 @@ func (l *Lifecycle) TickLeave() {
 		return
 	}
 
-	// A revoked cell has no reply function until an operator runs `colloid leave`, and keeps its state until then.
+	// A revoked cell has no reply function until an operator runs `colloid cells leave`, and keeps its state until then.
 	if attempt.reply != nil && attempt.next.Reached(l.host.Now()) {
 		l.left()
 	}
@@ -164,7 +164,7 @@ func (l *Lifecycle) TickLeave() {
 
 // bootingRefusal returns the reason it is unsafe to leave before syncing, or "".
 func (l *Lifecycle) bootingRefusal() string {
-	const force = ": wait, or use `colloid leave --force`"
+	const force = ": wait, or use `colloid cells leave --force`"
 	switch {
 	case l.phase != Booting:
 	case l.pendingJoin != nil && !l.pendingJoin.merged && len(l.pendingJoin.keys) > 0:

@@ -222,7 +222,7 @@ func (c *Controller) checkRoute(route api.Route, report api.RouteReport, raise f
 			severity = api.Critical
 		}
 		raise(api.AlarmRouteCertificate.New(severity, "cannot get a certificate for "+route.Host,
-			"see colloid ingress").ForRoute(route.Host).Affecting(route.Workload))
+			"see colloid network ingress").ForRoute(route.Host).Affecting(route.Workload))
 	}
 
 	if slices.ContainsFunc(route.Endpoints, func(e api.RouteEndpoint) bool {

@@ -66,9 +66,9 @@ func (c *Controller) addressAlarms(a *address, info api.VIPInfo, raise func(api.
 			poolHint).ForItem(a.name))
 	case a.owner == 0 && c.host.Now().Sub(a.owned) > ownerlessGrace:
 		raise(api.AlarmVIPUnannounced.Critical("no gateway announces VIP "+a.name+": "+cmp.Or(problems, "none is alive"),
-			"see colloid vips").ForItem(a.name))
+			"see colloid network vips").ForItem(a.name))
 	case a.owner != 0 && problems != "":
-		raise(api.AlarmVIPDegraded.Warning("VIP "+a.name+": "+problems, "see colloid vips").ForItem(a.name))
+		raise(api.AlarmVIPDegraded.Warning("VIP "+a.name+": "+problems, "see colloid network vips").ForItem(a.name))
 	}
 
 	for _, p := range info.Ports {

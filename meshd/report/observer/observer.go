@@ -168,6 +168,6 @@ func (c *Controller) Status(status *api.Status) {
 	if c.Outbox.failure != nil {
 		status.Raise(api.AlarmControlOutboxStuck.Warning(
 			fmt.Sprintf("this cell cannot deliver its observations (%d waiting): %v", len(waiting), c.Outbox.failure),
-			fmt.Sprintf("see `colloid control status`; the newest %d are kept", outboxMax)))
+			fmt.Sprintf("see `colloid cluster control status`; the newest %d are kept", outboxMax)))
 	}
 }

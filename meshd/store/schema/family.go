@@ -46,7 +46,7 @@ type Family struct {
 	// Signed requires a proof that the family's controller verifies. SingleWriter keys do not set it: their owner
 	// always signs them.
 	Signed bool
-	// DeleteOnForget returns the cell whose removal by "colloid forget" deletes the key, or 0.
+	// DeleteOnForget returns the cell whose removal by "colloid cells forget" deletes the key, or 0.
 	DeleteOnForget func(name []byte) wire.CellID
 }
 

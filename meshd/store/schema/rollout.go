@@ -18,7 +18,7 @@ const (
 	RolloutRevisions = "past"
 	// RolloutMarks holds the outcomes of previous revisions. The highest dot wins.
 	RolloutMarks = "marks"
-	// RolloutMoves holds the Assignments requested by "colloid rebalance". Concurrent values are merged.
+	// RolloutMoves holds the Assignments requested by "colloid cluster rebalance". Concurrent values are merged.
 	RolloutMoves = "moves"
 	// RolloutRun holds a scheduled job's latest run as "<minutes since 1970> <digest>". The latest concurrent value
 	// wins.

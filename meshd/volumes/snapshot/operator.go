@@ -94,7 +94,7 @@ type evacuator struct {
 	abandon bool
 }
 
-const abandonHint = ", or leave the data on this machine with `colloid leave --abandon-volumes`"
+const abandonHint = ", or leave the data on this machine with `colloid cells leave --abandon-volumes`"
 
 // BeforeDrain accepts a cell with volumes, because they move with their instances.
 func (e *evacuator) BeforeDrain(cell wire.CellID, _ bool) error {
@@ -133,7 +133,7 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 		switch {
 		case released || e.abandon:
 		case e.until.Reached(g.host.Now()):
-			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid drain` first and check "+
+			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid cells drain` first and check "+
 				"`colloid volumes`%s", g.name, abandonHint)
 		default:
 			return false, nil

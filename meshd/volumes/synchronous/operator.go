@@ -190,7 +190,7 @@ type evacuator struct {
 	abandon bool
 }
 
-const abandonHint = ", or leave the data on this machine with `colloid leave --abandon-volumes`"
+const abandonHint = ", or leave the data on this machine with `colloid cells leave --abandon-volumes`"
 
 // BeginLeave refuses if no other cell could take one of this cell's replicas, unless the operator abandons them.
 func (e *evacuator) BeginLeave(limit time.Duration, force, abandon bool) error {
@@ -220,7 +220,7 @@ func (e *evacuator) ContinueLeave() (done bool, err error) {
 		switch {
 		case e.abandon || !hasCell(g.members(), e.c.self):
 		case e.until.Reached(g.host.Now()):
-			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid drain` first and check "+
+			return false, fmt.Errorf("volume %s still depends on this cell: run `colloid cells drain` first and check "+
 				"`colloid volumes`%s", g.name, abandonHint)
 		default:
 			return false, nil

@@ -70,7 +70,7 @@ func main() {
 
 	owner := must(b.WaitVIP(ctx, b.VIP(0), 2))
 	report("vip_handover_ms", 1000*b.gap(b.VIP(0), func() error {
-		must(owner.Command(ctx, "drain", must(owner.Status(ctx)).Cell.ID))
+		must(owner.Command(ctx, "cells", "drain", must(owner.Status(ctx)).Cell.ID))
 		time.Sleep(time.Second)
 		if must(b.WaitVIP(ctx, b.VIP(0), 2)) == owner {
 			return errors.New("the drained cell kept the VIP")

@@ -199,7 +199,7 @@ func (b *bench) transfer() {
 	b.shell("rm -r restic rsynced")
 
 	id, last := must(b.owner.Status(b.ctx)).Cell.ID, time.Now()
-	b.colloid("drain --timeout 0 " + id)
+	b.colloid("cells drain --timeout 0 " + id)
 	for old, longest := b.owner, 0.0; b.owner == old; time.Sleep(10 * time.Millisecond) {
 		b.awaitAnswer(append([]*cluster.Cell{old}, b.others()...))
 		longest, last = max(longest, time.Since(last).Seconds()), time.Now()
@@ -208,7 +208,7 @@ func (b *bench) transfer() {
 		}
 	}
 
-	b.colloid("uncordon " + id)
+	b.colloid("cells uncordon " + id)
 	b.colloid("volume snapshot db")
 	time.Sleep(3 * time.Second)
 	report("volume_failover_1g_s", seconds(func() { check(b.owner.Kill()); b.awaitAnswer(b.Running()) }))

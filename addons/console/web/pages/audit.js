@@ -34,7 +34,7 @@ export function audit(tab) {
   const heading = ui.heading('Audit', "The last 1,000 changes and observations in the control plane's ledger");
   if (!store.status.control) {
     return [heading, ui.card('', ui.empty('audit', 'No ledger',
-      'The optional control plane records who changed what. Enable it with `colloid control init`.'))];
+      'The optional control plane records who changed what. Enable it with `colloid cluster control init`.'))];
   }
   const chain = tab === 'observations' ? tab : 'changes';
   const {query} = store.view;
@@ -48,6 +48,6 @@ export function audit(tab) {
     h('.toolbar', ui.filterInput('Filter by name, action or text')),
     ui.card('', ui.loaded(resource(`audit/${chain}`, refreshInterval), entries =>
       ui.table(chain, entries.filter(matches).reverse(), columns[chain]))),
-    ui.note('This page does not verify the ledger. Use `colloid audit export` and `colloid audit verify`.'),
+    ui.note('This page does not verify the ledger. Use `colloid cluster audit export` and `colloid cluster audit verify`.'),
   ];
 }
