@@ -108,7 +108,7 @@ func TestTheLastCellWarnsWhenItLeaves(t *testing.T) {
 	for state, warns := range map[string]bool{"leaving": true, "gone": true, "alive": false, "dead": false} {
 		d := newFake(t)
 		d.status = sampleStatus(d)
-		d.status.Cells[1].State = state
+		d.status.Cells[1].State = api.MemberState(state)
 		r := d.run("", "cells", "leave")
 		if r.exit != 0 || strings.Count(r.errors, warning) == 1 != warns {
 			t.Errorf("%s: exit %d, %q", state, r.exit, r.errors)

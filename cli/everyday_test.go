@@ -103,7 +103,7 @@ func TestWaitExitStatus(t *testing.T) {
 		{"job", "ok", true, exit.Failed}, {"job", "ended", false, exit.OK}, {"job", "failed", false, exit.NeedsOperator},
 	} {
 		d := newFake(t)
-		d.status.Workloads = []api.WorkloadStatus{{Key: c.kind + ".a", State: c.state, Good: c.good, Replicas: 1}}
+		d.status.Workloads = []api.WorkloadStatus{{Key: c.kind + ".a", State: api.WorkloadState(c.state), Good: c.good, Replicas: 1}}
 		if r := d.run(c.kind+" a { image a }", "apply", "-f", "-", "--wait", "--timeout", "1ns"); r.exit != c.exit {
 			t.Errorf("%+v: %+v", c, r)
 		}
@@ -114,7 +114,7 @@ func TestWaitExitStatus(t *testing.T) {
 func TestRolloutOfAFinishedJobIsOver(t *testing.T) {
 	for state, want := range map[string]int{"ended": exit.OK, "scheduled": exit.OK, "failed": exit.NeedsOperator} {
 		d := newFake(t)
-		d.status.Workloads = []api.WorkloadStatus{{Key: "job.a", State: state, Replicas: 1}}
+		d.status.Workloads = []api.WorkloadStatus{{Key: "job.a", State: api.WorkloadState(state), Replicas: 1}}
 		if r := d.run("", "rollout", "status", "job.a"); r.exit != want {
 			t.Errorf("%s: exit status %d, want %d: %+v", state, r.exit, want, r)
 		}

@@ -118,7 +118,7 @@ func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 
 // workload sets the fake's status to a single workload.
 func (d *fakeDaemon) workload(state string, change func(*api.WorkloadStatus)) {
-	w := api.WorkloadStatus{Key: "spread.web", Replicas: 2, Ready: 2, State: state, Digest: "00000000000000d2",
+	w := api.WorkloadStatus{Key: "spread.web", Replicas: 2, Ready: 2, State: api.WorkloadState(state), Digest: "00000000000000d2",
 		Instances: []api.InstanceInfo{{Cell: ownActor, State: "ready", Digest: "00000000000000d2", Placed: true}}}
 	if change != nil {
 		change(&w)

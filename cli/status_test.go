@@ -139,7 +139,7 @@ func TestExplain(t *testing.T) {
 func TestReadyCountIncludesOldInstances(t *testing.T) {
 	d := newFake(t)
 	instance := func(digest, state string) api.InstanceInfo {
-		return api.InstanceInfo{Cell: ownActor, State: state, Digest: digest, Placed: true}
+		return api.InstanceInfo{Cell: ownActor, State: api.InstanceState(state), Digest: digest, Placed: true}
 	}
 
 	for _, c := range []struct {

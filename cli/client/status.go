@@ -15,7 +15,7 @@ func MemberStateOf(c *api.CellInfo) string {
 	if c.Unreached && c.State == "alive" {
 		return "no answer, last alive"
 	}
-	return c.State
+	return string(c.State)
 }
 
 // Readiness formats the ready count. Ready instances of other versions, and those on a cell that they should leave,

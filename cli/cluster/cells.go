@@ -108,7 +108,7 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 		return err
 	}
 	if cell.State == "alive" || cell.State == "leaving" || cell.Self {
-		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid cells leave` on that machine", cell.ID, output.Printable(cell.State))
+		return exit.Errorf(exit.Failed, "cell %s is %s: run `colloid cells leave` on that machine", cell.ID, output.Printable(string(cell.State)))
 	}
 	if cell.State == "gone" {
 		a.Data("%s has already left or been forgotten", cell.ID)

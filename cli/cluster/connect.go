@@ -192,7 +192,7 @@ func daemonState(a *client.App) (string, error) {
 		return "", err
 	}
 
-	return reply.State, nil
+	return string(reply.State), nil
 }
 
 // daemonGone reports whether the daemon has stopped responding.

@@ -197,7 +197,7 @@ func printStatus(w io.Writer, status *api.Status) error {
 }
 
 func printSelf(w io.Writer, c api.CellSelf) {
-	output.PrintWrapped(w, "cell ", fmt.Sprintf("%s  %s  cluster %s  join %s  up %s", c.ID, output.Printable(c.State), output.Printable(c.Cluster),
+	output.PrintWrapped(w, "cell ", fmt.Sprintf("%s  %s  cluster %s  join %s  up %s", c.ID, output.Printable(string(c.State)), output.Printable(c.Cluster),
 		output.Printable(c.Join), output.Duration(c.UptimeSeconds)))
 	output.PrintWrapped(w, "  ", fmt.Sprintf("at %s, meshd %s, %s, %s, state in %s", output.Printable(c.Address), output.Printable(c.Version),
 		output.Printable(c.Driver), output.Counted(int(c.Keys), "key"), output.Printable(c.StateDirectory)))
@@ -243,7 +243,7 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 		}
 
 		slices.Sort(hosts)
-		t.Row(l.Key, l.Runtime, client.Readiness(&l), l.State, output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
+		t.Row(l.Key, l.Runtime, client.Readiness(&l), string(l.State), output.OrDash(strings.Join(abridged(slices.Compact(hosts)), ", ")))
 		for _, note := range slices.Concat([]string{client.WithHostNames(status, l.Reason)}, abridged(unusual), l.Notes) {
 			t.Note(note)
 		}
@@ -264,11 +264,11 @@ func describeInstance(i api.InstanceInfo) string {
 	var notes []string
 	switch {
 	case i.ExitCode != nil && *i.ExitCode < 0:
-		notes = append(notes, i.State+", exit unknown")
+		notes = append(notes, string(i.State)+", exit unknown")
 	case i.ExitCode != nil:
 		notes = append(notes, fmt.Sprintf("%s, exit %d", i.State, *i.ExitCode))
 	case i.State != "ready":
-		notes = append(notes, i.State)
+		notes = append(notes, string(i.State))
 	}
 
 	if !i.Placed && i.State != "unreachable" {

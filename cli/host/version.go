@@ -56,7 +56,7 @@ func VersionCommand(a *client.App) *cobra.Command {
 			}
 
 			a.Data("meshd %s, cell %s, %s", output.Printable(document.Daemon.Version), document.Daemon.Cell,
-				output.Printable(document.Daemon.State))
+				output.Printable(string(document.Daemon.State)))
 			return nil
 		},
 	}

@@ -256,7 +256,7 @@ func (t *top) picture(status *api.Status) *topSnapshot {
 		for index, info := range w.Instances {
 			r := client.Replica{Key: w.Key, Index: index, Info: info}
 			row := topInstance{
-				Replica: r.Name(), Key: w.Key, Cell: info.Cell, State: info.State, Restarts: info.Restarts,
+				Replica: r.Name(), Key: w.Key, Cell: info.Cell, State: string(info.State), Restarts: info.Restarts,
 			}
 
 			old := true

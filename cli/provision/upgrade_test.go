@@ -11,7 +11,7 @@ func TestUpgradeWaitsForRedundancy(t *testing.T) {
 		return &api.Status{
 			Cell:      api.CellSelf{State: "active"},
 			Workloads: []api.WorkloadStatus{{Key: "stateful.db", Replicas: 3, Serving: serving}},
-			Volumes:   []api.VolumeStatus{{Name: "db-0", Workloads: []string{"stateful.db"}, State: volume}},
+			Volumes:   []api.VolumeStatus{{Name: "db-0", Workloads: []string{"stateful.db"}, State: api.VolumeState(volume)}},
 		}
 	}
 

@@ -231,7 +231,8 @@ func (f *Fill) workloadsIn(status *api.Status) (workloads []*api.WorkloadStatus)
 func (f *Fill) hasRunIn(status *api.Status) bool {
 	for _, w := range f.workloadsIn(status) {
 		isPastStart := func(i api.InstanceInfo) bool {
-			return slices.Contains([]string{"ready", "unready", "draining", "ended"}, i.State)
+			started := []api.InstanceState{api.InstanceReady, api.InstanceUnready, api.InstancePaused, api.InstanceDraining, api.InstanceEnded}
+			return slices.Contains(started, i.State)
 		}
 		if w.Good || slices.ContainsFunc(w.Instances, isPastStart) {
 			return true

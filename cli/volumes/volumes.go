@@ -75,7 +75,7 @@ func printVolumes(a *client.App, status *api.Status) error {
 			replicas = append(replicas, "not replicated: "+strings.Join(v.HostDirectories, " "))
 		}
 
-		t.Row(v.Name, kind, v.State, output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
+		t.Row(v.Name, kind, string(v.State), output.OrDash(client.CellName(status, v.Owner)), size, output.OrDash(v.Failover), atRisk,
 			backupAge(status, &v), output.OrDash(strings.Join(replicas, ", ")))
 	}
 

@@ -56,7 +56,7 @@ func PsCommand(a *client.App) *cobra.Command {
 				err = printInstances(a.Output, rows)
 				for _, w := range status.Workloads {
 					if len(w.Instances) == 0 && w.Replicas > 0 && cell == "" {
-						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, w.State+reason(w.Reason)))
+						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, string(w.State)+reason(w.Reason)))
 					}
 				}
 
@@ -110,7 +110,7 @@ func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanc
 func printInstances(w io.Writer, rows []instanceRow) error {
 	t := output.NewTable(w, "NAME", "HOST", "STATE", "RESTARTS", "VERSION", "PORTS").Optional("VERSION")
 	for _, r := range rows {
-		state, version := r.State, output.ShortID(r.Digest)
+		state, version := string(r.State), output.ShortID(r.Digest)
 		if r.ExitCode != nil && *r.ExitCode > 0 {
 			state += fmt.Sprintf(" (%d)", *r.ExitCode)
 		}
@@ -159,7 +159,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 
 	field("workload", w.Key)
 	field("project", w.Project)
-	field("state", w.State)
+	field("state", string(w.State))
 	field("reason", w.Reason)
 	field("ready", client.Readiness(w))
 	field("image", w.Image)

@@ -159,7 +159,7 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 }
 
 func rolloutLine(w *api.WorkloadStatus) string {
-	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, output.Printable(w.State), reason(w.Reason), w.Ready,
+	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, output.Printable(string(w.State)), reason(w.Reason), w.Ready,
 		w.Replicas, output.Printable(w.Digest))
 	if w.Ready < w.Replicas && w.Serving > w.Ready {
 		line += fmt.Sprintf(", %d serving in total", w.Serving)
@@ -194,7 +194,7 @@ func printReplicas(a *client.App, w *api.WorkloadStatus) error {
 		case w.Desired:
 			version = "failed " + i.Digest
 		}
-		t.Row(i.Cell, fmt.Sprint(i.Slot), version, i.State+reason(i.Reason), fmt.Sprint(i.Restarts))
+		t.Row(i.Cell, fmt.Sprint(i.Slot), version, string(i.State)+reason(i.Reason), fmt.Sprint(i.Restarts))
 	}
 
 	return t.Flush()

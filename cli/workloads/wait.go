@@ -38,15 +38,16 @@ func (f *waitFlags) register(command *cobra.Command) {
 
 // Tolerance is how long a workload may be in a bad state before waiting for it fails. Some bad states are temporary: an
 // application often crashes until its database is up.
-var Tolerance = map[string]time.Duration{
+var Tolerance = map[api.WorkloadState]time.Duration{
 	"failed": 0, "held": 0, "stalled": 0, "conflict": 0, "invalid": 0,
 	"unsatisfied": 10 * time.Second, "crash-loop": 30 * time.Second,
 }
 
 // progress follows one workload over successive status replies.
 type progress struct {
-	state, line string
-	since       time.Time
+	line  string
+	state api.WorkloadState
+	since time.Time
 }
 
 // failed records the workload's state and reports whether it has exceeded its tolerance.
@@ -82,7 +83,7 @@ func (f waitFlags) wait(ctx context.Context, a *client.App, s *client.Session, k
 				return exit.Errorf(exit.Failed, "%s was deleted", name)
 			}
 
-			line := name + ": " + w.State
+			line := name + ": " + string(w.State)
 			if ready := client.Readiness(w); ready != "-" {
 				line += ", ready " + ready
 			}

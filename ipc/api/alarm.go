@@ -32,7 +32,7 @@ type Alarm struct {
 
 	// The subjects. Together with the code, they identify the alarm.
 	Cell     string `json:"cell,omitempty"`     // a cell ID
-	Workload string `json:"workload,omitempty"` // a key, such as "service.web"
+	Workload string `json:"workload,omitempty"` // a key, such as "spread.web"
 	Volume   string `json:"volume,omitempty"`   // the name of a volume group
 	Route    string `json:"route,omitempty"`    // an ingress host name, with or without a path
 	Item     string `json:"item,omitempty"`     // any other subject, such as a daemon, a VIP or a backup destination

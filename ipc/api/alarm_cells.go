@@ -74,9 +74,17 @@ var (
 		"Only one host has a webhook, so that host's failure would not be reported.",
 		"Add the webhook to `notifyd.policy` on another host.")
 
+	AlarmPolicyIneffective = defineAlarm("policy-ineffective",
+		"A line of a policy file has no effect on its host.",
+		"Provide what the line needs, or remove it.")
+
 	AlarmPolicyInvalid = defineAlarm("policy-invalid",
-		"A policy file cannot be used. Existing work continues, and new work is refused.",
-		"Repair or restore the file.")
+		"A policy file cannot be used, or an audit journal is corrupt. The host admits nothing new.",
+		"Repair or restore the file. For a journal, see `colloid audit verify`.")
+
+	AlarmProtectionMissing = defineAlarm("protection-missing",
+		"The cluster has had backups or notifications, and no host provides them any more.",
+		"Set them up on another host, or do without them with `colloid cluster waive`.")
 
 	AlarmStateConflict = defineAlarm("state-conflict",
 		"Concurrent changes of a key are in conflict.",

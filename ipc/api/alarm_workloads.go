@@ -27,7 +27,7 @@ var (
 		"Delete one of them.")
 
 	AlarmWorkloadUnavailable = defineAlarm("workload-unavailable",
-		"A workload has fewer serving replicas than it should.",
+		"A workload has fewer serving replicas than it should, or an instance keeps crashing.",
 		"See the cause with `colloid explain`.")
 
 	AlarmWorkloadUnsigned = defineAlarm("workload-unsigned",

@@ -32,10 +32,11 @@ type NotifyReply struct {
 // Notification reports that an alarm was raised or has cleared. It is also the body of a webhook with the format json.
 type Notification struct {
 	// ID is the same in all notifications about one alarm, whichever cell sends them.
-	ID       string   `json:"id"`
-	Cluster  string   `json:"cluster"`
-	Cleared  bool     `json:"cleared"`
-	Severity Severity `json:"severity"` // warning or critical
+	ID       string    `json:"id"`
+	Code     AlarmCode `json:"code"`
+	Cluster  string    `json:"cluster"`
+	Cleared  bool      `json:"cleared"`
+	Severity Severity  `json:"severity"` // warning or critical
 	// Escalated is set if the alarm has been reported as a warning before.
 	Escalated bool `json:"escalated,omitempty"`
 	// Host names the cell that has the alarm. It is empty for an alarm about the cluster.

@@ -6,10 +6,10 @@ package api
 
 // HelloReply answers CodeHello.
 type HelloReply struct {
-	Protocol int    `json:"protocol"`
-	Cell     string `json:"cell"`
-	Version  string `json:"version"`
-	State    string `json:"state"` // booting, syncing, active, leaving, gone
+	Protocol int       `json:"protocol"`
+	Cell     string    `json:"cell"`
+	Version  string    `json:"version"`
+	State    CellPhase `json:"state"`
 	// Joining explains why a join requested at startup has not completed. It is otherwise empty.
 	Joining string `json:"joining,omitempty"`
 	// Member is true if the cell has ever shared its current cluster with another cell.
@@ -44,6 +44,8 @@ type Status struct {
 	Outbox         *OutboxStatus   `json:"outbox,omitempty"`
 	Backups        []BackupHost    `json:"backups,omitempty"`
 
+	Protections []Protection `json:"protections,omitempty"` // those that the cluster has or expects
+
 	// Next is set if this is a page that more workloads follow. [ReadStatus] joins the pages.
 	Next string `json:"next,omitempty"`
 }
@@ -51,7 +53,7 @@ type Status struct {
 // CellSelf describes the local cell.
 type CellSelf struct {
 	ID             string       `json:"id"`
-	State          string       `json:"state"`
+	State          CellPhase    `json:"state"`
 	Version        string       `json:"version"`
 	Cluster        string       `json:"cluster"`
 	Join           string       `json:"join"`                  // open or locked
@@ -95,7 +97,7 @@ type CellInfo struct {
 	Hostname        string            `json:"hostname,omitempty"`
 	Labels          map[string]string `json:"labels,omitempty"`
 	Address         string            `json:"address"`
-	State           string            `json:"state"`               // alive, suspect, dead, leaving, gone
+	State           MemberState       `json:"state"`
 	Unreached       bool              `json:"unreached,omitempty"` // not responding to the local cell, regardless of State
 	Self            bool              `json:"self,omitempty"`
 	InPlacement     bool              `json:"in_placement"`
@@ -149,13 +151,7 @@ type AddressInfo struct {
 	Reach   string `json:"reach"`
 }
 
-// WorkloadStatus describes one workload. Digest identifies the version that should be running. State is ok, starting,
-// updating, unsatisfied, conflict, invalid, or one of:
-//   - ended: instances exited with code 0 and will not be restarted
-//   - failed: an instance failed and will not be restarted
-//   - held: rolled back to the last good version
-//   - stalled: the rollout failed and was stopped
-//   - unsupervised: an instance's state is unknown because its cell's runnerd is down
+// WorkloadStatus describes one workload. Digest identifies the version that should be running.
 type WorkloadStatus struct {
 	Key       string         `json:"key"`
 	Project   string         `json:"project,omitempty"`
@@ -164,7 +160,7 @@ type WorkloadStatus struct {
 	Replicas  int            `json:"replicas"`
 	Ready     int            `json:"ready"`   // ready instances of version Digest on their assigned cells
 	Serving   int            `json:"serving"` // ready instances of any version, on any cell
-	State     string         `json:"state"`
+	State     WorkloadState  `json:"state"`
 	Reason    string         `json:"reason,omitempty"`
 	Digest    string         `json:"digest"`
 	Instances []InstanceInfo `json:"instances"`
@@ -179,19 +175,19 @@ type WorkloadStatus struct {
 
 // InstanceInfo is one instance anywhere in the cluster, from the ep.* keys.
 type InstanceInfo struct {
-	Cell     string   `json:"cell"`
-	Slot     int      `json:"slot"`
-	State    string   `json:"state"`
-	Address  string   `json:"address,omitempty"`
-	Ports    []uint16 `json:"ports,omitempty"`
-	Restarts int      `json:"restarts"`
-	Digest   string   `json:"digest"`
-	ExitCode *int     `json:"exit_code,omitempty"` // set in state ended or failed; -1 = unknown
-	Placed   bool     `json:"placed"`              // false for a surplus instance waiting for its replacement
-	PID      int      `json:"pid,omitempty"`       // local instances only
-	DataOn   string   `json:"data_on,omitempty"`   // the cell that holds its earlier volume data
-	OOMKills int      `json:"oom_kills,omitempty"` // local instances only
-	Reason   string   `json:"reason,omitempty"`
+	Cell     string        `json:"cell"`
+	Slot     int           `json:"slot"`
+	State    InstanceState `json:"state"`
+	Address  string        `json:"address,omitempty"`
+	Ports    []uint16      `json:"ports,omitempty"`
+	Restarts int           `json:"restarts"`
+	Digest   string        `json:"digest"`
+	ExitCode *int          `json:"exit_code,omitempty"` // set in state ended or failed; -1 = unknown
+	Placed   bool          `json:"placed"`              // false for a surplus instance waiting for its replacement
+	PID      int           `json:"pid,omitempty"`       // local instances only
+	DataOn   string        `json:"data_on,omitempty"`   // the cell that holds its earlier volume data
+	OOMKills int           `json:"oom_kills,omitempty"` // local instances only
+	Reason   string        `json:"reason,omitempty"`
 }
 
 // ConflictInfo describes a key with concurrent values.
@@ -254,11 +250,11 @@ type ConnectReply struct {
 
 // Explanation answers CodeExplain: the ranking and the reason for each cell passed over.
 type Explanation struct {
-	Key     string       `json:"key"`
-	State   string       `json:"state"`
-	Reason  string       `json:"reason,omitempty"`
-	Notes   []string     `json:"notes,omitempty"` // settings that are not enforced
-	Ranking []RankedCell `json:"ranking"`
+	Key     string        `json:"key"`
+	State   WorkloadState `json:"state"`
+	Reason  string        `json:"reason,omitempty"`
+	Notes   []string      `json:"notes,omitempty"` // settings that are not enforced
+	Ranking []RankedCell  `json:"ranking"`
 	// Denials holds the reason of each host that refuses to run the current version, by cell ID.
 	Denials map[string]string `json:"denials,omitempty"`
 	// Admission is set if the cluster requires operator signatures.

@@ -61,9 +61,8 @@ type VolumeStatus struct {
 	OnlyHostDirectories bool `json:"only_host_directories,omitempty"`
 	// Tied is set if the group has, or last had, host directories. It then stays on its owner until it is released.
 	Tied bool `json:"tied,omitempty"`
-	// State is ok, unused, starting, moving, degraded, behind, conflict, failover (the owner is down and will be
-	// replaced), unavailable (it will not), or host (the group has only host directories).
-	State    string          `json:"state"`
+
+	State    VolumeState     `json:"state"`
 	Owner    string          `json:"owner,omitempty"`
 	Serving  bool            `json:"serving"`
 	MovingTo string          `json:"moving_to,omitempty"`

@@ -36,7 +36,7 @@ func (c *Cell) SetJoining(text string, severity api.Severity) {
 func (c *Cell) Hello() api.HelloReply {
 	return api.HelloReply{
 		Protocol: api.ProtocolVersion, Cell: c.config.Self.String(), Version: c.config.Software,
-		State: c.lifecycle.Phase().String(), Joining: c.joiningText, Member: c.lifecycle.Cluster().Joined,
+		State: api.CellPhase(c.lifecycle.Phase().String()), Joining: c.joiningText, Member: c.lifecycle.Cluster().Joined,
 	}
 }
 

@@ -47,7 +47,7 @@ func TestNotReadyReasonIsReplicated(t *testing.T) {
 			t.Errorf("status reports %q, explain %s", one.Reason, explained.Payload)
 		}
 
-		return one.Instances[0].State, one.Instances[0].Reason + " | " + one.Reason
+		return string(one.Instances[0].State), one.Instances[0].Reason + " | " + one.Reason
 	}
 
 	report := func(change func(*reconcile.Actual)) {

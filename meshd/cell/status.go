@@ -84,7 +84,7 @@ func (c *Cell) selfStatus() api.CellSelf {
 	}
 
 	return api.CellSelf{
-		ID: c.config.Self.String(), State: c.lifecycle.Phase().String(), Version: c.config.Software,
+		ID: c.config.Self.String(), State: api.CellPhase(c.lifecycle.Phase().String()), Version: c.config.Software,
 		Cluster: hex64(c.lifecycle.ClusterID()), Address: address, Driver: c.config.Driver,
 		Incarnation: c.incarnation, UptimeSeconds: int64(c.now.Sub(c.started) / time.Second),
 		Authoritative: c.lifecycle.Boot().Authoritative, Keys: c.store.Len(), StateDirectory: c.config.Directory,
@@ -110,7 +110,7 @@ func (c *Cell) cellInfos() []api.CellInfo {
 			Devices: strings.Fields(view.capacity.Devices),
 		}
 		if view.hasStatus {
-			info.State = view.status.MemberState.String()
+			info.State = api.MemberState(view.status.MemberState.String())
 		}
 
 		if view.dampedUntil > c.now {
@@ -151,7 +151,7 @@ func (c *Cell) describeContact(info *api.CellInfo, view *cellView) {
 	}
 
 	c.transport.DescribePath(info, m)
-	info.Unreached = info.State != schema.Dead.String() && c.unreached(m)
+	info.Unreached = info.State != api.MemberDead && c.unreached(m)
 	info.RTTMicrosecond = int64(m.RTT / time.Microsecond)
 	if m.Heard != 0 {
 		info.HeardSeconds = float64(c.now.Sub(m.Heard)/time.Millisecond) / 1000

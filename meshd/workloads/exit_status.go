@@ -8,16 +8,10 @@ import (
 	"colloid.net/ipc/api"
 )
 
-// States of instances that exited and will not be restarted.
-const (
-	stateEnded  = "ended"  // exit code 0
-	stateFailed = "failed" // any other exit
-)
-
 // endedState derives a workload's state from its finished instances. One failure fails the workload, while success
 // requires every replica. The state is "ok" if some have succeeded and the rest are ready. The last result is false if
 // none of these applies.
-func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
+func endedState(status *api.WorkloadStatus) (state api.WorkloadState, reason string, ok bool) {
 	ended := 0
 	for _, instance := range status.Instances {
 		if !instance.Placed || instance.Digest != status.Digest {
@@ -25,17 +19,17 @@ func endedState(status *api.WorkloadStatus) (name, reason string, ok bool) {
 		}
 
 		switch instance.State {
-		case stateFailed:
-			return stateFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
+		case api.InstanceFailed:
+			return api.WorkloadFailed, fmt.Sprintf("%s on cell %s%s, will not be restarted", exitText(instance), instance.Cell,
 				whyUnknown(instance)), true
-		case stateEnded:
+		case api.InstanceEnded:
 			ended++
 		}
 	}
 
 	switch {
 	case ended > 0 && ended >= status.Replicas:
-		return stateEnded, "", true
+		return api.WorkloadEnded, "", true
 	case ended > 0 && ended+status.Ready >= status.Replicas:
 		return "ok", "", true // the others still run
 	}

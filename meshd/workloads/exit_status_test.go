@@ -12,9 +12,9 @@ import (
 func TestEndedWorkloadIsNotStarting(t *testing.T) {
 	code := func(n int) *int { return &n }
 	instance := func(state string, exit *int) api.InstanceInfo {
-		return api.InstanceInfo{Cell: "c", State: state, ExitCode: exit, Placed: true, Digest: "d"}
+		return api.InstanceInfo{Cell: "c", State: api.InstanceState(state), ExitCode: exit, Placed: true, Digest: "d"}
 	}
-	ended, failed, ready := instance(stateEnded, code(0)), instance(stateFailed, code(7)), instance("ready", nil)
+	ended, failed, ready := instance("ended", code(0)), instance("failed", code(7)), instance("ready", nil)
 	starting := instance("starting", nil)
 	surplus, old := failed, failed
 
@@ -26,21 +26,21 @@ func TestEndedWorkloadIsNotStarting(t *testing.T) {
 		want      string
 		reason    string
 	}{
-		{"all ended", []api.InstanceInfo{ended, ended}, 0, stateEnded, ""},
+		{"all ended", []api.InstanceInfo{ended, ended}, 0, "ended", ""},
 		{"one of two ended", []api.InstanceInfo{ended, starting}, 0, "", ""},
 		{"one ended, one runs", []api.InstanceInfo{ended, ready}, 1, "ok", ""},
-		{"one failed", []api.InstanceInfo{ready, failed}, 1, stateFailed, "failed (exit 7) on cell c"},
-		{"never ran, told here", []api.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user, will not be restarted")}, 0,
-			stateFailed, "exit code unknown on cell c: cannot start: no user, will not be restarted"},
-		{"never ran, told elsewhere", []api.InstanceInfo{because(instance(stateFailed, code(-1)), "cannot start: no user")}, 0,
-			stateFailed, "exit code unknown on cell c: cannot start: no user, will not be restarted"},
-		{"unknown exit", []api.InstanceInfo{instance(stateFailed, code(-1)), ended}, 0, stateFailed, "exit code unknown"},
+		{"one failed", []api.InstanceInfo{ready, failed}, 1, "failed", "failed (exit 7) on cell c"},
+		{"never ran, told here", []api.InstanceInfo{because(instance("failed", code(-1)), "cannot start: no user, will not be restarted")}, 0,
+			"failed", "exit code unknown on cell c: cannot start: no user, will not be restarted"},
+		{"never ran, told elsewhere", []api.InstanceInfo{because(instance("failed", code(-1)), "cannot start: no user")}, 0,
+			"failed", "exit code unknown on cell c: cannot start: no user, will not be restarted"},
+		{"unknown exit", []api.InstanceInfo{instance("failed", code(-1)), ended}, 0, "failed", "exit code unknown"},
 		{"a surplus copy and one of an older version failed", []api.InstanceInfo{surplus, old, starting}, 0, "", ""},
 		{"nothing yet", nil, 0, "", ""},
 	} {
 		status := api.WorkloadStatus{Replicas: 2, Ready: c.ready, Digest: "d", Instances: c.instances}
 		name, reason, ok := endedState(&status)
-		if name != c.want || ok != (c.want != "") || !strings.Contains(reason, c.reason) {
+		if string(name) != c.want || ok != (c.want != "") || !strings.Contains(reason, c.reason) {
 			t.Errorf("%s: %q, %q, %v", c.name, name, reason, ok)
 		}
 	}

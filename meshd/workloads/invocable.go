@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -68,10 +69,10 @@ func (o *Orchestrator) WhyNotInvoked(workloadName string) (text string, again bo
 	for _, instance := range status.Instances {
 		of := fmt.Sprintf("the instance of %s on cell %s", view.key, instance.Cell)
 		switch instance.State {
-		case schema.EndpointReady.String(), schema.EndpointDraining.String(), schema.EndpointStopping.String():
+		case api.InstanceReady, api.InstanceDraining, api.InstanceStopping:
 			return of + " is not responding or has just exited: try again", true
-		case schema.EndpointStarting.String(), schema.EndpointUnready.String(), schema.EndpointReserved.String(),
-			schema.EndpointRequested.String():
+		case api.InstanceStarting, api.InstanceUnready, api.InstanceReserved,
+			api.InstanceRequested:
 			text = of + " is starting"
 			if instance.Restarts > 0 {
 				text += fmt.Sprintf(", after %d restarts", instance.Restarts)

@@ -35,8 +35,9 @@ type localInstance struct {
 	reported bool
 	spec     *workload.Spec // of actual; never nil
 
-	starting bool   // a start has been decided, and runnerd has not answered it
-	raw      []byte // the spec to start
+	starting bool          // a start has been decided, and runnerd has not answered it
+	raw      []byte        // the spec to start
+	reason   decide.Reason // for the reservation, which the start logs
 	// A start waits while the archive is being written, and until peers have had time to learn of it.
 	unrecorded bool
 	notBefore  clock.Instant
@@ -389,9 +390,6 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 	}
 
 	sv.o.actions++
-	if action.Kind != reconcile.Withdraw {
-		sv.o.host.Log(controller.LevelInfo, action.Kind.String()+" "+action.Key+" ("+hex64(action.ID.Digest)+")")
-	}
 
 	return true
 }
@@ -437,4 +435,9 @@ func (sv *supervisor) makeRoom(view *workloadView, starting *localInstance) bool
 	}
 
 	return free
+}
+
+// logInstance logs a change of a local instance.
+func (sv *supervisor) logInstance(level controller.Level, message string, view *workloadView, l *localInstance, reason string) {
+	sv.o.host.Log(level, message, "workload", view.name, "replica", l.slot, "revision", hex64(l.digest), "reason", reason)
 }

@@ -350,15 +350,17 @@ func (rc *reconciler) takeSteps(view *workloadView) (changed bool) {
 			// The plan has only made Since later than the replica's other records. A time before born would make the
 			// instance look like a leftover of a deleted workload with the same name.
 			next.Since = max(next.Since, rc.o.wallSeconds(), rc.o.views.rollout(view).born)
+			l.reason = step.Reason
 		case decide.Start:
 			l.starting, l.raw, l.asked, l.unready = true, rc.rawOf(view, next.Digest), 0, 0
+			rc.o.supervisor.logInstance(controller.LevelInfo, "starting an instance", view, l, string(cmp.Or(l.reason, step.Reason)))
 			// A new revision is about to use the data of the old one.
 			if next.Replaces && len(rc.o.specOf(view, next.Digest).Volumes) > 0 {
 				rc.o.archive.writeAhead(view, &next, l)
 			}
 		case decide.Stop:
 			l.starting, l.stopping, l.asked = false, true, 0
-			rc.o.host.Log(controller.LevelDebug, "stopping "+view.key+" ("+hex64(next.Digest)+"): "+string(step.Reason))
+			rc.o.supervisor.logInstance(controller.LevelInfo, "stopping an instance", view, l, string(step.Reason))
 		}
 
 		if record := r.find(next.Digest); step.Action == decide.Forget {

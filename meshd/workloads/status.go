@@ -40,7 +40,7 @@ func (o *Orchestrator) Status(status *api.Status) {
 
 	for i := range status.Cells {
 		status.Cells[i].Instances = instances[status.Cells[i].ID]
-		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == schema.Alive.String() {
+		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == api.MemberAlive {
 			c.State, c.InPlacement = "unknown", false // known only from the snapshot
 		}
 	}
@@ -83,14 +83,14 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(api.A
 		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
 			add(api.AlarmWorkloadUnavailable.Critical(
 				fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
-					cmp.Or(w.Reason, w.State)),
+					cmp.Or(w.Reason, string(w.State))),
 				"colloid explain "+w.Key).ForWorkload(w.Key))
 		} else if w.State == "unsatisfied" || w.State == "invalid" {
 			add(api.AlarmWorkloadUnavailable.Warning(w.Key+": "+w.Reason,
 				"colloid explain "+w.Key).ForWorkload(w.Key))
 		}
 
-		if w.State == stateFailed { // will not be restarted, so it needs an operator
+		if w.State == api.WorkloadFailed { // will not be restarted, so it needs an operator
 			add(api.AlarmWorkloadFailed.Critical(w.Key+": "+w.Reason,
 				"read its log, then change the workload or delete it").ForWorkload(w.Key))
 		}
@@ -116,7 +116,7 @@ func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(api.A
 // limitAlarm warns if a ready instance has recently hit a limit, which is the only reason that it can have.
 func limitAlarm(w *api.WorkloadStatus, add func(api.Alarm)) {
 	for _, instance := range w.Instances {
-		if instance.State == schema.EndpointReady.String() && instance.Reason != "" {
+		if instance.State == api.InstanceReady && instance.Reason != "" {
 			add(api.AlarmWorkloadLimit.Warning(w.Key+": on cell "+instance.Cell+": "+instance.Reason,
 				"the warning ends ten minutes after the last time").ForWorkload(w.Key))
 			return
@@ -173,7 +173,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	status.Stopped = view.wanted != nil && view.wanted.StoppedReplicas > 0
 	old := 0
 	for _, instance := range status.Instances {
-		if instance.State != schema.EndpointReady.String() {
+		if instance.State != api.InstanceReady {
 			continue
 		}
 
@@ -199,7 +199,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "conflict", "frozen until `colloid resolve "+view.key+"`"
 	case view.invalid != "":
 		status.State, status.Reason = "invalid", view.invalid
-	case hasEnded && ended == stateFailed:
+	case hasEnded && ended == api.WorkloadFailed:
 		status.State, status.Reason = ended, how
 	case view.held:
 		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
@@ -208,7 +208,7 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "stalled", fmt.Sprintf("the update failed on cell %s and was stopped: %s", view.rolloutFailure.Cell,
 			view.rolloutFailure.Reason)
 	case status.Ready < status.Replicas && unsupervisedReason(status.Instances) != "":
-		status.State, status.Reason = stateUnsupervised, unsupervisedReason(status.Instances)
+		status.State, status.Reason = api.WorkloadUnsupervised, unsupervisedReason(status.Instances)
 	case r.crashLoops(view):
 		failures := r.o.denials.failuresOf(view, view.digest)
 		last := failures[len(failures)-1]
@@ -286,7 +286,7 @@ func (r *reporter) describeRollout(status *api.WorkloadStatus, view *workloadVie
 func endedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
 		switch {
-		case instance.State != schema.EndpointBackoff.String():
+		case instance.State != api.InstanceBackoff:
 		case instance.Reason != "":
 			return "on cell " + instance.Cell + ": " + instance.Reason
 		default:
@@ -301,7 +301,7 @@ func endedReason(instances []api.InstanceInfo) string {
 // changes too often to replicate.
 func notReadyReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
-		if (instance.State == schema.EndpointStarting.String() || instance.State == schema.EndpointUnready.String()) &&
+		if (instance.State == api.InstanceStarting || instance.State == api.InstanceUnready) &&
 			instance.Reason != "" {
 			return "on cell " + instance.Cell + ": " + instance.Reason
 		}
@@ -436,7 +436,7 @@ func (v *workloadView) hasInstance(on wire.CellID, slot uint16, digest uint64) b
 }
 
 // doubt returns the state to show for the instances of a cell whose records may be outdated, or "".
-func (r *reporter) doubt(id wire.CellID) string {
+func (r *reporter) doubt(id wire.CellID) api.InstanceState {
 	switch c := r.o.cell(id); {
 	case c.Trusted && (id != r.o.self || r.o.runner.known):
 		// The records are current. The local ones are from the previous run until runnerd has connected.
@@ -446,7 +446,7 @@ func (r *reporter) doubt(id wire.CellID) string {
 	case r.o.member(id).Suspected && r.o.host.Self().Isolated:
 		return "unreachable" // an isolated cell does not declare its peers dead
 	case r.o.unsupervisedAt(id):
-		return stateUnsupervised
+		return api.InstanceUnsupervised
 	}
 
 	return "unknown"
@@ -459,7 +459,7 @@ func numbered(infos []api.InstanceInfo, byNumber bool) []api.InstanceInfo {
 		switch {
 		case i.State == "unreachable":
 			return 2
-		case byNumber && i.State != schema.EndpointReady.String():
+		case byNumber && i.State != api.InstanceReady:
 			return 1
 		}
 		return 0
@@ -486,7 +486,7 @@ func numbered(infos []api.InstanceInfo, byNumber bool) []api.InstanceInfo {
 // instanceInfo converts a record for status. An instance that has exited for good is shown as ended or failed.
 func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *schema.EndpointInstance) api.InstanceInfo {
 	info := api.InstanceInfo{
-		Cell: cell.String(), Slot: int(instance.Slot), State: instance.State.String(), Ports: instance.Ports,
+		Cell: cell.String(), Slot: int(instance.Slot), State: api.InstanceState(instance.State.String()), Ports: instance.Ports,
 		Restarts: int(instance.Restarts), Digest: hex64(instance.Digest), Reason: instance.Reason,
 		Placed: view.placed(cell, instance.Slot),
 	}
@@ -499,9 +499,9 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 	if instance.State == schema.EndpointExited || instance.Finished {
 		code := int(instance.ExitCode)
 		info.ExitCode = &code
-		info.State = stateEnded
+		info.State = api.InstanceEnded
 		if code != 0 {
-			info.State = stateFailed
+			info.State = api.InstanceFailed
 		}
 	}
 
@@ -572,7 +572,7 @@ func (r *reporter) explainReply(key string) controller.Response {
 
 		for _, instance := range status.Instances {
 			if instance.Cell == line.Cell {
-				line.Instance = instance.State
+				line.Instance = string(instance.State)
 				if instance.ExitCode != nil {
 					line.Instance = exitText(instance)
 				}

@@ -123,14 +123,10 @@ func (r *reporter) runsOn(id wire.CellID) string {
 	return fmt.Sprintf("%d instances at the last report", n)
 }
 
-// stateUnsupervised is the state of an instance whose runnerd is down, and of an otherwise healthy workload with such
-// an instance.
-const stateUnsupervised = "unsupervised"
-
 // unsupervisedReason returns a reason naming the first unsupervised instance's cell, or "".
 func unsupervisedReason(instances []api.InstanceInfo) string {
 	for _, instance := range instances {
-		if instance.State == stateUnsupervised {
+		if instance.State == api.InstanceUnsupervised {
 			return "unknown because cell " + instance.Cell + " has lost its runnerd; its instances are probably still running"
 		}
 	}

@@ -29,7 +29,7 @@ func WaitVolume(ctx context.Context, cells []*Cell, group string, states ...stri
 			}
 
 			for _, v := range status.Volumes {
-				if v.Name == group && v.Owner == status.Cell.ID && v.Serving && slices.Contains(states, v.State) {
+				if v.Name == group && v.Owner == status.Cell.ID && v.Serving && slices.Contains(states, string(v.State)) {
 					return nil
 				}
 			}

@@ -243,7 +243,7 @@ func (n networked) awaitState(key, state string) {
 	n.t.Helper()
 	n.await(n.Running()[0], key+" to be "+state, func(status *api.Status) bool {
 		w, _ := workloadOf(status, key)
-		return w.State == state
+		return string(w.State) == state
 	})
 }
 

@@ -45,7 +45,7 @@ func stateOf(ctx context.Context, from *cluster.Cell, id string) (string, error)
 
 	for _, c := range status.Cells {
 		if c.ID == id {
-			return c.State, nil
+			return string(c.State), nil
 		}
 	}
 

@@ -19,7 +19,7 @@ func (f *fixture) waitState(key, state string) {
 	f.wait(key+" to be "+state, func(ctx context.Context) error {
 		status, err := f.Cells[0].Status(ctx)
 		if err == nil && !slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
-			return w.Key == key && w.State == state
+			return w.Key == key && string(w.State) == state
 		}) {
 			err = fmt.Errorf("%+v", status.Workloads)
 		}

@@ -337,7 +337,7 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 		state := map[bool]string{true: "held", false: "stalled"}[rollback]
 		for _, n := range w.nodes {
 			got := n.Workload("spread.web")
-			if got.State != state || !strings.Contains(got.Reason, "could not be prepared for 2m0s: the registry has no such image") {
+			if string(got.State) != state || !strings.Contains(got.Reason, "could not be prepared for 2m0s: the registry has no such image") {
 				t.Errorf("n%d: %s: %s", n.Index, got.State, got.Reason)
 			}
 		}
@@ -353,7 +353,7 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 			run(t, w, time.Minute)
 		}
 
-		if got := w.Node(0).Workload("spread.web"); got.State != state || serves(w, first.Image) != 2 {
+		if got := w.Node(0).Workload("spread.web"); string(got.State) != state || serves(w, first.Image) != 2 {
 			t.Errorf("after a restart: %+v", got)
 		}
 

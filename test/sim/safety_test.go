@@ -110,7 +110,7 @@ func (s site) expectStatus(key, state, reason string, alarm bool) {
 			continue
 		}
 		got, status := n.Workload(key), statusOf(s.t, n)
-		if got.State != state || !strings.Contains(got.Reason, reason) || status.NeedsHuman != alarm {
+		if string(got.State) != state || !strings.Contains(got.Reason, reason) || status.NeedsHuman != alarm {
 			s.t.Fatalf("n%d: want %s (%s), alarm %t; got %+v, %+v", n.Index, state, reason, alarm, got, status.Alarms)
 		}
 	}

@@ -82,7 +82,7 @@ func awaitVolume(w *World, states ...string) bool {
 			}
 			status = api.Status{}
 			n.input(func(now clock.Instant) { n.cell.Do(now, func() { n.assembly.SyncVolumes.Status(&status) }) })
-			if isWritten && len(status.Volumes) == 1 && slices.Contains(states, status.Volumes[0].State) {
+			if isWritten && len(status.Volumes) == 1 && slices.Contains(states, string(status.Volumes[0].State)) {
 				return true
 			}
 		}

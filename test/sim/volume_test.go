@@ -121,7 +121,7 @@ func (w *volumeWorld) await(states string) api.VolumeStatus {
 	w.t.Helper()
 	for range 400 {
 		w.pass(time.Second)
-		if v := w.status().Volumes[0]; strings.Contains(states, v.State) && (!v.Serving || v.State == "unused" || w.writer() != nil) {
+		if v := w.status().Volumes[0]; strings.Contains(states, string(v.State)) && (!v.Serving || v.State == "unused" || w.writer() != nil) {
 			return v
 		}
 	}

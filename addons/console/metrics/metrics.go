@@ -143,7 +143,7 @@ func (s *scrape) workloads() {
 			missing = 0
 		}
 
-		s.add(workloadState, 1, w.Key, w.State)
+		s.add(workloadState, 1, w.Key, string(w.State))
 		s.add(workloadReplicas, float64(w.Replicas), w.Key)
 		s.add(workloadReady, float64(w.Ready), w.Key)
 		s.add(workloadServing, float64(w.Serving), w.Key)
@@ -181,7 +181,7 @@ func (s *scrape) volumes() {
 			s.syncVolume(&v)
 		}
 
-		s.add(volumeState, 1, v.Name, v.State)
+		s.add(volumeState, 1, v.Name, string(v.State))
 		s.add(volumeKind, 1, v.Name, cmp.Or(v.Replication, api.ReplicationSnapshot))
 		s.add(volumeSize, float64(v.Bytes), v.Name)
 		s.add(volumeFactor, float64(v.Factor), v.Name)

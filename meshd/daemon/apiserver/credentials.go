@@ -152,6 +152,7 @@ var levels = map[api.Code]level{
 	api.CodeVIPs:      levelRead,
 	api.CodePeers:     levelRead,
 	api.CodeVolume:    levelWrite,
+	api.CodeWaive:     levelWrite,
 	api.CodeEvents:    levelRead,
 	api.CodeWatch:     levelRead,
 	api.CodeAccess:    levelRead,

@@ -297,7 +297,7 @@ func (w *world) check(verb, want string) error {
 	case "lost":
 		return w.checkLoss(v, limit)
 	case "state":
-		ok = v.State == want
+		ok = string(v.State) == want
 	case "quiet":
 		ok = len(s.Alarms) == 0 && v.State == "ok"
 	case "alarm":

@@ -215,7 +215,7 @@ func (r reporter) observed(id wire.CellID) bool {
 }
 
 // state returns the most urgent state that applies to the volume, and adds the alarm for it.
-func (r reporter) state(v *api.VolumeStatus) string {
+func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	c := &r.cfg
 	copies := c.count(func(id wire.CellID) bool {
 		e := r.reportOf(id)

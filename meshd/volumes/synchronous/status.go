@@ -189,7 +189,7 @@ func (r reporter) describeReplica(cell, owner wire.CellID) api.VolumeReplica {
 }
 
 // state returns the most urgent state that applies to the volume, and adds the alarm for it.
-func (r reporter) state(v *api.VolumeStatus) string {
+func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 	members := r.members()
 	voters := countVoters(members)
 	healthy := 0
