@@ -1,5 +1,6 @@
 // Package packet sends JSON documents over a SOCK_SEQPACKET Unix socket. Each packet has one document of at most
-// MessageMax bytes and at most one descriptor. runnerd uses it with its image subprocesses and with the CLI.
+// MessageMax bytes and may carry descriptors. runnerd uses it with its image subprocesses and with the CLI, and the
+// volume daemons with each other.
 //
 // Send is safe for concurrent use; Receive is not. The peer is untrusted: an invalid packet is an error, and its
 // descriptors are closed.
@@ -12,7 +13,7 @@ import (
 	"io"
 	"net"
 	"os"
-	"sync"
+	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -23,17 +24,13 @@ import (
 // MessageMax bounds one document in bytes. The kernel's default socket buffer holds three of them.
 const MessageMax = 64 << 10
 
-// descriptorsMax leaves space for surplus descriptors, so that they are detected and closed.
-const descriptorsMax = 4
-
 // ErrMalformed means that the peer violated the protocol.
 var ErrMalformed = errors.New("packet: malformed message")
 
 // Conn is one end of a connection.
 type Conn struct {
 	socket *net.UnixConn
-	mutex  sync.Mutex // one sender at a time
-	buffer []byte     // receive buffer
+	buffer []byte // receive buffer
 }
 
 // Pair creates a connected pair: a Conn, and the other end to be inherited by a child.
@@ -96,6 +93,29 @@ func (c *Conn) Socket() *net.UnixConn { return c.socket }
 
 // Send sends a document and an optional descriptor. The caller keeps ownership of file.
 func (c *Conn) Send(document any, file *os.File) error {
+	if file == nil {
+		return Write(c.socket, document)
+	}
+	defer runtime.KeepAlive(file)
+	return Write(c.socket, document, int(file.Fd()))
+}
+
+// Receive reads one document. file is nil when the packet carries none; the caller closes it. It returns io.EOF if the
+// peer has closed, and ErrMalformed for an invalid packet.
+func (c *Conn) Receive(document any) (file *os.File, err error) {
+	if c.buffer == nil {
+		c.buffer = make([]byte, MessageMax)
+	}
+
+	descriptors, err := Read(c.socket, c.buffer, document, 1)
+	if len(descriptors) == 0 {
+		return nil, err
+	}
+	return os.NewFile(uintptr(descriptors[0]), "received"), nil
+}
+
+// Write sends a document and descriptors as one packet. The caller keeps ownership of the descriptors.
+func Write(socket *net.UnixConn, document any, descriptors ...int) error {
 	text, err := json.Marshal(document)
 	if err != nil {
 		return fmt.Errorf("packet: %w", err)
@@ -105,55 +125,41 @@ func (c *Conn) Send(document any, file *os.File) error {
 	}
 
 	var rights []byte
-	if file != nil {
-		rights = unix.UnixRights(int(file.Fd()))
+	if len(descriptors) > 0 {
+		rights = unix.UnixRights(descriptors...)
 	}
 
-	c.mutex.Lock()
-	defer c.mutex.Unlock()
-
-	_, _, err = c.socket.WriteMsgUnix(text, rights, nil)
+	_, _, err = socket.WriteMsgUnix(text, rights, nil)
 	return err
 }
 
-// Receive reads one document. file is nil when the packet carries none; the caller closes it. It returns io.EOF if the
-// peer has closed, and ErrMalformed for an invalid packet.
-func (c *Conn) Receive(document any) (file *os.File, err error) {
-	if c.buffer == nil {
-		c.buffer = make([]byte, MessageMax+1)
-	}
-
-	control := make([]byte, unix.CmsgSpace(descriptorsMax*4))
-	n, controlLength, flags, _, err := c.socket.ReadMsgUnix(c.buffer, control)
-	if err == nil && n == 0 && controlLength == 0 {
-		err = io.EOF
-	}
+// Read receives one document that fits buffer, with at most descriptorsMax descriptors, which the caller must close. Its
+// errors are those of Conn.Receive.
+func Read(socket *net.UnixConn, buffer []byte, document any, descriptorsMax int) ([]int, error) {
+	control := make([]byte, unix.CmsgSpace((descriptorsMax+1)*4)) // room to detect a surplus
+	n, controlLength, flags, _, err := socket.ReadMsgUnix(buffer, control)
 	if err != nil {
 		return nil, err
 	}
+	if n == 0 && controlLength == 0 {
+		return nil, io.EOF
+	}
 
 	descriptors, _ := unixsock.Descriptors(control[:controlLength])
-	refuse := func(why string) (*os.File, error) {
-		unixsock.Close(descriptors)
-		return nil, fmt.Errorf("%w: %s", ErrMalformed, why)
-	}
-
 	switch {
-	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0 || n > MessageMax:
-		return refuse("the message is too long")
-	case len(descriptors) > 1:
-		return refuse("the message carries more than one file descriptor")
+	case len(descriptors) > descriptorsMax:
+		err = errors.New("the message carries too many file descriptors")
+	case flags&(unix.MSG_TRUNC|unix.MSG_CTRUNC) != 0:
+		err = errors.New("the message is too long")
+	default:
+		err = json.Unmarshal(buffer[:n], document)
 	}
 
-	if err := json.Unmarshal(c.buffer[:n], document); err != nil {
-		return refuse(err.Error())
+	if err != nil {
+		unixsock.Close(descriptors)
+		return nil, fmt.Errorf("%w: %v", ErrMalformed, err)
 	}
-	if len(descriptors) == 1 {
-		unix.CloseOnExec(descriptors[0])
-		file = os.NewFile(uintptr(descriptors[0]), "received")
-	}
-
-	return file, nil
+	return descriptors, nil
 }
 
 // Credentials returns the credentials of the peer.

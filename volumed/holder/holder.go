@@ -9,8 +9,6 @@
 package holder
 
 import (
-	"encoding/json"
-	"errors"
 	"net"
 	"os"
 	"strconv"
@@ -18,16 +16,17 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"colloid.net/ipc/unixsock"
+	"colloid.net/ipc/packet"
 )
 
 // MemorySize is the size of the memory in which a holder keeps a mount's requests and its newest writes for blockd.
 const MemorySize = 3 << 20
 
 const (
-	socketName  = "holder.sock"
-	messageMax  = 4096
-	sendTimeout = time.Second
+	socketName     = "holder.sock"
+	messageMax     = 4096
+	descriptorsMax = 2 // /dev/fuse and the memory
+	sendTimeout    = time.Second
 )
 
 // Report is a message to blockd. A holder's first Report carries /dev/fuse and the memory.
@@ -111,38 +110,13 @@ func Dial(directory string) (conn Conn, err error) {
 
 // Send sends a Report or an Order, with descriptors. It waits for at most a second.
 func (c Conn) Send(message any, descriptors ...int) error {
-	text, err := json.Marshal(message)
-	if err != nil {
-		return err
-	}
-
-	var rights []byte
-	if len(descriptors) > 0 {
-		rights = unix.UnixRights(descriptors...)
-	}
-
 	_ = c.SetWriteDeadline(time.Now().Add(sendTimeout)) // the write reports a closed socket
-	_, _, err = c.WriteMsgUnix(text, rights, nil)
-	return err
+	return packet.Write(c.UnixConn, message, descriptors...)
 }
 
 // Receive reads a Report or an Order. The caller owns the descriptors.
 func (c Conn) Receive(message any) (descriptors []int, err error) {
-	var text [messageMax]byte
-	control := make([]byte, unix.CmsgSpace(8))
-	n, controlLength, _, _, err := c.ReadMsgUnix(text[:], control)
-	if err != nil {
-		return nil, err
-	}
-
-	descriptors, err = unixsock.Descriptors(control[:controlLength])
-	err = errors.Join(err, json.Unmarshal(text[:n], message))
-	if err != nil {
-		unixsock.Close(descriptors)
-		return nil, err
-	}
-
-	return descriptors, nil
+	return packet.Read(c.UnixConn, make([]byte, messageMax), message, descriptorsMax)
 }
 
 // Describe returns an error as text that fits a Report, or "" for nil.
