@@ -52,6 +52,7 @@ func addVerbAliases(command *cobra.Command) {
 func cellsCommand(a *client.App) *cobra.Command {
 	command := cluster.CellsCommand(a)
 	command.AddCommand(provision.AddCommand(a), provision.UpgradeCommand(a))
+	command.AddCommand(host.LogLevelCommand(a), host.ProfileCommand(a))
 	return command
 }
 

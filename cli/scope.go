@@ -12,7 +12,7 @@ import (
 var hostCommands = []string{
 	"colloid", "colloid service", "colloid relay", "colloid connect", "colloid doctor", "colloid cluster metrics",
 	"colloid cluster policy check", "colloid trust pin", "colloid cluster audit tail",
-	"colloid cluster audit verify", "colloid cluster audit seal",
+	"colloid cluster audit verify", "colloid cluster audit seal", "colloid cells log-level", "colloid cells profile",
 }
 
 // cellCommands change the cell that receives them, so they must not go to whichever cell of a context answers.

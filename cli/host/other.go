@@ -4,6 +4,8 @@ package host
 
 import (
 	"context"
+	"log/slog"
+	"time"
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
@@ -32,3 +34,9 @@ func runDoctor(context.Context, *client.App, *pflag.FlagSet, client.OutputFormat
 func execServer(*client.App, *cobra.Command) error { return exit.ErrNotLinux }
 
 func startConsole(context.Context, *client.App, bool) (string, error) { return "", exit.ErrNotLinux }
+
+func setLogLevel(context.Context, *client.App, string, slog.Level) error { return exit.ErrNotLinux }
+
+func takeProfile(context.Context, *client.App, string, string, time.Duration) ([]byte, error) {
+	return nil, exit.ErrNotLinux
+}

@@ -7,12 +7,11 @@ import (
 
 	"colloid.net/addons/backup"
 	"colloid.net/internal/helper"
-	"colloid.net/internal/policyfile"
 )
 
 func main() {
-	helper.ClientMain("backup", backup.CheckPolicy, func(ctx context.Context, socket string, policy policyfile.Options) error {
-		backup.Run(ctx, socket, policy)
+	helper.Main("backup", helper.Client, nil, backup.CheckPolicy, func(ctx context.Context, p *helper.Process) error {
+		backup.Run(ctx, p.Socket, p.Policy)
 		return nil
 	})
 }

@@ -21,7 +21,7 @@ func main() {
 
 	// A thread that blocks in fdatasync must not hold up the others until the runtime notices.
 	runtime.GOMAXPROCS(max(runtime.GOMAXPROCS(0), 4))
-	helper.Main("blockd", nil, blockd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+	helper.Main("blockd", helper.Commanded, nil, blockd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
 		d, err := blockd.Open(p)
 		if err != nil {
 			return err

@@ -19,7 +19,7 @@ import (
 func main() {
 	wgworker.RunIfWorker()
 	var device int
-	helper.Main("bpfd", func(flags *flag.FlagSet) {
+	helper.Main("bpfd", helper.Commanded, func(flags *flag.FlagSet) {
 		flags.IntVar(&device, "device-fd", -1, "`descriptor` of /dev/net/tun, for hosts where only root may open it")
 	}, policy.Parse, func(ctx context.Context, p *helper.Process) error {
 		unix.CloseOnExec(device)

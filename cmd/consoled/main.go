@@ -10,11 +10,11 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"net"
 	"net/http"
 	"os"
 	"os/signal"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -24,6 +24,8 @@ import (
 	"colloid.net/addons/console"
 	"colloid.net/addons/console/feed"
 	"colloid.net/addons/console/metrics"
+	"colloid.net/internal/debugsock"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/service"
 )
 
@@ -62,6 +64,12 @@ func run(ctx context.Context) error {
 		return err
 	}
 	defer listener.Close()
+
+	if directory := os.Getenv("RUNTIME_DIRECTORY"); directory != "" { // set by systemd
+		slog.SetDefault(service.NewLogger(*mode, os.Stderr))
+		stopDebugging := debugsock.Start(directory)
+		defer stopDebugging()
+	}
 
 	server := &http.Server{
 		ReadHeaderTimeout: 5 * time.Second, ReadTimeout: 15 * time.Second, WriteTimeout: time.Minute,
@@ -156,17 +164,5 @@ func announce(url string) error {
 		return fmt.Errorf("%s is not a regular file", *urlFile)
 	}
 
-	file, err := os.CreateTemp(filepath.Dir(*urlFile), ".url")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(file.Name())
-
-	_, err = fmt.Fprintln(file, url)
-	err = errors.Join(err, file.Close())
-	if err != nil {
-		return err
-	}
-
-	return os.Rename(file.Name(), *urlFile)
+	return safepath.WriteFile(*urlFile, []byte(url+"\n"), 0o600)
 }

@@ -8,12 +8,15 @@ import (
 
 	"colloid.net/addons/controld"
 	"colloid.net/internal/helper"
-	"colloid.net/internal/policyfile"
 )
 
 func main() {
-	pin := flag.String("trust-policy", "/etc/colloid/trust.policy", "`file` that pins the root key")
-	helper.ClientMain("controld", controld.ParsePolicy, func(ctx context.Context, socket string, policy policyfile.Options) error {
-		return controld.Run(ctx, socket, *pin, policy)
+	var pin string
+	flags := func(flags *flag.FlagSet) {
+		flags.StringVar(&pin, "trust-policy", "/etc/colloid/trust.policy", "`file` that pins the root key")
+	}
+
+	helper.Main("controld", helper.Client, flags, controld.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+		return controld.Run(ctx, p.Socket, pin, p.Policy)
 	})
 }

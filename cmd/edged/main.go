@@ -6,7 +6,6 @@ import (
 	"context"
 	"log/slog"
 	"os"
-	"os/signal"
 	"slices"
 	"strings"
 
@@ -14,19 +13,15 @@ import (
 
 	"colloid.net/addons/edged"
 	"colloid.net/internal/helper"
-	"colloid.net/internal/policyfile"
 	"colloid.net/internal/policyfile/edge"
-	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
 )
 
 func main() {
-	restart := make(chan os.Signal, 1)
-	signal.Notify(restart, service.RestartSignal)
 	binary, _ := os.Executable() // an upgrade replaces the file at this path
 	var sockets string
-	helper.ClientMain("edged", edge.Parse, func(ctx context.Context, socket string, options policyfile.Options) error {
-		sockets = edged.Run(ctx, socket, options, restart)
+	helper.Main("edged", helper.Client, nil, edge.Parse, func(ctx context.Context, p *helper.Process) error {
+		sockets = edged.Run(ctx, p.Socket, p.Policy, p.RestartRequests())
 		return nil
 	})
 	if sockets == "" {

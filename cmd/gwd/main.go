@@ -10,7 +10,7 @@ import (
 )
 
 func main() {
-	helper.Main("gwd", nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
+	helper.Main("gwd", helper.Commanded, nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
 		d := gwd.New(p)
 		p.Release = d.Release
 		return helper.Serve(ctx, p, d)

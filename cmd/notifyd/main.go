@@ -7,12 +7,11 @@ import (
 
 	"colloid.net/addons/notifyd"
 	"colloid.net/internal/helper"
-	"colloid.net/internal/policyfile"
 )
 
 func main() {
-	helper.ClientMain("notifyd", notifyd.ParsePolicy, func(ctx context.Context, socket string, policy policyfile.Options) error {
-		notifyd.Run(ctx, socket, policy)
+	helper.Main("notifyd", helper.Client, nil, notifyd.ParsePolicy, func(ctx context.Context, p *helper.Process) error {
+		notifyd.Run(ctx, p.Socket, p.Policy)
 		return nil
 	})
 }

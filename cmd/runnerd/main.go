@@ -38,7 +38,7 @@ func main() {
 
 	var options runnerd.Options
 	var operators, parent string
-	helper.Main("runnerd", func(flags *flag.FlagSet) {
+	helper.Main("runnerd", helper.Commanded, func(flags *flag.FlagSet) {
 		flags.StringVar(&options.Credentials, "credentials", "/etc/colloid/registries.credentials", "`file` of registry credentials")
 		flags.StringVar(&options.TrustPolicy, "trust-policy", "/etc/colloid/trust.policy", "`file` that pins the root key")
 		flags.StringVar(&operators, "operator-socket", "", "`path` of the socket for colloid image")

@@ -1,6 +1,7 @@
 package helper
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -11,7 +12,7 @@ func TestNewerStateDirectoryIsRefusedUntouched(t *testing.T) {
 	p := &Process{Directory: t.TempDir()}
 	format := filepath.Join(p.Directory, "format")
 	check(t, os.WriteFile(format, []byte("2\n"), 0o644))
-	if err := p.Open(); !permanent(err) || !strings.Contains(err.Error(), "install the newer release") {
+	if err := p.Open(); !errors.Is(err, ErrMisconfigured) || !strings.Contains(err.Error(), "install the newer release") {
 		t.Fatalf("got %v, want a permanent error with the remedy", err)
 	}
 	if entries, _ := os.ReadDir(p.Directory); len(entries) != 1 {

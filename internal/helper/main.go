@@ -1,13 +1,13 @@
-// Package helper is the framework for the privileged daemons that meshd commands.
+// Package helper is the framework for the daemons that run beside meshd under a host policy.
 //
-// A helper defines two protobuf messages, Command and Event. Field 1 of each is a uint64 that this package and
-// meshd/daemon/helpers/helperlink fill in: "sequence" and "acknowledged". A message with no other field is a heartbeat or its
-// answer, and neither side's handler sees it. Messages should describe state and not changes, so that either side
-// can restart and send everything again.
+// A helper that meshd commands defines two protobuf messages, Command and Event. Field 1 of each is a uint64 that this
+// package and meshd/daemon/helpers/helperlink fill in: "sequence" and "acknowledged". A message with no other field is a
+// heartbeat or its answer, and neither side's handler sees it. Messages should describe state and not changes, so that
+// either side can restart and send everything again.
 //
 // A helper's main function is:
 //
-//	helper.Main("exampled", nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
+//	helper.Main("exampled", helper.Commanded, nil, policy.Parse, func(ctx context.Context, p *helper.Process) error {
 //		d := exampled.New(p.Directory, policyfile.Open(p.Policy, policy.Parse))
 //		return helper.Serve(ctx, p, d)
 //	})
@@ -18,6 +18,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"log/slog"
 	"os"
 	"os/signal"
@@ -30,6 +31,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/audit"
+	"colloid.net/internal/debugsock"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/launch"
@@ -42,11 +44,24 @@ var ErrMisconfigured = errors.New("invalid configuration")
 // and package removal. SIGTERM and service.RestartSignal leave everything in place.
 const ReleaseSignal = unix.SIGUSR1
 
+// Kind says how a helper is connected to meshd.
+type Kind int
+
+const (
+	// Commanded is a helper that always runs, and takes meshd's commands with Serve.
+	Commanded Kind = iota
+	// Client is a helper that uses the local API at Process.Socket. It exits when its policy has no work for it.
+	Client
+	// Standalone is like Client, but has no connection to meshd.
+	Standalone
+)
+
 // Process is the environment of a running helper. The zero value works with Attach, for tests.
 type Process struct {
 	Directory string             // state directory; it exists and is locked
 	Policy    policyfile.Options // for policyfile.Open
 	Audit     *audit.Log
+	Socket    string // path of the local API's socket, for a Client
 	// Loop, if set, runs a function on the helper's own event loop and waits for it. It returns false once the loop
 	// has stopped. By default a mutex serializes the calls.
 	Loop func(func()) bool
@@ -76,30 +91,43 @@ func (p *Process) Do(f func()) {
 }
 
 // Main is the main function of the helper called name. It sets up the default slog logger, parses the common flags
-// and those added by flags (which may be nil), opens the state directory, calls run and exits. SIGTERM cancels the
-// context. parse implements --check-policy.
-func Main[P any](name string, flags func(*flag.FlagSet), parse policyfile.Parser[P],
+// and those added by flags (which may be nil), opens the state directory and the debugging socket, and calls run. It
+// returns if run succeeds, and exits otherwise. SIGTERM cancels the context. parse implements --check-policy.
+func Main[P any](name string, kind Kind, flags func(*flag.FlagSet), parse policyfile.Parser[P],
 	run func(context.Context, *Process) error) {
 	report := launch.CaptureCrashOutput()
 	slog.SetDefault(service.NewLogger(name, os.Stderr))
-	err := start(name, flags, parse, run)
+
+	p := &Process{release: make(chan os.Signal, 1), restart: make(chan os.Signal, 1)}
+	signal.Notify(p.restart, service.RestartSignal)
+	signal.Notify(p.release, ReleaseSignal)
+
+	onlyCheck, err := p.applyFlags(name, kind, flags)
+	if onlyCheck {
+		os.Exit(checkPolicy(p.Policy.Path, parse))
+	}
+	if err == nil {
+		err = p.run(kind, run)
+	}
 	if err == nil || errors.Is(err, flag.ErrHelp) {
-		os.Exit(0)
+		return
 	}
 
 	slog.Error("exiting", "error", err)
 	report(err)
-	if permanent(err) {
+
+	// meshd raises an alarm about a commanded helper that stays down. The others keep trying.
+	needsOperator := kind == Commanded && isObstructed(err)
+	if needsOperator || errors.Is(err, ErrMisconfigured) {
 		os.Exit(launch.ExitMisconfigured)
 	}
-
 	os.Exit(1)
 }
 
-// permanent reports whether err is about the configuration or an obstructed state directory.
-func permanent(err error) bool {
+// isObstructed reports whether err is about an obstructed state directory.
+func isObstructed(err error) bool {
 	for _, cause := range [...]error{
-		ErrMisconfigured, unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.EEXIST, unix.ENXIO, unix.EACCES, unix.EROFS,
+		unix.ENOTDIR, unix.EISDIR, unix.ELOOP, unix.EEXIST, unix.ENXIO, unix.EACCES, unix.EROFS,
 	} {
 		if errors.Is(err, cause) {
 			return true
@@ -108,44 +136,53 @@ func permanent(err error) bool {
 	return false
 }
 
-func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parser[P],
-	run func(context.Context, *Process) error) error {
-	p := &Process{release: make(chan os.Signal, 1), restart: make(chan os.Signal, 1)}
-	signal.Notify(p.restart, service.RestartSignal)
-	signal.Notify(p.release, ReleaseSignal)
+// applyFlags fills in p from the command line, and reports whether it has --check-policy.
+func (p *Process) applyFlags(name string, kind Kind, extra func(*flag.FlagSet)) (onlyCheck bool, err error) {
 	flags := flag.NewFlagSet(name, flag.ContinueOnError)
-	flags.IntVar(&p.launcherFD, "launcher-fd", -1, "`descriptor` on which the launcher passes connections from meshd")
-	flags.IntVar(&p.listenFD, "listen-fd", -1, "`descriptor` of a listening Unix socket, as passed by systemd")
+	flags.IntVar(&p.launcherFD, "launcher-fd", -1, "`descriptor` of the connection to the launcher")
 	flags.StringVar(&p.Directory, "directory", "/var/lib/colloid/"+name, "state `directory`")
 	flags.StringVar(&p.Policy.Path, "policy", "/etc/colloid/"+name+".policy", "policy `file`")
-	flags.Func("meshd-user", "`user` who may connect, besides root and the helper's own", p.setMeshdUser)
+	flags.BoolVar(&onlyCheck, "check-policy", false, "validate the policy file and exit")
 
-	check := flags.Bool("check-policy", false, "validate the policy file and exit")
+	switch kind {
+	case Commanded:
+		flags.IntVar(&p.listenFD, "listen-fd", -1, "`descriptor` of a listening Unix socket, as passed by systemd")
+		flags.Func("meshd-user", "`user` who may connect, besides root and the helper's own", p.setMeshdUser)
+	case Client:
+		flags.StringVar(&p.Socket, "socket", "/run/colloid/colloid.sock", "`path` of meshd's API socket")
+	}
 	if extra != nil {
 		extra(flags)
 	}
+
 	if err := flags.Parse(os.Args[1:]); err != nil {
-		return fmt.Errorf("%w: %w", ErrMisconfigured, err)
+		return false, fmt.Errorf("%w: %w", ErrMisconfigured, err)
+	}
+	if flags.NArg() > 0 {
+		return false, fmt.Errorf("%w: unexpected argument %q", ErrMisconfigured, flags.Arg(0))
 	}
 
-	if *check {
-		text, err := policyfile.Read(p.Policy.Path, nil)
-		if err == nil {
-			_, err = parse(p.Policy.Path, text)
-		}
-		if err != nil {
-			fmt.Fprintln(os.Stderr, err)
-			os.Exit(launch.ExitMisconfigured)
-		}
+	return onlyCheck, nil
+}
 
-		return nil
+// checkPolicy prints the problems of a policy file, and returns the exit status.
+func checkPolicy[P any](path string, parse policyfile.Parser[P]) int {
+	text, err := policyfile.Read(path, nil)
+	if err == nil {
+		_, err = parse(path, text)
+	}
+	if err != nil {
+		fmt.Fprintln(os.Stderr, err)
+		return launch.ExitMisconfigured
+	}
+	return 0
+}
+
+func (p *Process) run(kind Kind, run func(context.Context, *Process) error) error {
+	if kind == Commanded && (p.launcherFD < 0) == (p.listenFD < 0) {
+		return fmt.Errorf("%w: need exactly one of --launcher-fd and --listen-fd", ErrMisconfigured)
 	}
 
-	if flags.NArg() > 0 || (p.launcherFD < 0) == (p.listenFD < 0) {
-		return fmt.Errorf("%w: need exactly one of --launcher-fd and --listen-fd, and no arguments", ErrMisconfigured)
-	}
-
-	unix.CloseOnExec(max(p.launcherFD, p.listenFD))
 	if err := p.Open(); err != nil {
 		return err
 	}
@@ -153,10 +190,32 @@ func start[P any](name string, extra func(*flag.FlagSet), parse policyfile.Parse
 
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
-
 	signal.Notify(make(chan os.Signal, 1), unix.SIGHUP, unix.SIGPIPE) // children would inherit signal.Ignore
+
+	stopDebugging := debugsock.Start(p.Directory)
+	defer stopDebugging()
+
+	if kind == Commanded {
+		unix.CloseOnExec(max(p.launcherFD, p.listenFD))
+	} else if p.launcherFD >= 0 {
+		// Programs that the helper runs must not inherit the descriptor, but one that replaces it afterwards needs it.
+		unix.CloseOnExec(p.launcherFD)
+		defer func() { _, _ = unix.FcntlInt(uintptr(p.launcherFD), unix.F_SETFD, 0) }()
+
+		go func() { // the launcher closes its end when it exits
+			_, _ = io.Copy(io.Discard, os.NewFile(uintptr(p.launcherFD), "launcher"))
+			stop()
+		}()
+	}
+
 	return run(ctx, p)
 }
+
+// ReleaseRequests delivers ReleaseSignal to a helper that does not call Serve.
+func (p *Process) ReleaseRequests() <-chan os.Signal { return p.release }
+
+// RestartRequests delivers service.RestartSignal to a helper that does not call Serve.
+func (p *Process) RestartRequests() <-chan os.Signal { return p.restart }
 
 // MeshdUID returns the user given by --meshd-user, or root.
 func (p *Process) MeshdUID() uint32 { return p.meshdUID }

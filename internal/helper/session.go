@@ -1,10 +1,13 @@
 package helper
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
@@ -134,11 +137,13 @@ func receive[C Command](s *Session, h Handler[C]) error {
 			if command.GetSequence() == ring.Restart && s.exit != nil {
 				err = nil
 				s.exit()
-			} else {
-				err = s.advance(command.GetSequence())
-				if err == nil && !empty {
-					err = h.Handle(s, command)
-				}
+				return
+			}
+
+			err = s.advance(command.GetSequence())
+			if err == nil && !empty {
+				logCommand(command)
+				err = h.Handle(s, command)
 			}
 		})
 		if err != nil {
@@ -212,3 +217,18 @@ func (s *Session) Audit(action string, refusal error) {
 
 // Close drops the connection. Handler.Disconnected follows later.
 func (s *Session) Close() { s.link.Close() }
+
+// logCommand logs which fields a command has. Their values may be secret.
+func logCommand(command Command) {
+	if !slog.Default().Enabled(context.Background(), slog.LevelDebug) {
+		return
+	}
+
+	var fields []string
+	for field := range command.ProtoReflect().Range {
+		if field.Name() != "sequence" {
+			fields = append(fields, string(field.Name()))
+		}
+	}
+	slog.Debug("received a command from meshd", "sequence", command.GetSequence(), "fields", strings.Join(fields, ","))
+}

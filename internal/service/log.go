@@ -13,11 +13,14 @@ import (
 // DebugVariable is the environment variable that enables debug messages when it is not empty.
 const DebugVariable = "COLLOID_DEBUG"
 
+// LogLevel is the lowest level that the loggers of this process write. It may be changed at any time.
+var LogLevel slog.LevelVar
+
 // NewLogger returns the logger of the daemon called name. It writes one line of key=value pairs per message.
 func NewLogger(name string, out io.Writer) *slog.Logger {
-	options := &slog.HandlerOptions{}
+	options := &slog.HandlerOptions{Level: &LogLevel}
 	if os.Getenv(DebugVariable) != "" {
-		options.Level = slog.LevelDebug
+		LogLevel.Set(slog.LevelDebug)
 	}
 
 	if isJournal(out) {

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"colloid.net/internal/debugsock"
 	"colloid.net/internal/service"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/launch"
@@ -135,6 +136,10 @@ func Run(ctx context.Context, options Options) error {
 	if err != nil {
 		return err
 	}
+
+	stopDebugging := debugsock.Start(options.Directory)
+	defer stopDebugging()
+
 	return d.Run(ctx)
 }
 

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 	switch filepath.Base(os.Args[0]) {
 	case "exampled":
 		parse := func(_ string, text []byte) (string, error) { return string(text), nil }
-		helper.Main("exampled", nil, parse, func(ctx context.Context, p *helper.Process) error {
+		helper.Main("exampled", helper.Commanded, nil, parse, func(ctx context.Context, p *helper.Process) error {
 			return helper.Serve(ctx, p, exampleHelper{})
 		})
 	case "meshd":

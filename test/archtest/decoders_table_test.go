@@ -16,7 +16,6 @@ var unfuzzed = map[string]string{
 	"volumed/blockd loadKey":                       "reads 32 bytes from its own file",
 	"volumed/blockd volume.open":                   "passes its own file to protobuf",
 	"volumed/blockd volume.receive":                delegatesTo + "readMessage",
-	"volumed/holder Conn.Receive":                  "passes its input to encoding/json",
 	"volumed/mountd keeper.finishStep":             "reads the output of its own program",
 	"meshd/volumes/synchronous Controller.Command": "passes its input to encoding/json",
 	"meshd/volumes/synchronous Controller.receive": "passes its input to encoding/json",
@@ -29,6 +28,9 @@ var unfuzzed = map[string]string{
 
 	"meshd/cell/membership Controller.command": "needs a running cell; FuzzMembership in test/sim covers it",
 	"meshd/cell/membership parseRecord":        "needs a running cell; FuzzMembership in test/sim covers it",
+
+	"internal/debugsock Call":  "passes its input to encoding/json",
+	"internal/debugsock serve": "passes root's input to encoding/json",
 
 	"cli/compose noFiles.Load": "refuses every path",
 
