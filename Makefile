@@ -123,7 +123,7 @@ bench-vip: build ## benchmark VIPs against keepalived and nftables; needs root, 
 .PHONY: bench-scale
 bench-scale: ## benchmark the controllers with the records of 1,000 cells and 10,000 workloads, and as root 300 containers
 	cd test/bench && $(GO) run ./scale
-	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmarkManyContainers$$' ./test/e2e
+	COLLOID_TIER=soak $(GO) test -count=1 -v -run '^TestBenchmark(ManyContainers|IdleCell)$$' ./test/e2e
 
 .PHONY: bench-cluster
 bench-cluster: build ## benchmark failover, idle cost and 128 cells against memberlist; ARGS="-only failover"

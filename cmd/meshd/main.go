@@ -66,8 +66,7 @@ func main() {
 
 // Go runtime settings.
 const (
-	// cpusMin is the minimum GOMAXPROCS. The reactor holds a P while blocked in the kernel; a second P lets file
-	// I/O and the API run without waiting for the runtime to retake the first.
+	// cpusMin is the minimum GOMAXPROCS. A second P lets file I/O and the API run while the reactor is busy.
 	cpusMin = 2
 	// memoryBase and memoryPerKey set a soft memory limit that a healthy daemon never reaches. If memory leaks, the
 	// garbage collector works harder before the host runs out.

@@ -23,7 +23,8 @@ type suite struct {
 // suites are ordered from low-level to high-level.
 var suites = []suite{
 	{name: "cgroup", packagePath: "./runnerd/cgroup", run: "."},
-	{name: "reactor", packagePath: "./meshd/daemon/reactor", run: ".", skips: map[string]string{
+	// An emulated CPU runs Go code for so long that the runtime's own context switches dominate.
+	{name: "reactor", packagePath: "./meshd/daemon/reactor", run: ".", leave: "ContextSwitches", skips: map[string]string{
 		"TestLoopLatencyUnderGarbageCollection": "its latency limit assumes a real CPU",
 	}},
 	{name: "seccomp", packagePath: "./runnerd/sandbox/seccomp", run: "."},

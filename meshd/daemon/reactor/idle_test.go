@@ -2,6 +2,8 @@ package reactor
 
 import (
 	"net/netip"
+	"runtime"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -71,4 +73,51 @@ func cpuTime(t *testing.T) time.Duration {
 		t.Fatal(err)
 	}
 	return time.Duration(usage.Utime.Nano() + usage.Stime.Nano())
+}
+
+// An idle cell still has timers. Each should wake a few threads once, and not set the Go runtime's monitor thread
+// polling, which takes dozens of context switches.
+func TestTimerCostsFewContextSwitches(t *testing.T) {
+	const (
+		ticks       = 15
+		interval    = 25 * time.Millisecond
+		switchesMax = 16
+	)
+
+	onBothDrivers(t, func(t *testing.T, driver string) {
+		r := open(t, small(driver, loopback4))
+		next := r.Now()
+		var counts []int64
+		done := make(chan struct{})
+
+		stop := run(t, r, &script{
+			deadline: func() clock.Instant { return next },
+			tick: func() {
+				runtime.Gosched() // as in a daemon, where other goroutines run too
+
+				var usage unix.Rusage
+				unix.Getrusage(unix.RUSAGE_SELF, &usage)
+				counts = append(counts, usage.Nvcsw)
+
+				next = r.Now().Add(interval)
+				if len(counts) == ticks {
+					close(done)
+				}
+			},
+		})
+		<-done
+		stop()
+
+		// The median leaves out the ticks during which the reactor was preempted.
+		var switches []int64
+		for i := range ticks - 1 {
+			switches = append(switches, counts[i+1]-counts[i])
+		}
+
+		slices.Sort(switches)
+		t.Logf("context switches for each tick: %v", switches)
+		if median := switches[len(switches)/2]; median > switchesMax {
+			t.Errorf("a tick takes %d context switches, want at most %d", median, switchesMax)
+		}
+	})
 }

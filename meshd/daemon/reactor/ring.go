@@ -250,13 +250,11 @@ func (r *ring) next() *submission {
 func (r *ring) enter(wait bool) unix.Errno {
 	atomic.StoreUint32(r.submissionTail, r.tail)
 	submit := r.tail - atomic.LoadUint32(r.submissionHead)
-	var least uintptr
 	if wait {
-		least = 1
+		return blockingSyscall(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(submit), 1, enterGetEvents)
 	}
 
-	_, _, errno := unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(submit), least,
-		enterGetEvents, 0, 0)
+	_, _, errno := unix.Syscall6(unix.SYS_IO_URING_ENTER, uintptr(r.fd), uintptr(submit), 0, enterGetEvents, 0, 0)
 	return errno
 }
 

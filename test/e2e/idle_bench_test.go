@@ -1,0 +1,83 @@
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"colloid.net/internal/testenv"
+	"colloid.net/ipc/api"
+	"colloid.net/test/cluster"
+)
+
+// TestBenchmarkIdleCell prints the CPU use of a cell that runs three idle containers, in a cluster of three with the
+// cluster network. It is part of "make bench-scale".
+func TestBenchmarkIdleCell(t *testing.T) {
+	testenv.Soak(t)
+	const settle, period = 15 * time.Second, 30 * time.Second
+
+	options := cluster.Options{Helpers: []string{"gwd"}}
+	options.AllowSyncVolumes()
+	n := startNetworked(t, options, nil)
+	for _, name := range []string{"a", "b", "c"} {
+		n.deploy(fmt.Sprintf("spread %s { image %s; replicas 3 }", name, n.in("idle:1")))
+	}
+
+	n.await(n.Cells[0], "nine containers", func(s *api.Status) bool {
+		ready := 0
+		for _, w := range s.Workloads {
+			ready += w.Ready
+		}
+		return ready == 9
+	})
+
+	time.Sleep(settle)
+	before := usageByProgram(n.Cells)
+	time.Sleep(period)
+	after := usageByProgram(n.Cells)
+
+	cellSeconds := period.Seconds() * float64(len(n.Cells))
+	total := 0.0
+	for _, program := range slices.Sorted(maps.Keys(after)) {
+		percent := 100 * (after[program].cpu - before[program].cpu).Seconds() / cellSeconds
+		wakeups := float64(after[program].wakeups-before[program].wakeups) / cellSeconds
+		t.Logf("%-16s %.3f %% of a core, %.0f wake-ups a second", program, percent, wakeups)
+		total += percent
+	}
+
+	fmt.Printf("BENCH idle_cell_cpu_pct %.2f\n", total)
+}
+
+type programUsage struct {
+	cpu     time.Duration
+	wakeups int
+}
+
+// usageByProgram sums the scheduler's statistics over all threads of the cells.
+func usageByProgram(cells []*cluster.Cell) map[string]programUsage {
+	usage := map[string]programUsage{}
+	for _, cell := range cells {
+		for _, pid := range cell.Processes() {
+			binary, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+			program := filepath.Base(binary)
+			threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/schedstat", pid))
+
+			for _, path := range threads {
+				var running, waiting time.Duration
+				var wakeups int
+				text, _ := os.ReadFile(path) // a thread that has exited counts as zero
+				fmt.Fscan(strings.NewReader(string(text)), &running, &waiting, &wakeups)
+
+				sum := usage[program]
+				usage[program] = programUsage{cpu: sum.cpu + running, wakeups: sum.wakeups + wakeups}
+			}
+		}
+	}
+
+	return usage
+}
