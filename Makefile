@@ -81,8 +81,8 @@ soak: ## run full fault matrices and long repetitions (several hours)
 
 # The simulator's tests start no goroutine, so they cannot race, and the detector would make them take half an hour.
 .PHONY: race
-race: ## run the short tests with the race detector (needs a C compiler)
-	@CGO_ENABLED=1 $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -vx colloid.net/test/sim) | \
+race: ## run the tests that start no cluster with the race detector (needs a C compiler)
+	@CGO_ENABLED=1 COLLOID_TIER=full $(GO) test -race -short -json -timeout 60m $$($(GO) list $(PACKAGES) | grep -vx colloid.net/test/sim) | \
 		$(GO) run ./test/testreport
 
 .PHONY: bench
@@ -149,7 +149,7 @@ demo-ten: lab ## run the demo ten times
 fixtures: ## record the compatibility fixtures of a new release, as in RELEASE=0.2.0; needs root
 	@test -n "$(RELEASE)" || { echo "usage: make fixtures RELEASE=0.2.0"; exit 1; }
 	@test "$$(id -u)" = 0 || { echo "make fixtures needs root"; exit 1; }
-	COLLOID_RECORD_RELEASE=$(RELEASE) $(GO) test -count=1 -run '^TestCompatibility' \
+	COLLOID_TIER=full COLLOID_RECORD_RELEASE=$(RELEASE) $(GO) test -count=1 -run '^TestCompatibility' \
 		$$(git grep -l '^func TestCompatibility' '*_test.go' | xargs dirname | sort -u | sed 's|^|./|')
 
 .PHONY: fuzz
@@ -180,7 +180,7 @@ lint: ## run gofmt, vet, golangci-lint, a type check for arm64 and the architect
 	cd test/bench && $(GO) vet ./...
 	$(GO) -C test/tools build -o ../../bin/ github.com/golangci/golangci-lint/v2/cmd/golangci-lint
 	bin/golangci-lint run $(PACKAGES)
-	$(GO) test ./test/archtest
+	COLLOID_TIER=full $(GO) test ./test/archtest
 
 .PHONY: vulncheck
 vulncheck: ## report known vulnerabilities that the code can reach (needs the network)

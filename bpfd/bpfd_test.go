@@ -167,6 +167,7 @@ func (h *testHost) downloads(others ...*testHost) {
 
 // TestTunnelPaths uses kernel WireGuard in the VM, and whichever the host has elsewhere.
 func TestTunnelPaths(t *testing.T) {
+	testenv.Full(t)
 	for underlay, mtu := range map[int]struct{ direct, relayed uint32 }{1500: {1420, 1328}, 1400: {1312, 1280}} {
 		a, b, relay := newHost(t, "10.64.1.0"), newHost(t, "10.64.2.0"), newHost(t, "10.64.3.0")
 		wire(relay, a, "a", "192.168.1.", underlay)

@@ -12,6 +12,7 @@ import (
 
 	"colloid.net/cli/client"
 	"colloid.net/cli/exit"
+	"colloid.net/internal/testenv"
 	"golang.org/x/sys/unix"
 )
 
@@ -35,6 +36,7 @@ func (b *sharedBuffer) String() string {
 
 // Ctrl-C stops a command that is blocked on a pipe, a terminal or a hung daemon.
 func TestInterruptStopsBlockedCommand(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	pipe, deaf := filepath.Join(directory, "pipe"), filepath.Join(directory, "deaf.sock")
 	if err := unix.Mkfifo(pipe, 0o600); err != nil {

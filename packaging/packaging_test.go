@@ -10,6 +10,8 @@ import (
 	"runtime"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // prelude builds a signed release in dist, and defines run, which runs an install.sh with stand-ins for root and dpkg.
@@ -79,6 +81,7 @@ const trustServer = `echo "$CERTIFICATE" >ca.pem; export CURL_CA_BUNDLE=$WORK/ca
 `
 
 func TestInstallAccepts(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct{ name, script, want string }{
 		{"a directory", `run dist/install.sh dist`, `Good "colloid-release" signature`},
 		{"HTTPS", `run dist/install.sh $HTTPS/dist/`, `Good "colloid-release" signature`},
@@ -98,6 +101,7 @@ func TestInstallAccepts(t *testing.T) {
 }
 
 func TestInstallRefuses(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct{ name, script, want string }{
 		{"a changed package", `echo evil >$package; run dist/install.sh dist`, "checksum mismatch"},
 		{"a changed unsigned package", `echo evil >$package; run "$source/install.sh" dist`, "checksum mismatch"},

@@ -290,6 +290,7 @@ func checkCopies(t *testing.T, c *runnerdtest.Client, id runnerd.InstanceID, pla
 
 // Covers: F137.
 func TestExecInAProcess(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy(operatorPolicy())
 	s := h.open()
@@ -312,6 +313,7 @@ func TestExecInAProcess(t *testing.T) {
 // Exec processes die with runnerd, at the latest when it restarts. The workload survives.
 // Covers: F137.
 func TestExecEndsWithRunnerd(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy(operatorPolicy())
 	d := h.daemon(0)
@@ -341,6 +343,7 @@ func TestExecEndsWithRunnerd(t *testing.T) {
 
 // Covers: F137.
 func TestExecInAContainer(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited\n"+operatorPolicy())
 	client := c.connect()
 	id := client.Start("spread.box", 0, c.spec(v1.Config{Cmd: []string{"sh", "-c", "echo hello; sleep 1000000"}, User: "1234:1234", WorkingDir: "/tmp"}))
@@ -358,6 +361,7 @@ func TestExecInAContainer(t *testing.T) {
 // A policy change also applies to running instances, and the error names the statement to add.
 // Covers: F137.
 func TestExecIsOffByDefault(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
@@ -379,6 +383,7 @@ func TestExecIsOffByDefault(t *testing.T) {
 // Logs are available in every phase. Excess readers are rejected until others disconnect.
 // Covers: F147.
 func TestLogsAreServedAndBounded(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()
@@ -438,6 +443,7 @@ func TestLogsAreServedAndBounded(t *testing.T) {
 }
 
 func TestUsageIsMeasuredOnDemand(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	defer s.Close()

@@ -13,6 +13,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 )
@@ -20,6 +21,7 @@ import (
 // A pull tries peers first. Pulled blobs are served read-only while policy allows, and each decision is audited.
 // Covers: F76.
 func TestRunnerdRequestsAndServesBlobs(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
 	spec := c.spec(v1.Config{Cmd: []string{"sleep", "1000"}})

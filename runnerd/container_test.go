@@ -175,6 +175,7 @@ func TestContainerLifecycle(t *testing.T) {
 }
 
 func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	d := c.daemon(0)
 	d.Run(t)
@@ -191,6 +192,7 @@ func TestImageThatWasForbiddenWhileRunnerdWasDownStops(t *testing.T) {
 
 // A restarted container does not see the files that its previous run wrote.
 func TestAContainerRestartsFresh(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	client := c.connect()
 	spec := c.spec(v1.Config{Entrypoint: []string{"sh", "-c"}},
@@ -220,6 +222,7 @@ func TestAContainerRestartsFresh(t *testing.T) {
 // The next instance has a different ID range.
 // Covers: F139.
 func TestVolumesKeepTheirOwners(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited\nbind media "+t.TempDir()+" read_only")
 	client := c.connect()
 	script := "stat -c '%n %u %g' /data /data/*; touch /data/$COLLOID_SLOT-$NAME && echo wrote; touch /media/x; sleep 100"
@@ -285,6 +288,7 @@ func TestContainersThatMayNotRun(t *testing.T) {
 // TestMemoryLimitKillsTheRightContainer needs a memory controller, in cgroup v1 or v2.
 // Covers: F141.
 func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "")
 	groups, err := cgroup.Detect(os.Getpid())
 	if err != nil || !groups.Enforced() {
@@ -325,6 +329,7 @@ func TestMemoryLimitKillsTheRightContainer(t *testing.T) {
 
 // TestAnExternalRuntimeRunsTheSame hands the container to runc.
 func TestAnExternalRuntimeRunsTheSame(t *testing.T) {
+	testenv.Full(t)
 	path, err := exec.LookPath("runc")
 	if err != nil {
 		t.Skip("needs runc (Debian: runc)")

@@ -82,6 +82,7 @@ func TestWorkloadsSurviveRunnerd(t *testing.T) {
 // The workload keeps running and logging.
 // Covers: F134.
 func TestWorkloadsSurviveTheirShim(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.web", 0, runnerdtest.Spec(h.binary, "tick"))
@@ -129,6 +130,7 @@ func (h *host) shimOf(id runnerd.InstanceID) procfs.Process {
 // This kills runnerd, shims and workloads at random while checking for duplicate processes.
 // Covers: F134.
 func TestRandomKillsNeverStartTwice(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -173,6 +175,7 @@ func TestRandomKillsNeverStartTwice(t *testing.T) {
 
 // Covers: F134.
 func TestStopResumesAfterRunnerdCrash(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
@@ -93,6 +94,7 @@ func TestProcessGetsSecretsAndFiles(t *testing.T) {
 
 // Covers: F83.
 func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -125,6 +127,7 @@ func TestRestartedRunnerdAsksForTheSecrets(t *testing.T) {
 
 // A health check that needs a secret fails between a restart of runnerd and the return of meshd.
 func TestHealthCheckRecoversWhenTheSecretsReturn(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -195,6 +198,7 @@ func TestHostileEnvironmentsAreRefused(t *testing.T) {
 // A ready instance whose check keeps failing is restarted, unless it recovers in time.
 // Covers: F158.
 func TestHangingInstanceIsRestarted(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.Liveness = 600 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())
@@ -233,6 +237,7 @@ func TestHangingInstanceIsRestarted(t *testing.T) {
 
 // H16: a job that hangs is stopped at its time limit, and has failed whatever its exit code.
 func TestJobFailsAtItsTimeout(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "listen")

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
@@ -12,6 +13,7 @@ import (
 // A process that listens only on the old address is restarted with the new one.
 // Covers: F158.
 func TestInstancesFollowTheAddressOfTheHost(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.Liveness = 400 * time.Millisecond
 	client := runnerdtest.Attach(t, h.open())

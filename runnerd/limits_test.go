@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/cgroup"
@@ -15,6 +16,7 @@ import (
 // This covers hosts with no cgroups and with cgroup v1.
 // Covers: F141.
 func TestStatusReportsUnenforcedLimits(t *testing.T) {
+	testenv.Full(t)
 	t.Run("none", func(t *testing.T) {
 		client := runnerdtest.Attach(t, newHost(t).open())
 		said := strings.Join(client.Hello.Degradations, "\n")

@@ -3,6 +3,7 @@ package runnerd_test
 import (
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
@@ -10,6 +11,7 @@ import (
 
 // The queue of removals overflows while meshd is not reading. meshd must still learn of all of them.
 func TestRemovalsReachStalledMeshd(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy("instances 1\n")
 	client := runnerdtest.Attach(t, h.open())

@@ -155,6 +155,7 @@ func TestModulesRunInWorkersOfTheirOwn(t *testing.T) {
 // The previous worker's mark must not make its successor ready.
 // Covers: F158.
 func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)
@@ -183,6 +184,7 @@ func TestModulesAreReadyOnceTheyAreCompiled(t *testing.T) {
 // An infinite loop stops at its deadline without killing the worker.
 // Covers: F144.
 func TestTheWorkerOutlivesItsRunaways(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)
@@ -240,6 +242,7 @@ func TestWorkersOutliveRunnerd(t *testing.T) {
 // Killing the worker twice must not change the results of 10,000 invocations.
 // Covers: F143.
 func TestDeterministicResultsSurviveWorkerRestart(t *testing.T) {
+	testenv.Full(t)
 	if testing.Short() {
 		t.Skip("20,000 invocations of a real worker: not with -short")
 	}
@@ -284,6 +287,7 @@ func TestDeterministicResultsSurviveWorkerRestart(t *testing.T) {
 }
 
 func TestKilledWorkerIsStartedAgain(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("wasm.test", 0, spec)
@@ -310,6 +314,7 @@ func TestServicesEndWithTheirCode(t *testing.T) {
 }
 
 func TestRejectedModuleReportsReason(t *testing.T) {
+	testenv.Full(t)
 	for fixture, reason := range map[string]string{
 		"unknown_import": `imports the unknown function "env"."system"`, "huge_table": "tables begin with",
 		"threads": "threads are not supported",
@@ -349,6 +354,7 @@ func TestModulesRunByTheirDigest(t *testing.T) {
 // The worker recompiles if its cache holds garbage, or valid code with the wrong MAC.
 // Covers: F142.
 func TestPlantedCacheFilesAreIgnored(t *testing.T) {
+	testenv.Full(t)
 	h, spec := moduleHost(t, "functions")
 	client := runnerdtest.Attach(t, h.open())
 	for slot := range uint32(3) {

@@ -80,6 +80,7 @@ func answer(at netip.AddrPort) (string, error) {
 // This covers TCP readiness, published ports, a runnerd crash and cleanup.
 // Covers: F158.
 func TestContainersHaveANetwork(t *testing.T) {
+	testenv.Full(t)
 	if !inOwnNetwork(t) {
 		return
 	}

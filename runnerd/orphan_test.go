@@ -36,6 +36,7 @@ func heardAlarm(c *runnerdtest.Client, text string) bool {
 // Unknown instances are stopped before anything starts, so a slot never runs twice.
 // Covers: F134.
 func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -62,6 +63,7 @@ func TestAnEmptyStateDirectoryLeavesNoOrphan(t *testing.T) {
 // The backup records an earlier run of the same instance.
 // Covers: F134.
 func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)
@@ -97,6 +99,7 @@ func TestRestoredStateDirectoryAdoptsInstance(t *testing.T) {
 // The records are deleted under a running runnerd: they are written again, and the next runnerd adopts.
 // Covers: F134.
 func TestDeletedRecordsAreWrittenAgain(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	d := h.daemon(0)
 	d.Run(t)

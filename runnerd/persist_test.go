@@ -17,6 +17,7 @@ import (
 // Instances keep running and restarting, and the alarm clears when space is freed.
 // Covers: F157.
 func TestAFullDiskIsAnAlarmOfRunnerd(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Mounts)
 
 	h := newHost(t)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -18,6 +19,7 @@ import (
 // Nothing new starts, but the advertised capacity must not drop, or the cluster would move running workloads away.
 // Covers: D2.
 func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy("cpu 700m")
 	client := runnerdtest.Attach(t, h.open())
@@ -68,6 +70,7 @@ func TestPolicyWithTypoAdmitsNoContainer(t *testing.T) {
 
 // Covers: D21.
 func TestUnusablePolicyKeepsAdmittedInstancesAcrossRestartAndReboot(t *testing.T) {
+	testenv.Full(t)
 	for name, damage := range map[string]func(*host){
 		"invalid": func(h *host) { h.writePolicy("instnaces 3") },
 		"removed": func(h *host) { os.Remove(h.policy) },
@@ -119,6 +122,7 @@ func (h *host) reboot(id runnerd.InstanceID) {
 }
 
 func TestFloodCannotHideAStartFromTheAuditLog(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	for range 700 {

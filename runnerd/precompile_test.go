@@ -111,6 +111,7 @@ func (h *host) untilLoaded(client *runnerdtest.Client, key string, slot uint32, 
 
 // Precompilation leaves only the cache, which the replica takes over.
 func TestPrecompiledModuleStartsFast(t *testing.T) {
+	testenv.Full(t)
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	other := *spec
@@ -147,6 +148,7 @@ func TestPrecompiledModuleStartsFast(t *testing.T) {
 }
 
 func TestCompileWorkerIsConfined(t *testing.T) {
+	testenv.Full(t)
 	h, spec := largeModuleHost(t)
 	h.groups, _ = cgroup.Detect(os.Getpid())
 	client := runnerdtest.Attach(t, h.open())
@@ -213,6 +215,7 @@ func TestCompileWorkerIsConfined(t *testing.T) {
 }
 
 func TestStartJoinsRunningPrecompile(t *testing.T) {
+	testenv.Full(t)
 	h, spec := largeModuleHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Prepare("wasm.test", 0, spec)
@@ -256,6 +259,7 @@ func TestStartJoinsRunningPrecompile(t *testing.T) {
 }
 
 func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
+	testenv.Full(t)
 	h, spec := largeModuleHost(t)
 	d := h.daemon(0)
 	d.Worker = "./testdata/idle"
@@ -307,6 +311,7 @@ func TestPrecompileIsCleanedUpAfterCrash(t *testing.T) {
 }
 
 func TestFailedPrefetchReportsReason(t *testing.T) {
+	testenv.Full(t)
 	for fixture, reason := range map[string]string{
 		"unknown_import": `imports the unknown function "env"."system"`, "threads": "threads are not supported",
 	} {
@@ -333,6 +338,7 @@ func TestFailedPrefetchReportsReason(t *testing.T) {
 
 // A forbidden prefetch is reported as a denial, which clears once policy allows it. Prefetching needs no secrets.
 func TestPrefetchChecksPolicy(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "sleep")
@@ -443,6 +449,7 @@ func TestPrecompileDoesNotDelayLaunch(t *testing.T) {
 
 // The prefetch reports the error, and a start proceeds without a cache.
 func TestPrecompileOnFullDisk(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Mounts)
 
 	h, spec := largeModuleHost(t)

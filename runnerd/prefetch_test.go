@@ -12,6 +12,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/operator"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
@@ -19,6 +20,7 @@ import (
 )
 
 func TestPrefetchedImageStartsWithoutRegistry(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	d := c.daemon(0)
 	d.Run(t)
@@ -84,6 +86,7 @@ func TestDeniedImageIsNotPrefetched(t *testing.T) {
 
 // The prefetch fails without evicting anything, and the queue continues.
 func TestPrefetchOnFullDisk(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	disk := filepath.Dir(c.directory) + "/disk"
 	if err := os.Mkdir(disk, 0o755); err != nil {
@@ -137,6 +140,7 @@ func TestPrefetchOnFullDisk(t *testing.T) {
 
 // The queue is also dropped when the session closes.
 func TestPrefetchQueueIsBounded(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, release := make(chan struct{}, 10000), make(chan struct{})
@@ -192,6 +196,7 @@ func TestPrefetchQueueIsBounded(t *testing.T) {
 }
 
 func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	first := c.spec(v1.Config{}, "true")
 	later := *first
@@ -235,6 +240,7 @@ func TestQueuedPrefetchRechecksPolicy(t *testing.T) {
 
 // An explicit rm still removes it.
 func TestPruneKeepsPrefetchedImage(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
@@ -265,6 +271,7 @@ func TestPruneKeepsPrefetchedImage(t *testing.T) {
 }
 
 func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	wrong := *spec
@@ -301,6 +308,7 @@ func TestWithdrawnPrefetchUnblocksQueue(t *testing.T) {
 
 // This holds for queued prefetches too. Running instances are unaffected.
 func TestWithdrawnPrefetchIsPruned(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	c.images = []string{runnerdtest.Static(t)}
 	supervisor := c.open()
@@ -336,6 +344,7 @@ func TestWithdrawnPrefetchIsPruned(t *testing.T) {
 
 // Starting and stopping the instance also cancels its prefetch.
 func TestWithdrawCancelsActivePrefetch(t *testing.T) {
+	testenv.Full(t)
 	c := newContainers(t, "allow_unlimited")
 	spec := c.spec(v1.Config{}, "true")
 	held, gone := make(chan struct{}, 100), make(chan struct{}, 100)

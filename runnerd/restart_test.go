@@ -18,6 +18,7 @@ import (
 )
 
 func TestRestartPolicies(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	for _, c := range []struct {
@@ -55,6 +56,7 @@ func TestRestartPolicies(t *testing.T) {
 // This runs the real backoff schedule 100 times faster, so 5 minutes take 3 s.
 // Covers: F76.
 func TestCrashLoopBacksOff(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.BackoffFirst = 10 * time.Millisecond
 	h.timing.BackoffMax = 3 * time.Second
@@ -98,6 +100,7 @@ func TestScheduleMakesAtMostEightStartsInFiveMinutes(t *testing.T) {
 
 // Covers: F76.
 func TestLongRunForgetsTheBackoff(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.timing.BackoffReset = 200 * time.Millisecond
 	h.timing.BackoffFirst = 20 * time.Millisecond
@@ -125,6 +128,7 @@ func TestLongRunForgetsTheBackoff(t *testing.T) {
 
 // Covers: F147.
 func TestLogIsBounded(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy("log_rate 100mb")
 	client := runnerdtest.Attach(t, h.open())
@@ -143,6 +147,7 @@ func TestLogIsBounded(t *testing.T) {
 
 // Covers: F147.
 func TestLogRateDropsAndCounts(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.writePolicy("log_rate 64kb")
 	client := runnerdtest.Attach(t, h.open())

@@ -196,6 +196,7 @@ func TestStartRunsAndStopRemoves(t *testing.T) {
 }
 
 func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	id := client.Start("spread.stubborn", 0, runnerdtest.Spec(h.binary, "stubborn"))
@@ -217,6 +218,7 @@ func TestStubbornWorkloadIsKilledAfterTheGrace(t *testing.T) {
 
 // Stopping kills grandchildren, even in another session, with and without cgroups.
 func TestStopKillsTheWholeTree(t *testing.T) {
+	testenv.Full(t)
 	for _, grouped := range []bool{false, true} {
 		t.Run(fmt.Sprintf("cgroup=%v", grouped), func(t *testing.T) {
 			h := newHost(t)
@@ -323,6 +325,7 @@ func TestReadinessFollowsTheHealthCheck(t *testing.T) {
 
 // Covers: F158.
 func TestExecHealthCheckRunsListedPrograms(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	client := runnerdtest.Attach(t, h.open())
 	spec := runnerdtest.Spec(h.binary, "sleep")
@@ -352,6 +355,7 @@ func size(path string) int64 {
 
 // Covers: F145.
 func TestWorkloadGetsACleanProcess(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	inherited, err := os.Open("/dev/null") // a stray descriptor
 	if err != nil {
@@ -412,6 +416,7 @@ func TestWorkloadGetsACleanProcess(t *testing.T) {
 }
 
 func TestAuditLogHasALinePerDecision(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	client := runnerdtest.Attach(t, s)
@@ -434,6 +439,7 @@ func TestAuditLogHasALinePerDecision(t *testing.T) {
 }
 
 func TestNewSessionReplacesTheOld(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	s := h.open()
 	first := runnerdtest.Attach(t, s)
@@ -449,6 +455,7 @@ func TestNewSessionReplacesTheOld(t *testing.T) {
 // Newly allowed workloads can start, newly forbidden ones stop, and a broken file stops nothing.
 // Covers: D2.
 func TestPolicyChangesTakeEffect(t *testing.T) {
+	testenv.Full(t)
 	h := newHost(t)
 	h.replacePolicy("instances 4")
 	client := runnerdtest.Attach(t, h.open())

@@ -127,6 +127,7 @@ func TestWriterWithoutShimBlocksSnapshotAndSeal(t *testing.T) {
 }
 
 func TestPolicyKeepsExistingVolumesAndAdmitsNoNew(t *testing.T) {
+	testenv.Full(t)
 	for _, text := range []string{"volumes 1\ndelete false", "typo"} {
 		directory := t.TempDir()
 		f := start(t, directory)
@@ -175,6 +176,7 @@ func FuzzParsePolicy(f *testing.F) {
 }
 
 func TestRestartsDoNotPostponeSnapshots(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	f := start(t, directory)
 	f.own()
@@ -209,6 +211,7 @@ func TestSlowSnapshotsBackOff(t *testing.T) {
 }
 
 func TestLongPausesAreReportedBeforeSnapshotsFail(t *testing.T) {
+	testenv.Full(t)
 	const limit = 2 * time.Second
 	f := start(t, t.TempDir())
 	f.own()

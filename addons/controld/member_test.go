@@ -138,6 +138,7 @@ func TestVotersFollowTheRoster(t *testing.T) {
 // Two voters lose contact while one of them is being removed. The leader has the longer log, so an election needs the
 // removed voter in either case.
 func TestRemovalSurvivesLossOfLeadership(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, removed := range []string{"leader", "follower"} {
 		t.Run(removed, func(t *testing.T) {

@@ -9,10 +9,12 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/testenv"
 	"golang.org/x/sys/unix"
 )
 
 func TestBrokenPipeStopsIdleCommand(t *testing.T) {
+	testenv.Full(t)
 	read, write, err := os.Pipe()
 	if err != nil {
 		t.Fatal(err)

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"colloid.net/cli/client"
@@ -24,41 +25,43 @@ import (
 
 // Input is limited to a small initial window, then to the host's window. It is unlimited if the host advertises none.
 func TestInputRespectsHostWindow(t *testing.T) {
-	a := newInputWindow()
-	if n := a.take(attach.InputFirst + 1000); n != attach.InputFirst {
-		t.Fatalf("%d bytes at first", n)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		a := newInputWindow()
+		if n := a.take(attach.InputFirst + 1000); n != attach.InputFirst {
+			t.Fatalf("%d bytes at first", n)
+		}
 
-	taken := make(chan int)
-	go func() { taken <- a.take(5000) }()
-	select {
-	case n := <-taken:
-		t.Fatalf("%d bytes more", n)
-	case <-time.After(50 * time.Millisecond):
-	}
+		taken := make(chan int)
+		go func() { taken <- a.take(5000) }()
+		select {
+		case n := <-taken:
+			t.Fatalf("%d bytes more", n)
+		case <-time.After(50 * time.Millisecond):
+		}
 
-	a.raise(attach.InputFirst + 300)
-	if n := <-taken; n != 300 {
-		t.Fatalf("%d bytes within the limit", n)
-	}
+		a.raise(attach.InputFirst + 300)
+		if n := <-taken; n != 300 {
+			t.Fatalf("%d bytes within the limit", n)
+		}
 
-	go func() { taken <- a.take(5000) }()
-	select {
-	case n := <-taken:
-		t.Fatalf("%d bytes beyond the limit", n)
-	case <-time.After(inputWindowTimeout + 200*time.Millisecond): // the timeout applies only to hosts that never advertise a window
-	}
+		go func() { taken <- a.take(5000) }()
+		select {
+		case n := <-taken:
+			t.Fatalf("%d bytes beyond the limit", n)
+		case <-time.After(inputWindowTimeout + 200*time.Millisecond): // the timeout applies only to hosts that never advertise a window
+		}
 
-	a.raise(1 << 20)
-	if n := <-taken; n != 5000 {
-		t.Fatalf("%d bytes", n)
-	}
+		a.raise(1 << 20)
+		if n := <-taken; n != 5000 {
+			t.Fatalf("%d bytes", n)
+		}
 
-	a = newInputWindow()
-	a.take(attach.InputFirst)
-	if n := a.take(5000); n != 5000 {
-		t.Fatalf("sent %d bytes to a host that advertises no window", n)
-	}
+		a = newInputWindow()
+		a.take(attach.InputFirst)
+		if n := a.take(5000); n != 5000 {
+			t.Fatalf("sent %d bytes to a host that advertises no window", n)
+		}
+	})
 }
 
 func TestForwardedSignals(t *testing.T) {

@@ -6,9 +6,11 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/internal/testenv"
 )
 
 func TestInterruptWithBlockedOutput(t *testing.T) {
+	testenv.Full(t)
 	_, write := io.Pipe()
 	code := make(chan int, 1)
 	a := &client.App{Environment: client.Environment{Errors: write, Abandon: func(status int) { code <- status }}}

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/sim"
 )
 
@@ -81,6 +82,7 @@ func again(t *testing.T, output string) string {
 }
 
 func TestFailurePrintsReplayCommand(t *testing.T) {
+	testenv.Full(t)
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}
@@ -121,6 +123,7 @@ func failure(output string) string {
 
 // Ctrl-C promptly stops a scenario, a set or shrinking, and prints partial results.
 func TestInterruptStopsSimulation(t *testing.T) {
+	testenv.Full(t)
 	if testing.Short() {
 		t.Skip("plays scenarios")
 	}

@@ -11,19 +11,30 @@ const SkipPrefix = "runs in make "
 // IsSoak reports whether long repetitions and full fault matrices should run.
 func IsSoak() bool { return os.Getenv("COLLOID_TIER") == "soak" }
 
-// Repetitions returns n in the soak tier, and otherwise a quarter of it, rounded up.
+// IsFull reports whether the full tier or the soak is selected.
+func IsFull() bool { return os.Getenv("COLLOID_TIER") == "full" || IsSoak() }
+
+// Seeds returns how many seeds a random test runs: one in the short tier, and otherwise n.
+func Seeds(n int) int {
+	if IsFull() {
+		return n
+	}
+	return 1
+}
+
+// Repetitions returns n in the soak tier, a quarter of it, rounded up, in the full tier, and otherwise 1.
 func Repetitions(n int) int {
 	if IsSoak() {
 		return n
 	}
-	return (n + 3) / 4
+	return Seeds((n + 3) / 4)
 }
 
 // Full skips a test that is slow or needs VMs, routers or third-party servers, unless the full or soak tier is
 // selected.
 func Full(t testing.TB) {
 	t.Helper()
-	if os.Getenv("COLLOID_TIER") != "full" && !IsSoak() {
+	if !IsFull() {
 		t.Skip(SkipPrefix + "test-full")
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"colloid.net/internal/testenv"
 )
 
 var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
@@ -314,6 +316,7 @@ func TestInstanceDigestIgnoresOnlyPlacement(t *testing.T) {
 // Valid encodings with a few bytes changed reach much deeper than random bytes do.
 // Covers: F82.
 func TestChangedEncodingsAreRefusedOrCanonical(t *testing.T) {
+	testenv.Full(t)
 	accepted := 0
 	rapid.Check(t, func(t *rapid.T) {
 		_, s := drawSpec(t)

@@ -9,6 +9,8 @@ import (
 	"testing/iotest"
 
 	"pgregory.net/rapid"
+
+	"colloid.net/internal/testenv"
 )
 
 func TestFramesRoundTrip(t *testing.T) {
@@ -67,6 +69,7 @@ func TestTruncatedFrames(t *testing.T) {
 
 // Covers: F136.
 func TestAnnouncedLengthIsNotAllocated(t *testing.T) {
+	testenv.Full(t)
 	announced := []byte{1, 0x0f, 0xff, 0xff} // 1 MiB - 1, and nothing follows
 	allocated := testing.Benchmark(func(b *testing.B) {
 		b.ReportAllocs()

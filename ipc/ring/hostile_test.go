@@ -9,12 +9,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/unixsock"
 )
 
 // The peer overwrites all shared memory, including the indices, while the helper sends and receives.
 // Covers: F133.
 func TestMutatingPeerNeverCrashes(t *testing.T) {
+	testenv.Full(t)
 	deadline := time.Now().Add(2 * time.Second)
 	for round := 0; time.Now().Before(deadline); round++ {
 		helper, meshd := links(t)

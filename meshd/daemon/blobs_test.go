@@ -206,6 +206,7 @@ func TestBlobsPassFromCellToCell(t *testing.T) {
 // while.
 // Covers: F76.
 func TestUnavailableBlob(t *testing.T) {
+	testenv.Full(t)
 	p := newBlobCells(t)
 	refuse := func() {
 		asked := nextAttach(t, p.linkB)

@@ -187,6 +187,7 @@ func writeEverywhere(t *testing.T, cells []*running, key string) {
 // A daemon joins its configured seed, even if the seed starts later.
 // Covers: F4.
 func TestSeedsAreTriedUntilOneAnswers(t *testing.T) {
+	testenv.Full(t)
 	seed, joiner := startDaemon(t, ""), startDaemon(t, "")
 	joiner.stop()
 	seed.stop()
@@ -282,6 +283,7 @@ func TestLoadOfThisHost(t *testing.T) {
 // A running daemon recreates its deleted state directory and API socket, reports both in status, and loses no writes.
 // Covers: F135, F157.
 func TestEverythingIsDeletedUnderARunningDaemon(t *testing.T) {
+	testenv.Full(t)
 	r := startDaemon(t, reactor.DriverAuto)
 	set := func(key string) {
 		t.Helper()

@@ -61,6 +61,7 @@ func (r *running) set(key string, spec *workload.Spec) {
 // response closes the connection.
 // Covers: F75.
 func TestAnUpdateAsksRunnerdToPrepare(t *testing.T) {
+	testenv.Full(t)
 	r := startDaemon(t, "epoll")
 	f := r.connectRunnerd(t, 0)
 	f.send(&runnerpb.Event{Body: &runnerpb.Event_Hello{Hello: &runnerpb.Hello{Protocol: runnerclient.Protocol, RunsOci: true}}})

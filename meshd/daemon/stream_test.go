@@ -212,6 +212,7 @@ func TestStreamLimitMessage(t *testing.T) {
 // A client that does not read applies backpressure to the remote source, without buffering or blocking other work.
 // Covers: F152.
 func TestSlowClientAppliesBackpressure(t *testing.T) {
+	testenv.Full(t)
 	a, b, target := pair(t, reactor.DriverAuto)
 	c := dialStreams(t, a)
 	if err := c.Open(api.StreamOpen{Kind: api.StreamLogs, Cell: uint64(target), Name: "spread.web"}); err != nil {

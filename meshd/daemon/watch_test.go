@@ -11,6 +11,7 @@ import (
 )
 
 func TestFollowerSeesRemoteChangesAcrossRestart(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	cells := []*running{startDaemon(t, "epoll"), startDaemon(t, "epoll")}
 	cells[1].join(cells[0])

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
@@ -43,6 +44,7 @@ func fails(t *testing.T, c Check) (reason func() string) {
 
 // Covers: F158.
 func TestFailingCheckReason(t *testing.T) {
+	testenv.Full(t)
 	missing, mute := "HTTP/1.1 404 Not Found\r\n\r\n", "220 mail\r\n"
 	var text, other atomic.Pointer[string]
 	text.Store(&missing)

@@ -187,6 +187,7 @@ func TestPeersComeBeforeTheRegistry(t *testing.T) {
 // After a peer sends bad data, the data is discarded, the peer is avoided and the registry is used.
 // Covers: F76.
 func TestPeersThatLie(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	image := small(t, runtime.GOARCH, incompressible(300<<10))

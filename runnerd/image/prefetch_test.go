@@ -216,6 +216,7 @@ func TestModulePrefetch(t *testing.T) {
 
 // A prefetch's import is preempted by a normal one and completes afterwards.
 func TestPullPreemptsPrefetchImport(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	large := digestOf(t, r.Push(t, "large:1", small(t, runtime.GOARCH, strings.Repeat(incompressible(1<<20), 100))))

@@ -176,6 +176,7 @@ func TestFetcherIsUnprivileged(t *testing.T) {
 
 // Mounts survive, and the next request restarts the store.
 func TestStoreExitsWhenIdle(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, "x")))

@@ -101,6 +101,7 @@ func (s *said) String() string {
 // Two slow pulls do not block a third. They report that they are queued, resume later, and share their blobs.
 // Covers: F76.
 func TestSlowPullsArePreempted(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r, slow, image, module := slowRegistry(t)
 	fast := digestOf(t, r.Push(t, "fast:1", small(t, runtime.GOARCH, "fast")))
@@ -218,6 +219,7 @@ func TestCancelledSlowPullReleasesBlobs(t *testing.T) {
 
 // Covers: F76.
 func TestCancelledSlowModuleIsRemoved(t *testing.T) {
+	testenv.Full(t)
 	r, _, _, module := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 1500*time.Millisecond })
 	c.slots <- struct{}{} // simulate one running and one queued pull
@@ -279,6 +281,7 @@ func resumed(r *imagetest.Registry, path string) bool {
 
 // Covers: F76.
 func TestLoneSlowPullIsNotPreempted(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r, slow, image, _ := slowRegistry(t)
 	c := newClient(t, func(o *Options) { o.Hosts, o.SlowAfter = hosts(r), 200*time.Millisecond })

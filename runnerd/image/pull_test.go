@@ -376,6 +376,7 @@ func TestInterruptedPullResumes(t *testing.T) {
 
 // Covers: F146.
 func TestStalledRegistryTimesOut(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	r := imagetest.NewRegistry(t)
 	digest := digestOf(t, r.Push(t, "x:1", small(t, runtime.GOARCH, incompressible(100<<10))))

@@ -11,8 +11,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/attach"
 	"colloid.net/runnerd/shim"
 )
@@ -155,6 +157,7 @@ func TestStampsThatComeLaterAreFound(t *testing.T) {
 // With the real log writer, each line arrives once, in order and with its timestamp.
 // Covers: F147.
 func TestFollowCrossesRotations(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	const lines = 600_000 // about 15 MiB: one rotation
 	pipe, feed := io.Pipe()
@@ -217,33 +220,35 @@ func (c *collector) count() int {
 }
 
 func TestSinceFindsTheLine(t *testing.T) {
-	directory := t.TempDir()
-	pipe, feed := io.Pipe()
-	done := make(chan error, 1)
-	go func() { done <- shim.Drain(directory, 0, pipe) }()
-	var moments []int64
+	synctest.Test(t, func(t *testing.T) {
+		directory := t.TempDir()
+		pipe, feed := io.Pipe()
+		done := make(chan error, 1)
+		go func() { done <- shim.Drain(directory, 0, pipe) }()
+		var moments []int64
 
-	for i := range 5 {
-		moments = append(moments, time.Now().UnixMilli())
-		fmt.Fprintf(feed, "line %d\nand more\n", i)
-		time.Sleep(3 * shim.StampInterval)
-	}
-
-	feed.Close()
-	<-done
-	for i, moment := range moments {
-		got := kept(t, directory, Options{SinceUnixMilliseconds: moment})
-		if len(got.lines) != 2*(5-i) || got.lines[0] != fmt.Sprintf("line %d", i) {
-			t.Fatalf("since line %d: %q", i, got.lines)
+		for i := range 5 {
+			moments = append(moments, time.Now().UnixMilli())
+			fmt.Fprintf(feed, "line %d\nand more\n", i)
+			time.Sleep(3 * shim.StampInterval)
 		}
-	}
 
-	if got := kept(t, directory, Options{SinceUnixMilliseconds: time.Now().UnixMilli() + 1}); len(got.lines) != 0 {
-		t.Fatalf("since the future: %q", got.lines)
-	}
-	if got := kept(t, directory, Options{SinceUnixMilliseconds: moments[2], TailLines: 1}); len(got.lines) != 1 {
-		t.Fatalf("both: %q", got.lines)
-	}
+		feed.Close()
+		<-done
+		for i, moment := range moments {
+			got := kept(t, directory, Options{SinceUnixMilliseconds: moment})
+			if len(got.lines) != 2*(5-i) || got.lines[0] != fmt.Sprintf("line %d", i) {
+				t.Fatalf("since line %d: %q", i, got.lines)
+			}
+		}
+
+		if got := kept(t, directory, Options{SinceUnixMilliseconds: time.Now().UnixMilli() + 1}); len(got.lines) != 0 {
+			t.Fatalf("since the future: %q", got.lines)
+		}
+		if got := kept(t, directory, Options{SinceUnixMilliseconds: moments[2], TailLines: 1}); len(got.lines) != 1 {
+			t.Fatalf("both: %q", got.lines)
+		}
+	})
 }
 
 // A mismatched or corrupt timestamp file must not lose output.

@@ -18,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/runnerd/policy"
 )
@@ -78,6 +79,7 @@ func (s *stage) check() {
 
 // H2 and H3.
 func TestHostForwardsOnlyForContainers(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	s.setForwarding("0")
 	neighbor := s.secondNetwork("up1", "veth")
@@ -129,6 +131,7 @@ func TestContainersCannotEnterOtherProgramsNetworks(t *testing.T) {
 
 // H4, with a firewall that has no forward chain.
 func TestInputRulesApplyToPublishedPorts(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	s.shell("", `nft 'table inet host { chain input { type filter hook input priority 0; th dport 5432 drop; }; }'`)
 	defer s.shell("", "nft delete table inet host")
@@ -402,6 +405,7 @@ func TestClusterPortWaitsForTheProgramThatHadIt(t *testing.T) {
 
 // A client that is refused tries another host. One that is accepted and then reset has lost its request.
 func TestPortAcceptsNoClientBeforeItCanServeIt(t *testing.T) {
+	testenv.Full(t)
 	const rounds = 10
 	s := newStage(t)
 	var accepted, refused int

@@ -20,12 +20,14 @@ import (
 	"github.com/vishvananda/netlink"
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/runnerd/policy"
 )
 
 func TestStartsAndStopsLeaveNothing(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	seen := map[netip.Addr]bool{}
 	for round := range 100 {
@@ -79,6 +81,7 @@ func child() {
 }
 
 func TestKilledAtAnyMoment(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	for round := range 25 {
 		command := exec.Command("/proc/self/exe")

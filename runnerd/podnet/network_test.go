@@ -320,6 +320,7 @@ func outsideOf(a netip.Addr) netip.Addr {
 
 // Otherwise the first IPv6 connection would be delayed by a second.
 func TestAddressesOfAContainerAreInUseAtOnce(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	for i := range 40 {
 		name := fmt.Sprintf("c%d", i)
@@ -386,6 +387,7 @@ func TestPublishedPorts(t *testing.T) {
 
 // The DNS port is the only exception.
 func TestContainersReachNothingOfTheHost(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	a := s.prepare("a")
 	for i, own := range both(a) {
@@ -426,6 +428,7 @@ func TestContainersReachNothingOfTheHost(t *testing.T) {
 }
 
 func TestSpoofedSourcesAreDropped(t *testing.T) {
+	testenv.Full(t)
 	s := newStage(t)
 	a, b := s.prepare("a"), s.prepare("b")
 	for i, own := range both(a) {

@@ -207,6 +207,7 @@ func TestSandboxAForkBombEndsAtItsLimit(t *testing.T) {
 
 // Covers: F138.
 func TestSandboxCannotTakeTheInotifyInstancesOfOthers(t *testing.T) {
+	testenv.Full(t)
 	for _, name := range []string{"first", "second"} {
 		b := newBox(t)
 		b.config.Arguments = []string{"/escape", "inotify"}
@@ -279,6 +280,7 @@ func TestSandboxLinksOfAnImageLeadNowhere(t *testing.T) {
 // This checks for leaked kernel resources after many starts and stops.
 // Covers: F138.
 func TestSandboxNothingIsLeftBehind(t *testing.T) {
+	testenv.Full(t)
 	b := newBox(t)
 	b.run("true")
 	runtime.GC()

@@ -4,11 +4,14 @@ import (
 	"os"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // Timestamps stay bounded and continue across rotations and shim restarts.
 // Covers: F147.
 func TestTimesAreBounded(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	log, err := openLog(directory, 0)
 	if err != nil {

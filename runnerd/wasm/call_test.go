@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/invoke"
 )
 
@@ -215,6 +216,7 @@ func TestEvilModulesAreRefusedWithAReason(t *testing.T) {
 }
 
 func TestStartFunctionLoopEnds(t *testing.T) {
+	testenv.Full(t)
 	if testing.Short() {
 		t.Skip("waits for the 10 s start timeout")
 	}

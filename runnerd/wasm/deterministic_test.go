@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/invoke"
 )
 
@@ -61,6 +62,7 @@ const golden = "90ea377bba0b9f4e3a44350eb013724509a1a3fca6edf2157091870669ddd744
 // Two workers must produce identical results, so no state may leak between invocations.
 // Covers: SAFE-6, F143.
 func TestTenThousandInvocationsAreIdentical(t *testing.T) {
+	testenv.Full(t)
 	for range 2 {
 		if got := digestOf(t, 10_000, false); got != golden {
 			t.Fatalf("digest %s, expected %s", got, golden)
@@ -131,6 +133,7 @@ func TestTheClockCountsInvocations(t *testing.T) {
 // TestInterpreterAndCompilerAgree runs generated modules in both engines for a few seconds.
 // Covers: F143.
 func TestInterpreterAndCompilerAgree(t *testing.T) {
+	testenv.Full(t)
 	seed := uint64(time.Now().UnixNano())
 	deadline, count := time.Now().Add(3*time.Second), 0
 	for ; time.Now().Before(deadline) && count < 10_000; seed, count = seed+1, count+1 {

@@ -8,10 +8,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // This builds the examples with the documented commands and invokes them.
 func TestDocumentedCommandsMakeModules(t *testing.T) {
+	testenv.Full(t)
 	root := filepath.Join("..", "..")
 	page, err := os.ReadFile(filepath.Join(root, "docs", "reference", "wasm.md"))
 	if err != nil {

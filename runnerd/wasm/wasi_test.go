@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // wasiProgram compiles testdata/wasi once, or says why it cannot.
@@ -68,6 +70,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestWASIArgumentsEnvironmentAndStdio(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		words  []string
 		code   int

@@ -13,6 +13,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 type importerFunc func(path string) (*types.Package, error)
@@ -21,9 +23,13 @@ func (f importerFunc) Import(path string) (*types.Package, error) { return f(pat
 
 // The usual portability errors, such as a missing system call number, are type errors. Checking the sources takes
 // seconds, whereas go vet would first compile every dependency for arm64.
-func TestSourcesTypeCheckForARM64(t *testing.T) { typeCheck(t, "linux", "arm64", "./...") }
+func TestSourcesTypeCheckForARM64(t *testing.T) {
+	testenv.Full(t)
+	typeCheck(t, "linux", "arm64", "./...")
+}
 
 func TestClientTypeChecksForMacOSAndWindows(t *testing.T) {
+	testenv.Full(t)
 	typeCheck(t, "darwin", "arm64", "./cmd/colloid")
 	typeCheck(t, "windows", "amd64", "./cmd/colloid")
 }

@@ -136,6 +136,7 @@ func fakeBinaries(t *testing.T) string {
 
 // Covers: F134.
 func TestCellsDieComeBackAndLeaveNothingBehind(t *testing.T) {
+	testenv.Full(t)
 	if testing.Short() {
 		t.Skip("builds programs and starts processes: not with -short")
 	}

@@ -458,6 +458,7 @@ func terminalPair(t *testing.T) (master, slave *os.File) {
 
 // This covers window size, resizing, Ctrl-C, the exit status and restoring the local terminal.
 func TestExecOnATerminal(t *testing.T) {
+	testenv.Full(t)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 2, PolicyLines: "exec *\n" + line})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))
@@ -528,6 +529,7 @@ func TestExecOnATerminal(t *testing.T) {
 }
 
 func TestTopShowsEveryReplica(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))

@@ -394,6 +394,7 @@ func (f *fixture) url(cell *cluster.Cell) string {
 // The explain command reports the denial.
 // Covers: D2.
 func TestDeniedProcessMovesElsewhere(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Denied: []int{0}})
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(2, ""))

@@ -12,6 +12,7 @@ import (
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/image/imagetest"
 )
 
@@ -64,6 +65,7 @@ func hostileLayers(t *testing.T) map[string]struct {
 // Path escapes and decompression bombs are rejected on pull and load and leave no files. Device nodes are skipped.
 // Covers: F140.
 func TestHostileImagesAreRefused(t *testing.T) {
+	testenv.Full(t)
 	c := startContainers(t, nil)
 	cell := c.Cells[0]
 	for name, hostile := range hostileLayers(t) {

@@ -21,6 +21,7 @@ import (
 // workload releases its resources.
 // Covers: F134.
 func TestContainersServeAndOutliveTheDaemons(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.published = true

@@ -7,10 +7,13 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // Covers: F147.
 func TestEndlessOutputIsBounded(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 1)
 	cell := f.Cells[0]

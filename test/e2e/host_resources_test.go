@@ -26,6 +26,7 @@ func (c *containers) awaitOnly(key string, cell *cluster.Cell) {
 }
 
 func TestDevicesAddressesAndSlotsDecidePlacement(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
 	devices, err := os.MkdirTemp("/dev", "colloid-test-")

@@ -152,6 +152,7 @@ spread huge {
 // Root and group colloid-admin can write, group colloid can read, and others cannot connect.
 // Covers: F135.
 func TestThreeUsersAtTheSocket(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	const readers, writers, user = 61001, 61002, 61000
 	groups := filepath.Join(t.TempDir(), "group")
@@ -206,6 +207,7 @@ func TestThreeUsersAtTheSocket(t *testing.T) {
 // A cell with workloads joins another cluster only with --merge, which surfaces conflicts (SAFE-4).
 // Covers: F7.
 func TestOtherClustersAddressIsRefused(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 2, Apart: true})
 	left, right := f.Cells[0], f.Cells[1]

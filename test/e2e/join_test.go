@@ -18,6 +18,7 @@ import (
 )
 
 func TestHostInAnotherNetworkNeedsApproval(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := startWith(t, cluster.Options{
@@ -36,6 +37,7 @@ func TestHostInAnotherNetworkNeedsApproval(t *testing.T) {
 }
 
 func TestLockTokenAndUnlock(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 4, Apart: true, NoToken: true})
 	seed, merged, holder, late := f.Cells[0], f.Cells[1], f.Cells[2], f.Cells[3]
@@ -88,6 +90,7 @@ func TestPendingJoinerAdmitsNoStranger(t *testing.T) {
 }
 
 func TestJoinFlagReplacesRememberedAddresses(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 3})
@@ -108,6 +111,7 @@ func TestJoinFlagReplacesRememberedAddresses(t *testing.T) {
 
 // Two pairs form first, and one member of each names the other pair.
 func TestClustersOfFreshHostsMerge(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 4, Apart: true})
 	f.run(f.Cells[1], 0, "connect", f.Cells[0].Endpoint())

@@ -4,11 +4,13 @@ import (
 	"strings"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/test/cluster"
 )
 
 // At least one of them must warn that the configuration will be lost.
 func TestTheLastTwoThatLeaveTogetherWarn(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 2)
 	f.run(f.Cells[0], 0, "apply", "-f", f.config(1, ""))

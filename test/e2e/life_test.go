@@ -175,6 +175,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 // The key keeps the applied spec, and status exits with 3 until the next apply.
 // Covers: F75.
 func TestBadUpdateRollsBackByItself(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	first := f.Cells[0]

@@ -92,6 +92,7 @@ func TestIdleBehindSymmetricNAT(t *testing.T) {
 // Exec output between two symmetric NATs arrives intact through a relay (STREAM-3).
 // Covers: F36.
 func TestOutputPassesARelay(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "nadia")
 	f := startWith(t, cluster.Options{

@@ -16,6 +16,7 @@ import (
 
 // Covers: F34.
 func TestIPv6OnlyCluster(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
 	f := startWith(t, cluster.Options{Version6: true})
@@ -28,6 +29,7 @@ func TestIPv6OnlyCluster(t *testing.T) {
 // This covers both selecting epoll and falling back to it.
 // Covers: F125.
 func TestEpollEndToEnd(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	for _, test := range []struct {
 		name, driver string
@@ -57,6 +59,7 @@ func TestEpollEndToEnd(t *testing.T) {
 // Status also shows why io_uring is unavailable.
 // Covers: F124.
 func TestTheDriverIsShown(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 1)
 	status, err := f.Cells[0].Status(t.Context())
@@ -136,6 +139,7 @@ const burst = 2000
 // The socket buffer must hold the whole burst.
 // Covers: F29.
 func TestBurstOfDatagramsIsNotLost(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	testenv.Needs(t, testenv.Containers)
 	f := start(t, 1)

@@ -95,6 +95,7 @@ func (e *eavesdropper) awaitProbes(f *fixture, id wire.CellID, cells ...*cluster
 
 // A cell is restored from a backup, is reverted to a snapshot of its running disk, and finally runs as two clones.
 func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	f := start(t, 3)

@@ -134,6 +134,7 @@ func TestRandomDeathsOfDaemons(t *testing.T) {
 // output.
 // Covers: F134.
 func TestPanicsAreCrashes(t *testing.T) {
+	testenv.Full(t)
 	f := start(t, 2)
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(2, "restart always"))
@@ -174,6 +175,7 @@ func TestPanicsAreCrashes(t *testing.T) {
 // The cells then restart in any order and must form one cluster with the same configuration.
 // Covers: F4.
 func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := start(t, 3)
 	firstCell := f.Cells[0]

@@ -26,6 +26,7 @@ import (
 // response confirms that the capture works.
 // Covers: F12, F17.
 func TestCapturedDatagramsHoldNoSecrets(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	line := operatorKey(t, "anna")
 	f := startWith(t, cluster.Options{Cells: 3, PolicyLines: "exec *\n" + line})

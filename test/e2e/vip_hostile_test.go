@@ -65,6 +65,7 @@ func (g gateways) commandHelper(name string, command func(sequence uint64) proto
 }
 
 func TestVIPHelpersConfineAHostileMeshd(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.Containers)
 	t.Parallel()
 	g := gateways{networked: networked{&containers{fixture: startWith(t, cluster.Options{Cells: 1})}}}

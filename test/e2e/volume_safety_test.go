@@ -233,6 +233,7 @@ func TestRecoveryLosesNoRows(t *testing.T) {
 }
 
 func TestEverydayCommandsKeepDataSafe(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	line, environment := newOperator(t, "anna")
 	c := startContainers(t, func(string, int) string { return "exec *\n" + line })
@@ -285,6 +286,7 @@ func TestEverydayCommandsKeepDataSafe(t *testing.T) {
 }
 
 func TestVolumeThatIsTooBusyToSnapshotCanBeExported(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	f := &volumeFixture{fixture: c.fixture}
@@ -303,6 +305,7 @@ func TestVolumeThatIsTooBusyToSnapshotCanBeExported(t *testing.T) {
 }
 
 func TestRunDeliversEveryByte(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	c.push("box:1", "one", nil)
@@ -338,6 +341,7 @@ func TestRunDeliversEveryByte(t *testing.T) {
 
 // A restore that took the end of its pipe for the end of the dump would commit half of it.
 func TestCrashOfRunnerdDoesNotEndTheInputOfAJob(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	c := startContainers(t, nil)
 	f := &volumeFixture{fixture: c.fixture}

@@ -162,6 +162,7 @@ func TestProbesExecAndPreviousLogs(t *testing.T) {
 }
 
 func TestPlacementKeysTakeEffect(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := startWith(t, cluster.Options{Cells: 1, CellArguments: []string{"--label", "zone=a"},
 		Policy: func(*cluster.Cluster, int) (string, error) {

@@ -30,6 +30,7 @@ func heldBy(w *World, key string) (count int) {
 // As machines fail one by one, the rest keep accepting writes and running workloads (AVAIL-3).
 // Covers: AVAIL-3.
 func TestAnyCellMayFail(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
@@ -62,6 +63,7 @@ func TestAnyCellMayFail(t *testing.T) {
 // Both sides of a partition take writes and run them (AVAIL-1).
 // Covers: AVAIL-1.
 func TestBothSidesOfPartitionStayAvailable(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 6})
 	run(t, w, 15*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
@@ -75,6 +77,8 @@ func TestBothSidesOfPartitionStayAvailable(t *testing.T) {
 // retries with loss.
 // Covers: CONV-1.
 func TestWritesTravelInLogarithmicTime(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	for _, cells := range []int{10, 40} {
 		for _, loss := range []float64{0, 0.05} {
 			w := form(t, Options{Seed: 1, Cells: cells, Network: NetworkOptions{DelayMin: 5 * time.Millisecond,
@@ -97,6 +101,7 @@ func TestWritesTravelInLogarithmicTime(t *testing.T) {
 // An isolated cell can answer every query from its own state (RES-3).
 // Covers: RES-3.
 func TestEveryCellAnswersAlone(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	for i := range 20 {
@@ -123,6 +128,8 @@ func TestEveryCellAnswersAlone(t *testing.T) {
 // tier.
 // Covers: F62.
 func TestHundredCellsAtFivePercentLoss(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	virtual := 5 * time.Minute
 	if long() {
 		virtual = 24 * time.Hour
@@ -142,6 +149,7 @@ func TestHundredCellsAtFivePercentLoss(t *testing.T) {
 // Covers: F62.
 func TestCrashIsKnownEverywhere(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	crashes := 8
 	if long() {
 		crashes = 300
@@ -187,6 +195,8 @@ func believesDead(n, victim *Node) bool {
 // CPU-starved cells neither suspect others wrongly nor get declared dead.
 // Covers: F62.
 func TestStarvedCellsCauseNoFalseDeaths(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	virtual := 10 * time.Minute
 	if long() {
 		virtual = 6 * time.Hour

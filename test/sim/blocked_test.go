@@ -11,6 +11,7 @@ import (
 // A machine whose firewall allows only its seed can join a large cluster and recovers quickly from a restart.
 // Covers: F4, F36.
 func TestBlockedCellJoinsALargeCluster(t *testing.T) {
+	t.Parallel()
 	count := 3
 	if long() {
 		count = 40

@@ -39,6 +39,7 @@ func applyFileOfSize(t *testing.T, w *World, store bool, size int) (id blobs.ID)
 }
 
 func TestBodySurvivesItsWriterAndCorruption(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	id := applyWithFile(t, w, true)
@@ -57,6 +58,7 @@ func TestBodySurvivesItsWriterAndCorruption(t *testing.T) {
 }
 
 func TestMissingBodyKeepsThePreviousRevision(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 3})
 	w.Node(0).Set("spread.web", spec(t, 3, "/bin/old"), api.ExpectAny, nil)
 	until(t, w, time.Minute, "3 replicas", func() bool { return readyNow(w, "") == 3 })
@@ -68,6 +70,7 @@ func TestMissingBodyKeepsThePreviousRevision(t *testing.T) {
 }
 
 func TestApplyEnforcesTheBodyQuota(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 3, Cells: 1})
 	var err error
 	w.Node(0).assembly.Bodies.Put(blobs.ID{Workload: "web"}, make([]byte, blobs.Quota+1), func(_ bool, e error) { err = e })

@@ -12,6 +12,7 @@ import (
 // that a new write does not conflict needlessly. They continue after the settle time if it never returns.
 // Covers: F5, F69.
 func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(40) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -65,6 +66,7 @@ func TestCellsThatBootTogetherWaitForTheOthers(t *testing.T) {
 
 // A cell that leaves before it has synced may lack writes, so a session with it must not end the wait for the others.
 func TestCellThatLeavesWhileBootingVouchesForNothing(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 45*time.Second) // let the cells save snapshots

@@ -15,6 +15,7 @@ import (
 // An unconfigured machine forms a one-cell cluster, and another can join it with a single address (BOOT-1, BOOT-2).
 // Covers: BOOT-1, BOOT-2.
 func TestClusterForms(t *testing.T) {
+	t.Parallel()
 	for _, cells := range []int{1, 2, 3, 10} {
 		for _, seed := range seeds(3) {
 			w := form(t, Options{Seed: seed, Cells: cells})
@@ -25,6 +26,7 @@ func TestClusterForms(t *testing.T) {
 
 // Same seed, same run, byte for byte.
 func TestSimIsDeterministic(t *testing.T) {
+	t.Parallel()
 	timeline := func() []byte {
 		var out bytes.Buffer
 		w := New(Options{
@@ -51,6 +53,7 @@ func TestSimIsDeterministic(t *testing.T) {
 // A write reaches every cell and its replicas start, once each (EXEC-1, EXEC-2).
 // Covers: EXEC-1.
 func TestWorkloadRunsOnce(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)
@@ -72,6 +75,7 @@ func TestWorkloadRunsOnce(t *testing.T) {
 // The replicas of a dead machine run elsewhere within 10 s, and nothing else moves (EXEC-3).
 // Covers: EXEC-3.
 func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -105,6 +109,7 @@ func TestDeathMovesOnlyTheDeadCellsReplicas(t *testing.T) {
 // A surplus instance stays while the cell of its replacement is suspected.
 // Covers: F75.
 func TestSurplusStaysWhileReplacementIsSuspected(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 3 })
 	s.pass(15 * time.Second)
@@ -119,6 +124,7 @@ func TestSurplusStaysWhileReplacementIsSuspected(t *testing.T) {
 // meshd restarts while its workloads run: nothing is stopped or started.
 // Covers: F5.
 func TestRestartTouchesNothing(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -147,6 +153,7 @@ func TestRestartTouchesNothing(t *testing.T) {
 // ready.
 // Covers: AVAIL-2.
 func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
+	t.Parallel()
 	for _, cut := range []time.Duration{5 * time.Second, 30 * time.Second, 5 * time.Minute} {
 		for _, seed := range seeds(4) {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -190,6 +197,7 @@ func TestIsolatedCellReturnsWithoutRestarts(t *testing.T) {
 // All machines lose power and come back in any order: one cluster, same configuration, same workloads.
 // Covers: F157.
 func TestTotalOutage(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -226,6 +234,7 @@ func TestTotalOutage(t *testing.T) {
 // resolve clears it (SAFE-1 to SAFE-4, AVAIL-1).
 // Covers: SAFE-1, SAFE-2, SAFE-3, SAFE-4.
 func TestConflictFreezesAndResolves(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -262,6 +271,7 @@ func TestConflictFreezesAndResolves(t *testing.T) {
 // A leaving cell hands over its instances first, and is then a one-cell cluster.
 // Covers: F8.
 func TestLeaveHandsOver(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

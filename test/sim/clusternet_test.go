@@ -44,6 +44,7 @@ func awaitNetwork(t *testing.T, w *World, services int) {
 }
 
 func TestSubnetClashesResolve(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(2) {
 		w := world(t, Options{Seed: seed, Cells: 8, NetworkRange: smallRange})
 		for _, n := range w.Nodes() {
@@ -66,6 +67,7 @@ func TestSubnetClashesResolve(t *testing.T) {
 }
 
 func TestSubnetInUseWinsAClash(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(6) { // either order of IDs
 		w := form(t, Options{Seed: seed, Cells: 2, NetworkRange: smallRange})
 		w.Node(0).Set("spread.db", Spec(1, "/bin/db"), 0, nil)
@@ -86,6 +88,7 @@ func TestSubnetInUseWinsAClash(t *testing.T) {
 }
 
 func TestServiceAddressesAcrossAPartition(t *testing.T) {
+	t.Parallel()
 	const each = 40
 	w := form(t, Options{Seed: 1, Cells: 4, NetworkRange: smallRange})
 	awaitNetwork(t, w, 0)
@@ -123,6 +126,7 @@ func TestServiceAddressesAcrossAPartition(t *testing.T) {
 }
 
 func TestBackendsOfADeadCell(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, NetworkRange: smallRange})
 	w.Node(0).Set("spread.web", Spec(3, "/bin/web"), 0, nil)
 	awaitNetwork(t, w, 1)
@@ -156,6 +160,7 @@ func TestBackendsOfADeadCell(t *testing.T) {
 }
 
 func TestTunnelsChangeRelay(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, Symmetric, Symmetric},
 			NetworkRange: smallRange})

@@ -96,6 +96,7 @@ func (w *planeWorld) judges(n *Node, fresh, skewed bool, action string) {
 }
 
 func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
+	t.Parallel()
 	w := newPlaneWorld(t)
 	deposed := w.signed(w.change(Spec(4, "/bin/v1")))
 	w.leader = "b"
@@ -125,6 +126,7 @@ func TestHostsRejectLowerIndexesOldEpochsAndDirectWrites(t *testing.T) {
 }
 
 func TestOutageAndFreezeHoldOnlyNewRevisions(t *testing.T) {
+	t.Parallel()
 	w := newPlaneWorld(t)
 	w.runs(w.commit(Spec(4, "/bin/v1")), w.nodes...)
 	w.Partition(func(i int) int { return i / 3 })
@@ -155,6 +157,7 @@ func TestOutageAndFreezeHoldOnlyNewRevisions(t *testing.T) {
 }
 
 func TestClockSkewHoldsNewRevisionsButNotRestarts(t *testing.T) {
+	t.Parallel()
 	for _, skew := range []time.Duration{time.Hour, -time.Hour} {
 		w := newPlaneWorld(t)
 		v1 := w.commit(Spec(4, "/bin/v1"))
@@ -182,6 +185,7 @@ func TestClockSkewHoldsNewRevisionsButNotRestarts(t *testing.T) {
 }
 
 func TestPolicyStopsAHostAndItsWorkMoves(t *testing.T) {
+	t.Parallel()
 	w := newPlaneWorld(t)
 	spec := w.commit(Spec(3, "/bin/v1"))
 	w.serve(4)
@@ -215,6 +219,7 @@ func TestPolicyStopsAHostAndItsWorkMoves(t *testing.T) {
 }
 
 func TestSilentMemberRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
 	w := newPlaneWorld(t)
 	w.leader = trust.MemberPrefix + w.nodes[0].ID().String()
 	w.beginEpoch(3, w.leader)
@@ -227,6 +232,7 @@ func TestSilentMemberRaisesAnAlarm(t *testing.T) {
 }
 
 func TestChangeThatANewEpochMissesRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
 	w := newPlaneWorld(t)
 	v1 := w.commit(Spec(4, "/bin/v1"))
 	adopted := w.state.Workloads["spread.web"]

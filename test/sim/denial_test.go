@@ -11,6 +11,7 @@ import (
 // A workload that all hosts deny is retried with backoff until it runs. A denial that blocks no replica stays.
 // Covers: D2.
 func TestDenialsAreRetried(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

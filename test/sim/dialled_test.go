@@ -12,6 +12,7 @@ import (
 // Of a seed's several addresses, the one that responded is saved (BOOT-2).
 // Covers: BOOT-2.
 func TestTheAddressThatAnsweredIsRemembered(t *testing.T) {
+	t.Parallel()
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()

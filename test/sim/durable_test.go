@@ -11,6 +11,7 @@ import (
 // A snapshot waits for pending writes; otherwise they would be in neither the snapshot nor the log.
 // Covers: F157.
 func TestAcknowledgedWritesOutliveEveryCrash(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(60) {
 		w := form(t, Options{Seed: seed, Cells: 1})
 		n := w.Node(0)
@@ -45,6 +46,7 @@ func TestAcknowledgedWritesOutliveEveryCrash(t *testing.T) {
 // Two cells with corrupt logs cannot complete each other's boot. They need an intact peer or accept-loss.
 // Covers: F5, F157.
 func TestCorruptCellsDoNotConfirmEachOther(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		for _, comes := range []bool{true, false} {
 			w := form(t, Options{Seed: seed, Cells: 3})

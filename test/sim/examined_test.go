@@ -7,6 +7,7 @@ import (
 )
 
 func TestUnexaminedListsVacuousRules(t *testing.T) {
+	t.Parallel()
 	s := Scenario{Seed: 1, Cells: 4, Duration: 2 * time.Minute, Faults: conflict()}
 	result := s.Run(nil)
 	if result.Failure != nil {

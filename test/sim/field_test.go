@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -32,6 +33,7 @@ func (s site) expectImages(key string, want ...string) {
 }
 
 func TestUpdate_ReplacesAnInstanceWhoseStartNeverReachedRunnerd(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	runnerd := s.nodes[0].host
 	runnerd.QueueSize = 1
@@ -48,6 +50,7 @@ func TestUpdate_ReplacesAnInstanceWhoseStartNeverReachedRunnerd(t *testing.T) {
 }
 
 func TestUpdate_HostDiesDuringABadUpdate(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -64,6 +67,7 @@ func TestUpdate_HostDiesDuringABadUpdate(t *testing.T) {
 }
 
 func TestUpdate_RollbackGoesBackOneVersionWhileACellIsDown(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	for _, image := range []string{"/bin/a", "/bin/b", imageCrashes} {
 		s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.Image, w.Update.AutoRollback = 3, image, true })
@@ -75,6 +79,7 @@ func TestUpdate_RollbackGoesBackOneVersionWhileACellIsDown(t *testing.T) {
 }
 
 func TestUpdate_StalledUpdateLeavesRoomForFailover(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{Memory: 1024})
 	s.apply("spread.api", func(w *workload.Spec) { w.MemoryMiB = 512 })
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.MemoryMiB = 3, 128 })
@@ -86,6 +91,7 @@ func TestUpdate_StalledUpdateLeavesRoomForFailover(t *testing.T) {
 }
 
 func TestUpdate_CellIsDrainedDuringAStalledUpdate(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -100,6 +106,7 @@ func TestUpdate_CellIsDrainedDuringAStalledUpdate(t *testing.T) {
 }
 
 func TestUpdate_InstancesAreReachedOnTheirOwnPort(t *testing.T) {
+	t.Parallel()
 	s := newSiteWith(t, Scenario{Cells: 3, Routing: true}.options(nil), Machine{})
 	s.pass(15 * time.Second)
 	for port, image := range []string{"registry.example/a", imageHangs} {
@@ -128,6 +135,7 @@ func TestUpdate_InstancesAreReachedOnTheirOwnPort(t *testing.T) {
 
 // A replica that was updated before the rollout failed goes on serving until the good revision is ready again.
 func TestUpdate_RolledBackInstanceIsReachedOnItsOwnPort(t *testing.T) {
+	t.Parallel()
 	s := newSiteWith(t, Scenario{Cells: 2, Routing: true}.options(nil), Machine{Memory: 1024})
 	s.pass(15 * time.Second)
 	applyWeb := func(image string, port uint16, memory uint32) {
@@ -161,6 +169,7 @@ func TestUpdate_RolledBackInstanceIsReachedOnItsOwnPort(t *testing.T) {
 
 // Covers: F71.
 func TestPlacement_ReplicasAreSpreadOverZones(t *testing.T) {
+	t.Parallel()
 	s := site{world(t, Options{Seed: 1, Cells: 6}), t}
 	for i, n := range s.nodes {
 		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
@@ -212,6 +221,7 @@ func TestPlacement_CostFollowsWhatIsPlaced(t *testing.T) {
 }
 
 func TestApplyRejectsWhatCouldNeverRun(t *testing.T) {
+	t.Parallel()
 	s := newSiteWith(t, Options{Cells: 1, KeysMax: 1000}, Machine{})
 	inGroup := func(avoid ...string) func(*workload.Spec) {
 		return func(w *workload.Spec) {
@@ -253,6 +263,7 @@ func TestApplyRejectsWhatCouldNeverRun(t *testing.T) {
 }
 
 func TestPlacement_ManyReplicasStartOnce(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas, w.Oversubscribe = 300, true })
 	s.pass(5 * time.Second)
@@ -266,6 +277,8 @@ func TestPlacement_ManyReplicasStartOnce(t *testing.T) {
 }
 
 func TestPlacement_LargeApplyHasNoCliff(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	took := func(workloads int) time.Duration {
 		w := form(t, Options{Seed: 1, Cells: 20})
 		run(t, w, 15*time.Second)
@@ -299,6 +312,7 @@ func TestPlacement_LargeApplyHasNoCliff(t *testing.T) {
 }
 
 func TestPlacement_CellThatCannotFetchSecretsIsPassedOver(t *testing.T) {
+	t.Parallel()
 	s := site{form(t, Options{Seed: 1, Cells: 3}), t}
 	s.pass(15 * time.Second)
 	narrow := s.nodes[2]
@@ -338,6 +352,8 @@ func asDatabase(replicas uint16, image string) func(*workload.Spec) {
 }
 
 func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	s := newSiteWith(t, Options{Cells: 6, Volumes: true}, Machine{})
 	s.apply("stateful.db", asDatabase(3, "/bin/a"))
 	s.pass(time.Minute)
@@ -355,6 +371,8 @@ func TestUpdate_VolumesMoveWithinTheBudget(t *testing.T) {
 }
 
 func TestUpdate_DatabasesSurviveTheLossOfAZone(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	s := site{world(t, Options{Seed: 1, Cells: 6, Volumes: true}), t}
 	for i, n := range s.nodes {
 		n.equip(Machine{Labels: [][2]string{{"zone", zones[i/2]}}})
@@ -378,6 +396,7 @@ func TestUpdate_DatabasesSurviveTheLossOfAZone(t *testing.T) {
 }
 
 func TestUpdate_ScalingDownKeepsWhatWorks(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	web := func(replicas uint16, image string) {
 		s.apply("spread.web", func(w *workload.Spec) {
@@ -406,6 +425,7 @@ func (s site) forbid(image string) {
 }
 
 func TestUpdate_PowerLossDoesNotDowngradeData(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.apply("stateful.db", func(w *workload.Spec) { withVolume(w) })
 	s.pass(time.Minute)
@@ -419,6 +439,7 @@ func TestUpdate_PowerLossDoesNotDowngradeData(t *testing.T) {
 }
 
 func TestUpdate_ForgettingACellKeepsTheRevisionOfItsData(t *testing.T) {
+	t.Parallel()
 	s := newSiteWith(t, Options{Cells: 5, Volumes: true}, Machine{})
 	patient := func(image string) func(*workload.Spec) {
 		return func(w *workload.Spec) { asDatabase(2, image)(w); w.FailoverAfterSeconds = 60 }
@@ -436,6 +457,7 @@ func TestUpdate_ForgettingACellKeepsTheRevisionOfItsData(t *testing.T) {
 }
 
 func TestUpdate_MoveAvoidsACellThatCannotFetch(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("stateful.db", func(w *workload.Spec) { w.Runtime, w.Image = workload.RuntimeOCI, "registry.example/a" })
 	s.pass(500 * time.Millisecond)
@@ -450,6 +472,7 @@ func TestUpdate_MoveAvoidsACellThatCannotFetch(t *testing.T) {
 }
 
 func TestUpdate_CellWithoutRunnerdHoldsUpNoOtherReplica(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 3 })
 	s.pass(30 * time.Second)
@@ -462,6 +485,7 @@ func TestUpdate_CellWithoutRunnerdHoldsUpNoOtherReplica(t *testing.T) {
 }
 
 func TestJobs_RecreatedJobRunsAgain(t *testing.T) {
+	t.Parallel()
 	for name, cellDies := range map[string]bool{"at once": false, "while its cell is down": true} {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t, 3, Machine{})
@@ -492,6 +516,7 @@ func TestJobs_RecreatedJobRunsAgain(t *testing.T) {
 }
 
 func TestJobs_ScheduleOnEveryCellWaitsForItsTime(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("job.prune", func(w *workload.Spec) { asJob(w); w.EveryCell, w.Schedule = true, "*/5 * * * *" })
 	s.pass(30 * time.Second)
@@ -500,6 +525,7 @@ func TestJobs_ScheduleOnEveryCellWaitsForItsTime(t *testing.T) {
 }
 
 func TestPlacement_LabelsChangeWithoutARestart(t *testing.T) {
+	t.Parallel()
 	// The checkers know only the labels that a machine was equipped with, so this cluster has none.
 	s := site{form(t, Options{Seed: 1, Cells: 3, Configure: func(_ *Node, c *cell.Config) { c.Labels = [][2]string{{"disk", "ssd"}} }}), t}
 	label := func(n *Node, labels string) (reply response) {

@@ -10,6 +10,7 @@ import (
 // Neither replayed nor forged datagrams keep a dead cell alive.
 // Covers: F67.
 func TestForgedTrafficKeepsNoDeadCellAlive(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		victim := w.Node(2)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -19,6 +20,7 @@ import (
 // Ten restarts change neither the number of cells nor their IDs.
 // Covers: F3.
 func TestTenRestartsLeaveNoGhosts(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -51,6 +53,7 @@ func TestTenRestartsLeaveNoGhosts(t *testing.T) {
 // Any subset of the machines is switched off and comes back in any order: one cluster results.
 // Covers: F4.
 func TestAnySubsetRebootsInAnyOrder(t *testing.T) {
+	t.Parallel()
 	orders := [][]int{{0}, {1}, {2}, {0, 1}, {1, 0}, {0, 2}, {2, 0}, {1, 2}, {2, 1},
 		{0, 1, 2}, {0, 2, 1}, {1, 0, 2}, {1, 2, 0}, {2, 0, 1}, {2, 1, 0}}
 	for _, seed := range seeds(2) {
@@ -82,6 +85,7 @@ func TestAnySubsetRebootsInAnyOrder(t *testing.T) {
 // Datagrams of all types without the cluster's key, with and without a trailer, change nothing in a cell.
 // Covers: F12.
 func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", spec(t, 2, "/bin/a"), api.ExpectAny, nil)
@@ -131,6 +135,7 @@ func TestUnauthenticatedDatagramsOfAllTypesChangeNothing(t *testing.T) {
 // A hundred restarts, clean or not, never reuse a nonce counter.
 // Covers: F13.
 func TestHundredRestartsReuseNoCounter(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	n := w.Node(1)
 	used := make(map[uint64]string)
@@ -165,6 +170,8 @@ func TestHundredRestartsReuseNoCounter(t *testing.T) {
 // Stability vectors that span several messages (75 actors, or 200 in the soak tier) still let tombstones be freed.
 // Covers: F44.
 func TestGarbageIsFreedInLargeClusters(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	cells := 75
 	if long() {
 		cells = 200 // freed after 12 minutes, which take half a minute to simulate
@@ -209,6 +216,7 @@ func TestGarbageIsFreedInLargeClusters(t *testing.T) {
 // cells changes no status.
 // Covers: F64.
 func TestDeafCellDiesOnce(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 20*time.Second)
@@ -256,6 +264,7 @@ func TestDeafCellDiesOnce(t *testing.T) {
 // Ten machines boot together after a power loss: each replica is started once.
 // Covers: F69.
 func TestTenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
@@ -291,6 +300,7 @@ func TestTenMachinesBootAndStartEachReplicaOnce(t *testing.T) {
 // Placement uses only replicated state, so cells with different connectivity compute the same plan.
 // Covers: F73, F77.
 func TestPlanIsIndependentOfConnectivity(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 8})
 		for i, n := range w.Nodes() {
@@ -354,6 +364,7 @@ func TestPlanIsIndependentOfConnectivity(t *testing.T) {
 // A runnerd queue that holds only one command loses none.
 // Covers: F131.
 func TestRingOfOneCommand(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		for _, n := range w.Nodes() {
@@ -382,6 +393,8 @@ func TestRingOfOneCommand(t *testing.T) {
 // Every crash in a large cluster is detected by all, with 500 cells in the long run.
 // Covers: F41.
 func TestEveryCrashIsKnownInLargeClusters(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	cells := 100
 	if long() {
 		cells = 500

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -48,6 +49,8 @@ func soleOwner(w *World) (owner *Node) {
 
 // Covers: AVAIL-6, CONV-3, F113, F114, F115, F122.
 func TestVIPHasOneOwnerAfterEveryFault(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	for cells := 2; cells <= 5; cells++ {
 		w := formGateways(t, uint64(cells), cells)
 		applyVIP(t, w.Node(0), "spread.web", "192.0.2.1", 8080)
@@ -83,6 +86,7 @@ func TestVIPHasOneOwnerAfterEveryFault(t *testing.T) {
 
 // Covers: F101.
 func TestFirstClaimOfAVIPWins(t *testing.T) {
+	t.Parallel()
 	w := formGateways(t, 1, 3)
 	w.Node(2).gateway.noCarrier = true
 	w.Isolate(w.Node(2))
@@ -108,6 +112,7 @@ func TestFirstClaimOfAVIPWins(t *testing.T) {
 
 // Covers: F123.
 func TestAddressCheckAsksEveryGateway(t *testing.T) {
+	t.Parallel()
 	w := formGateways(t, 1, 3)
 	check := func(from int, want api.ReplyStatus) {
 		t.Helper()
@@ -131,6 +136,7 @@ func TestAddressCheckAsksEveryGateway(t *testing.T) {
 }
 
 func TestLoneSurvivorOfPowerLossServesItsVIP(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, Pools: []string{"192.0.2.0/28"}, NetworkRange: "10.64.0.0/10"})
 	run(t, w, 20*time.Second)
 	applyVIP(t, w.Node(0), "spread.web", "192.0.2.1", 8080)

@@ -10,6 +10,7 @@ import (
 
 // Scenarios with NATs stay recoverable because one public machine keeps its state.
 func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
+	t.Parallel()
 	behind := 0
 	for seed := range uint64(4000) {
 		s := Small(seed)
@@ -39,6 +40,7 @@ func TestGenerateKeepsOnePublicCellIntact(t *testing.T) {
 }
 
 func TestGeneratedFaultsRoundTrip(t *testing.T) {
+	t.Parallel()
 	for seed := range uint64(300) {
 		for _, f := range Small(seed).Faults {
 			f.At = 0
@@ -68,6 +70,7 @@ func TestGeneratedFaultsRoundTrip(t *testing.T) {
 
 // Each verb is generated even when it is the only one requested.
 func TestGenerateEachVerbAlone(t *testing.T) {
+	t.Parallel()
 	for _, verb := range Verbs() {
 		verbs, err := ParseVerbs(string(verb))
 		if err != nil {
@@ -84,6 +87,7 @@ const ciSeeds = 850
 
 // The CI scenarios cover every fault verb and every workload and machine option.
 func TestCIScenariosCoverAllOptions(t *testing.T) {
+	t.Parallel()
 	verbs, said := make(map[Verb]int), make(map[string]int)
 	for seed := range uint64(ciSeeds) {
 		for _, f := range Small(1 + seed).Faults {
@@ -124,6 +128,7 @@ func TestCIScenariosCoverAllOptions(t *testing.T) {
 }
 
 func TestParseFaultRejectsInvalidLines(t *testing.T) {
+	t.Parallel()
 	for _, text := range []string{
 		"write 0 spread.a ports=x", "write 0 spread.a ports=80:0", "write 0 spread.a where=zone",
 		"write 0 spread.a priority=200", "write 0 spread.a memory=-1", "write 0 spread.a secret=1000000",

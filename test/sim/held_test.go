@@ -34,6 +34,7 @@ func explainOf(t *testing.T, n *Node, key string) (e api.Explanation) {
 // A cell under flap damping still takes replicas that fit nowhere else. Status and explain show the remaining time.
 // Covers: F64.
 func TestDampedCellIsLastResort(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

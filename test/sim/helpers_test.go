@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/store/crdt"
@@ -47,7 +48,7 @@ func seeds(n int) []uint64 {
 		return list
 	}
 
-	list := make([]uint64, n)
+	list := make([]uint64, testenv.Seeds(n))
 	for i := range list {
 		list[i] = uint64(i + 1)
 	}

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
@@ -48,6 +49,7 @@ func incarnationOf(n *Node) uint32 { return uint32(n.cell.Store().OwnSequence() 
 
 // The member claims ever later writes of the other cells, until they stop moving to new incarnations.
 func TestForgedClaimsBlockNoWriteAfterTheRevocation(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	stolen, honest := w.Node(3), w.Nodes()[:3]
@@ -98,6 +100,7 @@ func TestForgedClaimsBlockNoWriteAfterTheRevocation(t *testing.T) {
 
 // Made-up identities fill the store's memory with values of keys that honest cells use.
 func TestValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: 1000})
 	run(t, w, 15*time.Second)
 	stolen, honest := w.Node(2), w.Nodes()[:2]
@@ -139,6 +142,8 @@ func TestValuesOfMadeUpWritersGoAfterTheRevocation(t *testing.T) {
 
 // A flood of keeps displaces older ones, but not one through which a cell is a member.
 func TestKeepsCannotExhaustMemory(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: 1000})
 	run(t, w, 15*time.Second)
 	n, kept := w.Node(1), w.Node(2)
@@ -167,6 +172,7 @@ func TestKeepsCannotExhaustMemory(t *testing.T) {
 }
 
 func TestRevocationExpelsIdentitiesThatJoinedWithTheStolenToken(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 1})
 	founder := w.Node(0)
 	join := func(seed *Node, token string) *Node {
@@ -207,6 +213,7 @@ func TestRevocationExpelsIdentitiesThatJoinedWithTheStolenToken(t *testing.T) {
 // The revoked cell tells a restored one that the revoking cell was revoked. The restored cell then refuses the real
 // revocation, so the others must not let it have anything to pass on.
 func TestMisledCellIsSentNothing(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	writer, revoker, restored, stolen := w.Node(0), w.Node(1), w.Node(2), w.Node(3)
@@ -238,6 +245,7 @@ func TestMisledCellIsSentNothing(t *testing.T) {
 // A member can revoke an identity of its own at a cell that has yet to learn of the member's revocation. The other
 // cells refuse that record, which must not separate the honest cells.
 func TestLateRevocationOfARevokedCellSeparatesNoCells(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	stolen, unaware := w.Node(3), w.Node(2)
@@ -256,6 +264,7 @@ func TestLateRevocationOfARevokedCellSeparatesNoCells(t *testing.T) {
 
 // Two cells revoke each other across a partition. The cell that sides with the stolen one must not connect the two sides.
 func TestOppositeRevocationsLeaveNoBridge(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
 	honest, revoker, stolen, misled := w.Nodes()[:3], w.Node(1), w.Node(3), w.Node(4)
@@ -298,6 +307,8 @@ func TestOppositeRevocationsLeaveNoBridge(t *testing.T) {
 
 // One side of a partition revokes a cell while the other removes the admin who signs that.
 func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := newTrustWorld(t)
 	revoker, apart := w.honest[0], w.honest[2]
 	revoke := func(n *Node, signer string) {

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/trust/trusttest"
 	"colloid.net/ipc/api"
@@ -46,6 +47,7 @@ func on(n *Node, f func()) {
 // Neither a restored backup, a reverted disk nor a clone repeats a session index and counter, and none of them
 // produces a key stream that was used before.
 func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
+	t.Parallel()
 	w := New(Options{Seed: 1, Cells: 3, Ed25519: true})
 	type nonce struct {
 		sender          wire.CellID
@@ -104,6 +106,7 @@ func TestRestoresAndClonesRepeatNoKeyAndNonce(t *testing.T) {
 // A member that sends in its peers' names, with their session indexes and the highest counter, has no effect. That
 // includes votes and heartbeats.
 func TestMemberCannotSpeakForAnother(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4, Ed25519: true})
 	run(t, w, 15*time.Second)
 	stolen, honest, deaths := w.Node(3), w.Nodes()[:3], countDeaths(w)
@@ -170,6 +173,7 @@ func revocationOf(target wire.CellID) []byte {
 }
 
 func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
+	t.Parallel()
 	for _, founder := range []bool{false, true} {
 		w := form(t, Options{Seed: 1, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -212,6 +216,7 @@ func TestOneRevocationExpelsMadeUpIdentities(t *testing.T) {
 
 // An identity that revokes its own maker, through a cell that knows no better, does not survive the real revocation.
 func TestMadeUpIdentityCannotInheritItsMakersPlace(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	stolen, unaware := w.Node(3), w.Node(2)
@@ -228,6 +233,7 @@ func TestMadeUpIdentityCannotInheritItsMakersPlace(t *testing.T) {
 
 // A cell that missed a revocation gets it before any later write, so the revoked cell cannot read them there.
 func TestRevokedCellObtainsNothingThroughAnUnawareCell(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(8) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -276,6 +282,7 @@ func deliver(from *Node, key string, dot wire.Dot, value, proof []byte, to ...*N
 }
 
 func TestWritesAndFailureReportsNeedTheirAuthorsSignature(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4, Ed25519: true})
 	run(t, w, 15*time.Second)
 	stolen, framed, victim, target := w.Node(3), w.Node(2), w.Node(1), w.Node(0)
@@ -330,6 +337,7 @@ func floodUnder(prefixes []string, from *Node, writer identity.Identity, count i
 }
 
 func TestRevocationWorksInAFullStoreAndTheJunkGoes(t *testing.T) {
+	t.Parallel()
 	const keysMax = 1000
 	w := form(t, Options{Seed: 1, Cells: 4, KeysMax: keysMax})
 	run(t, w, 15*time.Second)
@@ -372,6 +380,8 @@ func TestRevocationWorksInAFullStoreAndTheJunkGoes(t *testing.T) {
 }
 
 func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := newTrustWorld(t)
 	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
 	guest := bootedNode(w.World)
@@ -409,6 +419,7 @@ func TestPinnedRootRevocationWorksInAFullStore(t *testing.T) {
 // A member that claims ever later writes of a cell keeps it saving new incarnations, and one that reports it as gone
 // keeps it booting.
 func TestHarassedCellCanStillRevoke(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	stolen, victim := w.Node(2), w.Node(0)
@@ -437,6 +448,7 @@ func TestHarassedCellCanStillRevoke(t *testing.T) {
 }
 
 func TestJunkUnderTheNameOfAWorkloadGoes(t *testing.T) {
+	t.Parallel()
 	const keysMax = 1000
 	w := form(t, Options{Seed: 1, Cells: 3, KeysMax: keysMax})
 	run(t, w, 15*time.Second)
@@ -460,6 +472,8 @@ func TestJunkUnderTheNameOfAWorkloadGoes(t *testing.T) {
 
 // With the reserve used up too, the cells that the operator keeps never see themselves or each other as expelled.
 func TestKeepsFitIntoAFullStore(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4, KeysMax: 1000})
 	run(t, w, 15*time.Second)
 	stolen, honest := w.Node(0), w.Nodes()[1:]
@@ -497,6 +511,7 @@ func brief(from, to *Node, value []byte) {
 }
 
 func TestRevokedCellCannotRevokeThroughAJoinerOrARestoredCell(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	stolen, restored, backup := w.Node(0), w.Node(3), w.Node(3).disk.clone()
@@ -534,6 +549,7 @@ func TestRevokedCellCannotRevokeThroughAJoinerOrARestoredCell(t *testing.T) {
 
 // Made-up identities revoke a dead ancestor of their maker and keep each other, which makes them its heirs.
 func TestHeirsThatARevokedCellMadeUpAreExpelled(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	founder, stolen, honest := w.Node(0), w.Node(3), w.Nodes()[1:3]
@@ -567,6 +583,7 @@ func TestHeirsThatARevokedCellMadeUpAreExpelled(t *testing.T) {
 
 // While a cell is offline, a new admin admits a new member and revokes the stolen one. Only the new member is left.
 func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	offline, fresh := w.honest[1], bootedNode(w.World)
 	offline.PowerOff()
@@ -597,6 +614,7 @@ func TestOfflineCellLearnsTheRosterBeforeAnythingElse(t *testing.T) {
 }
 
 func TestForgedBriefingsOfAStrangerRaiseNoAlarm(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	stolen, member, target := w.Node(2), w.Node(1), w.Node(0)

@@ -14,6 +14,7 @@ import (
 // everywhere.
 // Covers: F1.
 func TestWriteAfterRestartWins(t *testing.T) {
+	t.Parallel()
 	for _, cut := range []bool{false, true} {
 		for _, seed := range seeds(5) {
 			w := form(t, Options{Seed: seed, Cells: 3})
@@ -50,6 +51,7 @@ func TestWriteAfterRestartWins(t *testing.T) {
 // once it is stopped.
 // Covers: F2.
 func TestClonedCell(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -90,6 +92,7 @@ func TestClonedCell(t *testing.T) {
 // A member forges another cell's highest possible dot in a context. The victim keeps its ID and can still write the key.
 // Covers: F10.
 func TestForgedLastDot(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim := w.Node(1)
@@ -132,6 +135,7 @@ func TestForgedLastDot(t *testing.T) {
 // A machine that wakes from an hour's suspend causes no other cell to be suspected or declared dead.
 // Covers: F11, F65.
 func TestSuspendCausesNoFalseDeaths(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		deaths := countDeaths(w)
@@ -157,6 +161,7 @@ func TestSuspendCausesNoFalseDeaths(t *testing.T) {
 // A one-hour clock jump expires all timers but must not be treated as evidence of a failure.
 // Covers: F11.
 func TestClockJump(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		deaths := countDeaths(w)
@@ -172,6 +177,7 @@ func TestClockJump(t *testing.T) {
 // A LEAVE is only a hint, and has no effect while its sender answers.
 // Covers: F8.
 func TestForgedLeaveChangesNothing(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	victim, target := w.Node(1), w.Node(0)

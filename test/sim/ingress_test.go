@@ -26,6 +26,7 @@ func asEdge(t *testing.T, n *Node, code api.Code, request, result any) {
 }
 
 func TestIngressConvergesAfterAPartition(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	raw, _ := workload.Encode(&workload.Spec{

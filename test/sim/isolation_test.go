@@ -22,6 +22,7 @@ func declared(t *testing.T, n *Node) int { return int(metric(t, n, "colloid_deat
 // detects them, and all reunite when the partition heals.
 // Covers: F64, F66.
 func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
+	t.Parallel()
 	for _, size := range []struct{ cells, few int }{{7, 2}, {12, 2}, {20, 4}, {40, 5}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells})
@@ -54,6 +55,7 @@ func TestIsolatedGroupDeclaresNoDeaths(t *testing.T) {
 // NATs. This is tested both just after forming and later.
 // Covers: F66, F36.
 func TestCellsBehindFailedNATDeclareNoDeaths(t *testing.T) {
+	t.Parallel()
 	kinds := []NATKind{Public, Public, NoHairpin, NoHairpin, PortRestricted, FullCone, PortRestricted, Blocked, Symmetric, DoubleNAT}
 	for _, seed := range seeds(6) {
 		for _, wait := range []time.Duration{0, time.Minute} {
@@ -75,6 +77,7 @@ func TestCellsBehindFailedNATDeclareNoDeaths(t *testing.T) {
 // Isolation detection does not hide the simultaneous failure of a minority.
 // Covers: F62, F66.
 func TestMassFailureIsDetected(t *testing.T) {
+	t.Parallel()
 	for _, size := range []struct{ cells, die int }{{3, 1}, {5, 2}, {7, 3}, {20, 8}, {30, 13}} {
 		for _, seed := range seeds(2) {
 			w := form(t, Options{Seed: seed, Cells: size.cells, Network: NetworkOptions{Loss: 0.05, DelayMax: 5 * time.Millisecond}})

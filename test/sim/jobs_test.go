@@ -28,6 +28,7 @@ func (s site) finish(key string, code int32) {
 }
 
 func TestJobs_DependenciesOrderStartsAndUpdates(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	release := func(image string) {
 		s.apply("spread.app", func(w *workload.Spec) {
@@ -69,6 +70,7 @@ func TestJobs_DependenciesOrderStartsAndUpdates(t *testing.T) {
 }
 
 func TestJobs_ScheduleRunsOncePerPeriod(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("job.backup", func(w *workload.Spec) { asJob(w); w.Schedule = "*/5 * * * *" })
 	for run := range 4 {
@@ -93,6 +95,7 @@ func TestJobs_ScheduleRunsOncePerPeriod(t *testing.T) {
 
 // H15: a cell whose clock is a year ahead starts one run early, and the schedule then goes on.
 func TestJobs_ScheduleSurvivesAWrongClock(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("job.backup", func(w *workload.Spec) { asJob(w); w.Schedule = "@hourly" })
 	s.pass(10 * time.Second)
@@ -111,6 +114,7 @@ func TestJobs_ScheduleSurvivesAWrongClock(t *testing.T) {
 
 // H16: a run that hangs past the next scheduled time raises an alarm. Earlier runs stay in the history.
 func TestJobs_MissedRunRaisesAnAlarm(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("job.backup", func(w *workload.Spec) { asJob(w); w.Schedule = "*/5 * * * *" })
 	hasAlarm := func(n *Node) bool {
@@ -151,6 +155,7 @@ func TestJobs_MissedRunRaisesAnAlarm(t *testing.T) {
 }
 
 func TestJobs_ScheduleFollowsItsTimeZone(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.apply("job.backup", func(w *workload.Spec) {
 		asJob(w)
@@ -164,6 +169,7 @@ func TestJobs_ScheduleFollowsItsTimeZone(t *testing.T) {
 }
 
 func TestJobs_MoreReplicasThanCellsRunInTurn(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{Instances: 1})
 	s.apply("job.batch", func(w *workload.Spec) { asJob(w); w.Replicas = 3 })
 	for range 4 {
@@ -175,6 +181,7 @@ func TestJobs_MoreReplicasThanCellsRunInTurn(t *testing.T) {
 }
 
 func TestPlacement_EveryCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.agent", func(w *workload.Spec) { w.EveryCell = true })
 	s.await("spread.agent", 3, time.Second)
@@ -188,6 +195,7 @@ func TestPlacement_EveryCell(t *testing.T) {
 }
 
 func TestPlacement_GroupSharesACell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 5, Machine{})
 	for i := range 4 {
 		s.apply(fmt.Sprint("stateful.w", i), func(w *workload.Spec) { withVolume(w); w.Group = "w0" })
@@ -205,6 +213,7 @@ func TestPlacement_GroupSharesACell(t *testing.T) {
 }
 
 func TestPlacement_Rebalance(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	for i := range 8 {
 		s.apply(fmt.Sprint("spread.web", i), nil)
@@ -235,6 +244,7 @@ func TestPlacement_Rebalance(t *testing.T) {
 }
 
 func TestJobs_ManyReplicasCompleteOnOneCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.apply("job.batch", func(w *workload.Spec) {
 		asJob(w)
@@ -249,6 +259,7 @@ func TestJobs_ManyReplicasCompleteOnOneCell(t *testing.T) {
 }
 
 func TestPlacement_AvoidSeparatesWorkloads(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	apart := func(keys ...string) {
 		t.Helper()

@@ -77,6 +77,7 @@ func joinAtStartup(n *Node, seeds ...*Node) {
 }
 
 func TestApprovalOnAnyMemberAdmitsOneJoiner(t *testing.T) {
+	t.Parallel()
 	w := separate(t, 4, func(n *Node, c *cell.Config) {
 		if n.Index >= 2 {
 			c.JoinToken = nil
@@ -103,6 +104,7 @@ func TestApprovalOnAnyMemberAdmitsOneJoiner(t *testing.T) {
 }
 
 func TestJoinWindows(t *testing.T) {
+	t.Parallel()
 	w := separate(t, 5, withWindow)
 	first, second := w.Node(0), w.Node(1)
 	call(t, second, 0, connectTo(first))
@@ -128,6 +130,7 @@ func TestJoinWindows(t *testing.T) {
 }
 
 func TestLockWinsOverConcurrentWrites(t *testing.T) {
+	t.Parallel()
 	for _, other := range []string{api.AdmissionLock, api.AdmissionUnlock} {
 		w := separate(t, 3, withWindow)
 		call(t, w.Node(1), 0, connectTo(w.Node(0)))
@@ -147,6 +150,7 @@ func TestLockWinsOverConcurrentWrites(t *testing.T) {
 
 // Covers: BOOT-2.
 func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(60) {
 		options := Options{Seed: seed, Cells: 3 + int(seed/4%6)}
 		if seed&1 == 0 {
@@ -186,6 +190,7 @@ func TestFreshHostsInAnyPatternFormOneCluster(t *testing.T) {
 }
 
 func TestRestartedSeedDoesNotStrandItsJoiner(t *testing.T) {
+	t.Parallel()
 	w := separate(t, 3, nil)
 	seed, joiner := w.Node(0), w.Node(1)
 	joiner.Connect(seed)
@@ -197,6 +202,7 @@ func TestRestartedSeedDoesNotStrandItsJoiner(t *testing.T) {
 }
 
 func TestStartupJoinDoesNotMoveALockedOrConfiguredCluster(t *testing.T) {
+	t.Parallel()
 	for _, locked := range []bool{true, false} {
 		w := separate(t, 3, withWindow)
 		member, outsider := w.Node(1), w.Node(2)
@@ -214,6 +220,7 @@ func TestStartupJoinDoesNotMoveALockedOrConfiguredCluster(t *testing.T) {
 }
 
 func TestMembersFindEachOtherAfterAllAddressesChange(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 30*time.Second)
@@ -249,6 +256,7 @@ func addressesKnown(w *World) bool {
 
 // Two members have only unusable addresses for each other, so they must look each other up through peers.
 func TestLookupFindsMembersWithWrongAddresses(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 30*time.Second)
 	a, b := w.Node(1), w.Node(2)
@@ -260,6 +268,7 @@ func TestLookupFindsMembersWithWrongAddresses(t *testing.T) {
 }
 
 func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, Configure: func(_ *Node, c *cell.Config) {
 		c.Addresses = slices.Insert(c.Addresses, 0, schema.Candidate{Address: netip.MustParseAddrPort("10.0.2.15:12421")})
 	}})
@@ -275,6 +284,7 @@ func TestAddressThatPeersReachIsAdvertised(t *testing.T) {
 }
 
 func TestRebootedCellFollowsItsMergedCluster(t *testing.T) {
+	t.Parallel()
 	w := separate(t, 3, nil)
 	w.Node(2).Set("spread.web", Spec(1, "/bin/a"), api.ExpectAny, nil)
 	w.Node(1).Connect(w.Node(0))

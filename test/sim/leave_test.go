@@ -44,6 +44,7 @@ func makeConflict(t *testing.T, w *World, key string) {
 // (SAFE-1).
 // Covers: SAFE-1, F8.
 func TestLeaveRefusesAConflict(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := conflicted(t, seed)
 		n := w.Node(1)
@@ -79,6 +80,7 @@ const leaveForce = 1
 // A new conflict cancels a leave in progress.
 // Covers: SAFE-1, F8.
 func TestConflictDuringALeave(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -110,6 +112,7 @@ func TestConflictDuringALeave(t *testing.T) {
 
 // Leaving and rejoining clears a drain, even if the leave went unnoticed. A restart does not.
 func TestRejoinClearsDrain(t *testing.T) {
+	t.Parallel()
 	for _, unheard := range []bool{false, true} {
 		w := form(t, Options{Seed: 8, Cells: 3})
 		run(t, w, 15*time.Second)

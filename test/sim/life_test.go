@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/store/schema"
@@ -27,6 +28,7 @@ func readyNow(w *World, image string) (n int) {
 // Successive updates complete and respect max_unavailable, even with lost, delayed and duplicated datagrams.
 // Covers: F75.
 func TestUpdatesUnderNetworkFaults(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(6) {
 		unavailable := uint8(1 + seed%2)
 		w := form(t, Options{Seed: seed, Cells: 7})
@@ -71,6 +73,7 @@ func portSpec(replicas int, image string, update workload.Update) []byte {
 // version.
 // Covers: F75.
 func TestUpdateInAPartition(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(4) {
 		w := form(t, Options{Seed: seed, Cells: 6})
 		run(t, w, 15*time.Second)
@@ -98,6 +101,7 @@ func TestUpdateInAPartition(t *testing.T) {
 // modified.
 // Covers: F84.
 func TestRollbackNeedsNoLeader(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkSamePlan())
@@ -149,6 +153,7 @@ func TestRollbackNeedsNoLeader(t *testing.T) {
 
 // Neither a revision that was once fully ready nor a first revision is rolled back.
 func TestGoodRevisionIsNotRolledBack(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	update := workload.Update{AutoRollback: true, DeadlineSeconds: 5}
 	run(t, w, 15*time.Second)
@@ -183,6 +188,8 @@ func TestGoodRevisionIsNotRolledBack(t *testing.T) {
 // rollback.
 // Covers: F76.
 func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", RolloutSpec(3, "/bin/a", workload.Update{AutoRollback: true}), api.ExpectAny, nil)
@@ -214,6 +221,7 @@ func TestCrashLoopOfAnUpdateIsShort(t *testing.T) {
 // running until then.
 // Covers: F83.
 func TestReorderedArrival(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4, Network: NetworkOptions{Loss: 0.2, Reorder: 0.5, Duplicate: 0.1,
 			DelayMin: time.Millisecond, DelayMax: 400 * time.Millisecond}})
@@ -276,6 +284,7 @@ func TestReorderedArrival(t *testing.T) {
 // Secrets never appear in plaintext on disk, on the wire or in replies.
 // Covers: F83.
 func TestNothingPlainOnDiskOrWire(t *testing.T) {
+	t.Parallel()
 	const secret = "correct horse battery staple"
 	w := form(t, Options{Seed: 3, Cells: 3})
 	leaked := ""
@@ -339,6 +348,7 @@ func TestNothingPlainOnDiskOrWire(t *testing.T) {
 
 // The last eight versions are remembered, with their environments; older ones are deleted.
 func TestHistoryIsBounded(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 4, Cells: 3})
 	run(t, w, 15*time.Second)
 	for version := range 12 {
@@ -371,6 +381,7 @@ func TestHistoryIsBounded(t *testing.T) {
 
 // A drain during an update with network faults completes without reducing the ready count.
 func TestDrainKeepsServing(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5, Network: NetworkOptions{Loss: 0.05, DelayMax: 50 * time.Millisecond}})
 		run(t, w, 20*time.Second)
@@ -406,6 +417,7 @@ func TestDrainKeepsServing(t *testing.T) {
 // Drain on one side of a partition and uncordon on the other are a conflict that is shown; until an operator decides
 // the machine counts as drained.
 func TestDrainConflictIsShown(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 15*time.Second)
 	w.Node(0).Drain(w.Node(3), true)
@@ -438,6 +450,7 @@ func TestDrainConflictIsShown(t *testing.T) {
 // After a cluster merge, secrets are re-encrypted with the new cluster's key and the workload runs.
 // Covers: F83.
 func TestMergeImportsEnvironments(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 6, Cells: 2})
 	run(t, w, 15*time.Second)
 	nonMember := w.AddNode()
@@ -469,6 +482,7 @@ func TestMergeImportsEnvironments(t *testing.T) {
 
 // All rules hold under random updates, drains and faults, and a working revision then rolls out fully.
 func TestSimLifecycleUnderFaults(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(8) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		for _, c := range append(Checkers(), newOracle(w).checker()) {

@@ -42,6 +42,7 @@ func command(t *testing.T, w *World, n *Node, request cell.Request) (answer cell
 // A single cell with a corrupt log stops nothing and rejects joins and writes until accept-loss.
 // Covers: F157.
 func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 2})
 		n, nonMember := w.Node(0), w.Node(1)
@@ -100,6 +101,7 @@ func TestSingleCellWaitsForAcceptLoss(t *testing.T) {
 // A member with corrupt files recovers its state from peers, and its alarm clears.
 // Covers: F157.
 func TestMemberRecoversFromTheOthers(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -125,6 +127,7 @@ func TestMemberRecoversFromTheOthers(t *testing.T) {
 // A single cell whose ID is regenerated becomes active without waiting for peers.
 // Covers: F1.
 func TestSingleCellWithNewID(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 1})
 		n := w.Node(0)
@@ -152,6 +155,7 @@ func TestSingleCellWithNewID(t *testing.T) {
 // In a cluster, the old ID is marked gone rather than dead.
 // Covers: F1.
 func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -189,6 +193,7 @@ func TestMemberWithANewIDRetiresTheOldOne(t *testing.T) {
 // A reflected datagram raises no duplicate ID alarm.
 // Covers: F2.
 func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	n := w.Node(1)
@@ -216,6 +221,7 @@ func TestReflectedDatagramIsNotDuplicateID(t *testing.T) {
 
 // Connecting to a UDP echo server gives a specific error.
 func TestConnectToAnEcho(t *testing.T) {
+	t.Parallel()
 	w := world(t, Options{Seed: 1, Cells: 1})
 	n := w.Node(0)
 	n.Boot()

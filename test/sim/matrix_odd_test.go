@@ -87,6 +87,7 @@ func (h *histories) of(a, b *Node) string {
 // dying coordinators or rebinding, it succeeds within three minutes.
 // Covers: F35, F36.
 func TestNATMatrixWithDisruptions(t *testing.T) {
+	t.Parallel()
 	count := 2
 	if long() {
 		count = 60

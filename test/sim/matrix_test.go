@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/nat"
 	"colloid.net/meshd/mesh/wire"
@@ -98,6 +99,7 @@ func pathsSettle(t *testing.T, w *World, limit time.Duration) {
 // (STREAM-6).
 // Covers: STREAM-6, F35, F36.
 func TestEveryPairOfNATs(t *testing.T) {
+	t.Parallel()
 	count := 4
 	if long() {
 		count = 300
@@ -149,6 +151,8 @@ func TestEveryPairOfNATs(t *testing.T) {
 // With packet loss, retransmissions let almost every pair connect on its first attempt.
 // Covers: F35.
 func TestLossRarelyCausesSecondAttempt(t *testing.T) {
+	testenv.Full(t) // one seed is too small a sample
+	t.Parallel()
 	count := 4
 	if long() {
 		count = 60
@@ -185,6 +189,7 @@ func TestLossRarelyCausesSecondAttempt(t *testing.T) {
 // A path is not abandoned while it answers keepalives, even if other requests go unanswered.
 // Covers: F35.
 func TestKeepalivesPreserveDoubtfulPath(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(6) {
 		w := New(Options{Seed: seed, Cells: 4, NAT: []NATKind{Public, Public, PortRestricted, PortRestricted}})
 		if err := w.Form(2 * time.Minute); err != nil {

@@ -13,6 +13,7 @@ import (
 // lose later writes.
 // Covers: F4.
 func TestCommittedJoinWaitsForSlowDisk(t *testing.T) {
+	t.Parallel()
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()
@@ -40,6 +41,7 @@ func TestCommittedJoinWaitsForSlowDisk(t *testing.T) {
 // After a crash just after a join, the old cluster's log entries must not count as a snapshot to act on.
 // Covers: F7.
 func TestPreviousClusterLogIsIgnored(t *testing.T) {
+	t.Parallel()
 	w := world(t, Options{Seed: 3, Cells: 2})
 	seed, joiner := w.Node(0), w.Node(1)
 	seed.Boot()

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/mesh/wire"
@@ -25,6 +26,7 @@ func deletedBehindN3() []Fault {
 // A cell frees a tombstone that a peer has not seen.
 // Covers: F45.
 func TestCheckerFiresForATombstoneFreedEarly(t *testing.T) {
+	t.Parallel()
 	brokenIn(t, 4*time.Minute, nil, "TOMBSTONE", deletedBehindN3(), func(w *World) {
 		w.After(145*time.Second, func() {
 			if w.Node(0).cell.Store().Collect(nil) == 0 {
@@ -37,6 +39,7 @@ func TestCheckerFiresForATombstoneFreedEarly(t *testing.T) {
 // Without stability vectors, tombstones are never freed.
 // Covers: F45.
 func TestCheckerFiresForALeak(t *testing.T) {
+	t.Parallel()
 	faults := append(quietWorkload(), Fault{At: 100 * time.Second, Verb: Delete, Node: 0, Key: "spread.web"})
 	broken(t, "TOMBSTONE", faults, func(w *World) {
 		w.After(90*time.Second, func() {
@@ -48,6 +51,7 @@ func TestCheckerFiresForALeak(t *testing.T) {
 // Tombstones may stay if their writer lost its disk or a member is absent.
 // Covers: F46.
 func TestAllowedTombstones(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	g := newTombstoneTracker()
 	run(t, w, 15*time.Second)
@@ -82,6 +86,7 @@ func forgeSuspicion(w *World, by, target *Node) {
 }
 
 func TestSuspicionCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "SUSPECT", nil, func(w *World) {
 		w.After(50*time.Second, func() { forgeSuspicion(w, w.Node(0), w.Node(1)) })
 	})
@@ -89,6 +94,7 @@ func TestSuspicionCheckerFires(t *testing.T) {
 
 // With packet loss, one false suspicion is tolerated but two are not.
 func TestSuspicionCheckerFiresUnderLoss(t *testing.T) {
+	t.Parallel()
 	s := Scenario{Seed: 1, Cells: 5, Duration: 2 * time.Minute, Network: NetworkOptions{Loss: 0.03}}
 	for _, accused := range []int{0, 1, 2} {
 		s.Prepare = func(w *World) {
@@ -111,6 +117,7 @@ func writesWithoutFaults() []Fault {
 // Sending every datagram four times imitates an excessive gossip fan-out.
 // Covers: F42.
 func TestCheckerFiresForExcessGossip(t *testing.T) {
+	t.Parallel()
 	faults := []Fault{{At: 90 * time.Second, Verb: Write, Key: "spread.web", Image: "/bin/web"}} // zero replicas
 	broken(t, "GOSSIP", faults, func(w *World) {
 		again := false
@@ -129,6 +136,7 @@ func TestCheckerFiresForExcessGossip(t *testing.T) {
 // Gossip skips one cell, which gets the write only from anti-entropy 30 s later.
 // Covers: F42.
 func TestCheckerFiresForMissedGossip(t *testing.T) {
+	t.Parallel()
 	broken(t, "GOSSIP", writesWithoutFaults(), func(w *World) {
 		w.After(80*time.Second, func() {
 			w.network.drop = func(_, to *Node, datagram []byte) bool {
@@ -142,6 +150,7 @@ func TestCheckerFiresForMissedGossip(t *testing.T) {
 // A cell stops a moving replica before its replacement is ready.
 // Covers: F75.
 func TestMoveCheckerFires(t *testing.T) {
+	t.Parallel()
 	breaks := false
 	breaker := &Checker{Name: "nothing", Step: func(_ *World, n *Node) error {
 		if !breaks || n.cell == nil {
@@ -188,6 +197,7 @@ func startOf(key string, hash uint64, spec []byte) reconcile.Action {
 
 // Covers: F72.
 func TestCheckerFiresForMemory(t *testing.T) {
+	t.Parallel()
 	broken(t, "CAPACITY", nil, func(w *World) {
 		w.After(20*time.Second, func() { w.Node(0).Set("spread.big", demandingSpec(t, 60000, 0), api.ExpectAny, nil) })
 		w.After(60*time.Second, func() {
@@ -200,6 +210,7 @@ func TestCheckerFiresForMemory(t *testing.T) {
 
 // Covers: F72.
 func TestCheckerFiresForAPort(t *testing.T) {
+	t.Parallel()
 	broken(t, "CAPACITY", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			w.Node(0).host.leave()
@@ -212,6 +223,7 @@ func TestCheckerFiresForAPort(t *testing.T) {
 
 // Covers: F72.
 func TestCheckerFiresForAConstraint(t *testing.T) {
+	t.Parallel()
 	broken(t, "CAPACITY", nil, func(w *World) {
 		spec := &workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", Constraints: []workload.Constraint{{Label: "zone", Value: "a"}}}
 		w.After(40*time.Second, func() { w.Node(0).host.Do(startOf("spread.a", 1, encoded(t, spec))) })
@@ -220,6 +232,7 @@ func TestCheckerFiresForAConstraint(t *testing.T) {
 
 // A machine dies for good, and the others cannot start anything until they are repaired.
 func TestProgressCheckerFires(t *testing.T) {
+	t.Parallel()
 	brokenFor(t, []*Checker{checkProgress()}, "PROGRESS", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() {
 			for _, n := range w.nodes {
@@ -231,6 +244,8 @@ func TestProgressCheckerFires(t *testing.T) {
 }
 
 func TestRoutingCheckerFires(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Routing: true, Checkers: []*Checker{checkRouting()}, Faults: []Fault{
 		{Verb: Write, Key: "spread.web", Replicas: 1, Image: "registry.example/a", Shape: Shape{Route: 80, Ports: []workload.Port{{Container: 80}}}},
 	}}
@@ -247,6 +262,7 @@ func TestRoutingCheckerFires(t *testing.T) {
 }
 
 func TestTransitionCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "TRANSITION", nil, func(w *World) {
 		w.Node(0).stepped("spread.web", schema.EndpointStopped, decide.Step{Action: decide.Start})
 	})
@@ -254,6 +270,7 @@ func TestTransitionCheckerFires(t *testing.T) {
 
 // The controller is not told that the volume controller's answer has changed.
 func TestQueueCheckerFires(t *testing.T) {
+	t.Parallel()
 	write := Fault{Verb: Write, Key: "stateful.db", Replicas: 1, Image: "/bin/a", Shape: Shape{Volume: true}}
 	brokenFor(t, []*Checker{checkQueue()}, "QUEUE", []Fault{write}, func(w *World) {
 		w.After(30*time.Second, func() {
@@ -271,6 +288,7 @@ func (fencing) Owner(string, uint16) (wire.CellID, bool)           { return 0, f
 func (fencing) Gate(string, uint16) (start, stop bool, why string) { return false, true, "" }
 
 func TestDrainCheckerFires(t *testing.T) {
+	t.Parallel()
 	faults := append(quietWorkload(), Fault{At: 20 * time.Second, Verb: Drain, Node: 0, Other: 1})
 	broken(t, "DRAIN", faults, func(w *World) {
 		w.After(60*time.Second, func() {
@@ -282,6 +300,7 @@ func TestDrainCheckerFires(t *testing.T) {
 // The disk acknowledges a write without syncing it.
 // Covers: F157.
 func TestCheckerFiresForUnsyncedWrite(t *testing.T) {
+	t.Parallel()
 	broken(t, "WRITE-LOG", quietWorkload(), func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
@@ -294,6 +313,7 @@ func TestCheckerFiresForUnsyncedWrite(t *testing.T) {
 // A self-owned key is written without being logged.
 // Covers: F157.
 func TestCheckerFiresForUnloggedWrite(t *testing.T) {
+	t.Parallel()
 	broken(t, "WRITE-LOG", nil, func(w *World) {
 		w.After(40*time.Second, func() {
 			n := w.Node(0)
@@ -304,6 +324,7 @@ func TestCheckerFiresForUnloggedWrite(t *testing.T) {
 }
 
 func TestPrefetchCheckerFires(t *testing.T) {
+	t.Parallel()
 	prepare := func(n *Node, key string, spec *workload.Spec) {
 		raw, err := workload.Encode(spec)
 		if err != nil {
@@ -342,6 +363,7 @@ func TestPrefetchCheckerFires(t *testing.T) {
 }
 
 func TestDataCheckerFires(t *testing.T) {
+	t.Parallel()
 	write := Fault{Verb: Write, Key: "stateful.db", Replicas: 1, Image: "/bin/a", Shape: Shape{Volume: true}}
 	brokenFor(t, []*Checker{checkData()}, "DATA", []Fault{write}, func(w *World) {
 		w.After(90*time.Second, func() {

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
@@ -60,6 +61,7 @@ func conflict() []Fault {
 
 // Covers: SAFE-1.
 func TestConflictCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "SAFE-1", conflict(), func(w *World) {
 		w.After(40*time.Second, func() { // a cell stops a frozen workload
 			for _, n := range w.nodes {
@@ -73,6 +75,7 @@ func TestConflictCheckerFires(t *testing.T) {
 
 // Covers: SAFE-2.
 func TestSafe2CheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "SAFE-2", conflict(), func(w *World) {
 		w.After(40*time.Second, func() { clear(w.Node(2).cell.ConflictKeys()) }) // a cell fails to report the conflict
 	})
@@ -81,6 +84,7 @@ func TestSafe2CheckerFires(t *testing.T) {
 // One cell holds a different value under an existing dot.
 // Covers: SAFE-3, SAFE-4.
 func TestCheckerFiresForInventedValue(t *testing.T) {
+	t.Parallel()
 	broken(t, "SAFE-4", conflict(), func(w *World) {
 		w.After(40*time.Second, func() {
 			dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
@@ -92,6 +96,7 @@ func TestCheckerFiresForInventedValue(t *testing.T) {
 // A value vanishes from all cells: last writer wins, or a full table.
 // Covers: SAFE-4.
 func TestCheckerFiresForALostValue(t *testing.T) {
+	t.Parallel()
 	breaks := false
 	lose := &Checker{Name: "nothing", Settled: func(w *World) error {
 		for _, n := range w.Nodes() {
@@ -113,6 +118,7 @@ func TestCheckerFiresForALostValue(t *testing.T) {
 // If storage fails to raise the incarnation, the cell detects it from its peers and loses nothing.
 // Covers: F1, SAFE-4.
 func TestRepeatedIncarnationIsNoticed(t *testing.T) {
+	t.Parallel()
 	faults := append(quietWorkload(),
 		Fault{At: 20 * time.Second, Verb: Write, Node: 1, Key: "spread.web", Replicas: 3, Image: "/bin/a"},
 		Fault{At: 40 * time.Second, For: time.Second, Verb: Crash, Node: 1},
@@ -132,6 +138,7 @@ func TestRepeatedIncarnationIsNoticed(t *testing.T) {
 // The storage says that a write is durable and does not write it.
 // Covers: F157, SAFE-4.
 func TestCheckerFiresForForgottenWrites(t *testing.T) {
+	t.Parallel()
 	faults := []Fault{
 		{At: 15 * time.Second, For: 40 * time.Second, Verb: Partition, Groups: []int{0, 0, 0, 1}},
 		{At: 16 * time.Second, Verb: Write, Node: 3, Key: "spread.web", Replicas: 1, Image: "/bin/a"},
@@ -148,6 +155,7 @@ func TestCheckerFiresForForgottenWrites(t *testing.T) {
 
 // Covers: F5.
 func TestBootCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "BOOT-NO-STOP", append(quietWorkload(), Fault{At: 40 * time.Second, For: 5 * time.Second, Verb: Kill, Node: 1}),
 		func(w *World) {
 			w.After(45001*time.Millisecond, func() {
@@ -162,6 +170,7 @@ func TestBootCheckerFires(t *testing.T) {
 
 // Covers: SAFE-5.
 func TestSafe5CheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "SAFE-5", nil, func(w *World) {
 		hash := w.Node(0).cell.Store().Hash([]byte("stateful.db"))
 		start := reconcile.Action{Kind: reconcile.Start, Key: "stateful.db", ID: reconcile.InstanceID{KeyHash: hash}}
@@ -175,6 +184,7 @@ func TestSafe5CheckerFires(t *testing.T) {
 
 // Covers: SAFE-5.
 func TestCheckerFiresForTwoOwners(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	for _, n := range w.Nodes()[:2] {
@@ -194,6 +204,7 @@ func TestCheckerFiresForTwoOwners(t *testing.T) {
 
 // Covers: F62.
 func TestFalseDeathCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "FALSE-DEATH", nil, func(w *World) {
 		w.After(50*time.Second, func() { // a healthy cell is declared dead
 			status := schema.CellStatus{MemberState: schema.Dead, Claimants: []wire.CellID{w.Node(0).ID()}}
@@ -208,6 +219,7 @@ func TestFalseDeathCheckerFires(t *testing.T) {
 
 // Covers: CONV-2.
 func TestConvergenceTimeCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "CONV-2", quietWorkload(), func(w *World) {
 		// One cell receives neither gossip nor anti-entropy.
 		drop := func(kind wire.Type) bool { return kind == wire.TypeDelta || kind == wire.TypeAEState }
@@ -218,6 +230,7 @@ func TestConvergenceTimeCheckerFires(t *testing.T) {
 }
 
 func TestConsistencyCheckerFires(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	dot := wire.Dot{Actor: 77, Sequence: 1 << wire.CounterBits}
@@ -229,6 +242,7 @@ func TestConsistencyCheckerFires(t *testing.T) {
 
 // Covers: EXEC-2.
 func TestSamePlanCheckerFires(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", Spec(2, "/bin/a"), api.ExpectAny, nil)
@@ -247,6 +261,8 @@ func TestSamePlanCheckerFires(t *testing.T) {
 
 // Covers: EXEC-1.
 func TestReplicaCountCheckerFires(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	brokenFor(t, []*Checker{}, "EXEC-1", quietWorkload(), func(w *World) {
 		for _, n := range w.Nodes() { // hosts that never get a workload ready
 			n.host.StartDelay = time.Hour
@@ -256,6 +272,7 @@ func TestReplicaCountCheckerFires(t *testing.T) {
 
 // Covers: AVAIL-4.
 func TestAvail4CheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "AVAIL-4", nil, func(w *World) {
 		var chatter func()
 		chatter = func() {
@@ -268,6 +285,7 @@ func TestAvail4CheckerFires(t *testing.T) {
 
 // Covers: F14.
 func TestAmplificationCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "AMPLIFICATION", []Fault{{At: 30 * time.Second, For: 20 * time.Second, Verb: Spoof, Node: 1}}, func(w *World) {
 		w.After(40*time.Second, func() { // a cell amplifies spoofed traffic
 			for source := range w.network.foreign {
@@ -281,6 +299,7 @@ func TestAmplificationCheckerFires(t *testing.T) {
 
 // Covers: RES-2.
 func TestResourceBoundCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "RES-2", nil, func(w *World) {
 		w.After(time.Second, func() { w.network.send(w.Node(0), w.Node(0).Address, w.Node(1).Address, make([]byte, 1201)) })
 	})
@@ -298,6 +317,7 @@ func forge(store *crdt.Store, key string, dot wire.Dot, value, context []byte) {
 
 // Covers: F26.
 func TestVersionCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "VERSION", []Fault{{At: time.Second, For: time.Hour, Verb: Upgrade, Node: 1}}, func(w *World) {
 		w.After(110*time.Second, func() { // a cell ignores its peers' advertised versions
 			datagram := wire.AppendHeader(nil, wire.Header{
@@ -310,6 +330,7 @@ func TestVersionCheckerFires(t *testing.T) {
 // Simulate a placement that reshuffles healthy replicas whenever a cell dies.
 // Covers: EXEC-3.
 func TestMinimalMoveCheckerFires(t *testing.T) {
+	t.Parallel()
 	brokenIn(t, 3*time.Minute, []*Checker{checkMovement()}, "EXEC-3", quietWorkload(), func(w *World) {
 		w.After(2*time.Minute, func() {
 			n := w.runner(t, "spread.web")
@@ -321,6 +342,7 @@ func TestMinimalMoveCheckerFires(t *testing.T) {
 
 // Simulate a table that exceeds its declared limit.
 func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
+	t.Parallel()
 	breaks := false
 	bounds := checkOccupancies(func(n *Node) []cell.Occupancy {
 		list := n.Orchestrator().Occupancies()
@@ -337,6 +359,7 @@ func TestBoundsCheckerFiresForGrowingTable(t *testing.T) {
 
 // Simulate timers that multiply without bound.
 func TestBoundsCheckerFiresForEndlessWork(t *testing.T) {
+	t.Parallel()
 	broken(t, "bounds", nil, func(w *World) {
 		var breed func()
 		breed = func() {
@@ -351,6 +374,7 @@ func TestBoundsCheckerFiresForEndlessWork(t *testing.T) {
 // Conflicts cannot be resolved, because the disks reject all writes.
 // Covers: SAFE-3.
 func TestSafe3CheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "SAFE-3", conflict(), func(w *World) {
 		w.After(100*time.Second, func() {
 			for _, n := range w.Nodes() {
@@ -362,6 +386,7 @@ func TestSafe3CheckerFires(t *testing.T) {
 
 // Covers: BOOT-2.
 func TestJoinCheckerFires(t *testing.T) {
+	t.Parallel()
 	s := Scenario{Seed: 1, Cells: 3, Duration: time.Minute, Network: NetworkOptions{Loss: 1}}
 	if result := s.Run(nil); RuleOf(result.Failure) != "BOOT-2" {
 		t.Fatalf("no cell can join, but the failure is: %v", result.Failure)
@@ -369,10 +394,12 @@ func TestJoinCheckerFires(t *testing.T) {
 }
 
 func TestPanicCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "panic", nil, func(w *World) { w.After(time.Second, func() { panic("an assertion") }) })
 }
 
 func TestStorageCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "storage", nil, func(w *World) {
 		w.After(time.Second, func() { w.Node(0).disk.AppendWrite(1<<40, []byte("no record")) })
 	})
@@ -380,6 +407,7 @@ func TestStorageCheckerFires(t *testing.T) {
 
 // Covers: F75.
 func TestHandoverCheckerFires(t *testing.T) {
+	t.Parallel()
 	brokenFor(t, []*Checker{checkServing()}, "SERVING", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // two cells stop serving instances at once
 			for _, n := range w.Nodes() {
@@ -394,6 +422,7 @@ func TestHandoverCheckerFires(t *testing.T) {
 
 // Covers: F83.
 func TestEnvironmentCheckerFires(t *testing.T) {
+	t.Parallel()
 	broken(t, "ENVIRONMENT", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() { // a cell starts without the environment
 			raw, _ := workload.Encode(&workload.Spec{Runtime: workload.RuntimeProcess, Image: "/bin/x", EnvironmentDigest: [32]byte{1}})
@@ -405,6 +434,7 @@ func TestEnvironmentCheckerFires(t *testing.T) {
 // A cell starts something with the environment of another version, or of another workload.
 // Covers: F83.
 func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
+	t.Parallel()
 	broken(t, "ENVIRONMENT", quietWorkload(), func(w *World) {
 		w.After(90*time.Second, func() {
 			e := &workload.Environment{Variables: []workload.Variable{{Name: "TOKEN", Value: "old"}}}
@@ -427,6 +457,7 @@ func TestCheckerFiresForAnotherEnvironment(t *testing.T) {
 
 // Every rule must have a mutation test that is listed in docs/testing.md.
 func TestEverySimRuleHasMutation(t *testing.T) {
+	t.Parallel()
 	var source []byte
 	for _, file := range []string{"mutation_test.go", "mutation_load_test.go"} {
 		part, err := os.ReadFile(file)

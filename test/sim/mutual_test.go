@@ -106,6 +106,7 @@ func (c *circle) describe() string {
 // Cells that join each other concurrently form one cluster, lose nothing with --merge, and can leave again (BOOT-2).
 // Covers: BOOT-2.
 func TestCellsThatJoinEachOther(t *testing.T) {
+	t.Parallel()
 	for _, cells := range []int{2, 3} {
 		for _, merge := range []bool{false, true} {
 			t.Run(fmt.Sprintf("%d cells, merge %t", cells, merge), func(t *testing.T) {
@@ -137,6 +138,7 @@ func TestCellsThatJoinEachOther(t *testing.T) {
 // Covers: BOOT-2.
 func TestCellsThatJoinEachOtherAndCrash(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for _, cells := range []int{2, 3} {
 		t.Run(fmt.Sprintf("%d cells", cells), func(t *testing.T) {
 			slowest := time.Duration(0)

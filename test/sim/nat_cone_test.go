@@ -15,6 +15,7 @@ import (
 // Covers: F31, F36.
 func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 	testenv.Soak(t)
+	t.Parallel()
 	for _, kind := range []NATKind{FullCone, OneToOne} {
 		slowest, slowestBack, public := time.Duration(0), time.Duration(0), 0
 		for _, seed := range seeds(8) {
@@ -67,6 +68,7 @@ func TestPublicConeComesBackAfterRebinding(t *testing.T) {
 // Covers: F66.
 func TestOnlyReachablePeerRejoins(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	for _, kinds := range [][]NATKind{
 		{Public, Public, Blocked, Symmetric, DoubleNAT, Symmetric, Public, FullCone},
 		{Public, Public, Blocked}, // a single peer never counts as isolation

@@ -39,6 +39,7 @@ func formBehind(t *testing.T, seed uint64, kinds []NATKind, options NetworkOptio
 // their state.
 // Covers: F33, F35.
 func TestIPv6BehindFirewalls(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := New(Options{Seed: seed, Cells: 6, NAT: []NATKind{Public, Public, Firewall, Firewall, Firewall, Firewall}, Version6: true})
 		if err := w.Form(2 * time.Minute); err != nil {
@@ -75,6 +76,7 @@ func TestIPv6BehindFirewalls(t *testing.T) {
 // A joining machine classifies its NAT correctly and publishes its observed address (BOOT-4).
 // Covers: BOOT-4, F31, F32.
 func TestClassifyEveryNAT(t *testing.T) {
+	t.Parallel()
 	want := map[NATKind]wire.Reach{
 		Public: wire.ReachPublic, FullCone: wire.ReachPublic, OneToOne: wire.ReachPublic,
 		RestrictedCone: wire.ReachPunched, PortRestricted: wire.ReachPunched, NoHairpin: wire.ReachPunched,
@@ -116,6 +118,7 @@ func TestClassifyEveryNAT(t *testing.T) {
 // Covers: F36.
 func TestIdleRelayedCellStaysAMember(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, Blocked, PortRestricted}
 	for _, seed := range seeds(4) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -150,6 +153,7 @@ func TestIdleRelayedCellStaysAMember(t *testing.T) {
 // A cell recovers from a NAT rebinding or reboot within 10 s, with no false deaths.
 // Covers: F36.
 func TestRebindingAndRebootRecover(t *testing.T) {
+	t.Parallel()
 	slowest := time.Duration(0)
 	defer func() { t.Logf("slowest write after a NAT rebinding or reboot: %v", slowest) }()
 
@@ -194,6 +198,7 @@ func TestRebindingAndRebootRecover(t *testing.T) {
 // Clients of a failed home relay find another without being declared dead. One public cell is enough (AVAIL-5).
 // Covers: AVAIL-5, F36.
 func TestOnePublicCellIsEnough(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Symmetric, PortRestricted, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -238,6 +243,7 @@ func TestOnePublicCellIsEnough(t *testing.T) {
 
 // Covers: F36.
 func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric, PortRestricted}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -269,6 +275,7 @@ func TestOnlyHomeRelaysSuspectRelayedCell(t *testing.T) {
 // An unreachable home relay is replaced only by one that responds.
 // Covers: F36.
 func TestLostHomeRelayIsReplaced(t *testing.T) {
+	t.Parallel()
 	for _, kind := range []NATKind{Symmetric, PortRestricted} {
 		w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, kind, Symmetric}, NetworkOptions{})
 		run(t, w, 45*time.Second)
@@ -301,6 +308,7 @@ func TestLostHomeRelayIsReplaced(t *testing.T) {
 
 // A cell that can reach only its home relay would become unreachable if it gave that relay up.
 func TestHomeRelayIsKeptAcrossItsRestart(t *testing.T) {
+	t.Parallel()
 	w := formBehind(t, 3, []NATKind{Public, Public, Blocked}, NetworkOptions{})
 	run(t, w, 45*time.Second)
 	w.Node(0).Kill()
@@ -312,6 +320,7 @@ func TestHomeRelayIsKeptAcrossItsRestart(t *testing.T) {
 
 // Cells that mistook an outage for a firewall would stop acting as relays.
 func TestOutageDoesNotMakePublicCellsLookFiltered(t *testing.T) {
+	t.Parallel()
 	w := formBehind(t, 3, []NATKind{Public, Public, Public, Public, Blocked}, NetworkOptions{})
 	w.Partition(func(i int) int { return i })
 	run(t, w, 80*time.Second)
@@ -328,6 +337,7 @@ func TestOutageDoesNotMakePublicCellsLookFiltered(t *testing.T) {
 // A relay's address is never mistaken for the sender's.
 // Covers: F155.
 func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
+	t.Parallel()
 	w := formBehind(t, 1, behindAll(1), NetworkOptions{})
 	places := make(map[wire.CellID]map[string]bool) // valid addresses of each cell
 	for _, n := range w.Nodes() {
@@ -354,6 +364,7 @@ func TestRelayedDatagramsTeachNoAddress(t *testing.T) {
 // Covers: STREAM-3, F36.
 func TestStreamsThroughAnyRouter(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	kinds := []NATKind{Public, Public, Public, Symmetric, Symmetric, PortRestricted, Blocked, OneToOne}
 	for _, seed := range seeds(3) {
 		w := formBehind(t, seed, kinds, NetworkOptions{})
@@ -384,6 +395,7 @@ func TestStreamsThroughAnyRouter(t *testing.T) {
 // Configuration, stream data and the cluster key never appear in relayed traffic.
 // Covers: F17, F36.
 func TestNothingIsReadableThroughRelays(t *testing.T) {
+	t.Parallel()
 	w := formBehind(t, 1, []NATKind{Public, Public, Symmetric, Symmetric, PortRestricted, Blocked}, NetworkOptions{})
 	run(t, w, 20*time.Second)
 	key := w.Node(0).disk.cluster.Key
@@ -453,6 +465,7 @@ func TestNothingIsReadableThroughRelays(t *testing.T) {
 // Covers: F36.
 func TestRebindingAmongMany(t *testing.T) {
 	testenv.Soak(t)
+	t.Parallel()
 	slowest := time.Duration(0)
 	for _, seed := range seeds(2) {
 		w := formBehind(t, seed, behindAll(2), NetworkOptions{DelayMin: 100 * time.Microsecond, DelayMax: 30 * time.Millisecond})

@@ -85,6 +85,7 @@ func (h *webhook) count(text string, cleared bool) (count int) {
 }
 
 func TestDeathOfAnyCellIsNotifiedOnceWithin30Seconds(t *testing.T) {
+	t.Parallel()
 	for _, cells := range []int{2, 3, 5} {
 		w := form(t, Options{Seed: uint64(cells), Cells: cells})
 		hook := startWebhook(w)
@@ -108,6 +109,7 @@ func TestDeathOfAnyCellIsNotifiedOnceWithin30Seconds(t *testing.T) {
 }
 
 func TestSuccessorClearsWhatADeadSenderRaised(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	hook := startWebhook(w)
 	first := w.Node(4)
@@ -125,6 +127,7 @@ func TestSuccessorClearsWhatADeadSenderRaised(t *testing.T) {
 }
 
 func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	hook := startWebhook(w)
 	hook.blocked[w.Node(0)] = true
@@ -147,6 +150,7 @@ func TestAlarmOfOneCellIsSentByACellThatReachesTheWebhook(t *testing.T) {
 }
 
 func TestRefusedNotificationBlocksNoOther(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	hook := startWebhook(w)
 	hook.refused = "poison"
@@ -158,6 +162,7 @@ func TestRefusedNotificationBlocksNoOther(t *testing.T) {
 }
 
 func TestSurvivorOfThreeCellsNotifies(t *testing.T) {
+	t.Parallel()
 	for survivor := range 3 {
 		w := form(t, Options{Seed: 1, Cells: 3})
 		hook := startWebhook(w)
@@ -172,6 +177,7 @@ func TestSurvivorOfThreeCellsNotifies(t *testing.T) {
 
 // After random faults, the webhook must end up knowing exactly the alarms that remain.
 func TestWebhookAgreesWithStatusAfterRandomFaults(t *testing.T) {
+	t.Parallel()
 	for seed := range uint64(testenv.Repetitions(100)) {
 		var hook *webhook
 		var world *World

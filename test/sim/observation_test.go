@@ -16,6 +16,7 @@ import (
 // Addresses in PINGs and unsolicited PONGs do not affect classification.
 // Covers: F23.
 func TestForgedPingsChangeNoClass(t *testing.T) {
+	t.Parallel()
 	for kind, want := range map[NATKind]wire.Reach{Public: wire.ReachPublic, PortRestricted: wire.ReachPunched} {
 		w := formBehind(t, 1, []NATKind{Public, Public, Public, kind}, NetworkOptions{})
 		run(t, w, time.Minute)

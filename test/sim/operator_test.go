@@ -16,6 +16,7 @@ import (
 // and a rejoin.
 // Covers: F1.
 func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -58,6 +59,7 @@ func TestWritesInTurnRaiseNoAlarm(t *testing.T) {
 // Connecting a cell to itself, as with a shared seed list, is rejected without a duplicate ID alarm.
 // Covers: F2.
 func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 2})
 		run(t, w, 15*time.Second)
@@ -83,6 +85,7 @@ func TestConnectToItselfKeepsTheIdentity(t *testing.T) {
 // After an ID change, datagrams to the old ID loop back. That is not a duplicate ID.
 // Covers: F2.
 func TestOwnDatagramsAreNoClone(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -101,6 +104,7 @@ func TestOwnDatagramsAreNoClone(t *testing.T) {
 // after the timeout.
 // Covers: F8.
 func TestLeaveStopsRemainingInstances(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		for _, cells := range []int{1, 2} {
 			force := byte(cells - 1)
@@ -131,6 +135,7 @@ func TestLeaveStopsRemainingInstances(t *testing.T) {
 // Endpoints and denials are keyed by name, so two workload kinds cannot share one.
 // Covers: F101.
 func TestNamesAreUniqueAcrossKinds(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -156,6 +161,7 @@ func TestNamesAreUniqueAcrossKinds(t *testing.T) {
 
 // Covers: F158.
 func TestExplainShowsExitReason(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 1})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -182,6 +188,7 @@ func TestExplainShowsExitReason(t *testing.T) {
 // A booting cell that gets no response raises an alarm. So does a clone whose datagrams are dropped as replays.
 // Covers: F5.
 func TestSilentBootIsAnAlarm(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	run(t, w, 30*time.Second)
 	n := w.Node(1)

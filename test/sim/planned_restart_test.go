@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
@@ -54,6 +55,8 @@ func (w *volumeWorld) failsOver(owner *Node, limit time.Duration) {
 }
 
 func TestSlowRestartsInterruptNothing(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	for cells := 2; cells <= 4; cells++ {
 		t.Run(fmt.Sprint(cells), func(t *testing.T) {
 			policy := workload.FailoverDefault
@@ -84,6 +87,7 @@ func TestSlowRestartsInterruptNothing(t *testing.T) {
 }
 
 func TestRestartOfTheLastFollowerKeepsTheLease(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 21, 3, workload.FailoverQuorum, 0)
 	owner := w.start()
 	w.nodes[(owner.Index+1)%3].PowerOff()
@@ -93,6 +97,7 @@ func TestRestartOfTheLastFollowerKeepsTheLease(t *testing.T) {
 }
 
 func TestUnfinishedRestartFailsOver(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 22, 3, workload.FailoverQuorum, 0)
 	w.spec.MaxLossSeconds = 60 // the owner may write during the extended lease
 	owner := w.start()
@@ -102,6 +107,7 @@ func TestUnfinishedRestartFailsOver(t *testing.T) {
 
 // The simulator fails the test if two cells write at once.
 func TestExtendedPromiseSurvivesACrash(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 23, 3, workload.FailoverQuorum, 0)
 	w.spec.MaxLossSeconds = 90 // the replica that crashes remembers only an upper bound on its leases
 	owner := w.start()

@@ -114,6 +114,7 @@ func (w *World) runner(t *testing.T, key string) *Node {
 
 // With prefetching, an image or module fails over as fast as a process.
 func TestFailoverNeedsNoPull(t *testing.T) {
+	t.Parallel()
 	kinds := []struct {
 		key  string
 		spec workload.Spec
@@ -148,6 +149,7 @@ func TestFailoverNeedsNoPull(t *testing.T) {
 // request.
 func TestExplainShowsFailoverCandidate(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	w := standing(t, Options{Seed: 2, Cells: 5}, func(n *Node) { n.host.Fetch = 20 * time.Second })
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)
@@ -204,6 +206,7 @@ func TestExplainShowsFailoverCandidate(t *testing.T) {
 // Covers: D2.
 func TestDenialMovesFailoverCandidate(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	w := standing(t, Options{Seed: 3, Cells: 6}, func(n *Node) {
 		n.host.Fetch = time.Second
 	})
@@ -249,6 +252,7 @@ func (w *World) starts() (total int) {
 // The old instance serves until the new image is fetched, and a slow pull does not fail the rollout.
 // Covers: F75.
 func TestUpdateWaitsForPrefetch(t *testing.T) {
+	t.Parallel()
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = 5 * time.Minute })
 	first := container("a", func(s *workload.Spec) { s.Update.DeadlineSeconds = 20 })
 	w.Node(0).Set("spread.web", encoded(t, first), api.ExpectAny, nil)
@@ -280,6 +284,7 @@ func TestUpdateWaitsForPrefetch(t *testing.T) {
 // A repeated hello, as after a policy change, does not delay a prefetch in progress.
 // Covers: F75.
 func TestRepeatedHelloDoesNotDelayUpdate(t *testing.T) {
+	t.Parallel()
 	w := standing(t, Options{Seed: 4, Cells: 3}, func(n *Node) { n.host.Fetch = time.Minute })
 	w.Node(0).Set("spread.web", encoded(t, container("a", nil)), api.ExpectAny, nil)
 	until(t, w, 2*time.Minute, "the first", func() bool { return serves(w, "registry.example/a") == 1 })
@@ -299,6 +304,8 @@ func TestRepeatedHelloDoesNotDelayUpdate(t *testing.T) {
 // appears.
 // Covers: F75, F84.
 func TestUpdateToMissingImageStopsNothing(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	for _, rollback := range []bool{true, false} {
 		w := standing(t, Options{Seed: 5, Cells: 3}, func(n *Node) { n.host.Fetch = time.Second })
 		missing := true
@@ -377,6 +384,8 @@ func TestUpdateToMissingImageStopsNothing(t *testing.T) {
 // A prefetch result for an outdated spec starts nothing, and an unanswered prefetch stops nothing.
 // Covers: F75.
 func TestSpecChangesDuringPrefetch(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := standing(t, Options{Seed: 6, Cells: 3}, slowFetch)
 	specs := []*workload.Spec{container("a", nil), container("b", nil), container("c", nil)}
 	set := func(i int) { w.Node(0).Set("spread.web", encoded(t, specs[i]), api.ExpectAny, nil) }
@@ -422,6 +431,7 @@ func TestSpecChangesDuringPrefetch(t *testing.T) {
 }
 
 func TestPrefetchedImageSurvivesPowerLoss(t *testing.T) {
+	t.Parallel()
 	w := standing(t, Options{Seed: 7, Cells: 3}, slowFetch)
 	s := container("a", nil)
 	w.Node(0).Set("spread.web", encoded(t, s), api.ExpectAny, nil)

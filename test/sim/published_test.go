@@ -17,6 +17,7 @@ func publishing(image string, port workload.Port) *workload.Spec {
 
 // On a single cell, only a port that the workload owns lets the new instance start beside the old one.
 func TestOnlyPortsOfInstancesAreReserved(t *testing.T) {
+	t.Parallel()
 	for name, c := range map[string]struct {
 		network            string
 		hostMode, overlaps bool
@@ -42,6 +43,7 @@ func TestOnlyPortsOfInstancesAreReserved(t *testing.T) {
 }
 
 func TestSimultaneousClaimsOfAPortHaveOneWinner(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2, NetworkRange: smallRange})
 	run(t, w, 5*time.Second)
 	spec := encoded(t, publishing("registry.example/a", workload.Port{Host: 80, Container: 80}))

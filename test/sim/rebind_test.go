@@ -18,6 +18,7 @@ const recoveryMax = 8 * time.Second
 // Covers: F36.
 func TestRecoveryAfterRebinding(t *testing.T) {
 	testenv.Full(t)
+	t.Parallel()
 	count, rounds := 2, 4
 	if long() {
 		count, rounds = 60, 10

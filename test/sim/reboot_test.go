@@ -38,6 +38,7 @@ func expectReadyOnlyOn(t *testing.T, s site, host *Node) {
 }
 
 func TestReboot_LostInstanceDoesNotDisplaceItsReplacement(t *testing.T) {
+	t.Parallel()
 	s, first := siteWithOneReplica(t)
 	first.PowerOff()
 	s.pass(time.Minute)
@@ -56,6 +57,7 @@ func TestReboot_LostInstanceDoesNotDisplaceItsReplacement(t *testing.T) {
 }
 
 func TestReboot_ReplicaMovesIfRunnerdDoesNotStart(t *testing.T) {
+	t.Parallel()
 	s, first := siteWithOneReplica(t)
 	first.PowerOff()
 	first.host.away = true

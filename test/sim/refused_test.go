@@ -11,6 +11,7 @@ import (
 // An update that all hosts deny stops nothing, even if it is stop-first. One that only some deny reaches the others.
 // Covers: F75.
 func TestDeniedUpdateStopsNothing(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(4) {
 		for _, refusing := range []int{3, 1} {
 			w := form(t, Options{Seed: seed, Cells: 3})

@@ -15,6 +15,7 @@ import (
 // A cell that rejoins through a member that missed its write must not report that write as superseded.
 // Covers: F45, F8.
 func TestRejoinedCellKeepsItsLostWrites(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -59,6 +60,7 @@ func everywhere(w *World, key string, want []byte) func() bool {
 // as superseded.
 // Covers: F45, F157.
 func TestPendingWriteIsNotStable(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -80,6 +82,7 @@ func TestPendingWriteIsNotStable(t *testing.T) {
 // A cell restored from a backup must not declare its writes stable before it has synced.
 // Covers: F1, F45.
 func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -106,6 +109,7 @@ func TestRestoredCellIsNotStableBeforeSync(t *testing.T) {
 // If both sides of a partition forget each other, an operator's connect must reunite them (sim seed 10026).
 // Covers: F54.
 func TestConnectHealsMutualForgetting(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -136,6 +140,7 @@ func TestConnectHealsMutualForgetting(t *testing.T) {
 // A cell that lost its saved peers syncs with any member that contacts it.
 // Covers: F4.
 func TestCellWithoutSavedPeersRecovers(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, time.Second)
@@ -152,6 +157,7 @@ func TestCellWithoutSavedPeersRecovers(t *testing.T) {
 // must republish them.
 // Covers: F1.
 func TestRestoreFromBeforeFirstJoin(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := world(t, Options{Seed: seed, Cells: 3})
 		firstCell := w.Node(0)
@@ -182,6 +188,7 @@ func TestRestoreFromBeforeFirstJoin(t *testing.T) {
 // The capacity reserved for a conflict does not depend on the order in which values arrived (EXEC-2).
 // Covers: EXEC-2, F57.
 func TestConflictPlanIsOrderIndependent(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		run(t, w, 15*time.Second)
@@ -209,6 +216,7 @@ func TestConflictPlanIsOrderIndependent(t *testing.T) {
 
 // Covers: F8.
 func TestForcedLeaveStopsConflictedWorkload(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)
@@ -234,6 +242,7 @@ func TestForcedLeaveStopsConflictedWorkload(t *testing.T) {
 // A joiner killed right after joining finds its cluster again through the saved seed.
 // Covers: F4.
 func TestJoinerKilledAtOnceComesBack(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(10) {
 		w := form(t, Options{Seed: seed, Cells: 2})
 		run(t, w, 15*time.Second)
@@ -255,6 +264,7 @@ func TestJoinerKilledAtOnceComesBack(t *testing.T) {
 // Instance reports are gossiped immediately, not at the next timer.
 // Covers: F101.
 func TestEndpointsAreSpreadAtOnce(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 15*time.Second)

@@ -12,6 +12,7 @@ import (
 // A restarted meshd syncs immediately, without waiting for the anti-entropy interval.
 // Covers: F4.
 func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
+	t.Parallel()
 	var times []time.Duration
 	for _, seed := range seeds(8) {
 		w := form(t, Options{Seed: seed, Cells: 3})
@@ -37,6 +38,7 @@ func TestRestartedCellIsActiveWithinASecond(t *testing.T) {
 // meanwhile gets the workload from a third cell. That call describes the state without the workload, so the second cell
 // must not end its boot on it and take the workload for deleted.
 func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(20) {
 		w := form(t, Options{Seed: seed, Cells: 3})
 		run(t, w, 12*time.Second)
@@ -71,6 +73,7 @@ func TestSessionBegunWhileBootingEndsNoBoot(t *testing.T) {
 
 // After a power cut, one cell is back long before the others. The first of those to answer knows as little as it does.
 func TestEarlyCellWaitsForAllLateOnes(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 12*time.Second)
 	informed, early, stale := w.Node(0), w.Node(1), w.Node(2)
@@ -95,6 +98,7 @@ func TestEarlyCellWaitsForAllLateOnes(t *testing.T) {
 // Cells free a tombstone at different times. If one that has freed it writes the key again, the others must not take the
 // tombstone for a concurrent deletion until their next periodic session.
 func TestWriteAfterFreedTombstoneIsNoConflict(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	deleter, writer := w.Node(0), w.Node(1)
 	hasKey := func(n *Node) bool {

@@ -77,6 +77,7 @@ func agree(nodes ...*Node) bool {
 }
 
 func TestRevocationExpelsALiveCell(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 3, Ed25519: true})
 	run(t, w, 15*time.Second)
 	applyFileOfSize(t, w, true, 5000)
@@ -127,6 +128,7 @@ func TestRevocationExpelsALiveCell(t *testing.T) {
 }
 
 func TestOfflineCellCatchesUpWithManyRevocations(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 3, Cells: 14})
 	run(t, w, 15*time.Second)
 	for _, n := range w.Nodes()[1:] {
@@ -144,6 +146,7 @@ func TestOfflineCellCatchesUpWithManyRevocations(t *testing.T) {
 }
 
 func TestCellsThatHaveNeverMetAcceptEachOther(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 4, Cells: 2})
 	run(t, w, 15*time.Second)
 	away, fresh := w.Node(1), bootedNode(w)
@@ -156,6 +159,7 @@ func TestCellsThatHaveNeverMetAcceptEachOther(t *testing.T) {
 }
 
 func TestRevocationUnderPartitionsAndRestarts(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(16) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { revokeUnderFaults(t, seed) })
 	}
@@ -199,6 +203,7 @@ func revokeUnderFaults(t *testing.T, seed uint64) {
 }
 
 func TestJoinTokensExpireAndCanBeRevoked(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 5, Cells: 2})
 	create := request(api.CodeAdmission, `{"action":"token create","for":60000000000}`)
 	brief, revoked := callJSON[api.AdmissionReply](t, w.Node(0), create), callJSON[api.AdmissionReply](t, w.Node(0), create)
@@ -219,6 +224,7 @@ func TestJoinTokensExpireAndCanBeRevoked(t *testing.T) {
 }
 
 func TestRevocationReachesCellsBehindNAT(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 6, Cells: 6, NAT: []NATKind{Public, Public, Symmetric, Symmetric, PortRestricted, Symmetric}})
 	run(t, w, time.Minute)
 	stolen := w.Node(5)
@@ -245,6 +251,7 @@ func FuzzMembership(f *testing.F) {
 }
 
 func TestEachCellStoresSecretsUnderItsOwnKey(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	id := applyFileOfSize(t, w, true, 5000)
@@ -256,6 +263,7 @@ func TestEachCellStoresSecretsUnderItsOwnKey(t *testing.T) {
 }
 
 func TestRotationReplacesEveryToken(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 2})
 	issued := callJSON[api.AdmissionReply](t, w.Node(0), request(api.CodeAdmission, `{"action":"token create"}`)).Token
 	old := defaultToken(t, w.Node(0))
@@ -268,6 +276,7 @@ func TestRotationReplacesEveryToken(t *testing.T) {
 
 // A cell ignores its revocation while it saves its move to another cluster. If the move fails, the revocation applies.
 func TestRevocationDuringAFailedMoveIsNoticed(t *testing.T) {
+	t.Parallel()
 	w := separate(t, 3, nil)
 	admin, mover, outsider := w.Node(0), w.Node(1), w.Node(2)
 	call(t, mover, 0, connectTo(admin))

@@ -13,6 +13,7 @@ import (
 // A rolled-back workload uses the good revision's secrets, even for instances started later by failover.
 // Covers: F83, F84.
 func TestTheGoodVersionKeepsItsEnvironment(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 12, Cells: 4})
 	w.AddChecker(checkEnvironments())
 	run(t, w, 15*time.Second)

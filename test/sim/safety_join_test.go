@@ -9,6 +9,7 @@ import (
 
 // A machine that ran a database on its own joins a cluster, which may use the same name for something else.
 func TestSafety_JoiningCellKeepsItsVolumes(t *testing.T) {
+	t.Parallel()
 	for name, conflict := range map[string]bool{"new name": false, "conflict": true} {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t, 5, Machine{})

@@ -119,6 +119,7 @@ func (s site) expectStatus(key, state, reason string, alarm bool) {
 func withVolume(s *workload.Spec) { s.Volumes = []workload.Volume{{Name: "d", MountPath: "/data"}} }
 
 func TestSafety_JoinMovesNothing(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	for i := range 8 {
 		s.apply(fmt.Sprint("stateful.db", i), withVolume)
@@ -132,6 +133,7 @@ func TestSafety_JoinMovesNothing(t *testing.T) {
 }
 
 func TestSafety_NewcomersEvictNothing(t *testing.T) {
+	t.Parallel()
 	for reason, test := range map[string]struct {
 		machine Machine
 		edit    func(*workload.Spec)
@@ -173,6 +175,7 @@ func TestSafety_NewcomersEvictNothing(t *testing.T) {
 
 // Covers: F79.
 func TestSafety_PinnedReplicaWaitsForItsCell(t *testing.T) {
+	t.Parallel()
 	for key, edit := range map[string]func(*workload.Spec){
 		"stateful.volume": withVolume,
 		"stateful.pinned": func(s *workload.Spec) { s.NoFailover = true },
@@ -197,6 +200,7 @@ func TestSafety_PinnedReplicaWaitsForItsCell(t *testing.T) {
 }
 
 func TestSafety_UnplaceableUpdateKeepsServing(t *testing.T) {
+	t.Parallel()
 	for state, rollback := range map[string]bool{"held": true, "stalled": false} {
 		s := newSite(t, 3, Machine{})
 		for _, memory := range []uint32{512, 512 << 10} {
@@ -209,6 +213,7 @@ func TestSafety_UnplaceableUpdateKeepsServing(t *testing.T) {
 }
 
 func TestSafety_HealthyReplicaDoesNotExcuseItsCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	s.apply("spread.web", func(w *workload.Spec) {
 		w.Replicas = 2
@@ -232,6 +237,7 @@ func TestSafety_HealthyReplicaDoesNotExcuseItsCell(t *testing.T) {
 }
 
 func TestSafety_FailingInstanceIsRescheduled(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -263,6 +269,7 @@ func TestSafety_FailingInstanceIsRescheduled(t *testing.T) {
 }
 
 func TestSafety_CompletionOutlivesItsCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.once", func(w *workload.Spec) { w.Restart = workload.RestartNever })
 	s.pass(15 * time.Second)
@@ -281,6 +288,7 @@ func TestSafety_CompletionOutlivesItsCell(t *testing.T) {
 }
 
 func TestSafety_ConcurrentWritesKeepFailover(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct{ second, state, runs string }{{"/bin/b", "ok", "/bin/b"}, {"/bin/c", "conflict", "/bin/a"}} {
 		s := newSite(t, 3, Machine{})
 		s.apply("spread.web", nil)
@@ -299,6 +307,7 @@ func TestSafety_ConcurrentWritesKeepFailover(t *testing.T) {
 }
 
 func TestSafety_LoneSurvivorOfPowerLoss(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -324,6 +333,7 @@ func TestSafety_LoneSurvivorOfPowerLoss(t *testing.T) {
 }
 
 func TestSafety_NoNeedlessWaits(t *testing.T) {
+	t.Parallel()
 	t.Run("joiners", func(t *testing.T) {
 		s := newSite(t, 5, Machine{})
 		s.apply("spread.web", func(w *workload.Spec) { w.Replicas = 5 })
@@ -346,6 +356,7 @@ func TestSafety_NoNeedlessWaits(t *testing.T) {
 }
 
 func TestSafety_OlderDuplicateStays(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(15 * time.Second)
@@ -361,6 +372,7 @@ func TestSafety_OlderDuplicateStays(t *testing.T) {
 }
 
 func TestSafety_LeaveTimeoutStopsNothing(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(15 * time.Second)
@@ -375,6 +387,7 @@ func TestSafety_LeaveTimeoutStopsNothing(t *testing.T) {
 }
 
 func TestSafety_OnlyMemberFreesTombstonesAfterARestart(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.pass(time.Minute)
 	s.nodes[0].PowerOff()
@@ -390,6 +403,7 @@ func TestSafety_OnlyMemberFreesTombstonesAfterARestart(t *testing.T) {
 }
 
 func TestSafety_ForgetStoresTheEndOfADrain(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.Apply(Fault{Verb: Drain, Node: 1, Other: 0})
 	s.pass(10 * time.Second)
@@ -402,6 +416,7 @@ func TestSafety_ForgetStoresTheEndOfADrain(t *testing.T) {
 
 // A machine returns from a backup, and the first cell that it reaches has also missed its last write.
 func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.pass(time.Minute)
 	s.Apply(Fault{Verb: Backup, Node: 0})
@@ -418,6 +433,7 @@ func TestSafety_RestoredCellKeepsItsLaterWrites(t *testing.T) {
 
 // The restored state predates the replacement of one workload by another, and no peer is up to correct it.
 func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{Memory: 1024})
 	s.apply("spread.batch", func(w *workload.Spec) { w.Replicas, w.MemoryMiB = 2, 1024 })
 	s.pass(30 * time.Second)
@@ -433,6 +449,7 @@ func TestSafety_OutdatedStateDoesNotOvercommit(t *testing.T) {
 
 // A cell that boots alone starts its replicas but publishes nothing until it has synced with a peer.
 func TestSafety_InstancesArePublishedWhileRunnerdIsDown(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -452,6 +469,7 @@ func TestSafety_InstancesArePublishedWhileRunnerdIsDown(t *testing.T) {
 
 // Early failover acts on suspicion, so packet loss may start a spare instance but must never cost the original.
 func TestSafety_PacketLossMovesNothing(t *testing.T) {
+	t.Parallel()
 	virtual := 10 * time.Minute
 	if long() {
 		virtual = 24 * time.Hour
@@ -478,6 +496,7 @@ func TestSafety_PacketLossMovesNothing(t *testing.T) {
 }
 
 func TestSafety_RebootIntoASmallerMachineMovesTheReplica(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	s.apply("spread.web", func(w *workload.Spec) { w.CPUMillicores = 1500 })
 	s.pass(time.Minute)

@@ -10,6 +10,7 @@ import (
 )
 
 func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
+	t.Parallel()
 	for name, edit := range map[string]func(*workload.Spec){
 		"unplaceable": func(w *workload.Spec) { w.MemoryMiB = 512 << 10 },
 		"unhealthy":   func(w *workload.Spec) { w.Image = imageHangs },
@@ -42,6 +43,7 @@ func TestSafety_BlockedUpdateKeepsFailover(t *testing.T) {
 }
 
 func TestSafety_HostDiesRightAfterAnUnplaceableUpdate(t *testing.T) {
+	t.Parallel()
 	for _, key := range []string{"spread.web", "stateful.db"} {
 		t.Run(key, func(t *testing.T) {
 			s := newSite(t, 3, Machine{})
@@ -59,6 +61,7 @@ func TestSafety_HostDiesRightAfterAnUnplaceableUpdate(t *testing.T) {
 }
 
 func TestSafety_UnplaceableUpdateFailsOnADrainedCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -70,6 +73,7 @@ func TestSafety_UnplaceableUpdateFailsOnADrainedCell(t *testing.T) {
 }
 
 func TestSafety_UnplaceableEditFinishesTheUpdateOfASlot(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.apply("spread.web", nil)
 	s.pass(30 * time.Second)
@@ -81,6 +85,7 @@ func TestSafety_UnplaceableEditFinishesTheUpdateOfASlot(t *testing.T) {
 }
 
 func TestSafety_StatefulReplicaMovesWhileAnotherHasNoCell(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	s.apply("stateful.db", func(w *workload.Spec) { w.Replicas = 2 })
 	s.pass(30 * time.Second)
@@ -100,6 +105,7 @@ func TestSafety_StatefulReplicaMovesWhileAnotherHasNoCell(t *testing.T) {
 }
 
 func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 2, Machine{})
 	for _, image := range []string{"/bin/a", imageHangs} {
 		// The first revision is never proven, because one replica has no cell.
@@ -116,6 +122,7 @@ func TestSafety_DrainDoesNotSpreadABadUpdate(t *testing.T) {
 }
 
 func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	for _, key := range []string{"stateful.db", "stateful.other"} {
 		s.apply(key, func(w *workload.Spec) { w.MemoryMiB = 400 })
@@ -132,6 +139,7 @@ func TestSafety_UpdateOnAShrunkenCellKeepsServing(t *testing.T) {
 
 // The volumes of an earlier revision are on other cells, so every replica has to move.
 func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
+	t.Parallel()
 	for name, replicated := range map[string]bool{"pinned": false, "replicated": true} {
 		t.Run(name, func(t *testing.T) {
 			s := newSiteWith(t, Options{Cells: 4, Volumes: replicated}, Machine{})
@@ -158,6 +166,7 @@ func TestSafety_AddingVolumesMovesOneReplicaAtATime(t *testing.T) {
 }
 
 func TestSafety_StuckUpdateCountsBothRevisions(t *testing.T) {
+	t.Parallel()
 	for name, machine := range map[string]Machine{"instances": {Instances: 3}, "memory": {Memory: 300}} {
 		t.Run(name, func(t *testing.T) {
 			s := newSite(t, 1, machine)
@@ -181,6 +190,7 @@ func TestSafety_StuckUpdateCountsBothRevisions(t *testing.T) {
 // for the peers to learn that. Calling the start off would leave the replica down until the conflict is resolved.
 // Covers: SAFE-1.
 func TestSafety_ConflictDoesNotCallOffARecordedTakeover(t *testing.T) {
+	t.Parallel()
 	const key = "stateful.db"
 	s := newSite(t, 3, Machine{})
 	s.apply(key, withVolume)
@@ -210,6 +220,7 @@ func TestSafety_ConflictDoesNotCallOffARecordedTakeover(t *testing.T) {
 // A bad update in place leaves its replica down and the others serving. That holds whenever the periodic check of
 // PROGRESS falls, also while the old instance drains.
 func TestSafety_BadUpdateInPlaceCostsOneReplica(t *testing.T) {
+	t.Parallel()
 	const key = "spread.web"
 	for offset := range 5 {
 		s := newSite(t, 3, Machine{Instances: 1})
@@ -229,6 +240,7 @@ func TestSafety_BadUpdateInPlaceCostsOneReplica(t *testing.T) {
 // The keys of a workload's history are withdrawn after its spec. That uncovers the record which an earlier workload of
 // the name has left on a dead cell, and so calls for another decision.
 func TestSafety_DeletedWorkloadFollowsItsRolloutKeys(t *testing.T) {
+	t.Parallel()
 	const key = "spread.web"
 	s := newSite(t, 3, Machine{})
 	for _, image := range []string{"/bin/a", "/bin/b"} {

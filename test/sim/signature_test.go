@@ -43,6 +43,7 @@ func storedEntry(n *Node, key string) []byte {
 }
 
 func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3, Ed25519: true})
 	witness, victim, hostile := w.Node(0), w.Node(1), w.Node(2)
 	w.Node(0).Set("spread.web", spec(t, 3, "/bin/a"), api.ExpectAny, nil)
@@ -92,6 +93,7 @@ func TestMemberCannotForgeRecordsOfAnotherCell(t *testing.T) {
 }
 
 func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 2, Cells: 4})
 	witness, owner, hostile, away := w.Node(0), w.Node(1), w.Node(2), w.Node(3)
 	key := func(i int) string { return fmt.Sprintf("metric.m%d.%v", i, owner.ID()) }
@@ -121,6 +123,7 @@ func TestReplayFailsAfterTombstonesAreFreed(t *testing.T) {
 }
 
 func TestForgedIncarnationsCannotExpelACell(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 3, Cells: 3})
 	witness, victim, hostile, id := w.Node(0), w.Node(1), w.Node(2), w.Node(1).ID()
 	last := wire.Dot{Actor: id, Sequence: 1<<64 - 2}

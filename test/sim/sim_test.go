@@ -13,6 +13,7 @@ import (
 // to see the same run again with its timeline; add -trace to see it while it happens.
 // Covers: SAFE-4, CONV-2, EXEC-2.
 func TestSimRandomFaults(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(testSeeds()) {
 		s := Small(seed)
 		var lines []string

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -37,6 +38,7 @@ func BenchmarkSim50(b *testing.B) {
 // not depend on the machine.
 // Covers: F60.
 func TestQuietCellsDoLittle(t *testing.T) {
+	testenv.Full(t)
 	const cells, virtual = 30, 5 * time.Minute
 	w := form(t, Options{Seed: 1, Cells: cells})
 	run(t, w, 2*time.Minute)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/clusternet"
@@ -15,6 +16,8 @@ import (
 )
 
 func TestStatusOfManyWorkloadsComesInPages(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	const count = 2100
 	s := site{form(t, Options{Seed: 1, Cells: 1, NetworkRange: clusternet.Default.IPv4.String()}), t}
 	for i := range count {
@@ -51,6 +54,7 @@ func TestStatusOfManyWorkloadsComesInPages(t *testing.T) {
 }
 
 func TestAvoidThatCannotBeMetShowsOnBothWorkloads(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 1, Machine{})
 	s.apply("spread.older", nil)
 	s.pass(5 * time.Second)
@@ -63,6 +67,7 @@ func TestAvoidThatCannotBeMetShowsOnBothWorkloads(t *testing.T) {
 
 // The image was loaded on another cell, so it cannot be fetched during the partition.
 func TestUpdate_IsolatedCellCatchesUpWithoutFailingTheRollout(t *testing.T) {
+	t.Parallel()
 	s := newSite(t, 3, Machine{})
 	update := func(image string) {
 		s.apply("spread.web", func(w *workload.Spec) {

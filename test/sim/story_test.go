@@ -23,6 +23,7 @@ var rewriteFlag = flag.Bool("rewrite", false, "write the traces that scenario fi
 //
 // and review the diff.
 func TestSimStories(t *testing.T) {
+	t.Parallel()
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no stories: %v", err)

@@ -125,6 +125,7 @@ func streamWorld(t *testing.T, seed uint64, cells int, network NetworkOptions) *
 // Every cell, even an isolated one, knows a workload's hosts without sending anything (STREAM-1).
 // Covers: STREAM-1.
 func TestHostsAreKnownWithoutAsking(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
 	w.Node(0).Set("spread.web", Spec(3, "/bin/a"), api.ExpectAny, nil)
@@ -156,6 +157,8 @@ func TestHostsAreKnownWithoutAsking(t *testing.T) {
 // Streams use encrypted datagrams and leave nothing in the store (STREAM-2, STREAM-4, STREAM-5).
 // Covers: STREAM-2, STREAM-4, F151.
 func TestBetweenCells(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	delay := 25 * time.Millisecond
 	for _, c := range []struct {
 		name string
@@ -210,6 +213,7 @@ func (w *World) rebind(n *Node, port uint16) {
 // Relays store nothing, see no plaintext and learn no addresses from a stream (STREAM-3, STREAM-5).
 // Covers: STREAM-3, STREAM-5, F155, F17.
 func TestRelayedStreamTeachesNothing(t *testing.T) {
+	t.Parallel()
 	w := streamWorld(t, 3, 5, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
 	var before [5][5]netip.AddrPort
@@ -278,6 +282,8 @@ func TestRelayedStreamTeachesNothing(t *testing.T) {
 // Streams with equal IDs through the same relays survive while their sources' NATs rebind every 5 seconds.
 // Covers: F149.
 func TestRebindingSources(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := streamWorld(t, 4, 16, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 4 * time.Millisecond})
 	target := w.Node(0)
 
@@ -345,6 +351,8 @@ func size(usual int) int {
 // A transfer of 16 MB (1 GB in the soak tier) stays intact as its relays fail in turn.
 // Covers: STREAM-3.
 func TestTransferSurvivesRelayFailures(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	size := size(16 << 20)
 	w := streamWorld(t, 5, 8, NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
@@ -377,6 +385,8 @@ func TestTransferSurvivesRelayFailures(t *testing.T) {
 // A transfer of 64 MB (1 GB in the soak tier) through two relays in series stays intact as they fail in turn.
 // Covers: STREAM-3, F36.
 func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	const parts = 4
 	size := size(64<<20) / parts * parts
 	w := formBehind(t, 6, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric},
@@ -457,6 +467,7 @@ func relayedBytes(w *World) (bytes [4]uint64) {
 // An idle stream closes promptly when the peer's incarnation shows that it restarted.
 // Covers: F152.
 func TestIdleStreamDetectsRestart(t *testing.T) {
+	t.Parallel()
 	w := streamWorld(t, 1, 3, NetworkOptions{DelayMin: time.Millisecond, DelayMax: 2 * time.Millisecond})
 	a, b := w.Node(0), w.Node(1)
 	took := listen(t, b, wire.StreamExec)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/cell"
 	"colloid.net/meshd/mesh/wire"
@@ -16,6 +17,7 @@ import (
 // Replays from spoofed addresses are amplified at most threefold.
 // Covers: F14.
 func TestAddressesUnderReplay(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(20) {
 		w := form(t, Options{Seed: seed, Cells: 4, Network: NetworkOptions{Loss: 0.1}})
 		w.AddChecker(checkAmplification())
@@ -33,6 +35,7 @@ func TestAddressesUnderReplay(t *testing.T) {
 // Nothing that an operator wrote can be read from the wire.
 // Covers: F17.
 func TestNothingIsReadable(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	secret := []byte("planted-in-the-spec")
 	w.network.tap = func(_, _ *Node, datagram []byte) {
@@ -58,6 +61,7 @@ func TestNothingIsReadable(t *testing.T) {
 // one window for the median and two for the maximum.
 // Covers: F18.
 func TestFloodOfOneActor(t *testing.T) {
+	t.Parallel()
 	latency := func(seed uint64, flood bool) (times []time.Duration) {
 		w := form(t, Options{Seed: seed, Cells: 8})
 		run(t, w, 15*time.Second)
@@ -111,6 +115,7 @@ func TestFloodOfOneActor(t *testing.T) {
 // A quiet cluster sends a probe and an answer per cell and second, and little else (AVAIL-4).
 // Covers: AVAIL-4, F60.
 func TestQuietCluster(t *testing.T) {
+	t.Parallel()
 	for _, cells := range []int{2, 5, 20} {
 		w := form(t, Options{Seed: 1, Cells: cells})
 		run(t, w, 10*time.Minute)
@@ -133,6 +138,7 @@ func withoutGossip(w *World) {
 // Under steady writes and without gossip, every write is everywhere within two rounds.
 // Covers: F52.
 func TestAntiEntropyAlone(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 5})
 	run(t, w, 15*time.Second)
 	withoutGossip(w)
@@ -176,6 +182,7 @@ func TestAntiEntropyAlone(t *testing.T) {
 // A partition heals through anti-entropy alone, even with peers that were declared dead.
 // Covers: F54.
 func TestPartitionHealsWithoutGossip(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 6})
 		run(t, w, 15*time.Second)
@@ -194,6 +201,8 @@ func TestPartitionHealsWithoutGossip(t *testing.T) {
 // Healing an even partition takes few status writes, because each cell refutes only for itself.
 // Covers: F47.
 func TestHealOf50(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 50})
 	run(t, w, 20*time.Second)
 	w.Partition(func(i int) int { return i % 2 })
@@ -218,6 +227,7 @@ func TestHealOf50(t *testing.T) {
 // If key limits differ, writes are rejected before the smallest store is full, so all stores stay equal.
 // Covers: F50.
 func TestSmallestCellLimitsAll(t *testing.T) {
+	t.Parallel()
 	w := world(t, Options{Seed: 1, Cells: 3})
 	w.Node(1).keysMax = 100
 	if err := w.Form(30 * time.Second); err != nil {
@@ -245,6 +255,7 @@ func TestSmallestCellLimitsAll(t *testing.T) {
 // A write supersedes all earlier ones, even if their writers do not fit in one record's context.
 // Covers: F49.
 func TestFortyActorsOfOneKey(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 40})
 	oracle := newOracle(w)
 	w.AddChecker(oracle.checker())

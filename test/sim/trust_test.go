@@ -126,6 +126,7 @@ func (w *trustWorld) alarms(words ...string) {
 }
 
 func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
+	t.Parallel()
 	w, evil := newTrustWorld(t), Spec(4, "/bin/evil")
 	retired := w.declare("spread.web", Spec(4, "/bin/v1"), func(s *trust.Statement) { s.Cell = 2 })
 	current := w.declare("spread.web", Spec(4, "/bin/v2"))
@@ -166,6 +167,7 @@ func TestHostileMemberCannotChangeOrDeleteWorkloads(t *testing.T) {
 }
 
 func TestFalseFailureReportReachesOnlyTheSignedRollback(t *testing.T) {
+	t.Parallel()
 	w, auto := newTrustWorld(t), workload.Update{AutoRollback: true}
 	v1, v2, v3 := RolloutSpec(4, "/bin/v1", auto), RolloutSpec(4, "/bin/v2", auto), RolloutSpec(4, "/bin/v3", auto)
 	w.declare("spread.web", v1)
@@ -189,6 +191,7 @@ func TestFalseFailureReportReachesOnlyTheSignedRollback(t *testing.T) {
 }
 
 func TestHostileMemberCannotDeleteAVolume(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	raw, _ := workload.Encode(&w.spec)
 	w.declare("stateful.db", raw)
@@ -211,6 +214,7 @@ func TestHostileMemberCannotDeleteAVolume(t *testing.T) {
 }
 
 func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	w.runs(w.declare("spread.web", Spec(4, "/bin/v1")).Value, w.honest...)
 	victim := w.honest[1]
@@ -235,6 +239,7 @@ func TestHostileMemberCannotForgeRecordsOfOtherCells(t *testing.T) {
 }
 
 func TestOnlyAdmittedCellsGetWorkAndAFreezeStopsOnlyNewRevisions(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	v1 := w.declare("spread.web", Spec(5, "/bin/v1"), func(s *trust.Statement) { s.Freeze = 1 }).Value
 	w.declare(trust.SubjectFreeze, []byte("frozen"))
@@ -258,6 +263,7 @@ func TestOnlyAdmittedCellsGetWorkAndAFreezeStopsOnlyNewRevisions(t *testing.T) {
 }
 
 func TestConcurrentSignedEditsConflict(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	w.runs(w.declare("spread.web", Spec(4, "/bin/v1")).Value, w.nodes...)
 	w.Partition(func(i int) int { return i / 2 })
@@ -274,6 +280,7 @@ func TestConcurrentSignedEditsConflict(t *testing.T) {
 }
 
 func TestOnlyAnAdminRevokesACell(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	spec := w.declare("spread.web", Spec(3, "/bin/v1")).Value
 	revoke := func(from, target *Node, signer string) {
@@ -305,6 +312,7 @@ func TestOnlyAnAdminRevokesACell(t *testing.T) {
 }
 
 func TestCellWithAnotherRootTakesNoFailover(t *testing.T) {
+	t.Parallel()
 	w := newTrustWorld(t)
 	w.declare("spread.web", Spec(3, "/bin/v1"))
 	w.pass(time.Minute)

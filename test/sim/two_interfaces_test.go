@@ -71,6 +71,7 @@ func closePaths(w *World, private bool) {
 
 // Cells stay on the network over which they were joined, use the other one while it is closed, and then return.
 func TestPrivateNetworkIsPreferredIfJoinedOverIt(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := twoInterfaces(t, seed, true)
 		keepPaths(t, w, 90*time.Second, true)
@@ -92,6 +93,7 @@ func TestPrivateNetworkIsPreferredIfJoinedOverIt(t *testing.T) {
 
 // Cells that were joined over their public addresses stay there for as long as those work.
 func TestClosedPublicPathFallsBackToPrivateOne(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := twoInterfaces(t, seed, false)
 		keepPaths(t, w, 2*time.Minute, false)

@@ -64,6 +64,7 @@ func alarmed(t *testing.T, n *Node, text string) (found bool) {
 // A rolling upgrade and downgrade with writes and 5% loss restarts no instance, causes no death and loses no write.
 // Covers: F26, D12.
 func TestRollingUpgradeThereAndBack(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(4) {
 		w := form(t, Options{Seed: seed, Cells: 5, Network: NetworkOptions{Loss: 0.05, DelayMax: 5 * time.Millisecond}})
 		for _, c := range Checkers() {
@@ -120,6 +121,7 @@ func TestRollingUpgradeThereAndBack(t *testing.T) {
 // contact fields.
 // Covers: F26, D12.
 func TestMixedVersionsConverge(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 6})
 		for i, n := range w.Nodes() {
@@ -163,6 +165,7 @@ func TestMixedVersionsConverge(t *testing.T) {
 // After a cell is downgraded, its peers keep sending the newer version until they receive a datagram from it.
 // Covers: F26.
 func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := world(t, Options{Seed: seed, Cells: 3})
 		for _, n := range w.Nodes() {
@@ -187,6 +190,7 @@ func TestDowngradedCellIsHeardBeforeItsContact(t *testing.T) {
 // Cells with no common protocol version raise an alarm and send each other no unreadable messages.
 // Covers: F26.
 func TestNoCommonVersionIsAnAlarm(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 4})
 	run(t, w, 20*time.Second)
 	for i := range 4 { // skip a release, which leaves old and new cells with no common version
@@ -223,6 +227,7 @@ func TestNoCommonVersionIsAnAlarm(t *testing.T) {
 // A joiner that shares no protocol version with the cluster gets an error.
 // Covers: F26.
 func TestJoinRejectsIncompatibleVersion(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		cluster, joiner wire.Versions
 		joins           bool
@@ -296,6 +301,7 @@ func withDot(context []byte, dot wire.Dot) (out []byte) {
 // An unknown critical contact field raises an alarm.
 // Covers: D12.
 func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 20*time.Second)
 	const nonMember = wire.CellID(77)
@@ -321,6 +327,7 @@ func TestCriticalFieldOfAContactIsRejectedVisibly(t *testing.T) {
 // upgrade.
 // Covers: D12.
 func TestWorkloadsOfALaterVersion(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	informative := []byte{0x70, 2, 'x', 'y'}
@@ -363,6 +370,7 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 // Unknown types and versions are counted and otherwise ignored.
 // Covers: F26.
 func TestDropsAreCountedByType(t *testing.T) {
+	t.Parallel()
 	w := form(t, Options{Seed: 1, Cells: 3})
 	run(t, w, 15*time.Second)
 	n := w.Node(0)
@@ -398,6 +406,7 @@ func TestDropsAreCountedByType(t *testing.T) {
 // Datagrams for a wiped machine's old ID must not influence the new cell's version choice.
 // Covers: F26.
 func TestOldIDDoesNotAffectVersions(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkVersions())

@@ -63,6 +63,7 @@ func (w *volumeWorld) apply(key string) *volumeWorld {
 }
 
 func TestVolumeFailsOverDuringAnUnplaceableUpdate(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 1, 3, workload.FailoverDefault, 0)
 	owner := w.start()
 	w.spec.MemoryMiB = 512 << 10
@@ -257,14 +258,19 @@ func testVolumeFaults(t *testing.T, first, count uint64) {
 }
 
 // Covers: SAFE-5, EXEC-5, F86, F87, F90, F91, F99.
-func TestVolumeOwnershipUnderFaults(t *testing.T) { testVolumeFaults(t, 0, 10) }
+func TestVolumeOwnershipUnderFaults(t *testing.T) {
+	t.Parallel()
+	testVolumeFaults(t, 0, uint64(testenv.Seeds(10)))
+}
 
 func TestVolumeOwnershipSoak(t *testing.T) {
 	testenv.Soak(t)
+	t.Parallel()
 	testVolumeFaults(t, 100, 400)
 }
 
 func TestVolumePartitionByPolicy(t *testing.T) {
+	t.Parallel()
 	for policy, want := range map[workload.Failover]struct{ oldWrites, takeover bool }{
 		workload.FailoverDefault: {false, true}, workload.FailoverAP: {true, true}, workload.FailoverNone: {true, false},
 	} {
@@ -292,6 +298,7 @@ func TestVolumePartitionByPolicy(t *testing.T) {
 }
 
 func TestVolumePlannedMovesLoseNothing(t *testing.T) {
+	t.Parallel()
 	for factor := uint8(1); factor <= 3; factor++ {
 		w := newVolumeWorld(t, 2, 5, workload.FailoverDefault, factor)
 		first := w.start()
@@ -318,6 +325,7 @@ func TestVolumePlannedMovesLoseNothing(t *testing.T) {
 }
 
 func TestLeaveThatAVolumeCancelsLeavesTheCellIdle(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 2, 3, workload.FailoverDefault, 2)
 	owner := w.start()
 	var reply cell.Response
@@ -329,6 +337,7 @@ func TestLeaveThatAVolumeCancelsLeavesTheCellIdle(t *testing.T) {
 }
 
 func TestVolumeReplicationFactor(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 3, 4, workload.FailoverDefault, 2)
 	w.start()
 	w.pass(time.Minute)
@@ -338,6 +347,8 @@ func TestVolumeReplicationFactor(t *testing.T) {
 }
 
 func TestVolumeReplicasAreRebuilt(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	w := newVolumeWorld(t, 3, 6, workload.FailoverQuorum, 0)
 	w.start()
 	for range 3 {
@@ -353,6 +364,7 @@ func TestVolumeReplicasAreRebuilt(t *testing.T) {
 }
 
 func TestVolumeLostMajorityNeedsOperator(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 4, 3, workload.FailoverQuorum, 0)
 	owner := w.start()
 	other := w.nodes[(owner.Index+1)%3]
@@ -375,6 +387,7 @@ func TestVolumeLostMajorityNeedsOperator(t *testing.T) {
 
 // Covers: F6.
 func TestVolumeNeverRestartsEmpty(t *testing.T) {
+	t.Parallel()
 	for factor, want := range map[uint8]string{1: "unavailable", 2: "unavailable", 3: "ok"} {
 		w := newVolumeWorld(t, 5, 3, workload.FailoverDefault, factor)
 		owner := w.start()
@@ -387,6 +400,7 @@ func TestVolumeNeverRestartsEmpty(t *testing.T) {
 }
 
 func TestVolumeOwnerRestoredFromBackupStepsDown(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 6, 3, workload.FailoverQuorum, 0)
 	owner := w.start()
 	backup := *owner.volumed.find("db-0")
@@ -399,6 +413,7 @@ func TestVolumeOwnerRestoredFromBackupStepsDown(t *testing.T) {
 }
 
 func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 7, 3, workload.FailoverDefault, 0)
 	owner := w.start()
 	owner.assembly.Volumes.Shutdown()
@@ -417,6 +432,7 @@ func TestVolumeRestartsCauseNoTakeover(t *testing.T) {
 
 // Covers: F85.
 func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 8, 3, workload.FailoverDefault, 0)
 	w.start()
 	if w.request(api.VolumeRequest{Remove: true}).Status == api.OK {
@@ -444,6 +460,7 @@ func TestVolumeOutlivesWorkloadUntilRemoved(t *testing.T) {
 }
 
 func TestVolumeGrowsWithTheCluster(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 9, 1, workload.FailoverDefault, 0)
 	owner := w.start()
 	for _, want := range []string{"none", "quorum"} {
@@ -461,6 +478,7 @@ func TestVolumeGrowsWithTheCluster(t *testing.T) {
 }
 
 func TestVolumeGroupCannotChange(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 10, 1, workload.FailoverDefault, 0)
 	owner := w.start()
 	w.spec.Group = "other"
@@ -470,6 +488,7 @@ func TestVolumeGroupCannotChange(t *testing.T) {
 }
 
 func TestVolumeDrainSkipsCellsWithoutVolumed(t *testing.T) {
+	t.Parallel()
 	for working := 1; working <= 2; working++ {
 		w := newVolumeWorld(t, 11, 3, workload.FailoverDefault, 1)
 		owner := w.start()
@@ -482,6 +501,7 @@ func TestVolumeDrainSkipsCellsWithoutVolumed(t *testing.T) {
 }
 
 func TestVolumeFollowsItsCellIntoAnotherCluster(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 12, 1, workload.FailoverDefault, 0)
 	owner, seed := w.start(), w.AddNode()
 	seed.Boot()
@@ -497,6 +517,7 @@ func TestVolumeFollowsItsCellIntoAnotherCluster(t *testing.T) {
 // Normally the failure detector is slower than the lease, which would hide a takeover that does not wait for it.
 // Covers: F90.
 func TestVolumeTakeoverWaitsForTheLease(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 13, 3, workload.FailoverQuorum, 0)
 	owner := w.start()
 	w.isolate(owner)
@@ -511,6 +532,7 @@ func TestVolumeTakeoverWaitsForTheLease(t *testing.T) {
 }
 
 func TestVolumeRebalanceLosesNothing(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 14, 3, workload.FailoverDefault, 0)
 	home := w.start()
 	for _, drained := range []bool{true, false} {
@@ -527,6 +549,7 @@ func TestVolumeRebalanceLosesNothing(t *testing.T) {
 }
 
 func TestVolumeShortFaultsLoseNothing(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 15, 3, workload.FailoverDefault, 0)
 	w.spec.FailoverAfterSeconds = 0
 	owner := w.start()
@@ -545,6 +568,8 @@ func TestVolumeShortFaultsLoseNothing(t *testing.T) {
 }
 
 func TestVolumeWaitsBeyondMaxLoss(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	for maxLoss, takeover := range map[uint32]bool{30: false, 300: true} {
 		w := newVolumeWorld(t, 16, 3, workload.FailoverDefault, 0)
 		w.spec.MaxLossSeconds = maxLoss
@@ -563,6 +588,7 @@ func TestVolumeWaitsBeyondMaxLoss(t *testing.T) {
 }
 
 func TestVolumeStaysWithTheOnlyCellThatCanRunIt(t *testing.T) {
+	t.Parallel()
 	w := newVolumeWorld(t, 17, 3, workload.FailoverDefault, 0)
 	owner := w.nodes[1]
 	w.Apply(Fault{Verb: Equip, Node: owner.Index, Machine: Machine{Labels: [][2]string{{"disk", "ssd"}}}})
@@ -578,6 +604,8 @@ func TestVolumeStaysWithTheOnlyCellThatCanRunIt(t *testing.T) {
 }
 
 func TestVolumesSurviveTheLossOfAZone(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
 	const databases = 8
 	w := newVolumeWorld(t, 18, 6, workload.FailoverDefault, 0)
 	for _, n := range w.nodes {

@@ -55,6 +55,7 @@ func equipped(t *testing.T, cells int, lines ...string) *World {
 
 // Covers: F72, F77, F78.
 func TestUnplaceableReplicasArePending(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name  string
 		lines []string
@@ -100,6 +101,7 @@ func TestUnplaceableReplicasArePending(t *testing.T) {
 // The final check detects wrong instances independently of the plans.
 // Covers: EXEC-1.
 func TestPlacedDetectsWrongInstances(t *testing.T) {
+	t.Parallel()
 	for _, test := range []struct {
 		name   string
 		breaks func(w *World)
@@ -126,6 +128,7 @@ func TestPlacedDetectsWrongInstances(t *testing.T) {
 // A restarted runnerd gets the environment again, so it can restart an instance that exited meanwhile.
 // Covers: F83.
 func TestEnvironmentIsResentToRunnerd(t *testing.T) {
+	t.Parallel()
 	w := equipped(t, 2, "write 0 spread.a replicas=2 image=/bin/a secret=2")
 	n := w.Node(0)
 	n.host.leave()

@@ -12,6 +12,7 @@ import (
 // When a forgotten cell returns after tombstone collection, deleted keys stay deleted and its own writes survive.
 // Covers: F46.
 func TestExpelledCellResurrectsNothing(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		oracle := newOracle(w)
@@ -63,6 +64,7 @@ func TestExpelledCellResurrectsNothing(t *testing.T) {
 // If an instance of a conflicted workload crashes and its cell restarts, it restarts on the same cell only.
 // Covers: F57, F58.
 func TestCrashDuringConflict(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 4})
 		w.AddChecker(checkConflictFreezes())
@@ -108,6 +110,7 @@ func TestCrashDuringConflict(t *testing.T) {
 // its duplicate by the end of flap damping (SAFE-5).
 // Covers: SAFE-5.
 func TestStatefulRunsOnceInAPartition(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		w.AddChecker(checkStatefulOnce())
@@ -137,6 +140,7 @@ func TestStatefulRunsOnceInAPartition(t *testing.T) {
 // An isolated cell starts nothing for 30 s, then as much as it can.
 // Covers: F66.
 func TestIsolatedCellDelaysStarts(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(3) {
 		w := form(t, Options{Seed: seed, Cells: 10})
 		run(t, w, 15*time.Second)
@@ -165,6 +169,7 @@ func TestIsolatedCellDelaysStarts(t *testing.T) {
 // A new image replaces each replica once; the same file again replaces none.
 // Covers: F74.
 func TestEachReplicaIsReplacedOnce(t *testing.T) {
+	t.Parallel()
 	for _, seed := range seeds(5) {
 		w := form(t, Options{Seed: seed, Cells: 5})
 		run(t, w, 15*time.Second)

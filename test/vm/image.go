@@ -201,7 +201,7 @@ const suiteMark = "vm: suite "
 // mainScript runs the suites, writing their output to the first serial port and the result to the second.
 const mainScript = `#!/bin/sh
 /bin/busybox --install -s /bin
-export PATH=/bin:/sbin HOME=/root TMPDIR=/tmp COLLOID_VM=1 COLLOID_TEST_PROGRAMS=/` + programsName + `
+export PATH=/bin:/sbin HOME=/root TMPDIR=/tmp COLLOID_VM=1 COLLOID_TIER=full COLLOID_TEST_PROGRAMS=/` + programsName + `
 chown -R 0:0 /bin /etc /main /root /run /tmp /usr /var /` + testsName + ` /` + programsName + `
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys

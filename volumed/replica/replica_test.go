@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/cas"
 	"colloid.net/volumed/disk"
@@ -153,6 +154,7 @@ var crashes = map[string]struct {
 
 // Covers: F96.
 func TestKillAtEachStep(t *testing.T) {
+	testenv.Full(t)
 	if words := strings.SplitN(os.Getenv("COLLOID_TEST_CRASH"), " ", 3); len(words) == 3 {
 		a, b := open(t, words[2]+"/a"), open(t, words[2]+"/b")
 		var steps atomic.Int64

@@ -257,6 +257,7 @@ func TestFileSystems(t *testing.T) {
 }
 
 func TestUnchangedTreeIsNotFrozen(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	f := newFixture(t, t.TempDir())
 	must(t, os.WriteFile(f.file("a"), random(3, 1<<20), 0o600))

@@ -23,6 +23,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"colloid.net/addons/edged/server"
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
@@ -158,6 +159,7 @@ func TestWebSocketOutlivesItsRoute(t *testing.T) {
 }
 
 func TestGRPC(t *testing.T) {
+	testenv.Full(t)
 	listener, s := must(net.Listen("tcp", "127.0.0.1:0")), grpc.NewServer()
 	healthpb.RegisterHealthServer(s, health.NewServer())
 	go s.Serve(listener)
@@ -201,6 +203,7 @@ func TestOnlySafeOrUnsentRequestsAreRetried(t *testing.T) {
 }
 
 func TestHungEndpointIsEjectedButRemainsALastResort(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	hung := backend(t, func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path != "/fast" {
@@ -221,6 +224,7 @@ func TestHungEndpointIsEjectedButRemainsALastResort(t *testing.T) {
 
 // H18.
 func TestSlowRequestRunsOnce(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	var runs atomic.Int32
 	slow := func(_ http.ResponseWriter, r *http.Request) {
@@ -262,6 +266,7 @@ func TestHungWorkloadLeavesRoomForOthers(t *testing.T) {
 }
 
 func TestEarlyResponseToAnUploadArrives(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	e := startEdge(t, routeTo("127.0.0.1", "", backend(t, func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, _ := w.(http.Hijacker).Hijack()

@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"colloid.net/internal/notice"
+	"colloid.net/internal/testenv"
 )
 
 func start(t *testing.T, options Options, handler http.HandlerFunc) string {
@@ -150,6 +151,7 @@ func TestSlowSendersAreDisconnected(t *testing.T) {
 }
 
 func TestStalledClientsReleaseTheirHandlers(t *testing.T) {
+	testenv.Full(t)
 	t.Parallel()
 	released := make(chan string, 4)
 	address := start(t, Options{MaxConnections: 64, ClientTimeout: 3 * time.Second}, func(w http.ResponseWriter, r *http.Request) {

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // null creates a private null device, so that a bug cannot destroy the host's /dev/null.
@@ -43,6 +45,7 @@ func one(t *testing.T, name, content string) io.Reader {
 
 // As with cp(1), a special target is written to, not replaced.
 func TestFilesGoIntoDevicesAndPipes(t *testing.T) {
+	testenv.Full(t)
 	directory := t.TempDir()
 	null(t, filepath.Join(directory, "null"))
 	if err := unix.Mkfifo(filepath.Join(directory, "pipe"), 0o600); err != nil {

@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/unixsock"
 )
@@ -12,6 +13,7 @@ import (
 // Concurrent clients cannot all take the last streaming slot.
 // Covers: F136.
 func TestLastStreamSlotIsGrantedOnce(t *testing.T) {
+	testenv.Full(t)
 	for range 20 {
 		s := streamServer(t)
 		var clients []*client

@@ -274,6 +274,7 @@ func childUPnP(t *testing.T) {
 // miniupnpd maps and unmaps a port with each of the three protocols, and unsolicited traffic gets through. PCP is
 // preferred.
 func TestARealRouterOpensAPort(t *testing.T) {
+	testenv.Full(t)
 	testenv.Needs(t, testenv.NetworkNamespaces)
 	if os.Getenv(childVariable) != "" {
 		childUPnP(t)

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/huin/goupnp"
+
+	"colloid.net/internal/testenv"
 )
 
 // A discovery response must point to the gateway; otherwise any LAN host could choose where meshd connects.
@@ -50,6 +52,7 @@ func FuzzDescribedAt(f *testing.F) {
 
 // A gateway that redirects, points to other hosts or sends an endless response causes an error within seconds.
 func TestHostileDescriptionsEnd(t *testing.T) {
+	testenv.Full(t)
 	var elsewhere int
 	other := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { elsewhere++ }))
 	defer other.Close()

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 )
 
@@ -37,6 +38,7 @@ func (v *volley) Deadline() clock.Instant { return v.r.Now().Add(time.Second) }
 // RES-1: nothing is allocated per datagram, in both directions, timers included.
 // Covers: F128.
 func TestNoAllocationPerDatagram(t *testing.T) {
+	testenv.Full(t)
 	onBothDrivers(t, func(t *testing.T, driver string) {
 		for _, bind := range []string{"127.0.0.1:0", "[::]:0"} {
 			datagrams := uint64(20000)

@@ -480,6 +480,7 @@ func TestOverdueDeadlineDoesNotStarveReceiving(t *testing.T) {
 // Garbage collections under load do not stop the loop, and the memory the kernel writes to survives them.
 // Covers: F127.
 func TestLoopLatencyUnderGarbageCollection(t *testing.T) {
+	testenv.Full(t)
 	if os.Getenv("COLLOID_VM") != "" {
 		t.Skip("an emulated CPU is too slow for this time limit")
 	}

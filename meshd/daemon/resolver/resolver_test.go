@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/net/dns/dnsmessage"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/network/dns"
 )
 
@@ -203,6 +204,7 @@ func TestNamesAreAnsweredAndForwarded(t *testing.T) {
 
 // Only local containers get responses.
 func TestNotAnOpenResolver(t *testing.T) {
+	testenv.Full(t)
 	at := serve(t, Options{Ranges: []netip.Prefix{netip.MustParsePrefix("10.64.0.0/24")}, Table: table,
 		Upstreams: func() []netip.AddrPort { t.Error("an outside query was forwarded"); return nil }})
 	for _, network := range []string{"udp", "tcp"} {

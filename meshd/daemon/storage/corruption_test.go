@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"colloid.net/internal/testenv"
 )
 
 // lived returns a used directory: two snapshots, both logs, and three writes since the last snapshot.
@@ -45,6 +47,7 @@ func (f *fixture) file(name string) string { return filepath.Join(f.path, name) 
 // until cleared.
 // Covers: F157.
 func TestCorruptionIsReportedAsLoss(t *testing.T) {
+	testenv.Full(t)
 	flip := func(f *fixture, name string, at func(size int) int) func(*testing.T) {
 		return func(t *testing.T) {
 			f.damage(t, name, func(data []byte) []byte {
@@ -146,6 +149,7 @@ func TestCorruptionIsReportedAsLoss(t *testing.T) {
 // A partial write by a killed process is not corruption.
 // Covers: F157.
 func TestPartialWriteIsNotCorruption(t *testing.T) {
+	testenv.Full(t)
 	whole := appendEntry(nil, 10, []byte("<write 10>"))
 	for size := range len(whole) {
 		f := lived(t)

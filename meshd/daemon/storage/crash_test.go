@@ -195,6 +195,7 @@ func (h *history) checkPeers(peers []wire.Contact) {
 // content, no acknowledged write may be lost, and no incarnation may be reused.
 // Covers: F157.
 func TestPowerCutAtEachCall(t *testing.T) {
+	testenv.Full(t)
 	for seed := range uint64(16) {
 		for target := 1; ; target++ {
 			dice := rand.New(rand.NewPCG(seed, 1))

@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"colloid.net/internal/testenv"
 )
 
 // watched is a state directory that the test tampers with, plus a fake cell that saves snapshots on request.
@@ -138,6 +140,7 @@ func (w *watched) holds(text string) bool {
 // Any file that is deleted, replaced, truncated or edited is restored and reported.
 // Covers: F157.
 func TestModifiedFilesAreRestored(t *testing.T) {
+	testenv.Full(t)
 	attacks := map[string]func(path string) error{
 		"deleted": os.Remove,
 		"cut":     func(path string) error { return os.Truncate(path, 1) },

@@ -46,6 +46,7 @@ func refusedWith(t *testing.T, err error, errno uint16, text string) {
 // A forwarded invocation returns the remote output, trap, timeout or error.
 // Covers: F144.
 func TestInvocationsReachOtherCells(t *testing.T) {
+	testenv.Full(t)
 	a, b, target := pair(t)
 	a.elsewhere(target)
 	_, err := a.invoke("w", "f", "x")

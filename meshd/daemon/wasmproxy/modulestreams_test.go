@@ -58,6 +58,7 @@ func moduleStreams(r *running) (count int) {
 
 // A module can call both remote and local modules, and no stream leaks.
 func TestModulesOpenStreamsToOtherCells(t *testing.T) {
+	testenv.Full(t)
 	a, b, target := pair(t)
 	caller := a.connectWorker("wasm.caller", 0, workload.CapabilityStreams)
 	caller.hello()

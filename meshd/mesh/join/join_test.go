@@ -12,6 +12,7 @@ import (
 
 	"pgregory.net/rapid"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/seal"
 	"colloid.net/meshd/mesh/wire"
@@ -154,6 +155,7 @@ func TestRepliesOfOtherHandshakesAreIgnored(t *testing.T) {
 
 // Covers: D1.
 func TestAnyFlippedBitOfTheHandshakeFails(t *testing.T) {
+	testenv.Full(t)
 	for _, psk := range []*seal.Key{nil, tokenOf(cluster)} {
 		joiner := NewJoiner(chacha(1), hello, psk)
 		reply, _ := answer(t, joiner.Request(), Policy{Open: true, Key: cluster}, accepted)

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -95,6 +96,7 @@ func (d *dht) search(t *testing.T, target wire.CellID, lie func(query) []wire.Co
 // nodes nearest to the target.
 // Covers: F40.
 func TestLookupWithDeadContacts(t *testing.T) {
+	testenv.Full(t)
 	for _, deadShare := range []float64{0, 0.3} {
 		found, wanted, nearest := 0, 0, 0
 		for seed := range uint64(20) {

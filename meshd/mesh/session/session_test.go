@@ -10,6 +10,7 @@ import (
 
 	"github.com/flynn/noise"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/identity"
 	"colloid.net/meshd/mesh/seal"
@@ -180,6 +181,7 @@ func TestSessionsAreRenewedAndExpire(t *testing.T) {
 
 // A flood from forged addresses causes bounded work, and a cell that receives at its address still connects.
 func TestFloodNeedsCookies(t *testing.T) {
+	testenv.Full(t)
 	a, b := newTable(1, cluster), newTable(2, cluster)
 	for i := range 2 * StrangersMax {
 		stranger, now := newTable(3+i, cluster), start.Add(time.Duration(i)*time.Second)

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -15,6 +16,7 @@ const deep = 24_000_000
 // RTTs, and use the link without filling the queue.
 // Covers: F151.
 func TestLatecomersShareDeepQueues(t *testing.T) {
+	testenv.Full(t)
 	ms := time.Millisecond
 	for _, c := range []struct {
 		rate   float64 // bytes per second

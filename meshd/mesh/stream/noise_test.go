@@ -3,12 +3,15 @@ package stream
 import (
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // Frequent scheduling stalls close to the RTT must not be mistaken for congestion, even with 1% loss. The targets allow
 // for each end being stalled a fifth to a third of the time.
 // Covers: F151.
 func TestBusyHostsStayFast(t *testing.T) {
+	testenv.Full(t)
 	path := link{delay: 25 * time.Millisecond}
 	lossy := link{delay: 25 * time.Millisecond, loss: 0.01}
 	for _, c := range []struct {

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
@@ -279,6 +280,7 @@ func TestRelayTableResistsFloods(t *testing.T) {
 // A relay limits the bytes of one stream.
 // Covers: F153.
 func TestRelaysLimitBytes(t *testing.T) {
+	testenv.Full(t)
 	b := newBench(t, 1, near)
 	var got []*end
 	b.add(0x10, discard(t, &got))

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 )
@@ -11,6 +12,7 @@ import (
 // Two streams on a slow link saturate it and get rates within 2x of each other, even if one starts later.
 // Covers: F151.
 func TestTwoFlowsShare(t *testing.T) {
+	testenv.Full(t)
 	for name, later := range map[string]time.Duration{"together": 0, "one later": 3 * time.Second} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 5, link{delay: 25 * time.Millisecond})
@@ -36,6 +38,7 @@ func TestTwoFlowsShare(t *testing.T) {
 // A bulk stream on the same path adds at most 2 ms to a keystroke's round trip, even with a deep queue.
 // Covers: F151.
 func TestKeystrokesOvertakeBulk(t *testing.T) {
+	testenv.Full(t)
 	for name, l := range map[string]link{
 		"wide":   {delay: 25 * time.Millisecond},
 		"narrow": {delay: 25 * time.Millisecond, rate: 6e6, queue: 1e6},

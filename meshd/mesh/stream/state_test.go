@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 	"pgregory.net/rapid"
 )
@@ -164,6 +165,7 @@ func (a *actor) read(t *rapid.T, size int) {
 // it was read, and nothing leaks (STREAM-4).
 // Covers: F152, STREAM-4.
 func TestRandomSchedulesAgainstModel(t *testing.T) {
+	testenv.Full(t)
 	rapid.Check(t, func(t *rapid.T) {
 		l := link{
 			delay:  time.Duration(rapid.IntRange(0, 50).Draw(t, "delay")) * time.Millisecond,

@@ -3,10 +3,13 @@ package stream
 import (
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // Covers: F151.
 func TestThroughput(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		name string
 		link link

@@ -4,12 +4,14 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/mesh/wire"
 )
 
 // A relayed stream switches to a direct path without loss, and stays relayed if that path is broken.
 // Covers: STREAM-3.
 func TestStreamSwitchesToDirectPath(t *testing.T) {
+	testenv.Full(t)
 	for name, works := range map[string]bool{"straight": true, "not so": false} {
 		t.Run(name, func(t *testing.T) {
 			b := newBench(t, 4, link{delay: 5 * time.Millisecond, rate: 1e6, queue: 100e3})
@@ -137,6 +139,7 @@ func TestPeerRestartClosesStream(t *testing.T) {
 // instead of keeping it alive.
 // Covers: F152.
 func TestPeerRestartDuringKeepalive(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		name   string
 		outage time.Duration

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -21,6 +22,7 @@ func virtualHours(short int) time.Duration {
 // On lossy networks, no healthy cell is declared DEAD and every suspicion is refuted.
 // Covers: F62.
 func TestNoFalseDeaths(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		name  string
 		n     int
@@ -88,6 +90,7 @@ func percentile(times []time.Duration, p int) time.Duration { return times[(len(
 
 // Covers: F62.
 func TestCrashIsFound(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		n, runs           int
 		loss              float64

@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -134,6 +135,7 @@ func TestVictimAndItsPredecessorsDie(t *testing.T) {
 // TestEveryCrashIsDetected crashes every fifth of 200 cells, one after the other.
 // Covers: F41.
 func TestEveryCrashIsDetected(t *testing.T) {
+	testenv.Full(t)
 	w := newWorld(11, 200, 0)
 	w.run(5 * time.Second)
 	for i := 0; i < len(w.cells); i += 5 {

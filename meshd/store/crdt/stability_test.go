@@ -458,6 +458,7 @@ func TestNothingIsResurrectedLostOrLeakedWhenRestartsLoseOwnWrites(t *testing.T)
 // Each weaker collection rule must fail, which shows that the random histories are thorough enough.
 // Covers: F45.
 func TestWeakerRulesFail(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		what   string
 		rule   gcRule

@@ -14,6 +14,7 @@ import (
 // here allows one more. The 20% loss case exceeds the requirement.
 // Covers: F42.
 func TestGossipReachesEveryCell(t *testing.T) {
+	testenv.Full(t)
 	for _, c := range []struct {
 		n, runs    int
 		loss, dead float64

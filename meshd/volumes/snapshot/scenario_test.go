@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/controller"
@@ -182,6 +183,7 @@ var faults = map[string]func(*testCell){
 }
 
 func TestScenarios(t *testing.T) {
+	testenv.Full(t)
 	for name, script := range scenarios {
 		t.Run(name, func(t *testing.T) {
 			w := &world{t: t}

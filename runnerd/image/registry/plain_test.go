@@ -9,6 +9,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"colloid.net/internal/testenv"
 )
 
 // firstBytes is a listener that records the first byte of each connection.
@@ -48,6 +50,7 @@ func (c *firstByte) Read(p []byte) (int, error) {
 // A registry marked http never receives TLS, at any address, and errors report the real cause.
 // Covers: F146.
 func TestPlainRegistriesAreAskedInPlainHTTP(t *testing.T) {
+	testenv.Full(t)
 	hangUp := func(w http.ResponseWriter, _ *http.Request) {
 		conn, _, err := http.NewResponseController(w).Hijack()
 		if err == nil {

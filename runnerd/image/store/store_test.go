@@ -321,6 +321,7 @@ func TestMountIsIdempotent(t *testing.T) {
 
 // The paths of the maximum number of layers would not fit in one page of mount options.
 func TestManyLayers(t *testing.T) {
+	testenv.Full(t)
 	s := openStore(t)
 	m := memory{}
 	var layers [][]byte

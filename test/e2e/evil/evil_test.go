@@ -162,6 +162,7 @@ func (v *victim) stillServes() {
 // Specs that the host policy forbids must all be denied.
 // Covers: F145.
 func TestHostileSpecifications(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	link := filepath.Join(v.base, "link")
 	if err := os.Symlink(v.binary, link); err != nil {
@@ -328,6 +329,7 @@ func TestHostileCommands(t *testing.T) {
 // An allowed binary is swapped continuously during starts. Only the verified file may run.
 // Covers: F145.
 func TestReplacedBinary(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	self, err := os.ReadFile("/proc/self/exe")
 	if err != nil {
@@ -399,6 +401,7 @@ func TestReplacedBinary(t *testing.T) {
 // Requesting far more instances than the policy allows must not exhaust runnerd.
 // Covers: F132.
 func TestTenThousandInstances(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	client := v.run("instances 3\n" + v.listed("args any"))
 	var sequence uint64

@@ -10,12 +10,14 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
 )
 
 // Forbidden, invalid and excessive prefetch requests each get an error, run nothing and leave no files.
 // Covers: F132.
 func TestHostilePrefetches(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	listed := v.write("listed.wasm", "\x00asm garbage", 0o644)
 	unlisted := v.write("unlisted.wasm", "\x00asm garbage", 0o644)

@@ -7,11 +7,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/testenv"
 	"colloid.net/runnerd/runnerdtest"
 )
 
 // Covers: F133.
 func TestMutatingSharedMemory(t *testing.T) {
+	testenv.Full(t)
 	v := newVictim(t)
 	v.run(v.listed("args any")).Close()
 	for round := range 8 {

@@ -13,6 +13,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
+
+	"colloid.net/internal/testenv"
 )
 
 var question = Request{
@@ -163,6 +165,7 @@ func inFreshNetwork(t *testing.T, f func()) {
 
 // A silent, flooding, lying or slow gateway causes only a delay of a few seconds.
 func TestHostileRouters(t *testing.T) {
+	testenv.Full(t)
 	local := netip.MustParseAddr("127.0.0.1")
 	external := netip.MustParseAddrPort("203.0.113.9:40001")
 	inFreshNetwork(t, func() {
