@@ -42,10 +42,16 @@ type probe struct {
 
 // Check reads the counters and returns an alarm or nil. Call it every second.
 func (m *Monitor) Check(c tunnel.Config) (alarm *bpfpb.Alarm) {
+	conn, err := nftables.New(nftables.AsLasting())
+	if err != nil {
+		return nil // nothing was observed; the next check tries again
+	}
+	defer func() { _ = conn.CloseLasting() }() // nothing was written
+
 	subnet := clusternet.Prefix(c.Subnet)
 	intact := m.subnet == c.Range.Prefix6(subnet)
 	for _, p := range m.probes {
-		intact = p.check() && intact
+		intact = p.check(conn) && intact
 		alarm = cmp.Or(alarm, p.alarm)
 	}
 
@@ -83,12 +89,16 @@ func (m *Monitor) install(subnet netip.Prefix) {
 }
 
 // check updates the alarm. It returns false if the counters are gone.
-func (p *probe) check() bool {
-	entered, ok := count(p.before)
-	passed, complete := count(p.after)
+func (p *probe) check(conn *nftables.Conn) bool {
+	entered, ok := count(conn, p.before)
+	if p.alarm == nil && entered == p.passed+p.dropped {
+		return ok // no connection is new
+	}
+
+	passed, complete := count(conn, p.after)
 	if entered > passed+p.dropped {
 		time.Sleep(10 * time.Millisecond) // a packet may be between the two chains
-		passed, complete = count(p.after)
+		passed, complete = count(conn, p.after)
 	}
 
 	switch since := time.Since(p.lastDrop); {
@@ -105,8 +115,8 @@ func (p *probe) check() bool {
 	return true
 }
 
-func count(chain *nftables.Chain) (packets uint64, ok bool) {
-	rules, _ := new(nftables.Conn).GetRules(chain.Table, chain)
+func count(conn *nftables.Conn, chain *nftables.Chain) (packets uint64, ok bool) {
+	rules, _ := conn.GetRules(chain.Table, chain)
 	for _, rule := range rules {
 		for _, e := range rule.Exprs {
 			if counter, ok := e.(*expr.Counter); ok {

@@ -4,9 +4,11 @@
 package nft
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -25,6 +27,8 @@ type table struct {
 	chains   []*chain
 	sets     map[string]*set
 	counters map[string]bool
+
+	verified atomic.Uint32 // the generation of the rule set in which Lost last found all rules, or 0
 }
 
 type chain struct {
@@ -123,7 +127,13 @@ func (installed Installed) Lost() (bool, error) {
 	}
 	defer conn.Close()
 
+	// Reading the rules is costly, and callers check every second.
+	current := generation(conn)
 	for _, table := range installed {
+		if current != 0 && table.verified.Load() == current {
+			continue
+		}
+
 		count := 0
 		for _, c := range table.chains {
 			count += len(c.rules)
@@ -146,9 +156,32 @@ func (installed Installed) Lost() (bool, error) {
 		if len(rules) < count {
 			return true, nil
 		}
+
+		table.verified.Store(current)
 	}
 
 	return false, nil
+}
+
+// generation returns the number that the kernel raises with each change of any table, or 0 if it is unknown.
+func generation(conn *netlink.Conn) uint32 {
+	header := []byte{unix.AF_UNSPEC, unix.NFNETLINK_V0, 0, 0}
+	replies, err := conn.Execute(netlink.Message{
+		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETGEN, Flags: netlink.Request},
+		Data:   header,
+	})
+	if err != nil || len(replies) == 0 || len(replies[0].Data) < len(header) {
+		return 0
+	}
+
+	attributes, _ := netlink.UnmarshalAttributes(replies[0].Data[len(header):]) // a malformed reply has none
+	for _, attribute := range attributes {
+		if attribute.Type == unix.NFTA_GEN_ID && len(attribute.Data) == 4 {
+			return binary.BigEndian.Uint32(attribute.Data)
+		}
+	}
+
+	return 0
 }
 
 // RemoveTable deletes a table if it exists.

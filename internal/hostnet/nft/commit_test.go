@@ -98,3 +98,28 @@ func TestCommitChangesOnlyWhatDiffers(t *testing.T) {
 
 	commit(portTable(map[uint16]uint16{1: 1}, false), "[1>1 2 chains, 0 counters set ports]")
 }
+
+func TestLostNoticesAFlushAfterACleanCheck(t *testing.T) {
+	testenv.EnterNamespace(t)
+
+	b := NewBatch()
+	table := b.Table(nftables.TableFamilyINet, "test")
+	b.Rule(b.Chain(table, "input", nftables.ChainTypeFilter, nftables.ChainHookInput, 0), Accept)
+	installed, err := b.Commit(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	if lost, err := installed.Lost(); lost || err != nil || installed[0].verified.Load() == 0 {
+		t.Fatalf("intact rules: lost %v, generation %d, %v", lost, installed[0].verified.Load(), err)
+	}
+
+	if err := RemoveTable(nftables.TableFamilyINet, "test"); err != nil {
+		t.Fatal(err)
+	}
+	for range 2 {
+		if lost, err := installed.Lost(); !lost {
+			t.Fatalf("the removed table was not noticed: %v", err)
+		}
+	}
+}
