@@ -16,12 +16,12 @@ import (
 	"colloid.net/runnerd/policy"
 )
 
-// containerImages returns the image source, or nil if runnerd is not root and so cannot run containers.
+// containerImages returns the image source, or nil if runnerd lacks the privileges to run containers.
 func (s *Supervisor) containerImages() oci.Images {
 	if s.options.Images != nil {
 		return s.options.Images
 	}
-	if !backend.CanSwitchUser() || s.images == nil {
+	if !backend.CanSwitchUser() || backend.IsRestrictedRoot() || s.images == nil {
 		return nil
 	}
 	return s.images

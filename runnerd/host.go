@@ -22,7 +22,8 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 	forbids := s.forbids()
 	return &runnerpb.Hello{
 		Protocol: protocolVersion, Helper: "runnerd", Software: s.options.Software,
-		RunsProcess: forbids&runnerpb.ForbidsProcess == 0, RunsWasm: forbids&runnerpb.ForbidsWasm == 0,
+		RunsProcess:   forbids&runnerpb.ForbidsProcess == 0,
+		RunsWasm:      forbids&runnerpb.ForbidsWasm == 0 && !backend.IsRestrictedRoot(),
 		RunsOci:       s.containerImages() != nil && forbids&runnerpb.ForbidsOCI == 0,
 		CpuMillicores: cpu, MemoryMib: memory,
 		DiskMib: diskMiB(s.options.Directory), InstancesMax: uint32(s.policy.Instances),
@@ -81,6 +82,9 @@ func (s *Supervisor) degradations() []string {
 	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
 		list = append(list, runnerpb.WarningPrefix+"log_journal has no effect, because journald is not running"+
 			runnerpb.HintMark+"start systemd-journald, or remove that line from runnerd.policy")
+	}
+	if backend.IsRestrictedRoot() {
+		list = append(list, "runnerd lacks CAP_SYS_ADMIN: it runs processes, but no containers or modules")
 	}
 	if !backend.CanSwitchUser() {
 		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, and modules are "+

@@ -29,6 +29,8 @@ var (
 	NetworkNamespaces = newFeature("network namespaces", probeMounts, probeNetworkNamespaces)
 	// Containers is all of the above, and user namespaces with IDs of their own.
 	Containers = newFeature("containers", probeOtherUsers, probeMounts, probeNetworkNamespaces, probeUserNamespaces)
+	// Modules is running Wasm workloads. An ordinary user runs them without a sandbox, and root only in one.
+	Modules = newFeature("a sandbox for modules", probeModules)
 	// BlockDevices is mounting ext4 on a loop device that is backed by FUSE, as a synchronous volume does.
 	BlockDevices = newFeature("FUSE and loop devices", probeMounts, probeBlockDevices)
 	// BPF is loading BPF programs for networking.
@@ -91,6 +93,13 @@ func probeUserNamespaces() error {
 		UidMappings: ids,
 		GidMappings: ids,
 	})
+}
+
+func probeModules() error {
+	if !Has(OtherUsers) {
+		return nil
+	}
+	return Containers.probe()
 }
 
 func probeBlockDevices() error {

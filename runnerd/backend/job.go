@@ -110,6 +110,13 @@ func Nonce() string {
 // CanSwitchUser reports whether runnerd runs as root.
 func CanSwitchUser() bool { return os.Geteuid() == 0 }
 
+// IsRestrictedRoot reports whether runnerd runs as root but cannot create sandboxes, as in an unprivileged container. It
+// then runs only processes, because a module without a sandbox would run as root.
+func IsRestrictedRoot() bool {
+	held, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_ADMIN, 0, 0, 0)
+	return CanSwitchUser() && err == nil && held == 0
+}
+
 // ReportProgress reports pull progress as the instance's status reason: once a second, and immediately when the pull
 // enters or leaves the queue.
 func ReportProgress(progress func(string)) func(image.Progress) {

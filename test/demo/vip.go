@@ -14,7 +14,7 @@ import (
 func (d *demo) startVIP(ctx context.Context, victim *cluster.Cell) (report func() error, err error) {
 	c := d.cluster
 	if !c.Namespaced() {
-		d.say("skipping the VIP, which needs root")
+		d.say("skipping the VIP, which needs network namespaces")
 		return func() error { return nil }, nil
 	}
 

@@ -68,6 +68,11 @@ func (d *demo) parts(ctx context.Context) ([]*part, error) {
 	}
 
 	d.overHTTP(process)
+	if !testenv.Has(testenv.Modules) {
+		d.say("skipping the module and the container: their sandbox needs CAP_SYS_ADMIN")
+		return []*part{process}, nil
+	}
+
 	d.overInvocations(wasm)
 	if !d.cluster.Namespaced() {
 		d.say("skipping the container: it needs root and network namespaces")
