@@ -133,13 +133,29 @@ func (h Host) cgroups(add report) string {
 	}
 
 	for _, name := range []string{"cpu", "memory", "pids"} {
-		if !slices.Contains(strings.Fields(h.text("sys/fs/cgroup/cgroup.controllers")), name) {
+		switch {
+		case slices.Contains(strings.Fields(h.text("sys/fs/cgroup/cgroup.controllers")), name):
+		case h.hasLegacyController(name):
+			add(Warn, "the "+name+" controller belongs to cgroup v1, so its limits may be weaker", "boot with cgroup_no_v1=all")
+		default:
 			add(Fail, "the "+name+" controller is missing, so containers are refused",
 				"enable it (cgroup_enable="+name+" on the kernel command line), or add allow_unlimited to runnerd.policy")
 		}
 	}
 
 	return "v2 with cpu, memory and pids"
+}
+
+// hasLegacyController reports whether a controller is mounted as a cgroup v1 hierarchy, where runnerd also looks for it.
+func (h Host) hasLegacyController(name string) bool {
+	for line := range strings.Lines(h.text("proc/self/mounts")) {
+		fields := strings.Fields(line)
+		if len(fields) > 3 && fields[2] == "cgroup" && slices.Contains(strings.Split(fields[3], ","), name) {
+			return true
+		}
+	}
+
+	return false
 }
 
 const (

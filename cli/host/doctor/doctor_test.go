@@ -41,6 +41,19 @@ func TestUnfitHostGetsFixes(t *testing.T) {
 		"5.10.0", "user namespaces", "overlay", "memory controller", "MTU 1200", "in use", "0 MiB")
 }
 
+func TestControllerInCgroupV1IsNoFailure(t *testing.T) {
+	host := Host{Files: fstest.MapFS{
+		"sys/fs/cgroup/cgroup.controllers": {Data: []byte("pids")},
+		"proc/self/mounts":                 {Data: []byte("cgroup /a cgroup rw,memory 0 0\ncgroup /cpu cgroup rw,cpuacct 0 0\n")},
+	}}
+
+	var levels []string
+	host.cgroups(func(level, _, _ string) { levels = append(levels, level) })
+	if got := strings.Join(levels, " "); got != "fail warn" {
+		t.Errorf("got %q, want a failure for cpu and a warning for memory", got)
+	}
+}
+
 func TestDroppingFirewallIsFound(t *testing.T) {
 	testenv.EnterNamespace(t)
 	if _, err := exec.LookPath("nft"); err != nil {
