@@ -214,10 +214,9 @@ check-packages: ## check the amd64 packages with lintian and rpm, and that they 
 	packaging/check
 
 .PHONY: vm-install
-vm-install: ## install, upgrade, reboot, cut power and purge on Debian VMs; test the .rpm and arm64 (needs root)
+vm-install: ## test the .deb on Linux 6.1, the .rpm and arm64 on Debian VMs (needs root)
 	@$(GO) build -o bin/ ./test/vm
 	bin/vm -install -timeout 60m $(ARGS)
-	$(if $(ARGS),,bin/vm -install -laptop -timeout 40m)
 	$(if $(ARGS),,bin/vm -install -rpm -timeout 40m)
 	$(if $(ARGS),,bin/vm -install -arm64 -timeout 40m)
 

@@ -89,7 +89,7 @@ func down() *cobra.Command {
 		RunE: func(*cobra.Command, []string) (err error) {
 			found := cluster.Find(labName)
 			if all {
-				found = slices.Concat(found, cluster.Find(demoName), cluster.Find(chaos.ClusterName))
+				found = slices.Concat(found, cluster.Find(demoName), cluster.Find(chaos.ClusterName), cluster.Find(hostsName))
 			}
 			if len(found) == 0 {
 				fmt.Println("no lab is running")
@@ -104,7 +104,7 @@ func down() *cobra.Command {
 		},
 	}
 
-	command.Flags().BoolVar(&all, "all", false, "also remove the clusters of demos and chaos runs")
+	command.Flags().BoolVar(&all, "all", false, "also remove all hosts, and the clusters of demos and chaos runs")
 	return command
 }
 

@@ -107,10 +107,6 @@ func (c *Cell) Endpoint() string {
 }
 
 func (c *Cell) arguments() []string {
-	if boot := c.cluster.options.Boot; boot != nil {
-		return boot(c.cluster, c)
-	}
-
 	bind := c.Endpoint()
 	if c.cluster.options.BindAny {
 		bind = netip.AddrPortFrom(netip.IPv6Unspecified(), uint16(c.cluster.port)).String()

@@ -80,9 +80,6 @@ type Options struct {
 	PolicyLines   string // appended to each host's policy
 	// Modules are WebAssembly modules in Binaries that the hosts' policy lets workloads run.
 	Modules []string
-	// Boot, if not nil, returns the command that each cell runs in place of the launcher. Start then waits for no
-	// daemon, so that a test can install one.
-	Boot func(*Cluster, *Cell) []string `json:"-"`
 	// Log, if not nil, receives progress messages.
 	Log func(format string, arguments ...any) `json:"-"`
 }
@@ -252,7 +249,7 @@ func (c *Cluster) startCells(ctx context.Context) error {
 		if err := cell.Start(ctx); err != nil {
 			return err
 		}
-		if c.options.Boot != nil || c.options.Resume {
+		if c.options.Resume {
 			continue
 		}
 
@@ -262,7 +259,7 @@ func (c *Cluster) startCells(ctx context.Context) error {
 		}
 	}
 
-	if c.options.Apart || c.options.Boot != nil {
+	if c.options.Apart {
 		return nil
 	}
 

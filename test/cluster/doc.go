@@ -13,4 +13,9 @@
 // can be found and killed. Callers must call RunKeeper first in main or TestMain.
 //
 // Close removes everything, and Leftovers verifies that. Open and Stop act on a cluster of another process.
+//
+// # Hosts
+//
+// StartHosts boots whole Debian systems instead of cells, for tests of the package, its units and the commands that set
+// up a cluster over SSH. Each has systemd, sshd and a disk that loses unsynced writes in a power cut.
 package cluster

@@ -25,10 +25,17 @@ const (
 
 // RunKeeper turns this process into a keeper if it was started as one; otherwise it does nothing.
 func RunKeeper() {
-	if os.Getenv(keeperVariable) == "" {
+	var err error
+	switch {
+	case os.Getenv(keeperVariable) != "":
+		err = keep(os.Args[1:])
+	case os.Getenv(hostKeeperVariable) != "":
+		err = keepHost(os.Args[1])
+	default:
 		return
 	}
-	if err := keep(os.Args[1:]); err != nil {
+
+	if err != nil {
 		fmt.Fprintf(os.Stderr, "keeper: %v\n", err)
 		os.Exit(1)
 	}

@@ -109,6 +109,10 @@ func Open(directory string) (*Cluster, error) {
 
 // Stop stops and removes a cluster that another process started. Only clusters of the caller's own user are touched.
 func Stop(directory string) error {
+	if hosts, err := OpenHosts(directory); err == nil {
+		return hosts.Close()
+	}
+
 	r, err := readRecord(directory)
 	if err != nil {
 		return err

@@ -42,6 +42,9 @@ func TestMain(m *testing.M) {
 	if built != "" {
 		os.RemoveAll(built)
 	}
+	if builtReleases != "" {
+		os.RemoveAll(builtReleases)
+	}
 
 	os.Exit(code)
 }

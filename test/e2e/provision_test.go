@@ -5,11 +5,8 @@ import (
 	"crypto/tls"
 	"encoding/pem"
 	"fmt"
-	"net"
 	"net/http"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -19,72 +16,26 @@ import (
 	"colloid.net/test/cluster"
 )
 
-// provisioning is a laptop with three hosts that run only sshd. Each has private overlays of /usr, /etc and /var.
-type provisioning struct {
-	*laptop
-	f      *fixture
-	source string // the module's root
-}
-
-func startProvisioning(t *testing.T) provisioning {
-	needSSH(t)
-	for _, program := range []string{"dpkg-deb", "sudo", "curl", "buildah", "busybox"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Skip("needs Debian with the packages sudo, curl, buildah and busybox-static")
-		}
-	}
-
-	source, err := testenv.ModuleRoot()
-	if err != nil {
-		t.Fatal(err)
-	}
-
-	p := provisioning{source: source}
-	p.f = startWith(t, cluster.Options{
-		Prepare: func(c *cluster.Cluster) error {
-			p.laptop = newLaptop(t, c)
-			return nil
-		},
-		Boot: func(_ *cluster.Cluster, cell *cluster.Cell) []string {
-			boot := []string{"unshare", "--mount", "--uts", source + "/test/e2e/testdata/host/boot.sh", cell.Name, cell.Directory}
-			return append(boot, p.sshd("CURL_CA_BUNDLE="+p.path("releases.pem"))...)
-		},
-	})
-	t.Cleanup(func() {
-		for _, cell := range p.f.Cells {
-			if text, _ := os.ReadFile(cell.Directory + "/var/log/colloid.log"); t.Failed() {
-				t.Logf("daemons of %s:\n%s", cell.Name, text[max(0, len(text)-4000):])
-			}
-		}
-	})
-
-	for _, cell := range p.f.Cells {
-		p.awaitSSHD(cell)
-	}
-
-	return p
-}
-
-// release builds a release in a directory of the laptop. The binaries in the directory replacements, if that is
-// not empty, replace the usual ones.
-func (p provisioning) release(directory, version, replacements string) {
-	binaries, err := programs()
-	p.check(err)
-	p.shell(strings.Join([]string{p.source + "/test/e2e/testdata/host/package.sh", p.source, binaries,
-		version, directory, replacements}, " "))
-}
+// provisioning is a laptop with three fresh hosts.
+type provisioning struct{ hostsFixture }
 
 func TestProvisioning(t *testing.T) {
 	testenv.Full(t)
+	for _, program := range []string{"curl", "buildah", "busybox"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skip("needs the Debian packages curl, buildah and busybox-static")
+		}
+	}
+
+	needHosts(t)
 	t.Parallel()
-	p := startProvisioning(t)
-	p.release("v1", "0.0.1", "")
-	p.refusals()
-	p.setUp()
-	p.deploy()
-	p.editPolicy()
-	p.upgrade()
-	p.deployWithoutFirstHost()
+	p := provisioning{startHosts(t, 3)}
+	p.step("refusals", p.refusals)
+	p.step("set up", p.setUp)
+	p.step("deploy", p.deploy)
+	p.step("edit the policy", p.editPolicy)
+	p.step("upgrade", p.upgrade)
+	p.step("deploy without the first host", p.deployWithoutFirstHost)
 }
 
 // refusals checks the failures that must leave a host as it was.
@@ -94,22 +45,13 @@ func (p provisioning) refusals() {
 	p.shell("colloid init root@host1 --packages v1 --dry-run", "+ listen https :443", "+ exec *", "+ sync_volumes true")
 	p.expect(1, "echo n | script -qec 'colloid init root@host1 --packages v1' /dev/null", "[y/N]", "no host was changed")
 
-	var server net.Listener
-	p.check(p.f.Cells[0].Do(func() (err error) {
-		server, err = net.Listen("tcp", ":80")
-		return err
-	}))
-
+	p.on(p.host(1), "systemd-run --unit=other --socket-property=ListenStream=80 true")
 	p.expect(1, "colloid init root@host1 --packages v1", "--no-ingress")
-	server.Close()
+	p.on(p.host(1), "systemctl stop other.socket")
 
-	p.expect(1, `mkdir cut; cp v1/SHA256SUMS* v1/install.sh cut; cd v1; for deb in *.deb; do head -c 9999 $deb >../cut/$deb; done
-		colloid init root@host1 --packages ../cut`, "checksum mismatch")
-	for _, pattern := range []string{"/usr/bin/colloid", "/etc/colloid", "/var/tmp/colloid-install.*"} {
-		if created, _ := filepath.Glob(p.f.Cells[0].Directory + pattern); len(created) > 0 {
-			p.t.Errorf("a refused init left %s", created)
-		}
-	}
+	p.expect(1, `mkdir cut; cp v1/SHA256SUMS* v1/install.sh cut; for deb in v1/*.deb; do head -c 9999 $deb >cut/${deb#v1/}; done
+		colloid init root@host1 --packages cut`, "checksum mismatch")
+	p.same("files of a refused init", p.on(p.host(1), "find /usr/bin /etc /var/tmp -maxdepth 1 -name 'colloid*'"), "")
 }
 
 func (p provisioning) setUp() {
@@ -122,11 +64,7 @@ func (p provisioning) setUp() {
 
 	// The first attempt is interrupted while dpkg unpacks the package.
 	adding, _ := p.background("exec colloid cells add root@host2")
-	p.f.wait("dpkg runs", func(context.Context) error {
-		_, err := os.Stat(p.f.Cells[1].Directory + "/usr/lib/colloid")
-		return err
-	})
-
+	p.on(p.host(2), "until [ -e /usr/lib/colloid ]; do sleep 0.05; done")
 	p.interrupt(adding)
 	p.shell("colloid cells add root@host2", "root@host2 is a member")
 	p.shell("colloid cells add admin@host3 --no-ingress --no-exec --no-sync-volumes", "add user admin to the groups")
@@ -138,8 +76,6 @@ func (p provisioning) setUp() {
 
 // deploy builds an application and serves it over HTTPS with nothing but the default policy.
 func (p provisioning) deploy() {
-	p.write("storage.conf", fmt.Sprintf("[storage]\ndriver = \"vfs\"\ngraphroot = %q\nrunroot = %q\n", p.path("graph"), p.path("run")))
-	p.environment = []string{"COLLOID_BUILDER=buildah", "CONTAINERS_STORAGE_CONF=" + p.path("storage.conf")}
 	p.write("app/Dockerfile", `FROM scratch
 COPY busybox /bin/
 COPY base /
@@ -152,7 +88,7 @@ CMD ["busybox", "httpd", "-f", "-h", "/www"]
 services:
   web:
     build: app
-    deploy: {placement: {constraints: ["node.hostname == cell-2"]}}
+    deploy: {placement: {constraints: ["node.hostname == host2"]}}
     x-colloid: {ingress: app.example.com port=80 tls=local}
 `)
 
@@ -189,7 +125,8 @@ func (p provisioning) sentBytes() int {
 
 // deployWithoutFirstHost cuts the power of the host that the context lists first, and that has the pushed image.
 func (p provisioning) deployWithoutFirstHost() {
-	p.check(p.f.Cells[0].Kill())
+	p.shell("colloid context set default root@host1 root@host2 admin@host3") // forgets which host answered last
+	p.check(p.host(1).PowerOff())
 	p.write("app/www/index.html", "last\n")
 	p.shell("colloid apply -f compose.yaml --build --wait", "warning: root@host1: ", "site-web updated")
 	p.awaitPage(1, "last")
@@ -200,8 +137,8 @@ func (p provisioning) deployWithoutFirstHost() {
 
 func (p provisioning) awaitPage(cell int, want string) {
 	script := fmt.Sprintf("colloid network ingress ca >ca.pem; curl -sS -m 5 --cacert ca.pem --resolve app.example.com:443:%s "+
-		"https://app.example.com/ | grep -x %s", p.f.Cells[cell].Address, want)
-	p.f.wait("the edge serves the page", func(ctx context.Context) error {
+		"https://app.example.com/ | grep -x %s", p.hosts.All[cell].Address, want)
+	p.wait("the edge serves the page", func(ctx context.Context) error {
 		return p.cluster.AtOperator(p.command(ctx, script).Run)
 	})
 }
@@ -225,26 +162,25 @@ func (p provisioning) editPolicy() {
 
 func (p provisioning) upgrade() {
 	// The daemon of this release does not start, so the upgrade must stop at the first host.
-	p.write("failing/meshd", "#!/bin/false\n")
-	p.release("broken", "0.0.2", "failing")
+	p.buildBrokenRelease()
 	p.expect(3, "colloid cells upgrade --packages broken --timeout 20s", "root@host1: not healthy after", "2 more hosts")
 	p.shell("ssh host2 dpkg-query -W colloid", "0.0.1")
 	p.shell("colloid cells", "warning: root@host1: ", "using root@host2")
 
-	build := exec.CommandContext(p.t.Context(), "go", "build", "-o", p.path("stamped")+"/",
-		"-ldflags=-s -X colloid.net/internal/version.Stamped=0.0.3",
-		"./cmd/meshd", "./cmd/runnerd", "./cmd/bpfd", "./cmd/gwd", "./cmd/volumed", "./cmd/blockd")
-	build.Dir = p.source
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	p.check(build.Run())
-	p.release("v3", "0.0.3", p.path("stamped"))
-	p.shell("colloid --ssh root@host1 cells upgrade --packages v3 --force", "not running -> 0.0.3")
+	p.shell("colloid --ssh root@host1 cells upgrade --packages v2 --force", "not running -> 0.0.2")
 
-	// sudo drops the variable that names the test's CA, so only root can download.
-	p.shell("colloid context set default root@host1 root@host2 root@host3")
-	p.shell("colloid cells upgrade --packages "+p.serveReleases()+"/v3", "root@host1: 0.0.3, unchanged", "root@host3 runs 0.0.3")
+	p.shell("colloid cells upgrade --packages "+p.serveReleases()+"/v2", "root@host1: 0.0.2, unchanged", "admin@host3 runs 0.0.2")
 	p.shell("ssh host2 grep ^listen /etc/colloid/edged.policy")
 	p.awaitPage(1, "hello")
+}
+
+// buildBrokenRelease writes a release whose meshd does not start to the directory "broken".
+func (p provisioning) buildBrokenRelease() {
+	binaries, err := programs()
+	p.check(err)
+	p.shell("mkdir failing; ln -s " + binaries + "/* failing; rm failing/meshd")
+	p.write("failing/meshd", "#!/bin/false\n")
+	p.check(cluster.BuildRelease(p.t.Context(), p.path("broken"), "0.0.9", p.path("failing")))
 }
 
 // serveReleases serves the laptop's directory over HTTPS and returns its URL.
@@ -252,7 +188,9 @@ func (p provisioning) serveReleases() string {
 	listener, err := p.cluster.Listen()
 	p.check(err)
 	certificate := imagetest.Certificate(p.t, listener.Addr())
-	p.write("releases.pem", string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]})))
+	authority := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate.Certificate[0]})
+	p.onAll(fmt.Sprintf("mkdir -p /etc/ssl/certs; echo '%s' >>/etc/ssl/certs/ca-certificates.crt", authority))
+
 	server := &http.Server{Handler: http.FileServer(http.Dir(p.home))}
 	go server.Serve(tls.NewListener(listener, &tls.Config{Certificates: []tls.Certificate{certificate}}))
 	p.t.Cleanup(func() { server.Close() })

@@ -24,9 +24,6 @@ var debianScript string
 //go:embed arm64.sh
 var arm64Script string
 
-//go:embed laptop.sh
-var laptopScript string
-
 //go:embed sync.sh
 var syncScript string
 
@@ -98,10 +95,7 @@ func runInstall(ctx context.Context, k kernel) error {
 func writeDebianDisk(ctx context.Context, work string, k kernel) error {
 	format := "deb"
 	extraPackages := ""
-	switch {
-	case *laptop:
-		extraPackages = ",openssh-server"
-	case *rpm:
+	if *rpm {
 		format = "rpm"
 		extraPackages = ",rpm,firewalld,netbase"
 	}

@@ -1,5 +1,5 @@
 # Builds the disk image $3 in the directory $1: Debian 12 for the architecture $4, with the kernel that is unpacked in $2.
-# /root holds the Colloid packages in the format $5, a container image and a Wasm module. On amd64, it also holds a second
+# /root holds the Colloid packages in the format $5, a container image and a Wasm module. For rpm, it also holds a second
 # version to upgrade to, and $6 lists more Debian packages, each after a comma.
 work=$1 kernel=$2 disk=$(realpath "$3") arch=$4 format=$5 root=$1/root
 packages=systemd,systemd-sysv,dbus,udev,kmod,iproute2,procps,nftables,bpftool,e2fsprogs$6
@@ -16,7 +16,6 @@ unpack_amd64() {
 	chroot "$root" depmod "${kernel##*/}"
 	ln -s /lib/systemd/systemd "$root/main"
 	install "$(command -v busybox)" "$root/usr/bin"
-	install "$(command -v restic)" "$root/usr/bin" || echo "The step backup needs the Debian package restic." >&2
 }
 
 # arm64.sh has unpacked the whole system with the kernel. Only the guest can run its depmod.
@@ -44,7 +43,7 @@ imitate_fedora() {
 "unpack_$arch"
 if [ "$format" = rpm ]; then imitate_fedora; fi
 FORMATS=$format packaging/build 0.0.1 "$root/root/v1" "$arch"
-if [ "$arch" = amd64 ]; then FORMATS=$format packaging/build 0.0.2 "$root/root/v2" "$arch"; fi
+if [ "$format" = rpm ]; then FORMATS=$format packaging/build 0.0.2 "$root/root/v2" "$arch"; fi
 wat2wasm test/vm/module.wat -o "$root/root/module.wasm"
 
 cd "$root"

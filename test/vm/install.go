@@ -34,24 +34,9 @@ spread tunneled {
 	mem 64mb
 }`
 
-// shop is a Compose project whose page is written from outside, so that only replication can bring it to another host.
-const shop = `name: shop
-services:
-  web:
-    image: localhost/box:1
-    command: httpd -f -p 8080 -h /data
-    stop_grace_period: 1s
-    expose: [8080]
-    volumes: ["pages:/data"]
-    x-colloid: {vip: "192.168.77.101:8080", failover_after: 5s, max_loss: 10m}
-volumes:
-  pages:
-    x-colloid: {every: 5s}`
-
 const (
 	siteURL   = "http://192.168.77.100:8080"
 	tunnelURL = "http://192.168.77.100:8081"
-	shopURL   = "http://192.168.77.101:8080"
 )
 
 // scenario runs steps until the first error, after which its methods do nothing.
@@ -127,8 +112,10 @@ func installScenario(parent context.Context, work string, k kernel) error {
 	return s.failures
 }
 
-// step is a part of the scenario. All steps need install. The steps after join need that too, upgrade, reboot and purge
+// step is a part of the scenario. All steps need install. The steps after join need that too, restart and purge
 // need deploy, and the steps of synchronous volumes need sync-deploy.
+//
+// A step belongs here only if it needs Linux 6.1, cgroup v2 or a kernel that it may harm. The others are end-to-end tests.
 type step struct {
 	name string
 	run  func()
@@ -136,25 +123,18 @@ type step struct {
 
 func (s *scenario) steps() []step {
 	switch {
-	case *laptop:
-		return []step{{"laptop", s.fromLaptop}}
 	case *arm64:
 		return s.arm64Steps()
 	case *rpm:
 		return s.rpmSteps()
 	}
 
-	steps := []step{
-		{"install", s.install}, {"deploy", s.deploy}, {"upgrade", s.upgrade}, {"reboot", s.reboot}, {"mask", s.mask},
-		{"join", s.join}, {"failover", s.failover},
-	}
-
-	for name := range strings.FieldsSeq("deploy power_cut shutdown_alone short_memory grow upgrade hostile_superblock") {
+	steps := []step{{"install", s.install}, {"deploy", s.deploy}, {"restart", s.restart}, {"join", s.join}}
+	for name := range strings.FieldsSeq("deploy short_memory grow hostile_superblock") {
 		steps = append(steps, step{"sync-" + name, func() { s.syncVolumes(name) }})
 	}
 
-	return append(steps, step{"extras", s.extras}, step{"backup", s.backup},
-		step{"control", s.control}, step{"purge", s.purge})
+	return append(steps, step{"purge", s.purge})
 }
 
 // selected applies -only and -skip, in which "sync" stands for all steps of synchronous volumes.
@@ -289,17 +269,12 @@ func (s *scenario) healthy() string {
 func (s *scenario) install() {
 	s.await(booted)
 	s.clean[1], s.clean[2] = s.on(1, kernelState), s.on(2, kernelState)
-	s.on(1, `cp -r /root/v1 /tmp/bad; echo >>$(ls /tmp/bad/colloid_*.deb); sh /tmp/bad/install.sh /tmp/bad 2>&1 | grep mismatch
-		test ! -e /usr/bin/colloid`)
 	s.all("sh /root/v1/install.sh /root/v1")
 	s.await("colloid doctor")
-	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid*"), "")
-	s.on(2, "! colloid connect --wait 0 "+machine(1).address())
 	s.token = s.on(1, `umask 077; colloid cluster token --generate 2>/dev/null | tee /etc/colloid/join-token
 		systemctl restart colloid-meshd`)
 	s.on(2, "colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
-	s.on(1, "setpriv --reuid nobody --groups colloid colloid status; ! setpriv --reuid nobody --groups colloid colloid cluster lock")
 	fmt.Println(s.on(1, `ps -o rss= -p "$(cat /sys/fs/cgroup/system.slice/colloid-*.service/cgroup.procs | xargs)" |
 		awk '{ sum += $1 } END { printf "BENCH idle_cell_rss_mb %.0f", sum / 1024 }'`))
 	s.all(configure)
@@ -361,15 +336,8 @@ func (s *scenario) switchTo(m machine, version string) {
 	s.on(m, "colloid version | grep 'meshd 0.0."+version+"'; colloid status | grep 'runnerd 0.0."+version+"'")
 }
 
-func (s *scenario) upgrade() {
-	s.underLoad(func() {
-		for _, version := range []string{"2", "1"} {
-			for _, m := range s.machines {
-				s.switchTo(m, version)
-			}
-		}
-	}, siteURL, tunnelURL)
-
+// restart checks that systemd can restart the units while their workloads have limits in cgroup v2.
+func (s *scenario) restart() {
 	before := s.all(pids)
 	for _, m := range s.machines {
 		s.on(m, "systemctl restart colloid.target")
@@ -381,91 +349,6 @@ func (s *scenario) upgrade() {
 	s.same("failed units", strings.TrimSpace(s.all("journalctl -q -u 'colloid*' | sed -n '/Failed with result/p'")), "")
 }
 
-func (s *scenario) reboot() {
-	s.all("touch /run/old; systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot")
-	s.await("test ! -e /run/old\n" + s.healthy())
-	s.same("volume after the reboot", s.fetch(siteURL), s.page)
-	s.fetch(siteURL + "/stops")
-}
-
-// extras enables the daemons that are off by default.
-func (s *scenario) extras() {
-	s.on(1, "echo 'listen http :81' >>/etc/colloid/edged.policy")
-	s.await("colloid network ingress | grep ' up '")
-
-	// An upgrade makes edged execute its new binary in the same process.
-	s.on(1, `pid=$(pgrep -x edged); sh /root/v2/install.sh /root/v2
-		until [ "$(readlink /proc/$pid/exe)" = /usr/lib/colloid/edged ]; do test -e /proc/$pid; sleep 1; done`)
-	s.await("colloid network ingress | grep ' up '")
-	s.switchTo(1, "1")
-	s.notifications()
-	s.all("systemctl start colloid-console colloid-metrics; grep token= /run/colloid-console/url")
-	s.await("busybox wget -qO- http://127.0.0.1:12481/metrics | grep '^colloid_up 1'")
-}
-
-// notifications checks that notifyd and log_journal work under the units. The webhook is closed, so its alarm shows that
-// notifyd has fetched a notification and tried to deliver it.
-func (s *scenario) notifications() {
-	s.same("mode of the webhooks' file", s.on(1, "stat -c '%a %G' /etc/colloid/notifyd.policy"), "640 colloid-notifyd")
-	s.all("echo log_journal >>/etc/colloid/runnerd.policy")
-	s.on(1, `echo 'webhook json http://127.0.0.1:1/' >>/etc/colloid/notifyd.policy
-		echo 'spread homeless { image localhost/box:1; command true; constraint zone=none }' | colloid apply -f -`)
-	s.eventually(func() (string, error) {
-		return machine(1).run(s.ctx, "colloid status | grep 'notifyd: cannot deliver .* refused'")
-	})
-	s.on(1, `: >/etc/colloid/notifyd.policy; colloid delete homeless
-		echo 'spread talker { image localhost/box:1; command sh -c "echo hello; sleep 1d"; replicas all; project shop }' |
-			colloid apply -f -`)
-	s.await("journalctl -o cat COLLOID_WORKLOAD=talker COLLOID_PROJECT=shop | grep -x hello")
-	s.on(1, "colloid delete spread.talker")
-}
-
-// backup checks that restic works in the sandbox of its unit.
-func (s *scenario) backup() {
-	s.same("mode of the backup policy", s.on(1, "stat -c '%a %G' /etc/colloid/backup.policy"), "640 colloid-backup")
-	s.on(1, `install -d -o colloid-backup /var/backups/colloid; colloid image load /root/box.tar
-		echo 'spread saved { image localhost/box:1; command sleep 1d; replicas 0; project kept }' | colloid apply -f -
-		printf 'destination /var/backups/colloid\npassword test\n' >>/etc/colloid/backup.policy; colloid cluster policy check`)
-	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "colloid backup list") })
-	s.on(1, `colloid backup now; colloid delete saved; colloid backup restore kept; colloid delete saved
-		: >/etc/colloid/backup.policy`)
-}
-
-// control adds the controld package to a running cell, commits changes across an upgrade, and removes it again.
-func (s *scenario) control() {
-	const operator = "cd /root; export HOME=/root\n"
-	const apply = "echo 'spread audited { image localhost/box:1; command sleep 1d; replicas 0 }' | colloid apply -f -"
-
-	// Guest clocks run slow and are set at boot, so a machine that has rebooted is minutes ahead of the others.
-	s.all("date -s @" + strings.TrimSpace(s.on(1, "date +%s")))
-	s.on(1, `test ! -e /usr/lib/colloid/controld; dpkg -i /root/v1/colloid-controld_*.deb
-		while systemctl -q is-active colloid-controld; do sleep 1; done
-		echo 'listen :12422' >>/etc/colloid/controld.policy; colloid cluster policy check; colloid image load /root/box.tar`)
-	s.same("systemd-analyze verify", s.on(1, "systemd-analyze verify --man=no /usr/lib/systemd/system/colloid-controld*"), "")
-	root := s.on(1, operator+"colloid trust init >/dev/null 2>&1; colloid trust show | grep -oE '[0-9a-f]{64}' | head -1")
-	s.all("colloid trust pin " + root)
-	s.eventually(func() (string, error) { return machine(1).run(s.ctx, "pgrep -u colloid-controld -x controld") })
-	s.on(1, operator+"colloid cluster control init node1\n"+apply)
-	s.on(1, `grep '^CapBnd:.0*$' /proc/$(pgrep -x controld)/status
-		! setpriv --reuid colloid-controld --groups colloid colloid ps`)
-	s.await(`colloid cluster audit log --observations | grep "$(uname -n) .*accepted"`)
-
-	s.switchTo(1, "2")
-	s.await("colloid cluster control status")
-	s.on(1, operator+"dpkg-query -W colloid-controld | grep 0.0.2; colloid delete audited")
-	s.on(2, "colloid cluster audit export /root/ledger; grep 'apply.*audited' /root/ledger; grep 'delete.*audited' /root/ledger\n"+
-		"colloid cluster audit verify --ledger /root/ledger --root "+root)
-	s.on(1, operator+"colloid cluster control disable; dpkg --purge colloid-controld | grep kept; ! pgrep -x controld")
-	s.await(s.healthy())
-}
-
-func (s *scenario) mask() {
-	s.on(2, `systemctl mask --now colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid-meshd
-		colloid status | grep -A1 'bpfd not connected' | grep 'cluster network'
-		systemctl unmask colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid.target`)
-	s.await(s.healthy())
-}
-
 // join adds a third machine.
 func (s *scenario) join() {
 	s.boot(3)
@@ -474,38 +357,6 @@ func (s *scenario) join() {
 	s.on(3, "sh /root/v1/install.sh /root/v1; colloid connect "+machine(1).address()+"#"+s.token)
 	s.await(s.healthy())
 	s.on(3, configure)
-}
-
-// failover applies a Compose file, and cuts the power of the machine that has its data.
-func (s *scenario) failover() {
-	s.on(3, "cat >/root/compose.yaml <<'EOF'\n"+shop+"\nEOF\ncolloid apply -f /root/compose.yaml --wait")
-	var owner machine
-	for _, m := range s.machines {
-		if s.on(m, "pgrep -f 'httpd.*-h /data' || true") != "" {
-			owner = m
-		}
-	}
-
-	s.on(owner, "cd /var/lib/colloid/volumed/groups/shop*/live/*; echo order-17 >index.html")
-	s.await(`grep -rq order-17 /var/lib/colloid/volumed/groups/shop*/chunks; colloid volumes | grep '^shop.* ok .*quorum'`)
-	s.fetch(shopURL)
-	s.underLoad(func() { s.switchTo(owner, "2") }, shopURL) // now with quorum
-
-	began := time.Now()
-	s.power(owner, "off")
-	s.same("page after the power cut", s.fetch(shopURL), "order-17\n")
-	if s.err == nil {
-		fmt.Printf("BENCH vm_compose_failover_s %.0f\n", time.Since(began).Seconds()/float64(*slowdown))
-	}
-
-	// A snapshot volume cannot know that nothing was written after its last snapshot, so it reports a possible loss.
-	survivor := owner%3 + 1
-	s.eventually(func() (string, error) { return survivor.run(s.ctx, "colloid status | grep 'a failover lost'") })
-	s.on(survivor, "colloid volume acknowledge shop-pages-0")
-	s.power(owner, "on")
-	s.await(s.healthy())
-	s.await("colloid volumes | grep '^shop.* ok '")
-	s.same("page after the machine returned", s.fetch(shopURL), "order-17\n")
 }
 
 // runScript runs a script on this host, with the work directory and one more argument, and shows its output.
@@ -528,28 +379,7 @@ func (s *scenario) syncVolumes(name string) {
 	s.await(s.healthy())
 }
 
-// fromLaptop sets up three fresh machines from outside, with only SSH access.
-func (s *scenario) fromLaptop() {
-	s.boot(3)
-	s.await(booted)
-	if s.err == nil {
-		s.err = shell(s.ctx, `ssh-keygen -q -t ed25519 -N '' -f "$1/id"`, s.work)
-	}
-
-	key, err := os.ReadFile(s.work + "/id.pub")
-	s.err = cmp.Or(s.err, err)
-	s.all(fmt.Sprintf("install -d -m 700 /root/.ssh; echo '%s' >/root/.ssh/authorized_keys", key))
-	if s.err == nil {
-		s.err = s.runScript(laptopScript, diskImage(s.work))
-	}
-}
-
-func (s *scenario) power(m machine, state string) {
-	if s.err == nil {
-		s.err = shell(s.ctx, `"$1/node" "$2" "$3"`, s.work, fmt.Sprint(m), state)
-	}
-}
-
+// purge also checks the BPF programs, which only a kernel of its own can tell from those of other machines.
 func (s *scenario) purge() {
 	s.all("dpkg --purge colloid | grep kept; test ! -e /usr/lib/colloid")
 	for _, m := range s.machines {

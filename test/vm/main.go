@@ -33,13 +33,12 @@ var (
 	figures = flag.Bool("figures", false, "print lines that begin with BENCH, and all others only if something failed")
 	install = flag.Bool("install", false, "test the Debian package on three VMs with systemd, instead of the suites")
 	keep    = flag.Bool("keep", false, "with -install, keep the VMs after a failure until interrupted")
-	laptop  = flag.Bool("laptop", false, "with -install, set up fresh VMs over SSH instead of running the steps")
 	arm64   = flag.Bool("arm64", false, "with -install, run workloads from the arm64 .deb on one VM instead")
 	rpm     = flag.Bool("rpm", false, "with -install, install, upgrade and remove the .rpm on one VM instead")
 	manual  = flag.Bool("manual", false, "with -install, only boot the VMs and keep them until interrupted")
 	skip    = flag.String("skip", "", "with -install, leave out these steps, with commas between them")
 	disk    = flag.String("disk", "", "with -install, use this disk image; if it does not exist, only create it; "+
-		"-laptop, -arm64 and -rpm each need their own")
+		"-arm64 and -rpm each need their own")
 	slowdown = flag.Int("slowdown", 4, "with -install, run the VMs' clocks this many times slower, "+
 		"so that emulated CPUs keep up with heartbeats")
 	verbose = flag.Bool("v", false, "show the guest's kernel messages")

@@ -34,39 +34,6 @@ request() { "$work/node" lan curl -sSf --connect-timeout 20 -m 120 "http://192.1
 is_ok() { on "$1" "colloid volumes | grep '^ledger-0 .* ok .*quorum'"; }
 live=/var/lib/colloid/mountd/groups/ledger-0/live
 
-# A client appends numbers on the owner, and notes which of them were acknowledged.
-start_client() {
-	rm -f "$work/failed"
-	while :; do
-		number=$(date +%s%N)
-		if answer=$(request "$owner" "/cgi-bin/put?$number" 2>&1) && [ "$answer" = ok ]; then
-			echo "$number" >>"$work/acknowledged"
-		else
-			echo "$(date +%T) $answer" >>"$work/failed"
-		fi
-		sleep 0.5
-	done &
-	client=$!
-	trap 'kill $client' EXIT
-	sleep 10
-}
-
-stop_client() {
-	kill "$client"
-	trap - EXIT
-}
-
-check_ledger() {
-	if ! test -s "$work/acknowledged"; then
-		echo "no write was acknowledged; this step needs the client of sync-power_cut" && return 1
-	fi
-	request "$owner" /ledger >"$work/ledger"
-	if grep -vxFf "$work/ledger" "$work/acknowledged"; then
-		echo "these acknowledged writes were lost" && return 1
-	fi
-	echo "all $(wc -l <"$work/acknowledged") acknowledged writes are present on node$owner"
-}
-
 deploy() {
 	for n in 1 2 3; do
 		on $n "echo 'sync_volumes true' >>/etc/colloid/mountd.policy; sync"
@@ -112,69 +79,12 @@ EOF
 	on "$owner" "rm $live/data/ballast.*"
 }
 
-# blockd must start again within 8 s of the guest's clock, or another machine takes over. A QEMU that gets only a part of
-# a CPU is too slow for that, unless -slowdown is raised.
-upgrade() {
-	before=$(on "$owner" "pgrep -of 'httpd.*-h /data'")
-	start_client
-	on "$owner" 'version=$(dpkg-query -W colloid | grep -q 0.0.2 && echo 1 || echo 2); sh /root/v$version/install.sh /root/v$version' >/dev/null
-	sleep 10
-	stop_client
-	after=$(on "$owner" "pgrep -of 'httpd.*-h /data' || true")
-	if [ -e "$work/failed" ] || [ "$after" != "$before" ]; then
-		echo "the workload was process $before and is now $after; $(cat "$work/failed" | wc -l) requests failed"
-		head "$work/failed" && return 1
-	fi
-	check_ledger
-}
-
 # The host has almost no memory left, and a process with a memory limit writes more than that.
 short_memory() {
 	on "$owner" 'mkdir -p /hog; mount -t tmpfs -o size=100% hog /hog
 		fallocate -l $(awk "/MemAvailable/ { print \$2 - 80000 }" /proc/meminfo)K /hog/file
 		systemd-run -q --scope -p MemoryMax=32M dd if=/dev/zero of='"$live"'/data/ballast bs=1M count=128 conv=fsync; umount /hog'
 	on "$owner" "rm $live/data/ballast; ! dmesg | grep -i 'blocked for more\|out of memory'"
-}
-
-# All machines lose power. The owner stays off at first, so the data must come from the disks of the others.
-power_cut() {
-	await is_ok "$owner"
-	start_client
-	old=$owner
-	others=$(echo 1 2 3 | tr -d "$old")
-	cuts=
-	for n in 1 2 3; do
-		"$work/node" $n off &
-		cuts="$cuts $!"
-	done
-	wait $cuts
-	stop_client
-	for n in $others; do
-		"$work/node" "$n" on
-	done
-	await find_owner $others
-	check_ledger
-	"$work/node" "$old" on
-	await is_ok "$old"
-}
-
-# The owner has unsynced data and no majority, and must still shut down.
-shutdown_alone() {
-	others=$(echo 1 2 3 | tr -d "$owner")
-	for n in $others; do
-		on "$n" "nft 'add table inet cut; add chain inet cut incoming { type filter hook input priority 0; }'
-			nft add rule inet cut incoming tcp dport 12423 drop"
-	done
-	on "$owner" "touch /run/old; systemd-run dd if=/dev/zero of=$live/data/ballast bs=1M count=8 conv=fsync
-		systemd-run --on-active=1 --timer-property=AccuracySec=100ms systemctl reboot"
-	await on "$owner" "test ! -e /run/old"
-	for n in $others; do
-		on "$n" "nft delete table inet cut"
-	done
-	on "$owner" "journalctl -q -b -1 -u 'colloid*' >/run/journal.txt; grep 'Stopped colloid-mountd' /run/journal.txt
-		! grep 'timed out' /run/journal.txt"
-	await find_owner 1 2 3
-	check_ledger
 }
 
 hostile_superblock() {

@@ -1,0 +1,67 @@
+# Boots a test host. It runs as PID 1 of new namespaces of every kind but user, and ends by executing systemd.
+# The environment describes the host; see Host.bootCommand.
+#
+# The kernel is this machine's. So /sys and /proc/sys, except for the network's settings, are read-only, /dev has none
+# of this machine's own devices, and the capabilities for the clock, modules and the kernel's log are dropped.
+umask 022
+mount --make-rprivate /
+echo "$NAME" >/proc/sys/kernel/hostname
+
+ip link add eth0 address "$MAC" type veth peer name "$PORT" netns "$SWITCH"
+nsenter --net="$SWITCH" ip link set "$PORT" master "$BRIDGE" up
+ip link set lo up
+ip link set eth0 up
+ip address add "$ADDRESS" dev eth0
+ip route add default via "$GATEWAY"
+
+# The file stands for the platter: a write that reaches it survives a power cut, so it need not be synced in turn.
+mount -t ext4 -o loop,nobarrier,noinit_itable,discard "$DIRECTORY/disk" "$DIRECTORY/root"
+cd "$DIRECTORY/root"
+if [ ! -s etc/machine-id ]; then
+	echo "$NAME" >etc/hostname
+	printf '127.0.0.1 localhost\n127.0.1.1 %s\n' "$NAME" >etc/hosts
+	echo "nameserver $GATEWAY" >etc/resolv.conf
+	cp "$KEY" etc/ssh/laptop.pub
+	tr -d - </proc/sys/kernel/random/uuid >etc/machine-id
+	sync -f .
+fi
+
+mount -t tmpfs -o mode=755 tmpfs dev
+for device in null zero full random urandom tty fuse loop-control; do
+	cp -a "/dev/$device" dev
+done
+mkdir dev/net dev/pts dev/shm
+mknod -m 666 dev/net/tun c 10 200
+for n in $(seq 0 127); do
+	mknod -m 600 "dev/loop$n" b 7 "$n"
+done
+mount -t devpts -o newinstance,ptmxmode=666,gid=5,mode=620 devpts dev/pts
+ln -s pts/ptmx dev/ptmx
+
+# A container may mount proc only if the host has a copy that nothing covers.
+mkdir -p .host/proc .host/old
+mount -t proc proc .host/proc
+mount -t proc proc proc
+for path in proc/sys proc/sysrq-trigger; do
+	[ ! -e $path ] || mount --bind -o ro $path $path
+done
+mount --bind .host/proc/sys/net proc/sys/net
+cat /proc/sys/kernel/random/uuid >dev/.boot_id
+mount --bind dev/.boot_id proc/sys/kernel/random/boot_id
+
+mount -t sysfs sysfs sys
+mount -o remount,bind,ro sys
+mount -t cgroup2 cgroup2 sys/fs/cgroup
+
+# The controllers that this machine has bound to cgroup v1 are missing from v2. runnerd finds them here.
+for controllers in $(cut -d: -f2 proc/self/cgroup | grep -wE "$CONTROLLERS"); do
+	mkdir -p ".host/cgroup/$controllers"
+	mount -t cgroup -o "$controllers" cgroup ".host/cgroup/$controllers"
+done
+
+pivot_root . .host/old
+hash -r
+umount --lazy /.host/old
+mount --make-rshared /
+exec setpriv --bounding-set=-sys_time,-sys_module,-sys_rawio,-syslog,-audit_control,-wake_alarm \
+	env -i container=other /lib/systemd/systemd
