@@ -1,9 +1,9 @@
 package volumed
 
 import (
-	"strconv"
+	"math"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 )
 
 // Policy is the host's policy for volumes.
@@ -18,31 +18,16 @@ const groupsMax = 4096
 // ParsePolicy parses a policy file. Empty text yields the defaults.
 func ParsePolicy(name string, text []byte) (Policy, error) {
 	policy := Policy{Groups: 1024, Reserve: -1, Delete: true}
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
-		return policy, err
+	reserveMiB := int64(-1)
+
+	var keywords keyword.Table
+	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
+	keyword.Number(&keywords, "reserve_mb", &reserveMiB, 0, math.MaxUint32)
+	keywords.Bool("delete", &policy.Delete)
+
+	err := keywords.Parse(name, text)
+	if reserveMiB >= 0 {
+		policy.Reserve = reserveMiB << 20
 	}
-
-	var problems syntax.Errors
-	for _, s := range statements {
-		value := ""
-		if len(s.Arguments) == 1 && !s.Block {
-			value = s.Arguments[0].Text
-		}
-
-		number, err := strconv.ParseUint(value, 10, 32)
-		switch {
-		case s.Name == "volumes" && err == nil && number <= groupsMax:
-			policy.Groups = int(number)
-		case s.Name == "reserve_mb" && err == nil:
-			policy.Reserve = int64(number) << 20
-		case s.Name == "delete" && (value == "true" || value == "false"):
-			policy.Delete = value == "true"
-		default:
-			problems.Add(syntax.Errorf(s.Position,
-				"invalid statement, expected volumes 0..%d, reserve_mb NUMBER or delete true|false", groupsMax))
-		}
-	}
-
-	return policy, problems.Err()
+	return policy, err
 }

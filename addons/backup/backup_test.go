@@ -25,13 +25,13 @@ func TestPolicyErrorsRevealNoSecret(t *testing.T) {
 		"destination /b; password hunter2; s3_key a hunter2":        "need an S3",
 		"destination sftp:u@h:/p; password hunter2":                 "needs ssh_key",
 		"destination sftp:-oProxyCommand=x@h:/p; password hunter2":  "such as sftp:",
-		"password hunter2 hunter2":                                  "password PASSWORD",
-		"password x; password hunter2":                              "one line",
+		"password hunter2 hunter2":                                  "password: expected one value",
+		"password x; password hunter2":                              "given twice",
 		"hunter2":                                                   "unknown statement",
 		"password \"${hunter2}\"":                                   "",
-		"every 1d":                                                  "such as 30m",
-		"keep_daily -1":                                             "keep_daily NUMBER",
-		"destination sftp:u@h:/p; password x; ssh_key \"/k -oX=y\"": "ssh_key /PATH",
+		"every 1d":                                                  "in ms, s, m or h",
+		"keep_daily -1":                                             "keep_daily: expected a number",
+		"destination sftp:u@h:/p; password x; ssh_key \"/k -oX=y\"": "ssh_key: expected an absolute path",
 	} {
 		_, err := ParsePolicy("backup.policy", []byte(text))
 		if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), secret) {

@@ -3,14 +3,14 @@ package backup
 import (
 	"cmp"
 	"errors"
+	"math"
 	"net/url"
 	"path/filepath"
 	"regexp"
-	"strconv"
 	"strings"
 	"time"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 )
 
 // Policy is the content of backup.policy. The unit runs only if it has a Destination.
@@ -35,29 +35,6 @@ var defaultPolicy = Policy{
 // durationMax keeps sums of the policy's durations from overflowing.
 const durationMax = 10 * 365 * 24 * time.Hour
 
-// setting describes one statement of the policy.
-type setting struct {
-	usage string // one word for each argument
-	set   func(p *Policy, arguments []string) bool
-}
-
-var settings = map[string]setting{
-	"destination": {"REPOSITORY", func(p *Policy, a []string) bool { return setText(&p.Destination, a[0]) }},
-	"password":    {"PASSWORD", func(p *Policy, a []string) bool { return setText(&p.Password, a[0]) }},
-	"s3_key":      {"ID SECRET", func(p *Policy, a []string) bool { return setText(&p.S3KeyID, a[0]) && setText(&p.S3Secret, a[1]) }},
-	"s3_region":   {"REGION", func(p *Policy, a []string) bool { return setText(&p.S3Region, a[0]) }},
-	"ssh_key":     {"/PATH", func(p *Policy, a []string) bool { return setText(&p.SSHKey, a[0]) && plainPath.MatchString(a[0]) }},
-	"ssh_host_key": {"TYPE BASE64", func(p *Policy, a []string) bool {
-		return setText(&p.SSHHostKey, a[0]+" "+a[1]) && hostKey.MatchString(p.SSHHostKey)
-	}},
-	"every":        {"DURATION", func(p *Policy, a []string) bool { return setDuration(&p.Every, a[0]) }},
-	"check_every":  {"DURATION", func(p *Policy, a []string) bool { return setDuration(&p.CheckEvery, a[0]) }},
-	"keep_all":     {"DURATION", func(p *Policy, a []string) bool { return setDuration(&p.Keep.All, a[0]) }},
-	"keep_daily":   {"NUMBER", func(p *Policy, a []string) bool { return setNumber(&p.Keep.Daily, a[0]) }},
-	"keep_weekly":  {"NUMBER", func(p *Policy, a []string) bool { return setNumber(&p.Keep.Weekly, a[0]) }},
-	"keep_monthly": {"NUMBER", func(p *Policy, a []string) bool { return setNumber(&p.Keep.Monthly, a[0]) }},
-}
-
 // These values become arguments of ssh or lines of its files.
 var (
 	plainPath = regexp.MustCompile(`^/[\w./@+-]+$`)
@@ -66,62 +43,48 @@ var (
 	sftpDestination = regexp.MustCompile(`^sftp:(?:(\w[\w.-]*)@(\w[\w.-]*):|//(\w[\w.-]*)@(\w[\w.-]*|\[[\da-fA-F:.]+\])(?::(\d+))?/).`)
 )
 
-func setText(field *string, text string) bool {
-	*field = text
-	return text != "" && !strings.ContainsAny(text, "\x00\n")
+func isOneLine(text string) bool { return text != "" && !strings.ContainsAny(text, "\x00\n") }
+
+func (p *Policy) setS3Key(words []string) error {
+	if len(words) != 2 || !isOneLine(words[0]) || !isOneLine(words[1]) {
+		return errors.New("expected an ID and a secret")
+	}
+	p.S3KeyID, p.S3Secret = words[0], words[1]
+	return nil
 }
 
-func setDuration(field *time.Duration, text string) bool {
-	var err error
-	*field, err = time.ParseDuration(text)
-	return err == nil && *field >= time.Second && *field <= durationMax
-}
-
-func setNumber(field *int, text string) bool {
-	number, err := strconv.ParseUint(text, 10, 16)
-	*field = int(number)
-	return err == nil
+func (p *Policy) setHostKey(words []string) error {
+	p.SSHHostKey = strings.Join(words, " ")
+	return keyword.Expect(hostKey.MatchString(p.SSHHostKey), "a type and a key in base64, as in known_hosts")
 }
 
 // ParsePolicy parses backup.policy. name is for error messages, which never quote an argument, because they become alarms.
 func ParsePolicy(name string, text []byte) (Policy, error) {
-	statements, err := syntax.Parse(name, text)
-	if problems, ok := errors.AsType[syntax.Errors](err); ok && len(problems) > 0 {
-		return Policy{}, syntax.Errorf(problems[0].Position, `invalid syntax: put values with special characters in quotes`)
-	} else if err != nil {
+	p := defaultPolicy
+
+	keywords := keyword.Table{Secret: true}
+	keywords.Text("destination", &p.Destination, isOneLine, "a restic repository")
+	keywords.Text("password", &p.Password, isOneLine, "one line of text")
+	keywords.Words("s3_key", p.setS3Key)
+	keywords.Text("s3_region", &p.S3Region, isOneLine, "the name of a region")
+	keywords.Text("ssh_key", &p.SSHKey, plainPath.MatchString, "an absolute path without special characters")
+	keywords.Words("ssh_host_key", p.setHostKey)
+	keywords.Duration("every", &p.Every, time.Second, durationMax)
+	keywords.Duration("check_every", &p.CheckEvery, time.Second, durationMax)
+	keywords.Duration("keep_all", &p.Keep.All, time.Second, durationMax)
+	keyword.Number(&keywords, "keep_daily", &p.Keep.Daily, 0, math.MaxUint16)
+	keyword.Number(&keywords, "keep_weekly", &p.Keep.Weekly, 0, math.MaxUint16)
+	keyword.Number(&keywords, "keep_monthly", &p.Keep.Monthly, 0, math.MaxUint16)
+
+	if err := keywords.Parse(name, text); err != nil {
 		return Policy{}, err
 	}
-
-	p := defaultPolicy
-	seen := map[string]bool{}
-	for _, s := range statements {
-		known, exists := settings[s.Name]
-		if !exists {
-			return Policy{}, syntax.Errorf(s.Position, "unknown statement, expected destination, password, s3_key, s3_region, "+
-				"ssh_key, ssh_host_key, every, check_every, keep_all, keep_daily, keep_weekly or keep_monthly")
-		}
-
-		var arguments []string
-		for _, word := range s.Arguments {
-			arguments = append(arguments, word.Text)
-		}
-
-		isWellFormed := !s.Block && len(arguments) == len(strings.Fields(known.usage))
-		if seen[s.Name] || !isWellFormed || !known.set(&p, arguments) {
-			return Policy{}, syntax.Errorf(s.Position, "expected one line `%s %s`%s", s.Name, known.usage, usageNotes[known.usage])
-		}
-
-		seen[s.Name] = true
-	}
-
 	if err := p.validate(); err != nil {
 		return Policy{}, errors.New(name + ": " + err.Error())
 	}
 
 	return p, nil
 }
-
-var usageNotes = map[string]string{"DURATION": ", such as 30m or 168h"}
 
 func (p Policy) isS3() bool   { return strings.HasPrefix(p.Destination, "s3:") }
 func (p Policy) isSFTP() bool { return strings.HasPrefix(p.Destination, "sftp:") }

@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"strings"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 )
 
 // Policy is the content of controld.policy. controld runs only if Listen is valid.
@@ -17,30 +17,31 @@ type Policy struct {
 
 // ParsePolicy parses controld.policy. name is for error messages.
 func ParsePolicy(name string, text []byte) (p Policy, err error) {
-	statements, err := syntax.Parse(name, text)
-	for _, s := range statements {
-		if s.Name == "mirror" && p.Mirror == "" && !s.Block && len(s.Arguments) == 1 {
-			p.Mirror = s.Arguments[0].Text
-			// The mirror checks the rest, so that a missing certificate file cannot stop the member.
-			if u, err := url.Parse(p.Mirror); err != nil || u.Scheme != "postgres" && u.Scheme != "postgresql" || u.Opaque != "" {
-				return Policy{}, syntax.Errorf(s.Position, "expected a URL such as postgres://USER:PASSWORD@HOST/DATABASE")
-			}
-			continue
-		}
+	keywords := keyword.Table{Secret: true}
+	keywords.Value("listen", func(value string) error { return setAddress(&p.Listen, value) })
+	keywords.Value("advertise", func(value string) error { return setAddress(&p.Advertise, value) })
+	keywords.Text("mirror", &p.Mirror, isPostgresURL, "a URL such as postgres://USER:PASSWORD@HOST/DATABASE")
 
-		field := map[string]*netip.AddrPort{"listen": &p.Listen, "advertise": &p.Advertise}[s.Name]
-		if field == nil || field.IsValid() || s.Block || len(s.Arguments) != 1 {
-			return Policy{}, syntax.Errorf(s.Position, "expected listen, advertise or mirror, once each and with one address")
-		}
+	if err := keywords.Parse(name, text); err != nil {
+		return Policy{}, err
+	}
+	return p, nil
+}
 
-		address := s.Arguments[0].Text
-		if strings.HasPrefix(address, ":") {
-			address = "0.0.0.0" + address // package net listens on IPv6 as well
-		}
-		if field.UnmarshalText([]byte(address)) != nil || field.Port() == 0 {
-			return Policy{}, syntax.Errorf(s.Position, "expected :PORT or IP:PORT, such as :12422")
-		}
+func setAddress(field *netip.AddrPort, address string) error {
+	if strings.HasPrefix(address, ":") {
+		address = "0.0.0.0" + address // package net listens on IPv6 as well
 	}
 
-	return p, err
+	err := field.UnmarshalText([]byte(address))
+	return keyword.Expect(err == nil && field.Port() != 0, ":PORT or IP:PORT, such as :12422")
+}
+
+// isPostgresURL checks only the form. The mirror checks the rest, so that a missing certificate file cannot stop the member.
+func isPostgresURL(text string) bool {
+	u, err := url.Parse(text)
+	if err != nil || u.Opaque != "" {
+		return false
+	}
+	return u.Scheme == "postgres" || u.Scheme == "postgresql"
 }

@@ -7,11 +7,10 @@ import (
 	"fmt"
 	"maps"
 	"net/url"
-	"regexp"
 	"slices"
 	"strings"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/ipc/api"
 )
 
@@ -36,42 +35,37 @@ func (w Webhook) String() string {
 	return "the " + w.Format + " webhook at " + address.Host
 }
 
-// errorPosition matches the line and column that follow the file name in a syntax error.
-var errorPosition = regexp.MustCompile(`^(:\d+)+`)
-
 // ParsePolicy parses a policy file. The error lists each problem with its line, and quotes no URL.
 func ParsePolicy(name string, text []byte) ([]Webhook, error) {
-	statements, err := syntax.Parse(name, text)
-	if err != nil { // the parser's message may quote a part of a URL
-		position := errorPosition.FindString(strings.TrimPrefix(err.Error(), name))
-		return nil, fmt.Errorf("%s%s: invalid syntax: put a URL that contains a space, ;, { or } in double quotes", name, position)
-	}
-
 	var webhooks []Webhook
-	var problems syntax.Errors
-	for _, s := range statements {
-		webhook, err := webhookOf(s)
+	add := func(words []string) error {
+		webhook, err := webhookOf(words)
 		switch {
 		case err != nil:
-			problems.Add(syntax.Errorf(s.Position, "%v", err))
+			return err
 		case slices.Contains(webhooks, webhook):
-			problems.Add(syntax.Errorf(s.Position, "%v is given twice, expected it once", webhook))
+			return fmt.Errorf("%v is given twice, expected it once", webhook)
 		case len(webhooks) == api.WebhooksMax:
-			problems.Add(syntax.Errorf(s.Position, "too many webhooks, expected at most %d", api.WebhooksMax))
-		default:
-			webhooks = append(webhooks, webhook)
+			return fmt.Errorf("too many webhooks, expected at most %d", api.WebhooksMax)
 		}
+
+		webhooks = append(webhooks, webhook)
+		return nil
 	}
 
-	return webhooks, problems.Err()
+	keywords := keyword.Table{Secret: true}
+	keywords.Words("webhook", add).Repeatable()
+
+	err := keywords.Parse(name, text)
+	return webhooks, err
 }
 
-func webhookOf(s syntax.Statement) (Webhook, error) {
-	if s.Name != "webhook" || s.Block || len(s.Arguments) != 2 {
+func webhookOf(words []string) (Webhook, error) {
+	if len(words) != 2 {
 		return Webhook{}, errors.New("expected webhook FORMAT URL")
 	}
 
-	webhook := Webhook{Format: s.Arguments[0].Text, URL: s.Arguments[1].Text}
+	webhook := Webhook{Format: words[0], URL: words[1]}
 	if formats[webhook.Format] == nil {
 		return Webhook{}, fmt.Errorf("unknown format, expected one of %s", strings.Join(slices.Sorted(maps.Keys(formats)), ", "))
 	}

@@ -4,10 +4,8 @@ package policy
 import (
 	"errors"
 	"fmt"
-	"strconv"
-	"strings"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/ipc/clusternet"
 	"colloid.net/ipc/vippool"
 )
@@ -24,66 +22,33 @@ type Policy struct {
 // Parse parses a policy file. Empty text yields the defaults.
 func Parse(name string, text []byte) (Policy, error) {
 	p := Policy{Range: clusternet.Default, Tunnel: clusternet.WireGuard}
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
+
+	var keywords keyword.Table
+	keywords.Words("range", p.setRange)
+	keywords.Choice("tunnel", &p.Tunnel, clusternet.WireGuard, clusternet.VXLAN, clusternet.None)
+	keyword.Number(&keywords, "mtu", &p.MTU, 1280, 65535)
+	keywords.Value("interface", p.VIPs.AddInterface).Repeatable()
+	keywords.Value("pool", p.VIPs.AddPool).Repeatable()
+	keywords.Either("xdp", &p.XDP, "on", "off")
+
+	if err := keywords.Parse(name, text); err != nil {
 		return p, err
 	}
-
-	var problems syntax.Errors
-	seen := map[string]bool{}
-	for _, s := range statements {
-		var words []string
-		for _, word := range s.Arguments {
-			words = append(words, word.Text)
-		}
-
-		err := p.set(s.Name, strings.Join(words, " "))
-		if err == nil && (s.Block || seen[s.Name]) {
-			err = errors.New("expected once and without a block")
-		}
-		seen[s.Name] = s.Name != "interface" && s.Name != "pool"
-		if err != nil {
-			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
-		}
-	}
-
-	if err := p.VIPs.Validate(); err != nil && problems.Err() == nil {
+	if err := p.VIPs.Validate(); err != nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
 
-	return p, problems.Err()
+	return p, nil
 }
 
-func (p *Policy) set(key, value string) (err error) {
-	switch key {
-	case "range":
-		ipv4, ipv6, both := strings.Cut(value, " ")
-		if !both {
-			ipv6 = clusternet.Default.IPv6.String()
-		}
-		p.Range, err = clusternet.NewRange(ipv4, ipv6)
-	case "tunnel":
-		p.Tunnel = value
-		if value != clusternet.WireGuard && value != clusternet.VXLAN && value != clusternet.None {
-			return fmt.Errorf("invalid value %q, expected wireguard, vxlan or none", value)
-		}
-	case "interface":
-		return p.VIPs.AddInterface(value)
-	case "pool":
-		return p.VIPs.AddPool(value)
-	case "xdp":
-		p.XDP = value == "on"
-		if !p.XDP && value != "off" {
-			return fmt.Errorf("invalid value %q, expected on or off", value)
-		}
-	case "mtu":
-		p.MTU, _ = strconv.Atoi(value)
-		if p.MTU < 1280 || p.MTU > 65535 {
-			return fmt.Errorf("invalid value %q, expected 1280 to 65535", value)
-		}
-	default:
-		return errors.New("unknown key, expected range, tunnel, mtu, interface, pool or xdp")
+func (p *Policy) setRange(words []string) (err error) {
+	if len(words) == 1 {
+		words = append(words, clusternet.Default.IPv6.String())
+	}
+	if len(words) != 2 {
+		return errors.New("expected an IPv4 prefix, and optionally an IPv6 prefix")
 	}
 
+	p.Range, err = clusternet.NewRange(words[0], words[1])
 	return err
 }

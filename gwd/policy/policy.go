@@ -4,12 +4,13 @@ package policy
 import (
 	"errors"
 	"fmt"
+	"math"
 	"net/netip"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"time"
 
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/vippool"
 )
@@ -42,74 +43,41 @@ const neighborsMax = 16
 
 // Parse parses a policy file.
 func Parse(name string, text []byte) (p Policy, err error) {
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
+	var keywords keyword.Table
+	keywords.Value("interface", p.AddInterface).Repeatable()
+	keywords.Value("pool", p.AddPool).Repeatable()
+	keywords.Text("hook", &p.Hook, filepath.IsAbs, "the absolute path of a program")
+	keyword.Number(&keywords, "asn", &p.BGP.ASN, 1, math.MaxUint32)
+	keywords.Value("router_id", p.BGP.setRouterID)
+	keywords.Statement("neighbor", p.BGP.addNeighbor).Repeatable()
+
+	if err := keywords.Parse(name, text); err != nil {
 		return p, err
 	}
-
-	var problems syntax.Errors
-	for _, s := range statements {
-		if err := p.set(s); err != nil {
-			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
-		}
-	}
-
-	if err := p.Validate(); err != nil && problems.Err() == nil {
+	if err := p.Validate(); err != nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
 
 	canAnnounce := p.BGP.ASN != 0 && len(p.Pools) > 0
-	if len(p.BGP.Neighbors) > 0 && !canAnnounce && problems.Err() == nil {
+	if len(p.BGP.Neighbors) > 0 && !canAnnounce {
 		return p, fmt.Errorf("%s: a neighbor needs asn, interface and pool lines for this host", name)
 	}
 
-	return p, problems.Err()
+	return p, nil
 }
 
-func (p *Policy) set(s syntax.Statement) (err error) {
-	unexpectedBlock := s.Block && s.Name != "neighbor"
-	if len(s.Arguments) != 1 || unexpectedBlock {
-		return errors.New("expected one value")
-	}
-
-	switch value := s.Arguments[0].Text; s.Name {
-	case "interface":
-		return p.AddInterface(value)
-	case "pool":
-		return p.AddPool(value)
-	case "hook":
-		if p.Hook != "" || !filepath.IsAbs(value) {
-			return errors.New("expected the absolute path of one program")
-		}
-		p.Hook = value
-		return nil
-	case "asn":
-		return setASN(&p.BGP.ASN, value)
-	case "router_id":
-		p.BGP.RouterID, _ = netip.ParseAddr(value)
-		if !p.BGP.RouterID.Is4() || p.BGP.RouterID.IsUnspecified() {
-			return errors.New("expected an IPv4 address")
-		}
-		return nil
-	case "neighbor":
-		return p.BGP.addNeighbor(value, s.Body)
-	}
-
-	return errors.New("unknown key, expected interface, pool, hook, asn, router_id or neighbor")
+func (b *BGP) setRouterID(value string) error {
+	b.RouterID, _ = netip.ParseAddr(value)
+	return keyword.Expect(b.RouterID.Is4() && !b.RouterID.IsUnspecified(), "an IPv4 address")
 }
 
-func setASN(asn *uint32, value string) error {
-	n, err := strconv.ParseUint(value, 10, 32)
-	if err != nil || n == 0 || *asn != 0 {
-		return errors.New("expected one AS number from 1 to 4294967295")
+func (b *BGP) addNeighbor(s *syntax.Statement) error {
+	if len(s.Arguments) != 1 {
+		return errors.New("expected one address")
 	}
-	*asn = uint32(n)
-	return nil
-}
 
-func (b *BGP) addNeighbor(address string, body []syntax.Statement) error {
 	var n Neighbor
-	n.Address, _ = netip.ParseAddr(address)
+	n.Address, _ = netip.ParseAddr(s.Arguments[0].Text)
 	if !n.Address.IsGlobalUnicast() || n.Address.Is4In6() || n.Address.Zone() != "" {
 		return errors.New("expected a unicast address that is not link-local")
 	}
@@ -117,12 +85,15 @@ func (b *BGP) addNeighbor(address string, body []syntax.Statement) error {
 		return fmt.Errorf("expected at most %d neighbors, each once", neighborsMax)
 	}
 
-	for _, s := range body {
-		if err := n.set(s); err != nil {
-			return fmt.Errorf("line %d: %w", s.Line, err) // without the text, which may be a password
-		}
-	}
+	keywords := keyword.Table{Secret: true}
+	keyword.Number(&keywords, "asn", &n.ASN, 1, math.MaxUint32)
+	keywords.Text("password", &n.Password, isPassword, "a password of 1 to 80 bytes")
+	keywords.Either("ttl_security", &n.TTLSecurity, "on", "off")
+	keywords.Duration("bfd", &n.BFD, 50*time.Millisecond, 10*time.Second)
 
+	if err := keywords.Apply(s.Body).Err(); err != nil {
+		return err
+	}
 	if n.ASN == 0 {
 		return errors.New("expected a block with the router's asn")
 	}
@@ -131,32 +102,4 @@ func (b *BGP) addNeighbor(address string, body []syntax.Statement) error {
 	return nil
 }
 
-func (n *Neighbor) set(s syntax.Statement) error {
-	if len(s.Arguments) != 1 || s.Block {
-		return errors.New("expected one value")
-	}
-
-	switch value := s.Arguments[0].Text; s.Name {
-	case "asn":
-		return setASN(&n.ASN, value)
-	case "password":
-		n.Password = value
-		if value == "" || len(value) > 80 {
-			return errors.New("expected a password of 1 to 80 bytes")
-		}
-	case "ttl_security":
-		n.TTLSecurity = value == "on"
-		if !n.TTLSecurity && value != "off" {
-			return errors.New("expected ttl_security on or off")
-		}
-	case "bfd":
-		n.BFD, _ = time.ParseDuration(value)
-		if n.BFD < 50*time.Millisecond || n.BFD > 10*time.Second {
-			return errors.New("expected a BFD interval from 50ms to 10s, such as 300ms")
-		}
-	default:
-		return errors.New("unknown key, expected asn, password, ttl_security or bfd")
-	}
-
-	return nil
-}
+func isPassword(text string) bool { return text != "" && len(text) <= 80 }

@@ -98,43 +98,33 @@ func (p *parser) mayOffer(name syntax.Word) bool {
 var bindNever = []string{"/", "/proc", "/sys", "/dev", "/boot", "/etc", "/usr", "/bin", "/sbin", "/lib", "/root", "/run",
 	"/var/lib/colloid", "/var/run"}
 
-// containerStatement parses the statements about containers.
-func (p *parser) containerStatement(s *syntax.Statement) {
+// sysctl reads a pattern of the kernel parameters that containers may set.
+func (p *parser) sysctl(s *syntax.Statement) {
+	if word := p.word(s, "a name or pattern such as net.ipv4.tcp_*"); word != nil {
+		p.policy.Containers.Sysctls = append(p.policy.Containers.Sysctls, word.Text)
+	}
+}
+
+func (p *parser) hostNetwork(s *syntax.Statement) {
+	word := p.word(s, "the name of a workload")
+	if word == nil {
+		return
+	}
+
+	if !workload.ValidName(word.Text) {
+		p.errorf(word.Position, "invalid name %s, expected that of a workload", syntax.Quote(word.Text))
+	}
+	p.policy.Containers.HostNetworks = append(p.policy.Containers.HostNetworks, word.Text)
+}
+
+func (p *parser) capability(s *syntax.Statement) {
 	c := &p.policy.Containers
-	switch s.Name {
-	case "containers":
-		c.Denied = !p.anyOrNone(s)
-	case "runtime":
-		if word := p.word(s, "the path of an OCI runtime"); word != nil {
-			if !filepath.IsAbs(word.Text) || filepath.Clean(word.Text) != word.Text {
-				p.errorf(word.Position, "runtime %s is not a clean absolute path", syntax.Quote(word.Text))
-			}
-			c.Runtime = word.Text
-		}
-	case "sysctl":
-		if word := p.word(s, "a name or pattern such as net.ipv4.tcp_*"); word != nil {
-			c.Sysctls = append(c.Sysctls, word.Text)
-		}
-	case "bind":
-		p.bind(s)
-	case "host_network":
-		if word := p.word(s, "the name of a workload"); word != nil {
-			if !workload.ValidName(word.Text) {
-				p.errorf(word.Position, "invalid name %s, expected that of a workload", syntax.Quote(word.Text))
-			}
-			c.HostNetworks = append(c.HostNetworks, word.Text)
-		}
-	case "device":
-		p.device(s)
-	case "capability":
-		for i := range s.Arguments {
-			word := &s.Arguments[i]
-			name := strings.TrimPrefix(word.Text, "CAP_")
-			if err := sandbox.CheckCapability(name); err != nil {
-				p.errorf(word.Position, "%v", err)
-			} else if !slices.Contains(c.Capabilities, name) {
-				c.Capabilities = append(c.Capabilities, name)
-			}
+	for _, word := range p.words(s) {
+		name := strings.TrimPrefix(word.Text, "CAP_")
+		if err := sandbox.CheckCapability(name); err != nil {
+			p.errorf(word.Position, "%v", err)
+		} else if !slices.Contains(c.Capabilities, name) {
+			c.Capabilities = append(c.Capabilities, name)
 		}
 	}
 }

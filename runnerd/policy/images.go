@@ -2,10 +2,10 @@ package policy
 
 import (
 	"fmt"
-	"path/filepath"
 	"slices"
 	"strings"
 
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
@@ -122,31 +122,11 @@ func (p *parser) registry(s *syntax.Statement) {
 	}
 
 	registry := Registry{Host: host}
-	for i := range s.Body {
-		p.registryStatement(&registry, &s.Body[i])
-	}
+	t := new(keyword.Table)
+	t.Flag("http", &registry.HTTP)
+	t.Flag("private", &registry.Private)
+	p.declare(t, "ca", func(s *syntax.Statement) { registry.CA = p.path(s, "the path of a PEM file") })
+	p.block(t, s)
 
 	p.policy.Registries = append(p.policy.Registries, registry)
-}
-
-func (p *parser) registryStatement(r *Registry, s *syntax.Statement) {
-	words := len(s.Arguments)
-	switch {
-	case s.Block:
-	case s.Name == "http" && words == 0:
-		r.HTTP = true
-		return
-	case s.Name == "private" && words == 0:
-		r.Private = true
-		return
-	case s.Name == "ca" && words == 1:
-		path := s.Arguments[0].Text
-		if !filepath.IsAbs(path) || filepath.Clean(path) != path {
-			p.errorf(s.Arguments[0].Position, "ca %s is not a clean absolute path", syntax.Quote(path))
-		}
-		r.CA = path
-		return
-	}
-
-	p.errorf(s.Position, "unexpected %s, expected http, private or ca /PATH", s.Name)
 }

@@ -86,27 +86,9 @@ func (p *parser) hostPort(s *syntax.Statement) {
 	p.policy.Containers.Network.HostPorts = append(p.policy.Containers.Network.HostPorts, port)
 }
 
-// networkStatement parses the statements about the network of containers.
-func (p *parser) networkStatement(s *syntax.Statement) {
+// podNetwork parses the statements about the network of containers.
+func (p *parser) podNetwork(s *syntax.Statement) {
 	n := &p.policy.Containers.Network
-	if s.Name == "allow_metadata" {
-		n.Metadata = true
-		if s.Block || len(s.Arguments) > 0 {
-			p.errorf(s.Position, "allow_metadata takes no arguments")
-		}
-		return
-	}
-
-	if s.Name == "pod_bridge" {
-		if word := p.word(s, "the name of a bridge"); word != nil {
-			if err := CheckBridge(word.Text); err != nil {
-				p.errorf(word.Position, "%v", err)
-			}
-			n.Bridge = word.Text
-		}
-		return
-	}
-
 	if s.Block || len(s.Arguments) == 0 || len(s.Arguments) > 2 {
 		p.errorf(s.Position, "pod_network needs a range for IPv4, one for IPv6, or both, or none")
 		return

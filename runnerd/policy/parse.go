@@ -8,112 +8,120 @@ import (
 	"strconv"
 	"strings"
 
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload/syntax"
 )
 
 // Parse parses a policy. The error lists each problem with its line.
 func Parse(file string, source []byte) (*Policy, error) {
-	tree, err := syntax.Parse(file, source)
-	if err != nil {
-		return nil, err
-	}
-
-	p := &parser{policy: Empty(), seen: map[string]bool{}}
+	p := &parser{policy: Empty()}
 	p.policy.paths = map[string]int{}
-	for i := range tree {
-		if p.errors.Full() {
-			break
-		}
-		p.statement(&tree[i])
-	}
 
-	if err := p.errors.Err(); err != nil {
+	if err := p.keywords().Parse(file, source); err != nil {
 		return nil, err
 	}
-
 	return p.policy, nil
 }
 
+// parser builds a Policy. Its methods report problems with errorf, so that each can point at the argument at fault.
 type parser struct {
 	policy *Policy
-	errors syntax.Errors
-	seen   map[string]bool
+	errors syntax.Errors // of the current statement
 }
 
 func (p *parser) errorf(at syntax.Position, format string, arguments ...any) {
 	p.errors.Add(syntax.Errorf(at, format, arguments...))
 }
 
-func (p *parser) statement(s *syntax.Statement) {
-	switch s.Name { // repeatable statements
-	case "process":
-		p.process(s)
-		return
-	case "bind", "device", "host_network", "capability", "sysctl":
-		p.containerStatement(s)
-		return
-	case "registry":
-		p.registry(s)
-		return
-	case "image_allow":
-		p.images(s, &p.policy.ImagesAllowed)
-		return
-	case "image_deny":
-		p.images(s, &p.policy.ImagesDenied)
-		return
-	case "exec":
-		p.exec(s)
-		return
-	case "allow_host_port":
-		p.hostPort(s)
-		return
-	case "operator":
-		p.operator(s)
-		return
+// declare adds a keyword whose function reports problems with errorf.
+func (p *parser) declare(t *keyword.Table, name string, set func(*syntax.Statement)) *keyword.Entry {
+	return t.Statement(name, func(s *syntax.Statement) error {
+		enclosing := p.errors
+		defer func() { p.errors = enclosing }()
+
+		p.errors = nil
+		set(s)
+		return p.errors.Err()
+	})
+}
+
+// block applies the statements in the block of s.
+func (p *parser) block(t *keyword.Table, s *syntax.Statement) {
+	for _, problem := range t.Apply(s.Body) {
+		p.errors.Add(problem)
+	}
+}
+
+func (p *parser) keywords() *keyword.Table {
+	t := new(keyword.Table)
+	policy := p.policy
+
+	p.declare(t, "process", p.process).Repeatable()
+	p.declare(t, "wasm", p.wasm)
+	p.declare(t, "containers", func(s *syntax.Statement) { policy.Containers.Denied = !p.anyOrNone(s) })
+	p.declare(t, "runtime", func(s *syntax.Statement) { policy.Containers.Runtime = p.path(s, "the path of an OCI runtime") })
+	p.declare(t, "bind", p.bind).Repeatable()
+	p.declare(t, "device", p.device).Repeatable()
+	p.declare(t, "capability", p.capability).Repeatable()
+	p.declare(t, "sysctl", p.sysctl).Repeatable()
+
+	p.declare(t, "host_network", p.hostNetwork).Repeatable()
+	p.declare(t, "pod_network", p.podNetwork)
+	t.Value("pod_bridge", func(name string) error {
+		policy.Containers.Network.Bridge = name
+		return CheckBridge(name)
+	})
+	t.Flag("allow_metadata", &policy.Containers.Network.Metadata)
+	p.declare(t, "allow_host_port", p.hostPort).Repeatable()
+	p.declare(t, "port_min", func(s *syntax.Statement) { policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{})) })
+
+	p.declare(t, "registry", p.registry).Repeatable()
+	p.declare(t, "image_allow", func(s *syntax.Statement) { p.images(s, &policy.ImagesAllowed) }).Repeatable()
+	p.declare(t, "image_deny", func(s *syntax.Statement) { p.images(s, &policy.ImagesDenied) }).Repeatable()
+	p.declare(t, "share_images", p.sharing)
+
+	p.declare(t, "exec", p.exec).Repeatable()
+	p.declare(t, "operator", p.operator).Repeatable()
+
+	t.Flag("allow_unlimited", &policy.AllowUnlimited)
+	p.declare(t, "instances", func(s *syntax.Statement) {
+		policy.Instances = int(p.number(s, "a number", 0, InstancesMax, units{}))
+	})
+	p.declare(t, "cpu", func(s *syntax.Statement) {
+		policy.CPUMillicores = uint32(p.number(s, "millicores as in 1500m", 1, 1<<30, units{"m": 1}))
+	})
+	p.declare(t, "memory", func(s *syntax.Statement) {
+		policy.MemoryMiB = uint32(p.number(s, "an amount as in 512mb or 2gb", 1, 1<<31, units{"mb": 1, "gb": 1024}))
+	})
+
+	p.declare(t, "log_rate", func(s *syntax.Statement) {
+		policy.LogRate = int(p.number(s, "bytes per second as in 256kb", 0, 1<<30, units{"": 1, "kb": 1 << 10, "mb": 1 << 20}))
+	})
+	t.Flag("log_journal", &policy.Journal)
+
+	return t
+}
+
+// path returns the one argument of a statement, which must be a clean absolute path.
+func (p *parser) path(s *syntax.Statement, expected string) string {
+	word := p.word(s, expected)
+	if word == nil {
+		return ""
 	}
 
-	if p.seen[s.Name] {
-		p.errorf(s.Position, "%s is given twice, expected once", s.Name)
-		return
+	if !filepath.IsAbs(word.Text) || filepath.Clean(word.Text) != word.Text {
+		p.errorf(word.Position, "%s %s is not a clean absolute path", s.Name, syntax.Quote(word.Text))
 	}
+	return word.Text
+}
 
-	p.seen[s.Name] = true
-	switch s.Name {
-	case "wasm":
-		p.wasm(s)
-	case "containers", "runtime":
-		p.containerStatement(s)
-	case "pod_network", "pod_bridge", "allow_metadata":
-		p.networkStatement(s)
-	case "share_images":
-		p.sharing(s)
-	case "allow_unlimited":
-		if s.Block || len(s.Arguments) > 0 {
-			p.errorf(s.Position, "allow_unlimited takes no arguments")
-		}
-		p.policy.AllowUnlimited = true
-	case "instances":
-		p.policy.Instances = int(p.number(s, "a number", 0, InstancesMax, units{}))
-	case "cpu":
-		p.policy.CPUMillicores = uint32(p.number(s, "millicores as in 1500m", 1, 1<<30, units{"m": 1}))
-	case "memory":
-		amount := p.number(s, "an amount as in 512mb or 2gb", 1, 1<<31, units{"mb": 1, "gb": 1024})
-		p.policy.MemoryMiB = uint32(amount)
-	case "log_rate":
-		rate := p.number(s, "bytes per second as in 256kb", 0, 1<<30, units{"": 1, "kb": 1 << 10, "mb": 1 << 20})
-		p.policy.LogRate = int(rate)
-	case "log_journal":
-		if s.Block || len(s.Arguments) > 0 {
-			p.errorf(s.Position, "log_journal takes no arguments")
-		}
-		p.policy.Journal = true
-	case "port_min":
-		p.policy.PortMin = uint16(p.number(s, "a port", 1, 65535, units{}))
-	default:
-		p.errorf(s.Position, "unknown statement %s, expected process, wasm, containers, runtime, bind, device, capability, sysctl, "+
-			"pod_network, pod_bridge, allow_metadata, allow_host_port, allow_unlimited, registry, image_allow, image_deny, share_images, exec, operator, instances, cpu, memory, "+
-			"log_rate, log_journal or port_min", s.Name)
+// words returns the arguments of a statement that needs at least one, and no block.
+func (p *parser) words(s *syntax.Statement) []syntax.Word {
+	if s.Block || len(s.Arguments) == 0 {
+		p.errorf(s.Position, "%s needs an argument and no block", s.Name)
+		return nil
 	}
+	return s.Arguments
 }
 
 // word returns the one argument of a statement without a block.
@@ -170,15 +178,7 @@ func (p *parser) process(s *syntax.Statement) {
 	}
 
 	process := Process{Path: path}
-	seen := map[string]bool{}
-	for i := range s.Body {
-		body := &s.Body[i]
-		if seen[body.Name] && body.Name != "sha256" && body.Name != "port" {
-			p.errorf(body.Position, "%s is given twice, expected once", body.Name)
-		}
-		seen[body.Name] = true
-		p.processStatement(&process, body)
-	}
+	p.block(p.processKeywords(&process), s)
 
 	if len(process.Digests) == 0 && !process.AnyDigest {
 		p.errorf(s.End, "process %s has no sha256, expected the digest of the file or the word any", path)
@@ -191,39 +191,32 @@ func (p *parser) process(s *syntax.Statement) {
 	p.policy.Processes = append(p.policy.Processes, process)
 }
 
-func (p *parser) processStatement(process *Process, s *syntax.Statement) {
-	if s.Block || len(s.Arguments) == 0 {
-		p.errorf(s.Position, "%s needs an argument and no block", s.Name)
-		return
-	}
+func (p *parser) processKeywords(process *Process) *keyword.Table {
+	t := new(keyword.Table)
+	p.declare(t, "sha256", func(s *syntax.Statement) { p.digests(process, s) }).Repeatable()
+	p.declare(t, "args", func(s *syntax.Statement) { process.Arguments = p.anyOrNone(s) })
+	p.declare(t, "env", func(s *syntax.Statement) { process.Variables = p.anyOrNone(s) })
 
-	switch s.Name {
-	case "sha256":
-		p.digests(process, s)
-	case "user":
-		for i := range s.Arguments {
-			if account, ok := p.account(&s.Arguments[i]); ok && len(process.Users) < usersMax {
+	p.declare(t, "user", func(s *syntax.Statement) {
+		for _, word := range p.words(s) {
+			if account, ok := p.account(&word); ok && len(process.Users) < usersMax {
 				process.Users = append(process.Users, account)
 			}
 		}
-	case "args":
-		process.Arguments = p.anyOrNone(s)
-	case "env":
-		process.Variables = p.anyOrNone(s)
-	case "port":
-		for i := range s.Arguments {
-			if r, ok := p.ports(&s.Arguments[i]); ok && len(process.Ports) < portsMax {
+	})
+	p.declare(t, "port", func(s *syntax.Statement) {
+		for _, word := range p.words(s) {
+			if r, ok := p.ports(&word); ok && len(process.Ports) < portsMax {
 				process.Ports = append(process.Ports, r)
 			}
 		}
-	default:
-		p.errorf(s.Position, "unknown statement %s, expected sha256, user, args, env or port", s.Name)
-	}
+	}).Repeatable()
+
+	return t
 }
 
 func (p *parser) digests(process *Process, s *syntax.Statement) {
-	for i := range s.Arguments {
-		word := &s.Arguments[i]
+	for _, word := range p.words(s) {
 		if word.Text == "any" {
 			process.AnyDigest = true
 			continue

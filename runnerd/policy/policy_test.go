@@ -98,7 +98,7 @@ func TestParseRejectsInvalidInput(t *testing.T) {
 		"process /a { sha256 any; user no-such-user }":         "does not exist",
 		"process /a { sha256 any; user 4294967295 }":           "does not exist",
 		"process /a { sha256 any; capabilities all }":          "unknown statement capabilities",
-		"process /a { sha256 any; args }":                      "needs an argument",
+		"process /a { sha256 any; user }":                      "needs an argument",
 	} {
 		if _, err := Parse("policy", []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: %v, expected %q", text, err, want)

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload"
 	"colloid.net/internal/workload/syntax"
 )
@@ -79,27 +80,14 @@ func (p *parser) wasm(s *syntax.Statement) {
 	}
 
 	w := &Wasm{Capabilities: workload.CapabilitiesKnown, MemoryMiB: wasmMemoryMost}
-	seen := map[string]bool{}
-	for i := range s.Body {
-		body := &s.Body[i]
-		if seen[body.Name] && body.Name != "module" {
-			p.errorf(body.Position, "%s is given twice, expected once", body.Name)
-		}
-
-		seen[body.Name] = true
-		switch body.Name {
-		case "module":
-			p.moduleFiles(w, body)
-		case "url":
-			w.Addresses = p.anyOrNone(body)
-		case "capabilities":
-			w.Capabilities = p.capabilities(body)
-		case "memory":
-			w.MemoryMiB = uint32(p.number(body, "an amount as in 256mb", 1, wasmMemoryMost, units{"mb": 1, "gb": 1024}))
-		default:
-			p.errorf(body.Position, "unknown statement %s, expected module, url, capabilities or memory", body.Name)
-		}
-	}
+	t := new(keyword.Table)
+	p.declare(t, "module", func(s *syntax.Statement) { p.moduleFiles(w, s) }).Repeatable()
+	p.declare(t, "url", func(s *syntax.Statement) { w.Addresses = p.anyOrNone(s) })
+	p.declare(t, "capabilities", func(s *syntax.Statement) { w.Capabilities = p.capabilities(s) })
+	p.declare(t, "memory", func(s *syntax.Statement) {
+		w.MemoryMiB = uint32(p.number(s, "an amount as in 256mb", 1, wasmMemoryMost, units{"mb": 1, "gb": 1024}))
+	})
+	p.block(t, s)
 
 	p.policy.Wasm = w
 }

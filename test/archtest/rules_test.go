@@ -19,7 +19,7 @@ var layers = [][]string{
 	{"internal/hostnet/dnat", "internal/hostnet", "internal/hostnet/firewalls"},
 	{"ipc/unixsock", "internal/testenv", "test/compat"},
 	{"internal/version", "internal/workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
-	{"internal/workload", "ipc/ring", "ipc/operator", "internal/debugsock"},
+	{"internal/workload", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
 	{"internal/helper", "cli/client/relay", "internal/trust"},
 	{"internal/trust/trustfile", "internal/trust/keytls", "internal/control/ledger"},
 	{"internal/control/protocol"},

@@ -1,10 +1,6 @@
 package blockd
 
-import (
-	"strconv"
-
-	"colloid.net/internal/workload/syntax"
-)
+import "colloid.net/internal/policyfile/keyword"
 
 // PortDefault is the TCP port on which blockd accepts connections from other cells.
 const PortDefault = 12423
@@ -22,31 +18,12 @@ const groupsMax = 1024
 // ParsePolicy parses a policy file. Empty text yields the defaults.
 func ParsePolicy(name string, text []byte) (Policy, error) {
 	policy := Policy{Port: PortDefault, Groups: 128, Delete: true}
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
-		return policy, err
-	}
 
-	var problems syntax.Errors
-	for _, s := range statements {
-		value := ""
-		if len(s.Arguments) == 1 && !s.Block {
-			value = s.Arguments[0].Text
-		}
+	var keywords keyword.Table
+	keyword.Number(&keywords, "port", &policy.Port, 1024, 65535)
+	keyword.Number(&keywords, "volumes", &policy.Groups, 0, groupsMax)
+	keywords.Bool("delete", &policy.Delete)
 
-		number, err := strconv.ParseUint(value, 10, 16)
-		switch {
-		case s.Name == "port" && err == nil && number >= 1024:
-			policy.Port = uint16(number)
-		case s.Name == "volumes" && err == nil && number <= groupsMax:
-			policy.Groups = int(number)
-		case s.Name == "delete" && (value == "true" || value == "false"):
-			policy.Delete = value == "true"
-		default:
-			problems.Add(syntax.Errorf(s.Position,
-				"invalid statement, expected port 1024..65535, volumes 0..%d or delete true|false", groupsMax))
-		}
-	}
-
-	return policy, problems.Err()
+	err := keywords.Parse(name, text)
+	return policy, err
 }

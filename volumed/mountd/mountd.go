@@ -26,8 +26,8 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/workload"
-	"colloid.net/internal/workload/syntax"
 	"colloid.net/ipc/fence"
 	"colloid.net/volumed/holder"
 )
@@ -42,24 +42,11 @@ type Policy struct{ Allow bool }
 
 // ParsePolicy parses a policy file. Empty text allows nothing.
 func ParsePolicy(name string, text []byte) (policy Policy, err error) {
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
-		return policy, err
-	}
+	var keywords keyword.Table
+	keywords.Bool("sync_volumes", &policy.Allow)
 
-	var problems syntax.Errors
-	for _, s := range statements {
-		value := ""
-		if s.Name == "sync_volumes" && len(s.Arguments) == 1 && !s.Block {
-			value = s.Arguments[0].Text
-		}
-		if value != "true" && value != "false" {
-			problems.Add(syntax.Errorf(s.Position, "invalid statement, expected sync_volumes true|false"))
-		}
-		policy.Allow = value == "true"
-	}
-
-	return policy, problems.Err()
+	err = keywords.Parse(name, text)
+	return policy, err
 }
 
 type daemon struct {

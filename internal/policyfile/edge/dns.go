@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"colloid.net/internal/policyfile/keyword"
 )
 
 // Names of the DNS providers.
@@ -55,14 +57,14 @@ func (d *DNS) setProvider(words []string) error {
 
 		_, err := base64.StdEncoding.DecodeString(d.Secret)
 		if err != nil || !slices.Contains([]string{"hmac-sha256", "hmac-sha512"}, d.Algorithm) {
-			return expect(false, providerUsage)
+			return keyword.Expect(false, providerUsage)
 		}
 	default:
-		return expect(false, providerUsage)
+		return keyword.Expect(false, providerUsage)
 	}
 
 	d.Provider = words[0]
-	return expect(!slices.Contains(words, ""), providerUsage)
+	return keyword.Expect(!slices.Contains(words, ""), providerUsage)
 }
 
 var zoneName = regexp.MustCompile(`^[a-z0-9_-]{1,63}(\.[a-z0-9_-]{1,63})*$`)
@@ -75,7 +77,7 @@ func (d *DNS) setZones(words []string) error {
 		}
 		d.Zones = append(d.Zones, zone)
 	}
-	return expect(len(words) > 0, "at least one zone")
+	return keyword.Expect(len(words) > 0, "at least one zone")
 }
 
 // ZoneOf returns the longest of the zones that contains a lower-case name, or "".
@@ -93,10 +95,10 @@ func (p *Policy) setPublicAddresses(words []string) error {
 	for _, word := range words {
 		address, _ := netip.ParseAddr(word)
 		if !address.IsGlobalUnicast() || address.Zone() != "" {
-			return expect(false, usage)
+			return keyword.Expect(false, usage)
 		}
 		p.PublicAddresses = append(p.PublicAddresses, address.Unmap())
 	}
 
-	return expect(len(words) > 0 && len(words) <= publicAddressesMax, usage)
+	return keyword.Expect(len(words) > 0 && len(words) <= publicAddressesMax, usage)
 }

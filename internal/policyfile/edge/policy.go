@@ -9,11 +9,10 @@ import (
 	"net/url"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
-	"colloid.net/internal/workload/syntax"
+	"colloid.net/internal/policyfile/keyword"
 )
 
 // Policy is the parsed file. Without listeners, the host is not an edge.
@@ -58,95 +57,42 @@ func Parse(name string, text []byte) (Policy, error) {
 	p.DNS.TTL = time.Minute // the least that Cloudflare accepts
 	p.DNS.Delay = 30 * time.Second
 
-	statements, err := syntax.Parse(name, text)
-	if err != nil {
+	var keywords keyword.Table
+	keywords.Words("listen", p.addListener).Repeatable()
+	keyword.Number(&keywords, "max_connections", &p.MaxConnections, 8, 200000)
+	keywords.Duration("client_timeout", &p.ClientTimeout, time.Second, time.Hour)
+	keywords.Either("access_log", &p.AccessLog, "on", "off")
+	keywords.Words("trusted_proxies", p.addTrustedProxies).Repeatable()
+
+	keywords.Text("acme_directory", &p.ACME.Directory, isHTTPSURL, "an https:// URL")
+	keywords.Text("acme_email", &p.ACME.Email, isEmailAddress, "an email address")
+	keywords.Text("acme_roots", &p.ACME.Roots, filepath.IsAbs, "the absolute path of a PEM file")
+	keywords.Words("certificate", p.addCertificate).Repeatable()
+
+	keywords.Words("public_address", p.setPublicAddresses)
+	keywords.Words("dns_provider", p.DNS.setProvider)
+	keywords.Words("dns_zone", p.DNS.setZones).Repeatable()
+	keywords.Duration("dns_ttl", &p.DNS.TTL, time.Second, time.Hour)
+	keywords.Duration("dns_delay", &p.DNS.Delay, 0, 3*time.Minute)
+
+	if err := keywords.Parse(name, text); err != nil {
 		return p, err
 	}
-
-	var problems syntax.Errors
-	seen := map[string]bool{}
-	for _, s := range statements {
-		var words []string
-		for _, word := range s.Arguments {
-			words = append(words, word.Text)
-		}
-
-		switch {
-		case s.Block:
-			err = errors.New("expected no block")
-		case s.Name == "listen":
-			err = p.addListener(words)
-		case s.Name == "certificate":
-			err = p.addCertificate(words)
-		case s.Name == "trusted_proxies":
-			err = p.addTrustedProxies(words)
-		case s.Name == "dns_zone":
-			err = p.DNS.setZones(words)
-		case seen[s.Name]:
-			err = errors.New("given twice, expected it once")
-		case s.Name == "dns_provider":
-			err = p.DNS.setProvider(words)
-		case s.Name == "public_address":
-			err = p.setPublicAddresses(words)
-		case len(words) != 1:
-			err = errors.New("expected one value")
-		default:
-			err = p.set(s.Name, words[0])
-		}
-
-		seen[s.Name] = true
-		if err != nil {
-			problems.Add(syntax.Errorf(s.Position, "%s: %v", s.Name, err))
-		}
-	}
-
-	if err := p.checkCombination(); err != nil && problems.Err() == nil {
+	if err := p.checkCombination(); err != nil {
 		return p, fmt.Errorf("%s: %w", name, err)
 	}
 
-	return p, problems.Err()
+	return p, nil
 }
 
-func expect(valid bool, expected string) error {
-	if valid {
-		return nil
-	}
-	return errors.New("expected " + expected)
+func isHTTPSURL(text string) bool {
+	u, err := url.Parse(text)
+	return err == nil && u.Scheme == "https" && u.Host != ""
 }
 
-func (p *Policy) set(key, value string) error {
-	switch key {
-	case "max_connections":
-		p.MaxConnections, _ = strconv.Atoi(value)
-		return expect(p.MaxConnections >= 8 && p.MaxConnections <= 200000, "a number from 8 to 200000")
-	case "client_timeout":
-		p.ClientTimeout, _ = time.ParseDuration(value)
-		return expect(p.ClientTimeout >= time.Second && p.ClientTimeout <= time.Hour, "a duration from 1s to 1h")
-	case "dns_ttl":
-		p.DNS.TTL, _ = time.ParseDuration(value)
-		return expect(p.DNS.TTL >= time.Second && p.DNS.TTL <= time.Hour, "a duration from 1s to 1h")
-	case "dns_delay":
-		var err error
-		p.DNS.Delay, err = time.ParseDuration(value)
-		return expect(err == nil && p.DNS.Delay >= 0 && p.DNS.Delay <= 3*time.Minute, "a duration of at most 3m")
-	case "access_log":
-		p.AccessLog = value == "on"
-		return expect(p.AccessLog || value == "off", "on or off")
-	case "acme_directory":
-		p.ACME.Directory = value
-		u, err := url.Parse(value)
-		return expect(err == nil && u.Scheme == "https" && u.Host != "", "an https:// URL")
-	case "acme_email":
-		p.ACME.Email = value
-		address, err := mail.ParseAddress(value)
-		return expect(err == nil && address.Address == value, "an email address")
-	case "acme_roots":
-		p.ACME.Roots = value
-		return expect(filepath.IsAbs(value), "the absolute path of a PEM file")
-	}
-
-	return errors.New("unknown key, expected listen, max_connections, client_timeout, access_log, acme_directory, " +
-		"acme_email, acme_roots, certificate, trusted_proxies, public_address, dns_provider, dns_zone, dns_ttl or dns_delay")
+func isEmailAddress(text string) bool {
+	address, err := mail.ParseAddress(text)
+	return err == nil && address.Address == text
 }
 
 func (p *Policy) addListener(words []string) error {
@@ -173,7 +119,7 @@ func (p *Policy) addListener(words []string) error {
 	})
 
 	p.Listeners = append(p.Listeners, Listener{Address: address, TLS: words[0] == "https", ProxyProtocol: proxyProtocol})
-	return expect(!overlaps && len(p.Listeners) <= listenersMax, "at most 6 addresses that do not overlap")
+	return keyword.Expect(!overlaps && len(p.Listeners) <= listenersMax, "at most 6 addresses that do not overlap")
 }
 
 func (p *Policy) addCertificate(words []string) error {
@@ -192,12 +138,12 @@ func (p *Policy) addTrustedProxies(words []string) error {
 		}
 		prefix, err := netip.ParsePrefix(word)
 		if err != nil || prefix.Bits() == 0 {
-			return expect(false, usage)
+			return keyword.Expect(false, usage)
 		}
 		p.TrustedProxies = append(p.TrustedProxies, prefix)
 	}
 
-	return expect(len(words) > 0, usage)
+	return keyword.Expect(len(words) > 0, usage)
 }
 
 // checkCombination reports a line that has no effect without another.

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/policyfile/keyword"
 	"colloid.net/internal/safepath"
 	"colloid.net/internal/trust"
 	"colloid.net/internal/workload/syntax"
@@ -28,41 +29,24 @@ type Policy struct {
 
 // Parse parses the policy file. name is for error messages.
 func Parse(name string, text []byte) (p Policy, err error) {
-	statements, err := syntax.Parse(name, text)
-	seen := map[string]bool{}
-	for _, s := range statements {
-		if seen[s.Name] || s.Block || len(s.Arguments) != 1 {
-			return Policy{}, syntax.Errorf(s.Position, "expected each key once, with one value")
-		}
-		seen[s.Name] = true
-		if ok, expected := p.set(s.Name, s.Arguments[0].Text); !ok {
-			return Policy{}, syntax.Errorf(s.Position, "expected %s", expected)
-		}
-	}
+	const year = 8760 * time.Hour
 
-	return p, err
+	var keywords keyword.Table
+	keywords.Value("root", p.setRoot)
+	keywords.Duration("max-age", &p.MaxAge, 3*trust.BundleInterval, year)
+	keywords.Duration("max-skew", &p.MaxSkew, time.Nanosecond, 100*year)
+	keywords.Either("on-stale", &p.StopOnStale, "stop", "hold")
+	keywords.Either("on-skew", &p.StopOnSkew, "stop", "hold")
+
+	if err := keywords.Parse(name, text); err != nil {
+		return Policy{}, err
+	}
+	return p, nil
 }
 
-func (p *Policy) set(key, value string) (ok bool, expected string) {
-	duration, _ := time.ParseDuration(value) // 0 if invalid
-	switch key {
-	case "root":
-		return p.Root.UnmarshalText([]byte(value)) == nil && !p.Root.IsZero(), "root and 64 hexadecimal digits"
-	case "max-age":
-		p.MaxAge = duration
-		return duration >= 3*trust.BundleInterval && duration <= 8760*time.Hour, "a duration from 15s to 8760h"
-	case "max-skew":
-		p.MaxSkew = duration
-		return duration > 0, "a positive duration, such as 1m"
-	case "on-stale":
-		p.StopOnStale = value == "stop"
-	case "on-skew":
-		p.StopOnSkew = value == "stop"
-	default:
-		return false, "root, max-age, max-skew, on-stale or on-skew"
-	}
-
-	return value == "hold" || value == "stop", "hold or stop"
+func (p *Policy) setRoot(value string) error {
+	err := p.Root.UnmarshalText([]byte(value))
+	return keyword.Expect(err == nil && !p.Root.IsZero(), "64 hexadecimal digits")
 }
 
 // WithRoot returns the text of a policy with another pin. It keeps the other settings, unless the policy is invalid.
