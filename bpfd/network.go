@@ -27,6 +27,7 @@ import (
 	"colloid.net/internal/hostnet/sysctl"
 	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )
@@ -135,11 +136,10 @@ func (n *network) reconcile() {
 func (n *network) save(config *bpfpb.Network) error {
 	path := filepath.Join(n.process.Directory, savedFile)
 	raw, err := proto.Marshal(config)
-	err = errors.Join(err, os.WriteFile(path+".new", raw, 0o600))
 	if err != nil {
 		return err
 	}
-	return os.Rename(path+".new", path)
+	return safepath.WriteFileUnsynced(path, raw, 0o600)
 }
 
 func (n *network) apply() error {

@@ -26,6 +26,7 @@ import (
 	"colloid.net/internal/audit"
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/version"
 	"colloid.net/ipc/gwpb"
 	"colloid.net/ipc/vippool"
@@ -163,10 +164,7 @@ func (d *Daemon) renew(lease *gwpb.Lease) error {
 func (d *Daemon) save(admitted []string) {
 	d.admitted = admitted
 	path := filepath.Join(d.process.Directory, admittedFile)
-	err := os.WriteFile(path+".new", []byte(strings.Join(admitted, "\n")), 0o600)
-	if err == nil {
-		err = os.Rename(path+".new", path)
-	}
+	err := safepath.WriteFileUnsynced(path, []byte(strings.Join(admitted, "\n")), 0o600)
 	if err != nil {
 		slog.Warn("cannot save the admitted VIPs", "error", err)
 	}

@@ -7,9 +7,9 @@ import (
 	"os"
 	"time"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/grant"
 	"colloid.net/runnerd/policy"
-	"colloid.net/runnerd/record"
 )
 
 const (
@@ -136,7 +136,7 @@ func (g *grants) use(raw []byte, key string, command [32]byte, p *policy.Policy,
 	return who.Name, nil
 }
 
-func (g *grants) save() error { return record.WriteFile(g.path, g.encode()) }
+func (g *grants) save() error { return safepath.WriteFile(g.path, g.encode(), 0o600) }
 
 func (g *grants) encode() []byte {
 	text := binary.BigEndian.AppendUint64(nil, uint64(g.floor))

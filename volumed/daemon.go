@@ -77,8 +77,10 @@ func (d *Daemon) load() error {
 	root, groups := d.process.Directory, fence.GroupDirectory(d.process.Directory, "")
 
 	// Host processes reach their volumes through these directories.
-	err := errors.Join(os.MkdirAll(groups, 0o711), os.Chmod(root, 0o711), os.Chmod(groups, 0o711))
-	if err != nil {
+	if err := os.MkdirAll(groups, 0o711); err != nil {
+		return err
+	}
+	if err := errors.Join(os.Chmod(root, 0o711), os.Chmod(groups, 0o711)); err != nil {
 		return err
 	}
 

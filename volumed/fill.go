@@ -40,7 +40,10 @@ func (d *Daemon) listVolumes(g *group, q *volumepb.Request) (*volumepb.Reply, er
 	}
 	if q.Synchronous {
 		return reply, d.withMount(d.ctx, q.Group, false, func(root string) error {
-			return errors.Join(list(root), confirmReads(root))
+			if err := list(root); err != nil {
+				return err
+			}
+			return confirmReads(root)
 		})
 	}
 
@@ -98,7 +101,10 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Request, want *volumepb.History) error {
 	return h.daemon.withMount(ctx, h.name, true, func(root string) error {
 		tree := root + holder.DraftDirectory
-		if err := errors.Join(checkFill(q, root), disk.RemoveAll(tree)); err != nil {
+		if err := checkFill(q, root); err != nil {
+			return err
+		}
+		if err := disk.RemoveAll(tree); err != nil {
 			return err
 		}
 		defer func() { _ = disk.RemoveAll(tree) }() // the holder tries again

@@ -150,8 +150,8 @@ func (g *group) saveStates() {
 		g.mutex.Unlock()
 		if !saved && !absent {
 			err := disk.WriteRecord(filepath.Join(g.directory, "state"), state)
-			if first {
-				err = errors.Join(err, disk.Sync(filepath.Dir(g.directory)), disk.Sync(g.daemon.process.Directory))
+			if err == nil && first {
+				err = errors.Join(disk.Sync(filepath.Dir(g.directory)), disk.Sync(g.daemon.process.Directory))
 			}
 
 			g.update(func(status *volumepb.Status) {

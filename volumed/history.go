@@ -192,7 +192,11 @@ func (d *Daemon) deleteHistory(h *history) {
 // removeHistory renames the directory first, so that a crash cannot leave a part of it.
 func removeHistory(directory string) {
 	trash := fmt.Sprintf("%s.%d%s", directory, time.Now().UnixNano(), deletedSuffix)
-	if err := errors.Join(disk.Rename(directory, trash, 0), disk.RemoveAll(trash)); err != nil {
+	err := disk.Rename(directory, trash, 0)
+	if err == nil {
+		err = disk.RemoveAll(trash)
+	}
+	if err != nil {
 		slog.Warn("cannot delete snapshots", "directory", directory, "error", err)
 	}
 }

@@ -133,8 +133,10 @@ func (u *unit) holds(condition func(s *schedule, now time.Time) bool) (holds boo
 // run returns when ctx is cancelled or the policy changes.
 func (u *unit) run(ctx context.Context, file *policyfile.File[Policy]) {
 	temporary := u.repository.temporaryDirectory()
-	if err := errors.Join(os.RemoveAll(temporary), os.Mkdir(temporary, 0o700)); err != nil {
+	if err := os.RemoveAll(temporary); err != nil {
 		slog.Warn("cannot clear the temporary directory", "error", err)
+	} else if err := os.Mkdir(temporary, 0o700); err != nil {
+		slog.Warn("cannot create the temporary directory", "error", err)
 	}
 
 	var group sync.WaitGroup

@@ -15,6 +15,7 @@ import (
 
 	"colloid.net/bpfd/datapath"
 	"colloid.net/internal/hostnet/nft"
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/clusternet"
 )
 
@@ -98,7 +99,7 @@ func (b *Balancer) SaveFlows() {
 		return
 	}
 	path := filepath.Join(b.Directory, flowsFile)
-	if err := errors.Join(os.WriteFile(path+".new", b.datapath.Flows(), 0o600), os.Rename(path+".new", path)); err != nil {
+	if err := safepath.WriteFileUnsynced(path, b.datapath.Flows(), 0o600); err != nil {
 		slog.Warn("cannot save the flow table", "error", err)
 	}
 }

@@ -58,6 +58,14 @@ func filtersOf(link netlink.Link, hook uint32) (own []*netlink.BpfFilter) {
 	return own
 }
 
+// openTunnel brings the tunnel up, but not without the program that handles its packets.
+func (d *Datapath) openTunnel(link netlink.Link) error {
+	if err := d.attach(link, map[uint32]string{netlink.HANDLE_MIN_INGRESS: "from_tunnel"}); err != nil {
+		return err
+	}
+	return netlink.LinkSetUp(link)
+}
+
 // Attach opens the tunnel and runs the programs on exactly these interfaces, atomically replacing earlier ones.
 func (d *Datapath) Attach(interfaces []string) error {
 	links, err := netlink.LinkList()
@@ -68,8 +76,7 @@ func (d *Datapath) Attach(interfaces []string) error {
 	for _, link := range links {
 		switch a := link.Attrs(); {
 		case a.Name == Device:
-			ingress := map[uint32]string{netlink.HANDLE_MIN_INGRESS: "from_tunnel"}
-			err = errors.Join(err, d.attach(link, ingress), netlink.LinkSetUp(link))
+			err = errors.Join(err, d.openTunnel(link))
 		case slices.Contains(interfaces, a.Name) && a.EncapType == "ether":
 			err = errors.Join(err, d.attach(link, hooks))
 		default:

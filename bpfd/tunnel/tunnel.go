@@ -144,8 +144,16 @@ func (t *Tunnel) ensureLink(c Config) error {
 		return nil
 	}
 
-	return errors.Join(netlink.LinkSetAlias(t.link, t.directory), netlink.LinkSetMTU(t.link, clusternet.MTUMax),
-		sysctl.Set("ipv6/conf/"+clusternet.Device+"/accept_ra=0"), netlink.LinkSetUp(t.link))
+	if err := netlink.LinkSetAlias(t.link, t.directory); err != nil {
+		return err
+	}
+	if err := netlink.LinkSetMTU(t.link, clusternet.MTUMax); err != nil {
+		return err
+	}
+	if err := sysctl.Set("ipv6/conf/" + clusternet.Device + "/accept_ra=0"); err != nil {
+		return err
+	}
+	return netlink.LinkSetUp(t.link)
 }
 
 func (t *Tunnel) create(c Config) error {

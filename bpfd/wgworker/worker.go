@@ -105,7 +105,10 @@ func run() error {
 
 	// meshd chooses the path. Roaming would let a late packet on the old path undo that choice.
 	wg.DisableSomeRoamingForBrokenMobileSemantics()
-	if err := errors.Join(confine(), wg.Up()); err != nil {
+	if err := confine(); err != nil {
+		return err
+	}
+	if err := wg.Up(); err != nil {
 		return err
 	}
 

@@ -348,5 +348,8 @@ func copyArchive(to io.Writer, from io.Reader, directories []string) error {
 		}
 	}
 
-	return errors.Join(writer.Close(), buffer.Flush())
+	if err := writer.Close(); err != nil {
+		return err
+	}
+	return buffer.Flush()
 }

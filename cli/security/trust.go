@@ -1,7 +1,6 @@
 package security
 
 import (
-	"cmp"
 	"crypto/ed25519"
 	"errors"
 	"os"
@@ -200,7 +199,10 @@ that you trust. Pin a new host before it joins.`,
 
 			path := filepath.Join(directory, trustfile.PolicyName)
 			old, _ := os.ReadFile(path)
-			err = cmp.Or(os.MkdirAll(directory, 0o755), safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644))
+			err = os.MkdirAll(directory, 0o755)
+			if err == nil {
+				err = safepath.WriteFile(path, trustfile.WithRoot(old, root), 0o644)
+			}
 			if err != nil {
 				return exit.Errorf(exit.Failed, "write %s: %w: run as root, or set --config-dir", path, err)
 			}

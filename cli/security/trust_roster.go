@@ -336,7 +336,10 @@ func rosterFileCommands(a *client.App) []*cobra.Command {
 		RunE: online(a, func(s *client.Session, arguments []string) error {
 			var r roster
 			g, err := client.NewSigner(s, "")
-			if err := cmp.Or(err, readDocument(arguments[0], &r)); err != nil {
+			if err != nil {
+				return err
+			}
+			if err := readDocument(arguments[0], &r); err != nil {
 				return err
 			}
 			if err := publishRoster(g, r, g.Statements()); err != nil {

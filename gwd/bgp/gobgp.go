@@ -30,27 +30,39 @@ func start(ctx context.Context, c policy.BGP, changed func(*apiutil.WatchEventMe
 
 	s := server.NewBgpServer(server.LoggerOption(slog.With("protocol", "BGP"), new(slog.LevelVar)))
 	go s.Serve()
+
+	err := setUp(ctx, s, c)
+	if err == nil {
+		err = s.WatchEvent(ctx, server.WatchEventMessageCallbacks{OnPeerUpdate: changed}, server.WatchPeer())
+	}
+	if err != nil {
+		s.Stop()
+		return nil, fmt.Errorf("start BGP: %w", err)
+	}
+
+	return s, nil
+}
+
+func setUp(ctx context.Context, s *server.BgpServer, c policy.BGP) error {
+	global := &api.Global{Asn: c.ASN, RouterId: c.RouterID.String(), ListenPort: -1}
+	if err := s.StartBgp(ctx, &api.StartBgpRequest{Global: global}); err != nil {
+		return err
+	}
+
 	own := &api.Policy{Name: "own", Statements: []*api.Statement{{
 		Name: "own", Conditions: &api.Conditions{RouteType: api.Conditions_ROUTE_TYPE_LOCAL},
 		Actions: &api.Actions{RouteAction: api.RouteAction_ROUTE_ACTION_ACCEPT},
 	}}}
+	if err := s.AddPolicy(ctx, &api.AddPolicyRequest{Policy: own}); err != nil {
+		return err
+	}
 
 	filter := func(direction api.PolicyDirection) error {
 		return s.AddPolicyAssignment(ctx, &api.AddPolicyAssignmentRequest{Assignment: &api.PolicyAssignment{
 			Name: "global", Direction: direction, Policies: []*api.Policy{own}, DefaultAction: api.RouteAction_ROUTE_ACTION_REJECT,
 		}})
 	}
-	if err := errors.Join(
-		s.StartBgp(ctx, &api.StartBgpRequest{Global: &api.Global{Asn: c.ASN, RouterId: c.RouterID.String(), ListenPort: -1}}),
-		s.AddPolicy(ctx, &api.AddPolicyRequest{Policy: own}),
-		filter(api.PolicyDirection_POLICY_DIRECTION_IMPORT), filter(api.PolicyDirection_POLICY_DIRECTION_EXPORT),
-		s.WatchEvent(ctx, server.WatchEventMessageCallbacks{OnPeerUpdate: changed}, server.WatchPeer()),
-	); err != nil {
-		s.Stop()
-		return nil, fmt.Errorf("start BGP: %w", err)
-	}
-
-	return s, nil
+	return errors.Join(filter(api.PolicyDirection_POLICY_DIRECTION_IMPORT), filter(api.PolicyDirection_POLICY_DIRECTION_EXPORT))
 }
 
 func familyOf(a netip.Addr) *api.Family {

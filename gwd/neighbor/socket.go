@@ -47,8 +47,10 @@ func Listen(index int, mac MAC, receive func(*Socket, Message)) (*Socket, error)
 			s.files[i] = os.NewFile(uintptr(fd), "packet socket")
 			program := &unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
 			protocol := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, etherType))
-			err = errors.Join(unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program),
-				unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index}))
+			err = unix.SetsockoptSockFprog(fd, unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, program)
+			if err == nil {
+				err = unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: protocol, Ifindex: index})
+			}
 		}
 
 		if err != nil {

@@ -115,7 +115,13 @@ func socket(directory string, use func(fd int, address *unix.SockaddrUnix) error
 func Listen(directory string, serve func(Conn)) (io.Closer, error) {
 	listener, err := socket(directory, func(fd int, address *unix.SockaddrUnix) error {
 		os.Remove(address.Name)
-		return errors.Join(unix.Bind(fd, address), unix.Chmod(address.Name, 0o600), unix.Listen(fd, 1024))
+		if err := unix.Bind(fd, address); err != nil {
+			return err
+		}
+		if err := unix.Chmod(address.Name, 0o600); err != nil {
+			return err
+		}
+		return unix.Listen(fd, 1024)
 	})
 	if err != nil {
 		return nil, err

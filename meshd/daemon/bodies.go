@@ -1,13 +1,13 @@
 package daemon
 
 import (
-	"cmp"
 	"encoding/hex"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/meshd/workloads/blobs"
 )
 
@@ -29,6 +29,11 @@ func (f *bodyFiles) config() blobs.Config {
 	files, _ := os.ReadDir(f.directory)
 	for _, file := range files {
 		name, digits, _ := strings.Cut(file.Name(), ".")
+		if strings.Contains(digits, ".") { // left by an interrupted write
+			os.Remove(filepath.Join(f.directory, file.Name()))
+			continue
+		}
+
 		digest, _ := hex.DecodeString(digits)
 		if len(digest) != 32 || !file.Type().IsRegular() {
 			continue
@@ -71,21 +76,8 @@ func (f *bodyFiles) write(id blobs.ID, sealed []byte) error {
 		return err
 	}
 
-	temporary := filepath.Join(f.directory, "new")
-	defer os.Remove(temporary)
-
-	if err := cmp.Or(os.WriteFile(temporary, sealed, 0o600), syncPath(temporary)); err != nil {
+	if err := safepath.WriteFile(f.path(id), sealed, 0o600); err != nil {
 		return err
 	}
-
-	return cmp.Or(os.Rename(temporary, f.path(id)), syncPath(f.directory), syncPath(filepath.Dir(f.directory)))
-}
-
-func syncPath(path string) error {
-	file, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	return file.Sync()
+	return safepath.SyncDirectory(filepath.Dir(f.directory))
 }

@@ -174,7 +174,10 @@ func (c *Client) adoptModule(stage *os.File, digest Digest) error {
 	if kindOf(stage) == "" {
 		return &Refusal{"not a WebAssembly module: it does not begin with \\0asm"}
 	}
-	if err := errors.Join(stage.Chmod(0o444), stage.Sync()); err != nil {
+	if err := stage.Chmod(0o444); err != nil {
+		return err
+	}
+	if err := stage.Sync(); err != nil {
 		return err
 	}
 	return os.Rename(stage.Name(), c.modulePath(digest))

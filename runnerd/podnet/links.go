@@ -354,7 +354,10 @@ func (n *Network) configure(l lease) error {
 
 		// Only the gateway is on-link: other containers are reached through it.
 		gateway := &netlink.Route{LinkIndex: route.LinkIndex, Dst: netlink.NewIPNet(route.Gw), Scope: netlink.SCOPE_LINK}
-		if err := errors.Join(netlink.RouteReplace(gateway), netlink.RouteReplace(route)); err != nil {
+		if err := netlink.RouteReplace(gateway); err != nil {
+			return fmt.Errorf("add the container's default route via %s: %w", route.Gw, err)
+		}
+		if err := netlink.RouteReplace(route); err != nil {
 			return fmt.Errorf("add the container's default route via %s: %w", route.Gw, err)
 		}
 	}

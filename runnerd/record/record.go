@@ -6,12 +6,12 @@ package record
 
 import (
 	"errors"
-	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
+
+	"colloid.net/internal/safepath"
 )
 
 // SizeMax is the maximum size of a record in bytes. It allows for a sandbox's files and variables.
@@ -159,49 +159,8 @@ func Load(path string) (Record, error) {
 }
 
 // Save replaces a file durably.
-func Save(path string, r Record) error { return WriteFile(path, r.Encode()) }
+func Save(path string, r Record) error { return safepath.WriteFile(path, r.Encode(), 0o600) }
 
 // Keep replaces a file atomically without syncing, for data that is meaningless after a reboot. After a host crash the
 // file may be stale, empty or truncated, and readers must treat it as absent.
-func Keep(path string, r Record) error { return replace(path, r.Encode(), false) }
-
-// WriteFile replaces a file atomically and durably, with mode 0600.
-func WriteFile(path string, content []byte) error { return replace(path, content, true) }
-
-func replace(path string, content []byte, durable bool) error {
-	temporary := path + ".new"
-	file, err := os.OpenFile(temporary, os.O_WRONLY|os.O_CREATE|os.O_TRUNC|noFollow, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = file.Write(content)
-	if err == nil && durable {
-		err = file.Sync()
-	}
-	if closeErr := file.Close(); err == nil {
-		err = closeErr
-	}
-	if err == nil {
-		err = os.Rename(temporary, path)
-	}
-
-	if err != nil {
-		return fmt.Errorf("record: replace %s: %w", path, err)
-	}
-	if !durable {
-		return nil
-	}
-
-	return SyncDirectory(filepath.Dir(path))
-}
-
-// SyncDirectory makes the names in a directory durable.
-func SyncDirectory(path string) error {
-	directory, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer directory.Close()
-	return directory.Sync()
-}
+func Keep(path string, r Record) error { return safepath.WriteFileUnsynced(path, r.Encode(), 0o600) }

@@ -53,11 +53,18 @@ func TestLoadFollowsNoLink(t *testing.T) {
 	if _, err := Load(path); err == nil {
 		t.Fatal("link was followed")
 	}
-	if err := os.Symlink("elsewhere", path+".new"); err != nil {
+}
+
+func TestSaveFollowsNoLink(t *testing.T) {
+	t.Chdir(t.TempDir())
+	if err := os.Symlink("elsewhere", "link"); err != nil {
 		t.Fatal(err)
 	}
 
-	if err := WriteFile(path, nil); err == nil {
+	if err := Save("link", nil); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := os.Lstat("elsewhere"); err == nil {
 		t.Fatal("link was followed for writing")
 	}
 }

@@ -2,7 +2,6 @@ package sandbox
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -85,10 +84,18 @@ func writeBundleFile(c *Config, f *File, open openFile, path string) error {
 	if err != nil {
 		return err
 	}
+	defer file.Close()
 
-	_, err = file.Write(f.Content)
-	return errors.Join(err, file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)),
-		file.Chmod(os.FileMode(f.Mode&0o777)), file.Close())
+	if _, err := file.Write(f.Content); err != nil {
+		return err
+	}
+	if err := file.Chown(int(c.UIDBase+owner.UID), int(c.GIDBase+owner.GID)); err != nil {
+		return err
+	}
+	if err := file.Chmod(os.FileMode(f.Mode & 0o777)); err != nil {
+		return err
+	}
+	return file.Close()
 }
 
 // bundleProcess returns an OCI process without arguments or environment.

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/procfs"
 	"colloid.net/runnerd/record"
 	"colloid.net/runnerd/sandbox"
@@ -132,7 +133,7 @@ func (s *shim) writeBundle(bundle, rootfs string) error {
 		return err
 	}
 
-	return record.WriteFile(s.path(fileProcess), process)
+	return safepath.WriteFile(s.path(fileProcess), process, 0o600)
 }
 
 // placeForRoot returns a world-searchable directory that is safe to mount over.

@@ -161,7 +161,10 @@ func shell(directory, script string) error {
 const mountDisk = "mount -o loop disk volumed"
 
 func (r *run) boot(cell *cluster.Cell) error {
-	if err := errors.Join(shell(cell.Directory, mountDisk), cell.PowerOn(r.ctx)); err != nil {
+	if err := shell(cell.Directory, mountDisk); err != nil {
+		return err
+	}
+	if err := cell.PowerOn(r.ctx); err != nil {
 		return err
 	}
 	if r.overlap != nil { // a cell that reaches no other never becomes active

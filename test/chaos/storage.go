@@ -64,7 +64,13 @@ func lostReplica(r *run) {
 	// Both replicas lose their disks in turn, so that the final failover must use a rebuilt one.
 	for _, cell := range r.Except(owner) {
 		r.inject("erase the volume store of "+cell.Name, func() error {
-			return errors.Join(cell.PowerOff(), os.RemoveAll(filepath.Join(cell.Directory, "volumed")), cell.PowerOn(r.ctx))
+			if err := cell.PowerOff(); err != nil {
+				return err
+			}
+			if err := os.RemoveAll(filepath.Join(cell.Directory, "volumed")); err != nil {
+				return err
+			}
+			return cell.PowerOn(r.ctx)
 		})
 
 		r.eventually("the replica is rebuilt", func() error {

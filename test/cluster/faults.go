@@ -14,7 +14,10 @@ func (c *Cell) PowerOff() error { return errors.Join(optionalLink(c.Cut()), c.Ki
 
 // PowerOn undoes PowerOff. It does not wait for the cell to be ready.
 func (c *Cell) PowerOn(ctx context.Context) error {
-	return errors.Join(optionalLink(c.Heal()), c.Start(ctx))
+	if err := optionalLink(c.Heal()); err != nil {
+		return err
+	}
+	return c.Start(ctx)
 }
 
 func optionalLink(err error) error {

@@ -37,7 +37,12 @@ func (c *Cell) Intercept(filter Filter) (stop func() error, err error) {
 		}
 
 		for _, link := range []netlink.Link{inner, outer, bridge} {
-			err = errors.Join(err, netlink.LinkAdd(link), netlink.LinkSetUp(link))
+			if err == nil {
+				err = netlink.LinkAdd(link)
+			}
+			if err == nil {
+				err = netlink.LinkSetUp(link)
+			}
 		}
 
 		// The new bridge must not answer ARP for the operator's address.

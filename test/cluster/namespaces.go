@@ -148,7 +148,10 @@ func attach(hub *namespace, bridge netlink.Link, other *namespace, name, port st
 	if err := hub.LinkAdd(pair); err != nil {
 		return err
 	}
-	if err := errors.Join(hub.LinkSetMaster(pair, bridge), hub.LinkSetUp(pair)); err != nil {
+	if err := hub.LinkSetMaster(pair, bridge); err != nil {
+		return err
+	}
+	if err := hub.LinkSetUp(pair); err != nil {
 		return err
 	}
 

@@ -58,5 +58,11 @@ func (b *bridged) routeThroughOperator(i int) error {
 	}
 
 	route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: b.operator().AsSlice(), Flags: int(netlink.FLAG_ONLINK)}
-	return errors.Join(cell.AddrDel(link, shared), cell.configure(link, netip.PrefixFrom(b.address(i), 32)), cell.RouteAdd(route))
+	if err := cell.AddrDel(link, shared); err != nil {
+		return err
+	}
+	if err := cell.configure(link, netip.PrefixFrom(b.address(i), 32)); err != nil {
+		return err
+	}
+	return cell.RouteAdd(route)
 }

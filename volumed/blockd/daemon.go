@@ -26,6 +26,7 @@ import (
 
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
+	"colloid.net/internal/safepath"
 	"colloid.net/internal/version"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/blockpb"
@@ -101,7 +102,10 @@ func (d *Daemon) load() (err error) {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(os.MkdirAll(d.directoryOf(""), 0o700), syncDirectory(d.process.Directory)); err != nil {
+	if err := os.MkdirAll(d.directoryOf(""), 0o700); err != nil {
+		return err
+	}
+	if err := safepath.SyncDirectory(d.process.Directory); err != nil {
 		return err
 	}
 
@@ -141,7 +145,7 @@ func loadKey(path string) (ed25519.PrivateKey, error) {
 	if len(seed) != ed25519.SeedSize {
 		seed = make([]byte, ed25519.SeedSize)
 		rand.Read(seed)
-		err = replaceFile(path, seed)
+		err = safepath.WriteFile(path, seed, 0o600)
 	}
 	return ed25519.NewKeyFromSeed(seed), err
 }

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/volumed/blockd/fuse"
 	"colloid.net/volumed/blockd/store"
 )
@@ -138,7 +139,10 @@ func openFiles(directory string, flags int) (*replicaFiles, error) {
 // createReplica creates a replica in one atomic step. With first set, it is the only member of a new volume.
 func createReplica(directory string, volume, generation, cell uint64, first bool) error {
 	draft := directory + draftSuffix
-	if err := errors.Join(os.RemoveAll(draft), os.Mkdir(draft, 0o700)); err != nil {
+	if err := os.RemoveAll(draft); err != nil {
+		return err
+	}
+	if err := os.Mkdir(draft, 0o700); err != nil {
 		return err
 	}
 	defer os.RemoveAll(draft)
@@ -162,7 +166,7 @@ func createReplica(directory string, volume, generation, cell uint64, first bool
 	if err := store.Create(files.store(), identity, state); err != nil {
 		return err
 	}
-	if err := syncDirectory(draft); err != nil {
+	if err := safepath.SyncDirectory(draft); err != nil {
 		return err
 	}
 
@@ -197,34 +201,10 @@ func newReplicaID() uint64 {
 	return binary.LittleEndian.Uint64(random[:])>>2 + 1
 }
 
-func syncDirectory(path string) error {
-	directory, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer directory.Close()
-	return directory.Sync()
-}
-
 // rename renames durably within one directory.
 func rename(from, to string) error {
 	if err := os.Rename(from, to); err != nil {
 		return err
 	}
-	return syncDirectory(filepath.Dir(to))
-}
-
-// replaceFile writes a small file atomically and durably.
-func replaceFile(path string, content []byte) error {
-	draft, err := os.OpenFile(path+draftSuffix, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-
-	_, err = draft.Write(content)
-	if err := errors.Join(err, draft.Sync(), draft.Close()); err != nil {
-		return err
-	}
-
-	return rename(draft.Name(), path)
+	return safepath.SyncDirectory(filepath.Dir(to))
 }

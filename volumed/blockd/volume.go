@@ -14,6 +14,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/ipc/blockpb"
 	"colloid.net/ipc/fence"
 	"colloid.net/volumed/blockd/replica"
@@ -168,7 +169,7 @@ func (v *volume) fail(err error) {
 	v.do(v.abortMount)
 
 	// Without the marker, the next process opens the replica again, and rewrites whatever had not been synced.
-	_ = replaceFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)))
+	_ = safepath.WriteFile(filepath.Join(v.directory, fileDamaged), []byte(describe(err)), 0o600)
 }
 
 func (v *volume) open() error {
@@ -257,7 +258,10 @@ func (v *volume) obey(want *blockpb.Desired) error {
 		if err := v.daemon.mayDelete(); err != nil {
 			return err
 		}
-		if err := errors.Join(os.RemoveAll(v.directory+draftSuffix), v.moveTo(v.directory+draftSuffix)); err != nil {
+		if err := os.RemoveAll(v.directory + draftSuffix); err != nil {
+			return err
+		}
+		if err := v.moveTo(v.directory + draftSuffix); err != nil {
 			return err
 		}
 		return os.RemoveAll(v.directory + draftSuffix)
@@ -317,7 +321,7 @@ func (v *volume) savePeers(peers []*blockpb.Peer) error {
 	saved := &blockpb.Desired{Peers: peers}
 	raw, err := proto.Marshal(saved)
 	if err == nil {
-		err = replaceFile(filepath.Join(v.directory, filePeers), raw)
+		err = safepath.WriteFile(filepath.Join(v.directory, filePeers), raw, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("save the peers: %w", err)

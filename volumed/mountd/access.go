@@ -138,7 +138,10 @@ func (a *access) provideView(conn holder.Conn, closed chan struct{}) error {
 	input, inputErr := command.StdinPipe()
 
 	output, outputErr := command.StdoutPipe()
-	if err := cmp.Or(inputErr, outputErr, command.Start()); err != nil {
+	if err := cmp.Or(inputErr, outputErr); err != nil {
+		return err
+	}
+	if err := command.Start(); err != nil {
 		return err
 	}
 

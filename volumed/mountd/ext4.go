@@ -176,7 +176,10 @@ func stepMount(directory, _ string) error {
 	}
 
 	// The cell that mounted it last may have opened the root to a group that means something else here.
-	if err := errors.Join(os.Chown(target, 0, 0), os.Chmod(target, 0o700)); err != nil {
+	if err := os.Chown(target, 0, 0); err != nil {
+		return err
+	}
+	if err := os.Chmod(target, 0o700); err != nil {
 		return err
 	}
 	if err := stepFinish(directory, ""); err != nil {

@@ -173,8 +173,16 @@ func (d *daemon) start(group string) {
 
 func (d *daemon) spawn(directory string) error {
 	// Host processes reach their volumes through these directories.
-	if err := errors.Join(os.MkdirAll(directory, 0o711), os.Chmod(directory, 0o711), os.Chmod(filepath.Dir(directory), 0o711),
-		os.MkdirAll(mountPoint(directory), 0o700)); err != nil {
+	if err := os.MkdirAll(directory, 0o711); err != nil {
+		return err
+	}
+	if err := os.Chmod(directory, 0o711); err != nil {
+		return err
+	}
+	if err := os.Chmod(filepath.Dir(directory), 0o711); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(mountPoint(directory), 0o700); err != nil {
 		return err
 	}
 

@@ -70,9 +70,16 @@ func Open(directory string) (_ *Replica, err error) {
 	r := &Replica{directory: directory, writer: rand.Uint64(), pins: map[cas.Hash]int{}}
 
 	// Host processes reach their volumes through this directory.
-	err = errors.Join(os.MkdirAll(directory, 0o711), os.Chmod(directory, 0o711),
-		os.MkdirAll(r.path("snapshots"), 0o700), os.MkdirAll(r.path("tmp"), 0o700))
-	if err != nil {
+	if err := os.MkdirAll(directory, 0o711); err != nil {
+		return nil, err
+	}
+	if err := os.Chmod(directory, 0o711); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(r.path("snapshots"), 0o700); err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(r.path("tmp"), 0o700); err != nil {
 		return nil, err
 	}
 	r.Store, err = cas.Open(r.path("chunks"))
@@ -439,7 +446,10 @@ func (r *Replica) dropLive(ctx context.Context) error {
 
 	r.scanner.Forget()
 	trash := r.Temporary()
-	if err := errors.Join(disk.Rename(r.path("live"), trash, 0), disk.Sync(r.directory)); err != nil {
+	if err := disk.Rename(r.path("live"), trash, 0); err != nil {
+		return err
+	}
+	if err := disk.Sync(r.directory); err != nil {
 		return err
 	}
 

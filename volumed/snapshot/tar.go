@@ -149,7 +149,10 @@ func Import(r io.Reader, root string, reserve int64, dropped func(path string)) 
 		case err == io.EOF && input.exhausted: // package tar accepts a missing end marker
 			return errors.New("the archive is truncated")
 		case err == io.EOF:
-			return errors.Join(b.finish(), disk.SyncFS(root)) // an archive need not list its directories
+			if err := b.finish(); err != nil {
+				return err
+			}
+			return disk.SyncFS(root) // an archive need not list its directories
 		case err != nil:
 			return fmt.Errorf("read the archive: %w", err)
 		case path.Clean(h.Name) == "." || h.Typeflag == tar.TypeXGlobalHeader:

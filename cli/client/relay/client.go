@@ -173,7 +173,10 @@ func upload(to io.Writer, file *os.File, each func(operator.Reply)) error {
 		}
 	}
 
-	return errors.Join(compressor.Close(), buffered.Flush())
+	if err := compressor.Close(); err != nil {
+		return err
+	}
+	return buffered.Flush()
 }
 
 // ListenLoopback opens the local end of a forwarded port. It refuses an address that other machines could reach.

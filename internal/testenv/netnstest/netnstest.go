@@ -89,11 +89,17 @@ func (n *Namespace) Attach(name string, addresses ...string) *Namespace {
 		attributes := netlink.NewLinkAttrs()
 		attributes.Name = name
 		veth := &netlink.Veth{LinkAttrs: attributes, PeerName: "eth0", PeerNamespace: netlink.NsPid(leaf.Thread)}
-		return errors.Join(netlink.LinkAdd(veth), configure(name, []string{Gateway}, addresses))
+		if err := netlink.LinkAdd(veth); err != nil {
+			return err
+		}
+		return configure(name, []string{Gateway}, addresses)
 	})
 
 	leaf.Do(func() error {
-		return errors.Join(configure("eth0", addresses, []string{Gateway}), netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(Gateway)}))
+		if err := configure("eth0", addresses, []string{Gateway}); err != nil {
+			return err
+		}
+		return netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(Gateway)})
 	})
 	return leaf
 }

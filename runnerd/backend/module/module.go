@@ -349,8 +349,13 @@ func listenWorker(directory string, owner int) (*os.File, error) {
 	_ = unix.Unlinkat(parent, fileInvoke, 0)
 	err = unix.Bind(int(socket.Fd()), address)
 	if err == nil {
-		err = errors.Join(unix.Fchmodat(parent, fileInvoke, 0o600, 0),
-			unix.Fchownat(parent, fileInvoke, owner, -1, unix.AT_SYMLINK_NOFOLLOW), unix.Listen(int(socket.Fd()), 4))
+		err = unix.Fchmodat(parent, fileInvoke, 0o600, 0)
+	}
+	if err == nil {
+		err = unix.Fchownat(parent, fileInvoke, owner, -1, unix.AT_SYMLINK_NOFOLLOW)
+	}
+	if err == nil {
+		err = unix.Listen(int(socket.Fd()), 4)
 	}
 	if err != nil {
 		socket.Close()

@@ -36,7 +36,10 @@ func seedVolume(rootfs, mountPath, place string) error {
 	defer source.Close()
 
 	staging := place + ".seed" // volume names contain no dots
-	if err := errors.Join(os.RemoveAll(staging), os.MkdirAll(staging, 0o700)); err != nil {
+	if err := os.RemoveAll(staging); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(staging, 0o700); err != nil {
 		return err
 	}
 	defer os.RemoveAll(staging)
@@ -85,11 +88,19 @@ func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string)
 	switch inode := [2]uint64{stat.Dev, stat.Ino}; {
 	case info.Mode()&fs.ModeSymlink != 0:
 		to, err := source.Readlink(name)
-		return cmp.Or(err, target.Symlink(to, name), chown())
+		if err != nil {
+			return err
+		}
+		if err := target.Symlink(to, name); err != nil {
+			return err
+		}
+		return chown()
 	case info.IsDir():
 		var entries []fs.DirEntry
 		entries, err = fs.ReadDir(source.FS(), name)
-		err = cmp.Or(err, target.MkdirAll(name, 0o700))
+		if err == nil {
+			err = target.MkdirAll(name, 0o700)
+		}
 		for i := 0; i < len(entries) && err == nil; i++ {
 			err = copyTree(source, target, filepath.Join(name, entries[i].Name()), linked)
 		}
@@ -104,7 +115,10 @@ func copyTree(source, target *os.Root, name string, linked map[[2]uint64]string)
 		err = copyFile(source, target, name)
 	}
 
-	if err := cmp.Or(err, chown()); err != nil {
+	if err != nil {
+		return err
+	}
+	if err := chown(); err != nil {
 		return err // never set a set-user-ID bit on a file that still belongs to root
 	}
 

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -19,7 +18,10 @@ func linkVolumes(j *backend.Job) error {
 	}
 
 	if j.Config.Identity { // the process may enter the root of its volumes but not change it
-		if err := errors.Join(os.Lchown(j.VolumeRoot, -1, int(j.Config.GID)), os.Chmod(j.VolumeRoot, 0o710)); err != nil {
+		if err := os.Lchown(j.VolumeRoot, -1, int(j.Config.GID)); err != nil {
+			return err
+		}
+		if err := os.Chmod(j.VolumeRoot, 0o710); err != nil {
 			return err
 		}
 	}
@@ -38,7 +40,10 @@ func linkVolumes(j *backend.Job) error {
 
 		link := strings.TrimPrefix(v.MountPath, "/")
 		_ = scratch.Remove(link) // left by the previous run
-		if err := errors.Join(scratch.MkdirAll(filepath.Dir(link), 0o755), scratch.Symlink(path, link)); err != nil {
+		if err := scratch.MkdirAll(filepath.Dir(link), 0o755); err != nil {
+			return fmt.Errorf("link volume %s: %w", v.Name, err)
+		}
+		if err := scratch.Symlink(path, link); err != nil {
 			return fmt.Errorf("link volume %s: %w", v.Name, err)
 		}
 

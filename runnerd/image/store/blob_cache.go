@@ -73,7 +73,10 @@ func (s *Store) keepBlob(from Source, digest manifest.Digest) error {
 	if _, err := os.Lstat(path); err == nil {
 		return nil
 	}
-	if err := errors.Join(s.room(), os.MkdirAll(filepath.Dir(path), 0o700)); err != nil {
+	if err := s.room(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
 

@@ -16,6 +16,7 @@ import (
 	"go.podman.io/storage/pkg/chrootarchive"
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image/layer"
 	"colloid.net/runnerd/image/manifest"
 )
@@ -285,7 +286,7 @@ func (s *Store) adoptLayers(staged []string) error {
 		}
 	}
 
-	return syncDirectory(layers)
+	return safepath.SyncDirectory(layers)
 }
 
 // Names in and around the directory of a layer.

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"colloid.net/internal/safepath"
 	"colloid.net/runnerd/image/manifest"
 )
 
@@ -84,37 +85,7 @@ func (s *Store) save(digest manifest.Digest, r *record) error {
 	if err != nil {
 		return err
 	}
-	return writeDurably(s.recordPath(digest), text)
-}
-
-// writeDurably replaces a file atomically and syncs it.
-func writeDurably(path string, text []byte) error {
-	directory := filepath.Dir(path)
-	file, err := os.CreateTemp(directory, "new-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(file.Name()) // fails once it is renamed
-
-	_, err = file.Write(text)
-	err = errors.Join(err, file.Sync(), file.Close())
-	if err == nil {
-		err = os.Rename(file.Name(), path)
-	}
-	if err != nil {
-		return err
-	}
-
-	return syncDirectory(directory)
-}
-
-func syncDirectory(path string) error {
-	file, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	defer file.Close()
-	return file.Sync()
+	return safepath.WriteFile(s.recordPath(digest), text, 0o600)
 }
 
 // syncFileSystem syncs the file system that contains path.
