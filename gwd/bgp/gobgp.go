@@ -18,6 +18,8 @@ import (
 
 const (
 	holdSeconds = 9
+	// bfdMultiplier is the number of lost BFD packets after which the router gives up on this host.
+	bfdMultiplier = 3
 	// receivedMax bounds memory, because gobgp stores even the routes that it rejects.
 	receivedMax = 100_000
 )
@@ -73,10 +75,14 @@ func familyOf(a netip.Addr) *api.Family {
 }
 
 func peerOf(n policy.Neighbor, port uint32) *api.Peer {
+	interval := uint32(n.BFD.Microseconds())
 	return &api.Peer{
 		Transport:   &api.Transport{RemotePort: port},
 		Conf:        &api.PeerConf{NeighborAddress: n.Address.String(), PeerAsn: n.ASN, AuthPassword: n.Password},
 		TtlSecurity: &api.TtlSecurity{Enabled: n.TTLSecurity, TtlMin: 255},
+		Bfd: &api.BfdPeerConfig{
+			Enabled: n.BFD != 0, DesiredMinimumTxInterval: interval, RequiredMinimumReceive: interval, DetectionMultiplier: bfdMultiplier,
+		},
 		Timers: &api.Timers{Config: &api.TimersConfig{
 			ConnectRetry: 2, HoldTime: holdSeconds, KeepaliveInterval: holdSeconds / 3, IdleHoldTimeAfterReset: 1,
 		}},

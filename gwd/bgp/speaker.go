@@ -20,7 +20,6 @@ import (
 	packet "github.com/osrg/gobgp/v4/pkg/packet/bgp"
 	"github.com/osrg/gobgp/v4/pkg/server"
 
-	"colloid.net/gwd/bfd"
 	"colloid.net/gwd/policy"
 )
 
@@ -33,12 +32,26 @@ type Session struct {
 	Established, BFDUp bool
 	Problem            error
 
-	opened bool // the current attempt got a TCP connection
-	cancel context.CancelFunc
+	opened bool              // the current attempt got a TCP connection
+	server *server.BgpServer // nil until the neighbor has been added
 }
 
 // Usable reports whether the neighbor would learn a route to the address.
 func (s Session) Usable(a netip.Addr) bool { return s.Established && s.Address.Is6() == a.Is6() }
+
+// isBFDUp asks gobgp, which has no events for BFD. The call does not wait for gobgp's main loop.
+func (s Session) isBFDUp() (up bool) {
+	if s.server == nil || s.BFD == 0 {
+		return false
+	}
+
+	s.server.ListBfdPeer(context.Background(), func(address string, state *api.BfdPeerState) {
+		if address == s.Address.String() {
+			up = state.SessionState == api.BfdSessionState_BFD_SESSION_STATE_UP
+		}
+	})
+	return up
+}
 
 var (
 	errNoConnection = errors.New("no TCP connection; check the address, the password and the router's configuration")
@@ -60,7 +73,6 @@ type Speaker struct {
 	server  *server.BgpServer
 	running policy.BGP
 	stop    context.CancelFunc
-	bfd     bfd.Server
 	port    uint32 // of the neighbors; 0 means 179
 }
 
@@ -103,6 +115,7 @@ func (s *Speaker) Sessions() (list []Session) {
 
 	for _, n := range s.config.Neighbors {
 		session := *cmp.Or(s.sessions[n.Address], &Session{Neighbor: n, Problem: cmp.Or(s.failure, errNoConnection)})
+		session.BFDUp = session.isBFDUp()
 		if session.Problem == nil && n.BFD != 0 && !session.BFDUp {
 			session.Problem = errors.New("BFD is down; enable it on the router and allow UDP port 3784")
 		}
@@ -139,7 +152,6 @@ func (s *Speaker) configure(c policy.BGP) (err error) {
 	restart := c.ASN != s.running.ASN || c.RouterID != s.running.RouterID
 	for address, session := range s.sessions {
 		if restart || !slices.Contains(c.Neighbors, session.Neighbor) {
-			session.cancel()
 			err = errors.Join(err, s.server.DeletePeer(context.Background(), &api.DeletePeerRequest{Address: address.String()}))
 			s.locked(func() { delete(s.sessions, address) })
 		}
@@ -171,27 +183,13 @@ func (s *Speaker) configure(c policy.BGP) (err error) {
 	return err
 }
 
-func (s *Speaker) connect(n policy.Neighbor) (err error) {
-	ctx, cancel := context.WithCancel(context.Background())
-	session, running := &Session{Neighbor: n, Problem: errNoConnection, cancel: cancel}, s.server
-	s.locked(func() { s.sessions[n.Address] = session })
-	if n.BFD != 0 {
-		err = s.bfd.Watch(ctx, n.Address, n.BFD, func(up, failed bool) {
-			s.locked(func() { session.BFDUp, failed = up, failed && session.Established })
-			if failed {
-				_ = running.ResetPeer(ctx, &api.ResetPeerRequest{Address: n.Address.String(), Communication: "BFD is down"})
-			}
-		})
-	}
+func (s *Speaker) connect(n policy.Neighbor) error {
+	s.locked(func() { s.sessions[n.Address] = &Session{Neighbor: n, Problem: errNoConnection, server: s.server} })
 
-	if err == nil {
-		err = running.AddPeer(ctx, &api.AddPeerRequest{Peer: peerOf(n, s.port)})
-	}
+	err := s.server.AddPeer(context.Background(), &api.AddPeerRequest{Peer: peerOf(n, s.port)})
 	if err != nil {
-		cancel()
 		s.locked(func() { delete(s.sessions, n.Address) })
 	}
-
 	return err
 }
 
