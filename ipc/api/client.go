@@ -54,30 +54,18 @@ type Client struct {
 	Timeout time.Duration
 
 	mutex      sync.Mutex // guards the fields below
-	connection connection
+	connection net.Conn
 	input      *bufio.Reader
 	broken     error
 }
 
-// connection is the subset of net.Conn that a Client uses. Close must interrupt pending I/O.
-type connection interface {
-	io.ReadWriteCloser
-	SetDeadline(time.Time) error
-}
-
-// Dial connects to the daemon's socket. Each running command blocks an OS thread.
+// Dial connects to the daemon's socket.
 func Dial(path string) (*Client, error) {
-	polled, err := dial(path)
+	connection, err := dial(path)
 	if err != nil {
 		return nil, err
 	}
-
-	blocks, err := newBlocking(polled)
-	if err != nil {
-		return nil, fmt.Errorf("cannot use the connection to %s: %w", path, err)
-	}
-
-	return newClient(blocks), nil
+	return newClient(connection), nil
 }
 
 // Dialer opens a new connection to one daemon, locally or through a relay.
@@ -126,7 +114,7 @@ func dial(path string) (*net.UnixConn, error) {
 	return nil, fmt.Errorf("cannot connect to %s: %w", path, err)
 }
 
-func newClient(connection connection) *Client {
+func newClient(connection net.Conn) *Client {
 	return &Client{connection: connection, input: bufio.NewReader(connection)}
 }
 

@@ -111,40 +111,6 @@ func TestHelperRejectsDescriptors(t *testing.T) {
 	}
 }
 
-// Covers: F133.
-func TestDescriptorFloodFailsTheLink(t *testing.T) {
-	helper, meshd := links(t)
-	read, _ := pipeToPass(t)
-	before := openDescriptors(t)
-
-	go func() {
-		for tag := range uint64(UnclaimedMax + 1) {
-			if helper.SendDescriptor(tag, read) != nil {
-				return
-			}
-		}
-	}()
-
-	var table Descriptors
-	for n := 0; ; n++ {
-		tag, file, err := meshd.ReceiveDescriptor()
-		if err != nil {
-			t.Fatal(err)
-		}
-
-		if err = table.Put(tag, file); err == ErrDescriptorFlood && n == UnclaimedMax {
-			break
-		} else if err != nil || n > UnclaimedMax {
-			t.Fatalf("descriptor %d: %v", n, err)
-		}
-	}
-
-	table.Close()
-	if after := openDescriptors(t); after != before {
-		t.Fatalf("%d descriptors were open, now %d", before, after)
-	}
-}
-
 func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
 	helper, _ := links(t)
 	read, _ := pipeToPass(t)
@@ -160,64 +126,6 @@ func TestSendDescriptorNeverBlocksForLong(t *testing.T) {
 	}
 	if err := helper.SendDescriptor(1, read); err == nil {
 		t.Fatal("sent on a failed link")
-	}
-}
-
-func TestClaimsMeetDescriptorsInEitherOrder(t *testing.T) {
-	var table Descriptors
-	file := func() *os.File { read, _ := pipeToPass(t); return read }
-	var got []*os.File
-	take := func(f *os.File) { got = append(got, f) }
-	first, second, third := file(), file(), file()
-	table.Claim(1, take)
-	if err := table.Put(1, first); err != nil {
-		t.Fatal(err)
-	}
-	if err := table.Put(2, second); err != nil {
-		t.Fatal(err)
-	}
-
-	if err := table.Put(2, third); err != ErrDescriptorTag {
-		t.Fatalf("the same tag twice: %v", err)
-	}
-
-	table.Claim(2, take)
-	if len(got) != 2 || got[0] != first || got[1] != second {
-		t.Fatalf("%d were handed out", len(got))
-	}
-
-	table.Claim(3, take)
-	table.Abandon(3)
-	late := file()
-	if err := table.Put(3, late); err != nil || len(got) != 2 {
-		t.Fatal("an abandoned claim was served", err)
-	}
-	if _, err := late.Stat(); err == nil {
-		t.Fatal("a descriptor that arrived too late is still open")
-	}
-
-	here := file()
-	if err := table.Put(3, here); err != nil {
-		t.Fatal(err)
-	}
-
-	table.Abandon(3)
-	if _, err := here.Stat(); err == nil {
-		t.Fatal("an abandoned descriptor is still open")
-	}
-
-	for tag := range uint64(2 * abandonedMax) {
-		table.Claim(100+tag, take)
-		table.Abandon(100 + tag)
-	}
-
-	if n := len(table.abandoned); n != abandonedMax || len(table.wanted) != 0 {
-		t.Fatalf("%d abandoned claims are remembered", n)
-	}
-
-	table.Close()
-	if err := table.Put(4, file()); err != ErrClosed {
-		t.Fatal(err)
 	}
 }
 

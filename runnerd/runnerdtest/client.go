@@ -51,7 +51,7 @@ type Client struct {
 	// BlobRequest lists runnerd's peer blob requests. The client declines them all.
 	BlobRequest []*runnerpb.BlobRequest
 	channel     uint64
-	descriptors ring.Descriptors
+	descriptors sync.Map // chan *os.File by channel, while Attach waits
 }
 
 // Pair creates a connected pair of Unix streams.
@@ -107,15 +107,20 @@ func Accept(t testing.TB, conn *net.UnixConn) *Client {
 // Close ends the connection.
 func (c *Client) Close() {
 	c.Link.Close()
-	c.descriptors.Close()
 }
 
 func (c *Client) receiveDescriptors() {
 	defer c.Link.Close()
 	for {
 		tag, file, err := c.Link.ReceiveDescriptor()
-		if err != nil || c.descriptors.Put(tag, file) != nil {
+		if err != nil {
 			return
+		}
+
+		if came, wanted := c.descriptors.LoadAndDelete(tag); wanted {
+			came.(chan *os.File) <- file
+		} else {
+			file.Close()
 		}
 	}
 }
@@ -134,7 +139,7 @@ func (c *Client) Attach(id runnerd.InstanceID, attach *runnerpb.Attach) (*os.Fil
 	channel := c.channel
 	c.mutex.Unlock()
 	came := make(chan *os.File, 1)
-	c.descriptors.Claim(channel, func(file *os.File) { came <- file })
+	c.descriptors.Store(channel, came)
 	attach.Channel = channel
 	attach.Id = &runnerpb.InstanceID{KeyHash: id.KeyHash, Slot: uint32(id.Slot), Digest: id.Digest}
 	c.Send(&runnerpb.Command{Body: &runnerpb.Command_Attach{Attach: attach}})

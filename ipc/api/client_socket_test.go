@@ -8,8 +8,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // listening returns a daemon that hands each connection to serve.
@@ -75,7 +73,7 @@ func TestClientTimeout(t *testing.T) {
 		"full": func(connection *net.UnixConn) { time.Sleep(time.Second) },
 	} {
 		c := dialed(t, listening(t, serve), 100*time.Millisecond)
-		if err := unix.SetsockoptInt(c.connection.(*blocking).fd, unix.SOL_SOCKET, unix.SO_SNDBUF, 4096); err != nil {
+		if err := c.connection.(*net.UnixConn).SetWriteBuffer(4096); err != nil {
 			t.Fatal(err) // the send buffer must be smaller than a request
 		}
 
