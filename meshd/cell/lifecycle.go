@@ -65,12 +65,12 @@ func (h lifecycleHost) RaiseAlarm(alarm api.Alarm) { h.c.alarms.raise(alarm) }
 
 func (h lifecycleHost) WritesPending() bool { return len(h.c.writes.pending)+len(h.c.writes.held) > 0 }
 
-func (h lifecycleHost) Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) lifecycle.Replica {
+func (h lifecycleHost) Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) lifecycle.ClusterState {
 	c := h.c
 	c.dropPending()
 	c.persist, c.recovery, c.republished = persistState{}, recovery{done: bootstrapped}, false
 	c.enter(cluster, contacted)
-	return lifecycle.Replica{Store: c.store, Members: c.members, Sessions: c.sessions}
+	return lifecycle.ClusterState{Store: c.store, Members: c.members, Sessions: c.sessions}
 }
 
 func (h lifecycleHost) Record(id wire.CellID) lifecycle.Record {

@@ -27,7 +27,7 @@ type Host interface {
 
 	// Enter fails pending writes and replaces all per-cluster state. contacted lists hosts that the cell may already
 	// have sent to, and bootstrapped is true if the cell has just created the cluster.
-	Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) Replica
+	Enter(cluster Cluster, contacted []netip.Addr, bootstrapped bool) ClusterState
 	// CellIDs returns all cells in the store in ascending order. The slice is valid until the next write.
 	CellIDs() []wire.CellID
 	Record(wire.CellID) Record
@@ -95,8 +95,8 @@ type Writer interface {
 	Import(name string, value, environment []byte, since uint64) bool
 }
 
-// Replica is the per-cluster state that the lifecycle shares with the cell.
-type Replica struct {
+// ClusterState is the per-cluster state that the lifecycle shares with the cell.
+type ClusterState struct {
 	Store    controller.Reader
 	Members  *overlay.Members
 	Sessions *antientropy.Sessions

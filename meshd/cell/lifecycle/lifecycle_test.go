@@ -63,14 +63,14 @@ func (c *testCell) Record(wire.CellID) Record {
 	return Record{Status: &schema.CellStatus{MemberState: schema.Alive}}
 }
 
-func (c *testCell) Enter(Cluster, []netip.Addr, bool) Replica {
+func (c *testCell) Enter(Cluster, []netip.Addr, bool) ClusterState {
 	store := crdt.New(crdt.Options{Self: 1})
 	sessions := antientropy.New(antientropy.Options{
 		Self: 1, Random: c.lifecycle.config.Random, Store: store, Send: func(wire.CellID, wire.Type, uint32, []byte) {},
 	})
 	members := overlay.NewMembers(1)
 	c.lifecycle.transport.Enter(transport.Cluster{Members: members})
-	return Replica{Store: store, Members: members, Sessions: sessions}
+	return ClusterState{Store: store, Members: members, Sessions: sessions}
 }
 
 // transportClock is the only part of its host that a transport needs while no peer has an address.
