@@ -29,6 +29,8 @@ var unfuzzed = map[string]string{
 	"meshd/cell/membership Controller.command": "needs a running cell; FuzzMembership in test/sim covers it",
 	"meshd/cell/membership parseRecord":        "needs a running cell; FuzzMembership in test/sim covers it",
 
+	"internal/imagearchive Index.Document": "passes its input to encoding/json; FuzzRead in runnerd/image/archive covers it",
+
 	"internal/debugsock Call":  "passes its input to encoding/json",
 	"internal/debugsock serve": "passes root's input to encoding/json",
 

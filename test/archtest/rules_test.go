@@ -11,6 +11,7 @@ const module = "colloid.net/"
 // layers orders the packages: a package may import only from earlier lines. A path includes its subpackages, which may
 // import each other, and the longest matching path wins. Every package must be listed.
 var layers = [][]string{
+	{"internal/imagearchive"},
 	{"internal/ratelimit", "internal/notice", "internal/hostnet/resolvconf", "cli/client/paths", "cli/client/ssh", "cli/workloads/builder"},
 	{"internal/safepath", "internal/canonjson"},
 	{"internal/audit", "internal/service"},

@@ -5,13 +5,13 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"maps"
-	"path"
 	"slices"
 	"strings"
+
+	"colloid.net/internal/imagearchive"
 )
 
 // Image is the image in an archive from Save.
@@ -38,22 +38,14 @@ const (
 
 // ReadArchive reads and hashes the only image of an archive. The image keeps reading from it.
 func ReadArchive(archive *io.SectionReader) (*Image, error) {
-	files, err := readEntries(archive)
+	files, err := imagearchive.Read(archive, archive.Size())
 	if err != nil {
 		return nil, err
 	}
 
-	list := files["manifest.json"]
-	if list == nil {
-		return nil, errors.New("the archive has no manifest.json")
-	}
-
-	var images []struct {
-		Config string
-		Layers []string
-	}
-	if err := json.NewDecoder(list).Decode(&images); err != nil {
-		return nil, fmt.Errorf("manifest.json: %w", err)
+	images, err := files.DockerImages()
+	if err != nil {
+		return nil, err
 	}
 	if len(images) != 1 {
 		return nil, fmt.Errorf("the name matches %d images: add a tag", len(images))
@@ -61,9 +53,9 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 
 	var blobs []Blob
 	for _, name := range append(images[0].Layers, images[0].Config) {
-		content := files[path.Clean(name)]
-		if content == nil {
-			return nil, fmt.Errorf("the archive has no %.200q", name)
+		content, err := files.Open(name)
+		if err != nil {
+			return nil, err
 		}
 
 		blob, err := newBlob(layerType(content), content)
@@ -77,37 +69,6 @@ func ReadArchive(archive *io.SectionReader) (*Image, error) {
 	image := &Image{Layers: blobs[:len(blobs)-1], Config: blobs[len(blobs)-1]}
 	image.Config.MediaType = typeConfig
 	return image, nil
-}
-
-// readEntries returns the content of each file. A layer that occurs twice may be a symlink to its first copy.
-func readEntries(archive *io.SectionReader) (map[string]*io.SectionReader, error) {
-	files := map[string]*io.SectionReader{}
-	links := map[string]string{}
-	entries := tar.NewReader(archive)
-	for {
-		header, err := entries.Next()
-		if err == io.EOF {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-
-		name := path.Clean(header.Name)
-		switch header.Typeflag {
-		case tar.TypeReg:
-			offset, _ := archive.Seek(0, io.SeekCurrent) // never fails
-			files[name] = io.NewSectionReader(archive, offset, header.Size)
-		case tar.TypeSymlink:
-			links[name] = path.Join(path.Dir(name), header.Linkname)
-		}
-	}
-
-	for name, target := range links {
-		files[name] = files[target]
-	}
-
-	return files, nil
 }
 
 // layerType returns a layer's media type. With the containerd store, Docker saves layers compressed.

@@ -66,9 +66,10 @@ func FuzzReadArchive(f *testing.F) {
 			t.Fatal(err)
 		}
 
-		files, _ := readEntries(section(layout.Bytes()))
-		for name, file := range files {
-			content, _ := io.ReadAll(file)
+		files := tar.NewReader(&layout)
+		for header, err := files.Next(); err == nil; header, err = files.Next() {
+			name := header.Name
+			content, _ := io.ReadAll(files)
 			if digits, ok := strings.CutPrefix(name, "blobs/sha256/"); ok && digits != fmt.Sprintf("%x", sha256.Sum256(content)) {
 				t.Errorf("%s holds %q", name, content)
 			}

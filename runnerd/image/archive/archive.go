@@ -1,31 +1,29 @@
 // Package archive reads images from an OCI layout tarball or a `docker save` archive.
 //
-// Open reads only the headers. Blobs are read in place, and the importer verifies their digests. Entry names are map
-// keys and never used as paths. Archives are limited by EntriesMax, ImagesMax and NamesMax.
+// Open reads only the headers. Blobs are read in place, and the importer verifies their digests. Archives are limited by
+// ImagesMax, NamesMax and the limits of package imagearchive.
 package archive
 
 import (
-	"archive/tar"
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
-	"path"
 	"slices"
 	"strings"
 
+	"colloid.net/internal/imagearchive"
 	"colloid.net/runnerd/image/manifest"
 )
 
 // Archive limits.
 const (
-	EntriesMax = 65536
-	ImagesMax  = 256
-	NamesMax   = 64 // per image
-	linksMax   = 8
-	madeMax    = 64 << 20 // bytes of documents that are kept in memory
+	ImagesMax = 256
+	NamesMax  = 64       // per image
+	madeMax   = 64 << 20 // bytes of documents that are kept in memory
 )
 
 // Image is one image of an archive.
@@ -60,15 +58,10 @@ func (a *Archive) add(digest manifest.Digest, names ...string) error {
 type Archive struct {
 	Images []Image
 
-	file    io.ReaderAt
-	entries map[string]section
-	links   map[string]string
-	blobs   map[manifest.Digest]section
-	made    map[manifest.Digest][]byte // manifests that docker save does not write
+	files  *imagearchive.Index
+	layers map[manifest.Digest]string // file names of the layers of docker save
+	made   map[manifest.Digest][]byte // manifests that docker save does not write
 }
-
-// section is the location of an entry's content in the archive.
-type section struct{ offset, size int64 }
 
 // Open reads the index of a regular file.
 func Open(file *os.File) (*Archive, error) {
@@ -87,17 +80,13 @@ func (*Archive) Close() {}
 
 // Read is like Open for an io.ReaderAt.
 func Read(file io.ReaderAt, size int64) (*Archive, error) {
-	a := &Archive{
-		file: file, entries: map[string]section{}, links: map[string]string{},
-		blobs: map[manifest.Digest]section{}, made: map[manifest.Digest][]byte{},
-	}
-	if err := a.index(io.NewSectionReader(file, 0, size)); err != nil {
+	files, err := imagearchive.Read(file, size)
+	if err != nil {
 		return nil, err
 	}
 
-	_, layout := a.find("oci-layout")
-	_, docker := a.find("manifest.json")
-	var err error
+	a := &Archive{files: files, layers: map[manifest.Digest]string{}, made: map[manifest.Digest][]byte{}}
+	layout, docker := files.Has("oci-layout"), files.Has("manifest.json")
 	switch {
 	case layout:
 		err = a.readLayout()
@@ -118,107 +107,17 @@ func Read(file io.ReaderAt, size int64) (*Archive, error) {
 	return a, err
 }
 
-// index records the offset of each entry. After tar.Reader.Next, the reader is at the start of the content.
-func (a *Archive) index(reader *io.SectionReader) error {
-	var magic [2]byte
-	if _, err := reader.ReadAt(magic[:], 0); err == nil && magic == [2]byte{0x1f, 0x8b} {
-		return errors.New("the archive is compressed: unpack it with gunzip first")
-	}
-
-	in := tar.NewReader(reader)
-	for count := 0; ; count++ {
-		header, err := in.Next()
-		if errors.Is(err, io.EOF) {
-			return nil
-		}
-		if err != nil {
-			return fmt.Errorf("the archive is not a valid tar: %w", err)
-		}
-		if count >= EntriesMax {
-			return fmt.Errorf("the archive has more than %d entries", EntriesMax)
-		}
-
-		offset, err := reader.Seek(0, io.SeekCurrent)
-		if err != nil {
-			return err
-		}
-
-		name := path.Clean("/" + header.Name)
-		switch header.Typeflag {
-		case tar.TypeReg:
-			if header.Size > reader.Size()-offset {
-				return fmt.Errorf("entry %.200q is truncated", header.Name)
-			}
-
-			a.entries[name] = section{offset, header.Size}
-			if digits, ok := strings.CutPrefix(name, "/blobs/sha256/"); ok {
-				if digest, err := manifest.ParseHex(digits); err == nil {
-					a.blobs[digest] = section{offset, header.Size}
-				}
-			}
-		case tar.TypeSymlink, tar.TypeLink: // docker save writes a layer once and links to it
-			target := header.Linkname
-			if header.Typeflag == tar.TypeSymlink && !path.IsAbs(target) {
-				target = path.Join(path.Dir(name), target)
-			}
-			a.links[name] = path.Clean("/" + target)
-		}
-	}
-}
-
-// find looks a name up and follows links within the table.
-func (a *Archive) find(name string) (section, bool) {
-	name = path.Clean("/" + name)
-	for range linksMax {
-		if s, ok := a.entries[name]; ok {
-			return s, true
-		}
-		target, linked := a.links[name]
-		if !linked {
-			break
-		}
-		name = target
-	}
-
-	return section{}, false
-}
-
-func (a *Archive) reader(s section) *io.SectionReader {
-	return io.NewSectionReader(a.file, s.offset, s.size)
-}
-
-// document reads a small entry whole.
-func (a *Archive) document(name string, value any) ([]byte, error) {
-	s, ok := a.find(name)
-	if !ok {
-		return nil, fmt.Errorf("the archive has no %.200q", name)
-	}
-	if s.size > manifest.DocumentMax {
-		return nil, fmt.Errorf("archive entry %.200q has %d bytes, expected at most %d", name, s.size,
-			manifest.DocumentMax)
-	}
-
-	text, err := io.ReadAll(a.reader(s))
-	if err == nil && value != nil {
-		err = json.Unmarshal(text, value)
-	}
-	if err != nil {
-		return nil, fmt.Errorf("archive entry %.200q: %w", name, err)
-	}
-
-	return text, nil
-}
-
 // Open returns the content of a blob.
 func (a *Archive) Open(digest manifest.Digest) (io.ReadCloser, error) {
 	if text, ok := a.made[digest]; ok {
 		return io.NopCloser(strings.NewReader(string(text))), nil
 	}
-	s, ok := a.blobs[digest]
-	if !ok {
+
+	blob, err := a.files.Open(cmp.Or(a.layers[digest], fmt.Sprintf("blobs/sha256/%x", digest[:])))
+	if err != nil {
 		return nil, fmt.Errorf("the archive lacks blob %s", digest)
 	}
-	return io.NopCloser(a.reader(s)), nil
+	return io.NopCloser(blob), nil
 }
 
 // Annotations that may hold an image's name, in order of preference.
@@ -231,7 +130,7 @@ func (a *Archive) readLayout() error {
 			Annotations map[string]string `json:"annotations"`
 		} `json:"manifests"`
 	}
-	if _, err := a.document("index.json", &index); err != nil {
+	if _, err := a.files.Document("index.json", &index); err != nil {
 		return err
 	}
 	if len(index.Manifests) > ImagesMax {
@@ -273,12 +172,8 @@ func validReference(name string) bool {
 // readDocker synthesizes a manifest for each image, because docker save writes none. The manifest, and so the digest,
 // is deterministic.
 func (a *Archive) readDocker() error {
-	var list []struct {
-		Config   string
-		RepoTags []string
-		Layers   []string
-	}
-	if _, err := a.document("manifest.json", &list); err != nil {
+	list, err := a.files.DockerImages()
+	if err != nil {
 		return err
 	}
 	if len(list) > ImagesMax {
@@ -291,7 +186,7 @@ func (a *Archive) readDocker() error {
 			return fmt.Errorf("the image configurations in the archive exceed %d bytes", madeMax)
 		}
 
-		config, err := a.document(entry.Config, nil)
+		config, err := a.files.Document(entry.Config, nil)
 		if err != nil {
 			return err
 		}
@@ -338,17 +233,17 @@ func (a *Archive) keep(mediaType string, text []byte) manifest.Descriptor {
 }
 
 func (a *Archive) layer(name string) (manifest.Descriptor, error) {
-	s, ok := a.find(name)
-	if !ok {
-		return manifest.Descriptor{}, fmt.Errorf("the archive has no %.200q", name)
+	file, err := a.files.Open(name)
+	if err != nil {
+		return manifest.Descriptor{}, err
 	}
 
 	hash := sha256.New()
-	if _, err := io.Copy(hash, a.reader(s)); err != nil {
+	if _, err := io.Copy(hash, file); err != nil {
 		return manifest.Descriptor{}, err
 	}
 
 	digest := manifest.Digest(hash.Sum(nil))
-	a.blobs[digest] = s
-	return manifest.Descriptor{MediaType: manifest.TypeLayer, Digest: digest, Size: s.size}, nil
+	a.layers[digest] = name
+	return manifest.Descriptor{MediaType: manifest.TypeLayer, Digest: digest, Size: file.Size()}, nil
 }
