@@ -23,6 +23,8 @@ import (
 // moduleHost returns a host whose policy lists one module.
 func moduleHost(t *testing.T, fixture string) (*host, *workload.Spec) {
 	t.Helper()
+	testenv.Needs(t, testenv.Modules)
+
 	h := newHost(t)
 	h.worker = runnerdtest.Static(t)
 	binary, err := os.ReadFile(filepath.Join("wasm", "testdata", fixture+".wasm"))

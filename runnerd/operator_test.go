@@ -325,6 +325,7 @@ func TestWithoutContainersNoImages(t *testing.T) {
 
 // Covers: F84.
 func TestModulesAreListedAndRemoved(t *testing.T) {
+	testenv.Needs(t, testenv.Modules)
 	h := newOperatorHost(t, "")
 	load := func(content string) *operator.Image {
 		t.Helper()

@@ -60,6 +60,8 @@ func TestCompletionQueueIsTwiceTheSubmissionQueue(t *testing.T) {
 // Any io_uring failure falls back to epoll, and Driver reports the reason.
 // Covers: F111.
 func TestEpollFallbackReportsReason(t *testing.T) {
+	open(t, small(DriverURing, loopback4)) // one case needs a real ring, so skip the test without one
+
 	refuse := func(err error) func(uint32, *ringParameters) (int, error) {
 		return func(uint32, *ringParameters) (int, error) { return -1, err }
 	}

@@ -94,7 +94,7 @@ const unmountTimeout = 30 * time.Second
 // Fetch pulls the image unless it is already present.
 func (b *Backend) Fetch(ctx context.Context, j *backend.Job, progress func(string)) error {
 	if b.images == nil {
-		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it does not run as root")}
+		return backend.Denial{Err: errors.New("this runnerd cannot run containers: it needs root with CAP_SYS_ADMIN")}
 	}
 
 	config, err := b.images.Ensure(ctx, j.Spec.Image, j.Spec.ImageDigest, backend.ReportProgress(progress))
@@ -322,7 +322,7 @@ func (b *Backend) Exec(j *backend.Job, arguments []string) (*shim.Config, *os.Fi
 // Prefetch pulls and unpacks the image at low priority.
 func (b *Backend) Prefetch(ctx context.Context, j *backend.Job, _ []backend.InstanceID) (err error) {
 	if b.images == nil {
-		return errors.New("this runnerd cannot run containers: it does not run as root")
+		return errors.New("this runnerd cannot run containers: it needs root with CAP_SYS_ADMIN")
 	}
 
 	images, can := b.images.(interface {
