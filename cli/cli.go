@@ -56,6 +56,7 @@ Other machines join it with "colloid connect HOST".`,
 		SilenceErrors: true,
 		SilenceUsage:  true,
 		PersistentPreRunE: func(command *cobra.Command, _ []string) error {
+			a.AwaitsSync = awaitsSync(command)
 			return cmp.Or(refuseEmptyFlags(command.Flags()), checkScope(a, command))
 		},
 		Version: version.String(),

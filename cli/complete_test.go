@@ -17,9 +17,9 @@ func TestArgumentCompletion(t *testing.T) {
 		"cells drain":    {"a1b2c3d4e5f60718"},
 		"cells uncordon": {"a1b2c3d4e5f60718"},
 		"cells forget":   {"a1b2c3d4e5f60718"},
-		"top":            {"spread.web"},
-		"logs":           {"spread.web", "spread.web/0", "spread.web/1"},
-		"exec":           {"spread.web/0", "spread.web/1"},
+		"top":            {"web"},
+		"logs":           {"web", "web/0", "web/1"},
+		"exec":           {"web/0", "web/1"},
 	} {
 		words := strings.Fields("__complete " + line)
 		r := d.run("", append(words, want[0][:1])...)

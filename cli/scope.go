@@ -18,6 +18,19 @@ var hostCommands = []string{
 // cellCommands change the cell that receives them, so they must not go to whichever cell of a context answers.
 var cellCommands = []string{"colloid cells leave", "colloid cells accept-loss", "colloid images rm", "colloid images prune"}
 
+// immediateCommands do not wait for a cell to sync before they begin, because they diagnose or repair one that cannot.
+var immediateCommands = []string{
+	"colloid status", "colloid ps", "colloid events", "colloid explain", "colloid get", "colloid top", "colloid console",
+	"colloid cells", "colloid cells ls", "colloid cells accept-loss", "colloid cells leave", "colloid cells revoke",
+	"colloid volumes", "colloid volumes ls", "colloid network check", "colloid cluster control status",
+}
+
+// awaitsSync reports whether a command should begin only once its cell has synced.
+func awaitsSync(command *cobra.Command) bool {
+	name := command.CommandPath()
+	return !command.Hidden && !slices.Contains(immediateCommands, name) && !slices.Contains(hostCommands, name)
+}
+
 // checkScope keeps a command from acting on a machine that the operator did not mean.
 func checkScope(a *client.App, command *cobra.Command) error {
 	name := command.CommandPath()

@@ -36,7 +36,9 @@ type App struct {
 	Context string         // --context
 	// Local is set for commands that act on this host, and so ignore the current context.
 	Local bool
-	Cell  CellFlags
+	// AwaitsSync makes With wait for a cell that has just started.
+	AwaitsSync bool
+	Cell       CellFlags
 	// Digests caches the hashes of binaries by path.
 	Digests map[string][sha256.Size]byte
 	// HandlesInterrupt is set by commands that must be allowed to finish after an interrupt; see execute.
@@ -44,7 +46,8 @@ type App struct {
 	// Watches is set by commands that run until interrupted, for which an interrupt is not a failure.
 	Watches atomic.Bool
 
-	remote remote
+	remote       remote
+	syncTimedOut atomic.Bool // see whileSyncing
 }
 
 // TakesWords annotates a command that passes all arguments after the first to a workload. They may be empty.

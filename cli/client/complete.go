@@ -1,7 +1,6 @@
 package client
 
 import (
-	"fmt"
 	"regexp"
 	"strings"
 
@@ -54,20 +53,19 @@ func CellNames(status *api.Status) (names []string) {
 	return names
 }
 
-// WorkloadNames returns the keys of all workloads.
+// WorkloadNames returns the names of all workloads.
 func WorkloadNames(status *api.Status) (names []string) {
 	for i := range status.Workloads {
-		names = append(names, status.Workloads[i].Key)
+		names = append(names, NameOf(status.Workloads[i].Key))
 	}
 	return names
 }
 
-// ReplicaNames returns KEY/INDEX for every replica.
+// ReplicaNames returns the names of all replicas that have an instance.
 func ReplicaNames(status *api.Status) (names []string) {
-	for i := range status.Workloads {
-		w := &status.Workloads[i]
-		for number := range w.Instances {
-			names = append(names, fmt.Sprintf("%s/%d", w.Key, number))
+	for _, w := range status.Workloads {
+		for _, r := range onePerName(Replicas(status, w.Key)) {
+			names = append(names, r.Name())
 		}
 	}
 	return names
@@ -78,7 +76,7 @@ func WorkloadAndReplicaNames(status *api.Status) []string {
 	return append(WorkloadNames(status), ReplicaNames(status)...)
 }
 
-// CompleteKeys provides shell completion for workload keys.
+// CompleteKeys provides shell completion for workload names.
 func (a *App) CompleteKeys(_ *cobra.Command, _ []string, prefix string) ([]cobra.Completion, cobra.ShellCompDirective) {
 	var found []cobra.Completion
 	err := a.With(func(s *Session) error {
@@ -89,8 +87,8 @@ func (a *App) CompleteKeys(_ *cobra.Command, _ []string, prefix string) ([]cobra
 			}
 
 			for _, key := range keys {
-				if completes(prefix, key) {
-					found = append(found, key)
+				if name := NameOf(key); completes(prefix, name) {
+					found = append(found, name)
 				}
 			}
 		}

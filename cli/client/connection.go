@@ -132,12 +132,19 @@ func (a *App) With(f func(*Session) error) error {
 		return err
 	}
 	defer s.Close()
+
+	if a.AwaitsSync {
+		if err := s.awaitSync(); err != nil {
+			return err
+		}
+	}
+
 	return f(s)
 }
 
 // Call sends a request and decodes the JSON reply into document, which is nil if no reply body is expected.
 func (s *Session) Call(code api.Code, payload []byte, document any) error {
-	reply, err := s.Client.Do(code, payload)
+	reply, err := s.Do(code, payload)
 	if err != nil || document == nil {
 		return err
 	}
@@ -146,7 +153,7 @@ func (s *Session) Call(code api.Code, payload []byte, document any) error {
 
 // CallOptional is like call, but an empty reply leaves document unchanged.
 func (s *Session) CallOptional(code api.Code, payload []byte, document any) error {
-	reply, err := s.Client.Do(code, payload)
+	reply, err := s.Do(code, payload)
 	if err != nil || len(reply) == 0 {
 		return err
 	}

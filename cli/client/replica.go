@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -8,19 +9,19 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
 
-// Replica is one instance of a workload, as status numbers them.
+// Replica is one instance of a workload. Its number is Info.Slot, which is also that of its volumes.
 type Replica struct {
-	Key   string
-	Index int
-	Info  api.InstanceInfo
-	host  string // set instead of index for an instance that no longer exists
+	Key  string
+	Info api.InstanceInfo
+	host string // names an instance that no longer exists, or whose number does not identify it
 }
 
-// Instance identifies a replica independently of its index.
+// Instance identifies one of the instances that a replica has over time.
 type Instance struct {
 	Key, Cell, Digest string
 	Slot              int
@@ -37,7 +38,51 @@ func (r *Replica) Name() string {
 	if r.host != "" {
 		return output.Printable(name) + "@" + r.host
 	}
-	return fmt.Sprintf("%s/%d", output.Printable(name), r.Index)
+	return fmt.Sprintf("%s/%d", output.Printable(name), r.Info.Slot)
+}
+
+// IsUnreachable reports whether the instance's cell does not respond.
+func (r *Replica) IsUnreachable() bool { return r.Info.State == api.InstanceUnreachable }
+
+// rank orders the instances that one replica has during an update or after a failover. The lowest stands for it.
+func (r *Replica) rank() int {
+	switch r.Info.State {
+	case api.InstanceReady:
+		return 0
+	case api.InstanceReserved, api.InstanceEnded, api.InstanceFailed:
+		return 2
+	case api.InstanceUnreachable:
+		return 3
+	}
+	return 1
+}
+
+// Replicas returns the instances of a workload by number. Of those with one name, the first is what that name means.
+func Replicas(status *api.Status, key string) []Replica {
+	w := FindWorkload(status, key)
+	if w == nil {
+		return nil
+	}
+
+	var all []Replica
+	for _, info := range w.Instances {
+		r := Replica{Key: key, Info: info}
+		sharesNumber := func(other api.InstanceInfo) bool { return other.Slot == info.Slot && other.Cell != info.Cell }
+		if w.EveryCell && slices.ContainsFunc(w.Instances, sharesNumber) {
+			r.host = CellName(status, info.Cell)
+		}
+		all = append(all, r)
+	}
+
+	slices.SortStableFunc(all, func(a, b Replica) int {
+		return cmp.Or(a.Info.Slot-b.Info.Slot, cmp.Compare(a.host, b.host), a.rank()-b.rank())
+	})
+	return all
+}
+
+// onePerName keeps the instance that each name means, of a list in the order of Replicas.
+func onePerName(all []Replica) []Replica {
+	return slices.CompactFunc(all, func(a, b Replica) bool { return a.Name() == b.Name() })
 }
 
 // CellID returns the ID of the cell that runs the replica.
@@ -93,44 +138,30 @@ func (r *Reference) Name(key string) string {
 	return output.Printable(name + "@" + r.Cell)
 }
 
-// Find returns the replicas that match the reference.
+// Find returns the instances that match the reference. A number selects exactly one.
 func (r *Reference) Find(status *api.Status, key string) ([]Replica, error) {
-	var all []Replica
-	for _, w := range status.Workloads {
-		if w.Key == key {
-			for i, info := range w.Instances {
-				all = append(all, Replica{Key: key, Index: i, Info: info})
-			}
-		}
-	}
-
-	switch {
-	case r.Cell != "":
+	all := Replicas(status, key)
+	if r.Cell != "" {
 		cell, err := FindCell(status.Cells, r.Cell)
 		if err != nil {
 			return nil, err
 		}
-
-		var there []Replica
-		for _, one := range all {
-			if one.Info.Cell == cell.ID {
-				there = append(there, one)
-			}
-		}
-
-		return there, nil
-	case r.Index >= len(all) && len(all) == 0:
-		return nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", output.Printable(key), output.Printable(key))
-	case r.Index >= 1 && len(all) == 1:
-		return nil, exit.Errorf(exit.Failed, "%s has no replica %d, only %s: see colloid ps", output.Printable(key), r.Index, all[0].Name())
-	case r.Index >= len(all):
-		return nil, exit.Errorf(exit.Failed, "%s has no replica %d, only %d (%s to %s): see colloid ps", output.Printable(key), r.Index,
-			len(all), all[0].Name(), all[len(all)-1].Name())
-	case r.Index >= 0:
-		return all[r.Index : r.Index+1], nil
+		return slices.DeleteFunc(all, func(one Replica) bool { return one.Info.Cell != cell.ID }), nil
+	}
+	if r.Index < 0 {
+		return all, nil
 	}
 
-	return all, nil
+	name := NameOf(key)
+	found := onePerName(slices.DeleteFunc(all, func(one Replica) bool { return one.Info.Slot != r.Index }))
+	switch len(found) {
+	case 0:
+		return nil, exit.Errorf(exit.Failed, "%s/%d has no instance: see `colloid ps %s`", name, r.Index, name)
+	case 1:
+		return found, nil
+	}
+
+	return nil, exit.Errorf(exit.Usage, "%s/%d runs on %d cells: name one, such as %s", name, r.Index, len(found), found[0].Name())
 }
 
 // FindReplica resolves a reference that must match exactly one replica.
@@ -153,11 +184,16 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 		return nil, nil, err
 	}
 
-	found, err := r.Find(status, key)
+	// Each stateful replica has its own data, so the one that happens to run must not stand in for the others.
+	isWhole := r.Index < 0 && r.Cell == ""
+	isStateful := key == workload.Key(workload.KindStateful, NameOf(key))
+	if w := FindWorkload(status, key); isWhole && isStateful && w.Replicas > 1 {
+		return nil, nil, exit.Errorf(exit.Usage, "%s has %d replicas: choose one from `colloid ps %[1]s`", NameOf(key), w.Replicas)
+	}
 
-	// After a failover, the dead cell's instance is still listed.
-	unreachable := func(r Replica) bool { return r.Info.State == "unreachable" }
-	if live := slices.DeleteFunc(slices.Clone(found), unreachable); len(live) > 0 {
+	found, err := r.Find(status, key)
+	found = onePerName(found)
+	if live := slices.DeleteFunc(slices.Clone(found), func(r Replica) bool { return r.IsUnreachable() }); len(live) > 0 {
 		found = live
 	}
 

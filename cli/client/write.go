@@ -18,7 +18,7 @@ import (
 // changed, it returns an *api.ConflictError with the current values. With a control plane, the write joins the
 // current transaction or forms one.
 func (s *Session) Write(code api.Code, request api.WriteRequest) error {
-	_, err := s.Client.Do(code, request.Append(nil))
+	_, err := s.Do(code, request.Append(nil))
 	switch _, changed := errors.AsType[*api.ConflictError](err); {
 	case changed && s.transaction != nil:
 		return errCompareAndSet("compare-and-set failed: " + request.Key + " was changed after it was read")
@@ -55,7 +55,7 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 	}
 
 	request.Value = statement.Encode()
-	_, err = s.Client.Do(api.CodeSignedWrite, request.Append(nil))
+	_, err = s.Do(api.CodeSignedWrite, request.Append(nil))
 	return err
 }
 
@@ -201,7 +201,7 @@ func (g *Signer) rollback(key string) (digest trust.Digest, err error) {
 func CheckWasSigned(s *Session, key string, spec []byte) error {
 	s.EditedFrom(key, spec)
 	request := api.WriteRequest{Key: key, Value: spec}
-	if _, err := s.Client.Do(api.CodeValidate, request.Append(nil)); !NeedsSignature(err) {
+	if _, err := s.Do(api.CodeValidate, request.Append(nil)); !NeedsSignature(err) {
 		return nil // the write reports any other problem
 	}
 

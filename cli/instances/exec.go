@@ -282,7 +282,7 @@ func lostOrRefused(err error, accepted bool) int {
 	}
 
 	switch reply.Errno {
-	case api.ErrorBusy, api.ErrorPermission, api.ErrorInvalid:
+	case api.ErrorBusy, api.ErrorSyncing, api.ErrorPermission, api.ErrorInvalid:
 		return exit.Failed
 	}
 

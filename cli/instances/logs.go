@@ -177,7 +177,7 @@ func ShowLogs(ctx context.Context, a *client.App, f *Follower) (err error) {
 	f.printer.single = f.Reference.Index >= 0 || aloneOnCell
 	f.printer.gathering = !f.printer.single // a single log needs no sorting
 	if f.Reference.Index >= 0 {
-		f.chain = newChain(&replicas[0], f.keys[0], status)
+		f.chain = &chain{current: replicas[0]}
 	}
 
 	a.Watches.Store(f.Follow)

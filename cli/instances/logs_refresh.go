@@ -47,12 +47,12 @@ func (f *Follower) refresh() bool {
 // wanted returns the replicas to follow.
 func (f *Follower) wanted(status *api.Status) []client.Replica {
 	if f.chain != nil {
-		before := f.chain.current
+		before := f.chain.current.Instance()
 		r, remark := f.chain.next(status)
 		if remark != "" {
 			f.say("%s", remark)
 		}
-		if s := f.sources[before]; s != nil && before != f.chain.current && s.open {
+		if s := f.sources[before]; s != nil && before != f.chain.current.Instance() && s.open {
 			f.close(s)
 		}
 		if r == nil {

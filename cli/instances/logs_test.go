@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/attach"
 )
 
@@ -60,7 +61,7 @@ func TestLinesOfReplicasAreMerged(t *testing.T) {
 	f := &Follower{app: a, printer: newLogPrinter(a, false)}
 	f.printer.gathering = true
 	newSource := func(index int, host string) *source {
-		return &source{replica: client.Replica{Key: "spread.web", Index: index}, host: host}
+		return &source{replica: client.Replica{Key: "spread.web", Info: api.InstanceInfo{Slot: index}}, host: host}
 	}
 	one, two := newSource(0, "a"), newSource(1, "b")
 	line := func(s *source, at int64, text string, partial bool) {

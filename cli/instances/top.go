@@ -253,8 +253,8 @@ func (t *top) picture(status *api.Status) *topSnapshot {
 			continue
 		}
 
-		for index, info := range w.Instances {
-			r := client.Replica{Key: w.Key, Index: index, Info: info}
+		for _, r := range client.Replicas(status, w.Key) {
+			info := r.Info
 			row := topInstance{
 				Replica: r.Name(), Key: w.Key, Cell: info.Cell, State: string(info.State), Restarts: info.Restarts,
 			}

@@ -91,7 +91,7 @@ func seal(s *client.Session, d *desired, store bool) error {
 	}
 
 	request := api.EnvironmentRequest{Store: store, Key: d.key, Base: d.base, Plain: d.environment}
-	reply, err := s.Client.Do(api.CodeEnvironment, request.Append(nil))
+	reply, err := s.Do(api.CodeEnvironment, request.Append(nil))
 	if err != nil {
 		return s.Explain(d.key, err)
 	}

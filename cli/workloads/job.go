@@ -265,9 +265,9 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 				return exit.Errorf(exitNotRun, "cannot run the job: %s", client.WithHostNames(status, w.Reason))
 			}
 
-			for i, instance := range w.Instances {
+			for _, instance := range w.Instances {
 				if instance.State == "starting" {
-					job = &client.Replica{Key: key, Index: i, Info: instance}
+					job = &client.Replica{Key: key, Info: instance}
 					return nil
 				}
 			}

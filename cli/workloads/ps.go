@@ -26,9 +26,11 @@ func PsCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
 	var cell string
 	command := &cobra.Command{
-		Use:               "ps [WORKLOAD|PROJECT...]",
-		Short:             "List instances",
-		Long:              "Lists the instances on all cells, by the names that logs, exec and cp accept.",
+		Use:   "ps [WORKLOAD|PROJECT...]",
+		Short: "List instances",
+		Long: `Lists the instances on all cells, by the names that logs, exec and cp accept. A number always means the same
+replica: db/1 has the volume db-1. A replica without an instance is listed as missing. One that is being replaced has
+two rows, and its name means the first.`,
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
 		SuggestFor:        []string{"list"},
 		Args:              cobra.ArbitraryArgs,
@@ -40,7 +42,7 @@ func PsCommand(a *client.App) *cobra.Command {
 					return err
 				}
 
-				rows := InstanceRows(status, status.Workloads...)
+				rows := replicaRows(status, status.Workloads...)
 				if cell != "" {
 					only, err := client.FindCell(status.Cells, cell)
 					if err != nil {
@@ -55,7 +57,7 @@ func PsCommand(a *client.App) *cobra.Command {
 
 				err = printInstances(a.Output, rows)
 				for _, w := range status.Workloads {
-					if len(w.Instances) == 0 && w.Replicas > 0 && cell == "" {
+					if len(w.Instances) == 0 && w.Replicas > 0 && !hasFixedReplicas(&w) && cell == "" {
 						a.Talk("%s has no instances: %s", client.NameOf(w.Key), client.WithHostNames(status, string(w.State)+reason(w.Reason)))
 					}
 				}
@@ -99,12 +101,44 @@ func StatusOf(s *client.Session, names []string) (*api.Status, error) {
 func InstanceRows(status *api.Status, workloads ...api.WorkloadStatus) []instanceRow {
 	rows := []instanceRow{}
 	for _, w := range workloads {
-		for index, i := range w.Instances {
-			r := client.Replica{Key: w.Key, Index: index}
+		for _, r := range client.Replicas(status, w.Key) {
+			i := r.Info
 			rows = append(rows, instanceRow{r.Name(), w.Key, client.CellName(status, i.Cell), i.Digest == w.Digest, i})
 		}
 	}
 	return rows
+}
+
+// stateMissing is the state in the row of a replica that has no instance.
+const stateMissing = "missing"
+
+// replicaRows is like InstanceRows, but adds a row for each replica that should have an instance and has none.
+func replicaRows(status *api.Status, workloads ...api.WorkloadStatus) []instanceRow {
+	all := []instanceRow{}
+	for _, w := range workloads {
+		rows := InstanceRows(status, w)
+		reason := client.WithHostNames(status, w.Reason)
+		for slot := range w.Replicas {
+			exists := slices.ContainsFunc(w.Instances, func(i api.InstanceInfo) bool { return i.Slot == slot })
+			if exists || !hasFixedReplicas(&w) {
+				continue
+			}
+
+			r := client.Replica{Key: w.Key, Info: api.InstanceInfo{Slot: slot, State: stateMissing, Reason: reason}}
+			rows = append(rows, instanceRow{Name: r.Name(), Workload: w.Key, InstanceInfo: r.Info})
+			reason = "" // it is the workload's, so once is enough
+		}
+
+		slices.SortStableFunc(rows, func(a, b instanceRow) int { return a.Slot - b.Slot })
+		all = append(all, rows...)
+	}
+
+	return all
+}
+
+// hasFixedReplicas reports whether every number below w.Replicas should have an instance now.
+func hasFixedReplicas(w *api.WorkloadStatus) bool {
+	return !w.EveryCell && w.State != api.WorkloadScheduled && w.State != api.WorkloadEnded
 }
 
 func printInstances(w io.Writer, rows []instanceRow) error {
@@ -114,11 +148,11 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 		if r.ExitCode != nil && *r.ExitCode > 0 {
 			state += fmt.Sprintf(" (%d)", *r.ExitCode)
 		}
-		if !r.Current {
+		if !r.Current && r.State != stateMissing {
 			version += " (old)"
 		}
 
-		t.Row(r.Name, r.Host, state, fmt.Sprint(r.Restarts), version, output.OrDash(publishedPorts(r.InstanceInfo)))
+		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
 		if r.State != "ready" && r.State != "ended" {
 			t.Note(r.Reason)
 		}
@@ -180,7 +214,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	}
 
 	fmt.Fprintln(out)
-	if err := printInstances(out, InstanceRows(status, *w)); err != nil {
+	if err := printInstances(out, replicaRows(status, *w)); err != nil {
 		return err
 	}
 

@@ -109,7 +109,7 @@ func wasmInvoke(a *client.App, name string, arguments []string, c *wasmCall) err
 
 	return a.With(func(s *client.Session) error {
 		s.Client.Timeout = 2*api.DefaultTimeout + 12*c.timeout // the daemon times out first
-		reply, err := s.Client.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
+		reply, err := s.Do(api.CodeWasmInvoke, invoke.AppendCall(nil, name, call))
 		var refused *api.ReplyError
 		if errors.As(err, &refused) && refused.Errno == api.ErrorDeadline {
 			return exit.Errorf(exit.Failed, "%s: increase --timeout", output.Printable(refused.Error()))

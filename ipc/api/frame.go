@@ -55,7 +55,8 @@ const (
 	ErrorPermission  uint16 = 1   // EPERM
 	ErrorNotFound    uint16 = 2   // ENOENT, with a hint in the message
 	ErrorIO          uint16 = 5   // EIO
-	ErrorBusy        uint16 = 16  // EBUSY: syncing, try again
+	ErrorSyncing     uint16 = 11  // EAGAIN: the cell has not synced since it started, and has done nothing
+	ErrorBusy        uint16 = 16  // EBUSY: a limit or another request is in the way
 	ErrorExists      uint16 = 17  // EEXIST
 	ErrorInvalid     uint16 = 22  // EINVAL: the request is malformed or not allowed as it is
 	ErrorNoSpace     uint16 = 28  // ENOSPC

@@ -171,6 +171,8 @@ type WorkloadStatus struct {
 	// VolumeGroup is the name of its volumes without their number. Unlike VolumeStatus.Workloads, it also covers a
 	// workload without replicas.
 	VolumeGroup string `json:"volume_group,omitempty"`
+	// EveryCell is set for `replicas all`. Such replicas belong to their cells, so their numbers may have gaps or repeat.
+	EveryCell bool `json:"every_cell,omitempty"`
 }
 
 // InstanceInfo is one instance anywhere in the cluster, from the ep.* keys.

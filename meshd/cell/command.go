@@ -152,7 +152,7 @@ func (c *Cell) checkWrite(code api.Code, write api.WriteRequest) (Response, bool
 		return failure(api.ErrorPermission, errRevoked.Error()), false
 	}
 	if c.lifecycle.Phase() == Booting {
-		return failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"), false
+		return controller.Syncing(), false
 	}
 
 	register, found := (reader{c}).Get([]byte(write.Key))
@@ -342,7 +342,7 @@ func (c *Cell) forget(payload []byte, reply func(Response)) {
 	view := c.views.cells[id]
 	switch {
 	case c.lifecycle.Phase() == Booting:
-		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 		return
 	case id == c.config.Self:
 		reply(failure(api.ErrorInvalid, "a cell cannot forget itself: use `colloid cells leave`"))

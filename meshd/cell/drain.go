@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"colloid.net/ipc/api"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
 )
@@ -67,7 +68,7 @@ func (c *Cell) drainCommand(payload []byte, reply func(Response)) {
 	view := c.views.cells[id]
 	switch {
 	case c.lifecycle.Phase() == Booting:
-		reply(failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 		return
 	// A departed cell has no work to move, but its flag can still be cleared and its volumes abandoned.
 	case view == nil || (view.gone() && mode == drainNormal):

@@ -95,6 +95,11 @@ func Failure(errno uint16, text string) Response {
 	return Response{Status: api.Error, Errno: errno, Text: text}
 }
 
+// Syncing returns the refusal of a cell that is still booting. Clients repeat the request, so it must have had no effect.
+func Syncing() Response {
+	return Failure(api.ErrorSyncing, "this cell is still syncing with the cluster: see `colloid status`")
+}
+
 // Base is a Controller that does nothing.
 type Base struct{}
 

@@ -262,3 +262,45 @@ func TestSlowClientAppliesBackpressure(t *testing.T) {
 		return left == 0
 	})
 }
+
+// Whatever the client has sent in the meantime arrives once, and in order.
+func TestStreamWaitsForASyncingCell(t *testing.T) {
+	a, b, target := pair(t, reactor.DriverAuto)
+	b.inspect(func(c *cell.Cell) {
+		attempts := 0
+		c.Serve(wire.StreamExec, func(s *stream.Stream) {
+			attempts++
+			if attempts%3 != 0 {
+				s.Reject(stream.ReasonSyncing)
+				return
+			}
+			s.Accept(&echo{})
+		})
+	})
+
+	for _, size := range []int{10, 3 << 20} {
+		c := dialStreams(t, a)
+		if err := c.Open(api.StreamOpen{Kind: api.StreamExec, Cell: uint64(target), Name: "spread.web"}); err != nil {
+			t.Fatal(err)
+		}
+
+		sent := make([]byte, size)
+		for i := range sent {
+			sent[i] = byte(i % 251)
+		}
+		go func() {
+			c.Write(0, sent)
+			c.CloseWrite(0)
+		}()
+
+		var got []byte
+		var event api.StreamEvent
+		for !event.Closed {
+			event = next(t, c)
+			got = append(got, event.Data...)
+		}
+		if event.Err != nil || !bytes.Equal(got, sent) {
+			t.Errorf("%d of %d bytes came back: %v", len(got), size, event.Err)
+		}
+	}
+}

@@ -3,12 +3,16 @@ package daemon
 import (
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"colloid.net/ipc/api"
 	"colloid.net/meshd/daemon/apiserver"
 	"colloid.net/meshd/mesh/stream"
 	"colloid.net/meshd/mesh/wire"
 )
+
+// reopenInterval is the pause before a stream that a syncing cell has refused is opened again.
+const reopenInterval = 200 * time.Millisecond
 
 // clientStream connects a stream to a control client. The reactor goroutine owns its fields unless noted. It buffers
 // only one client frame and the control.Sink queue; beyond that the stream window provides backpressure.
@@ -22,12 +26,20 @@ type clientStream struct {
 	ended  bool           // the peer's EOF has been delivered
 	over   bool           // Closed was called
 
+	// A stream that a syncing cell refuses is opened again, unnoticed by the client.
+	request    api.StreamOpen
+	retryUntil time.Time // zero once the stream has been accepted
+	pausing    bool      // between two attempts
+	early      []byte    // what the present attempt has buffered, at most one window
+	replay     []byte    // what earlier attempts had buffered; it precedes up
+
 	resuming atomic.Bool // a Resume is queued
 }
 
 // openStream implements control.Options.OpenStream, on a client's goroutine.
 func (d *Daemon) openStream(open api.StreamOpen, _ uint32, sink apiserver.Sink) apiserver.Handle {
-	s := &clientStream{daemon: d, sink: sink, taken: make(chan struct{}, 1)}
+	s := &clientStream{daemon: d, sink: sink, request: open, taken: make(chan struct{}, 1)}
+	s.retryUntil = time.Now().Add(api.SyncWait)
 	d.inbox.post(func() { s.open(open) })
 	return s
 }
@@ -62,6 +74,41 @@ func (s *clientStream) open(open api.StreamOpen) {
 	}
 
 	s.stream = opened
+}
+
+// reopen makes another attempt after a pause. The refused one has delivered nothing.
+func (s *clientStream) reopen() {
+	s.stream = nil
+	s.pausing = true
+	s.replay = append(s.early, s.replay...)
+	s.early = nil
+
+	time.AfterFunc(reopenInterval, func() {
+		s.daemon.inbox.post(func() {
+			s.pausing = false
+			if !s.over {
+				s.open(s.request)
+			}
+			s.flush()
+		})
+	})
+}
+
+// send writes as much of p as the stream accepts, and returns the rest.
+func (s *clientStream) send(p []byte) []byte {
+	if len(p) == 0 {
+		return p
+	}
+
+	n, err := s.stream.Write(p)
+	if err != nil {
+		return p[:0] // Closed reports the error
+	}
+	if !s.retryUntil.IsZero() {
+		s.early = append(s.early, p[:n]...)
+	}
+
+	return p[n:]
 }
 
 func (s *clientStream) close(errno uint16, text string) {
@@ -101,19 +148,20 @@ func (s *clientStream) Write(p []byte) <-chan struct{} {
 
 // flush writes as much as the stream accepts.
 func (s *clientStream) flush() {
+	if s.pausing {
+		return
+	}
 	if s.stream == nil || s.over {
 		s.release()
 		return
 	}
 
-	if len(s.up) > 0 {
-		n, err := s.stream.Write(s.up)
-		s.up = s.up[n:]
-		if err != nil {
-			s.up = s.up[:0] // Closed reports the error
-		}
+	s.replay = s.send(s.replay)
+	if len(s.replay) > 0 {
+		return
 	}
 
+	s.up = s.send(s.up)
 	if len(s.up) == 0 {
 		s.release()
 		if s.fin {
@@ -133,7 +181,7 @@ func (s *clientStream) CloseWrite() {
 // Cancel implements control.Handle.
 func (s *clientStream) Cancel() {
 	s.daemon.inbox.post(func() {
-		if s.stream == nil { // it may be waiting for a request to the backup unit
+		if s.stream == nil { // it may be waiting for its next attempt, or for a request to the backup unit
 			s.close(0, "")
 		} else if !s.over {
 			s.stream.Reset(stream.ReasonCanceled)
@@ -156,7 +204,11 @@ func (s *clientStream) Resume() {
 }
 
 // Accepted implements stream.Endpoint.
-func (s *clientStream) Accepted(*stream.Stream) { s.sink.Opened() }
+func (s *clientStream) Accepted(*stream.Stream) {
+	s.retryUntil = time.Time{}
+	s.early = nil
+	s.sink.Opened()
+}
 
 // Writable implements stream.Endpoint.
 func (s *clientStream) Writable(*stream.Stream) { s.flush() }
@@ -183,8 +235,15 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 		return
 	}
 
+	if reason == stream.ReasonSyncing && time.Now().Before(s.retryUntil) {
+		s.reopen()
+		return
+	}
+
 	errno := api.ErrorIO
 	switch reason {
+	case stream.ReasonSyncing:
+		errno = api.ErrorSyncing
 	case stream.ReasonRefused:
 		errno = api.ErrorPermission
 	case stream.ReasonNotFound, stream.ReasonKind:
@@ -199,8 +258,7 @@ func (s *clientStream) Closed(from *stream.Stream, reason stream.Reason) {
 
 	why := reason.String()
 	if reason == stream.ReasonBusy {
-		// A cell that is still syncing sends the same reason as one that has reached a limit.
-		why = fmt.Sprintf("busy: the cell is still syncing after a start, or has reached a limit: try again in a moment. "+
+		why = fmt.Sprintf("busy: the cell has reached a limit: try again in a moment. "+
 			"A cell accepts %d streams, at most %d per peer: close some (logs -f, exec, top) if this lasts",
 			stream.StreamsMax, stream.PeerStreamsMax)
 	}

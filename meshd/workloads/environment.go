@@ -37,7 +37,7 @@ func (s *secrets) environmentCommand(payload []byte, reply func(controller.Respo
 		return
 	}
 	if s.host.Self().Booting {
-		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 		return
 	}
 

@@ -64,7 +64,9 @@ func (rb *rebalancer) rebalanceCommand(payload []byte, reply func(controller.Res
 	switch self := rb.o.host.Self(); {
 	case len(payload) != 1 || payload[0] > 1:
 		reply(controller.Failure(api.ErrorInvalid, "rebalance: malformed request"))
-	case self.Booting || self.Isolated:
+	case self.Booting:
+		reply(controller.Syncing())
+	case self.Isolated:
 		reply(controller.Failure(api.ErrorBusy, "rebalance: this cell is not in sync with the cluster; try again later"))
 	case len(rb.requests) == rebalancesMax:
 		reply(controller.Failure(api.ErrorBusy, "rebalance: other requests are in progress; try again later"))

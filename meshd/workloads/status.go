@@ -157,6 +157,7 @@ func (r *reporter) workloadStatus(view *workloadView) api.WorkloadStatus {
 	if view.spec != nil {
 		status.Runtime = runtimeName(view.spec.Runtime)
 		status.Image, status.Project = view.spec.Image, view.spec.Project
+		status.EveryCell = view.spec.EveryCell
 
 		// The plan of a frozen workload counts the replicas that it keeps, and not those that the operator asked for.
 		status.Replicas = view.plan.Desired
@@ -414,7 +415,8 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 		}
 	}
 
-	return numbered(infos, view.spec != nil && !view.spec.EveryCell)
+	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
+	return infos
 }
 
 func (r *reporter) runsReplica(view *workloadView, slot uint16) bool {
@@ -450,37 +452,6 @@ func (r *reporter) doubt(id wire.CellID) api.InstanceState {
 	}
 
 	return "unknown"
-}
-
-// numbered orders instances for the CLI, which names them by position. With byNumber, the list starts with the best
-// instance of each replica, so that db/1 is the replica with the volume db-1. Otherwise unreachable instances come last.
-func numbered(infos []api.InstanceInfo, byNumber bool) []api.InstanceInfo {
-	rank := func(i api.InstanceInfo) int {
-		switch {
-		case i.State == "unreachable":
-			return 2
-		case byNumber && i.State != api.InstanceReady:
-			return 1
-		}
-		return 0
-	}
-
-	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return rank(a) - rank(b) })
-	if !byNumber {
-		return infos
-	}
-
-	slices.SortStableFunc(infos, func(a, b api.InstanceInfo) int { return a.Slot - b.Slot })
-	first, others := []api.InstanceInfo{}, []api.InstanceInfo{}
-	for i, info := range infos {
-		if i > 0 && info.Slot == infos[i-1].Slot {
-			others = append(others, info)
-		} else {
-			first = append(first, info)
-		}
-	}
-
-	return append(first, others...)
 }
 
 // instanceInfo converts a record for status. An instance that has exited for good is shown as ended or failed.

@@ -111,8 +111,7 @@ func (f *fixture) writeEarly(cell *cluster.Cell, file string) {
 			return err
 		case result.Exit == 0:
 			return nil
-		case result.Exit == 4, strings.Contains(result.Errors, "still syncing"),
-			strings.Contains(result.Errors, "modified concurrently"): // the cell received a newer value in between
+		case result.Exit == 4, strings.Contains(result.Errors, "modified concurrently"): // the cell received a newer value in between
 			return fmt.Errorf("exit %d: %s", result.Exit, result.Errors)
 		}
 

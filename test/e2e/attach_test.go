@@ -152,7 +152,7 @@ func TestLogsOfEveryReplicaFromAnyCell(t *testing.T) {
 	f.waitSeen(follow, "is unreachable", 1) // the replacement may start before the cell is declared dead
 
 	// Following a single replica reports its replacement and excludes the other's output.
-	f.waitSeen(one, "was replaced by hello/", 1)
+	f.waitSeen(one, "has a new instance on ", 1)
 	f.waitSeen(one, "listening on", 2)
 	if text := other.seen(); strings.Count(text, "listening on") != 1 {
 		t.Errorf("the log includes another replica's output:\n%s", text)
@@ -175,9 +175,9 @@ func (f *fixture) index(from, on *cluster.Cell) int {
 	}
 
 	for _, w := range status.Workloads {
-		for i, instance := range w.Instances {
+		for _, instance := range w.Instances {
 			if w.Key == key && instance.Cell == there.Cell.ID {
-				return i
+				return instance.Slot
 			}
 		}
 	}
@@ -313,7 +313,6 @@ func TestExecNeedsAGrant(t *testing.T) {
 			return nil
 		})
 
-		f.awaitActive(victim.cell)
 		f.answers(a, 1)
 	}
 }

@@ -215,17 +215,6 @@ func (f *fixture) wait(what string, check func(context.Context) error) {
 	}
 }
 
-// awaitActive waits until restarted cells have synced. Before that, a cell reports its instances but refuses writes
-// and streams from other cells.
-func (f *fixture) awaitActive(cells ...*cluster.Cell) {
-	f.t.Helper()
-	for _, cell := range cells {
-		if err := cell.WaitActive(f.t.Context(), waitTimeout); err != nil {
-			f.t.Fatal(err)
-		}
-	}
-}
-
 // holders splits the running cells into those with and without a ready replica.
 func (f *fixture) holders() (holders, others []*cluster.Cell) {
 	f.t.Helper()

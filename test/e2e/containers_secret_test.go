@@ -47,7 +47,6 @@ func TestSecretsReachContainersAndNothingElse(t *testing.T) {
 		endProgram(t, cell, "meshd", unix.SIGKILL)
 	}
 
-	c.awaitActive(c.Cells...)
 	c.serve(3, "visible "+secrets[0]+"\n"+secrets[1])
 	secrets = append(secrets, "an0ther-variable-of-the-test")
 	apply(secrets[2])

@@ -216,3 +216,23 @@ func TestBootstrapCellDiesAfterFirstJoin(t *testing.T) {
 		t.Errorf("clusters %v", clusters)
 	}
 }
+
+func TestApplyWaitsForARestartedCell(t *testing.T) {
+	testenv.Full(t)
+	t.Parallel()
+	f := start(t, 2)
+	restarted, peer := f.Cells[1], f.Cells[0]
+
+	peer.Pause()
+	endProgram(t, restarted, "meshd", unix.SIGKILL)
+	f.wait("the restart", func(ctx context.Context) error {
+		status, err := restarted.Status(ctx)
+		if err == nil && status.Cell.Authoritative {
+			err = fmt.Errorf("the cell is %s", status.Cell.State)
+		}
+		return err
+	})
+
+	time.AfterFunc(time.Second, peer.Resume)
+	f.run(restarted, 0, "apply", "-f", f.config(1, ""))
+}

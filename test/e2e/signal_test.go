@@ -75,7 +75,6 @@ func TestExecSignalsAndDaemonRestarts(t *testing.T) {
 
 		c.Process.Signal(syscall.SIGCONT)
 		f.ends(c, 255, "hello/0: ")
-		f.awaitActive(host)
 		f.answers(from, 1)
 	}
 

@@ -297,7 +297,6 @@ func TestSyncVolumeOfModuleOnTwoCells(t *testing.T) {
 	f.served(f.Running(), "degraded")
 	f.awaitOutput(f.owner, "ada\nbob\n", "wasm", "invoke", "--function", "sign", "db", "bob")
 	f.must(shellIn(f.owner.Directory, "sync -f mountd/groups/db-0/live"), learner.Start(t.Context()))
-	f.awaitActive(learner)
 	f.served(f.Running(), "ok")
 	if output := f.volume(0, "scrub"); strings.Count(output, "matches the others") != 2 {
 		t.Fatalf("the scrub printed %q", output)

@@ -55,9 +55,11 @@ export function cellName(id) {
   return name && !store.status.cells.some(c => c.hostname === name && c.id !== id && c.state !== 'gone') ? name : short(id);
 }
 
-/** Lists the instances of workloads, numbered as in `colloid ps`. An unreachable one has lost its number. */
-export const instancesOf = workloads => workloads.flatMap(w => w.instances.map((instance, index) =>
-  ({...instance, key: w.key, name: nameOf(w.key) + (instance.state === 'unreachable' ? '' : `/${index}`)})));
+/** Lists the instances of workloads, named as in `colloid ps`. */
+export const instancesOf = workloads => workloads.flatMap(w => w.instances.map(instance => {
+  const sharesNumber = w.every_cell && w.instances.some(i => i.slot === instance.slot && i.cell !== instance.cell);
+  return {...instance, key: w.key, name: nameOf(w.key) + (sharesNumber ? `@${instance.cell}` : `/${instance.slot}`)};
+}));
 
 export const count = (n, noun) => `${n} ${noun}${n === 1 ? '' : 's'}`;
 export const matches = (query = '', ...texts) =>

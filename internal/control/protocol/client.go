@@ -166,7 +166,9 @@ func Reply(w http.ResponseWriter, document any, err error) {
 func Publish(cell *api.Client, s *trust.Statement) error {
 	for deadline := time.Now().Add(2 * time.Second); ; time.Sleep(10 * time.Millisecond) {
 		_, err := cell.Do(api.CodeControlPublish, s.Encode())
-		if reply, ok := errors.AsType[*api.ReplyError](err); !ok || reply.Errno != api.ErrorBusy || time.Now().After(deadline) {
+		reply, ok := errors.AsType[*api.ReplyError](err)
+		isBusy := ok && (reply.Errno == api.ErrorBusy || reply.Errno == api.ErrorSyncing)
+		if !isBusy || time.Now().After(deadline) {
 			return err
 		}
 	}

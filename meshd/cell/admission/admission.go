@@ -276,7 +276,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	case key == "":
 		reply(controller.JSON(answer))
 	case c.host.Self().Booting:
-		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 	default:
 		c.host.Write(key, value, func(err error) {
 			if err != nil {

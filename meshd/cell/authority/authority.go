@@ -568,7 +568,7 @@ func (c *Controller) viewCommand(subject []byte, reply func(controller.Response)
 	// Refuse only while the ledger may be incomplete, and not for as long as the cell is booting: a hostile member can
 	// keep a cell booting, and its revocation begins with this command.
 	if !c.host.HasState() || c.deferred {
-		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 		return
 	}
 

@@ -85,7 +85,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	id, _ := wire.DecodeCellID([]byte(request.Cell))
 	member, known := c.host.Member(id)
 	if c.host.Self().Booting {
-		reply(controller.Failure(api.ErrorBusy, "this cell is still syncing with the cluster: try again in a moment"))
+		reply(controller.Syncing())
 		return
 	}
 	if !known || member.State == schema.Gone {

@@ -53,6 +53,10 @@ func (l *Lifecycle) wholeCluster() bool {
 		return true
 	}
 
+	if l.isLastMember() {
+		return true
+	}
+
 	// With a new identity, the other cells in the store may all be this one under its previous IDs.
 	if !l.config.Renewed {
 		return false
@@ -65,6 +69,34 @@ func (l *Lifecycle) wholeCluster() bool {
 	}
 
 	return true
+}
+
+// isLastMember reports whether the saved state shows that all other cells have left or were forgotten.
+func (l *Lifecycle) isLastMember() bool {
+	// A cell that was expelled, or has yet to complete a join, knows too little of its cluster.
+	isEstablished := l.mayActAlone() && l.pendingJoin == nil && l.host.Record(l.config.Self).Is(schema.Alive)
+	if !isEstablished || l.members.Len() > 0 {
+		return false
+	}
+
+	// The peers are saved more often than the store, so they may name a cell of which it has no record.
+	for _, contact := range l.config.Peers {
+		if contact.ID != l.config.Self && !l.host.Record(contact.ID).Is(schema.Gone) {
+			return false
+		}
+	}
+
+	// An empty list proves nothing by itself, since a damaged file of peers is ignored.
+	sawDeparture := false
+	for _, id := range l.host.CellIDs() {
+		record := l.host.Record(id)
+		if id != l.config.Self && record.isMember() {
+			return false
+		}
+		sawDeparture = sawDeparture || record.Is(schema.Gone)
+	}
+
+	return sawDeparture
 }
 
 // isMember reports whether the cell has published a contact and is not gone.

@@ -97,7 +97,7 @@ func (l *Lifecycle) Leave(payload []byte, reply func(controller.Response)) {
 	}
 
 	if text := l.bootingRefusal(); text != "" && !force {
-		reply(controller.Failure(api.ErrorBusy, text))
+		reply(controller.Failure(api.ErrorSyncing, text))
 		return
 	}
 	if err := l.host.Evacuator().BeginLeave(limit, force, flags&leaveAbandon != 0); err != nil {

@@ -39,9 +39,11 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 	switch self := c.host.Self(); {
 	case err != nil || !valid || len(request.Authorization) > statementMax:
 		refuse(api.ErrorInvalid, "malformed revocation request")
-	case !c.host.HasState() || c.revoking:
+	case !c.host.HasState():
 		// Booting alone is no reason to refuse: any member can make a cell boot again by reporting it as gone.
-		refuse(api.ErrorBusy, "this cell is still syncing or storing another revocation: try again in a moment")
+		reply(controller.Syncing())
+	case c.revoking:
+		refuse(api.ErrorBusy, "this cell is storing another revocation: try again in a moment")
 	case self.Leaving || !c.members[c.host.Public()]:
 		refuse(api.ErrorInvalid, "this cell is leaving or is not a member: run the command on another member")
 	case target == self.ID:

@@ -121,6 +121,8 @@ func (w *Proxy) forwardTo(ctx context.Context, target wire.CellID, name string, 
 	if end.reason != stream.ReasonNone {
 		errno := api.ErrorUnreachable
 		switch {
+		case end.reason == stream.ReasonSyncing && !end.accepted:
+			errno = api.ErrorSyncing
 		case end.reason == stream.ReasonBusy:
 			errno = api.ErrorBusy
 		case end.reason == stream.ReasonTimeout:

@@ -285,7 +285,7 @@ func errnoOfReason(reason stream.Reason) uint16 {
 		return invoke.ErrorPermission
 	case stream.ReasonNotFound, stream.ReasonKind:
 		return invoke.ErrorNotFound
-	case stream.ReasonBusy:
+	case stream.ReasonBusy, stream.ReasonSyncing:
 		return invoke.ErrorBusy
 	case stream.ReasonTimeout:
 		return invoke.ErrorTimeout

@@ -137,7 +137,7 @@ func (s *Stream) resetReason(end *wire.StreamClose) Reason {
 
 	if s.state.established() {
 		switch reason {
-		case ReasonNoRoute, ReasonRefused, ReasonBusy, ReasonKind: // the peer treated our keepalive as a new stream
+		case ReasonNoRoute, ReasonRefused, ReasonBusy, ReasonSyncing, ReasonKind: // the peer treated our keepalive as a new stream
 			return ReasonForgotten
 		}
 	}

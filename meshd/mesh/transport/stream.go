@@ -66,7 +66,7 @@ func (x *Streams) incomingStream(s *stream.Stream) {
 	case service == nil:
 		s.Reject(stream.ReasonKind)
 	case x.t.host.Booting() && !s.Local():
-		s.Reject(stream.ReasonBusy)
+		s.Reject(stream.ReasonSyncing)
 	default:
 		service(s)
 	}

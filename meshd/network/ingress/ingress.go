@@ -82,7 +82,7 @@ func (c *Controller) command(serve func([]byte) (any, error)) controller.Command
 		caughtUp := self.Authoritative || self.MayStart
 		if self.Booting || !caughtUp {
 			c.silentAt = c.host.Now().Add(reportTimeout) // edged is not silent just because it is refused
-			reply(controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again"))
+			reply(controller.Syncing())
 		} else if result, err := serve(payload); err != nil {
 			reply(controller.Failure(api.ErrorInvalid, err.Error()))
 		} else if result == nil {

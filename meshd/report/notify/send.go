@@ -45,7 +45,7 @@ func (c *Controller) serve(payload []byte, reply func(controller.Response)) {
 		return
 	}
 	if self := c.host.Self(); self.Booting {
-		reply(controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again"))
+		reply(controller.Syncing())
 		return
 	}
 

@@ -14,6 +14,7 @@ type session struct {
 	initiator bool
 	bootstrap bool // started locally as a bootstrap session, or replaced one; Abandon spares it
 	fast      bool
+	sent      int  // tracked messages, without retransmissions
 	begun     bool // the peer's BEGIN has arrived
 	peerEnded bool // responder: the initiator's END is here
 	peer      wire.CellID
@@ -60,6 +61,7 @@ func (a *Sessions) open(s *session, now clock.Instant, peer wire.CellID, initiat
 	s.active, s.initiator, s.bootstrap, s.fast = true, initiator, false, false
 	s.begun, s.peerEnded = false, false
 	s.peer, s.nonce = peer, nonce
+	s.sent = 0
 	s.started, s.heard, s.deadline, s.replied = now, now, clock.Never, 0
 	s.window.reset(now, a.Random.Uint32())
 	s.vector, s.vectorSize = s.vector[:0], -1
@@ -208,6 +210,12 @@ func (a *Sessions) sendNext(now clock.Instant, s *session) bool {
 
 // send transmits a tracked message for the first time.
 func (a *Sessions) send(now clock.Instant, s *session, o *outstanding, nonce uint32) {
+	// A session that outlasts its first burst has found a large difference, as after a restart or a partition.
+	s.sent++
+	if s.sent > slotsMax {
+		s.fast = true
+	}
+
 	o.nonce = nonce
 	a.attempt(now, s, o)
 }

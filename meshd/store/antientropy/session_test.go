@@ -96,7 +96,7 @@ func TestBootstrapOf100kKeysTakesUnder10Seconds(t *testing.T) {
 	}
 }
 
-// A session sends at most 100 messages per second, or 2000 at bootstrap, not counting acknowledgements. At most 64
+// A session sends at most 2000 messages per second, not counting acknowledgements. At most 64
 // frames are unacknowledged.
 // Covers: F53.
 func TestPace(t *testing.T) {
@@ -107,10 +107,7 @@ func TestPace(t *testing.T) {
 		load(n.cells[1].store, keys, 1)
 		load(n.cells[2].store, keys, 1_000_000) // everything differs, the same number of keys
 
-		limit := 100
-		if bootstrap {
-			limit = 2000
-		}
+		const limit = 2000 // a large difference is repaired as fast as a booting cell
 
 		sent := map[wire.CellID][]clock.Instant{}
 		open := map[wire.CellID]map[uint32]bool{1: {}, 2: {}}

@@ -144,8 +144,6 @@ func (c *Controller) isCurrent() bool {
 	return !self.Booting && (self.Authoritative || self.MayStart)
 }
 
-var catchingUp = controller.Failure(api.ErrorBusy, "the cell is catching up with its cluster; try again")
-
 // sync publishes the local unit's periodic report, and replies whether it is the unit's turn to work.
 func (c *Controller) sync(payload []byte, reply func(controller.Response)) {
 	var report api.BackupHost
@@ -157,7 +155,7 @@ func (c *Controller) sync(payload []byte, reply func(controller.Response)) {
 	now := c.host.Now()
 	c.silentAt = now.Add(reportTimeout)
 	if !c.isCurrent() {
-		reply(catchingUp)
+		reply(controller.Syncing())
 		return
 	}
 

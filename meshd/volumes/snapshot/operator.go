@@ -29,7 +29,7 @@ func (c *Controller) command(payload []byte, reply func(controller.Response)) {
 
 	switch {
 	case c.host.Self().Booting:
-		reply(controller.Failure(api.ErrorBusy, "this cell has not synced with its cluster yet: try again"))
+		reply(controller.Syncing())
 	case !exists:
 		reply(controller.Failure(api.ErrorNotFound, "no such volume: see `colloid volumes`"))
 	case q.Remove && g.demand != nil:

@@ -96,7 +96,7 @@ func (c *Controller) execute(q api.VolumeRequest, reply func(controller.Response
 	}
 	switch {
 	case c.host.Self().Booting:
-		reply(controller.Failure(api.ErrorBusy, "this cell has not synced with its cluster yet: try again"))
+		reply(controller.Syncing())
 	case q.Remove && g.demand != nil:
 		refuse("volume %s is used by %s: delete the workload first", g.name, strings.Join(g.demand.keys, ", "))
 	case q.Remove && controller.StoppedUser(c.specs, g.name, true) != "":
