@@ -22,17 +22,17 @@ const (
 // Covers: F156.
 func TestApplyIsIdempotent(t *testing.T) {
 	d := newFake(t)
-	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "spread.web created\nspread.api created\n")
+	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "web created\napi created\n")
 	if d.writes != 2 {
 		t.Fatalf("%d writes, want 2", d.writes)
 	}
 
-	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\nspread.api unchanged\n")
+	d.run(web2+api1, "apply", "-f", "-").expect(t, 0, "web unchanged\napi unchanged\n")
 	if d.writes != 2 {
 		t.Fatal("an unchanged file was written again")
 	}
 
-	d.run(web5+api1, "apply", "-f", "-").expect(t, 0, "spread.web updated\nspread.api unchanged\n")
+	d.run(web5+api1, "apply", "-f", "-").expect(t, 0, "web updated\napi unchanged\n")
 	if d.writes != 3 || d.held("spread.web").Replicas != 5 {
 		t.Fatalf("%d writes, %d replicas", d.writes, d.held("spread.web").Replicas)
 	}
@@ -75,18 +75,18 @@ func TestApplyDetectsConcurrentWrite(t *testing.T) {
 	}
 
 	r := d.run(web5, "apply", "-f", "-")
-	r.expect(t, exit.Conflict, "spread.web conflict\n")
+	r.expect(t, exit.Conflict, "web conflict\n")
 	r.expectError(t, exit.Conflict, "modified concurrently", "apply again")
 	if image := d.held("spread.web").Image; image != "example.org/web:7" {
 		t.Fatalf("the other operator's write was lost: %s", image)
 	}
 
 	d.beforeWrite = func() { d.keys["spread.new"] = nil; d.hold("spread new {\n image x/other\n}\n") }
-	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, exit.Conflict, "spread.new conflict\n")
+	d.run("spread new {\n image x/mine\n}\n", "apply", "-f", "-").expect(t, exit.Conflict, "new conflict\n")
 
 	// Concurrent writes of the same value do not conflict.
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
-	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
+	d.run(web5, "apply", "-f", "-").expect(t, 0, "web unchanged\n")
 }
 
 // Covers: SAFE-1.
@@ -94,14 +94,14 @@ func TestApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
 	r := d.run(web2+api1, "apply", "-f", "-")
-	r.expect(t, exit.Conflict, "spread.web conflict\nspread.api created\n")
+	r.expect(t, exit.Conflict, "web conflict\napi created\n")
 	digest := d.entries("spread.web").Digest
-	r.expectError(t, exit.Conflict, "1  replicas=2", "2  replicas=5", "colloid resolve spread.web --seen "+digest)
+	r.expectError(t, exit.Conflict, "1  replicas=2", "2  replicas=5", "colloid resolve web --seen "+digest)
 	if len(d.keys["spread.web"]) != 2 {
 		t.Fatal("the conflict was overwritten")
 	}
 
-	d.run(web2, "apply", "-f", "-", "--force").expect(t, 0, "spread.web updated\n")
+	d.run(web2, "apply", "-f", "-", "--force").expect(t, 0, "web updated\n")
 	if d.held("spread.web").Replicas != 2 {
 		t.Fatal("--force did not write")
 	}
@@ -110,8 +110,8 @@ func TestApplyLeavesAConflictAloneUnlessForced(t *testing.T) {
 func TestApplyAfterDeleteCreates(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
-	d.run("", "delete", "web").expect(t, 0, "spread.web deleted\n")
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run("", "delete", "web").expect(t, 0, "web deleted\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
 }
 
 // Covers: F156.
@@ -119,16 +119,16 @@ func TestDryRunAndDiffWriteNothing(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	r := d.run(web5+api1, "apply", "-f", "-", "--dry-run")
-	for _, want := range []string{"spread.web updated (dry run)", "  replicas 2 -> 5\n", "spread.api created"} {
+	for _, want := range []string{"web updated (dry run)", "  replicas 2 -> 5\n", "api created"} {
 		if !strings.Contains(r.output, want) {
 			t.Errorf("dry run %q does not contain %q", r.output, want)
 		}
 	}
 
 	d.run(web2, "diff", "-f", "-").expect(t, 0, "")
-	d.run(web5, "diff", "-f", "-").expect(t, 0, "spread.web differs\n  replicas 2 -> 5\n")
+	d.run(web5, "diff", "-f", "-").expect(t, 0, "web differs\n  replicas 2 -> 5\n")
 	d.hold(web5)
-	d.run(web5, "diff", "-f", "-").expect(t, exit.Conflict, "spread.web is in conflict\n")
+	d.run(web5, "diff", "-f", "-").expect(t, exit.Conflict, "web is in conflict\n")
 	d.run(web5, "apply", "-f", "-", "--dry-run").expectError(t, exit.Conflict, "resolve")
 	if d.writes != 0 {
 		t.Fatalf("%d writes", d.writes)
@@ -139,7 +139,7 @@ func TestVariables(t *testing.T) {
 	d := newFake(t)
 	text := "spread web {\n image example.org/web:${TAG}\n}\n"
 	d.run(text, "apply", "-f", "-", "--set", "TAG=9=x").expectError(t, exit.Usage)
-	d.run(text, "apply", "-f", "-", "--set", "TAG=9").expect(t, 0, "spread.web created\n")
+	d.run(text, "apply", "-f", "-", "--set", "TAG=9").expect(t, 0, "web created\n")
 	if got := d.held("spread.web").Image; got != "example.org/web:9" {
 		t.Errorf("image %q", got)
 	}
@@ -159,18 +159,18 @@ func TestApplyPinsLocalBinary(t *testing.T) {
 
 	text := fmt.Sprintf("spread web {\n process %s\n}\n", program)
 	r := d.run(text, "apply", "-f", "-")
-	r.expect(t, 0, "spread.web created\n")
+	r.expect(t, 0, "web created\n")
 	digest := sha256.Sum256([]byte("binary"))
 	r.expectError(t, 0, fmt.Sprintf("%x", digest))
 	if d.held("spread.web").ImageDigest != digest {
 		t.Fatal("the digest is not that of the file")
 	}
 
-	d.run(text, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
+	d.run(text, "apply", "-f", "-").expect(t, 0, "web unchanged\n")
 
 	// A binary that does not exist locally stays unpinned.
 	d.run("spread other {\n process /nonexistent/program\n}\n", "apply", "-f", "-").
-		expect(t, 0, "spread.other created\n")
+		expect(t, 0, "other created\n")
 	if d.held("spread.other").ImageDigest != [32]byte{} {
 		t.Fatal("a digest was invented")
 	}
@@ -205,7 +205,7 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 	}
 
 	text := fmt.Sprintf("spread web {\n process %s\n}\n", program)
-	d.run(text, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run(text, "apply", "-f", "-").expect(t, 0, "web created\n")
 	for _, run := range []result{d.run(text+text, "apply", "-f", "-"), d.run(text, "delete", "-f", "-")} {
 		if strings.Contains(run.errors, "pinned") {
 			t.Errorf("exit %d, errors %q", run.exit, run.errors)
@@ -219,7 +219,7 @@ func TestPinningIsReportedOnlyOnWrite(t *testing.T) {
 func TestSyncingDaemonIsExplained(t *testing.T) {
 	d := newFake(t)
 	d.refuse[api.CodeSet] = refusal{api.ErrorBusy, "still syncing"}
-	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid: spread.web: still syncing: try again")
+	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid: web: still syncing: try again")
 	d.refuse[api.CodeSet] = refusal{api.ErrorPermission, "not allowed"}
 	d.run(web2, "apply", "-f", "-").expectError(t, exit.Failed, "colloid-admin")
 }
@@ -229,13 +229,13 @@ func TestDelete(t *testing.T) {
 	d.hold(web2)
 	d.hold(api1)
 	d.run("", "delete", "web", "nonexistent").expectError(t, exit.Failed, "nonexistent")
-	d.run("", "delete", "web", "spread.nonexistent").expectError(t, exit.Failed, "spread.nonexistent")
+	d.run("", "delete", "web", "spread.nonexistent").expectError(t, exit.Failed, "nonexistent: not found")
 	if d.writes != 0 {
 		t.Fatal("a key was deleted although another does not exist")
 	}
 
-	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web deleted\nspread.api deleted\n")
-	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "spread.web absent\nspread.api absent\n")
+	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "web deleted\napi deleted\n")
+	d.run(web2+api1, "delete", "-f", "-").expect(t, 0, "web absent\napi absent\n")
 	d.run("", "delete").expectError(t, exit.Usage, "-f FILE")
 	d.run(web2, "delete", "web", "-f", "-").expectError(t, exit.Usage)
 }
@@ -245,14 +245,14 @@ func TestDeleteDetectsConcurrentWrite(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	d.beforeWrite = func() { d.keys["spread.web"] = nil; d.hold(web5) }
-	d.run("", "delete", "web").expect(t, exit.Conflict, "spread.web conflict\n")
+	d.run("", "delete", "web").expect(t, exit.Conflict, "web conflict\n")
 	if d.held("spread.web").Replicas != 5 {
 		t.Fatal("the other operator's write was deleted")
 	}
 
 	d.hold(web2)
-	d.run("", "delete", "web").expect(t, exit.Conflict, "spread.web conflict\n")
-	d.run("", "delete", "web", "--force").expect(t, 0, "spread.web deleted\n")
+	d.run("", "delete", "web").expect(t, exit.Conflict, "web conflict\n")
+	d.run("", "delete", "web", "--force").expect(t, 0, "web deleted\n")
 }
 
 // Covers: F156.
@@ -267,7 +267,7 @@ func TestExportRoundTrip(t *testing.T) {
 		t.Fatalf("exit %d, output %q", r.exit, r.output)
 	}
 
-	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nspread.web unchanged\nstateful.db unchanged\n")
+	d.run(r.output, "apply", "-f", "-").expect(t, 0, "api unchanged\nweb unchanged\ndb unchanged\n")
 
 	// A conflict is exported as comments: applying the export must not resolve it.
 	d.hold(web5)
@@ -276,5 +276,5 @@ func TestExportRoundTrip(t *testing.T) {
 		t.Errorf("exit %d with a conflict", r.exit)
 	}
 
-	d.run(r.output, "apply", "-f", "-").expect(t, 0, "spread.api unchanged\nstateful.db unchanged\n")
+	d.run(r.output, "apply", "-f", "-").expect(t, 0, "api unchanged\ndb unchanged\n")
 }

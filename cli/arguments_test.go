@@ -59,7 +59,7 @@ func TestTwoHyphensEndTheFlags(t *testing.T) {
 
 func TestNegativeTimeoutsAreRefused(t *testing.T) {
 	d := newFake(t)
-	for _, arguments := range []string{"cells drain cell --timeout -1s", "rollout status web --watch --timeout -1s"} {
+	for _, arguments := range []string{"cells drain cell --timeout -1s", "rollout status web --wait --timeout -1s"} {
 		_, errors, code := d.words(strings.Fields(arguments)...)
 		if code != exit.Usage || !strings.Contains(errors, "--timeout is -1s, expected 0") {
 			t.Errorf("%s: exit %d, %q", arguments, code, errors)
@@ -119,7 +119,7 @@ func TestApplyErrorsIncludePosition(t *testing.T) {
 		{file, "apply -f - --set A=1 --set B=2", "--set B: ${B} is not used in -"},
 		{file, "diff -f - --set A=1 --set B=2", "--set B: "},
 		{"spread web {\n  image NGINX::\n}\n", "apply -f -", `-:2:3: image: invalid image reference "NGINX::"`},
-		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: spread.web: "},
+		{"spread web {\n  image a/b\n  file /a from literal x\n  file /a/b from literal y\n}\n", "apply -f -", "-:1: web: "},
 	} {
 		r := d.run(c.file, strings.Fields(c.arguments)...)
 		if r.exit != exit.Usage || !strings.Contains(r.errors, c.want) || strings.Count(r.errors, "read ") > 0 {
@@ -131,5 +131,5 @@ func TestApplyErrorsIncludePosition(t *testing.T) {
 		t.Errorf("%d writes", d.writes)
 	}
 
-	d.run(file, "apply", "-f", "-", "--set", "A=1").expect(t, 0, "spread.web created\n")
+	d.run(file, "apply", "-f", "-", "--set", "A=1").expect(t, 0, "web created\n")
 }

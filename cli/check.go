@@ -57,7 +57,7 @@ func Usage(name string) (text string, known bool) {
 	command.InitDefaultHelpFlag()
 	text = command.UsageString()
 	if name != "" {
-		for _, sub := range command.Commands() { // as in "rollout status NAME --watch"
+		for _, sub := range command.Commands() { // as in "rollout status NAME --wait"
 			text += sub.UsageString()
 		}
 	}

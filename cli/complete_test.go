@@ -12,7 +12,7 @@ import (
 func TestArgumentCompletion(t *testing.T) {
 	d := newFake(t)
 	d.status.Cells = []api.CellInfo{{ID: "a1b2c3d4e5f60718"}}
-	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: make([]api.InstanceInfo, 2)}}
+	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.web", Instances: []api.InstanceInfo{{Slot: 0}, {Slot: 1}}}}
 	for line, want := range map[string][]string{
 		"cells drain":    {"a1b2c3d4e5f60718"},
 		"cells uncordon": {"a1b2c3d4e5f60718"},

@@ -165,7 +165,7 @@ func TestHelpExitCodesAndCompletion(t *testing.T) {
 
 	d := newFake(t)
 	d.hold(web2)
-	if r := d.run("", "__complete", "get", "spr"); !strings.Contains(r.output, "spread.web") {
+	if r := d.run("", "__complete", "get", "w"); !strings.HasPrefix(r.output, "web\n") {
 		t.Errorf("completion of keys: %q", r.output)
 	}
 }
@@ -241,7 +241,7 @@ func TestLeaveReportsOrphanedInstances(t *testing.T) {
 	d.status.Cell.State = "active"
 	d.left = []api.LeftInstance{{Key: "spread.q", Slot: 1, PID: 4242}, {Key: "spread.\x1bq"}}
 	r := d.run("", "cells", "leave", "--force")
-	r.expectError(t, exit.Failed, "2 instances still run here", "spread.q/1, process 4242: stop it with `kill 4242`")
+	r.expectError(t, exit.Failed, "2 instances still run here", "q/1, process 4242: stop it with `kill 4242`")
 	if r.output != "" || strings.Contains(r.errors, "\x1b") {
 		t.Errorf("%q %q", r.output, r.errors)
 	}

@@ -20,13 +20,13 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	}
 
 	services(`db: {image: a}, web: {image: "b:${SHOP_TAG:-1}"}`)
-	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db created\nspread.shop-web created\n")
-	d.run("", "apply", "-f", file, "-p", "blog", "--set", "SHOP_TAG=2").expect(t, 0, "spread.blog-db created\nspread.blog-web created\n")
+	d.run("", "apply", "-f", file).expect(t, 0, "shop-db created\nshop-web created\n")
+	d.run("", "apply", "-f", file, "-p", "blog", "--set", "SHOP_TAG=2").expect(t, 0, "blog-db created\nblog-web created\n")
 	d.run("", "diff", "-f", file).expect(t, 0, "")
 	d.run("", "apply", "-f", file, "--set", "SHOP_TGA=2").expectError(t, exit.Usage, "not used")
 	d.run("", "logs", "db").expectError(t, exit.Failed, "did you mean blog-db or shop-db?")
 	native := runCommand("", nil, "convert", "-f", file).output
-	d.run(native, "apply", "-f", "-").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web unchanged\n")
+	d.run(native, "apply", "-f", "-").expect(t, 0, "shop-db unchanged\nshop-web unchanged\n")
 
 	d.hold("spread shop-own { image a }")
 	for text, want := range map[string]string{
@@ -40,12 +40,12 @@ func TestComposeProjectLifecycle(t *testing.T) {
 	}
 
 	services("db: {image: a}")
-	d.run("", "apply", "-f", file).expect(t, 0, "spread.shop-db unchanged\n")
-	d.run("", "apply", "-f", file, "--remove-orphans").expect(t, 0, "spread.shop-db unchanged\nspread.shop-web deleted\n")
-	d.run("", "delete", "-f", file, "-p", "blog").expect(t, 0, "spread.blog-db deleted\nspread.blog-web deleted\n")
+	d.run("", "apply", "-f", file).expect(t, 0, "shop-db unchanged\n")
+	d.run("", "apply", "-f", file, "--remove-orphans").expect(t, 0, "shop-db unchanged\nshop-web deleted\n")
+	d.run("", "delete", "-f", file, "-p", "blog").expect(t, 0, "blog-db deleted\nblog-web deleted\n")
 
 	services("store: {image: a, volumes: [/data]}")
-	d.run("", "apply", "-f", file).expect(t, 0, "stateful.shop-store created\n")
+	d.run("", "apply", "-f", file).expect(t, 0, "shop-store created\n")
 	d.run("", "scale", "shop-store=2").expectError(t, exit.Usage, "cannot share a volume")
 }
 
@@ -53,13 +53,13 @@ func TestScaleKeepsInstancesAndRestartReplacesThem(t *testing.T) {
 	d := newFake(t)
 	first := d.held(d.hold(web2)).InstanceDigest()
 	d.run("", "scale", "web=9", "missing=1").expectError(t, exit.Failed, "not found")
-	d.run("", "scale", "web", "5").expect(t, 0, "spread.web scaled\n")
+	d.run("", "scale", "web", "5").expect(t, 0, "web scaled\n")
 	if d.writes != 1 || d.held("spread.web").InstanceDigest() != first {
 		t.Error("scale wrote too much")
 	}
 
-	d.run("", "restart", "web").expect(t, 0, "spread.web restarting\n")
-	d.run(web5, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
+	d.run("", "restart", "web").expect(t, 0, "web restarting\n")
+	d.run(web5, "apply", "-f", "-").expect(t, 0, "web unchanged\n")
 	if d.held("spread.web").InstanceDigest() == first {
 		t.Error("restart kept the version")
 	}
@@ -85,9 +85,9 @@ func TestRecreatedJobGetsNewVersion(t *testing.T) {
 	const job = "job migrate { image a }"
 	d := newFake(t)
 	first := d.held(d.hold(job)).InstanceDigest()
-	d.run("", "delete", "migrate").expect(t, 0, "job.migrate deleted\n")
-	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate created\n")
-	d.run(job, "apply", "-f", "-").expect(t, 0, "job.migrate unchanged\n")
+	d.run("", "delete", "migrate").expect(t, 0, "migrate deleted\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "migrate created\n")
+	d.run(job, "apply", "-f", "-").expect(t, 0, "migrate unchanged\n")
 	if d.held("job.migrate").InstanceDigest() == first {
 		t.Error("the job kept its version, so its previous result still counts")
 	}

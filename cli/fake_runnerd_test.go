@@ -169,31 +169,31 @@ func TestImagesAreShownWithAllTheirNames(t *testing.T) {
 func TestApplyPinsATag(t *testing.T) {
 	d := newFake(t)
 	r := d.run(web2, "apply", "-f", "-")
-	r.expect(t, exit.OK, "spread.web created\n")
+	r.expect(t, exit.OK, "web created\n")
 	digest := d.runnerd.digest("example.org/web:1")
-	r.expectError(t, exit.OK, fmt.Sprintf("spread.web: example.org/web:1 is sha256:%x", digest))
+	r.expectError(t, exit.OK, fmt.Sprintf("web: example.org/web:1 is sha256:%x", digest))
 	if held := d.held("spread.web"); held.ImageDigest != digest || held.Architecture != "" {
 		t.Errorf("stored %x, arch %q", held.ImageDigest, held.Architecture)
 	}
 
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.generation = "later" })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.refuse = "the registry is down" })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n")
 	d.runnerd.locked(func() { d.runnerd.refuse = "" })
-	d.run(web2, "apply", "--pull", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
+	d.run(web2, "apply", "--pull", "-f", "-").expect(t, exit.OK, "web updated\n")
 	d.runnerd.locked(func() { d.runnerd.generation, d.runnerd.loaded = "built", "archive" })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web unchanged\n") // it was loaded long ago
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web unchanged\n") // it was loaded long ago
 	d.runnerd.locked(func() { d.runnerd.loadedAt = time.Now() })
-	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
+	d.run(web2, "apply", "-f", "-").expect(t, exit.OK, "web updated\n")
 	if held := d.held("spread.web"); held.ImageDigest != d.runnerd.digest("example.org/web:1") {
 		t.Error("the tag moved and the digest did not")
 	}
 
 	before := d.runnerd.asked()
 	pinned := fmt.Sprintf("spread web {\n image example.org/web:1@sha256:%x\n replicas 2\n}\n", digest)
-	d.run(pinned, "apply", "-f", "-").expect(t, exit.OK, "spread.web updated\n")
+	d.run(pinned, "apply", "-f", "-").expect(t, exit.OK, "web updated\n")
 	if d.runnerd.asked() != before {
 		t.Error("an image with a digest was resolved")
 	}
@@ -204,7 +204,7 @@ func TestATagThatCannotBeResolvedWritesNothing(t *testing.T) {
 	d := newFake(t)
 	d.runnerd.locked(func() { d.runnerd.refuse = "example.org cannot be reached: no route" })
 	r := d.run(web2+api1, "apply", "-f", "-")
-	r.expectError(t, exit.Failed, "spread.web", "spread.api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
+	r.expectError(t, exit.Failed, "web", "api", "no route", "image example.org/web:1@sha256:DIGEST", "nothing was written")
 	if len(d.keys) != 0 || d.writes != 0 {
 		t.Error("something was written")
 	}

@@ -25,16 +25,16 @@ func TestApplyRejectsLikelyTypos(t *testing.T) {
 			apply := func(lines string, flags ...string) result {
 				return d.run("stateful db {\n image example.org/db:1\n"+lines+"\n}\n", append([]string{"apply", "-f", "-"}, flags...)...)
 			}
-			apply(test.before).expect(t, 0, "stateful.db created\n")
+			apply(test.before).expect(t, 0, "db created\n")
 			if test.refusal == "" {
-				apply(test.after).expect(t, 0, "stateful.db updated\n")
+				apply(test.after).expect(t, 0, "db updated\n")
 				return
 			}
 			if apply(test.after).expectError(t, exit.Usage, test.refusal); d.writes != 1 {
 				t.Fatalf("%d writes, want 1", d.writes)
 			}
 
-			apply(test.after, "--force").expect(t, 0, "stateful.db updated\n")
+			apply(test.after, "--force").expect(t, 0, "db updated\n")
 		})
 	}
 }

@@ -40,7 +40,7 @@ func TestRequestIsRepeatedWhileTheCellSyncs(t *testing.T) {
 	d := newFake(t)
 	d.refuse[api.CodeSet] = refusal{api.ErrorSyncing, "syncing"}
 	d.soon(func() { clear(d.refuse) })
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
 }
 
 func TestChangeIsNotPlannedOnTheStateOfASyncingCell(t *testing.T) {
@@ -51,5 +51,5 @@ func TestChangeIsNotPlannedOnTheStateOfASyncingCell(t *testing.T) {
 		clear(d.keys) // the workload was deleted while the cell was down
 		d.status.Cell.State = "active"
 	})
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
 }

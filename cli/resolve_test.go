@@ -13,7 +13,7 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 	d.hold(web2, web5)
 	seen := d.entries("spread.web").Digest
 	r := d.run("", "resolve", "web", "--seen", seen, "--take", "2")
-	r.expect(t, 0, "spread.web resolved\n")
+	r.expect(t, 0, "web resolved\n")
 	if d.held("spread.web").Replicas != 5 {
 		t.Fatal("the wrong value was chosen")
 	}
@@ -29,9 +29,9 @@ func TestResolvePrintsDiscardedValue(t *testing.T) {
 func TestResolveFromFile(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2, web5)
-	d.run(api1, "resolve", "spread.web", "--from-file", "-").expectError(t, exit.Usage, "no block for spread.web")
+	d.run(api1, "resolve", "spread.web", "--from-file", "-").expectError(t, exit.Usage, "no block for web")
 	d.run("spread web {\n image example.org/web:1\n replicas ${N}\n}\n", "resolve", "spread.web", "--from-file", "-",
-		"--set", "N=3").expect(t, 0, "spread.web resolved\n")
+		"--set", "N=3").expect(t, 0, "web resolved\n")
 	if d.held("spread.web").Replicas != 3 {
 		t.Fatal("the file's value was not written")
 	}
@@ -66,7 +66,7 @@ func TestResolveMayChooseADeletion(t *testing.T) {
 	d := newFake(t)
 	key := d.hold(web2)
 	d.keys[key] = append(d.keys[key], d.value("00000000000000a2", nil))
-	d.run("", "resolve", key, "--take", "2").expect(t, 0, "spread.web resolved\n")
+	d.run("", "resolve", key, "--take", "2").expect(t, 0, "web resolved\n")
 	if len(d.keys[key]) != 1 || !d.keys[key][0].Deleted {
 		t.Fatal("the deletion was not chosen")
 	}
@@ -127,11 +127,11 @@ func TestRemedyIsNotRepeated(t *testing.T) {
 		want string
 	}{
 		{refusal{api.ErrorBusy, "still syncing: try again in a moment"},
-			"colloid: spread.web: still syncing: try again in a moment\n"},
-		{refusal{api.ErrorBusy, "too many writes"}, "colloid: spread.web: too many writes: try again in a few seconds\n"},
-		{refusal{api.ErrorExists, "spread.web: wasm.web has this name"}, "colloid: spread.web: wasm.web has this name\n"},
+			"colloid: web: still syncing: try again in a moment\n"},
+		{refusal{api.ErrorBusy, "too many writes"}, "colloid: web: too many writes: try again in a few seconds\n"},
+		{refusal{api.ErrorExists, "spread.web: wasm.web has this name"}, "colloid: web: wasm.web has this name\n"},
 		{refusal{api.ErrorNoSpace, "spread.web: the cluster holds 58982 keys"},
-			"colloid: spread.web: the cluster holds 58982 keys\n"},
+			"colloid: web: the cluster holds 58982 keys\n"},
 	} {
 		d := newFake(t)
 		d.refuse[api.CodeSet] = c.refusal
@@ -167,5 +167,5 @@ func TestRawValuesAreSanitized(t *testing.T) {
 	}
 
 	d.run("spread bad {\n image a/b\n}\n", "diff", "-f", "-").
-		expect(t, 0, "spread.bad differs\n  replaces an invalid specification\n")
+		expect(t, 0, "bad differs\n  replaces an invalid specification\n")
 }

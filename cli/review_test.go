@@ -28,7 +28,7 @@ func TestApplyWritesOnlyWhatWasSeen(t *testing.T) {
 		t.Fatalf("%d writes", d.writes)
 	}
 
-	d.run(web5, "apply", "-f", "-", review(web5)).expect(t, 0, "spread.web updated\n")
+	d.run(web5, "apply", "-f", "-", review(web5)).expect(t, 0, "web updated\n")
 }
 
 // The web console passes a browser's text to apply, often as root.

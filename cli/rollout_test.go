@@ -40,7 +40,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 		return d.runWith("", map[string]string{"TOKEN_HERE": "geheim-2"}, arguments...)
 	}
 	r := run("apply", "-f", file)
-	r.expect(t, 0, "spread.web created\n")
+	r.expect(t, 0, "web created\n")
 	if len(d.sealed) != 1 {
 		t.Fatalf("%d environments stored", len(d.sealed))
 	}
@@ -59,7 +59,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 		t.Error("the spec lacks the digest that the daemon returned")
 	}
 
-	run("apply", "-f", file).expect(t, 0, "spread.web unchanged\n")
+	run("apply", "-f", file).expect(t, 0, "web unchanged\n")
 	run("diff", "-f", file).expect(t, 0, "")
 	if len(d.sealed) != 2 {
 		t.Error("apply must store an unchanged environment, to repair a lost body, and diff must not")
@@ -70,7 +70,7 @@ func TestApplySealsSecretsAndFiles(t *testing.T) {
 		t.Errorf("diff reports %q", r.output)
 	}
 
-	run("apply", "-f", file).expect(t, 0, "spread.web updated\n")
+	run("apply", "-f", file).expect(t, 0, "web updated\n")
 	for _, value := range d.keys["spread.web"] {
 		if strings.Contains(string(value.Value), "geheim") {
 			t.Error("a secret is in the specification")
@@ -91,7 +91,7 @@ func TestUnreadableSourcesAreErrorsWithoutValues(t *testing.T) {
 		"secret A from env NOT_SET":       "NOT_SET is not set",
 		"file /etc/x from file /dev/zero": "regular file",
 		`secret A from file ""`:           `from file has an empty name`,
-		"secret A from literal geheim; file /a from literal x; file /a/b from literal y": "-:1: spread.web: ",
+		"secret A from literal geheim; file /a from literal x; file /a/b from literal y": "-:1: web: ",
 		"secret A from literal " + strings.Repeat("geheim", 30000):                       "pass it as a file",
 	} {
 		r := d.run("spread web { image a/b; "+statement+" }", "apply", "-f", "-")
@@ -110,7 +110,7 @@ func TestVariablesThatDoNotFitAreSealed(t *testing.T) {
 		text += fmt.Sprintf(" env V%d %s\n", i, strings.Repeat("x", 150))
 	}
 
-	d.run(text+"}\n", "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run(text+"}\n", "apply", "-f", "-").expect(t, 0, "web created\n")
 	if len(d.sealed) != 1 || len(d.held("spread.web").Environment) != 0 {
 		t.Errorf("%d sealed, %d variables in the specification", len(d.sealed), len(d.held("spread.web").Environment))
 	}
@@ -154,19 +154,19 @@ func TestRolloutStatusExits(t *testing.T) {
 	}
 
 	d.workload("ok", nil) // ready for less than ten seconds
-	if r := d.run("", "rollout", "status", "web", "--watch", "--timeout", "50ms"); r.exit != exit.Failed {
+	if r := d.run("", "rollout", "status", "web", "--wait", "--timeout", "50ms"); r.exit != exit.Failed {
 		t.Errorf("watch: exit %d", r.exit)
 	}
 
 	d.workload("ok", func(w *api.WorkloadStatus) { w.Good = true })
-	r := d.run("", "rollout", "status", "web", "--watch", "-o", "json")
+	r := d.run("", "rollout", "status", "web", "--wait", "-o", "json")
 	var w api.WorkloadStatus
 	if err := json.Unmarshal([]byte(r.output), &w); err != nil || r.exit != exit.OK || !w.Good {
 		t.Errorf("exit %d, %v, %q", r.exit, err, r.output)
 	}
 
 	d.run("", "rollout", "status", "other").expectError(t, exit.Failed, "workload other not found")
-	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--watch")
+	d.run("", "rollout", "status", "web", "--timeout", "1s").expectError(t, exit.Usage, "--wait")
 }
 
 // former adds a revision to the history.
@@ -219,7 +219,7 @@ func TestHistoryNamesVersionsAsStatusDoes(t *testing.T) {
 
 	for to, replicas := range map[string]int{name: 2, name[:8]: 2, five: 2, two: 2} {
 		d.run("", "rollout", "undo", "web", "--to", to).expect(t, 0,
-			fmt.Sprintf("spread.web rolled back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
+			fmt.Sprintf("web rolled back to %s: replicas=%d, image=example.org/web:1\n", name, replicas))
 	}
 }
 
@@ -243,22 +243,22 @@ func TestRolloutUndo(t *testing.T) {
 
 	d.run("", "rollout", "undo", "web").expectError(t, exit.Failed, "no other version that is known to be good", "--to")
 	d.marks(oldestStored+"=good", beforeStored+"=good")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
 	if held := d.held("spread.web"); held.Replicas != 5 || held.Image != "example.org/web:2" {
 		t.Errorf("%d replicas of %s, want the old image at the present scale", held.Replicas, held.Image)
 	}
 
 	d.run("", "rollout", "undo", "web", "--to", oldest[:6]).expect(t, 0,
-		"spread.web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
+		"web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", oldestStored).expect(t, 0,
-		"spread.web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
+		"web rolled back to "+oldest+": replicas=5, image=example.org/web:0\n")
 	d.run("", "rollout", "undo", "web", "--to", "ffffff").expectError(t, exit.Failed, "rollout history")
 
 	// The last good version comes first.
 	delete(d.keys, "spread.web")
 	d.hold(web5)
 	d.keys["rollout.web.good"] = d.keys["rollout.web.past-"+beforeStored]
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+before+": replicas=5, image=example.org/web:2\n")
 	delete(d.keys, "spread.web")
 	d.hold(web5)
 	writes := d.writes
@@ -293,7 +293,7 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 	d.run("", "rollout", "history", "web").expect(t, 0,
 		failed+"  current, failed  replicas=2, image=example.org/web:bad\n"+
 			good+"  good             replicas=2, image=example.org/web:1\n")
-	d.run("", "rollout", "undo", "web").expect(t, 0, "spread.web rolled back to "+good+": replicas=2, image=example.org/web:1\n")
+	d.run("", "rollout", "undo", "web").expect(t, 0, "web rolled back to "+good+": replicas=2, image=example.org/web:1\n")
 	d.keys["rollout.web.past"] = later
 	d.marks(badStored + "=failed")
 	d.workload("ok", nil)
@@ -310,19 +310,19 @@ func TestUndoSkipsFailedRevisions(t *testing.T) {
 		good+"  current, good    replicas=2, image=example.org/web:1\n"+
 			failed+"  failed           replicas=2, image=example.org/web:bad\n")
 	d.run("", "rollout", "undo", "web", "--to", failed[:8]).expect(t, 0,
-		"spread.web rolled back to "+failed+": replicas=2, image=example.org/web:bad\n")
+		"web rolled back to "+failed+": replicas=2, image=example.org/web:bad\n")
 }
 
 // Applying the same file after a failure tries once more; otherwise it writes nothing.
 func TestApplyRetriesAFailedUpdate(t *testing.T) {
 	d := newFake(t)
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web created\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web created\n")
 	d.keys["rollout.web.verdict"] = []api.EntryValue{d.value(ownActor, []byte("v"))}
 	d.workload("ok", nil) // the failure record is stale
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web unchanged\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web unchanged\n")
 	d.workload("held", nil)
-	d.run(web2, "apply", "-f", "-", "--dry-run").expect(t, 0, "spread.web retried (dry run)\n")
-	d.run(web2, "apply", "-f", "-").expect(t, 0, "spread.web retried\n")
+	d.run(web2, "apply", "-f", "-", "--dry-run").expect(t, 0, "web retried (dry run)\n")
+	d.run(web2, "apply", "-f", "-").expect(t, 0, "web retried\n")
 	if d.writes != 2 {
 		t.Errorf("%d writes, want 2", d.writes)
 	}
@@ -358,7 +358,7 @@ func TestDrainWaitsAndReports(t *testing.T) {
 	d.run("", "cells", "drain", "two").expectError(t, exit.Failed, `cell "two" not found`)
 	d.workload("unsatisfied", func(w *api.WorkloadStatus) { w.Reason = "no cell for 1 of 2 replicas" })
 	d.run("", "cells", "drain", "one", "--timeout", "10ms").expectError(t, exit.Failed, "not empty after 10ms",
-		"spread.web (ready, no cell for 1 of 2 replicas)")
+		"web (ready, no cell for 1 of 2 replicas)")
 
 	want := fmt.Sprintf("28 %q", "\x00\x00\x00\x00\x00\x00\x00\xa1\x01")
 	if joined := strings.Join(d.requests, "\n"); !strings.Contains(joined, want) {

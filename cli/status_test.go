@@ -27,7 +27,7 @@ func sampleStatus(d *fakeDaemon) api.Status {
 		Workloads: []api.WorkloadStatus{{Key: "spread.api", Runtime: "process", Replicas: 2, Ready: 1,
 			State: "unsatisfied", Reason: "1 cell is too few", Instances: []api.InstanceInfo{
 				{Cell: ownActor, State: "ready", Address: "192.0.2.1", Ports: []uint16{8080, 8443}, Placed: true},
-				{Cell: "00000000000000b2", State: "backoff", Restarts: 3, Placed: false}}}},
+				{Cell: "00000000000000b2", Slot: 1, State: "backoff", Restarts: 3, Placed: false}}}},
 		Conflicts:  []api.ConflictInfo{{Key: key, Digest: entries.Digest, Values: entries.Entries}},
 		Alarms:     []api.Alarm{{Severity: "critical", Text: "disk is full\x1b[1m", Hint: "free some"}},
 		NeedsHuman: true,
@@ -128,7 +128,7 @@ func TestExplain(t *testing.T) {
 	d := newFake(t)
 	d.hold(web2)
 	r := d.run("", "explain", "web")
-	for _, want := range []string{"spread.web: unsatisfied, one cell lacks memory", "placed", "denied?[2J"} {
+	for _, want := range []string{"web: unsatisfied, one cell lacks memory", "placed", "denied?[2J"} {
 		if !strings.Contains(r.output, want) {
 			t.Errorf("explain lacks %q:\n%s", want, r.output)
 		}

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"colloid.net/cli/client"
 	"colloid.net/cli/workloads"
 	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
@@ -140,7 +141,7 @@ func makePlan(b api.Backup, saved []api.BackupDefinition, t target, now cluster)
 			continue
 		}
 		if err := checkRestorable(b, s, d, now); err != nil {
-			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", d.Key, b.ID, err)
+			return nil, fmt.Errorf("%s cannot be restored from backup %s, because %w", client.NameOf(d.Key), b.ID, err)
 		}
 
 		p.create = append(p.create, d)
@@ -270,7 +271,7 @@ func (p *plan) describe() (lines []string) {
 	}
 
 	for _, d := range p.create {
-		line := "create " + d.Key + ", " + workload.Summary(d.Spec)
+		line := "create " + client.NameOf(d.Key) + ", " + workload.Summary(d.Spec)
 		if d.Spec.Job && d.Spec.Schedule == "" && d.Spec.Replicas > 0 {
 			line += "; it runs again"
 		}
@@ -281,7 +282,7 @@ func (p *plan) describe() (lines []string) {
 	}
 
 	for _, key := range p.kept {
-		lines = append(lines, "keep the present definition of "+key)
+		lines = append(lines, "keep the present definition of "+client.NameOf(key))
 	}
 
 	for _, name := range p.skipped {

@@ -45,16 +45,16 @@ func TestPlan(t *testing.T) {
 		now    cluster
 		want   string
 	}{
-		{whole, "", cluster{}, "create volume db-0, create volume db-1, create volume wiki-0, create stateful.db, create spread.web, " +
-			"create stateful.wiki, SKIP volume old-0"},
-		{whole, "shop", running, "REPLACE the data of volume db-0, REPLACE the data of volume db-1, create spread.web, " +
-			"keep the present definition of stateful.db"},
+		{whole, "", cluster{}, "create volume db-0, create volume db-1, create volume wiki-0, create db, create web, " +
+			"create wiki, SKIP volume old-0"},
+		{whole, "shop", running, "REPLACE the data of volume db-0, REPLACE the data of volume db-1, create web, " +
+			"keep the present definition of db"},
 		{whole, "wiki", running, "REPLACE the data of volume wiki-0"},
 		// The other replica must not start empty, and must not be replaced if it exists.
-		{whole, "db-1", cluster{}, "create volume db-0, create volume db-1, create stateful.db"},
-		{whole, "db-1", cluster{volumes: map[string]bool{"db-0": true}}, "create volume db-1, create stateful.db"},
+		{whole, "db-1", cluster{}, "create volume db-0, create volume db-1, create db"},
+		{whole, "db-1", cluster{volumes: map[string]bool{"db-0": true}}, "create volume db-1, create db"},
 		{whole, "old-0", cluster{}, "no workload uses volume old-0"},
-		{partial, "shop", cluster{}, "stateful.db cannot be restored from backup b"},
+		{partial, "shop", cluster{}, "db cannot be restored from backup b"},
 	} {
 		p, err := makePlan(c.backup, definitionsOf(t, shop), targetIn(c.backup, c.name), c.now)
 		if err != nil {

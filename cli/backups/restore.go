@@ -253,7 +253,7 @@ func (r *restore) execute(p *plan) error {
 	}
 
 	for _, d := range p.create {
-		r.app.Data("%s created", d.Key)
+		r.app.Data("%s created", client.NameOf(d.Key))
 	}
 
 	return incomplete

@@ -169,6 +169,9 @@ func understand(reply []byte, document any) error {
 
 // Explain converts an error from call into a failure prefixed with the subject of the request.
 func (s *Session) Explain(what string, err error) error {
+	key := what
+	what = NameOf(what)
+
 	var f *exit.Error
 	var refused *api.ReplyError
 	switch {
@@ -177,7 +180,7 @@ func (s *Session) Explain(what string, err error) error {
 	case errors.Is(err, api.ErrNotFound):
 		return exit.Errorf(exit.Failed, "%s: not found", what)
 	case errors.As(err, &refused):
-		text := strings.TrimPrefix(refused.Error(), what+": ") // avoid repeating the key
+		text := strings.TrimPrefix(refused.Error(), key+": ") // avoid repeating the key
 		return exit.Errorf(exit.Failed, "%s: %s%s", what, output.Printable(text), hint(refused.Errno, text))
 	}
 
@@ -251,7 +254,8 @@ var WorkloadKinds = []workload.Kind{workload.KindSpread, workload.KindStateful, 
 // FullKey is like Keys, but refuses a project. The cell chooses a project's workloads, so a command that signs a grant
 // or deletes must not follow it.
 func (s *Session) FullKey(name string) (string, error) {
-	keys, err := s.Keys(name)
+	name = s.Qualify(name)
+	keys, err := s.keys(name)
 	if err != nil {
 		return "", err
 	}
@@ -277,7 +281,9 @@ func (s *Session) Each(name string, f func(key string) error) error {
 
 // Keys returns the keys that a name selects: the key itself, "spread.web" for the shorthand "web", or else the
 // workloads of the project with that name. Without an error, there is at least one.
-func (s *Session) Keys(name string) ([]string, error) {
+func (s *Session) Keys(name string) ([]string, error) { return s.keys(s.Qualify(name)) }
+
+func (s *Session) keys(name string) ([]string, error) {
 	if !workload.ValidName(name) {
 		if !strings.Contains(name, ".") || len(name) > KeyLengthMax || output.Printable(name) != name {
 			return nil, exit.Errorf(exit.Usage, "invalid key %.80q: use a workload name, or a key such as spread.web", name)

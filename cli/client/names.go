@@ -7,6 +7,7 @@ import (
 
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
+	"colloid.net/internal/workload"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -95,9 +96,12 @@ func (s *Session) WorkloadKeys() (all []string, err error) {
 	return all, nil
 }
 
-// NameOf returns a workload's name without its kind.
+// NameOf returns a workload's name without its kind, which is how all output calls it. Other keys are returned unchanged.
 func NameOf(key string) string {
-	_, name, _ := strings.Cut(key, ".")
+	kind, name, found := strings.Cut(key, ".")
+	if !found || !slices.Contains(WorkloadKinds, workload.Kind(kind)) {
+		return key
+	}
 	return name
 }
 

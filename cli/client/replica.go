@@ -129,7 +129,7 @@ func Known(status *api.Status, key string) error {
 			return nil
 		}
 	}
-	return exit.Errorf(exit.Failed, "workload %s not found: see colloid status", output.Printable(key))
+	return exit.Errorf(exit.Failed, "workload %s not found: see colloid status", output.Printable(NameOf(key)))
 }
 
 // Name formats the reference with the workload's short name.
@@ -201,7 +201,8 @@ func FindReplica(a *App, s *Session, text string) (*Replica, *api.Status, error)
 	case err != nil:
 		return nil, nil, err
 	case len(found) == 0:
-		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`", output.Printable(text), output.Printable(key))
+		return nil, nil, exit.Errorf(exit.Failed, "%s has no instances yet: see `colloid explain %s`",
+			output.Printable(text), output.Printable(NameOf(key)))
 	case len(found) > 1:
 		return nil, nil, exit.Errorf(exit.Usage, "%s matches %d replicas: choose one from %s to %s", output.Printable(text), len(found),
 			found[0].Name(), found[len(found)-1].Name())

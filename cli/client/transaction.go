@@ -127,7 +127,7 @@ func (t *transaction) add(code api.Code, request api.WriteRequest) (err error) {
 	}
 
 	if err := t.AuthorizeChange(trust.PublicKey(t.Key), change.Key, change.Value); err != nil {
-		return exit.Errorf(exit.Failed, "%s: not authorized: %w", change.Key, err)
+		return exit.Errorf(exit.Failed, "%s: not authorized: %w", NameOf(change.Key), err)
 	}
 	if code != api.CodeValidate {
 		t.changes = append(slices.DeleteFunc(t.changes, func(c protocol.Change) bool { return c.Key == change.Key }), change)

@@ -21,7 +21,7 @@ func (s *Session) Write(code api.Code, request api.WriteRequest) error {
 	_, err := s.Do(code, request.Append(nil))
 	switch _, changed := errors.AsType[*api.ConflictError](err); {
 	case changed && s.transaction != nil:
-		return errCompareAndSet("compare-and-set failed: " + request.Key + " was changed after it was read")
+		return errCompareAndSet("compare-and-set failed: " + NameOf(request.Key) + " was changed after it was read")
 	case !NeedsSignature(err):
 		return err
 	case s.transaction != nil:
@@ -207,7 +207,7 @@ func CheckWasSigned(s *Session, key string, spec []byte) error {
 
 	view, err := s.TrustView(key)
 	if err == nil && !slices.Contains(view.History[key], sha256.Sum256(spec)) {
-		return exit.Errorf(exit.Failed, "%s: this cell has never seen that version signed: apply it from its file", key)
+		return exit.Errorf(exit.Failed, "%s: this cell has never seen that version signed: apply it from its file", NameOf(key))
 	}
 
 	return err

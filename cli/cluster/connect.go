@@ -168,7 +168,7 @@ func leftRunning(left []api.LeftInstance) error {
 		fmt.Sprintf("left the cluster, but %s still %s here:", output.Counted(len(left), "instance"), run),
 	}}
 	for _, l := range left {
-		line := fmt.Sprintf("%s/%d", output.Printable(l.Key), l.Slot)
+		line := fmt.Sprintf("%s/%d", output.Printable(client.NameOf(l.Key)), l.Slot)
 		if l.PID > 0 {
 			line += fmt.Sprintf(", process %d: stop it with `kill %d`", l.PID, l.PID)
 		}

@@ -218,9 +218,9 @@ func leftOn(status *api.Status, id string) []string {
 			if i.Cell != id || i.ExitCode != nil || i.State == "unreachable" {
 				continue
 			}
-			text := fmt.Sprintf("%s (%s)", w.Key, output.Printable(string(i.State)))
+			text := fmt.Sprintf("%s (%s)", client.NameOf(w.Key), output.Printable(string(i.State)))
 			if w.State == "unsatisfied" {
-				text = fmt.Sprintf("%s (%s, %s)", w.Key, output.Printable(string(i.State)), output.Printable(w.Reason))
+				text = fmt.Sprintf("%s (%s, %s)", client.NameOf(w.Key), output.Printable(string(i.State)), output.Printable(w.Reason))
 			}
 			left = append(left, text)
 		}

@@ -68,7 +68,7 @@ A cell with workloads of its own joins only with --merge, which adds them to the
 	}
 
 	command.Flags().BoolVar(&merge, "merge", false, "add this cell's workloads to the other cluster")
-	command.Flags().DurationVar(&wait, "wait", 15*time.Minute, "how long to wait for approval; 0 prints the code and fails")
+	command.Flags().DurationVar(&wait, "timeout", 15*time.Minute, "how long to wait for approval; 0 prints the code and fails")
 	host.RegisterCellFlags(&a.Cell, command.Flags())
 	return command
 }
@@ -149,6 +149,7 @@ func admissionCall(a *client.App, request api.AdmissionRequest, show func(api.Ad
 
 // TokenCommand returns `colloid cluster token`.
 func TokenCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
 	var generate bool
 	command := &cobra.Command{
 		Use:   "token",
@@ -164,15 +165,16 @@ in --join-token-file admit each other, until the first cell is revoked.`,
 		RunE: func(*cobra.Command, []string) error {
 			if !generate {
 				return admissionCall(a, api.AdmissionRequest{Action: api.AdmissionToken},
-					func(r api.AdmissionReply) { a.Data("%s", r.Token) })
+					func(r api.AdmissionReply) { printToken(a, format, r.Token) })
 			}
-			a.Data("%s", api.GenerateToken())
+			printToken(a, format, api.GenerateToken())
 			return nil
 		},
 	}
 
 	command.Flags().BoolVar(&generate, "generate", false, "print a new token for --join-token-file")
 	command.AddCommand(tokenCreateCommand(a), tokenListCommand(a), tokenRevokeCommand(a), tokenRotateCommand(a))
+	format.Register(command)
 	return command
 }
 

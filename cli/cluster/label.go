@@ -13,7 +13,8 @@ import (
 )
 
 func labelCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
+	var format client.OutputFormat
+	command := &cobra.Command{
 		Use:               "label CELL [NAME=VALUE | NAME-]...",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Show or change the labels of a cell",
@@ -38,12 +39,19 @@ across restarts, and takes effect at once, or when the cell is back. Instances w
 				changes[name] = value
 			}
 
-			return a.With(func(s *client.Session) error { return label(a, s, arguments[0], changes) })
+			if format == client.FormatJSON && len(changes) > 0 {
+				return exit.Errorf(exit.Usage, "-o json shows labels, and cannot be combined with changes")
+			}
+
+			return a.With(func(s *client.Session) error { return label(a, s, arguments[0], changes, format) })
 		},
 	}
+
+	format.Register(command)
+	return command
 }
 
-func label(a *client.App, s *client.Session, name string, changes map[string]string) error {
+func label(a *client.App, s *client.Session, name string, changes map[string]string, format client.OutputFormat) error {
 	status, err := s.Status(false)
 	if err != nil {
 		return err
@@ -54,6 +62,11 @@ func label(a *client.App, s *client.Session, name string, changes map[string]str
 		return err
 	}
 
+	if format == client.FormatJSON {
+		labels := map[string]string{} // not null
+		maps.Copy(labels, cell.Labels)
+		return a.PrintJSON(labels)
+	}
 	if len(changes) == 0 {
 		for _, name := range slices.Sorted(maps.Keys(cell.Labels)) {
 			a.Data("%s=%s", name, cell.Labels[name])

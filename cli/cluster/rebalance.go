@@ -66,7 +66,7 @@ func printMoves(a *client.App, s *client.Session, moves []api.Move) error {
 
 	t := output.NewTable(a.Output, "WORKLOAD", "SLOT", "FROM", "TO")
 	for _, m := range moves {
-		t.Row(m.Key, fmt.Sprint(m.Slot), hosts[m.From], hosts[m.To])
+		t.Row(client.NameOf(m.Key), fmt.Sprint(m.Slot), hosts[m.From], hosts[m.To])
 	}
 
 	return t.Flush()

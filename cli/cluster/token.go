@@ -17,7 +17,16 @@ func describeExpiry(token api.JoinToken) string {
 	return token.Expires.Format(time.RFC3339)
 }
 
+func printToken(a *client.App, format client.OutputFormat, token string) {
+	if format == client.FormatJSON {
+		_ = a.PrintJSON(map[string]string{"token": token}) // a failed write is reported when the command ends
+		return
+	}
+	a.Data("%s", token)
+}
+
 func tokenCreateCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
 	request := api.AdmissionRequest{Action: api.AdmissionCreateToken}
 	command := &cobra.Command{
 		Use:   "create",
@@ -31,12 +40,13 @@ until it expires, it is revoked, or a cell is revoked.`,
 				for _, token := range r.Tokens {
 					a.Talk("token ID: %s, expires: %s", output.Printable(token.ID), describeExpiry(token))
 				}
-				a.Data("%s", r.Token)
+				printToken(a, format, r.Token)
 			})
 		},
 	}
 
 	command.Flags().DurationVar(&request.For, "ttl", 24*time.Hour, "how long the token is valid; 0 for no limit")
+	format.Register(command)
 	return command
 }
 

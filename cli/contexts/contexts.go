@@ -124,8 +124,30 @@ func useCommand(a *client.App) *cobra.Command {
 	}
 }
 
+// contextRow is one element of `colloid context ls -o json`.
+type contextRow struct {
+	Name    string   `json:"name"`
+	Current bool     `json:"current"`
+	Cells   []string `json:"cells,omitempty"`
+}
+
+func contextRows(contexts *client.Contexts) []contextRow {
+	current := cmp.Or(contexts.Current, client.LocalContext)
+	rows := []contextRow{{Name: client.LocalContext, Current: current == client.LocalContext}}
+	for _, name := range slices.Sorted(maps.Keys(contexts.All)) {
+		row := contextRow{Name: name, Current: name == current}
+		for _, cell := range contexts.All[name].Cells {
+			row.Cells = append(row.Cells, cell.String())
+		}
+		rows = append(rows, row)
+	}
+
+	return rows
+}
+
 func listCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
+	var format client.OutputFormat
+	command := &cobra.Command{
 		Use:     "ls",
 		Short:   "List the contexts",
 		Example: "  colloid context ls",
@@ -136,26 +158,25 @@ func listCommand(a *client.App) *cobra.Command {
 				return err
 			}
 
-			mark := func(name string) string {
-				if name == cmp.Or(contexts.Current, client.LocalContext) {
-					return name + " *"
-				}
-				return name
+			rows := contextRows(contexts)
+			if format == client.FormatJSON {
+				return a.PrintJSON(rows)
 			}
 
 			t := output.NewTable(a.Output, "NAME", "CELLS")
-			t.Row(mark(client.LocalContext), "this machine")
-			for _, name := range slices.Sorted(maps.Keys(contexts.All)) {
-				var cells []string
-				for _, cell := range contexts.All[name].Cells {
-					cells = append(cells, cell.String())
+			for _, row := range rows {
+				if row.Current {
+					row.Name += " *"
 				}
-				t.Row(mark(name), strings.Join(cells, ", "))
+				t.Row(row.Name, cmp.Or(strings.Join(row.Cells, ", "), "this machine"))
 			}
 
 			return t.Flush()
 		},
 	}
+
+	format.Register(command)
+	return command
 }
 
 func removeCommand(a *client.App) *cobra.Command {

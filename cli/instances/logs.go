@@ -71,7 +71,7 @@ the log of any replica is unavailable.`,
 	}
 
 	flags := command.Flags()
-	flags.BoolVarP(&f.previous, "previous", "p", false, "show the last removed instance on each cell, such as a failed update")
+	flags.BoolVar(&f.previous, "previous", false, "show the last removed instance on each cell, such as a failed update")
 	flags.BoolVarP(&f.Follow, "follow", "f", false, "stream new output")
 	flags.StringVar(&since, "since", "", "show lines since a duration ago (10m) or a time (2026-01-02T15:04:05Z)")
 	flags.IntVar(&f.Tail, "tail", -1, "number of recent lines to show per replica (-1 for all)")
@@ -208,13 +208,14 @@ func (f *Follower) selectWorkloads(s *client.Session) (err error) {
 	if f.Reference.Index >= 0 {
 		f.name, err = s.FullKey(f.Reference.Workload)
 		f.keys = []string{f.name}
+		f.name = client.NameOf(f.name)
 		return err
 	}
 
 	f.name = f.Reference.Workload
 	f.keys, err = s.Keys(f.name)
 	if len(f.keys) == 1 {
-		f.name = f.keys[0]
+		f.name = client.NameOf(f.keys[0])
 	}
 
 	return err

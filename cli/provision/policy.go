@@ -34,7 +34,8 @@ func checkHelper(name string) error {
 }
 
 func policyShow(a *client.App) *cobra.Command {
-	return &cobra.Command{
+	var format client.OutputFormat
+	command := &cobra.Command{
 		Use:     "show HELPER",
 		Short:   "Print a helper's policy on every host, without comments",
 		Example: "  colloid cluster policy show runnerd",
@@ -45,6 +46,10 @@ func policyShow(a *client.App) *cobra.Command {
 			}
 
 			files, unreachable, err := openAll(command.Context(), a, arguments[0]+".policy")
+			if format == client.FormatJSON && err == nil {
+				return cmp.Or(a.PrintJSON(statementsByHost(files)), missed(unreachable))
+			}
+
 			for _, f := range files {
 				a.Data("%s:", f.machine.destination)
 				for _, s := range f.statements() {
@@ -55,6 +60,22 @@ func policyShow(a *client.App) *cobra.Command {
 			return cmp.Or(err, missed(unreachable))
 		},
 	}
+
+	format.Register(command)
+	return command
+}
+
+// statementsByHost returns the output of `colloid cluster policy show -o json`.
+func statementsByHost(files []*file) map[string][]string {
+	byHost := map[string][]string{}
+	for _, f := range files {
+		statements := []string{}
+		for _, s := range f.statements() {
+			statements = append(statements, f.withoutSecrets(s))
+		}
+		byHost[f.machine.destination.String()] = statements
+	}
+	return byHost
 }
 
 func policyAdd(a *client.App) *cobra.Command {

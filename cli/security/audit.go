@@ -44,11 +44,13 @@ directly, so they need root and no running daemon.`,
 		Example: "  colloid cluster audit log\n  colloid cluster audit verify",
 	}
 
+	var format client.OutputFormat
 	tail := &cobra.Command{
 		Use: "tail [HELPER...]", Short: "Print the latest journal entries", Example: "  colloid cluster audit tail runnerd -n 50",
-		RunE: on(func(j journals) error { return tailJournals(a, j, int(count)) }),
+		RunE: on(func(j journals) error { return tailJournals(a, j, int(count), format) }),
 	}
 
+	format.Register(tail)
 	tail.Flags().Uint16VarP(&count, "lines", "n", 20, "number of entries")
 	verify := &cobra.Command{
 		Use: "verify [HELPER...]", Short: "Verify the journals or an exported ledger, and name the first broken entry",
@@ -91,13 +93,14 @@ takes an earlier export.`,
 	return command
 }
 
-func tailJournals(a *client.App, all journals, count int) error {
+func tailJournals(a *client.App, all journals, count int, format client.OutputFormat) error {
 	type row struct {
-		helper string
-		audit.Entry
+		Helper string `json:"helper"`
+		Number uint64 `json:"number"`
+		Text   string `json:"text"`
 	}
 
-	var rows []row
+	rows := []row{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		entries, err := audit.Tail(all[name], count)
 		if err != nil {
@@ -108,14 +111,19 @@ func tailJournals(a *client.App, all journals, count int) error {
 		}
 
 		for _, e := range entries {
-			rows = append(rows, row{name, e})
+			rows = append(rows, row{name, e.Number, e.Text})
 		}
 	}
 
 	stamp := func(r row) string { return r.Text[:min(len(r.Text), len(audit.TimeLayout))] }
 	slices.SortStableFunc(rows, func(a, b row) int { return cmp.Compare(stamp(a), stamp(b)) })
-	for _, r := range rows[max(0, len(rows)-count):] {
-		a.Data("%-7s %6d %s", r.helper, r.Number, output.Printable(r.Text))
+	rows = rows[max(0, len(rows)-count):]
+	if format == client.FormatJSON {
+		return a.PrintJSON(rows)
+	}
+
+	for _, r := range rows {
+		a.Data("%-7s %6d %s", r.Helper, r.Number, output.Printable(r.Text))
 	}
 
 	return nil

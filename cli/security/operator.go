@@ -41,21 +41,36 @@ private: anyone who can read it can act as you.`,
 			Args:    cobra.NoArgs,
 			RunE:    func(*cobra.Command, []string) error { return makeOperatorKey(a) },
 		},
-		&cobra.Command{
-			Use:     "show",
-			Short:   "Print the host policy line for your key",
-			Example: "  colloid trust operator show",
-			Args:    cobra.NoArgs,
-			RunE: func(*cobra.Command, []string) error {
-				key, err := client.OperatorKey(a)
-				if err == nil {
-					a.Data("%s", OperatorLine(a, key))
-				}
-				return err
-			},
-		},
+		operatorShowCommand(a),
 	)
 
+	return command
+}
+
+func operatorShowCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
+	command := &cobra.Command{
+		Use:     "show",
+		Short:   "Print the host policy line for your key",
+		Example: "  colloid trust operator show",
+		Args:    cobra.NoArgs,
+		RunE: func(*cobra.Command, []string) error {
+			key, err := client.OperatorKey(a)
+			if err != nil {
+				return err
+			}
+
+			line := OperatorLine(a, key)
+			if format == client.FormatJSON {
+				return a.PrintJSON(map[string]string{"key": fmt.Sprintf("%x", key.Public()), "statement": line})
+			}
+
+			a.Data("%s", line)
+			return nil
+		},
+	}
+
+	format.Register(command)
 	return command
 }
 

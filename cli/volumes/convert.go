@@ -150,7 +150,7 @@ func (v *conversion) readMembers() error {
 				continue
 			}
 			if client.InConflict(stored) {
-				return exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve` first", key)
+				return exit.Errorf(exit.Conflict, "%s is in conflict: run `colloid resolve` first", client.NameOf(key))
 			}
 			v.members = append(v.members, member{key, spec, stored})
 		}
@@ -200,7 +200,7 @@ func (v *conversion) check(kind string) error {
 	sizes := map[string]bool{} // whether each volume has size=
 	for _, m := range v.members {
 		if _, err := workload.Encode(m.spec.WithKind(kind == api.ReplicationSync)); err != nil {
-			return fmt.Errorf("%s: %w", m.key, err)
+			return fmt.Errorf("%s: %w", client.NameOf(m.key), err)
 		}
 		for _, volume := range m.spec.Volumes {
 			sizes[volume.Name] = sizes[volume.Name] || volume.SizeMiB != 0
@@ -237,7 +237,7 @@ func (v *conversion) check(kind string) error {
 func (v *conversion) noteRemovedSettings(kind string) {
 	for _, m := range v.members {
 		for _, change := range workload.Diff(m.spec, m.spec.WithKind(kind == api.ReplicationSync)) {
-			v.app.Talk("%s: %s", m.key, change)
+			v.app.Talk("%s: %s", client.NameOf(m.key), change)
 		}
 	}
 }
@@ -267,7 +267,7 @@ func (v *conversion) write(kind string, phase workload.Conversion) error {
 
 			value, err := workload.Encode(spec)
 			if err != nil {
-				return fmt.Errorf("%s: %w", m.key, err)
+				return fmt.Errorf("%s: %w", client.NameOf(m.key), err)
 			}
 
 			expect, err := client.Expectation(m.stored)

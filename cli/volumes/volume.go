@@ -45,9 +45,16 @@ func onVolume(a *client.App, command *cobra.Command, run func(c *volumeClient, a
 		return a.With(func(s *client.Session) error {
 			c := &volumeClient{VolumeStatus: api.VolumeStatus{Name: arguments[0]}, ctx: command.Context(), app: a, session: s}
 			c.timeout, _ = command.Flags().GetDuration("timeout") // only commands that wait have it
-			if err := c.refresh(); err != nil {
+			err := c.refresh()
+			if err != nil { // the name may be that of a Compose service
+				service, _, _ := strings.Cut(arguments[0], "/")
+				c.Name = s.Qualify(service) + strings.TrimPrefix(arguments[0], service)
+				err = c.refresh()
+			}
+			if err != nil {
 				return err
 			}
+
 			return run(c, arguments[1:])
 		})
 	}

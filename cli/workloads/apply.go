@@ -23,12 +23,12 @@ func ApplyCommand(a *client.App) *cobra.Command {
 	var builderName string
 
 	command := &cobra.Command{
-		Use:   "apply -f FILE",
+		Use:   "apply [-f FILE]",
 		Short: "Create or update workloads from a file",
 		Long: `Validates all files, compares them with the cluster and writes the workloads that differ. Nothing is written
-if any block is invalid. The result for each key is printed on standard output:
+if any block is invalid. The result for each workload is printed on standard output:
 
-  spread.web created|updated|unchanged|retried|conflict
+  web created|updated|unchanged|retried|conflict
 
 A key that has concurrent values, or that changed during the command, is a conflict and is left unchanged
 unless --force is given. Applying the same file again changes nothing, except that a failed rollout is retried.
@@ -37,13 +37,14 @@ An image tag is resolved when it is first applied, when the image line changes, 
 loaded or pushed under it within the last hour. To follow a tag that has moved in the registry, use --pull.
 Workloads that are not in the file are kept; remove them with "colloid delete".
 
+Without -f, it reads the Compose file of the working directory and its override file, or those in $COMPOSE_FILE.
+
 To apply exactly the changes that you have reviewed, pass the digest from --dry-run -o json to --seen.
 
 A new volume with from=, or for a writable Compose mount such as ./data, is filled from that local directory before its
 workload first starts, and apply waits for that. If it is interrupted, run it again. A volume is never filled twice.`,
-		Example:    "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
-		Args:       cobra.NoArgs,
-		SuggestFor: []string{"up", "deploy"},
+		Example: "  colloid apply -f compose.yaml --wait\n  colloid apply -f web.colloid --set TAG=1.27 --dry-run",
+		Args:    cobra.NoArgs,
 		RunE: func(command *cobra.Command, _ []string) error {
 			if build {
 				files.build = func(project *compose.Project, all []desired) error {
@@ -172,7 +173,7 @@ func (f applyFlags) checkPlan(s *client.Session, steps []step, orphans []string)
 
 func warnOfOrphans(a *client.App, keys []string) {
 	for _, key := range keys {
-		a.Talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", key)
+		a.Talk("warning: %s is no longer in the project; `colloid apply --remove-orphans` deletes it", client.NameOf(key))
 	}
 }
 
@@ -186,7 +187,7 @@ func warnOfDenials(ctx context.Context, a *client.App, steps []step) {
 		request := operator.Request{Operation: operator.OperationCheck, Spec: st.encoded, Launch: st.launch}
 		_ = askRunnerd(ctx, a, request, nil, func(r operator.Reply) { // apply also works without a local runnerd
 			if r.Denial != "" {
-				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", st.key, r.Denial)
+				a.Talk("warning: %s cannot run on hosts with this host's runnerd.policy: %s", client.NameOf(st.key), r.Denial)
 			}
 		})
 	}
@@ -204,7 +205,7 @@ func applySteps(a *client.App, s *client.Session, steps []step, force bool) erro
 		if err != nil {
 			return err
 		}
-		a.Data("%s %s", st.key, result)
+		a.Data("%s %s", client.NameOf(st.key), result)
 		if result == conflicted {
 			code = exit.Conflict
 		}
@@ -268,14 +269,14 @@ func lostRace(a *client.App, st step, now *api.Entries) applyResult {
 		return conflicted
 	}
 
-	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", st.key)
+	a.Talk("colloid: %s was modified concurrently; review it with `colloid diff` and apply again", client.NameOf(st.key))
 	return conflicted
 }
 
 func printPlan(a *client.App, steps []step, force bool) error {
 	code := exit.OK
 	for _, st := range steps {
-		a.Data("%s %s (dry run)", st.key, st.applyResult)
+		a.Data("%s %s (dry run)", client.NameOf(st.key), st.applyResult)
 		printChanges(a, st)
 		if st.applyResult == conflicted && !force {
 			adviseConflict(a, st.held)
@@ -298,9 +299,10 @@ func printChanges(a *client.App, st step) {
 
 // DiffCommand returns `colloid diff`.
 func DiffCommand(a *client.App) *cobra.Command {
+	var format client.OutputFormat
 	var files fileFlags
 	command := &cobra.Command{
-		Use:     "diff -f FILE",
+		Use:     "diff [-f FILE]",
 		Short:   "Compare a file with the workloads in the cluster",
 		Long:    `Prints the changes that "colloid apply" would make, without making them.`,
 		Example: "  colloid diff -f web.colloid",
@@ -317,6 +319,9 @@ func DiffCommand(a *client.App) *cobra.Command {
 					return err
 				}
 				warnOfOrphans(a, orphans)
+				if format == client.FormatJSON {
+					return printPlanJSON(a, steps, false)
+				}
 				return printDifferences(a, steps)
 			})
 		},
@@ -324,6 +329,7 @@ func DiffCommand(a *client.App) *cobra.Command {
 
 	files.register(command)
 	files.registerPull(command)
+	format.Register(command)
 	return command
 }
 
@@ -338,7 +344,7 @@ func printDifferences(a *client.App, steps []step) error {
 			code = exit.Conflict
 		}
 
-		a.Data("%s %s", st.key, map[applyResult]string{
+		a.Data("%s %s", client.NameOf(st.key), map[applyResult]string{
 			created: "is new", updated: "differs", conflicted: "is in conflict"}[st.applyResult])
 		printChanges(a, st)
 	}

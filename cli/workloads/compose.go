@@ -22,13 +22,17 @@ import (
 func ConvertCommand(a *client.App) *cobra.Command {
 	var files fileFlags
 	command := &cobra.Command{
-		Use:   "convert -f compose.yaml",
+		Use:   "convert [-f FILE]",
 		Short: "Print a Compose project as native configuration",
 		Long: `Prints the workloads that "colloid apply" would create from Compose files. It needs no daemon. The output
 contains the values of variables, including secrets that come from the environment.`,
 		Example: "  colloid convert -f compose.yaml > shop.colloid",
 		Args:    cobra.NoArgs,
 		RunE: func(*cobra.Command, []string) error {
+			if err := files.useDefaultFiles(a); err != nil {
+				return err
+			}
+
 			project, err := files.openProject(a)
 			if err != nil {
 				return err
@@ -171,7 +175,7 @@ func checkNewGroups(blocks []workload.Block, specs map[string]*workload.Spec, gr
 		if isNew && len(unread) > 0 {
 			return rejected(fmt.Sprintf("%s would start on a new volume, but its data may be in an unused group of the project: %s; "+
 				"to continue with that data, add `x-colloid: {group: %s}` to the service; if the volume is new, use `apply --force`",
-				block.Key(), strings.Join(unread, ", "), unread[0]))
+				client.NameOf(block.Key()), strings.Join(unread, ", "), unread[0]))
 		}
 	}
 
@@ -188,7 +192,7 @@ func prepareProject(a *client.App, f fileFlags, p *compose.Project) (all []desir
 
 	for _, block := range blocks {
 		if old := specs[block.Key()]; old != nil && old.Project != p.Name {
-			return nil, nil, rejected(block.Key() + " exists outside this project; delete it, or use another --project-name")
+			return nil, nil, rejected(client.NameOf(block.Key()) + " exists outside this project; delete it, or use another --project-name")
 		}
 
 		d, err := f.prepareBlock(a, block)

@@ -15,20 +15,19 @@ func DeleteCommand(a *client.App) *cobra.Command {
 	var files fileFlags
 	var force bool
 	command := &cobra.Command{
-		Use:   "delete KEY... | -f FILE | -p PROJECT",
+		Use:   "delete NAME... | -f FILE | -p PROJECT",
 		Short: "Delete workloads",
 		Long: `Deletes the named workloads, or all workloads in a file, and stops their instances. A workload named on the
 command line must exist. Missing workloads in a file are ignored. A Compose file, or -p alone, selects a
 whole project.`,
 		Example:           "  colloid delete web\n  colloid delete -f web.colloid",
 		ValidArgsFunction: a.CompleteKeys,
-		SuggestFor:        []string{"down", "rm"},
 		RunE: func(_ *cobra.Command, keys []string) error {
 			if project := files.compose.Name; project != "" && len(keys)+len(files.files) == 0 {
 				return a.Change(func(s *client.Session) error { return deleteProject(a, s, project, force) })
 			}
 			if (len(keys) > 0) == (len(files.files) > 0) {
-				return exit.Errorf(exit.Usage, "specify either keys or -f FILE")
+				return exit.Errorf(exit.Usage, "specify either workloads, -f FILE or -p PROJECT")
 			}
 
 			if project, err := files.openProject(a); err != nil {
@@ -71,7 +70,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 			return err
 		}
 		if len(client.LiveValues(entries)) == 0 && mustExist {
-			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
+			return exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
 		}
 
 		held = append(held, entries)
@@ -85,7 +84,7 @@ func deleteAll(a *client.App, s *client.Session, names []string, mustExist, forc
 			return err
 		}
 
-		a.Data("%s %s", entries.Key, result)
+		a.Data("%s %s", client.NameOf(entries.Key), result)
 		if result == conflicted {
 			code = exit.Conflict
 		} else {
@@ -125,7 +124,7 @@ func deleteOne(a *client.App, s *client.Session, entries *api.Entries, force boo
 	var changed *api.ConflictError
 	err = s.Write(api.CodeDelete, api.WriteRequest{Expect: expect, Key: entries.Key})
 	if errors.As(err, &changed) {
-		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", entries.Key)
+		a.Talk("colloid: %s was modified concurrently; review it with `colloid get` and delete again", client.NameOf(entries.Key))
 		return conflicted, nil
 	}
 

@@ -39,7 +39,7 @@ func fetchSources(a *client.App, d *desired, block workload.Block) error {
 
 	plain, err := workload.EncodeEnvironment(environment)
 	if err != nil {
-		return fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+		return fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
 	}
 
 	d.environment = plain
@@ -96,13 +96,14 @@ func seal(s *client.Session, d *desired, store bool) error {
 		return s.Explain(d.key, err)
 	}
 	if len(reply) < len(d.spec.EnvironmentDigest) {
-		return exit.Errorf(exit.Failed, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version", d.key)
+		return exit.Errorf(exit.Failed, "%s: cannot decode the daemon's reply: check that colloid and meshd are the same version",
+			client.NameOf(d.key))
 	}
 
 	d.spec.EnvironmentDigest, d.warning = [32]byte(reply), string(reply[32:])
 	encoded, err := workload.Encode(d.spec)
 	if err != nil {
-		return exit.Errorf(exit.Usage, "%s: %s: %w", d.place, d.key, err)
+		return exit.Errorf(exit.Usage, "%s: %s: %w", d.place, client.NameOf(d.key), err)
 	}
 
 	d.encoded = encoded
@@ -117,7 +118,7 @@ func storeEnvironments(a *client.App, s *client.Session, steps []step) error {
 			return err
 		}
 		if st.warning != "" {
-			a.Talk("warning: %s: %s", st.key, st.warning)
+			a.Talk("warning: %s: %s", client.NameOf(st.key), st.warning)
 		}
 	}
 

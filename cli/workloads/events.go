@@ -92,6 +92,10 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 		p.since = max(p.since, p.newest.UnixMilli()+1)
 	}
 
+	if p.source == "" {
+		p.name = s.Qualify(p.name)
+	}
+
 	p.source = s.Path
 	events, err := events(s, p.after)
 	if err != nil || len(events) == 0 {

@@ -50,7 +50,7 @@ func explainWorkload(a *client.App, s *client.Session, name string, format clien
 		return err
 	}
 
-	a.Data("%s: %s%s", e.Key, output.Printable(string(e.State)), reason(client.WithHostNames(status, e.Reason)))
+	a.Data("%s: %s%s", client.NameOf(e.Key), output.Printable(string(e.State)), reason(client.WithHostNames(status, e.Reason)))
 	for _, note := range e.Notes {
 		a.Data("%s", output.Printable(note))
 	}

@@ -46,6 +46,23 @@ func (f *fileFlags) register(command *cobra.Command) {
 	registerVariables(command, &f.variables)
 }
 
+// useDefaultFiles selects the Compose files of the working directory, unless -f was given.
+func (f *fileFlags) useDefaultFiles(a *client.App) (err error) {
+	if len(f.files) > 0 || f.selfContained {
+		return nil
+	}
+
+	f.files, err = compose.DefaultFiles(f.compose.EnvFiles)
+	if err != nil {
+		return rejected(err.Error())
+	}
+	if len(f.files) > 0 {
+		a.Talk("using %s", strings.Join(f.files, ", "))
+	}
+
+	return nil
+}
+
 // registerPull adds the flag of the commands that resolve image tags.
 func (f *fileFlags) registerPull(command *cobra.Command) {
 	command.Flags().BoolVar(&f.pull, "pull", false, "move to the images that the tags name now")
@@ -159,6 +176,10 @@ func relatedKeys(status *api.Status, all []desired) (keys []string) {
 // loadFiles reads and validates all files. It returns either all workloads or one failure that lists every error.
 // orphans lists the workloads of a Compose project that its files no longer define.
 func loadFiles(a *client.App, flags fileFlags) (all []desired, orphans []string, err error) {
+	if err := flags.useDefaultFiles(a); err != nil {
+		return nil, nil, err
+	}
+
 	project, err := flags.openProject(a)
 	if project != nil {
 		all, orphans, err = prepareProject(a, flags, project)
@@ -203,7 +224,7 @@ func placeOf(block workload.Block) string {
 
 func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desired, error)) ([]desired, error) {
 	if len(flags.files) == 0 {
-		return nil, exit.Errorf(exit.Usage, "specify a configuration file with -f FILE, or -f - for standard input")
+		return nil, exit.Errorf(exit.Usage, "this directory has no compose.yaml: specify a configuration file with -f FILE, or -f - for standard input")
 	}
 
 	variables, err := parseVariables(flags.variables)
@@ -231,7 +252,7 @@ func loadKeys(a *client.App, flags fileFlags, prepare func(workload.Block) (desi
 		for _, block := range blocks {
 			d, err := prepare(block)
 			if err == nil && places[d.key] != "" {
-				err = fmt.Errorf("%s: %s is already defined at %s", d.place, d.key, places[d.key])
+				err = fmt.Errorf("%s: %s is already defined at %s", d.place, client.NameOf(d.key), places[d.key])
 			}
 			if err != nil {
 				problems = append(problems, err.Error())
@@ -267,12 +288,12 @@ func unusedVariables(variables map[string]string, used map[string]bool, files []
 func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, error) {
 	d := desired{key: block.Key(), spec: block.Spec, place: placeOf(block)}
 	if err := d.spec.CheckSupported(); err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+		return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
 	}
 
 	if f.selfContained {
 		if err := checkSelfContained(block); err != nil {
-			return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+			return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
 		}
 	}
 
@@ -293,7 +314,7 @@ func (f fileFlags) prepareBlock(a *client.App, block workload.Block) (desired, e
 
 	encoded, err := workload.Encode(d.spec)
 	if err != nil {
-		return d, fmt.Errorf("%s: %s: %w", d.place, d.key, err)
+		return d, fmt.Errorf("%s: %s: %w", d.place, client.NameOf(d.key), err)
 	}
 
 	d.encoded = encoded
@@ -328,7 +349,7 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 
 	if !useLocal {
 		if isModule {
-			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", d.key)
+			return fmt.Errorf("%s has no sha256, and its module is on the cells: add the digest to the workload", client.NameOf(d.key))
 		}
 		return nil
 	}
@@ -341,7 +362,7 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("%s has no sha256 and %w", d.key, err)
+			return fmt.Errorf("%s has no sha256 and %w", client.NameOf(d.key), err)
 		}
 		if a.Digests == nil {
 			a.Digests = map[string][sha256.Size]byte{}
@@ -351,7 +372,7 @@ func fillDigest(a *client.App, d *desired, useLocal bool) error {
 	}
 
 	d.spec.ImageDigest = digest
-	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", d.key, d.spec.ImageDigest)
+	d.note = fmt.Sprintf("%s: pinned to the local binary, sha256 %x", client.NameOf(d.key), d.spec.ImageDigest)
 	return nil
 }
 

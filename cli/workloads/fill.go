@@ -22,7 +22,7 @@ func chooseAwaitedData(status *api.Status, stored map[string]*workload.Spec, all
 		d := &all[i]
 		for n := range d.spec.Volumes {
 			if err := c.choose(d, &d.spec.Volumes[n]); err != nil {
-				return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+				return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
 			}
 		}
 	}
@@ -41,7 +41,7 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 	directory, hasSource := d.sources[v.Name]
 	if v.Backing == workload.BackingHost {
 		if hasSource {
-			d.addNote("%s: %s is not copied to the host directory %s", d.key, directory, v.Name)
+			d.addNote("%s: %s is not copied to the host directory %s", client.NameOf(d.key), directory, v.Name)
 		}
 		return nil
 	}
@@ -53,7 +53,7 @@ func (c *dataChoice) choose(d *desired, v *workload.Volume) error {
 	if d.awaitImport && isNew {
 		v.AwaitData = max(v.AwaitData, d.spec.Replicas, 1)
 		v.OnlyImport = true
-		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", d.key, v.Name, group)
+		d.addNote("%s: does not start until volume %s has data: run `colloid volume import %s FILE`", client.NameOf(d.key), v.Name, group)
 	}
 
 	if !hasSource || d.awaitImport {
@@ -116,7 +116,7 @@ func markSharers(all []desired) error {
 		var err error
 		d.encoded, err = workload.Encode(d.spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+			return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
 		}
 	}
 

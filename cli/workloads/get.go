@@ -44,7 +44,7 @@ func printKey(a *client.App, s *client.Session, name string, format client.Outpu
 		return err
 	}
 	if len(client.LiveValues(entries)) == 0 {
-		return exit.Errorf(exit.Failed, "%s: not found", key)
+		return exit.Errorf(exit.Failed, "%s: not found", client.NameOf(key))
 	}
 
 	if format == client.FormatJSON {
@@ -71,11 +71,11 @@ func renderEntries(entries *api.Entries) string {
 	for _, v := range entries.Entries {
 		text, err := client.FormatValue(entries.Key, v)
 		if err != nil {
-			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", entries.Key, len(v.Value))
+			fmt.Fprintf(&b, "# %s: invalid specification (%d bytes)\n", client.NameOf(entries.Key), len(v.Value))
 			continue
 		}
 
-		fmt.Fprintf(&b, "# %s: written by cell %s\n", entries.Key, v.Actor)
+		fmt.Fprintf(&b, "# %s: written by cell %s\n", client.NameOf(entries.Key), v.Actor)
 		if several {
 			text = client.Commented(text)
 		}

@@ -21,7 +21,7 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 			if v.Backing == workload.BackingUnset {
 				isHost, err := isHostDirectory(status, stored, d, v.Name)
 				if err != nil {
-					return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+					return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
 				}
 				if isHost {
 					v.Backing = workload.BackingHost
@@ -30,14 +30,14 @@ func chooseBackings(status *api.Status, stored map[string]*workload.Spec, all []
 
 			if v.Backing == workload.BackingHost {
 				d.addNote("%s: volume %s is a host directory (offered by %s); it is neither replicated nor backed up",
-					d.key, v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
+					client.NameOf(d.key), v.Name, strings.Join(orNoCell(cellsOffering(status, v.Name)), ", "))
 			}
 		}
 
 		var err error
 		d.encoded, err = workload.Encode(d.spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+			return rejected(fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
 		}
 	}
 
@@ -80,7 +80,8 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 				"or host=false", v.Name, name)
 		}
 		if offered {
-			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true", d.key, name, v.Name)
+			d.addNote("%s: volume %s is replicated like the rest of %s; for the host directory, add host=true",
+				client.NameOf(d.key), name, v.Name)
 		}
 
 		return false, nil

@@ -192,7 +192,7 @@ func buildImages(ctx context.Context, a *client.App, builderName string, project
 		for i := range all {
 			if d := &all[i]; d.spec.Image == build.Image {
 				if err := d.pin(pushed); err != nil {
-					return rejected(d.key + ": " + err.Error())
+					return rejected(client.NameOf(d.key) + ": " + err.Error())
 				}
 			}
 		}

@@ -65,7 +65,7 @@ func resolveImages(a *client.App, stored map[string]*workload.Spec, all []desire
 			if !errors.As(err, &f) || f.Code != exit.Usage {
 				code = exit.Failed
 			}
-			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.place, d.key, err))
+			problems = append(problems, fmt.Sprintf("%s: %s: %v", d.place, client.NameOf(d.key), err))
 		}
 	}
 
@@ -97,7 +97,7 @@ func (d *desired) keepImage(ctx context.Context, a *client.App, previous *worklo
 			return d.pin(local)
 		}
 		if local.Digest != fmt.Sprintf("sha256:%x", previous.ImageDigest) {
-			d.addNote("%s: keeping its image; to use the one that was loaded here as %s, load it again", d.key, d.spec.Image)
+			d.addNote("%s: keeping its image; to use the one that was loaded here as %s, load it again", client.NameOf(d.key), d.spec.Image)
 		}
 	}
 
@@ -164,7 +164,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 	}
 
 	copy(d.spec.ImageDigest[:], raw)
-	d.note = fmt.Sprintf("%s: %s is sha256:%x", d.key, d.spec.Image, raw)
+	d.note = fmt.Sprintf("%s: %s is sha256:%x", client.NameOf(d.key), d.spec.Image, raw)
 	if r.Loaded {
 		d.note += ", loaded on this machine"
 	}
@@ -175,7 +175,7 @@ func (d *desired) pin(r *operator.Resolved) error {
 	for _, volume := range r.Volumes {
 		if !d.spec.Mounts(path.Clean(volume)) {
 			d.note += fmt.Sprintf("\nwarning: %s: the image keeps data in %.200q, which is lost at every restart: "+
-				"add a volume there in a stateful block, or a tmpfs if that is intended", d.key, volume)
+				"add a volume there in a stateful block, or a tmpfs if that is intended", client.NameOf(d.key), volume)
 		}
 	}
 

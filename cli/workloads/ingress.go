@@ -198,9 +198,10 @@ func checkRoutes(steps []step) error {
 			for _, earlier := range steps[:i] {
 				for _, other := range earlier.spec.Ingress {
 					if other.Name() == route.Name() {
-						return rejected(st.key + ": ingress " + route.Name() + " is also claimed by " + earlier.key)
+						return rejected(client.NameOf(st.key) + ": ingress " + route.Name() + " is also claimed by " + client.NameOf(earlier.key))
 					} else if other.MixesTLS(route) {
-						return rejected(fmt.Sprintf("%s: ingress %s needs tls=%s, as in %s", st.key, route.Name(), other.TLS, earlier.key))
+						return rejected(fmt.Sprintf("%s: ingress %s needs tls=%s, as in %s",
+							client.NameOf(st.key), route.Name(), other.TLS, client.NameOf(earlier.key)))
 					}
 				}
 			}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"colloid.net/cli/client"
+	"colloid.net/cli/compose"
 	"colloid.net/cli/exit"
 	"colloid.net/cli/instances"
 	"colloid.net/internal/workload"
@@ -46,7 +47,9 @@ runs a second time. Signals are forwarded to it; a second Ctrl-C kills it.
 With -f, the first argument is a service or workload in that file. The job gets its image, variables, files,
 networks and volumes, but not its ports or DNS names. ARGUMENT replaces a Compose service's command and keeps its
 entrypoint. In a workload file it replaces args or, if there are none, command. While a service with a writable volume
-is running, ARGUMENT is required, because a second copy of its program could corrupt the data.`,
+is running, ARGUMENT is required, because a second copy of its program could corrupt the data.
+
+Beside a Compose file, a service needs no -f. To run an image that has the name of a service, add its tag.`,
 		Example: "  colloid run --network shop-default redis:7 redis-cli -h cache ping\n" +
 			"  colloid run -f compose.yaml app ./manage.py clearsessions\n" +
 			"  colloid run -f compose.yaml app pg_dump -h db > backup.sql",
@@ -97,9 +100,34 @@ is running, ARGUMENT is required, because a second copy of its program could cor
 	return command
 }
 
+// openProject returns the Compose project of -f or, if name is one of its services, that of the working directory.
+func (f *jobFlags) openProject(a *client.App, name string) (*compose.Project, error) {
+	isImage := strings.ContainsAny(name, ":/")
+	if len(f.files.files) > 0 || isImage {
+		return f.files.openProject(a)
+	}
+
+	files := f.files
+	if err := files.useDefaultFiles(a); err != nil {
+		return nil, err
+	}
+
+	project, err := files.openProject(a)
+	if project == nil {
+		return nil, err
+	}
+	if !project.Defines(name) && !project.Defines(project.WorkloadName(name)) {
+		a.Talk("%s is not one of its services, so it is taken for an image", name)
+		return f.files.openProject(a)
+	}
+
+	f.files = files
+	return project, nil
+}
+
 // template returns the workload on which the job is based.
 func (f *jobFlags) template(a *client.App, name string) (workload.Block, error) {
-	project, err := f.files.openProject(a)
+	project, err := f.openProject(a, name)
 	var blocks []workload.Block
 	switch {
 	case err != nil:

@@ -28,6 +28,7 @@ func lifecycleCommand(a *client.App, wait *waitFlags, command *cobra.Command) *c
 func expandProjects(a *client.App, names []string, include func(*workload.Spec) bool) (all []string, err error) {
 	err = a.With(func(s *client.Session) error {
 		for _, name := range names {
+			name = s.Qualify(name)
 			keys, err := s.Keys(name)
 			if err != nil {
 				return err

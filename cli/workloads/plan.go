@@ -53,10 +53,10 @@ func plan(s *client.Session, all []desired) ([]step, error) {
 			return nil, err
 		}
 		if err := d.keepGeneration(held); err != nil {
-			return nil, rejected(d.key + ": " + err.Error())
+			return nil, rejected(client.NameOf(d.key) + ": " + err.Error())
 		}
 		if err := d.keepStopped(held); err != nil {
-			return nil, rejected(d.key + ": " + err.Error())
+			return nil, rejected(client.NameOf(d.key) + ": " + err.Error())
 		}
 
 		steps = append(steps, compare(d, held))
@@ -77,7 +77,7 @@ func validate(s *client.Session, steps []step) error {
 			continue
 		}
 		if err := checkUpdate(st); err != nil {
-			return rejected(fmt.Sprintf("%s: %v; nothing was written", st.key, err))
+			return rejected(fmt.Sprintf("%s: %v; nothing was written", client.NameOf(st.key), err))
 		}
 		if err := s.Write(api.CodeValidate, api.WriteRequest{Expect: api.ExpectAny, Key: st.key, Value: st.encoded}); err != nil {
 			return s.Explain(st.key, err)
@@ -155,12 +155,12 @@ func adviseConflict(a *client.App, entries *api.Entries) {
 		return
 	}
 
-	a.Talk("colloid: %s has %d concurrent values; running instances are unchanged:", entries.Key, len(entries.Entries))
+	a.Talk("colloid: %s has %d concurrent values; running instances are unchanged:", client.NameOf(entries.Key), len(entries.Entries))
 	texts := client.DescribeValues(entries.Key, entries.Entries)
 	for i, v := range entries.Entries {
 		a.Talk("  %d  %s  (written by cell %s, sequence %d)", i+1, texts[i], v.Actor, v.Sequence)
 	}
 
 	a.Talk("colloid: choose one with `colloid resolve %s --seen %s --take N`, or write another with --from-file FILE",
-		entries.Key, entries.Digest)
+		client.NameOf(entries.Key), entries.Digest)
 }

@@ -50,7 +50,7 @@ func checkPorts(s *client.Session, steps []step, removed []string) error {
 		for _, other := range others {
 			if port, clashes := st.spec.PortClash(other.spec); clashes {
 				return rejected(fmt.Sprintf("%s: port %s is already claimed by %s; remove it there, choose another port, "+
-					"or give both mode=host", st.key, port, other.key))
+					"or give both mode=host", client.NameOf(st.key), port, client.NameOf(other.key)))
 			}
 		}
 		others = append(others, st.desired)

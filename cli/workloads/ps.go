@@ -32,7 +32,6 @@ func PsCommand(a *client.App) *cobra.Command {
 replica: db/1 has the volume db-1. A replica without an instance is listed as missing. One that is being replaced has
 two rows, and its name means the first.`,
 		Example:           "  colloid ps\n  colloid ps shop --cell node2",
-		SuggestFor:        []string{"list"},
 		Args:              cobra.ArbitraryArgs,
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(_ *cobra.Command, names []string) error {
@@ -81,6 +80,7 @@ func StatusOf(s *client.Session, names []string) (*api.Status, error) {
 
 	selected := map[string]bool{}
 	for _, name := range names {
+		name = s.Qualify(name)
 		found := false
 		for _, w := range status.Workloads {
 			if name == w.Key || name == client.NameOf(w.Key) || name == w.Project {

@@ -79,7 +79,7 @@ func (g volumeGroup) requestedKind() (kind workload.Replication, err error) {
 			kind = d.spec.Replication
 		case d.spec.Replication != kind:
 			return kind, rejected(fmt.Sprintf("%s: %s says `replication %v`, but shares volumes with %s, which says "+
-				"`replication %v`: a group has one kind", d.place, d.key, d.spec.Replication, first.key, kind))
+				"`replication %v`: a group has one kind", d.place, client.NameOf(d.key), d.spec.Replication, client.NameOf(first.key), kind))
 		}
 	}
 
@@ -151,12 +151,12 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 	case !hasNearTriple(status, cells):
 		reason = fmt.Sprintf("no three cells have measured a round trip of at most %v to each other", workload.SyncRoundTripMax)
 	default:
-		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", d.key, g.name)
+		d.addNote("%s: the new volume %s is synchronous, so a failover loses no acknowledged write", client.NameOf(d.key), g.name)
 		return workload.ReplicationSync
 	}
 
 	d.addNote("%s: the new volume %s is replicated by snapshots, so a failover loses the latest writes; it is not "+
-		"synchronous because %s", d.key, g.name, reason)
+		"synchronous because %s", client.NameOf(d.key), g.name, reason)
 	return workload.ReplicationSnapshot
 }
 
@@ -164,7 +164,7 @@ func (g volumeGroup) chooseKind(status *api.Status) workload.Replication {
 func (g volumeGroup) snapshotSetting() string {
 	for _, d := range g.members {
 		if setting := d.spec.SnapshotSetting(); setting != "" {
-			return d.key + " has " + setting
+			return client.NameOf(d.key) + " has " + setting
 		}
 	}
 
@@ -189,13 +189,14 @@ func (g volumeGroup) isPartlySized() bool {
 func (g volumeGroup) makeSynchronous() error {
 	for _, d := range g.members {
 		if g.isPartlySized() {
-			return rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none", d.place, d.key))
+			return rejected(fmt.Sprintf("%s: the volumes of %s share one device: give size= to all of them or to none",
+				d.place, client.NameOf(d.key)))
 		}
 		var err error
 		d.spec.Replication = workload.ReplicationSync
 		d.encoded, err = workload.Encode(d.spec)
 		if err != nil {
-			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, d.key, g.name, err))
+			return rejected(fmt.Sprintf("%s: %s has the synchronous volume %s: %v", d.place, client.NameOf(d.key), g.name, err))
 		}
 	}
 

@@ -58,14 +58,14 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 
 	if flags.seen != "" && flags.seen != entries.Digest {
 		if !client.InConflict(entries) {
-			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see colloid get %s", key, key)
+			return exit.Errorf(exit.Conflict, "%s is no longer in conflict: see colloid get %s", client.NameOf(key), client.NameOf(key))
 		}
 		adviseConflict(a, entries)
-		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", key, entries.Digest)
+		return exit.Errorf(exit.Conflict, "%s has changed since it was shown (now %s)", client.NameOf(key), entries.Digest)
 	}
 
 	if !client.InConflict(entries) {
-		return exit.Errorf(exit.Failed, "%s is not in conflict: change it with colloid apply", key)
+		return exit.Errorf(exit.Failed, "%s is not in conflict: change it with colloid apply", client.NameOf(key))
 	}
 
 	chosen, err := chooseValue(a, s, entries, flags)
@@ -88,14 +88,14 @@ func resolveConflict(a *client.App, s *client.Session, name string, flags resolv
 	err = s.Write(code, request)
 	if errors.As(err, &changed) {
 		adviseConflict(a, &changed.Entries)
-		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review its values and choose again", key)
+		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review its values and choose again", client.NameOf(key))
 	}
 	if err != nil {
 		return s.Explain(key, err)
 	}
 
 	showReplaced(a, entries, string(chosen))
-	a.Data("%s resolved", key)
+	a.Data("%s resolved", client.NameOf(key))
 	return nil
 }
 
@@ -104,7 +104,7 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 	if flags.file == "" {
 		if flags.take < 1 || flags.take > len(entries.Entries) {
 			adviseConflict(a, entries)
-			return nil, exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, entries.Key,
+			return nil, exit.Errorf(exit.Usage, "--take %d: %s has values 1 to %d", flags.take, client.NameOf(entries.Key),
 				len(entries.Entries))
 		}
 
@@ -130,7 +130,7 @@ func chooseValue(a *client.App, s *client.Session, entries *api.Entries, flags r
 		}
 	}
 
-	return nil, exit.Errorf(exit.Usage, "%s has no block for %s", strconv.Quote(flags.file), entries.Key)
+	return nil, exit.Errorf(exit.Usage, "%s has no block for %s", strconv.Quote(flags.file), client.NameOf(entries.Key))
 }
 
 // showReplaced prints the discarded values so that the operator can recover them.

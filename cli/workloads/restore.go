@@ -38,7 +38,7 @@ func planDefinitions(s *client.Session, definitions []Definition) ([]step, error
 	for _, definition := range definitions {
 		d, err := definition.desired()
 		if err != nil {
-			return nil, rejected(fmt.Sprintf("%s: %v", definition.Key, err))
+			return nil, rejected(fmt.Sprintf("%s: %v", client.NameOf(definition.Key), err))
 		}
 		all = append(all, d)
 	}

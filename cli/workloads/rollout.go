@@ -12,7 +12,7 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// rolloutInterval is how often `rollout status --watch` polls.
+// rolloutInterval is how often `rollout status --wait` polls.
 const rolloutInterval = 500 * time.Millisecond
 
 // RolloutCommand returns `colloid rollout`.
@@ -20,7 +20,7 @@ func RolloutCommand(a *client.App) *cobra.Command {
 	command := &cobra.Command{
 		Use:     "rollout",
 		Short:   "Watch or undo the rollout of a workload",
-		Example: "  colloid rollout status web --watch\n  colloid rollout undo web",
+		Example: "  colloid rollout status web --wait\n  colloid rollout undo web",
 		Args:    cobra.NoArgs,
 		RunE:    func(command *cobra.Command, _ []string) error { return command.Help() },
 	}
@@ -31,21 +31,21 @@ func RolloutCommand(a *client.App) *cobra.Command {
 
 func rolloutStatusCommand(a *client.App) *cobra.Command {
 	var format client.OutputFormat
-	var watch bool
+	var wait bool
 	var timeout time.Duration
 
 	command := &cobra.Command{
 		Use:   "status NAME|PROJECT",
 		Short: "Show the progress of a rollout",
 		Long: `Shows the version that each replica runs. Exits with status 0 if all replicas are ready at the desired version
-or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --watch waits until
+or have completed, 1 if the rollout is in progress, and 3 if it has failed or the key is in conflict. --wait waits until
 the rollout fails or all replicas have completed or been ready for ten seconds.`,
-		Example:           "  colloid rollout status web --watch --timeout 5m",
+		Example:           "  colloid rollout status web --wait --timeout 5m",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, arguments []string) error {
-			if timeout != 0 && !watch {
-				return exit.Errorf(exit.Usage, "--timeout requires --watch")
+			if timeout != 0 && !wait {
+				return exit.Errorf(exit.Usage, "--timeout requires --wait")
 			}
 			if timeout < 0 {
 				return exit.Errorf(exit.Usage, "--timeout is %v, expected 0 (never) or more", timeout)
@@ -61,18 +61,20 @@ the rollout fails or all replicas have completed or been ready for ten seconds.`
 			}
 
 			return a.With(func(s *client.Session) error {
-				return s.Each(arguments[0], func(key string) error { return rolloutStatus(ctx, a, s, key, format, watch) })
+				return s.Each(arguments[0], func(key string) error { return rolloutStatus(ctx, a, s, key, format, wait) })
 			})
 		},
 	}
 
 	format.Register(command)
-	command.Flags().BoolVarP(&watch, "watch", "w", false, "wait until the update is complete or has failed")
-	command.Flags().DurationVar(&timeout, "timeout", 0, "with --watch, exit with status 1 after this long (0 waits forever)")
+	command.Flags().BoolVar(&wait, "wait", false, "wait until the update is complete or has failed")
+	command.Flags().BoolVarP(&wait, "watch", "w", false, "kubectl's name for --wait")
+	command.Flag("watch").Hidden = true
+	command.Flags().DurationVar(&timeout, "timeout", 0, "with --wait, exit with status 1 after this long (0 waits forever)")
 	return command
 }
 
-func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name string, format client.OutputFormat, watch bool) error {
+func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name string, format client.OutputFormat, wait bool) error {
 	key, err := s.FullKey(name)
 	if err != nil {
 		return err
@@ -93,12 +95,12 @@ func rolloutStatus(ctx context.Context, a *client.App, s *client.Session, name s
 			}
 		}
 
-		code := rolloutExit(w, watch)
-		if line := rolloutLine(w); watch && line != last && format != client.FormatJSON {
+		code := rolloutExit(w, wait)
+		if line := rolloutLine(w); wait && line != last && format != client.FormatJSON {
 			a.Talk("%s", line)
 			last = line
 		}
-		if !watch || code != exit.Failed {
+		if !wait || code != exit.Failed {
 			return printRollout(a, w, format, code)
 		}
 
@@ -123,7 +125,7 @@ func workloadStatus(s *client.Session, key string) (*api.WorkloadStatus, error) 
 		}
 	}
 
-	return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
+	return nil, exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
 }
 
 // rolloutExit returns the exit status for a workload's state: exit.Failed while the rollout is in progress.
@@ -159,7 +161,8 @@ func rolloutExit(w *api.WorkloadStatus, settled bool) int {
 }
 
 func rolloutLine(w *api.WorkloadStatus) string {
-	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s", w.Key, output.Printable(string(w.State)), reason(w.Reason), w.Ready,
+	line := fmt.Sprintf("%s: %s%s, %d of %d ready in version %s",
+		client.NameOf(w.Key), output.Printable(string(w.State)), reason(w.Reason), w.Ready,
 		w.Replicas, output.Printable(w.Digest))
 	if w.Ready < w.Replicas && w.Serving > w.Ready {
 		line += fmt.Sprintf(", %d serving in total", w.Serving)

@@ -44,7 +44,7 @@ func rolloutHistoryCommand(a *client.App) *cobra.Command {
 
 				printHistory(a, present, versions)
 				if len(versions) == 0 {
-					a.Talk("%s has no previous versions", key)
+					a.Talk("%s has no previous versions", client.NameOf(key))
 				}
 
 				return nil
@@ -279,7 +279,7 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 		return exit.Silent(exit.Conflict)
 	}
 	if len(live) == 0 {
-		return exit.Errorf(exit.Failed, "%s: not found: see colloid status", key)
+		return exit.Errorf(exit.Failed, "%s: not found: see colloid status", client.NameOf(key))
 	}
 
 	current, _ := workload.Decode(live[0].Value) // nil if it is unreadable, which an undo can repair
@@ -297,7 +297,7 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 
 	if current != nil && !force {
 		if err := checkMounts(current, chosen.spec); err != nil {
-			return exit.Errorf(exit.Failed, "%s: %w", key, err)
+			return exit.Errorf(exit.Failed, "%s: %w", client.NameOf(key), err)
 		}
 	}
 
@@ -313,13 +313,13 @@ func rolloutUndo(a *client.App, s *client.Session, name, to string, force bool) 
 	var changed *api.ConflictError
 	err = s.Write(api.CodeSet, api.WriteRequest{Expect: expect, Key: key, Value: chosen.encoded})
 	if errors.As(err, &changed) {
-		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review it with `colloid get` and undo again", key)
+		return exit.Errorf(exit.Conflict, "%s was modified concurrently: review it with `colloid get` and undo again", client.NameOf(key))
 	}
 	if err != nil {
 		return s.Explain(key, err)
 	}
 
-	a.Data("%s rolled back to %s: %s", key, chosen.name(), output.Printable(workload.Summary(chosen.spec)))
+	a.Data("%s rolled back to %s: %s", client.NameOf(key), chosen.name(), output.Printable(workload.Summary(chosen.spec)))
 	return nil
 }
 
@@ -367,12 +367,13 @@ func chooseVersion(s *client.Session, key string, current *workload.Spec, to str
 		case found == nil:
 			found = v
 		case v.name() != found.name():
-			return nil, exit.Errorf(exit.Usage, "%q matches several versions of %s: use a longer digest prefix", to, key)
+			return nil, exit.Errorf(exit.Usage, "%q matches several versions of %s: use a longer digest prefix", to, client.NameOf(key))
 		}
 	}
 
 	if found == nil {
-		return nil, exit.Errorf(exit.Failed, "%s has no previous version %q: see `colloid rollout history %s`", key, to, key)
+		return nil, exit.Errorf(exit.Failed, "%s has no previous version %q: see `colloid rollout history %s`",
+			client.NameOf(key), to, client.NameOf(key))
 	}
 
 	return found, nil
@@ -394,9 +395,9 @@ func lastGood(key string, current *workload.Spec, versions []specRevision) (*spe
 	}
 
 	if others == 0 {
-		return nil, exit.Errorf(exit.Failed, "%s has no previous version", key)
+		return nil, exit.Errorf(exit.Failed, "%s has no previous version", client.NameOf(key))
 	}
 
 	return nil, exit.Errorf(exit.Failed, "%s has no other version that is known to be good: choose one of "+
-		"`colloid rollout history %s` with --to", key, key)
+		"`colloid rollout history %s` with --to", client.NameOf(key), client.NameOf(key))
 }

@@ -105,7 +105,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 				return edit(i, spec)
 			})
 			if errors.Is(err, errNoChange) { // a write would start a rollout
-				a.Data("%s %s", key, unchanged)
+				a.Data("%s %s", client.NameOf(key), unchanged)
 				kept = append(kept, key)
 				continue
 			}
@@ -114,7 +114,7 @@ func editWorkloads(ctx context.Context, a *client.App, names []string, wait wait
 				err = errors.New("it is named twice")
 			}
 			if err != nil {
-				return rejected(key + ": " + err.Error())
+				return rejected(client.NameOf(key) + ": " + err.Error())
 			}
 
 			steps = append(steps, st)

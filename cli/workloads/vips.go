@@ -74,7 +74,7 @@ func checkVIPs(s *client.Session, steps []step) error {
 			address, port := netip.AddrFrom16(v.Address).Unmap(), workload.VIP{Address: v.Address, Port: v.Port, Protocol: v.Protocol}
 			if other := claims[port]; other != "" && !(v.Edges && edges[port]) { // workloads may share a port of the edges
 				return rejected(fmt.Sprintf("%s: vip %s is already claimed by %s; choose another address or port",
-					st.key, netip.AddrPortFrom(address, v.Port), other))
+					client.NameOf(st.key), netip.AddrPortFrom(address, v.Port), client.NameOf(other)))
 			}
 
 			claims[port], edges[port] = st.key, v.Edges

@@ -80,11 +80,11 @@ var (
 
 	AlarmPolicyInvalid = defineAlarm("policy-invalid",
 		"A policy file cannot be used, or an audit journal is corrupt. The host admits nothing new.",
-		"Repair or restore the file. For a journal, see `colloid audit verify`.")
+		"Repair or restore the file. For a journal, see `colloid cluster audit verify`.")
 
 	AlarmProtectionMissing = defineAlarm("protection-missing",
 		"The cluster has had backups or notifications, and no host provides them any more.",
-		"Set them up on another host, or do without them with `colloid cluster waive`.")
+		"Set them up on another host, or waive them.")
 
 	AlarmStateConflict = defineAlarm("state-conflict",
 		"Concurrent changes of a key are in conflict.",

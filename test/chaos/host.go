@@ -50,7 +50,7 @@ func daemonRestart(r *run) {
 		}
 	}
 
-	r.recovers(r.prints(r.Cells[0], 0, "spread.web unchanged", r.applying(r.web(3, 1))...))
+	r.recovers(r.prints(r.Cells[0], 0, "web unchanged", r.applying(r.web(3, 1))...))
 	r.sleep(3 * time.Second) // a booting cell stops nothing before it has settled
 	check()
 }

@@ -37,7 +37,7 @@ func TestCopyIntoContainersThatAreFull(t *testing.T) {
 
 	c.specialTargets(small, sum)
 	c.run(from, 0, "apply", "-f", c.webFile(c.in("web:1"), 1, "read_only true"))
-	c.run(from, 0, "rollout", "status", "web", "--watch", "--timeout", "110s")
+	c.run(from, 0, "rollout", "status", "web", "--wait", "--timeout", "110s")
 	c.fails(from, 1, "web/0: create www/file: read-only file system", "cp", small, "web/0:/www/file")
 }
 

@@ -108,11 +108,11 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(3, ""))
 	before := f.answers(first, 3)
-	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "50s")
+	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
 	digest := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
 	f.run(first, 0, "apply", "-f", f.config(3, "env VERSION 2"))
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	after := f.answers(first, 3)
@@ -126,7 +126,7 @@ func TestUpdateUnderLoadFailsNoRequest(t *testing.T) {
 
 	load = f.strictLoad(f.Cells[2])
 	f.run(f.Cells[1], 0, "rollout", "undo", "hello")
-	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 	if now := f.workload(first).Digest; now != digest {
 		t.Errorf("version %s after undo, want %s", now, digest)
@@ -148,7 +148,7 @@ func TestSlowStartFailsNoRequest(t *testing.T) {
 	load := f.strictLoad(f.Cells[1])
 	slow := fmt.Sprintf("spread hello {\n process %s\n args slow\n replicas 3\n port %d\n}\n", f.Program("misbehave"), f.port)
 	f.run(first, 0, "apply", "-f", f.file(slow)) // the default check: a connection to the first port
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	for _, answer := range f.answers(first, 3) {
@@ -181,7 +181,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 	first := f.Cells[0]
 	f.run(first, 0, "apply", "-f", f.config(3, "update rollback=true"))
 	f.answers(first, 3)
-	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "50s")
+	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
 	good := f.workload(first).Digest
 	load := f.strictLoad(f.Cells[1])
 	bad := f.file(fmt.Sprintf("spread hello {\n process %s\n args crash\n replicas 3\n port %d\n update rollback=true\n}\n",
@@ -196,7 +196,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 		return err
 	})
 
-	f.run(f.Cells[1], 3, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	f.run(f.Cells[1], 3, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.answers(first, 3)
 	f.noneFailed(load)
 	for _, cell := range f.Cells {
@@ -219,7 +219,7 @@ func TestBadUpdateRollsBackByItself(t *testing.T) {
 
 	// Undo restores the good version. A second undo does not return to the failed one.
 	f.run(f.Cells[2], 0, "rollout", "undo", "hello")
-	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	f.run(f.Cells[2], 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	result, err := first.Run(t.Context(), "rollout", "undo", "hello")
 	if err != nil || result.Exit != 1 || !strings.Contains(result.Errors, "no other version that is known to be good") {
 		t.Errorf("%+v, %v", result, err)
@@ -324,16 +324,16 @@ func TestSecretsReachTheWorkloadOnly(t *testing.T) {
 		}
 	}
 
-	f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "50s")
+	f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "50s")
 	f.run(f.Cells[2], 0, "diff", "-f", secret(one, content))
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(one, content))
-	if !strings.Contains(text, "spread.hello unchanged") {
+	if !strings.Contains(text, "hello unchanged") {
 		t.Errorf("equal values: %s", text)
 	}
 
 	load := f.strictLoad(f.Cells[2])
 	text += f.run(f.Cells[1], 0, "apply", "-f", secret(two, content))
-	text += f.run(first, 0, "rollout", "status", "hello", "--watch", "--timeout", "55s")
+	text += f.run(first, 0, "rollout", "status", "hello", "--wait", "--timeout", "55s")
 	f.noneFailed(load)
 
 	for _, got := range f.answers(first, 3) {

@@ -50,7 +50,7 @@ func TestJobsAndCrashLoops(t *testing.T) {
 
 	f.run(cell, 0, "cells", "drain", status.Cell.ID, "--timeout", "50s")
 	f.run(cell, 0, "cells", "uncordon", status.Cell.ID)
-	if plan := f.run(cell, 0, "cluster", "rebalance", "--dry-run"); !strings.Contains(plan, key) {
+	if plan := f.run(cell, 0, "cluster", "rebalance", "--dry-run"); !strings.Contains(plan, "hello") {
 		t.Fatalf("rebalance --dry-run: %s", plan)
 	}
 

@@ -213,7 +213,7 @@ func TestVIPServesClientsHostsAndContainers(t *testing.T) {
 	for text, want := range map[string]string{
 		bad("a", "198.51.100.1"): "outside every", bad("a", g.vip): "already claimed by echo",
 		bad("a", taken): "already in use by " + macPattern.String(), bad("a", taken6): "already in use",
-		bad("a", taken) + bad("b", taken): "already claimed by spread.a",
+		bad("a", taken) + bad("b", taken): "already claimed by a",
 	} {
 		g.prints(echo.cell, want, "apply", "--dry-run", "-f", g.file(text))
 	}

@@ -28,7 +28,7 @@ func (f *syncCounter) suspendConversion(from, to string, whenCopied bool) *inter
 	f.must(err, command.Start())
 	if whenCopied {
 		// The first message lists the changed settings.
-		if line, err := bufio.NewReader(messages).ReadString('\n'); !strings.HasPrefix(line, "stateful.db: ") {
+		if line, err := bufio.NewReader(messages).ReadString('\n'); !strings.HasPrefix(line, "db: ") {
 			f.t.Fatalf("the conversion printed %q, %v", line, err)
 		}
 	} else {

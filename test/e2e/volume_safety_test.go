@@ -381,7 +381,7 @@ func TestDumpIsCompleteAndDrainsLeaveNoBranch(t *testing.T) {
 
 	sql := func(script string) string {
 		t.Helper()
-		f.run(f.Cells[0], 0, "rollout", "status", "db", "--watch")
+		f.run(f.Cells[0], 0, "rollout", "status", "db", "--wait")
 		output, diagnostics, exit := f.stream(strings.NewReader(script), "run", "-f", file, "db", "mariadb", "-N")
 		if exit != 0 {
 			t.Fatalf("exit status %d: %s", exit, diagnostics)

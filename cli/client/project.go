@@ -1,0 +1,40 @@
+package client
+
+import (
+	"slices"
+	"strings"
+
+	"colloid.net/cli/compose"
+	"colloid.net/ipc/api"
+)
+
+// Qualify returns the workload's name for a service of the Compose project in the working directory: shop-web for web.
+// It returns any other name unchanged. So it does one that a workload or project has, which therefore means the same
+// in every directory.
+func (s *Session) Qualify(name string) string {
+	if name == "" || strings.Contains(name, ".") {
+		return name
+	}
+
+	files, err := compose.DefaultFiles(nil)
+	if err != nil || len(files) == 0 {
+		return name
+	}
+
+	isNamed := func(w api.WorkloadStatus) bool { return NameOf(w.Key) == name || w.Project == name }
+	status, err := s.Status(false)
+	if err != nil || slices.ContainsFunc(status.Workloads, isNamed) {
+		return name // the caller's own request reports a problem with the cell
+	}
+
+	project, err := compose.Open(compose.Options{Files: files})
+	if err != nil {
+		s.App.Talk("warning: cannot tell whether %s is a service: %v", name, err)
+		return name
+	}
+	if full := project.WorkloadName(name); project.Defines(full) {
+		return full
+	}
+
+	return name
+}

@@ -1,0 +1,203 @@
+package cli
+
+import (
+	"encoding/json"
+	"go/scanner"
+	"go/token"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"colloid.net/cli/exit"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// below returns the visible commands at every level below parent.
+func below(parent *cobra.Command) (all []*cobra.Command) {
+	for _, command := range parent.Commands() {
+		if command.IsAvailableCommand() {
+			all = append(all, command)
+			all = append(all, below(command)...)
+		}
+	}
+	return all
+}
+
+func TestTopLevelStaysSmall(t *testing.T) {
+	top := slices.DeleteFunc(below(Commands()), func(c *cobra.Command) bool { return c.Parent().HasParent() })
+	if len(top) > 35 {
+		t.Errorf("%d commands at the top level: put new ones below a noun", len(top))
+	}
+}
+
+func TestCommandsThatPrintDataHaveJSON(t *testing.T) {
+	// These verbs report only what they have done, or whether a check has passed.
+	actions := strings.Fields(`accept-loss acknowledge add admit approve backup check connect delete disable drain forget
+		freeze import init keygen leave lock log-level login logout now pin promote push release renew resize resolve restart
+		restore revoke rm rotate rotate-root scale scrub seal set snapshot start stop uncordon undo unfreeze unlock upgrade use
+		verify waive`)
+	// These serve or pass on bytes that have a format of their own.
+	streams := strings.Fields("ca console convert cp exec export logs metrics port-forward profile run")
+
+	for _, command := range below(Commands()) {
+		isExempt := command.HasSubCommands() || slices.Contains(actions, command.Name()) || slices.Contains(streams, command.Name())
+		if !isExempt && command.Flags().Lookup("output") == nil {
+			t.Errorf("%s has no -o json: add it, or list the verb here if it prints no data", command.CommandPath())
+		}
+	}
+}
+
+func TestJSONOutputIsValid(t *testing.T) {
+	d := newFake(t)
+	d.status = sampleStatus(d)
+	variables := map[string]string{"HOME": t.TempDir()}
+	d.runWith("", variables, "trust", "operator", "keygen")
+
+	for _, line := range []string{
+		"cell", "cells ls", "volume", "volumes list", "contexts", "ps", "diff -f -", "cells label " + ownActor,
+		"cluster token", "cluster token --generate", "cluster token create", "trust operator show",
+	} {
+		if r := d.runWith(web2, variables, strings.Fields(line+" -o json")...); !json.Valid([]byte(r.output)) {
+			t.Errorf("%s: output %q, errors %q", line, r.output, r.errors)
+		}
+	}
+}
+
+func TestOneSpellingForOneMeaning(t *testing.T) {
+	shorthands := map[string]string{"p": "project-name", "o": "output", "y": "yes"}
+	types := map[string]string{"wait": "bool", "follow": "bool", "timeout": "duration"}
+
+	for _, command := range below(Commands()) {
+		if name := command.Name(); name == "list" || name == "remove" {
+			t.Errorf("%s: use ls or rm", command.CommandPath())
+		}
+
+		command.Flags().VisitAll(func(f *pflag.Flag) {
+			if want, ok := shorthands[f.Shorthand]; ok && f.Name != want {
+				t.Errorf("%s: -%s means --%s elsewhere", command.CommandPath(), f.Shorthand, want)
+			}
+			if want, ok := types[f.Name]; ok && f.Value.Type() != want {
+				t.Errorf("%s: --%s is a %s elsewhere", command.CommandPath(), f.Name, want)
+			}
+		})
+	}
+}
+
+func TestWordsOfOtherToolsSuggestOurs(t *testing.T) {
+	for typed, want := range map[string]string{
+		"up -d": "apply", "down": "delete", "nodes": "cells", "inspect web": "get", "drain one": "cells drain",
+		"login": "images login", "netcheck": "network check",
+	} {
+		runCommand("", nil, strings.Fields(typed)...).expectError(t, exit.Usage, "did you mean `colloid "+want+"`")
+	}
+
+	root := Commands()
+	for _, line := range synonyms {
+		if word := unknownWord(root, strings.Fields(line)); word != "" {
+			t.Errorf("colloid %s: %s is unknown", line, word)
+		}
+	}
+}
+
+// unknownWord returns the first word of a command line that should name a command or a flag but does not, or "".
+func unknownWord(root *cobra.Command, words []string) string {
+	command, rest, _ := root.Find(words)
+	if command.HasSubCommands() && len(rest) > 0 && !strings.HasPrefix(rest[0], "-") {
+		return rest[0]
+	}
+
+	command.InitDefaultHelpFlag()
+	for _, word := range rest {
+		if name, isFlag := strings.CutPrefix(word, "--"); isFlag && name != "" && command.Flag(name) == nil {
+			return word
+		}
+	}
+
+	return ""
+}
+
+// stringsOf returns the string literals of a Go file, with concatenated ones joined.
+func stringsOf(source []byte) (all []string) {
+	var s scanner.Scanner
+	s.Init(token.NewFileSet().AddFile("", -1, len(source)), source, nil, 0)
+
+	joined := ""
+	for {
+		_, kind, literal := s.Scan()
+		switch {
+		case kind == token.EOF:
+			return all
+		case kind == token.STRING:
+			text, _ := strconv.Unquote(literal)
+			joined += text
+		case kind != token.ADD && joined != "":
+			all = append(all, joined)
+			joined = ""
+		}
+	}
+}
+
+// Hints in errors, alarms and help name only commands and flags that exist.
+func TestQuotedCommandsExist(t *testing.T) {
+	quoted := regexp.MustCompile("(?:[`\"]|see |sudo )colloid((?: [a-z-]+)+)")
+	root := Commands()
+	root.InitDefaultHelpCmd()
+	root.InitDefaultCompletionCmd()
+
+	checked := 0
+	err := filepath.WalkDir("..", func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() && slices.Contains([]string{"test", "bin", ".git"}, entry.Name()) {
+			return fs.SkipDir
+		}
+		if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
+			return err
+		}
+
+		source, err := os.ReadFile(path)
+		for _, match := range quoted.FindAllStringSubmatch(strings.Join(stringsOf(source), "\n"), -1) {
+			checked++
+			if word := unknownWord(root, strings.Fields(match[1])); word != "" {
+				t.Errorf("%s: colloid%s: %s is unknown", path, match[1], word)
+			}
+		}
+		return err
+	})
+	if err != nil || checked < 100 {
+		t.Errorf("checked %d commands: %v", checked, err)
+	}
+}
+
+func TestBesideAComposeFile(t *testing.T) {
+	d := newFake(t)
+	t.Chdir(t.TempDir())
+	for name, text := range map[string]string{
+		"compose.yaml":          "name: shop\nservices: {web: {image: example.org/web:1}}",
+		"compose.override.yaml": "services: {web: {scale: 2}}",
+	} {
+		if err := os.WriteFile(name, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+
+	d.run("", "apply").expect(t, 0, "shop-web created\n")
+	d.status.Workloads = []api.WorkloadStatus{{Key: "spread.shop-web", Project: "shop", Replicas: 2}}
+	for line, want := range map[string]string{"get web": "replicas 2", "ps web": "shop-web/1", "convert": "shop-web"} {
+		if r := d.run("", strings.Fields(line)...); !strings.Contains(r.output, want) {
+			t.Errorf("%s: output %q, errors %q", line, r.output, r.errors)
+		}
+	}
+	d.run("", "restart", "web").expect(t, 0, "shop-web restarting\n")
+	d.run("", "exec", "web/0", "--", "true").expectError(t, exit.Failed, "shop-web/0 has no instance")
+
+	// An unset shell variable must not delete the project, and a workload's own name means the same everywhere.
+	d.run("", "delete").expectError(t, exit.Usage, "-p PROJECT")
+	d.status.Workloads = append(d.status.Workloads, api.WorkloadStatus{Key: d.hold(web2)})
+	d.run("", "delete", "web").expect(t, 0, "web deleted\n")
+}
