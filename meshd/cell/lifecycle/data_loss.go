@@ -53,7 +53,9 @@ func (l *Lifecycle) wholeCluster() bool {
 		return true
 	}
 
-	if l.isLastMember() {
+	// A cell that was expelled, or has yet to complete a join, knows too little of its cluster.
+	isEstablished := l.mayActAlone() && l.pendingJoin == nil && l.host.Record(l.config.Self).Is(schema.Alive)
+	if isEstablished && l.members.Len() == 0 && othersHaveLeft(l.host, l.config.Self, l.config.Peers) {
 		return true
 	}
 
@@ -71,26 +73,20 @@ func (l *Lifecycle) wholeCluster() bool {
 	return true
 }
 
-// isLastMember reports whether the saved state shows that all other cells have left or were forgotten.
-func (l *Lifecycle) isLastMember() bool {
-	// A cell that was expelled, or has yet to complete a join, knows too little of its cluster.
-	isEstablished := l.mayActAlone() && l.pendingJoin == nil && l.host.Record(l.config.Self).Is(schema.Alive)
-	if !isEstablished || l.members.Len() > 0 {
-		return false
-	}
-
+// othersHaveLeft reports whether the saved state shows that all other cells have left or were forgotten.
+func othersHaveLeft(host Host, self wire.CellID, peers []wire.Contact) bool {
 	// The peers are saved more often than the store, so they may name a cell of which it has no record.
-	for _, contact := range l.config.Peers {
-		if contact.ID != l.config.Self && !l.host.Record(contact.ID).Is(schema.Gone) {
+	for _, contact := range peers {
+		if contact.ID != self && !host.Record(contact.ID).Is(schema.Gone) {
 			return false
 		}
 	}
 
 	// An empty list proves nothing by itself, since a damaged file of peers is ignored.
 	sawDeparture := false
-	for _, id := range l.host.CellIDs() {
-		record := l.host.Record(id)
-		if id != l.config.Self && record.isMember() {
+	for _, id := range host.CellIDs() {
+		record := host.Record(id)
+		if id != self && record.isMember() {
 			return false
 		}
 		sawDeparture = sawDeparture || record.Is(schema.Gone)
