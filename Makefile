@@ -187,8 +187,8 @@ vulncheck: ## report known vulnerabilities that the code can reach (needs the ne
 	$(GO) run golang.org/x/vuln/cmd/govulncheck@v1.11.0 $(PACKAGES)
 
 .PHONY: docs
-docs: ## regenerate the CLI and metrics references
-	$(GO) test -count=1 ./cli ./addons/console/metrics -run '^TestReferenceIsCurrent$$' -rewrite
+docs: ## regenerate the references of the CLI, metrics and alarms
+	$(GO) test -count=1 ./cli ./internal/metrics ./ipc/api -run '^TestReferenceIsCurrent$$' -rewrite
 
 .PHONY: install
 install: build ## install binaries and shell completions under $(DESTDIR)$(PREFIX)

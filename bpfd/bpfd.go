@@ -18,6 +18,7 @@ import (
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/version"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 )
 
@@ -114,7 +115,7 @@ func (d *Daemon) report() {
 	host := d.network.describe()
 	host.Version = version.String()
 	if err := d.policy.Err(); err != nil {
-		host.Alarms = append(host.Alarms, alarm(true, err, policyfile.Hint))
+		host.Alarms = append(host.Alarms, alarm(api.AlarmPolicyInvalid, api.Critical, err, policyfile.Hint))
 	}
 	if !proto.Equal(host, d.reported) && d.session.Send(&bpfpb.Event{Body: &bpfpb.Event_Host{Host: host}}) {
 		d.reported = host
@@ -141,6 +142,7 @@ func (d *Daemon) report() {
 }
 
 // alarm truncates the text and makes it valid UTF-8, so that an event can always be sent.
-func alarm(critical bool, err error, hint string) *bpfpb.Alarm {
-	return &bpfpb.Alarm{Critical: critical, Text: string([]rune(fmt.Sprintf("bpfd: %.400v", err))), Hint: hint}
+func alarm(code api.AlarmCode, severity api.Severity, err error, hint string) *bpfpb.Alarm {
+	text := string([]rune(fmt.Sprintf("bpfd: %.400v", err)))
+	return &bpfpb.Alarm{Code: string(code), Critical: severity == api.Critical, Text: text, Hint: hint}
 }

@@ -28,6 +28,7 @@ import (
 	"colloid.net/internal/notice"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/safepath"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )
@@ -286,26 +287,26 @@ func (n *network) describe() *bpfpb.Host {
 	}
 
 	if errors.Is(n.failure, tunnel.ErrTaken) {
-		host.Alarms = append(host.Alarms, alarm(false, n.failure,
+		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Warning, n.failure,
 			"if that cell no longer runs: ip link delete "+clusternet.Device))
 	} else if n.failure != nil {
-		host.Alarms = append(host.Alarms, alarm(true, n.failure,
+		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkFailing, api.Critical, n.failure,
 			"the cluster network needs nftables and either WireGuard or TUN in the kernel; "+
 				"\"tunnel "+clusternet.None+"\" in bpfd.policy turns it off"))
 	}
 
 	for _, r := range n.refusals {
-		host.Alarms = append(host.Alarms, alarm(true, fmt.Errorf("refused %s: %s", r.action, r.reason),
+		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkMismatch, api.Critical, fmt.Errorf("refused %s: %s", r.action, r.reason),
 			"all hosts need the same range in bpfd.policy, and it should not overlap their own networks"))
 	}
 
 	if err := n.balancer.XDPFailure(); err != nil {
-		host.Alarms = append(host.Alarms, alarm(false, err,
+		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkDegraded, api.Warning, err,
 			"VIPs still work; XDP needs driver support, a standard MTU and no other XDP program, or set \"xdp off\" in bpfd.policy"))
 	}
 
 	for _, posted := range n.notices.List() {
-		host.Alarms = append(host.Alarms, alarm(false, errors.New(posted.Text), posted.Hint))
+		host.Alarms = append(host.Alarms, alarm(api.AlarmNetworkDegraded, api.Warning, errors.New(posted.Text), posted.Hint))
 	}
 
 	if n.blocked != nil {

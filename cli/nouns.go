@@ -88,6 +88,7 @@ func clusterCommand(a *client.App) *cobra.Command {
 		cluster.TokenCommand(a),
 		cluster.LockCommand(a),
 		cluster.UnlockCommand(a),
+		cluster.WaiveCommand(a),
 		policy,
 		security.ControlCommand(a),
 		security.AuditCommand(a),

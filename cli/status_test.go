@@ -29,11 +29,11 @@ func sampleStatus(d *fakeDaemon) api.Status {
 				{Cell: ownActor, State: "ready", Address: "192.0.2.1", Ports: []uint16{8080, 8443}, Placed: true},
 				{Cell: "00000000000000b2", Slot: 1, State: "backoff", Restarts: 3, Placed: false}}}},
 		Conflicts:  []api.ConflictInfo{{Key: key, Digest: entries.Digest, Values: entries.Entries}},
-		Alarms:     []api.Alarm{{Severity: "critical", Text: "disk is full\x1b[1m", Hint: "free some"}},
+		Alarms:     []api.Alarm{{Code: api.AlarmDiskFull, Severity: api.Critical, Text: "disk is full\x1b[1m", Hint: "free some"}},
 		NeedsHuman: true,
 		Metrics: []api.Metric{
 			{Name: "colloid_datagrams_received_total", Help: "All.\nReally.", Kind: "counter", Value: 1e7},
-			{Name: "bad name{", Kind: "counter"}, {Name: "colloid_cells", Kind: "gauge", Value: 99},
+			{Name: "bad name{", Kind: "counter"}, {Name: "colloid_up", Kind: "gauge", Value: 99},
 		},
 	}
 }
@@ -41,7 +41,12 @@ func sampleStatus(d *fakeDaemon) api.Status {
 func TestStatusOutputAndExitCode(t *testing.T) {
 	d := newFake(t)
 	d.status = sampleStatus(d)
-	r := d.run("", "status")
+	brief := d.run("", "status").output
+	if !strings.HasPrefix(brief, "CRITICAL: 1 critical alarm, 0 warnings\ncritical  disk") || strings.Contains(brief, "runnerd") {
+		t.Errorf("status does not lead with the verdict and the alarms, or has details:\n%s", brief)
+	}
+
+	r := d.run("", "status", "--verbose")
 	if r.exit != exit.NeedsOperator {
 		t.Errorf("exit %d, want %d", r.exit, exit.NeedsOperator)
 	}
@@ -52,7 +57,7 @@ func TestStatusOutputAndExitCode(t *testing.T) {
 		"spread.api  process  1/2    unsatisfied  one, two\n  1 cell is too few\n  api/1 on two (backoff, to be replaced or removed, 3 restarts)",
 		"CONFLICT on spread.web: 2 values", "  1  replicas=2, image=example.org/web:1, sha256=1b0bb9e04a8c  by cell 00000000000000a1 at {00000000000000a1:1}",
 		"colloid resolve spread.web --seen " + d.status.Conflicts[0].Digest + " --take N",
-		"critical  disk is full?[1m\n          free some",
+		"critical  disk is full?[1m [disk-full]\n          free some",
 	} {
 		if !strings.Contains(r.output, want) {
 			t.Errorf("status lacks %q:\n%s", want, r.output)
@@ -100,7 +105,7 @@ func TestMetricsAreReadableByPrometheus(t *testing.T) {
 	for _, want := range []string{
 		"# HELP colloid_datagrams_received_total All.\\nReally.\n# TYPE colloid_datagrams_received_total counter\n" +
 			"colloid_datagrams_received_total 1e+07\n",
-		"colloid_cells 2\n", "colloid_cells_alive 1\n", "colloid_conflicts 1\n", "colloid_needs_human 1\n",
+		"colloid_up 1\n", `colloid_alarms{severity="critical"} 1`, "colloid_needs_human 1\n",
 		"colloid_workload_ready{workload=\"spread.api\"} 1\n",
 	} {
 		if !strings.Contains(r.output, want) {
@@ -181,15 +186,32 @@ func TestStatusOutputOfIsolatedCell(t *testing.T) {
 		Cell: api.CellSelf{ID: ownActor, State: "active", Isolated: "this cell is cut off: it reaches 0 of the 1 other cells"},
 		Cells: []api.CellInfo{{ID: ownActor, State: "alive", Self: true, CPUPercent: &half},
 			{ID: "00000000000000b2", State: "alive", Unreached: true}},
+		Alarms:     []api.Alarm{api.AlarmCellIsolated.Critical("this cell is cut off", "")},
 		NeedsHuman: true,
 	}
 
 	r := d.run("", "status")
-	if r.exit != exit.NeedsOperator || !strings.HasPrefix(r.output, "ATTENTION: this cell is cut off") ||
+	if r.exit != exit.NeedsOperator || !strings.Contains(r.output, "warnings\ncritical  this cell is cut off") ||
 		!strings.Contains(r.output, "CELLS  1 of 2 alive") || !strings.Contains(r.output, "no answer, last alive") {
 		t.Errorf("exit %d:\n%s", r.exit, r.output)
 	}
 	if r := d.run("", "cells"); !strings.Contains(r.output, "no answer, last alive") {
 		t.Errorf("cells:\n%s", r.output)
+	}
+}
+
+func TestStatusOfAWorkloadShowsTheAlarmsOfItsVolume(t *testing.T) {
+	d := newFake(t)
+	lost := api.AlarmVolumeWritesLost.Critical("volume db-0: a failover lost writes", "").Affecting("stateful.db")
+	d.status = api.Status{
+		Workloads: []api.WorkloadStatus{{Key: "stateful.db", State: api.WorkloadOK}, {Key: "spread.web", State: api.WorkloadOK}},
+		Alarms:    []api.Alarm{lost}, NeedsHuman: true,
+	}
+
+	if r := d.run("", "status", "db"); r.exit != exit.NeedsOperator || !strings.Contains(r.output, lost.Text) {
+		t.Errorf("db: exit %d:\n%s%s", r.exit, r.output, r.errors)
+	}
+	if r := d.run("", "status", "web"); r.exit != 0 || strings.Contains(r.output, lost.Text) {
+		t.Errorf("web: exit %d:\n%s%s", r.exit, r.output, r.errors)
 	}
 }

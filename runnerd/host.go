@@ -4,11 +4,13 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/policyfile"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
@@ -30,7 +32,7 @@ func (s *Supervisor) helloMessage() *runnerpb.Hello {
 		LimitsEnforced: s.options.Groups.Enforced(), Degradations: s.degradations(), Forbids: forbids,
 		HostDirectories: s.policy.Containers.BindNames(),
 		Devices:         s.resources.devices.names, Addresses: s.resources.addresses.names,
-		ClusterPorts: s.publisher.applied.IsEnabled,
+		ClusterPorts: s.publisher.applied.IsEnabled, Alarms: alarmMessages(hostAlarms(s)),
 	}
 }
 
@@ -52,8 +54,7 @@ func (s *Supervisor) forbids() (bits uint32) {
 	return bits
 }
 
-// degradations lists the shortcomings of this host for status. An entry with AlarmPrefix or WarningPrefix becomes an
-// alarm, whose remedy follows HintMark.
+// degradations lists the shortcomings of this host that are no alarms.
 func (s *Supervisor) degradations() []string {
 	var list []string
 	if missing := s.options.Groups.Missing(); len(missing) > 0 {
@@ -68,21 +69,10 @@ func (s *Supervisor) degradations() []string {
 	if s.cleaner.blocked {
 		list = append(list, "disk space is short, but no image is removed: "+errNoAnswer.Error())
 	}
-	if s.cleaner.diskFull {
-		list = append(list, runnerpb.AlarmPrefix+shorten("the disk of "+s.options.Directory+" is nearly out of space or inodes")+
-			runnerpb.HintMark+"free some space; unused images are removed automatically")
-	}
-
-	if err := s.policyFile.Err(); err != nil {
-		list = append(list, runnerpb.AlarmPrefix+shorten(err.Error())+runnerpb.HintMark+policyfile.Hint)
-	} else if s.policyFile.Default() {
+	if s.policyFile.Err() == nil && s.policyFile.Default() {
 		list = append(list, shorten("no policy file at "+s.options.PolicyFile+": the defaults apply"))
 	}
 
-	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
-		list = append(list, runnerpb.WarningPrefix+"log_journal has no effect, because journald is not running"+
-			runnerpb.HintMark+"start systemd-journald, or remove that line from runnerd.policy")
-	}
 	if backend.IsRestrictedRoot() {
 		list = append(list, "runnerd lacks CAP_SYS_ADMIN: it runs processes, but no containers or modules")
 	}
@@ -90,13 +80,40 @@ func (s *Supervisor) degradations() []string {
 		list = append(list, fmt.Sprintf("runnerd runs without root: every process runs as uid %d, and modules are "+
 			"not isolated in namespaces", os.Geteuid()))
 	}
-	if alarm := s.unwritten.alarm(s.options.Directory); alarm != "" {
-		list = append(list, alarm)
+	return list
+}
+
+// hostAlarms returns the problems of this host.
+func hostAlarms(s *Supervisor) []api.Alarm {
+	var alarms []api.Alarm
+	if s.cleaner.diskFull {
+		alarms = append(alarms, api.AlarmDiskFull.Critical("the disk of "+s.options.Directory+" is nearly out of space or inodes",
+			"free some space; unused images are removed automatically"))
+	}
+	if err := s.policyFile.Err(); err != nil {
+		alarms = append(alarms, api.AlarmPolicyInvalid.Critical(err.Error(), policyfile.Hint).ForItem("runnerd"))
+	}
+	if _, err := os.Stat(shim.JournalSocket); err != nil && s.policy.Journal {
+		alarms = append(alarms, api.AlarmPolicyIneffective.Warning("log_journal has no effect, because journald is not running",
+			"start systemd-journald, or remove that line from runnerd.policy").ForItem("runnerd"))
 	}
 
-	list = append(list, s.network.alarms...)
-	list = append(list, s.publisher.alarms()...)
-	return append(list, s.alarms...)
+	return slices.Concat(alarms, s.unwritten.alarms(s.options.Directory), s.network.alarms, s.publisher.alarms(), s.alarms)
+}
+
+func alarmMessages(alarms []api.Alarm) (messages []*runnerpb.Alarm) {
+	for _, a := range alarms {
+		messages = append(messages, &runnerpb.Alarm{
+			Code: string(a.Code), Critical: a.Severity == api.Critical, Text: shorten(a.Text), Hint: a.Hint,
+			Workload: a.Workload, Item: a.Item,
+		})
+	}
+	return messages
+}
+
+// sameAlarms reports whether meshd would learn nothing new from the second list.
+func sameAlarms(a, b []api.Alarm) bool {
+	return slices.EqualFunc(a, b, func(x, y api.Alarm) bool { return x.Code == y.Code && x.Text == y.Text && x.Hint == y.Hint })
 }
 
 func diskMiB(directory string) uint32 {

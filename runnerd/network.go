@@ -17,6 +17,7 @@ import (
 	"colloid.net/internal/policyfile"
 	edgepolicy "colloid.net/internal/policyfile/edge"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/podnet"
@@ -26,7 +27,7 @@ import (
 type networkState struct {
 	notices   notice.Board
 	workloads atomic.Pointer[map[netip.Addr]string] // the workload of each container address
-	alarms    []string                              // as of the last check
+	alarms    []api.Alarm                           // as of the last check
 	edgePorts []workload.Port
 }
 
@@ -78,7 +79,8 @@ func (s *Supervisor) retainNetworks() {
 
 	if err := s.options.Network.Retain(names); err != nil {
 		slog.Error("cannot restore the container network", "error", err)
-		s.alarms = append(s.alarms, "cannot restore the container network: "+shorten(err.Error()))
+		s.alarms = append(s.alarms, api.AlarmNetworkFailing.Warning("cannot restore the container network: "+err.Error(),
+			"remove the cause, then restart runnerd"))
 	}
 }
 
@@ -125,10 +127,10 @@ func (s *Supervisor) checkNetwork() {
 
 // updateAlarms lists the notices and the results of a check, and reports whether they have changed.
 func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort) bool {
-	var alarms []string
+	var alarms []api.Alarm
 	if failure != nil {
-		alarms = append(alarms, runnerpb.AlarmPrefix+shorten("cannot repair the container network: "+failure.Error())+
-			runnerpb.HintMark+"remove the cause; runnerd tries again every second")
+		alarms = append(alarms, api.AlarmNetworkFailing.Critical("cannot repair the container network: "+failure.Error(),
+			"remove the cause; runnerd tries again every second"))
 	}
 
 	for _, port := range skipped[:min(len(skipped), portWarningsMax)] {
@@ -136,10 +138,10 @@ func (n *networkState) updateAlarms(failure error, skipped []podnet.SkippedPort)
 	}
 
 	for _, posted := range n.notices.List() {
-		alarms = append(alarms, runnerpb.WarningPrefix+shorten(posted.Text)+runnerpb.HintMark+posted.Hint)
+		alarms = append(alarms, api.AlarmNetworkDegraded.Warning(posted.Text, posted.Hint))
 	}
 
-	if slices.Equal(alarms, n.alarms) {
+	if sameAlarms(alarms, n.alarms) {
 		return false
 	}
 

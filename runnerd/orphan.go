@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"colloid.net/internal/audit"
-	"colloid.net/ipc/runnerpb"
+	"colloid.net/ipc/api"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/shim"
 )
@@ -76,11 +76,13 @@ func hasValidRecord(directory string) bool {
 	return err == nil && isThisBoot
 }
 
+const damageHint = "find out who changed the state directory; restarting runnerd clears this alarm"
+
 func (s *Supervisor) tellOrphan(text string) {
 	slog.Warn(text)
 	s.audit.Record(audit.Source{}, "orphan", text)
 	if len(s.alarms) < alarmsMax {
-		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
+		s.alarms = append(s.alarms, api.AlarmStateDamaged.Critical(text, damageHint).ForItem("runnerd"))
 	}
 }
 
@@ -116,7 +118,7 @@ func (s *Supervisor) keepRecords() {
 	slog.Warn(text)
 	s.audit.Record(audit.Source{}, "records", text)
 	if len(s.alarms) < alarmsMax {
-		s.alarms = append(s.alarms, runnerpb.AlarmPrefix+shorten(text))
+		s.alarms = append(s.alarms, api.AlarmStateDamaged.Critical(text, damageHint).ForItem("runnerd"))
 	}
 
 	s.relist()

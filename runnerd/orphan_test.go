@@ -12,7 +12,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/internal/testenv"
-	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/runnerdtest"
 )
 
@@ -25,8 +24,8 @@ func copyTree(t *testing.T, from, to string) {
 
 // heardAlarm reports whether runnerd has raised an alarm containing text.
 func heardAlarm(c *runnerdtest.Client, text string) bool {
-	for _, said := range c.Hello.GetDegradations() {
-		if strings.HasPrefix(said, runnerpb.AlarmPrefix) && strings.Contains(said, text) {
+	for _, said := range c.Hello.GetAlarms() {
+		if said.Critical && strings.Contains(said.Text, text) {
 			return true
 		}
 	}

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 
 	"colloid.net/internal/audit"
-	"colloid.net/ipc/runnerpb"
+	"colloid.net/ipc/api"
 	"golang.org/x/sys/unix"
 )
 
@@ -76,10 +76,10 @@ func (s *Supervisor) tellUnwritten() {
 	}
 }
 
-// alarm returns the alarm text, or "".
-func (u *unwritten) alarm(directory string) string {
+// alarms returns the alarm about the failed writes, if there is one.
+func (u *unwritten) alarms(directory string) []api.Alarm {
 	if !u.told {
-		return ""
+		return nil
 	}
 
 	// A common cause is shown without the name of the file that happened to fail last.
@@ -90,6 +90,6 @@ func (u *unwritten) alarm(directory string) string {
 		}
 	}
 
-	return runnerpb.AlarmPrefix + shorten(fmt.Sprintf("cannot write to %s: %v", directory, reason)) +
-		runnerpb.HintMark + "instances keep running, but runnerd would lose track of them after a restart: free disk space"
+	return []api.Alarm{api.AlarmStateUnwritable.Critical(fmt.Sprintf("cannot write to %s: %v", directory, reason),
+		"instances keep running, but runnerd would lose track of them after a restart: free disk space")}
 }

@@ -2,6 +2,7 @@ package runnerd_test
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"colloid.net/internal/testenv"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd"
 	"colloid.net/runnerd/runnerdtest"
@@ -31,7 +33,7 @@ func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 	}
 
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "was removed")
+		return strings.Contains(fmt.Sprint(client.Hello.Alarms), "was removed")
 	})
 	if !client.Hello.RunsProcess || client.Hello.CpuMillicores != 700 || client.Hello.InstancesMax == 0 {
 		t.Fatalf("%v", client.Hello)
@@ -46,8 +48,8 @@ func TestPolicyThatDisappearedMovesNothing(t *testing.T) {
 
 func awaitPolicyAlarm(client *runnerdtest.Client, raised bool) {
 	client.Until("policy alarm", func() bool {
-		return raised == slices.ContainsFunc(client.Hello.Degradations, func(text string) bool {
-			return strings.HasPrefix(text, runnerpb.AlarmPrefix) && strings.Contains(text, "policy file")
+		return raised == slices.ContainsFunc(client.Hello.Alarms, func(alarm *runnerpb.Alarm) bool {
+			return alarm.Critical && alarm.Code == string(api.AlarmPolicyInvalid)
 		})
 	})
 }

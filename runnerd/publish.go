@@ -10,6 +10,7 @@ import (
 
 	"colloid.net/internal/audit"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/podnet"
 )
@@ -34,8 +35,8 @@ type publisher struct {
 	applied     podnet.Publication
 	isApplying  bool
 	isWithdrawn bool
-	failure     error    // of the last attempt to apply
-	refusals    []string // each with its hint
+	failure     error // of the last attempt to apply
+	refusals    []api.Alarm
 }
 
 // portRequest is the cluster ports of one workload.
@@ -97,7 +98,7 @@ func (p *publisher) update() {
 	}
 
 	next, refusals := p.admit()
-	if !slices.Equal(refusals, p.refusals) {
+	if !sameAlarms(refusals, p.refusals) {
 		p.refusals = refusals
 		s.relist()
 	}
@@ -143,7 +144,7 @@ func (p *publisher) audit(next podnet.Publication) {
 }
 
 // admit returns the ports that this host publishes, and warnings about the others.
-func (p *publisher) admit() (next podnet.Publication, refusals []string) {
+func (p *publisher) admit() (next podnet.Publication, refusals []api.Alarm) {
 	policy := p.s.policy
 
 	// Containers in a subnet of the host's choice are not in the cluster network.
@@ -155,19 +156,19 @@ func (p *publisher) admit() (next podnet.Publication, refusals []string) {
 	}
 
 	for _, r := range p.requests {
-		var refusal string
+		var refusal *podnet.SkippedPort
 		for _, port := range r.ports {
 			port.Container = 0 // bpfd knows it, and a change must not close the port
 			hint, cause := p.check(r, port, len(next.Ports))
 			if cause == nil {
 				next.Ports[port] = r.key
-			} else if refusal == "" {
-				refusal = portWarning(podnet.SkippedPort{Port: port, Workload: r.key, Cause: cause, Hint: hint})
+			} else if refusal == nil {
+				refusal = &podnet.SkippedPort{Port: port, Workload: r.key, Cause: cause, Hint: hint}
 			}
 		}
 
-		if refusal != "" && len(refusals) < portWarningsMax {
-			refusals = append(refusals, refusal)
+		if refusal != nil && len(refusals) < portWarningsMax {
+			refusals = append(refusals, portWarning(*refusal))
 		}
 	}
 
@@ -198,18 +199,18 @@ func (p *publisher) check(r portRequest, port workload.Port, count int) (hint st
 	return "repair the host's trust policy", s.verifier.err
 }
 
-func portWarning(p podnet.SkippedPort) string {
+func portWarning(p podnet.SkippedPort) api.Alarm {
 	_, name, _ := workload.SplitKey(p.Workload)
 	text := fmt.Sprintf("this cell does not publish port %s of %s: %v", p.Port.HostString(), name, p.Cause)
-	return runnerpb.WarningPrefix + shorten(text) + runnerpb.HintMark + p.Hint
+	return api.AlarmPortUnpublished.Warning(text, p.Hint).ForWorkload(p.Workload).ForItem(p.Port.HostString())
 }
 
-func (p *publisher) alarms() []string {
+func (p *publisher) alarms() []api.Alarm {
 	if p.failure == nil {
 		return p.refusals
 	}
-	return append(slices.Clip(p.refusals), runnerpb.AlarmPrefix+shorten("cannot publish ports: "+p.failure.Error())+
-		runnerpb.HintMark+"remove the cause; runnerd tries again every second")
+	return append(slices.Clip(p.refusals), api.AlarmNetworkFailing.Critical("cannot publish ports: "+p.failure.Error(),
+		"remove the cause; runnerd tries again every second"))
 }
 
 // withdraw closes the ports when the service stops, and reports whether that is done.

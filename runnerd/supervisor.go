@@ -12,6 +12,7 @@ import (
 	"colloid.net/internal/helper"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/backend"
 	"colloid.net/runnerd/backend/module"
@@ -49,7 +50,7 @@ type Supervisor struct {
 	instances   map[InstanceID]*instance
 	denials     []InstanceID // denied instances in the order they were denied
 	gone        []*runnerpb.Instance
-	alarms      []string // raised since runnerd started
+	alarms      []api.Alarm // raised since runnerd started
 	unwritten   unwritten
 	verifier    verifier
 	session     *session

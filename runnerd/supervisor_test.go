@@ -472,11 +472,11 @@ func TestPolicyChangesTakeEffect(t *testing.T) {
 	pid := client.Await(id, ready).Pid
 	h.replacePolicy("process {")
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "unusable")
+		return strings.Contains(fmt.Sprint(client.Hello.Alarms), "unusable")
 	})
 	os.Remove(h.policy)
 	client.Until("degradation", func() bool {
-		return strings.Contains(strings.Join(client.Hello.Degradations, " "), "was removed")
+		return strings.Contains(fmt.Sprint(client.Hello.Alarms), "was removed")
 	})
 	if i := client.Instance(id); i.State != ready || i.Pid != pid {
 		t.Fatalf("%v", i)

@@ -141,6 +141,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 	defer m.serve(listener).Close()
 	defer m.stopNode()
 
+	var leader raft.ServerAddress
 	for logged := ""; ctx.Err() == nil; {
 		unchanged, invalid := policy()
 		if !unchanged {
@@ -161,6 +162,7 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		var elected <-chan bool
 		if n := m.node(); n != nil {
 			elected = n.raft.LeaderCh()
+			leader = m.logElection(n, leader)
 			if n.raft.State() == raft.Leader {
 				err = cmp.Or(err, m.lead(n, view))
 			} else {
@@ -181,6 +183,21 @@ func (m *Member) run(ctx context.Context, listener net.Listener, policy func() (
 		case <-time.After(2 * electionTimeout):
 		}
 	}
+}
+
+// logElection logs a change of the leader, and returns the current one.
+func (m *Member) logElection(n *node, previous raft.ServerAddress) raft.ServerAddress {
+	leader, _ := n.raft.LeaderWithID()
+	switch leader {
+	case previous:
+	case "":
+		m.log.Warn("the control plane has no leader", "previous", previous, "term", n.raft.CurrentTerm(),
+			"reason", "the leader has stepped down or does not answer")
+	default:
+		m.log.Info("the control plane has elected a leader", "leader", leader, "previous", previous, "term", n.raft.CurrentTerm(),
+			"reason", "a majority has voted for it")
+	}
+	return leader
 }
 
 // refresh reads the cell's statements, and verifies the new ones itself instead of trusting meshd. It also learns from

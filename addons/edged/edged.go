@@ -323,10 +323,11 @@ func (d *daemon) report() []byte {
 	}
 
 	for _, n := range d.proxy.Notices.List() {
-		report.Warnings = append(report.Warnings, api.Alarm{Text: n.Text, Hint: n.Hint})
+		report.Warnings = append(report.Warnings, api.AlarmEdgeDegraded.Warning(n.Text, n.Hint))
 	}
 
 	if problem := d.records.Problem(); problem != "" && report.Edge.Problem == "" {
+		report.Edge.OnlyRecords = true
 		report.Edge.Problem = "DNS: " + strings.ReplaceAll(problem, "\n", "; ")
 	}
 

@@ -106,7 +106,10 @@ func alertmanagerMessage(notifications []api.Notification, now time.Time) messag
 
 func alertOf(n api.Notification, now time.Time) alert {
 	a := alert{
-		Labels:      map[string]string{"alertname": "ColloidAlarm", "cluster": n.Cluster, "alarm": n.ID, "severity": string(n.Severity)},
+		Labels: map[string]string{
+			"alertname": "ColloidAlarm", "cluster": n.Cluster, "alarm": n.ID, "severity": string(n.Severity),
+			"code": string(n.Code),
+		},
 		Annotations: map[string]string{"summary": n.Text, "description": description(n)},
 		EndsAt:      now.UTC(),
 	}

@@ -13,6 +13,7 @@ import (
 	"colloid.net/bpfd/tunnel"
 	"colloid.net/internal/hostnet/firewalls"
 	"colloid.net/internal/hostnet/nft"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/bpfpb"
 	"colloid.net/ipc/clusternet"
 )
@@ -141,6 +142,7 @@ func diagnose() *bpfpb.Alarm {
 	}
 
 	return &bpfpb.Alarm{
+		Code: string(api.AlarmNetworkFirewall),
 		Text: "another firewall on this host (" + strings.Join(names, ", ") + ") drops container traffic",
 		Hint: "run: " + strings.Join(fixes, "; "),
 	}

@@ -2,8 +2,10 @@ package client
 
 import (
 	"fmt"
-	"strings"
+	"io"
+	"slices"
 
+	"colloid.net/cli/output"
 	"colloid.net/ipc/api"
 )
 
@@ -55,11 +57,28 @@ func Readiness(w *api.WorkloadStatus) string {
 	return text + fmt.Sprintf(" (%d in the old version)", old)
 }
 
-// AlarmHint returns the remedy for an alarm. Helpers report a corrupt journal as a policy error, whose hint does not
-// apply to it.
-func AlarmHint(alarm api.Alarm) string {
-	if strings.Contains(alarm.Text, "audit journal is corrupt") {
-		return "on that host, investigate with `colloid cluster audit verify` before sealing; running workloads are not affected"
+// PrintAlarms prints the alarms of a status with their codes and remedies, the most urgent first.
+func PrintAlarms(w io.Writer, status *api.Status) {
+	alarms := slices.Clone(status.Alarms)
+	slices.SortStableFunc(alarms, func(a, b api.Alarm) int { return b.Severity.Rank() - a.Severity.Rank() })
+
+	for _, alarm := range alarms {
+		text := fmt.Sprintf("%s [%s]", WithHostNames(status, alarm.Text), alarm.Code)
+		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(alarm.Severity))), text)
+		output.PrintWrapped(w, "          ", WithHostNames(status, alarm.Hint))
 	}
-	return alarm.Hint
+}
+
+// WarnOfLostProtections names the protections that end if the cells with these IDs are removed. It reports whether there
+// are any.
+func WarnOfLostProtections(a *App, status *api.Status, removed ...string) (found bool) {
+	stays := func(cell string) bool { return !slices.Contains(removed, cell) }
+	for _, p := range status.Protections {
+		if len(p.Cells) > 0 && !slices.ContainsFunc(p.Cells, stays) {
+			a.Talk("warning: the cluster will have no %s without %s; set them up on another host", p.Name, CellName(status, p.Cells[0]))
+			found = true
+		}
+	}
+
+	return found
 }

@@ -82,7 +82,8 @@ func printCells(w io.Writer, cells []api.CellInfo) error {
 
 // ForgetCommand returns `colloid cells forget`.
 func ForgetCommand(a *client.App) *cobra.Command {
-	return &cobra.Command{
+	var yes bool
+	command := &cobra.Command{
 		Use:               "forget CELL",
 		ValidArgsFunction: a.CompleteFirst(client.CellNames),
 		Short:             "Permanently remove a dead cell from the cluster",
@@ -92,12 +93,15 @@ returns; "colloid cells revoke" prevents that.`,
 		Example: "  colloid cells forget node3",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(_ *cobra.Command, arguments []string) error {
-			return a.With(func(s *client.Session) error { return forgetCell(a, s, arguments[0]) })
+			return a.With(func(s *client.Session) error { return forgetCell(a, s, arguments[0], yes) })
 		},
 	}
+
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before ending the cluster's backups or notifications")
+	return command
 }
 
-func forgetCell(a *client.App, s *client.Session, name string) error {
+func forgetCell(a *client.App, s *client.Session, name string, yes bool) error {
 	status, err := s.Status(false)
 	if err != nil {
 		return err
@@ -113,6 +117,10 @@ func forgetCell(a *client.App, s *client.Session, name string) error {
 	if cell.State == "gone" {
 		a.Data("%s has already left or been forgotten", cell.ID)
 		return nil
+	}
+
+	if err := confirmRemoval(a, status, cell.ID, yes); err != nil {
+		return err
 	}
 
 	var id uint64

@@ -16,7 +16,7 @@ import (
 // LeaveCommand returns `colloid cells leave`.
 func LeaveCommand(a *client.App) *cobra.Command {
 	var drain time.Duration
-	var force, abandon bool
+	var force, abandon, yes bool
 	command := &cobra.Command{
 		Use:   "leave",
 		Short: "Remove this cell from its cluster",
@@ -50,12 +50,18 @@ Volumes move to other cells first, and the leave is cancelled if that takes long
 				request = append(request, flags)
 			}
 
-			return a.With(func(s *client.Session) error { return leaveCluster(command.Context(), a, s, request, drain) })
+			return a.With(func(s *client.Session) error {
+				if err := confirmLeave(a, s, yes); err != nil {
+					return err
+				}
+				return leaveCluster(command.Context(), a, s, request, drain)
+			})
 		},
 	}
 
 	command.Flags().DurationVar(&drain, "drain", 30*time.Second, "maximum time to wait for replacements on other cells")
 	command.Flags().BoolVar(&force, "force", false, "leave even if local workloads are in conflict or runnerd is down")
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before ending the cluster's backups or notifications")
 	command.Flags().BoolVar(&abandon, "abandon-volumes", false, "leave even if volume data stays behind on this cell")
 	return command
 }

@@ -13,6 +13,7 @@ import (
 	"colloid.net/cli/exit"
 	"colloid.net/cli/output"
 	"colloid.net/cli/workloads"
+	"colloid.net/internal/metrics"
 	"colloid.net/ipc/api"
 	"github.com/spf13/cobra"
 )
@@ -22,89 +23,170 @@ const watchInterval = 2 * time.Second
 
 // StatusCommand returns `colloid status`.
 func StatusCommand(a *client.App) *cobra.Command {
-	var format client.OutputFormat
+	var view statusView
 	var metrics, watch bool
 	command := &cobra.Command{
 		Use:   "status [WORKLOAD|PROJECT]",
-		Short: "Show cells, workloads, conflicts and alarms",
+		Short: "Show alarms, cells and workloads",
 		Long: `Shows the cluster as this cell sees it. Exits with status 3 if something needs an operator's attention.
-With a name, it shows a workload's instances, volumes and recent events, or the workloads of a project.
+With a name, it shows a workload's alarms, instances, volumes and recent events, or the workloads of a project.
 --metrics prints Prometheus metrics instead. --watch refreshes every two seconds until interrupted; with -o json
 it prints one document per line.`,
 		Example:           "  colloid status\n  colloid status web\n  colloid status --watch -o json",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: a.CompleteKeys,
 		RunE: func(command *cobra.Command, names []string) error {
-			hasOtherOptions := watch || len(names) > 0 || format == client.FormatJSON
+			view.names = names
+			hasOtherOptions := watch || len(names) > 0 || view.format == client.FormatJSON
 			if metrics && hasOtherOptions {
 				return exit.Errorf(exit.Usage, "--metrics cannot be combined with a name, --watch or -o json")
 			}
 			if watch {
-				return watchStatus(command.Context(), a, names, format)
+				return view.watch(command.Context(), a)
 			}
-			return a.With(func(s *client.Session) error { return showStatus(a, s, names, format, metrics) })
+			if metrics {
+				return a.With(func(s *client.Session) error { return printMetrics(a, s) })
+			}
+			return a.With(func(s *client.Session) error { return view.show(a, s) })
 		},
 	}
 
-	format.Register(command)
+	view.format.Register(command)
+	command.Flags().BoolVarP(&view.verbose, "verbose", "v", false, "add the details of this cell's daemons")
 	command.Flags().BoolVar(&metrics, "metrics", false, "print metrics in Prometheus text format")
 	command.Flags().BoolVarP(&watch, "watch", "w", false, "refresh every two seconds")
 	return command
 }
 
-func showStatus(a *client.App, s *client.Session, names []string, format client.OutputFormat, metrics bool) (err error) {
-	var status *api.Status
-	if len(names) == 0 {
-		status, err = s.Status(metrics || format == client.FormatJSON)
-	} else {
-		status, err = workloads.StatusOf(s, names)
-		if err == nil {
-			status.NeedsHuman = slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool {
-				_, bad := workloads.Tolerance[w.State]
-				return bad || slices.ContainsFunc(status.Alarms, func(alarm api.Alarm) bool {
-					return alarm.Severity == "critical" && strings.HasPrefix(alarm.Text, w.Key+":")
-				})
-			})
-		}
+func printMetrics(a *client.App, s *client.Session) error {
+	status, err := s.Status(true)
+	if err != nil {
+		return err
+	}
+	return metrics.Write(a.Output, status)
+}
+
+// statusView is the part of the status that the operator has asked for, and its format.
+type statusView struct {
+	names   []string // of workloads or projects; empty for the whole cluster
+	format  client.OutputFormat
+	verbose bool
+}
+
+// read returns the status, with only the selected workloads and the alarms that concern them.
+func (v statusView) read(s *client.Session) (*api.Status, error) {
+	if len(v.names) == 0 {
+		return s.Status(v.format == client.FormatJSON)
 	}
 
-	switch {
-	case err != nil:
-	case metrics:
-		return writeMetrics(a.Output, status)
-	case format == client.FormatJSON:
-		err = a.PrintJSON(statusDocument(status, names))
-	default:
-		err = printSelection(a.Output, s, status, names)
+	status, err := workloads.StatusOf(s, v.names)
+	if err != nil {
+		return nil, err
+	}
+
+	// Whatever an isolated cell shows may be stale.
+	status.Alarms = slices.DeleteFunc(status.Alarms, func(alarm api.Alarm) bool {
+		isSelected := slices.ContainsFunc(status.Workloads, func(w api.WorkloadStatus) bool { return alarm.Concerns(w.Key) })
+		return !isSelected && alarm.Code != api.AlarmCellIsolated
+	})
+
+	status.NeedsHuman = countAlarms(status, api.Critical) > 0
+	for _, w := range status.Workloads {
+		_, isBad := workloads.Tolerance[w.State]
+		status.NeedsHuman = status.NeedsHuman || isBad
+	}
+
+	return status, nil
+}
+
+func (v statusView) show(a *client.App, s *client.Session) error {
+	status, err := v.read(s)
+	if err != nil {
+		return err
+	}
+
+	if v.format == client.FormatJSON {
+		err = a.PrintJSON(v.document(status))
+	} else {
+		err = v.print(a.Output, s, status)
 	}
 
 	if err == nil && status.NeedsHuman {
 		return exit.Silent(exit.NeedsOperator)
 	}
-
 	return err
 }
 
-// statusDocument returns the JSON output: the whole status, or the list of the selected workloads.
-func statusDocument(status *api.Status, names []string) any {
-	if len(names) > 0 {
-		return status.Workloads
+// document returns the JSON output: the whole status, or the list of the selected workloads with their alarms.
+func (v statusView) document(status *api.Status) any {
+	if len(v.names) == 0 {
+		return status
 	}
-	return status
+
+	type entry struct {
+		api.WorkloadStatus
+		Alarms []api.Alarm `json:"alarms,omitempty"`
+	}
+
+	var entries []entry
+	for _, w := range status.Workloads {
+		alarms := slices.DeleteFunc(slices.Clone(status.Alarms), func(alarm api.Alarm) bool { return !alarm.Concerns(w.Key) })
+		entries = append(entries, entry{w, alarms})
+	}
+	return entries
 }
 
-func printSelection(w io.Writer, s *client.Session, status *api.Status, names []string) error {
+func (v statusView) print(w io.Writer, s *client.Session, status *api.Status) error {
+	if len(v.names) == 0 || len(status.Alarms) > 0 {
+		fmt.Fprintln(w, verdict(status))
+		client.PrintAlarms(w, status)
+		fmt.Fprintln(w)
+	}
+
 	switch {
-	case len(names) == 0:
-		return printStatus(w, status)
+	case len(v.names) == 0:
+		printSelf(w, status.Cell, v.verbose)
+		return printCluster(w, status)
 	case len(status.Workloads) == 1:
 		return workloads.PrintDetails(w, s, status, &status.Workloads[0])
 	}
 	return printWorkloads(w, status)
 }
 
-// watchStatus prints the status until ctx is done, reconnecting if the daemon restarts.
-func watchStatus(ctx context.Context, a *client.App, names []string, format client.OutputFormat) error {
+// verdict sums up a status in one line. It is OK only if every workload can do its work now.
+func verdict(status *api.Status) string {
+	critical, warnings := countAlarms(status, api.Critical), countAlarms(status, api.Warning)
+	pending := 0
+	for _, w := range status.Workloads {
+		if !slices.Contains([]api.WorkloadState{api.WorkloadOK, api.WorkloadScheduled, api.WorkloadEnded}, w.State) {
+			pending++
+		}
+	}
+
+	switch {
+	case critical > 0:
+		return "CRITICAL: " + output.Counted(critical, "critical alarm") + ", " + output.Counted(warnings, "warning")
+	case warnings > 0:
+		return "WARNING: " + output.Counted(warnings, "warning")
+	case status.Cell.State == api.PhaseBooting:
+		return "PENDING: this cell is catching up with its cluster"
+	case pending > 0:
+		return "PENDING: " + output.Counted(pending, "workload") + " not ready yet"
+	}
+	return "OK: nothing needs attention"
+}
+
+func countAlarms(status *api.Status, severity api.Severity) (count int) {
+	for _, alarm := range status.Alarms {
+		if alarm.Severity == severity {
+			count++
+		}
+	}
+	return count
+}
+
+// watch prints the status until ctx is done, reconnecting if the daemon restarts.
+func (v statusView) watch(ctx context.Context, a *client.App) error {
 	ctx, stop := a.Out.While(ctx)
 	defer stop()
 
@@ -113,19 +195,19 @@ func watchStatus(ctx context.Context, a *client.App, names []string, format clie
 	for {
 		var picture strings.Builder
 		err := a.With(func(s *client.Session) error {
-			status, err := workloads.StatusOf(s, names)
+			status, err := v.read(s)
 			if err != nil {
 				return err
 			}
-			if format == client.FormatJSON {
-				return json.NewEncoder(&picture).Encode(statusDocument(status, names))
+			if v.format == client.FormatJSON {
+				return json.NewEncoder(&picture).Encode(v.document(status))
 			}
-			return printSelection(&output.Writer{To: &picture, Columns: output.WidthOf(a.Output)}, s, status, names)
+			return v.print(&output.Writer{To: &picture, Columns: output.WidthOf(a.Output)}, s, status)
 		})
 		if err != nil {
 			exit.Report(a.Errors, err)
 		} else {
-			if screen && format != client.FormatJSON {
+			if screen && v.format != client.FormatJSON {
 				fmt.Fprint(a.Output, "\x1b[H\x1b[2J") // clear the screen
 			}
 			fmt.Fprint(a.Output, picture.String())
@@ -139,14 +221,8 @@ func watchStatus(ctx context.Context, a *client.App, names []string, format clie
 	}
 }
 
-// printStatus prints the status as text.
-func printStatus(w io.Writer, status *api.Status) error {
-	if status.Cell.Isolated != "" {
-		output.PrintWrapped(w, "ATTENTION: ", status.Cell.Isolated)
-		fmt.Fprintln(w)
-	}
-
-	printSelf(w, status.Cell)
+// printCluster prints the cells, workloads and conflicts.
+func printCluster(w io.Writer, status *api.Status) error {
 	alive, members := 0, 0
 	for _, c := range status.Cells {
 		if c.State != "gone" {
@@ -192,18 +268,21 @@ func printStatus(w io.Writer, status *api.Status) error {
 		printConflict(w, c)
 	}
 
-	printAlarms(w, status)
 	return nil
 }
 
-func printSelf(w io.Writer, c api.CellSelf) {
+func printSelf(w io.Writer, c api.CellSelf, verbose bool) {
 	output.PrintWrapped(w, "cell ", fmt.Sprintf("%s  %s  cluster %s  join %s  up %s", c.ID, output.Printable(string(c.State)), output.Printable(c.Cluster),
 		output.Printable(c.Join), output.Duration(c.UptimeSeconds)))
-	output.PrintWrapped(w, "  ", fmt.Sprintf("at %s, meshd %s, %s, %s, state in %s", output.Printable(c.Address), output.Printable(c.Version),
-		output.Printable(c.Driver), output.Counted(int(c.Keys), "key"), output.Printable(c.StateDirectory)))
 	if !c.Authoritative {
 		fmt.Fprintln(w, "  syncing: this cell does not stop instances or accept configuration yet")
 	}
+	if !verbose {
+		return
+	}
+
+	output.PrintWrapped(w, "  ", fmt.Sprintf("at %s, meshd %s, %s, %s, state in %s", output.Printable(c.Address), output.Printable(c.Version),
+		output.Printable(c.Driver), output.Counted(int(c.Keys), "key"), output.Printable(c.StateDirectory)))
 
 	for _, h := range c.Helpers {
 		connected := "not connected"
@@ -300,14 +379,4 @@ func printConflict(w io.Writer, c api.ConflictInfo) {
 	fmt.Fprintf(w, "  running instances are unchanged; choose a value with\n"+
 		"    colloid resolve %s --seen %s --take N\n    colloid resolve %s --seen %s --from-file FILE\n",
 		output.Printable(c.Key), c.Digest, output.Printable(c.Key), c.Digest)
-}
-
-func printAlarms(w io.Writer, status *api.Status) {
-	if len(status.Alarms) > 0 {
-		fmt.Fprintln(w, "\nALARMS")
-	}
-	for _, alarm := range status.Alarms {
-		output.PrintWrapped(w, fmt.Sprintf("%-8s  ", output.Printable(string(alarm.Severity))), client.WithHostNames(status, alarm.Text))
-		output.PrintWrapped(w, "          ", client.WithHostNames(status, client.AlarmHint(alarm)))
-	}
 }

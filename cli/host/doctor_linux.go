@@ -19,6 +19,7 @@ import (
 	"colloid.net/cli/output"
 	"colloid.net/internal/policyfile"
 	"colloid.net/internal/trust/trustfile"
+	"colloid.net/ipc/api"
 	"github.com/spf13/pflag"
 	"golang.org/x/sys/unix"
 )
@@ -120,7 +121,7 @@ func diagnose(ctx context.Context, a *client.App, flags *pflag.FlagSet) []doctor
 		if status, err := s.Status(false); err == nil {
 			host.Running, host.Directory = true, status.Cell.StateDirectory
 			for _, alarm := range status.Alarms {
-				if alarm.Severity == "critical" {
+				if alarm.Severity == api.Critical && alarm.Reporter == "" {
 					findings = append(findings, doctor.Result("cell", "", errors.New(output.Printable(alarm.Text)),
 						cmp.Or(output.Printable(alarm.Hint), "see `colloid status`")))
 				}

@@ -191,7 +191,7 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 
 	for _, alarm := range now.Alarms {
 		isRestart := alarm.Code == api.AlarmCellRestarting
-		stopsUpgrade := alarm.Severity == "critical" && !u.force
+		stopsUpgrade := alarm.Severity == api.Critical && !u.force
 		if isRestart || stopsUpgrade {
 			return errors.New(alarm.Text)
 		}

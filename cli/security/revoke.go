@@ -167,6 +167,7 @@ func revokeCell(a *client.App, s *client.Session, name string, flags revokeFlags
 			"drain the cell, or use --force if it is stolen", output.Printable(strings.Join(names, ", ")))
 	}
 
+	client.WarnOfLostProtections(a, status, out...)
 	reply, err := revokeSigned(s, request, cell.Revoked)
 	if err != nil {
 		return err

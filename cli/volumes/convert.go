@@ -22,7 +22,8 @@ import (
 const settleTime = time.Second
 
 func volumeConvertCommand(a *client.App) *cobra.Command {
-	return onVolume(a, waitsForCommit(&cobra.Command{
+	var yes bool
+	command := onVolume(a, waitsForCommit(&cobra.Command{
 		Use:   "convert VOLUME sync|snapshot",
 		Short: "Change the kind of a volume, and keep its data",
 		Long: `Stops the workloads that use the volume, copies its data and snapshots into a volume of the other kind, and
@@ -39,10 +40,21 @@ again, with either kind. It refuses a volume with device nodes, file capabilitie
 		if kind != api.ReplicationSync && kind != api.ReplicationSnapshot {
 			return exit.Errorf(exit.Usage, "%.40q: expected sync or snapshot", kind)
 		}
+
+		if kind == api.ReplicationSnapshot && c.isSynchronous() && !yes {
+			a.Talk("warning: with snapshots, a failover of %s loses its latest writes", groupOf(c.Name))
+			if err := Confirm(a); err != nil {
+				return err
+			}
+		}
+
 		v := &conversion{volumeClient: c, group: groupOf(c.Name), id: rand.Uint32() | 1}
 		a.HandlesInterrupt.Store(true)
 		return v.run(kind)
 	})
+
+	command.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before giving up lossless failover")
+	return command
 }
 
 // groupOf returns the name of a volume without its slot.
@@ -365,7 +377,7 @@ func (v *conversion) isHeld(c *volumeClient) bool {
 func (v *conversion) copyVolume(source, target *volumeClient) error {
 	err := target.await("the new volume", func() (bool, error) {
 		if target.State == "unavailable" {
-			return false, fmt.Errorf("the new volume %s is unavailable: %s", target.Name, target.criticalAlarms())
+			return false, fmt.Errorf("the new %s", target.criticalAlarms())
 		}
 		return target.Serving, nil
 	})
@@ -446,8 +458,8 @@ func (c *volumeClient) hasReplicatedHistory() bool {
 func (c *volumeClient) criticalAlarms() string {
 	var texts []string
 	for _, alarm := range c.status.Alarms {
-		if text, found := strings.CutPrefix(alarm.Text, "volume "+c.Name+": "); found && alarm.Severity == "critical" {
-			texts = append(texts, client.WithHostNames(c.status, strings.TrimPrefix(text, "unavailable: ")))
+		if alarm.Volume == c.Name && alarm.Severity == api.Critical {
+			texts = append(texts, client.WithHostNames(c.status, alarm.Text))
 		}
 	}
 	return strings.Join(texts, "; ")

@@ -84,10 +84,11 @@ func printVolumes(a *client.App, status *api.Status) error {
 	}
 
 	for _, alarm := range status.Alarms {
-		if strings.HasPrefix(alarm.Text, "volume ") || strings.HasPrefix(alarm.Text, "backups ") {
+		aboutBackups := slices.Contains(backupAlarms, alarm.Code) || alarm.Item == api.ProtectionBackups
+		if alarm.Volume != "" || aboutBackups {
 			a.Talk("%s: %s", alarm.Severity, client.WithHostNames(status, alarm.Text))
 			if alarm.Hint != "" {
-				a.Talk("  %s", client.AlarmHint(alarm))
+				a.Talk("  %s", alarm.Hint)
 			}
 		}
 	}
@@ -171,3 +172,5 @@ func NoteKeptVolumes(a *client.App, status *api.Status, key string) {
 		}
 	}
 }
+
+var backupAlarms = []api.AlarmCode{api.AlarmBackupDamaged, api.AlarmBackupFailing, api.AlarmBackupOverdue}

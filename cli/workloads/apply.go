@@ -78,6 +78,7 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 	command.Flags().BoolVar(&flags.removeOrphans, "remove-orphans", false, "delete the services that a Compose file no longer has")
 	command.Flags().BoolVar(&files.awaitImport, "await-import", false,
 		`start no workload on a new volume until "colloid volume import" has provided its data`)
+	command.Flags().BoolVarP(&flags.yes, "yes", "y", false, "do not ask before turning off the failover of a synchronous volume")
 	flags.wait.register(command)
 	command.Flags().BoolVar(&build, "build", false, "build the images of a Compose file on this machine, and push them")
 	registerBuilder(command, &builderName)
@@ -94,6 +95,7 @@ workload first starts, and apply waits for that. If it is interrupted, run it ag
 type applyFlags struct {
 	wait                         waitFlags
 	dryRun, force, removeOrphans bool
+	yes                          bool
 	seen                         string              // see checkSeen
 	format                       client.OutputFormat // of a dry run
 }
@@ -107,6 +109,10 @@ func (f applyFlags) apply(ctx context.Context, a *client.App, all []desired, orp
 			return err
 		}
 		if err := f.checkPlan(s, steps, orphans); err != nil {
+			return err
+		}
+
+		if err := f.confirmLostFailover(a, steps); err != nil {
 			return err
 		}
 

@@ -32,7 +32,7 @@ func EventsCommand(a *client.App) *cobra.Command {
 	var since string
 	command := &cobra.Command{
 		Use:   "events [WORKLOAD|PROJECT|CELL]",
-		Short: "Show recent changes of cells, workloads and instances",
+		Short: "Show recent changes of cells, workloads, instances and alarms",
 		Long: `Prints the changes that this cell has observed since it started, up to the last 1000. With -o json it prints one
 object per line.`,
 		Example:           "  colloid events --since 10m\n  colloid events web -f",
@@ -120,7 +120,7 @@ func (p *eventPrinter) printNew(a *client.App, s *client.Session) error {
 	p.newest = events[len(events)-1].Time
 	events = slices.DeleteFunc(events, func(e api.Event) bool {
 		aboutCell := isCell && e.Cell == cell.ID
-		return p.name != "" && !slices.Contains(names, e.Workload) && !aboutCell
+		return p.name != "" && !isAbout(e, names...) && !aboutCell
 	})
 
 	matchesNothing := len(events) == 0 && len(names) == 1 && !isCell
@@ -146,9 +146,17 @@ func events(s *client.Session, after uint64) (events []api.Event, err error) {
 	return events, s.Explain("events", err)
 }
 
+// isAbout reports whether an event concerns one of the named workloads.
+func isAbout(e api.Event, names ...string) bool {
+	isNamed := func(key string) bool { return slices.Contains(names, client.NameOf(key)) }
+	return slices.Contains(names, e.Workload) || (e.Alarm != nil && slices.ContainsFunc(e.Alarm.Affects, isNamed))
+}
+
 func printEvent(w io.Writer, status *api.Status, e api.Event) {
 	subject := e.Workload
-	if e.Workload == "" {
+	if e.Workload == "" && e.Cell == "" {
+		subject = "cluster"
+	} else if e.Workload == "" {
 		subject = "cell " + client.CellName(status, e.Cell)
 	} else if e.Cell != "" {
 		subject += "@" + client.CellName(status, e.Cell)

@@ -219,7 +219,7 @@ func PrintDetails(out io.Writer, s *client.Session, status *api.Status, w *api.W
 	}
 
 	events, err := events(s, 0)
-	events = slices.DeleteFunc(events, func(e api.Event) bool { return e.Workload != client.NameOf(w.Key) })
+	events = slices.DeleteFunc(events, func(e api.Event) bool { return !isAbout(e, client.NameOf(w.Key)) })
 	if len(events) > 0 {
 		fmt.Fprintln(out, "\nEVENTS")
 	}

@@ -26,7 +26,7 @@ import (
 const SizeMax = 1 << 20
 
 // Hint is the remedy to show with the alarm for File.Err.
-const Hint = "repair or restore the file (an empty policy selects the defaults); running workloads are not affected"
+const Hint = "remove the cause on that host (an empty policy file selects the defaults); running workloads are not affected"
 
 // savedName is the copy of the last valid policy. Its existence records that the host has had a policy file.
 const savedName = "policy.last"
@@ -81,7 +81,7 @@ func (f *File[P]) Policy() P { return f.policy }
 // Err returns a one-line error while the file is invalid or removed, or the helper's audit journal is corrupt.
 func (f *File[P]) Err() error {
 	if f.err == nil && f.corrupt != nil {
-		return fmt.Errorf("the audit journal is corrupt, so this host admits nothing new until `colloid cluster audit seal`: %w",
+		return fmt.Errorf("the audit journal is corrupt, so this host admits nothing new until you verify it and run `colloid cluster audit seal`: %w",
 			f.corrupt)
 	}
 	return f.err

@@ -18,6 +18,10 @@ var (
 		"There are ingress routes, but no edge serves them.",
 		"Add `listen` lines to `edged.policy` on at least one host.")
 
+	AlarmEdgeRecords = defineAlarm("edge-records",
+		"The edges cannot keep the DNS records, so clients may be sent to an edge that has failed.",
+		"Delete the record that the alarm names, or check the DNS provider in `edged.policy`.")
+
 	AlarmMTULink = defineAlarm("mtu-link",
 		"A link's MTU is too small for Colloid's datagrams.",
 		"Raise the MTU of the link.")

@@ -44,6 +44,8 @@ type Edge struct {
 	HTTPS    []string `json:"https,omitempty"`
 	DNS      bool     `json:"dns,omitempty"` // can answer DNS-01 challenges
 	Problem  string   `json:"problem,omitempty"`
+	// OnlyRecords is set if Problem concerns the DNS records, which all edges share, and the edge itself serves.
+	OnlyRecords bool `json:"only_records,omitempty"`
 	// Addresses are published in DNS while the edge is Healthy.
 	Addresses []string `json:"addresses,omitempty"`
 	Draining  bool     `json:"draining,omitempty"`  // the cell is drained or leaving

@@ -6,7 +6,6 @@ type CellPhase string
 // Values of CellPhase.
 const (
 	PhaseBooting CellPhase = "booting"
-	PhaseSyncing CellPhase = "syncing"
 	PhaseActive  CellPhase = "active"
 	PhaseLeaving CellPhase = "leaving"
 	PhaseGone    CellPhase = "gone"

@@ -837,6 +837,7 @@ type Alarm struct {
 	Critical      bool                   `protobuf:"varint,1,opt,name=critical,proto3" json:"critical,omitempty"`
 	Text          string                 `protobuf:"bytes,2,opt,name=text,proto3" json:"text,omitempty"`
 	Hint          string                 `protobuf:"bytes,3,opt,name=hint,proto3" json:"hint,omitempty"`
+	Code          string                 `protobuf:"bytes,4,opt,name=code,proto3" json:"code,omitempty"` // an api.AlarmCode
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -888,6 +889,13 @@ func (x *Alarm) GetText() string {
 func (x *Alarm) GetHint() string {
 	if x != nil {
 		return x.Hint
+	}
+	return ""
+}
+
+func (x *Alarm) GetCode() string {
+	if x != nil {
+		return x.Code
 	}
 	return ""
 }
@@ -1516,11 +1524,12 @@ const file_bpf_proto_rawDesc = "" +
 	"\x06routes\x18\t \x03(\tR\x06routes\x12*\n" +
 	"\x06alarms\x18\n" +
 	" \x03(\v2\x12.colloid.bpf.AlarmR\x06alarms\x12\x18\n" +
-	"\aversion\x18\v \x01(\tR\aversion\"K\n" +
+	"\aversion\x18\v \x01(\tR\aversion\"_\n" +
 	"\x05Alarm\x12\x1a\n" +
 	"\bcritical\x18\x01 \x01(\bR\bcritical\x12\x12\n" +
 	"\x04text\x18\x02 \x01(\tR\x04text\x12\x12\n" +
-	"\x04hint\x18\x03 \x01(\tR\x04hint\"9\n" +
+	"\x04hint\x18\x03 \x01(\tR\x04hint\x12\x12\n" +
+	"\x04code\x18\x04 \x01(\tR\x04code\"9\n" +
 	"\aTraffic\x12.\n" +
 	"\x05peers\x18\x01 \x03(\v2\x18.colloid.bpf.PeerTrafficR\x05peers\"\x82\x01\n" +
 	"\vPeerTraffic\x12\x16\n" +

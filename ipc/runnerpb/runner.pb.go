@@ -2111,6 +2111,7 @@ type Hello struct {
 	Devices         []string `protobuf:"bytes,152,rep,name=devices,proto3" json:"devices,omitempty"`                                        // the paths of the policy's device statements that exist
 	Addresses       []string `protobuf:"bytes,153,rep,name=addresses,proto3" json:"addresses,omitempty"`                                    // the host's IP addresses, or more of them than a cell can advertise
 	ClusterPorts    bool     `protobuf:"varint,230,opt,name=cluster_ports,json=clusterPorts,proto3" json:"cluster_ports,omitempty"`         // the ports in Publish are not held by instances
+	Alarms          []*Alarm `protobuf:"bytes,240,rep,name=alarms,proto3" json:"alarms,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -2264,6 +2265,98 @@ func (x *Hello) GetClusterPorts() bool {
 	return false
 }
 
+func (x *Hello) GetAlarms() []*Alarm {
+	if x != nil {
+		return x.Alarms
+	}
+	return nil
+}
+
+// Alarm is a problem of this host. The fields are those of api.Alarm.
+type Alarm struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
+	Critical      bool                   `protobuf:"varint,2,opt,name=critical,proto3" json:"critical,omitempty"`
+	Text          string                 `protobuf:"bytes,3,opt,name=text,proto3" json:"text,omitempty"`
+	Hint          string                 `protobuf:"bytes,4,opt,name=hint,proto3" json:"hint,omitempty"`
+	Workload      string                 `protobuf:"bytes,5,opt,name=workload,proto3" json:"workload,omitempty"`
+	Item          string                 `protobuf:"bytes,6,opt,name=item,proto3" json:"item,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Alarm) Reset() {
+	*x = Alarm{}
+	mi := &file_runner_proto_msgTypes[26]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Alarm) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Alarm) ProtoMessage() {}
+
+func (x *Alarm) ProtoReflect() protoreflect.Message {
+	mi := &file_runner_proto_msgTypes[26]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Alarm.ProtoReflect.Descriptor instead.
+func (*Alarm) Descriptor() ([]byte, []int) {
+	return file_runner_proto_rawDescGZIP(), []int{26}
+}
+
+func (x *Alarm) GetCode() string {
+	if x != nil {
+		return x.Code
+	}
+	return ""
+}
+
+func (x *Alarm) GetCritical() bool {
+	if x != nil {
+		return x.Critical
+	}
+	return false
+}
+
+func (x *Alarm) GetText() string {
+	if x != nil {
+		return x.Text
+	}
+	return ""
+}
+
+func (x *Alarm) GetHint() string {
+	if x != nil {
+		return x.Hint
+	}
+	return ""
+}
+
+func (x *Alarm) GetWorkload() string {
+	if x != nil {
+		return x.Workload
+	}
+	return ""
+}
+
+func (x *Alarm) GetItem() string {
+	if x != nil {
+		return x.Item
+	}
+	return ""
+}
+
 // Network is sent after Hello, and when it changes: the ranges of addresses that this host's containers
 // have, and a number that changes with the sockets for Resolver. Without ranges there are no sockets.
 type Network struct {
@@ -2276,7 +2369,7 @@ type Network struct {
 
 func (x *Network) Reset() {
 	*x = Network{}
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2288,7 +2381,7 @@ func (x *Network) String() string {
 func (*Network) ProtoMessage() {}
 
 func (x *Network) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[26]
+	mi := &file_runner_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2301,7 +2394,7 @@ func (x *Network) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Network.ProtoReflect.Descriptor instead.
 func (*Network) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{26}
+	return file_runner_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Network) GetRanges() []*Range {
@@ -2329,7 +2422,7 @@ type Range struct {
 
 func (x *Range) Reset() {
 	*x = Range{}
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2341,7 +2434,7 @@ func (x *Range) String() string {
 func (*Range) ProtoMessage() {}
 
 func (x *Range) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[27]
+	mi := &file_runner_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2354,7 +2447,7 @@ func (x *Range) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Range.ProtoReflect.Descriptor instead.
 func (*Range) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{27}
+	return file_runner_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Range) GetAddress() []byte {
@@ -2393,7 +2486,7 @@ type Instance struct {
 
 func (x *Instance) Reset() {
 	*x = Instance{}
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2405,7 +2498,7 @@ func (x *Instance) String() string {
 func (*Instance) ProtoMessage() {}
 
 func (x *Instance) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[28]
+	mi := &file_runner_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2418,7 +2511,7 @@ func (x *Instance) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Instance.ProtoReflect.Descriptor instead.
 func (*Instance) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{28}
+	return file_runner_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Instance) GetId() *InstanceID {
@@ -2529,7 +2622,7 @@ type Listing struct {
 
 func (x *Listing) Reset() {
 	*x = Listing{}
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2541,7 +2634,7 @@ func (x *Listing) String() string {
 func (*Listing) ProtoMessage() {}
 
 func (x *Listing) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[29]
+	mi := &file_runner_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2554,7 +2647,7 @@ func (x *Listing) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Listing.ProtoReflect.Descriptor instead.
 func (*Listing) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{29}
+	return file_runner_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Listing) GetCount() uint32 {
@@ -2575,7 +2668,7 @@ type StartFragment struct {
 
 func (x *StartFragment) Reset() {
 	*x = StartFragment{}
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2587,7 +2680,7 @@ func (x *StartFragment) String() string {
 func (*StartFragment) ProtoMessage() {}
 
 func (x *StartFragment) ProtoReflect() protoreflect.Message {
-	mi := &file_runner_proto_msgTypes[30]
+	mi := &file_runner_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2600,7 +2693,7 @@ func (x *StartFragment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartFragment.ProtoReflect.Descriptor instead.
 func (*StartFragment) Descriptor() ([]byte, []int) {
-	return file_runner_proto_rawDescGZIP(), []int{30}
+	return file_runner_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *StartFragment) GetData() []byte {
@@ -2752,7 +2845,7 @@ const file_runner_proto_rawDesc = "" +
 	"\x05avoid\x18\x05 \x03(\x06R\x05avoid\":\n" +
 	"\bAttached\x12\x18\n" +
 	"\achannel\x18\x01 \x01(\x04R\achannel\x12\x14\n" +
-	"\x05error\x18\x02 \x01(\tR\x05error\"\xac\x04\n" +
+	"\x05error\x18\x02 \x01(\tR\x05error\"\xd9\x04\n" +
 	"\x05Hello\x12\x1a\n" +
 	"\bprotocol\x18\x01 \x01(\rR\bprotocol\x12\x16\n" +
 	"\x06helper\x18\x02 \x01(\tR\x06helper\x12\x1a\n" +
@@ -2772,7 +2865,15 @@ const file_runner_proto_rawDesc = "" +
 	"\x10host_directories\x18\x97\x01 \x03(\tR\x0fhostDirectories\x12\x19\n" +
 	"\adevices\x18\x98\x01 \x03(\tR\adevices\x12\x1d\n" +
 	"\taddresses\x18\x99\x01 \x03(\tR\taddresses\x12$\n" +
-	"\rcluster_ports\x18\xe6\x01 \x01(\bR\fclusterPorts\"U\n" +
+	"\rcluster_ports\x18\xe6\x01 \x01(\bR\fclusterPorts\x12+\n" +
+	"\x06alarms\x18\xf0\x01 \x03(\v2\x12.colloid.ipc.AlarmR\x06alarms\"\x8f\x01\n" +
+	"\x05Alarm\x12\x12\n" +
+	"\x04code\x18\x01 \x01(\tR\x04code\x12\x1a\n" +
+	"\bcritical\x18\x02 \x01(\bR\bcritical\x12\x12\n" +
+	"\x04text\x18\x03 \x01(\tR\x04text\x12\x12\n" +
+	"\x04hint\x18\x04 \x01(\tR\x04hint\x12\x1a\n" +
+	"\bworkload\x18\x05 \x01(\tR\bworkload\x12\x12\n" +
+	"\x04item\x18\x06 \x01(\tR\x04item\"U\n" +
 	"\aNetwork\x12*\n" +
 	"\x06ranges\x18\x01 \x03(\v2\x12.colloid.ipc.RangeR\x06ranges\x12\x1e\n" +
 	"\n" +
@@ -2831,7 +2932,7 @@ func file_runner_proto_rawDescGZIP() []byte {
 }
 
 var file_runner_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 31)
+var file_runner_proto_msgTypes = make([]protoimpl.MessageInfo, 32)
 var file_runner_proto_goTypes = []any{
 	(ImageUse)(0),         // 0: colloid.ipc.ImageUse
 	(InstanceState)(0),    // 1: colloid.ipc.InstanceState
@@ -2861,18 +2962,19 @@ var file_runner_proto_goTypes = []any{
 	(*BlobRequest)(nil),   // 25: colloid.ipc.BlobRequest
 	(*Attached)(nil),      // 26: colloid.ipc.Attached
 	(*Hello)(nil),         // 27: colloid.ipc.Hello
-	(*Network)(nil),       // 28: colloid.ipc.Network
-	(*Range)(nil),         // 29: colloid.ipc.Range
-	(*Instance)(nil),      // 30: colloid.ipc.Instance
-	(*Listing)(nil),       // 31: colloid.ipc.Listing
-	(*StartFragment)(nil), // 32: colloid.ipc.StartFragment
+	(*Alarm)(nil),         // 28: colloid.ipc.Alarm
+	(*Network)(nil),       // 29: colloid.ipc.Network
+	(*Range)(nil),         // 30: colloid.ipc.Range
+	(*Instance)(nil),      // 31: colloid.ipc.Instance
+	(*Listing)(nil),       // 32: colloid.ipc.Listing
+	(*StartFragment)(nil), // 33: colloid.ipc.StartFragment
 }
 var file_runner_proto_depIdxs = []int32{
 	10, // 0: colloid.ipc.Command.start:type_name -> colloid.ipc.Start
 	21, // 1: colloid.ipc.Command.stop:type_name -> colloid.ipc.Stop
 	22, // 2: colloid.ipc.Command.list:type_name -> colloid.ipc.List
 	12, // 3: colloid.ipc.Command.attach:type_name -> colloid.ipc.Attach
-	32, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
+	33, // 4: colloid.ipc.Command.start_fragment:type_name -> colloid.ipc.StartFragment
 	9,  // 5: colloid.ipc.Command.no_blob:type_name -> colloid.ipc.NoBlob
 	8,  // 6: colloid.ipc.Command.host:type_name -> colloid.ipc.Host
 	7,  // 7: colloid.ipc.Command.image_uses:type_name -> colloid.ipc.ImageUses
@@ -2892,22 +2994,23 @@ var file_runner_proto_depIdxs = []int32{
 	14, // 21: colloid.ipc.Attach.blob_sink:type_name -> colloid.ipc.BlobSink
 	2,  // 22: colloid.ipc.Stop.id:type_name -> colloid.ipc.InstanceID
 	27, // 23: colloid.ipc.Event.hello:type_name -> colloid.ipc.Hello
-	30, // 24: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
-	31, // 25: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
+	31, // 24: colloid.ipc.Event.instance:type_name -> colloid.ipc.Instance
+	32, // 25: colloid.ipc.Event.listing:type_name -> colloid.ipc.Listing
 	26, // 26: colloid.ipc.Event.attached:type_name -> colloid.ipc.Attached
-	28, // 27: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
+	29, // 27: colloid.ipc.Event.network:type_name -> colloid.ipc.Network
 	25, // 28: colloid.ipc.Event.blob_request:type_name -> colloid.ipc.BlobRequest
 	24, // 29: colloid.ipc.Event.prepared:type_name -> colloid.ipc.Prepared
 	6,  // 30: colloid.ipc.Event.image_query:type_name -> colloid.ipc.ImageQuery
 	2,  // 31: colloid.ipc.Prepared.id:type_name -> colloid.ipc.InstanceID
-	29, // 32: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
-	2,  // 33: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
-	1,  // 34: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
-	35, // [35:35] is the sub-list for method output_type
-	35, // [35:35] is the sub-list for method input_type
-	35, // [35:35] is the sub-list for extension type_name
-	35, // [35:35] is the sub-list for extension extendee
-	0,  // [0:35] is the sub-list for field type_name
+	28, // 32: colloid.ipc.Hello.alarms:type_name -> colloid.ipc.Alarm
+	30, // 33: colloid.ipc.Network.ranges:type_name -> colloid.ipc.Range
+	2,  // 34: colloid.ipc.Instance.id:type_name -> colloid.ipc.InstanceID
+	1,  // 35: colloid.ipc.Instance.state:type_name -> colloid.ipc.InstanceState
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_runner_proto_init() }
@@ -2953,7 +3056,7 @@ func file_runner_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_runner_proto_rawDesc), len(file_runner_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   31,
+			NumMessages:   32,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

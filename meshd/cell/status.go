@@ -36,7 +36,6 @@ func (c *Cell) status(payload []byte) api.Status {
 		}
 	}
 
-	status.NeedsHuman = len(status.Conflicts) > 0
 	for _, alarm := range status.Alarms {
 		status.NeedsHuman = status.NeedsHuman || alarm.Severity == api.Critical
 	}
@@ -44,19 +43,24 @@ func (c *Cell) status(payload []byte) api.Status {
 	return status
 }
 
+// statusFlagBrief leaves out the list of cells and the reachability, on which no alarm depends.
+const statusFlagBrief = 0x80
+
 // StatusPages returns a function with which a controller reads the page of the status that follows a workload key.
 func StatusPages(c *Cell) func(after string) api.Status {
-	return func(after string) api.Status { return c.status(append([]byte{0}, after...)) }
+	return func(after string) api.Status { return c.status(append([]byte{statusFlagBrief}, after...)) }
 }
 
 // overview returns the part of the status that only the first page has.
 func overview(c *Cell, flags byte) api.Status {
 	status := api.Status{
 		Cell:      c.selfStatus(),
-		Cells:     c.cellInfos(),
-		Network:   c.transport.NetworkInfo(),
 		Workloads: []api.WorkloadStatus{},
 		Conflicts: c.conflictInfos(),
+	}
+	if flags&statusFlagBrief == 0 {
+		status.Cells = c.cellInfos()
+		status.Network = c.transport.NetworkInfo()
 	}
 
 	c.isolationAlarm(func(alarm api.Alarm) { // first, since the rest may be stale
@@ -65,6 +69,9 @@ func overview(c *Cell, flags byte) api.Status {
 	})
 
 	status.Alarms = append(status.Alarms, c.alarms.list()...)
+	for _, conflict := range status.Conflicts {
+		status.Raise(conflictAlarm(conflict.Key))
+	}
 	if flags&statusFlagMetrics != 0 {
 		status.Metrics = c.metrics()
 	}
@@ -75,6 +82,14 @@ func overview(c *Cell, flags byte) api.Status {
 	c.controllers.each(func(k controller.Controller) { k.Status(&status) })
 	status.Alarms = slices.Insert(status.Alarms, own, c.derivedAlarms(status.Cell.Helpers)...)
 	return status
+}
+
+func conflictAlarm(key string) api.Alarm {
+	alarm := api.AlarmStateConflict.Critical(key+": concurrent changes are in conflict", "`colloid status` shows them, and how to choose one")
+	if schema.IsWorkload([]byte(key)) {
+		return alarm.ForWorkload(key).Everywhere()
+	}
+	return alarm.ForItem(key).Everywhere()
 }
 
 func (c *Cell) selfStatus() api.CellSelf {

@@ -160,7 +160,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 	for name, take := range map[string]func(w *sim.World, n *sim.Node){
 		"leave": func(w *sim.World, n *sim.Node) {
 			request := cell.Request{Code: api.CodeLeave, Payload: []byte{0, 60}}
-			if r := ask(t, w, n, request); r.Status != api.Error || !strings.Contains(r.Text, "stateful.st/0") ||
+			if r := ask(t, w, n, request); r.Status != api.Error || !strings.Contains(r.Text, "st/0") ||
 				!strings.Contains(r.Text, "`colloid cells leave --abandon-volumes`") {
 				t.Errorf("leave: %d %s", r.Status, r.Text)
 			}
@@ -231,7 +231,7 @@ func TestVolumesAreNotLeftSilently(t *testing.T) {
 			}
 
 			w.Run(5 * time.Second)
-			want := "stateful.st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
+			want := "st/0 started on cell " + holder.ID().String() + " without its volume data, which is on cell " +
 				first.ID().String()
 			for range 2 {
 				for _, n := range w.Nodes() {

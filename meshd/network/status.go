@@ -26,11 +26,7 @@ const (
 func (c *Controller) Status(status *api.Status) {
 	raise := status.Raise
 	for _, alarm := range c.bpfd.GetAlarms() {
-		if alarm.Critical {
-			raise(api.AlarmNetworkFailing.Critical(alarm.Text, alarm.Hint))
-		} else {
-			raise(api.AlarmNetworkDegraded.Warning(alarm.Text, alarm.Hint))
-		}
+		raise(controller.HelperAlarm(alarm).ForItem("bpfd"))
 	}
 
 	self := c.host.Self().ID

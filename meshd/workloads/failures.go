@@ -153,12 +153,14 @@ func startPeriod(spec *workload.Spec) time.Duration {
 
 // outage tracks how long a workload has been below its desired count.
 type outage struct {
-	since    clock.Instant // start of the shortfall, or its last progress
-	healthy  clock.Instant // when the desired count was reached; 0 during a shortfall
-	fetching bool          // a first attempt is fetching its image
-	starting bool          // a first attempt is starting
-	digest   uint64
-	peak     int // most instances ready at digest
+	since     clock.Instant // start of the shortfall, or its last progress
+	healthy   clock.Instant // when the desired count was reached; 0 during a shortfall
+	fetching  bool          // a first attempt is fetching its image
+	starting  bool          // a first attempt is starting
+	deploying bool          // see availability
+	blocked   bool          // by a dependency
+	digest    uint64
+	peak      int // most instances ready at digest
 }
 
 // observeOutage updates a workload's outage from its records. Progress restarts the time to the alarm: an image is
@@ -168,7 +170,9 @@ func (fs *failures) observeOutage(view *workloadView) {
 	seen := fs.survey(view)
 
 	isFirstVisit := outage.since == 0
-	progress := outage.fetching // the fetch has lasted until now, even if it is over
+	// A fetch has lasted until now, even if it is over, and so has the wait for a dependency that has just been met.
+	blocked := fs.o.jobs.blocker(view) != nil
+	progress := outage.fetching || (outage.blocked && !blocked)
 	if outage.digest != view.digest {
 		outage.digest = view.digest
 		outage.peak = 0
@@ -186,6 +190,8 @@ func (fs *failures) observeOutage(view *workloadView) {
 
 	outage.starting = seen.starting
 	outage.fetching = seen.fetching
+	outage.blocked = blocked
+	outage.deploying = seen.deploying
 	if seen.serving+view.finished() < view.plan.Desired {
 		outage.healthy = 0
 	} else if outage.healthy == 0 {
@@ -199,6 +205,8 @@ type availability struct {
 	updated int // serving at the desired revision
 	// These report whether an instance is on its first attempt to start, and whether such a one is fetching its image.
 	starting, fetching bool
+	// deploying is set if such an instance belongs to the first deploy and is within its deadline. No service is lost yet.
+	deploying bool
 }
 
 // survey returns the availability of a workload on the cells whose records can be trusted.
@@ -220,6 +228,7 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 		isFirstStart := instance.State == schema.EndpointStarting && instance.Restarts == 0
 		if isFirstStart && len(fs.o.denials.failuresOf(view, instance.Digest)) == 0 {
 			seen.starting = true
+			seen.deploying = seen.deploying || (!instance.Proven && !instance.Overdue && fs.isFirstDeploy(view))
 			seen.fetching = seen.fetching || instance.Fetching
 		}
 	}
@@ -227,11 +236,17 @@ func (fs *failures) survey(view *workloadView) (seen availability) {
 	return seen
 }
 
+// isFirstDeploy reports whether a workload has never had a good revision.
+func (fs *failures) isFirstDeploy(view *workloadView) bool {
+	_, hasGood := fs.o.views.rollout(view).revisions[schema.RolloutGood]
+	return !hasGood
+}
+
 func (u *outage) healthyFor(now clock.Instant) time.Duration { return now.Sub(cmp.Or(u.healthy, now)) }
 
 // overdue reports whether the shortfall deserves an alarm.
 func (u *outage) overdue(now clock.Instant, spec *workload.Spec) bool {
-	if u.healthy != 0 || u.fetching || now.Sub(u.since) <= outageAfter {
+	if u.healthy != 0 || u.fetching || u.deploying || now.Sub(u.since) <= outageAfter {
 		return false
 	}
 	inStartPeriod := u.starting && now.Sub(u.since) <= startPeriod(spec)

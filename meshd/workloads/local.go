@@ -34,6 +34,7 @@ type localInstance struct {
 	actual   reconcile.Actual // valid if reported
 	reported bool
 	spec     *workload.Spec // of actual; never nil
+	crashes  crashes
 
 	starting bool          // a start has been decided, and runnerd has not answered it
 	raw      []byte        // the spec to start
@@ -110,7 +111,9 @@ func (sv *supervisor) noteActual(actual reconcile.Actual) *workloadView {
 	}
 
 	view := sv.o.view(actual.Key)
-	view.localOf(actual.ID.Slot, actual.ID.Digest).setReport(actual)
+	l := view.localOf(actual.ID.Slot, actual.ID.Digest)
+	sv.noteExit(view, l, &actual)
+	l.setReport(actual)
 
 	// The host counts an exited instance until its removal is complete, and a start may be waiting for that; see
 	// makeRoom.

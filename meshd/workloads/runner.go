@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"colloid.net/ipc/api"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
@@ -162,18 +163,12 @@ type Helper interface {
 	Do(action reconcile.Action) bool
 }
 
-// HelperAlarm is an alarm from runnerd, with an optional remedy.
-type HelperAlarm struct {
-	Text, Hint string
-	IsWarning  bool // otherwise it is critical
-}
-
 // HelperHello describes runnerd and its host.
 type HelperHello struct {
 	Software       string
 	Flags          uint32 // state.FlagProcess, FlagOCI, FlagWasm
 	Capacity       schema.CellCapacity
 	Degradations   []string
-	Alarms         []HelperAlarm // shown in status
+	Alarms         []api.Alarm // shown in status
 	ConnectionTime clock.Instant
 }

@@ -24,8 +24,8 @@ const (
 	missedAfter = 2 * time.Minute
 	// pastRunsMax limits the history of a scheduled job.
 	pastRunsMax = 20
-	// exitUnknown is the result of a run whose end was not observed.
-	exitUnknown = -1
+	// exitForgotten stands for the result of a run that was discarded by a change of the job. It is not a failure.
+	exitForgotten = -2
 )
 
 // runs is the value of schema.RolloutRun: the latest run of a scheduled job, and the results of earlier ones.
@@ -150,7 +150,7 @@ func (j *jobs) triggerRun(view *workloadView) {
 func exitCodeOf(view *workloadView, r runs) int {
 	// The result is gone once the job has been changed, or scaled to zero.
 	if r.digest != view.wantedDigest || view.plan.Desired == 0 {
-		return exitUnknown
+		return exitForgotten
 	}
 
 	for _, replica := range view.plan.Replicas {
@@ -200,7 +200,7 @@ func (j *jobs) missedRun(view *workloadView) string {
 		return ""
 	}
 
-	text := view.key + " has missed its run of " + formatUnix(due)
+	text := view.name + " has missed its run of " + formatUnix(due)
 	if view.finished() < view.plan.Desired {
 		text += ", because the previous run has not finished"
 	}

@@ -45,7 +45,8 @@ func (o *Orchestrator) Status(status *api.Status) {
 		}
 	}
 
-	o.reporter.hostAlarms(status.Raise)
+	status.Alarms = append(status.Alarms, o.runner.hello.Alarms...)
+	o.reporter.absenceAlarms(status.Raise)
 	if status.Metrics != nil {
 		status.Metrics = append(status.Metrics, []api.Metric{
 			{Name: "colloid_actions_total", Help: "commands sent to runnerd", Kind: "counter", Value: float64(o.actions)},
@@ -53,74 +54,6 @@ func (o *Orchestrator) Status(status *api.Status) {
 				Kind: "counter", Value: float64(o.actionsDelayed)},
 			{Name: "colloid_instances", Help: "instances on this cell", Kind: "gauge", Value: float64(len(o.runner.actual))},
 		}...)
-	}
-}
-
-// hostAlarms adds the alarms that runnerd has raised, and those about its absence.
-func (r *reporter) hostAlarms(add func(api.Alarm)) {
-	for _, alarm := range r.o.runner.hello.Alarms {
-		if alarm.Hint == "" { // only the alarms about orphans and deleted records have none
-			alarm.Hint = "find out who changed the state directory; restarting runnerd clears this alarm"
-		}
-		severity := api.Critical
-		if alarm.IsWarning {
-			severity = api.Warning
-		}
-		add(api.AlarmStateDamaged.New(severity, "runnerd: "+alarm.Text, alarm.Hint))
-	}
-
-	r.absenceAlarms(add)
-}
-
-// workloadAlarms adds the alarms of the listed workloads. A shortfall is only a warning until it becomes an outage.
-func (r *reporter) workloadAlarms(workloads []api.WorkloadStatus, add func(api.Alarm)) {
-	for i := range workloads {
-		volumeAlarms(&workloads[i], add)
-		limitAlarm(&workloads[i], add)
-	}
-
-	for _, w := range workloads {
-		if view := r.o.views.workloads[w.Key]; r.inOutage(view) {
-			add(api.AlarmWorkloadUnavailable.Critical(
-				fmt.Sprintf("%s: %d of %d replicas are serving: %s", w.Key, w.Serving, w.Replicas,
-					cmp.Or(w.Reason, string(w.State))),
-				"colloid explain "+w.Key).ForWorkload(w.Key))
-		} else if w.State == "unsatisfied" || w.State == "invalid" {
-			add(api.AlarmWorkloadUnavailable.Warning(w.Key+": "+w.Reason,
-				"colloid explain "+w.Key).ForWorkload(w.Key))
-		}
-
-		if w.State == api.WorkloadFailed { // will not be restarted, so it needs an operator
-			add(api.AlarmWorkloadFailed.Critical(w.Key+": "+w.Reason,
-				"read its log, then change the workload or delete it").ForWorkload(w.Key))
-		}
-		if missed := r.o.jobs.missedRun(r.o.views.workloads[w.Key]); missed != "" {
-			add(api.AlarmJobMissed.Critical(missed,
-				"see its runs with `colloid explain "+w.Key+"`; the timeout key stops a run that hangs").ForWorkload(w.Key))
-		}
-		if w.State == "held" || w.State == "stalled" {
-			add(api.AlarmWorkloadUpdateFailed.Critical(w.Key+": "+w.Reason,
-				"apply a version that works, or `colloid rollout undo "+w.Key+"`").ForWorkload(w.Key))
-		}
-
-		for _, kind := range workloadKinds {
-			if other := kind + schema.WorkloadName(w.Key); other > w.Key && r.o.views.workloads[other] != nil { // each pair once
-				add(api.AlarmWorkloadNameClash.Critical(
-					w.Key+" and "+other+" have the same name, so their instances cannot be told apart",
-					"delete one of them").Affecting(other).ForWorkload(w.Key))
-			}
-		}
-	}
-}
-
-// limitAlarm warns if a ready instance has recently hit a limit, which is the only reason that it can have.
-func limitAlarm(w *api.WorkloadStatus, add func(api.Alarm)) {
-	for _, instance := range w.Instances {
-		if instance.State == api.InstanceReady && instance.Reason != "" {
-			add(api.AlarmWorkloadLimit.Warning(w.Key+": on cell "+instance.Cell+": "+instance.Reason,
-				"the warning ends ten minutes after the last time").ForWorkload(w.Key))
-			return
-		}
 	}
 }
 
@@ -145,9 +78,10 @@ func (r *reporter) statusPage(status *api.Status, after string) {
 		status.Next = keys[at-1]
 	}
 
-	first := len(status.Alarms)
-	r.workloadAlarms(status.Workloads, status.Raise)
-	api.MarkClusterWide(status.Alarms[first:])
+	for i := range status.Workloads {
+		r.workloadAlarms(&status.Workloads[i], func(alarm api.Alarm) { status.Raise(alarm.Everywhere()) })
+		r.crashAlarm(r.o.views.workloads[status.Workloads[i].Key], status.Raise)
+	}
 }
 
 // workloadStatus describes a workload as of its last decision. Serving counts all ready instances, and Ready only those
@@ -202,6 +136,8 @@ func (r *reporter) summarize(status *api.WorkloadStatus, view *workloadView, old
 		status.State, status.Reason = "invalid", view.invalid
 	case hasEnded && ended == api.WorkloadFailed:
 		status.State, status.Reason = ended, how
+	case slices.ContainsFunc(status.Instances, isPaused):
+		status.State, status.Reason = api.WorkloadPaused, "its volume is unavailable: see `colloid volumes`"
 	case view.held:
 		status.State, status.Reason = "held", fmt.Sprintf("the last good version %s runs instead of %s, which failed on cell %s: %s",
 			status.Digest, status.Desired, view.rolloutFailure.Cell, view.rolloutFailure.Reason)
@@ -322,11 +258,27 @@ func (r *reporter) inOutage(view *workloadView) bool {
 // canBeMet reports whether the workload that a dependency names is on its way to the condition.
 func (r *reporter) canBeMet(d *workload.Dependency) bool {
 	other := r.o.views.named(d.Name)
-	if other == nil || other.plan.Desired <= 0 || r.o.jobs.blocker(other) != nil {
+	if other == nil || other.plan.Desired <= 0 || r.waitsInCircle(other) {
 		return false
 	}
 	// A workload that always restarts never completes.
 	return d.Condition != workload.ConditionCompleted || other.spec.Restart != workload.RestartAlways
+}
+
+// waitsInCircle reports whether the chain of a workload's unmet dependencies has no end. Concurrent edits can close a
+// cycle that each cell alone would have rejected.
+func (r *reporter) waitsInCircle(view *workloadView) bool {
+	seen := map[*workloadView]bool{}
+	for view != nil && !seen[view] {
+		seen[view] = true
+		d := r.o.jobs.blocker(view)
+		if d == nil {
+			return false
+		}
+		view = r.o.views.named(d.Name)
+	}
+
+	return view != nil
 }
 
 // crashLoops reports whether a workload keeps failing, and trying another cell has not helped or is impossible.
@@ -402,6 +354,7 @@ func (r *reporter) instancesOf(view *workloadView) []api.InstanceInfo {
 			if record.cell == r.o.self {
 				describeLocal(&info, view, instance)
 			}
+			r.notePause(&info, view)
 
 			infos = append(infos, info)
 		}
@@ -478,6 +431,17 @@ func (r *reporter) instanceInfo(view *workloadView, cell wire.CellID, instance *
 
 	return info
 }
+
+// notePause corrects the state of a running instance whose volume accepts no writes. Its health check may still pass.
+func (r *reporter) notePause(info *api.InstanceInfo, view *workloadView) {
+	volumes := r.o.ownership.volumes
+	isRunning := info.State == api.InstanceReady || info.State == api.InstanceUnready
+	if isRunning && volumes != nil && view.hasVolumes() && volumes.Paused(view.key, uint16(info.Slot)) {
+		info.State = api.InstancePaused
+	}
+}
+
+func isPaused(info api.InstanceInfo) bool { return info.State == api.InstancePaused }
 
 // describeLocal adds the details of a local instance that its record leaves out or shortens.
 func describeLocal(info *api.InstanceInfo, view *workloadView, instance *schema.EndpointInstance) {

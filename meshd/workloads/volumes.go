@@ -25,6 +25,8 @@ type Volumes interface {
 	Owner(key string, slot uint16) (cell wire.CellID, ok bool)
 	// Gate reports whether the local instance may start, and whether it must stop now. Status shows the reason.
 	Gate(key string, slot uint16) (start, stop bool, why string)
+	// Paused reports whether a running instance cannot write, because its volumes lack a majority.
+	Paused(key string, slot uint16) bool
 }
 
 // SetVolumes connects the volume controller. Without one, a replica with volumes waits for its cell.
@@ -381,7 +383,7 @@ func volumeAlarms(w *api.WorkloadStatus, add func(api.Alarm)) {
 	for _, instance := range w.Instances {
 		if instance.DataOn != "" {
 			add(api.AlarmWorkloadDataElsewhere.Warning(
-				fmt.Sprintf("%s/%d started on cell %s without its volume data, which is on cell %s", w.Key,
+				fmt.Sprintf("%s/%d started on cell %s without its volume data, which is on cell %s", schema.WorkloadName(w.Key),
 					instance.Slot, instance.Cell, instance.DataOn),
 				"volumes are not replicated: bring that cell back or copy the data; the warning lasts as long as this instance").
 				ForWorkload(w.Key).ForItem(strconv.Itoa(int(instance.Slot))))

@@ -70,7 +70,7 @@ func newPods(t *testing.T) *pods {
 	})
 
 	p.start()
-	if !p.Hello.RunsOci || !p.Hello.LimitsEnforced || len(p.Hello.Degradations) > 0 {
+	if !p.Hello.RunsOci || !p.Hello.LimitsEnforced || len(p.Hello.Degradations)+len(p.Hello.Alarms) > 0 {
 		t.Fatalf("runnerd reports missing features: %v", p.Hello)
 	}
 

@@ -20,7 +20,7 @@ var layers = [][]string{
 	{"internal/hostnet/dnat", "internal/hostnet", "internal/hostnet/firewalls"},
 	{"ipc/unixsock", "internal/testenv", "test/compat"},
 	{"internal/version", "internal/workload/syntax", "ipc/api", "ipc/runnerpb", "ipc/launch", "ipc/packet", "ipc/invoke", "ipc/grant", "ipc/attach"},
-	{"internal/workload", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
+	{"internal/workload", "internal/metrics", "ipc/ring", "ipc/operator", "internal/debugsock", "internal/policyfile/keyword"},
 	{"internal/helper", "cli/client/relay", "internal/trust"},
 	{"internal/trust/trustfile", "internal/trust/keytls", "internal/control/ledger"},
 	{"internal/control/protocol"},
@@ -37,7 +37,7 @@ var layers = [][]string{
 	{"meshd/network/dns", "meshd/mesh/swim", "meshd/store/gossip", "meshd/store/antientropy", "meshd/mesh/join", "meshd/workloads/placement", "meshd/mesh/nat", "meshd/mesh/stream"},
 	{"meshd/workloads/reconcile", "meshd/workloads/decide"},
 	{"meshd/controller"},
-	{"meshd/network"},
+	{"meshd/network", "meshd/report/health"},
 	{"meshd/network/vip"},
 	{"meshd/cell/restart", "meshd/report/observer", "meshd/report/events", "meshd/cell/labels", "meshd/report/notify", "meshd/daemon/apiserver/watch", "meshd/workloads/blobs"},
 	{"meshd/cell/authority"},
@@ -178,7 +178,7 @@ var pure = []string{
 	"meshd/mesh/identity", "meshd/cell/membership", "meshd/mesh/session", "meshd/report/observer", "internal/control/ledger",
 	"meshd/mesh/transport", "meshd/cell/lifecycle", "internal/ratelimit", "meshd/volumes/snapshot",
 	"meshd/mesh/stream", "meshd/cell/restart", "meshd/report/events", "meshd/cell/labels", "meshd/report/notify", "meshd/daemon/apiserver/watch", "meshd/cell/admission", "meshd/workloads",
-	"meshd/cell", "meshd/controller", "meshd/workloads/blobs", "meshd/daemon/assembly",
+	"meshd/cell", "meshd/controller", "meshd/report/health", "meshd/workloads/blobs", "meshd/daemon/assembly",
 }
 
 // notPure lists the subpackages of pure packages that do I/O for them.

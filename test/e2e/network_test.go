@@ -48,7 +48,7 @@ func TestEpollEndToEnd(t *testing.T) {
 				if err != nil || status.Cell.Driver != test.driver {
 					t.Errorf("%s: driver %q, want %q; %v", cell.Name, status.Cell.Driver, test.driver, err)
 				}
-				if text := f.run(cell, 0, "status"); !strings.Contains(text, test.driver) {
+				if text := f.run(cell, 0, "status", "--verbose"); !strings.Contains(text, test.driver) {
 					t.Errorf("status does not contain %q:\n%s", test.driver, text)
 				}
 			}
@@ -71,7 +71,7 @@ func TestTheDriverIsShown(t *testing.T) {
 	if !strings.HasPrefix(driver, "io_uring (") && !strings.HasPrefix(driver, "epoll (io_uring refused: ") {
 		t.Errorf("driver %q", driver)
 	}
-	if text := f.run(f.Cells[0], 0, "status"); !strings.Contains(text, driver) {
+	if text := f.run(f.Cells[0], 0, "status", "--verbose"); !strings.Contains(text, driver) {
 		t.Errorf("status does not contain %q:\n%s", driver, text)
 	}
 

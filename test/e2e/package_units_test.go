@@ -24,7 +24,7 @@ func TestPackageRunsOptionalDaemons(t *testing.T) {
 func (p *packaged) maskHelper() {
 	h := p.host(2)
 	p.on(h, "systemctl mask --now colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid-meshd")
-	p.awaitOn(h, "colloid status | grep -A1 'bpfd not connected' | grep 'cluster network'")
+	p.awaitOn(h, "colloid status --verbose | grep -A1 'bpfd not connected' | grep 'cluster network'")
 	p.on(h, "systemctl unmask colloid-bpfd.socket colloid-bpfd.service; systemctl restart colloid.target")
 	p.awaitHealthy()
 }

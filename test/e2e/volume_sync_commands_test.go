@@ -256,7 +256,8 @@ func TestSyncVolumeConversion(t *testing.T) {
 	f.countTo(3)
 	f.awaitOutput(f.owner, "unchanged", "apply", "-f", plain)
 
-	f.volume(0, "convert", "snapshot")
+	f.expectRefusal("loses its latest writes", "volume", "convert", "db", "snapshot")
+	f.volume(0, "convert", "snapshot", "--yes")
 	f.served(f.Running(), "ok")
 	f.expectKind("snapshot")
 	f.expectCount(3)

@@ -298,6 +298,7 @@ func TestOppositeRevocationsLeaveNoBridge(t *testing.T) {
 
 	callJSON[api.RevokeReply](t, honest[0], revokeRequest(misled))
 	until(t, w, time.Minute, "agreement", func() bool { return agree(honest...) })
+	run(t, w, 5*time.Second) // until every cell has withdrawn its alarm
 	for _, n := range honest {
 		if texts := warnings(n, "critical"); len(texts) > 0 {
 			t.Errorf("n%d: %q", n.Index, texts)
@@ -340,6 +341,7 @@ func TestCellThatCannotVerifyARevocationIsSentNothing(t *testing.T) {
 
 	revoke(apart, "admin")
 	until(t, w.World, 10*time.Minute, "agreement", func() bool { return agree(w.honest...) })
+	run(t, w.World, 5*time.Second) // until every cell has withdrawn its alarm
 	if texts := fmt.Sprint(warnings(revoker, "critical"), warnings(apart, "critical")); strings.Contains(texts, "revocation") {
 		t.Errorf("alarms: %s", texts)
 	}

@@ -285,6 +285,7 @@ func TestQueueCheckerFires(t *testing.T) {
 type fencing struct{}
 
 func (fencing) Owner(string, uint16) (wire.CellID, bool)           { return 0, false }
+func (fencing) Paused(string, uint16) bool                         { return false }
 func (fencing) Gate(string, uint16) (start, stop bool, why string) { return false, true, "" }
 
 func TestDrainCheckerFires(t *testing.T) {

@@ -333,7 +333,7 @@ func (s *scenario) underLoad(action func(), urls ...string) {
 func (s *scenario) switchTo(m machine, version string) {
 	s.on(m, fmt.Sprintf("sh /root/v%s/install.sh /root/v%[1]s", version))
 	s.await(s.healthy())
-	s.on(m, "colloid version | grep 'meshd 0.0."+version+"'; colloid status | grep 'runnerd 0.0."+version+"'")
+	s.on(m, "colloid version | grep 'meshd 0.0."+version+"'; colloid status --verbose | grep 'runnerd 0.0."+version+"'")
 }
 
 // restart checks that systemd can restart the units while their workloads have limits in cgroup v2.

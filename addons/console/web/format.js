@@ -4,9 +4,6 @@ import {now, store} from './store.js';
 
 export const none = '–';
 
-const restartsMin = 3;
-const restartWindow = 15 * 60000;
-
 // A state that is missing here is drawn as unknown, never as healthy.
 const tones = {
   good: ['ok', 'ready', 'alive', 'good', 'connected', 'established', 'announced', 'placed', 'routing', 'valid', 'passed',
@@ -14,7 +11,7 @@ const tones = {
   busy: ['starting', 'updating', 'pending', 'reserved', 'requested', 'draining', 'stopping', 'moving', 'leaving', 'info', 'active'],
   warn: ['unready', 'unsatisfied', 'waiting', 'suspect', 'degraded', 'behind', 'failover', 'drained', 'warning', 'expiring', 'unstable'],
   bad: ['failed', 'backoff', 'crash-loop', 'held', 'stalled', 'conflict', 'invalid', 'dead', 'unavailable', 'critical',
-    'down', 'denied', 'ejected', 'expired', 'revoked'],
+    'down', 'paused', 'denied', 'ejected', 'expired', 'revoked'],
   idle: ['ended', 'scheduled', 'stopped', 'unused', 'gone', 'unproven', 'not placed'],
 };
 const labels = new Map([['ok', 'healthy'], ['held', 'rolled back'], ['ended', 'completed'], ['crash-loop', 'crash loop']]);
@@ -24,13 +21,14 @@ export const label = state => labels.get(state) ?? state;
 export const needsAttention = state => ['bad', 'warn', 'unknown'].includes(tone(state));
 export const severity = state => ['bad', 'warn', 'unknown', 'busy', 'good', 'idle'].indexOf(tone(state));
 
+/** Returns the alarms about a workload, or about something that it depends on. */
+export const alarmsOf = w => (store.status.alarms ?? []).filter(a => a.workload === w.key || a.affects?.includes(w.key));
+
 /** Returns a workload's state. One that is up between frequent crashes is unstable, although meshd reports it as ok. */
 export function workloadState(w) {
   if (w.state === 'ok' && w.replicas === 0 || w.state === 'scheduled' && w.stopped) return 'stopped';
-  const recentRestart = e => e.workload === nameOf(w.key) && e.text.includes(' ready after restart') &&
-    now() - new Date(e.time) < restartWindow;
-  const unstable = ['ok', 'starting'].includes(w.state) && w.instances.some(i => i.restarts >= restartsMin) &&
-    store.events.filter(recentRestart).length >= restartsMin;
+  const unstable = ['ok', 'starting'].includes(w.state) && w.instances.some(i => i.restarts > 0) &&
+    alarmsOf(w).some(a => a.code === 'workload-unavailable');
   return unstable ? 'unstable' : w.state;
 }
 

@@ -277,6 +277,9 @@ func (p *pass) reconcile(ctx context.Context, zone string) {
 	g.untouched = slices.Concat(g.untouched, spared)
 	for _, host := range p.goal.hosts[zone] {
 		h := readHost(host, p.goal.cluster, found)
+		if h.target != host && g.manages(h.target) {
+			continue // a CNAME of a managed name fails over with it
+		}
 		if text := unmanaged(host, h); text != "" {
 			p.problems = append(p.problems, errors.New(text))
 		}

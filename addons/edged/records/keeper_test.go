@@ -231,3 +231,17 @@ func FuzzPlan(f *testing.F) {
 		}
 	})
 }
+
+func TestAliasOfAManagedNameIsNoProblem(t *testing.T) {
+	for target, problems := range map[string]int{host + ".": 0, "SHOP.test": 0, "cdn.example.": 1, "www.test.": 1} {
+		p := pass{
+			zones: &zone{records: []dnszone.Record{{Name: "www.test", Type: "CNAME", Data: target}}},
+			goal:  goal{hosts: map[string][]string{"test": {host, "www.test"}}},
+		}
+
+		p.reconcile(t.Context(), "test")
+		if len(p.problems) != problems {
+			t.Errorf("an alias of %s has the problems %v", target, p.problems)
+		}
+	}
+}

@@ -49,6 +49,7 @@ func addressRecord(host string, address netip.Addr) dnszone.Record {
 type hostRecords struct {
 	present, marked []netip.Addr
 	isAlias         bool
+	target          string // of a CNAME
 }
 
 // readHost picks a host's address records and this cluster's markers for it from the records of a zone.
@@ -59,6 +60,7 @@ func readHost(host, cluster string, zone []dnszone.Record) (h hostRecords) {
 		switch {
 		case record.Name == host && record.Type == "CNAME":
 			h.isAlias = true
+			h.target = strings.ToLower(strings.TrimSuffix(record.Data, "."))
 		case err != nil: // no address, as in a challenge or another cluster's marker
 		case record.Name == host && (record.Type == "A" || record.Type == "AAAA"):
 			h.present = append(h.present, address)
@@ -106,6 +108,16 @@ func (g goal) plan(host string, h hostRecords) (changes []change) {
 	}
 
 	return changes
+}
+
+// manages reports whether the goal covers the records of a host name.
+func (g goal) manages(host string) bool {
+	for _, hosts := range g.hosts {
+		if slices.Contains(hosts, host) {
+			return true
+		}
+	}
+	return false
 }
 
 // unmanaged describes the records of a host that keep failover from working, or returns "".

@@ -14,6 +14,7 @@ import (
 	"colloid.net/meshd/network/ingress"
 	"colloid.net/meshd/network/vip"
 	"colloid.net/meshd/report/events"
+	"colloid.net/meshd/report/health"
 	"colloid.net/meshd/report/notify"
 	"colloid.net/meshd/report/observer"
 	"colloid.net/meshd/volumes/backups"
@@ -86,7 +87,10 @@ func New(config Config) *Assembly {
 	a.Cell.Register(labels.New(a.Cell.Host()).Registration())
 	a.Events = events.New(a.Cell.Host(), config.Events)
 	a.Cell.Register(a.Events.Registration())
-	a.Cell.Register(notify.New(a.Cell.Host(), cell.StatusPages(a.Cell)).Registration())
+
+	alarms := health.New(a.Cell.Host(), health.Config{Status: cell.StatusPages(a.Cell), Changed: a.Events.AlarmChanged})
+	a.Cell.Register(notify.New(a.Cell.Host(), alarms).Registration())
+	a.Cell.Register(alarms.Registration())
 	a.Cell.Register(watch.New(a.Cell.Host()).Registration())
 	return a
 }

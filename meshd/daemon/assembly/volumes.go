@@ -63,3 +63,10 @@ func (b bothKinds) Gate(key string, slot uint16) (start, stop bool, why string) 
 	}
 	return b.Controller.Gate(key, slot)
 }
+
+func (b bothKinds) Paused(key string, slot uint16) bool {
+	if b.sync.Manages(key, slot) {
+		return b.sync.Paused(key, slot)
+	}
+	return b.Controller.Paused(key, slot)
+}

@@ -134,12 +134,7 @@ func (c *Controller) edges() iter.Seq2[wire.CellID, api.Edge] {
 
 // Status implements controller.Controller. It adds the edges, the routes as each edge sees them, and their alarms.
 func (c *Controller) Status(status *api.Status) {
-	// Several edges and routes can report the same problem.
-	raise := func(alarm api.Alarm) {
-		if !slices.ContainsFunc(status.Alarms, func(a api.Alarm) bool { return a.Text == alarm.Text && a.Severity == alarm.Severity }) {
-			status.Raise(alarm)
-		}
-	}
+	raise := status.Raise
 	if c.report != nil {
 		for _, warning := range c.report.Warnings[:min(len(c.report.Warnings), warningsMax)] {
 			raise(api.AlarmEdgeDegraded.Warning(fmt.Sprintf("edged: %.400s", warning.Text),
@@ -202,11 +197,14 @@ func (c *Controller) describeEdges(ingress *api.Ingress, raise func(api.Alarm)) 
 		}
 
 		m, _ := c.host.Member(cell)
-		if name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell); edge.Problem != "" {
-			raise(api.AlarmEdgeDown.Critical(name+": "+edge.Problem,
-				"see edged.policy and edged's log on that host").ForCell(cell))
-		} else if !edge.Up {
+		name := "edge " + cmp.Or(m.Contact.Hostname, edge.Cell)
+		switch {
+		case edge.Problem != "" && !edge.OnlyRecords:
+			raise(api.AlarmEdgeDown.Critical(name+": "+edge.Problem, "see edged.policy and edged's log on that host").ForCell(cell))
+		case !edge.Up:
 			raise(api.AlarmEdgeDown.Warning(name+" is down", "see edged's log on that host").ForCell(cell))
+		case edge.Problem != "":
+			raise(api.AlarmEdgeRecords.Warning(edge.Problem, "see the zone at the DNS provider, and edged.policy"))
 		}
 	}
 

@@ -358,6 +358,7 @@ func (c *Controller) gatewaysOf(ip netip.Addr) (gateways []wire.CellID) {
 // findOwner sets a.owner to the gateway that is not dead and holds the address in the highest term, or to 0.
 func (c *Controller) findOwner(a *address) {
 	var best *gwpb.Record
+	previous := a.owner
 	a.owner = 0
 	for _, id := range a.gateways {
 		r := c.records[id][a.subject]
@@ -369,6 +370,34 @@ func (c *Controller) findOwner(a *address) {
 			best, a.owner, a.serving, a.owned = r, id, r.Serving, c.host.Now()
 		}
 	}
+
+	switch a.owner {
+	case previous:
+	case 0:
+		c.host.Log(controller.LevelWarning, "a VIP has no gateway", "vip", a.name, "reason", c.whyReplaced(a, previous))
+	default:
+		c.host.Log(controller.LevelInfo, "a VIP has a new gateway", "vip", a.name, "cell", a.owner, "term", best.GetTerm(),
+			"reason", c.whyReplaced(a, previous))
+	}
+}
+
+// whyReplaced returns what this cell knows of why a gateway no longer owns an address.
+func (c *Controller) whyReplaced(a *address, previous wire.CellID) string {
+	m, _ := c.host.Member(previous)
+	record := c.records[previous][a.subject]
+	name := "cell " + previous.String()
+
+	switch {
+	case previous == 0:
+		return "it had none"
+	case m.State == schema.Dead || m.Suspected:
+		return name + " does not answer"
+	case record.GetProblem() != "":
+		return name + ": " + record.GetProblem()
+	case record.GetHeld() && a.owner != 0:
+		return name + " was outvoted in a later term"
+	}
+	return name + " has released it"
 }
 
 // validate rejects a workload with a new VIP that could not work.

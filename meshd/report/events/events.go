@@ -5,6 +5,7 @@
 package events
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -206,8 +207,33 @@ func (l *Log) Sweep() {
 	}
 }
 
-// add records an event, except while the cell loads state whose age it does not know.
+// AlarmChanged records that an alarm was raised, has changed its severity or has cleared.
+func (l *Log) AlarmChanged(alarm api.Alarm, cleared bool) {
+	event := api.Event{Cell: cmp.Or(alarm.Reporter, alarm.Cell), Alarm: &alarm, Cleared: cleared}
+	event.Text = fmt.Sprintf("%s alarm %s: %s", alarm.Severity, alarm.Code, alarm.Text)
+	if cleared {
+		event.Text = fmt.Sprintf("alarm %s cleared (was: %s)", alarm.Code, alarm.Text)
+	}
+
+	if alarm.Workload != "" {
+		event.Workload = schema.WorkloadName(alarm.Workload)
+	} else if len(alarm.Affects) > 0 {
+		event.Workload = schema.WorkloadName(alarm.Affects[0])
+	}
+
+	l.record(event)
+}
+
 func (l *Log) add(name string, cell wire.CellID, text string) {
+	event := api.Event{Workload: name, Text: text}
+	if cell != 0 {
+		event.Cell = cell.String()
+	}
+	l.record(event)
+}
+
+// record adds an event, except while the cell loads state whose age it does not know.
+func (l *Log) record(event api.Event) {
 	if l.host.Self().Booting {
 		return
 	}
@@ -216,10 +242,7 @@ func (l *Log) add(name string, cell wire.CellID, text string) {
 
 	// The clock keeps the numbers rising even if the saved log is lost.
 	l.sequence = max(l.sequence+1, uint64(max(0, now.UnixMicro())))
-	event := api.Event{Sequence: l.sequence, Time: now, Workload: name, Text: text}
-	if cell != 0 {
-		event.Cell = cell.String()
-	}
+	event.Sequence, event.Time = l.sequence, now
 
 	l.entries = append(l.entries[max(0, len(l.entries)+1-Retained):], Entry{Event: event, Cluster: l.host.Self().Cluster})
 }

@@ -1,8 +1,5 @@
 // Package notify is the controller that decides which alarms notifyd sends to its webhooks.
 //
-// Every cell samples its own alarms while any host has a webhook. All cells derive the alarms about the cluster for
-// themselves. Alarms about one cell are known only there, so that cell publishes them.
-//
 // The cells that have the same webhook form a queue, and the first one that is reachable sends. It compares the raised
 // alarms with the notified.* keys, which record what the webhook has been told, and sends the difference. A successor
 // therefore continues where a dead sender stopped. A notification is repeated only if the sender dies before it has
@@ -24,45 +21,42 @@ import (
 )
 
 const (
-	sampleInterval = 2 * time.Second
-	// pageInterval lets the cell handle datagrams between the pages of a large status.
-	pageInterval = 10 * time.Millisecond
-	// publishedMax bounds the alarms that one cell publishes.
-	publishedMax = 32
+	// checkInterval is how often a cell looks for offers that have timed out.
+	checkInterval = 2 * time.Second
 	// forgetAfter is how long the records of a webhook that no host has are kept.
 	forgetAfter = 24 * time.Hour
 )
 
-// Subjects of a cell's keys. An ID follows each.
-const (
-	subjectOffer = "offer-" // the cell's position in the queue of a webhook, in decimal
-	subjectAlarm = "alarm-" // a record
-)
+// subjectOffer and the ID of a webhook name the key that has a cell's position in that webhook's queue, in decimal.
+const subjectOffer = "offer-"
+
+// Alarms is the part of [health.Controller] that notifications follow.
+type Alarms interface {
+	Raised() map[string]api.Alarm
+	HasCleared(id string) bool
+}
 
 // Controller implements controller.Controller.
 type Controller struct {
 	controller.Base
 	host   controller.Host
-	status func(after string) api.Status
+	alarms Alarms
 
 	// Mirrors of the replicated keys.
-	queues    map[string]map[wire.CellID]uint64 // positions, by webhook
-	published map[wire.CellID]map[string]record // by alarm ID
-	notified  map[string]map[string]record      // by webhook and alarm ID
+	queues   map[string]map[wire.CellID]uint64 // positions, by webhook
+	notified map[string]map[string]record      // by webhook and alarm ID
 
-	tracker *tracker // nil while no host has a webhook
 	due     clock.Instant
-	page    string      // where the sample in progress continues
-	sample  []api.Alarm // of the pages so far
+	started clock.Instant // of the first check, or 0
 
 	offers    map[string]clock.Instant // when each of this cell's offers ends, by webhook
 	problems  map[string]problem       // by webhook
 	abandoned map[string]clock.Instant // since when no host has had a webhook
 }
 
-// New returns a controller. The function status returns the page of the cell's status that follows a workload key.
-func New(host controller.Host, status func(after string) api.Status) *Controller {
-	return &Controller{host: host, status: status}
+// New returns a controller.
+func New(host controller.Host, alarms Alarms) *Controller {
+	return &Controller{host: host, alarms: alarms}
 }
 
 // Registration describes the controller to the cell.
@@ -77,9 +71,8 @@ func (c *Controller) Registration() controller.Registration {
 // Reset implements controller.Controller.
 func (c *Controller) Reset() {
 	*c = Controller{
-		host: c.host, status: c.status, due: clock.Never,
+		host: c.host, alarms: c.alarms, due: clock.Never,
 		queues:    map[string]map[wire.CellID]uint64{},
-		published: map[wire.CellID]map[string]record{},
 		notified:  map[string]map[string]record{},
 		offers:    map[string]clock.Instant{},
 		problems:  map[string]problem{},
@@ -100,7 +93,7 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	key := string(name)
 	value, _ := c.host.Value(key)
 
-	// Sampling has stopped, and the key may be the first offer of a webhook.
+	// The checks have stopped, and the key may be the first offer of a webhook.
 	if c.due == clock.Never {
 		c.due = c.host.Now()
 	}
@@ -121,9 +114,6 @@ func (c *Controller) KeyChanged(family schema.FamilyID, name []byte) {
 	if webhook, isOffer := strings.CutPrefix(subject, subjectOffer); isOffer {
 		position, valid := positionOf(value)
 		mirror(c.queues, webhook, cell, position, valid)
-	} else if id, isAlarm := strings.CutPrefix(subject, subjectAlarm); isAlarm {
-		r, valid := parseRecord(value)
-		mirror(c.published, cell, id, r, valid && validID.MatchString(id))
 	}
 }
 
@@ -147,99 +137,24 @@ func mirror[A, B comparable, V any](maps map[A]map[B]V, outer A, inner B, value 
 // Deadline implements controller.Controller.
 func (c *Controller) Deadline() clock.Instant { return c.due }
 
-// Tick implements controller.Controller. While any host has a webhook, it samples one page of the status, and after the
-// last page publishes this cell's alarms.
+// Tick implements controller.Controller. While any host has a webhook, it ends the offers that have timed out.
 func (c *Controller) Tick() {
 	now := c.host.Now()
 	if !c.due.Reached(now) {
 		return
 	}
 
-	c.due = now.Add(sampleInterval)
+	c.due = now.Add(checkInterval)
 	if c.host.Self().Booting {
 		return
 	}
 	if len(c.queues) == 0 {
-		c.stopSampling()
+		c.due = clock.Never
 		return
 	}
-	if c.tracker == nil {
-		c.tracker = newTracker(now)
-	}
 
+	c.started = cmp.Or(c.started, now)
 	c.endSilentOffers()
-	if !c.samplePage() {
-		c.due = now.Add(pageInterval)
-		return
-	}
-
-	c.tracker.observe(now, c.host.Self().ID, c.sample)
-	c.sample = nil
-	c.publishAlarms()
-}
-
-func (c *Controller) stopSampling() {
-	c.due = clock.Never
-	c.tracker = nil
-	c.page = ""
-	c.sample = nil
-	for _, id := range slices.Sorted(maps.Keys(c.published[c.host.Self().ID])) {
-		c.host.Publish(c.ownKey(subjectAlarm, id), nil)
-	}
-}
-
-// samplePage adds the alarms of one page of the status to the sample, and reports whether it was the last page.
-func (c *Controller) samplePage() bool {
-	status := c.status(c.page)
-	c.sample = append(c.sample, status.Alarms...)
-	for _, conflict := range status.Conflicts { // they need an operator, but status has a section of their own
-		c.sample = append(c.sample, api.AlarmStateConflict.Critical(conflict.Key+": concurrent changes are in conflict",
-			"colloid resolve "+conflict.Key).ForItem(conflict.Key).Everywhere())
-	}
-
-	c.page = status.Next
-	return c.page == ""
-}
-
-// publishAlarms makes this cell's keys follow the alarms that are about this cell. It rewrites a key only if the
-// severity changes, so that an alarm that counts seconds causes no traffic.
-func (c *Controller) publishAlarms() {
-	self := c.host.Self().ID
-	published := c.published[self]
-	for _, id := range slices.Sorted(maps.Keys(published)) {
-		if c.tracker.hasCleared(id) {
-			c.host.Publish(c.ownKey(subjectAlarm, id), nil)
-		}
-	}
-
-	raised := c.raised(false)
-	room := publishedMax - len(published)
-	for _, id := range byUrgency(raised) {
-		old, exists := published[id]
-		if old.severity == raised[id].severity {
-			continue
-		}
-
-		if !exists {
-			if room <= 0 {
-				continue
-			}
-			room--
-		}
-
-		c.host.Publish(c.ownKey(subjectAlarm, id), raised[id].encode())
-	}
-}
-
-// raised returns the raised alarms that are about the cluster, or those about this cell, by ID.
-func (c *Controller) raised(clusterWide bool) map[string]record {
-	records := map[string]record{}
-	for id, s := range c.tracker.sightings {
-		if s.isRaised && s.alarm.ClusterWide == clusterWide {
-			records[id] = record{severity: s.alarm.Severity, text: s.alarm.Text, hint: s.alarm.Hint}
-		}
-	}
-	return records
 }
 
 // byUrgency returns the IDs of the records, critical ones first.

@@ -13,6 +13,7 @@ import (
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/mesh/wire"
+	"colloid.net/meshd/report/health"
 	"colloid.net/meshd/store/schema"
 )
 
@@ -131,7 +132,7 @@ func (c *Controller) endSilentOffers() {
 	maps.DeleteFunc(c.offers, func(_ string, until clock.Instant) bool { return until.Reached(now) })
 
 	// An offer from before a restart stays until notifyd has had time to connect.
-	if now.Sub(c.tracker.started) < offerTimeout {
+	if now.Sub(c.started) < offerTimeout {
 		return
 	}
 
@@ -171,7 +172,7 @@ func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 	delete(c.problems, webhook)
 	var value []byte
 	if !n.Cleared {
-		value = record{severity: n.Severity, host: n.Host, text: n.Text, hint: n.Hint}.encode()
+		value = record{code: n.Code, severity: n.Severity, host: n.Host, text: n.Text, hint: n.Hint}.encode()
 	}
 
 	r, isOpen := parseRecord(value) // a cleared alarm has no value, which does not parse
@@ -193,10 +194,6 @@ func (c *Controller) recordDelivery(webhook string, n api.Notification) {
 // the end of one that it has. On request, the reply also lists the alarms that are open at the webhook.
 func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	var reply api.NotifyReply
-	if c.tracker == nil {
-		return reply
-	}
-
 	told := c.notified[request.Webhook]
 
 	// An isolated cell cannot tell which of the others' problems are over, so it only reports new ones.
@@ -221,7 +218,7 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 		// A cell withdraws an alarm about itself only when it has cleared. For an alarm about the cluster, this cell must
 		// have observed that, since it may have started only recently.
 		isAboutOneCell := told[id].host != ""
-		isOver := isAboutOneCell || c.tracker.hasCleared(id)
+		isOver := isAboutOneCell || c.alarms.HasCleared(id)
 		if isCurrent && !isRaised && isOver {
 			n := c.notification(id, told[id])
 			n.Cleared = true
@@ -242,19 +239,20 @@ func (c *Controller) work(request api.NotifyRequest) api.NotifyReply {
 	return reply
 }
 
-// allRaised returns the alarms about the cluster and those that the cells have published, by ID. The alarms of a dead
-// cell stay raised, because nobody has seen them clear.
+// allRaised returns the alarms that are worth a notification, by ID.
 func (c *Controller) allRaised() map[string]record {
-	raised := c.raised(true)
-	for cell, records := range c.published {
-		m, known := c.host.Member(cell)
-		if !known || m.State == schema.Gone {
+	raised := map[string]record{}
+	for id, alarm := range c.alarms.Raised() {
+		if !isSeverity(alarm.Severity) {
 			continue
 		}
-		for id, r := range records {
-			r.host = cmp.Or(m.Contact.Hostname, cell.String())
-			raised[id] = r
+
+		r := record{code: alarm.Code, severity: alarm.Severity, text: alarm.Text, hint: alarm.Hint}
+		reporter, _ := wire.DecodeCellID(alarm.Reporter)
+		if m, known := c.host.Member(reporter); known {
+			r.host = cmp.Or(m.Contact.Hostname, alarm.Reporter)
 		}
+		raised[id] = r
 	}
 
 	return raised
@@ -269,7 +267,7 @@ func untold(raised, told map[string]record) (ids []string) {
 
 	for _, id := range byUrgency(raised) {
 		severity := raised[id].severity
-		isKnown := told[id].severity == severity || told[id].severity == critical
+		isKnown := told[id].severity == severity || told[id].severity == api.Critical
 		if !isKnown && open[severity] < openMax {
 			ids = append(ids, id)
 		}
@@ -280,7 +278,7 @@ func untold(raised, told map[string]record) (ids []string) {
 
 func (c *Controller) notification(id string, r record) api.Notification {
 	cluster := fmt.Sprintf("%016x", c.host.Self().Cluster)
-	return api.Notification{ID: id, Cluster: cluster, Severity: r.severity, Host: r.host, Text: r.text, Hint: r.hint}
+	return api.Notification{ID: id, Code: r.code, Cluster: cluster, Severity: r.severity, Host: r.host, Text: r.text, Hint: r.hint}
 }
 
 // withHostnames adds the host name to each cell ID in a text, since the reader has no list of cells at hand.
@@ -296,12 +294,16 @@ func (c *Controller) withHostnames(text string) string {
 
 // Status implements controller.Controller.
 func (c *Controller) Status(status *api.Status) {
+	if cells := c.providers(); len(cells) > 0 {
+		status.Protections = append(status.Protections, api.Protection{Name: api.ProtectionNotifications, Cells: cells})
+	}
+
 	for _, webhook := range slices.Sorted(maps.Keys(c.problems)) {
 		p := c.problems[webhook]
 		if p.until.Reached(c.host.Now()) {
 			continue
 		}
-		status.Raise(api.AlarmNotifyFailing.Warning("notifyd: "+oneLine(p.text, 400),
+		status.Raise(api.AlarmNotifyFailing.Warning("notifyd: "+health.OneLine(p.text, 400),
 			"see /etc/colloid/notifyd.policy on this host").ForItem(webhook))
 	}
 
@@ -310,6 +312,20 @@ func (c *Controller) Status(status *api.Status) {
 			"only this host has one of its webhooks, so its own failure would not be reported there",
 			"add the same line to notifyd.policy on another host"))
 	}
+}
+
+// providers returns the IDs of the members that have a webhook.
+func (c *Controller) providers() (cells []string) {
+	for _, queue := range c.queues {
+		for cell := range queue {
+			if m, known := c.host.Member(cell); known && m.State != schema.Gone {
+				cells = append(cells, cell.String())
+			}
+		}
+	}
+
+	slices.Sort(cells)
+	return slices.Compact(cells)
 }
 
 // hasSingleSender reports whether this cell is alone in a queue although the cluster has other cells.
@@ -338,7 +354,7 @@ func checkDelivered(n api.Notification) error {
 		return fmt.Errorf("notification %.40q: expected 16 hexadecimal digits", n.ID)
 	}
 	if !n.Cleared && !isSeverity(n.Severity) {
-		return fmt.Errorf("severity %.40q: expected %s or %s", n.Severity, warning, critical)
+		return fmt.Errorf("severity %.40q: expected %s or %s", n.Severity, api.Warning, api.Critical)
 	}
 	return nil
 }

@@ -21,6 +21,11 @@ func (h *fakeHost) Self() controller.Self             { return controller.Self{I
 func (h *fakeHost) Now() clock.Instant                { return 1 }
 func (h *fakeHost) Publish(name string, value []byte) { h.written[name] = value }
 
+type noAlarms struct{}
+
+func (noAlarms) Raised() map[string]api.Alarm { return nil }
+func (noAlarms) HasCleared(string) bool       { return false }
+
 // Whatever notifyd sends, it can write only small values to the keys of notifications.
 func FuzzServe(f *testing.F) {
 	f.Add([]byte(`{"webhook":"00000000000000aa","delivered":{"id":"00000000000000bb","severity":"warning","text":"a"}}`))
@@ -29,7 +34,7 @@ func FuzzServe(f *testing.F) {
 
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		host := &fakeHost{written: map[string][]byte{}}
-		c := New(host, func(string) api.Status { return api.Status{} })
+		c := New(host, noAlarms{})
 		c.Reset()
 		replies := 0
 		if c.serve(payload, func(controller.Response) { replies++ }); replies != 1 {

@@ -27,6 +27,7 @@ const (
 	FamilyAlarm
 	FamilyNotified
 	FamilyBackup
+	FamilyProtection
 )
 
 // Family holds the rules for the keys that share a prefix. Its functions are optional, receive the whole key name
@@ -84,6 +85,7 @@ var families = [...]Family{
 	{ID: FamilyCell, Prefix: PrefixCell, DeleteOnForget: namedCell(PrefixCell)},
 	perCell(FamilyAlarm, PrefixAlarm, nil),
 	{ID: FamilyNotified, Prefix: PrefixNotified, Classify: always(Derived)},
+	{ID: FamilyProtection, Prefix: PrefixProtection, Classify: always(Derived)},
 }
 
 var unknownFamily Family

@@ -16,12 +16,14 @@ func (c *Controller) Status(status *api.Status) {
 	others := len(status.Alarms)
 	defer func() { api.MarkClusterWide(status.Alarms[others:]) }()
 
+	var providers []string
 	for _, cell := range slices.Sorted(maps.Keys(c.records)) {
 		h, ok := c.hostOf(cell)
 		if !ok {
 			continue
 		}
 
+		providers = append(providers, h.Cell)
 		status.Backups = append(status.Backups, h)
 		status.Alarms = append(status.Alarms, c.hostAlarms(cell, h)...)
 		for i := range status.Volumes {
@@ -33,6 +35,9 @@ func (c *Controller) Status(status *api.Status) {
 		}
 	}
 
+	if len(providers) > 0 {
+		status.Protections = append(status.Protections, api.Protection{Name: api.ProtectionBackups, Cells: providers})
+	}
 	if len(c.workloads) > 0 { // no backup is scheduled in a cluster without workloads
 		status.Alarms = append(status.Alarms, overdueAlarms(status.Backups, c.host.Wall())...)
 	}

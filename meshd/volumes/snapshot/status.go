@@ -227,6 +227,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 	wanted := max(v.Factor, len(c.members())) // a lost replica counts towards the majority until it is removed
 	switch obstacle := r.obstacle(); {
+	case r.demand == nil && controller.StoppedUser(r.specs, r.name, false) != "":
+		return api.VolumeStopped
 	case r.demand == nil:
 		return "unused"
 	case obstacle != "":
@@ -345,4 +347,15 @@ func (r reporter) takeoverObstacle() string {
 	}
 
 	return ""
+}
+
+// Paused reports whether a replica's volume has an owner that lacks the majority to keep its lease.
+func (c *Controller) Paused(key string, slot uint16) bool {
+	g := c.groupOf(key, slot)
+	if g == nil {
+		return false
+	}
+
+	r := reporter{group: g, cfg: g.best()}
+	return r.cfg.Epoch > 0 && r.available(r.cfg.Owner) && r.obstacle() != ""
 }

@@ -202,6 +202,8 @@ func (r reporter) state(v *api.VolumeStatus) api.VolumeState {
 
 	r.reportSilentReplicas()
 	switch obstacle, hint := r.obstacle(); {
+	case r.demand == nil && controller.StoppedUser(r.specs, r.name, true) != "":
+		return api.VolumeStopped
 	case r.demand == nil:
 		return "unused"
 	case obstacle != "":
@@ -261,6 +263,8 @@ func (r reporter) obstacle() (obstacle, hint string) {
 			"bring the cell back, or delete the workload, run `colloid volume rm " + r.name + "` and apply again"
 	case voters > 0 && !r.hasMajority():
 		return fmt.Sprintf("only %d of its %d voting replicas are reachable", r.countVotersUp(), voters), fmt.Sprintf(forceHint, r.name)
+	case voters > 0 && owner == r.self && r.isIsolatedFromMajority():
+		return "its owner cannot reach a majority of its voting replicas", "check the network and the other cells"
 	case voters > 0 && !slices.ContainsFunc(r.members(), r.couldLead):
 		return "every reachable replica lacks acknowledged writes, as after a restore from a backup", fmt.Sprintf(forceHint, r.name)
 	case owner != 0 && !r.available(owner) && r.waitsForOwner():
@@ -268,4 +272,19 @@ func (r reporter) obstacle() (obstacle, hint string) {
 	}
 
 	return "", ""
+}
+
+// isIsolatedFromMajority covers what hasMajority cannot see: an isolated cell declares no other dead.
+func (g *group) isIsolatedFromMajority() bool {
+	answering := slices.DeleteFunc(slices.Clone(g.members()), func(m *blockpb.Member) bool {
+		return !g.isUp(m) || g.member(wire.CellID(m.Cell)).Suspected
+	})
+	return g.host.Self().Isolated && countVoters(answering) <= countVoters(g.members())/2
+}
+
+// Paused reports whether the volume of a managed replica accepts no writes until cells return or an operator acts.
+func (c *Controller) Paused(key string, slot uint16) bool {
+	r := reporter{group: c.groupOf(key, slot)}
+	obstacle, _ := r.obstacle()
+	return r.exists() && obstacle != ""
 }

@@ -32,12 +32,11 @@ function tile(title, page, states) {
 }
 
 function alarms() {
-  const conflicts = store.conflicts.map(c =>
-    ({severity: 'critical', text: `${c.key} has conflicting values`, hint: 'choose one on the Conflicts page'}));
-  const all = conflicts.concat(store.status.alarms ?? []).sort((a, b) => f.severity(a.severity) - f.severity(b.severity));
+  const hint = a => a.code === 'state-conflict' ? 'choose a value on the Conflicts page' : a.hint;
+  const all = [...store.status.alarms ?? []].sort((a, b) => f.severity(a.severity) - f.severity(b.severity));
   const {expanded} = store.view;
   return [
-    (expanded ? all : all.slice(0, alarmsShown)).map(a => ui.notice(f.tone(a.severity), a.text, a.hint)),
+    (expanded ? all : all.slice(0, alarmsShown)).map(a => ui.notice(f.tone(a.severity), a.text, hint(a))),
     all.length > alarmsShown && h('button.button', {onclick: () => setView({expanded: !expanded})},
       expanded ? 'Show fewer alarms' : `Show all ${all.length} alarms`),
   ];

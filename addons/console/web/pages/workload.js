@@ -25,7 +25,8 @@ export function workload(key, tab = 'summary') {
       actions.forWorkload(w).map(action => actions.button(action))),
     h('nav.tabs', {'aria-label': 'Workload'}, [...tabs.keys()].map(name =>
       h('a', {href: ui.href('workloads', w.key, name), 'aria-current': name === tab ? 'page' : null}, name))),
-    h('.stack', w.reason && ui.notice(f.tone(w.state), w.reason)),
+    h('.stack', w.reason && ui.notice(f.tone(w.state), w.reason),
+      f.alarmsOf(w).map(a => ui.notice(f.tone(a.severity), a.text, a.hint))),
     (tabs.get(tab) ?? summary)(w),
   ];
 }

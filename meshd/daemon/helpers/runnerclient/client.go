@@ -12,7 +12,9 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"colloid.net/internal/trust"
+	"colloid.net/ipc/api"
 	"colloid.net/ipc/runnerpb"
+	"colloid.net/meshd/controller"
 	"colloid.net/meshd/daemon/helpers/helperlink"
 	"colloid.net/meshd/mesh/wire"
 	"colloid.net/meshd/store/schema"
@@ -216,22 +218,18 @@ func helloOf(hello *runnerpb.Hello) workloads.HelperHello {
 		flags |= schema.FlagClusterPorts
 	}
 
-	var degradations []string
-	var alarms []workloads.HelperAlarm
-	for _, text := range hello.Degradations {
-		if alarm, ok := strings.CutPrefix(text, runnerpb.AlarmPrefix); ok {
-			text, hint, _ := strings.Cut(alarm, runnerpb.HintMark)
-			alarms = append(alarms, workloads.HelperAlarm{Text: text, Hint: hint})
-		} else if warning, ok := strings.CutPrefix(text, runnerpb.WarningPrefix); ok {
-			text, hint, _ := strings.Cut(warning, runnerpb.HintMark)
-			alarms = append(alarms, workloads.HelperAlarm{Text: text, Hint: hint, IsWarning: true})
-		} else {
-			degradations = append(degradations, text)
+	var alarms []api.Alarm
+	for _, reported := range hello.Alarms {
+		alarm := controller.HelperAlarm(reported).ForItem(reported.Item)
+		alarm.Text = "runnerd: " + alarm.Text
+		if reported.Workload != "" {
+			alarm = alarm.Affecting(reported.Workload)
 		}
+		alarms = append(alarms, alarm)
 	}
 
 	return workloads.HelperHello{
-		Software: hello.Software, Flags: flags, Degradations: degradations, Alarms: alarms,
+		Software: hello.Software, Flags: flags, Degradations: hello.Degradations, Alarms: alarms,
 		Capacity: capacityOf(hello),
 	}
 }

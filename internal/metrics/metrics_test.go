@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
-	"net/http/httptest"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -13,15 +12,14 @@ import (
 	"strings"
 	"testing"
 
-	"colloid.net/addons/console/feed"
 	"colloid.net/internal/testenv"
 	"colloid.net/ipc/api"
 )
 
 const (
-	alertsFile    = "../../../packaging/monitoring/alerts.yml"
-	dashboardFile = "../../../packaging/monitoring/dashboard.json"
-	referenceFile = "../../../docs/reference/metrics.md"
+	alertsFile    = "../../packaging/monitoring/alerts.yml"
+	dashboardFile = "../../packaging/monitoring/dashboard.json"
+	referenceFile = "../../docs/reference/metrics.md"
 )
 
 var rewrite = flag.Bool("rewrite", false, "update the table in "+referenceFile)
@@ -34,15 +32,17 @@ func read(t *testing.T, path string) string {
 	return string(text)
 }
 
-func export(snapshot feed.Snapshot) string {
-	recorder := httptest.NewRecorder()
-	handler(func() (feed.Snapshot, []feed.Usage) { return snapshot, nil }).
-		ServeHTTP(recorder, httptest.NewRequest("GET", "/metrics", nil))
-	return recorder.Body.String()
+func export(t *testing.T, status *api.Status) string {
+	var text strings.Builder
+	if err := Write(&text, status); err != nil {
+		t.Fatal(err)
+	}
+	return text.String()
 }
 
 func TestExport(t *testing.T) {
 	status := &api.Status{
+		Alarms: []api.Alarm{api.AlarmJobMissed.Critical("", "").ForWorkload("job.a")},
 		Cells: []api.CellInfo{
 			{ID: "1", Hostname: "a\"}\n", State: "alive", CPUPercent: new(25)}, {ID: "2", State: "alive", Unreached: true},
 		},
@@ -56,7 +56,7 @@ func TestExport(t *testing.T) {
 		}}},
 	}
 
-	text := export(feed.Snapshot{Status: status})
+	text := export(t, status)
 	for line, want := range map[string]bool{
 		`colloid_cell_cpu_ratio{cell="1",host="a\"}\n"} 0.25`:    true,
 		`colloid_cell_cpu_ratio{cell="2"`:                        false,
@@ -66,13 +66,15 @@ func TestExport(t *testing.T) {
 		`colloid_volume_replicas{volume="empty"} 1`:              true,
 
 		`colloid_instance_restarts_total{slot="0",version="ab",workload="spread.crash"} 4`: true,
+
+		`colloid_alarm{cell="",code="job-missed",item="",route="",severity="critical",volume="",workload="job.a"} 1`: true,
 	} {
 		if strings.Contains(text, line) != want {
 			t.Errorf("%s: want present = %v in\n%s", line, want, text)
 		}
 	}
 
-	text = export(feed.Snapshot{Status: status, Problem: "stalled"})
+	text = export(t, nil)
 	if !strings.Contains(text, "\ncolloid_up 0") || strings.Count(text, "\ncolloid_") != 1 {
 		t.Errorf("a stale snapshot exports:\n%s", text)
 	}

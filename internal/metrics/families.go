@@ -30,12 +30,13 @@ func define(name, labels, help string) *family {
 const instanceLabels = "workload slot version"
 
 var (
-	up         = define("up", "", "1 if the local meshd responds. Otherwise all other metrics are absent.")
-	info       = define("info", "cell host cluster_id version", "Always 1. Identifies the local cell.")
-	isolated   = define("isolated", "", "1 if the local cell cannot reach most members.")
-	needsHuman = define("needs_human", "", "1 if the local cell reports a conflict or a critical alarm.")
-	alarms     = define("alarms", "severity", "Alarms on the local cell.")
-	helperUp   = define("helper_up", "helper", "1 if a local helper is connected and responds.")
+	up          = define("up", "", "1 if the local meshd responds. Otherwise all other metrics are absent.")
+	info        = define("info", "cell host cluster_id version", "Always 1. Identifies the local cell.")
+	isolated    = define("isolated", "", "1 if the local cell cannot reach most members.")
+	needsHuman  = define("needs_human", "", "1 if the cluster has a critical alarm.")
+	alarms      = define("alarms", "severity", "Number of alarms in the cluster.")
+	alarmRaised = define("alarm", "code severity cell workload volume route item", "1 for each alarm, with its subjects.")
+	helperUp    = define("helper_up", "helper", "1 if a local helper is connected and responds.")
 
 	cellUp        = define("cell_up", "cell host", "1 if a member responds.")
 	cellDrained   = define("cell_drained", "cell host", "1 if an operator has drained the cell.")

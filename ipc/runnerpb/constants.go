@@ -1,14 +1,5 @@
 package runnerpb
 
-// AlarmPrefix marks a degradation in a Hello that meshd shows as a critical alarm.
-const AlarmPrefix = "alarm: "
-
-// WarningPrefix marks one that it shows as a warning.
-const WarningPrefix = "warning: "
-
-// HintMark separates an alarm from its optional remedy.
-const HintMark = " | "
-
 // Bits of Hello.Forbids.
 const (
 	ForbidsOCI     = 1

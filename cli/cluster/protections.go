@@ -1,0 +1,55 @@
+package cluster
+
+import (
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/volumes"
+	"colloid.net/ipc/api"
+	"github.com/spf13/cobra"
+)
+
+// WaiveCommand returns `colloid cluster waive`.
+func WaiveCommand(a *client.App) *cobra.Command {
+	return &cobra.Command{
+		Use:   "waive backups|notifications",
+		Short: "Do without backups or notifications",
+		Long: `A cluster that has had backups or notifications raises an alarm when no host provides them any more. This command
+clears that alarm. Remove them from the hosts' policies first. They are expected again once a host provides them.`,
+		Example:   "  colloid cluster waive backups",
+		Args:      cobra.ExactArgs(1),
+		ValidArgs: []string{api.ProtectionBackups, api.ProtectionNotifications},
+		RunE: func(_ *cobra.Command, arguments []string) error {
+			return a.With(func(s *client.Session) error {
+				if err := s.Call(api.CodeWaive, []byte(arguments[0]), nil); err != nil {
+					return s.Explain("waive", err)
+				}
+
+				a.Data("%s are no longer expected", arguments[0])
+				return nil
+			})
+		},
+	}
+}
+
+// confirmRemoval asks before a cell is removed that is the last to provide a protection.
+func confirmRemoval(a *client.App, status *api.Status, cell string, yes bool) error {
+	if !client.WarnOfLostProtections(a, status, cell) || yes {
+		return nil
+	}
+	return volumes.Confirm(a)
+}
+
+// confirmLeave is confirmRemoval for the local cell.
+func confirmLeave(a *client.App, s *client.Session, yes bool) error {
+	status, err := s.Status(false)
+	if err != nil {
+		return err
+	}
+
+	othersRemain := slices.ContainsFunc(status.Cells, func(c api.CellInfo) bool { return !c.Self && c.State != api.MemberGone })
+	if !othersRemain || status.Cell.State == api.PhaseLeaving {
+		return nil
+	}
+	return confirmRemoval(a, status, status.Cell.ID, yes)
+}

@@ -1,0 +1,50 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"colloid.net/ipc/api"
+)
+
+func TestRemovingTheLastBackupHostNeedsConfirmation(t *testing.T) {
+	const other = "00000000000000b2"
+	for _, c := range []struct {
+		command, input  string
+		providers       []string
+		warns, proceeds bool
+	}{
+		{"cells forget two", "", []string{other}, true, false},
+		{"cells forget two", "y\n", []string{other}, true, true},
+		{"cells forget two --yes", "", []string{other}, true, true},
+		{"cells forget two", "", []string{ownActor, other}, false, true},
+		{"cells leave", "", []string{ownActor}, true, false},
+	} {
+		d := newFake(t)
+		d.status = sampleStatus(d)
+		d.status.Protections = []api.Protection{{Name: api.ProtectionBackups, Cells: c.providers}}
+
+		r := d.run(c.input, strings.Fields(c.command)...)
+		if strings.Contains(r.errors, "will have no backups") != c.warns || (r.exit == 0) != c.proceeds {
+			t.Errorf("%+v: exit %d: %s", c, r.exit, r.errors)
+		}
+	}
+}
+
+func TestTurningOffLosslessFailoverNeedsConfirmation(t *testing.T) {
+	const db = "stateful db { process /bin/db; volume data /data; replication sync; "
+	for _, setting := range []string{"replication_factor 2", "failover none"} {
+		d := newFake(t)
+		d.hold(db + "}")
+
+		r := d.run(db+setting+" }", "apply", "-f", "-")
+		if r.exit == 0 || !strings.Contains(r.errors, "no longer fail over") {
+			t.Errorf("%s: exit %d: %s", setting, r.exit, r.errors)
+		}
+
+		r = d.run(db+setting+" }", "apply", "-f", "-", "--yes")
+		if r.exit != 0 || !strings.Contains(r.output, "updated") {
+			t.Errorf("%s with --yes: exit %d: %s%s", setting, r.exit, r.output, r.errors)
+		}
+	}
+}

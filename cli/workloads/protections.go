@@ -1,0 +1,40 @@
+package workloads
+
+import (
+	"cmp"
+	"slices"
+
+	"colloid.net/cli/client"
+	"colloid.net/cli/volumes"
+	"colloid.net/internal/workload"
+	"colloid.net/ipc/api"
+)
+
+// confirmLostFailover asks before the steps turn off the automatic failover of a synchronous volume.
+func (f applyFlags) confirmLostFailover(a *client.App, steps []step) error {
+	weakens := false
+	for _, st := range steps {
+		had := slices.ContainsFunc(client.LiveValues(st.held), func(v api.EntryValue) bool {
+			stored, err := workload.Decode(v.Value)
+			return err == nil && failsOverWithoutLoss(stored)
+		})
+
+		// A change of the volume's kind is refused elsewhere.
+		if had && st.spec.IsSync() && !failsOverWithoutLoss(st.spec) {
+			a.Talk("warning: %s will no longer fail over by itself; that needs a replication_factor of at least 3, "+
+				"and no `failover none`", client.NameOf(st.key))
+			weakens = true
+		}
+	}
+
+	// With --seen, the operator has reviewed a dry run that had the warning.
+	if !weakens || f.yes || f.dryRun || f.seen != "" {
+		return nil
+	}
+	return volumes.Confirm(a)
+}
+
+func failsOverWithoutLoss(spec *workload.Spec) bool {
+	factor := cmp.Or(spec.ReplicationFactor, workload.ReplicationFactorDefault)
+	return spec.IsSync() && factor >= 3 && !spec.NoFailover && spec.Failover != workload.FailoverNone
+}
