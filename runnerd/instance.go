@@ -91,7 +91,8 @@ type instance struct {
 
 	moved bool // the host's address changed before the process was ready; see Supervisor.running
 
-	dirty bool // its state has not been sent to the current session
+	dirty      bool // its state has not been sent to the current session
+	awaitsData bool // see backend.ErrAwaitsData
 }
 
 func (i *instance) path(name string) string { return filepath.Join(i.directory, name) }
@@ -225,7 +226,8 @@ func (i *instance) message() *runnerpb.Instance {
 	m := &runnerpb.Instance{
 		Id: i.id.Message(), Key: i.key, State: i.state(), ExitCode: int32(i.exitCode),
 		Restarts: i.restarts, Reason: shorten(i.reason), Spec: i.specBytes, NeedsEnvironment: i.awaitsEnvironment(),
-		OomKills: i.oomKills + i.hits.OOMKills,
+		AwaitsData: i.awaitsData,
+		OomKills:   i.oomKills + i.hits.OOMKills,
 	}
 	if i.phase == phaseRunning && i.limitHit.text != "" { // the likely cause of a failing health check comes first
 		m.Reason = shorten(strings.TrimSuffix(i.limitHit.text+"; "+i.reason, "; "))

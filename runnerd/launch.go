@@ -92,7 +92,13 @@ func runLaunch(ctx context.Context, s *Supervisor, job *backend.Job, epoch int, 
 	if err == nil {
 		var release func()
 		// The helpers' state directories are siblings.
-		release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), s.progressReporter(id, epoch))
+		release, err = job.HoldVolumes(ctx, filepath.Join(s.options.Directory, "../volumed"), func(cause error) {
+			s.report(id, epoch, func(i *instance) {
+				i.reason, i.dirty = cause.Error(), true
+				i.awaitsData = errors.Is(cause, backend.ErrAwaitsData)
+			})
+		})
+		s.report(id, epoch, func(i *instance) { i.awaitsData = false })
 		defer release()
 	}
 

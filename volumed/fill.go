@@ -14,6 +14,7 @@ import (
 	"colloid.net/ipc/volumepb"
 	"colloid.net/volumed/disk"
 	"colloid.net/volumed/holder"
+	"colloid.net/volumed/replica"
 )
 
 // A fill gives a volume its first content. The files are unpacked beside the group's volumes, made durable, and then
@@ -92,7 +93,7 @@ func (g *group) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Reque
 			_ = disk.RemoveAll(path) // it only takes space
 		}
 
-		noteFill(w.replica.Note, q, note)
+		noteFill(w.replica, q, note)
 		return w.snapshot(ctx, w.freeze, "")
 	})
 }
@@ -120,7 +121,7 @@ func (h *history) fill(ctx context.Context, conn *volumepb.Conn, q *volumepb.Req
 			return err
 		}
 
-		noteFill(h.replica.Note, q, note)
+		noteFill(h.replica, q, note)
 		return nil
 	})
 }
@@ -146,9 +147,9 @@ func installVolume(q *volumepb.Request, tree, root string) error {
 	return disk.SyncFS(root)
 }
 
-func noteFill(record func(format string, arguments ...any), q *volumepb.Request, omissions string) {
-	record("filled %s from a local directory", q.Volume)
+func noteFill(r *replica.Replica, q *volumepb.Request, omissions string) {
+	r.Note("filled %s from a local directory", q.Volume)
 	if omissions != "" {
-		record("%s", omissions)
+		r.NoteIncomplete(omissions)
 	}
 }

@@ -372,7 +372,7 @@ func (g *group) importArchive(ctx context.Context, conn *volumepb.Conn) error {
 
 		w.replica.Note("imported an archive as snapshot %.12s", w.replica.Head().ID)
 		if note != "" {
-			w.replica.Note("%s", note)
+			w.replica.NoteIncomplete(note)
 		}
 
 		return nil

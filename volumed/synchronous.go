@@ -242,7 +242,7 @@ func (h *history) importArchive(ctx context.Context, conn *volumepb.Conn, want *
 
 	h.replica.Note("imported an archive")
 	if note != "" {
-		h.replica.Note("%s", note)
+		h.replica.NoteIncomplete(note)
 	}
 
 	return nil
@@ -341,8 +341,8 @@ func receiveArchive(conn *volumepb.Conn, tree string, reserve int64, pace func()
 	dropped := 0
 	err = snapshot.Import(archive, tree, reserve, func(path string) {
 		dropped++
-		note = fmt.Sprintf("%sthe setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
-			volumepb.NoteIncomplete, dropped, path)
+		note = fmt.Sprintf("the setuid or setgid bits, privileged attributes or ACLs of %d files, including %.200q",
+			dropped, path)
 	})
 	if err != nil {
 		return "", err

@@ -9,7 +9,6 @@ import (
 	"maps"
 	"math"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/cli/client"
@@ -205,7 +204,7 @@ func (c *volumeClient) fill(f *Fill) error {
 	}
 
 	for _, note := range reply.Notes {
-		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
+		if note.Incomplete {
 			c.app.Talk("warning: volume %s: %s", f.Volume, output.Printable(note.Text))
 		}
 	}

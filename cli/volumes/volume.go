@@ -232,7 +232,7 @@ func (c *volumeClient) replaced(reply *volumepb.Reply, result string) error {
 	}
 
 	for _, note := range reply.Notes {
-		if strings.HasPrefix(note.Text, volumepb.NoteIncomplete) {
+		if note.Incomplete {
 			return droppedError{exit.Errorf(exit.Failed, "volume %s: %s", c.Name, output.Printable(note.Text))}
 		}
 	}

@@ -2479,6 +2479,7 @@ type Instance struct {
 	Address          []byte                 `protobuf:"bytes,11,opt,name=address,proto3" json:"address,omitempty"`                                            // 4 or 16 bytes: its own address in the pod network, empty = the cell's
 	OomKills         uint32                 `protobuf:"varint,12,opt,name=oom_kills,json=oomKills,proto3" json:"oom_kills,omitempty"`                         // since the instance exists
 	AddressIpv6      []byte                 `protobuf:"bytes,70,opt,name=address_ipv6,json=addressIpv6,proto3" json:"address_ipv6,omitempty"`                 // likewise: 16 bytes or empty
+	AwaitsData       bool                   `protobuf:"varint,240,opt,name=awaits_data,json=awaitsData,proto3" json:"awaits_data,omitempty"`                  // it cannot start until one of its volumes is filled or imported
 	NeedsEnvironment bool                   `protobuf:"varint,40,opt,name=needs_environment,json=needsEnvironment,proto3" json:"needs_environment,omitempty"` // it cannot be started again before a Start brings its environment
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
@@ -2603,6 +2604,13 @@ func (x *Instance) GetAddressIpv6() []byte {
 		return x.AddressIpv6
 	}
 	return nil
+}
+
+func (x *Instance) GetAwaitsData() bool {
+	if x != nil {
+		return x.AwaitsData
+	}
+	return false
 }
 
 func (x *Instance) GetNeedsEnvironment() bool {
@@ -2881,7 +2889,7 @@ const file_runner_proto_rawDesc = "" +
 	"generation\"5\n" +
 	"\x05Range\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\fR\aaddress\x12\x12\n" +
-	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xac\x03\n" +
+	"\x04bits\x18\x02 \x01(\rR\x04bits\"\xce\x03\n" +
 	"\bInstance\x12'\n" +
 	"\x02id\x18\x01 \x01(\v2\x17.colloid.ipc.InstanceIDR\x02id\x12\x10\n" +
 	"\x03key\x18\x02 \x01(\tR\x03key\x120\n" +
@@ -2897,7 +2905,9 @@ const file_runner_proto_rawDesc = "" +
 	" \x01(\fR\x04spec\x12\x18\n" +
 	"\aaddress\x18\v \x01(\fR\aaddress\x12\x1b\n" +
 	"\toom_kills\x18\f \x01(\rR\boomKills\x12!\n" +
-	"\faddress_ipv6\x18F \x01(\fR\vaddressIpv6\x12+\n" +
+	"\faddress_ipv6\x18F \x01(\fR\vaddressIpv6\x12 \n" +
+	"\vawaits_data\x18\xf0\x01 \x01(\bR\n" +
+	"awaitsData\x12+\n" +
 	"\x11needs_environment\x18( \x01(\bR\x10needsEnvironment\"\x1f\n" +
 	"\aListing\x12\x14\n" +
 	"\x05count\x18\x01 \x01(\rR\x05count\"7\n" +

@@ -132,6 +132,3 @@ func (c *Conn) Wait(each func(*Reply) error) (*Reply, error) {
 		}
 	}
 }
-
-// NoteIncomplete begins the note of an import or a restore that could not keep every attribute.
-const NoteIncomplete = "dropped "

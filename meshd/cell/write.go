@@ -134,7 +134,7 @@ func (c *Cell) claim(_ clock.Instant, target wire.CellID, status schema.CellStat
 		c.counters.suspects++
 	case schema.Dead:
 		c.counters.deaths++
-		c.log(LevelWarning, "cell "+target.String()+" does not answer: declared dead")
+		c.log(LevelWarning, "a cell is declared dead", "cell", target, "reason", "it does not answer")
 	}
 
 	c.writeNow(name, value)

@@ -125,7 +125,7 @@ func (fs *failures) watchFailure(view *workloadView, l *localInstance) {
 	// If the instance stays and keeps failing, it is reported again, which makes this cell the one that failed last.
 	s.failing = fs.o.host.Now()
 	fs.o.wakeAt(view, s.failing.Add(limit))
-	fs.o.host.Log(controller.LevelWarning, view.key+" keeps failing on this cell: "+reason)
+	fs.o.supervisor.logInstance(controller.LevelWarning, "an instance keeps failing on this cell", view, l, reason)
 	fs.o.denials.publishDenial(view, schema.CellDenial{Digest: l.digest, Reason: reason, Failure: lastReport + 1})
 }
 

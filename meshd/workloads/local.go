@@ -7,11 +7,9 @@ import (
 	"math"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"colloid.net/internal/workload"
-	"colloid.net/ipc/runnerpb"
 	"colloid.net/meshd/clock"
 	"colloid.net/meshd/controller"
 	"colloid.net/meshd/store/schema"
@@ -59,7 +57,7 @@ func (l *localInstance) exists() bool { return l.reported && l.actual.State != r
 
 // awaitsData reports whether the instance waits for an operator to fill or import a volume, which has no deadline.
 func (l *localInstance) awaitsData() bool {
-	return l.exists() && l.actual.State == reconcile.Starting && strings.HasPrefix(l.actual.Reason, runnerpb.AwaitsData)
+	return l.exists() && l.actual.State == reconcile.Starting && l.actual.AwaitsData
 }
 
 func (v *workloadView) searchLocal(slot uint16, digest uint64) (int, bool) {
@@ -393,6 +391,9 @@ func (sv *supervisor) send(view *workloadView, action reconcile.Action) bool {
 	}
 
 	sv.o.actions++
+	if action.Kind == reconcile.Prepare {
+		sv.o.host.Log(controller.LevelInfo, "prefetching a revision", "workload", view.name, "revision", hex64(action.ID.Digest))
+	}
 
 	return true
 }

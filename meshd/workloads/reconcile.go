@@ -311,7 +311,7 @@ func (rc *reconciler) describeReservation(view *workloadView, record *schema.End
 		rc.o.views.bodiless.set(view, true)
 		// A replica with volumes is not worth moving for a slow transfer.
 		if len(spec.Volumes) == 0 && rc.o.elapsed(view, l.since, bodyTimeout) {
-			rc.o.denials.deny(view, record.Digest, blobs.ErrMissing.Error())
+			rc.o.denials.publishDenial(view, schema.CellDenial{Digest: record.Digest, Reason: blobs.ErrMissing.Error(), LacksFiles: true})
 		}
 	}
 
@@ -396,7 +396,7 @@ func (rc *reconciler) bodyArrived() {
 	// Withdraw the denials for missing secrets and files that this cell now has, or no longer needs.
 	var names []string
 	for name := range rc.o.views.denials {
-		if d := rc.o.denials.ownDenial(name); d != nil && d.Reason == blobs.ErrMissing.Error() {
+		if d := rc.o.denials.ownDenial(name); d != nil && d.LacksFiles {
 			names = append(names, name)
 		}
 	}

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"colloid.net/ipc/fence"
-	"colloid.net/ipc/runnerpb"
 	"colloid.net/runnerd/shim"
 )
 
@@ -27,7 +26,7 @@ type volumeProvider struct{ socket, root string }
 
 // HoldVolumes waits until the volumed with the given state directory has opened the job's volumes, and sets
 // j.VolumeRoot. Until release is called, volumed neither snapshots nor replaces them.
-func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(string)) (release func(), err error) {
+func (j *Job) HoldVolumes(ctx context.Context, volumed string, waiting func(cause error)) (release func(), err error) {
 	if len(j.Spec.Volumes) == 0 {
 		return func() {}, nil
 	}
@@ -66,7 +65,7 @@ func (j *Job) HoldVolumes(ctx context.Context, volumed string, progress func(str
 
 		if reported != err.Error() {
 			reported = err.Error()
-			progress(reported)
+			waiting(err)
 		}
 	}
 
@@ -91,6 +90,9 @@ func FlushVolume(mountd, group string) error {
 	return unix.Syncfs(int(root.Fd()))
 }
 
+// ErrAwaitsData means that an instance cannot start until one of its volumes is filled or imported.
+var ErrAwaitsData = errors.New("waiting for the data of volume")
+
 // checkAwaitedData returns an error while a volume that must not start empty is missing below root. volumed adds a
 // volume with one rename, so one that exists is complete.
 func (j *Job) checkAwaitedData(root string) error {
@@ -99,7 +101,7 @@ func (j *Job) checkAwaitedData(root string) error {
 			continue
 		}
 		if _, err := os.Lstat(filepath.Join(root, v.Name)); err != nil {
-			return fmt.Errorf("%s%s: apply again, or run `colloid volume import`", runnerpb.AwaitsData, v.Name)
+			return fmt.Errorf("%w %s: apply again, or run `colloid volume import`", ErrAwaitsData, v.Name)
 		}
 	}
 

@@ -196,7 +196,7 @@ func (r *Replica) checkRestorable(s *snapshot.Snapshot) error {
 func (r *Replica) NoteDropped(s *snapshot.Snapshot) {
 	// The restore has just read the same list of files.
 	if lost, _ := s.Unrestorable(r.Store); lost != "" {
-		r.Note("%s%s", volumepb.NoteIncomplete, lost)
+		r.NoteIncomplete(lost)
 	}
 }
 

@@ -154,14 +154,21 @@ func (r *Replica) Temporary() string { return r.path("tmp", strconv.FormatUint(r
 
 // Note adds an event to the history, unless it repeats the last one.
 func (r *Replica) Note(format string, arguments ...any) {
-	text := strings.ToValidUTF8(fmt.Sprintf(format, arguments...), "?")
+	r.addNote(fmt.Sprintf(format, arguments...), false)
+}
+
+// NoteIncomplete is like Note for the attributes that an import or a restore has dropped.
+func (r *Replica) NoteIncomplete(dropped string) { r.addNote("dropped "+dropped, true) }
+
+func (r *Replica) addNote(text string, incomplete bool) {
+	text = strings.ToValidUTF8(text, "?")
 	r.mutex.Lock()
 	if n := len(r.notes); n > 0 && r.notes[n-1].Text == text {
 		r.mutex.Unlock()
 		return
 	}
 
-	r.notes = append(r.notes[max(0, len(r.notes)-notesMax+1):], &volumepb.Note{Time: time.Now().UnixNano(), Text: text})
+	r.notes = append(r.notes[max(0, len(r.notes)-notesMax+1):], &volumepb.Note{Time: time.Now().UnixNano(), Text: text, Incomplete: incomplete})
 	raw, _ := proto.Marshal(&volumepb.Reply{Notes: r.notes})
 	r.mutex.Unlock()
 	slog.Info(text, "volume", filepath.Base(r.directory))

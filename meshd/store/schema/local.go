@@ -175,17 +175,20 @@ type CellDenial struct {
 	Failure uint32
 	// Earlier lists other revisions that the host has refused, newest first. An update involves several at once.
 	Earlier []uint64
+	// LacksFiles is set if the cell refuses only until the secrets and files of the revision arrive.
+	LacksFiles bool
 }
 
 // DenialsEarlierMax limits CellDenial.Earlier.
 const DenialsEarlierMax = 3
 
 const (
-	tagKeyHash = 1
-	tagDigest  = 2
-	tagReason  = 3
-	tagFailure = 4
-	tagEarlier = 5
+	tagKeyHash    = 1
+	tagDigest     = 2
+	tagReason     = 3
+	tagFailure    = 4
+	tagEarlier    = 5
+	tagLacksFiles = 6 // has no value
 
 	denialSingle tags = 1<<tagFailure | 1<<tagKeyHash | 1<<tagDigest | 1<<tagReason
 )
@@ -198,6 +201,9 @@ func AppendCellDenial(dst []byte, d CellDenial) []byte {
 	dst = appendTLV(dst, tagReason, Printable(d.Reason, 200))
 	if d.Failure != 0 {
 		dst = appendTLV32(dst, tagFailure, d.Failure)
+	}
+	if d.LacksFiles {
+		dst = appendTLV(dst, tagLacksFiles, nil)
 	}
 
 	for _, digest := range d.Earlier[:min(len(d.Earlier), DenialsEarlierMax)] {
@@ -218,6 +224,8 @@ func ParseCellDenial(value []byte) (CellDenial, error) {
 			d.Digest, err = uint64Of(field)
 		case tagFailure:
 			d.Failure, err = uint32Of(field)
+		case tagLacksFiles:
+			d.LacksFiles = true
 		case tagEarlier:
 			if len(d.Earlier) == DenialsEarlierMax {
 				return errTLV

@@ -27,7 +27,7 @@ func testContact() CellContact {
 
 var (
 	testCapacity = CellCapacity{4000, 8192, 100, 250, true, true, "media scans", "/dev/dri", "192.0.2.1 2001:db8::1", true}
-	testDenial   = CellDenial{9, 7, "no host paths", 0, nil}
+	testDenial   = CellDenial{9, 7, "no host paths", 0, nil, false}
 )
 
 // The encodings are fixed because different versions exchange them.
@@ -203,7 +203,7 @@ func TestValuesFitTheirRegister(t *testing.T) {
 		t.Fatalf("contact of %d bytes, %d labels: %+v, %v", len(value), len(got.Labels), got, err)
 	}
 
-	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0, nil})
+	value = AppendCellDenial(nil, CellDenial{1, 2, strings.Repeat("é", 300), 0, nil, true})
 	if got, err := ParseCellDenial(value); err != nil || got.Reason != strings.Repeat("?", 200) {
 		t.Fatalf("denial %+v, %v", got, err)
 	}

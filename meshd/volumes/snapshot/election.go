@@ -2,6 +2,7 @@ package snapshot
 
 import (
 	"cmp"
+	"encoding/hex"
 	"slices"
 	"time"
 
@@ -333,7 +334,7 @@ func (g *group) install(ballot Ballot) {
 		}
 		c.Deposed = Ballot{}
 		g.handedOver = true
-		g.logf(controller.LevelInfo, "handing over to cell %v in epoch %d", ballot.Owner, ballot.Epoch)
+		g.log(controller.LevelInfo, "handing a volume over", "cell", ballot.Owner, "epoch", ballot.Epoch, "reason", g.lead.move.reason)
 	}
 
 	c.Ballot = ballot
@@ -366,14 +367,14 @@ func (g *group) noteTakeover(ballot Ballot, end int64, fenced bool) {
 	}
 
 	c.Unfenced, c.Returned = !fenced, false
-	g.logf(controller.LevelWarning, "taking over from cell %v in epoch %d with snapshot %x", c.Owner, ballot.Epoch,
-		head.ID[:6])
+	g.log(controller.LevelWarning, "taking a volume over", "previous", c.Owner, "epoch", ballot.Epoch,
+		"snapshot", hex.EncodeToString(head.ID[:6]), "reason", "its owner is down, or an operator has replaced it")
 }
 
 // reclaim answers a takeover under ap by outranking it, so that the other side's writes become the branch.
 func (g *group) reclaim(rival *config) {
 	c, now := &g.want.Config, g.host.Wall().UnixNano()
-	g.logf(controller.LevelWarning, "cell %v took over during a partition; continuing here", rival.Owner)
+	g.log(controller.LevelWarning, "reclaiming a volume", "cell", rival.Owner, "reason", "that cell took over during a partition")
 	from := min(rival.LostTo, now)
 	if uint64(rival.Tenure) > c.Epoch+1 { // the other side may have taken over several times, and LostTo is only the last
 		from = min(from, g.lead.earliestTakeover())
@@ -478,7 +479,7 @@ func (g *group) confirmClaim() {
 		return
 	}
 
-	g.logf(controller.LevelInfo, "created")
+	g.log(controller.LevelInfo, "created a volume")
 	g.install(Ballot{1, g.self})
 }
 

@@ -3,7 +3,6 @@ package snapshot
 import (
 	"bytes"
 	"cmp"
-	"fmt"
 	"slices"
 
 	"colloid.net/internal/workload"
@@ -123,8 +122,8 @@ func (g *group) detectRollback(head Position) {
 	}
 }
 
-func (g *group) logf(level controller.Level, format string, arguments ...any) {
-	g.host.Log(level, "volume "+g.name+": "+fmt.Sprintf(format, arguments...))
+func (g *group) log(level controller.Level, message string, fields ...any) {
+	g.host.Log(level, message, append([]any{"volume", g.name}, fields...)...)
 }
 
 // adopt accepts a config that is newer than this cell's. Through enterConfig, this cell then votes for no cell but the
@@ -148,7 +147,7 @@ func (g *group) adopt(c config) {
 	wasOwner := old.Owner == g.self && old.Epoch > 0 // epoch 0 is only a claim
 	if wasOwner && c.Owner != g.self {
 		g.noteLateWrites(&c)
-		g.logf(controller.LevelWarning, "cell %v has taken over in epoch %d", c.Owner, c.Epoch)
+		g.log(controller.LevelWarning, "giving a volume up", "cell", c.Owner, "epoch", c.Epoch, "reason", "that cell has taken over")
 	}
 	if c.Ballot != old.Ballot {
 		g.heard = g.host.Now() // the new owner has not had time to be silent

@@ -27,6 +27,14 @@ const (
 	givingBack              // the deposed owner has returned before any instance has run here
 )
 
+func (r moveReason) String() string {
+	return [...]string{
+		placing:      "its workload is placed there",
+		shuttingDown: "this host is shutting down",
+		givingBack:   "its previous owner has returned",
+	}[r]
+}
+
 // deposedOwner returns the owner that this cell replaced, as long as the volume could return to it without loss.
 func (l *leader) deposedOwner() wire.CellID {
 	c := &l.saved.Config
@@ -129,7 +137,7 @@ func (l *leader) planMove() {
 	m, now := &l.move, l.host.Now()
 	if m.sealing {
 		if l.sealingFailed() {
-			l.logf(controller.LevelWarning, "the move to cell %v failed; resuming here", m.to)
+			l.log(controller.LevelWarning, "resuming a volume here", "cell", m.to, "reason", "the move to that cell has failed")
 			l.peer(m.to).shunned, *m = now, move{}
 		}
 		return

@@ -237,7 +237,7 @@ func (l *leader) reconfigure() {
 	}
 
 	if c.Replicas != l.saved.Config.Replicas {
-		l.logf(controller.LevelInfo, "replicas are now %v", c.members())
+		l.log(controller.LevelInfo, "changing the replicas of a volume", "cells", c.members())
 	}
 
 	c.Version++

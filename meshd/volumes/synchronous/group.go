@@ -2,7 +2,6 @@ package synchronous
 
 import (
 	"cmp"
-	"fmt"
 	"maps"
 	"net/netip"
 	"slices"
@@ -75,8 +74,8 @@ func newGroup(c *Controller, name string) *group {
 		held: map[wire.CellID]string{}, history: history{sent: map[uint64]*volumepb.History{}}}
 }
 
-func (g *group) logf(level controller.Level, format string, arguments ...any) {
-	g.host.Log(level, "volume "+g.name+": "+fmt.Sprintf(format, arguments...))
+func (g *group) log(level controller.Level, message string, fields ...any) {
+	g.host.Log(level, message, append([]any{"volume", g.name}, fields...)...)
 }
 
 // holders returns the cells that report a replica of a volume that has not been removed, in ascending order.
@@ -285,7 +284,7 @@ func (g *group) command() {
 
 	if d.Campaign && !g.sent.GetCampaign() {
 		if owner, _ := g.owner(); owner != 0 && owner != g.self {
-			g.logf(controller.LevelWarning, "cell %v no longer leads; asking the replicas to elect this cell", owner)
+			g.log(controller.LevelWarning, "standing for election", "previous", owner, "reason", "the owner no longer leads")
 		}
 	}
 

@@ -54,7 +54,7 @@ func (g *group) updateLeader() {
 		return
 	case g.lead == nil || g.lead.term != g.local.Term:
 		g.lead = &leader{group: g, term: g.local.Term, answers: map[wire.CellID]clock.Instant{}, mountsOK: now}
-		g.logf(controller.LevelInfo, "this cell leads in term %d", g.local.Term)
+		g.log(controller.LevelInfo, "leading a volume", "term", g.local.Term, "reason", "a majority of its voters has elected this cell")
 	}
 
 	// A member that is new to this leader counts as having just answered. A cell that is no longer wanted stays known
@@ -113,7 +113,7 @@ func (l *leader) planMove() {
 		l.handingOver = false
 	case m.Current && l.since(l.chosen) >= moveDelay && !l.handingOver:
 		l.handingOver = true
-		l.logf(controller.LevelInfo, "handing over to cell %v", l.destination)
+		l.log(controller.LevelInfo, "handing a volume over", "cell", l.destination, "reason", "its workload has to move")
 	}
 }
 
@@ -219,7 +219,7 @@ func (l *leader) chooseReplicas() {
 	slices.Sort(invited)
 	if !slices.Equal(invited, l.invited) {
 		l.invited = invited
-		l.logf(controller.LevelInfo, "replicas should be on %v", invited)
+		l.log(controller.LevelInfo, "changing the replicas of a volume", "cells", invited)
 	}
 }
 

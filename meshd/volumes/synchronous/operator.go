@@ -150,7 +150,7 @@ func (g *group) promote(epoch uint64) error {
 	default:
 		// The random bits tell this recovery from one that an operator has started on another side of a partition.
 		g.recoverTo = (g.current().recoveries()+1)<<generationShift | g.config.Random()>>generationShift
-		g.logf(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
+		g.log(controller.LevelWarning, "an operator has asked to recover the volume from this cell alone")
 	}
 
 	g.wake(0)

@@ -62,6 +62,8 @@ type Actual struct {
 	Grace time.Duration
 	// NeedsEnvironment is set if runnerd needs the secrets and files resent before it can restart the instance.
 	NeedsEnvironment bool
+	// AwaitsData is set while the instance cannot start until one of its volumes is filled or imported.
+	AwaitsData bool
 }
 
 // Kind of an action.

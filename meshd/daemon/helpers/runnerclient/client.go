@@ -266,7 +266,7 @@ func actualOf(instance *runnerpb.Instance) (reconcile.Actual, error) {
 	actual := reconcile.Actual{
 		ID: id, Key: instance.Key, PID: instance.Pid, StartTicks: instance.StartTicks, ExitCode: instance.ExitCode,
 		Restarts: instance.Restarts, OOMKills: instance.OomKills, Reason: instance.Reason, Spec: instance.Spec,
-		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment,
+		State: reconcile.State(instance.State), NeedsEnvironment: instance.NeedsEnvironment, AwaitsData: instance.AwaitsData,
 	}
 
 	actual.Address, actual.AddressIPv6 = ownAddress(instance.Address), ownAddress(instance.AddressIpv6)
