@@ -189,7 +189,7 @@ func (s source) openVolume(ctx context.Context, name string) (*volume, error) {
 			return v, nil
 		}
 
-		canRecover := v.State != "unavailable" && time.Since(began) < servingTimeout && ctx.Err() == nil
+		canRecover := v.State != api.VolumeUnavailable && time.Since(began) < servingTimeout && ctx.Err() == nil
 		if err == nil && !canRecover {
 			err = fmt.Errorf("no cell serves it (%s): see `colloid volumes`", v.State)
 		}

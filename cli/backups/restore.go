@@ -118,7 +118,7 @@ func (r *restore) run(name string) error {
 // checkAvailable refuses to wait for a volume that no cell will serve.
 func (r *restore) checkAvailable(replaced []string) error {
 	for _, v := range r.status.Volumes {
-		if v.State == "unavailable" && slices.Contains(replaced, v.Name) {
+		if v.State == api.VolumeUnavailable && slices.Contains(replaced, v.Name) {
 			return exit.Errorf(exit.Failed, "volume %s is unavailable, so nothing was changed: bring its cells back, or delete its "+
 				"workloads, run `colloid volume rm %[1]s` and restore it then", v.Name)
 		}

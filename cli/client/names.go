@@ -68,7 +68,7 @@ var cellIDPattern = regexp.MustCompile(`\b[0-9a-f]{16}\b`)
 func WithHostNames(status *api.Status, text string) string {
 	return cellIDPattern.ReplaceAllStringFunc(text, func(id string) string {
 		name := HostOf(status, id)
-		namesake := func(c api.CellInfo) bool { return c.Hostname == name && c.ID != id && c.State != "gone" }
+		namesake := func(c api.CellInfo) bool { return c.Hostname == name && c.ID != id && c.State != api.MemberGone }
 		if name == output.ShortID(id) || slices.ContainsFunc(status.Cells, namesake) {
 			return id
 		}
@@ -110,7 +110,7 @@ func NameOf(key string) string {
 func FindCell(cells []api.CellInfo, name string) (api.CellInfo, error) {
 	for _, matches := range []func(api.CellInfo) bool{
 		func(c api.CellInfo) bool { return strings.EqualFold(c.ID, name) },
-		func(c api.CellInfo) bool { return c.Hostname == name && c.State != "gone" },
+		func(c api.CellInfo) bool { return c.Hostname == name && c.State != api.MemberGone },
 		func(c api.CellInfo) bool { return c.Hostname == name },
 		func(c api.CellInfo) bool { return strings.HasPrefix(c.ID, strings.ToLower(name)) },
 	} {

@@ -128,7 +128,7 @@ func (a *App) dialRemote(target *Context) (*Session, error) {
 			continue
 		}
 
-		if self.State == "active" && self.Isolated == "" {
+		if self.State == api.PhaseActive && self.Isolated == "" {
 			r.current = l
 			break
 		}

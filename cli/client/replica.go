@@ -233,7 +233,7 @@ func (r *Reference) FindPrevious(status *api.Status, key string) (found []Replic
 	}
 
 	for _, cell := range status.Cells {
-		anyLiveCell := only == "" && cell.State == "alive"
+		anyLiveCell := only == "" && cell.State == api.MemberAlive
 		if cell.ID == only || anyLiveCell {
 			found = append(found, Replica{Key: key, host: HostOf(status, cell.ID), Info: api.InstanceInfo{Cell: cell.ID}})
 		}

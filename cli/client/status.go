@@ -14,7 +14,7 @@ func MemberStateOf(c *api.CellInfo) string {
 	if c.Revoked {
 		return "revoked"
 	}
-	if c.Unreached && c.State == "alive" {
+	if c.Unreached && c.State == api.MemberAlive {
 		return "no answer, last alive"
 	}
 	return string(c.State)
@@ -26,7 +26,7 @@ func Readiness(w *api.WorkloadStatus) string {
 	old, misplaced := 0, 0
 	for _, i := range w.Instances {
 		switch {
-		case i.State != "ready":
+		case i.State != api.InstanceReady:
 		case i.Digest != w.Digest:
 			old++
 		case !i.Placed:
@@ -42,13 +42,13 @@ func Readiness(w *api.WorkloadStatus) string {
 		text += fmt.Sprintf(" (%d to be moved)", misplaced)
 	}
 
-	finished := w.State == "ended" && w.Ready == 0
+	finished := w.State == api.WorkloadEnded && w.Ready == 0
 	switch {
-	case finished || w.State == "scheduled":
+	case finished || w.State == api.WorkloadScheduled:
 		return "-"
 	case old == 0:
 		return text
-	case w.State == "conflict": // neither version is the old one
+	case w.State == api.WorkloadConflict: // neither version is the old one
 		return text + fmt.Sprintf(" (%d in another version)", old)
 	case w.Ready+misplaced == 0:
 		return text + " (old version)"

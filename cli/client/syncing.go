@@ -31,7 +31,7 @@ func (s *Session) awaitSync() (err error) {
 	s.App.whileSyncing(func() bool {
 		var hello api.HelloReply
 		err = s.Call(api.CodeHello, request, &hello)
-		return err == nil && hello.State == "booting"
+		return err == nil && hello.State == api.PhaseBooting
 	})
 	return s.Explain("reach the cell", err)
 }

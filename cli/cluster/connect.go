@@ -141,12 +141,12 @@ func (l *lastCell) look() {
 	defer s.Close()
 
 	status, err := s.Status(false)
-	if err != nil || len(status.Workloads) == 0 || status.Cell.State == "gone" {
+	if err != nil || len(status.Workloads) == 0 || status.Cell.State == api.PhaseGone {
 		return
 	}
 
 	for _, c := range status.Cells {
-		if !c.Self && c.State != "leaving" && c.State != "gone" {
+		if !c.Self && c.State != api.MemberLeaving && c.State != api.MemberGone {
 			return // even an unreachable cell has the configuration and may return
 		}
 	}

@@ -44,7 +44,7 @@ service address.`,
 
 				document := NetcheckDocument{Network: status.Network, Peers: []api.CellInfo{}, ClusterNetwork: status.ClusterNetwork}
 				for _, cell := range status.Cells {
-					if !cell.Self && cell.State != "gone" {
+					if !cell.Self && cell.State != api.MemberGone {
 						document.Peers = append(document.Peers, cell)
 					}
 				}

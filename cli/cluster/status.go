@@ -225,10 +225,10 @@ func (v statusView) watch(ctx context.Context, a *client.App) error {
 func printCluster(w io.Writer, status *api.Status) error {
 	alive, members := 0, 0
 	for _, c := range status.Cells {
-		if c.State != "gone" {
+		if c.State != api.MemberGone {
 			members++
 		}
-		if c.State == "alive" && !c.Unreached {
+		if c.State == api.MemberAlive && !c.Unreached {
 			alive++
 		}
 	}
@@ -313,7 +313,7 @@ func printWorkloads(w io.Writer, status *api.Status) error {
 	for _, l := range status.Workloads {
 		var hosts, unusual []string
 		for _, r := range workloads.InstanceRows(status, l) {
-			if r.State != "unreachable" || r.Placed {
+			if r.State != api.InstanceUnreachable || r.Placed {
 				hosts = append(hosts, r.Host)
 			}
 			if text := describeInstance(r.InstanceInfo); text != "" {
@@ -346,11 +346,11 @@ func describeInstance(i api.InstanceInfo) string {
 		notes = append(notes, string(i.State)+", exit unknown")
 	case i.ExitCode != nil:
 		notes = append(notes, fmt.Sprintf("%s, exit %d", i.State, *i.ExitCode))
-	case i.State != "ready":
+	case i.State != api.InstanceReady:
 		notes = append(notes, string(i.State))
 	}
 
-	if !i.Placed && i.State != "unreachable" {
+	if !i.Placed && i.State != api.InstanceUnreachable {
 		notes = append(notes, "to be replaced or removed")
 	}
 	if i.Restarts > 0 {

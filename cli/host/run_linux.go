@@ -349,7 +349,7 @@ func announce(ctx context.Context, a *client.App, socket string, first func(*cli
 
 		connection.Close()
 		switch {
-		case err != nil || reply.State != "active":
+		case err != nil || reply.State != api.PhaseActive:
 		case reply.Joining == "":
 			announceUp(a, reply, socket)
 			return nil

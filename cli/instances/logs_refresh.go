@@ -99,7 +99,7 @@ func (f *Follower) look(status *api.Status, replicas []client.Replica) {
 
 		s.replica = r
 		switch {
-		case r.Info.State == "unreachable":
+		case r.Info.State == api.InstanceUnreachable:
 			if !s.gone {
 				s.gone = true
 				f.failed = true

@@ -172,7 +172,7 @@ func (t *top) ask(status *api.Status) {
 			continue
 		}
 
-		reachable := c.State == "alive" && !c.Unreached
+		reachable := c.State == api.MemberAlive && !c.Unreached
 		if !reachable || c.Instances == 0 {
 			continue
 		}
@@ -262,7 +262,7 @@ func (t *top) picture(status *api.Status) *topSnapshot {
 			old := true
 			for _, c := range status.Cells {
 				if c.ID == info.Cell {
-					running := c.State == "alive" || c.State == "leaving"
+					running := c.State == api.MemberAlive || c.State == api.MemberLeaving
 					row.Hostname = c.Hostname
 					old = !running || c.Unreached
 				}

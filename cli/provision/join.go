@@ -101,7 +101,7 @@ func (s *seed) join(ctx context.Context, m *machine, joiner *client.Session, sta
 
 	return poll(ctx, startTimeout, func() error {
 		view, err := s.session.Status(false)
-		isAlive := func(c api.CellInfo) bool { return c.ID == hello.Cell && c.State == "alive" }
+		isAlive := func(c api.CellInfo) bool { return c.ID == hello.Cell && c.State == api.MemberAlive }
 		if err == nil && !slices.ContainsFunc(view.Cells, isAlive) {
 			err = fmt.Errorf("%s does not see the new cell: see `colloid network check`", s.session.Path)
 		}

@@ -229,7 +229,7 @@ func warnOfUnlisted(a *client.App, target *client.Context) {
 
 // members returns the cells that have not left the cluster.
 func members(status *api.Status) []api.CellInfo {
-	return slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return c.State == "gone" || c.Revoked })
+	return slices.DeleteFunc(slices.Clone(status.Cells), func(c api.CellInfo) bool { return c.State == api.MemberGone || c.Revoked })
 }
 
 // pollInterval is how often a host is checked while a command waits for it.

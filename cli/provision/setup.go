@@ -336,7 +336,7 @@ func (m *machine) statusAsRoot(ctx context.Context) (*api.Status, error) {
 		if decodeErr := json.Unmarshal([]byte(text), status); decodeErr != nil {
 			return cmp.Or(err, decodeErr)
 		}
-		if status.Cell.State != "active" {
+		if status.Cell.State != api.PhaseActive {
 			return fmt.Errorf("the cell is %s", status.Cell.State)
 		}
 		return nil
@@ -390,7 +390,7 @@ func (s *setup) prepare(ctx context.Context, h *plannedHost, accept func(*api.St
 	var status *api.Status
 	err := poll(ctx, startTimeout, func() (err error) {
 		session, status, err = h.connect()
-		if err == nil && status.Cell.State != "active" {
+		if err == nil && status.Cell.State != api.PhaseActive {
 			session.Close()
 			err = fmt.Errorf("the cell is %s", status.Cell.State)
 		}

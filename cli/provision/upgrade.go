@@ -179,7 +179,7 @@ func checkVersions(status *api.Status, version string) error {
 // checkHealth returns the reason why the next host must wait. before is the host's status before its upgrade, or nil.
 // With --force, the cluster's problems do not count, because the upgrade may be meant to repair them.
 func (u *upgrade) checkHealth(now, before *api.Status) error {
-	if now.Cell.State != "active" {
+	if now.Cell.State != api.PhaseActive {
 		return fmt.Errorf("the cell is %s", now.Cell.State)
 	}
 
@@ -198,7 +198,7 @@ func (u *upgrade) checkHealth(now, before *api.Status) error {
 	}
 
 	for _, cell := range members(now) {
-		if (cell.State != "alive" || cell.Unreached) && !u.force {
+		if (cell.State != api.MemberAlive || cell.Unreached) && !u.force {
 			return fmt.Errorf("cell %s is %s", client.HostOf(now, cell.ID), client.MemberStateOf(&cell))
 		}
 	}
@@ -219,7 +219,7 @@ func (u *upgrade) checkRedundancy(now, before *api.Status) error {
 			wanted = min(wanted, cmp.Or(client.FindWorkload(before, w.Key), new(api.WorkloadStatus)).Serving)
 		}
 		isJob := strings.HasPrefix(w.Key, string(workload.KindJob)+".")
-		if !isJob && w.State != "ended" && w.Serving < wanted {
+		if !isJob && w.State != api.WorkloadEnded && w.Serving < wanted {
 			return fmt.Errorf("%s has %d of %d replicas ready", client.NameOf(w.Key), w.Serving, wanted)
 		}
 	}

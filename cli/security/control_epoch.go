@@ -187,9 +187,9 @@ func (e *epochChange) adopt() (err error) {
 	alive, missing := 0, 0
 
 	for _, cell := range survey.local.Cells {
-		if cell.State == "alive" && !cell.Unreached {
+		if cell.State == api.MemberAlive && !cell.Unreached {
 			alive++
-		} else if cell.State != "gone" && !cell.Revoked {
+		} else if cell.State != api.MemberGone && !cell.Revoked {
 			missing++
 			e.Session.App.Talk("warning: %s is unreachable; changes that only it has received will be lost",
 				client.CellName(survey.local, cell.ID))

@@ -193,7 +193,7 @@ const confirmationTimeout = 5 * time.Second
 
 // awaitConfirmations waits for the cells that are not known to be dead, and returns all that have not confirmed.
 func awaitConfirmations(s *client.Session, cells []api.CellInfo, target string, unconfirmed []string) []string {
-	awaited := func(c api.CellInfo) bool { return c.State != "dead" && slices.Contains(unconfirmed, c.ID) }
+	awaited := func(c api.CellInfo) bool { return c.State != api.MemberDead && slices.Contains(unconfirmed, c.ID) }
 	for begin := time.Now(); slices.ContainsFunc(cells, awaited) && time.Since(begin) < confirmationTimeout; {
 		time.Sleep(100 * time.Millisecond)
 		reply, err := callRevoke(s, api.RevokeRequest{Cell: target, Preview: true})
@@ -221,7 +221,7 @@ func reportUnconfirmed(a *client.App, status *api.Status, expelled, unconfirmed 
 	}
 
 	confirmed := func(c api.CellInfo) bool {
-		remains := c.State != "gone" && !slices.Contains(expelled, c.ID)
+		remains := c.State != api.MemberGone && !slices.Contains(expelled, c.ID)
 		return !c.Self && remains && !slices.Contains(unconfirmed, c.ID)
 	}
 	if slices.ContainsFunc(status.Cells, confirmed) {

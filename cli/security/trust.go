@@ -153,7 +153,7 @@ func unsignedState(g *client.Signer) (all []*trust.Statement, err error) {
 	for _, cell := range status.Cells {
 		if cell.Revoked {
 			all = append(all, g.Draft(trust.PrefixRevoke+cell.ID, []byte("revoked")))
-		} else if cell.State != "gone" {
+		} else if cell.State != api.MemberGone {
 			all = append(all, g.Draft(trust.PrefixAdmit+cell.ID, []byte("admitted")))
 		}
 	}

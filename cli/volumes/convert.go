@@ -222,7 +222,7 @@ func (v *conversion) check(kind string) error {
 	if all := slices.Collect(maps.Values(sizes)); kind == api.ReplicationSync && slices.Contains(all, true) && slices.Contains(all, false) {
 		return errors.New("its volumes would share one device: give size= to all of them or to none")
 	}
-	if !v.isMajority(func(cell api.CellInfo) bool { return cell.State == "alive" }) {
+	if !v.isMajority(func(cell api.CellInfo) bool { return cell.State == api.MemberAlive }) {
 		return errors.New("a majority of the cells must be up")
 	}
 	if others := v.volumes(kind); len(others) > 0 {
@@ -335,7 +335,7 @@ func (v *conversion) isMajority(condition func(api.CellInfo) bool) bool {
 	balance := 0
 	for _, cell := range v.status.Cells {
 		switch {
-		case cell.State == "gone" || cell.Revoked:
+		case cell.State == api.MemberGone || cell.Revoked:
 		case condition(cell):
 			balance++
 		default:
@@ -376,7 +376,7 @@ func (v *conversion) isHeld(c *volumeClient) bool {
 // copyVolume fills an empty volume, and waits until its data is replicated.
 func (v *conversion) copyVolume(source, target *volumeClient) error {
 	err := target.await("the new volume", func() (bool, error) {
-		if target.State == "unavailable" {
+		if target.State == api.VolumeUnavailable {
 			return false, fmt.Errorf("the new %s", target.criticalAlarms())
 		}
 		return target.Serving, nil
@@ -406,7 +406,7 @@ func (v *conversion) copyVolume(source, target *volumeClient) error {
 	}
 
 	// Until a new snapshot volume has found its replicas, it commits on one cell.
-	if err := target.await("the replicas of the new volume", func() (bool, error) { return target.State == "ok", nil }); err != nil {
+	if err := target.await("the replicas of the new volume", func() (bool, error) { return target.State == api.VolumeOK, nil }); err != nil {
 		return err
 	}
 	if _, err := target.awaitCommit(reply); err != nil {
@@ -502,7 +502,7 @@ func (v *conversion) settle(kind string) error {
 // because a cell that is creating a volume confirms only after it has reported that volume.
 func (v *conversion) awaitConfirmations() error {
 	hasConfirmed := func(cell api.CellInfo) bool { return v.hasConfirmed(v.status, cell.ID) }
-	isAwaited := func(cell api.CellInfo) bool { return cell.State == "alive" && !hasConfirmed(cell) }
+	isAwaited := func(cell api.CellInfo) bool { return cell.State == api.MemberAlive && !hasConfirmed(cell) }
 	for began := time.Now(); ; time.Sleep(volumePollInterval) {
 		if err := v.refreshStatus(); err != nil {
 			return err

@@ -93,7 +93,7 @@ func isHostDirectory(status *api.Status, stored map[string]*workload.Spec, d *de
 // cellsOffering returns the names of the cells that have a host directory for a volume, even if they are down.
 func cellsOffering(status *api.Status, name string) (cells []string) {
 	for _, cell := range status.Cells {
-		if cell.State != "gone" && slices.Contains(cell.HostDirectories, name) {
+		if cell.State != api.MemberGone && slices.Contains(cell.HostDirectories, name) {
 			cells = append(cells, client.HostOf(status, cell.ID))
 		}
 	}

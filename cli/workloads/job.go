@@ -294,13 +294,13 @@ func awaitJob(ctx context.Context, a *client.App, key string) (job *client.Repli
 			}
 
 			for _, instance := range w.Instances {
-				if instance.State == "starting" {
+				if instance.State == api.InstanceStarting {
 					job = &client.Replica{Key: key, Info: instance}
 					return nil
 				}
 			}
 
-			if w.State == "waiting" && w.Reason != p.line {
+			if w.State == api.WorkloadWaiting && w.Reason != p.line {
 				p.line = w.Reason
 				a.Talk("colloid: %s", client.WithHostNames(status, w.Reason))
 			}

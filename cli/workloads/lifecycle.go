@@ -177,7 +177,7 @@ func restartReplica(ctx context.Context, a *client.App, name string, wait waitFl
 
 	isBack := func(i api.InstanceInfo) bool {
 		now := client.Replica{Key: before.Key, Info: i}
-		return now.Instance() == before.Instance() && i.Restarts > before.Info.Restarts && i.State == "ready"
+		return now.Instance() == before.Instance() && i.Restarts > before.Info.Restarts && i.State == api.InstanceReady
 	}
 
 	return a.With(func(s *client.Session) error {

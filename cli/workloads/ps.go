@@ -153,7 +153,7 @@ func printInstances(w io.Writer, rows []instanceRow) error {
 		}
 
 		t.Row(r.Name, output.OrDash(r.Host), state, fmt.Sprint(r.Restarts), output.OrDash(version), output.OrDash(publishedPorts(r.InstanceInfo)))
-		if r.State != "ready" && r.State != "ended" {
+		if r.State != api.InstanceReady && r.State != api.InstanceEnded {
 			t.Note(r.Reason)
 		}
 	}

@@ -206,7 +206,7 @@ func (g volumeGroup) makeSynchronous() error {
 // eligibleCells returns the cells, even if they are down, that allow synchronous volumes and could run the group.
 func (g volumeGroup) eligibleCells(status *api.Status) (cells []string) {
 	for _, cell := range status.Cells {
-		isRetiring := cell.Drained || cell.Revoked || cell.State == "leaving"
+		isRetiring := cell.Drained || cell.Revoked || cell.State == api.MemberLeaving
 		cannotRun := func(d *desired) bool { return !couldRun(&cell, d.spec) }
 		if !isRetiring && slices.Contains(status.SyncCells, cell.ID) && !slices.ContainsFunc(g.members, cannotRun) {
 			cells = append(cells, cell.ID)

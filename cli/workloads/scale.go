@@ -179,7 +179,7 @@ func editRunning(s *client.Session, w *api.WorkloadStatus, applied *workload.Spe
 	if err := edit(spec); err != nil {
 		return nil, err
 	}
-	if w != nil && w.State == "stalled" && spec.Replicas >= replicas {
+	if w != nil && w.State == api.WorkloadStalled && spec.Replicas >= replicas {
 		return nil, errors.New("its update has stalled, and new instances would run the version that failed; " +
 			"first apply a version that works, or run `colloid rollout undo " + client.NameOf(w.Key) + "`")
 	}

@@ -89,7 +89,7 @@ func oneIf(set bool) float64 {
 func (s *scrape) cells() {
 	for _, c := range s.status.Cells {
 		s.hosts[c.ID] = cmp.Or(c.Hostname, c.ID)
-		if c.State == "gone" {
+		if c.State == api.MemberGone {
 			continue
 		}
 
@@ -141,7 +141,7 @@ func (s *scrape) workloads() {
 	for _, w := range s.status.Workloads {
 		missing := w.Replicas - w.Serving
 		for _, instance := range w.Instances {
-			if instance.State == "ended" {
+			if instance.State == api.InstanceEnded {
 				missing--
 			}
 			if instance.Cell == s.status.Cell.ID {
@@ -149,7 +149,7 @@ func (s *scrape) workloads() {
 			}
 		}
 
-		if w.State == "scheduled" {
+		if w.State == api.WorkloadScheduled {
 			missing = 0
 		}
 

@@ -84,7 +84,7 @@ var (
 
 	AlarmProtectionMissing = defineAlarm("protection-missing",
 		"The cluster has had backups or notifications, and no host provides them any more.",
-		"Set them up on another host, or waive them.")
+		"Set them up on another host, or do without them with `colloid cluster waive`.")
 
 	AlarmStateConflict = defineAlarm("state-conflict",
 		"Concurrent changes of a key are in conflict.",

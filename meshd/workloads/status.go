@@ -33,13 +33,11 @@ func (o *Orchestrator) Status(status *api.Status) {
 		Degradations: o.runner.hello.Degradations, SilentSeconds: o.reporter.silence(),
 	})
 
-	instances := make(map[string]int, len(o.cells.byID))
-	for id, cell := range o.cells.byID {
-		instances[id.String()] = cell.instances
-	}
-
 	for i := range status.Cells {
-		status.Cells[i].Instances = instances[status.Cells[i].ID]
+		id, _ := wire.DecodeCellID(status.Cells[i].ID)
+		if cell := o.cells.byID[id]; cell != nil {
+			status.Cells[i].Instances = cell.instances
+		}
 		if c := &status.Cells[i]; o.host.Self().Booting && !c.Self && c.State == api.MemberAlive {
 			c.State, c.InPlacement = "unknown", false // known only from the snapshot
 		}

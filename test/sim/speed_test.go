@@ -62,8 +62,10 @@ func TestQuietCellsDoLittle(t *testing.T) {
 	searches := float64(looked()-looks) / each * 60 / cells
 	t.Logf("per cell and second: called %.1f times, %.1f objects of %.0f bytes in all; per minute %.2f member list scans",
 		calls, objects, size, searches)
-	if calls > 7 || objects > 8 || size > 4096 || searches > 1.5 {
-		t.Error("more than a quiet cell should do: 7 calls, 8 objects, 4096 bytes per second, 1.5 searches per minute")
+
+	// Most of the objects belong to the periodic check of the alarms.
+	if calls > 7 || objects > 32 || size > 4096 || searches > 1.5 {
+		t.Error("more than a quiet cell should do: 7 calls, 32 objects, 4096 bytes per second, 1.5 searches per minute")
 	}
 }
 

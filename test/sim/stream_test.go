@@ -389,7 +389,7 @@ func TestTwoHopTransferSurvivesRelayFailures(t *testing.T) {
 	t.Parallel()
 	const parts = 4
 	size := size(64<<20) / parts * parts
-	w := formBehind(t, 6, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric},
+	w := formBehind(t, 7, []NATKind{Public, Public, Public, Public, Symmetric, Symmetric},
 		NetworkOptions{DelayMin: 2 * time.Millisecond, DelayMax: 3 * time.Millisecond})
 	a, b := w.Node(4), w.Node(5)
 	away := func(n, relay *Node) bool { return n == a && relay.Index/2 != 0 || n == b && relay.Index/2 != 1 }

@@ -361,7 +361,7 @@ func TestWorkloadsOfALaterVersion(t *testing.T) {
 		if len(n.Running()) > 0 && n.Host().Stops > 0 {
 			t.Errorf("n%d stopped something", n.Index)
 		}
-		if !alarmed(t, n, "spread.web: ") {
+		if !alarmed(t, n, "web: ") {
 			t.Errorf("n%d does not report why spread.web is stalled", n.Index)
 		}
 	}

@@ -134,7 +134,7 @@ func (f *Feed) read(client *api.Client, _ bool) error {
 
 // Responding reports whether a cell is a member that answers the local cell.
 func Responding(c api.CellInfo) bool {
-	return (c.State == "alive" || c.State == "leaving") && !c.Unreached
+	return (c.State == api.MemberAlive || c.State == api.MemberLeaving) && !c.Unreached
 }
 
 // markUnknown marks the health last reported by unresponsive cells as unknown. meshd keeps it until failover.
@@ -142,7 +142,7 @@ func markUnknown(status *api.Status) {
 	responding := map[string]bool{}
 	for i, c := range status.Cells {
 		responding[c.ID] = Responding(c)
-		if c.Unreached && c.State == "alive" {
+		if c.Unreached && c.State == api.MemberAlive {
 			status.Cells[i].State = "unreachable"
 		}
 	}
@@ -150,7 +150,7 @@ func markUnknown(status *api.Status) {
 	for i := range status.Workloads {
 		w := &status.Workloads[i]
 		for j, instance := range w.Instances {
-			if instance.State != "ready" || responding[instance.Cell] {
+			if instance.State != api.InstanceReady || responding[instance.Cell] {
 				continue
 			}
 
@@ -159,14 +159,14 @@ func markUnknown(status *api.Status) {
 			if instance.Placed && instance.Digest == w.Digest {
 				w.Ready--
 			}
-			if w.State == "ok" && w.Ready < w.Replicas {
+			if w.State == api.WorkloadOK && w.Ready < w.Replicas {
 				w.State, w.Reason = "unknown", "cell "+instance.Cell+" is not responding"
 			}
 		}
 	}
 
 	for i, v := range status.Volumes {
-		if v.State == "ok" && !responding[v.Owner] {
+		if v.State == api.VolumeOK && !responding[v.Owner] {
 			status.Volumes[i].State, status.Volumes[i].Serving = "unknown", false
 		}
 	}
