@@ -169,8 +169,7 @@ func (c *Cell) SignalProgram(name string, signal unix.Signal) (int, error) {
 	for _, id := range c.Processes() {
 		// Skip shims, which may run the same binary with a subcommand.
 		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", id))
-		if err != nil || readLink(fmt.Sprintf("/proc/%d/exe", id)) != c.cluster.Program(name) ||
-			!strings.Contains(string(line), "\x00--") {
+		if err != nil || binaryOf(id) != c.cluster.Program(name) || !strings.Contains(string(line), "\x00--") {
 			continue
 		}
 		if err := unix.Kill(id, signal); err != nil && !errors.Is(err, unix.ESRCH) {

@@ -121,6 +121,19 @@ func (m membership) owns(id int) bool {
 	return false
 }
 
+// binaryOf returns the path of a process's binary, or "".
+func binaryOf(id int) string {
+	base := "/proc/" + strconv.Itoa(id)
+	if path := readLink(base + "/exe"); path != "" {
+		return path
+	}
+
+	// Without CAP_SYS_PTRACE, even root cannot read that link of another user's process.
+	line, _ := os.ReadFile(base + "/cmdline") // empty if the process has exited
+	path, _, _ := strings.Cut(string(line), "\x00")
+	return path
+}
+
 func readLink(path string) string {
 	target, err := os.Readlink(path)
 	if err != nil {
